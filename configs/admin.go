@@ -27,12 +27,20 @@ func (a Admin) AuthRequired() bool {
 	return len(a.Roles.Monitor)+len(a.Roles.Operator)+len(a.Roles.Admin)+len(a.Tokens) > 0 || a.OIDC.Enabled()
 }
 
+// ValidRoleSubject reports whether name can be an entry of [AdminRoles].
+func ValidRoleSubject(name string) bool {
+	if _, rest, prefixed := strings.Cut(name, ":"); prefixed {
+		name = rest
+	}
+	return name != "" && name != "*"
+}
+
 // minTokenBytes is the minimum length of an admin token. A shorter token could be guessed.
 const minTokenBytes = 16
 
 func (k *checker) admin(a Admin) {
 	for _, name := range slices.Concat(a.Roles.Monitor, a.Roles.Operator, a.Roles.Admin) {
-		if _, rest, prefixed := strings.Cut(name, ":"); name == "" || name == "*" || prefixed && (rest == "" || rest == "*") {
+		if !ValidRoleSubject(name) {
 			k.fail("admin.roles", "invalid entry %q: use a user or token name, cert:NAME, jwt:NAME, oidc:NAME or group:NAME", name)
 		}
 	}

@@ -47,6 +47,9 @@ type Config struct {
 	// valueFiles maps the key of a secret setting to the file that its _FILE variable names. Copies of a Config share the
 	// map, so it is read-only.
 	valueFiles map[string]string
+	// file is the path of the configuration file, and fileKeys lists the reloadable settings that it supplies.
+	file     string
+	fileKeys []string
 }
 
 // Topics configures the routing of topic messages to queues.

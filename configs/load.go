@@ -74,6 +74,11 @@ func Load(s Sources, sections ...Section) (*Loaded, error) {
 		}
 	}
 	b.out.Config.Policies = append(b.out.Config.Policies, imported...)
+	for _, f := range b.fields {
+		if f.Reload && strings.HasPrefix(b.out.Origin(f.Key), "file "+s.File+":") {
+			b.out.Config.file, b.out.Config.fileKeys = s.File, append(b.out.Config.fileKeys, f.Key)
+		}
+	}
 	b.readSecretFiles()
 	b.errs = append(b.errs, b.out.Config.ApplyOptIn(false))
 	return b.out, errors.Join(b.errs...)

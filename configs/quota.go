@@ -28,6 +28,9 @@ func (k *checker) quotas(q Quotas) {
 		if seen[u.Name] {
 			k.fail(itemKey("quotas.users", i), "user %q is listed twice", u.Name)
 		}
+		if u.Name == "*" {
+			k.fail(itemKey("quotas.users", i), `invalid name "*": set the limits for all users directly under quotas`)
+		}
 		seen[u.Name] = true
 	}
 }

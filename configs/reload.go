@@ -29,6 +29,17 @@ func (c Config) Files() (files []File) {
 	return files
 }
 
+// FileOf returns the path of the configuration file if it supplies a reloadable setting with or below the given key.
+// Otherwise it returns "".
+func (c Config) FileOf(key string) string {
+	for _, supplied := range c.fileKeys {
+		if strings.HasPrefix(supplied+".", key+".") {
+			return c.file
+		}
+	}
+	return ""
+}
+
 // Reread returns a copy of c with the current secrets from one of its files. It does not validate them.
 func (c Config) Reread(file File) (Config, error) {
 	b := newBuilder(&Loaded{Config: c.With()})

@@ -53,6 +53,15 @@ func (f Field) ValueOf(q Queue) (any, bool) {
 	return reflect.Indirect(v).Interface(), true
 }
 
+// SetIn sets the queue setting f in q. The value has the type that [Field.ValueOf] returns.
+func (f Field) SetIn(q *Queue, value any) {
+	v := reflect.ValueOf(q).Elem().FieldByIndex(f.index)
+	if v.Kind() == reflect.Pointer {
+		v.Set(reflect.New(v.Type().Elem()))
+	}
+	reflect.Indirect(v).Set(reflect.ValueOf(value))
+}
+
 // Parse converts text to the Go type of the setting f. The setting must be a scalar or a list of scalars. Parse does
 // not check the minimum and maximum.
 func (f Field) Parse(text string) (any, error) {

@@ -82,12 +82,27 @@ type cachedRights struct {
 	rights *access.Rights
 }
 
+// Disabled reports whether an operator has disabled the client's user. A plugin that delivers stored messages for the user
+// must pause meanwhile, and keep them.
+func (c *Client) Disabled() bool {
+	return !c.principal.Broker && c.engine.disabled != nil && c.engine.disabled(c.principal.Name)
+}
+
 // rights returns the client's rights, or nil if it is unrestricted.
 func (c *Client) rights() *access.Rights {
+	// A connected client is disconnected instead, because its frontend might respond to a denial by ending a subscription.
+	if c.principal.Remote == nil && c.Disabled() {
+		return new(access.Rights)
+	}
+	return c.enabledRights()
+}
+
+// enabledRights returns the rights that the client has unless its user is disabled. Only these can justify a discard.
+func (c *Client) enabledRights() *access.Rights {
 	if c.principal.Broker {
 		return nil
 	}
-	if u := &c.principal; u.Listed && u.Valid == nil && c.engine.hasUser != nil && !c.engine.hasUser(u.Name) {
+	if u := &c.principal; u.Listed && u.Valid == nil && c.engine.userRemoved(u.Name) {
 		return new(access.Rights)
 	}
 	p := c.engine.acl()
@@ -152,7 +167,11 @@ func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
 // CheckTopic returns ErrForbidden unless the client has every permission in v on every topic that the filter matches.
 // Unlike AuthorizeTopic, it does not record a denial in the audit log.
 func (c *Client) CheckTopic(v access.Verb, filter string) error {
-	if r := c.rights(); r != nil && !r.Topic(v, filter) || v&access.Write != 0 && c.engine.reservedTopic(filter) {
+	return c.checkTopic(c.rights(), v, filter)
+}
+
+func (c *Client) checkTopic(r *access.Rights, v access.Verb, filter string) error {
+	if r != nil && !r.Topic(v, filter) || v&access.Write != 0 && c.engine.reservedTopic(filter) {
 		return &denial{user: c.principal.Name, kind: "topic", verb: v, resource: filter}
 	}
 	return nil
@@ -344,7 +363,8 @@ func (c *Client) mayRead(topic string) bool {
 //
 // AdmitDelivery takes no engine locks.
 func (c *Client) AdmitDelivery(d *Delivery) bool {
-	if c.mayRead(unsafe.String(unsafe.SliceData(d.Topic), len(d.Topic))) {
+	topic := unsafe.String(unsafe.SliceData(d.Topic), len(d.Topic))
+	if r := c.enabledRights(); r == nil || topic == "" || r.Topic(access.Read, topic) {
 		return true
 	}
 	c.engine.refused[refusedDenied].Add(1)
@@ -402,15 +422,15 @@ func (c *Client) isLiveReplyTopic(topic string) bool {
 	return false
 }
 
-// aclVersion is the period during which cached ACL decisions are valid. Each call of Engine.Reauthorize starts a new
-// period.
+// aclVersion is the period during which cached ACL decisions are valid. Each call of Engine.Reauthorize or
+// Engine.ReauthorizeStored starts a new period.
 type aclVersion struct {
 	ended     chan struct{}
 	unlimited bindingAccess // the "allow every topic" decision, shared by all unrestricted bindings
 }
 
-func newACLVersion() *aclVersion {
-	v := &aclVersion{ended: make(chan struct{})}
+func newACLVersion(ended chan struct{}) *aclVersion {
+	v := &aclVersion{ended: ended}
 	v.unlimited = bindingAccess{version: v, all: true}
 	return v
 }
@@ -418,7 +438,7 @@ func newACLVersion() *aclVersion {
 // Reauthorize applies the current ACL and users to existing bindings and waiting receives. Call it whenever the result
 // of Options.Access or Options.HasUser may have changed.
 func (e *Engine) Reauthorize() {
-	close(e.aclVersion.Swap(newACLVersion()).ended)
+	close(e.aclVersion.Swap(newACLVersion(make(chan struct{}))).ended)
 	if e.acl() == nil {
 		return
 	}
@@ -431,6 +451,18 @@ func (e *Engine) Reauthorize() {
 		}
 		q.mu.Unlock()
 	}
+}
+
+// ReauthorizeStored is like Reauthorize, but affects only bindings and forwarding rules, and takes constant time. It is
+// enough if no connected client's permissions have changed.
+func (e *Engine) ReauthorizeStored() {
+	old := e.aclVersion.Load()
+	e.aclVersion.CompareAndSwap(old, newACLVersion(old.ended)) // fails only if another call has just started a new period
+}
+
+// userRemoved reports whether a user who was listed at login no longer exists.
+func (e *Engine) userRemoved(name string) bool {
+	return e.hasUser != nil && !e.hasUser(name) && (e.listsUsers == nil || e.listsUsers())
 }
 
 // acl returns the current ACL, or nil if there is none.

@@ -22,7 +22,7 @@ func (c *Client) IsBridge() bool {
 	if r := c.rights(); r != nil {
 		return r.Bridge()
 	}
-	return c.principal.Broker || !c.engine.authenticates && c.principal.Name == ""
+	return c.principal.Broker || c.principal.Name == "" && (c.engine.authenticates == nil || !c.engine.authenticates())
 }
 
 // BridgeTrust returns the response to a client that has announced itself as a bridge. It is never message.Foreign.

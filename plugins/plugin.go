@@ -5,7 +5,7 @@
 //
 // It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [QueueDefaulter], [QueueGuarder],
 // [QueueExplainer], [FileChecker], [Describer], [TopicReserver], [SessionManager], [UserDirectory], [AccessSource], [BannerProvider],
-// [Warner], [Preparer] and [io.Closer].
+// [CredentialStore], [Warner], [Preparer] and [io.Closer].
 package plugins
 
 import (
@@ -59,8 +59,9 @@ type Host struct {
 	Admin func(pattern string, h http.Handler)
 	// Auth authenticates clients. It is a [Chain] of the node's enabled authenticators, behind a [Guard].
 	Auth Authenticator
-	// AuthRequired reports whether an authenticator is configured. If not, Auth admits every client.
-	AuthRequired bool
+	// AuthRequired reports whether clients must log in. If not, Auth admits every client. It becomes true when the
+	// cluster gets its first user.
+	AuthRequired func() bool
 	// Protocols holds the settings that all frontends share. For the size limit that is in effect, call
 	// [core.Client.MaxBodyBytes].
 	Protocols configs.Protocols

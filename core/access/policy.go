@@ -1,9 +1,6 @@
 package access
 
 import (
-	"bufio"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -11,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/internal/cowmap"
 )
 
 // ErrForbidden means that a user lacks a permission.
@@ -57,126 +55,58 @@ func (u *rule) set(pattern string) {
 	}
 }
 
-// rules holds the rules of one user, one group or all clients.
+// rules is a compiled Section.
 type rules struct {
 	plain     []rule
 	templates []rule   // rules that may contain %u (user name) or %c (client ID)
-	groups    []*rules // groups that the user belongs to
+	members   []string // of a group, sorted
 	bridge    int      // number of a line with the rule "bridge", or 0
+
+	usesClientID bool
 }
 
-func (r *rules) add(u rule, named bool) {
-	if named {
+// add parses a rule, given its first word, the remaining text and its line number.
+func (r *rules) add(kind, rest string, line int) error {
+	if kind == "bridge" {
+		if rest != "" {
+			return errors.New("the rule bridge takes no arguments; put it below a user or group line")
+		}
+		r.bridge = line
+		return nil
+	}
+	u, err := parseRule(kind, rest)
+	if err != nil {
+		return err
+	}
+	u.line = int32(line)
+	r.usesClientID = r.usesClientID || strings.Contains(u.pattern, "%c")
+	if kind != "topic" && strings.Contains(u.pattern, "%") {
 		r.templates = append(r.templates, u)
 	} else {
 		r.plain = append(r.plain, u)
 	}
+	return nil
 }
 
-// Policy is a parsed ACL file.
+// Policy is an ACL. The zero value denies everything.
 type Policy struct {
-	users        map[string]*rules // keyed by user name; "" is the anonymous user
-	groups       map[string]*rules
-	everyone     rules
-	usesClientID bool
-	hasBridges   bool
-	digest       [sha256.Size]byte
-}
+	sections cowmap.Map[rules]
+	groupsOf cowmap.Map[[]string] // for each member, the names of its groups' sections
 
-// Digest returns a hash of the ACL file. Comments, blank lines and indentation do not affect the hash.
-func (p *Policy) Digest() string { return hex.EncodeToString(p.digest[:]) }
+	withClientID, withBridge int // numbers of sections
+}
 
 // HasBridges reports whether any user or group has the rule "bridge". The policy may be nil.
-func (p *Policy) HasBridges() bool { return p != nil && p.hasBridges }
+func (p *Policy) HasBridges() bool { return p != nil && p.withBridge > 0 }
 
 // Parse parses an ACL file. Errors include the line number.
 func Parse(r io.Reader) (*Policy, error) {
-	p := &Policy{users: make(map[string]*rules)}
-	// The members map records the line on which each group member is listed, so that an error can cite that line.
-	groups, members := make(map[string]*rules), make(map[string]int)
-	p.groups = groups
-	lines := bufio.NewScanner(r)
-	lines.Buffer(nil, maxLineBytes)
-	// A "user" or "group" line starts a section, and the rules that follow belong to that user or group. The variables
-	// user and group track the current section; group is nil outside a group's section. n is the line number.
-	user, group, n := "", (*rules)(nil), 1
-	for ; lines.Scan(); n++ {
-		line := strings.TrimSpace(lines.Text())
-		if line == "" || line[0] == '#' {
-			continue
-		}
-		if n > MaxLines {
-			return nil, fmt.Errorf("more than %d lines", MaxLines)
-		}
-		p.digest = sha256.Sum256(append(p.digest[:], line...))
-		kind, rest, _ := strings.Cut(line, " ")
-		rest = strings.TrimSpace(rest)
-		switch {
-		case kind == "bridge" && rest != "":
-			return nil, fmt.Errorf("line %d: the rule bridge takes no arguments; put it below a user or group line", n)
-		case kind == "bridge" && group != nil:
-			group.bridge, p.hasBridges = n, true
-			continue
-		case kind == "bridge":
-			p.rulesFor(user).bridge, p.hasBridges = n, true
-			continue
-		case rest == "":
-		case kind == "user":
-			user, group = rest, nil
-			continue
-		case kind == "group":
-			if group = groups[rest]; group == nil {
-				group = new(rules)
-				groups[rest] = group
-			}
-			continue
-		case kind == "member" && strings.ContainsAny(rest, " \t"):
-			return nil, fmt.Errorf("line %d: a member line must name one user, without spaces", n)
-		case kind == "member" && group != nil:
-			members[rest] = n
-			if of := p.rulesFor(rest); !slices.Contains(of.groups, group) {
-				of.groups = append(of.groups, group)
-			}
-			continue
-		}
-		u, err := parseRule(kind, rest)
-		if err != nil {
-			return nil, fmt.Errorf("line %d: %w", n, err)
-		}
-		u.line = int32(n)
-		p.usesClientID = p.usesClientID || strings.Contains(u.pattern, "%c")
-		to := group
-		if kind == "pattern" {
-			to = &p.everyone
-		} else if group == nil {
-			to = p.rulesFor(user)
-		}
-		to.add(u, kind != "topic" && strings.Contains(u.pattern, "%"))
-	}
-	if err := lines.Err(); errors.Is(err, bufio.ErrTooLong) {
-		return nil, fmt.Errorf("line %d: longer than %d bytes", n, maxLineBytes)
-	} else if err != nil {
+	sections, err := Split(r)
+	if err != nil {
 		return nil, err
 	}
-	for name, line := range members {
-		if groups[name] != nil {
-			return nil, fmt.Errorf("line %d: %s is a group; groups cannot be nested", line, name)
-		}
-	}
-	return p, nil
-}
-
-// rulesFor returns the user's rule set, creating it if necessary.
-func (p *Policy) rulesFor(user string) *rules {
-	if user == anyone {
-		return &p.everyone
-	}
-	r := p.users[user]
-	if r == nil {
-		r = new(rules)
-		p.users[user] = r
-	}
-	return r
+	p, _, err := new(Policy).With(sections)
+	return p, err
 }
 
 func parseRule(kind, rest string) (rule, error) {
@@ -217,10 +147,23 @@ func parseRule(kind, rest string) (rule, error) {
 	return u, match.CheckFilterSyntax(u.pattern)
 }
 
+// InGroup reports whether the policy lists the user by name as a member of the group. A nil Policy has no groups.
+func (p *Policy) InGroup(user, group string) bool {
+	return p != nil && user != anyone && slices.Contains(p.groups(user), groupPrefix+group)
+}
+
+// groups returns the names of the sections that list the member.
+func (p *Policy) groups(member string) []string {
+	if names := p.groupsOf.Get(member); names != nil {
+		return *names
+	}
+	return nil
+}
+
 // Named reports whether the policy has rules for any user other than the anonymous user.
 func (p *Policy) Named() bool {
-	for name := range p.users {
-		if name != "" {
+	for name, r := range p.sections.All() {
+		if strings.HasPrefix(name, userPrefix) && name != everyoneSection || slices.ContainsFunc(r.members, func(m string) bool { return m != anyone }) {
 			return true
 		}
 	}
@@ -228,19 +171,29 @@ func (p *Policy) Named() bool {
 }
 
 // UsesClientID reports whether permissions can depend on the client ID.
-func (p *Policy) UsesClientID() bool { return p.usesClientID }
+func (p *Policy) UsesClientID() bool { return p.withClientID > 0 }
 
 // Of returns the permissions of a user who connects with the given client ID. The user name and the client ID may be
 // empty. The user counts as a member of the given groups, in addition to any groups assigned in the ACL file.
 func (p *Policy) Of(user, client string, groups ...string) *Rights {
-	from := append([]*rules{&p.everyone}, p.everyone.groups...)
-	if own := p.users[user]; own != nil {
-		from = append(append(from, own), own.groups...)
+	from := make([]*rules, 0, 8)
+	include := func(sections ...string) {
+		for _, name := range sections {
+			if r := p.sections.Get(name); r != nil && !slices.Contains(from, r) {
+				from = append(from, r)
+			}
+		}
+	}
+	include(everyoneSection, patternSection)
+	include(p.groups(anyone)...)
+	if user == "" {
+		include(anonymousSection)
+	} else {
+		include(userPrefix + user)
+		include(p.groups(user)...)
 	}
 	for _, name := range groups {
-		if group := p.groups[name]; group != nil && !slices.Contains(from, group) {
-			from = append(from, group)
-		}
+		include(groupPrefix + name)
 	}
 	r := &Rights{rules: make([][]rule, 0, len(from)+1)}
 	var named []rule

@@ -61,7 +61,9 @@ type Limits [NumResources]int64
 // Policy holds the limits of all users. It must not be modified once it is in use.
 type Policy struct {
 	Default Limits
-	Users   map[string]Limits // for a user listed here, these limits replace all of Default
+	// Override, if set, returns a user's own limit, or nil if the default applies. It must be cheap. Its results may change,
+	// but a user's RetainedBytes can change to or from 0 only with a new Policy, which makes the engine count them again.
+	Override func(user string, r Resource) *int64
 }
 
 // Limit returns a user's limit, or 0 if there is none. A nil Policy has no limits.
@@ -69,8 +71,10 @@ func (p *Policy) Limit(user string, r Resource) int64 {
 	if p == nil {
 		return 0
 	}
-	if limits, ok := p.Users[user]; ok {
-		return limits[r]
+	if p.Override != nil {
+		if limit := p.Override(user, r); limit != nil {
+			return *limit
+		}
 	}
 	return p.Default[r]
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -216,6 +215,10 @@ func qualifiedName(p core.Principal, given plugins.Credentials) string {
 // authorize checks that the caller has the required role. For a console session, it also checks the CSRF token. Denials
 // are recorded in the audit log.
 func (s *Server) authorize(r *http.Request, c *caller, needed role, action string) error {
+	if s.access.isDisabled(c.principal.Name) {
+		s.options.Audit.Record(c.entry(audit.LoginFailed, "login", "the user is disabled"))
+		return errRevoked
+	}
 	var reason string
 	switch {
 	case s.access.callerRole(c) < needed:
@@ -246,15 +249,17 @@ type digest = [sha256.Size]byte
 // grants holds the roles and static tokens from the admin settings. A grants value is never modified. Reloading the
 // configuration replaces it with a new one.
 type grants struct {
-	required      bool // whether clients must authenticate
-	users, groups map[string]role
-	tokens        map[digest]string // maps the hash of each static token to the token's name
+	required bool // whether clients must authenticate
+	roles    roleTable
+	tokens   map[digest]string // maps the hash of each static token to the token's name
 }
 
 // accessControl decides which role a user has, and cancels requests when their user loses access.
 type accessControl struct {
-	grants  atomic.Pointer[grants]
-	inGroup func(user, group string) bool // see Options.InGroup
+	grants   atomic.Pointer[grants]
+	inGroup  func(user, group string) bool // see Options.InGroup
+	disabled func(user string) bool        // see Options.Disabled
+	shared   atomic.Pointer[roleTable]     // from SetRoles; nil before its first call
 
 	mu      sync.Mutex
 	watched map[*caller]func() // for each running request, a function that cancels it if its user has lost access
@@ -272,16 +277,13 @@ func (s *Server) SetAccess(c configs.Admin) {
 }
 
 func (a *accessControl) set(c configs.Admin) {
-	g := &grants{users: map[string]role{}, groups: map[string]role{}, tokens: map[digest]string{}}
+	g, roles := &grants{tokens: map[digest]string{}}, map[string]*role{}
 	for r, names := range [][]string{roleMonitor: c.Roles.Monitor, roleOperator: c.Roles.Operator, roleAdmin: c.Roles.Admin} {
 		for _, name := range names {
-			if group, ok := strings.CutPrefix(name, "group:"); ok {
-				g.groups[group] = role(r)
-			} else {
-				g.users[name] = role(r)
-			}
+			roles[name] = new(role(r))
 		}
 	}
+	g.roles = g.roles.with(roles)
 	for _, t := range c.Tokens {
 		if t.Secret != "" {
 			g.tokens[sha256.Sum256([]byte(t.Secret))] = t.Name
@@ -297,7 +299,7 @@ func (a *accessControl) set(c configs.Admin) {
 	}
 }
 
-func (a *accessControl) required() bool { return a.grants.Load().required }
+func (a *accessControl) required() bool { return a.grants.Load().required || a.shared.Load() != nil }
 
 // token looks up a static token, which is an API token defined in the configuration. It returns the identity that
 // belongs to the given secret, or false if no token has that secret.
@@ -309,17 +311,10 @@ func (a *accessControl) token(secret string) (core.Principal, bool) {
 
 // roleOf returns the user's highest role. It returns roleNone if the user's credentials have expired or been revoked.
 func (a *accessControl) roleOf(p core.Principal) role {
-	if p.Name == "" || p.Valid != nil && !p.Valid() || p.Expires != 0 && time.Now().UnixMilli() >= p.Expires {
+	if p.Name == "" || a.isDisabled(p.Name) || p.Valid != nil && !p.Valid() || p.Expires != 0 && time.Now().UnixMilli() >= p.Expires {
 		return roleNone
 	}
-	g := a.grants.Load()
-	highest := max(roleNone, g.users[p.Name])
-	for group, r := range g.groups {
-		if slices.Contains(p.Groups, group) || a.inGroup != nil && a.inGroup(p.Name, group) {
-			highest = max(highest, r)
-		}
-	}
-	return highest
+	return max(a.grants.Load().roles.highest(p, a.inGroup), a.shared.Load().highest(p, a.inGroup))
 }
 
 // callerRole returns the caller's role under the current access settings, which may have changed since the request

@@ -101,11 +101,12 @@ type Options struct {
 	// Access holds the initial roles and static tokens; [Server.SetAccess] replaces them later. The only other
 	// settings that the server reads from this value are those of OpenID Connect.
 	Access configs.Admin
-	// Auth verifies all credentials except static tokens, and records its own failures in the audit log. It is nil if
-	// the node has no authenticators.
+	// Auth verifies all credentials except static tokens, and records its own failures in the audit log. It may be nil.
 	Auth plugins.Authenticator
 	// InGroup reports whether the ACL lists a user as a member of a group. It may be nil.
 	InGroup func(user, group string) bool
+	// Disabled reports whether a user is disabled. It may be nil. After a change, call [Server.SetAccess].
+	Disabled func(user string) bool
 	// AllowPublic gives anonymous clients full access on every listener instead of only on loopback listeners. It
 	// applies only while no authentication is configured.
 	AllowPublic bool
@@ -147,6 +148,7 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 	s.monitors = requestCounts{perUser: maxMonitorRequests, max: maxConnections / 2, byUser: map[string]int{}}
 	s.watchers = requestCounts{perUser: maxUserWatchers, max: maxWatchers, byUser: map[string]int{}}
 	s.access.inGroup, s.access.watched = o.InGroup, map[*caller]func(){}
+	s.access.disabled = o.Disabled
 	s.SetAccess(o.Access)
 	s.sso = sso.New(o.Access.OIDC, o.Logger)
 	s.shardClient = newShardClient(o.Shards)

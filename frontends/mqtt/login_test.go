@@ -32,7 +32,7 @@ func (h heldLogins) Authenticate(ctx context.Context, c plugins.Credentials) (co
 // closes the returned release channel.
 func holdLogin(t *testing.T, options string) (address string, p *peer, release chan struct{}) {
 	h := heldLogins{make(chan struct{}), make(chan struct{})}
-	address, _ = listenAndServe(t, "mqtt", func(p *Plugin) { p.host.Auth, p.host.AuthRequired = h, true })
+	address, _ = listenAndServe(t, "mqtt", func(p *Plugin) { p.host.Auth, p.host.AuthRequired = h, func() bool { return true } })
 	p = dialPeer(t, address)
 	must(t, p.write("CONNECT v=5 id=a clean user=ann pass=held "+options))
 	<-h.entered

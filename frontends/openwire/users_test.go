@@ -46,7 +46,12 @@ func startWithUsers(t *testing.T, capacity int64) (*fixture, *budget.Pool) {
 	}
 	f := &fixture{t: t, acl: new(atomic.Pointer[access.Policy])}
 	f.acl.Store(policy)
-	quotas := &quota.Policy{Users: map[string]quota.Limits{"few": {quota.Queues: 1}}}
+	quotas := &quota.Policy{Override: func(user string, r quota.Resource) *int64 {
+		if user == "few" && r == quota.Queues {
+			return new(int64(1))
+		}
+		return nil
+	}}
 	engine := frontendtest.NewEngine(t, frontendtest.WithPlugins(p), func(o *core.Options) {
 		o.Access, o.Quotas = f.acl.Load, func() *quota.Policy { return quotas }
 	})

@@ -174,7 +174,7 @@ func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
 
 // AllowsAnonymous reports whether a client may log in without credentials.
 func (c *Conn) AllowsAnonymous() bool {
-	return !c.server.options.Host.AuthRequired || c.accepted.AllowsAnonymous()
+	return !c.server.options.Host.AuthRequired() || c.accepted.AllowsAnonymous()
 }
 
 // Login authenticates the client with the given credentials and its TLS certificate, if any.
@@ -188,7 +188,7 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	// would hold such a map.
 	ctx, cancel := context.WithTimeout(c.server.ctx, o.loginTimeout)
 	defer cancel()
-	if o.Host.AuthRequired {
+	if o.Host.AuthRequired() {
 		defer c.watchLogin(cancel)()
 		// watchLogin misses an eviction if the client has filled the read-ahead buffer.
 		c.accepted.SetWaiting(new(context.CancelCauseFunc(func(error) { cancel() })))

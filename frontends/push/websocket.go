@@ -118,7 +118,7 @@ func (o *Options) allowsOrigin(r *http.Request) bool {
 	requested := &url.URL{Host: r.Host}
 	conn, _ := r.Context().Value(connKey{}).(net.Conn)
 	accepted, _ := conn.(*frontends.Conn)
-	needsLogin := o.Host.AuthRequired && (accepted == nil || !accepted.AllowsAnonymous())
+	needsLogin := o.Host.AuthRequired() && (accepted == nil || !accepted.AllowsAnonymous())
 	trusted := needsLogin || frontends.IsTLS(conn) || frontends.IsOwnName(r.Host, o.Host.AllowedHosts)
 	if u.Hostname() != "" && strings.EqualFold(u.Hostname(), requested.Hostname()) && trusted {
 		return true

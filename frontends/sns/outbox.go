@@ -184,6 +184,10 @@ func (r *outboxRunner) deliver(ctx context.Context, sub *subscription, policy *d
 	switch {
 	case !isNotice && sub.State != stateConfirmed:
 		client.CountDiscarded(discard.SubscriptionEnded, sub.queue, 1)
+	case client.Disabled():
+		sub.outbox.lastError.Store(&deliveryError{"paused: the user is disabled", time.Now()})
+		wait.For(ctx.Done(), time.Second)
+		settlement.Action = core.SettleUnseen
 	case !client.AdmitDelivery(d):
 	case sub.UserIsKey && r.aws.HasKey != nil && !r.aws.HasKey(sub.User.Name):
 		// The messages are kept, because the key may only have been rotated.

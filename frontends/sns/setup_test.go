@@ -100,7 +100,7 @@ func (b *broker) start(t testing.TB) *broker {
 		c := front.Config().(*sqs.Config)
 		c.AccessKeys = append(c.AccessKeys, sqs.AccessKey{ID: user, Secret: secret})
 	}
-	b.ok(errors.Join(b.config.Validate(), front.Init(host)))
+	b.ok(errors.Join(b.config.Validate(), front.Init(host), plugintest.LoadCredentials(front)))
 	log := slog.New(slog.DiscardHandler)
 	db, boot, err := storage.Open(storage.Options{Dir: "data", FS: b.fs, Logger: log, Profile: storage.Profile{MemTableBytes: 1 << 20, CacheBytes: 4 << 20}})
 	b.ok(err)

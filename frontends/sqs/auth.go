@@ -22,21 +22,8 @@ const parameterBytes = 96
 // unauthenticated is a metric label value. It is used instead of the action name if a request fails authentication.
 const unauthenticated = "Unauthenticated"
 
-// keyring is an immutable set of access keys.
-type keyring struct {
-	verifier *sigv4.Verifier
-	clients  map[string]*backend // keyed by access key ID
-	secrets  map[string]string   // keyed by access key ID
-}
-
-func (s *server) setKeys(keys []AccessKey, verifier *sigv4.Verifier) {
-	ring := &keyring{verifier: verifier, clients: make(map[string]*backend, len(keys))}
-	ring.secrets = make(map[string]string, len(keys))
-	for _, k := range keys {
-		ring.secrets[k.ID] = string(k.Secret)
-		ring.clients[k.ID] = newBackend(s.broker, k.ID)
-	}
-	if s.keys.Swap(ring) == nil {
+func (s *server) setKeys(keys *sigv4.Verifier) {
+	if s.keys.Swap(keys) == nil {
 		close(s.keysSet)
 	}
 }
@@ -64,7 +51,7 @@ func (req *request) authenticate() (action string, err error) {
 	}
 	// Check the signature's timestamp against the wall clock, not the core's clock. AWS SDKs adjust their timestamps to
 	// match the Date header of our responses, and that header comes from the wall clock.
-	if err := keys.verifier.Open(&req.claim, signed, time.Now()); err != nil {
+	if err := keys.Open(&req.claim, signed, time.Now()); err != nil {
 		c, _ := req.http.Conn().(*conn)
 		if e, ok := errors.AsType[*sigv4.Error](err); ok && e.Kind == sigv4.NoCredentials && c != nil && c.AllowsAnonymous() {
 			return "", req.admitAnonymous()
@@ -75,12 +62,16 @@ func (req *request) authenticate() (action string, err error) {
 	if err := req.readBody(); err != nil {
 		return "", err
 	}
-	id, err := keys.verifier.Verify(&req.claim, req.body)
+	id, err := keys.Verify(&req.claim, req.body)
 	if err != nil {
 		return unauthenticated, req.authFailure(err)
 	}
-	req.client = keys.clients[id]
-	return "", req.track(keys.secrets[id])
+	if c, ok := req.http.Conn().(*conn); ok && c.shared != nil && c.shared.user == id {
+		req.client = c.shared
+	} else {
+		req.client = newBackend(req.server.broker, id)
+	}
+	return "", req.track(keys.Secret(id))
 }
 
 // admitAnonymous reads the body of a request that needs no signature.

@@ -29,7 +29,7 @@ func newBackend(b plugins.Broker, user string) *backend {
 }
 
 // identify replaces req.client with a copy that also knows the connection's remote address. A copy is needed because
-// all connections of a user share the original req.client.
+// all anonymous connections share the original req.client.
 //
 // If no access keys are configured, the common name in the peer's TLS certificate becomes the user name.
 func (req *request) identify() {

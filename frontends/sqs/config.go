@@ -21,7 +21,7 @@ type Config struct {
 	Validation string `yaml:"validation" oneof:"aws|relaxed|elasticmq" doc:"With 'aws', requests are validated as on AWS. With 'relaxed', clients need not wait 60 seconds to purge a queue again or recreate a deleted queue. With 'elasticmq', there is no wait either, and the broker also accepts requests that only ElasticMQ accepts, such as URLs and ARNs of other accounts and regions. Defaults to 'aws', or to 'relaxed' in development mode. Importing an ElasticMQ file selects 'elasticmq'."`
 	AutoCreate string `yaml:"auto_create" oneof:"never|messages|always" doc:"Overrides auto_create for SQS, whose clients expect an error for a missing queue. If neither key is set, the default is 'never', or 'messages' in development mode."`
 
-	AccessKeys    []AccessKey `yaml:"access_keys" reload:"true" doc:"Access keys for signing requests, each with an id and either secret or secret_file. If empty, signatures are not checked and all clients are anonymous."`
+	AccessKeys    []AccessKey `yaml:"access_keys" reload:"true" doc:"Access keys for signing requests, each with an id and either secret or secret_file. Until the broker has a key, signatures are not checked and all clients are anonymous."`
 	SessionTokens string      `yaml:"session_tokens" oneof:"accept|refuse" doc:"Whether to accept signed requests that include a session token. The token itself is never checked."`
 	SigningRegion string      `yaml:"signing_region" doc:"Region that requests must be signed for. If empty, any region is accepted."`
 

@@ -9,6 +9,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
@@ -17,7 +18,7 @@ import (
 // authenticated.
 type conn struct {
 	*frontends.Conn
-	// shared is the backend that all connections of the user have in common. own is this connection's copy of shared,
+	// shared is the user's backend, which anonymous connections have in common. own is this connection's copy of shared,
 	// which request.identify creates. The copy adds connection details, such as the remote address, to the principal.
 	// Requests run through own. The shared field is kept only to detect that a request comes from a different user.
 	shared, own *backend
@@ -104,6 +105,9 @@ func (req *request) track(secret string) (err error) {
 	}
 	if err != nil {
 		t.cancel(nil)
+		if plugins.CredentialsEnded(err) {
+			req.client.Audit(audit.LoginFailed, "login", "")
+		}
 		// The user's connection quota may be taken up by long polls whose clients have disconnected. Close those
 		// connections, so that a retry of this request can succeed.
 		c.Listener().CloseAbandoned()
@@ -118,7 +122,7 @@ func (req *request) track(secret string) (err error) {
 // changed. Any other error is returned unchanged.
 func revokedFailure(err error) error {
 	if plugins.CredentialsEnded(err) {
-		return fail(faultUnknownKey, "The access key was removed or changed.")
+		return fail(faultUnknownKey, "The access key was removed, changed or disabled.")
 	}
 	return err
 }
@@ -172,7 +176,7 @@ func (t *trackedConn) Info() plugins.ConnInfo {
 	info := plugins.ConnInfo{Principal: t.client.Principal(), Remote: t.conn.RemoteAddr().String()}
 	info.Principal.Valid = func() bool {
 		keys := t.server.keys.Load()
-		return keys == nil || t.client.user == "" && t.conn.AllowsAnonymous() || t.secret != "" && keys.secrets[t.client.user] == t.secret
+		return keys == nil || t.client.user == "" && t.conn.AllowsAnonymous() || t.secret != "" && keys.Secret(t.client.user) == t.secret
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

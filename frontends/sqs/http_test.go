@@ -71,7 +71,7 @@ func newTestPlugin(t testing.TB, c Config, edits ...func(*plugins.Host)) *Plugin
 	for _, edit := range edits {
 		edit(&host)
 	}
-	if err := errors.Join(c.Validate(), p.Init(host)); err != nil {
+	if err := errors.Join(c.Validate(), p.Init(host), plugintest.LoadCredentials(p)); err != nil {
 		t.Fatal(err)
 	}
 	return p

@@ -3,10 +3,8 @@ package sqs
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -24,8 +22,7 @@ type Plugin struct {
 	latency *prometheus.HistogramVec
 
 	mu       sync.Mutex
-	keys     []AccessKey     // current keys, which Reload replaces
-	verifier *sigv4.Verifier // nil if there are no keys
+	verifier *sigv4.Verifier // nil if signatures are not checked
 	server   *server         // nil unless this node is the primary
 }
 
@@ -63,46 +60,60 @@ func (p *Plugin) Init(host plugins.Host) error {
 		Help:    "Duration of SQS requests, including long-poll waits, by action and error code.",
 		Buckets: []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 20},
 	}, []string{"action", "code"})
-	if err := p.Reload(&p.config); err != nil {
-		return err
+	if p.hasKeys() {
+		p.SetCredentials(nil) // require signatures even before the keys arrive
 	}
 	return host.Metrics.Register(p.latency)
 }
 
-// Reload replaces the access keys. It works on a standby as well as on the primary. After the reload, the node ends any
-// long poll that was signed with a key that has been removed.
-//
-// Removing all keys is an error, because that would turn authentication off.
-func (p *Plugin) Reload(config any) error {
+// CredentialKind implements [plugins.CredentialStore].
+func (*Plugin) CredentialKind() string { return "access_key" }
+
+// ReadCredentials returns the keys in sqs.access_keys.
+func (*Plugin) ReadCredentials(config any) (map[string]plugins.Credential, error) {
 	keys := config.(*Config).AccessKeys
-	p.mu.Lock()
-	defer p.mu.Unlock()
 	if len(keys) == 0 {
-		if len(p.keys) > 0 {
-			return errors.New("sqs.access_keys: cannot remove the last key without a restart: that would disable authentication")
-		}
-		return nil
+		return nil, nil
 	}
-	secrets := make(map[string]string, len(keys))
+	credentials := make(map[string]plugins.Credential, len(keys))
 	for _, k := range keys {
-		secrets[k.ID] = string(k.Secret)
+		if k.Secret == "" {
+			return nil, fmt.Errorf("sqs.access_keys: access key %s has no secret", k.ID)
+		}
+		credentials[k.ID] = plugins.Credential{Secret: string(k.Secret)}
 	}
-	verifier, err := sigv4.New(sigv4.Options{
-		Secrets:       secrets,
-		Service:       serviceSQS,
-		OtherServices: []string{serviceSNS, serviceSTS},
-		Region:        p.config.SigningRegion,
-		Covered:       []string{"x-amz-target"},
-		RefuseTokens:  p.config.SessionTokens == "refuse",
-	})
-	if err != nil {
-		return fmt.Errorf("sqs.access_keys: %w", err)
+	return credentials, nil
+}
+
+// CheckCredential validates an access key.
+func (*Plugin) CheckCredential(id, secret string) error {
+	if !validKeyID(id) {
+		return fmt.Errorf(`invalid ID: use 1-%d letters, digits, ".", "-" or "_"`, maxAccessKeyBytes)
 	}
-	p.keys, p.verifier = keys, verifier
-	if p.server != nil {
-		p.server.setKeys(keys, verifier)
+	if secret == "" || !validSecret(secret) {
+		return fmt.Errorf("invalid secret: use 1-%d printable ASCII characters without spaces", maxAccessKeyBytes)
 	}
 	return nil
+}
+
+// SetCredentials changes access keys. It works on a standby as well as on the primary. Afterward, the node ends any long
+// poll that was signed with a key that has been removed or changed.
+func (p *Plugin) SetCredentials(secrets map[string]string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.verifier == nil {
+		p.verifier, _ = sigv4.New(sigv4.Options{ // cannot fail with a service and no secrets
+			Service:       serviceSQS,
+			OtherServices: []string{serviceSNS, serviceSTS},
+			Region:        p.config.SigningRegion,
+			Covered:       []string{"x-amz-target"},
+			RefuseTokens:  p.config.SessionTokens == "refuse",
+		})
+	}
+	p.verifier = p.verifier.With(secrets)
+	if p.server != nil {
+		p.server.setKeys(p.verifier)
+	}
 }
 
 // Serve implements [plugins.Frontend].
@@ -119,13 +130,13 @@ func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[stri
 	return group.Wait()
 }
 
-// setServer gives s the current access keys, and registers s to receive new keys on each Reload.
+// setServer gives s the current access keys, and registers s to receive later changes.
 func (p *Plugin) setServer(s *server) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.server = s
 	if s != nil && p.verifier != nil {
-		s.setKeys(p.keys, p.verifier)
+		s.setKeys(p.verifier)
 	}
 }
 
@@ -151,23 +162,13 @@ func (p *Plugin) Describe() any {
 func (p *Plugin) hasKeys() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.config.AccessKeys) > 0 || len(p.keys) > 0
+	return len(p.config.AccessKeys) > 0 || p.verifier != nil
 }
 
 func (p *Plugin) hasKey(id string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return slices.ContainsFunc(p.keys, func(k AccessKey) bool { return k.ID == id })
-}
-
-// AccessSettings implements [plugins.AccessSource].
-func (p *Plugin) AccessSettings() (key string, entries []string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, k := range p.keys {
-		entries = append(entries, k.ID+":"+string(k.Secret))
-	}
-	return "sqs.access_keys", entries
+	return p.verifier != nil && p.verifier.Secret(id) != ""
 }
 
 // Banner returns AWS CLI commands for the startup banner.

@@ -72,39 +72,31 @@ func (p *peer) sendSigned(t *testing.T, id, secret string, want int) {
 
 func TestReloadAppliesAcrossTerms(t *testing.T) {
 	p, engine := newTestPlugin(t, signedConfig()), frontendtest.NewEngine(t)
-	reload := func(id string) {
-		if err := p.Reload(&Config{AccessKeys: []AccessKey{{ID: id, Secret: "x"}}}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	reload("set-on-standby")
+	p.SetCredentials(map[string]string{keyID: "", "other": "", "set-on-standby": "x"})
 	addresses, stop := frontendtest.Serve(t, p, engine)
 	client := connect(t, addresses["sqs"])
 	client.sendSigned(t, keyID, keySecret, 403)
 	client.sendSigned(t, "set-on-standby", "x", 200)
-	reload("set-on-primary")
+	p.SetCredentials(map[string]string{"set-on-standby": "", "set-on-primary": "x"})
 	client.sendSigned(t, "set-on-standby", "x", 403)
 	client.sendSigned(t, "set-on-primary", "x", 200)
 	stop()
 
-	if p.Reload(&Config{}) == nil {
-		t.Error("Reload accepted the removal of all access keys, want an error")
-	}
 	addresses, _ = frontendtest.Serve(t, p, engine)
 	client = connect(t, addresses["sqs"])
 	client.sendSigned(t, keyID, keySecret, 403)
 	client.sendSigned(t, "set-on-primary", "x", 200)
+	p.SetCredentials(map[string]string{"set-on-primary": ""})
+	client.sendSigned(t, "set-on-primary", "x", 403) // removing the last key does not turn off authentication
 }
 
 func TestDescribeReflectsReload(t *testing.T) {
-	p, signed := newTestPlugin(t, Config{SigningRegion: "eu-west-3"}), signedConfig()
+	p := newTestPlugin(t, Config{SigningRegion: "eu-west-3"})
 	for _, want := range []bool{false, true} {
 		if got := p.Describe(); got != (Description{Account: "000000000000", Region: "eu-west-3", Signed: want}) {
 			t.Errorf("got %+v, want Signed=%v", got, want)
 		}
-		if err := p.Reload(&signed); err != nil {
-			t.Fatal(err)
-		}
+		p.SetCredentials(map[string]string{keyID: keySecret})
 	}
 }
 

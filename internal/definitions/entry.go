@@ -24,16 +24,16 @@ const (
 	KindQuota      Kind = "quota"      // user name, or * for the default; Quota
 	KindPolicy     Kind = "policy"     // policy name; Policy
 
-	// kindOrder holds the position of a policy in its file. It is a separate entry so that inserting a policy into an
+	// KindPolicyOrder holds the position of a policy in its file. It is a separate entry so that inserting a policy into an
 	// outdated file does not count as an edit of the policies that follow.
-	kindOrder Kind = "policy_order"
+	KindPolicyOrder Kind = "policy_order"
 	// kindSeeded has an entry for each kind that files have seeded.
 	kindSeeded Kind = "seeded"
 )
 
 // Kinds returns all kinds.
 func Kinds() []Kind {
-	return []Kind{KindUser, KindDisabled, KindAccessKey, KindPermission, KindRole, KindQuota, KindPolicy}
+	return []Kind{KindUser, KindDisabled, KindAccessKey, KindPermission, KindRole, KindQuota, KindPolicy, KindPolicyOrder}
 }
 
 // Limits of a write through the API.
@@ -132,7 +132,7 @@ type Quota struct {
 type Policy struct {
 	Match    string         `json:"match"`
 	ApplyTo  []string       `json:"apply_to,omitempty"`
-	Order    int            `json:"order,omitzero"`    // lower comes first; the policies of a file count from 1
+	Order    int            `json:"order,omitzero"`    // lower comes first; the policies of a file have 0
 	Settings jsontext.Value `json:"settings,omitzero"` // queue settings, as in the REST API
 }
 

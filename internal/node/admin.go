@@ -46,7 +46,9 @@ func (n *Node) openAdmin() (err error) {
 		Access:        c.Admin,
 		AllowedHosts:  c.AllowedHosts,
 		AllowPublic:   c.Dev,
-		InGroup:       func(user, group string) bool { return n.files.acl.Load().InGroup(user, group) },
+		InGroup:       func(user, group string) bool { return n.access.acl.Load().InGroup(user, group) },
+		Disabled:      n.access.isDisabled,
+		Auth:          n.plugins.hostAuth,
 		Checks: []admin.Check{
 			{Name: "disk", Run: n.store.checkSpace},
 			{Name: "storage", Run: n.store.checkCommits},
@@ -55,9 +57,6 @@ func (n *Node) openAdmin() (err error) {
 			{Name: "cluster", Run: n.checkCluster},
 			{Name: "configuration", Run: n.checkConfiguration, Public: n.summarizeConfiguration},
 		},
-	}
-	if len(n.plugins.auth) > 0 {
-		o.Auth = n.plugins.hostAuth
 	}
 	if !c.Storage.InMemory && !c.Cluster.Witness {
 		o.Backups = &backups{
@@ -134,7 +133,7 @@ func (n *Node) serveAdmin() (stop func() error) {
 }
 
 func (n *Node) describe() (d admin.Node, err error) {
-	d = admin.Node{Version: n.opts.Version, Name: n.config.Node.Name, Listeners: n.addrs, Users: len(n.plugins.auth) > 0, Unapplied: n.unapplied()}
+	d = admin.Node{Version: n.opts.Version, Name: n.config.Node.Name, Listeners: n.addrs, Users: n.plugins.logins.required(), Unapplied: n.unapplied()}
 	if n.config.Clustered() {
 		d.Ack = n.config.Cluster.Ack
 	}

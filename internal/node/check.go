@@ -81,7 +81,7 @@ func checkListeners(l *configs.Loaded, s *pluginSet) error {
 
 // authenticates reports whether the listener checks who its clients are.
 func authenticates(c configs.Config, s *pluginSet, ln plugins.Listener) bool {
-	return ln.OwnAuth || ln.UsesAuth && len(s.auth) > 0 || ln.TLS && c.ClientAuth(ln.Name).Required
+	return ln.OwnAuth || ln.UsesAuth && s.logins.required() || ln.TLS && c.ClientAuth(ln.Name).Required
 }
 
 // checkExposure fails if other machines could use the listener without authenticating, unless the configuration

@@ -27,6 +27,8 @@ type connRegistry struct {
 	// anonymousShare, if set, is the user whose share anonymous clients count toward, so that they cannot lock out the
 	// clients that log in.
 	anonymousShare string
+	// disabled, if set, reports whether a user is disabled. It also covers frontends that authenticate clients themselves.
+	disabled func(user string) bool
 
 	mu         sync.Mutex
 	head, tail *connEntry
@@ -139,10 +141,17 @@ func (r *connRegistry) countByProtocol() map[string]int {
 	return maps.Clone(r.counts)
 }
 
-// closeRevoked closes the connections whose credentials are no longer valid.
-func (r *connRegistry) closeRevoked() {
+// hasUser reports whether the user has a connection, or is about to have one.
+func (r *connRegistry) hasUser(name string) bool { return r.quotas.Used(name, quota.Connections) > 0 }
+
+// closeRevoked closes the connections whose credentials are no longer valid. It checks only those of the given users, unless
+// the set is nil.
+func (r *connRegistry) closeRevoked(users map[string]bool) {
 	for _, c := range r.list() {
 		e := c.(*connEntry)
+		if users != nil && !users[e.user] {
+			continue
+		}
 		info, err := e.Info()
 		if err == nil {
 			err = e.checkCredentials(info.Principal)
@@ -158,7 +167,7 @@ func (e *connEntry) checkCredentials(p core.Principal) error {
 		switch {
 		case p.Expires != 0 && p.Expires <= time.Now().UnixMilli():
 			return plugins.ErrCredentialsExpired
-		case p.Valid != nil && !p.Valid():
+		case p.Valid != nil && !p.Valid(), e.registry.disabled != nil && e.registry.disabled(p.Name):
 			return plugins.ErrCredentialsRevoked
 		}
 		return nil

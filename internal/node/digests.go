@@ -36,9 +36,6 @@ func (n *Node) updateDigests(admin configs.Admin) {
 	}
 	add("admin.roles", roles)
 	add("admin.tokens", tokens)
-	if acl := n.files.acl.Load(); acl != nil && !witness {
-		add("acl_file", []string{acl.Digest()})
-	}
 	if entries := n.policies.digestEntries(); len(entries) > 0 && !witness {
 		add("policies", entries)
 	}

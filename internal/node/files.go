@@ -1,18 +1,18 @@
 package node
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"slices"
 	"strings"
-	"sync/atomic"
 
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -23,8 +23,7 @@ var ErrFile = errors.New("unusable file")
 // zero if its file is not configured.
 type files struct {
 	certs   *listenerCertificates
-	aclPath string
-	acl     atomic.Pointer[access.Policy]
+	defined definedFiles // guarded by reloadState.mu once the node runs
 
 	secret, extraSecret      []byte
 	natsUser, natsSystemUser replica.NATSUser
@@ -44,7 +43,7 @@ func CheckFiles(c configs.Config, list []plugins.Plugin) (warnings []string, err
 // openFiles reads the files named in the node's configuration, and asks each plugin to check its own files. The error
 // lists every failure and wraps ErrFile.
 func openFiles(c configs.Config, s *pluginSet) (f *files, err error) {
-	f = &files{aclPath: c.ACLFile}
+	f = &files{defined: definedFiles{}}
 	var errs []error
 	check := func(prefix string, err error) {
 		if err != nil {
@@ -58,7 +57,9 @@ func openFiles(c configs.Config, s *pluginSet) (f *files, err error) {
 	for p, checker := range implementing[plugins.FileChecker](s.enabled) {
 		check("", p.call("CheckFiles", checker.CheckFiles))
 	}
-	check("", f.loadACL())
+	for _, kind := range definitions.Kinds() {
+		check("", f.defined.load(c, s, kind))
+	}
 	if c.Clustered() && c.Cluster.SecretFile != "" {
 		f.secret, err = replica.ReadSecret(c.Cluster.SecretFile)
 		check("cluster.secret_file: ", err)
@@ -92,37 +93,14 @@ func (f *files) reloadCertificates() error {
 	return f.certs.reload()
 }
 
-// check returns the errors that reloading the TLS and ACL files would have, given the configuration at startup.
-func (f *files) check(c configs.Config) (err error) {
+// check returns the errors that reloading the TLS files and the definitions would have, given the configuration at startup and
+// the next one.
+func (f *files) check(started, next configs.Config, s *pluginSet) (err error) {
 	if f.certs != nil {
-		_, err = openListenerCertificates(c)
+		_, err = openListenerCertificates(started)
 	}
-	trial := files{aclPath: f.aclPath}
-	trial.acl.Store(f.acl.Load())
-	return errors.Join(err, trial.loadACL())
-}
-
-func (f *files) loadACL() error {
-	if f.aclPath == "" {
-		return nil
-	}
-	if info, err := os.Stat(f.aclPath); err == nil && !info.Mode().IsRegular() {
-		return fmt.Errorf("acl_file: %s is not a file", f.aclPath)
-	}
-	text, err := os.ReadFile(f.aclPath)
-	if err != nil {
-		return fmt.Errorf("acl_file: %w", err)
-	}
-	policy, err := access.Parse(bytes.NewReader(text))
-	if err != nil {
-		return fmt.Errorf("acl_file: %s: %w", f.aclPath, err)
-	}
-	// Many programs truncate a file before they write it, and an empty ACL would deny everything.
-	if old := f.acl.Load(); old != nil && len(text) == 0 && old.Digest() != policy.Digest() {
-		return fmt.Errorf("acl_file: %s is empty; to deny everything, leave a comment in it", f.aclPath)
-	}
-	f.acl.Store(policy)
-	return nil
+	next.ACLFile = started.ACLFile
+	return errors.Join(err, maps.Clone(f.defined).load(next, s))
 }
 
 func readNATSUser(path string) (replica.NATSUser, error) {
@@ -146,7 +124,7 @@ func (f *files) identifiesUsers(s *pluginSet) bool {
 			}
 		}
 	}
-	return len(s.auth) > 0
+	return s.logins.required()
 }
 
 // warnings returns the plugins' warnings, plus a warning if the ACL has user rules but authentication is off.
@@ -156,7 +134,10 @@ func (f *files) warnings(s *pluginSet) (warnings []string) {
 			warnings = append(warnings, w.Warnings()...)
 		}
 	}
-	if acl := f.acl.Load(); acl != nil && acl.Named() && !f.identifiesUsers(s) {
+	if f.identifiesUsers(s) {
+		return warnings
+	}
+	if acl, _, _ := new(access.Policy).With(sectionsOf(f.defined[definitions.KindPermission])); acl.Named() {
 		return append(warnings, "acl_file has rules for users, but no authentication is configured: all clients are anonymous")
 	}
 	return warnings

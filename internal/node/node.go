@@ -20,7 +20,6 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/change"
-	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/plugins"
@@ -44,6 +43,7 @@ type Node struct {
 	dirLock io.Closer
 	conns   connRegistry
 
+	access   accessState
 	policies destinationPolicies
 	queues   declaredQueues
 	reloads  reloadState
@@ -57,9 +57,8 @@ type Node struct {
 	dropped                     *prometheus.CounterVec // connections that the listeners refused or evicted
 
 	term    atomic.Pointer[term] // nil unless the node is serving clients
-	quotas  atomic.Pointer[quota.Policy]
-	digests atomic.Value // holds a map[string]string; see updateDigests
-	blocked atomic.Bool  // set if a plugin did not stop in time; see term.awaitPlugins
+	digests atomic.Value         // holds a map[string]string; see updateDigests
+	blocked atomic.Bool          // set if a plugin did not stop in time; see term.awaitPlugins
 
 	ctx    context.Context // canceled when shutdown begins
 	cancel context.CancelFunc
@@ -84,9 +83,6 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	if n.plugins, err = configure(&configs.Loaded{Config: n.config}, o.Plugins, n.log); err != nil {
 		return nil, err
 	}
-	if err = n.policies.set(n.config.Policies, n.plugins); err != nil {
-		return nil, err
-	}
 	n.queues.log = n.log
 	n.queues.set(n.config, n.plugins.policy())
 	n.reloads.start(n.config, n.plugins)
@@ -102,8 +98,9 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	if err = n.openDefinitions(); err != nil {
 		return nil, err
 	}
-	n.setQuotas(n.config.Quotas)
-	n.conns.quotas.Source = n.quotas.Load
+	n.access.node = n
+	n.conns.quotas.Source = n.access.quotas.policy.Load
+	n.conns.disabled, n.plugins.logins.disabled = n.access.isDisabled, n.access.isDisabled
 	n.limitConnections()
 	n.store = newStore(n.config, n.log, o.editStorage)
 	n.memory = newMemory(n.config, n.log)
@@ -172,6 +169,9 @@ func (n *Node) open() error {
 	if err := n.openAdmin(); err != nil {
 		return err
 	}
+	n.access.setAdmin(n.config.Admin)
+	n.definitions.Subscribe(n.access.apply)
+	n.syncFiles()
 	if n.config.Clustered() {
 		n.updateDigests(n.config.Admin)
 		return n.openReplica()

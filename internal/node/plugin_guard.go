@@ -6,6 +6,7 @@ import (
 	"iter"
 	"log/slog"
 	"runtime/debug"
+	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
@@ -13,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/core/traffic"
+	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -23,6 +25,9 @@ type plugin struct {
 	log       *slog.Logger
 	listeners []plugins.Listener // the frontend's enabled listeners
 	traffic   traffic.Counters   // see plugins.Host.Traffic
+
+	credentials definitions.Kind // set for a plugins.CredentialStore
+	dormant     atomic.Bool      // the plugin is an authenticator that is not in use until the cluster has credentials for it
 }
 
 // call runs one of the plugin's hooks. If the hook panics, the panic is logged with its stack and an error is returned.

@@ -88,7 +88,7 @@ func checkPluginMethods(p plugins.Plugin) error {
 		reflect.TypeFor[plugins.QueueDefaulter](), reflect.TypeFor[plugins.QueueGuarder](),
 		reflect.TypeFor[plugins.Reloader](), reflect.TypeFor[plugins.Enabler](), reflect.TypeFor[plugins.QueueReserver](),
 		reflect.TypeFor[plugins.FileChecker](), reflect.TypeFor[plugins.BannerProvider](), reflect.TypeFor[io.Closer](),
-		reflect.TypeFor[plugins.AccessSource](), reflect.TypeFor[plugins.TopicReserver](),
+		reflect.TypeFor[plugins.AccessSource](), reflect.TypeFor[plugins.TopicReserver](), reflect.TypeFor[plugins.CredentialStore](),
 		reflect.TypeFor[plugins.SessionManager](), reflect.TypeFor[plugins.QueueExplainer](), reflect.TypeFor[plugins.Preparer](),
 	}
 	// Both plugins.Describer and prometheus.Collector have a method named Describe, with different signatures. Skip the

@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -28,7 +29,7 @@ type pluginSet struct {
 	frontends []string           // names of all frontends, enabled or not
 	listeners []plugins.Listener // listeners of all frontends, enabled or not
 	reserved  []string           // reserved queue name prefixes
-	auth      plugins.Chain
+	logins    loginChain
 	hostAuth  plugins.Authenticator // the value of Host.Auth; set by init
 	witness   bool                  // keepAuthenticators has been called
 
@@ -53,6 +54,7 @@ func newPluginSet(c configs.Config, list []plugins.Plugin, log *slog.Logger) (*p
 		p := &plugin{impl: impl, name: impl.Name(), log: log}
 		errs = append(errs, p.run("configuration", func() error { return s.add(p, c) }))
 	}
+	s.updateLogins()
 	return s, errors.Join(errs...)
 }
 
@@ -76,6 +78,13 @@ func (s *pluginSet) add(p *plugin, c configs.Config) error {
 			s.reserved = append(s.reserved, prefix)
 		}
 	}
+	if store, ok := p.impl.(plugins.CredentialStore); ok {
+		kind := definitions.Kind(store.CredentialKind())
+		if other, _ := s.credentialStore(kind); other != nil || kind != definitions.KindUser && kind != definitions.KindAccessKey {
+			return fmt.Errorf("credential kind %q is unknown or belongs to another plugin", kind)
+		}
+		p.credentials = kind
+	}
 	requested := isFrontend && slices.Contains(c.Frontends, p.name)
 	if isFrontend && len(c.Frontends) > 0 && !requested {
 		return nil
@@ -84,12 +93,12 @@ func (s *pluginSet) add(p *plugin, c configs.Config) error {
 		if requested {
 			return errors.New("the plugin is listed in the frontends setting, but disabled by its own settings")
 		}
-		return nil
+		if isFrontend || p.credentials == "" {
+			return nil
+		}
+		p.dormant.Store(true)
 	}
 	s.enabled = append(s.enabled, p)
-	if a, ok := p.impl.(plugins.Authenticator); ok {
-		s.auth = append(s.auth, guardedAuthenticator{p, a})
-	}
 	if isFrontend {
 		p.listeners = withAddress(frontend.Listeners())
 	}
@@ -116,10 +125,7 @@ func (s *pluginSet) keepAuthenticators() {
 // init initializes the enabled plugins and stops at the first failure. Each plugin gets its own copy of the Host,
 // because some services, such as the metrics registry, are separate for each plugin.
 func (s *pluginSet) init(host plugins.Host, conns *connRegistry) error {
-	host.Auth, host.AuthRequired = s.auth, len(s.auth) > 0
-	if host.AuthRequired {
-		host.Auth = plugins.Guard(host.Auth)
-	}
+	host.Auth, host.AuthRequired = throttledLogins{&s.logins, plugins.Guard(&s.logins)}, s.logins.required
 	host.Auth = auditedAuthenticator{host.Auth, host.Audit}
 	s.hostAuth, host.Shared = host.Auth, new(plugins.Shared)
 	for _, p := range s.enabled {
@@ -161,6 +167,7 @@ func (s *pluginSet) addHooks(o *core.Options) {
 			}
 		}
 	}
+	o.ListsUsers = s.listsUsers
 	for _, directory := range implementing[plugins.UserDirectory](s.enabled) {
 		others := o.HasUser
 		o.HasUser = func(name string) bool { return directory.HasUser(name) || others != nil && others(name) }

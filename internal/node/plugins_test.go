@@ -242,7 +242,7 @@ func TestHostServices(t *testing.T) {
 	awaitAdmin(t, n, "/api/v1/plugins/c/echo/hello", 404, "no_route")
 	awaitAdmin(t, n, "/metrics", 200, "\nbroker_b_level 7")
 	awaitAdmin(t, n, "/api/v1/node", 200, `"users":true,"a":"red","b":"blue"}`)
-	if p, err := a.host.Auth.Authenticate(t.Context(), plugins.Credentials{User: "b"}); err != nil || p.Name != "b" || !a.host.AuthRequired {
+	if p, err := a.host.Auth.Authenticate(t.Context(), plugins.Credentials{User: "b"}); err != nil || p.Name != "b" || !a.host.AuthRequired() {
 		t.Errorf("login through the second authenticator = %+v, %v; want user b, with AuthRequired set", p, err)
 	}
 

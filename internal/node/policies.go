@@ -9,6 +9,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
@@ -41,13 +42,24 @@ func checkPolicies(c configs.Config, s *pluginSet) error {
 	return err
 }
 
-// set replaces the current policies with the given list. If the list is invalid, set returns an error and keeps the
-// current policies.
-func (d *destinationPolicies) set(list []configs.Policy, s *pluginSet) error {
-	compiled, err := queuesettings.CompilePolicies(list, s.policy().SetAttributes)
-	if err != nil {
-		return err
+// decodePolicies converts entries to the form of the configuration file. The list is complete even after an error.
+func decodePolicies(entries []definitions.Entry) (list []configs.Policy, errs error) {
+	for _, e := range entries {
+		p := definitions.Decode[definitions.Policy](e)
+		var s queuesettings.Settings
+		if err := s.UnmarshalJSON(p.Settings); p.Settings != nil && err != nil {
+			s, errs = nil, errors.Join(errs, fmt.Errorf("%s: %w", e.Key, err))
+		}
+		list = append(list, configs.Policy{PolicyName: e.Name, Match: p.Match, ApplyTo: p.ApplyTo, Queue: s.Queue()})
 	}
+	return list, errs
+}
+
+// set replaces the current policies, even if it returns an error. Each policy was valid when it was written, but edits from
+// different sources can leave, for example, a dead-letter queue without max_receives. That must not keep old policies in effect.
+func (d *destinationPolicies) set(policies []definitions.Entry, s *pluginSet) error {
+	list, decodeErr := decodePolicies(policies)
+	compiled, err := queuesettings.CompilePolicies(list, s.policy().SetAttributes)
 	var entries []string
 	var listed []admin.Policy
 	for i, p := range list {
@@ -60,7 +72,7 @@ func (d *destinationPolicies) set(list []configs.Policy, s *pluginSet) error {
 	if d.engine != nil {
 		d.engine.SetPolicies(compiled)
 	}
-	return nil
+	return errors.Join(decodeErr, err)
 }
 
 // openEngine opens an engine with the current policies. The engine also receives reloaded policies until detach is

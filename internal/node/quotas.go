@@ -2,44 +2,80 @@ package node
 
 import (
 	"cmp"
-	"maps"
 	"math"
+	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/internal/cowmap"
+	"github.com/leasemq/broker/internal/definitions"
 )
 
-// setQuotas puts the configured limits into effect.
-func (n *Node) setQuotas(c configs.Quotas) {
-	var fanout, retained int64
-	if n.config.ACLFile != "" {
+// defaultQuota is the name of the quota that applies to all users.
+const defaultQuota = "*"
+
+// statedLimits holds the limits that a quota sets. The others are nil.
+type statedLimits [quota.NumResources]*int64
+
+// limitsOf returns the limits of a quota, or nil if it was removed.
+func limitsOf(e definitions.Entry) *statedLimits {
+	q := valueOf[definitions.Quota](e)
+	if q == nil {
+		return nil
+	}
+	return &statedLimits{
+		quota.Connections: q.Connections, quota.Queues: q.Queues, quota.Subscriptions: q.Subscriptions,
+		quota.RetainedBytes: q.RetainedSize, quota.PublishRate: q.PublishRate, quota.Fanout: q.Fanout,
+	}
+}
+
+// userQuotas holds the limits that are in effect.
+type userQuotas struct {
+	policy atomic.Pointer[quota.Policy]
+	stated atomic.Pointer[cowmap.Map[statedLimits]]
+	hadACL bool // at the last call of apply
+}
+
+// apply puts changed quotas into effect. Calls must not overlap.
+func (q *userQuotas) apply(entries []definitions.Entry, hasACL bool) {
+	old := q.policy.Load()
+	changes, counted := map[string]*statedLimits{}, map[string]bool{}
+	for _, e := range entries {
+		changes[e.Name], counted[e.Name] = limitsOf(e), old.Limit(e.Name, quota.RetainedBytes) > 0
+	}
+	updateMap(&q.stated, changes)
+
+	var unstated quota.Limits
+	if hasACL {
 		// The core counts a user's retained messages only if they have a limit, and needs the count for the user's share
 		// of the store.
-		fanout, retained = quota.AutoFanout, math.MaxInt64
+		unstated[quota.Fanout], unstated[quota.RetainedBytes] = quota.AutoFanout, math.MaxInt64
 	}
-	limits := func(u configs.UserQuota) quota.Limits {
-		return quota.Limits{
-			quota.Connections:   *cmp.Or(u.Connections, &c.Connections),
-			quota.Queues:        *cmp.Or(u.Queues, &c.Queues),
-			quota.Subscriptions: *cmp.Or(u.Subscriptions, &c.Subscriptions),
-			quota.RetainedBytes: cmp.Or(*cmp.Or(u.RetainedSize, &c.RetainedSize), retained),
-			quota.PublishRate:   *cmp.Or(u.PublishRate, &c.PublishRate),
-			quota.Fanout:        *cmp.Or(u.Fanout, c.Fanout, &fanout),
+	next := &quota.Policy{Override: func(user string, r quota.Resource) *int64 {
+		switch limits := q.stated.Load().Get(user); {
+		case limits == nil || limits[r] == nil:
+			return nil
+		case r == quota.RetainedBytes && *limits[r] == 0:
+			return &unstated[r]
+		default:
+			return limits[r]
 		}
+	}}
+	for r := range quota.NumResources {
+		next.Default[r] = *cmp.Or(next.Override(defaultQuota, r), &unstated[r])
 	}
-	next := &quota.Policy{Default: limits(configs.UserQuota{}), Users: make(map[string]quota.Limits, len(c.Users))}
-	for _, u := range c.Users {
-		next.Users[u.Name] = limits(u)
+	// Keep the old policy if possible, because a new one makes the core count all retained messages again.
+	replace := old == nil || old.Default != next.Default || hasACL != q.hadACL
+	for user, was := range counted {
+		replace = replace || was != (next.Limit(user, quota.RetainedBytes) > 0)
 	}
-	// Store the new quota.Policy only if the quotas have changed. Replacing the policy is expensive, because it makes
-	// the core count all retained messages again.
-	if old := n.quotas.Load(); old == nil || old.Default != next.Default || !maps.Equal(old.Users, next.Users) {
-		n.quotas.Store(next)
+	if replace {
+		q.policy.Store(next)
 	}
+	q.hadACL = hasACL
 }
 
 func collectQuotas(ch chan<- prometheus.Metric, e *core.Engine, conns *quota.Ledger) {

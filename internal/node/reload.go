@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/filewatch"
 	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/plugins"
@@ -22,9 +23,10 @@ import (
 
 // reloadState tracks which settings and files are in effect.
 type reloadState struct {
-	reloadable map[string]bool          // keys of the settings that a reload applies
-	startSums  map[string]filewatch.Sum // the files at startup
-	paths      atomic.Pointer[[]string] // the paths of the files below, for reading without mu
+	reloadable map[string]bool                 // keys of the settings that a reload applies
+	startSums  map[string]filewatch.Sum        // the files at startup
+	paths      atomic.Pointer[[]string]        // the paths of the files below, for reading without mu
+	queues     atomic.Pointer[[]configs.Queue] // applied.Queues, for reading without mu
 	problems   problems
 
 	mu sync.Mutex // held during a reload
@@ -43,6 +45,9 @@ func (r *reloadState) start(c configs.Config, s *pluginSet) {
 		e, optional := p.impl.(plugins.Enabler)
 		reloads[p.name] = !optional || e.Enabled()
 	}
+	for p := range implementing[plugins.CredentialStore](s.all) {
+		reloads[p.name] = true
+	}
 	r.reloadable = map[string]bool{}
 	for _, f := range c.Fields() {
 		r.reloadable[f.Key] = f.Reload && reloads[f.Section]
@@ -56,6 +61,7 @@ func (r *reloadState) watched() []string { return *r.paths.Load() }
 
 func (r *reloadState) setApplied(c configs.Config) {
 	r.applied = c
+	r.queues.Store(&c.Queues)
 	r.files = slices.DeleteFunc(c.Files(), func(f configs.File) bool {
 		return !r.reloadable[f.Setting.Key] && !RereadsFiles(f.Setting) && !isClusterFile(f)
 	})
@@ -172,9 +178,8 @@ func (n *Node) reload(c configs.Config) (result admin.Reloaded, err error) {
 		return result, err
 	}
 	defer n.accessChanged() // even a reload that partly fails may have removed credentials
-	n.setQuotas(c.Quotas)
 	failed, err := n.plugins.reload(c.With())
-	err = errors.Join(n.files.reloadCertificates(), n.files.loadACL(), err)
+	err = errors.Join(n.files.reloadCertificates(), n.readDefinitions(c, failed), err)
 
 	r := &n.reloads
 	var applied configs.Config
@@ -183,7 +188,7 @@ func (n *Node) reload(c configs.Config) (result admin.Reloaded, err error) {
 
 	// Set the policies before creating queues, because a policy can choose the kind and the shards of a new queue.
 	edited := n.queues.set(c, n.plugins.policy())
-	err = errors.Join(err, n.policies.set(c.Policies, n.plugins))
+	n.syncFiles()
 	var queuesErr error
 	if t := n.queues.term.Load(); t != nil && t.provisions() {
 		result.QueueChanges, queuesErr = t.provision(n.ctx, edited)
@@ -197,6 +202,20 @@ func (n *Node) reload(c configs.Config) (result admin.Reloaded, err error) {
 	return result, err
 }
 
+// readDefinitions reads the definitions in c and its files. It marks the section of a plugin whose credentials are invalid as
+// failed.
+func (n *Node) readDefinitions(c configs.Config, failed map[string]bool) (errs error) {
+	c.ACLFile = n.config.ACLFile
+	for _, kind := range definitions.Kinds() {
+		err := n.files.defined.load(c, n.plugins, kind)
+		if p, _ := n.plugins.credentialStore(kind); p != nil && err != nil {
+			failed[p.name] = true
+		}
+		errs = errors.Join(errs, err)
+	}
+	return errs
+}
+
 // provisionedElsewhere returns the warnings for a reload of a node that does not apply the declared queues.
 func (n *Node) provisionedElsewhere(c configs.Config) []string {
 	if len(c.Queues) == 0 || n.config.Cluster.Witness {
@@ -205,15 +224,15 @@ func (n *Node) provisionedElsewhere(c configs.Config) []string {
 	return []string{fmt.Sprintf("queues and bindings change when the primary of shard %d reloads; reload that node too", core.HomeShard)}
 }
 
-// accessChanged applies the current users, ACL, roles and tokens to the clients that are already connected.
+// accessChanged applies the admin tokens and the settings of reloaded plugins to the clients that are already connected.
 func (n *Node) accessChanged() {
 	settings := n.reloads.applied.Admin
-	n.admin.SetAccess(settings)
+	n.access.setAdmin(settings)
 	if t := n.term.Load(); t != nil {
 		t.engine.Reauthorize()
 	}
 	n.updateDigests(settings)
-	n.conns.closeRevoked()
+	n.conns.closeRevoked(nil)
 }
 
 // watchFiles applies changes to the watched files until the returned function is called.
@@ -251,7 +270,7 @@ func (n *Node) applyFiles(sums map[string]filewatch.Sum) {
 		n.log.Warn("configuration changes need a restart", "keys", strings.Join(keys, ", "))
 	}
 	outcomes := map[int]error{} // by index in files
-	files := r.files
+	files, definitionsLoaded, othersLoaded := r.files, false, false
 	for i, f := range files {
 		sum, settled := sums[f.Path]
 		_, isChanged := changed[f.Path]
@@ -266,19 +285,26 @@ func (n *Node) applyFiles(sums map[string]filewatch.Sum) {
 		if isChanged || err == nil {
 			outcomes[i] = err
 		}
+		if err == nil && n.plugins.kindIn(f) != "" {
+			definitionsLoaded = true
+		} else if err == nil {
+			othersLoaded = true
+		}
 	}
-	n.accessChanged()
+	if definitionsLoaded {
+		n.syncFiles()
+	}
+	if othersLoaded {
+		n.accessChanged()
+	}
 	for i, err := range outcomes { // only now, so that whoever sees the log line can rely on the change
 		n.reportFile(files[i], err)
 	}
 }
 
-// loadFile puts the current version of one file into effect, except for connected clients; see accessChanged.
+// loadFile reads the current version of one file. The caller must then call syncFiles or accessChanged.
 func (n *Node) loadFile(f configs.File) error {
-	switch {
-	case f.Setting.Key == "acl_file":
-		return n.files.loadACL()
-	case isTLSFile(f):
+	if isTLSFile(f) {
 		return n.files.reloadCertificates()
 	}
 	old := n.reloads.applied
@@ -288,6 +314,9 @@ func (n *Node) loadFile(f configs.File) error {
 	}
 	if err == nil {
 		err = n.plugins.reloadSection(c.With(), f.Setting.Section)
+	}
+	if kind := n.plugins.kindIn(f); err == nil && kind != "" {
+		err = n.files.defined.load(c, n.plugins, kind)
 	}
 	if err == nil {
 		n.reloads.setApplied(c)

@@ -51,7 +51,7 @@ func (n *Node) planSettings(c configs.Config) admin.Reloaded {
 	result := admin.Reloaded{Node: n.config.Node.Name}
 	_, result.Changed, result.NeedRestart = r.merge(c, nil)
 	result.NeedRestart = r.withClusterFiles(result.NeedRestart)
-	err := n.files.check(n.config)
+	err := n.files.check(n.config, c, n.plugins)
 	for p, checker := range implementing[plugins.FileChecker](n.plugins.enabled) {
 		switch _, reloads := p.impl.(plugins.Reloader); {
 		case !reloads:

@@ -83,6 +83,21 @@ func ParseRequest(b []byte) (Settings, error) {
 	return s, s.check()
 }
 
+// CheckPolicySettings validates the JSON form of a policy's settings. A policy cannot unset a setting, nor make it empty.
+func CheckPolicySettings(b []byte) error {
+	s, err := ParseRequest(b)
+	if err != nil {
+		return err
+	}
+	kept := Declared(s.Queue())
+	for _, key := range slices.Sorted(maps.Keys(s)) {
+		if kept[key] == nil {
+			return fmt.Errorf("%s: a policy cannot clear a setting; leave it out", key)
+		}
+	}
+	return nil
+}
+
 // check rejects a value that the configuration file would reject, and a setting that is both set and listed under
 // UnsetKey.
 func (s Settings) check() error {

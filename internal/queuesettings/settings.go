@@ -91,6 +91,16 @@ func Declared(q configs.Queue) Settings {
 	return s
 }
 
+// Queue returns a declaration that specifies the settings in s. It is the inverse of [Declared].
+func (s Settings) Queue() (q configs.Queue) {
+	for _, f := range queueFields() {
+		if value, ok := s[f.Key]; ok {
+			f.SetIn(&q, value)
+		}
+	}
+	return q
+}
+
 // Of returns all settings of c.
 func Of(c settings.QueueConfig) Settings {
 	s := Settings{"fifo": c.Kind == settings.KindFIFO, "priority": c.Kind == settings.KindPriority}

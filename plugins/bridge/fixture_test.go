@@ -119,13 +119,13 @@ func (s *site) frontend(protocol string) (f frontendtest.Plugin) {
 		f = mqtt.New()
 	default:
 		f = sqs.New()
-		if s.host.AuthRequired {
+		if s.host.AuthRequired() {
 			f.Config().(*sqs.Config).AccessKeys = []sqs.AccessKey{{ID: "ann", Secret: "secret"}}
 		}
 	}
 	host := s.host
 	host.Metrics, host.Admin, host.Memory = prometheus.NewRegistry(), http.NewServeMux().Handle, plugintest.NewHost().Memory
-	check(s.t, f.Init(host))
+	check(s.t, errors.Join(f.Init(host), plugintest.LoadCredentials(f)))
 	return f
 }
 

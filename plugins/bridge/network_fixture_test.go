@@ -72,7 +72,7 @@ func (m *member) join(links []bridge.Link, others ...*member) {
 	var remotes []bridge.Remote
 	for _, other := range others {
 		r := remoteAt(other.name, "amqp", other.address, slices.Clone(links)...)
-		if !other.host.AuthRequired {
+		if !other.host.AuthRequired() {
 			r.User, r.Password = "", ""
 		}
 		remotes = append(remotes, r)
@@ -109,7 +109,7 @@ func (m *member) login(user string) *application {
 	ctx, cancel := context.WithTimeout(m.t.Context(), patience)
 	m.t.Cleanup(cancel)
 	options := &goamqp.ConnOptions{SASLType: goamqp.SASLTypeAnonymous()}
-	if m.host.AuthRequired {
+	if m.host.AuthRequired() {
 		options.SASLType = goamqp.SASLTypePlain(user, "secret")
 	}
 	conn, err := goamqp.Dial(ctx, "amqp://"+m.address, options)

@@ -21,7 +21,7 @@ const hashMemoryBudget = 128 << 10
 
 // Config holds the plugin's settings.
 type Config struct {
-	UsersFile string `yaml:"users_file" root:"true" reload:"true" doc:"Password file for STOMP, MQTT, OpenWire and AMQP clients, with one NAME:HASH line per user, as written by broker user add, htpasswd -B or mosquitto_passwd. Reloaded when the file changes. Without this file or the users setting, passwords are not checked."`
+	UsersFile string `yaml:"users_file" root:"true" reload:"true" doc:"Password file for STOMP, MQTT, OpenWire and AMQP clients, with one NAME:HASH line per user, as written by broker user add, htpasswd -B or mosquitto_passwd. Reloaded when the file changes. Without this file or any other user, passwords are not checked."`
 
 	Users []User `yaml:"users" root:"true" reload:"true" doc:"Users in addition to those in users_file, each with a name and either password or password_file. At most 100."`
 }
@@ -50,41 +50,24 @@ func (c *Config) Validate() error {
 	return nil
 }
 
-// load returns the users from the password file and from the "users" setting.
-func (c *Config) load() (users *Users, err error) {
-	if len(c.Users) > maxConfiguredUsers {
-		return nil, fmt.Errorf("users: %d users exceed the limit of %d; use users_file", len(c.Users), maxConfiguredUsers)
-	}
-	if err := c.Validate(); err != nil {
-		return nil, err
-	}
-	users = &Users{accounts: map[string]*account{}}
-	if c.UsersFile != "" {
-		if users, err = readUsers(c.UsersFile); err != nil {
-			return nil, err
-		}
-	}
-	for _, u := range c.Users {
-		if err := users.addPassword(u.Name, string(u.Password)); err != nil {
-			return nil, fmt.Errorf("users: user %q: %w", u.Name, err)
-		}
-	}
-	return users, nil
-}
-
-// Plugin authenticates clients against a password file.
+// Plugin authenticates clients against the password hashes of the cluster's users.
 type Plugin struct {
 	config Config
 	users  atomic.Pointer[Users]
 	queue  *plugins.FairQueue
 	memory *semaphore.Weighted
 
+	listed atomic.Pointer[Users] // the "users" setting as it was last read, which saves hashing its passwords again
+
 	maxMemory int64 // limit in KiB: hashMemoryBudget, or less on a node with little memory
 }
 
-// New returns the plugin. It is disabled until users_file or users is set.
+// New returns the plugin. It is disabled until users_file or users is set, or the cluster has a user.
 func New() *Plugin {
-	return &Plugin{queue: plugins.NewFairQueue(runtime.GOMAXPROCS(0))}
+	p := &Plugin{queue: plugins.NewFairQueue(runtime.GOMAXPROCS(0))}
+	p.users.Store(new(Users))
+	p.listed.Store(new(Users))
+	return p
 }
 
 // Name implements [plugins.Plugin].
@@ -96,48 +79,94 @@ func (p *Plugin) Config() any { return &p.config }
 // Enabled implements [plugins.Enabler].
 func (p *Plugin) Enabled() bool { return p.config.enabled() }
 
-// Init reads the password file.
+// Init implements [plugins.Plugin].
 func (p *Plugin) Init(h plugins.Host) error {
 	p.maxMemory = min(hashMemoryBudget, h.Memory.Stats().Capacity/2>>10)
 	p.memory = semaphore.NewWeighted(p.maxMemory)
-	return p.Reload(&p.config)
+	return nil
 }
 
 // HasUser implements [plugins.UserDirectory].
-func (p *Plugin) HasUser(name string) bool { return p.users.Load().accounts[name] != nil }
+func (p *Plugin) HasUser(name string) bool { return p.users.Load().accounts.Get(name) != nil }
 
-// CheckFiles implements [plugins.FileChecker].
-func (p *Plugin) CheckFiles() error {
-	_, err := p.config.load()
-	return err
-}
+// CredentialKind implements [plugins.CredentialStore].
+func (*Plugin) CredentialKind() string { return "user" }
 
-// Reload rereads the password file. If a user was removed or has a new password hash, that user's existing logins
-// become invalid.
-func (p *Plugin) Reload(config any) error {
+// ReadCredentials returns the hashes of the users in the password file and in the "users" setting.
+func (p *Plugin) ReadCredentials(config any) (map[string]plugins.Credential, error) {
 	c := config.(*Config)
 	if !c.enabled() {
-		return errors.New("users_file: disabling authentication requires a restart")
+		return nil, nil
 	}
-	users, err := c.load()
-	if err == nil {
-		if old := p.users.Load(); old != nil {
-			users.keepUnchanged(old)
+	if len(c.Users) > maxConfiguredUsers {
+		return nil, fmt.Errorf("users: %d users exceed the limit of %d; use users_file", len(c.Users), maxConfiguredUsers)
+	}
+	if err := c.Validate(); err != nil {
+		return nil, err
+	}
+	accounts, err := readAccounts(c.UsersFile)
+	if err != nil {
+		return nil, err
+	}
+	credentials := make(map[string]plugins.Credential, len(accounts))
+	for name, a := range accounts {
+		credentials[name] = plugins.Credential{Secret: a.text, File: c.UsersFile}
+	}
+	listed := map[string]*account{}
+	for _, u := range c.Users {
+		if _, ok := credentials[u.Name]; ok {
+			return nil, fmt.Errorf("users: user %q: defined twice", u.Name)
 		}
-		p.users.Store(users)
+		a := p.listed.Load().accounts.Get(u.Name)
+		if a == nil || !a.isCached(string(u.Password)) {
+			if a, err = settingAccount(u.Name, string(u.Password)); err != nil {
+				return nil, fmt.Errorf("users: user %q: %w", u.Name, err)
+			}
+		}
+		listed[u.Name], credentials[u.Name] = a, plugins.Credential{Secret: a.text}
 	}
-	return err
+	p.listed.Store(new(Users).with(listed))
+	return credentials, nil
 }
 
-// AccessSettings implements [plugins.AccessSource].
-func (p *Plugin) AccessSettings() (key string, entries []string) {
-	for name, a := range p.users.Load().accounts {
-		entries = append(entries, name+":"+a.text)
-	}
-	return "users_file", entries
+// CheckCredential validates a user name and a password hash.
+func (*Plugin) CheckCredential(name, hash string) error {
+	_, err := parseHash(hash)
+	return errors.Join(checkName(name), err)
 }
 
-func readUsers(path string) (*Users, error) {
+// HashPassword returns the password and the hash to store for it. If the password is empty, it generates one.
+func (*Plugin) HashPassword(password string) (_, hash string, err error) {
+	if password == "" {
+		password, hash = generatePassword()
+		return password, hash, nil
+	}
+	hash, err = hashPassword(password)
+	return password, hash, err
+}
+
+// SetCredentials implements [plugins.CredentialStore]. The existing logins of a user become invalid if the user is removed or
+// gets another hash.
+func (p *Plugin) SetCredentials(hashes map[string]string) {
+	users, changed := p.users.Load(), make(map[string]*account, len(hashes))
+	for name, text := range hashes {
+		if old := users.accounts.Get(name); old != nil && old.text == text {
+			continue
+		}
+		a, _ := newAccount(text) // nil, which removes the user, if the hash is empty or invalid
+		if listed := p.listed.Load().accounts.Get(name); listed != nil && listed.text == text {
+			a.key = listed.key
+			a.verified.Store(listed.verified.Load())
+		}
+		changed[name] = a
+	}
+	p.users.Store(users.with(changed))
+}
+
+func readAccounts(path string) (map[string]*account, error) {
+	if path == "" {
+		return nil, nil
+	}
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		return nil, fmt.Errorf("users_file: %s is not a file", path)
 	}
@@ -146,7 +175,7 @@ func readUsers(path string) (*Users, error) {
 		return nil, fmt.Errorf("users_file: %w", err)
 	}
 	defer f.Close()
-	users, err := ParseUsers(f)
+	users, err := parseAccounts(f)
 	if err != nil {
 		return nil, fmt.Errorf("users_file: %s: %w", path, err)
 	}
@@ -160,8 +189,8 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	case c.User == "":
 		return core.Principal{}, plugins.ErrSkip
 	case users.matchesGenerated(c.User, c.Password):
-		return p.principal(c.User, users.accounts[c.User]), nil
-	case users.accounts[c.User] == nil:
+		return p.principal(c.User, users.accounts.Get(c.User)), nil
+	case users.accounts.Get(c.User) == nil:
 		return core.Principal{}, plugins.Decoy(func() error { _, err := p.verify(ctx, c); return err })
 	}
 	return p.verify(ctx, c)
@@ -172,9 +201,9 @@ func (p *Plugin) RecognizesSecret(c plugins.Credentials) bool {
 	return p.users.Load().matchesGenerated(c.User, c.Password)
 }
 
-// principal returns an identity that is valid until a reload changes or removes the account.
+// principal returns an identity that is valid until the account is changed or removed.
 func (p *Plugin) principal(name string, a *account) core.Principal {
-	return core.Principal{Name: name, Valid: func() bool { return p.users.Load().accounts[name] == a }}
+	return core.Principal{Name: name, Valid: func() bool { return p.users.Load().accounts.Get(name) == a }}
 }
 
 // verify waits for a slot in the login queue and then checks the password, by hashing it unless it is cached as
@@ -197,7 +226,7 @@ func (p *Plugin) verify(ctx context.Context, c plugins.Credentials) (core.Princi
 		}
 		defer p.memory.Release(size)
 	}
-	if principal := p.principal(name, users.accounts[name]); users.Verify(name, c.Password) && principal.Valid() {
+	if principal := p.principal(name, users.accounts.Get(name)); users.Verify(name, c.Password) && principal.Valid() {
 		return principal, nil
 	}
 	return core.Principal{}, plugins.ErrUnauthenticated

@@ -46,21 +46,52 @@ func TestPluginAuthenticatesAndReloads(t *testing.T) {
 	}
 
 	write(argonLine("ann", "new"))
-	if err := p.Reload(&p.config); err != nil {
+	if err := reload(p, &p.config); err != nil {
 		t.Fatal(err)
 	}
 	write("malformed")
-	if p.CheckFiles() == nil || p.Reload(&p.config) == nil || p.Reload(&Config{}) == nil {
-		t.Error("a malformed or unset password file was accepted")
+	if reload(p, &p.config) == nil {
+		t.Error("a malformed password file was accepted")
 	}
 	login("ann", "old", plugins.ErrUnauthenticated)
 	login("ann", "new", nil)
 }
 
+// reload replaces the plugin's users with those of c.
+func reload(p *Plugin, c *Config) error {
+	credentials, err := p.ReadCredentials(c)
+	if err != nil {
+		return err
+	}
+	hashes := map[string]string{}
+	for _, name := range p.users.Load().Names() {
+		hashes[name] = ""
+	}
+	for name, c := range credentials {
+		hashes[name] = c.Secret
+	}
+	p.SetCredentials(hashes)
+	return nil
+}
+
+// Another hash would make every node submit its users again after an upgrade.
+func TestUsersSettingAlwaysGivesTheSameHash(t *testing.T) {
+	const want = "$7$100000$7FT2dTWi/DEiLvteGgfdb7RnyOzOTWGJwswLG3phSwE=$D2aku126LSIv2k8AASCtutZc1x01I+QLMUIpIzQisxAd169YprIVZhnNnHXnnehaFl/UQPvJzNWpdw7psBVsow=="
+	got, err := New().ReadCredentials(&Config{Users: []User{{Name: "ann", Password: "secret"}}})
+	if err != nil || got["ann"].Secret != want {
+		t.Fatalf("got %v, %v; want %s", got, err, want)
+	}
+	other := New()
+	other.SetCredentials(map[string]string{"ann": want})
+	if _, err := other.Authenticate(t.Context(), plugins.Credentials{User: "ann", Password: "secret"}); err != nil {
+		t.Errorf("login on a node without the setting: %v", err)
+	}
+}
+
 func loadUsers(t *testing.T, p *Plugin, lines ...string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "users")
-	if err := errors.Join(os.WriteFile(path, []byte(strings.Join(lines, "\n")), 0o600), p.Reload(&Config{UsersFile: path})); err != nil {
+	if err := errors.Join(os.WriteFile(path, []byte(strings.Join(lines, "\n")), 0o600), reload(p, &Config{UsersFile: path})); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -74,7 +105,7 @@ func TestReloadKeepsOnlyUnchangedLogins(t *testing.T) {
 			t.Fatal(err)
 		}
 		loadUsers(t, p, line, argonLine("bob", "x"))
-		a := p.users.Load().accounts["ann"]
+		a := p.users.Load().accounts.Get("ann")
 		if cached := a != nil && a.verified.Load() != nil; cached != want || ann.Valid() != want {
 			t.Errorf("after reloading the file with %q: password cached = %t, earlier login valid = %t; want both %t", line, cached, ann.Valid(), want)
 		}
@@ -114,7 +145,7 @@ func TestUsersSetting(t *testing.T) {
 	login := func(password string) (core.Principal, error) {
 		return p.Authenticate(t.Context(), plugins.Credentials{User: "ann", Password: password})
 	}
-	a := p.users.Load().accounts["ann"]
+	a := p.users.Load().accounts.Get("ann")
 	slow := &countingHash{hash: a.hash}
 	a.hash = slow
 	ann, err := login("old")
@@ -127,10 +158,10 @@ func TestUsersSetting(t *testing.T) {
 	if _, err := login("wrong"); !errors.Is(err, plugins.ErrUnauthenticated) {
 		t.Errorf("login with a wrong password: %v", err)
 	}
-	if err := p.Reload(&p.config); err != nil || !ann.Valid() {
+	if err := reload(p, &p.config); err != nil || !ann.Valid() {
 		t.Errorf("a reload with the same password ended the login: %v", err)
 	}
-	if err := p.Reload(&Config{Users: []User{{Name: "ann", Password: "new"}}}); err != nil || ann.Valid() {
+	if err := reload(p, &Config{Users: []User{{Name: "ann", Password: "new"}}}); err != nil || ann.Valid() {
 		t.Errorf("a reload with a new password kept the login: %v", err)
 	}
 	for want, users := range map[string][]User{
@@ -139,7 +170,7 @@ func TestUsersSetting(t *testing.T) {
 		"invalid user name": {{Name: "a:b", Password: "x"}},
 		"exceed the limit":  make([]User, maxConfiguredUsers+1),
 	} {
-		if err := p.Reload(&Config{Users: users}); err == nil || !strings.Contains(err.Error(), want) {
+		if err := reload(p, &Config{Users: users}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got error %v, want %q", err, want)
 		}
 	}

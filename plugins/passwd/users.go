@@ -20,6 +20,8 @@ import (
 
 	"golang.org/x/crypto/argon2"
 	"golang.org/x/crypto/bcrypt"
+
+	"github.com/leasemq/broker/internal/cowmap"
 )
 
 // Limits on a password file and on the cost of its hashes.
@@ -39,29 +41,29 @@ const (
 
 	maxMosquittoIterations = 1 << 20 // verifying a password then takes about one second
 
-	fingerprintIterations = 50_000 // PBKDF2 iterations in addPassword
+	settingIterations = 100_000 // PBKDF2 iterations in settingAccount; about as slow as bcrypt's default cost
 )
 
 // ErrNoUsers is returned for a blank password file, which is more likely to be truncated than intended. A file that
 // holds only comments is valid, and admits nobody.
 var ErrNoUsers = errors.New("the file contains no users; if that is intended, leave a comment in it")
 
-// Users is a parsed password file. It is safe for concurrent use.
+// Users is an immutable set of users. It is safe for concurrent use.
 //
 // Hashing a password is deliberately slow. Successful logins are therefore cached, so that clients can reconnect
 // quickly.
 type Users struct {
-	accounts map[string]*account
+	accounts cowmap.Map[account]
 	// decoy is the hash against which an unknown user's password is checked. That check takes time too, so response
 	// times do not reveal which users exist. A wrong password of a user with a generated one is checked against it
-	// for the same reason. It is nil if no user has a slow hash.
+	// for the same reason. It is nil if no user has had a slow hash.
 	decoy hash
 }
 
-// An account is one line of the password file. A reload keeps the account if the line is unchanged.
+// An account holds a user's password. It is replaced only if the hash changes.
 type account struct {
 	hash
-	text     string                 // the hash as written in the file, or the fingerprint from addPassword
+	text     string                 // the hash as written in the file
 	key      [16]byte               // random key for computing the HMAC in the verified field
 	verified atomic.Pointer[[]byte] // HMAC of the password, once it is known to be correct
 }
@@ -73,7 +75,15 @@ type hash interface {
 
 // ParseUsers parses a password file. Errors include the line number but never the hash.
 func ParseUsers(r io.Reader) (*Users, error) {
-	u := &Users{accounts: make(map[string]*account)}
+	accounts, err := parseAccounts(r)
+	if err != nil {
+		return nil, err
+	}
+	return new(Users).with(accounts), nil
+}
+
+func parseAccounts(r io.Reader) (map[string]*account, error) {
+	accounts := map[string]*account{}
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxLineBytes)
 	n, blank := 1, true
@@ -87,17 +97,17 @@ func ParseUsers(r io.Reader) (*Users, error) {
 		if !ok || name == "" || len(name) > maxNameBytes {
 			return nil, fmt.Errorf("line %d: expected NAME:HASH, with a name of 1-%d bytes", n, maxNameBytes)
 		}
-		if u.accounts[name] != nil {
+		if accounts[name] != nil {
 			return nil, fmt.Errorf("line %d: user %q is defined twice; keep only the line with the current password", n, name)
 		}
-		if len(u.accounts) == MaxUsers {
+		if len(accounts) == MaxUsers {
 			return nil, fmt.Errorf("line %d: more than %d users", n, MaxUsers)
 		}
-		h, err := parseHash(text)
+		a, err := newAccount(text)
 		if err != nil {
 			return nil, fmt.Errorf("line %d: user %q: %w", n, name, err)
 		}
-		u.add(name, h, text)
+		accounts[name] = a
 	}
 	switch err := lines.Err(); {
 	case errors.Is(err, bufio.ErrTooLong):
@@ -107,16 +117,28 @@ func ParseUsers(r io.Reader) (*Users, error) {
 	case blank:
 		return nil, ErrNoUsers
 	}
-	return u, nil
+	return accounts, nil
 }
 
-func (u *Users) add(name string, h hash, text string) {
+func newAccount(text string) (*account, error) {
+	h, err := parseHash(text)
+	if err != nil {
+		return nil, err
+	}
 	a := &account{hash: h, text: text}
 	_, _ = rand.Read(a.key[:]) // never fails
-	u.accounts[name] = a
-	if a.hasSlowHash() {
-		u.decoy = h
+	return a, nil
+}
+
+// with returns a copy of u with the given accounts. A nil account removes its user.
+func (u *Users) with(accounts map[string]*account) *Users {
+	next, last := &Users{accounts: u.accounts.With(accounts), decoy: u.decoy}, ""
+	for name, a := range accounts {
+		if a.hasSlowHash() && name > last {
+			next.decoy, last = a.hash, name
+		}
 	}
+	return next
 }
 
 // hasSlowHash reports whether the account exists and its password was not generated.
@@ -135,25 +157,38 @@ func (a *account) digest(password string) []byte {
 	return mac.Sum(nil)
 }
 
-// addPassword adds a user whose password is given in plain text. The password is stored as a bcrypt hash, so that
-// guessing it is as slow as for a user from the password file. It is cached as correct from the start.
-func (u *Users) addPassword(name, password string) error {
-	if u.accounts[name] != nil {
-		return errors.New("defined twice")
+// isCached reports whether the password is already known to be correct.
+func (a *account) isCached(password string) bool {
+	known := a.verified.Load()
+	return known != nil && hmac.Equal(a.digest(password), *known)
+}
+
+// settingAccount returns the account for an entry of the "users" setting. Its password is cached as correct from the start.
+//
+// The salt depends only on the name. With a random salt, every restart and every other node would appear to change the
+// password, which would disconnect the user, or bring back a user who was removed.
+func settingAccount(name, password string) (*account, error) {
+	if err := errors.Join(checkName(name), checkPassword(password)); err != nil {
+		return nil, err
 	}
-	line, err := Line(name, password)
+	salt := sha256.Sum256([]byte("leasemq user " + name))
+	key, err := pbkdf2.Key(sha512.New, password, salt[:], settingIterations, sha512.Size)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	// The bcrypt hash has a random salt, so it cannot show whether a password is the same after a reload or on another
-	// cluster node. Use a second slow hash for those comparisons, with a salt that depends only on the name.
-	fingerprint, err := pbkdf2.Key(sha256.New, password, []byte("leasemq user "+name), fingerprintIterations, sha256.Size)
+	encode := base64.StdEncoding.EncodeToString
+	a, err := newAccount(fmt.Sprintf("$7$%d$%s$%s", settingIterations, encode(salt[:]), encode(key)))
 	if err != nil {
-		return err
+		return nil, err
 	}
-	u.add(name, bcryptHash(strings.TrimPrefix(line, name+":")), base64.StdEncoding.EncodeToString(fingerprint))
-	a := u.accounts[name]
 	a.verified.Store(new(a.digest(password)))
+	return a, nil
+}
+
+func checkPassword(password string) error {
+	if password == "" || len(password) > maxBcryptBytes {
+		return fmt.Errorf("invalid password: use 1 to %d bytes", maxBcryptBytes)
+	}
 	return nil
 }
 
@@ -170,11 +205,20 @@ func Line(name, password string) (string, error) {
 	if err := checkName(name); err != nil {
 		return "", err
 	}
-	if password == "" || len(password) > maxBcryptBytes {
-		return "", fmt.Errorf("invalid password: use 1 to %d bytes", maxBcryptBytes)
+	h, err := hashPassword(password)
+	if err != nil {
+		return "", err
+	}
+	return name + ":" + h, nil
+}
+
+// hashPassword returns a bcrypt hash of the password.
+func hashPassword(password string) (string, error) {
+	if err := checkPassword(password); err != nil {
+		return "", err
 	}
 	h, err := bcrypt.GenerateFromPassword([]byte(password), bcrypt.DefaultCost)
-	return name + ":" + string(h), err
+	return string(h), err
 }
 
 // Generate returns a password with at least 128 random bits, and the password file entry that gives it to the user. Such a
@@ -183,16 +227,22 @@ func Generate(name string) (password, line string, err error) {
 	if err := checkName(name); err != nil {
 		return "", "", err
 	}
+	password, h := generatePassword()
+	return password, name + ":" + h, nil
+}
+
+// generatePassword is like [Generate], but returns only the hash instead of a password file entry.
+func generatePassword() (password, hash string) {
 	password = rand.Text()
 	sum := sha256.Sum256([]byte(password))
-	return password, name + ":" + generatedPrefix + base64.RawStdEncoding.EncodeToString(sum[:]), nil
+	return password, generatedPrefix + base64.RawStdEncoding.EncodeToString(sum[:])
 }
 
 // Len returns the number of users.
-func (u *Users) Len() int { return len(u.accounts) }
+func (u *Users) Len() int { return u.accounts.Len() }
 
 // Names returns the sorted names of the users.
-func (u *Users) Names() []string { return slices.Sorted(maps.Keys(u.accounts)) }
+func (u *Users) Names() []string { return slices.Sorted(maps.Keys(maps.Collect(u.accounts.All()))) }
 
 // Verify reports whether the user's password is correct. It blocks while computing the hash.
 func (u *Users) Verify(name, password string) bool {
@@ -202,21 +252,20 @@ func (u *Users) Verify(name, password string) bool {
 	if u.matchesGenerated(name, password) {
 		return true
 	}
-	a := u.accounts[name]
+	a := u.accounts.Get(name)
 	if !a.hasSlowHash() {
 		if u.decoy != nil {
 			u.decoy.matches(password)
 		}
 		return false
 	}
-	digest := a.digest(password)
-	if known := a.verified.Load(); known != nil && hmac.Equal(digest, *known) {
+	if a.isCached(password) {
 		return true
 	}
 	if !a.matches(password) {
 		return false
 	}
-	a.verified.Store(&digest)
+	a.verified.Store(new(a.digest(password)))
 	return true
 }
 
@@ -225,7 +274,7 @@ func (u *Users) Verify(name, password string) bool {
 func (u *Users) matchesGenerated(name, password string) bool {
 	var h generatedHash
 	found := false
-	if a := u.accounts[name]; a != nil {
+	if a := u.accounts.Get(name); a != nil {
 		h, found = a.hash.(generatedHash)
 	}
 	return h.matches(password) && found
@@ -234,22 +283,11 @@ func (u *Users) matchesGenerated(name, password string) bool {
 // hashMemory returns the KiB of memory that Verify may need for the user. It is 0 unless the hash is Argon2.
 func (u *Users) hashMemory(name string) int64 {
 	h := u.decoy
-	if a := u.accounts[name]; a.hasSlowHash() {
+	if a := u.accounts.Get(name); a.hasSlowHash() {
 		h = a.hash
 	}
 	argon, _ := h.(argonHash)
 	return int64(argon.memory)
-}
-
-// keepUnchanged preserves cached logins when the password file is reloaded. Here u is the newly parsed file and old is
-// the previous one. If a user's password hash is the same in both, u takes over that user's account from old, including
-// its cached login. Call keepUnchanged before other goroutines can see u.
-func (u *Users) keepUnchanged(old *Users) {
-	for name, a := range u.accounts {
-		if previous := old.accounts[name]; previous != nil && previous.text == a.text {
-			u.accounts[name] = previous
-		}
-	}
 }
 
 func parseHash(s string) (hash, error) {

@@ -54,7 +54,7 @@ func TestVerify(t *testing.T) {
 			}
 		}
 	}
-	for name, a := range u.accounts {
+	for name, a := range u.accounts.All() {
 		if a.verified.Load() == nil {
 			t.Errorf("the password of %q is not cached", name)
 		}
@@ -66,8 +66,8 @@ func TestCorrectPasswordIsHashedOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	hashed := &countingHash{hash: u.accounts["worker"].hash}
-	u.accounts["worker"].hash = hashed
+	hashed := &countingHash{hash: u.accounts.Get("worker").hash}
+	u.accounts.Get("worker").hash = hashed
 	for range 10 {
 		if !u.Verify("worker", "secret") {
 			t.Fatal("unexpectedly denied")

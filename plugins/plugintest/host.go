@@ -28,7 +28,7 @@ func NewHost(chain ...plugins.Authenticator) plugins.Host {
 		Traffic:      new(traffic.Counters),
 		Admin:        http.NewServeMux().Handle,
 		Auth:         plugins.Chain(chain),
-		AuthRequired: len(chain) > 0,
+		AuthRequired: func() bool { return len(chain) > 0 },
 		Track:        func(plugins.Conn) (func(), error) { return func() {}, nil },
 		Budget:       plugins.NewReceiveBudget(512 << 20),
 		Memory:       budget.NewPool(4<<30, slog.New(slog.DiscardHandler)),
@@ -57,6 +57,9 @@ func Init(t testing.TB, p plugins.Plugin, chain ...plugins.Authenticator) (http.
 	if err := p.Init(host); err != nil {
 		t.Fatalf("initialize %s: %v", p.Name(), err)
 	}
+	if err := LoadCredentials(p); err != nil {
+		t.Fatal(err)
+	}
 	if closer, ok := p.(io.Closer); ok {
 		t.Cleanup(func() {
 			if err := closer.Close(); err != nil {
@@ -65,4 +68,23 @@ func Init(t testing.TB, p plugins.Plugin, chain ...plugins.Authenticator) (http.
 		})
 	}
 	return admin, metrics
+}
+
+// LoadCredentials puts the credentials in the settings of a [plugins.CredentialStore] into effect, as a new node does. It
+// ignores other plugins. [Init] calls it.
+func LoadCredentials(p plugins.Plugin) error {
+	store, ok := p.(plugins.CredentialStore)
+	if !ok {
+		return nil
+	}
+	credentials, err := store.ReadCredentials(p.Config())
+	if err != nil || credentials == nil {
+		return err
+	}
+	secrets := map[string]string{}
+	for name, c := range credentials {
+		secrets[name] = c.Secret
+	}
+	store.SetCredentials(secrets)
+	return nil
 }

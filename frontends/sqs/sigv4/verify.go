@@ -9,6 +9,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/leasemq/broker/internal/cowmap"
 )
 
 // Algorithm is the only supported signing algorithm.
@@ -90,7 +92,7 @@ type Options struct {
 // Verifier verifies signatures.
 type Verifier struct {
 	options Options
-	keys    map[string]accessKey
+	keys    cowmap.Map[accessKey]
 	signers cache
 }
 
@@ -101,7 +103,6 @@ type accessKey struct{ id, secret string }
 
 // New returns a Verifier.
 func New(o Options) (*Verifier, error) {
-	v := &Verifier{options: o, keys: make(map[string]accessKey, len(o.Secrets))}
 	if o.Service == "" {
 		return nil, errors.New("sigv4: service name is required")
 	}
@@ -112,9 +113,28 @@ func New(o Options) (*Verifier, error) {
 		if secret == "" {
 			return nil, fmt.Errorf("sigv4: access key %s has no secret", id)
 		}
-		v.keys[id] = accessKey{id, secret}
 	}
-	return v, nil
+	return (&Verifier{options: o}).With(o.Secrets), nil
+}
+
+// With returns a copy of v with the given secrets, by access key ID. An empty secret removes its key.
+func (v *Verifier) With(secrets map[string]string) *Verifier {
+	keys := make(map[string]*accessKey, len(secrets))
+	for id, secret := range secrets {
+		keys[id] = nil
+		if secret != "" {
+			keys[id] = &accessKey{id, secret}
+		}
+	}
+	return &Verifier{options: v.options, keys: v.keys.With(keys)}
+}
+
+// Secret returns the secret of an access key, or "" if there is no such key.
+func (v *Verifier) Secret(id string) string {
+	if key := v.keys.Get(id); key != nil {
+		return key.secret
+	}
+	return ""
 }
 
 // validID reports whether id can be represented in an Authorization header.
@@ -139,11 +159,11 @@ func (v *Verifier) Open(c *Claim, r Request, now time.Time) error {
 	if sent := r.Header.PeekAll(headerHash); len(sent) > 0 && bytes.HasPrefix(sent[0], []byte(streamingPrefix)) {
 		return refuse(Incomplete, "Streaming and chunked signatures are not supported: "+headerHash+" is '%s'. Send the hash of the whole body.", sent[0])
 	}
-	key, ok := v.keys[view(c.id)]
-	if !ok || v.options.RefuseTokens && c.token {
+	key := v.keys.Get(view(c.id))
+	if key == nil || v.options.RefuseTokens && c.token {
 		return refuse(UnknownKey, textUnknownKey)
 	}
-	c.key = key
+	c.key = *key
 	if err := v.checkScope(c); err != nil {
 		return err
 	}

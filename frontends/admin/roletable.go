@@ -1,0 +1,73 @@
+package admin
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/cowmap"
+)
+
+// roleTable holds the roles of users and groups. It is immutable.
+type roleTable struct {
+	users  cowmap.Map[role]
+	groups map[string]role
+}
+
+// with returns a copy of t with the given roles, by subject as in admin.roles. A nil role is removed.
+func (t *roleTable) with(roles map[string]*role) roleTable {
+	users, groups := map[string]*role{}, maps.Collect(maps.All(t.groups))
+	for name, r := range roles {
+		switch group, isGroup := strings.CutPrefix(name, "group:"); {
+		case !isGroup:
+			users[name] = r
+		case r == nil:
+			delete(groups, group)
+		default:
+			groups[group] = *r
+		}
+	}
+	return roleTable{t.users.With(users), groups}
+}
+
+// highest returns the highest role of a user and the user's groups. The table and inGroup may be nil.
+func (t *roleTable) highest(p core.Principal, inGroup func(user, group string) bool) role {
+	highest := roleNone
+	if t == nil {
+		return highest
+	}
+	if r := t.users.Get(p.Name); r != nil {
+		highest = *r
+	}
+	for group, r := range t.groups {
+		if slices.Contains(p.Groups, group) || inGroup != nil && inGroup(p.Name, group) {
+			highest = max(highest, r)
+		}
+	}
+	return highest
+}
+
+// SetRoles changes the roles of the given subjects, and turns on authentication. An empty or unknown role is removed. These
+// roles apply in addition to those of [Server.SetAccess], which the caller must then call to end revoked sessions and requests.
+func (s *Server) SetRoles(changed map[string]string) {
+	byName := map[string]*role{}
+	for _, r := range []role{roleMonitor, roleOperator, roleAdmin} {
+		byName[r.String()] = &r
+	}
+	roles := make(map[string]*role, len(changed))
+	for subject, name := range changed {
+		roles[subject] = byName[name]
+	}
+	a := &s.access
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.shared.Store(new(cmp.Or(a.shared.Load(), new(roleTable)).with(roles)))
+}
+
+// isDisabled reports whether a subject is disabled. Disabling "ann" also disables "cert:ann" and the other prefixed forms.
+func (a *accessControl) isDisabled(subject string) bool {
+	_, user, prefixed := strings.Cut(subject, ":")
+	return a.disabled != nil && (a.disabled(subject) || prefixed && a.disabled(user))
+}

@@ -1,0 +1,64 @@
+package definitions
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+)
+
+// PolicyOrder is the value of a KindPolicyOrder entry. It names a policy's neighbors in its file. Unlike an index, they do not
+// change when a policy is added or removed elsewhere in the file.
+type PolicyOrder struct {
+	After  string `json:"after,omitempty"`
+	Before string `json:"before,omitempty"`
+}
+
+// Policies returns the policies that the given changes would leave, by precedence. A lower order comes first. Among equal
+// orders, the policies from the API come first, by name, and those from files follow in the order of their file.
+func (s *Store) Policies(changed ...Entry) []Entry {
+	policies, neighbors := map[string]Entry{}, map[string]PolicyOrder{}
+	for _, e := range slices.Concat(s.List(KindPolicy), s.List(KindPolicyOrder), changed) {
+		switch e.Kind {
+		case KindPolicy:
+			policies[e.Name] = e
+		case KindPolicyOrder:
+			neighbors[e.Name] = Decode[PolicyOrder](e)
+		}
+	}
+	list := slices.DeleteFunc(slices.Collect(maps.Values(policies)), Entry.Removed)
+	order, rank := map[string]int{}, rankByNeighbors(neighbors)
+	for _, e := range list {
+		order[e.Name] = Decode[Policy](e).Order
+		if e.Source.File == "" {
+			delete(rank, e.Name)
+		}
+	}
+	slices.SortFunc(list, func(a, b Entry) int {
+		return cmp.Or(cmp.Compare(order[a.Name], order[b.Name]), cmp.Compare(rank[a.Name], rank[b.Name]), cmp.Compare(a.Name, b.Name))
+	})
+	return list
+}
+
+// rankByNeighbors numbers the names from 1 by a topological sort. Edits of different files can contradict each other. The
+// result is then arbitrary, but the same on every node.
+func rankByNeighbors(neighbors map[string]PolicyOrder) map[string]int {
+	names, earlier := slices.Sorted(maps.Keys(neighbors)), map[string][]string{}
+	for _, name := range names {
+		n := neighbors[name]
+		earlier[name] = append(earlier[name], n.After)
+		earlier[n.Before] = append(earlier[n.Before], name)
+	}
+	rank, visited := map[string]int{}, map[string]bool{"": true}
+	var visit func(names []string)
+	visit = func(names []string) {
+		for _, name := range names {
+			if !visited[name] {
+				visited[name] = true
+				visit(earlier[name])
+				rank[name] = len(rank) + 1
+			}
+		}
+	}
+	visit(names)
+	return rank
+}

@@ -1,0 +1,266 @@
+package node
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/internal/cowmap"
+	"github.com/leasemq/broker/internal/definitions"
+)
+
+// accessState puts the definitions into effect, whether they come from a file, the API or another node. The work for a change
+// does not depend on the number of users. Only a change that may concern connected clients visits connections.
+type accessState struct {
+	node     *Node
+	acl      atomic.Pointer[access.Policy] // nil if everything is allowed
+	disabled atomic.Pointer[cowmap.Map[definitions.Disabled]]
+	quotas   userQuotas
+	enforced sync.Map // the set of kinds for which enforces is true
+
+	mu    sync.Mutex    // held during a change
+	admin configs.Admin // the node's own settings
+}
+
+// recheck collects what a change has made out of date.
+type recheck struct {
+	stored    bool // the decisions that bindings and forwarding rules have cached
+	consumers bool // those, and the permissions of connected consumers
+	admins    bool // console sessions and running admin requests
+}
+
+// switchedKinds returns the kinds whose first entry turns on a check. Nothing turns it off while the node runs.
+func switchedKinds() []definitions.Kind {
+	return []definitions.Kind{definitions.KindUser, definitions.KindAccessKey, definitions.KindPermission, definitions.KindRole}
+}
+
+// enforces reports whether the node checks passwords, signatures, permissions or admin roles, depending on the kind.
+func (a *accessState) enforces(kind definitions.Kind) bool {
+	_, ok := a.enforced.Load(kind)
+	return ok
+}
+
+// enforce turns on the check for a kind, even if it has no entries.
+func (a *accessState) enforce(kind definitions.Kind) {
+	if !a.enforces(kind) && slices.Contains(switchedKinds(), kind) {
+		a.applyKinds(map[definitions.Kind][]definitions.Entry{kind: {}})
+	}
+}
+
+func (a *accessState) isDisabled(user string) bool {
+	names := a.disabled.Load()
+	return names != nil && names.Get(user) != nil
+}
+
+// apply puts changed entries into effect, and returns once the connections that they revoke are closed.
+func (a *accessState) apply(changed []definitions.Entry) {
+	byKind := map[definitions.Kind][]definitions.Entry{}
+	for _, kind := range switchedKinds() {
+		if !a.enforces(kind) && a.node.definitions.Enforced(kind) {
+			byKind[kind] = []definitions.Entry{}
+		}
+	}
+	for _, e := range changed {
+		if !e.Removed() || a.enforces(e.Kind) || !slices.Contains(switchedKinds(), e.Kind) {
+			byKind[e.Kind] = append(byKind[e.Kind], e)
+		}
+	}
+	a.applyKinds(byKind)
+}
+
+// applyKinds applies and enforces each kind whose list is not nil.
+func (a *accessState) applyKinds(byKind map[definitions.Kind][]definitions.Entry) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	n := a.node
+	var due recheck
+	// Credentials are removed first and added last, so that nobody is logged in without their deny rules and quotas.
+	credentials := []definitions.Kind{definitions.KindUser, definitions.KindAccessKey}
+	a.setDisabled(byKind[definitions.KindDisabled], &due)
+	for _, kind := range credentials {
+		a.removeCredentials(kind, byKind[kind], &due)
+	}
+	a.setPermissions(byKind[definitions.KindPermission], &due)
+	a.quotas.apply(byKind[definitions.KindQuota], a.acl.Load() != nil)
+	a.setRoles(byKind[definitions.KindRole], &due)
+	for _, kind := range credentials {
+		a.putCredentials(kind, byKind[kind], &due)
+	}
+	if due.admins {
+		n.admin.SetAccess(a.ownAdminAccess())
+	}
+	if t := n.term.Load(); t != nil && due.consumers {
+		t.engine.Reauthorize()
+	} else if t != nil && due.stored {
+		t.engine.ReauthorizeStored()
+	}
+	if byKind[definitions.KindPolicy] != nil || byKind[definitions.KindPolicyOrder] != nil {
+		if err := n.policies.set(n.definitions.Policies(), n.plugins); err != nil {
+			n.log.Error("some policy settings have no effect", "error", err)
+		}
+	}
+}
+
+func (a *accessState) setDisabled(entries []definitions.Entry, due *recheck) {
+	if len(entries) == 0 {
+		return
+	}
+	changes := map[string]*definitions.Disabled{}
+	for _, e := range entries {
+		changes[e.Name] = valueOf[definitions.Disabled](e)
+	}
+	updateMap(&a.disabled, changes)
+	a.closeRevoked(entries)
+	due.stored, due.admins = true, true
+}
+
+func (a *accessState) removeCredentials(kind definitions.Kind, entries []definitions.Entry, due *recheck) {
+	secrets := map[string]string{}
+	for _, e := range entries {
+		if e.Removed() {
+			secrets[e.Name] = ""
+		}
+	}
+	if len(secrets) > 0 {
+		a.node.plugins.setCredentials(kind, secrets)
+		a.closeRevoked(entries)
+		due.consumers = true
+	}
+}
+
+func (a *accessState) putCredentials(kind definitions.Kind, entries []definitions.Entry, due *recheck) {
+	if entries == nil {
+		return
+	}
+	secrets := make(map[string]string, len(entries))
+	for _, e := range entries {
+		secrets[e.Name] = secretOf(e)
+	}
+	a.node.plugins.setCredentials(kind, secrets)
+	due.stored, due.admins = true, true
+	if _, already := a.enforced.Swap(kind, true); already {
+		a.closeRevoked(entries)
+		return
+	}
+	a.node.conns.closeRevoked(nil) // the clients that were admitted without credentials
+	due.consumers = true
+}
+
+// closeRevoked checks the connections of the users that the entries name.
+func (a *accessState) closeRevoked(entries []definitions.Entry) {
+	users := map[string]bool{}
+	for _, e := range entries {
+		if a.node.conns.hasUser(e.Name) {
+			users[e.Name] = true
+		}
+	}
+	if len(users) > 0 {
+		a.node.conns.closeRevoked(users)
+	}
+}
+
+func (a *accessState) setPermissions(entries []definitions.Entry, due *recheck) {
+	if entries == nil {
+		return
+	}
+	acl, effect, err := a.acl.Load().With(sectionsOf(entries))
+	if err != nil {
+		a.node.log.Error("invalid permissions deny all access to their users", "error", err)
+	}
+	a.acl.Store(acl)
+	a.enforced.Store(definitions.KindPermission, true)
+	due.stored = true
+	due.consumers = due.consumers || effect.Broad || slices.ContainsFunc(effect.Gained, a.node.conns.hasUser)
+	due.admins = due.admins || effect.Broad // a group can have a role
+}
+
+func (a *accessState) setRoles(entries []definitions.Entry, due *recheck) {
+	if entries == nil {
+		return
+	}
+	roles := make(map[string]string, len(entries))
+	for _, e := range entries {
+		roles[e.Name] = definitions.Decode[definitions.Role](e).Role
+	}
+	a.node.admin.SetRoles(roles)
+	a.enforced.Store(definitions.KindRole, true)
+	due.admins = true
+}
+
+// setAdmin applies the node's own admin settings, such as its tokens.
+func (a *accessState) setAdmin(c configs.Admin) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.admin = c
+	a.node.admin.SetAccess(a.ownAdminAccess())
+	if c.AuthRequired() {
+		a.setRoles([]definitions.Entry{}, new(recheck))
+	}
+}
+
+// ownAdminAccess returns the node's admin settings without the roles that the definitions decide. What remains are the roles of
+// tokens that only this node knows.
+func (a *accessState) ownAdminAccess() configs.Admin {
+	c, store := a.admin, a.node.definitions
+	c.Roles = configs.AdminRoles{}
+	for _, t := range c.Tokens {
+		switch _, defined := store.Get(definitions.KindRole, t.Name); {
+		case defined || store.Removed(definitions.KindRole, t.Name):
+		case slices.Contains(a.admin.Roles.Admin, t.Name):
+			c.Roles.Admin = append(c.Roles.Admin, t.Name)
+		case slices.Contains(a.admin.Roles.Operator, t.Name):
+			c.Roles.Operator = append(c.Roles.Operator, t.Name)
+		case slices.Contains(a.admin.Roles.Monitor, t.Name):
+			c.Roles.Monitor = append(c.Roles.Monitor, t.Name)
+		}
+	}
+	return c
+}
+
+// identifiesUsers reports whether any client can log in as a user.
+func (a *accessState) identifiesUsers() bool {
+	return a.enforces(definitions.KindUser) || a.enforces(definitions.KindAccessKey) || a.node.files.identifiesUsers(a.node.plugins)
+}
+
+// valueOf returns an entry's value, or nil if it was removed.
+func valueOf[T any](e definitions.Entry) *T {
+	if e.Removed() {
+		return nil
+	}
+	return new(definitions.Decode[T](e))
+}
+
+// secretOf returns the hash of a user or the secret of an access key, or "" if the entry was removed.
+func secretOf(e definitions.Entry) string {
+	if e.Kind == definitions.KindUser {
+		return definitions.Decode[definitions.User](e).Hash
+	}
+	return definitions.Decode[definitions.AccessKey](e).Secret
+}
+
+// sectionOf returns a permission as a part of the ACL, or nil if it was removed.
+func sectionOf(e definitions.Entry) *access.Section {
+	if p := valueOf[definitions.Permission](e); p != nil {
+		return &access.Section{Rules: p.Rules, Members: p.Members}
+	}
+	return nil
+}
+
+func sectionsOf(permissions []definitions.Entry) map[string]*access.Section {
+	sections := make(map[string]*access.Section, len(permissions))
+	for _, e := range permissions {
+		sections[e.Name] = sectionOf(e)
+	}
+	return sections
+}
+
+// updateMap changes a map that has only one writer. A nil pointer stands for an empty map.
+func updateMap[V any](p *atomic.Pointer[cowmap.Map[V]], changes map[string]*V) {
+	var m cowmap.Map[V]
+	if old := p.Load(); old != nil {
+		m = *old
+	}
+	p.Store(new(m.With(changes)))
+}

@@ -1,0 +1,206 @@
+package node
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"unicode/utf8"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/queuesettings"
+	"github.com/leasemq/broker/plugins"
+)
+
+// definedFiles holds the definitions in the last valid version of a node's files and settings. A kind is nil if nothing
+// configures it, and empty if, for example, its file has only comments.
+type definedFiles map[definitions.Kind][]definitions.Entry
+
+// files returns the definitions in the form that their store takes.
+func (d definedFiles) files() definitions.Files {
+	f := definitions.Files{Entries: slices.Concat(slices.Collect(maps.Values(d))...)}
+	for _, kind := range []definitions.Kind{definitions.KindUser, definitions.KindPermission} {
+		if d[kind] == nil {
+			f.Unset = append(f.Unset, kind)
+		}
+	}
+	return f
+}
+
+// load reads the given kinds from c and its files, or all kinds if none is given. A kind that fails keeps its entries.
+func (d definedFiles) load(c configs.Config, s *pluginSet, kinds ...definitions.Kind) (errs error) {
+	if len(kinds) == 0 {
+		kinds = definitions.Kinds()
+	}
+	for _, kind := range kinds {
+		entries, err := d.read(c, s, kind)
+		if i := slices.IndexFunc(entries, func(e definitions.Entry) bool { return !utf8.ValidString(e.Name) }); i >= 0 {
+			err = fmt.Errorf("%s: %s: the name is not valid UTF-8", entries[i].Source, entries[i].Key)
+		}
+		if err == nil {
+			d[kind] = entries
+		}
+		errs = errors.Join(errs, err)
+	}
+	return errs
+}
+
+func (d definedFiles) read(c configs.Config, s *pluginSet, kind definitions.Kind) ([]definitions.Entry, error) {
+	switch kind {
+	case definitions.KindUser:
+		entries, err := readCredentials(c, s, kind, "users")
+		if err == nil && entries == nil && d[kind] != nil {
+			err = errors.New("users_file: disabling authentication requires a restart")
+		}
+		return entries, err
+	case definitions.KindAccessKey:
+		entries, err := readCredentials(c, s, kind, "sqs.access_keys")
+		if err == nil && entries == nil && d[kind] != nil {
+			err = errors.New("sqs.access_keys: cannot remove the last key without a restart; to revoke it now, run 'broker user disable ID'")
+		}
+		return entries, err
+	case definitions.KindPermission:
+		return readPermissions(c.ACLFile, len(d[kind]) > 0)
+	case definitions.KindRole:
+		return roleEntries(c), nil
+	case definitions.KindQuota:
+		return quotaEntries(c), nil
+	case definitions.KindPolicy:
+		return policyEntries(c), nil
+	case definitions.KindPolicyOrder:
+		return policyOrderEntries(c), nil
+	}
+	return nil, nil
+}
+
+func fileEntry(kind definitions.Kind, name, file string, value any) definitions.Entry {
+	return definitions.Entry{Key: definitions.Key{Kind: kind, Name: name}, Value: definitions.Encode(value), Source: definitions.Source{File: file}}
+}
+
+// settingSource names the place where a setting, or the settings of a section, can be edited.
+func settingSource(c configs.Config, key string) string {
+	return cmp.Or(c.FileOf(key), "the setting "+key)
+}
+
+// readCredentials also asks a disabled frontend, so that turning it off on one node removes nothing from the cluster.
+func readCredentials(c configs.Config, s *pluginSet, kind definitions.Kind, setting string) ([]definitions.Entry, error) {
+	p, store := s.credentialStore(kind)
+	if p == nil {
+		return nil, nil
+	}
+	var credentials map[string]plugins.Credential
+	err := p.call("ReadCredentials", func() (err error) {
+		credentials, err = store.ReadCredentials(cmp.Or(c.Section(p.name), p.impl.Config()))
+		return err
+	})
+	if err != nil || credentials == nil {
+		return nil, err
+	}
+	entries, source := make([]definitions.Entry, 0, len(credentials)), settingSource(c, setting)
+	for name, credential := range credentials {
+		var value any = definitions.User{Hash: credential.Secret}
+		if kind == definitions.KindAccessKey {
+			value = definitions.AccessKey{Secret: credential.Secret}
+		}
+		entries = append(entries, fileEntry(kind, name, cmp.Or(credential.File, source), value))
+	}
+	return entries, nil
+}
+
+func readPermissions(path string, hadRules bool) ([]definitions.Entry, error) {
+	if path == "" {
+		return nil, nil
+	}
+	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
+		return nil, fmt.Errorf("acl_file: %s is not a file", path)
+	}
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, fmt.Errorf("acl_file: %w", err)
+	}
+	// Many programs truncate a file before they write it, and an empty ACL would deny everything.
+	if hadRules && len(text) == 0 {
+		return nil, fmt.Errorf("acl_file: %s is empty; to deny everything, leave a comment in it", path)
+	}
+	sections, err := access.Split(bytes.NewReader(text))
+	if err != nil {
+		return nil, fmt.Errorf("acl_file: %s: %w", path, err)
+	}
+	entries := make([]definitions.Entry, 0, len(sections))
+	for name, s := range sections {
+		entries = append(entries, fileEntry(definitions.KindPermission, name, path, definitions.Permission{Rules: s.Rules, Members: s.Members}))
+	}
+	return entries, nil
+}
+
+// roleEntries gives a subject that is listed more than once its highest role.
+func roleEntries(c configs.Config) []definitions.Entry {
+	entries, source := map[string]definitions.Entry{}, settingSource(c, "admin.roles")
+	grant := func(role string, subjects []string) {
+		for _, name := range subjects {
+			entries[name] = fileEntry(definitions.KindRole, name, source, definitions.Role{Role: role})
+		}
+	}
+	grant("monitor", c.Admin.Roles.Monitor)
+	grant("operator", c.Admin.Roles.Operator)
+	grant("admin", c.Admin.Roles.Admin)
+	return slices.Collect(maps.Values(entries))
+}
+
+func quotaEntries(c configs.Config) (entries []definitions.Entry) {
+	limited := func(limit int64) *int64 {
+		if limit == 0 {
+			return nil
+		}
+		return &limit
+	}
+	q, source := c.Quotas, settingSource(c, "quotas")
+	general := definitions.Quota{
+		Connections: limited(q.Connections), Queues: limited(q.Queues), Subscriptions: limited(q.Subscriptions),
+		RetainedSize: limited(q.RetainedSize), PublishRate: limited(q.PublishRate), Fanout: q.Fanout,
+	}
+	if general != (definitions.Quota{}) { // otherwise, the API can set the default
+		entries = append(entries, fileEntry(definitions.KindQuota, defaultQuota, source, general))
+	}
+	for _, u := range q.Users {
+		entries = append(entries, fileEntry(definitions.KindQuota, u.Name, source, definitions.Quota{
+			Connections: u.Connections, Queues: u.Queues, Subscriptions: u.Subscriptions,
+			RetainedSize: u.RetainedSize, PublishRate: u.PublishRate, Fanout: u.Fanout,
+		}))
+	}
+	return entries
+}
+
+func policyEntries(c configs.Config) (entries []definitions.Entry) {
+	for i, name := range configs.PolicyNames(c.Policies) {
+		p := c.Policies[i]
+		entries = append(entries, fileEntry(definitions.KindPolicy, name, settingSource(c, "policies"), definitions.Policy{
+			Match: p.Match, ApplyTo: p.ApplyTo, Settings: definitions.Encode(queuesettings.Declared(p.Queue)),
+		}))
+	}
+	return entries
+}
+
+func policyOrderEntries(c configs.Config) (entries []definitions.Entry) {
+	names := slices.Concat([]string{""}, configs.PolicyNames(c.Policies), []string{""})
+	for i := 1; i < len(names)-1; i++ {
+		neighbors := definitions.PolicyOrder{After: names[i-1], Before: names[i+1]}
+		entries = append(entries, fileEntry(definitions.KindPolicyOrder, names[i], settingSource(c, "policies"), neighbors))
+	}
+	return entries
+}
+
+// syncFiles passes the definitions in the node's files to their store, which decides what they change.
+func (n *Node) syncFiles() {
+	n.definitions.SetFiles(n.files.defined.files())
+	for kind, entries := range n.files.defined {
+		if entries != nil {
+			n.access.enforce(kind)
+		}
+	}
+}
