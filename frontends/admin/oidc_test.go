@@ -182,3 +182,20 @@ func TestOIDCIsOffByDefault(t *testing.T) {
 	}
 	n.expect(400, startOIDC)
 }
+
+func TestOIDCRefusesADisabledUser(t *testing.T) {
+	p := startProvider(t)
+	for _, name := range []string{"ann", "oidc:ann"} {
+		var disabled atomic.Bool
+		n := serve(t, nil, secured, p.attach, func(o *admin.Options) {
+			o.Disabled = func(user string) bool { return user == name && disabled.Load() }
+		})
+		finish, cookie := p.authorize(n, nil)
+		header, _ := n.expect(200, finish, cookie)
+		n.expect(200, "GET /api/v1/node", cookieFrom(header))
+		disabled.Store(true)
+		n.expect(401, "GET /api/v1/node", cookieFrom(header))
+		finish, cookie = p.authorize(n, nil)
+		n.expect(401, finish, cookie)
+	}
+}
