@@ -42,7 +42,8 @@ type Cluster struct {
 	network network // nil on loopback
 	members []*Member
 
-	slowDisks bool // whether the members have a Disk
+	slowDisks bool          // whether the members have a Disk
+	prepare   func(*Member) // see StartShardsWith; may be nil
 }
 
 // network gives each node its own address. The nodes are numbered in the order of their creation.
@@ -73,6 +74,7 @@ type Member struct {
 	Dir     string         // data directory
 	Args    []string       // arguments for the next start
 	Disk    *slowdisk.Disk // nil unless the cluster is from StartShardsWithFaults
+	Token   string         // the admin token that Get sends, if any
 
 	t       testing.TB
 	index   int
@@ -88,6 +90,12 @@ type Member struct {
 func StartShards(t testing.TB, shards int, args ...string) *Cluster {
 	t.Helper()
 	return (&Cluster{t: t}).start(shards, args)
+}
+
+// StartShardsWith is like StartShards, but calls prepare for each node before its first start.
+func StartShardsWith(t testing.TB, shards int, prepare func(*Member), args ...string) *Cluster {
+	t.Helper()
+	return (&Cluster{t: t, prepare: prepare}).start(shards, args)
 }
 
 func (c *Cluster) start(shards int, args []string) *Cluster {
@@ -221,6 +229,9 @@ func (s *Shard) newMember(letter string) *Member {
 		m.Args = append(m.Args, "--"+strings.ReplaceAll(listeners[i], "_", "-")+"-listen", m.addrs[listeners[i]])
 	}
 	m.Args = append(m.Args, c.args...)
+	if c.prepare != nil {
+		c.prepare(m)
+	}
 	s.Members, c.members = append(s.Members, m), append(c.members, m)
 	return m
 }
@@ -388,7 +399,14 @@ func (m *Member) Status() (st status.Cluster, err error) {
 // Get requests a path from the node's admin API. If out is not nil, the JSON response is decoded into out.
 func (m *Member) Get(path string, out any) error {
 	client := http.Client{Timeout: statusTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
-	res, err := client.Get("http://" + m.Addr("admin") + path)
+	req, err := http.NewRequest(http.MethodGet, "http://"+m.Addr("admin")+path, nil)
+	if err != nil {
+		return err
+	}
+	if m.Token != "" {
+		req.Header.Set("Authorization", "Bearer "+m.Token)
+	}
+	res, err := client.Do(req)
 	if err != nil {
 		return err
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
-	"unicode/utf8"
 )
 
 // maxReported limits the refused edits that are described one by one.
@@ -63,14 +62,18 @@ func (s *Store) index(f Files) fileEntries {
 		case files[e.Kind] == nil:
 		case !s.clustered:
 			files[e.Kind][e.Name] = fileEntry{Entry: e}
-		case !utf8.ValidString(e.Name):
-			s.opts.Logger.Warn("a cluster cannot store a name that is not UTF-8; skipping it", "kind", e.Kind, "file", e.Source.File)
 		default:
 			e.Source.Node = s.opts.Cluster.Node
 			if !bytes.Equal(before.Value, e.Value) {
 				before.print = fingerprintOf(e)
 			}
 			files[e.Kind][e.Name] = fileEntry{e, before.print}
+		}
+	}
+	// A node that starts without any keys or roles has dropped the setting, which must not lock everyone out.
+	for _, kind := range []Kind{KindAccessKey, KindRole} {
+		if len(files[kind]) == 0 && old[kind] == nil {
+			delete(files, kind)
 		}
 	}
 	return files

@@ -188,7 +188,7 @@ func (s *Store) followOnce(ctx context.Context) error {
 
 // Submit is like Sync, but does not contact the writer if this node's files have no edits.
 func (s *Store) Submit(ctx context.Context) (Report, error) {
-	if s.clustered && len(s.tracker.submission(&s.table, s.opts.Cluster).Edits) == 0 {
+	if s.clustered && s.tracker.submission(&s.table, s.opts.Cluster).empty() {
 		return Report{}, nil
 	}
 	return s.Sync(ctx)

@@ -40,6 +40,8 @@ func TestEditsOfFiles(t *testing.T) {
 		{"a new node catches up", KindPolicy, "a=2 a=3 b:wipe b=2", "3"},
 		{"a new node's edit applies", KindPolicy, "a=2 b:wipe b=3", "3"},
 		{"a dropped setting removes nothing", KindUser, "b:unset b= b:promote", "1"},
+		{"a start without keys removes none", KindAccessKey, "b:bare", "1"},
+		{"the last role can be removed", KindRole, "b=", ""},
 		{"a file that is older than the history", KindPolicy, "a=2 " + strings.Repeat("a=3 a=4 ", maxHistory) + "b=2", "4"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -60,6 +62,9 @@ func TestEditsOfFiles(t *testing.T) {
 					n.diskFull = true
 				case ":wipe":
 					n.baseline = nil
+					n.restart()
+				case ":bare":
+					n.content = nil
 					n.restart()
 				case ":unset":
 					n.unset = []Kind{c.kind}

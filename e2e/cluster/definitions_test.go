@@ -1,0 +1,312 @@
+package cluster
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/plugins/passwd"
+)
+
+// definedCluster is a cluster in which every node has its own users file and configuration. The files have numbered
+// versions. Version n has the users root, device-n and spare-n, and only version 0 has a short retention.
+type definedCluster struct {
+	*harness.Cluster
+	t         *testing.T
+	passwords map[string]string
+	lines     map[string]string // of the users file, by user
+	versions  map[*harness.Member]int
+	latest    int
+	revoked   []string
+}
+
+func startDefinedCluster(t *testing.T, shards int, args ...string) *definedCluster {
+	c := &definedCluster{t: t, passwords: map[string]string{}, lines: map[string]string{}, versions: map[*harness.Member]int{}}
+	c.Cluster = harness.StartShardsWith(t, shards, func(m *harness.Member) {
+		m.Token = "the token that the test uses for every node"
+		m.Args = append(m.Args, "--config", c.writeFiles(m, 0))
+	}, args...)
+	return c
+}
+
+func retentionOf(version int) string {
+	if version == 0 {
+		return "1s"
+	}
+	return fmt.Sprint(version+1, "d")
+}
+
+func (c *definedCluster) writeFiles(m *harness.Member, version int) (config string) {
+	users := ""
+	for _, name := range []string{"root", fmt.Sprint("device-", version), fmt.Sprint("spare-", version)} {
+		if c.lines[name] == "" {
+			var err error
+			c.passwords[name], c.lines[name], err = passwd.Generate(name)
+			must(c.t, err)
+		}
+		users += strings.TrimSpace(c.lines[name]) + "\n"
+	}
+	write := func(name, content string) string {
+		path := filepath.Join(filepath.Dir(m.Dir), name)
+		must(c.t, os.WriteFile(path+".new", []byte(content), 0o600))
+		must(c.t, os.Rename(path+".new", path))
+		return path
+	}
+	c.versions[m] = version
+	return write("broker.yaml", fmt.Sprintf(`users_file: %s
+frontends: [stomp]
+node: {expiry_grace: 0s}
+admin: {tokens: [{name: test, secret: %q}], roles: {admin: [test, root, device-0]}}
+policies: [{match: jobs, retention: %s}]
+`, write("users", users), m.Token, retentionOf(version)))
+}
+
+// call makes an admin request as a user, or with the node's token if the name is empty.
+func (c *definedCluster) call(m *harness.Member, user, request, body string, out any) error {
+	method, path, _ := strings.Cut(request, " ")
+	r, err := http.NewRequestWithContext(c.t.Context(), method, "http://"+m.Addr("admin")+"/api/v1"+path, strings.NewReader(body))
+	must(c.t, err)
+	r.Header.Set("Content-Type", "application/json")
+	r.Header.Set("Authorization", "Bearer "+m.Token)
+	if user != "" {
+		r.SetBasicAuth(user, c.passwords[user])
+	}
+	r.Close = true
+	response, err := (&http.Client{Timeout: clusterTimeout}).Do(r)
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	b, err := io.ReadAll(response.Body)
+	if response.StatusCode/100 != 2 {
+		return fmt.Errorf("%s on %s: %s: %s", request, m.Name, response.Status, b)
+	}
+	if err != nil || out == nil {
+		return err
+	}
+	return json.Unmarshal(b, out)
+}
+
+// do retries a request, which can fail during a failover.
+func (c *definedCluster) do(m *harness.Member, request, body string, out any) {
+	c.t.Helper()
+	retry(c.t, request, func() error { return c.call(m, "", request, body, out) })
+}
+
+// edit puts the next version of the files on one node, and waits until the cluster has confirmed it.
+func (c *definedCluster) edit(m *harness.Member) {
+	c.load(m, c.latest)
+	c.revoked = append(c.revoked, fmt.Sprint("device-", c.latest))
+	c.latest++
+	c.load(m, c.latest)
+}
+
+func (c *definedCluster) load(m *harness.Member, version int) {
+	c.t.Logf("%s loads version %d of %d", m.Name, version, c.latest)
+	c.writeFiles(m, version)
+	retry(c.t, "reload", func() error {
+		var result admin.Reloaded
+		err := c.call(m, "", "POST /reload", "", &result)
+		if version == c.latest && len(result.Warnings)+len(result.Errors) > 0 {
+			return fmt.Errorf("not in effect: %+v", result)
+		}
+		return err
+	})
+}
+
+// disable disables the current spare user, and returns the shards that have not applied that.
+func (c *definedCluster) disable(m *harness.Member) []int {
+	var result struct {
+		PendingShards []int `json:"pending_shards"`
+	}
+	name := fmt.Sprint("spare-", c.latest)
+	c.do(m, "POST /users/"+name+"/disable", "", &result)
+	c.revoked = append(c.revoked, name)
+	return result.PendingShards
+}
+
+func (c *definedCluster) login(m *harness.Member, user string) (*harness.STOMPClient, error) {
+	return harness.TryDialSTOMP(c.t, m.Addr("stomp"), "login", user, "passcode", c.passwords[user])
+}
+
+// connect logs in as the current device.
+func (c *definedCluster) connect(m *harness.Member) (client *harness.STOMPClient) {
+	retry(c.t, "log in on "+m.Name, func() (err error) {
+		client, err = c.login(m, fmt.Sprint("device-", c.latest))
+		return err
+	})
+	return client
+}
+
+// storeBacklog creates the queue jobs on a shard, with a message that version 0 would discard.
+func (c *definedCluster) storeBacklog(s *harness.Shard) {
+	c.do(s.Primary(), "POST /queues", fmt.Sprintf(`{"name": "jobs", "settings": {"shards": [%d]}}`, s.Number), nil)
+	c.connect(s.Primary()).Must(c.t, "SEND", "backlog", "destination", "/queue/jobs")
+	time.Sleep(time.Second) // the retention of version 0
+}
+
+func (c *definedCluster) receiveBacklog(s *harness.Shard) {
+	client := c.connect(s.Primary())
+	client.Subscribe(c.t, "jobs", "auto")
+	client.Next(c.t)
+}
+
+// check fails if a shard accepts one of the users, or does not have the latest policy. It retries only while the shard is
+// unavailable.
+func (c *definedCluster) check(s *harness.Shard, revoked ...string) {
+	c.t.Helper()
+	m := s.Primary()
+	for _, user := range revoked {
+		retry(c.t, "get a response to a login", func() error {
+			_, err := c.login(m, user)
+			if err == nil {
+				c.t.Fatalf("the revoked user %s has logged in on %s", user, m.Name)
+			}
+			if errors.As(err, new(*harness.STOMPError)) {
+				return nil
+			}
+			return err
+		})
+	}
+	c.connect(m)
+	var queue struct{ Settings struct{ Retention string } }
+	c.do(m, "GET /queues/jobs", "", &queue)
+	if got, want := queue.Settings.Retention, retentionOf(c.latest); got != want {
+		c.t.Fatalf("the retention on %s is %s, want %s", m.Name, got, want)
+	}
+}
+
+// failOver ends the term of a shard's primary, which returns with the same or with somewhat newer files.
+func (c *definedCluster) failOver(s *harness.Shard, random *rand.Rand) {
+	for _, m := range s.Members {
+		retry(c.t, "wait for "+m.Name, func() error { return m.Get("/readyz", nil) })
+	}
+	old, fault := s.Primary(), []string{"kill", "stop", "pause", "kill its shard"}[random.IntN(4)]
+	c.t.Logf("primary %s: %s", old.Name, fault)
+	switch fault {
+	case "pause":
+		old.Pause()
+		s.Primary(old)
+		old.Resume()
+		return
+	case "stop":
+		old.Stop()
+	case "kill":
+		old.Kill()
+		s.Primary()
+	default:
+		s.Kill()
+	}
+	c.writeFiles(old, min(c.latest, c.versions[old]+random.IntN(2)))
+	s.Start()
+}
+
+// LEASEMQ_KILLS sets the number of failovers.
+func TestDefinitionsSurviveRandomFailovers(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	for _, setup := range []struct {
+		name   string
+		shards int
+		args   []string
+	}{{"cluster", 1, nil}, {"async", 1, []string{"--cluster-ack", "async"}}, {"shards", 2, nil}} {
+		t.Run(setup.name, func(t *testing.T) {
+			c, random := startDefinedCluster(t, setup.shards, setup.args...), harness.NewRand(t)
+			pick := func(members []*harness.Member) *harness.Member { return members[random.IntN(len(members))] }
+			last := c.Shards[setup.shards-1]
+			c.edit(last.Standby())
+			c.storeBacklog(last)
+			for range faultCount(t, 4) {
+				c.edit(pick(c.Brokers()))
+				retry(t, "disable a user on all shards", func() error {
+					if pending := c.disable(pick(c.Members())); len(pending) > 0 {
+						return fmt.Errorf("shards %v are pending", pending)
+					}
+					return nil
+				})
+				c.failOver(c.Shards[random.IntN(setup.shards)], random)
+				lagging := pick(c.Members())
+				c.load(lagging, min(c.latest, c.versions[lagging]+1))
+				// Try the revoked users that some file still has.
+				users := map[string]bool{fmt.Sprint("spare-", c.latest): true}
+				for _, version := range c.versions {
+					users[fmt.Sprint("device-", min(version, c.latest-1))] = true
+				}
+				for _, s := range c.Shards {
+					c.check(s, slices.Collect(maps.Keys(users))...)
+				}
+			}
+			c.receiveBacklog(last)
+			for _, m := range c.Members() {
+				c.load(m, c.latest)
+			}
+			last.AwaitHealthy()
+		})
+	}
+}
+
+func TestDefinitionsReachAShardThatWasAway(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	c := startDefinedCluster(t, 2)
+	home, away := c.Shards[0], c.Shards[1]
+	connected := c.connect(away.Standby())
+	c.edit(home.Standby())
+	if err := connected.Do("SEND", "", "destination", "/queue/other"); err == nil {
+		t.Error("a removed user's connection to another shard still works")
+	}
+	c.storeBacklog(away)
+
+	away.Kill()
+	c.edit(home.Primary())
+	if pending := c.disable(home.Standby()); !slices.Equal(pending, []int{1}) {
+		t.Errorf("the pending shards are %v, want shard 1", pending)
+	}
+	away.Start()
+	c.AwaitActive(home, away)
+	c.check(away, c.revoked...)
+
+	// Without shard 0, the shard uses its stored copy rather than its files.
+	home.Kill()
+	away.Kill()
+	away.Start()
+	c.check(away, c.revoked...)
+	c.receiveBacklog(away)
+}
+
+func TestOwnAdminCredentialsWorkWithoutAQuorum(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	c := startDefinedCluster(t, 1)
+	s := c.Shards[0]
+	outdated, witness := s.Primary(), s.Members[2]
+	must(t, c.call(outdated, "device-0", "GET /node", "", nil))
+	c.edit(s.Standby())
+	outdated.Stop()
+	for _, m := range []*harness.Member{witness, outdated} {
+		s.Kill()
+		m.Start()
+		must(t, c.call(m, "", "GET /node", "", nil))
+		must(t, c.call(m, "root", "GET /node", "", nil))
+	}
+	retry(t, "refuse a removed admin once the store is open", func() error {
+		if err := c.call(outdated, "device-0", "GET /node", "", nil); !strings.Contains(fmt.Sprint(err), "401") {
+			return fmt.Errorf("got %v, want status 401", err)
+		}
+		return nil
+	})
+	must(t, c.call(outdated, "root", "GET /node", "", nil))
+}
