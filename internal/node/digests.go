@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// updateDigests recomputes the hashes of the current access settings and policies. Cluster nodes compare these hashes
+// updateDigests recomputes the hashes of the settings that are not replicated. Cluster nodes compare these hashes
 // to detect differences in their configurations.
 //
 // Each hash is an HMAC keyed with the cluster secret, so it cannot be used to test guesses of a password or key.
@@ -25,20 +25,11 @@ func (n *Node) updateDigests(admin configs.Admin) {
 	}
 	digests := map[string]string{}
 	add := func(setting string, entries []string) { digests[setting] = n.digest(setting, entries) }
-	var roles, tokens []string
-	for role, names := range [][]string{admin.Roles.Monitor, admin.Roles.Operator, admin.Roles.Admin} {
-		for _, name := range names {
-			roles = append(roles, fmt.Sprint(role, ":", name))
-		}
-	}
+	var tokens []string
 	for _, t := range admin.Tokens {
 		tokens = append(tokens, t.Name+":"+string(t.Secret))
 	}
-	add("admin.roles", roles)
 	add("admin.tokens", tokens)
-	if entries := n.policies.digestEntries(); len(entries) > 0 && !witness {
-		add("policies", entries)
-	}
 	if declared := n.queues.current.Load(); len(declared.byName) > 0 && !witness && n.config.Cluster.Shard == core.HomeShard {
 		add("queues", []string{declared.version.Digest})
 	}

@@ -18,7 +18,6 @@ type destinationPolicies struct {
 	mu       sync.Mutex
 	compiled settings.Policies
 	listed   []admin.Policy // the policies as the admin API shows them
-	entries  []string       // the policies as text, for the digest that cluster nodes compare
 	engine   *core.Engine   // nil while the node is not serving clients
 }
 
@@ -60,15 +59,13 @@ func decodePolicies(entries []definitions.Entry) (list []configs.Policy, errs er
 func (d *destinationPolicies) set(policies []definitions.Entry, s *pluginSet) error {
 	list, decodeErr := decodePolicies(policies)
 	compiled, err := queuesettings.CompilePolicies(list, s.policy().SetAttributes)
-	var entries []string
 	var listed []admin.Policy
-	for i, p := range list {
-		entries = append(entries, fmt.Sprintln(i, p.Match, p.ApplyTo, queuesettings.Declared(p.Queue)))
+	for _, p := range list {
 		listed = append(listed, admin.Policy{Match: p.Match, ApplyTo: p.ApplyTo, Settings: queuesettings.Declared(p.Queue)})
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.compiled, d.entries, d.listed = compiled, entries, listed
+	d.compiled, d.listed = compiled, listed
 	if d.engine != nil {
 		d.engine.SetPolicies(compiled)
 	}
@@ -98,10 +95,4 @@ func (d *destinationPolicies) describe() []admin.Policy {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.listed
-}
-
-func (d *destinationPolicies) digestEntries() []string {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.entries
 }

@@ -189,12 +189,13 @@ func (n *Node) reload(c configs.Config) (result admin.Reloaded, err error) {
 	// Set the policies before creating queues, because a policy can choose the kind and the shards of a new queue.
 	edited := n.queues.set(c, n.plugins.policy())
 	n.syncFiles()
+	result.Warnings = n.submitFiles()
 	var queuesErr error
 	if t := n.queues.term.Load(); t != nil && t.provisions() {
 		result.QueueChanges, queuesErr = t.provision(n.ctx, edited)
-		result.Warnings = n.queues.problems.list()
+		result.Warnings = append(result.Warnings, n.queues.problems.list()...)
 	} else {
-		result.Warnings = n.provisionedElsewhere(c)
+		result.Warnings = append(result.Warnings, n.provisionedElsewhere(c)...)
 	}
 	if err = errors.Join(err, queuesErr); err != nil {
 		result.Errors = strings.Split(err.Error(), "\n")
@@ -293,6 +294,7 @@ func (n *Node) applyFiles(sums map[string]filewatch.Sum) {
 	}
 	if definitionsLoaded {
 		n.syncFiles()
+		n.submitFiles() // it logs what does not apply
 	}
 	if othersLoaded {
 		n.accessChanged()

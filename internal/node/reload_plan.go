@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
 )
@@ -38,9 +40,20 @@ func (n *Node) PlanReload(load func() (*configs.Loaded, error)) (plan admin.Relo
 		plan.Queues = declared.byName
 		plan.Result.QueueChanges, warnings = declared.plan(n.ctx, t.engine.Client(core.Principal{Broker: true}))
 	}
-	plan.Result.Warnings = append(plan.Result.Warnings, warnings...)
-	plan.Policies, err = queuesettings.CompilePolicies(c.Policies, policy.SetAttributes)
-	return plan, err
+	edits := n.planDefinitions(c)
+	plan.Result.Warnings = slices.Concat(plan.Result.Warnings, edits.Refused, warnings)
+	plan.Policies, _ = n.access.previewPolicies(edits.Changed) // a reload also applies policies that do not fit together
+	return plan, nil
+}
+
+// planDefinitions describes what the edits in c and its files would do to the definitions.
+func (n *Node) planDefinitions(c configs.Config) definitions.Report {
+	n.reloads.mu.Lock()
+	defer n.reloads.mu.Unlock()
+	c.ACLFile = n.config.ACLFile
+	trial := maps.Clone(n.files.defined)
+	_ = trial.load(c, n.plugins) // planSettings reports the error
+	return n.definitions.PlanFiles(trial.files())
 }
 
 // planSettings compares c with the settings in effect, and checks the files that a reload would read.

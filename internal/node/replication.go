@@ -54,6 +54,8 @@ func (n *Node) openDefinitions() (err error) {
 func (n *Node) auditDefinition(e definitions.Entry, remote net.Addr) {
 	entry := audit.Entry{Kind: audit.Changed, Protocol: "admin", User: e.Source.User, Remote: remote, Action: string(e.Kind) + ".set", Resource: e.Name}
 	switch {
+	case e.Kind == definitions.KindPolicyOrder:
+		entry.Action = "policy.reorder"
 	case e.Kind == definitions.KindDisabled && e.Removed():
 		entry.Action = "user.enable"
 	case e.Kind == definitions.KindDisabled:

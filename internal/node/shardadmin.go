@@ -88,7 +88,7 @@ func (n *Node) shardDigests() map[string]string {
 	return digests
 }
 
-// digestMismatches describes each shard whose access settings or policies differ from those of shard 0. Clients would
+// digestMismatches describes each shard whose own settings, such as tokens, differ from those of shard 0. Clients would
 // then be treated differently depending on the shard that they reach.
 func digestMismatches(byShard map[int]map[string]string) (problems []string) {
 	home := byShard[core.HomeShard]
