@@ -2,30 +2,81 @@ package cli
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
-	"io"
+	"net/http"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/plugins"
 )
 
 func newACLCommand(std streams, list []plugins.Plugin) *cobra.Command {
-	var path, config string
-	var user core.Principal
-	test := &cobra.Command{
+	cmd := &cobra.Command{
+		Use:   "acl",
+		Short: "List, change and test permissions",
+		Long:  "A NAME is user:NAME, user:*, group:NAME, anonymous or pattern. A RULE is a line of an ACL file.",
+		Example: "  broker acl add user:worker 'queue readwrite orders*' 'topic write replies/#'\n" +
+			"  broker acl set group:staff 'queue all *' --member ann --member bob",
+		Args: onlyCommands,
+		RunE: action(needSubcommand),
+	}
+	c := addClient(cmd)
+	cmd.AddCommand(
+		newDefinitionListCommand(std, c, "permissions", []string{"NAME", "SOURCE", "MEMBERS", "RULES"},
+			func(p *admin.PermissionList) ([]admin.Permission, string) { return p.Permissions, p.Next },
+			func(p admin.Permission) []string {
+				return []string{p.Name, sourceText(p.Source), cmp.Or(strings.Join(p.Members, ","), "-"), strings.Join(p.Rules, "; ")}
+			}),
+		newACLEditCommand(std, c, "add", "Add rules to a user or group, or members to a group"),
+		newACLEditCommand(std, c, "set", "Replace all rules and members of a user or group"),
+		newDefinitionRemoveCommand(std, c, "permissions", "the permissions of", "Remove all rules and members of a user or group"),
+		newACLTestCommand(std, c, list))
+	return cmd
+}
+
+func newACLEditCommand(std streams, c *client, verb, short string) *cobra.Command {
+	cmd := &cobra.Command{Use: verb + " NAME [RULE...]", Short: short, Args: cobra.MinimumNArgs(1)}
+	members := cmd.Flags().StringArray("member", nil, "`USER` who belongs to the group; repeatable")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		if len(args) == 1 && len(*members) == 0 {
+			return failf(exitUsage, "give a rule, such as 'queue read orders', or --member")
+		}
+		path, p := admin.ItemPath("permissions", args[0]), admin.Permission{}
+		if verb == "add" {
+			if err := loadDefinition(cmd.Context(), c, path, &p); err != nil {
+				return err
+			}
+		}
+		p.Rules, p.Members = appendMissing(p.Rules, args[1:]), appendMissing(p.Members, *members)
+		return changeDefinition(cmd.Context(), std, c, http.MethodPut, path, p, "saved the permissions of "+args[0])
+	})
+	return cmd
+}
+
+func appendMissing(list, more []string) []string {
+	for _, s := range more {
+		if !slices.Contains(list, s) {
+			list = append(list, s)
+		}
+	}
+	return list
+}
+
+func newACLTestCommand(std streams, c *client, list []plugins.Plugin) *cobra.Command {
+	cmd := &cobra.Command{
 		Use:   "test {read|write|manage topic|queue NAME | bridge}",
 		Short: "Show whether the ACL allows an operation, and which rules decide",
-		Long: "Reads the ACL file and needs no running broker. Write topics in MQTT syntax, such as home/#.\n" +
-			"Exits with status 0 if the operation is allowed, and 5 if it is denied.",
-		Example: `  broker acl test --acl-file acl --user ann read topic 'home/#'
+		Long: "Tests the permissions in effect on a running broker or, with --acl-file or --config, only a file.\n" +
+			"Write topics in MQTT syntax, such as home/#. Exits with status 5 if the operation is denied.",
+		Example: `  broker acl test --user ann read topic 'home/#'
   broker acl test --config broker.yaml --user worker manage queue orders
   broker acl test --acl-file acl --user site-eu bridge`,
 		Args: func(cmd *cobra.Command, args []string) error {
@@ -35,79 +86,80 @@ func newACLCommand(std streams, list []plugins.Plugin) *cobra.Command {
 			return cobra.ExactArgs(3)(cmd, args)
 		},
 	}
-	test.Flags().StringVar(&path, "acl-file", "", "ACL `FILE` (default: acl_file from the configuration)")
-	test.Flags().StringVarP(&config, "config", "c", os.Getenv("BROKER_CONFIG"), "configuration `FILE` (environment: BROKER_CONFIG)")
-	test.Flags().StringVar(&user.Name, "user", "", "user `NAME` or access key ID (default: an anonymous client)")
-	test.Flags().StringVar(&user.ClientID, "client-id", "", "client `ID`, for rules with %c")
-	test.Flags().StringArrayVar(&user.Groups, "group", nil, "`GROUP` that an authenticator assigns to the user; repeatable")
-	test.RunE = action(func(_ *cobra.Command, args []string) error {
-		if path == "" {
-			loaded, err := configs.Load(configs.Sources{File: config, Environ: os.Environ()}, node.Sections(list)...)
-			if err != nil {
-				return fail(exitUsage, err)
-			}
-			if path = loaded.Config.ACLFile; path == "" {
-				return failf(exitUsage, "no ACL file is configured; use --acl-file or --config")
-			}
-		}
-		text, err := os.ReadFile(path)
-		if err != nil {
-			return fail(exitUsage, err)
-		}
-		policy, err := access.Parse(bytes.NewReader(text))
-		if err != nil {
-			return failf(exitUsage, "%s: %v", path, err)
-		}
-		rights := policy.Of(user.Name, user.ClientID, user.Groups...)
-		decision, operation := rights.ExplainBridge(), "act as a bridge"
+	var test admin.AccessTest
+	path := cmd.Flags().String("acl-file", "", "test this ACL `FILE` instead of a running broker")
+	config := cmd.Flags().StringP("config", "c", "", "test the acl_file of this configuration `FILE`")
+	cmd.Flags().StringVar(&test.User, "user", "", "user `NAME` or access key ID (default: an anonymous client)")
+	cmd.Flags().StringVar(&test.ClientID, "client-id", "", "client `ID`, for rules with %c")
+	cmd.Flags().StringArrayVar(&test.Groups, "group", nil, "`GROUP` that an authenticator assigns to the user; repeatable")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) (err error) {
+		test.Permission = args[0]
+		operation := "act as a bridge"
 		if len(args) == 3 {
+			test.Resource, test.Name = args[1], args[2]
 			operation = fmt.Sprintf("%s %s %q", args[0], args[1], args[2])
-			decision, err = explainAccess(rights, args[0], args[1], args[2])
 		}
-		if err != nil {
-			return fail(exitUsage, err)
+		var decision admin.AccessDecision
+		if *path+*config == "" {
+			err = c.do(cmd.Context(), http.MethodPost, "/api/v1/permissions/test", test, &decision)
+		} else if decision, err = testACLFile(test, *path, *config, list); err != nil {
+			err = fail(exitUsage, err)
 		}
-		printDecision(std.out, decision, path, strings.Split(string(text), "\n"))
+		if hasExitCode(err, exitCannotConnect) {
+			return fmt.Errorf("%w; to test a file instead, use --acl-file or --config", err)
+		} else if err != nil {
+			return err
+		}
+		printDecision(std, decision)
 		if !decision.Allowed {
-			return failf(exitUnauthorized, "user %q may not %s", user.Name, operation)
+			return failf(exitUnauthorized, "user %q may not %s", test.User, operation)
 		}
 		return nil
 	})
-	cmd := &cobra.Command{Use: "acl", Short: "Test the rules of an ACL file", Args: onlyCommands, RunE: action(needSubcommand)}
-	cmd.AddCommand(test)
 	return cmd
 }
 
-func explainAccess(rights *access.Rights, permission, kind, name string) (d access.Decision, err error) {
-	verb := map[string]access.Verb{"read": access.Read, "write": access.Write, "manage": access.Manage}[permission]
-	switch {
-	case verb == 0:
-		return d, fmt.Errorf("invalid permission %q: use read, write or manage", permission)
-	case kind == "queue":
-		return rights.ExplainQueue(verb, name), nil
-	case kind != "topic":
-		return d, fmt.Errorf("invalid resource type %q: use topic or queue", kind)
-	case match.CheckFilter(name) != nil, verb != access.Read && match.CheckTopic(name) != nil:
-		return d, fmt.Errorf("invalid topic %q: wildcards must be whole levels, and are allowed only with read", name)
+// testACLFile tests the file at path or, if that is empty, the acl_file of the configuration.
+func testACLFile(test admin.AccessTest, path, config string, list []plugins.Plugin) (d admin.AccessDecision, err error) {
+	if path == "" {
+		loaded, err := configs.Load(configs.Sources{File: config, Environ: os.Environ()}, node.Sections(list)...)
+		if err != nil {
+			return d, err
+		}
+		if path = loaded.Config.ACLFile; path == "" {
+			return d, fmt.Errorf("no ACL file is configured in %s", config)
+		}
 	}
-	if verb == access.Read {
-		err = match.CheckFilterSyntax(name)
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return d, err
 	}
-	return rights.ExplainTopic(verb, name), err
+	policy, err := access.Parse(bytes.NewReader(text))
+	if err != nil {
+		return d, fmt.Errorf("%s: %w", path, err)
+	}
+	lines := strings.Split(string(text), "\n")
+	return test.Decide(policy, func(n int) admin.Permission {
+		return admin.Permission{Name: fmt.Sprint(path, ":", n), Rules: []string{strings.TrimSpace(lines[n-1])}}
+	})
 }
 
-func printDecision(w io.Writer, d access.Decision, path string, lines []string) {
+func printDecision(std streams, d admin.AccessDecision) {
+	verdict := "denied"
 	switch {
 	case d.Filtered:
-		fmt.Fprintln(w, "allowed, but only some topics are delivered")
+		verdict = "allowed, but only some topics are delivered"
 	case d.Allowed:
-		fmt.Fprintln(w, "allowed")
-	case len(d.Lines) == 0:
-		fmt.Fprintln(w, "denied: no rule allows it")
-	default:
-		fmt.Fprintln(w, "denied")
+		verdict = "allowed"
 	}
-	for _, n := range d.Lines {
-		fmt.Fprintf(w, "%s:%d: %s\n", path, n, strings.TrimSpace(lines[n-1]))
+	if d.Reason != "" {
+		verdict += ": " + d.Reason
+	}
+	printEscaped(std.out, "%s\n", verdict)
+	for _, p := range d.Deciding {
+		if p.Source != nil {
+			p.Name += " from " + sourceText(p.Source)
+		}
+		printEscaped(std.out, "%s: %s\n", p.Name, strings.Join(p.Rules, "; "))
 	}
 }

@@ -104,6 +104,8 @@ func (c *client) open(ctx context.Context, method, path string, in any) (*http.R
 	contentType := "application/json"
 	if lines, ok := in.(jsonLines); ok {
 		body, contentType = bytes.NewReader(lines), admin.LinesContentType
+	} else if text, ok := in.(jsonText); ok {
+		body = bytes.NewReader(text)
 	} else if in != nil {
 		b, err := json.Marshal(in)
 		if err != nil {
@@ -179,6 +181,8 @@ func (c *client) responseError(res *http.Response, body []byte) error {
 	switch e.Error.Code {
 	case "missing_group":
 		e.Error.Message += " on a FIFO queue; use --group"
+	case "definition_exists":
+		e.Error.Message += "; use --replace to change its password or secret"
 	case "queue_full":
 		e.Error.Message += "; see 'broker queue explain NAME', or raise the queue's limit with 'broker queue set'"
 	case "missing_dedup_id":

@@ -31,6 +31,10 @@ func printUsage(cmd *cobra.Command) error {
 	}
 	for _, group := range append(cmd.Groups(), &cobra.Group{Title: "Commands"}) {
 		heading := "\n" + group.Title + ":\n"
+		if group.ID == otherCommands {
+			fmt.Fprintf(&b, "\n%s: %s\n", group.Title, strings.Join(groupNames(cmd, group.ID), ", "))
+			continue
+		}
 		for _, sub := range cmd.Commands() {
 			if sub.GroupID == group.ID && sub.IsAvailableCommand() {
 				fmt.Fprintf(&b, "%s  %-12s %s\n", heading, sub.Name(), sub.Short)
@@ -47,6 +51,18 @@ func printUsage(cmd *cobra.Command) error {
 	}
 	_, err := fmt.Fprint(cmd.OutOrStderr(), b.String())
 	return err
+}
+
+// otherCommands is the group of commands whose names need no explanation. The help lists them in one line.
+const otherCommands = "Other commands"
+
+func groupNames(cmd *cobra.Command, group string) (names []string) {
+	for _, sub := range cmd.Commands() {
+		if sub.GroupID == group && sub.IsAvailableCommand() {
+			names = append(names, sub.Name())
+		}
+	}
+	return names
 }
 
 // helpAllFlag names the flag that prints the help with every setting.

@@ -96,7 +96,7 @@ const initAdminEnv = initAdminLogin + `export BROKER_ADMIN_CA={{path "ca.pem"}}
 # Any broker of the cluster can be used.
 export BROKER_ADMIN='https://{{.Address 9335}}'
 {{- else}}
-# The configuration, for commands that work on local files, such as "broker user".
+# The configuration, for commands that work on local files, such as "broker config check".
 export BROKER_CONFIG={{path "broker.yaml"}}
 {{- end}}
 `
@@ -123,7 +123,7 @@ Then manage it from another terminal, or at https://{{.Address 9335}}/console/:
 
   . {{path "admin.env"}}
   broker queue ls
-  broker user add NAME
+  broker user add NAME --rule 'queue all *'
 
 TLS ports: {{range .Protocols}}{{.Title}} {{.TLSPort}}, {{end}}admin 9335.
 ` + initCertificateInstructions

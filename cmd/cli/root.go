@@ -38,12 +38,12 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	}
 	group("Server commands", newInitCommand(std, list), newCertCommand(std), newStatusCommand(std),
 		newServeCommand(std, "serve", settings), newConfigCommand(std, settings), newReloadCommand(std),
-		newUserCommand(std, settings), newACLCommand(std, list), newBackupCommand(std), newRestoreCommand(std),
+		newUserCommand(std, settings), newACLCommand(std, list), newDefinitionsCommand(std), newBackupCommand(std), newRestoreCommand(std),
 		newStoreCommand(std), newClusterCommand(std, list), newShardCommand(std), newClockCommand(std), newHealthCommand(std, settings))
-	group("Messaging commands", newQueueCommand(std), newTopicCommand(std), newPubCommand(std), newReceiveCommand(std),
+	group("Messaging commands", newQueueCommand(std), newTopicCommand(std), newPolicyCommand(std), newPubCommand(std), newReceiveCommand(std),
 		newTaskCommand(std), newSNSCommand(std), newConnectionCommand(std), newSessionCommand(std), newBridgeCommand(std))
-	group("Other commands", newVersionCommand(std))
-	root.SetCompletionCommandGroupID("Other commands")
+	group(otherCommands, newVersionCommand(std))
+	root.SetCompletionCommandGroupID(otherCommands)
 	addAliases(root)
 	return root
 }
@@ -55,6 +55,7 @@ func addAliases(cmd *cobra.Command) {
 		"pub": {"publish", "send"}, "rm-message": {"delete-message"},
 		"queue": {"queues"}, "topic": {"topics"}, "connection": {"connections"}, "session": {"sessions"},
 		"backup": {"backups"}, "shard": {"shards"}, "user": {"users"}, "bridge": {"bridges"}, "task": {"tasks"},
+		"policy": {"policies"}, "acl": {"permission", "permissions"}, "key": {"keys"}, "quota": {"quotas"},
 	}
 	for _, sub := range cmd.Commands() {
 		sub.Aliases = append(sub.Aliases, aliases[sub.Name()]...)

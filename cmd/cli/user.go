@@ -1,246 +1,150 @@
 package cli
 
 import (
-	"bytes"
 	"cmp"
-	"context"
 	"errors"
-	"fmt"
-	"io"
-	"os"
-	"slices"
-	"strings"
+	"net/http"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
-	"github.com/leasemq/broker/internal/atomicfile"
-	"github.com/leasemq/broker/plugins/passwd"
+	"github.com/leasemq/broker/frontends/admin"
 )
 
-// maxPasswordBytes limits how many bytes "broker user add" reads from standard input. It is not the maximum length of a
-// password: package passwd enforces a lower limit for that.
-const maxPasswordBytes = 1 << 10
-
-// noUsersComment is what remains of a file without users, because the broker treats an empty file as truncated.
-const noUsersComment = "# One NAME:HASH line per user. Without such a line, this file admits nobody.\n"
-
-// usersFile is the password file that the "user" commands work on.
-type usersFile struct {
-	path   string
-	acl    string        // the "acl_file" setting
-	listed []passwd.User // the "users" setting
-}
+const roleFlagHelp = "admin `ROLE`: monitor, operator, admin or none"
 
 func newUserCommand(std streams, settings *settingFlags) *cobra.Command {
-	f := new(usersFile)
 	cmd := &cobra.Command{
 		Use:   "user",
-		Short: "Add, remove and list the users in the password file",
-		Long: "Edits users_file on this machine. A running broker applies the change by itself. In a cluster, copy the\n" +
-			"file to every node.",
-		Example: "  broker user add lamp-7 --generate --config /etc/leasemq/broker.yaml\n  broker user rm lamp-7 --users-file users",
-		Args:    onlyCommands,
-		RunE:    action(needSubcommand),
+		Short: "Manage users, their access keys and their quotas",
+		Long: "A change through any node applies to the whole cluster. With --users-file or --config, the commands\n" +
+			"add, rm and ls work on a password file instead, and need no running broker.",
+		Example: "  broker user add lamp-7 --generate --rule 'topic readwrite lamps/7/#'\n  broker user disable lamp-7\n" +
+			"  broker user add ann --users-file users",
+		Args: onlyCommands,
+		RunE: action(needSubcommand),
 	}
-	cmd.PersistentFlags().AddFlag(settings.flags.Lookup("config"))
-	cmd.PersistentFlags().StringVar(&f.path, "users-file", "", "password `FILE` (default: users_file from the configuration)")
-	with := func(sub *cobra.Command, run func(ctx context.Context, args []string) error) {
-		sub.RunE = action(func(sub *cobra.Command, args []string) error {
-			if err := f.find(std, settings); err != nil {
-				return err
-			}
-			return run(sub.Context(), args)
-		})
-		cmd.AddCommand(sub)
+	c, f := addClient(cmd), &usersFile{settings: settings}
+	remove := newDefinitionRemoveCommand(std, c, "users", "user", "Remove a user, which closes the user's connections")
+	f.addFlags(std, remove, func(args []string) error { return f.remove(remove.Context(), std, args[0]) })
+	list := newDefinitionListCommand(std, c, "users", []string{"NAME", "STATE", "PASSWORD", "ROLE", "SOURCE"},
+		func(p *admin.UserList) ([]admin.User, string) { return p.Users, p.Next }, userRow)
+	f.addFlags(std, list, func([]string) error { return f.list(&output{format: list.Flag("output").Value.String(), w: std.out}) }, "search", "count")
+	cmd.AddCommand(newUserAddCommand(std, c, f), newUserSetCommand(std, c), remove, list, newAccessKeyCommand(std, c), newQuotaCommand(std, c))
+	for verb, short := range map[string]string{
+		"disable": "Disconnect a user, and refuse every password, key, token and certificate with that name",
+		"enable":  "Let a disabled user log in again",
+	} {
+		cmd.AddCommand(&cobra.Command{Use: verb + " NAME", Short: short, Args: cobra.ExactArgs(1), RunE: action(func(cmd *cobra.Command, args []string) error {
+			return changeDefinition(cmd.Context(), std, c, http.MethodPost, admin.ItemPath("users", args[0], verb), nil, verb+"d user "+args[0])
+		})})
 	}
+	return cmd
+}
 
-	add := &cobra.Command{
+func userRow(u admin.User) []string {
+	password, source := "no", sourceText(u.Source)
+	if u.HasPassword {
+		password = "yes"
+	}
+	if u.RoleSource != nil && sourceText(u.RoleSource) != source {
+		source += "; role: " + sourceText(u.RoleSource)
+	}
+	return []string{u.Name, enabledText(!u.Disabled), password, cmp.Or(u.Role, "-"), source}
+}
+
+func enabledText(enabled bool) string {
+	if enabled {
+		return "enabled"
+	}
+	return "disabled"
+}
+
+func newUserAddCommand(std streams, c *client, f *usersFile) *cobra.Command {
+	cmd := &cobra.Command{
 		Use:   "add NAME",
-		Short: "Add a user, or change a password",
+		Short: "Add a user",
 		Long: "Prompts for the password, or reads it from standard input and ignores a trailing newline. If it is\n" +
 			"empty, a random password is generated and printed. A missing password file is created.",
 		Args: cobra.ExactArgs(1),
 	}
-	generate := add.Flags().Bool("generate", false, "generate and print a password without asking for one")
-	replace := add.Flags().Bool("replace", false, "change the password if the user exists, which closes the user's connections")
-	with(add, func(ctx context.Context, args []string) error { return f.add(ctx, std, args[0], *generate, *replace) })
-
-	remove := &cobra.Command{Use: "rm NAME", Short: "Remove a user, which closes the user's connections", Args: cobra.ExactArgs(1)}
-	with(remove, func(ctx context.Context, args []string) error { return f.remove(ctx, std, args[0]) })
-
-	list := &cobra.Command{Use: "ls", Short: "List the users", Args: cobra.NoArgs}
-	out := addOutput(list, std.out, "table")
-	with(list, func(context.Context, []string) error { return f.list(out) })
+	var user admin.NewUser
+	generate := cmd.Flags().Bool("generate", false, "generate and print a password without asking for one")
+	replace := cmd.Flags().Bool("replace", false, "change the password if the user exists, which closes the user's connections")
+	cmd.Flags().StringVar(&user.Role, "role", "", roleFlagHelp)
+	cmd.Flags().StringArrayVar(&user.Rules, "rule", nil, "ACL `RULE` for the user, such as 'queue read orders'; repeatable")
+	cmd.MarkFlagsMutuallyExclusive("replace", "rule")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) (err error) {
+		ctx := cmd.Context()
+		user.Name = args[0]
+		if !*generate {
+			if user.Password, err = readPassword(ctx, std); err != nil {
+				return err
+			}
+		}
+		if *replace {
+			update := admin.UserUpdate{Password: user.Password, GeneratePassword: user.Password == "", Role: user.Role}
+			err := changeDefinition(ctx, std, c, http.MethodPatch, admin.ItemPath("users", user.Name), update, "saved user "+user.Name)
+			if !hasExitCode(err, exitNotFound) {
+				return err
+			}
+		}
+		return changeDefinition(ctx, std, c, http.MethodPost, "/api/v1/users", user, "added user "+user.Name)
+	})
+	f.addFlags(std, cmd, func(args []string) error { return f.add(cmd.Context(), std, args[0], *generate, *replace) }, "role", "rule")
 	return cmd
 }
 
-// find locates the file. Errors elsewhere in the configuration are only warnings, so that they cannot delay a revocation.
-func (f *usersFile) find(std streams, settings *settingFlags) error {
-	loaded, err := settings.load(new(cobra.Command)) // the commands have no flags for single settings
-	f.acl = loaded.Config.ACLFile
-	if c, ok := loaded.Config.Section("passwd").(*passwd.Config); ok {
-		f.path, f.listed = cmp.Or(f.path, c.UsersFile), c.Users
+func newUserSetCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "set NAME",
+		Short: "Change a user's password or admin role",
+		Long:  "A new password closes the user's connections. A role can also go to cert:NAME, jwt:NAME or group:NAME.",
+		Args:  cobra.ExactArgs(1),
 	}
-	if f.path == "" {
-		return fail(exitUsage, cmp.Or(err, errors.New("no users_file is configured; use --config or --users-file, or after 'broker init DIR', run '. DIR/admin.env'")))
-	}
-	if err != nil {
-		printEscaped(std.err, "warning: %s\n", err)
-	}
-	return nil
+	var update admin.UserUpdate
+	ask := cmd.Flags().Bool("password", false, "prompt for a new password, or read it from standard input")
+	cmd.Flags().BoolVar(&update.GeneratePassword, "generate", false, "generate and print a new password")
+	cmd.Flags().StringVar(&update.Role, "role", "", roleFlagHelp)
+	cmd.MarkFlagsOneRequired("password", "generate", "role")
+	cmd.MarkFlagsMutuallyExclusive("password", "generate")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) (err error) {
+		if *ask {
+			if update.Password, err = readPassword(cmd.Context(), std); err != nil {
+				return err
+			}
+			update.GeneratePassword = update.Password == ""
+		}
+		return changeDefinition(cmd.Context(), std, c, http.MethodPatch, admin.ItemPath("users", args[0]), update, "saved user "+args[0])
+	})
+	return cmd
 }
 
-func (f *usersFile) isListed(name string) bool {
-	return slices.ContainsFunc(f.listed, func(u passwd.User) bool { return u.Name == name })
-}
-
-// replace puts a new line, which may be empty, in the place of the user's line, or at the end of the file. The check
-// callback learns whether the user exists, and can refuse the edit.
-func (f *usersFile) replace(ctx context.Context, name, line string, check func(exists bool) error) error {
-	return atomicfile.Edit(ctx, f.path, func(old []byte) (text []byte, err error) {
-		exists := false
-		for l := range strings.Lines(string(old)) {
-			if user, _, _ := strings.Cut(strings.TrimSpace(l), ":"); user == name && !strings.HasPrefix(name, "#") {
-				text, line, exists = append(text, line...), "", true
-			} else {
-				text = append(text, strings.TrimSuffix(l, "\n")+"\n"...)
+func newAccessKeyCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "key",
+		Short: "Add, remove and list the access keys of SQS and SNS clients",
+		Long:  "A key's ID is its user name in permissions, in quotas and in 'broker user disable'.",
+		Args:  onlyCommands,
+		RunE:  action(needSubcommand),
+	}
+	var key admin.NewAccessKey
+	add := &cobra.Command{Use: "add NAME", Short: "Add an access key with that ID, and print its generated secret", Args: cobra.ExactArgs(1)}
+	file := add.Flags().String("secret-file", "", "`FILE` with the secret to use instead")
+	add.Flags().BoolVar(&key.Replace, "replace", false, "change the secret if the key exists")
+	add.RunE = action(func(cmd *cobra.Command, args []string) (err error) {
+		key.ID = args[0]
+		if *file != "" {
+			if key.Secret, err = readCredential(*file, ""); err != nil || key.Secret == "" {
+				return failf(exitUsage, "--secret-file: %w", cmp.Or(err, errors.New("the file is empty")))
 			}
 		}
-		if err := check(exists); err != nil {
-			return nil, err
-		}
-		text = append(text, line...)
-		if _, err := passwd.ParseUsers(bytes.NewReader(text)); errors.Is(err, passwd.ErrNoUsers) {
-			return []byte(noUsersComment), nil
-		} else if err != nil {
-			return nil, failf(exitUsage, "%s was not changed, because the broker would reject it: %v", f.path, err)
-		}
-		return text, nil
+		return changeDefinition(cmd.Context(), std, c, http.MethodPost, "/api/v1/access-keys", key, "saved access key "+key.ID)
 	})
-}
-
-func (f *usersFile) add(ctx context.Context, std streams, name string, generate, replace bool) (err error) {
-	if f.isListed(name) {
-		return failf(exitConflict, "user %q is defined by the users setting; change it there", name)
-	}
-	var password string
-	if !generate {
-		if password, err = readPassword(ctx, std); err != nil {
-			return err
-		}
-	}
-	var line string
-	generate = password == ""
-	if generate {
-		password, line, err = passwd.Generate(name)
-	} else {
-		line, err = passwd.Line(name, password)
-	}
-	if err != nil {
-		return fail(exitUsage, err)
-	}
-	err = f.replace(ctx, name, line+"\n", func(exists bool) error {
-		if exists && !replace {
-			return failf(exitConflict, "user %q already exists; use --replace to change the password", name)
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	printEscaped(std.err, "saved user %s in %s\n", name, f.path)
-	if f.acl != "" && !replace {
-		printEscaped(std.err, "the user can do only what the rules in %s allow; see 'broker acl test --help'\n", f.acl)
-	}
-	if generate {
-		fmt.Fprintln(std.err, "the generated password is shown only once")
-		_, err = fmt.Fprintln(std.out, password)
-	}
-	return err
-}
-
-func (f *usersFile) remove(ctx context.Context, std streams, name string) error {
-	err := f.replace(ctx, name, "", func(exists bool) error {
-		switch {
-		case exists:
-			return nil
-		case f.isListed(name):
-			return failf(exitConflict, "user %q is defined by the users setting; remove it there and run 'broker reload'", name)
-		}
-		return failf(exitNotFound, "user %q is not in %s; see 'broker user ls'", name, f.path)
-	})
-	if err != nil {
-		return err
-	}
-	printEscaped(std.err, "removed user %s from %s\n", name, f.path)
-	fmt.Fprintln(std.err, "this does not revoke an SQS access key, an admin token, a JWT or a client certificate that the user may have")
-	return nil
-}
-
-func (f *usersFile) list(out *output) error {
-	text, err := os.ReadFile(f.path)
-	if err != nil {
-		return fail(exitUsage, err)
-	}
-	users, err := passwd.ParseUsers(bytes.NewReader(text))
-	if err != nil {
-		return failf(exitUsage, "%s: %v", f.path, err)
-	}
-	names, t := users.Names(), table{header: []string{"NAME", "SOURCE"}}
-	for _, name := range names {
-		t.add(name, "users_file")
-	}
-	for _, u := range f.listed {
-		names = append(names, u.Name)
-		t.add(u.Name, "users")
-	}
-	return out.show(names, t, names...)
-}
-
-func readPassword(ctx context.Context, std streams) (string, error) {
-	if !isTerminal(std.in) {
-		b, err := io.ReadAll(io.LimitReader(std.in, maxPasswordBytes))
-		return strings.TrimRight(string(b), "\r\n"), err
-	}
-	var typed [2]string
-	for i, prompt := range []string{"Password (empty to generate one): ", "Again: "} {
-		fmt.Fprint(std.err, prompt)
-		var err error
-		typed[i], err = readHidden(ctx, int(std.in.(*os.File).Fd()))
-		fmt.Fprintln(std.err)
-		if err != nil || typed[0] == "" {
-			return "", err
-		}
-	}
-	if typed[0] != typed[1] {
-		return "", errors.New("the passwords do not match")
-	}
-	return typed[0], nil
-}
-
-// readHidden reads a line from a terminal without showing what is typed.
-//
-// If ctx is canceled, it restores the terminal and returns. The goroutine that does the reading stays blocked until the
-// process exits.
-func readHidden(ctx context.Context, terminal int) (string, error) {
-	before, err := term.GetState(terminal)
-	if err != nil {
-		return "", err
-	}
-	type line struct {
-		text []byte
-		err  error
-	}
-	read := make(chan line, 1)
-	go func() {
-		text, err := term.ReadPassword(terminal)
-		read <- line{text, err}
-	}()
-	select {
-	case l := <-read:
-		return string(l.text), l.err
-	case <-ctx.Done():
-		return "", errors.Join(ctx.Err(), term.Restore(terminal, before))
-	}
+	list := newDefinitionListCommand(std, c, "access-keys", []string{"ID", "STATE", "SOURCE"},
+		func(p *admin.AccessKeyList) ([]admin.AccessKey, string) { return p.AccessKeys, p.Next },
+		func(k admin.AccessKey) []string {
+			return []string{k.ID, enabledText(!k.Disabled), sourceText(k.Source)}
+		})
+	cmd.AddCommand(add, list, newDefinitionRemoveCommand(std, c, "access-keys", "access key", "Remove an access key, which ends its waiting requests"))
+	return cmd
 }

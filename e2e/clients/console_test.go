@@ -45,6 +45,19 @@ sns: { enabled: false }
 	browse(n, "http://"+secured.Admin, clusterPorts)
 }
 
+func TestConsoleManagesUsers(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	browse := consoleScript(t)
+	const settings = `users: [{ name: ann, password: password-of-ann }, { name: lamp-7, password: password-of-the-lamp }]
+admin: { roles: { admin: [ann] } }
+quotas: { connections: 100, retained_size: 64MiB }
+policies: [{ match: "logs.>", retention: 1d }]
+queues: { orders: {}, private: {} }
+`
+	browse(harness.StartNode(t, "--memory", "--config", writeConsoleConfig(t, settings)), "--users")
+}
+
 func TestConsoleShowsShards(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()

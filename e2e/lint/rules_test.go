@@ -104,8 +104,13 @@ func importRules() []importRule {
 			[]string{"storage", "cluster/router/...", "frontends/...", "plugins/plugintest"},
 		},
 		{
+			"frontends/admin",
+			[]string{"core/...", "configs", "plugins", "frontends", "frontends/admin/...", "frontends/awswire", "internal/definitions", "internal/explain", "internal/queuesettings", "internal/status"},
+			[]string{".", "storage", "cluster/router/...", "frontends/frontendtest", "plugins/plugintest"},
+		},
+		{
 			"frontends/*",
-			[]string{"core/...", "configs", "plugins", "frontends", "frontends/awswire", "frontends/bufpool", "frontends/destination", "frontends/push", "frontends/transcode", "internal/explain", "internal/queuesettings", "internal/status"},
+			[]string{"core/...", "configs", "plugins", "frontends", "frontends/awswire", "frontends/bufpool", "frontends/destination", "frontends/push", "frontends/transcode", "internal/queuesettings"},
 			[]string{"storage", "cluster/router/...", "frontends/frontendtest", "plugins/plugintest"},
 		},
 		{"frontends", []string{"core/...", "configs", "plugins"}, []string{"storage"}},

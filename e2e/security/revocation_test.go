@@ -66,14 +66,11 @@ func TestRevokeADeviceAfterInit(t *testing.T) {
 	}
 	f.node = harness.StartNode(t, args...)
 
-	f.passwords["lamp"] = shell(". leasemq/admin.env; printf 'user lamp\\ntopic readwrite a/#\\nqueue read a-q\\n' >> leasemq/acl; broker user add lamp --generate")
-	var lamp client
-	f.await("the user and its rules to apply", func() bool {
-		var err error
-		lamp, err = f.login(t, f.dial("mqtt"), "lamp", f.passwords["lamp"])
-		return err == nil && lamp.(topicClient).subscribe("a/#") == nil
-	})
-	shell(". leasemq/admin.env; broker user rm lamp")
+	login := ". leasemq/admin.env; export BROKER_ADMIN=" + f.node.Admin + "; "
+	f.passwords["lamp"] = shell(login + "broker user add lamp --generate --rule 'topic readwrite a/#' --rule 'queue read a-q'")
+	lamp := f.as("lamp")
+	must(t, lamp.(topicClient).subscribe("a/#"))
+	shell(login + "broker user rm lamp")
 	f.wantError(lamp.next(), f.revoked)
 	f.wantError(f.tryLogin("lamp", f.passwords["lamp"]), f.badLogin)
 }

@@ -39,6 +39,11 @@ func probes() []probe {
 		{name: "certificate identity", run: certificateNamesTheUser},
 		{name: "removed user", run: revocationEndsConsumer(func(f *fixture) { delete(f.passwords, "alice") })},
 		{name: "changed password", run: revocationEndsConsumer(func(f *fixture) { f.passwords["alice"] += "2" })},
+		{name: "API removal", run: apiRevocationEndsConsumer(removeCarol)},
+		{name: "API password change", run: apiRevocationEndsConsumer(rotateCarol)},
+		{name: "API permissions and quotas", run: apiPermissionsAndQuotasApply},
+		{name: "API disables a user", run: disabledUserOfAFileStaysOut},
+		{name: "API disables a certificate", run: disabledCertificateIsRefused},
 		{name: "disconnect", run: operatorDisconnectsUser},
 		{name: "address limit", run: addressLimitRefusesConnections},
 	}

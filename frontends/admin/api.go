@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin/sso"
+	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/plugins"
 )
@@ -316,6 +317,12 @@ func errorTable() []errorMapping {
 		{core.ErrTooManyBindings, http.StatusTooManyRequests, "too_many_bindings"},
 		{core.ErrInvalidConfig, http.StatusBadRequest, "invalid_settings"},
 		{core.ErrInvalidArgument, http.StatusBadRequest, "invalid_argument"},
+		{definitions.ErrInvalid, http.StatusBadRequest, "invalid_definition"},
+		{definitions.ErrNotFound, http.StatusNotFound, "no_definition"},
+		{definitions.ErrExists, http.StatusConflict, "definition_exists"},
+		{definitions.ErrFromFile, http.StatusConflict, "from_file"},
+		{definitions.ErrUnavailable, http.StatusServiceUnavailable, "not_primary"},
+		{errWouldDiscard, http.StatusConflict, "would_discard"},
 		{errNoConnection, http.StatusNotFound, "no_connection"},
 		{plugins.ErrNoSession, http.StatusNotFound, "no_session"},
 		{plugins.ErrUnauthenticated, http.StatusUnauthorized, "unauthenticated"},

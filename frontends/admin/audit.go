@@ -96,11 +96,11 @@ func (s *Server) recordRead(r *http.Request) {
 // recordChange writes an audit log entry for a request that may have changed the broker's state.
 func (s *Server) recordChange(c *caller, status int) {
 	switch {
-	case c.forwarded || c.dryRun:
+	case c.forwarded || c.dryRun || c.recorded:
 		// Record nothing. If this node relayed the request, the primary writes the audit log entry.
 	case status < http.StatusBadRequest:
 		s.options.Audit.Record(c.entry(audit.Changed, c.action, ""))
-	case status >= http.StatusInternalServerError && status != http.StatusInsufficientStorage, status == http.StatusUnauthorized:
+	case status >= http.StatusInternalServerError && status != http.StatusInsufficientStorage, status == http.StatusUnauthorized, c.incomplete:
 		// An interrupted request can still take effect, so record it too. If it were not recorded, a client could hide
 		// a change by disconnecting early.
 		s.options.Audit.Record(c.entry(audit.Changed, c.action, fmt.Sprintf("outcome unknown (status %d)", status)))

@@ -62,11 +62,13 @@ type caller struct {
 	open bool
 	peer bool // the sender is another cluster node, acting for itself rather than for a client
 
-	action    string // the route's action
-	resource  string // name of the queue or other resource that the request acts on, for the audit log
-	dryRun    bool   // the request changes nothing, so it is not audited as a change
-	reads     bool   // the request is a read whose audit log entry has not been written yet
-	forwarded bool   // this node relayed the request, so the primary writes the audit log entry
+	action     string // the route's action
+	resource   string // name of the queue or other resource that the request acts on, for the audit log
+	dryRun     bool   // the request changes nothing, so it is not audited as a change
+	reads      bool   // the request is a read whose audit log entry has not been written yet
+	recorded   bool   // the store of definitions has audited the changes
+	incomplete bool   // the request failed after it had made changes
+	forwarded  bool   // this node relayed the request, so the primary writes the audit log entry
 }
 
 // Context keys for a request's source and caller.

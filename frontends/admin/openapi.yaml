@@ -29,6 +29,7 @@ tags:
   - {name: tasks, description: Background tasks that move or delete messages.}
   - {name: topics, description: Topic bindings and retained messages.}
   - {name: clients, description: Client connections and persistent sessions.}
+  - {name: definitions, description: "Users, access keys, permissions, quotas and policies, which all nodes share."}
   - {name: login, description: Sessions of the web console.}
   - {name: node, description: The node that receives the request.}
   - {name: backups, description: Snapshots of the store of the node that receives the request.}
@@ -97,6 +98,11 @@ x-anchors:
     in: query
     description: "A dead-letter reason, part of the consumer's explanation, the cause of a Failure, or none."
     schema: {type: string}
+  dryRun: &dryRun {name: dry_run, in: query, description: Only validate the change and estimate what it discards., schema: {type: boolean, default: false}}
+  discard: &discard {name: discard, in: query, description: "Accept the loss of messages. Otherwise, such a change fails with would_discard.", schema: {type: boolean, default: false}}
+  applied: &applied
+    description: The change is stored.
+    content: {application/json: {schema: {$ref: "#/components/schemas/Applied"}}}
   notFound: &notFound {$ref: "#/components/responses/NotFound"}
   conflict: &conflict {$ref: "#/components/responses/Conflict"}
   tooLarge: &tooLarge {$ref: "#/components/responses/TooLarge"}
@@ -129,17 +135,349 @@ paths:
         "200":
           description: The overview.
           content: {application/json: {schema: {$ref: "#/components/schemas/Overview"}}}
-  /api/v1/policies:
+  /api/v1/users:
     get:
-      operationId: listPolicies
-      tags: [queues]
-      x-required-role: monitor
-      summary: List the destination policies
+      operationId: listUsers
+      tags: [definitions]
+      x-required-role: admin
+      summary: List the users
+      description: >-
+        Lists every name that has a password or an admin role, or is disabled.
+      parameters: [*limit100, *after, *search, *reverse]
       responses:
         <<: *errors
         "200":
-          description: The policies in the order of the configuration.
+          description: A page of users.
+          content: {application/json: {schema: {$ref: "#/components/schemas/UserList"}}}
+    post:
+      operationId: createUser
+      tags: [definitions]
+      x-required-role: admin
+      summary: Add a user
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/NewUser"}}}
+      responses:
+        <<: *errors
+        "200": *applied
+        "409": *conflict
+        "413": *tooLarge
+  /api/v1/users/{name}:
+    parameters:
+      - {name: name, in: path, required: true, description: "A user name, or any subject of admin.roles.", schema: {type: string}, example: "lamp-7"}
+    get:
+      operationId: getUser
+      tags: [definitions]
+      x-required-role: admin
+      summary: Get a user
+      responses:
+        <<: *errors
+        "200":
+          description: The user.
+          content: {application/json: {schema: {$ref: "#/components/schemas/User"}}}
+        "404": *notFound
+    patch:
+      operationId: updateUser
+      tags: [definitions]
+      x-required-role: admin
+      summary: Change a user's password or role
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/UserUpdate"}}}
+      responses:
+        <<: *errors
+        "200": *applied
+        "404": *notFound
+        "409": *conflict
+        "413": *tooLarge
+    delete:
+      operationId: deleteUser
+      tags: [definitions]
+      x-required-role: admin
+      summary: Remove a user's password and role
+      description: >-
+        Permissions and quotas remain, because other credentials can have the same name.
+      responses:
+        <<: *errors
+        "200": *applied
+        "404": *notFound
+        "409": *conflict
+  /api/v1/users/{name}/disable:
+    parameters:
+      - {name: name, in: path, required: true, description: "A user name or access key ID.", schema: {type: string}, example: "lamp-7"}
+    post:
+      operationId: disableUser
+      tags: [definitions]
+      x-required-role: admin
+      summary: Disable a name for every login method
+      description: >-
+        Closes the user's connections. The name can come from a file, a JWT or a certificate.
+      responses:
+        <<: *errors
+        "200": *applied
+        "409": *conflict
+  /api/v1/users/{name}/enable:
+    parameters:
+      - {name: name, in: path, required: true, description: "A user name or access key ID.", schema: {type: string}, example: "lamp-7"}
+    post:
+      operationId: enableUser
+      tags: [definitions]
+      x-required-role: admin
+      summary: Enable a disabled name
+      responses:
+        <<: *errors
+        "200": *applied
+        "404": *notFound
+        "409": *conflict
+  /api/v1/access-keys:
+    get:
+      operationId: listAccessKeys
+      tags: [definitions]
+      x-required-role: admin
+      summary: List the access keys
+      parameters: [*limit100, *after, *search, *reverse]
+      responses:
+        <<: *errors
+        "200":
+          description: A page of access keys.
+          content: {application/json: {schema: {$ref: "#/components/schemas/AccessKeyList"}}}
+    post:
+      operationId: createAccessKey
+      tags: [definitions]
+      x-required-role: admin
+      summary: Add an access key, or change its secret
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/NewAccessKey"}}}
+      responses:
+        <<: *errors
+        "200": *applied
+        "409": *conflict
+        "413": *tooLarge
+  /api/v1/access-keys/{name}:
+    parameters:
+      - {name: name, in: path, required: true, description: "ID of the key.", schema: {type: string}, example: "orders-api"}
+    delete:
+      operationId: deleteAccessKey
+      tags: [definitions]
+      x-required-role: admin
+      summary: Remove an access key
+      responses:
+        <<: *errors
+        "200": *applied
+        "404": *notFound
+        "409": *conflict
+  /api/v1/permissions:
+    get:
+      operationId: listPermissions
+      tags: [definitions]
+      x-required-role: admin
+      summary: List the permissions
+      parameters: [*limit100, *after, *search, *reverse]
+      responses:
+        <<: *errors
+        "200":
+          description: A page of permissions.
+          content: {application/json: {schema: {$ref: "#/components/schemas/PermissionList"}}}
+  /api/v1/permissions/test:
+    post:
+      operationId: testPermission
+      tags: [definitions]
+      x-required-role: admin
+      summary: Test the permissions in effect
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/AccessTest"}}}
+      responses:
+        <<: *errors
+        "200":
+          description: The decision.
+          content: {application/json: {schema: {$ref: "#/components/schemas/AccessDecision"}}}
+        "413": *tooLarge
+  /api/v1/permissions/{name}:
+    parameters:
+      - {name: name, in: path, required: true, description: "One of user:NAME, user:*, group:NAME, anonymous or pattern.", schema: {type: string}, example: "user:worker"}
+    get:
+      operationId: getPermission
+      tags: [definitions]
+      x-required-role: admin
+      summary: Get a permission
+      responses:
+        <<: *errors
+        "200":
+          description: The permission.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Permission"}}}
+        "404": *notFound
+    put:
+      operationId: putPermission
+      tags: [definitions]
+      x-required-role: admin
+      summary: Replace the rules of a user or group
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/Permission"}}}
+      responses:
+        <<: *errors
+        "200": *applied
+        "409": *conflict
+        "413": *tooLarge
+    delete:
+      operationId: deletePermission
+      tags: [definitions]
+      x-required-role: admin
+      summary: Remove the rules of a user or group
+      responses:
+        <<: *errors
+        "200": *applied
+        "404": *notFound
+        "409": *conflict
+  /api/v1/quotas:
+    get:
+      operationId: listQuotas
+      tags: [definitions]
+      x-required-role: monitor
+      summary: List the quotas
+      parameters: [*limit100, *after, *search, *reverse]
+      responses:
+        <<: *errors
+        "200":
+          description: A page of quotas.
+          content: {application/json: {schema: {$ref: "#/components/schemas/QuotaList"}}}
+  /api/v1/quotas/{name}:
+    parameters:
+      - {name: name, in: path, required: true, description: "A user name, or * for the defaults.", schema: {type: string}, example: "lamp-7"}
+    get:
+      operationId: getQuota
+      tags: [definitions]
+      x-required-role: monitor
+      summary: Get a quota
+      responses:
+        <<: *errors
+        "200":
+          description: The quota.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Quota"}}}
+        "404": *notFound
+    put:
+      operationId: putQuota
+      tags: [definitions]
+      x-required-role: admin
+      summary: Replace a user's limits
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/Quota"}}}
+      responses:
+        <<: *errors
+        "200": *applied
+        "409": *conflict
+        "413": *tooLarge
+    delete:
+      operationId: deleteQuota
+      tags: [definitions]
+      x-required-role: admin
+      summary: Remove a user's limits
+      responses:
+        <<: *errors
+        "200": *applied
+        "404": *notFound
+        "409": *conflict
+  /api/v1/policies:
+    get:
+      operationId: listPolicies
+      tags: [definitions]
+      x-required-role: monitor
+      summary: List the policies
+      description: >-
+        The list is in order of precedence.
+      parameters: [*limit100, *after, *search, *reverse]
+      responses:
+        <<: *errors
+        "200":
+          description: A page of policies.
           content: {application/json: {schema: {$ref: "#/components/schemas/PolicyList"}}}
+  /api/v1/policies/{name}:
+    parameters:
+      - {name: name, in: path, required: true, description: "Name of the policy.", schema: {type: string}, example: "orders"}
+    get:
+      operationId: getPolicy
+      tags: [definitions]
+      x-required-role: monitor
+      summary: Get a policy
+      responses:
+        <<: *errors
+        "200":
+          description: The policy.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Policy"}}}
+        "404": *notFound
+    put:
+      operationId: putPolicy
+      tags: [definitions]
+      x-required-role: admin
+      summary: Add or replace a policy
+      parameters: [*dryRun, *discard]
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/Policy"}}}
+      responses:
+        <<: *errors
+        "200": *applied
+        "409": *conflict
+        "413": *tooLarge
+    delete:
+      operationId: deletePolicy
+      tags: [definitions]
+      x-required-role: admin
+      summary: Remove a policy
+      parameters: [*dryRun, *discard]
+      responses:
+        <<: *errors
+        "200": *applied
+        "404": *notFound
+        "409": *conflict
+  /api/v1/definitions:
+    get:
+      operationId: exportDefinitions
+      tags: [definitions]
+      x-required-role: admin
+      summary: Export everything but messages and secrets
+      responses:
+        <<: *errors
+        "200":
+          description: The definitions.
+          content: {application/json: {schema: {$ref: "#/components/schemas/DefinitionsFile"}}}
+    post:
+      operationId: importDefinitions
+      tags: [definitions]
+      x-required-role: admin
+      summary: Import definitions
+      description: >-
+        Creates and updates what the file lists, removes nothing and enables no user. An invalid file changes nothing,
+        and the error gives its line. The file can have up to 32 MiB.
+      parameters: [*dryRun, *discard]
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/DefinitionsFile"}}}
+      responses:
+        <<: *errors
+        "200":
+          description: What the import changed.
+          content: {application/json: {schema: {$ref: "#/components/schemas/Imported"}}}
+        "409": *conflict
+        "413": *tooLarge
+  /api/v1/definitions/estimate:
+    post:
+      operationId: estimateDiscards
+      tags: [definitions]
+      x-required-role: admin
+      summary: Estimate what other policies and queue settings would discard
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/EstimateRequest"}}}
+      responses:
+        <<: *errors
+        "200":
+          description: The estimate for all shards.
+          content: {application/json: {schema: {$ref: "#/components/schemas/DiscardEstimate"}}}
+        "413": *tooLarge
   /api/v1/dead-letters:
     get:
       operationId: listDeadLetterQueues
@@ -2459,23 +2797,207 @@ components:
       required: [confirm]
       properties:
         confirm: {type: string, minLength: 1, description: Name of the node that receives the request.}
-    PolicyList:
+    Source:
       type: object
-      description: The destination policies.
-      required: [policies]
+      description: Where a definition comes from. Without a file, it is the API. Requests cannot set it.
       properties:
-        policies: {type: array, items: {$ref: "#/components/schemas/Policy"}}
+        file: {type: string}
+        node: {type: string, description: "The node that has the file."}
+        user: {type: string, description: "Who made the request."}
+    Applied:
+      type: object
+      description: The result of a change of definitions.
+      required: [pending_shards, pending_nodes, warnings]
+      properties:
+        pending_shards: {type: array, items: {type: integer}, description: "Shards that have not applied the change yet. They do so once they are reachable."}
+        pending_nodes: {type: array, items: {type: string}, description: "Nodes that have not applied it yet."}
+        warnings: {type: array, items: {type: string}}
+        password: {type: string, description: "The generated password. No later response contains it."}
+        secret: {type: string, description: "The generated secret. No later response contains it."}
+        discards: {$ref: "#/components/schemas/DiscardEstimate"}
+    User:
+      type: object
+      description: A name that has a password or a role, or is disabled.
+      required: [name]
+      properties:
+        name: {type: string}
+        has_password: {type: boolean}
+        role: {type: string, enum: [monitor, operator, admin, none]}
+        disabled: {type: boolean}
+        source: {$ref: "#/components/schemas/Source"}
+        role_source: {$ref: "#/components/schemas/Source"}
+    UserList:
+      type: object
+      description: A page of users.
+      required: [users]
+      properties:
+        users: {type: array, items: {$ref: "#/components/schemas/User"}}
+        next: {type: string, description: "The cursor of the next page, if there is one."}
+    NewUser:
+      type: object
+      description: A user to add.
+      required: [name]
+      properties:
+        name: {type: string, example: lamp-7}
+        password: {type: string, description: "Generated if omitted."}
+        role: {type: string, enum: [monitor, operator, admin, none]}
+        rules: {type: array, items: {type: string}, description: "Lines of an ACL file."}
+    UserUpdate:
+      type: object
+      description: Changes to a user. Omitted fields keep their values.
+      properties:
+        password: {type: string}
+        generate_password: {type: boolean}
+        role: {type: string, enum: [monitor, operator, admin, none]}
+    AccessKey:
+      type: object
+      description: An access key for SQS and SNS.
+      required: [id, disabled]
+      properties:
+        id: {type: string}
+        disabled: {type: boolean}
+        source: {$ref: "#/components/schemas/Source"}
+    AccessKeyList:
+      type: object
+      description: A page of access keys.
+      required: [access_keys]
+      properties:
+        access_keys: {type: array, items: {$ref: "#/components/schemas/AccessKey"}}
+        next: {type: string, description: "The cursor of the next page, if there is one."}
+    NewAccessKey:
+      type: object
+      description: An access key to add.
+      required: [id]
+      properties:
+        id: {type: string, example: orders-api}
+        secret: {type: string, description: "Generated if omitted."}
+        replace: {type: boolean, description: "Change the secret if the key exists."}
+    Permission:
+      type: object
+      description: One section of the ACL.
+      properties:
+        name: {type: string}
+        rules: {type: array, items: {type: string}, description: "Lines of an ACL file."}
+        members: {type: array, items: {type: string}, description: "The users in a group."}
+        source: {$ref: "#/components/schemas/Source"}
+    PermissionList:
+      type: object
+      description: A page of permissions.
+      required: [permissions]
+      properties:
+        permissions: {type: array, items: {$ref: "#/components/schemas/Permission"}}
+        next: {type: string, description: "The cursor of the next page, if there is one."}
+    AccessTest:
+      type: object
+      description: An operation of a client.
+      required: [permission]
+      properties:
+        user: {type: string, description: "Omit it for an anonymous client."}
+        client_id: {type: string}
+        groups: {type: array, items: {type: string}, description: "Groups that an authenticator assigns."}
+        permission: {type: string, enum: [read, write, manage, bridge]}
+        resource: {type: string, enum: [topic, queue]}
+        name: {type: string, description: "The queue, topic or topic filter."}
+    AccessDecision:
+      type: object
+      description: Whether an operation is allowed.
+      required: [allowed, deciding]
+      properties:
+        allowed: {type: boolean}
+        filtered: {type: boolean, description: "Only some of the topics are delivered."}
+        reason: {type: string, description: "Present if no rule decides."}
+        deciding: {type: array, items: {$ref: "#/components/schemas/Permission"}, description: "Each has one deciding rule."}
+    Quota:
+      type: object
+      description: A user's limits. An omitted limit is inherited, and 0 means unlimited.
+      properties:
+        name: {type: string}
+        connections: {type: integer, format: int64, minimum: 0, nullable: true}
+        queues: {type: integer, format: int64, minimum: 0, nullable: true}
+        subscriptions: {type: integer, format: int64, minimum: 0, nullable: true}
+        retained_size: {nullable: true, oneOf: [{type: string}, {type: integer}], description: "Bytes, or a size such as 256MiB."}
+        publish_rate: {type: integer, format: int64, minimum: 0, nullable: true}
+        fanout: {type: integer, format: int64, minimum: 0, nullable: true}
+        source: {$ref: "#/components/schemas/Source"}
+    QuotaList:
+      type: object
+      description: A page of quotas.
+      required: [quotas]
+      properties:
+        quotas: {type: array, items: {$ref: "#/components/schemas/Quota"}}
+        next: {type: string, description: "The cursor of the next page, if there is one."}
     Policy:
       type: object
       description: A destination policy. The settings object has only the settings that the policy sets.
-      required: [match, apply_to, settings]
+      required: [match, settings]
       properties:
-        match: {type: string, description: Pattern for destination names.}
-        apply_to:
-          type: array
-          items: {type: string}
-          description: Kinds of destinations. Empty if the policy applies to every kind.
+        name: {type: string}
+        match: {type: string, description: "Pattern for destination names."}
+        apply_to: {type: array, items: {type: string}, description: "Kinds of destinations. Empty if the policy applies to every kind."}
+        order: {type: integer, description: "A lower number takes precedence."}
         settings: {$ref: "#/components/schemas/QueueSettings"}
+        source: {$ref: "#/components/schemas/Source"}
+    PolicyList:
+      type: object
+      description: A page of policies.
+      required: [policies]
+      properties:
+        policies: {type: array, items: {$ref: "#/components/schemas/Policy"}}
+        next: {type: string, description: "The cursor of the next page, if there is one."}
+    DefinitionsFile:
+      type: object
+      description: Everything but messages and secrets.
+      required: [version]
+      properties:
+        version: {type: integer, enum: [1]}
+        queues: {type: array, items: {$ref: "#/components/schemas/QueueDefinition"}}
+        bindings: {type: array, items: {$ref: "#/components/schemas/BindingDefinition"}}
+        users: {type: array, items: {$ref: "#/components/schemas/User"}}
+        access_keys: {type: array, items: {type: string}, description: "Their IDs."}
+        permissions: {type: array, items: {$ref: "#/components/schemas/Permission"}}
+        quotas: {type: array, items: {$ref: "#/components/schemas/Quota"}}
+        policies: {type: array, items: {$ref: "#/components/schemas/Policy"}}
+        plugins: {type: object, additionalProperties: {type: array, items: {type: object}}, description: "The objects of each plugin, such as the topics of sns."}
+    QueueDefinition:
+      type: object
+      description: A queue. The fields other than name and settings apply only if the import creates the queue.
+      required: [name]
+      properties:
+        name: {type: string}
+        settings: {$ref: "#/components/schemas/QueueSettings"}
+        defaults: {$ref: "#/components/schemas/QueueSettings"}
+        kind_policy: {type: string, description: "The pattern of the policy that chose fifo or priority."}
+        auto_created: {type: boolean}
+        for_dead_letters: {type: boolean}
+        discard_idle: {type: boolean, description: "idle_expiry applies even if the queue has messages."}
+    BindingDefinition:
+      type: object
+      description: A binding of a queue to topics.
+      required: [filter, queue]
+      properties:
+        filter: {type: string}
+        queue: {type: string}
+        selector: {type: string}
+        origin: {type: string, description: "The protocol of the client that created the binding, if a client did."}
+    Imported:
+      type: object
+      description: The result of an import.
+      required: [pending_shards, pending_nodes, warnings, changes]
+      properties:
+        pending_shards: {type: array, items: {type: integer}, description: "Shards that have not applied the change yet. They do so once they are reachable."}
+        pending_nodes: {type: array, items: {type: string}, description: "Nodes that have not applied it yet."}
+        warnings: {type: array, items: {type: string}}
+        discards: {$ref: "#/components/schemas/DiscardEstimate"}
+        changes: {type: array, items: {type: string}}
+        passwords: {type: object, additionalProperties: {type: string}, description: "The generated passwords of new users. No later response contains them."}
+        secrets: {type: object, additionalProperties: {type: string}, description: "The generated secrets of new access keys."}
+    EstimateRequest:
+      type: object
+      description: Settings whose effect is estimated.
+      required: [policies]
+      properties:
+        policies: {type: array, items: {$ref: "#/components/schemas/Policy"}, description: "All policies, in order of precedence."}
+        queues: {type: array, items: {$ref: "#/components/schemas/QueueDefinition"}, description: "Changed settings of existing queues."}
     Resources:
       type: object
       description: The resources that the primary uses. The disk is absent if the node stores nothing on disk.

@@ -176,15 +176,12 @@ func TestReloadNeedsAConfigurationSource(t *testing.T) {
 	}).expect(200, "POST /api/v1/reload")
 }
 
-func TestResourcesAndPoliciesComeFromTheOptions(t *testing.T) {
+func TestResourcesComeFromTheOptions(t *testing.T) {
 	n := start(t, func(o *admin.Options) {
 		o.Resources = func() admin.Resources { return admin.Resources{Disk: &admin.DiskUsage{StoreBytes: 7}} }
-		o.Policies = func() []admin.Policy { return []admin.Policy{{Match: "#", Settings: admin.Settings{"prefetch": 5}}} }
 	})
-	for path, want := range map[string]string{"resources": `"store_bytes":7`, "policies": `"settings":{"prefetch":5}`} {
-		if _, body := n.expect(200, "GET /api/v1/"+path); !strings.Contains(body, want) {
-			t.Errorf("GET %s = %s, want it to contain %s", path, body, want)
-		}
+	if _, body := n.expect(200, "GET /api/v1/resources"); !strings.Contains(body, `"store_bytes":7`) {
+		t.Errorf("got %s, want a store of 7 bytes", body)
 	}
 }
 

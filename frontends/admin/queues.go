@@ -152,12 +152,15 @@ func (a *backend) purgeQueue(r *http.Request) (int, any, error) {
 }
 
 // QueuePath returns the API path of a queue, followed by any further segments.
-func QueuePath(name string, more ...string) string {
+func QueuePath(name string, more ...string) string { return ItemPath("queues", name, more...) }
+
+// ItemPath is like QueuePath for any collection, such as "users".
+func ItemPath(collection, name string, more ...string) string {
 	escaped := url.PathEscape(name)
 	if name == "." || name == ".." {
 		escaped = strings.ReplaceAll(name, ".", "%2E") // URL path cleaning would remove an unescaped "." or ".."
 	}
-	return "/api/v1/queues/" + strings.Join(append([]string{escaped}, more...), "/")
+	return "/api/v1/" + strings.Join(append([]string{collection, escaped}, more...), "/")
 }
 
 func apiQueue(q core.Queue) Queue {

@@ -35,18 +35,6 @@ type ConnectionUsage struct {
 	ByProtocol map[string]int `json:"by_protocol"` // omits protocols that have no connections
 }
 
-// PolicyList lists the destination policies in the order of the configuration.
-type PolicyList struct {
-	Policies []Policy `json:"policies"`
-}
-
-// Policy is a destination policy.
-type Policy struct {
-	Match    string   `json:"match"`
-	ApplyTo  []string `json:"apply_to"` // empty if the policy applies to every kind of destination
-	Settings Settings `json:"settings"` // only the settings that the policy sets
-}
-
 func (s *Server) resources() Resources {
 	if s.options.Resources == nil {
 		return Resources{}
@@ -56,14 +44,6 @@ func (s *Server) resources() Resources {
 
 func (s *Server) getResources(*backend, *http.Request) (int, any, error) {
 	return http.StatusOK, s.resources(), nil
-}
-
-func (s *Server) listPolicies(*backend, *http.Request) (int, any, error) {
-	var list PolicyList
-	if s.options.Policies != nil {
-		list.Policies = s.options.Policies()
-	}
-	return http.StatusOK, list, nil
 }
 
 // Node is the response of GET /api/v1/node.

@@ -21,7 +21,7 @@ const (
 	roleNone     role = iota + 1 // for routes that need no authentication
 	roleMonitor                  // reads everything except messages
 	roleOperator                 // manages queues, messages, bindings and clients
-	roleAdmin                    // manages backups, the cluster and plugins
+	roleAdmin                    // manages users, policies, backups, the cluster and plugins
 )
 
 func (r role) String() string {
@@ -41,7 +41,7 @@ type route struct {
 // higher role is assumed to reveal or change something. See also [Server.revealContent].
 func (rt route) audited(r *http.Request) (read, change bool) {
 	switch {
-	case rt.role <= roleMonitor:
+	case rt.role <= roleMonitor, rt.action == "definitions.list", rt.action == "definitions.get":
 		return false, false
 	case readOnly(r), rt.action == "backup.download", rt.action == "task.preview":
 		return true, false
@@ -51,7 +51,7 @@ func (rt route) audited(r *http.Request) (read, change bool) {
 
 // routes lists everything that the admin listener serves.
 func (s *Server) routes(metrics http.Handler) []route {
-	all := slices.Concat(s.monitoringRoutes(metrics, roleMonitor), s.rejectUnusedQuery(slices.Concat(s.engineRoutes(), s.nodeRoutes())))
+	all := slices.Concat(s.monitoringRoutes(metrics, roleMonitor), s.rejectUnusedQuery(slices.Concat(s.engineRoutes(), s.definitionRoutes(), s.nodeRoutes())))
 	for name, h := range s.options.Plugins {
 		all = append(all, s.pluginRoute(name, h))
 		for _, pattern := range s.options.StatusRoutes[name] {
@@ -99,7 +99,6 @@ func (s *Server) engineRoutes() []route {
 		{"GET /api/v1/resources", roleMonitor, "resources.get", noBody(s.getResources)},
 		{"GET /api/v1/clock", roleMonitor, "clock.get", noBody((*backend).getClock)},
 		{"POST /api/v1/clock/reset", roleAdmin, "clock.reset", noBody((*backend).resetClock)},
-		{"GET /api/v1/policies", roleMonitor, "policy.list", noBody(s.listPolicies)},
 		{"GET /api/v1/connections", roleMonitor, "connection.list", noBody(s.conns.list)},
 		{"DELETE /api/v1/connections", roleOperator, "connection.close", noBody(s.conns.closeMatching)},
 		{"GET /api/v1/connections/{connection}", roleMonitor, "connection.get", noBody(s.conns.get)},
@@ -192,6 +191,10 @@ func queryParameters(action string) []string {
 		return []string{"limit"}
 	case "shard.resume":
 		return []string{"preview"}
+	case "definitions.list":
+		return []string{"limit", "after", "search", "reverse"}
+	case "policy.set", "policy.delete", "definitions.import":
+		return []string{"dry_run", "discard"}
 	case "history.get":
 		return []string{"since"}
 	case "queue.list":

@@ -20,6 +20,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/admin/sso"
+	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -86,8 +87,12 @@ type Options struct {
 	Connections func() []Conn
 	// Resources serves /api/v1/resources and supplies values for the history. If nil, those values are zero.
 	Resources func() Resources
-	// Policies returns the destination policies in order. The function is optional.
-	Policies func() []Policy
+	// Definitions holds the users, access keys, permissions, quotas and policies. If it is nil, their routes fail.
+	Definitions *definitions.Store
+	// Enforcer is required with Definitions.
+	Enforcer Enforcer
+	// Exporters holds the plugins whose objects are part of /api/v1/definitions, by name.
+	Exporters map[string]plugins.Exporter
 	// Sessions holds the frontends that store sessions, by name.
 	Sessions map[string]plugins.SessionManager
 	// Plugins maps plugin names to the handlers for /api/v1/plugins/NAME.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/url"
 	"slices"
@@ -67,16 +68,24 @@ const (
 	loadWait               = 10 * time.Second
 )
 
-func (p *Plugin) serveTopics(w http.ResponseWriter, r *http.Request) {
-	// The node is ready before Run has loaded the topics, which can include creating the signing key.
-	ctx, cancel := context.WithTimeout(r.Context(), loadWait)
+// awaitService waits for Run to load the topics, which can include creating the signing key. The node is ready before that.
+func (p *Plugin) awaitService(ctx context.Context) (*service, error) {
+	ctx, cancel := context.WithTimeout(ctx, loadWait)
 	defer cancel()
 	s := p.running.Load()
 	for s == nil && wait.For(ctx.Done(), 10*time.Millisecond) {
 		s = p.running.Load()
 	}
 	if s == nil {
-		http.Error(w, "the SNS topics are not loaded yet", http.StatusServiceUnavailable)
+		return nil, fmt.Errorf("the SNS topics are not loaded yet: %w", ctx.Err())
+	}
+	return s, nil
+}
+
+func (p *Plugin) serveTopics(w http.ResponseWriter, r *http.Request) {
+	s, err := p.awaitService(r.Context())
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}
 	list, subscriptions := s.page(r.FormValue("name"), r.FormValue("after"))

@@ -139,12 +139,27 @@ type policyProblem struct {
 	text   string
 }
 
+// withTargets adds declarations for the queues to which the policies forward. A policy from the API needs no declared
+// targets, because the API checks that they exist.
+func withTargets(queues []configs.Queue, policies []configs.Policy) []configs.Queue {
+	queues = slices.Clone(queues)
+	for _, p := range policies {
+		for _, name := range append([]string{p.ForwardTo}, p.CopyTo...) {
+			if name != "" && !slices.ContainsFunc(queues, func(q configs.Queue) bool { return q.Name == name }) {
+				queues = append(queues, configs.Queue{Name: name})
+			}
+		}
+	}
+	return queues
+}
+
 // policyProblems validates policies as if they were in the node's configuration file.
 func (a *accessState) policyProblems(policies []definitions.Entry) (problems []policyProblem) {
 	c := a.node.config
 	c.Queues = *a.node.reloads.queues.Load()
 	var err error
 	c.Policies, err = decodePolicies(policies)
+	c.Queues = withTargets(c.Queues, c.Policies)
 	if err = errors.Join(err, a.node.checkReloaded(c)); err != nil {
 		indexed := regexp.MustCompile(`^policies\[(\d+)\][.: ]*(.*)`)
 		for line := range strings.SplitSeq(err.Error(), "\n") {

@@ -8,7 +8,6 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
@@ -17,8 +16,7 @@ import (
 type destinationPolicies struct {
 	mu       sync.Mutex
 	compiled settings.Policies
-	listed   []admin.Policy // the policies as the admin API shows them
-	engine   *core.Engine   // nil while the node is not serving clients
+	engine   *core.Engine // nil while the node is not serving clients
 }
 
 func checkPolicies(c configs.Config, s *pluginSet) error {
@@ -59,13 +57,9 @@ func decodePolicies(entries []definitions.Entry) (list []configs.Policy, errs er
 func (d *destinationPolicies) set(policies []definitions.Entry, s *pluginSet) error {
 	list, decodeErr := decodePolicies(policies)
 	compiled, err := queuesettings.CompilePolicies(list, s.policy().SetAttributes)
-	var listed []admin.Policy
-	for _, p := range list {
-		listed = append(listed, admin.Policy{Match: p.Match, ApplyTo: p.ApplyTo, Settings: queuesettings.Declared(p.Queue)})
-	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.compiled, d.listed = compiled, listed
+	d.compiled = compiled
 	if d.engine != nil {
 		d.engine.SetPolicies(compiled)
 	}
@@ -88,11 +82,4 @@ func (d *destinationPolicies) detach(e *core.Engine) {
 	if d.engine == e {
 		d.engine = nil
 	}
-}
-
-// describe returns the current policies for the admin API. The caller must not modify the result.
-func (d *destinationPolicies) describe() []admin.Policy {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.listed
 }

@@ -34,8 +34,9 @@ func TestPoliciesAreListedInOrder(t *testing.T) {
 			t.Errorf("policies = %s, want %s", body, want)
 		}
 	}
-	want(`{"policies":[{"match":"b.>","apply_to":["queues"],"settings":{"dead_letter":{"max_receives":3,"queue":"dead"}}},` +
-		`{"match":"a","apply_to":[],"settings":{"delay":"5s"}}]}`)
+	const source = `"source":{"file":"the setting policies"}`
+	want(`{"policies":[{"name":"b.>@queues","match":"b.>","apply_to":["queues"],"order":0,"settings":{"dead_letter":{"max_receives":3,"queue":"dead"}},` + source + `},` +
+		`{"name":"a","match":"a","apply_to":[],"order":0,"settings":{"delay":"5s"},` + source + `}]}`)
 	noError(t, reloadPolicies(t, n, "[]"))
 	want(`{"policies":[]}`)
 }

@@ -153,6 +153,29 @@ func (s Settings) Defaults(origins map[string]string) Settings {
 	return defaults
 }
 
+// SpecialDefaults returns the defaults of c that differ from those of a queue that an operator creates.
+func SpecialDefaults(c settings.QueueConfig) Settings {
+	all, special := Of(*defaultsOf(&c)), Settings{}
+	for _, change := range changes(Of(settings.UnlimitedQueueConfig(c.Kind)), all) {
+		if !Fixed(change.Key, false) {
+			special[change.Key] = all[change.Key]
+		}
+	}
+	return special
+}
+
+// NotOwnedBy returns the settings of s that c inherits, or for which it has another value.
+func (s Settings) NotOwnedBy(c settings.QueueConfig) Settings {
+	own, rest := Own(c), Settings{}
+	own["fifo"], own["priority"] = c.Kind == settings.KindFIFO, c.Kind == settings.KindPriority
+	for _, f := range queueFields() {
+		if value := s[f.Key]; value != nil && (own[f.Key] == nil || f.Format(own[f.Key]) != f.Format(value)) {
+			rest[f.Key] = value
+		}
+	}
+	return rest
+}
+
 // unset restores the default of a setting, or of every setting in a section such as "dead_letter".
 func unset(c *settings.QueueConfig, key string) error {
 	if err := configs.CheckRemovedQueueSetting(key); err != nil {

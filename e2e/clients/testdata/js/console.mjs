@@ -1,7 +1,7 @@
 // Tests the web console in a browser.
 //
 // usage: console.mjs CHROMIUM URL SECURED_URL CLUSTER_PORTS_FILE
-//        console.mjs CHROMIUM URL --new-shard|--lost-shard|--configuration
+//        console.mjs CHROMIUM URL --users|--new-shard|--lost-shard|--configuration
 //        console.mjs CHROMIUM URL --backlogs BLOCKING_MESSAGE_ID
 //        console.mjs CHROMIUM URL --single-sign-on CONSOLE_URL ISSUER
 import assert from "node:assert/strict";
@@ -146,6 +146,81 @@ async function checkSingleSignOn() {
   await button("Log out").click();
   await button("Log in with single sign-on").waitFor();
   await accessible("the login page with single sign-on");
+}
+
+// checkUsers adds a user with a permission, revokes a connected device, and changes a key, a quota and a policy.
+async function checkUsers() {
+  assert.ok((await context.request.post(`${url}/api/v1/login`, { data: { user: "ann", password: "password-of-ann" } })).ok());
+  const [host, port] = (await (await context.request.get(`${url}/api/v1/node`)).json()).listeners.stomp.split(":");
+  // stomp logs in, and returns a function that sends a frame, if one is given, and waits for the next response.
+  const stomp = async (user, password, want = /^CONNECTED/) => {
+    const socket = connect(port, host).unref();
+    const responses = socket[Symbol.asyncIterator]();
+    const exchange = async (frame) => {
+      if (frame) socket.write(`${frame}\n\n\0`);
+      return String((await responses.next()).value);
+    };
+    assert.match(await exchange(`CONNECT\nlogin:${user}\npasscode:${password}`), want);
+    return exchange;
+  };
+  const sendTo = (queue) => `SEND\ndestination:/queue/${queue}\nreceipt:1`;
+  const entry = (name) => page.getByRole("row", { name });
+  const open = (name) => page.getByRole("link", { name, exact: true }).first().click();
+  const change = async (control, values, label, what) => {
+    await control.click();
+    for (const [name, value] of Object.entries(values)) await field(name).fill(value);
+    await submit(label, what);
+  };
+
+  await page.goto(`${url}/console/#/users`);
+  await change(button("Add a user"), { Name: "worker", Permissions: "queue write orders" }, "Add user", "add user");
+  const password = await page.getByRole("region", { name: "Generated password" }).innerText();
+  const worker = await stomp("worker", password);
+  for (let i = 0; i < 3; i++) assert.match(await worker(sendTo("orders")), /^RECEIPT/);
+  assert.match(await worker(sendTo("private")), /Access refused/);
+  await entry("worker enabled yes – API (ann)").waitFor();
+  await accessible("the users");
+  step("a new user has its permission");
+
+  const lamp = await stomp("lamp-7", "password-of-the-lamp");
+  await entry("lamp-7").getByText("broker.yaml").waitFor();
+  assert.equal(await button("Remove", entry("lamp-7")).count(), 0, "a user from a file can be removed");
+  await change(button("Disable", entry("lamp-7")), {}, "Disable", "disable user");
+  assert.match(await lamp(), /Access refused/);
+  await stomp("lamp-7", "password-of-the-lamp", /Access refused/);
+  await change(button("Enable", entry("lamp-7 disabled")), {}, "Enable", "enable user");
+  await stomp("lamp-7", "password-of-the-lamp");
+  step("a connected device is revoked");
+
+  await change(button("Change password", entry("worker")), { Password: "changed" }, "Change password", "change password");
+  await button("Change role", entry("worker")).click();
+  await field("Admin role").selectOption("monitor");
+  await submit("Save", "change role");
+  await entry("worker enabled yes monitor").waitFor();
+  await open("Permissions");
+  await change(button("Edit", entry("user:worker")), { Rules: "queue write orders\nqueue write private" }, "Save", "permissions");
+  assert.match(await (await stomp("worker", "changed"))(sendTo("private")), /^RECEIPT/);
+  await accessible("the permissions");
+  await open("Access keys");
+  await change(button("Add an access key"), { ID: "orders-api" }, "Save", "access key");
+  await entry("orders-api enabled").waitFor();
+  await accessible("the access keys");
+  await change(button("Remove"), {}, "Remove", "remove key");
+  await page.getByText("No access keys.").waitFor();
+  await open("Quotas");
+  await change(button("Set a quota"), { User: hostile, Connections: "2", Queues: "0", "Retained size": "1MiB" }, "Save", "quota");
+  await entry(`${hostile} 2 unlimited default 1MiB`).waitFor();
+  await accessible("the quotas");
+
+  await open("Policies");
+  await change(button("Add a policy"), { Name: "small", Pattern: "orders", Settings: "overflow=drop-oldest\ntags.team=shop" }, "Save", "policy");
+  await button("Edit", entry("small")).click();
+  await field("Settings").fill(`${await field("Settings").inputValue()}\nmax_messages=1`);
+  await button("Save").click();
+  await page.getByText("Discard about 2 messages?").waitFor();
+  await button("Discard messages").click();
+  await entry("max_messages: 1 overflow: drop-oldest tags.team: shop").waitFor();
+  await accessible("the policies from two sources");
 }
 
 // checkDiscards declines and then accepts a setting that discards messages.
@@ -652,7 +727,7 @@ async function checkAllPages() {
 }
 
 try {
-  await ({ "--single-sign-on": checkSingleSignOn, "--backlogs": checkBacklogs, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
+  await ({ "--single-sign-on": checkSingleSignOn, "--users": checkUsers, "--backlogs": checkBacklogs, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
 } catch (err) {
   console.log(await page.locator("body").innerText().catch(() => "the page cannot be read"));
   throw err;

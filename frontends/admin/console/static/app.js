@@ -21,6 +21,7 @@ import { queuesPage } from './queuespage.js';
 import { shardsPage } from './shardspage.js';
 import { snsPage } from './snspage.js';
 import { topicsPage } from './topicspage.js';
+import { usersPage } from './userspage.js';
 
 const pollInterval = 2000; // milliseconds
 const maxPollInterval = 20_000; // backoff limit while the broker is unreachable
@@ -38,6 +39,7 @@ const pages = [
   { at: 'policies', name: 'Policies', open: policiesPage },
   { at: 'connections', name: 'Connections', open: connectionsPage },
   { at: 'sessions', name: 'Sessions', open: sessionsPage },
+  { at: 'users', name: 'Users', open: usersPage },
   { at: 'bridges', name: 'Bridges', open: bridgesPage, needs: (n) => n.bridge?.enabled },
   { at: 'cluster', name: 'Cluster', open: clusterPage, needs: (n) => n.name },
   { at: 'shards', name: 'Shards', open: shardsPage, needs: (n) => n.name },

@@ -6,11 +6,15 @@ import { plural } from './format.js';
 
 // confirmDiscards previews a request. It throws if the request would discard messages and the user declines.
 export async function confirmDiscards(endpoint, body) {
-  const { messages, queues, partial } = await request('POST', `${endpoint}/preview`, body).catch((err) => {
+  const estimate = await request('POST', `${endpoint}/preview`, body).catch((err) => {
     if (err.status === 400) return {}; // the request is invalid, and its own failure is more precise
     throw err;
   });
-  if (!messages && !partial) return;
+  if (estimate.messages || estimate.partial) await confirmEstimate(estimate);
+}
+
+// confirmEstimate shows what would be discarded, and throws if the user declines.
+export async function confirmEstimate({ messages, queues, partial }) {
   await new Promise((resolve, reject) => {
     dialog({
       title: `Discard about ${plural(messages, 'message')}?`, label: 'Discard messages', danger: true,

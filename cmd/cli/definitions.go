@@ -1,0 +1,214 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"os"
+	"strings"
+
+	"github.com/go-json-experiment/json/jsontext"
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/frontends/admin"
+)
+
+// jsonText is a request body that is sent unchanged, so that the broker's errors can refer to its lines.
+type jsonText []byte
+
+func newDefinitionsCommand(std streams) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "definitions",
+		Short: "Export and import everything but messages and secrets",
+		Long: "The JSON file holds queues, bindings, SNS topics and subscriptions, users, access key IDs, roles,\n" +
+			"permissions, quotas and policies.",
+		Example: "  broker definitions export definitions.json\n  broker definitions import definitions.json --dry-run",
+		Args:    onlyCommands,
+		RunE:    action(needSubcommand),
+	}
+	c := addClient(cmd)
+	export := &cobra.Command{Use: "export [FILE]", Short: "Write the definitions to a file or to standard output", Args: cobra.MaximumNArgs(1)}
+	export.RunE = action(func(cmd *cobra.Command, args []string) error {
+		var file jsontext.Value
+		if err := c.do(cmd.Context(), http.MethodGet, "/api/v1/definitions", nil, &file); err != nil {
+			return err
+		}
+		if err := file.Indent(jsontext.WithIndent("  ")); err != nil {
+			return err
+		}
+		file = append(file, '\n')
+		if len(args) == 0 || args[0] == "-" {
+			return (&output{w: std.out}).exact(string(file))
+		}
+		return os.WriteFile(args[0], file, 0o600)
+	})
+	cmd.AddCommand(export, newDefinitionsImportCommand(std, c))
+	return cmd
+}
+
+func newDefinitionsImportCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "import FILE",
+		Short: "Create and update the definitions in a file, or in standard input if FILE is -",
+		Long: "Removes nothing and enables no user. An invalid file changes nothing. New users and access keys get\n" +
+			"generated passwords and secrets, which are printed once.",
+		Args: cobra.ExactArgs(1),
+	}
+	out, yes := addOutput(cmd, std.out, "table"), addDiscardFlag(cmd)
+	dryRun := cmd.Flags().Bool("dry-run", false, "only show what would change and what would be discarded")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) (err error) {
+		var file jsonText
+		if args[0] == "-" {
+			file, err = io.ReadAll(std.in)
+		} else {
+			file, err = os.ReadFile(args[0])
+		}
+		if err != nil {
+			return fail(exitUsage, err)
+		}
+		path := "/api/v1/definitions?dry_run=true"
+		if !*dryRun {
+			path, err = confirmedPath(cmd.Context(), std, c, http.MethodPost, "/api/v1/definitions", file, *yes)
+		}
+		var res admin.Imported
+		if err == nil {
+			err = c.do(cmd.Context(), http.MethodPost, path, file, &res)
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", args[0], err)
+		}
+		return showImport(std, out, res, *dryRun)
+	})
+	return cmd
+}
+
+func showImport(std streams, out *output, res admin.Imported, dryRun bool) error {
+	var t table
+	for _, change := range res.Changes {
+		t.add(change)
+	}
+	for _, name := range sortedKeys(res.Passwords) {
+		t.add("password of user " + name + ": " + res.Passwords[name])
+	}
+	for _, id := range sortedKeys(res.Secrets) {
+		t.add("secret of access key " + id + ": " + res.Secrets[id])
+	}
+	warnPending(std, res.Outcome)
+	switch {
+	case dryRun && res.Discards != nil:
+		printEscaped(std.err, "dry run: the import would %s\n", announceDiscards(std.err, *res.Discards))
+	case dryRun:
+		printEscaped(std.err, "dry run: nothing was changed\n")
+	case len(res.Changes) == 0:
+		printEscaped(std.err, "nothing to change\n")
+	case len(res.Passwords)+len(res.Secrets) > 0:
+		printEscaped(std.err, "the generated passwords and secrets are shown only once\n")
+	}
+	return out.show(res, t, res.Changes...)
+}
+
+// confirmedPath asks for confirmation if a change of definitions would discard messages. It returns the path with which
+// to make the change.
+func confirmedPath(ctx context.Context, std streams, c *client, method, path string, body any, yes bool) (string, error) {
+	if !yes {
+		var preview admin.Applied
+		if err := c.do(ctx, method, path+"?dry_run=true", body, &preview); err != nil || preview.Discards == nil {
+			return path, err
+		}
+		if err := confirm(std, announceDiscards(std.err, *preview.Discards)); err != nil {
+			return "", err
+		}
+	}
+	return path + "?discard=true", nil
+}
+
+// changeDefinition makes a change, prints the summary, and writes any generated password or secret to standard output.
+func changeDefinition(ctx context.Context, std streams, c *client, method, path string, body any, summary string) error {
+	var res admin.Applied
+	if err := c.do(ctx, method, path, body, &res); err != nil {
+		return err
+	}
+	printEscaped(std.err, "%s\n", summary)
+	warnPending(std, res.Outcome)
+	generated := cmp.Or(res.Password, res.Secret)
+	if generated == "" {
+		return nil
+	}
+	fmt.Fprintln(std.err, "the generated credential is shown only once")
+	_, err := fmt.Fprintln(std.out, generated)
+	return err
+}
+
+// warnPending prints the warnings about a change, and where it is not in effect yet.
+func warnPending(std streams, res admin.Outcome) {
+	for _, warning := range res.Warnings {
+		printEscaped(std.err, "warning: %s\n", warning)
+	}
+	var pending []string
+	for _, shard := range res.PendingShards {
+		pending = append(pending, fmt.Sprint("shard ", shard))
+	}
+	for _, node := range res.PendingNodes {
+		pending = append(pending, "node "+node)
+	}
+	if len(pending) > 0 {
+		printEscaped(std.err, "warning: the change is stored, but not yet in effect on %s\n", strings.Join(pending, ", "))
+	}
+}
+
+// loadDefinition reads a definition into out, which stays unchanged if there is none.
+func loadDefinition(ctx context.Context, c *client, path string, out any) error {
+	if err := c.do(ctx, http.MethodGet, path, nil, out); !hasExitCode(err, exitNotFound) {
+		return err
+	}
+	return nil
+}
+
+// newDefinitionListCommand returns the "ls" command of a collection whose pages have the type P. The first cell of a row
+// is the entry's name.
+func newDefinitionListCommand[P, T any](std streams, c *client, collection string, header []string,
+	entries func(*P) ([]T, string), row func(T) []string,
+) *cobra.Command {
+	cmd := &cobra.Command{Use: "ls", Short: "List the " + strings.ReplaceAll(collection, "-", " ") + " and their sources", Args: cobra.NoArgs}
+	out, flags := addOutput(cmd, std.out, "table"), new(listFlags)
+	cmd.Flags().StringVar(&flags.search, "search", "", "list only entries whose name contains `TEXT`, ignoring case")
+	cmd.Flags().IntVar(&flags.count, "count", 0, "list only the first `N` entries")
+	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
+		all, err := fetchList(cmd.Context(), c, "/api/v1/"+collection, url.Values{}, flags, entries, func(e T) string { return row(e)[0] })
+		if err != nil {
+			return err
+		}
+		t, names := table{header: header}, []string{}
+		for _, entry := range all {
+			cells := row(entry)
+			t.add(cells...)
+			names = append(names, cells[0])
+		}
+		return out.show(all, t, names...)
+	})
+	return cmd
+}
+
+// newDefinitionRemoveCommand returns the "rm" command of a collection.
+func newDefinitionRemoveCommand(std streams, c *client, collection, noun, short string) *cobra.Command {
+	return &cobra.Command{Use: "rm NAME", Short: short, Args: cobra.ExactArgs(1), RunE: action(func(cmd *cobra.Command, args []string) error {
+		return changeDefinition(cmd.Context(), std, c, http.MethodDelete, admin.ItemPath(collection, args[0]), nil, "removed "+noun+" "+args[0])
+	})}
+}
+
+func sourceText(s *admin.Source) string {
+	switch {
+	case s == nil:
+		return "-"
+	case s.File != "" && s.Node != "":
+		return s.File + " on " + s.Node
+	case s.File != "":
+		return s.File
+	case s.User != "":
+		return "API (" + s.User + ")"
+	}
+	return "API"
+}

@@ -1,0 +1,87 @@
+package cli
+
+import (
+	"cmp"
+	"maps"
+	"net/http"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/frontends/admin"
+)
+
+func newPolicyCommand(std streams) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "policy",
+		Short:   "Give settings to all queues that match a pattern",
+		Example: "  broker policy set orders --match 'orders.>' --retention 14d\n  broker policy ls",
+		Args:    onlyCommands,
+		RunE:    action(needSubcommand),
+	}
+	c := addClient(cmd)
+	list := newDefinitionListCommand(std, c, "policies", []string{"NAME", "ORDER", "MATCH", "APPLY-TO", "SOURCE", "SETTINGS"},
+		func(p *admin.PolicyList) ([]admin.Policy, string) { return p.Policies, p.Next }, policyRow)
+	remove := &cobra.Command{Use: "rm NAME", Short: "Remove a policy", Args: cobra.ExactArgs(1)}
+	yes := addDiscardFlag(remove)
+	remove.RunE = action(func(cmd *cobra.Command, args []string) error {
+		path, err := confirmedPath(cmd.Context(), std, c, http.MethodDelete, admin.ItemPath("policies", args[0]), nil, *yes)
+		if err != nil {
+			return err
+		}
+		return changeDefinition(cmd.Context(), std, c, http.MethodDelete, path, nil, "removed policy "+args[0])
+	})
+	cmd.AddCommand(list, newPolicySetCommand(std, c), remove)
+	return cmd
+}
+
+func policyRow(p admin.Policy) []string {
+	var settings []string
+	for _, f := range configs.QueueFields() {
+		if value, ok := p.Settings[f.Key]; ok {
+			settings = append(settings, f.Key+"="+f.Format(value))
+		}
+	}
+	return []string{p.Name, strconv.Itoa(p.Order), p.Match, cmp.Or(strings.Join(p.ApplyTo, ","), "all"), sourceText(p.Source), strings.Join(settings, " ")}
+}
+
+func newPolicySetCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{Use: "set NAME", Short: "Add a policy, or change some of its settings", Args: cobra.ExactArgs(1)}
+	settings, yes, flags := addQueueFlags(cmd), addDiscardFlag(cmd), cmd.Flags()
+	match := flags.String("match", "", "`PATTERN` of the queues or topics; required for a new policy")
+	applyTo := flags.StringSlice("apply-to", nil, "restrict the policy to a `LIST` of: queues, standard, auto-created, topics, durable, non-durable, temporary")
+	order := flags.Int("order", 0, "precedence: of the policies that have a setting, the one with the lowest `NUMBER` wins")
+	unset := flags.StringSlice("unset", nil, "remove a `LIST` of settings from the policy, such as retention,dead_letter")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		path, p := admin.ItemPath("policies", args[0]), admin.Policy{Settings: admin.Settings{}}
+		if err := loadDefinition(cmd.Context(), c, path, &p); err != nil {
+			return err
+		}
+		p.Match = cmp.Or(*match, p.Match)
+		if p.Match == "" {
+			return failf(exitUsage, "policy %q does not exist; to add it, give its pattern with --match", args[0])
+		}
+		if flags.Changed("apply-to") {
+			p.ApplyTo = *applyTo
+		}
+		if flags.Changed("order") {
+			p.Order = *order
+		}
+		for _, name := range *unset {
+			before := len(p.Settings)
+			maps.DeleteFunc(p.Settings, func(key string, _ any) bool { return strings.HasPrefix(key+".", name+".") })
+			if len(p.Settings) == before {
+				return failf(exitUsage, "--unset: the policy does not set %q; see 'broker policy ls'", name)
+			}
+		}
+		maps.Copy(p.Settings, settings)
+		path, err := confirmedPath(cmd.Context(), std, c, http.MethodPut, path, p, *yes)
+		if err != nil {
+			return err
+		}
+		return changeDefinition(cmd.Context(), std, c, http.MethodPut, path, p, "saved policy "+args[0])
+	})
+	return cmd
+}

@@ -1,0 +1,235 @@
+package cli
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"github.com/leasemq/broker/internal/atomicfile"
+	"github.com/leasemq/broker/plugins/passwd"
+)
+
+// maxPasswordBytes limits how many bytes "broker user add" reads from standard input. It is not the maximum length of a
+// password: package passwd enforces a lower limit for that.
+const maxPasswordBytes = 1 << 10
+
+// noUsersComment is what remains of a file without users, because the broker treats an empty file as truncated.
+const noUsersComment = "# One NAME:HASH line per user. Without such a line, this file admits nobody.\n"
+
+// clusterFileNote explains the effect of editing a password file.
+const clusterFileNote = "a node that uses this file applies the edit, in a cluster to all nodes; if it is stopped, it does so when it starts"
+
+// usersFile is the password file that the "user" commands work on instead of a running broker.
+type usersFile struct {
+	settings *settingFlags
+	path     string
+	acl      string        // the "acl_file" setting
+	listed   []passwd.User // the "users" setting
+}
+
+// addFlags adds --users-file and --config to a command. With either, the command calls offline instead of the broker, and
+// refuses the flags in needBroker.
+func (f *usersFile) addFlags(std streams, cmd *cobra.Command, offline func(args []string) error, needBroker ...string) {
+	config := *f.settings.flags.Lookup("config")
+	config.Usage = "work on the users_file of this configuration `FILE`"
+	cmd.Flags().AddFlag(&config)
+	cmd.Flags().StringVar(&f.path, "users-file", "", "work on this password `FILE` instead of a running broker")
+	online := cmd.RunE
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		if !config.Changed && !cmd.Flags().Changed("users-file") {
+			err := online(cmd, args)
+			if hasExitCode(err, exitCannotConnect) {
+				err = fmt.Errorf("%w; to work on a password file instead, use --users-file or --config", err)
+			}
+			return err
+		}
+		for _, name := range append(needBroker, "admin") {
+			if cmd.Flags().Changed(name) {
+				return failf(exitUsage, "--%s needs a running broker, and cannot be combined with --users-file or --config", name)
+			}
+		}
+		if err := f.find(std); err != nil {
+			return err
+		}
+		return offline(args)
+	})
+}
+
+// find locates the file. Errors elsewhere in the configuration are only warnings, so that they cannot delay a revocation.
+func (f *usersFile) find(std streams) error {
+	loaded, err := f.settings.load(new(cobra.Command)) // the commands have no flags for single settings
+	f.acl = loaded.Config.ACLFile
+	if c, ok := loaded.Config.Section("passwd").(*passwd.Config); ok {
+		f.path, f.listed = cmp.Or(f.path, c.UsersFile), c.Users
+	}
+	if f.path == "" {
+		return fail(exitUsage, cmp.Or(err, errors.New("no users_file is configured; use --users-file, or omit --config to manage a running broker")))
+	}
+	if err != nil {
+		printEscaped(std.err, "warning: %s\n", err)
+	}
+	return nil
+}
+
+func (f *usersFile) isListed(name string) bool {
+	return slices.ContainsFunc(f.listed, func(u passwd.User) bool { return u.Name == name })
+}
+
+// replace puts a new line, which may be empty, in the place of the user's line, or at the end of the file. The check
+// callback learns whether the user exists, and can refuse the edit.
+func (f *usersFile) replace(ctx context.Context, name, line string, check func(exists bool) error) error {
+	return atomicfile.Edit(ctx, f.path, func(old []byte) (text []byte, err error) {
+		exists := false
+		for l := range strings.Lines(string(old)) {
+			if user, _, _ := strings.Cut(strings.TrimSpace(l), ":"); user == name && !strings.HasPrefix(name, "#") {
+				text, line, exists = append(text, line...), "", true
+			} else {
+				text = append(text, strings.TrimSuffix(l, "\n")+"\n"...)
+			}
+		}
+		if err := check(exists); err != nil {
+			return nil, err
+		}
+		text = append(text, line...)
+		if _, err := passwd.ParseUsers(bytes.NewReader(text)); errors.Is(err, passwd.ErrNoUsers) {
+			return []byte(noUsersComment), nil
+		} else if err != nil {
+			return nil, failf(exitUsage, "%s was not changed, because the broker would reject it: %v", f.path, err)
+		}
+		return text, nil
+	})
+}
+
+func (f *usersFile) add(ctx context.Context, std streams, name string, generate, replace bool) (err error) {
+	if f.isListed(name) {
+		return failf(exitConflict, "user %q is defined by the users setting; change it there", name)
+	}
+	var password string
+	if !generate {
+		if password, err = readPassword(ctx, std); err != nil {
+			return err
+		}
+	}
+	var line string
+	generate = password == ""
+	if generate {
+		password, line, err = passwd.Generate(name)
+	} else {
+		line, err = passwd.Line(name, password)
+	}
+	if err != nil {
+		return fail(exitUsage, err)
+	}
+	err = f.replace(ctx, name, line+"\n", func(exists bool) error {
+		if exists && !replace {
+			return failf(exitConflict, "user %q already exists; use --replace to change the password", name)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	printEscaped(std.err, "saved user %s in %s\n%s\n", name, f.path, clusterFileNote)
+	if f.acl != "" && !replace {
+		printEscaped(std.err, "the user can do only what the rules in %s allow; see 'broker acl test --help'\n", f.acl)
+	}
+	if generate {
+		fmt.Fprintln(std.err, "the generated password is shown only once")
+		_, err = fmt.Fprintln(std.out, password)
+	}
+	return err
+}
+
+func (f *usersFile) remove(ctx context.Context, std streams, name string) error {
+	err := f.replace(ctx, name, "", func(exists bool) error {
+		switch {
+		case exists:
+			return nil
+		case f.isListed(name):
+			return failf(exitConflict, "user %q is defined by the users setting; remove it there and run 'broker reload'", name)
+		}
+		return failf(exitNotFound, "user %q is not in %s; see 'broker user ls'", name, f.path)
+	})
+	if err != nil {
+		return err
+	}
+	printEscaped(std.err, "removed user %s from %s\n%s\n", name, f.path, clusterFileNote)
+	fmt.Fprintln(std.err, "this does not revoke an SQS access key, an admin token, a JWT or a client certificate that the user may have; 'broker user disable' does")
+	return nil
+}
+
+func (f *usersFile) list(out *output) error {
+	text, err := os.ReadFile(f.path)
+	if err != nil {
+		return fail(exitUsage, err)
+	}
+	users, err := passwd.ParseUsers(bytes.NewReader(text))
+	if err != nil {
+		return failf(exitUsage, "%s: %v", f.path, err)
+	}
+	names, t := users.Names(), table{header: []string{"NAME", "SOURCE"}}
+	for _, name := range names {
+		t.add(name, "users_file")
+	}
+	for _, u := range f.listed {
+		names = append(names, u.Name)
+		t.add(u.Name, "users")
+	}
+	return out.show(names, t, names...)
+}
+
+func readPassword(ctx context.Context, std streams) (string, error) {
+	if !isTerminal(std.in) {
+		b, err := io.ReadAll(io.LimitReader(std.in, maxPasswordBytes))
+		return strings.TrimRight(string(b), "\r\n"), err
+	}
+	var typed [2]string
+	for i, prompt := range []string{"Password (empty to generate one): ", "Again: "} {
+		fmt.Fprint(std.err, prompt)
+		var err error
+		typed[i], err = readHidden(ctx, int(std.in.(*os.File).Fd()))
+		fmt.Fprintln(std.err)
+		if err != nil || typed[0] == "" {
+			return "", err
+		}
+	}
+	if typed[0] != typed[1] {
+		return "", errors.New("the passwords do not match")
+	}
+	return typed[0], nil
+}
+
+// readHidden reads a line from a terminal without showing what is typed.
+//
+// If ctx is canceled, it restores the terminal and returns. The goroutine that does the reading stays blocked until the
+// process exits.
+func readHidden(ctx context.Context, terminal int) (string, error) {
+	before, err := term.GetState(terminal)
+	if err != nil {
+		return "", err
+	}
+	type line struct {
+		text []byte
+		err  error
+	}
+	read := make(chan line, 1)
+	go func() {
+		text, err := term.ReadPassword(terminal)
+		read <- line{text, err}
+	}()
+	select {
+	case l := <-read:
+		return string(l.text), l.err
+	case <-ctx.Done():
+		return "", errors.Join(ctx.Err(), term.Restore(terminal, before))
+	}
+}

@@ -1,0 +1,66 @@
+// Shared by the pages for users, access keys, permissions, quotas and policies.
+
+import { request } from './api.js';
+import { el } from './dom.js';
+import { button, code, dialog, notice, row } from './components.js';
+import { confirmEstimate } from './discards.js';
+import { pagedList } from './list.js';
+
+export const fromFile = (source) => !!source?.file;
+
+export function sourceText({ file, node, user } = {}) {
+  if (file) return node ? `${file} on ${node}` : file;
+  return user ? `API (${user})` : 'API';
+}
+
+export const textLines = (list) => el('ul', { class: 'settings' }, list.map((line) => el('li', {}, line)));
+
+// linesInput creates a text area with one entry per line. Its lines() method returns those that are not blank.
+export function linesInput(list = [], properties = {}) {
+  const area = el('textarea', { rows: 4, spellcheck: 'false', ...properties }, list.join('\n'));
+  area.lines = () => area.value.split('\n').map((line) => line.trim()).filter(Boolean);
+  return area;
+}
+
+// definitionList shows the entries of an endpoint. The options are those of pagedList, and also:
+//   - cells(entry) returns the cells for the columns, which are followed by the source and the actions.
+//   - actions(entry) returns pairs of a label and a function. It can hold false for an action that does not apply.
+//   - tools holds such pairs for the buttons above the list.
+export function definitionList({ about, columns, cells, actions, tools, ...options }) {
+  const all = [...columns, 'Source', ''];
+  const source = (entry) => el('span', { class: 'source' }, sourceText(entry.source));
+  const buttons = (entry) => el('div', { class: 'buttons needs-admin' }, actions(entry).filter(Boolean).map(([label, run]) => button(label, run)));
+  const list = pagedList({
+    ...options, columns: all, field: options.endpoint.replace('-', '_'), key: (entry) => JSON.stringify(entry),
+    makeRow: (entry) => row([...cells(entry), source(entry), buttons(entry)], all),
+  });
+  return {
+    title: options.title,
+    poll: list.poll,
+    node: el('div', { class: 'stack' },
+      el('div', { class: 'tools' }, list.search('Search by name'), tools.map(([label, run], i) => button(label, run, i ? 'needs-admin' : 'needs-admin main'))),
+      list.nodes, el('p', { class: 'about' }, about, ' To change an entry that comes from a file, edit that file.')),
+  };
+}
+
+// changeDialog is a dialog whose send() function changes definitions. Afterward, it shows the text of done(), the
+// broker's warnings and any generated credential.
+export const changeDialog = ({ refresh }, { send, done, ...rest }) => dialog({
+  ...rest,
+  async run() {
+    const result = await send();
+    refresh();
+    const pending = [...result.pending_shards.map((n) => `shard ${n}`), ...result.pending_nodes.map((n) => `node ${n}`)];
+    const warnings = pending.length ? [...result.warnings, `the change is stored, but not yet in effect on ${pending.join(', ')}`] : result.warnings;
+    const generated = ['password', 'secret'].find((name) => result[name]);
+    notice(el('span', { class: 'result' }, done(), warnings.map((w) => el('span', { class: 'warning' }, `Warning: ${w}.`)),
+      generated && [el('strong', {}, `Copy the ${generated} now. It is shown only once.`), code(result[generated], `Generated ${generated}`).node]));
+  },
+});
+
+// requestConfirmed sends a request, but first asks for confirmation if it would discard messages.
+export async function requestConfirmed(method, endpoint, body) {
+  const { discards } = await request(method, `${endpoint}?dry_run=true`, body);
+  if (discards) await confirmEstimate(discards);
+  return request(method, `${endpoint}?discard=${!!discards}`, body);
+}

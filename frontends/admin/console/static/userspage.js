@@ -1,0 +1,193 @@
+// The Users page manages users, access keys, permissions and quotas.
+
+import { identity, path, request } from './api.js';
+import { el } from './dom.js';
+import { choice, empty, field, text } from './components.js';
+import { changeDialog, definitionList, fromFile, linesInput, sourceText, textLines } from './definitions.js';
+import { cli } from './format.js';
+
+const tabs = [
+  { endpoint: 'users', title: 'Users', base: '#/users', options: usersTab },
+  { endpoint: 'access-keys', title: 'Access keys', base: '#/users/access-keys', options: keysTab },
+  { endpoint: 'permissions', title: 'Permissions', base: '#/users/permissions', options: permissionsTab },
+  { endpoint: 'quotas', title: 'Quotas', base: '#/users/quotas', options: quotasTab, anyRole: true },
+];
+
+export function usersPage([at], query, app) {
+  const chosen = tabs.find((t) => t.endpoint === at) ?? tabs[0];
+  const tab = !chosen.anyRole && ['monitor', 'operator'].includes(identity.role)
+    ? { node: empty(`Viewing ${chosen.title.toLowerCase()} requires the admin role.`) }
+    : definitionList({ ...chosen, ...chosen.options(app), query, refresh: app.refresh });
+  const nav = el('nav', { class: 'tabs', 'aria-label': 'User tabs' },
+    tabs.map((t) => el('a', { href: t.base, 'aria-current': t === chosen ? 'page' : null }, t.title)));
+  return { title: 'Users', node: el('div', {}, nav, tab.node), poll: (signal) => tab.poll?.(signal) };
+}
+
+const rulesHelp = 'One ACL rule per line, such as "queue readwrite orders*" or "topic read sensors/#".';
+const roleChoice = (role = 'none') => choice(['none', 'monitor', 'operator', 'admin'].map((r) => [r, r]), role);
+const secretInput = () => text({ type: 'password', autocomplete: 'new-password' });
+const state = ({ disabled }) => (disabled ? el('span', { class: 'failing' }, 'disabled') : 'enabled');
+const toggle = (app, name, disabled) => (disabled ? ['Enable', () => enableUser(app, name)] : ['Disable', () => disableUser(app, name)]);
+
+const removal = (app, { what, endpoint, command, about }) => ['Remove', () => changeDialog(app, {
+  title: `Remove ${what}`, label: 'Remove', danger: true, about,
+  command: () => command, send: () => request('DELETE', endpoint), done: () => `Removed ${what}.`,
+})];
+
+function usersTab(app) {
+  const roleSource = (u) => u.role_source && sourceText(u.role_source) !== sourceText(u.source) && el('small', { class: 'source' }, sourceText(u.role_source));
+  return {
+    nothing: 'No users.',
+    about: 'A user of a JWT, a certificate or another login service is listed only if it has a role or is disabled. Any name can be disabled.',
+    columns: ['Name', 'State', 'Password', 'Admin role'],
+    cells: (u) => [u.name, state(u), u.has_password ? 'yes' : 'no', [u.role ?? '–', roleSource(u)]],
+    tools: [['Add a user', () => addUser(app)], ['Grant a role', () => changeRole(app, {})], ['Disable a name', () => disableUser(app)]],
+    actions: (u, editable = u.has_password && !fromFile(u.source)) => [
+      editable && ['Change password', () => changePassword(app, u.name)],
+      !fromFile(u.role_source) && ['Change role', () => changeRole(app, u)],
+      !u.name.startsWith('group:') && toggle(app, u.name, u.disabled),
+      editable && removal(app, {
+        what: `user ${u.name}`, endpoint: path('users', u.name), command: cli('user rm', [u.name]),
+        about: 'The connections that logged in with this password will close. To also refuse keys, tokens and certificates, disable the user.',
+      }),
+    ],
+  };
+}
+
+function addUser(app) {
+  const [name, password, role, rules] = [text({ required: true }), secretInput(), roleChoice(), linesInput()];
+  changeDialog(app, {
+    title: 'Add a user', label: 'Add user',
+    fields: [field('Name', name), field('Password', password, 'Leave it empty to generate one.'), field('Permissions', rules, rulesHelp),
+      field('Admin role', role, 'For the console, the CLI and the REST API. Applications need none.')],
+    command: () => name.value && cli('user add', [name.value], { generate: !password.value, role: role.value !== 'none' && role.value, rule: rules.lines() }),
+    send: () => request('POST', 'users', { name: name.value, password: password.value, role: role.value, rules: rules.lines() }),
+    done: () => `Added user ${name.value}.`,
+  });
+}
+
+function changePassword(app, name) {
+  const password = secretInput();
+  changeDialog(app, {
+    title: `Change the password of ${name}`, label: 'Change password', about: "The user's connections and console sessions will close.",
+    // The user's own session ends with the change, so a generated password could not be shown.
+    fields: [name === identity.user ? field('Password', Object.assign(password, { required: true })) : field('Password', password, 'Leave it empty to generate one.')],
+    command: () => cli('user set', [name], { password: !!password.value, generate: !password.value }),
+    send: () => request('PATCH', path('users', name), { password: password.value, generate_password: !password.value }),
+    done: () => `Changed the password of ${name}.`,
+  });
+}
+
+function changeRole(app, user) {
+  const [name, role] = [text({ required: true, value: user.name }), roleChoice(user.role)];
+  changeDialog(app, {
+    title: user.name ? `Change the role of ${user.name}` : 'Grant a role', label: 'Save',
+    fields: [!user.name && field('Name', name, 'A user name, or cert:NAME, jwt:NAME or group:NAME.'), field('Admin role', role)],
+    command: () => name.value && cli('user set', [name.value], { role: role.value }),
+    send: () => request('PATCH', path('users', name.value), { role: role.value }),
+    done: () => `Changed the role of ${name.value}.`,
+  });
+}
+
+// disableUser asks for a name unless one is given.
+export function disableUser(app, given) {
+  const name = text({ required: true, value: given });
+  changeDialog(app, {
+    title: given ? `Disable user ${given}` : 'Disable a name', label: 'Disable', danger: true,
+    about: 'All connections of this user will close. Every password, access key, token and certificate with this name is refused until you enable it again.',
+    fields: [!given && field('Name', name, 'As shown on the Connections page.')],
+    command: () => name.value && cli('user disable', [name.value]),
+    send: () => request('POST', path('users', name.value, 'disable')),
+    done: () => `Disabled user ${name.value}.`,
+  });
+}
+
+const enableUser = (app, name) => changeDialog(app, {
+  title: `Enable user ${name}`, label: 'Enable', about: "The user's existing credentials will work again.",
+  command: () => cli('user enable', [name]),
+  send: () => request('POST', path('users', name, 'enable')),
+  done: () => `Enabled user ${name}.`,
+});
+
+function keysTab(app) {
+  return {
+    nothing: 'No access keys.',
+    about: "SQS and SNS clients sign their requests with an access key. The key's ID is its user name in permissions and quotas.",
+    columns: ['ID', 'State'],
+    cells: (k) => [k.id, state(k)],
+    tools: [['Add an access key', () => saveKey(app)]],
+    actions: (k) => [
+      !fromFile(k.source) && ['Change secret', () => saveKey(app, k.id)],
+      toggle(app, k.id, k.disabled),
+      !fromFile(k.source) && removal(app, {
+        what: `access key ${k.id}`, endpoint: path('access-keys', k.id), command: cli('user key rm', [k.id]), about: 'Requests with this key will be refused.',
+      }),
+    ],
+  };
+}
+
+function saveKey(app, existing) {
+  const [id, secret] = [text({ required: true, value: existing }), secretInput()];
+  changeDialog(app, {
+    title: existing ? `Change the secret of ${existing}` : 'Add an access key', label: 'Save',
+    fields: [!existing && field('ID', id), field('Secret', secret, 'Leave it empty to generate one.')],
+    command: () => id.value && cli('user key add', [id.value], { replace: !!existing, 'secret-file': secret.value && 'FILE' }),
+    send: () => request('POST', 'access-keys', { id: id.value, secret: secret.value, replace: !!existing }),
+    done: () => `Saved access key ${id.value}.`,
+  });
+}
+
+function permissionsTab(app) {
+  return {
+    nothing: 'No permissions.',
+    about: 'Once the broker has had a permission or an ACL file, it denies every operation that no rule allows.',
+    columns: ['For', 'Rules', 'Members'],
+    cells: (p) => [p.name, textLines(p.rules), p.members?.join(', ')],
+    tools: [['Set permissions', () => editPermission(app, {})]],
+    actions: (p) => (fromFile(p.source) ? [] : [['Edit', () => editPermission(app, p)], removal(app, {
+      what: `the permissions of ${p.name}`, endpoint: path('permissions', p.name), command: cli('acl rm', [p.name]), about: 'The change also applies to connected clients.',
+    })]),
+  };
+}
+
+function editPermission(app, p) {
+  const [name, rules, members] = [text({ required: true, value: p.name }), linesInput(p.rules), linesInput(p.members, { rows: 2 })];
+  changeDialog(app, {
+    title: p.name ? `Edit the permissions of ${p.name}` : 'Set permissions', label: 'Save',
+    fields: [!p.name && field('For', name, 'One of user:NAME, user:*, group:NAME, anonymous or pattern. Its existing rules are replaced.'), field('Rules', rules, rulesHelp),
+      (!p.name || p.name.startsWith('group:')) && field('Members', members, 'For a group: one user name per line.')],
+    command: () => name.value && cli('acl set', [name.value, ...rules.lines()], { member: members.lines() }),
+    send: () => request('PUT', path('permissions', name.value), { rules: rules.lines(), members: members.lines() }),
+    done: () => `Saved the permissions of ${name.value}.`,
+  });
+}
+
+const limits = Object.entries({
+  connections: 'Connections', queues: 'Queues', subscriptions: 'Subscriptions', retained_size: 'Retained size', publish_rate: 'Messages per second', fanout: 'Fan-out',
+});
+
+function quotasTab(app) {
+  return {
+    nothing: 'No quotas.',
+    about: 'The name * holds the defaults for all users.',
+    columns: ['User', ...limits.map(([, label]) => `#${label}`)],
+    cells: (q) => [q.name, ...limits.map(([key]) => (parseInt(q[key], 10) === 0 ? 'unlimited' : q[key] ?? 'default'))],
+    tools: [['Set a quota', () => editQuota(app, {})]],
+    actions: (q) => (fromFile(q.source) ? [] : [['Edit', () => editQuota(app, q)], removal(app, {
+      what: `the quota of ${q.name}`, endpoint: path('quotas', q.name), command: cli('user quota rm', [q.name]), about: 'The defaults will apply.',
+    })]),
+  };
+}
+
+function editQuota(app, q) {
+  const name = text({ required: true, value: q.name });
+  const inputs = limits.map(([key, label]) => ({ key, label, input: text({ value: q[key], ...(key === 'retained_size' ? { placeholder: 'Such as 64MiB' } : { type: 'number', min: 0 }) }) }));
+  const given = () => inputs.filter(({ input }) => input.value).map(({ key, input }) => [key, input.type === 'number' ? Number(input.value) : input.value]);
+  changeDialog(app, {
+    title: q.name ? `Edit the quota of ${q.name}` : 'Set a quota', label: 'Save', about: 'An empty field means the default, and 0 means unlimited.',
+    fields: [!q.name && field('User', name, 'A user name, an access key ID or *. Its existing limits are replaced.'), el('div', { class: 'grid narrow' }, inputs.map(({ label, input }) => field(label, input)))],
+    command: () => name.value && cli('user quota set', [name.value], Object.fromEntries(inputs.map(({ key, input }) => [key.replace('_', '-'), input.value || (key in q && 'default')]))),
+    send: () => request('PUT', path('quotas', name.value), Object.fromEntries(given())),
+    done: () => `Saved the quota of ${name.value}.`,
+  });
+}

@@ -1,0 +1,197 @@
+package admin
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"github.com/leasemq/broker/internal/definitions"
+)
+
+// maxDefinitions limits a page of users, access keys, permissions, quotas or policies.
+const maxDefinitions = 1000
+
+// Enforcer is the part of a node that puts definitions into effect.
+type Enforcer interface {
+	// Check validates changes, and describes their side effects. Its errors are like those of definitions.Store.Apply.
+	Check(ops ...definitions.Op) (warnings []string, err error)
+	// HashPassword returns a password and its stored form. If the given one is empty, it generates one.
+	HashPassword(given string) (password, hash string, err error)
+	// Enforces reports whether the node checks passwords, signatures, permissions or roles, depending on the kind.
+	Enforces(definitions.Kind) bool
+}
+
+// definitionsAPI serves the definitions on the primary of shard 0, which is their only writer.
+type definitionsAPI struct {
+	store    *definitions.Store
+	enforcer Enforcer
+}
+
+// definitionRoutes lists the routes for users, access keys, permissions, quotas and policies.
+func (s *Server) definitionRoutes() []route {
+	d := definitionsAPI{s.options.Definitions, s.options.Enforcer}
+	files := definitionFiles{d, s.options.Exporters}
+	serve := func(maxBody int64, h handler) http.Handler {
+		return s.api(maxBody, func(a *backend, r *http.Request, body []byte) (int, any, error) {
+			if d.store == nil {
+				return 0, nil, errNoRoute
+			}
+			// An administrator who was revoked while uploading the body must not be able to undo that.
+			if !readOnly(r) && s.access.callerRole(callerOf(r)) < roleAdmin {
+				return 0, nil, errRevoked
+			}
+			return h(a, r, body)
+		})
+	}
+	noBody := func(h func(*http.Request) (any, error)) http.Handler {
+		return s.atHome(serve(0, func(_ *backend, r *http.Request, _ []byte) (int, any, error) {
+			response, err := h(r)
+			return http.StatusOK, response, err
+		}))
+	}
+	withBody := func(h func(*http.Request, []byte) (any, error)) http.Handler {
+		return s.atHome(serve(maxSettingsBytes, func(_ *backend, r *http.Request, body []byte) (int, any, error) {
+			response, err := h(r, body)
+			return http.StatusOK, response, err
+		}))
+	}
+	return []route{
+		{"GET /api/v1/users", roleAdmin, "definitions.list", noBody(d.listUsers)},
+		{"POST /api/v1/users", roleAdmin, "user.set", withBody(d.createUser)},
+		{"GET /api/v1/users/{name}", roleAdmin, "definitions.get", noBody(d.getUser)},
+		{"PATCH /api/v1/users/{name}", roleAdmin, "user.set", withBody(d.updateUser)},
+		{"DELETE /api/v1/users/{name}", roleAdmin, "user.delete", noBody(d.deleteUser)},
+		{"POST /api/v1/users/{name}/disable", roleAdmin, "user.disable", noBody(d.disableUser)},
+		{"POST /api/v1/users/{name}/enable", roleAdmin, "user.enable", noBody(d.enableUser)},
+		{"GET /api/v1/access-keys", roleAdmin, "definitions.list", noBody(d.listAccessKeys)},
+		{"POST /api/v1/access-keys", roleAdmin, "access_key.set", withBody(d.createAccessKey)},
+		{"DELETE /api/v1/access-keys/{name}", roleAdmin, "access_key.delete", noBody(d.remover(definitions.KindAccessKey))},
+		{"GET /api/v1/permissions", roleAdmin, "definitions.list", noBody(d.listPermissions)},
+		{"POST /api/v1/permissions/test", roleAdmin, "permission.test", withBody(d.testPermission)},
+		{"GET /api/v1/permissions/{name}", roleAdmin, "definitions.get", noBody(getter(d, definitions.KindPermission, apiPermission))},
+		{"PUT /api/v1/permissions/{name}", roleAdmin, "permission.set", withBody(d.putPermission)},
+		{"DELETE /api/v1/permissions/{name}", roleAdmin, "permission.delete", noBody(d.remover(definitions.KindPermission))},
+		{"GET /api/v1/quotas", roleMonitor, "definitions.list", noBody(d.listQuotas)},
+		{"GET /api/v1/quotas/{name}", roleMonitor, "definitions.get", noBody(getter(d, definitions.KindQuota, apiQuota))},
+		{"PUT /api/v1/quotas/{name}", roleAdmin, "quota.set", withBody(d.putQuota)},
+		{"DELETE /api/v1/quotas/{name}", roleAdmin, "quota.delete", noBody(d.remover(definitions.KindQuota))},
+		{"GET /api/v1/policies", roleMonitor, "definitions.list", noBody(d.listPolicies)},
+		{"GET /api/v1/policies/{name}", roleMonitor, "definitions.get", noBody(getter(d, definitions.KindPolicy, apiPolicy))},
+		{"PUT /api/v1/policies/{name}", roleAdmin, "policy.set", s.atHome(serve(maxSettingsBytes, d.putPolicy))},
+		{"DELETE /api/v1/policies/{name}", roleAdmin, "policy.delete", s.atHome(serve(0, d.deletePolicy))},
+		{"GET /api/v1/definitions", roleAdmin, "definitions.export", s.atHome(serve(0, files.export))},
+		{"POST /api/v1/definitions", roleAdmin, "definitions.import", s.atHome(serve(maxDefinitionsBytes, files.importFile))},
+		{"POST /api/v1/definitions/estimate", roleAdmin, "definitions.estimate", serve(maxDefinitionsBytes, (*backend).serveEstimate)},
+	}
+}
+
+func apiSource(e definitions.Entry) *Source {
+	return &Source{File: e.Source.File, Node: e.Source.Node, User: e.Source.User}
+}
+
+func (d definitionsAPI) has(kind definitions.Kind, name string) bool {
+	_, ok := d.store.Get(kind, name)
+	return ok
+}
+
+// listDefinitions returns the requested page of the names that have an entry of one of the kinds.
+func listDefinitions[T any](d definitionsAPI, r *http.Request, convert func(definitions.Entry) T, kinds ...definitions.Kind) (items []T, next string, err error) {
+	p, err := newPager[definitions.Entry](r, maxDefinitions, "name")
+	if err != nil {
+		return nil, "", err
+	}
+	offered := map[string]bool{}
+	for _, kind := range kinds {
+		for _, e := range d.store.List(kind) {
+			if e.Name <= p.start() || offered[e.Name] || !p.matches(e.Name) {
+				continue
+			}
+			offered[e.Name] = true
+			if !p.add(listKey{text: e.Name}, e) {
+				break
+			}
+		}
+	}
+	entries, next := p.page()
+	for _, e := range entries {
+		items = append(items, convert(e))
+	}
+	return items, next, nil
+}
+
+// getter returns the handler that responds with the entry in the request's path.
+func getter[T any](d definitionsAPI, kind definitions.Kind, convert func(definitions.Entry) T) func(*http.Request) (any, error) {
+	return func(r *http.Request) (any, error) {
+		e, ok := d.store.Get(kind, r.PathValue("name"))
+		if !ok {
+			return nil, fmt.Errorf("%s %.200q: %w", kind, r.PathValue("name"), definitions.ErrNotFound)
+		}
+		return convert(e), nil
+	}
+}
+
+// removal returns the Op that removes the entry in the request's path, which must exist.
+func removal(r *http.Request, kind definitions.Kind) definitions.Op {
+	op := definitions.Remove(kind, r.PathValue("name"))
+	op.MustExist = true
+	return op
+}
+
+func (d definitionsAPI) remover(kind definitions.Kind) func(*http.Request) (any, error) {
+	return func(r *http.Request) (any, error) { return d.change(r, removal(r, kind)) }
+}
+
+// decodeNamed decodes the body of a PUT. The name field of v, to which name points, is taken from the path.
+func decodeNamed(r *http.Request, b []byte, v any, name *string) error {
+	if err := unmarshalDefinitions(b, v); err != nil {
+		return badJSON(err)
+	}
+	*name = cmp.Or(*name, r.PathValue("name"))
+	if *name != r.PathValue("name") {
+		return fmt.Errorf("%w: the name %.200q differs from the one in the path; omit it", errBadRequest, *name)
+	}
+	return nil
+}
+
+// check validates ops, and returns the entries that they would change.
+func (d definitionsAPI) check(ops []definitions.Op) (changes []definitions.Entry, warnings []string, err error) {
+	planned, err := d.store.Plan(ops...)
+	if err != nil {
+		return nil, nil, err
+	}
+	changed := make(map[definitions.Key]bool, len(planned.Changed))
+	for _, key := range planned.Changed {
+		changed[key] = true
+	}
+	effective := slices.DeleteFunc(slices.Clone(ops), func(op definitions.Op) bool { return !changed[op.Key] })
+	for _, op := range effective {
+		changes = append(changes, definitions.Entry{Key: op.Key, Value: op.Value})
+	}
+	if warnings, err = d.enforcer.Check(effective...); err == nil {
+		err = d.checkLockout(changes)
+	}
+	if one, ok := errors.AsType[*definitions.OpError](err); ok {
+		key := effective[one.Index].Key
+		one.Index = slices.IndexFunc(ops, func(op definitions.Op) bool { return op.Key == key })
+	}
+	return changes, warnings, err
+}
+
+// commit stores checked ops, and notes in out where they are not in effect yet.
+func (d definitionsAPI) commit(r *http.Request, out *Outcome, ops ...definitions.Op) error {
+	c := callerOf(r)
+	result, err := d.store.Apply(definitions.WithRemote(r.Context(), c.remote), c.principal.Name, ops...)
+	out.PendingShards, out.PendingNodes = result.PendingShards, result.PendingNodes
+	c.recorded = err == nil
+	return err
+}
+
+// change checks and stores ops that cannot discard messages.
+func (d definitionsAPI) change(r *http.Request, ops ...definitions.Op) (out Applied, err error) {
+	if _, out.Warnings, err = d.check(ops); err == nil {
+		err = d.commit(r, &out.Outcome, ops...)
+	}
+	return out, err
+}

@@ -1,0 +1,132 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"math"
+	"net/http"
+	"slices"
+
+	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/queuesettings"
+	"github.com/leasemq/broker/plugins"
+)
+
+const (
+	definitionsVersion  = 1 // of the format of a DefinitionsFile
+	maxDefinitionsBytes = 32 << 20
+)
+
+// definitionFiles exports and imports a DefinitionsFile.
+type definitionFiles struct {
+	definitionsAPI
+	exporters map[string]plugins.Exporter
+}
+
+func (d definitionFiles) export(a *backend, r *http.Request, _ []byte) (int, any, error) {
+	f := DefinitionsFile{Version: definitionsVersion, Users: d.exportUsers(), Policies: d.exportPolicies(), Plugins: map[string][]jsontext.Value{}}
+	for _, e := range d.store.List(definitions.KindAccessKey) {
+		f.AccessKeys = append(f.AccessKeys, e.Name)
+	}
+	for _, e := range d.store.List(definitions.KindPermission) {
+		p := apiPermission(e)
+		p.Source = nil
+		f.Permissions = append(f.Permissions, p)
+	}
+	for _, e := range d.store.List(definitions.KindQuota) {
+		q := apiQuota(e)
+		q.Source = nil
+		f.Quotas = append(f.Quotas, q)
+	}
+	for name, exporter := range d.exporters {
+		objects, err := exporter.Export(r.Context())
+		if err != nil {
+			return 0, nil, err
+		}
+		for _, object := range objects {
+			f.Plugins[name] = append(f.Plugins[name], object)
+		}
+	}
+	names, err := a.client.Queues(r.Context(), "", "", math.MaxInt32)
+	if err != nil {
+		return 0, nil, err
+	}
+	for _, name := range names {
+		if err := f.addQueue(r.Context(), a.client, name); err != nil && !errors.Is(err, core.ErrNoQueue) {
+			return 0, nil, err
+		}
+	}
+	return http.StatusOK, f, nil
+}
+
+func (d definitionFiles) exportUsers() (users []User) {
+	names := map[string]bool{}
+	for _, kind := range userKinds() {
+		for _, e := range d.store.List(kind) {
+			names[e.Name] = true
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(names)) {
+		u := d.user(name)
+		u.Source, u.RoleSource = nil, nil
+		users = append(users, u)
+	}
+	return users
+}
+
+// exportPolicies raises orders where the precedence depends on the position in a configuration file. Imported policies
+// with equal orders are sorted by name.
+func (d definitionFiles) exportPolicies() []Policy {
+	list := d.policies(nil)
+	for i := range list {
+		p := &list[i]
+		p.Source = nil
+		if i == 0 {
+			continue
+		}
+		p.Order = max(p.Order, list[i-1].Order)
+		if p.Order == list[i-1].Order && p.Name < list[i-1].Name {
+			p.Order++
+		}
+	}
+	return list
+}
+
+// isReserved reports whether a queue belongs to a session or a plugin.
+func isReserved(c *core.Client, queue string) bool {
+	return c.ReservedQueue(queue) || c.Guard(queue).Reserved
+}
+
+// addQueue adds a queue and its bindings, unless the queue belongs to a session, a connection or a plugin.
+func (f *DefinitionsFile) addQueue(ctx context.Context, client *core.Client, name string) error {
+	if isReserved(client, name) {
+		return nil
+	}
+	q, err := client.Queue(ctx, name)
+	c := q.Config
+	if err != nil || c.Kind == settings.KindMemory || c.OrphanExpiry != 0 {
+		return err
+	}
+	own := queuesettings.Own(c)
+	if c.KindPolicy != "" {
+		own[enumName(c.Kind, kindNames())] = true
+	}
+	f.Queues = append(f.Queues, QueueDefinition{
+		Name: name, Settings: own, Defaults: queuesettings.SpecialDefaults(c),
+		KindPolicy: c.KindPolicy, AutoCreated: c.AutoCreated, ForDeadLetters: c.ForDeadLetters, DiscardIdle: c.DiscardIdle,
+	})
+	bindings, err := client.Bindings(ctx, name, "", core.MaxQueueBindings)
+	for _, b := range bindings {
+		out := BindingDefinition{BindRequest: BindRequest{Filter: b.Filter, Queue: name, Selector: b.Options.Selector}}
+		if b.Origin != core.OriginCore && b.Origin != core.OriginAdmin {
+			out.Origin = enumName(b.Origin, originNames())
+		}
+		f.Bindings = append(f.Bindings, out)
+	}
+	return err
+}

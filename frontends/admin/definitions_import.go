@@ -1,0 +1,203 @@
+package admin
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/go-json-experiment/json"
+
+	"github.com/leasemq/broker/internal/definitions"
+)
+
+var errListedTwice = fmt.Errorf("%w: listed twice", definitions.ErrInvalid)
+
+// definitionsImport is one import. It checks the whole file before it changes anything.
+type definitionsImport struct {
+	definitionFiles
+	text   jsonFile
+	file   DefinitionsFile
+	queues queueImport
+	out    Imported
+
+	ops      []definitions.Op
+	pointers []string // where the file defines each of the ops
+}
+
+func (d definitionFiles) importFile(a *backend, r *http.Request, b []byte) (int, any, error) {
+	im := definitionsImport{definitionFiles: d, text: b}
+	im.queues = queueImport{backend: a, text: b, out: &im.out, listed: map[string]bool{}}
+	changes, err := im.plan(r.Context())
+	if err != nil {
+		return 0, nil, err
+	}
+	if proceed, err := d.confirm(a, r, &im.out.Outcome, changes, im.queues.updated); !proceed {
+		im.out.Passwords, im.out.Secrets = nil, nil
+		return http.StatusOK, im.out, err
+	}
+	// A client that disconnects must not leave half an import.
+	r = r.WithContext(context.WithoutCancel(r.Context()))
+	// Queues come before policies, which must neither choose their kind nor apply in place of their own settings.
+	if err := im.queues.create(r.Context()); err != nil {
+		return 0, nil, err
+	}
+	auditResource(r, fmt.Sprintf("%d changes", len(im.out.Changes)))
+	if err := im.apply(r); err != nil {
+		callerOf(r).incomplete = true
+		return 0, nil, fmt.Errorf("%w; a part of the file may have been applied, so repeat the import", err)
+	}
+	callerOf(r).recorded = false // the entries of the store do not cover queues, bindings and plugins
+	return http.StatusOK, im.out, nil
+}
+
+// plan validates the file, and returns the entries that it changes.
+func (im *definitionsImport) plan(ctx context.Context) ([]definitions.Entry, error) {
+	if err := im.text.decode(&im.file); err != nil {
+		return nil, err
+	}
+	if im.file.Version != definitionsVersion {
+		return nil, im.text.locate("/version", fmt.Errorf(`%w: expected "version": %d, as in a file from 'broker definitions export'`, errBadRequest, definitionsVersion))
+	}
+	if err := im.queues.plan(ctx, &im.file); err != nil {
+		return nil, err
+	}
+	if err := im.importPlugins(ctx, true); err != nil {
+		return nil, err
+	}
+	if err := im.planAccess(); err != nil {
+		return nil, err
+	}
+	if err := im.planPolicies(ctx); err != nil {
+		return nil, err
+	}
+	changes, warnings, err := im.check(im.ops)
+	if one, ok := errors.AsType[*definitions.OpError](err); ok {
+		return nil, im.text.locate(im.pointers[one.Index], err)
+	} else if err != nil {
+		return nil, im.text.locate("/policies", err) // only policies are checked as a whole
+	}
+	im.out.Warnings = append(im.out.Warnings, warnings...)
+	for _, e := range changes {
+		im.out.Changes = append(im.out.Changes, im.describe(e))
+	}
+	return changes, nil
+}
+
+func (im *definitionsImport) apply(r *http.Request) error {
+	if err := im.queues.update(r.Context()); err != nil {
+		return err
+	}
+	if err := im.importPlugins(r.Context(), false); err != nil {
+		return err
+	}
+	// This comes last, because an error response would lose the generated passwords.
+	return im.commit(r, &im.out.Outcome, im.ops...)
+}
+
+func (im *definitionsImport) describe(e definitions.Entry) string {
+	subject := strings.ReplaceAll(string(e.Kind), "_", " ") + " " + e.Name
+	switch {
+	case e.Kind == definitions.KindDisabled:
+		return "disable user " + e.Name
+	case e.Kind == definitions.KindRole:
+		return "set the role of " + e.Name
+	case im.has(e.Kind, e.Name):
+		return "update " + subject
+	}
+	return "create " + subject
+}
+
+// add plans ops for entry i of one of the file's lists.
+func (im *definitionsImport) add(list string, i int, ops ...definitions.Op) {
+	for _, op := range ops {
+		im.ops, im.pointers = append(im.ops, op), append(im.pointers, fmt.Sprintf("/%s/%d", list, i))
+	}
+}
+
+// planAccess plans the users, access keys, permissions and quotas. Existing credentials stay as they are.
+func (im *definitionsImport) planAccess() error {
+	im.out.Passwords, im.out.Secrets = map[string]string{}, map[string]string{}
+	for i, u := range im.file.Users {
+		if !u.HasPassword && u.Role == "" && !u.Disabled {
+			return im.text.locate(fmt.Sprint("/users/", i), fmt.Errorf("%w: user %.200q needs has_password, a role or disabled", definitions.ErrInvalid, u.Name))
+		}
+		if u.HasPassword && !im.has(definitions.KindUser, u.Name) {
+			op, password, err := im.passwordOp(u.Name, "")
+			if err != nil {
+				return im.text.locate(fmt.Sprint("/users/", i), err)
+			}
+			op.Create, im.out.Passwords[u.Name] = true, password
+			im.add("users", i, op)
+		}
+		im.add("users", i, roleOps(u.Name, u.Role)...)
+		if u.Disabled {
+			im.add("users", i, definitions.Put(definitions.KindDisabled, u.Name, definitions.Disabled{}))
+		} else if im.has(definitions.KindDisabled, u.Name) {
+			im.out.Warnings = append(im.out.Warnings, "user "+u.Name+" stays disabled; see 'broker user enable'")
+		}
+	}
+	for i, id := range im.file.AccessKeys {
+		if !im.has(definitions.KindAccessKey, id) {
+			op, secret := NewAccessKey{ID: id}.op()
+			im.out.Secrets[id] = secret
+			im.add("access_keys", i, op)
+		}
+	}
+	for i, p := range im.file.Permissions {
+		im.add("permissions", i, p.op())
+	}
+	for i, q := range im.file.Quotas {
+		im.add("quotas", i, q.op())
+	}
+	return nil
+}
+
+func (im *definitionsImport) planPolicies(ctx context.Context) error {
+	exported := map[string]Policy{}
+	for _, p := range im.exportPolicies() {
+		exported[p.Name] = p
+	}
+	for i, p := range im.file.Policies {
+		// An export can have raised the order, which is not a change.
+		old, exists := im.store.Get(definitions.KindPolicy, p.Name)
+		if exists && p.Order == exported[p.Name].Order {
+			p.Order = apiPolicy(old).Order
+		}
+		op := p.op()
+		if exists && bytes.Equal(op.Value, apiPolicy(old).op().Value) {
+			op.Value = old.Value
+		} else if err := im.queues.checkTargets(ctx, p, im.queues.listed); err != nil {
+			return im.text.locate(fmt.Sprint("/policies/", i), err)
+		}
+		im.add("policies", i, op)
+	}
+	return nil
+}
+
+// importPlugins passes each plugin its objects. The dry run supplies the changes and warnings for the response.
+func (im *definitionsImport) importPlugins(ctx context.Context, dryRun bool) error {
+	for _, name := range slices.Sorted(maps.Keys(im.file.Plugins)) {
+		if im.exporters[name] == nil {
+			return im.text.locate("/plugins/"+name, fmt.Errorf("%w: the plugin %.100q is not enabled, or has no definitions", errBadRequest, name))
+		}
+		for i, object := range im.file.Plugins[name] {
+			pointer := fmt.Sprintf("/plugins/%s/%d", name, i)
+			changes, warnings, err := im.exporters[name].Import(ctx, object, dryRun)
+			if semantic, ok := errors.AsType[*json.SemanticError](err); ok {
+				pointer, err = pointer+string(semantic.JSONPointer), badJSON(err)
+			}
+			if err != nil {
+				return im.text.locate(pointer, err)
+			}
+			if dryRun {
+				im.out.Changes, im.out.Warnings = append(im.out.Changes, changes...), append(im.out.Warnings, warnings...)
+			}
+		}
+	}
+	return nil
+}

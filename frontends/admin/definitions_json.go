@@ -1,0 +1,74 @@
+package admin
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/leasemq/broker/internal/queuesettings"
+)
+
+// unmarshalDefinitions rejects unknown fields, also in queue settings.
+func unmarshalDefinitions(b []byte, v any) error {
+	return json.Unmarshal(b, v, json.RejectUnknownMembers(true), json.WithUnmarshalers(json.UnmarshalFunc(func(b []byte, s *Settings) (err error) {
+		*s, err = queuesettings.ParseRequest(b)
+		if (*s)[queuesettings.UnsetKey] != nil {
+			return errors.New("unset applies only to the PATCH of a queue")
+		}
+		return err
+	})))
+}
+
+// jsonFile is a JSON document whose errors are reported with their line.
+type jsonFile []byte
+
+func (f jsonFile) decode(v any) error {
+	err := unmarshalDefinitions(f, v)
+	if syntax, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
+		return f.atOffset(syntax.ByteOffset, fmt.Errorf("%w: invalid JSON: %w", errBadRequest, syntax.Err))
+	}
+	if semantic, ok := errors.AsType[*json.SemanticError](err); ok {
+		return f.locate(string(semantic.JSONPointer), badJSON(err))
+	}
+	if err != nil {
+		return f.atOffset(int64(len(f)), badJSON(err))
+	}
+	return nil
+}
+
+func (f jsonFile) atOffset(offset int64, err error) error {
+	return fmt.Errorf("line %d: %w", 1+bytes.Count(f[:min(offset, int64(len(f)))], []byte("\n")), err)
+}
+
+// locate adds the line of the value at a JSON pointer to err. If the error mentions a field or a list entry inside that
+// value, it adds the line of the most deeply nested one.
+func (f jsonFile) locate(pointer string, err error) error {
+	message := strings.NewReplacer("[", ".", "]", "").Replace(err.Error())
+	words := map[string]bool{}
+	for _, word := range regexp.MustCompile(`[\w.]+`).FindAllString(message, -1) {
+		words[word] = true
+	}
+	var offset int64
+	best := -1 // the depth of the value at offset
+	for d := jsontext.NewDecoder(bytes.NewReader(f)); ; {
+		token, end := d.ReadToken()
+		if end != nil {
+			return f.atOffset(offset, err)
+		}
+		if !jsontext.Pointer(pointer).Contains(d.StackPointer()) {
+			continue
+		}
+		inside := string(d.StackPointer())[len(pointer):]
+		key := strings.ReplaceAll(strings.TrimPrefix(strings.TrimPrefix(inside, "/settings"), "/"), "/", ".")
+		quoted := token.Kind() == '"' && key != "name" && strings.Contains(err.Error(), strconv.Quote(token.String()))
+		if depth := strings.Count(inside, "/"); depth > best && (inside == "" || words[key] || quoted) {
+			offset, best = d.InputOffset(), depth
+		}
+	}
+}

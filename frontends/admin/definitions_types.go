@@ -1,0 +1,212 @@
+package admin
+
+import (
+	"strconv"
+	"strings"
+
+	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/leasemq/broker/configs"
+)
+
+// Source says where a definition comes from: a node's file if File is set, and otherwise the API.
+type Source struct {
+	File string `json:"file,omitzero"`
+	Node string `json:"node,omitzero"` // has the file; empty if standalone
+	User string `json:"user,omitzero"` // made the request; empty without authentication
+}
+
+// Outcome is the part of the response that all changes of definitions have.
+type Outcome struct {
+	PendingShards []int            `json:"pending_shards"` // have not applied the change yet
+	PendingNodes  []string         `json:"pending_nodes"`
+	Warnings      []string         `json:"warnings"`
+	Discards      *DiscardEstimate `json:"discards,omitzero"` // nil unless the change discards messages
+}
+
+// Applied is the response to a change of one definition.
+type Applied struct {
+	Outcome
+	// Password and Secret are set if the broker generated them. No later response contains them.
+	Password string `json:"password,omitzero"`
+	Secret   string `json:"secret,omitzero"`
+}
+
+// User describes a name that has a password or an admin role, or is disabled.
+type User struct {
+	Name        string  `json:"name"`
+	HasPassword bool    `json:"has_password"`
+	Role        string  `json:"role,omitzero"`
+	Disabled    bool    `json:"disabled"`
+	Source      *Source `json:"source,omitzero"` // of the password; without one, of the role or the disabled flag
+	RoleSource  *Source `json:"role_source,omitzero"`
+}
+
+// UserList is a page of users.
+type UserList struct {
+	Users []User `json:"users"`
+	Next  string `json:"next,omitzero"`
+}
+
+// NewUser is the body of POST /api/v1/users.
+type NewUser struct {
+	Name     string   `json:"name"`
+	Password string   `json:"password,omitzero"` // generated if empty
+	Role     string   `json:"role,omitzero"`
+	Rules    []string `json:"rules,omitempty"` // lines of an ACL file
+}
+
+// UserUpdate is the body of PATCH /api/v1/users/NAME. Empty fields change nothing.
+type UserUpdate struct {
+	Password         string `json:"password,omitzero"`
+	GeneratePassword bool   `json:"generate_password,omitzero"`
+	Role             string `json:"role,omitzero"` // "none" removes the role
+}
+
+// AccessKey describes an access key for SQS and SNS.
+type AccessKey struct {
+	ID       string  `json:"id"`
+	Disabled bool    `json:"disabled"`
+	Source   *Source `json:"source,omitzero"`
+}
+
+// AccessKeyList is a page of access keys.
+type AccessKeyList struct {
+	AccessKeys []AccessKey `json:"access_keys"`
+	Next       string      `json:"next,omitzero"`
+}
+
+// NewAccessKey is the body of POST /api/v1/access-keys.
+type NewAccessKey struct {
+	ID      string `json:"id"`
+	Secret  string `json:"secret,omitzero"`  // generated if empty
+	Replace bool   `json:"replace,omitzero"` // change the secret if the key exists
+}
+
+// Permission is one section of the ACL.
+type Permission struct {
+	Name    string   `json:"name,omitzero"`     // user:NAME, user:*, group:NAME, anonymous or pattern
+	Rules   []string `json:"rules"`             // lines of an ACL file
+	Members []string `json:"members,omitempty"` // of a group
+	Source  *Source  `json:"source,omitzero"`
+}
+
+// PermissionList is a page of permissions.
+type PermissionList struct {
+	Permissions []Permission `json:"permissions"`
+	Next        string       `json:"next,omitzero"`
+}
+
+// AccessTest asks whether a client may perform an operation.
+type AccessTest struct {
+	User       string   `json:"user,omitzero"`
+	ClientID   string   `json:"client_id,omitzero"`
+	Groups     []string `json:"groups,omitempty"`
+	Permission string   `json:"permission"`        // read, write, manage or bridge
+	Resource   string   `json:"resource,omitzero"` // topic or queue
+	Name       string   `json:"name,omitzero"`
+}
+
+// AccessDecision is the response to an AccessTest.
+type AccessDecision struct {
+	Allowed  bool         `json:"allowed"`
+	Filtered bool         `json:"filtered,omitzero"` // only some of the topics are delivered
+	Reason   string       `json:"reason,omitzero"`   // set if no rule decides
+	Deciding []Permission `json:"deciding"`          // each with one deciding rule
+}
+
+// Quota holds the limits of one user or, with the name "*", the defaults. A nil limit is inherited, and 0 is unlimited.
+type Quota struct {
+	Name          string    `json:"name,omitzero"`
+	Connections   *int64    `json:"connections,omitzero"`
+	Queues        *int64    `json:"queues,omitzero"`
+	Subscriptions *int64    `json:"subscriptions,omitzero"`
+	RetainedSize  *ByteSize `json:"retained_size,omitzero"`
+	PublishRate   *int64    `json:"publish_rate,omitzero"`
+	Fanout        *int64    `json:"fanout,omitzero"`
+	Source        *Source   `json:"source,omitzero"`
+}
+
+// ByteSize is a number of bytes, which JSON holds as a string such as "256MiB".
+type ByteSize int64
+
+// MarshalJSON encodes the size with a unit.
+func (s ByteSize) MarshalJSON() ([]byte, error) {
+	return strconv.AppendQuote(nil, configs.SizeText(int64(s))), nil
+}
+
+// UnmarshalJSON also accepts a number.
+func (s *ByteSize) UnmarshalJSON(b []byte) error {
+	n, err := configs.ParseSize(strings.Trim(string(b), `"`))
+	*s = ByteSize(n)
+	return err
+}
+
+// QuotaList is a page of quotas.
+type QuotaList struct {
+	Quotas []Quota `json:"quotas"`
+	Next   string  `json:"next,omitzero"`
+}
+
+// Policy is a destination policy.
+type Policy struct {
+	Name     string   `json:"name,omitzero"`
+	Match    string   `json:"match"`
+	ApplyTo  []string `json:"apply_to"` // empty if the policy applies to every kind of destination
+	Order    int      `json:"order"`    // a lower number takes precedence
+	Settings Settings `json:"settings"` // only the settings that the policy sets
+	Source   *Source  `json:"source,omitzero"`
+}
+
+// PolicyList is a page of policies, in order of precedence.
+type PolicyList struct {
+	Policies []Policy `json:"policies"`
+	Next     string   `json:"next,omitzero"`
+}
+
+// DefinitionsFile is what an export produces and an import reads. It has neither secrets nor sources.
+type DefinitionsFile struct {
+	Version     int                         `json:"version"`
+	Queues      []QueueDefinition           `json:"queues"`
+	Bindings    []BindingDefinition         `json:"bindings"`
+	Users       []User                      `json:"users"`
+	AccessKeys  []string                    `json:"access_keys"` // their IDs
+	Permissions []Permission                `json:"permissions"`
+	Quotas      []Quota                     `json:"quotas"`
+	Policies    []Policy                    `json:"policies"`
+	Plugins     map[string][]jsontext.Value `json:"plugins,omitempty"` // by plugin name; see plugins.Exporter
+}
+
+// QueueDefinition describes a queue in a DefinitionsFile. The fields after Settings apply only to a new queue.
+type QueueDefinition struct {
+	Name     string   `json:"name"`
+	Settings Settings `json:"settings,omitempty"` // the queue's own
+	// Defaults holds the defaults of the protocol that created the queue, such as the retention of SQS.
+	Defaults Settings `json:"defaults,omitempty"`
+	// KindPolicy is the pattern of the policy that chose the setting fifo or priority.
+	KindPolicy     string `json:"kind_policy,omitzero"`
+	AutoCreated    bool   `json:"auto_created,omitzero"`
+	ForDeadLetters bool   `json:"for_dead_letters,omitzero"`
+	DiscardIdle    bool   `json:"discard_idle,omitzero"` // idle_expiry applies even if the queue has messages
+}
+
+// BindingDefinition describes a binding in a DefinitionsFile.
+type BindingDefinition struct {
+	BindRequest
+	Origin string `json:"origin,omitzero"` // the protocol of the client that created it, if a client did
+}
+
+// EstimateRequest is the body of POST /api/v1/definitions/estimate.
+type EstimateRequest struct {
+	Policies []Policy          `json:"policies"`         // all of them, in order of precedence
+	Queues   []QueueDefinition `json:"queues,omitempty"` // changed settings of existing queues
+}
+
+// Imported is the response of POST /api/v1/definitions.
+type Imported struct {
+	Outcome
+	Changes []string `json:"changes"`
+	// Passwords and Secrets hold the generated credentials of new users and access keys, by name.
+	Passwords map[string]string `json:"passwords,omitempty"`
+	Secrets   map[string]string `json:"secrets,omitempty"`
+}

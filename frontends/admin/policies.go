@@ -1,0 +1,184 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+
+	"github.com/go-json-experiment/json"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/queuesettings"
+)
+
+var errWouldDiscard = errors.New("the change needs confirmation")
+
+func apiPolicy(e definitions.Entry) Policy {
+	stored := definitions.Decode[definitions.Policy](e)
+	p := Policy{Name: e.Name, Match: stored.Match, ApplyTo: stored.ApplyTo, Order: stored.Order, Source: apiSource(e)}
+	_ = p.Settings.UnmarshalJSON(stored.Settings) // validated before they were stored
+	return p
+}
+
+func (p Policy) op() definitions.Op {
+	return definitions.Put(definitions.KindPolicy, p.Name, definitions.Policy{Match: p.Match, ApplyTo: p.ApplyTo, Order: p.Order, Settings: definitions.Encode(p.Settings)})
+}
+
+// policies returns the policies that the changes would leave, in order of precedence.
+func (d definitionsAPI) policies(changes []definitions.Entry) (list []Policy) {
+	for _, e := range d.store.Policies(changes...) {
+		list = append(list, apiPolicy(e))
+	}
+	return list
+}
+
+func (d definitionsAPI) listPolicies(r *http.Request) (any, error) {
+	p, err := newPager[Policy](r, maxDefinitions, "precedence")
+	if err != nil {
+		return nil, err
+	}
+	for i, policy := range d.policies(nil) {
+		if p.matches(policy.Name, policy.Match) {
+			p.add(listKey{text: fmt.Sprintf("%06d", i)}, policy)
+		}
+	}
+	policies, next := p.page()
+	return PolicyList{policies, next}, nil
+}
+
+func (d definitionsAPI) putPolicy(a *backend, r *http.Request, b []byte) (int, any, error) {
+	var p Policy
+	if err := decodeNamed(r, b, &p, &p.Name); err != nil {
+		return 0, nil, err
+	}
+	if err := a.checkTargets(r.Context(), p, nil); err != nil {
+		return 0, nil, err
+	}
+	return d.changePolicy(a, r, p.op())
+}
+
+// checkTargets requires the queues to which a policy forwards. Each must exist or be one of the planned queues.
+func (a *backend) checkTargets(ctx context.Context, p Policy, planned map[string]bool) error {
+	q := p.Settings.Queue()
+	for _, name := range append([]string{q.ForwardTo}, q.CopyTo...) {
+		if name == "" || planned[name] {
+			continue
+		}
+		if _, err := a.client.Queue(ctx, name); errors.Is(err, core.ErrNoQueue) {
+			return fmt.Errorf("%w: the policy forwards to the queue %q, which does not exist", definitions.ErrInvalid, name)
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d definitionsAPI) deletePolicy(a *backend, r *http.Request, _ []byte) (int, any, error) {
+	return d.changePolicy(a, r, removal(r, definitions.KindPolicy))
+}
+
+func (d definitionsAPI) changePolicy(a *backend, r *http.Request, op definitions.Op) (int, any, error) {
+	changes, warnings, err := d.check([]definitions.Op{op})
+	if err != nil {
+		return 0, nil, err
+	}
+	out := Outcome{Warnings: warnings}
+	proceed, err := d.confirm(a, r, &out, changes, nil)
+	if proceed {
+		err = d.commit(r, &out, op)
+	}
+	return http.StatusOK, out, err
+}
+
+// confirm notes in out what changed entries and queues would discard. It reports whether the request's parameters
+// dry_run and discard allow the change.
+func (d definitionsAPI) confirm(a *backend, r *http.Request, out *Outcome, changes []definitions.Entry, queues []QueueDefinition) (bool, error) {
+	dryRun, badDryRun := queryFlag(r, "dry_run")
+	accepted, badDiscard := queryFlag(r, "discard")
+	if err := cmp.Or(badDryRun, badDiscard); err != nil {
+		return false, err
+	}
+	if r.URL.Query().Has("dry_run") && r.URL.Query().Get("dry_run") == "" {
+		return false, fmt.Errorf("%w: dry_run needs the value true or false", errBadRequest)
+	}
+	callerOf(r).dryRun = dryRun
+	if len(queues) == 0 && !slices.ContainsFunc(changes, func(e definitions.Entry) bool { return e.Kind == definitions.KindPolicy }) {
+		return !dryRun, nil
+	}
+	estimate, err := a.estimate(r, EstimateRequest{d.policies(changes), queues})
+	if err != nil {
+		return false, err
+	}
+	if estimate.Messages > 0 || estimate.Partial {
+		out.Discards = &estimate
+	}
+	if out.Discards == nil || accepted || dryRun {
+		return !dryRun, nil
+	}
+	loss := fmt.Sprintf("about %d messages", estimate.Messages)
+	if estimate.Partial {
+		loss += ", and possibly more that cannot be counted now"
+	}
+	return false, fmt.Errorf("%w: it would discard %s; repeat it with dry_run=true for details, or with discard=true", errWouldDiscard, loss)
+}
+
+func (a *backend) serveEstimate(r *http.Request, b []byte) (int, any, error) {
+	callerOf(r).dryRun = true
+	var req EstimateRequest
+	if err := unmarshalDefinitions(b, &req); err != nil {
+		return 0, nil, badJSON(err)
+	}
+	if _, err := a.compile(req.Policies); err != nil && !isRepeated(r) {
+		return 0, nil, fmt.Errorf("%w: %w", definitions.ErrInvalid, err)
+	}
+	estimate, err := a.estimate(r, req)
+	return http.StatusOK, estimate, err
+}
+
+func (a *backend) compile(policies []Policy) (settings.Policies, error) {
+	var list []configs.Policy
+	for _, p := range policies {
+		list = append(list, configs.Policy{Match: p.Match, ApplyTo: p.ApplyTo, Queue: p.Settings.Queue()})
+	}
+	return queuesettings.CompilePolicies(list, a.setAttributes)
+}
+
+// estimate adds up what all shards would discard.
+func (a *backend) estimate(r *http.Request, req EstimateRequest) (out DiscardEstimate, err error) {
+	policies, _ := a.compile(req.Policies) // a problem that files have caused does not keep the policies from applying
+	edits := map[string]func(*settings.QueueConfig) error{}
+	resharded := false // the partitions would get other shares of the limits
+	for _, q := range req.Queues {
+		edits[q.Name] = func(c *settings.QueueConfig) error {
+			before := c.Shards
+			err := q.Settings.Apply(c, a.setAttributes)
+			resharded = resharded || c.DropsOldest() && !c.Shards.Equal(before)
+			return err
+		}
+	}
+	losses, err := a.engine.PreviewPolicies(r.Context(), policies, edits)
+	if err != nil {
+		return out, err
+	}
+	total := newDiscardEstimate(losses, false).Messages
+	body, err := json.Marshal(req)
+	if err != nil {
+		return out, err
+	}
+	r = r.Clone(r.Context())
+	r.Method, r.URL = http.MethodPost, &url.URL{Path: "/api/v1/definitions/estimate"}
+	others, missing := fanOutBody[DiscardEstimate](a, r, body)
+	for _, other := range others {
+		losses, total, resharded = append(losses, other.Queues...), total+other.Messages, resharded || other.Partial
+	}
+	out = newDiscardEstimate(losses, resharded || len(missing) > 0)
+	out.Messages = total // a shard lists only the queues that lose the most
+	return out, nil
+}

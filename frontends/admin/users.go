@@ -1,0 +1,277 @@
+package admin
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/internal/definitions"
+)
+
+// userKinds lists the entries that make up a User.
+func userKinds() []definitions.Kind {
+	return []definitions.Kind{definitions.KindUser, definitions.KindRole, definitions.KindDisabled}
+}
+
+// user describes a name. The result has no source if nothing is defined for the name.
+func (d definitionsAPI) user(name string) User {
+	u := User{Name: name}
+	if e, ok := d.store.Get(definitions.KindDisabled, name); ok {
+		u.Disabled, u.Source = true, apiSource(e)
+	}
+	if e, ok := d.store.Get(definitions.KindRole, name); ok {
+		u.Role, u.Source, u.RoleSource = definitions.Decode[definitions.Role](e).Role, apiSource(e), apiSource(e)
+	}
+	if e, ok := d.store.Get(definitions.KindUser, name); ok {
+		u.HasPassword, u.Source = true, apiSource(e)
+	}
+	return u
+}
+
+func (d definitionsAPI) listUsers(r *http.Request) (any, error) {
+	users, next, err := listDefinitions(d, r, func(e definitions.Entry) User { return d.user(e.Name) }, userKinds()...)
+	return UserList{users, next}, err
+}
+
+func (d definitionsAPI) getUser(r *http.Request) (any, error) {
+	u := d.user(r.PathValue("name"))
+	if u.Source == nil {
+		return nil, fmt.Errorf("user %.200q: %w", u.Name, definitions.ErrNotFound)
+	}
+	return u, nil
+}
+
+// passwordOp returns the Op that sets a password, which is generated if it is empty.
+func (d definitionsAPI) passwordOp(name, password string) (op definitions.Op, generated string, err error) {
+	generated, hash, err := d.enforcer.HashPassword(password)
+	if err != nil {
+		return op, "", fmt.Errorf("%w: %w", definitions.ErrInvalid, err)
+	}
+	if password != "" {
+		generated = ""
+	}
+	return definitions.Put(definitions.KindUser, name, definitions.User{Hash: hash}), generated, nil
+}
+
+// roleOps returns the changes for the role field of a request.
+func roleOps(name, role string) []definitions.Op {
+	switch role {
+	case "":
+		return nil
+	case roleNone.String():
+		return []definitions.Op{definitions.Remove(definitions.KindRole, name)}
+	}
+	return []definitions.Op{definitions.Put(definitions.KindRole, name, definitions.Role{Role: role})}
+}
+
+// checkLockout refuses changes of roles after which nobody could administer the broker.
+func (d definitionsAPI) checkLockout(changes []definitions.Entry) error {
+	first := slices.IndexFunc(changes, func(e definitions.Entry) bool { return e.Kind == definitions.KindRole })
+	if first < 0 {
+		return nil
+	}
+	changed := map[definitions.Key]definitions.Entry{}
+	for _, e := range changes {
+		changed[e.Key] = e
+	}
+	after := func(kind definitions.Kind, name string) definitions.Entry {
+		e, ok := changed[definitions.Key{Kind: kind, Name: name}]
+		if !ok {
+			e, _ = d.store.Get(kind, name)
+		}
+		return e
+	}
+	isAdmin := func(e definitions.Entry) bool {
+		return definitions.Decode[definitions.Role](e).Role == roleAdmin.String()
+	}
+	roles, required := d.store.List(definitions.KindRole), d.enforcer.Enforces(definitions.KindRole)
+	if required && !slices.ContainsFunc(roles, isAdmin) {
+		return nil // the caller has a token of its node
+	}
+	for _, e := range slices.Concat(roles, changes) {
+		canLogIn := required || !after(definitions.KindUser, e.Name).Removed()
+		if canLogIn && isAdmin(after(definitions.KindRole, e.Name)) && after(definitions.KindDisabled, e.Name).Removed() {
+			return nil
+		}
+	}
+	reason := "the first role makes the admin API require a login, so first add an administrator with 'broker user add NAME --role admin'"
+	if required {
+		reason = "no administrator would remain; first give another user the admin role"
+	}
+	return &definitions.OpError{Index: first, Err: fmt.Errorf("%w: %s", definitions.ErrInvalid, reason)}
+}
+
+func (d definitionsAPI) createUser(r *http.Request, b []byte) (any, error) {
+	var req NewUser
+	if err := decode(b, &req); err != nil {
+		return nil, err
+	}
+	auditResource(r, req.Name)
+	if req.Name == "*" {
+		return nil, fmt.Errorf("%w: the name * stands for all users", definitions.ErrInvalid)
+	}
+	op, generated, err := d.passwordOp(req.Name, req.Password)
+	if err != nil {
+		return nil, err
+	}
+	op.Create = true
+	ops := append([]definitions.Op{op}, roleOps(req.Name, req.Role)...)
+	if len(req.Rules) > 0 {
+		ops = append(ops, Permission{Name: "user:" + req.Name, Rules: req.Rules}.op())
+	}
+	before := d.user(req.Name)
+	out, err := d.change(r, ops...)
+	out.Password = generated
+	if req.Role == "" && before.Role != "" {
+		out.Warnings = append(out.Warnings, "this name already has the "+before.Role+" role")
+	}
+	d.warnOfNoAccess(&out, req.Name)
+	return out, err
+}
+
+// warnOfNoAccess says why a new credential may not work.
+func (d definitionsAPI) warnOfNoAccess(out *Applied, name string) {
+	switch {
+	case d.has(definitions.KindDisabled, name):
+		out.Warnings = append(out.Warnings, "this name is disabled; see 'broker user enable'")
+	case d.enforcer.Enforces(definitions.KindPermission) && !d.has(definitions.KindPermission, "user:"+name) && !d.has(definitions.KindRole, name):
+		out.Warnings = append(out.Warnings, "this name has no permissions of its own; see 'broker acl add'")
+	}
+}
+
+func (d definitionsAPI) updateUser(r *http.Request, b []byte) (any, error) {
+	var req UserUpdate
+	if err := decode(b, &req); err != nil {
+		return nil, err
+	}
+	name := r.PathValue("name")
+	ops := roleOps(name, req.Role)
+	switch {
+	case req == UserUpdate{}:
+		return nil, fmt.Errorf("%w: set password, generate_password or role", errBadRequest)
+	case req.GeneratePassword && req.Password != "":
+		return nil, fmt.Errorf("%w: set either password or generate_password", errBadRequest)
+	case !req.GeneratePassword && req.Password == "":
+		ops[0].MustExist = req.Role == roleNone.String() && d.user(name).Source == nil // a misspelled name revokes nothing
+		return d.change(r, ops...)
+	}
+	op, generated, err := d.passwordOp(name, req.Password)
+	if err != nil {
+		return nil, err
+	}
+	op.MustExist = true
+	out, err := d.change(r, append(ops, op)...)
+	out.Password = generated
+	return out, err
+}
+
+// deleteUser also removes the user's role, so that a later user of the same name does not inherit it. The permissions
+// remain, because they can include deny rules for a key, token or certificate with that name.
+func (d definitionsAPI) deleteUser(r *http.Request) (any, error) {
+	u := d.user(r.PathValue("name"))
+	ops := []definitions.Op{removal(r, definitions.KindUser)}
+	if u.Role != "" && u.RoleSource.File == "" {
+		ops = append(ops, definitions.Remove(definitions.KindRole, u.Name))
+	}
+	out, err := d.change(r, ops...)
+	if errors.Is(err, definitions.ErrFromFile) || errors.Is(err, definitions.ErrNotFound) {
+		return nil, fmt.Errorf("%w; to block the name for every login method, use 'broker user disable'", err)
+	}
+	for _, left := range []struct {
+		kind          definitions.Kind
+		name, warning string
+	}{
+		{definitions.KindAccessKey, u.Name, "the access key with this name still works; see 'broker user disable'"},
+		{definitions.KindRole, u.Name, "this name keeps its role, which comes from a file"},
+		{definitions.KindPermission, "user:" + u.Name, "this name keeps its permissions; see 'broker acl rm'"},
+	} {
+		if d.has(left.kind, left.name) {
+			out.Warnings = append(out.Warnings, left.warning)
+		}
+	}
+	return out, err
+}
+
+func (d definitionsAPI) disableUser(r *http.Request) (any, error) {
+	name := r.PathValue("name")
+	out, err := d.change(r, definitions.Put(definitions.KindDisabled, name, definitions.Disabled{}))
+	switch {
+	case name == "*" || strings.HasPrefix(name, "group:"):
+		out.Warnings = append(out.Warnings, "only a user with exactly this name is disabled, not a group of users")
+	case strings.HasPrefix(name, certPrefix) || strings.HasPrefix(name, jwtPrefix):
+		out.Warnings = append(out.Warnings, "only the admin API knows the user by this name; to also block messaging clients, disable the name without its prefix")
+	case !d.has(definitions.KindUser, name) && !d.has(definitions.KindAccessKey, name) && !d.has(definitions.KindRole, name):
+		out.Warnings = append(out.Warnings, "no password or access key has this name; unless it is that of a token, a certificate or an external user, check its spelling")
+	}
+	return out, err
+}
+
+func (d definitionsAPI) enableUser(r *http.Request) (any, error) {
+	name := r.PathValue("name")
+	if d.user(name).Source == nil && !d.has(definitions.KindAccessKey, name) {
+		return nil, fmt.Errorf("user %.200q: %w", name, definitions.ErrNotFound)
+	}
+	return d.change(r, definitions.Remove(definitions.KindDisabled, name))
+}
+
+func (d definitionsAPI) listAccessKeys(r *http.Request) (any, error) {
+	keys, next, err := listDefinitions(d, r, func(e definitions.Entry) AccessKey {
+		return AccessKey{ID: e.Name, Disabled: d.has(definitions.KindDisabled, e.Name), Source: apiSource(e)}
+	}, definitions.KindAccessKey)
+	return AccessKeyList{keys, next}, err
+}
+
+// op returns the Op that stores the key, and the secret if it had to be generated.
+func (k NewAccessKey) op() (op definitions.Op, generated string) {
+	if k.Secret == "" {
+		k.Secret = rand.Text()
+		generated = k.Secret
+	}
+	op = definitions.Put(definitions.KindAccessKey, k.ID, definitions.AccessKey{Secret: k.Secret})
+	op.Create = !k.Replace
+	return op, generated
+}
+
+func (d definitionsAPI) createAccessKey(r *http.Request, b []byte) (any, error) {
+	var req NewAccessKey
+	if err := decode(b, &req); err != nil {
+		return nil, err
+	}
+	auditResource(r, req.ID)
+	op, generated := req.op()
+	out, err := d.change(r, op)
+	out.Secret = generated
+	d.warnOfNoAccess(&out, req.ID)
+	return out, err
+}
+
+func apiQuota(e definitions.Entry) Quota {
+	q := definitions.Decode[definitions.Quota](e)
+	return Quota{
+		Name: e.Name, Connections: q.Connections, Queues: q.Queues, Subscriptions: q.Subscriptions,
+		RetainedSize: (*ByteSize)(q.RetainedSize), PublishRate: q.PublishRate, Fanout: q.Fanout, Source: apiSource(e),
+	}
+}
+
+func (q Quota) op() definitions.Op {
+	return definitions.Put(definitions.KindQuota, q.Name, definitions.Quota{
+		Connections: q.Connections, Queues: q.Queues, Subscriptions: q.Subscriptions,
+		RetainedSize: (*int64)(q.RetainedSize), PublishRate: q.PublishRate, Fanout: q.Fanout,
+	})
+}
+
+func (d definitionsAPI) listQuotas(r *http.Request) (any, error) {
+	quotas, next, err := listDefinitions(d, r, apiQuota, definitions.KindQuota)
+	return QuotaList{quotas, next}, err
+}
+
+func (d definitionsAPI) putQuota(r *http.Request, b []byte) (any, error) {
+	var q Quota
+	if err := decodeNamed(r, b, &q, &q.Name); err != nil {
+		return nil, err
+	}
+	return d.change(r, q.op())
+}

@@ -1,0 +1,221 @@
+package sns
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/go-json-experiment/json"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/frontends/awswire"
+)
+
+// mask replaces the password and the query of an exported URL.
+const mask = "****"
+
+// exportedTopic is a topic in a definitions file.
+type exportedTopic struct {
+	Name                 string                 `json:"name"`
+	Attributes           map[string]string      `json:"attributes,omitempty"`
+	Tags                 map[string]string      `json:"tags,omitempty"`
+	DataProtectionPolicy string                 `json:"data_protection_policy,omitzero"`
+	Subscriptions        []exportedSubscription `json:"subscriptions,omitempty"`
+}
+
+// exportedSubscription refers to queues by name, because another broker can have another region or account.
+type exportedSubscription struct {
+	Protocol        string            `json:"protocol"`
+	Endpoint        string            `json:"endpoint"`
+	Attributes      map[string]string `json:"attributes,omitempty"`
+	DeadLetterQueue string            `json:"dead_letter_queue,omitzero"`
+	User            *access.User      `json:"user,omitzero"` // whose permissions limit the subscription
+	UserIsKey       bool              `json:"user_is_key,omitzero"`
+}
+
+func (s *subscription) exported() exportedSubscription {
+	e := exportedSubscription{s.Protocol, s.shownEndpoint(), maps.Clone(s.Attributes), s.deadLetterQueue, s.User, s.UserIsKey}
+	delete(e.Attributes, attrRedrivePolicy)
+	if s.Protocol == protocolSQS {
+		e.Endpoint = s.queue
+	} else if base, _, found := strings.Cut(e.Endpoint, "?"); found && s.isHTTP() {
+		e.Endpoint = base + "?" + mask
+	}
+	return e
+}
+
+func (e exportedSubscription) sameSettings(o exportedSubscription) bool {
+	return e.DeadLetterQueue == o.DeadLetterQueue && maps.Equal(e.Attributes, o.Attributes)
+}
+
+func (e exportedSubscription) parse(aws *awswire.Endpoint, topic string) (*subscription, error) {
+	r := subscriptionRecord{Topic: topic, Protocol: e.Protocol, Endpoint: e.Endpoint, Attributes: map[string]string{}, User: e.User, UserIsKey: e.UserIsKey}
+	if e.Protocol == protocolSQS {
+		r.Endpoint = aws.ARN("sqs", e.Endpoint)
+	}
+	if err := setEach(e.Attributes, r.set); err != nil {
+		return nil, err
+	}
+	if e.DeadLetterQueue != "" {
+		policy, _ := json.Marshal(redrivePolicy{aws.ARN("sqs", e.DeadLetterQueue)}) // cannot fail
+		r.Attributes[attrRedrivePolicy] = string(policy)
+	}
+	return parseSubscription(aws, r)
+}
+
+// Export implements [plugins.Exporter]. Each object is a topic with its subscriptions.
+func (p *Plugin) Export(ctx context.Context) (objects [][]byte, err error) {
+	s, err := p.awaitService(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, name := range s.names {
+		t := s.topic(name)
+		r := t.settings.Load()
+		e := exportedTopic{Name: name, Attributes: r.Attributes, Tags: r.Tags, DataProtectionPolicy: r.DataProtectionPolicy}
+		for _, sub := range t.subscriptions {
+			if sub.State != stateDeleted {
+				e.Subscriptions = append(e.Subscriptions, sub.exported())
+			}
+		}
+		object, err := json.Marshal(e, json.Deterministic(true))
+		if err != nil {
+			return nil, err
+		}
+		objects = append(objects, object)
+	}
+	return objects, nil
+}
+
+// Import implements [plugins.Exporter]. The endpoint of a new HTTP subscription must confirm it.
+func (p *Plugin) Import(ctx context.Context, object []byte, dryRun bool) (changes, warnings []string, err error) {
+	var e exportedTopic
+	if err := json.Unmarshal(object, &e, json.RejectUnknownMembers(true)); err != nil {
+		return nil, nil, fmt.Errorf("%w: %w", core.ErrInvalidArgument, err)
+	}
+	s, err := p.awaitService(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	im := topicImport{service: s}
+	if err := im.run(ctx, e, dryRun); err != nil {
+		return nil, nil, err
+	}
+	_, err = s.broker.Record(ctx, prefix) // waits until the changes are durable
+	return im.changes, im.warnings, err
+}
+
+// topicImport imports one topic.
+type topicImport struct {
+	*service
+	changes, warnings []string
+	steps             []func() error // one for each change
+}
+
+func (im *topicImport) run(ctx context.Context, e exportedTopic, dryRun bool) error {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	if err := im.planTopic(ctx, e); err != nil {
+		return fmt.Errorf("%w: %v", core.ErrInvalidArgument, err)
+	}
+	if dryRun {
+		return nil
+	}
+	for _, step := range im.steps {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (im *topicImport) add(change string, step func() error) {
+	im.changes, im.steps = append(im.changes, change), append(im.steps, step)
+}
+
+func (im *topicImport) planTopic(ctx context.Context, e exportedTopic) error {
+	old, t := topicRecord{Name: e.Name}, im.topic(e.Name)
+	if t != nil {
+		old = t.settings.Load().topicRecord
+	}
+	r, err := (&Topic{Name: e.Name, Attributes: e.Attributes, Tags: e.Tags}).record(old)
+	if err = cmp.Or(err, checkDocument("data_protection_policy", e.DataProtectionPolicy)); err != nil {
+		return err
+	}
+	r.DataProtectionPolicy = cmp.Or(e.DataProtectionPolicy, old.DataProtectionPolicy)
+	save := func() error { return im.saveTopic(ctx, im.broker, r) }
+	if t == nil {
+		t = new(topic)
+		im.add("create SNS topic "+e.Name, save)
+	} else if !maps.Equal(r.Attributes, old.Attributes) || !maps.Equal(r.Tags, old.Tags) || r.DataProtectionPolicy != old.DataProtectionPolicy {
+		im.add("update SNS topic "+e.Name, save)
+	}
+	if len(e.Subscriptions) > maxSubscriptions {
+		return fmt.Errorf("a topic can have at most %d subscriptions", maxSubscriptions)
+	}
+	var listed topic
+	for i, exported := range e.Subscriptions {
+		sub, err := exported.parse(im.aws, e.Name)
+		switch {
+		case err != nil:
+		case sub.isHTTP() && strings.Contains(sub.Endpoint, mask):
+			im.skipMasked(t, sub)
+		case listed.find(&sub.subscriptionRecord) != nil:
+			err = errors.New("listed twice")
+		default:
+			listed.subscriptions = append(listed.subscriptions, sub)
+			err = im.planSubscription(ctx, t.find(&sub.subscriptionRecord), sub)
+		}
+		if err != nil {
+			return fmt.Errorf("subscriptions[%d]: %w", i, err)
+		}
+	}
+	return nil
+}
+
+// skipMasked warns about a subscription whose URL is incomplete, unless the topic already has it.
+func (im *topicImport) skipMasked(t *topic, sub *subscription) {
+	want := sub.exported()
+	if !slices.ContainsFunc(t.subscriptions, func(other *subscription) bool {
+		have := other.exported()
+		return have.Endpoint == want.Endpoint && have.sameSettings(want)
+	}) {
+		im.warnings = append(im.warnings, fmt.Sprintf("skipped the subscription of %s to SNS topic %s: replace %s in its URL with the secret", sub.loggedEndpoint(), sub.Topic, mask))
+	}
+}
+
+// planSubscription plans to replace old, which may be nil.
+func (im *topicImport) planSubscription(ctx context.Context, old, sub *subscription) error {
+	subject := fmt.Sprintf("subscription of %s to SNS topic %s", sub.loggedEndpoint(), sub.Topic)
+	switch {
+	case sub.Protocol == protocolSQS && im.broker.ReservedQueue(sub.queue), im.broker.ReservedQueue(sub.deadLetterQueue):
+		return errors.New("the name of the queue is reserved for internal queues")
+	case old == nil && sub.Protocol == protocolSMS && !im.host.Dev:
+		return errors.New("sms is accepted only in development mode")
+	case old == nil || old.State == stateDeleted:
+		r := sub.subscriptionRecord
+		r.URLBase = im.ownURL()
+		if old != nil {
+			r.ID = old.ID
+		}
+		if sub.isHTTP() {
+			im.warnings = append(im.warnings, "the "+subject+" gets messages only once the endpoint confirms it; its host must be in sns.allowed_endpoints")
+		}
+		im.add("create "+subject, func() error { return im.subscribe(ctx, im.broker, &r) })
+	case old.exported().sameSettings(sub.exported()):
+	case old.Declared:
+		return errors.New("the subscription is declared in sns.topics; change it in the configuration file")
+	default:
+		r := old.subscriptionRecord
+		r.Attributes = sub.Attributes
+		im.add("update "+subject, func() error { return im.saveSubscription(ctx, im.broker, r, "") })
+	}
+	return nil
+}

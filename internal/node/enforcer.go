@@ -1,0 +1,17 @@
+package node
+
+import "github.com/leasemq/broker/internal/definitions"
+
+// enforcer implements admin.Enforcer.
+type enforcer struct {
+	access  *accessState
+	plugins *pluginSet
+}
+
+func (e enforcer) Check(ops ...definitions.Op) ([]string, error) { return e.access.check(ops...) }
+
+func (e enforcer) Enforces(kind definitions.Kind) bool { return e.access.enforces(kind) }
+
+func (e enforcer) HashPassword(given string) (password, hash string, err error) {
+	return e.plugins.hashPassword(given)
+}
