@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/internal/flow"
 )
 
 // Principal identifies a connected client.
@@ -64,8 +65,9 @@ type Client struct {
 	engine     *Engine
 	principal  Principal
 	cached     atomic.Pointer[cachedRights]
-	connection atomic.Uint64                    // see SetConnection
-	described  atomic.Pointer[inspect.Receiver] // result of receiver; nil until first needed
+	connection atomic.Uint64                 // see SetConnection
+	described  atomic.Pointer[flow.Producer] // result of producer; nil until first needed
+	label      atomic.Pointer[string]        // see SetLabel
 
 	local       atomic.Pointer[Client] // result of Local; nil until first needed
 	caller      atomic.Pointer[Client] // the client that Call last passed to a service
@@ -92,20 +94,44 @@ func (c *Client) SetConnection(id uint64) {
 // Unstable: for use by the broker's own packages.
 func (c *Client) Connection() uint64 { return c.connection.Load() }
 
-// receiver returns the description that all of the client's leases share. A lease can outlast the client, so the
-// description does not refer to it.
-func (c *Client) receiver() *inspect.Receiver {
-	r := c.described.Load()
-	if r == nil {
-		p := &c.principal
-		r = &inspect.Receiver{Connection: c.Connection(), Protocol: p.Protocol, User: p.Name}
-		if p.Remote != nil {
-			r.Remote = p.Remote.String()
-		}
-		c.described.Store(r)
+// SetLabel records the client ID that operators see, for a protocol that has no Principal.ClientID. It grants no
+// permission. Call it before the first publish or receive.
+//
+// Unstable: for use by the broker's own packages.
+func (c *Client) SetLabel(clientID string) {
+	c.label.Store(&clientID)
+	if local := c.local.Load(); local != nil {
+		local.label.Store(&clientID)
 	}
-	return r
 }
+
+// Label returns the value that was given to SetLabel, or "".
+//
+// Unstable: for use by the broker's own packages.
+func (c *Client) Label() string {
+	if label := c.label.Load(); label != nil {
+		return *label
+	}
+	return ""
+}
+
+// producer returns the description that the client's leases and traffic counts share. They can outlast the client, so the
+// description does not refer to it.
+func (c *Client) producer() *flow.Producer {
+	described := c.described.Load()
+	if described == nil || described.Client.Connection != c.Connection() {
+		p := &c.principal
+		who := inspect.Client{Connection: c.Connection(), Protocol: p.Protocol, User: p.Name, ClientID: inspect.ShortID(cmp.Or(c.Label(), p.ClientID))}
+		if p.Remote != nil {
+			who.Remote = p.Remote.String()
+		}
+		described = flow.NewProducer(c.engine.producerSeed, inspect.Producer{Client: who})
+		c.described.Store(described)
+	}
+	return described
+}
+
+func (c *Client) receiver() *inspect.Client { return &c.producer().Client }
 
 // MaxBodyBytes returns the size of the largest body that this node accepts; see Options.BodyBytes. Every publish checks
 // it. A frontend needs it only to stop decompressing a body early.

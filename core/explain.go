@@ -112,6 +112,11 @@ func (e *Engine) Explain(name string) (f inspect.Facts, err error) {
 			f.NextDue = q.ages.NextDue(q.rec.Config.Delay.Milliseconds())
 		}
 		f.PolledAt, f.Poller, f.AckedAt = q.backlog.polledAt.Load(), q.backlog.poller.Load(), q.backlog.ackedAt
+		progress := q.progressLocked(e.Now(), n)
+		f.Flow, f.Stalled = progress.Flow, progress.Trouble() == inspect.Stalled
+		if q.flow != nil {
+			f.Flow.Producers = q.flow.Producers()
+		}
 		refs = q.dispatch.Explain(&q.mu, &f)
 		qid, delayed = q.journal.qid, n > 0 && !q.lanes.FIFO()
 		st, expiry = q.journal.state, q.lanes.Expiry()

@@ -286,3 +286,26 @@ func TestExplainFindsDelaysAndRefusals(t *testing.T) {
 		})
 	}
 }
+
+func TestExplainNamesTheSourcesOfCopiesAndDeadLetters(t *testing.T) {
+	withExplained(t, settings.DefaultQueueConfig(settings.KindStandard), func(t *testing.T, n explained) {
+		ctx, cfg := t.Context(), settings.DefaultQueueConfig(settings.KindStandard)
+		cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives = "q", 1
+		_, _, err := n.client.Declare(ctx, "source", cfg)
+		n.check(err)
+		for _, queue := range []string{"q", "source"} {
+			n.check(n.client.Bind(ctx, core.Binding{Filter: "readings", Queue: queue}))
+		}
+		device := n.engine.Client(core.Principal{Name: "ann", ClientID: "lamp", Protocol: "mqtt"})
+		_, err = device.PublishTopic(ctx, core.TopicPublish{Topic: "readings", Messages: make([]core.Message, 3)}, nil)
+		n.check(err)
+		got, err := n.client.Receive(ctx, "source", core.ReceiveOptions{}, nil)
+		n.check(err)
+		_, err = n.client.Settle(ctx, "source", []core.Settlement{{Receipt: got[0].Receipt, Action: core.SettleDeadLetter}}, nil)
+		n.check(err)
+		want := []inspect.Producer{{Client: inspect.Client{User: "ann", ClientID: "lamp", Protocol: "mqtt"}, Rate: 3}, {Queue: "source", Rate: 1}}
+		if got := n.facts().Flow.Producers; !slices.Equal(got, want) {
+			t.Errorf("got %+v, want %+v", got, want)
+		}
+	})
+}

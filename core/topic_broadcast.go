@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/flow"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
@@ -43,9 +44,10 @@ var errBehind = errors.New("too many unfinished broadcasts")
 
 // broadcast is a message that has yet to be appended to some of its queues.
 type broadcast struct {
-	record.Broadcast        // without its Message
-	size             int    // of the message record
-	user             string // whose share of the table it takes; empty after a restart
+	record.Broadcast                // without its Message
+	size             int            // of the message record
+	user             string         // whose share of the table it takes; empty after a restart
+	producer         *flow.Producer // nil after a restart
 
 	// These fields and the record's targets and progress are guarded by broadcastTable.mu.
 	content *broadcastContent // nil while the message is only in the store
@@ -389,7 +391,10 @@ func (t *broadcastTable) appendCopies(q *queue, owed []*broadcast, size int) err
 		}
 		t.markDone(batch, b, q.id)
 	}
-	p.write(batch)
+	for i, b := range owed {
+		one := queueOps{q: q, pending: p.pending[i : i+1]}
+		one.write(batch, b.producer)
+	}
 	e.countRefused([]queueOps{p})
 	return nil
 }
@@ -778,11 +783,11 @@ func (c *offlineCopies) encode() error {
 }
 
 // write stores the broadcasts.
-func (c *offlineCopies) write(batch *commitBatch, user string) {
+func (c *offlineCopies) write(batch *commitBatch, user string, by *flow.Producer) {
 	e := c.fan.engine
 	for i, b := range c.broadcasts {
 		if b != nil && !c.fan.isDuplicate(i) {
-			b.Seq, b.user = e.seq.takeSeq(), user
+			b.Seq, b.user, b.producer = e.seq.takeSeq(), user, by
 			batch.put(b.Put(c.values[i]))
 			e.broadcasts.add(b)
 		}

@@ -130,6 +130,7 @@ func (s *inbound) client(p principal) *core.Client {
 		}
 		c = s.router.options.Engine.Client(p.decode()).Local()
 		c.SetConnection(p.Connection)
+		c.SetLabel(p.Label)
 		s.clients[p], c.Serial = c, true
 	}
 	return c

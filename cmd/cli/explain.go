@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"fmt"
 	"net/http"
 	"slices"
 	"strconv"
@@ -11,13 +12,15 @@ import (
 
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/explain"
 	"github.com/leasemq/broker/internal/printable"
 )
 
 func newQueueExplainCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "explain NAME", Short: "Say why a queue's messages are not moving, and what to do",
-		Long: "The command receives no messages and changes nothing. -o name prints only the code of each finding.",
+		Long: "Also shows the recent rates and the largest producers.\n" +
+			"The command receives no messages and changes nothing. -o name prints only the code of each finding.",
 		Args: cobra.ExactArgs(1),
 	}
 	out := addOutput(cmd, std.out, "table")
@@ -37,12 +40,28 @@ func newQueueExplainCommand(std streams, c *client) *cobra.Command {
 		if !x.ExpiresAt.IsZero() {
 			paragraphs = append(paragraphs, "A message at the front of the queue expires at "+x.ExpiresAt.Format(time.RFC3339)+".\n")
 		}
+		if x.Traffic.Published+x.Traffic.Acknowledged > 0 {
+			paragraphs = append(paragraphs, ratesParagraph(&x))
+		}
 		if out.format == "table" {
 			return out.exact(strings.Join(paragraphs, "\n"))
 		}
 		return out.show(x, table{}, codes...)
 	})
 	return cmd
+}
+
+// ratesParagraph gives a queue's recent rates and its largest producers.
+func ratesParagraph(x *admin.Explanation) string {
+	t := x.Traffic
+	lines := []string{fmt.Sprintf("In the last %.0fs: %s published, %s acknowledged.", t.Seconds, explain.Rate(t.Published), explain.Rate(t.Acknowledged))}
+	if len(x.Producers) > 0 {
+		lines[0] += " Largest producers:"
+	}
+	for _, p := range x.Producers {
+		lines = append(lines, fmt.Sprintf("%10s %4.0f%%  %s", explain.Rate(p.Rate), 100*p.Rate/t.Published, printable.Escape(explain.ProducerName(p), "")))
+	}
+	return strings.Join(lines, "\n") + "\n"
 }
 
 // newQueuePauseCommand returns the command for the verb "pause" or "resume".

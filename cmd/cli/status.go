@@ -41,6 +41,9 @@ type brokerStatus struct {
 	Resources *admin.Resources  `json:"resources,omitzero"` // of the primary
 	Problems  []string          `json:"problems"`
 	Warnings  []string          `json:"warnings"` // these do not affect Health
+
+	Attention     []admin.Attention `json:"attention"` // queues that need attention; these do not affect Health either
+	MoreAttention bool              `json:"more_attention,omitzero"`
 }
 
 // statusTotals holds the counts of all shards.
@@ -163,6 +166,7 @@ func (s *brokerStatus) readTotals(ctx context.Context, c *client) error {
 		return err
 	}
 	s.Totals = &statusTotals{Queues: o.Queues, InternalQueues: o.InternalQueues, Messages: o.Messages, Partial: o.Partial}
+	s.Attention, s.MoreAttention = o.Attention, o.MoreAttention
 	for _, q := range o.DeadLetters {
 		s.Totals.DeadLetters += q.Stats.Messages
 	}
@@ -217,6 +221,15 @@ func (s *brokerStatus) table() (t table) {
 	}
 	addFirst(&t, "problem", s.Problems)
 	addFirst(&t, "warning", s.Warnings)
+	for _, q := range s.Attention {
+		t.add("needs attention", q.Name+": "+q.Text)
+	}
+	if s.MoreAttention {
+		t.add("", "and more queues")
+	}
+	if len(s.Attention) > 0 {
+		t.add("", "for details, run 'broker queue explain NAME'")
+	}
 	return t
 }
 

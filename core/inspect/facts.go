@@ -3,26 +3,34 @@ package inspect
 import (
 	"cmp"
 	"fmt"
+	"strings"
 )
 
-// Receiver identifies a client that receives messages. It is never modified.
-type Receiver struct {
-	// Connection is the ID of the connection that holds the messages. It is 0 if they do not belong to a connection, as
+// Client identifies a client that sends or receives messages. It is never modified.
+type Client struct {
+	// Connection is the ID of the client's connection. It is 0 if messages do not belong to a connection, as
 	// with SQS and the REST API.
 	Connection uint64 `json:"connection,omitzero"`
-	Protocol   string `json:"protocol,omitempty"` // empty if the broker or a program that embeds it is the receiver
+	Protocol   string `json:"protocol,omitempty"` // empty if the broker or a program that embeds it is the client
 	User       string `json:"user,omitempty"`
+	ClientID   string `json:"client_id,omitempty"`
 	Remote     string `json:"remote,omitempty"`
 }
 
+// ShortID returns a client ID in the form for Client.ClientID: valid UTF-8 of at most 128 characters.
+func ShortID(id string) string { return strings.ToValidUTF8(fmt.Sprintf("%.128s", id), "\uFFFD") }
+
 // String describes r for use in a sentence. A nil r is the receiver of a lease that was restored from storage.
-func (r *Receiver) String() string {
+func (r *Client) String() string {
 	if r == nil {
 		return "an unknown receiver (from before a restart or failover)"
 	}
 	s := cmp.Or(r.Protocol, "internal") + " client"
 	if r.Connection != 0 {
 		s = fmt.Sprint(r.Protocol, " connection ", r.Connection)
+	}
+	if r.ClientID != "" {
+		s += fmt.Sprintf(" (client ID %q)", r.ClientID)
 	}
 	if r.User != "" {
 		s += " of user " + r.User
@@ -42,8 +50,10 @@ type Facts struct {
 	// PolledAt is the time of the last receive that did not belong to a subscription, and Poller is its client. They are
 	// zero if there has been none since the queue was loaded into memory.
 	PolledAt int64
-	Poller   *Receiver
+	Poller   *Client
 	AckedAt  int64 // when a consumer last deleted a message; 0 if none has since then
+	Flow     Flow
+	Stalled  bool // see Progress.Trouble
 
 	Holders     []Holder // the receivers that have held a message longest
 	MoreHolders int      // number of receivers that Holders omits
@@ -55,8 +65,8 @@ type Facts struct {
 	NextDue      int64 // when the next delayed message is due; 0 if there is none
 	NextExpiry   int64 // the earliest Status.ExpiresAt among the first messages of a bounded number of lanes, or 0
 
-	Unmatched []string  // selectors with which consumers wait, and that match no ready message
-	Exclusive *Receiver // the consumer that has exclusive access, or nil
+	Unmatched []string // selectors with which consumers wait, and that match no ready message
+	Exclusive *Client  // the consumer that has exclusive access, or nil
 	// Lookahead is the number of messages that a receive has examined without finding one that it may take, if it gave up
 	// with more messages remaining. Otherwise it is 0.
 	Lookahead int
@@ -70,7 +80,7 @@ type Facts struct {
 
 // Holder describes the messages in flight of one receiver.
 type Holder struct {
-	Receiver *Receiver // nil if unknown
+	Receiver *Client // nil if unknown
 	Messages int
 	Since    int64 // the earliest receive; 0 if unknown
 	Until    int64 // the earliest end of a visibility timeout; 0 if there is none

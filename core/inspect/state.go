@@ -31,7 +31,7 @@ type Status struct {
 	// for the consumer that its group is assigned to.
 	BlockedBy message.ID
 	// Receiver holds an InFlight message, or the group of a Blocked one. It is nil if the lease was restored from storage.
-	Receiver *Receiver
+	Receiver *Client
 	// ReceivedAt is when Receiver got the message, or the one that blocks it, in Unix milliseconds. It is 0 if unknown.
 	ReceivedAt int64
 }

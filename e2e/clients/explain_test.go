@@ -5,6 +5,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
 
@@ -80,6 +81,9 @@ func explainBacklogs(t *testing.T, n *harness.Node, blocker string) {
 	awaitOutput(t, n, "consumers", "stuck", `5 \(at limit\) +never`)
 	awaitOutput(t, n, "consumers", "polled", "sqs client"+address+" +10 ")
 
+	harness.DialSTOMP(t, n.STOMP, "client-id", "till").Must(t, "SEND", "x", "destination", "/queue/stuck")
+	awaitOutput(t, n, "explain", "stuck", `%  stomp connection \d+ \(client ID "till"\)`+address)
+
 	awaitOutput(t, n, "pause", "unread")
 	sqs := harness.DialSQS(t, n)
 	attributes := map[string]string{"VisibilityTimeout": "60"}
@@ -124,7 +128,7 @@ func TestCommandLineExplainsBacklogs(t *testing.T) {
 	awaitOutput(t, n, "show", "mqtt/lamp", `2 ready, 0 in flight`)
 	awaitOutput(t, n, "resume", "mqtt/lamp")
 	device.NextUnacked(t)
-	awaitOutput(t, n, "explain", "mqtt/lamp", `mqtt connection \d+ .* is at its prefetch limit`, "broker connection show")
+	awaitOutput(t, n, "explain", "mqtt/lamp", `mqtt connection \d+ \(client ID "lamp"\) .* is at its prefetch limit`, "broker connection show")
 
 	n.Kill()
 	n = harness.StartNode(t, "--data", data, "--config", writeConsoleConfig(t, "queues: { unread: { visibility_timeout: 2h } }\n"))
@@ -158,4 +162,70 @@ func TestConsoleExplainsBacklogs(t *testing.T) {
 	browse := consoleScript(t)
 	n := harness.StartNode(t, "--memory")
 	browse(n, "--backlogs", backlogs(t, n))
+}
+
+// repeat calls step at the given interval until the test ends.
+func repeat(t *testing.T, interval time.Duration, step func() error) {
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	running.Go(func() {
+		for tick := time.Tick(interval); t.Context().Err() == nil; <-tick {
+			if err := step(); err != nil && t.Context().Err() == nil {
+				t.Error(err)
+				return
+			}
+		}
+	})
+}
+
+// failDeliveries starts a consumer that rejects everything in "rejected", and one that deletes nothing in "undeleted".
+func failDeliveries(t *testing.T, n *harness.Node) {
+	harness.CLI(t, n, "queue", "create", "undeleted", "--visibility-timeout", "1s")
+	c, sqs := harness.DialSTOMP(t, n.STOMP, "client-id", "worker"), harness.DialSQS(t, n)
+	for range 20 {
+		c.Must(t, "SEND", "x", "destination", "/queue/rejected")
+		c.Must(t, "SEND", "x", "destination", "/queue/undeleted")
+	}
+	c.Subscribe(t, "rejected", "client-individual", "prefetch-count", "1")
+	repeat(t, 100*time.Millisecond, func() error {
+		m, err := c.Read()
+		if err != nil {
+			return err
+		}
+		// The new message keeps the next read from waiting for a retry.
+		return c.Write(harness.EncodeSTOMP("NACK", "", "id", m.Headers["ack"]), harness.EncodeSTOMP("SEND", "x", "destination", "/queue/rejected"))
+	})
+	repeat(t, 500*time.Millisecond, func() error {
+		_, err := sqs.Receive(queueURL(n, "undeleted"), 10, 0)
+		return err
+	})
+}
+
+func TestCommandLineExplainsFailingDeliveries(t *testing.T) {
+	t.Parallel()
+	n := harness.StartNode(t, "--memory")
+	failDeliveries(t, n)
+	awaitOutput(t, n, "explain", "rejected", `^Deliveries keep failing: \d+ rejected .* 0 acknowledged .*client ID "worker"`)
+	awaitOutput(t, n, "consumers", "rejected", "never")
+	awaitOutput(t, n, "explain", "undeleted", `^Deliveries keep failing: \d+ timed out .*sqs client.*visibility timeout`)
+	if out := harness.CLI(t, n, "status"); !regexp.MustCompile(`needs attention +undeleted: Deliveries keep failing`).MatchString(out) {
+		t.Errorf("broker status does not list the queue:\n%s", out)
+	}
+}
+
+func TestConsoleFindsTheProducerThatFloodsAQueue(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	browse := consoleScript(t)
+	n := harness.StartNode(t, "--memory")
+	failDeliveries(t, n)
+	harness.CLI(t, n, "queue", "create", "readings")
+	for i := range 6 {
+		c, interval := harness.DialSTOMP(t, n.STOMP, "client-id", fmt.Sprint("<b>sensor-", i)), 2*time.Second
+		if i == 4 {
+			interval = 20 * time.Millisecond
+		}
+		repeat(t, interval, func() error { return c.Do("SEND", "21.5", "destination", "/queue/readings") })
+	}
+	browse(n, "--flood")
 }

@@ -357,8 +357,11 @@ func amqpOperations(t *testing.T, n *harness.Node) {
 	c.must(c.Flow(link, 100, false))
 	harness.CLI(t, n, "queue", "resume", "limited")
 	first := c.next(link)
-	awaitCLI(t, n, `amqp connection \d+ .* is at its prefetch limit, with 1 message unacknowledged and a limit of 1`, "queue", "explain", "limited")
+	awaitCLI(t, n, `amqp connection \d+ \(client ID .* is at its prefetch limit, with 1 message unacknowledged and a limit of 1`, "queue", "explain", "limited")
 	awaitCLI(t, n, `amqp`, "connection", "ls", "--queue", "limited")
+	c.must(c.Settle(first, wire.State{Outcome: wire.TypeReleased}))
+	first = c.next(link)
+	awaitCLI(t, n, `never`, "queue", "consumers", "limited") // a release is not an acknowledgement
 	c.must(c.Settle(first, wire.State{Outcome: wire.TypeAccepted}))
 	c.expect(link, amqpMessage{body: "2"})
 }

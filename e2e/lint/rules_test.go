@@ -75,6 +75,7 @@ func importRules() []importRule {
 		},
 		{"core/repair", []string{"core/internal/record", "core/settings", "core/message", "core/change"}, nil},
 		{"core/claim", []string{"core/access"}, []string{"core", "storage"}},
+		{"core/internal/flow", []string{"core/inspect"}, nil},
 		{"core/inspect", []string{"core/message", "core/change", "core/selector"}, nil},
 		{"core/event", []string{"core/message"}, nil},
 		{"core", []string{"core/..."}, []string{"storage"}},

@@ -24,7 +24,17 @@ type Explanation struct {
 	// five per shard that have messages in flight.
 	Pollers []Poller `json:"pollers"`
 	// ExpiresAt is when a message at the front of the queue expires, by its TTL or the retention period.
-	ExpiresAt time.Time `json:"expires_at,omitzero"`
+	ExpiresAt time.Time          `json:"expires_at,omitzero"`
+	Traffic   RecentTraffic      `json:"traffic,omitzero"`
+	Producers []inspect.Producer `json:"producers"` // up to five in the period of Traffic, the largest first
+}
+
+// RecentTraffic holds a queue's rates in messages per second.
+type RecentTraffic struct {
+	Seconds      float64 `json:"seconds"` // the period that the rates cover
+	Published    float64 `json:"published"`
+	Acknowledged float64 `json:"acknowledged"`
+	DrainSeconds float64 `json:"drain_seconds,omitzero"` // estimated time until a shrinking backlog is gone
 }
 
 // Finding is one reason in an [Explanation].
@@ -32,10 +42,10 @@ type Finding = explain.Finding
 
 // Poller is a client that receives messages without a subscription.
 type Poller struct {
-	Receiver     inspect.Receiver `json:"receiver"`
-	InFlight     int              `json:"in_flight"`
-	HoldingSince time.Time        `json:"holding_since,omitzero"`
-	PolledAt     time.Time        `json:"polled_at,omitzero"` // set only for the client that asked last
+	Receiver     inspect.Client `json:"receiver"`
+	InFlight     int            `json:"in_flight"`
+	HoldingSince time.Time      `json:"holding_since,omitzero"`
+	PolledAt     time.Time      `json:"polled_at,omitzero"` // set only for the client that asked last
 }
 
 // maxExplainedSubscriptions limits the subscriptions that one shard contributes to an explanation.
@@ -107,7 +117,11 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 	for i := range shards {
 		expiresAt = clock.Earliest(expiresAt, shards[i].NextExpiry)
 	}
-	return http.StatusOK, Explanation{Findings: explain.Explain(in), Pollers: pollers(in), ExpiresAt: fromMillis(expiresAt)}, nil
+	flow := in.Flow()
+	return http.StatusOK, Explanation{
+		Findings: explain.Explain(in), Pollers: pollers(in), ExpiresAt: fromMillis(expiresAt), Producers: flow.Producers,
+		Traffic: RecentTraffic{Seconds: flow.Seconds, Published: flow.Published, Acknowledged: flow.Acknowledged, DrainSeconds: in.DrainSeconds()},
+	}, nil
 }
 
 // shardFacts returns what this shard knows about a queue. It may have the queue's consumers without having the queue.
@@ -131,7 +145,9 @@ func (s *Server) shardFacts(ctx context.Context, a *backend, name string) (out e
 		listed := false
 		for _, sub := range info.Subscriptions {
 			if sub.Queue == name && !(listed && sub.Description.ID == "") && len(out.Subscriptions) < maxExplainedSubscriptions {
-				receiver := inspect.Receiver{Connection: c.ID(), Protocol: c.Protocol(), User: info.Principal.Name, Remote: info.Remote}
+				receiver := inspect.Client{
+					Connection: c.ID(), Protocol: c.Protocol(), User: info.Principal.Name, ClientID: inspect.ShortID(info.ClientID), Remote: info.Remote,
+				}
 				volatile := slices.ContainsFunc(info.Subscriptions, func(o plugins.Subscription) bool { return a.client.ReservedQueue(o.Queue) })
 				out.Subscriptions, listed = append(out.Subscriptions, explain.Subscription{Subscription: sub, Receiver: receiver, Volatile: volatile}), true
 			}
@@ -163,7 +179,7 @@ func (ss sessions) findOffline(ctx context.Context, id string) (found *plugins.S
 }
 
 func pollers(q *explain.Queue) (list []Poller) {
-	entry := func(r *inspect.Receiver) *Poller {
+	entry := func(r *inspect.Client) *Poller {
 		i := slices.IndexFunc(list, func(p Poller) bool { return p.Receiver == *r })
 		if i < 0 {
 			i, list = len(list), append(list, Poller{Receiver: *r})
@@ -187,8 +203,8 @@ func pollers(q *explain.Queue) (list []Poller) {
 	return list
 }
 
-// receivingClient returns a client like a.client whose leases name the sender of r.
-func (a *backend) receivingClient(r *http.Request) *core.Client {
+// clientFor returns a client like a.client that names the sender of r as a receiver or producer.
+func (a *backend) clientFor(r *http.Request) *core.Client {
 	p, c := a.client.Principal(), callerOf(r)
 	p.Name, p.Protocol, p.Remote = c.principal.Name, protocol, c.remote
 	return a.engine.Client(p)

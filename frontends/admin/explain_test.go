@@ -62,3 +62,14 @@ func TestExplainAndPauseReachOtherShards(t *testing.T) {
 		t.Errorf("received %+v from a paused queue", got)
 	}
 }
+
+func TestExplainNamesRESTProducersOnOtherShards(t *testing.T) {
+	n := startShards(t, 2).nodes[0]
+	n.create("q", `"shards":[1]`)
+	n.want(200, "POST", "/api/v1/queues/q/messages", `{"messages":[{"body":"1"},{"body":"2"}]}`, nil)
+	var x admin.Explanation
+	n.want(200, "GET", "/api/v1/queues/q/explain", "", &x)
+	if p := x.Producers; len(p) != 1 || p[0].Client.Protocol != "admin" || p[0].Client.Remote == "" || p[0].Rate != x.Traffic.Published {
+		t.Errorf("got %+v", x)
+	}
+}

@@ -180,7 +180,7 @@ func (s *Server) importMessages(a *backend, r *http.Request, body []byte) (int, 
 	// batch whose groups belong to different shards. Each success doubles the size again.
 	for size := maxExportPage; len(msgs) > 0; {
 		size = min(size, len(msgs))
-		published, err := a.client.Publish(r.Context(), q.Name, msgs[:size], nil)
+		published, err := a.clientFor(r).Publish(r.Context(), q.Name, msgs[:size], nil)
 		switch status, _ := mapError(err); {
 		case err == nil:
 			res.add(published, msgs, lines, a.engine.Now())

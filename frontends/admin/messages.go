@@ -41,7 +41,7 @@ func (a *backend) publish(r *http.Request, b []byte) (int, any, error) {
 			return 0, nil, err
 		}
 	}
-	out, err := a.client.Publish(r.Context(), r.PathValue("queue"), msgs, nil)
+	out, err := a.clientFor(r).Publish(r.Context(), r.PathValue("queue"), msgs, nil)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -231,7 +231,7 @@ func (a *backend) receive(r *http.Request, b []byte) (int, any, error) {
 			return 0, nil, fmt.Errorf("%w: attempt_id requires a FIFO queue", core.ErrInvalidArgument)
 		}
 	}
-	got, err := a.receivingClient(r).Receive(r.Context(), r.PathValue("queue"), o, nil)
+	got, err := a.clientFor(r).Receive(r.Context(), r.PathValue("queue"), o, nil)
 	if err != nil {
 		return 0, nil, err
 	}

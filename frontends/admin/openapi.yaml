@@ -1890,7 +1890,7 @@ components:
     Overview:
       type: object
       description: A summary of all queues.
-      required: [queues, messages, enqueued, largest, others, dead_letters]
+      required: [queues, messages, enqueued, largest, others, dead_letters, attention]
       properties:
         unapplied: {type: array, items: {type: string}, description: Declared queues and bindings that differ from the configuration.}
         queues: {type: integer, description: "Number of queues, without the internal ones."}
@@ -1907,6 +1907,20 @@ components:
           items: {$ref: "#/components/schemas/QueueLoad"}
           description: Dead-letter queues that hold messages or have partial counts. At most 100 dead-letter queues are examined.
         partial: {type: boolean, description: "A shard did not respond, so the totals lack its messages."}
+        attention:
+          type: array
+          items: {$ref: "#/components/schemas/Attention"}
+          description: Up to 20 queues that need attention, the most urgent first.
+        more_attention: {type: boolean, description: More queues need attention than are listed.}
+    Attention:
+      type: object
+      description: Why a queue needs attention. Its explanation has the details.
+      required: [name, code, text, messages]
+      properties:
+        name: {type: string}
+        code: {type: string, description: "One of deliveries_failing, backlog_growing, stalled and paused. More may be added."}
+        text: {type: string, description: What the broker has found. The wording may change.}
+        messages: {type: integer, format: int64, description: Messages that are waiting or in flight on the shard that reports the queue.}
     QueueLoad:
       type: object
       description: The name and statistics of a queue.
@@ -2107,7 +2121,7 @@ components:
         blocked_by:
           type: string
           description: ID of the earlier message that a blocked message waits for. Absent if it waits for its group's consumer.
-        receiver: {$ref: "#/components/schemas/Receiver"}
+        receiver: {$ref: "#/components/schemas/Client"}
         received_at:
           type: string
           format: date-time
@@ -2402,20 +2416,21 @@ components:
         stalled: {type: boolean, description: The consumer gets no more messages until it reads those already sent.}
         acked_at: {type: string, format: date-time, description: When the consumer last acknowledged or rejected a message.}
         selector: {type: string}
-    Receiver:
+    Client:
       type: object
       description: >-
-        A client that receives messages. In a peeked message, it holds that message or its group. It is absent there if
+        A client that sends or receives messages. In a peeked message, it holds that message or its group. It is absent there if
         the message was received before a restart or failover.
       properties:
         connection: {type: integer, format: int64, description: ID of the connection. Absent for SQS and this API.}
         protocol: {type: string, example: stomp}
         user: {type: string}
+        client_id: {type: string, description: The first 128 characters of the client ID.}
         remote: {type: string, description: The client's address.}
     Explanation:
       type: object
       description: Why the messages of a queue are not moving.
-      required: [findings, pollers]
+      required: [findings, pollers, producers]
       properties:
         findings: {type: array, items: {$ref: "#/components/schemas/Finding"}, description: "At least one, the most important first."}
         pollers:
@@ -2423,6 +2438,30 @@ components:
           items: {$ref: "#/components/schemas/Poller"}
           description: The last client that polled, and up to five polling clients per shard that have messages in flight.
         expires_at: {type: string, format: date-time, description: When a message at the front of the queue expires.}
+        traffic: {$ref: "#/components/schemas/RecentTraffic"}
+        producers:
+          type: array
+          items: {$ref: "#/components/schemas/Producer"}
+          description: Up to five producers in the period that traffic covers, the largest first.
+    RecentTraffic:
+      type: object
+      description: The recent rates of a queue, in messages per second.
+      required: [seconds, published, acknowledged]
+      properties:
+        seconds: {type: number, description: The period that the rates cover.}
+        published: {type: number}
+        acknowledged: {type: number}
+        drain_seconds: {type: number, description: Estimated time until the backlog is gone. Absent unless it is shrinking.}
+    Producer:
+      type: object
+      description: >-
+        A source of a queue's messages. A client whose address has no port stands for several connections of one user and
+        host. Without a client or a queue, the source is the broker itself.
+      required: [rate]
+      properties:
+        client: {$ref: "#/components/schemas/Client"}
+        queue: {type: string, description: The queue from which messages were dead-lettered or moved.}
+        rate: {type: number, description: Messages per second. A lower bound if the queue has more than eight producers.}
     Finding:
       type: object
       description: One reason why messages are not moving.
@@ -2433,7 +2472,8 @@ components:
           example: group_blocked
           description: >-
             A stable code. It is ok if nothing is wrong, and in_flight for a finding that names who holds messages. The
-            others are paused, shard_unreachable, no_consumer, dead_letters, session_offline, prefetch_limit,
+            others are deliveries_failing, backlog_growing, backlog_draining, stalled,
+            paused, shard_unreachable, no_consumer, dead_letters, session_offline, prefetch_limit,
             consumer_not_reading, exclusive_consumer, consumer_priority, in_flight_limit, lookahead_exhausted,
             selector_no_match, group_blocked, group_assigned, group_selector_mismatch, more_groups, backoff, delayed, queue_full and
             producers_blocked. Plugins add their own, such as bridge_blocked and bridge_disconnected. More may be added.
@@ -2446,7 +2486,7 @@ components:
       description: A client that receives messages without a subscription, over SQS or this API.
       required: [receiver, in_flight]
       properties:
-        receiver: {$ref: "#/components/schemas/Receiver"}
+        receiver: {$ref: "#/components/schemas/Client"}
         in_flight: {type: integer}
         holding_since: {type: string, format: date-time, description: When it received the oldest of those messages.}
         polled_at: {type: string, format: date-time, description: Set only for the client that asked for messages last.}

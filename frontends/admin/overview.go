@@ -34,6 +34,9 @@ type Overview struct {
 	// DeadLetters lists the dead-letter queues that hold messages or have partial counts. At most 100 dead-letter queues
 	// are examined.
 	DeadLetters []QueueLoad `json:"dead_letters"`
+	// Attention lists up to 20 queues that are failing, growing or stalled, the most urgent first.
+	Attention     []Attention `json:"attention"`
+	MoreAttention bool        `json:"more_attention,omitzero"` // Attention is truncated
 	// Partial is set if a shard did not respond. The totals then lack its messages.
 	Partial bool `json:"partial,omitzero"`
 	// Unapplied describes the declared queues and bindings that differ from the configuration.
@@ -66,7 +69,9 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
+	old := oldBacklogs{now: a.engine.Now(), client: a.client}
 	largest, all, err := topQueues(r.Context(), a.engine, limit, func(q core.Activity) ranked {
+		old.visit(&q)
 		return ranked{Activity: q, score: float64(q.Messages), tiebreak: q.Enqueued}
 	})
 	if err != nil {
@@ -79,13 +84,15 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 	for _, q := range largest {
 		out.Largest = append(out.Largest, QueueLoad{q.Name, Stats{Messages: q.Messages, Enqueued: q.Enqueued}})
 	}
+	out.Attention = a.attention(&old)
 	if isRepeated(r) {
-		return http.StatusOK, out, nil // the asking shard needs only the totals and the ranking
+		return http.StatusOK, out, nil // the asking shard needs only the totals and the rankings
 	}
 	others, missing := fanOut[Overview](a, r)
 	out.Partial = len(missing) > 0 || a.suspended()
 	for _, other := range others {
 		out.Unapplied = append(out.Unapplied, other.Unapplied...)
+		out.Attention = append(out.Attention, other.Attention...)
 	}
 	names := out.merge(others, limit)
 	if out.Largest, err = a.loads(r.Context(), names); err != nil {
@@ -95,6 +102,7 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 	if names, err = a.client.DeadLetterQueues(r.Context(), "", maxDeadLetters); err != nil {
 		return 0, nil, err
 	}
+	out.trimAttention(names)
 	out.DeadLetters, err = a.loads(r.Context(), names)
 	out.DeadLetters = slices.DeleteFunc(out.DeadLetters, func(q QueueLoad) bool { return q.Stats.Messages == 0 && !q.Stats.Partial })
 	return http.StatusOK, out, err

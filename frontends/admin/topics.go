@@ -109,7 +109,7 @@ func (a *backend) publishTopic(r *http.Request, b []byte) (int, any, error) {
 	for i := range msgs {
 		msgs[i].ID = core.NewMessageID()
 	}
-	out, err := a.client.PublishTopic(r.Context(), core.TopicPublish{Topic: req.Topic, Messages: msgs, Retain: req.Retain}, nil)
+	out, err := a.clientFor(r).PublishTopic(r.Context(), core.TopicPublish{Topic: req.Topic, Messages: msgs, Retain: req.Retain}, nil)
 	if err != nil {
 		return 0, nil, withTopicName(err, req.Topic)
 	}

@@ -180,9 +180,9 @@ type Message struct {
 	// responses, and only if the message has a pending delay or visibility timeout.
 	VisibleAt time.Time `json:"visible_at,omitzero"`
 	// These fields are set only in peek responses; see [inspect.Status].
-	BlockedBy  string            `json:"blocked_by,omitempty"`
-	Receiver   *inspect.Receiver `json:"receiver,omitzero"`
-	ReceivedAt time.Time         `json:"received_at,omitzero"`
+	BlockedBy  string          `json:"blocked_by,omitempty"`
+	Receiver   *inspect.Client `json:"receiver,omitzero"`
+	ReceivedAt time.Time       `json:"received_at,omitzero"`
 }
 
 // DeadLetter records why and from which queue a message was dead-lettered.

@@ -157,7 +157,9 @@ func (s *session) disposition(f *wire.Disposition) error {
 		k := d.consumer
 		outcomes[i], k.activeAt = d.decide(state, cause, now), now
 		k.untrackLocked()
-		k.source.Acknowledged()
+		if outcomes[i].action == core.SettleDelete {
+			k.source.Acknowledged()
+		}
 		if k.leased && tx == nil {
 			c.Traffic().Settled(outcomes[i].action == core.SettleDelete, 1)
 		}

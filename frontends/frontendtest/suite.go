@@ -305,7 +305,7 @@ func queueDefaults(t *testing.T, r *fixture) {
 }
 
 // pause checks that a paused queue takes sends and acknowledgements but delivers nothing, that resuming it wakes a
-// waiting client, and that a message in flight names its receiver.
+// waiting client, and that the queue can name its receivers and producers.
 func pause(t *testing.T, r *fixture) {
 	first, waiting := r.dial(), r.dial()
 	r.send(first, "before")
@@ -315,6 +315,10 @@ func pause(t *testing.T, r *fixture) {
 	got, _, err := r.entry.Client(core.Principal{}).Peek(t.Context(), queue, core.PeekPos{}, 10)
 	if err != nil || len(got) != 2 || got[0].Status.Receiver == nil || got[0].Status.Receiver.Remote == "" || got[1].Status.State != inspect.Paused {
 		t.Fatalf("Peek returned %+v and error %v, want a message with its receiver's address and a paused one", got, err)
+	}
+	facts, err := r.owner.Explain(queue)
+	if p := facts.Flow.Producers; err != nil || len(p) == 0 || p[0].Client.Remote == "" {
+		t.Fatalf("Explain returned the producers %+v and error %v, want a producer with its address", p, err)
 	}
 	if err := first.Ack(held); err != nil {
 		t.Fatalf("acknowledge a message of a paused queue: %v", err)

@@ -46,7 +46,7 @@ func (c *conn) acknowledge(pk *wire.Packet) error {
 		c.WakeLocked()
 	}
 	c.Unlock()
-	if s := t.delivery.source; s != nil {
+	if s := t.delivery.source; s != nil && !wire.Failed(a.Reason) {
 		s.consumer.Acknowledged()
 	}
 	if action == ackSettle || action == ackCommit && t.kind == packets.Pubrec {

@@ -16,10 +16,11 @@ import (
 func (c *conn) acknowledge(ack *wire.MessageAck) {
 	id := localID{ack.ConsumerID.SessionID, ack.ConsumerID.Value}
 	k := c.consumers[id]
-	if k != nil && ack.AckType != wire.AckDelivered {
+	consumes := ack.AckType == wire.AckStandard || ack.AckType == wire.AckIndividual
+	if k != nil && consumes {
 		k.source.Acknowledged()
 	}
-	switch consumes := ack.AckType == wire.AckStandard || ack.AckType == wire.AckIndividual; {
+	switch {
 	case ack.AckType > wire.AckExpired:
 		c.respond(ack.Header, throw(classJMS, "acknowledgement type %d is unknown", ack.AckType))
 	case consumes && !ack.TransactionID.IsZero() && c.advisories[id] == nil:

@@ -237,7 +237,7 @@ func (k *Consumer) NoPrefetch() bool { return k.attachment.Prefetch() == setting
 // SetPrefetch tells the core which prefetch limit the Sink enforces; see [core.Attachment.SetPrefetch].
 func (k *Consumer) SetPrefetch(messages int) { k.attachment.SetPrefetch(messages) }
 
-// Acknowledged records that the client has just acknowledged or rejected one of the consumer's messages.
+// Acknowledged records that the client has just acknowledged one of the consumer's messages. A rejection does not count.
 func (k *Consumer) Acknowledged() { k.ackedAt.Store(k.conn.server.options.Broker.Now()) }
 
 // DescribeLocked fills in the fields of s that say whether the consumer is taking messages. The consumer may be nil.

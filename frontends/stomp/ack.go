@@ -253,7 +253,9 @@ func (s *subscription) takeLocked(seq uint64, action core.SettleAction) (batch [
 		settled = s.withholdCreditLocked(used-s.usedMessages, bytes-s.usedBytes)
 	}
 	s.unacked.compact()
-	s.consumer.Acknowledged()
+	if action == core.SettleDelete {
+		s.consumer.Acknowledged()
+	}
 	s.consumer.WakeLocked()
 	return batch, settled
 }

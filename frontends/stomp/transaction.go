@@ -162,7 +162,9 @@ func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.Se
 		}
 		tx.acks = append(tx.acks, txAck{sub: s, seq: d.seq, action: action})
 	})
-	s.consumer.Acknowledged()
+	if action == core.SettleDelete {
+		s.consumer.Acknowledged()
+	}
 	s.consumer.WakeLocked()
 	return nil
 }

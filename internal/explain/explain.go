@@ -43,7 +43,7 @@ type Shard struct {
 // Subscription is a subscription to the queue, with its connection.
 type Subscription struct {
 	plugins.Subscription
-	Receiver inspect.Receiver
+	Receiver inspect.Client
 	Volatile bool // the connection consumes an internal queue, which closing it may delete
 }
 
@@ -61,6 +61,7 @@ type explainer struct {
 	subscriptions []Subscription // of all shards
 	findings      []Finding
 	busy          bool // a message has just been acknowledged
+	failing       bool // deliveries keep failing
 	normal        int  // number of findings that are normal in a busy queue
 }
 
@@ -80,8 +81,12 @@ func Explain(q *Queue) []Finding {
 		x.add("shard_unreachable", "Bring the shard's nodes back.", "broker shard ls",
 			"Shard %d has a partition of this queue, but is unreachable or suspended. Its messages are neither delivered nor counted here.", shard)
 	}
-	if q.Ready+q.Blocked > 0 && !q.Config.Paused() {
+	waiting := q.Ready+q.Blocked > 0 && !q.Config.Paused()
+	if waiting {
 		x.noConsumer()
+	}
+	x.eachShard(x.failures)
+	if waiting {
 		x.fullConsumers()
 		from := len(x.findings)
 		x.precedence()
@@ -90,7 +95,8 @@ func Explain(q *Queue) []Finding {
 	}
 	x.eachShard(x.groups)
 	x.eachShard(x.delays)
-	x.eachShard(x.producers)
+	x.eachShard(x.refusals)
+	x.growth()
 	x.conclude()
 	return x.findings
 }
@@ -118,7 +124,7 @@ func (x *explainer) eachShard(explain func(*Shard)) {
 }
 
 // LastPoll returns the time and the client of the latest receive that did not belong to a subscription, or zero values.
-func (q *Queue) LastPoll() (at int64, by *inspect.Receiver) {
+func (q *Queue) LastPoll() (at int64, by *inspect.Client) {
 	for i := range q.Shards {
 		if s := &q.Shards[i]; s.PolledAt > at {
 			at, by = s.PolledAt, s.Poller
@@ -172,7 +178,7 @@ func (x *explainer) fullConsumers() {
 		if s.Volatile {
 			advice, command = "Check the application.", "show"
 		}
-		if x.Now-s.AckedAt < recent {
+		if x.Now-s.AckedAt < recent && !x.failing {
 			advice = "Messages move only as fast as it acknowledges them, so more consumers may help. " + advice
 		}
 		command = fmt.Sprint("broker connection ", command, " ", s.Receiver.Connection)
@@ -298,7 +304,7 @@ func (x *explainer) delays(s *Shard) {
 	}
 }
 
-func (x *explainer) producers(s *Shard) {
+func (x *explainer) refusals(s *Shard) {
 	if s.Full {
 		effect := "refuses new messages"
 		if x.Config.Overflow == settings.OverflowDropOldest {
@@ -317,6 +323,8 @@ func (x *explainer) conclude() {
 	slow := slices.ContainsFunc(x.Shards, func(s Shard) bool { return len(s.Holders) > 0 && x.Now-s.Holders[0].Since >= recent })
 	switch at, by := x.LastPoll(); {
 	case len(x.findings) > x.normal || slow:
+	case !x.busy && slices.ContainsFunc(x.Shards, func(s Shard) bool { return s.Stalled }):
+		x.add("stalled", "Check that the consumers delete or acknowledge their messages.", x.command("consumers"), "%s", stalledText(x.Ready+x.Blocked, x.InFlight))
 	case x.normal > 0:
 		x.findings = slices.Insert(x.findings, 0, Finding{Code: "ok", Text: "Nothing is wrong: messages are moving. What follows is normal in a busy queue."})
 	case x.Ready+x.Blocked+x.InFlight+x.Delayed == 0:
@@ -329,6 +337,7 @@ func (x *explainer) conclude() {
 	default:
 		x.add("ok", "If the backlog grows, add consumers.", "", "Nothing is wrong: the queue has %s ready, and consumers that are taking them.", messages(x.Ready))
 	}
+	x.draining()
 	x.eachShard(func(s *Shard) {
 		for _, h := range s.Holders {
 			advice := ""

@@ -12,7 +12,7 @@ import (
 
 func TestFindings(t *testing.T) {
 	const now = 3_600_000
-	ann := &inspect.Receiver{Connection: 7, Protocol: "stomp", User: "ann", Remote: "10.0.0.1:5"}
+	ann := &inspect.Client{Connection: 7, Protocol: "stomp", User: "ann", Remote: "10.0.0.1:5"}
 	subscribe := func(q *Queue, subs ...plugins.Subscription) {
 		for _, s := range subs {
 			q.Consumers++
@@ -31,6 +31,19 @@ func TestFindings(t *testing.T) {
 		{"no_consumer", "none has polled", func(q *Queue, _ *Shard) {
 			subscribe(q, plugins.Subscription{Description: event.Consumer{Browser: true}})
 		}},
+		{"deliveries_failing", "300 timed out (10/s) and 0 acknowledged in the last 30s", func(_ *Queue, s *Shard) {
+			s.PolledAt, s.Flow.Failures = now, inspect.Failed{Seconds: 30, TimedOut: 300, Last: ann}
+		}},
+		{"backlog_growing prefetch_limit", "10/s published and 1/s acknowledged", func(q *Queue, s *Shard) {
+			q.Ready, s.AckedAt, s.Flow = 1350, now, inspect.Flow{Seconds: 30, Published: 10, Acknowledged: 1, Growth: 9}
+			subscribe(q, plugins.Subscription{AtLimit: true, AckedAt: now})
+		}},
+		{"no_consumer backlog_growing", "user ann at 10.0.0.1:5, with 20/s", func(q *Queue, s *Shard) {
+			s.Flow = inspect.Flow{Seconds: 30, Published: 10, Growth: 10, Producers: []inspect.Producer{{Client: *ann, Rate: 10}}}
+			q.Ready, q.Shards = 600, append(q.Shards, *s)
+		}},
+		{"ok backlog_draining", "drain in about 2m0s", func(q *Queue, s *Shard) { q.Ready, s.PolledAt, s.Flow.Growth = 600, now, -5 }},
+		{"stalled", "9 messages waiting", func(_ *Queue, s *Shard) { s.PolledAt, s.Stalled = now, true }},
 		{"link", "", func(_ *Queue, s *Shard) { s.Plugins = []Finding{{Code: "link", Consumer: true}} }},
 		{"link no_consumer", "", func(_ *Queue, s *Shard) { s.Plugins = []Finding{{Code: "link"}} }},
 		{"dead_letters", "broker queue failures", func(q *Queue, _ *Shard) { q.DeadLetters = true }},

@@ -127,14 +127,14 @@ func (dp *Dispatcher) Explain(mu sync.Locker, f *inspect.Facts) []change.Ref {
 
 func (ls *Set) explainLeases(mu sync.Locker, f *inspect.Facts) {
 	// The key is a value, because a client has several equal descriptions if it uses the REST API or another shard.
-	holders := make(map[inspect.Receiver]inspect.Holder)
+	holders := make(map[inspect.Client]inspect.Holder)
 	for le := range inBatches(ls, mu, ls.Leases.slots) {
 		switch le.Status {
 		case LeaseHidden:
 			f.Backoff++
 			f.BackoffUntil = clock.Earliest(f.BackoffUntil, le.Deadline)
 		case LeaseInFlight:
-			key := *cmp.Or(le.Receiver, &inspect.Receiver{Protocol: "unknown"})
+			key := *cmp.Or(le.Receiver, &inspect.Client{Protocol: "unknown"})
 			h := holders[key]
 			holders[key] = inspect.Holder{
 				Receiver: le.Receiver, Messages: h.Messages + 1,

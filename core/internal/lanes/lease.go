@@ -37,7 +37,7 @@ type Lease struct {
 	FirstReceived int64
 	ReceivedAt    int64 // time of the latest receive; 0 if the lease was restored from storage
 	// Receiver made the latest receive. It is nil if the lease was restored from storage.
-	Receiver *inspect.Receiver
+	Receiver *inspect.Client
 	Receives uint32
 	Failures uint32
 	Nonce    uint32

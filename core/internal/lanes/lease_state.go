@@ -32,7 +32,7 @@ func (dp *Dispatcher) TakeLease(c *Candidate) int32 {
 
 // Deliver counts a receive, invalidates earlier receipts and puts the message in flight. Pass zeroTimeout=true if the
 // receive has a visibility timeout of 0.
-func (t *LeaseTable) Deliver(le *Lease, to *inspect.Receiver, now int64, zeroTimeout bool) {
+func (t *LeaseTable) Deliver(le *Lease, to *inspect.Client, now int64, zeroTimeout bool) {
 	if le.Receives == 0 {
 		le.FirstReceived = now
 	}

@@ -14,7 +14,7 @@ const maxPeers = 64
 type Subscriber struct {
 	Exclusive, InOrder bool
 	Priority           int
-	Receiver           *inspect.Receiver // set only if Exclusive is
+	Receiver           *inspect.Client // set only if Exclusive is
 
 	entry  *list.Element // in ranking.all
 	paused bool          // has no room for messages

@@ -16,7 +16,7 @@ type GroupHolder struct {
 	Held     map[*Lane]struct{} // lanes of the consumer's groups; nil unless the consumer is registered
 	idle     int                // number of the consumer's entries in stickyGroups.Idle
 	Waiter   *Waiter            // the consumer's waiting receive, or nil
-	Receiver *inspect.Receiver
+	Receiver *inspect.Client
 }
 
 // Joined reports whether the consumer is registered; see Dispatcher.JoinGroups.
@@ -46,7 +46,7 @@ type idleGroup struct {
 func groupPlace(group uint64) change.Place { return change.Place{Kind: change.PlaceGroup, N: group} }
 
 // JoinGroups registers a consumer for sticky message groups. A consumer that is already registered keeps its groups.
-func (dp *Dispatcher) JoinGroups(c *GroupHolder, r *inspect.Receiver) {
+func (dp *Dispatcher) JoinGroups(c *GroupHolder, r *inspect.Client) {
 	if dp.Sticky == nil {
 		dp.Sticky = &stickyGroups{Consumers: make(map[*GroupHolder]struct{}), Idle: make(map[uint64]*list.Element)}
 	}

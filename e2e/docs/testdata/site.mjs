@@ -14,6 +14,7 @@ const answers = [
   ["names.html#virtual-hosts", /no virtual hosts/, "Are there virtual hosts?", "virtual hosts", "vhost"],
   ["limits.html#message-size", /16 MiB/, "How large can a message be?", "message size", "maximum message size", "max_message_size"],
   ["operations.html#retention", /four days/, "How long are messages kept?", "retention", "message retention"],
+  ["operations.html#find-who-is-flooding-a-queue", /largest producers/, "Who is flooding this queue?", "flooding"],
   ["defaults.html#ports-to-open", /7946/, "Which ports must I open?", "ports", "firewall"],
   ["dead-letters.html#schedule-or-delay-a-message", /retention/, "Can I schedule a message for next week?", "schedule message", "delayed messages"],
   ["admin-access.html#single-sign-on-and-ldap", /OpenID Connect/, "Can the console use LDAP or single sign-on?", "LDAP", "SSO", "OIDC"],

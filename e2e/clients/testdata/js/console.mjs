@@ -1,7 +1,7 @@
 // Tests the web console in a browser.
 //
 // usage: console.mjs CHROMIUM URL SECURED_URL CLUSTER_PORTS_FILE
-//        console.mjs CHROMIUM URL --users|--new-shard|--lost-shard|--configuration
+//        console.mjs CHROMIUM URL --users|--new-shard|--lost-shard|--configuration|--flood
 //        console.mjs CHROMIUM URL --backlogs BLOCKING_MESSAGE_ID
 //        console.mjs CHROMIUM URL --single-sign-on CONSOLE_URL ISSUER
 import assert from "node:assert/strict";
@@ -349,6 +349,21 @@ async function checkConfiguration() {
   await page.getByRole("status").getByText(/Reloaded the configuration of node .*Restart to apply: node.expiry_grace/).waitFor();
   await page.locator(".warning", { hasText: "restart to apply node.expiry_grace; queue orders: visibility_timeout differs" }).waitFor();
   await accessible("the overview with configuration problems");
+}
+
+// checkFlood goes from the Overview to the producer that floods a queue in explain_test.go.
+async function checkFlood() {
+  await page.goto(`${url}/console/#/`);
+  const attention = page.getByRole("list", { name: "Queues that need attention" }).getByRole("listitem");
+  const growing = attention.filter({ hasText: "is growing" });
+  await growing.waitFor();
+  await attention.filter({ hasText: "rejected: Deliveries keep failing" }).waitFor();
+  await accessible("queues that need attention");
+  await growing.getByRole("link", { name: "readings" }).click();
+  await page.locator('.findings [data-code="backlog_growing"]', { hasText: "sensor-4" }).waitFor();
+  await page.getByRole("link", { name: "Producers", exact: true }).click();
+  await page.getByRole("row").nth(1).getByText(/^stomp connection \d+ \(client ID "<b>sensor-4"\) at 127/).waitFor();
+  await accessible("the largest producers");
 }
 
 // checkBacklogs explains the queues of explain_test.go, names the holder of a message, and pauses a queue.
@@ -727,7 +742,7 @@ async function checkAllPages() {
 }
 
 try {
-  await ({ "--single-sign-on": checkSingleSignOn, "--users": checkUsers, "--backlogs": checkBacklogs, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
+  await ({ "--single-sign-on": checkSingleSignOn, "--users": checkUsers, "--backlogs": checkBacklogs, "--flood": checkFlood, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
 } catch (err) {
   console.log(await page.locator("body").innerText().catch(() => "the page cannot be read"));
   throw err;

@@ -2,8 +2,8 @@
 
 import { get, path } from './api.js';
 import { el, setText, sync } from './dom.js';
-import { code, row, table } from './components.js';
-import { age, count, timestamp, until } from './format.js';
+import { code, queueLink, row, table } from './components.js';
+import { age, count, rate, timestamp, until } from './format.js';
 
 // findingsPanel shows the sentences of "broker queue explain". Its poll stores the response in queue.explanation.
 export function findingsPanel(queue) {
@@ -36,10 +36,11 @@ function finding({ code: kind, number }) {
   };
 }
 
-// receiverText describes the client that holds a message.
-function receiverText(r) {
+// clientText describes the client that holds or has sent a message.
+function clientText(r) {
   if (!r) return 'unknown, from before a restart or failover';
-  return [r.connection ? `${r.protocol} connection ${r.connection}` : `${r.protocol ?? 'internal'} client`, r.user && `of user ${r.user}`, r.remote && `at ${r.remote}`].filter(Boolean).join(' ');
+  return [r.connection ? `${r.protocol} connection ${r.connection}` : `${r.protocol ?? 'internal'} client`,
+    r.client_id && `(client ID "${r.client_id}")`, r.user && `of user ${r.user}`, r.remote && `at ${r.remote}`].filter(Boolean).join(' ');
 }
 
 // stateText says whether a peeked message can be delivered, and otherwise what it waits for.
@@ -56,9 +57,50 @@ export function stateText(m) {
 // stateProperties returns the labels and values that explain a peeked message's state.
 export const stateProperties = (m) => [
   ['Blocked by', m.blocked_by],
-  [m.state === 'in_flight' ? 'Receiver' : 'Group held by', m.state === 'in_flight' || m.receiver ? receiverText(m.receiver) : undefined],
+  [m.state === 'in_flight' ? 'Receiver' : 'Group held by', m.state === 'in_flight' || m.receiver ? clientText(m.receiver) : undefined],
   ['Held since', m.received_at && `${timestamp(m.received_at)} (${age(m.received_at)} ago)`],
 ];
+
+// producersTab lists the largest producers in queue.explanation.
+export function producersTab(_, __, queue) {
+  const columns = ['Producer', '#Rate', '#Share'];
+  const list = table('Largest producers', columns);
+  const about = el('p', { class: 'about' });
+  const name = (p) => (p.queue ? `queue "${p.queue}" (dead letters or moved messages)` : clientText(p.client ?? {}));
+  return {
+    node: el('section', {}, el('h2', {}, 'Largest producers'), about, list.node),
+    poll() {
+      const { producers = [], traffic } = queue.explanation ?? {};
+      list.node.hidden = !producers.length;
+      setText(about, traffic?.published
+        ? `In the last ${Math.round(traffic.seconds)} s: ${rate(traffic.published)}/s published, ${rate(traffic.acknowledged)}/s acknowledged.${producers.length ? '' : ' No producer stands out.'}`
+        : 'No recent publishes have been measured.');
+      sync(list.body, producers.map((p) => ({ ...p, share: p.rate / traffic.published })), name, (first) => {
+        const r = row([name(first), '', ''], columns);
+        return { node: r.node, update(p) { r.setText(1, `${rate(p.rate)}/s`); r.setText(2, `${Math.round(100 * p.share)}%`); } };
+      });
+    },
+  };
+}
+
+// attentionPanel lists the queues that need attention, given the overview. It is hidden if there are none.
+export function attentionPanel() {
+  const title = 'Queues that need attention';
+  const list = el('ul', { class: 'findings', 'aria-label': title });
+  const more = el('p', { class: 'about' }, 'More queues need attention. These are the most urgent.');
+  const node = el('section', { hidden: true }, el('h2', {}, title), list, more);
+  return {
+    node,
+    update(overview) {
+      node.hidden = !overview.attention.length;
+      more.hidden = !overview.more_attention;
+      sync(list, overview.attention, (q) => q.name, ({ name }) => {
+        const text = el('span');
+        return { node: el('li', {}, el('p', {}, queueLink(name), ': ', text)), update: (q) => setText(text, q.text) };
+      });
+    },
+  };
+}
 
 // pollersTable lists the clients that receive without a subscription, such as those of SQS.
 export function pollersTable() {
@@ -66,8 +108,8 @@ export function pollersTable() {
   const list = table('Polling clients', columns);
   return {
     node: list.node,
-    update: (pollers) => sync(list.body, pollers, (p) => receiverText(p.receiver), (first) => {
-      const r = row([receiverText(first.receiver), '', '', ''], columns);
+    update: (pollers) => sync(list.body, pollers, (p) => clientText(p.receiver), (first) => {
+      const r = row([clientText(first.receiver), '', '', ''], columns);
       return { node: r.node, update: (p) => [count(p.in_flight), age(p.holding_since), p.polled_at ? `${age(p.polled_at)} ago` : ''].forEach((t, i) => r.setText(i + 1, t)) };
     }),
   };

@@ -4,6 +4,7 @@ import { get, ready, request } from './api.js';
 import { historyPoller, messageCharts } from './chart.js';
 import { confirmDiscards } from './discards.js';
 import { el, fill, setText, set, sync } from './dom.js';
+import { attentionPanel } from './explain.js';
 import { button, dialog, link, metric, partialWarning, queueLink, row, table } from './components.js';
 import { age, atLeast, count, plural, rate } from './format.js';
 import { resourcePanels } from './resources.js';
@@ -34,9 +35,10 @@ export function overviewPage(_, __, { node }) {
   const shardProblems = el('span');
   const shardsDegraded = el('p', { class: 'warning', hidden: true }, 'Shards are degraded: ', shardProblems, '. ', link('#/shards', 'View details'));
   const incomplete = partialWarning();
+  const attention = attentionPanel();
   const lists = el('div', { class: 'columns' }, deepest.node, busiest.node);
   const start = el('section', { hidden: true });
-  const rest = el('div', { class: 'stack' }, unapplied, degraded, shardsDegraded, incomplete, dead, start, metrics, el('div', { class: 'charts' }, charts.map((c) => c.node)), resources.node, lists, reload);
+  const rest = el('div', { class: 'stack' }, unapplied, degraded, shardsDegraded, incomplete, dead, start, metrics, attention.node, el('div', { class: 'charts' }, charts.map((c) => c.node)), resources.node, lists, reload);
   const before = new Map(); // each queue's count of enqueued messages at the previous poll, for computing rates
 
   async function poll(signal) {
@@ -76,6 +78,7 @@ export function overviewPage(_, __, { node }) {
       ['Queues', all.queues], ...(all.internal_queues ? [['Internal queues', all.internal_queues]] : []),
       ['Dead letters', deadLetterQueues.reduce((n, q) => n + q.stats.messages, 0)],
     ].map(([label, n]) => [label, ['Queues', 'Internal queues'].includes(label) ? count(n) : atLeast(all, count(n))]), (f) => f[0], metric);
+    attention.update(all);
     incomplete.hidden = !all.partial;
     dead.hidden = !deadLetterQueues.length;
     sync(letters, deadLetterQueues.slice(0, maxNamed), (q) => q.name, deadLetterCount);

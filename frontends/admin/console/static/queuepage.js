@@ -4,7 +4,7 @@ import { canReadMessages, request, get, path } from './api.js';
 import { chart, historyPoller, messageCharts, units } from './chart.js';
 import { consumersTab } from './clientspage.js';
 import { el, fill, setText, sync } from './dom.js';
-import { findingsPanel } from './explain.js';
+import { findingsPanel, producersTab } from './explain.js';
 import { messagesTab } from './messagestab.js';
 import { tasksTab, moveDialog } from './taskstab.js';
 import { button, dialog, empty, link, metric, partialWarning, queueHash, queueLink } from './components.js';
@@ -22,6 +22,7 @@ const consumerCharts = () => [
 const parts = [
   { at: '', name: 'Messages', open: (...args) => (canReadMessages() ? messagesTab(...args) : { node: empty('Viewing messages requires the operator role.') }), charts: messageCharts },
   { at: 'settings', name: 'Settings', open: settingsTab },
+  { at: 'producers', name: 'Producers', open: producersTab, charts: messageCharts },
   { at: 'consumers', name: 'Consumers', open: consumersTab, charts: consumerCharts },
   { at: 'bindings', name: 'Bindings', open: (name, app, _, query) => bindingsTab(name, query, app) },
   { at: 'tasks', name: 'Tasks', open: tasksTab, charts: messageCharts },
