@@ -28,7 +28,6 @@ type accessState struct {
 type recheck struct {
 	stored    bool // the decisions that bindings and forwarding rules have cached
 	consumers bool // those, and the permissions of connected consumers
-	admins    bool // console sessions and running admin requests
 }
 
 // switchedKinds returns the kinds whose first entry turns on a check. Nothing turns it off while the node runs.
@@ -84,13 +83,11 @@ func (a *accessState) applyKinds(byKind map[definitions.Kind][]definitions.Entry
 	}
 	a.setPermissions(byKind[definitions.KindPermission], &due)
 	a.quotas.apply(byKind[definitions.KindQuota], a.acl.Load() != nil)
-	a.setRoles(byKind[definitions.KindRole], &due)
+	a.setRoles(byKind[definitions.KindRole])
 	for _, kind := range credentials {
 		a.putCredentials(kind, byKind[kind], &due)
 	}
-	if due.admins {
-		n.admin.SetAccess(a.ownAdminAccess())
-	}
+	n.admin.SetAccess(a.ownAdminAccess()) // ends revoked console sessions and admin requests, whose numbers are bounded
 	if t := n.term.Load(); t != nil && due.consumers {
 		t.engine.Reauthorize()
 	} else if t != nil && due.stored {
@@ -113,7 +110,7 @@ func (a *accessState) setDisabled(entries []definitions.Entry, due *recheck) {
 	}
 	updateMap(&a.disabled, changes)
 	a.closeRevoked(entries)
-	due.stored, due.admins = true, true
+	due.stored = true
 }
 
 func (a *accessState) removeCredentials(kind definitions.Kind, entries []definitions.Entry, due *recheck) {
@@ -139,7 +136,7 @@ func (a *accessState) putCredentials(kind definitions.Kind, entries []definition
 		secrets[e.Name] = secretOf(e)
 	}
 	a.node.plugins.setCredentials(kind, secrets)
-	due.stored, due.admins = true, true
+	due.stored = true
 	if _, already := a.enforced.Swap(kind, true); already {
 		a.closeRevoked(entries)
 		return
@@ -173,10 +170,9 @@ func (a *accessState) setPermissions(entries []definitions.Entry, due *recheck) 
 	a.enforced.Store(definitions.KindPermission, true)
 	due.stored = true
 	due.consumers = due.consumers || effect.Broad || slices.ContainsFunc(effect.Gained, a.node.conns.hasUser)
-	due.admins = due.admins || effect.Broad // a group can have a role
 }
 
-func (a *accessState) setRoles(entries []definitions.Entry, due *recheck) {
+func (a *accessState) setRoles(entries []definitions.Entry) {
 	if entries == nil {
 		return
 	}
@@ -186,7 +182,6 @@ func (a *accessState) setRoles(entries []definitions.Entry, due *recheck) {
 	}
 	a.node.admin.SetRoles(roles)
 	a.enforced.Store(definitions.KindRole, true)
-	due.admins = true
 }
 
 // setAdmin applies the node's own admin settings, such as its tokens.
@@ -196,7 +191,7 @@ func (a *accessState) setAdmin(c configs.Admin) {
 	a.admin = c
 	a.node.admin.SetAccess(a.ownAdminAccess())
 	if c.AuthRequired() {
-		a.setRoles([]definitions.Entry{}, new(recheck))
+		a.setRoles([]definitions.Entry{})
 	}
 }
 

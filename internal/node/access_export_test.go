@@ -1,0 +1,11 @@
+package node
+
+import "github.com/leasemq/broker/internal/definitions"
+
+// CheckAndDefine validates and applies a write, as the admin API does.
+func (n *Node) CheckAndDefine(ops ...definitions.Op) (warnings []string, err error) {
+	if warnings, err = n.access.check(ops...); err == nil {
+		_, err = n.definitions.Apply(n.ctx, "test", ops...)
+	}
+	return warnings, err
+}

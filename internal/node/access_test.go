@@ -1,0 +1,197 @@
+package node_test
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/aws/aws-sdk-go-v2/service/sqs"
+	"github.com/go-json-experiment/json/jsontext"
+
+	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/definitions"
+	internal "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/plugins/passwd"
+)
+
+// applyOps changes definitions and returns the warnings.
+func applyOps(t testing.TB, n *broker.Node, ops ...definitions.Op) string {
+	t.Helper()
+	warnings, err := (*internal.Node)(n).CheckAndDefine(ops...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.Join(warnings, "\n")
+}
+
+func userOp(t *testing.T, name, password string) definitions.Op {
+	_, hash, err := passwd.New().HashPassword(password)
+	noError(t, err)
+	return definitions.Put(definitions.KindUser, name, definitions.User{Hash: hash})
+}
+
+func rulesOp(name string, rules ...string) definitions.Op {
+	return definitions.Put(definitions.KindPermission, name, definitions.Permission{Rules: rules})
+}
+
+func policyOp(name, match string, order int, settings string) definitions.Op {
+	return definitions.Put(definitions.KindPolicy, name, definitions.Policy{Match: match, Order: order, Settings: jsontext.Value(settings)})
+}
+
+func disableOp(name string) definitions.Op {
+	return definitions.Put(definitions.KindDisabled, name, definitions.Disabled{})
+}
+
+func TestFirstCredentialsTurnOnAuthenticationPermanently(t *testing.T) {
+	dir := t.TempDir()
+	n := run(t, broker.Data(dir))
+	unchecked := stompAs(t, n, "anyone", "")
+	warnings := applyOps(t, n, userOp(t, "ann", "p"), definitions.Put(definitions.KindAccessKey, "x", definitions.AccessKey{Secret: "x"}))
+	if !strings.Contains(warnings, "turns on authentication") || !strings.Contains(warnings, "turns on signature checks") {
+		t.Errorf("warnings = %q", warnings)
+	}
+	unchecked.awaitClose()
+	ann := stompAs(t, n, "ann", "")
+	_, err := sqsClient(n).ListQueues(t.Context(), &sqs.ListQueuesInput{})
+	noError(t, err)
+
+	applyOps(t, n, definitions.Remove(definitions.KindUser, "ann"), definitions.Remove(definitions.KindAccessKey, "x"))
+	ann.awaitClose()
+	for restarts := range 2 {
+		if restarts > 0 {
+			noError(t, n.Close())
+			n = run(t, broker.Data(dir))
+		}
+		_, err = sqsClient(n).ListQueues(t.Context(), &sqs.ListQueuesInput{})
+		if login(t, n.Addr("stomp"), "ann", "p") == "" || login(t, n.Addr("stomp"), "", "") == "" || errorCode(err) != "InvalidClientTokenId" {
+			t.Errorf("after %d restarts, a client is admitted (SQS error: %v)", restarts, err)
+		}
+	}
+}
+
+func TestDisablingKeepsStoredSubscriptions(t *testing.T) {
+	n, _ := runWithUsers(t)
+	publish := func(body string, wantCopies int) {
+		t.Helper()
+		results, err := n.Client().PublishTopic(t.Context(), core.TopicPublish{Topic: "t", Messages: []core.Message{{Body: []byte(body)}}}, nil)
+		if err != nil || results[0].Matched != wantCopies {
+			t.Fatalf("publish %q = %+v, %v; want %d copies", body, results, err, wantCopies)
+		}
+	}
+	durable := stompAs(t, n, "ann", "c").exchange(durableSubscribe, "RECEIPT")
+	device := mqttAs(t, n, "ann", "dev", "\x00").exchange(mqttSubscribeQoS1, mqttGrantedQoS1)
+	bob := stompAs(t, n, "bob", "")
+	publish("before", 2)
+
+	applyOps(t, n, disableOp("ann"))
+	durable.awaitClose()
+	device.awaitClose()
+	bob.exchange("SEND\ndestination:/queue/orders\nreceipt:r\n\n\x00", "RECEIPT").Close()
+	noError(t, n.Reload(n.Config()))
+	if got := login(t, n.Addr("stomp"), "ann", "p"); !strings.Contains(got, "Access refused") {
+		t.Errorf("login of a disabled user returned %q", got)
+	}
+	publish("meanwhile", 0)
+
+	applyOps(t, n, definitions.Remove(definitions.KindDisabled, "ann"))
+	publish("after", 2)
+	stompAs(t, n, "ann", "c").exchange(durableSubscribe, "before").Close()
+	dialWire(t, n.Addr("mqtt")).exchange("\x10\x17\x00\x04MQTT\x04\xc0\x00\x00\x00\x03dev\x00\x03ann\x00\x01p", "before").Close()
+}
+
+func TestDisablingAKeyEndsItsLongPoll(t *testing.T) {
+	n := run(t, broker.Configure(withKeys))
+	client := signingClient(n, "us-east-1", "billing", "b-secret", "")
+	q, err := client.CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: new("q")})
+	noError(t, err)
+	polled := make(chan error, 1)
+	go func() {
+		_, err := client.ReceiveMessage(t.Context(), &sqs.ReceiveMessageInput{QueueUrl: q.QueueUrl, WaitTimeSeconds: 20})
+		polled <- err
+	}()
+	awaitAdmin(t, n, "/api/v1/queues/q/consumers", 200, `"queue":"q"`)
+	applyOps(t, n, disableOp("billing"))
+	wantError(t, <-polled, "InvalidClientTokenId")
+	_, err = client.ListQueues(t.Context(), &sqs.ListQueuesInput{})
+	wantError(t, err, "InvalidClientTokenId")
+	applyOps(t, n, definitions.Remove(definitions.KindDisabled, "billing"))
+	_, err = client.ListQueues(t.Context(), &sqs.ListQueuesInput{})
+	noError(t, err)
+}
+
+func TestAdminAccessFollowsTheDefinitions(t *testing.T) {
+	const token = "0123456789abcdef"
+	n := run(t, broker.Set("admin.tokens", "[{name: ci, secret: "+token+"}]"), broker.Set("admin.roles.admin", "ci"))
+	want := func(credentials string, status int) {
+		t.Helper()
+		if got, body := get(t, "http://"+credentials+"@"+n.Addr("admin")+"/api/v1/queues"); got != status {
+			t.Errorf("request as %s = %d %s, want %d", credentials, got, body, status)
+		}
+	}
+	want("ci:"+token, 200)
+	want("ci:guess", 401)
+	applyOps(t, n, userOp(t, "ann", "p"), definitions.Put(definitions.KindRole, "group:ops", definitions.Role{Role: "monitor"}))
+	want("ann:p", 403)
+	applyOps(t, n, definitions.Put(definitions.KindPermission, "group:ops", definitions.Permission{Members: []string{"ann"}}))
+	want("ann:p", 200)
+	applyOps(t, n, definitions.Remove(definitions.KindRole, "group:ops"))
+	want("ann:p", 403)
+	applyOps(t, n, disableOp("ann"), disableOp("ci"))
+	want("ann:p", 401)
+	want("ci:"+token, 401)
+}
+
+func TestOnlyARevocationVisitsConsumers(t *testing.T) {
+	n, _ := runWithUsers(t)
+	defer stompAs(t, n, "bob", "").Close()
+	visited := n.Client().AccessChanged()
+	applyOps(t, n, userOp(t, "eve", "p"), rulesOp("user:eve", "queue read orders"),
+		definitions.Put(definitions.KindQuota, "eve", definitions.Quota{Connections: new(int64(1))}))
+	if n.Client().AccessChanged() != visited {
+		t.Error("adding a user made the frontends check all consumers")
+	}
+	eve := stompAs(t, n, "eve", "").exchange("SUBSCRIBE\nid:1\ndestination:/queue/orders\nreceipt:r\n\n\x00", "RECEIPT")
+	if login(t, n.Addr("stomp"), "eve", "p") == "" {
+		t.Error("the quota admitted a second connection")
+	}
+	applyOps(t, n, rulesOp("user:eve", "queue write orders"))
+	eve.exchange("", "ERROR").Close()
+}
+
+func TestPoliciesFromTheAPIAndAFileCombine(t *testing.T) {
+	n := run(t, broker.Set("queues", "{jobs: {}}"), broker.Set("policies", `[{match: ">", delay: 1s}]`))
+	applyOps(t, n, policyOp("p", "jobs", 0, `{"delay":"2s"}`))
+	wantSetting(t, n, "jobs", "delay", "2s policy jobs")
+	applyOps(t, n, policyOp("p", "jobs", 1, `{"delay":"2s"}`))
+	wantSetting(t, n, "jobs", "delay", "1s policy >")
+	wantError(t, reloadPolicies(t, n, `[{name: a, match: x}, {name: a, match: y}]`), `policies[1].name: another policy is named "a"`)
+}
+
+func TestInvalidDefinitionsAreRefused(t *testing.T) {
+	n := run(t)
+	for want, op := range map[string]definitions.Op{
+		"invalid user name":       userOp(t, "a:b", "p"),
+		"unsupported hash":        definitions.Put(definitions.KindUser, "ann", definitions.User{Hash: "plain"}),
+		"invalid ID":              definitions.Put(definitions.KindAccessKey, "a/b", definitions.AccessKey{Secret: "x"}),
+		"invalid role":            definitions.Put(definitions.KindRole, "ann", definitions.Role{Role: "root"}),
+		"use a user or token":     definitions.Put(definitions.KindRole, "jwt:*", definitions.Role{Role: "admin"}),
+		"queues: use a positive":  definitions.Put(definitions.KindQuota, "*", definitions.Quota{Queues: new(int64(-1))}),
+		"cannot be nested":        definitions.Put(definitions.KindPermission, "group:g", definitions.Permission{Members: []string{"g"}}),
+		"must be one line":        rulesOp("user:ann", "queue read a\nuser *\nqueue all *"),
+		"must start with queue":   rulesOp("user:ann", "user *", "queue all *"),
+		"apply to all clients":    rulesOp("user:ann", "pattern all #"),
+		"use user:NAME":           rulesOp("user:", "queue all *"),
+		`policy "p": match:`:      policyOp("p", "a.>.b", 0, `{}`),
+		`policy "empty"`:          policyOp("empty", "", 0, `{}`),
+		"unknown queue setting":   policyOp("p", "a", 0, `{"retension":"1s"}`),
+		"cannot clear a setting":  policyOp("p", "a", 0, `{"unset":["delay"]}`),
+		"set both queue and max_": policyOp("p", "a", 0, `{"dead_letter":{"max_receives":1}}`),
+	} {
+		_, err := (*internal.Node)(n).CheckAndDefine(disableOp("other"), op)
+		wantError(t, err, want)
+		if e, ok := errors.AsType[*definitions.OpError](err); !ok || e.Index != 1 || !errors.Is(err, definitions.ErrInvalid) {
+			t.Errorf("%v does not blame the second operation", err)
+		}
+	}
+}
