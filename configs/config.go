@@ -20,7 +20,7 @@ import "time"
 type Config struct {
 	Listen    string   `yaml:"listen" flag:"listen" doc:"Default host for listener addresses that give only a port."`
 	Frontends []string `yaml:"frontends" flag:"frontends" doc:"Protocols to serve. Empty: all that have a listener address."`
-	Dev       bool     `yaml:"dev" flag:"dev" doc:"Development mode for tests and CI: allows public listeners without authentication, lets frontends relax their defaults, and serves /debug/pprof on the admin listener."`
+	Dev       bool     `yaml:"dev" flag:"dev" doc:"Development mode for tests and CI: allows public listeners without authentication, and lets frontends relax their defaults."`
 	Node      Node     `yaml:"node"`
 	Storage   Storage  `yaml:"storage"`
 	ACLFile   string   `yaml:"acl_file" doc:"File with per-user permissions for queues and topics, in Mosquitto's acl_file format extended with queue rules. Reloaded when the file changes. Empty: everything is allowed."`
@@ -142,7 +142,7 @@ type Admin struct {
 
 // Log configures logging to standard error.
 type Log struct {
-	Level     string `yaml:"level" oneof:"debug|info|warn|error" doc:"Minimum log level."`
+	Level     string `yaml:"level" oneof:"debug|info|warn|error" reload:"true" doc:"Minimum log level. At debug, connections and refused requests are logged."`
 	Format    string `yaml:"format" oneof:"text|json" doc:"Log format."`
 	AuditFile string `yaml:"audit_file" doc:"File that receives the audit log as JSON lines. If empty, audit entries go to the main log."`
 }

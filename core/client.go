@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/internal/flow"
@@ -61,6 +62,11 @@ type Client struct {
 	//
 	// Unstable: for use by the broker's own packages.
 	RemoteLink bool
+	// Activity is optional. A frontend sets it to its connection's source before using the client, so that connection traces
+	// show the client's publishes and settlements.
+	//
+	// Unstable: for use by the broker's own packages.
+	Activity *activity.Source
 
 	engine     *Engine
 	principal  Principal

@@ -321,6 +321,9 @@ func (c *Client) tracePublish(to Target, batch []Message) ([]Message, publishTra
 		if m.ID == (MessageID{}) {
 			m.ID = NewMessageID()
 		}
+		if c.Activity.Traced() {
+			trace = append(trace, c.publishReporter(to, m))
+		}
 		for _, tracer := range c.engine.tracers {
 			c.engine.guardTracer(func() {
 				if end := tracer.TracePublish(c.principal, to, m); end != nil {
@@ -362,8 +365,8 @@ func (e *Engine) guardTracer(call func()) {
 	call()
 }
 
-// traced reports whether the tracers follow the client's publishes.
-func (c *Client) traced() bool { return len(c.engine.tracers) > 0 && !c.isLocal }
+// traced reports whether tracers or a connection trace follow the client's publishes.
+func (c *Client) traced() bool { return len(c.engine.tracers) > 0 && !c.isLocal || c.Activity.Traced() }
 
 // emitDelivered emits an event.Delivered for each delivery. It does not wait for a commit, because a receive may write
 // nothing to storage.

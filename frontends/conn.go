@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/internal/connlimit"
@@ -27,6 +28,8 @@ type Conn struct {
 	once     sync.Once
 	err      error // result of the first Close
 	traffic  traffic.Counters
+	activity *activity.Source
+	failed   atomic.Bool // a read or write has failed
 
 	handshake *connlimit.HandshakeConn // nil unless the Listener terminates TLS
 	header    headerCounter
@@ -43,6 +46,9 @@ type Conn struct {
 func (c *Conn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	c.traffic.Add(traffic.BytesIn, n)
+	if err != nil {
+		c.noteFailure(err)
+	}
 	if c.handshake != nil && n > 0 {
 		c.handshake.Reset()
 	} else if c.relayed {
@@ -55,6 +61,15 @@ func (c *Conn) Read(p []byte) (int, error) {
 		return 0, c.refuseHeader()
 	}
 	return n, err
+}
+
+// noteFailure reports the error of a read or write if it comes from the TLS handshake. A client that has sent nothing,
+// such as a load balancer's probe, is not reported.
+func (c *Conn) noteFailure(err error) {
+	report := c.listener.limits.OnHandshakeError
+	if c.handshake != nil && report != nil && !c.failed.Swap(true) && c.handshake.Started() && !findTLS(c).ConnectionState().HandshakeComplete {
+		report(c.RemoteAddr(), err)
+	}
 }
 
 // SetBusy records whether the client is waiting for a response. During shutdown, a connection that is not busy may be
@@ -82,6 +97,11 @@ func (c *Conn) EndWait(cause error) {
 
 // Traffic returns the connection's counters. The connection counts its bytes, and the frontend adds messages and errors.
 func (c *Conn) Traffic() *traffic.Counters { return &c.traffic }
+
+// Activity returns the source to which the frontend reports what the client does. It may be nil, which reports nothing.
+//
+// Unstable: for use by the broker's own packages.
+func (c *Conn) Activity() *activity.Source { return c.activity }
 
 // Listener returns the listener that accepted c.
 func (c *Conn) Listener() *Listener { return c.listener }
@@ -117,6 +137,7 @@ func (c *Conn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
 	c.traffic.Add(traffic.BytesOut, n)
 	if err != nil {
+		c.noteFailure(err)
 		if f := c.unsent.Swap(nil); f != nil {
 			(*f)()
 		}
@@ -135,6 +156,7 @@ func (c *Conn) NetConn() net.Conn { return c.Conn }
 // Close closes the connection and removes it from its Listener. Later calls return the same result.
 func (c *Conn) Close() error {
 	c.once.Do(func() {
+		c.activity.End()
 		if d := time.Duration(c.linger.Load()); d > 0 {
 			c.drain(d)
 		}
@@ -163,6 +185,25 @@ func Unwrap(c net.Conn) net.Conn {
 		}
 		c = w.NetConn()
 	}
+}
+
+// Accepted returns the [Conn] that c is or wraps, or nil.
+func Accepted(c net.Conn) *Conn {
+	switch c := c.(type) {
+	case *Conn:
+		return c
+	case interface{ NetConn() net.Conn }:
+		return Accepted(c.NetConn())
+	}
+	return nil
+}
+
+// TLSState returns the state of the client's TLS session, or nil if it uses none. Call it after the first read.
+func TLSState(c net.Conn) *tls.ConnectionState {
+	if t := findTLS(c); t != nil {
+		return new(t.ConnectionState())
+	}
+	return nil
 }
 
 // IsTLS reports whether c is or wraps a TLS connection.

@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/internal/connlimit"
@@ -55,6 +56,12 @@ type Limits struct {
 	OnDrop func(remote net.Addr, reason string)
 	// Traffic, if set, gets the totals of all connections; see [Conn.Traffic].
 	Traffic *traffic.Counters
+	// OnHandshakeError, if set, is called for each TLS handshake that a client began and that failed.
+	OnHandshakeError func(remote net.Addr, err error)
+	// NewActivity, if set, returns the value of [Conn.Activity] for a new connection.
+	//
+	// Unstable: for use by the broker's own packages.
+	NewActivity func(remote net.Addr) *activity.Source
 }
 
 // Reasons passed to Limits.OnDrop.
@@ -93,7 +100,7 @@ type Listener struct {
 //
 // ln may itself be a *Listener, as are the listeners that a node passes to its frontends. In that case, the new
 // Listener takes the place of ln and accepts directly from the net.Listener inside ln. It inherits Limits.PerAddress,
-// Limits.TLS, Limits.AllowAnonymous, Limits.OnDrop and Limits.Traffic from ln, unless the limits argument sets them.
+// Limits.TLS, Limits.AllowAnonymous, Limits.Traffic and the callbacks from ln, unless the limits argument sets them.
 func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 	if log == nil {
 		log = slog.Default()
@@ -105,6 +112,12 @@ func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 		limits.AllowAnonymous = limits.AllowAnonymous || base.limits.AllowAnonymous
 		if limits.OnDrop == nil {
 			limits.OnDrop = base.limits.OnDrop
+		}
+		if limits.OnHandshakeError == nil {
+			limits.OnHandshakeError = base.limits.OnHandshakeError
+		}
+		if limits.NewActivity == nil {
+			limits.NewActivity = base.limits.NewActivity
 		}
 	}
 	if limits.OnDrop == nil {
@@ -164,6 +177,9 @@ func isTemporary(err error) bool {
 // the connection and returns nil.
 func (l *Listener) admit(inner net.Conn) *Conn {
 	c := &Conn{Conn: inner, listener: l, traffic: traffic.Counters{Total: l.limits.Traffic}}
+	if l.limits.NewActivity != nil {
+		c.activity = l.limits.NewActivity(inner.RemoteAddr())
+	}
 	if l.limits.TLS != nil {
 		c.handshake = &connlimit.HandshakeConn{Conn: inner, OnRead: c.chargeTLSBuffer}
 		c.Conn = tls.Server(c.handshake, l.limits.TLS)

@@ -3,6 +3,7 @@ package plugins
 import (
 	"context"
 	"errors"
+	"net"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/event"
@@ -38,7 +39,11 @@ type ConnInfo struct {
 	ClientID, Remote string
 	ID               string // identifies the connection in advisories; generated if empty
 	Subscriptions    []Subscription
-	Unacked          int // messages that were delivered but not yet acknowledged
+	Unacked          int    // messages that were delivered but not yet acknowledged
+	Version          string // of the protocol, such as "3.1.1"; optional
+	// Socket is the accepted connection, or a wrapper with a NetConn method. If it is set, operators see the connection's
+	// traffic and TLS state, and can trace its login and disconnect.
+	Socket net.Conn
 }
 
 // Subscription describes a subscription or a waiting receive request.

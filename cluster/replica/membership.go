@@ -44,7 +44,7 @@ func startMembership(o *Options, id *identity.Identity, meta *metadataFile, rela
 	self := gossip.Node{Name: o.Node, Shard: o.Shard, Version: o.Version, Clients: map[string]string{}}
 	for name, addr := range o.Addrs {
 		if a, err := netip.ParseAddrPort(addr); err == nil {
-			self.Clients[name] = o.advertised(a).String()
+			self.Clients[name] = o.clientAddress(a).String()
 		}
 	}
 	if !o.Witness {

@@ -158,3 +158,12 @@ func (o *Options) advertised(a netip.AddrPort) netip.AddrPort {
 	}
 	return a
 }
+
+// clientAddress returns the address to show for a client or admin listener. One that is bound to loopback cannot be reached
+// at the advertised address.
+func (o *Options) clientAddress(a netip.AddrPort) netip.AddrPort {
+	if a.Addr().IsLoopback() {
+		return a
+	}
+	return o.advertised(a)
+}

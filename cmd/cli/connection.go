@@ -19,11 +19,11 @@ const connectionsPath = "/api/v1/connections"
 
 func newConnectionCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "connection", Short: "List and disconnect clients",
+		Use: "connection", Short: "List, trace and disconnect clients",
 		Args: onlyCommands, RunE: action(needSubcommand),
 	}
 	c := addClient(cmd)
-	cmd.AddCommand(newConnectionListCommand(std, c), newConnectionShowCommand(std, c), newConnectionCloseCommand(std, c))
+	cmd.AddCommand(newConnectionListCommand(std, c), newConnectionShowCommand(std, c), newConnectionTraceCommand(std, c), newConnectionCloseCommand(std, c))
 	return cmd
 }
 
@@ -32,12 +32,7 @@ func newConnectionCommand(std streams) *cobra.Command {
 // for the admin API. When the command line is parsed, each of these flags adds its value to that set.
 func addClientFilter(cmd *cobra.Command, connections bool) url.Values {
 	query := url.Values{}
-	add := func(flag, parameter, usage string) {
-		cmd.Flags().Func(flag, usage, func(value string) error {
-			query.Add(parameter, value)
-			return nil
-		})
-	}
+	add := func(flag, parameter, usage string) { addQueryFlag(cmd, query, flag, parameter, usage) }
 	add("user", "user", "select clients that logged in as `USER`")
 	add("client-id", "client_id", "select clients with this client `ID`")
 	add("protocol", "protocol", "select clients of one `PROTOCOL`, such as mqtt")
@@ -48,10 +43,19 @@ func addClientFilter(cmd *cobra.Command, connections bool) url.Values {
 	return query
 }
 
+// addQueryFlag adds a flag whose value becomes a query parameter.
+func addQueryFlag(cmd *cobra.Command, query url.Values, flag, parameter, usage string) {
+	cmd.Flags().Func(flag, usage, func(value string) error {
+		query.Add(parameter, value)
+		return nil
+	})
+}
+
 func newConnectionListCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls", Short: "List client connections", Args: cobra.NoArgs}
 	out, query := addOutput(cmd, std.out, "table"), addClientFilter(cmd, true)
-	list := addListFlags(cmd, "user, client ID, address or subscription", "id, user, client-id, or with the highest first: unacked or age")
+	list := addListFlags(cmd, "user, client ID, address or subscription", "id, user, client-id, protocol, tls, or with the highest first: "+
+		"received, delivered, refused, errors, bytes-in, bytes-out, received-rate, delivered-rate, unacked or age")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		return listConnections(cmd.Context(), c, out, connectionsPath, query, list)
 	})
@@ -84,6 +88,8 @@ func listConnections(ctx context.Context, c *client, out *output, path string, q
 	ofQueue := path != connectionsPath
 	if ofQueue {
 		t.header = append(t.header, "PREFETCH", "LAST-ACK")
+	} else {
+		t.header = append(t.header, "VERSION", "TLS", "RECEIVED", "RECEIVED/S", "DELIVERED", "DELIVERED/S")
 	}
 	ids := make([]string, len(all))
 	for i, conn := range all {
@@ -93,6 +99,13 @@ func listConnections(ctx context.Context, c *client, out *output, path string, q
 		if ofQueue {
 			prefetch, acked := limitCells(conn.Consumers...)
 			t.rows[i] = append(t.rows[i], prefetch, acked)
+		} else {
+			n, tls := conn.Traffic, "-"
+			if conn.TLS != nil {
+				tls = strings.TrimPrefix(conn.TLS.Version, "TLS ")
+			}
+			t.rows[i] = append(t.rows[i], dash(conn.Version), tls,
+				count(n.Received), fmt.Sprintf("%.1f", n.ReceivedRate), count(n.Delivered), fmt.Sprintf("%.1f", n.DeliveredRate))
 		}
 	}
 	if err := out.show(all, t, ids...); err != nil || len(missing) == 0 {
@@ -110,7 +123,9 @@ func newConnectionShowCommand(std streams, c *client) *cobra.Command {
 			return err
 		}
 		t := table{}
+		t.add("ID", fmt.Sprint(conn.ID))
 		t.add("protocol", conn.Protocol)
+		t.add("version", dash(conn.Version))
 		t.add("user", dash(conn.User))
 		t.add("client ID", dash(conn.ClientID))
 		t.add("address", conn.Remote)
@@ -118,6 +133,18 @@ func newConnectionShowCommand(std streams, c *client) *cobra.Command {
 			t.add("shard", strconv.Itoa(*conn.Shard))
 		}
 		t.add("connected", conn.ConnectedAt.Format(time.RFC3339))
+		if conn.TLS == nil {
+			t.add("TLS", "off")
+		} else {
+			t.add("TLS", conn.TLS.Version+", "+conn.TLS.Cipher)
+			t.add("certificate", dash(conn.TLS.Subject))
+		}
+		n := conn.Traffic
+		t.add("received", fmt.Sprintf("%d (%.1f/s), %d refused", n.Received, n.ReceivedRate, n.Refused))
+		t.add("delivered", fmt.Sprintf("%d (%.1f/s), %d acknowledged, %d rejected", n.Delivered, n.DeliveredRate, n.Acknowledged, n.Rejected))
+		t.add("bytes in", fmt.Sprintf("%s (%s/s)", bytesText(n.BytesIn), bytesText(int64(n.BytesInRate))))
+		t.add("bytes out", fmt.Sprintf("%s (%s/s)", bytesText(n.BytesOut), bytesText(int64(n.BytesOutRate))))
+		t.add("errors", count(n.Errors))
 		for _, s := range conn.Consumers {
 			kind, name := "queue", s.Queue
 			if s.Topic != "" {

@@ -54,7 +54,7 @@ func newHealthCommand(std streams, settings *settingFlags) *cobra.Command {
 		}
 		ctx, cancel := context.WithTimeout(cmd.Context(), *timeout)
 		defer cancel()
-		if err := c.checkHealth(ctx, path); err != nil {
+		if err := c.checkHealth(ctx, path, std.err); err != nil {
 			return errors.Join(err, configErr)
 		}
 		_, err := fmt.Fprintln(std.out, "ok")
@@ -81,9 +81,9 @@ func localAdminURL(cfg configs.Config) (string, error) {
 }
 
 // checkHealth requests a health check's path, without a password or token. If the check fails, the error includes the
-// node's reasons.
-func (c *client) checkHealth(ctx context.Context, path string) error {
-	endpoint, err := c.endpoint(path)
+// node's reasons. Configuration that is not in effect causes only a warning.
+func (c *client) checkHealth(ctx context.Context, path string, warnings io.Writer) error {
+	endpoint, err := c.endpoint(path + "?verbose")
 	if err != nil {
 		return err
 	}
@@ -101,9 +101,17 @@ func (c *client) checkHealth(ctx context.Context, path string) error {
 		return fmt.Errorf("no response from %s: %w", c.redacted(), err)
 	}
 	defer res.Body.Close()
+	body, _ := io.ReadAll(io.LimitReader(res.Body, maxHealthBytes)) // the status alone is enough to report
+	var reasons strings.Builder
+	for line := range strings.Lines(strings.TrimSuffix(string(body), "failed\n")) {
+		if problem, ok := strings.CutPrefix(line, "[+] configuration: needs attention: "); ok {
+			printEscaped(warnings, "warning: the configuration needs attention: %s\n", strings.TrimSpace(problem))
+		} else if !strings.HasPrefix(line, "[+] ") {
+			reasons.WriteString(line)
+		}
+	}
 	if res.StatusCode == http.StatusOK {
 		return nil
 	}
-	body, _ := io.ReadAll(io.LimitReader(res.Body, maxHealthBytes)) // the status alone is enough to report
-	return fmt.Errorf("%s returned %s: %s", path, res.Status, strings.TrimSpace(strings.TrimSuffix(string(body), "failed\n")))
+	return fmt.Errorf("%s returned %s: %s", path, res.Status, strings.TrimSpace(reasons.String()))
 }

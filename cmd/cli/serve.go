@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -72,7 +73,7 @@ var spareThreads = sync.OnceFunc(func() {
 
 // serve runs a node until ctx is canceled or the node fails. On SIGHUP, it calls load to reload the configuration.
 func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load func() (*configs.Loaded, error), portsFile string, stderr io.Writer) error {
-	log := newLogger(cfg.Log, stderr)
+	log, level := newLogger(cfg.Log, stderr)
 	if os.Getenv("GOGC") == "" {
 		tuning, stop := context.WithCancel(ctx)
 		var tuner sync.WaitGroup
@@ -95,7 +96,7 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 	systemd := newNotifier(cfg, log)
 	systemd.starting()
 	b := thisBuild()
-	reloads := reloader{idle: make(chan *node.Node, 1), load: load, systemd: systemd, log: log}
+	reloads := reloader{idle: make(chan *node.Node, 1), load: load, systemd: systemd, log: log, level: level}
 	running, err := broker.Run(ctx,
 		func(o *node.Options) { o.Reload, o.PlanReload = reloads.reload, reloads.plan },
 		broker.FromConfig(cfg),
@@ -151,6 +152,7 @@ type reloader struct {
 	load    func() (*configs.Loaded, error)
 	systemd *notifier
 	log     *slog.Logger
+	level   *slog.LevelVar // of log
 }
 
 func (r reloader) onSignal(ctx context.Context, signals <-chan os.Signal) {
@@ -180,7 +182,14 @@ func (r reloader) reload(ctx context.Context) (outcome admin.Reloaded, err error
 	case n := <-r.idle:
 		defer func() { r.idle <- n }()
 		r.systemd.reloading()
-		outcome, err = n.ReloadFrom(r.load)
+		var loaded *configs.Loaded
+		outcome, err = n.ReloadFrom(func() (_ *configs.Loaded, err error) {
+			loaded, err = r.load()
+			return loaded, err
+		})
+		if slices.Contains(outcome.Changed, "log.level") {
+			_ = r.level.UnmarshalText([]byte(loaded.Config.Log.Level)) // the reload has validated it
+		}
 	case <-ctx.Done():
 		return outcome, ctx.Err()
 	}
@@ -196,15 +205,15 @@ func (r reloader) reload(ctx context.Context) (outcome admin.Reloaded, err error
 	return outcome, err
 }
 
-func newLogger(cfg configs.Log, w io.Writer) *slog.Logger {
-	var level slog.Level
+func newLogger(cfg configs.Log, w io.Writer) (*slog.Logger, *slog.LevelVar) {
+	level := new(slog.LevelVar)
 	// Ignore the error: the level was validated when the configuration was loaded.
 	_ = level.UnmarshalText([]byte(cfg.Level))
 	options := &slog.HandlerOptions{Level: level}
 	if cfg.Format == "json" {
-		return slog.New(slog.NewJSONHandler(printable.JSONWriter{To: w}, options))
+		return slog.New(slog.NewJSONHandler(printable.JSONWriter{To: w}, options)), level
 	}
-	return slog.New(slog.NewTextHandler(w, options))
+	return slog.New(slog.NewTextHandler(w, options)), level
 }
 
 // writePorts writes addrs as JSON atomically, so that readers never see a partial file.

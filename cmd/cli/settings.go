@@ -216,7 +216,7 @@ func logWarnings(w io.Writer, loaded *configs.Loaded) {
 		printWarnings(w, loaded)
 		return
 	}
-	log := newLogger(loaded.Config.Log, w)
+	log, _ := newLogger(loaded.Config.Log, w)
 	for _, warning := range loaded.Warnings {
 		log.Warn(warning)
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"slices"
 	"strings"
@@ -94,7 +95,7 @@ func readStatus(ctx context.Context, c *client) (*brokerStatus, error) {
 		return nil, err
 	}
 	s := &brokerStatus{Version: node.Version, Node: node.Name, Role: "unknown", Listeners: node.Listeners, Warnings: node.Unapplied}
-	s.check("not ready", c.checkHealth(ctx, "/readyz"))
+	s.check("not ready", c.checkHealth(ctx, "/readyz", io.Discard))
 	if cluster, err := clusterStatus(ctx, c); hasExitCode(err, exitNotFound) {
 		s.Role = "standalone"
 	} else if s.check("cannot read the cluster's status", err) {

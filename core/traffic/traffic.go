@@ -47,6 +47,13 @@ func (c *Counters) Add(k Kind, n int) {
 	}
 }
 
+// AddOwn is like Add, but leaves Total unchanged. It is for traffic that another protocol's totals include.
+func (c *Counters) AddOwn(k Kind, n int) {
+	if c != nil && n > 0 {
+		c.counts[k].Add(int64(n))
+	}
+}
+
 // Settled counts n deliveries as Acknowledged, or else as Rejected.
 func (c *Counters) Settled(acknowledged bool, n int) {
 	if acknowledged {

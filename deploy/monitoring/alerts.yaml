@@ -179,6 +179,15 @@ groups:
           summary: "Node {{ $labels.instance }} of {{ $labels.leasemq_cluster }} refuses messages because its memory is low."
           runbook_url: docs/runbook.md#leasemqmemoryfull
 
+      - alert: LeaseMQConfigurationNotInEffect
+        expr: broker_config_unapplied > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A part of the configuration of node {{ $labels.instance }} of {{ $labels.leasemq_cluster }} is not in effect."
+          runbook_url: docs/runbook.md#leasemqconfigurationnotineffect
+
       - alert: LeaseMQCertificateExpiring
         expr: broker_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 10m

@@ -312,6 +312,23 @@ tests:
         exp_samples:
           - { labels: '{leasemq_cluster="prod", instance="a", severity="critical"}', value: 1 }
 
+  - name: LeaseMQConfigurationNotInEffect
+    interval: 1m
+    input_series:
+      - series: 'broker_config_unapplied{leasemq_cluster="prod", instance="a"}'
+        values: 1x30 0x10
+      - series: 'broker_config_unapplied{leasemq_cluster="prod", instance="b"}'
+        values: 0x40
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQConfigurationNotInEffect", alertstate="firing"})
+        eval_time: 9m
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQConfigurationNotInEffect", alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{leasemq_cluster="prod", instance="a", severity="warning"}', value: 1 }
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQConfigurationNotInEffect", alertstate="firing"})
+        eval_time: 35m
+
   - name: LeaseMQCertificateExpiring
     interval: 1m
     input_series:

@@ -144,10 +144,9 @@ func must(tb testing.TB, err error) {
 }
 
 type brokerOptions struct {
-	memory   int // node.memory_limit in MiB
-	quotas   bool
-	setup    setup
-	profiles bool // serve /debug/pprof
+	memory int // node.memory_limit in MiB
+	quotas bool
+	setup  setup
 }
 
 // configure writes a configuration file into dir, and returns its path.
@@ -162,7 +161,6 @@ func (in installation) configure(tb testing.TB, dir string, o brokerOptions) str
 		delete(config, "quotas")
 		delete(config, "max_connections_per_address")
 	}
-	config["dev"] = o.profiles
 	var keys []object
 	for _, user := range []string{nobody, reader, writer, manager, victim} {
 		keys = append(keys, object{"id": user, "secret": abusePassword})

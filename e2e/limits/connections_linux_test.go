@@ -32,7 +32,7 @@ func (a *actor) connect(l listener, s session) (client, error) {
 	return c, err
 }
 
-// heldBytes returns the size of the live heap and the goroutine stacks. The broker must serve profiles.
+// heldBytes returns the size of the live heap and the goroutine stacks.
 func (b *target) heldBytes(t *testing.T) (total int) {
 	var profile []byte
 	for range 3 { // pools are emptied, and stacks shrink, in several steps
@@ -73,11 +73,11 @@ func TestConnectionCharges(t *testing.T) {
 	in := install(t)
 	for _, l := range listeners() {
 		if l.driver.login != nil {
-			t.Run(l.name, func(t *testing.T) { checkCharges(t, in.start(t, brokerOptions{memory: 2048, profiles: true}), l) })
+			t.Run(l.name, func(t *testing.T) { checkCharges(t, in.start(t, brokerOptions{memory: 2048}), l) })
 		}
 	}
 	t.Run("relayed", func(t *testing.T) {
-		checkCharges(t, in.start(t, brokerOptions{memory: 2048, profiles: true, setup: withCluster}), listenerNamed("mqtt_tls"))
+		checkCharges(t, in.start(t, brokerOptions{memory: 2048, setup: withCluster}), listenerNamed("mqtt_tls"))
 	})
 }
 

@@ -288,7 +288,7 @@ func TestSTOMPIdleConnectionsAreCheap(t *testing.T) {
 }
 
 // goroutinesOf returns how many goroutines a node has. It omits the idle workers that package push keeps for reuse,
-// because their number depends on scheduling. The node must run with --dev, which enables profiles.
+// because their number depends on scheduling.
 func goroutinesOf(t *testing.T, n *harness.Node) int {
 	t.Helper()
 	status, stacks, err := harness.Get(t, "http://"+n.Admin+"/debug/pprof/goroutine?debug=2")

@@ -45,6 +45,8 @@ func probes() []probe {
 		{name: "API disables a user", run: disabledUserOfAFileStaysOut},
 		{name: "API disables a certificate", run: disabledCertificateIsRefused},
 		{name: "disconnect", run: operatorDisconnectsUser},
+		{name: "trace", run: traceFollowsOneUser},
+		{name: "connection details", run: connectionShowsTLSAndTraffic},
 		{name: "address limit", run: addressLimitRefusesConnections},
 	}
 }

@@ -717,13 +717,12 @@ func TestMetricsShowQueuesUpToTheLimit(t *testing.T) {
 	}
 }
 
-func TestProfilesAreOptIn(t *testing.T) {
-	if status, _ := start(t).call("GET", "/debug/pprof/", ""); status != 404 {
-		t.Errorf("GET /debug/pprof/ with profiling disabled = %d, want 404", status)
-	}
-	n := start(t, func(o *admin.Options) { o.Profiles = true })
-	if status, _ := n.call("GET", "/debug/pprof/", ""); status != 200 {
-		t.Errorf("GET /debug/pprof/ with profiling enabled = %d, want 200", status)
+func TestProfilesOmitTheCommandLine(t *testing.T) {
+	n := start(t)
+	for path, want := range map[string]int{"/debug/pprof/": 200, "/debug/pprof/cmdline": 404} {
+		if status, _ := n.call("GET", path, ""); status != want {
+			t.Errorf("GET %s = %d, want %d", path, status, want)
+		}
 	}
 }
 

@@ -69,7 +69,7 @@ func TestAuditRecordsLoginsOnce(t *testing.T) {
 func TestAuditRecordsEveryRead(t *testing.T) {
 	log := &auditLog{t: t}
 	extras := func(o *admin.Options) {
-		o.Profiles, o.Plugins = true, map[string]http.Handler{"p": http.NotFoundHandler()}
+		o.Plugins = map[string]http.Handler{"p": http.NotFoundHandler()}
 	}
 	primary := start(t, secured, log.attach, extras)
 	relay := listen(t, primary.server.ServeRelay).base
@@ -93,7 +93,7 @@ func TestAuditRecordsEveryRead(t *testing.T) {
 			{"GET /api/v1/queues/q/failures", "queue.failures resource=q"},
 			{`POST /api/v1/queues/q/tasks {"delete":true,"dry_run":true,"filter":{"text":"private"}}`, "task.preview resource=q"},
 			{"GET /api/v1/topics/retained?filter=a/%23", "retained.list resource=a/#"},
-			{"GET /debug/pprof/cmdline", "profile resource=/debug/pprof/cmdline"},
+			{"GET /debug/pprof/symbol", "profile resource=/debug/pprof/symbol"},
 		} {
 			for range 12 { // more than the rate limit of identical denials
 				n.expect(200, c.request, bearer("admin"), "Leasemq-One-Shard: 1") // a forged header hides nothing

@@ -104,7 +104,7 @@ func listen(t *testing.T, serve func(context.Context, net.Listener) error) *node
 
 func TestRolesLimitAccess(t *testing.T) {
 	n := start(t, secured, func(o *admin.Options) {
-		o.Profiles, o.Plugins = true, map[string]http.Handler{"p": http.NotFoundHandler()}
+		o.Plugins = map[string]http.Handler{"p": http.NotFoundHandler()}
 	})
 	for _, c := range []struct {
 		request, denied, allowed string
@@ -119,7 +119,8 @@ func TestRolesLimitAccess(t *testing.T) {
 		{"POST /api/v1/cluster/handover {}", "operator", "admin", 404},
 		{"DELETE /api/v1/backups/b", "operator", "admin", 409},
 		{"GET /api/v1/plugins/p/x", "operator", "admin", 404},
-		{"GET /debug/pprof/cmdline", "operator", "admin", 200},
+		{"GET /debug/pprof/heap", "operator", "admin", 200},
+		{"GET /api/v1/connections/trace?user=ann&duration=1ms", "monitor", "operator", 200},
 	} {
 		n.expect(401, c.request)
 		n.expect(401, c.request, bearer("wrong"))
@@ -155,7 +156,7 @@ func TestUserNameIsNotTrustedWithoutAuthenticator(t *testing.T) {
 }
 
 func TestMetricsListenerServesNothingElse(t *testing.T) {
-	n := listen(t, serve(t, nil, secured, func(o *admin.Options) { o.Console, o.Profiles = true, true }).server.ServeMetrics)
+	n := listen(t, serve(t, nil, secured, func(o *admin.Options) { o.Console = true }).server.ServeMetrics)
 	n.expect(200, "GET /metrics")
 	n.expect(200, "GET /readyz")
 	for _, path := range []string{"/", "/console/", "/api/v1/node", "/debug/pprof/"} {

@@ -2,8 +2,10 @@ package admin
 
 import (
 	"cmp"
+	"crypto/tls"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"net/url"
 	"slices"
@@ -11,6 +13,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/leasemq/broker/core/traffic"
+	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -28,6 +32,7 @@ type Conn interface {
 	Protocol() string
 	Since() int64 // login time in Unix milliseconds
 	Info() (plugins.ConnInfo, error)
+	Traffic() *traffic.Counters // nil if the frontend does not report its socket
 	Close(reason error)
 }
 
@@ -54,6 +59,29 @@ type Connection struct {
 	// Consumers describes the connection's subscriptions. When the connection is part of a [ConnectionList], at most 20
 	// subscriptions are included.
 	Consumers []Consumer `json:"consumers"`
+
+	Version string            `json:"version,omitempty"` // of the protocol
+	TLS     *ConnectionTLS    `json:"tls,omitempty"`     // nil if the client does not use TLS
+	Traffic ConnectionTraffic `json:"traffic"`
+}
+
+// ConnectionTLS describes a client's TLS session.
+type ConnectionTLS struct {
+	Version string `json:"version"`
+	Cipher  string `json:"cipher"`
+	Subject string `json:"subject,omitempty"` // of the verified client certificate
+}
+
+func describeTLS(socket net.Conn) *ConnectionTLS {
+	state := frontends.TLSState(socket)
+	if state == nil {
+		return nil
+	}
+	out := &ConnectionTLS{Version: tls.VersionName(state.Version), Cipher: tls.CipherSuiteName(state.CipherSuite)}
+	if len(state.VerifiedChains) > 0 {
+		out.Subject = state.VerifiedChains[0][0].Subject.String()
+	}
+	return out
 }
 
 // Consumer describes a subscription or a waiting receive request; see [plugins.Subscription].
@@ -95,13 +123,14 @@ func (f clientFilter) excludes(c Conn) bool {
 		f.queue != "" && !slices.ContainsFunc(info.Subscriptions, func(s plugins.Subscription) bool { return s.Queue == f.queue })
 }
 
-// describeConnection converts a connection to its API representation. If a queue is given, the result includes only the
+// describe converts a connection to its API representation. If a queue is given, the result includes only the
 // subscriptions to that queue.
-func describeConnection(c Conn, queue string) (Connection, error) {
+func (cs *connections) describe(c Conn, queue string) (Connection, error) {
 	info, err := c.Info()
 	out := Connection{
 		ID: c.ID(), Protocol: c.Protocol(), ConnectedAt: fromMillis(c.Since()),
 		User: info.Principal.Name, ClientID: info.ClientID, Remote: info.Remote,
+		Version: info.Version, TLS: describeTLS(info.Socket), Traffic: cs.traffic.describe(c),
 	}
 	for _, s := range info.Subscriptions {
 		if queue == "" || s.Queue == queue {
@@ -126,7 +155,8 @@ func describeConnection(c Conn, queue string) (Connection, error) {
 
 // connections serves the routes for client connections.
 type connections struct {
-	all func() []Conn // may be nil
+	all     func() []Conn // may be nil
+	traffic trafficMeter
 }
 
 func (cs *connections) matching(f clientFilter) []Conn {
@@ -139,7 +169,8 @@ func (cs *connections) matching(f clientFilter) []Conn {
 // list returns a page of connections. If the URL path names a queue, it includes only the connections that consume from
 // that queue.
 func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
-	p, err := newPager[*Connection](r, maxClientPage, "id", "user", "client_id", "unacked", "age")
+	p, err := newPager[*Connection](r, maxClientPage, "id", "user", "client_id", "unacked", "age", "protocol", "tls",
+		"received", "delivered", "refused", "errors", "bytes_in", "bytes_out", "received_rate", "delivered_rate")
 	if err != nil {
 		return 0, nil, err
 	}
@@ -157,13 +188,15 @@ func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
 		}
 		filter.queue = queue
 	}
-	matching := slices.DeleteFunc(cs.matching(filter), func(c Conn) bool { return p.search != "" && !p.matches(searchTexts(c)...) })
+	matching := slices.DeleteFunc(cs.matching(filter), func(c Conn) bool {
+		return p.search != "" && p.search != strconv.FormatUint(c.ID(), 10) && !p.matches(searchTexts(c)...)
+	})
 	list, shard := ConnectionList{Total: len(matching)}, a.ownShard()
 	for _, c := range matching {
 		if p.defaultOrder && (&Connection{ID: c.ID()}).key(p.sort).text <= p.after.text {
 			continue
 		}
-		out, err := describeConnection(c, filter.queue)
+		out, err := cs.describe(c, filter.queue)
 		if err != nil {
 			return 0, nil, err
 		}
@@ -209,6 +242,26 @@ func (c *Connection) key(order string) listKey {
 		return listKey{text: c.ClientID + "\x00" + id}
 	case "unacked":
 		return listKey{float64(c.Unacked), id}
+	case "protocol":
+		return listKey{text: c.Protocol + " " + c.Version + "\x00" + id}
+	case "tls":
+		return listKey{text: cmp.Or(c.TLS, &ConnectionTLS{}).Version + "\x00" + id}
+	case "received":
+		return listKey{float64(c.Traffic.Received), id}
+	case "delivered":
+		return listKey{float64(c.Traffic.Delivered), id}
+	case "refused":
+		return listKey{float64(c.Traffic.Refused), id}
+	case "errors":
+		return listKey{float64(c.Traffic.Errors), id}
+	case "bytes_in":
+		return listKey{float64(c.Traffic.BytesIn), id}
+	case "bytes_out":
+		return listKey{float64(c.Traffic.BytesOut), id}
+	case "received_rate":
+		return listKey{c.Traffic.ReceivedRate, id}
+	case "delivered_rate":
+		return listKey{c.Traffic.DeliveredRate, id}
 	case "age":
 		return listKey{-float64(c.ConnectedAt.UnixMilli()), id}
 	}
@@ -237,13 +290,25 @@ func (cs *connections) find(r *http.Request) (Conn, error) {
 	return nil, fmt.Errorf("%w: %s", errNoConnection, r.PathValue("connection"))
 }
 
+// checkExists returns an error unless some shard has the connection.
+func (cs *connections) checkExists(a *backend, r *http.Request, id uint64) error {
+	r = r.Clone(r.Context())
+	r.URL = &url.URL{Path: fmt.Sprint("/api/v1/connections/", id)}
+	r.SetPathValue("connection", fmt.Sprint(id))
+	_, err := cs.find(r)
+	if err != nil {
+		_, err = onOtherShard(a, r, err)
+	}
+	return err
+}
+
 func (cs *connections) get(a *backend, r *http.Request) (int, any, error) {
 	c, err := cs.find(r)
 	if err != nil {
 		out, err := onOtherShard(a, r, err)
 		return http.StatusOK, out, err
 	}
-	out, err := describeConnection(c, "")
+	out, err := cs.describe(c, "")
 	out.Shard = a.ownShard()
 	return http.StatusOK, out, err
 }

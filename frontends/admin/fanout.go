@@ -83,15 +83,10 @@ func isRepeated(r *http.Request) bool { return r.Header.Get(oneShardHeader) != "
 
 // repeat sends r to another shard on behalf of r's client. It returns the HTTP status, or 0 after a failure.
 func (a *backend) repeat(r *http.Request, body []byte, shard int, out any) (status int) {
-	req, err := http.NewRequestWithContext(r.Context(), r.Method, fmt.Sprint("http://", shard, r.URL.RequestURI()), bytes.NewReader(body))
+	req, err := repeatedRequest(r, body, shard)
 	if err != nil {
 		return 0
 	}
-	req.Host = "localhost" // passes the check against DNS rebinding
-	req.Header.Set(relayedHeader, callerOf(r).relayedIdentity())
-	req.Header.Set(oneShardHeader, "1")
-	req.Header[nameRangeHeader] = r.Header[nameRangeHeader]
-	req.Header.Set("Content-Type", "application/json")
 	res, err := a.shardClient.Do(req)
 	if err != nil {
 		return 0
@@ -101,6 +96,20 @@ func (a *backend) repeat(r *http.Request, body []byte, shard int, out any) (stat
 		return 0
 	}
 	return res.StatusCode
+}
+
+// repeatedRequest returns the copy of r for another shard.
+func repeatedRequest(r *http.Request, body []byte, shard int) (*http.Request, error) {
+	req, err := http.NewRequestWithContext(r.Context(), r.Method, fmt.Sprint("http://", shard, r.URL.RequestURI()), bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	req.Host = "localhost" // passes the check against DNS rebinding
+	req.Header.Set(relayedHeader, callerOf(r).relayedIdentity())
+	req.Header.Set(oneShardHeader, "1")
+	req.Header[nameRangeHeader] = r.Header[nameRangeHeader]
+	req.Header.Set("Content-Type", "application/json")
+	return req, nil
 }
 
 func errMissingShards(missing []int) error {

@@ -112,6 +112,7 @@ type history struct {
 // return no samples. It must not be called concurrently.
 func (s *Server) RecordHistory(ctx context.Context) {
 	for tick := time.Tick(sampleInterval); ; {
+		s.conns.traffic.sample(s.conns.matching(clientFilter{}))
 		if a := s.acquire(); a != nil {
 			if err := a.history.sample(ctx, a.engine, s.resources()); err != nil && ctx.Err() == nil && !isStop(err) {
 				s.log.Warn("sampling the history failed", "error", err)

@@ -49,7 +49,7 @@ x-anchors:
   consumedQueue: &consumedQueue {$ref: "#/components/parameters/ConsumedQueue"}
   search: &search {name: search, in: query, description: "List only entries that contain this text, ignoring case.", schema: {type: string}}
   reverse: &reverse {name: reverse, in: query, description: Reverse the order., schema: {type: boolean, default: false}}
-  sortConnections: &sortConnections {name: sort, in: query, description: "The order. With unacked and age, the highest value comes first.", schema: {type: string, enum: [id, user, client_id, unacked, age], default: id}}
+  sortConnections: &sortConnections {name: sort, in: query, description: "The order. With age, a count or a rate, the highest value comes first.", schema: {type: string, enum: [id, user, client_id, unacked, age, protocol, tls, received, delivered, refused, errors, bytes_in, bytes_out, received_rate, delivered_rate], default: id}}
   since: &since {$ref: "#/components/parameters/Since"}
   verbose: &verbose {$ref: "#/components/parameters/Verbose"}
   states: &states [ready, in_flight, delayed, backoff, blocked, paused, expired]
@@ -1027,6 +1027,27 @@ paths:
         "200":
           description: The number of closed connections.
           content: {application/json: {schema: {$ref: "#/components/schemas/ClosedConnections"}}}
+  /api/v1/connections/trace:
+    get:
+      operationId: traceConnections
+      tags: [clients]
+      x-required-role: operator
+      summary: Follow what one client, user or connection does
+      description: >-
+        At least one of user, client_id and connection is required. The trace covers all shards, and contains no
+        credentials, receipt handles or bodies. A reader that is too slow misses events and is told how many.
+      parameters:
+        - *user
+        - *clientID
+        - {name: connection, in: query, description: ID of an open connection., schema: {type: integer, format: int64, minimum: 1}}
+        - {name: duration, in: query, description: "How long to trace, at most 1h.", schema: {type: string, default: 1m}}
+      responses:
+        <<: *errors
+        "200":
+          description: One JSON object per line.
+          content: {application/x-ndjson: {schema: {$ref: "#/components/schemas/TraceLine"}}}
+        "404": *notFound
+        "429": *overLimit
   /api/v1/connections/{connection}:
     parameters:
       - {name: connection, in: path, required: true, description: ID of the connection., schema: {type: integer, format: int64, minimum: 0}}
@@ -2388,7 +2409,7 @@ components:
     Connection:
       type: object
       description: A client connection.
-      required: [id, protocol, remote, subscriptions, unacked, connected_at, consumers]
+      required: [id, protocol, remote, subscriptions, unacked, connected_at, consumers, traffic]
       properties:
         id: {type: integer, format: int64}
         protocol: {type: string, example: stomp}
@@ -2403,6 +2424,65 @@ components:
           type: array
           items: {$ref: "#/components/schemas/Consumer"}
           description: The subscriptions. In a list of connections, at most 20 are included.
+        version: {type: string, description: "Version of the protocol. For SQS, JSON or Query.", example: "1.2"}
+        tls: {$ref: "#/components/schemas/ConnectionTLS"}
+        traffic: {$ref: "#/components/schemas/ConnectionTraffic"}
+    ConnectionTLS:
+      type: object
+      description: The TLS session of a client. Absent without TLS.
+      required: [version, cipher]
+      properties:
+        version: {type: string, example: TLS 1.3}
+        cipher: {type: string}
+        subject: {type: string, description: Subject of the verified client certificate.}
+    ConnectionTraffic:
+      type: object
+      description: Counts for the whole connection since it was opened. Rates are per second, over the last 10 to 20 seconds.
+      required: [received, refused, delivered, acknowledged, rejected, errors, bytes_in, bytes_out, received_rate, delivered_rate, bytes_in_rate, bytes_out_rate]
+      properties:
+        received: {type: integer, format: int64, description: "Messages that the client sent, including refused ones."}
+        refused: {type: integer, format: int64, description: "Received messages that the broker did not accept."}
+        delivered: {type: integer, format: int64, description: "Messages sent to the client."}
+        acknowledged: {type: integer, format: int64, description: "Deliveries that were acknowledged or needed no acknowledgement."}
+        rejected: {type: integer, format: int64, description: "Deliveries that the client returned or gave up on."}
+        errors: {type: integer, format: int64, description: "Errors reported to the client."}
+        bytes_in: {type: integer, format: int64, description: "Bytes read from the client."}
+        bytes_out: {type: integer, format: int64, description: "Bytes written to the client."}
+        received_rate: {type: number}
+        delivered_rate: {type: number}
+        bytes_in_rate: {type: number}
+        bytes_out_rate: {type: number}
+    TraceLine:
+      type: object
+      description: One line of a connection trace. An empty object is a heartbeat, which is sent every 5 seconds.
+      properties:
+        event: {$ref: "#/components/schemas/TraceEvent"}
+        missed: {type: integer, format: int64, description: Events that were dropped here because the reader is too slow.}
+        shard: {type: integer, description: The shard that serves the client. Absent with one shard.}
+        notice: {type: string, description: Says that a shard has become unavailable or is traced again.}
+        done: {type: boolean, description: The duration has elapsed or the selected connection has ended.}
+        error: {$ref: "#/components/schemas/Error"}
+    TraceEvent:
+      type: object
+      description: Something that a client did, or that happened to it.
+      required: [kind, at, protocol, remote]
+      properties:
+        kind:
+          type: string
+          enum: [login, login_failed, subscribe, unsubscribe, refused, disconnect, publish, deliver, acknowledge, extend, release, reject, commit, rollback, request]
+        queue: {type: string}
+        topic: {type: string, description: Topic or topic filter.}
+        message_id: {type: string}
+        sequence: {type: string, description: A number that is the same in a delivery and in its settlement.}
+        bytes: {type: integer, description: Size of the body.}
+        detail: {type: string}
+        reason: {type: string, description: Why the operation failed or the connection ended.}
+        at: {type: string, format: date-time}
+        connection: {type: integer, format: int64, description: Absent before the login.}
+        protocol: {type: string}
+        user: {type: string}
+        client_id: {type: string}
+        remote: {type: string}
     Consumer:
       type: object
       description: A subscription or a waiting receive request.

@@ -51,7 +51,7 @@ func TestOpenAPIMatchesTheRouteTable(t *testing.T) {
 	for _, rt := range new(Server).routes(nil) {
 		query := slices.Sorted(slices.Values(rt.queryParameters()))
 		switch rt.action {
-		case "unknown":
+		case "unknown", "profile": // the document says that it omits /debug/pprof
 			continue
 		case "health":
 			query = []string{"verbose"}
@@ -150,6 +150,7 @@ func TestOpenAPIMatchesTheGoTypes(t *testing.T) {
 		RetainedList{},
 		RetainedDeleted{},
 		WatchEvent{},
+		TraceLine{},
 		ConnectionList{},
 		ClosedConnections{},
 		SessionList{},

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/frontends/admin/openapitest"
 	"github.com/leasemq/broker/internal/tier"
@@ -89,10 +90,11 @@ func TestValidatorDetectsViolations(t *testing.T) {
 // fakeClient is a connection and the manager of that connection's persistent session.
 type fakeClient struct{ closed, deleted atomic.Int32 }
 
-func (*fakeClient) ID() uint64       { return 7 }
-func (*fakeClient) Protocol() string { return "mqtt" }
-func (*fakeClient) Since() int64     { return 1 }
-func (c *fakeClient) Close(error)    { c.closed.Add(1) }
+func (*fakeClient) ID() uint64                 { return 7 }
+func (*fakeClient) Protocol() string           { return "mqtt" }
+func (*fakeClient) Traffic() *traffic.Counters { return nil }
+func (*fakeClient) Since() int64               { return 1 }
+func (c *fakeClient) Close(error)              { c.closed.Add(1) }
 
 func (*fakeClient) Info() (plugins.ConnInfo, error) {
 	return plugins.ConnInfo{Principal: core.Principal{Name: "ann"}, Subscriptions: []plugins.Subscription{{Queue: "q"}}}, nil

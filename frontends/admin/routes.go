@@ -61,16 +61,21 @@ func (s *Server) routes(metrics http.Handler) []route {
 	if s.options.Console {
 		all = append(all,
 			route{"GET " + console.Path, roleNone, "console", console.New()},
-			route{"GET /{$}", roleNone, "console", http.RedirectHandler(console.Path, http.StatusTemporaryRedirect)})
+			route{"GET /console", roleNone, "console", http.HandlerFunc(redirectToConsole)},
+			route{"GET /{$}", roleNone, "console", http.HandlerFunc(redirectToConsole)})
 	}
-	if s.options.Profiles {
-		for name, h := range map[string]http.HandlerFunc{
-			"": pprof.Index, "cmdline": pprof.Cmdline, "profile": pprof.Profile, "symbol": pprof.Symbol, "trace": pprof.Trace,
-		} {
-			all = append(all, route{"GET /debug/pprof/" + name, roleAdmin, "profile", h})
-		}
+	// Leave out pprof.Cmdline, because flags can hold secrets. Profiles have stacks and counts, but no contents of memory.
+	for name, h := range map[string]http.HandlerFunc{"": pprof.Index, "profile": pprof.Profile, "symbol": pprof.Symbol, "trace": pprof.Trace} {
+		all = append(all, route{"GET /debug/pprof/" + name, roleAdmin, "profile", h})
 	}
 	return all
+}
+
+// redirectToConsole redirects to a relative URL, which keeps the path prefix of a reverse proxy. [http.Redirect] would make
+// the path absolute.
+func redirectToConsole(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Location", "."+console.Path)
+	w.WriteHeader(http.StatusTemporaryRedirect)
 }
 
 // monitoringRoutes lists the health checks and metrics.
@@ -101,6 +106,7 @@ func (s *Server) engineRoutes() []route {
 		{"POST /api/v1/clock/reset", roleAdmin, "clock.reset", noBody((*backend).resetClock)},
 		{"GET /api/v1/connections", roleMonitor, "connection.list", noBody(s.conns.list)},
 		{"DELETE /api/v1/connections", roleOperator, "connection.close", noBody(s.conns.closeMatching)},
+		{"GET /api/v1/connections/trace", roleOperator, "connection.trace", streaming(http.HandlerFunc(s.traceConnections))},
 		{"GET /api/v1/connections/{connection}", roleMonitor, "connection.get", noBody(s.conns.get)},
 		{"DELETE /api/v1/connections/{connection}", roleOperator, "connection.close", noBody(s.conns.close)},
 		{"GET /api/v1/sessions", roleMonitor, "session.list", s.atHome(noBody(sessions(s.options.Sessions).list))},
@@ -211,6 +217,8 @@ func queryParameters(action string) []string {
 		return []string{"limit", "after"}
 	case "connection.list":
 		return []string{"limit", "after", "search", "sort", "reverse", "protocol", "user", "client_id", "remote", "queue"}
+	case "connection.trace":
+		return []string{"user", "client_id", "connection", "duration"}
 	case "connection.close":
 		return []string{"protocol", "user", "client_id", "remote", "queue"}
 	case "session.list":

@@ -2,15 +2,18 @@ package admin
 
 import (
 	"net/http"
+	"net/http/httptest"
+	"net/url"
 	"slices"
 	"strings"
 	"testing"
 )
 
 func TestEveryRouteDeclaresARole(t *testing.T) {
-	s := &Server{options: Options{Console: true, Profiles: true, Plugins: map[string]http.Handler{"p": nil}}}
+	s := &Server{options: Options{Console: true, Plugins: map[string]http.Handler{"p": nil}}}
 	public := []string{"GET /livez", "GET /readyz", "GET /primaryz", "GET /healthz", "GET /health", "GET /console/", "GET /{$}", "POST /api/v1/login"}
 	public = append(public, "GET /api/v1/openapi.json", "GET /api/v1/openapi.yaml", "GET /api/v1/oidc", "POST /api/v1/oidc", "PUT /api/v1/oidc")
+	public = append(public, "GET /console")
 	for _, rt := range s.routes(nil) {
 		lowest := roleOperator
 		switch {
@@ -21,6 +24,16 @@ func TestEveryRouteDeclaresARole(t *testing.T) {
 		}
 		if rt.role < lowest {
 			t.Errorf("%s declares the role %q, want at least %q", rt.pattern, rt.role, lowest)
+		}
+	}
+}
+
+func TestConsoleRedirectKeepsTheProxyPrefix(t *testing.T) {
+	w := httptest.NewRecorder()
+	redirectToConsole(w, httptest.NewRequest("GET", "/", nil))
+	for _, from := range []string{"/mq/", "/mq/console"} {
+		if to, err := (&url.URL{Path: from}).Parse(w.Header().Get("Location")); err != nil || to.Path != "/mq/console/" {
+			t.Errorf("%s redirects to %v, error %v", from, to, err)
 		}
 	}
 }

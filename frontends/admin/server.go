@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/settings"
@@ -52,9 +53,8 @@ type Options struct {
 	// SetAttributes validates and replaces a queue's protocol-specific attributes. If the function is nil, attributes
 	// are stored without validation.
 	SetAttributes func(cfg *settings.QueueConfig, attributes map[string]string) error
-	// Profiles enables /debug/pprof. It is meant for development: profiling exposes internals and slows the
-	// process.
-	Profiles bool
+	// Activity supplies the events of connection traces. If it is nil, they stay empty.
+	Activity *activity.Hub
 	// Primary returns the base URL of the primary's admin API. While this node has no engine, requests that need one
 	// are relayed to that URL.
 	//
@@ -136,6 +136,7 @@ type Server struct {
 	conns       connections
 	monitors    requestCounts // of users who have only the monitor role
 	watchers    requestCounts
+	traces      requestCounts
 	large       chan struct{} // semaphore for large request bodies
 }
 
@@ -145,12 +146,16 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 	if o.Logger == nil {
 		o.Logger = slog.Default()
 	}
+	if o.Activity == nil {
+		o.Activity = activity.NewHub(o.Logger)
+	}
 	if o.MetricQueues == 0 {
 		o.MetricQueues = defaultMetricQueues
 	}
 	s := &Server{log: o.Logger, options: o, large: make(chan struct{}, maxLargeBodies)}
 	s.conns.all = o.Connections
 	s.monitors = requestCounts{perUser: maxMonitorRequests, max: maxConnections / 2, byUser: map[string]int{}}
+	s.traces = requestCounts{perUser: maxUserTraces, max: maxTraces, byUser: map[string]int{}}
 	s.watchers = requestCounts{perUser: maxUserWatchers, max: maxWatchers, byUser: map[string]int{}}
 	s.access.inGroup, s.access.watched = o.InGroup, map[*caller]func(){}
 	s.access.disabled = o.Disabled

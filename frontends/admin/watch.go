@@ -49,6 +49,13 @@ func streaming(h http.Handler) http.Handler {
 	})
 }
 
+func setStreamHeaders(w http.ResponseWriter) {
+	w.Header().Set("Content-Type", LinesContentType)
+	w.Header().Set("Cache-Control", "no-store")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	w.Header().Set("X-Accel-Buffering", "no") // keeps nginx from holding the lines back
+}
+
 // expireWrites makes the writes of r's response fail unless they finish soon.
 func expireWrites(r *http.Request) {
 	_ = callerOf(r).source.conn.SetWriteDeadline(time.Now().Add(lastLineWait)) // fails only if the connection is closed
@@ -94,10 +101,7 @@ func (s *Server) watchTopics(w http.ResponseWriter, r *http.Request) {
 		}
 	})
 	out := watcher{backend: a, w: w, r: r.WithContext(ctx)}
-	w.Header().Set("Content-Type", LinesContentType)
-	w.Header().Set("Cache-Control", "no-store")
-	w.Header().Set("X-Content-Type-Options", "nosniff")
-	w.Header().Set("X-Accel-Buffering", "no") // keeps nginx from holding the lines back
+	setStreamHeaders(w)
 	if err = out.flush(); err == nil && retained {
 		err = out.sendRetained(filter)
 	}

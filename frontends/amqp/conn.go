@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/amqp/convert"
@@ -139,6 +140,7 @@ func (c *conn) Finish(err error) {
 	c.Unlock()
 	c.awaitCommits()
 	if err == errClosed {
+		c.Activity().SetCause(activity.ErrClientLeft)
 		// Respond last, because the client may connect again with the same client ID as soon as it has the response.
 		defer c.end(nil)
 	} else {
@@ -210,6 +212,7 @@ func (c *conn) Info() plugins.ConnInfo {
 	c.Lock()
 	defer c.Unlock()
 	info := plugins.ConnInfo{Principal: c.Client.Principal(), ID: c.destinations.ID(), ClientID: c.containerID, Remote: c.Socket.RemoteAddr().String()}
+	info.Socket, info.Version = c.Socket, "1.0"
 	for k := range c.consumers {
 		s := plugins.Subscription{
 			Topic: k.subscription.Filter, Queue: k.subscription.Queue, Prefetch: k.prefetch, Unacked: k.unacked, Description: k.subscription.Description,
@@ -243,6 +246,7 @@ func (c *conn) end(reason error) {
 // endLocked writes a close frame, if the client can expect one, and stops the connection.
 func (c *conn) endLocked(reason error) {
 	if c.state != stateStart && reason != errRefused && !c.StoppedLocked() {
+		c.Activity().SetCause(reason)
 		if c.state != stateOpen {
 			c.writeOpenLocked(true)
 		}

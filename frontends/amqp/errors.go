@@ -8,7 +8,6 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/selector"
-	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
@@ -85,7 +84,7 @@ func (c *conn) errorOf(err error) wire.Error {
 	if err == nil {
 		return wire.Error{}
 	}
-	c.Traffic().Add(traffic.Errors, 1)
+	c.ReportError(err)
 	return c.convertError(err)
 }
 

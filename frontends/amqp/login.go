@@ -142,6 +142,7 @@ func (c *conn) authenticate() (core.Principal, error) {
 
 // open handles the client's open frame.
 func (c *conn) open(theirs *wire.Open, principal core.Principal) error {
+	c.Activity().Claim(principal.Name, theirs.ContainerID)
 	frameLimit := int(min(theirs.MaxFrameSize.Or(math.MaxUint32), math.MaxInt32))
 	if frameLimit < wire.MinFrameLimit {
 		return fail(wire.InvalidField, "max-frame-size is %d; the minimum is %d", frameLimit, wire.MinFrameLimit)

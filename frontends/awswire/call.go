@@ -80,20 +80,30 @@ type Response struct {
 	Action, Code string // for metrics; Action is empty if it is unknown, and Code if there was no error
 	ContentType  string
 	Body         []byte
+
+	Received, Refused int    // messages that the request published, and those of them that were not accepted
+	Reason            string // why the request or one of its messages failed, without secrets
 }
 
 // Fields returns r as the response of a call.
 func (r *Response) Fields() [][]byte {
-	return [][]byte{strconv.AppendInt(nil, int64(r.Status), 10), []byte(r.Action), []byte(r.Code), []byte(r.ContentType), r.Body}
+	return [][]byte{
+		number(r.Status), []byte(r.Action), []byte(r.Code), []byte(r.ContentType), r.Body,
+		number(r.Received), number(r.Refused), []byte(r.Reason),
+	}
 }
+
+func number(n int) []byte { return strconv.AppendInt(nil, int64(n), 10) }
 
 // ParseResponse is the inverse of [Response.Fields].
 func ParseResponse(f [][]byte) (Response, error) {
-	if len(f) < 5 {
+	if len(f) < 8 {
 		return Response{}, core.ErrInvalidArgument
 	}
 	status, err := strconv.Atoi(string(f[0]))
-	return Response{status, string(f[1]), string(f[2]), string(f[3]), f[4]}, err
+	received, receivedErr := strconv.Atoi(string(f[5]))
+	refused, refusedErr := strconv.Atoi(string(f[6]))
+	return Response{status, string(f[1]), string(f[2]), string(f[3]), f[4], received, refused, string(f[7])}, cmp.Or(err, receivedErr, refusedErr)
 }
 
 // XML builds the body of a Query response.

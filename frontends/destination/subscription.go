@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/match"
@@ -312,7 +313,14 @@ func (s *Subscription) QueueConfig() (settings.QueueConfig, error) {
 // result, because Close does that.
 func (s *Subscription) Consume(sink push.Sink) (_ *push.Consumer, err error) {
 	s.consumer, err = s.conn.conn.Consume(s.Queue, s.Options, sink)
+	if err == nil {
+		s.report(activity.Subscribe)
+	}
 	return s.consumer, err
+}
+
+func (s *Subscription) report(kind activity.Kind) {
+	s.conn.conn.Activity().Report(activity.Event{Kind: kind, Queue: s.Queue, Topic: s.Filter, Detail: s.Description.Selector})
 }
 
 // Close ends the subscription and lets other consumers take over its message groups and its exclusive access. Stop the
@@ -337,6 +345,9 @@ func (s *Subscription) Detach(holdsMessages bool) error {
 	c.mu.Unlock()
 	if !open {
 		return nil
+	}
+	if s.consumer != nil {
+		s.report(activity.Unsubscribe)
 	}
 	return s.end()
 }

@@ -7,6 +7,7 @@ import (
 	"unsafe"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/traffic"
 )
@@ -51,6 +52,7 @@ func (t *Tx) End() {
 	c := t.conn
 	if !t.submitted {
 		c.conn.Traffic().Add(traffic.Rollbacks, 1)
+		c.conn.Activity().Report(activity.Event{Kind: activity.Rollback})
 	}
 	c.openTxs.Add(-1)
 	c.server.shared.txMemory.TryResize(&t.share, c.conn.Account, 0)
@@ -174,14 +176,16 @@ func (t *Tx) commitWith(settle func(*core.Tx, string, core.Settlement) error, se
 		tx.Rollback()
 		return err
 	}
-	counts := t.conn.conn.Traffic()
+	counts, source := t.conn.conn.Traffic(), t.conn.conn.Activity()
 	err = tx.CommitAsync(func(_ []core.Published, err error) {
 		if err == nil {
 			counts.Add(traffic.Commits, 1)
 			counts.Add(traffic.Acknowledged, settled.acknowledged)
 			counts.Add(traffic.Rejected, settled.rejected)
+			source.Report(activity.Event{Kind: activity.Commit})
 		} else {
 			counts.Add(traffic.Rollbacks, 1)
+			source.Report(activity.Event{Kind: activity.Rollback, Reason: err.Error()})
 		}
 		done(err)
 	})

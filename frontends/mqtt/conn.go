@@ -10,10 +10,9 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/discard"
-	"github.com/leasemq/broker/core/traffic"
-	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/plugins"
@@ -207,6 +206,7 @@ func (c *conn) Info() plugins.ConnInfo {
 	c.Lock()
 	defer c.Unlock()
 	info := plugins.ConnInfo{Principal: c.Client.Principal(), ClientID: c.session.id, Remote: c.Socket.RemoteAddr().String()}
+	info.Socket, info.Version = c.Socket, versionName(c.version)
 	if !c.loggedIn {
 		return info
 	}
@@ -261,7 +261,8 @@ func (c *conn) Close(reason error) {
 // closeLocked stops the connection and sends DISCONNECT if the protocol allows. Only the first call has an effect.
 func (c *conn) closeLocked(fault *wire.Error) {
 	if !c.StoppedLocked() {
-		c.Traffic().Add(traffic.Errors, 1)
+		c.ReportError(fault)
+		c.Activity().SetCause(fault)
 	}
 	if !c.StoppedLocked() && !unavailable(fault.Reason) {
 		c.failure = fault
@@ -290,7 +291,9 @@ func (c *conn) Finish(err error) {
 	drained := false
 	var fault *wire.Error
 	switch {
-	case c.StoppedLocked(), c.disconnect != nil:
+	case c.disconnect != nil:
+		c.Activity().SetCause(activity.ErrClientLeft)
+	case c.StoppedLocked():
 	case c.Draining():
 		drained = true
 		c.closeLocked(&wire.Error{Reason: packets.ErrServerShuttingDown})
@@ -302,8 +305,6 @@ func (c *conn) Finish(err error) {
 		c.closeLocked(wire.Errorf(packets.ErrServerBusy, "%v", err))
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		c.closeLocked(wire.Errorf(packets.ErrKeepAliveTimeout, "timed out waiting for a packet"))
-	case c.version == 0 && err != io.EOF && frontends.IsTLS(c.Socket):
-		c.failure = err // the TLS handshake failed, usually because of a certificate
 	}
 	c.StopLocked()
 	failure := c.failure

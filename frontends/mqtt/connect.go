@@ -12,7 +12,6 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
-	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/internal/errmatch"
@@ -161,7 +160,7 @@ func superseded(claimant, holder evictable) bool {
 
 // refuse sends a negative CONNACK and stops the connection.
 func (c *conn) refuse(err error) error {
-	c.Traffic().Add(traffic.Errors, 1)
+	c.ReportError(err)
 	var fault *wire.Error
 	if !errors.As(err, &fault) {
 		logError(c.server.log, "opening session failed", ignore(err, core.ErrQuota))
@@ -263,4 +262,15 @@ func (c *conn) resumeSubscriptions() error {
 	}
 	c.consume(&source{queue: state.Queue(c.session.key), kind: sourceReliable})
 	return c.replayer.resume(ctx, unfinished, c.reliableQueue, c.qos0Queue)
+}
+
+// versionName returns the MQTT version that a protocol level stands for.
+func versionName(level wire.Version) string {
+	switch level {
+	case wire.V31:
+		return "3.1"
+	case wire.V311:
+		return "3.1.1"
+	}
+	return "5.0"
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
@@ -71,7 +72,7 @@ func (c *conn) publish(pk *wire.Packet) error {
 		c.Traffic().Add(traffic.Refused, 1)
 		return invalid
 	case invalid != nil && p.QoS == 0:
-		c.dropQoS0(topic)
+		c.dropQoS0(topic, invalid)
 		return nil
 	case p.QoS == 0:
 		return c.publishQoS0(queue, &m)
@@ -111,11 +112,11 @@ func (c *conn) publishQoS0(queue string, m *core.TopicPublish) error {
 			c.Traffic().Add(traffic.Refused, 1)
 			return wire.Errorf(packets.ErrTopicNameInvalid, "%v", errReservedTopic)
 		}
-		c.dropQoS0(m.Topic)
+		c.dropQoS0(m.Topic, errReservedTopic)
 		return nil
 	}
 	return c.Client.PublishTopicEach(*m, func(err error) error {
-		c.dropQoS0(m.Topic)
+		c.dropQoS0(m.Topic, err)
 		if r := reasonOf(err); unavailable(r) || r == packets.ErrTopicNameInvalid {
 			return coreError("publish", err)
 		}
@@ -124,7 +125,10 @@ func (c *conn) publishQoS0(queue string, m *core.TopicPublish) error {
 }
 
 // dropQoS0 counts a refused QoS 0 message.
-func (c *conn) dropQoS0(topic string) {
+func (c *conn) dropQoS0(topic string, reason error) {
+	if c.Activity().Observed() {
+		c.Activity().Report(activity.Event{Kind: activity.Refused, Topic: topic, Detail: "QoS 0", Reason: reason.Error()})
+	}
 	c.server.dropped.Add(1)
 	c.Traffic().Add(traffic.Refused, 1)
 	c.Client.CountDiscarded(discard.Refused, topic, 1)
@@ -250,7 +254,7 @@ func (c *conn) finishPublish(ticket uint64, reason packets.Code, raw []byte, err
 	}
 	if wire.Failed(reason.Code) {
 		c.Traffic().Add(traffic.Refused, 1)
-		c.Traffic().Add(traffic.Errors, 1)
+		c.ReportError(reason)
 	}
 	c.inbound.complete(ticket, reason, raw)
 	c.flushRepliesLocked()
@@ -290,6 +294,7 @@ func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
 			logError(c.server.log, "publish failed", ignore(err, core.ErrCorrupt))
 		}
 	}
+	c.Activity().Refuse(err)
 	c.Lock()
 	defer c.Unlock()
 	if c.version == wire.V5 {

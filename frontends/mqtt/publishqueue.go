@@ -40,7 +40,7 @@ func (c *conn) sendQoS0(queue string, m *core.TopicPublish) error {
 	topic := m.Topic
 	countDrop := func(_ []core.Published, err error) {
 		if err != nil {
-			c.dropQoS0(topic)
+			c.dropQoS0(topic, err)
 		}
 	}
 	err := queueError(c.Client.PublishAsync(queue, m.Messages, countDrop))

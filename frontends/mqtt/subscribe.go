@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/core/traffic"
@@ -56,6 +57,18 @@ func (r *subscribeRequest) check(err error) bool {
 	return err == nil
 }
 
+// event describes the outcome for a connection trace.
+func (r *subscribeRequest) event() activity.Event {
+	e := activity.Event{Kind: activity.Subscribe, Topic: r.Filter, Detail: fmt.Sprint("QoS ", r.code)}
+	if wire.Failed(r.code) {
+		e.Kind, e.Detail, e.Reason = activity.Refused, "SUBSCRIBE", fmt.Sprintf("reason code %#x", r.code)
+	}
+	if r.err != nil {
+		e.Reason = r.err.Error()
+	}
+	return e
+}
+
 // changeSubscriptions handles SUBSCRIBE and UNSUBSCRIBE.
 func (c *conn) changeSubscriptions(pk *wire.Packet) error {
 	// Processing a short filter takes far more memory than its encoded form, which has at least three bytes.
@@ -79,6 +92,9 @@ func (c *conn) changeSubscriptions(pk *wire.Packet) error {
 	}
 	if err := c.unsubscribe(in, codes); err != nil {
 		return coreError("unsubscribe", err)
+	}
+	for _, f := range in.Filters {
+		c.Activity().Report(activity.Event{Kind: activity.Unsubscribe, Topic: f.Filter})
 	}
 	c.recountSubscriptions()
 	c.Announce()
@@ -123,6 +139,9 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 			c.WarnFilter(match.CheckFilterSyntax(r.Filter))
 		}
 		codes[i] = requests[i].code
+		if c.Activity().Observed() {
+			c.Activity().Report(requests[i].event())
+		}
 		if wire.Failed(codes[i]) {
 			c.Traffic().Add(traffic.Errors, 1)
 		}

@@ -3,9 +3,11 @@ package openwire
 import (
 	"errors"
 	"fmt"
+	"strconv"
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
@@ -95,6 +97,7 @@ func (c *conn) Serve() error {
 		}
 		switch cmd := cmd.(type) {
 		case *wire.ShutdownInfo:
+			c.Activity().SetCause(activity.ErrClientLeft)
 			c.Lock()
 			c.clean = true
 			c.Unlock()
@@ -107,6 +110,7 @@ func (c *conn) Serve() error {
 			err := c.login(cmd)
 			c.respond(cmd.Header, err)
 			if !c.loggedIn {
+				c.Activity().SetCause(err)
 				return nil
 			}
 		default:
@@ -268,6 +272,7 @@ func (c *conn) Info() plugins.ConnInfo {
 	c.Lock()
 	defer c.Unlock()
 	info := plugins.ConnInfo{Principal: c.Client.Principal(), ID: string(c.id), ClientID: c.clientID, Remote: c.Socket.RemoteAddr().String()}
+	info.Socket, info.Version = c.Socket, strconv.Itoa(int(c.version))
 	for _, k := range c.consumers {
 		s := plugins.Subscription{Topic: k.subscription.Filter, Queue: k.subscription.Queue, Prefetch: k.prefetch, Description: k.subscription.Description}
 		if k.leased {
@@ -288,6 +293,7 @@ func (c *conn) Close(reason error) {
 }
 
 func (c *conn) closeLocked(reason error) {
+	c.Activity().SetCause(reason)
 	switch {
 	case errors.Is(reason, destination.ErrReplaced):
 		reason = nil

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"time"
 
-	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/frontends/push"
@@ -64,14 +63,15 @@ func (c *conn) respondLocked(h wire.Header, err error) {
 		c.writeLocked(&wire.Response{CorrelationID: h.CommandID})
 	case err == nil, c.StoppedLocked():
 	case destination.Unavailable(err), c.faultTolerant && push.ShardLost(err):
+		c.Activity().SetCause(err)
 		// Send no exception, so that a failover client reconnects and repeats the command.
 		c.clean = true
 		c.StopLocked()
 	case h.ResponseRequired:
-		c.Traffic().Add(traffic.Errors, 1)
+		c.ReportError(err)
 		c.writeLocked(&wire.ExceptionResponse{CorrelationID: h.CommandID, Exception: c.exceptionOf(err)})
 	default:
-		c.Traffic().Add(traffic.Errors, 1)
+		c.ReportError(err)
 		c.errorAt = time.Now()
 		c.writeLocked(&wire.ConnectionError{ConnectionID: c.id, Exception: c.exceptionOf(err)})
 	}
@@ -91,6 +91,7 @@ func (c *conn) writeLocked(cmd wire.Command) {
 
 // endLocked stops the connection. If the reason is not nil and the peer has negotiated OpenWire, the peer is told.
 func (c *conn) endLocked(reason error) {
+	c.Activity().SetCause(reason)
 	if c.version != 0 {
 		c.respondLocked(wire.Header{}, reason)
 	}

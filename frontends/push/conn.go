@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/traffic"
@@ -109,7 +110,12 @@ func (c *Conn) finish(err error) {
 	// user's quota.
 	c.unlist()
 	c.CommitAcks()
+	if c.Draining() {
+		c.Activity().SetCause(core.ErrDraining)
+	}
 	c.Handler.Finish(err)
+	c.Activity().SetCause(err) // unless the handler knows better
+	c.Activity().End()
 	c.close()
 }
 
@@ -169,6 +175,16 @@ func (c *Conn) Context() context.Context { return c.ctx }
 // Traffic returns the connection's counters, to which the Handler adds messages and errors.
 func (c *Conn) Traffic() *traffic.Counters { return c.accepted.Traffic() }
 
+// Activity returns the source of the connection's traces. The Handler reports subscriptions, refusals and the cause of a
+// disconnect. Logins and messages are reported automatically.
+func (c *Conn) Activity() *activity.Source { return c.accepted.Activity() }
+
+// ReportError counts and reports an error that is sent to the client. The caller may hold the connection's lock.
+func (c *Conn) ReportError(err error) {
+	c.Traffic().Add(traffic.Errors, 1)
+	c.Activity().Refuse(err)
+}
+
 // Draining reports whether the server is shutting down.
 func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
 
@@ -197,10 +213,18 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 			cancel()
 		}
 	}
-	return o.Host.Auth.Authenticate(ctx, plugins.Credentials{
+	c.Activity().Claim(user, clientID)
+	principal, err := o.Host.Auth.Authenticate(ctx, plugins.Credentials{
 		Protocol: o.Name, User: user, Password: password, ClientID: clientID,
 		Cert: frontends.PeerCertificate(c.Socket), Remote: c.Socket.RemoteAddr(), AllowAnonymous: c.accepted.AllowsAnonymous(),
 	})
+	if err != nil {
+		c.Activity().Report(activity.Event{Kind: activity.LoginFailed, Reason: err.Error()})
+		c.Activity().SetCause(err)
+	} else if principal.Name != user {
+		c.Activity().Claim(principal.Name, clientID) // the handler can still refuse the client
+	}
+	return principal, err
 }
 
 // BeginSession sets c.Client and c.Owner after login, and adds c to the node's list of connections. Call it without
@@ -220,6 +244,7 @@ func (c *Conn) BeginSessionAs(client *core.Client, session plugins.Conn) (err er
 	client.OnInterrupt(session.Close)
 	c.Lock()
 	c.Client, c.Owner, client.Done = client, client.NewOwner(), c.ctx.Done()
+	client.Activity = c.Activity()
 	c.settled = func(errs []error, err error) { checkSettled(client, errs, err) }
 	c.bucket = c.server.workers.bucket(client.Principal().Name)
 	c.Unlock()

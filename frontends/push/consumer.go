@@ -487,6 +487,7 @@ func (k *Consumer) deliver(batch []core.Delivery) (taken int, offered bool) {
 	defer c.Unlock()
 	if offered = len(batch) > 0 && !k.StoppedLocked() && !k.recallingLocked(); offered {
 		taken = k.sink.DeliverLocked(batch)
+		k.client.ReportDeliveries(k.queue, batch[:taken])
 		k.refused = taken < len(batch) && !k.recallingLocked()
 	}
 	wasFull := c.out.free() <= 0

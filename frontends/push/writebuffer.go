@@ -150,7 +150,9 @@ func (w *writer) run() {
 		if err := c.flushLocked(*buf); err != nil {
 			if errors.Is(err, os.ErrDeadlineExceeded) && !c.out.aborted {
 				c.Traffic().Add(traffic.Stalls, 1)
+				c.Activity().SetCause(errors.New("the client stopped reading"))
 			}
+			c.Activity().SetCause(err)
 			c.out.buf, c.out.aborted = nil, true
 			c.StopLocked()
 			c.Unlock()

@@ -56,8 +56,10 @@ type entry struct {
 // countSent counts the n messages of a publish request that has ended with err.
 func (r *request) countSent(n int, err error) {
 	r.host.Traffic.Add(traffic.Received, n)
+	r.response.Received = n
 	if err != nil {
 		r.host.Traffic.Add(traffic.Refused, n)
+		r.response.Refused = n
 	}
 }
 
@@ -136,6 +138,8 @@ func publishBatch(r *request) (err error) {
 		if e.failure != nil {
 			r.host.Traffic.Add(traffic.Refused, 1)
 			r.host.Traffic.Add(traffic.Errors, 1)
+			r.response.Refused++
+			r.response.Reason = e.failure.withoutSecrets()
 			failed.Group("member", "Id", e.id, "Code", e.failure.code, "Message", e.failure.message, "SenderFault", fmt.Sprint(e.failure.status < 500))
 			continue
 		}

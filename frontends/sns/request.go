@@ -29,9 +29,10 @@ type request struct {
 	*service
 	awswire.Request
 	params
-	ctx    context.Context
-	caller *core.Client
-	result awswire.XML // content of the result element; nil if the action has none
+	ctx      context.Context
+	caller   *core.Client
+	result   awswire.XML // content of the result element; nil if the action has none
+	response awswire.Response
 }
 
 // action is an SNS API operation.
@@ -81,7 +82,8 @@ func (s *service) ServeCall(ctx context.Context, c *core.Client, fields [][]byte
 		return nil, err
 	}
 	r := &request{service: s, Request: in, ctx: ctx, caller: c}
-	out := awswire.Response{Status: http.StatusOK, ContentType: "text/xml"}
+	out := &r.response
+	out.Status, out.ContentType = http.StatusOK, "text/xml"
 	if key := s.signer.Load(); key != nil && string(in.Path) == key.path {
 		out.Action, out.ContentType, out.Body = "GetCertificate", "text/plain", key.certificate
 		return out.Fields(), nil
@@ -98,7 +100,7 @@ func (s *service) ServeCall(ctx context.Context, c *core.Client, fields [][]byte
 	x.Group("Error", "Type", "Sender", "Code", f.code, "Message", f.message)
 	x.Text("RequestId", string(in.ID))
 	x.Close("ErrorResponse")
-	out.Status, out.Code, out.Body = f.status, f.code, x
+	out.Status, out.Code, out.Body, out.Reason = f.status, f.code, x, f.withoutSecrets()
 	return out.Fields(), nil
 }
 
@@ -350,4 +352,13 @@ func (r *request) endList(name, next string) {
 	if next != "" {
 		r.result.Text("NextToken", base64.StdEncoding.EncodeToString([]byte(next)))
 	}
+}
+
+// withoutSecrets returns the error's text for traces and logs. An endpoint's URL can contain a password.
+func (f *failure) withoutSecrets() string {
+	if f.code == "MalformedQueryString" {
+		return f.code
+	}
+	message, _, _ := strings.Cut(f.message, "://")
+	return f.code + ": " + message
 }

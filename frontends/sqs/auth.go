@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/sqs/sigv4"
@@ -178,6 +179,9 @@ func (req *request) authFailure(err error) error {
 		Kind: audit.LoginFailed, Protocol: "sqs", User: req.claim.KeyID(), Remote: req.http.RemoteAddr(),
 		Action: "login", Reason: reason,
 	})
+	req.activity = req.activity.Fork() // the connection may be logged in with another key
+	req.activity.Claim(req.claim.KeyID(), "")
+	req.activity.Report(activity.Event{Kind: activity.LoginFailed, Reason: reason})
 	switch e.Kind {
 	case sigv4.NoCredentials:
 		return fail(faultAccessDenied, "Access to the resource %s is denied.", req.urlBase()+string(req.http.URI().PathOriginal()))

@@ -44,6 +44,7 @@ func (req *request) identify() {
 		}
 		p.Protocol, p.Remote = "sqs", c.RemoteAddr()
 		own.Client, own.user = req.server.broker.Client(p), p.Name
+		own.Activity = c.Activity()
 		if own.messages == req.client.Client {
 			own.messages = own.Client
 		}

@@ -73,6 +73,7 @@ func (req *request) writeBatch(action string, success func(r *result)) {
 		for i := range req.results {
 			if f := req.results[i].failure; f != nil {
 				req.logTooLarge(f)
+				req.reportRefusal(action, f)
 				info := f.fault.info()
 				w.beginItem("BatchResultErrorEntry")
 				w.field("Id", req.params.entries[i].id)

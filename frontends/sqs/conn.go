@@ -29,6 +29,13 @@ type conn struct {
 	keptBytes   int // see chargeKeptBuffers
 }
 
+// Read reads from the connection. It records an error as the cause of the disconnect, which fasthttp does not report.
+func (c *conn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	c.Activity().SetCause(err)
+	return n, err
+}
+
 // connBytes estimates the memory of a connection: its buffers, its goroutine and a small request.
 const connBytes = 40 << 10
 
@@ -98,7 +105,11 @@ func (req *request) track(secret string) (err error) {
 		return nil
 	}
 	c.untrack()
-	t := &trackedConn{conn: c, server: req.server, client: req.client, secret: secret}
+	c.Activity().Claim(req.client.user, "")
+	t := &trackedConn{conn: c, server: req.server, client: req.client, secret: secret, version: "Query"}
+	if !req.response.query() {
+		t.version = "JSON"
+	}
 	t.ctx, t.cancel = context.WithCancelCause(req.ctx)
 	if err = c.LogIn(req.client.user, nil); err == nil {
 		t.untrack, err = req.server.host.Track(t)
@@ -155,6 +166,7 @@ type trackedConn struct {
 	server  *server
 	client  *backend
 	secret  string
+	version string          // the AWS protocol of the first request
 	ctx     context.Context // canceled by Close, to end a waiting long poll
 	cancel  context.CancelCauseFunc
 	untrack func()
@@ -173,7 +185,7 @@ func (t *trackedConn) setPolling(queue string) {
 
 // Info describes the connection. Unacked is always 0, because SQS receipt handles do not belong to a connection.
 func (t *trackedConn) Info() plugins.ConnInfo {
-	info := plugins.ConnInfo{Principal: t.client.Principal(), Remote: t.conn.RemoteAddr().String()}
+	info := plugins.ConnInfo{Principal: t.client.Principal(), Remote: t.conn.RemoteAddr().String(), Socket: t.conn.Conn, Version: t.version}
 	info.Principal.Valid = func() bool {
 		keys := t.server.keys.Load()
 		return keys == nil || t.client.user == "" && t.conn.AllowsAnonymous() || t.secret != "" && keys.Secret(t.client.user) == t.secret

@@ -13,6 +13,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
@@ -23,7 +24,8 @@ import (
 
 // request holds the state and buffers of one HTTP request. Requests are pooled.
 type request struct {
-	traffic *traffic.Counters // of the connection, or of SNS
+	traffic  *traffic.Counters // of the connection, or of SNS
+	activity *activity.Source
 
 	server *server
 	client *backend
@@ -88,7 +90,7 @@ func (req *request) reset() {
 		req.body = nil
 	}
 	_ = req.reservation.Resize(context.Background(), 0) // shrinking never fails
-	req.reservation.Account, req.traffic = nil, nil
+	req.reservation.Account, req.traffic, req.activity = nil, nil, nil
 	if cap(req.scratch) > maxPooledBufferBytes {
 		req.scratch = nil
 	}
@@ -108,7 +110,7 @@ func (s *server) handle(ctx context.Context, rc *fasthttp.RequestCtx) {
 	req := s.requests.Get().(*request)
 	req.server, req.ctx, req.http, req.client = s, ctx, rc, s.anonymous
 	if c, ok := rc.Conn().(*conn); ok {
-		req.reservation.Account, req.traffic = c.Account(), c.Traffic()
+		req.reservation.Account, req.traffic, req.activity = c.Account(), c.Traffic(), c.Activity()
 	}
 	req.beginResponse()
 	start := time.Now()
@@ -150,8 +152,11 @@ func (req *request) serve() (name, code string) {
 		err = deposed
 	}
 	if err != nil {
-		return name, req.fail(asFailure(err))
+		f := asFailure(err)
+		req.reportRefusal(name, f)
+		return name, req.fail(f)
 	}
+	req.reportSuccess(name)
 	return name, req.serviceCode
 }
 

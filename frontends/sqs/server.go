@@ -223,6 +223,8 @@ func (s *server) badHTTP(rc *fasthttp.RequestCtx, err error) {
 	}
 	if c, ok := rc.Conn().(*conn); ok {
 		c.Traffic().Add(traffic.Errors, 1)
+		c.Activity().Refuse(f)
+		c.Activity().SetCause(f)
 	}
 	req := s.requests.Get().(*request)
 	req.http = rc

@@ -102,6 +102,7 @@ func (req *request) callSNS(public bool) (name string, err error) {
 	if err != nil {
 		return serviceSNS, err
 	}
+	req.reportSNS(&out)
 	req.http.SetStatusCode(out.Status)
 	req.http.Response.Header.SetContentType(out.ContentType)
 	req.response.b, req.serviceCode = append(req.response.b, out.Body...), out.Code

@@ -233,6 +233,7 @@ func (c *conn) Info() plugins.ConnInfo {
 	c.Lock()
 	defer c.Unlock()
 	info := plugins.ConnInfo{Principal: c.Client.Principal(), ID: c.dest.ID(), ClientID: c.clientID, Remote: c.Socket.RemoteAddr().String()}
+	info.Socket, info.Version = c.Socket, c.version.String()
 	for _, s := range c.subs {
 		sub := plugins.Subscription{Topic: s.Filter, Queue: s.Queue, Unacked: s.unacked.len(), Description: s.Description}
 		if s.mode != ackAuto {

@@ -31,6 +31,15 @@ type fault struct {
 // Error returns the message and the detail.
 func (f *fault) Error() string { return f.message + ": " + f.detail }
 
+// withoutContent returns the fault for traces and logs. A body with a NUL byte and no content-length is parsed as further
+// frames, so the name of an unknown command can be part of a message.
+func (f *fault) withoutContent() error {
+	if f.message == "Bad command" || strings.HasSuffix(f.detail, " must not have a body.") {
+		return errors.New(f.message)
+	}
+	return f
+}
+
 func fail(message, format string, args ...any) *fault {
 	return &fault{message: message, detail: fmt.Sprintf(format, args...)}
 }

@@ -69,6 +69,9 @@ func (c *conn) login(f *frame.Frame) error {
 	if theirs > 0 {
 		c.readTimeout = 2*theirs + time.Second
 	}
+	c.Lock()
+	c.version = version
+	c.Unlock()
 	if err := c.BeginSession(client); err != nil {
 		return coreFault(err, "")
 	}
@@ -76,7 +79,7 @@ func (c *conn) login(f *frame.Frame) error {
 
 	c.Lock()
 	defer c.Unlock()
-	c.version, c.loggedIn = version, true
+	c.loggedIn = true
 	// Send heart-beats more often than negotiated, so that they arrive in time despite network delays.
 	c.heartBeat.interval = ours * 6 / 10
 	b := frame.AppendCommand(c.BufferLocked(), frame.Connected)

@@ -1,7 +1,7 @@
 package stomp
 
 import (
-	"github.com/leasemq/broker/core/traffic"
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
@@ -75,6 +75,9 @@ func (c *conn) flushRepliesLocked() {
 			r.starts.consumer.StartLocked()
 		}
 		if r.last || r.fault != nil {
+			if r.clean {
+				c.Activity().SetCause(activity.ErrClientLeft)
+			}
 			c.clean = c.clean || r.clean
 			c.endLocked(r.fault, r.receipt)
 		}
@@ -91,7 +94,9 @@ func (c *conn) end(f *fault) {
 func (c *conn) endLocked(f *fault, receipt string) {
 	if f != nil && !c.StoppedLocked() {
 		c.clean = c.clean || f.blameless
-		c.Traffic().Add(traffic.Errors, 1)
+		reason := f.withoutContent()
+		c.ReportError(reason)
+		c.Activity().SetCause(reason)
 		if f.tooLarge {
 			c.LogTooLarge(f)
 		}

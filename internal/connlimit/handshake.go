@@ -44,3 +44,6 @@ func (c *HandshakeConn) Trust() { c.read.Store(-1 << 63) }
 
 // NetConn returns the connection that c wraps.
 func (c *HandshakeConn) NetConn() net.Conn { return c.Conn }
+
+// Started reports whether the peer has sent anything since the last Reset.
+func (c *HandshakeConn) Started() bool { return c.read.Load() > 0 }

@@ -39,7 +39,7 @@ func (n *Node) openAdmin() (err error) {
 		Exporters:     n.plugins.exporters(),
 		Declared:      &n.queues,
 		Sessions:      n.plugins.sessionManagers(),
-		Profiles:      c.Dev,
+		Activity:      n.activity,
 		Node:          n.describe,
 		Reload:        n.opts.Reload,
 		PlanReload:    n.opts.PlanReload,

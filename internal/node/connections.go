@@ -2,14 +2,18 @@ package node
 
 import (
 	"cmp"
+	"crypto/tls"
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/core/traffic"
+	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/connlimit"
 	"github.com/leasemq/broker/plugins"
@@ -42,6 +46,7 @@ type connEntry struct {
 	registry *connRegistry
 	plugin   *plugin
 	conn     plugins.Conn
+	socket   *frontends.Conn // nil if the frontend does not report it
 	user     string
 	id       uint64
 	since    int64 // Unix milliseconds
@@ -61,7 +66,7 @@ func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err err
 	if err != nil {
 		return nil, err
 	}
-	e.user = info.Principal.Name
+	e.user, e.socket = info.Principal.Name, frontends.Accepted(info.Socket)
 	if err := r.quotas.Take(e.user, quota.Connections); err != nil {
 		return nil, err
 	}
@@ -81,7 +86,22 @@ func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err err
 	if c, ok := c.(interface{ SetID(uint64) }); ok {
 		_ = p.do("Conn.SetID", func() { c.SetID(e.id) }) // fails only on a plugin panic, which is already logged
 	}
+	if e.socket != nil {
+		e.socket.Activity().LoggedIn(e.id, e.user, info.ClientID, loginDetail(info))
+	}
 	return e.remove, nil
+}
+
+// loginDetail names the protocol version and the encryption of a connection.
+func loginDetail(info plugins.ConnInfo) string {
+	var parts []string
+	if info.Version != "" {
+		parts = append(parts, "version "+info.Version)
+	}
+	if state := frontends.TLSState(info.Socket); state != nil {
+		parts = append(parts, tls.VersionName(state.Version))
+	}
+	return strings.Join(parts, ", ")
 }
 
 // add registers a connection. It returns false if the node's connection limit or the user's share has been reached.
@@ -128,6 +148,7 @@ func (r *connRegistry) linkLocked(a, b *connEntry) {
 func (r *connRegistry) list() (all []admin.Conn) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	all = make([]admin.Conn, 0, r.open)
 	for e := r.head; e != nil; e = e.next {
 		all = append(all, e)
 	}
@@ -210,7 +231,17 @@ func (e *connEntry) Info() (info plugins.ConnInfo, err error) {
 	return info, err
 }
 
+func (e *connEntry) Traffic() *traffic.Counters {
+	if e.socket == nil {
+		return nil
+	}
+	return e.socket.Traffic()
+}
+
 func (e *connEntry) Close(reason error) {
+	if e.socket != nil {
+		e.socket.Activity().SetCause(reason)
+	}
 	if e.plugin.do("Conn.Close", func() { e.conn.Close(reason) }) == nil {
 		e.remove()
 	}

@@ -135,6 +135,7 @@ func (n *Node) secure(l plugins.Listener, ln net.Listener) net.Listener {
 		}
 	}
 	warnings := frontends.NewSampledLogger(l.Name, "connection limit reached", n.log)
+	handshakes := frontends.NewSampledLogger(l.Name, "TLS handshake failed", n.log)
 	return frontends.NewListener(ln, frontends.Limits{
 		TLS:            config,
 		AllowAnonymous: n.config.AllowsAnonymous(l.Name),
@@ -142,6 +143,9 @@ func (n *Node) secure(l plugins.Listener, ln net.Listener) net.Listener {
 		OnDrop: func(remote net.Addr, reason string) {
 			n.dropped.WithLabelValues(l.Name, reason).Inc()
 			warnings.Warn(remote, "reason", reason)
+		},
+		OnHandshakeError: func(remote net.Addr, err error) {
+			handshakes.Warn(remote, "listener", l.Name, "reason", fmt.Sprintf("%.300v", err))
 		},
 	}, n.log)
 }

@@ -55,6 +55,7 @@ func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 		metric.Counter(ch, "broker_plugin_observer_panics_total", "Panics in observers.", s.ObserverPanics)
 		metric.Counter(ch, "broker_plugin_interceptor_panics_total", "Panics in interceptors.", s.InterceptorPanics)
 	}
+	metric.Gauge(ch, "broker_config_unapplied", "1 if a part of the configuration is not in effect, and 0 otherwise.", int64(min(len(c.node.unapplied()), 1)))
 	collectAudit(ch, c.node.audit, c.node.plugins.frontends)
 	collectClients(ch, c.node.plugins.enabled, &c.node.conns)
 	c.node.dropped.Collect(ch)

@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/admin"
@@ -28,16 +29,17 @@ import (
 
 // Node is a running node. It is safe for concurrent use.
 type Node struct {
-	opts    Options
-	config  configs.Config // the configuration at startup
-	log     *slog.Logger
-	audit   *audit.Log
-	files   *files
-	plugins *pluginSet
-	store   *store
-	memory  *memory
-	admin   *admin.Server
-	replica *replica.Replica // nil on a standalone node
+	opts     Options
+	config   configs.Config // the configuration at startup
+	log      *slog.Logger
+	audit    *audit.Log
+	activity *activity.Hub
+	files    *files
+	plugins  *pluginSet
+	store    *store
+	memory   *memory
+	admin    *admin.Server
+	replica  *replica.Replica // nil on a standalone node
 	// dirLock locks a cluster node's data directory. A standalone node does not need it, because the store has its own
 	// lock.
 	dirLock io.Closer
@@ -92,6 +94,7 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	for _, warning := range slices.Concat(n.files.warnings(n.plugins), adminWarnings(n.config), anonymousWarnings(n.config), plainTextWarnings(n.config, n.plugins)) {
 		n.log.Warn(warning)
 	}
+	n.activity = activity.NewHub(n.log)
 	if n.audit, err = openAudit(n.config.Log.AuditFile, n.log); err != nil {
 		return nil, err
 	}

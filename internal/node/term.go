@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/cluster/router"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
@@ -124,7 +125,10 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err e
 			if relayed != nil && !l.ConfirmsPrimary {
 				ln = confirmingListener{ln, t.engine.Client(core.Principal{Broker: true})}
 			}
-			byName[l.Name] = frontends.NewListener(n.secure(l, ln), frontends.Limits{Traffic: &p.traffic}, n.log)
+			byName[l.Name] = frontends.NewListener(n.secure(l, ln), frontends.Limits{
+				Traffic:     &p.traffic,
+				NewActivity: func(remote net.Addr) *activity.Source { return n.activity.NewSource(p.name, remote) },
+			}, n.log)
 			t.listeners = append(t.listeners, byName[l.Name])
 		}
 		if len(byName) == 0 {

@@ -27,7 +27,7 @@ type conn struct {
 }
 
 func (c *conn) Info() plugins.ConnInfo {
-	return plugins.ConnInfo{Principal: c.user, Remote: c.socket.RemoteAddr().String()}
+	return plugins.ConnInfo{Principal: c.user, Remote: c.socket.RemoteAddr().String(), Socket: c.socket}
 }
 
 func (c *conn) Close(error) { _ = c.socket.Close() }

@@ -583,6 +583,14 @@ async function checkAllPages() {
   await heading("Connections");
   await button("Disconnect").waitFor();
   await accessible("the connections");
+  await button(String((await api("connections")).connections[0].id)).click();
+  await button("Trace for one minute").click();
+  await page.getByText("Tracing.").waitFor();
+  await api("topics/messages", { topic: "t", messages: [{ body: "traced" }] });
+  await page.getByRole("cell", { name: "acknowledge", exact: true }).first().waitFor();
+  await accessible("the trace of a connection");
+  await button("Close").click();
+  await gone();
   await button("Disconnect").click();
   await submit("Disconnect", "disconnect");
   await page.getByText("No connections found").waitFor();
@@ -645,6 +653,9 @@ async function checkAllPages() {
   await submit("Create", "create backup");
   await button("Delete").waitFor();
   await accessible("the backups");
+  await button("Download backup").click();
+  const [archive] = await Promise.all([page.waitForEvent("download"), submit("Download", "download backup")]);
+  assert.ok(readFileSync(await archive.path()).includes("ustar"), "the backup is not a tar file");
   await button("Delete").click();
   await submit("Cancel", "delete backup");
 

@@ -64,6 +64,13 @@ async function send(method, endpoint, body, signal, wait) {
   throw responseError(response, text);
 }
 
+// download sends a request whose response is a file. It has no timeout, because the file can be large.
+export async function download(endpoint, signal) {
+  const response = await fetch(new URL(`api/v1/${endpoint}`, base), { method: 'POST', signal, headers: { 'X-CSRF-Token': identity.csrf_token ?? 'none' } });
+  if (!response.ok) throw responseError(response, await response.text());
+  return { blob: await response.blob(), headers: response.headers };
+}
+
 // lines opens a streaming response, and returns an iterator over its JSON lines. The broker sends heartbeats, so a long
 // silence ends the iteration with an error.
 export async function lines(endpoint, query, signal) {

@@ -1,6 +1,6 @@
 // The Backups page lists the backups stored on this node.
 
-import { request, get, path } from './api.js';
+import { download, request, get, path } from './api.js';
 import { el, sync } from './dom.js';
 import { button, dialog, empty, field, row, table, text } from './components.js';
 import { bytes, cli, timestamp } from './format.js';
@@ -14,8 +14,8 @@ export function backupsPage(_, __, { refresh }) {
   list.node.hidden = true;
   return {
     title: 'Backups',
-    node: el('div', {}, el('div', { class: 'tools needs-admin' }, button('Create backup', () => create(refresh), 'main')), list.node, none,
-      el('p', { class: 'about' }, 'A backup shares files with the live database, so it prevents the space of deleted messages from being reclaimed. Copy it to another disk, then delete it here. In a sharded cluster, a backup covers only the shard of this node.')),
+    node: el('div', {}, el('div', { class: 'tools needs-admin' }, button('Create backup', () => create(refresh), 'main'), button('Download backup', save)), list.node, none,
+      el('p', { class: 'about' }, 'A backup shares files with the live database, so it prevents the space of deleted messages from being reclaimed. Copy it to another disk, then delete it here. Download backup saves a new backup on your computer instead. In a sharded cluster, a backup covers only the shard of this node.')),
     async poll(signal) {
       const backups = (await get('backups', {}, signal)).backups ?? [];
       list.node.hidden = !backups.length;
@@ -36,6 +36,23 @@ function create(refresh) {
       return `Created backup ${made.name}: ${bytes(made.bytes)} in ${made.path}.`;
     },
   });
+}
+
+function save() {
+  const file = `leasemq-${new Date().toISOString().slice(0, 10)}.tar`;
+  const canceled = new AbortController();
+  dialog({
+    title: 'Download backup', label: 'Download',
+    about: 'Takes a new backup and saves it on your computer. It contains every message. The browser holds the whole file before it saves it, so use the command for a store of several gigabytes.',
+    command: () => cli('backup download', [file]),
+    async run() {
+      const { blob, headers } = await download('backups/download', canceled.signal);
+      const href = URL.createObjectURL(blob);
+      el('a', { href, download: file }).click();
+      setTimeout(() => URL.revokeObjectURL(href), 60_000);
+      return `Downloaded ${file}: ${bytes(blob.size)}. ${headers.get('Backup-Warning') ?? ''}`;
+    },
+  }).addEventListener('close', () => canceled.abort());
 }
 
 const remove = (name, refresh) => dialog({

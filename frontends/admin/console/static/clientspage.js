@@ -5,7 +5,8 @@ import { el, setText } from './dom.js';
 import { button, dialog, queueHash, row } from './components.js';
 import { pagedList } from './list.js';
 import { pollersTable } from './explain.js';
-import { age, cli, count, shards, timestamp } from './format.js';
+import { connectionDialog } from './trace.js';
+import { age, cli, count, rate, shards, timestamp } from './format.js';
 
 const filters = [['user', 'User'], ['protocol', 'Protocol']];
 
@@ -14,9 +15,18 @@ const summary = (names, total) => names.slice(0, 3).join(', ') + (total > 3 ? ` 
 
 const connections = {
   field: 'connections',
-  columns: ['Address', 'Protocol', 'User', 'Client ID', 'Subscriptions', '#Unacknowledged', '#Age', ''],
-  cells: (c) => [c.remote, c.protocol, c.user, c.client_id, summary((c.consumers ?? []).map((s) => s.topic ?? s.queue), c.subscriptions), count(c.unacked), age(c.connected_at)],
-  orders: { User: 'user', 'Client ID': 'client_id', '#Unacknowledged': 'unacked', '#Age': 'age' },
+  columns: ['ID', 'Address', 'Protocol', 'TLS', 'User', 'Client ID', 'Subscriptions', '#In', '#In/s', '#Out', '#Out/s', '#Unacked', '#Age', ''],
+  cells: (c) => [
+    String(c.id), c.remote, `${c.protocol} ${c.version ?? ''}`, c.tls?.version.replace('TLS ', '') ?? 'off', c.user, c.client_id,
+    summary((c.consumers ?? []).map((s) => s.topic ?? s.queue), c.subscriptions),
+    count(c.traffic.received), rate(c.traffic.received_rate), count(c.traffic.delivered), rate(c.traffic.delivered_rate), count(c.unacked), age(c.connected_at),
+  ],
+  orders: {
+    ID: 'id', Protocol: 'protocol', TLS: 'tls', User: 'user', 'Client ID': 'client_id', '#In': 'received', '#In/s': 'received_rate',
+    '#Out': 'delivered', '#Out/s': 'delivered_rate', '#Unacked': 'unacked', '#Age': 'age',
+  },
+  sorted: 'id',
+  open: connectionDialog,
   searches: 'Search clients and subscriptions',
   action: 'Disconnect',
   confirm: (c) => ({
@@ -29,9 +39,9 @@ const connections = {
 // consumers is like connections, for the subscriptions to one queue.
 const consumers = {
   ...connections,
-  columns: ['Address', 'Protocol', 'User', 'Client ID', 'Selector', '#Unacknowledged', '#Prefetch limit', '#Last acknowledgement', '#Age', ''],
+  columns: ['ID', 'Address', 'Protocol', 'User', 'Client ID', 'Selector', '#Unacked', '#Prefetch limit', '#Last acknowledgement', '#Age', ''],
   cells: (c, each = (text) => c.consumers.map(text).filter(Boolean).join(', ')) => [
-    c.remote, c.protocol, c.user, c.client_id, each((s) => s.selector), count(c.unacked),
+    String(c.id), c.remote, c.protocol, c.user, c.client_id, each((s) => s.selector), count(c.unacked),
     each((s) => `${s.prefetch ? count(s.prefetch) : '–'}${s.at_limit ? ' (at limit)' : s.stalled ? ' (not reading)' : ''}`),
     each((s) => (s.acked_at ? `${age(s.acked_at)} ago` : 'never')), age(c.connected_at),
   ],
@@ -82,13 +92,17 @@ function clientList(kind, title, base, query, { refresh }, fixed = {}) {
         refresh();
       },
     });
-    const r = row([...kind.cells(item), button(kind.action, remove, 'needs-operator')], kind.columns);
-    return { node: r.node, update: (latest) => kind.cells(latest).forEach((cell, i) => r.setText(i, cell ?? '')) };
+    const [id, ...rest] = kind.cells(item);
+    const r = row([kind.open ? button(id, () => kind.open(item), 'id') : id, ...rest, button(kind.action, remove, 'needs-operator')], kind.columns);
+    return { node: r.node, update(latest) {
+      item = latest;
+      kind.cells(latest).slice(1).forEach((cell, i) => r.setText(i + 1, cell ?? ''));
+    } };
   }
   return {
     title,
     none: list.none,
-    node: el('div', { class: 'stack' }, el('div', { class: 'tools' }, inputs), incomplete, list.nodes),
+    node: el('div', { class: `stack ${kind.field}` }, el('div', { class: 'tools' }, inputs), incomplete, list.nodes),
     async poll(signal) {
       const page = await list.poll(signal);
       incomplete.hidden = !page.missing_shards;

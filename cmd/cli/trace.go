@@ -1,0 +1,165 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/go-json-experiment/json"
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/printable"
+	"github.com/leasemq/broker/internal/wait"
+)
+
+// connectionTracer holds the state of a running "broker connection trace" command.
+type connectionTracer struct {
+	client *client
+	out    *output
+	err    io.Writer
+	query  url.Values
+	lostAt time.Time // when the latest response was interrupted; zero until then
+}
+
+func newConnectionTraceCommand(std streams, c *client) *cobra.Command {
+	t := &connectionTracer{client: c, err: std.err, query: url.Values{}}
+	cmd := &cobra.Command{
+		Use:   "trace [ID]",
+		Short: "Follow what one client, user or connection does",
+		Long: "Prints logins, subscriptions, publishes, deliveries, acknowledgements, refusals and disconnects on all shards,\n" +
+			"without credentials or message bodies. With --user or --client-id, the trace continues across reconnects and\n" +
+			"failovers. If the output is too slow, the command skips events and reports how many. Requires the operator role.",
+		Example: "  broker connection trace --client-id lamp-7\n  broker connection trace --user ann --duration 10m -o json",
+		Args:    cobra.MaximumNArgs(1),
+	}
+	t.out = addOutput(cmd, std.out, "table")
+	addQueryFlag(cmd, t.query, "user", "user", "follow the clients that log in as `USER`, or with this access key ID")
+	addQueryFlag(cmd, t.query, "client-id", "client_id", "follow the clients with this client `ID`")
+	duration := cmd.Flags().Duration("duration", admin.DefaultTraceDuration, "how long to trace, at most 1h")
+	cmd.RunE = action(func(cmd *cobra.Command, ids []string) error {
+		switch {
+		case (len(ids) == 0) == (len(t.query) == 0):
+			return failf(exitUsage, "pass either a connection ID, or --user or --client-id")
+		case *duration <= 0 || *duration > admin.MaxTraceDuration:
+			return failf(exitUsage, "--duration must be positive and at most 1h")
+		case len(ids) > 0:
+			t.query.Set("connection", ids[0])
+		}
+		return t.run(cmd.Context(), *duration)
+	})
+	return cmd
+}
+
+func (t *connectionTracer) run(ctx context.Context, remaining time.Duration) (err error) {
+	for start := time.Now(); remaining > 0; start = time.Now() {
+		err = t.read(ctx, remaining)
+		if ctx.Err() != nil {
+			return nil
+		}
+		// A node that cannot be reached at the start is a mistake. Later, it may be restarting.
+		lost := hasExitCode(err, exitNotPrimary) || hasExitCode(err, exitCannotConnect) && !t.lostAt.IsZero()
+		if !lost {
+			return err
+		}
+		wait.For(ctx.Done(), failoverPoll)
+		remaining = (remaining - time.Since(start)).Round(time.Millisecond)
+	}
+	return err
+}
+
+// read prints the lines of one response. It returns nil if the trace is complete.
+func (t *connectionTracer) read(parent context.Context, duration time.Duration) error {
+	ctx, stop := context.WithCancel(parent)
+	defer stop()
+	silence := time.AfterFunc(watchSilence, stop)
+	defer silence.Stop()
+	t.query.Set("duration", duration.String())
+	res, err := t.client.open(ctx, http.MethodGet, connectionsPath+"/trace?"+t.query.Encode(), nil)
+	if errors.Is(err, context.Canceled) {
+		return failf(exitCannotConnect, "no response from %s", t.client.redacted())
+	} else if err != nil {
+		return err
+	}
+	defer res.Body.Close()
+	if t.lostAt.IsZero() {
+		printEscaped(t.err, "tracing for %v\n", duration)
+	} else {
+		printEscaped(t.err, "tracing again; the events of the last %v or more were missed\n", time.Since(t.lostAt).Round(time.Millisecond))
+	}
+	for lines := bufio.NewReader(res.Body); ; {
+		var line admin.TraceLine
+		silence.Reset(watchSilence)
+		text, err := lines.ReadBytes('\n')
+		silence.Stop() // printing may block for any time
+		switch {
+		case parent.Err() != nil:
+			return parent.Err()
+		case err != nil:
+			return t.interrupted("the connection was lost")
+		case json.Unmarshal(text, &line) != nil:
+			return fmt.Errorf("no broker admin API at %s", t.client.redacted())
+		case line.Done:
+			return nil
+		case line.Error != nil && line.Error.Code == "unauthenticated":
+			return failf(exitUnauthorized, "%s", line.Error.Message)
+		case line.Error != nil:
+			return t.interrupted(line.Error.Message)
+		case line.Missed > 0:
+			printEscaped(t.err, "missed %d events because the output is too slow\n", line.Missed)
+		case line.Notice != "":
+			printEscaped(t.err, "%s\n", line.Notice)
+		case line.Event != nil:
+			if err := t.print(line.Event); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// interrupted reports the end of a response, and returns the error that makes run connect again.
+func (t *connectionTracer) interrupted(reason string) error {
+	t.lostAt = time.Now()
+	printEscaped(t.err, "the trace was interrupted: %s; reconnecting\n", reason)
+	return failf(exitNotPrimary, "%s", reason)
+}
+
+func (t *connectionTracer) print(e *admin.TraceEvent) error {
+	if t.out.format != "table" {
+		return t.out.stream(e, string(e.Kind))
+	}
+	line := fmt.Sprintf("%s %s %s %s", e.At.Local().Format("15:04:05.000"), e.Protocol, e.Remote, e.Kind)
+	text := func(name, value string) {
+		if strings.ContainsAny(value, ` "=`) {
+			value = strconv.Quote(value)
+		}
+		if value != "" {
+			line += " " + name + "=" + value
+		}
+	}
+	number := func(name string, value uint64) {
+		if value != 0 {
+			text(name, strconv.FormatUint(value, 10))
+		}
+	}
+	if strings.HasPrefix(string(e.Kind), "login") {
+		number("connection", e.Connection)
+		text("user", e.User)
+		text("client_id", e.ClientID)
+	}
+	text("queue", e.Queue)
+	text("topic", e.Topic)
+	text("id", e.MessageID)
+	number("sequence", e.Sequence)
+	number("bytes", uint64(e.Bytes))
+	text("detail", e.Detail)
+	text("reason", e.Reason)
+	return t.out.exact(printable.Escape(line, "") + "\n")
+}

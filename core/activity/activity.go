@@ -1,0 +1,96 @@
+// Package activity shows operators what individual clients do, in the same terms for every protocol.
+//
+// Each connection has a [Source], to which the node, the frontend and the core report events. The node's [Hub] passes them
+// to the traces that select the client, and to the debug log. Reporting never waits for the reader of a trace.
+//
+// No event may contain a password, token, signature, receipt handle or message body.
+package activity
+
+import (
+	"strings"
+	"time"
+)
+
+// Kind says what has happened.
+type Kind string
+
+// Kinds of events that traces show and that are logged at debug level.
+const (
+	Login       Kind = "login"
+	LoginFailed Kind = "login_failed"
+	Subscribe   Kind = "subscribe"
+	Unsubscribe Kind = "unsubscribe"
+	Refused     Kind = "refused"
+	Disconnect  Kind = "disconnect"
+)
+
+// Kinds of events that only traces show.
+const (
+	Publish     Kind = "publish" // has a reason if it failed
+	Deliver     Kind = "deliver"
+	Acknowledge Kind = "acknowledge"
+	Extend      Kind = "extend"  // a new visibility timeout
+	Release     Kind = "release" // a message is returned without counting a failure
+	Reject      Kind = "reject"
+	Commit      Kind = "commit"
+	Rollback    Kind = "rollback"
+	Request     Kind = "request" // a successful request that has no other kind
+)
+
+// logMessage returns the message of the debug log, or "" if k is not logged.
+func (k Kind) logMessage() string {
+	switch k {
+	case Login:
+		return "client connected"
+	case LoginFailed:
+		return "client login failed"
+	case Subscribe:
+		return "client subscribed"
+	case Unsubscribe:
+		return "client unsubscribed"
+	case Refused:
+		return "request refused"
+	case Disconnect:
+		return "client disconnected"
+	}
+	return ""
+}
+
+// Event is one thing that a client did, or that happened to it.
+type Event struct {
+	Kind      Kind   `json:"kind"`
+	Queue     string `json:"queue,omitempty"`
+	Topic     string `json:"topic,omitempty"` // a topic or a filter
+	MessageID string `json:"message_id,omitempty"`
+	Sequence  uint64 `json:"sequence,omitzero,string"` // the same in a delivery and in its settlement
+	Bytes     int    `json:"bytes,omitzero"`           // size of the body
+	Detail    string `json:"detail,omitempty"`
+	Reason    string `json:"reason,omitempty"` // of a failure or a disconnect
+
+	// The Source fills in the remaining fields.
+	At         time.Time `json:"at"`
+	Connection uint64    `json:"connection,omitzero"` // 0 before the login
+	Protocol   string    `json:"protocol"`
+	User       string    `json:"user,omitempty"`
+	ClientID   string    `json:"client_id,omitempty"`
+	Remote     string    `json:"remote"`
+}
+
+// maxTextBytes limits each text of an event.
+const maxTextBytes = 400
+
+// clip truncates s. It returns a copy, because s may point into a network buffer.
+func clip(s string) string {
+	return strings.Clone(strings.ToValidUTF8(s[:min(len(s), maxTextBytes)], "?"))
+}
+
+// clipReason is like clip, and also removes an interceptor's explanation, which can quote the body. It has to search for
+// the text of core.ErrRejected, because a protocol's own errors keep only the text of their cause.
+func clipReason(s string) string {
+	for _, rejected := range []string{"message rejected", "Message rejected"} {
+		if before, _, found := strings.Cut(s, rejected); found {
+			s = before + rejected + " by a plugin"
+		}
+	}
+	return clip(s)
+}

@@ -1,0 +1,137 @@
+package activity
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/leasemq/broker/internal/loglimit"
+)
+
+const (
+	maxBuffered = 1024 // events that a trace holds for its reader
+	maxLogged   = 1000 // events that are logged per loglimit.DefaultInterval
+)
+
+// Hub holds the open traces of a node.
+type Hub struct {
+	log      *slog.Logger
+	logLimit loglimit.Limiter
+
+	mu     sync.Mutex               // serializes changes to traces
+	traces atomic.Pointer[[]*Trace] // nil if there are none
+}
+
+// NewHub returns a hub that logs connections and refusals while log has the debug level.
+func NewHub(log *slog.Logger) *Hub {
+	return &Hub{log: log, logLimit: loglimit.Limiter{Burst: maxLogged}}
+}
+
+// NewSource returns the source for a new connection.
+func (h *Hub) NewSource(protocol string, remote net.Addr) *Source {
+	return &Source{hub: h, protocol: protocol, remote: remote}
+}
+
+func (h *Hub) debugging() bool { return h.log.Enabled(context.Background(), slog.LevelDebug) }
+
+func (h *Hub) logEvent(e *Event) {
+	if !h.logLimit.Allow() {
+		return
+	}
+	attrs := []any{"protocol", e.Protocol, "remote", e.Remote}
+	if e.Connection != 0 {
+		attrs = append(attrs, "connection", e.Connection)
+	}
+	for _, field := range [][2]string{
+		{"user", e.User}, {"client_id", e.ClientID}, {"queue", e.Queue}, {"topic", e.Topic}, {"detail", e.Detail}, {"reason", e.Reason},
+	} {
+		if field[1] != "" {
+			attrs = append(attrs, field[0], field[1])
+		}
+	}
+	h.log.Debug(e.Kind.logMessage(), append(attrs, h.logLimit.TakeSuppressed())...)
+}
+
+// open returns the open traces. The caller must not modify the slice.
+func (h *Hub) open() []*Trace {
+	if traces := h.traces.Load(); traces != nil {
+		return *traces
+	}
+	return nil
+}
+
+// Filter selects the clients that match all of its non-zero fields.
+type Filter struct {
+	Connection     uint64
+	User, ClientID string
+}
+
+func (f Filter) selects(c *identity) bool {
+	return c != nil && cmp.Or(f.Connection, c.connection) == c.connection &&
+		cmp.Or(f.User, c.user) == c.user && cmp.Or(f.ClientID, c.clientID) == c.clientID
+}
+
+// Trace starts to follow the current and future connections that f selects. The caller must limit the number of traces,
+// and close each one.
+func (h *Hub) Trace(f Filter) *Trace {
+	f.User, f.ClientID = clip(f.User), clip(f.ClientID)
+	t := &Trace{hub: h, filter: f, ready: make(chan struct{}, 1)}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.traces.Store(new(append(slices.Clone(h.open()), t)))
+	return t
+}
+
+// Trace buffers events for one reader.
+type Trace struct {
+	hub    *Hub
+	filter Filter
+	ready  chan struct{}
+
+	mu     sync.Mutex
+	events []Event
+	missed int64
+}
+
+func (t *Trace) add(e Event) {
+	e.User = cmp.Or(e.User, t.filter.User)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.events) == maxBuffered {
+		t.missed++
+		return
+	}
+	t.events = append(t.events, e)
+	select {
+	case t.ready <- struct{}{}:
+	default:
+	}
+}
+
+// Ready returns a channel that receives a value when Take may have something new.
+func (t *Trace) Ready() <-chan struct{} { return t.ready }
+
+// Take empties the buffer. It also returns the number of later events that did not fit.
+func (t *Trace) Take() (events []Event, missed int64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	events, missed = t.events, t.missed
+	t.events, t.missed = nil, 0
+	return events, missed
+}
+
+// Close ends the trace.
+func (t *Trace) Close() {
+	h := t.hub
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if rest := slices.DeleteFunc(slices.Clone(h.open()), func(o *Trace) bool { return o == t }); len(rest) > 0 {
+		h.traces.Store(&rest)
+	} else {
+		h.traces.Store(nil)
+	}
+}

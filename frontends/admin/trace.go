@@ -1,0 +1,242 @@
+package admin
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/go-json-experiment/json"
+
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/activity"
+	"github.com/leasemq/broker/internal/wait"
+)
+
+// Limits of connection traces.
+const (
+	DefaultTraceDuration = time.Minute
+	MaxTraceDuration     = time.Hour
+
+	maxTraces       = 8
+	maxUserTraces   = 4
+	traceRetryPause = 500 * time.Millisecond // between attempts to reach another shard
+)
+
+// TraceEvent is something that a traced client did, or that happened to it.
+type TraceEvent activity.Event
+
+// TraceLine is one line of a connection trace. A line without any field is a heartbeat; see [WatchHeartbeat].
+type TraceLine struct {
+	Event  *TraceEvent `json:"event,omitempty"`
+	Missed int64       `json:"missed,omitzero"`  // number of events that were dropped here because the reader is too slow
+	Shard  *int        `json:"shard,omitempty"`  // of Event or Missed; nil with one shard
+	Notice string      `json:"notice,omitempty"` // a shard's events are being missed, or are complete again
+	Done   bool        `json:"done,omitzero"`    // the duration has elapsed, or the selected connection has ended
+	Error  *Error      `json:"error,omitempty"`  // why the trace has ended early
+}
+
+func parseTraceQuery(q url.Values) (f activity.Filter, duration time.Duration, err error) {
+	f.User, f.ClientID = q.Get("user"), q.Get("client_id")
+	if q.Has("connection") {
+		if f.Connection, err = strconv.ParseUint(q.Get("connection"), 10, 64); err != nil || f.Connection == 0 {
+			return f, 0, fmt.Errorf("%w: %.100q is not a connection ID", errBadRequest, q.Get("connection"))
+		}
+	}
+	if f == (activity.Filter{}) || q.Has("user") && f.User == "" || q.Has("client_id") && f.ClientID == "" {
+		return f, 0, fmt.Errorf("%w: select the clients to trace with a non-empty user, client_id or connection", errBadRequest)
+	}
+	duration, err = time.ParseDuration(cmp.Or(q.Get("duration"), DefaultTraceDuration.String()))
+	if err != nil || duration <= 0 || duration > MaxTraceDuration {
+		return f, 0, fmt.Errorf("%w: the duration must be positive and at most 1h, such as 30s", errBadRequest)
+	}
+	return f, duration, nil
+}
+
+// traceConnections streams the events of the selected clients of all shards, as one TraceLine per line.
+func (s *Server) traceConnections(w http.ResponseWriter, r *http.Request) {
+	a := s.acquire()
+	if a == nil {
+		s.relay(w, r)
+		return
+	}
+	t := &traceStream{backend: a, shard: a.ownShard(), w: w, remote: make(chan TraceLine), followed: map[int]bool{}}
+	a.release() // a trace does not use the engine, and must not delay a handover
+	user := callerOf(r).principal.Name
+	filter, duration, err := parseTraceQuery(r.URL.Query())
+	if err == nil && filter.Connection != 0 && !isRepeated(r) {
+		err = s.conns.checkExists(a, r, filter.Connection)
+	}
+	if err == nil && !s.traces.add(user, 1) {
+		err = fmt.Errorf("%w: at most %d traces per user and %d in all can run; stop one first", core.ErrQuota, maxUserTraces, maxTraces)
+	}
+	if err != nil {
+		s.respond(w, r, 0, nil, err)
+		return
+	}
+	defer s.traces.add(user, -1)
+	auditResource(r, r.URL.Query().Encode())
+	t.local, t.oneConnection = s.options.Activity.Trace(filter), filter.Connection != 0
+	defer t.local.Close()
+	ctx, cancel := context.WithCancel(r.Context())
+	defer t.followers.Wait()
+	defer cancel()
+	t.r = r.WithContext(ctx)
+	defer time.AfterFunc(duration+WatchHeartbeat, func() { expireWrites(r) }).Stop() // in case the client stops reading
+	last := TraceLine{Done: true}
+	if err := t.run(duration); err != nil {
+		_, e := mapError(err)
+		last = TraceLine{Error: &e}
+	}
+	_, _ = w.Write(jsonLine(last)) // the client may have left
+}
+
+// traceStream merges the events of this shard and of the others into one response.
+type traceStream struct {
+	backend *backend // not acquired, so its engine must not be used
+	shard   *int
+	w       http.ResponseWriter
+	r       *http.Request
+
+	local         *activity.Trace
+	oneConnection bool // the first disconnect ends the trace
+	done          bool
+
+	remote    chan TraceLine
+	followed  map[int]bool // by shard
+	followers sync.WaitGroup
+}
+
+func (t *traceStream) run(duration time.Duration) (err error) {
+	end, heartbeat := time.After(duration), time.Tick(WatchHeartbeat)
+	t.followNewShards() // first, so that the response means that every reachable shard is tracing
+	setStreamHeaders(t.w)
+	t.w.WriteHeader(http.StatusOK)
+	for err == nil && !t.done {
+		if err := http.NewResponseController(t.w).Flush(); err != nil {
+			return err
+		}
+		select {
+		case <-t.local.Ready():
+			err = t.sendLocal()
+		case line := <-t.remote:
+			err = t.send(line)
+		case <-heartbeat:
+			t.followNewShards()
+			err = t.send(TraceLine{})
+		case <-end:
+			return t.sendLocal()
+		case <-t.backend.idle:
+			return cmp.Or(t.sendLocal(), core.ErrDraining)
+		case <-t.r.Context().Done():
+			return context.Cause(t.r.Context())
+		}
+	}
+	return err
+}
+
+func (t *traceStream) sendLocal() error {
+	events, missed := t.local.Take()
+	for i := range events {
+		if err := t.send(TraceLine{Event: (*TraceEvent)(&events[i]), Shard: t.shard}); err != nil {
+			return err
+		}
+	}
+	if missed > 0 {
+		return t.send(TraceLine{Missed: missed, Shard: t.shard})
+	}
+	return nil
+}
+
+func (t *traceStream) send(line TraceLine) error {
+	if err := context.Cause(t.r.Context()); err != nil {
+		return err
+	}
+	if t.oneConnection && line.Event != nil && line.Event.Kind == activity.Disconnect {
+		t.done = true
+	}
+	_, err := t.w.Write(jsonLine(line))
+	return err
+}
+
+// followNewShards starts to follow the other shards that have no follower yet, and waits for their first attempts.
+func (t *traceStream) followNewShards() {
+	if isRepeated(t.r) {
+		return
+	}
+	var attempts sync.WaitGroup
+	for shard := range t.backend.peers() {
+		if !t.followed[shard] {
+			t.followed[shard] = true
+			attempts.Add(1)
+			t.followers.Go(func() { t.follow(shard, sync.OnceFunc(attempts.Done)) })
+		}
+	}
+	attempts.Wait()
+}
+
+// follow passes on another shard's events until the trace ends. It reconnects after a failover, and reports the gap.
+func (t *traceStream) follow(shard int, attempted func()) {
+	for missing := false; ; {
+		done := t.readShard(shard, func() {
+			attempted()
+			if missing {
+				t.forward(TraceLine{Notice: fmt.Sprintf("tracing shard %d again", shard)})
+			}
+			missing = false
+		})
+		attempted()
+		if !done && !missing {
+			missing = true
+			t.forward(TraceLine{Notice: fmt.Sprintf("shard %d is unavailable, so the events of its clients are being missed", shard)})
+		}
+		if done || !wait.For(t.r.Context().Done(), traceRetryPause) {
+			return
+		}
+	}
+}
+
+// readShard reads one response from another shard, and reports whether it was complete.
+func (t *traceStream) readShard(shard int, started func()) (done bool) {
+	ctx, cancel := context.WithCancel(t.r.Context())
+	defer cancel()
+	silence := time.AfterFunc(fanOutTimeout, cancel)
+	defer silence.Stop()
+	req, err := repeatedRequest(t.r.WithContext(ctx), nil, shard)
+	if err != nil {
+		return false
+	}
+	res, err := t.backend.shardClient.Transport.RoundTrip(req) // without the client's timeout
+	if err != nil {
+		return false
+	}
+	defer res.Body.Close()
+	if res.StatusCode != http.StatusOK {
+		return false
+	}
+	silence.Stop()
+	started()
+	for lines := bufio.NewScanner(res.Body); ; {
+		var line TraceLine
+		silence.Reset(2 * WatchHeartbeat)
+		if !lines.Scan() || json.Unmarshal(lines.Bytes(), &line) != nil || line.Done {
+			return line.Done
+		}
+		silence.Stop()
+		if line.Event != nil || line.Missed > 0 {
+			t.forward(line)
+		}
+	}
+}
+
+func (t *traceStream) forward(line TraceLine) {
+	select {
+	case t.remote <- line:
+	case <-t.r.Context().Done():
+	}
+}

@@ -1,0 +1,79 @@
+package admin
+
+import (
+	"cmp"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/core/traffic"
+)
+
+// ConnectionTraffic holds the counts of a connection since it was opened, from the broker's point of view; see
+// [traffic.Kind]. The rates are per second, over the last 10 to 20 seconds.
+type ConnectionTraffic struct {
+	Received      int64   `json:"received"`
+	Refused       int64   `json:"refused"`
+	Delivered     int64   `json:"delivered"`
+	Acknowledged  int64   `json:"acknowledged"`
+	Rejected      int64   `json:"rejected"`
+	Errors        int64   `json:"errors"`
+	BytesIn       int64   `json:"bytes_in"`
+	BytesOut      int64   `json:"bytes_out"`
+	ReceivedRate  float64 `json:"received_rate"`
+	DeliveredRate float64 `json:"delivered_rate"`
+	BytesInRate   float64 `json:"bytes_in_rate"`
+	BytesOutRate  float64 `json:"bytes_out_rate"`
+}
+
+// trafficCounts holds those counts of a connection that have a rate.
+type trafficCounts struct {
+	id                                     uint64
+	received, delivered, bytesIn, bytesOut int64
+}
+
+func countsOf(c Conn) trafficCounts {
+	t := c.Traffic()
+	return trafficCounts{c.ID(), t.Load(traffic.Received), t.Load(traffic.Delivered), t.Load(traffic.BytesIn), t.Load(traffic.BytesOut)}
+}
+
+type trafficSample struct {
+	at     time.Time
+	counts []trafficCounts // sorted by ID
+}
+
+// trafficMeter derives the rates of connections from periodic samples, so that rates cost nothing per message.
+type trafficMeter struct {
+	mu           sync.Mutex
+	older, newer trafficSample
+}
+
+// sample records the counts of the connections, which must be sorted by ID. It takes none of their locks.
+func (m *trafficMeter) sample(conns []Conn) {
+	s := trafficSample{time.Now(), make([]trafficCounts, len(conns))}
+	for i, c := range conns {
+		s.counts[i] = countsOf(c)
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.older, m.newer = m.newer, s
+}
+
+func (m *trafficMeter) describe(c Conn) ConnectionTraffic {
+	m.mu.Lock()
+	older := m.older
+	m.mu.Unlock()
+	before, since := trafficCounts{}, time.UnixMilli(c.Since())
+	if i, ok := slices.BinarySearchFunc(older.counts, c.ID(), func(t trafficCounts, id uint64) int { return cmp.Compare(t.id, id) }); ok {
+		before, since = older.counts[i], older.at
+	}
+	t, now, seconds := c.Traffic(), countsOf(c), max(time.Since(since).Seconds(), 1)
+	return ConnectionTraffic{
+		Received: now.received, Delivered: now.delivered, BytesIn: now.bytesIn, BytesOut: now.bytesOut,
+		Refused: t.Load(traffic.Refused), Acknowledged: t.Load(traffic.Acknowledged), Rejected: t.Load(traffic.Rejected), Errors: t.Load(traffic.Errors),
+		ReceivedRate:  float64(now.received-before.received) / seconds,
+		DeliveredRate: float64(now.delivered-before.delivered) / seconds,
+		BytesInRate:   float64(now.bytesIn-before.bytesIn) / seconds,
+		BytesOutRate:  float64(now.bytesOut-before.bytesOut) / seconds,
+	}
+}
