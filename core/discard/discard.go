@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/internal/loglimit"
 )
 
@@ -87,7 +88,7 @@ func (c *Counter) Add(reason Reason, destination string, n int64) {
 	case !c.warnings[reason].Allow():
 		c.unlogged[reason].Add(n)
 	default:
-		c.log.Warn("messages discarded", "reason", reason.String(), "destination", destination[:min(len(destination), 256)],
+		c.log.Warn("messages discarded", "reason", reason.String(), "destination", match.HideToken(destination[:min(len(destination), 256)]),
 			"count", n, "total", total)
 	}
 }

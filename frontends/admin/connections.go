@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
@@ -135,7 +136,7 @@ func (cs *connections) describe(c Conn, queue string) (Connection, error) {
 	for _, s := range info.Subscriptions {
 		if queue == "" || s.Queue == queue {
 			out.Consumers = append(out.Consumers, Consumer{
-				Topic: s.Topic, Queue: s.Queue, Prefetch: s.Prefetch, Unacked: s.Unacked,
+				Topic: match.HideToken(s.Topic), Queue: s.Queue, Prefetch: s.Prefetch, Unacked: s.Unacked,
 				AtLimit: s.AtLimit, Stalled: s.Stalled, AckedAt: fromMillis(s.AckedAt), Selector: s.Description.Selector,
 			})
 			out.Subscriptions++

@@ -44,6 +44,9 @@ func (a *backend) listBindings(r *http.Request) (int, any, error) {
 			if queue == "" {
 				after = b.After()
 			}
+			if a.client.ReservedQueue(b.Queue) {
+				b.Filter = match.HideToken(b.Filter)
+			}
 			if (kind == "" || a.client.ReservedQueue(b.Queue) == (kind == "subscription")) && p.matches(b.Filter, b.Queue) {
 				more = p.add(bindingKey(b, p.sort, after), apiBinding(b))
 			}

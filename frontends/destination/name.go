@@ -17,7 +17,7 @@ import (
 const (
 	DurablePrefix        = "dsub/"
 	TemporaryPrefix      = "temp/"
-	TemporaryTopicPrefix = "$temp/"
+	TemporaryTopicPrefix = match.ReplyTopicPrefix
 )
 
 // noClientID takes the place of the client ID in the name of a durable subscription that all connections of a user share.
@@ -149,6 +149,21 @@ func (n Name) token() (token string, ok bool) {
 		token, ok = strings.CutPrefix(n.Text, "$temp.")
 	}
 	return token, ok && IsToken(token)
+}
+
+// HideToken returns a text, such as an error about n, without the secret token that n may have.
+func (n Name) HideToken(text string) string {
+	if token, ok := n.token(); ok {
+		return strings.ReplaceAll(text, token, match.ShortToken(token))
+	}
+	return text
+}
+
+// TokenQueue returns the name of the temporary queue with the given token. Queue names appear in logs and monitoring, so the
+// name does not reveal the token.
+func TokenQueue(token string) string {
+	sum := sha256.Sum256([]byte(token))
+	return TemporaryPrefix + hex.EncodeToString(sum[:tokenBytes])
 }
 
 const tokenBytes = 16

@@ -54,7 +54,7 @@ func (c *Conn) target(n Name) (Target, error) {
 	case n.Kind >= TempQueue:
 		return c.temporaryTarget(n)
 	case secret && n.Kind == Queue:
-		return Target{Queue: TemporaryPrefix + token, Temporary: true}, nil
+		return Target{Queue: TokenQueue(token), Temporary: true}, nil
 	case secret:
 		return Target{Topic: TemporaryTopicPrefix + token, Temporary: true}, nil
 	case n.Kind == Queue:

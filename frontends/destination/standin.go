@@ -39,16 +39,18 @@ func (n Name) Replyable() bool {
 // Temporary describes a temporary destination or its [StandIn]. A later destination of the same name compares as different.
 type Temporary struct {
 	Queue, Topic string // the core queue or topic; exactly one is set
-	Owner        string // the user who created the destination; empty if anonymous, or for a queue whose name is a secret token
+	Owner        string // the user who created the destination; empty if anonymous
 	id           core.QID
 }
 
 // FindTemporary returns a destination that is [Name.Replyable], or [ErrNotFound]. It authorizes nothing. The client must own
 // [TemporaryPrefix].
 func FindTemporary(ctx context.Context, client *core.Client, n Name) (Temporary, error) {
-	found := claim.Claim{Value: n.Text}
+	var found claim.Claim
 	var err error
-	if n.Kind != Queue {
+	if token, _ := n.token(); n.Kind == Queue {
+		found.Value = TokenQueue(token)
+	} else {
 		found, err = client.Claims().Lookup(ctx, n.claimKey())
 	}
 	t := Temporary{Topic: found.Value, Owner: found.User}
@@ -56,6 +58,9 @@ func FindTemporary(ctx context.Context, client *core.Client, n Name) (Temporary,
 		var q core.Queue
 		q, err = client.Queue(ctx, found.Value)
 		t = Temporary{Queue: found.Value, Owner: found.User, id: q.ID}
+		if n.Kind == Queue && q.Creator != nil {
+			t.Owner = *q.Creator
+		}
 	}
 	if errors.Is(err, claim.ErrNoClaim) || isNoQueue(err) {
 		err = fmt.Errorf("%w: the temporary destination %.300q does not exist", ErrNotFound, n.Text)
@@ -110,7 +115,7 @@ func OpenStandIn(ctx context.Context, b plugins.Broker, o StandInOptions) (*Stan
 	err := s.declare(ctx, o.Name)
 	if errors.Is(err, claim.ErrClaimed) || errors.Is(err, core.ErrQueueExists) {
 		err = fmt.Errorf("%w: the temporary destination %.300q exists", ErrInUse, o.Name.Text)
-		if t, missing := FindTemporary(ctx, s.client, o.Name); missing == nil && t.Owner != o.Owner {
+		if t, missing := FindTemporary(ctx, s.client, o.Name); missing == nil && o.Name.Kind != Queue && t.Owner != o.Owner {
 			err = fmt.Errorf("%w: %.300q", ErrOtherOwner, o.Name.Text)
 		}
 	}
@@ -124,8 +129,8 @@ func OpenStandIn(ctx context.Context, b plugins.Broker, o StandInOptions) (*Stan
 // declare creates the stand-in's queue, and then announces its name.
 func (s *StandIn) declare(ctx context.Context, n Name) error {
 	cfg := settings.QueueConfig{Kind: settings.KindMemory, Overflow: settings.OverflowDropOldest}
-	if n.Kind == Queue {
-		s.Queue = n.Text
+	if token, _ := n.token(); n.Kind == Queue {
+		s.Queue = TokenQueue(token)
 		_, err := s.client.DeclareMemory(s.Queue, cfg, s.holder, nil)
 		return err
 	}

@@ -208,7 +208,7 @@ func parseOne(client *core.Client, text string) (destination, *fault) {
 		if !dest.IsToken(rest) {
 			return destination{}, invalidDestination(rest, "reply queue")
 		}
-		return destination{kind: toReply, text: text, queue: dest.TemporaryPrefix + rest}, nil
+		return destination{kind: toReply, text: text, queue: dest.TokenQueue(rest)}, nil
 	case "remote-temp-topic":
 		if !dest.IsToken(rest) {
 			return destination{}, invalidDestination(rest, "reply topic")

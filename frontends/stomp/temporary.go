@@ -35,7 +35,7 @@ func (c *conn) token(text string) (token string, created bool, bad *fault) {
 // temporaryQueue returns the queue behind a temporary destination, creating it on first use.
 func (c *conn) temporaryQueue(text string) (string, *fault) {
 	token, created, bad := c.token(text)
-	queue := dest.TemporaryPrefix + token
+	queue := dest.TokenQueue(token)
 	if created {
 		bad = coreFault(c.dest.DeclareMemory(queue, strings.Clone(text), nil), text)
 	}
@@ -85,7 +85,7 @@ func (c *conn) namedTarget(d destination) (destination, *fault) {
 	if errors.Is(err, dest.ErrNotFound) {
 		// The requester has gone. Address an unused token, so that the reply is dropped like any other late reply.
 		token := dest.NewToken()
-		targets = []dest.Target{{Queue: dest.TemporaryPrefix + token, Topic: dest.TemporaryTopicPrefix + token}}
+		targets = []dest.Target{{Queue: dest.TokenQueue(token), Topic: dest.TemporaryTopicPrefix + token}}
 	} else if err != nil {
 		return d, coreFault(err, d.text)
 	}
@@ -121,7 +121,7 @@ func (c *conn) replyTo(h *frame.Header) *fault {
 		h.Bytes = []byte(replyTopicPrefix + strings.TrimPrefix(d.topic, dest.TemporaryTopicPrefix))
 		return nil
 	}
-	h.Bytes = []byte(replyPrefix + strings.TrimPrefix(d.queue, dest.TemporaryPrefix))
+	h.Bytes = []byte(replyPrefix + c.temps[d.text])
 	return c.subscribeImplicitly(d)
 }
 

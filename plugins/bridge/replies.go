@@ -204,7 +204,7 @@ func (r *replies) evictLocked() {
 		}
 	}
 	r.endLocked(victim, errRouteEnded)
-	r.status.note(fmt.Errorf("the link serves %d temporary destinations, so replies to %.200q no longer cross", maxRoutes, victim.name.Text))
+	victim.note(fmt.Errorf("the link serves %d temporary destinations, so replies to %.200q no longer cross", maxRoutes, victim.name.Text))
 }
 
 func (r *replies) endLocked(t *route, reason error) {
@@ -241,9 +241,4 @@ func (r *replies) connect() (*connection, context.Context, error) {
 	}
 	r.conn, r.connCtx, r.dialedAt = c, ctx, time.Now()
 	return c, ctx, err
-}
-
-// lost reports a reply that cannot be delivered. It is not kept as a dead letter, which others could read.
-func (r *replies) lost(err error) {
-	r.status.miss(fmt.Errorf("a reply for a temporary destination was discarded: %w", err))
 }

@@ -124,12 +124,16 @@ func TestReplyReachesATemporaryQueueWithASecretName(t *testing.T) {
 	each(t, crossings([]string{"queue"}, true), func(t *testing.T, c crossing) {
 		x := newExchange(t, c)
 		// The STOMP frontend makes such a queue for /temp-queue/NAME.
-		queue := destination.TemporaryPrefix + destination.NewToken()
-		frontend := x.home.engine.Client(core.Principal{Broker: true, OwnedPrefixes: []string{destination.TemporaryPrefix}})
+		token := destination.NewToken()
+		address, queue := destination.Name{Kind: destination.Queue, Text: destination.TemporaryPrefix + token}, destination.TokenQueue(token)
+		frontend := x.home.engine.Client(core.Principal{Name: "ann", OwnedPrefixes: []string{destination.TemporaryPrefix}})
 		_, err := frontend.DeclareMemory(queue, settings.QueueConfig{Kind: settings.KindMemory}, frontend.NewOwner(), nil)
 		check(t, err)
-		x.ask(queue)
-		x.responder.send(queue, "reply", "")
+		if found, err := destination.FindTemporary(t.Context(), frontend, address); found.Owner != "ann" {
+			t.Errorf("got the owner %q and error %v, so the route would not count toward ann's share", found.Owner, err)
+		}
+		x.ask(address.Text)
+		x.responder.send(address.Text, "reply", "")
 		x.home.expect(queue, "reply")
 	})
 }

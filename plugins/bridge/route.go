@@ -92,10 +92,18 @@ func (t *route) run(ctx context.Context) {
 			// The request has returned to its own site, or another link serves the destination. Do not check for each request.
 			wait.For(ctx.Done(), minRetry)
 		case !errors.Is(err, errDisconnected):
-			t.status.note(fmt.Errorf("replies to %.200q cannot cross: %w", t.name.Text, err))
+			t.note(fmt.Errorf("replies to %.200q cannot cross: %w", t.name.Text, err))
 		}
 		t.pause(ctx)
 	}
+}
+
+// note reports a problem in the link's status, which must not reveal the destination's token.
+func (t *route) note(err error) { t.status.note(errors.New(t.name.HideToken(err.Error()))) }
+
+// lost reports a reply that cannot be delivered. It is not kept as a dead letter, which others could read.
+func (t *route) lost(err error) {
+	t.status.miss(fmt.Errorf("a reply for a temporary destination was discarded: %s", t.name.HideToken(err.Error())))
 }
 
 // pause waits until it is time for the next attempt, or until a request waits for that.

@@ -16,6 +16,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 )
 
@@ -32,7 +33,7 @@ func (p *Plugin) TracePublish(by core.Principal, to core.Target, m *core.Message
 	if !span.IsRecording() {
 		return nil
 	}
-	describe(span, "send", cmp.Or(to.Queue, to.Topic), &by, m.ID, len(m.Body))
+	describe(span, "send", cmp.Or(to.Queue, match.HideToken(to.Topic)), &by, m.ID, len(m.Body))
 	user := by.Name
 	return func(err error) {
 		if err != nil {
@@ -50,7 +51,7 @@ func (p *Plugin) TraceDelivery(to core.Principal, queue string, d *core.Delivery
 	if !span.IsRecording() {
 		return
 	}
-	describe(span, "receive", cmp.Or(queue, string(d.Topic)), &to, d.ID, len(d.Body))
+	describe(span, "receive", cmp.Or(queue, match.HideToken(string(d.Topic))), &to, d.ID, len(d.Body))
 	span.SetAttributes(attribute.Int64("messaging.leasemq.delivery.count", int64(d.PriorReceives)+int64(d.State.Receives)))
 	p.spans.end(span, to.Name)
 }
