@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/internal/fairshare"
 )
 
 const (
@@ -26,6 +27,8 @@ type Demand struct {
 	Waiting bool
 	// At is the latest time at which a consumer had no message, in Unix milliseconds by the clock of the queue's shard.
 	At int64
+	// User is the user of the consumer that last found no message.
+	User string
 }
 
 // compareDemand puts demand for any message first, then that of waiting consumers, and then the most recent.
@@ -62,6 +65,7 @@ func (c *Client) Demand(ctx context.Context, prefix string) (all []Demand, err e
 		if strings.HasPrefix(q.name, prefix) {
 			found := q.demand()
 			slices.SortFunc(found, compareDemand)
+			fairshare.Interleave(found, func(d Demand) string { return d.User })
 			all = append(all, found[:min(len(found), maxDemandSelectors)]...)
 		}
 	}
@@ -87,10 +91,10 @@ func (q *queue) noteDemandLocked(o *ReceiveOptions) {
 		q.backlog.demanded = true
 		q.engine.queues.setDemanded(q, true)
 	}
-	if o.Selector == nil {
-		q.backlog.starvedAt = q.engine.Now()
+	if user := o.client.principal.Name; o.Selector == nil {
+		q.backlog.starvedAt, q.backlog.starvedUser = q.engine.Now(), user
 	} else {
-		q.dispatch.Selectors.Starve(o.Selector, q.engine.Now())
+		q.dispatch.Selectors.Starve(o.Selector, user, q.engine.Now())
 	}
 }
 
@@ -99,19 +103,19 @@ func (q *queue) demand() (all []Demand) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	now := q.engine.Now()
-	add := func(selector string, waiting bool, starvedAt int64) {
+	add := func(selector, user string, waiting bool, starvedAt int64) {
 		if waiting {
 			starvedAt = now
 		}
 		if now-starvedAt <= demandMS {
-			all = append(all, Demand{Queue: q.name, Selector: selector, Waiting: waiting, At: starvedAt})
+			all = append(all, Demand{Queue: q.name, Selector: selector, Waiting: waiting, At: starvedAt, User: user})
 		}
 	}
-	add("", q.dispatch.Wanted(), q.backlog.starvedAt)
+	add("", q.backlog.starvedUser, q.dispatch.Wanted(), q.backlog.starvedAt)
 	if all == nil {
 		for _, v := range q.dispatch.Selectors.Cursors {
 			if text := v.Selector.Portable(); text != "" {
-				add(text, v.Wanted(), v.StarvedAt)
+				add(text, v.StarvedUser, v.Wanted(), v.StarvedAt)
 			}
 		}
 	}

@@ -1,4 +1,4 @@
-// Package fairshare keeps one user from filling a queue that drops items when it is full.
+// Package fairshare keeps one user from taking all places in a bounded queue or list.
 package fairshare
 
 import (

@@ -1,7 +1,6 @@
 package bridge
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -10,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/fairshare"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -58,21 +58,22 @@ func (l *link) runOnDemand(ctx context.Context, c *connection) {
 		}
 		now := time.Now()
 		var queues []string
-		for i, d := range wanted {
+		served, refused := shareFlows(wanted)
+		for _, d := range refused {
+			queues = append(queues, d.Queue)
+			if d.Selector == "" {
+				l.status.block(d.Queue, tooManyQueues(len(served)))
+			} else if d.Waiting {
+				l.status.block(d.Queue, fmt.Errorf("a link can serve at most %d selectors at a time", maxSelectorDemand))
+			}
+		}
+		for _, d := range served {
 			queues = append(queues, d.Queue)
 			key := demandKey{d.Queue, d.Selector}
 			f := flows[key]
 			switch {
-			case d.Selector == "" && f == nil && len(flows) >= maxFlows:
-				l.status.block(d.Queue, fmt.Errorf("a link can serve at most %d queues at a time", maxFlows))
-				continue
-			case d.Selector != "" && i >= maxSelectorDemand:
-				if d.Waiting {
-					l.status.block(d.Queue, fmt.Errorf("a link can serve at most %d selectors at a time", maxSelectorDemand))
-				}
-				continue
-			case d.Selector != "" && f == nil && len(flows) >= maxSelectorFlows:
-				continue
+			case f == nil && (len(flows) >= maxFlows || d.Selector != "" && len(flows) >= maxSelectorFlows):
+				continue // until the flows that are no longer served have ended
 			case f == nil:
 				ctx, stop := context.WithCancel(ctx)
 				f = &flow{link: l, conn: c, queue: d.Queue, stop: stop}
@@ -104,32 +105,35 @@ func (l *link) runOnDemand(ctx context.Context, c *connection) {
 	}
 }
 
-// demand returns the demand that the link can serve. The queues take turns, so that one with many selectors cannot use up the
-// link's flows.
+// demand returns the demand on the link's queues that its protocol can serve.
 func (l *link) demand(ctx context.Context) ([]core.Demand, error) {
 	prefix := l.Queue
 	if l.isPattern() {
 		prefix = l.pattern.LiteralPrefix()
 	}
 	all, err := l.client.Demand(ctx, prefix)
-	type ranked struct {
-		core.Demand
-		turn int
-	}
-	var served []ranked
-	turns := map[string]int{}
+	return slices.DeleteFunc(all, func(d core.Demand) bool {
+		return !l.serves(d.Queue) || d.Selector != "" && l.remote.protocol() != protocolAMQP
+	}), err
+}
+
+// shareFlows divides demand into that which gets a flow and that which must wait. The users take turns, and so do each user's
+// queues, so that neither many queues nor many selectors can use up the link's flows.
+func shareFlows(all []core.Demand) (served, refused []core.Demand) {
+	fairshare.Interleave(all, func(d core.Demand) [2]string { return [2]string{d.User, d.Queue} })
+	fairshare.Interleave(all, func(d core.Demand) string { return d.User })
+	limit := maxFlows
 	for _, d := range all {
-		if l.serves(d.Queue) && (d.Selector == "" || l.remote.protocol() == protocolAMQP) {
-			served = append(served, ranked{d, turns[d.Queue]})
-			turns[d.Queue]++
+		if len(served) >= limit || d.Selector != "" && len(served) >= maxSelectorDemand {
+			refused = append(refused, d)
+			continue
+		}
+		served = append(served, d)
+		if d.Selector != "" {
+			limit = maxSelectorFlows
 		}
 	}
-	slices.SortStableFunc(served, func(a, b ranked) int { return cmp.Compare(a.turn, b.turn) })
-	all = all[:0]
-	for _, d := range served {
-		all = append(all, d.Demand)
-	}
-	return all, err
+	return served, refused
 }
 
 // demandedCredit returns how many messages an on-demand flow may have on their way, so that it pulls no more than the local

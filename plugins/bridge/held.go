@@ -2,7 +2,6 @@ package bridge
 
 import (
 	"hash/maphash"
-	"maps"
 	"math/rand/v2"
 	"sync"
 	"time"
@@ -40,11 +39,12 @@ const (
 //
 // Only the flow's goroutine calls the methods. The zero value holds no topic.
 type heldTopics struct {
-	mu     sync.Mutex // guards the fields that the selectors read
-	seed   maphash.Seed
-	topics map[uint64]topicState // by hash
-	others *selector.Selector    // selects the topics that are not held; nil if none is held
-	probes *selector.Selector    // selects the topics that are due; nil between rounds
+	mu       sync.Mutex // guards the fields that the selectors read
+	seed     maphash.Seed
+	topics   map[uint64]topicState // by hash
+	branches *branches             // of the topics; a topic in a closed branch waits like a held one
+	others   *selector.Selector    // selects the topics that are not held; nil if none is held
+	probes   *selector.Selector    // selects the topics that are due; nil between rounds
 
 	due      int            // topics in the state topicDue
 	kept     []core.Receipt // of held messages
@@ -67,7 +67,7 @@ func (h *heldTopics) admit(topic []byte) (send, probe bool) {
 		h.set(key, topicWaiting)
 		return true, true
 	}
-	return !held, false
+	return !held && h.branches.isOpen(string(topic)), false
 }
 
 func (h *heldTopics) set(key uint64, state topicState) {
@@ -84,12 +84,16 @@ func (h *heldTopics) hold(topic []byte) {
 	if h.empty() {
 		h.mu.Lock()
 		h.seed = maphash.MakeSeed()
-		h.topics = map[uint64]topicState{}
+		h.topics, h.branches = map[uint64]topicState{}, newBranches()
 		h.selectOthersLocked()
 		h.mu.Unlock()
 		h.schedule(0)
 	}
-	h.set(maphash.Bytes(h.seed, topic), topicWaiting)
+	key := maphash.Bytes(h.seed, topic)
+	h.set(key, topicWaiting)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.branches.add(key, string(topic))
 }
 
 // accept records that a topic's probe was not refused.
@@ -139,10 +143,15 @@ func (h *heldTopics) restart() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	before := len(h.topics)
-	maps.DeleteFunc(h.topics, func(_ uint64, state topicState) bool { return state == topicAccepted })
+	for key, state := range h.topics {
+		if state == topicAccepted {
+			delete(h.topics, key)
+			h.branches.remove(key)
+		}
+	}
 	switch {
 	case h.empty():
-		h.topics, h.others, h.began = nil, nil, time.Time{}
+		h.topics, h.branches, h.others, h.began = nil, nil, nil, time.Time{}
 	case h.began.IsZero() && !time.Now().Before(h.nextAt):
 		h.changeLocked(topicWaiting, topicDue)
 		h.due, h.began = len(h.topics), time.Now()
@@ -183,7 +192,7 @@ func (h *heldTopics) selectLocked(field **selector.Selector, accept func(state t
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		state, held := h.topics[maphash.String(h.seed, topic)]
-		return *field == s && accept(state, held)
+		return *field == s && accept(state, held || !h.branches.isOpen(topic))
 	})
 	*field = s
 }

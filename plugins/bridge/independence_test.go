@@ -634,3 +634,23 @@ func TestLinkThatStartsWithoutItsQueueReportsAGap(t *testing.T) {
 	p.start()
 	p.source.await("a gap", func() bool { links := p.source.links(); return len(links) > 0 && links[0].Gaps == 1 })
 }
+
+func TestQueuesOfOneUserLeaveFlowsToOthers(t *testing.T) {
+	source, target := newSite(t, "source"), newSite(t, "target")
+	create := func(user, queue string) {
+		_, _, err := source.engine.Client(core.Principal{Name: user}).Declare(t.Context(), queue, settings.QueueConfig{})
+		check(t, err)
+	}
+	move := func(queue string) {
+		target.declare(queue)
+		source.send(queue, texts("m")...)
+		target.expect(queue, "m")
+	}
+	for i := range 1000 {
+		create("ann", fmt.Sprint("jobs.a", i))
+	}
+	source.connect(target.remote("amqp", bridge.Link{Direction: "out", Queue: "jobs.>"}))
+	move("jobs.a999")
+	create("bob", "jobs.b")
+	move("jobs.b")
+}

@@ -1,6 +1,7 @@
 package bridge
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/fairshare"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/advisory"
@@ -291,17 +293,24 @@ func (l *link) run(ctx context.Context, c *connection) {
 		return
 	}
 	flows := map[string]*flow{}
+	var creators map[string]string
 	for more := true; more; more = wait.For(ctx.Done(), patternInterval) {
 		names, err := l.queues(ctx)
 		if err != nil {
 			l.status.block("", err)
 			continue
 		}
+		if len(names) > maxFlows {
+			// The queues' creators take turns. Within a creator's share, the queues that have a flow keep it.
+			creators = l.creators(ctx, names, creators)
+			names = runningFirst(names, flows)
+			fairshare.Interleave(names, func(name string) string { return creators[name] })
+		}
 		now := time.Now()
-		for _, name := range names {
+		for i, name := range names {
 			f := flows[name]
-			if f == nil && len(flows) == maxFlows {
-				l.status.block(name, fmt.Errorf("a link can serve at most %d queues at a time", maxFlows))
+			if i >= maxFlows || f == nil && len(flows) == maxFlows {
+				l.status.block(name, tooManyQueues(maxFlows))
 				continue
 			} else if f == nil {
 				ctx, stop := context.WithCancel(ctx)
@@ -323,6 +332,36 @@ func (l *link) run(ctx context.Context, c *connection) {
 		}
 		l.status.keepOnly(names)
 	}
+}
+
+func tooManyQueues(limit int) error {
+	return fmt.Errorf("a link can serve at most %d queues at a time", limit)
+}
+
+// creators returns the user who created each queue, which is "" for the operator. It looks up only those that are not known.
+func (l *link) creators(ctx context.Context, queues []string, known map[string]string) map[string]string {
+	creators := make(map[string]string, len(queues))
+	for _, name := range queues {
+		if creator, ok := known[name]; ok {
+			creators[name] = creator
+		} else if q, err := l.client.Queue(ctx, name); err == nil { // after an error, the next search tries again
+			creators[name] = *cmp.Or(q.Creator, new(""))
+		}
+	}
+	return creators
+}
+
+// runningFirst returns the queues that have a flow, followed by the others.
+func runningFirst(queues []string, flows map[string]*flow) []string {
+	var running, others []string
+	for _, name := range queues {
+		if flows[name] != nil {
+			running = append(running, name)
+		} else {
+			others = append(others, name)
+		}
+	}
+	return append(running, others...)
 }
 
 // run moves messages until ctx ends. After a failure, it pauses and attaches again.

@@ -180,9 +180,13 @@ func (s *status) unblock(queue string) {
 
 // keepOnly forgets the problems of the queues that no longer need a flow. The queue of a topic link always needs one.
 func (s *status) keepOnly(queues []string) {
+	needed := make(map[string]bool, len(queues))
+	for _, queue := range queues {
+		needed[queue] = true
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	maps.DeleteFunc(s.blocked, func(queue string, _ problem) bool { return !isTopicQueue(queue) && !slices.Contains(queues, queue) })
+	maps.DeleteFunc(s.blocked, func(queue string, _ problem) bool { return !isTopicQueue(queue) && !needed[queue] })
 }
 
 func (s *status) count(n Counts) {

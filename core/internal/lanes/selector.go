@@ -101,15 +101,16 @@ func (ss *selectorSet) tryMatchRecord(v *SelectorCursor, rec []byte) (matches, k
 //
 // A match does not reserve the message. Any receiver may still take it.
 type SelectorCursor struct {
-	Selector   *selector.Selector
-	env        *message.SelectorEnv // guarded by the queue lock
-	Waiters    waiterList
-	usedAt     int64
-	StarvedAt  int64 // see selectorSet.Starve
-	evaluating bool  // the cursor takes part in the current evaluateNew call
-	assigned   int   // number of messages that the current evaluateNew call assigned to this cursor's waiters
-	Started    bool
-	skipPoison bool // the last delivery was a repeatedly redelivered message, so prefer a different one next
+	Selector    *selector.Selector
+	env         *message.SelectorEnv // guarded by the queue lock
+	Waiters     waiterList
+	usedAt      int64
+	StarvedAt   int64 // see selectorSet.Starve
+	StarvedUser string
+	evaluating  bool // the cursor takes part in the current evaluateNew call
+	assigned    int  // number of messages that the current evaluateNew call assigned to this cursor's waiters
+	Started     bool
+	skipPoison  bool // the last delivery was a repeatedly redelivered message, so prefer a different one next
 
 	set     *selectorSet
 	payer   budget.Payer // the user whose receive started the cursor

@@ -277,9 +277,9 @@ func (dp *Dispatcher) WaitersOf(sel *selector.Selector, to *GroupHolder) (list *
 func (v *SelectorCursor) Wanted() bool { return firstActive(&v.Waiters) != nil }
 
 // Starve records that a receive that is not passive has found no message for the selector.
-func (ss *selectorSet) Starve(sel *selector.Selector, now int64) {
+func (ss *selectorSet) Starve(sel *selector.Selector, user string, now int64) {
 	if v := ss.Cursors[sel.Text()]; v != nil {
-		v.StarvedAt = now
+		v.StarvedAt, v.StarvedUser = now, user
 	}
 }
 
