@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
@@ -222,7 +223,7 @@ func (c *Client) authorizeMove(o *MoveOptions) error {
 	if err := c.authorize(access.Manage|access.Read, o.Source); err != nil || o.Destination == "" {
 		return err
 	}
-	return c.authorize(access.Write, o.Destination)
+	return c.auditDenial(cmp.Or(c.check(access.Write, o.Destination), c.checkUnvalidated(o.Destination, Target{Queue: o.Source})))
 }
 
 // authorizeConfigure checks a configuration change that adds a forwarding rule or a dead-letter queue. The client needs
@@ -237,6 +238,9 @@ func (c *Client) authorizeConfigure(name string, from, to *settings.QueueConfig)
 		if err := cmp.Or(c.check(access.Read, name), c.checkDestination(target)); err != nil {
 			return err
 		}
+	}
+	if target := to.Redelivery.DeadLetterQueue; target != from.Redelivery.DeadLetterQueue {
+		return c.checkUnvalidated(settings.DeadLetterName(target, name), Target{Queue: name})
 	}
 	return nil
 }
@@ -392,7 +396,7 @@ func (c *Client) ReadableSelector(filter string) *selector.Selector {
 }
 
 // replyTopicPrefix starts the name of a temporary reply topic.
-const replyTopicPrefix = "$temp/"
+const replyTopicPrefix = match.ReplyTopicPrefix
 
 // authorizePublish checks that c may publish p.
 //
@@ -576,7 +580,7 @@ func (c *Client) Audit(kind audit.Kind, action, resource string) {
 // auditDenial writes an audit log entry if err reports a missing permission. It returns err unchanged.
 func (c *Client) auditDenial(err error) error {
 	if d, ok := errors.AsType[*denial](err); ok {
-		c.Audit(audit.Denied, d.action(), d.resource)
+		c.Audit(audit.Denied, d.action(), match.HideToken(d.resource))
 	}
 	return err
 }

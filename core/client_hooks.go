@@ -50,7 +50,10 @@ type Target struct {
 
 // An Interceptor inspects each message that a client publishes, after the publish is authorized and before the message
 // is stored. It is not called again when a binding, a forwarding rule, dead-lettering or a move task passes the message
-// to another queue. It is never called for messages marked Internal.
+// to another queue; but see [Validator]. It is never called for messages marked Internal.
+//
+// An SNS message can have other bodies for some protocols. The interceptor is called again with each as the body. Of the
+// edits in such a call, only that of the body is kept.
 type Interceptor interface {
 	// BeforePublish may edit the message, change the message's target, or reject the message by returning an error. A
 	// new target must be a topic or an existing queue. In both cases, the principal needs permission to write to the
@@ -64,6 +67,38 @@ type Interceptor interface {
 	//
 	// The publish can still fail afterward. If the client retries, BeforePublish sees the message again.
 	BeforePublish(context.Context, Principal, *Target, *Message) error
+}
+
+// A Validator is an [Interceptor] that changes nothing, and whose rules a client must not evade by sending through another
+// queue. Its BeforePublish is also called for each queue and topic to which a forwarding rule passes a message, on the shard
+// that applies the rule.
+type Validator interface {
+	Interceptor
+	// Stricter reports whether BeforePublish might reject a message for the queue that it accepts for the source. Dead letters
+	// and moved messages cannot be rejected, so a client must then be allowed to manage the queue in order to direct them there.
+	Stricter(queue string, source Target) bool
+}
+
+func validatorsOf(interceptors []Interceptor) (validators []Interceptor) {
+	for _, interceptor := range interceptors {
+		if _, ok := interceptor.(Validator); ok {
+			validators = append(validators, interceptor)
+		}
+	}
+	return validators
+}
+
+// checkUnvalidated checks that c may direct the source's messages to a queue by a route on which no [Validator] runs. The name
+// may be empty.
+func (c *Client) checkUnvalidated(queue string, source Target) error {
+	stricter := func(v Interceptor) bool { return v.(Validator).Stricter(queue, source) }
+	if queue == "" || !slices.ContainsFunc(c.engine.validators, stricter) {
+		return nil
+	}
+	if err := c.check(access.Manage, queue); err != nil {
+		return fmt.Errorf("%w: the queue validates its messages, so moving or dead-lettering to it needs the manage permission", err)
+	}
+	return nil
 }
 
 // HookStats counts the failures of interceptors and observers since the engine was opened.
@@ -130,7 +165,32 @@ func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, ba
 	return msgs, ops, nil
 }
 
-func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (err error) {
+// runInterceptors passes m to the interceptors, and then again with each of its alternative bodies as the body.
+func (c *Client) runInterceptors(ctx context.Context, interceptors []Interceptor, to *Target, m *Message) error {
+	from, original := *to, *m
+	if err := c.callInterceptors(ctx, interceptors, to, m); err != nil {
+		return err
+	}
+	for i := range m.Attributes {
+		a := &m.Attributes[i]
+		if !a.IsAlternativeBody() {
+			continue
+		}
+		alternative, target := original, Target{Queue: from.Queue, Topic: from.Topic}
+		alternative.Body = a.Value
+		if err := c.callInterceptors(ctx, interceptors, &target, &alternative); err != nil {
+			return err
+		}
+		if target.Queue != to.Queue || target.Topic != to.Topic {
+			return rejection(errors.New("a plugin routes the message's texts to different destinations"))
+		}
+		a.Value = alternative.Body
+	}
+	return nil
+}
+
+// callInterceptors gives m attributes of its own, and calls each interceptor once.
+func (c *Client) callInterceptors(ctx context.Context, interceptors []Interceptor, to *Target, m *Message) (err error) {
 	e := c.engine
 	defer func() {
 		if v := recover(); v != nil {
@@ -141,14 +201,22 @@ func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (
 			}
 		}
 	}()
-	from, original := *to, *m
 	m.Body, m.Attributes = slices.Clip(m.Body), slices.Clone(m.Attributes)
-	for _, interceptor := range e.interceptors {
+	for _, interceptor := range interceptors {
 		if err := interceptor.BeforePublish(ctx, c.principal, to, m); err != nil {
 			// The interceptor may have failed only because of shutdown or cancellation. Report that cause instead of a
 			// rejection, because clients do not retry rejected messages.
 			return cmp.Or(e.life.CheckServing(), ctx.Err(), rejection(err))
 		}
+	}
+	return nil
+}
+
+// interceptMessage runs all interceptors on one message, and checks their changes.
+func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (err error) {
+	e, from, original := c.engine, *to, *m
+	if err := c.runInterceptors(ctx, e.interceptors, to, m); err != nil {
+		return err
 	}
 	m.Origin, m.Internal = original.Origin, original.Internal
 	if *to != from {

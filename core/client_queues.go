@@ -61,6 +61,9 @@ func (c *Client) DeclareMemory(name string, cfg settings.QueueConfig, o *Owner, 
 	if err := c.checkOwner(access.Manage|access.Write, name); err != nil {
 		return Queue{}, c.auditDenial(err)
 	}
+	if err := c.checkUnvalidated(settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, name), Target{Queue: name}); err != nil {
+		return Queue{}, c.auditDenial(err)
+	}
 	if r := c.homeRouter(); r != nil {
 		return r.DeclareMemory(c, name, cfg, o, closed)
 	}

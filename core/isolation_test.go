@@ -525,6 +525,48 @@ func TestDelayedReplyNeedsPermission(t *testing.T) {
 	})
 }
 
+func TestDelayedForwardedMessageNeedsItsSendersPermission(t *testing.T) {
+	for name, c := range map[string]struct {
+		revoke    func(*aclNode)
+		published int64
+	}{
+		"unchanged":       {func(*aclNode) {}, 1},
+		"user removed":    {func(n *aclNode) { n.removed.Store(true) }, 0},
+		"queue forbidden": {func(n *aclNode) { n.reload("user ann; topic write t") }, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withUsers(t, nil, func(_ *testing.T, n *aclNode) {
+				n.reload("user ann; queue write entry")
+				n.ok(n.declare("operator", "inner", settings.QueueConfig{Forwarding: settings.Forwarding{PublishTopic: "t"}}))
+				n.ok(n.declare("operator", "entry", settings.QueueConfig{Forwarding: settings.Forwarding{ForwardTo: "inner"}}))
+				n.bindAs("operator", "t", "q")
+				n.ok(n.send("ann", "entry", core.Message{Delay: time.Minute}))
+				c.revoke(n)
+				n.restart()
+				time.Sleep(2 * time.Minute)
+				n.holds("q", c.published)
+				n.discarded(discard.Denied, 1-c.published)
+			})
+		})
+	}
+}
+
+func TestDemandNamesTheConsumersUser(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		n.reload("user *; queue read q")
+		red, err := selector.Parse("color = 'red'")
+		n.ok(err)
+		for user, sel := range map[string]*selector.Selector{"ann": nil, "bob": red} {
+			time.Sleep(time.Minute)
+			_, err := n.receive(user, "q", sel)
+			n.ok(err)
+			if got, err := n.as("operator").Demand(t.Context(), "q"); err != nil || len(got) != 1 || got[0].User != user {
+				t.Errorf("got the demand %+v and error %v, want that of %s", got, err, user)
+			}
+		}
+	})
+}
+
 func TestExpandedDeadLetterNameCannotBeReserved(t *testing.T) {
 	withUsers(t, nil, func(t *testing.T, n *aclNode) {
 		n.reload("user ann; queue all *")

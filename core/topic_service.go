@@ -183,7 +183,7 @@ func (c *Client) AuthorizeSubscription(s Subscription) error {
 		err = c.authorizeBind(s.Topic, s.Queue)
 	}
 	if err == nil && s.DeadLetterQueue != "" {
-		err = c.checkDestination(settings.Destination{Queue: s.DeadLetterQueue})
+		err = cmp.Or(c.checkDestination(settings.Destination{Queue: s.DeadLetterQueue}), c.checkUnvalidated(s.DeadLetterQueue, Target{Topic: s.Topic}))
 	}
 	l := queueOpsList{publisher: c}
 	defer l.end()

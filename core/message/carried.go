@@ -76,6 +76,14 @@ const (
 // SNSHeaderPrefix starts the names of the system attributes that hold the HTTP headers of an SNS notification.
 const SNSHeaderPrefix = "x-amz-sns-"
 
+// AlternativeBodyPrefix, followed by a protocol, names a system attribute that SNS subscribers of that protocol get as the body.
+const AlternativeBodyPrefix = "AWS.SNS.Message."
+
+// IsAlternativeBody reports whether some subscribers get the attribute's value in place of the message's body.
+func (a *Attribute) IsAlternativeBody() bool {
+	return a.Kind == AttributeSystem && strings.HasPrefix(a.Name, AlternativeBodyPrefix)
+}
+
 // propertyDestination holds the destination header of a STOMP message that was sent to a topic.
 const propertyDestination = "destination"
 

@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/awswire"
 )
@@ -40,7 +41,7 @@ const (
 	subjectAttribute = "AWS.SNS.Subject"
 	// textAttribute, followed by a protocol, names the system attribute with the text for that protocol. The body of a
 	// message with MessageStructure=json is its default text.
-	textAttribute  = "AWS.SNS.Message."
+	textAttribute  = message.AlternativeBodyPrefix
 	traceAttribute = "AWSTraceHeader"
 )
 

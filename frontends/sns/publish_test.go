@@ -1,6 +1,7 @@
 package sns
 
 import (
+	"bytes"
 	"context"
 	"crypto"
 	"crypto/rsa"
@@ -152,6 +153,27 @@ func TestRejectedBatchEntryFailsAlone(t *testing.T) {
 	b.equal("successful and then failed entries", r.get("Id"), "a b bad1 bad2")
 	b.expect(b.try("Publish", topic, "Message=bad"), badRequest)
 	b.holds("q", "a", "b")
+}
+
+type upperCase struct{}
+
+func (upperCase) BeforePublish(_ context.Context, _ core.Principal, to *core.Target, m *core.Message) error {
+	if string(m.Body) == "suspect" {
+		to.Topic = "quarantine"
+	}
+	m.Body = bytes.ToUpper(m.Body)
+	return nil
+}
+
+func TestInterceptorsSeeTheTextForEachProtocol(t *testing.T) {
+	b := (&broker{hooks: []core.Interceptor{rejectBad{}, upperCase{}}}).start(t)
+	topic := b.topic("t")
+	b.subscribe(topic, "q", raw)
+	for _, member := range []string{`"sqs":"bad"`, `"http":"bad"`, `"https":"bad"`, `"sqs":"suspect"`} {
+		b.expect(b.try("Publish", topic, "MessageStructure=json", `Message={"default":"a",`+member+`}`), badRequest)
+	}
+	b.call("Publish", topic, "MessageStructure=json", `Message={"default":"a","sqs":"b"}`)
+	b.holds("q", "B")
 }
 
 func TestFIFOTopic(t *testing.T) {

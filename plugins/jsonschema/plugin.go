@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"net/http"
 	"runtime"
+	"slices"
 	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -149,4 +150,16 @@ func (p *Plugin) BeforePublish(ctx context.Context, by core.Principal, to *core.
 		}
 	}
 	return nil
+}
+
+// Stricter implements [core.Validator]. It reports whether the queue has a schema that the source lacks.
+func (p *Plugin) Stricter(queue string, source core.Target) bool {
+	rules := *p.rules.Load()
+	for _, r := range rules {
+		coversSource := func(other compiledRule) bool { return other.SchemaFile == r.SchemaFile && other.matches(&source) }
+		if r.matches(&core.Target{Queue: queue}) && !slices.ContainsFunc(rules, coversSource) {
+			return true
+		}
+	}
+	return false
 }
