@@ -207,29 +207,35 @@ func (a *backend) checkImported(m *core.Message, isAdmin bool) error {
 	switch {
 	case strings.HasPrefix(source, settings.ScheduledPrefix): // a redrive would publish it as any user that it names
 		return fmt.Errorf("%w: the source %s holds delayed topic messages; change or remove dead_letter", core.ErrForbidden, source)
-	case isAdmin:
-	case a.client.ReservedQueue(source): // a redrive would put it into a client's session
+	case !isAdmin && a.client.ReservedQueue(source): // a redrive would put it into a client's session
 		return fmt.Errorf("%w: the source %s is an internal queue; import as an admin, or change or remove dead_letter", core.ErrForbidden, source)
-	case len(m.Attributes) <= core.MaxAttributes: // the core refuses any other
-		return checkClaims(m)
+	case len(m.Attributes) > core.MaxAttributes:
+		return nil // the core refuses it
 	}
-	return nil
-}
-
-// checkClaims refuses a message that names its sender, or whose body a consumer would deserialize.
-func checkClaims(m *core.Message) error {
 	var stored core.Stored
 	if err := message.Decode(message.AppendRecord(nil, m, m.ID, m.CountedBytes(), 0, 0), &stored); err != nil {
 		return fmt.Errorf("%w: %w", core.ErrInvalidArgument, err)
 	}
+	envelope, _ := stored.Envelope()
+	if err := transcode.CheckEncoded(m, &envelope); err != nil {
+		return fmt.Errorf("%w: consumers could not decode the message: %w; correct or remove its system attributes", core.ErrInvalidArgument, err)
+	}
+	if isAdmin {
+		return nil
+	}
+	return checkClaims(m, &stored)
+}
+
+// checkClaims refuses a message that names its sender, or whose body a consumer would deserialize.
+func checkClaims(m *core.Message, stored *core.Stored) error {
 	namesSender := func(x core.Attribute) bool {
 		return (x.Name == message.HeaderJMSUserID || x.Name == message.HeaderUserID) && !stored.UnverifiedIdentity(x.Name)
 	}
 	switch {
-	case slices.ContainsFunc(m.Attributes, namesSender), transcode.EncodesSender(&stored):
+	case slices.ContainsFunc(m.Attributes, namesSender), transcode.EncodesSender(stored):
 		return fmt.Errorf("%w: consumers trust the attributes %s and %s to name the sender; import as an admin, or remove them",
 			core.ErrForbidden, message.HeaderJMSUserID, message.HeaderUserID)
-	case transcode.IsObject(&stored):
+	case transcode.IsObject(stored):
 		return fmt.Errorf("%w: consumers deserialize the body of an ObjectMessage; import as an admin", core.ErrForbidden)
 	}
 	return nil

@@ -146,6 +146,12 @@ func TestImportGrantsNoMoreThanASend(t *testing.T) {
 		list := string([]byte{0xc0, byte(1 + len(fields)), count}) + fields
 		return jms("amqp", string([]byte{byte(transcode.FormData), 4, 0, byte(len(list))})+list+"\x00")
 	}
+	for _, line := range []string{jms("openwire", "\x01\x00\x00\x00\x00"), amqp(1, "\xc0\x02\x01\xff")} { // no message type; a malformed list
+		_, body := n.expect(http.StatusOK, "POST /api/v1/queues/q/import "+line, "Content-Type: "+admin.LinesContentType, bearer("admin"))
+		if !strings.Contains(body, "could not decode") {
+			t.Errorf("importing %s had the result %s, want a refusal", line, body)
+		}
+	}
 	const encodedSender = `{"protocol":"openwire","attributes":[{"kind":"system","name":"jms.property","type":"Binary.openwire",` +
 		`"value":"\u0000\u0000\u0000\u0001\u0000\nJMSXUserID\t\u0000\u0003ann"}]}`
 	for line, allowed := range map[string][]string{

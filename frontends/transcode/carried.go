@@ -16,26 +16,32 @@ import (
 // amqpFields is the number of fields in the properties section of an AMQP message.
 const amqpFields = 13
 
-// Unpack calls [core.Client.Unpack], and also checks the parts that the OpenWire and AMQP frontends deliver as they are
-// stored. The core cannot read those, and an invalid one could break a consumer's parser.
+// Unpack calls [core.Client.Unpack] and [CheckEncoded].
 func Unpack(c *core.Client, data []byte) (message.Carried, error) {
 	m, err := c.Unpack(data)
-	switch {
-	case err != nil:
-		return m, err
-	case m.Origin == core.OriginAMQP:
-		err = checkAMQP(&m)
-	case m.Origin == core.OriginOpenWire:
-		err = checkOpenWire(&m)
-	}
 	if err != nil {
+		return m, err
+	}
+	if err := CheckEncoded(&m.Message, &m.Envelope); err != nil {
 		return message.Carried{}, fmt.Errorf("%w: %w: %w", core.ErrInvalidArgument, message.ErrInvalidCarried, err)
 	}
 	return m, nil
 }
 
-func checkAMQP(m *message.Carried) error {
-	r := change.Reader{Rest: m.Envelope.Private}
+// CheckEncoded checks the parts of a message with the envelope e that the OpenWire and AMQP frontends deliver as they are
+// stored. The core cannot read those, and an invalid one could break a consumer's parser.
+func CheckEncoded(m *core.Message, e *message.Envelope) error {
+	switch m.Origin {
+	case core.OriginAMQP:
+		return checkAMQP(m, e)
+	case core.OriginOpenWire:
+		return checkOpenWire(m, e)
+	}
+	return nil
+}
+
+func checkAMQP(m *core.Message, e *message.Envelope) error {
+	r := change.Reader{Rest: e.Private}
 	form := Form(r.Byte())
 	r.Byte() // the priority
 	annotations, _, _ := amqp.Cut(r.Bytes())
@@ -62,11 +68,11 @@ func checkAMQP(m *message.Carried) error {
 	return cmp.Or(err, entries.Err, fields.Err, footer.Elements(amqp.CodeMap).Err)
 }
 
-func checkOpenWire(m *message.Carried) error {
-	if len(m.Envelope.Private) == 0 {
+func checkOpenWire(m *core.Message, e *message.Envelope) error {
+	if len(e.Private) == 0 {
 		return nil // the frontend converts the message like one from another protocol
 	}
-	r := change.Reader{Rest: m.Envelope.Private}
+	r := change.Reader{Rest: e.Private}
 	kind := openwire.Type(r.Byte())
 	r.Byte()    // whether the body is null
 	r.Uvarint() // the expiry time
@@ -78,7 +84,7 @@ func checkOpenWire(m *message.Carried) error {
 	if !known || replyKind != 0 && (replyKind < openwire.Queue || replyKind > openwire.TempTopic) {
 		return fmt.Errorf("unknown message type %d or destination type %d", kind, replyKind)
 	}
-	err := cmp.Or(checkString(string(r.Bytes())), checkString(string(m.Envelope.MessageID)))
+	err := cmp.Or(checkString(string(r.Bytes())), checkString(string(e.MessageID)))
 	for _, a := range m.Attributes {
 		err = cmp.Or(err, checkString(a.Name))
 		if a.Kind == core.AttributeUser && a.Type == "" { // a header
