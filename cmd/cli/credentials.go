@@ -101,7 +101,16 @@ func (c credentials) load() (*http.Client, http.Header, error) {
 	config, err := c.tlsConfig()
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	transport.TLSClientConfig = config
-	return &http.Client{Transport: transport}, req.Header, err
+	return &http.Client{Transport: transport, CheckRedirect: refuseRedirect}, req.Header, err
+}
+
+// refuseRedirect keeps the credentials and the request's body from reaching another port or host, or from leaving TLS.
+func refuseRedirect(next *http.Request, via []*http.Request) error {
+	const maxRedirects = 10
+	if first := via[0].URL; next.URL.Scheme == first.Scheme && next.URL.Host == first.Host && len(via) < maxRedirects {
+		return nil
+	}
+	return fmt.Errorf("refused a redirect to %s://%s; if that is the broker, use it as the admin address", next.URL.Scheme, next.URL.Host)
 }
 
 // readCredential returns the contents of a file or, if the path is empty, the value of an environment variable.

@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
@@ -35,5 +36,19 @@ func TestClientUsesCertificateAndCA(t *testing.T) {
 		if !hasExitCode(err, want) && (err != nil || want != exitOK) {
 			t.Errorf("request with %+v = %v, want exit code %d", given, err, want)
 		}
+	}
+}
+
+func TestCredentialsFollowNoRedirectToAnotherPort(t *testing.T) {
+	other := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the client followed the redirect") }))
+	defer other.Close()
+	first := httptest.NewServer(http.RedirectHandler(other.URL, http.StatusTemporaryRedirect))
+	defer first.Close()
+	client, _, err := credentials{}.load()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := client.Get(first.URL); err == nil || !strings.Contains(err.Error(), "refused a redirect") {
+		t.Errorf("got error %v, want a refused redirect", err)
 	}
 }
