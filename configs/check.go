@@ -101,7 +101,7 @@ func (k *checker) tags(f Field, key string, v, _ reflect.Value) {
 	if v = reflect.Indirect(v); !v.IsValid() || !f.isScalar() {
 		return
 	}
-	if f.secret && v.String() == hidden {
+	if f.hasPlaceholder(v) {
 		k.fail(key, "%s is the placeholder that \"config show\" prints; set the real secret", hidden)
 	}
 	// Check the value against the field's allowed choices (the "oneof" struct tag) and its bounds. Load has already

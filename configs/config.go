@@ -34,7 +34,7 @@ type Config struct {
 
 	MaxConnections           int                 `yaml:"max_connections" min:"0" max:"10000000" zero:"unlimited" doc:"Maximum number of logged-in client connections, over all protocols. Admin connections do not count."`
 	MaxConnectionsPerAddress int                 `yaml:"max_connections_per_address" min:"0" max:"1000000" zero:"unlimited" doc:"Maximum number of connections from one IPv4 address or IPv6 /64 to each listener."`
-	AllowedHosts             []string            `yaml:"allowed_hosts" doc:"Further host names, such as mq.example.org or *.example.org, under which browsers and other clients may reach HTTP listeners that have no authentication. IP addresses and local names are always allowed."`
+	AllowedHosts             []string            `yaml:"allowed_hosts" doc:"Further host names, such as mq.example.org or *.example.org, under which browsers and other clients may reach HTTP listeners that have no authentication. IP addresses and local names are always allowed. The URLs in SNS messages may also use the listed names."`
 	Listeners                map[string]Listener `yaml:"listeners" doc:"Settings for individual listeners. Maps a listener's name, such as mqtt_tls, to its settings."`
 
 	Queues   []Queue  `yaml:"queues" reload:"true" doc:"Queues to create or update at startup and on reload. Maps each queue name to its settings."`

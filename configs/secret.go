@@ -3,6 +3,7 @@ package configs
 import (
 	"fmt"
 	"io/fs"
+	"net/url"
 	"os"
 	"reflect"
 	"runtime"
@@ -32,6 +33,44 @@ func (s Secret) GoString() string { return s.String() }
 
 // MarshalText hides the secret.
 func (s Secret) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
+
+// SecretURL is a URL that may contain credentials. Its password and query are never printed, nor is a user name without a
+// password, which is usually a token.
+type SecretURL string
+
+// String hides the secrets. It hides all of an invalid URL.
+func (s SecretURL) String() string {
+	u, err := url.Parse(string(s))
+	if err != nil || u.Host == "" {
+		return Secret(s).String()
+	}
+	if u.User == nil && u.RawQuery == "" {
+		return string(s)
+	}
+	if _, hasPassword := u.User.Password(); hasPassword {
+		u.User = url.UserPassword(u.User.Username(), hidden)
+	} else if u.User != nil {
+		u.User = url.User(hidden)
+	}
+	u.RawQuery = Secret(u.RawQuery).String()
+	return u.String()
+}
+
+// GoString hides the secrets.
+func (s SecretURL) GoString() string { return s.String() }
+
+// MarshalText hides the secrets.
+func (s SecretURL) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
+
+func (f Field) isSecretURL() bool { return f.typ == reflect.TypeFor[SecretURL]() }
+
+// hasPlaceholder reports whether v, the value of a scalar setting, was copied from output in which a secret was hidden.
+func (f Field) hasPlaceholder(v reflect.Value) bool {
+	if f.isSecretURL() {
+		return strings.Contains(v.String(), hidden+"@") || strings.HasSuffix(v.String(), "?"+hidden)
+	}
+	return f.secret && v.String() == hidden
+}
 
 // readSecretFiles loads the secrets that are given as files. For example, if "password_file" is set, the contents of
 // that file become the value of "password".
@@ -75,7 +114,7 @@ func (f Field) secretFile(owner reflect.Value) string {
 // holdsSecret reports whether a secret is set anywhere within the setting f in the configuration c.
 func (f Field) holdsSecret(c *Config) (found bool) {
 	walker{visit: func(f Field, _ string, v, _ reflect.Value) {
-		found = found || f.secret && f.isScalar() && !v.IsZero()
+		found = found || (f.secret && f.isScalar() || f.isSecretURL()) && !v.IsZero()
 	}}.field(f, "", f.owner(c))
 	return found
 }
@@ -89,7 +128,7 @@ func mayHoldSecret(source string, fields []Field) bool {
 			return true
 		}
 	}
-	return strings.Contains(source, "secret") || strings.Contains(source, "://") && strings.Contains(source, "@")
+	return strings.Contains(source, "secret") || strings.Contains(source, "://") && strings.ContainsAny(source, "@?")
 }
 
 // readSecret returns the contents of a file without trailing newlines.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 
@@ -196,6 +197,26 @@ func TestOnlyOneServiceStoresTheLog(t *testing.T) {
 		c := load(t, configs.Sources{Set: []string{"node.name=a", "cluster.join=127.0.0.1:7946", "cluster.database_url=mysql://app@db/app", other}}).Config
 		if key, _, _ := strings.Cut(other, "="); !strings.Contains(fmt.Sprint(c.Check(frontends)), key) {
 			t.Errorf("cluster.database_url was accepted together with %s", key)
+		}
+	}
+}
+
+func TestSecretsInAURLAreNotShown(t *testing.T) {
+	declare := func(url string) configs.Sources {
+		return configs.Sources{Environ: []string{`BROKER_SNS_TOPICS=[{name: t, subscriptions: [{url: "` + url + `"}]}]`}}
+	}
+	for form, want := range map[string]string{
+		"https://ann:%s@host/a": "https://ann:HIDDEN@host/a", "https://%s@host/a": "https://HIDDEN@host/a", "https://host/a?key=%s": "https://host/a?HIDDEN",
+	} {
+		c, rotated := load(t, declare(fmt.Sprintf(form, "hunter2"))).Config, load(t, declare(fmt.Sprintf(form, "other"))).Config
+		if shown := c.String(); strings.Contains(shown, "hunter2") || !strings.Contains(shown, want) {
+			t.Errorf("want %s and no secret in:\n%s", want, shown)
+		}
+		if !slices.ContainsFunc(c.Fields(), func(f configs.Field) bool { return f.Differs(c, rotated) }) {
+			t.Errorf("%s: a reload would miss a new secret", form)
+		}
+		if err := load(t, declare(want)).Check(nil); err == nil || !strings.Contains(err.Error(), "placeholder") {
+			t.Errorf("%s: got error %v, want one about the placeholder", want, err)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 // example, a plugin named "sqs" has keys such as "sqs.region".
 //
 // A field of the struct may have any of these types:
-//   - a string, bool, integer, float, [time.Duration] or [Secret]
+//   - a string, bool, integer, float, [time.Duration], [Secret] or [SecretURL]
 //   - a type that implements both [encoding.TextMarshaler] and [encoding.TextUnmarshaler]
 //   - a struct
 //   - a pointer, slice or string-keyed map of the types above

@@ -127,6 +127,8 @@ func (f Field) exportScalar(v reflect.Value) any {
 	switch {
 	case f.secret:
 		return Secret(v.String()).String()
+	case f.isSecretURL():
+		return SecretURL(v.String()).String()
 	case f.Unlimited && v.IsZero():
 		return unlimited
 	case isTextType(f.typ):

@@ -17,10 +17,8 @@ func IsOwnName(host string, allowed []string) bool {
 		host = name
 	}
 	host = strings.ToLower(strings.Trim(host, "[]"))
-	for _, pattern := range allowed {
-		if ok, _ := path.Match(strings.ToLower(pattern), host); ok {
-			return true
-		}
+	if IsListedName(host, allowed) {
+		return true
 	}
 	for _, domain := range []string{".localhost", ".localdomain", ".internal", ".default", ".svc", ".cluster.local", ".localhost.localstack.cloud"} {
 		if strings.HasSuffix("."+host, domain) {
@@ -31,6 +29,16 @@ func IsOwnName(host string, allowed []string) bool {
 	last := host[strings.LastIndexByte(host, '.')+1:]
 	local := strings.ContainsAny(last, "_-") && !strings.HasPrefix(last, "xn--")
 	return local || last == host || net.ParseIP(host) != nil || isAmazonEndpoint(host)
+}
+
+// IsListedName reports whether a host name without a port matches one of the patterns, such as *.example.org.
+func IsListedName(name string, patterns []string) bool {
+	for _, pattern := range patterns {
+		if ok, _ := path.Match(strings.ToLower(pattern), strings.ToLower(name)); ok {
+			return true
+		}
+	}
+	return false
 }
 
 // isAmazonEndpoint reports whether host is an endpoint of Amazon SQS or SNS. Users may redirect such a name to the broker with

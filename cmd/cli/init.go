@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -107,6 +108,7 @@ type initValues struct {
 	Nodes            []initNode
 	Protocols        []initProtocol
 	CertificateHosts string
+	HostNames        []string // those by which other machines may know the broker
 
 	AdminPassword, AppPassword, SQSSecret string
 }
@@ -133,6 +135,11 @@ func generateSetup(dir string, hosts []string, nodes []initNode, list []plugins.
 	values := initValues{
 		Nodes: nodes, Protocols: initProtocols(list), CertificateHosts: strings.Join(hosts, ", "),
 		AdminPassword: passwords["admin"], AppPassword: passwords["app"], SQSSecret: rand.Text(),
+	}
+	for _, host := range hosts {
+		if host != "localhost" && !strings.ContainsAny(host, ":*") && !net.ParseIP(host).IsLoopback() {
+			values.HostNames = append(values.HostNames, host)
+		}
 	}
 	funcs := template.FuncMap{
 		"path": func(names ...string) string { return quoteForShell(filepath.Join(dir, filepath.Join(names...))) },

@@ -32,6 +32,13 @@ acl_file: $CONFIG_DIR/acl
 tls:
   cert_file: $CONFIG_DIR/server.pem
   key_file: $CONFIG_DIR/server-key.pem
+{{- with .HostNames}}
+# The names that the URLs in SNS messages may have. Behind a proxy, set sqs.url_base.
+allowed_hosts:
+{{- range .}}
+  - "{{.}}"
+{{- end}}
+{{- end}}
 {{- end}}
 
 admin:

@@ -101,7 +101,7 @@ func importRules() []importRule {
 		},
 		{
 			"frontends/sns",
-			[]string{"core/...", "plugins", "frontends/awswire", "frontends/sns/filter"},
+			[]string{"core/...", "configs", "plugins", "frontends/awswire", "frontends/sns/filter"},
 			[]string{"storage", "cluster/router/...", "frontends/...", "plugins/plugintest"},
 		},
 		{

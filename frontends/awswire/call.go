@@ -47,7 +47,7 @@ func (e *Endpoint) UserARN(name string) string {
 // Request is an authenticated SNS request. It travels as the fields of core.Client.Call, possibly to another shard.
 type Request struct {
 	ID, Path, Query, Body []byte // Query and Body are still escaped
-	URLBase               []byte // the scheme and host at which the client reaches the broker
+	URLBase               []byte // the scheme and host at which subscribers reach the broker
 	Trace                 []byte // the header X-Amzn-Trace-Id, if it is valid
 	Signed                bool   // the request has a signature, which has been verified if the broker has access keys
 	// Public means that the client is not authenticated, and may only fetch the certificate or follow a URL from a message.

@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"strings"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/awswire"
 )
@@ -32,13 +33,13 @@ type Topic struct {
 
 // Subscription is a declared subscription.
 type Subscription struct {
-	Queue             string `yaml:"queue" doc:"Name of the queue that gets the messages. The queue is not created. Set either queue or url."`
-	URL               string `yaml:"url" doc:"HTTP or HTTPS endpoint that gets the messages after it has confirmed the subscription. Its host must be in sns.allowed_endpoints."`
-	Raw               bool   `yaml:"raw" doc:"Deliver the bare message instead of the JSON envelope."`
-	FilterPolicy      string `yaml:"filter_policy" doc:"Filter policy, as JSON text in quotes."`
-	FilterPolicyScope string `yaml:"filter_policy_scope" oneof:"MessageAttributes|MessageBody" doc:"What the filter policy tests. Defaults to MessageAttributes."`
-	DeadLetterQueue   string `yaml:"dead_letter_queue" doc:"Queue for the messages that cannot be delivered."`
-	DeliveryPolicy    string `yaml:"delivery_policy" doc:"Retry and throttle policy of an HTTP or HTTPS subscription, as JSON text."`
+	Queue             string            `yaml:"queue" doc:"Name of the queue that gets the messages. The queue is not created. Set either queue or url."`
+	URL               configs.SecretURL `yaml:"url" doc:"HTTP or HTTPS endpoint that gets the messages after it has confirmed the subscription. Its host must be in sns.allowed_endpoints."`
+	Raw               bool              `yaml:"raw" doc:"Deliver the bare message instead of the JSON envelope."`
+	FilterPolicy      string            `yaml:"filter_policy" doc:"Filter policy, as JSON text in quotes."`
+	FilterPolicyScope string            `yaml:"filter_policy_scope" oneof:"MessageAttributes|MessageBody" doc:"What the filter policy tests. Defaults to MessageAttributes."`
+	DeadLetterQueue   string            `yaml:"dead_letter_queue" doc:"Queue for the messages that cannot be delivered."`
+	DeliveryPolicy    string            `yaml:"delivery_policy" doc:"Retry and throttle policy of an HTTP or HTTPS subscription, as JSON text."`
 }
 
 // Validate reports all invalid settings that the struct tags do not cover.
@@ -110,11 +111,11 @@ func (s *Subscription) record(aws *awswire.Endpoint, topic string) (subscription
 		}
 	}
 	if s.URL != "" {
-		u, err := url.Parse(s.URL)
+		u, err := url.Parse(string(s.URL))
 		if err != nil || u.Hostname() == "" || u.Scheme != protocolHTTP && u.Scheme != protocolHTTPS {
 			return r, errors.New("invalid url: use a URL such as https://example.com/events")
 		}
-		r.Protocol, r.Endpoint = u.Scheme, s.URL
+		r.Protocol, r.Endpoint = u.Scheme, string(s.URL)
 	}
 	attributes := map[string]string{
 		attrRaw: fmt.Sprint(s.Raw), attrFilterPolicy: s.FilterPolicy, attrFilterScope: cmp.Or(s.FilterPolicyScope, scopeAttributes),

@@ -3,6 +3,7 @@ package sns
 import (
 	"cmp"
 	"crypto"
+	"crypto/hmac"
 	"crypto/rand"
 	"crypto/rsa"
 	"crypto/sha256"
@@ -149,7 +150,7 @@ func (n *notification) bare(v *variant) *core.Message {
 			v.raw.Body = v.text
 		}
 		v.raw.Attributes = slices.DeleteFunc(slices.Clone(v.raw.Attributes), func(a core.Attribute) bool {
-			return a.Name == subjectAttribute || a.Kind == core.AttributeSystem && strings.HasPrefix(a.Name, textAttribute)
+			return a.Name == subjectAttribute || a.IsAlternativeBody()
 		})
 	}
 	return v.raw
@@ -171,7 +172,11 @@ func (n *notification) envelope(sub *subscription, v *variant, key *signer, sign
 	if standard {
 		urls = appendField(urls, "SigningCertURL", sub.URLBase+key.path)
 	}
-	urls = appendField(urls, "UnsubscribeURL", sub.URLBase+"/?Action=Unsubscribe&SubscriptionArn="+sub.arn)
+	unsubscribeURL := sub.URLBase + "/?Action=Unsubscribe&SubscriptionArn=" + sub.arn
+	if sub.isHTTP() && !sub.SecretID {
+		unsubscribeURL += "&Token=" + key.unsubscribeToken(sub.ID)
+	}
+	urls = appendField(urls, "UnsubscribeURL", unsubscribeURL)
 	c.Message, c.SequenceAt, c.Insertion = e.message, e.sequenceAt, message.Insertion{At: e.urlsAt, Text: urls}
 	return c
 }
@@ -300,6 +305,13 @@ func (k *keyPair) signer() (*signer, error) {
 	key, err := x509.ParsePKCS1PrivateKey(k.Key)
 	sum := sha256.Sum256(k.Certificate)
 	return &signer{key, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: k.Certificate}), awswire.CertificatePrefix + hex.EncodeToString(sum[:16]) + ".pem"}, err
+}
+
+// unsubscribeToken returns the secret in the UnsubscribeURL of a subscription whose ID is not secret.
+func (s *signer) unsubscribeToken(id string) string {
+	mac := hmac.New(sha256.New, s.key.D.Bytes())
+	mac.Write([]byte("unsubscribe " + id))
+	return hex.EncodeToString(mac.Sum(nil)[:16])
 }
 
 // createKey creates and stores the signing key unless it exists.

@@ -17,6 +17,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -337,8 +338,8 @@ func TestWaitingMessagesAreNotSentOnceTheyAreForbidden(t *testing.T) {
 
 func TestOutboxIsRecreatedAfterItsQueueIsDeleted(t *testing.T) {
 	withEndpoint(t, func(b *broker, e *endpoint, topic string) {
-		sub := b.confirmed(e, topic, raw)
-		b.ok(b.client.Delete(b.t.Context(), outboxQueues+sub[len(sub)-idBytes:]))
+		b.confirmed(e, topic, raw)
+		b.ok(b.client.Delete(b.t.Context(), must(b.client.Queues(b.t.Context(), outboxQueues, "", 1))[0]))
 		time.Sleep(time.Second)
 		b.call("Publish", topic, "Message=m")
 		b.equal("message", e.next(b).body, "m")
@@ -396,4 +397,27 @@ func TestQueueEnvelopesAreSignedOnlyOnRequest(t *testing.T) {
 			b.equal("envelope in "+queue, got, want)
 		}
 	}
+}
+
+func TestSubscriptionWhoseQueueShowsItsIDKeepsItsMessagesAndNeedsAToken(t *testing.T) {
+	withEndpoint(t, func(b *broker, e *endpoint, topic string) {
+		const id = "01900000-0000-7000-8000-000000000001"
+		const record = `{"id":"` + id + `","topic":"t","protocol":"http","endpoint":"` + endpointURL + `","url_base":"http://broker.test","state":"confirmed"}`
+		synctest.Wait() // for the first sweep
+		b.ok(declareOutbox(b.t.Context(), b.client, "sns/http/"+id))
+		tx := b.client.Begin()
+		b.ok(tx.PutRecord(subscriptionRecords+id, []byte(record)))
+		b.ok(tx.Publish("sns/http/"+id, core.Message{Body: []byte("stored"), Topic: "sns/t", Delay: 2 * sweepInterval}))
+		must(tx.Commit(b.t.Context()))
+		b.start(b.t)
+		time.Sleep(2 * sweepInterval)
+		b.equal("message", e.next(b).body, "stored")
+
+		b.expect(b.visit(b.url+"/?Action=Unsubscribe&SubscriptionArn="+topicARN+"t:"+id), forbidden)
+		b.setACL("user ann\ntopic all sns/t\n")
+		b.expect(b.as("bob", "Unsubscribe", "SubscriptionArn="+topicARN+"t:"+id), forbidden)
+		b.call("Publish", topic, "Message=m")
+		b.expect(b.visit(e.next(b).UnsubscribeURL), "200")
+		b.equal("type", e.next(b).Type, typeUnsubscribe)
+	})
 }

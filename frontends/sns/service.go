@@ -32,7 +32,7 @@ const (
 // The names of internal queues.
 const (
 	fifoQueues   = prefix + "fifo/" // followed by the topic's name
-	outboxQueues = prefix + "http/" // followed by the subscription's ID
+	outboxQueues = prefix + "http/" // see subscriptionRecord.outboxQueue
 	// smsQueue never exists, so the core counts the copies for SMS subscriptions as discarded.
 	smsQueue = prefix + "sms"
 )
@@ -398,7 +398,9 @@ func (s *service) sweep(ctx context.Context) {
 	var chores []func()
 	s.mu.Lock()
 	s.applyDeclared(ctx)
+	used := make(map[string]bool) // a listed queue cannot belong to a later subscription, because IDs are not reused
 	for id, sub := range s.subscriptions {
+		used[sub.queue] = true
 		if sub.State != stateConfirmed && !sub.Declared && time.Now().UnixMilli() >= sub.TokenExpires {
 			chores = append(chores, func() {
 				if s.subscriptions[id] == sub {
@@ -415,7 +417,7 @@ func (s *service) sweep(ctx context.Context) {
 	s.mu.Unlock()
 	for _, name := range queues {
 		chores = append(chores, func() {
-			if s.topic(strings.TrimPrefix(name, fifoQueues)) == nil && s.subscriptions[strings.TrimPrefix(name, outboxQueues)] == nil {
+			if s.topic(strings.TrimPrefix(name, fifoQueues)) == nil && !used[name] {
 				s.deleteQueue(ctx, name)
 			}
 		})
@@ -496,7 +498,6 @@ func (s *service) applySubscription(ctx context.Context, topic string, declared 
 	if old != nil && (old.State == stateConfirmed || s.tried == s.declared.Load()) {
 		r := old.subscriptionRecord
 		r.Attributes, r.User, r.UserIsKey, r.Declared = want.Attributes, nil, false, true
-		r.URLBase = cmp.Or(s.aws.URLBase, r.URLBase)
 		if reflect.DeepEqual(r, old.subscriptionRecord) {
 			return r.ID, nil
 		}

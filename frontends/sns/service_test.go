@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
 )
 
 func TestRestartKeepsEveryChange(t *testing.T) {
@@ -134,6 +135,22 @@ func TestValidate(t *testing.T) {
 	} {
 		if got := fmt.Sprint(c.Validate()); !strings.Contains(got, want) {
 			t.Errorf("got error %s, want it to contain %q", got, want)
+		}
+	}
+}
+
+func TestUserLeavesSubscriptionsToOthers(t *testing.T) {
+	var shared topic
+	for _, c := range []struct {
+		user *access.User
+		want int
+	}{{&access.User{Name: "ann"}, 7500}, {&access.User{Name: "bob"}, 1875}, {nil, 625}} {
+		n := 0
+		for ; shared.admit(c.user) == nil; n++ {
+			shared.subscriptions = append(shared.subscriptions, &subscription{subscriptionRecord: subscriptionRecord{User: c.user}})
+		}
+		if n != c.want {
+			t.Errorf("user %v got %d subscriptions, want %d", c.user, n, c.want)
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"crypto/sha256"
 	"crypto/subtle"
 	"encoding/hex"
 	"encoding/json"
@@ -75,6 +76,9 @@ type subscriptionRecord struct {
 	Authenticated bool   `json:"authenticated,omitzero"`
 	Token         string `json:"token,omitzero"`
 	TokenExpires  int64  `json:"token_expires,omitzero"` // Unix milliseconds
+	// SecretID means that the name of the outbox does not reveal the ID. It is set for every new subscription. Without it, the
+	// ID is visible in metrics and logs, so the UnsubscribeURL also has a token; see signer.unsubscribeToken.
+	SecretID bool `json:"secret_id,omitzero"`
 }
 
 // subscription is a parsed subscriptionRecord. A change replaces it; only the field active is ever modified.
@@ -94,6 +98,15 @@ type subscription struct {
 
 func (r *subscriptionRecord) isHTTP() bool {
 	return r.Protocol == protocolHTTP || r.Protocol == protocolHTTPS
+}
+
+// outboxQueue returns the name of an HTTP subscription's internal queue.
+func (r *subscriptionRecord) outboxQueue() string {
+	if !r.SecretID {
+		return outboxQueues + r.ID
+	}
+	sum := sha256.Sum256([]byte(r.ID))
+	return outboxQueues + hex.EncodeToString(sum[:16])
 }
 
 func (r *subscriptionRecord) userName() string { return cmp.Or(r.User, new(access.User)).Name }
@@ -174,7 +187,7 @@ func (r *subscriptionRecord) resolveQueue(aws *awswire.Endpoint) (queue string, 
 		if u, bad := url.Parse(r.Endpoint); bad != nil || u.Scheme != r.Protocol || u.Hostname() == "" {
 			err = invalid("Endpoint must match the specified protocol")
 		}
-		queue = outboxQueues + r.ID
+		queue = r.outboxQueue()
 	case "email", "email-json":
 		if !strings.Contains(r.Endpoint, "@") {
 			err = invalid("Email address")
@@ -200,6 +213,7 @@ func (r *subscriptionRecord) resolveQueue(aws *awswire.Endpoint) (queue string, 
 }
 
 func parseSubscription(aws *awswire.Endpoint, r subscriptionRecord) (s *subscription, err error) {
+	r.URLBase = cmp.Or(aws.URLBase, r.URLBase)
 	s = &subscription{subscriptionRecord: r, arn: aws.ARN(pluginName, r.Topic+":"+r.ID), raw: r.Attributes[attrRaw] != ""}
 	if s.queue, err = r.resolveQueue(aws); err != nil {
 		return nil, err
@@ -258,25 +272,46 @@ func (s *service) authorize(c *core.Client, r *subscriptionRecord) error {
 	return nil
 }
 
+// admit checks that the topic has room for another subscription. A user may have three quarters of those that the others leave.
+// If user is nil, only the topic's limit applies.
+func (t *topic) admit(user *access.User) error {
+	free := maxSubscriptions - len(t.subscriptions)
+	if free <= 0 {
+		return fail(http.StatusForbidden, "SubscriptionLimitExceeded", "A topic can have at most %d subscriptions", maxSubscriptions)
+	}
+	own := 0
+	for _, sub := range t.subscriptions {
+		if user != nil && sub.User != nil && sub.User.Name == user.Name {
+			own++
+		}
+	}
+	if own >= 3*free {
+		return fail(http.StatusForbidden, "SubscriptionLimitExceeded", "The user %.100q has used its share of the topic's %d subscriptions", user.Name, maxSubscriptions)
+	}
+	return nil
+}
+
 // subscribe stores a subscription that is new or unconfirmed, and asks an HTTP endpoint to confirm it.
 func (s *service) subscribe(ctx context.Context, c *core.Client, r *subscriptionRecord) error {
-	if r.ID == "" {
-		if len(s.topic(r.Topic).subscriptions) >= maxSubscriptions {
-			return fail(http.StatusForbidden, "SubscriptionLimitExceeded", "A topic can have at most %d subscriptions", maxSubscriptions)
+	old := s.subscriptions[r.ID]
+	if old == nil {
+		if err := s.topic(r.Topic).admit(r.User); err != nil {
+			return err
 		}
 		r.ID = s.newID()
 	}
+	r.SecretID = old == nil || old.SecretID
 	if r.Protocol == protocolSQS || r.Protocol == protocolSMS {
 		r.State, r.Authenticated = stateConfirmed, true
 		return s.saveSubscription(ctx, c, *r, "")
 	}
-	if old := s.subscriptions[r.ID]; old != nil && old.State == statePending {
+	if old != nil && old.State == statePending {
 		r.Token = old.Token // the endpoint may not have used the earlier message yet
 	}
 	r.awaitConfirmation(statePending)
 	if r.isHTTP() {
 		// Repeated requests must not fill the disk with messages for an endpoint that does not take them.
-		if waiting, _ := s.broker.Stats(ctx, outboxQueues+r.ID); waiting.Messages < minWindow {
+		if waiting, _ := s.broker.Stats(ctx, r.outboxQueue()); waiting.Messages < minWindow {
 			return s.saveSubscription(ctx, c, *r, typeSubscribe)
 		}
 	}
@@ -428,18 +463,23 @@ func (r *request) ownSubscription() (*subscription, error) {
 	return sub, nil
 }
 
+// hasUnsubscribeURL reports whether a request with the ID of an HTTP subscription has all secrets of its UnsubscribeURL.
+func (r *request) hasUnsubscribeURL(sub *subscription) bool {
+	return sub.SecretID || subtle.ConstantTimeCompare([]byte(r.signer.Load().unsubscribeToken(sub.ID)), []byte(r.params["Token"])) == 1
+}
+
 func unsubscribe(r *request) error {
 	sub, err := r.findSubscription()
 	switch {
 	case sub == nil:
 		return err
-	case sub.isHTTP() && sub.State == stateConfirmed && !sub.Authenticated && (!r.Signed || !r.owns(sub)):
+	case sub.isHTTP() && sub.State == stateConfirmed && !sub.Authenticated && (!r.Signed || !r.owns(sub)) && r.hasUnsubscribeURL(sub):
 		// Anyone who has seen a message can do this, so the endpoint is told how to undo it.
 		record := sub.subscriptionRecord
 		record.Token = ""
 		record.awaitConfirmation(stateDeleted)
 		err = r.saveSubscription(r.ctx, r.caller, record, typeUnsubscribe)
-	case r.Public || !r.Signed && sub.isHTTP() && sub.Authenticated:
+	case r.Public || !r.Signed && sub.isHTTP() && (sub.Authenticated || !r.hasUnsubscribeURL(sub)):
 		return errUnsigned()
 	case !r.owns(sub):
 		return r.caller.AuthorizeTopic(access.Manage, prefix+sub.Topic)

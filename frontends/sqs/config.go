@@ -17,7 +17,7 @@ type Config struct {
 	TLSListen  string `yaml:"tls_listen" address:"tls" doc:"Address of the SQS HTTPS listener. Requires tls.cert_file. Disabled if empty."`
 	Region     string `yaml:"region" doc:"Region used in the ARNs of queues and SNS topics."`
 	Account    string `yaml:"account" doc:"12-digit account ID used in queue URLs and ARNs."`
-	URLBase    string `yaml:"url_base" doc:"Prefix of queue URLs and of the URLs in SNS messages, such as http://broker:9324. If empty, the scheme and host of each request are used."`
+	URLBase    string `yaml:"url_base" doc:"Prefix of queue URLs and of the URLs in SNS messages, such as http://broker:9324. If empty, queue URLs have the host of each request, and SNS messages have the listener's address or a name from allowed_hosts."`
 	Validation string `yaml:"validation" oneof:"aws|relaxed|elasticmq" doc:"With 'aws', requests are validated as on AWS. With 'relaxed', clients need not wait 60 seconds to purge a queue again or recreate a deleted queue. With 'elasticmq', there is no wait either, and the broker also accepts requests that only ElasticMQ accepts, such as URLs and ARNs of other accounts and regions. Defaults to 'aws', or to 'relaxed' in development mode. Importing an ElasticMQ file selects 'elasticmq'."`
 	AutoCreate string `yaml:"auto_create" oneof:"never|messages|always" doc:"Overrides auto_create for SQS, whose clients expect an error for a missing queue. If neither key is set, the default is 'never', or 'messages' in development mode."`
 

@@ -85,7 +85,7 @@ func (req *request) callSNS(public bool) (name string, err error) {
 		return "", fail(faultAccessDenied, textCrossSite)
 	}
 	call := awswire.Request{
-		ID: req.requestID[:], Path: req.http.Path(), Query: req.http.URI().QueryString(), URLBase: bytesOf(req.urlBase()),
+		ID: req.requestID[:], Path: req.http.Path(), Query: req.http.URI().QueryString(), URLBase: bytesOf(req.trustedURLBase()),
 		Trace: req.traceHeader(), Signed: req.isSigned(), Public: public,
 	}
 	if !public {

@@ -2,6 +2,7 @@ package sqs
 
 import (
 	"bytes"
+	"net"
 	"net/url"
 	"strings"
 
@@ -104,15 +105,48 @@ func (req *request) urlBase() string {
 	if base := req.server.config.URLBase; base != "" {
 		return base
 	}
-	scheme := "http://"
-	if frontends.IsTLS(req.http.Conn()) {
-		scheme = "https://"
-	}
 	host := string(req.http.Host())
 	if host == "" { // HTTP/1.0 clients may omit the Host header
 		host = req.http.LocalAddr().String()
 	}
-	return scheme + host
+	return req.scheme() + host
+}
+
+func (req *request) scheme() string {
+	if frontends.IsTLS(req.http.Conn()) {
+		return "https://"
+	}
+	return "http://"
+}
+
+// trustedURLBase is like urlBase for the URLs that others will visit, which the client must not choose.
+func (req *request) trustedURLBase() string {
+	s := req.server
+	if s.config.URLBase != "" {
+		return s.config.URLBase
+	}
+	return req.scheme() + trustedHost(string(req.http.Host()), req.http.LocalAddr().String(), s.host.AllowedHosts, s.keys.Load() == nil)
+}
+
+// trustedHost returns the local address of a connection, with the name in the Host header if the operator has listed that.
+//
+// An open broker, which has no access keys, accepts any local name or private address with any port, so that it needs no
+// settings in a container.
+func trustedHost(header, local string, listed []string, open bool) string {
+	u, err := url.Parse("//" + header)
+	if err != nil || u.Host != header || u.Hostname() == "" {
+		return local
+	}
+	name := u.Hostname()
+	ip := net.ParseIP(name)
+	if open && frontends.IsOwnName(name, listed) && (ip == nil || ip.IsLoopback() || ip.IsPrivate()) {
+		return header
+	}
+	localIP, port, _ := net.SplitHostPort(local)
+	if frontends.IsListedName(name, listed) || name == "localhost" && net.ParseIP(localIP).IsLoopback() {
+		return net.JoinHostPort(name, port)
+	}
+	return local
 }
 
 // arn returns the ARN of a queue.
