@@ -36,7 +36,7 @@ type definedCluster struct {
 func startDefinedCluster(t *testing.T, shards int, args ...string) *definedCluster {
 	c := &definedCluster{t: t, passwords: map[string]string{}, lines: map[string]string{}, versions: map[*harness.Member]int{}}
 	c.Cluster = harness.StartShardsWith(t, shards, func(m *harness.Member) {
-		m.Token = "the token that the test uses for every node"
+		m.Token = "token-for-every-node"
 		m.Args = append(m.Args, "--config", c.writeFiles(m, 0))
 	}, args...)
 	return c
@@ -269,6 +269,17 @@ func TestDefinitionsReachAShardThatWasAway(t *testing.T) {
 		t.Error("a removed user's connection to another shard still works")
 	}
 	c.storeBacklog(away)
+	for _, m := range home.Members[:2] {
+		config := c.writeFiles(m, c.versions[m])
+		text, err := os.ReadFile(config)
+		must(t, err)
+		must(t, os.WriteFile(config, []byte(strings.Replace(string(text), "retention: "+retentionOf(c.versions[m]), "retention: 2ms", 1)), 0o600))
+		var preview admin.ReloadPreview
+		c.do(m, "POST /reload/preview", "", &preview)
+		if preview.Messages != 1 || preview.Partial {
+			t.Errorf("the dry run of a short retention on %s is %+v, want one discarded message", m.Name, preview)
+		}
+	}
 
 	away.Kill()
 	c.edit(home.Primary())

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
@@ -90,12 +91,13 @@ type ReloadPreview struct {
 
 // ReloadPlan holds the expected result of a reload, and the parts of the configuration that can discard messages.
 type ReloadPlan struct {
-	Result   Reloaded
-	Policies settings.Policies
-	Queues   map[string]*queuesettings.Declaration
+	Result          Reloaded
+	Policies        []definitions.Entry // all policies after the reload, in order of precedence
+	PoliciesChanged bool
+	Queues          map[string]*queuesettings.Declaration
 }
 
-// previewReload describes what reloading this node would do. A standby's reload discards nothing.
+// previewReload describes what reloading this node would do.
 func (s *Server) previewReload(_ http.ResponseWriter, r *http.Request) (int, any, error) {
 	callerOf(r).dryRun = true
 	if err := checkNoBody(r); err != nil || s.options.PlanReload == nil {
@@ -106,17 +108,25 @@ func (s *Server) previewReload(_ http.ResponseWriter, r *http.Request) (int, any
 		return 0, nil, fmt.Errorf("%w: invalid configuration: %w", errBadRequest, err)
 	}
 	preview := ReloadPreview{Result: plan.Result}
+	var req EstimateRequest
+	for _, e := range plan.Policies {
+		req.Policies = append(req.Policies, apiPolicy(e))
+	}
 	if s.backend.Load() == nil {
+		// Of a standby's configuration, only the edits of policies take effect.
+		if plan.PoliciesChanged && s.askPrimary(r, "/api/v1/definitions/estimate", req, &preview.DiscardEstimate) != nil {
+			preview.Partial = true
+		}
 		return http.StatusOK, preview, nil
 	}
 	return s.call(func(a *backend, r *http.Request, _ []byte) (int, any, error) {
-		preview.DiscardEstimate = a.previewPlan(r, plan)
+		preview.DiscardEstimate = a.previewPlan(r, plan, req)
 		return http.StatusOK, preview, nil
 	}, r, nil)
 }
 
 // previewPlan reports a failure as a partial estimate, because a node that is in trouble may need the reload.
-func (a *backend) previewPlan(r *http.Request, plan ReloadPlan) DiscardEstimate {
+func (a *backend) previewPlan(r *http.Request, plan ReloadPlan, req EstimateRequest) DiscardEstimate {
 	var remote []inspect.Loss
 	partial := false
 	edits := map[string]func(*settings.QueueConfig) error{}
@@ -128,13 +138,20 @@ func (a *backend) previewPlan(r *http.Request, plan ReloadPlan) DiscardEstimate 
 		patch := declared.For(q.Config)
 		maps.DeleteFunc(patch, func(key string, _ any) bool { return queuesettings.Fixed(key, q.Config.Kind == settings.KindFIFO) })
 		edits[name] = func(c *settings.QueueConfig) error { return patch.Apply(c, nil) }
-		if !q.Placement.HomeOnly() {
+		req.Queues = append(req.Queues, QueueDefinition{Name: name, Settings: patch})
+		if !q.Placement.HomeOnly() && !plan.PoliciesChanged {
 			b, encodeErr := json.Marshal(patch)
 			_, others, missing, err := a.previewPatch(r, q, b)
 			remote, partial = append(remote, others...), partial || missing || cmp.Or(encodeErr, err) != nil
 		}
 	}
-	own, err := a.engine.PreviewPolicies(r.Context(), plan.Policies, edits)
+	if plan.PoliciesChanged { // they can affect any queue on any shard
+		estimate, err := a.estimate(r, req)
+		estimate.Partial = estimate.Partial || err != nil
+		return estimate
+	}
+	policies, _ := a.compile(req.Policies) // they are in effect, even if they do not fit together
+	own, err := a.engine.PreviewPolicies(r.Context(), policies, edits)
 	return newDiscardEstimate(append(own, remote...), partial || err != nil)
 }
 

@@ -14,7 +14,7 @@ type Reloaded struct {
 	Changed      []string `json:"changed"`        // keys of the settings that have a new value
 	QueueChanges []string `json:"queue_changes"`  // what happened to queues and bindings, in sentences
 	NeedRestart  []string `json:"need_restart"`   // keys of the changed settings that did not take effect
-	Warnings     []string `json:"warnings"`       // declared queues and bindings that were not applied
+	Warnings     []string `json:"warnings"`       // declared queues, bindings and edits of definitions that were not applied
 	Errors       []string `json:"errors"`         // why a part of the configuration was not applied
 }
 

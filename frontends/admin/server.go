@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httputil"
 	"runtime/debug"
 	"sync/atomic"
 	"time"
@@ -124,7 +125,7 @@ type Server struct {
 	backend     atomic.Pointer[backend] // nil while the node has no engine
 	log         *slog.Logger
 	options     Options
-	proxy       http.Handler
+	proxy       *httputil.ReverseProxy
 	homeProxy   http.Handler // nil on shard 0
 	shardClient *http.Client
 	handler     http.Handler

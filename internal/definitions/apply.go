@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"unicode/utf8"
 )
@@ -62,9 +61,6 @@ func (s *Store) plan(ops []Op) (changed []Entry, err error) {
 			changed = append(changed, Entry{Key: op.Key, Value: op.Value})
 		}
 	}
-	if err := s.checkPolicies(changed); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
-	}
 	return changed, nil
 }
 
@@ -87,24 +83,4 @@ func (op Op) check(old Entry) error {
 		return fmt.Errorf("%s was %w; try again", op.Key, ErrChanged)
 	}
 	return nil
-}
-
-func (s *Store) checkPolicies(changed []Entry) error {
-	if s.opts.CheckPolicies == nil || !slices.ContainsFunc(changed, func(e Entry) bool { return e.Kind == KindPolicy }) {
-		return nil
-	}
-	return s.opts.CheckPolicies(s.policiesAfter(changed))
-}
-
-// policiesAfter returns the sorted policies that the given changes would leave.
-func (s *Store) policiesAfter(changed []Entry) []Entry {
-	byName := map[string]Entry{}
-	for _, e := range slices.Concat(s.List(KindPolicy), changed) {
-		if e.Kind == KindPolicy {
-			byName[e.Name] = e
-		}
-	}
-	policies := slices.DeleteFunc(slices.Collect(maps.Values(byName)), Entry.Removed)
-	SortPolicies(policies)
-	return policies
 }

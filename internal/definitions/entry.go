@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/go-json-experiment/json"
@@ -134,17 +133,6 @@ type Policy struct {
 	ApplyTo  []string       `json:"apply_to,omitempty"`
 	Order    int            `json:"order,omitzero"`    // lower comes first; the policies of a file have 0
 	Settings jsontext.Value `json:"settings,omitzero"` // queue settings, as in the REST API
-}
-
-// SortPolicies sorts entries of KindPolicy by precedence: by order, and then by name.
-func SortPolicies(entries []Entry) {
-	order := make(map[string]int, len(entries))
-	for _, e := range entries {
-		order[e.Name] = Decode[Policy](e).Order
-	}
-	slices.SortFunc(entries, func(a, b Entry) int {
-		return cmp.Or(cmp.Compare(order[a.Name], order[b.Name]), cmp.Compare(a.Name, b.Name))
-	})
 }
 
 // Encode returns the JSON form of one of this package's value types. Equal values have equal forms.

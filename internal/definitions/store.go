@@ -18,8 +18,6 @@ const chunkBytes = 1 << 20
 
 // Options configures a Store. The zero value gives a standalone store that keeps its entries only in memory.
 type Options struct {
-	// CheckPolicies validates the sorted policies that a write through the API would leave. It may be nil.
-	CheckPolicies func([]Entry) error
 	// Audit, if set, is called on the writer for each entry that the API or an edit of a file has changed. The address
 	// comes from WithRemote, and may be nil.
 	Audit   func(Entry, net.Addr)

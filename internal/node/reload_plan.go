@@ -42,7 +42,10 @@ func (n *Node) PlanReload(load func() (*configs.Loaded, error)) (plan admin.Relo
 	}
 	edits := n.planDefinitions(c)
 	plan.Result.Warnings = slices.Concat(plan.Result.Warnings, edits.Refused, warnings)
-	plan.Policies, _ = n.access.previewPolicies(edits.Changed) // a reload also applies policies that do not fit together
+	plan.Policies = n.definitions.Policies(edits.Changed...)
+	plan.PoliciesChanged = slices.ContainsFunc(edits.Changed, func(e definitions.Entry) bool {
+		return e.Kind == definitions.KindPolicy || e.Kind == definitions.KindPolicyOrder
+	})
 	return plan, nil
 }
 
