@@ -35,7 +35,7 @@ func (s *Store) Apply(ctx context.Context, user string, ops ...Op) (result Resul
 	return result, nil
 }
 
-// Plan returns what Apply would change according to this node's copy, or the error that it would return.
+// Plan returns the entries that Apply would change according to this node's copy, or the error that it would return.
 func (s *Store) Plan(ops ...Op) (result Result, err error) {
 	changed, err := s.plan(ops)
 	for _, e := range changed {

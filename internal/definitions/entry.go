@@ -185,7 +185,7 @@ type Result struct {
 	PendingNodes  []string `json:"pending_nodes,omitempty"`  // nodes that have not applied it yet
 }
 
-// Files is what one node's files define.
+// Files holds the entries of one node's files.
 type Files struct {
 	// Entries need a Key, a Value and Source.File. The same file must give the same values on every node and at every
 	// start, so a value cannot contain a random salt.

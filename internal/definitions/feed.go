@@ -83,7 +83,7 @@ func (f *feed) since(digest uint64) (records []*record, known bool) {
 	return records, true
 }
 
-// confirm records what a follower has.
+// confirm records a follower's progress.
 func (f *feed) confirm(from copyState) {
 	f.edit(func() {
 		i := f.indexLocked(from.Digest)

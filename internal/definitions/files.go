@@ -11,7 +11,7 @@ import (
 // maxReported limits the refused edits that are described one by one.
 const maxReported = 20
 
-// Report describes what became of the edits of a node's files.
+// Report describes the outcome of the edits of a node's files.
 type Report struct {
 	Changed       []Entry  // set only by PlanFiles
 	Refused       []string // a sentence for each of the first edits that did not apply
@@ -27,7 +27,7 @@ func (r *Report) addRefusals(edits []edit, outcomes []outcome) {
 	}
 }
 
-// SetFiles tells the store what this node's files define now. On a standalone broker, that takes effect at once, even
+// SetFiles gives the store the current entries of this node's files. On a standalone broker, that takes effect at once, even
 // on a full disk. In a cluster, the edits take effect when they reach the writer. Call Submit next.
 func (s *Store) SetFiles(f Files) {
 	first, files := s.ownFiles() == nil, s.index(f)
@@ -79,7 +79,7 @@ func (s *Store) index(f Files) fileEntries {
 	return files
 }
 
-// PlanFiles describes what SetFiles and Submit would do, according to this node's copy. It changes nothing.
+// PlanFiles predicts the effect of SetFiles and Submit according to this node's copy. It changes nothing.
 func (s *Store) PlanFiles(f Files) (report Report) {
 	files := s.index(f)
 	if !s.clustered {

@@ -32,7 +32,7 @@ func (p Problem) String() string {
 	return fmt.Sprintf("this node's files differ from the cluster in %s %s: the cluster's version is in effect, so update the files", p.Kind, names)
 }
 
-// Problems returns what needs attention on this node. The caller must not modify the result.
+// Problems returns the entries that need attention on this node. The caller must not modify the result.
 func (s *Store) Problems() []Problem {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -19,7 +19,7 @@ const maxHistory = 64
 // that another shard still has when shard 0 starts empty.
 const seedVersion = 1
 
-// record is the stored and replicated form of an entry. It outlives the entry's removal, so that neither an outdated
+// record is the stored and replicated form of an entry. It is kept after the entry's removal, so that neither an outdated
 // file nor an outdated copy brings the entry back. It is immutable once the Store has it.
 type record struct {
 	Entry

@@ -6,11 +6,11 @@ import "slices"
 
 // edit is a change that a node has observed in its files.
 type edit struct {
-	Entry         // what the file has now
+	Entry         // the file's current entry
 	From  tracked `json:"from"`
 }
 
-// tracked is what a node remembers about one entry of its files.
+// tracked is one entry of a baseline.
 type tracked struct {
 	Print    fingerprint   `json:"print,omitempty"`   // the last value that the writer has acknowledged
 	Position uint64        `json:"position,omitzero"` // the version that the file has reached in the entry's history; 0 if unknown
@@ -65,7 +65,7 @@ func decide(r *record, e edit, version uint64) outcome {
 		o.Refusal = refusedFromAPI
 	case revokes && caughtUp && e.From.Print == current:
 		// The file either repeats an old removal of a credential that came back, or revokes it now. Assume the latter, but
-		// keep the old position, so that a file that goes on to repeat the return does not undo a revocation.
+		// keep the old position, so that a file that then repeats the return does not undo a revocation.
 		o.Apply = true
 	case caughtUp, value == e.From.Print && at == start:
 		o.Refusal = refusedSuperseded
@@ -103,7 +103,7 @@ func locate(history []revision, t tracked) (start, at int, found bool) {
 	return start, at, found
 }
 
-// baseline is what a node remembers about its files.
+// baseline is a node's record of its files.
 type baseline struct {
 	Known   uint64                      `json:"known"`   // the latest version that the node has had
 	Entries map[Kind]map[string]tracked `json:"entries"` // lacks the kinds for which the node never had a file

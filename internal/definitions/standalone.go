@@ -8,7 +8,7 @@ import (
 // kindConfigured has an entry for each kind of access rule that the files of a standalone broker had at its last start.
 const kindConfigured Kind = "configured"
 
-// dropFileRecords deletes what a standalone broker finds of a cluster's files in a restored store, and returns the other
+// dropFileRecords deletes the entries of a cluster's files from a store that was restored standalone, and returns the other
 // records. It warns about each kind of access rule that came from files before, and no longer does.
 func (s *Store) dropFileRecords(storage Storage, stored []*record) (kept []*record, err error) {
 	edits, before, marked := map[string][]byte{}, map[Kind]string{}, map[Kind]bool{}

@@ -99,7 +99,7 @@ func (t *tracker) unsettle() {
 	t.settled = false
 }
 
-// submission is what a node asks the writer to take from its files.
+// submission holds the entries that a node asks the writer to take from its files.
 type submission struct {
 	Seeds map[Kind][]edit `json:"seeds,omitempty"` // all entries of the kinds that are not seeded
 	Edits []edit          `json:"edits,omitempty"`
