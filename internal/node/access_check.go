@@ -10,7 +10,6 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/quota"
-	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
@@ -173,13 +172,4 @@ func (a *accessState) policyProblems(policies []definitions.Entry) (problems []p
 		}
 	}
 	return problems
-}
-
-// previewPolicies compiles the policies that the given changes would leave.
-func (a *accessState) previewPolicies(changed []definitions.Entry) (settings.Policies, error) {
-	list, err := decodePolicies(a.node.definitions.Policies(changed...))
-	if err != nil {
-		return nil, err
-	}
-	return queuesettings.CompilePolicies(list, a.node.plugins.policy().SetAttributes)
 }
