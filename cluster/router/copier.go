@@ -449,7 +449,7 @@ func handleCatalog(h handlers) {
 
 func serveInventory(ctx context.Context, s *inbound, _ *core.Client, after string) (out inventory, err error) {
 	if after == "" { // the home shard ends its hold after this comparison, so it must get back any policy that it has lost
-		if err := s.router.hold.syncPolicies(ctx); err != nil {
+		if err := s.syncPolicies(ctx); err != nil {
 			return out, err
 		}
 	}

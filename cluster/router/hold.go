@@ -84,8 +84,8 @@ func (h *discardHold) note(shard int) string {
 }
 
 // syncPolicies calls Options.SyncPolicies.
-func (h *discardHold) syncPolicies(ctx context.Context) error {
-	if r := h.router; r.options.SyncPolicies != nil && !r.isHome() {
+func (s *inbound) syncPolicies(ctx context.Context) error {
+	if r := s.router; r.options.SyncPolicies != nil && s.syncsPolicies.Load() && !r.isHome() {
 		if err := r.options.SyncPolicies(ctx); err != nil {
 			return fmt.Errorf("%w: shard %d cannot compare its policies: %v", core.ErrShardUnavailable, r.shard, err)
 		}
@@ -95,7 +95,7 @@ func (h *discardHold) syncPolicies(ctx context.Context) error {
 
 func serveCatalogCurrent(ctx context.Context, s *inbound, _ *core.Client, _ none) (none, error) {
 	h := &s.router.hold
-	if err := h.syncPolicies(ctx); err != nil {
+	if err := s.syncPolicies(ctx); err != nil {
 		return none{}, err
 	}
 	h.edit(func() { h.source = s })

@@ -46,6 +46,8 @@ type hello struct {
 	Mine      stamp
 	Key       message.ReceiptKey
 	Suspended string // why the sender must not be used; empty if it may be
+	// SyncsPolicies is set if the sender has Options.SyncPolicies. During an upgrade, the home shard may not.
+	SyncsPolicies bool
 }
 
 // identity detects that this shard has returned empty or older, and keeps the evidence that the other shards need for

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
@@ -23,6 +24,8 @@ type inbound struct {
 	refused bool           // the link arrived after Router.Leave
 	running sync.WaitGroup // calls that have their own goroutine
 	watches servedWatches
+
+	syncsPolicies atomic.Bool // from the caller's hello
 
 	// Used only by Handle and Close.
 	clients      map[principal]*core.Client // cached, because a client remembers its permissions
@@ -83,6 +86,7 @@ func serveHello(ctx context.Context, s *inbound, _ *core.Client, in hello) (out 
 	}
 	r, shard := s.router, s.peer.Remote().Shard
 	r.identity.check(shard, in.Yours)
+	s.syncsPolicies.Store(in.SyncsPolicies)
 	if r.isHome() {
 		err = r.shards.join(ctx, shard)
 	}

@@ -212,7 +212,8 @@ func (p *peer) connect() (*conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if k.hello, err = helloMethod.callOn(ctx, k, r.broker, hello{Yours: r.identity.greeting(p.shard).Yours}); err != nil {
+	greeting := hello{Yours: r.identity.greeting(p.shard).Yours, SyncsPolicies: r.options.SyncPolicies != nil}
+	if k.hello, err = helloMethod.callOn(ctx, k, r.broker, greeting); err != nil {
 		k.link.Close()
 		return nil, err
 	}

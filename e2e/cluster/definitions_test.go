@@ -182,7 +182,9 @@ func (c *definedCluster) check(s *harness.Shard, revoked ...string) {
 		})
 	}
 	c.connect(m)
-	var queue struct{ Settings struct{ Retention string } }
+	var queue struct {
+		Settings struct{ Retention string } `json:"effective_settings"`
+	}
 	c.do(m, "GET /queues/jobs", "", &queue)
 	if got, want := queue.Settings.Retention, retentionOf(c.latest); got != want {
 		c.t.Fatalf("the retention on %s is %s, want %s", m.Name, got, want)
@@ -295,6 +297,25 @@ func TestDefinitionsReachAShardThatWasAway(t *testing.T) {
 	away.Kill()
 	away.Start()
 	c.check(away, c.revoked...)
+	c.receiveBacklog(away)
+}
+
+func TestDefinitionsThatAShardHasMissedSaveItsBacklog(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	c := startDefinedCluster(t, 2)
+	home, away := c.Shards[0], c.Shards[1]
+	c.do(home.Primary(), "POST /queues", `{"name": "jobs", "settings": {"shards": [1]}}`, nil)
+	home.Kill() // from now on, the short retention is paused
+	c.connect(away.Primary()).Must(t, "SEND", "backlog", "destination", "/queue/jobs")
+	away.Kill()
+	home.Start()
+	c.edit(home.Primary())
+	home.Kill()
+	away.Start()
+	away.Primary() // it opens its engine with the old policy
+	home.Start()
+	c.AwaitActive(home, away)
 	c.receiveBacklog(away)
 }
 

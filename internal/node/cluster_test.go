@@ -259,8 +259,8 @@ func TestClusterHandsOver(t *testing.T) {
 	awaitAdmin(t, c.nodes[2], "/readyz", 200, "")
 }
 
-// expectConfigMismatch changes the ACL and policies of node i only. The cluster status must report that the nodes'
-// settings differ, without treating the difference as a failure.
+// expectConfigMismatch changes the ACL and policies of node i only. The cluster status must report that the other
+// broker's files differ, without treating the difference as a failure.
 func expectConfigMismatch(c *testCluster, i int) {
 	c.await("matching access settings", func(st status.Cluster) bool { return len(st.Problems) == 0 })
 	config := c.nodes[i].Config()
