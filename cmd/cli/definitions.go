@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/go-json-experiment/json/jsontext"
@@ -86,15 +87,12 @@ func newDefinitionsImportCommand(std streams, c *client) *cobra.Command {
 }
 
 func showImport(std streams, out *output, res admin.Imported, dryRun bool) error {
-	var t table
-	for _, change := range res.Changes {
-		t.add(change)
-	}
+	report := slices.Clone(res.Changes)
 	for _, name := range sortedKeys(res.Passwords) {
-		t.add("password of user " + name + ": " + res.Passwords[name])
+		report = append(report, "password of user "+name+": "+res.Passwords[name])
 	}
 	for _, id := range sortedKeys(res.Secrets) {
-		t.add("secret of access key " + id + ": " + res.Secrets[id])
+		report = append(report, "secret of access key "+id+": "+res.Secrets[id])
 	}
 	warnPending(std, res.Outcome)
 	switch {
@@ -107,7 +105,11 @@ func showImport(std streams, out *output, res admin.Imported, dryRun bool) error
 	case len(res.Passwords)+len(res.Secrets) > 0:
 		printEscaped(std.err, "the generated passwords and secrets are shown only once\n")
 	}
-	return out.show(res, t, res.Changes...)
+	var t table
+	for _, line := range report {
+		t.add(line)
+	}
+	return out.show(res, t, report...)
 }
 
 // confirmedPath asks for confirmation if a change of definitions would discard messages. It returns the path with which

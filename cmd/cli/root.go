@@ -19,9 +19,8 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	root := newServeCommand(std, "broker", settings)
 	root.Short = "LeaseMQ is a durable message broker that serves the same queues over several protocols"
 	root.Long = "" // the description of "serve" would make the help too long
-	root.Example = `  broker --memory                 # run a node without storing anything on disk
-  broker queue create orders      # then, in another terminal
-  broker pub orders hello && broker receive orders`
+	root.Example = `  broker --memory    # run a node without storing anything on disk; then, in another terminal:
+  broker queue create orders && broker pub orders hello && broker receive orders`
 	root.SilenceErrors = true
 	root.SilenceUsage = true
 	root.Args = onlyCommands

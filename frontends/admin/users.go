@@ -122,11 +122,14 @@ func (d definitionsAPI) createUser(r *http.Request, b []byte) (any, error) {
 	if len(req.Rules) > 0 {
 		ops = append(ops, Permission{Name: "user:" + req.Name, Rules: req.Rules}.op())
 	}
-	before := d.user(req.Name)
+	before, hadRules := d.user(req.Name), d.has(definitions.KindPermission, "user:"+req.Name)
 	out, err := d.change(r, ops...)
 	out.Password = generated
 	if req.Role == "" && before.Role != "" {
 		out.Warnings = append(out.Warnings, "this name already has the "+before.Role+" role")
+	}
+	if hadRules && len(req.Rules) > 0 {
+		out.Warnings = append(out.Warnings, "the rules replace those that this name already had")
 	}
 	d.warnOfNoAccess(&out, req.Name)
 	return out, err

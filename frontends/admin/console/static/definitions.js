@@ -55,6 +55,7 @@ export const changeDialog = ({ refresh }, { send, done, ...rest }) => dialog({
     const generated = ['password', 'secret'].find((name) => result[name]);
     notice(el('span', { class: 'result' }, done(), warnings.map((w) => el('span', { class: 'warning' }, `Warning: ${w}.`)),
       generated && [el('strong', {}, `Copy the ${generated} now. It is shown only once.`), code(result[generated], `Generated ${generated}`).node]));
+    if (generated || warnings.length) setTimeout(() => scrollTo(0, 0)); // after the dialog has returned the focus to its button
   },
 });
 

@@ -23,7 +23,8 @@ export function usersPage([at], query, app) {
   return { title: 'Users', node: el('div', {}, nav, tab.node), poll: (signal) => tab.poll?.(signal) };
 }
 
-const rulesHelp = 'One ACL rule per line, such as "queue readwrite orders*" or "topic read sensors/#".';
+const rulesHelp = 'One ACL rule per line, such as "queue readwrite orders*" or "topic read sensors/#". '
+  + "A broker's first rule turns on the ACL for all clients.";
 const roleChoice = (role = 'none') => choice(['none', 'monitor', 'operator', 'admin'].map((r) => [r, r]), role);
 const secretInput = () => text({ type: 'password', autocomplete: 'new-password' });
 const state = ({ disabled }) => (disabled ? el('span', { class: 'failing' }, 'disabled') : 'enabled');
@@ -37,7 +38,7 @@ const removal = (app, { what, endpoint, command, about }) => ['Remove', () => ch
 function usersTab(app) {
   const roleSource = (u) => u.role_source && sourceText(u.role_source) !== sourceText(u.source) && el('small', { class: 'source' }, sourceText(u.role_source));
   return {
-    nothing: 'No users.',
+    nothing: 'No users. Once you add one, STOMP, MQTT, OpenWire and AMQP clients must log in.',
     about: 'A user of a JWT, a certificate or another login service is listed only if it has a role or is disabled. Any name can be disabled.',
     columns: ['Name', 'State', 'Password', 'Admin role'],
     cells: (u) => [u.name, state(u), u.has_password ? 'yes' : 'no', [u.role ?? '–', roleSource(u)]],
@@ -56,6 +57,8 @@ function usersTab(app) {
 
 function addUser(app) {
   const [name, password, role, rules] = [text({ required: true }), secretInput(), roleChoice(), linesInput()];
+  // The first role brings up the login page, so a generated password could not be shown.
+  role.addEventListener('change', () => { password.required = !identity.user && role.value !== 'none'; });
   changeDialog(app, {
     title: 'Add a user', label: 'Add user',
     fields: [field('Name', name), field('Password', password, 'Leave it empty to generate one.'), field('Permissions', rules, rulesHelp),
@@ -90,11 +93,13 @@ function changeRole(app, user) {
 }
 
 // disableUser asks for a name unless one is given.
-export function disableUser(app, given) {
+function disableUser(app, given) {
   const name = text({ required: true, value: given });
+  const own = given && given === identity.user;
   changeDialog(app, {
-    title: given ? `Disable user ${given}` : 'Disable a name', label: 'Disable', danger: true,
-    about: 'All connections of this user will close. Every password, access key, token and certificate with this name is refused until you enable it again.',
+    title: given ? `Disable user ${given}` : 'Disable a name', label: 'Disable', danger: true, typed: own ? given : undefined,
+    about: own ? 'This is your own user. You will be logged out, and only another administrator can enable it again.'
+      : 'All connections of this user will close. Every password, access key, token and certificate with this name is refused until you enable it again.',
     fields: [!given && field('Name', name, 'As shown on the Connections page.')],
     command: () => name.value && cli('user disable', [name.value]),
     send: () => request('POST', path('users', name.value, 'disable')),
@@ -111,7 +116,7 @@ const enableUser = (app, name) => changeDialog(app, {
 
 function keysTab(app) {
   return {
-    nothing: 'No access keys.',
+    nothing: 'No access keys. Once you add one, SQS and SNS requests must be signed.',
     about: "SQS and SNS clients sign their requests with an access key. The key's ID is its user name in permissions and quotas.",
     columns: ['ID', 'State'],
     cells: (k) => [k.id, state(k)],
@@ -163,7 +168,7 @@ function editPermission(app, p) {
 }
 
 const limits = Object.entries({
-  connections: 'Connections', queues: 'Queues', subscriptions: 'Subscriptions', retained_size: 'Retained size', publish_rate: 'Messages per second', fanout: 'Fan-out',
+  connections: 'Connections', queues: 'Queues', subscriptions: 'Subscriptions', retained_size: 'Retained size', publish_rate: 'Publish rate (/s)', fanout: 'Fan-out',
 });
 
 function quotasTab(app) {
