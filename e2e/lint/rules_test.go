@@ -106,7 +106,7 @@ func importRules() []importRule {
 		},
 		{
 			"frontends/admin",
-			[]string{"core/...", "configs", "plugins", "frontends", "frontends/admin/...", "frontends/awswire", "internal/definitions", "internal/explain", "internal/queuesettings", "internal/status"},
+			[]string{"core/...", "configs", "plugins", "frontends", "frontends/admin/...", "frontends/awswire", "frontends/transcode", "internal/definitions", "internal/explain", "internal/queuesettings", "internal/status"},
 			[]string{".", "storage", "cluster/router/...", "frontends/frontendtest", "plugins/plugintest"},
 		},
 		{

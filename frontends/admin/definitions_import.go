@@ -96,7 +96,35 @@ func (im *definitionsImport) apply(r *http.Request) error {
 		return err
 	}
 	// This comes last, because an error response would lose the generated passwords.
-	return im.commit(r, &im.out.Outcome, im.ops...)
+	for _, batch := range divideWrite(im.ops, definitions.MaxWriteBytes, len(callerOf(r).principal.Name)) {
+		if err := im.commit(r, &im.out.Outcome, batch...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// recordOverhead estimates what the store adds to the name, value and author of a new entry.
+const recordOverhead = 200
+
+// divideWrite divides ops into batches that fit into one write each. Only an import of about 100,000 entries needs several.
+// The last batch is the fullest. It gets the policies, which depend on each other, and the credentials and roles, which
+// must not take effect before their restrictions.
+func divideWrite(ops []definitions.Op, maxBytes, authorBytes int) (batches [][]definitions.Op) {
+	last := []definitions.Kind{definitions.KindAccessKey, definitions.KindUser, definitions.KindRole, definitions.KindPolicy}
+	ops = slices.Clone(ops)
+	slices.SortStableFunc(ops, func(a, b definitions.Op) int { return slices.Index(last, a.Kind) - slices.Index(last, b.Kind) })
+	end, total := len(ops), 0
+	for i, op := range slices.Backward(ops) {
+		size := 2*len(op.Name) + len(op.Value) + authorBytes + recordOverhead
+		if total+size > maxBytes {
+			batches, end, total = append(batches, ops[i+1:end]), i+1, 0
+		}
+		total += size
+	}
+	batches = append(batches, ops[:end])
+	slices.Reverse(batches)
+	return batches
 }
 
 func (im *definitionsImport) describe(e definitions.Entry) string {
