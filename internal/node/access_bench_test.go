@@ -80,9 +80,12 @@ func BenchmarkManyUsers(b *testing.B) {
 	b.Run("add", func(b *testing.B) {
 		compare(b, func(i, round int) time.Duration {
 			name, start := fmt.Sprint("new", round%100), time.Now()
-			user, rules := definitions.Put(definitions.KindUser, name, definitions.User{Hash: hash}), rulesOp("user:"+name, "topic read news")
-			applyOps(b, nodes[i], user, rules)
-			defer applyOps(b, nodes[i], definitions.Op{Key: user.Key}, definitions.Op{Key: rules.Key}) // keeps the small node small
+			body := fmt.Sprintf(`{"name":%q,"rules":["topic read news"]}`, name)
+			if status, response := callAdmin(b, nodes[i], "POST", "/api/v1/users", body); status != 200 {
+				b.Fatal(response)
+			}
+			// Remove the user again, to keep the small node small.
+			defer applyOps(b, nodes[i], definitions.Remove(definitions.KindUser, name), definitions.Remove(definitions.KindPermission, "user:"+name))
 			return time.Since(start)
 		})
 	})

@@ -23,7 +23,17 @@ type definedFiles map[definitions.Kind][]definitions.Entry
 
 // files returns the definitions in the form that their store takes.
 func (d definedFiles) files() definitions.Files {
-	f := definitions.Files{Entries: slices.Concat(slices.Collect(maps.Values(d))...)}
+	total := 0
+	for _, entries := range d {
+		total += len(entries)
+	}
+	f := definitions.Files{Entries: make([]definitions.Entry, 0, total)}
+	for kind, entries := range d {
+		if len(entries) > 0 {
+			f.Entries = append(f.Entries, entries...)
+			d[kind] = f.Entries[len(f.Entries)-len(entries):] // share the memory, since the store may keep the list
+		}
+	}
 	for _, kind := range []definitions.Kind{definitions.KindUser, definitions.KindPermission} {
 		if d[kind] == nil {
 			f.Unset = append(f.Unset, kind)

@@ -119,7 +119,7 @@ func TestClusterBackupRunsStandalone(t *testing.T) {
 }
 
 // callAdmin sends a request to the admin API and returns the response's status and body.
-func callAdmin(t *testing.T, n *broker.Node, method, path, body string) (int, string) {
+func callAdmin(t testing.TB, n *broker.Node, method, path, body string) (int, string) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), method, "http://"+n.Addr("admin")+path, strings.NewReader(body))
 	if err != nil {
