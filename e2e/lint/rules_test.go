@@ -118,7 +118,7 @@ func importRules() []importRule {
 		{
 			"plugins/bridge",
 			[]string{"core/...", "configs", "plugins", "plugins/advisory", "plugins/bridge/...", "frontends/destination", "frontends/amqp/wire", "frontends/amqp/convert", "frontends/awswire", "frontends/mqtt/convert", "frontends/mqtt/wire", "frontends/transcode"},
-			[]string{"storage", "plugins/plugintest", "frontends/...", "cluster/..."},
+			[]string{"storage", "plugins/plugintest", "frontends/...", "cluster/...", "internal/queuesettings"},
 		},
 		{"plugins/*", []string{"core/...", "configs", "plugins"}, []string{"storage", "plugins/plugintest"}},
 		{"plugins", []string{"core/...", "configs"}, nil},
@@ -130,6 +130,7 @@ func importRules() []importRule {
 		{"internal/claims", nil, nil},
 		{"internal/connlimit", nil, nil},
 		{"internal/cowmap", nil, nil},
+		{"internal/definitions", []string{"internal/fsync"}, []string{"core", "storage"}},
 		{"internal/errmatch", nil, nil},
 		{"internal/fairshare", nil, nil},
 		{"internal/archive", nil, nil},

@@ -58,6 +58,7 @@ type Key struct {
 	Name string `json:"name"`
 }
 
+// String returns the kind and the quoted name, for messages.
 func (k Key) String() string { return fmt.Sprintf("%s %.200q", k.Kind, k.Name) }
 
 func (k Key) compare(other Key) int {
@@ -71,6 +72,7 @@ type Source struct {
 	User string `json:"user,omitempty"` // the caller of the API
 }
 
+// String describes where an entry was defined.
 func (s Source) String() string {
 	switch {
 	case s.File == "":
@@ -175,7 +177,10 @@ type OpError struct {
 	Err   error
 }
 
+// Error implements the error interface.
 func (e *OpError) Error() string { return e.Err.Error() }
+
+// Unwrap returns the reason for the refusal.
 func (e *OpError) Unwrap() error { return e.Err }
 
 // Result describes a successful write.

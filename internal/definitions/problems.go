@@ -17,6 +17,7 @@ type Problem struct {
 	Unreadable bool
 }
 
+// String describes the problem for an operator.
 func (p Problem) String() string {
 	var quoted []string
 	for _, name := range p.Names[:min(len(p.Names), maxProblemNames)] {
