@@ -103,7 +103,7 @@ func (c *Client) enabledRights() *access.Rights {
 	if c.principal.Broker {
 		return nil
 	}
-	if u := &c.principal; u.Listed && u.Valid == nil && c.engine.userRemoved(u.Name) {
+	if c.engine.userRemoved(&c.principal) {
 		return new(access.Rights)
 	}
 	p := c.engine.acl()
@@ -464,9 +464,12 @@ func (e *Engine) ReauthorizeStored() {
 	e.aclVersion.CompareAndSwap(old, newACLVersion(old.ended)) // fails only if another call has just started a new period
 }
 
-// userRemoved reports whether a user who was listed at login no longer exists.
-func (e *Engine) userRemoved(name string) bool {
-	return e.hasUser != nil && !e.hasUser(name) && (e.listsUsers == nil || e.listsUsers())
+// userRemoved reports whether the listed user or the access key of a client that has disconnected no longer exists.
+func (e *Engine) userRemoved(p *Principal) bool {
+	if p.FromKey {
+		return p.Remote == nil && e.hasKey != nil && !e.hasKey(p.Name)
+	}
+	return p.Listed && p.Valid == nil && e.hasUser != nil && !e.hasUser(p.Name) && (e.listsUsers == nil || e.listsUsers())
 }
 
 // acl returns the current ACL, or nil if there is none.
@@ -522,12 +525,12 @@ func (c *Client) User() *access.User {
 	if p.Broker || p.Name == "" && c.engine.acl() == nil {
 		return nil
 	}
-	return &access.User{Name: p.Name, ClientID: p.ClientID, Groups: p.Groups, Listed: p.Listed}
+	return &access.User{Name: p.Name, ClientID: p.ClientID, Groups: p.Groups, Listed: p.Listed, FromKey: p.FromKey}
 }
 
 // actAs returns a client with the current permissions of a result of Client.User.
 func (e *Engine) actAs(u access.User) *Client {
-	return &Client{engine: e, principal: Principal{Name: u.Name, ClientID: u.ClientID, Groups: u.Groups, Listed: u.Listed}}
+	return &Client{engine: e, principal: Principal{Name: u.Name, ClientID: u.ClientID, Groups: u.Groups, Listed: u.Listed, FromKey: u.FromKey}}
 }
 
 // A denial is an ErrForbidden that names the missing permission.

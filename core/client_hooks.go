@@ -71,7 +71,7 @@ type Interceptor interface {
 
 // A Validator is an [Interceptor] that changes nothing, and whose rules a client must not evade by sending through another
 // queue. Its BeforePublish is also called for each queue and topic to which a forwarding rule passes a message, on the shard
-// that applies the rule.
+// that applies the rule, and for each stricter queue that gets a copy from a topic, unless the subscriber may only read the topic.
 type Validator interface {
 	Interceptor
 	// Stricter reports whether BeforePublish might reject a message for the queue that it accepts for the source. Dead letters
@@ -91,8 +91,7 @@ func validatorsOf(interceptors []Interceptor) (validators []Interceptor) {
 // checkUnvalidated checks that c may direct the source's messages to a queue by a route on which no [Validator] runs. The name
 // may be empty.
 func (c *Client) checkUnvalidated(queue string, source Target) error {
-	stricter := func(v Interceptor) bool { return v.(Validator).Stricter(queue, source) }
-	if queue == "" || !slices.ContainsFunc(c.engine.validators, stricter) {
+	if queue == "" || !c.engine.stricter(queue, source) {
 		return nil
 	}
 	if err := c.check(access.Manage, queue); err != nil {
@@ -118,8 +117,11 @@ func (e *Engine) HookStats() HookStats {
 // An interceptor may also reroute a message, that is, change its target. If any message was rerouted, the second result
 // has one txOp per message in the batch, which gives that message's final target.
 func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, batch []Message) ([]Message, []txOp, error) {
-	if len(c.engine.interceptors) == 0 || c.isLocal || queue == "" && p.Topic == "" {
+	if len(c.engine.interceptors) == 0 || queue == "" && p.Topic == "" {
 		return batch, nil, nil
+	}
+	if c.isLocal { // the interceptors have run, but on a shard that has no bindings
+		return batch, nil, c.validateCopies(p, batch)
 	}
 	if hooks := c.engine.life.Hooks; ctx == context.Background() {
 		// Interceptors need a context that is canceled when the caller cancels or when the engine closes. Here the
@@ -145,7 +147,7 @@ func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, ba
 		rerouted = rerouted || targets[i] != from
 	}
 	if !rerouted {
-		return msgs, nil, nil
+		return msgs, nil, c.validateCopies(p, msgs)
 	}
 	ops := make([]txOp, len(msgs))
 	for i, to := range targets {
@@ -160,6 +162,12 @@ func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, ba
 		}
 		one := p
 		one.Topic, one.Retain, one.Messages = to.Topic, to.Retain, msgs[i:i+1]
+		if err := c.validateCopies(one, one.Messages); err != nil {
+			if rejected, ok := errors.AsType[*InterceptError](err); ok {
+				rejected.Index = i
+			}
+			return nil, nil, err
+		}
 		ops[i] = txOp{topic: &one, converted: queue != ""}
 	}
 	return msgs, ops, nil

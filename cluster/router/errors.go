@@ -90,6 +90,7 @@ type wireError struct {
 	Text    string
 	Matches []int // numbers of the sentinels that the error matches
 	Equals  int   // number of the sentinel that the error is; 0 if the error only wraps sentinels
+	Message int   // core.InterceptError.Index plus 1; 0 for other errors
 }
 
 // encodeError converts an error of the serving shard. If the shard is stopping, the result wraps the given error
@@ -102,6 +103,9 @@ func encodeError(shard int, err, ifStopping error) *wireError {
 		err = fmt.Errorf("%w: the primary of shard %d is stopping", ifStopping, shard)
 	}
 	w := &wireError{Text: err.Error()}
+	if rejected, ok := errors.AsType[*core.InterceptError](err); ok {
+		w.Message = rejected.Index + 1
+	}
 	for number, sentinel := range sentinels() {
 		if errors.Is(err, sentinel) {
 			w.Matches = append(w.Matches, number)
@@ -129,7 +133,11 @@ func (w *wireError) decode() error {
 		}
 		causes = append(causes, sentinel)
 	}
-	return &remoteError{text: w.Text, causes: causes}
+	err := &remoteError{text: w.Text, causes: causes}
+	if w.Message > 0 {
+		return &core.InterceptError{Index: w.Message - 1, Err: err}
+	}
+	return err
 }
 
 // remoteError is an error that another shard has returned.

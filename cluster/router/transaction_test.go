@@ -203,6 +203,47 @@ func (bodyRouter) BeforePublish(_ context.Context, _ core.Principal, to *core.Ta
 	return nil
 }
 
+// strictQueue is a validator that rejects the body "bad" for the queue "strict".
+type strictQueue struct{}
+
+func (strictQueue) Stricter(queue string, _ core.Target) bool { return queue == "strict" }
+
+func (strictQueue) BeforePublish(_ context.Context, _ core.Principal, to *core.Target, m *core.Message) error {
+	if to.Queue == "strict" && string(m.Body) == "bad" {
+		return errors.New("bad body")
+	}
+	return nil
+}
+
+func TestValidationOnAnotherShardNamesTheMessage(t *testing.T) {
+	f := newFixture(t, 2, func(o *core.Options) { o.Interceptors = []core.Interceptor{strictQueue{}} })
+	forwarding := standard(0)
+	forwarding.Forwarding.ForwardTo = "strict"
+	f.declare("strict", standard(0))
+	f.declare("in", forwarding)
+	f.must(f.Client(0).Bind(t.Context(), core.Binding{Filter: "t", Queue: "strict"}))
+	good, bad := core.Message{Body: []byte("good")}, core.Message{Body: []byte("bad")}
+	for via := range 2 {
+		c := f.Client(via)
+		_, errs, err := c.PublishEach(t.Context(), "in", []core.Message{bad, good, bad, good}, nil, nil)
+		f.must(err)
+		for i, want := range []error{core.ErrRejected, nil, core.ErrRejected, nil} {
+			f.wantError(errs[i], want)
+		}
+		p := core.TopicPublish{Topic: "t", Messages: []core.Message{good, bad}}
+		_, err = c.PublishTopic(t.Context(), p, nil)
+		if rejected, ok := errors.AsType[*core.InterceptError](err); !ok || rejected.Index != 1 {
+			t.Errorf("shard %d: got error %v, want a rejection of the second message", via, err)
+		}
+		tx := c.Begin()
+		if err = tx.PublishTopic(p); err == nil {
+			_, err = tx.Commit(t.Context())
+		}
+		f.wantError(err, core.ErrRejected)
+	}
+	f.wantStored("strict", 4, 0)
+}
+
 func TestReroutedPublishIsATransaction(t *testing.T) {
 	f := newFixture(t, 3, func(o *core.Options) { o.Interceptors = []core.Interceptor{bodyRouter{}} })
 	f.declare("one", standard(1))

@@ -12,20 +12,34 @@ import (
 type User struct {
 	Name     string   `json:"name,omitzero"`
 	ClientID string   `json:"client_id,omitzero"`
-	Groups   []string `json:"groups,omitzero"` // assigned by the authenticator
-	Listed   bool     `json:"listed,omitzero"` // see core.Principal
+	Groups   []string `json:"groups,omitzero"`   // assigned by the authenticator
+	Listed   bool     `json:"listed,omitzero"`   // see core.Principal
+	FromKey  bool     `json:"from_key,omitzero"` // see core.Principal
 }
 
 // Equal reports whether u and o are the same user with the same groups.
 func (u User) Equal(o User) bool {
-	return u.Name == o.Name && u.ClientID == o.ClientID && u.Listed == o.Listed && slices.Equal(u.Groups, o.Groups)
+	return u.Name == o.Name && u.ClientID == o.ClientID && u.Listed == o.Listed && u.FromKey == o.FromKey && slices.Equal(u.Groups, o.Groups)
 }
 
-// Append encodes Listed as a byte, the length-prefixed name and client ID, the number of groups and the groups.
+// Flags of an encoded User.
+const (
+	flagListed = 1 << iota
+	flagFromKey
+)
+
+// Append encodes a byte of flags, the length-prefixed name and client ID, the number of groups and the groups.
 //
 // Unstable: for use by the broker's own packages.
 func (u User) Append(b []byte) []byte {
-	b = change.AppendString(change.AppendString(change.AppendBool(b, u.Listed), u.Name), u.ClientID)
+	var flags byte
+	if u.Listed {
+		flags |= flagListed
+	}
+	if u.FromKey {
+		flags |= flagFromKey
+	}
+	b = change.AppendString(change.AppendString(append(b, flags), u.Name), u.ClientID)
 	b = binary.AppendUvarint(b, uint64(len(u.Groups)))
 	for _, g := range u.Groups {
 		b = change.AppendString(b, g)
@@ -37,7 +51,8 @@ func (u User) Append(b []byte) []byte {
 //
 // Unstable: for use by the broker's own packages.
 func ReadUser(r *change.Reader) User {
-	u := User{Listed: r.Byte() == 1, Name: string(r.Bytes()), ClientID: string(r.Bytes())}
+	flags := r.Byte()
+	u := User{Listed: flags&flagListed != 0, FromKey: flags&flagFromKey != 0, Name: string(r.Bytes()), ClientID: string(r.Bytes())}
 	for n := r.Uvarint(); n > 0 && !r.Failed; n-- {
 		u.Groups = append(u.Groups, string(r.Bytes()))
 	}

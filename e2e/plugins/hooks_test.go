@@ -246,11 +246,16 @@ func TestSchemaRulesReload(t *testing.T) {
 	config.Section("jsonschema").(*jsonschema.Config).Rules[1].Topic = "other"
 	check(t, n.Reload(config))
 	awaitPage(t, n.Addr("admin"), "/api/v1/plugins/jsonschema/rules", `"topic":"other"`)
-	// After the reload, a schema rule still covers the queue "orders", but none covers the topic. A message sent
-	// directly to the queue is validated. A message that reaches the queue through the topic is not.
+	// After the reload, a schema rule still covers the queue "orders", but none covers the topic. The queue's rule
+	// applies to direct sends and to copies from the topic.
 	if _, err := n.Client().Publish(t.Context(), "orders", make([]core.Message, 1), nil); !errors.Is(err, core.ErrRejected) {
 		t.Errorf("direct send: error %v, want ErrRejected", err)
 	}
+	if viaMQTT311(t, n, "invalid") == nil {
+		t.Error("an invalid message for the bound queue was accepted")
+	}
+	config.Section("jsonschema").(*jsonschema.Config).Rules[0].Queue = "other"
+	check(t, n.Reload(config))
 	check(t, viaMQTT311(t, n, "unchecked"))
 	expectOrders(t, n, "unchecked")
 }

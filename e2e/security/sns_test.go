@@ -4,6 +4,8 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -190,6 +192,32 @@ func TestSNSEndpointPausesWhenItsKeyIsRemoved(t *testing.T) {
 	}
 	must(t, errorOf(f.sns("alice").Call("SetSubscriptionAttributes", "SubscriptionArn", arn, "AttributeName", "RawMessageDelivery", "AttributeValue", "false")))
 	e.Next(t, "Notification")
+}
+
+func TestSNSQueueSubscriptionStopsWhenItsKeyIsRemoved(t *testing.T) {
+	f := snsFixture(t, "")
+	f.start()
+	must(t, errorOf(f.sns("bob").Subscribe("news", "b-q")))
+	delete(f.passwords, "bob")
+	f.reload()
+	f.publishNews()
+	f.awaitMetric(`broker_copies_refused_total{reason="denied"} 1`)
+}
+
+func TestSNSCopyMustSatisfyTheSchemaOfItsQueue(t *testing.T) {
+	f := snsFixture(t, "")
+	schema := filepath.Join(t.TempDir(), "schema.json")
+	must(t, os.WriteFile(schema, []byte(`{"type": "object", "required": ["Message"], "properties": {"Message": {"const": "good"}}}`), 0o600))
+	f.yaml += "\njsonschema: {rules: [{queue: a-q, schema_file: " + schema + "}]}"
+	f.start()
+	alice := f.sns("alice")
+	arn, err := alice.Subscribe("news", "a-q")
+	must(t, err)
+	must(t, errorOf(alice.Publish("news", "good")))
+	f.wantError(errorOf(alice.Publish("news", "bad")), "message rejected")
+	must(t, errorOf(alice.Call("SetSubscriptionAttributes", "SubscriptionArn", arn, "AttributeName", "RawMessageDelivery", "AttributeValue", "true")))
+	must(t, errorOf(alice.Publish("news", `{"Message": "good"}`)))
+	f.wantError(errorOf(alice.Publish("news", "good")), "message rejected")
 }
 
 func TestSNSCallsOnlyAllowedEndpoints(t *testing.T) {

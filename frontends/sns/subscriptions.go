@@ -260,6 +260,9 @@ func (s *service) authorize(c *core.Client, r *subscriptionRecord) error {
 	}
 	r.User = c.User()
 	r.UserIsKey = s.aws.HasKey != nil && s.aws.HasKey(r.userName())
+	if r.User != nil && r.isHTTP() {
+		r.User.FromKey = false // the outbox keeps collecting messages while the key is missing
+	}
 	policies := 0
 	for _, other := range s.topic(r.Topic).subscriptions {
 		if other.filter != nil && other.ID != r.ID && other.userName() == r.userName() {

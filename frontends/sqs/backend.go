@@ -39,6 +39,7 @@ func (req *request) identify() {
 	}
 	if c.shared != req.client {
 		own, p := *req.client, req.client.Principal()
+		p.FromKey = p.Name != ""
 		if cert := frontends.PeerCertificate(c); cert != nil && p.Name == "" {
 			p.Name = cert.Subject.CommonName
 		}

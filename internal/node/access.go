@@ -53,6 +53,13 @@ func (a *accessState) isDisabled(user string) bool {
 	return names != nil && names.Get(user) != nil
 }
 
+// hasKey reports whether an access key exists, even if its secret cannot be decrypted. A node that checks no signatures
+// treats no key as removed.
+func (a *accessState) hasKey(id string) bool {
+	_, ok := a.node.definitions.Get(definitions.KindAccessKey, id)
+	return ok || !a.enforces(definitions.KindAccessKey)
+}
+
 // apply puts changed entries into effect, and returns once the connections that they revoke are closed.
 func (a *accessState) apply(changed []definitions.Entry) {
 	byKind := map[definitions.Kind][]definitions.Entry{}

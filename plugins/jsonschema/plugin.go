@@ -1,7 +1,7 @@
 // Package jsonschema is a plugin that validates message bodies against a JSON Schema and rejects invalid ones.
 //
-// A message is checked only against the schema of the queue or topic that the client publishes to. It is not checked
-// again when a topic binding, a forwarding rule, dead-lettering or a move task takes it to another queue.
+// A message is checked when it is published, against the schemas of its destination and of the queues and topics that get
+// it from there; see [core.Validator]. Dead letters and moved messages are not checked again.
 package jsonschema
 
 import (

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
@@ -25,7 +26,7 @@ func wantError(t *testing.T, what string, got, want error) {
 func validatedOrders(t *testing.T) (writer, manager *core.Client) {
 	order := schemaFile(t, orderSchema)
 	p := start(t, Rule{Queue: "orders", SchemaFile: order}, Rule{Topic: "orders", SchemaFile: order}, Rule{Queue: "own-checked", SchemaFile: order})
-	acl, err := access.Parse(strings.NewReader("user writer\nqueue all own*\nqueue write orders\ntopic #\nuser manager\nqueue all *"))
+	acl, err := access.Parse(strings.NewReader("user writer\nqueue all own*\nqueue write orders\ntopic #\nuser manager\nqueue all *\ntopic read #"))
 	wantError(t, "ACL", err, nil)
 	log := slog.New(slog.DiscardHandler)
 	db, boot, err := storage.Open(storage.Options{Memory: true, Logger: log, Profile: storage.Profile{MemTableBytes: 1 << 20, CacheBytes: 4 << 20}})
@@ -87,5 +88,36 @@ func TestUnvalidatedRoutesNeedTheManagePermission(t *testing.T) {
 	wantError(t, "dead letters of a memory queue", err, core.ErrForbidden)
 	for topic, want := range map[string]error{"other": core.ErrForbidden, "orders": nil} {
 		wantError(t, "subscription to "+topic, writer.AuthorizeSubscription(core.Subscription{Topic: topic, DeadLetterQueue: "orders"}), want)
+	}
+}
+
+func TestTopicsDoNotEvadeTheSchemaOfAQueue(t *testing.T) {
+	writer, reader := validatedOrders(t)
+	_, _, err := writer.DeclareBound(t.Context(), "own-checked", settings.QueueConfig{},
+		core.Binding{Filter: "all"}, core.Binding{Filter: "some", Options: core.BindingOptions{Selector: "color = 'red'"}})
+	wantError(t, "bind", cmp.Or(err, reader.Bind(t.Context(), core.Binding{Filter: "read", Queue: "orders"})), nil)
+	invalid, red := []byte(`{}`), []core.Attribute{{Name: "color", Type: "String", Value: []byte("red")}}
+	for name, c := range map[string]struct {
+		topic   string
+		message core.Message
+		want    error
+	}{
+		"valid":             {"all", core.Message{Body: []byte(`{"id": 1}`)}, nil},
+		"invalid":           {"all", core.Message{Body: invalid}, core.ErrRejected},
+		"large":             {"all", core.Message{Body: make([]byte, 1<<20)}, core.ErrRejected},
+		"delayed":           {"all", core.Message{Body: invalid, Delay: time.Hour}, core.ErrRejected},
+		"selected":          {"some", core.Message{Body: invalid, Attributes: red}, core.ErrRejected},
+		"not selected":      {"some", core.Message{Body: invalid}, nil},
+		"bound by a reader": {"read", core.Message{Body: invalid}, nil},
+	} {
+		_, err := writer.PublishTopic(t.Context(), core.TopicPublish{Topic: c.topic, Messages: []core.Message{c.message}}, nil)
+		wantError(t, name, err, c.want)
+	}
+	_, _, err = writer.Declare(t.Context(), "own", settings.QueueConfig{Forwarding: settings.Forwarding{PublishTopic: "all"}})
+	wantError(t, "declare", err, nil)
+	_, err = writer.Publish(t.Context(), "own", []core.Message{{Body: invalid}}, nil)
+	wantError(t, "forwarded", err, core.ErrRejected)
+	if stats, err := writer.Stats(t.Context(), "own-checked"); stats.Messages != 1 {
+		t.Errorf("got %d messages and error %v, want 1", stats.Messages, err)
 	}
 }

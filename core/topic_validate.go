@@ -1,0 +1,118 @@
+package core
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+
+	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/core/quota"
+)
+
+// stricter reports whether a [Validator] might reject a message for the queue that it accepts for the source.
+func (e *Engine) stricter(queue string, source Target) bool {
+	return slices.ContainsFunc(e.validators, func(v Interceptor) bool { return v.(Validator).Stricter(queue, source) })
+}
+
+// validateCopies lets each [Validator] check the copies that queues would get if msgs were published to p.Topic now. A
+// rejection is an [InterceptError].
+//
+// It runs before the publish is acknowledged, even if the copies are made later, so a rejection never discards a message.
+func (c *Client) validateCopies(p TopicPublish, msgs []Message) (err error) {
+	if p.Topic == "" || len(c.engine.validators) == 0 || c.engine.shard != HomeShard {
+		return nil
+	}
+	l := queueOpsList{publisher: c}
+	defer l.end()
+	for err = errRetry; l.retry(&err); {
+		err = l.validateCopies(p, msgs)
+	}
+	return err
+}
+
+// validateCopies is one attempt of Client.validateCopies.
+func (l *queueOpsList) validateCopies(p TopicPublish, msgs []Message) error {
+	e := l.publisher.engine
+	if len(e.validators) == 0 || countExternal(msgs) == 0 || match.CheckTopic(p.Topic) != nil {
+		return nil
+	}
+	if err := cmp.Or(e.openService(p.Topic), e.bindings.awaitLoaded()); err != nil {
+		return err
+	}
+	p.Messages = nil // the publish itself counts the denied copies
+	// A user who may only read the topic must not be able to make its publishes fail.
+	bindings := slices.DeleteFunc(e.matchingBindings(nil, &p), func(b *binding) bool {
+		return b.describesTopic() || e.reservedQueue(b.Queue) || b.feedsLink() || !b.mayBlock(e, p.Topic) ||
+			!e.stricter(b.Queue, Target{Topic: p.Topic}) || !b.authorized(e, &p)
+	})
+	if len(bindings) == 0 {
+		return nil
+	}
+	p.Messages = msgs
+	f, err := e.topicFanout(l.publisher, &p)
+	for i := 0; i < len(msgs) && err == nil; i++ {
+		clearsRetained := p.Retain && i == len(msgs)-1 && len(msgs[i].Body) == 0
+		if msgs[i].Internal || clearsRetained {
+			continue
+		}
+		if err = f.validate(l, bindings, i); errors.Is(err, ErrRejected) {
+			return &InterceptError{Index: i, Err: err}
+		}
+	}
+	return err
+}
+
+// validate checks each binding's copy of message i.
+func (f *fanout) validate(l *queueOpsList, bindings []*binding, i int) error {
+	e, offer := f.engine, Offer{Message: &f.msgs[i], At: f.base[i].at, list: l}
+	passed := Target{Topic: f.publish.Topic} // accepts the message as it was published
+	for _, b := range bindings {
+		if b.subscribed == nil && !e.stricter(b.Queue, passed) {
+			continue
+		}
+		m, steps := f.previewCopy(b, i, &offer)
+		if err := cmp.Or(offer.err, l.spend(quota.FanoutWeight(false, steps)+int64(len(offer.Message.Body)/encodedBytesPerWork))); err != nil {
+			return err
+		}
+		if m == nil {
+			continue
+		}
+		if err := l.publisher.runInterceptors(e.life.Hooks, e.validators, &Target{Queue: b.Queue}, new(*m)); err != nil {
+			return err
+		}
+		if b.subscribed == nil {
+			passed = Target{Queue: b.Queue}
+		}
+	}
+	return nil
+}
+
+// previewCopy returns what b's queue would get of message i, or nil, and the work of b's filter. If the filter is too costly
+// to finish, it returns the message itself.
+func (f *fanout) previewCopy(b *binding, i int, o *Offer) (_ *Message, steps int) {
+	switch {
+	case b.subscribed != nil:
+		steps = b.subscribed.Cost + message.ExtraSteps(int(f.base[i].counted))
+		o.Steps = steps
+		made := b.subscribed.Copy(o)
+		if o.Steps < 0 {
+			break
+		}
+		if made.Message == nil || made.Undeliverable {
+			return nil, steps - o.Steps
+		}
+		m := *made.Message
+		m.Body = made.Insertion.Apply(m.Body)
+		return &m, steps - o.Steps
+	case b.sel != nil:
+		env := f.env(i)
+		steps = b.sel.Cost() + env.ExtraSteps()
+		env.Steps = steps
+		if !env.Match(b.sel) && env.Steps >= 0 {
+			return nil, steps - env.Steps
+		}
+		steps -= env.Steps
+	}
+	return o.Message, steps
+}
