@@ -56,8 +56,10 @@ func (c *Client) reportSettlements(queue, detail string, settlements ...Settleme
 			e.Kind = activity.Acknowledge
 		case SettleExtend:
 			e.Kind, e.Detail = activity.Extend, "visible in "+s.Delay.String()
-		case SettleRelease:
+		case SettleRelease, SettleUnseen:
 			e.Kind = activity.Release
+		case SettleRolledBack:
+			e.Detail = "rolled back"
 		}
 		c.Activity.Report(e)
 	}

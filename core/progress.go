@@ -40,7 +40,7 @@ func (q *queue) countSettlementLocked(d *decision, le *lanes.Lease, now int64) {
 	switch d.action {
 	case SettleDelete:
 		q.countAcknowledgedLocked(now)
-	case SettleReject, SettleDeadLetter, SettlePoison:
+	case SettleReject, SettleDeadLetter, SettlePoison, SettleRolledBack:
 		q.flowLocked(now).Fail(flow.Rejected, le.Receiver)
 	case SettleRelease, SettleUnseen:
 		q.flowLocked(now).Fail(flow.Returned, le.Receiver)

@@ -157,7 +157,7 @@ func (s *session) disposition(f *wire.Disposition) error {
 		k := d.consumer
 		outcomes[i], k.activeAt = d.decide(state, cause, now), now
 		k.untrackLocked()
-		if outcomes[i].action == core.SettleDelete {
+		if outcomes[i].action == core.SettleDelete && tx == nil {
 			k.source.Acknowledged()
 		}
 		if k.leased && tx == nil {

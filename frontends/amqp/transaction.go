@@ -93,6 +93,15 @@ func (t *transaction) settlements(visit func(queue string, s core.Settlement)) {
 	}
 }
 
+// noteAcknowledged updates the time of the consumers' last acknowledgement at the commit.
+func (t *transaction) noteAcknowledged() {
+	for i := range t.acks {
+		if o := &t.acks[i]; o.action == core.SettleDelete {
+			o.consumer.source.Acknowledged()
+		}
+	}
+}
+
 func (c *conn) findTx(id []byte) (*transaction, error) {
 	if len(id) == txIDBytes {
 		if t := c.txs[binary.BigEndian.Uint64(id)]; t != nil {
@@ -172,6 +181,7 @@ func (p *producer) discharge(in incoming, t *transaction, commit bool) {
 			p.finish(in, size, accepted, err)
 		})
 		if err == nil {
+			t.noteAcknowledged()
 			t.End()
 			return
 		}

@@ -111,6 +111,18 @@ func (t *Tx) Send(o Outgoing, size, encodedSize int) error {
 // Settlements visits the settlements of a transaction. It may be called more than once.
 type Settlements func(visit func(queue string, s core.Settlement))
 
+// ReportRollback tells the queues that the consumer has failed to process the deliveries, for a protocol in which it keeps
+// them after a rollback. Call it without the connection's lock.
+func (t *Tx) ReportRollback(settlements Settlements) {
+	byQueue := map[string][]core.Settlement{}
+	settlements(func(queue string, s core.Settlement) {
+		byQueue[queue] = append(byQueue[queue], core.Settlement{Receipt: s.Receipt, Action: core.SettleRolledBack})
+	})
+	for queue, batch := range byQueue {
+		_ = t.conn.conn.SettleAsync(queue, batch, false, func([]error, error) {}) // an error affects only the diagnosis
+	}
+}
+
 // Commit starts committing the sends together with the settlements. If it returns nil, the done callback is called later
 // with the result. Otherwise nothing was applied.
 func (t *Tx) Commit(settlements Settlements, done func(error)) error {

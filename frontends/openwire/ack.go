@@ -17,7 +17,7 @@ func (c *conn) acknowledge(ack *wire.MessageAck) {
 	id := localID{ack.ConsumerID.SessionID, ack.ConsumerID.Value}
 	k := c.consumers[id]
 	consumes := ack.AckType == wire.AckStandard || ack.AckType == wire.AckIndividual
-	if k != nil && consumes {
+	if k != nil && consumes && (ack.TransactionID.IsZero() || !k.leased) { // otherwise the commit counts
 		k.source.Acknowledged()
 	}
 	switch {

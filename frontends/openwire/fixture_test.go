@@ -21,6 +21,7 @@ import (
 
 // fixture is an OpenWire frontend on an in-memory engine.
 type fixture struct {
+	engine  *core.Engine
 	t       *testing.T
 	core    *core.Client
 	address string
@@ -45,7 +46,7 @@ func start(t *testing.T, tune ...func(*configs.Config)) *fixture {
 		o.Access, o.BodyBytes, o.Policies = acl.Load, config.MaxMessageSize, policies
 	})
 	addresses, _ := frontendtest.Serve(t, p, engine)
-	return &fixture{t: t, core: engine.Client(core.Principal{Broker: true}), address: addresses["openwire"], acl: acl}
+	return &fixture{t: t, engine: engine, core: engine.Client(core.Principal{Broker: true}), address: addresses["openwire"], acl: acl}
 }
 
 func (f *fixture) dial() net.Conn {

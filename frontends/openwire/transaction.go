@@ -37,6 +37,7 @@ func (c *conn) transact(cmd *wire.TransactionInfo) {
 		err = c.begin(id)
 	case cmd.Operation == wire.TxRollback:
 		if t != nil {
+			t.ReportRollback(t.settlements)
 			c.endTx(id, false)
 		}
 	case cmd.Operation != wire.TxCommitOnePhase:
@@ -141,6 +142,7 @@ func (c *conn) endTx(id int64, committed bool) {
 		}
 		c.Unlock()
 		if committed {
+			k.source.Acknowledged()
 			k.deleteKept(t)
 		}
 		if k.closed {

@@ -131,3 +131,22 @@ func TestCommitFailsAfterAcknowledgingForAClosedConsumer(t *testing.T) {
 	wantException(t, c.Request(c.tx(1, wire.TxCommitOnePhase)), "javax.jms.TransactionRolledBackException")
 	f.wantMessages("q", 1, 0)
 }
+
+func TestRolledBackAcksCountAsFailingDeliveries(t *testing.T) {
+	f, in := start(t), openwiretest.Queue("in")
+	c := f.connect()
+	c.send(in, "1", "2")
+	c.consume(in, 10)
+	got := c.expect("1", "2")
+	for n := range int64(100) { // the diagnosis needs failures in two different seconds
+		c.do(c.tx(n, wire.TxBegin))
+		c.do(rangeAck(wire.AckStandard, c.txID(n), got...))
+		c.do(c.tx(n, wire.TxRollback))
+		if facts, _ := f.engine.Explain("in"); facts.Flow.Failures.Rejected == 2*(n+1) {
+			f.wantMessages("in", 2, 2)
+			return
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	t.Error("the rollbacks were not counted")
+}

@@ -56,6 +56,7 @@ func (c *conn) transact(f *frame.Frame) *fault {
 		defer tx.End()
 		return c.commit(f, tx)
 	}
+	tx.ReportRollback(tx.settlements)
 	tx.End()
 	c.Lock()
 	tx.abortLocked(c.server.broker.Now())
@@ -162,9 +163,6 @@ func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.Se
 		}
 		tx.acks = append(tx.acks, txAck{sub: s, seq: d.seq, action: action})
 	})
-	if action == core.SettleDelete {
-		s.consumer.Acknowledged()
-	}
 	s.consumer.WakeLocked()
 	return nil
 }
@@ -210,6 +208,9 @@ func (c *conn) commit(f *frame.Frame, t *transaction) *fault {
 	}
 	c.Lock()
 	for _, m := range t.acks {
+		if m.action == core.SettleDelete {
+			m.sub.consumer.Acknowledged()
+		}
 		if d := m.sub.unacked.find(m.seq); d != nil {
 			m.sub.settleLocked(d)
 			m.sub.unacked.compact()

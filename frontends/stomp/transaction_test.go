@@ -61,3 +61,36 @@ func TestTransactionalAckTakesEffectOrFails(t *testing.T) {
 		})
 	}
 }
+
+func TestAbortedAcksCountAsFailingDeliveries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &fixture{t: t, engine: newEngine(t)}
+		w.start()
+		defer w.stop()
+		p, err := connectPeer(w.ln.Dial(t))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer p.HangUp()
+		if err := p.Send("in", []byte("m")); err != nil {
+			t.Fatal(err)
+		}
+		m, ok, err := p.Receive("in", time.Minute)
+		if !ok {
+			t.Fatalf("no message arrived: %v", err)
+		}
+		for _, end := range []string{"ABORT", "ABORT", "ABORT", "COMMIT"} {
+			for _, step := range []string{"BEGIN", "ACK id " + m.Token, end} {
+				words := strings.Fields(step + " transaction t")
+				if err := p.do(&frame.Frame{Command: words[0], Headers: headers(words[1:]...)}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			time.Sleep(time.Second)
+		}
+		facts, err := w.engine.Explain("in")
+		if f := facts.Flow.Failures; err != nil || f.Rejected != 3 || f.Acknowledged != 1 {
+			t.Errorf("got %+v (%v), want 3 rejected and 1 acknowledged", f, err)
+		}
+	})
+}
