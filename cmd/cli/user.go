@@ -98,7 +98,7 @@ func newUserSetCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Change a user's password or admin role",
-		Long:  "A new password closes the user's connections. A role can also go to cert:NAME, jwt:NAME or group:NAME.",
+		Long:  "A new password closes the user's connections. A role can also go to cert:NAME, jwt:NAME,\noidc:NAME or group:NAME.",
 		Args:  cobra.ExactArgs(1),
 	}
 	var update admin.UserUpdate

@@ -429,6 +429,12 @@ async function checkTopics() {
   await page.getByRole("link", { name: "Retained", exact: true }).click();
   await page.getByRole("row", { name: "doors/front closed" }).waitFor();
   await accessible("the retained messages");
+  // The tab does not poll, because each read is audited.
+  await publish("lamps/hall", "now off", true);
+  await page.waitForTimeout(2500);
+  assert.equal(await page.getByText("now off").count(), 0);
+  await button("Refresh").click();
+  await page.getByRole("row", { name: "lamps/hall now off" }).waitFor();
   await page.getByLabel("Topic filter").fill("lamps/#");
   await button("Delete matching").click();
   await page.getByRole("dialog").getByText("1 retained message matching lamps/#").waitFor();

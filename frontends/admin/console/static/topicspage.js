@@ -24,7 +24,7 @@ export function topicsPage([at = ''], query, app) {
     tabs.map((t) => el('a', { href: `#/topics${t.at && `/${t.at}`}`, 'aria-current': t === chosen ? 'page' : null }, t.name)));
   return {
     title: 'Topics',
-    node: el('div', {}, el('div', { class: 'tools needs-operator' }, button('Publish', () => publishDialog('', app.refresh), 'main')), nav, tab.node),
+    node: el('div', {}, el('div', { class: 'tools needs-operator' }, button('Publish', () => publishDialog('', tab.refresh ?? app.refresh), 'main')), nav, tab.node),
     poll: (signal) => tab.poll?.(signal),
   };
 }
@@ -86,7 +86,13 @@ const unbind = (b, refresh) => dialog({
   },
 });
 
-function retainedTab(query, { refresh }) {
+// retainedTab reads messages only when the user asks for them, because the audit log records every read.
+function retainedTab(query, app) {
+  let [requested, loaded] = [1, 0];
+  function refresh() {
+    requested++;
+    app.refresh();
+  }
   const columns = ['Topic', 'Message', '#Age'];
   const list = pagedList({
     title: 'Retained messages', base: '#/topics/retained', query, refresh, columns, endpoint: 'topics/retained', field: 'retained',
@@ -102,7 +108,11 @@ function retainedTab(query, { refresh }) {
     placeholder: 'Filter, such as devices/#', 'data-filter': true, oninput: null, onchange: (e) => list.change({ filter: e.target.value }),
   });
   const remove = button('Delete matching', () => confirmDelete(filter.value || '#', refresh).catch((err) => notice(reason(err))));
-  return { node: el('div', { class: 'stack' }, el('div', { class: 'tools' }, filter, remove), list.nodes), poll: list.poll };
+  return { node: el('div', { class: 'stack' }, el('div', { class: 'tools' }, filter, button('Refresh', refresh), remove), list.nodes), refresh, async poll(signal) {
+    const wanted = requested;
+    if (loaded !== wanted) await list.poll(signal);
+    loaded = wanted;
+  } };
 }
 
 // deleteRetained deletes or counts all retained messages that match a filter, and returns their number.

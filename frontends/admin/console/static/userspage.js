@@ -85,7 +85,7 @@ function changeRole(app, user) {
   const [name, role] = [text({ required: true, value: user.name }), roleChoice(user.role)];
   changeDialog(app, {
     title: user.name ? `Change the role of ${user.name}` : 'Grant a role', label: 'Save',
-    fields: [!user.name && field('Name', name, 'A user name, or cert:NAME, jwt:NAME or group:NAME.'), field('Admin role', role)],
+    fields: [!user.name && field('Name', name, 'A user name, or cert:NAME, jwt:NAME, oidc:NAME or group:NAME.'), field('Admin role', role)],
     command: () => name.value && cli('user set', [name.value], { role: role.value }),
     send: () => request('PATCH', path('users', name.value), { role: role.value }),
     done: () => `Changed the role of ${name.value}.`,
