@@ -14,7 +14,7 @@ amqp:
 advisory:
   enabled: true   # as in ActiveMQ
 
-users_file: /etc/broker/users        # add users with "broker user add"
+users_file: /etc/broker/users        # see "broker user add --users-file"
 acl_file: /etc/broker/activemq.acl   # defines the groups; an example is next to this file
 
 topics:
