@@ -197,10 +197,6 @@ func newQueueCreateCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "name")
 	settings := addQueueFlags(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		target, _ := settings["dead_letter.queue"].(string)
-		if limit, _ := settings["dead_letter.max_receives"].(int); (target == "") != (limit == 0) {
-			return failf(exitUsage, "--dead-letter-queue and --dead-letter-max-receives must be used together")
-		}
 		var q admin.Queue
 		in := map[string]any{"name": args[0], "settings": settings}
 		if err := c.do(cmd.Context(), http.MethodPost, "/api/v1/queues", in, &q); err != nil {
@@ -238,14 +234,6 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 			return failf(exitUsage, "nothing to set; see --help")
 		}
 		var q admin.Queue
-		if limit, _ := settings["dead_letter.max_receives"].(int); limit != 0 && settings["dead_letter.queue"] == nil {
-			if err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(args[0]), nil, &q); err != nil {
-				return err
-			}
-			if q.Effective["dead_letter.queue"] == nil {
-				return failf(exitConflict, "%s has no dead-letter queue, so --dead-letter-max-receives requires --dead-letter-queue", args[0])
-			}
-		}
 		if !*yes {
 			if err := confirmDiscards(cmd.Context(), std, c, admin.QueuePath(args[0]), settings); err != nil {
 				return err

@@ -402,6 +402,19 @@ func TestDeadLetterQueueNeedNotExist(t *testing.T) {
 	}
 }
 
+func TestDeadLetterSettingsNeedADeadLetterQueue(t *testing.T) {
+	n := start(t)
+	n.create("plain", "")
+	n.create("source", `"dead_letter":{"queue":"dead","max_receives":1}`)
+	for _, setting := range []string{`"max_receives":3`, `"expired":true`, `"persistent_only":true`} {
+		settings := `{"dead_letter":{` + setting + `}}`
+		n.want(400, "POST", "/api/v1/queues", `{"name":"q","settings":`+settings+`}`, nil)
+		n.want(400, "PATCH", admin.QueuePath("plain"), settings, nil)
+		n.want(200, "PATCH", admin.QueuePath("source"), settings, nil)
+	}
+	n.want(200, "PATCH", admin.QueuePath("source"), `{"dead_letter":{"queue":""}}`, nil)
+}
+
 func TestValidationMessages(t *testing.T) {
 	n := start(t)
 	n.create("dead", "")

@@ -28,8 +28,9 @@ type queueImport struct {
 	text jsonFile
 	out  *Imported
 
-	listed  map[string]bool   // the names of the file's queues
-	updated []QueueDefinition // the settings that change in existing queues
+	policies settings.Policies // the file's; may be nil
+	listed   map[string]bool   // the names of the file's queues
+	updated  []QueueDefinition // the settings that change in existing queues
 
 	creations, updates, bindings []importStep
 }
@@ -42,6 +43,7 @@ type importStep struct {
 }
 
 func (im *queueImport) plan(ctx context.Context, f *DefinitionsFile) error {
+	im.policies, _ = im.compile(f.Policies) // planPolicies reports any error
 	for i, q := range f.Queues {
 		pointer := fmt.Sprint("/queues/", i)
 		if err := im.planQueue(ctx, pointer, q); err != nil {
@@ -83,6 +85,7 @@ func (im *queueImport) planQueue(ctx context.Context, pointer string, q QueueDef
 	if err = cmp.Or(err, im.checkConfig(q.Name, cfg)); err != nil {
 		return err
 	}
+	im.warnOfMissingDeadLetterQueue(q.Name, settings.QueueConfig{}, cfg)
 	created := false
 	im.out.Changes = append(im.out.Changes, "create queue "+q.Name)
 	im.creations = append(im.creations, importStep{
@@ -139,6 +142,18 @@ func (im *queueImport) checkConfig(name string, c settings.QueueConfig) error {
 	return cmp.Or(c.Validate(name), checkKind(c), im.checkDeadLetterQueue(name, c))
 }
 
+// warnOfMissingDeadLetterQueue does not refuse the queue, because removing a policy leaves such queues, and their export
+// must stay valid.
+func (im *queueImport) warnOfMissingDeadLetterQueue(name string, before, after settings.QueueConfig) {
+	if im.policies != nil {
+		after = after.Clone()
+		im.policies.Apply(settings.PolicyTarget{Name: name}, &after)
+	}
+	if im.requireDeadLetterQueue(name, before, after) != nil {
+		im.out.Warnings = append(im.out.Warnings, "queue "+name+" has dead_letter settings but no dead-letter queue, so it discards what it would dead-letter")
+	}
+}
+
 // planUpdate plans to set those of the file's settings that are not already the queue's own.
 func (im *queueImport) planUpdate(pointer string, q QueueDefinition, current settings.QueueConfig) error {
 	patch := q.Settings.NotOwnedBy(current)
@@ -150,6 +165,9 @@ func (im *queueImport) planUpdate(pointer string, q QueueDefinition, current set
 	}
 	if _, err := im.engine.PreviewConfigure(q.Name, edit); err != nil {
 		return err
+	}
+	if after := current.Clone(); edit(&after) == nil {
+		im.warnOfMissingDeadLetterQueue(q.Name, current, after)
 	}
 	if im.declared != nil && im.declared.LookUp(q.Name) != nil {
 		im.out.Warnings = append(im.out.Warnings, "queue "+q.Name+" is declared in a configuration file, whose settings apply again at the next start, failover or reload")

@@ -41,7 +41,7 @@ func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
 	}
 	cfg, err := requested.NewConfigWithDefaults(req.Name, req.Effective.Defaults(req.Origins), a.setAttributes)
 	if err == nil {
-		err = cmp.Or(checkKind(cfg), a.checkDeadLetterQueue(req.Name, cfg))
+		err = cmp.Or(checkKind(cfg), a.checkDeadLetterQueue(req.Name, cfg), a.requireDeadLetterQueue(req.Name, settings.QueueConfig{}, cfg))
 	}
 	if err != nil {
 		return 0, nil, err
@@ -96,7 +96,7 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 	}
 	cfg := q.Config
 	err = edit(&cfg)
-	if err = cmp.Or(a.checkInternalSettings(q, &cfg), err); err != nil {
+	if err = cmp.Or(a.checkInternalSettings(q, &cfg), err, a.requireDeadLetterQueue(name, q.Config, cfg)); err != nil {
 		return 0, nil, err
 	}
 	if cfg.Redelivery.DeadLetterQueue != q.Config.Redelivery.DeadLetterQueue {
@@ -124,6 +124,24 @@ func (a *backend) checkDeadLetterQueue(name string, cfg settings.QueueConfig) er
 		return fmt.Errorf("%w: the name %s is reserved for internal queues", core.ErrDeadLetterQueue, target)
 	}
 	return nil
+}
+
+// requireDeadLetterQueue refuses a change that turns on a dead-letter setting, if neither the queue nor a policy names a
+// dead-letter queue. Unchanged values pass, so that a queue's settings can always be written back.
+func (a *backend) requireDeadLetterQueue(name string, before, after settings.QueueConfig) error {
+	var setting string
+	switch was, is := before.Redelivery, after.Redelivery; {
+	case is.MaxReceives != 0 && is.MaxReceives != was.MaxReceives:
+		setting = "max_receives"
+	case after.ExpiredToDLQ && !before.ExpiredToDLQ:
+		setting = "expired"
+	case is.PersistentOnly && !was.PersistentOnly:
+		setting = "persistent_only"
+	}
+	if setting == "" || after.Redelivery.DeadLetterQueue != "" || a.engine.WithPolicies(name, after).Redelivery.DeadLetterQueue != "" {
+		return nil
+	}
+	return cmp.Or(after.Validate(name), fmt.Errorf("%w: dead_letter.%s requires dead_letter.queue, on the queue or in a policy", core.ErrInvalidConfig, setting))
 }
 
 // deleteQueue deletes a queue. If the queue is the internal queue of a persistent session or durable subscription,
