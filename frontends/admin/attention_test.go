@@ -72,3 +72,18 @@ func TestAttentionListsTheLargestStalledQueues(t *testing.T) {
 		}
 	})
 }
+
+func TestExplainNamesAMissingForwardingTarget(t *testing.T) {
+	n := start(t)
+	n.create("source", `"forward_to":"target"`)
+	for _, want := range []string{"forward_target_missing", "ok"} {
+		var x admin.Explanation
+		n.want(200, "GET", admin.QueuePath("source", "explain"), "", &x)
+		if x.Findings[0].Code != want {
+			t.Errorf("got %+v, want %s", x.Findings, want)
+		}
+		if want != "ok" {
+			n.create("target", "")
+		}
+	}
+}

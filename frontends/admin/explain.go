@@ -113,6 +113,7 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 			in.Unreachable = append(in.Unreachable, shard)
 		}
 	}
+	in.MissingTargets = a.missingTargets(ctx, q.Config.Forwarding)
 	var expiresAt int64
 	for i := range shards {
 		expiresAt = clock.Earliest(expiresAt, shards[i].NextExpiry)
@@ -122,6 +123,19 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 		Findings: explain.Explain(in), Pollers: pollers(in), ExpiresAt: fromMillis(expiresAt), Producers: flow.Producers,
 		Traffic: RecentTraffic{Seconds: flow.Seconds, Published: flow.Published, Acknowledged: flow.Acknowledged, DrainSeconds: in.DrainSeconds()},
 	}, nil
+}
+
+// missingTargets returns the queues in forwarding rules that are known not to exist.
+func (a *backend) missingTargets(ctx context.Context, f settings.Forwarding) (missing []string) {
+	for _, name := range append([]string{f.ForwardTo}, f.CopyTo...) {
+		if name == "" {
+			continue
+		}
+		if _, err := a.client.Queue(ctx, name); errors.Is(err, core.ErrNoQueue) {
+			missing = append(missing, name)
+		}
+	}
+	return missing
 }
 
 // shardFacts returns what this shard knows about a queue. It may have the queue's consumers without having the queue.

@@ -28,7 +28,8 @@ type Queue struct {
 	Consumers                         int   // subscriptions and waiting long polls
 	Unreachable                       []int // shards that have a partition and have not responded
 	Shards                            []Shard
-	DeadLetters                       bool // the queue is a dead-letter queue
+	DeadLetters                       bool     // the queue is a dead-letter queue
+	MissingTargets                    []string // queues in its forwarding rules that do not exist
 }
 
 // Shard holds what one shard knows about a queue.
@@ -80,6 +81,10 @@ func Explain(q *Queue) []Finding {
 	for _, shard := range q.Unreachable {
 		x.add("shard_unreachable", "Bring the shard's nodes back.", "broker shard ls",
 			"Shard %d has a partition of this queue, but is unreachable or suspended. Its messages are neither delivered nor counted here.", shard)
+	}
+	for _, target := range q.MissingTargets {
+		x.add("forward_target_missing", "Create that queue, or correct the forward_to or copy_to setting.", x.command("show"),
+			"Messages are not forwarded to the queue %q, because it does not exist.", target)
 	}
 	waiting := q.Ready+q.Blocked > 0 && !q.Config.Paused()
 	if waiting {
@@ -325,6 +330,13 @@ func (x *explainer) conclude() {
 	case len(x.findings) > x.normal || slow:
 	case !x.busy && slices.ContainsFunc(x.Shards, func(s Shard) bool { return s.Stalled }):
 		x.add("stalled", "Check that the consumers delete or acknowledge their messages.", x.command("consumers"), "%s", stalledText(x.Ready+x.Blocked, x.InFlight))
+	case x.mayBeGrowing():
+		f := x.Flow()
+		x.findings = slices.Insert(x.findings, 0, Finding{
+			Code: "ok", Advice: "Check again in a minute.",
+			Text: fmt.Sprintf("Messages are moving, with %s published but only %s acknowledged in the last %s. That may be a burst, or the start of a growing backlog.",
+				Rate(f.Published), Rate(f.Acknowledged), seconds(f.Seconds)),
+		})
 	case x.normal > 0:
 		x.findings = slices.Insert(x.findings, 0, Finding{Code: "ok", Text: "Nothing is wrong: messages are moving. What follows is normal in a busy queue."})
 	case x.Ready+x.Blocked+x.InFlight+x.Delayed == 0:

@@ -43,6 +43,9 @@ func TestFindings(t *testing.T) {
 			q.Ready, q.Shards = 600, append(q.Shards, *s)
 		}},
 		{"ok backlog_draining", "drain in about 2m0s", func(q *Queue, s *Shard) { q.Ready, s.PolledAt, s.Flow.Growth = 600, now, -5 }},
+		{"ok", "10/s published but only 1/s acknowledged in the last 8s", func(q *Queue, s *Shard) {
+			q.Ready, s.AckedAt, s.PolledAt, s.Flow = 1350, now, now, inspect.Flow{Seconds: 8, Published: 10, Acknowledged: 1}
+		}},
 		{"stalled", "9 messages waiting", func(_ *Queue, s *Shard) { s.PolledAt, s.Stalled = now, true }},
 		{"link", "", func(_ *Queue, s *Shard) { s.Plugins = []Finding{{Code: "link", Consumer: true}} }},
 		{"link no_consumer", "", func(_ *Queue, s *Shard) { s.Plugins = []Finding{{Code: "link"}} }},

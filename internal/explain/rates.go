@@ -115,6 +115,14 @@ func (x *explainer) growth() {
 	x.findings = slices.Insert(x.findings, position, f)
 }
 
+// mayBeGrowing reports whether the consumers are far behind the producers, while the backlog has no trend yet. That is so
+// at the start of a flood, and when a failover has restarted the measurements.
+func (x *explainer) mayBeGrowing() bool {
+	const minSeconds, minWaiting = 5, 10
+	f := x.Flow()
+	return x.busy && f.Growth == 0 && f.Seconds >= minSeconds && x.Ready+x.Blocked >= minWaiting && f.Published > 2*f.Acknowledged
+}
+
 func growthText(p *inspect.Progress) string {
 	return fmt.Sprintf("The backlog of %s is growing by %s: %s published and %s acknowledged in the last %s.",
 		messages(p.Waiting+p.InFlight), Rate(p.Growth), Rate(p.Published), Rate(p.Acknowledged), seconds(p.Seconds))
