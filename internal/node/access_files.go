@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"unicode/utf8"
 
@@ -94,7 +95,12 @@ func fileEntry(kind definitions.Kind, name, file string, value any) definitions.
 
 // settingSource names the place where a setting, or the settings of a section, can be edited.
 func settingSource(c configs.Config, key string) string {
-	return cmp.Or(c.FileOf(key), "the setting "+key)
+	file := c.FileOf(key)
+	if file == "" {
+		return "the setting " + key
+	}
+	absolute, _ := filepath.Abs(file) // the reader does not know the broker's working directory
+	return cmp.Or(absolute, file)
 }
 
 // readCredentials also asks a disabled frontend, so that turning it off on one node removes nothing from the cluster.

@@ -363,7 +363,7 @@ func (n *Node) summarizeConfiguration() (string, error) {
 		return "in effect", nil
 	}
 	slices.Sort(keys)
-	return "needs attention: " + strings.Join(slices.Compact(keys), ", ") + "; see the log, or authenticate for details", nil
+	return "needs attention: " + strings.Join(slices.Compact(keys), ", ") + "; see the log, or run 'broker status'", nil
 }
 
 // problems holds the current problems by subject. The zero value is empty, and is safe for concurrent use.
