@@ -49,14 +49,15 @@ func newACLEditCommand(std streams, c *client, verb, short string) *cobra.Comman
 		if len(args) == 1 && len(*members) == 0 {
 			return failf(exitUsage, "give a rule, such as 'queue read orders', or --member")
 		}
-		path, p := admin.ItemPath("permissions", args[0]), admin.Permission{}
-		if verb == "add" {
-			if err := loadDefinition(cmd.Context(), c, path, &p); err != nil {
-				return err
-			}
+		save := func(path string, p admin.Permission) error {
+			p.Rules, p.Members = appendMissing(p.Rules, args[1:]), appendMissing(p.Members, *members)
+			return changeDefinition(cmd.Context(), std, c, http.MethodPut, path, p, "saved the permissions of "+args[0])
 		}
-		p.Rules, p.Members = appendMissing(p.Rules, args[1:]), appendMissing(p.Members, *members)
-		return changeDefinition(cmd.Context(), std, c, http.MethodPut, path, p, "saved the permissions of "+args[0])
+		path := admin.ItemPath("permissions", args[0])
+		if verb == "add" {
+			return editDefinition(cmd.Context(), c, path, save)
+		}
+		return save(path, admin.Permission{})
 	})
 	return cmd
 }

@@ -11,11 +11,15 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin"
 )
+
+// maxEditAttempts limits how often editDefinition starts again.
+const maxEditAttempts = 100
 
 // jsonText is a request body that is sent unchanged, so that the broker's errors can refer to its lines.
 type jsonText []byte
@@ -115,16 +119,20 @@ func showImport(std streams, out *output, res admin.Imported, dryRun bool) error
 // confirmedPath asks for confirmation if a change of definitions would discard messages. It returns the path with which
 // to make the change.
 func confirmedPath(ctx context.Context, std streams, c *client, method, path string, body any, yes bool) (string, error) {
+	separator := "?"
+	if strings.Contains(path, "?") {
+		separator = "&"
+	}
 	if !yes {
 		var preview admin.Applied
-		if err := c.do(ctx, method, path+"?dry_run=true", body, &preview); err != nil || preview.Discards == nil {
+		if err := c.do(ctx, method, path+separator+"dry_run=true", body, &preview); err != nil || preview.Discards == nil {
 			return path, err
 		}
 		if err := confirm(std, announceDiscards(std.err, *preview.Discards)); err != nil {
 			return "", err
 		}
 	}
-	return path + "?discard=true", nil
+	return path + separator + "discard=true", nil
 }
 
 // changeDefinition makes a change, prints the summary, and writes any generated password or secret to standard output.
@@ -161,12 +169,34 @@ func warnPending(std streams, res admin.Outcome) {
 	}
 }
 
-// loadDefinition reads a definition into out, which stays unchanged if there is none.
-func loadDefinition(ctx context.Context, c *client, path string, out any) error {
-	if err := c.do(ctx, http.MethodGet, path, nil, out); !hasExitCode(err, exitNotFound) {
-		return err
+// editDefinition reads a definition, which is the zero value if there is none, and passes it to save. That function must
+// write to the path that it is given. If someone else has changed the definition in between, editDefinition starts again.
+func editDefinition[T any](ctx context.Context, c *client, path string, save func(path string, current T) error) error {
+	var conflict error
+	var tried uint64
+	for range maxEditAttempts {
+		text := jsontext.Value("{}")
+		if err := c.do(ctx, http.MethodGet, path, nil, &text); err != nil && !hasExitCode(err, exitNotFound) {
+			return err
+		}
+		var current T
+		var entry struct {
+			Source admin.Source `json:"source"`
+		}
+		if err := cmp.Or(json.Unmarshal(text, &current), json.Unmarshal(text, &entry)); err != nil {
+			return err
+		}
+		if conflict != nil && entry.Source.Version == tried {
+			break // the conflict has another cause
+		}
+		tried = entry.Source.Version
+		err := save(fmt.Sprint(path, "?if_version=", tried), current)
+		if !hasExitCode(err, exitConflict) {
+			return err
+		}
+		conflict = err
 	}
-	return nil
+	return conflict
 }
 
 // newDefinitionListCommand returns the "ls" command of a collection whose pages have the type P. The first cell of a row

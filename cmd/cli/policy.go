@@ -54,14 +54,11 @@ func newPolicySetCommand(std streams, c *client) *cobra.Command {
 	applyTo := flags.StringSlice("apply-to", nil, "restrict the policy to a `LIST` of: queues, standard, auto-created, topics, durable, non-durable, temporary")
 	order := flags.Int("order", 0, "precedence: of the policies that have a setting, the one with the lowest `NUMBER` wins")
 	unset := flags.StringSlice("unset", nil, "remove a `LIST` of settings from the policy, such as retention,dead_letter")
-	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		path, p := admin.ItemPath("policies", args[0]), admin.Policy{Settings: admin.Settings{}}
-		if err := loadDefinition(cmd.Context(), c, path, &p); err != nil {
-			return err
-		}
+	save := func(path string, p admin.Policy) error {
+		name := flags.Arg(0)
 		p.Match = cmp.Or(*match, p.Match)
 		if p.Match == "" {
-			return failf(exitUsage, "policy %q does not exist; to add it, give its pattern with --match", args[0])
+			return failf(exitUsage, "policy %q does not exist; to add it, give its pattern with --match", name)
 		}
 		if flags.Changed("apply-to") {
 			p.ApplyTo = *applyTo
@@ -69,19 +66,25 @@ func newPolicySetCommand(std streams, c *client) *cobra.Command {
 		if flags.Changed("order") {
 			p.Order = *order
 		}
-		for _, name := range *unset {
+		for _, setting := range *unset {
 			before := len(p.Settings)
-			maps.DeleteFunc(p.Settings, func(key string, _ any) bool { return strings.HasPrefix(key+".", name+".") })
+			maps.DeleteFunc(p.Settings, func(key string, _ any) bool { return strings.HasPrefix(key+".", setting+".") })
 			if len(p.Settings) == before {
-				return failf(exitUsage, "--unset: the policy does not set %q; see 'broker policy ls'", name)
+				return failf(exitUsage, "--unset: the policy does not set %q; see 'broker policy ls'", setting)
 			}
+		}
+		if p.Settings == nil {
+			p.Settings = admin.Settings{}
 		}
 		maps.Copy(p.Settings, settings)
 		path, err := confirmedPath(cmd.Context(), std, c, http.MethodPut, path, p, *yes)
 		if err != nil {
 			return err
 		}
-		return changeDefinition(cmd.Context(), std, c, http.MethodPut, path, p, "saved policy "+args[0])
+		return changeDefinition(cmd.Context(), std, c, http.MethodPut, path, p, "saved policy "+name)
+	}
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		return editDefinition(cmd.Context(), c, admin.ItemPath("policies", args[0]), save)
 	})
 	return cmd
 }

@@ -72,14 +72,12 @@ func newQuotaSetCommand(std streams, c *client) *cobra.Command {
 	add("fanout", "fanout", "the work that the user's subscriptions add to a publish", count)
 	cmd.MarkFlagsOneRequired("connections", "queues", "subscriptions", "retained-size", "publish-rate", "fanout")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		path, quota := admin.ItemPath("quotas", args[0]), map[string]any{}
-		if err := loadDefinition(cmd.Context(), c, path, &quota); err != nil {
-			return err
-		}
-		for key, limit := range given {
-			quota[key] = limit
-		}
-		return changeDefinition(cmd.Context(), std, c, http.MethodPut, path, quota, "saved the quota of "+args[0])
+		return editDefinition(cmd.Context(), c, admin.ItemPath("quotas", args[0]), func(path string, quota map[string]any) error {
+			for key, limit := range given {
+				quota[key] = limit
+			}
+			return changeDefinition(cmd.Context(), std, c, http.MethodPut, path, quota, "saved the quota of "+args[0])
+		})
 	})
 	return cmd
 }

@@ -320,6 +320,7 @@ func errorTable() []errorMapping {
 		{definitions.ErrInvalid, http.StatusBadRequest, "invalid_definition"},
 		{definitions.ErrNotFound, http.StatusNotFound, "no_definition"},
 		{definitions.ErrExists, http.StatusConflict, "definition_exists"},
+		{definitions.ErrChanged, http.StatusConflict, "definition_changed"},
 		{definitions.ErrFromFile, http.StatusConflict, "from_file"},
 		{definitions.ErrUnavailable, http.StatusServiceUnavailable, "not_primary"},
 		{errWouldDiscard, http.StatusConflict, "would_discard"},

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strconv"
 
 	"github.com/leasemq/broker/internal/definitions"
 )
@@ -89,6 +90,25 @@ func (s *Server) definitionRoutes() []route {
 
 func apiSource(e definitions.Entry) *Source {
 	return &Source{File: e.Source.File, Node: e.Source.Node, User: e.Source.User}
+}
+
+// versionedSource is like apiSource, for an entry that can be replaced conditionally.
+func versionedSource(e definitions.Entry) *Source {
+	s := apiSource(e)
+	s.Version = e.Version
+	return s
+}
+
+// conditional applies the request's parameter if_version to op. Version 0 means that the entry must not exist.
+func conditional(r *http.Request, op definitions.Op) (_ definitions.Op, err error) {
+	if !r.URL.Query().Has("if_version") {
+		return op, nil
+	}
+	if op.IfVersion, err = strconv.ParseUint(r.URL.Query().Get("if_version"), 10, 64); err != nil {
+		return op, fmt.Errorf("%w: if_version must be the entry's source.version, or 0 for a new entry", errBadRequest)
+	}
+	op.Create = op.IfVersion == 0
+	return op, nil
 }
 
 func (d definitionsAPI) has(kind definitions.Kind, name string) bool {

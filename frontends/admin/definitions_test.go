@@ -61,6 +61,28 @@ func (n *fullNode) aws(query string) {
 	}
 }
 
+func TestConditionalPutKeepsOtherEdits(t *testing.T) {
+	n := startBroker(t)
+	for path, body := range map[string]string{
+		"permissions/user:ann": `{"rules":["queue read qN"]}`,
+		"quotas/ann":           `{"connections":N}`,
+		"policies/p":           `{"match":"qN","settings":{}}`,
+	} {
+		put := func(version, value string) string {
+			return "PUT " + path + "?if_version=" + version + " " + strings.ReplaceAll(body, "N", value)
+		}
+		n.do(400, put("", "1"))
+		n.do(200, put("0", "1"))
+		n.do(409, put("0", "2"), "definition_exists")
+		_, rest, _ := strings.Cut(n.do(200, "GET "+path), `"version":"`)
+		version, _, _ := strings.Cut(rest, `"`)
+		n.do(200, put(version, "2"))
+		n.do(409, put(version, "3"), "definition_changed")
+		n.do(200, "DELETE "+path)
+		n.do(409, put(version, "3"), "definition_changed")
+	}
+}
+
 func TestUsersAndKeys(t *testing.T) {
 	n := startBroker(t)
 	n.do(200, `POST users {"name":"a/b"}`, `"password":"`, "turns on authentication")

@@ -14,6 +14,8 @@ type Source struct {
 	File string `json:"file,omitzero"`
 	Node string `json:"node,omitzero"` // has the file; empty if standalone
 	User string `json:"user,omitzero"` // made the request; empty without authentication
+	// Version changes with every edit of a permission, quota or policy; see the parameter if_version.
+	Version uint64 `json:"version,omitzero,string"`
 }
 
 // Outcome is the part of the response that all changes of definitions have.

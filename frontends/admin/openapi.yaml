@@ -313,6 +313,8 @@ paths:
       tags: [definitions]
       x-required-role: admin
       summary: Replace the rules of a user or group
+      parameters:
+        - &ifVersion {name: if_version, in: query, description: "Fail with 409 unless the entry still has this source.version. With 0, the entry must not exist.", schema: {type: string, pattern: "^[0-9]+$"}}
       requestBody:
         required: true
         content: {application/json: {schema: {$ref: "#/components/schemas/Permission"}}}
@@ -362,6 +364,7 @@ paths:
       tags: [definitions]
       x-required-role: admin
       summary: Replace a user's limits
+      parameters: [*ifVersion]
       requestBody:
         required: true
         content: {application/json: {schema: {$ref: "#/components/schemas/Quota"}}}
@@ -413,7 +416,7 @@ paths:
       tags: [definitions]
       x-required-role: admin
       summary: Add or replace a policy
-      parameters: [*dryRun, *discard]
+      parameters: [*dryRun, *discard, *ifVersion]
       requestBody:
         required: true
         content: {application/json: {schema: {$ref: "#/components/schemas/Policy"}}}
@@ -2552,7 +2555,7 @@ components:
           example: group_blocked
           description: >-
             A stable code. It is ok if nothing is wrong, and in_flight for a finding that names who holds messages. The
-            others are deliveries_failing, backlog_growing, backlog_draining, stalled,
+            others are deliveries_failing, backlog_growing, backlog_draining, stalled, forward_target_missing,
             paused, shard_unreachable, no_consumer, dead_letters, session_offline, prefetch_limit,
             consumer_not_reading, exclusive_consumer, consumer_priority, in_flight_limit, lookahead_exhausted,
             selector_no_match, group_blocked, group_assigned, group_selector_mismatch, more_groups, backoff, delayed, queue_full and
@@ -2924,6 +2927,7 @@ components:
         file: {type: string}
         node: {type: string, description: "The node that has the file."}
         user: {type: string, description: "Who made the request."}
+        version: {type: string, description: "Changes with every edit of a permission, quota or policy."}
     Applied:
       type: object
       description: The result of a change of definitions.

@@ -13,7 +13,7 @@ import (
 
 func apiPermission(e definitions.Entry) Permission {
 	p := definitions.Decode[definitions.Permission](e)
-	return Permission{Name: e.Name, Rules: p.Rules, Members: p.Members, Source: apiSource(e)}
+	return Permission{Name: e.Name, Rules: p.Rules, Members: p.Members, Source: versionedSource(e)}
 }
 
 func (p Permission) op() definitions.Op {
@@ -30,7 +30,11 @@ func (d definitionsAPI) putPermission(r *http.Request, b []byte) (any, error) {
 	if err := decodeNamed(r, b, &p, &p.Name); err != nil {
 		return nil, err
 	}
-	return d.change(r, p.op())
+	op, err := conditional(r, p.op())
+	if err != nil {
+		return nil, err
+	}
+	return d.change(r, op)
 }
 
 func (d definitionsAPI) testPermission(r *http.Request, b []byte) (any, error) {

@@ -22,7 +22,7 @@ var errWouldDiscard = errors.New("the change needs confirmation")
 
 func apiPolicy(e definitions.Entry) Policy {
 	stored := definitions.Decode[definitions.Policy](e)
-	p := Policy{Name: e.Name, Match: stored.Match, ApplyTo: stored.ApplyTo, Order: stored.Order, Source: apiSource(e)}
+	p := Policy{Name: e.Name, Match: stored.Match, ApplyTo: stored.ApplyTo, Order: stored.Order, Source: versionedSource(e)}
 	_ = p.Settings.UnmarshalJSON(stored.Settings) // validated before they were stored
 	return p
 }
@@ -61,7 +61,11 @@ func (d definitionsAPI) putPolicy(a *backend, r *http.Request, b []byte) (int, a
 	if err := a.checkTargets(r.Context(), p, nil); err != nil {
 		return 0, nil, err
 	}
-	return d.changePolicy(a, r, p.op())
+	op, err := conditional(r, p.op())
+	if err != nil {
+		return 0, nil, err
+	}
+	return d.changePolicy(a, r, op)
 }
 
 // checkTargets requires the queues to which a policy forwards. Each must exist or be one of the planned queues.

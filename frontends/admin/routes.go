@@ -199,8 +199,12 @@ func queryParameters(action string) []string {
 		return []string{"preview"}
 	case "definitions.list":
 		return []string{"limit", "after", "search", "reverse"}
-	case "policy.set", "policy.delete", "definitions.import":
+	case "policy.delete", "definitions.import":
 		return []string{"dry_run", "discard"}
+	case "policy.set":
+		return []string{"dry_run", "discard", "if_version"}
+	case "permission.set", "quota.set":
+		return []string{"if_version"}
 	case "history.get":
 		return []string{"since"}
 	case "queue.list":

@@ -255,7 +255,7 @@ func apiQuota(e definitions.Entry) Quota {
 	q := definitions.Decode[definitions.Quota](e)
 	return Quota{
 		Name: e.Name, Connections: q.Connections, Queues: q.Queues, Subscriptions: q.Subscriptions,
-		RetainedSize: (*ByteSize)(q.RetainedSize), PublishRate: q.PublishRate, Fanout: q.Fanout, Source: apiSource(e),
+		RetainedSize: (*ByteSize)(q.RetainedSize), PublishRate: q.PublishRate, Fanout: q.Fanout, Source: versionedSource(e),
 	}
 }
 
@@ -276,5 +276,9 @@ func (d definitionsAPI) putQuota(r *http.Request, b []byte) (any, error) {
 	if err := decodeNamed(r, b, &q, &q.Name); err != nil {
 		return nil, err
 	}
-	return d.change(r, q.op())
+	op, err := conditional(r, q.op())
+	if err != nil {
+		return nil, err
+	}
+	return d.change(r, op)
 }
