@@ -118,6 +118,18 @@ func (r *Replica) Ready() (string, error) {
 	return fmt.Sprintf("%s; node failures tolerated: %d", detail, st.FailuresTolerated), nil
 }
 
+// HasPrimary reports whether this node is a primary with a valid lease, or is in contact with one. It does not block.
+func (r *Replica) HasPrimary() bool {
+	switch role, member := r.role(), r.member.Load(); {
+	case role == peers.RolePrimary:
+		return true
+	case role == peers.RoleStandby && member != nil && member.SinceLastRecord() > r.opts.Lease:
+		return false
+	}
+	name, ok := r.RemotePrimary()
+	return ok && slices.Contains(r.members.alive(), name)
+}
+
 // fault returns the reason why this node cannot work as a broker or witness, or "" if it can.
 func (r *Replica) fault(role peers.Role) string {
 	if store := r.store(); store != nil {

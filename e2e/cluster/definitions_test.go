@@ -333,12 +333,34 @@ func TestOwnAdminCredentialsWorkWithoutAQuorum(t *testing.T) {
 		m.Start()
 		must(t, c.call(m, "", "GET /node", "", nil))
 		must(t, c.call(m, "root", "GET /node", "", nil))
+		if err := c.call(m, "device-0", "GET /node", "", nil); !strings.Contains(fmt.Sprint(err), "401") {
+			t.Errorf("a removed admin on %s: got %v, want status 401", m.Name, err)
+		}
 	}
-	retry(t, "refuse a removed admin once the store is open", func() error {
-		if err := c.call(outdated, "device-0", "GET /node", "", nil); !strings.Contains(fmt.Sprint(err), "401") {
+}
+
+func TestAnAdminOfOneNodeWorksOnlyWithoutAQuorum(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	c := startDefinedCluster(t, 1)
+	s := c.Shards[0]
+	witness := s.Members[2]
+	witness.Stop()
+	config := c.writeFiles(witness, 1)
+	text, err := os.ReadFile(config)
+	must(t, err)
+	must(t, os.WriteFile(config, []byte(strings.Replace(string(text), "device-0", "device-1", 1)), 0o600))
+	must(t, os.Remove(filepath.Join(witness.Dir, "definitions.json"))) // without a baseline, that is not an edit
+	witness.Start()
+	login := func() error { return c.call(witness, "device-1", "GET /node", "", nil) }
+	retry(t, "refuse the admin while there is a primary", func() error {
+		if err := login(); !strings.Contains(fmt.Sprint(err), "401") {
 			return fmt.Errorf("got %v, want status 401", err)
 		}
 		return nil
 	})
-	must(t, c.call(outdated, "root", "GET /node", "", nil))
+	for _, m := range c.Brokers() {
+		m.Kill()
+	}
+	retry(t, "admit the admin without a quorum", login)
 }

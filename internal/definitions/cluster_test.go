@@ -76,6 +76,7 @@ type testNode struct {
 	path     string
 	unset    []Kind
 	baseline []byte
+	dir      string // if set, holds the key files and the login cache
 	skew     time.Duration
 
 	cutOff, diskFull bool
@@ -113,6 +114,11 @@ func (n *testNode) send(ctx context.Context, message []byte) ([]byte, error) {
 // restart is a crash and a start.
 func (n *testNode) restart() {
 	c, keys := n.cluster, new(Keyring)
+	if n.dir != "" {
+		var err error
+		keys, err = OpenKeyring(n.dir)
+		must(c.t, err)
+	}
 	for _, secret := range c.secrets {
 		must(c.t, keys.add(secret))
 	}
@@ -121,6 +127,9 @@ func (n *testNode) restart() {
 		return c.now.Add(n.skew)
 	}})
 	n.SetFiles(n.content.files(n.path, n.unset...))
+	if n.dir != "" {
+		n.OpenDir(n.dir)
+	}
 	n.tracker.open(n.baseline, func(b []byte) error {
 		if n.diskFull {
 			return syscall.ENOSPC
@@ -131,6 +140,13 @@ func (n *testNode) restart() {
 	if c.writer == n {
 		n.promote()
 	}
+}
+
+// withDir restarts the node with a real data directory.
+func (n *testNode) withDir() *testNode {
+	n.dir = n.cluster.t.TempDir()
+	n.restart()
+	return n
 }
 
 func (n *testNode) promote() {

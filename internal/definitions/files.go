@@ -42,9 +42,11 @@ func (s *Store) SetFiles(f Files) {
 	}
 }
 
-// OpenBaseline finds the edits that were made while a cluster node was stopped. Call it after the first SetFiles, once
-// the data directory is locked.
-func (s *Store) OpenBaseline(dir string) {
+// OpenDir reads what a cluster node keeps outside its store. It puts the admins that the node last knew of into effect, and
+// finds the edits that were made while the node was stopped. Call it after the first SetFiles, once the data directory is
+// locked, and before the node serves requests.
+func (s *Store) OpenDir(dir string) {
+	s.install(s.logins.open(filepath.Join(dir, loginCacheFile), s.opts.Keys), true)
 	path := filepath.Join(dir, baselineFile)
 	s.tracker.open(readBaseline(path, s.opts.Logger), func(b []byte) error { return replaceFile(path, b) })
 }
@@ -125,11 +127,13 @@ func (s *Store) judge(in submission) (batch []*record, outcomes []outcome) {
 		batch = append(batch, s.record(e.Key).revise(e.Entry, e.From.latest()))
 	}
 	for _, e := range in.Edits {
-		o := decide(s.record(e.Key), e, version)
-		if o.Apply {
+		outcomes = append(outcomes, decide(s.record(e.Key), e, version))
+	}
+	refuseRenames(in.Edits, outcomes)
+	for i, e := range in.Edits {
+		if outcomes[i].Apply {
 			revise(e, version)
 		}
-		outcomes = append(outcomes, o)
 	}
 	for _, e := range in.Repairs {
 		switch r := s.record(e.Key); {

@@ -52,12 +52,14 @@ type request struct {
 	Complete bool       `json:"complete,omitzero"` // send all records
 	Files    submission `json:"files,omitzero"`
 	Returned [][]byte   `json:"returned,omitempty"` // records that the writer has lost
+	Keys     [][]byte   `json:"keys,omitempty"`     // from Keyring.offer
 }
 
 type response struct {
 	Records       [][]byte  `json:"records,omitempty"`
 	Complete      bool      `json:"complete,omitzero"`  // these are all records
 	Outcomes      []outcome `json:"outcomes,omitempty"` // one for each edit
+	Keys          [][]byte  `json:"keys,omitempty"`     // from Keyring.offer
 	PendingShards []int     `json:"pending_shards,omitempty"`
 	PendingNodes  []string  `json:"pending_nodes,omitempty"`
 }
@@ -90,6 +92,7 @@ func (s *Store) Handle(ctx context.Context, message []byte) ([]byte, error) {
 }
 
 func (s *Store) respond(ctx context.Context, in request) (out response, err error) {
+	s.acceptKeys(in.Keys)
 	returned, err := s.decodeAll(in.Returned)
 	if err != nil {
 		return out, err
@@ -109,7 +112,15 @@ func (s *Store) respond(ctx context.Context, in request) (out response, err erro
 	if complete {
 		records = s.selectRecords(func(*record) bool { return true })
 	}
-	return response{Records: encodings(records), Complete: complete, Outcomes: outcomes}, nil
+	return response{Records: encodings(records), Complete: complete, Outcomes: outcomes, Keys: s.opts.Keys.offer(true)}, nil
+}
+
+// acceptKeys takes another node's keys, and decrypts the access keys that need them. The caller holds s.writing.
+func (s *Store) acceptKeys(offered [][]byte) {
+	if s.opts.Keys.accept(offered) {
+		records, _ := s.decodeAll(encodings(s.selectRecords((*record).unreadable))) // they have been decoded before
+		s.install(records, false)
+	}
 }
 
 func encodings(records []*record) (all [][]byte) {
@@ -242,16 +253,17 @@ func (s *Store) exchange(ctx context.Context, in request) (out response, lost []
 	if out, err = s.call(ctx, in); err != nil {
 		return out, nil, err
 	}
-	records, err := s.decodeAll(out.Records)
-	if err != nil {
-		return out, nil, err
-	}
 	err = s.writing.do(ctx, func() error {
 		if s.onHomeShard() && s.terms.Load() != terms {
 			return errors.New("this node has become the writer")
 		}
+		s.acceptKeys(out.Keys)
+		all, err := s.decodeAll(out.Records)
+		if err != nil {
+			return err
+		}
 		// The records take effect before they are stored, so that a slow or full disk cannot delay a revocation.
-		records, all := s.merge(records), records
+		records := s.merge(all)
 		if out.Complete {
 			lost = s.missingFrom(all)
 			s.tracker.unsettle()
@@ -285,7 +297,7 @@ func (s *Store) call(ctx context.Context, in request) (out response, err error) 
 	err = s.writing.do(ctx, func() error { // with the lock, the subscribers have everything that the digest covers
 		_, digest := s.state()
 		in.From = copyState{self.Node, self.Shard, digest, s.storage.Load() != nil && len(s.unstored) == 0}
-		in.Complete = !s.trusted
+		in.Complete, in.Keys = !s.trusted, s.opts.Keys.offer(false)
 		return nil
 	})
 	if err != nil {

@@ -26,6 +26,11 @@ func (t tracked) latest() fingerprint {
 	return t.Pending[len(t.Pending)-1]
 }
 
+// had reports whether the file has had a value since its last acknowledged edit.
+func (t tracked) had(value fingerprint) bool {
+	return t.Print == value || slices.Contains(t.Pending, value)
+}
+
 // outcome is the writer's decision on an edit.
 type outcome struct {
 	Apply    bool   `json:"apply,omitzero"`
@@ -38,6 +43,8 @@ const (
 	refusedSuperseded = "the cluster has already replaced this value; to go back to it, first give the file the current value"
 	refusedRemoved    = "the cluster has removed it; to add it again, first remove it from the file"
 	refusedConflict   = "it was changed elsewhere while this node was out of contact; first give the file the current value"
+	refusedOutdated   = "the file had an outdated version of it; first give the file the current value, or edit a current file"
+	refusedRenamed    = "it may be an outdated policy under a new name; first give the file the current policies"
 	refusedTooOld     = "the file is too far behind; first give it the current value"
 	refusedFromAPI    = "it was defined through the API; remove it there"
 )
@@ -45,7 +52,7 @@ const (
 // decide applies the rule to an edit of r, which may be nil. An edit that applies gets the given version.
 func decide(r *record, e edit, version uint64) outcome {
 	value := e.From.latest()
-	if r == nil {
+	if r == nil || len(r.History) == 0 {
 		if value == absent {
 			return outcome{}
 		}
@@ -57,6 +64,7 @@ func decide(r *record, e edit, version uint64) outcome {
 		o.Position = r.History[at].Version
 	}
 	revokes := value == absent && (e.Kind == KindUser || e.Kind == KindAccessKey || e.Kind == KindRole)
+	watched := e.Kind == KindUser || e.Kind == KindPermission // such files apply without a reload
 	current := r.current().Print
 	ownEdit := r.Source.Node == e.Source.Node && at == len(r.History)-1
 	switch {
@@ -69,18 +77,60 @@ func decide(r *record, e edit, version uint64) outcome {
 		o.Apply = true
 	case caughtUp, value == e.From.Print && at == start:
 		o.Refusal = refusedSuperseded
+	case revokes && !e.From.had(current):
+		o.Apply = true // keep the old position, so that the outdated value cannot return
 	case revokes:
 		return outcome{Apply: true, Position: version}
 	case at < 0 && r.Truncated:
 		o.Refusal = refusedTooOld
-	case r.Removed() && e.From.Print != absent && !slices.Contains(e.From.Pending, absent):
+	case r.Removed() && !e.From.had(absent):
 		o.Refusal = refusedRemoved
 	case r.Version > max(e.From.Seen, seedVersion) && !ownEdit:
 		o.Refusal = refusedConflict
+	case r.Removed() && at < 0 && r.History[0].Version != seedVersion && r.cameFromFile():
+		o.Refusal = refusedRemoved // the file lacks the entry only because it has not reached its addition yet
+	case !e.From.had(r.lastInFile()):
+		o.Refusal = refusedOutdated
+	case r.Removed() && watched && r.had(value) && r.Source.Node != e.Source.Node:
+		// An outdated file that is rewritten in place seems to catch up with the removal, and then to undo it.
+		o.Refusal = "it was removed through " + r.Source.String() + "; add it again there, or give it a new value"
 	default:
 		return outcome{Apply: true, Position: version}
 	}
 	return o
+}
+
+// lastInFile returns the value that a current file has for r.
+func (r *record) lastInFile() fingerprint {
+	if value := r.current().Print; value != fromAPI {
+		return value
+	}
+	return absent
+}
+
+// had reports whether a value is in the history of r.
+func (r *record) had(value fingerprint) bool {
+	return slices.ContainsFunc(r.History, func(v revision) bool { return v.Print == value })
+}
+
+// cameFromFile reports whether any revision of r came from a file.
+func (r *record) cameFromFile() bool {
+	return slices.ContainsFunc(r.History, func(v revision) bool { return v.Print != fromAPI })
+}
+
+// refuseRenames refuses the policies that a file adds while it removes an outdated one. A policy is named after its pattern
+// by default, so an edit of the pattern would otherwise bring back the old settings.
+func refuseRenames(edits []edit, outcomes []outcome) {
+	outdated := false
+	for i, e := range edits {
+		refusal := outcomes[i].Refusal
+		outdated = outdated || e.Kind == KindPolicy && e.Removed() && (refusal == refusedOutdated || refusal == refusedConflict)
+	}
+	for i, e := range edits {
+		if outdated && outcomes[i].Apply && e.From.Print == absent && (e.Kind == KindPolicy || e.Kind == KindPolicyOrder) {
+			outcomes[i] = outcome{Position: e.From.Position, Refusal: refusedRenamed}
+		}
+	}
 }
 
 // locate follows a file through an entry's history. It returns the file's index before and after the pending values,

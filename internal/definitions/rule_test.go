@@ -21,24 +21,34 @@ func TestEditsOfFiles(t *testing.T) {
 		{"a lagging file adds a revoked user", KindUser, "a= b= a=2 a= b=2", ""},
 		{"a lagging file removes a user who was replaced", KindUser, "a= a=2 b=", "2"},
 		{"a lagging file changes a revoked user", KindUser, "a= b=2", ""},
-		{"a user is added again", KindUser, "a= b= b=1", "1"},
+		{"a user is added again", KindUser, "a= b= b=1 a=1", "1"},
+		{"a user is added again with a new password", KindUser, "a= b= b=2", "2"},
 		{"a user who came back is revoked elsewhere", KindUser, "a= a=1 b=", ""},
 		{"a rollback applies", KindPolicy, "a=2 a=1", "1"},
 		{"a rollback applies on another node", KindPolicy, "a=2 b=2 b=1", "1"},
 		{"a lagging file repeats a rollback", KindPolicy, "a=2 a=1 b=2", "1"},
 		{"the advice of a refusal works", KindPolicy, "a=2 a=3 b=2 b=3 b=2", "2"},
-		{"a new value applies from an outdated file", KindPolicy, "a=2 b=3", "3"},
+		{"an edit of an outdated policy", KindPolicy, "a=2 b=3 b=4", "2"},
+		{"an edit of an outdated permission", KindPermission, "a=2 b=3", "2"},
+		{"an edit applies once the file is current", KindPolicy, "a=2 b=3 b=2 b=3", "3"},
+		{"a rollout reaches an outdated file first", KindPolicy, "a=2 b=3 a=3 b=4", "4"},
+		{"a password that the others skipped", KindUser, "a=3 b=2", "3"},
+		{"an outdated file removes a policy", KindPolicy, "a=2 b=", "2"},
+		{"a half-written file has an old rule", KindPermission, "a=2 b= b=1", "2"},
+		{"a half-written file has an old password", KindUser, "a=2 b= b=1", ""},
+		{"a half-written file has a revoked user", KindUser, "a= b= b=1", ""},
+		{"a half-written file is current", KindUser, "b= b=1", "1"},
 		{"a pending edit survives a restart", KindPolicy, "b:cut b=2 b:restart b:heal", "2"},
 		{"a pending edit loses against a later one", KindPolicy, "b:cut b=2 a=3 b:promote", "3"},
 		{"a pending edit loses against a revocation", KindUser, "b:cut b= b=2 a= b:heal", ""},
 		{"a pending revocation wins", KindUser, "b:cut b= a=2 b:heal", ""},
-		{"an edit is not repeated after a lost response", KindPolicy, "b:lose b=2 a=3 b:heal", "3"},
+		{"an edit is not repeated after a lost response", KindPolicy, "b:lose b=2 a=2 a=3 b:heal", "3"},
 		{"a rollback applies after a lost response", KindPolicy, "b:lose b=2 b:cut b=1 b:heal", "1"},
-		{"an edit is not repeated after a full disk", KindPolicy, "b:full b=2 a=3 b:restart b:heal", "3"},
+		{"an edit is not repeated after a full disk", KindPolicy, "b:full b=2 a=2 a=3 b:restart b:heal", "3"},
 		{"a revocation works on a full disk", KindUser, "b:full b=", ""},
 		{"a new node overrides nothing", KindUser, "a= b:wipe b:promote", ""},
 		{"a new node catches up", KindPolicy, "a=2 a=3 b:wipe b=2", "3"},
-		{"a new node's edit applies", KindPolicy, "a=2 b:wipe b=3", "3"},
+		{"a new node's edit applies", KindPolicy, "a=2 b=2 b:wipe b=3", "3"},
 		{"a dropped setting removes nothing", KindUser, "b:unset b= b:promote", "1"},
 		{"a start without keys removes none", KindAccessKey, "b:bare", "1"},
 		{"the last role can be removed", KindRole, "b=", ""},
@@ -81,6 +91,27 @@ func TestEditsOfFiles(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestASkippedVersionDoesNotAddARevokedUser(t *testing.T) {
+	c, ann := newTestCluster(t), Key{KindUser, "ann"}
+	a, b := c.add(Cluster{Node: "a"}, nil), c.add(Cluster{Node: "b"}, nil)
+	a.load(content{ann: "2"})
+	a.load(nil)
+	b.load(content{ann: "1"})
+	a.expect(ann, "")
+	b.load(nil)
+	b.load(content{ann: "3"})
+	a.expect(ann, "3")
+}
+
+func TestAnOutdatedPolicyDoesNotReturnUnderANewName(t *testing.T) {
+	c, jobs, renamed := newTestCluster(t), Key{KindPolicy, "jobs"}, Key{KindPolicy, "job*"}
+	a, b := c.add(Cluster{Node: "a"}, content{jobs: "40s"}), c.add(Cluster{Node: "b"}, content{jobs: "40s"})
+	a.load(content{jobs: "14d"})
+	b.load(content{renamed: "40s"})
+	a.expect(jobs, "14d")
+	a.expect(renamed, "")
 }
 
 // simulation plays an operator who edits a file on one node, and a slow and unreliable distribution to the others.
@@ -147,6 +178,13 @@ func (s *simulation) step(n *testNode) {
 		n.load(s.versions[s.has[n]])
 	case 6:
 		n.diskFull = true
+	case 7: // someone edits an outdated entry, and takes that back
+		s.heal(n)
+		if k, before := s.keys[1], n.content; before[k] != s.want[k] {
+			n.load(before.with(k, "derived from "+before[k]))
+			s.check()
+			n.load(before)
+		}
 	default:
 		if behind == 0 {
 			s.edit(n)

@@ -51,8 +51,9 @@ type Store struct {
 	storage atomic.Pointer[Storage] // nil unless the node is a primary
 	terms   atomic.Uint64           // counts the calls of Open
 
-	writing lock // held while the records change
-	trusted bool // the records do not come from Preview; guarded by writing
+	writing lock       // held while the records change
+	logins  loginCache // guarded by writing
+	trusted bool       // the records do not come from the loginCache; guarded by writing
 	// unstored holds the records that have arrived since Open and are not stored yet. It is nil on shard 0, and guarded by
 	// writing.
 	unstored map[Key]*record
@@ -67,6 +68,7 @@ func New(o Options) *Store {
 	s := &Store{opts: o, writing: make(lock, 1)}
 	s.clustered, s.records, s.entries = o.Cluster != nil, map[Kind]map[string]*record{}, map[Kind]map[string]*Entry{}
 	s.tracker.log, s.tracker.baseline.Entries = o.Logger, map[Kind]map[string]tracked{}
+	s.logins.log = o.Logger
 	s.feed.reset(0)
 	if !s.clustered {
 		s.Attach(noStorage{})
@@ -85,21 +87,6 @@ func (l lock) do(ctx context.Context, f func() error) error {
 	case <-ctx.Done():
 		return fmt.Errorf("%w: %w", ErrUnavailable, ctx.Err())
 	}
-}
-
-// Preview puts the records of a starting cluster node into effect, so that it knows its admins without a quorum. The
-// cluster has not accepted that storage yet, so the records are never passed on, and Open or Sync replaces them.
-func (s *Store) Preview(ctx context.Context, storage Storage) error {
-	return s.writing.do(ctx, func() error {
-		if s.trusted {
-			return nil
-		}
-		stored, err := s.scan(storage)
-		if err == nil {
-			s.install(stored, true)
-		}
-		return err
-	})
 }
 
 // Open starts a term. It puts the stored records into effect, and stores those that only this node has. The writer also
@@ -186,6 +173,7 @@ func (s *Store) merge(records []*record) []*record {
 	}
 	s.install(records, !s.trusted)
 	s.trusted = true
+	s.logins.save(records, &s.table)
 	return records
 }
 
@@ -258,6 +246,7 @@ func (s *Store) publish(batch []*record, atomically bool) (err error) {
 	if s.clustered {
 		_, digest := s.state()
 		s.feed.append(batch, digest)
+		s.logins.save(batch, &s.table)
 	}
 	return nil
 }

@@ -131,16 +131,57 @@ func TestShardZeroTakesBackWhatItHasLost(t *testing.T) {
 	}
 }
 
-func TestAPreviewIsNeverPassedOn(t *testing.T) {
+func TestTheLoginCacheIsNeverPassedOn(t *testing.T) {
 	foreign, c, eve := newTestCluster(t), newTestCluster(t), Key{KindUser, "eve"}
-	foreign.add(Cluster{Node: "a"}, content{eve: "1"})
+	dir := foreign.add(Cluster{Node: "a"}, content{eve: "1"}).withDir().dir
 	a, b := c.add(Cluster{Node: "a"}, nil), c.add(Cluster{Node: "b"}, nil)
+	b.dir = dir
 	b.restart()
-	must(t, b.Preview(t.Context(), foreign.storage))
 	b.expect(eve, "1")
 	b.sync()
 	a.expect(eve, "")
 	b.expect(eve, "")
+}
+
+func TestAnIsolatedNodeAdmitsItsOwnAdminsButNoRevokedOne(t *testing.T) {
+	c, revoked, own, client, disabled := newTestCluster(t), Key{KindUser, "eve"}, Key{KindUser, "own"}, Key{KindUser, "app"}, Key{KindDisabled, "bob"}
+	files := content{revoked: "1", {KindRole, "eve"}: "admin"}
+	a := c.add(Cluster{Node: "a"}, files)
+	w := c.add(Cluster{Node: "w", Witness: true}, files.with(own, "1").with(client, "1").with(Key{KindRole, "own"}, "admin")).withDir()
+	w.sync()
+	a.load(files.with(revoked, ""))
+	set(t, a.Store, disabled, "yes")
+	w.sync()
+	must(t, appendFile(w.logins.path, []byte(`{"kind":"us`))) // a crash interrupts a write
+	w.restart()
+	w.SetIsolated(true)
+	for k, want := range (content{revoked: "", disabled: "yes", own: "1", client: ""}) {
+		w.expect(k, want)
+	}
+	if !w.AdminOnly("own") {
+		t.Error("the node's own admin may log in as a client")
+	}
+	w.SetIsolated(false)
+	w.expect(own, "")
+}
+
+func TestAClusterWithoutASecretSharesARandomKey(t *testing.T) {
+	c, key := newTestCluster(t), Key{KindAccessKey, "AK"}
+	c.secrets = nil
+	a, b := c.add(Cluster{Node: "a"}, nil).withDir(), c.add(Cluster{Node: "b"}, nil).withDir()
+	set(t, a.Store, key, "first")
+	b.promote()
+	b.expect(key, "") // the store alone does not reveal it
+	other := Key{KindAccessKey, "OTHER"}
+	set(t, b.Store, other, "second")
+	a.sync()
+	b.expect(key, "first")
+	for _, n := range []*testNode{b, a} {
+		n.restart()
+		n.promote()
+		n.expect(key, "first")
+		n.expect(other, "second")
+	}
 }
 
 func TestAccessKeysSurviveARotationButNotALostSecret(t *testing.T) {

@@ -16,10 +16,15 @@ type fileEntry struct {
 // fileEntries holds a node's files by kind and name. It lacks the kinds in Files.Unset, and is immutable.
 type fileEntries map[Kind]map[string]fileEntry
 
+// isAdmin reports whether k is a role in the files, or a user to whom they give one.
+func (f fileEntries) isAdmin(k Key) bool {
+	return (k.Kind == KindUser || k.Kind == KindRole) && !f[KindRole][k.Name].Removed()
+}
+
 // table combines the records with the node's own files into the entries that are in effect.
 //
 // On a standalone broker, the files come first, and only entries from the API have records. In a cluster, the records
-// come first, and the files count only for the kinds that are not seeded.
+// come first, and the files count only for the kinds that are not seeded, and for SetIsolated.
 type table struct {
 	clustered bool
 
@@ -29,6 +34,7 @@ type table struct {
 	mu       sync.RWMutex
 	records  map[Kind]map[string]*record
 	files    fileEntries
+	isolated bool                       // see SetIsolated
 	entries  map[Kind]map[string]*Entry // those in effect
 	version  uint64                     // the highest of any record
 	digest   uint64                     // the sum of the records' hashes; equal on nodes with equal records
@@ -192,6 +198,26 @@ func (t *table) setFiles(files fileEntries) []Entry {
 	})
 }
 
+// SetIsolated tells a cluster node's store whether the node lacks a quorum. While it does, the roles in its files and their
+// users are in effect, unless the cluster has or once had an entry of that name.
+func (t *table) SetIsolated(isolated bool) {
+	t.update(func() (changed []Entry) {
+		t.isolated = isolated
+		for name := range t.files[KindRole] {
+			changed = t.resolveLocked(changed, Key{KindUser, name})
+			changed = t.resolveLocked(changed, Key{KindRole, name})
+		}
+		return changed
+	})
+}
+
+// AdminOnly reports whether a user exists only because of SetIsolated. Such a user must not log in as a client.
+func (t *table) AdminOnly(user string) bool {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.isolated && t.seededLocked(KindUser) && t.records[KindUser][user] == nil && t.entries[KindUser][user] != nil
+}
+
 func (t *table) update(change func() []Entry) []Entry {
 	t.updating.Lock()
 	defer t.updating.Unlock()
@@ -229,7 +255,7 @@ func (t *table) resolveLocked(changed []Entry, k Key) []Entry {
 	old, r := t.entries[k.Kind][k.Name], t.records[k.Kind][k.Name]
 	var next *Entry
 	switch own, inFile := t.files[k.Kind][k.Name]; {
-	case inFile && (!t.clustered || r == nil && !t.seededLocked(k.Kind)):
+	case inFile && (!t.clustered || r == nil && (!t.seededLocked(k.Kind) || t.isolated && t.files.isAdmin(k))):
 		next = new(own.Entry)
 	case r.exists():
 		next = &r.Entry

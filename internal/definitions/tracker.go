@@ -151,7 +151,7 @@ func needsRepair(r *record, e edit) bool {
 	if r.current().Print == e.From.Print {
 		return r.unreadable() || r.Source.Node == e.Source.Node && r.Source.File != e.Source.File
 	}
-	return r.unreadable() && !slices.ContainsFunc(r.History, func(old revision) bool { return old.Print == e.From.Print })
+	return r.unreadable() && !r.had(e.From.Print)
 }
 
 // acknowledge records the outcome of each edit.
@@ -165,6 +165,7 @@ func (t *tracker) acknowledge(edits []edit, outcomes []outcome, known uint64) {
 			t.log.Warn("edit of a file not applied", "kind", e.Kind, "name", e.Name, "file", e.Source.File, "reason", refusal)
 		}
 	}
+	t.dirty = t.dirty || t.baseline.Known == 0 // or a new node that crashes would seem never to have had contact
 	t.baseline.Known = known
 	t.saveLocked()
 }

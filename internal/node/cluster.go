@@ -53,14 +53,14 @@ func (n *Node) openReplica() error {
 		return fmt.Errorf("data directory %s belongs to a standalone broker; use another directory, or copy the data with 'broker restore --node'", dir)
 	}
 	n.queues.openVersion(dir)
-	n.definitions.OpenBaseline(dir)
+	n.definitions.OpenDir(dir)
 	o := replica.Options{
 		Cluster: c.Name, Node: n.config.Node.Name, Shard: c.Shard, Version: n.opts.Version, Witness: c.Witness, Dir: dir, Secret: n.files.secret,
 		Join: c.Join, DatabaseURL: string(c.DatabaseURL),
 		NATS: c.NATS, NATSUser: n.files.natsUser, NATSSystemUser: n.files.natsSystemUser,
 		AllowUnsyncedLog: c.AllowUnsyncedLog, LogSize: c.LogSize, Sync: c.Ack, Lease: c.Lease, TrimAfter: c.TrimAfter,
 		Connections: n.conns.countByProtocol, TimeOffset: n.timeOffset, DifferingFiles: n.differingFiles,
-		Addrs: n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: previewingStore{n.store, n}, Logger: n.log,
+		Addrs: n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: n.store, Logger: n.log,
 		Digests: n.accessDigests, ExtraSecret: n.files.extraSecret, Memory: n.memory.clients, MemoryLimit: n.memory.limit, HomeListeners: n.homeListeners,
 	}
 	if o.ThrottleBytes, _ = strconv.Atoi(os.Getenv(logRateVariable)); o.ThrottleBytes > 0 {

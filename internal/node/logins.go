@@ -16,8 +16,9 @@ var errDisabled = fmt.Errorf("%w: the user is disabled", plugins.ErrUnauthentica
 
 // loginChain asks the authenticators that are in use, and refuses a disabled user whichever of them accepts the login.
 type loginChain struct {
-	current  atomic.Pointer[plugins.Chain]
-	disabled func(user string) bool
+	current   atomic.Pointer[plugins.Chain]
+	disabled  func(user string) bool
+	adminOnly func(user string) bool // see definitions.Store.AdminOnly
 }
 
 // required reports whether any authenticator is in use.
@@ -31,6 +32,8 @@ func (l *loginChain) Authenticate(ctx context.Context, c plugins.Credentials) (c
 		return p, err
 	case l.disabled(p.Name):
 		return core.Principal{}, errDisabled
+	case c.Protocol != "admin" && l.adminOnly(p.Name):
+		return core.Principal{}, plugins.ErrUnauthenticated
 	case len(chain) > 0 || p.Name != "":
 	case c.Protocol == "admin": // an empty chain ignores passwords
 		return core.Principal{}, plugins.ErrUnauthenticated

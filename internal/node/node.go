@@ -104,6 +104,7 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	n.access.node = n
 	n.conns.quotas.Source = n.access.quotas.policy.Load
 	n.conns.disabled, n.plugins.logins.disabled = n.access.isDisabled, n.access.isDisabled
+	n.plugins.logins.adminOnly = n.definitions.AdminOnly
 	n.limitConnections()
 	n.store = newStore(n.config, n.log, o.editStorage)
 	n.memory = newMemory(n.config, n.log)

@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // This file connects the definitions to the node's storage and to the other nodes.
@@ -27,11 +28,9 @@ const definitionsListener = "_definitions"
 const (
 	submitTimeout         = 5 * time.Second // how long a reload waits for the primary of shard 0
 	catchUpTimeout        = 2 * time.Second // how long a returning shard does so before it serves clients
+	quorumPollInterval    = 200 * time.Millisecond
 	maxDefinitionsMessage = 1 << 30
 )
-
-// publicSecret encrypts the access keys of a cluster that has no secret, and so protects nothing.
-const publicSecret = "cluster without a secret"
 
 // openDefinitions creates the node's store of definitions.
 func (n *Node) openDefinitions() (err error) {
@@ -43,7 +42,7 @@ func (n *Node) openDefinitions() (err error) {
 			return n.replica.DialHome(ctx, definitionsListener)
 		}}
 		o.Cluster = &definitions.Cluster{Node: c.Node.Name, Shard: c.Cluster.Shard, Witness: c.Cluster.Witness, Call: n.callWriter, Peers: n.followers}
-		o.Keys, err = definitions.OpenKeyring(c.Storage.Dir, n.files.secret, n.files.extraSecret, []byte(publicSecret))
+		o.Keys, err = definitions.OpenKeyring(c.Storage.Dir, n.files.secret, n.files.extraSecret)
 	case !c.Storage.InMemory:
 		o.Keys, err = definitions.OpenKeyring(c.Storage.Dir)
 	}
@@ -69,23 +68,6 @@ func (n *Node) auditDefinition(e definitions.Entry, remote net.Addr) {
 	n.audit.Record(entry)
 }
 
-// previewingStore is the storage of a cluster node. It shows the stored definitions to a node that has no quorum yet.
-type previewingStore struct {
-	*store
-	node *Node
-}
-
-func (s previewingStore) OpenReplicated(dir string) error {
-	if err := s.store.OpenReplicated(dir); err != nil {
-		return err
-	}
-	n := s.node
-	if err := n.definitions.Preview(n.ctx, core.PrivateRecordsOf(core.Options{Store: s.db.Load()})); err != nil && n.ctx.Err() == nil {
-		n.log.Warn("cannot read the stored definitions", "error", err) // the cluster replaces a damaged store
-	}
-	return nil
-}
-
 // loadDefinitions puts the definitions into effect before an engine is opened with o.
 func (n *Node) loadDefinitions(ctx context.Context, o core.Options) error {
 	if n.replica != nil && o.Shard != core.HomeShard && !n.replica.Continues() {
@@ -109,10 +91,21 @@ func (n *Node) followDefinitions() (stop func()) {
 	ctx, cancel := context.WithCancel(n.ctx)
 	var following sync.WaitGroup
 	following.Go(func() { n.definitions.Follow(ctx) })
+	following.Go(func() { n.watchQuorum(ctx) })
 	return func() {
 		cancel()
 		following.Wait()
 		n.toWriter.CloseIdleConnections()
+	}
+}
+
+// watchQuorum admits the admins that only this node's files have while its shard has no primary, until ctx is canceled.
+func (n *Node) watchQuorum(ctx context.Context) {
+	for isolated := false; ctx.Err() == nil; wait.For(ctx.Done(), quorumPollInterval) {
+		if now := !n.replica.HasPrimary(); now != isolated {
+			isolated = now
+			n.definitions.SetIsolated(isolated)
+		}
 	}
 }
 

@@ -108,8 +108,8 @@ func (r *Restore) FromArchive(ctx context.Context, in io.Reader) (err error) {
 		return err
 	}
 	old = slices.DeleteFunc(old, func(e fs.DirEntry) bool {
-		return slices.Contains([]string{lockFile, restoreStaging, restoreInstall, backupsDir, definitions.KeyFile, "lost+found"}, e.Name()) ||
-			strings.HasPrefix(e.Name(), replacedPrefix)
+		return slices.Contains([]string{lockFile, restoreStaging, restoreInstall, backupsDir, "lost+found"}, e.Name()) ||
+			strings.HasPrefix(e.Name(), replacedPrefix) || strings.HasPrefix(e.Name(), definitions.KeyFile)
 	})
 	if len(old) > 0 {
 		if r.Confirm == nil {
