@@ -60,6 +60,21 @@ func OpenKeyring(dir string, secrets ...[]byte) (*Keyring, error) {
 	return k, nil
 }
 
+// CopyKeyFiles copies the key files of a data directory, if it has any, to a new one.
+func CopyKeyFiles(from, to string) error {
+	source, err := OpenKeyring(from)
+	if err != nil {
+		return err
+	}
+	target := Keyring{path: filepath.Join(to, KeyFile)}
+	for _, secret := range source.files {
+		if err := target.addFile(secret); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func (k *Keyring) nextFile() string {
 	if len(k.files) == 0 {
 		return k.path

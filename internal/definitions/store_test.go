@@ -205,13 +205,15 @@ func TestAccessKeysSurviveARotationButNotALostSecret(t *testing.T) {
 	}
 }
 
-func TestTheKeyFileDecryptsAfterARestart(t *testing.T) {
+func TestACopyOfTheKeyFileDecrypts(t *testing.T) {
 	dir := t.TempDir()
 	keys, err := OpenKeyring(dir)
 	must(t, err)
 	sealed, err := keys.seal("AK", []byte("secret"))
 	must(t, err)
-	keys, err = OpenKeyring(dir)
+	other := t.TempDir()
+	must(t, CopyKeyFiles(dir, other))
+	keys, err = OpenKeyring(other)
 	must(t, err)
 	for id, want := range map[string]string{"AK": "secret", "OTHER": ""} {
 		if got, _ := keys.open(id, sealed); string(got) != want {

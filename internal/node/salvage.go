@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/repair"
+	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/fsync"
 	"github.com/leasemq/broker/storage"
 )
@@ -96,6 +97,9 @@ func Salvage(ctx context.Context, dir, out string, logger *slog.Logger) (report 
 		}
 		if err := errors.Join(report.salvage(ctx, &storage.Salvage{DB: db}, store, log), db.Close()); err != nil {
 			return err
+		}
+		if err := definitions.CopyKeyFiles(dir, partial); err != nil {
+			report.Damage = append(report.Damage, err.Error())
 		}
 		shard, err := shardOfStore(dir)
 		if err == nil && shard != core.HomeShard {
