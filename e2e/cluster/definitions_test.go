@@ -272,6 +272,7 @@ func TestDefinitionsReachAShardThatWasAway(t *testing.T) {
 	}
 	c.storeBacklog(away)
 	for _, m := range home.Members[:2] {
+		c.load(m, c.latest) // an outdated file cannot change the policy
 		config := c.writeFiles(m, c.versions[m])
 		text, err := os.ReadFile(config)
 		must(t, err)
