@@ -25,7 +25,7 @@ type limits uint8
 const (
 	limitSize   limits = 1 << iota // MaxMessageBytes
 	limitLength                    // MaxMessages and MaxBytes
-	limitShares                    // the payer's shares of the store and of the memory for groups
+	limitShares                    // the payer's shares of the store and of the memory for groups, and publisherShares
 )
 
 // An admission tracks the messages that one operation adds to one queue.
@@ -79,7 +79,15 @@ func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
 		return ErrQueueFull
 	}
 	if exempt&limitShares == 0 && q.memory == nil {
-		if err := q.checkSpaceLocked(next.bytes); err != nil {
+		charged := next.bytes
+		if d.publisher != nil {
+			shares, user := q.publishersLocked(), d.publisher.Name
+			if err := shares.check(q.rec, user, next.messages, next.bytes); err != nil {
+				return err
+			}
+			charged -= shares.exemptBytes(user)
+		}
+		if err := q.checkSpaceLocked(charged); err != nil {
 			return err
 		}
 		if d.lane != a.lastGroup && q.lanes.StartsGroup(d.lane) {

@@ -421,3 +421,21 @@ func TestSubscriptionWhoseQueueShowsItsIDKeepsItsMessagesAndNeedsAToken(t *testi
 		b.equal("type", e.next(b).Type, typeUnsubscribe)
 	})
 }
+
+func TestOnePublisherCannotFillAnOutboxForTheOthers(t *testing.T) {
+	e := new(endpoint)
+	server := httptest.NewServer(e)
+	t.Cleanup(server.Close)
+	b := &broker{users: []string{"ann", "bob"}, config: Config{AllowedEndpoints: []string{"127.0.0.1"}}}
+	b.space = func() (used, free int64) { return 1 << 20, 50_000 }
+	b.start(t).setACL("user ann\ntopic all sns/t\nuser bob\ntopic write sns/t\n")
+	topic := b.start(t).topic("t") // the store has shares only if the engine starts with an ACL
+	b.call("Subscribe", topic, "Protocol=http", "Endpoint="+server.URL)
+	b.expect(b.visit(e.next(b).SubscribeURL), "200")
+	e.respond(http.StatusInternalServerError)
+	large := "Message=" + letters(100_000)
+	for _, user := range b.users {
+		b.expect(b.as(user, "Publish", topic, large), "200")
+		b.expect(b.as(user, "Publish", topic, large), "503 ServiceUnavailable")
+	}
+}

@@ -61,6 +61,7 @@ type broker struct {
 	users       []string          // if set, requests are signed, by default as the first user
 	endpoints   http.RoundTripper // replaces the network. There is no listener then, so that fake time works.
 	hooks       []core.Interceptor
+	space       func() (used, free int64)
 	commitBytes int64        // core.Options.CommitBytes
 	memory      *budget.Pool // replaces the very large pool of the test host
 
@@ -105,7 +106,7 @@ func (b *broker) start(t testing.TB) *broker {
 	db, boot, err := storage.Open(storage.Options{Dir: "data", FS: b.fs, Logger: log, Profile: storage.Profile{MemTableBytes: 1 << 20, CacheBytes: 4 << 20}})
 	b.ok(err)
 	o := core.Options{Store: db, Committer: db, Boot: boot, Logger: log, Access: b.acl.Load, Quotas: b.quotas.Load, Interceptors: b.hooks}
-	o.CommitBytes = b.commitBytes
+	o.CommitBytes, o.Space = b.commitBytes, b.space
 	if !b.disabled {
 		b.ok(b.plugin.Init(host))
 		frontendtest.WithPlugins(b.plugin)(&o)

@@ -1,0 +1,86 @@
+package budget
+
+import "math"
+
+const maxBacklogUsers = 32
+
+// Backlog estimates each user's part of a queue, in messages or in bytes. The zero value is empty. It is not safe for
+// concurrent use.
+//
+// Stored messages name no user, so all parts shrink in proportion when messages leave. Only the largest parts are kept,
+// with the Space-Saving algorithm: a new user replaces the one with the lowest weight, and inherits that weight.
+type Backlog struct {
+	total int64
+	parts []backlogPart
+}
+
+type backlogPart struct {
+	user         string
+	size, weight float64
+}
+
+// Resize records the queue's current size. Growth belongs to no user.
+func (b *Backlog) Resize(total int64) {
+	if total < b.total {
+		left := float64(total) / float64(b.total)
+		for i := range b.parts {
+			b.parts[i].size *= left
+			b.parts[i].weight *= left
+		}
+	}
+	b.total = total
+}
+
+// Add records that the user has added n to the queue.
+func (b *Backlog) Add(user string, n int64) {
+	p := b.track(user)
+	p.size += float64(n)
+	p.weight += float64(n)
+	b.total += n
+}
+
+func (b *Backlog) track(user string) *backlogPart {
+	var lightest *backlogPart
+	for i := range b.parts {
+		p := &b.parts[i]
+		if p.user == user {
+			return p
+		}
+		if lightest == nil || p.weight < lightest.weight {
+			lightest = p
+		}
+	}
+	if len(b.parts) < maxBacklogUsers {
+		b.parts = append(b.parts, backlogPart{user: user})
+		return &b.parts[len(b.parts)-1]
+	}
+	lightest.user, lightest.size = user, 0
+	return lightest
+}
+
+// Of returns the user's part.
+func (b *Backlog) Of(user string) int64 {
+	for _, p := range b.parts {
+		if p.user == user {
+			return int64(math.Round(p.size))
+		}
+	}
+	return 0
+}
+
+// Largest returns the largest part and its user. The size is 0 if no part is known.
+func (b *Backlog) Largest() (user string, size int64) {
+	var largest backlogPart
+	for _, p := range b.parts {
+		if p.size > largest.size {
+			largest = p
+		}
+	}
+	return largest.user, int64(math.Round(largest.size))
+}
+
+// Exceeds reports whether n more would give the user over three quarters of what the others leave of the limit. A limit of
+// 0 means none.
+func (b *Backlog) Exceeds(user string, n, limit int64) bool {
+	return limit > 0 && float64(b.Of(user)+n) > 3*float64(limit-b.total-n)
+}
