@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/match"
@@ -82,6 +83,7 @@ func sentinels() []error {
 		53: message.ErrInvalidCarried,
 		54: message.ErrEncoding,
 		55: core.ErrNotEmpty,
+		56: activity.ErrClientLeft,
 	}
 }
 
