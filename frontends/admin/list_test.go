@@ -118,18 +118,20 @@ func TestSortedListCoversEveryRangeOfEveryShard(t *testing.T) {
 }
 
 func TestLargestQueueIsFoundWithoutItsMeter(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		engine := openEngineWith(t, core.Options{BindingBytes: 2 << 10}) // two meters
-		server, err := admin.New(engine, admin.Options{MetricQueues: 1})
-		if err != nil {
-			t.Fatal(err)
-		}
-		m := monitored{t, engine.Client(core.Principal{Broker: true}), server}
-		m.send("a", 1, 0)
-		m.send("b", 1, 0)
-		time.Sleep(5 * time.Minute)
-		m.send("largest", 9, 0)
-		for _, path := range []string{"/api/v1/overview?limit=1", "/api/v1/queues?sort=messages&limit=1", "/metrics"} {
+	// Each path gets its own engine. The overview loads "a" and "b" to examine their old messages, and the next eviction
+	// would give the two meters to any two of the three queues.
+	for _, path := range []string{"/api/v1/overview?limit=1", "/api/v1/queues?sort=messages&limit=1", "/metrics"} {
+		synctest.Test(t, func(t *testing.T) {
+			engine := openEngineWith(t, core.Options{BindingBytes: 2 << 10}) // two meters
+			server, err := admin.New(engine, admin.Options{MetricQueues: 1})
+			if err != nil {
+				t.Fatal(err)
+			}
+			m := monitored{t, engine.Client(core.Principal{Broker: true}), server}
+			m.send("a", 1, 0)
+			m.send("b", 1, 0)
+			time.Sleep(5 * time.Minute)
+			m.send("largest", 9, 0)
 			time.Sleep(5 * time.Minute)
 			if totals, err := engine.Survey(t.Context(), func(core.Activity) {}); err != nil || totals.MaxSkipped != 9 {
 				t.Fatalf("Survey = %+v, %v; want the largest queue to be skipped", totals, err)
@@ -137,8 +139,8 @@ func TestLargestQueueIsFoundWithoutItsMeter(t *testing.T) {
 			if body := m.get(200, path, nil); !strings.Contains(body, `"name":"largest"`) && !strings.Contains(body, `queue="largest"`) {
 				t.Errorf("%s lacks the largest queue: %.500s", path, body)
 			}
-		}
-	})
+		})
+	}
 }
 
 func TestBindingsAreSearchedAndSorted(t *testing.T) {
