@@ -71,6 +71,7 @@ type Client struct {
 
 	engine     *Engine
 	principal  Principal
+	imported   *Authors // see Engine.Importer
 	cached     atomic.Pointer[cachedRights]
 	connection atomic.Uint64                 // see SetConnection
 	described  atomic.Pointer[flow.Producer] // result of producer; nil until first needed

@@ -260,16 +260,16 @@ func (c *Client) checkDestination(to settings.Destination) error {
 }
 
 // grant records in rec that c has chosen the destinations that the old record, which may be nil, lacks. If c could
-// choose a destination whose user has lost that permission, c takes the user's place.
+// choose a destination whose user has lost that permission, c takes the user's place, unless c is an importer.
 func (c *Client) grant(rec, old *record.Queue) {
 	rec.Grants = nil
 	for _, to := range rec.Config.Destinations(rec.Name) {
 		if old != nil && slices.Contains(old.Config.Destinations(old.Name), to) &&
-			(c.engine.granted(old, to) || c.checkForward(rec.Name, to) != nil) {
+			(c.imported != nil || c.engine.granted(old, to) || c.checkForward(rec.Name, to) != nil) {
 			if g := old.GrantFor(to); g != nil {
 				rec.Grants = append(rec.Grants, g)
 			}
-		} else if u := c.User(); u != nil {
+		} else if u := c.ruleAuthor(to); u != nil {
 			rec.Grants = append(rec.Grants, &record.Grant{To: to, By: *u})
 		}
 	}

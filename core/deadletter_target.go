@@ -216,8 +216,8 @@ func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {
 
 // checkDeadLetter checks that the source queue may use the named dead-letter queue, which need not exist yet. The
 // caller holds e.loadMu.
-func (e *Engine) checkDeadLetter(source, name string) error {
-	if e.allowDeadLetter == nil || name == "" || name == source {
+func (e *Engine) checkDeadLetter(c *Client, source, name string) error {
+	if e.allowDeadLetter == nil || name == "" || name == source || c.imported != nil {
 		return nil
 	}
 	name = settings.DeadLetterName(name, source)
@@ -228,8 +228,14 @@ func (e *Engine) checkDeadLetter(source, name string) error {
 		return nil
 	case err != nil:
 		return err
+	case dlq.isDeleted():
+		return nil
 	}
-	if !dlq.isDeleted() && !e.allowDeadLetter(dlq.config(), source) {
+	return e.checkDeadLetterSource(name, dlq.config(), source)
+}
+
+func (e *Engine) checkDeadLetterSource(name string, cfg *settings.QueueConfig, source string) error {
+	if e.allowDeadLetter != nil && !e.allowDeadLetter(cfg, source) {
 		return fmt.Errorf("%w: queue %s may not use %s as its dead-letter queue", ErrDeadLetterQueue, source, name)
 	}
 	return nil

@@ -364,10 +364,9 @@ func newBindings(c *Client, queue string, bindings []Binding) ([]*binding, error
 			return nil, fmt.Errorf("%w: %w", ErrInvalidArgument, err)
 		}
 		b.Queue, b.Options.Data = queue, slices.Clone(b.Options.Data)
-		fresh[i] = &binding{Binding: b, sel: sel, operator: c.principal.Broker}
-		if user := c.User(); user != nil {
-			fresh[i].setUsers([]access.User{*user})
-		}
+		users := c.bindingAuthors(b.Filter)
+		fresh[i] = &binding{Binding: b, sel: sel, operator: c.principal.Broker && users == nil}
+		fresh[i].setUsers(users)
 	}
 	return fresh, nil
 }
@@ -588,15 +587,15 @@ func (e *Engine) bindingCounts(prefix string) (map[string]int, error) {
 // A binding remembers the users who created it. A message is copied to the bound queue only if at least one of those
 // users may read the message's topic.
 
-// maxBindingUsers limits how many users one binding remembers.
-const maxBindingUsers = 64
+// MaxBindingUsers limits how many users one binding remembers.
+const MaxBindingUsers = 64
 
 // inheritUsers is called when client c replaces the old binding with b. It copies the old binding's users to b. A queue
 // gets only messages that one of the binding's users may read. If c became the only user, the queue would stop getting
 // the messages that only the earlier users may read.
 func (b *binding) inheritUsers(c *Client, old *binding) {
 	switch {
-	case old == nil || b.users == nil:
+	case old == nil || b.users == nil || c.imported != nil:
 	case b.Options.Selector != old.Options.Selector || b.Options.Accept != old.Options.Accept:
 		// The client changed which messages the binding selects, so drop the earlier users. Otherwise the client could
 		// use those users' permissions to get messages that its own permissions forbid.
@@ -618,7 +617,7 @@ func (b *binding) withUser(c *Client, u access.User) []access.User {
 		}
 	}
 	switch {
-	case len(users) < maxBindingUsers:
+	case len(users) < MaxBindingUsers:
 		return append(users, u)
 	case c.ReservedQueue(b.Queue):
 		// The list of users is full. For an internal queue, return no users, which lets the binding copy all topics.
@@ -644,7 +643,7 @@ func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
 		return b.ownsReplyTopic(p.Topic)
 	}
 	// Deliveries are not checked against p.About, so every user of the binding must pass. A shared subscription with more
-	// than maxBindingUsers users lists none.
+	// than MaxBindingUsers users lists none.
 	if p.About != (Target{}) && (slices.ContainsFunc(b.users, func(u access.User) bool { return !e.actAs(u).MayRead(p.About) }) ||
 		b.users == nil && b.session == nil && e.acl() != nil && e.reservedQueue(b.Queue)) {
 		return false
