@@ -74,13 +74,10 @@ func newDefinitionsImportCommand(std streams, c *client) *cobra.Command {
 		if err != nil {
 			return fail(exitUsage, err)
 		}
-		path := "/api/v1/definitions?dry_run=true"
-		if !*dryRun {
-			path, err = confirmedPath(cmd.Context(), std, c, http.MethodPost, "/api/v1/definitions", file, *yes)
-		}
 		var res admin.Imported
-		if err == nil {
-			err = c.do(cmd.Context(), http.MethodPost, path, file, &res)
+		err = c.do(cmd.Context(), http.MethodPost, "/api/v1/definitions?dry_run=true", file, &res)
+		if err == nil && !*dryRun {
+			res, err = applyImport(cmd.Context(), std, c, file, res, *yes)
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", args[0], err)
@@ -88,6 +85,29 @@ func newDefinitionsImportCommand(std streams, c *client) *cobra.Command {
 		return showImport(std, out, res, *dryRun)
 	})
 	return cmd
+}
+
+// applyImport imports a file whose dry run has returned plan. A failed request may still have stored credentials that nobody
+// has seen, so applyImport then says how to replace them.
+func applyImport(ctx context.Context, std streams, c *client, file jsonText, plan admin.Imported, yes bool) (res admin.Imported, err error) {
+	if plan.Discards != nil && !yes {
+		if err := confirm(std, announceDiscards(std.err, *plan.Discards)); err != nil {
+			return res, err
+		}
+	}
+	err = c.do(ctx, http.MethodPost, fmt.Sprint("/api/v1/definitions?discard=", yes || plan.Discards != nil), file, &res)
+	if err == nil || hasExitCode(err, exitUsage) || len(plan.NewUsers)+len(plan.NewAccessKeys) == 0 {
+		return res, err
+	}
+	printEscaped(std.err, "the import may have created these credentials:\n")
+	for _, name := range plan.NewUsers {
+		printEscaped(std.err, "  user %s\n", name)
+	}
+	for _, id := range plan.NewAccessKeys {
+		printEscaped(std.err, "  access key %s\n", id)
+	}
+	printEscaped(std.err, "repeat the import, and replace any that it does not print with 'broker user set NAME --generate' or 'broker user key add ID --replace'\n")
+	return res, err
 }
 
 func showImport(std streams, out *output, res admin.Imported, dryRun bool) error {

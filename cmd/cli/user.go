@@ -30,14 +30,28 @@ func newUserCommand(std streams, settings *settingFlags) *cobra.Command {
 		func(p *admin.UserList) ([]admin.User, string) { return p.Users, p.Next }, userRow)
 	f.addFlags(std, list, func([]string) error { return f.list(&output{format: list.Flag("output").Value.String(), w: std.out}) }, "search", "count")
 	cmd.AddCommand(newUserAddCommand(std, c, f), newUserSetCommand(std, c), remove, list, newAccessKeyCommand(std, c), newQuotaCommand(std, c))
-	for verb, short := range map[string]string{
-		"disable": "Disconnect a user, and refuse every password, key, token and certificate with that name",
-		"enable":  "Let a disabled user log in again",
-	} {
-		cmd.AddCommand(&cobra.Command{Use: verb + " NAME", Short: short, Args: cobra.ExactArgs(1), RunE: action(func(cmd *cobra.Command, args []string) error {
-			return changeDefinition(cmd.Context(), std, c, http.MethodPost, admin.ItemPath("users", args[0], verb), nil, verb+"d user "+args[0])
-		})})
+	enable := &cobra.Command{Use: "enable NAME", Short: "Let a disabled user log in again", Args: cobra.ExactArgs(1)}
+	enable.RunE = action(func(cmd *cobra.Command, args []string) error {
+		return changeDefinition(cmd.Context(), std, c, http.MethodPost, admin.ItemPath("users", args[0], "enable"), nil, "enabled user "+args[0])
+	})
+	cmd.AddCommand(newUserDisableCommand(std, c), enable)
+	return cmd
+}
+
+func newUserDisableCommand(std streams, c *client) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "disable NAME",
+		Short: "Disconnect a user, and refuse every password, key, token and certificate with that name",
+		Args:  cobra.ExactArgs(1),
 	}
+	exact := cmd.Flags().Bool("exact", false, "accept a name such as jwt:ann, which does not block the messaging clients of ann")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		path := admin.ItemPath("users", args[0], "disable")
+		if *exact {
+			path += "?exact=true"
+		}
+		return changeDefinition(cmd.Context(), std, c, http.MethodPost, path, nil, "disabled user "+args[0])
+	})
 	return cmd
 }
 
@@ -49,7 +63,7 @@ func userRow(u admin.User) []string {
 	if u.RoleSource != nil && sourceText(u.RoleSource) != source {
 		source += "; role: " + sourceText(u.RoleSource)
 	}
-	return []string{u.Name, enabledText(!u.Disabled), password, cmp.Or(u.Role, "-"), source}
+	return []string{u.Name, enabledText(!u.Disabled && u.DisabledAs == ""), password, cmp.Or(u.Role, "-"), source}
 }
 
 func enabledText(enabled bool) string {

@@ -82,8 +82,8 @@ func (s *Server) definitionRoutes() []route {
 		{"GET /api/v1/policies/{name}", roleMonitor, "definitions.get", noBody(getter(d, definitions.KindPolicy, apiPolicy))},
 		{"PUT /api/v1/policies/{name}", roleAdmin, "policy.set", s.atHome(serve(maxSettingsBytes, d.putPolicy))},
 		{"DELETE /api/v1/policies/{name}", roleAdmin, "policy.delete", s.atHome(serve(0, d.deletePolicy))},
-		{"GET /api/v1/definitions", roleAdmin, "definitions.export", s.atHome(serve(0, files.export))},
-		{"POST /api/v1/definitions", roleAdmin, "definitions.import", s.atHome(serve(maxDefinitionsBytes, files.importFile))},
+		{"GET /api/v1/definitions", roleAdmin, "definitions.export", slow(s.atHome(serve(0, files.export)))},
+		{"POST /api/v1/definitions", roleAdmin, "definitions.import", slow(s.atHome(serve(maxDefinitionsBytes, files.importFile)))},
 		{"POST /api/v1/definitions/estimate", roleAdmin, "definitions.estimate", serve(maxDefinitionsBytes, (*backend).serveEstimate)},
 	}
 }

@@ -57,7 +57,7 @@ func (d definitionFiles) export(a *backend, r *http.Request, _ []byte) (int, any
 		return 0, nil, err
 	}
 	for _, name := range names {
-		if err := f.addQueue(r.Context(), a.client, name); err != nil && !errors.Is(err, core.ErrNoQueue) {
+		if err := f.addQueue(r.Context(), a, name); err != nil && !errors.Is(err, core.ErrNoQueue) {
 			return 0, nil, err
 		}
 	}
@@ -73,7 +73,7 @@ func (d definitionFiles) exportUsers() (users []User) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		u := d.user(name)
-		u.Source, u.RoleSource = nil, nil
+		u.Source, u.RoleSource, u.DisabledAs = nil, nil, ""
 		users = append(users, u)
 	}
 	return users
@@ -103,30 +103,50 @@ func isReserved(c *core.Client, queue string) bool {
 }
 
 // addQueue adds a queue and its bindings, unless the queue belongs to a session, a connection or a plugin.
-func (f *DefinitionsFile) addQueue(ctx context.Context, client *core.Client, name string) error {
-	if isReserved(client, name) {
+func (f *DefinitionsFile) addQueue(ctx context.Context, a *backend, name string) error {
+	if isReserved(a.client, name) {
 		return nil
 	}
-	q, err := client.Queue(ctx, name)
+	authors, err := a.engine.Authors(name)
+	if err != nil {
+		return err
+	}
+	q, err := a.client.Queue(ctx, name)
 	c := q.Config
 	if err != nil || c.Kind == settings.KindMemory || c.OrphanExpiry != 0 {
 		return err
+	}
+	bindings, err := a.client.Bindings(ctx, name, "", core.MaxQueueBindings)
+	if err != nil {
+		return err
+	}
+	// Read the authors twice, so that a rule or binding that is added or removed meanwhile does not pass for the operator's.
+	later, err := a.engine.Authors(name)
+	if err != nil {
+		return err
+	}
+	maps.Copy(authors.Rules, later.Rules)
+	maps.Copy(authors.Bindings, later.Bindings)
+	var ruleUsers []RuleUser
+	for _, to := range c.Destinations(name) {
+		if user := authors.Rules[to]; user != nil {
+			ruleUsers = append(ruleUsers, RuleUser{to.Queue, to.Filter, *user})
+		}
 	}
 	own := queuesettings.Own(c)
 	if c.KindPolicy != "" {
 		own[enumName(c.Kind, kindNames())] = true
 	}
 	f.Queues = append(f.Queues, QueueDefinition{
-		Name: name, Settings: own, Defaults: queuesettings.SpecialDefaults(c),
+		Name: name, Settings: own, RuleUsers: ruleUsers, Defaults: queuesettings.SpecialDefaults(c),
 		KindPolicy: c.KindPolicy, AutoCreated: c.AutoCreated, ForDeadLetters: c.ForDeadLetters, DiscardIdle: c.DiscardIdle,
 	})
-	bindings, err := client.Bindings(ctx, name, "", core.MaxQueueBindings)
 	for _, b := range bindings {
-		out := BindingDefinition{BindRequest: BindRequest{Filter: b.Filter, Queue: name, Selector: b.Options.Selector}}
+		out := BindingDefinition{BindRequest: BindRequest{Filter: b.Filter, Queue: name, Selector: b.Options.Selector}, Users: authors.Bindings[b.Filter]}
 		if b.Origin != core.OriginCore && b.Origin != core.OriginAdmin {
 			out.Origin = enumName(b.Origin, originNames())
 		}
 		f.Bindings = append(f.Bindings, out)
 	}
-	return err
+	return nil
 }

@@ -17,6 +17,8 @@ import (
 
 var errListedTwice = fmt.Errorf("%w: listed twice", definitions.ErrInvalid)
 
+var errPartialImport = errors.New("a part of the file may have been applied, and it is safe to repeat the import")
+
 // definitionsImport is one import. It checks the whole file before it changes anything.
 type definitionsImport struct {
 	definitionFiles
@@ -31,7 +33,7 @@ type definitionsImport struct {
 
 func (d definitionFiles) importFile(a *backend, r *http.Request, b []byte) (int, any, error) {
 	im := definitionsImport{definitionFiles: d, text: b}
-	im.queues = queueImport{backend: a, text: b, out: &im.out, listed: map[string]bool{}}
+	im.queues = newQueueImport(a, b, &im.out)
 	changes, err := im.plan(r.Context())
 	if err != nil {
 		return 0, nil, err
@@ -44,12 +46,13 @@ func (d definitionFiles) importFile(a *backend, r *http.Request, b []byte) (int,
 	r = r.WithContext(context.WithoutCancel(r.Context()))
 	// Queues come before policies, which must neither choose their kind nor apply in place of their own settings.
 	if err := im.queues.create(r.Context()); err != nil {
+		callerOf(r).incomplete = errors.Is(err, errPartialImport)
 		return 0, nil, err
 	}
 	auditResource(r, fmt.Sprintf("%d changes", len(im.out.Changes)))
 	if err := im.apply(r); err != nil {
 		callerOf(r).incomplete = true
-		return 0, nil, fmt.Errorf("%w; a part of the file may have been applied, so repeat the import", err)
+		return 0, nil, fmt.Errorf("%w; %w", err, errPartialImport)
 	}
 	callerOf(r).recorded = false // the entries of the store do not cover queues, bindings and plugins
 	return http.StatusOK, im.out, nil
@@ -160,10 +163,14 @@ func (im *definitionsImport) planAccess() error {
 				return im.text.locate(fmt.Sprint("/users/", i), err)
 			}
 			op.Create, im.out.Passwords[u.Name] = true, password
+			im.out.NewUsers = append(im.out.NewUsers, u.Name)
 			im.add("users", i, op)
 		}
 		im.add("users", i, roleOps(u.Name, u.Role)...)
 		if u.Disabled {
+			if name, ok := clientName(u.Name); ok && !im.has(definitions.KindDisabled, u.Name) {
+				im.out.Warnings = append(im.out.Warnings, "disabling "+u.Name+" blocks only the admin API; to block messaging clients too, disable "+name)
+			}
 			im.add("users", i, definitions.Put(definitions.KindDisabled, u.Name, definitions.Disabled{}))
 		} else if im.has(definitions.KindDisabled, u.Name) {
 			im.out.Warnings = append(im.out.Warnings, "user "+u.Name+" stays disabled; see 'broker user enable'")
@@ -173,6 +180,7 @@ func (im *definitionsImport) planAccess() error {
 		if !im.has(definitions.KindAccessKey, id) {
 			op, secret := NewAccessKey{ID: id}.op()
 			im.out.Secrets[id] = secret
+			im.out.NewAccessKeys = append(im.out.NewAccessKeys, id)
 			im.add("access_keys", i, op)
 		}
 	}

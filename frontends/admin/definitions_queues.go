@@ -12,8 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/match"
-	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/queuesettings"
@@ -32,14 +31,31 @@ type queueImport struct {
 	listed   map[string]bool   // the names of the file's queues
 	updated  []QueueDefinition // the settings that change in existing queues
 
-	creations, updates, bindings []importStep
+	// These maps are indexed by queue name.
+	configs   map[string]configChange
+	authors   map[string]core.Authors
+	resharded map[string]bool
+
+	// The steps run in this order. A binding is late if it replaces another, or depends on its queue's new shards.
+	creations, newBindings, updates, lateBindings []*importStep
+}
+
+// configChange holds a queue's configuration before and after the import. For a new queue, before is the zero value.
+type configChange struct{ before, after settings.QueueConfig }
+
+func newQueueImport(a *backend, text jsonFile, out *Imported) queueImport {
+	return queueImport{
+		backend: a, text: text, out: out, listed: map[string]bool{}, resharded: map[string]bool{},
+		configs: map[string]configChange{}, authors: map[string]core.Authors{},
+	}
 }
 
 // importStep is one planned change.
 type importStep struct {
 	pointer string // where the file defines it
 	run     func(context.Context) error
-	undo    func(context.Context) error // only for a creation; does nothing unless run has created the queue
+	undo    func(context.Context) error // only for a new queue or binding; also called if run has failed
+	started bool
 }
 
 func (im *queueImport) plan(ctx context.Context, f *DefinitionsFile) error {
@@ -50,18 +66,68 @@ func (im *queueImport) plan(ctx context.Context, f *DefinitionsFile) error {
 			return im.text.locate(pointer, fmt.Errorf("queue %.300q: %w", q.Name, err))
 		}
 	}
-	seen := map[[2]string]bool{}
-	for i, b := range f.Bindings {
-		pointer, key := fmt.Sprint("/bindings/", i), [2]string{b.Queue, b.Filter}
-		if seen[key] {
-			return im.text.locate(pointer, errListedTwice)
-		}
-		seen[key] = true
-		if err := im.planBinding(ctx, pointer, b); err != nil {
-			return im.text.locate(pointer, err)
+	for i, q := range f.Queues {
+		if err := cmp.Or(im.planRuleUsers(q), im.checkDeadLetterSource(ctx, q.Name)); err != nil {
+			return im.text.locate(fmt.Sprint("/queues/", i), err)
 		}
 	}
+	return im.planBindings(ctx, f.Bindings)
+}
+
+// authorsOf returns the authors that the file gives a queue. Planning fills their maps.
+func (im *queueImport) authorsOf(queue string) core.Authors {
+	if _, ok := im.authors[queue]; !ok {
+		im.authors[queue] = core.Authors{Rules: map[settings.Destination]*access.User{}, Bindings: map[string][]access.User{}}
+	}
+	return im.authors[queue]
+}
+
+// importer returns the client for the steps that change a queue.
+func (im *queueImport) importer(queue string) *core.Client {
+	return im.engine.Importer(im.authorsOf(queue))
+}
+
+// planRuleUsers records whose permissions limit the queue's new rules.
+func (im *queueImport) planRuleUsers(q QueueDefinition) error {
+	if len(q.RuleUsers) == 0 {
+		return nil
+	}
+	existing, err := im.engine.Authors(q.Name)
+	if err != nil && !errors.Is(err, core.ErrNoQueue) {
+		return err
+	}
+	c := im.configs[q.Name]
+	for i, rule := range q.RuleUsers {
+		to := settings.Destination{Queue: rule.Queue, Filter: rule.Filter}
+		if !slices.Contains(c.after.Destinations(q.Name), to) {
+			return fmt.Errorf("%w: rule_users[%d] matches no forwarding rule or dead-letter queue of %s", definitions.ErrInvalid, i, q.Name)
+		}
+		if old := existing.Rules[to]; slices.Contains(c.before.Destinations(q.Name), to) && (old == nil || !old.Equal(rule.User)) {
+			im.out.Warnings = append(im.out.Warnings, fmt.Sprintf("the rule from %s to %s keeps its user, which differs from the file's", q.Name, to.Queue+to.Filter))
+		}
+		im.authorsOf(q.Name).Rules[to] = &rule.User
+	}
 	return nil
+}
+
+// checkDeadLetterSource checks that a queue's new dead-letter queue will accept it after the import.
+func (im *queueImport) checkDeadLetterSource(ctx context.Context, source string) error {
+	c := im.configs[source]
+	target := c.after.Redelivery.DeadLetterQueue
+	if target == "" || target == c.before.Redelivery.DeadLetterQueue {
+		return nil
+	}
+	target = settings.DeadLetterName(target, source)
+	if planned, ok := im.configs[target]; ok {
+		return im.engine.CheckDeadLetterSource(target, planned.after, source)
+	}
+	existing, err := im.client.Queue(ctx, target)
+	if errors.Is(err, core.ErrNoQueue) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return im.engine.CheckDeadLetterSource(target, existing.Config, source)
 }
 
 func (im *queueImport) planQueue(ctx context.Context, pointer string, q QueueDefinition) error {
@@ -86,12 +152,13 @@ func (im *queueImport) planQueue(ctx context.Context, pointer string, q QueueDef
 		return err
 	}
 	im.warnOfMissingDeadLetterQueue(q.Name, settings.QueueConfig{}, cfg)
-	created := false
+	im.configs[q.Name] = configChange{after: cfg}
+	client, created := im.importer(q.Name), false
 	im.out.Changes = append(im.out.Changes, "create queue "+q.Name)
-	im.creations = append(im.creations, importStep{
+	im.creations = append(im.creations, &importStep{
 		pointer: pointer,
 		run: func(ctx context.Context) (err error) {
-			_, created, err = im.client.Declare(ctx, q.Name, cfg)
+			_, created, err = client.Declare(ctx, q.Name, cfg)
 			return err
 		},
 		undo: func(ctx context.Context) error {
@@ -156,6 +223,7 @@ func (im *queueImport) warnOfMissingDeadLetterQueue(name string, before, after s
 
 // planUpdate plans to set those of the file's settings that are not already the queue's own.
 func (im *queueImport) planUpdate(pointer string, q QueueDefinition, current settings.QueueConfig) error {
+	im.configs[q.Name] = configChange{current, current}
 	patch := q.Settings.NotOwnedBy(current)
 	if len(patch) == 0 {
 		return nil
@@ -166,88 +234,62 @@ func (im *queueImport) planUpdate(pointer string, q QueueDefinition, current set
 	if _, err := im.engine.PreviewConfigure(q.Name, edit); err != nil {
 		return err
 	}
-	if after := current.Clone(); edit(&after) == nil {
-		im.warnOfMissingDeadLetterQueue(q.Name, current, after)
+	after := current.Clone()
+	if err := patch.Apply(&after, im.setAttributes); err != nil {
+		return err
 	}
+	im.configs[q.Name], im.resharded[q.Name] = configChange{current, after}, !after.Shards.Equal(current.Shards)
+	im.warnOfMissingDeadLetterQueue(q.Name, current, after)
 	if im.declared != nil && im.declared.LookUp(q.Name) != nil {
 		im.out.Warnings = append(im.out.Warnings, "queue "+q.Name+" is declared in a configuration file, whose settings apply again at the next start, failover or reload")
 	}
 	im.out.Changes = append(im.out.Changes, "update queue "+q.Name+": "+strings.Join(slices.Sorted(maps.Keys(patch)), ", "))
 	im.updated = append(im.updated, QueueDefinition{Name: q.Name, Settings: patch})
-	im.updates = append(im.updates, importStep{pointer: pointer, run: func(ctx context.Context) error {
-		_, err := im.client.Configure(ctx, q.Name, edit)
+	client := im.importer(q.Name)
+	im.updates = append(im.updates, &importStep{pointer: pointer, run: func(ctx context.Context) error {
+		_, err := client.Configure(ctx, q.Name, edit)
 		return err
 	}})
 	return nil
 }
 
-func (im *queueImport) planBinding(ctx context.Context, pointer string, b BindingDefinition) error {
-	existing, err := im.client.Bindings(ctx, b.Queue, "", core.MaxQueueBindings)
-	missing := errors.Is(err, core.ErrNoQueue) || b.Queue == ""
-	switch {
-	case missing && !im.listed[b.Queue]:
-		return fmt.Errorf("%w: the queue %.300q neither exists nor is in the file", definitions.ErrInvalid, b.Queue)
-	case err != nil && !missing:
-		return err
-	case slices.ContainsFunc(existing, func(e core.Binding) bool { return e.Filter == b.Filter && e.Options.Selector == b.Selector }):
-		return nil
-	}
-	binding, err := b.binding()
-	if err = cmp.Or(err, im.checkBinding(ctx, "binding.create", b.Filter, b.Queue)); err != nil {
-		return err
-	}
-	if b.Origin != "" {
-		im.out.Warnings = append(im.out.Warnings, fmt.Sprintf("a client made the binding of %s to %s; that client's permissions do not restrict the imported one", b.Queue, b.Filter))
-	}
-	im.out.Changes = append(im.out.Changes, fmt.Sprintf("bind queue %s to %s", b.Queue, b.Filter))
-	im.bindings = append(im.bindings, importStep{pointer: pointer, run: func(ctx context.Context) error { return im.client.Bind(ctx, binding) }})
-	return nil
-}
-
-func (b BindingDefinition) binding() (out core.Binding, _ error) {
-	origin := slices.Index(originNames(), cmp.Or(b.Origin, "admin"))
-	if origin < 0 {
-		return out, fmt.Errorf("%w: unknown origin %.100q", definitions.ErrInvalid, b.Origin)
-	}
-	// A client's filter may contain another protocol's wildcards as plain text.
-	if err := checkFilter(b.Filter); err != nil && (b.Origin == "" || match.CheckFilter(b.Filter) != nil) {
-		return out, err
-	}
-	if _, err := selector.Parse(b.Selector); err != nil {
-		return out, fmt.Errorf("%w: selector: %w", definitions.ErrInvalid, err)
-	}
-	return core.Binding{Filter: b.Filter, Queue: b.Queue, Origin: core.Origin(origin), Options: core.BindingOptions{Selector: b.Selector}}, nil
-}
-
-// create creates all new queues or none. The engine can still refuse one, for example because it names a missing shard.
+// create adds all new queues and bindings, or none. The engine can still refuse one, for example because of a limit or a
+// missing shard.
 func (im *queueImport) create(ctx context.Context) error {
 	err := im.runAll(ctx, im.creations)
+	if err == nil {
+		err = im.runAll(ctx, im.newBindings)
+	}
 	if err == nil {
 		return nil
 	}
 	remaining := 0
-	for _, step := range im.creations {
-		if step.undo(ctx) != nil {
+	for _, step := range slices.Concat(im.newBindings, im.creations) {
+		if step.started && step.undo(ctx) != nil {
 			remaining++
 		}
 	}
 	if remaining > 0 {
-		return fmt.Errorf("%w; %d other queues of the file were created", err, remaining)
+		return fmt.Errorf("%w; %d new queues or bindings could not be removed again: %w", err, remaining, errPartialImport)
 	}
 	return err
 }
 
-// update changes the existing queues and adds the bindings.
+// update changes the existing queues and bindings.
 func (im *queueImport) update(ctx context.Context) error {
-	return im.runAll(ctx, slices.Concat(im.updates, im.bindings))
+	if err := im.runAll(ctx, im.updates); err != nil {
+		return err
+	}
+	return im.runAll(ctx, im.lateBindings)
 }
 
 // runAll returns the error of the first step that failed.
-func (im *queueImport) runAll(ctx context.Context, steps []importStep) error {
+func (im *queueImport) runAll(ctx context.Context, steps []*importStep) error {
 	errs := make([]error, len(steps))
 	group, running := errgroup.WithContext(ctx)
 	group.SetLimit(importWorkers)
 	for i := 0; i < len(steps) && running.Err() == nil; i++ {
+		steps[i].started = true
 		group.Go(func() error {
 			errs[i] = steps[i].run(ctx)
 			return errs[i]

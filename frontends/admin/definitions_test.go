@@ -284,3 +284,85 @@ func TestInvalidImportChangesNothingAndGivesTheLine(t *testing.T) {
 		}
 	}
 }
+
+func TestDisablingAnAdminSubjectNamesTheUser(t *testing.T) {
+	n := startBroker(t)
+	for _, subject := range []string{"jwt:ann", "cert:ann", "user:ann"} {
+		n.do(400, "POST users/"+subject+"/disable", `disable \"ann\"`)
+	}
+	n.do(200, "GET users", `{"users":[]}`)
+	n.do(200, "POST users/oidc:ann/disable")
+	n.do(200, "POST users/jwt:ann/disable?exact=true")
+	n.do(200, "POST users/ann/disable")
+	n.do(200, "GET users/jwt:ann", `"disabled_as":"ann"`)
+	n.do(400, "POST users/cert:ann/enable", "enable that name")
+}
+
+func TestImportedBindingsAndRulesKeepTheirUsers(t *testing.T) {
+	const queue = "Consumer.a.VirtualTopic.t"
+	from := startBroker(t)
+	from.do(200, `POST users {"name":"ann","password":"pw","rules":["queue all *","topic read #"]}`)
+	conn, err := net.Dial("tcp", from.addrs["stomp"])
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	fmt.Fprint(conn, "CONNECT\nlogin:ann\npasscode:pw\n\n\x00SUBSCRIBE\nid:1\ndestination:/queue/"+queue+"\n\n\x00DISCONNECT\nreceipt:1\n\n\x00")
+	if frames, _ := io.ReadAll(conn); !strings.Contains(string(frames), "RECEIPT") {
+		t.Fatalf("got %q, want a receipt", frames)
+	}
+	from.create("source", "")
+	const rules = `"rule_users":[{"queue":"copy","user":{"name":"ann"}},{"queue":"dead","user":{"name":"bob"}}]`
+	from.do(200, `POST definitions {"version":1,"queues":[{"name":"copy"},
+		{"name":"source","settings":{"copy_to":["copy"],"dead_letter":{"queue":"dead","max_receives":1}},`+rules+`}]}`)
+	file := from.do(200, "GET definitions", rules, `"users":[{"name":"ann","listed":true}]`)
+	from.do(200, "POST definitions "+file, `"changes":[]`, `"warnings":[]`)
+
+	to := startBroker(t)
+	to.do(200, "POST definitions "+file, `"new_users":["ann"]`)
+	to.do(200, "GET definitions", file)
+	for range 2 { // the second round, after the revocation, must add nothing
+		to.do(200, `POST topics/messages {"topic":"VirtualTopic/t","messages":[{"body":"a"}]}`)
+		to.do(200, `POST queues/source/messages {"messages":[{"body":"a"}]}`)
+		to.do(200, "GET queues/"+queue, `"messages":1`)
+		to.do(200, "GET queues/copy", `"messages":1`)
+		to.do(200, `PUT permissions/user:ann {"rules":["queue all Consumer*"]}`)
+	}
+}
+
+func TestRefusedImportChangesNothing(t *testing.T) {
+	const denyAll = `"sqs_attributes":{"RedriveAllowPolicy":"{\"redrivePermission\":\"denyAll\"}"}`
+	deadLetter := func(source, target string) string {
+		return fmt.Sprintf(`{"name":%q,"settings":{"dead_letter":{"queue":%q,"max_receives":1}}}`, source, target)
+	}
+	list := func(format string, count int) string {
+		items := make([]string, count)
+		for i := range items {
+			items[i] = fmt.Sprintf(format, i)
+		}
+		return strings.Join(items, ",")
+	}
+	n := startBroker(t)
+	n.create("old", "")
+	n.create("closed", denyAll)
+	n.do(200, `PUT quotas/ann {"fanout":1}`)
+	before := n.do(200, "GET definitions")
+	for _, c := range []struct {
+		status       int
+		reason, rest string
+	}{
+		{400, "may not use closed", "," + deadLetter("old", "closed") + "]"},
+		{400, "may not use d", "," + deadLetter("a", "d") + `,{"name":"d","settings":{` + denyAll + "}}]"},
+		{400, "matches no forwarding rule", `,{"name":"a","rule_users":[{"queue":"b","user":{}}]}]`},
+		{400, "10000 bindings", `],"bindings":[` + list(`{"queue":"old","filter":"%d"}`, 10_001) + "]"},
+		{429, "quota", `],"bindings":[{"queue":"old","filter":"a"},{"queue":"old","filter":"#","users":[{"name":"ann"}]},{"queue":"new","filter":"#","users":[{"name":"ann"}]}]`},
+		{400, "its share", `],"plugins":{"sns":[{"name":"t","subscriptions":[` + list(`{"protocol":"sqs","endpoint":"q%d","user":{"name":"bob"}}`, 7_501) + "]}]}"},
+	} {
+		n.do(c.status, `POST definitions {"version":1,"queues":[{"name":"new"}`+c.rest+"}", c.reason, "line 1")
+		if after := n.do(200, "GET definitions"); after != before {
+			t.Fatalf("after the refusal %q, the definitions are %.500s", c.reason, after)
+		}
+	}
+	// A file can open a dead-letter queue and use it.
+	n.do(200, `POST definitions {"version":1,"queues":[`+deadLetter("a", "closed")+`,{"name":"closed","settings":{`+strings.Replace(denyAll, "deny", "allow", 1)+"}}]}")
+}

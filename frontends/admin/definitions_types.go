@@ -7,6 +7,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core/access"
 )
 
 // Source says where a definition comes from: a node's file if File is set, and otherwise the API.
@@ -40,7 +41,8 @@ type User struct {
 	HasPassword bool    `json:"has_password"`
 	Role        string  `json:"role,omitzero"`
 	Disabled    bool    `json:"disabled"`
-	Source      *Source `json:"source,omitzero"` // of the password; without one, of the role or the disabled flag
+	DisabledAs  string  `json:"disabled_as,omitzero"` // for a name such as jwt:ann, the disabled user that blocks it
+	Source      *Source `json:"source,omitzero"`      // of the password; without one, of the role or the disabled flag
 	RoleSource  *Source `json:"role_source,omitzero"`
 }
 
@@ -179,10 +181,11 @@ type DefinitionsFile struct {
 	Plugins     map[string][]jsontext.Value `json:"plugins,omitempty"` // by plugin name; see plugins.Exporter
 }
 
-// QueueDefinition describes a queue in a DefinitionsFile. The fields after Settings apply only to a new queue.
+// QueueDefinition describes a queue in a DefinitionsFile. The fields after RuleUsers apply only to a new queue.
 type QueueDefinition struct {
-	Name     string   `json:"name"`
-	Settings Settings `json:"settings,omitempty"` // the queue's own
+	Name      string     `json:"name"`
+	Settings  Settings   `json:"settings,omitempty"` // the queue's own
+	RuleUsers []RuleUser `json:"rule_users,omitempty"`
 	// Defaults holds the defaults of the protocol that created the queue, such as the retention of SQS.
 	Defaults Settings `json:"defaults,omitempty"`
 	// KindPolicy is the pattern of the policy that chose the setting fifo or priority.
@@ -192,10 +195,20 @@ type QueueDefinition struct {
 	DiscardIdle    bool   `json:"discard_idle,omitzero"` // idle_expiry applies even if the queue has messages
 }
 
+// RuleUser names the user who made a queue pass messages or dead letters to another queue, or to the topics of a filter. The
+// rule works only while that user has the permissions for it.
+type RuleUser struct {
+	Queue  string      `json:"queue,omitzero"`
+	Filter string      `json:"filter,omitzero"`
+	User   access.User `json:"user"`
+}
+
 // BindingDefinition describes a binding in a DefinitionsFile.
 type BindingDefinition struct {
 	BindRequest
 	Origin string `json:"origin,omitzero"` // the protocol of the client that created it, if a client did
+	// Users lists the clients whose permissions limit the binding. Without any, the binding is the operator's.
+	Users []access.User `json:"users,omitempty"`
 }
 
 // EstimateRequest is the body of POST /api/v1/definitions/estimate.
@@ -208,6 +221,9 @@ type EstimateRequest struct {
 type Imported struct {
 	Outcome
 	Changes []string `json:"changes"`
+	// NewUsers and NewAccessKeys name those that get a generated credential. A dry run has them too.
+	NewUsers      []string `json:"new_users,omitempty"`
+	NewAccessKeys []string `json:"new_access_keys,omitempty"`
 	// Passwords and Secrets hold the generated credentials of new users and access keys, by name.
 	Passwords map[string]string `json:"passwords,omitempty"`
 	Secrets   map[string]string `json:"secrets,omitempty"`

@@ -74,16 +74,22 @@ func pauseQueue(pause bool) func(*backend, *http.Request) (int, any, error) {
 // explainQueue collects the facts of all shards. A fan-out request from another shard gets only this shard's facts.
 func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 	ctx, name := r.Context(), r.PathValue("queue")
+	hideGroups, err := queryFlag(r, "hide_groups")
+	if err != nil {
+		return 0, nil, err
+	}
 	own, err := s.shardFacts(ctx, a, name)
 	if err != nil {
 		return 0, nil, err
 	}
 	shards, missing := fanOut[explain.Shard](a, r)
 	shards = append(shards, own)
-	if s.access.callerRole(callerOf(r)) < roleOperator {
+	// The name of a group is message content, because senders often use a customer or an order number.
+	hasGroups := slices.ContainsFunc(shards, func(shard explain.Shard) bool { return len(shard.Groups) > 0 })
+	if hasGroups && (hideGroups || !s.revealContent(r)) {
 		for _, shard := range shards {
 			for i := range shard.Groups {
-				shard.Groups[i].Name = "" // senders often use a customer or an order number as the group
+				shard.Groups[i].Name = ""
 			}
 		}
 	}

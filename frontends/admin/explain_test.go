@@ -73,3 +73,25 @@ func TestExplainNamesRESTProducersOnOtherShards(t *testing.T) {
 		t.Errorf("got %+v", x)
 	}
 }
+
+func TestExplainIsAuditedIfItNamesGroups(t *testing.T) {
+	log := &auditLog{t: t}
+	n := start(t, secured, log.attach)
+	const q = " /api/v1/queues/q.fifo/"
+	n.expect(201, `POST /api/v1/queues {"name":"q.fifo","settings":{"content_dedup":true}}`, bearer("operator"))
+	n.expect(200, "GET /api/v1/node", bearer("monitor"))
+	log.take()
+	n.expect(200, "GET"+q+"explain", bearer("operator"))
+	log.want()
+
+	n.expect(200, "POST"+q+`messages {"messages":[{"body":"1","group":"secret"},{"body":"2","group":"secret"}]}`, bearer("operator"))
+	n.expect(200, "POST"+q+`receive {"visibility":"1h"}`, bearer("operator"))
+	log.take()
+	n.expect(200, "GET"+q+"explain", bearer("monitor"))
+	if _, body := n.expect(200, "GET"+q+"explain?hide_groups=true", bearer("operator")); strings.Contains(body, "secret") {
+		t.Errorf("the response names the group: %s", body)
+	}
+	log.want()
+	n.expect(200, "GET"+q+"explain", bearer("operator"))
+	log.want("read user=operator action=queue.explain resource=q.fifo")
+}

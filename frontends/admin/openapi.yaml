@@ -212,6 +212,8 @@ paths:
       summary: Disable a name for every login method
       description: >-
         Closes the user's connections. The name can come from a file, a JWT or a certificate.
+      parameters:
+        - {name: exact, in: query, description: "Accept a name that starts with cert:, jwt: or user:, although messaging clients have no such prefix.", schema: {type: boolean, default: false}}
       responses:
         <<: *errors
         "200": *applied
@@ -466,6 +468,7 @@ paths:
           content: {application/json: {schema: {$ref: "#/components/schemas/Imported"}}}
         "409": *conflict
         "413": *tooLarge
+        "429": *overLimit
   /api/v1/definitions/estimate:
     post:
       operationId: estimateDiscards
@@ -659,6 +662,9 @@ paths:
       summary: Explain why messages are not moving
       description: >-
         The request leases no message. The sentences omit the names of message groups for the monitor role.
+        A response that has such names is recorded in the audit log.
+      parameters:
+        - {name: hide_groups, in: query, description: Omit the names of message groups., schema: {type: boolean, default: false}}
       responses:
         <<: *errors
         "200":
@@ -2949,6 +2955,7 @@ components:
         role: {type: string, enum: [monitor, operator, admin, none]}
         disabled: {type: boolean}
         source: {$ref: "#/components/schemas/Source"}
+        disabled_as: {type: string, readOnly: true, description: "For a name such as jwt:ann, the disabled user that blocks it."}
         role_source: {$ref: "#/components/schemas/Source"}
     UserList:
       type: object
@@ -3084,12 +3091,13 @@ components:
         plugins: {type: object, additionalProperties: {type: array, items: {type: object}}, description: "The objects of each plugin, such as the topics of sns."}
     QueueDefinition:
       type: object
-      description: A queue. The fields other than name and settings apply only if the import creates the queue.
+      description: A queue. The fields other than name, settings and rule_users apply only if the import creates the queue.
       required: [name]
       properties:
         name: {type: string}
         settings: {$ref: "#/components/schemas/QueueSettings"}
         defaults: {$ref: "#/components/schemas/QueueSettings"}
+        rule_users: {type: array, items: {$ref: "#/components/schemas/RuleUser"}}
         kind_policy: {type: string, description: "The pattern of the policy that chose fifo or priority."}
         auto_created: {type: boolean}
         for_dead_letters: {type: boolean}
@@ -3103,6 +3111,24 @@ components:
         queue: {type: string}
         selector: {type: string}
         origin: {type: string, description: "The protocol of the client that created the binding, if a client did."}
+        users: {type: array, items: {$ref: "#/components/schemas/StoredUser"}, description: "The clients whose permissions limit the binding."}
+    RuleUser:
+      type: object
+      description: The user whose permissions limit forwarding or dead-lettering to a queue, or to the topics of a filter.
+      required: [user]
+      properties:
+        queue: {type: string}
+        filter: {type: string}
+        user: {$ref: "#/components/schemas/StoredUser"}
+    StoredUser:
+      type: object
+      description: A client for which the broker acts.
+      properties:
+        name: {type: string}
+        client_id: {type: string}
+        groups: {type: array, items: {type: string}}
+        listed: {type: boolean, description: "The client has no permissions unless a user with a password has this name."}
+        from_key: {type: boolean, description: "The client has no permissions unless an access key has this name."}
     Imported:
       type: object
       description: The result of an import.
@@ -3113,6 +3139,8 @@ components:
         warnings: {type: array, items: {type: string}}
         discards: {$ref: "#/components/schemas/DiscardEstimate"}
         changes: {type: array, items: {type: string}}
+        new_users: {type: array, items: {type: string}, description: "The users that get a generated password. A dry run lists them too."}
+        new_access_keys: {type: array, items: {type: string}, description: "The access keys that get a generated secret."}
         passwords: {type: object, additionalProperties: {type: string}, description: "The generated passwords of new users. No later response contains them."}
         secrets: {type: object, additionalProperties: {type: string}, description: "The generated secrets of new access keys."}
     EstimateRequest:

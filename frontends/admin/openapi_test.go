@@ -107,6 +107,8 @@ func TestOpenAPIMatchesTheGoTypes(t *testing.T) {
 		schemaName := typ.Name()
 		if strings.HasSuffix(typ.PkgPath(), "/internal/status") {
 			schemaName = "Cluster" + strings.Replace(schemaName, "Cluster", "Status", 1)
+		} else if strings.HasSuffix(typ.PkgPath(), "/core/access") {
+			schemaName = "Stored" + schemaName
 		}
 		schema := cmp.Or(schemas[schemaName], openapi3.NewObjectSchema().NewRef()).Value
 		var fields []string

@@ -33,6 +33,30 @@ const (
 	maxRelayIdle      = 32       // idle connections to the primary
 )
 
+// slowResponseWait replaces relayResponseWait and the server's timeouts for a route that is wrapped with slow.
+const slowResponseWait = 30 * time.Minute
+
+// slowKey is the context key that marks the requests of such a route.
+type slowKey struct{}
+
+// slow gives a handler, or the node to which it relays, slowResponseWait to respond.
+func slow(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_ = extendDeadlines(w, slowResponseWait) // fails only if the connection is closed
+		h.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), slowKey{}, true)))
+	})
+}
+
+// relayTransport chooses the transport that has the right timeout for a request.
+type relayTransport struct{ normal, slow *http.Transport }
+
+func (t relayTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	if r.Context().Value(slowKey{}) != nil {
+		return t.slow.RoundTrip(r)
+	}
+	return t.normal.RoundTrip(r)
+}
+
 // primaryKey is the context key for the primary's URL.
 type primaryKey struct{}
 
@@ -144,6 +168,8 @@ func (s *Server) newProxy(dial func(ctx context.Context, network, address string
 		MaxIdleConnsPerHost:   maxRelayIdle,
 		DisableCompression:    true, // pass the response through unchanged
 	}
+	slowTransport := transport.Clone()
+	slowTransport.ResponseHeaderTimeout, slowTransport.DisableKeepAlives = slowResponseWait, true
 	return &httputil.ReverseProxy{
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(p.In.Context().Value(primaryKey{}).(*url.URL))
@@ -158,7 +184,7 @@ func (s *Server) newProxy(dial func(ctx context.Context, network, address string
 			p.Out.Header.Del("Origin")
 			p.Out.Header.Del("Sec-Fetch-Site")
 		},
-		Transport:     transport,
+		Transport:     relayTransport{transport, slowTransport},
 		FlushInterval: -1,
 		ErrorLog:      slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {

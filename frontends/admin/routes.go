@@ -205,6 +205,10 @@ func queryParameters(action string) []string {
 		return []string{"dry_run", "discard", "if_version"}
 	case "permission.set", "quota.set":
 		return []string{"if_version"}
+	case "user.disable":
+		return []string{"exact"}
+	case "queue.explain":
+		return []string{"hide_groups"}
 	case "history.get":
 		return []string{"since"}
 	case "queue.list":

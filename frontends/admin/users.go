@@ -28,7 +28,20 @@ func (d definitionsAPI) user(name string) User {
 	if e, ok := d.store.Get(definitions.KindUser, name); ok {
 		u.HasPassword, u.Source = true, apiSource(e)
 	}
+	if _, plain, ok := strings.Cut(name, ":"); ok && !strings.HasPrefix(name, "group:") && d.has(definitions.KindDisabled, plain) {
+		u.DisabledAs = plain
+	}
 	return u
+}
+
+// clientName returns the name under which the messaging protocols know an admin subject such as jwt:ann, if it differs.
+func clientName(subject string) (string, bool) {
+	for _, prefix := range []string{certPrefix, jwtPrefix, "user:"} {
+		if name, ok := strings.CutPrefix(subject, prefix); ok {
+			return name, true
+		}
+	}
+	return "", false
 }
 
 func (d definitionsAPI) listUsers(r *http.Request) (any, error) {
@@ -200,12 +213,18 @@ func (d definitionsAPI) deleteUser(r *http.Request) (any, error) {
 
 func (d definitionsAPI) disableUser(r *http.Request) (any, error) {
 	name := r.PathValue("name")
+	exact, err := queryFlag(r, "exact")
+	if err != nil {
+		return nil, err
+	}
+	if plain, ok := clientName(name); ok && !exact {
+		return nil, fmt.Errorf("%w: disabling %.200q would not block the user's messaging clients; disable %.200q, which covers every login method, "+
+			"or use --exact (exact=true) if you mean only the name with the prefix", definitions.ErrInvalid, name, plain)
+	}
 	out, err := d.change(r, definitions.Put(definitions.KindDisabled, name, definitions.Disabled{}))
 	switch {
 	case name == "*" || strings.HasPrefix(name, "group:"):
 		out.Warnings = append(out.Warnings, "only a user with exactly this name is disabled, not a group of users")
-	case strings.HasPrefix(name, certPrefix) || strings.HasPrefix(name, jwtPrefix):
-		out.Warnings = append(out.Warnings, "only the admin API knows the user by this name; to also block messaging clients, disable the name without its prefix")
 	case !d.has(definitions.KindUser, name) && !d.has(definitions.KindAccessKey, name) && !d.has(definitions.KindRole, name):
 		out.Warnings = append(out.Warnings, "no password or access key has this name; unless it is that of a token, a certificate or an external user, check its spelling")
 	}
@@ -214,7 +233,11 @@ func (d definitionsAPI) disableUser(r *http.Request) (any, error) {
 
 func (d definitionsAPI) enableUser(r *http.Request) (any, error) {
 	name := r.PathValue("name")
-	if d.user(name).Source == nil && !d.has(definitions.KindAccessKey, name) {
+	u := d.user(name)
+	if u.DisabledAs != "" && !u.Disabled {
+		return nil, fmt.Errorf("%w: %.200q is blocked because %.200q is disabled; enable that name", definitions.ErrInvalid, name, u.DisabledAs)
+	}
+	if u.Source == nil && !d.has(definitions.KindAccessKey, name) {
 		return nil, fmt.Errorf("user %.200q: %w", name, definitions.ErrNotFound)
 	}
 	return d.change(r, definitions.Remove(definitions.KindDisabled, name))

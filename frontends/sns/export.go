@@ -55,6 +55,9 @@ func (e exportedSubscription) sameSettings(o exportedSubscription) bool {
 
 func (e exportedSubscription) parse(aws *awswire.Endpoint, topic string) (*subscription, error) {
 	r := subscriptionRecord{Topic: topic, Protocol: e.Protocol, Endpoint: e.Endpoint, Attributes: map[string]string{}, User: e.User, UserIsKey: e.UserIsKey}
+	if e.UserIsKey && e.User == nil {
+		return nil, errors.New("user_is_key needs a user")
+	}
 	if e.Protocol == protocolSQS {
 		r.Endpoint = aws.ARN("sqs", e.Endpoint)
 	}
@@ -161,6 +164,7 @@ func (im *topicImport) planTopic(ctx context.Context, e exportedTopic) error {
 		return fmt.Errorf("a topic can have at most %d subscriptions", maxSubscriptions)
 	}
 	var listed topic
+	after := topic{subscriptions: slices.Clone(t.subscriptions)}
 	for i, exported := range e.Subscriptions {
 		sub, err := exported.parse(im.aws, e.Name)
 		switch {
@@ -171,7 +175,12 @@ func (im *topicImport) planTopic(ctx context.Context, e exportedTopic) error {
 			err = errors.New("listed twice")
 		default:
 			listed.subscriptions = append(listed.subscriptions, sub)
-			err = im.planSubscription(ctx, t.find(&sub.subscriptionRecord), sub)
+			existing := t.find(&sub.subscriptionRecord)
+			err = im.planSubscription(ctx, existing, sub)
+			if existing == nil {
+				err = cmp.Or(err, after.admit(sub.User))
+				after.subscriptions = append(after.subscriptions, sub)
+			}
 		}
 		if err != nil {
 			return fmt.Errorf("subscriptions[%d]: %w", i, err)

@@ -1,0 +1,44 @@
+package cli
+
+import (
+	"io"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/leasemq/broker"
+)
+
+func TestImportWithLostResponseSaysHowToRecover(t *testing.T) {
+	b, err := broker.Run(t.Context(), broker.WithLogger(slog.New(slog.DiscardHandler)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer b.Close()
+	direct := b.Addr("admin")
+	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: direct})
+	proxy.ModifyResponse = func(res *http.Response) error {
+		if res.Request.URL.Query().Has("dry_run") {
+			return nil
+		}
+		return io.ErrUnexpectedEOF
+	}
+	lossy := httptest.NewServer(proxy)
+	defer lossy.Close()
+
+	const file = `{"version":1,"users":[{"name":"ann","has_password":true}],"access_keys":["key"]}`
+	for _, step := range []struct{ address, command, want string }{
+		{lossy.URL, "definitions import -", `user ann\n +access key key\n.*--generate.*--replace`},
+		{direct, "definitions import -", "nothing to change"},
+		{direct, "user set ann --generate", "generated credential"},
+		{direct, "user key add key --replace", "generated credential"},
+	} {
+		var out strings.Builder
+		run(t.Context(), strings.Fields(step.command+" --admin "+step.address), streams{strings.NewReader(file), &out, &out}, broker.Standard()...)
+		wantMatches(t, out.String(), step.want)
+	}
+}
