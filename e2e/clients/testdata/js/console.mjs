@@ -32,7 +32,8 @@ const duringFailover = (m) => m.location().url.startsWith(`${origins[2]}/`) && m
 let deleted = false;
 const afterDeletion = (m) => deleted && m.location().url.includes("/api/v1/queues/50%252F") && m.text().includes("404");
 const refusedLogin = (m) => /\/mq\/api\/v1\/oidc$/.test(m.location().url) || /\/mq\/api\//.test(m.location().url) && m.text().includes("401");
-page.on("console", (m) => m.type() === "error" && !refusedLogin(m) && !expected(m) && !duringFailover(m) && !afterDeletion(m) && failures.push(`${page.url()}: ${m.text()}`));
+const outdatedForm = (m) => m.location().url.includes("worker?if_version=") && m.text().includes("409");
+page.on("console", (m) => m.type() === "error" && !refusedLogin(m) && !expected(m) && !outdatedForm(m) && !duringFailover(m) && !afterDeletion(m) && failures.push(`${page.url()}: ${m.text()}`));
 page.on("request", (r) => origins.includes(new URL(r.url()).origin) || failures.push(`external request: ${r.url()}`));
 
 const began = performance.now();
@@ -201,6 +202,14 @@ async function checkUsers() {
   await change(button("Edit", entry("user:worker")), { Rules: "queue write orders\nqueue write private" }, "Save", "permissions");
   assert.match(await (await stomp("worker", "changed"))(sendTo("private")), /^RECEIPT/);
   await accessible("the permissions");
+  await entry("user:worker").getByText("queue write private").waitFor();
+  await button("Edit", entry("user:worker")).click();
+  await page.evaluate(async () => (await import("./api.js")).request("PUT", "permissions/user:worker", { rules: ["queue write orders"] }));
+  await button("Save").click();
+  await page.getByText("someone else has changed").waitFor();
+  await button("Cancel").click();
+  assert.match(await (await stomp("worker", "changed"))(sendTo("private")), /Access refused/);
+  step("an outdated form does not undo a revocation");
   await open("Access keys");
   await change(button("Add an access key"), { ID: "orders-api" }, "Save", "access key");
   await entry("orders-api enabled").waitFor();
@@ -373,6 +382,8 @@ async function checkBacklogs() {
   const review = (what) => screenshots && accessible(what); // one page is enough to check the findings' accessibility
   await page.goto(`${url}/console/#/queues/blocked.fifo`);
   await finding("group_blocked", `behind message ${blocker}`);
+  await button("Show group names").click();
+  await finding("group_blocked", 'Group "');
   await metric("Ready", "0");
   await metric("Waiting for their group", "99");
   await page.getByRole("row", { name: /order 1 .*waiting.for.its.group.*customer-7/ }).getByRole("button").click();

@@ -1,6 +1,6 @@
 // Shared by the pages for users, access keys, permissions, quotas and policies.
 
-import { request } from './api.js';
+import { queryString, request } from './api.js';
 import { el } from './dom.js';
 import { button, code, dialog, notice, row } from './components.js';
 import { confirmEstimate } from './discards.js';
@@ -60,8 +60,24 @@ export const changeDialog = ({ refresh }, { send, done, ...rest }) => dialog({
 });
 
 // requestConfirmed sends a request, but first asks for confirmation if it would discard messages.
-export async function requestConfirmed(method, endpoint, body) {
-  const { discards } = await request(method, `${endpoint}?dry_run=true`, body);
+export async function requestConfirmed(method, endpoint, body, query = {}) {
+  const { discards } = await request(method, endpoint + queryString({ ...query, dry_run: true }), body);
   if (discards) await confirmEstimate(discards);
-  return request(method, `${endpoint}?discard=${!!discards}`, body);
+  return request(method, endpoint + queryString({ ...query, discard: !!discards }), body);
+}
+
+const conflicts = {
+  definition_changed: 'Nothing was saved, because someone else has changed or removed this entry. Cancel, and edit its current version.',
+  definition_exists: 'Nothing was saved, because an entry with this name exists. Cancel, and edit that entry.',
+};
+
+// saveEntry replaces the entry that a form was filled from, unless it has changed since. An entry without a source is new.
+export async function saveEntry(endpoint, { source }, body, { canDiscard = false } = {}) {
+  const query = { if_version: source?.version ?? 0 };
+  try {
+    return await (canDiscard ? requestConfirmed('PUT', endpoint, body, query) : request('PUT', endpoint + queryString(query), body));
+  } catch (error) {
+    if (conflicts[error.code]) error.message = conflicts[error.code];
+    throw error;
+  }
 }

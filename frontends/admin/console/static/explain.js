@@ -1,20 +1,24 @@
 // What keeps a queue's messages from moving: the broker's findings, the state of one message, and polling clients.
 
-import { get, path } from './api.js';
+import { get, identity, path } from './api.js';
 import { el, setText, sync } from './dom.js';
-import { code, queueLink, row, table } from './components.js';
+import { button, code, queueLink, row, table } from './components.js';
 import { age, count, rate, timestamp, until } from './format.js';
 
 // findingsPanel shows the sentences of "broker queue explain". Its poll stores the response in queue.explanation.
 export function findingsPanel(queue) {
   const list = el('ul', { class: 'findings', 'aria-label': 'Why messages are not moving' });
   let next = 0;
+  // The audit log records each response that names a message group, so ask for the names only on request.
+  let hideGroups = true;
+  const reveal = el('p', { hidden: true }, button('Show group names', () => { hideGroups = false; }));
   return {
-    node: list,
+    node: el('div', {}, list, reveal),
     async poll(signal) {
       const began = performance.now();
       if (began < next) return;
-      queue.explanation = await get(path('queues', queue.name, 'explain'), {}, signal);
+      queue.explanation = await get(path('queues', queue.name, 'explain'), { hide_groups: hideGroups }, signal);
+      reveal.hidden = !hideGroups || identity.role === 'monitor' || !queue.explanation.findings.some((f) => f.code.startsWith('group_'));
       next = began + Math.min(10 * (performance.now() - began), 10_000); // the request is slow with very many connections
       sync(list, queue.explanation.findings.map((f, i) => ({ ...f, number: i + 1 })), (f) => `${f.code} ${f.number}`, finding);
     },

@@ -3,7 +3,7 @@
 import { path } from './api.js';
 import { el } from './dom.js';
 import { field, pairs, text } from './components.js';
-import { changeDialog, definitionList, fromFile, linesInput, requestConfirmed, textLines } from './definitions.js';
+import { changeDialog, definitionList, fromFile, linesInput, requestConfirmed, saveEntry, textLines } from './definitions.js';
 import { cli, flatten } from './format.js';
 
 export const policiesPage = (_, query, app) => definitionList({
@@ -55,15 +55,15 @@ function edit(app, p) {
   const keepsAll = () => before.every(([key]) => entries().some(([other]) => other === key));
   changeDialog(app, {
     title: p.name ? `Edit policy ${p.name}` : 'Add a policy', label: 'Save',
-    fields: [!p.name && field('Name', name, 'A policy that has this name is replaced.'), field('Pattern', match, 'Such as orders.> for queues, or sensors/# for topics.'),
+    fields: [!p.name && field('Name', name), field('Pattern', match, 'Such as orders.> for queues, or sensors/# for topics.'),
       field('Applies to', applyTo, 'Optional. Some of: queues, standard, auto-created, topics, durable, non-durable, temporary.'),
       field('Order', order, 'A lower number takes precedence.'),
       field('Settings', settings, 'One NAME=VALUE per line, such as retention=14d or dead_letter.max_receives=5.')],
     command: () => (name.value && keepsAll()
       ? cli('policy set', [name.value], { match: match.value, 'apply-to': commaList(applyTo.value).join(',') || (p.apply_to?.length ? null : ''), order: order.value, ...toFlags(entries()) }) : ''),
-    send: () => requestConfirmed('PUT', path('policies', name.value), {
+    send: () => saveEntry(path('policies', name.value), p, {
       match: match.value, apply_to: commaList(applyTo.value), order: Number(order.value), settings: toSettings(entries()),
-    }),
+    }, { canDiscard: true }),
     done: () => `Saved policy ${name.value}.`,
   });
 }

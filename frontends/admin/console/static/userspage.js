@@ -3,7 +3,7 @@
 import { identity, path, request } from './api.js';
 import { el } from './dom.js';
 import { choice, empty, field, text } from './components.js';
-import { changeDialog, definitionList, fromFile, linesInput, sourceText, textLines } from './definitions.js';
+import { changeDialog, definitionList, fromFile, linesInput, saveEntry, sourceText, textLines } from './definitions.js';
 import { cli } from './format.js';
 
 const tabs = [
@@ -27,7 +27,9 @@ const rulesHelp = 'One ACL rule per line, such as "queue readwrite orders*" or "
   + "A broker's first rule turns on the ACL for all clients.";
 const roleChoice = (role = 'none') => choice(['none', 'monitor', 'operator', 'admin'].map((r) => [r, r]), role);
 const secretInput = () => text({ type: 'password', autocomplete: 'new-password' });
-const state = ({ disabled }) => (disabled ? el('span', { class: 'failing' }, 'disabled') : 'enabled');
+const state = (entry) => (entry.disabled || entry.disabled_as ? el('span', { class: 'failing' }, 'disabled') : 'enabled');
+// clientName returns the name under which the messaging protocols know an admin subject such as jwt:ann.
+const clientName = (subject) => subject.replace(/^(cert|jwt|user):/, '');
 const toggle = (app, name, disabled) => (disabled ? ['Enable', () => enableUser(app, name)] : ['Disable', () => disableUser(app, name)]);
 
 const removal = (app, { what, endpoint, command, about }) => ['Remove', () => changeDialog(app, {
@@ -46,7 +48,7 @@ function usersTab(app) {
     actions: (u, editable = u.has_password && !fromFile(u.source)) => [
       editable && ['Change password', () => changePassword(app, u.name)],
       !fromFile(u.role_source) && ['Change role', () => changeRole(app, u)],
-      !u.name.startsWith('group:') && toggle(app, u.name, u.disabled),
+      !u.name.startsWith('group:') && toggle(app, u.disabled ? u.name : u.disabled_as ?? clientName(u.name), u.disabled || u.disabled_as),
       editable && removal(app, {
         what: `user ${u.name}`, endpoint: path('users', u.name), command: cli('user rm', [u.name]),
         about: 'The connections that logged in with this password will close. To also refuse keys, tokens and certificates, disable the user.',
@@ -95,7 +97,7 @@ function changeRole(app, user) {
 // disableUser asks for a name unless one is given.
 function disableUser(app, given) {
   const name = text({ required: true, value: given });
-  const own = given && given === identity.user;
+  const own = given && given === clientName(identity.user ?? '');
   changeDialog(app, {
     title: given ? `Disable user ${given}` : 'Disable a name', label: 'Disable', danger: true, typed: own ? given : undefined,
     about: own ? 'This is your own user. You will be logged out, and only another administrator can enable it again.'
@@ -159,10 +161,10 @@ function editPermission(app, p) {
   const [name, rules, members] = [text({ required: true, value: p.name }), linesInput(p.rules), linesInput(p.members, { rows: 2 })];
   changeDialog(app, {
     title: p.name ? `Edit the permissions of ${p.name}` : 'Set permissions', label: 'Save',
-    fields: [!p.name && field('For', name, 'One of user:NAME, user:*, group:NAME, anonymous or pattern. Its existing rules are replaced.'), field('Rules', rules, rulesHelp),
+    fields: [!p.name && field('For', name, 'One of user:NAME, user:*, group:NAME, anonymous or pattern.'), field('Rules', rules, rulesHelp),
       (!p.name || p.name.startsWith('group:')) && field('Members', members, 'For a group: one user name per line.')],
     command: () => name.value && cli('acl set', [name.value, ...rules.lines()], { member: members.lines() }),
-    send: () => request('PUT', path('permissions', name.value), { rules: rules.lines(), members: members.lines() }),
+    send: () => saveEntry(path('permissions', name.value), p, { rules: rules.lines(), members: members.lines() }),
     done: () => `Saved the permissions of ${name.value}.`,
   });
 }
@@ -190,9 +192,9 @@ function editQuota(app, q) {
   const given = () => inputs.filter(({ input }) => input.value).map(({ key, input }) => [key, input.type === 'number' ? Number(input.value) : input.value]);
   changeDialog(app, {
     title: q.name ? `Edit the quota of ${q.name}` : 'Set a quota', label: 'Save', about: 'An empty field means the default, and 0 means unlimited.',
-    fields: [!q.name && field('User', name, 'A user name, an access key ID or *. Its existing limits are replaced.'), el('div', { class: 'grid narrow' }, inputs.map(({ label, input }) => field(label, input)))],
+    fields: [!q.name && field('User', name, 'A user name, an access key ID or *.'), el('div', { class: 'grid narrow' }, inputs.map(({ label, input }) => field(label, input)))],
     command: () => name.value && cli('user quota set', [name.value], Object.fromEntries(inputs.map(({ key, input }) => [key.replace('_', '-'), input.value || (key in q && 'default')]))),
-    send: () => request('PUT', path('quotas', name.value), Object.fromEntries(given())),
+    send: () => saveEntry(path('quotas', name.value), q, Object.fromEntries(given())),
     done: () => `Saved the quota of ${name.value}.`,
   });
 }
