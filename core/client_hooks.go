@@ -164,7 +164,7 @@ func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, ba
 		one.Topic, one.Retain, one.Messages = to.Topic, to.Retain, msgs[i:i+1]
 		if err := c.validateCopies(one, one.Messages); err != nil {
 			if rejected, ok := errors.AsType[*InterceptError](err); ok {
-				rejected.Index = i
+				err = &InterceptError{Index: i, Err: rejected.Err}
 			}
 			return nil, nil, err
 		}

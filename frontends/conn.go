@@ -66,8 +66,11 @@ func (c *Conn) Read(p []byte) (int, error) {
 // noteFailure reports the error of a read or write if it comes from the TLS handshake. A client that has sent nothing,
 // such as a load balancer's probe, is not reported.
 func (c *Conn) noteFailure(err error) {
+	if c.handshake == nil || c.failed.Swap(true) {
+		return
+	}
 	report := c.listener.limits.OnHandshakeError
-	if c.handshake != nil && report != nil && !c.failed.Swap(true) && c.handshake.Started() && !findTLS(c).ConnectionState().HandshakeComplete {
+	if report != nil && c.handshake.Started() && !findTLS(c).ConnectionState().HandshakeComplete {
 		report(c.RemoteAddr(), err)
 	}
 }
