@@ -122,9 +122,9 @@ func TestQueuesThatReferToEachOtherAreUpdated(t *testing.T) {
 
 func TestSettingsThatNeedARestartAreReported(t *testing.T) {
 	n := run(t)
-	// Both plugins are disabled, so a reload cannot apply their settings.
-	reloadWith(t, n, "log.level", "warn", "users_file", "b", "jsonschema.rules", "[{queue: q, schema_file: s}]")
-	awaitHealth(t, n, "needs attention: restart to apply users_file, jsonschema.rules, log.level\n")
+	// The plugin is disabled, so a reload cannot apply its settings. An embedding program owns the logger.
+	reloadWith(t, n, "log.level", "warn", "jsonschema.rules", "[{queue: q, schema_file: s}]")
+	awaitHealth(t, n, "needs attention: restart to apply jsonschema.rules, log.level\n")
 	if result := reloadWith(t, n); result.NeedRestart != nil {
 		t.Errorf("after the changes were undone, %v still need a restart", result.NeedRestart)
 	}
