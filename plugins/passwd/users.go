@@ -26,7 +26,7 @@ import (
 
 // Limits on a password file and on the cost of its hashes.
 const (
-	MaxUsers         = 100_000
+	MaxUsers         = 1_000_000
 	maxNameBytes     = 128
 	maxLineBytes     = 1 << 10
 	maxPasswordBytes = 1 << 10
