@@ -135,20 +135,26 @@ func (s *source) BeforeDeliver(batch []core.Delivery) {
 	}
 }
 
+// sentCounts counts the messages of one batch, so that the shared traffic counters are updated only once.
+type sentCounts struct{ all, qos0 int }
+
 // DeliverLocked writes messages from the batch to the client and returns how many it handled. It stops early if the
 // client's Receive Maximum is reached, if the next message needs a packet ID that is still in use, or if sendOrder
 // makes it wait.
 func (s *source) DeliverLocked(batch []core.Delivery) (taken int) {
 	c := s.conn
 	b, now := c.BufferLocked(), c.server.broker.Now()
+	var sent sentCounts
 	if s.kind == sourceShared {
-		for taken < len(batch) && s.appendLocked(&b, &batch[taken], now) {
+		for taken < len(batch) && s.appendLocked(&b, &sent, &batch[taken], now) {
 			taken++
 		}
 		c.order.wakeLocked(sourceQoS0) // it need not wait if these messages have reached the Receive Maximum
 	} else {
-		taken = c.order.takeLocked(s, batch, func(d *core.Delivery) bool { return s.appendLocked(&b, d, now) })
+		taken = c.order.takeLocked(s, batch, func(d *core.Delivery) bool { return s.appendLocked(&b, &sent, d, now) })
 	}
+	c.Traffic().Add(traffic.Delivered, sent.all)
+	c.Traffic().Add(traffic.Acknowledged, sent.qos0)
 	c.WriteLocked(b)
 	return taken
 }
@@ -190,13 +196,13 @@ func (s *source) Done(err error) {
 }
 
 // appendLocked does one of four things with a message:
-//   - It appends the message to b as a PUBLISH packet.
+//   - It appends the message to b as a PUBLISH packet, and counts it in sent.
 //   - It discards the message.
 //   - It rejects a message that only another consumer can receive.
 //   - It saves the message in s.moves, for moveToSession to append to the session's own queue.
 //
 // It returns false if the message must wait because no packet ID is available.
-func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
+func (s *source) appendLocked(b *[]byte, sent *sentCounts, d *core.Delivery, now int64) bool {
 	c := s.conn
 	var p outgoing
 	c.encoder.convert(&p, d, s, now)
@@ -246,9 +252,9 @@ func (s *source) appendLocked(b *[]byte, d *core.Delivery, now int64) bool {
 	}
 	if send {
 		if *b, send = c.encoder.appendPublish(*b, &p.Outgoing); send {
-			c.Traffic().Add(traffic.Delivered, 1)
+			sent.all++
 			if p.QoS == 0 {
-				c.Traffic().Add(traffic.Acknowledged, 1)
+				sent.qos0++
 			}
 		} else {
 			c.server.dropped.Add(1)
