@@ -122,9 +122,9 @@ func TestQueuesThatReferToEachOtherAreUpdated(t *testing.T) {
 
 func TestSettingsThatNeedARestartAreReported(t *testing.T) {
 	n := run(t)
-	// The plugin is disabled, so a reload cannot apply its settings. An embedding program owns the logger.
-	reloadWith(t, n, "log.level", "warn", "jsonschema.rules", "[{queue: q, schema_file: s}]")
-	awaitHealth(t, n, "needs attention: restart to apply jsonschema.rules, log.level\n")
+	// The plugin is disabled, so a reload cannot apply its settings.
+	reloadWith(t, n, "log.format", "json", "jsonschema.rules", "[{queue: q, schema_file: s}]")
+	awaitHealth(t, n, "needs attention: restart to apply jsonschema.rules, log.format\n")
 	if result := reloadWith(t, n); result.NeedRestart != nil {
 		t.Errorf("after the changes were undone, %v still need a restart", result.NeedRestart)
 	}
