@@ -62,12 +62,9 @@ func (s *publisherShares) checkLargest(rec *record.Queue, size int64) error {
 	return s.check(rec, byBytes, 1, size)
 }
 
-// exemptBytes returns how much of the queue does not count toward its share of the store when the user publishes: the part
-// of the largest publisher, if that is someone else. The others thus get one further share together. With a share each, a fleet
-// of devices would fill the whole store during an outage.
+// exemptBytes returns how much of the queue does not count toward its share of the store when the user publishes: four fifths
+// of the messages that are not known to be the user's. The remaining fifth limits the queue to 15/16 of the store, however
+// many users publish and however often the parts are forgotten in a restart.
 func (s *publisherShares) exemptBytes(user string) int64 {
-	if largest, size := s.stored.Largest(); largest != user {
-		return size
-	}
-	return 0
+	return s.stored.OfOthers(user) / 5 * 4
 }

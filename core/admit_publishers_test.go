@@ -1,6 +1,7 @@
 package core_test
 
 import (
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,7 +25,7 @@ func TestPublishersShareTheQueueOfALink(t *testing.T) {
 		"max_messages":      {cfg: limited, ann: 75, bob: 18},
 		"max_size":          {cfg: settings.QueueConfig{MaxBytes: 205_000}, ann: 15, bob: 4},
 		"one message":       {cfg: settings.QueueConfig{MaxMessages: 1}, ann: 1},
-		"store":             {tune: space(1 << 20), ann: 10, bob: 10},
+		"store":             {tune: space(1 << 20), ann: 10, bob: 8},
 		"mostly free store": {tune: space(0), ann: attempts, bob: attempts},
 		"ordinary queue":    {cfg: limited, ordinary: true, ann: 100},
 		"no ACL":            {cfg: limited, tune: func(o *core.Options) { o.Access = nil }, ann: 100},
@@ -63,4 +64,35 @@ func TestPublishersShareTheQueueOfALink(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestFloodedLinkKeepsSpaceForOthersAfterARestart(t *testing.T) {
+	const size, capacity = 10_000, 400 * 10_000
+	var used atomic.Int64
+	space := func(o *core.Options) { o.Space = func() (int64, int64) { return used.Load(), capacity - used.Load() } }
+	withUsers(t, space, func(t *testing.T, n *aclNode) {
+		binding := core.Binding{Filter: "#", Options: core.BindingOptions{Data: []byte(core.LinkBindingData)}}
+		n.ok(n.declare("operator", "link", settings.QueueConfig{}, binding))
+		flood := func(user, topic string) (accepted int) {
+			for used.Load() < capacity && n.publish(user, topic, core.Message{Body: make([]byte, size)}) == nil {
+				used.Add(size)
+				accepted++
+			}
+			return accepted
+		}
+		flood("ann", "a/x")
+		n.restart()
+		flood("ann", "a/x")
+		if got := flood("bob", "b/x"); got < 10 {
+			t.Errorf("accepted %d messages of bob, want at least 10", got)
+		}
+		for range 5 {
+			n.restart()
+			flood("ann", "a/x")
+			flood("bob", "b/x")
+		}
+		if percent := 100 * used.Load() / capacity; percent > 94 {
+			t.Errorf("the queue takes %d%% of the store, want at most 94%%", percent)
+		}
+	})
 }

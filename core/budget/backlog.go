@@ -68,6 +68,9 @@ func (b *Backlog) Of(user string) int64 {
 	return 0
 }
 
+// OfOthers returns the size of the queue without the user's part.
+func (b *Backlog) OfOthers(user string) int64 { return b.total - b.Of(user) }
+
 // Largest returns the largest part and its user. The size is 0 if no part is known.
 func (b *Backlog) Largest() (user string, size int64) {
 	var largest backlogPart
