@@ -232,6 +232,11 @@ func (f *slowFile) around(sync func() error) error {
 func (f *slowFile) SyncData() error { return f.around(f.File.SyncData) }
 func (f *slowFile) Sync() error     { return f.around(f.File.Sync) }
 
+// maxSlowBodyBytes is the largest body that a test may store on a slowFS. Records of 4 KiB or more make storage compact
+// backlogs in the background. Such a compaction can wait for a mutex that Pebble holds during an fsync, which stops the
+// fake clock; see latency.
+const maxSlowBodyBytes = 3500
+
 // latency picks random delays that simulate slow fsyncs. It is safe for concurrent use.
 //
 // These tests use the fake clock of testing/synctest, which does not advance while any goroutine waits for a mutex.

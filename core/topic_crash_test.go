@@ -165,7 +165,7 @@ func (w *fanOutDriver) publish() {
 	n := len(w.sent)
 	s := &fanSent{topic: pick(w.rng, "t/0", "t/1", "t/2", "u/0"), retain: w.rng.IntN(3) == 0}
 	w.sent = append(w.sent, s)
-	m := core.Message{Body: fmt.Appendf(nil, "%d %s", n, make([]byte, pick(w.rng, 0, 100, 1000, 5000))), Priority: 4}
+	m := core.Message{Body: fmt.Appendf(nil, "%d %s", n, make([]byte, pick(w.rng, 0, 100, 1000, maxSlowBodyBytes))), Priority: 4}
 	p := core.TopicPublish{Topic: s.topic, Messages: []core.Message{m}, Retain: s.retain}
 	w.pending++
 	ack := func(err error) {
