@@ -45,6 +45,19 @@ func (c *conn) sessionDrops() bool {
 		q.Config.MaxBytes > 0 && stats.Bytes >= q.Config.MaxBytes-q.Config.MaxBytes/10)
 }
 
+// reportReplay responds to a bridge's UNSUBSCRIBE for wire.ReplayFilter. It returns false for any other UNSUBSCRIBE.
+func (c *conn) reportReplay(in *wire.Subscribe) bool {
+	if c.Trust == message.Foreign || len(in.Filters) != 1 || in.Filters[0].Filter != wire.ReplayFilter {
+		return false
+	}
+	reason := packets.CodeNoSubscriptionExisted
+	if c.order.replaying() {
+		reason = packets.CodeSuccess
+	}
+	c.respond(wire.AppendSuback(nil, c.version, packets.Unsuback, in.ID, []byte{reason.Code}))
+	return true
+}
+
 // applyLabel completes a bridge's message for the queue, or for its topic if the queue is empty. An error is either a
 // *wire.Error, which must end the connection, or wraps core.ErrRejected.
 func (c *conn) applyLabel(label, queue string, p *core.TopicPublish) error {

@@ -207,6 +207,13 @@ func (o *sendOrder) endCopying() {
 	o.endHoldLocked()
 }
 
+// replaying reports whether retained messages may have yet to be sent.
+func (o *sendOrder) replaying() bool {
+	o.conn.Lock()
+	defer o.conn.Unlock()
+	return o.hold != nil
+}
+
 // leasedAside returns the volume of the messages that are set aside, but still count toward the limits of their queue.
 func (o *sendOrder) leasedAside(kind sourceKind) (leased push.Volume) {
 	o.conn.Lock()

@@ -90,6 +90,9 @@ func (c *conn) changeSubscriptions(pk *wire.Packet) error {
 	if pk.Type == packets.Subscribe {
 		return c.subscribe(in, codes)
 	}
+	if c.reportReplay(in) {
+		return nil
+	}
 	if err := c.unsubscribe(in, codes); err != nil {
 		return coreError("unsubscribe", err)
 	}

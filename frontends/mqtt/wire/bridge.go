@@ -16,6 +16,10 @@ const BridgeVersion = "carry-1"
 // have dropped messages.
 const SessionFullProperty = "leasemq-session-full"
 
+// ReplayFilter is the filter of an UNSUBSCRIBE with which a bridge asks whether retained messages have yet to be sent to it.
+// The reason code is Success if so, and otherwise No Subscription Existed.
+const ReplayFilter = "$leasemq/replay"
+
 // CutLabel removes the first user property if it is BridgeProperty, and returns its value.
 func (p *Publish) CutLabel() string {
 	s := scanner{packetType: packets.Publish, all: p.users}
