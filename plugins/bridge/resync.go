@@ -20,7 +20,7 @@ import (
 // This file compares the retained messages of both sides after a connection has been established. ADR 39 has the rules.
 
 const (
-	// quietTime is how long the remote must send no further retained message before it is taken to have sent all.
+	// quietTime is how long the remote must send no further retained message before the link checks whether it has sent all.
 	quietTime    = 500 * time.Millisecond
 	pollInterval = 10 * time.Millisecond
 	// replayPatience and replayPace limit how long a replay lasts while live messages keep adding topics.
@@ -188,19 +188,22 @@ func (r *replay) progress() (topics, unstored int, doubtful bool) {
 // awaitReplay waits until the replayed messages are stored, and either complete returns true or no more arrive.
 func (s *subscriber) awaitReplay(ctx context.Context, r *replay, complete func() bool) error {
 	began := time.Now()
-	for last, since, pinged := -1, began, false; ; {
+	for last, since, ended := -1, began, false; ; {
 		topics, unstored, _ := r.progress()
-		if topics != last || unstored > 0 {
-			last, since, pinged = topics, time.Now(), false
+		overdue := time.Since(began) > replayPatience+time.Duration(topics)*replayPace
+		if !overdue && (topics != last || unstored > 0) {
+			last, since, ended = topics, time.Now(), false
 		}
 		switch {
-		case unstored == 0 && (complete() || pinged || time.Since(began) > replayPatience+time.Duration(topics)*replayPace):
+		case unstored == 0 && (complete() || ended):
 			return nil
-		case time.Since(since) >= quietTime: // a stalled connection is quiet too
-			if err := s.peer.Ping(ctx); err != nil {
+		case time.Since(since) >= quietTime: // a slow remote or a stalled connection is quiet too
+			replaying, err := s.peer.Replaying(ctx)
+			if err != nil {
 				return err
 			}
-			pinged = true
+			// Live messages can keep a window full indefinitely, so only a LeaseMQ remote can extend an overdue replay.
+			since, ended = time.Now(), !replaying || overdue && !s.conn.recognized.Load()
 		}
 		if !wait.For(ctx.Done(), pollInterval) {
 			return context.Cause(ctx)

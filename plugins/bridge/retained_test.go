@@ -1,14 +1,18 @@
 package bridge_test
 
 import (
+	"bytes"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/plugins/bridge"
 )
 
@@ -510,4 +514,48 @@ func TestEachOverruledMessageIsOneGap(t *testing.T) {
 	if status := p.local.links()[0]; status.Gaps != n {
 		t.Errorf("status = %+v, want %d gaps", status, n)
 	}
+}
+
+// A live message that is slow to store fills the remote's window, so the remote responds to pings but sends no replay.
+func TestDelayedReplayClearsAndRepeatsNothing(t *testing.T) {
+	each(t, []string{"leasemq", "foreign"}, func(t *testing.T, kind string) {
+		links := directed("both")
+		links[0].Window = 1
+		p, want := newMQTTPair(t, links...), map[string]string{"t/a": "kept"}
+		var delay atomic.Bool
+		p.saved = filtered(t, p.saved, func(data []byte) bool {
+			if i := bytes.Index(data, []byte(wire.BridgeProperty)); i >= 0 && kind == "foreign" {
+				data[i] = 'x'
+			}
+			const replayRequest = "t/#\x0d" // the filter and options of the SUBSCRIBE packet
+			if bytes.Contains(data, []byte(replayRequest)) && delay.Swap(false) {
+				p.local.accepting.Store(new(func() {
+					p.local.accepting.Store(nil)
+					time.Sleep(3 * time.Second)
+				}))
+				p.far.publish(mqttPublish("t/live", "slow", 1, false))
+			}
+			return true
+		})
+		p.heal()
+		p.far.retain("t/a", "kept", 1)
+		p.far.retain("t/b", "not for local", 1)
+		p.start()
+		p.local.holds(dlq, 1)
+		delay.Store(true)
+		p.reconnect(want)
+		p.far.publish(mqttPublish("t/live", "end", 1, false))
+		var got []string
+		p.local.await("the last message", func() bool {
+			got = nil
+			for _, m := range p.local.peek("seen") {
+				got = append(got, string(m.Body))
+			}
+			return slices.Contains(got, "end")
+		})
+		if letters := len(p.local.peek(dlq)); letters != 1 || !slices.Equal(got, []string{"kept", "x", "slow", "end"}) {
+			t.Errorf("got %q and %d dead letters, want each message once", got, letters)
+		}
+		p.local.awaitRetained(want)
+	})
 }

@@ -120,8 +120,9 @@ type Session interface {
 	Unsubscribe(ctx context.Context, filters ...string) (missing bool, err error)
 	// ReportsMissing reports whether Unsubscribe can detect a missing subscription, which needs MQTT 5.
 	ReportsMissing() bool
-	// Ping waits until the remote has read all that was sent before.
-	Ping(context.Context) error
+	// Replaying reports whether the remote may have yet to send retained messages that Subscribe has asked for. Only a LeaseMQ
+	// remote says so. For any other, Replaying reports whether unacknowledged messages may keep it from sending more.
+	Replaying(context.Context) (bool, error)
 }
 
 // Subscription describes a subscription of a Session.

@@ -96,8 +96,8 @@ func (c *conn) pong() {
 	}
 }
 
-// Ping implements [driver.Session].
-func (c *conn) Ping(ctx context.Context) error {
+// ping waits until the remote has read all that was sent before.
+func (c *conn) ping(ctx context.Context) error {
 	responded := make(chan struct{})
 	c.afterRoundTrip(func() { close(responded) })
 	select {

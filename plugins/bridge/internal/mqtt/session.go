@@ -10,6 +10,7 @@ import (
 	"github.com/eclipse/paho.golang/packets"
 
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
@@ -102,30 +103,45 @@ func (c *conn) request(p packets.Packet, id *uint16) (_ <-chan *packets.ControlP
 // the remote had room in its window when it responded to a ping. A remote that reads its backlog from a disk may lag, so
 // that must happen several times in a row.
 func (c *conn) AwaitBacklog(ctx context.Context) (delivered bool) {
-	const (
-		rounds, interval = 4, 50 * time.Millisecond
-		smallestWindow   = 10 // that remotes commonly have, whatever the bridge allows
-	)
+	const rounds, interval = 4, 50 * time.Millisecond
 	for streak := 0; streak < rounds; {
 		if !wait.For(ctx.Done(), interval) {
 			return c.delivered.Load()
 		}
-		c.mu.Lock()
-		acked := c.acked
-		c.mu.Unlock()
-		if err := c.Ping(ctx); err != nil {
+		full, err := c.windowFull(ctx)
+		if err != nil {
 			return c.delivered.Load()
 		}
-		c.mu.Lock()
-		outstanding := c.received - acked
-		c.mu.Unlock()
 		streak++
-		if outstanding >= min(c.o.Window, smallestWindow) {
+		if full {
 			streak = 0
 		}
 	}
 	c.checkBacklogSize()
 	return c.delivered.Load()
+}
+
+// Replaying implements [driver.Session].
+func (c *conn) Replaying(ctx context.Context) (bool, error) {
+	if c.trust == message.Foreign {
+		return c.windowFull(ctx)
+	}
+	ended, err := c.Unsubscribe(ctx, wire.ReplayFilter)
+	return !ended, err
+}
+
+// windowFull sends a ping, and reports whether the remote may have had no room in its window when it responded.
+func (c *conn) windowFull(ctx context.Context) (bool, error) {
+	const smallestWindow = 10 // that remotes commonly have, whatever the bridge allows
+	c.mu.Lock()
+	acked := c.acked
+	c.mu.Unlock()
+	if err := c.ping(ctx); err != nil {
+		return false, err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.received-acked >= min(c.o.Window, smallestWindow), nil
 }
 
 // checkBacklogSize reports a backlog of about the size at which Mosquitto and EMQX drop messages by default. They do not
