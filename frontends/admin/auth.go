@@ -316,10 +316,11 @@ func (a *accessControl) token(secret string) (core.Principal, bool) {
 
 // roleOf returns the user's highest role. It returns roleNone if the user's credentials have expired or been revoked.
 func (a *accessControl) roleOf(p core.Principal) role {
+	own, shared := a.grants.Load(), a.shared.Load() // first, so that a role granted after a revocation cannot apply
 	if p.Name == "" || a.isDisabled(p.Name) || p.Valid != nil && !p.Valid() || p.Expires != 0 && a.now().UnixMilli() >= p.Expires {
 		return roleNone
 	}
-	return max(a.grants.Load().roles.highest(p, a.inGroup), a.shared.Load().highest(p, a.inGroup))
+	return max(own.roles.highest(p, a.inGroup), shared.highest(p, a.inGroup))
 }
 
 // callerRole returns the caller's role under the current access settings, which may have changed since the request

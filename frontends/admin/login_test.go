@@ -63,3 +63,16 @@ func TestRecentLoginsExpireAndAreBounded(t *testing.T) {
 		}
 	})
 }
+
+func TestRevokedCredentialDoesNotGetItsSuccessorsRole(t *testing.T) {
+	s := Server{access: accessControl{now: time.Now}}
+	s.SetAccess(configs.Admin{})
+	s.SetRoles(map[string]string{"ci": "monitor"})
+	revokedAfterCheck := func() bool {
+		s.SetRoles(map[string]string{"ci": "admin"})
+		return true
+	}
+	if got := s.access.roleOf(core.Principal{Name: "ci", Valid: revokedAfterCheck}); got != roleMonitor {
+		t.Errorf("role = %v, want the one from the time when the credential was valid", got)
+	}
+}

@@ -202,6 +202,16 @@ func (a *accessState) setAdmin(c configs.Admin) {
 	}
 }
 
+// keepTokens revokes the admin tokens that are not in the list. It adds none.
+func (a *accessState) keepTokens(tokens []configs.AdminToken) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.admin.Tokens = slices.DeleteFunc(slices.Clone(a.admin.Tokens), func(old configs.AdminToken) bool {
+		return !slices.ContainsFunc(tokens, func(t configs.AdminToken) bool { return t.Name == old.Name && t.Secret == old.Secret })
+	})
+	a.node.admin.SetAccess(a.ownAdminAccess())
+}
+
 // ownAdminAccess returns the node's admin settings without the roles that the definitions decide. What remains are the roles of
 // tokens that only this node knows.
 func (a *accessState) ownAdminAccess() configs.Admin {
