@@ -82,11 +82,12 @@ func (a *accessState) applyKinds(byKind map[definitions.Kind][]definitions.Entry
 	defer a.mu.Unlock()
 	n := a.node
 	var due recheck
-	// Credentials are removed first and added last, so that nobody is logged in without their deny rules and quotas.
+	// Credentials are revoked first and added last, so that nobody is logged in without their deny rules and quotas, or gains
+	// permissions on a connection that this change revokes.
 	credentials := []definitions.Kind{definitions.KindUser, definitions.KindAccessKey}
 	a.setDisabled(byKind[definitions.KindDisabled], &due)
 	for _, kind := range credentials {
-		a.removeCredentials(kind, byKind[kind], &due)
+		a.revokeCredentials(kind, byKind[kind], &due)
 	}
 	a.setPermissions(byKind[definitions.KindPermission], &due)
 	a.quotas.apply(byKind[definitions.KindQuota], a.acl.Load() != nil)
@@ -120,17 +121,19 @@ func (a *accessState) setDisabled(entries []definitions.Entry, due *recheck) {
 	due.stored = true
 }
 
-func (a *accessState) removeCredentials(kind definitions.Kind, entries []definitions.Entry, due *recheck) {
+// revokeCredentials applies the removals, replaces the secrets of connected users, and closes the affected connections.
+// It must not remove a user whose secret changes, because the user's stored subscriptions would miss messages.
+func (a *accessState) revokeCredentials(kind definitions.Kind, entries []definitions.Entry, due *recheck) {
 	secrets := map[string]string{}
 	for _, e := range entries {
-		if e.Removed() {
-			secrets[e.Name] = ""
+		if e.Removed() || a.enforces(kind) && a.node.conns.hasUser(e.Name) {
+			secrets[e.Name] = secretOf(e)
 		}
+		due.consumers = due.consumers || e.Removed()
 	}
 	if len(secrets) > 0 {
 		a.node.plugins.setCredentials(kind, secrets)
 		a.closeRevoked(entries)
-		due.consumers = true
 	}
 }
 

@@ -1,6 +1,14 @@
 package node
 
-import "github.com/leasemq/broker/internal/definitions"
+import (
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/definitions"
+)
+
+// ClientFor returns a client with the permissions of a user.
+func (n *Node) ClientFor(user string) *core.Client {
+	return n.term.Load().engine.Client(core.Principal{Name: user})
+}
 
 // CheckAndDefine validates and applies a write, as the admin API does.
 func (n *Node) CheckAndDefine(ops ...definitions.Op) (warnings []string, err error) {

@@ -2,7 +2,10 @@ package node_test
 
 import (
 	"errors"
+	"io"
+	"log/slog"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
@@ -10,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/definitions"
 	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/plugins/passwd"
@@ -67,6 +71,30 @@ func TestFirstCredentialsTurnOnAuthenticationPermanently(t *testing.T) {
 		if login(t, n.Addr("stomp"), "ann", "p") == "" || login(t, n.Addr("stomp"), "", "") == "" || errorCode(err) != "InvalidClientTokenId" {
 			t.Errorf("after %d restarts, a client is admitted (SQS error: %v)", restarts, err)
 		}
+	}
+}
+
+func TestOldPasswordIsDisconnectedBeforePermissionsChange(t *testing.T) {
+	var n *broker.Node
+	var checked atomic.Bool
+	create := func() error {
+		_, _, err := (*internal.Node)(n).ClientFor("ann").Declare(t.Context(), "secret", settings.DefaultQueueConfig(settings.KindStandard))
+		return err
+	}
+	onClose := func(_ []string, a slog.Attr) slog.Attr {
+		if a.Value.String() == "connection closed" && !checked.Swap(true) && create() == nil {
+			t.Error("the new permissions applied while the old password was connected")
+		}
+		return a
+	}
+	n = run(t, broker.WithLogger(slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: onClose}))))
+	applyOps(t, n, userOp(t, "ann", "p"), rulesOp("user:ann", "queue read public"))
+	old := stompAs(t, n, "ann", "")
+	applyOps(t, n, userOp(t, "ann", "new"), rulesOp("user:ann", "queue all secret"))
+	old.awaitClose()
+	noError(t, create())
+	if !checked.Load() {
+		t.Error("closing the connection was not logged")
 	}
 }
 
