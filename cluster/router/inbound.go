@@ -99,6 +99,7 @@ func serveHello(ctx context.Context, s *inbound, _ *core.Client, in hello) (out 
 func (s *inbound) Handle(r *link.Request) error {
 	if check := s.router.options.CheckHome; check != nil && s.peer.Remote().Shard == core.HomeShard {
 		if err := check(); err != nil {
+			s.router.peers.drainLinks() // this shard may be the foreign one
 			return err
 		}
 	}

@@ -178,6 +178,15 @@ func (ps *peerSet) retry(ctx context.Context, k *conn, err error, write func(*co
 	return err
 }
 
+// drainLinks ends the current link to each shard once its pending calls have returned. It does not block.
+func (ps *peerSet) drainLinks() {
+	for _, p := range ps.all() {
+		if k := p.current.Load(); k != nil {
+			k.link.Drain()
+		}
+	}
+}
+
 // refusedByLink reports whether a call was not written, and may succeed later or on another link.
 func refusedByLink(err error) bool { return errmatch.Any(err, link.ErrClosed, link.ErrNoCredit) }
 

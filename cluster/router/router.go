@@ -49,7 +49,8 @@ type Options struct {
 	AwaitStore func(cancel <-chan struct{}, messageBytes int)
 	// Digests, if set, returns hashes of the settings that should be the same on all shards. See [Router.Digests].
 	Digests func() map[string]string
-	// CheckHome, if set, is called for each call from the home shard, and must not block. An error ends the link.
+	// CheckHome, if set, is called for each call from the home shard, and must not block. An error ends that link, and
+	// those that this shard has opened.
 	CheckHome func() error
 	// SyncPolicies, if set, is called on a shard other than the home shard. When it succeeds, each of the two has applied
 	// the other's latest policies. Until then, their queue settings discard nothing.

@@ -229,7 +229,7 @@ func TestShardRefusesAnotherBrokersBackupAsShardZero(t *testing.T) {
 		home.Primary()
 	}
 	restore("foreign")
-	awaitOutput(t, other, "shard 0 was restored from a backup of another cluster", "status")
+	awaitOutput(t, other, "hold the data of different clusters", "status")
 	harness.DialSTOMP(t, other.STOMP) // a user would have turned authentication on
 	restore("own")
 	retry(t, "resume shard 0", func() error {
@@ -241,4 +241,69 @@ func TestShardRefusesAnotherBrokersBackupAsShardZero(t *testing.T) {
 		t.Errorf("the cluster has the other broker's user:\n%s", users)
 	}
 	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
+}
+
+func TestShardRefusesAnotherClustersVolumesAsShardZero(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	c := harness.StartShards(t, 2)
+	home, other := c.Shards[0], c.Shards[1]
+	exchangeVolumes := func(aside, back string) {
+		swapVolumes(t, home, aside)
+		for _, m := range home.Members {
+			must(t, os.Rename(m.Dir+back, m.Dir))
+		}
+		home.Start()
+		home.Primary()
+	}
+	// The first cluster, which has no users, becomes the foreign one.
+	swapVolumes(t, other, "foreign")
+	swapVolumes(t, home, "foreign")
+	home.Start()
+	other.Start()
+	home.AwaitHealthy()
+	c.AwaitActive(c.Shards...)
+	n := other.Primary()
+	runOn(t, n, "queue", "create", "q", "--shards", "1")
+	runOn(t, n, "pub", "q", "kept")
+	runOn(t, n, "user", "add", "ann", "--generate")
+
+	exchangeVolumes("own", "foreign")
+	awaitOutput(t, n, "hold the data of different clusters", "status")
+	if users, err := runBroker(t, "user", "ls", "--admin", n.Addr("admin")); err == nil {
+		t.Errorf("an admin of shard 1 has reached the other cluster's shard 0:\n%s", users)
+	}
+	exchangeVolumes("foreign", "own")
+	c.AwaitActive(c.Shards...)
+	awaitOutput(t, n, "ann", "user", "ls")
+	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
+}
+
+func TestShardBackupRebuildsOnlyAShardZeroThatStartsAfterTheRestore(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	c, backup := harness.StartShards(t, 2), filepath.Join(t.TempDir(), "backup")
+	home, other := c.Shards[0], c.Shards[1]
+	runOn(t, other.Primary(), "user", "add", "ann", "--generate")
+	runOn(t, other.Primary(), "policy", "set", "short", "--match", "q", "--retention", "1s", "--yes")
+	runOn(t, other.Primary(), "backup", "download", backup)
+	swapVolumes(t, other, "old")
+	swapVolumes(t, home, "old")
+	home.Start()
+	home.AwaitHealthy()
+	runOn(t, home.Primary(), "queue", "create", "q")
+	runOn(t, home.Primary(), "pub", "q", "kept")
+	_, err := runBroker(t, "restore", backup, "--data", other.Members[0].Dir, "--node", other.Members[0].Name)
+	must(t, err)
+	other.Start()
+	other.AwaitHealthy()
+	awaitOutput(t, other.Primary(), "hold the data of different clusters", "status")
+	harness.DialSTOMP(t, home.Primary().STOMP) // a user would have turned authentication on
+	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
+
+	other.Kill()
+	swapVolumes(t, home, "used")
+	home.Start()
+	other.Start()
+	awaitOutput(t, home.Primary(), "ann", "user", "ls")
 }

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// This file keeps the records in another cluster's backup from being merged when it is restored as a shard; see ADR 41.
+// This file keeps the records in another cluster's backup or volumes from being merged when they start as a shard; see ADR 41.
 
 // setAsidePrefix starts the names in Storage of another cluster's records, which are kept but never read.
 const setAsidePrefix = "foreign/"
@@ -19,8 +19,8 @@ const setAsidePrefix = "foreign/"
 // writer's origin supersedes it, so the mark ends when the shard first stores the writer's records.
 const restoredVersion = seedVersion - 1
 
-var errForeignWriter = errors.New("shard 0 was restored from a backup of another cluster, so this node ignores it; " +
-	"restore shard 0 from a backup of this cluster, or start it empty")
+var errForeignWriter = errors.New("this shard and shard 0 hold the data of different clusters, so this node calls no other shard; " +
+	"start the shard that has the wrong data from its own volumes or backup, or empty")
 
 // MarkRestored records in a backup's storage that it is being restored as the given shard. If its origin differs from that of
 // the other shards, the mark tells which side is foreign. The time saved is that of the backup's last write.
@@ -37,9 +37,8 @@ func MarkRestored(storage Storage, shard int, saved, now time.Time) error {
 		return err
 	}
 	r = cmp.Or(r, newOrigin(now)).rewrite() // a standalone broker has no origin
-	if shard == 0 {
-		r.Restored = now.UTC()
-	} else {
+	r.Restored = now.UTC()
+	if shard != 0 {
 		r.Version, r.Time = restoredVersion, saved.UTC()
 	}
 	if err := r.encode(keys); err != nil {
@@ -66,14 +65,30 @@ func originOf(records []*record) *record {
 // originsDiffer reports whether both origins exist and have different values.
 func originsDiffer(a, b *record) bool { return a != nil && b != nil && !bytes.Equal(a.Value, b.Value) }
 
-// writerIsForeign reports whether another cluster's backup has replaced the shard 0 to which an origin belongs. Both origins
-// may be nil.
-func writerIsForeign(origin, writers *record) bool {
-	return originsDiffer(origin, writers) && origin.Version != restoredVersion && writers.Restored.After(origin.Time)
+// mayRebuild reports whether a restored origin can be what shard 0 has lost: shard 0 started empty after the backup, and no
+// other shard has joined it.
+func mayRebuild(restored, writers *record) bool {
+	return len(writers.Copies) == 0 && !restored.Time.After(writers.Time) && writers.Restored.IsZero()
 }
 
-// CheckWriter returns an error if this node has found that shard 0, which writes the definitions, was restored from another
-// cluster's backup. It does not block.
+// conflicts reports whether this shard must neither take the writer's records nor hand back those of an origin, because
+// either side could be the foreign one. Both origins may be nil.
+func (s *Store) conflicts(origin, writers *record) bool {
+	switch {
+	case s.onHomeShard() || !originsDiffer(origin, writers):
+		return false
+	case origin.Version == restoredVersion:
+		// A shard 0 that existed before the restore may be a cluster in use.
+		return mayRebuild(origin, writers) && origin.Restored.After(writers.Time)
+	case writers.Restored.After(origin.Time) || writers.Started.After(origin.Time):
+		return true // shard 0 has started with other data, not empty
+	}
+	// Both shards may have started without their volumes, and only this one has them back.
+	return slices.Contains(writers.Copies, s.opts.Cluster.Shard) && writers.Time.After(origin.Time)
+}
+
+// CheckWriter returns an error if this node has found that its shard and shard 0, which writes the definitions, hold the
+// data of different clusters. It does not block.
 func (s *Store) CheckWriter() error {
 	if s.refusesWriter.Load() {
 		return errForeignWriter
@@ -81,9 +96,9 @@ func (s *Store) CheckWriter() error {
 	return nil
 }
 
-// judgeWriter updates and returns the result of CheckWriter for the records in a response.
-func (s *Store) judgeWriter(records []*record) error {
-	refuses := !s.onHomeShard() && writerIsForeign(s.record(originKey()), originOf(records))
+// judgeWriter updates and returns the result of CheckWriter for this shard's origin and the writer's.
+func (s *Store) judgeWriter(origin, writers *record) error {
+	refuses := s.conflicts(origin, writers)
 	if refused := s.refusesWriter.Swap(refuses); refuses && !refused {
 		s.opts.Logger.Error("refusing shard 0", "reason", errForeignWriter)
 	}
@@ -94,14 +109,13 @@ func (s *Store) judgeWriter(records []*record) error {
 // only the proof, and an emptied shard 0 only the value. Once this shard has stored the writer's origin, it has returned
 // all that shard 0 had lost, so any other origin is foreign.
 func (s *Store) foreign(origin, writers *record) bool {
-	if !originsDiffer(origin, writers) || writerIsForeign(origin, writers) {
+	if !originsDiffer(origin, writers) || s.conflicts(origin, writers) {
 		return false
 	}
 	if slices.Contains(writers.Copies, s.opts.Cluster.Shard) {
 		return true
 	}
-	// A backup can restore what shard 0 has lost only if shard 0 was emptied after it, and no other shard has done so.
-	if origin.Version == restoredVersion && (len(writers.Copies) > 0 || origin.Time.After(writers.Time) || !writers.Restored.IsZero()) {
+	if origin.Version == restoredVersion && !mayRebuild(origin, writers) {
 		return true
 	}
 	proven, _ := s.opts.Keys.open(origin.storedName(), origin.Proof)
@@ -126,6 +140,18 @@ func (s *Store) noteCopy(ctx context.Context, from copyState) error {
 		r.Copies = append(slices.Clone(r.Copies), from.Shard)
 		return s.commit(ctx, []*record{r}, false)
 	})
+}
+
+// markStarted records that shard 0 has started from stored data that no running node has vouched for, and that may therefore
+// be another cluster's. The caller is the writer, and holds s.writing.
+func (s *Store) markStarted(ctx context.Context) error {
+	r := s.record(originKey())
+	if r == nil || !s.clustered {
+		return nil
+	}
+	r = r.rewrite()
+	r.Started = s.opts.now().UTC()
+	return s.commit(ctx, []*record{r}, false)
 }
 
 // proveOrigin gives the records an origin whose proof uses the current cluster secret, if there is one. The caller is the

@@ -51,9 +51,7 @@ func TestShardsRefuseAnotherClustersBackupAsShardZero(t *testing.T) {
 		promoted.lead(c.copied)
 		nodes := []*testNode{c.shard, standby, promoted}
 		for _, n := range nodes {
-			if _, err := n.Sync(t.Context()); !errors.Is(err, errForeignWriter) {
-				t.Errorf("%s: got %v, want a refusal", n.place.Node, err)
-			}
+			n.expectRefusal()
 			n.expectOnlyAnn()
 		}
 		c.home.expect(Key{KindUser, "ann"}, "")
@@ -91,9 +89,9 @@ func TestAnEmptiedShardZeroIsRebuiltAfterRestores(t *testing.T) {
 		c.home.restart()
 		c.shard.sync()
 		if shard != "running" && shard != "restarted" {
-			c.copied = c.restored(c.copied, 1)
+			must(t, MarkRestored(c.copied, 1, c.now, c.now))
 		}
-		c.storage = memoryStorage{} // its clock is earlier than the restore
+		c.storage = memoryStorage{} // its clock is earlier than its own restore
 		c.home.restart()
 		if shard != "running" {
 			c.shard.restart()
@@ -107,4 +105,68 @@ func TestAnEmptiedShardZeroIsRebuiltAfterRestores(t *testing.T) {
 		c.home.expectOnlyAnn()
 		c.shard.expectOnlyAnn()
 	}
+}
+
+func (n *testNode) expectRefusal() {
+	t := n.cluster.t
+	t.Helper()
+	if _, err := n.Sync(t.Context()); !errors.Is(err, errForeignWriter) {
+		t.Errorf("%s: got %v, want a refusal", n.place.Node, err)
+	}
+}
+
+func TestShardsRefuseAnotherClustersVolumesAsShardZero(t *testing.T) {
+	for _, secret := range []string{"same", "other"} {
+		for _, years := range []int{-1, 1} {
+			foreign, c := startSharded(t, "eve", secret, years), startSharded(t, "ann", "same", 0)
+			unlisted, own := c.add(Cluster{Node: "a2", Shard: 2}, nil), c.storage // the other cluster has no shard 2
+			c.storage, c.now = foreign.storage, c.now.AddDate(2, 0, 0)
+			c.home.restart()
+			promoted := c.add(Cluster{Node: "b1", Shard: 1}, nil)
+			promoted.lead(c.copied)
+			nodes := []*testNode{c.shard, unlisted, promoted}
+			for _, n := range nodes {
+				n.expectRefusal()
+				n.expectOnlyAnn()
+			}
+			c.storage = own
+			c.home.restart()
+			for _, n := range nodes {
+				n.sync()
+				n.expectOnlyAnn()
+			}
+		}
+	}
+}
+
+func TestAShardKeepsItsDefinitionsAfterAStartWithoutAnyVolumes(t *testing.T) {
+	c := startSharded(t, "ann", "same", 0)
+	own := c.storage
+	c.storage = memoryStorage{}
+	c.home.restart()
+	c.shard.restart()
+	c.shard.lead(memoryStorage{})
+	c.shard.sync()
+	c.shard.sync()
+
+	c.shard.restart()
+	c.shard.lead(c.copied)
+	c.shard.expectRefusal()
+	c.shard.expectOnlyAnn()
+	c.storage = own
+	c.home.restart()
+	c.shard.sync()
+	c.shard.expectOnlyAnn()
+}
+
+func TestAnOlderBackupAsTheFirstShardAddsNoDefinitions(t *testing.T) {
+	foreign, c := startSharded(t, "eve", "first", -1), newTestCluster(t)
+	home := c.add(Cluster{Node: "a"}, content{{KindUser, "ann"}: "1"})
+	n := c.add(Cluster{Node: "a1", Shard: 1}, nil)
+	n.lead(foreign.restored(foreign.copied, 1))
+	if n.CheckWriter() == nil {
+		t.Error("the backup's users can reach shard 0 until the next exchange")
+	}
+	n.expectRefusal()
+	home.expectOnlyAnn()
 }

@@ -32,7 +32,8 @@ type record struct {
 	Rewrites int       `json:"rewrites,omitzero"`
 	Proof    []byte    `json:"proof,omitempty"`   // for the origin, its Value encrypted with the cluster secret
 	Copies   []int     `json:"copies,omitempty"`  // for the origin, the shards other than 0 that have stored it
-	Restored time.Time `json:"restored,omitzero"` // for the origin, when a backup of it was last restored as shard 0
+	Restored time.Time `json:"restored,omitzero"` // for the origin, when a backup of it was last restored
+	Started  time.Time `json:"started,omitzero"`  // for the origin, when shard 0 last had a cold start with it
 
 	encoded []byte
 	sum     uint64 // a hash of encoded

@@ -268,12 +268,15 @@ func (s *Store) exchange(ctx context.Context, in request) (out response, lost []
 		if s.onHomeShard() && s.terms.Load() != terms {
 			return errors.New("this node has become the writer")
 		}
+		if err := s.CheckWriter(); err != nil && s.terms.Load() != terms {
+			return err // the response continues the records that Open has replaced
+		}
 		s.acceptKeys(out.Keys)
 		all, err := s.decodeAll(out.Records)
 		if err != nil {
 			return err
 		}
-		if err := s.judgeWriter(all); err != nil {
+		if err := s.judgeWriter(s.record(originKey()), originOf(all)); err != nil {
 			return err
 		}
 		if out.Complete {

@@ -107,9 +107,12 @@ func (s *Store) Open(ctx context.Context, storage Storage) error {
 		}
 		s.terms.Add(1)
 		if !s.onHomeShard() {
+			if own, writers := originOf(stored), s.record(originKey()); s.trusted && originsDiffer(own, writers) {
+				s.trusted = s.judgeWriter(own, writers) == nil
+			}
 			s.distrustIfForeign(stored)
-			s.trusted = s.trusted && !writerIsForeign(originOf(stored), s.record(originKey()))
 		}
+		coldStart := !s.trusted
 		s.merge(stored)
 		if err := writeChunks(storage, s.missingFrom(stored)); err != nil {
 			return err
@@ -123,6 +126,11 @@ func (s *Store) Open(ctx context.Context, storage Storage) error {
 		s.tracker.unsettle()
 		s.storage.Store(&storage)
 		defer s.Detach()
+		if coldStart {
+			if err := s.markStarted(ctx); err != nil {
+				return err
+			}
+		}
 		if _, err := s.applyOwnFiles(ctx); err != nil {
 			return err
 		}

@@ -82,7 +82,7 @@ func (n *Node) openAdmin() (err error) {
 	}
 	if c.Cluster.Shard != 0 {
 		o.DialHome = func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return n.replica.DialShardAdmin(ctx, core.HomeShard)
+			return shardAdmin{n}.Dial(ctx, core.HomeShard)
 		}
 	}
 	if n.admin, err = admin.New(nil, o); err != nil {

@@ -108,7 +108,7 @@ func (n *Node) dialShard(ctx context.Context, shard int) (net.Conn, error) {
 			return nil, err
 		}
 	}
-	if err := n.definitions.CheckWriter(); err != nil && shard == core.HomeShard {
+	if err := n.definitions.CheckWriter(); err != nil {
 		return nil, err
 	}
 	return n.replica.DialShard(ctx, shard)

@@ -168,6 +168,9 @@ func (a shardAdmin) Reports(ctx context.Context, names []string) map[int][]core.
 }
 
 func (a shardAdmin) Dial(ctx context.Context, shard int) (net.Conn, error) {
+	if err := a.node.definitions.CheckWriter(); err != nil {
+		return nil, err // this node's admins may be another cluster's
+	}
 	return a.node.replica.DialShardAdmin(ctx, shard)
 }
 
