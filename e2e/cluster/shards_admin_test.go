@@ -274,6 +274,8 @@ func TestShardRefusesAnotherClustersVolumesAsShardZero(t *testing.T) {
 		t.Errorf("an admin of shard 1 has reached the other cluster's shard 0:\n%s", users)
 	}
 	exchangeVolumes("foreign", "own")
+	// Before the refusal, the other cluster's shard 0 may have shown shard 1 a stamp that it lacks.
+	runOn(t, n, "shard", "resume", "1", "--yes")
 	c.AwaitActive(c.Shards...)
 	awaitOutput(t, n, "ann", "user", "ls")
 	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
