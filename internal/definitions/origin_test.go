@@ -170,3 +170,19 @@ func TestAnOlderBackupAsTheFirstShardAddsNoDefinitions(t *testing.T) {
 	n.expectRefusal()
 	home.expectOnlyAnn()
 }
+
+func TestARestoredShardNeedsTheWriterOnce(t *testing.T) {
+	c := startSharded(t, "ann", "same", 0)
+	for _, source := range []shardedCluster{c, startSharded(t, "eve", "other", 0)} {
+		c.shard.cutOff = true
+		c.shard.restart()
+		c.shard.lead(source.restored(source.copied, 1))
+		if c.shard.SyncIfNew(t.Context()) == nil {
+			t.Error("a restored backup passes for current")
+		}
+		for _, c.shard.cutOff = range []bool{false, true} {
+			must(t, c.shard.SyncIfNew(t.Context()))
+			c.shard.expectOnlyAnn()
+		}
+	}
+}

@@ -208,9 +208,11 @@ func (s *Store) Submit(ctx context.Context) (Report, error) {
 	return s.Sync(ctx)
 }
 
-// SyncIfEmpty calls Sync if this node has no records yet, and therefore relies on its files.
-func (s *Store) SyncIfEmpty(ctx context.Context) (err error) {
-	if version, _ := s.state(); version == 0 {
+// SyncIfNew calls Sync if this node has no records from the writer yet. It then relies on its files or on a restored backup,
+// which may list removed users or those of another cluster.
+func (s *Store) SyncIfNew(ctx context.Context) (err error) {
+	version, _ := s.state()
+	if origin := s.record(originKey()); version == 0 || origin != nil && origin.Version == restoredVersion {
 		_, err = s.Sync(ctx)
 	}
 	return err

@@ -296,11 +296,11 @@ func TestOnlyAnEmptyNodeNeedsTheWriterForALogin(t *testing.T) {
 	a.load(nil)
 	b.baseline, b.cutOff = nil, true
 	b.restart()
-	if b.SyncIfEmpty(t.Context()) == nil {
+	if b.SyncIfNew(t.Context()) == nil {
 		t.Error("a node that has only its files passes for current")
 	}
 	for _, b.cutOff = range []bool{false, true} {
-		must(t, b.SyncIfEmpty(t.Context()))
+		must(t, b.SyncIfNew(t.Context()))
 		b.expect(eve, "")
 	}
 }

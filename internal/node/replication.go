@@ -94,21 +94,27 @@ func (n *Node) prepareAdminLogin(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
-	err := n.definitions.SyncIfEmpty(ctx)
+	err := n.definitions.SyncIfNew(ctx)
 	if _, relays := n.replica.RemotePrimary(); !relays {
 		return nil
 	}
 	return err
 }
 
-// dialShard implements router.Options.Dial. An empty shard first gets the definitions, which disconnects revoked clients.
-func (n *Node) dialShard(ctx context.Context, shard int) (net.Conn, error) {
+// confirmDefinitions returns an error unless this node's users are the cluster's, and may therefore reach other shards. An
+// empty or restored shard first gets the definitions, which disconnects revoked clients.
+func (n *Node) confirmDefinitions(ctx context.Context) error {
 	if n.config.Cluster.Shard != core.HomeShard {
-		if err := n.definitions.SyncIfEmpty(ctx); err != nil {
-			return nil, err
+		if err := n.definitions.SyncIfNew(ctx); err != nil {
+			return err
 		}
 	}
-	if err := n.definitions.CheckWriter(); err != nil {
+	return n.definitions.CheckWriter()
+}
+
+// dialShard implements router.Options.Dial.
+func (n *Node) dialShard(ctx context.Context, shard int) (net.Conn, error) {
+	if err := n.confirmDefinitions(ctx); err != nil {
 		return nil, err
 	}
 	return n.replica.DialShard(ctx, shard)

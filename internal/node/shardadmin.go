@@ -168,8 +168,8 @@ func (a shardAdmin) Reports(ctx context.Context, names []string) map[int][]core.
 }
 
 func (a shardAdmin) Dial(ctx context.Context, shard int) (net.Conn, error) {
-	if err := a.node.definitions.CheckWriter(); err != nil {
-		return nil, err // this node's admins may be another cluster's
+	if err := a.node.confirmDefinitions(ctx); err != nil {
+		return nil, err
 	}
 	return a.node.replica.DialShardAdmin(ctx, shard)
 }
