@@ -106,6 +106,7 @@ func hasPlugin(list []plugins.Plugin, name string) bool {
 type initValues struct {
 	initNode         // the node that the file is about
 	Nodes            []initNode
+	ClusterName      string
 	Protocols        []initProtocol
 	CertificateHosts string
 	HostNames        []string // those by which other machines may know the broker
@@ -134,6 +135,7 @@ func generateSetup(dir string, hosts []string, nodes []initNode, list []plugins.
 	}
 	values := initValues{
 		Nodes: nodes, Protocols: initProtocols(list), CertificateHosts: strings.Join(hosts, ", "),
+		ClusterName:   "leasemq-" + strings.ToLower(rand.Text()[:8]),
 		AdminPassword: passwords["admin"], AppPassword: passwords["app"], SQSSecret: rand.Text(),
 	}
 	for _, host := range hosts {

@@ -15,6 +15,8 @@ node:
   advertise_host: "{{.}}"
 {{- end}}
 cluster:
+  # A node refuses the data directory of a cluster with another name.
+  name: {{.ClusterName}}
 {{- if .Witness}}
   witness: true
 {{- end}}
