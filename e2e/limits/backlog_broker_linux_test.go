@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"math"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -234,11 +235,15 @@ func (r *memoryRun) awaitMessages(queue string, want int) {
 	})
 }
 
-// await polls until count returns want.
+// await polls until count returns want. It fails if count gets no closer for backgroundTimeout.
 func (r *memoryRun) await(what string, want int, count func() int) {
 	r.t.Helper()
-	deadline := time.Now().Add(backgroundTimeout)
+	var deadline time.Time
+	closest := math.MaxInt
 	for got := count(); got != want; got = count() {
+		if distance := max(got-want, want-got); distance < closest {
+			closest, deadline = distance, time.Now().Add(backgroundTimeout)
+		}
 		if r.t.Failed() || time.Now().After(deadline) {
 			r.t.Fatalf("found %d %s while waiting for %d", got, what, want)
 		}
