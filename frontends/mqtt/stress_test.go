@@ -28,10 +28,8 @@ func TestNothingIsLostOrRepeated(t *testing.T) {
 			r.w = &testNode{t: t, plugin: newTestPlugin(), fs: vfs.NewCrashableMem(), peers: map[string]*scriptPeer{}, vars: map[string]string{}}
 			r.w.start()
 			defer r.w.stop()
+			t.Logf("seed %d", seed)
 			r.run()
-			if t.Failed() {
-				t.Logf("seed %d", seed)
-			}
 		})
 	}
 }
@@ -62,14 +60,17 @@ type faultSimulation struct {
 func qosOf(n int) int { return 1 + n%2 }
 
 func (r *faultSimulation) run() {
-	deadline := time.Now().Add(60 * time.Second)
+	progress, deadline := 0, time.Now().Add(testTimeout)
 	r.connectSubscriber()
 	if _, err := r.sub.await(packets.Suback, testTimeout); err != nil {
 		r.t.Fatal(err)
 	}
 	for !r.t.Failed() && (r.next < r.total || len(r.inFlight) > 0 || len(r.seen) < r.total || len(r.ids) > 0) {
 		if time.Now().After(deadline) {
-			r.t.Fatalf("timed out: %d messages published, %d in flight, %d received, %d packet IDs awaiting PUBREL", r.next, len(r.inFlight), len(r.seen), len(r.ids))
+			r.t.Fatalf("stalled: %d messages published, %d in flight, %d received, %d packet IDs awaiting PUBREL", r.next, len(r.inFlight), len(r.seen), len(r.ids))
+		}
+		if n := r.next + len(r.seen); n > progress {
+			progress, deadline = n, time.Now().Add(testTimeout)
 		}
 		if r.pub == nil {
 			r.connectPublisher()
