@@ -47,6 +47,7 @@ type hello struct {
 	Mine      stamp
 	Key       message.ReceiptKey
 	Suspended string // why the sender must not be used; empty if it may be
+	Origin    string // see Options.Origin
 	// SyncsPolicies is set if the sender has Options.SyncPolicies. During an upgrade, the home shard may not.
 	SyncsPolicies bool
 }
@@ -224,9 +225,10 @@ func (id *identity) recovering() bool {
 // greeting returns the hello for another shard. A shard that holds no partitions has nothing to lose, and is not checked.
 func (id *identity) greeting(shard int) hello {
 	r := id.router
+	origin := r.options.origin()
 	id.mu.Lock()
 	defer id.mu.Unlock()
-	out := hello{Mine: id.state.History.last(), Key: r.options.Engine.ReceiptKey(), Suspended: id.reasonLocked()}
+	out := hello{Mine: id.state.History.last(), Key: r.options.Engine.ReceiptKey(), Suspended: id.reasonLocked(), Origin: origin}
 	if shard == core.HomeShard || r.shards.state(shard).inUse() {
 		out.Yours = id.state.Seen[shard]
 	}

@@ -42,6 +42,7 @@ type peer struct {
 	lostAt    atomic.Pointer[time.Time] // when the shard became unusable; nil while it is usable
 	key       atomic.Pointer[message.ReceiptKey]
 	tried     atomic.Bool          // an attempt to connect has ended
+	foreign   atomic.Bool          // the shard's latest hello had another origin
 	suspended atomic.Pointer[conn] // the link, if the shard is suspended; current is then nil
 
 	mu      sync.Mutex
@@ -108,11 +109,14 @@ func (ps *peerSet) patienceLeft(shards ...int) (left time.Duration) {
 	return left
 }
 
-// unavailable returns the error for a shard that has no usable link. If the shard is suspended, the error says why.
+// unavailable returns the error for a shard that has no usable link. The error gives the reason if it is known.
 func (ps *peerSet) unavailable(shard int) error {
 	if p := ps.all()[shard]; p != nil {
 		if k := p.suspended.Load(); k != nil {
 			return fmt.Errorf("%w: %s", core.ErrShardUnavailable, k.hello.Suspended)
+		}
+		if p.foreign.Load() {
+			return fmt.Errorf("%w: shards %d and %d hold the data of different clusters", core.ErrShardUnavailable, ps.router.shard, shard)
 		}
 	}
 	return unavailable(shard)
@@ -250,6 +254,14 @@ func (p *peer) connect() (*conn, error) {
 		return nil, err
 	}
 	r.identity.check(p.shard, k.hello.Yours)
+	// The origins also differ until an emptied home shard has the definitions again. The check above must not wait for that.
+	own := r.options.origin()
+	foreign := own != "" && k.hello.Origin != "" && k.hello.Origin != own
+	p.foreign.Store(foreign)
+	if foreign {
+		k.link.Close()
+		return nil, r.peers.unavailable(p.shard)
+	}
 	return k, nil
 }
 

@@ -49,6 +49,9 @@ type Options struct {
 	AwaitStore func(cancel <-chan struct{}, messageBytes int)
 	// Digests, if set, returns hashes of the settings that should be the same on all shards. See [Router.Digests].
 	Digests func() map[string]string
+	// Origin, if set, identifies the cluster whose data this shard holds, or returns "" if that is unknown. A shard does not
+	// call one that has another origin.
+	Origin func() string
 	// CheckHome, if set, is called for each call from the home shard, and must not block. An error ends that link, and
 	// those that this shard has opened.
 	CheckHome func() error
@@ -59,6 +62,13 @@ type Options struct {
 	// active, and on any shard when it is no longer suspended.
 	Provision func(context.Context)
 	Logger    *slog.Logger // defaults to slog.Default()
+}
+
+func (o *Options) origin() string {
+	if o.Origin == nil {
+		return ""
+	}
+	return o.Origin()
 }
 
 // Router connects one engine to the other shards. It is safe for concurrent use.

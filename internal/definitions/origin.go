@@ -54,6 +54,14 @@ func newOrigin(now time.Time) *record {
 // originKey returns the key of the random ID that distinguishes this cluster's definitions from another cluster's.
 func originKey() Key { return Key{Kind: kindOrigin} }
 
+// Origin returns the random ID of the cluster whose definitions are in effect on this node, or "" if they have none.
+func (s *Store) Origin() string {
+	if r := s.record(originKey()); r != nil {
+		return string(r.Value)
+	}
+	return ""
+}
+
 // originOf returns the origin among the records, or nil.
 func originOf(records []*record) *record {
 	if i := slices.IndexFunc(records, func(r *record) bool { return r.Kind == kindOrigin }); i >= 0 {
