@@ -41,7 +41,7 @@ type identityState struct {
 	Recovering bool `json:"recovering,omitzero"`
 }
 
-// hello is exchanged when a link opens. The caller sets only Yours.
+// hello is exchanged when a link opens. The caller sets only Yours, Origin and SyncsPolicies.
 type hello struct {
 	Yours     stamp // the latest stamp that the sender has seen of the receiver
 	Mine      stamp

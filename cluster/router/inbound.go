@@ -89,7 +89,7 @@ func serveHello(ctx context.Context, s *inbound, _ *core.Client, in hello) (out 
 	r, shard := s.router, s.peer.Remote().Shard
 	r.identity.check(shard, in.Yours)
 	s.syncsPolicies.Store(in.SyncsPolicies)
-	if r.isHome() {
+	if r.isHome() && !r.options.foreign(in.Origin) {
 		err = r.shards.join(ctx, shard)
 	}
 	return r.identity.greeting(shard), err

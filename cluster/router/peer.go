@@ -22,6 +22,8 @@ const (
 	maxRedialPause = 500 * time.Millisecond
 )
 
+var errForeignShard = errors.New("the two shards hold the data of different clusters")
+
 // peerSet holds the other shards that this router calls.
 type peerSet struct {
 	router  *Router
@@ -42,7 +44,7 @@ type peer struct {
 	lostAt    atomic.Pointer[time.Time] // when the shard became unusable; nil while it is usable
 	key       atomic.Pointer[message.ReceiptKey]
 	tried     atomic.Bool          // an attempt to connect has ended
-	foreign   atomic.Bool          // the shard's latest hello had another origin
+	foreign   atomic.Bool          // the latest attempt ended with errForeignShard
 	suspended atomic.Pointer[conn] // the link, if the shard is suspended; current is then nil
 
 	mu      sync.Mutex
@@ -116,7 +118,7 @@ func (ps *peerSet) unavailable(shard int) error {
 			return fmt.Errorf("%w: %s", core.ErrShardUnavailable, k.hello.Suspended)
 		}
 		if p.foreign.Load() {
-			return fmt.Errorf("%w: shards %d and %d hold the data of different clusters", core.ErrShardUnavailable, ps.router.shard, shard)
+			return fmt.Errorf("%w: %w", unavailable(shard), errForeignShard)
 		}
 	}
 	return unavailable(shard)
@@ -213,6 +215,9 @@ func (p *peer) run() {
 			return
 		}
 		k, err := p.connect()
+		if foreign := errors.Is(err, errForeignShard); !p.foreign.Swap(foreign) && foreign {
+			r.log.Warn("refusing shard", "shard", p.shard, "reason", err)
+		}
 		p.tried.Store(true)
 		r.peers.changed.broadcast()
 		switch {
@@ -248,19 +253,16 @@ func (p *peer) connect() (*conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	greeting := hello{Yours: r.identity.greeting(p.shard).Yours, SyncsPolicies: r.options.SyncPolicies != nil}
+	greeting := hello{Yours: r.identity.greeting(p.shard).Yours, Origin: r.options.origin(), SyncsPolicies: r.options.SyncPolicies != nil}
 	if k.hello, err = helloMethod.callOn(ctx, k, r.broker, greeting); err != nil {
 		k.link.Close()
 		return nil, err
 	}
 	r.identity.check(p.shard, k.hello.Yours)
-	// The origins also differ until an emptied home shard has the definitions again. The check above must not wait for that.
-	own := r.options.origin()
-	foreign := own != "" && k.hello.Origin != "" && k.hello.Origin != own
-	p.foreign.Store(foreign)
-	if foreign {
+	// The stamps are checked first, so that the shard with the wrong data is suspended and accepts no messages.
+	if r.options.foreign(k.hello.Origin) {
 		k.link.Close()
-		return nil, r.peers.unavailable(p.shard)
+		return nil, errForeignShard
 	}
 	return k, nil
 }

@@ -71,6 +71,12 @@ func (o *Options) origin() string {
 	return o.Origin()
 }
 
+// foreign reports whether another shard's origin is known to differ from this shard's.
+func (o *Options) foreign(origin string) bool {
+	own := o.origin()
+	return own != "" && origin != "" && origin != own
+}
+
 // Router connects one engine to the other shards. It is safe for concurrent use.
 //
 // On the home shard, a Router does nothing until another shard is added or connects.

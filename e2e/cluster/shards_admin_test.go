@@ -243,6 +243,43 @@ func TestShardRefusesAnotherBrokersBackupAsShardZero(t *testing.T) {
 	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
 }
 
+func TestRefusedShardZeroIsSuspendedAndAcceptedAfterARestore(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	c, backup := harness.StartShards(t, 2), filepath.Join(t.TempDir(), "backup")
+	home, other := c.Shards[0], c.Shards[1]
+	runOn(t, other.Primary(), "queue", "create", "q", "--shards", "1")
+	runOn(t, other.Primary(), "pub", "q", "kept")
+	runOn(t, other.Primary(), "cluster", "handover") // stores the stamp of shard 0
+	other.AwaitHealthy()
+	other.Kill()
+	swapVolumes(t, home, "lost")
+	home.Start()
+	home.AwaitHealthy()
+	home.Kill()
+	home.Start()
+	home.AwaitHealthy()
+	other.Start()
+	awaitOutput(t, other.Primary(), "hold the data of different clusters", "status")
+	awaitOutput(t, home.Primary(), `\n0 +suspended `, "shard", "ls")
+
+	runOn(t, other.Primary(), "backup", "download", backup)
+	swapVolumes(t, other, "old")
+	_, err := runBroker(t, "restore", backup, "--data", other.Members[0].Dir, "--node", other.Members[0].Name)
+	must(t, err)
+	other.Start()
+	other.AwaitHealthy()
+	for _, shard := range []string{"0", "1"} {
+		retry(t, "resume shard "+shard, func() error {
+			_, err := runBroker(t, "shard", "resume", shard, "--yes", "--admin", other.Primary().Addr("admin"))
+			return err
+		})
+	}
+	c.AwaitActive(c.Shards...)
+	awaitOutput(t, home.Primary(), `q +standard +1 `, "queue", "ls")
+	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
+}
+
 func TestShardRefusesAnotherClustersVolumesAsShardZero(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()

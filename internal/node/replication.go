@@ -114,7 +114,12 @@ func (n *Node) confirmDefinitions(ctx context.Context) error {
 
 // dialShard implements router.Options.Dial.
 func (n *Node) dialShard(ctx context.Context, shard int) (net.Conn, error) {
-	if err := n.confirmDefinitions(ctx); err != nil {
+	confirm := n.confirmDefinitions
+	if shard == core.HomeShard {
+		// Even a refused shard 0 must get the hello that suspends it. The router then closes the link; see router.Options.Origin.
+		confirm = n.definitions.SyncIfNew
+	}
+	if err := confirm(ctx); err != nil {
 		return nil, err
 	}
 	return n.replica.DialShard(ctx, shard)
