@@ -174,6 +174,44 @@ func TestUnusualHTTPIsServed(t *testing.T) {
 	}
 }
 
+// slowReader delivers 16 KiB per second.
+type slowReader struct{ io.Reader }
+
+func (r slowReader) Read(p []byte) (int, error) {
+	const rate = 16 << 10
+	n, err := r.Reader.Read(p[:min(len(p), rate)])
+	time.Sleep(time.Duration(n) * time.Second / rate)
+	return n, err
+}
+
+func TestLargeMessageCrossesASlowConnection(t *testing.T) {
+	inBubble(t, Config{}, func(t *testing.T, dial func() net.Conn) {
+		call := func(form string) io.Reader {
+			conn := dial()
+			request := fmt.Sprintf("POST / HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n%s", len(form), form)
+			go func() { _, _ = io.Copy(conn, slowReader{strings.NewReader(request)}) }()
+			response, err := http.ReadResponse(bufio.NewReader(slowReader{conn}), nil)
+			if err != nil || response.StatusCode != http.StatusOK {
+				t.Fatalf("%.30s: got %v, error %v", form, response, err)
+			}
+			return response.Body
+		}
+		const receive = "Action=ReceiveMessage&QueueUrl=http://h/000000000000/q&VisibilityTimeout=0"
+		body := strings.Repeat("x", 1<<20)
+		call("Action=CreateQueue&QueueName=q")
+		call("Action=SendMessage&QueueUrl=http://h/000000000000/q&MessageBody=" + body)
+		if got, err := io.ReadAll(call(receive)); err != nil || !strings.Contains(string(got), body) {
+			t.Errorf("received %d bytes, error %v; want the whole message", len(got), err)
+		}
+
+		stalled := call(receive)
+		time.Sleep(2 * writeTimeout)
+		if _, err := io.ReadAll(stalled); err == nil {
+			t.Error("a client that had stopped reading was not disconnected")
+		}
+	})
+}
+
 func TestSlowPeersTimeOut(t *testing.T) {
 	cases := []struct {
 		name     string

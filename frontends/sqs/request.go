@@ -205,7 +205,6 @@ func (req *request) finish() {
 	// fasthttp keeps a response's body buffer until the connection closes. Pass a large response as a stream instead,
 	// so that its memory is freed once it has been written.
 	req.chargeKeptBuffers()
-	timeout := writeTimeout * time.Duration(core.ScaleLimit(1, len(req.response.b)))
 	if cap(req.response.b) > maxPooledBufferBytes {
 		req.http.Response.SetBodyStream(req.largeBody(), len(req.response.b))
 	} else {
@@ -215,7 +214,7 @@ func (req *request) finish() {
 	//
 	// Without a deadline, fasthttp may buffer this response until the client's next pipelined request completes. If
 	// that request is a long poll, the delay can be long.
-	_ = req.http.SetWriteDeadline(time.Now().Add(timeout))
+	_ = req.http.SetWriteDeadline(time.Now().Add(writeTimeout))
 }
 
 // beginResponse generates a request ID and sets the x-amzn-RequestId header. To avoid a copy, it also arranges for the
@@ -269,16 +268,18 @@ func (req *request) readBody() error {
 		}
 		return nil
 	}
-	if length < 0 || length > readBufferBytes {
-		_ = req.http.SetReadDeadline(time.Now().Add(bodyTimeout))
-	}
-	for {
+	large := length < 0 || length > readBufferBytes
+	for extendAt := 0; ; {
+		if large && len(req.body) >= extendAt {
+			_ = req.http.SetReadDeadline(time.Now().Add(bodyTimeout))
+			extendAt = len(req.body) + progressBytes
+		}
 		if len(req.body) == cap(req.body) {
 			if err := req.growBody(length); err != nil {
 				return err
 			}
 		}
-		n, err := stream.Read(req.body[len(req.body):cap(req.body)])
+		n, err := stream.Read(req.body[len(req.body):min(cap(req.body), len(req.body)+progressBytes)])
 		req.body = req.body[:len(req.body)+n]
 		switch {
 		case len(req.body) > limit:

@@ -3,8 +3,12 @@ package sqs
 import (
 	"bytes"
 	"encoding/base64"
+	"io"
+	"net"
+	"slices"
 	"strconv"
 	"strings"
+	"time"
 	"unsafe"
 
 	"github.com/leasemq/broker/core/budget"
@@ -483,9 +487,23 @@ func (req *request) grantBytes(n int64) bool {
 type largeResponse struct {
 	bytes.Reader
 	buf     []byte // returned to server.buffers by Close
+	conn    net.Conn
 	server  *server
 	held    int64
 	account *budget.Account
+}
+
+// WriteTo writes the whole body, and extends the write deadline for as long as the client keeps reading.
+func (l *largeResponse) WriteTo(w io.Writer) (written int64, _ error) {
+	for chunk := range slices.Chunk(l.buf, progressBytes) {
+		_ = l.conn.SetWriteDeadline(time.Now().Add(writeTimeout)) // fails only if the write does too
+		n, err := w.Write(chunk)
+		written += int64(n)
+		if err != nil {
+			return written, err
+		}
+	}
+	return written, nil
 }
 
 // Close releases the response buffer and subtracts its size from server.buffered.
@@ -511,7 +529,7 @@ func (req *request) largeBody() *largeResponse {
 	if size := int64(cap(req.response.b)); size > req.held {
 		req.hold(size - req.held)
 	}
-	l := &largeResponse{buf: req.response.b, server: req.server, held: req.held, account: req.reservation.Account}
+	l := &largeResponse{buf: req.response.b, conn: req.http.Conn(), server: req.server, held: req.held, account: req.reservation.Account}
 	l.Reset(req.response.b)
 	req.held = 0 // largeResponse.Close will release these bytes
 	return l

@@ -46,8 +46,11 @@ const (
 	headerTimeout = 10 * time.Second  // from the first byte of a request to the end of its header
 	bodyTimeout   = 30 * time.Second  // for reading a body that is chunked or larger than the read buffer
 	idleTimeout   = 120 * time.Second // between requests
-	writeTimeout  = 30 * time.Second  // per response
+	writeTimeout  = 30 * time.Second  // for writing a response
 )
+
+// progressBytes is how much of a body must be transferred for bodyTimeout or writeTimeout to start again.
+const progressBytes = 256 << 10
 
 // server handles requests on all SQS listeners. A new server is created each time this node becomes the primary,
 // and after each reset.
