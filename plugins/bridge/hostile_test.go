@@ -274,6 +274,9 @@ func TestRemoteThatIgnoresItsCreditTakesLimitedMemory(t *testing.T) {
 			t.Errorf("the link is charged %d bytes, want a few messages", used)
 		}
 		s.configure("q", func(c *settings.QueueConfig) { c.MaxMessages = 0 })
+		if protocol == "mqtt" {
+			s.configure("bridge.remote.l0.in", func(c *settings.QueueConfig) { c.MaxMessages = 0 })
+		}
 		s.awaitCounts(bridge.Counts{Forwarded: n})
 		s.await("free memory", func() bool { used := s.host.Memory.Stats().Used; return max(used, -used) < 2*size })
 	})
