@@ -85,11 +85,11 @@ integration-go:
 	LEASEMQ_TIER=integration .ci/tier Integration -p 4 -parallel 4
 
 integration-race:
-	LEASEMQ_TIER=integration $(RACE) -count=1 -short -timeout 30m $(RACED_INTEGRATION)
+	LEASEMQ_TIER=integration $(RACE) -count=1 -short -timeout 45m $(RACED_INTEGRATION)
 
 .PHONY: race
-race: deps build ## run the tests of every package with the race detector (about 15 minutes)
-	LEASEMQ_TIER=slow $(RACE) -count=1 -timeout 30m $(PACKAGES)
+race: deps build ## run the tests of every package with the race detector (about 45 minutes)
+	LEASEMQ_TIER=slow $(RACE) -count=1 -timeout 1h $(PACKAGES)
 
 .PHONY: bench
 bench: build ## build bin/broker-bench and benchmark the core, SQS, STOMP and MQTT

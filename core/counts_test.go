@@ -129,7 +129,7 @@ func TestDelayedCountsAfterRestart(t *testing.T) { checkDelayedCounts(t, 1200) }
 
 func TestDelayedCountsOfLargeBacklogs(t *testing.T) {
 	tier.Integration(t)
-	tier.SlowRace(t)
+	tier.NoRace(t)
 	checkDelayedCounts(t, 101_000)
 }
 

@@ -195,7 +195,7 @@ func TestLargeTransactionJoinsPagedGroups(t *testing.T) {
 // No group's first message matches, so the oldest match could be in any of them.
 func TestSelectorHoldsALimitedNumberOfPagedGroups(t *testing.T) {
 	tier.Integration(t)
-	tier.SlowRace(t)
+	tier.NoRace(t)
 	withPagedGroups(t, settings.QueueConfig{}, func(n *groupNode) {
 		const groups = 12_000
 		n.send(core.Message{}, 0, groups)

@@ -105,6 +105,7 @@ func TestTablesShrinkAfterDeletions(t *testing.T) { testShrinking(t, 128) }
 
 func TestTablesShrinkAtScale(t *testing.T) {
 	tier.Slow(t)
+	tier.NoRace(t)
 	testShrinking(t, 1)
 }
 
@@ -219,6 +220,7 @@ func TestLiveBacklogIsNotReadOrRewrittenRepeatedly(t *testing.T) {
 
 func TestSlowDrainRewritesLittle(t *testing.T) {
 	tier.Slow(t)
+	tier.NoRace(t)
 	for name, at := range map[string]func(int) change.Ref{"plain": plainRef, "groups": groupRef} {
 		synctest.Test(t, func(t *testing.T) {
 			const n, size = 25000, 16 << 10

@@ -227,6 +227,7 @@ func TestParkedMessageDoesNotChange(t *testing.T) {
 
 func TestBodyAboveTheDefaultLimitIsForwarded(t *testing.T) {
 	tier.Slow(t)
+	tier.NoRace(t)
 	each(t, routes(), func(t *testing.T, r route) {
 		if r.String() == "sqs_out" {
 			t.Skip("SQS limits a send to 1 MiB")

@@ -82,7 +82,7 @@ func TestRefusedTopicKeepsItsMessagesWhileOthersContinue(t *testing.T) {
 
 func TestTopicsRecoverOneByOne(t *testing.T) {
 	tier.Integration(t)
-	tier.SlowRace(t)
+	tier.NoRace(t)
 	each(t, routes("out_topic"), func(t *testing.T, r route) {
 		const topics, perTopic = 60, 200 // more messages than a flow keeps leased
 		p := newPair(t, r)

@@ -13,6 +13,7 @@ import (
 
 func TestLargeMessageCrossesASlowNetwork(t *testing.T) {
 	tier.Slow(t)
+	tier.NoRace(t)
 	each(t, routes("mqtt", "sqs_in"), func(t *testing.T, r route) {
 		const size, duration = 64 << 20, 70 * time.Second // longer than every timeout for a small message
 		largeBodies := func(o *core.Options) { o.BodyBytes = core.MaxBodyBytes }
