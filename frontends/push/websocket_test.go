@@ -13,10 +13,12 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/coder/websocket"
 
+	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
@@ -46,6 +48,12 @@ func serveLoopback(t *testing.T, listener string, timeout time.Duration, serve f
 	if err != nil {
 		t.Fatal(err)
 	}
+	serveOn(t, l, listener, timeout, serve)
+	return l
+}
+
+// serveOn is like serveLoopback, for any listener.
+func serveOn(t *testing.T, l net.Listener, listener string, timeout time.Duration, serve func(*Conn)) {
 	s := NewServer(Options{
 		Name: "test", Host: plugintest.NewHost(), Subprotocols: []string{"known", "other"}, loginTimeout: timeout,
 		NewHandler: func(c *Conn) Handler { return socketHandler{serve: func() { serve(c) }} },
@@ -57,7 +65,32 @@ func serveLoopback(t *testing.T, listener string, timeout time.Duration, serve f
 			t.Errorf("serve: %v", err)
 		}
 	})
-	return l
+}
+
+func TestLargeWebSocketMessageReachesASlowClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size, bytesPerSecond = 4 << 20, 16 << 10
+		l := frontendtest.NewPipeListener()
+		serveOn(t, l, "test_ws", time.Hour, func(c *Conn) {
+			c.Lock()
+			defer c.Unlock()
+			c.WriteStatelessLocked(append(c.BufferLocked(), make([]byte, size)...))
+			c.WaitFlushedLocked()
+		})
+		transport := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return l.Dial(t), nil }}
+		ws, _, err := websocket.Dial(t.Context(), "ws://broker/", &websocket.DialOptions{HTTPClient: &http.Client{Transport: transport}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer func() { _ = ws.CloseNow() }()
+		stream := websocket.NetConn(t.Context(), ws, websocket.MessageBinary)
+		for read := 0; read < size; read += bytesPerSecond {
+			time.Sleep(time.Second)
+			if _, err := io.CopyN(io.Discard, stream, bytesPerSecond); err != nil {
+				t.Fatalf("disconnected after %d bytes: %v", read, err)
+			}
+		}
+	})
 }
 
 func dial(t *testing.T, l net.Listener) net.Conn {

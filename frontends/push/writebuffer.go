@@ -7,7 +7,6 @@ import (
 	"time"
 	"weak"
 
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/internal/bulk"
 )
@@ -25,6 +24,8 @@ const (
 	writeChunk   = 64 << 10
 	abortTimeout = 20 * time.Millisecond // write timeout after AbortLocked
 	hurryTimeout = 500 * time.Millisecond
+	// A WebSocket message that cannot be split gets one more stall timeout for each bytesPerTimeout.
+	bytesPerTimeout = 512 << 10
 )
 
 // writeBuffer holds a connection's unsent output. An idle connection has no buffer memory and no writer goroutine.
@@ -190,7 +191,7 @@ func (c *Conn) flushLocked(b []byte) error {
 		size = max(size, len(b)) // use one write: splitting a WebSocket text message could cut a UTF-8 character in half
 	}
 	for chunk := range slices.Chunk(b, size) {
-		timeout := c.server.options.stallTimeout * time.Duration(core.ScaleLimit(1, len(chunk)))
+		timeout := c.server.options.stallTimeout * time.Duration(1+len(chunk)/bytesPerTimeout)
 		if c.out.aborted {
 			timeout = abortTimeout
 		}
