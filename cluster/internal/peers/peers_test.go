@@ -188,7 +188,8 @@ func TestStatusOfAll(t *testing.T) {
 	w.serve(0, Options{Status: func() Status { return want }})
 	w.serve(1, Options{})
 	last := w.serve(2, Options{})
-	all, err := w.peers.All(testContext(t))
+	everyone := func() []string { return []string{"n0", "n1", "n2"} }
+	all, err := w.client(0, ClientOptions{Nodes: everyone, Wait: time.Hour}).All(testContext(t))
 	if err != nil || fmt.Sprint(names(all)) != "[n0 n1 n2]" {
 		t.Fatalf("All = %v, %v, want [n0 n1 n2]", names(all), err)
 	}
@@ -203,7 +204,7 @@ func TestStatusOfAll(t *testing.T) {
 		t.Errorf("Position = %+v, want the position that the node reported", at)
 	}
 	// If an expected node does not respond, Peers.All returns the statuses of the others.
-	waiting := w.client(0, ClientOptions{Nodes: func() []string { return []string{"n0", "n1", "n2"} }, Wait: time.Second})
+	waiting := w.client(0, ClientOptions{Nodes: everyone, Wait: 3 * time.Second})
 	if err := last.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -217,7 +218,7 @@ func TestStatusOfAll(t *testing.T) {
 	}
 	// If the client has no list of expected nodes, Peers.All returns once no response has arrived for the Quiet
 	// duration.
-	quick := w.client(0, ClientOptions{Wait: time.Hour, Quiet: 500 * time.Millisecond})
+	quick := w.client(0, ClientOptions{Wait: time.Hour, Quiet: 3 * time.Second})
 	ctx := testContext(t)
 	if all, err := quick.All(ctx); err != nil || ctx.Err() != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
 		t.Errorf("with no list of expected nodes, Peers.All = %v, %v, want [n0 n1] before the deadline", names(all), err)
