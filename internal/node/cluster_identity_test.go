@@ -70,6 +70,16 @@ func (c *testCluster) awaitHealthy() {
 	c.await("a healthy cluster", func(st status.Cluster) bool { return len(st.Problems) == 0 && st.FailuresTolerated == 1 })
 }
 
+// replaceWaiting is like replace, but tries again while the waiting node does not respond to node i in time.
+func (c *testCluster) replaceWaiting(i int, name, confirm string) (code int, body string) {
+	c.t.Helper()
+	eventually(c.t, "the waiting node to respond", func() bool {
+		code, body = c.replace(i, name, confirm)
+		return !strings.Contains(body, "no node is waiting")
+	})
+	return code, body
+}
+
 // replace calls the admin API of node i to let the named node replace a log member.
 func (c *testCluster) replace(i int, name, confirm string) (code int, body string) {
 	c.t.Helper()
@@ -131,13 +141,13 @@ func TestReplacingTwoNodesNeedsConfirmation(t *testing.T) {
 	c.restartWithout("b", "c")
 	for _, name := range []string{"b", "c"} {
 		awaitAdmin(t, c.nodes[name[0]-'a'], "/readyz", 503, "broker cluster replace "+name)
-		if code, body := c.replace(0, name, ""); code != http.StatusBadRequest || !strings.Contains(body, "with its log (a) is lost") {
+		if code, body := c.replaceWaiting(0, name, ""); code != http.StatusBadRequest || !strings.Contains(body, "with its log (a) is lost") {
 			t.Errorf("replacing %s without confirmation returned %d %s, want a description of the loss", name, code, body)
 		}
 		if slices.ContainsFunc([]int{0, 1}, func(i int) bool { return c.nodes[i].Client() != nil }) {
 			t.Fatalf("a broker serves clients before the replacement of %s is confirmed", name)
 		}
-		if code, body := c.replace(0, name, name); code != http.StatusNoContent {
+		if code, body := c.replaceWaiting(0, name, name); code != http.StatusNoContent {
 			t.Fatalf("confirming %s returned %d %s", name, code, body)
 		}
 		if name == "b" { // b joins, but has no data yet, so it is not enough to admit c
@@ -217,7 +227,7 @@ func TestReplacementAfterAPowerFailureNeedsConfirmation(t *testing.T) {
 	awaitAdmin(t, c.nodes[2], "/readyz", 503, "may have lost its last records")
 	c.start(newest)
 	awaitAdmin(t, c.nodes[newest], "/readyz", 503, "may have the only current data")
-	if code, body := c.replace(outdated, names[newest], names[newest]); code != http.StatusNoContent {
+	if code, body := c.replaceWaiting(outdated, names[newest], names[newest]); code != http.StatusNoContent {
 		t.Fatalf("confirming the replacement returned %d %s", code, body)
 	}
 	for _, i := range []int{outdated, newest} {

@@ -17,11 +17,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/aws/retry"
 	"github.com/aws/aws-sdk-go-v2/credentials"
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
@@ -50,6 +52,7 @@ type testCluster struct {
 	lease     time.Duration // duration of the primary lease; zero selects the default
 	trimAfter time.Duration // cluster.trim_after; zero selects a second
 	polled    int           // index of the node that testCluster.await asks for the cluster status
+	retried   sync.Map      // for each body whose send took several attempts, the ID of the acknowledged message
 	// Settings for an external NATS cluster, if one is used.
 	nats, natsUser, natsSystem string
 }
@@ -162,11 +165,16 @@ func (c *testCluster) send(i int, body string) string {
 	defer cancel()
 	client := c.sqs(i)
 	q, err := client.CreateQueue(ctx, &sqs.CreateQueueInput{QueueName: aws.String("q")})
+	var sent *sqs.SendMessageOutput
 	if err == nil {
-		_, err = client.SendMessage(ctx, &sqs.SendMessageInput{QueueUrl: q.QueueUrl, MessageBody: aws.String(body)})
+		sent, err = client.SendMessage(ctx, &sqs.SendMessageInput{QueueUrl: q.QueueUrl, MessageBody: aws.String(body)})
 	}
 	if err != nil {
 		c.t.Fatalf("send through node %d: %v", i, err)
+	}
+	if attempts, _ := retry.GetAttemptResults(sent.ResultMetadata); len(attempts.Results) > 1 {
+		c.t.Logf("sending %.20q took %d attempts", body, len(attempts.Results))
+		c.retried.Store(body, *sent.MessageId)
 	}
 	return *q.QueueUrl
 }
@@ -174,7 +182,8 @@ func (c *testCluster) send(i int, body string) string {
 // expectMessages receives and deletes messages through node i and compares their bodies with want.
 //
 // A lease that expires on a busy machine can lose the response to a receive. That message is delivered again after later
-// ones, so the order is checked only if no message was received twice.
+// ones, so the order is checked only if no message was received twice. The response to a send can be lost too, so copies
+// from unacknowledged attempts are ignored.
 func (c *testCluster) expectMessages(i int, want ...string) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
@@ -190,7 +199,9 @@ func (c *testCluster) expectMessages(i int, want ...string) {
 			c.t.Fatalf("receive through node %d: %v", i, err)
 		}
 		for _, m := range res.Messages {
-			got = append(got, *m.Body)
+			if id, ok := c.retried.Load(*m.Body); !ok || id == *m.MessageId {
+				got = append(got, *m.Body)
+			}
 			if count, _ := strconv.Atoi(m.Attributes["ApproximateReceiveCount"]); count > 1 {
 				c.t.Logf("message %q was received %d times", *m.Body, count)
 				redelivered = true
