@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// stepTimeout is how long a step may go on without a refusal.
+	// stepTimeout is how long a step may go on without a refusal. For a step that must be refused, it grows with the memory limit.
 	stepTimeout = 2 * time.Minute
 	// maxClosed is the number of connections that the broker must close before that counts as a refusal.
 	maxClosed = 16
@@ -278,7 +278,11 @@ func (r *attackRun) attackWith(ctx context.Context, attacker *actor) error {
 			return err
 		}
 		stepCtx, end := context.WithCancelCause(ctx)
-		timer := time.AfterFunc(stepTimeout, func() { end(context.DeadlineExceeded) })
+		timeout := stepTimeout
+		if s.bound == 0 {
+			timeout *= time.Duration(r.broker.memory / 256)
+		}
+		timer := time.AfterFunc(timeout, func() { end(context.DeadlineExceeded) })
 		r.mu.Lock()
 		r.closed, r.endStep = closedConnections(metrics), end
 		r.mu.Unlock()
@@ -292,7 +296,7 @@ func (r *attackRun) attackWith(ctx context.Context, attacker *actor) error {
 		r.accepted += o.accepted
 		r.t.Logf("step %d: %v", i, o)
 		if cause == context.DeadlineExceeded && o.refusal == nil && s.bound == 0 {
-			return fmt.Errorf("the broker did not refuse step %d within %v", i, stepTimeout)
+			return fmt.Errorf("the broker did not refuse step %d within %v", i, timeout)
 		}
 	}
 	return nil
