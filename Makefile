@@ -88,7 +88,7 @@ integration-race:
 	LEASEMQ_TIER=integration $(RACE) -count=1 -short -timeout 45m $(RACED_INTEGRATION)
 
 .PHONY: race
-race: deps build ## run the tests of every package with the race detector (about 45 minutes)
+race: deps build ## run the tests of every package with the race detector (about an hour)
 	LEASEMQ_TIER=slow $(RACE) -count=1 -timeout 1h $(PACKAGES)
 
 .PHONY: bench
