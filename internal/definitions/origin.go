@@ -20,7 +20,7 @@ const setAsidePrefix = "foreign/"
 const restoredVersion = seedVersion - 1
 
 var errForeignWriter = errors.New("this shard and shard 0 hold the data of different clusters, so this node calls no other shard; " +
-	"start the shard that has the wrong data from its own volumes or backup; to keep both, back up this shard and restore it")
+	"start the shard that has the wrong data from its own volumes or backup; if both have the right data, back up this shard and restore it")
 
 // MarkRestored records in a backup's storage that it is being restored as the given shard. If its origin differs from that of
 // the other shards, the mark tells which side is foreign. The time saved is that of the backup's last write.
