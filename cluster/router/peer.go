@@ -259,7 +259,8 @@ func (p *peer) connect() (*conn, error) {
 		return nil, err
 	}
 	r.identity.check(p.shard, k.hello.Yours)
-	// The stamps are checked first, so that the shard with the wrong data is suspended and accepts no messages.
+	// Refuse the link only after both shards have compared their write histories. That comparison suspends a shard that has
+	// started with the wrong data, so that it accepts no messages. It can suspend the intact shard too.
 	if r.options.foreign(k.hello.Origin) {
 		k.link.Close()
 		return nil, errForeignShard

@@ -71,7 +71,7 @@ func (o *Options) origin() string {
 	return o.Origin()
 }
 
-// foreign reports whether another shard's origin is known to differ from this shard's.
+// foreign reports whether a shard with the given origin holds another cluster's data. It returns false if either origin is unknown.
 func (o *Options) foreign(origin string) bool {
 	own := o.origin()
 	return own != "" && origin != "" && origin != own

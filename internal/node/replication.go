@@ -116,7 +116,8 @@ func (n *Node) confirmDefinitions(ctx context.Context) error {
 func (n *Node) dialShard(ctx context.Context, shard int) (net.Conn, error) {
 	confirm := n.confirmDefinitions
 	if shard == core.HomeShard {
-		// Even a refused shard 0 must get the hello that suspends it. The router then closes the link; see router.Options.Origin.
+		// Connect to shard 0 even if it holds another cluster's data, because the handshake tells it to stop accepting messages.
+		// The router closes such a link before any client can use it; see router.Options.Origin.
 		confirm = n.definitions.SyncIfNew
 	}
 	if err := confirm(ctx); err != nil {
