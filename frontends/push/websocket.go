@@ -187,21 +187,24 @@ func (s *webSocket) NetConn() net.Conn { return s.conn }
 // Read reads the client's messages as a byte stream.
 func (s *webSocket) Read(p []byte) (int, error) { return s.pipeReader.Read(p) }
 
-// Write sends p as one WebSocket message. The message type is text if p is valid UTF-8 and the client's first message
-// was text. Otherwise it is binary.
+// Write sends p as one WebSocket message.
 func (s *webSocket) Write(p []byte) (int, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	s.setCancelWrite(cancel)
 	defer s.setCancelWrite(nil)
-	kind := websocket.MessageBinary
-	if s.text.Load() && utf8.Valid(p) {
-		kind = websocket.MessageText
-	}
-	if err := s.ws.Write(ctx, kind, p); err != nil {
+	if err := s.ws.Write(ctx, s.messageType(p), p); err != nil {
 		return 0, err
 	}
 	return len(p), nil
+}
+
+// messageType returns text if the message is valid UTF-8 and the client's first message was text, and otherwise binary.
+func (s *webSocket) messageType(message []byte) websocket.MessageType {
+	if s.text.Load() && utf8.Valid(message) {
+		return websocket.MessageText
+	}
+	return websocket.MessageBinary
 }
 
 // SetLinger sets how long Close waits for the client's close frame.
@@ -264,4 +267,34 @@ func (s *webSocket) watchWriteLocked() {
 	if s.cancelWrite != nil && !s.writeDeadline.IsZero() {
 		s.writeTimer = time.AfterFunc(time.Until(s.writeDeadline), s.cancelWrite)
 	}
+}
+
+// fragmentWriter sends one WebSocket message in fragments (RFC 6455, section 5.4), so that each can have its own write
+// deadline.
+type fragmentWriter struct {
+	socket  *webSocket
+	message []byte
+	written int            // bytes of message
+	w       io.WriteCloser // nil before the first Write
+	cancel  context.CancelFunc
+}
+
+// Write sends p, which must be the next part of the message. The last part ends the message.
+func (f *fragmentWriter) Write(p []byte) (n int, err error) {
+	if f.w == nil {
+		var ctx context.Context
+		ctx, f.cancel = context.WithCancel(context.Background())
+		f.w, err = f.socket.ws.Writer(ctx, f.socket.messageType(f.message))
+		if err != nil {
+			return 0, err
+		}
+	}
+	f.socket.setCancelWrite(f.cancel)
+	defer f.socket.setCancelWrite(nil)
+	n, err = f.w.Write(p)
+	f.written += n
+	if err == nil && f.written == len(f.message) {
+		err = f.w.Close()
+	}
+	return n, err
 }

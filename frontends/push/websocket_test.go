@@ -67,28 +67,64 @@ func serveOn(t *testing.T, l net.Listener, listener string, timeout time.Duratio
 	})
 }
 
+// requestMessage connects a text client to a server that responds with message. The channel is closed when the server
+// has written the message or given up.
+func requestMessage(t *testing.T, message string) (io.Reader, <-chan struct{}) {
+	l, done := frontendtest.NewPipeListener(), make(chan struct{})
+	serveOn(t, l, "test_ws", time.Hour, func(c *Conn) {
+		defer close(done)
+		if _, err := c.Socket.Read(make([]byte, 1)); err != nil {
+			t.Error(err)
+		}
+		c.Lock()
+		defer c.Unlock()
+		c.WriteStatelessLocked(append(c.BufferLocked(), message...))
+		c.WaitFlushedLocked()
+	})
+	transport := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return l.Dial(t), nil }}
+	ws, _, err := websocket.Dial(t.Context(), "ws://broker/", &websocket.DialOptions{HTTPClient: &http.Client{Transport: transport}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = ws.CloseNow() })
+	ws.SetReadLimit(-1)
+	if err := ws.Write(t.Context(), websocket.MessageText, []byte("?")); err != nil {
+		t.Fatal(err)
+	}
+	kind, r, err := ws.Reader(t.Context())
+	if err != nil || kind != websocket.MessageText {
+		t.Fatalf("got %v, %v; want a text message", kind, err)
+	}
+	return r, done
+}
+
 func TestLargeWebSocketMessageReachesASlowClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const size, bytesPerSecond = 4 << 20, 16 << 10
-		l := frontendtest.NewPipeListener()
-		serveOn(t, l, "test_ws", time.Hour, func(c *Conn) {
-			c.Lock()
-			defer c.Unlock()
-			c.WriteStatelessLocked(append(c.BufferLocked(), make([]byte, size)...))
-			c.WaitFlushedLocked()
-		})
-		transport := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return l.Dial(t), nil }}
-		ws, _, err := websocket.Dial(t.Context(), "ws://broker/", &websocket.DialOptions{HTTPClient: &http.Client{Transport: transport}})
-		if err != nil {
+		const bytesPerSecond = 2 << 10
+		want := strings.Repeat("€", 1<<20) // fragments end inside a character
+		r, _ := requestMessage(t, want)
+		var got strings.Builder
+		var err error
+		for err == nil {
+			time.Sleep(time.Second)
+			_, err = io.CopyN(&got, r, bytesPerSecond)
+		}
+		if !errors.Is(err, io.EOF) || got.String() != want {
+			t.Fatalf("got %d bytes and %v; want one intact message of %d bytes", got.Len(), err, len(want))
+		}
+	})
+}
+
+func TestWebSocketClientThatStopsReadingALargeMessageTimesOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, done := requestMessage(t, strings.Repeat("x", 16<<20))
+		if _, err := io.CopyN(io.Discard, r, 1<<20); err != nil {
 			t.Fatal(err)
 		}
-		defer func() { _ = ws.CloseNow() }()
-		stream := websocket.NetConn(t.Context(), ws, websocket.MessageBinary)
-		for read := 0; read < size; read += bytesPerSecond {
-			time.Sleep(time.Second)
-			if _, err := io.CopyN(io.Discard, stream, bytesPerSecond); err != nil {
-				t.Fatalf("disconnected after %d bytes: %v", read, err)
-			}
+		select {
+		case <-done:
+		case <-time.After(2 * time.Minute):
+			t.Error("the server is still writing")
 		}
 	})
 }

@@ -2,6 +2,7 @@ package push
 
 import (
 	"errors"
+	"io"
 	"os"
 	"slices"
 	"time"
@@ -24,8 +25,6 @@ const (
 	writeChunk   = 64 << 10
 	abortTimeout = 20 * time.Millisecond // write timeout after AbortLocked
 	hurryTimeout = 500 * time.Millisecond
-	// A WebSocket message that cannot be split gets one more stall timeout for each bytesPerTimeout.
-	bytesPerTimeout = 512 << 10
 )
 
 // writeBuffer holds a connection's unsent output. An idle connection has no buffer memory and no writer goroutine.
@@ -186,12 +185,13 @@ func (c *Conn) flushLocked(b []byte) error {
 			return err
 		}
 	}
-	size := writeChunk
-	if _, ok := c.Socket.(*webSocket); ok && !c.server.options.BinaryOnly {
-		size = max(size, len(b)) // use one write: splitting a WebSocket text message could cut a UTF-8 character in half
+	var out io.Writer = c.Socket
+	if ws, ok := c.Socket.(*webSocket); ok && !c.server.options.BinaryOnly && len(b) > writeChunk {
+		// Send one message: separate text messages could cut a UTF-8 character in half.
+		out = &fragmentWriter{socket: ws, message: b}
 	}
-	for chunk := range slices.Chunk(b, size) {
-		timeout := c.server.options.stallTimeout * time.Duration(1+len(chunk)/bytesPerTimeout)
+	for chunk := range slices.Chunk(b, writeChunk) {
+		timeout := c.server.options.stallTimeout
 		if c.out.aborted {
 			timeout = abortTimeout
 		}
@@ -200,7 +200,7 @@ func (c *Conn) flushLocked(b []byte) error {
 			return err
 		}
 		c.Unlock()
-		_, err := c.Socket.Write(chunk)
+		_, err := out.Write(chunk)
 		c.Lock()
 		if err != nil {
 			return err
