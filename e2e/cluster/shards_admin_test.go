@@ -243,11 +243,9 @@ func TestShardRefusesAnotherBrokersBackupAsShardZero(t *testing.T) {
 	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
 }
 
-func TestRefusedShardZeroIsSuspendedAndAcceptedAfterARestore(t *testing.T) {
-	tier.Slow(t)
-	t.Parallel()
-	c, backup := harness.StartShards(t, 2), filepath.Join(t.TempDir(), "backup")
-	home, other := c.Shards[0], c.Shards[1]
+// refuseShardZero empties shard 0 and restarts it while the other shard is down, so that the other shard refuses it.
+// Shard 0 then has the message "accepted" in the queue "new", and the other shard has "kept" in "q".
+func refuseShardZero(t *testing.T, home, other *harness.Shard) {
 	runOn(t, other.Primary(), "queue", "create", "q", "--shards", "1")
 	runOn(t, other.Primary(), "pub", "q", "kept")
 	runOn(t, other.Primary(), "cluster", "handover") // stores the stamp of shard 0
@@ -256,12 +254,51 @@ func TestRefusedShardZeroIsSuspendedAndAcceptedAfterARestore(t *testing.T) {
 	swapVolumes(t, home, "lost")
 	home.Start()
 	home.AwaitHealthy()
+	runOn(t, home.Primary(), "queue", "create", "new")
+	runOn(t, home.Primary(), "pub", "new", "accepted")
 	home.Kill()
 	home.Start()
 	home.AwaitHealthy()
 	other.Start()
 	awaitOutput(t, other.Primary(), "hold the data of different clusters", "status")
 	awaitOutput(t, home.Primary(), `\n0 +suspended `, "shard", "ls")
+}
+
+func TestRefusedShardZeroCanBeExportedAndEmptiedAgain(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	c := harness.StartShards(t, 2)
+	home, other := c.Shards[0], c.Shards[1]
+	refuseShardZero(t, home, other)
+
+	runOn(t, home.Primary(), "shard", "resume", "0", "--yes")
+	awaitOutput(t, home.Primary(), "accepted", "queue", "export", "new")
+	swapVolumes(t, home, "refused")
+	home.Start()
+	home.AwaitHealthy()
+	awaitOutput(t, home.Primary(), `\n0 +suspended `, "shard", "ls")
+	resumeShards(t, other, "0", "1")
+	c.AwaitActive(c.Shards...)
+	awaitOutput(t, home.Primary(), `q +standard +1 `, "queue", "ls")
+	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
+}
+
+// resumeShards resumes the numbered shards through the primary of s.
+func resumeShards(t *testing.T, s *harness.Shard, numbers ...string) {
+	for _, number := range numbers {
+		retry(t, "resume shard "+number, func() error {
+			_, err := runBroker(t, "shard", "resume", number, "--yes", "--admin", s.Primary().Addr("admin"))
+			return err
+		})
+	}
+}
+
+func TestRefusedShardZeroIsSuspendedAndAcceptedAfterARestore(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	c, backup := harness.StartShards(t, 2), filepath.Join(t.TempDir(), "backup")
+	home, other := c.Shards[0], c.Shards[1]
+	refuseShardZero(t, home, other)
 
 	runOn(t, other.Primary(), "backup", "download", backup)
 	swapVolumes(t, other, "old")
@@ -269,12 +306,7 @@ func TestRefusedShardZeroIsSuspendedAndAcceptedAfterARestore(t *testing.T) {
 	must(t, err)
 	other.Start()
 	other.AwaitHealthy()
-	for _, shard := range []string{"0", "1"} {
-		retry(t, "resume shard "+shard, func() error {
-			_, err := runBroker(t, "shard", "resume", shard, "--yes", "--admin", other.Primary().Addr("admin"))
-			return err
-		})
-	}
+	resumeShards(t, other, "0", "1")
 	c.AwaitActive(c.Shards...)
 	awaitOutput(t, home.Primary(), `q +standard +1 `, "queue", "ls")
 	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
