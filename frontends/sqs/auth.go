@@ -84,7 +84,10 @@ func (req *request) admitAnonymous() error {
 		req.skipBody()
 		return err
 	}
-	return req.readBody()
+	if err := req.readBody(); err != nil {
+		return err
+	}
+	return req.track("") // fails if signatures became required during the upload
 }
 
 // checkSameSite rejects requests that a browser sends on behalf of another website. Otherwise, on a broker that does
