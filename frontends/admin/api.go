@@ -159,7 +159,7 @@ func (s *Server) respond(w http.ResponseWriter, r *http.Request, status int, bod
 		writeJSON(w, status, body)
 		return
 	}
-	if errors.Is(context.Cause(r.Context()), errRevoked) {
+	if errors.Is(err, errRevoked) || errors.Is(context.Cause(r.Context()), errRevoked) {
 		err = errRevoked
 	}
 	if errors.Is(err, plugins.ErrUnauthenticated) {

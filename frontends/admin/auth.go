@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"strings"
@@ -118,8 +119,28 @@ func (s *Server) guard(rt route) http.Handler {
 			defer stop()
 			r = r.WithContext(ctx)
 		}
+		if r.ContentLength != 0 {
+			r.Body = &revocableBody{ReadCloser: r.Body, allowed: func() bool { return s.access.callerRole(c) >= rt.role }}
+		}
 		s.serveAudited(w, r, rt)
 	})
+}
+
+// revocableBody is a request body that fails with errRevoked if its sender loses access before all of it has arrived.
+// Otherwise, an administrator could hold back the end of a request that undoes the revocation.
+type revocableBody struct {
+	io.ReadCloser
+	allowed  func() bool
+	complete bool
+}
+
+func (b *revocableBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if !b.complete && !b.allowed() {
+		return 0, errRevoked
+	}
+	b.complete = b.complete || errors.Is(err, io.EOF)
+	return n, err
 }
 
 func readOnly(r *http.Request) bool {
@@ -316,11 +337,12 @@ func (a *accessControl) token(secret string) (core.Principal, bool) {
 
 // roleOf returns the user's highest role. It returns roleNone if the user's credentials have expired or been revoked.
 func (a *accessControl) roleOf(p core.Principal) role {
-	own, shared := a.grants.Load(), a.shared.Load() // first, so that a role granted after a revocation cannot apply
+	// Look up the role first, so that one granted after a revocation cannot apply.
+	highest := max(a.grants.Load().roles.highest(p, a.inGroup), a.shared.Load().highest(p, a.inGroup))
 	if p.Name == "" || a.isDisabled(p.Name) || p.Valid != nil && !p.Valid() || p.Expires != 0 && a.now().UnixMilli() >= p.Expires {
 		return roleNone
 	}
-	return max(own.roles.highest(p, a.inGroup), shared.highest(p, a.inGroup))
+	return highest
 }
 
 // callerRole returns the caller's role under the current access settings, which may have changed since the request

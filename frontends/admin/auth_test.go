@@ -1,8 +1,10 @@
 package admin_test
 
 import (
+	"bufio"
 	"context"
 	"encoding/base64"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -241,4 +243,36 @@ func TestRelayKeepsIdentityAndAuditsOnce(t *testing.T) {
 		"changed user=operator action=queue.delete resource=q",
 		"login user=operator action=login resource=api method=token", // at the standby
 	)
+}
+
+// Only the standby knows which credential a console session was started with.
+func TestRevocationEndsARelayedUpload(t *testing.T) {
+	started, received := make(chan struct{}), make(chan error)
+	primary := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		close(started)
+		_, err := io.ReadAll(r.Body)
+		received <- err
+	}))
+	defer primary.Close()
+	standby := serve(t, nil, secured, follows(primary.URL))
+	cookie, csrf := standby.logIn(`{"password":"secret-admin"}`)
+	conn, err := net.Dial("tcp", strings.TrimPrefix(standby.base, "http://"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	fmt.Fprintf(conn, "POST /api/v1/users HTTP/1.1\r\nHost: %s\r\nContent-Type: application/json\r\n"+
+		"%s\r\n%s\r\nContent-Length: 2\r\n\r\n{", conn.RemoteAddr(), cookie, csrf)
+	<-started
+
+	rotated := testAccess()
+	rotated.Tokens = []configs.AdminToken{{Name: "admin", Secret: "another-secret"}}
+	standby.server.SetAccess(rotated)
+	fmt.Fprint(conn, "}")
+	if <-received == nil {
+		t.Error("the primary has received the whole request")
+	}
+	if status, err := bufio.NewReader(conn).ReadString('\n'); !strings.Contains(status, " 401 ") {
+		t.Errorf("got %q, %v; want status 401", status, err)
+	}
 }

@@ -39,7 +39,7 @@ func (s *Server) definitionRoutes() []route {
 			if d.store == nil {
 				return 0, nil, errNoRoute
 			}
-			// An administrator who was revoked while uploading the body must not be able to undo that.
+			// An administrator who was revoked while the request waited for memory must not be able to undo that.
 			if !readOnly(r) && s.access.callerRole(callerOf(r)) < roleAdmin {
 				return 0, nil, errRevoked
 			}

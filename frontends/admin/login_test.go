@@ -76,3 +76,17 @@ func TestRevokedCredentialDoesNotGetItsSuccessorsRole(t *testing.T) {
 		t.Errorf("role = %v, want the one from the time when the credential was valid", got)
 	}
 }
+
+func TestRevokedCredentialDoesNotGetItsSuccessorsGroup(t *testing.T) {
+	member := false
+	s := Server{access: accessControl{now: time.Now, inGroup: func(_, _ string) bool { return member }}}
+	s.SetAccess(configs.Admin{})
+	s.SetRoles(map[string]string{"ci": "monitor", "group:ops": "admin"})
+	revokedAfterCheck := func() bool {
+		member = true
+		return true
+	}
+	if got := s.access.roleOf(core.Principal{Name: "ci", Valid: revokedAfterCheck}); got != roleMonitor {
+		t.Errorf("role = %v, want the one from the time when the credential was valid", got)
+	}
+}
