@@ -20,8 +20,9 @@ type accessState struct {
 	quotas   userQuotas
 	enforced sync.Map // the set of kinds for which enforces is true
 
-	mu    sync.Mutex    // held during a change
-	admin configs.Admin // the node's own settings
+	mu          sync.Mutex               // held during a change
+	admin       configs.Admin            // the node's own settings
+	credentials map[definitions.Key]bool // the users and access keys that are in effect
 }
 
 // recheck collects what a change has made out of date.
@@ -83,7 +84,7 @@ func (a *accessState) applyKinds(byKind map[definitions.Kind][]definitions.Entry
 	n := a.node
 	var due recheck
 	// Credentials are revoked first and added last, so that nobody is logged in without their deny rules and quotas, or gains
-	// permissions on a connection that this change revokes.
+	// permissions with a secret that this change revokes.
 	credentials := []definitions.Kind{definitions.KindUser, definitions.KindAccessKey}
 	a.setDisabled(byKind[definitions.KindDisabled], &due)
 	for _, kind := range credentials {
@@ -121,12 +122,12 @@ func (a *accessState) setDisabled(entries []definitions.Entry, due *recheck) {
 	due.stored = true
 }
 
-// revokeCredentials applies the removals, replaces the secrets of connected users, and closes the affected connections.
+// revokeCredentials applies the removals, replaces the secrets of existing users, and closes the affected connections.
 // It must not remove a user whose secret changes, because the user's stored subscriptions would miss messages.
 func (a *accessState) revokeCredentials(kind definitions.Kind, entries []definitions.Entry, due *recheck) {
 	secrets := map[string]string{}
 	for _, e := range entries {
-		if e.Removed() || a.enforces(kind) && a.node.conns.hasUser(e.Name) {
+		if e.Removed() || a.credentials[e.Key] {
 			secrets[e.Name] = secretOf(e)
 		}
 		due.consumers = due.consumers || e.Removed()
@@ -141,9 +142,17 @@ func (a *accessState) putCredentials(kind definitions.Kind, entries []definition
 	if entries == nil {
 		return
 	}
+	if a.credentials == nil {
+		a.credentials = map[definitions.Key]bool{}
+	}
 	secrets := make(map[string]string, len(entries))
 	for _, e := range entries {
 		secrets[e.Name] = secretOf(e)
+		if e.Removed() {
+			delete(a.credentials, e.Key)
+		} else {
+			a.credentials[e.Key] = true
+		}
 	}
 	a.node.plugins.setCredentials(kind, secrets)
 	due.stored = true

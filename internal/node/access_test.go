@@ -2,8 +2,10 @@ package node_test
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
+	"net/http"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -33,6 +35,10 @@ func userOp(t *testing.T, name, password string) definitions.Op {
 	_, hash, err := passwd.New().HashPassword(password)
 	noError(t, err)
 	return definitions.Put(definitions.KindUser, name, definitions.User{Hash: hash})
+}
+
+func keyOp(id, secret string) definitions.Op {
+	return definitions.Put(definitions.KindAccessKey, id, definitions.AccessKey{Secret: secret})
 }
 
 func rulesOp(name string, rules ...string) definitions.Op {
@@ -95,6 +101,47 @@ func TestOldPasswordIsDisconnectedBeforePermissionsChange(t *testing.T) {
 	noError(t, create())
 	if !checked.Load() {
 		t.Error("closing the connection was not logged")
+	}
+}
+
+func TestOldSecretOfAnUnconnectedUserDoesNotGetNewPermissions(t *testing.T) {
+	var n *broker.Node
+	var checked atomic.Bool
+	create := func(secret string) error {
+		_, err := signingClient(n, "us-east-1", "ci", secret, "").CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: new("secret")})
+		return err
+	}
+	// The first user ends anonymous connections, at a point in the edit when the permissions have changed.
+	onClose := func(_ []string, a slog.Attr) slog.Attr {
+		if a.Value.String() == "connection closed" && !checked.Swap(true) && create("old") == nil {
+			t.Error("the old secret got the new permissions")
+		}
+		return a
+	}
+	n = run(t, broker.WithLogger(slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: onClose}))))
+	applyOps(t, n, keyOp("ci", "old"), rulesOp("user:ci", "queue read public"))
+	anonymous := stompAs(t, n, "anyone", "")
+	applyOps(t, n, keyOp("ci", "new"), rulesOp("user:ci", "queue all secret"), userOp(t, "ann", "p"))
+	anonymous.awaitClose()
+	noError(t, create("new"))
+	if !checked.Load() {
+		t.Error("closing the connection was not logged")
+	}
+}
+
+func TestFirstAccessKeyEndsAnAnonymousUpload(t *testing.T) {
+	n := run(t)
+	const body = "Action=CreateQueue&QueueName=q&Padding="
+	padding := strings.Repeat("x", 1<<20)
+	upload := dialWire(t, n.Addr("sqs"))
+	upload.exchange(fmt.Sprintf("POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n%s", len(body+padding)+1, body+padding), "")
+	awaitAdmin(t, n, "/api/v1/connections", 200, `"sqs"`)
+	applyOps(t, n, keyOp("ci", "secret"))
+	response, err := http.ReadResponse(upload.exchange("x", "").reader, nil)
+	noError(t, err)
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusForbidden {
+		t.Errorf("status = %d, want 403", response.StatusCode)
 	}
 }
 
