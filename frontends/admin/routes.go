@@ -299,7 +299,10 @@ func checkQuery(raw string, known []string) error {
 func checkNoBody(r *http.Request) error {
 	const maxBytes = 64
 	b, err := io.ReadAll(io.LimitReader(r.Body, maxBytes))
-	if err != nil || len(b) == maxBytes || !slices.Contains([]string{"", "{}", "null"}, strings.TrimSpace(string(b))) {
+	if err != nil {
+		return fmt.Errorf("%w: %w", errBadRequest, err)
+	}
+	if len(b) == maxBytes || !slices.Contains([]string{"", "{}", "null"}, strings.TrimSpace(string(b))) {
 		return fmt.Errorf("%w: this request takes no body", errBadRequest)
 	}
 	return nil
