@@ -83,8 +83,8 @@ func (a *accessState) applyKinds(byKind map[definitions.Kind][]definitions.Entry
 	defer a.mu.Unlock()
 	n := a.node
 	var due recheck
-	// Credentials are revoked first and added last, so that nobody is logged in without their deny rules and quotas, or gains
-	// permissions with a secret that this change revokes.
+	// Secrets are removed and replaced first, so that an old one gains no permissions. New users are added last, so that none
+	// is logged in without its deny rules and quotas.
 	credentials := []definitions.Kind{definitions.KindUser, definitions.KindAccessKey}
 	a.setDisabled(byKind[definitions.KindDisabled], &due)
 	for _, kind := range credentials {
