@@ -122,7 +122,7 @@ func (n *testNode) restart() {
 	for _, secret := range c.secrets {
 		must(c.t, keys.add(secret))
 	}
-	n.Store = New(Options{Cluster: &n.place, Keys: keys, Logger: slog.New(slog.DiscardHandler), now: func() time.Time {
+	n.Store = New(Options{Cluster: &n.place, Keys: keys, Logger: slog.New(slog.DiscardHandler), Now: func() time.Time {
 		c.now = c.now.Add(time.Second)
 		return c.now.Add(n.skew)
 	}})

@@ -20,7 +20,8 @@ const setAsidePrefix = "foreign/"
 const restoredVersion = seedVersion - 1
 
 var errForeignWriter = errors.New("this shard and shard 0 hold the data of different clusters, so this node calls no other shard; " +
-	"start the shard that has the wrong data from its own volumes or backup; if both have the right data, back up this shard and restore it")
+	"start the shard that has the wrong data from its own volumes or backup; if shard 0 started empty, start it empty again; " +
+	"to replace this shard's users and policies with those of shard 0, back up this shard and restore it")
 
 // MarkRestored records in a backup's storage that it is being restored as the given shard. If its origin differs from that of
 // the other shards, the mark tells which side is foreign. The time saved is that of the backup's last write.
@@ -158,7 +159,7 @@ func (s *Store) markStarted(ctx context.Context) error {
 		return nil
 	}
 	r = r.rewrite()
-	r.Started = s.opts.now().UTC()
+	r.Started = s.opts.Now().UTC()
 	return s.commit(ctx, []*record{r}, false)
 }
 

@@ -25,8 +25,7 @@ type Options struct {
 	Keys    *Keyring
 	Cluster *Cluster // nil on a standalone broker
 	Logger  *slog.Logger
-
-	now func() time.Time
+	Now     func() time.Time // the default is time.Now
 }
 
 // Storage holds the records of one shard.
@@ -66,8 +65,8 @@ type Store struct {
 // New returns an empty store.
 func New(o Options) *Store {
 	o.Keys, o.Logger = cmp.Or(o.Keys, new(Keyring)), cmp.Or(o.Logger, slog.Default())
-	if o.now == nil {
-		o.now = time.Now
+	if o.Now == nil {
+		o.Now = time.Now
 	}
 	s := &Store{opts: o, writing: make(lock, 1)}
 	s.clustered, s.records, s.entries = o.Cluster != nil, map[Kind]map[string]*record{}, map[Kind]map[string]*Entry{}
@@ -208,7 +207,7 @@ func (s *Store) missingFrom(other []*record) []*record {
 // nextVersion returns the version and time of a new write. Versions start at the clock, so that a writer that was
 // restored from a backup does not repeat the versions that it has lost.
 func (s *Store) nextVersion() (uint64, time.Time) {
-	now := s.opts.now().UTC().Truncate(time.Millisecond)
+	now := s.opts.Now().UTC().Truncate(time.Millisecond)
 	version, _ := s.state()
 	return max(version, seedVersion, uint64(max(0, now.UnixMilli()))) + 1, now
 }
