@@ -35,7 +35,7 @@ type cost struct {
 // idleCost is the server memory that idle connections use.
 type idleCost struct {
 	RSSBefore     int64 `json:"rss_before_bytes"`
-	PerConnection int64 `json:"bytes_per_connection"`
+	PerConnection int64 `json:"bytes_per_connection"` // Anonymous memory only.
 }
 
 // setInterval computes the throughput and resource usage for the period between two samples.

@@ -15,6 +15,8 @@ import (
 type memory struct {
 	RSS  int64 `json:"rss_bytes"`
 	Peak int64 `json:"peak_rss_bytes"`
+
+	anonymous int64 // The part of RSS without mapped files, whose pages the kernel can reclaim at any time.
 }
 
 // usage is the cumulative resource usage of a group of processes.
@@ -42,6 +44,7 @@ func readUsage(pids ...int) (usage, error) {
 		}
 		u.cpuSeconds += stat.CPUTime()
 		u.RSS += int64(status.VmRSS)
+		u.anonymous += int64(status.RssAnon)
 		u.Peak += int64(status.VmHWM)
 		if io, err := p.IO(); err == nil { // Skip disk I/O if it is unreadable, as for another user's process.
 			u.diskBytes += int64(io.WriteBytes)
