@@ -10,7 +10,8 @@ import (
 	"github.com/leasemq/broker/internal/tier"
 )
 
-// The shards compare these times to tell an emptied shard 0 from another cluster's.
+// Shards use the timestamps of definitions to decide whether shard 0 has lost its data or holds another cluster's, so one
+// wrong clock must not affect them.
 func TestDefinitionsAreDatedByTheClockOfMostNodes(t *testing.T) {
 	tier.Slow(t)
 	if !harness.CanShiftClock || os.Getuid() != 0 {

@@ -131,7 +131,7 @@ func (s *Server) guard(rt route) http.Handler {
 type revocableBody struct {
 	io.ReadCloser
 	allowed  func() bool
-	complete bool
+	complete bool // Read has returned io.EOF; a proxy may read again after the request has revoked its own sender
 }
 
 func (b *revocableBody) Read(p []byte) (int, error) {

@@ -39,7 +39,7 @@ func (s *Server) definitionRoutes() []route {
 			if d.store == nil {
 				return 0, nil, errNoRoute
 			}
-			// An administrator who was revoked while the request waited for memory must not be able to undo that.
+			// Check the role again, because the request may have waited. A revoked administrator must not restore their own access.
 			if !readOnly(r) && s.access.callerRole(callerOf(r)) < roleAdmin {
 				return 0, nil, errRevoked
 			}

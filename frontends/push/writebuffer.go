@@ -187,7 +187,7 @@ func (c *Conn) flushLocked(b []byte) error {
 	}
 	var out io.Writer = c.Socket
 	if ws, ok := c.Socket.(*webSocket); ok && !c.server.options.BinaryOnly && len(b) > writeChunk {
-		// Send one message: separate text messages could cut a UTF-8 character in half.
+		// A chunk can end inside a UTF-8 character. That is valid for a fragment, but not for a whole text message.
 		out = &fragmentWriter{socket: ws, message: b}
 	}
 	for chunk := range slices.Chunk(b, writeChunk) {

@@ -20,7 +20,8 @@ const setAsidePrefix = "foreign/"
 const restoredVersion = seedVersion - 1
 
 var errForeignWriter = errors.New("this shard and shard 0 hold the data of different clusters, so this node calls no other shard; " +
-	"start the shard that has the wrong data from its own volumes or backup; if shard 0 started empty, start it empty again; " +
+	"start the shard that has the wrong data from its own volumes or backup; " +
+	"if shard 0 started empty, export any messages that it has accepted, and start it empty again; " +
 	"to replace this shard's users and policies with those of shard 0, back up this shard and restore it")
 
 // MarkRestored records in a backup's storage that it is being restored as the given shard. If its origin differs from that of
