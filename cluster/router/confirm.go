@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -11,6 +12,12 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+)
+
+// Consequences that several kinds of confirmation share.
+const (
+	effectLoss     = "the messages that it lacks are lost, and messages that were deleted or purged after its data was copied are delivered again"
+	effectTakeBack = "it takes newer queue definitions back from the other shards, but not bindings, retained messages or sessions"
 )
 
 // PreviewID identifies the consequences that [Router.Confirm] has returned. It is empty if there are none.
@@ -24,10 +31,10 @@ func PreviewID(effects []string) string {
 
 // Confirm accepts that a suspended shard has lost data, and makes the shard resume with the data that it has. It returns
 // the consequences, or none if the shard is not suspended. If apply is false, Confirm changes nothing. It may be called
-// on any shard.
+// on any shard with the same origin. If the shard is in contact with another origin, it takes that one; see [OriginStore].
 //
 // The preview is the [PreviewID] of the consequences that the operator has accepted. It may be empty unless the confirmation
-// discards messages. If it is missing or the consequences have changed, the error wraps [ErrState].
+// discards messages or changes the origin. If it is missing or the consequences have changed, the error wraps [ErrState].
 func (r *Router) Confirm(ctx context.Context, shard int, apply bool, preview string) ([]string, error) {
 	if shard == r.shard {
 		return r.confirm(ctx, apply, preview)
@@ -40,7 +47,9 @@ func (r *Router) Confirm(ctx context.Context, shard int, apply bool, preview str
 	var effects []string
 	var err error
 	if k == nil {
-		if k, err = r.peers.await(ctx, shard); err != nil {
+		if k, err = r.peers.await(ctx, shard); errors.Is(err, errForeignShard) {
+			return nil, fmt.Errorf("%w: %v; run 'broker shard resume %d' on a node of shard %[3]d", ErrState, errForeignShard, shard)
+		} else if err != nil {
 			return nil, err
 		}
 	}
@@ -56,11 +65,21 @@ func (r *Router) Confirm(ctx context.Context, shard int, apply bool, preview str
 }
 
 func (r *Router) confirm(ctx context.Context, apply bool, preview string) (effects []string, err error) {
+	if effect, replace := r.options.Origin.PlanReplacement(ctx); replace != nil {
+		effects = r.originChangeEffects(effect)
+		if !apply {
+			return effects, nil
+		}
+		if err := r.checkPreview(preview, effects, "replace users and policies"); err != nil {
+			return nil, err
+		}
+		return effects, r.changeOrigin(ctx, effects, replace)
+	}
 	if _, complete := r.identity.history(); complete {
 		return nil, nil
 	}
 	reason, _, _ := strings.Cut(r.identity.reason(), ";")
-	effects = []string{reason, "the messages that it lacks are lost, and messages that were deleted or purged after its data was copied are delivered again"}
+	effects = []string{reason, effectLoss}
 	deleted, asked, err := r.catalog.deletedSince(ctx)
 	if err != nil {
 		return nil, err
@@ -73,7 +92,7 @@ func (r *Router) confirm(ctx context.Context, apply bool, preview string) (effec
 	}
 	slices.Sort(names)
 	if r.isHome() {
-		effects = append(effects, "it takes newer queue definitions back from the other shards, but not bindings, retained messages or sessions")
+		effects = append(effects, effectTakeBack)
 		if names != nil {
 			effects = append(effects, "the other shards no longer have these queues, which return with their messages on shard 0: "+
 				strings.Join(abridge(names, "queues"), ", "))
@@ -84,13 +103,13 @@ func (r *Router) confirm(ctx context.Context, apply bool, preview string) (effec
 	} else if names != nil {
 		effects = append(effects, "shard 0 no longer has these queues, so their messages on this shard are discarded: "+strings.Join(names, ", "))
 	}
-	switch {
-	case !apply:
+	if !apply {
 		return effects, nil
-	case preview == "" && names != nil && !r.isHome():
-		return nil, fmt.Errorf("%w: the confirmation would discard messages, so it needs the ID of a preview; run 'broker shard resume %d' without --yes", ErrState, r.shard)
-	case preview != "" && preview != PreviewID(effects):
-		return nil, fmt.Errorf("%w: the effects of the confirmation differ from preview %.40q; run 'broker shard resume %d' without --yes to see them", ErrState, preview, r.shard)
+	}
+	if preview != "" || names != nil && !r.isHome() {
+		if err := r.checkPreview(preview, effects, "discard messages"); err != nil {
+			return nil, err
+		}
 	}
 	if err := r.identity.save(true); err != nil {
 		return nil, err
@@ -109,6 +128,17 @@ func (r *Router) confirm(ctx context.Context, apply bool, preview string) (effec
 		}
 	}
 	return effects, r.definitions.Sync(ctx)
+}
+
+// checkPreview returns an error unless the operator has accepted the effects. The action says why that is necessary.
+func (r *Router) checkPreview(preview string, effects []string, action string) error {
+	switch preview {
+	case PreviewID(effects):
+		return nil
+	case "":
+		return fmt.Errorf("%w: the confirmation would %s, so it needs the ID of a preview; run 'broker shard resume %d' without --yes", ErrState, action, r.shard)
+	}
+	return fmt.Errorf("%w: the effects of the confirmation differ from preview %.40q; run 'broker shard resume %d' without --yes to see them", ErrState, preview, r.shard)
 }
 
 // deletedQueue describes a suspended shard's copy of a queue that has been deleted.

@@ -472,7 +472,7 @@ func serveCopy(ctx context.Context, s *inbound, _ *core.Client, in copyCall) (ou
 		return out, err
 	}
 	// A shard that has a definition must be able to tell if the home shard loses it.
-	r.identity.record(core.HomeShard, in.History.last())
+	r.identity.record(core.HomeShard, s.origin(), in.History.last())
 	defer r.partitions.valid.Store(false)
 	out = copyResult{Shards: r.shards.current(), Problems: map[string]string{}}
 	for _, change := range in.Queues {

@@ -86,7 +86,8 @@ func (h *discardHold) note(shard int) string {
 
 // syncPolicies calls Options.SyncPolicies.
 func (s *inbound) syncPolicies(ctx context.Context) error {
-	if r := s.router; r.options.SyncPolicies != nil && s.syncsPolicies.Load() && !r.isHome() {
+	r, caller := s.router, s.caller.Load()
+	if r.options.SyncPolicies != nil && caller != nil && caller.SyncsPolicies && !r.isHome() {
 		if err := r.options.SyncPolicies(ctx); err != nil {
 			return fmt.Errorf("%w: shard %d cannot compare its policies: %v", core.ErrShardUnavailable, r.shard, err)
 		}

@@ -33,21 +33,28 @@ type identityState struct {
 	Overridden []uint64      `json:"overridden,omitempty"`
 	Generation uint32        `json:"generation"` // see Options.Generation
 	Epoch      uint32        `json:"epoch"`
-	Seen       map[int]stamp `json:"seen"` // the latest stamp of each other shard
+	Origin     string        `json:"origin,omitempty"` // the origin that Seen and Linked refer to
+	Seen       map[int]stamp `json:"seen"`             // the latest stamp of each other shard
 	// Missing holds the stamps that this store lacks, by the shard that has seen them. An entry for this shard itself
 	// means that the log was reseeded, and no other shard has checked the store since.
 	Missing map[int]stamp `json:"missing"`
+	// Foreign holds the entries of Missing that came from a shard with another origin. Either shard may have had the wrong
+	// data, so such an entry lasts only until the two have the same origin.
+	Foreign map[int]bool `json:"foreign,omitempty"`
+	// Linked holds the shards that have connected with this shard's origin since this shard's latest cold start.
+	Linked map[int]bool `json:"linked,omitempty"`
 	// Recovering is set on the home shard from a confirmed loss until it has compared its catalog with every other shard.
 	Recovering bool `json:"recovering,omitzero"`
 }
 
-// hello is exchanged when a link opens. The caller sets only Yours, Origin and SyncsPolicies.
+// hello is exchanged when a link opens. The caller sets only Yours, Origin, OriginInDoubt and SyncsPolicies.
 type hello struct {
-	Yours     stamp // the latest stamp that the sender has seen of the receiver
-	Mine      stamp
-	Key       message.ReceiptKey
-	Suspended string // why the sender must not be used; empty if it may be
-	Origin    string // see Options.Origin
+	Yours         stamp // the latest stamp that the sender has seen of the receiver
+	Mine          stamp
+	Key           message.ReceiptKey
+	Suspended     string // why the sender must not be used; empty if it may be
+	Origin        string // see OriginStore
+	OriginInDoubt bool
 	// SyncsPolicies is set if the sender has Options.SyncPolicies. During an upgrade, the home shard may not.
 	SyncsPolicies bool
 }
@@ -74,7 +81,7 @@ type identity struct {
 
 func newIdentity(r *Router) *identity {
 	id := &identity{router: r, term: rand.Uint64(), wake: make(chan struct{}, 1), saving: make(chan struct{}, 1)}
-	id.state = identityState{Seen: map[int]stamp{}, Missing: map[int]stamp{}}
+	id.state = identityState{Seen: map[int]stamp{}, Missing: map[int]stamp{}, Foreign: map[int]bool{}, Linked: map[int]bool{}}
 	id.written.Store(true) // the previous term may have ended before it stamped its last writes
 	return id
 }
@@ -84,8 +91,23 @@ func (id *identity) load(ctx context.Context) error {
 	if b != nil {
 		err = json.Unmarshal(b, &id.state)
 	}
-	id.edit(func() {})
+	id.edit(func() {
+		if !id.state.continuedBy(&id.router.options) {
+			clear(id.state.Linked)
+		}
+	})
 	return err
+}
+
+// reseededBefore reports whether the store was restored, or its log reseeded, before the term that o describes.
+func (s *identityState) reseededBefore(o *Options) bool {
+	// A second restore can repeat a generation, and then looks like a failover. Every restore moves the epoch far ahead.
+	return len(s.History) > 0 && (s.Generation != o.Generation || o.Epoch > s.Epoch+maxEpochStep)
+}
+
+// continuedBy reports whether the term that o describes follows a failover or handover, and not a cold start.
+func (s *identityState) continuedBy(o *Options) bool {
+	return o.Continues && len(s.History) > 0 && !s.reseededBefore(o)
 }
 
 // start runs once the list of shards is loaded. Unless the term continues a running shard, it waits for a limited time
@@ -95,14 +117,14 @@ func (id *identity) start(ctx context.Context) {
 	defer r.work.Go(id.run)
 	id.edit(func() {
 		s, o, states := &id.state, &r.options, r.shards.current()
-		// A second restore can repeat a generation, and then looks like a failover. Every restore moves the epoch far ahead.
-		reseeded := len(s.History) > 0 && (s.Generation != o.Generation || o.Epoch > s.Epoch+maxEpochStep)
+		reseeded := s.reseededBefore(o)
+		continues = s.continuedBy(o)
 		for shard, state := range states {
 			if reseeded && !id.checked && shard != r.shard && state.inUse() && states[r.shard].inUse() {
 				s.Missing[r.shard] = stamp{}
 			}
 		}
-		s.Generation, s.Epoch, continues = o.Generation, o.Epoch, o.Continues && !reseeded && len(s.History) > 0
+		s.Generation, s.Epoch = o.Generation, o.Epoch
 	})
 	for timeout := time.After(startupWait); ; {
 		changed, pending := r.peers.changed.wait(), false
@@ -143,10 +165,15 @@ func (id *identity) Suspended() error {
 
 // edit runs f under the lock, and puts its changes into effect.
 func (id *identity) edit(f func()) {
-	r := id.router
 	id.mu.Lock()
 	defer id.mu.Unlock()
 	f()
+	id.applyLocked()
+}
+
+// applyLocked puts changes of the state into effect.
+func (id *identity) applyLocked() {
+	r := id.router
 	id.unsaved = true
 	wait.Signal(id.wake)
 	var err error
@@ -172,9 +199,13 @@ func (id *identity) edit(f func()) {
 func (id *identity) reasonLocked() string {
 	self, s := id.router.shard, &id.state
 	var latest stamp
-	for _, missing := range s.Missing {
+	foreign := -1 // the highest shard in s.Foreign
+	for shard, missing := range s.Missing {
 		if missing.Time > latest.Time {
 			latest = missing
+		}
+		if s.Foreign[shard] {
+			foreign = max(foreign, shard)
 		}
 	}
 	format := func(s stamp) string { return time.UnixMilli(s.Time).UTC().Format(time.RFC3339) }
@@ -186,6 +217,9 @@ func (id *identity) reasonLocked() string {
 		return ""
 	case latest.Count == 0:
 		what = "was restored or reseeded, and no other shard has checked its data yet"
+	case own.Count > 0 && foreign >= 0:
+		return fmt.Sprintf("shard %d has returned with other data than shard %d has seen, or that shard holds another cluster's data; "+
+			"start the affected shard with its latest volumes, or run 'broker shard resume' on one of its nodes", self, foreign)
 	case latest.Confirmed > own.Confirmed && own.Count > 0:
 		what = "has returned with data whose loss an operator has confirmed, and lacks what it has stored since, until " + format(latest)
 	case own.Count == 0:
@@ -225,39 +259,88 @@ func (id *identity) recovering() bool {
 // greeting returns the hello for another shard. A shard that holds no partitions has nothing to lose, and is not checked.
 func (id *identity) greeting(shard int) hello {
 	r := id.router
-	origin := r.options.origin()
+	inDoubt := r.options.Origin.OriginInDoubt()
 	id.mu.Lock()
 	defer id.mu.Unlock()
-	out := hello{Mine: id.state.History.last(), Key: r.options.Engine.ReceiptKey(), Suspended: id.reasonLocked(), Origin: origin}
+	id.updateOriginLocked()
+	out := hello{Mine: id.state.History.last(), Key: r.options.Engine.ReceiptKey(), Suspended: id.reasonLocked()}
+	out.Origin, out.OriginInDoubt = id.state.Origin, inDoubt
 	if shard == core.HomeShard || r.shards.state(shard).inUse() {
 		out.Yours = id.state.Seen[shard]
 	}
 	return out
 }
 
+// updateOriginLocked forgets the shards of this shard's previous origin, whose stamps would suspend those of the new one.
+func (id *identity) updateOriginLocked() {
+	s := &id.state
+	origin := id.router.options.Origin.Origin()
+	if s.Origin != "" && s.Origin != origin {
+		clear(s.Seen)
+		clear(s.Linked)
+	}
+	s.Origin = origin
+}
+
 // check compares this shard's history with the latest stamp that another shard has seen of it.
-func (id *identity) check(shard int, seen stamp) {
+func (id *identity) check(shard int, in hello) {
+	id.mu.Lock()
+	defer id.mu.Unlock()
+	id.updateOriginLocked()
+	if id.router.foreign(in.Origin) {
+		id.checkForeignLocked(shard, in)
+		return
+	}
+	defer id.applyLocked()
+	s, seen := &id.state, in.Yours
+	if in.Origin != "" {
+		s.Linked[shard] = true
+		if s.Foreign[shard] {
+			delete(s.Foreign, shard)
+			delete(s.Missing, shard)
+		}
+	}
 	if seen.Count == 0 {
 		return
 	}
-	id.edit(func() {
-		s := &id.state
-		delete(s.Missing, id.router.shard)
-		// The other shard may have been restored too. An older stamp from it does not disprove a loss.
-		old := s.Missing[shard]
-		later := cmp.Or(cmp.Compare(seen.Confirmed, old.Confirmed), cmp.Compare(seen.Time, old.Time)) >= 0
-		id.checked = true
-		lower := seen.Confirmed < s.History.last().Confirmed
-		if lower && id.confirmed {
-			s.override(seen)
-		}
-		// Only a clock says that an unknown confirmation with a lower number was earlier. A store without the list was
-		// confirmed by a build that kept none.
-		unordered := lower && seen.Confirmed > 0 && s.Overridden != nil && !slices.Contains(s.Overridden, seen.Confirmed)
-		if later && (unordered || !s.History.succeeds(seen)) {
-			s.Missing[shard] = seen
-		}
-	})
+	delete(s.Missing, id.router.shard)
+	// The other shard may have been restored too. An older stamp from it does not disprove a loss.
+	old := s.Missing[shard]
+	later := cmp.Or(cmp.Compare(seen.Confirmed, old.Confirmed), cmp.Compare(seen.Time, old.Time)) >= 0
+	id.checked = true
+	if seen.Confirmed < s.History.last().Confirmed && id.confirmed {
+		s.override(seen)
+	}
+	if later && s.lacks(seen) {
+		s.Missing[shard] = seen
+		delete(s.Foreign, shard)
+	}
+}
+
+// checkForeignLocked is like check for a shard with another origin. It ignores the stamp if that shard is the one with the wrong data.
+func (id *identity) checkForeignLocked(shard int, in hello) {
+	shards, s := &id.router.shards, &id.state
+	newcomer := false // this cluster has other shards, and has never used that one
+	for other := range s.Seen {
+		newcomer = newcomer || shards.state(other).inUse() && !shards.state(shard).inUse()
+	}
+	// A shard that has been running since the two last agreed has not changed its data.
+	if s.Linked[shard] || newcomer || in.OriginInDoubt {
+		return
+	}
+	if _, known := s.Missing[shard]; !known && in.Yours.Count > 0 && s.lacks(in.Yours) {
+		s.Missing[shard], s.Foreign[shard] = in.Yours, true
+		id.applyLocked()
+	}
+}
+
+// lacks reports whether the store lacks writes up to a stamp, and no operator has confirmed their loss.
+func (s *identityState) lacks(seen stamp) bool {
+	// Only a clock says that an unknown confirmation with a lower number was earlier. A store without the list was
+	// confirmed by a build that kept none.
+	lower := seen.Confirmed < s.History.last().Confirmed
+	unordered := lower && seen.Confirmed > 0 && s.Overridden != nil && !slices.Contains(s.Overridden, seen.Confirmed)
+	return unordered || !s.History.succeeds(seen)
 }
 
 // override records that the confirmation in a stamp precedes this store's own.
@@ -267,10 +350,15 @@ func (s *identityState) override(earlier stamp) {
 	}
 }
 
-// record remembers a stamp of another shard, which has passed the check on the link that the stamp came from.
-func (id *identity) record(shard int, s stamp) {
+// record remembers a stamp of another shard, which has passed the check on the link that the stamp came from. The origin
+// is that of the link.
+func (id *identity) record(shard int, origin string, s stamp) {
 	id.mu.Lock()
 	defer id.mu.Unlock()
+	id.updateOriginLocked()
+	if id.router.foreign(origin) {
+		return
+	}
 	if old := id.state.Seen[shard]; s.Count > 0 && (s.Term != old.Term || s.Count > old.Count) {
 		id.state.Seen[shard], id.unsaved = s, true
 		wait.Signal(id.wake)
@@ -287,6 +375,7 @@ func (id *identity) run() {
 			return
 		}
 		r.hold.update()
+		r.peers.drainForeign()
 		if r.Sharded() && id.save(false) != nil {
 			wait.Signal(id.wake)
 		}
@@ -307,6 +396,7 @@ func (id *identity) save(confirm bool) error {
 	id.state.Recovering = id.state.Recovering || confirm && r.isHome()
 	s, unsaved := id.state, id.unsaved
 	s.Seen, s.Missing, id.unsaved = maps.Clone(s.Seen), maps.Clone(s.Missing), false
+	s.Foreign, s.Linked = maps.Clone(s.Foreign), maps.Clone(s.Linked)
 	id.mu.Unlock()
 	next := s.History.last()
 	stamped := confirm || len(s.Missing) == 0 && id.written.Swap(false)

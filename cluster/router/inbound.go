@@ -27,7 +27,7 @@ type inbound struct {
 	receives *receiveBudget
 	pages    *receiveBudget // see handlePaged; separate, so that a slow search delays no receive
 
-	syncsPolicies atomic.Bool // from the caller's hello
+	caller atomic.Pointer[hello] // nil until the caller's hello has arrived
 
 	// Used only by Handle and Close.
 	clients      map[principal]*core.Client // cached, because a client remembers its permissions
@@ -87,21 +87,26 @@ func serveHello(ctx context.Context, s *inbound, _ *core.Client, in hello) (out 
 		return out, core.ErrDraining
 	}
 	r, shard := s.router, s.peer.Remote().Shard
-	r.identity.check(shard, in.Yours)
-	s.syncsPolicies.Store(in.SyncsPolicies)
-	if r.isHome() && !r.options.foreign(in.Origin) {
+	r.identity.check(shard, in)
+	s.caller.Store(&in)
+	if r.isHome() && !r.foreign(in.Origin) {
 		err = r.shards.join(ctx, shard)
 	}
 	return r.identity.greeting(shard), err
 }
 
+// origin returns the caller's origin, or "" if it is unknown.
+func (s *inbound) origin() string {
+	if caller := s.caller.Load(); caller != nil {
+		return caller.Origin
+	}
+	return ""
+}
+
 // Handle implements link.Handler.
 func (s *inbound) Handle(r *link.Request) error {
-	if check := s.router.options.CheckHome; check != nil && s.peer.Remote().Shard == core.HomeShard {
-		if err := check(); err != nil {
-			s.router.peers.drainLinks() // this shard may be the foreign one
-			return err
-		}
+	if s.router.foreign(s.origin()) {
+		return errForeignShard // this shard's origin may have changed since the link opened
 	}
 	if handle := s.router.handlers[r.Op]; handle != nil {
 		return handle(s, r)

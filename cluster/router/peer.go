@@ -22,8 +22,6 @@ const (
 	maxRedialPause = 500 * time.Millisecond
 )
 
-var errForeignShard = errors.New("the two shards hold the data of different clusters")
-
 // peerSet holds the other shards that this router calls.
 type peerSet struct {
 	router  *Router
@@ -184,11 +182,14 @@ func (ps *peerSet) retry(ctx context.Context, k *conn, err error, write func(*co
 	return err
 }
 
-// drainLinks ends the current link to each shard once its pending calls have returned. It does not block.
-func (ps *peerSet) drainLinks() {
+// drainForeign ends each link to a shard with another origin, once its pending calls have returned. Such links exist only
+// after this shard's origin has changed. It does not block.
+func (ps *peerSet) drainForeign() {
 	for _, p := range ps.all() {
-		if k := p.current.Load(); k != nil {
-			k.link.Drain()
+		for _, k := range []*conn{p.current.Load(), p.suspended.Load()} {
+			if k != nil && ps.router.foreign(k.origin) {
+				k.link.Drain()
+			}
 		}
 	}
 }
@@ -253,15 +254,17 @@ func (p *peer) connect() (*conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	greeting := hello{Yours: r.identity.greeting(p.shard).Yours, Origin: r.options.origin(), SyncsPolicies: r.options.SyncPolicies != nil}
+	own := r.identity.greeting(p.shard)
+	k.origin = own.Origin
+	greeting := hello{Yours: own.Yours, Origin: own.Origin, OriginInDoubt: own.OriginInDoubt, SyncsPolicies: r.options.SyncPolicies != nil}
 	if k.hello, err = helloMethod.callOn(ctx, k, r.broker, greeting); err != nil {
 		k.link.Close()
 		return nil, err
 	}
-	r.identity.check(p.shard, k.hello.Yours)
+	r.identity.check(p.shard, k.hello)
 	// Refuse the link only after both shards have compared their write histories. That comparison suspends a shard that has
-	// started with the wrong data, so that it accepts no messages. It can suspend the intact shard too.
-	if r.options.foreign(k.hello.Origin) {
+	// started with the wrong data, so that it accepts no messages.
+	if r.foreign(k.hello.Origin) || r.foreign(k.origin) {
 		k.link.Close()
 		return nil, errForeignShard
 	}
@@ -289,7 +292,7 @@ func (p *peer) use(k *conn) {
 	r := p.router
 	r.log.Info("connected to shard", "shard", p.shard, "epoch", k.link.Remote().Epoch)
 	p.key.Store(&k.hello.Key)
-	r.identity.record(p.shard, k.hello.Mine)
+	r.identity.record(p.shard, k.origin, k.hello.Mine)
 	p.current.Store(k)
 	p.repeatHeld(k)
 	r.subscribers.restore(k)
@@ -308,7 +311,7 @@ func (p *peer) use(k *conn) {
 		select {
 		case <-changed:
 		case <-k.stamped:
-			r.identity.record(p.shard, *k.stamp.Load())
+			r.identity.record(p.shard, k.origin, *k.stamp.Load())
 		case <-k.leaving:
 			helpers.Go(k.leave)
 		case <-k.link.Done():

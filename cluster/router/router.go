@@ -49,12 +49,8 @@ type Options struct {
 	AwaitStore func(cancel <-chan struct{}, messageBytes int)
 	// Digests, if set, returns hashes of the settings that should be the same on all shards. See [Router.Digests].
 	Digests func() map[string]string
-	// Origin, if set, identifies the cluster whose data this shard holds, or returns "" if that is unknown. A shard does not
-	// call one that has another origin.
-	Origin func() string
-	// CheckHome, if set, is called for each call from the home shard, and must not block. An error ends that link, and
-	// those that this shard has opened.
-	CheckHome func() error
+	// Origin, if set, tells which cluster's data this shard holds. Shards with different origins do not call each other.
+	Origin OriginStore
 	// SyncPolicies, if set, is called on a shard other than the home shard. When it succeeds, each of the two has applied
 	// the other's latest policies. Until then, their queue settings discard nothing.
 	SyncPolicies func(context.Context) error
@@ -62,19 +58,6 @@ type Options struct {
 	// active, and on any shard when it is no longer suspended.
 	Provision func(context.Context)
 	Logger    *slog.Logger // defaults to slog.Default()
-}
-
-func (o *Options) origin() string {
-	if o.Origin == nil {
-		return ""
-	}
-	return o.Origin()
-}
-
-// foreign reports whether a shard with the given origin holds another cluster's data. It returns false if either origin is unknown.
-func (o *Options) foreign(origin string) bool {
-	own := o.origin()
-	return own != "" && origin != "" && origin != own
 }
 
 // Router connects one engine to the other shards. It is safe for concurrent use.
@@ -138,6 +121,7 @@ type coreRouter struct {
 // Open starts a router for an engine. Call it before the engine serves clients, and then call [Router.Serve].
 func Open(ctx context.Context, o Options) (*Router, error) {
 	o.Patience = cmp.Or(o.Patience, DefaultPatience)
+	o.Origin = cmp.Or[OriginStore](o.Origin, unknownOrigin{})
 	home := []int{core.HomeShard}
 	r := &Router{
 		options: o, shard: o.Engine.Shard(), log: cmp.Or(o.Logger, slog.Default()), definitions: o.Engine.Definitions(),

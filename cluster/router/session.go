@@ -23,6 +23,7 @@ type conn struct {
 	link    *link.Link
 	claims  linkClaims
 	leaving chan struct{}         // capacity 1; receives a value for a leaveEvent
+	origin  string                // this shard's origin when the link opened
 	hello   hello                 // the shard's response; set before the link is offered
 	stamped chan struct{}         // capacity 1; receives a value for a stampEvent
 	stamp   atomic.Pointer[stamp] // from the latest stampEvent

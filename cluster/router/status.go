@@ -108,6 +108,8 @@ func (r *Router) Status(ctx context.Context) (Status, error) {
 			s.Reachable, s.Suspended, s.Problems = true, true, []string{suspension}
 		case responded:
 			s.Contents, s.Problems = &own.Contents, own.Problems
+		case r.refuses(s.Shard) && s.State != Retired:
+			s.Problems = []string{fmt.Sprintf("shard %d does not call shard %d: %v%s", r.shard, s.Shard, errForeignShard, r.hold.note(s.Shard))}
 		case s.State == Draining:
 			s.Problems = []string{fmt.Sprintf("shard %d does not respond, and cannot finish draining until it returns%s", s.Shard, r.hold.note(s.Shard))}
 		case s.State == Active:

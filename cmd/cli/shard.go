@@ -155,7 +155,8 @@ func newShardResumeCommand(std streams, c *client) *cobra.Command {
 		Long: "A shard that returns empty or with older data, as after a restore, is suspended. It resumes by itself if you\n" +
 			"start it with its latest volumes. If those are lost, this command makes it resume with the data that it has.\n" +
 			"Without --yes, the command only says what would be lost, and exits with 2. It is safe to repeat.\n" +
-			"If the confirmation discards the messages of deleted queues, also pass --preview with the ID that this prints.",
+			"If two shards report the data of different clusters, run it on the one that is to take the other's users and policies.\n" +
+			"In that case, or if it discards the messages of deleted queues, also pass --preview with the ID that it prints.",
 		Args: cobra.ExactArgs(1),
 	}
 	yes := addAcceptFlag(cmd)

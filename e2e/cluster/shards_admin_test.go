@@ -1,10 +1,12 @@
 package cluster
 
 import (
+	"errors"
 	"net/http"
 	"os"
 	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -243,11 +245,12 @@ func TestShardRefusesAnotherBrokersBackupAsShardZero(t *testing.T) {
 	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
 }
 
-// refuseShardZero empties shard 0 and restarts it while the other shard is down, so that the other shard refuses it.
-// Shard 0 then has the message "accepted" in the queue "new", and the other shard has "kept" in "q".
+// refuseShardZero empties and uses shard 0 while the other shard is down, so that the other shard refuses it. Shard 0 then
+// has the message "accepted" in the queue "new". The other shard has "kept" in "q", and the user ann.
 func refuseShardZero(t *testing.T, home, other *harness.Shard) {
 	runOn(t, other.Primary(), "queue", "create", "q", "--shards", "1")
 	runOn(t, other.Primary(), "pub", "q", "kept")
+	runOn(t, other.Primary(), "user", "add", "ann", "--generate")
 	runOn(t, other.Primary(), "cluster", "handover") // stores the stamp of shard 0
 	other.AwaitHealthy()
 	other.Kill()
@@ -256,60 +259,66 @@ func refuseShardZero(t *testing.T, home, other *harness.Shard) {
 	home.AwaitHealthy()
 	runOn(t, home.Primary(), "queue", "create", "new")
 	runOn(t, home.Primary(), "pub", "new", "accepted")
-	home.Kill()
-	home.Start()
-	home.AwaitHealthy()
 	other.Start()
 	awaitOutput(t, other.Primary(), "hold the data of different clusters", "status")
 	awaitOutput(t, home.Primary(), `\n0 +suspended `, "shard", "ls")
+	if users := runOn(t, home.Primary(), "user", "ls"); strings.Contains(users, "ann") {
+		t.Fatalf("shard 0 has taken users without a confirmation:\n%s", users)
+	}
 }
 
-func TestRefusedShardZeroCanBeExportedAndEmptiedAgain(t *testing.T) {
+// replaceDefinitions confirms that the numbered shard takes the definitions of the other one, and waits until all of its
+// nodes have them.
+func replaceDefinitions(t *testing.T, c *harness.Cluster, number int) {
+	s, resume := c.Shards[number], []string{"shard", "resume", strconv.Itoa(number)}
+	preview := regexp.MustCompile(`(?s)takes the users.*--preview (\w+)`)
+	id := preview.FindStringSubmatch(awaitOutput(t, s.Primary(), preview.String(), resume...))[1]
+	awaitOutput(t, s.Primary(), "needs the ID of a preview", append(resume, "--yes")...)
+	runOn(t, s.Primary(), append(resume, "--yes", "--preview", id)...)
+	c.AwaitActive(c.Shards...)
+	for _, m := range s.Members {
+		retry(t, "wait for "+m.Name, func() error {
+			if out, _ := runBroker(t, "status", "--admin", m.Addr("admin")); strings.Contains(out, "different clusters") {
+				return errors.New(out)
+			}
+			return nil
+		})
+	}
+	s.AwaitHealthy()
+	runOn(t, s.Primary(), "cluster", "handover")
+	s.AwaitHealthy()
+}
+
+func TestUsedShardZeroTakesTheDefinitionsBackAfterAConfirmation(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	c := harness.StartShards(t, 2)
+	home, other := c.Shards[0], c.Shards[1]
+	refuseShardZero(t, home, other)
+	awaitOutput(t, other.Primary(), "on a node of shard 0", "shard", "resume", "0", "--yes")
+
+	replaceDefinitions(t, c, 0)
+	requireContains(t, runOn(t, home.Primary(), "user", "ls"), "ann")
+	awaitOutput(t, home.Primary(), `q +standard +1 `, "queue", "ls")
+	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
+	requireContains(t, runOn(t, other.Primary(), "receive", "new", "--count", "1"), "accepted")
+}
+
+func TestShardTakesTheDefinitionsOfShardZeroAfterAConfirmation(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
 	c := harness.StartShards(t, 2)
 	home, other := c.Shards[0], c.Shards[1]
 	refuseShardZero(t, home, other)
 
-	runOn(t, home.Primary(), "shard", "resume", "0", "--yes")
-	awaitOutput(t, home.Primary(), "accepted", "queue", "export", "new")
-	swapVolumes(t, home, "refused")
-	home.Start()
-	home.AwaitHealthy()
-	awaitOutput(t, home.Primary(), `\n0 +suspended `, "shard", "ls")
-	resumeShards(t, other, "0", "1")
-	c.AwaitActive(c.Shards...)
-	awaitOutput(t, home.Primary(), `q +standard +1 `, "queue", "ls")
-	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
-}
-
-// resumeShards resumes the numbered shards through the primary of s.
-func resumeShards(t *testing.T, s *harness.Shard, numbers ...string) {
-	for _, number := range numbers {
-		retry(t, "resume shard "+number, func() error {
-			_, err := runBroker(t, "shard", "resume", number, "--yes", "--admin", s.Primary().Addr("admin"))
-			return err
-		})
+	replaceDefinitions(t, c, 1)
+	if users := runOn(t, other.Primary(), "user", "ls"); strings.Contains(users, "ann") {
+		t.Errorf("the shard has brought its user:\n%s", users)
 	}
-}
-
-func TestRefusedShardZeroIsSuspendedAndAcceptedAfterARestore(t *testing.T) {
-	tier.Slow(t)
-	t.Parallel()
-	c, backup := harness.StartShards(t, 2), filepath.Join(t.TempDir(), "backup")
-	home, other := c.Shards[0], c.Shards[1]
-	refuseShardZero(t, home, other)
-
-	runOn(t, other.Primary(), "backup", "download", backup)
-	swapVolumes(t, other, "old")
-	_, err := runBroker(t, "restore", backup, "--data", other.Members[0].Dir, "--node", other.Members[0].Name)
-	must(t, err)
-	other.Start()
-	other.AwaitHealthy()
-	resumeShards(t, other, "0", "1")
-	c.AwaitActive(c.Shards...)
-	awaitOutput(t, home.Primary(), `q +standard +1 `, "queue", "ls")
+	awaitOutput(t, home.Primary(), "the catalog has no such queue", "shard", "ls")
+	runOn(t, home.Primary(), "queue", "create", "q", "--shards", "1")
 	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
+	requireContains(t, runOn(t, other.Primary(), "receive", "new", "--count", "1"), "accepted")
 }
 
 func TestShardRefusesAnotherClustersVolumesAsShardZero(t *testing.T) {
@@ -342,15 +351,15 @@ func TestShardRefusesAnotherClustersVolumesAsShardZero(t *testing.T) {
 	if users, err := runBroker(t, "user", "ls", "--admin", n.Addr("admin")); err == nil {
 		t.Errorf("an admin of shard 1 has reached the other cluster's shard 0:\n%s", users)
 	}
+	awaitOutput(t, home.Primary(), `\n0 +suspended `, "shard", "ls")
+	runOn(t, n, "pub", "q", "the intact shard still works")
 	exchangeVolumes("foreign", "own")
-	// Before the refusal, the other cluster's shard 0 may have shown shard 1 a stamp that it lacks.
-	runOn(t, n, "shard", "resume", "1", "--yes")
 	c.AwaitActive(c.Shards...)
 	awaitOutput(t, n, "ann", "user", "ls")
 	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
 }
 
-func TestShardBackupRebuildsOnlyAShardZeroThatStartsAfterTheRestore(t *testing.T) {
+func TestShardBackupRebuildsOnlyAnUnusedShardZero(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
 	c, backup := harness.StartShards(t, 2), filepath.Join(t.TempDir(), "backup")

@@ -88,7 +88,7 @@ type ShardBacklog struct {
 type ShardConfirmation struct {
 	Effects []string `json:"effects"` // empty if the shard is not suspended
 	// Preview identifies the effects. A confirmation that passes it is refused if they have changed, and a confirmation that
-	// discards messages must pass it.
+	// discards messages or replaces users and policies must pass it.
 	Preview string `json:"preview,omitempty"`
 }
 

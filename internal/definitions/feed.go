@@ -2,6 +2,7 @@ package definitions
 
 import (
 	"context"
+	"math/rand/v2"
 	"slices"
 	"sync"
 )
@@ -14,7 +15,8 @@ type feed struct {
 	mu        sync.Mutex
 	writes    []write // never empty; the records of the first are not needed
 	followers map[string]progress
-	changed   chan struct{} // closed and replaced at every change
+	contacts  map[int]uint64 // by shard; see response.PrimaryContact
+	changed   chan struct{}  // closed and replaced at every change
 }
 
 type write struct {
@@ -35,7 +37,7 @@ func (f *feed) reset(digest uint64) {
 		if len(f.writes) > 0 {
 			first.number += f.writes[len(f.writes)-1].number
 		}
-		f.writes, f.followers = []write{first}, map[string]progress{}
+		f.writes, f.followers, f.contacts = []write{first}, map[string]progress{}, map[int]uint64{}
 	})
 }
 
@@ -94,9 +96,19 @@ func (f *feed) confirm(from copyState) {
 		p.shard, p.applied = from.Shard, max(p.applied, f.writes[i].number)
 		if from.Stored {
 			p.stored = max(p.stored, f.writes[i].number)
+			if from.Origin != "" {
+				f.contacts[from.Shard] = rand.Uint64()
+			}
 		}
 		f.followers[from.Node] = p
 	})
+}
+
+// contact returns the response.PrimaryContact for the nodes of a shard.
+func (f *feed) contact(shard int) uint64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.contacts[shard]
 }
 
 // has reports whether a node has applied a write, or whether a shard has stored it.

@@ -52,6 +52,9 @@ func (c *loginCache) open(path string, keys *Keyring) (records []*record) {
 	return records
 }
 
+// invalidate makes the next save drop the records that the table no longer has.
+func (c *loginCache) invalidate() { c.spare = 0 }
+
 // save adds records that the table has just installed. It only logs a failure, because a revocation must take effect on a
 // full disk. The next call then tries again.
 func (c *loginCache) save(batch []*record, all *table) {

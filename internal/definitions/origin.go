@@ -2,67 +2,50 @@ package definitions
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"slices"
-	"time"
+	"strings"
+
+	"github.com/go-json-experiment/json"
 )
 
-// This file keeps the records in another cluster's backup or volumes from being merged when they start as a shard; see ADR 41.
+// This file keeps the records of different clusters apart; see ADR 41. None of its decisions depends on a wall clock.
 
-// setAsidePrefix starts the names in Storage of another cluster's records, which are kept but never read.
-const setAsidePrefix = "foreign/"
-
-// restoredVersion marks the origin in the restored store of a shard other than 0. Its Time is that of the backup. Any
-// writer's origin supersedes it, so the mark ends when the shard first stores the writer's records.
+// restoredVersion marks the origin in the restored store of a shard other than 0. The writer's record of the same origin
+// supersedes it, so the mark ends when the shard first stores the writer's records.
 const restoredVersion = seedVersion - 1
 
-var errForeignWriter = errors.New("this shard and shard 0 hold the data of different clusters, so this node calls no other shard; " +
-	"start the shard that has the wrong data from its own volumes or backup; " +
-	"if shard 0 started empty, export any messages that it has accepted, and start it empty again; " +
-	"to replace this shard's users and policies with those of shard 0, back up this shard and restore it")
+var errForeign = errors.New("hold the data of different clusters")
 
-// MarkRestored records in a backup's storage that it is being restored as the given shard. If its origin differs from that of
-// the other shards, the mark tells which side is foreign. The time saved is that of the backup's last write.
-func MarkRestored(storage Storage, shard int, saved, now time.Time) error {
-	var r *record
-	keys := new(Keyring)
-	err := storage.Scan(func(name string, value []byte) (err error) {
-		if name == originKey().storedName() {
-			r, err = decodeRecord(value, keys)
-		}
-		return err
-	})
-	if err != nil || r == nil && shard != 0 {
-		return err
-	}
-	r = cmp.Or(r, newOrigin(now)).rewrite() // a standalone broker has no origin
-	r.Restored = now.UTC()
-	if shard != 0 {
-		r.Version, r.Time = restoredVersion, saved.UTC()
-	}
-	if err := r.encode(keys); err != nil {
-		return err
-	}
-	return writeAll(storage, []*record{r})
+// foreignError describes a shard whose origin differs from that of shard 0.
+func foreignError(shard int) error {
+	return fmt.Errorf("shards 0 and %d %w, or one of them has lost its data, so they do not call each other; "+
+		"start the affected shard from its own volumes or backup, "+
+		"or run 'broker shard resume' on one of its nodes to give it the other shard's users and policies", shard, errForeign)
 }
 
-func newOrigin(now time.Time) *record {
-	return &record{Entry: Entry{Key: originKey(), Value: Encode(rand.Text()), Version: seedVersion, Time: now.UTC()}}
+// MarkRestored records that storage is a restored backup of a shard other than 0, and may therefore list revoked users.
+func MarkRestored(storage Storage) error {
+	set, err := currentSet(storage)
+	if err != nil {
+		return err
+	}
+	s := New(Options{})
+	stored, err := s.scan(set)
+	origin := originOf(stored)
+	if err != nil || origin == nil {
+		return err
+	}
+	origin.Version = restoredVersion
+	origin.setEncoded(Encode(origin))
+	return writeAll(set, []*record{origin})
 }
 
 // originKey returns the key of the random ID that distinguishes this cluster's definitions from another cluster's.
 func originKey() Key { return Key{Kind: kindOrigin} }
-
-// Origin returns the random ID of the cluster whose definitions are in effect on this node, or "" if they have none.
-func (s *Store) Origin() string {
-	if r := s.record(originKey()); r != nil {
-		return string(r.Value)
-	}
-	return ""
-}
 
 // originOf returns the origin among the records, or nil.
 func originOf(records []*record) *record {
@@ -72,64 +55,62 @@ func originOf(records []*record) *record {
 	return nil
 }
 
-// originsDiffer reports whether both origins exist and have different values.
-func originsDiffer(a, b *record) bool { return a != nil && b != nil && !bytes.Equal(a.Value, b.Value) }
-
-// mayRebuild reports whether a restored origin can be what shard 0 has lost: shard 0 started empty after the backup, and no
-// other shard has joined it.
-func mayRebuild(restored, writers *record) bool {
-	return len(writers.Copies) == 0 && !restored.Time.After(writers.Time) && writers.Restored.IsZero()
-}
-
-// conflicts reports whether this shard must neither take the writer's records nor hand back those of an origin, because
-// either side could be the foreign one. Both origins may be nil.
-func (s *Store) conflicts(origin, writers *record) bool {
-	switch {
-	case s.onHomeShard() || !originsDiffer(origin, writers):
-		return false
-	case origin.Version == restoredVersion:
-		// A shard 0 that existed before the restore may be a cluster in use.
-		return mayRebuild(origin, writers) && origin.Restored.After(writers.Time)
-	case writers.Restored.After(origin.Time) || writers.Started.After(origin.Time):
-		return true // shard 0 has started with other data, not empty
+// originID returns the ID of the origin among the records, or "".
+func originID(records []*record) string {
+	if r := originOf(records); r != nil {
+		return string(r.Value)
 	}
-	// Both shards may have started without their volumes, and only this one has them back.
-	return slices.Contains(writers.Copies, s.opts.Cluster.Shard) && writers.Time.After(origin.Time)
+	return ""
 }
 
-// CheckWriter returns an error if this node has found that its shard and shard 0, which writes the definitions, hold the
-// data of different clusters. It does not block.
-func (s *Store) CheckWriter() error {
-	if s.refusesWriter.Load() {
-		return errForeignWriter
+// originsDiffer reports whether both IDs are known and differ.
+func originsDiffer(a, b string) bool { return a != "" && b != "" && a != b }
+
+// OriginInDoubt reports whether this shard's data was written under an unknown cluster secret, or comes from a backup that
+// shard 0 has not recognized yet.
+func (s *Store) OriginInDoubt() bool {
+	origin := s.record(originKey())
+	return origin != nil && (origin.Version == restoredVersion || s.hasUnknownSecret(origin))
+}
+
+func (s *Store) hasUnknownSecret(origin *record) bool {
+	proven, _ := s.opts.Keys.open(origin.storedName(), origin.Proof)
+	return origin.Proof != nil && proven == nil
+}
+
+// CheckOrigin returns an error if this node has found that shard 0 and another shard have different origins. Only the
+// writer knows that about shards other than its own. CheckOrigin does not block.
+func (s *Store) CheckOrigin() error {
+	if offers := s.offers.current(); len(offers) > 0 {
+		return foreignError(offers[0].shard)
+	}
+	if writers := s.writerOrigin.Load(); writers != nil && !s.onHomeShard() && originsDiffer(s.Origin(), *writers) {
+		return foreignError(s.opts.Cluster.Shard)
 	}
 	return nil
 }
 
-// judgeWriter updates and returns the result of CheckWriter for this shard's origin and the writer's.
-func (s *Store) judgeWriter(origin, writers *record) error {
-	refuses := s.conflicts(origin, writers)
-	if refused := s.refusesWriter.Swap(refuses); refuses && !refused {
-		s.opts.Logger.Error("refusing shard 0", "reason", errForeignWriter)
+// CheckShard returns an error if this node's admins must not reach another shard, because the two may have different
+// origins. For shard 0, it asks the writer.
+func (s *Store) CheckShard(ctx context.Context, shard int) error {
+	if s.onHomeShard() {
+		if slices.ContainsFunc(s.offers.current(), func(o offer) bool { return o.shard == shard }) {
+			return foreignError(shard)
+		}
+		return nil
 	}
-	return s.CheckWriter()
-}
-
-// foreign reports whether an origin belongs to another cluster than the writer's. Both may be nil. A new secret changes
-// only the proof, and an emptied shard 0 only the value. Once this shard has stored the writer's origin, it has returned
-// all that shard 0 had lost, so any other origin is foreign.
-func (s *Store) foreign(origin, writers *record) bool {
-	if !originsDiffer(origin, writers) || s.conflicts(origin, writers) {
-		return false
+	if shard == 0 {
+		message, err := s.opts.Cluster.Call(ctx, Encode(request{Watch: true})) // without a digest, the writer does not wait
+		if err != nil {
+			return err
+		}
+		var out response
+		if err := json.Unmarshal(message, &out); err != nil {
+			return err
+		}
+		s.writerOrigin.Store(&out.Origin)
 	}
-	if slices.Contains(writers.Copies, s.opts.Cluster.Shard) {
-		return true
-	}
-	if origin.Version == restoredVersion && !mayRebuild(origin, writers) {
-		return true
-	}
-	proven, _ := s.opts.Keys.open(origin.storedName(), origin.Proof)
-	return origin.Proof != nil && proven == nil
+	return s.CheckOrigin()
 }
 
 // noteCopy adds a follower's shard to the origin if it has stored exactly the writer's records.
@@ -152,20 +133,8 @@ func (s *Store) noteCopy(ctx context.Context, from copyState) error {
 	})
 }
 
-// markStarted records that shard 0 has started from stored data that no running node has vouched for, and that may therefore
-// be another cluster's. The caller is the writer, and holds s.writing.
-func (s *Store) markStarted(ctx context.Context) error {
-	r := s.record(originKey())
-	if r == nil || !s.clustered {
-		return nil
-	}
-	r = r.rewrite()
-	r.Started = s.opts.Now().UTC()
-	return s.commit(ctx, []*record{r}, false)
-}
-
-// proveOrigin gives the records an origin whose proof uses the current cluster secret, if there is one. The caller is the
-// writer, and holds s.writing.
+// proveOrigin gives the records an origin that is not marked as restored, and whose proof uses the current cluster secret,
+// if there is one. The caller is the writer, and holds s.writing.
 func (s *Store) proveOrigin(ctx context.Context) (err error) {
 	if !s.clustered {
 		return nil
@@ -173,11 +142,14 @@ func (s *Store) proveOrigin(ctx context.Context) (err error) {
 	r := s.record(originKey())
 	if r == nil {
 		_, now := s.nextVersion()
-		r = newOrigin(now)
-	} else if proven, oldKey := s.opts.Keys.open(r.storedName(), r.Proof); s.opts.Keys.shared || proven != nil && !oldKey {
+		r = &record{Entry: Entry{Key: originKey(), Value: Encode(rand.Text()), Time: now}}
+	}
+	proven, oldKey := s.opts.Keys.open(r.storedName(), r.Proof)
+	if r.Version == seedVersion && (s.opts.Keys.shared || proven != nil && !oldKey) {
 		return nil
 	}
 	r = r.rewrite()
+	r.Version = seedVersion
 	if !s.opts.Keys.shared {
 		if r.Proof, err = s.opts.Keys.seal(r.storedName(), r.Value); err != nil {
 			return err
@@ -186,32 +158,118 @@ func (s *Store) proveOrigin(ctx context.Context) (err error) {
 	return s.commit(ctx, []*record{r}, false)
 }
 
-// scanOwn is like scan, but sets the stored records aside if they are another cluster's.
-func (s *Store) scanOwn(storage Storage) ([]*record, error) {
-	stored, err := s.scan(storage)
-	origin := originOf(stored)
-	if err != nil || s.onHomeShard() || !s.trusted || !s.foreign(origin, s.record(originKey())) {
-		return stored, err
+// considerOffer handles a request from a primary with another origin, and takes its records if mayRebuildFrom allows that.
+// It reports whether the primary must send them first. The caller is the writer, and holds s.writing.
+func (s *Store) considerOffer(ctx context.Context, in request) (wanted bool, err error) {
+	records, err := s.decodeAll(in.Offer)
+	if err != nil {
+		return false, err
 	}
-	s.opts.Logger.Warn("ignoring the definitions of another cluster in this shard's store", "entries", len(stored))
-	// The origin moves last, so that the others are still recognized after a crash.
-	stored = append(slices.DeleteFunc(stored, func(r *record) bool { return r == origin }), origin)
-	for chunk := range chunks(stored) {
-		moves := map[string][]byte{}
-		for _, r := range chunk {
-			moves[r.storedName()], moves[setAsidePrefix+r.storedName()] = nil, r.encoded
-		}
-		if err := storage.Write(moves); err != nil {
-			return nil, err
-		}
+	if originID(records) != in.From.Origin {
+		return !s.offers.renew(in.From), nil
 	}
-	return nil, nil
+	rebuild, err := s.mayRebuildFrom(ctx, records)
+	if err != nil {
+		return false, err
+	}
+	if rebuild {
+		return false, s.replace(ctx, in.From.Shard, records)
+	}
+	s.opts.Logger.Error("refusing shard", "shard", in.From.Shard, "reason", foreignError(in.From.Shard))
+	s.offers.put(in.From, records)
+	return false, nil
 }
 
-// distrustIfForeign makes the next merge replace this node's records if they belong to another cluster than a complete copy.
-func (s *Store) distrustIfForeign(complete []*record) {
-	if s.foreign(s.record(originKey()), originOf(complete)) {
-		s.trusted, s.storesForeign = false, true
-		clear(s.unstored)
+// mayRebuildFrom reports whether shard 0 may take the records of another origin without a confirmation. An emptied shard 0
+// looks like a new cluster to which another cluster's shard connects, so it must have nothing that those records could harm.
+func (s *Store) mayRebuildFrom(ctx context.Context, records []*record) (bool, error) {
+	origin := originOf(records)
+	if len(s.record(originKey()).Copies) > 0 || s.hasUnknownSecret(origin) {
+		return false, nil
 	}
+	if origin.Version != restoredVersion && len(s.differences(records)) == 0 {
+		return true, nil
+	}
+	if version, _ := s.state(); version > seedVersion {
+		return false, nil
+	}
+	return s.opts.Cluster.Unused(ctx)
+}
+
+// PlanReplacement describes what changes if this shard gives up its definitions for those of a shard with another origin,
+// and returns a function that makes the change. Shard 0 takes those of the lowest such shard, and any other shard those of
+// shard 0. The function is nil if there is no such shard, or it does not respond. Call PlanReplacement only on a primary.
+func (s *Store) PlanReplacement(ctx context.Context) (effect string, apply func(context.Context) error) {
+	var from offer
+	if offers := s.offers.current(); len(offers) > 0 {
+		from = offers[0]
+	} else if s.CheckOrigin() != nil {
+		if out, err := s.call(ctx, request{Replace: true}); err == nil && out.Complete {
+			from.records, _ = s.decodeAll(out.Records) // none after an error
+		}
+	}
+	own := s.Origin()
+	if !originsDiffer(own, originID(from.records)) {
+		return "", nil
+	}
+	effect = fmt.Sprintf("shard %d takes the users, permissions and policies of shard %d in place of its own; "+
+		"they then decide who can read its messages and how long these are kept", s.opts.Cluster.Shard, from.shard)
+	if differences := s.differences(from.records); len(differences) > 0 {
+		effect += " (" + strings.Join(differences, "; ") + ")"
+	}
+	return effect, func(ctx context.Context) error {
+		return s.writing.do(ctx, func() error {
+			if s.Origin() != own {
+				return fmt.Errorf("%w: they have just been replaced", ErrUnavailable)
+			}
+			return s.replace(ctx, from.shard, from.records)
+		})
+	}
+}
+
+// differences describes, for each kind, how a complete copy differs from this node's records.
+func (s *Store) differences(complete []*record) (texts []string) {
+	for _, kind := range Kinds() {
+		ofKind := func(r *record) bool { return r.Kind == kind && r.exists() }
+		var added, changed, equal int
+		for _, r := range complete {
+			if !ofKind(r) {
+				continue
+			}
+			switch own := s.record(r.Key); {
+			case !own.exists():
+				added++
+			case bytes.Equal(own.Value, r.Value):
+				equal++
+			default:
+				changed++
+			}
+		}
+		if removed := len(s.selectRecords(ofKind)) - equal - changed; added+changed+removed > 0 {
+			texts = append(texts, fmt.Sprintf("%s: %d added, %d changed, %d removed", kind, added, changed, removed))
+		}
+	}
+	return texts
+}
+
+// replace stores another shard's complete copy in place of this shard's records, and puts it into effect. The caller holds
+// s.writing.
+func (s *Store) replace(ctx context.Context, from int, complete []*record) error {
+	storage := s.storage.Load()
+	if storage == nil {
+		return fmt.Errorf("%w: this node is not a primary", ErrUnavailable)
+	}
+	set, err := recordSet{*storage, s.setPrefix}.replace(complete)
+	if err != nil {
+		return err
+	}
+	s.opts.Logger.Warn("replaced this shard's definitions with those of another shard", "from", from, "entries", len(complete))
+	s.setPrefix, s.trusted = set.prefix, false
+	clear(s.unstored)
+	s.merge(complete)
+	s.tracker.unsettle()
+	if !s.onHomeShard() {
+		return nil
+	}
+	return s.startWriting(ctx)
 }

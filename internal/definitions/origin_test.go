@@ -2,20 +2,29 @@ package definitions
 
 import (
 	"errors"
+	"fmt"
 	"maps"
+	"strings"
+	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 )
 
-// shardedCluster has two shards and one user.
+// shardedCluster has two shards and one user, and has stored messages.
 type shardedCluster struct {
 	*testCluster
 	home, shard *testNode
 	copied      memoryStorage // of shard 1
 }
 
+// startSharded shifts the cluster's clock by the given years. The secret may be empty.
 func startSharded(t *testing.T, user, secret string, years int) shardedCluster {
 	c := shardedCluster{testCluster: newTestCluster(t), copied: memoryStorage{}}
-	c.secrets, c.now = [][]byte{[]byte(secret)}, c.now.AddDate(years, 0, 0)
+	c.secrets, c.now, c.used = nil, c.now.AddDate(years, 0, 0), true
+	if secret != "" {
+		c.secrets = [][]byte{[]byte(secret)}
+	}
 	c.home, c.shard = c.add(Cluster{Node: "a"}, nil), c.add(Cluster{Node: "a1", Shard: 1}, nil)
 	set(t, c.home.Store, Key{KindUser, user}, "1")
 	c.shard.lead(c.copied)
@@ -24,165 +33,297 @@ func startSharded(t *testing.T, user, secret string, years int) shardedCluster {
 	return c
 }
 
-// restored returns a backup of storage as it is after a restore.
-func (c shardedCluster) restored(storage memoryStorage, shard int) memoryStorage {
-	storage = maps.Clone(storage)
-	must(c.t, MarkRestored(storage, shard, c.now, c.now.AddDate(5, 0, 0)))
+// restored returns a backup of shard 1 as it is after a restore.
+func (c shardedCluster) restored() memoryStorage {
+	storage := maps.Clone(c.copied)
+	must(c.t, MarkRestored(storage))
 	return storage
 }
 
-func (n *testNode) expectOnlyAnn() {
-	n.cluster.t.Helper()
-	n.expect(Key{KindUser, "ann"}, "1")
-	n.expect(Key{KindUser, "eve"}, "")
+// emptyHome starts shard 0 without data, and with a file that lists eve.
+func (c shardedCluster) emptyHome() {
+	c.storage, c.used = memoryStorage{}, false
+	c.home.baseline, c.home.content = nil, content{{KindUser, "eve"}: "1"}
+	c.home.restart()
 }
 
-func TestShardsRefuseAnotherClustersBackupAsShardZero(t *testing.T) {
-	standalone := startSharded(t, "eve", "other", 0)
-	delete(standalone.storage, originKey().storedName())
-	for _, foreign := range []shardedCluster{startSharded(t, "eve", "same", -1), startSharded(t, "eve", "other", 1), standalone} {
-		c := startSharded(t, "ann", "same", 0)
-		standby, backup := c.add(Cluster{Node: "b1", Shard: 1}, nil).withDir(), c.storage
-		standby.sync()
-		c.storage = foreign.restored(foreign.storage, 0)
-		c.home.restart()
-		standby.restart()
-		promoted := c.add(Cluster{Node: "c1", Shard: 1}, nil)
-		promoted.lead(c.copied)
-		nodes := []*testNode{c.shard, standby, promoted}
-		for _, n := range nodes {
-			n.expectRefusal()
-			n.expectOnlyAnn()
-		}
-		c.home.expect(Key{KindUser, "ann"}, "")
-
-		c.storage = c.restored(backup, 0)
-		c.home.restart()
-		for _, n := range nodes {
-			n.sync()
-			must(t, n.CheckWriter())
-			n.expectOnlyAnn()
-		}
-	}
-}
-
-func TestAnotherClustersBackupAsANewShardAddsNoDefinitions(t *testing.T) {
-	for _, years := range []int{-1, 1} {
-		for _, cutOff := range []bool{false, true} {
-			foreign, c := startSharded(t, "eve", "same", years), startSharded(t, "ann", "same", 0)
-			n := c.add(Cluster{Node: "a2", Shard: 2}, nil)
-			if cutOff {
-				n.restart()
-			}
-			n.lead(foreign.restored(foreign.copied, 2))
-			n.sync()
-			n.expectOnlyAnn()
-			c.home.expectOnlyAnn()
-		}
-	}
-}
-
-func TestAnEmptiedShardZeroIsRebuiltAfterRestores(t *testing.T) {
-	for _, shard := range []string{"running", "restarted", "restored", "restored while cut off"} {
-		c := startSharded(t, "ann", "same", 0)
-		c.storage = c.restored(c.storage, 0)
-		c.home.restart()
-		c.shard.sync()
-		if shard != "running" && shard != "restarted" {
-			must(t, MarkRestored(c.copied, 1, c.now, c.now))
-		}
-		c.storage = memoryStorage{} // its clock is earlier than its own restore
-		c.home.restart()
-		if shard != "running" {
-			c.shard.restart()
-			if shard != "restored while cut off" {
-				c.shard.sync()
-			}
-			c.shard.lead(c.copied)
-		}
-		c.shard.sync()
-		c.shard.sync()
-		c.home.expectOnlyAnn()
-		c.shard.expectOnlyAnn()
+func (n *testNode) expectOnly(user string) {
+	t := n.cluster.t
+	t.Helper()
+	if users := n.List(KindUser); len(users) != 1 || users[0].Name != user {
+		t.Fatalf("%s has the users %v, want only %s", n.place.Node, users, user)
 	}
 }
 
 func (n *testNode) expectRefusal() {
 	t := n.cluster.t
 	t.Helper()
-	if _, err := n.Sync(t.Context()); !errors.Is(err, errForeignWriter) {
-		t.Errorf("%s: got %v, want a refusal", n.place.Node, err)
+	if _, err := n.Sync(t.Context()); !errors.Is(err, errForeign) || n.CheckOrigin() == nil {
+		t.Fatalf("%s: got %v, want a refusal", n.place.Node, err)
 	}
 }
 
-func TestShardsRefuseAnotherClustersVolumesAsShardZero(t *testing.T) {
-	for _, secret := range []string{"same", "other"} {
+// confirmReplacement returns the effect.
+func (n *testNode) confirmReplacement() string {
+	t := n.cluster.t
+	t.Helper()
+	effect, apply := n.PlanReplacement(t.Context())
+	if apply == nil {
+		t.Fatalf("%s has nothing to confirm", n.place.Node)
+	}
+	must(t, apply(t.Context()))
+	return effect
+}
+
+// withForeignClusters runs test for pairs of clusters, of which the first has the user ann and the second has eve.
+func withForeignClusters(t *testing.T, test func(t *testing.T, c, foreign shardedCluster)) {
+	for _, secrets := range [][2]string{{"same", "same"}, {"one", "other"}, {}} {
 		for _, years := range []int{-1, 1} {
-			foreign, c := startSharded(t, "eve", secret, years), startSharded(t, "ann", "same", 0)
-			unlisted, own := c.add(Cluster{Node: "a2", Shard: 2}, nil), c.storage // the other cluster has no shard 2
-			c.storage, c.now = foreign.storage, c.now.AddDate(2, 0, 0)
-			c.home.restart()
-			promoted := c.add(Cluster{Node: "b1", Shard: 1}, nil)
-			promoted.lead(c.copied)
-			nodes := []*testNode{c.shard, unlisted, promoted}
-			for _, n := range nodes {
-				n.expectRefusal()
-				n.expectOnlyAnn()
+			t.Run(fmt.Sprint(secrets, years), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					test(t, startSharded(t, "ann", secrets[0], 0), startSharded(t, "eve", secrets[1], years))
+				})
+			})
+		}
+	}
+}
+
+func TestShardsRefuseAnotherClustersShardZeroUntilTheirOwnReturns(t *testing.T) {
+	for _, standalone := range []bool{false, true} {
+		withForeignClusters(t, func(t *testing.T, c, foreign shardedCluster) {
+			if standalone {
+				delete(foreign.storage, originKey().storedName())
 			}
+			standby, own := c.add(Cluster{Node: "b1", Shard: 1}, nil).withDir(), c.storage
+			unlisted := c.add(Cluster{Node: "a2", Shard: 2}, nil) // the other cluster has no shard 2
+			standby.sync()
+			c.storage = foreign.storage
+			c.home.restart()
+			standby.restart()
+			if standby.CheckShard(t.Context(), 0) == nil {
+				t.Error("admins can reach shard 0 until the first exchange")
+			}
+			promoted := c.add(Cluster{Node: "c1", Shard: 1}, nil)
+			promoted.lead(c.copied)
+			nodes := []*testNode{c.shard, standby, promoted, unlisted}
+			for range 3 {
+				for _, n := range nodes {
+					n.expectRefusal()
+					n.expectOnly("ann")
+				}
+			}
+			c.home.expectOnly("eve")
+
 			c.storage = own
 			c.home.restart()
 			for _, n := range nodes {
 				n.sync()
-				n.expectOnlyAnn()
+				must(t, n.CheckOrigin())
+				n.expectOnly("ann")
+			}
+		})
+	}
+}
+
+func TestAnotherClustersShardChangesNothingUntilItGivesUpItsDefinitions(t *testing.T) {
+	for _, shard := range []int{1, 2} {
+		for _, variant := range []string{"volumes", "volumes while cut off", "backup", "backup while cut off"} {
+			withForeignClusters(t, func(t *testing.T, c, foreign shardedCluster) {
+				storage, n := foreign.copied, c.add(Cluster{Node: "x", Shard: shard}, nil)
+				if strings.HasPrefix(variant, "backup") {
+					storage = foreign.restored()
+				}
+				if strings.HasSuffix(variant, "cut off") {
+					n.restart()
+				}
+				n.lead(storage)
+				n.expectRefusal()
+				n.expectOnly("eve")
+				c.home.expectOnly("ann")
+				if c.home.CheckOrigin() == nil || c.home.CheckShard(t.Context(), shard) == nil {
+					t.Error("shard 0 reports nothing")
+				}
+
+				if effect := n.confirmReplacement(); !strings.Contains(effect, "user: 1 added, 0 changed, 1 removed") {
+					t.Errorf("the effect is %q", effect)
+				}
+				set(t, c.home.Store, Key{KindPolicy, "later"}, "1")
+				n.sync()
+				must(t, errors.Join(n.CheckOrigin(), c.home.CheckOrigin()))
+				n.restart()
+				n.lead(storage)
+				n.expectOnly("ann")
+				n.expect(Key{KindPolicy, "later"}, "1")
+				n.sync()
+				c.home.expectOnly("ann")
+			})
+		}
+	}
+}
+
+func TestAStandbyKeepsItsOriginUntilItsPrimaryHasChanged(t *testing.T) {
+	withForeignClusters(t, func(t *testing.T, c, foreign shardedCluster) {
+		standby := foreign.add(Cluster{Node: "b1", Shard: 1}, nil).withDir()
+		standby.sync()
+		standby.cluster = c.testCluster // whose own shard 1 has just been in contact
+		standby.restart()
+		c.shard.restart()
+		c.shard.lead(foreign.copied)
+		for range 3 {
+			standby.expectRefusal()
+			c.shard.expectRefusal()
+		}
+		c.shard.confirmReplacement()
+		c.shard.sync()
+		standby.sync()
+		standby.expectOnly("ann")
+		standby.restart()
+		standby.expectOnly("ann")
+	})
+}
+
+func TestAnUnusedShardZeroIsRebuiltWhateverItsClock(t *testing.T) {
+	for _, years := range []int{-1, 0, 1} {
+		for _, shard := range []string{"running", "restarted", "restored", "restored while cut off"} {
+			c := startSharded(t, "ann", "same", 0)
+			absent := c.add(Cluster{Node: "a2", Shard: 2}, nil)
+			absent.lead(memoryStorage{})
+			if strings.HasPrefix(shard, "restored") {
+				c.copied = c.restored()
+			}
+			c.now = c.now.AddDate(years, 0, 0)
+			c.emptyHome()
+			c.home.restart()
+			standby := c.add(Cluster{Node: "b"}, nil).withDir()
+			standby.sync()
+			if shard != "running" {
+				c.shard.restart()
+				if shard != "restored while cut off" {
+					c.shard.sync()
+				}
+				c.shard.lead(c.copied)
+			}
+			for _, n := range []*testNode{c.shard, c.home, standby, absent} {
+				n.sync()
+				n.expectOnly("ann")
+				if n.OriginInDoubt() {
+					t.Errorf("%s still counts as restored", n.place.Node)
+				}
+			}
+			for _, n := range []*testNode{c.home, standby} {
+				n.restart()
+				n.expectOnly("ann")
 			}
 		}
 	}
 }
 
-func TestAShardKeepsItsDefinitionsAfterAStartWithoutAnyVolumes(t *testing.T) {
-	c := startSharded(t, "ann", "same", 0)
-	own := c.storage
-	c.storage = memoryStorage{}
-	c.home.restart()
-	c.shard.restart()
-	c.shard.lead(memoryStorage{})
-	c.shard.sync()
-	c.shard.sync()
+func TestAShardZeroWithSomethingToProtectNeedsAConfirmation(t *testing.T) {
+	for name, use := range map[string]func(shardedCluster){
+		"messages":    func(c shardedCluster) { c.used = true },
+		"definitions": func(c shardedCluster) { set(c.t, c.home.Store, Key{KindPolicy, "new"}, "1") },
+		"another secret": func(c shardedCluster) {
+			c.secrets = [][]byte{[]byte("new")}
+			c.home.restart()
+		},
+		"another shard": func(c shardedCluster) {
+			n := c.add(Cluster{Node: "a2", Shard: 2}, nil)
+			n.lead(memoryStorage{})
+			n.sync()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := startSharded(t, "ann", "same", 0)
+				c.emptyHome()
+				use(c)
+				standby := c.add(Cluster{Node: "b"}, nil)
+				c.shard.expectRefusal()
+				c.home.expectOnly("eve")
+				c.shard.expectOnly("ann")
 
-	c.shard.restart()
-	c.shard.lead(c.copied)
-	c.shard.expectRefusal()
-	c.shard.expectOnlyAnn()
-	c.storage = own
-	c.home.restart()
-	c.shard.sync()
-	c.shard.expectOnlyAnn()
+				time.Sleep(2 * offerLifetime)
+				if _, apply := c.home.PlanReplacement(t.Context()); apply != nil {
+					t.Error("shard 0 would take the definitions of a shard that has stopped")
+				}
+				c.shard.expectRefusal()
+				c.home.confirmReplacement()
+				standby.promote() // before it has heard of the change
+				for _, n := range []*testNode{standby, c.home, c.shard} {
+					n.sync()
+					n.expectOnly("ann")
+					must(t, n.CheckOrigin())
+				}
+			})
+		})
+	}
 }
 
-func TestAnOlderBackupAsTheFirstShardAddsNoDefinitions(t *testing.T) {
-	foreign, c := startSharded(t, "eve", "first", -1), newTestCluster(t)
-	home := c.add(Cluster{Node: "a"}, content{{KindUser, "ann"}: "1"})
-	n := c.add(Cluster{Node: "a1", Shard: 1}, nil)
-	n.lead(foreign.restored(foreign.copied, 1))
-	if n.CheckWriter() == nil {
-		t.Error("the backup's users can reach shard 0 until the next exchange")
+func TestAUsedShardZeroTakesEqualDefinitionsButNotFromABackup(t *testing.T) {
+	c := startSharded(t, "ann", "same", 0)
+	delete(c.storage, originKey().storedName())
+	c.home.restart()
+	c.shard.restart()
+	c.shard.lead(c.restored())
+	c.shard.expectRefusal()
+	c.shard.restart()
+	c.shard.lead(c.copied)
+	c.shard.sync()
+}
+
+// failingStorage fails every write after the given number.
+type failingStorage struct {
+	memoryStorage
+	writes int
+}
+
+func (f *failingStorage) Write(records map[string][]byte) error {
+	if f.writes == 0 {
+		return syscall.ENOSPC
 	}
-	n.expectRefusal()
-	home.expectOnlyAnn()
+	f.writes--
+	return f.memoryStorage.Write(records)
+}
+
+func TestAnInterruptedReplacementChangesNothing(t *testing.T) {
+	c, foreign := startSharded(t, "ann", "same", 0), startSharded(t, "eve", "same", 0)
+	const policies = 6
+	for i := range policies {
+		set(t, c.home.Store, Key{KindPolicy, fmt.Sprint(i)}, strings.Repeat("x", chunkBytes/2))
+	}
+	n := c.shard
+	for writes := 0; ; writes++ {
+		n.restart()
+		n.lead(foreign.copied)
+		n.expectOnly("eve")
+		if n.Count(KindPolicy) > 0 {
+			t.Fatalf("a failure after %d writes has left policies behind", writes)
+		}
+		n.expectRefusal()
+		n.Attach(&failingStorage{foreign.copied, writes})
+		if _, apply := n.PlanReplacement(t.Context()); apply(t.Context()) == nil {
+			break
+		}
+	}
+	must(t, MarkRestored(foreign.copied))
+	n.restart()
+	n.lead(foreign.copied)
+	n.expectOnly("ann")
+	if n.Count(KindPolicy) != policies || !n.OriginInDoubt() {
+		t.Errorf("got %d policies and the restore mark %v", n.Count(KindPolicy), n.OriginInDoubt())
+	}
 }
 
 func TestARestoredShardNeedsTheWriterOnce(t *testing.T) {
 	c := startSharded(t, "ann", "same", 0)
-	for _, source := range []shardedCluster{c, startSharded(t, "eve", "other", 0)} {
-		c.shard.cutOff = true
-		c.shard.restart()
-		c.shard.lead(source.restored(source.copied, 1))
-		if c.shard.SyncIfNew(t.Context()) == nil {
-			t.Error("a restored backup passes for current")
-		}
-		for _, c.shard.cutOff = range []bool{false, true} {
-			must(t, c.shard.SyncIfNew(t.Context()))
-			c.shard.expectOnlyAnn()
-		}
+	c.shard.cutOff = true
+	c.shard.restart()
+	c.shard.lead(c.restored())
+	if c.shard.SyncIfNew(t.Context()) == nil {
+		t.Error("a restored backup passes for current")
+	}
+	for _, c.shard.cutOff = range []bool{false, true} {
+		must(t, c.shard.SyncIfNew(t.Context()))
+		c.shard.expectOnly("ann")
 	}
 }

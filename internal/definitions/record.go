@@ -8,7 +8,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/go-json-experiment/json"
 )
@@ -29,11 +28,9 @@ type record struct {
 	Truncated bool       `json:"truncated,omitzero"` // History has lost its oldest revisions
 	// Rewrites counts the changes since Version that have kept the value, such as a new encryption key. They get no
 	// version of their own, which could win against a removal that a restored writer has not heard of yet.
-	Rewrites int       `json:"rewrites,omitzero"`
-	Proof    []byte    `json:"proof,omitempty"`   // for the origin, its Value encrypted with the cluster secret
-	Copies   []int     `json:"copies,omitempty"`  // for the origin, the shards other than 0 that have stored it
-	Restored time.Time `json:"restored,omitzero"` // for the origin, when a backup of it was last restored
-	Started  time.Time `json:"started,omitzero"`  // for the origin, when shard 0 last had a cold start with it
+	Rewrites int    `json:"rewrites,omitzero"`
+	Proof    []byte `json:"proof,omitempty"`  // for the origin, its Value encrypted with the cluster secret
+	Copies   []int  `json:"copies,omitempty"` // for the origin, the shards other than 0 that have stored it
 
 	encoded []byte
 	sum     uint64 // a hash of encoded

@@ -1,6 +1,7 @@
 package definitions
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -17,6 +18,8 @@ const (
 	watchTime     = 5 * time.Second // how long the writer holds a request that waits for a change
 	syncTimeout   = time.Minute     // enough for a complete copy on a slow link
 	retryInterval = 200 * time.Millisecond
+
+	foreignRetryInterval = time.Second // replaces retryInterval while the writer has another origin
 )
 
 // Cluster describes a node's place in its cluster.
@@ -28,6 +31,8 @@ type Cluster struct {
 	Call func(ctx context.Context, request []byte) (response []byte, err error)
 	// Peers lists the other nodes and shards. It is called on the writer.
 	Peers func() []Peer
+	// Unused reports whether shard 0 shows no sign of having stored a message. It is called on the writer.
+	Unused func(context.Context) (bool, error)
 }
 
 // Peer is a node or a shard that should apply every write.
@@ -43,6 +48,7 @@ type copyState struct {
 	Shard  int    `json:"shard"`
 	Digest uint64 `json:"digest"`
 	Stored bool   `json:"stored"` // the follower is a primary, and has stored them
+	Origin string `json:"origin,omitempty"`
 }
 
 // request is a follower's message to the writer.
@@ -53,6 +59,10 @@ type request struct {
 	Files    submission `json:"files,omitzero"`
 	Returned [][]byte   `json:"returned,omitempty"` // records that the writer has lost
 	Keys     [][]byte   `json:"keys,omitempty"`     // from Keyring.offer
+
+	// These fields count only if the two origins differ.
+	Replace bool     `json:"replace,omitzero"` // send all records, which will replace the follower's
+	Offer   [][]byte `json:"offer,omitempty"`  // all records of a primary; see response.WantsOffer
 }
 
 type response struct {
@@ -62,6 +72,14 @@ type response struct {
 	Keys          [][]byte  `json:"keys,omitempty"`     // from Keyring.offer
 	PendingShards []int     `json:"pending_shards,omitempty"`
 	PendingNodes  []string  `json:"pending_nodes,omitempty"`
+	Origin        string    `json:"origin,omitempty"`
+
+	// These fields are set only if the two origins differ.
+	Refused    bool `json:"refused,omitzero"` // the writer has ignored the edits and returned records
+	WantsOffer bool `json:"wants_offer,omitzero"`
+	// PrimaryContact is a random number that changes whenever the primary of the follower's shard confirms that it stores the
+	// writer's records. It is 0 until that happens in this term.
+	PrimaryContact uint64 `json:"primary_contact,omitzero"`
 }
 
 // Handle serves a request that another node has passed to Cluster.Call.
@@ -72,21 +90,22 @@ func (s *Store) Handle(ctx context.Context, message []byte) ([]byte, error) {
 	}
 	s.feed.confirm(in.From)
 	_ = s.noteCopy(ctx, in.From) // the next request tries again
-	var out response
 	if in.Watch {
 		ctx, cancel := context.WithTimeout(ctx, watchTime)
 		defer cancel()
 		s.feed.await(ctx, func() bool { return s.feed.last().digest != in.From.Digest })
-		return json.Marshal(out)
+		return json.Marshal(response{Origin: s.Origin()})
 	}
+	var out response
 	err := s.asWriter(ctx, func() (err error) {
 		out, err = s.respond(ctx, in)
+		out.Origin, out.Keys = s.Origin(), s.opts.Keys.offer(true)
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	if len(in.Files.Edits) > 0 {
+	if len(out.Outcomes) > 0 {
 		out.PendingShards, out.PendingNodes = s.awaitOthers(ctx, in.From)
 	}
 	return json.Marshal(out)
@@ -94,6 +113,20 @@ func (s *Store) Handle(ctx context.Context, message []byte) ([]byte, error) {
 
 func (s *Store) respond(ctx context.Context, in request) (out response, err error) {
 	s.acceptKeys(in.Keys)
+	if in.From.Stored && in.From.Shard != 0 {
+		if !originsDiffer(in.From.Origin, s.Origin()) {
+			s.offers.remove(in.From.Shard)
+		} else if out.WantsOffer, err = s.considerOffer(ctx, in); err != nil {
+			return out, err
+		}
+	}
+	if originsDiffer(in.From.Origin, s.Origin()) { // considerOffer may have changed the origin
+		out.Refused, out.PrimaryContact = true, s.feed.contact(in.From.Shard)
+		if in.Replace {
+			out.Records, out.Complete = encodings(s.allRecords()), true
+		}
+		return out, nil
+	}
 	returned, err := s.decodeAll(in.Returned)
 	if err != nil {
 		return out, err
@@ -111,9 +144,9 @@ func (s *Store) respond(ctx context.Context, in request) (out response, err erro
 	records, known := s.feed.since(in.From.Digest)
 	complete := in.Complete || !known
 	if complete {
-		records = s.selectRecords(func(*record) bool { return true })
+		records = s.allRecords()
 	}
-	return response{Records: encodings(records), Complete: complete, Outcomes: outcomes, Keys: s.opts.Keys.offer(true)}, nil
+	return response{Records: encodings(records), Complete: complete, Outcomes: outcomes}, nil
 }
 
 // acceptKeys takes another node's keys, and decrypts the access keys that need them. The caller holds s.writing.
@@ -173,8 +206,8 @@ func (s *Store) awaitOthers(ctx context.Context, caller copyState) (shards []int
 // Follow keeps a cluster node's copy current, and submits the edits of its files, until ctx is canceled.
 func (s *Store) Follow(ctx context.Context) {
 	for ctx.Err() == nil {
-		if err := s.followOnce(ctx); errors.Is(err, errForeignWriter) {
-			wait.For(ctx.Done(), watchTime) // each attempt fetches a complete copy
+		if err := s.followOnce(ctx); errors.Is(err, errForeign) {
+			wait.For(ctx.Done(), foreignRetryInterval)
 		} else if err != nil {
 			s.opts.Logger.Debug("following the definitions failed", "error", err)
 			wait.For(ctx.Done(), retryInterval)
@@ -238,9 +271,12 @@ func (s *Store) Sync(ctx context.Context) (report Report, err error) {
 
 func (s *Store) syncFollower(ctx context.Context) (report Report, err error) {
 	// Edits are judged only after the writer has whatever it has lost.
-	_, lost, err := s.exchange(ctx, request{})
+	first, lost, err := s.exchange(ctx, request{})
+	if errors.Is(err, errForeign) {
+		first, lost, err = s.reconcile(ctx, first)
+	}
 	if err == nil && len(lost) > 0 {
-		_, _, err = s.exchange(ctx, request{Returned: encodings(lost)})
+		_, _, err = s.exchange(ctx, request{From: copyState{Origin: first.Origin}, Returned: encodings(lost)})
 	}
 	if err != nil {
 		return report, err
@@ -260,9 +296,34 @@ func (s *Store) syncFollower(ctx context.Context) (report Report, err error) {
 	return report, nil
 }
 
+// reconcile follows a response from a writer with another origin, and has the same results as exchange. A primary offers its
+// records. Any other node takes the writer's records once it knows that its own shard stores them.
+func (s *Store) reconcile(ctx context.Context, refusal response) (out response, lost []*record, err error) {
+	var in request
+	err = s.writing.do(ctx, func() error {
+		// Only a contact between two refusals counts, because an earlier one may have come from the shard's former volumes.
+		contact, first := refusal.PrimaryContact, s.refusedAt == nil
+		shardFollows := s.onHomeShard() || !first && contact != 0 && contact != *s.refusedAt
+		s.refusedAt = &contact
+		switch {
+		case refusal.WantsOffer:
+			in.Offer = encodings(s.allRecords())
+		case shardFollows && s.storage.Load() == nil:
+			in.Replace = true
+		default:
+			return foreignError(s.opts.Cluster.Shard)
+		}
+		return nil
+	})
+	if err != nil {
+		return out, nil, err
+	}
+	return s.exchange(ctx, in)
+}
+
 // exchange calls the writer and applies the records in its response. It also returns the records that the writer lacks.
 func (s *Store) exchange(ctx context.Context, in request) (out response, lost []*record, err error) {
-	terms := s.terms.Load()
+	terms, origin := s.terms.Load(), s.Origin()
 	if out, err = s.call(ctx, in); err != nil {
 		return out, nil, err
 	}
@@ -270,20 +331,23 @@ func (s *Store) exchange(ctx context.Context, in request) (out response, lost []
 		if s.onHomeShard() && s.terms.Load() != terms {
 			return errors.New("this node has become the writer")
 		}
-		if err := s.CheckWriter(); err != nil && s.terms.Load() != terms {
-			return err // the response continues the records that Open has replaced
-		}
 		s.acceptKeys(out.Keys)
 		all, err := s.decodeAll(out.Records)
 		if err != nil {
 			return err
 		}
-		if err := s.judgeWriter(s.record(originKey()), originOf(all)); err != nil {
-			return err
+		writers := cmp.Or(out.Origin, originID(all), origin) // an earlier build does not set out.Origin
+		s.writerOrigin.Store(&writers)
+		if out.Refused || originsDiffer(s.Origin(), writers) {
+			// Open or another exchange may have overtaken the decision to replace the records.
+			if !in.Replace || !out.Complete || s.refusedAt == nil || s.terms.Load() != terms {
+				// A primary offers only records that it has stored.
+				return cmp.Or(s.storeCopy(nil), foreignError(s.opts.Cluster.Shard))
+			}
+			s.trusted = false
+			clear(s.unstored)
 		}
-		if out.Complete {
-			s.distrustIfForeign(all)
-		}
+		s.refusedAt = nil
 		// The records take effect before they are stored, so that a slow or full disk cannot delay a revocation.
 		records := s.merge(all)
 		if out.Complete {
@@ -307,24 +371,19 @@ func (s *Store) storeCopy(records []*record) error {
 	if storage == nil {
 		return nil
 	}
-	if s.storesForeign {
-		if _, err := s.scanOwn(*storage); err != nil {
-			return err
-		}
-		s.storesForeign = false
-	}
-	err := writeChunks(*storage, slices.Collect(maps.Values(s.unstored)))
+	err := writeChunks(recordSet{*storage, s.setPrefix}, slices.Collect(maps.Values(s.unstored)))
 	if err == nil {
 		s.unstored = map[Key]*record{}
 	}
 	return err
 }
 
+// call sends a request to the writer. It fills in the sender, but keeps an origin that the caller has set.
 func (s *Store) call(ctx context.Context, in request) (out response, err error) {
 	self := s.opts.Cluster
 	err = s.writing.do(ctx, func() error { // with the lock, the subscribers have everything that the digest covers
 		_, digest := s.state()
-		in.From = copyState{self.Node, self.Shard, digest, s.storage.Load() != nil && len(s.unstored) == 0}
+		in.From = copyState{self.Node, self.Shard, digest, s.storage.Load() != nil && len(s.unstored) == 0, cmp.Or(in.From.Origin, s.Origin())}
 		in.Complete, in.Keys = !s.trusted, s.opts.Keys.offer(false)
 		return nil
 	})
@@ -335,7 +394,7 @@ func (s *Store) call(ctx context.Context, in request) (out response, err error) 
 	if err == nil {
 		err = json.Unmarshal(message, &out)
 	}
-	if err == nil && len(out.Outcomes) != len(in.Files.Edits) {
+	if err == nil && !out.Refused && len(out.Outcomes) != len(in.Files.Edits) {
 		err = errors.New("the response does not match the edits")
 	}
 	return out, err

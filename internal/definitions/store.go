@@ -51,15 +51,19 @@ type Store struct {
 	storage atomic.Pointer[Storage] // nil unless the node is a primary
 	terms   atomic.Uint64           // counts the calls of Open
 
-	refusesWriter atomic.Bool // see CheckWriter
+	writerOrigin atomic.Pointer[string] // from the writer's latest response; may be nil
+	offers       offerSet
 
 	writing lock       // held while the records change
 	logins  loginCache // guarded by writing
 	trusted bool       // the records come from neither the loginCache nor another cluster; guarded by writing
 	// unstored holds the records that have arrived since Open and are not stored yet. It is nil on shard 0, and guarded by
 	// writing.
-	unstored      map[Key]*record
-	storesForeign bool // the storage may hold another cluster's records; guarded by writing
+	unstored  map[Key]*record
+	setPrefix string // that of the current recordSet; guarded by writing
+	// refusedAt is the response.PrimaryContact of the latest refusal, or nil if the writer has not refused this node's origin.
+	// It is guarded by writing.
+	refusedAt *uint64
 }
 
 // New returns an empty store.
@@ -97,44 +101,46 @@ func (l lock) do(ctx context.Context, f func() error) error {
 // call Attach.
 func (s *Store) Open(ctx context.Context, storage Storage) error {
 	return s.writing.do(ctx, func() error {
-		stored, err := s.scanOwn(storage)
+		set, err := currentSet(storage)
+		if err != nil {
+			return err
+		}
+		stored, err := s.scan(set)
 		if err == nil && !s.clustered {
-			stored, err = s.dropFileRecords(storage, stored)
+			stored, err = s.dropFileRecords(set, stored)
 		}
 		if err != nil {
 			return err
 		}
 		s.terms.Add(1)
-		if !s.onHomeShard() {
-			if own, writers := originOf(stored), s.record(originKey()); s.trusted && originsDiffer(own, writers) {
-				s.trusted = s.judgeWriter(own, writers) == nil
-			}
-			s.distrustIfForeign(stored)
+		s.setPrefix, s.refusedAt = set.prefix, nil
+		if originsDiffer(originID(stored), s.Origin()) {
+			s.trusted = false // the store decides to which cluster its messages belong
 		}
-		coldStart := !s.trusted
 		s.merge(stored)
-		if err := writeChunks(storage, s.missingFrom(stored)); err != nil {
+		if err := writeChunks(set, s.missingFrom(stored)); err != nil {
 			return err
 		}
 		if !s.onHomeShard() {
 			s.unstored = map[Key]*record{}
 			return nil
 		}
-		_, digest := s.state()
-		s.feed.reset(digest)
 		s.tracker.unsettle()
 		s.storage.Store(&storage)
 		defer s.Detach()
-		if coldStart {
-			if err := s.markStarted(ctx); err != nil {
-				return err
-			}
-		}
-		if _, err := s.applyOwnFiles(ctx); err != nil {
-			return err
-		}
-		return cmp.Or(s.proveOrigin(ctx), s.reseal(ctx))
+		return s.startWriting(ctx)
 	})
+}
+
+// startWriting prepares the writer after it has loaded or replaced its records. The caller holds s.writing.
+func (s *Store) startWriting(ctx context.Context) error {
+	_, digest := s.state()
+	s.feed.reset(digest)
+	s.offers.clear()
+	if _, err := s.applyOwnFiles(ctx); err != nil {
+		return err
+	}
+	return cmp.Or(s.proveOrigin(ctx), s.reseal(ctx))
 }
 
 // Attach makes the store write to the storage of a running term, until Detach is called.
@@ -143,6 +149,7 @@ func (s *Store) Attach(storage Storage) { s.storage.Store(&storage) }
 // Detach ends a term. The entries stay in effect.
 func (s *Store) Detach() {
 	s.storage.Store(nil)
+	s.offers.clear()
 	s.feed.wake()
 }
 
@@ -165,9 +172,6 @@ func (s *Store) asWriter(ctx context.Context, f func() error) error {
 // scan returns the stored records. It decodes only those that differ from the ones in memory.
 func (s *Store) scan(storage Storage) (stored []*record, err error) {
 	err = storage.Scan(func(storedName string, value []byte) (err error) {
-		if strings.HasPrefix(storedName, setAsidePrefix) {
-			return nil
-		}
 		kind, name, _ := strings.Cut(storedName, "/")
 		r := s.record(Key{Kind(kind), name})
 		if r == nil || !bytes.Equal(r.encoded, value) {
@@ -188,6 +192,8 @@ func (s *Store) newer(records []*record) []*record {
 func (s *Store) merge(records []*record) []*record {
 	if s.trusted {
 		records = s.newer(records)
+	} else {
+		s.logins.invalidate()
 	}
 	s.install(records, !s.trusted)
 	s.trusted = true
@@ -253,9 +259,9 @@ func (s *Store) publish(batch []*record, atomically bool) (err error) {
 	case len(batch) == 0:
 		return nil
 	case atomically:
-		err = writeAll(*storage, batch)
+		err = writeAll(recordSet{*storage, s.setPrefix}, batch)
 	default:
-		err = writeChunks(*storage, batch)
+		err = writeChunks(recordSet{*storage, s.setPrefix}, batch)
 	}
 	if err != nil {
 		return err

@@ -249,31 +249,6 @@ func FuzzHandle(f *testing.F) {
 	})
 }
 
-func TestAnotherClustersBackupAddsNoDefinitions(t *testing.T) {
-	for _, cutOff := range []bool{false, true} {
-		foreign, c := newTestCluster(t), newTestCluster(t)
-		ann, eve, revoked := Key{KindUser, "ann"}, Key{KindUser, "eve"}, Key{KindUser, "revoked"}
-		foreign.secrets, foreign.now = [][]byte{[]byte("foreign")}, c.now.AddDate(1, 0, 0)
-		set(t, foreign.add(Cluster{Node: "a"}, content{eve: "1"}).Store, revoked, "1")
-		a, shard := c.add(Cluster{Node: "a"}, content{ann: "1", revoked: "1"}), c.add(Cluster{Node: "a1", Shard: 1}, nil)
-		a.load(content{ann: "1"})
-		shard.restart()
-		if !cutOff {
-			shard.sync()
-		}
-		shard.lead(foreign.storage)
-		shard.sync()
-		for range 2 {
-			for k, want := range (content{ann: "1", eve: "", revoked: ""}) {
-				a.expect(k, want)
-				shard.expect(k, want)
-			}
-			shard.restart()
-			shard.lead(foreign.storage)
-		}
-	}
-}
-
 func TestShardsThatAreRestoredWithANewSecretStillMerge(t *testing.T) {
 	c, ann, copied := newTestCluster(t), Key{KindUser, "ann"}, memoryStorage{}
 	a, shard := c.add(Cluster{Node: "a"}, nil), c.add(Cluster{Node: "a1", Shard: 1}, nil)
@@ -302,33 +277,5 @@ func TestOnlyAnEmptyNodeNeedsTheWriterForALogin(t *testing.T) {
 	for _, b.cutOff = range []bool{false, true} {
 		must(t, b.SyncIfNew(t.Context()))
 		b.expect(eve, "")
-	}
-}
-
-func TestBackupOfAClusterWithTheSameSecretAddsNoDefinitions(t *testing.T) {
-	for _, secrets := range [][][]byte{{[]byte("same")}, nil} {
-		for _, cutOff := range []bool{false, true} {
-			foreign, c := newTestCluster(t), newTestCluster(t)
-			foreign.secrets, c.secrets = secrets, secrets
-			ann, eve, backup := Key{KindUser, "ann"}, Key{KindUser, "eve"}, memoryStorage{}
-			start := func(c *testCluster, user Key, copied Storage) (home, shard *testNode) {
-				home, shard = c.add(Cluster{Node: "a"}, content{user: "1"}), c.add(Cluster{Node: "a1", Shard: 1}, nil)
-				shard.lead(copied)
-				shard.sync()
-				return home, shard
-			}
-			start(foreign, eve, backup)
-			a, shard := start(c, ann, memoryStorage{})
-			shard.restart()
-			if !cutOff {
-				shard.sync()
-			}
-			shard.lead(backup)
-			shard.sync()
-			for k, want := range (content{ann: "1", eve: ""}) {
-				a.expect(k, want)
-				shard.expect(k, want)
-			}
-		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 )
 
 // fileEntry is an entry of this node's files.
@@ -27,6 +28,7 @@ func (f fileEntries) isAdmin(k Key) bool {
 // come first, and the files count only for the kinds that are not seeded, and for SetIsolated.
 type table struct {
 	clustered bool
+	origin    atomic.Pointer[string] // the result of Origin; may be nil
 
 	updating    sync.Mutex // held from a change until the subscribers have it
 	subscribers []func([]Entry)
@@ -39,6 +41,15 @@ type table struct {
 	version  uint64                     // the highest of any record
 	digest   uint64                     // the sum of the records' hashes; equal on nodes with equal records
 	problems *[]Problem                 // cached; nil after a change that can affect them
+}
+
+// Origin returns the random ID of the cluster whose definitions are in effect on this node, or "" if they have none. It does
+// not block.
+func (t *table) Origin() string {
+	if id := t.origin.Load(); id != nil {
+		return *id
+	}
+	return ""
 }
 
 // Get returns an entry, and whether it exists.
@@ -144,6 +155,8 @@ func (t *table) selectRecords(match func(*record) bool) (found []*record) {
 	return append(found, marks...)
 }
 
+func (t *table) allRecords() []*record { return t.selectRecords(func(*record) bool { return true }) }
+
 func (t *table) state() (version, digest uint64) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -188,6 +201,12 @@ func (t *table) install(batch []*record, replace bool) {
 		}
 		return changed
 	})
+	// A new origin admits this shard to others, so it must follow the disconnection of the old origin's users.
+	var id string
+	if r := t.record(originKey()); r != nil {
+		id = string(r.Value)
+	}
+	t.origin.Store(&id)
 }
 
 // setFiles replaces the node's own files, and returns the entries in effect that this changes.

@@ -41,7 +41,10 @@ func (n *Node) openDefinitions() (err error) {
 		n.toWriter = &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return n.replica.DialHome(ctx, definitionsListener)
 		}}
-		o.Cluster = &definitions.Cluster{Node: c.Node.Name, Shard: c.Cluster.Shard, Witness: c.Cluster.Witness, Call: n.callWriter, Peers: n.followers}
+		o.Cluster = &definitions.Cluster{
+			Node: c.Node.Name, Shard: c.Cluster.Shard, Witness: c.Cluster.Witness,
+			Call: n.callWriter, Peers: n.followers, Unused: n.shardUnused,
+		}
 		o.Keys, err = definitions.OpenKeyring(c.Storage.Dir, n.files.secret, n.files.extraSecret)
 	case !c.Storage.InMemory:
 		o.Keys, err = definitions.OpenKeyring(c.Storage.Dir)
@@ -101,29 +104,43 @@ func (n *Node) prepareAdminLogin(ctx context.Context) error {
 	return err
 }
 
-// confirmDefinitions returns an error unless this node's users are the cluster's, and may therefore reach other shards. An
-// empty or restored shard first gets the definitions, which disconnects revoked clients.
+// confirmDefinitions makes an empty or restored shard get the definitions before it calls another shard. That disconnects
+// revoked clients.
 func (n *Node) confirmDefinitions(ctx context.Context) error {
-	if n.config.Cluster.Shard != core.HomeShard {
-		if err := n.definitions.SyncIfNew(ctx); err != nil {
-			return err
-		}
+	if n.config.Cluster.Shard == core.HomeShard {
+		return nil
 	}
-	return n.definitions.CheckWriter()
+	return n.definitions.SyncIfNew(ctx)
 }
 
 // dialShard implements router.Options.Dial.
 func (n *Node) dialShard(ctx context.Context, shard int) (net.Conn, error) {
-	confirm := n.confirmDefinitions
-	if shard == core.HomeShard {
-		// Connect to shard 0 even if it holds another cluster's data, because the handshake tells it to stop accepting messages.
-		// The router closes such a link before any client can use it; see router.Options.Origin.
-		confirm = n.definitions.SyncIfNew
+	if shard == core.HomeShard && n.definitions.CheckOrigin() != nil {
+		// An emptied shard 0 may take this shard's definitions. Connect even if it does not, because the handshake suspends it.
+		_, _ = n.definitions.Sync(ctx)
 	}
-	if err := confirm(ctx); err != nil {
+	if err := n.confirmDefinitions(ctx); err != nil {
 		return nil, err
 	}
 	return n.replica.DialShard(ctx, shard)
+}
+
+// shardUnused implements definitions.Cluster.Unused.
+func (n *Node) shardUnused(ctx context.Context) (bool, error) {
+	t := n.term.Load()
+	if t == nil {
+		return false, core.ErrNotPrimary
+	}
+	totals, err := t.engine.Survey(ctx, func(core.Activity) {})
+	if err != nil || totals.Enqueued > 0 {
+		return false, err
+	}
+	unused := true
+	err = t.engine.Client(core.Principal{Broker: true}).Local().Retained(ctx, "#", func(string, *core.Stored) bool {
+		unused = false
+		return false
+	})
+	return unused, err
 }
 
 // followDefinitions keeps a cluster node's definitions current until the returned function is called.
@@ -166,7 +183,7 @@ func (n *Node) submitFiles() (warnings []string) {
 }
 
 func (n *Node) definitionProblems() (texts []string) {
-	if err := n.definitions.CheckWriter(); err != nil {
+	if err := n.definitions.CheckOrigin(); err != nil {
 		texts = append(texts, err.Error())
 	}
 	for _, p := range n.definitions.Problems() {

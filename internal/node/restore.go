@@ -153,8 +153,8 @@ func (r *Restore) stage(ctx context.Context, in io.Reader, dir string) (err erro
 	}
 	o := core.Options{Store: db, Committer: db, Boot: boot}
 	r.Expiring, err = core.MarkRestored(ctx, o)
-	if err == nil && r.Node != "" {
-		err = definitions.MarkRestored(core.PrivateRecordsOf(o), r.Shard, time.UnixMilli(boot.LastTime), time.Now())
+	if err == nil && r.Shard != core.HomeShard {
+		err = definitions.MarkRestored(core.PrivateRecordsOf(o))
 	}
 	if err != nil || r.Node == "" {
 		return errors.Join(err, db.Close(), os.Remove(filepath.Join(store, lockFile))) // it must not replace the lock on r.Dir

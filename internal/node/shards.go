@@ -28,7 +28,7 @@ func (t *term) openRouter(ctx context.Context) (err error) {
 			status := n.replica.Status(ctx)
 			return status.FailuresTolerated, status.Problems
 		},
-		Origin: n.definitions.Origin, CheckHome: n.definitions.CheckWriter,
+		Origin: n.definitions,
 		SyncPolicies: func(ctx context.Context) error {
 			_, err := n.definitions.Sync(ctx)
 			return err

@@ -34,8 +34,7 @@ type Shard struct {
 	Generation, Epoch uint32 // see router.Options; each start raises Epoch by one
 	Continues         bool   // see router.Options
 
-	CheckHome func() error  // see router.Options
-	Origin    func() string // see router.Options
+	Origin router.OriginStore // see router.Options
 
 	Engine *core.Engine
 	Router *router.Router
@@ -114,7 +113,7 @@ func (c *Cluster) Start(shard int) {
 	c.check(err)
 	s.Router, err = router.Open(c.t.Context(), router.Options{
 		Engine: s.Engine, Generation: s.Generation, Epoch: s.Epoch, Patience: Patience, Memory: o.Memory, Logger: o.Logger,
-		Continues: s.Continues, CheckHome: s.CheckHome, Origin: s.Origin, AwaitStore: o.AwaitStore,
+		Continues: s.Continues, Origin: s.Origin, AwaitStore: o.AwaitStore,
 		Dial: func(ctx context.Context, to int) (net.Conn, error) { return c.Network.Dial(ctx, shard, to) },
 	})
 	c.check(err)

@@ -1,0 +1,119 @@
+package router
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/leasemq/broker/core"
+)
+
+var errForeignShard = errors.New("the two shards hold the data of different clusters")
+
+// OriginStore holds a shard's users and policies, and knows which cluster they come from. See ADR 41.
+type OriginStore interface {
+	// Origin identifies that cluster, or returns "" if it is unknown. It is called for each call from another shard, and must
+	// not block.
+	Origin() string
+	// OriginInDoubt reports whether there is a sign that the data is another cluster's. The shard then cannot get a shard with
+	// another origin suspended.
+	OriginInDoubt() bool
+	// PlanReplacement describes what changes if the shard takes the users, policies and origin of a shard with another
+	// origin, and returns a function that makes the change. The function is nil if there is no such shard.
+	PlanReplacement(context.Context) (effect string, apply func(context.Context) error)
+}
+
+// unknownOrigin is the default of Options.Origin.
+type unknownOrigin struct{}
+
+func (unknownOrigin) Origin() string      { return "" }
+func (unknownOrigin) OriginInDoubt() bool { return false }
+
+func (unknownOrigin) PlanReplacement(context.Context) (string, func(context.Context) error) {
+	return "", nil
+}
+
+// foreign reports whether a shard with the given origin holds another cluster's data. It returns false if either origin is unknown.
+func (r *Router) foreign(origin string) bool {
+	own := r.options.Origin.Origin()
+	return own != "" && origin != "" && origin != own
+}
+
+// refuses reports whether the latest attempt to connect to a shard has found another origin.
+func (r *Router) refuses(shard int) bool {
+	p := r.peers.all()[shard]
+	return p != nil && p.foreign.Load()
+}
+
+// originChangeEffects adds the consequences of changeOrigin to that of OriginStore.PlanReplacement.
+func (r *Router) originChangeEffects(replacement string) []string {
+	if r.isHome() {
+		return []string{replacement, effectLoss, effectTakeBack}
+	}
+	return []string{replacement, effectLoss, "it takes the queues of shard 0, drops its own empty queues, and keeps and reports those that have messages"}
+}
+
+// changeOrigin makes this shard a member of another cluster, and confirms the loss of whatever that cluster had stored on it.
+// Only replace lets the two connect, and it comes last, so the operator can repeat a change that has failed.
+func (r *Router) changeOrigin(ctx context.Context, effects []string, replace func(context.Context) error) error {
+	id := r.identity
+	if err := id.save(true); err != nil {
+		return err
+	}
+	defer id.edit(func() { id.resuming = false })
+	if err := r.forgetCluster(ctx); err != nil {
+		return err
+	}
+	if err := replace(ctx); err != nil {
+		return err
+	}
+	r.peers.drainForeign()
+	r.log.Warn("loss of shard data confirmed", "shard", r.shard, "effects", strings.Join(effects, "; "))
+	if r.isHome() {
+		// As after any other loss, take the queue definitions back before clients can change them.
+		for began := time.Now(); !r.reachesAnother() && time.Since(began) < r.options.Patience && r.sleep(ctx, minRedialPause); {
+		}
+		_ = r.catalog.confirmAll(ctx, core.HomeShard)
+	}
+	return nil
+}
+
+// reachesAnother reports whether any other shard with this shard's origin responds.
+func (r *Router) reachesAnother() bool {
+	for _, p := range r.peers.all() {
+		if k := p.usable.Load(); k != nil && !r.foreign(k.origin) {
+			return true
+		}
+	}
+	return false
+}
+
+// forgetCluster drops what the shards of the next origin would mistake for data that they have lost, and take back: the
+// states of the present origin's shards, and the stamps on this shard's copies of queues.
+func (r *Router) forgetCluster(ctx context.Context) error {
+	err := r.shards.update(ctx, func(states map[int]State) error {
+		for shard, state := range states {
+			// The home shard keeps the shards that its queues are placed on.
+			if shard == core.HomeShard || r.isHome() && state.inUse() {
+				states[shard] = Active
+			} else if !r.isHome() || state == Retired {
+				delete(states, shard)
+			}
+		}
+		return nil
+	})
+	if err != nil || r.isHome() {
+		return err
+	}
+	err = r.catalog.eachName(ctx, func(name string) error {
+		d, _, err := r.definitions.Get(name)
+		if err != nil || d.Copied == [2]uint64{} {
+			return err
+		}
+		d.Copied = [2]uint64{}
+		return r.definitions.Copy(d, func(_, _ bool) bool { return true })
+	})
+	return cmp.Or(err, r.definitions.Sync(ctx))
+}
