@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/awswire"
+	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -52,14 +53,22 @@ type source struct {
 	standby bool            // a failover waits for the listener to shut down
 }
 
+// principal is an authenticated client of the admin API.
+type principal struct {
+	core.Principal
+	token bool // the credential is a static token of this node
+}
+
 // caller describes who sent one request.
 type caller struct {
 	source    source
 	memory    *chargedWriter // set by Server.api
 	remote    net.Addr       // the client's address, even if another node relayed the request
-	principal core.Principal // zero if the client is anonymous
+	principal principal      // zero if the client is anonymous
 	login     *login         // the console session, if the client used one
 	method    string         // how this node authenticated the request; empty for a session or a relayed identity
+	maxRole   role           // the role that the client has on the node that relayed the request; otherwise zero
+	granted   role           // the role with which this node authorized the request; zero if the route needs none
 	// open is true if the client may use the API without logging in, provided that no authentication is configured. The
 	// client then has the admin role.
 	open bool
@@ -186,7 +195,7 @@ func (s *Server) identify(r *http.Request, c *caller) (err error) {
 
 // authenticate verifies credentials and returns the client's identity. The name in the result has the form that the
 // admin.roles setting uses, which may include a prefix such as "jwt:".
-func (s *Server) authenticate(r *http.Request, given plugins.Credentials) (core.Principal, error) {
+func (s *Server) authenticate(r *http.Request, given plugins.Credentials) (principal, error) {
 	given.Protocol, given.Remote = protocol, callerOf(r).remote
 	// A client may send a static token as the password or as the user name. Check both fields for a token before trying
 	// an ordinary login, which would leak the token to the audit log or to an external authenticator.
@@ -200,7 +209,7 @@ func (s *Server) authenticate(r *http.Request, given plugins.Credentials) (core.
 		s.options.Audit.Record(audit.Entry{
 			Kind: audit.LoginFailed, Protocol: protocol, User: given.User, Remote: given.Remote, Action: "login",
 		})
-		return core.Principal{}, errBadCredentials
+		return principal{}, errBadCredentials
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), loginWait)
 	defer cancel()
@@ -214,11 +223,11 @@ func (s *Server) authenticate(r *http.Request, given plugins.Credentials) (core.
 	case err == nil:
 		callerOf(r).method = loginMethod(p, given)
 		p.Name = qualifiedName(p, given)
-		return p, nil
+		return principal{Principal: p}, nil
 	case errors.Is(err, plugins.ErrUnavailable) || ctx.Err() != nil:
-		return core.Principal{}, plugins.ErrUnavailable
+		return principal{}, plugins.ErrUnavailable
 	}
-	return core.Principal{}, errBadCredentials // hide the original error, which might reveal whether the user exists
+	return principal{}, errBadCredentials // hide the original error, which might reveal whether the user exists
 }
 
 // qualifiedName returns the user's name as it appears in admin.roles. A prefix shows how the user authenticated, as in
@@ -245,8 +254,9 @@ func (s *Server) authorize(r *http.Request, c *caller, needed role, action strin
 		return errRevoked
 	}
 	var reason string
+	c.granted = s.access.callerRole(c)
 	switch {
-	case s.access.callerRole(c) < needed:
+	case c.granted < needed:
 		reason = fmt.Sprintf("user %q needs the %s role in admin.roles", c.principal.Name, needed)
 	case c.login != nil && !readOnly(r) && !c.login.checkCSRF(r):
 		reason = "the " + csrfHeader + " header is missing or wrong; reload the page"
@@ -274,9 +284,10 @@ type digest = [sha256.Size]byte
 // grants holds the roles and static tokens from the admin settings. A grants value is never modified. Reloading the
 // configuration replaces it with a new one.
 type grants struct {
-	required bool // whether clients must authenticate
-	roles    roleTable
-	tokens   map[digest]string // maps the hash of each static token to the token's name
+	required   bool              // whether clients must authenticate
+	configured roleTable         // all roles in the settings
+	roles      roleTable         // those that the definitions do not decide
+	tokens     map[digest]string // maps the hash of each static token to the token's name
 }
 
 // accessControl decides which role a user has, and cancels requests when their user loses access.
@@ -285,6 +296,7 @@ type accessControl struct {
 	inGroup  func(user, group string) bool // see Options.InGroup
 	disabled func(user string) bool        // see Options.Disabled
 	now      func() time.Time              // see Options.Now
+	store    *definitions.Store            // see Options.Definitions
 	shared   atomic.Pointer[roleTable]     // from SetRoles; nil before its first call
 
 	mu      sync.Mutex
@@ -294,6 +306,8 @@ type accessControl struct {
 // SetAccess applies the roles and tokens in c. For users who have lost access, it also ends their console sessions and
 // cancels their waiting requests, such as long polls. On a configuration reload, call SetAccess after reloading the
 // authenticator plugins, so that it sees which credentials were revoked.
+//
+// With Options.Definitions, the roles in c apply only to tokens that the definitions do not know, and limit the other tokens.
 //
 // Once authentication is on, SetAccess never turns it off. Otherwise, removing the last role from the configuration
 // would open the API to everyone.
@@ -309,7 +323,7 @@ func (a *accessControl) set(c configs.Admin) {
 			roles[name] = new(role(r))
 		}
 	}
-	g.roles = g.roles.with(roles)
+	g.configured, g.roles = g.configured.with(roles), g.roles.with(a.localRoles(roles, c.Tokens))
 	for _, t := range c.Tokens {
 		if t.Secret != "" {
 			g.tokens[sha256.Sum256([]byte(t.Secret))] = t.Name
@@ -329,16 +343,21 @@ func (a *accessControl) required() bool { return a.grants.Load().required || a.s
 
 // token looks up a static token, which is an API token defined in the configuration. It returns the identity that
 // belongs to the given secret, or false if no token has that secret.
-func (a *accessControl) token(secret string) (core.Principal, bool) {
+func (a *accessControl) token(secret string) (principal, bool) {
 	key := sha256.Sum256([]byte(secret))
 	name, ok := a.grants.Load().tokens[key]
-	return core.Principal{Name: name, Valid: func() bool { return a.grants.Load().tokens[key] == name }}, ok
+	valid := func() bool { return a.grants.Load().tokens[key] == name }
+	return principal{Principal: core.Principal{Name: name, Valid: valid}, token: true}, ok
 }
 
 // roleOf returns the user's highest role. It returns roleNone if the user's credentials have expired or been revoked.
-func (a *accessControl) roleOf(p core.Principal) role {
+func (a *accessControl) roleOf(p principal) role {
 	// Look up the role first, so that one granted after a revocation cannot apply.
-	highest := max(a.grants.Load().roles.highest(p, a.inGroup), a.shared.Load().highest(p, a.inGroup))
+	g, shared := a.grants.Load(), a.shared.Load()
+	highest := max(g.roles.highest(p.Principal, a.inGroup), shared.highest(p.Principal, a.inGroup))
+	if p.token {
+		highest = min(highest, a.maxTokenRole(p.Principal, &g.configured, shared))
+	}
 	if p.Name == "" || a.isDisabled(p.Name) || p.Valid != nil && !p.Valid() || p.Expires != 0 && a.now().UnixMilli() >= p.Expires {
 		return roleNone
 	}
@@ -353,6 +372,8 @@ func (a *accessControl) callerRole(c *caller) role {
 		return roleAdmin
 	case c.peer:
 		return roleMonitor
+	case c.maxRole != 0:
+		return min(c.maxRole, a.roleOf(c.principal))
 	}
 	return a.roleOf(c.principal)
 }

@@ -245,6 +245,26 @@ func TestRelayKeepsIdentityAndAuditsOnce(t *testing.T) {
 	)
 }
 
+func TestRelayedRequestGetsTheLowerRoleOfBothNodes(t *testing.T) {
+	primary := start(t, secured)
+	primary.server.SetRoles(map[string]string{"monitor": "admin"})
+	relay := listen(t, primary.server.ServeRelay)
+	headers := make(chan string, 1)
+	recorder := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		headers <- "Leasemq-Relayed: " + r.Header.Get("Leasemq-Relayed")
+		panic(http.ErrAbortHandler)
+	}))
+	defer recorder.Close()
+	standby := serve(t, nil, secured, follows(recorder.URL))
+	cookie, _ := standby.logIn(`{"password":"secret-monitor"}`)
+	standby.expect(503, "GET /api/v1/queues", cookie)
+	for header, want := range map[string]string{<-headers: "monitor", "Leasemq-Relayed: user=operator&max_role=admin": "operator"} {
+		if _, body := relay.expect(200, "GET /api/v1/login", header); !strings.Contains(body, `"role":"`+want) {
+			t.Errorf("identity with %q = %s, want the role %s", header, body, want)
+		}
+	}
+}
+
 // Only the standby knows which credential a console session was started with.
 func TestRevocationEndsARelayedUpload(t *testing.T) {
 	started, received := make(chan struct{}), make(chan error)

@@ -12,7 +12,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
@@ -52,7 +51,7 @@ type Identity struct {
 type login struct {
 	cookie    digest
 	csrfToken string
-	principal core.Principal  // principal.Expires is the time at which the session ends
+	principal principal       // principal.Expires is the time at which the session ends
 	active    context.Context // canceled at logout
 	end       context.CancelFunc
 }
@@ -68,7 +67,7 @@ type loginStore struct {
 }
 
 // add starts a session and returns it with the value of its cookie.
-func (s *loginStore) add(p core.Principal, now time.Time) (*login, string) {
+func (s *loginStore) add(p principal, now time.Time) (*login, string) {
 	if end := now.Add(loginLifetime).UnixMilli(); p.Expires == 0 || p.Expires > end {
 		p.Expires = end
 	}

@@ -15,8 +15,8 @@ func TestConsoleSessionsExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := Server{access: accessControl{now: time.Now}}
 		s.SetAccess(configs.Admin{Roles: configs.AdminRoles{Admin: []string{"ann"}}})
-		password, _ := s.logins.add(core.Principal{Name: "ann"}, time.Now())
-		token, _ := s.logins.add(core.Principal{Name: "ann", Expires: time.Now().Add(time.Minute).UnixMilli()}, time.Now())
+		password, _ := s.logins.add(principal{Principal: core.Principal{Name: "ann"}}, time.Now())
+		token, _ := s.logins.add(principal{Principal: core.Principal{Name: "ann", Expires: time.Now().Add(time.Minute).UnixMilli()}}, time.Now())
 		time.Sleep(time.Minute)
 		if s.access.roleOf(token.principal) != roleNone || s.access.roleOf(password.principal) != roleAdmin {
 			t.Error("after the token expired, its session must have no role, while the session of the password login must keep the admin role")
@@ -30,15 +30,15 @@ func TestConsoleSessionsExpire(t *testing.T) {
 
 func TestConsoleSessionsAreBounded(t *testing.T) {
 	var s loginStore
-	first, _ := s.add(core.Principal{Name: "ann"}, time.Now())
+	first, _ := s.add(principal{Principal: core.Principal{Name: "ann"}}, time.Now())
 	for range maxLogins {
-		s.add(core.Principal{Name: "bob"}, time.Now())
+		s.add(principal{Principal: core.Principal{Name: "bob"}}, time.Now())
 	}
 	if !slices.Contains(s.all, first) {
 		t.Error("one user's logins displaced another user's session")
 	}
 	for i := range maxLogins {
-		s.add(core.Principal{Name: strconv.Itoa(i)}, time.Now())
+		s.add(principal{Principal: core.Principal{Name: strconv.Itoa(i)}}, time.Now())
 	}
 	if len(s.all) != maxLogins {
 		t.Errorf("got %d sessions, want %d", len(s.all), maxLogins)
@@ -72,7 +72,7 @@ func TestRevokedCredentialDoesNotGetItsSuccessorsRole(t *testing.T) {
 		s.SetRoles(map[string]string{"ci": "admin"})
 		return true
 	}
-	if got := s.access.roleOf(core.Principal{Name: "ci", Valid: revokedAfterCheck}); got != roleMonitor {
+	if got := s.access.roleOf(principal{Principal: core.Principal{Name: "ci", Valid: revokedAfterCheck}}); got != roleMonitor {
 		t.Errorf("role = %v, want the one from the time when the credential was valid", got)
 	}
 }
@@ -86,7 +86,7 @@ func TestRevokedCredentialDoesNotGetItsSuccessorsGroup(t *testing.T) {
 		member = true
 		return true
 	}
-	if got := s.access.roleOf(core.Principal{Name: "ci", Valid: revokedAfterCheck}); got != roleMonitor {
+	if got := s.access.roleOf(principal{Principal: core.Principal{Name: "ci", Valid: revokedAfterCheck}}); got != roleMonitor {
 		t.Errorf("role = %v, want the one from the time when the credential was valid", got)
 	}
 }

@@ -114,18 +114,24 @@ func (s *Server) atHome(h http.Handler) http.Handler {
 
 // relayedIdentity returns the value of relayedHeader for c's requests.
 func (c *caller) relayedIdentity() string {
-	return url.Values{"user": {c.principal.Name}, "group": c.principal.Groups, "remote": {c.remote.String()}}.Encode()
+	client := url.Values{"user": {c.principal.Name}, "group": c.principal.Groups, "remote": {c.remote.String()}}
+	if c.principal.Name != "" && c.granted != 0 {
+		client.Set("max_role", c.granted.String())
+	}
+	return client.Encode()
 }
 
 // readRelayedCaller reads the original client's identity from a relayed request and stores it in c.
 //
-// The request does not carry the client's role. Instead, the primary looks up the role in its own settings. Trusting a
-// role from the relaying node would be unsafe: a node that has authentication turned off would grant every client full
-// access.
+// The primary looks up the client's role itself, and the relaying node can only lower it. That node may have accepted an
+// outdated credential, which must not get the role of its successor.
 func readRelayedCaller(r *http.Request, c *caller) {
 	header := r.Header.Get(relayedHeader)
 	client, _ := url.ParseQuery(header) // a malformed header leaves the client anonymous
-	c.peer, c.principal = header == "", core.Principal{Name: client.Get("user"), Groups: client["group"]}
+	c.peer, c.principal.Principal = header == "", core.Principal{Name: client.Get("user"), Groups: client["group"]}
+	if client.Has("max_role") {
+		c.maxRole = parseRole(client.Get("max_role"))
+	}
 	if remote, err := netip.ParseAddrPort(client.Get("remote")); err == nil {
 		c.remote = net.TCPAddrFromAddrPort(remote)
 	}

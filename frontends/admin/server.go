@@ -170,7 +170,7 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 	s.traces = requestCounts{perUser: maxUserTraces, max: maxTraces, byUser: map[string]int{}}
 	s.watchers = requestCounts{perUser: maxUserWatchers, max: maxWatchers, byUser: map[string]int{}}
 	s.access.inGroup, s.access.watched = o.InGroup, map[*caller]func(){}
-	s.access.disabled, s.access.now = o.Disabled, o.Now
+	s.access.disabled, s.access.now, s.access.store = o.Disabled, o.Now, o.Definitions
 	s.SetAccess(o.Access)
 	s.sso = sso.New(o.Access.OIDC, o.Now, o.Logger)
 	s.shardClient = newShardClient(o.Shards)

@@ -96,7 +96,7 @@ func (a *accessState) applyKinds(byKind map[definitions.Kind][]definitions.Entry
 	for _, kind := range credentials {
 		a.putCredentials(kind, byKind[kind], &due)
 	}
-	n.admin.SetAccess(a.ownAdminAccess()) // ends revoked console sessions and admin requests, whose numbers are bounded
+	n.admin.SetAccess(a.admin) // ends revoked console sessions and admin requests, whose numbers are bounded
 	if t := n.term.Load(); t != nil && due.consumers {
 		t.engine.Reauthorize()
 	} else if t != nil && due.stored {
@@ -208,7 +208,7 @@ func (a *accessState) setAdmin(c configs.Admin) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.admin = c
-	a.node.admin.SetAccess(a.ownAdminAccess())
+	a.node.admin.SetAccess(a.admin)
 	if c.AuthRequired() {
 		a.setRoles([]definitions.Entry{})
 	}
@@ -221,26 +221,7 @@ func (a *accessState) keepTokens(tokens []configs.AdminToken) {
 	a.admin.Tokens = slices.DeleteFunc(slices.Clone(a.admin.Tokens), func(old configs.AdminToken) bool {
 		return !slices.ContainsFunc(tokens, func(t configs.AdminToken) bool { return t.Name == old.Name && t.Secret == old.Secret })
 	})
-	a.node.admin.SetAccess(a.ownAdminAccess())
-}
-
-// ownAdminAccess returns the node's admin settings without the roles that the definitions decide. What remains are the roles of
-// tokens that only this node knows.
-func (a *accessState) ownAdminAccess() configs.Admin {
-	c, store := a.admin, a.node.definitions
-	c.Roles = configs.AdminRoles{}
-	for _, t := range c.Tokens {
-		switch _, defined := store.Get(definitions.KindRole, t.Name); {
-		case defined || store.Removed(definitions.KindRole, t.Name):
-		case slices.Contains(a.admin.Roles.Admin, t.Name):
-			c.Roles.Admin = append(c.Roles.Admin, t.Name)
-		case slices.Contains(a.admin.Roles.Operator, t.Name):
-			c.Roles.Operator = append(c.Roles.Operator, t.Name)
-		case slices.Contains(a.admin.Roles.Monitor, t.Name):
-			c.Roles.Monitor = append(c.Roles.Monitor, t.Name)
-		}
-	}
-	return c
+	a.node.admin.SetAccess(a.admin)
 }
 
 // identifiesUsers reports whether any client can log in as a user.
