@@ -1,6 +1,7 @@
 package node
 
 import (
+	"crypto/rand"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -83,12 +84,13 @@ func (a *accessState) applyKinds(byKind map[definitions.Kind][]definitions.Entry
 	defer a.mu.Unlock()
 	n := a.node
 	var due recheck
-	// Secrets are removed and replaced first, so that an old one gains no permissions. New users are added last, so that none
-	// is logged in without its deny rules and quotas.
+	// Old secrets are revoked first, so that they gain no permissions. New users and secrets are added last, so
+	// that none is logged in with the old permissions, or without its deny rules and quotas.
+	rightsChange := byKind[definitions.KindPermission] != nil || byKind[definitions.KindRole] != nil
 	credentials := []definitions.Kind{definitions.KindUser, definitions.KindAccessKey}
 	a.setDisabled(byKind[definitions.KindDisabled], &due)
 	for _, kind := range credentials {
-		a.revokeCredentials(kind, byKind[kind], &due)
+		a.revokeCredentials(kind, byKind[kind], rightsChange, &due)
 	}
 	a.setPermissions(byKind[definitions.KindPermission], &due)
 	a.quotas.apply(byKind[definitions.KindQuota], a.acl.Load() != nil)
@@ -123,11 +125,16 @@ func (a *accessState) setDisabled(entries []definitions.Entry, due *recheck) {
 }
 
 // revokeCredentials applies the removals, replaces the secrets of existing users, and closes the affected connections.
-// It must not remove a user whose secret changes, because the user's stored subscriptions would miss messages.
-func (a *accessState) revokeCredentials(kind definitions.Kind, entries []definitions.Entry, due *recheck) {
+// With suspend, the new secrets do not work until putCredentials is called.
+func (a *accessState) revokeCredentials(kind definitions.Kind, entries []definitions.Entry, suspend bool, due *recheck) {
 	secrets := map[string]string{}
 	for _, e := range entries {
-		if e.Removed() || a.credentials[e.Key] {
+		switch {
+		case e.Removed():
+			secrets[e.Name] = ""
+		case a.credentials[e.Key] && suspend:
+			secrets[e.Name] = a.unusableSecret(e)
+		case a.credentials[e.Key]:
 			secrets[e.Name] = secretOf(e)
 		}
 		due.consumers = due.consumers || e.Removed()
@@ -136,6 +143,19 @@ func (a *accessState) revokeCredentials(kind definitions.Kind, entries []definit
 		a.node.plugins.setCredentials(kind, secrets)
 		a.closeRevoked(entries)
 	}
+}
+
+// unusableSecret returns a random replacement for an entry's secret. Removing the user instead would make its stored
+// subscriptions miss messages.
+func (a *accessState) unusableSecret(e definitions.Entry) string {
+	if e.Kind == definitions.KindAccessKey {
+		return rand.Text()
+	}
+	_, hash, err := a.node.plugins.hashPassword("") // a generated password needs no slow hash
+	if err != nil {
+		return secretOf(e) // the plugin cannot generate passwords
+	}
+	return hash
 }
 
 func (a *accessState) putCredentials(kind definitions.Kind, entries []definitions.Entry, due *recheck) {

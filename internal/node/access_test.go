@@ -129,6 +129,46 @@ func TestOldSecretOfAnUnconnectedUserDoesNotGetNewPermissions(t *testing.T) {
 	}
 }
 
+func TestNewSecretDoesNotGetOldPermissions(t *testing.T) {
+	var n *broker.Node
+	var closed atomic.Int32
+	create := func(secret, queue string) error {
+		_, err := signingClient(n, "us-east-1", "ci", secret, "").CreateQueue(t.Context(), &sqs.CreateQueueInput{QueueName: &queue})
+		return err
+	}
+	// The connections of the old secrets are closed before the permissions change.
+	onClose := func(_ []string, a slog.Attr) slog.Attr {
+		if a.Value.String() != "connection closed" || closed.Add(1) > 2 {
+			return a
+		}
+		if create("new", "secret") == nil {
+			t.Error("the new access key got the old permissions")
+		}
+		if status, _ := get(t, "http://ann:new@"+n.Addr("admin")+"/api/v1/users"); status == http.StatusOK {
+			t.Error("the new password got the old role")
+		}
+		if results, err := n.Client().PublishTopic(t.Context(), core.TopicPublish{Topic: "t", Messages: []core.Message{{}}}, nil); err != nil ||
+			results[0].Matched != 1 {
+			t.Errorf("publish = %+v, %v; want a copy for the durable subscription", results, err)
+		}
+		return a
+	}
+	roleOp := func(role string) definitions.Op {
+		return definitions.Put(definitions.KindRole, "ann", definitions.Role{Role: role})
+	}
+	n = run(t, broker.WithLogger(slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: onClose}))))
+	applyOps(t, n, keyOp("ci", "old"), rulesOp("user:ci", "queue all secret"),
+		userOp(t, "ann", "p"), rulesOp("user:ann", "topic read #"), roleOp("admin"))
+	old := stompAs(t, n, "ann", "c").exchange(durableSubscribe, "RECEIPT")
+	noError(t, create("old", "secret"))
+	applyOps(t, n, keyOp("ci", "new"), rulesOp("user:ci", "queue all public"), userOp(t, "ann", "new"), roleOp("monitor"))
+	old.awaitClose()
+	noError(t, create("new", "public"))
+	if got := login(t, n.Addr("stomp"), "ann", "new"); got != "" || closed.Load() < 2 {
+		t.Errorf("login returned %q after %d closed connections, want success after 2", got, closed.Load())
+	}
+}
+
 func TestFirstAccessKeyEndsAnAnonymousUpload(t *testing.T) {
 	n := run(t)
 	const body = "Action=CreateQueue&QueueName=q&Padding="
