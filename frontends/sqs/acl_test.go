@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/plugins"
 )
 
 // This test runs every action against five queues. The client may read queue "r", write to "w" and manage "m". It has
@@ -88,5 +89,36 @@ func TestActionsRequirePermissions(t *testing.T) {
 	}
 	if got := may("POST", "/", "DeleteQueue"); got != manages {
 		t.Errorf("DeleteQueue is allowed on the queues %q, want %q", got, manages)
+	}
+}
+
+// An edit may replace a key and add permissions between a request's authentication and its authorization.
+func TestKeyRevokedDuringARequestGetsNoMessages(t *testing.T) {
+	for _, path := range []string{"/", peekPath} {
+		e := frontendtest.NewEngine(t)
+		broker := e.Client(core.Principal{Broker: true})
+		if _, _, err := broker.Declare(t.Context(), "q", settings.DefaultQueueConfig(settings.KindStandard)); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := broker.Publish(t.Context(), "q", []core.Message{{Body: []byte("confidential")}}, nil); err != nil {
+			t.Fatal(err)
+		}
+		address := listen(t, newTestServer(t, e, signedConfig(), func(h *plugins.Host) {
+			h.Track = func(c plugins.Conn) (func(), error) {
+				c.Close(plugins.ErrCredentialsRevoked)
+				return func() {}, nil
+			}
+		}))
+		call := callJSON()
+		call.path, call.target, call.body = path, targetPrefix+"ReceiveMessage", `{"QueueUrl":"q"}`
+		response := must[*http.Response](t)(http.DefaultClient.Do(call.signed(t, address)))
+		body := string(must[[]byte](t)(io.ReadAll(response.Body)))
+		response.Body.Close()
+		if response.StatusCode != http.StatusForbidden || strings.Contains(body, "confidential") {
+			t.Errorf("POST %s = %d %s, want status 403", path, response.StatusCode, body)
+		}
+		if left, err := broker.Receive(t.Context(), "q", core.ReceiveOptions{}, nil); len(left) != 1 {
+			t.Errorf("after POST %s, another client receives %d messages, %v; want 1", path, len(left), err)
+		}
 	}
 }

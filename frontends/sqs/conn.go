@@ -156,10 +156,33 @@ func (req *request) receive(queue string, o core.ReceiveOptions) ([]core.Deliver
 		return nil, fail(faultUnavailable, textShortOfMemory)
 	}
 	deliveries, err := req.client.messages.Receive(ctx, queue, o, req.deliveries[:0])
-	if err != nil && plugins.CredentialsEnded(context.Cause(ctx)) {
-		err = revokedFailure(context.Cause(ctx))
+	if revoked := req.checkRevoked(); revoked != nil {
+		if len(deliveries) > 0 {
+			// If the release fails, the messages still reappear after their visibility timeout.
+			_, _ = req.client.messages.Settle(uncancelable(), queue, settlementsOf(deliveries, core.SettleUnseen), nil)
+		}
+		return deliveries[:0], revoked
 	}
 	return deliveries, err
+}
+
+// checkRevoked returns an error if the request's access key has been revoked since it was verified. Call it after reading
+// messages, because the core may have applied permissions that are meant for the key's new secret.
+func (req *request) checkRevoked() error {
+	if c, ok := req.http.Conn().(*conn); ok && c.tracked != nil && c.tracked.ctx.Err() != nil {
+		if cause := context.Cause(c.tracked.ctx); plugins.CredentialsEnded(cause) {
+			return revokedFailure(cause)
+		}
+	}
+	return nil
+}
+
+func settlementsOf(deliveries []core.Delivery, action core.SettleAction) []core.Settlement {
+	settlements := make([]core.Settlement, len(deliveries))
+	for i := range settlements {
+		settlements[i] = core.Settlement{Receipt: deliveries[i].Receipt, Action: action}
+	}
+	return settlements
 }
 
 // trackedConn represents an SQS connection in the node's list of connections. It implements [plugins.Conn]. It belongs
@@ -234,10 +257,7 @@ func (req *request) releaseIfUnsent(queue string) {
 		return
 	}
 	client, queue := req.client, strings.Clone(queue)
-	held := make([]core.Settlement, len(req.deliveries))
-	for i := range held {
-		held[i] = core.Settlement{Receipt: req.deliveries[i].Receipt, Action: core.SettleRelease}
-	}
+	held := settlementsOf(req.deliveries, core.SettleRelease)
 	release := func() {
 		// Ignore errors. If the release fails, the messages still reappear after their visibility timeout.
 		_, _ = client.messages.Settle(context.Background(), queue, held, nil)

@@ -68,6 +68,9 @@ func peekMessages(req *request) error {
 	var hiddenGroup []byte // a FIFO queue lists the messages of a group together
 	for read := 0; read < maxPeekRead; read += maxPeekPage {
 		page, next, err := req.client.Peek(uncancelable(), name, pos, maxPeekPage)
+		if err == nil {
+			err = req.checkRevoked()
+		}
 		if err != nil {
 			return err
 		}
