@@ -31,7 +31,7 @@ func PreviewID(effects []string) string {
 
 // Confirm accepts that a suspended shard has lost data, and makes the shard resume with the data that it has. It returns
 // the consequences, or none if the shard is not suspended. If apply is false, Confirm changes nothing. It may be called
-// on any shard with the same origin. If the shard is in contact with another origin, it takes that one; see [OriginStore].
+// on any shard with the same origin. If the shard is in contact with another origin, it takes that one; see [DefinitionStore].
 //
 // The preview is the [PreviewID] of the consequences that the operator has accepted. It may be empty unless the confirmation
 // discards messages or changes the origin. If it is missing or the consequences have changed, the error wraps [ErrState].
@@ -48,7 +48,7 @@ func (r *Router) Confirm(ctx context.Context, shard int, apply bool, preview str
 	var err error
 	if k == nil {
 		if k, err = r.peers.await(ctx, shard); errors.Is(err, errForeignShard) {
-			return nil, fmt.Errorf("%w: %v; run 'broker shard resume %d' on a node of shard %[3]d", ErrState, errForeignShard, shard)
+			return nil, fmt.Errorf("%w: %v; run 'broker shard resume %d' on the primary of shard %[3]d", ErrState, errForeignShard, shard)
 		} else if err != nil {
 			return nil, err
 		}

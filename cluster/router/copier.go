@@ -331,7 +331,7 @@ func (x *copier) copyPending(k *conn) error {
 		}
 		out, err := copyMethod.callOn(r.ctx, k, r.broker, in)
 		if err == nil {
-			err = x.takeBack(out, pending)
+			err = x.takeBack(k, out, pending)
 		}
 		if err != nil {
 			return err
@@ -357,13 +357,16 @@ func (x *copier) copyPending(k *conn) error {
 
 // takeBack stores the states and definitions that the home shard has lost. It skips a definition that has changed since
 // the call, for example through another copier, because the shard has not compared its copy with that change.
-func (x *copier) takeBack(out copyResult, pending map[string]uint64) error {
+func (x *copier) takeBack(k *conn, out copyResult, pending map[string]uint64) error {
 	c, r := x.catalog, x.catalog.router
+	c.takingBack.Lock()
+	defer c.takingBack.Unlock()
+	if r.foreign(k.origin) {
+		return errForeignShard
+	}
 	if err := r.shards.merge(r.ctx, out.Shards); err != nil {
 		return err
 	}
-	c.takingBack.Lock()
-	defer c.takingBack.Unlock()
 	for _, d := range out.Newer {
 		x.mu.Lock()
 		changed := x.pending[d.Name] != pending[d.Name]

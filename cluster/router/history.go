@@ -37,9 +37,13 @@ func (h history) with(s stamp) history {
 
 // includes reports whether the store has every write up to the point. Every history includes the zero point.
 func (h history) includes(point [2]uint64) bool {
+	return h.lists(point) || len(h) == maxHistory && point[1] < h[0].Count
+}
+
+// lists is like includes, but returns false for a point whose term the history no longer remembers.
+func (h history) lists(point [2]uint64) bool {
 	term, count := point[0], point[1]
-	return count == 0 || len(h) == maxHistory && count < h[0].Count ||
-		slices.ContainsFunc(h, func(s stamp) bool { return s.Term == term && s.Count >= count })
+	return count == 0 || slices.ContainsFunc(h, func(s stamp) bool { return s.Term == term && s.Count >= count })
 }
 
 // succeeds reports whether the store has every write up to s, or an operator has confirmed their loss.

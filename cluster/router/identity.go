@@ -33,28 +33,28 @@ type identityState struct {
 	Overridden []uint64      `json:"overridden,omitempty"`
 	Generation uint32        `json:"generation"` // see Options.Generation
 	Epoch      uint32        `json:"epoch"`
-	Origin     string        `json:"origin,omitempty"` // the origin that Seen and Linked refer to
+	Origin     string        `json:"origin,omitempty"` // the origin that Seen and SameOrigin refer to
 	Seen       map[int]stamp `json:"seen"`             // the latest stamp of each other shard
 	// Missing holds the stamps that this store lacks, by the shard that has seen them. An entry for this shard itself
 	// means that the log was reseeded, and no other shard has checked the store since.
 	Missing map[int]stamp `json:"missing"`
-	// Foreign holds the entries of Missing that came from a shard with another origin. Either shard may have had the wrong
+	// OtherOrigin holds the entries of Missing that came from a shard with another origin. Either shard may have had the wrong
 	// data, so such an entry lasts only until the two have the same origin.
-	Foreign map[int]bool `json:"foreign,omitempty"`
-	// Linked holds the shards that have connected with this shard's origin since this shard's latest cold start.
-	Linked map[int]bool `json:"linked,omitempty"`
+	OtherOrigin map[int]bool `json:"other_origin,omitempty"`
+	// SameOrigin holds the shards that have connected with this shard's origin since this shard's latest cold start.
+	SameOrigin map[int]bool `json:"same_origin,omitempty"`
 	// Recovering is set on the home shard from a confirmed loss until it has compared its catalog with every other shard.
 	Recovering bool `json:"recovering,omitzero"`
 }
 
-// hello is exchanged when a link opens. The caller sets only Yours, Origin, OriginInDoubt and SyncsPolicies.
+// hello is exchanged when a link opens. The caller sets only Yours, Origin, MayBeForeign and SyncsPolicies.
 type hello struct {
-	Yours         stamp // the latest stamp that the sender has seen of the receiver
-	Mine          stamp
-	Key           message.ReceiptKey
-	Suspended     string // why the sender must not be used; empty if it may be
-	Origin        string // see OriginStore
-	OriginInDoubt bool
+	Yours        stamp // the latest stamp that the sender has seen of the receiver
+	Mine         stamp
+	Key          message.ReceiptKey
+	Suspended    string // why the sender must not be used; empty if it may be
+	Origin       string // see DefinitionStore
+	MayBeForeign bool
 	// SyncsPolicies is set if the sender has Options.SyncPolicies. During an upgrade, the home shard may not.
 	SyncsPolicies bool
 }
@@ -81,7 +81,7 @@ type identity struct {
 
 func newIdentity(r *Router) *identity {
 	id := &identity{router: r, term: rand.Uint64(), wake: make(chan struct{}, 1), saving: make(chan struct{}, 1)}
-	id.state = identityState{Seen: map[int]stamp{}, Missing: map[int]stamp{}, Foreign: map[int]bool{}, Linked: map[int]bool{}}
+	id.state = identityState{Seen: map[int]stamp{}, Missing: map[int]stamp{}, OtherOrigin: map[int]bool{}, SameOrigin: map[int]bool{}}
 	id.written.Store(true) // the previous term may have ended before it stamped its last writes
 	return id
 }
@@ -93,7 +93,7 @@ func (id *identity) load(ctx context.Context) error {
 	}
 	id.edit(func() {
 		if !id.state.continuedBy(&id.router.options) {
-			clear(id.state.Linked)
+			clear(id.state.SameOrigin)
 		}
 	})
 	return err
@@ -199,12 +199,12 @@ func (id *identity) applyLocked() {
 func (id *identity) reasonLocked() string {
 	self, s := id.router.shard, &id.state
 	var latest stamp
-	foreign := -1 // the highest shard in s.Foreign
+	foreign := -1 // the highest shard in s.OtherOrigin
 	for shard, missing := range s.Missing {
 		if missing.Time > latest.Time {
 			latest = missing
 		}
-		if s.Foreign[shard] {
+		if s.OtherOrigin[shard] {
 			foreign = max(foreign, shard)
 		}
 	}
@@ -217,9 +217,9 @@ func (id *identity) reasonLocked() string {
 		return ""
 	case latest.Count == 0:
 		what = "was restored or reseeded, and no other shard has checked its data yet"
-	case own.Count > 0 && foreign >= 0:
-		return fmt.Sprintf("shard %d has returned with other data than shard %d has seen, or that shard holds another cluster's data; "+
-			"start the affected shard with its latest volumes, or run 'broker shard resume' on one of its nodes", self, foreign)
+	case foreign >= 0:
+		return fmt.Sprintf("shard %d has returned empty or with other data, unless shard %d holds another cluster's data; "+
+			"start the affected shard with its latest volumes, or run 'broker shard resume' on its primary", self, foreign)
 	case latest.Confirmed > own.Confirmed && own.Count > 0:
 		what = "has returned with data whose loss an operator has confirmed, and lacks what it has stored since, until " + format(latest)
 	case own.Count == 0:
@@ -259,12 +259,12 @@ func (id *identity) recovering() bool {
 // greeting returns the hello for another shard. A shard that holds no partitions has nothing to lose, and is not checked.
 func (id *identity) greeting(shard int) hello {
 	r := id.router
-	inDoubt := r.options.Origin.OriginInDoubt()
+	mayBeForeign := r.options.Origin.MayBeForeign()
 	id.mu.Lock()
 	defer id.mu.Unlock()
 	id.updateOriginLocked()
 	out := hello{Mine: id.state.History.last(), Key: r.options.Engine.ReceiptKey(), Suspended: id.reasonLocked()}
-	out.Origin, out.OriginInDoubt = id.state.Origin, inDoubt
+	out.Origin, out.MayBeForeign = id.state.Origin, mayBeForeign
 	if shard == core.HomeShard || r.shards.state(shard).inUse() {
 		out.Yours = id.state.Seen[shard]
 	}
@@ -277,7 +277,7 @@ func (id *identity) updateOriginLocked() {
 	origin := id.router.options.Origin.Origin()
 	if s.Origin != "" && s.Origin != origin {
 		clear(s.Seen)
-		clear(s.Linked)
+		clear(s.SameOrigin)
 	}
 	s.Origin = origin
 }
@@ -294,10 +294,12 @@ func (id *identity) check(shard int, in hello) {
 	defer id.applyLocked()
 	s, seen := &id.state, in.Yours
 	if in.Origin != "" {
-		s.Linked[shard] = true
-		if s.Foreign[shard] {
-			delete(s.Foreign, shard)
-			delete(s.Missing, shard)
+		s.SameOrigin[shard] = true
+		for other := range s.OtherOrigin {
+			if other == shard || seen.Count > 0 && id.outweighsLocked(other) {
+				delete(s.OtherOrigin, other)
+				delete(s.Missing, other)
+			}
 		}
 	}
 	if seen.Count == 0 {
@@ -313,25 +315,33 @@ func (id *identity) check(shard int, in hello) {
 	}
 	if later && s.lacks(seen) {
 		s.Missing[shard] = seen
-		delete(s.Foreign, shard)
+		delete(s.OtherOrigin, shard)
 	}
 }
 
-// checkForeignLocked is like check for a shard with another origin. It ignores the stamp if that shard is the one with the wrong data.
+// checkForeignLocked is like check for a shard with another origin. No confirmation overrides its stamp, because
+// those of different clusters have no order.
 func (id *identity) checkForeignLocked(shard int, in hello) {
-	shards, s := &id.router.shards, &id.state
-	newcomer := false // this cluster has other shards, and has never used that one
-	for other := range s.Seen {
-		newcomer = newcomer || shards.state(other).inUse() && !shards.state(shard).inUse()
-	}
-	// A shard that has been running since the two last agreed has not changed its data.
-	if s.Linked[shard] || newcomer || in.OriginInDoubt {
-		return
-	}
-	if _, known := s.Missing[shard]; !known && in.Yours.Count > 0 && s.lacks(in.Yours) {
-		s.Missing[shard], s.Foreign[shard] = in.Yours, true
+	s := &id.state
+	if _, known := s.Missing[shard]; !known && !s.History.lists(in.Yours.point()) && !in.MayBeForeign && !id.outweighsLocked(shard) {
+		s.Missing[shard], s.OtherOrigin[shard] = in.Yours, true
 		id.applyLocked()
 	}
+}
+
+// outweighsLocked reports whether a shard with another origin is more likely than this one to have the wrong data.
+func (id *identity) outweighsLocked(shard int) bool {
+	s, shards := &id.state, &id.router.shards
+	if shards.state(shard).inUse() {
+		// That shard once had this origin, and some shard has agreed with this one since its data could last have changed.
+		return s.SameOrigin[shard] || s.Seen[shard].Count > 0 && len(s.SameOrigin) > 0
+	}
+	for other := range s.Seen {
+		if shards.state(other).inUse() {
+			return true // this cluster has several shards, and that is not one of them
+		}
+	}
+	return false
 }
 
 // lacks reports whether the store lacks writes up to a stamp, and no operator has confirmed their loss.
@@ -396,7 +406,7 @@ func (id *identity) save(confirm bool) error {
 	id.state.Recovering = id.state.Recovering || confirm && r.isHome()
 	s, unsaved := id.state, id.unsaved
 	s.Seen, s.Missing, id.unsaved = maps.Clone(s.Seen), maps.Clone(s.Missing), false
-	s.Foreign, s.Linked = maps.Clone(s.Foreign), maps.Clone(s.Linked)
+	s.OtherOrigin, s.SameOrigin = maps.Clone(s.OtherOrigin), maps.Clone(s.SameOrigin)
 	id.mu.Unlock()
 	next := s.History.last()
 	stamped := confirm || len(s.Missing) == 0 && id.written.Swap(false)

@@ -89,7 +89,8 @@ func serveHello(ctx context.Context, s *inbound, _ *core.Client, in hello) (out 
 	r, shard := s.router, s.peer.Remote().Shard
 	r.identity.check(shard, in)
 	s.caller.Store(&in)
-	if r.isHome() && !r.foreign(in.Origin) {
+	// A suspension takes effect only on a shard that knows of another one.
+	if r.isHome() && (!r.foreign(in.Origin) || r.Suspended() != nil) {
 		err = r.shards.join(ctx, shard)
 	}
 	return r.identity.greeting(shard), err

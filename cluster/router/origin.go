@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"time"
 
@@ -12,14 +13,14 @@ import (
 
 var errForeignShard = errors.New("the two shards hold the data of different clusters")
 
-// OriginStore holds a shard's users and policies, and knows which cluster they come from. See ADR 41.
-type OriginStore interface {
+// DefinitionStore holds a shard's users and policies, and knows which cluster they come from. See ADR 41.
+type DefinitionStore interface {
 	// Origin identifies that cluster, or returns "" if it is unknown. It is called for each call from another shard, and must
 	// not block.
 	Origin() string
-	// OriginInDoubt reports whether there is a sign that the data is another cluster's. The shard then cannot get a shard with
+	// MayBeForeign reports whether there is a sign that the data is another cluster's. The shard then cannot get a shard with
 	// another origin suspended.
-	OriginInDoubt() bool
+	MayBeForeign() bool
 	// PlanReplacement describes what changes if the shard takes the users, policies and origin of a shard with another
 	// origin, and returns a function that makes the change. The function is nil if there is no such shard.
 	PlanReplacement(context.Context) (effect string, apply func(context.Context) error)
@@ -28,8 +29,8 @@ type OriginStore interface {
 // unknownOrigin is the default of Options.Origin.
 type unknownOrigin struct{}
 
-func (unknownOrigin) Origin() string      { return "" }
-func (unknownOrigin) OriginInDoubt() bool { return false }
+func (unknownOrigin) Origin() string     { return "" }
+func (unknownOrigin) MayBeForeign() bool { return false }
 
 func (unknownOrigin) PlanReplacement(context.Context) (string, func(context.Context) error) {
 	return "", nil
@@ -47,7 +48,7 @@ func (r *Router) refuses(shard int) bool {
 	return p != nil && p.foreign.Load()
 }
 
-// originChangeEffects adds the consequences of changeOrigin to that of OriginStore.PlanReplacement.
+// originChangeEffects adds the consequences of changeOrigin to that of DefinitionStore.PlanReplacement.
 func (r *Router) originChangeEffects(replacement string) []string {
 	if r.isHome() {
 		return []string{replacement, effectLoss, effectTakeBack}
@@ -56,20 +57,27 @@ func (r *Router) originChangeEffects(replacement string) []string {
 }
 
 // changeOrigin makes this shard a member of another cluster, and confirms the loss of whatever that cluster had stored on it.
-// Only replace lets the two connect, and it comes last, so the operator can repeat a change that has failed.
+// The confirmation comes last, so that a failure ends no suspension.
 func (r *Router) changeOrigin(ctx context.Context, effects []string, replace func(context.Context) error) error {
+	if r.shards.sealed.Load() {
+		return fmt.Errorf("%w: shard %d holds the data of a retired shard, which has no messages; start it empty", ErrState, r.shard)
+	}
 	id := r.identity
-	if err := id.save(true); err != nil {
-		return err
-	}
+	id.edit(func() { id.resuming = true })
 	defer id.edit(func() { id.resuming = false })
-	if err := r.forgetCluster(ctx); err != nil {
-		return err
+	r.catalog.takingBack.Lock() // a copier would bring back what forgetCluster drops
+	err := r.forgetCluster(ctx)
+	if err == nil {
+		err = replace(ctx)
 	}
-	if err := replace(ctx); err != nil {
+	r.catalog.takingBack.Unlock()
+	if err != nil {
 		return err
 	}
 	r.peers.drainForeign()
+	if err := id.save(true); err != nil {
+		return err
+	}
 	r.log.Warn("loss of shard data confirmed", "shard", r.shard, "effects", strings.Join(effects, "; "))
 	if r.isHome() {
 		// As after any other loss, take the queue definitions back before clients can change them.

@@ -12,22 +12,24 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-// testOrigin is a router.OriginStore that offers to replace any other origin with "ours".
+// testOrigin is a router.DefinitionStore that offers to replace any other origin with "ours".
 type testOrigin struct {
-	id      atomic.Value
-	inDoubt bool
+	id           atomic.Value
+	mayBeForeign bool
 }
 
-func (o *testOrigin) Origin() string      { return o.id.Load().(string) }
-func (o *testOrigin) OriginInDoubt() bool { return o.inDoubt }
+func (o *testOrigin) Origin() string     { return o.id.Load().(string) }
+func (o *testOrigin) MayBeForeign() bool { return o.mayBeForeign }
 
 func (o *testOrigin) PlanReplacement(context.Context) (string, func(context.Context) error) {
 	if o.Origin() == "ours" {
 		return "", nil
 	}
-	return "other users", func(context.Context) error {
-		o.id.Store("ours")
-		return nil
+	return "other users", func(ctx context.Context) error {
+		if ctx.Err() == nil {
+			o.id.Store("ours")
+		}
+		return ctx.Err()
 	}
 }
 
@@ -116,13 +118,31 @@ func TestSuspensionByForeignDataEndsWhenTheRightDataReturns(t *testing.T) {
 	}
 }
 
+func TestAfterAColdStartTwoShardsThatAgreeOutweighAThird(t *testing.T) {
+	simulate(t, 3, func(s *simulation) {
+		s.startOver(3, "ours")
+		s.empty(2)
+		s.confirm(2, 2) // the other cluster's confirmations must not count in this one
+		foreign := s.startOver(3, "new")
+		own := s.startOver(0, "")
+		foreign[2]()
+		s.Start(2)
+		for shard := range 2 {
+			own[shard]()
+			s.Start(shard)
+			s.settle()
+		}
+		s.wantOnlySuspended(2)
+	})
+}
+
 func TestForeignDataAsANewShardSuspendsNothing(t *testing.T) {
 	for _, shards := range []int{1, 2} {
 		t.Run(fmt.Sprint(shards), func(t *testing.T) {
 			simulate(t, 3, func(s *simulation) {
 				s.startOver(3, "theirs")
 				s.startOver(shards, "ours")[2]()
-				s.setOrigin(2, "theirs").inDoubt = shards == 1 // otherwise, a single shard looks like an emptied one
+				s.setOrigin(2, "theirs").mayBeForeign = shards == 1 // otherwise, a single shard looks like an emptied one
 				s.Start(2)
 				s.wantOnlySuspended()
 			})
@@ -176,6 +196,15 @@ func TestHomeShardThatChangesItsOriginTakesTheQueuesBack(t *testing.T) {
 		s.send(0, "new", "accepted")
 		s.Start(1)
 		s.wantOnlySuspended(0)
+		s.wantError(s.trySend(0, "new", "", "refused"), core.ErrShardUnavailable)
+		ctx, cancel := context.WithCancel(s.t.Context())
+		cancel()
+		_, err := s.Shard(0).Router.Confirm(ctx, 0, true, s.preview(0, 0))
+		s.wantError(err, context.Canceled)
+		s.Stop(1)
+		s.replace(0, func() {})
+		s.wantOnlySuspended(0)
+		s.Start(1)
 		s.confirm(0, 0)
 		s.wantHealthy()
 		s.consume(0, "q", 1)

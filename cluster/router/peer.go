@@ -256,7 +256,7 @@ func (p *peer) connect() (*conn, error) {
 	}
 	own := r.identity.greeting(p.shard)
 	k.origin = own.Origin
-	greeting := hello{Yours: own.Yours, Origin: own.Origin, OriginInDoubt: own.OriginInDoubt, SyncsPolicies: r.options.SyncPolicies != nil}
+	greeting := hello{Yours: own.Yours, Origin: own.Origin, MayBeForeign: own.MayBeForeign, SyncsPolicies: r.options.SyncPolicies != nil}
 	if k.hello, err = helloMethod.callOn(ctx, k, r.broker, greeting); err != nil {
 		k.link.Close()
 		return nil, err

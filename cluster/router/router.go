@@ -50,7 +50,7 @@ type Options struct {
 	// Digests, if set, returns hashes of the settings that should be the same on all shards. See [Router.Digests].
 	Digests func() map[string]string
 	// Origin, if set, tells which cluster's data this shard holds. Shards with different origins do not call each other.
-	Origin OriginStore
+	Origin DefinitionStore
 	// SyncPolicies, if set, is called on a shard other than the home shard. When it succeeds, each of the two has applied
 	// the other's latest policies. Until then, their queue settings discard nothing.
 	SyncPolicies func(context.Context) error
@@ -121,7 +121,7 @@ type coreRouter struct {
 // Open starts a router for an engine. Call it before the engine serves clients, and then call [Router.Serve].
 func Open(ctx context.Context, o Options) (*Router, error) {
 	o.Patience = cmp.Or(o.Patience, DefaultPatience)
-	o.Origin = cmp.Or[OriginStore](o.Origin, unknownOrigin{})
+	o.Origin = cmp.Or[DefinitionStore](o.Origin, unknownOrigin{})
 	home := []int{core.HomeShard}
 	r := &Router{
 		options: o, shard: o.Engine.Shard(), log: cmp.Or(o.Logger, slog.Default()), definitions: o.Engine.Definitions(),

@@ -262,6 +262,9 @@ func refuseShardZero(t *testing.T, home, other *harness.Shard) {
 	other.Start()
 	awaitOutput(t, other.Primary(), "hold the data of different clusters", "status")
 	awaitOutput(t, home.Primary(), `\n0 +suspended `, "shard", "ls")
+	if _, err := runBroker(t, "pub", "new", "refused", "--admin", home.Primary().Addr("admin")); err == nil {
+		t.Fatal("the suspended shard 0 has accepted a message")
+	}
 	if users := runOn(t, home.Primary(), "user", "ls"); strings.Contains(users, "ann") {
 		t.Fatalf("shard 0 has taken users without a confirmation:\n%s", users)
 	}
@@ -295,7 +298,7 @@ func TestUsedShardZeroTakesTheDefinitionsBackAfterAConfirmation(t *testing.T) {
 	c := harness.StartShards(t, 2)
 	home, other := c.Shards[0], c.Shards[1]
 	refuseShardZero(t, home, other)
-	awaitOutput(t, other.Primary(), "on a node of shard 0", "shard", "resume", "0", "--yes")
+	awaitOutput(t, other.Primary(), "on the primary of shard 0", "shard", "resume", "0", "--yes")
 
 	replaceDefinitions(t, c, 0)
 	requireContains(t, runOn(t, home.Primary(), "user", "ls"), "ann")
@@ -378,6 +381,8 @@ func TestShardBackupRebuildsOnlyAnUnusedShardZero(t *testing.T) {
 	other.Start()
 	other.AwaitHealthy()
 	awaitOutput(t, other.Primary(), "hold the data of different clusters", "status")
+	// The empty witness has the users of shard 0, who must not reach the backup's messages.
+	awaitOutput(t, other.Members[2], "send the request to that primary", "queue", "ls")
 	harness.DialSTOMP(t, home.Primary().STOMP) // a user would have turned authentication on
 	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
 

@@ -67,6 +67,7 @@ type caller struct {
 	principal principal      // zero if the client is anonymous
 	login     *login         // the console session, if the client used one
 	method    string         // how this node authenticated the request; empty for a session or a relayed identity
+	origin    string         // that of the definitions with which the client was authenticated; may be empty
 	maxRole   role           // the role that the client has on the node that relayed the request; otherwise zero
 	granted   role           // the role with which this node authorized the request; zero if the route needs none
 	// open is true if the client may use the API without logging in, provided that no authentication is configured. The
@@ -102,6 +103,9 @@ func (s *Server) guard(rt route) http.Handler {
 			return
 		}
 		err := s.identify(r, c)
+		if err == nil {
+			err = s.checkOrigin(c) // a login makes an empty node fetch the definitions
+		}
 		if err == nil {
 			err = s.authorize(r, c, rt.role, rt.action)
 		}
@@ -161,6 +165,9 @@ func readOnly(r *http.Request) bool {
 func (s *Server) identify(r *http.Request, c *caller) (err error) {
 	if c.source.relay {
 		readRelayedCaller(r, c)
+	}
+	if err := s.checkOrigin(c); err != nil {
+		return err
 	}
 	if c.principal.Name == "" { // otherwise, the node that relayed the request has recorded the login
 		defer s.recordCredentials(c)

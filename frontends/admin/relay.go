@@ -2,6 +2,7 @@ package admin
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -118,6 +119,9 @@ func (c *caller) relayedIdentity() string {
 	if c.principal.Name != "" && c.granted != 0 {
 		client.Set("max_role", c.granted.String())
 	}
+	if c.origin != "" {
+		client.Set("origin", c.origin)
+	}
 	return client.Encode()
 }
 
@@ -129,12 +133,28 @@ func readRelayedCaller(r *http.Request, c *caller) {
 	header := r.Header.Get(relayedHeader)
 	client, _ := url.ParseQuery(header) // a malformed header leaves the client anonymous
 	c.peer, c.principal.Principal = header == "", core.Principal{Name: client.Get("user"), Groups: client["group"]}
+	c.origin = client.Get("origin")
 	if client.Has("max_role") {
 		c.maxRole = parseRole(client.Get("max_role"))
 	}
 	if remote, err := netip.ParseAddrPort(client.Get("remote")); err == nil {
 		c.remote = net.TCPAddrFromAddrPort(remote)
 	}
+}
+
+// checkOrigin refuses a client that a node with another cluster's users has authenticated, because equal names do not mean
+// the same user. For a client of this node, it records the origin in c.
+func (s *Server) checkOrigin(c *caller) error {
+	if s.options.Definitions == nil {
+		return nil
+	}
+	own := s.options.Definitions.Origin()
+	c.origin = cmp.Or(c.origin, own)
+	if own != "" && c.origin != own {
+		return fmt.Errorf("%w: this node and the primary of shard %d hold the data of different clusters; send the request to that primary",
+			core.ErrShardUnavailable, s.options.Shard)
+	}
+	return nil
 }
 
 // primary returns the URL of the primary to which r should be relayed.

@@ -8,8 +8,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-
-	"github.com/go-json-experiment/json"
 )
 
 // This file keeps the records of different clusters apart; see ADR 41. None of its decisions depends on a wall clock.
@@ -18,13 +16,13 @@ import (
 // supersedes it, so the mark ends when the shard first stores the writer's records.
 const restoredVersion = seedVersion - 1
 
-var errForeign = errors.New("hold the data of different clusters")
+var errForeign = errors.New("the two shards hold the data of different clusters")
 
 // foreignError describes a shard whose origin differs from that of shard 0.
 func foreignError(shard int) error {
-	return fmt.Errorf("shards 0 and %d %w, or one of them has lost its data, so they do not call each other; "+
+	return fmt.Errorf("shards 0 and %d do not call each other: %w, or one of them has lost its data; "+
 		"start the affected shard from its own volumes or backup, "+
-		"or run 'broker shard resume' on one of its nodes to give it the other shard's users and policies", shard, errForeign)
+		"or run 'broker shard resume' on its primary to give it the other shard's users and policies", shard, errForeign)
 }
 
 // MarkRestored records that storage is a restored backup of a shard other than 0, and may therefore list revoked users.
@@ -66,16 +64,21 @@ func originID(records []*record) string {
 // originsDiffer reports whether both IDs are known and differ.
 func originsDiffer(a, b string) bool { return a != "" && b != "" && a != b }
 
-// OriginInDoubt reports whether this shard's data was written under an unknown cluster secret, or comes from a backup that
+// MayBeForeign reports whether this shard's data was written under an unknown cluster secret, or comes from a backup that
 // shard 0 has not recognized yet.
-func (s *Store) OriginInDoubt() bool {
+func (s *Store) MayBeForeign() bool {
 	origin := s.record(originKey())
 	return origin != nil && (origin.Version == restoredVersion || s.hasUnknownSecret(origin))
 }
 
+// hasUnknownSecret reports whether an origin was written under a secret that this node lacks, or without one although this
+// node has one.
 func (s *Store) hasUnknownSecret(origin *record) bool {
+	if origin.Proof == nil {
+		return !s.opts.Keys.shared
+	}
 	proven, _ := s.opts.Keys.open(origin.storedName(), origin.Proof)
-	return origin.Proof != nil && proven == nil
+	return proven == nil
 }
 
 // CheckOrigin returns an error if this node has found that shard 0 and another shard have different origins. Only the
@@ -88,29 +91,6 @@ func (s *Store) CheckOrigin() error {
 		return foreignError(s.opts.Cluster.Shard)
 	}
 	return nil
-}
-
-// CheckShard returns an error if this node's admins must not reach another shard, because the two may have different
-// origins. For shard 0, it asks the writer.
-func (s *Store) CheckShard(ctx context.Context, shard int) error {
-	if s.onHomeShard() {
-		if slices.ContainsFunc(s.offers.current(), func(o offer) bool { return o.shard == shard }) {
-			return foreignError(shard)
-		}
-		return nil
-	}
-	if shard == 0 {
-		message, err := s.opts.Cluster.Call(ctx, Encode(request{Watch: true})) // without a digest, the writer does not wait
-		if err != nil {
-			return err
-		}
-		var out response
-		if err := json.Unmarshal(message, &out); err != nil {
-			return err
-		}
-		s.writerOrigin.Store(&out.Origin)
-	}
-	return s.CheckOrigin()
 }
 
 // noteCopy adds a follower's shard to the origin if it has stored exactly the writer's records.
@@ -212,10 +192,13 @@ func (s *Store) PlanReplacement(ctx context.Context) (effect string, apply func(
 	if !originsDiffer(own, originID(from.records)) {
 		return "", nil
 	}
-	effect = fmt.Sprintf("shard %d takes the users, permissions and policies of shard %d in place of its own; "+
-		"they then decide who can read its messages and how long these are kept", s.opts.Cluster.Shard, from.shard)
+	effect = fmt.Sprintf("shard %d takes the users, permissions and policies of shard %d (cluster ID %s) in place of its own; "+
+		"they then decide who can read its messages and how long these are kept", s.opts.Cluster.Shard, from.shard, originID(from.records))
 	if differences := s.differences(from.records); len(differences) > 0 {
 		effect += " (" + strings.Join(differences, "; ") + ")"
+	}
+	if copies := s.record(originKey()).Copies; s.onHomeShard() && len(copies) > 0 {
+		effect += fmt.Sprintf("; it no longer calls the shards that keep its present definitions, which were copied to shards %v", copies)
 	}
 	return effect, func(ctx context.Context) error {
 		return s.writing.do(ctx, func() error {

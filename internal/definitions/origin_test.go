@@ -100,9 +100,6 @@ func TestShardsRefuseAnotherClustersShardZeroUntilTheirOwnReturns(t *testing.T) 
 			c.storage = foreign.storage
 			c.home.restart()
 			standby.restart()
-			if standby.CheckShard(t.Context(), 0) == nil {
-				t.Error("admins can reach shard 0 until the first exchange")
-			}
 			promoted := c.add(Cluster{Node: "c1", Shard: 1}, nil)
 			promoted.lead(c.copied)
 			nodes := []*testNode{c.shard, standby, promoted, unlisted}
@@ -140,7 +137,7 @@ func TestAnotherClustersShardChangesNothingUntilItGivesUpItsDefinitions(t *testi
 				n.expectRefusal()
 				n.expectOnly("eve")
 				c.home.expectOnly("ann")
-				if c.home.CheckOrigin() == nil || c.home.CheckShard(t.Context(), shard) == nil {
+				if c.home.CheckOrigin() == nil {
 					t.Error("shard 0 reports nothing")
 				}
 
@@ -206,7 +203,7 @@ func TestAnUnusedShardZeroIsRebuiltWhateverItsClock(t *testing.T) {
 			for _, n := range []*testNode{c.shard, c.home, standby, absent} {
 				n.sync()
 				n.expectOnly("ann")
-				if n.OriginInDoubt() {
+				if n.MayBeForeign() {
 					t.Errorf("%s still counts as restored", n.place.Node)
 				}
 			}
@@ -271,6 +268,36 @@ func TestAUsedShardZeroTakesEqualDefinitionsButNotFromABackup(t *testing.T) {
 	c.shard.sync()
 }
 
+func TestABackupWithoutASecretDoesNotRebuildAShardZeroWithOne(t *testing.T) {
+	c, foreign := startSharded(t, "ann", "secret", 0), startSharded(t, "mallory", "", 0)
+	c.emptyHome()
+	c.shard.restart()
+	c.shard.lead(foreign.restored())
+	c.shard.expectRefusal()
+	c.home.expectOnly("eve")
+}
+
+func TestAPrimaryKeepsItsOriginWhileItsEngineStarts(t *testing.T) {
+	c, foreign := startSharded(t, "ann", "same", 0), startSharded(t, "eve", "same", 0)
+	n := c.add(Cluster{Node: "b1", Shard: 1}, nil)
+	must(t, n.Open(t.Context(), foreign.copied))
+	for range 3 {
+		n.expectRefusal()
+		c.shard.sync()
+	}
+}
+
+func TestAnEmptyShardDoesNotStoreAnOriginThatShardZeroHasGivenUp(t *testing.T) {
+	c := startSharded(t, "ann", "same", 0)
+	c.emptyHome()
+	n := c.add(Cluster{Node: "a2", Shard: 2}, nil)
+	c.shard.sync()
+	n.expectRefusal()
+	n.lead(memoryStorage{})
+	n.sync()
+	n.expectOnly("ann")
+}
+
 // failingStorage fails every write after the given number.
 type failingStorage struct {
 	memoryStorage
@@ -309,8 +336,8 @@ func TestAnInterruptedReplacementChangesNothing(t *testing.T) {
 	n.restart()
 	n.lead(foreign.copied)
 	n.expectOnly("ann")
-	if n.Count(KindPolicy) != policies || !n.OriginInDoubt() {
-		t.Errorf("got %d policies and the restore mark %v", n.Count(KindPolicy), n.OriginInDoubt())
+	if n.Count(KindPolicy) != policies || !n.MayBeForeign() {
+		t.Errorf("got %d policies and the restore mark %v", n.Count(KindPolicy), n.MayBeForeign())
 	}
 }
 

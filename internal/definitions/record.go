@@ -8,6 +8,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/go-json-experiment/json"
 )
@@ -31,6 +32,9 @@ type record struct {
 	Rewrites int    `json:"rewrites,omitzero"`
 	Proof    []byte `json:"proof,omitempty"`  // for the origin, its Value encrypted with the cluster secret
 	Copies   []int  `json:"copies,omitempty"` // for the origin, the shards other than 0 that have stored it
+	// Only earlier builds set and read these marks on the origin. A rewrite keeps them.
+	Restored time.Time `json:"restored,omitzero"`
+	Started  time.Time `json:"started,omitzero"`
 
 	encoded []byte
 	sum     uint64 // a hash of encoded

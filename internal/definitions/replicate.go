@@ -94,7 +94,7 @@ func (s *Store) Handle(ctx context.Context, message []byte) ([]byte, error) {
 		ctx, cancel := context.WithTimeout(ctx, watchTime)
 		defer cancel()
 		s.feed.await(ctx, func() bool { return s.feed.last().digest != in.From.Digest })
-		return json.Marshal(response{Origin: s.Origin()})
+		return json.Marshal(response{})
 	}
 	var out response
 	err := s.asWriter(ctx, func() (err error) {
@@ -130,6 +130,9 @@ func (s *Store) respond(ctx context.Context, in request) (out response, err erro
 	returned, err := s.decodeAll(in.Returned)
 	if err != nil {
 		return out, err
+	}
+	if originsDiffer(originID(returned), s.Origin()) {
+		return out, errForeign // an earlier build does not set in.From.Origin
 	}
 	if returned = s.newer(returned); len(returned) > 0 {
 		if err := s.publish(returned, false); err != nil {
@@ -272,7 +275,7 @@ func (s *Store) Sync(ctx context.Context) (report Report, err error) {
 func (s *Store) syncFollower(ctx context.Context) (report Report, err error) {
 	// Edits are judged only after the writer has whatever it has lost.
 	first, lost, err := s.exchange(ctx, request{})
-	if errors.Is(err, errForeign) {
+	if errors.Is(err, errForeign) && first.Refused {
 		first, lost, err = s.reconcile(ctx, first)
 	}
 	if err == nil && len(lost) > 0 {
@@ -302,13 +305,13 @@ func (s *Store) reconcile(ctx context.Context, refusal response) (out response, 
 	var in request
 	err = s.writing.do(ctx, func() error {
 		// Only a contact between two refusals counts, because an earlier one may have come from the shard's former volumes.
-		contact, first := refusal.PrimaryContact, s.refusedAt == nil
-		shardFollows := s.onHomeShard() || !first && contact != 0 && contact != *s.refusedAt
-		s.refusedAt = &contact
+		contact, first := refusal.PrimaryContact, s.lastContact == nil
+		shardFollows := s.onHomeShard() || !first && contact != 0 && contact != *s.lastContact
+		s.lastContact = &contact
 		switch {
 		case refusal.WantsOffer:
 			in.Offer = encodings(s.allRecords())
-		case shardFollows && s.storage.Load() == nil:
+		case shardFollows && !s.leading.Load():
 			in.Replace = true
 		default:
 			return foreignError(s.opts.Cluster.Shard)
@@ -340,14 +343,14 @@ func (s *Store) exchange(ctx context.Context, in request) (out response, lost []
 		s.writerOrigin.Store(&writers)
 		if out.Refused || originsDiffer(s.Origin(), writers) {
 			// Open or another exchange may have overtaken the decision to replace the records.
-			if !in.Replace || !out.Complete || s.refusedAt == nil || s.terms.Load() != terms {
+			if !in.Replace || !out.Complete || s.lastContact == nil || s.leading.Load() || s.terms.Load() != terms {
 				// A primary offers only records that it has stored.
 				return cmp.Or(s.storeCopy(nil), foreignError(s.opts.Cluster.Shard))
 			}
 			s.trusted = false
 			clear(s.unstored)
 		}
-		s.refusedAt = nil
+		s.lastContact = nil
 		// The records take effect before they are stored, so that a slow or full disk cannot delay a revocation.
 		records := s.merge(all)
 		if out.Complete {
@@ -383,7 +386,10 @@ func (s *Store) call(ctx context.Context, in request) (out response, err error) 
 	self := s.opts.Cluster
 	err = s.writing.do(ctx, func() error { // with the lock, the subscribers have everything that the digest covers
 		_, digest := s.state()
-		in.From = copyState{self.Node, self.Shard, digest, s.storage.Load() != nil && len(s.unstored) == 0, cmp.Or(in.From.Origin, s.Origin())}
+		in.From = copyState{
+			Node: self.Node, Shard: self.Shard, Digest: digest, Origin: cmp.Or(in.From.Origin, s.Origin()),
+			Stored: s.storage.Load() != nil && len(s.unstored) == 0,
+		}
 		in.Complete, in.Keys = !s.trusted, s.opts.Keys.offer(false)
 		return nil
 	})

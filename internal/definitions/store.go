@@ -49,6 +49,7 @@ type Store struct {
 	tracker tracker
 	feed    feed
 	storage atomic.Pointer[Storage] // nil unless the node is a primary
+	leading atomic.Bool             // on a shard other than 0, set from Open until Detach
 	terms   atomic.Uint64           // counts the calls of Open
 
 	writerOrigin atomic.Pointer[string] // from the writer's latest response; may be nil
@@ -61,9 +62,9 @@ type Store struct {
 	// writing.
 	unstored  map[Key]*record
 	setPrefix string // that of the current recordSet; guarded by writing
-	// refusedAt is the response.PrimaryContact of the latest refusal, or nil if the writer has not refused this node's origin.
+	// lastContact is the response.PrimaryContact of the latest refusal, or nil if the writer has not refused this node's origin.
 	// It is guarded by writing.
-	refusedAt *uint64
+	lastContact *uint64
 }
 
 // New returns an empty store.
@@ -98,7 +99,7 @@ func (l lock) do(ctx context.Context, f func() error) error {
 
 // Open starts a term. It puts the stored records into effect, and stores those that only this node has. The writer also
 // applies its own files. Call Open before the engine starts, so that no outdated policy can discard a message, and then
-// call Attach.
+// call Attach, or Detach if the engine fails to start.
 func (s *Store) Open(ctx context.Context, storage Storage) error {
 	return s.writing.do(ctx, func() error {
 		set, err := currentSet(storage)
@@ -113,9 +114,10 @@ func (s *Store) Open(ctx context.Context, storage Storage) error {
 			return err
 		}
 		s.terms.Add(1)
-		s.setPrefix, s.refusedAt = set.prefix, nil
-		if originsDiffer(originID(stored), s.Origin()) {
-			s.trusted = false // the store decides to which cluster its messages belong
+		s.setPrefix, s.lastContact = set.prefix, nil
+		// The store decides to which cluster its messages belong. An empty one takes no origin that the writer has given up.
+		if originsDiffer(originID(stored), s.Origin()) || len(stored) == 0 && s.CheckOrigin() != nil {
+			s.trusted = false
 		}
 		s.merge(stored)
 		if err := writeChunks(set, s.missingFrom(stored)); err != nil {
@@ -123,6 +125,7 @@ func (s *Store) Open(ctx context.Context, storage Storage) error {
 		}
 		if !s.onHomeShard() {
 			s.unstored = map[Key]*record{}
+			s.leading.Store(true)
 			return nil
 		}
 		s.tracker.unsettle()
@@ -149,6 +152,7 @@ func (s *Store) Attach(storage Storage) { s.storage.Store(&storage) }
 // Detach ends a term. The entries stay in effect.
 func (s *Store) Detach() {
 	s.storage.Store(nil)
+	s.leading.Store(false)
 	s.offers.clear()
 	s.feed.wake()
 }

@@ -171,9 +171,6 @@ func (a shardAdmin) Dial(ctx context.Context, shard int) (net.Conn, error) {
 	if err := a.node.confirmDefinitions(ctx); err != nil {
 		return nil, err
 	}
-	if err := a.node.definitions.CheckShard(ctx, shard); err != nil {
-		return nil, err
-	}
 	return a.node.replica.DialShardAdmin(ctx, shard)
 }
 

@@ -60,6 +60,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	}
 	engine, err := n.policies.openEngine(o)
 	if err != nil {
+		n.definitions.Detach()
 		return nil, fmt.Errorf("open core: %w", err)
 	}
 	n.store.setEngine(engine)

@@ -34,7 +34,7 @@ type Shard struct {
 	Generation, Epoch uint32 // see router.Options; each start raises Epoch by one
 	Continues         bool   // see router.Options
 
-	Origin router.OriginStore // see router.Options
+	Origin router.DefinitionStore // see router.Options
 
 	Engine *core.Engine
 	Router *router.Router
