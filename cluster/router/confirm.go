@@ -65,6 +65,10 @@ func (r *Router) Confirm(ctx context.Context, shard int, apply bool, preview str
 }
 
 func (r *Router) confirm(ctx context.Context, apply bool, preview string) (effects []string, err error) {
+	if apply {
+		r.confirming.Lock()
+		defer r.confirming.Unlock()
+	}
 	if effect, replace := r.options.Origin.PlanReplacement(ctx); replace != nil {
 		effects = r.originChangeEffects(effect)
 		if !apply {
@@ -165,8 +169,10 @@ func (c *catalog) deletedSince(ctx context.Context) (deleted map[string]deletedQ
 				// An entry without a UID is damaged. The home shard takes a replaced queue back, so its own does not return.
 				e, found := theirs[name]
 				replaced := !r.isHome() && e.ID.UID != 0 && e.ID != idOf(d)
-				// If the home shard has lost the copy's history, it never knew the queue.
-				if err == nil && d.UID != 0 && (!found || replaced) && (r.isHome() || h.includes(d.Copied)) {
+				// If the home shard has lost the copy's history, it never knew the queue. The same holds for a copy without a stamp,
+				// which comes from an earlier origin.
+				known := r.isHome() || d.Copied != [2]uint64{} && h.includes(d.Copied)
+				if err == nil && d.UID != 0 && (!found || replaced) && known {
 					deleted[name] = deletedQueue{d.UID, messages > 0}
 				}
 				return err

@@ -38,7 +38,7 @@ type identityState struct {
 	// Missing holds the stamps that this store lacks, by the shard that has seen them. An entry for this shard itself
 	// means that the log was reseeded, and no other shard has checked the store since.
 	Missing map[int]stamp `json:"missing"`
-	// OtherOrigin holds the entries of Missing that came from a shard with another origin. Either shard may have had the wrong
+	// OtherOrigin holds the shards whose entry in Missing, if any, came with another origin. Either shard may have had the wrong
 	// data, so such an entry lasts only until the two have the same origin.
 	OtherOrigin map[int]bool `json:"other_origin,omitempty"`
 	// SameOrigin holds the shards that have connected with this shard's origin since this shard's latest cold start.
@@ -329,12 +329,16 @@ func (id *identity) checkForeignLocked(shard int, in hello) {
 	}
 }
 
-// outweighsLocked reports whether a shard with another origin is more likely than this one to have the wrong data.
+// outweighsLocked reports whether this shard is more likely to have the right data than one with another origin.
 func (id *identity) outweighsLocked(shard int) bool {
 	s, shards := &id.state, &id.router.shards
 	if shards.state(shard).inUse() {
-		// That shard once had this origin, and some shard has agreed with this one since its data could last have changed.
-		return s.SameOrigin[shard] || s.Seen[shard].Count > 0 && len(s.SameOrigin) > 0
+		// A third shard counts only if it or this one is the home shard, so that shards with wrong data do not vouch for each other.
+		vouched := false
+		for other := range s.SameOrigin {
+			vouched = vouched || other == core.HomeShard || id.router.isHome() && shards.state(other).inUse()
+		}
+		return s.SameOrigin[shard] || vouched && s.Seen[shard].Count > 0
 	}
 	for other := range s.Seen {
 		if shards.state(other).inUse() {

@@ -50,10 +50,14 @@ func (r *Router) refuses(shard int) bool {
 
 // originChangeEffects adds the consequences of changeOrigin to that of DefinitionStore.PlanReplacement.
 func (r *Router) originChangeEffects(replacement string) []string {
-	if r.isHome() {
-		return []string{replacement, effectLoss, effectTakeBack}
+	effects := []string{replacement, effectLoss}
+	if !r.isHome() {
+		return append(effects, "it takes the queues of shard 0, drops its own empty queues, and keeps and reports those that have messages")
 	}
-	return []string{replacement, effectLoss, "it takes the queues of shard 0, drops its own empty queues, and keeps and reports those that have messages"}
+	if active := r.shards.active(); len(active) > 1 {
+		effects = append(effects, fmt.Sprintf("it still uses shards %v, and retention stays paused until all of them have responded", active))
+	}
+	return append(effects, effectTakeBack)
 }
 
 // changeOrigin makes this shard a member of another cluster, and confirms the loss of whatever that cluster had stored on it.

@@ -136,6 +136,16 @@ func TestAfterAColdStartTwoShardsThatAgreeOutweighAThird(t *testing.T) {
 	})
 }
 
+func TestForeignShardsDoNotVouchForEachOther(t *testing.T) {
+	simulate(t, 3, func(s *simulation) {
+		s.startOver(3, "theirs")
+		theirs := s.startOver(3, "ours")
+		s.replace(1, theirs[1])
+		s.replace(2, theirs[2])
+		s.wantOnlySuspended(1, 2)
+	})
+}
+
 func TestForeignDataAsANewShardSuspendsNothing(t *testing.T) {
 	for _, shards := range []int{1, 2} {
 		t.Run(fmt.Sprint(shards), func(t *testing.T) {
@@ -180,7 +190,10 @@ func TestShardThatChangesItsOriginKeepsItsMessagesAndChangesNoOtherShard(t *test
 				s.t.Errorf("shard %d lists shard 2 as %q", shard, state)
 			}
 		}
+		older := s.backUp(1)
 		s.consume(1, "q", 1)
+		s.replace(1, older)
+		s.confirm(0, 1) // must not take the backlog for that of a deleted queue
 		s.declare("backlog", standard(1))
 		s.consume(0, "backlog", 1)
 	})

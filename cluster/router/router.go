@@ -95,6 +95,7 @@ type Router struct {
 	// Locking gate for writing therefore waits for every send that has already passed the check.
 	gate sync.RWMutex
 
+	confirming sync.Mutex // held while a confirmation is checked and applied
 	activation sync.Once
 	ctx        context.Context // canceled by Close
 	cancel     context.CancelFunc

@@ -381,8 +381,9 @@ func TestShardBackupRebuildsOnlyAnUnusedShardZero(t *testing.T) {
 	other.Start()
 	other.AwaitHealthy()
 	awaitOutput(t, other.Primary(), "hold the data of different clusters", "status")
-	// The empty witness has the users of shard 0, who must not reach the backup's messages.
+	// The nodes that started empty have the users of shard 0, who must not reach the backup's messages.
 	awaitOutput(t, other.Members[2], "send the request to that primary", "queue", "ls")
+	awaitOutput(t, other.Standby(), "back up the shard's primary", "backup", "download", backup+"-standby")
 	harness.DialSTOMP(t, home.Primary().STOMP) // a user would have turned authentication on
 	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
 

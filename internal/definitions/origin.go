@@ -27,19 +27,34 @@ func foreignError(shard int) error {
 
 // MarkRestored records that storage is a restored backup of a shard other than 0, and may therefore list revoked users.
 func MarkRestored(storage Storage) error {
-	set, err := currentSet(storage)
-	if err != nil {
-		return err
-	}
-	s := New(Options{})
-	stored, err := s.scan(set)
-	origin := originOf(stored)
+	set, origin, err := storedOrigin(storage)
 	if err != nil || origin == nil {
 		return err
 	}
 	origin.Version = restoredVersion
 	origin.setEncoded(Encode(origin))
 	return writeAll(set, []*record{origin})
+}
+
+// IsForeign reports whether storage is known to have another origin than the definitions in effect. That happens on a standby
+// that started empty, which gets its definitions from shard 0 and its store from its own shard.
+func (s *Store) IsForeign(storage Storage) bool {
+	_, origin, _ := storedOrigin(storage)
+	return origin != nil && originsDiffer(string(origin.Value), s.Origin())
+}
+
+// storedOrigin returns the current set and its origin, which may be nil.
+func storedOrigin(storage Storage) (set recordSet, origin *record, err error) {
+	if set, err = currentSet(storage); err != nil {
+		return set, nil, err
+	}
+	err = set.Scan(func(name string, value []byte) (err error) {
+		if name == originKey().storedName() {
+			origin, err = decodeRecord(value, new(Keyring))
+		}
+		return err
+	})
+	return set, origin, err
 }
 
 // originKey returns the key of the random ID that distinguishes this cluster's definitions from another cluster's.
@@ -153,7 +168,7 @@ func (s *Store) considerOffer(ctx context.Context, in request) (wanted bool, err
 		return false, err
 	}
 	if rebuild {
-		return false, s.replace(ctx, in.From.Shard, records)
+		return false, s.replace(ctx, in.From.Shard, s.withLaterSeeds(records))
 	}
 	s.opts.Logger.Error("refusing shard", "shard", in.From.Shard, "reason", foreignError(in.From.Shard))
 	s.offers.put(in.From, records)
@@ -174,6 +189,19 @@ func (s *Store) mayRebuildFrom(ctx context.Context, records []*record) (bool, er
 		return false, nil
 	}
 	return s.opts.Cluster.Unused(ctx)
+}
+
+// withLaterSeeds adds to a backup's records those of this shard's entries that the backup has never had. The files have
+// presumably gained them since. A complete copy that does not come from a backup is returned unchanged.
+func (s *Store) withLaterSeeds(complete []*record) []*record {
+	if originOf(complete).Version != restoredVersion {
+		return complete
+	}
+	known := make(map[Key]bool, len(complete))
+	for _, r := range complete {
+		known[r.Key] = true
+	}
+	return slices.Concat(complete, s.selectRecords(func(r *record) bool { return !known[r.Key] }))
 }
 
 // PlanReplacement describes what changes if this shard gives up its definitions for those of a shard with another origin,

@@ -183,6 +183,9 @@ func TestAnUnusedShardZeroIsRebuiltWhateverItsClock(t *testing.T) {
 	for _, years := range []int{-1, 0, 1} {
 		for _, shard := range []string{"running", "restarted", "restored", "restored while cut off"} {
 			c := startSharded(t, "ann", "same", 0)
+			set(t, c.home.Store, Key{KindUser, "eve"}, "1")
+			set(t, c.home.Store, Key{KindUser, "eve"}, "")
+			c.shard.sync()
 			absent := c.add(Cluster{Node: "a2", Shard: 2}, nil)
 			absent.lead(memoryStorage{})
 			if strings.HasPrefix(shard, "restored") {
@@ -212,6 +215,21 @@ func TestAnUnusedShardZeroIsRebuiltWhateverItsClock(t *testing.T) {
 				n.expectOnly("ann")
 			}
 		}
+	}
+}
+
+func TestOnlyARebuildFromABackupKeepsNewEntriesOfTheFiles(t *testing.T) {
+	for restored, want := range map[bool]string{true: "1", false: ""} {
+		c := startSharded(t, "ann", "same", 0)
+		if restored {
+			c.copied = c.restored()
+		}
+		c.emptyHome()
+		c.shard.restart()
+		c.shard.lead(c.copied)
+		c.shard.sync()
+		c.shard.expect(Key{KindUser, "eve"}, want)
+		c.home.expect(Key{KindUser, "ann"}, "1")
 	}
 }
 

@@ -66,6 +66,7 @@ func (n *Node) openAdmin() (err error) {
 		o.Backups = &backups{
 			store: n.store, dir: filepath.Join(c.Storage.Dir, backupsDir), replicated: c.Clustered(), shard: c.Cluster.Shard, log: n.log,
 			status: func(ctx context.Context) status.Cluster { return n.replica.Status(ctx) }, downloading: make(chan struct{}, 1),
+			definitions: n.definitions,
 		}
 	}
 	// The cluster callbacks below use n.replica, which is still nil here. That is safe, because n.replica is set before

@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/archive"
+	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/fsync"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/wait"
@@ -40,12 +41,13 @@ const downloadWait = 30 * time.Second
 // backups implements admin.Backups. Every backup is a standalone data directory, even on a cluster node. A backup of a
 // shard other than 0 also records its shard; see shardFile.
 type backups struct {
-	store      *store
-	dir        string
-	replicated bool
-	shard      int
-	log        *slog.Logger
-	status     func(context.Context) status.Cluster // used only if replicated
+	store       *store
+	definitions *definitions.Store
+	dir         string
+	replicated  bool
+	shard       int
+	log         *slog.Logger
+	status      func(context.Context) status.Cluster // used only if replicated
 
 	downloading chan struct{} // allows one Download at a time, which bounds the disk space that downloads hold
 
@@ -169,6 +171,9 @@ func (b *backups) checkpoint(dir string) error {
 	}
 	if b.replicated && db.Applied() == (change.LogPosition{}) {
 		return fmt.Errorf("%w: this node has no data yet; back up another broker", admin.ErrClusterState)
+	}
+	if b.shard != core.HomeShard && b.definitions.IsForeign(core.PrivateRecordsOf(core.Options{Store: db})) {
+		return fmt.Errorf("%w: this node's users and its store belong to different clusters; back up the shard's primary", admin.ErrClusterState)
 	}
 	if err := os.RemoveAll(dir); err != nil {
 		return err
