@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/inspect"
@@ -43,6 +44,8 @@ type Principal struct {
 	// disconnected, keep its Name, ClientID, Groups and Listed. Such a principal has no permissions while a listed user
 	// does not exist.
 	Listed bool
+
+	client *Client // the result of Engine.Client that holds the limit; nil if Remote was nil
 }
 
 // Client performs operations on behalf of one authenticated or anonymous user, its Principal. It is safe for concurrent
@@ -73,6 +76,7 @@ type Client struct {
 	principal  Principal
 	imported   *Authors // see Engine.Importer
 	cached     atomic.Pointer[cachedRights]
+	limit      atomic.Pointer[access.Rights] // see Principal.LimitPermissions
 	connection atomic.Uint64                 // see SetConnection
 	described  atomic.Pointer[flow.Producer] // result of producer; nil until first needed
 	label      atomic.Pointer[string]        // see SetLabel

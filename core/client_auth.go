@@ -118,6 +118,29 @@ func (c *Client) enabledRights() *access.Rights {
 	return cached.rights
 }
 
+// LimitPermissions keeps the connected client whose [Client.Principal] returned p from gaining permissions on this node. It
+// can still lose them. The node calls it when it revokes a connection, because requests may already be in flight.
+//
+// The client keeps what it has, so that its last publishes and acknowledgements succeed. The limit does not apply to
+// [Client.AdmitDelivery], or to what the broker later does for the user, so it discards no stored message.
+//
+// Unstable: for use by the broker's own packages.
+func (p Principal) LimitPermissions() {
+	if c := p.client; c != nil {
+		c.limit.CompareAndSwap(nil, c.enabledRights())
+	}
+}
+
+// allows reports whether both the client's rights r, which may be nil, and its limit pass the test. The limit is set
+// before the ACL changes, so it must be read after r.
+func (c *Client) allows(r *access.Rights, test func(*access.Rights) bool) bool {
+	var limit *access.Rights
+	if holder := c.principal.client; holder != nil {
+		limit = holder.limit.Load()
+	}
+	return (r == nil || test(r)) && (limit == nil || test(limit))
+}
+
 // AuthorizeQueue returns ErrForbidden unless the client has every permission in v on the queue. If v is 0,
 // any one permission is enough. A denial is recorded in the audit log.
 func (c *Client) AuthorizeQueue(v access.Verb, name string) error {
@@ -141,7 +164,7 @@ func (c *Client) CheckQueue(v access.Verb, name string) error {
 			}
 		}
 	}
-	if r != nil && !r.Queue(v, name) {
+	if !c.allows(r, func(r *access.Rights) bool { return r.Queue(v, name) }) {
 		return &denial{user: c.principal.Name, kind: "queue", verb: v, resource: name}
 	}
 	return nil
@@ -172,7 +195,7 @@ func (c *Client) CheckTopic(v access.Verb, filter string) error {
 }
 
 func (c *Client) checkTopic(r *access.Rights, v access.Verb, filter string) error {
-	if r != nil && !r.Topic(v, filter) || v&access.Write != 0 && c.engine.reservedTopic(filter) {
+	if !c.allows(r, func(r *access.Rights) bool { return r.Topic(v, filter) }) || v&access.Write != 0 && c.engine.reservedTopic(filter) {
 		return &denial{user: c.principal.Name, kind: "topic", verb: v, resource: filter}
 	}
 	return nil
@@ -344,7 +367,10 @@ func (c *Client) AuthorizeSubscribe(filter string) error {
 }
 
 func (c *Client) checkSubscribe(filter string) error {
-	if r := c.rights(); r == nil || r.Topic(access.Read, filter) || r.Within(access.Read, filter) != nil {
+	readsSome := func(r *access.Rights) bool {
+		return r.Topic(access.Read, filter) || r.Within(access.Read, filter) != nil
+	}
+	if c.allows(c.rights(), readsSome) {
 		return nil
 	}
 	return c.CheckTopic(access.Read, filter)

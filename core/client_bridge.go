@@ -20,7 +20,7 @@ var ErrNotBridge = errors.New("the user is not authorized as a bridge")
 // The result can change when the channel from [Client.AccessChanged] is closed.
 func (c *Client) IsBridge() bool {
 	if r := c.rights(); r != nil {
-		return r.Bridge()
+		return c.allows(r, (*access.Rights).Bridge)
 	}
 	return c.principal.Broker || c.principal.Name == "" && (c.engine.authenticates == nil || !c.engine.authenticates())
 }

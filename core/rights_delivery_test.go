@@ -3,6 +3,7 @@ package core_test
 import (
 	"context"
 	"errors"
+	"net"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -87,6 +88,36 @@ func (n *aclNode) collects(want string) {
 			n.t.Fatalf("after %d restarts, the topics whose messages reach the queue are %q, want %q", restarts, got, want)
 		}
 	}
+}
+
+func TestLimitedClientGainsNoPermissionsAndLosesNoMessages(t *testing.T) {
+	n := newACLNode(t, "user ann; queue all q; topic read #")
+	c := n.engine.Client(core.Principal{Name: "ann", Remote: &net.TCPAddr{}})
+	n.ok(c.Bind(t.Context(), core.Binding{Filter: "#", Queue: "q"}))
+	n.reload("user ann; queue read q; topic read a; topic read c") // c has cached the wider permissions
+	c.Principal().LimitPermissions()
+	n.reload("user ann; bridge; queue all q; topic readwrite a; topic read b")
+	c.Principal().LimitPermissions()
+	for _, c := range []*core.Client{c, c.Local()} {
+		n.ok(errors.Join(c.CheckQueue(access.Read, "q"), c.AuthorizeSubscribe("a")))
+		for name, allowed := range map[string]bool{
+			"manage the queue":          c.CheckQueue(access.Manage, "q") == nil,
+			"publish":                   c.CheckTopic(access.Write, "a") == nil,
+			"subscribe to a new topic":  c.AuthorizeSubscribe("b") == nil,
+			"subscribe to a lost topic": c.AuthorizeSubscribe("c") == nil,
+			"act as a bridge":           c.IsBridge(),
+		} {
+			if allowed {
+				t.Errorf("the limited client may %s", name)
+			}
+		}
+	}
+	var d core.Delivery
+	d.Topic = []byte("b")
+	if !c.AdmitDelivery(&d) {
+		t.Error("a message that the user may read was discarded")
+	}
+	n.collects("ab")
 }
 
 func TestBindingCollectsWhatItsUsersMayRead(t *testing.T) {

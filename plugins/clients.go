@@ -35,7 +35,7 @@ type Conn interface {
 
 // ConnInfo describes a connection's current state.
 type ConnInfo struct {
-	Principal        core.Principal // must not change while the connection is tracked
+	Principal        core.Principal // from core.Client.Principal; must not change while the connection is tracked
 	ClientID, Remote string
 	ID               string // identifies the connection in advisories; generated if empty
 	Subscriptions    []Subscription

@@ -97,15 +97,20 @@ func (c *conn) untrack() {
 //
 // The secret argument is the secret access key that verified the request. It is empty if signatures are not checked.
 func (req *request) track(secret string) (err error) {
+	shared := req.client
 	req.identify()
 	c, ok := req.http.Conn().(*conn)
 	if !ok {
 		return nil
 	}
 	if t := c.tracked; t != nil && t.client.user == req.client.user && t.secret == secret && t.ctx.Err() == nil {
+		req.client = t.client // the client whose permissions the node limits if it revokes the key
 		return nil
 	}
 	c.untrack()
+	// The previous client may be limited to the permissions of a revoked key, so create another.
+	c.shared, req.client = nil, shared
+	req.identify()
 	c.Activity().Claim(req.client.user, "")
 	t := &trackedConn{conn: c, server: req.server, client: req.client, secret: secret, version: "Query"}
 	if !req.response.query() {

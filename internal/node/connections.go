@@ -198,6 +198,7 @@ func (e *connEntry) checkCredentials(p core.Principal) error {
 
 func (e *connEntry) revoke(reason error) {
 	info, _ := e.Info() // Info fails only on a plugin panic, which is already logged
+	info.Principal.LimitPermissions()
 	e.Close(reason)
 	e.plugin.log.Info("connection closed", "protocol", e.plugin.name, "user", info.Principal.Name, "remote", info.Remote, "reason", reason)
 }

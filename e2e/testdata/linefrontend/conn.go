@@ -88,11 +88,12 @@ func (c *conn) login(ctx context.Context, user, password string) error {
 	if err != nil {
 		return plugins.ErrUnauthenticated // do not tell the client why the login failed
 	}
-	c.user = principal
+	client := c.broker.Client(principal)
+	c.user = client.Principal()
 	if c.untrack, err = c.plugin.host.Track(c); err != nil {
 		return err
 	}
-	c.client = c.broker.Client(principal)
+	c.client = client
 	return nil
 }
 
