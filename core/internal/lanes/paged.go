@@ -36,6 +36,8 @@ type pagedGroups struct {
 	kept     int // lanes that the last pageOutIdle left in memory
 	pagedIn  int // lanes that were paged in since indexFrom was computed
 	indexing bool
+	// requested is set if the queue has asked for a page-out since the current one began.
+	requested bool
 	// removedDuringRead holds the heads of the groups that have left memory during the current read of the index, whose result is
 	// outdated for them. It is nil if there is no such read.
 	removedDuringRead map[uint64]record.Head

@@ -31,6 +31,7 @@ func (ls *Set) requestPageOut() {
 	if ls.paged == nil {
 		ls.paged = newPagedGroups()
 	}
+	ls.paged.requested = ls.paged.indexing
 	if !ls.paged.indexing {
 		ls.paged.indexing = true
 		ls.Timer.PageOutLocked()
@@ -52,8 +53,22 @@ func (pg *Pager) PageOutTask(w LaneWriter) func() error {
 			return fmt.Errorf("queue %q: %w", pg.Name, err)
 		}
 		pg.Dispatch.pageOutIdle()
+		if g.requested && ls.manyNeedHeads() {
+			ls.requestPageOut() // consumers have used these groups while the lock was released
+		}
 		return w.WriteLanesLocked(nil)
 	}
+}
+
+// manyNeedHeads reports whether another page-out could free enough lanes to be worth its cost; see overLaneLimit.
+func (ls *Set) manyNeedHeads() bool {
+	n := 0
+	for _, l := range ls.ByPlace {
+		if ls.needsHead(l) {
+			n++
+		}
+	}
+	return n > max(ls.Budget.laneLimit(), len(ls.ByPlace)/4)
 }
 
 // updateIndex gives each group a head, which is current if the group is idle, and waits until those are durable. It stops early
