@@ -48,7 +48,7 @@ func (r *Router) Confirm(ctx context.Context, shard int, apply bool, preview str
 	var err error
 	if k == nil {
 		if k, err = r.peers.await(ctx, shard); errors.Is(err, errForeignShard) {
-			return nil, fmt.Errorf("%w: %v; run 'broker shard resume %d' on the primary of shard %[3]d", ErrState, errForeignShard, shard)
+			return nil, fmt.Errorf("%w: %v; if shard %d has the wrong data, run 'broker shard resume %[3]d' on the primary of shard %[3]d", ErrState, errForeignShard, shard)
 		} else if err != nil {
 			return nil, err
 		}
@@ -69,8 +69,8 @@ func (r *Router) confirm(ctx context.Context, apply bool, preview string) (effec
 		r.confirming.Lock()
 		defer r.confirming.Unlock()
 	}
-	if effect, replace := r.options.Origin.PlanReplacement(ctx); replace != nil {
-		effects = r.originChangeEffects(effect)
+	if replacement, replace := r.options.Origin.PlanReplacement(ctx); replace != nil {
+		effects = r.originChangeEffects(replacement)
 		if !apply {
 			return effects, nil
 		}

@@ -556,7 +556,7 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 		return "its messages belong to an earlier queue of this name, and the new queue's settings might discard them; consume them through that shard's nodes, " +
 			"or give the queue the retention, limits and dead-letter settings that 'broker queue show' prints on that shard", nil
 	}
-	return "its messages belong to an earlier queue of this name; consume them through that shard's nodes, or delete the new queue first", nil
+	return "its messages belong to an earlier queue of this name; consume them through that shard's nodes, or empty and delete the new queue first", nil
 }
 
 // store is like core.Definitions.Copy, but also replaces an empty queue of another kind.

@@ -23,7 +23,7 @@ type DefinitionStore interface {
 	MayBeForeign() bool
 	// PlanReplacement describes what changes if the shard takes the users, policies and origin of a shard with another
 	// origin, and returns a function that makes the change. The function is nil if there is no such shard.
-	PlanReplacement(context.Context) (effect string, apply func(context.Context) error)
+	PlanReplacement(context.Context) (effects []string, apply func(context.Context) error)
 }
 
 // unknownOrigin is the default of Options.Origin.
@@ -32,8 +32,8 @@ type unknownOrigin struct{}
 func (unknownOrigin) Origin() string     { return "" }
 func (unknownOrigin) MayBeForeign() bool { return false }
 
-func (unknownOrigin) PlanReplacement(context.Context) (string, func(context.Context) error) {
-	return "", nil
+func (unknownOrigin) PlanReplacement(context.Context) ([]string, func(context.Context) error) {
+	return nil, nil
 }
 
 // foreign reports whether a shard with the given origin holds another cluster's data. It returns false if either origin is unknown.
@@ -48,9 +48,13 @@ func (r *Router) refuses(shard int) bool {
 	return p != nil && p.foreign.Load()
 }
 
-// originChangeEffects adds the consequences of changeOrigin to that of DefinitionStore.PlanReplacement.
-func (r *Router) originChangeEffects(replacement string) []string {
-	effects := []string{replacement, effectLoss}
+// originChangeEffects adds the consequences of changeOrigin to those of DefinitionStore.PlanReplacement.
+func (r *Router) originChangeEffects(replacement []string) (effects []string) {
+	if r.Suspended() == nil {
+		effects = append(effects, fmt.Sprintf("WARNING: shard %d is not suspended, so it may be the intact one; "+
+			"first run 'broker shard ls' on the other shard's primary", r.shard))
+	}
+	effects = append(append(effects, replacement...), effectLoss)
 	if !r.isHome() {
 		return append(effects, "it takes the queues of shard 0, drops its own empty queues, and keeps and reports those that have messages")
 	}

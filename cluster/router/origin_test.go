@@ -21,11 +21,11 @@ type testOrigin struct {
 func (o *testOrigin) Origin() string     { return o.id.Load().(string) }
 func (o *testOrigin) MayBeForeign() bool { return o.mayBeForeign }
 
-func (o *testOrigin) PlanReplacement(context.Context) (string, func(context.Context) error) {
+func (o *testOrigin) PlanReplacement(context.Context) ([]string, func(context.Context) error) {
 	if o.Origin() == "ours" {
-		return "", nil
+		return nil, nil
 	}
-	return "other users", func(ctx context.Context) error {
+	return []string{"other users"}, func(ctx context.Context) error {
 		if ctx.Err() == nil {
 			o.id.Store("ours")
 		}

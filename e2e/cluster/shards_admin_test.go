@@ -384,6 +384,7 @@ func TestShardBackupRebuildsOnlyAnUnusedShardZero(t *testing.T) {
 	// The nodes that started empty have the users of shard 0, who must not reach the backup's messages.
 	awaitOutput(t, other.Members[2], "send the request to that primary", "queue", "ls")
 	awaitOutput(t, other.Standby(), "back up the shard's primary", "backup", "download", backup+"-standby")
+	awaitOutput(t, home.Primary(), `(?s)is not suspended.*discard messages of these queues: "q"`, "shard", "resume", "0")
 	harness.DialSTOMP(t, home.Primary().STOMP) // a user would have turned authentication on
 	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
 

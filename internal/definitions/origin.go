@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 )
 
 // This file keeps the records of different clusters apart; see ADR 41. None of its decisions depends on a wall clock.
@@ -207,7 +206,7 @@ func (s *Store) withLaterSeeds(complete []*record) []*record {
 // PlanReplacement describes what changes if this shard gives up its definitions for those of a shard with another origin,
 // and returns a function that makes the change. Shard 0 takes those of the lowest such shard, and any other shard those of
 // shard 0. The function is nil if there is no such shard, or it does not respond. Call PlanReplacement only on a primary.
-func (s *Store) PlanReplacement(ctx context.Context) (effect string, apply func(context.Context) error) {
+func (s *Store) PlanReplacement(ctx context.Context) (effects []string, apply func(context.Context) error) {
 	var from offer
 	if offers := s.offers.current(); len(offers) > 0 {
 		from = offers[0]
@@ -218,17 +217,9 @@ func (s *Store) PlanReplacement(ctx context.Context) (effect string, apply func(
 	}
 	own := s.Origin()
 	if !originsDiffer(own, originID(from.records)) {
-		return "", nil
+		return nil, nil
 	}
-	effect = fmt.Sprintf("shard %d takes the users, permissions and policies of shard %d (cluster ID %s) in place of its own; "+
-		"they then decide who can read its messages and how long these are kept", s.opts.Cluster.Shard, from.shard, originID(from.records))
-	if differences := s.differences(from.records); len(differences) > 0 {
-		effect += " (" + strings.Join(differences, "; ") + ")"
-	}
-	if copies := s.record(originKey()).Copies; s.onHomeShard() && len(copies) > 0 {
-		effect += fmt.Sprintf("; it no longer calls the shards that keep its present definitions, which were copied to shards %v", copies)
-	}
-	return effect, func(ctx context.Context) error {
+	return s.describeReplacement(ctx, from), func(ctx context.Context) error {
 		return s.writing.do(ctx, func() error {
 			if s.Origin() != own {
 				return fmt.Errorf("%w: they have just been replaced", ErrUnavailable)
@@ -236,6 +227,34 @@ func (s *Store) PlanReplacement(ctx context.Context) (effect string, apply func(
 			return s.replace(ctx, from.shard, from.records)
 		})
 	}
+}
+
+// describeReplacement returns the effects of PlanReplacement.
+func (s *Store) describeReplacement(ctx context.Context, from offer) []string {
+	effects := []string{fmt.Sprintf("shard %d takes the users, permissions and policies of shard %d (cluster ID %s) in place of its own; "+
+		"they then decide who can read its messages and how long these are kept", s.opts.Cluster.Shard, from.shard, originID(from.records))}
+	effects = append(effects, s.differences(from.records)...)
+	next := New(Options{Cluster: s.opts.Cluster})
+	next.install(from.records, true)
+	var readmitted []string
+	for _, e := range slices.Concat(next.List(KindUser), next.List(KindAccessKey)) {
+		disabled := Key{KindDisabled, e.Name}
+		if (s.Removed(e.Kind, e.Name) || s.record(disabled).exists()) && !next.record(disabled).exists() {
+			readmitted = append(readmitted, e.Name)
+		}
+	}
+	if len(readmitted) > 0 {
+		effects = append(effects, "these removed or disabled users and access keys can log in again: "+quoteNames(readmitted))
+	}
+	if queues, err := s.opts.Cluster.Discards(ctx, next.Policies()); err != nil {
+		effects = append(effects, fmt.Sprintf("the new policies may discard messages of any queue, because checking them failed: %v", err))
+	} else if len(queues) > 0 {
+		effects = append(effects, "the new policies discard messages of these queues: "+quoteNames(queues))
+	}
+	if copies := s.record(originKey()).Copies; s.onHomeShard() && len(copies) > 0 {
+		effects = append(effects, fmt.Sprintf("it no longer calls the shards that keep its present definitions, which were copied to shards %v", copies))
+	}
+	return effects
 }
 
 // differences describes, for each kind, how a complete copy differs from this node's records.
@@ -250,7 +269,7 @@ func (s *Store) differences(complete []*record) (texts []string) {
 			switch own := s.record(r.Key); {
 			case !own.exists():
 				added++
-			case bytes.Equal(own.Value, r.Value):
+			case bytes.Equal(Encode(own.Value), Encode(r.Value)): // storing a value sorts its members
 				equal++
 			default:
 				changed++

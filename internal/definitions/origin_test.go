@@ -63,16 +63,16 @@ func (n *testNode) expectRefusal() {
 	}
 }
 
-// confirmReplacement returns the effect.
+// confirmReplacement returns the effects.
 func (n *testNode) confirmReplacement() string {
 	t := n.cluster.t
 	t.Helper()
-	effect, apply := n.PlanReplacement(t.Context())
+	effects, apply := n.PlanReplacement(t.Context())
 	if apply == nil {
 		t.Fatalf("%s has nothing to confirm", n.place.Node)
 	}
 	must(t, apply(t.Context()))
-	return effect
+	return strings.Join(effects, "\n")
 }
 
 // withForeignClusters runs test for pairs of clusters, of which the first has the user ann and the second has eve.
@@ -276,8 +276,15 @@ func TestAShardZeroWithSomethingToProtectNeedsAConfirmation(t *testing.T) {
 
 func TestAUsedShardZeroTakesEqualDefinitionsButNotFromABackup(t *testing.T) {
 	c := startSharded(t, "ann", "same", 0)
+	quota := Put(KindQuota, "ann", Quota{Queues: new(int64(1)), Fanout: new(int64(1))}) // not in alphabetical order
+	_, err := c.home.Apply(t.Context(), "root", quota)
+	must(t, err)
+	c.shard.sync()
 	delete(c.storage, originKey().storedName())
+	delete(c.storage, quota.storedName())
 	c.home.restart()
+	_, err = c.home.Apply(t.Context(), "root", quota)
+	must(t, err)
 	c.shard.restart()
 	c.shard.lead(c.restored())
 	c.shard.expectRefusal()
@@ -314,6 +321,18 @@ func TestAnEmptyShardDoesNotStoreAnOriginThatShardZeroHasGivenUp(t *testing.T) {
 	n.lead(memoryStorage{})
 	n.sync()
 	n.expectOnly("ann")
+}
+
+func TestAReplacementNamesTheRevocationsThatItUndoes(t *testing.T) {
+	c := startSharded(t, "ann", "same", 0)
+	set(t, c.home.Store, Key{KindDisabled, "eve"}, "1")
+	c.shard.sync()
+	c.emptyHome()
+	c.used = true
+	c.shard.expectRefusal()
+	if effects := c.shard.confirmReplacement(); !strings.Contains(effects, `can log in again: "eve"`) {
+		t.Errorf("the effects are:\n%s", effects)
+	}
 }
 
 // failingStorage fails every write after the given number.

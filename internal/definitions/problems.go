@@ -19,18 +19,24 @@ type Problem struct {
 
 // String describes the problem for an operator.
 func (p Problem) String() string {
-	var quoted []string
-	for _, name := range p.Names[:min(len(p.Names), maxProblemNames)] {
-		quoted = append(quoted, fmt.Sprintf("%.100q", name))
-	}
-	names := strings.Join(quoted, ", ")
-	if more := len(p.Names) - len(quoted); more > 0 {
-		names += fmt.Sprintf(" and %d more", more)
-	}
+	names := quoteNames(p.Names)
 	if p.Unreadable {
 		return fmt.Sprintf("cannot decrypt access key %s: provide the %s or cluster secret that it was stored with, or create it again", names, KeyFile)
 	}
 	return fmt.Sprintf("this node's files differ from the cluster in %s %s: the cluster's version is in effect, so update the files", p.Kind, names)
+}
+
+// quoteNames lists the first names, and counts the others.
+func quoteNames(names []string) string {
+	var quoted []string
+	for _, name := range names[:min(len(names), maxProblemNames)] {
+		quoted = append(quoted, fmt.Sprintf("%.100q", name))
+	}
+	text := strings.Join(quoted, ", ")
+	if more := len(names) - len(quoted); more > 0 {
+		text += fmt.Sprintf(" and %d more", more)
+	}
+	return text
 }
 
 // Problems returns the entries that need attention on this node. The caller must not modify the result.

@@ -33,6 +33,8 @@ type Cluster struct {
 	Peers func() []Peer
 	// Unused reports whether shard 0 shows no sign of having stored a message. It is called on the writer.
 	Unused func(context.Context) (bool, error)
+	// Discards names the queues of which this shard would discard messages under other policies. It is called on a primary.
+	Discards func(ctx context.Context, policies []Entry) (queues []string, err error)
 }
 
 // Peer is a node or a shard that should apply every write.

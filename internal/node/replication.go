@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -43,7 +44,7 @@ func (n *Node) openDefinitions() (err error) {
 		}}
 		o.Cluster = &definitions.Cluster{
 			Node: c.Node.Name, Shard: c.Cluster.Shard, Witness: c.Cluster.Witness,
-			Call: n.callWriter, Peers: n.followers, Unused: n.shardUnused,
+			Call: n.callWriter, Peers: n.followers, Unused: n.shardUnused, Discards: n.discardsUnder,
 		}
 		o.Keys, err = definitions.OpenKeyring(c.Storage.Dir, n.files.secret, n.files.extraSecret)
 	case !c.Storage.InMemory:
@@ -141,6 +142,22 @@ func (n *Node) shardUnused(ctx context.Context) (bool, error) {
 		return false
 	})
 	return unused, err
+}
+
+// discardsUnder implements definitions.Cluster.Discards.
+func (n *Node) discardsUnder(ctx context.Context, policies []definitions.Entry) (queues []string, err error) {
+	t := n.term.Load()
+	if t == nil {
+		return nil, core.ErrNotPrimary
+	}
+	// As in destinationPolicies.set, the valid settings apply despite any error.
+	list, _ := decodePolicies(policies)
+	compiled, _ := queuesettings.CompilePolicies(list, n.plugins.policy().SetAttributes)
+	losses, err := t.engine.PreviewPolicies(ctx, compiled, nil)
+	for _, loss := range losses {
+		queues = append(queues, loss.Queue)
+	}
+	return queues, err
 }
 
 // followDefinitions keeps a cluster node's definitions current until the returned function is called.
