@@ -336,7 +336,7 @@ func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *setting
 	// So does raising a limit that the operator has set in a policy.
 	if err == nil && cfg.Charge == settings.ChargeSubscription &&
 		(cfg.Overflow == settings.OverflowReject || cfg.Kind == settings.KindFIFO || c.engine.resolver.raisesLimits(name, cfg, bindings)) {
-		err = c.AuthorizeQueue(access.Manage, name)
+		err = c.CheckQueue(access.Manage, name)
 	}
 	for i := range bindings {
 		if err == nil {
@@ -350,6 +350,12 @@ func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *setting
 		return Queue{}, c.auditDenial(err)
 	}
 	existing, lookupErr := c.Touch(ctx, name)
+	if errors.Is(lookupErr, ErrShardUnavailable) && c.homeRouter() != nil {
+		// An existing queue can be declared while the home shard is down.
+		if q, err := c.Local().Queue(ctx, name); err == nil {
+			return q, nil
+		}
+	}
 	if errors.Is(lookupErr, ErrNoQueue) {
 		return Queue{}, c.auditDenial(err)
 	}
@@ -383,8 +389,7 @@ func (c *Client) MayRead(t Target) bool {
 
 // mayRead reports whether c may read a topic. A message without a topic is not subject to topic rules.
 func (c *Client) mayRead(topic string) bool {
-	r := c.rights()
-	return r == nil || topic == "" || r.Topic(access.Read, topic)
+	return topic == "" || c.allows(c.rights(), func(r *access.Rights) bool { return r.Topic(access.Read, topic) })
 }
 
 // AdmitDelivery checks, just before a subscription delivers d, that the subscriber c may still read the message's

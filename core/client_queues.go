@@ -30,7 +30,7 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg settings.Que
 
 func (c *Client) declareBound(ctx context.Context, name string, cfg settings.QueueConfig, bindings []Binding) (Queue, bool, error) {
 	cfg.FillDefaults()
-	if r := c.router(); r != nil {
+	if r := c.router(); r != nil && c.engine.shard == HomeShard {
 		return r.DeclareBound(ctx, c, name, cfg, slices.Clone(bindings))
 	}
 	if !settings.ValidQueueName(name) {
@@ -42,14 +42,17 @@ func (c *Client) declareBound(ctx context.Context, name string, cfg settings.Que
 	if err := cfg.Validate(name); err != nil {
 		return Queue{}, false, err
 	}
-	bindings = c.appendVirtualBindings(bindings, name)
-	if existing, err := c.authorizeDeclare(ctx, name, &cfg, bindings); err != nil || existing.Name != "" {
+	all := c.appendVirtualBindings(bindings, name)
+	if existing, err := c.authorizeDeclare(ctx, name, &cfg, all); err != nil || existing.Name != "" {
 		return existing, false, err
+	}
+	if r := c.homeRouter(); r != nil {
+		return r.DeclareBound(ctx, c, name, cfg, slices.Clone(bindings))
 	}
 	if err := c.engine.checkSizeSetting(&cfg); err != nil {
 		return Queue{}, false, err
 	}
-	return c.engine.declare(ctx, c, name, cfg, bindings)
+	return c.engine.declare(ctx, c, name, cfg, all)
 }
 
 // DeclareMemory creates a memory queue, which is bounded, never stored, and deleted when its owner o is released. It
@@ -77,11 +80,20 @@ func (c *Client) DeclareMemory(name string, cfg settings.QueueConfig, o *Owner, 
 //
 // Configure returns ErrDeadLetterQueue if the new dead-letter queue does not accept messages from this queue.
 func (c *Client) Configure(ctx context.Context, name string, edit func(*settings.QueueConfig) error) (Queue, error) {
-	if r := c.router(); r != nil {
-		return r.Configure(ctx, c, name, edit)
-	}
 	if err := c.authorize(access.Manage, name); err != nil {
 		return Queue{}, err
+	}
+	if r := c.homeRouter(); r != nil {
+		return r.Configure(ctx, c, name, func(cfg *settings.QueueConfig) error {
+			before := cfg.Clone()
+			if err := edit(cfg); err != nil {
+				return err
+			}
+			return c.auditDenial(c.authorizeConfigure(name, &before, cfg))
+		})
+	}
+	if r := c.router(); r != nil {
+		return r.Configure(ctx, c, name, edit)
 	}
 	return c.engine.configure(ctx, c, name, edit)
 }
@@ -152,6 +164,11 @@ func (c *Client) Purge(ctx context.Context, name string) error {
 
 // Delete removes a queue and its messages. Waiting receives return ErrNoQueue.
 func (c *Client) Delete(ctx context.Context, name string) error {
+	if c.homeRouter() != nil {
+		if err := c.authorize(access.Manage, name); err != nil {
+			return err
+		}
+	}
 	if r := c.router(); r != nil {
 		return r.Delete(ctx, c, name)
 	}
@@ -229,6 +246,9 @@ func (c *Client) DeadLetterQueues(ctx context.Context, after string, max int) ([
 // shard. The error is ErrCrossShard if the destination lacks such a partition.
 func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error) {
 	if r := c.router(); r != nil {
+		if err := c.checkMove(o); err != nil {
+			return MoveTask{}, err
+		}
 		return r.StartMove(ctx, c, o)
 	}
 	if err := c.checkMove(o); err != nil || o.CheckOnly {
@@ -237,7 +257,8 @@ func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error)
 	return c.engine.startMove(ctx, c, o)
 }
 
-// checkMove checks the options of a task and the client's permissions.
+// checkMove checks the options of a task and the client's permissions. If the task is routed, it leaves the check of the
+// queues to the home shard, because this shard may not have them.
 func (c *Client) checkMove(o MoveOptions) error {
 	switch f := &o.Filter; {
 	case o.Rate < 0 || o.Rate > MaxMoveRate:
@@ -252,7 +273,7 @@ func (c *Client) checkMove(o MoveOptions) error {
 	if _, err := o.Filter.Compile(0); err != nil {
 		return err
 	}
-	if err := c.authorizeMove(&o); err != nil || o.Destination == "" {
+	if err := c.authorizeMove(&o); err != nil || o.Destination == "" || c.router() != nil {
 		return err
 	}
 	return c.engine.checkMoveTarget(o.Source, o.Destination)
@@ -261,22 +282,22 @@ func (c *Client) checkMove(o MoveOptions) error {
 // CancelMove asks a task to stop and returns the number of messages moved so far. The final number may be higher,
 // because the task finishes its current step. CancelMove returns ErrNoMove if the task is not running.
 func (c *Client) CancelMove(ctx context.Context, source string, id Seq) (int64, error) {
-	if r := c.router(); r != nil {
-		return r.CancelMove(ctx, c, source, id)
-	}
 	if err := c.authorize(access.Manage, source); err != nil {
 		return 0, err
+	}
+	if r := c.router(); r != nil {
+		return r.CancelMove(ctx, c, source, id)
 	}
 	return c.engine.cancelMoveByID(ctx, c, source, id)
 }
 
 // MoveTasks returns the durable state of up to limit recent tasks of a source queue, newest first.
 func (c *Client) MoveTasks(ctx context.Context, source string, limit int) ([]MoveTask, error) {
-	if r := c.router(); r != nil {
-		return r.MoveTasks(ctx, c, source, limit)
-	}
 	if err := c.authorize(0, source); err != nil {
 		return nil, err
+	}
+	if r := c.router(); r != nil {
+		return r.MoveTasks(ctx, c, source, limit)
 	}
 	return c.engine.moveTasks(ctx, source, limit)
 }

@@ -2,6 +2,7 @@ package core
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -139,30 +140,33 @@ func (c *Client) topicBatchSize(p *TopicPublish) int {
 // Bind normally returns ErrForbidden if the client may not create the binding. There is one exception: the binding
 // already exists, and the client may read the topics and see the queue. Bind then succeeds and changes nothing.
 func (c *Client) Bind(ctx context.Context, b Binding) error {
-	if r := c.homeRouter(); r != nil {
-		return r.Bind(ctx, c, b)
-	}
 	if err := c.authorizeBind(b.Filter, b.Queue); err != nil {
-		if c.CheckTopic(access.Read, b.Filter) == nil && c.check(0, b.Queue) == nil && c.isBound(ctx, b.Filter, b.Queue) {
-			return nil
+		if c.CheckTopic(access.Read, b.Filter) == nil && c.check(0, b.Queue) == nil {
+			// An unreachable home shard is not a denial, because the binding may exist.
+			if bound, err := c.isBound(ctx, b.Filter, b.Queue); bound || errors.Is(err, ErrShardUnavailable) {
+				return err
+			}
 		}
 		return c.auditDenial(err)
+	}
+	if r := c.homeRouter(); r != nil {
+		return r.Bind(ctx, c, b)
 	}
 	return c.engine.bind(ctx, c, b)
 }
 
-func (c *Client) isBound(ctx context.Context, filter, queue string) bool {
+func (c *Client) isBound(ctx context.Context, filter, queue string) (bool, error) {
 	bindings, err := c.Bindings(ctx, queue, "", MaxQueueBindings)
-	return err == nil && slices.ContainsFunc(bindings, func(b Binding) bool { return b.Filter == filter })
+	return err == nil && slices.ContainsFunc(bindings, func(b Binding) bool { return b.Filter == filter }), err
 }
 
 // Unbind durably removes a binding, or returns ErrNoBinding. Messages already enqueued are unaffected.
 func (c *Client) Unbind(ctx context.Context, filter, name string) error {
-	if r := c.homeRouter(); r != nil {
-		return r.Unbind(ctx, c, filter, name)
-	}
 	if err := c.authorize(access.Manage, name); err != nil {
 		return err
+	}
+	if r := c.homeRouter(); r != nil {
+		return r.Unbind(ctx, c, filter, name)
 	}
 	return c.engine.unbind(ctx, c, filter, name)
 }
@@ -175,11 +179,11 @@ func (c *Client) Unbind(ctx context.Context, filter, name string) error {
 // If name is empty, it lists the bindings of all queues except memory queues. For the next page, use the last binding's
 // After method.
 func (c *Client) Bindings(ctx context.Context, name, after string, limit int) ([]Binding, error) {
-	if r := c.homeRouter(); r != nil {
-		return r.Bindings(ctx, c, name, after, limit)
-	}
 	if err := c.authorize(0, name); err != nil {
 		return nil, err
+	}
+	if r := c.homeRouter(); r != nil {
+		return r.Bindings(ctx, c, name, after, limit)
 	}
 	return c.engine.listBindings(ctx, name, after, limit)
 }
@@ -247,14 +251,14 @@ func (c *Client) Retained(ctx context.Context, filter string, visit func(topic s
 // RetainedAfter visits the retained messages that match the filter, as Retained does, starting after the given topic.
 // Topics are visited in name order.
 func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit func(topic string, m *Stored) bool) error {
-	if r := c.homeRouter(); r != nil {
-		return r.RetainedAfter(ctx, c, filter, after, visit)
-	}
 	if match.CheckFilter(filter) != nil {
 		return ErrInvalidTopic
 	}
 	if err := c.AuthorizeSubscribe(filter); err != nil {
 		return err
+	}
+	if r := c.homeRouter(); r != nil {
+		return r.RetainedAfter(ctx, c, filter, after, func(topic string, m *Stored) bool { return !c.mayRead(topic) || visit(topic, m) })
 	}
 	return c.engine.visitRetained(ctx, c, filter, after, visit)
 }

@@ -105,6 +105,7 @@ func TestLimitedClientGainsNoPermissionsAndLosesNoMessages(t *testing.T) {
 			"publish":                   c.CheckTopic(access.Write, "a") == nil,
 			"subscribe to a new topic":  c.AuthorizeSubscribe("b") == nil,
 			"subscribe to a lost topic": c.AuthorizeSubscribe("c") == nil,
+			"read a new topic":          c.MayRead(core.Target{Topic: "b"}),
 			"act as a bridge":           c.IsBridge(),
 		} {
 			if allowed {
