@@ -127,19 +127,24 @@ func (a *accessState) setDisabled(entries []definitions.Entry, due *recheck) {
 // revokeCredentials applies the removals, replaces the secrets of existing users, and closes the affected connections.
 // With suspend, the new secrets do not work until putCredentials is called.
 func (a *accessState) revokeCredentials(kind definitions.Kind, entries []definitions.Entry, suspend bool, due *recheck) {
+	// The first credentials revoke the clients that were admitted without any. Without an ACL, those have no access to gain.
+	first := suspend && entries != nil && !a.enforces(kind) && a.acl.Load() != nil
 	secrets := map[string]string{}
 	for _, e := range entries {
 		switch {
 		case e.Removed():
 			secrets[e.Name] = ""
-		case a.credentials[e.Key] && suspend:
+		case first, a.credentials[e.Key] && suspend:
 			secrets[e.Name] = a.unusableSecret(e)
 		case a.credentials[e.Key]:
 			secrets[e.Name] = secretOf(e)
 		}
 		due.consumers = due.consumers || e.Removed()
 	}
-	if len(secrets) > 0 {
+	if first {
+		a.node.plugins.setCredentials(kind, secrets)
+		a.node.conns.closeRevoked(nil)
+	} else if len(secrets) > 0 {
 		a.node.plugins.setCredentials(kind, secrets)
 		a.closeRevoked(entries)
 	}

@@ -87,3 +87,28 @@ func TestPendingRequestOfAnOldKeyGainsNoPermissions(t *testing.T) {
 	}
 	noError(t, send("new", "x"))
 }
+
+func TestPendingRequestGainsNoPermissionsWithTheFirstKey(t *testing.T) {
+	p := newPublishPauser()
+	n := run(t, broker.WithPlugins(sqsfrontend.New(), p))
+	callAdmin(t, n, "POST", "/api/v1/queues", `{"name":"q"}`)
+	applyOps(t, n, rulesOp("user:*", "queue read q"))
+	send := func(secret, body string) error {
+		in := &sqs.SendMessageInput{QueueUrl: new("q"), MessageBody: &body}
+		_, err := signingClient(n, "us-east-1", "ci", secret, "").SendMessage(t.Context(), in)
+		return err
+	}
+	result := make(chan error)
+	go func() { result <- send("unchecked", "pause") }()
+	select {
+	case <-p.paused:
+	case err := <-result:
+		t.Fatalf("the request was not admitted: %v", err)
+	}
+	applyOps(t, n, keyOp("ci", "new"), rulesOp("user:*", "queue all q"))
+	close(p.resume)
+	if <-result == nil {
+		t.Error("a client without credentials got the new permissions")
+	}
+	noError(t, send("new", "x"))
+}
