@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"unsafe"
 
 	"github.com/leasemq/broker/core/access"
@@ -81,6 +82,7 @@ func hasAnyPrefix(name string, prefixes []string) bool {
 type cachedRights struct {
 	policy *access.Policy
 	rights *access.Rights
+	key    atomic.Pointer[string] // the result of rights.Key; nil until it is needed
 }
 
 // Disabled reports whether an operator has disabled the client's user. A plugin that delivers stored messages for the user
@@ -112,7 +114,7 @@ func (c *Client) enabledRights() *access.Rights {
 	}
 	cached := c.cached.Load()
 	if cached == nil || cached.policy != p {
-		cached = &cachedRights{p, p.Of(c.principal.Name, c.principal.ClientID, c.principal.Groups...)}
+		cached = &cachedRights{policy: p, rights: p.Of(c.principal.Name, c.principal.ClientID, c.principal.Groups...)}
 		c.cached.Store(cached)
 	}
 	return cached.rights
@@ -131,13 +133,64 @@ func (p Principal) LimitPermissions() {
 	}
 }
 
+// PermissionsKey identifies the client's permissions on this shard, or its limit if it has one. It returns "" for an
+// unrestricted client.
+//
+// Unstable: for use by the broker's own packages.
+func (c *Client) PermissionsKey() string {
+	r := c.enabledRights()
+	if limit := c.currentLimit(); limit != nil {
+		r = limit
+	}
+	if r == nil {
+		return ""
+	}
+	return c.keyOf(r)
+}
+
+// WithPermissions returns a client for a request that the calling shard could not authorize. The key is the result of
+// [Client.PermissionsKey] on that shard, and the returned client never has more permissions than those. The error wraps
+// ErrShardUnavailable while only one of the shards has applied a change to them.
+//
+// Unstable: for use by the broker's own packages.
+func (c *Client) WithPermissions(key string) (*Client, error) {
+	r := c.enabledRights()
+	if key == "" || r == nil {
+		return c, nil
+	}
+	if c.keyOf(r) != key {
+		return nil, fmt.Errorf("%w: a change to the user's permissions has not reached all shards yet; try again", ErrShardUnavailable)
+	}
+	limited := &Client{Done: c.Done, engine: c.engine, principal: c.principal, isLocal: c.isLocal}
+	limited.principal.client = limited
+	limited.limit.Store(r)
+	return limited, nil
+}
+
+// keyOf returns r.Key, which it caches for the client's current rights.
+func (c *Client) keyOf(r *access.Rights) string {
+	cached := c.cached.Load()
+	if cached == nil || cached.rights != r {
+		return r.Key()
+	}
+	if cached.key.Load() == nil {
+		cached.key.Store(new(r.Key()))
+	}
+	return *cached.key.Load()
+}
+
+// currentLimit returns the rights that [Principal.LimitPermissions] has recorded, or nil.
+func (c *Client) currentLimit() *access.Rights {
+	if holder := c.principal.client; holder != nil {
+		return holder.limit.Load()
+	}
+	return nil
+}
+
 // allows reports whether both the client's rights r, which may be nil, and its limit pass the test. The limit is set
 // before the ACL changes, so it must be read after r.
 func (c *Client) allows(r *access.Rights, test func(*access.Rights) bool) bool {
-	var limit *access.Rights
-	if holder := c.principal.client; holder != nil {
-		limit = holder.limit.Load()
-	}
+	limit := c.currentLimit()
 	return (r == nil || test(r)) && (limit == nil || test(limit))
 }
 

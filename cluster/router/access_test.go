@@ -2,10 +2,12 @@ package router_test
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"log/slog"
 	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -110,6 +112,49 @@ func TestCallingShardAuthorizes(t *testing.T) {
 			}
 		})
 	}
+}
+
+// callFunc is a core.TopicService that ignores the request.
+type callFunc func(*core.Client) error
+
+func (f callFunc) OpenTopics(*core.Client) (core.CallHandler, error) { return f, nil }
+
+func (f callFunc) ServeCall(_ context.Context, c *core.Client, _ [][]byte) ([][]byte, error) {
+	return nil, f(c)
+}
+
+func TestServiceCallGetsOnlyThePermissionsOfTheCallingShard(t *testing.T) {
+	parse := func(rules string) *access.Policy {
+		policy, err := access.Parse(strings.NewReader("user ann\n" + rules))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return policy
+	}
+	var policies [2]atomic.Pointer[access.Policy]
+	policies[0].Store(parse("topic read a\ntopic read b"))
+	policies[1].Store(parse("topic read b\ntopic read a"))
+	wide := parse("topic read #")
+	handler := callFunc(func(c *core.Client) error {
+		policies[0].Store(wide) // the edit arrives during the call
+		return c.CheckTopic(access.Read, "secret")
+	})
+	f := newFixture(t, 2, func(o *core.Options) {
+		o.Access = policies[o.Shard].Load
+		o.TopicServices = map[string]core.TopicService{"s": handler}
+	})
+	call := func(c *core.Client) error {
+		_, err := c.Call(t.Context(), "s", nil)
+		return err
+	}
+	ann := core.Principal{Name: "ann", Remote: &net.TCPAddr{}}
+	old := f.Shard(1).Engine.Client(ann)
+	f.wantError(call(old), core.ErrForbidden)
+	f.wantError(call(old), core.ErrShardUnavailable)
+	old.Principal().LimitPermissions()
+	policies[1].Store(wide)
+	f.wantError(call(old), core.ErrShardUnavailable)
+	f.must(call(f.Shard(1).Engine.Client(ann)))
 }
 
 func TestCallingShardFiltersRetainedMessages(t *testing.T) {

@@ -38,8 +38,9 @@ type isRetainedCall struct {
 }
 
 type serviceCall struct {
-	Service string
-	Request [][]byte
+	Service     string
+	Request     [][]byte
+	Permissions string // from core.Client.PermissionsKey
 }
 
 // homeRouter sends the calls about topics and records to the home shard.
@@ -103,7 +104,7 @@ func (v homeRouter) Records(ctx context.Context, c *core.Client, prefix, after s
 
 // Call implements core.Router.
 func (v homeRouter) Call(ctx context.Context, c *core.Client, service string, request [][]byte) ([][]byte, error) {
-	return serviceMethod.call(ctx, v.router, core.HomeShard, c, serviceCall{service, request})
+	return serviceMethod.call(ctx, v.router, core.HomeShard, c, serviceCall{service, request, c.PermissionsKey()})
 }
 
 // walk fetches pages until the list ends or visit returns false.
@@ -127,6 +128,10 @@ func handleHome(h handlers) {
 		return c.PublishTopicAsync(in, respond)
 	})
 	serviceMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, in serviceCall) ([][]byte, error) {
+		c, err := c.WithPermissions(in.Permissions)
+		if err != nil {
+			return nil, err
+		}
 		return c.Call(ctx, in.Service, in.Request)
 	})
 	bindMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, b core.Binding) (none, error) {

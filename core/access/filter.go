@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/leasemq/broker/core/match"
 )
@@ -60,13 +61,16 @@ func (r *Rights) SeekTopic(v Verb, topic string) (next string, ok bool) {
 	return next, ok
 }
 
-// Key returns a short hash of the rules. If two Rights have the same key, they have the same rules.
+// Key returns a short hash of the rules. Two Rights have the same key if, and only if, they have the same rules in any order.
+// Shards compare keys, so the encoding must not change.
 func (r *Rights) Key() string {
-	h := sha256.New()
+	var lines []string
 	for _, u := range slices.Concat(r.rules...) {
-		fmt.Fprintf(h, "%t %t %d %q\n", u.queue, u.deny, u.verbs, u.pattern)
+		lines = append(lines, fmt.Sprintf("%t %t %d %q\n", u.queue, u.deny, u.verbs, u.pattern))
 	}
-	return string(h.Sum(nil))
+	slices.Sort(lines)
+	sum := sha256.Sum256([]byte(strings.Join(slices.Compact(lines), "")))
+	return string(sum[:])
 }
 
 // Decision explains the outcome of an access check.
