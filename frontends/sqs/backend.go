@@ -37,7 +37,8 @@ func (req *request) identify() {
 	if !ok {
 		return
 	}
-	if c.shared != req.client {
+	revoked := c.tracked != nil && c.tracked.client == c.own && c.tracked.ctx.Err() != nil // its permissions stay limited
+	if c.shared != req.client || revoked {
 		own, p := *req.client, req.client.Principal()
 		p.FromKey = p.Name != ""
 		if cert := frontends.PeerCertificate(c); cert != nil && p.Name == "" {
