@@ -122,6 +122,7 @@ func (c *Client) enabledRights() *access.Rights {
 
 // LimitPermissions keeps the connected client whose [Client.Principal] returned p from gaining permissions on this node. It
 // can still lose them. The node calls it when it revokes a connection, because requests may already be in flight.
+// It does nothing for an unrestricted client.
 //
 // The client keeps what it has, so that its last publishes and acknowledgements succeed. The limit does not apply to
 // [Client.AdmitDelivery], or to what the broker later does for the user, so it discards no stored message.
@@ -149,8 +150,8 @@ func (c *Client) PermissionsKey() string {
 }
 
 // WithPermissions returns a client for a request that the calling shard could not authorize. The key is the result of
-// [Client.PermissionsKey] on that shard, and the returned client never has more permissions than those. The error wraps
-// ErrShardUnavailable while only one of the shards has applied a change to them.
+// [Client.PermissionsKey] on that shard, and the returned client never has more permissions on queues and topics.
+// The error wraps ErrShardUnavailable while only one of the shards has applied a change to them.
 //
 // Unstable: for use by the broker's own packages.
 func (c *Client) WithPermissions(key string) (*Client, error) {

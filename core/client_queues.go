@@ -31,6 +31,7 @@ func (c *Client) DeclareBound(ctx context.Context, name string, cfg settings.Que
 func (c *Client) declareBound(ctx context.Context, name string, cfg settings.QueueConfig, bindings []Binding) (Queue, bool, error) {
 	cfg.FillDefaults()
 	if r := c.router(); r != nil && c.engine.shard == HomeShard {
+		// The router calls back with c.Local(), which is authorized below.
 		return r.DeclareBound(ctx, c, name, cfg, slices.Clone(bindings))
 	}
 	if !settings.ValidQueueName(name) {

@@ -61,8 +61,8 @@ func (r *Rights) SeekTopic(v Verb, topic string) (next string, ok bool) {
 	return next, ok
 }
 
-// Key returns a short hash of the rules. Two Rights have the same key if, and only if, they have the same rules in any order.
-// Shards compare keys, so the encoding must not change.
+// Key returns a short hash of the rules. Two Rights have the same key if, and only if, they have the same queue and topic
+// rules, in any order. Shards compare keys, so the encoding must not change.
 func (r *Rights) Key() string {
 	var lines []string
 	for _, u := range slices.Concat(r.rules...) {

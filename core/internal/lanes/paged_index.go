@@ -31,11 +31,12 @@ func (ls *Set) requestPageOut() {
 	if ls.paged == nil {
 		ls.paged = newPagedGroups()
 	}
-	ls.paged.requested = ls.paged.indexing
-	if !ls.paged.indexing {
-		ls.paged.indexing = true
-		ls.Timer.PageOutLocked()
+	if ls.paged.indexing {
+		ls.paged.requested = true
+		return
 	}
+	ls.paged.indexing, ls.paged.requested = true, false
+	ls.Timer.PageOutLocked()
 }
 
 // PageOutTask returns the work that Timer.PageOutLocked requests. That function brings the lane index up to date and pages out the
