@@ -92,6 +92,9 @@ func (id *identity) load(ctx context.Context) error {
 		err = json.Unmarshal(b, &id.state)
 	}
 	id.edit(func() {
+		if id.state.reseededBefore(&id.router.options) {
+			id.state.Origin = "" // a restore under another cluster name changes the origin of all shards, whose stamps stay valid
+		}
 		if !id.state.continuedBy(&id.router.options) {
 			clear(id.state.SameOrigin)
 		}

@@ -394,3 +394,33 @@ func TestShardBackupRebuildsOnlyAnUnusedShardZero(t *testing.T) {
 	other.Start()
 	awaitOutput(t, home.Primary(), "ann", "user", "ls")
 }
+
+func TestShardsAreRestoredTogetherUnderAnotherName(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	c, dir := harness.StartShards(t, 2), t.TempDir()
+	home, other := c.Shards[0], c.Shards[1]
+	runOn(t, home.Primary(), "backup", "download", filepath.Join(dir, "0"))
+	runOn(t, other.Primary(), "user", "add", "ann", "--generate")
+	runOn(t, other.Primary(), "queue", "create", "q", "--shards", "1")
+	runOn(t, other.Primary(), "pub", "q", "kept")
+	runOn(t, other.Primary(), "backup", "download", filepath.Join(dir, "1"))
+	for number, s := range c.Shards {
+		swapVolumes(t, s, "original")
+		_, err := runBroker(t, "restore", filepath.Join(dir, strconv.Itoa(number)), "--data", s.Members[0].Dir, "--node", s.Members[0].Name)
+		must(t, err)
+		for _, m := range s.Members {
+			m.Args = append(m.Args, "--cluster-name", "rehearsal")
+		}
+	}
+	home.Start()
+	other.Start()
+	awaitOutput(t, other.Primary(), "shard 0 has returned", "shard", "ls")
+	for _, number := range []string{"0", "1"} {
+		runOn(t, other.Primary(), "shard", "resume", number, "--yes")
+	}
+	c.AwaitActive(c.Shards...)
+	requireContains(t, runOn(t, home.Primary(), "user", "ls"), "ann")
+	awaitOutput(t, home.Primary(), `q +standard +1 `, "queue", "ls")
+	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
+}

@@ -61,6 +61,7 @@ func must(t *testing.T, err error) {
 // testCluster connects stores by function calls. Nothing happens unless the test calls a method.
 type testCluster struct {
 	t       *testing.T
+	name    string
 	storage memoryStorage // of shard 0
 	writer  *testNode
 	peers   []Peer
@@ -85,7 +86,7 @@ type testNode struct {
 }
 
 func newTestCluster(t *testing.T) *testCluster {
-	return &testCluster{t: t, storage: memoryStorage{}, secrets: [][]byte{[]byte("first")}, now: time.Unix(1e9, 0)}
+	return &testCluster{t: t, name: "production", storage: memoryStorage{}, secrets: [][]byte{[]byte("first")}, now: time.Unix(1e9, 0)}
 }
 
 // add starts a node with an empty data directory. The first one becomes the writer.
@@ -125,6 +126,7 @@ func (n *testNode) restart() {
 	for _, secret := range c.secrets {
 		must(c.t, keys.add(secret))
 	}
+	n.place.Name = c.name
 	n.Store = New(Options{Cluster: &n.place, Keys: keys, Logger: slog.New(slog.DiscardHandler), Now: func() time.Time {
 		c.now = c.now.Add(time.Second)
 		return c.now.Add(n.skew)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
@@ -127,8 +128,23 @@ func (s *Store) noteCopy(ctx context.Context, from copyState) error {
 	})
 }
 
-// proveOrigin gives the records an origin that is not marked as restored, and whose proof uses the current cluster secret,
-// if there is one. The caller is the writer, and holds s.writing.
+// forkIfRenamed gives a backup that was restored under another cluster name a new origin, in both set and stored. The copy's
+// later changes then cannot be merged into the original. All shards of the copy derive the same ID.
+func (s *Store) forkIfRenamed(set recordSet, stored []*record) error {
+	origin, name := originOf(stored), s.opts.Cluster.Name
+	if origin == nil || origin.Cluster == "" || origin.Cluster == name {
+		return nil
+	}
+	id := sha256.Sum256(slices.Concat([]byte(origin.Value), []byte(name)))
+	fork := origin.rewrite()
+	fork.Value, fork.Cluster = Encode(fmt.Sprintf("%X", id[:16])), name
+	fork.setEncoded(Encode(fork))
+	stored[slices.Index(stored, origin)] = fork
+	return writeAll(set, []*record{fork})
+}
+
+// proveOrigin gives the records an origin that is not marked as restored, has the cluster's name, and whose proof uses the
+// current cluster secret, if there is one. The caller is the writer, and holds s.writing.
 func (s *Store) proveOrigin(ctx context.Context) (err error) {
 	if !s.clustered {
 		return nil
@@ -139,11 +155,11 @@ func (s *Store) proveOrigin(ctx context.Context) (err error) {
 		r = &record{Entry: Entry{Key: originKey(), Value: Encode(rand.Text()), Time: now}}
 	}
 	proven, oldKey := s.opts.Keys.open(r.storedName(), r.Proof)
-	if r.Version == seedVersion && (s.opts.Keys.shared || proven != nil && !oldKey) {
+	if r.Version == seedVersion && r.Cluster == s.opts.Cluster.Name && (s.opts.Keys.shared || proven != nil && !oldKey) {
 		return nil
 	}
 	r = r.rewrite()
-	r.Version = seedVersion
+	r.Version, r.Cluster = seedVersion, s.opts.Cluster.Name
 	if !s.opts.Keys.shared {
 		if r.Proof, err = s.opts.Keys.seal(r.storedName(), r.Value); err != nil {
 			return err

@@ -335,6 +335,31 @@ func TestAReplacementNamesTheRevocationsThatItUndoes(t *testing.T) {
 	}
 }
 
+func TestACopyUnderAnotherNameIsAnotherCluster(t *testing.T) {
+	for wrong := range 2 {
+		c, clone := startSharded(t, "ann", "same", 0), startSharded(t, "ann", "same", 0)
+		clone.name, clone.storage, clone.copied = "staging", maps.Clone(c.storage), c.restored()
+		for range 2 {
+			clone.home.restart()
+			clone.shard.restart()
+			clone.shard.lead(clone.copied)
+			set(t, clone.home.Store, Key{KindUser, "eve"}, "1")
+			clone.shard.sync()
+			clone.shard.expect(Key{KindUser, "eve"}, "1")
+		}
+		intact := c.home
+		if wrong == 0 {
+			c.storage, intact = clone.storage, c.shard
+			c.home.restart()
+		} else {
+			c.shard.restart()
+			c.shard.lead(clone.restored())
+		}
+		c.shard.expectRefusal()
+		intact.expectOnly("ann")
+	}
+}
+
 // failingStorage fails every write after the given number.
 type failingStorage struct {
 	memoryStorage

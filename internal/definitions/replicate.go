@@ -24,6 +24,7 @@ const (
 
 // Cluster describes a node's place in its cluster.
 type Cluster struct {
+	Name    string // of the cluster
 	Node    string
 	Shard   int
 	Witness bool

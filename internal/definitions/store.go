@@ -107,7 +107,9 @@ func (s *Store) Open(ctx context.Context, storage Storage) error {
 			return err
 		}
 		stored, err := s.scan(set)
-		if err == nil && !s.clustered {
+		if err == nil && s.clustered {
+			err = s.forkIfRenamed(set, stored)
+		} else if err == nil {
 			stored, err = s.dropFileRecords(set, stored)
 		}
 		if err != nil {

@@ -43,7 +43,7 @@ func (n *Node) openDefinitions() (err error) {
 			return n.replica.DialHome(ctx, definitionsListener)
 		}}
 		o.Cluster = &definitions.Cluster{
-			Node: c.Node.Name, Shard: c.Cluster.Shard, Witness: c.Cluster.Witness,
+			Name: c.Cluster.Name, Node: c.Node.Name, Shard: c.Cluster.Shard, Witness: c.Cluster.Witness,
 			Call: n.callWriter, Peers: n.followers, Unused: n.shardUnused, Discards: n.discardsUnder,
 		}
 		o.Keys, err = definitions.OpenKeyring(c.Storage.Dir, n.files.secret, n.files.extraSecret)
