@@ -45,13 +45,14 @@ func newACLCommand(std streams, list []plugins.Plugin) *cobra.Command {
 func newACLEditCommand(std streams, c *client, verb, short string) *cobra.Command {
 	cmd := &cobra.Command{Use: verb + " NAME [RULE...]", Short: short, Args: cobra.MinimumNArgs(1)}
 	members := cmd.Flags().StringArray("member", nil, "`USER` who belongs to the group; repeatable")
+	addDiscardFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		if len(args) == 1 && len(*members) == 0 {
 			return failf(exitUsage, "give a rule, such as 'queue read orders', or --member")
 		}
 		save := func(path string, p admin.Permission) error {
 			p.Rules, p.Members = appendMissing(p.Rules, args[1:]), appendMissing(p.Members, *members)
-			return changeDefinition(cmd.Context(), std, c, http.MethodPut, path, p, "saved the permissions of "+args[0])
+			return changeDefinition(cmd, std, c, http.MethodPut, path, p, "saved the permissions of "+args[0])
 		}
 		path := admin.ItemPath("permissions", args[0])
 		if verb == "add" {

@@ -183,6 +183,8 @@ func (c *client) responseError(res *http.Response, body []byte) error {
 	switch e.Error.Code {
 	case admin.CodeStandby:
 		return fail(exitNotPrimary, errStandby)
+	case "would_discard":
+		return fail(exitConflict, unconfirmedError(e.Error.Message))
 	case "missing_group":
 		e.Error.Message += " on a FIFO queue; use --group"
 	case "definition_exists":

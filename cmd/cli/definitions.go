@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -90,12 +91,13 @@ func newDefinitionsImportCommand(std streams, c *client) *cobra.Command {
 // applyImport imports a file whose dry run has returned plan. A failed request may still have stored credentials that nobody
 // has seen, so applyImport then says how to replace them.
 func applyImport(ctx context.Context, std streams, c *client, file jsonText, plan admin.Imported, yes bool) (res admin.Imported, err error) {
-	if plan.Discards != nil && !yes {
-		if err := confirm(std, announceDiscards(std.err, *plan.Discards)); err != nil {
+	what := announceOutcome(std.err, plan.Outcome)
+	if what != "" && !yes {
+		if err := confirm(std, what); err != nil {
 			return res, err
 		}
 	}
-	err = c.do(ctx, http.MethodPost, fmt.Sprint("/api/v1/definitions?discard=", yes || plan.Discards != nil), file, &res)
+	err = c.do(ctx, http.MethodPost, fmt.Sprint("/api/v1/definitions?discard=", yes || what != ""), file, &res)
 	if err == nil || hasExitCode(err, exitUsage) || len(plan.NewUsers)+len(plan.NewAccessKeys) == 0 {
 		return res, err
 	}
@@ -119,9 +121,13 @@ func showImport(std streams, out *output, res admin.Imported, dryRun bool) error
 		report = append(report, "secret of access key "+id+": "+res.Secrets[id])
 	}
 	warnPending(std, res.Outcome)
+	var what string
+	if dryRun {
+		what = announceOutcome(std.err, res.Outcome)
+	}
 	switch {
-	case dryRun && res.Discards != nil:
-		printEscaped(std.err, "dry run: the import would %s\n", announceDiscards(std.err, *res.Discards))
+	case what != "":
+		printEscaped(std.err, "dry run: the import would %s\n", what)
 	case dryRun:
 		printEscaped(std.err, "dry run: nothing was changed\n")
 	case len(res.Changes) == 0:
@@ -136,30 +142,42 @@ func showImport(std streams, out *output, res admin.Imported, dryRun bool) error
 	return out.show(res, t, report...)
 }
 
-// confirmedPath asks for confirmation if a change of definitions would discard messages. It returns the path with which
-// to make the change.
-func confirmedPath(ctx context.Context, std streams, c *client, method, path string, body any, yes bool) (string, error) {
+// sendConfirmed sends a change of definitions. If the broker requires confirmation, it shows why and asks.
+func sendConfirmed(cmd *cobra.Command, std streams, c *client, method, path string, body, res any) error {
+	ctx := cmd.Context()
 	separator := "?"
 	if strings.Contains(path, "?") {
 		separator = "&"
 	}
-	if !yes {
-		var preview admin.Applied
-		if err := c.do(ctx, method, path+separator+"dry_run=true", body, &preview); err != nil || preview.Discards == nil {
-			return path, err
+	if yes, _ := cmd.Flags().GetBool("yes"); !yes {
+		err := c.do(ctx, method, path, body, res)
+		if _, unconfirmed := errors.AsType[unconfirmedError](err); !unconfirmed {
+			return err
 		}
-		if err := confirm(std, announceDiscards(std.err, *preview.Discards)); err != nil {
-			return "", err
+		var preview admin.Outcome
+		if err := c.do(ctx, method, path+separator+"dry_run=true", body, &preview); err != nil {
+			return err
+		}
+		what := announceOutcome(std.err, preview)
+		if what == "" {
+			return c.do(ctx, method, path, body, res)
+		}
+		if err := confirm(std, what); err != nil {
+			return err
 		}
 	}
-	return path + separator + "discard=true", nil
+	return c.do(ctx, method, path+separator+"discard=true", body, res)
 }
 
 // changeDefinition makes a change, prints the summary, and writes any generated password or secret to standard output.
-func changeDefinition(ctx context.Context, std streams, c *client, method, path string, body any, summary string) error {
+// The command must have the flag of addDiscardFlag.
+func changeDefinition(cmd *cobra.Command, std streams, c *client, method, path string, body any, summary string) error {
 	var res admin.Applied
-	if err := c.do(ctx, method, path, body, &res); err != nil {
+	if err := sendConfirmed(cmd, std, c, method, path, body, &res); err != nil {
 		return err
+	}
+	if yes, _ := cmd.Flags().GetBool("yes"); yes {
+		announceEffects(std.err, res.Effects)
 	}
 	printEscaped(std.err, "%s\n", summary)
 	warnPending(std, res.Outcome)
@@ -246,9 +264,12 @@ func newDefinitionListCommand[P, T any](std streams, c *client, collection strin
 
 // newDefinitionRemoveCommand returns the "rm" command of a collection.
 func newDefinitionRemoveCommand(std streams, c *client, collection, noun, short string) *cobra.Command {
-	return &cobra.Command{Use: "rm NAME", Short: short, Args: cobra.ExactArgs(1), RunE: action(func(cmd *cobra.Command, args []string) error {
-		return changeDefinition(cmd.Context(), std, c, http.MethodDelete, admin.ItemPath(collection, args[0]), nil, "removed "+noun+" "+args[0])
-	})}
+	cmd := &cobra.Command{Use: "rm NAME", Short: short, Args: cobra.ExactArgs(1)}
+	addDiscardFlag(cmd)
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		return changeDefinition(cmd, std, c, http.MethodDelete, admin.ItemPath(collection, args[0]), nil, "removed "+noun+" "+args[0])
+	})
+	return cmd
 }
 
 func sourceText(s *admin.Source) string {

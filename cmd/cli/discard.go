@@ -5,15 +5,21 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin"
 )
 
-// addDiscardFlag adds --yes to a command that asks only if it would discard messages.
+// unconfirmedError is the broker's refusal of a change that needs confirmation.
+type unconfirmedError string
+
+func (e unconfirmedError) Error() string { return string(e) }
+
+// addDiscardFlag adds --yes to a command that asks only if it would discard messages or stop clients.
 func addDiscardFlag(cmd *cobra.Command) *bool {
-	return cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation if messages would be discarded")
+	return cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation if messages would be discarded or clients stopped")
 }
 
 // addAcceptFlag adds --yes to a command that can lose the data of a whole node or shard. Such a command has no prompt.
@@ -32,6 +38,26 @@ func confirmDiscards(ctx context.Context, std streams, c *client, path string, b
 		return err
 	}
 	return confirm(std, announceDiscards(std.err, estimate))
+}
+
+// announceOutcome prints the discards and effects of a change. It returns the phrase for confirm, which is empty if the
+// change needs no confirmation.
+func announceOutcome(w io.Writer, o admin.Outcome) (what string) {
+	var phrases []string
+	if len(o.Effects) > 0 {
+		announceEffects(w, o.Effects)
+		phrases = append(phrases, "cause the effects listed above")
+	}
+	if o.Discards != nil {
+		phrases = append(phrases, announceDiscards(w, *o.Discards))
+	}
+	return strings.Join(phrases, " and ")
+}
+
+func announceEffects(w io.Writer, effects []string) {
+	for _, effect := range effects {
+		printEscaped(w, "effect: %s\n", effect)
+	}
 }
 
 // announceDiscards prints what each queue would lose, and returns a phrase for the total.

@@ -24,15 +24,7 @@ func newPolicyCommand(std streams) *cobra.Command {
 	c := addClient(cmd)
 	list := newDefinitionListCommand(std, c, "policies", []string{"NAME", "ORDER", "MATCH", "APPLY-TO", "SOURCE", "SETTINGS"},
 		func(p *admin.PolicyList) ([]admin.Policy, string) { return p.Policies, p.Next }, policyRow)
-	remove := &cobra.Command{Use: "rm NAME", Short: "Remove a policy", Args: cobra.ExactArgs(1)}
-	yes := addDiscardFlag(remove)
-	remove.RunE = action(func(cmd *cobra.Command, args []string) error {
-		path, err := confirmedPath(cmd.Context(), std, c, http.MethodDelete, admin.ItemPath("policies", args[0]), nil, *yes)
-		if err != nil {
-			return err
-		}
-		return changeDefinition(cmd.Context(), std, c, http.MethodDelete, path, nil, "removed policy "+args[0])
-	})
+	remove := newDefinitionRemoveCommand(std, c, "policies", "policy", "Remove a policy")
 	cmd.AddCommand(list, newPolicySetCommand(std, c), remove)
 	return cmd
 }
@@ -49,7 +41,8 @@ func policyRow(p admin.Policy) []string {
 
 func newPolicySetCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "set NAME", Short: "Add a policy, or change some of its settings", Args: cobra.ExactArgs(1)}
-	settings, yes, flags := addQueueFlags(cmd), addDiscardFlag(cmd), cmd.Flags()
+	settings, flags := addQueueFlags(cmd), cmd.Flags()
+	addDiscardFlag(cmd)
 	match := flags.String("match", "", "`PATTERN` of the queues or topics; required for a new policy")
 	applyTo := flags.StringSlice("apply-to", nil, "restrict the policy to a `LIST` of: queues, standard, auto-created, topics, durable, non-durable, temporary")
 	order := flags.Int("order", 0, "precedence: of the policies that have a setting, the one with the lowest `NUMBER` wins")
@@ -77,11 +70,7 @@ func newPolicySetCommand(std streams, c *client) *cobra.Command {
 			p.Settings = admin.Settings{}
 		}
 		maps.Copy(p.Settings, settings)
-		path, err := confirmedPath(cmd.Context(), std, c, http.MethodPut, path, p, *yes)
-		if err != nil {
-			return err
-		}
-		return changeDefinition(cmd.Context(), std, c, http.MethodPut, path, p, "saved policy "+name)
+		return changeDefinition(cmd, std, c, http.MethodPut, path, p, "saved policy "+name)
 	}
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		return editDefinition(cmd.Context(), c, admin.ItemPath("policies", args[0]), save)

@@ -31,8 +31,9 @@ func newUserCommand(std streams, settings *settingFlags) *cobra.Command {
 	f.addFlags(std, list, func([]string) error { return f.list(&output{format: list.Flag("output").Value.String(), w: std.out}) }, "search", "count")
 	cmd.AddCommand(newUserAddCommand(std, c, f), newUserSetCommand(std, c), remove, list, newAccessKeyCommand(std, c), newQuotaCommand(std, c))
 	enable := &cobra.Command{Use: "enable NAME", Short: "Let a disabled user log in again", Args: cobra.ExactArgs(1)}
+	addDiscardFlag(enable)
 	enable.RunE = action(func(cmd *cobra.Command, args []string) error {
-		return changeDefinition(cmd.Context(), std, c, http.MethodPost, admin.ItemPath("users", args[0], "enable"), nil, "enabled user "+args[0])
+		return changeDefinition(cmd, std, c, http.MethodPost, admin.ItemPath("users", args[0], "enable"), nil, "enabled user "+args[0])
 	})
 	cmd.AddCommand(newUserDisableCommand(std, c), enable)
 	return cmd
@@ -45,12 +46,13 @@ func newUserDisableCommand(std streams, c *client) *cobra.Command {
 		Args:  cobra.ExactArgs(1),
 	}
 	exact := cmd.Flags().Bool("exact", false, "accept a name such as jwt:ann, which does not block the messaging clients of ann")
+	addDiscardFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		path := admin.ItemPath("users", args[0], "disable")
 		if *exact {
 			path += "?exact=true"
 		}
-		return changeDefinition(cmd.Context(), std, c, http.MethodPost, path, nil, "disabled user "+args[0])
+		return changeDefinition(cmd, std, c, http.MethodPost, path, nil, "disabled user "+args[0])
 	})
 	return cmd
 }
@@ -87,6 +89,7 @@ func newUserAddCommand(std streams, c *client, f *usersFile) *cobra.Command {
 	cmd.Flags().StringVar(&user.Role, "role", "", roleFlagHelp)
 	cmd.Flags().StringArrayVar(&user.Rules, "rule", nil, "ACL `RULE` for the user, such as 'queue read orders'; repeatable")
 	cmd.MarkFlagsMutuallyExclusive("replace", "rule")
+	addDiscardFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) (err error) {
 		ctx := cmd.Context()
 		user.Name = args[0]
@@ -97,12 +100,12 @@ func newUserAddCommand(std streams, c *client, f *usersFile) *cobra.Command {
 		}
 		if *replace {
 			update := admin.UserUpdate{Password: user.Password, GeneratePassword: user.Password == "", Role: user.Role}
-			err := changeDefinition(ctx, std, c, http.MethodPatch, admin.ItemPath("users", user.Name), update, "saved user "+user.Name)
+			err := changeDefinition(cmd, std, c, http.MethodPatch, admin.ItemPath("users", user.Name), update, "saved user "+user.Name)
 			if !hasExitCode(err, exitNotFound) {
 				return err
 			}
 		}
-		return changeDefinition(ctx, std, c, http.MethodPost, "/api/v1/users", user, "added user "+user.Name)
+		return changeDefinition(cmd, std, c, http.MethodPost, "/api/v1/users", user, "added user "+user.Name)
 	})
 	f.addFlags(std, cmd, func(args []string) error { return f.add(cmd.Context(), std, args[0], *generate, *replace) }, "role", "rule")
 	return cmd
@@ -121,6 +124,7 @@ func newUserSetCommand(std streams, c *client) *cobra.Command {
 	cmd.Flags().StringVar(&update.Role, "role", "", roleFlagHelp)
 	cmd.MarkFlagsOneRequired("password", "generate", "role")
 	cmd.MarkFlagsMutuallyExclusive("password", "generate")
+	addDiscardFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) (err error) {
 		if *ask {
 			if update.Password, err = readPassword(cmd.Context(), std); err != nil {
@@ -128,7 +132,7 @@ func newUserSetCommand(std streams, c *client) *cobra.Command {
 			}
 			update.GeneratePassword = update.Password == ""
 		}
-		return changeDefinition(cmd.Context(), std, c, http.MethodPatch, admin.ItemPath("users", args[0]), update, "saved user "+args[0])
+		return changeDefinition(cmd, std, c, http.MethodPatch, admin.ItemPath("users", args[0]), update, "saved user "+args[0])
 	})
 	return cmd
 }
@@ -145,6 +149,7 @@ func newAccessKeyCommand(std streams, c *client) *cobra.Command {
 	add := &cobra.Command{Use: "add NAME", Short: "Add an access key with that ID, and print its generated secret", Args: cobra.ExactArgs(1)}
 	file := add.Flags().String("secret-file", "", "`FILE` with the secret to use instead")
 	add.Flags().BoolVar(&key.Replace, "replace", false, "change the secret if the key exists")
+	addDiscardFlag(add)
 	add.RunE = action(func(cmd *cobra.Command, args []string) (err error) {
 		key.ID = args[0]
 		if *file != "" {
@@ -152,7 +157,7 @@ func newAccessKeyCommand(std streams, c *client) *cobra.Command {
 				return failf(exitUsage, "--secret-file: %w", cmp.Or(err, errors.New("the file is empty")))
 			}
 		}
-		return changeDefinition(cmd.Context(), std, c, http.MethodPost, "/api/v1/access-keys", key, "saved access key "+key.ID)
+		return changeDefinition(cmd, std, c, http.MethodPost, "/api/v1/access-keys", key, "saved access key "+key.ID)
 	})
 	list := newDefinitionListCommand(std, c, "access-keys", []string{"ID", "STATE", "SOURCE"},
 		func(p *admin.AccessKeyList) ([]admin.AccessKey, string) { return p.AccessKeys, p.Next },

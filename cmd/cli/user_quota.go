@@ -71,12 +71,13 @@ func newQuotaSetCommand(std streams, c *client) *cobra.Command {
 	add("publish-rate", "publish_rate", "messages per second", count)
 	add("fanout", "fanout", "the work that the user's subscriptions add to a publish", count)
 	cmd.MarkFlagsOneRequired("connections", "queues", "subscriptions", "retained-size", "publish-rate", "fanout")
+	addDiscardFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		return editDefinition(cmd.Context(), c, admin.ItemPath("quotas", args[0]), func(path string, quota map[string]any) error {
 			for key, limit := range given {
 				quota[key] = limit
 			}
-			return changeDefinition(cmd.Context(), std, c, http.MethodPut, path, quota, "saved the quota of "+args[0])
+			return changeDefinition(cmd, std, c, http.MethodPut, path, quota, "saved the quota of "+args[0])
 		})
 	})
 	return cmd

@@ -30,6 +30,9 @@ type definitionsAPI struct {
 	enforcer Enforcer
 }
 
+// changeHandler serves a request that changes or tests one definition.
+type changeHandler func(a *backend, r *http.Request, body []byte) (any, error)
+
 // definitionRoutes lists the routes for users, access keys, permissions, quotas and policies.
 func (s *Server) definitionRoutes() []route {
 	d := definitionsAPI{s.options.Definitions, s.options.Enforcer}
@@ -52,36 +55,40 @@ func (s *Server) definitionRoutes() []route {
 			return http.StatusOK, response, err
 		}))
 	}
-	withBody := func(h func(*http.Request, []byte) (any, error)) http.Handler {
-		return s.atHome(serve(maxSettingsBytes, func(_ *backend, r *http.Request, body []byte) (int, any, error) {
-			response, err := h(r, body)
+	write := func(maxBody int64, h changeHandler) http.Handler {
+		return s.atHome(serve(maxBody, func(a *backend, r *http.Request, body []byte) (int, any, error) {
+			response, err := h(a, r, body)
+			if applied, ok := response.(Applied); ok && callerOf(r).dryRun {
+				response = applied.Outcome // a generated credential was not stored
+			}
 			return http.StatusOK, response, err
 		}))
 	}
+	withBody := func(h changeHandler) http.Handler { return write(maxSettingsBytes, h) }
 	return []route{
 		{"GET /api/v1/users", roleAdmin, "definitions.list", noBody(d.listUsers)},
 		{"POST /api/v1/users", roleAdmin, "user.set", withBody(d.createUser)},
 		{"GET /api/v1/users/{name}", roleAdmin, "definitions.get", noBody(d.getUser)},
 		{"PATCH /api/v1/users/{name}", roleAdmin, "user.set", withBody(d.updateUser)},
-		{"DELETE /api/v1/users/{name}", roleAdmin, "user.delete", noBody(d.deleteUser)},
-		{"POST /api/v1/users/{name}/disable", roleAdmin, "user.disable", noBody(d.disableUser)},
-		{"POST /api/v1/users/{name}/enable", roleAdmin, "user.enable", noBody(d.enableUser)},
+		{"DELETE /api/v1/users/{name}", roleAdmin, "user.delete", write(0, d.deleteUser)},
+		{"POST /api/v1/users/{name}/disable", roleAdmin, "user.disable", write(0, d.disableUser)},
+		{"POST /api/v1/users/{name}/enable", roleAdmin, "user.enable", write(0, d.enableUser)},
 		{"GET /api/v1/access-keys", roleAdmin, "definitions.list", noBody(d.listAccessKeys)},
 		{"POST /api/v1/access-keys", roleAdmin, "access_key.set", withBody(d.createAccessKey)},
-		{"DELETE /api/v1/access-keys/{name}", roleAdmin, "access_key.delete", noBody(d.remover(definitions.KindAccessKey))},
+		{"DELETE /api/v1/access-keys/{name}", roleAdmin, "access_key.delete", write(0, d.remover(definitions.KindAccessKey))},
 		{"GET /api/v1/permissions", roleAdmin, "definitions.list", noBody(d.listPermissions)},
 		{"POST /api/v1/permissions/test", roleAdmin, "permission.test", withBody(d.testPermission)},
 		{"GET /api/v1/permissions/{name}", roleAdmin, "definitions.get", noBody(getter(d, definitions.KindPermission, apiPermission))},
 		{"PUT /api/v1/permissions/{name}", roleAdmin, "permission.set", withBody(d.putPermission)},
-		{"DELETE /api/v1/permissions/{name}", roleAdmin, "permission.delete", noBody(d.remover(definitions.KindPermission))},
+		{"DELETE /api/v1/permissions/{name}", roleAdmin, "permission.delete", write(0, d.remover(definitions.KindPermission))},
 		{"GET /api/v1/quotas", roleMonitor, "definitions.list", noBody(d.listQuotas)},
 		{"GET /api/v1/quotas/{name}", roleMonitor, "definitions.get", noBody(getter(d, definitions.KindQuota, apiQuota))},
 		{"PUT /api/v1/quotas/{name}", roleAdmin, "quota.set", withBody(d.putQuota)},
-		{"DELETE /api/v1/quotas/{name}", roleAdmin, "quota.delete", noBody(d.remover(definitions.KindQuota))},
+		{"DELETE /api/v1/quotas/{name}", roleAdmin, "quota.delete", write(0, d.remover(definitions.KindQuota))},
 		{"GET /api/v1/policies", roleMonitor, "definitions.list", noBody(d.listPolicies)},
 		{"GET /api/v1/policies/{name}", roleMonitor, "definitions.get", noBody(getter(d, definitions.KindPolicy, apiPolicy))},
-		{"PUT /api/v1/policies/{name}", roleAdmin, "policy.set", s.atHome(serve(maxSettingsBytes, d.putPolicy))},
-		{"DELETE /api/v1/policies/{name}", roleAdmin, "policy.delete", s.atHome(serve(0, d.deletePolicy))},
+		{"PUT /api/v1/policies/{name}", roleAdmin, "policy.set", withBody(d.putPolicy)},
+		{"DELETE /api/v1/policies/{name}", roleAdmin, "policy.delete", write(0, d.remover(definitions.KindPolicy))},
 		{"GET /api/v1/definitions", roleAdmin, "definitions.export", slow(s.atHome(serve(0, files.export)))},
 		{"POST /api/v1/definitions", roleAdmin, "definitions.import", slow(s.atHome(serve(maxDefinitionsBytes, files.importFile)))},
 		{"POST /api/v1/definitions/estimate", roleAdmin, "definitions.estimate", serve(maxDefinitionsBytes, (*backend).serveEstimate)},
@@ -159,8 +166,8 @@ func removal(r *http.Request, kind definitions.Kind) definitions.Op {
 	return op
 }
 
-func (d definitionsAPI) remover(kind definitions.Kind) func(*http.Request) (any, error) {
-	return func(r *http.Request) (any, error) { return d.change(r, removal(r, kind)) }
+func (d definitionsAPI) remover(kind definitions.Kind) changeHandler {
+	return func(a *backend, r *http.Request, _ []byte) (any, error) { return d.change(a, r, removal(r, kind)) }
 }
 
 // decodeNamed decodes the body of a PUT. The name field of v, to which name points, is taken from the path.
@@ -208,19 +215,25 @@ func (d definitionsAPI) commit(r *http.Request, out *Outcome, ops ...definitions
 	return err
 }
 
-// change checks and stores ops that cannot discard messages.
-func (d definitionsAPI) change(r *http.Request, ops ...definitions.Op) (out Applied, err error) {
-	if _, out.Warnings, err = d.check(ops); err == nil {
+// change checks ops, and stores them if confirm allows it.
+func (d definitionsAPI) change(a *backend, r *http.Request, ops ...definitions.Op) (out Applied, err error) {
+	changes, warnings, err := d.check(ops)
+	if err != nil {
+		return out, err
+	}
+	out.Warnings = warnings
+	proceed, err := d.confirm(a, r, &out.Outcome, changes, nil)
+	if proceed {
 		err = d.commit(r, &out.Outcome, ops...)
 	}
 	return out, err
 }
 
 // put is like change for the op of a PUT, which can be conditional.
-func (d definitionsAPI) put(r *http.Request, op definitions.Op) (any, error) {
+func (d definitionsAPI) put(a *backend, r *http.Request, op definitions.Op) (any, error) {
 	op, err := conditional(r, op)
 	if err != nil {
 		return nil, err
 	}
-	return d.change(r, op)
+	return d.change(a, r, op)
 }

@@ -25,6 +25,8 @@ type Outcome struct {
 	PendingNodes  []string         `json:"pending_nodes"`
 	Warnings      []string         `json:"warnings"`
 	Discards      *DiscardEstimate `json:"discards,omitzero"` // nil unless the change discards messages
+	// Effects says what the change stops, turns on or locks out. Like Discards, it needs confirmation.
+	Effects []string `json:"effects,omitempty"`
 }
 
 // Applied is the response to a change of one definition.

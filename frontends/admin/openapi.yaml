@@ -98,8 +98,8 @@ x-anchors:
     in: query
     description: "A dead-letter reason, part of the consumer's explanation, the cause of a Failure, or none."
     schema: {type: string}
-  dryRun: &dryRun {name: dry_run, in: query, description: Only validate the change and estimate what it discards., schema: {type: boolean, default: false}}
-  discard: &discard {name: discard, in: query, description: "Accept the loss of messages. Otherwise, such a change fails with would_discard.", schema: {type: boolean, default: false}}
+  dryRun: &dryRun {name: dry_run, in: query, description: Only validate the change and report its discards and effects., schema: {type: boolean, default: false}}
+  discard: &discard {name: discard, in: query, description: "Accept the discards and effects. Otherwise, a change that has any fails with would_discard.", schema: {type: boolean, default: false}}
   applied: &applied
     description: The change is stored.
     content: {application/json: {schema: {$ref: "#/components/schemas/Applied"}}}
@@ -154,6 +154,7 @@ paths:
       tags: [definitions]
       x-required-role: admin
       summary: Add a user
+      parameters: [*dryRun, *discard]
       requestBody:
         required: true
         content: {application/json: {schema: {$ref: "#/components/schemas/NewUser"}}}
@@ -181,6 +182,7 @@ paths:
       tags: [definitions]
       x-required-role: admin
       summary: Change a user's password or role
+      parameters: [*dryRun, *discard]
       requestBody:
         required: true
         content: {application/json: {schema: {$ref: "#/components/schemas/UserUpdate"}}}
@@ -197,6 +199,7 @@ paths:
       summary: Remove a user's password and role
       description: >-
         Permissions and quotas remain, because other credentials can have the same name.
+      parameters: [*dryRun, *discard]
       responses:
         <<: *errors
         "200": *applied
@@ -213,6 +216,8 @@ paths:
       description: >-
         Closes the user's connections. The name can come from a file, a JWT or a certificate.
       parameters:
+        - *dryRun
+        - *discard
         - {name: exact, in: query, description: "Accept a name that starts with cert:, jwt: or user:, although messaging clients have no such prefix.", schema: {type: boolean, default: false}}
       responses:
         <<: *errors
@@ -226,6 +231,7 @@ paths:
       tags: [definitions]
       x-required-role: admin
       summary: Enable a disabled name
+      parameters: [*dryRun, *discard]
       responses:
         <<: *errors
         "200": *applied
@@ -248,6 +254,7 @@ paths:
       tags: [definitions]
       x-required-role: admin
       summary: Add an access key, or change its secret
+      parameters: [*dryRun, *discard]
       requestBody:
         required: true
         content: {application/json: {schema: {$ref: "#/components/schemas/NewAccessKey"}}}
@@ -264,6 +271,7 @@ paths:
       tags: [definitions]
       x-required-role: admin
       summary: Remove an access key
+      parameters: [*dryRun, *discard]
       responses:
         <<: *errors
         "200": *applied
@@ -316,6 +324,8 @@ paths:
       x-required-role: admin
       summary: Replace the rules of a user or group
       parameters:
+        - *dryRun
+        - *discard
         - &ifVersion {name: if_version, in: query, description: "Fail with 409 unless the entry still has this source.version. With 0, the entry must not exist.", schema: {type: string, pattern: "^[0-9]+$"}}
       requestBody:
         required: true
@@ -330,6 +340,7 @@ paths:
       tags: [definitions]
       x-required-role: admin
       summary: Remove the rules of a user or group
+      parameters: [*dryRun, *discard]
       responses:
         <<: *errors
         "200": *applied
@@ -366,7 +377,7 @@ paths:
       tags: [definitions]
       x-required-role: admin
       summary: Replace a user's limits
-      parameters: [*ifVersion]
+      parameters: [*dryRun, *discard, *ifVersion]
       requestBody:
         required: true
         content: {application/json: {schema: {$ref: "#/components/schemas/Quota"}}}
@@ -380,6 +391,7 @@ paths:
       tags: [definitions]
       x-required-role: admin
       summary: Remove a user's limits
+      parameters: [*dryRun, *discard]
       responses:
         <<: *errors
         "200": *applied
@@ -2948,6 +2960,7 @@ components:
         password: {type: string, description: "The generated password. No later response contains it."}
         secret: {type: string, description: "The generated secret. No later response contains it."}
         discards: {$ref: "#/components/schemas/DiscardEstimate"}
+        effects: {type: array, items: {type: string}, description: "What the change stops, turns on or locks out."}
     User:
       type: object
       description: A name that has a password or a role, or is disabled.
@@ -3142,6 +3155,7 @@ components:
         pending_nodes: {type: array, items: {type: string}, description: "Nodes that have not applied it yet."}
         warnings: {type: array, items: {type: string}}
         discards: {$ref: "#/components/schemas/DiscardEstimate"}
+        effects: {type: array, items: {type: string}, description: "What the change stops, turns on or locks out."}
         changes: {type: array, items: {type: string}}
         new_users: {type: array, items: {type: string}, description: "The users that get a generated password. A dry run lists them too."}
         new_access_keys: {type: array, items: {type: string}, description: "The access keys that get a generated secret."}

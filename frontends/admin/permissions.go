@@ -25,15 +25,15 @@ func (d definitionsAPI) listPermissions(r *http.Request) (any, error) {
 	return PermissionList{permissions, next}, err
 }
 
-func (d definitionsAPI) putPermission(r *http.Request, b []byte) (any, error) {
+func (d definitionsAPI) putPermission(a *backend, r *http.Request, b []byte) (any, error) {
 	var p Permission
 	if err := decodeNamed(r, b, &p, &p.Name); err != nil {
 		return nil, err
 	}
-	return d.put(r, p.op())
+	return d.put(a, r, p.op())
 }
 
-func (d definitionsAPI) testPermission(r *http.Request, b []byte) (any, error) {
+func (d definitionsAPI) testPermission(_ *backend, r *http.Request, b []byte) (any, error) {
 	callerOf(r).dryRun = true
 	var test AccessTest
 	if err := decode(b, &test); err != nil {

@@ -1,13 +1,11 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
-	"slices"
 
 	"github.com/go-json-experiment/json"
 
@@ -17,8 +15,6 @@ import (
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
-
-var errWouldDiscard = errors.New("the change needs confirmation")
 
 func apiPolicy(e definitions.Entry) Policy {
 	stored := definitions.Decode[definitions.Policy](e)
@@ -53,19 +49,15 @@ func (d definitionsAPI) listPolicies(r *http.Request) (any, error) {
 	return PolicyList{policies, next}, nil
 }
 
-func (d definitionsAPI) putPolicy(a *backend, r *http.Request, b []byte) (int, any, error) {
+func (d definitionsAPI) putPolicy(a *backend, r *http.Request, b []byte) (any, error) {
 	var p Policy
 	if err := decodeNamed(r, b, &p, &p.Name); err != nil {
-		return 0, nil, err
+		return nil, err
 	}
 	if err := a.checkTargets(r.Context(), p, nil); err != nil {
-		return 0, nil, err
+		return nil, err
 	}
-	op, err := conditional(r, p.op())
-	if err != nil {
-		return 0, nil, err
-	}
-	return d.changePolicy(a, r, op)
+	return d.put(a, r, p.op())
 }
 
 // checkTargets requires the queues to which a policy forwards. Each must exist or be one of the planned queues.
@@ -82,55 +74,6 @@ func (a *backend) checkTargets(ctx context.Context, p Policy, planned map[string
 		}
 	}
 	return nil
-}
-
-func (d definitionsAPI) deletePolicy(a *backend, r *http.Request, _ []byte) (int, any, error) {
-	return d.changePolicy(a, r, removal(r, definitions.KindPolicy))
-}
-
-func (d definitionsAPI) changePolicy(a *backend, r *http.Request, op definitions.Op) (int, any, error) {
-	changes, warnings, err := d.check([]definitions.Op{op})
-	if err != nil {
-		return 0, nil, err
-	}
-	out := Outcome{Warnings: warnings}
-	proceed, err := d.confirm(a, r, &out, changes, nil)
-	if proceed {
-		err = d.commit(r, &out, op)
-	}
-	return http.StatusOK, out, err
-}
-
-// confirm notes in out what changed entries and queues would discard. It reports whether the request's parameters
-// dry_run and discard allow the change.
-func (d definitionsAPI) confirm(a *backend, r *http.Request, out *Outcome, changes []definitions.Entry, queues []QueueDefinition) (bool, error) {
-	dryRun, badDryRun := queryFlag(r, "dry_run")
-	accepted, badDiscard := queryFlag(r, "discard")
-	if err := cmp.Or(badDryRun, badDiscard); err != nil {
-		return false, err
-	}
-	if r.URL.Query().Has("dry_run") && r.URL.Query().Get("dry_run") == "" {
-		return false, fmt.Errorf("%w: dry_run needs the value true or false", errBadRequest)
-	}
-	callerOf(r).dryRun = dryRun
-	if len(queues) == 0 && !slices.ContainsFunc(changes, func(e definitions.Entry) bool { return e.Kind == definitions.KindPolicy }) {
-		return !dryRun, nil
-	}
-	estimate, err := a.estimate(r, EstimateRequest{d.policies(changes), queues})
-	if err != nil {
-		return false, err
-	}
-	if estimate.Messages > 0 || estimate.Partial {
-		out.Discards = &estimate
-	}
-	if out.Discards == nil || accepted || dryRun {
-		return !dryRun, nil
-	}
-	loss := fmt.Sprintf("about %d messages", estimate.Messages)
-	if estimate.Partial {
-		loss += ", and possibly more that cannot be counted now"
-	}
-	return false, fmt.Errorf("%w: it would discard %s; repeat it with dry_run=true for details, or with discard=true", errWouldDiscard, loss)
 }
 
 func (a *backend) serveEstimate(r *http.Request, b []byte) (int, any, error) {

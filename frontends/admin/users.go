@@ -117,7 +117,7 @@ func (d definitionsAPI) checkLockout(changes []definitions.Entry) error {
 	return &definitions.OpError{Index: first, Err: fmt.Errorf("%w: %s", definitions.ErrInvalid, reason)}
 }
 
-func (d definitionsAPI) createUser(r *http.Request, b []byte) (any, error) {
+func (d definitionsAPI) createUser(a *backend, r *http.Request, b []byte) (any, error) {
 	var req NewUser
 	if err := decode(b, &req); err != nil {
 		return nil, err
@@ -136,7 +136,7 @@ func (d definitionsAPI) createUser(r *http.Request, b []byte) (any, error) {
 		ops = append(ops, Permission{Name: "user:" + req.Name, Rules: req.Rules}.op())
 	}
 	before, hadRules := d.user(req.Name), d.has(definitions.KindPermission, "user:"+req.Name)
-	out, err := d.change(r, ops...)
+	out, err := d.change(a, r, ops...)
 	out.Password = generated
 	if req.Role == "" && before.Role != "" {
 		out.Warnings = append(out.Warnings, "this name already has the "+before.Role+" role")
@@ -158,7 +158,7 @@ func (d definitionsAPI) warnOfNoAccess(out *Applied, name string) {
 	}
 }
 
-func (d definitionsAPI) updateUser(r *http.Request, b []byte) (any, error) {
+func (d definitionsAPI) updateUser(a *backend, r *http.Request, b []byte) (any, error) {
 	var req UserUpdate
 	if err := decode(b, &req); err != nil {
 		return nil, err
@@ -172,27 +172,27 @@ func (d definitionsAPI) updateUser(r *http.Request, b []byte) (any, error) {
 		return nil, fmt.Errorf("%w: set either password or generate_password", errBadRequest)
 	case !req.GeneratePassword && req.Password == "":
 		ops[0].MustExist = req.Role == roleNone.String() && d.user(name).Source == nil // a misspelled name revokes nothing
-		return d.change(r, ops...)
+		return d.change(a, r, ops...)
 	}
 	op, generated, err := d.passwordOp(name, req.Password)
 	if err != nil {
 		return nil, err
 	}
 	op.MustExist = true
-	out, err := d.change(r, append(ops, op)...)
+	out, err := d.change(a, r, append(ops, op)...)
 	out.Password = generated
 	return out, err
 }
 
 // deleteUser also removes the user's role, so that a later user of the same name does not inherit it. The permissions
 // remain, because they can include deny rules for a key, token or certificate with that name.
-func (d definitionsAPI) deleteUser(r *http.Request) (any, error) {
+func (d definitionsAPI) deleteUser(a *backend, r *http.Request, _ []byte) (any, error) {
 	u := d.user(r.PathValue("name"))
 	ops := []definitions.Op{removal(r, definitions.KindUser)}
 	if u.Role != "" && u.RoleSource.File == "" {
 		ops = append(ops, definitions.Remove(definitions.KindRole, u.Name))
 	}
-	out, err := d.change(r, ops...)
+	out, err := d.change(a, r, ops...)
 	if errors.Is(err, definitions.ErrFromFile) || errors.Is(err, definitions.ErrNotFound) {
 		return nil, fmt.Errorf("%w; to block the name for every login method, use 'broker user disable'", err)
 	}
@@ -211,7 +211,7 @@ func (d definitionsAPI) deleteUser(r *http.Request) (any, error) {
 	return out, err
 }
 
-func (d definitionsAPI) disableUser(r *http.Request) (any, error) {
+func (d definitionsAPI) disableUser(a *backend, r *http.Request, _ []byte) (any, error) {
 	name := r.PathValue("name")
 	exact, err := queryFlag(r, "exact")
 	if err != nil {
@@ -221,7 +221,7 @@ func (d definitionsAPI) disableUser(r *http.Request) (any, error) {
 		return nil, fmt.Errorf("%w: disabling %.200q would not block the user's messaging clients; disable %.200q, which covers every login method, "+
 			"or use --exact (exact=true) if you mean only the name with the prefix", definitions.ErrInvalid, name, plain)
 	}
-	out, err := d.change(r, definitions.Put(definitions.KindDisabled, name, definitions.Disabled{}))
+	out, err := d.change(a, r, definitions.Put(definitions.KindDisabled, name, definitions.Disabled{}))
 	switch {
 	case name == "*" || strings.HasPrefix(name, "group:"):
 		out.Warnings = append(out.Warnings, "only a user with exactly this name is disabled, not a group of users")
@@ -231,7 +231,7 @@ func (d definitionsAPI) disableUser(r *http.Request) (any, error) {
 	return out, err
 }
 
-func (d definitionsAPI) enableUser(r *http.Request) (any, error) {
+func (d definitionsAPI) enableUser(a *backend, r *http.Request, _ []byte) (any, error) {
 	name := r.PathValue("name")
 	u := d.user(name)
 	if u.DisabledAs != "" && !u.Disabled {
@@ -240,7 +240,7 @@ func (d definitionsAPI) enableUser(r *http.Request) (any, error) {
 	if u.Source == nil && !d.has(definitions.KindAccessKey, name) {
 		return nil, fmt.Errorf("user %.200q: %w", name, definitions.ErrNotFound)
 	}
-	return d.change(r, definitions.Remove(definitions.KindDisabled, name))
+	return d.change(a, r, definitions.Remove(definitions.KindDisabled, name))
 }
 
 func (d definitionsAPI) listAccessKeys(r *http.Request) (any, error) {
@@ -261,14 +261,14 @@ func (k NewAccessKey) op() (op definitions.Op, generated string) {
 	return op, generated
 }
 
-func (d definitionsAPI) createAccessKey(r *http.Request, b []byte) (any, error) {
+func (d definitionsAPI) createAccessKey(a *backend, r *http.Request, b []byte) (any, error) {
 	var req NewAccessKey
 	if err := decode(b, &req); err != nil {
 		return nil, err
 	}
 	auditResource(r, req.ID)
 	op, generated := req.op()
-	out, err := d.change(r, op)
+	out, err := d.change(a, r, op)
 	out.Secret = generated
 	d.warnOfNoAccess(&out, req.ID)
 	return out, err
@@ -294,10 +294,10 @@ func (d definitionsAPI) listQuotas(r *http.Request) (any, error) {
 	return QuotaList{quotas, next}, err
 }
 
-func (d definitionsAPI) putQuota(r *http.Request, b []byte) (any, error) {
+func (d definitionsAPI) putQuota(a *backend, r *http.Request, b []byte) (any, error) {
 	var q Quota
 	if err := decodeNamed(r, b, &q, &q.Name); err != nil {
 		return nil, err
 	}
-	return d.put(r, q.op())
+	return d.put(a, r, q.op())
 }

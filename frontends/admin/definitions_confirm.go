@@ -1,0 +1,64 @@
+package admin
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/internal/definitions"
+)
+
+var errWouldDiscard = errors.New("the change needs confirmation")
+
+// confirm adds to out what changed entries and queues would discard, and their other effects. It reports whether the
+// request's parameters dry_run and discard allow the change. Every change of definitions must pass it.
+func (d definitionsAPI) confirm(a *backend, r *http.Request, out *Outcome, changes []definitions.Entry, queues []QueueDefinition) (bool, error) {
+	dryRun, badDryRun := queryFlag(r, "dry_run")
+	accepted, badDiscard := queryFlag(r, "discard")
+	if err := cmp.Or(badDryRun, badDiscard); err != nil {
+		return false, err
+	}
+	if r.URL.Query().Has("dry_run") && r.URL.Query().Get("dry_run") == "" {
+		return false, fmt.Errorf("%w: dry_run needs the value true or false", errBadRequest)
+	}
+	callerOf(r).dryRun = dryRun
+	if len(queues) > 0 || hasKind(changes, definitions.KindPolicy) {
+		estimate, err := a.estimate(r, EstimateRequest{d.policies(changes), queues})
+		if err != nil {
+			return false, err
+		}
+		if estimate.Messages > 0 || estimate.Partial {
+			out.Discards = &estimate
+		}
+	}
+	if accepted || dryRun {
+		return !dryRun, nil
+	}
+	err := out.confirmationError()
+	return err == nil, err
+}
+
+// hasKind reports whether an entry has one of the kinds.
+func hasKind(entries []definitions.Entry, kinds ...definitions.Kind) bool {
+	return slices.ContainsFunc(entries, func(e definitions.Entry) bool { return slices.Contains(kinds, e.Kind) })
+}
+
+// confirmationError returns the reasons for which the change needs confirmation, or nil.
+func (o Outcome) confirmationError() error {
+	reasons := slices.Clone(o.Effects)
+	if o.Discards != nil {
+		loss := fmt.Sprintf("it would discard about %d messages", o.Discards.Messages)
+		if o.Discards.Partial {
+			loss += ", and possibly more that cannot be counted now"
+		}
+		reasons = append(reasons, loss)
+	}
+	if len(reasons) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w: %s; repeat it with dry_run=true for details, or with discard=true",
+		errWouldDiscard, strings.Join(reasons, "; "))
+}
