@@ -16,12 +16,11 @@ import (
 
 // Principal identifies a connected client.
 type Principal struct {
-	Name     string // user name or access key ID; empty if anonymous
+	Name     string // user name; empty if anonymous
 	ClientID string // MQTT client identifier
 	// Broker is set if the principal is the broker itself or its operator. The ACL does not apply to such a principal.
 	Broker  bool
 	FromJWT bool // the name comes from a JSON Web Token
-	FromKey bool // the name is the ID of an access key; see Options.HasKey
 
 	// OwnedPrefixes lists the reserved queue name prefixes that the principal may use. The node sets it to the prefixes
 	// of the plugin that asks for the client.

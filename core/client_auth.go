@@ -549,12 +549,10 @@ func (e *Engine) ReauthorizeStored() {
 	e.aclVersion.CompareAndSwap(old, newACLVersion(old.ended)) // fails only if another call has just started a new period
 }
 
-// userRemoved reports whether the listed user or the access key of a client that has disconnected no longer exists.
+// userRemoved reports whether the listed user of a client that has disconnected no longer exists.
 func (e *Engine) userRemoved(p *Principal) bool {
-	if p.FromKey {
-		return p.Remote == nil && e.hasKey != nil && !e.hasKey(p.Name)
-	}
-	return p.Listed && p.Valid == nil && e.hasUser != nil && !e.hasUser(p.Name) && (e.listsUsers == nil || e.listsUsers())
+	unlisted := p.Listed && p.Valid == nil && e.hasUser != nil && !e.hasUser(p.Name)
+	return unlisted && (e.keepsUser == nil || !e.keepsUser(p.Name))
 }
 
 // acl returns the current ACL, or nil if there is none.
@@ -610,12 +608,12 @@ func (c *Client) User() *access.User {
 	if p.Broker || p.Name == "" && c.engine.acl() == nil {
 		return nil
 	}
-	return &access.User{Name: p.Name, ClientID: p.ClientID, Groups: p.Groups, Listed: p.Listed, FromKey: p.FromKey}
+	return &access.User{Name: p.Name, ClientID: p.ClientID, Groups: p.Groups, Listed: p.Listed}
 }
 
 // actAs returns a client with the current permissions of a result of Client.User.
 func (e *Engine) actAs(u access.User) *Client {
-	return &Client{engine: e, principal: Principal{Name: u.Name, ClientID: u.ClientID, Groups: u.Groups, Listed: u.Listed, FromKey: u.FromKey}}
+	return &Client{engine: e, principal: Principal{Name: u.Name, ClientID: u.ClientID, Groups: u.Groups, Listed: u.Listed}}
 }
 
 // A denial is an ErrForbidden that names the missing permission.

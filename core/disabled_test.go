@@ -35,19 +35,15 @@ func TestDisabledUserLosesNoStoredMessage(t *testing.T) {
 	})
 }
 
-func TestRemovingAKeyEndsWhatWasSetUpWithIt(t *testing.T) {
-	var removed atomic.Bool
-	tune := func(o *core.Options) { o.HasKey = func(string) bool { return !removed.Load() } }
+func TestUserWithAnotherCredentialIsNotRemoved(t *testing.T) {
+	tune := func(o *core.Options) { o.KeepsUser = func(name string) bool { return name == "ann" } }
 	withUsers(t, tune, func(t *testing.T, n *aclNode) {
 		n.ok(n.declare("operator", "seen", settings.QueueConfig{}, core.Binding{Filter: "a/#"}))
-		key, delayed := n.engine.Client(core.Principal{Name: "ann", FromKey: true}), core.Message{Delay: time.Minute}
-		_, err := key.PublishTopic(t.Context(), core.TopicPublish{Topic: "a/x", Messages: []core.Message{delayed}}, nil)
-		n.ok(err)
-		n.ok(n.publish("ann", "a/x", delayed)) // with the password
-		removed.Store(true)
+		n.ok(n.publish("ann", "a/x", core.Message{Delay: time.Minute}))
+		n.removed.Store(true)
 		n.engine.Reauthorize()
 		time.Sleep(10 * time.Minute)
 		n.holds("seen", 1)
-		n.discarded(discard.Denied, 1)
+		n.discarded(discard.Denied, 0)
 	})
 }

@@ -612,7 +612,7 @@ func (b *binding) withUser(c *Client, u access.User) []access.User {
 	users := slices.Clone(b.users)
 	for i, have := range users {
 		if have.Name == u.Name && (have.ClientID == u.ClientID || policy == nil || !policy.UsesClientID()) {
-			users[i].Groups, users[i].Listed, users[i].FromKey = u.Groups, u.Listed, u.FromKey
+			users[i].Groups, users[i].Listed = u.Groups, u.Listed
 			return users
 		}
 	}

@@ -58,7 +58,6 @@ type principal struct {
 	Connection                uint64 // see core.Client.SetConnection
 	Label                     string // see core.Client.SetLabel
 	Broker, Operator, FromJWT bool
-	FromKey                   bool
 	Revocable                 bool // core.Principal.Valid is set
 }
 
@@ -86,7 +85,7 @@ func principalOf(c *core.Client) principal {
 	w := principal{
 		Name: p.Name, ClientID: p.ClientID, Protocol: p.Protocol, Expires: p.Expires, Broker: p.Broker, FromJWT: p.FromJWT,
 		Operator: p.Operator, Revocable: p.Valid != nil, Groups: joinNames(p.Groups), OwnedPrefixes: joinNames(p.OwnedPrefixes),
-		Connection: c.Connection(), Label: c.Label(), FromKey: p.FromKey,
+		Connection: c.Connection(), Label: c.Label(),
 	}
 	if p.Remote != nil {
 		w.Remote = p.Remote.String()
@@ -97,7 +96,7 @@ func principalOf(c *core.Client) principal {
 func (w principal) decode() core.Principal {
 	p := core.Principal{
 		Name: w.Name, ClientID: w.ClientID, Protocol: w.Protocol, Expires: w.Expires, Broker: w.Broker, FromJWT: w.FromJWT,
-		Operator: w.Operator, FromKey: w.FromKey, Groups: splitNames(w.Groups), OwnedPrefixes: splitNames(w.OwnedPrefixes),
+		Operator: w.Operator, Groups: splitNames(w.Groups), OwnedPrefixes: splitNames(w.OwnedPrefixes),
 	}
 	if w.Remote != "" {
 		p.Remote = clientAddress(w.Remote)

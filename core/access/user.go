@@ -4,6 +4,9 @@ import (
 	"encoding/binary"
 	"slices"
 
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+
 	"github.com/leasemq/broker/core/change"
 )
 
@@ -12,21 +15,31 @@ import (
 type User struct {
 	Name     string   `json:"name,omitzero"`
 	ClientID string   `json:"client_id,omitzero"`
-	Groups   []string `json:"groups,omitzero"`   // assigned by the authenticator
-	Listed   bool     `json:"listed,omitzero"`   // see core.Principal
-	FromKey  bool     `json:"from_key,omitzero"` // see core.Principal
+	Groups   []string `json:"groups,omitzero"` // assigned by the authenticator
+	Listed   bool     `json:"listed,omitzero"` // see core.Principal
 }
 
 // Equal reports whether u and o are the same user with the same groups.
 func (u User) Equal(o User) bool {
-	return u.Name == o.Name && u.ClientID == o.ClientID && u.Listed == o.Listed && u.FromKey == o.FromKey && slices.Equal(u.Groups, o.Groups)
+	return u.Name == o.Name && u.ClientID == o.ClientID && u.Listed == o.Listed && slices.Equal(u.Groups, o.Groups)
 }
 
-// Flags of an encoded User.
-const (
-	flagListed = 1 << iota
-	flagFromKey
-)
+// UnmarshalJSONFrom also accepts the obsolete member from_key, which exported definitions may have.
+//
+// Unstable: for use by the broker's own packages.
+func (u *User) UnmarshalJSONFrom(d *jsontext.Decoder) error {
+	type fields User
+	var v struct {
+		fields
+		FromKey bool `json:"from_key"`
+	}
+	err := json.UnmarshalDecode(d, &v)
+	*u = User(v.fields)
+	return err
+}
+
+// flagListed is a flag of an encoded User. Do not reuse the value 2, which stored records may have set.
+const flagListed = 1
 
 // Append encodes a byte of flags, the length-prefixed name and client ID, the number of groups and the groups.
 //
@@ -35,9 +48,6 @@ func (u User) Append(b []byte) []byte {
 	var flags byte
 	if u.Listed {
 		flags |= flagListed
-	}
-	if u.FromKey {
-		flags |= flagFromKey
 	}
 	b = change.AppendString(change.AppendString(append(b, flags), u.Name), u.ClientID)
 	b = binary.AppendUvarint(b, uint64(len(u.Groups)))
@@ -52,7 +62,7 @@ func (u User) Append(b []byte) []byte {
 // Unstable: for use by the broker's own packages.
 func ReadUser(r *change.Reader) User {
 	flags := r.Byte()
-	u := User{Listed: flags&flagListed != 0, FromKey: flags&flagFromKey != 0, Name: string(r.Bytes()), ClientID: string(r.Bytes())}
+	u := User{Listed: flags&flagListed != 0, Name: string(r.Bytes()), ClientID: string(r.Bytes())}
 	for n := r.Uvarint(); n > 0 && !r.Failed; n-- {
 		u.Groups = append(u.Groups, string(r.Bytes()))
 	}

@@ -3145,7 +3145,6 @@ components:
         client_id: {type: string}
         groups: {type: array, items: {type: string}}
         listed: {type: boolean, description: "The client has no permissions unless a user with a password has this name."}
-        from_key: {type: boolean, description: "The client has no permissions unless an access key has this name."}
     Imported:
       type: object
       description: The result of an import.

@@ -27,8 +27,6 @@ type Endpoint struct {
 	SNS           bool   // the SNS plugin is enabled
 	// SNSTraffic holds the SNS plugin's counters, to which the SQS frontend adds the failed SNS requests. It may be nil.
 	SNSTraffic *traffic.Counters
-	// HasKey reports whether an access key with the given ID exists now. It is nil if the SQS frontend is disabled.
-	HasKey func(id string) bool
 }
 
 // SharedEndpoint returns the node's Endpoint.

@@ -34,12 +34,15 @@ type exportedSubscription struct {
 	Endpoint        string            `json:"endpoint"`
 	Attributes      map[string]string `json:"attributes,omitempty"`
 	DeadLetterQueue string            `json:"dead_letter_queue,omitzero"`
-	User            *access.User      `json:"user,omitzero"` // whose permissions limit the subscription
-	UserIsKey       bool              `json:"user_is_key,omitzero"`
+	User            *access.User      `json:"user,omitzero"`        // whose permissions limit the subscription
+	UserIsKey       bool              `json:"user_is_key,omitzero"` // obsolete; accepted in older exports
 }
 
 func (s *subscription) exported() exportedSubscription {
-	e := exportedSubscription{s.Protocol, s.shownEndpoint(), maps.Clone(s.Attributes), s.deadLetterQueue, s.User, s.UserIsKey}
+	e := exportedSubscription{
+		Protocol: s.Protocol, Endpoint: s.shownEndpoint(), Attributes: maps.Clone(s.Attributes),
+		DeadLetterQueue: s.deadLetterQueue, User: s.User,
+	}
 	delete(e.Attributes, attrRedrivePolicy)
 	if s.Protocol == protocolSQS {
 		e.Endpoint = s.queue
@@ -54,10 +57,7 @@ func (e exportedSubscription) sameSettings(o exportedSubscription) bool {
 }
 
 func (e exportedSubscription) parse(aws *awswire.Endpoint, topic string) (*subscription, error) {
-	r := subscriptionRecord{Topic: topic, Protocol: e.Protocol, Endpoint: e.Endpoint, Attributes: map[string]string{}, User: e.User, UserIsKey: e.UserIsKey}
-	if e.UserIsKey && e.User == nil {
-		return nil, errors.New("user_is_key needs a user")
-	}
+	r := subscriptionRecord{Topic: topic, Protocol: e.Protocol, Endpoint: e.Endpoint, Attributes: map[string]string{}, User: e.User}
 	if e.Protocol == protocolSQS {
 		r.Endpoint = aws.ARN("", "sqs", e.Endpoint)
 	}

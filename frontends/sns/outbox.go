@@ -189,15 +189,6 @@ func (r *outboxRunner) deliver(ctx context.Context, sub *subscription, policy *d
 		wait.For(ctx.Done(), time.Second)
 		settlement.Action = core.SettleUnseen
 	case !client.AdmitDelivery(d):
-	case sub.UserIsKey && r.aws.HasKey != nil && !r.aws.HasKey(sub.User.Name):
-		// The messages are kept, because the key may only have been rotated.
-		const text = "paused: the user's access key has been removed; set any attribute of the subscription with another key to resume"
-		sub.outbox.lastError.Store(&deliveryError{text, time.Now()})
-		if r.deliveryWarning.Allow() {
-			r.host.Logger.Warn("SNS subscription paused: access key removed", "topic", sub.Topic, "user", sub.User.Name)
-		}
-		wait.For(ctx.Done(), time.Second)
-		settlement.Action = core.SettleUnseen
 	case client.ConfirmPrimary() != nil:
 		settlement.Action, settlement.Delay = core.SettleUnseen, time.Second
 	default:

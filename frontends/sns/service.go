@@ -497,7 +497,7 @@ func (s *service) applySubscription(ctx context.Context, topic string, declared 
 	// An endpoint that has not confirmed is asked again at each start and reload, but not at each retry after an error.
 	if old != nil && (old.State == stateConfirmed || s.tried == s.declared.Load()) {
 		r := old.subscriptionRecord
-		r.Attributes, r.User, r.UserIsKey, r.Declared = want.Attributes, nil, false, true
+		r.Attributes, r.User, r.Declared = want.Attributes, nil, true
 		if reflect.DeepEqual(r, old.subscriptionRecord) {
 			return r.ID, nil
 		}

@@ -68,7 +68,6 @@ type subscriptionRecord struct {
 	Endpoint   string            `json:"endpoint"`
 	Attributes map[string]string `json:"attributes,omitempty"` // only those that differ from their defaults
 	User       *access.User      `json:"user,omitzero"`        // see core.Subscription
-	UserIsKey  bool              `json:"user_is_key,omitzero"` // User is an access key, whose removal pauses an HTTP subscription
 	URLBase    string            `json:"url_base"`             // starts the URLs in the subscription's messages
 	Declared   bool              `json:"declared,omitzero"`    // it comes from the configuration
 	Region     string            `json:"region,omitzero"`      // of the Subscribe request, if it is known
@@ -262,10 +261,6 @@ func (s *service) authorize(c *core.Client, r *subscriptionRecord) error {
 		return err
 	}
 	r.User = c.User()
-	r.UserIsKey = s.aws.HasKey != nil && s.aws.HasKey(r.userName())
-	if r.User != nil && r.isHTTP() {
-		r.User.FromKey = false // the outbox keeps collecting messages while the key is missing
-	}
 	policies := 0
 	for _, other := range s.topic(r.Topic).subscriptions {
 		if other.filter != nil && other.ID != r.ID && other.userName() == r.userName() {

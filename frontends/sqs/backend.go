@@ -11,7 +11,7 @@ import (
 // backend is a core client that acts with one user's permissions.
 type backend struct {
 	*core.Client
-	user     string     // access key ID; empty if anonymous
+	user     string     // empty if anonymous
 	messages messageOps // normally the embedded Client; tests replace it to inject failures
 }
 
@@ -40,7 +40,11 @@ func (req *request) identify() {
 	revoked := c.tracked != nil && c.tracked.client == c.own && c.tracked.ctx.Err() != nil // its permissions stay limited
 	if c.shared != req.client || revoked {
 		own, p := *req.client, req.client.Principal()
-		p.FromKey = p.Name != ""
+		if p.Name != "" {
+			// A signed request is a login, so the core must note whether its user is listed. The key itself is checked
+			// through trackedConn.Info: its removal must not look like that of its user.
+			p.Valid = func() bool { return true }
+		}
 		if cert := frontends.PeerCertificate(c); cert != nil && p.Name == "" {
 			p.Name = cert.Subject.CommonName
 		}

@@ -72,7 +72,6 @@ func (p *Plugin) Init(host plugins.Host) error {
 	c, e := p.config.resolve(host), awswire.SharedEndpoint(host)
 	e.FixedRegion, e.SigningRegion = c.Region, c.SigningRegion
 	e.Account, e.URLBase, e.Lenient = c.Account, c.URLBase, c.lenient()
-	e.HasKey = p.hasKey
 	p.latency = prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "request_seconds",
 		Help:    "Duration of SQS requests, including long-poll waits, by action and error code.",
@@ -215,12 +214,6 @@ func (p *Plugin) hasKeys() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return len(p.config.AccessKeys) > 0 || p.verifier != nil
-}
-
-func (p *Plugin) hasKey(id string) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.verifier != nil && p.verifier.Secret(id) != ""
 }
 
 // Banner returns AWS CLI commands for the startup banner.

@@ -41,7 +41,7 @@ func (c content) with(k Key, value string) content {
 func (c content) files(path string, unset ...Kind) Files {
 	f := Files{Unset: unset}
 	for k, value := range c {
-		f.Entries = append(f.Entries, Entry{Key: k, Value: Encode(AccessKey{value}), Source: Source{File: path}})
+		f.Entries = append(f.Entries, Entry{Key: k, Value: Encode(AccessKey{Secret: value}), Source: Source{File: path}})
 	}
 	return f
 }

@@ -106,7 +106,24 @@ type Disabled struct{}
 
 // AccessKey is the value of a KindAccessKey entry. The Store encrypts it for storage.
 type AccessKey struct {
-	Secret string `json:"secret"` // empty if it cannot be decrypted; the key must then be refused
+	Secret string `json:"secret"`        // empty if it cannot be decrypted; the key must then be refused
+	User   string `json:"user,omitzero"` // empty if it equals the key's ID; see NewAccessKey and KeyUser
+}
+
+// NewAccessKey returns the value of the access key id. An empty user stands for the one with the key's name.
+func NewAccessKey(id, user, secret string) AccessKey {
+	if user == id {
+		user = ""
+	}
+	return AccessKey{Secret: secret, User: user}
+}
+
+// KeyUser returns the user to whom an access key belongs, even if its secret cannot be decrypted.
+func KeyUser(key Entry) string {
+	if user := Decode[AccessKey](key).User; user != "" {
+		return user
+	}
+	return key.Name
 }
 
 // Permission is the value of a KindPermission entry.

@@ -37,6 +37,8 @@ type record struct {
 	Restored time.Time `json:"restored,omitzero"`
 	Started  time.Time `json:"started,omitzero"`
 
+	KeyUser string `json:"key_user,omitzero"` // repeats AccessKey.User for a node that cannot decrypt Sealed
+
 	encoded []byte
 	sum     uint64 // a hash of encoded
 	oldKey  bool   // Sealed uses a key other than the current one
@@ -113,6 +115,7 @@ func (r *record) encode(keys *Keyring) (err error) {
 			return err
 		}
 		stored.Value, r.oldKey = nil, false
+		stored.KeyUser = Decode[AccessKey](r.Entry).User
 	}
 	r.setEncoded(Encode(&stored))
 	return nil
@@ -131,7 +134,7 @@ func decodeRecord(b []byte, keys *Keyring) (*record, error) {
 	}
 	if r.Sealed != nil {
 		if r.Value, r.oldKey = keys.open(r.Name, r.Sealed); r.Value == nil {
-			r.Value = Encode(AccessKey{})
+			r.Value = Encode(AccessKey{User: r.KeyUser})
 		}
 	}
 	r.setEncoded(b)

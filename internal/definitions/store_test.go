@@ -16,7 +16,7 @@ func set(t *testing.T, s *Store, k Key, value string) Result {
 	t.Helper()
 	op := Remove(k.Kind, k.Name)
 	if value != "" {
-		op = Put(k.Kind, k.Name, AccessKey{value})
+		op = Put(k.Kind, k.Name, AccessKey{Secret: value})
 	}
 	result, err := s.Apply(t.Context(), "root", op)
 	must(t, err)

@@ -19,6 +19,7 @@ type accessState struct {
 	acl      atomic.Pointer[access.Policy] // nil if everything is allowed
 	disabled atomic.Pointer[cowmap.Map[definitions.Disabled]]
 	quotas   userQuotas
+	keys     keyOwners
 	enforced sync.Map // the set of kinds for which enforces is true
 
 	mu          sync.Mutex               // held during a change
@@ -55,11 +56,9 @@ func (a *accessState) isDisabled(user string) bool {
 	return names != nil && names.Get(user) != nil
 }
 
-// hasKey reports whether an access key exists, even if its secret cannot be decrypted. A node that checks no signatures
-// treats no key as removed.
-func (a *accessState) hasKey(id string) bool {
-	_, ok := a.node.definitions.Get(definitions.KindAccessKey, id)
-	return ok || !a.enforces(definitions.KindAccessKey)
+// keepsUser reports whether a user without a password still exists. A node that lists no users treats none as removed.
+func (a *accessState) keepsUser(name string) bool {
+	return a.keys.hasUser(name) || !a.node.plugins.listsUsers()
 }
 
 // apply puts changed entries into effect, and returns once the connections that they revoke are closed.
@@ -87,7 +86,8 @@ func (a *accessState) applyKinds(byKind map[definitions.Kind][]definitions.Entry
 	// Old secrets are revoked first, so that they gain no permissions. New users and secrets are added last, so
 	// that none is logged in with the old permissions, or without its deny rules and quotas.
 	rightsChange := byKind[definitions.KindPermission] != nil || byKind[definitions.KindRole] != nil
-	credentials := []definitions.Kind{definitions.KindUser, definitions.KindAccessKey}
+	credentials := []definitions.Kind{definitions.KindAccessKey, definitions.KindUser}
+	a.keys.begin(byKind[definitions.KindAccessKey])
 	a.setDisabled(byKind[definitions.KindDisabled], &due)
 	for _, kind := range credentials {
 		a.revokeCredentials(kind, byKind[kind], rightsChange, &due)
@@ -98,6 +98,7 @@ func (a *accessState) applyKinds(byKind map[definitions.Kind][]definitions.Entry
 	for _, kind := range credentials {
 		a.putCredentials(kind, byKind[kind], &due)
 	}
+	a.keys.finish(byKind[definitions.KindAccessKey])
 	n.admin.SetAccess(a.admin) // ends revoked console sessions and admin requests, whose numbers are bounded
 	if t := n.term.Load(); t != nil && due.consumers {
 		t.engine.Reauthorize()
@@ -189,12 +190,16 @@ func (a *accessState) putCredentials(kind definitions.Kind, entries []definition
 	due.consumers = true
 }
 
-// closeRevoked checks the connections of the users that the entries name.
+// closeRevoked checks the connections of the users that the entries name, or to whom their keys have belonged.
 func (a *accessState) closeRevoked(entries []definitions.Entry) {
 	users := map[string]bool{}
 	for _, e := range entries {
-		if a.node.conns.hasUser(e.Name) {
-			users[e.Name] = true
+		user := e.Name
+		if e.Kind == definitions.KindAccessKey {
+			user = a.keys.userOf(e.Name)
+		}
+		if a.node.conns.hasUser(user) {
+			users[user] = true
 		}
 	}
 	if len(users) > 0 {

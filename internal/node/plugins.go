@@ -167,7 +167,6 @@ func (s *pluginSet) addHooks(o *core.Options) {
 			}
 		}
 	}
-	o.ListsUsers = s.listsUsers
 	for _, directory := range implementing[plugins.UserDirectory](s.enabled) {
 		others := o.HasUser
 		o.HasUser = func(name string) bool { return directory.HasUser(name) || others != nil && others(name) }

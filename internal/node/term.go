@@ -51,7 +51,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.VirtualTopics, _ = virtualTopics(&configs.Loaded{Config: n.config}) // cannot fail: the setting was validated at startup
 	db := n.store.db.Load()
 	o.Quotas, o.Space, o.AwaitStore = n.access.quotas.policy.Load, db.Space, db.AwaitCompaction
-	o.Authenticates, o.Disabled, o.HasKey = n.access.identifiesUsers, n.access.isDisabled, n.access.hasKey
+	o.Authenticates, o.Disabled, o.KeepsUser = n.access.identifiesUsers, n.access.isDisabled, n.access.keepsUser
 	n.plugins.addHooks(&o)
 	n.memory.fitEngine(&o)
 	o.BodyBytes = maxBodyBytes(n.config)
