@@ -6,18 +6,20 @@ import (
 	"strings"
 )
 
-// AdminRoles lists who has each role in the admin API. An entry is a user name, the name of a static token, or one of
+// AdminRoles lists who has each role in the admin API. An entry is a user name or one of
 // these forms: "cert:NAME" for a client certificate, "jwt:NAME" for a JSON Web Token, "oidc:NAME" for single sign-on,
 // or "group:NAME" for a group.
 type AdminRoles struct {
-	Monitor  []string `yaml:"monitor" reload:"true" doc:"Users who can view status, settings and metrics, but no messages. Each entry is a user name, token name, cert:COMMON_NAME, jwt:NAME, oidc:NAME or group:NAME. Granting any role turns on admin authentication."`
+	Monitor  []string `yaml:"monitor" reload:"true" doc:"Users who can view status, settings and metrics, but no messages. Each entry is a user name, cert:COMMON_NAME, jwt:NAME, oidc:NAME or group:NAME. Granting any role turns on admin authentication."`
 	Operator []string `yaml:"operator" reload:"true" doc:"Users who have the monitor role and can also manage queues, messages, bindings and clients."`
 	Admin    []string `yaml:"admin" reload:"true" doc:"Users who have the operator role and can also manage backups, the cluster and plugins."`
 }
 
-// AdminToken is a static bearer token for the admin API.
+// AdminToken is a static bearer token for the admin API. It belongs to the node that lists it, and is not a user:
+// [AdminRoles], groups and disabled users do not affect it.
 type AdminToken struct {
-	Name       string `yaml:"name" required:"true" doc:"Name of the token in admin.roles and in the audit log."`
+	Name       string `yaml:"name" required:"true" doc:"Name of the token. The audit log shows it as token:NAME."`
+	Role       string `yaml:"role" doc:"Role of the token (required): monitor, operator or admin. admin.roles does not apply to tokens."`
 	Secret     Secret `yaml:"secret" doc:"The token: at least 16 characters (openssl rand -hex 32)."`
 	SecretFile string `yaml:"secret_file" doc:"File containing the token."`
 }
@@ -29,6 +31,9 @@ func (a Admin) AuthRequired() bool {
 
 // ValidRoleSubject reports whether name can be an entry of [AdminRoles].
 func ValidRoleSubject(name string) bool {
+	if strings.HasPrefix(name, "token:") {
+		return false // a token states its own role
+	}
 	if _, rest, prefixed := strings.Cut(name, ":"); prefixed {
 		name = rest
 	}
@@ -41,12 +46,16 @@ const minTokenBytes = 16
 func (k *checker) admin(a Admin) {
 	for _, name := range slices.Concat(a.Roles.Monitor, a.Roles.Operator, a.Roles.Admin) {
 		if !ValidRoleSubject(name) {
-			k.fail("admin.roles", "invalid entry %q: use a user or token name, cert:NAME, jwt:NAME, oidc:NAME or group:NAME", name)
+			k.fail("admin.roles", "invalid entry %q: use a user name, cert:NAME, jwt:NAME, oidc:NAME or group:NAME; "+
+				"the role of a token is set in admin.tokens", name)
 		}
 	}
 	k.oidc(a)
 	seen := map[Secret]bool{}
 	for _, t := range a.Tokens {
+		if !slices.Contains([]string{"monitor", "operator", "admin"}, t.Role) {
+			k.fail("admin.tokens", "token %q needs a role: monitor, operator or admin; admin.roles does not apply to tokens", t.Name)
+		}
 		unprintable := strings.ContainsFunc(string(t.Secret), func(r rune) bool { return r <= ' ' || r > '~' })
 		if len(t.Secret) < minTokenBytes || unprintable {
 			k.fail("admin.tokens", "token %q needs a secret of at least %d printable ASCII characters without spaces", t.Name, minTokenBytes)
@@ -68,7 +77,7 @@ func (k *checker) adminExposure(c Config, key, addr string) {
 	}
 	_, port, _ := net.SplitHostPort(addr)
 	k.fail(key, "%s can be reached from other machines, but the admin API has no authentication; "+
-		"give a user from users_file or a token from admin.tokens a role in admin.roles (--admin-roles-admin NAME), "+
+		"give a user from users_file a role in admin.roles (--admin-roles-admin NAME), add a token to admin.tokens, "+
 		"generate a secure configuration with 'broker init DIR', or keep the API local with --%s 127.0.0.1:%s",
 		addr, strings.NewReplacer(".", "-", "_", "-").Replace(key), port)
 }

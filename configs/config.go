@@ -141,7 +141,7 @@ type Admin struct {
 	MetricsListen string       `yaml:"metrics_listen" flag:"metrics-listen" address:"plain" doc:"Address of a listener that serves only health checks and /metrics, without authentication. Empty: disabled."`
 	Roles         AdminRoles   `yaml:"roles"`
 	OIDC          AdminOIDC    `yaml:"oidc"`
-	Tokens        []AdminToken `yaml:"tokens" reload:"true" doc:"Bearer tokens for the admin API, each with a name and either secret or secret_file. List the name in admin.roles to give the token a role."`
+	Tokens        []AdminToken `yaml:"tokens" reload:"true" doc:"Bearer tokens for this node's admin API, each with a name, a role and either secret or secret_file."`
 }
 
 // Log configures logging to standard error.

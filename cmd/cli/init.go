@@ -111,7 +111,7 @@ type initValues struct {
 	CertificateHosts string
 	HostNames        []string // those by which other machines may know the broker
 
-	AdminPassword, AppPassword, SQSSecret string
+	AdminPassword, AdminToken, AppPassword, SQSSecret string
 }
 
 // generateSetup returns the files that "broker init" writes, as a map from relative paths to contents. It also returns
@@ -136,6 +136,7 @@ func generateSetup(dir string, hosts []string, nodes []initNode, list []plugins.
 	values := initValues{
 		Nodes: nodes, Protocols: initProtocols(list), CertificateHosts: strings.Join(hosts, ", "),
 		ClusterName:   "leasemq-" + strings.ToLower(rand.Text()[:8]),
+		AdminToken:    rand.Text(),
 		AdminPassword: passwords["admin"], AppPassword: passwords["app"], SQSSecret: rand.Text(),
 	}
 	for _, host := range hosts {
@@ -165,14 +166,15 @@ func generateSetup(dir string, hosts []string, nodes []initNode, list []plugins.
 	for _, n := range nodes {
 		add := func(name, text string) { files[filepath.Join(n.Name, name)] = text }
 		add("broker.yaml", render(initConfig, n))
-		add("users", users) // a witness authenticates administrators too
 		if n.Name != "" {
 			add("cluster-secret", clusterSecret+"\n")
+			add("admin-token", values.AdminToken+"\n")
 		}
 		if n.Witness {
 			continue
 		}
-		add("acl", initACL)
+		add("users", users)
+		add("acl", render(initACL, n))
 		add("sqs-secret", values.SQSSecret+"\n")
 		add(caFile, certs.ca)
 		add(serverFile, certs.server)

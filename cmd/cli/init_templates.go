@@ -32,8 +32,11 @@ cluster:
   gossip_listen: "{{.ClusterListen 7946}}"
   relay_listen: "{{.ClusterListen 7947}}"
 {{- end}}
-users_file: $CONFIG_DIR/users
 {{- if not .Witness}}
+{{- if .Name}}
+# Users, keys, permissions, roles and quotas seed a new cluster. After an edit, run "broker definitions apply".
+{{- end}}
+users_file: $CONFIG_DIR/users
 acl_file: $CONFIG_DIR/acl
 tls:
   cert_file: $CONFIG_DIR/server.pem
@@ -53,10 +56,17 @@ admin:
 {{- end}}
 {{- if not .Witness}}
   tls_listen: 0.0.0.0:{{.Port 9335}}
-{{- end}}
   # The roles are monitor (read-only, also for /metrics), operator and admin.
   roles:
     admin: [admin]
+{{- end}}
+{{- if .Name}}
+  # A token belongs to this node, so it also works without a quorum and after a restore.
+  tokens:
+    - name: cluster
+      role: admin
+      secret_file: $CONFIG_DIR/admin-token
+{{- end}}
 {{- if not .Witness}}
 {{- range .Protocols}}
 {{.Section}}:
@@ -82,7 +92,9 @@ quotas:
 {{- end}}
 `
 
-const initACL = `# Anything that this file does not allow is denied. The broker applies changes when you save it.
+const initACL = `# Anything that this file does not allow is denied.
+{{- if .Name}} After an edit, run "broker definitions apply".
+{{- else}} The broker applies changes when you save it.{{end}}
 user app
 queue all *
 topic all #
@@ -99,7 +111,14 @@ topic write $temp/#
 #topic write $temp/#
 `
 
-const initAdminLogin = `# The login for the broker command, the REST API and the console.
+const initAdminLogin = `{{if .Name -}}
+# The login for the broker command and the REST API. To log in as a user instead, pass --admin-user.
+export BROKER_ADMIN_TOKEN={{.AdminToken}}
+# The login for the console.
+{{- else -}}
+# The login for the broker command, the REST API and the console. A token would take precedence.
+unset BROKER_ADMIN_TOKEN
+{{- end}}
 export BROKER_ADMIN_USER=admin
 export BROKER_ADMIN_PASSWORD={{.AdminPassword}}
 `

@@ -219,12 +219,8 @@ func (c *converter) security(l *logins, authorization *element) {
 		c.set("acl_file", c.addFile("acl", convertACL(authorization, l.users, c.broker.child("destinations").listed())))
 	}
 
-	// Without a role, every local user could bypass the login through the admin API.
-	token := "admin-token"
-	for l.users[token] != nil {
-		token += "-2"
-	}
-	c.set("admin.tokens", []any{object("name", token, "secret_file", c.addFile("admin-token", rand.Text()+"\n"))})
-	c.set("admin.roles.admin", []string{token})
+	// Without a token, every local user could bypass the login through the admin API.
+	tokenFile := c.addFile("admin-token", rand.Text()+"\n")
+	c.set("admin.tokens", []any{object("name", "admin-token", "role", "admin", "secret_file", tokenFile)})
 	l.plugin.note(Changed, "the console, the CLI and Jolokia need the token in the file admin-token; to admit users, list them in admin.roles")
 }

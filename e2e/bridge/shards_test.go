@@ -75,7 +75,7 @@ bridge:
 
 	// The harness needs anonymous access until here.
 	const token = "token-of-the-monitor"
-	must(t, os.WriteFile(file, fmt.Appendf(nil, "%sadmin: {tokens: [{name: m, secret: %s}], roles: {monitor: [m]}}", config, token), 0o600))
+	must(t, os.WriteFile(file, fmt.Appendf(nil, "%sadmin: {tokens: [{name: m, role: monitor, secret: %s}]}", config, token), 0o600))
 	for _, m := range c.Brokers() {
 		must(t, m.Cmd.Process.Signal(syscall.SIGHUP))
 		await(t, m.Name+" to require a token", func() error {

@@ -18,8 +18,7 @@ func TestConsoleInABrowser(t *testing.T) {
 	t.Parallel() // This test spends most of its time waiting.
 	browse := consoleScript(t)
 	const settings = `admin:
-  roles: { admin: [ann], monitor: [bob] }
-  tokens: [{ name: ann, secret: token-of-the-admin }, { name: bob, secret: token-of-the-monitor }]
+  tokens: [{ name: ann, role: admin, secret: token-of-the-admin }, { name: bob, role: monitor, secret: token-of-the-monitor }]
 bridge: # nothing listens on the remote's port
   site: eu
   remotes:

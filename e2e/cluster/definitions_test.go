@@ -69,7 +69,7 @@ func (c *definedCluster) writeFiles(m *harness.Member, version int) (config stri
 	return write("broker.yaml", fmt.Sprintf(`users_file: %s
 frontends: [stomp]
 node: {expiry_grace: 0s}
-admin: {tokens: [{name: test, secret: %q}], roles: {admin: [test, root, device-0]}}
+admin: {tokens: [{name: test, role: admin, secret: %q}], roles: {admin: [root, device-0]}}
 policies: [{match: jobs, retention: %s}]
 `, write("users", users), m.Token, retentionOf(version)))
 }

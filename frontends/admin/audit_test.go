@@ -56,13 +56,13 @@ func TestAuditRecordsLoginsOnce(t *testing.T) {
 		n.expect(200, "GET /readyz?verbose", bearer("none"))
 		n.expect(401, "GET /api/v1/node", basic("operator:wrong"))
 	}
-	log.want("login user=monitor action=login resource=api method=token",
+	log.want("login user=token:monitor action=login resource=api method=token",
 		"login user=monitor action=login resource=api method=password",
 		"login user=jwt:bob action=login resource=api method=jwt")
 	for range 40 { // more than the rate limit of denials
 		cookie, csrf := n.logIn(`{"password":"secret-monitor"}`)
 		n.expect(204, "DELETE /api/v1/login", cookie, csrf)
-		log.want("login user=monitor action=login resource=console method=token", `logout user=monitor action=logout resource=""`)
+		log.want("login user=token:monitor action=login resource=console method=token", `logout user=token:monitor action=logout resource=""`)
 	}
 }
 
@@ -81,7 +81,7 @@ func TestAuditRecordsEveryRead(t *testing.T) {
 	})
 	otherShard.expect(201, `POST /api/v1/queues {"name":"q"}`, bearer("admin"))
 	primary.expect(201, `POST /api/v1/queues {"name":"q"}`, bearer("admin"))
-	const read = "read user=admin action="
+	const read = "read user=token:admin action="
 	for _, n := range []*node{primary, standby, otherShard} {
 		n.expect(200, "GET /api/v1/node", bearer("admin"))
 		n.expect(200, "GET /api/v1/node", bearer("monitor"))
@@ -101,7 +101,7 @@ func TestAuditRecordsEveryRead(t *testing.T) {
 			}
 		}
 		n.expect(200, "POST /api/v1/queues/q/receive {}", bearer("admin"))
-		log.want(read+"queue.receive resource=q", "changed user=admin action=queue.receive resource=q")
+		log.want(read+"queue.receive resource=q", "changed user=token:admin action=queue.receive resource=q")
 		n.expect(404, "GET /api/v1/plugins/p/x", bearer("admin"))
 		log.want(read + "plugin.p resource=/api/v1/plugins/p/x")
 

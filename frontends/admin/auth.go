@@ -18,7 +18,6 @@ import (
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/awswire"
-	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -28,13 +27,14 @@ const protocol = "admin"
 // loginWait limits how long a request waits for the authenticators.
 const loginWait = 10 * time.Second
 
-// These prefixes keep user names from certificates and JWTs distinct from the names of password users and static
-// tokens. Certificates and JWTs are often issued to devices or the public as well as to operators. Without a prefix,
+// These prefixes keep the names of certificates, JWTs and static tokens distinct from the names of password
+// users. Certificates and JWTs are often issued to devices or the public as well as to operators. Without a prefix,
 // anyone with a certificate for "ann" would get the role of the password user "ann".
 const (
-	certPrefix = "cert:"
-	jwtPrefix  = "jwt:"
-	oidcPrefix = "oidc:"
+	certPrefix  = "cert:"
+	jwtPrefix   = "jwt:"
+	oidcPrefix  = "oidc:"
+	tokenPrefix = "token:"
 )
 
 var (
@@ -56,8 +56,10 @@ type source struct {
 // principal is an authenticated client of the admin API.
 type principal struct {
 	core.Principal
-	token bool // the credential is a static token of this node
+	tokenRole role // the role of a static token of this node or of the relaying node; zero for other credentials
 }
+
+func (p principal) isToken() bool { return p.tokenRole != 0 }
 
 // caller describes who sent one request.
 type caller struct {
@@ -256,13 +258,15 @@ func qualifiedName(p core.Principal, given plugins.Credentials) string {
 // authorize checks that the caller has the required role. For a console session, it also checks the CSRF token. Denials
 // are recorded in the audit log.
 func (s *Server) authorize(r *http.Request, c *caller, needed role, action string) error {
-	if s.access.isDisabled(c.principal.Name) {
+	if s.access.isDisabled(c.principal) {
 		s.options.Audit.Record(c.entry(audit.LoginFailed, "login", "the user is disabled"))
 		return errRevoked
 	}
 	var reason string
 	c.granted = s.access.callerRole(c)
 	switch {
+	case c.granted < needed && c.principal.isToken():
+		reason = fmt.Sprintf("%s needs the %s role in admin.tokens", c.principal.Name, needed)
 	case c.granted < needed:
 		reason = fmt.Sprintf("user %q needs the %s role in admin.roles", c.principal.Name, needed)
 	case c.login != nil && !readOnly(r) && !c.login.checkCSRF(r):
@@ -291,20 +295,28 @@ type digest = [sha256.Size]byte
 // grants holds the roles and static tokens from the admin settings. A grants value is never modified. Reloading the
 // configuration replaces it with a new one.
 type grants struct {
-	required   bool              // whether clients must authenticate
-	configured roleTable         // all roles in the settings
-	roles      roleTable         // those that the definitions do not decide
-	tokens     map[digest]string // maps the hash of each static token to the token's name
+	required bool                   // whether clients must authenticate
+	roles    roleTable              // empty with Options.Definitions
+	tokens   map[digest]staticToken // by the hash of the secret
 }
+
+// staticToken is an entry of admin.tokens.
+type staticToken struct {
+	name string // starts with tokenPrefix
+	role role
+}
+
+// tokenName returns the name under which a static token appears in the audit log.
+func tokenName(name string) string { return tokenPrefix + strings.TrimPrefix(name, tokenPrefix) }
 
 // accessControl decides which role a user has, and cancels requests when their user loses access.
 type accessControl struct {
-	grants   atomic.Pointer[grants]
-	inGroup  func(user, group string) bool // see Options.InGroup
-	disabled func(user string) bool        // see Options.Disabled
-	now      func() time.Time              // see Options.Now
-	store    *definitions.Store            // see Options.Definitions
-	shared   atomic.Pointer[roleTable]     // from SetRoles; nil before its first call
+	grants       atomic.Pointer[grants]
+	inGroup      func(user, group string) bool // see Options.InGroup
+	disabled     func(user string) bool        // see Options.Disabled
+	now          func() time.Time              // see Options.Now
+	requireLogin func() bool                   // see Options.RequireLogin
+	shared       atomic.Pointer[roleTable]     // from SetRoles; nil before its first call
 
 	mu      sync.Mutex
 	watched map[*caller]func() // for each running request, a function that cancels it if its user has lost access
@@ -314,26 +326,29 @@ type accessControl struct {
 // cancels their waiting requests, such as long polls. On a configuration reload, call SetAccess after reloading the
 // authenticator plugins, so that it sees which credentials were revoked.
 //
-// With Options.Definitions, the roles in c apply only to tokens that the definitions do not know, and limit the other tokens.
+// With Options.Definitions, the roles in c are ignored; see [Server.SetRoles].
 //
 // Once authentication is on, SetAccess never turns it off. Otherwise, removing the last role from the configuration
 // would open the API to everyone.
 func (s *Server) SetAccess(c configs.Admin) {
+	if s.options.Definitions != nil {
+		c.Roles = configs.AdminRoles{}
+	}
 	s.access.set(c)
 	s.logins.removeIf(func(l *login) bool { return s.access.roleOf(l.principal) == roleNone })
 }
 
 func (a *accessControl) set(c configs.Admin) {
-	g, roles := &grants{tokens: map[digest]string{}}, map[string]*role{}
+	g, roles := &grants{tokens: map[digest]staticToken{}}, map[string]*role{}
 	for r, names := range [][]string{roleMonitor: c.Roles.Monitor, roleOperator: c.Roles.Operator, roleAdmin: c.Roles.Admin} {
 		for _, name := range names {
 			roles[name] = new(role(r))
 		}
 	}
-	g.configured, g.roles = g.configured.with(roles), g.roles.with(a.localRoles(roles, c.Tokens))
+	g.roles = g.roles.with(roles)
 	for _, t := range c.Tokens {
 		if t.Secret != "" {
-			g.tokens[sha256.Sum256([]byte(t.Secret))] = t.Name
+			g.tokens[sha256.Sum256([]byte(t.Secret))] = staticToken{tokenName(t.Name), parseRole(t.Role)}
 		}
 	}
 	a.mu.Lock()
@@ -346,26 +361,33 @@ func (a *accessControl) set(c configs.Admin) {
 	}
 }
 
-func (a *accessControl) required() bool { return a.grants.Load().required || a.shared.Load() != nil }
+// required reports whether clients must authenticate.
+func (a *accessControl) required() bool {
+	// Ask requireLogin first, because it may turn false as soon as the roles have been set.
+	if a.requireLogin != nil && a.requireLogin() {
+		return true
+	}
+	return a.grants.Load().required || a.shared.Load() != nil
+}
 
 // token looks up a static token, which is an API token defined in the configuration. It returns the identity that
-// belongs to the given secret, or false if no token has that secret.
+// belongs to the given secret, or false if no token has that secret. Any change of the token revokes that identity.
 func (a *accessControl) token(secret string) (principal, bool) {
 	key := sha256.Sum256([]byte(secret))
-	name, ok := a.grants.Load().tokens[key]
-	valid := func() bool { return a.grants.Load().tokens[key] == name }
-	return principal{Principal: core.Principal{Name: name, Valid: valid}, token: true}, ok
+	t, ok := a.grants.Load().tokens[key]
+	valid := func() bool { return a.grants.Load().tokens[key] == t }
+	return principal{Principal: core.Principal{Name: t.name, Valid: valid}, tokenRole: t.role}, ok
 }
 
 // roleOf returns the user's highest role. It returns roleNone if the user's credentials have expired or been revoked.
 func (a *accessControl) roleOf(p principal) role {
 	// Look up the role first, so that one granted after a revocation cannot apply.
-	g, shared := a.grants.Load(), a.shared.Load()
-	highest := max(g.roles.highest(p.Principal, a.inGroup), shared.highest(p.Principal, a.inGroup))
-	if p.token {
-		highest = min(highest, a.maxTokenRole(p.Principal, &g.configured, shared))
+	highest := p.tokenRole
+	if !p.isToken() {
+		g, shared := a.grants.Load(), a.shared.Load()
+		highest = max(g.roles.highest(p.Principal, a.inGroup), shared.highest(p.Principal, a.inGroup))
 	}
-	if p.Name == "" || a.isDisabled(p.Name) || p.Valid != nil && !p.Valid() || p.Expires != 0 && a.now().UnixMilli() >= p.Expires {
+	if p.Name == "" || a.isDisabled(p) || p.Valid != nil && !p.Valid() || p.Expires != 0 && a.now().UnixMilli() >= p.Expires {
 		return roleNone
 	}
 	return highest
@@ -375,7 +397,7 @@ func (a *accessControl) roleOf(p principal) role {
 // began.
 func (a *accessControl) callerRole(c *caller) role {
 	switch {
-	case c.open && !a.required():
+	case c.open && !c.principal.isToken() && !a.required():
 		return roleAdmin
 	case c.peer:
 		return roleMonitor

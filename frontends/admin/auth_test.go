@@ -28,7 +28,7 @@ func testAccess() configs.Admin {
 		Monitor: []string{"monitor", "admin"}, Operator: []string{"operator", "group:ops"}, Admin: []string{"admin"},
 	}}
 	for _, name := range []string{"operator", "none", "monitor", "admin"} {
-		c.Tokens = append(c.Tokens, configs.AdminToken{Name: name, Secret: configs.Secret("secret-" + name)})
+		c.Tokens = append(c.Tokens, configs.AdminToken{Name: name, Role: name, Secret: configs.Secret("secret-" + name)})
 	}
 	return c
 }
@@ -192,9 +192,11 @@ func TestConsoleSessionResistsForgery(t *testing.T) {
 func TestRevocationEndsSessionsAndLongPolls(t *testing.T) {
 	changed := testAccess()
 	changed.Tokens[0].Secret = "another"
+	lowered := testAccess()
+	lowered.Tokens[0].Role = "monitor"
 	n := start(t, secured)
 	n.expect(201, `POST /api/v1/queues {"name":"q"}`, bearer("admin"))
-	for _, next := range []configs.Admin{changed, {}} {
+	for _, next := range []configs.Admin{changed, lowered, {}} {
 		cookie, csrf := n.logIn(`{"password":"secret-operator"}`)
 		done := make(chan struct{})
 		go func() {
@@ -223,7 +225,7 @@ func TestRelayKeepsIdentityAndAuditsOnce(t *testing.T) {
 
 	cookie, csrf := standby.logIn(`{"user":"ann","password":"member-of-ops"}`)
 	standby.expect(201, `POST /api/v1/queues {"name":"q"}`, cookie, csrf)
-	const remove, forged = "DELETE /api/v1/queues/q", "Leasemq-Relayed: user=admin"
+	const remove, forged = "DELETE /api/v1/queues/q", "Leasemq-Relayed: user=admin&token_role=admin"
 	primary.expect(401, remove, forged)
 	standby.expect(401, remove, forged)
 	unsecured.expect(503, remove, forged)
@@ -237,11 +239,11 @@ func TestRelayKeepsIdentityAndAuditsOnce(t *testing.T) {
 	log.want(
 		"login user=ann action=login resource=console method=password",
 		"changed user=ann action=queue.create resource=q",
-		"login user=monitor action=login resource=api method=token",
-		`denied user=monitor action=queue.delete resource=q reason="user \"monitor\" needs the operator role in admin.roles"`,
-		"login user=operator action=login resource=api method=token", // at the primary
-		"changed user=operator action=queue.delete resource=q",
-		"login user=operator action=login resource=api method=token", // at the standby
+		"login user=token:monitor action=login resource=api method=token",
+		`denied user=token:monitor action=queue.delete resource=q reason="token:monitor needs the operator role in admin.tokens"`,
+		"login user=token:operator action=login resource=api method=token", // at the primary
+		"changed user=token:operator action=queue.delete resource=q",
+		"login user=token:operator action=login resource=api method=token", // at the standby
 	)
 }
 
@@ -256,7 +258,7 @@ func TestRelayedRequestGetsTheLowerRoleOfBothNodes(t *testing.T) {
 	}))
 	defer recorder.Close()
 	standby := serve(t, nil, secured, follows(recorder.URL))
-	cookie, _ := standby.logIn(`{"password":"secret-monitor"}`)
+	cookie, _ := standby.logIn(`{"user":"monitor","password":"member-of-x"}`)
 	standby.expect(503, "GET /api/v1/queues", cookie)
 	for header, want := range map[string]string{<-headers: "monitor", "Leasemq-Relayed: user=operator&max_role=admin": "operator"} {
 		if _, body := relay.expect(200, "GET /api/v1/login", header); !strings.Contains(body, `"role":"`+want) {
@@ -286,7 +288,7 @@ func TestRevocationEndsARelayedUpload(t *testing.T) {
 	<-started
 
 	rotated := testAccess()
-	rotated.Tokens = []configs.AdminToken{{Name: "admin", Secret: "another-secret"}}
+	rotated.Tokens = []configs.AdminToken{{Name: "admin", Role: "admin", Secret: "another-secret"}}
 	standby.server.SetAccess(rotated)
 	fmt.Fprint(conn, "}")
 	if <-received == nil {

@@ -15,7 +15,7 @@ func TestExplainHidesGroupsFromMonitors(t *testing.T) {
 	n.expect(200, "POST"+q+`receive {"visibility":"1h"}`, bearer("operator"))
 	for role, showsGroup := range map[string]bool{"monitor": false, "operator": true} {
 		_, body := n.expect(200, "GET"+q+"explain", bearer(role))
-		if strings.Contains(body, "secret") != showsGroup || !strings.Contains(body, "held by admin client of user operator at 127.0.0.1:") {
+		if strings.Contains(body, "secret") != showsGroup || !strings.Contains(body, "held by admin client of user token:operator at 127.0.0.1:") {
 			t.Errorf("the %s got %s", role, body)
 		}
 	}
@@ -93,5 +93,5 @@ func TestExplainIsAuditedIfItNamesGroups(t *testing.T) {
 	}
 	log.want()
 	n.expect(200, "GET"+q+"explain", bearer("operator"))
-	log.want("read user=operator action=queue.explain resource=q.fifo")
+	log.want("read user=token:operator action=queue.explain resource=q.fifo")
 }

@@ -188,7 +188,7 @@ func TestResourcesComeFromTheOptions(t *testing.T) {
 }
 
 func TestIdentityNamesTheHighestRole(t *testing.T) {
-	if _, body := serve(t, nil, secured).expect(200, "GET /api/v1/login", bearer("admin")); body != `{"user":"admin","role":"admin"}`+"\n" {
+	if _, body := serve(t, nil, secured).expect(200, "GET /api/v1/login", basic("admin:member-of-x")); body != `{"user":"admin","role":"admin"}`+"\n" {
 		t.Errorf("identity = %s, want the user admin with the role admin", body)
 	}
 }

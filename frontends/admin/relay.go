@@ -119,6 +119,9 @@ func (c *caller) relayedIdentity() string {
 	if c.principal.Name != "" && c.granted != 0 {
 		client.Set("max_role", c.granted.String())
 	}
+	if c.principal.isToken() {
+		client.Set("token_role", c.principal.tokenRole.String())
+	}
 	if c.origin != "" {
 		client.Set("origin", c.origin)
 	}
@@ -127,8 +130,9 @@ func (c *caller) relayedIdentity() string {
 
 // readRelayedCaller reads the original client's identity from a relayed request and stores it in c.
 //
-// The primary looks up the client's role itself, and the relaying node can only lower it. That node may have accepted an
-// outdated credential, which must not get the role of its successor.
+// The primary looks up a user's role itself, and the relaying node can only lower it. That node may have accepted an
+// outdated credential, which must not get the role of its successor. A static token belongs to the relaying node, so
+// that node states its role.
 func readRelayedCaller(r *http.Request, c *caller) {
 	header := r.Header.Get(relayedHeader)
 	client, _ := url.ParseQuery(header) // a malformed header leaves the client anonymous
@@ -136,6 +140,9 @@ func readRelayedCaller(r *http.Request, c *caller) {
 	c.origin = client.Get("origin")
 	if client.Has("max_role") {
 		c.maxRole = parseRole(client.Get("max_role"))
+	}
+	if client.Has("token_role") {
+		c.principal.tokenRole = parseRole(client.Get("token_role"))
 	}
 	if remote, err := netip.ParseAddrPort(client.Get("remote")); err == nil {
 		c.remote = net.TCPAddrFromAddrPort(remote)
@@ -203,6 +210,10 @@ func (s *Server) newProxy(dial func(ctx context.Context, network, address string
 			p.Out.Header.Set(relayedHeader, callerOf(p.In).relayedIdentity())
 			p.Out.Header.Del(oneShardHeader)
 			p.Out.Header.Del("Cookie")
+			if callerOf(p.In).principal.isToken() {
+				// A node that does not list the token would pass it to its authenticators as a password.
+				p.Out.Header.Del("Authorization")
+			}
 			// Replace or remove the headers Host, Origin and Sec-Fetch-Site. They describe the client's request to this
 			// standby, so they could fail the primary's checks against DNS rebinding and cross-site requests. The
 			// standby has already run those checks itself.

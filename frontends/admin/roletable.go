@@ -6,10 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/internal/cowmap"
-	"github.com/leasemq/broker/internal/definitions"
 )
 
 // roleTable holds the roles of users and groups. It is immutable.
@@ -77,50 +75,12 @@ func parseRole(name string) role {
 	return roleNone
 }
 
-// localRoles returns the configured roles without those that the definitions decide. What remains are the roles of tokens
-// that only this node knows.
-func (a *accessControl) localRoles(configured map[string]*role, tokens []configs.AdminToken) map[string]*role {
-	if a.store == nil {
-		return configured
+// isDisabled reports whether a user is disabled. Disabling "ann" also disables "cert:ann" and the other prefixed forms,
+// but never a static token.
+func (a *accessControl) isDisabled(p principal) bool {
+	if a.disabled == nil || p.isToken() {
+		return false
 	}
-	local := map[string]*role{}
-	for _, t := range tokens {
-		if _, defined := a.store.Get(definitions.KindRole, t.Name); !defined && !a.store.Removed(definitions.KindRole, t.Name) {
-			local[t.Name] = configured[t.Name]
-		}
-	}
-	return local
-}
-
-// maxTokenRole returns the highest role that a static token can have on this node. Roles are replicated and secrets are not,
-// so a role from another node's file may be meant for another secret. The shared table may be nil.
-func (a *accessControl) maxTokenRole(token core.Principal, configured, shared *roleTable) role {
-	if r := configured.users.Get(token.Name); r != nil {
-		return *r
-	}
-	limit := max(configured.highest(token, a.inGroup), a.roleFromAPI(token.Name))
-	if shared != nil && a.inGroup != nil {
-		for group := range shared.groups {
-			if a.inGroup(token.Name, group) {
-				limit = max(limit, a.roleFromAPI("group:"+group))
-			}
-		}
-	}
-	return limit
-}
-
-// roleFromAPI returns the role that a subject was given through the API, or roleNone.
-func (a *accessControl) roleFromAPI(subject string) role {
-	if a.store != nil {
-		if e, ok := a.store.Get(definitions.KindRole, subject); ok && e.Source.File == "" {
-			return parseRole(definitions.Decode[definitions.Role](e).Role)
-		}
-	}
-	return roleNone
-}
-
-// isDisabled reports whether a subject is disabled. Disabling "ann" also disables "cert:ann" and the other prefixed forms.
-func (a *accessControl) isDisabled(subject string) bool {
-	_, user, prefixed := strings.Cut(subject, ":")
-	return a.disabled != nil && (a.disabled(subject) || prefixed && a.disabled(user))
+	_, user, prefixed := strings.Cut(p.Name, ":")
+	return a.disabled(p.Name) || prefixed && a.disabled(user)
 }

@@ -118,6 +118,9 @@ type Options struct {
 	InGroup func(user, group string) bool
 	// Disabled reports whether a user is disabled. It may be nil. After a change, call [Server.SetAccess].
 	Disabled func(user string) bool
+	// RequireLogin makes clients authenticate while it returns true, even without roles or tokens. It may be nil. It is
+	// called for every request and from [Server.SetAccess], and must not block.
+	RequireLogin func() bool
 	// AllowPublic gives anonymous clients full access on every listener instead of only on loopback listeners. It
 	// applies only while no authentication is configured.
 	AllowPublic bool
@@ -170,7 +173,7 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 	s.traces = requestCounts{perUser: maxUserTraces, max: maxTraces, byUser: map[string]int{}}
 	s.watchers = requestCounts{perUser: maxUserWatchers, max: maxWatchers, byUser: map[string]int{}}
 	s.access.inGroup, s.access.watched = o.InGroup, map[*caller]func(){}
-	s.access.disabled, s.access.now, s.access.store = o.Disabled, o.Now, o.Definitions
+	s.access.disabled, s.access.now, s.access.requireLogin = o.Disabled, o.Now, o.RequireLogin
 	s.SetAccess(o.Access)
 	s.sso = sso.New(o.Access.OIDC, o.Now, o.Logger)
 	s.shardClient = newShardClient(o.Shards)

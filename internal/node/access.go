@@ -230,28 +230,21 @@ func (a *accessState) setRoles(entries []definitions.Entry) {
 		roles[e.Name] = definitions.Decode[definitions.Role](e).Role
 	}
 	a.node.admin.SetRoles(roles)
-	a.enforced.Store(definitions.KindRole, true)
+	_, already := a.enforced.Swap(definitions.KindRole, true)
+	if !already && a.node.config.Clustered() && !a.admin.AuthRequired() {
+		a.node.log.Warn(noAdminToken) // adminWarnings cannot tell from the settings that this node is secured
+	}
 }
 
-// setAdmin applies the node's own admin settings, such as its tokens.
+// setAdmin applies the node's own admin settings, such as its tokens. Roles come only from the definitions.
 func (a *accessState) setAdmin(c configs.Admin) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.admin = c
 	a.node.admin.SetAccess(a.admin)
-	if c.AuthRequired() {
+	if len(c.Tokens) > 0 || c.OIDC.Enabled() {
 		a.setRoles([]definitions.Entry{})
 	}
-}
-
-// keepTokens revokes the admin tokens that are not in the list. It adds none.
-func (a *accessState) keepTokens(tokens []configs.AdminToken) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.admin.Tokens = slices.DeleteFunc(slices.Clone(a.admin.Tokens), func(old configs.AdminToken) bool {
-		return !slices.ContainsFunc(tokens, func(t configs.AdminToken) bool { return t.Name == old.Name && t.Secret == old.Secret })
-	})
-	a.node.admin.SetAccess(a.admin)
 }
 
 // identifiesUsers reports whether any client can log in as a user.

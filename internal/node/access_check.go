@@ -87,7 +87,7 @@ func (a *accessState) checkEntry(e definitions.Entry) error {
 			return fmt.Errorf("invalid role %.100q: use monitor, operator or admin", role)
 		}
 		if !configs.ValidRoleSubject(e.Name) {
-			return errors.New("use a user or token name, cert:NAME, jwt:NAME, oidc:NAME or group:NAME")
+			return errors.New("use a user name, cert:NAME, jwt:NAME, oidc:NAME or group:NAME; the role of a token is set in admin.tokens")
 		}
 	case definitions.KindQuota:
 		return checkQuota(limitsOf(e))

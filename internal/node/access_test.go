@@ -237,7 +237,7 @@ func TestDisablingAKeyEndsItsLongPoll(t *testing.T) {
 
 func TestAdminAccessFollowsTheDefinitions(t *testing.T) {
 	const token = "0123456789abcdef"
-	n := run(t, broker.Set("admin.tokens", "[{name: ci, secret: "+token+"}]"), broker.Set("admin.roles.admin", "ci"))
+	n := run(t, broker.Set("admin.tokens", "[{name: ci, role: admin, secret: "+token+"}]"))
 	want := func(credentials string, status int) {
 		t.Helper()
 		if got, body := get(t, "http://"+credentials+"@"+n.Addr("admin")+"/api/v1/queues"); got != status {
@@ -254,7 +254,7 @@ func TestAdminAccessFollowsTheDefinitions(t *testing.T) {
 	want("ann:p", 403)
 	applyOps(t, n, disableOp("ann"), disableOp("ci"))
 	want("ann:p", 401)
-	want("ci:"+token, 401)
+	want("ci:"+token, 200) // a token is not a user
 }
 
 func TestOnlyARevocationVisitsConsumers(t *testing.T) {

@@ -92,6 +92,10 @@ func (n *Node) openAdmin() (err error) {
 	return n.bind(n.ctx, adminListeners(c.Admin), n.adminSockets)
 }
 
+// noAdminToken is the warning of a secured cluster node whose administrators all depend on the replicated definitions.
+const noAdminToken = "admin.tokens has no token with the admin role: " +
+	"add one, because other logins can fail without a quorum or after a restore"
+
 // adminWarnings reports admin settings that are valid, but unsafe or ineffective.
 func adminWarnings(c configs.Config) (warnings []string) {
 	for _, l := range adminListeners(c.Admin) {
@@ -104,6 +108,10 @@ func adminWarnings(c configs.Config) (warnings []string) {
 		case public:
 			warnings = append(warnings, "the admin API has no authentication: anyone who can reach "+addr+" has full access; set admin.roles")
 		}
+	}
+	hasAdminToken := slices.ContainsFunc(c.Admin.Tokens, func(t configs.AdminToken) bool { return t.Role == "admin" })
+	if c.Clustered() && c.Admin.AuthRequired() && !hasAdminToken {
+		warnings = append(warnings, noAdminToken)
 	}
 	return warnings
 }

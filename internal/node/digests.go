@@ -27,7 +27,7 @@ func (n *Node) updateDigests(admin configs.Admin) {
 	add := func(setting string, entries []string) { digests[setting] = n.digest(setting, entries) }
 	var tokens []string
 	for _, t := range admin.Tokens {
-		tokens = append(tokens, t.Name+":"+string(t.Secret))
+		tokens = append(tokens, t.Name+":"+t.Role+":"+string(t.Secret))
 	}
 	add("admin.tokens", tokens)
 	if declared := n.queues.current.Load(); len(declared.byName) > 0 && !witness && n.config.Cluster.Shard == core.HomeShard {

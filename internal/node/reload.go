@@ -190,8 +190,7 @@ func (n *Node) reload(c configs.Config) (result admin.Reloaded, err error) {
 	var applied configs.Config
 	applied, result.Changed, r.needRestart = r.merge(c, failed)
 	r.setApplied(applied)
-	// Tokens are removed before the roles change, and added afterward, so that neither gets the role meant for the other.
-	n.access.keepTokens(applied.Admin.Tokens)
+	n.access.setAdmin(applied.Admin) // tokens must not wait for the steps below, which may need a quorum
 
 	// Set the policies before creating queues, because a policy can choose the kind and the shards of a new queue.
 	edited := n.queues.set(c, n.plugins.policy())

@@ -2,7 +2,6 @@ package node_test
 
 import (
 	"fmt"
-	"io"
 	"log/slog"
 	"net/http"
 	"os"
@@ -73,38 +72,6 @@ func TestReloadAppliesDeclaredQueuesAndBindings(t *testing.T) {
 	if got := strings.Join(bindingsOf(t, n), ", "); got != "x a, y added" {
 		t.Errorf("bindings = %s, want both", got)
 	}
-}
-
-func TestReloadNeverMixesOldAndNewTokensAndRoles(t *testing.T) {
-	const oldSecret, newSecret = "old-0123456789abcdef", "new-0123456789abcdef"
-	tokens := func(secret string) string {
-		return fmt.Sprintf("[{name: promoted, secret: p%s}, {name: demoted, secret: d%[1]s}, {name: kept, secret: k%s}]", secret, oldSecret)
-	}
-	var n *broker.Node
-	want := func(secret string, isAdmin bool) {
-		if status, _ := get(t, "http://:"+secret+"@"+n.Addr("admin")+"/api/v1/users"); (status == http.StatusOK) != isAdmin {
-			t.Errorf("listing the users with token %s: status %d, want success = %t", secret, status, isAdmin)
-		}
-	}
-	// The reload logs the new queue after it has changed the roles.
-	checked := false
-	duringReload := func(_ []string, a slog.Attr) slog.Attr {
-		if strings.Contains(a.Value.String(), "new-queue") {
-			checked = true
-			want("p"+oldSecret, false)
-			want("d"+newSecret, false)
-			want("k"+oldSecret, true)
-		}
-		return a
-	}
-	n = run(t, broker.WithLogger(slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: duringReload}))),
-		broker.Set("admin.tokens", tokens(oldSecret)), broker.Set("admin.roles.admin", "kept,demoted"), broker.Set("admin.roles.monitor", "promoted"))
-	reloadWith(t, n, "admin.tokens", tokens(newSecret), "admin.roles.admin", "kept,promoted", "admin.roles.monitor", "demoted",
-		"queues", "{new-queue: {}}")
-	if !checked {
-		t.Error("the reload did not log the new queue")
-	}
-	want("p"+newSecret, true)
 }
 
 func TestChangeOfDeclaredSettingIsReported(t *testing.T) {
@@ -189,12 +156,12 @@ func (v secretVolume) update(name, text string) {
 
 func TestMountedSecretsAreReloaded(t *testing.T) {
 	const first, second = "first-0123456789", "second-0123456789"
-	tokens := func(secret string) string { return "[{name: ops, secret: " + secret + "}]" }
+	tokens := func(secret string) string { return "[{name: ops, role: monitor, secret: " + secret + "}]" }
 	v := secretVolume{t, t.TempDir(), map[string]string{"password": first, "tokens": tokens(first)}}
 	v.update("key", first)
 	file := filepath.Join(t.TempDir(), "broker.yaml")
 	noError(t, os.WriteFile(file, fmt.Appendf(nil, `{storage: {in_memory: true}, frontends: [sqs, stomp], stomp: {listen: ":0", ws_listen: ""},
-  admin: {listen: ":0", roles: {monitor: [ops]}}, sqs: {listen: ":0", access_keys: [{id: app, secret_file: %q}]},
+  admin: {listen: ":0"}, sqs: {listen: ":0", access_keys: [{id: app, secret_file: %q}]},
   users: [{name: ann, password_file: %q}]}`, v.path("key"), v.path("password")), 0o600))
 	loaded, err := configs.Load(configs.Sources{File: file, Environ: []string{"BROKER_ADMIN_TOKENS_FILE=" + v.path("tokens")}}, internal.Sections(broker.Standard())...)
 	noError(t, err)

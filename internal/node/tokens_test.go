@@ -1,7 +1,6 @@
 package node_test
 
 import (
-	"fmt"
 	"io"
 	"net/http"
 	"net/http/cookiejar"
@@ -31,71 +30,38 @@ func consoleSession(t *testing.T, n *broker.Node, secret string) func(path strin
 	return func(path string) int { return status(client.Get(base + path)) }
 }
 
-func TestFileOfAnotherNodeDoesNotRaiseTheRoleOfAToken(t *testing.T) {
+func TestTokenOfOneNodeAdministersTheCluster(t *testing.T) {
 	tier.Integration(t)
-	const oldSuffix, newSuffix = "-old-0123456789abcdef", "-new-0123456789abcdef"
-	cases := []struct{ name, oldRole, newRole string }{ // the roles of the old and the new secret after the edit
-		{"raised", "monitor", "admin"},
-		{"unlisted", "", "admin"},
-		{"member", "monitor", "admin"},
-		{"listed-member", "monitor", "monitor"},
-		{"lowered", "monitor", "monitor"},
-		{"removed", "", ""},
-		{"api", "operator", "operator"},
-		{"api-member", "operator", "operator"},
-	}
-	tokens := func(suffix string) string {
-		var list []string
-		for _, tc := range cases {
-			list = append(list, fmt.Sprintf("{name: %s, secret: %[1]s%s}", tc.name, suffix))
-		}
-		return "[" + strings.Join(list, ", ") + "]"
-	}
-	roleOf := func(n *broker.Node, secret string) string {
-		_, body := get(t, "http://:"+secret+"@"+n.Addr("admin")+"/api/v1/login")
-		_, role, _ := strings.Cut(body, `"role":"`)
-		role, _, _ = strings.Cut(role, `"`)
-		return role
-	}
-	option := func(o *internal.Options) {
-		broker.Set("admin.tokens", tokens(oldSuffix))(o)
-		broker.Set("admin.roles.monitor", "raised,listed-member,group:file")(o)
-		broker.Set("admin.roles.admin", "lowered,removed")(o)
-	}
-	c := startSteadyCluster(t, option, option, option)
+	const secret = "0123456789abcdef"
+	secured := broker.Set("admin.roles.admin", "ann")
+	c := startSteadyCluster(t, secured, secured, secured)
 	primary := c.nodes[c.primary()]
 	eventually(t, "the definitions can be changed", func() bool {
-		_, err := (*internal.Node)(primary).CheckAndDefine(
-			definitions.Put(definitions.KindRole, "api", definitions.Role{Role: "operator"}),
-			definitions.Put(definitions.KindRole, "group:api", definitions.Role{Role: "operator"}),
-			definitions.Put(definitions.KindPermission, "group:api", definitions.Permission{Members: []string{"api-member"}}),
-			definitions.Put(definitions.KindPermission, "group:file", definitions.Permission{Members: []string{"member", "listed-member"}}))
+		_, err := (*internal.Node)(primary).CheckAndDefine(disableOp("ci"), disableOp("token:ci"),
+			definitions.Put(definitions.KindRole, "ci", definitions.Role{Role: "admin"}))
 		return err == nil
 	})
-	sessions := map[*broker.Node]func(string) int{}
+	want := func(n *broker.Node, path string, status int) {
+		t.Helper()
+		if got, body := get(t, "http://:"+secret+"@"+n.Addr("admin")+"/api/v1"+path); got != status {
+			t.Errorf("GET %s = %d %s, want %d", path, got, body, status)
+		}
+	}
 	for _, n := range c.nodes {
-		if n != primary {
-			sessions[n] = consoleSession(t, n, "raised"+oldSuffix)
+		if n == primary {
+			continue
 		}
-	}
+		reloadWith(t, n, "admin.tokens", "[{name: ci, role: admin, secret: "+secret+"}]")
+		session := consoleSession(t, n, secret)
+		eventually(t, "the session can list users", func() bool { return session("/users") == http.StatusOK })
+		want(n, "/users", http.StatusOK)
+		want(primary, "/users", http.StatusUnauthorized)
 
-	reloadWith(t, primary, "admin.tokens", tokens(newSuffix),
-		"admin.roles.monitor", "lowered,listed-member", "admin.roles.admin", "raised,unlisted,group:file")
-	for n, session := range sessions {
-		eventually(t, "the edit has arrived", func() bool { return roleOf(n, "lowered"+oldSuffix) == "monitor" })
-		for _, tc := range cases {
-			if got := roleOf(n, tc.name+oldSuffix); got != tc.oldRole {
-				t.Errorf("the old secret of %s has the role %q, want %q", tc.name, got, tc.oldRole)
-			}
-		}
-		eventually(t, "the session can list queues", func() bool { return session("/queues") == http.StatusOK })
-		if got := session("/users"); got != http.StatusForbidden {
-			t.Errorf("listing the users in a session of the old secret: status %d, want 403", got)
-		}
-	}
-	for _, tc := range cases {
-		if got := roleOf(primary, tc.name+newSuffix); got != tc.newRole {
-			t.Errorf("the new secret of %s has the role %q, want %q", tc.name, got, tc.newRole)
+		reloadWith(t, n, "admin.tokens", "[{name: ci, role: monitor, secret: "+secret+"}]")
+		want(n, "/users", http.StatusForbidden)
+		want(n, "/queues", http.StatusOK)
+		if got := session("/queues"); got != http.StatusUnauthorized {
+			t.Errorf("the session after a change of the role: status %d, want 401", got)
 		}
 	}
 }
