@@ -202,12 +202,12 @@ func queryParameters(action string) []string {
 		return []string{"limit", "after", "search", "reverse"}
 	case "policy.delete", "definitions.import":
 		return []string{"dry_run", "discard"}
-	case "policy.set":
+	case "user.set", "user.delete", "user.enable", "access_key.set", "access_key.delete", "permission.delete", "quota.delete":
+		return []string{"dry_run", "discard"}
+	case "policy.set", "permission.set", "quota.set":
 		return []string{"dry_run", "discard", "if_version"}
-	case "permission.set", "quota.set":
-		return []string{"if_version"}
 	case "user.disable":
-		return []string{"exact"}
+		return []string{"dry_run", "discard", "exact"}
 	case "queue.explain":
 		return []string{"hide_groups"}
 	case "history.get":
