@@ -298,11 +298,9 @@ func (id *identity) check(shard int, in hello) {
 	s, seen := &id.state, in.Yours
 	if in.Origin != "" {
 		s.SameOrigin[shard] = true
-		for other := range s.OtherOrigin {
-			if other == shard || seen.Count > 0 && id.outweighsLocked(other) {
-				delete(s.OtherOrigin, other)
-				delete(s.Missing, other)
-			}
+		if s.OtherOrigin[shard] {
+			delete(s.OtherOrigin, shard)
+			delete(s.Missing, shard)
 		}
 	}
 	if seen.Count == 0 {
@@ -326,29 +324,23 @@ func (id *identity) check(shard int, in hello) {
 // those of different clusters have no order.
 func (id *identity) checkForeignLocked(shard int, in hello) {
 	s := &id.state
-	if _, known := s.Missing[shard]; !known && !s.History.lists(in.Yours.point()) && !in.MayBeForeign && !id.outweighsLocked(shard) {
-		s.Missing[shard], s.OtherOrigin[shard] = in.Yours, true
-		id.applyLocked()
+	if _, known := s.Missing[shard]; known || s.History.lists(in.Yours.point()) {
+		return
 	}
+	// A shard that has only joined may have started empty together with this one, and now have its volumes back.
+	keptRunning := s.SameOrigin[shard] && id.router.shards.state(shard).inUse()
+	if keptRunning || in.MayBeForeign || id.isOutsiderLocked(shard) {
+		return
+	}
+	s.Missing[shard], s.OtherOrigin[shard] = in.Yours, true
+	id.applyLocked()
 }
 
-// outweighsLocked reports whether this shard is more likely to have the right data than one with another origin.
-func (id *identity) outweighsLocked(shard int) bool {
-	s, shards := &id.state, &id.router.shards
-	if shards.state(shard).inUse() {
-		// A third shard counts only if it or this one is the home shard, so that shards with wrong data do not vouch for each other.
-		vouched := false
-		for other := range s.SameOrigin {
-			vouched = vouched || other == core.HomeShard || id.router.isHome() && shards.state(other).inUse()
-		}
-		return s.SameOrigin[shard] || vouched && s.Seen[shard].Count > 0
-	}
-	for other := range s.Seen {
-		if shards.state(other).inUse() {
-			return true // this cluster has several shards, and that is not one of them
-		}
-	}
-	return false
+// isOutsiderLocked reports whether this cluster uses several shards, and the given one is not among them. A shard that knows
+// of no other may have lost its list.
+func (id *identity) isOutsiderLocked(shard int) bool {
+	inUse := func(shard int) bool { return id.router.shards.state(shard).inUse() }
+	return !inUse(shard) && slices.ContainsFunc(slices.Collect(maps.Keys(id.state.Seen)), inUse)
 }
 
 // lacks reports whether the store lacks writes up to a stamp, and no operator has confirmed their loss.

@@ -11,7 +11,7 @@ import (
 	"github.com/leasemq/broker/core"
 )
 
-var errForeignShard = errors.New("the two shards hold the data of different clusters")
+var errForeignShard = errors.New("the two shards hold the data of different clusters, or one of them has lost its data")
 
 // DefinitionStore holds a shard's users and policies, and knows which cluster they come from. See ADR 41.
 type DefinitionStore interface {

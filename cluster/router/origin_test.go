@@ -118,7 +118,7 @@ func TestSuspensionByForeignDataEndsWhenTheRightDataReturns(t *testing.T) {
 	}
 }
 
-func TestAfterAColdStartTwoShardsThatAgreeOutweighAThird(t *testing.T) {
+func TestAfterAColdStartNoMajorityDecidesWhichDataIsRight(t *testing.T) {
 	simulate(t, 3, func(s *simulation) {
 		s.startOver(3, "ours")
 		s.empty(2)
@@ -132,7 +132,9 @@ func TestAfterAColdStartTwoShardsThatAgreeOutweighAThird(t *testing.T) {
 			s.Start(shard)
 			s.settle()
 		}
-		s.wantOnlySuspended(2)
+		s.wantOnlySuspended(0, 1, 2)
+		s.replace(2, own[2])
+		s.wantOnlySuspended()
 	})
 }
 

@@ -166,6 +166,7 @@ func TestShardLossKeepsMessagesOfOtherShards(t *testing.T) {
 	c := harness.StartShards(t, 2)
 	home, other := c.Shards[0], c.Shards[1].Primary()
 	runOn(t, other, "queue", "create", "q", "--shards", "1", "--retention", "5s")
+	runOn(t, other, "queue", "create", "running", "--shards", "1")
 	backup := filepath.Join(t.TempDir(), "shard-0.tar")
 	runOn(t, home.Primary(), "backup", "download", backup)
 	runOn(t, other, "queue", "set", "q", "--retention", "14d")
@@ -179,10 +180,16 @@ func TestShardLossKeepsMessagesOfOtherShards(t *testing.T) {
 		}
 		home.Start()
 		home.AwaitHealthy()
-		for _, m := range []*harness.Member{other, home.Primary()} {
-			awaitOutput(t, m, `(?s)\n0 +suspended .*degraded: shard 0 has returned`, "shard", "ls")
+		const suspended = `(?s)\n0 +suspended .*degraded: shard 0 has returned`
+		awaitOutput(t, home.Primary(), suspended, "shard", "ls")
+		if loss == "restored" {
+			awaitOutput(t, other, suspended, "shard", "ls")
+			runOn(t, home.Standby(), "shard", "resume", "0", "--yes")
+		} else {
+			awaitOutput(t, other, "one of them has lost its data", "shard", "ls")
+			runOn(t, other, "pub", "running", "the intact shard still works")
+			replaceDefinitions(t, c, 0)
 		}
-		runOn(t, home.Standby(), "shard", "resume", "0", "--yes")
 		awaitOutput(t, home.Primary(), `(?s)retention +14d.*messages +1 |messages +1 .*retention +14d`, "queue", "show", "q")
 		runOn(t, home.Primary(), "shard", "ls")
 	}
@@ -270,14 +277,19 @@ func refuseShardZero(t *testing.T, home, other *harness.Shard) {
 	}
 }
 
-// replaceDefinitions confirms that the numbered shard takes the definitions of the other one, and waits until all of its
-// nodes have them.
-func replaceDefinitions(t *testing.T, c *harness.Cluster, number int) {
+// confirmReplacement confirms that the numbered shard takes the definitions of the other one.
+func confirmReplacement(t *testing.T, c *harness.Cluster, number int) {
 	s, resume := c.Shards[number], []string{"shard", "resume", strconv.Itoa(number)}
 	preview := regexp.MustCompile(`(?s)takes the users.*--preview (\w+)`)
 	id := preview.FindStringSubmatch(awaitOutput(t, s.Primary(), preview.String(), resume...))[1]
 	awaitOutput(t, s.Primary(), "needs the ID of a preview", append(resume, "--yes")...)
 	runOn(t, s.Primary(), append(resume, "--yes", "--preview", id)...)
+}
+
+// replaceDefinitions calls confirmReplacement, and waits until all nodes of the shard have the new definitions.
+func replaceDefinitions(t *testing.T, c *harness.Cluster, number int) {
+	confirmReplacement(t, c, number)
+	s := c.Shards[number]
 	c.AwaitActive(c.Shards...)
 	for _, m := range s.Members {
 		retry(t, "wait for "+m.Name, func() error {
@@ -362,13 +374,15 @@ func TestShardRefusesAnotherClustersVolumesAsShardZero(t *testing.T) {
 	requireContains(t, runOn(t, home.Primary(), "receive", "q", "--count", "1"), "kept")
 }
 
-func TestShardBackupRebuildsOnlyAnUnusedShardZero(t *testing.T) {
+func TestShardBackupRebuildsShardZeroOnlyAfterAConfirmation(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
 	c, backup := harness.StartShards(t, 2), filepath.Join(t.TempDir(), "backup")
 	home, other := c.Shards[0], c.Shards[1]
 	runOn(t, other.Primary(), "user", "add", "ann", "--generate")
 	runOn(t, other.Primary(), "policy", "set", "short", "--match", "q", "--retention", "1s", "--yes")
+	runOn(t, other.Primary(), "queue", "create", "pinned", "--shards", "1")
+	runOn(t, other.Primary(), "pub", "pinned", "saved")
 	runOn(t, other.Primary(), "backup", "download", backup)
 	swapVolumes(t, other, "old")
 	swapVolumes(t, home, "old")
@@ -392,7 +406,13 @@ func TestShardBackupRebuildsOnlyAnUnusedShardZero(t *testing.T) {
 	swapVolumes(t, home, "used")
 	home.Start()
 	other.Start()
-	awaitOutput(t, home.Primary(), "ann", "user", "ls")
+	awaitOutput(t, home.Primary(), "one of them has lost its data", "status")
+	confirmReplacement(t, c, 0)
+	requireContains(t, runOn(t, home.Primary(), "user", "ls"), "ann")
+	awaitOutput(t, home.Primary(), `\n1 +suspended `, "shard", "ls")
+	runOn(t, home.Primary(), "shard", "resume", "1", "--yes")
+	awaitOutput(t, home.Primary(), `pinned +standard +1 `, "queue", "ls")
+	requireContains(t, runOn(t, home.Primary(), "receive", "pinned", "--count", "1"), "saved")
 }
 
 func TestShardsAreRestoredTogetherUnderAnotherName(t *testing.T) {

@@ -67,7 +67,6 @@ type testCluster struct {
 	peers   []Peer
 	secrets [][]byte
 	now     time.Time
-	used    bool // shard 0 has stored a message
 }
 
 type testNode struct {
@@ -93,7 +92,6 @@ func newTestCluster(t *testing.T) *testCluster {
 func (c *testCluster) add(place Cluster, files content, unset ...Kind) *testNode {
 	n := &testNode{cluster: c, place: place, content: files, path: "users", unset: unset}
 	n.place.Call, n.place.Peers = n.send, func() []Peer { return append([]Peer(nil), c.peers...) }
-	n.place.Unused = func(context.Context) (bool, error) { return !c.used, nil }
 	n.place.Discards = func(context.Context, []Entry) ([]string, error) { return nil, nil }
 	if c.writer == nil {
 		c.writer = n

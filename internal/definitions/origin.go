@@ -108,26 +108,6 @@ func (s *Store) CheckOrigin() error {
 	return nil
 }
 
-// noteCopy adds a follower's shard to the origin if it has stored exactly the writer's records.
-func (s *Store) noteCopy(ctx context.Context, from copyState) error {
-	isNew := func() bool {
-		_, digest := s.state()
-		r := s.record(originKey())
-		return from.Stored && from.Shard != 0 && from.Digest == digest && r != nil && !slices.Contains(r.Copies, from.Shard)
-	}
-	if !isNew() {
-		return nil
-	}
-	return s.asWriter(ctx, func() error {
-		if !isNew() {
-			return nil
-		}
-		r := s.record(originKey()).rewrite()
-		r.Copies = append(slices.Clone(r.Copies), from.Shard)
-		return s.commit(ctx, []*record{r}, false)
-	})
-}
-
 // forkIfRenamed gives a backup that was restored under another cluster name a new origin, in both set and stored. The copy's
 // later changes then cannot be merged into the original. All shards of the copy derive the same ID.
 func (s *Store) forkIfRenamed(set recordSet, stored []*record) error {
@@ -168,9 +148,9 @@ func (s *Store) proveOrigin(ctx context.Context) (err error) {
 	return s.commit(ctx, []*record{r}, false)
 }
 
-// considerOffer handles a request from a primary with another origin, and takes its records if mayRebuildFrom allows that.
-// It reports whether the primary must send them first. The caller is the writer, and holds s.writing.
-func (s *Store) considerOffer(ctx context.Context, in request) (wanted bool, err error) {
+// considerOffer keeps the records of a primary with another origin, so that an operator can choose them. It reports whether
+// the primary must send them first. The caller is the writer, and holds s.writing.
+func (s *Store) considerOffer(in request) (wanted bool, err error) {
 	records, err := s.decodeAll(in.Offer)
 	if err != nil {
 		return false, err
@@ -178,45 +158,9 @@ func (s *Store) considerOffer(ctx context.Context, in request) (wanted bool, err
 	if originID(records) != in.From.Origin {
 		return !s.offers.renew(in.From), nil
 	}
-	rebuild, err := s.mayRebuildFrom(ctx, records)
-	if err != nil {
-		return false, err
-	}
-	if rebuild {
-		return false, s.replace(ctx, in.From.Shard, s.withLaterSeeds(records))
-	}
 	s.opts.Logger.Error("refusing shard", "shard", in.From.Shard, "reason", foreignError(in.From.Shard))
 	s.offers.put(in.From, records)
 	return false, nil
-}
-
-// mayRebuildFrom reports whether shard 0 may take the records of another origin without a confirmation. An emptied shard 0
-// looks like a new cluster to which another cluster's shard connects, so it must have nothing that those records could harm.
-func (s *Store) mayRebuildFrom(ctx context.Context, records []*record) (bool, error) {
-	origin := originOf(records)
-	if len(s.record(originKey()).Copies) > 0 || s.hasUnknownSecret(origin) {
-		return false, nil
-	}
-	if origin.Version != restoredVersion && len(s.differences(records)) == 0 {
-		return true, nil
-	}
-	if version, _ := s.state(); version > seedVersion {
-		return false, nil
-	}
-	return s.opts.Cluster.Unused(ctx)
-}
-
-// withLaterSeeds adds to a backup's records those of this shard's entries that the backup has never had. The files have
-// presumably gained them since. A complete copy that does not come from a backup is returned unchanged.
-func (s *Store) withLaterSeeds(complete []*record) []*record {
-	if originOf(complete).Version != restoredVersion {
-		return complete
-	}
-	known := make(map[Key]bool, len(complete))
-	for _, r := range complete {
-		known[r.Key] = true
-	}
-	return slices.Concat(complete, s.selectRecords(func(r *record) bool { return !known[r.Key] }))
 }
 
 // PlanReplacement describes what changes if this shard gives up its definitions for those of a shard with another origin,
@@ -267,10 +211,7 @@ func (s *Store) describeReplacement(ctx context.Context, from offer) []string {
 	} else if len(queues) > 0 {
 		effects = append(effects, "the new policies discard messages of these queues: "+quoteNames(queues))
 	}
-	if copies := s.record(originKey()).Copies; s.onHomeShard() && len(copies) > 0 {
-		effects = append(effects, fmt.Sprintf("it no longer calls the shards that keep its present definitions, which were copied to shards %v", copies))
-	}
-	return effects
+	return append(effects, "it no longer calls any shard that keeps its present definitions")
 }
 
 // differences describes, for each kind, how a complete copy differs from this node's records.

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// shardedCluster has two shards and one user, and has stored messages.
+// shardedCluster has two shards and one user.
 type shardedCluster struct {
 	*testCluster
 	home, shard *testNode
@@ -21,7 +21,7 @@ type shardedCluster struct {
 // startSharded shifts the cluster's clock by the given years. The secret may be empty.
 func startSharded(t *testing.T, user, secret string, years int) shardedCluster {
 	c := shardedCluster{testCluster: newTestCluster(t), copied: memoryStorage{}}
-	c.secrets, c.now, c.used = nil, c.now.AddDate(years, 0, 0), true
+	c.secrets, c.now = nil, c.now.AddDate(years, 0, 0)
 	if secret != "" {
 		c.secrets = [][]byte{[]byte(secret)}
 	}
@@ -42,7 +42,7 @@ func (c shardedCluster) restored() memoryStorage {
 
 // emptyHome starts shard 0 without data, and with a file that lists eve.
 func (c shardedCluster) emptyHome() {
-	c.storage, c.used = memoryStorage{}, false
+	c.storage = memoryStorage{}
 	c.home.baseline, c.home.content = nil, content{{KindUser, "eve"}: "1"}
 	c.home.restart()
 }
@@ -179,7 +179,7 @@ func TestAStandbyKeepsItsOriginUntilItsPrimaryHasChanged(t *testing.T) {
 	})
 }
 
-func TestAnUnusedShardZeroIsRebuiltWhateverItsClock(t *testing.T) {
+func TestAConfirmationRebuildsShardZeroWhateverItsClock(t *testing.T) {
 	for _, years := range []int{-1, 0, 1} {
 		for _, shard := range []string{"running", "restarted", "restored", "restored while cut off"} {
 			c := startSharded(t, "ann", "same", 0)
@@ -203,6 +203,8 @@ func TestAnUnusedShardZeroIsRebuiltWhateverItsClock(t *testing.T) {
 				}
 				c.shard.lead(c.copied)
 			}
+			c.shard.expectRefusal()
+			c.home.confirmReplacement()
 			for _, n := range []*testNode{c.shard, c.home, standby, absent} {
 				n.sync()
 				n.expectOnly("ann")
@@ -218,88 +220,39 @@ func TestAnUnusedShardZeroIsRebuiltWhateverItsClock(t *testing.T) {
 	}
 }
 
-func TestOnlyARebuildFromABackupKeepsNewEntriesOfTheFiles(t *testing.T) {
-	for restored, want := range map[bool]string{true: "1", false: ""} {
+func TestAnEmptiedShardZeroNeedsAConfirmation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := startSharded(t, "ann", "same", 0)
-		if restored {
-			c.copied = c.restored()
-		}
 		c.emptyHome()
-		c.shard.restart()
-		c.shard.lead(c.copied)
-		c.shard.sync()
-		c.shard.expect(Key{KindUser, "eve"}, want)
-		c.home.expect(Key{KindUser, "ann"}, "1")
-	}
-}
+		standby := c.add(Cluster{Node: "b"}, nil)
+		c.shard.expectRefusal()
+		c.home.expectOnly("eve")
+		c.shard.expectOnly("ann")
 
-func TestAShardZeroWithSomethingToProtectNeedsAConfirmation(t *testing.T) {
-	for name, use := range map[string]func(shardedCluster){
-		"messages":    func(c shardedCluster) { c.used = true },
-		"definitions": func(c shardedCluster) { set(c.t, c.home.Store, Key{KindPolicy, "new"}, "1") },
-		"another secret": func(c shardedCluster) {
-			c.secrets = [][]byte{[]byte("new")}
-			c.home.restart()
-		},
-		"another shard": func(c shardedCluster) {
-			n := c.add(Cluster{Node: "a2", Shard: 2}, nil)
-			n.lead(memoryStorage{})
+		time.Sleep(2 * offerLifetime)
+		if _, apply := c.home.PlanReplacement(t.Context()); apply != nil {
+			t.Error("shard 0 would take the definitions of a shard that has stopped")
+		}
+		c.shard.expectRefusal()
+		c.home.confirmReplacement()
+		standby.promote() // before it has heard of the change
+		for _, n := range []*testNode{standby, c.home, c.shard} {
 			n.sync()
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				c := startSharded(t, "ann", "same", 0)
-				c.emptyHome()
-				use(c)
-				standby := c.add(Cluster{Node: "b"}, nil)
-				c.shard.expectRefusal()
-				c.home.expectOnly("eve")
-				c.shard.expectOnly("ann")
+			n.expectOnly("ann")
+			must(t, n.CheckOrigin())
+		}
+	})
+}
 
-				time.Sleep(2 * offerLifetime)
-				if _, apply := c.home.PlanReplacement(t.Context()); apply != nil {
-					t.Error("shard 0 would take the definitions of a shard that has stopped")
-				}
-				c.shard.expectRefusal()
-				c.home.confirmReplacement()
-				standby.promote() // before it has heard of the change
-				for _, n := range []*testNode{standby, c.home, c.shard} {
-					n.sync()
-					n.expectOnly("ann")
-					must(t, n.CheckOrigin())
-				}
-			})
-		})
+func TestDataWrittenUnderAnotherSecretMayBeForeign(t *testing.T) {
+	for secret, want := range map[string]bool{"same": false, "other": true, "": true} {
+		c := startSharded(t, "ann", "same", 0)
+		c.shard.restart()
+		c.shard.lead(startSharded(t, "eve", secret, 0).copied)
+		if got := c.shard.MayBeForeign(); got != want {
+			t.Errorf("secret %q: got %v, want %v", secret, got, want)
+		}
 	}
-}
-
-func TestAUsedShardZeroTakesEqualDefinitionsButNotFromABackup(t *testing.T) {
-	c := startSharded(t, "ann", "same", 0)
-	quota := Put(KindQuota, "ann", Quota{Queues: new(int64(1)), Fanout: new(int64(1))}) // not in alphabetical order
-	_, err := c.home.Apply(t.Context(), "root", quota)
-	must(t, err)
-	c.shard.sync()
-	delete(c.storage, originKey().storedName())
-	delete(c.storage, quota.storedName())
-	c.home.restart()
-	_, err = c.home.Apply(t.Context(), "root", quota)
-	must(t, err)
-	c.shard.restart()
-	c.shard.lead(c.restored())
-	c.shard.expectRefusal()
-	c.shard.restart()
-	c.shard.lead(c.copied)
-	c.shard.sync()
-}
-
-func TestABackupWithoutASecretDoesNotRebuildAShardZeroWithOne(t *testing.T) {
-	c, foreign := startSharded(t, "ann", "secret", 0), startSharded(t, "mallory", "", 0)
-	c.emptyHome()
-	c.shard.restart()
-	c.shard.lead(foreign.restored())
-	c.shard.expectRefusal()
-	c.home.expectOnly("eve")
 }
 
 func TestAPrimaryKeepsItsOriginWhileItsEngineStarts(t *testing.T) {
@@ -316,7 +269,8 @@ func TestAnEmptyShardDoesNotStoreAnOriginThatShardZeroHasGivenUp(t *testing.T) {
 	c := startSharded(t, "ann", "same", 0)
 	c.emptyHome()
 	n := c.add(Cluster{Node: "a2", Shard: 2}, nil)
-	c.shard.sync()
+	c.shard.expectRefusal()
+	c.home.confirmReplacement()
 	n.expectRefusal()
 	n.lead(memoryStorage{})
 	n.sync()
@@ -328,7 +282,6 @@ func TestAReplacementNamesTheRevocationsThatItUndoes(t *testing.T) {
 	set(t, c.home.Store, Key{KindDisabled, "eve"}, "1")
 	c.shard.sync()
 	c.emptyHome()
-	c.used = true
 	c.shard.expectRefusal()
 	if effects := c.shard.confirmReplacement(); !strings.Contains(effects, `can log in again: "eve"`) {
 		t.Errorf("the effects are:\n%s", effects)

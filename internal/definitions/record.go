@@ -31,7 +31,6 @@ type record struct {
 	// version of their own, which could win against a removal that a restored writer has not heard of yet.
 	Rewrites int    `json:"rewrites,omitzero"`
 	Proof    []byte `json:"proof,omitempty"`   // for the origin, an ID encrypted with the cluster secret
-	Copies   []int  `json:"copies,omitempty"`  // for the origin, the shards other than 0 that have stored it
 	Cluster  string `json:"cluster,omitempty"` // for the origin, the Cluster.Name under which it was written
 	// Only earlier builds set and read these marks on the origin. A rewrite keeps them.
 	Restored time.Time `json:"restored,omitzero"`

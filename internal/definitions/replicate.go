@@ -32,8 +32,6 @@ type Cluster struct {
 	Call func(ctx context.Context, request []byte) (response []byte, err error)
 	// Peers lists the other nodes and shards. It is called on the writer.
 	Peers func() []Peer
-	// Unused reports whether shard 0 shows no sign of having stored a message. It is called on the writer.
-	Unused func(context.Context) (bool, error)
 	// Discards names the queues of which this shard would discard messages under other policies. It is called on a primary.
 	Discards func(ctx context.Context, policies []Entry) (queues []string, err error)
 }
@@ -92,7 +90,6 @@ func (s *Store) Handle(ctx context.Context, message []byte) ([]byte, error) {
 		return nil, err
 	}
 	s.feed.confirm(in.From)
-	_ = s.noteCopy(ctx, in.From) // the next request tries again
 	if in.Watch {
 		ctx, cancel := context.WithTimeout(ctx, watchTime)
 		defer cancel()
@@ -119,11 +116,11 @@ func (s *Store) respond(ctx context.Context, in request) (out response, err erro
 	if in.From.Stored && in.From.Shard != 0 {
 		if !originsDiffer(in.From.Origin, s.Origin()) {
 			s.offers.remove(in.From.Shard)
-		} else if out.WantsOffer, err = s.considerOffer(ctx, in); err != nil {
+		} else if out.WantsOffer, err = s.considerOffer(in); err != nil {
 			return out, err
 		}
 	}
-	if originsDiffer(in.From.Origin, s.Origin()) { // considerOffer may have changed the origin
+	if originsDiffer(in.From.Origin, s.Origin()) {
 		out.Refused, out.PrimaryContact = true, s.feed.contact(in.From.Shard)
 		if in.Replace {
 			out.Records, out.Complete = encodings(s.allRecords()), true

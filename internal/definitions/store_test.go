@@ -124,6 +124,10 @@ func TestShardZeroTakesBackWhatItHasLost(t *testing.T) {
 		other.restart()
 		other.lead(copied)
 		other.expect(jobs, "14d")
+		if empty {
+			other.expectRefusal()
+			a.confirmReplacement()
+		}
 		other.sync()
 		a.restart()
 		a.expect(jobs, "14d")

@@ -44,7 +44,7 @@ func (n *Node) openDefinitions() (err error) {
 		}}
 		o.Cluster = &definitions.Cluster{
 			Name: c.Cluster.Name, Node: c.Node.Name, Shard: c.Cluster.Shard, Witness: c.Cluster.Witness,
-			Call: n.callWriter, Peers: n.followers, Unused: n.shardUnused, Discards: n.discardsUnder,
+			Call: n.callWriter, Peers: n.followers, Discards: n.discardsUnder,
 		}
 		o.Keys, err = definitions.OpenKeyring(c.Storage.Dir, n.files.secret, n.files.extraSecret)
 	case !c.Storage.InMemory:
@@ -116,32 +116,10 @@ func (n *Node) confirmDefinitions(ctx context.Context) error {
 
 // dialShard implements router.Options.Dial.
 func (n *Node) dialShard(ctx context.Context, shard int) (net.Conn, error) {
-	if shard == core.HomeShard && n.definitions.CheckOrigin() != nil {
-		// An emptied shard 0 may take this shard's definitions. Connect even if it does not, because the handshake suspends it.
-		_, _ = n.definitions.Sync(ctx)
-	}
 	if err := n.confirmDefinitions(ctx); err != nil {
 		return nil, err
 	}
 	return n.replica.DialShard(ctx, shard)
-}
-
-// shardUnused implements definitions.Cluster.Unused.
-func (n *Node) shardUnused(ctx context.Context) (bool, error) {
-	t := n.term.Load()
-	if t == nil {
-		return false, core.ErrNotPrimary
-	}
-	totals, err := t.engine.Survey(ctx, func(core.Activity) {})
-	if err != nil || totals.Enqueued > 0 {
-		return false, err
-	}
-	unused := true
-	err = t.engine.Client(core.Principal{Broker: true}).Local().Retained(ctx, "#", func(string, *core.Stored) bool {
-		unused = false
-		return false
-	})
-	return unused, err
 }
 
 // discardsUnder implements definitions.Cluster.Discards.
