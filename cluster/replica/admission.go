@@ -302,7 +302,7 @@ func (r *Replica) Replace(ctx context.Context, name, confirm string) error {
 		}
 	}
 	if len(waiting) == 0 {
-		return fmt.Errorf("%w: no node is waiting to replace %s; if it is lost, start a node with its name and an empty data directory", ErrState, name)
+		return fmt.Errorf("%w: no node is waiting to replace %s", ErrState, name)
 	} else if len(waiting) > 1 {
 		return fmt.Errorf("%w: several nodes are waiting to replace %s; stop all but one", ErrState, name)
 	}

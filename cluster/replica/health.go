@@ -146,6 +146,10 @@ func (r *Replica) fault(role peers.Role) string {
 	if r.DiskStall() > maxDiskWait {
 		return "this node's disk is stalled: a write or fsync has not returned"
 	}
+	// With an external log, a primary can serve while it is alone.
+	if err := r.members.gossip.SecretMismatch(); err != nil && role != peers.RolePrimary {
+		return err.Error()
+	}
 	if activity, log := r.activity.Load().(string), r.logWarning(); activity != "" || log != "" {
 		return strings.Trim(activity+"; "+log, "; ")
 	}

@@ -123,8 +123,7 @@ func checkRemove(st *status.Cluster, name string) (successor string, err error) 
 	case target.Node == "":
 		return "", fmt.Errorf("%w: the cluster has no node named %.100q", core.ErrInvalidArgument, name)
 	case target.LogMember:
-		return "", fmt.Errorf("%w: %s holds one of the %d log replicas, so removing it would endanger the quorum; "+
-			"to replace it, start a node with the same name and an empty data directory", ErrState, name, logMemberCount)
+		return "", fmt.Errorf("%w: %s holds one of the %d log replicas, so removing it would endanger the quorum", ErrState, name, logMemberCount)
 	case confirmedPrimary(st) == "":
 		return "", fmt.Errorf("%w: there is no primary, so %s may have the only current copy of the data", ErrState, name)
 	case best.Node == "":

@@ -278,7 +278,7 @@ func (r *Replica) logWarning() string {
 	if len(absent) == 0 {
 		return "waiting for the log" + problem
 	}
-	return "waiting for the log; unreachable log members: " + strings.Join(absent, ", ") + problem + recovery.ReplacementHint
+	return "waiting for the log; unreachable log members: " + strings.Join(absent, ", ") + problem
 }
 
 // durabilityWarning returns a warning if the node's settings or state weaken durability, and "" otherwise.

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/cluster/postgrestest"
+	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/internal/tier"
 )
 
@@ -37,6 +38,37 @@ func TestClusterIsHealthyWithTwoSecrets(t *testing.T) {
 	})
 	retry(t, "wait for a healthy cluster", tc.health)
 	awaitText(t, "used by a, w; accepted by a, b, w\n", tc.b.statusOutput)
+}
+
+func TestNodeWithAnotherSecretSaysSo(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	const differs = "this node's cluster secret differs"
+	right, wrong := writeSecrets(t)
+	tc := startCluster(t, "--cluster-secret-file", right)
+	retry(t, "wait for a healthy cluster", tc.health)
+	restart := func(secret string) {
+		tc.b.stop()
+		tc.b.args = append(tc.b.args, "--cluster-secret-file", secret)
+		tc.b.start()
+	}
+	readiness := func() string {
+		_, body, _ := harness.Get(t, "http://"+tc.b.admin+"/readyz")
+		return string(body)
+	}
+	restart(wrong)
+	awaitText(t, differs, readiness)
+	awaitText(t, differs, tc.b.process.Log.String)
+	awaitText(t, "the sender does not use this node's cluster secret", tc.a.process.Log.String)
+	healthy := tc.a.process.Log.String() + tc.w.process.Log.String() + tc.a.statusOutput()
+	if strings.Contains(healthy, differs) {
+		t.Errorf("a healthy node blames its own secret:\n%s", healthy)
+	}
+	if all := healthy + readiness() + tc.b.process.Log.String() + tc.b.statusOutput(); strings.Contains(all, "replace") {
+		t.Errorf("a node advises a replacement:\n%s", all)
+	}
+	restart(right)
+	retry(t, "wait for a healthy cluster", tc.health)
 }
 
 // TestSecretRotation rotates the cluster secret under load, following docs/tls.md#rotate-the-cluster-secret.
@@ -95,7 +127,7 @@ func (tc *testCluster) rotateSecret(old, next string, nodes ...*member) {
 	// its peers. The peers no longer accept the retired secret, so they must refuse node b's connections, both for
 	// gossip and for the replication log.
 	restart(tc.b, old, next)
-	awaitText(t, "no installed keys could decrypt", tc.a.process.Log.String)
+	awaitText(t, "the sender does not use this node's cluster secret", tc.a.process.Log.String)
 	// Expect a failed TLS handshake only in a cluster with a witness. A cluster without one keeps its log in
 	// PostgreSQL. There, node b is already refused by gossip, so no handshake is attempted.
 	if tc.w != nil {

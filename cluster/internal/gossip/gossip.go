@@ -57,6 +57,7 @@ type Gossip struct {
 	conflict      string                 // address of the last node that claimed this node's ID
 	conflictUntil time.Time              // when Gossip.Conflict stops reporting the ID conflict
 	reached       map[string]bool        // the seeds that have responded
+	otherSecret   []string               // see noteOtherSecret
 	calls         map[string]chan []byte // pending calls by ID
 	handle        func([]byte) []byte    // see Serve
 
@@ -333,6 +334,7 @@ func (g *Gossip) join() {
 // joinOnce tries every address of every seed. It returns how many addresses it reached, and any errors.
 func (g *Gossip) joinOnce() (reached int, err error) {
 	var errs []error
+	var otherSecret []string
 	own := g.Self().Address
 	for _, seed := range g.o.Seeds {
 		addresses, err := g.resolve(seed)
@@ -354,11 +356,15 @@ func (g *Gossip) joinOnce() (reached int, err error) {
 				g.reached[seed] = true
 				g.mu.Unlock()
 			}
-			if err != nil {
+			if err != nil && strings.Contains(err.Error(), undecryptable) {
+				otherSecret = append(otherSecret, a.String())
+				errs = append(errs, fmt.Errorf("this node and the node at %v have different cluster secrets", a))
+			} else if err != nil {
 				errs = append(errs, errors.New(strings.Join(strings.Fields(err.Error()), " ")))
 			}
 		}
 	}
+	g.noteOtherSecret(otherSecret)
 	return reached, errors.Join(errs...)
 }
 

@@ -26,6 +26,7 @@ func parseLine(line string) (slog.Level, string) {
 		return slog.LevelInfo, line
 	}
 	text = strings.TrimPrefix(text, "memberlist: ")
+	text = strings.Replace(text, undecryptable, "the sender does not use this node's cluster secret", 1)
 	switch level {
 	case "[ERR":
 		return slog.LevelWarn, text

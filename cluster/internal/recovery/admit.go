@@ -9,9 +9,6 @@ import (
 	"github.com/leasemq/broker/core/change"
 )
 
-// ReplacementHint ends a message about unreachable log members.
-const ReplacementHint = " (replace a permanently lost node with an empty node of the same name)"
-
 // Report describes a node and its list of log members.
 type Report struct {
 	Self      LogMember   `json:"self"` // without Version and Moves
@@ -223,5 +220,5 @@ func (v View) describeAbsent(self string) string {
 			absent = append(absent, l.Node+" (a replacement is waiting; see 'broker cluster replace "+l.Node+"')")
 		}
 	}
-	return "unreachable log members: " + strings.Join(absent, ", ") + ReplacementHint
+	return "unreachable log members: " + strings.Join(absent, ", ")
 }

@@ -126,8 +126,9 @@ func checkReseed(self, confirm string, brokers []string, all []Peer) error {
 	case newest.Node != self:
 		return fmt.Errorf("%w: %s has a newer state than this node (%s); run the reseed there", ErrState, newest.Node, self)
 	case confirm != want:
-		return fmt.Errorf("%w: reseeding discards data that exists only on other brokers; run 'broker cluster reseed %s --yes', "+
-			"or in the API, confirm with %q", change.ErrInvalidArgument, strings.ReplaceAll(want, " without ", " --without "), want)
+		return fmt.Errorf("%w: reseeding discards data that exists only on other brokers, so first start any that is unreachable; "+
+			"to accept the loss, run 'broker cluster reseed %s --yes', or in the API, confirm with %q",
+			change.ErrInvalidArgument, strings.ReplaceAll(want, " without ", " --without "), want)
 	}
 	return nil
 }
