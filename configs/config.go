@@ -23,7 +23,7 @@ type Config struct {
 	Dev       bool     `yaml:"dev" flag:"dev" doc:"Development mode for tests and CI: allows public listeners without authentication, and lets frontends relax their defaults."`
 	Node      Node     `yaml:"node"`
 	Storage   Storage  `yaml:"storage"`
-	ACLFile   string   `yaml:"acl_file" doc:"File with per-user permissions for queues and topics, in Mosquitto's acl_file format extended with queue rules. Reloaded when the file changes. Empty: everything is allowed."`
+	ACLFile   string   `yaml:"acl_file" doc:"File with per-user permissions for queues and topics, in Mosquitto's acl_file format extended with queue rules. Reloaded when the file changes; a cluster needs broker definitions apply. Empty: everything is allowed."`
 	TLS       TLS      `yaml:"tls"`
 	Admin     Admin    `yaml:"admin"`
 	Quotas    Quotas   `yaml:"quotas"`

@@ -44,14 +44,14 @@ func digestMismatches(st *status.Cluster) (problems []string) {
 }
 
 // fileMismatches describes each node whose files differ from the cluster's definitions.
-func fileMismatches(st *status.Cluster) (problems []string) {
+func fileMismatches(st *status.Cluster) (warnings []string) {
 	for _, n := range st.Nodes {
 		if len(n.DifferingFiles) > 0 {
-			problems = append(problems, fmt.Sprintf("configuration mismatch: the files of %s differ from the cluster's definitions in %s",
-				n.Node, strings.Join(n.DifferingFiles, ", ")))
+			warnings = append(warnings, fmt.Sprintf("the files of %s differ from the cluster's definitions in %s; "+
+				"run 'broker definitions apply', or update the files", n.Node, strings.Join(n.DifferingFiles, ", ")))
 		}
 	}
-	return problems
+	return warnings
 }
 
 // secretMismatches describes each pair of nodes in which one node does not accept the other's cluster secret. This

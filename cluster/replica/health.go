@@ -208,7 +208,7 @@ func (r *Replica) quarantined() int {
 	return int(r.inQuarantine.Load())
 }
 
-// assess derives st.Problems and st.FailuresTolerated from the other fields. Pass true for database if an SQL
+// assess derives st.Problems, st.Warnings and st.FailuresTolerated from the other fields. Pass true for database if an SQL
 // database stores the log.
 func assess(st *status.Cluster, database bool) {
 	if st.Primary == "" {
@@ -263,7 +263,8 @@ func assess(st *status.Cluster, database bool) {
 	if !known {
 		st.Problems = append(st.Problems, noLogLeader)
 	}
-	st.Problems = slices.Concat(st.Problems, digestMismatches(st), fileMismatches(st), secretMismatches(st))
+	st.Problems = slices.Concat(st.Problems, digestMismatches(st), secretMismatches(st))
+	st.Warnings = fileMismatches(st)
 	if st.Primary != "" { // to serve clients, the cluster needs one broker and a majority of the log replicas
 		st.FailuresTolerated = max(0, min(brokers-1, spareReplicas))
 	}

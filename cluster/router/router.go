@@ -39,8 +39,8 @@ type Options struct {
 	// Continues is set if the term follows another term of a running shard, as in a failover. Otherwise the shard may have
 	// returned with older data, and Open waits for up to a second until another shard has checked it.
 	Continues bool
-	// Health, if set, returns how many more node failures this shard can survive, and the problems of its nodes.
-	Health func(context.Context) (failuresTolerated int, problems []string)
+	// Health, if set, returns how many more node failures this shard can survive, and its nodes' problems and warnings.
+	Health func(context.Context) (failuresTolerated int, problems, warnings []string)
 	// Patience is how long a call waits for a shard that has become unreachable.
 	Patience time.Duration
 	// Memory, if set, is charged for the leases and memory queues that the clients of other shards have on this one.

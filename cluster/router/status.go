@@ -27,6 +27,7 @@ type Status struct {
 	Shards []ShardStatus // in ascending order
 	// Problems describes everything that needs an operator's attention. It is empty if the cluster is healthy.
 	Problems []string
+	Warnings []string // see Options.Health
 }
 
 // ShardStatus describes one shard.
@@ -64,6 +65,7 @@ type Backlog struct {
 type report struct {
 	Contents          Contents
 	Problems          []string
+	Warnings          []string
 	FailuresTolerated []int         // empty if unknown; gob would not tell a pointer to 0 from nil
 	Shards            []ShardStatus // without Contents; set only by the home shard
 }
@@ -116,6 +118,9 @@ func (r *Router) Status(ctx context.Context) (Status, error) {
 			s.Problems = []string{fmt.Sprintf("shard %d does not respond%s", s.Shard, r.hold.note(s.Shard))}
 		}
 		status.Problems = append(status.Problems, s.Problems...)
+		for _, warning := range own.Warnings {
+			status.Warnings = append(status.Warnings, fmt.Sprintf("shard %d: %s", s.Shard, warning))
+		}
 	}
 	return status, nil
 }
@@ -159,7 +164,8 @@ func (r *Router) report(ctx context.Context) (out report, err error) {
 		out.Shards, out.Problems = r.shardStatuses(), r.catalog.problems()
 	}
 	if health := r.options.Health; health != nil {
-		tolerated, problems := health(ctx)
+		tolerated, problems, warnings := health(ctx)
+		out.Warnings = warnings
 		out.FailuresTolerated = []int{tolerated}
 		for _, problem := range problems {
 			if r.State() != Retired { // the nodes of a retired shard may be stopped

@@ -96,7 +96,7 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 		if err := out.show(st, t, names...); err != nil {
 			return err
 		}
-		return failIfDegraded(st.Problems)
+		return reportHealth(std, st.Warnings, st.Problems)
 	})
 	return cmd
 }
@@ -109,8 +109,11 @@ func millisecondsText(ms float64) string {
 	return strconv.FormatFloat(ms, 'f', 1, 64) + "ms"
 }
 
-// failIfDegraded returns an error that lists the problems of a cluster, or nil if there are none.
-func failIfDegraded(problems []string) error {
+// reportHealth prints the warnings of a cluster. It returns an error that lists the problems, or nil if there are none.
+func reportHealth(std streams, warnings, problems []string) error {
+	for _, warning := range warnings {
+		printEscaped(std.err, "warning: %s\n", warning)
+	}
 	if len(problems) == 0 {
 		return nil
 	}

@@ -25,15 +25,16 @@ const maxEditAttempts = 100
 // jsonText is a request body that is sent unchanged, so that the broker's errors can refer to its lines.
 type jsonText []byte
 
-func newDefinitionsCommand(std streams) *cobra.Command {
+func newDefinitionsCommand(std streams, settings *settingFlags) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "definitions",
-		Short: "Export and import everything but messages and secrets",
-		Long: "The JSON file holds queues, bindings, SNS topics and subscriptions, users, access key IDs, roles,\n" +
-			"permissions, quotas and policies.",
-		Example: "  broker definitions export definitions.json\n  broker definitions import definitions.json --dry-run",
-		Args:    onlyCommands,
-		RunE:    action(needSubcommand),
+		Short: "Apply, export and import users, permissions and policies",
+		Long: "An export holds queues, bindings, SNS topics and subscriptions, users, access key IDs, roles,\n" +
+			"permissions, quotas and policies, but no messages or secrets.",
+		Example: "  broker definitions apply -c broker.yaml\n  broker definitions export definitions.json\n" +
+			"  broker definitions import definitions.json --dry-run",
+		Args: onlyCommands,
+		RunE: action(needSubcommand),
 	}
 	c := addClient(cmd)
 	export := &cobra.Command{Use: "export [FILE]", Short: "Write the definitions to a file or to standard output", Args: cobra.MaximumNArgs(1)}
@@ -51,7 +52,7 @@ func newDefinitionsCommand(std streams) *cobra.Command {
 		}
 		return os.WriteFile(args[0], file, 0o600)
 	})
-	cmd.AddCommand(export, newDefinitionsImportCommand(std, c))
+	cmd.AddCommand(newDefinitionsApplyCommand(std, c, settings), export, newDefinitionsImportCommand(std, c))
 	return cmd
 }
 

@@ -16,7 +16,7 @@ func newReloadCommand(std streams) *cobra.Command {
 		Use:   "reload",
 		Short: "Make a running node reload its configuration",
 		Long: "The effect is that of SIGHUP. Prints what changed, or the errors with their file and line. In a cluster,\n" +
-			"edits of users, permissions, quotas and policies apply to all nodes; for other settings, reload each node.",
+			"reload each node; users, keys, roles, permissions, quotas and policies need 'broker definitions apply' instead.",
 		Args: cobra.NoArgs,
 	}
 	c := addClient(cmd)
@@ -37,7 +37,7 @@ func newReloadCommand(std streams) *cobra.Command {
 			return err
 		}
 		if res.Node != "" {
-			printEscaped(std.err, "configuration reloaded on node %s; other nodes get only its edits of users, permissions, quotas and policies\n", res.Node)
+			printEscaped(std.err, "configuration reloaded on node %s only\n", res.Node)
 		} else if len(res.Errors) == 0 {
 			printEscaped(std.err, "configuration reloaded\n")
 		}

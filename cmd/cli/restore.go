@@ -55,6 +55,7 @@ func newRestoreCommand(std streams) *cobra.Command {
 		}
 		if r.Node != "" {
 			printEscaped(std.err, "start node %s on it, and the other nodes with empty data directories (in a sharded cluster, only those of shard %d)\n", r.Node, r.Shard)
+			printEscaped(std.err, "then log in with the nodes' admin token, and run 'broker definitions apply -c CONFIG'; until then, the credentials in their files have no effect\n")
 		}
 		return nil
 	})

@@ -37,7 +37,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	}
 	group("Server commands", newInitCommand(std, list), newCertCommand(std), newStatusCommand(std),
 		newServeCommand(std, "serve", settings), newConfigCommand(std, settings), newReloadCommand(std),
-		newUserCommand(std, settings), newACLCommand(std, list), newDefinitionsCommand(std), newBackupCommand(std), newRestoreCommand(std),
+		newUserCommand(std, settings), newACLCommand(std, list), newDefinitionsCommand(std, settings), newBackupCommand(std), newRestoreCommand(std),
 		newStoreCommand(std), newClusterCommand(std, list), newShardCommand(std), newClockCommand(std), newHealthCommand(std, settings))
 	group("Messaging commands", newQueueCommand(std), newTopicCommand(std), newPolicyCommand(std), newPubCommand(std), newReceiveCommand(std),
 		newTaskCommand(std), newSNSCommand(std), newConnectionCommand(std), newSessionCommand(std), newBridgeCommand(std))

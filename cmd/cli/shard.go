@@ -64,7 +64,7 @@ func newShardListCommand(std streams, c *client) *cobra.Command {
 		if err := out.show(list, t, names...); err != nil {
 			return err
 		}
-		return failIfDegraded(list.Problems)
+		return reportHealth(std, list.Warnings, list.Problems)
 	})
 	return cmd
 }

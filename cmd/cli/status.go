@@ -109,6 +109,7 @@ func readStatus(ctx context.Context, c *client) (*brokerStatus, error) {
 		s.Role = "standalone"
 	} else if s.check("cannot read the cluster's status", err) {
 		s.Role, s.Cluster, s.Problems = cluster.Role, &cluster, append(s.Problems, cluster.Problems...)
+		s.Warnings = append(s.Warnings, cluster.Warnings...)
 	}
 	if s.Cluster != nil && s.Cluster.Primary == "" {
 		s.Health = healthUnavailable
@@ -162,12 +163,19 @@ func (s *brokerStatus) readShards(ctx context.Context, c *client) error {
 	var list admin.ShardList
 	err := c.do(ctx, http.MethodGet, shardsPath, nil, &list)
 	s.Shards = list.Shards
-	for _, problem := range list.Problems {
-		if !slices.Contains(s.Problems, strings.TrimPrefix(problem, fmt.Sprintf("shard %d: ", s.Cluster.Shard))) {
-			s.Problems = append(s.Problems, problem)
+	s.Problems = s.addFromShards(s.Problems, list.Problems)
+	s.Warnings = s.addFromShards(s.Warnings, list.Warnings)
+	return err
+}
+
+// addFromShards appends the reports of all shards to those of the node's own shard, without repeating any.
+func (s *brokerStatus) addFromShards(own, all []string) []string {
+	for _, report := range all {
+		if !slices.Contains(own, strings.TrimPrefix(report, fmt.Sprintf("shard %d: ", s.Cluster.Shard))) {
+			own = append(own, report)
 		}
 	}
-	return err
+	return own
 }
 
 func (s *brokerStatus) readTotals(ctx context.Context, c *client) error {

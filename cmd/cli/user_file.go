@@ -26,7 +26,7 @@ const maxPasswordBytes = 1 << 10
 const noUsersComment = "# One NAME:HASH line per user. Without such a line, this file admits nobody.\n"
 
 // clusterFileNote explains the effect of editing a password file.
-const clusterFileNote = "a node that uses this file applies the edit, in a cluster to all nodes; if it is stopped, it does so when it starts"
+const clusterFileNote = "a standalone broker applies the edit at once; in a cluster, it has no effect until you run 'broker definitions apply -c CONFIG'"
 
 // usersFile is the password file that the "user" commands work on instead of a running broker.
 type usersFile struct {
@@ -155,7 +155,7 @@ func (f *usersFile) remove(ctx context.Context, std streams, name string) error 
 		case exists:
 			return nil
 		case f.isListed(name):
-			return failf(exitConflict, "user %q is defined by the users setting; remove it there and run 'broker reload'", name)
+			return failf(exitConflict, "user %q is defined by the users setting; remove it there and run 'broker reload' or, in a cluster, 'broker definitions apply'", name)
 		}
 		return failf(exitNotFound, "user %q is not in %s; see 'broker user ls'", name, f.path)
 	})

@@ -43,6 +43,7 @@ type Entry struct {
 	Remote   net.Addr // nil if no client connection is involved
 	Action   string   // for example "queue.delete"
 	Resource string   // name of the queue, topic or other object
+	Value    string   // for a changed definition, its new value in JSON, without secrets
 	Reason   string   // optional explanation
 	Method   string   // for a login, the kind of credentials, such as "password"
 }
@@ -124,6 +125,9 @@ func (e *Entry) record(now time.Time) slog.Record {
 	r := slog.NewRecord(now, level, message, 0)
 	r.Add("audit", string(e.Kind), "protocol", e.Protocol, "user", e.User, "remote", remote,
 		"action", e.Action, "resource", e.Resource)
+	if e.Value != "" {
+		r.Add("value", e.Value)
+	}
 	if e.Method != "" {
 		r.Add("method", e.Method)
 	}

@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -106,12 +107,35 @@ func (c *definedCluster) do(m *harness.Member, request, body string, out any) {
 	retry(c.t, request, func() error { return c.call(m, "", request, body, out) })
 }
 
-// edit puts the next version of the files on one node, and waits until the cluster has confirmed it.
+// edit puts the next version of the files on one node, and applies it through that node.
 func (c *definedCluster) edit(m *harness.Member) {
-	c.load(m, c.latest)
 	c.revoked = append(c.revoked, fmt.Sprint("device-", c.latest))
 	c.latest++
-	c.load(m, c.latest)
+	config := c.writeFiles(m, c.latest)
+	retry(c.t, "apply the files", func() error {
+		if out, code := c.run(m, "definitions", "apply", "-c", config, "--yes"); code != 0 {
+			return errors.New(out)
+		}
+		return nil
+	})
+}
+
+// run runs a command with the node's token, and returns its output and exit code.
+func (c *definedCluster) run(m *harness.Member, args ...string) (string, int) {
+	out, err := runBroker(c.t, append(args, "--admin", "http://:"+m.Token+"@"+m.Addr("admin"))...)
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+		return out, exit.ExitCode()
+	}
+	must(c.t, err)
+	return out, 0
+}
+
+// expect runs a command, and checks its exit code and a part of its output.
+func (c *definedCluster) expect(m *harness.Member, wantCode int, want string, args ...string) {
+	c.t.Helper()
+	if out, code := c.run(m, args...); code != wantCode || !strings.Contains(out, want) {
+		c.t.Fatalf("%q: got exit code %d, want %d and %q in the output:\n%s", args, code, wantCode, want, out)
+	}
 }
 
 func (c *definedCluster) load(m *harness.Member, version int) {
@@ -272,16 +296,11 @@ func TestDefinitionsReachAShardThatWasAway(t *testing.T) {
 	}
 	c.storeBacklog(away)
 	for _, m := range home.Members[:2] {
-		c.load(m, c.latest) // an outdated file cannot change the policy
 		config := c.writeFiles(m, c.versions[m])
 		text, err := os.ReadFile(config)
 		must(t, err)
 		must(t, os.WriteFile(config, []byte(strings.Replace(string(text), "retention: "+retentionOf(c.versions[m]), "retention: 2ms", 1)), 0o600))
-		var preview admin.ReloadPreview
-		c.do(m, "POST /reload/preview", "", &preview)
-		if preview.Messages != 1 || preview.Partial {
-			t.Errorf("the dry run of a short retention on %s is %+v, want one discarded message", m.Name, preview)
-		}
+		c.expect(m, 6, "would discard about 1 message;", "definitions", "apply", "-c", config, "--if-safe")
 	}
 
 	away.Kill()
@@ -320,7 +339,7 @@ func TestDefinitionsThatAShardHasMissedSaveItsBacklog(t *testing.T) {
 	c.receiveBacklog(away)
 }
 
-func TestOwnAdminCredentialsWorkWithoutAQuorum(t *testing.T) {
+func TestOnlyTokensWorkAfterARestartWithoutAQuorum(t *testing.T) {
 	tier.Integration(t)
 	t.Parallel()
 	c := startDefinedCluster(t, 1)
@@ -333,35 +352,93 @@ func TestOwnAdminCredentialsWorkWithoutAQuorum(t *testing.T) {
 		s.Kill()
 		m.Start()
 		must(t, c.call(m, "", "GET /node", "", nil))
-		must(t, c.call(m, "root", "GET /node", "", nil))
-		if err := c.call(m, "device-0", "GET /node", "", nil); !strings.Contains(fmt.Sprint(err), "401") {
-			t.Errorf("a removed admin on %s: got %v, want status 401", m.Name, err)
+		for _, user := range []string{"root", "device-0"} {
+			if err := c.call(m, user, "GET /node", "", nil); !strings.Contains(fmt.Sprint(err), "503") {
+				t.Errorf("%s on %s: got %v, want status 503", user, m.Name, err)
+			}
 		}
 	}
 }
 
-func TestAnAdminOfOneNodeWorksOnlyWithoutAQuorum(t *testing.T) {
+func TestDefinitionsChangeOnlyByCommand(t *testing.T) {
 	tier.Integration(t)
 	t.Parallel()
 	c := startDefinedCluster(t, 1)
 	s := c.Shards[0]
-	witness := s.Members[2]
-	witness.Stop()
-	config := c.writeFiles(witness, 1)
-	text, err := os.ReadFile(config)
-	must(t, err)
-	must(t, os.WriteFile(config, []byte(strings.Replace(string(text), "device-0", "device-1", 1)), 0o600))
-	must(t, os.Remove(filepath.Join(witness.Dir, "definitions.json"))) // without a baseline, that is not an edit
-	witness.Start()
-	login := func() error { return c.call(witness, "device-1", "GET /node", "", nil) }
-	retry(t, "refuse the admin while there is a primary", func() error {
-		if err := login(); !strings.Contains(fmt.Sprint(err), "401") {
-			return fmt.Errorf("got %v, want status 401", err)
+	m := s.Standby()
+	expectLogin := func(user string, want bool) {
+		t.Helper()
+		if _, err := c.login(s.Primary(), user); (err == nil) != want {
+			t.Fatalf("login of %s: got error %v, want success: %t", user, err, want)
 		}
-		return nil
-	})
-	for _, m := range c.Brokers() {
-		m.Kill()
 	}
-	retry(t, "admit the admin without a quorum", login)
+	var config string
+	for _, broker := range c.Brokers() {
+		config = c.writeFiles(broker, 1)
+		c.expect(broker, 0, "run 'broker definitions apply'", "reload")
+	}
+	apply := func(code int, want string, flags ...string) {
+		t.Helper()
+		c.expect(m, code, want, append([]string{"definitions", "apply", "-c", config}, flags...)...)
+	}
+	requireContains(t, metricsWithToken(t, m), "broker_config_unapplied 1")
+	apply(2, "pass --yes")
+	apply(0, "remove user device-0", "--dry-run")
+	apply(2, "no such file", "--yes", "--acl-file", config+".missing")
+	apply(2, "witness", "--yes", "--set", "cluster.witness=true")
+	expectLogin("device-0", true)
+	expectLogin("device-1", false)
+
+	c.expect(m, 0, "saved user root", "user", "set", "root", "--generate")
+	apply(6, "nothing was changed", "--if-safe")
+	expectLogin("device-0", true)
+	apply(6, `kept the API's version of user "root"`, "--yes")
+	expectLogin("device-0", false)
+	expectLogin("device-1", true)
+	expectLogin("root", false)
+	apply(0, "change the password of user root", "--yes", "--force")
+	expectLogin("root", true)
+	apply(0, "nothing was changed")
+	c.latest = 1
+	c.load(m, c.latest) // waits until the reload has no warning
+}
+
+func metricsWithToken(t *testing.T, m *harness.Member) string {
+	_, body, err := harness.Get(t, "http://:"+m.Token+"@"+m.Addr("admin")+"/metrics")
+	must(t, err)
+	return string(body)
+}
+
+func TestOnlyTheClustersDefinitionsTurnOnChecks(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	s := harness.StartShards(t, 1).Shards[0]
+	config := filepath.Join(t.TempDir(), "broker.yaml")
+	must(t, os.WriteFile(config, []byte("users: [{name: root, password: secret}]\nadmin: {roles: {admin: [root]}}"), 0o600))
+	s.Kill()
+	for _, m := range s.Members[:2] {
+		m.Args = append(m.Args, "--config", config)
+	}
+	s.Start()
+	primary, witness := s.Primary(), s.Members[2]
+	retry(t, "connect without a password", func() error {
+		_, err := harness.TryDialSTOMP(t, primary.Addr("stomp"))
+		return err
+	})
+	awaitOutput(t, primary, "nothing was changed, because", "definitions", "apply", "-c", config, "--if-safe")
+	runOn(t, primary, "definitions", "apply", "-c", config, "--yes")
+	if _, err := harness.TryDialSTOMP(t, primary.Addr("stomp")); err == nil {
+		t.Error("a client without a password was admitted")
+	}
+
+	// The witness has no access settings of its own, and must not forget that the cluster has some.
+	retry(t, "wait until the witness has the roles", func() error {
+		_, err := os.Stat(filepath.Join(witness.Dir, "secured"))
+		return err
+	})
+	s.Kill()
+	witness.Start()
+	if err := witness.Get("/api/v1/node", nil); !strings.Contains(fmt.Sprint(err), "401") {
+		t.Errorf("an anonymous request without a quorum: got %v, want status 401", err)
+	}
 }

@@ -147,6 +147,11 @@ func TestDefinitionRoutesAreGuardedAndAudited(t *testing.T) {
 			})
 		}
 	}
+	for action, value := range map[string]string{"role.set": "operator", "permission.set": "queue all *"} {
+		if f.logged("audit=changed", "action="+action, "value=", value) != 1 {
+			t.Errorf("the audit entry of %s does not have the value %q", action, value)
+		}
+	}
 	f.write("acl", bobRules)
 	f.await("an audit entry for the edit", func() bool { return f.logged("audit=changed", "permission.delete", "user:alice", f.dir) == 1 })
 }

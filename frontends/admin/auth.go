@@ -234,7 +234,7 @@ func (s *Server) authenticate(r *http.Request, given plugins.Credentials) (princ
 		p.Name = qualifiedName(p, given)
 		return principal{Principal: p}, nil
 	case errors.Is(err, plugins.ErrUnavailable) || ctx.Err() != nil:
-		return principal{}, plugins.ErrUnavailable
+		return principal{}, fmt.Errorf("%w; try again, or use an admin token, which needs no quorum", plugins.ErrUnavailable)
 	}
 	return principal{}, errBadCredentials // hide the original error, which might reveal whether the user exists
 }

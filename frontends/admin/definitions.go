@@ -91,6 +91,7 @@ func (s *Server) definitionRoutes() []route {
 		{"DELETE /api/v1/policies/{name}", roleAdmin, "policy.delete", write(0, d.remover(definitions.KindPolicy))},
 		{"GET /api/v1/definitions", roleAdmin, "definitions.export", slow(s.atHome(serve(0, files.export)))},
 		{"POST /api/v1/definitions", roleAdmin, "definitions.import", slow(s.atHome(serve(maxDefinitionsBytes, files.importFile)))},
+		{"POST /api/v1/definitions/apply", roleAdmin, "definitions.apply", slow(s.atHome(serve(maxApplyBytes, d.applyFiles)))},
 		{"POST /api/v1/definitions/estimate", roleAdmin, "definitions.estimate", serve(maxDefinitionsBytes, (*backend).serveEstimate)},
 	}
 }

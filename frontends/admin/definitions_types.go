@@ -10,10 +10,10 @@ import (
 	"github.com/leasemq/broker/core/access"
 )
 
-// Source says where a definition comes from: a node's file if File is set, and otherwise the API.
+// Source says where a definition comes from: a file if File is set, and otherwise the API.
 type Source struct {
 	File string `json:"file,omitzero"`
-	Node string `json:"node,omitzero"` // has the file; empty if standalone
+	Node string `json:"node,omitzero"` // its file seeded the cluster
 	User string `json:"user,omitzero"` // made the request; empty without authentication
 	// Version changes with every edit of a permission, quota or policy; see the parameter if_version.
 	Version uint64 `json:"version,omitzero,string"`

@@ -481,6 +481,26 @@ paths:
         "409": *conflict
         "413": *tooLarge
         "429": *overLimit
+  /api/v1/definitions/apply:
+    post:
+      operationId: applyDefinitions
+      tags: [definitions]
+      x-required-role: admin
+      summary: Replace a cluster's definitions that came from files
+      description: >-
+        The request of "broker definitions apply", of up to 64 MiB. Entries that came from files and are not in the request
+        are removed, except that a request without the kind permission keeps all permissions. A standalone broker refuses it.
+      parameters: [*dryRun, *discard]
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/ApplyRequest"}}}
+      responses:
+        <<: *errors
+        "200":
+          description: What changed, and what conflicts.
+          content: {application/json: {schema: {$ref: "#/components/schemas/ApplyResult"}}}
+        "409": *conflict
+        "413": *tooLarge
   /api/v1/definitions/estimate:
     post:
       operationId: estimateDiscards
@@ -2761,6 +2781,7 @@ components:
         shard: {type: integer, description: Shard of the reporting node. The other fields describe only this shard.}
         shards: {type: integer, description: Number of shards whose nodes the reporting node has discovered.}
         problems: {type: array, items: {type: string}, description: Current problems. Empty if the cluster is healthy.}
+        warnings: {type: array, items: {type: string}, description: What needs attention although it does not reduce availability.}
         time_offset_ms: {type: integer, format: int64, description: How far the broker time is ahead of the wall clocks. Absent within a second.}
         failures_tolerated:
           type: integer
@@ -2871,6 +2892,7 @@ components:
         shard: {type: integer, description: The reporting shard.}
         shards: {type: array, items: {$ref: "#/components/schemas/Shard"}, description: Sorted by number.}
         problems: {type: array, items: {type: string}, description: Empty if all shards are healthy.}
+        warnings: {type: array, items: {type: string}, description: What needs attention although it does not reduce availability.}
     Shard:
       type: object
       description: The status of one shard.
@@ -2946,7 +2968,7 @@ components:
       description: Where a definition comes from. Without a file, it is the API. Requests cannot set it.
       properties:
         file: {type: string}
-        node: {type: string, description: "The node that has the file."}
+        node: {type: string, description: "The node whose file seeded the cluster."}
         user: {type: string, description: "Who made the request."}
         version: {type: string, description: "Changes with every edit of a permission, quota or policy."}
     Applied:
@@ -3145,6 +3167,33 @@ components:
         client_id: {type: string}
         groups: {type: array, items: {type: string}}
         listed: {type: boolean, description: "The client has no permissions unless a user with a password has this name."}
+    ApplyRequest:
+      type: object
+      description: All definitions of a configuration.
+      required: [files]
+      properties:
+        files: {type: array, items: {$ref: "#/components/schemas/AppliedFile"}}
+        force: {type: boolean, description: "Also replace the entries that the API has changed or removed."}
+    AppliedFile:
+      type: object
+      description: The definitions of one kind in one file.
+      required: [kind, path, entries]
+      properties:
+        kind: {type: string, enum: [user, access_key, permission, role, quota, policy, policy_order]}
+        path: {type: string}
+        entries: {type: object, additionalProperties: {type: object, additionalProperties: true}, description: "The values in their stored form, by name."}
+    ApplyResult:
+      type: object
+      description: The result of applying files.
+      required: [pending_shards, pending_nodes, warnings, changes, conflicts]
+      properties:
+        pending_shards: {type: array, items: {type: integer}, description: "Shards that have not applied the change yet. They do so once they are reachable."}
+        pending_nodes: {type: array, items: {type: string}, description: "Nodes that have not applied it yet."}
+        warnings: {type: array, items: {type: string}}
+        discards: {$ref: "#/components/schemas/DiscardEstimate"}
+        effects: {type: array, items: {type: string}, description: "What the change stops, turns on or locks out."}
+        changes: {type: array, items: {type: string}}
+        conflicts: {type: array, items: {type: string}, description: "The entries that the API has changed or removed. They stay as they are unless the request is forced."}
     Imported:
       type: object
       description: The result of an import.

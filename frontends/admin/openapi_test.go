@@ -186,6 +186,8 @@ func TestOpenAPIMatchesTheGoTypes(t *testing.T) {
 		Applied{},
 		DefinitionsFile{},
 		Imported{},
+		ApplyRequest{},
+		ApplyResult{},
 		EstimateRequest{},
 		Resources{},
 		NodeSample{},

@@ -113,11 +113,7 @@ func (s *Server) previewReload(_ http.ResponseWriter, r *http.Request) (int, any
 		req.Policies = append(req.Policies, apiPolicy(e))
 	}
 	if s.backend.Load() == nil {
-		// Of a standby's configuration, only the edits of policies take effect.
-		if plan.PoliciesChanged && s.askPrimary(r, "/api/v1/definitions/estimate", req, &preview.DiscardEstimate) != nil {
-			preview.Partial = true
-		}
-		return http.StatusOK, preview, nil
+		return http.StatusOK, preview, nil // a standby applies nothing that can discard messages
 	}
 	return s.call(func(a *backend, r *http.Request, _ []byte) (int, any, error) {
 		preview.DiscardEstimate = a.previewPlan(r, plan, req)

@@ -1,11 +1,9 @@
 package admin
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -13,8 +11,6 @@ import (
 	"net/netip"
 	"net/url"
 	"time"
-
-	"github.com/go-json-experiment/json"
 
 	"github.com/leasemq/broker/core"
 )
@@ -70,34 +66,6 @@ func (s *Server) relay(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	s.proxy.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), primaryKey{}, to)))
-}
-
-// askPrimary posts a request to the primary on behalf of r's client.
-func (s *Server) askPrimary(r *http.Request, path string, in, out any) error {
-	to, err := s.primary(r)
-	if err != nil {
-		return err
-	}
-	body, err := json.Marshal(in)
-	if err != nil {
-		return err
-	}
-	req, err := http.NewRequestWithContext(r.Context(), http.MethodPost, to.String()+path, bytes.NewReader(body))
-	if err != nil {
-		return err
-	}
-	req.Host = "localhost" // passes the check against DNS rebinding
-	req.Header.Set(relayedHeader, callerOf(r).relayedIdentity())
-	req.Header.Set("Content-Type", "application/json")
-	res, err := s.proxy.Transport.RoundTrip(req)
-	if err != nil {
-		return err
-	}
-	defer res.Body.Close()
-	if res.StatusCode != http.StatusOK {
-		return fmt.Errorf("the primary responded with %s", res.Status)
-	}
-	return json.UnmarshalRead(io.LimitReader(res.Body, maxResponseBytes), out)
 }
 
 // atHome wraps a handler that needs state that only shard 0 stores, such as sessions. A node of another shard relays

@@ -47,9 +47,10 @@ type Shards interface {
 
 // ShardList is the view that one shard has of all shards.
 type ShardList struct {
-	Shard    int      `json:"shard"`    // the reporting shard
-	Shards   []Shard  `json:"shards"`   // sorted by number
-	Problems []string `json:"problems"` // empty if all shards are healthy
+	Shard    int      `json:"shard"`              // the reporting shard
+	Shards   []Shard  `json:"shards"`             // sorted by number
+	Problems []string `json:"problems"`           // empty if all shards are healthy
+	Warnings []string `json:"warnings,omitempty"` // those in the cluster status of each shard
 }
 
 // Shard is the status of one shard.

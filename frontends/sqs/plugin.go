@@ -77,9 +77,6 @@ func (p *Plugin) Init(host plugins.Host) error {
 		Help:    "Duration of SQS requests, including long-poll waits, by action and error code.",
 		Buckets: []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 20},
 	}, []string{"action", "code"})
-	if p.hasKeys() {
-		p.SetCredentials(nil) // require signatures even before the keys arrive
-	}
 	return host.Metrics.Register(p.latency)
 }
 
@@ -208,12 +205,11 @@ func (p *Plugin) Describe() any {
 	}
 }
 
-// hasKeys reports whether access keys are configured, which means that requests must be signed. It is safe to call
-// before Init.
+// hasKeys reports whether requests must be signed.
 func (p *Plugin) hasKeys() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.config.AccessKeys) > 0 || p.verifier != nil
+	return p.verifier != nil
 }
 
 // Banner returns AWS CLI commands for the startup banner.

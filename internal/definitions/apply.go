@@ -11,8 +11,7 @@ import (
 // Apply makes all changes or none, on behalf of a user of the API. It returns once they are stored and in effect on
 // this node, and waits briefly for the other nodes. On any node but the writer, it fails with ErrUnavailable.
 //
-// An Op that would leave its entry as it is succeeds, even if the entry comes from a file. The error of a single Op is
-// an *OpError.
+// A standalone broker refuses to change an entry from a file. The error of a single Op is an *OpError.
 func (s *Store) Apply(ctx context.Context, user string, ops ...Op) (result Result, err error) {
 	err = s.asWriter(ctx, func() error {
 		changed, err := s.plan(ops)
@@ -23,7 +22,7 @@ func (s *Store) Apply(ctx context.Context, user string, ops ...Op) (result Resul
 		version, now := s.nextVersion()
 		for _, e := range changed {
 			e.Source, e.Version, e.Time = Source{User: user}, version, now
-			batch = append(batch, s.record(e.Key).revise(e, fromAPI))
+			batch = append(batch, &record{Entry: e, Overrides: s.record(e.Key).file()})
 			result.Changed = append(result.Changed, e.Key)
 		}
 		return s.commit(ctx, batch, true)
@@ -31,7 +30,7 @@ func (s *Store) Apply(ctx context.Context, user string, ops ...Op) (result Resul
 	if err != nil {
 		return Result{}, err
 	}
-	result.PendingShards, result.PendingNodes = s.awaitOthers(ctx, copyState{})
+	result.PendingShards, result.PendingNodes = s.awaitOthers(ctx)
 	return result, nil
 }
 
@@ -49,7 +48,7 @@ func (s *Store) plan(ops []Op) (changed []Entry, err error) {
 	listed := make(map[Key]bool, len(ops))
 	for i, op := range ops {
 		old, _ := s.Get(op.Kind, op.Name)
-		err := op.check(old)
+		err := s.check(op, old)
 		if listed[op.Key] {
 			err = fmt.Errorf("%w: %s is listed twice", ErrInvalid, op.Key)
 		}
@@ -65,17 +64,18 @@ func (s *Store) plan(ops []Op) (changed []Entry, err error) {
 }
 
 // check returns why op cannot replace old, which is the zero value if there is no such entry.
-func (op Op) check(old Entry) error {
+func (s *Store) check(op Op, old Entry) error {
+	tooLarge := len(op.Value) > MaxValueBytes && op.file == "" // a group in a file can have any number of members
 	switch {
 	case !slices.Contains(Kinds(), op.Kind):
 		return fmt.Errorf("%w: unknown kind %.100q", ErrInvalid, op.Kind)
 	case op.Name == "" || len(op.Name) > MaxNameBytes || !utf8.ValidString(op.Name):
 		return fmt.Errorf("%w: %s: use a name of 1-%d bytes in UTF-8", ErrInvalid, op.Key, MaxNameBytes)
-	case op.Value != nil && (len(op.Value) > MaxValueBytes || op.Value.Kind() != '{' || !op.Value.IsValid()):
+	case op.Value != nil && (tooLarge || op.Value.Kind() != '{' || !op.Value.IsValid()):
 		return fmt.Errorf("%w: %s: use a JSON object of at most %d bytes", ErrInvalid, op.Key, MaxValueBytes)
 	case op.MustExist && old.Removed():
 		return fmt.Errorf("%s: %w", op.Key, ErrNotFound)
-	case old.Source.File != "" && !bytes.Equal(old.Value, op.Value):
+	case !s.clustered && old.Source.File != "" && !bytes.Equal(old.Value, op.Value):
 		return fmt.Errorf("%s is %w: edit %s", op.Key, ErrFromFile, old.Source)
 	case op.Create && !old.Removed():
 		return fmt.Errorf("%s %w", op.Key, ErrExists)

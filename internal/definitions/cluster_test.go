@@ -38,10 +38,10 @@ func (c content) with(k Key, value string) content {
 	return next
 }
 
-func (c content) files(path string, unset ...Kind) Files {
-	f := Files{Unset: unset}
+func (c content) files(path string) Files {
+	f := Files{}
 	for k, value := range c {
-		f.Entries = append(f.Entries, Entry{Key: k, Value: Encode(AccessKey{Secret: value}), Source: Source{File: path}})
+		f[k.Kind] = append(f[k.Kind], Entry{Key: k, Value: Encode(AccessKey{Secret: value}), Source: Source{File: path}})
 	}
 	return f
 }
@@ -71,17 +71,13 @@ type testCluster struct {
 
 type testNode struct {
 	*Store
-	cluster  *testCluster
-	place    Cluster
-	content  content
-	path     string
-	unset    []Kind
-	baseline []byte
-	dir      string // if set, holds the key files and the login cache
-	skew     time.Duration
+	cluster *testCluster
+	place   Cluster
+	content content
+	dir     string // if set, holds the key files
+	skew    time.Duration
 
-	cutOff, diskFull bool
-	loseResponse     int // if positive, which of the next responses is lost
+	cutOff bool
 }
 
 func newTestCluster(t *testing.T) *testCluster {
@@ -89,8 +85,8 @@ func newTestCluster(t *testing.T) *testCluster {
 }
 
 // add starts a node with an empty data directory. The first one becomes the writer.
-func (c *testCluster) add(place Cluster, files content, unset ...Kind) *testNode {
-	n := &testNode{cluster: c, place: place, content: files, path: "users", unset: unset}
+func (c *testCluster) add(place Cluster, files content) *testNode {
+	n := &testNode{cluster: c, place: place, content: files}
 	n.place.Call, n.place.Peers = n.send, func() []Peer { return append([]Peer(nil), c.peers...) }
 	n.place.Discards = func(context.Context, []Entry) ([]string, error) { return nil, nil }
 	if c.writer == nil {
@@ -105,12 +101,7 @@ func (n *testNode) send(ctx context.Context, message []byte) ([]byte, error) {
 	if n.cutOff {
 		return nil, syscall.EHOSTUNREACH
 	}
-	message, err := n.cluster.writer.Handle(ctx, message)
-	n.loseResponse--
-	if n.loseResponse == 0 {
-		return nil, syscall.ECONNRESET
-	}
-	return message, err
+	return n.cluster.writer.Handle(ctx, message)
 }
 
 // restart is a crash and a start.
@@ -129,17 +120,7 @@ func (n *testNode) restart() {
 		c.now = c.now.Add(time.Second)
 		return c.now.Add(n.skew)
 	}})
-	n.SetFiles(n.content.files(n.path, n.unset...))
-	if n.dir != "" {
-		n.OpenDir(n.dir)
-	}
-	n.tracker.open(n.baseline, func(b []byte) error {
-		if n.diskFull {
-			return syscall.ENOSPC
-		}
-		n.baseline = b
-		return nil
-	})
+	n.SetFiles(n.content.files("users"))
 	if c.writer == n {
 		n.promote()
 	}
@@ -165,20 +146,27 @@ func (n *testNode) lead(storage Storage) {
 }
 
 // sync fails the test on any error that the test has not caused.
-func (n *testNode) sync() Report {
-	report, err := n.Sync(n.cluster.t.Context())
+func (n *testNode) sync() {
+	err := n.Sync(n.cluster.t.Context())
 	if !errors.As(err, new(syscall.Errno)) {
 		must(n.cluster.t, err)
 	}
-	return report
 }
 
 // load makes a running node observe new files.
-func (n *testNode) load(files content) Report {
-	n.sync()
+func (n *testNode) load(files content) {
 	n.content = files
-	n.SetFiles(files.files(n.path, n.unset...))
-	return n.sync()
+	n.SetFiles(files.files("users"))
+	n.sync()
+}
+
+// apply applies files as an operator does, and returns the conflicts.
+func (c *testCluster) apply(files content, force bool) []Key {
+	plan, err := c.writer.PlanFiles(files.files("users"), force)
+	must(c.t, err)
+	_, err = c.writer.ApplyFiles(c.t.Context(), "root", plan)
+	must(c.t, err)
+	return plan.Conflicts
 }
 
 func (n *testNode) expect(k Key, want string) {

@@ -23,10 +23,9 @@ const (
 	KindQuota      Kind = "quota"      // user name, or * for the default; Quota
 	KindPolicy     Kind = "policy"     // policy name; Policy
 
-	// KindPolicyOrder holds the position of a policy in its file. It is a separate entry so that inserting a policy into an
-	// outdated file does not count as an edit of the policies that follow.
+	// KindPolicyOrder holds the position of a policy in its file. It is a separate entry so that the API cannot change it.
 	KindPolicyOrder Kind = "policy_order"
-	// kindSeeded has an entry for each kind that files have seeded.
+	// kindSeeded has an entry for each kind that files have seeded. A cluster without any is new.
 	kindSeeded Kind = "seeded"
 	kindOrigin Kind = "origin" // see originKey
 )
@@ -35,6 +34,10 @@ const (
 func Kinds() []Kind {
 	return []Kind{KindUser, KindDisabled, KindAccessKey, KindPermission, KindRole, KindQuota, KindPolicy, KindPolicyOrder}
 }
+
+// needsFile reports whether a setting names a file for entries of this kind. Even without entries, such a file turns on
+// the kind's check.
+func (k Kind) needsFile() bool { return k == KindUser || k == KindPermission }
 
 // Limits of a write through the API.
 const (
@@ -49,7 +52,7 @@ var (
 	ErrNotFound    = errors.New("not found")
 	ErrExists      = errors.New("already exists")
 	ErrChanged     = errors.New("changed by another request")
-	ErrFromFile    = errors.New("defined in a file") // the message names the file and its node
+	ErrFromFile    = errors.New("defined in a file") // only on a standalone broker; the message names the file
 	ErrUnavailable = errors.New("the definitions cannot be changed now")
 )
 
@@ -69,7 +72,7 @@ func (k Key) compare(other Key) int {
 // Source says where the last change of an entry came from.
 type Source struct {
 	File string `json:"file,omitempty"` // a path or setting; empty if the change was made through the API
-	Node string `json:"node,omitempty"` // the node that has the file; empty on a standalone broker
+	Node string `json:"node,omitempty"` // the node whose file seeded the entry
 	User string `json:"user,omitempty"` // the caller of the API
 }
 
@@ -95,6 +98,17 @@ type Entry struct {
 
 // Removed reports whether e describes the removal of an entry.
 func (e Entry) Removed() bool { return e.Value == nil }
+
+// PublicValue returns the part of the value that may be logged and shown, as JSON, or "" if there is none.
+func (e Entry) PublicValue() string {
+	switch {
+	case e.Removed(), e.Kind == KindUser, e.Kind == KindDisabled:
+		return ""
+	case e.Kind == KindAccessKey:
+		return string(Encode(map[string]string{"user": KeyUser(e)}))
+	}
+	return string(e.Value)
+}
 
 // User is the value of a KindUser entry.
 type User struct {
@@ -157,6 +171,10 @@ type Policy struct {
 
 // Encode returns the JSON form of one of this package's value types. Equal values have equal forms.
 func Encode(value any) jsontext.Value {
+	return marshal(marshal(value)) // the second pass sorts the members, as storing the value in a record does
+}
+
+func marshal(value any) jsontext.Value {
 	b, err := json.Marshal(value, json.Deterministic(true), jsontext.AllowInvalidUTF8(true), jsontext.ReorderRawObjects(true))
 	if err != nil {
 		panic(fmt.Sprintf("definitions: encode %T: %v", value, err))
@@ -181,6 +199,10 @@ type Op struct {
 	Create    bool           `json:"create,omitzero"`     // fail with ErrExists if the entry exists
 	MustExist bool           `json:"must_exist,omitzero"` // fail with ErrNotFound unless it exists
 	IfVersion uint64         `json:"if_version,omitzero"` // if not zero, fail with ErrChanged unless it has this version
+
+	// Only Store.PlanFiles sets these fields.
+	file     string
+	replaces *record // may be nil
 }
 
 // Put returns the Op that creates or replaces an entry.
@@ -206,14 +228,4 @@ type Result struct {
 	Changed       []Key    `json:"changed,omitempty"`        // omits entries that already had the value
 	PendingShards []int    `json:"pending_shards,omitempty"` // shards whose primary has not applied the write yet
 	PendingNodes  []string `json:"pending_nodes,omitempty"`  // nodes that have not applied it yet
-}
-
-// Files holds the entries of one node's files.
-type Files struct {
-	// Entries need a Key, a Value and Source.File. The same file must give the same values on every node and at every
-	// start, so a value cannot contain a random salt.
-	Entries []Entry
-	// Unset lists the kinds for which the node has no file, such as KindPermission without acl_file. A missing entry of
-	// such a kind is not a removal.
-	Unset []Kind
 }

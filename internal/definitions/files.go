@@ -2,116 +2,63 @@ package definitions
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"path/filepath"
 	"slices"
-
-	"github.com/leasemq/broker/internal/fsync"
 )
 
-// maxReported limits the refused edits that are described one by one.
-const maxReported = 20
+// Files holds the entries of a configuration and its files. A kind is nil if nothing configures it, and empty if, for
+// example, its file has only comments.
+//
+// Each entry needs a Key, a Value and Source.File. The same file must always give the same values, so a value cannot
+// contain a random salt.
+type Files map[Kind][]Entry
 
-// Report describes the outcome of the edits of a node's files.
-type Report struct {
-	Changed       []Entry  // set only by PlanFiles
-	Refused       []string // a sentence for each of the first edits that did not apply
-	PendingShards []int    // as in Result
-	PendingNodes  []string
-}
+// fileEntries holds Files by kind and name. It is immutable.
+type fileEntries map[Kind]map[string]Entry
 
-func (r *Report) addRefusals(edits []edit, outcomes []outcome) {
-	for i, e := range edits {
-		if refusal := outcomes[i].Refusal; refusal != "" && len(r.Refused) < maxReported {
-			r.Refused = append(r.Refused, fmt.Sprintf("the edit of %s does not apply, because %s", e.Key, refusal))
+func (f Files) index() fileEntries {
+	files := fileEntries{}
+	for kind, entries := range f {
+		if entries == nil {
+			continue
 		}
-	}
-}
-
-// SetFiles gives the store the current entries of this node's files. On a standalone broker, that takes effect at once, even
-// on a full disk. In a cluster, the edits take effect when they reach the writer. Call Submit next.
-func (s *Store) SetFiles(f Files) {
-	first, files := s.ownFiles() == nil, s.index(f)
-	changed := s.setFiles(files)
-	if s.clustered {
-		version, _ := s.state()
-		s.tracker.observe(files, version)
-	} else if !first {
-		for _, e := range changed {
-			s.audit(context.Background(), e)
-		}
-	}
-}
-
-// OpenDir reads what a cluster node keeps outside its store. It puts the admins that the node last knew of into effect, and
-// finds the edits that were made while the node was stopped. Call it after the first SetFiles, once the data directory is
-// locked, and before the node serves requests.
-func (s *Store) OpenDir(dir string) {
-	s.install(s.logins.open(filepath.Join(dir, loginCacheFile), s.opts.Keys), true)
-	path := filepath.Join(dir, baselineFile)
-	s.tracker.open(readBaseline(path, s.opts.Logger), func(b []byte) error { return fsync.ReplaceFile(path, b) })
-}
-
-func (s *Store) index(f Files) fileEntries {
-	files, old := fileEntries{}, s.ownFiles()
-	for _, kind := range Kinds() {
-		unused := s.clustered && s.opts.Cluster.Witness && kind != KindUser && kind != KindRole
-		if kind != KindDisabled && !unused && !slices.Contains(f.Unset, kind) {
-			files[kind] = map[string]fileEntry{}
-		}
-	}
-	for _, e := range f.Entries {
-		switch before := old[e.Kind][e.Name]; {
-		case files[e.Kind] == nil:
-		case !s.clustered:
-			files[e.Kind][e.Name] = fileEntry{Entry: e}
-		default:
-			e.Source.Node = s.opts.Cluster.Node
-			if !bytes.Equal(before.Value, e.Value) {
-				before.print = fingerprintOf(e)
-			}
-			files[e.Kind][e.Name] = fileEntry{e, before.print}
-		}
-	}
-	// A node that starts without any keys or roles has dropped the setting, which must not lock everyone out.
-	for _, kind := range []Kind{KindAccessKey, KindRole} {
-		if len(files[kind]) == 0 && old[kind] == nil {
-			delete(files, kind)
+		files[kind] = make(map[string]Entry, len(entries))
+		for _, e := range entries {
+			files[kind][e.Name] = e
 		}
 	}
 	return files
 }
 
-// PlanFiles predicts the effect of SetFiles and Submit according to this node's copy. It changes nothing.
-func (s *Store) PlanFiles(f Files) (report Report) {
-	files := s.index(f)
-	if !s.clustered {
-		report.Changed = s.ownFiles().changesTo(files)
-		return report
+// SetFiles gives the store the current entries of this node's files. On a standalone broker, they take effect at once,
+// even on a full disk; call Sync next. A cluster node uses them only to seed a new cluster, and for Problems.
+func (s *Store) SetFiles(f Files) {
+	first := s.ownFiles() == nil
+	changed := s.setFiles(f.index())
+	if first {
+		return
 	}
-	trial := s.tracker.trial()
-	version, _ := s.state()
-	trial.observe(files, version)
-	in := trial.submission(&s.table, s.opts.Cluster)
-	batch, outcomes := s.judge(in)
-	for _, r := range batch {
-		if r.Kind != kindSeeded && r.Rewrites == 0 {
-			report.Changed = append(report.Changed, r.Entry)
-		}
+	for _, e := range changed {
+		s.audit(context.Background(), e)
 	}
-	report.addRefusals(in.Edits, outcomes)
-	return report
 }
 
-func (f fileEntries) changesTo(next fileEntries) (changed []Entry) {
+// PreviewSetFiles returns the entries that SetFiles would change, including removed ones.
+func (s *Store) PreviewSetFiles(f Files) (changed []Entry) {
+	if s.clustered {
+		return nil
+	}
+	old, next := s.ownFiles(), f.index()
 	for _, kind := range Kinds() {
 		for name, e := range next[kind] {
-			if !bytes.Equal(e.Value, f[kind][name].Value) {
-				changed = append(changed, e.Entry)
+			if !bytes.Equal(e.Value, old[kind][name].Value) {
+				changed = append(changed, e)
 			}
 		}
-		for name, e := range f[kind] {
+		for name, e := range old[kind] {
 			if next[kind][name].Removed() {
 				changed = append(changed, Entry{Key: e.Key, Source: e.Source})
 			}
@@ -120,65 +67,139 @@ func (f fileEntries) changesTo(next fileEntries) (changed []Entry) {
 	return changed
 }
 
-// judge returns the records that a submission creates, and the outcome of each of its edits.
-func (s *Store) judge(in submission) (batch []*record, outcomes []outcome) {
-	version, now := s.nextVersion()
-	written := map[Key]bool{}
-	revise := func(e edit, version uint64) {
-		e.Version, e.Time, written[e.Key] = version, now, true
-		batch = append(batch, s.record(e.Key).revise(e.Entry, e.From.latest()))
+// seed gives a new cluster the entries of this node's files. The caller is the writer, and holds s.writing.
+func (s *Store) seed(ctx context.Context) error {
+	if s.Loaded() {
+		return nil
 	}
-	for _, e := range in.Edits {
-		outcomes = append(outcomes, decide(s.record(e.Key), e, version))
-	}
-	refuseRenames(in.Edits, outcomes)
-	for i, e := range in.Edits {
-		if outcomes[i].Apply {
-			revise(e, version)
-		}
-	}
-	for _, e := range in.Repairs {
-		switch r := s.record(e.Key); {
-		case !needsRepair(r, e):
-		case r.current().Print == e.From.Print:
-			r = r.rewrite()
-			r.Value, r.Source = e.Value, e.Source
-			batch = append(batch, r)
-		default:
-			revise(e, version)
-		}
-	}
-	for kind, seeds := range in.Seeds {
-		if s.seeded(kind) {
-			continue
-		}
-		for _, e := range seeds {
-			// A file that came after a removal through the API does not undo it.
-			if s.record(e.Key) == nil && !written[e.Key] {
-				revise(e, seedVersion)
+	_, now := s.nextVersion()
+	files := s.ownFiles()
+	var batch []*record
+	for _, entries := range files {
+		for _, e := range entries {
+			if s.record(e.Key) != nil {
+				continue // it comes from the API of a standalone broker whose data this cluster has taken
 			}
+			e.Source.Node = s.opts.Cluster.Node
+			e.Version, e.Time = seedVersion, now
+			batch = append(batch, &record{Entry: e})
 		}
-		batch = append(batch, &record{Entry: Entry{Key: Key{kindSeeded, string(kind)}, Version: seedVersion, Time: now}})
 	}
-	return batch, outcomes
+	for _, kind := range Kinds() {
+		if files[kind] != nil || !kind.needsFile() {
+			batch = append(batch, seededMark(kind, now))
+		}
+	}
+	return s.commit(ctx, batch, false)
 }
 
-// applyOwnFiles applies the files of the writer, and returns nil if they had no edits. The caller holds s.writing.
-func (s *Store) applyOwnFiles(ctx context.Context) (*Report, error) {
+// FilePlan describes what it takes to give a cluster the entries of a set of files.
+type FilePlan struct {
+	Ops       []Op   // the entries that get another value or are removed, sorted by key
+	Conflicts []Key  // the entries that differ from the files because the API has changed or removed them, sorted
+	Enforces  []Kind // the kinds whose check a file without entries turns on
+
+	adoptions []Op // the entries from the API that equal the files, and so belong to them again
+}
+
+// PlanFiles compares files with the cluster's entries. The plan keeps the conflicting entries, unless force is set.
+// On a standalone broker, the error wraps ErrInvalid.
+func (s *Store) PlanFiles(f Files, force bool) (FilePlan, error) {
 	if !s.clustered {
-		return nil, s.removeShadowed()
+		return FilePlan{}, fmt.Errorf("%w: a standalone broker applies its own files; edit them, and run 'broker reload'", ErrInvalid)
 	}
-	in := s.tracker.submission(&s.table, s.opts.Cluster)
-	batch, outcomes := s.judge(in)
-	if err := s.commit(ctx, batch, false); err != nil {
-		return nil, err
+	files := f.index()
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.compareLocked(files, force), nil
+}
+
+func (t *table) compareLocked(files fileEntries, force bool) (plan FilePlan) {
+	for _, kind := range Kinds() {
+		withoutACLFile := kind == KindPermission && files[kind] == nil
+		if kind == KindDisabled || withoutACLFile {
+			continue
+		}
+		for name, e := range files[kind] {
+			plan.add(Op{Key: e.Key, Value: e.Value, file: e.Source.File, replaces: t.records[kind][name]}, force)
+		}
+		for name, r := range t.records[kind] {
+			if _, listed := files[kind][name]; !listed && r.file() != "" {
+				plan.add(Op{Key: r.Key, file: r.file(), replaces: r}, force)
+			}
+		}
+		emptyFile := kind.needsFile() && files[kind] != nil && len(files[kind]) == 0
+		if emptyFile && !t.enforcedLocked(kind) {
+			plan.Enforces = append(plan.Enforces, kind)
+		}
 	}
-	version, _ := s.state()
-	s.tracker.acknowledge(in.Edits, outcomes, version)
-	if len(in.Edits) == 0 {
-		return nil, nil
+	slices.SortFunc(plan.Ops, func(a, b Op) int { return a.compare(b.Key) })
+	slices.SortFunc(plan.Conflicts, Key.compare)
+	return plan
+}
+
+// add decides what happens to one entry, to which op would give its value in the files.
+func (p *FilePlan) add(op Op, force bool) {
+	current := op.replaces
+	fromAPI := current != nil && current.Source.File == ""
+	if current != nil && bytes.Equal(current.Value, op.Value) {
+		if fromAPI {
+			p.adoptions = append(p.adoptions, op)
+		}
+		return
 	}
-	report := new(Report)
-	report.addRefusals(in.Edits, outcomes)
-	return report, nil
+	if fromAPI {
+		p.Conflicts = append(p.Conflicts, op.Key)
+	}
+	if force || !fromAPI {
+		p.Ops = append(p.Ops, op)
+	}
+}
+
+// ApplyFiles is like Apply for a plan whose Ops have passed Plan. It fails with ErrChanged if one of the plan's entries
+// has changed since PlanFiles. A plan above MaxWriteBytes is stored in parts, so it must be repeated after a failover.
+func (s *Store) ApplyFiles(ctx context.Context, user string, plan FilePlan) (result Result, err error) {
+	err = s.asWriter(ctx, func() error {
+		for _, op := range slices.Concat(plan.Ops, plan.adoptions) {
+			if s.record(op.Key) != op.replaces {
+				return fmt.Errorf("%s was %w; try again", op.Key, ErrChanged)
+			}
+		}
+		var batch []*record
+		version, now := s.nextVersion()
+		for _, op := range plan.Ops {
+			e := Entry{Key: op.Key, Value: op.Value, Source: Source{File: op.file, User: user}, Version: version, Time: now}
+			batch = append(batch, &record{Entry: e})
+			result.Changed = append(result.Changed, op.Key)
+		}
+		for _, op := range plan.adoptions {
+			r := op.replaces.rewrite()
+			r.Source, r.Overrides = Source{File: op.file, User: user}, ""
+			batch = append(batch, r)
+		}
+		for _, kind := range plan.Enforces {
+			batch = append(batch, seededMark(kind, now))
+		}
+		err := s.commit(ctx, batch, true)
+		if errors.Is(err, errTooLarge) {
+			return s.commit(ctx, batch, false)
+		}
+		return err
+	})
+	if err != nil {
+		return Result{}, err
+	}
+	result.PendingShards, result.PendingNodes = s.awaitOthers(ctx)
+	return result, nil
+}
+
+// file returns the file that had r's entry when files were last applied, or "". The record may be nil.
+func (r *record) file() string {
+	switch {
+	case r == nil:
+		return ""
+	case r.Removed():
+		return r.Overrides
+	}
+	return cmp.Or(r.Source.File, r.Overrides)
 }

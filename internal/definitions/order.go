@@ -14,7 +14,7 @@ type PolicyOrder struct {
 }
 
 // Policies returns the policies that the given changes would leave, by precedence. A lower order comes first. Among equal
-// orders, the policies from the API come first, by name, and those from files follow in the order of their file.
+// orders, the policies that no file lists come first, by name, and the others follow in the order of their file.
 func (s *Store) Policies(changed ...Entry) []Entry {
 	policies, neighbors := map[string]Entry{}, map[string]PolicyOrder{}
 	for _, e := range slices.Concat(s.List(KindPolicy), s.List(KindPolicyOrder), changed) {
@@ -23,13 +23,16 @@ func (s *Store) Policies(changed ...Entry) []Entry {
 			policies[e.Name] = e
 		case KindPolicyOrder:
 			neighbors[e.Name] = Decode[PolicyOrder](e)
+			if e.Removed() {
+				delete(neighbors, e.Name)
+			}
 		}
 	}
 	list := slices.DeleteFunc(slices.Collect(maps.Values(policies)), Entry.Removed)
 	order, rank := map[string]int{}, rankByNeighbors(neighbors)
 	for _, e := range list {
 		order[e.Name] = Decode[Policy](e).Order
-		if e.Source.File == "" {
+		if _, listed := neighbors[e.Name]; !listed {
 			delete(rank, e.Name)
 		}
 	}
@@ -39,8 +42,8 @@ func (s *Store) Policies(changed ...Entry) []Entry {
 	return list
 }
 
-// rankByNeighbors numbers the names from 1 by a topological sort. Edits of different files can contradict each other. The
-// result is then arbitrary, but the same on every node.
+// rankByNeighbors numbers the names from 1 by a topological sort. If stored entries contradict each other, the
+// result is arbitrary, but the same on every node.
 func rankByNeighbors(neighbors map[string]PolicyOrder) map[string]int {
 	names, earlier := slices.Sorted(maps.Keys(neighbors)), map[string][]string{}
 	for _, name := range names {

@@ -37,7 +37,7 @@ func MarkRestored(storage Storage) error {
 }
 
 // IsForeign reports whether storage is known to have another origin than the definitions in effect. That happens on a standby
-// that started empty, which gets its definitions from shard 0 and its store from its own shard.
+// that has just started, which gets its definitions from shard 0 and its store from its own shard.
 func (s *Store) IsForeign(storage Storage) bool {
 	_, origin, _ := storedOrigin(storage)
 	return origin != nil && originsDiffer(string(origin.Value), s.Origin())
@@ -254,7 +254,6 @@ func (s *Store) replace(ctx context.Context, from int, complete []*record) error
 	s.setPrefix, s.trusted = set.prefix, false
 	clear(s.unstored)
 	s.merge(complete)
-	s.tracker.unsettle()
 	if !s.onHomeShard() {
 		return nil
 	}

@@ -43,7 +43,7 @@ func (c shardedCluster) restored() memoryStorage {
 // emptyHome starts shard 0 without data, and with a file that lists eve.
 func (c shardedCluster) emptyHome() {
 	c.storage = memoryStorage{}
-	c.home.baseline, c.home.content = nil, content{{KindUser, "eve"}: "1"}
+	c.home.content = content{{KindUser, "eve"}: "1"}
 	c.home.restart()
 }
 
@@ -58,7 +58,7 @@ func (n *testNode) expectOnly(user string) {
 func (n *testNode) expectRefusal() {
 	t := n.cluster.t
 	t.Helper()
-	if _, err := n.Sync(t.Context()); !errors.Is(err, errForeign) || n.CheckOrigin() == nil {
+	if err := n.Sync(t.Context()); !errors.Is(err, errForeign) || n.CheckOrigin() == nil {
 		t.Fatalf("%s: got %v, want a refusal", n.place.Node, err)
 	}
 }
@@ -99,7 +99,6 @@ func TestShardsRefuseAnotherClustersShardZeroUntilTheirOwnReturns(t *testing.T) 
 			standby.sync()
 			c.storage = foreign.storage
 			c.home.restart()
-			standby.restart()
 			promoted := c.add(Cluster{Node: "c1", Shard: 1}, nil)
 			promoted.lead(c.copied)
 			nodes := []*testNode{c.shard, standby, promoted, unlisted}
@@ -163,7 +162,6 @@ func TestAStandbyKeepsItsOriginUntilItsPrimaryHasChanged(t *testing.T) {
 		standby := foreign.add(Cluster{Node: "b1", Shard: 1}, nil).withDir()
 		standby.sync()
 		standby.cluster = c.testCluster // whose own shard 1 has just been in contact
-		standby.restart()
 		c.shard.restart()
 		c.shard.lead(foreign.copied)
 		for range 3 {
@@ -173,8 +171,6 @@ func TestAStandbyKeepsItsOriginUntilItsPrimaryHasChanged(t *testing.T) {
 		c.shard.confirmReplacement()
 		c.shard.sync()
 		standby.sync()
-		standby.expectOnly("ann")
-		standby.restart()
 		standby.expectOnly("ann")
 	})
 }
@@ -214,6 +210,7 @@ func TestAConfirmationRebuildsShardZeroWhateverItsClock(t *testing.T) {
 			}
 			for _, n := range []*testNode{c.home, standby} {
 				n.restart()
+				n.sync()
 				n.expectOnly("ann")
 			}
 		}

@@ -1,6 +1,7 @@
 package definitions
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -12,7 +13,7 @@ const maxProblemNames = 5
 // Problem describes entries of one kind that need an operator's attention.
 type Problem struct {
 	Kind  Kind
-	Names []string // sorted
+	Names []string // sorted; empty if a file without entries would turn on a check
 	// Unreadable is set for access keys that cannot be decrypted. Otherwise, this node's files differ from the entries.
 	Unreadable bool
 }
@@ -23,7 +24,8 @@ func (p Problem) String() string {
 	if p.Unreadable {
 		return fmt.Sprintf("cannot decrypt access key %s: provide the %s or cluster secret that it was stored with, or create it again", names, KeyFile)
 	}
-	return fmt.Sprintf("this node's files differ from the cluster in %s %s: the cluster's version is in effect, so update the files", p.Kind, names)
+	return fmt.Sprintf("this node's files differ from the cluster in %s %s: the cluster's version is in effect; "+
+		"run 'broker definitions apply' to apply the files, or update them if they are outdated", p.Kind, cmp.Or(names, "checks"))
 }
 
 // quoteNames lists the first names, and counts the others.
@@ -46,39 +48,46 @@ func (s *Store) Problems() []Problem {
 	if s.problems != nil {
 		return *s.problems
 	}
-	var all []Problem
-	for _, kind := range Kinds() {
-		if s.clustered && s.seededLocked(kind) {
-			all = append(all, Problem{Kind: kind, Names: s.differencesLocked(kind)})
-		}
-	}
-	unreadable := Problem{Kind: KindAccessKey, Unreadable: true}
+	all := s.differencesLocked(s.files)
+	var unreadable []string
 	for name, r := range s.records[KindAccessKey] {
 		if r.unreadable() {
-			unreadable.Names = append(unreadable.Names, name)
+			unreadable = append(unreadable, name)
 		}
 	}
-	all = slices.DeleteFunc(append(all, unreadable), func(p Problem) bool { return p.Names == nil })
-	for _, p := range all {
-		slices.Sort(p.Names)
+	if len(unreadable) > 0 {
+		slices.Sort(unreadable)
+		all = append(all, Problem{Kind: KindAccessKey, Names: unreadable, Unreadable: true})
 	}
 	s.problems = &all
 	return all
 }
 
-func (s *Store) differencesLocked(kind Kind) (names []string) {
-	for name, e := range s.files[kind] {
-		if s.records[kind][name].current().Print != e.print {
-			names = append(names, name)
+// Differences returns the problems that a cluster's broker has because of the given files: all that applying them by
+// force would change.
+func (s *Store) Differences(f Files) []Problem {
+	files := f.index()
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.differencesLocked(files)
+}
+
+func (s *Store) differencesLocked(files fileEntries) (problems []Problem) {
+	if !s.clustered || s.opts.Cluster.Witness || !s.seededLocked() {
+		return nil
+	}
+	plan := s.compareLocked(files, true)
+	names := map[Kind][]string{}
+	for _, op := range plan.Ops {
+		names[op.Kind] = append(names[op.Kind], op.Name)
+	}
+	if names[KindPolicy] != nil {
+		delete(names, KindPolicyOrder) // one report covers both
+	}
+	for _, kind := range Kinds() {
+		if names[kind] != nil || slices.Contains(plan.Enforces, kind) {
+			problems = append(problems, Problem{Kind: kind, Names: names[kind]})
 		}
 	}
-	if s.opts.Cluster.Witness { // it needs only its own admins
-		return names
-	}
-	for name, r := range s.records[kind] {
-		if r.exists() && r.Source.File != "" && s.files[kind][name].Removed() {
-			names = append(names, name)
-		}
-	}
-	return names
+	return problems
 }

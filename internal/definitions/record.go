@@ -2,19 +2,13 @@ package definitions
 
 import (
 	"cmp"
-	"crypto/pbkdf2"
 	"crypto/sha256"
-	"encoding/base64"
 	"encoding/binary"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/go-json-experiment/json"
 )
-
-// maxHistory is how many revisions of an entry are kept.
-const maxHistory = 64
 
 // seedVersion is the version of entries that files have seeded. It is the lowest, so that they lose against any change
 // that another shard still has when shard 0 starts empty.
@@ -24,9 +18,9 @@ const seedVersion = 1
 // file nor an outdated copy brings the entry back. It is immutable once the Store has it.
 type record struct {
 	Entry
-	Sealed    []byte     `json:"sealed,omitempty"`   // replaces the Value of an access key outside this process
-	History   []revision `json:"history,omitempty"`  // oldest first; the last is the current one
-	Truncated bool       `json:"truncated,omitzero"` // History has lost its oldest revisions
+	Sealed []byte `json:"sealed,omitempty"` // replaces the Value of an access key outside this process
+	// Overrides is the file whose entry the API has changed or removed, until the two are equal again.
+	Overrides string `json:"overrides,omitempty"`
 	// Rewrites counts the changes since Version that have kept the value, such as a new encryption key. They get no
 	// version of their own, which could win against a removal that a restored writer has not heard of yet.
 	Rewrites int    `json:"rewrites,omitzero"`
@@ -43,46 +37,13 @@ type record struct {
 	oldKey  bool   // Sealed uses a key other than the current one
 }
 
-// revision is one value that an entry has had.
-type revision struct {
-	Version uint64      `json:"version,omitzero"`
-	Print   fingerprint `json:"print,omitempty"`
+// seededMark returns the record that marks a kind as seeded.
+func seededMark(kind Kind, now time.Time) *record {
+	return &record{Entry: Entry{Key: Key{kindSeeded, string(kind)}, Version: seedVersion, Time: now}}
 }
-
-// fingerprint identifies a value in a file without revealing it.
-type fingerprint string
-
-const (
-	absent  fingerprint = ""    // the file has no such entry
-	fromAPI fingerprint = "api" // any change through the API
-)
 
 // exists reports whether r, which may be nil, holds an entry.
 func (r *record) exists() bool { return r != nil && !r.Removed() }
-
-// current returns the last revision of r, which may be nil.
-func (r *record) current() revision {
-	if r == nil || len(r.History) == 0 {
-		return revision{}
-	}
-	return r.History[len(r.History)-1]
-}
-
-// revise returns the record that follows r, which may be nil.
-func (r *record) revise(e Entry, value fingerprint) *record {
-	next := &record{Entry: e}
-	if r != nil {
-		next.History, next.Truncated = r.History, r.Truncated
-	}
-	if value == fromAPI && r.current().Print == fromAPI {
-		next.History = next.History[:len(next.History)-1]
-	}
-	if len(next.History) >= maxHistory {
-		next.History, next.Truncated = next.History[1:], true
-	}
-	next.History = slices.Concat(next.History, []revision{{e.Version, value}})
-	return next
-}
 
 // rewrite returns a copy of r that supersedes it.
 func (r *record) rewrite() *record {
@@ -116,7 +77,7 @@ func (r *record) encode(keys *Keyring) (err error) {
 		stored.Value, r.oldKey = nil, false
 		stored.KeyUser = Decode[AccessKey](r.Entry).User
 	}
-	r.setEncoded(Encode(&stored))
+	r.setEncoded(marshal(&stored))
 	return nil
 }
 
@@ -138,18 +99,4 @@ func decodeRecord(b []byte, keys *Keyring) (*record, error) {
 	}
 	r.setEncoded(b)
 	return r, nil
-}
-
-// secretRounds makes each guess of an access key's secret cost milliseconds. A password needs no such step, because its
-// entry holds only a hash.
-const secretRounds = 20_000
-
-func fingerprintOf(e Entry) fingerprint {
-	salt := sha256.Sum256([]byte(e.storedName()))
-	sum := sha256.Sum256(slices.Concat(salt[:], e.Value))
-	hash := sum[:]
-	if e.Kind == KindAccessKey {
-		hash, _ = pbkdf2.Key(sha256.New, string(hash), salt[:], secretRounds, sha256.Size) // fails only for invalid lengths
-	}
-	return fingerprint(base64.RawURLEncoding.EncodeToString(hash[:9]))
 }

@@ -54,12 +54,11 @@ type copyState struct {
 
 // request is a follower's message to the writer.
 type request struct {
-	From     copyState  `json:"from"`
-	Watch    bool       `json:"watch,omitzero"`    // only wait until the writer's records differ
-	Complete bool       `json:"complete,omitzero"` // send all records
-	Files    submission `json:"files,omitzero"`
-	Returned [][]byte   `json:"returned,omitempty"` // records that the writer has lost
-	Keys     [][]byte   `json:"keys,omitempty"`     // from Keyring.offer
+	From     copyState `json:"from"`
+	Watch    bool      `json:"watch,omitzero"`     // only wait until the writer's records differ
+	Complete bool      `json:"complete,omitzero"`  // send all records
+	Returned [][]byte  `json:"returned,omitempty"` // records that the writer has lost
+	Keys     [][]byte  `json:"keys,omitempty"`     // from Keyring.offer
 
 	// These fields count only if the two origins differ.
 	Replace bool     `json:"replace,omitzero"` // send all records, which will replace the follower's
@@ -67,16 +66,13 @@ type request struct {
 }
 
 type response struct {
-	Records       [][]byte  `json:"records,omitempty"`
-	Complete      bool      `json:"complete,omitzero"`  // these are all records
-	Outcomes      []outcome `json:"outcomes,omitempty"` // one for each edit
-	Keys          [][]byte  `json:"keys,omitempty"`     // from Keyring.offer
-	PendingShards []int     `json:"pending_shards,omitempty"`
-	PendingNodes  []string  `json:"pending_nodes,omitempty"`
-	Origin        string    `json:"origin,omitempty"`
+	Records  [][]byte `json:"records,omitempty"`
+	Complete bool     `json:"complete,omitzero"` // these are all records
+	Keys     [][]byte `json:"keys,omitempty"`    // from Keyring.offer
+	Origin   string   `json:"origin,omitempty"`
 
 	// These fields are set only if the two origins differ.
-	Refused    bool `json:"refused,omitzero"` // the writer has ignored the edits and returned records
+	Refused    bool `json:"refused,omitzero"` // the writer has ignored the returned records
 	WantsOffer bool `json:"wants_offer,omitzero"`
 	// PrimaryContact is a random number that changes whenever the primary of the follower's shard confirms that it stores the
 	// writer's records. It is 0 until that happens in this term.
@@ -104,9 +100,6 @@ func (s *Store) Handle(ctx context.Context, message []byte) ([]byte, error) {
 	})
 	if err != nil {
 		return nil, err
-	}
-	if len(out.Outcomes) > 0 {
-		out.PendingShards, out.PendingNodes = s.awaitOthers(ctx, in.From)
 	}
 	return json.Marshal(out)
 }
@@ -140,16 +133,12 @@ func (s *Store) respond(ctx context.Context, in request) (out response, err erro
 		}
 		s.opts.Logger.Warn("took newer definitions back from another node", "from", in.From.Node, "entries", len(returned))
 	}
-	batch, outcomes := s.judge(in.Files)
-	if err := s.commit(ctx, batch, false); err != nil {
-		return out, err
-	}
 	records, known := s.feed.since(in.From.Digest)
 	complete := in.Complete || !known
 	if complete {
 		records = s.allRecords()
 	}
-	return response{Records: encodings(records), Complete: complete, Outcomes: outcomes}, nil
+	return response{Records: encodings(records), Complete: complete}, nil
 }
 
 // acceptKeys takes another node's keys, and decrypts the access keys that need them. The caller holds s.writing.
@@ -178,18 +167,15 @@ func (s *Store) decodeAll(all [][]byte) (records []*record, err error) {
 	return records, nil
 }
 
-// awaitOthers waits briefly until the followers have the latest write, and returns those that do not. It leaves out the
-// caller, if any, which gets the write with its response.
-func (s *Store) awaitOthers(ctx context.Context, caller copyState) (shards []int, nodes []string) {
+// awaitOthers waits briefly until the followers have the latest write, and returns those that do not.
+func (s *Store) awaitOthers(ctx context.Context) (shards []int, nodes []string) {
 	if !s.clustered {
 		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, followerWait)
 	defer cancel()
 	number := s.feed.last().number
-	pending := slices.DeleteFunc(s.opts.Cluster.Peers(), func(p Peer) bool {
-		return p.Node != "" && p.Node == caller.Node || p.Node == "" && caller.Stored && p.Shard == caller.Shard
-	})
+	pending := s.opts.Cluster.Peers()
 	s.feed.await(ctx, func() bool {
 		pending = slices.DeleteFunc(pending, func(p Peer) bool { return s.feed.has(p, number) })
 		return !s.isWriter() || !slices.ContainsFunc(pending, func(p Peer) bool { return p.Alive })
@@ -206,7 +192,7 @@ func (s *Store) awaitOthers(ctx context.Context, caller copyState) (shards []int
 	return shards, nodes
 }
 
-// Follow keeps a cluster node's copy current, and submits the edits of its files, until ctx is canceled.
+// Follow keeps a cluster node's copy current until ctx is canceled.
 func (s *Store) Follow(ctx context.Context) {
 	for ctx.Err() == nil {
 		if err := s.followOnce(ctx); errors.Is(err, errForeign) {
@@ -216,14 +202,12 @@ func (s *Store) Follow(ctx context.Context) {
 			wait.For(ctx.Done(), retryInterval)
 		}
 	}
-	version, _ := s.state()
-	s.tracker.close(version)
 }
 
 func (s *Store) followOnce(ctx context.Context) error {
 	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
-	if _, err := s.Sync(syncCtx); err != nil {
+	if err := s.Sync(syncCtx); err != nil {
 		return err
 	}
 	ctx, cancel = context.WithTimeout(ctx, 2*watchTime)
@@ -236,44 +220,25 @@ func (s *Store) followOnce(ctx context.Context) error {
 	return err
 }
 
-// Submit is like Sync, but does not contact the writer if this node's files have no edits.
-func (s *Store) Submit(ctx context.Context) (Report, error) {
-	if s.clustered && s.tracker.submission(&s.table, s.opts.Cluster).empty() {
-		return Report{}, nil
-	}
-	return s.Sync(ctx)
-}
-
-// SyncIfNew calls Sync if this node has no records from the writer yet. It then relies on its files or on a restored backup,
+// SyncIfNew calls Sync if this node has no records from the writer yet. It then has none, or those of a restored backup,
 // which may list removed users or those of another cluster.
 func (s *Store) SyncIfNew(ctx context.Context) (err error) {
 	version, _ := s.state()
 	if origin := s.record(originKey()); version == 0 || origin != nil && origin.Version == restoredVersion {
-		_, err = s.Sync(ctx)
+		err = s.Sync(ctx)
 	}
 	return err
 }
 
-// Sync submits the edits of this node's files. When it succeeds, this node has every write that was confirmed before the
-// call, and the writer has every record of this node. After an error, Follow submits the edits later.
-func (s *Store) Sync(ctx context.Context) (report Report, err error) {
-	if s.clustered && !s.isWriter() {
-		return s.syncFollower(ctx)
+// Sync exchanges records with the writer. When it succeeds, this node has every write that was confirmed before the call,
+// and the writer has every record of this node. A standalone broker deletes the records that its files have replaced.
+func (s *Store) Sync(ctx context.Context) error {
+	if !s.clustered {
+		return s.asWriter(ctx, s.removeShadowed)
 	}
-	var edited *Report
-	err = s.asWriter(ctx, func() (err error) {
-		edited, err = s.applyOwnFiles(ctx)
-		return err
-	})
-	if edited != nil {
-		report = *edited
-		report.PendingShards, report.PendingNodes = s.awaitOthers(ctx, copyState{})
+	if s.isWriter() {
+		return s.asWriter(ctx, func() error { return nil }) // waits for Open
 	}
-	return report, err
-}
-
-func (s *Store) syncFollower(ctx context.Context) (report Report, err error) {
-	// Edits are judged only after the writer has whatever it has lost.
 	first, lost, err := s.exchange(ctx, request{})
 	if errors.Is(err, errForeign) && first.Refused {
 		first, lost, err = s.reconcile(ctx, first)
@@ -281,22 +246,7 @@ func (s *Store) syncFollower(ctx context.Context) (report Report, err error) {
 	if err == nil && len(lost) > 0 {
 		_, _, err = s.exchange(ctx, request{From: copyState{Origin: first.Origin}, Returned: encodings(lost)})
 	}
-	if err != nil {
-		return report, err
-	}
-	// Concurrent calls may submit an edit twice, which has the same effect as a lost acknowledgement.
-	files := s.tracker.submission(&s.table, s.opts.Cluster)
-	var out response
-	if !files.empty() {
-		if out, _, err = s.exchange(ctx, request{Files: files}); err != nil {
-			return report, err
-		}
-	}
-	version, _ := s.state()
-	s.tracker.acknowledge(files.Edits, out.Outcomes, version)
-	report = Report{PendingShards: out.PendingShards, PendingNodes: out.PendingNodes}
-	report.addRefusals(files.Edits, out.Outcomes)
-	return report, nil
+	return err
 }
 
 // reconcile follows a response from a writer with another origin, and has the same results as exchange. A primary offers its
@@ -355,7 +305,6 @@ func (s *Store) exchange(ctx context.Context, in request) (out response, lost []
 		records := s.merge(all)
 		if out.Complete {
 			lost = s.missingFrom(all)
-			s.tracker.unsettle()
 		}
 		return s.storeCopy(records)
 	})
@@ -396,12 +345,9 @@ func (s *Store) call(ctx context.Context, in request) (out response, err error) 
 	if err != nil {
 		return out, err
 	}
-	message, err := self.Call(ctx, Encode(in))
+	message, err := self.Call(ctx, marshal(in))
 	if err == nil {
 		err = json.Unmarshal(message, &out)
-	}
-	if err == nil && !out.Refused && len(out.Outcomes) != len(in.Files.Edits) {
-		err = errors.New("the response does not match the edits")
 	}
 	return out, err
 }

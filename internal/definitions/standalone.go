@@ -53,7 +53,7 @@ func (s *Store) removeShadowed() error {
 	for _, entries := range s.ownFiles() {
 		for _, e := range entries {
 			if r := s.record(e.Key); r.exists() {
-				r = r.revise(Entry{Key: e.Key, Source: e.Source, Version: version, Time: now}, absent)
+				r = &record{Entry: Entry{Key: e.Key, Source: e.Source, Version: version, Time: now}}
 				r.setEncoded(Encode(r))
 				batch = append(batch, r)
 			}

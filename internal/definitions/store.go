@@ -19,7 +19,7 @@ const chunkBytes = 1 << 20
 
 // Options configures a Store. The zero value gives a standalone store that keeps its entries only in memory.
 type Options struct {
-	// Audit, if set, is called on the writer for each entry that the API or an edit of a file has changed. The address
+	// Audit, if set, is called on the writer for each entry that changes after the start. The address
 	// comes from WithRemote, and may be nil.
 	Audit   func(Entry, net.Addr)
 	Keys    *Keyring
@@ -46,7 +46,6 @@ func (noStorage) Write(map[string][]byte) error         { return nil }
 type Store struct {
 	table
 	opts    Options
-	tracker tracker
 	feed    feed
 	storage atomic.Pointer[Storage] // nil unless the node is a primary
 	leading atomic.Bool             // on a shard other than 0, set from Open until Detach
@@ -55,9 +54,8 @@ type Store struct {
 	writerOrigin atomic.Pointer[string] // from the writer's latest response; may be nil
 	offers       offerSet
 
-	writing lock       // held while the records change
-	logins  loginCache // guarded by writing
-	trusted bool       // the records come from neither the loginCache nor another cluster; guarded by writing
+	writing lock // held while the records change
+	trusted bool // the node has records, and they are not those of another cluster; guarded by writing
 	// unstored holds the records that have arrived since Open and are not stored yet. It is nil on shard 0, and guarded by
 	// writing.
 	unstored  map[Key]*record
@@ -75,8 +73,6 @@ func New(o Options) *Store {
 	}
 	s := &Store{opts: o, writing: make(lock, 1)}
 	s.clustered, s.records, s.entries = o.Cluster != nil, map[Kind]map[string]*record{}, map[Kind]map[string]*Entry{}
-	s.tracker.log, s.tracker.baseline.Entries = o.Logger, map[Kind]map[string]tracked{}
-	s.logins.log = o.Logger
 	s.feed.reset(0)
 	if !s.clustered {
 		s.Attach(noStorage{})
@@ -98,7 +94,7 @@ func (l lock) do(ctx context.Context, f func() error) error {
 }
 
 // Open starts a term. It puts the stored records into effect, and stores those that only this node has. The writer also
-// applies its own files. Call Open before the engine starts, so that no outdated policy can discard a message, and then
+// seeds a new cluster. Call Open before the engine starts, so that no outdated policy can discard a message, and then
 // call Attach, or Detach if the engine fails to start.
 func (s *Store) Open(ctx context.Context, storage Storage) error {
 	return s.writing.do(ctx, func() error {
@@ -130,7 +126,6 @@ func (s *Store) Open(ctx context.Context, storage Storage) error {
 			s.leading.Store(true)
 			return nil
 		}
-		s.tracker.unsettle()
 		s.storage.Store(&storage)
 		defer s.Detach()
 		return s.startWriting(ctx)
@@ -142,7 +137,13 @@ func (s *Store) startWriting(ctx context.Context) error {
 	_, digest := s.state()
 	s.feed.reset(digest)
 	s.offers.clear()
-	if _, err := s.applyOwnFiles(ctx); err != nil {
+	var err error
+	if s.clustered {
+		err = s.seed(ctx)
+	} else {
+		err = s.removeShadowed()
+	}
+	if err != nil {
 		return err
 	}
 	return cmp.Or(s.proveOrigin(ctx), s.reseal(ctx))
@@ -198,12 +199,9 @@ func (s *Store) newer(records []*record) []*record {
 func (s *Store) merge(records []*record) []*record {
 	if s.trusted {
 		records = s.newer(records)
-	} else {
-		s.logins.invalidate()
 	}
 	s.install(records, !s.trusted)
 	s.trusted = true
-	s.logins.save(records, &s.table)
 	return records
 }
 
@@ -276,10 +274,11 @@ func (s *Store) publish(batch []*record, atomically bool) (err error) {
 	if s.clustered {
 		_, digest := s.state()
 		s.feed.append(batch, digest)
-		s.logins.save(batch, &s.table)
 	}
 	return nil
 }
+
+var errTooLarge = fmt.Errorf("%w: too many changes", ErrInvalid)
 
 func writeAll(storage Storage, batch []*record) error {
 	records, size := make(map[string][]byte, len(batch)), 0
@@ -288,7 +287,7 @@ func writeAll(storage Storage, batch []*record) error {
 		size += len(r.Name) + len(r.encoded)
 	}
 	if size > MaxWriteBytes {
-		return fmt.Errorf("%w: the changes take %d bytes, but one request may store at most %d; divide them", ErrInvalid, size, MaxWriteBytes)
+		return fmt.Errorf("%w: they take %d bytes, but one request may store at most %d; divide them", errTooLarge, size, MaxWriteBytes)
 	}
 	return storage.Write(records)
 }

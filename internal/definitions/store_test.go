@@ -75,34 +75,6 @@ func TestStandaloneFilesAreAuthoritative(t *testing.T) {
 	}
 }
 
-func TestOnlyBrokersWithAFileSeedItsKind(t *testing.T) {
-	c, ann, root := newTestCluster(t), Key{KindUser, "ann"}, Key{KindUser, "root"}
-	a := c.add(Cluster{Node: "a"}, nil, KindUser)
-	witness := c.add(Cluster{Node: "w", Witness: true}, content{root: "1"})
-	witness.expect(root, "1")
-	if a.Enforced(KindUser) {
-		t.Fatal("a witness has turned authentication on")
-	}
-	b := c.add(Cluster{Node: "b"}, content{ann: "1", {KindPolicy, "old"}: "1"})
-	a.expect(ann, "1")
-	b.expect(Key{KindPolicy, "old"}, "")
-	b.path = "moved"
-	b.load(b.content)
-	if e, _ := a.Get(KindUser, "ann"); e.Source.String() != "moved on node b" {
-		t.Errorf("the source is %s", e.Source)
-	}
-	if plan := b.PlanFiles(Files{}); len(plan.Changed) != 1 || plan.Changed[0].Key != ann {
-		t.Errorf("the plan is %+v, want the removal of ann", plan)
-	}
-	b.sync()
-	a.expect(ann, "1")
-	b.load(nil)
-	a.restart()
-	if a.Count(KindUser) != 0 || !a.Enforced(KindUser) {
-		t.Error("removing the last user must leave authentication on")
-	}
-}
-
 func TestShardZeroTakesBackWhatItHasLost(t *testing.T) {
 	for _, empty := range []bool{false, true} {
 		c, key, jobs := newTestCluster(t), Key{KindAccessKey, "AK"}, Key{KindPolicy, "jobs"}
@@ -115,11 +87,11 @@ func TestShardZeroTakesBackWhatItHasLost(t *testing.T) {
 			clear(backup)
 		}
 		set(t, a.Store, key, "")
-		a.load(content{jobs: "14d"})
+		c.apply(content{jobs: "14d"}, false)
 		other.sync()
 
 		c.secrets = [][]byte{[]byte("second"), c.secrets[0]} // the restored writer rewrites the key
-		c.storage, a.baseline, a.content = backup, nil, old
+		c.storage = backup
 		a.restart()
 		other.restart()
 		other.lead(copied)
@@ -133,40 +105,6 @@ func TestShardZeroTakesBackWhatItHasLost(t *testing.T) {
 		a.expect(jobs, "14d")
 		a.expect(key, "")
 	}
-}
-
-func TestTheLoginCacheIsNeverPassedOn(t *testing.T) {
-	foreign, c, eve := newTestCluster(t), newTestCluster(t), Key{KindUser, "eve"}
-	dir := foreign.add(Cluster{Node: "a"}, content{eve: "1"}).withDir().dir
-	a, b := c.add(Cluster{Node: "a"}, nil), c.add(Cluster{Node: "b"}, nil)
-	b.dir = dir
-	b.restart()
-	b.expect(eve, "1")
-	b.sync()
-	a.expect(eve, "")
-	b.expect(eve, "")
-}
-
-func TestAnIsolatedNodeAdmitsItsOwnAdminsButNoRevokedOne(t *testing.T) {
-	c, revoked, own, client, disabled := newTestCluster(t), Key{KindUser, "eve"}, Key{KindUser, "own"}, Key{KindUser, "app"}, Key{KindDisabled, "bob"}
-	files := content{revoked: "1", {KindRole, "eve"}: "admin"}
-	a := c.add(Cluster{Node: "a"}, files)
-	w := c.add(Cluster{Node: "w", Witness: true}, files.with(own, "1").with(client, "1").with(Key{KindRole, "own"}, "admin")).withDir()
-	w.sync()
-	a.load(files.with(revoked, ""))
-	set(t, a.Store, disabled, "yes")
-	w.sync()
-	must(t, appendFile(w.logins.path, []byte(`{"kind":"us`))) // a crash interrupts a write
-	w.restart()
-	w.SetIsolated(true)
-	for k, want := range (content{revoked: "", disabled: "yes", own: "1", client: ""}) {
-		w.expect(k, want)
-	}
-	if !w.AdminOnly("own") {
-		t.Error("the node's own admin may log in as a client")
-	}
-	w.SetIsolated(false)
-	w.expect(own, "")
 }
 
 func TestAClusterWithoutASecretSharesARandomKey(t *testing.T) {
@@ -192,7 +130,7 @@ func TestAccessKeysSurviveARotationButNotALostSecret(t *testing.T) {
 	c, inFile, created := newTestCluster(t), Key{KindAccessKey, "FILE"}, Key{KindAccessKey, "API"}
 	a := c.add(Cluster{Node: "a"}, content{inFile: "hunter2"})
 	set(t, a.Store, created, "hunter3")
-	if all := bytes.Join(slices.Collect(maps.Values(c.storage)), a.baseline); bytes.Contains(all, []byte("hunter")) {
+	if all := bytes.Join(slices.Collect(maps.Values(c.storage)), nil); bytes.Contains(all, []byte("hunter")) {
 		t.Fatalf("a secret is stored in plain text: %s", all)
 	}
 	for _, secrets := range []string{"first second", "second first", "second"} {
@@ -200,8 +138,10 @@ func TestAccessKeysSurviveARotationButNotALostSecret(t *testing.T) {
 		a.restart()
 		a.expect(created, "hunter3")
 	}
-	c.secrets, a.baseline = [][]byte{[]byte("another")}, nil
+	c.secrets = [][]byte{[]byte("another")}
 	a.restart()
+	a.expect(inFile, "")
+	c.apply(a.content, false)
 	a.expect(inFile, "hunter2")
 	a.expect(created, "")
 	if p := a.Problems(); len(p) != 1 || !strings.HasPrefix(p[0].String(), `cannot decrypt access key "API":`) {
@@ -244,8 +184,8 @@ func TestAWriteNamesThoseThatHaveNotAppliedIt(t *testing.T) {
 }
 
 func FuzzHandle(f *testing.F) {
-	e := edit{Entry{Key: Key{KindUser, "ann"}}, tracked{Pending: []fingerprint{absent}}}
-	f.Add([]byte(Encode(request{Files: submission{Edits: []edit{e}, Repairs: []edit{e}}, Returned: [][]byte{Encode(e.Entry)}})))
+	e := Entry{Key: Key{KindUser, "ann"}}
+	f.Add([]byte(Encode(request{Returned: [][]byte{Encode(e)}})))
 	f.Fuzz(func(t *testing.T, message []byte) {
 		a := newTestCluster(t).add(Cluster{Node: "a"}, content{e.Key: "1"})
 		_, _ = a.Handle(t.Context(), message)
@@ -271,9 +211,10 @@ func TestShardsThatAreRestoredWithANewSecretStillMerge(t *testing.T) {
 
 func TestOnlyAnEmptyNodeNeedsTheWriterForALogin(t *testing.T) {
 	c, eve := newTestCluster(t), Key{KindUser, "eve"}
-	a, b := c.add(Cluster{Node: "a"}, content{eve: "1"}), c.add(Cluster{Node: "b"}, content{eve: "1"})
-	a.load(nil)
-	b.baseline, b.cutOff = nil, true
+	c.add(Cluster{Node: "a"}, content{eve: "1"})
+	b := c.add(Cluster{Node: "b"}, content{eve: "1"})
+	c.apply(nil, false)
+	b.cutOff = true
 	b.restart()
 	if b.SyncIfNew(t.Context()) == nil {
 		t.Error("a node that has only its files passes for current")

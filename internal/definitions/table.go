@@ -8,27 +8,12 @@ import (
 	"sync/atomic"
 )
 
-// fileEntry is an entry of this node's files.
-type fileEntry struct {
-	Entry
-	print fingerprint // set only in a cluster
-}
-
-// fileEntries holds a node's files by kind and name. It lacks the kinds in Files.Unset, and is immutable.
-type fileEntries map[Kind]map[string]fileEntry
-
-// isAdmin reports whether k is a role in the files, or a user to whom they give one.
-func (f fileEntries) isAdmin(k Key) bool {
-	return (k.Kind == KindUser || k.Kind == KindRole) && !f[KindRole][k.Name].Removed()
-}
-
-// table combines the records with the node's own files into the entries that are in effect.
-//
-// On a standalone broker, the files come first, and only entries from the API have records. In a cluster, the records
-// come first, and the files count only for the kinds that are not seeded, and for SetIsolated.
+// table holds the entries that are in effect. In a cluster, these are the records. On a standalone broker, the files come
+// first, and only entries from the API have records.
 type table struct {
 	clustered bool
 	origin    atomic.Pointer[string] // the result of Origin; may be nil
+	loaded    atomic.Bool            // the result of Loaded
 
 	updating    sync.Mutex // held from a change until the subscribers have it
 	subscribers []func([]Entry)
@@ -36,7 +21,6 @@ type table struct {
 	mu       sync.RWMutex
 	records  map[Kind]map[string]*record
 	files    fileEntries
-	isolated bool                       // see SetIsolated
 	entries  map[Kind]map[string]*Entry // those in effect
 	version  uint64                     // the highest of any record
 	digest   uint64                     // the sum of the records' hashes; equal on nodes with equal records
@@ -51,6 +35,9 @@ func (t *table) Origin() string {
 	}
 	return ""
 }
+
+// Loaded reports whether a cluster node has put the cluster's definitions into effect. It does not block.
+func (t *table) Loaded() bool { return t.loaded.Load() }
 
 // Get returns an entry, and whether it exists.
 func (t *table) Get(kind Kind, name string) (Entry, bool) {
@@ -76,13 +63,23 @@ func (t *table) Count(kind Kind) int {
 	return len(t.entries[kind])
 }
 
-// Enforced reports whether entries of a kind must be enforced even on a node that has no file for them. It stays true
-// after the last entry is removed, unless all entries came from the files of a standalone broker.
+// Enforced reports whether the check for entries of a kind is on. It stays true after the last entry is removed,
+// unless all entries came from the files of a standalone broker.
 func (t *table) Enforced(kind Kind) bool {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	emptyFile := (kind == KindUser || kind == KindPermission) && t.seededLocked(kind) // it refuses everything
-	return len(t.records[kind]) > 0 || len(t.entries[kind]) > 0 || emptyFile
+	return t.enforcedLocked(kind)
+}
+
+func (t *table) enforcedLocked(kind Kind) bool {
+	hasFile := t.files[kind] != nil
+	if t.clustered {
+		hasFile = t.records[kindSeeded][string(kind)] != nil
+	}
+	if hasFile && kind.needsFile() {
+		return true
+	}
+	return len(t.records[kind]) > 0 || len(t.entries[kind]) > 0
 }
 
 // List returns the entries of a kind, sorted by name.
@@ -169,15 +166,14 @@ func (t *table) ownFiles() fileEntries {
 	return t.files
 }
 
-func (t *table) seeded(kind Kind) bool { return t.record(Key{kindSeeded, string(kind)}) != nil }
-
-func (t *table) seededLocked(kind Kind) bool { return t.records[kindSeeded][string(kind)] != nil }
+func (t *table) seededLocked() bool { return len(t.records[kindSeeded]) > 0 }
 
 // install puts records into effect. With replace, it forgets all others.
 func (t *table) install(batch []*record, replace bool) {
 	if len(batch) == 0 && !replace {
 		return
 	}
+	var seeded bool
 	t.update(func() (changed []Entry) {
 		if replace {
 			clear(t.records)
@@ -189,10 +185,11 @@ func (t *table) install(batch []*record, replace bool) {
 			}
 			put(t.records, r.Key, r)
 			t.version, t.digest = max(t.version, r.Version), t.digest+r.sum
-			if _, inFile := t.files[r.Kind][r.Name]; inFile || r.Source.File != "" || len(r.History) > 1 || r.Kind == KindAccessKey {
+			if t.affectsProblemsLocked(r) {
 				t.problems = nil
 			}
 		}
+		seeded = t.seededLocked()
 		if replace || slices.ContainsFunc(batch, func(r *record) bool { return r.Kind == kindSeeded }) {
 			return t.resolveAllLocked()
 		}
@@ -207,6 +204,15 @@ func (t *table) install(batch []*record, replace bool) {
 		id = string(r.Value)
 	}
 	t.origin.Store(&id)
+	t.loaded.Store(seeded)
+}
+
+// affectsProblemsLocked reports whether a record that was just installed can change the result of Store.Problems. Finding
+// the problems visits every entry, which a fleet that is managed through the API must not pay for at each write.
+func (t *table) affectsProblemsLocked(r *record) bool {
+	_, inFile := t.files[r.Kind][r.Name]
+	firstOfKind := len(t.records[r.Kind]) == 1
+	return inFile || firstOfKind || r.Source.File != "" || r.Overrides != "" || r.Kind == KindAccessKey
 }
 
 // setFiles replaces the node's own files, and returns the entries in effect that this changes.
@@ -215,26 +221,6 @@ func (t *table) setFiles(files fileEntries) []Entry {
 		t.files = files
 		return t.resolveAllLocked()
 	})
-}
-
-// SetIsolated tells a cluster node's store whether the node lacks a quorum. While it does, the roles in its files and their
-// users are in effect, unless the cluster has or once had an entry of that name.
-func (t *table) SetIsolated(isolated bool) {
-	t.update(func() (changed []Entry) {
-		t.isolated = isolated
-		for name := range t.files[KindRole] {
-			changed = t.resolveLocked(changed, Key{KindUser, name})
-			changed = t.resolveLocked(changed, Key{KindRole, name})
-		}
-		return changed
-	})
-}
-
-// AdminOnly reports whether a user exists only because of SetIsolated. Such a user must not log in as a client.
-func (t *table) AdminOnly(user string) bool {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	return t.isolated && t.seededLocked(KindUser) && t.records[KindUser][user] == nil && t.entries[KindUser][user] != nil
 }
 
 func (t *table) update(change func() []Entry) []Entry {
@@ -274,8 +260,8 @@ func (t *table) resolveLocked(changed []Entry, k Key) []Entry {
 	old, r := t.entries[k.Kind][k.Name], t.records[k.Kind][k.Name]
 	var next *Entry
 	switch own, inFile := t.files[k.Kind][k.Name]; {
-	case inFile && (!t.clustered || r == nil && (!t.seededLocked(k.Kind) || t.isolated && t.files.isAdmin(k))):
-		next = new(own.Entry)
+	case inFile && !t.clustered:
+		next = new(own)
 	case r.exists():
 		next = &r.Entry
 	case old == nil:

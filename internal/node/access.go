@@ -44,13 +44,6 @@ func (a *accessState) enforces(kind definitions.Kind) bool {
 	return ok
 }
 
-// enforce turns on the check for a kind, even if it has no entries.
-func (a *accessState) enforce(kind definitions.Kind) {
-	if !a.enforces(kind) && slices.Contains(switchedKinds(), kind) {
-		a.applyKinds(map[definitions.Kind][]definitions.Entry{kind: {}})
-	}
-}
-
 func (a *accessState) isDisabled(user string) bool {
 	names := a.disabled.Load()
 	return names != nil && names.Get(user) != nil

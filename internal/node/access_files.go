@@ -3,12 +3,15 @@ package node
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 	"unicode/utf8"
 
 	"github.com/leasemq/broker/configs"
@@ -18,29 +21,27 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// definedFiles holds the definitions in the last valid version of a node's files and settings. A kind is nil if nothing
-// configures it, and empty if, for example, its file has only comments.
-type definedFiles map[definitions.Kind][]definitions.Entry
+// definedFiles holds the definitions in the last valid version of a node's files and settings.
+type definedFiles definitions.Files
 
-// files returns the definitions in the form that their store takes.
-func (d definedFiles) files() definitions.Files {
-	total := 0
-	for _, entries := range d {
-		total += len(entries)
+// ReadDefinitions returns the definitions in a broker's configuration and its files, for 'broker definitions apply'. The
+// configuration must have passed [Check].
+func ReadDefinitions(c configs.Config, list []plugins.Plugin) (definitions.Files, error) {
+	if c.Cluster.Witness {
+		return nil, errors.New("this is the configuration of a witness, which has no definitions; use that of a broker")
 	}
-	f := definitions.Files{Entries: make([]definitions.Entry, 0, total)}
-	for kind, entries := range d {
-		if len(entries) > 0 {
-			f.Entries = append(f.Entries, entries...)
-			d[kind] = f.Entries[len(f.Entries)-len(entries):] // share the memory, since the store may keep the list
-		}
+	s, err := newPluginSet(c, list, slog.Default())
+	if err != nil {
+		return nil, err
 	}
-	for _, kind := range []definitions.Kind{definitions.KindUser, definitions.KindPermission} {
-		if d[kind] == nil {
-			f.Unset = append(f.Unset, kind)
-		}
+	defined := definedFiles{}
+	if err := defined.load(c, s); err != nil {
+		return nil, err
 	}
-	return f
+	if len(defined[definitions.KindPermission]) == 0 {
+		_, err = readPermissions(c.ACLFile, true) // the cluster may have rules that a truncated file would remove
+	}
+	return definitions.Files(defined), err
 }
 
 // load reads the given kinds from c and its files, or all kinds if none is given. A kind that fails keeps its entries.
@@ -62,16 +63,17 @@ func (d definedFiles) load(c configs.Config, s *pluginSet, kinds ...definitions.
 }
 
 func (d definedFiles) read(c configs.Config, s *pluginSet, kind definitions.Kind) ([]definitions.Entry, error) {
+	inEffect := d[kind] != nil && !c.Clustered()
 	switch kind {
 	case definitions.KindUser:
 		entries, err := readCredentials(c, s, kind, "users")
-		if err == nil && entries == nil && d[kind] != nil {
+		if err == nil && entries == nil && inEffect {
 			err = errors.New("users_file: disabling authentication requires a restart")
 		}
 		return entries, err
 	case definitions.KindAccessKey:
 		entries, err := readCredentials(c, s, kind, "sqs.access_keys")
-		if err == nil && entries == nil && d[kind] != nil {
+		if err == nil && entries == nil && inEffect {
 			err = errors.New("sqs.access_keys: cannot remove the last key without a restart; to revoke it now, run 'broker user disable ID'")
 		}
 		return entries, err
@@ -103,7 +105,7 @@ func settingSource(c configs.Config, key string) string {
 	return cmp.Or(absolute, file)
 }
 
-// readCredentials also asks a disabled frontend, so that turning it off on one node removes nothing from the cluster.
+// readCredentials also asks a disabled frontend, so that turning it off removes no credentials.
 func readCredentials(c configs.Config, s *pluginSet, kind definitions.Kind, setting string) ([]definitions.Entry, error) {
 	p, store := s.credentialStore(kind)
 	if p == nil {
@@ -211,12 +213,24 @@ func policyOrderEntries(c configs.Config) (entries []definitions.Entry) {
 	return entries
 }
 
-// syncFiles passes the definitions in the node's files to their store, which decides what they change.
+// syncFiles passes the definitions in the node's files to their store. Only a standalone broker puts them into effect.
 func (n *Node) syncFiles() {
-	n.definitions.SetFiles(n.files.defined.files())
-	for kind, entries := range n.files.defined {
-		if entries != nil {
-			n.access.enforce(kind)
-		}
+	n.definitions.SetFiles(definitions.Files(n.files.defined))
+	if !n.config.Clustered() {
+		ctx, cancel := context.WithTimeout(n.ctx, syncFilesTimeout)
+		defer cancel()
+		_ = n.definitions.Sync(ctx) // the next reload or start tries again
 	}
+}
+
+// syncFilesTimeout limits how long a reload waits for another write of definitions.
+const syncFilesTimeout = 5 * time.Second
+
+// withReloadedACL returns next with the acl_file that a reload reads. A standalone broker keeps the path that it was
+// started with, because it cannot turn the ACL off while it runs.
+func withReloadedACL(started, next configs.Config) configs.Config {
+	if !started.Clustered() {
+		next.ACLFile = started.ACLFile
+	}
+	return next
 }

@@ -21,7 +21,7 @@ func entriesOfPolicies(matches string) []definitions.Entry {
 	return append(policyEntries(c), policyOrderEntries(c)...)
 }
 
-func TestEditOfAnOutdatedFileKeepsThePolicyOrder(t *testing.T) {
+func TestStoredPositionsFromDifferentFilesKeepThePolicyOrder(t *testing.T) {
 	const current, outdated = "x new b a", "x b a"
 	for edited, want := range map[string]string{
 		"top x b a": "top x new b a",

@@ -72,6 +72,7 @@ func (n *Node) openAdmin() (err error) {
 	// The cluster callbacks below use n.replica, which is still nil here. That is safe, because n.replica is set before
 	// the admin API serves its first request.
 	if c.Clustered() {
+		o.RequireLogin = n.admission.requiresAdminLogin
 		o.Cluster, o.Shards, o.Shard = clusterAdmin{n}, shardAdmin{n}, c.Cluster.Shard
 		o.Primary = func() (string, bool) {
 			name, ok := n.replica.RemotePrimary()

@@ -72,6 +72,11 @@ func checkListeners(l *configs.Loaded, s *pluginSet) error {
 				errs = append(errs, l.Locate(fmt.Errorf("listeners.%s.allow_anonymous: false requires authentication; set %s",
 					ln.Name, cmp.Or(ln.AuthKey, "users_file"))))
 			}
+			securedCluster := l.Config.Clustered() && l.Config.Admin.AuthRequired()
+			usesDefinitions := ln.UsesAuth || p.credentials != ""
+			if securedCluster && usesDefinitions {
+				continue // the cluster may have credentials that the files lack; see admission.check
+			}
 			if err := checkExposure(l.Config, s, ln); err != nil {
 				errs = append(errs, fmt.Errorf("%s: %w, or leave %s out of frontends", source, err, p.name))
 			}

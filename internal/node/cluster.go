@@ -50,7 +50,7 @@ func (n *Node) openReplica() error {
 		return fmt.Errorf("data directory %s belongs to a standalone broker; use another directory, or copy the data with 'broker restore --node'", dir)
 	}
 	n.queues.openVersion(dir)
-	n.definitions.OpenDir(dir)
+	n.admission.openDir(dir)
 	o := replica.Options{
 		Cluster: c.Name, Node: n.config.Node.Name, Shard: c.Shard, Version: n.opts.Version, Witness: c.Witness, Dir: dir, Secret: n.files.secret,
 		Join: c.Join, DatabaseURL: string(c.DatabaseURL),

@@ -270,8 +270,8 @@ func TestClusterHandsOver(t *testing.T) {
 	awaitAdmin(t, c.nodes[2], "/readyz", 200, "")
 }
 
-// expectConfigMismatch changes the ACL and policies of node i only. The cluster status must report that the other
-// broker's files differ, without treating the difference as a failure.
+// expectConfigMismatch changes the ACL and policies of node i only. The cluster status must report that its
+// files differ, without treating the difference as a failure.
 func expectConfigMismatch(c *testCluster, i int) {
 	c.await("matching access settings", func(st status.Cluster) bool { return len(st.Problems) == 0 })
 	config := c.nodes[i].Config()
@@ -280,7 +280,8 @@ func expectConfigMismatch(c *testCluster, i int) {
 		c.t.Fatal(err)
 	}
 	c.await("a mismatch", func(st status.Cluster) bool {
-		return len(st.Problems) == 1 && strings.HasSuffix(st.Problems[0], " in acl_file, policies") && st.FailuresTolerated == 1
+		return len(st.Problems) == 0 && st.FailuresTolerated == 1 &&
+			len(st.Warnings) == 1 && strings.Contains(st.Warnings[0], " in acl_file, policies; run 'broker definitions apply'")
 	})
 }
 

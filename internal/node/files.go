@@ -105,8 +105,7 @@ func (f *files) check(started, next configs.Config, s *pluginSet) (err error) {
 	if f.certs != nil {
 		_, err = openListenerCertificates(started)
 	}
-	next.ACLFile = started.ACLFile
-	return errors.Join(err, maps.Clone(f.defined).load(next, s))
+	return errors.Join(err, maps.Clone(f.defined).load(withReloadedACL(started, next), s))
 }
 
 func readNATSUser(path string) (replica.NATSUser, error) {

@@ -16,10 +16,9 @@ var errDisabled = fmt.Errorf("%w: the user is disabled", plugins.ErrUnauthentica
 
 // loginChain asks the authenticators that are in use, and refuses a disabled user whichever of them accepts the login.
 type loginChain struct {
-	current   atomic.Pointer[plugins.Chain]
-	disabled  func(user string) bool
-	adminOnly func(user string) bool      // see definitions.Store.AdminOnly
-	prepare   func(context.Context) error // see Node.prepareAdminLogin; may be nil
+	current  atomic.Pointer[plugins.Chain]
+	disabled func(user string) bool
+	prepare  func(context.Context) error // see Node.prepareAdminLogin; may be nil
 }
 
 // required reports whether any authenticator is in use.
@@ -36,8 +35,6 @@ func (l *loginChain) Authenticate(ctx context.Context, c plugins.Credentials) (c
 		return p, err
 	case l.disabled(p.Name):
 		return core.Principal{}, errDisabled
-	case c.Protocol != "admin" && l.adminOnly(p.Name):
-		return core.Principal{}, plugins.ErrUnauthenticated
 	case len(chain) > 0 || p.Name != "":
 	case c.Protocol == "admin": // an empty chain ignores passwords
 		return core.Principal{}, plugins.ErrUnauthenticated
@@ -73,6 +70,19 @@ func (s *pluginSet) updateLogins() {
 		}
 	}
 	s.logins.current.Store(&chain)
+}
+
+// awaitCredentials turns off the checks that the plugins' own settings have turned on, until setCredentials is called. In
+// a cluster, only the replicated definitions decide.
+func (s *pluginSet) awaitCredentials() {
+	for p := range implementing[plugins.CredentialStore](s.enabled) {
+		_, isFrontend := p.impl.(plugins.Frontend)
+		p.dormant.Store(!isFrontend)
+		for i := range p.listeners {
+			p.listeners[i].OwnAuth = false
+		}
+	}
+	s.updateLogins()
 }
 
 // listsUsers reports whether a plugins.UserDirectory is in use.

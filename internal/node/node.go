@@ -52,6 +52,7 @@ type Node struct {
 	resetter resetter
 
 	definitions *definitions.Store
+	admission   *admission      // nil on a standalone node
 	toWriter    *http.Transport // carries the calls of definitions to the primary of shard 0; nil on a standalone node
 
 	clientSockets, adminSockets sockets
@@ -188,11 +189,14 @@ func (n *Node) open() (err error) {
 	n.access.node, n.conns.now = n, n.now
 	n.conns.quotas.Source = n.access.quotas.policy.Load
 	n.conns.disabled, n.plugins.logins.disabled = n.access.isDisabled, n.access.isDisabled
-	n.plugins.logins.adminOnly = n.definitions.AdminOnly
 	n.plugins.logins.prepare = n.prepareAdminLogin
 	n.limitConnections()
 	if !n.config.Storage.InMemory {
 		n.store.options.Reserve = storage.NewReserve(n.store.options)
+	}
+	if n.config.Clustered() {
+		n.admission = newAdmission(n)
+		n.plugins.awaitCredentials()
 	}
 	if n.config.Cluster.Witness {
 		n.plugins.keepAuthenticators()

@@ -52,6 +52,7 @@ func (r *reloadState) start(c configs.Config, s *pluginSet) {
 	for _, f := range c.Fields() {
 		r.reloadable[f.Key] = f.Reload && reloads[f.Section]
 	}
+	r.reloadable["acl_file"] = c.Clustered() // see withReloadedACL
 	r.setApplied(c.With())
 	r.startSums = filewatch.Read(r.watched())
 	r.sums = maps.Clone(r.startSums)
@@ -133,7 +134,7 @@ func (r *reloadState) reportFailure() {
 //   - It passes each plugin its section of c.
 //   - It applies the quotas, the admin roles and tokens, the policies, and the declared queues and bindings.
 //
-// Other settings in c do not take effect.
+// Other settings in c do not take effect. A cluster node only compares the definitions in c with those of the cluster.
 func (n *Node) Reload(c configs.Config) error {
 	_, err := n.ReloadFrom(func() (*configs.Loaded, error) { return &configs.Loaded{Config: c}, nil })
 	return err
@@ -195,7 +196,7 @@ func (n *Node) reload(c configs.Config) (result admin.Reloaded, err error) {
 	// Set the policies before creating queues, because a policy can choose the kind and the shards of a new queue.
 	edited := n.queues.set(c, n.plugins.policy())
 	n.syncFiles()
-	result.Warnings = n.submitFiles()
+	result.Warnings = n.definitionProblems()
 	var queuesErr error
 	if t := n.queues.term.Load(); t != nil && t.provisions() {
 		result.QueueChanges, queuesErr = t.provision(n.ctx, edited)
@@ -212,7 +213,7 @@ func (n *Node) reload(c configs.Config) (result admin.Reloaded, err error) {
 // readDefinitions reads the definitions in c and its files. It marks the section of a plugin whose credentials are invalid as
 // failed.
 func (n *Node) readDefinitions(c configs.Config, failed map[string]bool) (errs error) {
-	c.ACLFile = n.config.ACLFile
+	c = withReloadedACL(n.config, c)
 	for _, kind := range definitions.Kinds() {
 		err := n.files.defined.load(c, n.plugins, kind)
 		if p, _ := n.plugins.credentialStore(kind); p != nil && err != nil {
@@ -300,7 +301,6 @@ func (n *Node) applyFiles(sums map[string]filewatch.Sum) {
 	}
 	if definitionsLoaded {
 		n.syncFiles()
-		n.submitFiles() // it logs what does not apply
 	}
 	if othersLoaded {
 		n.accessChanged()

@@ -40,23 +40,26 @@ func (n *Node) PlanReload(load func() (*configs.Loaded, error)) (plan admin.Relo
 		plan.Queues = declared.byName
 		plan.Result.QueueChanges, warnings = declared.plan(n.ctx, t.engine.Client(core.Principal{Broker: true}))
 	}
-	edits := n.planDefinitions(c)
-	plan.Result.Warnings = slices.Concat(plan.Result.Warnings, edits.Refused, warnings)
-	plan.Policies = n.definitions.Policies(edits.Changed...)
-	plan.PoliciesChanged = slices.ContainsFunc(edits.Changed, func(e definitions.Entry) bool {
+	files := n.readNextDefinitions(c)
+	changed := n.definitions.PreviewSetFiles(files)
+	for _, p := range n.definitions.Differences(files) {
+		warnings = append(warnings, p.String())
+	}
+	plan.Result.Warnings = append(plan.Result.Warnings, warnings...)
+	plan.Policies = n.definitions.Policies(changed...)
+	plan.PoliciesChanged = slices.ContainsFunc(changed, func(e definitions.Entry) bool {
 		return e.Kind == definitions.KindPolicy || e.Kind == definitions.KindPolicyOrder
 	})
 	return plan, nil
 }
 
-// planDefinitions describes what the edits in c and its files would do to the definitions.
-func (n *Node) planDefinitions(c configs.Config) definitions.Report {
+// readNextDefinitions returns the definitions that a reload would read from c and its files.
+func (n *Node) readNextDefinitions(c configs.Config) definitions.Files {
 	n.reloads.mu.Lock()
 	defer n.reloads.mu.Unlock()
-	c.ACLFile = n.config.ACLFile
-	trial := maps.Clone(n.files.defined)
-	_ = trial.load(c, n.plugins) // planSettings reports the error
-	return n.definitions.PlanFiles(trial.files())
+	next := maps.Clone(n.files.defined)
+	_ = next.load(withReloadedACL(n.config, c), n.plugins) // planSettings reports the error
+	return definitions.Files(next)
 }
 
 // planSettings compares c with the settings in effect, and checks the files that a reload would read.

@@ -18,7 +18,6 @@ import (
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/queuesettings"
-	"github.com/leasemq/broker/internal/wait"
 )
 
 // This file connects the definitions to the node's storage and to the other nodes.
@@ -27,9 +26,7 @@ import (
 const definitionsListener = "_definitions"
 
 const (
-	submitTimeout         = 5 * time.Second // how long a reload waits for the primary of shard 0
-	catchUpTimeout        = 2 * time.Second // how long a returning shard does so before it serves clients
-	quorumPollInterval    = 200 * time.Millisecond
+	catchUpTimeout        = 2 * time.Second // how long a returning shard waits for shard 0 before it serves clients
 	maxDefinitionsMessage = 1 << 30
 )
 
@@ -69,6 +66,7 @@ func (n *Node) auditDefinition(e definitions.Entry, remote net.Addr) {
 	if e.Source.File != "" {
 		entry.Reason = "edit of " + e.Source.String()
 	}
+	entry.Value = e.PublicValue()
 	n.audit.Record(entry)
 }
 
@@ -77,30 +75,29 @@ func (n *Node) loadDefinitions(ctx context.Context, o core.Options) error {
 	if n.replica != nil && o.Shard != core.HomeShard && !n.replica.Continues() {
 		ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 		defer cancel()
-		if _, err := n.definitions.Sync(ctx); err != nil {
+		if err := n.definitions.Sync(ctx); err != nil {
 			n.log.Info("shard 0 does not respond; starting with this shard's copy of the definitions")
 		}
 	}
 	if err := n.definitions.Open(context.WithoutCancel(ctx), core.PrivateRecordsOf(o)); err != nil {
 		return fmt.Errorf("load the definitions: %w", err)
 	}
-	for _, p := range n.definitions.Problems() {
-		n.log.Warn("definitions need attention", "problem", p.String())
+	if n.replica == nil {
+		n.logDefinitionProblems(nil)
 	}
 	return nil
 }
 
-// prepareAdminLogin keeps a node with an empty data directory from relaying the requests of a revoked admin who is still in
-// its files. Without a primary to relay to, such an admin can reach only the empty node itself.
+// prepareAdminLogin fetches the definitions for a cluster node that has just started. It fails if the node cannot get any.
 func (n *Node) prepareAdminLogin(ctx context.Context) error {
-	if n.replica == nil || !n.replica.HasPrimary() {
+	if n.replica == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	err := n.definitions.SyncIfNew(ctx)
-	if _, relays := n.replica.RemotePrimary(); !relays {
-		return nil
+	if _, relays := n.replica.RemotePrimary(); !relays && n.definitions.Loaded() {
+		return nil // the primary of a restored shard has only the admins of its backup
 	}
 	return err
 }
@@ -143,7 +140,7 @@ func (n *Node) followDefinitions() (stop func()) {
 	ctx, cancel := context.WithCancel(n.ctx)
 	var following sync.WaitGroup
 	following.Go(func() { n.definitions.Follow(ctx) })
-	following.Go(func() { n.watchQuorum(ctx) })
+	following.Go(func() { n.watchDefinitionProblems(ctx) })
 	return func() {
 		cancel()
 		following.Wait()
@@ -151,30 +148,36 @@ func (n *Node) followDefinitions() (stop func()) {
 	}
 }
 
-// watchQuorum admits the admins that only this node's files have while its shard has no primary, until ctx is canceled.
-func (n *Node) watchQuorum(ctx context.Context) {
-	for isolated := false; ctx.Err() == nil; wait.For(ctx.Done(), quorumPollInterval) {
-		if now := !n.replica.HasPrimary(); now != isolated {
-			isolated = now
-			n.definitions.SetIsolated(isolated)
+// watchDefinitionProblems logs each new difference between this node's files and the cluster, until ctx is canceled.
+func (n *Node) watchDefinitionProblems(ctx context.Context) {
+	changed := make(chan struct{}, 1)
+	n.definitions.Subscribe(func([]definitions.Entry) {
+		select {
+		case changed <- struct{}{}:
+		default:
+		}
+	})
+	var logged []string
+	for {
+		select {
+		case <-changed:
+			logged = n.logDefinitionProblems(logged)
+		case <-ctx.Done():
+			return
 		}
 	}
 }
 
-// submitFiles applies the edits of this node's files to the cluster, and describes what has not taken effect.
-func (n *Node) submitFiles() (warnings []string) {
-	ctx, cancel := context.WithTimeout(n.ctx, submitTimeout)
-	defer cancel()
-	report, err := n.definitions.Submit(ctx)
-	if err != nil && n.replica != nil {
-		n.log.Warn("edits of files wait for the primary of shard 0", "error", err)
-		return []string{"edits of users, permissions, quotas and policies are not in effect yet: they wait for the primary of shard 0"}
+// logDefinitionProblems logs the problems that have not been logged yet, and returns all current ones.
+func (n *Node) logDefinitionProblems(logged []string) (current []string) {
+	for _, p := range n.definitions.Problems() {
+		text := p.String()
+		if !slices.Contains(logged, text) {
+			n.log.Warn("definitions need attention", "problem", text)
+		}
+		current = append(current, text)
 	}
-	warnings = append(report.Refused, n.definitionProblems()...)
-	for _, shard := range report.PendingShards {
-		warnings = append(warnings, fmt.Sprintf("shard %d has not applied the edits yet", shard))
-	}
-	return warnings
+	return current
 }
 
 func (n *Node) definitionProblems() (texts []string) {

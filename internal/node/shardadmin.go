@@ -74,6 +74,7 @@ func (a shardAdmin) List(ctx context.Context) (admin.ShardList, error) {
 		Shard:    status.Shard,
 		Shards:   slices.SortedFunc(maps.Values(shards), func(a, b admin.Shard) int { return cmp.Compare(a.Shard, b.Shard) }),
 		Problems: append(status.Problems, digestMismatches(r.Digests(ctx))...),
+		Warnings: status.Warnings,
 	}, nil
 }
 

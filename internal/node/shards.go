@@ -24,15 +24,12 @@ func (t *term) openRouter(ctx context.Context) (err error) {
 		Engine: t.engine, Generation: generation, Epoch: epoch, Dial: n.dialShard, Shards: n.config.Cluster.ShardCount,
 		Patience: max(2*n.config.Cluster.Lease, router.DefaultPatience), Memory: n.memory.clients, Logger: n.log,
 		Digests: n.shardDigests, Running: running, Continues: n.replica.Continues(), AwaitStore: n.store.db.Load().AwaitCompaction,
-		Health: func(ctx context.Context) (int, []string) {
+		Health: func(ctx context.Context) (int, []string, []string) {
 			status := n.replica.Status(ctx)
-			return status.FailuresTolerated, status.Problems
+			return status.FailuresTolerated, status.Problems, status.Warnings
 		},
-		Origin: n.definitions,
-		SyncPolicies: func(ctx context.Context) error {
-			_, err := n.definitions.Sync(ctx)
-			return err
-		},
+		Origin:       n.definitions,
+		SyncPolicies: n.definitions.Sync,
 		Provision: func(ctx context.Context) {
 			if _, err := t.provision(ctx, false); err != nil {
 				n.log.Error("applying the declared queues failed", "error", err)

@@ -126,6 +126,9 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err e
 				}
 			}
 			ln := n.clientSockets[l.Name].Listener(extra)
+			if n.admission != nil {
+				ln = n.admission.guard(ln, p, l)
+			}
 			if relayed != nil && !l.ConfirmsPrimary {
 				ln = confirmingListener{ln, t.engine.Client(core.Principal{Broker: true})}
 			}

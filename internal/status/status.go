@@ -17,6 +17,8 @@ type Cluster struct {
 	TimeOffset int64 `json:"time_offset_ms,omitzero"`
 	// Problems describes what is wrong with the cluster now. It is empty if the cluster is healthy.
 	Problems []string `json:"problems"`
+	// Warnings describes what needs an operator's attention, but does not make the cluster less available.
+	Warnings []string `json:"warnings,omitempty"`
 	// FailuresTolerated is the number of additional node failures that the cluster can survive in the worst case.
 	FailuresTolerated int `json:"failures_tolerated"`
 	// Features lists the additions to the cluster protocol that every node supports. During a rolling upgrade, a new

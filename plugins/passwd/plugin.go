@@ -21,7 +21,7 @@ const hashMemoryBudget = 128 << 10
 
 // Config holds the plugin's settings.
 type Config struct {
-	UsersFile string `yaml:"users_file" root:"true" reload:"true" doc:"Password file for STOMP, MQTT, OpenWire and AMQP clients, with one NAME:HASH line per user, as written by broker user add, htpasswd -B or mosquitto_passwd. Reloaded when the file changes. Without this file or any other user, passwords are not checked."`
+	UsersFile string `yaml:"users_file" root:"true" reload:"true" doc:"Password file for STOMP, MQTT, OpenWire and AMQP clients, with one NAME:HASH line per user, as written by broker user add, htpasswd -B or mosquitto_passwd. Reloaded when the file changes; a cluster needs broker definitions apply. Without this file or any other user, passwords are not checked."`
 
 	Users []User `yaml:"users" root:"true" reload:"true" doc:"Users in addition to those in users_file, each with a name and either password or password_file. At most 100."`
 }

@@ -6,7 +6,8 @@ import { button, code, dialog, notice, row } from './components.js';
 import { confirmEstimate } from './discards.js';
 import { pagedList } from './list.js';
 
-export const fromFile = (source) => !!source?.file;
+// readOnly reports whether an entry comes from a file of a standalone broker. Only a cluster node reports an ack mode.
+export const readOnly = (app, source) => !!source?.file && !app.node.ack;
 
 export function sourceText({ file, node, user } = {}) {
   if (file) return node ? `${file} on ${node}` : file;
@@ -39,7 +40,7 @@ export function definitionList({ about, columns, cells, actions, tools, ...optio
     poll: list.poll,
     node: el('div', { class: 'stack' },
       el('div', { class: 'tools' }, list.search('Search by name'), tools.map(([label, run], i) => button(label, run, i ? 'needs-admin' : 'needs-admin main'))),
-      list.nodes, el('p', { class: 'about' }, about, ' To change an entry that comes from a file, edit that file.')),
+      list.nodes, el('p', { class: 'about' }, about, ' A standalone broker changes an entry from a file only when you edit that file.')),
   };
 }
 

@@ -57,11 +57,11 @@ export function overviewPage(_, __, { node }) {
       pollHistory(signal), resources.poll(signal),
     ]);
     draw(all);
+    const shards = cluster.shards > 1 || all.partial ? await get('shards', {}, signal) : { problems: [] };
     // The overview comes from the primary, and this node may be a standby.
-    const pending = [...new Set([...own.unapplied ?? [], ...all.unapplied ?? []])];
+    const pending = [...new Set([...own.unapplied ?? [], ...all.unapplied ?? [], ...shards.warnings ?? cluster.warnings ?? []])];
     unapplied.hidden = !pending.length;
     setText(unapplied, `The configuration needs attention: ${pending.join('; ')}.`);
-    const shards = cluster.shards > 1 || all.partial ? await get('shards', {}, signal) : { problems: [] };
     const others = shards.problems.filter((p) => !cluster.problems.some((own) => p === `shard ${cluster.shard}: ${own}`));
     shardsDegraded.hidden = !others.length;
     setText(shardProblems, others.join('; '));

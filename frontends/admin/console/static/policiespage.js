@@ -3,7 +3,7 @@
 import { path } from './api.js';
 import { el } from './dom.js';
 import { field, pairs, text } from './components.js';
-import { changeDialog, definitionList, fromFile, linesInput, requestConfirmed, saveEntry, textLines } from './definitions.js';
+import { changeDialog, definitionList, linesInput, readOnly, requestConfirmed, saveEntry, textLines } from './definitions.js';
 import { cli, flatten } from './format.js';
 
 export const policiesPage = (_, query, app) => definitionList({
@@ -14,7 +14,7 @@ export const policiesPage = (_, query, app) => definitionList({
   cells: (p) => [p.name, el('code', {}, p.match), p.apply_to.join(', ') || 'everything', p.order,
     textLines(flatten(p.settings).map(([key, value]) => [el('span', {}, key, ':'), ' ', value]))],
   tools: [['Add a policy', () => edit(app, {})]],
-  actions: (p) => (fromFile(p.source) ? [] : [['Edit', () => edit(app, p)], ['Remove', () => remove(app, p)]]),
+  actions: (p) => (readOnly(app, p.source) ? [] : [['Edit', () => edit(app, p)], ['Remove', () => remove(app, p)]]),
 });
 
 const commaList = (value) => value.split(',').map((word) => word.trim()).filter(Boolean);

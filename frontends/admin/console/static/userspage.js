@@ -3,7 +3,7 @@
 import { identity, path, request } from './api.js';
 import { el } from './dom.js';
 import { choice, empty, field, text } from './components.js';
-import { changeDialog, definitionList, fromFile, linesInput, saveEntry, sourceText, textLines } from './definitions.js';
+import { changeDialog, definitionList, linesInput, readOnly, saveEntry, sourceText, textLines } from './definitions.js';
 import { cli } from './format.js';
 
 const tabs = [
@@ -45,9 +45,9 @@ function usersTab(app) {
     columns: ['Name', 'State', 'Password', 'Admin role'],
     cells: (u) => [u.name, state(u), u.has_password ? 'yes' : 'no', [u.role ?? '–', roleSource(u)]],
     tools: [['Add a user', () => addUser(app)], ['Grant a role', () => changeRole(app, {})], ['Disable a name', () => disableUser(app)]],
-    actions: (u, editable = u.has_password && !fromFile(u.source)) => [
+    actions: (u, editable = u.has_password && !readOnly(app, u.source)) => [
       editable && ['Change password', () => changePassword(app, u.name)],
-      !fromFile(u.role_source) && ['Change role', () => changeRole(app, u)],
+      !readOnly(app, u.role_source) && ['Change role', () => changeRole(app, u)],
       !u.name.startsWith('group:') && toggle(app, u.disabled ? u.name : u.disabled_as ?? clientName(u.name), u.disabled || u.disabled_as),
       editable && removal(app, {
         what: `user ${u.name}`, endpoint: path('users', u.name), command: cli('user rm', [u.name]),
@@ -124,9 +124,9 @@ function keysTab(app) {
     cells: (k) => [k.id, state(k)],
     tools: [['Add an access key', () => saveKey(app)]],
     actions: (k) => [
-      !fromFile(k.source) && ['Change secret', () => saveKey(app, k.id)],
+      !readOnly(app, k.source) && ['Change secret', () => saveKey(app, k.id)],
       toggle(app, k.id, k.disabled),
-      !fromFile(k.source) && removal(app, {
+      !readOnly(app, k.source) && removal(app, {
         what: `access key ${k.id}`, endpoint: path('access-keys', k.id), command: cli('user key rm', [k.id]), about: 'Requests with this key will be refused.',
       }),
     ],
@@ -151,7 +151,7 @@ function permissionsTab(app) {
     columns: ['For', 'Rules', 'Members'],
     cells: (p) => [p.name, textLines(p.rules), p.members?.join(', ')],
     tools: [['Set permissions', () => editPermission(app, {})]],
-    actions: (p) => (fromFile(p.source) ? [] : [['Edit', () => editPermission(app, p)], removal(app, {
+    actions: (p) => (readOnly(app, p.source) ? [] : [['Edit', () => editPermission(app, p)], removal(app, {
       what: `the permissions of ${p.name}`, endpoint: path('permissions', p.name), command: cli('acl rm', [p.name]), about: 'The change also applies to connected clients.',
     })]),
   };
@@ -180,7 +180,7 @@ function quotasTab(app) {
     columns: ['User', ...limits.map(([, label]) => `#${label}`)],
     cells: (q) => [q.name, ...limits.map(([key]) => (parseInt(q[key], 10) === 0 ? 'unlimited' : q[key] ?? 'default'))],
     tools: [['Set a quota', () => editQuota(app, {})]],
-    actions: (q) => (fromFile(q.source) ? [] : [['Edit', () => editQuota(app, q)], removal(app, {
+    actions: (q) => (readOnly(app, q.source) ? [] : [['Edit', () => editQuota(app, q)], removal(app, {
       what: `the quota of ${q.name}`, endpoint: path('quotas', q.name), command: cli('user quota rm', [q.name]), about: 'The defaults will apply.',
     })]),
   };

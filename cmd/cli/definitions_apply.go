@@ -1,0 +1,153 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/go-json-experiment/json/jsontext"
+	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/node"
+)
+
+const applyPath = "/api/v1/definitions/apply"
+
+// applyCommand holds the state of "broker definitions apply".
+type applyCommand struct {
+	std      streams
+	client   *client
+	settings *settingFlags
+	out      *output
+
+	dryRun, yes, force, ifSafe bool
+}
+
+func newDefinitionsApplyCommand(std streams, c *client, settings *settingFlags) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "apply",
+		Short: "Give a cluster the users, keys, roles, permissions, quotas and policies of a configuration",
+		Long: "Reads a broker's configuration and its files on this machine, shows the differences, asks, and replaces\n" +
+			"the entries that came from files, including removals. It keeps an entry that was changed or removed through\n" +
+			"the API, and then exits with status 6. It enables no disabled user. Repeating it is safe.",
+		Example: "  broker definitions apply -c broker.yaml",
+		Args:    cobra.NoArgs,
+	}
+	a := &applyCommand{std: std, client: c, settings: settings}
+	settings.addTo(cmd)
+	a.out = addOutput(cmd, std.out, "table")
+	flags := cmd.Flags()
+	flags.BoolVar(&a.dryRun, "dry-run", false, "only show the differences and their effects")
+	flags.BoolVarP(&a.yes, "yes", "y", false, "do not ask, even if messages would be discarded or clients stopped")
+	flags.BoolVar(&a.force, "force", false, "also replace the entries that were changed or removed through the API")
+	flags.BoolVar(&a.ifSafe, "if-safe", false, "do not ask, but change nothing if there is a conflict or an effect that needs confirmation")
+	cmd.MarkFlagsMutuallyExclusive("if-safe", "yes")
+	cmd.MarkFlagsMutuallyExclusive("if-safe", "force")
+	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
+		files, err := a.readFiles(cmd)
+		if err != nil {
+			return err
+		}
+		return a.apply(cmd.Context(), admin.ApplyRequest{Files: files, Force: a.force})
+	})
+	return cmd
+}
+
+func (a *applyCommand) readFiles(cmd *cobra.Command) (files []admin.AppliedFile, err error) {
+	loaded, err := a.settings.loadAndCheck(cmd, a.std.err, printWarnings)
+	if err != nil {
+		return nil, err
+	}
+	defined, err := node.ReadDefinitions(loaded.Config, a.settings.plugins)
+	if err != nil {
+		return nil, fail(exitUsage, err)
+	}
+	for kind, entries := range defined {
+		if entries != nil && len(entries) == 0 {
+			files = append(files, admin.AppliedFile{Kind: string(kind)})
+		}
+		byPath := map[string]map[string]jsontext.Value{}
+		for _, e := range entries {
+			path := e.Source.File
+			if byPath[path] == nil {
+				byPath[path] = map[string]jsontext.Value{}
+				files = append(files, admin.AppliedFile{Kind: string(kind), Path: path, Entries: byPath[path]})
+			}
+			byPath[path][e.Name] = e.Value
+		}
+	}
+	if len(files) == 0 && a.settings.file == "" && !loaded.Config.Clustered() {
+		return nil, failf(exitUsage, "no configuration to apply; pass a broker's configuration file with --config")
+	}
+	return files, nil
+}
+
+func (a *applyCommand) apply(ctx context.Context, req admin.ApplyRequest) error {
+	var res admin.ApplyResult
+	if err := a.client.do(ctx, http.MethodPost, applyPath+"?dry_run=true", req, &res); err != nil {
+		return err
+	}
+	var changes table
+	for _, change := range res.Changes {
+		changes.add(change)
+	}
+	if err := a.out.show(res, changes, res.Changes...); err != nil {
+		return err
+	}
+	for _, entry := range res.Conflicts {
+		printEscaped(a.std.err, "conflict: %s was changed or removed through the API, and differs from the files\n", entry)
+	}
+	warnPending(a.std, res.Outcome)
+	effects := announceOutcome(a.std.err, res.Outcome)
+	if err := a.approve(res, effects); err != nil {
+		return err
+	}
+	if a.dryRun {
+		printEscaped(a.std.err, "dry run: nothing was changed\n")
+		return a.conflictError(res)
+	}
+	var applied admin.ApplyResult
+	if err := a.client.do(ctx, http.MethodPost, fmt.Sprint(applyPath, "?discard=", a.yes || effects != ""), req, &applied); err != nil {
+		return err
+	}
+	if len(applied.Changes) == 0 {
+		printEscaped(a.std.err, "nothing was changed\n")
+		return a.conflictError(applied)
+	}
+	printEscaped(a.std.err, "applied the changes\n")
+	applied.Warnings = nil // they have been shown
+	warnPending(a.std, applied.Outcome)
+	return a.conflictError(applied)
+}
+
+// approve returns nil if the flags or the user accept a plan. The effects are the result of announceOutcome.
+func (a *applyCommand) approve(plan admin.ApplyResult, effects string) error {
+	switch {
+	case a.ifSafe && len(plan.Conflicts) > 0:
+		return fmt.Errorf("nothing was changed: %w", a.conflictError(plan))
+	case a.ifSafe && effects != "":
+		return failf(exitConflict, "nothing was changed, because this would %s; to confirm that, run '%s'", effects, a.commandLine())
+	case a.ifSafe, a.yes, a.dryRun, len(plan.Changes) == 0:
+		return nil
+	}
+	return confirm(a.std, cmp.Or(effects, "apply these changes"))
+}
+
+// conflictError returns an error if entries still differ from the files.
+func (a *applyCommand) conflictError(res admin.ApplyResult) error {
+	if a.force || len(res.Conflicts) == 0 {
+		return nil
+	}
+	return failf(exitConflict, "kept the API's version of %s; make the same change in the files, or use the files' version with '%s --force'",
+		strings.Join(res.Conflicts, ", "), a.commandLine())
+}
+
+func (a *applyCommand) commandLine() string {
+	if a.settings.file == "" {
+		return "broker definitions apply"
+	}
+	return "broker definitions apply -c " + a.settings.file
+}

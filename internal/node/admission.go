@@ -1,0 +1,110 @@
+package node
+
+import (
+	"errors"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/fsync"
+	"github.com/leasemq/broker/plugins"
+)
+
+// securedFile is an empty file in a cluster node's data directory. It records that the cluster has admin roles, so that
+// a node that restarts without a quorum does not open its admin API.
+const securedFile = "secured"
+
+var (
+	errNoDefinitions = errors.New("this node has not received the users and permissions from shard 0 yet")
+	errNoCredentials = errors.New("the cluster has no credentials for this listener, so it admits only local clients; " +
+		"add users or access keys with 'broker definitions apply' or 'broker user'")
+)
+
+// admission keeps a cluster node closed while it lacks the definitions that should protect it.
+type admission struct {
+	node          *Node
+	securesAdmin  bool // at startup, the files or the securedFile showed that the admin API needs a login
+	securesAccess bool // at startup, the files had users, access keys or permissions
+}
+
+func newAdmission(n *Node) *admission {
+	inFiles := func(kind definitions.Kind) bool { return n.files.defined[kind] != nil }
+	kinds := []definitions.Kind{definitions.KindUser, definitions.KindAccessKey, definitions.KindPermission}
+	return &admission{node: n, securesAdmin: n.config.Admin.AuthRequired(), securesAccess: slices.ContainsFunc(kinds, inFiles)}
+}
+
+// openDir reads the securedFile, and creates it once the cluster has roles. Call it before the node serves requests.
+func (a *admission) openDir(dir string) {
+	path := filepath.Join(dir, securedFile)
+	if _, err := os.Stat(path); err == nil {
+		a.securesAdmin = true
+		return
+	}
+	saved := false
+	a.node.definitions.Subscribe(func([]definitions.Entry) {
+		if saved || !a.node.definitions.Enforced(definitions.KindRole) {
+			return
+		}
+		if err := fsync.ReplaceFile(path, nil); err != nil {
+			a.node.log.Warn("cannot record that the admin API requires a login", "error", err)
+			return
+		}
+		saved = true
+	})
+}
+
+// requiresAdminLogin implements admin.Options.RequireLogin.
+func (a *admission) requiresAdminLogin() bool {
+	if !a.node.definitions.Loaded() {
+		return a.securesAdmin
+	}
+	return a.node.access.enforces(definitions.KindRole)
+}
+
+// check returns why a frontend must not serve a client that has connected to the given address of this node or a standby.
+func (a *admission) check(p *plugin, l plugins.Listener, local net.Addr) error {
+	n := a.node
+	secured := a.securesAccess || a.securesAdmin
+	if secured && !n.definitions.Loaded() {
+		return errNoDefinitions
+	}
+	if authenticates(n.config, n.plugins, l) || n.access.enforces(p.credentials) || n.config.AllowsAnonymous(l.Name) {
+		return nil
+	}
+	if n.config.CheckExposure(local.String()) != nil {
+		return errNoCredentials
+	}
+	return nil
+}
+
+// guard returns a listener that closes the connections that check refuses.
+func (a *admission) guard(ln net.Listener, p *plugin, l plugins.Listener) net.Listener {
+	warnings := frontends.NewSampledLogger(l.Name, "connection refused", a.node.log)
+	return filteredListener{ln, func(c net.Conn) bool {
+		err := a.check(p, l, c.LocalAddr())
+		if err != nil {
+			warnings.Warn(c.RemoteAddr(), "reason", err.Error())
+		}
+		return err == nil
+	}}
+}
+
+// filteredListener closes the connections that admits rejects.
+type filteredListener struct {
+	net.Listener
+	admits func(net.Conn) bool
+}
+
+// Accept implements net.Listener.
+func (l filteredListener) Accept() (net.Conn, error) {
+	for {
+		c, err := l.Listener.Accept()
+		if err != nil || l.admits(c) {
+			return c, err
+		}
+		_ = c.Close()
+	}
+}
