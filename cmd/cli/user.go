@@ -42,10 +42,11 @@ func newUserCommand(std streams, settings *settingFlags) *cobra.Command {
 func newUserDisableCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "disable NAME",
-		Short: "Disconnect a user, and refuse every password, key, token and certificate with that name",
+		Short: "Disconnect a user, and refuse every password, key, JWT and certificate with that name",
 		Args:  cobra.ExactArgs(1),
 	}
-	exact := cmd.Flags().Bool("exact", false, "accept a name such as jwt:ann, which does not block the messaging clients of ann")
+	exact := cmd.Flags().Bool("exact", false, "accept a name such as jwt:ann, which does not block the messaging clients of ann, "+
+		"or a user name that an admin token also has")
 	addDiscardFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		path := admin.ItemPath("users", args[0], "disable")

@@ -163,7 +163,7 @@ func (f *usersFile) remove(ctx context.Context, std streams, name string) error 
 		return err
 	}
 	printEscaped(std.err, "removed user %s from %s\n%s\n", name, f.path, clusterFileNote)
-	fmt.Fprintln(std.err, "this does not revoke an SQS access key, an admin token, a JWT or a client certificate that the user may have; 'broker user disable' does")
+	fmt.Fprintln(std.err, "this does not revoke an SQS access key, a JWT or a client certificate that the user may have; 'broker user disable' does")
 	return nil
 }
 

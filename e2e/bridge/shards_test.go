@@ -83,7 +83,6 @@ bridge:
 			if refusal, ok := errors.AsType[*harness.StatusError](err); !ok || refusal.Status != http.StatusUnauthorized {
 				return fmt.Errorf("an anonymous request returned the error %v", err)
 			}
-			// Roles are replicated, so a node can refuse anonymous requests before it has reloaded its own tokens.
 			return api{t: t, addr: m.Addr("admin"), token: token}.call("GET /api/v1/cluster", nil, nil)
 		})
 	}

@@ -379,6 +379,16 @@ func (a *accessControl) token(secret string) (principal, bool) {
 	return principal{Principal: core.Principal{Name: t.name, Valid: valid}, tokenRole: t.role}, ok
 }
 
+// hasToken reports whether this node has a static token with the given name.
+func (a *accessControl) hasToken(name string) bool {
+	for _, t := range a.grants.Load().tokens {
+		if t.name == tokenName(name) {
+			return true
+		}
+	}
+	return false
+}
+
 // roleOf returns the user's highest role. It returns roleNone if the user's credentials have expired or been revoked.
 func (a *accessControl) roleOf(p principal) role {
 	// Look up the role first, so that one granted after a revocation cannot apply.

@@ -71,7 +71,7 @@ func (s *Server) definitionRoutes() []route {
 		{"GET /api/v1/users/{name}", roleAdmin, "definitions.get", noBody(d.getUser)},
 		{"PATCH /api/v1/users/{name}", roleAdmin, "user.set", withBody(d.updateUser)},
 		{"DELETE /api/v1/users/{name}", roleAdmin, "user.delete", write(0, d.deleteUser)},
-		{"POST /api/v1/users/{name}/disable", roleAdmin, "user.disable", write(0, d.disableUser)},
+		{"POST /api/v1/users/{name}/disable", roleAdmin, "user.disable", s.refuseTokenName(write(0, d.disableUser))},
 		{"POST /api/v1/users/{name}/enable", roleAdmin, "user.enable", write(0, d.enableUser)},
 		{"GET /api/v1/access-keys", roleAdmin, "definitions.list", noBody(d.listAccessKeys)},
 		{"POST /api/v1/access-keys", roleAdmin, "access_key.set", withBody(d.createAccessKey)},

@@ -214,11 +214,11 @@ paths:
       x-required-role: admin
       summary: Disable a name for every login method
       description: >-
-        Closes the user's connections. The name can come from a file, a JWT or a certificate.
+        Closes the user's connections. The name can come from a file, a JWT or a certificate. Admin tokens cannot be disabled.
       parameters:
         - *dryRun
         - *discard
-        - {name: exact, in: query, description: "Accept a name that starts with cert:, jwt: or user:, although messaging clients have no such prefix.", schema: {type: boolean, default: false}}
+        - {name: exact, in: query, description: "Accept a name that starts with cert:, jwt: or user:, although messaging clients have no such prefix, or a name that an admin token also has.", schema: {type: boolean, default: false}}
       responses:
         <<: *errors
         "200": *applied

@@ -18,7 +18,7 @@ func TestStatusRouteIsForMonitorsAndServedByThePrimary(t *testing.T) {
 		}
 	}
 	primary := start(t, secured, plugin("primary"))
-	for name, n := range map[string]*node{"primary": primary, "standby": serve(t, nil, secured, plugin("standby"), follows(primary.base))} {
+	for name, n := range map[string]*node{"primary": primary, "standby": serve(t, nil, secured, plugin("standby"), follows(listen(t, primary.server.ServeRelay).base))} {
 		const path = " /api/v1/plugins/p/"
 		if _, body := n.expect(200, "GET"+path+"links", bearer("monitor")); body != "primary/links" {
 			t.Errorf("the status route of the %s returned %q", name, body)

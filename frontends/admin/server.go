@@ -61,7 +61,7 @@ type Options struct {
 	SetAttributes func(cfg *settings.QueueConfig, attributes map[string]string) error
 	// Activity supplies the events of connection traces. If it is nil, they stay empty.
 	Activity *activity.Hub
-	// Primary returns the base URL of the primary's admin API. While this node has no engine, requests that need one
+	// Primary returns the base URL of the primary's [Server.ServeRelay]. While this node has no engine, requests that need one
 	// are relayed to that URL.
 	//
 	// The function returns false if the primary is unknown or is this node. It must not block. On a standalone node,

@@ -226,9 +226,27 @@ func (d definitionsAPI) disableUser(a *backend, r *http.Request, _ []byte) (any,
 	case name == "*" || strings.HasPrefix(name, "group:"):
 		out.Warnings = append(out.Warnings, "only a user with exactly this name is disabled, not a group of users")
 	case !d.has(definitions.KindUser, name) && !d.has(definitions.KindAccessKey, name) && !d.has(definitions.KindRole, name):
-		out.Warnings = append(out.Warnings, "no password or access key has this name; unless it is that of a token, a certificate or an external user, check its spelling")
+		out.Warnings = append(out.Warnings, "no password or access key has this name; unless it is that of a JWT, a certificate "+
+			"or an external user, check its spelling (admin tokens cannot be disabled)")
 	}
 	return out, err
+}
+
+// refuseTokenName refuses to disable the name of a static token, which would revoke nothing. It runs on each node that
+// the request passes through, because a node knows only its own tokens.
+func (s *Server) refuseTokenName(disable http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		name := r.PathValue("name")
+		exact, _ := queryFlag(r, "exact") // disableUser reports an invalid value
+		isToken := strings.HasPrefix(name, tokenPrefix) || s.access.hasToken(name)
+		if exact || !isToken {
+			disable.ServeHTTP(w, r)
+			return
+		}
+		s.respond(w, r, 0, nil, fmt.Errorf("%w: %.200q is an admin token, which cannot be disabled; "+
+			"remove it from admin.tokens on each node and reload, or use --exact (exact=true) if you mean a user with that name",
+			definitions.ErrInvalid, name))
+	})
 }
 
 func (d definitionsAPI) enableUser(a *backend, r *http.Request, _ []byte) (any, error) {

@@ -51,7 +51,7 @@ function usersTab(app) {
       !u.name.startsWith('group:') && toggle(app, u.disabled ? u.name : u.disabled_as ?? clientName(u.name), u.disabled || u.disabled_as),
       editable && removal(app, {
         what: `user ${u.name}`, endpoint: path('users', u.name), command: cli('user rm', [u.name]),
-        about: 'The connections that logged in with this password will close. To also refuse keys, tokens and certificates, disable the user.',
+        about: 'The connections that logged in with this password will close. To also refuse keys, JWTs and certificates, disable the user.',
       }),
     ],
   };
@@ -101,7 +101,7 @@ function disableUser(app, given) {
   changeDialog(app, {
     title: given ? `Disable user ${given}` : 'Disable a name', label: 'Disable', danger: true, typed: own ? given : undefined,
     about: own ? 'This is your own user. You will be logged out, and only another administrator can enable it again.'
-      : 'All connections of this user will close. Every password, access key, token and certificate with this name is refused until you enable it again.',
+      : 'All connections of this user will close. Every password, access key, JWT and certificate with this name is refused until you enable it again.',
     fields: [!given && field('Name', name, 'As shown on the Connections page.')],
     command: () => name.value && cli('user disable', [name.value]),
     send: () => request('POST', path('users', name.value, 'disable')),
