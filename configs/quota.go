@@ -13,7 +13,7 @@ type Quotas struct {
 
 // UserQuota overrides some of the limits for one user.
 type UserQuota struct {
-	Name          string `yaml:"name" required:"true" doc:"User name or SQS access key ID."`
+	Name          string `yaml:"name" required:"true" doc:"User name."`
 	Connections   *int64 `yaml:"connections" min:"0" zero:"unlimited" doc:"Overrides quotas.connections."`
 	Queues        *int64 `yaml:"queues" min:"0" zero:"unlimited" doc:"Overrides quotas.queues."`
 	Subscriptions *int64 `yaml:"subscriptions" min:"0" zero:"unlimited" doc:"Overrides quotas.subscriptions."`

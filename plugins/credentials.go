@@ -14,16 +14,17 @@ type CredentialStore interface {
 	// same result on every node. The result is nil if the settings do not turn on authentication.
 	ReadCredentials(config any) (map[string]Credential, error)
 	// CheckCredential validates a credential. Its error must not quote the secret.
-	CheckCredential(name, secret string) error
-	// SetCredentials adds or replaces secrets, by name, and removes those that are empty. The first call turns on
-	// authentication, even if it changes nothing. Calls never overlap.
-	SetCredentials(secrets map[string]string)
+	CheckCredential(name string, c Credential) error
+	// SetCredentials adds or replaces credentials, by name, and removes those without a secret. The first call
+	// turns on authentication, even if it changes nothing. Calls never overlap.
+	SetCredentials(changes map[string]Credential)
 }
 
-// A Credential is a secret from the settings of a [CredentialStore].
+// A Credential is a secret that a [CredentialStore] verifies.
 //
 // Unstable: for use by the broker's own packages.
 type Credential struct {
 	Secret string
+	User   string // the user of an access key; if empty, the one with the key's name
 	File   string // the file that lists the credential; empty for the configuration file
 }

@@ -91,7 +91,7 @@ func newACLTestCommand(std streams, c *client, list []plugins.Plugin) *cobra.Com
 	var test admin.AccessTest
 	path := cmd.Flags().String("acl-file", "", "test this ACL `FILE` instead of a running broker")
 	config := cmd.Flags().StringP("config", "c", "", "test the acl_file of this configuration `FILE`")
-	cmd.Flags().StringVar(&test.User, "user", "", "user `NAME` or access key ID (default: an anonymous client)")
+	cmd.Flags().StringVar(&test.User, "user", "", "user `NAME` (default: an anonymous client)")
 	cmd.Flags().StringVar(&test.ClientID, "client-id", "", "client `ID`, for rules with %c")
 	cmd.Flags().StringArrayVar(&test.Groups, "group", nil, "`GROUP` that an authenticator assigns to the user; repeatable")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) (err error) {

@@ -41,7 +41,7 @@ func newConnectionTraceCommand(std streams, c *client) *cobra.Command {
 		Args:    cobra.MaximumNArgs(1),
 	}
 	t.out = addOutput(cmd, std.out, "table")
-	addQueryFlag(cmd, t.query, "user", "user", "follow the clients that log in as `USER`, or with this access key ID")
+	addQueryFlag(cmd, t.query, "user", "user", "follow the clients that log in as `USER`")
 	addQueryFlag(cmd, t.query, "client-id", "client_id", "follow the clients with this client `ID`")
 	duration := cmd.Flags().Duration("duration", admin.DefaultTraceDuration, "how long to trace, at most 1h")
 	cmd.RunE = action(func(cmd *cobra.Command, ids []string) error {

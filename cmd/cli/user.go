@@ -24,7 +24,7 @@ func newUserCommand(std streams, settings *settingFlags) *cobra.Command {
 		RunE: action(needSubcommand),
 	}
 	c, f := addClient(cmd), &usersFile{settings: settings}
-	remove := newDefinitionRemoveCommand(std, c, "users", "user", "Remove a user, which closes the user's connections")
+	remove := newDefinitionRemoveCommand(std, c, "users", "user", "Remove a user's password, role and access keys, which closes their connections")
 	f.addFlags(std, remove, func(args []string) error { return f.remove(remove.Context(), std, args[0]) })
 	list := newDefinitionListCommand(std, c, "users", []string{"NAME", "STATE", "PASSWORD", "ROLE", "SOURCE"},
 		func(p *admin.UserList) ([]admin.User, string) { return p.Users, p.Next }, userRow)
@@ -142,13 +142,14 @@ func newAccessKeyCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "key",
 		Short: "Add, remove and list the access keys of SQS and SNS clients",
-		Long:  "A key's ID is its user name in permissions, in quotas and in 'broker user disable'.",
+		Long:  "A key has the permissions and quotas of its user. To rotate it, add a second key to that user.",
 		Args:  onlyCommands,
 		RunE:  action(needSubcommand),
 	}
 	var key admin.NewAccessKey
 	add := &cobra.Command{Use: "add NAME", Short: "Add an access key with that ID, and print its generated secret", Args: cobra.ExactArgs(1)}
 	file := add.Flags().String("secret-file", "", "`FILE` with the secret to use instead")
+	add.Flags().StringVar(&key.User, "user", "", "`NAME` of the key's user (default: that of the replaced key, or the ID)")
 	add.Flags().BoolVar(&key.Replace, "replace", false, "change the secret if the key exists")
 	addDiscardFlag(add)
 	add.RunE = action(func(cmd *cobra.Command, args []string) (err error) {
@@ -160,10 +161,10 @@ func newAccessKeyCommand(std streams, c *client) *cobra.Command {
 		}
 		return changeDefinition(cmd, std, c, http.MethodPost, "/api/v1/access-keys", key, "saved access key "+key.ID)
 	})
-	list := newDefinitionListCommand(std, c, "access-keys", []string{"ID", "STATE", "SOURCE"},
+	list := newDefinitionListCommand(std, c, "access-keys", []string{"ID", "USER", "STATE", "SOURCE"},
 		func(p *admin.AccessKeyList) ([]admin.AccessKey, string) { return p.AccessKeys, p.Next },
 		func(k admin.AccessKey) []string {
-			return []string{k.ID, enabledText(!k.Disabled), sourceText(k.Source)}
+			return []string{k.ID, k.User, enabledText(!k.Disabled), sourceText(k.Source)}
 		})
 	cmd.AddCommand(add, list, newDefinitionRemoveCommand(std, c, "access-keys", "access key", "Remove an access key, which ends its waiting requests"))
 	return cmd

@@ -25,7 +25,6 @@ func (f *fixture) addCarol() {
 
 func removeCarol(f *fixture) {
 	f.change("DELETE", "users/carol", "")
-	f.change("DELETE", "access-keys/carol", "")
 }
 
 func rotateCarol(f *fixture) {

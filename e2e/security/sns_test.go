@@ -178,23 +178,20 @@ func TestSNSSubscriptionsStopWithTheirPermission(t *testing.T) {
 	f.awaitMetric(`broker_copies_refused_total{reason="denied"} 2`)
 }
 
-func TestSNSEndpointPausesWhenItsKeyIsRemoved(t *testing.T) {
+func TestSNSEndpointOutlivesItsKey(t *testing.T) {
 	f := snsFixture(t, "127.0.0.1")
+	f.acl += "user hook\ntopic read sns/news\n"
 	f.start()
+	f.change("POST", "access-keys", `{"id":"hook","secret":"`+password+`"}`)
+	f.passwords["hook"] = password
 	e := harness.StartSNSEndpoint(t, nil)
-	arn := e.Subscribe(t, f.sns("bob"), "news")
-	delete(f.passwords, "bob")
-	f.reload()
+	e.Subscribe(t, f.sns("hook"), "news")
+	f.change("DELETE", "access-keys/hook", "")
 	f.publishNews()
-	f.await("the subscription to pause", func() bool { return strings.Contains(f.snsStatus(), "access key has been removed") })
-	if len(e.Received) > 0 {
-		t.Errorf("the endpoint of a removed user received %+v", <-e.Received)
-	}
-	must(t, errorOf(f.sns("alice").Call("SetSubscriptionAttributes", "SubscriptionArn", arn, "AttributeName", "RawMessageDelivery", "AttributeValue", "false")))
 	e.Next(t, "Notification")
 }
 
-func TestSNSQueueSubscriptionStopsWhenItsKeyIsRemoved(t *testing.T) {
+func TestSNSQueueSubscriptionStopsWhenItsUserIsRemoved(t *testing.T) {
 	f := snsFixture(t, "")
 	f.start()
 	must(t, errorOf(f.sns("bob").Subscribe("news", "b-q")))

@@ -204,7 +204,7 @@ func (d definitionsAPI) check(ops []definitions.Op) (changes []definitions.Entry
 		key := effective[one.Index].Key
 		one.Index = slices.IndexFunc(ops, func(op definitions.Op) bool { return op.Key == key })
 	}
-	return changes, warnings, err
+	return changes, append(warnings, d.keyNameWarnings(changes)...), err
 }
 
 // commit stores checked ops, and notes in out where they are not in effect yet.

@@ -30,8 +30,12 @@ type definitionFiles struct {
 
 func (d definitionFiles) export(a *backend, r *http.Request, _ []byte) (int, any, error) {
 	f := DefinitionsFile{Version: definitionsVersion, Users: d.exportUsers(), Policies: d.exportPolicies(), Plugins: map[string][]jsontext.Value{}}
+	f.KeyUsers = map[string]string{}
 	for _, e := range d.store.List(definitions.KindAccessKey) {
 		f.AccessKeys = append(f.AccessKeys, e.Name)
+		if user := definitions.KeyUser(e); user != e.Name {
+			f.KeyUsers[e.Name] = user
+		}
 	}
 	for _, e := range d.store.List(definitions.KindPermission) {
 		p := apiPermission(e)

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -213,19 +214,35 @@ func (im *definitionsImport) planAccess() error {
 			im.out.Warnings = append(im.out.Warnings, "user "+u.Name+" stays disabled; see 'broker user enable'")
 		}
 	}
-	for i, id := range im.file.AccessKeys {
-		if !im.has(definitions.KindAccessKey, id) {
-			op, secret := NewAccessKey{ID: id}.op()
-			im.out.Secrets[id] = secret
-			im.out.NewAccessKeys = append(im.out.NewAccessKeys, id)
-			im.add("access_keys", i, op)
-		}
+	if err := im.planAccessKeys(); err != nil {
+		return err
 	}
 	for i, p := range im.file.Permissions {
 		im.add("permissions", i, p.op())
 	}
 	for i, q := range im.file.Quotas {
 		im.add("quotas", i, q.op())
+	}
+	return nil
+}
+
+func (im *definitionsImport) planAccessKeys() error {
+	unused := maps.Clone(im.file.KeyUsers)
+	for i, id := range im.file.AccessKeys {
+		delete(unused, id)
+		user := cmp.Or(im.file.KeyUsers[id], id)
+		if old, exists := im.store.Get(definitions.KindAccessKey, id); !exists {
+			op, secret := NewAccessKey{ID: id, User: user}.op()
+			im.out.Secrets[id] = secret
+			im.out.NewAccessKeys = append(im.out.NewAccessKeys, id)
+			im.add("access_keys", i, op)
+		} else if owner := definitions.KeyUser(old); owner != user {
+			im.out.Warnings = append(im.out.Warnings,
+				"access key "+id+" stays with user "+owner+"; see 'broker user key add ID --replace --user NAME'")
+		}
+	}
+	if ids := slices.Sorted(maps.Keys(unused)); len(ids) > 0 {
+		return im.text.locate("/key_users", fmt.Errorf("%w: %.200q is not in access_keys", definitions.ErrInvalid, ids[0]))
 	}
 	return nil
 }

@@ -110,8 +110,7 @@ func TestUsersAndKeys(t *testing.T) {
 	n.do(200, `POST access-keys {"id":"ann"}`, `"secret":"`)
 	n.do(409, `POST access-keys {"id":"ann"}`)
 	n.do(200, `POST access-keys {"id":"ann","secret":"hunter2-hunter2-hunter2","replace":true}`)
-	n.do(200, `GET access-keys`, `{"access_keys":[{"id":"ann","disabled":false,"source":{}}]}`)
-	n.do(200, `DELETE users/ann`, "access key with this name still works")
+	n.do(200, `GET access-keys`, `{"access_keys":[{"id":"ann","user":"ann","disabled":false,"source":{}}]}`)
 	n.do(200, `DELETE access-keys/ann`)
 	n.do(404, `DELETE access-keys/ann`)
 
@@ -216,6 +215,7 @@ func TestExportAndImportReproduceABroker(t *testing.T) {
 	from.do(200, `POST users {"name":"ann","rules":["queue all *"]}`)
 	from.do(200, `POST users/device/disable`)
 	from.do(200, `POST access-keys {"id":"key"}`)
+	from.do(200, `POST access-keys {"id":"key2","user":"ann"}`)
 	from.do(200, `PUT quotas/ann {"retained_size":0}`)
 
 	file := from.do(200, "GET definitions", "RawMessageDelivery", "/hook", "n > 1", "queue all *", "device", `"connections":100`)
@@ -224,7 +224,8 @@ func TestExportAndImportReproduceABroker(t *testing.T) {
 	if body := to.do(200, "POST definitions?dry_run=true "+file, "create queue plain"); strings.Contains(body, "passwords") {
 		t.Errorf("a dry run returned passwords: %s", body)
 	}
-	to.do(200, "POST definitions "+file, "create queue plain", `"passwords":{"ann":`, `"secrets":{"key":`)
+	to.do(200, "POST definitions "+file, "create queue plain", `"passwords":{"ann":`, `"secrets":{"key`)
+	to.do(200, "GET access-keys", `"id":"key","user":"key"`, `"id":"key2","user":"ann"`)
 	for _, n := range []*fullNode{from, to} {
 		if diff := cmp.Diff(file, n.do(200, "GET definitions")); diff != "" {
 			t.Errorf("the export differs after the import:\n%s", diff)

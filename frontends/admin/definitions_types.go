@@ -72,7 +72,8 @@ type UserUpdate struct {
 // AccessKey describes an access key for SQS and SNS.
 type AccessKey struct {
 	ID       string  `json:"id"`
-	Disabled bool    `json:"disabled"`
+	User     string  `json:"user"`
+	Disabled bool    `json:"disabled"` // the user is disabled
 	Source   *Source `json:"source,omitzero"`
 }
 
@@ -85,6 +86,7 @@ type AccessKeyList struct {
 // NewAccessKey is the body of POST /api/v1/access-keys.
 type NewAccessKey struct {
 	ID      string `json:"id"`
+	User    string `json:"user,omitzero"`    // if empty, that of the replaced key, or else the ID
 	Secret  string `json:"secret,omitzero"`  // generated if empty
 	Replace bool   `json:"replace,omitzero"` // change the secret if the key exists
 }
@@ -176,7 +178,8 @@ type DefinitionsFile struct {
 	Queues      []QueueDefinition           `json:"queues"`
 	Bindings    []BindingDefinition         `json:"bindings"`
 	Users       []User                      `json:"users"`
-	AccessKeys  []string                    `json:"access_keys"` // their IDs
+	AccessKeys  []string                    `json:"access_keys"`         // their IDs
+	KeyUsers    map[string]string           `json:"key_users,omitempty"` // by key ID; the default is the ID
 	Permissions []Permission                `json:"permissions"`
 	Quotas      []Quota                     `json:"quotas"`
 	Policies    []Policy                    `json:"policies"`

@@ -196,7 +196,7 @@ paths:
       operationId: deleteUser
       tags: [definitions]
       x-required-role: admin
-      summary: Remove a user's password and role
+      summary: Remove a user's password, role and access keys
       description: >-
         Permissions and quotas remain, because other credentials can have the same name.
       parameters: [*dryRun, *discard]
@@ -207,7 +207,7 @@ paths:
         "409": *conflict
   /api/v1/users/{name}/disable:
     parameters:
-      - {name: name, in: path, required: true, description: "A user name or access key ID.", schema: {type: string}, example: "lamp-7"}
+      - {name: name, in: path, required: true, description: "A user name.", schema: {type: string}, example: "lamp-7"}
     post:
       operationId: disableUser
       tags: [definitions]
@@ -218,14 +218,14 @@ paths:
       parameters:
         - *dryRun
         - *discard
-        - {name: exact, in: query, description: "Accept a name that starts with cert:, jwt: or user:, although messaging clients have no such prefix, or a name that an admin token also has.", schema: {type: boolean, default: false}}
+        - {name: exact, in: query, description: "Accept a name that starts with cert:, jwt: or user:, although messaging clients have no such prefix, or a name that an admin token or another user's access key also has.", schema: {type: boolean, default: false}}
       responses:
         <<: *errors
         "200": *applied
         "409": *conflict
   /api/v1/users/{name}/enable:
     parameters:
-      - {name: name, in: path, required: true, description: "A user name or access key ID.", schema: {type: string}, example: "lamp-7"}
+      - {name: name, in: path, required: true, description: "A user name.", schema: {type: string}, example: "lamp-7"}
     post:
       operationId: enableUser
       tags: [definitions]
@@ -3021,10 +3021,11 @@ components:
     AccessKey:
       type: object
       description: An access key for SQS and SNS.
-      required: [id, disabled]
+      required: [id, user, disabled]
       properties:
         id: {type: string}
-        disabled: {type: boolean}
+        user: {type: string}
+        disabled: {type: boolean, description: "The user is disabled."}
         source: {$ref: "#/components/schemas/Source"}
     AccessKeyList:
       type: object
@@ -3039,6 +3040,7 @@ components:
       required: [id]
       properties:
         id: {type: string, example: orders-api}
+        user: {type: string, description: "The user to whom the key belongs. Defaults to that of the replaced key, or else to the ID."}
         secret: {type: string, description: "Generated if omitted."}
         replace: {type: boolean, description: "Change the secret if the key exists."}
     Permission:
@@ -3123,6 +3125,7 @@ components:
         bindings: {type: array, items: {$ref: "#/components/schemas/BindingDefinition"}}
         users: {type: array, items: {$ref: "#/components/schemas/User"}}
         access_keys: {type: array, items: {type: string}, description: "Their IDs."}
+        key_users: {type: object, additionalProperties: {type: string}, description: "The users of the access keys, by ID. The default is the ID."}
         permissions: {type: array, items: {$ref: "#/components/schemas/Permission"}}
         quotas: {type: array, items: {$ref: "#/components/schemas/Quota"}}
         policies: {type: array, items: {$ref: "#/components/schemas/Policy"}}
@@ -3166,7 +3169,8 @@ components:
         name: {type: string}
         client_id: {type: string}
         groups: {type: array, items: {type: string}}
-        listed: {type: boolean, description: "The client has no permissions unless a user with a password has this name."}
+        listed: {type: boolean, description: "The client has no permissions unless this user has a password or an access key."}
+        from_key: {type: boolean, deprecated: true, description: "Ignored. Older exports have it."}
     ApplyRequest:
       type: object
       description: All definitions of a configuration.

@@ -122,6 +122,11 @@ func TestOpenAPIMatchesTheGoTypes(t *testing.T) {
 				t.Errorf("%s.%s can be omitted, but openapi.yaml requires it", typ.Name(), name)
 			}
 		}
+		for name, property := range schema.Properties {
+			if property.Value.Deprecated && !slices.Contains(fields, name) { // accepted, but not kept
+				fields = append(fields, name)
+			}
+		}
 		slices.Sort(fields)
 		if diff := gocmp.Diff(fields, slices.Sorted(maps.Keys(schema.Properties))); diff != "" {
 			t.Errorf("fields of %s differ (-Go +openapi.yaml):\n%s", typ.Name(), diff)

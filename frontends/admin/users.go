@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -184,11 +185,16 @@ func (d definitionsAPI) updateUser(a *backend, r *http.Request, b []byte) (any, 
 	return out, err
 }
 
-// deleteUser also removes the user's role, so that a later user of the same name does not inherit it. The permissions
-// remain, because they can include deny rules for a key, token or certificate with that name.
+// deleteUser also removes the user's role and access keys, so that a later user of the same name does not inherit them.
+// The permissions remain, because they can include deny rules for a token or certificate with that name.
 func (d definitionsAPI) deleteUser(a *backend, r *http.Request, _ []byte) (any, error) {
 	u := d.user(r.PathValue("name"))
 	ops := []definitions.Op{removal(r, definitions.KindUser)}
+	keys := d.keysOf(u.Name)
+	ops[0].MustExist = len(keys) == 0
+	for _, id := range keys {
+		ops = append(ops, definitions.Remove(definitions.KindAccessKey, id))
+	}
 	if u.Role != "" && u.RoleSource.File == "" {
 		ops = append(ops, definitions.Remove(definitions.KindRole, u.Name))
 	}
@@ -196,11 +202,14 @@ func (d definitionsAPI) deleteUser(a *backend, r *http.Request, _ []byte) (any, 
 	if errors.Is(err, definitions.ErrFromFile) || errors.Is(err, definitions.ErrNotFound) {
 		return nil, fmt.Errorf("%w; to block the name for every login method, use 'broker user disable'", err)
 	}
+	if !u.HasPassword {
+		out.Warnings = append(out.Warnings,
+			"the subscriptions and rules of a user who only had access keys keep working; see 'broker user disable'")
+	}
 	for _, left := range []struct {
 		kind          definitions.Kind
 		name, warning string
 	}{
-		{definitions.KindAccessKey, u.Name, "the access key with this name still works; see 'broker user disable'"},
 		{definitions.KindRole, u.Name, "this name keeps its role, which comes from a file"},
 		{definitions.KindPermission, "user:" + u.Name, "this name keeps its permissions; see 'broker acl rm'"},
 	} {
@@ -221,12 +230,17 @@ func (d definitionsAPI) disableUser(a *backend, r *http.Request, _ []byte) (any,
 		return nil, fmt.Errorf("%w: disabling %.200q would not block the user's messaging clients; disable %.200q, which covers every login method, "+
 			"or use --exact (exact=true) if you mean only the name with the prefix", definitions.ErrInvalid, name, plain)
 	}
+	known := d.has(definitions.KindUser, name) || d.has(definitions.KindRole, name) || len(d.keysOf(name)) > 0
+	if key, isKey := d.store.Get(definitions.KindAccessKey, name); isKey && !known && !exact {
+		return nil, fmt.Errorf("%w: %q is an access key of user %q; remove it with 'broker user key rm', disable that user, "+
+			"or use --exact (exact=true) if you mean a user with the key's name", definitions.ErrInvalid, name, definitions.KeyUser(key))
+	}
 	out, err := d.change(a, r, definitions.Put(definitions.KindDisabled, name, definitions.Disabled{}))
 	switch {
 	case name == "*" || strings.HasPrefix(name, "group:"):
 		out.Warnings = append(out.Warnings, "only a user with exactly this name is disabled, not a group of users")
-	case !d.has(definitions.KindUser, name) && !d.has(definitions.KindAccessKey, name) && !d.has(definitions.KindRole, name):
-		out.Warnings = append(out.Warnings, "no password or access key has this name; unless it is that of a JWT, a certificate "+
+	case !known:
+		out.Warnings = append(out.Warnings, "this name has no password or access key; unless it is that of a JWT, a certificate "+
 			"or an external user, check its spelling (admin tokens cannot be disabled)")
 	}
 	return out, err
@@ -255,15 +269,45 @@ func (d definitionsAPI) enableUser(a *backend, r *http.Request, _ []byte) (any, 
 	if u.DisabledAs != "" && !u.Disabled {
 		return nil, fmt.Errorf("%w: %.200q is blocked because %.200q is disabled; enable that name", definitions.ErrInvalid, name, u.DisabledAs)
 	}
-	if u.Source == nil && !d.has(definitions.KindAccessKey, name) {
+	if u.Source == nil && len(d.keysOf(name)) == 0 {
 		return nil, fmt.Errorf("user %.200q: %w", name, definitions.ErrNotFound)
 	}
 	return d.change(a, r, definitions.Remove(definitions.KindDisabled, name))
 }
 
+// keysOf returns the IDs of a user's access keys. It reads all keys.
+func (d definitionsAPI) keysOf(user string) (ids []string) {
+	for _, e := range d.store.List(definitions.KindAccessKey) {
+		if definitions.KeyUser(e) == user {
+			ids = append(ids, e.Name)
+		}
+	}
+	return ids
+}
+
+// keyNameWarnings reports the changes that name an access key instead of its user, and so do not affect that key.
+func (d definitionsAPI) keyNameWarnings(changes []definitions.Entry) (warnings []string) {
+	for _, e := range changes {
+		name := e.Name
+		forUser := e.Kind == definitions.KindDisabled || e.Kind == definitions.KindQuota
+		if e.Kind == definitions.KindPermission {
+			name, forUser = strings.CutPrefix(name, "user:")
+		}
+		if !forUser || e.Removed() {
+			continue
+		}
+		if key, ok := d.store.Get(definitions.KindAccessKey, name); ok && definitions.KeyUser(key) != name {
+			warnings = append(warnings,
+				"this does not affect the access key "+name+", which belongs to user "+definitions.KeyUser(key))
+		}
+	}
+	return warnings
+}
+
 func (d definitionsAPI) listAccessKeys(r *http.Request) (any, error) {
 	keys, next, err := listDefinitions(d, r, func(e definitions.Entry) AccessKey {
-		return AccessKey{ID: e.Name, Disabled: d.has(definitions.KindDisabled, e.Name), Source: apiSource(e)}
+		user := definitions.KeyUser(e)
+		return AccessKey{ID: e.Name, User: user, Disabled: d.has(definitions.KindDisabled, user), Source: apiSource(e)}
 	}, definitions.KindAccessKey)
 	return AccessKeyList{keys, next}, err
 }
@@ -274,7 +318,7 @@ func (k NewAccessKey) op() (op definitions.Op, generated string) {
 		k.Secret = rand.Text()
 		generated = k.Secret
 	}
-	op = definitions.Put(definitions.KindAccessKey, k.ID, definitions.AccessKey{Secret: k.Secret})
+	op = definitions.Put(definitions.KindAccessKey, k.ID, definitions.NewAccessKey(k.ID, k.User, k.Secret))
 	op.Create = !k.Replace
 	return op, generated
 }
@@ -285,10 +329,18 @@ func (d definitionsAPI) createAccessKey(a *backend, r *http.Request, b []byte) (
 		return nil, err
 	}
 	auditResource(r, req.ID)
+	old, exists := d.store.Get(definitions.KindAccessKey, req.ID)
+	keepsUser := exists && req.User == ""
+	if keepsUser {
+		req.User = definitions.KeyUser(old)
+	}
 	op, generated := req.op()
+	if keepsUser {
+		op.IfVersion = old.Version // do not undo a concurrent move to another user
+	}
 	out, err := d.change(a, r, op)
 	out.Secret = generated
-	d.warnOfNoAccess(&out, req.ID)
+	d.warnOfNoAccess(&out, cmp.Or(req.User, req.ID))
 	return out, err
 }
 

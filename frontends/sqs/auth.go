@@ -22,7 +22,7 @@ const parameterBytes = 96
 // unauthenticated is a metric label value. It is used instead of the action name if a request fails authentication.
 const unauthenticated = "Unauthenticated"
 
-func (s *server) setKeys(keys *sigv4.Verifier) {
+func (s *server) setKeys(keys *keySet) {
 	if s.keys.Swap(keys) == nil {
 		close(s.keysSet)
 	}
@@ -64,12 +64,13 @@ func (req *request) authenticate() (action string, err error) {
 	if err != nil {
 		return unauthenticated, req.authFailure(err)
 	}
-	if c, ok := req.http.Conn().(*conn); ok && c.shared != nil && c.shared.user == id {
+	key := *keys.byID.Get(id)
+	if c, ok := req.http.Conn().(*conn); ok && c.shared != nil && c.shared.user == key.user {
 		req.client = c.shared
 	} else {
-		req.client = newBackend(req.server.broker, id)
+		req.client = newBackend(req.server.broker, key.user)
 	}
-	return "", req.track(keys.Secret(id))
+	return "", req.track(key)
 }
 
 // admitAnonymous reads the body of a request that needs no signature.
@@ -80,14 +81,14 @@ func (req *request) admitAnonymous() error {
 		req.client.Audit(audit.Denied, "request.cross_site", string(req.http.Host()))
 		return err
 	}
-	if err := req.track(""); err != nil {
+	if err := req.track(signingKey{}); err != nil {
 		req.skipBody()
 		return err
 	}
 	if err := req.readBody(); err != nil {
 		return err
 	}
-	return req.track("") // fails if signatures became required during the upload
+	return req.track(signingKey{}) // fails if signatures became required during the upload
 }
 
 // checkSameSite rejects requests that a browser sends on behalf of another website. Otherwise, on a broker that does
@@ -180,7 +181,11 @@ func (req *request) authFailure(err error) error {
 		Action: "login", Reason: reason,
 	})
 	req.activity = req.activity.Fork() // the connection may be logged in with another key
-	req.activity.Claim(req.claim.KeyID(), "")
+	user := req.claim.KeyID()
+	if key := req.server.keys.Load().byID.Get(user); key != nil {
+		user = key.user // so that a trace of the user shows the failure
+	}
+	req.activity.Claim(user, "")
 	req.activity.Report(activity.Event{Kind: activity.LoginFailed, Reason: reason})
 	switch e.Kind {
 	case sigv4.NoCredentials:

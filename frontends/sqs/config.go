@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/awswire"
@@ -35,7 +37,8 @@ type Config struct {
 
 // An AccessKey is a credential for signing requests.
 type AccessKey struct {
-	ID         string         `yaml:"id" required:"true" doc:"Access key ID, which is also the user name in ACLs."`
+	ID         string         `yaml:"id" required:"true" doc:"Access key ID."`
+	User       string         `yaml:"user" doc:"User whose permissions and quotas apply to the key. Defaults to the key's ID."`
 	Secret     configs.Secret `yaml:"secret" doc:"Secret access key."`
 	SecretFile string         `yaml:"secret_file" doc:"File containing the secret access key."`
 }
@@ -43,6 +46,7 @@ type AccessKey struct {
 const (
 	maxAccessKeys     = 1000
 	maxAccessKeyBytes = 128 // applies to both the ID and the secret
+	maxUserBytes      = 128
 )
 
 // resolve returns a copy of c with URLBase normalized and with defaults filled in for Validation and AutoCreate.
@@ -85,6 +89,8 @@ func (c *Config) Validate() error {
 		check(validKeyID(k.ID), keys, `invalid ID %q: use 1-%d letters, digits, ".", "-" or "_"`, k.ID, maxAccessKeyBytes)
 		check(!seen[name], keys, "duplicate ID %q", k.ID)
 		seen[name] = true
+		err := checkKeyUser(k.User)
+		check(err == nil, keys, "key %s: %v", name, err)
 		check(k.Secret != "" || k.SecretFile != "", keys, "key %s has no secret: set secret or secret_file", name)
 		check(validSecret(string(k.Secret)), keys,
 			"key %s has an invalid secret: use up to %d printable ASCII characters without spaces", name, maxAccessKeyBytes)
@@ -95,6 +101,17 @@ func (c *Config) Validate() error {
 func validKeyID(id string) bool {
 	const allowed = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-"
 	return id != "" && len(id) <= maxAccessKeyBytes && strings.Trim(id, allowed) == ""
+}
+
+// checkKeyUser validates the user of an access key, which may be empty.
+func checkKeyUser(name string) error {
+	printable := utf8.ValidString(name) && !strings.ContainsFunc(name, unicode.IsControl)
+	special := name == "*" || strings.Contains(name, ":") // as in user:* and group:staff
+	if !printable || special || len(name) > maxUserBytes || strings.TrimSpace(name) != name {
+		return fmt.Errorf("invalid user %.100q: use the name of one user, in up to %d bytes without colons, "+
+			"control characters or surrounding spaces", name, maxUserBytes)
+	}
+	return nil
 }
 
 func validSecret(s string) bool {

@@ -93,17 +93,15 @@ func (c *conn) untrack() {
 }
 
 // track adds the request's connection to the node's list of connections, under the name of the request's user. It does
-// nothing if the connection is already listed for that user.
-//
-// The secret argument is the secret access key that verified the request. It is empty if signatures are not checked.
-func (req *request) track(secret string) (err error) {
+// nothing if the connection is already listed for that user and key.
+func (req *request) track(key signingKey) (err error) {
 	shared := req.client
 	req.identify()
 	c, ok := req.http.Conn().(*conn)
 	if !ok {
 		return nil
 	}
-	if t := c.tracked; t != nil && t.client.user == req.client.user && t.secret == secret && t.ctx.Err() == nil {
+	if t := c.tracked; t != nil && t.client.user == req.client.user && t.key == key && t.ctx.Err() == nil {
 		req.client = t.client // the client whose permissions the node limits if it revokes the key
 		return nil
 	}
@@ -112,7 +110,7 @@ func (req *request) track(secret string) (err error) {
 	c.shared, req.client = nil, shared
 	req.identify()
 	c.Activity().Claim(req.client.user, "")
-	t := &trackedConn{conn: c, server: req.server, client: req.client, secret: secret, version: "Query"}
+	t := &trackedConn{conn: c, server: req.server, client: req.client, key: key, version: "Query"}
 	if !req.response.query() {
 		t.version = "JSON"
 	}
@@ -191,12 +189,12 @@ func settlementsOf(deliveries []core.Delivery, action core.SettleAction) []core.
 }
 
 // trackedConn represents an SQS connection in the node's list of connections. It implements [plugins.Conn]. It belongs
-// to one user, and is replaced if a different user signs a request on the same connection.
+// to one access key, and is replaced if a different key signs a request on the same connection.
 type trackedConn struct {
 	conn    *conn
 	server  *server
 	client  *backend
-	secret  string
+	key     signingKey
 	version string          // the AWS protocol of the first request
 	ctx     context.Context // canceled by Close, to end a waiting long poll
 	cancel  context.CancelCauseFunc
@@ -219,7 +217,8 @@ func (t *trackedConn) Info() plugins.ConnInfo {
 	info := plugins.ConnInfo{Principal: t.client.Principal(), Remote: t.conn.RemoteAddr().String(), Socket: t.conn.Conn, Version: t.version}
 	info.Principal.Valid = func() bool {
 		keys := t.server.keys.Load()
-		return keys == nil || t.client.user == "" && t.conn.AllowsAnonymous() || t.secret != "" && keys.Secret(t.client.user) == t.secret
+		staysAnonymous := t.client.user == "" && t.conn.AllowsAnonymous()
+		return keys == nil || staysAnonymous || keys.has(t.key)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -22,11 +22,11 @@ type Plugin struct {
 	host    plugins.Host
 	latency *prometheus.HistogramVec
 
-	mu       sync.Mutex
-	verifier *sigv4.Verifier // nil if signatures are not checked
-	server   *server         // nil unless this node is the primary
-	gate     *gate           // of the current call of Serve
-	gateSet  sync.Cond
+	mu      sync.Mutex
+	keys    *keySet // nil if signatures are not checked
+	server  *server // nil unless this node is the primary
+	gate    *gate   // of the current call of Serve
+	gateSet sync.Cond
 }
 
 // New returns the SQS frontend with its default configuration.
@@ -94,39 +94,40 @@ func (*Plugin) ReadCredentials(config any) (map[string]plugins.Credential, error
 		if k.Secret == "" {
 			return nil, fmt.Errorf("sqs.access_keys: access key %s has no secret", k.ID)
 		}
-		credentials[k.ID] = plugins.Credential{Secret: string(k.Secret)}
+		credentials[k.ID] = plugins.Credential{Secret: string(k.Secret), User: k.User}
 	}
 	return credentials, nil
 }
 
 // CheckCredential validates an access key.
-func (*Plugin) CheckCredential(id, secret string) error {
+func (*Plugin) CheckCredential(id string, c plugins.Credential) error {
 	if !validKeyID(id) {
 		return fmt.Errorf(`invalid ID: use 1-%d letters, digits, ".", "-" or "_"`, maxAccessKeyBytes)
 	}
-	if secret == "" || !validSecret(secret) {
+	if c.Secret == "" || !validSecret(c.Secret) {
 		return fmt.Errorf("invalid secret: use 1-%d printable ASCII characters without spaces", maxAccessKeyBytes)
 	}
-	return nil
+	return checkKeyUser(c.User)
 }
 
 // SetCredentials changes access keys. It works on a standby as well as on the primary. Afterward, the node ends any long
 // poll that was signed with a key that has been removed or changed.
-func (p *Plugin) SetCredentials(secrets map[string]string) {
+func (p *Plugin) SetCredentials(changes map[string]plugins.Credential) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.verifier == nil {
-		p.verifier, _ = sigv4.New(sigv4.Options{ // cannot fail with a service and no secrets
+	if p.keys == nil {
+		verifier, _ := sigv4.New(sigv4.Options{ // cannot fail with a service and no secrets
 			Service:       serviceSQS,
 			OtherServices: []string{serviceSNS, serviceSTS},
 			Region:        p.config.SigningRegion,
 			Covered:       []string{"x-amz-target"},
 			RefuseTokens:  p.config.SessionTokens == "refuse",
 		})
+		p.keys = &keySet{Verifier: verifier}
 	}
-	p.verifier = p.verifier.With(secrets)
+	p.keys = p.keys.with(changes)
 	if p.server != nil {
-		p.server.setKeys(p.verifier)
+		p.server.setKeys(p.keys)
 	}
 }
 
@@ -183,8 +184,8 @@ func (p *Plugin) setServer(s *server) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.server = s
-	if s != nil && p.verifier != nil {
-		s.setKeys(p.verifier)
+	if s != nil && p.keys != nil {
+		s.setKeys(p.keys)
 	}
 }
 
@@ -209,7 +210,7 @@ func (p *Plugin) Describe() any {
 func (p *Plugin) hasKeys() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.verifier != nil
+	return p.keys != nil
 }
 
 // Banner returns AWS CLI commands for the startup banner.

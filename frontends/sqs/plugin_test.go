@@ -39,6 +39,7 @@ func TestValidate(t *testing.T) {
 		{func(c *Config) { c.URLBase = "ftp://example.org" }, "sqs.url_base: "},
 		{func(c *Config) { c.URLBase = "http://example.org?a" }, "sqs.url_base: "},
 		{keys(AccessKey{ID: "a", Secret: keySecret}, AccessKey{ID: "a", Secret: "y"}), `sqs.access_keys: duplicate ID "a"`},
+		{keys(AccessKey{ID: "a", User: "*", Secret: keySecret}), "invalid user"},
 		{keys(AccessKey{ID: "a"}), "has no secret"},
 		{keys(AccessKey{Secret: keySecret}), "invalid ID"},
 		{keys(AccessKey{ID: "a/b", Secret: keySecret}), "invalid ID"},
@@ -72,12 +73,12 @@ func (p *peer) sendSigned(t *testing.T, id, secret string, want int) {
 
 func TestReloadAppliesAcrossTerms(t *testing.T) {
 	p, engine := newTestPlugin(t, signedConfig()), frontendtest.NewEngine(t)
-	p.SetCredentials(map[string]string{keyID: "", "other": "", "set-on-standby": "x"})
+	p.SetCredentials(map[string]plugins.Credential{keyID: {}, "other": {}, "set-on-standby": {Secret: "x"}})
 	addresses, stop := frontendtest.Serve(t, p, engine)
 	client := connect(t, addresses["sqs"])
 	client.sendSigned(t, keyID, keySecret, 403)
 	client.sendSigned(t, "set-on-standby", "x", 200)
-	p.SetCredentials(map[string]string{"set-on-standby": "", "set-on-primary": "x"})
+	p.SetCredentials(map[string]plugins.Credential{"set-on-standby": {}, "set-on-primary": {Secret: "x"}})
 	client.sendSigned(t, "set-on-standby", "x", 403)
 	client.sendSigned(t, "set-on-primary", "x", 200)
 	stop()
@@ -86,7 +87,7 @@ func TestReloadAppliesAcrossTerms(t *testing.T) {
 	client = connect(t, addresses["sqs"])
 	client.sendSigned(t, keyID, keySecret, 403)
 	client.sendSigned(t, "set-on-primary", "x", 200)
-	p.SetCredentials(map[string]string{"set-on-primary": ""})
+	p.SetCredentials(map[string]plugins.Credential{"set-on-primary": {}})
 	client.sendSigned(t, "set-on-primary", "x", 403) // removing the last key does not turn off authentication
 }
 
@@ -96,7 +97,7 @@ func TestDescribeReflectsReload(t *testing.T) {
 		if got := p.Describe(); got != (Description{Account: "000000000000", Region: "eu-west-3", Signed: want}) {
 			t.Errorf("got %+v, want Signed=%v", got, want)
 		}
-		p.SetCredentials(map[string]string{keyID: keySecret})
+		p.SetCredentials(map[string]plugins.Credential{keyID: {Secret: keySecret}})
 	}
 }
 

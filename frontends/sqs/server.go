@@ -20,7 +20,6 @@ import (
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/awswire"
 	"github.com/leasemq/broker/frontends/bufpool"
-	"github.com/leasemq/broker/frontends/sqs/sigv4"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -64,9 +63,9 @@ type server struct {
 
 	keysSet         chan struct{} // closed once access keys are configured
 	anonymous       *backend
-	keys            atomic.Pointer[sigv4.Verifier] // nil if signatures are not checked
-	requests        sync.Pool                      // holds *request values
-	buffers         bufpool.Pool                   // for large request and response bodies
+	keys            atomic.Pointer[keySet] // nil if signatures are not checked
+	requests        sync.Pool              // holds *request values
+	buffers         bufpool.Pool           // for large request and response bodies
 	bodyDigests     *digestCache
 	purged, deleted cooldowns
 	buffered        atomic.Int64 // bytes in large responses that are being built or written

@@ -16,7 +16,7 @@ type Kind string
 // The kinds of entries, each with the form of its names and the type of its values.
 const (
 	KindUser       Kind = "user"       // user name; User
-	KindDisabled   Kind = "disabled"   // user name or access key ID; Disabled. No file has such entries.
+	KindDisabled   Kind = "disabled"   // user name; Disabled. No file has such entries.
 	KindAccessKey  Kind = "access_key" // access key ID; AccessKey
 	KindPermission Kind = "permission" // user:NAME, user:*, group:NAME, anonymous or pattern; Permission
 	KindRole       Kind = "role"       // a subject as in admin.roles; Role

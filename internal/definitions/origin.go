@@ -199,6 +199,9 @@ func (s *Store) describeReplacement(ctx context.Context, from offer) []string {
 	var readmitted []string
 	for _, e := range slices.Concat(next.List(KindUser), next.List(KindAccessKey)) {
 		disabled := Key{KindDisabled, e.Name}
+		if e.Kind == KindAccessKey {
+			disabled.Name = KeyUser(e)
+		}
 		if (s.Removed(e.Kind, e.Name) || s.record(disabled).exists()) && !next.record(disabled).exists() {
 			readmitted = append(readmitted, e.Name)
 		}

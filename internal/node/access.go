@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/internal/cowmap"
 	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/plugins"
 )
 
 // accessState puts the definitions into effect, whether they come from a file, the API or another node. The work for a change
@@ -123,15 +124,15 @@ func (a *accessState) setDisabled(entries []definitions.Entry, due *recheck) {
 func (a *accessState) revokeCredentials(kind definitions.Kind, entries []definitions.Entry, suspend bool, due *recheck) {
 	// The first credentials revoke the clients that were admitted without any. Without an ACL, those have no access to gain.
 	first := suspend && entries != nil && !a.enforces(kind) && a.acl.Load() != nil
-	secrets := map[string]string{}
+	secrets := map[string]plugins.Credential{}
 	for _, e := range entries {
 		switch {
 		case e.Removed():
-			secrets[e.Name] = ""
+			secrets[e.Name] = plugins.Credential{}
 		case first, a.credentials[e.Key] && suspend:
-			secrets[e.Name] = a.unusableSecret(e)
+			secrets[e.Name] = plugins.Credential{Secret: a.unusableSecret(e)}
 		case a.credentials[e.Key]:
-			secrets[e.Name] = secretOf(e)
+			secrets[e.Name] = credentialOf(e)
 		}
 		due.consumers = due.consumers || e.Removed()
 	}
@@ -152,7 +153,7 @@ func (a *accessState) unusableSecret(e definitions.Entry) string {
 	}
 	_, hash, err := a.node.plugins.hashPassword("") // a generated password needs no slow hash
 	if err != nil {
-		return secretOf(e) // the plugin cannot generate passwords
+		return credentialOf(e).Secret // the plugin cannot generate passwords
 	}
 	return hash
 }
@@ -164,9 +165,9 @@ func (a *accessState) putCredentials(kind definitions.Kind, entries []definition
 	if a.credentials == nil {
 		a.credentials = map[definitions.Key]bool{}
 	}
-	secrets := make(map[string]string, len(entries))
+	secrets := make(map[string]plugins.Credential, len(entries))
 	for _, e := range entries {
-		secrets[e.Name] = secretOf(e)
+		secrets[e.Name] = credentialOf(e)
 		if e.Removed() {
 			delete(a.credentials, e.Key)
 		} else {
@@ -253,12 +254,13 @@ func valueOf[T any](e definitions.Entry) *T {
 	return new(definitions.Decode[T](e))
 }
 
-// secretOf returns the hash of a user or the secret of an access key, or "" if the entry was removed.
-func secretOf(e definitions.Entry) string {
+// credentialOf returns the hash of a user, or an access key. The secret is empty if the entry was removed.
+func credentialOf(e definitions.Entry) plugins.Credential {
 	if e.Kind == definitions.KindUser {
-		return definitions.Decode[definitions.User](e).Hash
+		return plugins.Credential{Secret: definitions.Decode[definitions.User](e).Hash}
 	}
-	return definitions.Decode[definitions.AccessKey](e).Secret
+	key := definitions.Decode[definitions.AccessKey](e)
+	return plugins.Credential{Secret: key.Secret, User: key.User}
 }
 
 // sectionOf returns a permission as a part of the ACL, or nil if it was removed.

@@ -79,7 +79,7 @@ func (a *accessState) checkEntry(e definitions.Entry) error {
 		if p == nil {
 			return errors.New("no plugin in this build checks such credentials")
 		}
-		return p.call("CheckCredential", func() error { return store.CheckCredential(e.Name, secretOf(e)) })
+		return p.call("CheckCredential", func() error { return store.CheckCredential(e.Name, credentialOf(e)) })
 	case definitions.KindPermission:
 		return sectionOf(e).Check(e.Name)
 	case definitions.KindRole:

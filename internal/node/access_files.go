@@ -74,7 +74,7 @@ func (d definedFiles) read(c configs.Config, s *pluginSet, kind definitions.Kind
 	case definitions.KindAccessKey:
 		entries, err := readCredentials(c, s, kind, "sqs.access_keys")
 		if err == nil && entries == nil && inEffect {
-			err = errors.New("sqs.access_keys: cannot remove the last key without a restart; to revoke it now, run 'broker user disable ID'")
+			err = errors.New("sqs.access_keys: cannot remove the last key without a restart; to revoke it now, change its secret")
 		}
 		return entries, err
 	case definitions.KindPermission:
@@ -123,7 +123,7 @@ func readCredentials(c configs.Config, s *pluginSet, kind definitions.Kind, sett
 	for name, credential := range credentials {
 		var value any = definitions.User{Hash: credential.Secret}
 		if kind == definitions.KindAccessKey {
-			value = definitions.AccessKey{Secret: credential.Secret}
+			value = definitions.NewAccessKey(name, credential.User, credential.Secret)
 		}
 		entries = append(entries, fileEntry(kind, name, cmp.Or(credential.File, source), value))
 	}

@@ -117,7 +117,7 @@ func (s *pluginSet) kindIn(f configs.File) definitions.Kind {
 }
 
 // setCredentials passes changed secrets to their plugin, and puts the plugin to use.
-func (s *pluginSet) setCredentials(kind definitions.Kind, secrets map[string]string) {
+func (s *pluginSet) setCredentials(kind definitions.Kind, secrets map[string]plugins.Credential) {
 	p, store := s.credentialStore(kind)
 	if p == nil {
 		return

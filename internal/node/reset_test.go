@@ -58,7 +58,11 @@ func postAWS(t *testing.T, n *broker.Node, want int, path, body string, headers 
 	if id, secret, ok := strings.Cut(req.Header.Get("Key"), ":"); ok {
 		const emptyHash = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
 		key := aws.Credentials{AccessKeyID: id, SecretAccessKey: secret}
-		noError(t, v4.NewSigner().SignHTTP(t.Context(), key, req, emptyHash, "sqs", "us-east-1", time.Now()))
+		service := "sqs"
+		if req.URL.Query().Get("Version") == "2010-03-31" {
+			service = "sns"
+		}
+		noError(t, v4.NewSigner().SignHTTP(t.Context(), key, req, emptyHash, service, "us-east-1", time.Now()))
 	}
 	res, err := http.DefaultClient.Do(req)
 	if err != nil {

@@ -130,8 +130,8 @@ func (p *Plugin) ReadCredentials(config any) (map[string]plugins.Credential, err
 }
 
 // CheckCredential validates a user name and a password hash.
-func (*Plugin) CheckCredential(name, hash string) error {
-	_, err := parseHash(hash)
+func (*Plugin) CheckCredential(name string, c plugins.Credential) error {
+	_, err := parseHash(c.Secret)
 	return errors.Join(checkName(name), err)
 }
 
@@ -147,9 +147,10 @@ func (*Plugin) HashPassword(password string) (_, hash string, err error) {
 
 // SetCredentials implements [plugins.CredentialStore]. The existing logins of a user become invalid if the user is removed or
 // gets another hash.
-func (p *Plugin) SetCredentials(hashes map[string]string) {
+func (p *Plugin) SetCredentials(hashes map[string]plugins.Credential) {
 	users, changed := p.users.Load(), make(map[string]*account, len(hashes))
-	for name, text := range hashes {
+	for name, c := range hashes {
+		text := c.Secret
 		if old := users.accounts.Get(name); old != nil && old.text == text {
 			continue
 		}

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"errors"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -63,13 +64,11 @@ func reload(p *Plugin, c *Config) error {
 	if err != nil {
 		return err
 	}
-	hashes := map[string]string{}
+	hashes := map[string]plugins.Credential{}
 	for _, name := range p.users.Load().Names() {
-		hashes[name] = ""
+		hashes[name] = plugins.Credential{}
 	}
-	for name, c := range credentials {
-		hashes[name] = c.Secret
-	}
+	maps.Copy(hashes, credentials)
 	p.SetCredentials(hashes)
 	return nil
 }
@@ -82,7 +81,7 @@ func TestUsersSettingAlwaysGivesTheSameHash(t *testing.T) {
 		t.Fatalf("got %v, %v; want %s", got, err, want)
 	}
 	other := New()
-	other.SetCredentials(map[string]string{"ann": want})
+	other.SetCredentials(map[string]plugins.Credential{"ann": {Secret: want}})
 	if _, err := other.Authenticate(t.Context(), plugins.Credentials{User: "ann", Password: "secret"}); err != nil {
 		t.Errorf("login on a node without the setting: %v", err)
 	}

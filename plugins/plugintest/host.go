@@ -84,10 +84,6 @@ func LoadCredentials(p plugins.Plugin) error {
 	if err != nil || credentials == nil {
 		return err
 	}
-	secrets := map[string]string{}
-	for name, c := range credentials {
-		secrets[name] = c.Secret
-	}
-	store.SetCredentials(secrets)
+	store.SetCredentials(credentials)
 	return nil
 }

@@ -129,14 +129,6 @@ func (v *Verifier) With(secrets map[string]string) *Verifier {
 	return &Verifier{options: v.options, keys: v.keys.With(keys)}
 }
 
-// Secret returns the secret of an access key, or "" if there is no such key.
-func (v *Verifier) Secret(id string) string {
-	if key := v.keys.Get(id); key != nil {
-		return key.secret
-	}
-	return ""
-}
-
 // validID reports whether id can be represented in an Authorization header.
 func validID(id string) bool {
 	for i := range len(id) {

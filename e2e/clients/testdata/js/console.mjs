@@ -211,8 +211,8 @@ async function checkUsers() {
   assert.match(await (await stomp("worker", "changed"))(sendTo("private")), /Access refused/);
   step("an outdated form does not undo a revocation");
   await open("Access keys");
-  await change(button("Add an access key"), { ID: "orders-api" }, "Save", "access key");
-  await entry("orders-api enabled").waitFor();
+  await change(button("Add an access key"), { ID: "orders-api", User: "orders" }, "Save", "access key");
+  await entry("orders-api orders enabled").waitFor();
   await accessible("the access keys");
   await change(button("Remove"), {}, "Remove", "remove key");
   await page.getByText("No access keys.").waitFor();

@@ -51,7 +51,7 @@ function usersTab(app) {
       !u.name.startsWith('group:') && toggle(app, u.disabled ? u.name : u.disabled_as ?? clientName(u.name), u.disabled || u.disabled_as),
       editable && removal(app, {
         what: `user ${u.name}`, endpoint: path('users', u.name), command: cli('user rm', [u.name]),
-        about: 'The connections that logged in with this password will close. To also refuse keys, JWTs and certificates, disable the user.',
+        about: 'This removes the password, role and access keys, and closes their connections. To also refuse JWTs and certificates, disable the user.',
       }),
     ],
   };
@@ -119,13 +119,13 @@ const enableUser = (app, name) => changeDialog(app, {
 function keysTab(app) {
   return {
     nothing: 'No access keys. Once you add one, SQS and SNS requests must be signed.',
-    about: "SQS and SNS clients sign their requests with an access key. The key's ID is its user name in permissions and quotas.",
-    columns: ['ID', 'State'],
-    cells: (k) => [k.id, state(k)],
+    about: 'SQS and SNS clients sign their requests with an access key. A key has the permissions and quotas of its user.',
+    columns: ['ID', 'User', 'State'],
+    cells: (k) => [k.id, k.user, state(k)],
     tools: [['Add an access key', () => saveKey(app)]],
     actions: (k) => [
       !readOnly(app, k.source) && ['Change secret', () => saveKey(app, k.id)],
-      toggle(app, k.id, k.disabled),
+      k.disabled ? ['Enable user', () => enableUser(app, k.user)] : ['Disable user', () => disableUser(app, k.user)],
       !readOnly(app, k.source) && removal(app, {
         what: `access key ${k.id}`, endpoint: path('access-keys', k.id), command: cli('user key rm', [k.id]), about: 'Requests with this key will be refused.',
       }),
@@ -134,12 +134,13 @@ function keysTab(app) {
 }
 
 function saveKey(app, existing) {
-  const [id, secret] = [text({ required: true, value: existing }), secretInput()];
+  const [id, user, secret] = [text({ required: true, value: existing }), text({}), secretInput()];
   changeDialog(app, {
     title: existing ? `Change the secret of ${existing}` : 'Add an access key', label: 'Save',
-    fields: [!existing && field('ID', id), field('Secret', secret, 'Leave it empty to generate one.')],
-    command: () => id.value && cli('user key add', [id.value], { replace: !!existing, 'secret-file': secret.value && 'FILE' }),
-    send: () => request('POST', 'access-keys', { id: id.value, secret: secret.value, replace: !!existing }),
+    fields: [!existing && field('ID', id), !existing && field('User', user, 'Leave it empty to use the name of the key.'),
+      field('Secret', secret, 'Leave it empty to generate one.')],
+    command: () => id.value && cli('user key add', [id.value], { user: user.value, replace: !!existing, 'secret-file': secret.value && 'FILE' }),
+    send: () => request('POST', 'access-keys', { id: id.value, user: user.value, secret: secret.value, replace: !!existing }),
     done: () => `Saved access key ${id.value}.`,
   });
 }
@@ -192,7 +193,7 @@ function editQuota(app, q) {
   const given = () => inputs.filter(({ input }) => input.value).map(({ key, input }) => [key, input.type === 'number' ? Number(input.value) : input.value]);
   changeDialog(app, {
     title: q.name ? `Edit the quota of ${q.name}` : 'Set a quota', label: 'Save', about: 'An empty field means the default, and 0 means unlimited.',
-    fields: [!q.name && field('User', name, 'A user name, an access key ID or *.'), el('div', { class: 'grid narrow' }, inputs.map(({ label, input }) => field(label, input)))],
+    fields: [!q.name && field('User', name, 'A user name or *.'), el('div', { class: 'grid narrow' }, inputs.map(({ label, input }) => field(label, input)))],
     command: () => name.value && cli('user quota set', [name.value], Object.fromEntries(inputs.map(({ key, input }) => [key.replace('_', '-'), input.value || (key in q && 'default')]))),
     send: () => saveEntry(path('quotas', name.value), q, Object.fromEntries(given())),
     done: () => `Saved the quota of ${name.value}.`,

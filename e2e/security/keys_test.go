@@ -1,0 +1,45 @@
+package security
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+
+	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/frontends/admin"
+)
+
+func TestSubscriptionsFollowTheirUserAcrossShards(t *testing.T) {
+	c := harness.StartShards(t, 2)
+	f, member := sqsFixture(t), c.Shards[1].Primary()
+	f.node = member.Node
+	f.change("POST", "users?discard=true", `{"name":"ann","rules":["queue all *","topic all sns/news"]}`)
+	f.change("PUT", "permissions/user:bob", `{"rules":["topic write sns/news"]}`)
+	addKey := func(id, user string) harness.SNSClient {
+		f.change("POST", "access-keys?discard=true", fmt.Sprintf(`{"id":%q,"user":%q,"secret":%q}`, id, user, password))
+		client := f.sns(id)
+		client.Key = aws.Credentials{AccessKeyID: id, SecretAccessKey: password}
+		return client
+	}
+	subscriber, publisher := addKey("k1", "ann"), addKey("k2", "bob")
+	must(t, subscriber.CreateTopic("news"))
+	queues := []string{"a", "b", "c", "d", "e", "f"} // enough to cover both shards
+	for _, queue := range queues {
+		harness.CLI(t, f.node, "queue", "create", queue)
+		must(t, errorOf(subscriber.Subscribe("news", queue)))
+	}
+	// Only the message that follows the first removal arrives.
+	for _, removed := range []string{"access-keys/k1", "users/ann?discard=true"} {
+		f.change("DELETE", removed, "")
+		f.wantError(errorOf(subscriber.Publish("news", messageBody)), "status 403")
+		must(t, errorOf(publisher.Publish("news", messageBody)))
+		for _, queue := range queues {
+			var q admin.Queue
+			must(t, member.Get(admin.QueuePath(queue), &q))
+			if q.Stats.Messages != 1 {
+				t.Errorf("after DELETE %s, queue %s has %d messages, want 1", removed, queue, q.Stats.Messages)
+			}
+		}
+	}
+}
