@@ -73,7 +73,8 @@ type Client struct {
 
 	engine     *Engine
 	principal  Principal
-	imported   *Authors // see Engine.Importer
+	imported   *Authors      // see Engine.Importer
+	assumed    *AccessChange // see Engine.actAfter
 	cached     atomic.Pointer[cachedRights]
 	limit      atomic.Pointer[access.Rights] // see Principal.LimitPermissions
 	connection atomic.Uint64                 // see SetConnection

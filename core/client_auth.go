@@ -88,7 +88,30 @@ type cachedRights struct {
 // Disabled reports whether an operator has disabled the client's user. A plugin that delivers stored messages for the user
 // must pause meanwhile, and keep them.
 func (c *Client) Disabled() bool {
+	if c.assumed != nil {
+		if disabled, changed := c.assumed.Disabled[c.principal.Name]; changed {
+			return disabled
+		}
+	}
 	return !c.principal.Broker && c.engine.disabled != nil && c.engine.disabled(c.principal.Name)
+}
+
+// removed reports whether the client acts for a user who no longer exists.
+func (c *Client) removed() bool {
+	if c.assumed != nil {
+		if removed, changed := c.assumed.Removed[c.principal.Name]; changed {
+			return removed && c.principal.Listed
+		}
+	}
+	return c.engine.userRemoved(&c.principal)
+}
+
+// acl returns the ACL that applies to the client, or nil.
+func (c *Client) acl() *access.Policy {
+	if c.assumed != nil {
+		return c.assumed.ACL
+	}
+	return c.engine.acl()
 }
 
 // rights returns the client's rights, or nil if it is unrestricted.
@@ -105,10 +128,10 @@ func (c *Client) enabledRights() *access.Rights {
 	if c.principal.Broker {
 		return nil
 	}
-	if c.engine.userRemoved(&c.principal) {
+	if c.removed() {
 		return new(access.Rights)
 	}
-	p := c.engine.acl()
+	p := c.acl()
 	if p == nil {
 		return nil
 	}
@@ -229,7 +252,7 @@ func (c *Client) CheckQueue(v access.Verb, name string) error {
 // Links bind any consumer queue that a client creates, and the queue then gets all topics that the link's user may read. So
 // if this broker has links or admits bridges, it is not enough that the client may read some of the filter's topics.
 func (c *Client) checkVirtualTopic(r *access.Rights, filter string) error {
-	if e := c.engine; (e.mesh != nil || e.acl().HasBridges()) && !r.Bridge() {
+	if (c.engine.mesh != nil || c.acl().HasBridges()) && !r.Bridge() {
 		return c.CheckTopic(access.Read, filter)
 	}
 	return c.checkSubscribe(filter)
@@ -614,6 +637,13 @@ func (c *Client) User() *access.User {
 // actAs returns a client with the current permissions of a result of Client.User.
 func (e *Engine) actAs(u access.User) *Client {
 	return &Client{engine: e, principal: Principal{Name: u.Name, ClientID: u.ClientID, Groups: u.Groups, Listed: u.Listed}}
+}
+
+// actAfter is like actAs, with the permissions that the user would have after a change, which may be nil.
+func (e *Engine) actAfter(u access.User, change *AccessChange) *Client {
+	c := e.actAs(u)
+	c.assumed = change
+	return c
 }
 
 // A denial is an ErrForbidden that names the missing permission.

@@ -179,6 +179,8 @@ type bindingTable struct {
 
 	mu      sync.Mutex
 	byQueue map[QID][]*binding // each queue's bindings, sorted by filter; the key is Queue.ID
+
+	subscriptions sync.Map // the set of the *binding in the tree that stand for a Subscription
 }
 
 // bindingLoadBatch is the number of bindings that the loading goroutine passes to the indexing goroutine at a time
@@ -289,6 +291,19 @@ func (t *bindingTable) list(id QID) []*binding {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.Clone(t.byQueue[id])
+}
+
+// revocable returns the bindings and subscriptions for which binding.revocable is true.
+func (t *bindingTable) revocable() (all []*binding) {
+	for b := range t.subscriptions.Range {
+		all = append(all, b.(*binding))
+	}
+	t.mu.Lock()
+	for _, of := range t.byQueue {
+		all = append(all, of...)
+	}
+	t.mu.Unlock()
+	return slices.DeleteFunc(all, func(b *binding) bool { return !b.revocable() })
 }
 
 // queueName returns the name of the queue with the given ID, or "" if it has no bindings.
@@ -635,6 +650,27 @@ type bindingAccess struct {
 	writers []*access.Rights // one entry for each user who may write some of those topics
 }
 
+// stopped reports whether the binding may copy no topic at all.
+func (a *bindingAccess) stopped() bool { return !a.all && len(a.rights) == 0 }
+
+// readsAllOf reports whether a allows every topic of the filter that old does.
+func (a *bindingAccess) readsAllOf(old *bindingAccess, filter string) bool {
+	if a.all || old.all {
+		return a.all
+	}
+	for _, had := range old.rights {
+		if !slices.ContainsFunc(a.rights, func(r *access.Rights) bool { return r.ReadsAllOf(had, filter) }) {
+			return false
+		}
+	}
+	return true
+}
+
+// revocable reports whether b is a stored binding or subscription whose copies depend on the access of a user.
+func (b *binding) revocable() bool {
+	return b.users != nil && b.session == nil && b.Options.Selector != SelectNothing
+}
+
 // authorized reports whether the ACL allows b to copy the messages of publish p to its queue.
 func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
 	// authorizePublish sets ownerOnly for a reply topic. Check the topic's prefix again, because an interceptor may
@@ -674,16 +710,22 @@ func (b *binding) mayBlock(e *Engine, topic string) bool {
 	return a == &a.version.unlimited || slices.ContainsFunc(a.writers, func(r *access.Rights) bool { return r.Topic(access.Write, topic) })
 }
 
-// currentAccess works out what b may do under the current ACL, and caches the result. It combines the permissions of
-// b's users.
+// currentAccess works out what b may do under the current ACL, and caches the result.
 func (b *binding) currentAccess(e *Engine) *bindingAccess {
 	version, a := e.aclVersion.Load(), b.access.Load()
 	if a != nil && a.version == version {
 		return a
 	}
-	a = &bindingAccess{version: version}
+	a = b.accessAfter(e, nil, version)
+	b.access.Store(a)
+	return a
+}
+
+// accessAfter works out what b may do after a change, which may be nil. It combines the permissions of b's users.
+func (b *binding) accessAfter(e *Engine, change *AccessChange, version *aclVersion) *bindingAccess {
+	a := &bindingAccess{version: version}
 	for _, u := range b.users {
-		r := e.actAs(u).rights()
+		r := e.actAfter(u, change).rights()
 		if r != nil && !e.reservedQueue(b.Queue) && !r.Queue(access.Write, b.Queue) {
 			continue
 		}
@@ -700,7 +742,6 @@ func (b *binding) currentAccess(e *Engine) *bindingAccess {
 			a.writers = append(a.writers, some)
 		}
 	}
-	b.access.Store(a)
 	return a
 }
 

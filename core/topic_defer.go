@@ -556,7 +556,8 @@ func (e *Engine) chooseDeferred(p *TopicPublish, after string) (last string, _ e
 	}
 	d, m := p.deferred, &p.Messages[0]
 	var own []*binding
-	for _, b := range e.servedBindings(e.matchingBindings(nil, p), p) {
+	served, _ := e.servedBindings(e.matchingBindings(nil, p), p)
+	for _, b := range served {
 		if b.describesTopic() {
 			d.bindings = append(d.bindings, b)
 		} else if b.deferrable() && b.payer == d.user && b.Queue > after {

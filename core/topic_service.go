@@ -225,6 +225,7 @@ func (c *Client) Subscribe(s Subscription, old *Subscribed) (*Subscribed, error)
 	b.subscribed.charge(1)
 	if s.Queue != "" || s.Copy == nil {
 		e.bindings.tree.Insert(s.Topic, b)
+		e.bindings.subscriptions.Store(b, nil)
 	}
 	return b.subscribed, nil
 }
@@ -248,6 +249,11 @@ func (s *Subscribed) admit(c *Client, old *Subscribed) error {
 	return e.stored.Admit(b.memoryPayer(), more)
 }
 
+// checkDeadLetters checks that the subscription's user may use its dead-letter queue.
+func (s *Subscribed) checkDeadLetters(user *Client) error {
+	return user.CheckQueue(access.Write, s.DeadLetterQueue)
+}
+
 // counted reports whether s counts toward quota.Subscriptions.
 func (s *Subscribed) counted() bool { return s.User != nil && s.Copy != nil }
 
@@ -263,6 +269,7 @@ func (s *Subscribed) Close() {
 	s.charge(-1)
 	if s.Queue != "" || s.Copy == nil {
 		s.engine.bindings.tree.Remove(s.Topic, s.binding)
+		s.engine.bindings.subscriptions.Delete(s.binding)
 	}
 }
 
@@ -476,7 +483,7 @@ func (c *subscriberCopies) destination(b *binding, made *Copy) (copyDestination,
 	case err != nil:
 		return copyDestination{}, err
 	case dlq == nil || dlq == q || !valid:
-	case s.User != nil && c.engine.actAs(*s.User).CheckQueue(access.Write, dlq.name) != nil:
+	case s.User != nil && s.checkDeadLetters(c.engine.actAs(*s.User)) != nil:
 		reason = discard.Denied
 	default:
 		return copyDestination{q: dlq, deadLetter: true}, nil

@@ -343,7 +343,7 @@ func TestSubscriptionFollowsTheACL(t *testing.T) {
 		n.holds("q", "queue deny dead")
 		n.ok(n.client.Delete(n.t.Context(), "q"))
 		n.send("denied")
-		n.discarded(discard.Denied, 1)
+		n.discarded(discard.Denied, 3)
 		if n.engine.Refused().Denied != 2 {
 			t.Errorf("%d copies were refused for lack of permission, want 2", n.engine.Refused().Denied)
 		}

@@ -32,7 +32,7 @@ func TestImportWithLostResponseSaysHowToRecover(t *testing.T) {
 
 	const file = `{"version":1,"users":[{"name":"ann","has_password":true}],"access_keys":["key"]}`
 	for _, step := range []struct{ address, command, want string }{
-		{lossy.URL, "definitions import -", `user ann\n +access key key\n.*--generate.*--replace`},
+		{lossy.URL, "definitions import - --yes", `user ann\n +access key key\n.*--generate.*--replace`},
 		{direct, "definitions import -", "nothing to change"},
 		{direct, "user set ann --generate", "generated credential"},
 		{direct, "user key add key --replace", "generated credential"},

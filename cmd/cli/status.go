@@ -46,6 +46,7 @@ type brokerStatus struct {
 
 	Attention     []admin.Attention `json:"attention"` // queues that need attention; these do not affect Health either
 	MoreAttention bool              `json:"more_attention,omitzero"`
+	Stopped       []string          `json:"stopped,omitempty"` // see admin.Overview
 }
 
 // statusTotals holds the counts of all shards.
@@ -185,6 +186,7 @@ func (s *brokerStatus) readTotals(ctx context.Context, c *client) error {
 	}
 	s.Totals = &statusTotals{Queues: o.Queues, InternalQueues: o.InternalQueues, Messages: o.Messages, Partial: o.Partial}
 	s.Attention, s.MoreAttention = o.Attention, o.MoreAttention
+	s.Stopped = o.Stopped
 	for _, q := range o.DeadLetters {
 		s.Totals.DeadLetters += q.Stats.Messages
 	}
@@ -239,6 +241,10 @@ func (s *brokerStatus) table() (t table) {
 	}
 	addFirst(&t, "problem", s.Problems)
 	addFirst(&t, "warning", s.Warnings)
+	addFirst(&t, "stopped", s.Stopped)
+	if len(s.Stopped) > 0 {
+		t.add("", "their users are disabled, removed or lack a permission; restore the access, or delete them")
+	}
 	for _, q := range s.Attention {
 		t.add("needs attention", q.Name+": "+q.Text)
 	}

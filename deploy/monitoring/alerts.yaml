@@ -247,7 +247,7 @@ groups:
       - alert: LeaseMQMessagesDiscarded
         expr: |
           sum by (leasemq_cluster, reason) (
-            increase(broker_messages_discarded_total{reason!~"expired|denied|purged|deleted|queue_deleted|subscription_ended"}[10m])
+            increase(broker_messages_discarded_total{reason!~"expired|purged|deleted|queue_deleted|subscription_ended"}[10m])
           ) > 0
         labels:
           severity: warning

@@ -446,6 +446,8 @@ tests:
     input_series:
       - series: 'broker_messages_discarded_total{leasemq_cluster="prod", instance="a", reason="overflow"}'
         values: 7x4 0x9 2x20
+      - series: 'broker_messages_discarded_total{leasemq_cluster="prod", instance="a", reason="denied"}'
+        values: 0x14 2x20
       - series: 'broker_messages_discarded_total{leasemq_cluster="prod", instance="a", reason="purged"}'
         values: 0+9x35
       - series: 'broker_messages_discarded_total{leasemq_cluster="healthy", instance="c", reason="overflow"}'
@@ -457,6 +459,7 @@ tests:
         eval_time: 16m
         exp_samples:
           - { labels: '{leasemq_cluster="prod", reason="overflow", severity="warning"}', value: 1 }
+          - { labels: '{leasemq_cluster="prod", reason="denied", severity="warning"}', value: 1 }
       - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQMessagesDiscarded", alertstate="firing"})
         eval_time: 30m
 

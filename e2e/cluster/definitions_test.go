@@ -157,7 +157,7 @@ func (c *definedCluster) disable(m *harness.Member) []int {
 		PendingShards []int `json:"pending_shards"`
 	}
 	name := fmt.Sprint("spare-", c.latest)
-	c.do(m, "POST /users/"+name+"/disable", "", &result)
+	c.do(m, "POST /users/"+name+"/disable?discard=true", "", &result)
 	c.revoked = append(c.revoked, name)
 	return result.PendingShards
 }

@@ -222,7 +222,7 @@ func TestShardRefusesAnotherBrokersBackupAsShardZero(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
 	dir, foreign := t.TempDir(), harness.StartNode(t, "--data", t.TempDir())
-	harness.CLI(t, foreign, "user", "add", "mallory", "--generate")
+	harness.CLI(t, foreign, "user", "add", "mallory", "--generate", "--yes")
 	harness.CLI(t, foreign, "backup", "download", filepath.Join(dir, "foreign"))
 	foreign.Stop()
 	c := harness.StartShards(t, 2)
@@ -257,7 +257,7 @@ func TestShardRefusesAnotherBrokersBackupAsShardZero(t *testing.T) {
 func refuseShardZero(t *testing.T, home, other *harness.Shard) {
 	runOn(t, other.Primary(), "queue", "create", "q", "--shards", "1")
 	runOn(t, other.Primary(), "pub", "q", "kept")
-	runOn(t, other.Primary(), "user", "add", "ann", "--generate")
+	runOn(t, other.Primary(), "user", "add", "ann", "--generate", "--yes")
 	runOn(t, other.Primary(), "cluster", "handover") // stores the stamp of shard 0
 	other.AwaitHealthy()
 	other.Kill()
@@ -359,7 +359,7 @@ func TestShardRefusesAnotherClustersVolumesAsShardZero(t *testing.T) {
 	n := other.Primary()
 	runOn(t, n, "queue", "create", "q", "--shards", "1")
 	runOn(t, n, "pub", "q", "kept")
-	runOn(t, n, "user", "add", "ann", "--generate")
+	runOn(t, n, "user", "add", "ann", "--generate", "--yes")
 
 	exchangeVolumes("own", "foreign")
 	awaitOutput(t, n, "hold the data of different clusters", "status")
@@ -379,7 +379,7 @@ func TestShardBackupRebuildsShardZeroOnlyAfterAConfirmation(t *testing.T) {
 	t.Parallel()
 	c, backup := harness.StartShards(t, 2), filepath.Join(t.TempDir(), "backup")
 	home, other := c.Shards[0], c.Shards[1]
-	runOn(t, other.Primary(), "user", "add", "ann", "--generate")
+	runOn(t, other.Primary(), "user", "add", "ann", "--generate", "--yes")
 	runOn(t, other.Primary(), "policy", "set", "short", "--match", "q", "--retention", "1s", "--yes")
 	runOn(t, other.Primary(), "queue", "create", "pinned", "--shards", "1")
 	runOn(t, other.Primary(), "pub", "pinned", "saved")
@@ -421,7 +421,7 @@ func TestShardsAreRestoredTogetherUnderAnotherName(t *testing.T) {
 	c, dir := harness.StartShards(t, 2), t.TempDir()
 	home, other := c.Shards[0], c.Shards[1]
 	runOn(t, home.Primary(), "backup", "download", filepath.Join(dir, "0"))
-	runOn(t, other.Primary(), "user", "add", "ann", "--generate")
+	runOn(t, other.Primary(), "user", "add", "ann", "--generate", "--yes")
 	runOn(t, other.Primary(), "queue", "create", "q", "--shards", "1")
 	runOn(t, other.Primary(), "pub", "q", "kept")
 	runOn(t, other.Primary(), "backup", "download", filepath.Join(dir, "1"))

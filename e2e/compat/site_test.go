@@ -66,7 +66,7 @@ func dialWatcher(t *testing.T, n *harness.Node) *harness.MQTTClient {
 
 func addUser(t *testing.T, n *harness.Node, args ...string) {
 	t.Helper()
-	cmd := command(t, append([]string{"user", "add", "--admin", "http://" + n.Admin}, args...)...)
+	cmd := command(t, append([]string{"user", "add", "--yes", "--admin", "http://" + n.Admin}, args...)...)
 	cmd.Stdin = strings.NewReader(password)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("add the user %q: %v\n%s", args, err, out)
@@ -80,14 +80,14 @@ func secretFile(t *testing.T, secret string) string {
 }
 
 func fillDefinitions(t *testing.T, n *harness.Node) {
-	harness.CLI(t, n, "acl", "add", "anonymous", "queue all *", "topic all #")
+	harness.CLI(t, n, "acl", "add", "anonymous", "queue all *", "topic all #", "--yes")
 	harness.CLI(t, n, "acl", "add", "group:staff", "topic write up/#", "--member", "ann")
 	addUser(t, n, "ann", "--rule", "topic read state/#")
 	addUser(t, n, "disabled")
 	addUser(t, n, "removed")
 	harness.CLI(t, n, "user", "disable", "disabled")
 	harness.CLI(t, n, "user", "rm", "removed")
-	harness.CLI(t, n, "user", "key", "add", "api", "--secret-file", secretFile(t, keySecret))
+	harness.CLI(t, n, "user", "key", "add", "api", "--yes", "--secret-file", secretFile(t, keySecret))
 	harness.CLI(t, n, "user", "quota", "set", "ann", "--connections", "77")
 	harness.CLI(t, n, "policy", "set", "reports", "--match", "reports*", "--visibility-timeout", "77s")
 }

@@ -102,7 +102,7 @@ func (w *week) revokedUser() error {
 		return err
 	}
 	defer disconnect(client)
-	if err := errors.Join(client.TrySubscribe("reports/#", 1), w.cluster.run("user", "disable", user)); err != nil {
+	if err := errors.Join(client.TrySubscribe("reports/#", 1), w.cluster.run("user", "disable", user, "--yes")); err != nil {
 		return err
 	}
 	if _, err := client.Read(); !errors.Is(err, harness.ErrMQTTDisconnect) && !harness.IsDisconnect(err) {

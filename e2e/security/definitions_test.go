@@ -9,10 +9,10 @@ import (
 	"testing"
 )
 
-// change makes an admin request below /api/v1 that must succeed.
+// change makes a confirmed change of definitions below /api/v1 that must succeed.
 func (f *fixture) change(method, path, body string) {
 	f.t.Helper()
-	_, err := f.tryAdmin(method, "/api/v1/"+path, body)
+	_, err := f.tryAdmin(method, "/api/v1/"+path+"?discard=true", body)
 	must(f.t, err)
 }
 

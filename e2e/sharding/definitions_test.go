@@ -28,7 +28,7 @@ func TestDefinitionCommandsCoverAllShards(t *testing.T) {
 	}
 	want(other, "policy set small --match jobs --max-messages 1", "would discard about 2 messages; pass --yes")
 	for _, m := range c.Members() {
-		want(m, "user add --generate user-"+m.Name, "added user")
+		want(m, "user add --yes --generate user-"+m.Name, "added user")
 		want(other, "definitions export", "user-"+m.Name)
 	}
 	c.Shards[1].Kill()

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -16,8 +17,10 @@ const maxDefinitions = 1000
 
 // Enforcer is the part of a node that puts definitions into effect.
 type Enforcer interface {
-	// Check validates changes, and describes their side effects. Its errors are like those of definitions.Store.Apply.
+	// Check validates changes, and returns warnings about them. Its errors are like those of definitions.Store.Apply.
 	Check(ops ...definitions.Op) (warnings []string, err error)
+	// Effects says what valid changes would turn on, lock out or stop. If ctx ends, it says that the list is incomplete.
+	Effects(ctx context.Context, changes []definitions.Entry) []string
 	// HashPassword returns a password and its stored form. If the given one is empty, it generates one.
 	HashPassword(given string) (password, hash string, err error)
 	// Enforces reports whether the node checks passwords, signatures, permissions or roles, depending on the kind.
@@ -197,9 +200,7 @@ func (d definitionsAPI) check(ops []definitions.Op) (changes []definitions.Entry
 	for _, op := range effective {
 		changes = append(changes, definitions.Entry{Key: op.Key, Value: op.Value})
 	}
-	if warnings, err = d.enforcer.Check(effective...); err == nil {
-		err = d.checkLockout(changes)
-	}
+	warnings, err = d.enforcer.Check(effective...)
 	if one, ok := errors.AsType[*definitions.OpError](err); ok {
 		key := effective[one.Index].Key
 		one.Index = slices.IndexFunc(ops, func(op definitions.Op) bool { return op.Key == key })

@@ -2,16 +2,24 @@ package admin
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/leasemq/broker/internal/definitions"
 )
 
 var errWouldDiscard = errors.New("the change needs confirmation")
+
+// Limits on the search for the effects of a change. A confirmed revocation must not wait long for its own description.
+const (
+	effectsWait          = 10 * time.Second
+	confirmedEffectsWait = 250 * time.Millisecond
+)
 
 // confirm adds to out what changed entries and queues would discard, and their other effects. It reports whether the
 // request's parameters dry_run and discard allow the change. Every change of definitions must pass it.
@@ -34,6 +42,13 @@ func (d definitionsAPI) confirm(a *backend, r *http.Request, out *Outcome, chang
 			out.Discards = &estimate
 		}
 	}
+	wait := effectsWait
+	if accepted && !dryRun {
+		wait = confirmedEffectsWait
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), wait)
+	defer cancel()
+	out.Effects = append(out.Effects, d.enforcer.Effects(ctx, changes)...)
 	if accepted || dryRun {
 		return !dryRun, nil
 	}

@@ -45,6 +45,7 @@ func (d definitionFiles) importFile(a *backend, r *http.Request, b []byte) (int,
 	}
 	// A client that disconnects must not leave half an import.
 	r = r.WithContext(context.WithoutCancel(r.Context()))
+	defer a.engine.ReauthorizeStored() // the users of imported subscriptions may lack access
 	err = im.begin(r, changes)
 	callerOf(r).recorded = false // the entries of the store do not cover queues and bindings
 	if err != nil {

@@ -72,7 +72,7 @@ func TestConditionalPutKeepsOtherEdits(t *testing.T) {
 		"policies/p":           `{"match":"qN","settings":{}}`,
 	} {
 		put := func(version, value string) string {
-			return "PUT " + path + "?if_version=" + version + " " + strings.ReplaceAll(body, "N", value)
+			return "PUT " + path + "?discard=true&if_version=" + version + " " + strings.ReplaceAll(body, "N", value)
 		}
 		n.do(400, put("", "1"))
 		n.do(200, put("0", "1"))
@@ -88,7 +88,7 @@ func TestConditionalPutKeepsOtherEdits(t *testing.T) {
 
 func TestUsersAndKeys(t *testing.T) {
 	n := startBroker(t)
-	n.do(200, `POST users {"name":"a/b"}`, `"password":"`, "turns on authentication")
+	n.do(200, `POST users?discard=true {"name":"a/b"}`, `"password":"`, "turns on authentication")
 	if body := n.do(200, `POST users {"name":"ann","password":"hunter2"}`); strings.Contains(body, "hunter2") {
 		t.Errorf("the response repeats the password: %s", body)
 	}
@@ -107,7 +107,7 @@ func TestUsersAndKeys(t *testing.T) {
 	n.do(200, `POST users/ann/enable`)
 	n.do(200, `GET users/ann`, `"disabled":false`)
 
-	n.do(200, `POST access-keys {"id":"ann"}`, `"secret":"`)
+	n.do(200, `POST access-keys?discard=true {"id":"ann"}`, `"secret":"`)
 	n.do(409, `POST access-keys {"id":"ann"}`)
 	n.do(200, `POST access-keys {"id":"ann","secret":"hunter2-hunter2-hunter2","replace":true}`)
 	n.do(200, `GET access-keys`, `{"access_keys":[{"id":"ann","user":"ann","disabled":false,"source":{}}]}`)
@@ -125,7 +125,7 @@ func TestRolesCannotLockEveryoneOut(t *testing.T) {
 	n := startBroker(t)
 	n.do(400, `POST users {"name":"bob","role":"monitor"}`, "first add an administrator")
 	n.do(400, `PATCH users/typo {"role":"admin"}`, "first add an administrator")
-	n.do(200, `POST users {"name":"ann","password":"pw","role":"admin"}`)
+	n.do(200, `POST users?discard=true {"name":"ann","password":"pw","role":"admin"}`)
 	n.do(401, `GET users`)
 	n.headers = []string{"Authorization: Basic YW5uOnB3"} // ann:pw
 	n.do(400, `DELETE users/ann`, "no administrator would remain")
@@ -212,9 +212,9 @@ func TestExportAndImportReproduceABroker(t *testing.T) {
 	}
 	from.do(201, `POST topics/bindings {"filter":"a/#","queue":"plain","selector":"n > 1"}`)
 	from.do(200, `PUT policies/copy {"match":"off","settings":{"copy_to":["plain"]}}`)
-	from.do(200, `POST users {"name":"ann","rules":["queue all *"]}`)
+	from.do(200, `POST users?discard=true {"name":"ann","rules":["queue all *"]}`)
 	from.do(200, `POST users/device/disable`)
-	from.do(200, `POST access-keys {"id":"key"}`)
+	from.do(200, `POST access-keys?discard=true {"id":"key"}`)
 	from.do(200, `POST access-keys {"id":"key2","user":"ann"}`)
 	from.do(200, `PUT quotas/ann {"retained_size":0}`)
 
@@ -224,7 +224,7 @@ func TestExportAndImportReproduceABroker(t *testing.T) {
 	if body := to.do(200, "POST definitions?dry_run=true "+file, "create queue plain"); strings.Contains(body, "passwords") {
 		t.Errorf("a dry run returned passwords: %s", body)
 	}
-	to.do(200, "POST definitions "+file, "create queue plain", `"passwords":{"ann":`, `"secrets":{"key`)
+	to.do(200, "POST definitions?discard=true "+file, "create queue plain", `"passwords":{"ann":`, `"secrets":{"key`)
 	to.do(200, "GET access-keys", `"id":"key","user":"key"`, `"id":"key2","user":"ann"`)
 	for _, n := range []*fullNode{from, to} {
 		if diff := cmp.Diff(file, n.do(200, "GET definitions")); diff != "" {
@@ -282,7 +282,7 @@ func TestInvalidImportChangesNothingAndGivesTheLine(t *testing.T) {
 		`],"plugins":{"sns":[{"name":"s"},{"name":"t","subscriptions":[|{"protocol":"fax","endpoint":"1"}|]}]}`,
 	} {
 		file := `{"version":1,"access_keys":["k"],` + "\n" + `"queues":[{"name":"new"}` + strings.ReplaceAll(rest, "|", "\n") + "}"
-		n.do(400, "POST definitions "+file, `"line 3: `)
+		n.do(400, "POST definitions?discard=true "+file, `"line 3: `)
 		if after := n.do(200, "GET definitions"); after != before {
 			t.Fatalf("%s changed the definitions to %s", file, after)
 		}
@@ -305,7 +305,7 @@ func TestDisablingAnAdminSubjectNamesTheUser(t *testing.T) {
 func TestImportedBindingsAndRulesKeepTheirUsers(t *testing.T) {
 	const queue = "Consumer.a.VirtualTopic.t"
 	from := startBroker(t)
-	from.do(200, `POST users {"name":"ann","password":"pw","rules":["queue all *","topic read #"]}`)
+	from.do(200, `POST users?discard=true {"name":"ann","password":"pw","rules":["queue all *","topic read #"]}`)
 	conn, err := net.Dial("tcp", from.addrs["stomp"])
 	if err != nil {
 		t.Fatal(err)
@@ -323,14 +323,14 @@ func TestImportedBindingsAndRulesKeepTheirUsers(t *testing.T) {
 	from.do(200, "POST definitions "+file, `"changes":[]`, `"warnings":[]`)
 
 	to := startBroker(t)
-	to.do(200, "POST definitions "+file, `"new_users":["ann"]`)
+	to.do(200, "POST definitions?discard=true "+file, `"new_users":["ann"]`)
 	to.do(200, "GET definitions", file)
 	for range 2 { // the second round, after the revocation, must add nothing
 		to.do(200, `POST topics/messages {"topic":"VirtualTopic/t","messages":[{"body":"a"}]}`)
 		to.do(200, `POST queues/source/messages {"messages":[{"body":"a"}]}`)
 		to.do(200, "GET queues/"+queue, `"messages":1`)
 		to.do(200, "GET queues/copy", `"messages":1`)
-		to.do(200, `PUT permissions/user:ann {"rules":["queue all Consumer*"]}`)
+		to.do(200, `PUT permissions/user:ann?discard=true {"rules":["queue all Consumer*"]}`)
 	}
 }
 
@@ -355,7 +355,7 @@ func (failingImporter) Import(_ context.Context, _ []byte, dryRun bool) (changes
 
 func TestHalfAnImportHasNoBindingWithoutItsRestrictions(t *testing.T) {
 	n := startBroker(t, broker.WithPlugins(append(broker.Standard(), failingImporter{})...))
-	n.do(200, `POST definitions {"version":1,"permissions":[{"name":"user:ann","rules":["queue read *"]}]}`)
+	n.do(200, `POST definitions?discard=true {"version":1,"permissions":[{"name":"user:ann","rules":["queue read *"]}]}`)
 	n.do(503, `POST definitions {"version":1,`+restrictions+
 		`,"queues":[{"name":"payroll"}],"bindings":[{"queue":"payroll","filter":"salaries"}],"plugins":{"failing":[{}]}}`)
 	n.do(200, "GET definitions", "salaries", "queue deny payroll", `"eve"`)
@@ -377,7 +377,7 @@ func TestRefusedImportChangesNothing(t *testing.T) {
 	n.create("old", "")
 	n.create("closed", denyAll)
 	n.do(200, `PUT quotas/ann {"fanout":1}`)
-	n.do(200, `POST definitions {"version":1,"permissions":[{"name":"user:ann","rules":["topic read #"]}]}`)
+	n.do(200, `POST definitions?discard=true {"version":1,"permissions":[{"name":"user:ann","rules":["topic read #"]}]}`)
 	before := n.do(200, "GET definitions")
 	for _, c := range []struct {
 		status       int

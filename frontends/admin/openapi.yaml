@@ -1975,6 +1975,7 @@ components:
           type: array
           items: {$ref: "#/components/schemas/Attention"}
           description: Up to 20 queues that need attention, the most urgent first.
+        stopped: {type: array, items: {type: string}, description: "Up to 20 subscriptions, forwarding rules and redrive policies whose users lack access, and then the number of others."}
         more_attention: {type: boolean, description: More queues need attention than are listed.}
     Attention:
       type: object

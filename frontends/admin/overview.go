@@ -41,6 +41,9 @@ type Overview struct {
 	Partial bool `json:"partial,omitzero"`
 	// Unapplied describes the declared queues and bindings that differ from the configuration.
 	Unapplied []string `json:"unapplied,omitempty"`
+	// Stopped describes up to 20 subscriptions, forwarding rules and redrive policies whose users lack access, and then
+	// the number of others.
+	Stopped []string `json:"stopped,omitempty"`
 }
 
 // QueueLoad is a queue's name and statistics.
@@ -85,6 +88,7 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 		out.Largest = append(out.Largest, QueueLoad{q.Name, Stats{Messages: q.Messages, Enqueued: q.Enqueued}})
 	}
 	out.Attention = a.attention(&old)
+	out.Stopped = a.engine.Stopped().Lines("")
 	if isRepeated(r) {
 		return http.StatusOK, out, nil // the asking shard needs only the totals and the rankings
 	}
@@ -93,6 +97,7 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 	for _, other := range others {
 		out.Unapplied = append(out.Unapplied, other.Unapplied...)
 		out.Attention = append(out.Attention, other.Attention...)
+		out.Stopped = append(out.Stopped, other.Stopped...)
 	}
 	names := out.merge(others, limit)
 	if out.Largest, err = a.loads(r.Context(), names); err != nil {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"slices"
 	"strings"
 
 	"github.com/leasemq/broker/internal/definitions"
@@ -79,43 +78,6 @@ func roleOps(name, role string) []definitions.Op {
 		return []definitions.Op{definitions.Remove(definitions.KindRole, name)}
 	}
 	return []definitions.Op{definitions.Put(definitions.KindRole, name, definitions.Role{Role: role})}
-}
-
-// checkLockout refuses changes of roles after which nobody could administer the broker.
-func (d definitionsAPI) checkLockout(changes []definitions.Entry) error {
-	first := slices.IndexFunc(changes, func(e definitions.Entry) bool { return e.Kind == definitions.KindRole })
-	if first < 0 {
-		return nil
-	}
-	changed := map[definitions.Key]definitions.Entry{}
-	for _, e := range changes {
-		changed[e.Key] = e
-	}
-	after := func(kind definitions.Kind, name string) definitions.Entry {
-		e, ok := changed[definitions.Key{Kind: kind, Name: name}]
-		if !ok {
-			e, _ = d.store.Get(kind, name)
-		}
-		return e
-	}
-	isAdmin := func(e definitions.Entry) bool {
-		return definitions.Decode[definitions.Role](e).Role == roleAdmin.String()
-	}
-	roles, required := d.store.List(definitions.KindRole), d.enforcer.Enforces(definitions.KindRole)
-	if required && !slices.ContainsFunc(roles, isAdmin) {
-		return nil // the caller has a token of its node
-	}
-	for _, e := range slices.Concat(roles, changes) {
-		canLogIn := required || !after(definitions.KindUser, e.Name).Removed()
-		if canLogIn && isAdmin(after(definitions.KindRole, e.Name)) && after(definitions.KindDisabled, e.Name).Removed() {
-			return nil
-		}
-	}
-	reason := "the first role makes the admin API require a login, so first add an administrator with 'broker user add NAME --role admin'"
-	if required {
-		reason = "no administrator would remain; first give another user the admin role"
-	}
-	return &definitions.OpError{Index: first, Err: fmt.Errorf("%w: %s", definitions.ErrInvalid, reason)}
 }
 
 func (d definitionsAPI) createUser(a *backend, r *http.Request, b []byte) (any, error) {

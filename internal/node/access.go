@@ -32,6 +32,7 @@ type accessState struct {
 type recheck struct {
 	stored    bool // the decisions that bindings and forwarding rules have cached
 	consumers bool // those, and the permissions of connected consumers
+	stopped   bool // the list of subscriptions and rules whose users lack access
 }
 
 // switchedKinds returns the kinds whose first entry turns on a check. Nothing turns it off while the node runs.
@@ -52,7 +53,7 @@ func (a *accessState) isDisabled(user string) bool {
 
 // keepsUser reports whether a user without a password still exists. A node that lists no users treats none as removed.
 func (a *accessState) keepsUser(name string) bool {
-	return a.keys.hasUser(name) || !a.node.plugins.listsUsers()
+	return a.keys.count(name) > 0 || !a.node.plugins.listsUsers()
 }
 
 // apply puts changed entries into effect, and returns once the connections that they revoke are closed.
@@ -99,6 +100,9 @@ func (a *accessState) applyKinds(byKind map[definitions.Kind][]definitions.Entry
 	} else if t != nil && due.stored {
 		t.engine.ReauthorizeStored()
 	}
+	if t := n.term.Load(); t != nil && due.stopped {
+		t.engine.LogStopped()
+	}
 	if byKind[definitions.KindPolicy] != nil || byKind[definitions.KindPolicyOrder] != nil {
 		if err := n.policies.set(n.definitions.Policies(), n.plugins); err != nil {
 			n.log.Error("some policy settings have no effect", "error", err)
@@ -116,7 +120,7 @@ func (a *accessState) setDisabled(entries []definitions.Entry, due *recheck) {
 	}
 	updateMap(&a.disabled, changes)
 	a.closeRevoked(entries)
-	due.stored = true
+	due.stored, due.stopped = true, true
 }
 
 // revokeCredentials applies the removals, replaces the secrets of existing users, and closes the affected connections.
@@ -135,6 +139,7 @@ func (a *accessState) revokeCredentials(kind definitions.Kind, entries []definit
 			secrets[e.Name] = credentialOf(e)
 		}
 		due.consumers = due.consumers || e.Removed()
+		due.stopped = due.stopped || e.Removed()
 	}
 	if first {
 		a.node.plugins.setCredentials(kind, secrets)
@@ -212,6 +217,7 @@ func (a *accessState) setPermissions(entries []definitions.Entry, due *recheck) 
 	a.acl.Store(acl)
 	a.enforced.Store(definitions.KindPermission, true)
 	due.stored = true
+	due.stopped = due.stopped || effect.Broad
 	due.consumers = due.consumers || effect.Broad || slices.ContainsFunc(effect.Gained, a.node.conns.hasUser)
 }
 

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"regexp"
@@ -9,67 +10,68 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
-// check validates a write through the API by the rules for files, and describes its side effects. An error wraps
+// check validates a write through the API by the rules for files, and returns warnings about it. An error wraps
 // definitions.ErrInvalid, and is a *definitions.OpError if one operation causes it.
 func (a *accessState) check(ops ...definitions.Op) (warnings []string, err error) {
-	byKind, added := map[definitions.Kind][]definitions.Entry{}, map[definitions.Kind]bool{}
+	changes := make([]definitions.Entry, len(ops))
 	for i, op := range ops {
 		e := definitions.Entry{Key: op.Key, Value: op.Value}
-		byKind[e.Kind] = append(byKind[e.Kind], e)
+		changes[i] = e
 		if e.Removed() {
 			continue
 		}
-		added[e.Kind] = true
 		if err := a.checkEntry(e); err != nil {
 			return nil, invalidOp(ops, i, err)
 		}
 	}
-	acl, _, _ := a.acl.Load().With(sectionsOf(byKind[definitions.KindPermission])) // checkEntry has reported any error
+	plan := a.plan(changes)
+	acl := cmp.Or(plan.acl, new(access.Policy))
 	for i, op := range ops {
 		if err := acl.CheckNesting(op.Name); op.Kind == definitions.KindPermission && err != nil {
 			return nil, invalidOp(ops, i, err)
 		}
 	}
-	if changed := byKind[definitions.KindPolicy]; changed != nil {
+	if changed := plan.byKind[definitions.KindPolicy]; changed != nil {
 		if err := a.checkPolicies(ops, a.node.definitions.Policies(changed...)); err != nil {
 			return nil, err
 		}
 	}
-	warnings = a.switchWarnings(added)
+	if err := a.checkRoles(ops, plan); err != nil {
+		return nil, err
+	}
+	added := plan.added
+	sqs, _ := a.node.plugins.credentialStore(definitions.KindAccessKey)
+	if added[definitions.KindAccessKey] && !slices.Contains(a.node.plugins.enabled, sqs) {
+		warnings = append(warnings, "access keys have no effect while the SQS frontend is turned off")
+	}
 	if added[definitions.KindPermission] && !added[definitions.KindUser] && !added[definitions.KindAccessKey] && !a.identifiesUsers() && acl.Named() {
 		warnings = append(warnings, "permissions for users have no effect yet: all clients are anonymous until you add a user or an access key")
 	}
 	return warnings, nil
 }
 
-func invalidOp(ops []definitions.Op, i int, err error) error {
-	return &definitions.OpError{Index: i, Err: fmt.Errorf("%w: %s: %w", definitions.ErrInvalid, ops[i].Key, err)}
+// checkRoles refuses changes of roles after which nobody could administer the broker. Other changes with that effect only
+// need confirmation, so that a compromised administrator can always be disabled.
+func (a *accessState) checkRoles(ops []definitions.Op, plan *accessPlan) error {
+	first := slices.IndexFunc(ops, func(op definitions.Op) bool { return op.Kind == definitions.KindRole })
+	if first < 0 || !plan.locksOut() {
+		return nil
+	}
+	reason := "the first role makes the admin API require a login, so first add an administrator with 'broker user add NAME --role admin'"
+	if a.enforces(definitions.KindRole) {
+		reason = "no administrator would remain; first give another user the admin role"
+	}
+	return &definitions.OpError{Index: first, Err: fmt.Errorf("%w: %s", definitions.ErrInvalid, reason)}
 }
 
-// switchWarnings describes the checks that entries of the given kinds would turn on.
-func (a *accessState) switchWarnings(added map[definitions.Kind]bool) (warnings []string) {
-	warn := func(kind definitions.Kind, applies bool, text string) {
-		if added[kind] && applies {
-			warnings = append(warnings, text)
-		}
-	}
-	s := a.node.plugins
-	warn(definitions.KindUser, !s.logins.required(),
-		"the first user turns on authentication: STOMP, MQTT, OpenWire and AMQP clients without a valid password are disconnected")
-	sqs, _ := s.credentialStore(definitions.KindAccessKey)
-	warn(definitions.KindAccessKey, !slices.Contains(s.enabled, sqs), "access keys have no effect while the SQS frontend is turned off")
-	warn(definitions.KindAccessKey, !a.enforces(definitions.KindAccessKey),
-		"the first access key turns on signature checks: SQS and SNS requests without a valid key are refused")
-	warn(definitions.KindPermission, !a.enforces(definitions.KindPermission),
-		"the first permission turns on the ACL: every client is denied whatever no permission grants")
-	warn(definitions.KindRole, !a.enforces(definitions.KindRole),
-		"the first role turns on admin authentication: the admin API and the console require a login")
-	return warnings
+func invalidOp(ops []definitions.Op, i int, err error) error {
+	return &definitions.OpError{Index: i, Err: fmt.Errorf("%w: %s: %w", definitions.ErrInvalid, ops[i].Key, err)}
 }
 
 func (a *accessState) checkEntry(e definitions.Entry) error {

@@ -17,11 +17,11 @@ type keyOwners struct {
 	counts map[string]int    // number of keys, by user
 }
 
-// hasUser reports whether the user has a key.
-func (k *keyOwners) hasUser(name string) bool {
+// count returns the number of keys that the user has.
+func (k *keyOwners) count(name string) int {
 	k.mu.RLock()
 	defer k.mu.RUnlock()
-	return k.counts[name] > 0
+	return k.counts[name]
 }
 
 // userOf returns the user of a key as of the last call of finish.

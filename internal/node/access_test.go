@@ -57,10 +57,7 @@ func TestFirstCredentialsTurnOnAuthenticationPermanently(t *testing.T) {
 	dir := t.TempDir()
 	n := run(t, broker.Data(dir))
 	unchecked := stompAs(t, n, "anyone", "")
-	warnings := applyOps(t, n, userOp(t, "ann", "p"), definitions.Put(definitions.KindAccessKey, "x", definitions.AccessKey{Secret: "x"}))
-	if !strings.Contains(warnings, "turns on authentication") || !strings.Contains(warnings, "turns on signature checks") {
-		t.Errorf("warnings = %q", warnings)
-	}
+	applyOps(t, n, userOp(t, "ann", "p"), definitions.Put(definitions.KindAccessKey, "x", definitions.AccessKey{Secret: "x"}))
 	unchecked.awaitClose()
 	ann := stompAs(t, n, "ann", "")
 	_, err := sqsClient(n).ListQueues(t.Context(), &sqs.ListQueuesInput{})
@@ -158,7 +155,8 @@ func TestNewSecretDoesNotGetOldPermissions(t *testing.T) {
 	}
 	n = run(t, broker.WithLogger(slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: onClose}))))
 	applyOps(t, n, keyOp("ci", "old"), rulesOp("user:ci", "queue all secret"),
-		userOp(t, "ann", "p"), rulesOp("user:ann", "topic read #"), roleOp("admin"))
+		userOp(t, "ann", "p"), rulesOp("user:ann", "topic read #"), roleOp("admin"),
+		userOp(t, "root", "p"), definitions.Put(definitions.KindRole, "root", definitions.Role{Role: "admin"}))
 	old := stompAs(t, n, "ann", "c").exchange(durableSubscribe, "RECEIPT")
 	noError(t, create("old", "secret"))
 	applyOps(t, n, keyOp("ci", "new"), rulesOp("user:ci", "queue all public"), userOp(t, "ann", "new"), roleOp("monitor"))

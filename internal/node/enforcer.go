@@ -1,6 +1,10 @@
 package node
 
-import "github.com/leasemq/broker/internal/definitions"
+import (
+	"context"
+
+	"github.com/leasemq/broker/internal/definitions"
+)
 
 // enforcer implements admin.Enforcer.
 type enforcer struct {
@@ -9,6 +13,10 @@ type enforcer struct {
 }
 
 func (e enforcer) Check(ops ...definitions.Op) ([]string, error) { return e.access.check(ops...) }
+
+func (e enforcer) Effects(ctx context.Context, changes []definitions.Entry) []string {
+	return e.access.plan(changes).effects(ctx)
+}
 
 func (e enforcer) Enforces(kind definitions.Kind) bool { return e.access.enforces(kind) }
 

@@ -1,6 +1,7 @@
 package record
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
 	"encoding/json"
@@ -66,6 +67,17 @@ func (r *Queue) GrantFor(to settings.Destination) *Grant {
 		}
 	}
 	return nil
+}
+
+// ReadIfGranted returns a queue's record if it is readable and may have grants, and otherwise nil. It saves decoding the
+// records of the many queues that have none.
+func ReadIfGranted(store change.Index, qid change.QID) *Queue {
+	b, err := store.QueueRecord(qid)
+	if err != nil || !bytes.Contains(b, []byte(`"grants"`)) {
+		return nil
+	}
+	rec, _ := DecodeQueue(b)
+	return rec
 }
 
 // LoadedQueueBytes is the part of [Queue.MemoryBytes] that does not depend on the settings.

@@ -172,9 +172,19 @@ async function checkUsers() {
     for (const [name, value] of Object.entries(values)) await field(name).fill(value);
     await submit(label, what);
   };
+  const confirmEffect = async (label, what, effect) => {
+    await accessible(`the ${what} dialog`);
+    await button(label, page.getByRole("dialog")).click();
+    await page.getByText(effect).waitFor();
+    await button("Apply change").click();
+    await page.waitForFunction(() => !document.querySelector("dialog"));
+  };
 
   await page.goto(`${url}/console/#/users`);
-  await change(button("Add a user"), { Name: "worker", Permissions: "queue write orders" }, "Add user", "add user");
+  await button("Add a user").click();
+  await field("Name").fill("worker");
+  await field("Permissions").fill("queue write orders");
+  await confirmEffect("Add user", "add user", "The first permission turns on the ACL");
   const password = await page.getByRole("region", { name: "Generated password" }).innerText();
   const worker = await stomp("worker", password);
   for (let i = 0; i < 3; i++) assert.match(await worker(sendTo("orders")), /^RECEIPT/);
@@ -211,7 +221,10 @@ async function checkUsers() {
   assert.match(await (await stomp("worker", "changed"))(sendTo("private")), /Access refused/);
   step("an outdated form does not undo a revocation");
   await open("Access keys");
-  await change(button("Add an access key"), { ID: "orders-api", User: "orders" }, "Save", "access key");
+  await button("Add an access key").click();
+  await field("ID").fill("orders-api");
+  await field("User").fill("orders");
+  await confirmEffect("Save", "access key", "The first access key turns on signature checks");
   await entry("orders-api orders enabled").waitFor();
   await accessible("the access keys");
   await change(button("Remove"), {}, "Remove", "remove key");

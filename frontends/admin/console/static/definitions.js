@@ -3,7 +3,7 @@
 import { queryString, request } from './api.js';
 import { el } from './dom.js';
 import { button, code, dialog, notice, row } from './components.js';
-import { confirmEstimate } from './discards.js';
+import { confirmEffects, confirmEstimate } from './discards.js';
 import { pagedList } from './list.js';
 
 // readOnly reports whether an entry comes from a file of a standalone broker. Only a cluster node reports an ack mode.
@@ -60,11 +60,13 @@ export const changeDialog = ({ refresh }, { send, done, ...rest }) => dialog({
   },
 });
 
-// requestConfirmed sends a request, but first asks for confirmation if it would discard messages.
+// requestConfirmed sends a change of definitions. If the broker requires confirmation, it shows why and asks.
 export async function requestConfirmed(method, endpoint, body, query = {}) {
-  const { discards } = await request(method, endpoint + queryString({ ...query, dry_run: true }), body);
+  const send = (more) => request(method, endpoint + queryString({ ...query, ...more }), body);
+  const { discards, effects } = await send({ dry_run: true });
+  if (effects) await confirmEffects(effects);
   if (discards) await confirmEstimate(discards);
-  return request(method, endpoint + queryString({ ...query, discard: !!discards }), body);
+  return send({ discard: !!(discards || effects) });
 }
 
 const conflicts = {
@@ -73,10 +75,10 @@ const conflicts = {
 };
 
 // saveEntry replaces the entry that a form was filled from, unless it has changed since. An entry without a source is new.
-export async function saveEntry(endpoint, { source }, body, { canDiscard = false } = {}) {
+export async function saveEntry(endpoint, { source }, body) {
   const query = { if_version: source?.version ?? 0 };
   try {
-    return await (canDiscard ? requestConfirmed('PUT', endpoint, body, query) : request('PUT', endpoint + queryString(query), body));
+    return await requestConfirmed('PUT', endpoint, body, query);
   } catch (error) {
     if (conflicts[error.code]) error.message = conflicts[error.code];
     throw error;

@@ -63,7 +63,7 @@ function edit(app, p) {
       ? cli('policy set', [name.value], { match: match.value, 'apply-to': commaList(applyTo.value).join(',') || (p.apply_to?.length ? null : ''), order: order.value, ...toFlags(entries()) }) : ''),
     send: () => saveEntry(path('policies', name.value), p, {
       match: match.value, apply_to: commaList(applyTo.value), order: Number(order.value), settings: toSettings(entries()),
-    }, { canDiscard: true }),
+    }),
     done: () => `Saved policy ${name.value}.`,
   });
 }

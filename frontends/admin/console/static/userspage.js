@@ -1,9 +1,9 @@
 // The Users page manages users, access keys, permissions and quotas.
 
-import { identity, path, request } from './api.js';
+import { identity, path } from './api.js';
 import { el } from './dom.js';
 import { choice, empty, field, text } from './components.js';
-import { changeDialog, definitionList, linesInput, readOnly, saveEntry, sourceText, textLines } from './definitions.js';
+import { changeDialog, definitionList, linesInput, readOnly, requestConfirmed, saveEntry, sourceText, textLines } from './definitions.js';
 import { cli } from './format.js';
 
 const tabs = [
@@ -34,7 +34,7 @@ const toggle = (app, name, disabled) => (disabled ? ['Enable', () => enableUser(
 
 const removal = (app, { what, endpoint, command, about }) => ['Remove', () => changeDialog(app, {
   title: `Remove ${what}`, label: 'Remove', danger: true, about,
-  command: () => command, send: () => request('DELETE', endpoint), done: () => `Removed ${what}.`,
+  command: () => command, send: () => requestConfirmed('DELETE', endpoint), done: () => `Removed ${what}.`,
 })];
 
 function usersTab(app) {
@@ -66,7 +66,7 @@ function addUser(app) {
     fields: [field('Name', name), field('Password', password, 'Leave it empty to generate one.'), field('Permissions', rules, rulesHelp),
       field('Admin role', role, 'For the console, the CLI and the REST API. Applications need none.')],
     command: () => name.value && cli('user add', [name.value], { generate: !password.value, role: role.value !== 'none' && role.value, rule: rules.lines() }),
-    send: () => request('POST', 'users', { name: name.value, password: password.value, role: role.value, rules: rules.lines() }),
+    send: () => requestConfirmed('POST', 'users', { name: name.value, password: password.value, role: role.value, rules: rules.lines() }),
     done: () => `Added user ${name.value}.`,
   });
 }
@@ -78,7 +78,7 @@ function changePassword(app, name) {
     // The user's own session ends with the change, so a generated password could not be shown.
     fields: [name === identity.user ? field('Password', Object.assign(password, { required: true })) : field('Password', password, 'Leave it empty to generate one.')],
     command: () => cli('user set', [name], { password: !!password.value, generate: !password.value }),
-    send: () => request('PATCH', path('users', name), { password: password.value, generate_password: !password.value }),
+    send: () => requestConfirmed('PATCH', path('users', name), { password: password.value, generate_password: !password.value }),
     done: () => `Changed the password of ${name}.`,
   });
 }
@@ -89,7 +89,7 @@ function changeRole(app, user) {
     title: user.name ? `Change the role of ${user.name}` : 'Grant a role', label: 'Save',
     fields: [!user.name && field('Name', name, 'A user name, or cert:NAME, jwt:NAME, oidc:NAME or group:NAME.'), field('Admin role', role)],
     command: () => name.value && cli('user set', [name.value], { role: role.value }),
-    send: () => request('PATCH', path('users', name.value), { role: role.value }),
+    send: () => requestConfirmed('PATCH', path('users', name.value), { role: role.value }),
     done: () => `Changed the role of ${name.value}.`,
   });
 }
@@ -104,7 +104,7 @@ function disableUser(app, given) {
       : 'All connections of this user will close. Every password, access key, JWT and certificate with this name is refused until you enable it again.',
     fields: [!given && field('Name', name, 'As shown on the Connections page.')],
     command: () => name.value && cli('user disable', [name.value]),
-    send: () => request('POST', path('users', name.value, 'disable')),
+    send: () => requestConfirmed('POST', path('users', name.value, 'disable')),
     done: () => `Disabled user ${name.value}.`,
   });
 }
@@ -112,7 +112,7 @@ function disableUser(app, given) {
 const enableUser = (app, name) => changeDialog(app, {
   title: `Enable user ${name}`, label: 'Enable', about: "The user's existing credentials will work again.",
   command: () => cli('user enable', [name]),
-  send: () => request('POST', path('users', name, 'enable')),
+  send: () => requestConfirmed('POST', path('users', name, 'enable')),
   done: () => `Enabled user ${name}.`,
 });
 
@@ -140,7 +140,7 @@ function saveKey(app, existing) {
     fields: [!existing && field('ID', id), !existing && field('User', user, 'Leave it empty to use the name of the key.'),
       field('Secret', secret, 'Leave it empty to generate one.')],
     command: () => id.value && cli('user key add', [id.value], { user: user.value, replace: !!existing, 'secret-file': secret.value && 'FILE' }),
-    send: () => request('POST', 'access-keys', { id: id.value, user: user.value, secret: secret.value, replace: !!existing }),
+    send: () => requestConfirmed('POST', 'access-keys', { id: id.value, user: user.value, secret: secret.value, replace: !!existing }),
     done: () => `Saved access key ${id.value}.`,
   });
 }

@@ -1,0 +1,205 @@
+package core
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/settings"
+)
+
+// AccessChange describes users and permissions that are not in effect yet.
+//
+// Unstable: for use by the broker's own packages.
+type AccessChange struct {
+	ACL *access.Policy // the whole new ACL; nil allows everything
+	// Disabled and Removed hold the new state of users, by name. Other users keep their state.
+	Disabled, Removed map[string]bool
+}
+
+// FindStopped lists the stored subscriptions, forwarding rules and redrive policies that a change would stop, wholly or
+// for some topics. If the change is nil, it lists those that are wholly stopped now. After an error, the list is incomplete.
+//
+// The home shard has all of them, so no other shard takes part. FindStopped reads the record of every queue.
+func (e *Engine) FindStopped(ctx context.Context, change *AccessChange) (inspect.Stopped, error) {
+	s := stoppedScan{engine: e, change: change}
+	interrupted := func() error { return cmp.Or(ctx.Err(), e.life.CheckServing()) }
+	select {
+	case <-e.bindings.ready:
+	case <-ctx.Done():
+		return s.found, ctx.Err()
+	}
+	for _, service := range e.services {
+		if _, err := service.open(e); err != nil {
+			return s.found, err
+		}
+	}
+	for _, b := range e.bindings.revocable() {
+		if err := interrupted(); err != nil {
+			return s.found, err
+		}
+		s.visitBinding(b)
+	}
+	err := record.WalkQueues(e.store, func(qid QID) error {
+		if rec := record.ReadIfGranted(e.store, qid); rec != nil {
+			s.visitQueue(rec)
+		}
+		return interrupted()
+	})
+	return s.found, cmp.Or(err, e.bindings.err)
+}
+
+// stoppedScan is one call of Engine.FindStopped.
+type stoppedScan struct {
+	engine *Engine
+	change *AccessChange // may be nil
+	found  inspect.Stopped
+}
+
+func (s *stoppedScan) visitBinding(b *binding) {
+	add := func(part string) {
+		s.found.Add(fmt.Sprintf("%sthe subscription of queue %.200q to topic %.200q (user %.100q)",
+			part, b.Queue, match.HideToken(b.Filter), b.users[0].Name))
+	}
+	before := b.currentAccess(s.engine)
+	after := before
+	if s.change != nil {
+		if before.stopped() {
+			return
+		}
+		after = b.accessAfter(s.engine, s.change, before.version)
+	}
+	switch sub := b.subscribed; {
+	case after.stopped():
+		add("")
+	case !after.readsAllOf(before, b.Filter):
+		add("some topics of ")
+	case sub != nil && sub.DeadLetterQueue != "" && s.denies(*sub.User, sub.checkDeadLetters):
+		add("the dead letters of ")
+	}
+}
+
+func (s *stoppedScan) visitQueue(rec *record.Queue) {
+	for _, g := range rec.Grants {
+		if !s.denies(g.By, func(c *Client) error { return c.checkForward(rec.Name, g.To) }) {
+			continue
+		}
+		rule, kind := "forwarding rule", "queue"
+		if g.To.Filter != "" {
+			kind = "topic"
+		} else if g.To.Queue == settings.DeadLetterName(rec.Config.Redelivery.DeadLetterQueue, rec.Name) {
+			rule = "redrive policy"
+		}
+		s.found.Add(fmt.Sprintf("the %s from queue %.200q to %s %.200q (user %.100q)",
+			rule, rec.Name, kind, cmp.Or(g.To.Filter, g.To.Queue), g.By.Name))
+	}
+}
+
+// denies reports whether the user fails a check: because of the change if there is one, and otherwise now.
+func (s *stoppedScan) denies(u access.User, check func(*Client) error) bool {
+	if check(s.engine.actAfter(u, s.change)) == nil {
+		return false
+	}
+	return s.change == nil || check(s.engine.actAs(u)) == nil
+}
+
+const (
+	stoppedWait   = 500 * time.Millisecond // for a new list, before Engine.Stopped returns the previous one
+	stoppedMaxAge = 2 * time.Second        // of a list with entries, which clients can delete or take over
+	// stoppedPauseFactor is the ratio of the pause after a scan to its duration. It limits scans to 5% of a processor.
+	stoppedPauseFactor = 19
+)
+
+// stoppedCache holds a recent result of Engine.FindStopped, and renews it in the background on request.
+type stoppedCache struct {
+	wake chan struct{} // has a value while a scan is requested
+
+	mu        sync.Mutex
+	requested chan struct{} // closed after the next scan; nil if none is requested
+	list      inspect.Stopped
+	version   *aclVersion // under which the list was made
+	madeAt    time.Time
+}
+
+// Stopped returns a recent list of what is stopped; see [Engine.FindStopped]. It is empty except on the home shard.
+func (e *Engine) Stopped() inspect.Stopped {
+	list, current := e.stopped.get(e.aclVersion.Load())
+	if !current && e.shard == HomeShard {
+		e.life.Sleep(stoppedWait, e.stopped.request())
+		list, _ = e.stopped.get(nil)
+	}
+	return list
+}
+
+// LogStopped makes the home shard log, in the background, what has stopped since the last list was made.
+func (e *Engine) LogStopped() {
+	if e.shard == HomeShard {
+		e.stopped.request()
+	}
+}
+
+func (c *stoppedCache) get(version *aclVersion) (list inspect.Stopped, current bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	expired := c.list.Total > 0 && time.Since(c.madeAt) > stoppedMaxAge
+	return c.list, c.version == version && !expired
+}
+
+// request asks for a scan, and returns a channel that is closed when it has ended.
+func (c *stoppedCache) request() <-chan struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.requested == nil {
+		c.requested = make(chan struct{})
+		c.wake <- struct{}{}
+	}
+	return c.requested
+}
+
+func (c *stoppedCache) run(e *Engine) {
+	for {
+		select {
+		case <-c.wake:
+		case <-e.life.Closing:
+			return
+		}
+		c.mu.Lock()
+		done := c.requested
+		c.requested = nil
+		c.mu.Unlock()
+		start := time.Now()
+		if err := c.renew(e); err != nil && e.life.CheckServing() == nil {
+			e.life.LogError("failed to list stopped subscriptions", err)
+		}
+		close(done)
+		e.life.Sleep(stoppedPauseFactor*time.Since(start), nil)
+	}
+}
+
+// renew replaces the list, and logs its new entries.
+func (c *stoppedCache) renew(e *Engine) error {
+	version := e.aclVersion.Load()
+	old, current := c.get(version)
+	if current {
+		return nil
+	}
+	list, err := e.FindStopped(context.Background(), nil)
+	if err != nil {
+		return err
+	}
+	added := slices.DeleteFunc(slices.Clone(list.First), func(s string) bool { return slices.Contains(old.First, s) })
+	if len(added) > 0 || list.Total > old.Total {
+		e.life.Log.Warn("subscriptions or rules stopped because their users lack access", "stopped", added, "total", list.Total)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.list, c.version, c.madeAt = list, version, time.Now()
+	return nil
+}

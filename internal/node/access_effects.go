@@ -1,0 +1,232 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/plugins"
+)
+
+// accessPlan is the state of users and permissions that some changed entries would leave.
+type accessPlan struct {
+	current *accessState
+	byKind  map[definitions.Kind][]definitions.Entry
+	byKey   map[definitions.Key]definitions.Entry
+	added   map[definitions.Kind]bool // the kinds with a new or replaced entry
+	acl     *access.Policy            // nil if everything is allowed
+	admin   configs.Admin
+}
+
+func (a *accessState) plan(changes []definitions.Entry) *accessPlan {
+	p := &accessPlan{
+		current: a,
+		byKind:  map[definitions.Kind][]definitions.Entry{},
+		byKey:   map[definitions.Key]definitions.Entry{},
+		added:   map[definitions.Kind]bool{},
+		acl:     a.acl.Load(),
+	}
+	for _, e := range changes {
+		p.byKind[e.Kind] = append(p.byKind[e.Kind], e)
+		p.byKey[e.Key] = e
+		p.added[e.Kind] = p.added[e.Kind] || !e.Removed()
+	}
+	if p.acl != nil || p.added[definitions.KindPermission] {
+		p.acl, _, _ = p.acl.With(sectionsOf(p.byKind[definitions.KindPermission])) // checkEntry reports any error
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	p.admin = a.admin
+	return p
+}
+
+func (p *accessPlan) get(kind definitions.Kind, name string) definitions.Entry {
+	e, changed := p.byKey[definitions.Key{Kind: kind, Name: name}]
+	if !changed {
+		e, _ = p.current.node.definitions.Get(kind, name)
+	}
+	return e
+}
+
+func (p *accessPlan) has(kind definitions.Kind, name string) bool {
+	return !p.get(kind, name).Removed()
+}
+
+// effects says what the changes would turn on, lock out or stop. Only a change that takes access away examines the stored
+// subscriptions and rules, until ctx ends.
+func (p *accessPlan) effects(ctx context.Context) []string {
+	effects := p.switchedOn()
+	if p.locksOut() {
+		effects = append(effects, "no administrator can log in afterward; to regain access, add a token to admin.tokens and send SIGHUP")
+	}
+	shared, restricts := p.restrictedSections()
+	if len(shared) > 0 {
+		effects = append(effects, "the change takes permissions from clients that rely on "+strings.Join(shared, ", "))
+	}
+	change, revokes := p.userChanges()
+	t := p.current.node.term.Load()
+	if takesAccess := restricts || revokes; !takesAccess || t == nil {
+		return effects
+	}
+	stopped, err := t.engine.FindStopped(ctx, change)
+	effects = append(effects, stopped.Lines("the change stops ")...)
+	if err != nil {
+		effects = append(effects, fmt.Sprintf("not all subscriptions and rules were checked (%v); 'broker status' names those that stop", err))
+	}
+	return effects
+}
+
+// switchedOn describes the checks that the changes would turn on.
+func (p *accessPlan) switchedOn() (effects []string) {
+	add := func(kind definitions.Kind, alreadyOn bool, text string) {
+		if p.added[kind] && !alreadyOn {
+			effects = append(effects, text)
+		}
+	}
+	a := p.current
+	add(definitions.KindUser, a.node.plugins.logins.required(),
+		"the first user turns on authentication: STOMP, MQTT, OpenWire and AMQP clients without a valid password are disconnected")
+	add(definitions.KindAccessKey, a.enforces(definitions.KindAccessKey),
+		"the first access key turns on signature checks: SQS and SNS requests without a valid key are refused")
+	add(definitions.KindPermission, a.enforces(definitions.KindPermission),
+		"the first permission turns on the ACL: every client is denied whatever no permission grants")
+	add(definitions.KindRole, a.enforces(definitions.KindRole),
+		"the first role turns on admin authentication: the admin API and the console require a login")
+	return effects
+}
+
+// restrictedSections reports whether the new ACL takes a permission from anyone. It also names the sections that do so
+// and apply to more than one user.
+func (p *accessPlan) restrictedSections() (shared []string, restricts bool) {
+	old := p.current.acl.Load()
+	if old == nil || p.acl == nil {
+		return nil, p.acl != nil
+	}
+	restricts = p.acl.HasBridges() && !old.HasBridges() // which restricts the readers of virtual topics
+	for _, e := range p.byKind[definitions.KindPermission] {
+		if !old.Restricts(p.acl, e.Name) {
+			continue
+		}
+		restricts = true
+		if e.Name == "user:*" || !strings.HasPrefix(e.Name, "user:") {
+			shared = append(shared, e.Name)
+		}
+	}
+	slices.Sort(shared)
+	if more := len(shared) - inspect.MaxStopped; more > 0 {
+		shared = append(shared[:inspect.MaxStopped], fmt.Sprintf("and %d more", more))
+	}
+	return shared, restricts
+}
+
+// userChanges returns the plan as the engine needs it, and whether it disables or removes a user.
+func (p *accessPlan) userChanges() (change *core.AccessChange, revokes bool) {
+	change = &core.AccessChange{ACL: p.acl, Disabled: map[string]bool{}, Removed: map[string]bool{}}
+	for _, e := range p.byKind[definitions.KindDisabled] {
+		change.Disabled[e.Name] = !e.Removed()
+	}
+	keys := &p.current.keys
+	gainedKeys := map[string]int{} // for each user whose credentials change
+	for _, e := range p.byKind[definitions.KindUser] {
+		gainedKeys[e.Name] = 0
+	}
+	for _, e := range p.byKind[definitions.KindAccessKey] {
+		if _, exists := p.current.node.definitions.Get(e.Kind, e.Name); exists {
+			gainedKeys[keys.userOf(e.Name)]--
+		}
+		if !e.Removed() {
+			gainedKeys[definitions.KeyUser(e)]++
+		}
+	}
+	revokes = p.added[definitions.KindDisabled]
+	listsUsers := p.current.node.plugins.listsUsers()
+	for name, gained := range gainedKeys {
+		change.Removed[name] = listsUsers && !p.has(definitions.KindUser, name) && keys.count(name)+gained <= 0
+		revokes = revokes || change.Removed[name]
+	}
+	return change, revokes
+}
+
+// locksOut reports whether the changes take away the last way to administer the broker.
+func (p *accessPlan) locksOut() bool {
+	for _, e := range p.byKey {
+		mayRevoke := e.Removed() || e.Kind == definitions.KindRole || e.Kind == definitions.KindDisabled
+		if mayRevoke || strings.HasPrefix(e.Name, "group:") {
+			return !p.hasAdmin() && p.current.plan(nil).hasAdmin()
+		}
+	}
+	return false
+}
+
+// hasAdmin reports whether anyone can use this node's admin API with the admin role.
+func (p *accessPlan) hasAdmin() bool {
+	open := !p.current.enforces(definitions.KindRole) && !p.added[definitions.KindRole]
+	if open || slices.ContainsFunc(p.admin.Tokens, func(t configs.AdminToken) bool { return t.Role == "admin" }) {
+		return true
+	}
+	for _, e := range slices.Concat(p.byKind[definitions.KindRole], p.current.node.definitions.List(definitions.KindRole)) {
+		if definitions.Decode[definitions.Role](p.get(e.Kind, e.Name)).Role != "admin" {
+			continue
+		}
+		if p.canLogIn(e.Name) || p.hasMember(e.Name) {
+			return true
+		}
+	}
+	return false
+}
+
+// hasMember reports whether the subject of a role is a group with a member who can log in.
+func (p *accessPlan) hasMember(subject string) bool {
+	if !strings.HasPrefix(subject, "group:") {
+		return false
+	}
+	before, _ := p.current.node.definitions.Get(definitions.KindPermission, subject)
+	members := definitions.Decode[definitions.Permission](p.get(definitions.KindPermission, subject)).Members
+	if len(members) == 0 && len(definitions.Decode[definitions.Permission](before).Members) == 0 {
+		return p.admin.OIDC.Enabled() || p.hasExternalLogins() // these assign their own groups
+	}
+	return slices.ContainsFunc(members, p.canLogIn)
+}
+
+// canLogIn reports whether a subject such as ann or cert:ann has a way to log in. The broker cannot list external users,
+// so it assumes that they exist if their login method is configured.
+func (p *accessPlan) canLogIn(subject string) bool {
+	method, name, prefixed := strings.Cut(subject, ":")
+	if !prefixed {
+		method, name = "user", subject
+	}
+	if p.has(definitions.KindDisabled, subject) || p.has(definitions.KindDisabled, name) {
+		return false
+	}
+	switch method {
+	case "user":
+		if e, changed := p.byKey[definitions.Key{Kind: definitions.KindUser, Name: name}]; changed {
+			return !e.Removed()
+		}
+		return p.has(definitions.KindUser, name) || p.hasExternalLogins()
+	case "cert":
+		certs := p.current.node.files.certs
+		return certs != nil && certs.clientAuth("admin_tls").CAFile != ""
+	case "jwt":
+		return p.hasExternalLogins()
+	case "oidc":
+		return p.admin.OIDC.Enabled()
+	}
+	return false
+}
+
+// hasExternalLogins reports whether an authenticator accepts users that are not among the definitions.
+func (p *accessPlan) hasExternalLogins() bool {
+	for plugin := range implementing[plugins.Authenticator](p.current.node.plugins.enabled) {
+		if plugin.credentials == "" && !plugin.dormant.Load() {
+			return true
+		}
+	}
+	return false
+}
