@@ -27,17 +27,30 @@ func addAcceptFlag(cmd *cobra.Command) *bool {
 	return cmd.Flags().BoolP("yes", "y", false, "accept the loss; required even at a terminal")
 }
 
-// confirmDiscards previews a request to the given path, and asks for confirmation if it would discard messages.
+// confirmDiscards previews a request to the given path, and asks for confirmation if it would discard messages
+// or, as only a reload can, have other effects.
 func confirmDiscards(ctx context.Context, std streams, c *client, path string, body any) error {
-	var estimate admin.DiscardEstimate
-	err := c.do(ctx, http.MethodPost, path+"/preview", body, &estimate)
+	var preview admin.ReloadPreview
+	err := c.do(ctx, http.MethodPost, path+"/preview", body, &preview)
 	if hasExitCode(err, exitUsage) {
 		return nil // the request is invalid, and its own failure is more precise
 	}
-	if err != nil || estimate.Messages == 0 && !estimate.Partial {
+	if err != nil {
 		return err
 	}
-	return confirm(std, announceDiscards(std.err, estimate))
+	if what := announcePreview(std.err, preview); what != "" {
+		return confirm(std, what)
+	}
+	return nil
+}
+
+// announcePreview is like announceOutcome for the result of a preview.
+func announcePreview(w io.Writer, preview admin.ReloadPreview) (what string) {
+	outcome := admin.Outcome{Effects: preview.Effects}
+	if preview.Messages > 0 || preview.Partial {
+		outcome.Discards = &preview.DiscardEstimate
+	}
+	return announceOutcome(w, outcome)
 }
 
 // announceOutcome prints the discards and effects of a change. It returns the phrase for confirm, which is empty if the

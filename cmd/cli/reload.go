@@ -81,8 +81,10 @@ func previewReload(ctx context.Context, std streams, c *client, out *output) err
 	if err := out.show(preview, t, res.Changed...); err != nil {
 		return err
 	}
-	if out.format == "table" && (preview.Messages > 0 || preview.Partial) {
-		printEscaped(std.out, "the reload would %s\n", announceDiscards(std.out, preview.DiscardEstimate))
+	if out.format == "table" {
+		if what := announcePreview(std.out, preview); what != "" {
+			printEscaped(std.out, "the reload would %s\n", what)
+		}
 	}
 	printEscaped(std.err, "dry run: nothing was changed\n")
 	if len(res.Errors) > 0 {

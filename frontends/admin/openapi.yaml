@@ -2736,6 +2736,7 @@ components:
         queues: {type: array, items: {$ref: "#/components/schemas/Loss"}, description: The 20 queues that lose the most.}
         partial: {type: boolean, description: "Some messages could not be counted, for example on an unreachable shard."}
         result: {$ref: "#/components/schemas/Reloaded"}
+        effects: {type: array, items: {type: string}, description: "What the reload stops, turns on or locks out."}
     Loss:
       type: object
       description: What one queue would lose.

@@ -86,12 +86,14 @@ func (a *backend) previewPatch(r *http.Request, q core.Queue, b []byte) (own ins
 // ReloadPreview says what a reload would discard and change.
 type ReloadPreview struct {
 	DiscardEstimate
-	Result Reloaded `json:"result"`
+	Result  Reloaded `json:"result"`
+	Effects []string `json:"effects,omitempty"` // see Outcome
 }
 
 // ReloadPlan holds the expected result of a reload, and the parts of the configuration that can discard messages.
 type ReloadPlan struct {
 	Result          Reloaded
+	Effects         []string            // see Outcome
 	Policies        []definitions.Entry // all policies after the reload, in order of precedence
 	PoliciesChanged bool
 	Queues          map[string]*queuesettings.Declaration
@@ -107,7 +109,7 @@ func (s *Server) previewReload(_ http.ResponseWriter, r *http.Request) (int, any
 	if err != nil {
 		return 0, nil, fmt.Errorf("%w: invalid configuration: %w", errBadRequest, err)
 	}
-	preview := ReloadPreview{Result: plan.Result}
+	preview := ReloadPreview{Result: plan.Result, Effects: plan.Effects}
 	var req EstimateRequest
 	for _, e := range plan.Policies {
 		req.Policies = append(req.Policies, apiPolicy(e))

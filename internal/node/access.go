@@ -247,6 +247,13 @@ func (a *accessState) setAdmin(c configs.Admin) {
 	}
 }
 
+// adminSettings returns what setAdmin has applied.
+func (a *accessState) adminSettings() configs.Admin {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.admin
+}
+
 // identifiesUsers reports whether any client can log in as a user.
 func (a *accessState) identifiesUsers() bool {
 	return a.enforces(definitions.KindUser) || a.enforces(definitions.KindAccessKey) || a.node.files.identifiesUsers(a.node.plugins)

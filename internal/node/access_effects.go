@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
@@ -14,6 +15,31 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
+// Limits on the search for the effects of edited files. A revocation must not wait long for its own description.
+const (
+	previewEffectsWait = 10 * time.Second
+	logEffectsWait     = 250 * time.Millisecond
+)
+
+// effectsOfFiles describes the effects that the given files and admin settings would have on a standalone broker.
+func (n *Node) effectsOfFiles(files definitions.Files, admin configs.Admin, wait time.Duration) []string {
+	if n.config.Clustered() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(n.ctx, wait)
+	defer cancel()
+	plan := n.access.plan(n.definitions.PreviewSetFiles(files))
+	plan.admin, plan.reloadsAdmin = admin, true
+	return plan.effects(ctx)
+}
+
+// logEffectsOfFiles warns about the files that a reload has read, before they apply.
+func (n *Node) logEffectsOfFiles(admin configs.Admin) {
+	for _, effect := range n.effectsOfFiles(definitions.Files(n.files.defined), admin, logEffectsWait) {
+		n.log.Warn("edited files restrict access", "effect", effect)
+	}
+}
+
 // accessPlan is the state of users and permissions that some changed entries would leave.
 type accessPlan struct {
 	current *accessState
@@ -22,6 +48,8 @@ type accessPlan struct {
 	added   map[definitions.Kind]bool // the kinds with a new or replaced entry
 	acl     *access.Policy            // nil if everything is allowed
 	admin   configs.Admin
+
+	reloadsAdmin bool // admin may differ from the settings in effect
 }
 
 func (a *accessState) plan(changes []definitions.Entry) *accessPlan {
@@ -31,6 +59,7 @@ func (a *accessState) plan(changes []definitions.Entry) *accessPlan {
 		byKey:   map[definitions.Key]definitions.Entry{},
 		added:   map[definitions.Kind]bool{},
 		acl:     a.acl.Load(),
+		admin:   a.adminSettings(),
 	}
 	for _, e := range changes {
 		p.byKind[e.Kind] = append(p.byKind[e.Kind], e)
@@ -40,9 +69,6 @@ func (a *accessState) plan(changes []definitions.Entry) *accessPlan {
 	if p.acl != nil || p.added[definitions.KindPermission] {
 		p.acl, _, _ = p.acl.With(sectionsOf(p.byKind[definitions.KindPermission])) // checkEntry reports any error
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	p.admin = a.admin
 	return p
 }
 
@@ -96,8 +122,9 @@ func (p *accessPlan) switchedOn() (effects []string) {
 		"the first access key turns on signature checks: SQS and SNS requests without a valid key are refused")
 	add(definitions.KindPermission, a.enforces(definitions.KindPermission),
 		"the first permission turns on the ACL: every client is denied whatever no permission grants")
-	add(definitions.KindRole, a.enforces(definitions.KindRole),
-		"the first role turns on admin authentication: the admin API and the console require a login")
+	if p.requiresAdminLogin() && !a.enforces(definitions.KindRole) {
+		effects = append(effects, "the first role or token turns on admin authentication: the admin API and the console require a login")
+	}
 	return effects
 }
 
@@ -155,19 +182,21 @@ func (p *accessPlan) userChanges() (change *core.AccessChange, revokes bool) {
 
 // locksOut reports whether the changes take away the last way to administer the broker.
 func (p *accessPlan) locksOut() bool {
+	possible := p.reloadsAdmin || p.added[definitions.KindRole] || p.added[definitions.KindDisabled]
 	for _, e := range p.byKey {
-		mayRevoke := e.Removed() || e.Kind == definitions.KindRole || e.Kind == definitions.KindDisabled
-		if mayRevoke || strings.HasPrefix(e.Name, "group:") {
-			return !p.hasAdmin() && p.current.plan(nil).hasAdmin()
-		}
+		possible = possible || e.Removed() || strings.HasPrefix(e.Name, "group:")
 	}
-	return false
+	return possible && !p.hasAdmin() && p.current.plan(nil).hasAdmin()
+}
+
+func (p *accessPlan) requiresAdminLogin() bool {
+	return p.current.enforces(definitions.KindRole) || p.added[definitions.KindRole] || len(p.admin.Tokens) > 0
 }
 
 // hasAdmin reports whether anyone can use this node's admin API with the admin role.
 func (p *accessPlan) hasAdmin() bool {
-	open := !p.current.enforces(definitions.KindRole) && !p.added[definitions.KindRole]
-	if open || slices.ContainsFunc(p.admin.Tokens, func(t configs.AdminToken) bool { return t.Role == "admin" }) {
+	hasToken := slices.ContainsFunc(p.admin.Tokens, func(t configs.AdminToken) bool { return t.Role == "admin" })
+	if hasToken || !p.requiresAdminLogin() {
 		return true
 	}
 	for _, e := range slices.Concat(p.byKind[definitions.KindRole], p.current.node.definitions.List(definitions.KindRole)) {

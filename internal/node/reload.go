@@ -191,6 +191,7 @@ func (n *Node) reload(c configs.Config) (result admin.Reloaded, err error) {
 	var applied configs.Config
 	applied, result.Changed, r.needRestart = r.merge(c, failed)
 	r.setApplied(applied)
+	n.logEffectsOfFiles(applied.Admin)
 	n.access.setAdmin(applied.Admin) // tokens must not wait for the steps below, which may need a quorum
 
 	// Set the policies before creating queues, because a policy can choose the kind and the shards of a new queue.
@@ -300,6 +301,7 @@ func (n *Node) applyFiles(sums map[string]filewatch.Sum) {
 		}
 	}
 	if definitionsLoaded {
+		n.logEffectsOfFiles(n.access.adminSettings())
 		n.syncFiles()
 	}
 	if othersLoaded {
