@@ -200,7 +200,7 @@ func queryParameters(action string) []string {
 		return []string{"preview"}
 	case "definitions.list":
 		return []string{"limit", "after", "search", "reverse"}
-	case "policy.delete", "definitions.import":
+	case "policy.delete", "definitions.import", "definitions.apply":
 		return []string{"dry_run", "discard"}
 	case "user.set", "user.delete", "user.enable", "access_key.set", "access_key.delete", "permission.delete", "quota.delete":
 		return []string{"dry_run", "discard"}
