@@ -65,7 +65,7 @@ func TestInvalidAccessKeys(t *testing.T) {
 	}{
 		"no list":           {keys("  access_keys: " + secret + "\n"), ":2:16: sqs.access_keys: expected a list"},
 		"scalar item":       {keys("  access_keys: [" + secret + "]\n"), ":2:17: sqs.access_keys[0] is a section"},
-		"misspelled":        {keys("  access_keys:\n    - id: a\n      secrte: " + secret + "\n"), ":4:7: sqs.access_keys[0]: unknown key, expected one of id, secret, secret_file; did you mean secret?"},
+		"misspelled":        {keys("  access_keys:\n    - id: a\n      secrte: " + secret + "\n"), ":4:7: sqs.access_keys[0]: unknown key, expected one of id, user, secret, secret_file; did you mean secret?"},
 		"misspelled list":   {keys("  acces_keys: [{ id: a, secret: " + secret + " }]\n"), "did you mean sqs.access_keys?"},
 		"secret as list":    {keys("  access_keys: [{ id: a, secret: [" + secret + "] }]\n"), "expected one value"},
 		"both":              {keys("  access_keys: [{ id: a, secret: " + secret + ", secret_file: x }]\n"), "either secret or secret_file"},

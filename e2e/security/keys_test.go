@@ -43,3 +43,17 @@ func TestSubscriptionsFollowTheirUserAcrossShards(t *testing.T) {
 		}
 	}
 }
+
+func TestAClusterRemovesAUserOfItsFilesWithItsKeysAndRole(t *testing.T) {
+	const token = "0123456789abcdef"
+	f := sqsFixture(t)
+	config := f.write("cluster.yaml", `
+users: [{name: ann, password: first-password}, {name: root, password: second-password}]
+sqs: {access_keys: [{id: k1, user: ann, secret: key-secret}]}
+admin: {roles: {admin: [ann, root]}, tokens: [{name: ci, role: admin, secret: `+token+`}]}`)
+	c := harness.StartShardsWith(t, 1, func(m *harness.Member) { m.Token = token }, "--config", config)
+	f.node = &harness.Node{Admin: "root:second-password@" + c.Shards[0].Primary().Addr("admin")}
+	f.change("DELETE", "users/ann?discard=true", "")
+	f.wantError(errorOf(f.tryAdmin("GET", "/api/v1/users/ann", "")), "404")
+	f.wantError(errorOf(f.tryAdmin("DELETE", "/api/v1/access-keys/k1", "")), "404")
+}

@@ -157,8 +157,10 @@ func (d definitionsAPI) deleteUser(a *backend, r *http.Request, _ []byte) (any, 
 	for _, id := range keys {
 		ops = append(ops, definitions.Remove(definitions.KindAccessKey, id))
 	}
-	if u.Role != "" && u.RoleSource.File == "" {
-		ops = append(ops, definitions.Remove(definitions.KindRole, u.Name))
+	role := definitions.Remove(definitions.KindRole, u.Name)
+	_, roleErr := d.store.Plan(role) // a standalone broker cannot remove a role from its file
+	if roleErr == nil {
+		ops = append(ops, role)
 	}
 	out, err := d.change(a, r, ops...)
 	if errors.Is(err, definitions.ErrFromFile) || errors.Is(err, definitions.ErrNotFound) {
@@ -168,16 +170,11 @@ func (d definitionsAPI) deleteUser(a *backend, r *http.Request, _ []byte) (any, 
 		out.Warnings = append(out.Warnings,
 			"the subscriptions and rules of a user who only had access keys keep working; see 'broker user disable'")
 	}
-	for _, left := range []struct {
-		kind          definitions.Kind
-		name, warning string
-	}{
-		{definitions.KindRole, u.Name, "this name keeps its role, which comes from a file"},
-		{definitions.KindPermission, "user:" + u.Name, "this name keeps its permissions; see 'broker acl rm'"},
-	} {
-		if d.has(left.kind, left.name) {
-			out.Warnings = append(out.Warnings, left.warning)
-		}
+	if roleErr != nil {
+		out.Warnings = append(out.Warnings, "this name keeps its role, which comes from a file")
+	}
+	if d.has(definitions.KindPermission, "user:"+u.Name) {
+		out.Warnings = append(out.Warnings, "this name keeps its permissions; see 'broker acl rm'")
 	}
 	return out, err
 }
