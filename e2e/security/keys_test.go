@@ -14,10 +14,10 @@ func TestSubscriptionsFollowTheirUserAcrossShards(t *testing.T) {
 	c := harness.StartShards(t, 2)
 	f, member := sqsFixture(t), c.Shards[1].Primary()
 	f.node = member.Node
-	f.change("POST", "users?discard=true", `{"name":"ann","rules":["queue all *","topic all sns/news"]}`)
+	f.change("POST", "users", `{"name":"ann","rules":["queue all *","topic all sns/news"]}`)
 	f.change("PUT", "permissions/user:bob", `{"rules":["topic write sns/news"]}`)
 	addKey := func(id, user string) harness.SNSClient {
-		f.change("POST", "access-keys?discard=true", fmt.Sprintf(`{"id":%q,"user":%q,"secret":%q}`, id, user, password))
+		f.change("POST", "access-keys", fmt.Sprintf(`{"id":%q,"user":%q,"secret":%q}`, id, user, password))
 		client := f.sns(id)
 		client.Key = aws.Credentials{AccessKeyID: id, SecretAccessKey: password}
 		return client
@@ -30,7 +30,7 @@ func TestSubscriptionsFollowTheirUserAcrossShards(t *testing.T) {
 		must(t, errorOf(subscriber.Subscribe("news", queue)))
 	}
 	// Only the message that follows the first removal arrives.
-	for _, removed := range []string{"access-keys/k1", "users/ann?discard=true"} {
+	for _, removed := range []string{"access-keys/k1", "users/ann"} {
 		f.change("DELETE", removed, "")
 		f.wantError(errorOf(subscriber.Publish("news", messageBody)), "status 403")
 		must(t, errorOf(publisher.Publish("news", messageBody)))
@@ -53,7 +53,7 @@ sqs: {access_keys: [{id: k1, user: ann, secret: key-secret}]}
 admin: {roles: {admin: [ann, root]}, tokens: [{name: ci, role: admin, secret: `+token+`}]}`)
 	c := harness.StartShardsWith(t, 1, func(m *harness.Member) { m.Token = token }, "--config", config)
 	f.node = &harness.Node{Admin: "root:second-password@" + c.Shards[0].Primary().Addr("admin")}
-	f.change("DELETE", "users/ann?discard=true", "")
+	f.change("DELETE", "users/ann", "")
 	f.wantError(errorOf(f.tryAdmin("GET", "/api/v1/users/ann", "")), "404")
 	f.wantError(errorOf(f.tryAdmin("DELETE", "/api/v1/access-keys/k1", "")), "404")
 }

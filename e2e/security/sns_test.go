@@ -186,7 +186,7 @@ func TestSNSEndpointOutlivesItsKey(t *testing.T) {
 	f.passwords["hook"] = password
 	e := harness.StartSNSEndpoint(t, nil)
 	e.Subscribe(t, f.sns("hook"), "news")
-	f.change("DELETE", "access-keys/hook", "")
+	f.admin("DELETE", "/api/v1/access-keys/hook") // needs no confirmation
 	f.publishNews()
 	e.Next(t, "Notification")
 }
