@@ -16,14 +16,16 @@ x-broker: &broker
       {name: app, password: "${LEASEMQ_APP_PASSWORD:?see docs/docker.md}"}]
     BROKER_SQS_ACCESS_KEYS: >-
       [{id: app, secret: "${LEASEMQ_SQS_SECRET_KEY:?see docs/docker.md}"}]
+    BROKER_ACL_FILE: /etc/leasemq/acl
     BROKER_ADMIN_ROLES_ADMIN: admin
+    BROKER_ADMIN_TOKENS: >-
+      [{name: admin-token, role: admin, secret: "${LEASEMQ_ADMIN_TOKEN:?see docs/docker.md}"}]
     BROKER_OPENWIRE_LISTEN: ":61616"
     BROKER_AMQP_LISTEN: ":5672"
     BROKER_MAX_CONNECTIONS_PER_ADDRESS: "5000"
     BROKER_QUEUES: "{orders: {}}"
     # The login for commands that run inside the container, such as "broker queue ls".
-    BROKER_ADMIN_USER: admin
-    BROKER_ADMIN_PASSWORD: ${LEASEMQ_ADMIN_PASSWORD}
+    BROKER_ADMIN_TOKEN: ${LEASEMQ_ADMIN_TOKEN}
     BROKER_CLUSTER_JOIN: mq-a,mq-b,mq-c
     BROKER_CLUSTER_SECRET: ${LEASEMQ_CLUSTER_SECRET:?see docs/docker.md}
 
@@ -40,7 +42,7 @@ services:
       - 127.0.0.1:61616:61616 # OpenWire
       - 127.0.0.1:5672:5672 # AMQP
       - 127.0.0.1:1883:1883 # MQTT
-    volumes: ["data-a:/data"]
+    volumes: ["data-a:/data", "./config:/etc/leasemq:ro,z"]
 
   mq-b:
     <<: *broker
@@ -54,7 +56,7 @@ services:
       - 127.0.0.1:61716:61616 # OpenWire
       - 127.0.0.1:5772:5672 # AMQP
       - 127.0.0.1:1983:1883 # MQTT
-    volumes: ["data-b:/data"]
+    volumes: ["data-b:/data", "./config:/etc/leasemq:ro,z"]
 
   mq-c:
     <<: *broker
@@ -68,7 +70,7 @@ services:
       - 127.0.0.1:61816:61616 # OpenWire
       - 127.0.0.1:5872:5672 # AMQP
       - 127.0.0.1:2083:1883 # MQTT
-    volumes: ["data-c:/data"]
+    volumes: ["data-c:/data", "./config:/etc/leasemq:ro,z"]
 
 volumes:
   data-a: {}

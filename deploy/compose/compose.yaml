@@ -13,14 +13,16 @@ services:
         {name: app, password: "${LEASEMQ_APP_PASSWORD:?see docs/docker.md}"}]
       BROKER_SQS_ACCESS_KEYS: >-
         [{id: app, secret: "${LEASEMQ_SQS_SECRET_KEY:?see docs/docker.md}"}]
+      BROKER_ACL_FILE: /etc/leasemq/acl
       BROKER_ADMIN_ROLES_ADMIN: admin
+      BROKER_ADMIN_TOKENS: >-
+        [{name: admin-token, role: admin, secret: "${LEASEMQ_ADMIN_TOKEN:?see docs/docker.md}"}]
       BROKER_OPENWIRE_LISTEN: ":61616"
       BROKER_AMQP_LISTEN: ":5672"
       BROKER_MAX_CONNECTIONS_PER_ADDRESS: "5000"
       BROKER_QUEUES: "{orders: {}}"
       # The login for commands that run inside the container, such as "broker queue ls".
-      BROKER_ADMIN_USER: admin
-      BROKER_ADMIN_PASSWORD: ${LEASEMQ_ADMIN_PASSWORD}
+      BROKER_ADMIN_TOKEN: ${LEASEMQ_ADMIN_TOKEN}
     # These listeners do not use TLS, so they are published only on the host's loopback interface.
     ports:
       - 127.0.0.1:9324:9324 # SQS
@@ -31,7 +33,7 @@ services:
       - 127.0.0.1:5672:5672 # AMQP
       - 127.0.0.1:1883:1883 # MQTT
       - 127.0.0.1:8083:8083 # MQTT over WebSocket
-    volumes: ["data:/data"]
+    volumes: ["data:/data", "./config:/etc/leasemq:ro,z"]
 
 volumes:
   data: {}

@@ -17,14 +17,16 @@ x-broker: &broker
       {name: app, password: "${LEASEMQ_APP_PASSWORD:?see docs/docker.md}"}]
     BROKER_SQS_ACCESS_KEYS: >-
       [{id: app, secret: "${LEASEMQ_SQS_SECRET_KEY:?see docs/docker.md}"}]
+    BROKER_ACL_FILE: /etc/leasemq/acl
     BROKER_ADMIN_ROLES_ADMIN: admin
+    BROKER_ADMIN_TOKENS: >-
+      [{name: admin-token, role: admin, secret: "${LEASEMQ_ADMIN_TOKEN:?see docs/docker.md}"}]
     BROKER_OPENWIRE_LISTEN: ":61616"
     BROKER_AMQP_LISTEN: ":5672"
     BROKER_MAX_CONNECTIONS_PER_ADDRESS: "5000"
     BROKER_QUEUES: "{orders: {}}"
     # The login for commands that run inside the container, such as "broker queue ls".
-    BROKER_ADMIN_USER: admin
-    BROKER_ADMIN_PASSWORD: ${LEASEMQ_ADMIN_PASSWORD}
+    BROKER_ADMIN_TOKEN: ${LEASEMQ_ADMIN_TOKEN}
     BROKER_CLUSTER_JOIN: mq-a,mq-b
     BROKER_CLUSTER_SECRET: ${LEASEMQ_CLUSTER_SECRET:?see docs/docker.md}
     BROKER_CLUSTER_DATABASE_URL: ${LEASEMQ_DATABASE_URL:?see docs/docker.md}
@@ -42,7 +44,7 @@ services:
       - 127.0.0.1:61616:61616 # OpenWire
       - 127.0.0.1:5672:5672 # AMQP
       - 127.0.0.1:1883:1883 # MQTT
-    volumes: ["pair-a:/data"]
+    volumes: ["pair-a:/data", "./config:/etc/leasemq:ro,z"]
 
   mq-b:
     <<: *broker
@@ -56,7 +58,7 @@ services:
       - 127.0.0.1:61716:61616 # OpenWire
       - 127.0.0.1:5772:5672 # AMQP
       - 127.0.0.1:1983:1883 # MQTT
-    volumes: ["pair-b:/data"]
+    volumes: ["pair-b:/data", "./config:/etc/leasemq:ro,z"]
 
 # The names differ from those in cluster.yaml, because a data directory cannot move to another kind of log.
 volumes:

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -99,10 +100,28 @@ func (a client) requireLogin(t *testing.T, c *container) {
 	_, sqsErr := sdk.ListQueues(t.Context(), nil)
 	_, stompErr := harness.ConnectSTOMP(a.dial(t, a.address(c, "stomp")), "login", "app", "passcode", "wrong")
 	_, mqttErr := harness.ConnectMQTT(a.dial(t, a.address(c, "mqtt")), harness.MQTTSession{ID: "intruder"})
-	_, adminErr := c.exec("broker", "queue", "ls", "--admin-user", "intruder")
+	_, adminErr := c.exec("broker", "queue", "ls", "--admin-user", "intruder", "--password-file", "/etc/hosts")
 	if sqsErr == nil || stompErr == nil || mqttErr == nil || adminErr == nil {
 		t.Errorf("wrong credentials were accepted: SQS %v, STOMP %v, MQTT %v, admin %v", sqsErr, stompErr, mqttErr, adminErr)
 	}
+}
+
+// requireACL checks that an admin role gives no access to messages, and that a user's first rule needs no confirmation.
+func (a client) requireACL(t *testing.T, c *container) {
+	t.Helper()
+	out, err := c.exec("broker", "user", "add", "ann", "--generate", "--role", "monitor")
+	noError(t, err)
+	ann, err := harness.ConnectSTOMP(a.dial(t, a.address(c, "stomp")), "login", "ann", "passcode", lastWord(out))
+	noError(t, err)
+	expectText(t, fmt.Sprint(ann.Do("SUBSCRIBE", "", "id", "1", "destination", "/queue/orders")), "Access refused")
+	_, err = c.exec("broker", "user", "add", "worker", "--generate", "--rule", "queue readwrite orders*")
+	noError(t, err)
+}
+
+// lastWord returns the credential at the end of a command's output.
+func lastWord(out string) string {
+	out = strings.TrimSpace(out)
+	return out[strings.LastIndexAny(out, " \n")+1:]
 }
 
 // checkDeployment starts the containers and exchanges messages with them. If they form a cluster, it also kills the
@@ -129,6 +148,7 @@ func checkDeployment(t *testing.T, containers []*container, hosts string, app cl
 	}
 	primary := awaitPrimaryContainer(t, containers)
 	app.requireLogin(t, primary)
+	app.requireACL(t, primary)
 	if len(containers) == 1 {
 		app.sendOnEachProtocol(t, primary)
 		app.receiveAll(t, primary)

@@ -29,6 +29,7 @@ func TestCompose(t *testing.T) {
 			t.Setenv("LEASEMQ_APP_PASSWORD", app.password)
 			t.Setenv("LEASEMQ_SQS_SECRET_KEY", app.secretKey)
 			t.Setenv("LEASEMQ_ADMIN_PASSWORD", rand.Text())
+			t.Setenv("LEASEMQ_ADMIN_TOKEN", rand.Text())
 			t.Setenv("LEASEMQ_CLUSTER_SECRET", rand.Text())
 			if tc.database != "" {
 				t.Setenv("LEASEMQ_DATABASE_URL", startDatabase(t, tc.database))
@@ -58,6 +59,8 @@ func TestCompose(t *testing.T) {
 						t.Errorf("%s publishes %v on all interfaces", name, port)
 					}
 				}
+				expectText(t, fmt.Sprint(service.Volumes), "deploy/compose/config", ":/etc/leasemq")
+				toolOutput(t, "cp", "-r", "deploy/compose/config", c.rootfs+"/etc/leasemq")
 				if !strings.Contains(fmt.Sprint(service.Volumes), ":/data") {
 					t.Errorf("%s has no volume at /data: %v", name, service.Volumes)
 				}

@@ -2,6 +2,7 @@ package deploy
 
 import (
 	"cmp"
+	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/base64"
@@ -9,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -19,16 +21,19 @@ import (
 
 const (
 	chartDir    = "deploy/helm/leasemq"
-	chartValues = "image.repository=leasemq,image.tag=test,config.queues.orders.retention=1d"
+	chartValues = "image.repository=leasemq,image.tag=test,config.queues.orders.retention=1d,auth.existingSecret=mq-leasemq"
 	kubeVersion = "--kube-version=1.31.0" // a helm that was built with go install assumes 1.20
 )
 
 // manifest holds the fields of a Kubernetes object that the tests use.
 type manifest struct {
 	Kind     string
-	Metadata struct{ Name, Namespace string }
-	Data     map[string]string
-	Spec     struct {
+	Metadata struct {
+		Name, Namespace string
+		Annotations     map[string]string
+	}
+	Data map[string]string
+	Spec struct {
 		Ports []struct {
 			Name       string
 			TargetPort string `yaml:"targetPort"`
@@ -49,11 +54,12 @@ type manifest struct {
 		PodManagementPolicy string `yaml:"podManagementPolicy"`
 		Selector            labelSelector
 		Template            struct {
-			Metadata struct{ Labels map[string]string }
+			Metadata struct{ Labels, Annotations map[string]string }
 			Spec     podSpec
 		}
 
-		JobTemplate struct {
+		BackoffLimit int `yaml:"backoffLimit"`
+		JobTemplate  struct {
 			Spec struct{ Template struct{ Spec podSpec } }
 		} `yaml:"jobTemplate"`
 	}
@@ -96,20 +102,36 @@ type podSpec struct {
 		Secret    struct {
 			SecretName  string `yaml:"secretName"`
 			DefaultMode int    `yaml:"defaultMode"`
+			Items       []secretItem
 		}
 	}
 }
+
+type secretItem struct{ Key, Path string }
 
 type execProbe struct{ Exec struct{ Command []string } }
 
 // manifests maps "KIND/NAME" to an object. The data of a Secret is already decoded.
 type manifests map[string]manifest
 
-// renderChart lints the chart and renders the release "mq" with the given values.
+// renderChart lints the chart and renders the release "mq" with the given values. It adds the Secret, unless the
+// chart generates it.
 func renderChart(t *testing.T, values string) manifests {
 	t.Helper()
 	toolOutput(t, "helm", "lint", "--strict", chartDir, "--set", chartValues, "--set", values)
 	text := toolOutput(t, "helm", "template", "mq", chartDir, kubeVersion, "--namespace", "shop", "--set", chartValues, "--set", values)
+	objects := parseManifests(t, text)
+	if _, generated := objects["Secret/mq-leasemq"]; !generated {
+		secret := manifest{Data: map[string]string{}}
+		for _, key := range []string{"admin-password", "admin-token", "app-password", "sqs-secret-key", "cluster-secret"} {
+			secret.Data[key] = rand.Text()
+		}
+		objects["Secret/mq-leasemq"] = secret
+	}
+	return objects
+}
+
+func parseManifests(t *testing.T, text string) manifests {
 	objects := manifests{}
 	for document := range strings.SplitSeq(text, "\n---\n") {
 		var m manifest
@@ -130,7 +152,7 @@ func renderChart(t *testing.T, values string) manifests {
 func (objects manifests) configurePod(t *testing.T, c *container, pod podSpec, name string) {
 	spec, security := pod.Containers[0], pod.SecurityContext
 	c.user = fmt.Sprint(security.RunAsUser, ":", security.RunAsGroup)
-	c.command, c.ready = append(c.command, spec.Args...), spec.ReadinessProbe.Exec.Command
+	c.command, c.ready = append(c.command[:1], spec.Args...), spec.ReadinessProbe.Exec.Command
 	fields := map[string]string{"metadata.name": name, "status.podIP": c.address}
 	for _, v := range spec.Env {
 		for earlier, value := range c.env {
@@ -138,6 +160,12 @@ func (objects manifests) configurePod(t *testing.T, c *container, pod podSpec, n
 		}
 		c.env[v.Name] = v.Value + fields[v.ValueFrom["fieldRef"]["fieldPath"]]
 	}
+	objects.mountVolumes(t, c, pod)
+}
+
+// mountVolumes creates or updates the files of a pod's volumes.
+func (objects manifests) mountVolumes(t *testing.T, c *container, pod podSpec) {
+	spec, security := pod.Containers[0], pod.SecurityContext
 	mounts := map[string]string{}
 	for _, m := range spec.VolumeMounts {
 		mounts[m.Name] = c.rootfs + m.MountPath
@@ -148,9 +176,13 @@ func (objects manifests) configurePod(t *testing.T, c *container, pod podSpec, n
 			source, mode = objects["Secret/"+v.Secret.SecretName], v.Secret.DefaultMode
 		}
 		for file, content := range source.Data {
+			if v.Secret.Items != nil && !slices.Contains(v.Secret.Items, secretItem{file, file}) {
+				continue
+			}
 			path := filepath.Join(mounts[v.Name], file)
-			putFile(t, path, []byte(content), os.FileMode(mode))
-			noError(t, os.Chown(path, 0, security.FSGroup))
+			putFile(t, path+".new", []byte(content), os.FileMode(mode))
+			noError(t, os.Chown(path+".new", 0, security.FSGroup))
+			noError(t, os.Rename(path+".new", path))
 		}
 	}
 	// A new persistent volume belongs to root and fsGroup. On ext4, it already contains lost+found.
@@ -181,7 +213,7 @@ func TestHelmChart(t *testing.T) {
 		replicas         int
 		database, urlKey string
 	}{
-		"standalone":       {values: "cluster.enabled=false", replicas: 1},
+		"standalone":       {values: "auth.existingSecret=", replicas: 1},
 		"cluster":          {values: "cluster.enabled=true,metrics.enabled=true,metrics.serviceMonitor.enabled=true", replicas: 3},
 		"cluster with TLS": {values: "cluster.enabled=true,cluster.antiAffinity=preferred,tls.secretName=certificate", replicas: 3},
 		"MySQL":            {values: pair + "mysql", replicas: 2, database: "mysql", urlKey: "url"},
@@ -258,6 +290,34 @@ func TestHelmChartKeepsInternalPortsPrivate(t *testing.T) {
 	}
 }
 
+func TestHelmChartRendersAClusterIdentically(t *testing.T) {
+	args := []string{"template", "mq", chartDir, kubeVersion, "--set", chartValues, "--set", "cluster.enabled=true"}
+	first := toolOutput(t, "helm", args...)
+	if toolOutput(t, "helm", args...) != first {
+		t.Error("the second rendering differs from the first")
+	}
+}
+
+func TestHelmDefinitionsJobReachesTheBrokersButIsNotOne(t *testing.T) {
+	const name = "Job/mq-leasemq-definitions"
+	for _, values := range []string{"cluster.enabled=false", "cluster.enabled=true,auth.applyOnUpgrade=false"} {
+		if _, exists := renderChart(t, values)[name]; exists {
+			t.Errorf("--set %s renders the job", values)
+		}
+	}
+	objects := renderChart(t, "cluster.enabled=true,networkPolicy.adminFrom=null")
+	labels := objects[name].Spec.Template.Metadata.Labels
+	if objects["PodDisruptionBudget/mq-leasemq"].Spec.Selector.matches(labels) {
+		t.Errorf("the job's pod has the labels of a broker: %v", labels)
+	}
+	for _, peer := range objects["NetworkPolicy/mq-leasemq"].Spec.Ingress[0].From {
+		if peer.PodSelector.matches(labels) {
+			return
+		}
+	}
+	t.Error("the NetworkPolicy keeps the job from the admin API")
+}
+
 func TestHelmChartAppliesServiceAndPodSettings(t *testing.T) {
 	digest := "sha256:" + strings.Repeat("ab", 32)
 	for _, c := range []struct{ template, values, path, want string }{
@@ -300,10 +360,10 @@ func TestHelmChartAppliesServiceAndPodSettings(t *testing.T) {
 	}
 }
 
-func TestHelmChartRestartsPodsUnlessTheBrokerReloadsTheChange(t *testing.T) {
+func TestHelmChartRestartsPodsOnlyIfTheChangeNeedsIt(t *testing.T) {
 	render := func(values string) string {
 		return toolOutput(t, "helm", "template", "mq", chartDir, kubeVersion, "--set", chartValues, "--show-only", "templates/statefulset.yaml",
-			"--set", "config.acl_file=/etc/leasemq/acl,config.users_file=/etc/leasemq/users,files.acl=a,files.users=a,files.schema=a", "--set", values)
+			"--set", "config.users_file=/etc/leasemq/users,files.acl=a,files.users=a,files.schema=a", "--set", values)
 	}
 	before := render("files.acl=a")
 	for values, want := range map[string]bool{"files.acl=b": false, "files.users=b": false, "files.schema=b": true, "config.log.level=warn": true} {
@@ -327,6 +387,10 @@ func TestHelmChartRejectsInvalidValues(t *testing.T) {
 		"adminService.loadBalancerClass=x":    "adminService.loadBalancerClass requires adminService.type LoadBalancer",
 		"service.type=NodePort,service.nodePorts.admin=30000": `has no port "admin"`,
 		"cluster.enabled=true,persistence.existingClaim=old":  "is for a standalone broker",
+
+		"cluster.enabled=true,auth.existingSecret=": "kubectl create secret generic",
+		"files.acl=user app":                        "auth.appRules",
+		"config.acl_file=/run/acl":                  "auth.appRules",
 
 		"cluster.database.type=oracle":                               "type",
 		"cluster.database.type=mysql,cluster.database.secretName=db": "a database requires cluster.enabled",

@@ -59,7 +59,7 @@ func TestHelmChartSeparatesShards(t *testing.T) {
 
 func TestHelmChartRunsTwoShards(t *testing.T) {
 	im, objects := buildImage(t), renderChart(t, "cluster.enabled=true,shards=2,config.queues.orders.shards=all")
-	network := harness.NewLAN(t, containerPrefix, 6)
+	network := harness.NewLAN(t, containerPrefix, 7)
 	var containers []*container
 	var hosts string
 	for _, name := range []string{"mq-leasemq", "mq-leasemq-s1"} {
@@ -93,4 +93,13 @@ func TestHelmChartRunsTwoShards(t *testing.T) {
 		}
 		c.await("broker", "shard", "ls")
 	}
+
+	// The admin Service can send the definitions job to any shard.
+	objects["ConfigMap/mq-leasemq"].Data["acl"] += "\nuser billing\nqueue read invoices\n"
+	job := im.newContainer(t, network, 6)
+	objects.configurePod(t, job, objects["Job/mq-leasemq-definitions"].Spec.Template.Spec, "job")
+	putFile(t, job.rootfs+"/etc/hosts", []byte(containers[5].address+" mq-leasemq-admin.shop.svc\n"), 0o644)
+	_, err = job.exec(job.command...)
+	noError(t, err)
+	containers[0].await("broker", "acl", "test", "--user", "billing", "read", "queue", "invoices")
 }

@@ -33,9 +33,18 @@ cluster:
 shards: 1
 
 auth:
-  # A Secret with the keys admin-password, app-password, sqs-secret-key and, for a cluster, cluster-secret.
-  # If this is empty, the chart generates the Secret. Tools that run "helm template", such as Argo CD, must set it.
+  # A Secret with the keys admin-password, admin-token, app-password, sqs-secret-key and, for a cluster, cluster-secret.
+  # A cluster requires it, and so do tools that run "helm template", such as Argo CD. Otherwise, the chart generates it.
   existingSecret: ""
+  # The permissions of the user "app". Put those of other users in files.acl.
+  appRules:
+    - "queue all *"
+    - "topic all #"
+    - "topic readwrite $exchange/#"
+    - "topic write $temp/#"
+  # In a cluster, run a job after each upgrade and rollback that applies changed users, keys, permissions, quotas and
+  # policies. Without it, run "broker definitions apply" in a pod.
+  applyOnUpgrade: true
 
 tls:
   # A Secret of type kubernetes.io/tls. If it is set, clients can connect only with TLS, on each listener's tlsPort.
@@ -53,11 +62,11 @@ listeners:
   openwire: { port: 61616, tlsPort: 61617 }
   amqp: { port: 5672, tlsPort: 5671 }
 
-# Broker settings, as in broker.yaml. The chart adds its own users, access key and admin role to those listed here.
+# Broker settings, as in broker.yaml. The chart adds its own users, access key, admin role and token to those listed here.
 config:
   # Raise this limit if more clients share one address, for example behind a load balancer.
   max_connections_per_address: 5000
-# Additional files for /etc/leasemq, such as an ACL. Maps each file name to its text.
+# Additional files for /etc/leasemq. Maps each file name to its text. The file "acl" holds the permissions.
 files: {}
 
 # The Service for the protocol listeners.
@@ -89,7 +98,7 @@ networkPolicy:
   enabled: true
   # Who may reach the protocol listeners. Empty allows everyone, including load balancers.
   clientsFrom: []
-  # Who may reach the admin API, apart from the backup job and kubectl. The default is the pods of this namespace.
+  # Who may reach the admin API, apart from the chart's jobs and kubectl. The default is the pods of this namespace.
   adminFrom: [{ podSelector: {} }]
   # Who may reach the metrics port. The default is the pods of all namespaces.
   metricsFrom: [{ namespaceSelector: {} }]

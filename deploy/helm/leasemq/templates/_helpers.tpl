@@ -51,6 +51,11 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end -}}
 
+{{/* The number of brokers in each shard. */}}
+{{- define "leasemq.replicas" -}}
+{{- ternary (ternary 3 2 (empty .Values.cluster.database.type)) 1 .Values.cluster.enabled -}}
+{{- end -}}
+
 {{- define "leasemq.secretName" -}}
 {{- .Values.auth.existingSecret | default (include "leasemq.name" .) -}}
 {{- end -}}
@@ -123,15 +128,38 @@ spec:
 {{- toJson $affinity }}
 {{- end -}}
 
-{{/* The contents of broker.yaml: the "config" value, plus the chart's own users, access key and admin role. */}}
+{{/* The contents of broker.yaml: the "config" value, plus the chart's own users, access key, ACL and admin logins. */}}
 {{- define "leasemq.config" -}}
 {{- $config := deepCopy .Values.config -}}
 {{- $users := list
   (dict "name" "admin" "password_file" "/run/secrets/leasemq/admin-password")
   (dict "name" "app" "password_file" "/run/secrets/leasemq/app-password") -}}
 {{- $key := dict "id" "app" "secret_file" "/run/secrets/leasemq/sqs-secret-key" -}}
+{{- $token := dict "name" "admin-token" "role" "admin" "secret_file" "/run/secrets/leasemq/admin-token" -}}
 {{- mergeOverwrite $config (dict
+  "acl_file" ($config.acl_file | default "/etc/leasemq/acl")
   "users" (concat $users (dig "users" list $config))
   "sqs" (dict "access_keys" (prepend (dig "sqs" "access_keys" list $config) $key))
-  "admin" (dict "roles" (dict "admin" (prepend (dig "admin" "roles" "admin" list $config) "admin")))) | toYaml -}}
+  "admin" (dict
+    "tokens" (prepend (dig "admin" "tokens" list $config) $token)
+    "roles" (dict "admin" (prepend (dig "admin" "roles" "admin" list $config) "admin")))) | toYaml -}}
 {{- end -}}
+
+{{/*
+The contents of the ACL file: files.acl, and then the rules of the user "app". In this order, rules at the top of
+files.acl still apply to anonymous clients.
+*/}}
+{{- define "leasemq.acl" -}}
+{{- $own := .Values.files.acl | default "# Anything that this file does not allow is denied." -}}
+{{ $own }}
+{{- with .Values.auth.appRules }}
+{{- if ne ($.Values.config.acl_file | default "/etc/leasemq/acl") "/etc/leasemq/acl" }}
+{{- fail "config.acl_file replaces the chart's ACL: give the user app its rules in that file, and set auth.appRules to []" }}
+{{- end }}
+{{- if regexMatch `(?m)^\s*user\s+app\s*$` $own }}
+{{- fail "both files.acl and auth.appRules have rules for the user app: move them to auth.appRules, or set it to []" }}
+{{- end }}
+user app
+{{ join "\n" . }}
+{{- end }}
+{{ end -}}

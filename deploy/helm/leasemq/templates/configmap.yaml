@@ -6,4 +6,4 @@ metadata:
   labels:
     {{- include "leasemq.labels" . | nindent 4 }}
 data:
-  {{- merge (dict "broker.yaml" (include "leasemq.config" .)) .Values.files | toYaml | nindent 2 }}
+  {{- merge (dict "broker.yaml" (include "leasemq.config" .) "acl" (include "leasemq.acl" .)) .Values.files | toYaml | nindent 2 }}

@@ -50,8 +50,7 @@ spec:
               args: [backup, download, /backups/shard-{{ $shard }}.tar, --keep, {{ int .Values.backup.keep | quote }}]
               env:
                 - { name: BROKER_ADMIN, value: "{{ ternary "http" "https" (empty .Values.tls.secretName) }}://{{ $host }}.{{ .Release.Namespace }}.svc:{{ $port }}" }
-                - { name: BROKER_ADMIN_USER, value: admin }
-                - { name: BROKER_ADMIN_PASSWORD_FILE, value: /run/secrets/leasemq/admin-password }
+                - { name: BROKER_ADMIN_TOKEN_FILE, value: /run/secrets/leasemq/admin-token }
                 {{- if .Values.tls.secretName }}
                 - { name: SSL_CERT_DIR, value: /run/secrets/tls }
                 {{- end }}
@@ -69,7 +68,7 @@ spec:
             - name: backups
               persistentVolumeClaim: { claimName: {{ required "backup.schedule requires backup.existingClaim" .Values.backup.existingClaim | quote }} }
             - name: credentials
-              secret: { secretName: {{ include "leasemq.secretName" . | quote }}, defaultMode: 288, items: [{ key: admin-password, path: admin-password }] }
+              secret: { secretName: {{ include "leasemq.secretName" . | quote }}, defaultMode: 288, items: [{ key: admin-token, path: admin-token }] }
             {{- with .Values.tls.secretName }}
             # The job trusts these certificates and the image's CAs. Not every Secret has a ca.crt.
             - name: tls

@@ -13,11 +13,15 @@ spec:
       {{- include "leasemq.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    # The admin API: the backup job, and the peers in networkPolicy.adminFrom.
+    # The admin API: the chart's jobs, and the peers in networkPolicy.adminFrom.
     - from:
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: leasemq-backup
+              app.kubernetes.io/instance: {{ .Release.Name | quote }}
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: leasemq-definitions
               app.kubernetes.io/instance: {{ .Release.Name | quote }}
         {{- range .Values.networkPolicy.adminFrom }}
         - {{ toJson . }}
