@@ -176,14 +176,11 @@ func (c *container) exec(args ...string) (string, error) {
 // await repeats a command in the container until the command succeeds.
 func (c *container) await(args ...string) {
 	c.t.Helper()
-	var last error
-	if harness.Eventually(harness.StartTimeout, func() (bool, error) {
+	eventually(c.t, func() error {
 		c.process.RequireAlive()
-		_, last = c.exec(args...)
-		return last == nil, nil
-	}) != nil {
-		c.t.Fatal(last)
-	}
+		_, err := c.exec(args...)
+		return err
+	})
 }
 
 func TestImage(t *testing.T) {
