@@ -3,6 +3,7 @@
 # Show the settings:  broker config show --config /etc/leasemq/broker.yaml
 # Apply a change:     systemctl reload leasemq (queues, credentials, roles, policies and quotas)
 #                     systemctl restart leasemq (all other settings)
+# In a cluster:       broker definitions apply -c /etc/leasemq/broker.yaml (users, keys, roles, ACL, policies, quotas)
 #
 # The systemd unit sets the data directory to /var/lib/leasemq.
 
