@@ -23,6 +23,9 @@ export function linesInput(list = [], properties = {}) {
   return area;
 }
 
+const filesHelp = 'To change an entry from a file, edit that file. In a cluster, then run "broker definitions apply". '
+  + 'A cluster also accepts the change here, but warns until its files match.';
+
 // definitionList shows the entries of an endpoint. The options are those of pagedList, and also:
 //   - cells(entry) returns the cells for the columns, which are followed by the source and the actions.
 //   - actions(entry) returns pairs of a label and a function. It can hold false for an action that does not apply.
@@ -40,7 +43,7 @@ export function definitionList({ about, columns, cells, actions, tools, ...optio
     poll: list.poll,
     node: el('div', { class: 'stack' },
       el('div', { class: 'tools' }, list.search('Search by name'), tools.map(([label, run], i) => button(label, run, i ? 'needs-admin' : 'needs-admin main'))),
-      list.nodes, el('p', { class: 'about' }, about, ' A standalone broker changes an entry from a file only when you edit that file.')),
+      list.nodes, el('p', { class: 'about' }, about, ' ', filesHelp)),
   };
 }
 
