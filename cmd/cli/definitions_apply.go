@@ -97,8 +97,12 @@ func (a *applyCommand) apply(ctx context.Context, req admin.ApplyRequest) error 
 	if err := a.out.show(res, changes, res.Changes...); err != nil {
 		return err
 	}
+	resolution := "and differs from the files"
+	if a.force {
+		resolution = "but --force uses the files' version"
+	}
 	for _, entry := range res.Conflicts {
-		printEscaped(a.std.err, "conflict: %s was changed or removed through the API, and differs from the files\n", entry)
+		printEscaped(a.std.err, "conflict: %s was changed or removed through the API, %s\n", entry, resolution)
 	}
 	warnPending(a.std, res.Outcome)
 	effects := announceOutcome(a.std.err, res.Outcome)

@@ -396,6 +396,7 @@ func TestDefinitionsChangeOnlyByCommand(t *testing.T) {
 	expectLogin("device-0", false)
 	expectLogin("device-1", true)
 	expectLogin("root", false)
+	apply(0, "--force uses the files' version", "--dry-run", "--force")
 	apply(0, "change the password of user root", "--yes", "--force")
 	expectLogin("root", true)
 	apply(0, "nothing was changed")
