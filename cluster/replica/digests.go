@@ -48,7 +48,8 @@ func fileMismatches(st *status.Cluster) (warnings []string) {
 	for _, n := range st.Nodes {
 		if len(n.DifferingFiles) > 0 {
 			warnings = append(warnings, fmt.Sprintf("the files of %s differ from the cluster's definitions in %s; "+
-				"run 'broker definitions apply', or update the files", n.Node, strings.Join(n.DifferingFiles, ", ")))
+				"run 'broker definitions apply', or update the files; then reload that node",
+				n.Node, strings.Join(n.DifferingFiles, ", ")))
 		}
 	}
 	return warnings

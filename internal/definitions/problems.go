@@ -25,7 +25,8 @@ func (p Problem) String() string {
 		return fmt.Sprintf("cannot decrypt access key %s: provide the %s or cluster secret that it was stored with, or create it again", names, KeyFile)
 	}
 	return fmt.Sprintf("this node's files differ from the cluster in %s %s: the cluster's version is in effect; "+
-		"run 'broker definitions apply' to apply the files, or update them if they are outdated", p.Kind, cmp.Or(names, "checks"))
+		"run 'broker definitions apply' to apply the files, or update them if they are outdated; then run 'broker reload'",
+		p.Kind, cmp.Or(names, "checks"))
 }
 
 // quoteNames lists the first names, and counts the others.
