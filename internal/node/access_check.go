@@ -45,6 +45,7 @@ func (a *accessState) check(ops ...definitions.Op) (warnings []string, err error
 	if err := a.checkRoles(ops, plan); err != nil {
 		return nil, err
 	}
+	warnings = plan.keptKeyWarnings()
 	added := plan.added
 	sqs, _ := a.node.plugins.credentialStore(definitions.KindAccessKey)
 	if added[definitions.KindAccessKey] && !slices.Contains(a.node.plugins.enabled, sqs) {

@@ -22,21 +22,34 @@ const (
 )
 
 // effectsOfFiles describes the effects that the given files and admin settings would have on a standalone broker.
-func (n *Node) effectsOfFiles(files definitions.Files, admin configs.Admin, wait time.Duration) []string {
+func (n *Node) effectsOfFiles(files definitions.Files, admin configs.Admin) []string {
 	if n.config.Clustered() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(n.ctx, wait)
+	ctx, cancel := context.WithTimeout(n.ctx, previewEffectsWait)
 	defer cancel()
+	return n.planFiles(files, admin).effects(ctx)
+}
+
+func (n *Node) planFiles(files definitions.Files, admin configs.Admin) *accessPlan {
 	plan := n.access.plan(n.definitions.PreviewSetFiles(files))
 	plan.admin, plan.reloadsAdmin = admin, true
-	return plan.effects(ctx)
+	return plan
 }
 
 // logEffectsOfFiles warns about the files that a reload has read, before they apply.
 func (n *Node) logEffectsOfFiles(admin configs.Admin) {
-	for _, effect := range n.effectsOfFiles(definitions.Files(n.files.defined), admin, logEffectsWait) {
+	if n.config.Clustered() {
+		return
+	}
+	plan := n.planFiles(definitions.Files(n.files.defined), admin)
+	ctx, cancel := context.WithTimeout(n.ctx, logEffectsWait)
+	defer cancel()
+	for _, effect := range plan.effects(ctx) {
 		n.log.Warn("edited files restrict access", "effect", effect)
+	}
+	for _, warning := range plan.keptKeyWarnings() {
+		n.log.Warn("edited files remove only a password", "warning", warning)
 	}
 }
 
@@ -178,6 +191,28 @@ func (p *accessPlan) userChanges() (change *core.AccessChange, revokes bool) {
 		revokes = revokes || change.Removed[name]
 	}
 	return change, revokes
+}
+
+// keptKeyWarnings names the access keys that outlive their user's password. Removing a user from a file looks like a
+// complete revocation, but the user may have keys elsewhere, for example after a rotation through the API.
+func (p *accessPlan) keptKeyWarnings() (warnings []string) {
+	losesPassword := map[string]bool{}
+	for _, e := range p.byKind[definitions.KindUser] {
+		if e.Removed() && p.current.keys.count(e.Name) > 0 && !p.has(definitions.KindDisabled, e.Name) {
+			losesPassword[e.Name] = true
+		}
+	}
+	if len(losesPassword) == 0 {
+		return nil
+	}
+	for _, e := range p.current.node.definitions.List(definitions.KindAccessKey) {
+		key := p.get(e.Kind, e.Name)
+		if user := definitions.KeyUser(key); !key.Removed() && losesPassword[user] {
+			warnings = append(warnings, fmt.Sprintf("user %q can still log in with the access key %q from %s; "+
+				"to revoke the user, remove that key too, or run 'broker user disable'", user, e.Name, e.Source))
+		}
+	}
+	return warnings
 }
 
 // locksOut reports whether the changes take away the last way to administer the broker.

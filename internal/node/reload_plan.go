@@ -41,7 +41,7 @@ func (n *Node) PlanReload(load func() (*configs.Loaded, error)) (plan admin.Relo
 		plan.Result.QueueChanges, warnings = declared.plan(n.ctx, t.engine.Client(core.Principal{Broker: true}))
 	}
 	files := n.readNextDefinitions(c)
-	plan.Effects = n.effectsOfFiles(files, c.Admin, previewEffectsWait)
+	plan.Effects = n.effectsOfFiles(files, c.Admin)
 	changed := n.definitions.PreviewSetFiles(files)
 	for _, p := range n.definitions.Differences(files) {
 		warnings = append(warnings, p.String())
