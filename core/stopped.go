@@ -63,7 +63,16 @@ type stoppedScan struct {
 	found  inspect.Stopped
 }
 
+// concerns reports whether the scan can find anything for a user.
+func (s *stoppedScan) concerns(u access.User) bool {
+	c := s.change
+	return c == nil || c.ACL != s.engine.acl() || c.Disabled[u.Name] || c.Removed[u.Name]
+}
+
 func (s *stoppedScan) visitBinding(b *binding) {
+	if !slices.ContainsFunc(b.users, s.concerns) {
+		return
+	}
 	add := func(part string) {
 		s.found.Add(fmt.Sprintf("%sthe subscription of queue %.200q to topic %.200q (user %.100q)",
 			part, b.Queue, match.HideToken(b.Filter), b.users[0].Name))
@@ -111,10 +120,12 @@ func (s *stoppedScan) denies(u access.User, check func(*Client) error) bool {
 }
 
 const (
-	stoppedWait   = 500 * time.Millisecond // for a new list, before Engine.Stopped returns the previous one
-	stoppedMaxAge = 2 * time.Second        // of a list with entries, which clients can delete or take over
-	// stoppedPauseFactor is the ratio of the pause after a scan to its duration. It limits scans to 5% of a processor.
-	stoppedPauseFactor = 19
+	stoppedWait = 500 * time.Millisecond // for a new list, before Engine.Stopped returns the previous one
+	// A list with entries expires, because clients can delete them or take them over. It lasts for stoppedMinAge, or for
+	// stoppedAgeFactor times the duration of its scan if that is longer.
+	stoppedMinAge      = 2 * time.Second
+	stoppedAgeFactor   = 50
+	stoppedPauseFactor = 4 // the ratio of the pause after a scan to its duration
 )
 
 // stoppedCache holds a recent result of Engine.FindStopped, and renews it in the background on request.
@@ -125,7 +136,7 @@ type stoppedCache struct {
 	requested chan struct{} // closed after the next scan; nil if none is requested
 	list      inspect.Stopped
 	version   *aclVersion // under which the list was made
-	madeAt    time.Time
+	expires   time.Time
 }
 
 // Stopped returns a recent list of what is stopped; see [Engine.FindStopped]. It is empty except on the home shard.
@@ -148,7 +159,7 @@ func (e *Engine) LogStopped() {
 func (c *stoppedCache) get(version *aclVersion) (list inspect.Stopped, current bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	expired := c.list.Total > 0 && time.Since(c.madeAt) > stoppedMaxAge
+	expired := c.list.Total > 0 && time.Now().After(c.expires)
 	return c.list, c.version == version && !expired
 }
 
@@ -190,6 +201,7 @@ func (c *stoppedCache) renew(e *Engine) error {
 	if current {
 		return nil
 	}
+	start := time.Now()
 	list, err := e.FindStopped(context.Background(), nil)
 	if err != nil {
 		return err
@@ -200,6 +212,7 @@ func (c *stoppedCache) renew(e *Engine) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.list, c.version, c.madeAt = list, version, time.Now()
+	c.list, c.version = list, version
+	c.expires = time.Now().Add(max(stoppedMinAge, stoppedAgeFactor*time.Since(start)))
 	return nil
 }

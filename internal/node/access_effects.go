@@ -15,10 +15,10 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// Limits on the search for the effects of edited files. A revocation must not wait long for its own description.
+// Limits on the search for the effects of a change. A revocation must not wait long for its own description.
 const (
 	previewEffectsWait = 10 * time.Second
-	logEffectsWait     = 250 * time.Millisecond
+	briefEffectsWait   = 250 * time.Millisecond
 )
 
 // effectsOfFiles describes the effects that the given files and admin settings would have on a standalone broker.
@@ -43,7 +43,7 @@ func (n *Node) logEffectsOfFiles(admin configs.Admin) {
 		return
 	}
 	plan := n.planFiles(definitions.Files(n.files.defined), admin)
-	ctx, cancel := context.WithTimeout(n.ctx, logEffectsWait)
+	ctx, cancel := context.WithTimeout(n.ctx, briefEffectsWait)
 	defer cancel()
 	for _, effect := range plan.effects(ctx) {
 		n.log.Warn("edited files restrict access", "effect", effect)
@@ -79,7 +79,8 @@ func (a *accessState) plan(changes []definitions.Entry) *accessPlan {
 		p.byKey[e.Key] = e
 		p.added[e.Kind] = p.added[e.Kind] || !e.Removed()
 	}
-	if p.acl != nil || p.added[definitions.KindPermission] {
+	editsACL := p.acl != nil && len(p.byKind[definitions.KindPermission]) > 0
+	if editsACL || p.added[definitions.KindPermission] {
 		p.acl, _, _ = p.acl.With(sectionsOf(p.byKind[definitions.KindPermission])) // checkEntry reports any error
 	}
 	return p
@@ -113,9 +114,16 @@ func (p *accessPlan) effects(ctx context.Context) []string {
 	if takesAccess := restricts || revokes; !takesAccess || t == nil {
 		return effects
 	}
+	// Removing a user's last key stops something only in the rare case that the user once had a password.
+	onlyKeys := len(p.byKind[definitions.KindAccessKey]) == len(p.byKey)
+	if onlyKeys {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, briefEffectsWait)
+		defer cancel()
+	}
 	stopped, err := t.engine.FindStopped(ctx, change)
 	effects = append(effects, stopped.Lines("the change stops ")...)
-	if err != nil {
+	if err != nil && !onlyKeys {
 		effects = append(effects, fmt.Sprintf("not all subscriptions and rules were checked (%v); 'broker status' names those that stop", err))
 	}
 	return effects
