@@ -107,8 +107,8 @@ func TestRetainedMessagesConvergeWithMosquitto(t *testing.T) {
 			proxy.Cut()
 			local.awaitLinks(bridge.StateDisconnected)
 			before := local.stats("seen").Messages
-			retainAll(t, far, 1, state, "t/far/1", "Offline", "t/local/0", "")
-			retainAll(t, far, 0, state, "t/far/0", "open", "t/far/1", "Online", "t/far/2", "")
+			retainAll(t, far, 1, state, "t/far/1", "Offline", "t/local/0", "", "t/far/2", "")
+			retainAll(t, far, 0, state, "t/far/0", "open", "t/far/1", "Online")
 			retainAll(t, local.addrs["mqtt"], 0, state, "t/far/3", "changed", "t/far/4", "", "t/local/1", "changed")
 			proxy.Heal()
 			agree("cut")
@@ -117,7 +117,10 @@ func TestRetainedMessagesConvergeWithMosquitto(t *testing.T) {
 			local.node.Stop()
 			far = startMosquitto(t)
 			twoWay(t, local, far, settings)
-			agree("remote without data")
+			own := maps.Clone(state)
+			maps.DeleteFunc(own, func(topic, _ string) bool { return strings.HasPrefix(topic, "t/far/") && topic != "t/far/3" })
+			awaitRetained(t, far, "t/#", own)
+			awaitRetained(t, local.addrs["mqtt"], "t/#", state)
 			local.awaitMessages("seen", int(before)+8)
 			if links, _ := local.links(); !strings.Contains(links[0].LastGap, "session") {
 				t.Errorf("links = %+v, want a report of the lost session", links)

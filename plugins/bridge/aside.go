@@ -82,9 +82,9 @@ func (s *session) resolveAside(topics topicPair, state retainedState, m *driver.
 		}
 	}
 	remote := s.remoteValue(m)
-	agreed := *cmp.Or(state.agreed, &agreement{topics: topics, agreedValue: agreedValue{Unseen: true}})
-	agreed.Epoch = remote.Epoch
-	// A slow remote is asked for a topic twice, and its second copy looks like a live message. Only a carried ID tells them apart.
+	agreed := *cmp.Or(state.agreed, &agreement{topics: topics})
+	agreed.Epoch = s.epoch.Load() // a copy must not replace the remote's newer message
+	// A message that the remote delivers again looks like a new one. Only a carried ID tells them apart.
 	repeated := m.Replayed || m.Err != nil && agreed.aside.ID == remote.ID
 	known = repeated && agreed.aside.Hash == remote.Hash && !expiresBefore(agreed.aside.ExpiresAt, remote.ExpiresAt)
 	if !known {

@@ -38,7 +38,6 @@ func (in *inbox) reject(ctx context.Context, m driver.Incoming) (Counts, error) 
 	case skipped > 0:
 		return Counts{Skipped: 1}, nil
 	}
-	in.reportOverruled(m.Topic, m.Err)
 	in.status.deadLettered(fmt.Errorf("an incoming message was stored in %s: %w", deadLetterQueue, m.Err))
 	return Counts{Poison: 1}, nil
 }

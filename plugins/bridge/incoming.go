@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeebo/xxh3"
 	"golang.org/x/sync/semaphore"
 
 	"github.com/leasemq/broker/core"
@@ -181,7 +180,6 @@ func (in *inbox) describe(m *driver.Incoming) {
 	if m.Err == nil {
 		m.Err = in.unpack(m)
 	}
-	remote := m.Topic
 	if in.Topic != "" {
 		m.Err = cmp.Or(in.admit(m), m.Err)
 	}
@@ -189,10 +187,7 @@ func (in *inbox) describe(m *driver.Incoming) {
 		return
 	}
 	if m.Outdated {
-		m.Err = errOverruled
-		if m.Unreliable || in.replay.expected(remote, xxh3.Hash(m.Message.Body)) {
-			m.Err = errSkipped
-		}
+		m.Err = errSkipped
 		return
 	}
 	out := &m.Message

@@ -391,12 +391,17 @@ func TestSubscriptionOfAFormerLinkIsRemoved(t *testing.T) {
 	p := newMQTTPair(t, bridge.Link{Direction: "in", Topic: "old/#"})
 	p.start()
 	p.local.stop()
+	tx := p.local.client.Begin()
+	const withRetiredFields = `{"epoch":3,"subscriptions":["old/#","old/m"],"marker":"old/m","unverified":true,"level":5}`
+	check(t, tx.PutRecord("bridge/far/session", []byte(withRetiredFields)))
+	_, err := tx.Commit(t.Context())
+	check(t, err)
 	p.settings.Links[0].Topic = "t/#"
 	p.start()
 	session := slices.DeleteFunc(p.far.bound(), func(queue string) bool { return queue == "seen" })[0]
 	p.far.await("only the new subscription", func() bool {
 		bindings, err := p.far.client.Bindings(t.Context(), session, "", 10)
-		return err == nil && len(bindings) == 2 && bindings[0].Filter == "t/#" && bindings[1].Filter == sessionMarker
+		return err == nil && len(bindings) == 1 && bindings[0].Filter == "t/#"
 	})
 }
 
@@ -471,63 +476,22 @@ func TestRetryOfAMessageThatEndsTheConnectionInterruptsNoLink(t *testing.T) {
 	p.far.expect("small", "first", "refused", "refused")
 }
 
-const sessionMarker = "t/leasemq-session-marker"
-
-func TestLostConnackDoesNotHideALostSession(t *testing.T) {
-	each(t, []int64{0, 1}, func(t *testing.T, lost int64) {
+func TestLostConnackIsNoGapAndPreventsNoRepair(t *testing.T) {
+	each(t, []string{"5", "3.1.1"}, func(t *testing.T, version string) {
 		p := newMQTTPair(t, directed("both")...)
-		want := p.far.retainMany(2, 1)
+		p.settings.MQTTVersion = version
+		want := p.local.retainMany(2, 1)
 		p.start()
-		p.local.awaitRetained(want)
-		p.local.await("the marker", func() bool {
-			record, err := p.local.client.Record(t.Context(), "bridge/far/session")
-			return err == nil && strings.Contains(string(record), `"marker":`)
-		})
-		p.settle()
-		p.cut()
-		if lost > 0 {
-			p.replaceFar()
-		}
+		p.far.awaitRetained(want)
 		p.loseConnack.Store(true)
 		p.reconnect(want)
-		if status := p.local.links()[0]; status.Gaps != lost {
-			t.Fatalf("status = %+v, want %d gaps", status, lost)
-		}
-		p.far.awaitRetained(want)
-		p.local.awaitRetained(want)
-	})
-}
+		p.expectNoGapOrDeadLetter()
 
-func TestLostConnackClearsNothingWithoutAMarker(t *testing.T) {
-	each(t, [][2]string{{"3.1.1", "t/#"}, {"5", "t/0"}}, func(t *testing.T, c [2]string) {
-		p := newMQTTPair(t, bridge.Link{Direction: "in", Topic: c[1]}, bridge.Link{Direction: "out", Topic: "t/#"})
-		p.settings.MQTTVersion = c[0]
-		want := p.far.retainMany(1, 1)
-		p.start()
-		p.local.awaitRetained(want)
-		p.settle()
-		p.cut()
 		p.replaceFar()
 		p.loseConnack.Store(true)
 		p.reconnect(want)
-		if status := p.local.links()[0]; status.Gaps != 1 {
-			t.Fatalf("status = %+v, want a gap", status)
-		}
 		p.far.awaitRetained(want)
 		p.local.awaitRetained(want)
-
-		// A backlog shows that the session has survived.
-		p.settle()
-		p.cut()
-		p.far.publish(mqttPublish("t/0", "kept", 1, false))
-		p.loseConnack.Store(true)
-		p.local.retain("t/end", "end", 0)
-		want["t/end"] = "end"
-		p.heal()
-		p.far.awaitRetained(want)
-		if status := p.local.links()[0]; status.Gaps != 1 {
-			t.Fatalf("status = %+v, want no further gap", status)
-		}
 	})
 }
 

@@ -133,7 +133,6 @@ func (t localTarget) Send(batch []*driver.Outgoing) error {
 		switch {
 		case err == nil:
 		case permanent(err):
-			t.link.reportOverruled(topic, err)
 			done(driver.Poison("%v", err))
 		default:
 			refused[topic] = err

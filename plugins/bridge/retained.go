@@ -55,12 +55,10 @@ func (a *agreement) equal(b *agreement) bool { return a == b || a != nil && b !=
 type agreedValue struct {
 	ID        core.MessageID // of the local message
 	Hash      uint64         // of the payload
-	Epoch     uint32         // of the session in which the remote was last known to have the message
+	Epoch     uint32         // of the last connection on which the remote needed no copy of this site's message
 	ExpiresAt int64          // of the message in Unix milliseconds, or 0
 	Refused   bool           // the remote has refused the message as poison, and still has an older one
-	// Unseen marks a message that the bridge has sent, but never got back. Its absence at the remote proves nothing, because
-	// an ACL can drop or hide it silently.
-	Unseen bool
+	_         bool           // unused, but part of the stored form
 }
 
 // expired reports whether the message's time to live explains why it is gone.
@@ -113,9 +111,12 @@ func (t retainedState) unsent() bool {
 	return t.local != nil && t.local.forwarded && (t.agreed == nil || t.agreed.ID != t.local.id)
 }
 
-// lost reports whether the local message crossed in an earlier session, so that the remote may no longer have it.
-func (t retainedState) lost(epoch uint32) bool {
-	return t.local != nil && t.agreed != nil && t.agreed.ID == t.local.id && t.agreed.Epoch != epoch && !t.agreed.Refused
+// needsCopy reports whether the local message is this site's to send, and the remote may lack it on the given connection.
+func (t retainedState) needsCopy(epoch uint32) bool {
+	if t.unsent() {
+		return true
+	}
+	return t.local != nil && t.local.forwarded && t.agreed.Epoch != epoch && !t.agreed.Refused
 }
 
 // equals reports whether the local message stands for the remote's, even if an interceptor has changed it.
@@ -130,11 +131,10 @@ func (t retainedState) equals(remote agreedValue) bool {
 type verdict int
 
 const (
-	verdictRetain   verdict = iota // publish it, and retain it
-	verdictDeliver                 // publish it, but keep the local retained message
-	verdictAgree                   // only note that both sides have it
-	verdictIgnore                  // both sides have seen it, and it has been replaced since
-	verdictOverrule                // do not publish it although it is new, because the local value wins
+	verdictRetain  verdict = iota // publish it, and retain it
+	verdictDeliver                // publish it, but keep the local retained message
+	verdictAgree                  // only note that both sides have it
+	verdictIgnore                 // skip it, because the local value or clear wins
 )
 
 // judge decides about a retained message from the remote. A replayed message shows the remote's state. Any other is an
@@ -151,8 +151,6 @@ func (t retainedState) judge(m *driver.Incoming, remote agreedValue, twoWay bool
 		return verdictRetain
 	case t.equals(remote):
 		return verdictAgree
-	case localWins && (t.agreed == nil || t.agreed.Hash != remote.Hash):
-		return verdictOverrule
 	case localWins, t.local != nil && t.agreed != nil && t.agreed.Refused:
 		return verdictIgnore
 	case t.local == nil && twoWay && t.agreed != nil && t.agreed.Hash == remote.Hash && !t.agreed.expired(now): // it was cleared here
@@ -311,6 +309,41 @@ func (a *agreements) pages(ctx context.Context, visit func([]*agreement) error) 
 	return nil
 }
 
+// prune removes the obsolete agreements of a page.
+func (a *agreements) prune(ctx context.Context, page []*agreement) error {
+	var candidates []topicPair
+	for _, agreed := range page {
+		if a.session.obsolete(agreed) {
+			candidates = append(candidates, agreed.topics)
+		}
+	}
+	a.writing.Lock()
+	defer a.writing.Unlock()
+	states, err := a.read(ctx, candidates) // a link may have replaced them meanwhile
+	if err != nil {
+		return err
+	}
+	removals := map[topicPair]*agreement{}
+	for topics, state := range states {
+		if state.agreed != nil && a.session.obsolete(state.agreed) {
+			removals[topics] = nil
+		}
+	}
+	return a.storeLocked(ctx, removals)
+}
+
+// obsolete reports whether no link moves an agreement's topic, or its message is gone and no link has to tell the remote.
+func (s *session) obsolete(agreed *agreement) bool {
+	if !slices.ContainsFunc(s.links, func(l *link) bool { return l.moves(agreed.topics) }) {
+		return true
+	}
+	if agreed.hasAside() || s.forwarder(agreed.topics, nil) != nil {
+		return false
+	}
+	current, err := s.client.IsRetained(agreed.topics.local, agreed.ID)
+	return err == nil && !current
+}
+
 // publish publishes an incoming link's messages, together with their agreements. It returns how many it has left out.
 func (a *agreements) publish(ctx context.Context, l *link, batch []driver.Incoming) (skipped int, err error) {
 	if slices.ContainsFunc(batch, func(m driver.Incoming) bool { return m.Retain }) {
@@ -382,9 +415,6 @@ func (a *agreements) tryPublish(ctx context.Context, l *link, batch []driver.Inc
 // apply applies the verdict on a retained message to p, tx and states. It reports whether p must be published.
 func (a *agreements) apply(tx *core.Tx, p *core.TopicPublish, topics topicPair, m *driver.Incoming, states map[topicPair]retainedState) (_ bool, err error) {
 	verdict, next := a.session.resolve(topics, states[topics], m)
-	if verdict == verdictOverrule && !m.Unreliable {
-		return false, errOverruled
-	}
 	if verdict == verdictDeliver {
 		p.Retain = false
 		p.Messages[0].Downgrade(p.Unreliable, false)
@@ -399,7 +429,7 @@ func (a *agreements) apply(tx *core.Tx, p *core.TopicPublish, topics topicPair, 
 // remoteValue describes a retained message from the remote.
 func (s *session) remoteValue(in *driver.Incoming) agreedValue {
 	m := &in.Message
-	v := agreedValue{ID: m.ID, Hash: xxh3.Hash(m.Body), Epoch: s.stored().Epoch, ExpiresAt: m.ExpiresAt}
+	v := agreedValue{ID: m.ID, Hash: xxh3.Hash(m.Body), ExpiresAt: m.ExpiresAt}
 	if m.TTL > 0 {
 		v.ExpiresAt = s.broker.Now() + m.TTL.Milliseconds()
 	}
@@ -419,14 +449,17 @@ func (s *session) resolve(topics topicPair, state retainedState, m *driver.Incom
 	}
 	switch {
 	case verdict == verdictRetain && clears:
-		state.local, agreed.agreedValue = nil, agreedValue{Epoch: remote.Epoch, Unseen: true}
+		state.local, agreed.agreedValue = nil, agreedValue{}
 	case verdict == verdictRetain:
 		state.local = &localValue{id: remote.ID, hash: remote.Hash, expiresAt: remote.ExpiresAt}
 	case verdict == verdictAgree:
 		agreed.ID, agreed.ExpiresAt = state.local.id, state.local.expiresAt
+		if state.local.forwarded { // the other agreements need no write at each connect
+			agreed.Epoch = s.epoch.Load()
+		}
 	case verdict == verdictDeliver && state.unsent() && !clears:
 		// Without an ID, the agreement only says that subscribers have had the remote's message.
-		agreed.ID, agreed.Unseen = core.MessageID{}, true
+		agreed.ID = core.MessageID{}
 	case state.agreed != nil:
 		agreed.agreedValue = state.agreed.agreedValue
 	default:
@@ -437,17 +470,6 @@ func (s *session) resolve(topics topicPair, state retainedState, m *driver.Incom
 		state.agreed = nil
 	}
 	return verdict, state
-}
-
-// errOverruled rejects a retained message that loses a conflict. It seems to be replayed, but MQTT gives no way to be sure,
-// so it becomes a dead letter unless it has QoS 0.
-var errOverruled = fmt.Errorf("%w: both sides have written the retained topic, and the local value wins", core.ErrRejected)
-
-// reportOverruled reports a gap if the cause of a dead letter is errOverruled.
-func (l *link) reportOverruled(topic string, cause error) {
-	if errors.Is(cause, errOverruled) {
-		l.status.miss(fmt.Errorf("topic %.300q: %w", topic, cause))
-	}
 }
 
 // retainingSender keeps outdated messages from replacing the remote's retained ones, and notes what the remote confirms.
@@ -469,7 +491,7 @@ func (r retainingSender) Send(batch []*driver.Outgoing) error {
 		if err != nil {
 			return err
 		}
-		if !current || s.awaitsReplay(m.To) {
+		if !current {
 			doubtful = append(doubtful, topicPair{string(m.Topic), m.To})
 		}
 	}
@@ -488,27 +510,20 @@ func (r retainingSender) Send(batch []*driver.Outgoing) error {
 	return r.Sender.Send(send)
 }
 
-// awaitsReplay reports whether a replay has yet to bring the message of one of the remote's topics.
-func (s *session) awaitsReplay(topic string) bool {
-	return slices.ContainsFunc(s.links, func(l *link) bool {
-		return l.incoming() && l.replay.awaits(topic) && match.Matches(l.remoteFilter(), topic)
-	})
-}
-
 // replaced tells the replays that the bridge is sending a retained message; see replay.replaced.
-func (s *session) replaced(topics topicPair, payloads ...uint64) {
+func (s *session) replaced(topics topicPair) {
 	for _, l := range s.links {
 		if l.incoming() && match.Matches(l.remoteFilter(), topics.remote) {
-			l.replay.replaced(topics.remote, payloads...)
+			l.replay.replaced(topics.remote)
 		}
 	}
 }
 
 // review prepares a retained message, and reports whether it must be sent. The states are those of the topics for which
-// the batch has a message other than the current retained one, or for which a replay is waiting.
+// the batch has a message other than the current retained one.
 func (r retainingSender) review(m *driver.Outgoing, states map[topicPair]retainedState) bool {
 	s, topics, hash := r.agreements.session, topicPair{string(m.Topic), m.To}, xxh3.Hash(m.Body)
-	agreed := &agreement{topics: topics, agreedValue: agreedValue{ID: m.ID, Hash: hash, Epoch: s.stored().Epoch, ExpiresAt: m.ExpiresAt, Unseen: true}}
+	agreed := &agreement{topics: topics, agreedValue: agreedValue{ID: m.ID, Hash: hash, Epoch: s.epoch.Load(), ExpiresAt: m.ExpiresAt}}
 	if state, doubtful := states[topics]; doubtful {
 		local := state.local
 		switch {
@@ -529,15 +544,11 @@ func (r retainingSender) review(m *driver.Outgoing, states map[topicPair]retaine
 	if len(m.Body) == 0 {
 		agreed = nil
 	}
-	payloads := []uint64{hash}
-	if earlier := states[topics].agreed; earlier != nil {
-		payloads = append(payloads, earlier.Hash)
-	}
-	s.replaced(topics, payloads...)
+	s.replaced(topics)
 	done := m.Done
 	m.Done = func(err error) {
 		if poison := errors.Is(err, driver.ErrPoison); err == nil || poison {
-			s.replaced(topics, payloads...) // a replay may have begun meanwhile
+			s.replaced(topics) // a replay may have begun meanwhile
 			if agreed != nil {
 				agreed.Refused = poison
 			}

@@ -5,6 +5,20 @@ import (
 	"testing"
 )
 
+func TestStoredAgreementStaysReadable(t *testing.T) {
+	const stored = "0123456789abcdef" + // ID
+		"\x00\x00\x00\x00\x00\x00\x00\x01" + // hash
+		"\x00\x00\x00\x02" + // epoch
+		"\x00\x00\x00\x00\x00\x00\x00\x03" + // expiry
+		"\x00\x01" + // flags
+		"a\x00b/a"
+	want := &agreement{topics: topicPair{"a", "b/a"}, agreedValue: agreedValue{Hash: 1, Epoch: 2, ExpiresAt: 3}}
+	copy(want.ID[:], stored)
+	if got, err := decodeAgreement([]byte(stored)); !want.equal(got) {
+		t.Errorf("got %+v, error %v; want %+v", got, err, want)
+	}
+}
+
 func FuzzAgreement(f *testing.F) {
 	f.Add((&agreement{topics: topicPair{"a", "b/a"}, agreedValue: agreedValue{Hash: 1, Epoch: 2, ExpiresAt: 3, Refused: true}}).encode())
 	f.Add((&agreement{topics: topicPair{"a", "b/a"}, aside: asideValue{Hash: 1}}).encode())

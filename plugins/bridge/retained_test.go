@@ -13,7 +13,6 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
-	"github.com/leasemq/broker/plugins/bridge"
 )
 
 // journey is a way for retained messages to cross: links in the given directions, and the site at which they are published.
@@ -76,7 +75,11 @@ func TestRetainedChangesDuringACutCrossAndNothingElse(t *testing.T) {
 		source.retain("t/0", "open", 0)
 		source.retain("t/1", "Offline", 1)
 		source.retain("t/1", "Online", 0)
-		source.retain("t/2", "", 0)
+		if j.from == "local" {
+			source.retain("t/2", "", 0)
+		} else {
+			source.retain("t/2", "", 1) // the remote does not queue a clear with QoS 0
+		}
 		source.retain("t/3", "", 1)
 		source.retain("t/new", "new", 0)
 		want["t/0"], want["t/1"], want["t/new"] = "open", "Online", "new"
@@ -94,7 +97,9 @@ func TestRetainedChangesDuringACutCrossAndNothingElse(t *testing.T) {
 		target.awaitRetained(want)
 		source.awaitRetained(want)
 		source.holds("seen", n+7)
-		target.holds("seen", n+7)
+		if j.links != "out" { // an outgoing link alone sends all values at each connect
+			target.holds("seen", n+7)
+		}
 	})
 }
 
@@ -124,7 +129,7 @@ func TestInterruptedFirstCopyIsCompleted(t *testing.T) {
 	})
 }
 
-func TestRemoteThatLostItsDataGetsItBackAndClearsNothing(t *testing.T) {
+func TestRemoteThatLostItsDataGetsThisSitesValuesAndClearsNothing(t *testing.T) {
 	each(t, journeys(), func(t *testing.T, j journey) {
 		p, source, target := j.pair(t)
 		want := source.retainMany(5, 1)
@@ -138,8 +143,13 @@ func TestRemoteThatLostItsDataGetsItBackAndClearsNothing(t *testing.T) {
 			want["t/0"] = "newer"
 		}
 		p.heal()
-		if j.links != "in" {
+		if j.from == "local" {
 			p.far.awaitRetained(want)
+		} else if j.links == "both" {
+			p.local.awaitRetained(want)
+			p.reconnect(want)
+			p.settle()
+			p.far.awaitRetained(map[string]string{"t/0": "newer", "t/sync": "x"})
 		}
 		p.local.awaitRetained(want)
 		if status := p.local.links()[0]; (status.Gaps == 1) != (j.links != "out") {
@@ -168,24 +178,12 @@ func TestTwoWayLinksKeepBothSidesChanges(t *testing.T) {
 		p.far.retain("t/3", "far", qos)
 		p.local.retain("t/4", "local", qos)
 		p.far.retain("t/4", "", qos)
-		p.far.retain("t/5", "", qos)
+		p.far.retain("t/5", "", 1)
 		p.heal()
 		want = map[string]string{"t/first": "local", "t/0": "local", "t/1": "far", "t/2": "local", "t/3": "far", "t/4": "local"}
 		p.local.awaitRetained(want)
 		p.far.awaitRetained(want)
-
-		// Subscribers got the remote's changes from its session, but never its first value, which might have been live.
-		gaps := ""
-		for _, status := range p.local.links() {
-			gaps += status.LastGap
-		}
-		if qos == 0 && gaps != "" || qos == 1 && !strings.Contains(gaps, `"t/first"`) {
-			t.Errorf("the last gap is %q", gaps)
-		}
-		letters := p.local.peek(dlq)
-		if qos == 0 && len(letters) > 0 || qos == 1 && (len(letters) == 0 || string(letters[0].Body) != "far") {
-			t.Errorf("got the dead letters %+v, want the remote's first value if it had QoS 1", letters)
-		}
+		p.expectNoGapOrDeadLetter()
 	})
 }
 
@@ -259,21 +257,68 @@ func TestPoisonRetainedMessageIsNotSentAgain(t *testing.T) {
 	p.local.holds(dlq, 1)
 }
 
-func TestRemoteThatHidesAllRetainedMessagesClearsNothing(t *testing.T) {
+func (p *mqttPair) expectNoGapOrDeadLetter() {
+	p.local.t.Helper()
+	for _, status := range p.local.links() {
+		if status.Gaps != 0 || status.Poison != 0 {
+			p.local.t.Errorf("status = %+v, want no gap and no poison message", status)
+		}
+	}
+}
+
+func TestRemoteThatKeepsTheSessionButLosesValuesIsRepaired(t *testing.T) {
+	cases := []journey{{"out", "local", "5"}, {"out", "local", "3.1.1"}, {"both", "local", "5"}, {"both", "local", "3.1.1"}}
+	each(t, cases, func(t *testing.T, j journey) {
+		p, _, _ := j.pair(t)
+		want := p.local.retainMany(3, 1)
+		p.start()
+		p.far.awaitRetained(want)
+		p.reconnect(want)
+		for _, outage := range []struct{ begin, end func() }{{p.cut, p.heal}, {p.local.stop, p.start}} {
+			p.settle()
+			outage.begin()
+			check(t, p.far.engine.DeleteRetained(t.Context(), []string{"t/0"}))
+			if j.links == "out" {
+				p.far.retain("t/1", "rolled back", 0)
+			}
+			outage.end()
+			p.far.awaitRetained(want)
+			p.local.awaitRetained(want)
+			p.expectNoGapOrDeadLetter()
+		}
+	})
+}
+
+func TestValueThatTheRemoteNoLongerSendsIsKept(t *testing.T) {
 	t.Parallel()
-	p := newMQTTPair(t, directed("in")...)
-	want := p.far.retainMany(20, 1)
+	p := newMQTTPair(t, directed("both")...)
+	want := p.far.retainMany(3, 1)
 	p.start()
 	p.local.awaitRetained(want)
-	p.cut()
-	var topics []string
-	for topic := range want {
-		topics = append(topics, topic)
-	}
-	check(t, p.far.engine.DeleteRetained(t.Context(), topics))
-	p.heal()
-	p.local.awaitState(bridge.StateIdle, "any of its 20 retained messages")
+	check(t, p.far.engine.DeleteRetained(t.Context(), []string{"t/0"}))
+	p.reconnect(want)
 	p.local.awaitRetained(want)
+}
+
+func TestIncomingLinkKeepsNoRecordOfAMessageThatIsGone(t *testing.T) {
+	t.Parallel()
+	p := newMQTTPair(t, directed("in")...)
+	want := p.far.retainMany(2, 1)
+	p.start()
+	p.local.awaitRetained(want)
+	p.settle()
+	p.cut()
+	p.far.retain("t/0", "", 0)
+	p.local.retain("t/0", "", 0)
+	p.heal()
+	p.local.await("one record", func() bool {
+		n := 0
+		check(t, p.local.client.Records(t.Context(), "bridge/far/retained/", "", func(string, []byte) bool {
+			n++
+			return true
+		}))
+		return n == 1
+	})
 }
 
 func TestTopicThatTheRemoteHidesIsNotClearedLocally(t *testing.T) {
@@ -348,9 +393,9 @@ func TestParkedMessageDoesNotReplaceANewerRetainedOne(t *testing.T) {
 	// The parked message has an agreement, so its removal is noticed.
 	p.settle()
 	p.cut()
-	p.far.retain("t/b/full", "", 0)
+	p.local.retain("t/b/full", "", 0)
 	p.heal()
-	p.local.awaitRetained(map[string]string{"t/a/full": "new"})
+	p.far.awaitRetained(map[string]string{"t/a/full": "new"})
 }
 
 func TestRefusedBacklogIsNotCopiedAgain(t *testing.T) {
@@ -433,17 +478,18 @@ func TestParkedMessageDoesNotUndoAClear(t *testing.T) {
 		p, want := newParkingPair(t)
 		clearing := mqttPublish("t/a/full", "", 0, true)
 		clearing.SkipFull = true
+		delivered := []string{"first", "parked"}
 		if side == "local" {
 			p.local.publish(clearing)
 			p.far.awaitRetained(want)
 			p.settle()
 		} else {
-			p.cut()
 			p.far.publish(clearing)
-			p.reconnect(want)
+			p.local.holds(parkingQueue, 2)
+			delivered = append(delivered, "")
 		}
 		p.unpark()
-		p.local.expect("small", "first", "parked")
+		p.local.expect("small", delivered...)
 		p.local.awaitRetained(want)
 	})
 }
@@ -500,7 +546,7 @@ func TestSecondCopyOfARejectedRetainedMessageIsSkipped(t *testing.T) {
 	p.local.holds(dlq, 2*(1+3))
 }
 
-func TestEachOverruledMessageIsOneGap(t *testing.T) {
+func TestReplayedMessageThatLosesIsSkipped(t *testing.T) {
 	t.Parallel()
 	const n = 20
 	p := newMQTTPair(t, directed("both")...)
@@ -510,10 +556,8 @@ func TestEachOverruledMessageIsOneGap(t *testing.T) {
 	}
 	p.start()
 	p.far.awaitRetained(want)
-	p.local.await("the dead letters", func() bool { return p.local.links()[0].Poison == n })
-	if status := p.local.links()[0]; status.Gaps != n {
-		t.Errorf("status = %+v, want %d gaps", status, n)
-	}
+	p.local.await("the skipped messages", func() bool { return p.local.links()[0].Skipped >= n })
+	p.expectNoGapOrDeadLetter()
 }
 
 // A live message that is slow to store fills the remote's window, so the remote responds to pings but sends no replay.

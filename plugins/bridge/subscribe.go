@@ -2,10 +2,8 @@ package bridge
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/leasemq/broker/core/match"
@@ -53,33 +51,15 @@ func (s *session) run(ctx context.Context, c *connection) {
 	}
 	if err := sub.tidy(ctx); err != nil {
 		c.fail(err)
-	} else if err := sub.mark(ctx); err != nil {
-		c.fail(err)
 	}
 }
 
-// markerLevel replaces the wildcards of a link's filter, which gives an unused topic that the bridge may subscribe to.
-const markerLevel = "leasemq-session-marker"
-
-// marker returns the subscription for mark, if the session can have one.
-func (s *subscriber) marker() (driver.Subscription, bool) {
-	i := slices.IndexFunc(s.links, func(l *link) bool { return l.incoming() && strings.ContainsAny(l.Topic, "+#") })
-	if i < 0 || s.remote.CleanSession || !s.peer.ReportsMissing() {
-		return driver.Subscription{}, false
-	}
-	topic := strings.NewReplacer("+", markerLevel, "#", markerLevel).Replace(s.links[i].remoteFilter())
-	return driver.Subscription{Filter: topic, QoS: s.links[i].maxQoS()}, true
-}
-
-// filters returns the filters of the incoming links and the marker, as the remote knows them.
+// filters returns the filters of the incoming links, as the remote knows them.
 func (s *subscriber) filters() (filters []string) {
 	for _, l := range s.links {
 		if l.incoming() {
 			filters = append(filters, l.remoteFilter())
 		}
-	}
-	if marker, ok := s.marker(); ok {
-		filters = append(filters, marker.Filter)
 	}
 	return filters
 }
@@ -94,91 +74,27 @@ func (s *subscriber) recordFilters(ctx context.Context) error {
 	return s.update(ctx, func(r *sessionRecord) { r.Subscriptions = slices.Concat(stored, added) })
 }
 
-// mark adds a subscription by which the next connection recognizes the session. The Session Present flag is not enough: if
-// the CONNACK that announces a new session is lost, the next one reports that empty session as present.
-func (s *subscriber) mark(ctx context.Context) error {
-	marker, ok := s.marker()
-	if !ok {
-		return nil
-	}
-	refusals, err := s.peer.Subscribe(ctx, marker)
-	if err != nil || refusals[0] != nil {
-		return err
-	}
-	s.changing.Lock()
-	defer s.changing.Unlock()
-	return s.update(ctx, func(r *sessionRecord) { r.Marker = marker.Filter })
-}
-
-// checkMarker removes the subscription that mark has added. If the remote did not have it, the session is a new one.
-func (s *subscriber) checkMarker(ctx context.Context) error {
-	marker := s.stored().Marker
-	if marker == "" {
-		return nil
-	}
-	// Forget it first, so that an interrupted check does not look like a lost session.
-	if err := s.update(ctx, func(r *sessionRecord) { r.Marker = "" }); err != nil {
-		return err
-	}
-	missing, err := s.peer.Unsubscribe(ctx, marker)
-	if missing {
-		return s.renew(ctx)
-	}
-	if err == nil && s.peer.ReportsMissing() {
-		s.dialer.Unanswered = false
-	}
-	return err
-}
-
-// checkBacklog decides about a session that an unanswered login may have started, and that has no marker. Such a session has
-// no subscriptions, so any message shows that this is the earlier one. Otherwise, it is safer to count that one as lost.
-func (s *subscriber) checkBacklog(ctx context.Context) error {
-	if s.awaitBacklog(ctx) {
-		return nil
-	}
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	reason := errors.New("a login got no response, so the remote may have lost the bridge's session without reporting it")
-	return s.nextEpoch(ctx, reason, s.stored().Subscriptions)
-}
-
-func (s *subscriber) awaitBacklog(ctx context.Context) (delivered bool) {
-	ctx, cancel := context.WithTimeout(ctx, backlogPatience)
-	defer cancel()
-	return s.peer.AwaitBacklog(ctx)
-}
-
 // resume waits for the messages that the remote has kept for the session. Retained messages must not be requested
 // earlier, because those with QoS 0 would overtake older values.
 func (s *subscriber) resume(ctx context.Context) error {
-	if err := s.checkMarker(ctx); err != nil {
-		return err
-	}
-	doubtful := s.dialer.Unanswered && s.stored().Subscriptions != nil
-	if doubtful {
-		if err := s.checkBacklog(ctx); err != nil {
-			return err
-		}
-	}
-	s.dialer.Unanswered = false
 	if err := s.recordFilters(ctx); err != nil {
 		return err
 	}
-	s.recordLogin(ctx, false)
 	var subscriptions []driver.Subscription
 	for _, l := range s.links {
 		if l.incoming() {
 			subscriptions = append(subscriptions, driver.Subscription{Filter: l.remoteFilter(), QoS: l.maxQoS()})
 		}
 	}
-	if !s.peer.Resumed() || subscriptions == nil || doubtful {
+	if !s.peer.Resumed() || subscriptions == nil {
 		return nil
 	}
 	if _, err := s.peer.Subscribe(ctx, subscriptions...); err != nil { // a new link need not wait
 		return err
 	}
-	s.awaitBacklog(ctx)
+	patience, cancel := context.WithTimeout(ctx, backlogPatience)
+	defer cancel()
+	s.peer.AwaitBacklog(patience)
 	return ctx.Err()
 }
 
@@ -231,24 +147,15 @@ func (s *subscriber) runOutgoing(ctx context.Context, l *link, pulled map[*link]
 	}
 }
 
-// tidy removes the subscriptions and agreements that links of an earlier configuration have left.
+// tidy removes the subscriptions and agreements that no link needs.
 func (s *subscriber) tidy(ctx context.Context) error {
 	s.changing.Lock()
 	err := s.expect(ctx, nil)
 	s.changing.Unlock()
-	if err != nil || s.tidied {
+	if err != nil {
 		return err
 	}
-	err = s.agreements.pages(ctx, func(page []*agreement) error {
-		for _, agreed := range page {
-			if !slices.ContainsFunc(s.links, func(l *link) bool { return l.moves(agreed.topics) }) {
-				s.agreements.confirm(agreed.topics, nil)
-			}
-		}
-		return s.agreements.flush(ctx)
-	})
-	s.tidied = err == nil
-	return err
+	return s.agreements.pages(ctx, func(page []*agreement) error { return s.agreements.prune(ctx, page) })
 }
 
 // expect removes the subscriptions that no link has, and records that the session may get the extra ones. The caller holds

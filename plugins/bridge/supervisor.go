@@ -153,11 +153,8 @@ func (s *supervisor) serve(ctx context.Context, address string) error {
 	}
 	var running sync.WaitGroup
 	if s.session != nil {
+		s.session.begin(ctx, c)
 		defer s.session.end(ctx)
-		if err := s.session.begin(ctx, c); err != nil {
-			c.Close()
-			return fmt.Errorf("%w: %w", errLost, cmp.Or(context.Cause(ctx), err))
-		}
 	}
 	for _, l := range s.links {
 		l.status.connect(address, s.session != nil && l.incoming())
@@ -202,7 +199,7 @@ func (s *supervisor) dial(ctx context.Context, address string, c *connection) (_
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	if s.session != nil {
-		return s.session.dial(ctx, o)
+		return s.session.dialer.Dial(ctx, o)
 	}
 	return map[string]driver.Dial{protocolAMQP: amqp.Dial, protocolSQS: sqs.Dial}[r.protocol()](ctx, o)
 }

@@ -112,14 +112,12 @@ type Session interface {
 	// Resumed reports whether the remote still had the session of an earlier connection.
 	Resumed() bool
 	// AwaitBacklog waits until the messages that the remote had kept for the session seem to have arrived, or the context
-	// ends. It reports whether the connection has had any message.
-	AwaitBacklog(context.Context) (delivered bool)
+	// ends.
+	AwaitBacklog(context.Context)
 	// Subscribe returns the remote's refusal of each subscription, or nil if it has accepted it.
 	Subscribe(context.Context, ...Subscription) (refusals []error, err error)
 	// Unsubscribe reports whether the remote says that one of the subscriptions did not exist.
 	Unsubscribe(ctx context.Context, filters ...string) (missing bool, err error)
-	// ReportsMissing reports whether Unsubscribe can detect a missing subscription, which needs MQTT 5.
-	ReportsMissing() bool
 	// Replaying reports whether the remote may have yet to send retained messages that Subscribe has asked for. Only a LeaseMQ
 	// remote says so. For any other, Replaying reports whether unacknowledged messages may keep it from sending more.
 	Replaying(context.Context) (bool, error)
@@ -131,8 +129,6 @@ type Subscription struct {
 	QoS    byte
 	// Retained asks for the retained messages. MQTT 3.1.1 always sends them, so it ignores a subscription without this option.
 	Retained bool
-	// Own also asks for the messages that the session itself has published.
-	Own bool
 }
 
 // Placeholder stands for the name of the local queue or topic in the template of an address.

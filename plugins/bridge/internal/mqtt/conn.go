@@ -16,7 +16,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/eclipse/paho.golang/packets"
@@ -55,12 +54,6 @@ type Dialer struct {
 	CleanSession bool
 	// StateTopic, if set, has the retained message 1 at the remote while the bridge is connected, and otherwise 0.
 	StateTopic string
-	// BeforeLogin, if set, runs before each CONNECT packet is sent.
-	BeforeLogin func(context.Context)
-	// Level is the protocol level that the remote has last accepted, or 0.
-	Level byte
-	// Unanswered is set when a login at that level gets no response. It may have started a session. The caller resets it.
-	Unanswered bool
 
 	knows5   bool // the remote has accepted MQTT 5
 	likeNATS bool // the remote has refused the dots in the client ID, as nats-server does
@@ -81,8 +74,6 @@ type conn struct {
 	closed  context.Context
 	stop    context.CancelFunc
 	running sync.WaitGroup
-
-	delivered atomic.Bool // the remote has sent a message
 
 	writing sync.Mutex    // makes the order of pings and acknowledgements on the wire that of their lists
 	wake    chan struct{} // wakes the control goroutine when acknowledgements or a ping are due
@@ -167,17 +158,12 @@ func (d *Dialer) connect(ctx context.Context, o driver.Options, level byte) (dri
 
 // login sends the CONNECT packet, and applies the response.
 func (c *conn) login(ctx context.Context) error {
-	d := c.dialer
-	if d.BeforeLogin != nil {
-		d.BeforeLogin(ctx)
-	}
 	if err := encode(c.socket, c.level, c.connectPacket()); err != nil {
 		return err
 	}
 	response, err := c.input.next(ctx)
 	c.input.release()
 	if err != nil {
-		d.Unanswered = d.Unanswered || c.level == d.Level
 		return err
 	}
 	ack, ok := response.Content.(*packets.Connack)
@@ -194,7 +180,6 @@ func (c *conn) login(ctx context.Context) error {
 		return fmt.Errorf("the remote refused the login of user %q: %s", c.o.User, reason(ack.ReasonCode, ack.Properties.ReasonString))
 	}
 	c.limits, c.resumed = ack.Properties, ack.SessionPresent
-	d.Level = c.level
 	c.recognize(ack.Properties)
 	window := math.MaxUint16 / 2 // leaves packet IDs for subscriptions
 	if limit := c.limits.ReceiveMaximum; limit != nil {
@@ -244,7 +229,6 @@ func (c *conn) read() error {
 func (c *conn) handle(p *packets.ControlPacket) error {
 	switch content := p.Content.(type) {
 	case *packets.Publish:
-		c.delivered.Store(true)
 		return c.receive(content, c.input.raw)
 	case *packets.Puback, *packets.Suback, *packets.Unsuback:
 		c.mu.Lock()

@@ -27,7 +27,7 @@ func (c *conn) Subscribe(ctx context.Context, subscriptions ...driver.Subscripti
 		if c.level != level5 && !s.Retained {
 			continue
 		}
-		options := packets.SubOptions{Topic: s.Filter, QoS: s.QoS, NoLocal: !s.Own, RetainAsPublished: true}
+		options := packets.SubOptions{Topic: s.Filter, QoS: s.QoS, NoLocal: true, RetainAsPublished: true}
 		if !s.Retained {
 			options.RetainHandling = sendNoRetained
 		}
@@ -62,9 +62,6 @@ func subscribeResult(response *packets.ControlPacket) error {
 	}
 	return nil
 }
-
-// ReportsMissing implements [driver.Session].
-func (c *conn) ReportsMissing() bool { return c.level == level5 }
 
 // Unsubscribe implements [driver.Session].
 func (c *conn) Unsubscribe(ctx context.Context, filters ...string) (missing bool, _ error) {
@@ -102,15 +99,15 @@ func (c *conn) request(p packets.Packet, id *uint16) (_ <-chan *packets.ControlP
 // MQTT does not mark the end of a backlog. But a remote that has one keeps its window full, so the backlog has ended if
 // the remote had room in its window when it responded to a ping. A remote that reads its backlog from a disk may lag, so
 // that must happen several times in a row.
-func (c *conn) AwaitBacklog(ctx context.Context) (delivered bool) {
+func (c *conn) AwaitBacklog(ctx context.Context) {
 	const rounds, interval = 4, 50 * time.Millisecond
 	for streak := 0; streak < rounds; {
 		if !wait.For(ctx.Done(), interval) {
-			return c.delivered.Load()
+			return
 		}
 		full, err := c.windowFull(ctx)
 		if err != nil {
-			return c.delivered.Load()
+			return
 		}
 		streak++
 		if full {
@@ -118,7 +115,6 @@ func (c *conn) AwaitBacklog(ctx context.Context) (delivered bool) {
 		}
 	}
 	c.checkBacklogSize()
-	return c.delivered.Load()
 }
 
 // Replaying implements [driver.Session].
