@@ -35,7 +35,7 @@ func TestOnlySlowRoutesWaitLongForThePrimary(t *testing.T) {
 		}
 		for _, rt := range s.definitionRoutes() {
 			want := http.StatusServiceUnavailable
-			if rt.action == "definitions.import" || rt.action == "definitions.export" {
+			if rt.action == "definitions.import" || rt.action == "definitions.apply" || rt.action == "definitions.export" {
 				want = http.StatusNoContent
 			}
 			ctx := context.WithValue(t.Context(), callerKey{}, &caller{remote: new(net.TCPAddr)})
