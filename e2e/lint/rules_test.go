@@ -109,7 +109,7 @@ func importRules() []importRule {
 		{
 			"frontends/admin",
 			[]string{"core/...", "configs", "plugins", "frontends", "frontends/admin/...", "frontends/awswire", "frontends/transcode", "internal/definitions", "internal/explain", "internal/queuesettings", "internal/status"},
-			[]string{".", "storage", "cluster/router/...", "frontends/frontendtest", "plugins/plugintest"},
+			[]string{".", "storage", "cluster/clustertest", "cluster/router/...", "frontends/frontendtest", "plugins/plugintest"},
 		},
 		{
 			"frontends/*",

@@ -288,7 +288,7 @@ func TestInvalidDefinitionsAreRefused(t *testing.T) {
 		"unsupported hash":        definitions.Put(definitions.KindUser, "ann", definitions.User{Hash: "plain"}),
 		"invalid ID":              definitions.Put(definitions.KindAccessKey, "a/b", definitions.AccessKey{Secret: "x"}),
 		"invalid role":            definitions.Put(definitions.KindRole, "ann", definitions.Role{Role: "root"}),
-		"use a user or token":     definitions.Put(definitions.KindRole, "jwt:*", definitions.Role{Role: "admin"}),
+		"use a user name":         definitions.Put(definitions.KindRole, "jwt:*", definitions.Role{Role: "admin"}),
 		"queues: use a positive":  definitions.Put(definitions.KindQuota, "*", definitions.Quota{Queues: new(int64(-1))}),
 		"cannot be nested":        definitions.Put(definitions.KindPermission, "group:g", definitions.Permission{Members: []string{"g"}}),
 		"must be one line":        rulesOp("user:ann", "queue read a\nuser *\nqueue all *"),

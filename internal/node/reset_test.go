@@ -285,7 +285,7 @@ func TestResetRequestIsRestricted(t *testing.T) {
 	refuses(n, 403, "Key", "billing:wrong")
 	postAWS(t, n, 200, resetPath, "", "Key", "billing:b-secret")
 	postAWS(t, n, 200, "/?Action=GetQueueUrl&QueueName=orders", "", "Key", "billing:b-secret")
-	applyOps(t, n, rulesOp("user:billing", "queue all orders"), definitions.Put(definitions.KindRole, "orders-api", definitions.Role{Role: "admin"}))
+	applyOps(t, n, rulesOp("user:billing", "queue all orders"), userOp(t, "orders-api", ""), definitions.Put(definitions.KindRole, "orders-api", definitions.Role{Role: "admin"}))
 	postAWS(t, n, 200, resetPath, "", "Key", "orders-api:a-secret")
 	refuses(n, 403, "Key", "billing:b-secret")
 	noError(t, n.Close())
@@ -295,7 +295,7 @@ func TestResetRequestIsRestricted(t *testing.T) {
 func TestResetIsAudited(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "audit.log")
 	n := runDev(t, broker.Configure(withKeys), broker.Set("log.audit_file", path))
-	applyOps(t, n, definitions.Put(definitions.KindRole, "orders-api", definitions.Role{Role: "admin"}))
+	applyOps(t, n, userOp(t, "orders-api", ""), definitions.Put(definitions.KindRole, "orders-api", definitions.Role{Role: "admin"}))
 	postAWS(t, n, 200, baselinePath, "", "Key", "orders-api:a-secret")
 	postAWS(t, n, 200, resetPath, "", "Key", "orders-api:a-secret")
 	postAWS(t, n, 403, resetPath, "", "Key", "billing:b-secret")
