@@ -36,6 +36,7 @@ func (b *builder) file(path string) {
 		b.fail("configuration: %w", err)
 		return
 	}
+	b.out.EmptyFile = len(data) == 0
 	d := decoder{builder: b, source: path, isFile: true, mode: permissions(info)}
 	before := len(b.errs)
 	if n := d.parse(string(data)); n != nil {

@@ -32,6 +32,8 @@ type Loaded struct {
 	// An unknown BROKER_* variable is at most a warning, because the user may not have set it. For example, Kubernetes
 	// sets BROKER_PORT if a service is named "broker". The variable of a removed key is an error.
 	Warnings []string
+	// EmptyFile reports whether Sources.File had no bytes, as it does for a moment while a program overwrites it.
+	EmptyFile bool
 
 	origins    map[string]string
 	queueIndex map[string]int // maps a queue's name to its index in Config.Queues

@@ -49,6 +49,9 @@ func newServeCommand(std streams, name string, settings *settingFlags) *cobra.Co
 		}
 		load := func() (*configs.Loaded, error) {
 			next, err := settings.load(cmd)
+			if next.EmptyFile && !loaded.EmptyFile {
+				return next, fmt.Errorf("%s is empty; to use no settings, leave a comment in it", settings.file)
+			}
 			logWarnings(std.err, next)
 			return next, err
 		}
