@@ -392,7 +392,7 @@ func TestDefinitionsChangeOnlyByCommand(t *testing.T) {
 	expectLogin("device-0", true)
 	expectLogin("device-1", false)
 
-	c.expect(m, 0, "saved user root", "user", "set", "root", "--generate")
+	c.expect(m, 0, "make the same change there", "user", "set", "root", "--generate")
 	apply(6, "nothing was changed", "--if-safe")
 	expectLogin("device-0", true)
 	apply(6, `kept the API's version of user "root"`, "--yes")

@@ -224,6 +224,12 @@ func (d definitionsAPI) change(a *backend, r *http.Request, ops ...definitions.O
 		return out, err
 	}
 	out.Warnings = warnings
+	for _, e := range changes {
+		if old, _ := d.store.Get(e.Kind, e.Name); old.Source.File != "" {
+			out.Warnings = append(out.Warnings, fmt.Sprintf(
+				"%s came from %s; make the same change there, or 'broker definitions apply' will report a conflict", e.Key, old.Source.File))
+		}
+	}
 	proceed, err := d.confirm(a, r, &out.Outcome, changes, nil)
 	if proceed {
 		err = d.commit(r, &out.Outcome, ops...)
