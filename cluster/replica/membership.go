@@ -203,14 +203,18 @@ func (m *membership) leaseHolder() leaseHolder {
 
 // primary returns the node to relay clients to. This is the primary named in the log, unless a live node announces a
 // later epoch by gossip. Just after startup the log has not been read yet, so only gossip is used.
-func (m *membership) primary() (p relay.Primary) {
+func (m *membership) primary() relay.Primary {
 	members, _ := m.gossip.Watch()
+	return m.primaryAmong(members)
+}
+
+func (m *membership) primaryAmong(members []gossip.Member) (p relay.Primary) {
 	holder := m.leaseHolder()
 	for _, peer := range members {
 		switch n := peer.Node; {
 		case n.Relay == "", !heldBy(recovery.FindMember(m.meta.get().Log, n.Name), peer):
 		case holder.epoch > 0 && n.PrimaryEpoch <= holder.epoch:
-			if n.Name == holder.node {
+			if n.Name == holder.node && holder.epoch >= p.Epoch {
 				p = relay.Primary{Node: n.Name, Address: n.Relay, Epoch: holder.epoch}
 			}
 		case peer.State == gossip.Alive && n.PrimaryEpoch > p.Epoch:

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/internal/gossip"
 	"github.com/leasemq/broker/cluster/internal/recovery"
 )
 
@@ -58,5 +59,22 @@ func TestReseedForgetsTheLeaseHolder(t *testing.T) {
 	}
 	if err := meta.update(func(md *metadata) { md.Generation++ }); err != nil || m.leaseHolder() != (leaseHolder{}) {
 		t.Errorf("lease holder in the next generation = %+v (error %v), want none", m.leaseHolder(), err)
+	}
+}
+
+// A former primary whose disk hangs has not read its successor's epoch record.
+func TestLaterEpochFromGossipOverridesTheLeaseHolder(t *testing.T) {
+	meta, err := openMetadata(t.TempDir(), "c", "b", 0, slog.Default())
+	if err != nil {
+		t.Fatal(err)
+	}
+	m := &membership{meta: meta}
+	m.observeEpoch(7, cluster.Epoch{Node: "b"})
+	a := gossip.Member{State: gossip.Alive, Node: gossip.Node{Name: "a", Relay: "a:1", PrimaryEpoch: 8}}
+	b := gossip.Member{State: gossip.Alive, Node: gossip.Node{Name: "b", Relay: "b:1"}}
+	for _, members := range [][]gossip.Member{{a, b}, {b, a}} {
+		if p := m.primaryAmong(members); p.Node != "a" || p.Epoch != 8 {
+			t.Errorf("with %s listed first, the primary is %+v, want a in epoch 8", members[0].Node.Name, p)
+		}
 	}
 }
