@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"slices"
 	"strconv"
 	"time"
@@ -22,9 +23,6 @@ const (
 	probeDivisor  = 8 // probe after AckTimeout/8 without progress, in addition to the usual latency
 	probeInterval = 50 * time.Millisecond
 	probeMark     = "-" // precedes the number in a probe's reply subject
-	// maxGapTries is how often the server may reject a record because the previous record is missing from the log.
-	// After that many rejections, the append fails.
-	maxGapTries = 3
 )
 
 // pendingAppend is a record that Append has sent but the server has not acknowledged. Resending cannot create a
@@ -35,26 +33,24 @@ type pendingAppend struct {
 	// the record.
 	reply uint64
 	m     *nats.Msg
+	sum   uint32 // checksum of the record
 	done  func(seq uint64, err error)
 	since time.Time
 	timer *time.Timer
 
 	sent     uint64 // value of Log.last at the latest transmission
 	doubtful bool   // the record may not have reached the current leader
-	reads    int    // reads of resolveConflict that timed out; only resendLoop uses it
+	reads    int    // calls of readFor that timed out; only resendLoop uses it
 	// conflict is set if the server says that sequence number prev+1 is taken. The record stored there may be this one,
 	// from an earlier attempt.
 	conflict error
-	// gaps counts how often the server rejected this record because the previous one is missing from the log.
-	// Rejections are not counted while an earlier record is pending, because that record may still fill the gap.
-	gaps int
 }
 
 // Append implements cluster.Log. If the log leader changes, unacknowledged records are resent to the new one. Appends
 // fail after the log has acknowledged nothing for cluster.GraceLeases times AckTimeout.
 func (l *Log) Append(prev uint64, data []byte, done func(seq uint64, err error)) {
 	r := &pendingAppend{
-		prev: prev, done: done, since: time.Now(),
+		prev: prev, done: done, since: time.Now(), sum: crc32.ChecksumIEEE(data),
 		m: &nats.Msg{Subject: l.subject, Data: data, Header: nats.Header{headerExpectedLast: {strconv.FormatUint(prev, 10)}}},
 	}
 	l.mu.Lock()
@@ -112,6 +108,7 @@ func (l *Log) complete(r *pendingAppend, seq uint64, err error) {
 		r.timer.Stop()
 	}
 	if i >= 0 && err == nil {
+		l.acked.advance(seq, seq, r.sum)
 		l.progressAt = time.Now()
 		// The limit keeps one stall from delaying the detection of the next.
 		l.latency += min(l.progressAt.Sub(r.since)-l.latency, l.o.AckTimeout/probeDivisor) / 4
@@ -139,12 +136,11 @@ func (l *Log) handleAck(r *pendingAppend, a *ack, err error) {
 		l.doubt(r)
 	default:
 		l.mu.Lock()
-		if len(l.appends) > 0 && l.appends[0] == r {
-			r.gaps++
-		}
-		lost := r.gaps == maxGapTries
+		l.acked.observe(wrong.Last)
+		// The previous record is neither pending nor acknowledged, so nothing will fill the gap.
+		ahead := slices.Index(l.appends, r) == 0 && r.prev > l.acked.last
 		l.mu.Unlock()
-		if lost {
+		if ahead {
 			l.complete(r, 0, err)
 			return
 		}
@@ -199,6 +195,9 @@ func (l *Log) checkPending() (overdue bool) {
 		}
 		return true
 	}
+	if len(all) > 0 {
+		l.verifyAcked(all[0])
+	}
 	if doubtful {
 		probe := &nats.Msg{Subject: l.subject, Reply: reply, Header: nats.Header{headerExpectedLast: {strconv.FormatUint(probeSeq, 10)}}}
 		_ = l.nc.PublishMsg(probe) // another one follows
@@ -220,10 +219,12 @@ func (l *Log) handleProbe(n uint64, err error) {
 	}
 	var lost []*pendingAppend
 	l.mu.Lock()
+	l.acked.observe(wrong.Last)
 	for _, r := range l.appends {
 		switch {
 		case r.prev < wrong.Last:
 			r.conflict = wrong
+		case wrong.Last < l.acked.last, l.acked.inDoubt(): // see ackedAppend
 		case r.sent < n || lost != nil: // the leader also rejects the records that follow a lost one
 			r.sent, r.doubtful, lost = l.last, false, append(lost, r)
 		}
@@ -246,18 +247,76 @@ func (l *Log) resolveConflict(r *pendingAppend, wrong error) bool {
 	if !pending {
 		return true
 	}
-	// A short timeout skips a replica that does not respond. It grows, in case the link is slow.
-	ctx, cancel := context.WithTimeout(context.Background(), min(moveTryWait<<min(r.reads, 5), l.o.AckTimeout/2))
-	defer cancel()
-	m, err := l.stream.GetMsg(ctx, r.prev+1)
+	data, err := l.readFor(r, r.prev+1)
 	switch {
-	case err != nil && ctx.Err() != nil:
-		r.reads++
 	case err != nil:
-	case bytes.Equal(m.Data, r.m.Data):
+	case bytes.Equal(data, r.m.Data):
 		l.complete(r, r.prev+1, nil)
 	default:
 		l.complete(r, 0, wrong)
 	}
 	return err == nil
+}
+
+// readFor reads a stored record that decides the outcome of r.
+func (l *Log) readFor(r *pendingAppend, seq uint64) ([]byte, error) {
+	// A short timeout skips a replica that does not respond. It grows, in case the link is slow.
+	ctx, cancel := context.WithTimeout(context.Background(), min(moveTryWait<<min(r.reads, 5), l.o.AckTimeout/2))
+	defer cancel()
+	m, err := l.stream.GetMsg(ctx, seq)
+	if err == nil {
+		return m.Data, nil
+	}
+	if ctx.Err() != nil {
+		r.reads++
+	}
+	return nil, err
+}
+
+// ackedAppend describes the latest append that the log has acknowledged.
+//
+// If a server says that the log ends before it, either that server is a deposed leader or the log has lost records. After
+// a loss, another primary can fill the log up to the same sequence number, and the log would accept a resent record that
+// no other node applies. So nothing is resent until the acknowledged record has been read back. If it cannot be, the
+// pending appends time out.
+type ackedAppend struct {
+	first, last uint64 // sequence numbers; they differ for an atomic batch
+	sum         uint32 // checksum of the first record
+	disputed    bool   // a server has said that the log ends earlier
+	verified    bool   // the first record has been read back since then
+}
+
+func (a *ackedAppend) advance(first, last uint64, sum uint32) {
+	if last > a.last {
+		*a = ackedAppend{first: first, last: last, sum: sum}
+	}
+}
+
+// observe records where the log ends according to a server.
+func (a *ackedAppend) observe(last uint64) { a.disputed = a.disputed || last < a.last }
+
+func (a *ackedAppend) inDoubt() bool { return a.disputed && !a.verified }
+
+// verifyAcked reads the acknowledged record back if it is in doubt. If another record has taken its place, the oldest
+// pending append fails.
+func (l *Log) verifyAcked(oldest *pendingAppend) {
+	l.mu.Lock()
+	acked := l.acked
+	l.mu.Unlock()
+	if !acked.inDoubt() {
+		return
+	}
+	data, err := l.readFor(oldest, acked.first)
+	if err != nil {
+		return
+	}
+	if crc32.ChecksumIEEE(data) != acked.sum {
+		l.complete(oldest, 0, fmt.Errorf("the log has lost the acknowledged record %d", acked.first))
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.acked == acked {
+		l.acked.verified = true
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"slices"
 	"strconv"
 	"strings"
@@ -49,6 +50,7 @@ type Log struct {
 	appends []*pendingAppend         // pending Append calls, oldest first
 	batches map[uint64]*pendingBatch // pending AppendAtomic calls, by the number in their reply subject
 	last    uint64                   // counter that gives each request its own NATS reply subject
+	acked   ackedAppend
 	closed  bool
 
 	progressAt time.Time     // when an Append last succeeded; guarded by mu
@@ -155,7 +157,11 @@ func (l *Log) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (
 			return 0, fmt.Errorf("%w: %d records of batch %q were stored, want %d of %q",
 				cluster.ErrUnknown, a.ack.Count, a.ack.Batch, len(records), batch)
 		}
-		return a.ack.Seq - a.ack.Count + 1, nil
+		first := a.ack.Seq - a.ack.Count + 1
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.acked.advance(first, a.ack.Seq, crc32.ChecksumIEEE(records[0]))
+		return first, nil
 	case <-ctx.Done():
 		return 0, fmt.Errorf("%w: %w", cluster.ErrUnknown, ctx.Err())
 	}
