@@ -3,6 +3,7 @@ package gossip
 import (
 	"context"
 	"log/slog"
+	"net"
 	"strings"
 )
 
@@ -27,6 +28,9 @@ func parseLine(line string) (slog.Level, string) {
 	}
 	text = strings.TrimPrefix(text, "memberlist: ")
 	text = strings.Replace(text, undecryptable, "the sender does not use this node's cluster secret", 1)
+	if strings.HasSuffix(text, net.ErrClosed.Error()) { // this node is shutting down
+		return slog.LevelDebug, text
+	}
 	switch level {
 	case "[ERR":
 		return slog.LevelWarn, text

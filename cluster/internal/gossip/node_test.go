@@ -160,6 +160,8 @@ func TestParseMemberlistLogLine(t *testing.T) {
 		"[ERR] Failed to shut down": {slog.LevelWarn, "Failed to shut down"},
 		"free [::1] text":           {slog.LevelInfo, "free [::1] text"},
 		"":                          {slog.LevelInfo, ""},
+
+		"[ERR] memberlist: use of closed network connection": {slog.LevelDebug, "use of closed network connection"},
 	} {
 		if level, text := parseLine(line); level != want.level || text != want.text {
 			t.Errorf("parseLine(%q) = %v %q, want %v %q", line, level, text, want.level, want.text)

@@ -315,11 +315,16 @@ func (s serverLog) write(level slog.Level, format string, v []any) {
 // Noticef implements server.Logger. Notices are rarely useful, so they are logged at debug level.
 func (s serverLog) Noticef(format string, v ...any) { s.write(slog.LevelDebug, format, v) }
 
-// Warnf implements server.Logger. It drops two NATS warnings that do not apply to the embedded server.
+// Warnf implements server.Logger. It drops two NATS warnings that do not apply to the embedded server, and logs those
+// of a normal start or stop at debug level. The cluster reports a lasting lack of peers or of a leader separately.
 func (s serverLog) Warnf(format string, v ...any) {
 	switch text := fmt.Sprintf(format, v...); {
 	case strings.HasPrefix(text, "Plaintext passwords"): // harmless: the passwords are generated and never written to a file
 	case strings.HasPrefix(text, "TLS certificate chain and hostname of solicited routes"): // harmless: VerifyConnection checks the certificate
+	case strings.HasPrefix(text, "Waiting for routing to be established"),
+		strings.HasPrefix(text, "JetStream has not established contact with a meta leader"),
+		strings.HasPrefix(text, "Metalayer blocking snapshot"):
+		s.write(slog.LevelDebug, format, v)
 	default:
 		s.write(slog.LevelWarn, format, v)
 	}

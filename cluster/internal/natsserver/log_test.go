@@ -1,0 +1,22 @@
+package natsserver
+
+import (
+	"log/slog"
+	"strings"
+	"testing"
+)
+
+func TestRoutineMessagesAreNotWarnings(t *testing.T) {
+	for text, want := range map[string]bool{
+		"Waiting for routing to be established...":                 false,
+		"JetStream has not established contact with a meta leader": false,
+		"Metalayer blocking snapshot starting":                     false,
+		"RAFT [a - _meta_] Corrupt WAL, will truncate":             true,
+	} {
+		var out strings.Builder
+		serverLog{log: slog.New(slog.NewTextHandler(&out, nil)), guard: func(string, []any) {}}.Warnf("%s", text)
+		if got := strings.Contains(out.String(), "WARN"); got != want {
+			t.Errorf("%q is a warning: %v, want %v", text, got, want)
+		}
+	}
+}
