@@ -62,7 +62,7 @@ func newCertRenewCommand(std streams) *cobra.Command {
 			printEscaped(std.out, "Renewed %s\n", path)
 		}
 		_, err = fmt.Fprintf(std.out, "The certificate is valid until %s for: %s\n"+
-			"If brokers run from other directories or machines, copy %s to each. No restart is needed.\n",
+			"If nodes run from other directories or machines, copy %s to each. No restart is needed.\n",
 			cert.NotAfter.Format(time.DateOnly), strings.Join(hostsOf(cert), ", "), serverFile)
 		return err
 	})

@@ -170,15 +170,15 @@ func generateSetup(dir string, hosts []string, nodes []initNode, list []plugins.
 			add("cluster-secret", clusterSecret+"\n")
 			add("admin-token", values.AdminToken+"\n")
 		}
+		add(caFile, certs.ca)
+		add(serverFile, certs.server)
+		add("server-key.pem", certs.serverKey)
 		if n.Witness {
 			continue
 		}
 		add("users", users)
 		add("acl", render(initACL, n))
 		add("sqs-secret", values.SQSSecret+"\n")
-		add(caFile, certs.ca)
-		add(serverFile, certs.server)
-		add("server-key.pem", certs.serverKey)
 		if n.Name != "" {
 			add("admin.env", render(initNodeAdminEnv, n))
 		}

@@ -48,13 +48,11 @@ func checkHosts(flag string, hosts []string) error {
 	return nil
 }
 
-// certificateHosts appends the names and addresses of all brokers to hosts. A cluster has one certificate, because a
+// certificateHosts appends the names and addresses of all nodes to hosts. A cluster has one certificate, because a
 // client that connects to a standby completes its handshake with the primary. Lookup failures are ignored.
 func certificateHosts(hosts []string, nodes []initNode) []string {
 	for _, n := range nodes {
-		if !n.Witness {
-			hosts = appendHosts(hosts, n.Host)
-		}
+		hosts = appendHosts(hosts, n.Host)
 	}
 	if len(nodes) == 0 || nodes[0].Local() {
 		name, _ := os.Hostname()

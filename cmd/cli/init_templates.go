@@ -38,15 +38,15 @@ cluster:
 {{- end}}
 users_file: $CONFIG_DIR/users
 acl_file: $CONFIG_DIR/acl
+{{- end}}
 tls:
   cert_file: $CONFIG_DIR/server.pem
   key_file: $CONFIG_DIR/server-key.pem
 {{- with .HostNames}}
-# The names that the URLs in SNS messages may have. Behind a proxy, set sqs.url_base.
+# The names that HTTP requests and the URLs in SNS messages may have. Behind a proxy, set sqs.url_base.
 allowed_hosts:
 {{- range .}}
   - "{{.}}"
-{{- end}}
 {{- end}}
 {{- end}}
 
@@ -54,8 +54,8 @@ admin:
 {{- if .PortOffset}}
   listen: ":{{.Port 9325}}"
 {{- end}}
-{{- if not .Witness}}
   tls_listen: 0.0.0.0:{{.Port 9335}}
+{{- if not .Witness}}
   # The roles are monitor (read-only, also for /metrics), operator and admin.
   roles:
     admin: [admin]
@@ -80,15 +80,6 @@ admin:
       secret_file: $CONFIG_DIR/sqs-secret
 {{- end}}
 {{- end}}
-
-# Raise this limit if more clients share one address, for example behind NAT.
-max_connections_per_address: 5000
-# These limits apply to each user.
-quotas:
-  connections: 20000
-  queues: 1000
-  subscriptions: 1000000
-  retained_size: 256MiB
 {{- end}}
 `
 
@@ -180,7 +171,7 @@ Open these ports between the nodes, and to no other machine:
 {{end}}
 Clients connect to any broker. Open these TLS ports to them:
 {{- range $node := .Nodes}}
-- {{.Name}} at {{.Host}}: {{if .Witness}}none, because it is the witness
+- {{.Name}} at {{.Host}}: {{if .Witness}}only admin {{.Port 9335}}, for monitoring, because it is the witness
 {{- else}}{{range $.Protocols}}{{.Title}} {{$node.Port .TLSPort}}, {{end}}admin {{.Port 9335}}{{end}}
 {{- end}}
 

@@ -19,7 +19,6 @@ services:
         [{name: admin-token, role: admin, secret: "${LEASEMQ_ADMIN_TOKEN:?see docs/docker.md}"}]
       BROKER_OPENWIRE_LISTEN: ":61616"
       BROKER_AMQP_LISTEN: ":5672"
-      BROKER_MAX_CONNECTIONS_PER_ADDRESS: "5000"
       BROKER_QUEUES: "{orders: {}}"
       # The login for commands that run inside the container, such as "broker queue ls".
       BROKER_ADMIN_TOKEN: ${LEASEMQ_ADMIN_TOKEN}

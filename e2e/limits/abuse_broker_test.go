@@ -158,9 +158,9 @@ func (in installation) configure(tb testing.TB, dir string, o brokerOptions) str
 	must(tb, err)
 	text = []byte(strings.ReplaceAll(string(text), "$CONFIG_DIR", string(in)))
 	must(tb, yaml.Unmarshal(text, &config))
-	if !o.quotas {
-		delete(config, "quotas")
-		delete(config, "max_connections_per_address")
+	if o.quotas {
+		config["quotas"] = object{"connections": 20000, "queues": 1000, "subscriptions": 1000000, "retained_size": "256MiB"}
+		config["max_connections_per_address"] = 5000
 	}
 	var keys []object
 	for _, user := range []string{nobody, reader, writer, manager, victim} {

@@ -251,7 +251,7 @@ func (r *attackRun) queues() map[string]int {
 	return counts
 }
 
-// quotaRefusals counts the refusals for limits that "broker init" sets. The fanout quota applies by default.
+// quotaRefusals counts the refusals for the limits of brokerOptions.quotas. The fanout quota applies by default.
 func quotaRefusals(metrics map[string]float64) float64 {
 	return metrics["quota_refusals_total"] - metrics[`quota_refusals_total{quota="fanout"}`] +
 		metrics[`listeners_dropped_connections_total{reason="per_address"}`]

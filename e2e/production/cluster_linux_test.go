@@ -246,7 +246,7 @@ func (c *cluster) storageCache(n *node) (total int64, err error) {
 }
 
 // liveHeap returns the size of the heap after a garbage collection, and saves the profile. It sends the request from the
-// node's namespace, because the admin listener of a witness is only on loopback.
+// node's namespace, because the admin listener without TLS is only on loopback.
 func (c *cluster) liveHeap(n *node) (int64, error) {
 	profile, err := exec.CommandContext(c.t.Context(), "ip", "netns", "exec", n.namespace,
 		"curl", "--silent", "--show-error", "--fail", "--max-time", "60", "--noproxy", "*",

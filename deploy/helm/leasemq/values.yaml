@@ -63,9 +63,7 @@ listeners:
   amqp: { port: 5672, tlsPort: 5671 }
 
 # Broker settings, as in broker.yaml. The chart adds its own users, access key, admin role and token to those listed here.
-config:
-  # Raise this limit if more clients share one address, for example behind a load balancer.
-  max_connections_per_address: 5000
+config: {}
 # Additional files for /etc/leasemq. Maps each file name to its text. The file "acl" holds the permissions.
 files: {}
 
