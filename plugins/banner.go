@@ -8,9 +8,10 @@ type BannerProvider interface {
 	Banner(addrs map[string]string) []string
 }
 
-// A Warner is a [Plugin] that reports settings that are valid but probably unintended. The warnings appear at startup
-// and in "broker config check".
+// A Warner is a [Plugin] that reports what an operator should act on, such as a setting that is probably unintended. The
+// warnings appear in the log, the console, "broker status" and "broker config check".
 type Warner interface {
-	// Warnings examines the plugin's configuration. It may be called before Init.
+	// Warnings may be called at any time, also before Init and concurrently, and must not block. A text must contain no
+	// secrets, and should stay the same while its condition lasts, because each new text is logged.
 	Warnings() []string
 }

@@ -30,8 +30,9 @@ const (
 // Consumers can then still delete messages, which frees more space. A Reserve is safe for concurrent use. Its methods
 // may be called only while the directory is locked.
 type Reserve struct {
-	o          Options
-	nearlyFull atomic.Bool
+	o           Options
+	nearlyFull  atomic.Bool
+	usedPercent atomic.Uint64
 
 	mu         sync.Mutex
 	held       map[string]bool // by file name; a file without an entry may be left from an earlier process
@@ -63,6 +64,9 @@ func (r *Reserve) ReleaseForStart() {
 
 // NearlyFull reports whether free space was below the watermark (see Options.MinFreeBytes) when it was last measured.
 func (r *Reserve) NearlyFull() bool { return r.nearlyFull.Load() }
+
+// UsedPercent returns how full the disk was when it was last measured, or 0 if that is unknown. It does not block.
+func (r *Reserve) UsedPercent() int { return int(r.usedPercent.Load()) }
 
 // HasRoom reports whether the replication log may write to the disk. It first reserves or releases space as needed.
 //
@@ -98,6 +102,9 @@ func (r *Reserve) adjust(ranOut bool) (missing bool) {
 	o.Profile.fitDisk(usage.TotalBytes)
 	mark := o.watermark(usage.TotalBytes)
 	r.nearlyFull.Store(usage.AvailBytes < mark)
+	if usage.AvailBytes < usage.TotalBytes {
+		r.usedPercent.Store((usage.TotalBytes - usage.AvailBytes) * 100 / usage.TotalBytes)
+	}
 	if ranOut || usage.AvailBytes < 2*floor {
 		r.release(runReserveName)
 		return true

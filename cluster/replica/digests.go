@@ -43,18 +43,6 @@ func digestMismatches(st *status.Cluster) (problems []string) {
 	return problems
 }
 
-// fileMismatches describes each node whose files differ from the cluster's definitions.
-func fileMismatches(st *status.Cluster) (warnings []string) {
-	for _, n := range st.Nodes {
-		if len(n.DifferingFiles) > 0 {
-			warnings = append(warnings, fmt.Sprintf("the files of %s differ from the cluster's definitions in %s; "+
-				"run 'broker definitions apply', or update the files; then reload that node",
-				n.Node, strings.Join(n.DifferingFiles, ", ")))
-		}
-	}
-	return warnings
-}
-
 // secretMismatches describes each pair of nodes in which one node does not accept the other's cluster secret. This
 // happens if an operator skips a step while rotating the secret. The two nodes cannot connect to each other, so only a
 // third node that can reach both sees the problem.

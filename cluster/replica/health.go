@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -36,6 +37,7 @@ const maxDiskWait = 3 * time.Second
 // also shuts down a node that was removed from the cluster.
 func (r *Replica) monitor(ctx context.Context) error {
 	started, logged := time.Now(), ""
+	problems := problemLog{log: r.logger}
 	for previous := ""; ; {
 		if err := checkPeerBackends(r.opts, r.meta.get(), r.members.gossip.Members()); err != nil {
 			r.opts.Host.Shutdown()
@@ -43,6 +45,7 @@ func (r *Replica) monitor(ctx context.Context) error {
 		}
 		next := time.Now().Add(monitorInterval)
 		st := r.Status(ctx)
+		problems.observe(&st, time.Now())
 		r.opts.Storage.SetQuorumFull(quorumFull(st.Nodes))
 		if len(st.Problems) == 0 && st.Log.Leader != "" {
 			next = next.Add(monitorInterval)
@@ -65,6 +68,30 @@ func (r *Replica) monitor(ctx context.Context) error {
 		if !wait.For(ctx.Done(), time.Until(next)) {
 			return nil
 		}
+	}
+}
+
+const (
+	problemLogDelay    = time.Minute // a restart or failover is over sooner
+	problemLogInterval = 15 * time.Minute
+)
+
+// problemLog logs that the cluster has lasting problems or no redundancy.
+type problemLog struct {
+	log *slog.Logger
+	due time.Time // zero while the cluster is healthy
+}
+
+func (p *problemLog) observe(st *status.Cluster, now time.Time) {
+	switch {
+	case len(st.Problems) == 0 && st.FailuresTolerated > 0:
+		p.due = time.Time{}
+	case p.due.IsZero():
+		p.due = now.Add(problemLogDelay)
+	case !now.Before(p.due):
+		p.due = now.Add(problemLogInterval)
+		p.log.Warn("cluster needs attention", "node", st.Node, "failures_tolerated", st.FailuresTolerated,
+			"problems", strings.Join(st.Problems, "; "))
 	}
 }
 
@@ -217,6 +244,9 @@ func assess(st *status.Cluster, database bool) {
 	brokers, cutOff := 0, map[string]bool{}
 	for _, n := range st.Nodes {
 		cutOff[n.Node] = n.LogMember && (!n.Reachable || n.Relay == relayFailing)
+		for _, warning := range n.Warnings {
+			st.Warnings = append(st.Warnings, n.Node+": "+warning)
+		}
 		if n.DiskFull {
 			st.Problems = append(st.Problems, "the disk of "+n.Node+" is full or nearly full")
 		}
@@ -264,8 +294,10 @@ func assess(st *status.Cluster, database bool) {
 		st.Problems = append(st.Problems, noLogLeader)
 	}
 	st.Problems = slices.Concat(st.Problems, digestMismatches(st), secretMismatches(st))
-	st.Warnings = fileMismatches(st)
 	if st.Primary != "" { // to serve clients, the cluster needs one broker and a majority of the log replicas
 		st.FailuresTolerated = max(0, min(brokers-1, spareReplicas))
+	}
+	if brokers == 1 && len(st.Problems) == 0 {
+		st.Warnings = append(st.Warnings, st.Primary+" is the only broker, so the cluster would not survive its failure")
 	}
 }

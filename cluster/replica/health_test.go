@@ -1,8 +1,10 @@
 package replica
 
 import (
+	"log/slog"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker/internal/status"
 )
@@ -59,6 +61,36 @@ func TestQuorumFull(t *testing.T) {
 	} {
 		if got := quorumFull(c.nodes); got != c.want {
 			t.Errorf("case %d: quorumFull = %v, want %v", i, got, c.want)
+		}
+	}
+}
+
+func TestWarningsNameTheirNode(t *testing.T) {
+	st := status.Cluster{
+		Primary: "a",
+		Nodes:   []status.Node{{Node: "a", Role: "primary", Reachable: true, Warnings: []string{"reason"}}},
+		Log:     status.Log{Replicas: []status.LogReplica{{Name: "postgres", State: "current"}}},
+	}
+	assess(&st, true)
+	if got := strings.Join(st.Warnings, "; "); !strings.HasPrefix(got, "a: reason; a is the only broker") || len(st.Problems) > 0 {
+		t.Errorf("Warnings = %q and Problems = %q, want two warnings about a and no problem", got, st.Problems)
+	}
+}
+
+func TestOnlyLastingProblemsAreLogged(t *testing.T) {
+	var out strings.Builder
+	p := problemLog{log: slog.New(slog.NewTextHandler(&out, nil))}
+	healthy := &status.Cluster{FailuresTolerated: 1}
+	degraded := &status.Cluster{Problems: []string{"c cannot be reached"}}
+	now := time.Now()
+	for i, step := range []struct {
+		st    *status.Cluster
+		lines int
+	}{{degraded, 0}, {healthy, 0}, {degraded, 0}, {degraded, 1}, {degraded, 1}} {
+		now = now.Add(problemLogDelay)
+		p.observe(step.st, now)
+		if got := strings.Count(out.String(), "c cannot be reached"); got != step.lines {
+			t.Errorf("step %d: the log has %d lines, want %d", i, got, step.lines)
 		}
 	}
 }

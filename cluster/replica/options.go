@@ -27,8 +27,8 @@ type Options struct {
 	// Digests, if set, returns a hash of each setting that is not replicated, by configuration key. Replica.Status
 	// compares the hashes to find nodes whose settings differ from the primary's.
 	Digests func() map[string]string
-	// DifferingFiles, if set, returns the settings in which this node's files differ from the cluster's definitions.
-	DifferingFiles func() []string
+	// Warnings, if set, describes what needs an operator's attention on this node. It must not block.
+	Warnings func() []string
 
 	GossipAddr, LogAddr, RelayAddr netip.AddrPort
 	// Advertise, if set, is the IP address that the node announces to its peers for all of its sockets, whichever

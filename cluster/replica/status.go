@@ -63,7 +63,10 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 			Node: s.Node, Role: string(s.Role), Epoch: uint64(s.Epoch), Applied: s.Applied, Durable: s.Durable,
 			Reachable: true, Version: s.Version, Addresses: s.Clients, Clients: s.Connections, Warning: s.Degraded,
 			Relay: s.RelayState, Store: s.StoreState, Faulty: s.Faulty, DiskFull: s.DiskFull, Digests: s.Digests, Secrets: s.Secrets,
-			DifferingFiles: s.DifferingFiles,
+			Warnings: s.Warnings,
+		}
+		if s.Node == self.Node {
+			n.Warnings = self.Warnings // a response may omit some
 		}
 		n.LagTime = s.LagMS
 		if s.Behind {
@@ -222,8 +225,8 @@ func (r *Replica) localStatus() peers.Status {
 	if r.opts.Secret != nil {
 		s.Secrets = r.id.Fingerprints()
 	}
-	if r.opts.DifferingFiles != nil {
-		s.DifferingFiles = r.opts.DifferingFiles()
+	if r.opts.Warnings != nil {
+		s.Warnings = r.opts.Warnings()
 	}
 	if r.opts.Digests != nil {
 		s.Digests = r.opts.Digests()
@@ -240,8 +243,10 @@ func (r *Replica) localStatus() peers.Status {
 	if s.Degraded == "" { // a stalled disk must not be read
 		s.Degraded = r.durabilityWarning(s.Role)
 	}
-	if s.Degraded == "" && r.quarantined() > 0 {
-		s.Degraded = "damaged or replaced data is kept in " + filepath.Join(r.opts.Dir, quarantineDir) + "; delete it when it is no longer needed"
+	if !s.Faulty && r.quarantined() > 0 {
+		warning := "damaged or replaced data is kept in " + filepath.Join(r.opts.Dir, quarantineDir) + "; delete it when it is no longer needed"
+		s.Degraded = cmp.Or(s.Degraded, warning)
+		s.Warnings = append(s.Warnings, warning)
 	}
 	return s
 }

@@ -25,10 +25,7 @@ const (
 	healthStandby     = "standby"     // the node waits for a shared data directory
 )
 
-const (
-	maxStatusRows = 5  // of problems and of warnings, so that the table fits on a screen
-	fullPercent   = 90 // disk usage that causes a warning
-)
+const maxStatusRows = 5 // of problems and of warnings, so that the table fits on a screen
 
 // brokerStatus is the output of "broker status". A part that does not apply or could not be read is nil.
 type brokerStatus struct {
@@ -102,7 +99,7 @@ func readStatus(ctx context.Context, c *client) (*brokerStatus, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	s := &brokerStatus{Version: node.Version, Node: node.Name, Role: "unknown", Listeners: node.Listeners, Warnings: node.Unapplied}
+	s := &brokerStatus{Version: node.Version, Node: node.Name, Role: "unknown", Listeners: node.Listeners, Warnings: node.Warnings}
 	s.check("not ready", c.checkHealth(ctx, "/readyz", io.Discard))
 	if node.SharedStorage {
 		s.Role = "primary"
@@ -110,7 +107,7 @@ func readStatus(ctx context.Context, c *client) (*brokerStatus, error) {
 		s.Role = "standalone"
 	} else if s.check("cannot read the cluster's status", err) {
 		s.Role, s.Cluster, s.Problems = cluster.Role, &cluster, append(s.Problems, cluster.Problems...)
-		s.Warnings = append(s.Warnings, cluster.Warnings...)
+		s.Warnings = slices.Clone(cluster.Warnings) // they include the node's own
 	}
 	if s.Cluster != nil && s.Cluster.Primary == "" {
 		s.Health = healthUnavailable
@@ -145,14 +142,8 @@ func (s *brokerStatus) readResources(ctx context.Context, c *client) error {
 	if r.Memory.Alarm {
 		s.Problems = append(s.Problems, "memory is low, so producers are refused")
 	}
-	switch d := r.Disk; {
-	case d == nil:
-	case d.Full:
+	if r.Disk != nil && r.Disk.Full {
 		s.Problems = append(s.Problems, "the disk or the store is full, so producers are refused")
-	case d.LimitBytes > 0 && d.StoreBytes > d.LimitBytes/100*fullPercent:
-		s.Warnings = append(s.Warnings, fmt.Sprintf("the store uses more than %d%% of storage.max_size", fullPercent))
-	case d.TotalBytes-d.FreeBytes > d.TotalBytes/100*fullPercent:
-		s.Warnings = append(s.Warnings, fmt.Sprintf("the disk is more than %d%% full", fullPercent))
 	}
 	return nil
 }
@@ -193,7 +184,6 @@ func (s *brokerStatus) readTotals(ctx context.Context, c *client) error {
 	if o.Partial {
 		s.Problems = append(s.Problems, "the totals are "+partialCounts)
 	}
-	s.Warnings = slices.Compact(slices.Sorted(slices.Values(append(s.Warnings, o.Unapplied...))))
 	return nil
 }
 

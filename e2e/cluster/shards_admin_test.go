@@ -63,11 +63,11 @@ func TestShardIsAddedAndDrainedFromAnyNode(t *testing.T) {
 	for range 2 {
 		requireContains(t, runOn(t, witness, "shard", "add", "1"), "shard 1 is active; partitions: 1")
 	}
-	awaitOutput(t, home, "warning: shard 1: the files of a1 differ from the cluster's definitions in policies", "shard", "ls")
+	awaitOutput(t, home, "warning: shard 1: a1: this node's files differ from the cluster in policy", "shard", "ls")
 	runOn(t, home, "topic", "bind", "news/#", "jobs")
 	requireContains(t, runOn(t, node, "topic", "bindings"), "news/#")
 	runOn(t, node, "pub", "jobs", "hello")
-	awaitOutput(t, node, `(?s)role +standby\s+health +ok.*0 active, 1 active.*messages +1 .*warning .*the files of a1 differ`, "status")
+	awaitOutput(t, node, `(?s)role +standby\s+health +ok.*0 active, 1 active.*messages +1 .*warning .*a1: this node's files differ`, "status")
 	awaitOutput(t, node, "partition outside shard 0", "queue", "rm", "jobs", "--if-empty")
 	requireContains(t, runOn(t, home, "queue", "peek", "jobs", "--reverse"), "hello")
 	awaitOutput(t, home, `placement +shard 0, shard 1\s+created.*\s+messages +1 .*\s+on shard 0 +0 .*\s+on shard 1 +1 `, "queue", "show", "jobs")

@@ -1956,7 +1956,6 @@ components:
       description: A summary of all queues.
       required: [queues, messages, enqueued, largest, others, dead_letters, attention]
       properties:
-        unapplied: {type: array, items: {type: string}, description: Declared queues and bindings that differ from the configuration.}
         queues: {type: integer, description: "Number of queues, without the internal ones."}
         internal_queues: {type: integer, description: Number of internal queues.}
         messages: {type: integer, format: int64, description: Messages in all queues.}
@@ -2705,7 +2704,7 @@ components:
         shared_storage: {type: boolean, description: Whether the node is the primary on a shared data directory.}
         listeners: {type: object, additionalProperties: {type: string}, description: Addresses by listener name.}
         users: {type: boolean, description: Whether an authentication plugin is configured.}
-        unapplied: {type: array, items: {type: string}, description: Where this node differs from its configuration.}
+        warnings: {type: array, items: {type: string}, description: What needs attention on this node.}
     Backup:
       type: object
       description: A snapshot of the store. A standalone broker can use a copy as its data directory.
@@ -2843,10 +2842,6 @@ components:
           type: object
           additionalProperties: {type: string}
           description: Hashes of the settings that are not replicated, by name, for comparing nodes.
-        differing_files:
-          type: array
-          items: {type: string}
-          description: The settings in which the node's files differ from the cluster's definitions.
         secrets:
           type: array
           items: {type: string}

@@ -39,8 +39,6 @@ type Overview struct {
 	MoreAttention bool        `json:"more_attention,omitzero"` // Attention is truncated
 	// Partial is set if a shard did not respond. The totals then lack its messages.
 	Partial bool `json:"partial,omitzero"`
-	// Unapplied describes the declared queues and bindings that differ from the configuration.
-	Unapplied []string `json:"unapplied,omitempty"`
 	// Stopped describes up to 20 subscriptions, forwarding rules and redrive policies whose users lack access, and then
 	// the number of others.
 	Stopped []string `json:"stopped,omitempty"`
@@ -81,9 +79,6 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 		return 0, nil, err
 	}
 	out := Overview{Queues: all.Queues - all.Internal, InternalQueues: all.Internal, Messages: all.Messages, Enqueued: all.Enqueued}
-	if a.declared != nil {
-		out.Unapplied = a.declared.Unapplied()
-	}
 	for _, q := range largest {
 		out.Largest = append(out.Largest, QueueLoad{q.Name, Stats{Messages: q.Messages, Enqueued: q.Enqueued}})
 	}
@@ -95,7 +90,6 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 	others, missing := fanOut[Overview](a, r)
 	out.Partial = len(missing) > 0 || a.suspended()
 	for _, other := range others {
-		out.Unapplied = append(out.Unapplied, other.Unapplied...)
 		out.Attention = append(out.Attention, other.Attention...)
 		out.Stopped = append(out.Stopped, other.Stopped...)
 	}

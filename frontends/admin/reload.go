@@ -39,9 +39,6 @@ func (s *Server) reload(_ http.ResponseWriter, r *http.Request) (int, any, error
 type DeclaredQueues interface {
 	// LookUp returns the declaration of a queue, or nil.
 	LookUp(queue string) *queuesettings.Declaration
-	// Unapplied describes the queues and bindings that differ from their declarations. Only the primary of shard 0 knows
-	// them.
-	Unapplied() []string
 }
 
 // markDeclared shows which settings of a queue the configuration declares, and which of those the queue overrides.

@@ -49,14 +49,13 @@ func (s *Server) getResources(*backend, *http.Request) (int, any, error) {
 // Node is the response of GET /api/v1/node.
 type Node struct {
 	Version   string            `json:"version"`
-	Name      string            `json:"name,omitempty"` // name in the cluster; empty if standalone
-	Ack       string            `json:"ack,omitempty"`  // the cluster.ack setting
-	Listeners map[string]string `json:"listeners"`      // address of each listener, keyed by listener name
-	Users     bool              `json:"users"`          // whether an authentication plugin is configured
+	Name      string            `json:"name,omitempty"`     // name in the cluster; empty if standalone
+	Ack       string            `json:"ack,omitempty"`      // the cluster.ack setting
+	Listeners map[string]string `json:"listeners"`          // address of each listener, keyed by listener name
+	Warnings  []string          `json:"warnings,omitempty"` // what needs an operator's attention on this node
+	Users     bool              `json:"users"`              // whether an authentication plugin is configured
 	// SharedStorage is set if the node is the primary on a shared data directory.
 	SharedStorage bool `json:"shared_storage,omitzero"`
-	// Unapplied describes where this node differs from its configuration.
-	Unapplied []string `json:"unapplied,omitempty"`
 	// Plugins holds the plugin settings that a client needs in order to connect, keyed by plugin name. In JSON, each
 	// entry becomes a field of the Node object.
 	Plugins map[string]any `json:",embed"`

@@ -147,7 +147,8 @@ func (n *Node) serveAdmin() (stop func() error) {
 }
 
 func (n *Node) describe() (d admin.Node, err error) {
-	d = admin.Node{Version: n.opts.Version, Name: n.config.Node.Name, Listeners: n.addrs, Users: n.plugins.logins.required(), Unapplied: n.unapplied()}
+	d = admin.Node{Version: n.opts.Version, Name: n.config.Node.Name, Listeners: n.addrs, Users: n.plugins.logins.required()}
+	d.Warnings = append(n.clockWarnings(), n.warnings()...)
 	if n.config.Clustered() {
 		d.Ack = n.config.Cluster.Ack
 	}

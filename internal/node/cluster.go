@@ -56,7 +56,7 @@ func (n *Node) openReplica() error {
 		Join: c.Join, DatabaseURL: string(c.DatabaseURL),
 		NATS: c.NATS, NATSUser: n.files.natsUser, NATSSystemUser: n.files.natsSystemUser,
 		AllowUnsyncedLog: c.AllowUnsyncedLog, LogSize: c.LogSize, Sync: c.Ack, Lease: c.Lease, TrimAfter: c.TrimAfter,
-		Connections: n.conns.countByProtocol, TimeOffset: n.timeOffset, DifferingFiles: n.differingFiles,
+		Connections: n.conns.countByProtocol, TimeOffset: n.timeOffset, Warnings: n.warnings,
 		Addrs: n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: n.store, Logger: n.log,
 		Digests: n.accessDigests, ExtraSecret: n.files.extraSecret, Memory: n.memory.clients, MemoryLimit: n.memory.limit, HomeListeners: n.homeListeners,
 	}

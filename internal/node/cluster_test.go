@@ -280,8 +280,10 @@ func expectConfigMismatch(c *testCluster, i int) {
 		c.t.Fatal(err)
 	}
 	c.await("a mismatch", func(st status.Cluster) bool {
-		return len(st.Problems) == 0 && st.FailuresTolerated == 1 &&
-			len(st.Warnings) == 1 && strings.Contains(st.Warnings[0], " in acl_file, policies; run 'broker definitions apply'")
+		warnings := strings.Join(st.Warnings, "\n")
+		differ := config.Node.Name + ": this node's files differ from the cluster in "
+		return len(st.Problems) == 0 && st.FailuresTolerated == 1 && strings.Count(warnings, "files differ") == 2 &&
+			strings.Contains(warnings, differ+"permission") && strings.Contains(warnings, differ+"policy")
 	})
 }
 

@@ -108,9 +108,6 @@ func (d *declaredQueues) saveVersion() {
 	}
 }
 
-// Unapplied implements admin.DeclaredQueues.
-func (d *declaredQueues) Unapplied() []string { return d.problems.list() }
-
 // LookUp implements admin.DeclaredQueues.
 func (d *declaredQueues) LookUp(name string) *queuesettings.Declaration {
 	return d.current.Load().byName[name]

@@ -251,7 +251,7 @@ func (n *Node) openPlugins() error {
 func (n *Node) serve() {
 	defer close(n.done)
 	defer n.memory.start(n.store.setMemoryFull)()
-	defer n.watchDisk()()
+	defer n.watchHealth()()
 	stopAdmin, stopWatching := n.serveAdmin(), n.watchFiles()
 	var cause error
 	switch {

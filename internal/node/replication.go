@@ -190,17 +190,6 @@ func (n *Node) definitionProblems() (texts []string) {
 	return texts
 }
 
-// differingFiles returns the settings in which this node's files differ from the cluster's definitions.
-func (n *Node) differingFiles() (keys []string) {
-	for _, p := range n.definitions.Problems() {
-		if !p.Unreadable {
-			keys = append(keys, settingOf(p.Kind))
-		}
-	}
-	slices.Sort(keys)
-	return slices.Compact(keys)
-}
-
 // settingOf returns the setting that supplies entries of a kind.
 func settingOf(kind definitions.Kind) string {
 	return cmp.Or(map[definitions.Kind]string{

@@ -41,12 +41,17 @@ func (n *Node) checkStall() (string, error) {
 	return "the disk responds", nil
 }
 
-// watchDisk logs the beginning and the end of each stall, until the returned function is called.
-func (n *Node) watchDisk() (stop func()) {
+// watchHealth logs new warnings, and the beginning and the end of each disk stall, until the returned function is called.
+func (n *Node) watchHealth() (stop func()) {
+	interval := maxCommitWait
+	if n.config.Storage.InMemory {
+		interval = time.Minute // no disk can stall
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() {
-		for stalled := false; !n.config.Storage.InMemory && wait.For(ctx.Done(), maxCommitWait); {
+		var warnings []string
+		for stalled := false; wait.For(ctx.Done(), interval); {
 			stall, was := n.diskStall(), stalled
 			stalled = stall > maxCommitWait
 			if stalled && !was {
@@ -54,6 +59,7 @@ func (n *Node) watchDisk() (stop func()) {
 			} else if was && !stalled {
 				n.log.Info("disk responds again")
 			}
+			warnings = n.logWarnings(warnings)
 		}
 	})
 	return func() {

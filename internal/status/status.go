@@ -78,12 +78,12 @@ type Node struct {
 	// Digests holds a hash of each access setting in effect, keyed by the setting's name, so that nodes can be
 	// compared. It is empty if no cluster secret is configured.
 	Digests map[string]string `json:"digests,omitempty"`
-	// DifferingFiles lists the settings in which the node's files differ from the cluster's definitions.
-	DifferingFiles []string `json:"differing_files,omitempty"`
 	// Secrets holds the fingerprints of the cluster secrets that the node accepts. The node itself uses the first one.
 	Secrets []string `json:"secrets,omitempty"`
 
-	// The remaining fields are inputs to Cluster.Problems, and are not part of the admin API.
+	// The remaining fields are inputs to Cluster.Problems and Cluster.Warnings, and are not part of the admin API.
+
+	Warnings []string `json:"-"` // what needs attention on the node
 
 	Faulty   bool `json:"-"` // the node cannot work as a broker or witness; Warning gives the reason
 	Delayed  bool `json:"-"` // the node responds to probes, but its status did not arrive in time

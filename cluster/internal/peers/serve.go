@@ -281,6 +281,7 @@ func (s *Server) status() ([]byte, error) {
 	// The Degraded field can hold any error text. Sanitize that text, because an unprintable character would fail
 	// validation and peers would then get no status at all.
 	st.Version, st.Degraded = printable(st.Version, maxVersionBytes), printable(st.Degraded, maxDegradedBytes)
+	st.Warnings = fitWarnings(st.Warnings)
 	if err := st.check(); err != nil {
 		return nil, fmt.Errorf("status of this node: %w", err)
 	}

@@ -57,8 +57,8 @@ type Status struct {
 
 	Digests map[string]string `json:"digests,omitempty"` // a hash of each setting that is not replicated, by configuration key
 
-	// DifferingFiles lists the settings in which the node's files differ from the cluster's definitions.
-	DifferingFiles []string `json:"differing_files,omitempty"`
+	// Warnings describes what needs an operator's attention, although the node works.
+	Warnings []string `json:"warnings,omitempty"`
 	// Secrets holds the fingerprints of the cluster secrets that the node accepts. The node itself uses the first one.
 	Secrets []string `json:"secrets,omitempty"`
 
@@ -82,7 +82,22 @@ const (
 	maxClientBytes   = 64
 	maxSecretsBytes  = 256
 	maxDegradedBytes = 1024
+	maxWarningsBytes = 3072 // of all warnings together; JSON can make them six times as long
 )
+
+// fitWarnings returns as many warnings as a Status has room for, made printable, followed by the number of others.
+func fitWarnings(warnings []string) (fitted []string) {
+	size := 0
+	for i, warning := range warnings {
+		warning = printable(warning, maxDegradedBytes)
+		size += len(warning) + 1
+		if size > maxWarningsBytes {
+			return append(fitted, fmt.Sprintf("%d more warnings; run 'broker status' against that node", len(warnings)-i))
+		}
+		fitted = append(fitted, warning)
+	}
+	return fitted
+}
 
 // SetApplied copies the given log position into the Generation, Epoch, Applied and Hash fields of s.
 func (s *Status) SetApplied(at change.LogPosition) {
@@ -124,8 +139,8 @@ func (s *Status) check() error {
 		return fmt.Errorf("relay_state or store_state field: %w", errField)
 	case !isWord(strings.Join(s.Secrets, "-"), maxSecretsBytes):
 		return fmt.Errorf("secrets field: %w", errField)
-	case !isText(strings.Join(s.DifferingFiles, ","), maxDegradedBytes):
-		return fmt.Errorf("differing_files field: %w", errField)
+	case !isText(strings.Join(s.Warnings, ""), maxStatusBytes):
+		return fmt.Errorf("warnings field: %w", errField)
 	case !isText(s.Degraded, maxDegradedBytes):
 		return fmt.Errorf("degraded field: %w", errField)
 	}

@@ -19,7 +19,7 @@ export function overviewPage(_, __, { node }) {
   const checks = el('ul');
   const verdict = el('summary');
   const health = el('details', { class: 'health' }, verdict, checks);
-  const unapplied = el('p', { class: 'warning', hidden: true });
+  const warnings = el('p', { class: 'warning', hidden: true });
   const stopped = el('p', { class: 'warning', hidden: true });
   const reload = el('p', { class: 'needs-admin' }, button('Reload configuration', () => reloadDialog(node)));
   const metrics = el('dl', { class: 'metrics' });
@@ -39,7 +39,7 @@ export function overviewPage(_, __, { node }) {
   const attention = attentionPanel();
   const lists = el('div', { class: 'columns' }, deepest.node, busiest.node);
   const start = el('section', { hidden: true });
-  const rest = el('div', { class: 'stack' }, unapplied, stopped, degraded, shardsDegraded, incomplete, dead, start, metrics, attention.node, el('div', { class: 'charts' }, charts.map((c) => c.node)), resources.node, lists, reload);
+  const rest = el('div', { class: 'stack' }, warnings, stopped, degraded, shardsDegraded, incomplete, dead, start, metrics, attention.node, el('div', { class: 'charts' }, charts.map((c) => c.node)), resources.node, lists, reload);
   const before = new Map(); // each queue's count of enqueued messages at the previous poll, for computing rates
 
   async function poll(signal) {
@@ -59,12 +59,11 @@ export function overviewPage(_, __, { node }) {
     ]);
     draw(all);
     const shards = cluster.shards > 1 || all.partial ? await get('shards', {}, signal) : { problems: [] };
-    // The overview comes from the primary, and this node may be a standby.
-    const pending = [...new Set([...own.unapplied ?? [], ...all.unapplied ?? [], ...shards.warnings ?? cluster.warnings ?? []])];
+    const pending = shards.warnings ?? cluster.warnings ?? own.warnings ?? []; // each list includes the next
     stopped.hidden = !all.stopped;
     setText(stopped, all.stopped ? `Stopped, because their users are disabled, removed or lack a permission: ${all.stopped.join('; ')}.` : '');
-    unapplied.hidden = !pending.length;
-    setText(unapplied, `The configuration needs attention: ${pending.join('; ')}.`);
+    warnings.hidden = !pending.length;
+    setText(warnings, `Warnings: ${pending.join('; ')}.`);
     const others = shards.problems.filter((p) => !cluster.problems.some((own) => p === `shard ${cluster.shard}: ${own}`));
     shardsDegraded.hidden = !others.length;
     setText(shardProblems, others.join('; '));

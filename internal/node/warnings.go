@@ -1,0 +1,67 @@
+package node
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/plugins"
+)
+
+// The thresholds equal those in deploy/monitoring/alerts.yaml.
+const (
+	fullPercent       = 90
+	certificateNotice = 14 * 24 * time.Hour
+)
+
+// warnings describes what an operator should do something about on this node. It uses neither the disk nor the network,
+// because other nodes poll it. A text stays the same while its condition lasts, so that it is logged once.
+func (n *Node) warnings() []string {
+	var all []string
+	if reserve := n.store.options.Reserve; reserve != nil && reserve.UsedPercent() >= fullPercent {
+		all = append(all, fmt.Sprintf("the disk is more than %d%% full", fullPercent))
+	}
+	if db := n.store.db.Load(); db != nil && n.config.Storage.MaxSize > 0 {
+		if used, _ := db.Space(); used > n.config.Storage.MaxSize/100*fullPercent {
+			all = append(all, fmt.Sprintf("the store uses more than %d%% of storage.max_size", fullPercent))
+		}
+	}
+	if n.memory.alarm.Load() {
+		all = append(all, "memory use is close to node.memory_limit")
+	}
+	if certs := n.files.certs; certs != nil && certs.expiry().Sub(n.now()) < certificateNotice {
+		all = append(all, "renew the TLS certificate: its expiry time is "+certs.expiry().UTC().Format(time.RFC3339))
+	}
+	all = append(all, n.unapplied()...)
+	for p, warner := range implementing[plugins.Warner](n.plugins.enabled) {
+		_ = p.do("Warnings", func() { all = append(all, warner.Warnings()...) }) // a panic is already logged
+	}
+	return all
+}
+
+// clockWarnings reports a wrong broker time on a standalone node. A cluster reports it as a problem, and the clock logs it.
+func (n *Node) clockWarnings() []string {
+	offset := n.timeOffset().Abs()
+	if n.config.Clustered() || offset.Milliseconds() <= clock.Tolerance {
+		return nil
+	}
+	const text = "the broker time differs from the wall clock by %v; if the wall clock is correct, run 'broker clock reset'"
+	return []string{fmt.Sprintf(text, offset.Round(time.Second))}
+}
+
+// logWarnings logs the warnings that are not among the previous ones, and returns all current warnings.
+func (n *Node) logWarnings(previous []string) []string {
+	current := n.warnings()
+	for _, warning := range current {
+		if slices.Contains(previous, warning) {
+			continue
+		}
+		log := n.log
+		if n.config.Clustered() {
+			log = log.With("node", n.config.Node.Name)
+		}
+		log.Warn("node needs attention", "warning", warning)
+	}
+	return current
+}
