@@ -10,6 +10,7 @@ func TestRoutineMessagesAreNotWarnings(t *testing.T) {
 	for text, want := range map[string]bool{
 		"Waiting for routing to be established...":                 false,
 		"JetStream has not established contact with a meta leader": false,
+		"JetStream is not current with the meta leader":            false,
 		"Metalayer blocking snapshot starting":                     false,
 		"RAFT [a - _meta_] Corrupt WAL, will truncate":             true,
 	} {

@@ -323,6 +323,10 @@ func (s serverLog) Warnf(format string, v ...any) {
 	case strings.HasPrefix(text, "TLS certificate chain and hostname of solicited routes"): // harmless: VerifyConnection checks the certificate
 	case strings.HasPrefix(text, "Waiting for routing to be established"),
 		strings.HasPrefix(text, "JetStream has not established contact with a meta leader"),
+		strings.HasPrefix(text, "JetStream is not current with the meta leader"),
+		strings.HasPrefix(text, "JetStream is still recovering meta layer"),
+		strings.HasSuffix(text, "is not current: group node unhealthy"),
+		strings.HasSuffix(text, "is not current: stream catching up"),
 		strings.HasPrefix(text, "Metalayer blocking snapshot"):
 		s.write(slog.LevelDebug, format, v)
 	default:
