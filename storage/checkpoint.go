@@ -19,7 +19,8 @@ import (
 // Tables are hard-linked if dir is on the same file system. Commits are paused while the links are created and the WAL
 // is copied. Every checksum in the copy is verified.
 //
-// The error wraps change.ErrCorrupt if the database is damaged, and change.ErrDiskFull if the disk is or becomes full.
+// The error wraps change.ErrCorrupt if the database is damaged, and change.ErrDiskFull if the disk has no room for
+// the copy. That takes far less than the free space at which publishes are rejected.
 func (d *DB) Checkpoint(dir string) (change.LogPosition, error) {
 	if d.opts.Memory {
 		return change.LogPosition{}, fmt.Errorf("checkpoint: %w: the database is in memory", errors.ErrUnsupported)
@@ -99,8 +100,8 @@ func (d *DB) checkpoint(dir string) (change.LogPosition, error) {
 	defer d.resumeWrites()
 	// Check the free space again, because the flush has used some. Writes are now paused, so a checkpoint that runs out
 	// of space would block all commits.
-	if d.watch.isFull() {
-		return change.LogPosition{}, change.ErrDiskFull
+	if err := d.checkCheckpointRoom(); err != nil {
+		return change.LogPosition{}, err
 	}
 	// Read the position from Pebble, because d.applied can lag behind the latest batch.
 	at, err := d.positionIn(d.pebble)
@@ -115,12 +116,25 @@ func (d *DB) checkpoint(dir string) (change.LogPosition, error) {
 	return at, nil
 }
 
+// checkCheckpointRoom returns an error that wraps change.ErrDiskFull unless the disk can hold the memtables' data as
+// tables, and a copy of the WAL.
+func (d *DB) checkCheckpointRoom() error {
+	wal := d.pebble.Metrics().WAL
+	need := wal.Size + wal.PhysicalSize + reserveSlack
+	usage, err := d.opts.FS.GetDiskUsage(d.opts.Dir)
+	if err == nil && usage.AvailBytes < need {
+		return fmt.Errorf("%w: %d MiB must be free on the disk of %s, but only %d MiB are",
+			change.ErrDiskFull, need>>20+1, d.opts.Dir, usage.AvailBytes>>20)
+	}
+	return nil
+}
+
 // flush writes the memtables to table files and waits until that is done. It returns change.ErrDiskFull if the disk is
 // full. A new flush cannot start while an earlier one is pending, so flush first waits a short time for that one. If
 // the wait times out, flush does nothing and does not report the timeout as an error.
 func (d *DB) flush() error {
-	if d.watch.isFull() {
-		return change.ErrDiskFull
+	if err := d.checkCheckpointRoom(); err != nil {
+		return err
 	}
 	if !d.awaitRotation(context.Background()) {
 		return d.Err()
@@ -128,6 +142,7 @@ func (d *DB) flush() error {
 	if err := d.pauseWrites(); err != nil {
 		return err
 	}
+	noSpaceAt := d.watch.noSpaceAt.Load()
 	flushed, err := d.pebble.AsyncFlush()
 	d.resumeWrites()
 	if err != nil {
@@ -142,7 +157,7 @@ func (d *DB) flush() error {
 		case <-d.failed:
 			return d.failure
 		case <-time.After(fullCheckDelay):
-			if d.watch.isFull() {
+			if d.watch.noSpaceAt.Load() != noSpaceAt {
 				return change.ErrDiskFull
 			}
 		}

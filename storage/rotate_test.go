@@ -130,6 +130,25 @@ func TestWALIsNotRotatedOnFullDisk(t *testing.T) {
 	})
 }
 
+func TestCheckpointSucceedsWhilePublishesAreRejected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fs := vfs.NewMem()
+		fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 30 << 20, TotalBytes: 1 << 30})
+		d, _ := mustOpen(t, Options{FS: fs})
+		mustCommit(t, d, put(ref(1, 1), body(1)))
+		synctest.Wait()
+		if !d.Metrics().DiskFull {
+			t.Error("the disk does not count as full")
+		}
+		if _, err := d.Checkpoint("copy"); err != nil {
+			t.Error(err)
+		}
+		if err := d.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 func TestCheckpointFailsOnFullDisk(t *testing.T) {
 	for name, fill := range map[string]func(fs *vfs.MemFS, full *failNth){
 		"before":        func(fs *vfs.MemFS, _ *failNth) { fs.TestingSetDiskUsage(vfs.DiskUsage{TotalBytes: 1 << 30}) },

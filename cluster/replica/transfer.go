@@ -61,9 +61,11 @@ func (r *Replica) restoreSnapshot(ctx context.Context) error {
 			return err
 		case errors.Is(err, errNoSource):
 			backoff = minTransferBackoff // retry soon: nothing was downloaded, and looking for a peer is cheap
-		case errors.Is(err, change.ErrDiskFull):
+		case errors.Is(err, peers.ErrNoRoom):
 			err = fmt.Errorf("%w; free some space, for example by moving the %s directory to another disk; "+
 				"if this node's disk cannot hold two stores, stop it and move its %s directory too", err, quarantineDir, storeDir)
+		case errors.Is(err, change.ErrDiskFull):
+			err = fmt.Errorf("%w; free some space on that node, or let consumers drain its queues", err)
 		}
 		reason := "snapshot transfer failed: " + err.Error()
 		if reason != logged {

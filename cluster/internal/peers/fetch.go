@@ -38,8 +38,8 @@ const (
 // The download goes to dir + ".part", and becomes dir only once it is complete and on stable storage. Fetch removes a
 // partial download on error. After a crash, the next Fetch removes it.
 //
-// The error wraps ErrNoNode if the node does not respond, ErrBusy if it is serving too many checkpoints, and
-// change.ErrDiskFull if the checkpoint does not fit on the disk.
+// The error wraps ErrNoNode if the node does not respond, ErrBusy if it is serving too many checkpoints,
+// change.ErrDiskFull if it has no space to create one, and ErrNoRoom if the checkpoint does not fit on the local disk.
 func (p *Peers) Fetch(ctx context.Context, node, dir string, progress func(done, total int64)) (at change.LogPosition, err error) {
 	dir = filepath.Clean(dir)
 	if _, err := os.Lstat(dir); !errors.Is(err, os.ErrNotExist) {
@@ -140,7 +140,7 @@ func (f *fetch) begin(ctx context.Context) (at change.LogPosition, err error) {
 	}
 	f.total = a.Bytes
 	if free, err := f.peers.free(f.dir); err == nil && free < uint64(a.Bytes)+diskReserve {
-		return at, fmt.Errorf("%w: the snapshot needs %d MiB, and %d MiB are free", change.ErrDiskFull, a.Bytes>>20, free>>20)
+		return at, fmt.Errorf("%w: the snapshot needs %d MiB, and %d MiB are free", ErrNoRoom, a.Bytes>>20, free>>20)
 	}
 	if at, err = a.At.decode(); err != nil {
 		return at, err

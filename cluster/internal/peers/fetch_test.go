@@ -266,7 +266,7 @@ func TestCheckpointsAreBounded(t *testing.T) {
 	}
 }
 
-// If the destination disk has no space for the snapshot, Fetch returns ErrDiskFull and releases the peer's checkpoint.
+// If the destination disk has no space for the snapshot, Fetch returns ErrNoRoom and releases the peer's checkpoint.
 func TestFetchChecksDiskSpace(t *testing.T) {
 	w := newTestCluster(t)
 	origin := openState(t, t.TempDir())
@@ -274,8 +274,8 @@ func TestFetchChecksDiskSpace(t *testing.T) {
 	served, dir := filepath.Join(t.TempDir(), "checkpoints"), filepath.Join(t.TempDir(), "store")
 	origin.serve(w, 1, Options{Dir: served})
 	w.peers.free = func(string) (uint64, error) { return diskReserve, nil }
-	if _, err := w.peers.Fetch(testContext(t), "n1", dir, nil); !errors.Is(err, change.ErrDiskFull) || !isEmpty(t, filepath.Dir(dir)) {
-		t.Errorf("Fetch onto a full disk returned %v, want ErrDiskFull and no leftover files", err)
+	if _, err := w.peers.Fetch(testContext(t), "n1", dir, nil); !errors.Is(err, ErrNoRoom) || !isEmpty(t, filepath.Dir(dir)) {
+		t.Errorf("Fetch onto a full disk returned %v, want ErrNoRoom and no leftover files", err)
 	}
 	eventually(t, "the checkpoint is released", func() bool { return isEmpty(t, served) })
 }

@@ -21,6 +21,7 @@ var (
 	ErrNoNode    = errors.New("node is not responding")
 	ErrBusy      = errors.New("node has too many concurrent requests of this type")
 	ErrGone      = errors.New("checkpoint no longer exists")
+	ErrNoRoom    = errors.New("this node's disk has too little free space")
 	ErrMalformed = errors.New("response is malformed")
 
 	errRequest  = errors.New("request is malformed")
