@@ -121,9 +121,9 @@ func (e *Engine) Explain(name string) (f inspect.Facts, err error) {
 		qid, delayed = q.journal.qid, n > 0 && !q.lanes.FIFO()
 		st, expiry = q.journal.state, q.lanes.Expiry()
 		f.Full = q.wouldExceedLocked(1, st.Bytes/max(st.Messages, 1))
-		refusal := e.producersBlocked()
+		noSpace, refusal := e.publishRefusals()
 		if q.memory == nil {
-			refusal = cmp.Or(refusal, q.checkSpaceLocked(0))
+			refusal = cmp.Or(refusal, noSpace, q.checkSpaceLocked(0))
 		}
 		if refusal == nil && st.Publishers != "" && !f.Full {
 			refusal = q.publishersLocked().checkLargest(q.rec, st.Bytes/max(st.Messages, 1))

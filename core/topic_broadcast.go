@@ -637,6 +637,9 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 	if len(offline) <= limit {
 		return bindings, nil
 	}
+	if l.noSpace != nil {
+		return direct, f.refuseOffline(l, offline)
+	}
 	l.broadcastUser = l.publisher.principal.Name
 	if d := f.publish.deferred; d != nil {
 		l.broadcastUser = d.user

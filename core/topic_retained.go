@@ -220,7 +220,7 @@ func (e *Engine) isRetained(topic string, id MessageID) (bool, error) {
 }
 
 // DeleteRetained durably deletes the retained messages of the given topics in one commit, and counts them as purged.
-// Unlike a publish with an empty body, it sends nothing to subscribers and works while the disk is full. It is meant for
+// Unlike a publish with an empty body, it sends nothing to subscribers, so a full disk never refuses it. It is meant for
 // the operator, so the ACL does not apply. Only the home shard has retained messages.
 func (e *Engine) DeleteRetained(ctx context.Context, topics []string) error {
 	if err := cmp.Or(e.life.CheckServing(), e.suspended()); err != nil || len(topics) == 0 {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"math"
 	"slices"
 	"strings"
@@ -93,6 +94,9 @@ type replay struct {
 	bytes          int64            // memory of both batches, charged to the account
 	passes         int              // how many more times to send the retained messages; each SUBSCRIBE adds one (MQTT-3.8.4-3)
 	pending        *pendingRetained // nil if progress is not stored
+	// noSpace is set once a full disk has refused a persistent session's copies. The replay goes on with the QoS 0
+	// messages, and its progress record leaves the others to the next connection.
+	noSpace error
 }
 
 type replayBatch struct {
@@ -335,6 +339,8 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 		batch := &r.reliable
 		if r.sub.QoS == 0 || string(findProperty(m, propQoS)) == "0" {
 			batch = &r.qos0
+		} else if r.noSpace != nil {
+			return true
 		}
 		size := push.CopyBytes(m)
 		p.account.Add(size)
@@ -347,6 +353,7 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 	if err = cmp.Or(readErr, err); err == nil {
 		err = p.flush(ctx, r)
 	}
+	err = cmp.Or(err, r.noSpace)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err == nil && p.isPendingLocked(r) {
@@ -382,7 +389,9 @@ func (p *replayer) flush(ctx context.Context, r *replay) error {
 		} else {
 			_, err = p.session.client.Publish(ctx, batch.queue, batch.messages, nil)
 		}
-		if err != nil {
+		if errors.Is(err, core.ErrDiskFull) {
+			r.noSpace = err
+		} else if err != nil {
 			return err
 		}
 		batch.messages = nil

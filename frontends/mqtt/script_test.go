@@ -62,7 +62,7 @@ func discardLogger() *slog.Logger { return slog.New(slog.NewTextHandler(io.Disca
 //	purge QUEUE, delete QUEUE
 //	acl LINE; LINE   replace the ACL
 //	hold N           let N session writes commit, then block commits until "release"
-//	disk full        refuse publishes until "disk free"
+//	disk full        refuse to store messages until "disk free"
 //	declare QUEUE [TOPIC]  create a queue, optionally forwarding its messages to a topic
 func TestScripts(t *testing.T) {
 	tier.SlowRace(t)

@@ -176,7 +176,7 @@ func (w *recoveredWills) flush(publisher *session, topic, will string) {
 		for i := 0; i < len(sessions) && ctx.Err() == nil; i++ {
 			workers.Go(func() error {
 				if err := w.resolve(sessions[i]); errors.Is(err, core.ErrDiskFull) || unavailable(reasonOf(err)) {
-					return err // the publisher's message fails too, so the wills can precede its next one
+					return err // the wills can still precede the publisher's next message
 				}
 				w.remove(sessions[i])
 				return nil

@@ -159,8 +159,9 @@ func (s *store) update(edit func()) {
 	}
 }
 
+// shortageLocked returns the shortage that refuses the most. A lack of memory also refuses messages that are not stored.
 func (s *store) shortageLocked() error {
-	return cmp.Or(s.diskFull, s.quorumFull, s.logFull, s.memoryFull, s.storeFull)
+	return cmp.Or(s.memoryFull, s.diskFull, s.quorumFull, s.logFull, s.storeFull)
 }
 
 // errorIf returns err if the condition holds, and nil otherwise.

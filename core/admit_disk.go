@@ -1,0 +1,65 @@
+package core
+
+import (
+	"slices"
+
+	"github.com/leasemq/broker/core/discard"
+)
+
+// storesMessages reports whether the operation adds a message to a stored queue, or retains one. A full disk refuses
+// such an operation as a whole. Settlements and records do not count, because consumers need them.
+func (l *queueOpsList) storesMessages() bool {
+	stores := func(p queueOps) bool { return p.q.memory == nil && len(p.pending) > 0 }
+	return slices.ContainsFunc(l.parts, stores) || slices.ContainsFunc(l.retain, (*fanout).storesRetained)
+}
+
+// storesRetained reports whether the publish writes a retained message now. Clearing one takes no space.
+func (f *fanout) storesRetained() bool {
+	return f.retainsNow() && len(f.msgs) > 0 && f.retainedRecord() != nil
+}
+
+// skipsStored reports whether the disk is full, and the publish goes ahead without its stored copies. A deferred
+// publish does not, because it can wait in its backlog.
+func (f *fanout) skipsStored(l *queueOpsList) bool {
+	p := f.publish
+	return l.noSpace != nil && p.Unreliable && p.SkipFull && p.deferred == nil
+}
+
+// missStored removes the stored queues from parts, and counts their copies as discarded.
+func (l *queueOpsList) missStored(parts []queueOps) []queueOps {
+	kept := parts[:0]
+	for _, p := range parts {
+		if p.q.memory != nil {
+			kept = append(kept, p)
+			continue
+		}
+		for range p.pending {
+			l.miss(discard.Refused, p.q.name)
+		}
+	}
+	return kept
+}
+
+// refuseOffline takes the place of a broadcast while the disk is full. A copy for one of the queues either fails the
+// publish or counts as discarded. The targets of one queue must be adjacent.
+func (f *fanout) refuseOffline(l *queueOpsList, targets []target) error {
+	for n := 0; len(targets) > 0; targets = targets[n:] {
+		for n = 1; n < len(targets) && targets[n].id == targets[0].id; n++ {
+		}
+		for i := range f.msgs {
+			if f.msgs[i].Delay > 0 {
+				continue
+			}
+			switch b, err := f.selectedBy(l, targets[:n], i); {
+			case err != nil:
+				return err
+			case b == nil:
+			case f.skipsStored(l):
+				l.miss(discard.Refused, b.Queue)
+			default:
+				return l.noSpace
+			}
+		}
+	}
+	return nil
+}
