@@ -135,6 +135,29 @@ func TestStickyGroupsWorkOnAnotherShard(t *testing.T) {
 	}
 }
 
+func TestFullDisksRefuseOnlyStoredCopiesAcrossShards(t *testing.T) {
+	f := newFixture(t, 2)
+	f.declare("stored", standard())
+	c := f.connect(1)
+	_, err := c.DeclareMemory("internal/m", settings.QueueConfig{Kind: settings.KindMemory}, c.owner, func() {})
+	f.must(err)
+	f.must(c.Bind(t.Context(), core.Binding{Filter: "#", Queue: "internal/m"}))
+	f.must(c.Bind(t.Context(), core.Binding{Filter: "durable", Queue: "stored"}))
+	for shard := range 2 {
+		f.Shard(shard).Engine.BlockProducers(core.ErrDiskFull)
+	}
+	msgs := []core.Message{{Body: []byte("a")}}
+	_, err = c.PublishTopic(t.Context(), core.TopicPublish{Topic: "durable", Messages: msgs}, nil)
+	f.wantError(err, core.ErrDiskFull)
+	_, err = c.PublishTopic(t.Context(), core.TopicPublish{Topic: "live", Messages: msgs}, nil)
+	f.must(err)
+	_, err = c.Publish(t.Context(), "internal/m", msgs, nil)
+	f.must(err)
+	if d := c.take("internal/m", nil); string(d.Topic) != "live" {
+		t.Errorf("got topic %q, want live", d.Topic)
+	}
+}
+
 func TestTopicsAndMemoryQueuesAreOnTheHomeShard(t *testing.T) {
 	f := newFixture(t, 3)
 	f.declare("stored", standard())

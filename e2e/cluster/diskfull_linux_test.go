@@ -136,21 +136,7 @@ func TestConsumersFreeFullDisks(t *testing.T) {
 				must(t, unix.Fallocate(int(f.Fd()), 0, 0, taken+1))
 				must(t, f.Close())
 			}
-			padding := harness.RandomText(l.r, 200<<10)
-			send := func() error {
-				body := fmt.Sprint(len(l.expected), padding)
-				return l.batch("SendMessageBatch", []map[string]string{{"Id": "0", "MessageBody": body}}, []string{body}, mustExist)
-			}
-			retry(t, "fill the disks", func() error {
-				for before := -1; l.missing() > before; _ = send() {
-					before = l.missing()
-				}
-				if s, err := tc.a.status(); err != nil || strings.Count(fmt.Sprint(s.Problems), "nearly full") < 2 {
-					return fmt.Errorf("a send failed, but the problems are %q, error %v", s.Problems, err)
-				}
-				return nil
-			})
-			tc.logEvent(fmt.Sprintf("the disks are full after %d messages", l.missing()))
+			tc.sendUntilFull(l)
 			l.requireNoLoss()
 			tc.logEvent("drained the queue")
 			tc.awaitProblems()
@@ -159,4 +145,65 @@ func TestConsumersFreeFullDisks(t *testing.T) {
 			tc.requireNoDamage()
 		})
 	}
+}
+
+// sendUntilFull sends large messages until they are refused and two disks are nearly full.
+func (tc *testCluster) sendUntilFull(l *ledger) {
+	tc.t.Helper()
+	padding := harness.RandomText(l.r, 200<<10)
+	send := func() error {
+		body := fmt.Sprint(len(l.expected), padding)
+		return l.batch("SendMessageBatch", []map[string]string{{"Id": "0", "MessageBody": body}}, []string{body}, mustExist)
+	}
+	retry(tc.t, "fill the disks", func() error {
+		for before := -1; l.missing() > before; _ = send() {
+			before = l.missing()
+		}
+		if s, err := tc.a.status(); err != nil || strings.Count(fmt.Sprint(s.Problems), "nearly full") < 2 {
+			return fmt.Errorf("a send failed, but the problems are %q, error %v", s.Problems, err)
+		}
+		return nil
+	})
+	tc.logEvent(fmt.Sprintf("the disks are full after %d messages", l.missing()))
+}
+
+// TestFullBrokersMoveToLargerDisks follows "Move to larger disks" in docs/high-availability.md.
+func TestFullBrokersMoveToLargerDisks(t *testing.T) {
+	requireSoak(t)
+	t.Parallel()
+	disks := mountDisks(t, "a", "b")
+	tc := startClusterAt(t, func(name string) placement { return placement{dir: disks[name]} }, "--cluster-log-size", diskLogSize)
+	l := newLedger(t, harness.NewRand(t), tc.a.sqs, tc.b.sqs)
+	tc.sendUntilFull(l)
+	tc.a.command("backup", "download", filepath.Join(t.TempDir(), "backup.tar"))
+	tc.sendUntilFull(l) // the backup's flush may have freed some space
+	primary, standby := tc.awaitPrimary("")
+	replace := func(m *member) {
+		m.stop()
+		m.dir = t.TempDir()
+		m.args[slices.Index(m.args, "--data")+1] = m.dataDir()
+		m.start()
+	}
+	replace(standby)
+	retry(t, "wait until the new node is the primary", func() error {
+		if s, err := standby.status(); err == nil && s.Role == "primary" {
+			return nil
+		}
+		_, err := runBroker(t, "cluster", "handover", "--to", standby.name, "--admin", standby.admin)
+		return err
+	})
+	retry(t, "wait until only the old disk is a problem", func() error {
+		s, err := standby.status()
+		unexpected := func(problem string) bool { return !strings.Contains(problem, "the disk of "+primary.name) }
+		if slices.ContainsFunc(s.Problems, unexpected) {
+			return fmt.Errorf("the problems are %q", s.Problems)
+		}
+		return err
+	})
+	l.write(10)
+	replace(primary)
+	tc.awaitProblems()
+	tc.verifyReplicas(tc.a)
+	l.requireNoLoss()
+	tc.requireNoDamage()
 }

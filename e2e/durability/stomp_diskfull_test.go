@@ -3,6 +3,7 @@ package durability
 import (
 	"errors"
 	"fmt"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
@@ -29,6 +30,7 @@ type stompDisk struct {
 
 // TestFullDiskRefusesSTOMPProducersOnly fills a small disk over STOMP and checks the following:
 //   - Each SEND or COMMIT is either stored and confirmed, or fails with an ERROR that mentions the disk.
+//   - Non-durable subscriptions and backups keep working.
 //   - Consumers keep working, even after a restart.
 //   - Producers can send again once space is freed.
 func TestFullDiskRefusesSTOMPProducersOnly(t *testing.T) {
@@ -47,6 +49,13 @@ func TestFullDiskRefusesSTOMPProducersOnly(t *testing.T) {
 		}
 	}
 	d.checkCommitRejected()
+	subscriber := harness.DialSTOMP(t, d.n.STOMP)
+	subscriber.Must(t, "SUBSCRIBE", "", "id", "1", "destination", "/topic/t")
+	harness.DialSTOMP(t, d.n.STOMP).Must(t, "SEND", "live", "destination", "/topic/t")
+	if m := subscriber.Next(t); m.Body != "live" {
+		t.Errorf("got %.20q, want the topic message", m.Body)
+	}
+	harness.CLI(t, d.n, "backup", "download", filepath.Join(t.TempDir(), "backup.tar"))
 	if code := d.n.Stop(); code != 0 {
 		t.Errorf("the broker got SIGTERM while its disk was full and exited with code %d, want 0\n%s", code, d.n.Log)
 	}
