@@ -8,11 +8,13 @@ import (
 
 func TestRoutineMessagesAreNotWarnings(t *testing.T) {
 	for text, want := range map[string]bool{
-		"Waiting for routing to be established...":                 false,
-		"JetStream has not established contact with a meta leader": false,
-		"JetStream is not current with the meta leader":            false,
-		"Metalayer blocking snapshot starting":                     false,
-		"RAFT [a - _meta_] Corrupt WAL, will truncate":             true,
+		"Waiting for routing to be established...":                           false,
+		"JetStream has not established contact with a meta leader":           false,
+		"JetStream is not current with the meta leader":                      false,
+		"JetStream stream 's' is not current: monitor goroutine not running": false,
+		"JetStream stream 's' is not current: stream write error: EIO":       true,
+		"Metalayer blocking snapshot starting":                               false,
+		"RAFT [a - _meta_] Corrupt WAL, will truncate":                       true,
 	} {
 		var out strings.Builder
 		serverLog{log: slog.New(slog.NewTextHandler(&out, nil)), guard: func(string, []any) {}}.Warnf("%s", text)

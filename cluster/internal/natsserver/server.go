@@ -325,8 +325,7 @@ func (s serverLog) Warnf(format string, v ...any) {
 		strings.HasPrefix(text, "JetStream has not established contact with a meta leader"),
 		strings.HasPrefix(text, "JetStream is not current with the meta leader"),
 		strings.HasPrefix(text, "JetStream is still recovering meta layer"),
-		strings.HasSuffix(text, "is not current: group node unhealthy"),
-		strings.HasSuffix(text, "is not current: stream catching up"),
+		strings.Contains(text, "' is not current: ") && !strings.Contains(text, "error"),
 		strings.HasPrefix(text, "Metalayer blocking snapshot"):
 		s.write(slog.LevelDebug, format, v)
 	default:
