@@ -232,8 +232,11 @@ func TestHubAgreesAfterRandomCutsWithoutAGap(t *testing.T) {
 		for range 5 {
 			write(random.IntN(40))
 			s.proxy.DropResponses() // the hub gets messages whose acknowledgements are lost
+			cleared := "t/cleared/" + strconv.Itoa(random.IntN(3))
+			retainAll(t, s.addrs["mqtt"], 1, want, cleared, strconv.Itoa(random.Int()))
 			write(random.IntN(5))
 			s.cut()
+			retainAll(t, s.addrs["mqtt"], byte(random.IntN(2)), want, cleared, "")
 			write(random.IntN(20))
 			s.proxy.Heal()
 			s.awaitLinks(bridge.StateIdle, bridge.StateForwarding)
@@ -244,5 +247,22 @@ func TestHubAgreesAfterRandomCutsWithoutAGap(t *testing.T) {
 				t.Errorf("status = %+v, want no gap and no poison message", link)
 			}
 		}
+	})
+}
+
+func TestHubDoesNotUndoAClearWithAValueThatItNeverAcknowledged(t *testing.T) {
+	eachHub(t, func(t *testing.T, h *hub) {
+		s := h.connect("eu", "in", "out")
+		want := map[string]string{}
+		s.retain(1, want, "t/kept", "old", "t/changed", "old")
+		s.reconnect()
+		s.proxy.DropResponses()
+		retainAll(t, s.addrs["mqtt"], 1, want, "t/changed", "new", "t/added", "new")
+		awaitRetained(t, h.addr, "t/#", want)
+		s.cut()
+		retainAll(t, s.addrs["mqtt"], 1, want, "t/changed", "")
+		retainAll(t, s.addrs["mqtt"], 0, want, "t/added", "")
+		s.reconnect()
+		s.awaitBoth(want)
 	})
 }

@@ -170,6 +170,8 @@ type agreements struct {
 	mu sync.Mutex
 	// confirmed holds the agreements that the remote's confirmations have made, until they are stored. Nil removes one.
 	confirmed map[topicPair]*agreement
+	// unconfirmed holds, in order, the messages that have been sent since the last one that the remote confirmed.
+	unconfirmed map[topicPair][]agreedValue
 }
 
 func (a *agreements) prefix() string { return a.session.recordName("retained/") }
@@ -197,6 +199,40 @@ func (a *agreements) confirm(topics topicPair, agreed *agreement) {
 	}
 	a.confirmed[topics] = agreed
 	wait.Signal(a.wake)
+}
+
+// sending notes a message that the remote may get without confirming it. Call the result once it is confirmed.
+func (a *agreements) sending(topics topicPair, sent agreedValue) (confirmed func()) {
+	isSent := func(v agreedValue) bool { return v.ID == sent.ID }
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.unconfirmed == nil {
+		a.unconfirmed = map[topicPair][]agreedValue{}
+	}
+	if !slices.ContainsFunc(a.unconfirmed[topics], isSent) {
+		a.unconfirmed[topics] = append(a.unconfirmed[topics], sent)
+	}
+	return func() {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		values := a.unconfirmed[topics]
+		a.unconfirmed[topics] = values[slices.IndexFunc(values, isSent)+1:]
+		if len(a.unconfirmed[topics]) == 0 {
+			delete(a.unconfirmed, topics)
+		}
+	}
+}
+
+// findUnconfirmed returns the agreement that a lost confirmation of the given payload would have made, or nil.
+func (a *agreements) findUnconfirmed(topics topicPair, hash uint64) *agreement {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, v := range a.unconfirmed[topics] {
+		if v.Hash == hash {
+			return &agreement{topics: topics, agreedValue: v}
+		}
+	}
+	return nil
 }
 
 // run stores the confirmed agreements until ctx ends or that fails.
@@ -442,6 +478,10 @@ func (s *session) remoteValue(in *driver.Incoming) agreedValue {
 // resolve returns the verdict on a retained message from the remote, and the state of its topic after that verdict.
 func (s *session) resolve(topics topicPair, state retainedState, m *driver.Incoming) (verdict, retainedState) {
 	remote, clears := s.remoteValue(m), len(m.Message.Body) == 0
+	if m.Replayed && !clears && state.local == nil {
+		// This site's own value must not undo the clear that followed it.
+		state.agreed = cmp.Or(s.agreements.findUnconfirmed(topics, remote.Hash), state.agreed)
+	}
 	verdict := state.judge(m, remote, s.forwarder(topics, nil) != nil, s.broker.Now())
 	agreed := agreement{topics: topics, agreedValue: remote}
 	if m.ParkedAt != 0 && state.agreed.hasAside() && state.agreed.aside.ID != remote.ID { // a later message is still set aside
@@ -541,6 +581,7 @@ func (r retainingSender) review(m *driver.Outgoing, states map[topicPair]retaine
 	if isCopy(m) {
 		m.DedupID = nil
 	}
+	confirmed := r.agreements.sending(topics, agreed.agreedValue)
 	if len(m.Body) == 0 {
 		agreed = nil
 	}
@@ -553,6 +594,7 @@ func (r retainingSender) review(m *driver.Outgoing, states map[topicPair]retaine
 				agreed.Refused = poison
 			}
 			r.agreements.confirm(topics, agreed)
+			confirmed()
 		}
 		done(err)
 	}
