@@ -25,12 +25,17 @@ type deployment interface {
 	install(backup string)
 	backUp() (path string)
 	changeFiles()
+	replaceNode(i int)
+	regainAdminPassword()
+	rotations
+}
+
+// rotations has the procedures of a deployment that replace a secret.
+type rotations interface {
 	rotatePassword()
 	rotateKey()
 	renewCertificate()
 	rotateClusterSecret()
-	replaceNode(i int)
-	regainAdminPassword()
 }
 
 // TestDocumentedProcedures runs the commands of the guides against a cluster that serves an application. After each
