@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -26,6 +27,7 @@ const (
 	replayBatchBytes    = 256 << 10 // limit on the bytes copied in one commit
 	replayBacklogBytes  = 4 << 20   // copying pauses while a queue holds this many bytes; see waitForCapacity
 	replayPollInterval  = 5 * time.Millisecond
+	replayRetryInterval = time.Second // while the disk is full
 )
 
 // A replay copies only the retained messages that were published up to its cutoff, a time in Unix milliseconds. Later
@@ -46,6 +48,14 @@ const (
 type replayScope struct {
 	cutoff int64
 	sole   string // if not empty, the only topic that matches, so that the replay need not search again
+}
+
+// union returns a scope that covers both s and other.
+func (s replayScope) union(other replayScope) replayScope {
+	if s == other {
+		return s
+	}
+	return replayScope{cutoff: max(s.cutoff, other.cutoff)}
 }
 
 // pendingRetained marks a subscription that has not yet been given all its retained messages. It is used only for QoS 1
@@ -79,10 +89,12 @@ type replayer struct {
 
 	// mu guards the fields below. It stays locked while a replay's progress record is written to storage, so that the
 	// records in storage always agree with the entries in p.pending.
-	mu      sync.Mutex
-	pending map[string]*pendingRetained // subscriptions that have a stored progress record, by topic filter
-	queue   []*replay
-	running bool
+	mu            sync.Mutex
+	pending       map[string]*pendingRetained // subscriptions that have a stored progress record, by topic filter
+	queue         []*replay
+	running       bool
+	postponed     []*replay // wait for disk space, at most one per filter
+	awaitingSpace bool      // awaitSpace is running
 }
 
 // replay tracks the copying of retained messages for one subscription.
@@ -94,9 +106,12 @@ type replay struct {
 	bytes          int64            // memory of both batches, charged to the account
 	passes         int              // how many more times to send the retained messages; each SUBSCRIBE adds one (MQTT-3.8.4-3)
 	pending        *pendingRetained // nil if progress is not stored
-	// noSpace is set once a full disk has refused a persistent session's copies. The replay goes on with the QoS 0
-	// messages, and its progress record leaves the others to the next connection.
-	noSpace error
+
+	// If a full disk refuses a persistent session's copies, the pass goes on with the QoS 0 messages. The others are
+	// postponed.
+	noSpace      bool   // the current pass has been refused
+	flushed      string // last topic up to which the current pass has copied everything
+	reliableOnly bool   // this is the postponed part of a replay
 }
 
 type replayBatch struct {
@@ -231,26 +246,67 @@ func (p *replayer) start(ctx context.Context, sub state.Sub, after string, scope
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	i := slices.IndexFunc(p.queue, func(r *replay) bool { return r.sub.Filter == sub.Filter })
+	i := slices.IndexFunc(p.queue, func(r *replay) bool { return r.sub.Filter == sub.Filter && !r.reliableOnly })
 	if i < 0 {
 		i = len(p.queue)
 		p.queue = append(p.queue, &replay{after: after, scope: scope})
 	}
 	r := p.queue[i]
 	r.sub, r.pending, r.reliable.queue, r.qos0.queue = sub, p.pending[sub.Filter], reliableQueue, qos0Queue
-	if r.scope != scope {
-		r.scope = replayScope{cutoff: max(r.scope.cutoff, scope.cutoff)}
-	}
+	r.scope = r.scope.union(scope)
 	r.passes++
-	if !p.running {
-		p.running = true
-		p.order.beginCopying(0, p.limits(ctx, reliableQueue, qos0Queue).room())
-		p.worker.Go(func() {
-			defer p.order.endCopying()
-			p.run(ctx)
-			_ = p.session.client.AwaitPublished(ctx) // fails only if the connection or the broker is stopping
+	p.startWorkerLocked(ctx)
+}
+
+// startWorkerLocked runs the queued replays, unless they are already being run.
+func (p *replayer) startWorkerLocked(ctx context.Context) {
+	if p.running || len(p.queue) == 0 {
+		return
+	}
+	p.running = true
+	r := p.queue[0]
+	p.order.beginCopying(p.session.client.LastSeq(), p.limits(ctx, r.reliable.queue, r.qos0.queue).room())
+	p.worker.Go(func() {
+		defer p.order.endCopying()
+		p.run(ctx)
+		_ = p.session.client.AwaitPublished(ctx) // fails only if the connection or the broker is stopping
+	})
+}
+
+// postponeLocked schedules the part of r's current pass that a full disk has refused. Live messages and other replays
+// do not wait for it.
+func (p *replayer) postponeLocked(ctx context.Context, r *replay) {
+	i := slices.IndexFunc(p.postponed, func(other *replay) bool { return other.sub.Filter == r.sub.Filter })
+	if i < 0 {
+		i = len(p.postponed)
+		p.postponed = append(p.postponed, &replay{
+			sub: r.sub, after: r.flushed, scope: r.scope, pending: r.pending, reliableOnly: true,
+			reliable: replayBatch{queue: r.reliable.queue}, qos0: replayBatch{queue: r.qos0.queue},
 		})
 	}
+	rest := p.postponed[i]
+	rest.scope = rest.scope.union(r.scope)
+	rest.passes++
+	if !p.awaitingSpace {
+		p.awaitingSpace = true
+		p.worker.Go(func() { p.awaitSpace(ctx, rest.reliable.queue) })
+	}
+}
+
+// awaitSpace starts the postponed replays once the session's stored queue accepts messages again. It polls with an empty
+// publish, which reads and writes nothing.
+func (p *replayer) awaitSpace(ctx context.Context, queue string) {
+	for err := core.ErrDiskFull; errmatch.Any(err, core.ErrDiskFull, core.ErrQuota); {
+		if !wait.For(ctx.Done(), replayRetryInterval) {
+			return
+		}
+		_, err = p.session.store.client.Publish(ctx, queue, nil, nil)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.queue = append(p.queue, p.postponed...)
+	p.postponed, p.awaitingSpace = nil, false
+	p.startWorkerLocked(ctx)
 }
 
 // cancel stops sending retained messages for a topic filter. It discards the stored progress and any replay that has
@@ -260,7 +316,9 @@ func (p *replayer) start(ctx context.Context, sub state.Sub, after string, scope
 func (p *replayer) cancel(ctx context.Context, filter string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.queue = slices.DeleteFunc(p.queue, func(r *replay) bool { return r.sub.Filter == filter })
+	canceled := func(r *replay) bool { return r.sub.Filter == filter }
+	p.queue = slices.DeleteFunc(p.queue, canceled)
+	p.postponed = slices.DeleteFunc(p.postponed, canceled)
 	return p.dropPendingLocked(ctx, filter)
 }
 
@@ -317,7 +375,8 @@ func (l replayLimits) room() [2]push.Volume {
 // runPass copies each retained message that matches the subscription into the session's queues.
 func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 	marker := property(propRetained, []byte(r.sub.Filter))
-	if strings.HasPrefix(r.sub.Filter, systemPrefix) {
+	r.noSpace, r.flushed = false, r.after
+	if strings.HasPrefix(r.sub.Filter, systemPrefix) && !r.reliableOnly {
 		for topic, value := range p.system() {
 			if match.Matches(r.sub.Filter, topic) {
 				m := systemMessage(value)
@@ -336,10 +395,11 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 		if m.EnqueuedAt > r.scope.cutoff || p.session.skipsOwn(&r.sub, m) {
 			return true
 		}
-		batch := &r.reliable
+		batch, skip := &r.reliable, r.noSpace
 		if r.sub.QoS == 0 || string(findProperty(m, propQoS)) == "0" {
-			batch = &r.qos0
-		} else if r.noSpace != nil {
+			batch, skip = &r.qos0, r.reliableOnly
+		}
+		if skip {
 			return true
 		}
 		size := push.CopyBytes(m)
@@ -353,16 +413,20 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 	if err = cmp.Or(readErr, err); err == nil {
 		err = p.flush(ctx, r)
 	}
-	err = cmp.Or(err, r.noSpace)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if err == nil && p.isPendingLocked(r) {
-		r.pending.passes--
-		if r.pending.passes == 0 {
-			return p.dropPendingLocked(ctx, r.sub.Filter)
-		}
+	if err != nil || !p.isPendingLocked(r) {
+		return err
 	}
-	return err
+	if r.noSpace {
+		p.postponeLocked(ctx, r)
+		return nil
+	}
+	r.pending.passes--
+	if r.pending.passes == 0 {
+		return p.dropPendingLocked(ctx, r.sub.Filter)
+	}
+	return nil
 }
 
 // flush publishes the retained messages collected so far to the session's queues. It waits for space in each queue.
@@ -390,11 +454,14 @@ func (p *replayer) flush(ctx context.Context, r *replay) error {
 			_, err = p.session.client.Publish(ctx, batch.queue, batch.messages, nil)
 		}
 		if errors.Is(err, core.ErrDiskFull) {
-			r.noSpace = err
+			r.noSpace = true
 		} else if err != nil {
 			return err
 		}
 		batch.messages = nil
+	}
+	if !r.noSpace {
+		r.flushed = r.after
 	}
 	return nil
 }
