@@ -186,11 +186,11 @@ func TestReceiptHandleWorksOnEveryNode(t *testing.T) {
 	}
 
 	// The shard number is signed, and follows the 42 bytes of the original format.
-	raw, err := base64.RawURLEncoding.DecodeString(handles[1])
+	raw, err := base64.StdEncoding.DecodeString(handles[1])
 	f.must(err)
 	for _, shard := range []byte{0, 2, 9} {
 		raw[43] = shard
-		f.wantError(f.trySettle(0, "q", core.SettleDelete, base64.RawURLEncoding.EncodeToString(raw))[0], core.ErrBadReceipt)
+		f.wantError(f.trySettle(0, "q", core.SettleDelete, base64.StdEncoding.EncodeToString(raw))[0], core.ErrBadReceipt)
 	}
 	f.wantStored("q", 1, 1, 1)
 

@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"errors"
+	"strings"
 
 	"github.com/dchest/siphash"
 
@@ -52,17 +53,18 @@ const (
 )
 
 // ReceiptHandleBytes is the length of a receipt handle of shard 0. A receipt handle is a Receipt encoded as text.
-const ReceiptHandleBytes = (receiptBytes*8 + 5) / 6
+const ReceiptHandleBytes = (receiptBytes + 2) / 3 * 4
 
 // shardedHandleBytes is the length of a receipt handle of any other shard.
-const shardedHandleBytes = (shardedReceiptBytes*8 + 5) / 6
+const shardedHandleBytes = (shardedReceiptBytes + 2) / 3 * 4
 
 // ReceiptKey is the MAC key for receipt handles. All nodes of a shard share it.
 //
 // Unstable: for use by the broker's own packages.
 type ReceiptKey struct{ K0, K1 uint64 }
 
-// AppendHandle appends the text form of r: URL-safe base64 without padding.
+// AppendHandle appends the text form of r: standard base64, as on Amazon SQS. Clients such as AWS's extended client
+// use characters outside that alphabet as separators.
 func (k ReceiptKey) AppendHandle(dst []byte, r Receipt) []byte {
 	var b [shardedReceiptBytes]byte
 	b[0] = receiptVersion
@@ -77,23 +79,29 @@ func (k ReceiptKey) AppendHandle(dst []byte, r Receipt) []byte {
 	if r.Shard != 0 {
 		b[0], signed = shardedReceiptVersion, binary.BigEndian.AppendUint16(signed, r.Shard)
 	}
-	return base64.RawURLEncoding.AppendEncode(dst, binary.BigEndian.AppendUint64(signed, siphash.Hash(k.K0, k.K1, signed)))
+	return base64.StdEncoding.AppendEncode(dst, binary.BigEndian.AppendUint64(signed, siphash.Hash(k.K0, k.K1, signed)))
 }
 
 // decodeHandle decodes a handle into b, and returns the number of signed bytes and the shard. It does not check the
 // signature.
 func decodeHandle(s string, b *[shardedReceiptBytes + 2]byte) (signed int, shard uint16, ok bool) {
 	var text [shardedHandleBytes]byte
-	if len(s) != ReceiptHandleBytes && len(s) != shardedHandleBytes {
+	if len(s) > len(text) {
 		return 0, 0, false
+	}
+	encoding := base64.StdEncoding
+	if !strings.HasSuffix(s, "=") { // issued by an earlier build; in standard base64, both sizes need padding
+		encoding = base64.RawURLEncoding
 	}
 	// The last base64 character has unused bits, so several strings could decode to the same receipt. Strict decoding
 	// prevents that by requiring those bits to be zero.
-	n, err := base64.RawURLEncoding.Strict().Decode(b[:], text[:copy(text[:], s)])
+	n, err := encoding.Strict().Decode(b[:], text[:copy(text[:], s)])
 	switch {
-	case err == nil && n == receiptBytes && len(s) == ReceiptHandleBytes && b[0] == receiptVersion:
+	case err != nil || len(s) != encoding.EncodedLen(n): // the decoder skips line breaks
+		return 0, 0, false
+	case n == receiptBytes && b[0] == receiptVersion:
 		return n - signatureBytes, 0, true
-	case err == nil && n == shardedReceiptBytes && b[0] == shardedReceiptVersion:
+	case n == shardedReceiptBytes && b[0] == shardedReceiptVersion:
 		return n - signatureBytes, binary.BigEndian.Uint16(b[receiptFieldBytes:]), true
 	}
 	return 0, 0, false

@@ -336,7 +336,7 @@ func (w *fixture) roundTrip(conn net.Conn, br *bufio.Reader, r *http.Request) st
 var (
 	requestIDs = regexp.MustCompile(`<RequestId>[0-9a-f-]{36}</RequestId>`)
 	uuids      = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}`)
-	handleText = regexp.MustCompile(`AQ[A-Za-z0-9_-]{65,}`)
+	handleText = regexp.MustCompile(`AQ[A-Za-z0-9+/]{65}=`)
 	sequences  = regexp.MustCompile(`\b0\d{19}\b`)
 	taskText   = regexp.MustCompile(`eyJ0YXNrSWQi[A-Za-z0-9+/]{40,}=*`) // the prefix is the base64 encoding of {"taskId"
 )
