@@ -167,7 +167,7 @@ func (in installation) configure(tb testing.TB, dir string, o brokerOptions) str
 		keys = append(keys, object{"id": user, "secret": abusePassword})
 	}
 	config["sqs"].(object)["access_keys"] = keys
-	config["admin"].(object)["tokens"] = []object{{"name": "admin", "secret": abusePassword}}
+	config["admin"].(object)["tokens"] = []object{{"name": "admin", "secret": abusePassword, "role": "admin"}}
 	// The attacker sends no keep-alives, and only AMQP does not let a client decline them. With an idle timeout, a slow
 	// attack would lose its old connections as fast as it opens new ones, and never reach a limit.
 	config["idle_timeout"] = "0s"
