@@ -230,6 +230,13 @@ func (x *explainer) deliveryLimits(s *Shard) {
 	const settle = "Make sure that consumers delete or acknowledge the messages that they have processed."
 	if s.InFlightLimit > 0 {
 		x.add("in_flight_limit", settle, "", "The queue has reached the limit of %d messages in flight%s, so receives get no more.", s.InFlightLimit, x.on(s))
+	} else if s.NoLeaseMemory && s.Backoff > 0 {
+		advice := "Delivery continues when the retries are due. To avoid this, shorten the redelivery delay or raise node.memory_limit."
+		if len(s.Holders) > 0 {
+			advice += " " + settle
+		}
+		x.add("in_flight_limit", advice, "",
+			"The messages that wait for a retry or are in flight%s have used their share of node.memory_limit, so receives get no more.", x.on(s))
 	} else if s.NoLeaseMemory {
 		x.add("in_flight_limit", settle, "", "The messages in flight%s have used their share of node.memory_limit, so receives get no more.", x.on(s))
 	}

@@ -83,6 +83,9 @@ func TestFindings(t *testing.T) {
 		{"backoff delayed queue_full producers_blocked", "1970-01-01T01:01:00Z (in 1m0s)", func(q *Queue, s *Shard) {
 			q.Ready, q.Delayed, s.Backoff, s.NextDue, s.Full, s.Refusal = 0, 1, 1, now+60_000, true, "disk is nearly full"
 		}},
+		{"no_consumer in_flight_limit backoff", "shorten the redelivery delay", func(_ *Queue, s *Shard) {
+			s.NoLeaseMemory, s.Backoff = true, 88_416
+		}},
 		{"in_flight", "(30m0s ago)", func(q *Queue, s *Shard) {
 			q.Ready, q.InFlight, s.Holders = 0, 1, []inspect.Holder{{Receiver: ann, Messages: 1, Since: now / 2}}
 		}},
