@@ -33,12 +33,17 @@ type Account struct {
 	evicted    atomic.Bool
 	slot       connlimit.Slot // entry in Pool.addresses until the client logs in
 
+	delivered        [deliveryKinds]atomic.Int64 // the parts of used that deliveries hold
+	leasesBeforeTurn atomic.Int64                // in bytes, or 0 without the turn; see ClaimLeaseTurn
+
 	mu       sync.Mutex           // held while writing the fields below
 	reported atomic.Int64         // the part of used that the pool's and the user's totals include
 	user     atomic.Pointer[user] // nil after Close
 	fixed    int                  // usage that Pool.connections counts instead of used; see LogIn
 	// gone is closed when the account is evicted. It is nil until a goroutine first needs to wait on it.
 	gone chan struct{}
+	// deliveredReported is the part of delivered that the user's totals include.
+	deliveredReported [deliveryKinds]int64
 }
 
 // Open returns a new account whose usage starts at the given number of bytes. It belongs to the anonymous user until
@@ -103,6 +108,9 @@ func (a *Account) joinLocked(name string) {
 	u.accounts[a] = struct{}{}
 	u.used.Add(a.reported.Load())
 	a.pool.add(a.reported.Load())
+	for kind := range deliveryKinds {
+		a.reportDeliveredLocked(u, kind, a.delivered[kind].Load())
+	}
 	a.user.Store(u)
 }
 
@@ -114,6 +122,9 @@ func (a *Account) leaveLocked() bool {
 		return false
 	}
 	u.used.Add(-a.reported.Load())
+	for kind := range deliveryKinds {
+		a.reportDeliveredLocked(u, kind, 0)
+	}
 	if u == &a.pool.pending {
 		a.pool.addresses.Release(&a.slot)
 		return true

@@ -7,6 +7,7 @@
 //  3. When usage reaches the ceiling (125% of the capacity), eviction starts at once, and only small accounts
 //     may grow.
 //
+// Deliveries wait before they cause a shortage; see [Account.MaySend] and [Account.MayLease].
 // Clients that have not logged in never cause a shortage; see [Pool.Admit].
 //
 // Memory that is held for long is refused in advance instead, by a [Counter]. Accounts and Counters borrow from each
@@ -59,6 +60,7 @@ type Pool struct {
 	overdrawn        atomic.Bool // see Account.TryOverdraw
 	refused, evicted atomic.Int64
 	shared           sharedBuffers
+	deliveries       deliveries             // counts at most one share of each user
 	shrink           atomic.Pointer[func()] // see BeforeEviction
 
 	connections Counter      // the fixed costs of connections; see Account.LogIn
@@ -75,9 +77,10 @@ type Pool struct {
 
 // user groups the accounts of one user.
 type user struct {
-	name     string
-	used     atomic.Int64
-	accounts map[*Account]struct{} // guarded by Pool.mu
+	name       string
+	used       atomic.Int64
+	deliveries deliveries
+	accounts   map[*Account]struct{} // guarded by Pool.mu
 }
 
 // NewPool returns a pool with the given capacity in bytes. The caller must start [Pool.Run], or the pool cannot close

@@ -324,7 +324,7 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) (taken int) {
 		if !s.writeFramesLocked(&k.next) {
 			s.partial = new(k.next)
 			s.partial.rest, s.partial.bytes = bytes.Clone(k.next.rest), len(k.next.rest)
-			c.Account.Add(s.partial.bytes)
+			c.Account.AddOutput(s.partial.bytes)
 		}
 	}
 	k.next.rest = nil

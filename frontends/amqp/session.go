@@ -179,6 +179,6 @@ func (s *session) resumeLocked() {
 }
 
 func (s *session) dropPartialLocked() {
-	s.conn.Account.Add(-s.partial.bytes)
+	s.conn.Account.AddOutput(-s.partial.bytes)
 	s.partial = nil
 }

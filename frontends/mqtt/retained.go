@@ -26,6 +26,7 @@ const (
 	replayBatchMessages = 256       // maximum number of messages copied in one commit
 	replayBatchBytes    = 256 << 10 // limit on the bytes copied in one commit
 	replayBacklogBytes  = 4 << 20   // copying pauses while a queue holds this many bytes; see waitForCapacity
+	replayCopies        = 2         // a batch exists twice while it is published
 	replayPollInterval  = 5 * time.Millisecond
 	replayRetryInterval = time.Second // while the disk is full
 )
@@ -79,6 +80,7 @@ type replayer struct {
 	account *budget.Account
 	system  func() map[string]string // returns the current $SYS values
 	copied  atomic.Bool              // true once this connection has begun queuing retained messages
+	unsent  atomic.Int64             // estimated bytes of the copies in the session's queues
 	worker  sync.WaitGroup
 
 	// delivering lets only one of the session's two queues deliver at a time. It prevents this race:
@@ -103,7 +105,8 @@ type replay struct {
 	after          string // last topic whose retained message was read; the replay continues after it
 	scope          replayScope
 	reliable, qos0 replayBatch
-	bytes          int64            // memory of both batches, charged to the account
+	bytes          int64            // memory of both batches
+	reserved       int              // size up to which they may grow; see replayer.reserve
 	passes         int              // how many more times to send the retained messages; each SUBSCRIBE adds one (MQTT-3.8.4-3)
 	pending        *pendingRetained // nil if progress is not stored
 
@@ -373,7 +376,7 @@ func (l replayLimits) room() [2]push.Volume {
 }
 
 // runPass copies each retained message that matches the subscription into the session's queues.
-func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
+func (p *replayer) runPass(ctx context.Context, r *replay) error {
 	marker := property(propRetained, []byte(r.sub.Filter))
 	r.noSpace, r.flushed = false, r.after
 	if strings.HasPrefix(r.sub.Filter, systemPrefix) && !r.reliableOnly {
@@ -387,31 +390,14 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 	}
 	defer p.release(r)
 	limits := p.limits(ctx, r.reliable.queue, r.qos0.queue)
-	readErr := p.session.client.RetainedAfter(ctx, cmp.Or(r.scope.sole, r.sub.Filter), r.after, func(topic string, m *core.Stored) bool {
-		if p.subs.find(r.sub.Filter) == nil {
-			return false
+	wanted, err := p.copyMessages(ctx, r, limits, marker)
+	for wanted > 0 && err == nil {
+		for since := time.Now(); !p.reserve(r, wanted) && p.subs.find(r.sub.Filter) != nil; {
+			if !wait.For(ctx.Done(), budget.RetryPause(since)) {
+				return ctx.Err()
+			}
 		}
-		r.after = topic
-		if m.EnqueuedAt > r.scope.cutoff || p.session.skipsOwn(&r.sub, m) {
-			return true
-		}
-		batch, skip := &r.reliable, r.noSpace
-		if r.sub.QoS == 0 || string(findProperty(m, propQoS)) == "0" {
-			batch, skip = &r.qos0, r.reliableOnly
-		}
-		if skip {
-			return true
-		}
-		size := push.CopyBytes(m)
-		p.account.Add(size)
-		batch.messages, r.bytes = append(batch.messages, copyMessage(m, topic, marker)), r.bytes+int64(size)
-		if int64(len(r.reliable.messages)+len(r.qos0.messages)) >= limits.batch() || r.bytes >= min(replayBatchBytes, limits.bytes/4) {
-			err = p.flush(ctx, r)
-		}
-		return err == nil
-	})
-	if err = cmp.Or(readErr, err); err == nil {
-		err = p.flush(ctx, r)
+		wanted, err = p.copyMessages(ctx, r, limits, marker)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -429,10 +415,60 @@ func (p *replayer) runPass(ctx context.Context, r *replay) (err error) {
 	return nil
 }
 
+// copyMessages copies the retained messages that follow r.after. If there is no memory for one, it stops and returns that
+// message's size, so that the caller can wait without holding it.
+func (p *replayer) copyMessages(ctx context.Context, r *replay, limits replayLimits, marker core.Attribute) (wanted int, err error) {
+	readErr := p.session.client.RetainedAfter(ctx, cmp.Or(r.scope.sole, r.sub.Filter), r.after, func(topic string, m *core.Stored) bool {
+		if p.subs.find(r.sub.Filter) == nil {
+			return false
+		}
+		batch, skip := &r.reliable, r.noSpace
+		if r.sub.QoS == 0 || string(findProperty(m, propQoS)) == "0" {
+			batch, skip = &r.qos0, r.reliableOnly
+		}
+		if skip || m.EnqueuedAt > r.scope.cutoff || p.session.skipsOwn(&r.sub, m) {
+			r.after = topic
+			return true
+		}
+		size := push.CopyBytes(m)
+		if !p.reserve(r, size) {
+			wanted = size
+			return false
+		}
+		r.after = topic
+		batch.messages, r.bytes = append(batch.messages, copyMessage(m, topic, marker)), r.bytes+int64(size)
+		if int64(len(r.reliable.messages)+len(r.qos0.messages)) >= limits.batch() || r.bytes >= min(replayBatchBytes, limits.bytes/4) {
+			err = p.flush(ctx, r)
+		}
+		return err == nil
+	})
+	if err = cmp.Or(readErr, err); err != nil {
+		return 0, err
+	}
+	return wanted, p.flush(ctx, r)
+}
+
+// reserve reports whether the batches may grow by n bytes, and if so makes sure that they are charged.
+func (p *replayer) reserve(r *replay, n int) bool {
+	missing := int(r.bytes) + n - r.reserved
+	if missing <= 0 {
+		return true
+	}
+	if !p.account.MayCopy(missing) {
+		return false
+	}
+	p.account.Add(replayCopies * missing)
+	p.account.CountCopies(missing)
+	r.reserved += missing
+	return true
+}
+
 // flush publishes the retained messages collected so far to the session's queues. It waits for space in each queue.
 func (p *replayer) flush(ctx context.Context, r *replay) error {
 	defer p.release(r)
 	p.copied.Store(true)
+	p.account.CountCopies(int(r.bytes))
+	p.unsent.Add(r.bytes)
 	for _, kind := range []sourceKind{sourceReliable, sourceQoS0} {
 		batch := &r.reliable
 		if kind == sourceQoS0 {
@@ -467,8 +503,9 @@ func (p *replayer) flush(ctx context.Context, r *replay) error {
 }
 
 func (p *replayer) release(r *replay) {
-	p.account.Add(-int(r.bytes))
-	r.bytes = 0
+	p.account.Add(-replayCopies * r.reserved)
+	p.account.CountCopies(-r.reserved)
+	r.bytes, r.reserved = 0, 0
 }
 
 // commitReliable uses one transaction to publish the batch of QoS 1 and 2 messages and store the replay's progress.
@@ -496,6 +533,16 @@ func (p *replayer) waitForCapacity(ctx context.Context, kind sourceKind, queue s
 		}
 	}
 	return ctx.Err()
+}
+
+// noteSent records that a batch has left one of the session's queues. Live messages count too, which makes up for copies
+// that the queue has dropped. The caller holds p.delivering.
+func (p *replayer) noteSent(batch []core.Delivery) {
+	for i := 0; i < len(batch) && p.unsent.Load() > 0; i++ {
+		n := min(p.unsent.Load(), int64(push.CopyBytes(&batch[i].Stored)))
+		p.unsent.Add(-n)
+		p.account.CountCopies(-int(n))
+	}
 }
 
 // expireStale keeps outdated retained messages from being sent, by marking them as expired.

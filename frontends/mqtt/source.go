@@ -129,6 +129,7 @@ func (s *source) CreditLocked() (int, int64) {
 func (s *source) BeforeDeliver(batch []core.Delivery) {
 	if s.kind != sourceShared {
 		s.conn.replayer.expireStale(batch)
+		s.conn.replayer.noteSent(batch)
 	}
 	if other := s.other.Load(); other != nil {
 		other.AwaitEarlier()

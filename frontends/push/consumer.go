@@ -105,7 +105,7 @@ type consumerState uint8
 
 const (
 	consumerIdle     consumerState = iota // not started, or waiting for messages that it may receive
-	consumerBlocked                       // out of credit or buffer space
+	consumerBlocked                       // out of credit, buffer space or memory
 	consumerRunning                       // a goroutine is running the consumer, or the consumer has finished
 	consumerSignaled                      // running, and must check the queue again before going idle
 )
@@ -138,9 +138,10 @@ type Consumer struct {
 	// Used only by the goroutine that runs the consumer.
 	watch *core.Watch
 	// grant holds the method value k.admit. Creating that value once avoids an allocation in each call to Receive.
-	grant  func(bytes int64) bool
-	held   []core.Delivery // messages that are leased but that the Sink has not accepted yet
-	cursor *browseCursor
+	grant      func(bytes int64) bool
+	grantLease func(held int) bool // likewise k.admitLease
+	held       []core.Delivery     // messages that are leased but that the Sink has not accepted yet
+	cursor     *browseCursor
 
 	// readable is used only with the GroupFilter option. It selects the messages whose topic the client may read.
 	readable      *selector.Selector
@@ -176,6 +177,7 @@ func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) (*Consumer, er
 		k.scheduleLocked()
 	})
 	k.grant = k.admit
+	k.grantLease = k.admitLease
 	if o.Browse {
 		k.cursor = &browseCursor{pageSize: 1}
 	}
@@ -354,9 +356,12 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			return err
 		case len(k.held) > 0:
 			k.offer(k.held)
+		case k.memory.refused:
+			if k.blockForMemory() {
+				return nil
+			}
 		case k.memory.wanted > 0:
-			k.attachment.Pause()
-			err = k.awaitMemory()
+			k.memory.reserveWanted(c.Account)
 		case k.options.Browse:
 			empty, err = k.browse(messages)
 		case k.options.Shared && !frontends.PeerAlive(c.Socket):
@@ -365,7 +370,7 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			wait.For(c.ctx.Done(), deadPeerPause)
 		default:
 			*scratch, err = c.Client.Receive(c.ctx, k.queue, core.ReceiveOptions{
-				Max: messages, MaxBytes: bytes, Owner: c.Owner, Watch: watch, Grant: k.grant,
+				Max: messages, MaxBytes: bytes, Owner: c.Owner, Watch: watch, Grant: k.grant, GrantLease: k.grantLease,
 				Selector: k.currentSelector(), Consumer: k.options.Sticky, Attachment: k.attachment,
 				MoreCredit: messages == MaxBatch, AtMostOnce: k.options.AtMostOnce,
 			}, (*scratch)[:0])
@@ -528,6 +533,7 @@ func (k *Consumer) finish(err error) {
 		k.attachment.Close()
 	}
 	k.held = nil
+	k.memory.retry.Stop()
 	k.memory.release(c.Account)
 	c.Account.Add(-k.memoryBytes() - k.cursor.memoryBytes())
 	switch {

@@ -6,7 +6,6 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
-	"github.com/leasemq/broker/internal/wait"
 )
 
 // Estimates of memory use, including goroutine stacks.
@@ -17,8 +16,9 @@ const (
 	consumerBytes  = 1 << 10
 )
 
-// overdraftRetry is how soon a consumer tries again while another connection receives an oversized message.
-const overdraftRetry = 250 * time.Millisecond
+// recheckInterval is how long a consumer waits for memory for one message. It then reads its queue again, because
+// another consumer may have taken the message.
+const recheckInterval = 10 * time.Second
 
 // evict closes the connection of a user who holds too much memory.
 func (c *Conn) evict() {
@@ -38,31 +38,68 @@ func (c *Conn) evict() {
 type batchMemory struct {
 	size     int // bytes in the batch so far
 	reserved int // bytes charged to the account
-	wanted   int // size of the message that grant refused for lack of memory; see Consumer.awaitMemory
+
+	refused bool      // the batch's first message had to stay in its queue
+	wanted  int       // its size, or 0 if its lease was refused
+	since   time.Time // when the consumer began to wait, or zero
+	retry   *Timer
 }
 
 // grant tries to reserve the memory that is needed to add a message of n bytes to the batch. It reports whether the
-// message may be added. A batch of at most budget.SmallBytes needs no reservation, so it is always allowed.
+// message may be added.
 func (m *batchMemory) grant(account *budget.Account, n int) bool {
-	if size := m.size + n; size > max(budget.SmallBytes, m.reserved) {
-		reserve := account.TryReserve
-		if account.Oversized(n) {
-			reserve = account.TryOverdraw
-		}
-		if !reserve(size) {
-			if m.size == 0 {
-				m.wanted = n
-			}
-			return false
-		}
-		m.reserved += size
+	if !m.reserve(account, n) {
+		m.refuse(n)
+		return false
 	}
 	m.size += n
+	m.since = time.Time{}
 	return true
 }
 
+// reserve makes room for n more bytes. A batch of at most budget.SmallBytes needs no reservation.
+func (m *batchMemory) reserve(account *budget.Account, n int) bool {
+	size := m.size + n
+	switch {
+	case size <= m.reserved:
+		return true
+	case !account.MaySend(size):
+		return false
+	case size <= budget.SmallBytes:
+		return true
+	case !account.TryReserveOutput(size, account.Oversized(n)):
+		return false
+	}
+	m.reserved += size
+	return true
+}
+
+func (m *batchMemory) refuse(wanted int) {
+	if m.size > 0 {
+		return
+	}
+	m.refused = true
+	m.wanted = wanted
+	if m.since.IsZero() {
+		m.since = time.Now()
+	}
+}
+
+// reserveWanted reserves memory for the message that was refused, so that it is not read again in vain.
+func (m *batchMemory) reserveWanted(account *budget.Account) {
+	switch {
+	case m.reserve(account, m.wanted):
+		m.wanted = 0
+	case time.Since(m.since) >= recheckInterval:
+		m.wanted = 0
+		m.since = time.Time{}
+	default:
+		m.refused = true
+	}
+}
+
 func (m *batchMemory) release(account *budget.Account) {
-	account.Add(-m.reserved)
+	account.AddOutput(-m.reserved)
 	m.size, m.reserved = 0, 0
 }
 
@@ -71,22 +108,48 @@ func (k *Consumer) admit(bytes int64) bool {
 	return k.memory.grant(k.conn.Account, int(bytes)) && (!k.options.Reserve || k.reserve(bytes))
 }
 
-// awaitMemory is called after a receive left a message in the queue for lack of memory. It waits until enough memory
-// for that message can be reserved. If the wait times out, awaitMemory still returns nil, so that the consumer tries to
-// receive again.
-func (k *Consumer) awaitMemory() error {
-	k.watch.Cancel()
+// admitLease reports whether there is memory for one more unacknowledged message.
+func (k *Consumer) admitLease(held int) bool {
+	account, m := k.conn.Account, &k.memory
+	if account.MayLease(held) {
+		return true
+	}
+	// Wait first, so that the consumers that are already waiting get the turn before its last holder does.
+	if !m.since.IsZero() && time.Since(m.since) >= budget.MaxRetryPause {
+		account.ClaimLeaseTurn()
+		if account.MayLease(held) {
+			return true
+		}
+	}
+	m.refuse(0)
+	return false
+}
+
+// blockForMemory blocks the consumer until it is woken, or until it is time to retry. The caller must then stop using the
+// consumer. The result is false if the consumer has been signaled, and must keep running.
+func (k *Consumer) blockForMemory() bool {
 	c, m := k.conn, &k.memory
-	if c.Account.Oversized(m.wanted) {
-		wait.For(c.ctx.Done(), overdraftRetry)
-	} else if c.Account.Reserve(c.ctx, m.wanted) == nil {
-		m.reserved += m.wanted
+	m.refused = false
+	k.watch.Cancel()
+	k.attachment.Pause()
+	c.Lock()
+	defer c.Unlock()
+	if k.state == consumerSignaled {
+		return false
 	}
-	m.wanted = 0
-	if c.Account.Evicted() {
-		return errStopped
+	if k.options.Shared {
+		k.sink.IdleLocked() // a client that polls must not wait for the response
 	}
-	return nil
+	k.state = consumerBlocked
+	m.retry.Stop()
+	m.retry = AfterFunc(budget.RetryPause(m.since), func() {
+		c.Lock()
+		defer c.Unlock()
+		if k.state == consumerBlocked {
+			k.scheduleLocked()
+		}
+	})
+	return true
 }
 
 func (k *Consumer) memoryBytes() int {

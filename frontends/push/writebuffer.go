@@ -82,7 +82,7 @@ func (c *Conn) WriteStatelessLocked(b []byte) {
 	w := &c.out
 	if !w.closed {
 		w.queued += int64(len(b) - len(*w.buf))
-		c.Account.Add(len(b) - len(*w.buf))
+		c.Account.AddOutput(len(b) - len(*w.buf))
 		*w.buf = b
 	}
 	if len(*w.buf) == 0 {
@@ -165,7 +165,7 @@ func (w *writer) run() {
 			c.OnFlush()
 			c.Lock()
 		}
-		c.Account.Add(-len(*buf))
+		c.Account.AddOutput(-len(*buf))
 		c.server.recycle(buf)
 		c.changed.Broadcast()
 	}

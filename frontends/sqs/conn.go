@@ -2,15 +2,19 @@ package sqs
 
 import (
 	"context"
+	"errors"
 	"net"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/valyala/fasthttp"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -158,7 +162,7 @@ func (req *request) receive(queue string, o core.ReceiveOptions) ([]core.Deliver
 	if err := req.reservation.Account.Throttle(ctx); err != nil {
 		return nil, fail(faultUnavailable, textShortOfMemory)
 	}
-	deliveries, err := req.client.messages.Receive(ctx, queue, o, req.deliveries[:0])
+	deliveries, err := req.receiveWithinBudget(ctx, queue, o)
 	if revoked := req.checkRevoked(); revoked != nil {
 		if len(deliveries) > 0 {
 			// If the release fails, the messages still reappear after their visibility timeout.
@@ -167,6 +171,30 @@ func (req *request) receive(queue string, o core.ReceiveOptions) ([]core.Deliver
 		return deliveries[:0], revoked
 	}
 	return deliveries, err
+}
+
+// receiveWithinBudget receives messages. If there is no memory for the first one, it waits for the rest of the request's
+// wait time, or for minMemoryWait if that is longer, and then returns none.
+func (req *request) receiveWithinBudget(ctx context.Context, queue string, o core.ReceiveOptions) ([]core.Delivery, error) {
+	const minMemoryWait = time.Second
+	began := time.Now()
+	deadline := began.Add(max(o.Wait, minMemoryWait))
+	for {
+		req.wanted = 0
+		deliveries, err := req.client.messages.Receive(ctx, queue, o, req.deliveries[:0])
+		if req.wanted == 0 || !errors.Is(err, context.Canceled) {
+			return deliveries, err
+		}
+		for room := false; !room; room = req.reservation.Account.MaySend(req.wanted) {
+			if !wait.For(ctx.Done(), budget.RetryPause(began)) || time.Now().After(deadline) {
+				return deliveries, ctx.Err()
+			}
+		}
+		if !req.peerAlive() {
+			return deliveries, context.Canceled
+		}
+		o.Wait = max(0, min(o.Wait, time.Until(deadline)))
+	}
 }
 
 // checkRevoked returns an error if the request's access key has been revoked since it was verified. Call it after reading

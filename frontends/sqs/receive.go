@@ -83,19 +83,18 @@ func (req *request) growResponse() {
 	for i := range req.deliveries {
 		size += len(req.deliveries[i].Body)
 	}
-	// req.grantBytes reserved an estimate of the response's size. Release that reservation, because req.hold below
-	// counts the buffer's real size instead.
-	req.releaseHeld()
-	size += size / 8 // extra space for escapes and metadata
-	if size > maxPooledBufferBytes {
-		req.response.b = append(req.server.buffers.Get(size), req.response.b...)
-		req.hold(int64(cap(req.response.b)))
+	size = responseBytes(size)
+	if size <= maxPooledBufferBytes {
+		req.releaseHeld()
+		return
 	}
+	req.hold(int64(size) - req.held) // replaces the estimate of req.grantBytes
+	req.response.b = append(req.server.buffers.Get(size), req.response.b...)
 }
 
 func (req *request) receiveOptions() (core.ReceiveOptions, error) {
 	p := &req.params
-	o := core.ReceiveOptions{Max: 1, MaxBytes: maxReceiveBytes, Wait: -1, Alive: req.alive, Grant: req.grant}
+	o := core.ReceiveOptions{Max: 1, MaxBytes: maxReceiveBytes, Wait: -1, Alive: req.alive, Grant: req.grant, GrantFirst: true}
 	if p.max.isSet() {
 		if p.max.n < 1 || p.max.n > maxReceive {
 			return o, invalid(p.max.raw, "MaxNumberOfMessages", "Must be between 1 and 10, if provided.")

@@ -57,6 +57,7 @@ type request struct {
 	results     []result
 	serviceCode string // the error code in a response from SNS
 	waited      bool   // whether ReceiveMessage had to wait for messages
+	wanted      int    // size of the response for which grantBytes found no memory, if it refused the first message
 	granted     int64  // total size of the messages accepted into the response so far
 	held        int64  // bytes that this request has added to server.buffered
 }

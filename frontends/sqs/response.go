@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/awswire"
+	"github.com/leasemq/broker/frontends/bufpool"
 	"github.com/leasemq/broker/internal/printable"
 )
 
@@ -465,22 +466,33 @@ func (info faultInfo) side() string {
 const maxBufferedBytes = 128 << 20
 
 // grantBytes reports whether a message of n bytes can be added to a ReceiveMessage response without exceeding
-// maxBufferedBytes. If so, it reserves the space. The first message is always allowed, so that consumers make progress.
+// maxBufferedBytes. If so, it reserves the space. Only the client budget can refuse the first message.
 //
 // grantBytes must not block, because the core calls it with the queue locked.
 func (req *request) grantBytes(n int64) bool {
+	account := req.reservation.Account
 	size, first := req.granted+n, req.granted == 0
 	if size <= maxPooledBufferBytes {
 		req.granted = size // small responses are exempt from the limit
 		return true
 	}
-	if !first && (req.server.buffered.Load()+size-req.held > maxBufferedBytes || req.reservation.Account.OverShare()) {
+	more := int64(responseBytes(int(size))) - req.held
+	if !account.MaySend(int(more)) {
+		if first {
+			req.wanted = int(more)
+		}
+		return false
+	}
+	if !first && (req.server.buffered.Load()+more > maxBufferedBytes || account.OverShare()) {
 		return false
 	}
 	req.granted = size
-	req.hold(size - req.held)
+	req.hold(more)
 	return true
 }
+
+// responseBytes returns the size of the buffer for messages of n bytes, with extra space for escapes and metadata.
+func responseBytes(n int) int { return bufpool.Size(n + n/8) }
 
 // largeResponse is a response body that counts toward maxBufferedBytes until Close is called. The fasthttp server calls
 // Close after writing the body, even if the write failed.
@@ -509,7 +521,7 @@ func (l *largeResponse) WriteTo(w io.Writer) (written int64, _ error) {
 // Close releases the response buffer and subtracts its size from server.buffered.
 func (l *largeResponse) Close() error {
 	l.server.buffered.Add(-l.held)
-	l.account.Add(-int(l.held))
+	l.account.AddOutput(-int(l.held))
 	l.Reset(nil)
 	l.server.buffers.Put(l.buf)
 	l.buf, l.held = nil, 0
@@ -519,7 +531,7 @@ func (l *largeResponse) Close() error {
 // hold counts n more bytes of this request's response toward the server-wide limit, maxBufferedBytes.
 func (req *request) hold(n int64) {
 	req.held += n
-	req.reservation.Account.Add(int(n))
+	req.reservation.Account.AddOutput(int(n))
 	req.server.buffered.Add(n)
 }
 

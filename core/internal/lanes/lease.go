@@ -89,7 +89,15 @@ func NewSessionLeases(account *budget.Account) *SessionLeases {
 func (t *LeaseTable) JoinSession(le *Lease, s *SessionLeases) {
 	t.InSessions++
 	le.Session, s.seqs[le.Seq] = s, struct{}{}
-	s.account.Add(leaseBytes)
+	s.account.AddLeases(leaseBytes)
+}
+
+// Len returns the number of leases. The list may be nil.
+func (s *SessionLeases) Len() int {
+	if s == nil {
+		return 0
+	}
+	return len(s.seqs)
 }
 
 // Sorted returns the sequence numbers of the leased messages in ascending order.
@@ -97,7 +105,7 @@ func (s *SessionLeases) Sorted() []change.Seq { return slices.Sorted(maps.Keys(s
 
 // Forget drops all leases at once, after the queue has been purged or closed.
 func (s *SessionLeases) Forget() {
-	s.account.Add(-len(s.seqs) * leaseBytes)
+	s.account.AddLeases(-len(s.seqs) * leaseBytes)
 	clear(s.seqs)
 }
 
@@ -155,7 +163,7 @@ func (t *LeaseTable) leaveSession(l *Lease) {
 	if s := l.Session; s != nil {
 		t.InSessions--
 		delete(s.seqs, l.Seq)
-		s.account.Add(-leaseBytes)
+		s.account.AddLeases(-leaseBytes)
 		l.Session = nil
 	}
 }

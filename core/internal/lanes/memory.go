@@ -178,11 +178,14 @@ func (m *MemoryBuffer) AddLeased(e *entry) {
 		m.Leased = make(map[change.Seq][]byte)
 	}
 	m.Leased[e.Seq] = e.Record
+	m.account.CountCopies(len(e.Record))
 }
 
 // DropLeased releases a leased message that has been deleted.
 func (m *MemoryBuffer) DropLeased(s change.Seq) {
-	m.release(m.Leased[s])
+	rec := m.Leased[s]
+	m.account.CountCopies(-len(rec))
+	m.release(rec)
 	delete(m.Leased, s)
 }
 
