@@ -51,7 +51,7 @@ type Log interface {
 	// Tail calls visit for all existing and future records from the given sequence number, in order, without
 	// gaps and on the caller's goroutine. It returns when ctx ends, visit returns an error or reading fails.
 	Tail(ctx context.Context, from uint64, visit func(Entry) error) error
-	// Trim removes all records up to and including seq.
+	// Trim removes all records up to and including seq. It may keep those of the latest append.
 	Trim(ctx context.Context, seq uint64) error
 }
 

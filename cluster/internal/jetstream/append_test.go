@@ -36,6 +36,9 @@ func TestDeposedLeaderDoesNotFailAnAppend(t *testing.T) {
 	if _, err := l.AppendAtomic(testContext(t), 0, [][]byte{[]byte("first")}); err != nil {
 		t.Fatal(err)
 	}
+	if err := l.Trim(testContext(t), 1); err != nil { // all brokers have applied the record
+		t.Fatal(err)
+	}
 	if err := <-appendRejected(l); err != nil {
 		t.Errorf("the append failed although the log is intact: %v", err)
 	}

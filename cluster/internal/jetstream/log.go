@@ -312,7 +312,16 @@ func (l *Log) State(ctx context.Context) (State, error) {
 	return s, nil
 }
 
-// Trim implements cluster.Log.
+// Trim implements cluster.Log. It keeps the latest acknowledged append, which verifyAcked may have to read.
 func (l *Log) Trim(ctx context.Context, seq uint64) error {
-	return l.stream.Purge(ctx, jetstream.WithPurgeSequence(seq+1))
+	keepFrom := seq + 1
+	l.mu.Lock()
+	if l.acked.first > 0 {
+		keepFrom = min(keepFrom, l.acked.first)
+	}
+	l.mu.Unlock()
+	if keepFrom == 1 {
+		return nil // no record precedes it
+	}
+	return l.stream.Purge(ctx, jetstream.WithPurgeSequence(keepFrom))
 }
