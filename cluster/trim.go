@@ -62,9 +62,14 @@ const (
 	urgentTrimDivisor = 16 // the interval is Lease/16 while the log is at least half full
 )
 
+// trimWarningLeases is how long trimming may fail without a warning, in lease durations. It fails briefly whenever the
+// log elects a leader.
+const trimWarningLeases = 10
+
 // trimLoop trims the log until ctx ends.
 func (m *Member) trimLoop(ctx context.Context, l *Lease) {
-	t, failed := &trimmer{m: m, l: l, set: *l.trimSet.Load(), began: m.clock()}, false
+	t := &trimmer{m: m, l: l, set: *l.trimSet.Load(), began: m.clock()}
+	succeededAt, warned := t.began, false
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -75,11 +80,15 @@ func (m *Member) trimLoop(ctx context.Context, l *Lease) {
 		case <-l.trimNeeded:
 		}
 		urgent, err := t.round(ctx)
-		if err != nil && !failed && ctx.Err() == nil && !errors.Is(err, change.ErrNotPrimary) {
+		switch {
+		case err == nil:
+			succeededAt, warned = m.clock(), false
+		case warned, ctx.Err() != nil, errors.Is(err, change.ErrNotPrimary):
+		case m.clock()-succeededAt >= trimWarningLeases*m.o.Lease:
 			m.log.Warn("cannot trim the replication log, retrying", "error", err)
+			warned = true
 		}
-		failed = err != nil
-		if urgent || failed {
+		if urgent || err != nil {
 			timer.Reset(m.o.Lease / urgentTrimDivisor)
 		} else {
 			timer.Reset(trimLeases * m.o.Lease)

@@ -1,8 +1,10 @@
 package cluster_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -220,4 +222,41 @@ func TestDecodeTrimSet(t *testing.T) {
 	if set, err := cluster.DecodeTrimSet([]byte("\x01\x01a\x02bc")); err != nil || fmt.Sprint(set) != "[a bc]" {
 		t.Errorf("DecodeTrimSet = %q, %v, want [a bc]", set, err)
 	}
+}
+
+// untrimmableLog fails every Trim, and counts the warnings about that.
+type untrimmableLog struct {
+	cluster.Log
+	attempts, warnings atomic.Int64
+}
+
+func (l *untrimmableLog) Trim(context.Context, uint64) error {
+	l.attempts.Add(1)
+	return errors.New("no leader")
+}
+
+func (l *untrimmableLog) Write(line []byte) (int, error) {
+	l.warnings.Add(int64(strings.Count(string(line), "cannot trim")))
+	return len(line), nil
+}
+
+func TestOnlyALastingFailureToTrimIsLogged(t *testing.T) {
+	withCluster(t, 0, func(t *testing.T, w *testCluster) {
+		log := new(untrimmableLog)
+		w.tune = func(o *cluster.Options) {
+			log.Log = o.Log
+			o.Log = log
+			o.Logger = slog.New(slog.NewTextHandler(log, nil))
+		}
+		w.add(0)
+		w.nextPrimary()
+		time.Sleep(5 * testLease)
+		if log.attempts.Load() == 0 || log.warnings.Load() != 0 {
+			t.Errorf("got %d attempts and %d warnings, want only attempts", log.attempts.Load(), log.warnings.Load())
+		}
+		time.Sleep(30 * testLease)
+		if got := log.warnings.Load(); got != 1 {
+			t.Errorf("a lasting failure logged %d warnings, want 1", got)
+		}
+	})
 }

@@ -6,10 +6,12 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/leasemq/broker/internal/connlimit"
@@ -130,7 +132,10 @@ func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 			return
 		}
 		_ = s.Close()
-		if errors.Is(err, errNotListening) && strings.HasPrefix(h.listener, internalPrefix) {
+		// A standby hangs up during the handshake if it stops, or if the primary changes.
+		hungUp := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+		notServing := errors.Is(err, errNotListening) && strings.HasPrefix(h.listener, internalPrefix)
+		if hungUp || notServing {
 			r.log.Debug("relayed connection rejected", "peer", c.RemoteAddr(), "error", err)
 		} else if ctx.Err() == nil && r.warn.Allow() {
 			r.log.Warn("relayed connection rejected", "peer", c.RemoteAddr(), "error", err)

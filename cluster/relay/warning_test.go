@@ -36,3 +36,14 @@ func TestMissingInternalListenerIsNoWarning(t *testing.T) {
 		_ = c.Close()
 	}
 }
+
+func TestAbandonedHandshakeIsNoWarning(t *testing.T) {
+	lines := make(rejections, 8)
+	p := start(t, func(_ *ForwarderOptions, o *ReceiverOptions) {
+		o.Logger = slog.New(slog.NewTextHandler(lines, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	})
+	_ = dial(t, p.primary.Address).Close()
+	if line := <-lines; !strings.Contains(line, "level=DEBUG") {
+		t.Errorf("got %q, want a debug message", line)
+	}
+}

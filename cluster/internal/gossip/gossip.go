@@ -307,18 +307,23 @@ func (g *Gossip) join() {
 		return
 	}
 	pause := g.timing.retryMin
-	var warned time.Time
+	var warnAt time.Time // zero while a seed is reachable
 	for {
 		reached, err := g.joinOnce()
+		if reached > 0 {
+			warnAt = time.Time{}
+		} else if warnAt.IsZero() {
+			warnAt = time.Now().Add(g.timing.retryMax) // the seeds may be starting too
+		}
 		delay := g.timing.rejoin
 		switch {
 		case g.ctx.Err() != nil:
 			return
 		case reached == 0: // retry soon: the seeds or their DNS records may appear at any moment
 			delay, pause = min(pause, g.timing.retryAlone), min(2*pause, g.timing.retryMax)
-			if err != nil && time.Since(warned) >= g.timing.retryMax {
+			if err != nil && time.Now().After(warnAt) {
 				g.log.Warn("cannot reach any gossip seed", "error", err, "retry_in", delay)
-				warned = time.Now()
+				warnAt = time.Now().Add(g.timing.retryMax)
 			}
 		case err != nil:
 			delay, pause = pause, min(2*pause, g.timing.retryMax)

@@ -446,3 +446,23 @@ func TestBootstrapRejectsInconsistentMembers(t *testing.T) {
 		})
 	}
 }
+
+// seedWarnings receives the log lines about unreachable seeds.
+type seedWarnings chan string
+
+func (w seedWarnings) Write(line []byte) (int, error) {
+	if bytes.Contains(line, []byte("cannot reach any gossip seed")) && len(w) == 0 {
+		w <- string(line)
+	}
+	return len(line), nil
+}
+
+func TestSeedsAreRetriedBeforeAWarning(t *testing.T) {
+	lines := make(seedWarnings, 1)
+	o := options("a", "127.0.0.1:1")
+	o.Logger = slog.New(slog.NewTextHandler(lines, nil))
+	g := start(t, o)
+	if line := <-lines; strings.Contains(line, "retry_in="+g.timing.retryMin.String()) {
+		t.Errorf("the first attempt logged %q", line)
+	}
+}

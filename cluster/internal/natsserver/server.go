@@ -326,6 +326,9 @@ func (s serverLog) Warnf(format string, v ...any) {
 		strings.HasPrefix(text, "JetStream is not current with the meta leader"),
 		strings.HasPrefix(text, "JetStream is still recovering meta layer"),
 		strings.Contains(text, "' is not current: ") && !strings.Contains(text, "error"),
+		strings.Contains(text, "Falling behind in health check"),
+		strings.Contains(text, "Health check OK, no longer falling behind"),
+		strings.HasPrefix(text, "Catchup for stream") && strings.HasSuffix(text, "stalled"), // NATS retries it
 		strings.HasPrefix(text, "Metalayer blocking snapshot"):
 		s.write(slog.LevelDebug, format, v)
 	default:
@@ -345,6 +348,9 @@ func (s serverLog) Errorf(format string, v ...any) {
 	level := slog.LevelError
 	if strings.HasPrefix(format, "Error trying to connect to route") {
 		level = slog.LevelDebug // NATS logs this error several times per second while a peer is down
+	}
+	if strings.Contains(fmt.Sprintf(format, v...), "Error flushing: write tcp") {
+		level = slog.LevelDebug // the peer has just stopped
 	}
 	s.write(level, format, v)
 }
