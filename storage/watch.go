@@ -120,6 +120,9 @@ func (d *DB) Space() (used, free int64) {
 	return used, free
 }
 
+// CheckSpace starts a new measurement of the disk, which otherwise only writes cause. It does not block.
+func (d *DB) CheckSpace() { d.watch.wrote(0) }
+
 // needsSpace reports whether the disk is full or the store has reached its size limit.
 func (w *watcher) needsSpace() bool { return w.full.Load() || w.limit.reached.Load() }
 

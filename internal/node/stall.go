@@ -59,6 +59,9 @@ func (n *Node) watchHealth() (stop func()) {
 			} else if was && !stalled {
 				n.log.Info("disk responds again")
 			}
+			if db := n.store.db.Load(); db != nil && !n.config.Storage.InMemory {
+				db.CheckSpace() // another process can fill the disk of an idle broker
+			}
 			warnings = n.logWarnings(warnings)
 		}
 	})

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -70,4 +71,28 @@ func TestEveryNodeReportsTheWarningsOfAllNodes(t *testing.T) {
 			})
 		}
 	}
+}
+
+// fillingDisk is almost empty until low is set.
+type fillingDisk struct {
+	lowDisk
+	low atomic.Bool
+}
+
+func (d *fillingDisk) GetDiskUsage(dir string) (vfs.DiskUsage, error) {
+	if d.low.Load() {
+		return d.lowDisk.GetDiskUsage(dir)
+	}
+	return vfs.DiskUsage{TotalBytes: 100 << 30, UsedBytes: 1 << 30, AvailBytes: 99 << 30}, nil
+}
+
+func TestIdleNodeMeasuresItsDisk(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	disk := &fillingDisk{lowDisk: lowDisk{vfs.Default}}
+	n := run(t, broker.Data(t.TempDir()), internal.WithStorage(func(o *storage.Options) { o.FS = disk }))
+	disk.low.Store(true)
+	awaitAdmin(t, n, "/api/v1/node", http.StatusOK, "the disk is more than 90% full")
+	disk.low.Store(false) // the writes of the start may have caused the first measurement
+	awaitAdmin(t, n, "/api/v1/resources", http.StatusOK, `"free_bytes":106300440576`)
 }
