@@ -369,7 +369,8 @@ async function checkConfiguration() {
   await button("Reload configuration").click();
   await submit("Reload", "reload");
   await page.getByRole("status").getByText(/Reloaded the configuration of node .*Restart to apply: node.expiry_grace/).waitFor();
-  await page.locator(".warning", { hasText: "restart to apply node.expiry_grace; queue orders: visibility_timeout differs" }).waitFor();
+  await page.locator(".warning", { hasText: /^shard 0: \w+: restart to apply node.expiry_grace$/m }).waitFor();
+  await page.locator(".warning", { hasText: /\nshard 0: \w+: queue orders: visibility_timeout differs/ }).waitFor();
   await accessible("the overview with configuration problems");
 }
 

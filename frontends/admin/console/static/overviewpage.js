@@ -19,7 +19,7 @@ export function overviewPage(_, __, { node }) {
   const checks = el('ul');
   const verdict = el('summary');
   const health = el('details', { class: 'health' }, verdict, checks);
-  const warnings = el('p', { class: 'warning', hidden: true });
+  const warnings = el('p', { class: 'warning lines', hidden: true });
   const stopped = el('p', { class: 'warning', hidden: true });
   const reload = el('p', { class: 'needs-admin' }, button('Reload configuration', () => reloadDialog(node)));
   const metrics = el('dl', { class: 'metrics' });
@@ -63,7 +63,7 @@ export function overviewPage(_, __, { node }) {
     stopped.hidden = !all.stopped;
     setText(stopped, all.stopped ? `Stopped, because their users are disabled, removed or lack a permission: ${all.stopped.join('; ')}.` : '');
     warnings.hidden = !pending.length;
-    setText(warnings, `Warnings: ${pending.join('; ')}.`);
+    setText(warnings, ['Warnings:', ...pending].join('\n'));
     const others = shards.problems.filter((p) => !cluster.problems.some((own) => p === `shard ${cluster.shard}: ${own}`));
     shardsDegraded.hidden = !others.length;
     setText(shardProblems, others.join('; '));
