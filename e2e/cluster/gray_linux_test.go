@@ -87,6 +87,12 @@ func TestGrayHungPrimaryClosesConnections(t *testing.T) {
 	requireSoak(t)
 	onEachLog(t, func(t *testing.T, d deployment) {
 		g := startGray(t, d)
+		if first := g.Brokers()[0]; g.Primary() == first { // the old primary must not win by being listed last
+			first.Stop()
+			g.Primary(first)
+			first.Start()
+			g.AwaitHealthy()
+		}
 		p, old := g.startProbe(), g.Primary()
 		subscriber := harness.DialSTOMP(t, old.STOMP, "heart-beat", "0,1000")
 		subscriber.Subscribe(t, "q", "auto")
@@ -109,6 +115,8 @@ func TestGrayHungPrimaryClosesConnections(t *testing.T) {
 		for range 10 {
 			c.Next(t)
 		}
+		harness.DialSTOMP(t, old.STOMP).Must(t, "SEND", "x", "destination", "/queue/relayed")
+		g.logf("the old primary relays a new client")
 		p.report("after the failover")
 		(&member{t: t, name: old.Name, admin: old.Admin}).awaitAdminText("/metrics", "\nbroker_cluster_primary 0")
 		g.awaitProblem(old, diskProblem)
