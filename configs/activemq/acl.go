@@ -42,8 +42,8 @@ func (g grant) rules() []string {
 	return []string{start + strings.ReplaceAll(name, ">", "*")}
 }
 
-// convertACL returns the text of an ACL file that allows nothing which the plugin denies.
-func convertACL(plugin *element, users map[string]*user, declared []pattern) string {
+// convertACL returns the text of an ACL file that gives no access to messages which the plugin withholds.
+func convertACL(plugin *element, users map[string]*user, declared []pattern, virtual []virtualTopic) string {
 	plugin.guarded = true
 	m := cmp.Or(plugin.child("map", "authorizationMap"), plugin.child("map", "defaultAuthorizationMap"))
 	if m == nil {
@@ -51,6 +51,8 @@ func convertACL(plugin *element, users map[string]*user, declared []pattern) str
 		return ""
 	}
 	checkGroupClass(m)
+	plugin.note(Changed, "authorizationPlugin: read alone lets a user subscribe to a new topic, "+
+		"and clients need no rights on the advisory topics to connect")
 	var grants []grant
 	for _, e := range m.child("authorizationEntries").all("authorizationEntry") {
 		grants = append(grants, readGrants(e, e.patterns())...)
@@ -82,6 +84,9 @@ func convertACL(plugin *element, users map[string]*user, declared []pattern) str
 			default:
 				members[g.group] = appendNew(members[g.group], "member "+name)
 			}
+		}
+		for _, v := range virtual {
+			rules = appendNew(rules, consumerRules(v, own, name)...)
 		}
 		if name != anonymous {
 			lines = append(lines, "", "user "+name)
@@ -167,6 +172,63 @@ func publishRules(g grant, own []grant, declared []pattern, name string) (rules 
 	g.at.note(Changed, "authorizationEntry %s: %s CANNOT PUBLISH to these topics unless it has admin on them or <destinations> lists them; "+
 		"to allow all, including new ones, uncomment the rule in the file acl", g.name, describeUser(name))
 	return append(rules, "# topic write "+g.filter())
+}
+
+// consumerRules returns a user's rules for the consumer queues of a virtual topic. In ActiveMQ, rights on the queue suffice.
+// LeaseMQ also requires read on the topic, which reveals nothing new to a user who may both create and read such a queue.
+func consumerRules(v virtualTopic, own []grant, name string) (rules []string) {
+	for _, readable := range within(own, "read", v.queues()) {
+		topics := v.topics(readable.pattern)
+		if !topics.expressible() {
+			continue
+		}
+		subscribes := granted(own, "read", topics)
+		for _, creatable := range within(own, "manage", readable.pattern) {
+			fed := v.topics(creatable.pattern)
+			if !fed.expressible() {
+				continue
+			}
+			if !subscribes {
+				rules = append(rules, "topic read "+fed.filter())
+				readable.at.note(Changed, "authorizationEntry: the users who may create and read %s may also subscribe to %s",
+					creatable.name, fed.name)
+				if fed.overlaps(pattern{true, "ActiveMQ.Advisory.>"}) {
+					readable.at.note(Changed, "authorizationEntry: %s includes advisories, which ActiveMQ's consumer queues do not get; "+
+						`to withhold them, add "topic deny ActiveMQ/Advisory/#" to the file acl`, fed.name)
+				}
+			}
+			if !granted(own, "write", creatable.pattern) {
+				creatable.verb = "write"
+				for _, rule := range creatable.rules() {
+					rules = append(rules, "# "+rule)
+				}
+				readable.at.note(Changed, "authorizationEntry: %s CANNOT CREATE the consumer queues %s without write on them; "+
+					"list them under queues, or uncomment the rules in the file acl", describeUser(name), creatable.name)
+			}
+		}
+		if !subscribes && !granted(own, "manage", readable.pattern) {
+			rules = append(rules, "# topic read "+topics.filter())
+			readable.at.note(Changed, "authorizationEntry: %s CANNOT CONSUME from %s without read on the topics %s; "+
+				"to allow that, uncomment the rule in the file acl", describeUser(name), readable.name, topics.name)
+		}
+	}
+	return rules
+}
+
+// within returns the grants with the verb, narrowed to the destinations that p matches.
+func within(grants []grant, verb string, p pattern) (narrowed []grant) {
+	for _, g := range grants {
+		if g.verb == verb && g.overlaps(p) {
+			g.pattern = g.intersection(p)
+			narrowed = append(narrowed, g)
+		}
+	}
+	return narrowed
+}
+
+// granted reports whether one grant with the verb covers p.
+func granted(grants []grant, verb string, p pattern) bool {
+	return slices.ContainsFunc(grants, func(g grant) bool { return g.verb == verb && g.covers(p) })
 }
 
 // temporaryRule returns the rule for sending to temporary destinations. Without an entry, ActiveMQ does not restrict them.

@@ -65,7 +65,7 @@ func TestACLNeverWidens(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		acl := convertACL(plugin, users, []pattern{{true, "a.b"}, {true, "b.>"}, {false, "a"}})
+		acl := convertACL(plugin, users, []pattern{{true, "a.b"}, {true, "b.>"}, {false, "a"}}, nil)
 		if len(doc.errs) > 0 {
 			continue
 		}
@@ -104,5 +104,35 @@ func TestACLNeverWidens(t *testing.T) {
 	}
 	if converted < rounds/2 {
 		t.Errorf("only %d of %d maps were converted", converted, rounds)
+	}
+}
+
+func TestConsumersOfVirtualTopicsMayReadThem(t *testing.T) {
+	const all = ` read="g" write="g" admin="g"`
+	const custom = `<destinationInterceptors><virtualDestinationInterceptor><virtualDestinations>
+		<virtualTopic prefix="G.*."/></virtualDestinations></virtualDestinationInterceptor></destinationInterceptors>`
+	for _, c := range []struct{ interceptors, entry, rule, note string }{
+		{"", `queue="Consumer.b.>"` + all, "topic read VirtualTopic/#", "may also subscribe"},
+		{"", `queue="*.b.*.o"` + all, "topic read VirtualTopic/o", "may also subscribe"},
+		{"", `queue=">" read="g" admin="g"`, "topic read VirtualTopic/#", "CANNOT CREATE"},
+		{"", `queue=">" read="g"`, "# topic read VirtualTopic/#", "CANNOT CONSUME"},
+		{"", `queue=">" write="g" admin="g"`, "", ""},
+		{"", `queue="Consumer.b.other.>"` + all, "", ""},
+		{"<destinationInterceptors/>", `queue=">"` + all, "", "stays in effect"},
+		{custom, `queue="G.b.orders.*"` + all, "topic read orders/+", "may also subscribe"},
+		{custom, `queue="G.b.>"` + all, "topic read #", "includes advisories"},
+		{custom, `queue="G.b"` + all, "", ""},
+	} {
+		r, err := convert(t, Options{}, "activemq.xml", `<broker>`+c.interceptors+`<plugins>
+			<simpleAuthenticationPlugin anonymousAccessAllowed="true" anonymousGroup="g"/>
+			<authorizationPlugin><map><authorizationMap><authorizationEntries><authorizationEntry `+c.entry+`/>
+			</authorizationEntries></authorizationMap></map></authorizationPlugin></plugins></broker>`)
+		if err != nil {
+			t.Fatal(err)
+		}
+		rules := slices.DeleteFunc(strings.Split(r.Files["acl"], "\n"), func(line string) bool { return !strings.Contains(line, "topic ") })
+		if strings.Join(rules, "\n") != c.rule || !strings.Contains(fmt.Sprint(r.Notes), c.note) {
+			t.Errorf("%s: got %q and %v, want %q and %q", c.entry, rules, r.Notes, c.rule, c.note)
+		}
 	}
 }

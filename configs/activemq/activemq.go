@@ -50,6 +50,8 @@ type converter struct {
 	clientCA  string
 	settings  yaml.MapSlice
 	frontends []string
+	virtual   []virtualTopic // the rules that ActiveMQ applies
+	linkUsers []string       // of the network connectors
 }
 
 // Convert reads the file and those that it refers to. It writes nothing. The error lists all problems with their lines.
@@ -67,16 +69,20 @@ func Convert(path string, o Options) (*Result, error) {
 	plugins := broker.child("plugins")
 	logins := readLogins(plugins)
 	c.connectors(logins)
-	c.security(logins, plugins.child("authorizationPlugin"))
 	c.store()
 	c.set("advisory.enabled", broker.flag("advisorySupport", true))
 	if broker.flag("populateJMSXUserID", false) {
 		c.set("populate_user_id", true)
+		if logins == nil || logins.admitsAnonymous() {
+			broker.note(Changed, "populateJMSXUserID: only the messages of authenticated users get a JMSXUserID")
+		}
 	}
 	c.scheduler()
 	c.destinations()
 	c.policies(plugins.child("redeliveryPlugin"))
 	c.network()
+	c.security(logins, plugins.child("authorizationPlugin"))
+	c.reportDefaults()
 	reportPlugins(plugins)
 	for _, root := range doc.roots {
 		root.reportUnused()
@@ -101,6 +107,17 @@ func markOptional(broker *element) {
 			e.walk(func(inner *element) { inner.optional = true })
 		}
 	})
+}
+
+// reportDefaults reports the differences that need no attribute.
+func (c *converter) reportDefaults() {
+	c.broker.note(Changed, "producers are never blocked: a send to a full store fails, and a slow non-durable subscriber loses "+
+		"its oldest messages, by default beyond 100,000 or the client's maximumPendingMessageLimit")
+	c.broker.note(Changed, "a message is dead-lettered after at most %d failed deliveries; for the other differences that "+
+		`apply to every file, see "Differences" in docs/migrating-from-activemq.md`, maxReceives)
+	if c.broker.has("advisorySupport") && c.broker.flag("advisorySupport", true) {
+		c.broker.note(Changed, "advisorySupport: there are no advisories about producers or networks")
+	}
 }
 
 // scheduler reports how delays differ, with or without schedulerSupport.

@@ -124,13 +124,14 @@ func TestJAAS(t *testing.T) {
 		return convert(t, Options{}, "activemq.xml", `<broker><plugins><jaasAuthenticationPlugin configuration="mine"/>
 			<authorizationPlugin><map><authorizationMap><authorizationEntries><authorizationEntry queue="q" read="staff" write="guests"/>
 			</authorizationEntries></authorizationMap></map></authorizationPlugin></plugins></broker>`,
-			"login.config", "other { x.LDAP required; }; // {\nmine {"+modules+"};", "u", "ann=secret\n*=any\nlong="+strings.Repeat("x", 73), "g", "staff=ann")
+			"login.config", "other { x.LDAP required; }; // {\nmine {"+modules+"};", "u", "ann=secret\nplain=ENC(x)\n*=any\nlong="+strings.Repeat("x", 73), "g", "staff=ann")
 	}
 	r, err := run(files + guest)
 	if err != nil {
 		t.Fatal(err)
 	}
 	requirePassword(t, r, "ann", "secret")
+	requirePassword(t, r, "plain", "ENC(x)") // the module lacks decrypt=true
 	for _, want := range []string{"clients.\nqueue write q\n", "group staff\nmember ann\nqueue read q\n", "allow_anonymous: true"} {
 		if got := r.Files["acl"] + r.Files[ConfigFile]; !strings.Contains(got, want) {
 			t.Errorf("missing %q in:\n%s", want, got)

@@ -63,6 +63,12 @@ func parseConnector(e *element) *connector {
 		k.host = "127.0.0.1"
 	}
 	k.options = e.options("uri", query)
+	for _, spelling := range []string{"wireFormat.maxFrameSize", "maximumConnections"} {
+		name := strings.TrimPrefix(spelling, "wireFormat.")
+		if k.options.has(name) && !strings.Contains("&"+query, "&"+spelling+"=") {
+			e.note(Changed, "%s: %s is converted, although ActiveMQ expects the spelling %s", e.label(), name, spelling)
+		}
+	}
 	e.ignore("name")
 	return k
 }
@@ -113,6 +119,12 @@ func (c *converter) listener(k *connector, l *logins) {
 		c.set(k.setting("allow_anonymous"), true)
 	case l != nil && l.admitsAnonymous():
 		c.set(k.setting("allow_anonymous"), true)
+	}
+	if k.protocol == "stomp" {
+		k.note(Changed, "%s: a STOMP message without a persistent header is persistent", k.label())
+	}
+	if k.protocol == "amqp" && k.options.get("transformer", "") != "jms" {
+		k.note(Changed, "%s: AMQP messages are always converted for other protocols, as with transformer=jms", k.label())
 	}
 	if k.protocol == "openwire" && k.flag("updateClusterClients", false) {
 		c.set("openwire.update_cluster_clients", true)
@@ -168,6 +180,8 @@ func (c *converter) connectionLimits(list []*connector) {
 	for _, k := range list {
 		if limit := limits[k.protocol]; k.options.integer("maximumConnections", 0) < limit && limit > 0 {
 			k.note(Changed, "%s: maximumConnections is %d, as for the protocol's other listeners", k.label(), limit)
+		} else if limit == 0 && k.element != nil {
+			k.note(Changed, "%s: without maximumConnections, the default of %s.max_connections applies", k.label(), k.protocol)
 		}
 	}
 	for _, protocol := range slices.Sorted(maps.Keys(limits)) {

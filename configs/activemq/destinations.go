@@ -12,11 +12,27 @@ import (
 
 const maxCopies = 16 // the limit of copy_to
 
+// virtualTopic is an entry of topics.virtual.
+type virtualTopic struct {
+	Match  string `yaml:"match"`
+	Prefix string `yaml:"prefix"`
+}
+
+func defaultVirtualTopics() []virtualTopic { return []virtualTopic{{"VirtualTopic.>", "Consumer.*."}} }
+
+// queues returns the pattern of the consumer queues.
+func (v virtualTopic) queues() pattern { return pattern{name: v.Prefix + v.Match} }
+
+// topics returns the topics that feed a subset of the consumer queues. The name is empty if there are none.
+func (v virtualTopic) topics(queues pattern) pattern {
+	return pattern{true, strings.Join(queues.levels()[strings.Count(v.Prefix, "."):], ".")}
+}
+
 // routing collects the declared queues and the routes between destinations.
 type routing struct {
 	queues   map[string]yaml.MapSlice
 	bindings []yaml.MapSlice
-	virtual  []yaml.MapSlice
+	virtual  []virtualTopic
 }
 
 // destinations converts the destinations that exist from the start, and the virtual ones.
@@ -47,6 +63,10 @@ func (c *converter) destinations() {
 		}
 		for _, e := range list.all("compositeTopic") {
 			r.compositeTopic(e)
+			if len(c.networkConnectors()) > 0 {
+				e.note(Changed, "%s: every site that has this rule stores a copy, so consumers can get a message TWICE; "+
+					"exclude the topic from the links", e.label())
+			}
 		}
 	}
 	if len(r.queues) > 0 {
@@ -55,10 +75,15 @@ func (c *converter) destinations() {
 	if len(r.bindings) > 0 {
 		c.set("topics.bindings", r.bindings)
 	}
+	c.virtual = r.virtual
 	if len(r.virtual) > 0 {
 		c.set("topics.virtual", r.virtual)
 	} else if interceptors != nil {
 		interceptors.note(Changed, "destinationInterceptors: the default rule for Consumer.*.VirtualTopic.> stays in effect")
+	} else if c.broker.flag("useVirtualTopics", true) {
+		c.virtual = defaultVirtualTopics()
+	} else {
+		c.broker.note(Changed, "useVirtualTopics: the default rule for Consumer.*.VirtualTopic.> stays in effect")
 	}
 }
 
@@ -79,7 +104,7 @@ func (r *routing) virtualTopic(e *element) {
 			e.omit(NotSupported, err.Error())
 			continue
 		}
-		r.virtual = append(r.virtual, object("match", name, "prefix", prefix))
+		r.virtual = append(r.virtual, virtualTopic{name, prefix})
 	}
 }
 

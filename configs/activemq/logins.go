@@ -105,7 +105,9 @@ func (l *logins) readJAAS() {
 	}
 	for i, m := range modules {
 		m.ignore("debug")
-		m.ignore("reload")
+		if m.flag("reload", false) {
+			m.note(Changed, `reload: the users and groups are copied once; change the new files, and run "broker reload"`)
+		}
 		last := i == len(modules)-1
 		// Only alternatives can be converted. The last module decides alone, whatever its flag is.
 		if !last && !strings.EqualFold(m.text, "sufficient") || slices.ContainsFunc(modules[:i], func(o *element) bool { return o.name == m.name }) {
@@ -164,7 +166,7 @@ func parseRealm(at position, text, realm string) (modules []*element) {
 }
 
 func (l *logins) readPropertiesModule(m *element) {
-	m.ignore("decrypt")
+	decrypts := m.flag("decrypt", false)
 	m.ignore("algorithm")
 	read := func(kind string) map[string]string {
 		values, err := m.doc.readProperties(m.get("baseDir", filepath.Dir(m.file)), m.get(jaasPackage+"properties."+kind, kind))
@@ -173,8 +175,11 @@ func (l *logins) readPropertiesModule(m *element) {
 		}
 		return values
 	}
-	for name, stored := range read("user") {
-		password, err := m.doc.properties.decrypt(stored)
+	for name, password := range read("user") {
+		var err error
+		if decrypts {
+			password, err = m.doc.properties.decrypt(password)
+		}
 		if err != nil {
 			m.fail("%v", err)
 			continue
@@ -215,12 +220,45 @@ func (c *converter) security(l *logins, authorization *element) {
 		lines = append(lines, line)
 	}
 	c.set("users_file", c.addFile("users", strings.Join(lines, "\n")+"\n"))
+	acl := c.bridgeRules(l)
 	if authorization != nil {
-		c.set("acl_file", c.addFile("acl", convertACL(authorization, l.users, c.broker.child("destinations").listed())))
+		acl = convertACL(authorization, l.users, c.broker.child("destinations").listed(), c.virtual) + acl
+	} else if acl != "" {
+		acl = openACL + acl
+	}
+	if acl != "" {
+		c.set("acl_file", c.addFile("acl", acl))
+		l.plugin.note(Changed, "with the file acl, one user's messages can fill only three quarters of the store")
 	}
 
 	// Without a token, every local user could bypass the login through the admin API.
 	tokenFile := c.addFile("admin-token", rand.Text()+"\n")
 	c.set("admin.tokens", []any{object("name", "admin-token", "role", "admin", "secret_file", tokenFile)})
 	l.plugin.note(Changed, "the console, the CLI and Jolokia need the token in the file admin-token; to admit users, list them in admin.roles")
+}
+
+// openACL starts the ACL of a broker that needs one only for the rule "bridge".
+const openACL = `# There was no authorizationPlugin, so every user has full access.
+user *
+queue all *
+topic all #
+topic all $exchange/#
+topic all $temp/#
+`
+
+// bridgeRules returns the part of the ACL for the links of other sites. The file does not say which user they log in as, and
+// the rule lets a user claim any sender, so it is a comment.
+func (c *converter) bridgeRules(l *logins) (text string) {
+	if len(c.linkUsers) == 0 {
+		return ""
+	}
+	l.plugin.note(Changed, `in the file acl, uncomment "# bridge" for the users with which other sites log in, or add the rule; `+
+		"without it, REPLIES FAIL across sites, and virtual topics repeat messages")
+	text = "\n# The users with which other sites log in need the rule bridge, and all rights on the queues that their links pull.\n"
+	for _, name := range c.linkUsers {
+		if name != anonymous && l.users[name] != nil {
+			text += "user " + name + "\n# bridge\n"
+		}
+	}
+	return text
 }

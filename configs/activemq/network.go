@@ -28,16 +28,33 @@ type link struct {
 	exclude  []pattern
 }
 
+func (c *converter) networkConnectors() []*element {
+	return c.broker.child("networkConnectors").all("networkConnector")
+}
+
+// consumerQueues returns the patterns of the queues that virtual topics feed in the converted configuration.
+func (c *converter) consumerQueues() (list []pattern) {
+	rules := c.virtual
+	if len(rules) == 0 {
+		rules = defaultVirtualTopics()
+	}
+	for _, v := range rules {
+		list = append(list, v.queues())
+	}
+	return list
+}
+
 // network converts the network connectors to bridges.
 func (c *converter) network() {
 	var remotes []*remote
-	for _, e := range c.broker.child("networkConnectors").all("networkConnector") {
+	for _, e := range c.networkConnectors() {
 		for _, r := range parseRemotes(e) {
 			i := slices.IndexFunc(remotes, func(o *remote) bool { return slices.Equal(o.addresses, r.addresses) && o.user == r.user })
 			if i < 0 {
 				i, remotes = len(remotes), append(remotes, r)
 			}
-			remotes[i].addLinks(e)
+			remotes[i].addLinks(e, c.consumerQueues())
+			c.linkUsers = appendNew(c.linkUsers, r.user, e.get("userName", ""))
 		}
 	}
 	var list []yaml.MapSlice
@@ -66,6 +83,14 @@ func (c *converter) network() {
 	if len(list) > 0 {
 		c.set("bridge.site", identifier(c.broker.get("brokerName", "localhost")))
 		c.set("bridge.remotes", list)
+		if !slices.Contains(c.frontends, "amqp") {
+			c.broker.note(Changed, `the links of other sites need an AMQP listener here: add `+
+				`<transportConnector uri="amqp://0.0.0.0:5672"/>, or amqp+ssl with port 5671, and convert the file again`)
+		}
+		if !c.broker.flag("advisorySupport", true) {
+			c.broker.note(Changed, "advisorySupport: links move messages even without advisories; "+
+				"to move only the statically included destinations, set staticBridge")
+		}
 	}
 }
 
@@ -93,7 +118,10 @@ func parseRemotes(e *element) (remotes []*remote) {
 		groups = regexp.MustCompile(`failover:/*\([^)]*\)|`+address).FindAllString(groups[0], -1)
 	}
 	for _, group := range groups {
-		r := &remote{user: e.get("remoteUserName", e.get("userName", "")), password: e.get("remotePassword", e.get("password", ""))}
+		r := &remote{user: e.get("userName", ""), password: e.get("password", "")}
+		if e.has("remoteUserName") {
+			r.user, r.password = e.get("remoteUserName", ""), e.get("remotePassword", "")
+		}
 		for _, text := range regexp.MustCompile(address).FindAllString(group, -1) {
 			u, err := url.Parse(text)
 			if err != nil || u.Scheme == "vm" {
@@ -109,7 +137,7 @@ func parseRemotes(e *element) (remotes []*remote) {
 			}
 			r.addresses, r.urls = append(r.addresses, text), appendNew(r.urls, target)
 			e.note(Changed, "%s: the bridge connects to %s instead of %s; that broker needs an AMQP listener there, "+
-				"another bridge.site and, if it has users, the ACL rule bridge", e.label(), target, u.Host)
+				"another bridge.site and, if it has users, the ACL rule bridge (docs/permissions.md#bridges)", e.label(), target, u.Host)
 		}
 		if len(r.urls) > 0 {
 			remotes = append(remotes, r)
@@ -121,7 +149,9 @@ func parseRemotes(e *element) (remotes []*remote) {
 	return remotes
 }
 
-func (r *remote) addLinks(e *element) {
+// addLinks adds the links of the migration guide: queues come in on demand, and topics go out. Only an incoming link lets
+// sites share the consumer queues of virtual topics.
+func (r *remote) addLinks(e *element, consumerQueues []pattern) {
 	if e.has("destinationFilter") {
 		e.fail("destinationFilter of %s limits what leaves the broker, and cannot be converted: use dynamicallyIncludedDestinations", e.label())
 	}
@@ -151,15 +181,29 @@ func (r *remote) addLinks(e *element) {
 	}
 	duplex := e.flag("duplex", false)
 	if duplex {
-		e.note(Changed, "duplex of %s: topics and statically included queues flow only outward; for the way back, give the other broker links to this one", e.label())
+		e.note(Changed, "duplex of %s: give the other broker a connector back to this one, with the same lists and "+
+			"without duplex; until then, topics and statically included queues flow only outward, and the consumer queue "+
+			"of a virtual topic can get a message TWICE", e.label())
 	}
 	for _, p := range static {
 		r.add(link{pattern: p, at: e}, excluded)
+		if slices.ContainsFunc(consumerQueues, p.overlaps) {
+			e.note(Changed, "%s: %s includes consumer queues, which get each message TWICE if a link also carries "+
+				"their virtual topic; exclude the topic", e.label(), p.name)
+		}
 	}
 	for _, p := range dynamic {
-		r.add(link{pattern: p, at: e, onDemand: !p.topic}, excluded)
-		if duplex && !p.topic {
-			r.add(link{pattern: p, at: e, onDemand: true, incoming: true}, excluded)
+		if p.topic {
+			r.add(link{pattern: p, at: e}, excluded)
+			continue
+		}
+		r.add(link{pattern: p, at: e, onDemand: true, incoming: true}, excluded)
+		if duplex {
+			r.add(link{pattern: p, at: e, onDemand: true}, slices.Concat(excluded, consumerQueues))
+		} else {
+			e.note(Changed, "%s: the links with direction: in PULL queues from the other broker, while the connector sent "+
+				"them there; unless that broker has a connector to this one with the same lists, MOVE these links to its "+
+				"bridge.remotes, with this broker as the remote", e.label())
 		}
 	}
 }
@@ -185,10 +229,9 @@ func (r *remote) add(l link, excluded []pattern) {
 			l.exclude = appendNew(l.exclude, p)
 		}
 	}
-	if l.onDemand {
+	if l.onDemand && !l.incoming {
 		l.at.note(Changed, "%s: queue links follow the other broker's consumers only if it is LeaseMQ; ActiveMQ gets all messages "+
 			"that no local consumer takes at once", l.at.label())
-		l.at.note(Changed, "%s: if a virtual topic is forwarded, each broker's consumer queue gets a copy; to share the queue, exclude the topic", l.at.label())
 	} else if l.topic {
 		l.at.note(Changed, "%s: topic links forward messages even if the other broker has no subscribers", l.at.label())
 	}

@@ -92,7 +92,7 @@ func (c *converter) policies(redelivery *element) {
 		b.add(e)
 		if e.source.flag("sendAdvisoryIfNoConsumers", false) {
 			c.set("advisory.events", strings.Fields("connection consumer destination slow-consumer no-consumer queue-full expired dead-letter"))
-			e.source.note(Changed, "sendAdvisoryIfNoConsumers: it applies to all destinations")
+			e.source.note(Changed, "sendAdvisoryIfNoConsumers: it applies to all destinations, and also to persistent messages")
 		}
 	}
 	b.stopInheritance()
@@ -144,10 +144,15 @@ func (b *policyBuilder) add(e entry) {
 	prefetch := func(values map[string]any, name string) {
 		if source.has(name) {
 			values["prefetch"] = source.bounded(name, 0, maxPrefetch)
+			source.attribute(name).note(Changed, "%s: for JMS and AMQP clients, it is an upper limit, and so is the default in "+
+				"the policies before it; in ActiveMQ, it replaces only the client's default, and a client's own value wins", name)
 		}
 	}
 	if source.flag("prioritizedMessages", false) {
 		stored["priority"] = true
+		if e.topic {
+			source.note(Changed, "prioritizedMessages: non-durable subscribers and MQTT sessions get messages in the order of arrival")
+		}
 	}
 	for _, name := range []string{"dispatchPolicy", "messageEvictionStrategy", "subscriptionRecoveryPolicy"} {
 		source.child(name) // what these contain decides how they are reported
@@ -160,15 +165,18 @@ func (b *policyBuilder) add(e entry) {
 		source.note(NotNeeded, "gcInactiveDestinations for topics: an unused topic takes no space")
 	case b.broker.integer("schedulePeriodForDestinationPurge", 0) <= 0:
 		source.note(NotNeeded, "gcInactiveDestinations: it has no effect without schedulePeriodForDestinationPurge")
+	case idle <= 0:
+		source.note(NotNeeded, "gcInactiveDestinations: it has no effect unless inactiveTimeoutBeforeGC is positive")
 	default:
 		stored["idle_expiry"] = milliseconds(max(idle, 1000))
+		source.note(Changed, "gcInactiveDestinations: an idle producer does not keep a queue, and the queues in broker.yaml are never removed")
 	}
 	if !e.topic {
 		prefetch(stored, "queuePrefetch")
 		return
 	}
 	prefetch(stored, "durableTopicPrefetch")
-	if timeout := b.broker.bounded("offlineDurableSubscriberTimeout", -1, maxPeriod); timeout > 0 {
+	if timeout := b.offlineTimeout(); timeout > 0 {
 		stored["idle_expiry"] = milliseconds(timeout)
 	}
 	buffer := map[string]any{}
@@ -176,7 +184,26 @@ func (b *policyBuilder) add(e entry) {
 	prefetch(buffer, "topicPrefetch")
 	if limit := source.child("pendingMessageLimitStrategy", "constantPendingMessageLimitStrategy").integer("limit", -1); limit > 0 {
 		buffer["max_messages"], buffer["overflow"] = limit, "drop-oldest"
+	} else if limit == 0 {
+		source.note(NotSupported, "constantPendingMessageLimitStrategy: with limit 0, ActiveMQ keeps nothing beyond the prefetch; "+
+			"the default limit applies instead")
 	}
+}
+
+// offlineTimeout returns the milliseconds after which an offline durable subscription is deleted, or 0 for never.
+func (b *policyBuilder) offlineTimeout() int64 {
+	const name, schedule = "offlineDurableSubscriberTimeout", "offlineDurableSubscriberTaskSchedule"
+	switch timeout := b.broker.bounded(name, -1, maxPeriod); {
+	case timeout == -1:
+	case b.broker.integer(schedule, 0) == -1:
+		b.broker.note(NotNeeded, "%s: it has no effect, because %s is -1", name, schedule)
+	case timeout <= 0:
+		b.broker.note(NotSupported, "%s: it is not positive, so offline subscriptions are kept", name)
+	default:
+		b.broker.note(Changed, "%s: a subscription is deleted when the time is up, without waiting for %s", name, schedule)
+		return timeout
+	}
+	return 0
 }
 
 // deadLetters returns the settings for an entry's dead-letter strategy, or for ActiveMQ's default.
@@ -258,7 +285,8 @@ func redeliveryPolicies(plugin *element) (list []policy) {
 	if plugin == nil {
 		return nil
 	}
-	plugin.note(Changed, "redeliveryPlugin: a consumer's lost connection also counts toward dead_letter.max_receives")
+	plugin.note(Changed, "redeliveryPlugin: a consumer's lost connection also counts toward dead_letter.max_receives, "+
+		"and a topic's message returns only to the durable subscription that failed")
 	m := plugin.child("redeliveryPolicyMap", "redeliveryPolicyMap")
 	for _, e := range orderEntries(m.child("redeliveryPolicyEntries").all("redeliveryPolicy"), m.child("defaultEntry", "redeliveryPolicy")) {
 		list = append(list, policy{e.pattern, e.storedScope(), redeliveryValues(e.source)})
@@ -271,7 +299,7 @@ func redeliveryValues(e *element) map[string]any {
 		return map[string]any{"dead_letter.max_receives": 1}
 	}
 	retries := e.bounded("maximumRedeliveries", 6, maxReceives-1)
-	if retries < 0 {
+	if retries == -1 {
 		retries = maxReceives - 1
 		e.note(Changed, "maximumRedeliveries: a message is dead-lettered after %d deliveries", maxReceives)
 	}
@@ -286,12 +314,17 @@ func redeliveryValues(e *element) map[string]any {
 			e.note(Changed, "initialRedeliveryDelay: the first redelivery also waits for redeliveryDelay, %s", milliseconds(later))
 		}
 		delay, multiplier, longest = later, 1, -1
+	} else if delay == 0 && later != 0 {
+		e.note(Changed, "initialRedeliveryDelay: the backoff starts at redeliveryDelay, %s, without an immediate redelivery", milliseconds(later))
 	}
 	values := map[string]any{
-		"dead_letter.max_receives": retries + 1,
+		"dead_letter.max_receives": max(retries, 0) + 1,
 		"redelivery.delay":         milliseconds(cmp.Or(delay, later)), "redelivery.multiplier": multiplier, "redelivery.max_delay": "unlimited",
 	}
-	if longest > 0 {
+	if longest != -1 && max(longest, later) > 0 {
+		if delay > max(longest, later) {
+			e.note(Changed, "maximumRedeliveryDelay: it also limits initialRedeliveryDelay")
+		}
 		values["redelivery.max_delay"] = milliseconds(max(longest, later))
 	}
 	return values

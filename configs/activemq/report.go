@@ -161,6 +161,12 @@ func explain(names ...string) (r explanation, known bool) {
 
 func explanations() []explanation {
 	return []explanation{
+		{NotSupported, "expired messages are always removed, even without a consumer", "expireMessagesPeriod=0"},
+		{NotSupported, "local consumers always come first", "decreaseNetworkConsumerPriority=false"},
+		{NotSupported, "a topic link also forwards for durable subscribers that are offline", "dynamicOnly=true"},
+		{NotSupported, "a browser sees the whole queue", "maxBrowsePageSize"},
+		{NotSupported, "damaged data is never skipped; see docs/data-recovery.md", "ignoreMissingJournalfiles=true"},
+		{NotSupported, "it neither blocks producers nor limits a backlog; see the queue setting max_size", "memoryLimit"},
 		{NotNeeded, "LeaseMQ always behaves like this", `producerFlowControl=false sendFailIfNoSpace=true useConsumerPriority=true
 			deleteAllMessagesOnStartup=false selectorAware=false useVirtualTopics=true useAuthenticatedPrincipalForJMSXUserID
 			useQueueForQueueMessages=true useQueueForTopicMessages=true sendToDlqIfMaxRetriesExceeded=true fallbackToDeadLetter=true
@@ -175,10 +181,10 @@ func explanations() []explanation {
 		{NotNeeded, "use the console, the REST API, metrics or Jolokia reads instead of JMX", "useJmx managementContext"},
 		{NotNeeded, "delayed messages always work; repeating schedules do not", "schedulerDirectory jobSchedulerUsage"},
 		{NotNeeded, "LeaseMQ keeps its own data in storage.dir; drain ActiveMQ's messages with a bridge", "dataDirectory directory tmpDataDirectory"},
-		{NotNeeded, "it limits a cache of ActiveMQ; LeaseMQ derives its caches from node.memory_limit", `memoryUsage tempUsage memoryLimit
+		{NotNeeded, "it limits a cache of ActiveMQ; LeaseMQ derives its caches from node.memory_limit", `memoryUsage tempUsage
 			cursorMemoryHighWaterMark splitSystemUsageForProducersConsumers`},
 		{NotNeeded, "it tunes ActiveMQ's dispatching", `pendingQueuePolicy pendingSubscriberPolicy pendingDurableSubscriberPolicy useCache
-			maxPageSize maxBrowsePageSize maxExpirePageSize expireMessagesPeriod optimizedDispatch lazyDispatch enableAudit maxAuditDepth
+			maxPageSize maxExpirePageSize expireMessagesPeriod optimizedDispatch lazyDispatch enableAudit maxAuditDepth
 			maxProducersToAudit reduceMemoryFootprint offlineDurableSubscriberTaskSchedule schedulePeriodForDestinationPurge
 			cacheTempDestinations concurrentSend dispatchAsync`},
 		{NotNeeded, "it tunes ActiveMQ's store", `journalMaxFileLength journalMaxWriteBatchSize indexCacheSize indexWriteBatchSize

@@ -6,13 +6,17 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/plugins/bridge"
 )
 
 // convertXML converts the text of an activemq.xml file, and returns the directory of the result.
@@ -32,19 +36,70 @@ func startConverted(t *testing.T, dir string, args ...string) *site {
 	return &site{api: api{t: t, addr: n.Admin}, node: n}
 }
 
-// convertedNetwork starts two brokers. In their network connectors, ${peer} is the URI of the other one.
-func convertedNetwork(t *testing.T, first, second string) (a, b *site) {
-	subnet := fmt.Sprintf("127.%d.%d.", 1+rand.IntN(250), rand.IntN(250)) // converted bridges use the standard port
-	start := func(self, peer, connector string) *site {
-		t.Setenv("peer", "static:(tcp://"+subnet+peer+":61616)")
-		s := startConverted(t, convertXML(t, `<broker brokerName="site%s"><networkConnectors>%s</networkConnectors><transportConnectors>
-			<transportConnector uri="amqp://%s:5672"/><transportConnector uri="stomp://127.0.0.1:0"/></transportConnectors></broker>`,
-			self, connector, subnet+self))
-		await(t, "the broker to be ready", func() error { return s.call("GET /readyz", nil, nil) })
-		return s
+func readFile(t *testing.T, dir, name string) string {
+	data, err := os.ReadFile(filepath.Join(dir, name))
+	must(t, err)
+	return string(data)
+}
+
+// convertSite converts the file of a broker at a host, and takes the steps that the report names for that broker.
+func convertSite(t *testing.T, host, elements, connectors string) (dir string) {
+	dir = convertXML(t, `<broker brokerName="%s">%s<transportConnectors>%s<transportConnector uri="tcp://127.0.0.1:0"/>
+		<transportConnector uri="stomp://127.0.0.1:0"/></transportConnectors></broker>`, host, elements, connectors)
+	report := readFile(t, dir, "report.txt")
+	if m := regexp.MustCompile(`add (<transportConnector .*/>)`).FindStringSubmatch(report); m != nil && connectors == "" {
+		return convertSite(t, host, elements, strings.Replace(m[1], "0.0.0.0", host, 1))
 	}
-	b = start("2", "1", second)
-	return start("1", "2", first), b
+	if m := regexp.MustCompile(`in the file acl, uncomment "# (\w+)"`).FindStringSubmatch(report); m != nil {
+		acl := strings.ReplaceAll(readFile(t, dir, "acl"), "# "+m[1]+"\n", m[1]+"\n")
+		must(t, os.WriteFile(filepath.Join(dir, "acl"), []byte(acl), 0o600))
+	}
+	return dir
+}
+
+// convertedNetwork starts two brokers with the same plugins. In their network connectors, ${peer} is the URI of the other one.
+// The second connector may be empty.
+func convertedNetwork(t *testing.T, plugins, first, second string) (a, b *site) {
+	subnet := fmt.Sprintf("127.%d.%d.", 1+rand.IntN(250), rand.IntN(250)) // converted bridges use the standard port
+	hosts := []string{subnet + "1", subnet + "2"}
+	var dirs []string
+	for i, connector := range []string{first, second} {
+		t.Setenv("peer", "static:(tcp://"+hosts[1-i]+":61616)")
+		listener := ""
+		if connector == "" { // the other broker's report asks for it
+			listener = `<transportConnector uri="amqp://` + hosts[i] + `:5672"/>`
+		}
+		elements := "<plugins>" + plugins + "</plugins><networkConnectors>" + connector + "</networkConnectors>"
+		dirs = append(dirs, convertSite(t, hosts[i], elements, listener))
+	}
+	if second == "" && strings.Contains(readFile(t, dirs[0], "report.txt"), "MOVE these links") {
+		moveIncomingLink(t, dirs[0], dirs[1], hosts[0])
+	}
+	var sites []*site
+	for _, dir := range dirs {
+		s := startConverted(t, dir)
+		if plugins != "" {
+			s.token = strings.TrimSpace(readFile(t, dir, "admin-token"))
+		}
+		await(t, "the broker to be ready", func() error { return s.call("GET /readyz", nil, nil) })
+		sites = append(sites, s)
+	}
+	for i, s := range sites {
+		if strings.Contains(readFile(t, dirs[i], "broker.yaml"), "remotes:") {
+			s.awaitLinks(bridge.StateIdle)
+		}
+	}
+	return sites[0], sites[1]
+}
+
+// moveIncomingLink moves the link of the broker at a host from its directory to that of a broker without links.
+func moveIncomingLink(t *testing.T, from, to, host string) {
+	const file = "broker.yaml"
+	config := readFile(t, from, file)
+	link := regexp.MustCompile(` +- name: .*\n +direction: in\n( {10}.*\n)+`).FindString(config)
+	must(t, os.WriteFile(filepath.Join(from, file), []byte(strings.Replace(config, link, "", 1)), 0o600))
+	const format = "%sbridge:\n  site: b\n  remotes:\n    - name: a\n      urls: [\"amqp://%s\"]\n      links:\n%s"
+	must(t, os.WriteFile(filepath.Join(to, file), fmt.Appendf(nil, format, readFile(t, to, file), host, link), 0o600))
 }
 
 // requireFlow checks that n messages from one broker reach a subscriber at another, in order.
@@ -74,7 +129,7 @@ func TestConvertedConnectorsKeepTheirDirection(t *testing.T) {
 		{"duplex", `<networkConnector uri="${peer}" duplex="true"/>`, "", true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			a, b := convertedNetwork(t, c.first, c.second)
+			a, b := convertedNetwork(t, "", c.first, c.second)
 			atA, atB := harness.DialSTOMP(t, a.node.STOMP), harness.DialSTOMP(t, b.node.STOMP)
 			atA.Must(t, "SEND", "", "destination", "/queue/unwanted")
 			atA.Subscribe(t, "back", "auto")
@@ -98,24 +153,63 @@ func TestConvertedConnectorsKeepTheirDirection(t *testing.T) {
 	}
 }
 
-func TestConvertedConnectorCarriesVirtualTopicsOnce(t *testing.T) {
-	tier.Slow(t)
-	a, b := convertedNetwork(t, `<networkConnector uri="${peer}">
-		<excludedDestinations><topic physicalName="VirtualTopic.excluded"/></excludedDestinations></networkConnector>`, "")
-	const copied, shared = "Consumer.g.VirtualTopic.included", "Consumer.g.VirtualTopic.excluded"
-	atA, atB := harness.DialSTOMP(t, a.node.STOMP), harness.DialSTOMP(t, b.node.STOMP)
-	atA.Subscribe(t, copied, "auto")
-	atA.Must(t, "UNSUBSCRIBE", "", "id", copied)
-	atB.Subscribe(t, copied, "auto")
-	atB.Subscribe(t, shared, "auto")
-	a.awaitMessages(shared, 0)
-	for _, name := range []string{"included", "excluded"} {
-		atA.Must(t, "SEND", name, "destination", "/topic/VirtualTopic."+name)
-		if got := atB.Next(t).Body; got != name {
-			t.Fatalf("got %s, want %s", got, name)
-		}
+func TestConvertedSitesServeVirtualTopicsAndReplies(t *testing.T) {
+	conformanceOnly(t)
+	const users = `<simpleAuthenticationPlugin><users>
+		<authenticationUser username="site" password="secret" groups="all"/>
+		<authenticationUser username="guest" password="guest" groups="all"/>
+		<authenticationUser username="billing" password="billing" groups="billing"/></users></simpleAuthenticationPlugin>`
+	const permissions = `<authorizationPlugin><map><authorizationMap><authorizationEntries>
+		<authorizationEntry queue=">" read="all" write="all" admin="all"/>
+		<authorizationEntry topic=">" read="all" write="all" admin="all"/>
+		<authorizationEntry queue="Consumer.billing.>" read="billing" write="billing" admin="billing"/>
+		</authorizationEntries></authorizationMap></map></authorizationPlugin>`
+	const (
+		plain      = `<networkConnector uri="${peer}"/>`
+		login      = `<networkConnector uri="${peer}" userName="site" password="secret"/>`
+		queuesOnly = `<networkConnector uri="${peer}">
+			<excludedDestinations><topic physicalName="VirtualTopic.orders"/></excludedDestinations></networkConnector>`
+	)
+	for _, c := range []struct{ name, plugins, first, second string }{
+		{"open", "", plain, plain},
+		{"users", users, login, login},
+		{"permissions", users + permissions, login, login},
+		{"duplex", "", `<networkConnector uri="${peer}" duplex="true"/>`, plain},
+		{"one-way", "", plain, ""},
+		{"excluded topic", "", queuesOnly, ""},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			a, b := convertedNetwork(t, c.plugins, c.first, c.second)
+			requireSharedConsumerQueue(t, a, b)
+			if c.second != "" {
+				runNetwork(t, "tcp://"+a.node.Listeners["openwire"], "tcp://"+b.node.Listeners["openwire"], "queue", "selector", "virtual")
+			}
+		})
 	}
-	a.awaitMessages(copied, 1)
+}
+
+// requireSharedConsumerQueue checks that a group with consumers at both sites gets each message from the first site once.
+func requireSharedConsumerQueue(t *testing.T, a, b *site) {
+	const queue = "Consumer.billing.VirtualTopic.orders"
+	login := func(s *site, user string) *harness.STOMPClient {
+		return harness.DialSTOMP(t, s.node.STOMP, "login", user, "passcode", user)
+	}
+	publisher, atA, atB := login(a, "guest"), login(a, "billing"), login(b, "billing")
+	atA.Subscribe(t, queue, "client-individual", "activemq.prefetchSize", "1") // holds the first message
+	atB.Subscribe(t, queue, "auto")
+	atB.Must(t, "SUBSCRIBE", "", "id", "end", "destination", "/topic/VirtualTopic.end")
+	var got []string
+	for i, consumer := range []*harness.STOMPClient{atA, atB, atB} {
+		publisher.Must(t, "SEND", strconv.Itoa(i), "destination", "/topic/VirtualTopic.orders")
+		got = append(got, consumer.Next(t).Body)
+	}
+	for _, destination := range []string{"/topic/VirtualTopic.end", "/queue/" + queue} { // these follow any repeat on their links
+		publisher.Must(t, "SEND", "end", "destination", destination)
+		got = append(got, atB.Next(t).Body)
+	}
+	if want := []string{"0", "1", "2", "end", "end"}; !slices.Equal(got, want) {
+		t.Fatalf("got %q, want %q", got, want)
+	}
 }
 
 func TestConvertedPairKeepsMessages(t *testing.T) {
