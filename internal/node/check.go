@@ -27,7 +27,18 @@ func configure(l *configs.Loaded, list []plugins.Plugin, log *slog.Logger) (*plu
 	_, virtualErr := virtualTopics(l)
 	return s, errors.Join(err, virtualErr, l.Check(s.frontends), checkListeners(l, s), l.Locate(checkQueues(l.Config, s.policy())),
 		l.Locate(checkPolicies(l.Config, s)), l.Locate(checkReservedNames(l.Config, s)), l.Locate(checkMessageSizes(l.Config)),
-		l.Locate(checkLargeMessages(l.Config)))
+		l.Locate(checkLargeMessages(l.Config)), l.Locate(checkLinks(l.Config, s)))
+}
+
+// checkLinks checks the bridge's links against topics.virtual, which is outside the bridge's section.
+func checkLinks(c configs.Config, s *pluginSet) (err error) {
+	type checker interface {
+		CheckVirtualTopics([]configs.VirtualTopic) error
+	}
+	for _, p := range implementing[checker](s.enabled) {
+		err = errors.Join(err, p.CheckVirtualTopics(c.Topics.Virtual))
+	}
+	return err
 }
 
 // checkListeners checks that listener names are unique. It also uses checkExposure to reject public listeners that have

@@ -89,6 +89,8 @@ func (r *Remote) principal() string { return queuePrefix + r.Name }
 
 func (l *Link) incoming() bool { return l.Direction == "in" }
 
+func (l *Link) pushesOnDemand() bool { return l.OnDemand && !l.incoming() }
+
 func (l *Link) window() int { return cmp.Or(l.Window, defaultWindow) }
 
 // isPattern reports whether the link can serve several queues.
@@ -193,7 +195,7 @@ func (k *checker) link(key string, l *Link, protocol string) {
 		k.refuse(!queue || protocol != protocolAMQP, key+".selector", "only a queue link over AMQP can have a selector")
 	}
 	k.refuse(l.OnDemand && !queue, key+".on_demand", "only a queue link can be on demand")
-	k.refuse(l.OnDemand && !l.incoming() && (protocol != protocolAMQP || l.Address != "" || l.Selector != ""), key+".on_demand",
+	k.refuse(l.pushesOnDemand() && (protocol != protocolAMQP || l.Address != "" || l.Selector != ""), key+".on_demand",
 		"an outgoing link can be on demand only over AMQP, and without an address or a selector")
 	k.refuse(l.OnDemand && strings.HasSuffix(l.Queue, ".fifo"), key+".on_demand", "a FIFO queue cannot be on demand, because order does not hold across sites")
 	k.refuse(l.Relay && (queue || l.incoming()), key+".relay", "only an outgoing topic link can relay")

@@ -2,16 +2,13 @@ package bridge
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/fairshare"
 	"github.com/leasemq/broker/internal/wait"
@@ -126,28 +123,13 @@ func (l *link) demand(ctx context.Context, c *connection) ([]core.Demand, error)
 	}), err
 }
 
-// canSupply reports whether an outgoing link has a local queue for the remote's demand. It creates a virtual topic's
-// consumer queue, unless the remote fills its own from a topic link.
+// canSupply reports whether an outgoing link has a local queue for the remote's demand.
 func (l *link) canSupply(ctx context.Context, queue string) bool {
-	bindings := l.client.VirtualBindings(queue)
-	if !l.serves(queue) || slices.ContainsFunc(bindings, l.remote.getsTopics) {
+	if !l.serves(queue) {
 		return false
 	}
 	q, err := l.client.Queue(ctx, queue)
-	if errors.Is(err, core.ErrNoQueue) && len(bindings) > 0 && !strings.HasSuffix(queue, ".fifo") {
-		if err := l.declare(ctx, queue); err != nil {
-			l.status.note(fmt.Errorf("create the consumer queue %q: %w", queue, err))
-		}
-	}
 	return err == nil && q.Config.Kind != settings.KindFIFO
-}
-
-// getsTopics reports whether a link sends the remote all topics of a binding.
-func (r *Remote) getsTopics(b core.Binding) bool {
-	return slices.ContainsFunc(r.Links, func(l Link) bool {
-		return l.Topic != "" && l.Address == "" && match.Covers(l.Topic, b.Filter) &&
-			!slices.ContainsFunc(l.Exclude, func(filter string) bool { return match.Overlap(filter, b.Filter) })
-	})
 }
 
 // shareFlows divides demand into that which gets a flow and that which must wait. The users take turns, and so do each user's

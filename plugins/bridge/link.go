@@ -110,6 +110,9 @@ func isTopicQueue(name string) bool {
 
 // serves reports whether the link moves messages into or out of a queue.
 func (l *link) serves(queue string) bool {
+	if l.pushesOnDemand() && len(l.client.VirtualBindings(queue)) > 0 {
+		return false // CheckVirtualTopics cannot foresee the consumer queues whose names contain wildcards
+	}
 	if l.isPattern() {
 		return l.pattern.MatchesName(queue) && !matchesAny(l.excluded, queue) && !strings.HasPrefix(queue, queuePrefix) && !l.client.ReservedQueue(queue)
 	}
@@ -199,9 +202,6 @@ func (l *link) queueConfig(name string) settings.QueueConfig {
 	cfg := settings.ImplicitQueueConfig(name, false)
 	cfg.ForDeadLetters = name == deadLetterQueue
 	cfg.AutoCreated = !cfg.ForDeadLetters && name != l.topicQueue() && name != l.parkingQueue()
-	if l.OnDemand && !l.incoming() { // an absent remote consumer must not block the publishers
-		l.client.ApplyVirtualDefaults(name, &cfg)
-	}
 	return cfg
 }
 

@@ -2,12 +2,14 @@ package bridge
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
@@ -57,6 +59,38 @@ func (l *Link) pulls(queue string) bool {
 	}
 	pattern, _ := match.ParsePattern(l.Queue) // Validate has accepted it
 	return pattern.MatchesName(queue) && !matchesAny(l.excludedQueues(), queue) && !strings.HasPrefix(queue, queuePrefix)
+}
+
+// CheckVirtualTopics refuses an outgoing on-demand link that includes consumer queues under the rules of topics.virtual.
+// The remote cannot know of such a link, so its queue would take a second copy from the topic.
+func (p *Plugin) CheckVirtualTopics(rules []configs.VirtualTopic) error {
+	if len(rules) == 0 {
+		rules = []configs.VirtualTopic{{Match: "VirtualTopic.>", Prefix: "Consumer.*."}}
+	}
+	var k checker
+	for i, r := range p.config.Remotes {
+		for j, l := range r.Links {
+			key := fmt.Sprintf("bridge.remotes[%d].links[%d].on_demand", i, j)
+			for _, rule := range rules {
+				queues := rule.Prefix + rule.Match
+				k.refuse(l.pushesOnDemand() && l.includesAny(queues), key,
+					"an outgoing link cannot share a virtual topic's consumer queues without repeating messages; "+
+						"exclude %q, or give the remote an incoming link instead", queues)
+			}
+		}
+	}
+	return errors.Join(k.errs...)
+}
+
+// includesAny reports whether a queue link may serve a queue that matches a dotted pattern.
+func (l *Link) includesAny(queues string) bool {
+	own, ownErr := match.ParsePattern(l.Queue)
+	other, otherErr := match.ParsePattern(queues)
+	if ownErr != nil || otherErr != nil || !own.Overlaps(other) {
+		return false
+	}
+	filter, _, _ := match.ParseDotted(queues)
+	return !slices.ContainsFunc(l.excludedQueues(), func(p match.Pattern) bool { return p.CoversFilter(filter) })
 }
 
 // relays reports whether the site passes topics on between other sites.
