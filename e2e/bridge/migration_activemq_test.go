@@ -20,6 +20,7 @@ import (
 	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cmd/broker-bench/servers"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/plugins/bridge"
 )
@@ -80,6 +81,9 @@ func TestMigrationFromActiveMQ(t *testing.T) {
 		s.awaitLinks(bridge.StateIdle)
 		m.finish(s.addrs["mqtt"])
 	})
+	t.Run("virtual topic", func(t *testing.T) { migrateVirtualTopic(t, c, old["openwire"], config) })
+	t.Run("scheduled topic message", func(t *testing.T) { migrateScheduledMessage(t, old["stomp"], config) })
+	t.Run("dead letters", func(t *testing.T) { migrateDeadLetter(t, old["stomp"], config) })
 	t.Run("poison", func(t *testing.T) {
 		s := newSite(t).start("%s", config)
 		s.awaitLinks(bridge.StateIdle)
@@ -138,6 +142,84 @@ func migrateActiveMQ(t *testing.T, protocol, old, config string, newOrders, newP
 	must(t, s.call("DELETE /api/v1/queues/bridge.activemq.prices", nil, nil))
 }
 
+// migrateVirtualTopic moves a virtual topic as its consumer queue, without a topic link.
+func migrateVirtualTopic(t *testing.T, c *jmsClients, old, config string) {
+	const topic, queue = "topic://VirtualTopic.o", "Consumer.A.VirtualTopic.o"
+	s, l := newSite(t), newLedger(t)
+	publisher := c.application("tcp://", topic, samples(flatSamples))(l)
+	stopOldConsumer := c.consume(l, oldConsumer, "tcp://"+old, queue)
+	stopOldProducer := publisher.produce(oldProducer, old)
+	l.awaitTraffic(oldProducer, oldConsumer)
+
+	s.start("queues: {%s: {}}\n%s", queue, strings.Replace(config, "orders.>", "Consumer.>", 1))
+	stopOldConsumer()
+	stopConsumer := c.consume(l, newConsumer, "tcp://"+s.addrs["openwire"], queue)
+	l.awaitTraffic(oldProducer, newConsumer)
+	stopProducer := publisher.produce(newProducer, s.addrs["openwire"])
+	l.awaitTraffic(oldProducer, newProducer, newConsumer)
+	stopOldProducer()
+	l.awaitTraffic(newProducer, newConsumer)
+	stopProducer()
+
+	l.verify(0)
+	s.awaitMessages(queue, 0)
+	stopConsumer()
+	s.node.Stop()
+	c.expectOnly(t, "tcp://"+old, queue, nil)
+}
+
+func dialAsGuest(t *testing.T, address string) *harness.STOMPClient {
+	return harness.DialSTOMP(t, address, "login", "guest", "passcode", "guest", "client-id", t.Name())
+}
+
+// expectBodies checks a client's next messages, in any order. The bodies must be sorted.
+func expectBodies(t *testing.T, c *harness.STOMPClient, want ...string) {
+	t.Helper()
+	var got []string
+	for range want {
+		got = append(got, c.Next(t).Body)
+	}
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
+		t.Fatalf("got %q, want %q", got, want)
+	}
+}
+
+// migrateScheduledMessage keeps the old subscriber, which alone gets a topic message that was scheduled at ActiveMQ.
+func migrateScheduledMessage(t *testing.T, old, config string) {
+	const topic = "/topic/prices.scheduled"
+	subscription := []string{"id", "s", "destination", topic, "activemq.subscriptionName", "s"}
+	s := newSite(t).start("%s", config)
+	s.awaitLinks(bridge.StateIdle)
+	before, after := dialAsGuest(t, old), dialAsGuest(t, s.addrs["stomp"])
+	before.Must(t, "SUBSCRIBE", "", subscription...)
+	before.Must(t, "SEND", "scheduled", "destination", topic, "persistent", "true", "AMQ_SCHEDULED_DELAY", "2000")
+	after.Must(t, "SUBSCRIBE", "", subscription...)
+	after.Must(t, "SEND", "both", "destination", topic)
+	expectBodies(t, before, "both", "scheduled")
+	before.Must(t, "DISCONNECT", "")
+	after.Must(t, "SEND", "end", "destination", topic)
+	expectBodies(t, after, "both", "end")
+}
+
+// migrateDeadLetter retries a dead letter at ActiveMQ, so that it crosses over its queue's link.
+func migrateDeadLetter(t *testing.T, old, config string) {
+	const queue = "orders.failed"
+	before := dialAsGuest(t, old)
+	before.Must(t, "SEND", "failed", "destination", "/queue/"+queue, "persistent", "true")
+	before.Subscribe(t, queue, "client-individual")
+	before.Must(t, "NACK", "", "id", before.Next(t).Headers["ack"])
+	before.Must(t, "UNSUBSCRIBE", "", "id", queue)
+
+	s := newSite(t).start("queues: {%s: {}}\n%s", queue, config)
+	after := dialAsGuest(t, s.addrs["stomp"])
+	after.Subscribe(t, queue, "auto")
+	before.Must(t, "SEND", "next", "destination", "/queue/"+queue)
+	expectBodies(t, after, "next")
+	before.Must(t, "SEND", "", "destination", "/queue/retry")
+	expectBodies(t, after, "failed")
+}
+
 // TestActiveMQKeepsWhatItCannotSend checks the limit of draining that the guide lists.
 func TestActiveMQKeepsWhatItCannotSend(t *testing.T) {
 	conformanceOnly(t)
@@ -169,7 +251,7 @@ func startActiveMQ(t *testing.T, options string) map[string]string {
 	free := clustertest.FreeAddresses(t, 5)
 	addrs := map[string]string{"openwire": free[0], "stomp": free[1], "mqtt": free[2], "amqp": free[3], "bridge": free[4]}
 	urls := fmt.Sprintf("tcp://%s stomp://%s mqtt://%s amqp://%s amqp://%s%s", free[0], free[1], free[2], free[3], free[4], options)
-	cmd := exec.Command("java", quickJVM, "-cp", installed(t, "jars/activemq6/*"), "testdata/ActiveMQ.java", urls, t.TempDir())
+	cmd := exec.Command("java", quickJVM, "-Dscheduler=true", "-cp", installed(t, "jars/activemq6/*"), "testdata/ActiveMQ.java", urls, t.TempDir())
 	server, err := servers.Start(cmd, cmd.Start)
 	must(t, err)
 	t.Cleanup(server.Kill)
