@@ -153,7 +153,9 @@ func TestElasticMQValidation(t *testing.T) {
 	}}}))
 	must[*sdk.StartMessageMoveTaskOutput](t)(c.StartMessageMoveTask(ctx, &sdk.StartMessageMoveTaskInput{SourceArn: aws.String("dead"), DestinationArn: aws.String("dead.fifo")}))
 	newestTask(t, c, "dead", "COMPLETED")
-	got := must[*sdk.ReceiveMessageOutput](t)(c.ReceiveMessage(ctx, &sdk.ReceiveMessageInput{QueueUrl: aws.String("dead.fifo"), MessageAttributeNames: []string{"All"}})).Messages
+	got := must[*sdk.ReceiveMessageOutput](t)(c.ReceiveMessage(ctx, &sdk.ReceiveMessageInput{
+		QueueUrl: aws.String("dead.fifo"), MessageAttributeNames: []string{"All"}, MaxNumberOfMessages: 100, WaitTimeSeconds: 30,
+	})).Messages
 	if !slices.ContainsFunc(got, func(m types.Message) bool { return aws.ToString(m.MessageAttributes["AWS.my name"].StringValue) == "v" }) {
 		t.Errorf("received %+v, want the message with its attribute", got)
 	}

@@ -3,6 +3,8 @@ package sqs
 import (
 	"bytes"
 	"context"
+	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"time"
@@ -13,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/awswire"
+	"github.com/leasemq/broker/internal/loglimit"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -335,25 +338,70 @@ const (
 // keys are configured.
 //
 // The broker stores access policies but does not enforce them. Accepting a Deny statement would let an operator believe
-// that the queue is protected.
-func checkNoDeny(document string) error {
+// that the queue is protected. The exception is a statement that denies only requests without TLS, because compliance
+// checks demand it and the choice of listeners can fulfill it. requiresTLS reports whether there is one.
+func checkNoDeny(document string) (requiresTLS bool, err error) {
 	p, err := parsePolicy(document)
 	if err != nil {
-		return nil // checkPolicy reports malformed documents
+		return false, nil // checkPolicy reports malformed documents
 	}
 	for _, statement := range p.statements {
 		var s struct{ Effect oneOrMore }
 		err := json.Unmarshal(statement, &s, json.MatchCaseInsensitiveNames(true))
 		if err != nil {
-			return invalidAttribute(attrPolicy)
+			return false, invalidAttribute(attrPolicy)
 		}
 		for _, effect := range s.Effect {
-			if strings.EqualFold(strings.TrimSpace(effect), "Deny") {
-				return invalidAttributeFor(attrPolicy, "Deny statements are not enforced. Restrict access with acl_file instead.")
+			if !strings.EqualFold(strings.TrimSpace(effect), "Deny") {
+				continue
+			}
+			if !appliesOnlyWithoutTLS(statement) {
+				const reason = "Deny statements are not enforced. Restrict access with acl_file instead."
+				return false, invalidAttributeFor(attrPolicy, reason)
+			}
+			requiresTLS = true
+		}
+	}
+	return requiresTLS, nil
+}
+
+// appliesOnlyWithoutTLS reports whether a statement has the condition that aws:SecureTransport is false. All conditions
+// of a statement must hold, so the others can only narrow it.
+func appliesOnlyWithoutTLS(statement jsontext.Value) bool {
+	var s struct{ Condition map[string]map[string]any }
+	if json.Unmarshal(statement, &s) != nil {
+		return false
+	}
+	for _, operator := range []string{"Bool", "BoolIfExists"} {
+		for key, value := range s.Condition[operator] {
+			if list, ok := value.([]any); ok && len(list) == 1 {
+				value = list[0]
+			}
+			if strings.EqualFold(key, "aws:SecureTransport") && strings.EqualFold(fmt.Sprint(value), "false") {
+				return true
 			}
 		}
 	}
-	return nil
+	return false
+}
+
+// tlsPolicyWarning warns about policies that require TLS. The zero value logs nothing, and is for a broker that serves
+// SQS only over TLS.
+type tlsPolicyWarning struct {
+	logger *slog.Logger
+	limit  loglimit.Limiter
+}
+
+func (w *tlsPolicyWarning) init(c *Config, logger *slog.Logger) {
+	if c.Listen != "" || len(c.ExtraPorts) > 0 {
+		w.logger = logger
+	}
+}
+
+func (w *tlsPolicyWarning) log() {
+	if w.logger != nil && w.limit.Allow() {
+		w.logger.Warn("SQS policy that requires TLS is not enforced; serve SQS only on sqs.tls_listen")
+	}
 }
 
 // warnAboutDenyPolicies waits until access keys are configured, and then logs the queues that have a Deny policy.
@@ -371,7 +419,15 @@ func (s *server) warnAboutDenyPolicies(ctx context.Context) {
 			if client.ReservedQueue(name) {
 				continue
 			}
-			if q, err := client.Queue(ctx, name); err == nil && checkNoDeny(q.Config.Attributes[attrPolicy]) != nil {
+			q, err := client.Queue(ctx, name)
+			if err != nil {
+				continue
+			}
+			requiresTLS, err := checkNoDeny(q.Config.Attributes[attrPolicy])
+			if requiresTLS {
+				s.tlsWarning.log()
+			}
+			if err != nil {
 				s.host.Logger.Warn("SQS policy has a Deny statement that is not enforced; use acl_file", "queue", name)
 				warnings++
 			}

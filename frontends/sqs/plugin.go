@@ -18,9 +18,10 @@ import (
 
 // Plugin is the SQS frontend.
 type Plugin struct {
-	config  Config
-	host    plugins.Host
-	latency *prometheus.HistogramVec
+	config     Config
+	host       plugins.Host
+	latency    *prometheus.HistogramVec
+	tlsWarning tlsPolicyWarning
 
 	mu      sync.Mutex
 	keys    *keySet // nil if signatures are not checked
@@ -72,6 +73,7 @@ func (p *Plugin) Init(host plugins.Host) error {
 	c, e := p.config.resolve(host), awswire.SharedEndpoint(host)
 	e.FixedRegion, e.SigningRegion = c.Region, c.SigningRegion
 	e.Account, e.URLBase, e.Lenient = c.Account, c.URLBase, c.lenient()
+	p.tlsWarning.init(&p.config, host.Logger)
 	p.latency = prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "request_seconds",
 		Help:    "Duration of SQS requests, including long-poll waits, by action and error code.",

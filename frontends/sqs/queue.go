@@ -506,7 +506,7 @@ func (req *request) list(action, member string, names func(ctx context.Context, 
 		// Return NextToken only if the request set MaxResults. A client that did not ask for pagination may fail on a
 		// response that has the token.
 		if req.params.maxResults.isSet() {
-			w.field("NextToken", bytesOf(base64.RawURLEncoding.EncodeToString(bytesOf(found[limit-1]))))
+			w.field("NextToken", bytesOf(base64.StdEncoding.EncodeToString(bytesOf(found[limit-1]))))
 		}
 	}
 	if len(found) > 0 {
@@ -534,7 +534,7 @@ func (req *request) page() (limit int, after string, err error) {
 		limit = int(p.maxResults.n)
 	}
 	if len(p.nextToken) > 0 {
-		b, err := base64.RawURLEncoding.DecodeString(p.nextToken.view())
+		b, err := base64.StdEncoding.DecodeString(p.nextToken.view())
 		if err != nil || !req.usable(string(b)) {
 			return 0, "", fail(faultInvalidParameter, "Invalid or expired next token.")
 		}

@@ -315,8 +315,12 @@ func (req *request) setAttribute(cfg *settings.QueueConfig, name, value string, 
 		cfg.MaxMessageBytes = n
 		return nil
 	case attrPolicy:
-		if err := checkNoDeny(value); err != nil && req.server.keys.Load() != nil {
+		requiresTLS, err := checkNoDeny(value)
+		if err != nil && req.server.keys.Load() != nil {
 			return err
+		}
+		if requiresTLS {
+			req.server.tlsWarning.log()
 		}
 	case attrRedrive:
 		return req.setRedrivePolicy(cfg, value)
@@ -440,8 +444,8 @@ func (p *Plugin) AllowDeadLetter(dlq *settings.QueueConfig, source string) bool 
 // The values are validated as in SetQueueAttributes. On failure, cfg is unchanged and the error wraps
 // [core.ErrInvalidConfig].
 //
-// The broker does not enforce the Policy attribute, so SetAttributes rejects a policy that has a Deny statement.
-// Unlike the SQS API, it does so even without access keys. Otherwise, a reload that adds keys would invalidate the
+// The broker does not enforce the Policy attribute, so SetAttributes rejects a Deny statement, unless it only requires
+// TLS. Unlike the SQS API, it does so even without access keys. Otherwise, a reload that adds keys would invalidate the
 // queues that the configuration declares.
 func (p *Plugin) SetAttributes(cfg *settings.QueueConfig, attributes map[string]string) error {
 	next := *cfg
@@ -471,8 +475,12 @@ func (p *Plugin) SetAttributes(cfg *settings.QueueConfig, attributes map[string]
 	if err := reconcile(&next, sse); err != nil {
 		return fmt.Errorf("%w: %w", core.ErrInvalidConfig, err)
 	}
-	if err := checkNoDeny(attributes[attrPolicy]); err != nil {
+	requiresTLS, err := checkNoDeny(attributes[attrPolicy])
+	if err != nil {
 		return fmt.Errorf("%w: %w", core.ErrInvalidConfig, err)
+	}
+	if requiresTLS {
+		p.tlsWarning.log()
 	}
 	*cfg = next
 	return nil

@@ -95,6 +95,10 @@ func (req *request) growResponse() {
 func (req *request) receiveOptions() (core.ReceiveOptions, error) {
 	p := &req.params
 	o := core.ReceiveOptions{Max: 1, MaxBytes: maxReceiveBytes, Wait: -1, Alive: req.alive, Grant: req.grant, GrantFirst: true}
+	if req.server.config.lenient() { // ElasticMQ has no upper limits with sqs-limits = relaxed
+		p.max.n = min(p.max.n, maxReceive)
+		p.wait.n = min(p.wait.n, maxWaitSeconds)
+	}
 	if p.max.isSet() {
 		if p.max.n < 1 || p.max.n > maxReceive {
 			return o, invalid(p.max.raw, "MaxNumberOfMessages", "Must be between 1 and 10, if provided.")

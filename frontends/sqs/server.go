@@ -70,6 +70,7 @@ type server struct {
 	purged, deleted cooldowns
 	buffered        atomic.Int64 // bytes in large responses that are being built or written
 	accountWarning  sync.Once
+	tlsWarning      *tlsPolicyWarning
 	tooLarge        *frontends.SampledLogger
 }
 
@@ -78,6 +79,7 @@ func (p *Plugin) newServer(b plugins.Broker) *server {
 		config: p.config.resolve(p.host), host: p.host, broker: b, latency: p.latency, endpoint: awswire.SharedEndpoint(p.host),
 		actions: make(map[string]action), keysSet: make(chan struct{}), anonymous: newBackend(b, ""),
 		bodyDigests: newDigestCache(), tooLarge: frontends.NewSampledLogger("sqs", frontends.LogTooLarge, p.host.Logger),
+		tlsWarning: &p.tlsWarning,
 	}
 	for _, a := range actions() {
 		s.actions[a.name] = a

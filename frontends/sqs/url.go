@@ -101,6 +101,8 @@ func (req *request) queueURL(name string) string {
 	return req.urlBase() + "/" + req.server.config.Account + "/" + url.PathEscape(name)
 }
 
+// urlBase returns the scheme and host of the URLs that only the caller gets. It can follow the caller's headers, because
+// a false one misleads nobody else.
 func (req *request) urlBase() string {
 	if base := req.server.config.URLBase; base != "" {
 		return base
@@ -109,7 +111,16 @@ func (req *request) urlBase() string {
 	if host == "" { // HTTP/1.0 clients may omit the Host header
 		host = req.http.LocalAddr().String()
 	}
+	if req.forwardedFromHTTPS() {
+		return "https://" + host
+	}
 	return req.scheme() + host
+}
+
+// forwardedFromHTTPS reports whether X-Forwarded-Proto says that the client used HTTPS to reach the first proxy.
+func (req *request) forwardedFromHTTPS() bool {
+	first, _, _ := bytes.Cut(req.http.Request.Header.Peek("X-Forwarded-Proto"), []byte(","))
+	return bytes.EqualFold(bytes.TrimSpace(first), []byte("https"))
 }
 
 func (req *request) scheme() string {
