@@ -147,8 +147,6 @@ find_all_scripts() {
 	# A setup for several versions of LocalStack mounts the same scripts in both places.
 	if [[ ${scripts[*]} != *'READY /'* ]]; then
 		find_scripts READY "$legacy_dir"
-		# The versions of LocalStack that ran these scripts checked less, and subscribed a queue by its URL.
-		[[ ${scripts[*]} == *'READY /'* && -z $BROKER_CONFIG ]] && default BROKER_SQS_VALIDATION elasticmq
 	elif [[ -d $legacy_dir ]]; then
 		log "ignoring $legacy_dir, because /etc/localstack/init/ready.d has scripts"
 	fi
@@ -196,6 +194,9 @@ run_broker() {
 	[[ $AWS_ENDPOINT_URL == "$endpoint" ]] && unset AWS_ENDPOINT_URL # would point a bridge to AWS at the broker itself
 	if [[ -z $BROKER_STORAGE_DIR$BROKER_CONFIG && ! ${broker_flags[*]} =~ --data|--config|storage\.dir ]]; then
 		default BROKER_STORAGE_IN_MEMORY true
+	fi
+	if [[ -z $BROKER_CONFIG && ${broker_flags[*]} != *--config* ]]; then # the variable would override the file
+		default BROKER_SQS_VALIDATION elasticmq
 	fi
 	exec broker "${broker_flags[@]}" --ports-file "$run_dir/ports.json"
 }

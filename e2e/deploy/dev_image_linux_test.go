@@ -204,12 +204,24 @@ func TestDevImage(t *testing.T) {
 		}
 	})
 
-	t.Run("lets only a legacy script subscribe a queue by its URL", func(t *testing.T) {
-		const script = `curl -s localhost:4566 -d Action=CreateTopic -d Name=t
-curl -s localhost:4566 -d Action=Subscribe -d TopicArn=arn:aws:sns:us-east-1:000000000000:t -d Protocol=sqs -d Endpoint=http://aws/queue/q`
-		for dir, want := range map[string]string{"/docker-entrypoint-initaws.d": "<SubscriptionArn>", hooks + "ready.d": "SQS endpoint ARN"} {
-			im.run(t, map[string]string{dir + "/a.sh": script + "\necho"}, "leasemq-dev").awaitLog(want)
-		}
+	t.Run("accepts what ElasticMQ accepts, unless told otherwise", func(t *testing.T) {
+		const (
+			call   = "curl -s localhost:9324 -d Action="
+			create = call + "CreateQueue -d QueueName=q -d Attribute.1.Value=false -d Attribute.1.Name="
+			topic  = " -d TopicArn=arn:aws:sns:us-east-1:123456789012:t"
+		)
+		c := im.run(t, nil, "leasemq-dev")
+		c.awaitLog(ready)
+		c.sh(create+"QueueName", "<QueueUrl>")
+		c.sh(create+"FifoQueue", "<QueueUrl>")
+		c.sh(call+"SendMessage -d QueueUrl=/123456789012/q -d MessageBody=x", "<MessageId>")
+		c.sh(call+"CreateTopic -d Name=t", "<TopicArn>")
+		c.sh(call+"Subscribe -d Protocol=sqs -d Endpoint=http://aws/queue/q"+topic, "<SubscriptionArn>")
+		c.sh(call+"Publish -d Message=x"+topic, "<MessageId>")
+
+		strict := im.run(t, nil, "-e", "BROKER_SQS_VALIDATION=aws", "leasemq-dev")
+		strict.awaitLog(ready)
+		strict.sh(create+"QueueName", "InvalidAttributeName")
 	})
 
 	t.Run("starts from the shell of Testcontainers for Java", func(t *testing.T) {
