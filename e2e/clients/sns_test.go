@@ -53,6 +53,7 @@ func TestSNSJavaScriptSDK(t *testing.T) {
 }
 
 // TestSpringCloudAWS runs a Spring Boot application that publishes to a topic, and receives from a queue and over HTTP.
+// The broker restarts after the application has subscribed.
 func TestSpringCloudAWS(t *testing.T) {
 	tier.Slow(t)
 	jars := filepath.Join("..", "..", ".cache", "jars", "spring-aws")
@@ -67,9 +68,13 @@ func TestSpringCloudAWS(t *testing.T) {
 		t.Fatalf("javac: %v\n%s", err, out)
 	}
 	java := harness.Program(t, "LEASEMQ_JAVA", "java")
-	withAndWithoutAccessKey(t, func(t *testing.T, n *harness.Node) {
-		harness.RunScript(t, n, java, "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", classpath, "example.SpringCloudAWS")
-	})
+	for name, args := range map[string][]string{"open": {allowLoopback}, "signed": {allowLoopback, accessKeyFlag(t)}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			broker := startRestartable(t, args...)
+			broker.run(t, java, "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", classpath, "example.SpringCloudAWS")
+		})
+	}
 }
 
 // TestOpenTofu creates, changes and destroys resources with the AWS provider. No plan after an apply may show changes.

@@ -13,11 +13,17 @@ import (
 // startWithAccessKey starts a node that accepts only the test clients' access key.
 func startWithAccessKey(t *testing.T, args ...string) *harness.Node {
 	t.Helper()
+	return startBroker(t, append(args, accessKeyFlag(t))...)
+}
+
+// accessKeyFlag returns the argument that configures the test clients' access key.
+func accessKeyFlag(t *testing.T) string {
+	t.Helper()
 	secret := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(secret, []byte("test\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	return startBroker(t, append(args, "--set", "sqs.access_keys=[{id: test, secret_file: "+secret+"}]")...)
+	return "--set=sqs.access_keys=[{id: test, secret_file: " + secret + "}]"
 }
 
 // TestSignedOldBoto3 tests signature verification for requests in the SQS Query protocol.

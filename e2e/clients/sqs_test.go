@@ -4,9 +4,13 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -30,6 +34,30 @@ func TestNewBoto3(t *testing.T) {
 	python := harness.Program(t, "LEASEMQ_PYTHON_NEW", filepath.Join("..", "..", ".cache", "venv", "bin", "python"))
 	harness.NeedModule(t, python, "boto3")
 	harness.RunScript(t, startBroker(t), python, filepath.Join("testdata", "python", "client.py"), "json")
+}
+
+func TestOpaqueValuesLookLikeThoseOfAWS(t *testing.T) {
+	tier.Slow(t)
+	python := harness.Program(t, "LEASEMQ_PYTHON_NEW", filepath.Join("..", "..", ".cache", "venv", "bin", "python"))
+	harness.NeedModule(t, python, "boto3")
+	harness.RunScript(t, startBroker(t, allowLoopback), python, filepath.Join("testdata", "python", "opaque_values.py"))
+}
+
+func TestExtendedClientDeletesEveryMessage(t *testing.T) {
+	tier.Slow(t)
+	python := harness.Program(t, "LEASEMQ_PYTHON_NEW", filepath.Join("..", "..", ".cache", "venv", "bin", "python"))
+	harness.NeedModule(t, python, "sqs_extended_client")
+	var objects sync.Map
+	s3 := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPut {
+			body, _ := io.ReadAll(r.Body) // the client compares what it gets back
+			objects.Store(r.URL.Path, body)
+		} else if body, ok := objects.Load(r.URL.Path); ok {
+			_, _ = w.Write(body.([]byte))
+		}
+	}))
+	defer s3.Close()
+	harness.RunScript(t, startBroker(t), python, filepath.Join("testdata", "python", "extended_client.py"), s3.URL)
 }
 
 // TestOldCelery runs an old version of Celery, which creates its own queue. That version speaks AWS Query, the older

@@ -68,6 +68,10 @@ func TestDenyPolicyIsRejectedWithAccessKeys(t *testing.T) {
 	_, err := f.tryAdmin("PATCH", "/api/v1/queues/b-q", `{"sqs_attributes":`+policy("Deny")+`}`)
 	f.wantError(err, rejected)
 	must(t, set("a-q", "Allow"))
+
+	const tlsOnly = `{"Statement":[{"Effect":"Deny","Principal":"*","Condition":{"Bool":{"aws:SecureTransport":"false"}}}]}`
+	must(t, f.as("alice").(sqsClient).call("CreateQueue", fmt.Sprintf(`{"QueueName":"new","Attributes":{"Policy":%q}}`, tlsOnly)))
+	f.await("a warning about the listener without TLS", func() bool { return f.logged("requires TLS is not enforced") == 1 })
 }
 
 func TestAuditRecordsCertificateLoginAndBackupDownload(t *testing.T) {

@@ -17,6 +17,7 @@ import java.util.Set;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
 import org.springframework.context.ApplicationContext;
@@ -33,6 +34,7 @@ public class SpringCloudAWS {
     public record Order(String city, int total) {}
 
     private static final BlockingQueue<String> events = new LinkedBlockingQueue<>();
+    private static final AtomicBoolean confirmed = new AtomicBoolean();
 
     @SqsListener("shipping")
     void unwrapped(@SnsNotificationMessage Order order, @SnsNotificationSubject String subject) {
@@ -47,7 +49,9 @@ public class SpringCloudAWS {
     @NotificationSubscriptionMapping
     void confirm(NotificationStatus status) {
         status.confirmSubscription();
-        events.add("confirmed");
+        if (!confirmed.getAndSet(true)) { // The restart can repeat the request.
+            events.add("confirmed");
+        }
     }
 
     @NotificationMessageMapping
@@ -69,7 +73,7 @@ public class SpringCloudAWS {
         Runtime.getRuntime().halt(0); // A normal exit waits for the listeners' long polls.
     }
 
-    private static void run(ApplicationContext context) throws InterruptedException {
+    private static void run(ApplicationContext context) throws Exception {
         SnsClient sns = context.getBean(SnsClient.class);
         SnsTemplate template = context.getBean(SnsTemplate.class);
         String queues = "arn:aws:sqs:us-east-1:000000000000:"; // The listeners have created them.
@@ -78,6 +82,8 @@ public class SpringCloudAWS {
         sns.subscribe(r -> r.topicArn(orders).protocol("sqs").endpoint(queues + "shipping"));
         sns.subscribe(r -> r.topicArn(orders).protocol("http").endpoint(url));
         expect("confirmed");
+        System.out.println("interrupt"); // The test restarts the broker, and the listeners must resume.
+        System.in.read();
         if (!template.topicExists(orders) || template.topicExists(orders + "-missing")) {
             throw new AssertionError("topicExists is wrong");
         }
