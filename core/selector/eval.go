@@ -107,12 +107,19 @@ func (n *node) evalIn(v Value) Value {
 	if v.unknown() {
 		return v
 	}
+	var result Value // unknown if no element has the value's type, so that NOT IN does not select it either
 	for _, w := range n.list {
-		if compare(opEqual, v, w).isTrue() {
+		if w.unknown() {
+			continue
+		}
+		switch same, compatible := equal(v, w); {
+		case compatible && same:
 			return Bool(true)
+		case compatible:
+			result = Bool(false)
 		}
 	}
-	return Bool(false)
+	return result
 }
 
 func (n *node) evalLike(e *evaluation, v Value) Value {
