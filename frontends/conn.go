@@ -32,6 +32,7 @@ type Conn struct {
 	failed   atomic.Bool // a read or write has failed
 
 	handshake *connlimit.HandshakeConn // nil unless the Listener terminates TLS
+	records   *recordLimiter           // likewise
 	header    headerCounter
 	account   *budget.Account
 	relayed   bool // the connection comes from a standby, over TLS
@@ -136,8 +137,12 @@ func SetEvictable(c net.Conn, evictable bool) {
 func (c *Conn) OnUnsent(f func()) { c.unsent.Store(&f) }
 
 // Write writes to the connection.
-func (c *Conn) Write(p []byte) (int, error) {
-	n, err := c.Conn.Write(p)
+func (c *Conn) Write(p []byte) (n int, err error) {
+	if c.records != nil {
+		n, err = c.records.writeThrough(c.Conn.(*tls.Conn), p)
+	} else {
+		n, err = c.Conn.Write(p)
+	}
 	c.traffic.Add(traffic.BytesOut, n)
 	if err != nil {
 		c.noteFailure(err)

@@ -181,7 +181,8 @@ func (l *Listener) admit(inner net.Conn) *Conn {
 		c.activity = l.limits.NewActivity(inner.RemoteAddr())
 	}
 	if l.limits.TLS != nil {
-		c.handshake = &connlimit.HandshakeConn{Conn: inner, OnRead: c.chargeTLSBuffer}
+		c.records = &recordLimiter{Conn: inner}
+		c.handshake = &connlimit.HandshakeConn{Conn: c.records, OnRead: c.chargeTLSBuffer}
 		c.Conn = tls.Server(c.handshake, l.limits.TLS)
 	}
 	err := l.slots.Admit(&c.slot, inner.RemoteAddr(), evicter{c})
