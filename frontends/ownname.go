@@ -31,6 +31,22 @@ func IsOwnName(host string, allowed []string) bool {
 	return local || last == host || net.ParseIP(host) != nil || isAmazonEndpoint(host)
 }
 
+// IsLANName complements [IsOwnName]. It reports whether host is a name on the local network, such as raspberrypi.local, and
+// the connection's local address is not a loopback address.
+//
+// No website can own such a name, but any machine on the network can claim one, and point it at 127.0.0.1 to reach a
+// listener that is otherwise closed to it.
+func IsLANName(host string, local net.Addr) bool {
+	if name, _, err := net.SplitHostPort(host); err == nil {
+		host = name
+	}
+	host = strings.TrimSuffix(strings.ToLower(host), ".") // service discovery returns names with a final dot
+	if address, ok := local.(*net.TCPAddr); !ok || address.IP.IsLoopback() {
+		return false
+	}
+	return strings.HasSuffix(host, ".local") || strings.HasSuffix(host, ".home.arpa")
+}
+
 // IsListedName reports whether a host name without a port matches one of the patterns, such as *.example.org.
 func IsListedName(name string, patterns []string) bool {
 	for _, pattern := range patterns {

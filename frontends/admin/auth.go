@@ -458,7 +458,8 @@ func (s *Server) checkHost(next http.Handler) http.Handler {
 		from := r.Context().Value(sourceKey{}).(source)
 		local, _ := from.conn.LocalAddr().(*net.TCPAddr)
 		exposed := local != nil && local.IP.IsLoopback() || !frontends.IsTLS(from.conn) && (from.metrics || !s.access.required())
-		if exposed && !frontends.IsOwnName(r.Host, s.options.AllowedHosts) {
+		ownName := frontends.IsOwnName(r.Host, s.options.AllowedHosts) || frontends.IsLANName(r.Host, from.conn.LocalAddr())
+		if exposed && !ownName {
 			writeError(w, http.StatusForbidden, Error{
 				Code:    "foreign_host",
 				Message: "Host " + r.Host + " is not allowed: use an IP address or localhost, or add the name to allowed_hosts",

@@ -104,8 +104,8 @@ func (o *Options) supportsAny(offered []string) bool {
 //   - The origin has the same host as the Host header, on any port.
 //
 // An attacker's page can make its origin match the Host header by pointing its own domain at the broker (DNS
-// rebinding). Without authentication or TLS, a match therefore counts only if [frontends.IsOwnName] also accepts the
-// Host header.
+// rebinding). Without authentication or TLS, a match therefore counts only if [frontends.IsOwnName] or
+// [frontends.IsLANName] also accepts the Host header.
 func (o *Options) allowsOrigin(r *http.Request) bool {
 	origin := r.Header.Get("Origin")
 	if origin == "" {
@@ -119,7 +119,9 @@ func (o *Options) allowsOrigin(r *http.Request) bool {
 	conn, _ := r.Context().Value(connKey{}).(net.Conn)
 	accepted, _ := conn.(*frontends.Conn)
 	needsLogin := o.Host.AuthRequired() && (accepted == nil || !accepted.AllowsAnonymous())
-	trusted := needsLogin || frontends.IsTLS(conn) || frontends.IsOwnName(r.Host, o.Host.AllowedHosts)
+	local, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
+	ownName := frontends.IsOwnName(r.Host, o.Host.AllowedHosts) || frontends.IsLANName(r.Host, local)
+	trusted := needsLogin || frontends.IsTLS(conn) || ownName
 	if u.Hostname() != "" && strings.EqualFold(u.Hostname(), requested.Hostname()) && trusted {
 		return true
 	}

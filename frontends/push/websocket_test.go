@@ -304,3 +304,19 @@ func TestWebSocketLingerEndsDespiteUnfinishedFrame(t *testing.T) {
 		t.Error("the server did not close the connection")
 	}
 }
+
+func TestLANNamesAreAcceptedExceptOnLoopback(t *testing.T) {
+	o := Options{Host: plugintest.NewHost()}
+	for host, onLAN := range map[string]bool{
+		"raspberrypi.local:8083": true, "Pi.LOCAL.": true, "pi.home.arpa": true, "pi.local.example.org": false, "a.myhome.arpa": false,
+	} {
+		for local, want := range map[string]bool{"192.168.1.2": onLAN, "127.0.0.1": false, "::1": false} {
+			ctx := context.WithValue(t.Context(), http.LocalAddrContextKey, &net.TCPAddr{IP: net.ParseIP(local)})
+			r := httptest.NewRequestWithContext(ctx, http.MethodGet, "http://"+host, nil)
+			r.Header.Set("Origin", "http://"+host)
+			if got := o.allowsOrigin(r); got != want {
+				t.Errorf("%s at %s: allowed = %t, want %t", host, local, got, want)
+			}
+		}
+	}
+}

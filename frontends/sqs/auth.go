@@ -141,7 +141,8 @@ func (req *request) isOwnHost(header []byte) bool {
 		return true
 	}
 	host := string(header)
-	if !frontends.IsOwnName(host, req.server.host.AllowedHosts) && !frontends.IsTLS(c) {
+	ownName := frontends.IsOwnName(host, req.server.host.AllowedHosts) || frontends.IsLANName(host, req.http.LocalAddr())
+	if !ownName && !frontends.IsTLS(c) {
 		base, err := url.Parse(req.server.config.URLBase)
 		if err != nil || !strings.EqualFold(base.Hostname(), (&url.URL{Host: host}).Hostname()) {
 			return false
