@@ -91,6 +91,7 @@ queue all *
 topic all #
 topic readwrite $exchange/#
 topic write $temp/#
+topic read $SYS/broker/#
 
 # To let the links of another LeaseMQ broker connect, run "broker user add site" and uncomment these lines. The rule
 # "bridge" keeps messages unchanged. It lets the user claim any sender, so do not give it to applications.

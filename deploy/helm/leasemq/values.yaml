@@ -42,6 +42,7 @@ auth:
     - "topic all #"
     - "topic readwrite $exchange/#"
     - "topic write $temp/#"
+    - "topic read $SYS/broker/#"
   # In a cluster, run a job after each upgrade and rollback that applies changed users, keys, permissions, quotas and
   # policies. Without it, run "broker definitions apply" in a pod.
   applyOnUpgrade: true
