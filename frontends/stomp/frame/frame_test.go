@@ -83,6 +83,7 @@ func TestRead(t *testing.T) {
 		"content-length in letters":      {V12, "SEND\ncontent-length:1e3\n\nab\x00", nil, ErrMalformed, "not a number"},
 		"content-length too large":       {V12, "SEND\ncontent-length:2049\n\n", nil, ErrTooLarge, "2048"},
 		"content-length overflow":        {V12, "SEND\ncontent-length:99999999999999999999999\n\n", nil, ErrTooLarge, "2048"},
+		"copied content-length":          {V10, "ACK\ncontent-length:5\n\n\x00NACK\ncontent-length:9999\n\n\x00", []string{`ACK "content-length"="5" ""`, `NACK "content-length"="9999" ""`}, nil, ""},
 		"content-length on ACK":          {V12, "ACK\ncontent-length:2\n\n\n\n\x00ACK\n\n\x00", []string{`ACK "content-length"="2" "\n\n"`, `ACK ""`}, nil, ""},
 		"a long body":                    {V12, "SEND\n\n" + strings.Repeat("x", 2049), nil, ErrTooLarge, "2048"},
 		"a long body with terminator":    {V12, "SEND\n\n" + strings.Repeat("x", 2049) + "\x00", nil, ErrTooLarge, "2048"},

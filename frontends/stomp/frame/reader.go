@@ -277,6 +277,10 @@ func unescaped(c byte, v Version) (byte, bool) {
 // endHead determines the body length from the headers.
 func (r *Reader) endHead(b []byte) error {
 	r.length = -1
+	switch r.frame.Command {
+	case Connect, Stomp, Subscribe, Unsubscribe, Ack, Nack, Begin, Commit, Abort, Disconnect:
+		return nil // these frames have no body, but some clients copy all of a message's headers into them
+	}
 	for i := range r.spans {
 		s := &r.spans[i]
 		if string(b[s.name:s.nameEnd]) != ContentLength {
