@@ -33,7 +33,9 @@ type session struct {
 	openedAt   int64        // Unix milliseconds
 	persistent bool         // QoS 1 and 2 messages and QoS 2 state are stored on disk
 	resumed    bool         // the session existed before this connection
-	record     state.Session
+	// willTopicFlushed belongs to recoveredWills.beforePublish.
+	willTopicFlushed bool
+	record           state.Session
 }
 
 func (s *sessionStore) newSession(client *core.Client, id string) *session {

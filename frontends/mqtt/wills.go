@@ -29,9 +29,11 @@ const (
 // recoveredWills keeps the wills of connections that ended before this term from replacing newer state. A term is the
 // time for which one node is the primary.
 //
-// Such a will waits for its client to reconnect, but the client may do so with another ID. Two rules cover that:
+// Such a will waits for its client to reconnect, but the client may do so with another ID. Three rules cover that:
 //   - The will is published ahead of a new session's first message to its topic; see beforePublish. Dropping it instead
 //     would hide the devices that are really gone, if several share the topic.
+//   - A clean session's will is also published ahead of the first message of a new session with the same will topic. A
+//     Sparkplug node, for example, announces its birth and its death on different topics.
 //   - The will is dropped if its topic nevertheless has a newer retained message; see superseded.
 type recoveredWills struct {
 	store *sessionStore
@@ -62,8 +64,14 @@ func willKey(rec *state.Session) string {
 	if willDelayed(rec) {
 		return successorKey(rec)
 	}
+	if rec.Expiry == 0 {
+		return cleanSessionKey(rec.Will.Topic)
+	}
 	return topicKey(rec.Will.Topic)
 }
+
+// cleanSessionKey sets apart the wills that no reconnect can cancel.
+func cleanSessionKey(topic string) string { return topicKey(topic + "\x00") }
 
 func successorKey(rec *state.Session) string {
 	return topicKey(rec.Will.Topic + "\x00" + rec.Principal + "\x00" + string(rec.Will.Payload))
@@ -154,8 +162,14 @@ func (w *recoveredWills) beforePublish(publisher *session, topic string) {
 	}
 	<-w.store.usage.loaded
 	w.flush(publisher, topic, topicKey(topic))
-	if rec := &publisher.record; rec.Will != nil && rec.Will.Topic == topic {
+	w.flush(publisher, topic, cleanSessionKey(topic))
+	switch rec := &publisher.record; {
+	case rec.Will == nil:
+	case rec.Will.Topic == topic:
 		w.flush(publisher, topic, successorKey(rec))
+	case !publisher.willTopicFlushed:
+		publisher.willTopicFlushed = true // on a full disk, more attempts would slow down every message
+		w.flush(publisher, rec.Will.Topic, cleanSessionKey(rec.Will.Topic))
 	}
 }
 
