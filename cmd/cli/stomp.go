@@ -168,7 +168,11 @@ func sendHeaders(m admin.NewMessage, retain bool) (*frame.Header, error) {
 		h.Add("AMQ_SCHEDULED_DELAY", fmt.Sprint(time.Duration(*m.Delay).Milliseconds()))
 	}
 	if m.TTL != 0 {
-		h.Add("expiration", fmt.Sprint(time.Duration(m.TTL).Milliseconds()))
+		ttl := time.Duration(m.TTL)
+		if m.Delay != nil && ttl > 0 { // --ttl includes the delay, but the header does not
+			ttl = max(ttl-time.Duration(*m.Delay), 0)
+		}
+		h.Add("expiration", fmt.Sprint(ttl.Milliseconds()))
 	}
 	if retain {
 		h.Add("retain", "true")

@@ -148,6 +148,9 @@ func (q *model) store(m message, partition int, sentAt time.Time) {
 	if q.has(fifo | partitions) {
 		s.groupKey.partition = m.group // any two groups can be in different partitions
 	}
+	if m.ttl > 0 {
+		m.ttl += m.delay // the time to live starts after the sender's delay
+	}
 	if q.has(queueDelay) {
 		m.delay = cmp.Or(m.delay, defaultDelay)
 	}

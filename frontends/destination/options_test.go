@@ -161,7 +161,7 @@ func TestEveryConsumerOptionTakesEffectOrIsRefused(t *testing.T) {
 		{"exclusive", "", wire.ConsumerInfo{Exclusive: true}, "own other"},
 		{"priority", "", wire.ConsumerInfo{Priority: 5}, "own other"},
 		{"selector", "", wire.ConsumerInfo{Selector: "from = 'other'", Priority: 5}, "other"},
-		{"noLocal", "standard priority temp-queue", wire.ConsumerInfo{NoLocal: true}, "other"},
+		{"noLocal", "", wire.ConsumerInfo{NoLocal: true, Priority: 5}, "other"},
 		{"durable", "standard priority temp-queue temp-topic", wire.ConsumerInfo{SubscriptionName: "s"}, "own other"},
 	} {
 		for kind := range strings.FieldsSeq("standard priority topic durable temp-queue temp-topic") {
@@ -192,13 +192,16 @@ func TestEveryConsumerOptionTakesEffectOrIsRefused(t *testing.T) {
 					got = append(got, string(text))
 				}
 			}
-			if strings.Join(got, " ") != c.want {
-				t.Errorf("%s on %s: received %q, want %s", c.name, kind, got, c.want)
+			want := c.want
+			if isQueue := to.Kind == wire.Queue || to.Kind == wire.TempQueue; isQueue && info.NoLocal {
+				want = "own other" // the option gets only a warning
+			}
+			if strings.Join(got, " ") != want {
+				t.Errorf("%s on %s: received %q, want %s", c.name, kind, got, want)
 			}
 		}
 	}
 	for headers, reason := range map[string]string{
-		"/temp-queue/a no-local:true":               "own messages",
 		"/topic/a no-local:true durable:true":       "own messages",
 		"/topic/a no-local:true x-queue-name:q":     "own messages",
 		"/temp-topic/a durable:true":                "ends with its connection",

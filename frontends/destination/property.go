@@ -150,6 +150,8 @@ func ApplyProperty(out *core.Message, name string, value any, lookup func(name s
 
 // SetDelay applies a property that holds a delay or, if absolute is set, a delivery time. Both are in milliseconds. If a
 // message has several, the longest delay applies. If now is 0, SetDelay reads the system clock.
+//
+// A delay postpones the message's expiry, which must already be set. A delivery time does not, as JMS specifies.
 func SetDelay(out *core.Message, name string, value any, absolute bool, now int64) error {
 	ms, ok := integer(value)
 	if ok && absolute {
@@ -159,8 +161,25 @@ func SetDelay(out *core.Message, name string, value any, absolute bool, now int6
 	if !ok || ms < 0 || Milliseconds(ms) > settings.MaxDelay {
 		return fmt.Errorf("%w: %s must be milliseconds, at most a year from now", core.ErrInvalidArgument, name)
 	}
+	if !absolute {
+		PostponeExpiry(out, Milliseconds(ms)-max(out.Delay, 0))
+	}
 	out.Delay = core.Exactly(max(out.Delay, Milliseconds(ms)))
 	return nil
+}
+
+// PostponeExpiry makes a message's time to live start after a delay, as in ActiveMQ. The caller must not pass on the
+// sender's expiry time, by which consumers would discard the message.
+func PostponeExpiry(m *core.Message, delay time.Duration) {
+	if delay <= 0 {
+		return
+	}
+	if m.TTL > core.TTLImmediate {
+		m.TTL += min(delay, math.MaxInt64-m.TTL)
+	}
+	if m.ExpiresAt > 0 {
+		m.ExpiresAt += min(delay.Milliseconds(), math.MaxInt64-m.ExpiresAt)
+	}
 }
 
 // integer converts a property value as Message.getLongProperty does.

@@ -26,7 +26,7 @@ import (
 // SubscribeOptions configures a [Subscription].
 type SubscribeOptions struct {
 	Selector *selector.Selector
-	NoLocal  bool // skip the messages that this client publishes; requires a subscription that no other client shares
+	NoLocal  bool // skip this client's own topic messages; requires a subscription that no other client shares
 	// Description gives advisories and statistics the consumer's ID, the selector's text and the limits. All are optional.
 	Description event.Consumer
 	// Browse, Exclusive and Priority have the same meaning as in [push.ConsumeOptions]. Browse requires a queue.
@@ -126,13 +126,17 @@ func (c *Conn) Subscribe(from Source, o SubscribeOptions) (_ *Subscription, err 
 	if o.Selector, err = o.Selector.WithDestination(from.uri()); err != nil {
 		return nil, err
 	}
+	if o.NoLocal && from.Queue != "" { // JMS defines the option only for topics
+		c.conn.WarnIgnoredOption("noLocal")
+		o.NoLocal = false
+	}
 	switch stored := o.Durable != "" || o.Queue != ""; {
 	case (o.Global || o.Queue != "") && len(from.Filters) > 1:
 		err = from.compositeError()
 	case stored && (from.Queue != "" || from.Temporary):
 		err = fmt.Errorf("%w: a durable subscription requires a topic that is not temporary", ErrInvalid)
-	case o.NoLocal && (from.Queue != "" || o.Queue != "" || o.Global):
-		err = fmt.Errorf("%w: noLocal, because a queue or a shared subscription delivers a client's own messages too", ErrUnsupported)
+	case o.NoLocal && (o.Queue != "" || o.Global):
+		err = fmt.Errorf("%w: noLocal, because a shared subscription delivers a client's own messages too", ErrUnsupported)
 	case from.Queue != "":
 		err = s.openQueue(from, o)
 	case o.Browse:

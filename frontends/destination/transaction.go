@@ -76,7 +76,7 @@ func (t *Tx) Charge(bytes int) {
 func (t *Tx) grow(ops, bytes, memory int) error {
 	maxBytes := core.ScaleLimit(maxTxBytes, t.conn.server.client.MaxBodyBytes())
 	if t.ops+ops > core.MaxTxOps || t.bytes+bytes > maxBytes {
-		return fmt.Errorf("%w and %d bytes", ErrTxTooLarge, maxBytes)
+		return fmt.Errorf("%w and %d bytes; the limit in bytes grows with max_message_size", ErrTxTooLarge, maxBytes)
 	}
 	t.ops += ops
 	t.bytes += bytes

@@ -82,6 +82,11 @@ func (k *Consumer) discardDenied(batch []core.Delivery) []core.Delivery {
 	return batch[:len(batch)-len(denied)]
 }
 
+// WarnIgnoredOption logs that a consumer was accepted with an option that has no effect.
+func (c *Conn) WarnIgnoredOption(option string) {
+	c.server.ignoredOptions.Warn(c.Socket.RemoteAddr(), "option", option, "user", c.Client.Principal().Name)
+}
+
 // WarnFilter logs the result of a syntax check on a subscription's filter, unless it is nil. The subscription is not
 // refused, because another protocol's wildcards are also valid in the name of a topic.
 func (c *Conn) WarnFilter(err error) {

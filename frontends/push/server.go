@@ -70,7 +70,7 @@ type Server struct {
 	largeBuffers bufpool.Pool // write buffers above maxPooledBuffer
 	deliveries   sync.Pool    // *[]core.Delivery
 
-	refusedOrigins, foreignFilters, tooLarge, ackTimeouts *frontends.SampledLogger
+	refusedOrigins, foreignFilters, ignoredOptions, tooLarge, ackTimeouts *frontends.SampledLogger
 
 	mu        sync.Mutex
 	conns     map[net.Conn]*Conn // by socket; nil while the socket lingers
@@ -87,6 +87,7 @@ func NewServer(o Options) *Server {
 
 		refusedOrigins: frontends.NewSampledLogger(o.Name, "WebSocket origin refused", o.Host.Logger),
 		ackTimeouts:    frontends.NewSampledLogger(o.Name, "acknowledgement timeout; closing the connection", o.Host.Logger),
+		ignoredOptions: frontends.NewSampledLogger(o.Name, "consumer option has no effect", o.Host.Logger),
 		foreignFilters: frontends.NewSampledLogger(o.Name, "subscription uses the wildcards of another protocol", o.Host.Logger),
 		tooLarge:       frontends.NewSampledLogger(o.Name, frontends.LogTooLarge, o.Host.Logger),
 	}

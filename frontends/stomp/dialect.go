@@ -154,8 +154,9 @@ func (c *conn) checkArguments(queue string, a *queueArguments) *fault {
 	return fail("precondition_failed", "'%s' differs from the setting of the existing queue '%.200s'. Omit the header or change the queue.", name, queue)
 }
 
-// checkSubscribeHeader rejects a SUBSCRIBE header that the broker cannot honor for the destination d.
-func checkSubscribeHeader(h *frame.Header, d *destination) *fault {
+// checkSubscribeHeader rejects a SUBSCRIBE header that the broker cannot honor for the destination d. A header that
+// ActiveMQ ignores gets only a warning.
+func (c *conn) checkSubscribeHeader(h *frame.Header, d *destination) *fault {
 	topic := d.kind == toTopic || d.kind == toTempTopic
 	switch h.Name {
 	case "transformation":
@@ -175,7 +176,8 @@ func checkSubscribeHeader(h *frame.Header, d *destination) *fault {
 		}
 	case "activemq.maximumPendingMessageLimit":
 		if !topic {
-			return unsupportedHeader(h.Name, "it applies only to topics")
+			c.WarnIgnoredOption(h.Name)
+			h.Value = "0" // or it would limit the queue's length
 		}
 	case "activemq.prefetchSize", "activemq.noLocal", "activemq.exclusive", "activemq.priority", "activemq.subscriptionName":
 	default:
@@ -183,7 +185,7 @@ func checkSubscribeHeader(h *frame.Header, d *destination) *fault {
 			return unsupportedHeader(h.Name, "there are no streams")
 		}
 		if strings.HasPrefix(h.Name, "activemq.") {
-			return unsupportedHeader(h.Name, "the consumer option is unknown")
+			c.WarnIgnoredOption(h.Name)
 		}
 	}
 	return nil

@@ -1,6 +1,7 @@
 package stomp
 
 import (
+	"log/slog"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -58,8 +59,6 @@ func TestInputThatCannotTakeEffectIsRejected(t *testing.T) {
 			{"SUBSCRIBE q x-queue-type:stream", "classic or quorum"},
 			{"SUBSCRIBE q x-stream-offset:first", "no streams"},
 			{"SUBSCRIBE q x-queue-name:other", "only to topics"},
-			{"SUBSCRIBE q activemq.noLocal:true", "own messages"},
-			{"SUBSCRIBE q?consumer.color=red", "option is unknown"},
 			{"SUBSCRIBE /topic/t durable:yes", "true or false"},
 			{"SUBSCRIBE /topic/t x-max-priority:5", "durable subscription"},
 			{"SUBSCRIBE /temp-queue/t x-max-length:5", "queue arguments"},
@@ -85,6 +84,62 @@ func TestDurableAutoDeleteQueueHasNoDeadlineAfterRestart(t *testing.T) {
 			if err != nil || q.Config.OrphanExpiry != want {
 				t.Errorf("queue %s has OrphanExpiry = %v (error: %v), want %v", queue, q.Config.OrphanExpiry, err, want)
 			}
+		}
+	})
+}
+
+func TestTimeToLiveStartsAfterTheDelay(t *testing.T) {
+	for _, to := range []string{"/queue/q", "/topic/t"} {
+		for headers, want := range map[string]string{
+			"expires:946684803000\nAMQ_SCHEDULED_DELAY:4000": "expires:946684807000",
+			"AMQ_SCHEDULED_DELAY:4000\nttl:3000":             "ttl:3000",
+			"x-delay:4000\nexpiration:3000":                  "expiration:3000",
+		} {
+			synctest.Test(t, func(t *testing.T) {
+				w := &fixture{t: t, clients: map[string]*client{}, engine: newEngine(t)}
+				defer w.stop()
+				input := "CONNECT\n\n^@SUBSCRIBE\ndestination:" + to + "\n\n^@SEND\ndestination:" + to + "\n" + headers
+				w.run(t, &datadriven.TestData{Cmd: "a", Input: input})
+				got := w.run(t, &datadriven.TestData{Cmd: "advance", CmdArgs: []datadriven.CmdArg{{Key: "5s"}}})
+				if !strings.Contains(got, want) {
+					t.Errorf("%q to %s: got %q, want a message with %s", headers, to, got, want)
+				}
+			})
+		}
+	}
+}
+
+func TestOptionsWithoutEffectAreAcceptedWithAWarning(t *testing.T) {
+	for option, value := range map[string]string{"maximumRedeliveries": "5", "maximumPendingMessageLimit": "1", "noLocal": "true"} {
+		synctest.Test(t, func(t *testing.T) {
+			w := &fixture{t: t, clients: map[string]*client{}, engine: newEngine(t)}
+			defer w.stop()
+			var log strings.Builder
+			w.start(func(p *Plugin) { p.host.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+			input := "CONNECT\n\n^@SUBSCRIBE\ndestination:q\nactivemq." + option + ":" + value + "\n\n^@SEND\ndestination:q"
+			got := w.run(t, &datadriven.TestData{Cmd: "a", Input: input})
+			if !strings.Contains(got, "MESSAGE") || strings.Count(log.String(), option) != 1 {
+				t.Errorf("%s: got %q and the log %q, want a message and one warning", option, got, &log)
+			}
+			q, err := w.engine.Client(core.Principal{Broker: true}).Queue(t.Context(), "q")
+			if err != nil || q.Config.MaxMessages != 0 {
+				t.Errorf("%s limited the queue to %d messages (error: %v)", option, q.Config.MaxMessages, err)
+			}
+		})
+	}
+}
+
+func TestOversizedTransactionNamesTheSetting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &fixture{t: t, clients: map[string]*client{}, engine: newEngine(t)}
+		defer w.stop()
+		got := w.run(t, &datadriven.TestData{Cmd: "a", Input: "CONNECT\n\n^@BEGIN\ntransaction:t"})
+		send := "SEND\ntransaction:t\ndestination:/queue/a,/queue/b,/queue/c,/queue/d\n\n" + strings.Repeat("x", 512<<10) + "^@"
+		for i := 0; i < 20 && !strings.Contains(got, "ERROR"); i++ {
+			got = w.run(t, &datadriven.TestData{Cmd: "a", Input: send})
+		}
+		if !strings.Contains(got, "Transaction too large") || !strings.Contains(got, "max_message_size") {
+			t.Errorf("got %q, want an ERROR that names max_message_size", got)
 		}
 	})
 }

@@ -2,6 +2,7 @@ package stomp
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -98,13 +99,15 @@ func (c *conn) targets(d *destination) []dest.Target {
 // outgoing is a message from a SEND frame.
 type outgoing struct {
 	dest.Outgoing
-	args *queueArguments // settings for a newly created queue, or nil
+	args  *queueArguments // settings for a newly created queue, or nil
+	delay time.Duration   // the longest delay that was not given as a delivery time
 }
 
 // convert fills in o from a SEND frame. The result points into the frame's buffer and the connection's scratch space.
 func (c *conn) convert(o *outgoing, f *frame.Frame, d *destination) *fault {
 	o.Targets, o.Persistent = c.targets(d), true
 	o.Message = core.Message{Body: f.Body, Origin: core.OriginSTOMP, StickyGroup: true}
+	o.delay = 0
 	c.attrs = appendSentDestination(c.attrs[:0], d)
 	for i := range f.Headers {
 		h := &f.Headers[i]
@@ -128,6 +131,10 @@ func (c *conn) convert(o *outgoing, f *frame.Frame, d *destination) *fault {
 			}
 			c.attrs = append(c.attrs, a)
 		}
+	}
+	if o.delay > 0 {
+		dest.PostponeExpiry(&o.Message, o.delay)
+		c.attrs = slices.DeleteFunc(c.attrs, func(a core.Attribute) bool { return a.Name == "expires" })
 	}
 	c.attrs = message.RestoreBase64(c.attrs)
 	if c.server.host.Protocols.PopulateUserID && c.user != "" {
@@ -201,7 +208,7 @@ func (c *conn) applyHeader(o *outgoing, h *frame.Header) (headerKind, *fault) {
 	case "expires", "expiration", "ttl":
 		return headerProperty, setExpiry(m, h)
 	case "AMQ_SCHEDULED_DELAY", "x-delay", "AMQ_SCHEDULED_TIME", "_AMQ_SCHED_DELIVERY":
-		return headerProperty, c.setDelay(m, h)
+		return headerProperty, c.setDelay(o, h)
 	case "AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON":
 		return headerProperty, nil
 	}
@@ -259,15 +266,19 @@ func setExpiry(m *core.Message, h *frame.Header) *fault {
 
 // setDelay parses a header that gives a delivery delay or a scheduled delivery time. If a message has several such
 // headers, the longest delay applies.
-func (c *conn) setDelay(m *core.Message, h *frame.Header) *fault {
+func (c *conn) setDelay(o *outgoing, h *frame.Header) *fault {
 	ms, err := strconv.ParseInt(h.Value, 10, 64)
-	if err == nil && (h.Name == "AMQ_SCHEDULED_TIME" || h.Name == "_AMQ_SCHED_DELIVERY") {
+	absolute := h.Name == "AMQ_SCHEDULED_TIME" || h.Name == "_AMQ_SCHED_DELIVERY"
+	if err == nil && absolute {
 		ms = max(ms-c.Client.SenderTime(), 0)
 	}
 	if err != nil || ms < 0 || milliseconds(ms) > settings.MaxDelay {
 		return invalidHeader(h.Name, h.Value, "milliseconds, at most a year from now")
 	}
-	m.Delay = core.Exactly(max(m.Delay, milliseconds(ms)))
+	if !absolute {
+		o.delay = max(o.delay, milliseconds(ms))
+	}
+	o.Message.Delay = core.Exactly(max(o.Message.Delay, milliseconds(ms)))
 	return nil
 }
 

@@ -87,7 +87,7 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 	normalizeConsumerHeaders(f)
 	for i, h := range f.Headers {
 		s.frameBytes += len(h.Name) + len(h.Value)
-		if bad := checkSubscribeHeader(&h, &d); bad != nil && !f.Repeats(i) {
+		if bad := c.checkSubscribeHeader(&f.Headers[i], &d); bad != nil && !f.Repeats(i) {
 			return bad
 		}
 	}

@@ -227,3 +227,29 @@ func FuzzMessage(f *testing.F) {
 		}
 	})
 }
+
+func TestDelayPostponesTheExpiry(t *testing.T) {
+	const expiryField = 8
+	deliver, now := deliverer(t), time.Now().UnixMilli()
+	expiry := now + time.Hour.Milliseconds()
+	fields := make([]wire.Value, expiryField+1)
+	fields[expiryField] = wire.AppendNumber(nil, wire.CodeTimestamp, uint64(expiry))
+	properties := amqptest.Described(wire.TypeProperties, amqptest.List(fields...))
+	entry := func(section wire.Descriptor, key wire.Value, n int64) wire.Value {
+		return amqptest.Described(section, wire.Map(key, wire.AppendNumber(nil, wire.CodeLong, uint64(n))))
+	}
+	for want, sections := range map[int64][]wire.Value{
+		0:    {entry(wire.TypeMessageAnnotations, wire.Symbol("x-opt-delivery-time"), now+3000), properties},
+		4000: {entry(wire.TypeMessageAnnotations, wire.Symbol("x-opt-delivery-delay"), 4000), properties},
+		5000: {properties, entry(wire.TypeApplicationProperties, amqptest.String("AMQ_SCHEDULED_DELAY"), 5000)},
+	} {
+		m, err := toCore(amqptest.Text("body", sections...))
+		if err != nil {
+			t.Fatal(err)
+		}
+		seen, _ := deliver(m).Field(wire.TypeProperties, expiryField).Int()
+		if m.ExpiresAt != expiry+want || seen != expiry+want {
+			t.Errorf("the expiry moved by %d ms, and by %d for consumers; want %d", m.ExpiresAt-expiry, seen-expiry, want)
+		}
+	}
+}

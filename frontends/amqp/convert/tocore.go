@@ -194,8 +194,13 @@ func (s *Sections) ToCore(o Options) (core.Message, error) {
 	}
 	count := s.applicationProperties.Elements(wire.CodeMap).Left / 2
 	out.Attributes = s.appendHeaders(append(make([]core.Attribute, 0, 2+count), e.Attribute(out.ID)), o.UserID)
+	sentTTL, sentExpiry := out.TTL, out.ExpiresAt
 	if err := cmp.Or(s.schedule(&out, o.Now), s.addProperties(&out, o.Now)); err != nil {
 		return core.Message{}, err
+	}
+	if postponed := (out.TTL - sentTTL).Milliseconds() + out.ExpiresAt - sentExpiry; postponed > 0 && at > 0 {
+		e.Private = s.withExpiry(at + postponed).append(buffer[:0])
+		out.Attributes[0] = e.Attribute(out.ID)
 	}
 	if s.peer == RabbitMQ {
 		out.Attributes = s.appendRabbitHeaders(out.Attributes)
@@ -204,6 +209,15 @@ func (s *Sections) ToCore(o Options) (core.Message, error) {
 		return core.Message{}, fmt.Errorf("%w: more than %d properties and headers", core.ErrTooLarge, core.MaxAttributes)
 	}
 	return out, nil
+}
+
+// withExpiry returns the sections that are stored for AMQP consumers, with another absolute-expiry-time.
+func (s *Sections) withExpiry(at int64) *private {
+	p, list := s.private, s.fields
+	list[fieldExpiry] = wire.AppendNumber(nil, wire.CodeTimestamp, uint64(at))
+	section := appendList(nil, wire.TypeProperties, list[:])
+	p.properties = bytes.TrimPrefix(section, wire.AppendDescriptor(nil, wire.TypeProperties))
+	return &p
 }
 
 // isText reports whether a JMS consumer gets a text message.

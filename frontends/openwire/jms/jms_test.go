@@ -133,13 +133,15 @@ func TestInvalidMessagesAreRefused(t *testing.T) {
 
 func TestDelayAndExpiryUseTheBrokerClock(t *testing.T) {
 	const hour = 3_600_000
-	for _, properties := range [][]byte{one("AMQ_SCHEDULED_DELAY", "1500"), one("AMQ_SCHEDULED_TIME", int64(now+1500))} {
+	for ttl, properties := range map[int64][]byte{
+		10_500: one("AMQ_SCHEDULED_DELAY", "1500"), 9000: one("AMQ_SCHEDULED_TIME", int64(now+1500)),
+	} {
 		m, err := ToCore(&wire.Message{Timestamp: now - hour, Expiration: now - hour + 9000, Properties: properties}, Options{Now: now})
 		if err != nil || m.Delay != 1500*time.Millisecond {
 			t.Fatalf("got delay %v and error %v, want 1.5s", m.Delay, err)
 		}
-		if got := receive(store(t, m)); got.Expiration != now+9000 || got.Properties != nil {
-			t.Errorf("got %+v, want expiry in 9 seconds and no scheduling property", got)
+		if got := receive(store(t, m)); got.Expiration != now+ttl || got.Properties != nil {
+			t.Errorf("got %+v, want expiry in %d ms and no scheduling property", got, ttl)
 		}
 	}
 }
@@ -250,6 +252,19 @@ func TestLargeAllocationsAreReservedFirst(t *testing.T) {
 		_, err := ToCore(&m, Options{Reserve: func(n int) error { asked = n; return refusal }})
 		if !errors.Is(err, refusal) || asked < want {
 			t.Errorf("asked for %d bytes and returned %v, want at least %d bytes and the refusal", asked, err, want)
+		}
+	}
+}
+
+func TestDelayPostponesTheExpirationThatConsumersSee(t *testing.T) {
+	for _, timestamp := range []int64{now, 0} {
+		sent := &wire.Message{Timestamp: timestamp, Expiration: now + 3000, Properties: one("AMQ_SCHEDULED_DELAY", "4000")}
+		m, err := ToCore(sent, Options{Now: now})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := receive(store(t, m)).Expiration - now; got != 7000 {
+			t.Errorf("timestamp %d: the message expires in %d ms, want 7000", timestamp, got)
 		}
 	}
 }

@@ -83,6 +83,7 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 	}
 	out.Attributes = append(make([]core.Attribute, 0, 2+len(properties)), e.Attribute(out.ID))
 	out.Attributes = appendHeaders(out.Attributes, m, o.UserID)
+	sentTTL, sentExpiry := out.TTL, out.ExpiresAt
 	for _, property := range properties {
 		if err := addProperty(&out, property, properties, o.Now); err != nil {
 			return core.Message{}, err
@@ -90,6 +91,11 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 		if len(out.Attributes) > core.MaxAttributes {
 			return core.Message{}, fmt.Errorf("%w: more than %d properties and headers", core.ErrTooLarge, core.MaxAttributes)
 		}
+	}
+	if out.Delay > 0 && p.expiration != 0 { // the delay may have postponed the expiry
+		p.expiration += (out.TTL - sentTTL).Milliseconds() + out.ExpiresAt - sentExpiry
+		e.Private = p.append(privateBuffer[:0])
+		out.Attributes[0] = e.Attribute(out.ID)
 	}
 	return out, nil
 }
