@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"unsafe"
 
 	"github.com/leasemq/broker/core"
@@ -28,13 +29,20 @@ var ErrTxTooLarge = fmt.Errorf("%w: a transaction is limited to %d operations", 
 // the acknowledgements. A Tx is not safe for concurrent use.
 type Tx struct {
 	conn      *Conn
-	sends     []*Outgoing // pointers, because growing a slice of values would hold each message twice
+	joined    []*Conn   // see Join
+	sends     []*txSend // pointers, because growing a slice of values would hold each message twice
 	ops       int
 	bytes     int          // size of the sends
 	memory    int          // memory of the operations
 	share     budget.Share // reserves that memory in registry.txMemory
 	failure   error
 	submitted bool // the core has taken the commit, and its callback counts the outcome
+}
+
+// txSend is a buffered message and the connection that sent it.
+type txSend struct {
+	Outgoing
+	from *Conn
 }
 
 // Begin opens a transaction, or returns [ErrLimit]. The caller must call [Tx.End].
@@ -57,6 +65,14 @@ func (t *Tx) End() {
 	c.openTxs.Add(-1)
 	c.server.shared.txMemory.TryResize(&t.share, c.conn.Account, 0)
 	c.conn.Account.Add(-t.memory - txBytes)
+}
+
+// Join lets a connection of the same user add sends and settlements. The transaction must end before that connection does.
+func (t *Tx) Join(c *Conn) { t.joined = append(t.joined, c) }
+
+// interrupted reports whether one of the transaction's connections may have lost its leases.
+func (t *Tx) interrupted() bool {
+	return t.conn.client.Interrupted() || slices.ContainsFunc(t.joined, func(c *Conn) bool { return c.client.Interrupted() })
 }
 
 // Bytes returns the total size of the transaction's sends.
@@ -90,6 +106,11 @@ func (t *Tx) CountAcks(n int) error { return t.grow(n, 0, n*txAckBytes) }
 // Send adds a message, or returns [ErrLimit]. The message must not point into a buffer that is reused. The size covers all
 // its copies. The encoded size counts as memory too, because the message may hold both its original and its converted form.
 func (t *Tx) Send(o Outgoing, size, encodedSize int) error {
+	return t.SendFrom(t.conn, o, size, encodedSize)
+}
+
+// SendFrom is like Send for any of the transaction's connections.
+func (t *Tx) SendFrom(from *Conn, o Outgoing, size, encodedSize int) error {
 	attributes := cap(o.Message.Attributes)
 	for _, target := range o.Targets {
 		if target.Attribute != nil { // the commit makes a separate list for this target
@@ -104,7 +125,7 @@ func (t *Tx) Send(o Outgoing, size, encodedSize int) error {
 	}
 	err := t.grow(len(o.Targets), size, memory)
 	if err == nil {
-		t.sends = append(t.sends, &o)
+		t.sends = append(t.sends, &txSend{o, from})
 	}
 	return err
 }
@@ -165,7 +186,7 @@ func (t *Tx) EnsureQueues() (failed Target, err error) {
 // other way while its connection is open, except that the loss of a shard first interrupts the connection.
 func (t *Tx) tryCommit(settlements Settlements, done func(error)) error {
 	err := t.commitWith((*core.Tx).SettleHeld, settlements, done)
-	if errors.Is(err, core.ErrNotHeld) && !t.conn.client.Interrupted() {
+	if errors.Is(err, core.ErrNotHeld) && !t.interrupted() {
 		return t.commitWith((*core.Tx).Settle, settlements, done)
 	}
 	return err
@@ -174,7 +195,7 @@ func (t *Tx) tryCommit(settlements Settlements, done func(error)) error {
 func (t *Tx) commitWith(settle func(*core.Tx, string, core.Settlement) error, settlements Settlements, done func(error)) (err error) {
 	tx := t.conn.client.Begin()
 	for i := 0; i < len(t.sends) && err == nil; i++ {
-		err = t.conn.stage(tx, t.sends[i])
+		err = t.sends[i].from.stage(tx, &t.sends[i].Outgoing)
 	}
 	var settled struct{ acknowledged, rejected int }
 	settlements(func(queue string, s core.Settlement) {

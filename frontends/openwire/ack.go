@@ -27,6 +27,9 @@ func (c *conn) acknowledge(ack *wire.MessageAck) {
 		c.respond(ack.Header, c.ackInTx(k, ack))
 	case k == nil:
 		c.respond(ack.Header, nil)
+	case consumes && k.needsTransaction():
+		c.server.strayAcks.Warn(c.Socket.RemoteAddr(), "user", c.user(), "queue", k.subscription.Queue)
+		c.respond(ack.Header, nil)
 	case k.nonDurable():
 		k.settleKept(ack)
 	default:
@@ -34,21 +37,46 @@ func (c *conn) acknowledge(ack *wire.MessageAck) {
 	}
 }
 
+// containerSession is the session number of a ConnectionConsumer, which feeds an application server's sessions.
+const containerSession = -1
+
+// needsTransaction reports whether only a commit may consume k's messages.
+//
+// If an application server closes a transacted session just as a delivery begins, the Java client skips the listener
+// and acknowledges the message without a transaction. That message must stay leased until the consumer closes.
+func (k *consumer) needsTransaction() bool {
+	return k.id.SessionID == containerSession && (k.transacted || k.conn.usesXA)
+}
+
 // ackInTx adds an acknowledgement to its transaction. The consumer k is nil if it does not exist.
 func (c *conn) ackInTx(k *consumer, ack *wire.MessageAck) error {
-	t, err := c.findTx(ack.TransactionID)
-	if err != nil {
-		return err
+	if xid := ack.TransactionID.XID; xid != "" {
+		state := c.inBranch(xid, func(t *transaction) { c.addAck(t, k, ack) })
+		if state == branchForeign || state == branchUnknown {
+			// Ending the branch will fail, and the client would then acknowledge these messages in its next transaction.
+			c.Lock()
+			defer c.Unlock()
+			c.endLocked(state.err())
+		}
+		return nil
 	}
+	t, err := c.findTx(ack.TransactionID)
+	if err == nil {
+		c.addAck(t, k, ack)
+	}
+	return err
+}
+
+func (c *conn) addAck(t *transaction, k *consumer, ack *wire.MessageAck) {
 	now := c.server.broker.Now()
 	c.Lock()
 	defer c.Unlock()
 	t.Fail(c.ackInTxLocked(t, k, ack)) // the commit reports the error
 	if k != nil {
+		k.transacted = true
 		k.activeAt = now
 		k.source.WakeLocked()
 	}
-	return nil
 }
 
 // settle applies an acknowledgement that is not part of a transaction, and responds to it.

@@ -222,7 +222,7 @@ func (a *attacker) value(zero any) any {
 	case wire.MessageID:
 		return wire.MessageID{ProducerID: wire.ProducerID{ConnectionID: id}, ProducerSequenceID: rarely(a, a.Int64N(999), -1, math.MaxInt64)}
 	case wire.TransactionID:
-		return rarely(a, pick(a, wire.TransactionID{}, wire.TransactionID{ConnectionID: id, Value: a.Int64N(2)}), wire.TransactionID{XA: true})
+		return rarely(a, pick(a, wire.TransactionID{}, wire.TransactionID{ConnectionID: id, Value: a.Int64N(2)}), xid(a.IntN(8)))
 	}
 	return zero
 }

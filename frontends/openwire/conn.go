@@ -50,11 +50,15 @@ type conn struct {
 	// pinned is set once the client has used a feature that makes rebalancing unsafe; see pinsConnection.
 	pinned atomic.Bool
 
+	branches map[*branch]struct{} // the XA branches that the connection has joined; see branchTable
+
 	// Used only by the goroutine that reads the client's commands.
 	reader     *wire.Reader
 	loggedIn   bool
 	producers  map[localID]struct{} // only those that expect a ProducerAck
 	txs        map[int64]*transaction
+	usesXA     bool // the client has begun an XA transaction since its login
+	replay     replayDetector
 	lastTarget cachedTarget
 	reserve    func(int) error // the method value c.reserveMemory, created once
 	reserved   int             // bytes that reserveMemory has charged for the current message
@@ -100,6 +104,7 @@ func (c *conn) Serve() error {
 				return fmt.Errorf("%w: more than %d commands before login", wire.ErrMalformed, maxLoginCommands)
 			}
 		}
+		c.replay.observe(cmd, len(c.consumers) > 0)
 		switch cmd := cmd.(type) {
 		case *wire.ShutdownInfo:
 			c.Activity().SetCause(activity.ErrClientLeft)

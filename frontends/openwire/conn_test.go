@@ -83,7 +83,7 @@ func TestUnsupportedFeaturesLeaveTheConnectionUsable(t *testing.T) {
 	blob.Kind = wire.TypeBlobMessage
 	for class, commands := range map[string][]wire.Command{
 		"javax.jms.JMSException": {
-			&wire.TransactionInfo{TransactionID: wire.TransactionID{XA: true}}, c.tx(1, wire.TxPrepare), blob,
+			c.tx(1, wire.TxPrepare), blob,
 			&wire.BrokerInfo{}, &wire.ControlCommand{Command: "shutdown"},
 		},
 		"javax.jms.InvalidDestinationException": {

@@ -25,7 +25,7 @@ type consumer struct {
 	// leased is false for a browser and for a non-durable topic subscriber. Their messages can never be redelivered by
 	// the broker, so the unacked list only tracks their prefetch capacity. See also keptList.
 	leased        bool
-	closed        bool // used only by the reader
+	transacted    bool // the client has acknowledged a message in a transaction; used only by the reader
 	optimizedAcks bool // the client uses optimizeAcknowledge
 
 	// Used only by the Sink methods.
@@ -40,6 +40,7 @@ type consumer struct {
 	activeAt int64 // time of the latest acknowledgement, or of the dispatch that ended an idle period
 	pull     *pull // the client's unanswered request for one message, or nil
 	browsed  bool  // the browser has reached the end of the queue
+	closed   bool  // the client has closed the consumer
 	done     bool  // the source has finished
 	// rejecting counts the poison acknowledgements that the core has not applied yet. Delivery waits for them, because a
 	// later message would otherwise overtake a message that is about to be requeued.
@@ -169,8 +170,8 @@ func (c *conn) removeConsumer(id localID, lastSeen int64) error {
 	k.endPullLocked()
 	k.source.StopLocked()
 	c.WaitLocked(func() bool { return k.done })
-	c.Unlock()
 	k.closed = true
+	c.Unlock()
 	k.requeue(lastSeen)
 	k.deleteKept(nil)
 	c.Account.Add(-k.memoryBytes())

@@ -20,5 +20,6 @@
 //   - A response is written only after its command's effects are durable.
 //   - A command whose outcome is unknown gets no response. The connection closes, so that a failover client replays it.
 //   - A message in a stored queue is never deleted merely because it was written to the socket.
+//   - An XA branch commits in one phase, with the work of all its connections. A prepare is never confirmed.
 //   - An exception's class is always one of the constants in this package.
 package openwire

@@ -24,6 +24,7 @@ const (
 	classMessageFormat      = "javax.jms.MessageFormatException"
 	classResourceAllocation = "javax.jms.ResourceAllocationException"
 	classRolledBack         = "javax.jms.TransactionRolledBackException"
+	classXA                 = "javax.transaction.xa.XAException"
 	// Clients convert classSecurity to JMSSecurityException. After a login, it also makes a failover client give up.
 	classSecurity = "java.lang.SecurityException"
 )

@@ -85,6 +85,8 @@ func (c *conn) login(info *wire.ConnectionInfo) error {
 	}
 	c.Account.Add(-len(c.id) - len(c.clientID) - len(c.loginName))
 	c.lastTarget = cachedTarget{}
+	c.usesXA = false
+	c.replay = replayDetector{possible: info.FailoverReconnect && !c.loggedOut}
 	c.Lock()
 	c.session, c.loggedOut = &session{c}, false
 	c.id, c.clientID, c.loginName, c.faultTolerant = info.ConnectionID, info.ClientID, info.UserName, info.FaultTolerant

@@ -96,8 +96,6 @@ func (c *conn) convert(m *wire.Message, skipped error) (o destination.Outgoing, 
 			core.ErrTooLarge, c.reader.FrameBytes(), c.Client.MaxBodyBytes(), core.MaxAttributeBytes)
 	case skipped != nil:
 		return o, skipped
-	case m.TransactionID.XA:
-		return o, unsupported(featureXA)
 	case m.Kind == wire.TypeBlobMessage:
 		return o, unsupported("BlobMessage; send a BytesMessage")
 	}

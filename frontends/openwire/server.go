@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/bufpool"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
@@ -22,6 +23,9 @@ type server struct {
 	seed        maphash.Seed
 	readBuffers bufpool.Pool
 	temporaries temporaryLog
+	branches    *branchTable
+	refusedXA   *frontends.SampledLogger
+	strayAcks   *frontends.SampledLogger
 
 	// sequence is the latest broker sequence ID. It starts from the clock, so that a number that a client remembers from
 	// before a failover is lower than those of its new deliveries.
@@ -36,6 +40,9 @@ func newServer(p *Plugin, b plugins.Broker) *server {
 	s := &server{
 		config: p.config, host: p.host, broker: b, id: "ID:leasemq-" + core.NewMessageID().String(),
 		seed:        maphash.MakeSeed(),
+		branches:    newBranchTable(),
+		refusedXA:   frontends.NewSampledLogger(p.Name(), "XA transaction refused", p.host.Logger),
+		strayAcks:   frontends.NewSampledLogger(p.Name(), "acknowledgement outside a transaction ignored", p.host.Logger),
 		temporaries: temporaryLog{changed: make(chan struct{}, 1), live: map[destination.Name]*temporaryChange{}},
 	}
 	s.sequence.Store(b.Now() << 20)

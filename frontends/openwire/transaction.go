@@ -8,9 +8,8 @@ import (
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
 
-const featureXA = "XA transactions; use a transacted session"
-
-// transaction buffers a local transaction's operations until its commit. Only the reader uses it.
+// transaction buffers a transaction's operations until its commit. Only the reader uses a local transaction. For XA,
+// the lock of its branch guards it.
 type transaction struct {
 	*destination.Tx
 	sent map[messageKey]struct{} // IDs of the sends; used only for a failover client, which can send a message twice
@@ -31,8 +30,14 @@ func (c *conn) transact(cmd *wire.TransactionInfo) {
 	id := cmd.TransactionID.Value
 	var err error
 	switch t := c.txs[id]; {
-	case cmd.TransactionID.XA:
-		err = unsupported(featureXA)
+	case cmd.Operation == wire.TxRecover: // no transaction is ever prepared
+		c.Lock()
+		defer c.Unlock()
+		c.writeLocked(&wire.EmptyArrayResponse{CorrelationID: cmd.CommandID})
+		return
+	case cmd.TransactionID.XID != "":
+		c.transactXA(cmd)
+		return
 	case cmd.Operation == wire.TxBegin:
 		err = c.begin(id)
 	case cmd.Operation == wire.TxRollback:
@@ -41,20 +46,28 @@ func (c *conn) transact(cmd *wire.TransactionInfo) {
 			c.endTx(id, false)
 		}
 	case cmd.Operation != wire.TxCommitOnePhase:
-		err = unsupported(featureXA)
+		err = throw(classJMS, "a local transaction has no operation %d", cmd.Operation)
 	case t == nil:
 		err = throw(classRolledBack, "transaction %d is not open", id)
 	default:
-		h, size := cmd.Header, t.Bytes()
-		c.beginCommit(size)
-		err := t.Commit(t.settlements, func(err error) { c.endCommit(h, size, err) })
+		err = c.commit(cmd.Header, t)
 		c.endTx(id, err == nil)
-		if err != nil {
-			c.endCommit(h, size, c.rolledBack(err))
+		if err == nil {
+			return
 		}
-		return
 	}
 	c.respond(cmd.Header, err)
+}
+
+// commit starts committing t. Unless it returns an error, it later responds to the command with header h.
+func (c *conn) commit(h wire.Header, t *transaction) error {
+	size := t.Bytes()
+	c.beginCommit(size)
+	if err := t.Commit(t.settlements, func(err error) { c.endCommit(h, size, err) }); err != nil {
+		c.endCommit(wire.Header{}, size, nil)
+		return c.rolledBack(err)
+	}
+	return nil
 }
 
 // rolledBack returns the error to report for a commit that the broker refused.
@@ -81,9 +94,6 @@ func (c *conn) begin(id int64) error {
 }
 
 func (c *conn) findTx(id wire.TransactionID) (*transaction, error) {
-	if id.XA {
-		return nil, unsupported(featureXA)
-	}
 	if t := c.txs[id.Value]; t != nil {
 		return t, nil
 	}
@@ -92,16 +102,27 @@ func (c *conn) findTx(id wire.TransactionID) (*transaction, error) {
 
 // sendInTx adds a message of the given size to its transaction. The arguments o and err are the results of converting m.
 func (c *conn) sendInTx(m *wire.Message, o destination.Outgoing, size int, err error) error {
+	if xid := m.TransactionID.XID; xid != "" {
+		state := c.inBranch(xid, func(t *transaction) { err = c.addSend(t, m, o, size, err) })
+		if state != branchOpen && m.ResponseRequired { // otherwise the end or the commit reports the error
+			return state.err()
+		}
+		return err
+	}
 	t, missing := c.findTx(m.TransactionID)
 	if missing != nil {
 		return missing
 	}
+	return c.addSend(t, m, o, size, err)
+}
+
+func (c *conn) addSend(t *transaction, m *wire.Message, o destination.Outgoing, size int, err error) error {
 	key := c.server.keyOf(m.MessageID)
 	if _, duplicate := t.sent[key]; duplicate {
 		return nil
 	}
 	if err == nil {
-		err = t.Send(o, size, c.reader.FrameBytes())
+		err = t.SendFrom(c.destinations, o, size, c.reader.FrameBytes())
 	}
 	if err != nil && !m.ResponseRequired {
 		t.Fail(err)
@@ -127,31 +148,36 @@ func (t *transaction) settlements(visit func(queue string, s core.Settlement)) {
 	}
 }
 
-// endTx forgets a transaction. After a rollback, its deliveries stay leased, because the client redelivers them itself.
-// Only the deliveries of a closed consumer are requeued.
 func (c *conn) endTx(id int64, committed bool) {
-	t := c.txs[id]
+	c.txs[id].end(committed)
 	delete(c.txs, id)
+}
+
+// end frees the transaction. After a rollback, its deliveries stay leased, because the client redelivers them itself.
+// Only the deliveries of a closed consumer are requeued.
+func (t *transaction) end(committed bool) {
 	t.End()
 	for _, k := range t.consumers {
-		c.Lock()
+		k.conn.Lock()
 		if committed {
 			k.unacked.removeIf(func(d *delivery) bool { return d.tx == t })
 		} else {
 			k.unacked.reopen(t)
 		}
-		c.Unlock()
+		closed := k.closed
+		k.conn.Unlock()
 		if committed {
 			k.source.Acknowledged()
 			k.deleteKept(t)
 		}
-		if k.closed {
+		if closed {
 			k.requeue(lastSeenUnknown)
 		}
 	}
 }
 
 func (c *conn) rollbackAll() {
+	c.server.branches.leave(c)
 	for id := range c.txs {
 		c.endTx(id, false)
 	}

@@ -19,19 +19,56 @@ public class Refusals extends Suite {
         expectRemaining("still usable");
     }
 
-    public void xa() throws Exception {
+    public void twoPhaseCommit() throws Exception {
         XAConnection connection = new ActiveMQXAConnectionFactory(url).createXAConnection();
         XATransactionId id = new XATransactionId();
         id.setGlobalTransactionId(new byte[] {1});
         id.setBranchQualifier(new byte[] {2});
-        XAResource resource = connection.createXASession().getXAResource();
-        CompletableFuture<JMSException> reported = new CompletableFuture<>();
-        connection.setExceptionListener(reported::complete);
-        resource.start(id, XAResource.TMNOFLAGS); // The client does not wait for a response.
-        check(reported.get(TIMEOUT, TimeUnit.MILLISECONDS).getMessage().contains("XA transactions"), "unclear error");
-        fails(XAException.class, "XA transactions", () -> resource.end(id, XAResource.TMSUCCESS));
-        fails(XAException.class, "XA transactions", () -> resource.commit(id, true));
+        XASession session = connection.createXASession();
+        XAResource resource = session.getXAResource();
+        resource.start(id, XAResource.TMNOFLAGS);
+        send(session, queue, "prepared");
+        resource.end(id, XAResource.TMSUCCESS);
+        try {
+            resource.prepare(id);
+            check(false, "the prepare succeeded");
+        } catch (XAException e) {
+            equal(XAException.XA_RBROLLBACK, e.errorCode);
+        }
+        equal(0, resource.recover(XAResource.TMSTARTRSCAN).length);
         connection.close();
+        expectRemaining();
+    }
+
+    /** The client skips the listener of a session that was just closed, and acknowledges without a transaction. */
+    public void acknowledgementFromClosedContainerSession() throws Exception {
+        send(session(), queue, "unprocessed");
+        Connection connection = connect();
+        ActiveMQSession session = (ActiveMQSession) session(connection, Session.SESSION_TRANSACTED);
+        session.setMessageListener(message -> {});
+        XATransactionId id = new XATransactionId();
+        id.setGlobalTransactionId(new byte[] {3});
+        id.setBranchQualifier(new byte[] {4});
+        CompletableFuture<Void> delivered = new CompletableFuture<>();
+        session.setDeliveryListener(new ActiveMQSession.DeliveryListener() {
+            public void beforeDelivery(ActiveMQSession s, Message message) {
+                try {
+                    s.getTransactionContext().start(id, XAResource.TMNOFLAGS);
+                    s.dispose();
+                } catch (Exception e) {
+                    delivered.completeExceptionally(e);
+                }
+            }
+
+            public void afterDelivery(ActiveMQSession s, Message message) { delivered.complete(null); }
+        });
+        connection.createConnectionConsumer(queue, null, () -> new ServerSession() {
+            public Session getSession() { return session; }
+            public void start() { new Thread(session).start(); }
+        }, 1);
+        delivered.get(TIMEOUT, TimeUnit.MILLISECONDS);
+        connection.close();
+        expectRemaining("unprocessed");
     }
 
     public void blobMessage() throws Exception {

@@ -35,6 +35,7 @@ const (
 	TypeBlobMessage            Type = 29
 	TypeResponse               Type = 30
 	TypeExceptionResponse      Type = 31
+	TypeDataArrayResponse      Type = 33
 )
 
 // AckType is the meaning of a MessageAck.
@@ -400,6 +401,15 @@ type Response struct {
 
 // Type implements Command.
 func (*Response) Type() Type { return TypeResponse }
+
+// EmptyArrayResponse is a DataArrayResponse without elements. It is the result of an XA recovery scan.
+type EmptyArrayResponse struct {
+	Header
+	CorrelationID int32 // CommandID of the command
+}
+
+// Type implements Command.
+func (*EmptyArrayResponse) Type() Type { return TypeDataArrayResponse }
 
 // ExceptionResponse reports that a command failed.
 type ExceptionResponse struct {

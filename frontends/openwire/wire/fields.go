@@ -50,6 +50,8 @@ func newCommand(t Type) Command {
 		return new(MessageAck)
 	case TypeResponse:
 		return new(Response)
+	case TypeDataArrayResponse:
+		return new(EmptyArrayResponse)
 	case TypeExceptionResponse:
 		return new(ExceptionResponse)
 	}
@@ -107,6 +109,12 @@ func (c *codec) command(cmd Command) {
 		c.message(v)
 	case *Response:
 		c.int32(&v.CorrelationID)
+	case *EmptyArrayResponse:
+		c.int32(&v.CorrelationID)
+		if c.present(true) { // the length has two bytes
+			c.byte(new(byte))
+			c.byte(new(byte))
+		}
 	case *ExceptionResponse:
 		c.int32(&v.CorrelationID)
 		c.exception(&v.Exception)

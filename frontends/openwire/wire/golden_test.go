@@ -82,7 +82,7 @@ func samples(version int) map[string]Command {
 		"BridgeConsumerInfo":     &ConsumerInfo{ConsumerID: consumer, NetworkSubscription: true},
 		"ProducerInfo":           &ProducerInfo{ProducerID: producer, Destination: queue, WindowSize: 1},
 		"TransactionInfo":        &TransactionInfo{Header{}, conn, tx, TxRollback},
-		"XATransactionInfo":      &TransactionInfo{Header{}, conn, TransactionID{XA: true}, TxPrepare},
+		"XATransactionInfo":      &TransactionInfo{Header{}, conn, TransactionID{XID: NewXID(1, []byte{1}, []byte{2})}, TxPrepare},
 		"DestinationInfo":        removal,
 		"RemoveSubscriptionInfo": &RemoveSubscriptionInfo{Header{}, conn, "durable", "client"},
 		"KeepAliveInfo":          &KeepAliveInfo{},
@@ -129,7 +129,7 @@ func TestFramesMatchJava(t *testing.T) {
 		if err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%s, version %d: decoded %+v, %v; want %+v", g.name, g.version, got, err, want)
 		}
-		if strings.HasPrefix(name, "Bridge") || name == "XATransactionInfo" || name == "BlobMessage" ||
+		if strings.HasPrefix(name, "Bridge") || name == "BlobMessage" ||
 			name == "WireFormatInfo" {
 			// Decoding drops some fields of these frames, so only a round trip can be compared.
 			checkRoundTrip(t, want, g.version)

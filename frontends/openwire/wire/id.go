@@ -69,7 +69,22 @@ func (id MessageID) String() string {
 type TransactionID struct {
 	ConnectionID ConnectionID
 	Value        int64
-	XA           bool // an XA transaction; its identifier is discarded, and the other fields are zero
+	XID          XID // set for an XA transaction, whose other fields are zero
+}
+
+// XID is the encoded identifier of an XA transaction branch.
+type XID string
+
+// maxXIDBytes bounds an encoded XID. The XA specification allows 64 bytes for each of its two parts.
+const maxXIDBytes = 512
+
+// NewXID returns the XID with the given format, global transaction ID and branch qualifier.
+func NewXID(format int32, global, branch []byte) XID {
+	var c codec
+	c.int32(&format)
+	c.bytes(&global)
+	c.bytes(&branch)
+	return XID(c.buf)
 }
 
 // IsZero reports whether id names no transaction.

@@ -158,7 +158,7 @@ func (c *codec) messageID(v *MessageID) {
 
 func (c *codec) transactionID(v *TransactionID) {
 	var t Type
-	if v.XA {
+	if v.XID != "" {
 		t = typeXATransaction
 	} else if !v.IsZero() {
 		t = typeLocalTransaction
@@ -168,13 +168,25 @@ func (c *codec) transactionID(v *TransactionID) {
 		c.int64(&v.Value)
 		c.connectionID(&v.ConnectionID)
 	case typeXATransaction:
-		c.int32(new(int32))  // format
-		c.bytes(new([]byte)) // global transaction
-		c.bytes(new([]byte)) // branch
-		if c.decoding {
-			v.XA = true
-		}
+		c.xid(&v.XID)
 	}
+}
+
+func (c *codec) xid(v *XID) {
+	if !c.decoding {
+		c.buf = append(c.buf, *v...)
+		return
+	}
+	start := c.buf
+	c.int32(new(int32))  // format
+	c.bytes(new([]byte)) // global transaction
+	c.bytes(new([]byte)) // branch
+	size := len(start) - len(c.buf)
+	if size > maxXIDBytes {
+		c.fail(ErrMalformed, "an XID has %d bytes; the limit is %d", size, maxXIDBytes)
+		return
+	}
+	*v = XID(start[:size])
 }
 
 func (c *codec) destination(v *Destination) {
