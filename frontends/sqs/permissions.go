@@ -372,7 +372,7 @@ func appliesOnlyWithoutTLS(statement jsontext.Value) bool {
 	if json.Unmarshal(statement, &s) != nil {
 		return false
 	}
-	for _, operator := range []string{"Bool", "BoolIfExists"} {
+	for _, operator := range []string{"Bool", "BoolIfExists", "StringEquals"} {
 		for key, value := range s.Condition[operator] {
 			if list, ok := value.([]any); ok && len(list) == 1 {
 				value = list[0]

@@ -14,6 +14,8 @@ func TestOnlyADenyThatRequiresTLSIsAccepted(t *testing.T) {
 	for condition, want := range map[string]bool{
 		`{"Bool":{"aws:SecureTransport":false}}`:                                       true,
 		`{"BoolIfExists":{"aws:securetransport":["false"]}}`:                           true,
+		`{"StringEquals":{"aws:SecureTransport":"false"}}`:                             true,
+		`{"StringNotEquals":{"aws:SecureTransport":"false"}}`:                          false,
 		`{"Bool":{"aws:SecureTransport":"false","aws:PrincipalIsAWSService":"false"}}`: true,
 		`{"Bool":{"aws:SecureTransport":"true"}}`:                                      false,
 		`{"Bool":{"aws:SecureTransport":["false","true"]}}`:                            false,
