@@ -11,6 +11,12 @@ const (
 	xaUnknownBranch = -4  // XAER_NOTA
 )
 
+// prepareRefusal explains a refused prepare. No broker ID can make OpenEJB use one branch for a bean and its sends,
+// because isSameRM compares the classes of their XAResource wrappers first.
+const prepareRefusal = "LeaseMQ does not support two-phase commit, so it must be the transaction's only resource. " +
+	"TomEE and OpenEJB count a bean's sends as a second resource: to send outside the transaction, " +
+	"set TransactionSupport=none on the connection factory. For other remedies, see docs/openwire.md#xa-transactions"
+
 // throwXA returns an XAException. Clients read its code from the end of the text.
 func throwXA(code int, text string) error {
 	return throw(classXA, "%.1000s; xaErrorCode:%d", text, code)
@@ -45,9 +51,8 @@ func (c *conn) transactXA(cmd *wire.TransactionInfo) {
 		err = c.rollbackBranch(xid)
 	case wire.TxPrepare:
 		if err = c.rollbackBranch(xid); err == nil {
-			const reason = "LeaseMQ does not support two-phase commit; see XA transactions in the OpenWire guide"
-			c.warnXA(reason)
-			err = throwXA(xaRolledBack, reason)
+			c.warnXA(prepareRefusal)
+			err = throwXA(xaRolledBack, prepareRefusal)
 		}
 	default:
 		err = throwXA(xaUnknownBranch, "the XA transaction is not prepared")
@@ -100,7 +105,7 @@ func (c *conn) inBranch(xid wire.XID, add func(*transaction)) branchState {
 //
 // It reports a branch that cannot commit, because the commit may come from another user or go to another node, and
 // would then succeed without this work. A consumer learns of a rollback only from the commit, since the client does not
-// redeliver its messages after an error here.
+// redeliver its messages after an error here. Its work is therefore lost if the commit does go to another node.
 func (c *conn) endBranchWork(xid wire.XID) error {
 	b, state := c.server.branches.acquire(c.user(), xid)
 	if b != nil {

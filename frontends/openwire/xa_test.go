@@ -126,6 +126,15 @@ func TestXAIncompleteBranchIsRolledBack(t *testing.T) {
 	}
 }
 
+func TestXARefusedPrepareNamesTheRemedy(t *testing.T) {
+	c := start(t).connect()
+	c.receiveIn(1)
+	err := c.Request(xa(1, wire.TxPrepare))
+	if err == nil || !strings.Contains(err.Error(), "TransactionSupport=none") {
+		t.Fatalf("got %v, want an error that names the container's setting", err)
+	}
+}
+
 func TestXACommitIsAtomicWhileAConnectionCloses(t *testing.T) {
 	f := start(t)
 	committer := f.connect()
