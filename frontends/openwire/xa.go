@@ -1,6 +1,9 @@
 package openwire
 
 import (
+	"context"
+	"errors"
+
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 )
@@ -15,7 +18,8 @@ const (
 // because isSameRM compares the classes of their XAResource wrappers first.
 const prepareRefusal = "LeaseMQ does not support two-phase commit, so it must be the transaction's only resource. " +
 	"TomEE and OpenEJB count a bean's sends as a second resource: to send outside the transaction, " +
-	"set TransactionSupport=none on the connection factory. For other remedies, see docs/openwire.md#xa-transactions"
+	"set TransactionSupport=none on the connection factory. " +
+	"For other remedies, see XA transactions in the OpenWire guide"
 
 // throwXA returns an XAException. Clients read its code from the end of the text.
 func throwXA(code int, text string) error {
@@ -138,10 +142,12 @@ func (c *conn) commitBranch(h wire.Header, xid wire.XID) {
 	b.tx.Fail(b.checkComplete(c))
 	err := c.commit(h, b.tx)
 	c.server.branches.end(b, err == nil)
-	if err == nil {
+	switch {
+	case err == nil:
 		return
-	}
-	if !destination.Unavailable(err) {
+	case errors.Is(err, context.Canceled) && c.Context().Err() == nil: // another of the branch's connections is closing
+		err = branchRolledBack.err()
+	case !destination.Unavailable(err):
 		err = throwXA(xaRolledBack, err.Error())
 	}
 	c.respond(h, err)
