@@ -210,6 +210,19 @@ func TestEarlierGenerationIsNotRecreated(t *testing.T) {
 	}
 }
 
+// forbiddenText is a log destination that fails the test if a line contains the text.
+type forbiddenText struct {
+	t    *testing.T
+	text string
+}
+
+func (f forbiddenText) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), f.text) {
+		f.t.Errorf("unexpected log line: %s", line)
+	}
+	return len(line), nil
+}
+
 // Open checks that every server fsyncs its writes, but it cannot check a server that is offline. That server must be
 // checked when it comes back.
 func TestReturningServerIsVerified(t *testing.T) {
@@ -219,7 +232,15 @@ func TestReturningServerIsVerified(t *testing.T) {
 	s := startServers(t)
 	s.open(0)
 	s.stop(2)
-	l := s.open(0)
+	nc, system := s.connect(0)
+	l, err := Open(testContext(t), Options{
+		Conn: nc, System: system, Name: "test", MaxBytes: 64 << 20, Server: s.running[0], AckTimeout: s.ackTimeout,
+		Logger: slog.New(slog.NewTextHandler(forbiddenText{t, "cannot verify"}, nil)),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
 	if got := l.Durability(); got != Unverified {
 		t.Errorf("with one server offline, Durability() = %v, want Unverified", got)
 	}

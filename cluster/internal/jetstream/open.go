@@ -411,7 +411,9 @@ func (l *Log) checkPeers(ctx context.Context, info *jetstream.StreamInfo) error 
 			if synced == Synced {
 				synced = Unverified
 			}
-			l.o.Logger.Warn("cannot verify that a log server fsyncs every write: no response", "server", name)
+			if l.o.Server == nil { // embedded servers always fsync, so there is nothing to act on
+				l.o.Logger.Warn("cannot verify that a log server fsyncs every write: no response", "server", name)
+			}
 			continue
 		case !s.Data.Config.SyncAlways && !l.o.AllowUnsynced:
 			synced = Unsynced
