@@ -75,7 +75,14 @@ func (s *socket) Close() error {
 func (s *socket) Evict() { _ = s.Close() }
 
 // SetEvictable lets the frontend decide whether the Receiver may close this connection to admit another.
-func (s *socket) SetEvictable(evictable bool) { s.receiver.clients.SetEvictable(&s.slot, evictable) }
+// Once protected, as by a login, the connection counts only toward the limits that direct connections have.
+func (s *socket) SetEvictable(evictable bool) {
+	if evictable {
+		s.receiver.clients.SetEvictable(&s.slot, true)
+	} else {
+		s.receiver.clients.Release(&s.slot)
+	}
+}
 
 // CloseWrite half-closes the connection.
 func (s *socket) CloseWrite() error { return closeWrite(s.Conn) }

@@ -9,6 +9,7 @@ import (
 	"hash/maphash"
 	"io"
 	"log/slog"
+	"math"
 	"net"
 	"net/netip"
 	"sync"
@@ -22,7 +23,6 @@ import (
 
 // Defaults of ForwarderOptions and ReceiverOptions.
 const (
-	DefaultConnections      = 16384
 	DefaultPrimaryWait      = 10 * time.Second
 	DefaultHandshakeTimeout = 5 * time.Second
 	DefaultStallTimeout     = 2 * time.Minute
@@ -37,7 +37,9 @@ const (
 	// maxDials limits the concurrent handshakes with the primary for one client address, so that the connections from
 	// other addresses do not wait behind a flood.
 	maxDials = 16
-	minRetry = 20 * time.Millisecond
+	// maxClosing is how many evicted or refused clients may still be open at the connection limit.
+	maxClosing = 16
+	minRetry   = 20 * time.Millisecond
 )
 
 // errNoPrimary means that no primary became known within PrimaryWait.
@@ -54,7 +56,7 @@ type Primary struct {
 type ForwarderOptions struct {
 	// TLS must contain this node's certificate, and the cluster's CA in RootCAs.
 	TLS              *tls.Config
-	Connections      int           // connection limit across all listeners; defaults to DefaultConnections + DefaultHandshakes
+	Connections      int           // connection limit across all listeners; defaults to what the open-file limit allows
 	PrimaryWait      time.Duration // how long a client waits for a reachable primary; defaults to DefaultPrimaryWait
 	HandshakeTimeout time.Duration // timeout of one attempt to reach the primary; defaults to DefaultHandshakeTimeout
 	// StallTimeout is how long a write to a client may block before the Forwarder disconnects the client. It defaults
@@ -66,13 +68,16 @@ type ForwarderOptions struct {
 
 // Forwarder runs on a standby and proxies client connections to the primary.
 type Forwarder struct {
-	o     ForwarderOptions
-	tls   *tls.Config
-	log   *slog.Logger
-	warn  loglimit.Limiter
-	slots connlimit.Table
-	seed  maphash.Seed
-	dials [1024]chan struct{} // semaphores for maxDials, by the hash of the client address
+	o      ForwarderOptions
+	tls    *tls.Config
+	log    *slog.Logger
+	warn   loglimit.Limiter
+	slots  connlimit.Table
+	shares connlimit.Shares // of the slots that cannot be evicted; by address, because only the primary knows the user
+	seed   maphash.Seed
+	dials  [1024]chan struct{} // semaphores for maxDials, by the hash of the client address
+	// sockets is a semaphore for the accepted clients. Unlike slots, it includes those that are still being closed.
+	sockets chan struct{}
 
 	open                       atomic.Int64
 	relayed, refused, unserved atomic.Uint64
@@ -100,10 +105,8 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A standby's default limit is higher than the primary's, so that new clients still reach a full primary. The
-	// primary can then make room by evicting a client that has not logged in. A standby cannot make that choice,
-	// because it does not know which clients have logged in.
-	o.Connections = cmp.Or(o.Connections, DefaultConnections+DefaultHandshakes)
+	// Clients get seven eighths of the file descriptors, as on a primary, but each needs two.
+	o.Connections = cmp.Or(o.Connections, connlimit.OpenFiles()/8*7/2)
 	o.PrimaryWait = cmp.Or(o.PrimaryWait, DefaultPrimaryWait)
 	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, DefaultHandshakeTimeout)
 	o.StallTimeout = cmp.Or(o.StallTimeout, DefaultStallTimeout)
@@ -111,6 +114,8 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 		return nil, errors.New("relay limits and timeouts must not be negative")
 	}
 	f := &Forwarder{o: o, tls: config, log: o.Logger, term: newTerm(Primary{}), slots: connlimit.Table{Max: o.Connections}}
+	f.shares.Max = o.Connections
+	f.sockets = make(chan struct{}, cmp.Or(o.Connections, math.MaxInt32/2)+maxClosing)
 	f.warn.Interval, f.seed = warnInterval, maphash.MakeSeed()
 	for i := range f.dials {
 		f.dials[i] = make(chan struct{}, maxDials)
@@ -170,7 +175,8 @@ func (f *Forwarder) Serve(ctx context.Context, listener string, ln net.Listener)
 		_ = ln.Close()
 		return err
 	}
-	return serve(ctx, ln, f.log, func(serving context.Context, client net.Conn) {
+	return serve(ctx, pacedListener{ln, f.sockets}, f.log, func(serving context.Context, client net.Conn) {
+		defer func() { <-f.sockets }()
 		p := &pair{client: client}
 		defer func() {
 			if shared, ok := ln.(*socketListener); ok && p.link == nil && serving.Err() != nil {
@@ -181,17 +187,49 @@ func (f *Forwarder) Serve(ctx context.Context, listener string, ln net.Listener)
 		}()
 		ctx, cancel := context.WithCancel(serving)
 		defer cancel()
-		if f.slots.Admit(&p.slot, client.RemoteAddr(), evictFunc(cancel)) != nil {
-			f.refused.Add(1)
+		p.evict = cancel
+		if f.slots.Admit(&p.slot, client.RemoteAddr(), evictFunc(p.evict)) != nil {
+			f.refuse(listener, client, "full")
 			return
 		}
 		f.open.Add(1)
 		defer f.open.Add(-1)
 		defer f.slots.Release(&p.slot)
-		p.evict, p.account = cancel, f.o.Memory.Admit(pairBytes, client.RemoteAddr(), cancel)
+		p.account = f.admit(p, pairBytes)
 		defer p.account.Close()
 		f.handle(ctx, listener, p)
 	})
+}
+
+// pacedListener acquires a semaphore for each connection, so that a flood is not accepted faster than it is evicted.
+// The connection's handler releases it.
+type pacedListener struct {
+	net.Listener
+	sockets chan<- struct{}
+}
+
+func (l pacedListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err == nil {
+		l.sockets <- struct{}{} // waits only for a client that is being closed
+	}
+	return c, err
+}
+
+// admit returns a pending account for both connections of p.
+func (f *Forwarder) admit(p *pair, bytes int) *budget.Account {
+	account := f.o.Memory.Admit(bytes, p.client.RemoteAddr(), p.evict)
+	account.AddFile()
+	return account
+}
+
+// refuse counts and logs a client that exceeds a connection limit.
+func (f *Forwarder) refuse(listener string, client net.Conn, reason string) {
+	f.refused.Add(1)
+	if f.warn.Allow() {
+		f.log.Warn("connection limit reached", "listener", listener, "remote", client.RemoteAddr(), "reason", reason,
+			"relay_limit", f.o.Connections)
+	}
 }
 
 func (f *Forwarder) handle(ctx context.Context, listener string, p *pair) {
@@ -215,16 +253,20 @@ func (f *Forwarder) handle(ctx context.Context, listener string, p *pair) {
 		}
 		return
 	}
-	f.relayed.Add(1)
 	p.link = link
+	defer p.close()
+	if !f.shares.Take(address.String()) {
+		f.refuse(listener, client, "per_address")
+		return
+	}
+	f.relayed.Add(1)
 	f.slots.SetEvictable(&p.slot, false)
 	// Only the primary knows the user, and can refuse a login. A connection that does not fit here stays open, and is
 	// charged like a buffer.
 	_ = p.account.LogIn("(relayed) "+address.String(), pairBytes)
-	defer p.close()
 	defer context.AfterFunc(e.ended, p.close)()
 	defer context.AfterFunc(ctx, p.close)()
-	err = f.relay(p)
+	err = f.relay(p, address)
 	// Check whether the primary rejected this node's certificate. In TLS 1.3, the client finishes the handshake before
 	// the server checks the client's certificate, so a rejection appears only on the first read.
 	var refused *net.OpError
@@ -359,8 +401,8 @@ func (p *pair) close() {
 }
 
 // relay copies data in both directions until both reach EOF or one fails. Only an error in copying from the primary to
-// the client is returned.
-func (f *Forwarder) relay(p *pair) error {
+// the client is returned. It releases p from the address's share once the primary has finished.
+func (f *Forwarder) relay(p *pair, address netip.Addr) error {
 	up := make(chan struct{})
 	go func() {
 		defer close(up)
@@ -375,10 +417,11 @@ func (f *Forwarder) relay(p *pair) error {
 		}
 	}()
 	err := f.copy(p.client, p.link, f.o.StallTimeout, p.account)
+	f.shares.Release(address.String())
 	f.slots.SetEvictable(&p.slot, true)
 	// The primary has closed the connection, so it is now among the first to be evicted, like one without a login.
 	p.account.Close()
-	defer f.o.Memory.Admit(pairBytes+2*bufferBytes, p.client.RemoteAddr(), p.evict).Close()
+	defer f.admit(p, pairBytes+2*bufferBytes).Close()
 	if err == nil {
 		err = closeWrite(p.client)
 	}

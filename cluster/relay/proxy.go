@@ -32,6 +32,7 @@ type proxyListener struct {
 	pending connlimit.Table
 	memory  *budget.Pool
 	ready   chan net.Conn
+	turn    chan struct{} // held from accepting a connection until there is room for the next
 	stop    context.CancelFunc
 	done    chan struct{}
 	err     error // why the listener stopped; set before done is closed
@@ -49,11 +50,12 @@ func TrustProxies(ln net.Listener, trusted []netip.Prefix, memory *budget.Pool, 
 	ctx, stop := context.WithCancel(context.Background())
 	l := &proxyListener{
 		Listener: ln, trusted: trusted, memory: memory, log: log, pending: connlimit.Table{Max: maxPendingHeaders},
-		ready: make(chan net.Conn), stop: stop, done: make(chan struct{}), warn: loglimit.Limiter{Interval: warnInterval},
+		ready: make(chan net.Conn), turn: make(chan struct{}, 1),
+		stop: stop, done: make(chan struct{}), warn: loglimit.Limiter{Interval: warnInterval},
 	}
 	go func() {
 		defer close(l.done)
-		if l.err = serve(ctx, ln, log, l.handle); l.err == nil {
+		if l.err = serve(ctx, pacedListener{ln, l.turn}, log, l.handle); l.err == nil {
 			l.err = net.ErrClosed
 		}
 	}()
@@ -69,6 +71,8 @@ func (l *proxyListener) handle(ctx context.Context, socket net.Conn) {
 	defer l.pending.Release(&slot)
 	defer l.memory.Admit(pendingHeaderBytes, socket.RemoteAddr(), cancel).Close()
 	stop := context.AfterFunc(ctx, func() { _ = socket.Close() })
+	l.memory.AwaitFiles(ctx)
+	<-l.turn
 	c, err := l.identify(socket)
 	if stop() && err == nil {
 		select {

@@ -55,7 +55,7 @@ func TestUntrustedProxyHeaderIsNotInterpreted(t *testing.T) {
 }
 
 func TestFullRelayEvictsClientsThatHaveNotLoggedIn(t *testing.T) {
-	p := start(t, func(f *ForwarderOptions, r *ReceiverOptions) { f.Connections, r.Connections = 3, 2 })
+	p := start(t, func(f *ForwarderOptions, r *ReceiverOptions) { f.Connections, r.Pending = 3, 1 })
 	p.forwarder.SetPrimary(p.primary)
 	p.listener = frontends.NewListener(p.listener, frontends.Limits{Evict: true}, discardLogger())
 	user, session := p.connect(t)

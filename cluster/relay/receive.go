@@ -33,9 +33,9 @@ type ReceiverOptions struct {
 	// that CA is trusted to report client addresses.
 	//
 	// Set TLS.VerifyConnection to restrict peers further. Set TLS.GetCertificate to rotate this node's certificate.
-	TLS         *tls.Config
-	Connections int // connection limit across all listeners; defaults to DefaultConnections
-	Handshakes  int // limit on concurrent handshakes; defaults to DefaultHandshakes
+	TLS        *tls.Config
+	Pending    int // limit on connections whose client has not logged in; defaults to a quarter of the open-file limit
+	Handshakes int // limit on concurrent handshakes; defaults to DefaultHandshakes
 	// HandshakeTimeout limits how long the handshake may take. After the handshake, the connection waits for a frontend
 	// to accept it, and this wait has a separate timeout of the same length. The default is DefaultHandshakeTimeout.
 	HandshakeTimeout time.Duration
@@ -50,7 +50,7 @@ type Receiver struct {
 	warn loglimit.Limiter
 
 	handshakes connlimit.Table // limits connections that are still in the handshake; grouped by the sender's address
-	clients    connlimit.Table // limits relayed connections; grouped by the original client's address
+	clients    connlimit.Table // limits relayed connections until the login; grouped by the original client's address
 
 	mu        sync.Mutex
 	listeners map[string]*listener
@@ -63,15 +63,17 @@ func NewReceiver(o ReceiverOptions) (*Receiver, error) {
 	if err != nil {
 		return nil, err
 	}
-	o.Connections = cmp.Or(o.Connections, DefaultConnections)
+	// A standby does not know which clients have logged in, so the primary evicts the others for it. The default is less
+	// than one address's share of a standby with the same open-file limit.
+	o.Pending = cmp.Or(o.Pending, connlimit.OpenFiles()/4)
 	o.Handshakes = cmp.Or(o.Handshakes, DefaultHandshakes)
 	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, DefaultHandshakeTimeout)
-	if o.Connections < 0 || o.Handshakes < 0 || o.HandshakeTimeout < 0 {
+	if o.Pending < 0 || o.Handshakes < 0 || o.HandshakeTimeout < 0 {
 		return nil, errors.New("relay limits and timeouts must not be negative")
 	}
 	r := &Receiver{
 		o: o, tls: config, log: o.Logger, warn: loglimit.Limiter{Interval: warnInterval},
-		handshakes: connlimit.Table{Max: o.Handshakes, OnlyEvictOthers: true}, clients: connlimit.Table{Max: o.Connections},
+		handshakes: connlimit.Table{Max: o.Handshakes, OnlyEvictOthers: true}, clients: connlimit.Table{Max: o.Pending},
 		listeners: make(map[string]*listener), sockets: make(map[*socket]struct{}),
 	}
 	if r.log == nil {
@@ -187,7 +189,7 @@ func (r *Receiver) dispatch(ctx context.Context, s *socket, link *tls.Conn, h he
 	if err := r.clients.Admit(&s.slot, c.client, s); err != nil {
 		return err
 	}
-	s.SetEvictable(false) // from now on, the frontend decides whether this connection may be evicted
+	r.clients.SetEvictable(&s.slot, false) // from now on, the frontend decides whether this connection may be evicted
 	return l.deliver(ctx, c, r.o.HandshakeTimeout)
 }
 

@@ -8,10 +8,12 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"net/netip"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends"
 )
 
@@ -387,7 +389,7 @@ func TestTooManyConnectionsAreClosed(t *testing.T) {
 		}
 	})
 	t.Run("primary", func(t *testing.T) {
-		p := start(t, func(_ *ForwarderOptions, r *ReceiverOptions) { r.Connections = 1 })
+		p := start(t, func(_ *ForwarderOptions, r *ReceiverOptions) { r.Pending = 1 })
 		p.forwarder.SetPrimary(p.primary)
 		p.connect(t)
 		awaitClosed(t, dial(t, p.address))
@@ -403,6 +405,56 @@ func TestTooManyConnectionsAreClosed(t *testing.T) {
 		p.connect(t)
 		p.connect(t) // succeeds because the first connection freed its handshake slot
 	})
+}
+
+func TestOneAddressCannotFillAStandby(t *testing.T) {
+	p := start(t, func(f *ForwarderOptions, _ *ReceiverOptions) { f.Connections = 8 })
+	p.forwarder.SetPrimary(p.primary)
+	address := run(t, func(ctx context.Context, ln net.Listener) error {
+		trusted := []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
+		return p.forwarder.Serve(ctx, "stomp", TrustProxies(ln, trusted, nil, discardLogger()))
+	})
+	connect := func(ip string, wantRelayed bool) (client, server net.Conn) {
+		t.Helper()
+		client = dial(t, address)
+		send(t, client, "PROXY TCP4 "+ip+" 192.0.2.9 1 2\r\nx")
+		server = p.accept(t)
+		if _, err := server.Read(make([]byte, 1)); (err == nil) != wantRelayed {
+			t.Fatalf("read from %s: error %v, want relayed = %v", ip, err, wantRelayed)
+		}
+		return client, server
+	}
+	client, server := connect("192.0.2.1", true)
+	for range 5 {
+		connect("192.0.2.1", true)
+	}
+	connect("192.0.2.1", false)
+	_ = server.Close()
+	awaitClosed(t, client)
+	connect("192.0.2.1", true)
+	connect("192.0.2.2", true)
+}
+
+func TestReceiverLimitsOnlyClientsWithoutALogin(t *testing.T) {
+	p := start(t, func(_ *ForwarderOptions, r *ReceiverOptions) { r.Pending = 1 })
+	p.forwarder.SetPrimary(p.primary)
+	stranger, server := p.connect(t)
+	frontends.SetEvictable(server, true)
+	client, server := p.connect(t)
+	awaitClosed(t, stranger)
+	frontends.SetEvictable(server, false)
+	p.connect(t)
+	send(t, client, "x")
+	receive(t, server, "x")
+}
+
+func TestRelayedConnectionTakesTwoFiles(t *testing.T) {
+	pool := budget.NewPool(1<<30, discardLogger())
+	pool.LimitFiles(3)
+	p := start(t, func(f *ForwarderOptions, _ *ReceiverOptions) { f.Memory, f.PrimaryWait = pool, 2*testTimeout })
+	dial(t, p.address)
+	dial(t, p.address)
+	eventually(t, "a client is evicted", func() bool { return pool.Stats().Evicted > 0 })
 }
 
 func TestNodesWithoutAListenerRefuse(t *testing.T) {

@@ -25,13 +25,14 @@ const (
 //
 // Stable: only the name, and the members that say so.
 type Account struct {
-	pool       *Pool
-	number     uint64 // higher for newer accounts
-	disconnect func()
-	used       atomic.Int64
-	overdraft  atomic.Int64 // see TryOverdraw; written under mu
-	evicted    atomic.Bool
-	slot       connlimit.Slot // entry in Pool.addresses until the client logs in
+	pool                *Pool
+	number              uint64 // higher for newer accounts
+	disconnect          func()
+	used                atomic.Int64
+	overdraft           atomic.Int64 // see TryOverdraw; written under mu
+	evicted             atomic.Bool
+	files, closingFiles int16          // see AddFile and Pool.closingFiles; guarded by mu
+	slot                connlimit.Slot // entry in Pool.addresses until the client logs in
 
 	delivered        [deliveryKinds]atomic.Int64 // the parts of used that deliveries hold
 	leasesBeforeTurn atomic.Int64                // in bytes, or 0 without the turn; see ClaimLeaseTurn
@@ -96,6 +97,7 @@ func (a *Account) Close() {
 	defer a.mu.Unlock()
 	a.leaveLocked()
 	a.repayLocked()
+	a.releaseFilesLocked()
 }
 
 func (a *Account) joinLocked(name string) {

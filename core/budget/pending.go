@@ -3,7 +3,7 @@ package budget
 import "net"
 
 // Admit returns an account for a connection whose client has not logged in. The account is pending until SetUser is
-// called. A nil pool returns a nil account.
+// called, and counts as one file descriptor; see [Pool.LimitFiles]. A nil pool returns a nil account.
 //
 // Pending accounts share the capacity that the other accounts leave free, but at least an eighth of it, so that logins
 // work during a shortage. They never make another account wait or get evicted. If they need more, the pool at once evicts
@@ -23,6 +23,7 @@ func (p *Pool) Admit(bytes int, remote net.Addr, disconnect func()) *Account {
 	p.mu.Unlock()
 	_ = p.addresses.Admit(&a.slot, remote, pendingEvicter{a}) // cannot fail, because the table has no limits
 	a.Add(bytes)
+	a.AddFile()
 	return a
 }
 
@@ -49,6 +50,7 @@ func (e pendingEvicter) Evict() {
 	evict := e.Pending() && !e.evicted.Swap(true)
 	if e.Pending() {
 		e.leaveLocked()
+		e.evictFilesLocked()
 	}
 	e.mu.Unlock()
 	if evict {

@@ -26,6 +26,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/internal/connlimit"
+	"github.com/leasemq/broker/internal/loglimit"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -69,6 +70,10 @@ type Pool struct {
 	pending   user            // accounts whose client has not logged in; the used field above excludes them
 	addresses connlimit.Table // the same accounts by client address, weighted by their memory
 
+	files, maxFiles atomic.Int64 // see LimitFiles
+	closingFiles    atomic.Int64 // of evicted accounts that are still open; files excludes them
+	filesWarning    loglimit.Limiter
+
 	mu     sync.Mutex // taken before Account.mu
 	users  map[string]*user
 	opened uint64     // number of accounts opened so far
@@ -89,7 +94,7 @@ func NewPool(capacity int64, log *slog.Logger) *Pool {
 	return &Pool{
 		maxCapacity: capacity, log: log,
 		wake: make(chan struct{}, 1), turn: make(chan struct{}, 1), users: make(map[string]*user),
-		pending: user{name: "(not logged in)"},
+		pending: user{name: "(not logged in)"}, filesWarning: loglimit.Limiter{Interval: warnInterval},
 	}
 }
 

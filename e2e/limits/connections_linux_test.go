@@ -3,6 +3,7 @@ package limits
 import (
 	"cmp"
 	"fmt"
+	"net"
 	"regexp"
 	"strconv"
 	"strings"
@@ -134,6 +135,25 @@ func inParallel(t *testing.T, n, limit int, f func(int) error) {
 	must(t, group.Wait())
 }
 
+func TestConnectionsWithoutALoginLeaveFilesFree(t *testing.T) {
+	tier.Integration(t)
+	b := install(t).start(t, brokerOptions{memory: 1024, setup: withFewFiles})
+	for range 1500 {
+		c, err := net.Dial("tcp", b.Listeners["mqtt"])
+		must(t, err)
+		defer c.Close()
+	}
+	bob := newActor(b.Listeners, victim)
+	defer bob.hangUp()
+	for _, name := range []string{"mqtt", "stomp"} {
+		_, err := bob.connect(listenerNamed(name), session{})
+		must(t, err)
+	}
+	if log := b.Log.String(); strings.Contains(log, "too many open files") {
+		t.Errorf("the broker ran out of files:\n%s", log)
+	}
+}
+
 func TestLoginIsRefusedIfTheConnectionDoesNotFit(t *testing.T) {
 	tier.Integration(t)
 	b := install(t).start(t, brokerOptions{memory: 128})
@@ -173,8 +193,8 @@ func TestTLSDevicesAtScale(t *testing.T) {
 		runDevices(t, in.startIn(t, b.dir, b.brokerOptions), devices, false)
 	})
 	t.Run("relayed", func(t *testing.T) {
-		// The standby needs two sockets for each device.
-		runDevices(t, in.start(t, brokerOptions{memory: 1024, quotas: true, setup: withCluster}), min(devices, spareSockets()/2), true)
+		// The standby needs two sockets for each device, and their address gets only its share.
+		runDevices(t, in.start(t, brokerOptions{memory: 1024, quotas: true, setup: withCluster}), min(devices, spareSockets()/3), true)
 	})
 }
 

@@ -151,14 +151,15 @@ func (n *Node) secure(l plugins.Listener, ln net.Listener) net.Listener {
 }
 
 // limitConnections applies max_connections. A connection counts only after its client has logged in, so that clients
-// without credentials cannot use up the limit. An eighth of the process's file descriptors is always left for the store
-// and for new connections.
+// without credentials cannot use up the limit. Logged-in clients leave an eighth of the process's file descriptors free.
+// All clients together leave a tenth, for the store and the cluster.
 func (n *Node) limitConnections() {
 	const reason = "max_connections"
 	warnings := frontends.NewSampledLogger("all", "connection limit reached", n.log)
 	n.conns.shares.Max = n.config.MaxConnections
 	if files := connlimit.OpenFiles(); files > 0 {
 		n.conns.shares.Max = min(cmp.Or(n.config.MaxConnections, files), files-files/8)
+		n.memory.clients.LimitFiles(files - files/10)
 	}
 	if len(anonymousListeners(n.config)) > 0 {
 		n.conns.anonymousShare = "\x00anonymous" // not a valid user name
