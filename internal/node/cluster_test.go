@@ -115,7 +115,7 @@ func (c *testCluster) run(i int, dir, gossip, log string) (*broker.Node, error) 
 	if c.perNode != nil {
 		extra = c.perNode[i]
 	}
-	return broker.Run(context.Background(), extra, broker.Data(dir), broker.WithLogger(slog.New(slog.DiscardHandler)),
+	return broker.Run(context.Background(), broker.WithLogger(slog.New(slog.DiscardHandler)), extra, broker.Data(dir),
 		broker.Edit(func(s *configs.Config) {
 			s.Node.Name, s.Cluster.Witness = name, i == 2
 			s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = log, gossip, c.gossip

@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -82,9 +81,6 @@ func (n *Node) loadDefinitions(ctx context.Context, o core.Options) error {
 	if err := n.definitions.Open(context.WithoutCancel(ctx), core.PrivateRecordsOf(o)); err != nil {
 		return fmt.Errorf("load the definitions: %w", err)
 	}
-	if n.replica == nil {
-		n.logDefinitionProblems(nil)
-	}
 	return nil
 }
 
@@ -140,44 +136,11 @@ func (n *Node) followDefinitions() (stop func()) {
 	ctx, cancel := context.WithCancel(n.ctx)
 	var following sync.WaitGroup
 	following.Go(func() { n.definitions.Follow(ctx) })
-	following.Go(func() { n.watchDefinitionProblems(ctx) })
 	return func() {
 		cancel()
 		following.Wait()
 		n.toWriter.CloseIdleConnections()
 	}
-}
-
-// watchDefinitionProblems logs each new difference between this node's files and the cluster, until ctx is canceled.
-func (n *Node) watchDefinitionProblems(ctx context.Context) {
-	changed := make(chan struct{}, 1)
-	n.definitions.Subscribe(func([]definitions.Entry) {
-		select {
-		case changed <- struct{}{}:
-		default:
-		}
-	})
-	var logged []string
-	for {
-		select {
-		case <-changed:
-			logged = n.logDefinitionProblems(logged)
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
-// logDefinitionProblems logs the problems that have not been logged yet, and returns all current ones.
-func (n *Node) logDefinitionProblems(logged []string) (current []string) {
-	for _, p := range n.definitions.Problems() {
-		text := p.String()
-		if !slices.Contains(logged, text) {
-			n.log.Warn("definitions need attention", "problem", text)
-		}
-		current = append(current, text)
-	}
-	return current
 }
 
 func (n *Node) definitionProblems() (texts []string) {

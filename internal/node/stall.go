@@ -49,8 +49,8 @@ func (n *Node) watchHealth() (stop func()) {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
+	running.Go(func() { n.watchWarnings(ctx, interval) })
 	running.Go(func() {
-		var warnings []string
 		for stalled := false; wait.For(ctx.Done(), interval); {
 			stall, was := n.diskStall(), stalled
 			stalled = stall > maxCommitWait
@@ -62,7 +62,6 @@ func (n *Node) watchHealth() (stop func()) {
 			if db := n.store.db.Load(); db != nil && !n.config.Storage.InMemory {
 				db.CheckSpace() // another process can fill the disk of an idle broker
 			}
-			warnings = n.logWarnings(warnings)
 		}
 	})
 	return func() {

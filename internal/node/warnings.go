@@ -1,11 +1,14 @@
 package node
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -48,6 +51,27 @@ func (n *Node) clockWarnings() []string {
 	}
 	const text = "the broker time differs from the wall clock by %v; if the wall clock is correct, run 'broker clock reset'"
 	return []string{fmt.Sprintf(text, offset.Round(time.Second))}
+}
+
+// watchWarnings logs new warnings at each interval, and problems with the definitions at once, until ctx is canceled.
+func (n *Node) watchWarnings(ctx context.Context, interval time.Duration) {
+	changed := make(chan struct{}, 1)
+	n.definitions.Subscribe(func([]definitions.Entry) { wait.Signal(changed) })
+	ticker := time.NewTicker(interval)
+	defer ticker.Stop()
+	var logged []string
+	for {
+		select {
+		case <-changed:
+			if len(logged) == 0 && len(n.definitions.Problems()) == 0 {
+				continue
+			}
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+		logged = n.logWarnings(logged)
+	}
 }
 
 // logWarnings logs the warnings that are not among the previous ones, and returns all current warnings.

@@ -73,6 +73,24 @@ func TestEveryNodeReportsTheWarningsOfAllNodes(t *testing.T) {
 	}
 }
 
+func TestDifferingFilesAreLoggedOnce(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	var log logs
+	logged := broker.WithLogger(slog.New(slog.NewTextHandler(&log, nil)))
+	c := startSteadyCluster(t, logged, logged, logged)
+	c.primary()
+	c.await("a healthy cluster", func(st status.Cluster) bool { return len(st.Problems) == 0 })
+	config := c.nodes[0].Config()
+	noError(t, config.Set("policies", "[{match: unused, delay: 1s}]"))
+	noError(t, c.nodes[0].Reload(config))
+	const text = "this node's files differ"
+	eventually(t, "the warning is logged", func() bool { return strings.Contains(log.String(), `warning="`+text) })
+	if count := strings.Count(log.String(), text); count != 1 {
+		t.Errorf("the difference was logged %d times, want once:\n%s", count, log.String())
+	}
+}
+
 // fillingDisk is almost empty until low is set.
 type fillingDisk struct {
 	lowDisk
