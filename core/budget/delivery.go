@@ -24,6 +24,7 @@ const (
 	guaranteedOutput = 4 << 10 // bytes per connection that never wait
 	guaranteedLeases = 32      // leases per connection and queue that never wait
 	minLeaseTurn     = time.Second
+	maxLeaseTurn     = time.Minute
 
 	// MaxRetryPause is the longest result of [RetryPause].
 	MaxRetryPause = 250 * time.Millisecond
@@ -156,8 +157,8 @@ func (a *Account) MayLease(held int) bool {
 // ClaimLeaseTurn exempts the account from MayLease, unless another one has the turn. Consumers that acknowledge only
 // whole batches would otherwise wait for each other forever.
 //
-// The turn ends once the account has fewer leases than at its start. As long as the pool has room, another account can
-// also take it after a second.
+// The turn ends once the account has fewer leases than at its start. Another account can also take it after a minute,
+// or after a second as long as the pool has room.
 func (a *Account) ClaimLeaseTurn() {
 	d, level := a.waitsFor(leaseKind)
 	if d == nil {
@@ -166,7 +167,11 @@ func (a *Account) ClaimLeaseTurn() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if holder := d.turnHolder; holder != nil && holder.hasLeaseTurn() {
-		if time.Since(d.turnBegan) < minLeaseTurn || !a.pool.fits(0, level+1) {
+		length := maxLeaseTurn
+		if a.pool.fits(0, level+1) {
+			length = minLeaseTurn
+		}
+		if time.Since(d.turnBegan) < length {
 			return
 		}
 		holder.leasesBeforeTurn.Store(0)

@@ -84,5 +84,8 @@ func TestOneConnectionAtATimeMayFinishItsBatch(t *testing.T) {
 		claim(a, b) // the pool has no room for a second batch
 		b.AddLeases(-5 << 20)
 		claim(a, a)
+		a.AddLeases(5 << 20)
+		time.Sleep(time.Minute)
+		claim(b, b) // a never acknowledges
 	})
 }
