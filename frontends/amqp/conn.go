@@ -203,6 +203,9 @@ func (c *conn) releaseLeases() {
 		for _, d := range s.unsettled {
 			note(d)
 		}
+		if s.partial != nil {
+			s.partial.stall.Stop() // it would keep the message in memory
+		}
 	}
 	clear(c.consumers)
 	c.Unlock()

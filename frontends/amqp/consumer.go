@@ -322,9 +322,7 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) (taken int) {
 		}}
 		start = m.end
 		if !s.writeFramesLocked(&k.next) {
-			s.partial = new(k.next)
-			s.partial.rest, s.partial.bytes = bytes.Clone(k.next.rest), len(k.next.rest)
-			c.Account.AddOutput(s.partial.bytes)
+			s.keepPartialLocked(k.next)
 		}
 	}
 	k.next.rest = nil

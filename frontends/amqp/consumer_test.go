@@ -2,13 +2,16 @@ package amqp_test
 
 import (
 	"fmt"
+	"log/slog"
 	"math"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/amqp"
 	"github.com/leasemq/broker/frontends/amqp/amqptest"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
@@ -356,4 +359,43 @@ func TestBrokerDetachesReceiver(t *testing.T) {
 	check(t, f.core.Delete(t.Context(), "q"))
 	c.wantDetach(link, wire.ResourceDeleted)
 	c.send("other", "the connection still works")
+}
+
+func TestClosedWindowEndsConnectionOnlyIfItDelaysOthers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, func(f *fixture, _ *amqp.Config) {
+			f.host.Memory = budget.NewPool(16<<20, slog.New(slog.DiscardHandler))
+			f.host.Protocols.MaxMessageSize = 1 << 20
+			f.host.Protocols.IdleTimeout = 0
+		})
+		c := connect(t, f.servePipes().Dial(t), narrowest())
+		defer c.Close()
+		c.send("q", strings.Repeat("x", 1<<20))
+		c.consume("q", 1)
+		await[*wire.Transfer](c)
+		received := uint32(1)
+		read := func(frames uint32) {
+			c.write(&wire.Flow{NextIncomingID: wire.Some(received), Window: wire.Window{Incoming: frames}})
+			for range frames {
+				await[*wire.Transfer](c)
+			}
+			received += frames
+		}
+		time.Sleep(time.Hour + time.Second)
+
+		other := f.host.Memory.Open(12<<20, func() {})
+		for range 3 {
+			read(200)
+			time.Sleep(50 * time.Second)
+		}
+		if other.MaySend(1 << 20) {
+			t.Fatal("the unfinished message delays nothing")
+		}
+		read(1) // too little to count as progress
+		time.Sleep(20 * time.Second)
+		if !other.MaySend(1 << 20) {
+			t.Fatal("the unfinished message still delays others")
+		}
+		f.wantMessages("q", 1, 0)
+	})
 }

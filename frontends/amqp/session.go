@@ -1,12 +1,16 @@
 package amqp
 
 import (
+	"bytes"
 	"fmt"
 	"maps"
 	"math"
 	"slices"
+	"time"
 
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/amqp/wire"
+	"github.com/leasemq/broker/frontends/push"
 )
 
 // sessionBytes estimates the memory of a session.
@@ -143,6 +147,44 @@ type partialMessage struct {
 	transfer wire.Transfer
 	rest     []byte // the part that has not been written
 	bytes    int    // charged to the connection
+
+	stall     *push.Timer // calls checkStall
+	stallRest int         // len(rest) when the timer last started
+}
+
+// A session's window must admit stallBytes of a partial message per stallTimeout, which is what push asks of a socket.
+const (
+	stallBytes   = 64 << 10
+	stallTimeout = time.Minute
+)
+
+// keepPartialLocked keeps the rest of a message until the window opens.
+func (s *session) keepPartialLocked(m partialMessage) {
+	m.rest = bytes.Clone(m.rest)
+	m.bytes = len(m.rest)
+	m.stallRest = len(m.rest)
+	m.stall = push.AfterFunc(stallTimeout, func() { s.checkStall(&m) })
+	s.partial = &m
+	s.conn.Account.AddOutput(m.bytes)
+}
+
+// checkStall closes the connection if other deliveries may be waiting for the memory of m. Otherwise the window may stay
+// closed, as it does while a healthy client works on earlier messages.
+func (s *session) checkStall(m *partialMessage) {
+	c := s.conn
+	c.Lock()
+	defer c.Unlock()
+	if s.partial != m || c.StoppedLocked() {
+		return
+	}
+	if c.Account.MaySend(c.maxMessageBytes()) {
+		m.stall.Reset(stallTimeout)
+		return
+	}
+	c.Traffic().Add(traffic.Stalls, 1)
+	c.HurryLocked()
+	c.endLocked(fail(wire.ResourceLimitExceeded,
+		"memory is short, and the session window of channel %d has held up a message for %v", s.channel, stallTimeout))
 }
 
 // writeFramesLocked writes as many frames of a message as the window allows, and reports whether it has written the last.
@@ -171,6 +213,10 @@ func (s *session) resumeLocked() {
 		s.dropPartialLocked()
 		m.delivery.consumer.resumeDrainLocked()
 	}
+	if m := s.partial; m != nil && m.stallRest-len(m.rest) >= stallBytes {
+		m.stallRest = len(m.rest)
+		m.stall.Reset(stallTimeout)
+	}
 	for _, l := range s.links {
 		if l.consumer != nil && l.credit > 0 {
 			l.consumer.source.WakeLocked()
@@ -180,5 +226,6 @@ func (s *session) resumeLocked() {
 
 func (s *session) dropPartialLocked() {
 	s.conn.Account.AddOutput(-s.partial.bytes)
+	s.partial.stall.Stop()
 	s.partial = nil
 }
