@@ -375,7 +375,7 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 				MoreCredit: messages == MaxBatch, AtMostOnce: k.options.AtMostOnce,
 			}, (*scratch)[:0])
 			empty = err == nil && len(*scratch) == 0 && watch != nil
-			k.offer(*scratch)
+			k.offer(k.releaseRefused(*scratch))
 			k.memory.release(c.Account)
 			clear(*scratch) // let the garbage collector free the message bodies
 		}

@@ -48,6 +48,9 @@ type batchMemory struct {
 // grant tries to reserve the memory that is needed to add a message of n bytes to the batch. It reports whether the
 // message may be added.
 func (m *batchMemory) grant(account *budget.Account, n int) bool {
+	if m.refused {
+		return false
+	}
 	if !m.reserve(account, n) {
 		m.refuse(n)
 		return false
@@ -106,6 +109,16 @@ func (m *batchMemory) release(account *budget.Account) {
 // admit reports whether there is room for a message that is about to be leased.
 func (k *Consumer) admit(bytes int64) bool {
 	return k.memory.grant(k.conn.Account, int(bytes)) && (!k.options.Reserve || k.reserve(bytes))
+}
+
+// releaseRefused requeues a batch that arrived although grant refused its first message, and returns any other batch.
+// Another shard leases messages before this one knows their sizes.
+func (k *Consumer) releaseRefused(batch []core.Delivery) []core.Delivery {
+	if k.memory.wanted == 0 || len(batch) == 0 || batch[0].Deleted() {
+		return batch
+	}
+	k.Release(batch)
+	return nil
 }
 
 // admitLease reports whether there is memory for one more unacknowledged message.

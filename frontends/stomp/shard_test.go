@@ -1,6 +1,7 @@
 package stomp
 
 import (
+	"log/slog"
 	"strconv"
 	"strings"
 	"testing"
@@ -8,10 +9,12 @@ import (
 
 	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/plugins/plugintest"
 )
 
 func TestConformanceThroughAnotherShard(t *testing.T) {
@@ -39,8 +42,12 @@ type shardedPeer struct {
 
 func newShardedPeer(t *testing.T) shardedPeer {
 	t.Parallel()
+	return newShardedPeerOf(t, newPlugin(t))
+}
+
+func newShardedPeerOf(t *testing.T, plugin *Plugin) shardedPeer {
 	c := routertest.New(t, 3, frontendtest.WithPlugins(New()))
-	p, err := dialPeer(serveTCP(t, newPlugin(t), c.Shard(1).Engine))
+	p, err := dialPeer(serveTCP(t, plugin, c.Shard(1).Engine))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -214,4 +221,29 @@ func TestCompositeSendStaysOnOneShard(t *testing.T) {
 	p.wantStored("all", 2, 1)
 	p.wantStored("two", 2, 1)
 	p.wantStored("zero", 0, 0)
+}
+
+func TestLargeMessageFromAnotherShardWaitsForEarlierOutput(t *testing.T) {
+	t.Parallel()
+	host := plugintest.NewHost()
+	host.Memory = budget.NewPool(16<<20, slog.New(slog.DiscardHandler))
+	slow := host.Memory.Open(0, func() {})
+	slow.AddOutput(12 << 20)
+	plugin := newPlugin(t)
+	if err := plugin.Init(host); err != nil {
+		t.Fatal(err)
+	}
+	p := newShardedPeerOf(t, plugin)
+	bodies := []string{strings.Repeat("x", 100<<10), "small", strings.Repeat("y", 400<<10)}
+	p.Fill("q", []int{2}, bodies...)
+	p.want(p.subscribe("ack", "client"), "")
+	if _, ok, err := p.Receive("q", 500*time.Millisecond); ok || err != nil {
+		t.Fatalf("the delivery did not wait (%v)", err)
+	}
+	slow.Close()
+	for i, body := range bodies {
+		if m, _, err := p.Receive("q", time.Minute); string(m.Body) != body {
+			t.Fatalf("message %d has %d bytes (%v), want %d", i, len(m.Body), err, len(body))
+		}
+	}
 }
