@@ -23,17 +23,20 @@ import (
 func TestSlowConsumersAreNotEvicted(t *testing.T) {
 	tier.Integration(t)
 	for name, f := range map[string]firmware{
-		"mqtt":       {listener: "mqtt"},
-		"qos0":       {listener: "mqtt", qos0: true},
-		"retained":   {listener: "mqtt", retained: true},
-		"persistent": {listener: "mqtt", persistent: true},
-		"own_users":  {listener: "mqtt", ownUsers: true},
-		"relayed":    {listener: "mqtt", setup: withCluster},
-		"websocket":  {listener: "mqtt_ws"},
-		"stomp":      {listener: "stomp"},
-		"openwire":   {listener: "openwire"},
-		"amqp":       {listener: "amqp"},
-		"sqs":        {listener: "sqs"},
+		"mqtt":              {listener: "mqtt"},
+		"qos0":              {listener: "mqtt", qos0: true},
+		"retained":          {listener: "mqtt", retained: true},
+		"persistent":        {listener: "mqtt", persistent: true},
+		"own_users":         {listener: "mqtt", ownUsers: true},
+		"relayed":           {listener: "mqtt", setup: withCluster},
+		"websocket":         {listener: "mqtt_ws"},
+		"stomp":             {listener: "stomp"},
+		"openwire":          {listener: "openwire"},
+		"amqp":              {listener: "amqp"},
+		"retained_stomp":    {listener: "stomp", retained: true},
+		"retained_amqp":     {listener: "amqp", retained: true},
+		"retained_openwire": {listener: "openwire", retained: true},
+		"sqs":               {listener: "sqs"},
 	} {
 		f.memory, f.devices, f.bytesPerSecond = 256, 80, 4<<20
 		t.Run("firmware/"+name, f.run)
@@ -173,9 +176,9 @@ func (f firmware) run(t *testing.T) {
 			sqs.received = out.Messages
 		}
 		c.receive("xxx", acknowledge)
-		if f.retained {
+		if mqtt, ok := c.(*mqttClient); ok && f.retained {
 			time.Sleep(time.Second) // the device's copy stays in memory until the acknowledgement is sent
-			c.(*mqttClient).ping()
+			mqtt.ping()
 		}
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
@@ -14,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/internal/bulk"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // topicBinding connects a topic subscription's queue to its topics.
@@ -233,17 +235,51 @@ const (
 	replayBatch = 64
 )
 
+// maxReplayWait limits how long a subscription waits for memory for large retained messages. The connection reads no
+// acknowledgements meanwhile, so it could be waiting for itself.
+const maxReplayWait = time.Minute
+
 // replay copies the matching retained messages into the subscription's queue.
 func (c *Conn) replay(client *core.Client, t topicBinding) (err error) {
+	began := time.Now()
 	for i := 0; i < len(t.filters) && err == nil; i++ {
-		err = c.replayFilter(client, t, i)
+		err = c.replayFilter(client, t, i, began)
 	}
 	return err
 }
 
+// mayCopy reports whether a replay that began at the given time may copy a message now.
+func (c *Conn) mayCopy(size int, began time.Time) bool {
+	return size <= budget.SmallBytes || c.conn.Account.MayCopy(size) || time.Since(began) >= maxReplayWait
+}
+
+// visitRetained is like client.Retained, but waits for mayCopy before each message, without holding the message.
+func (c *Conn) visitRetained(client *core.Client, filter string, began time.Time, visit func(string, *core.Stored) bool) error {
+	ctx := c.conn.Context()
+	for after := ""; ; {
+		wanted := 0
+		err := client.RetainedAfter(ctx, filter, after, func(topic string, m *core.Stored) bool {
+			if size := push.CopyBytes(m); !c.mayCopy(size, began) {
+				wanted = size
+				return false
+			}
+			after = topic
+			return visit(topic, m)
+		})
+		if err != nil || wanted == 0 {
+			return err
+		}
+		for !c.mayCopy(wanted, began) {
+			if !wait.For(ctx.Done(), budget.RetryPause(began)) {
+				return ctx.Err()
+			}
+		}
+	}
+}
+
 // replayFilter copies the retained messages that match the filter at index i, and no filter before it. For an
 // advisory topic, it adds the advisories about what already exists.
-func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int) (err error) {
+func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, began time.Time) (err error) {
 	ctx, total, reserved := c.conn.Context(), 0, 0
 	var batch []core.Message
 	flush := func() {
@@ -251,6 +287,7 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int) (err err
 			_, err = c.client.Publish(ctx, t.queue, batch, nil)
 		}
 		c.conn.Account.Add(-reserved)
+		c.conn.Account.CountCopies(-reserved)
 		batch, reserved = nil, 0
 	}
 	visit := func(topic string, m *core.Stored) bool {
@@ -265,13 +302,16 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int) (err err
 		if err = c.conn.Account.Reserve(ctx, size); err != nil {
 			return false
 		}
+		c.conn.Account.CountCopies(size)
 		batch, total, reserved = append(batch, copyRetained(t.queue, topic, m)), total+1, reserved+size
 		if len(batch) == replayBatch || reserved > budget.SmallBytes {
 			flush()
 		}
 		return err == nil
 	}
-	readErr := client.Retained(ctx, t.filters[i], func(topic string, m *core.Stored) bool { return visit(topic, m) && total < maxReplay })
+	readErr := c.visitRetained(client, t.filters[i], began, func(topic string, m *core.Stored) bool {
+		return visit(topic, m) && total < maxReplay
+	})
 	if err == nil && readErr == nil {
 		readErr = c.visitExisting(t.queue, t.filters[i], func(topic string, m *core.Stored) error { visit(topic, m); return err })
 	}
