@@ -46,7 +46,7 @@ func (c *conn) negotiate() error {
 	}
 	c.version = format.Version
 	c.reader.SetVersion(format.Version)
-	c.writeLocked(&wire.BrokerInfo{BrokerID: c.server.id, BrokerName: "LeaseMQ", BrokerURL: "tcp://" + c.Socket.LocalAddr().String()})
+	c.writeLocked(&wire.BrokerInfo{BrokerID: c.server.brokerID(), BrokerName: "LeaseMQ", BrokerURL: "tcp://" + c.Socket.LocalAddr().String()})
 	if format.MaxInactivity > 0 {
 		delay := min(max(theirs.MaxInactivityInitialDelay, 0), initialInactivityDelay.Milliseconds())
 		c.keepAlive.timeout = max(format.MaxInactivity, minInactivity)
@@ -54,6 +54,16 @@ func (c *conn) negotiate() error {
 		c.keepAlive.timer = push.AfterFunc(c.keepAlive.interval(), c.sendKeepAlive)
 	}
 	return nil
+}
+
+// brokerID returns the broker ID for a new connection. A client joins the XA work of connections with equal IDs in one
+// branch. With shards, a joining connection could fail over to another live primary, and the commit would omit its work.
+// Different IDs make such a transaction prepare instead, which is refused.
+func (s *server) brokerID() string {
+	if s.broker.Client(core.Principal{Broker: true}).Sharded() {
+		return s.id + "-" + core.NewMessageID().String()
+	}
+	return s.id
 }
 
 // login handles ConnectionInfo.
