@@ -26,6 +26,9 @@ const (
 	minLeaseTurn     = time.Second
 	maxLeaseTurn     = time.Minute
 
+	maxCopyWait         = time.Minute
+	overdueCopyInterval = 5 * time.Second
+
 	// MaxRetryPause is the longest result of [RetryPause].
 	MaxRetryPause = 250 * time.Millisecond
 )
@@ -113,6 +116,15 @@ func (a *Account) MaySend(n int) bool { return a.maySend(outputKind, n, 0) }
 // the copies.
 func (a *Account) MayCopy(n int) bool {
 	return a.maySend(outputKind, n, copyMargin) && a.maySend(copyKind, n, copyMargin)
+}
+
+// MayCopyOverdue reports whether a copy that has waited for MayCopy since the given time may proceed anyway. Clients that
+// never acknowledge would otherwise block it forever. The pool admits such copies too slowly to overwhelm healthy clients.
+func (a *Account) MayCopyOverdue(since time.Time) (admitted bool) {
+	if time.Since(since) >= maxCopyWait {
+		a.pool.overdueCopies.Do(func() { admitted = true })
+	}
+	return admitted
 }
 
 // CountCopies records n more bytes of messages in the connection's own queues that have yet to be sent or acknowledged,

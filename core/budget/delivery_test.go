@@ -89,3 +89,24 @@ func TestOneConnectionAtATimeMayFinishItsBatch(t *testing.T) {
 		claim(b, b) // a never acknowledges
 	})
 }
+
+func TestUnacknowledgedCopiesDoNotBlockOthersForever(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, open := deliveryPool()
+		stalled, first, second := open("ann"), open("ann"), open("ann")
+		stalled.Add(40 << 20)
+		stalled.CountCopies(40 << 20)
+		since := time.Now()
+		if first.MayCopy(1<<20) || first.MayCopyOverdue(since) {
+			t.Fatal("a large copy does not wait")
+		}
+		time.Sleep(maxCopyWait)
+		if !first.MayCopyOverdue(since) || second.MayCopyOverdue(since) {
+			t.Fatal("want exactly one overdue copy to proceed")
+		}
+		time.Sleep(overdueCopyInterval)
+		if !second.MayCopyOverdue(since) {
+			t.Error("the second copy still waits")
+		}
+	})
+}

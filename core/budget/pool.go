@@ -25,6 +25,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/leasemq/broker/internal/connlimit"
 	"github.com/leasemq/broker/internal/loglimit"
 	"github.com/leasemq/broker/internal/wait"
@@ -62,6 +64,7 @@ type Pool struct {
 	refused, evicted atomic.Int64
 	shared           sharedBuffers
 	deliveries       deliveries             // counts at most one share of each user
+	overdueCopies    rate.Sometimes         // see Account.MayCopyOverdue
 	shrink           atomic.Pointer[func()] // see BeforeEviction
 
 	connections Counter      // the fixed costs of connections; see Account.LogIn
@@ -92,7 +95,8 @@ type user struct {
 // connections to free memory.
 func NewPool(capacity int64, log *slog.Logger) *Pool {
 	return &Pool{
-		maxCapacity: capacity, log: log,
+		overdueCopies: rate.Sometimes{Interval: overdueCopyInterval},
+		maxCapacity:   capacity, log: log,
 		wake: make(chan struct{}, 1), turn: make(chan struct{}, 1), users: make(map[string]*user),
 		pending: user{name: "(not logged in)"}, filesWarning: loglimit.Limiter{Interval: warnInterval},
 	}

@@ -393,7 +393,9 @@ func (p *replayer) runPass(ctx context.Context, r *replay) error {
 	wanted, err := p.copyMessages(ctx, r, limits, marker)
 	for wanted > 0 && err == nil {
 		for since := time.Now(); !p.reserve(r, wanted) && p.subs.find(r.sub.Filter) != nil; {
-			if !wait.For(ctx.Done(), budget.RetryPause(since)) {
+			if p.account.MayCopyOverdue(since) {
+				p.charge(r, wanted)
+			} else if !wait.For(ctx.Done(), budget.RetryPause(since)) {
 				return ctx.Err()
 			}
 		}
@@ -457,10 +459,15 @@ func (p *replayer) reserve(r *replay, n int) bool {
 	if !p.account.MayCopy(missing) {
 		return false
 	}
-	p.account.Add(replayCopies * missing)
-	p.account.CountCopies(missing)
-	r.reserved += missing
+	p.charge(r, missing)
 	return true
+}
+
+// charge lets the batches grow by n more bytes.
+func (p *replayer) charge(r *replay, n int) {
+	p.account.Add(replayCopies * n)
+	p.account.CountCopies(n)
+	r.reserved += n
 }
 
 // flush publishes the retained messages collected so far to the session's queues. It waits for space in each queue.
