@@ -237,7 +237,7 @@ const (
 
 // maxReplayWait limits how long a subscription waits for memory for large retained messages. The connection reads no
 // acknowledgements meanwhile, so it could be waiting for itself.
-const maxReplayWait = time.Minute
+const maxReplayWait = 30 * time.Second
 
 // replay copies the matching retained messages into the subscription's queue.
 func (c *Conn) replay(client *core.Client, t topicBinding) (err error) {
