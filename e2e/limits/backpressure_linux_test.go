@@ -36,6 +36,7 @@ func TestSlowConsumersAreNotEvicted(t *testing.T) {
 		"retained_stomp":    {listener: "stomp", retained: true},
 		"retained_amqp":     {listener: "amqp", retained: true},
 		"retained_openwire": {listener: "openwire", retained: true},
+		"retained_durable":  {listener: "openwire", retained: true, durable: true},
 		"sqs":               {listener: "sqs"},
 	} {
 		f.memory, f.devices, f.bytesPerSecond = 256, 80, 4<<20
@@ -52,8 +53,13 @@ func TestSlowConsumersAtFullSize(t *testing.T) {
 		t.Run("firmware/"+name, firmware{listener: name, memory: 1024, devices: 400, bytesPerSecond: 40 << 10}.run)
 	}
 	for _, name := range []string{"stomp", "openwire", "amqp"} {
+		retained := firmware{listener: name, retained: true, memory: 1024, devices: 400, bytesPerSecond: 40 << 10}
+		t.Run("firmware/retained_"+name, retained.run)
 		t.Run("workers/"+name, workers{listener: name, memory: 256, count: 280, acks: 60}.run)
 	}
+	t.Run("firmware/retained_durable", firmware{
+		listener: "openwire", retained: true, durable: true, memory: 1024, devices: 400, bytesPerSecond: 40 << 10,
+	}.run)
 }
 
 // slowLink is a connection that reads at a limited rate once that is set, after an initial delay.
@@ -122,6 +128,7 @@ type firmware struct {
 	listener                             string
 	memory, devices, bytesPerSecond      int
 	qos0, retained, persistent, ownUsers bool
+	durable                              bool // only with retained
 	setup                                setup
 }
 
@@ -147,6 +154,9 @@ func (f firmware) run(t *testing.T) {
 	var devices []client
 	for i, s := range sessions {
 		s.persistent = f.persistent
+		if f.durable {
+			s.id = fmt.Sprint("device-", i)
+		}
 		c, link := dialSlowLink(t, nodes[i%len(nodes)], f.listener, s)
 		if !f.retained {
 			c.subscribe(subscription{from: m.to, id: "s"})
@@ -168,7 +178,7 @@ func (f firmware) run(t *testing.T) {
 	must(t, publisher.sync())
 	consumeWithoutEviction(t, b, devices, func(c client) {
 		if f.retained {
-			c.subscribe(subscription{from: m.to, id: "s"})
+			c.subscribe(subscription{from: m.to, id: "s", durable: f.durable})
 		}
 		if sqs, ok := c.(*sqsClient); ok { // receive would take the other devices' messages too
 			var out struct{ Messages []harness.SQSMessage }

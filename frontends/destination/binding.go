@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
@@ -15,7 +14,6 @@ import (
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/internal/bulk"
-	"github.com/leasemq/broker/internal/wait"
 )
 
 // topicBinding connects a topic subscription's queue to its topics.
@@ -56,16 +54,16 @@ func (c *Conn) bind(client *core.Client, t topicBinding, data []byte) error {
 	return nil
 }
 
-// bindMemory binds the memory queue of a non-durable subscription, and copies the retained messages into it.
+// bindMemory binds the memory queue of a non-durable subscription, and copies the retained messages into it; see replay.
 //
 // Set owned if the filter is a temporary topic of this connection. The ACL does not apply to such a subscription.
-func (c *Conn) bindMemory(t topicBinding, owned bool) error {
+func (c *Conn) bindMemory(t topicBinding, owned bool) (*lateReplay, error) {
 	client := c.client
 	if owned {
 		client = c.server.client
 	}
 	if err := c.bind(client, t, nil); err != nil {
-		return err
+		return nil, err
 	}
 	return c.replay(client, t)
 }
@@ -161,8 +159,16 @@ func (c *Conn) declareBound(t topicBinding, configure ConfigureFunc) (created bo
 // initStored copies retained messages into a new subscription's stored queue. It then marks the binding, so that the
 // messages are not copied again when the client resumes the subscription.
 func (c *Conn) initStored(t topicBinding) error {
-	if err := c.replay(c.client, t); err != nil {
+	late, err := c.replay(c.client, t)
+	if err != nil {
 		return err
+	}
+	if late != nil {
+		defer late.close()
+		late.stored = true
+		if err := late.run(c.conn.Context()); err != nil {
+			return err
+		}
 	}
 	return c.bind(c.client, t, []byte(createdMark))
 }
@@ -235,51 +241,25 @@ const (
 	replayBatch = 64
 )
 
-// maxReplayWait limits how long a subscription waits for memory for large retained messages. The connection reads no
-// acknowledgements meanwhile, so it could be waiting for itself.
-const maxReplayWait = 30 * time.Second
-
-// replay copies the matching retained messages into the subscription's queue.
-func (c *Conn) replay(client *core.Client, t topicBinding) (err error) {
-	began := time.Now()
-	for i := 0; i < len(t.filters) && err == nil; i++ {
-		err = c.replayFilter(client, t, i, began)
-	}
-	return err
-}
-
-// mayCopy reports whether a replay that began at the given time may copy a message now.
-func (c *Conn) mayCopy(size int, began time.Time) bool {
-	return size <= budget.SmallBytes || c.conn.Account.MayCopy(size) || time.Since(began) >= maxReplayWait
-}
-
-// visitRetained is like client.Retained, but waits for mayCopy before each message, without holding the message.
-func (c *Conn) visitRetained(client *core.Client, filter string, began time.Time, visit func(string, *core.Stored) bool) error {
-	ctx := c.conn.Context()
-	for after := ""; ; {
-		wanted := 0
-		err := client.RetainedAfter(ctx, filter, after, func(topic string, m *core.Stored) bool {
-			if size := push.CopyBytes(m); !c.mayCopy(size, began) {
-				wanted = size
-				return false
-			}
-			after = topic
-			return visit(topic, m)
-		})
-		if err != nil || wanted == 0 {
-			return err
-		}
-		for !c.mayCopy(wanted, began) {
-			if !wait.For(ctx.Done(), budget.RetryPause(began)) {
-				return ctx.Err()
-			}
+// replay copies the matching retained messages into the subscription's queue. It returns the large ones for which there
+// is no memory now, or nil. The caller must close the result.
+func (c *Conn) replay(client *core.Client, t topicBinding) (*lateReplay, error) {
+	late := &lateReplay{conn: c, client: client, queue: t.queue}
+	for i := range t.filters {
+		if err := c.replayFilter(client, t, i, late); err != nil {
+			late.close()
+			return nil, err
 		}
 	}
+	if len(late.copies) == 0 {
+		return nil, nil
+	}
+	return late, nil
 }
 
 // replayFilter copies the retained messages that match the filter at index i, and no filter before it. For an
 // advisory topic, it adds the advisories about what already exists.
-func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, began time.Time) (err error) {
+func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, late *lateReplay) (err error) {
 	ctx, total, reserved := c.conn.Context(), 0, 0
 	var batch []core.Message
 	flush := func() {
@@ -290,7 +270,7 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, began ti
 		c.conn.Account.CountCopies(-reserved)
 		batch, reserved = nil, 0
 	}
-	visit := func(topic string, m *core.Stored) bool {
+	visit := func(topic string, m *core.Stored, retained bool) bool {
 		if slices.ContainsFunc(t.filters[:i], func(filter string) bool { return match.Matches(filter, topic) }) {
 			return true
 		}
@@ -299,6 +279,11 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, began ti
 			return err == nil
 		}
 		size := push.CopyBytes(m)
+		if retained && size > budget.SmallBytes && !c.conn.Account.MayCopy(size) {
+			total++
+			err = late.add(topic, m.ID, size)
+			return err == nil
+		}
 		if err = c.conn.Account.Reserve(ctx, size); err != nil {
 			return false
 		}
@@ -309,11 +294,14 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, began ti
 		}
 		return err == nil
 	}
-	readErr := c.visitRetained(client, t.filters[i], began, func(topic string, m *core.Stored) bool {
-		return visit(topic, m) && total < maxReplay
+	readErr := client.Retained(ctx, t.filters[i], func(topic string, m *core.Stored) bool {
+		return visit(topic, m, true) && total < maxReplay
 	})
 	if err == nil && readErr == nil {
-		readErr = c.visitExisting(t.queue, t.filters[i], func(topic string, m *core.Stored) error { visit(topic, m); return err })
+		readErr = c.visitExisting(t.queue, t.filters[i], func(topic string, m *core.Stored) error {
+			visit(topic, m, false)
+			return err
+		})
 	}
 	err = cmp.Or(err, readErr)
 	flush()

@@ -71,6 +71,8 @@ type Server struct {
 	options Options
 	client  *core.Client // exempt from the ACL
 	shared  *registry
+
+	storingCopy sync.Mutex // admits one large retained message at a time to stored queues while memory is short
 }
 
 // NewServer returns a server that shares client IDs and temporary destinations with the broker's other servers.

@@ -81,14 +81,15 @@ type Subscription struct {
 
 	conn       *Conn
 	consumer   *push.Consumer
-	withdraw   func()    // tells observers that the consumer has ended
-	temporary  Name      // the temporary destination that the subscription consumes, if any
-	standIn    *StandIn  // see Conn.SubscribeStandIn
-	listed     claim.Key // the subscription's entry in consumerSpace, if any
-	charged    bool      // counted toward the user's quota
-	subscriber bool      // counted by addSubscriber
-	private    bool      // see SubscribeOptions.Private
-	keepsRank  bool      // stays the exclusive consumer until HandOver
+	late       *lateReplay // nil unless retained messages had to wait for memory
+	withdraw   func()      // tells observers that the consumer has ended
+	temporary  Name        // the temporary destination that the subscription consumes, if any
+	standIn    *StandIn    // see Conn.SubscribeStandIn
+	listed     claim.Key   // the subscription's entry in consumerSpace, if any
+	charged    bool        // counted toward the user's quota
+	subscriber bool        // counted by addSubscriber
+	private    bool        // see SubscribeOptions.Private
+	keepsRank  bool        // stays the exclusive consumer until HandOver
 	unranked   sync.Once
 }
 
@@ -255,7 +256,13 @@ func (s *Subscription) openNonDurable(from Source, t topicBinding, o SubscribeOp
 		return err
 	}
 	t.queue = s.Queue
-	return c.bindMemory(t, from.Temporary)
+	late, err := c.bindMemory(t, from.Temporary)
+	if late != nil {
+		s.late = late
+		s.Options.Superseded = late.superseded
+		late.start()
+	}
+	return err
 }
 
 // chooseBoundQueue makes the subscription use the ordinary queue that the client named. That queue has its own ACL
@@ -445,6 +452,7 @@ func (s *Subscription) end() error {
 // release gives up the subscription's quota, its claim and its place among the queue's consumers. If autoDelete is set
 // and no other consumer remains, it deletes an auto-delete queue.
 func (s *Subscription) release(autoDelete bool) {
+	s.late.close()
 	s.ReleaseQuota()
 	s.unlist()
 	s.standIn.Close()

@@ -91,6 +91,9 @@ type ConsumeOptions struct {
 	// DiscardDenied makes the consumer delete messages whose topic the client may not read. Use it for a topic
 	// subscription that belongs to a single user.
 	DiscardDenied bool
+	// Superseded, if set, is called for each message in delivery order, possibly more than once, without the connection's
+	// lock. If it returns true, the consumer deletes the message instead of delivering it.
+	Superseded func(*core.Delivery) bool
 	// GroupFilter is set for a topic subscription that several users share, and holds the subscription's topic filter.
 	// The consumer then receives only messages whose topic its client may read. The other messages stay in the queue
 	// for other clients. Do not combine GroupFilter with Selector or Sticky.
@@ -458,6 +461,9 @@ func (k *Consumer) offer(batch []core.Delivery) {
 	if k.options.DiscardDenied {
 		batch, k.held = k.discardDenied(batch), nil
 	}
+	if k.options.Superseded != nil {
+		batch, k.held = k.discardSuperseded(batch), nil
+	}
 	if len(batch) == 0 && k.reserved == 0 {
 		return
 	}
@@ -476,6 +482,17 @@ func (k *Consumer) offer(batch []core.Delivery) {
 	if offered {
 		k.sink.AfterDeliver(batch[:taken])
 	}
+}
+
+// discardSuperseded deletes the messages that the Superseded option selects, and returns the others.
+func (k *Consumer) discardSuperseded(batch []core.Delivery) []core.Delivery {
+	return slices.DeleteFunc(batch, func(d core.Delivery) bool {
+		superseded := k.options.Superseded(&d)
+		if superseded && !d.Deleted() {
+			k.conn.Settle(k.queue, []core.Settlement{{Receipt: d.Receipt, Action: core.SettleDelete}})
+		}
+		return superseded
+	})
 }
 
 // deliver passes a batch to the Sink and returns how many messages the Sink accepted. If the batch is empty, the
