@@ -46,7 +46,7 @@ func (c *conn) negotiate() error {
 	}
 	c.version = format.Version
 	c.reader.SetVersion(format.Version)
-	c.writeLocked(&wire.BrokerInfo{BrokerID: c.server.brokerID(), BrokerName: "LeaseMQ", BrokerURL: "tcp://" + c.Socket.LocalAddr().String()})
+	c.writeBrokerInfoLocked(c.server.id)
 	if format.MaxInactivity > 0 {
 		delay := min(max(theirs.MaxInactivityInitialDelay, 0), initialInactivityDelay.Milliseconds())
 		c.keepAlive.timeout = max(format.MaxInactivity, minInactivity)
@@ -56,14 +56,9 @@ func (c *conn) negotiate() error {
 	return nil
 }
 
-// brokerID returns the broker ID for a new connection. A client joins the XA work of connections with equal IDs in one
-// branch. With shards, a joining connection could fail over to another live primary, and the commit would omit its work.
-// Different IDs make such a transaction prepare instead, which is refused.
-func (s *server) brokerID() string {
-	if s.broker.Client(core.Principal{Broker: true}).Sharded() {
-		return s.id + "-" + core.NewMessageID().String()
-	}
-	return s.id
+// writeBrokerInfoLocked introduces the broker. A client joins the XA work of connections with equal IDs in one branch.
+func (c *conn) writeBrokerInfoLocked(id string) {
+	c.writeLocked(&wire.BrokerInfo{BrokerID: id, BrokerName: "LeaseMQ", BrokerURL: "tcp://" + c.Socket.LocalAddr().String()})
 }
 
 // login handles ConnectionInfo.
@@ -100,6 +95,11 @@ func (c *conn) login(info *wire.ConnectionInfo) error {
 	c.Lock()
 	c.session, c.loggedOut = &session{c}, false
 	c.id, c.clientID, c.loginName, c.faultTolerant = info.ConnectionID, info.ClientID, info.UserName, info.FaultTolerant
+	if info.FaultTolerant {
+		// The connection could move to another broker as it joins an XA branch, and the commit would then omit its work.
+		// With an ID of its own it joins none. Such a transaction prepares instead, which is refused.
+		c.writeBrokerInfoLocked(c.server.id + "-" + core.NewMessageID().String())
+	}
 	c.Unlock()
 	c.Account.Add(len(c.id) + len(c.clientID) + len(c.loginName))
 	c.destinations = c.server.NewConn(c.Conn, client, destination.ConnOptions{

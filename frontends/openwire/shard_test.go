@@ -218,29 +218,3 @@ func TestDestinationInUseOnAnotherShardIsNotDestroyed(t *testing.T) {
 	addresses, _ := frontendtest.Serve(t, p, shards.Shard(2).Engine)
 	testDestroyInUse(t, user, &fixture{t: t, core: shards.Client(0), address: addresses["openwire"]})
 }
-
-func TestConnectionsShareAnXAResourceManagerOnlyWithoutShards(t *testing.T) {
-	brokerID := func(f *fixture) string {
-		c, err := openwiretest.Negotiate(f.dial())
-		if err != nil {
-			f.t.Fatal(err)
-		}
-		cmd, err := c.Read(time.Now().Add(openwiretest.Timeout))
-		if err != nil {
-			f.t.Fatal(err)
-		}
-		return cmd.(*wire.BrokerInfo).BrokerID
-	}
-	t.Run("standalone", func(t *testing.T) {
-		f := start(t)
-		if first, second := brokerID(f), brokerID(f); first != second {
-			t.Errorf("the broker IDs %s and %s differ", first, second)
-		}
-	})
-	t.Run("shards", func(t *testing.T) {
-		f, _ := startOnShard(t)
-		if first, second := brokerID(f), brokerID(f); first == second {
-			t.Errorf("both connections have the broker ID %s", first)
-		}
-	})
-}

@@ -79,6 +79,41 @@ func TestXABranchCommitsTheWorkOfAllConnections(t *testing.T) {
 	receiver.refused(xa(1, wire.TxCommitOnePhase), xaUnknownBranch)
 }
 
+func TestFailoverConnectionsShareNoXAResourceManager(t *testing.T) {
+	f := start(t)
+	// brokerID returns the ID that a client holds once it has logged in.
+	brokerID := func(name wire.ConnectionID, failover bool) (id string) {
+		c, err := openwiretest.Negotiate(f.dial())
+		if err != nil {
+			t.Fatal(err)
+		}
+		info := &wire.ConnectionInfo{ConnectionID: name, ClientID: string(name), FaultTolerant: failover}
+		info.ResponseRequired = true
+		if err := c.Write(info); err != nil {
+			t.Fatal(err)
+		}
+		for {
+			cmd, err := c.Read(time.Now().Add(openwiretest.Timeout))
+			if err != nil {
+				t.Fatal(err)
+			}
+			switch cmd := cmd.(type) {
+			case *wire.BrokerInfo:
+				id = cmd.BrokerID
+			case *wire.Response:
+				return id
+			}
+		}
+	}
+	shared := brokerID("a", false)
+	if other := brokerID("b", false); other != shared {
+		t.Errorf("plain connections have the broker IDs %s and %s", shared, other)
+	}
+	if first, second := brokerID("c", true), brokerID("d", true); first == second || first == shared {
+		t.Errorf("failover connections have the broker IDs %s and %s, and plain ones %s", first, second, shared)
+	}
+}
+
 func TestXABranchCommitsOnAnotherShard(t *testing.T) {
 	f, shards := startOnShard(t)
 	shards.Fill("qin", []int{2})
