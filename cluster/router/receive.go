@@ -240,9 +240,16 @@ func (p *poll) accept(pending *pendingReceive, received []delivery) ([]core.Deli
 		d.Seq = in.Receipt.Ref.Seq
 		// A session (o.Owner) was granted room for the whole batch before the call, and MaxBytes limits the batch. For a
 		// session, this call of Grant only reports the size, so its result is ignored.
-		if o.Grant != nil && !o.Grant(int64(len(in.Record))) && o.Owner == nil && i > 0 {
+		if o.Grant == nil || o.Grant(int64(len(in.Record))) || o.Owner != nil {
+			continue
+		}
+		if i > 0 {
 			pending.release(received[i:])
 			return out[:i], nil
+		}
+		if o.GrantFirst && !pending.replayable { // the client may already have the receipts of a replay
+			pending.release(received)
+			return nil, context.Canceled
 		}
 	}
 	return out, nil

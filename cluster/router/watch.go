@@ -2,12 +2,14 @@ package router
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 )
 
 // wakeTimeout is how long a shard reserves messages for a watch that has fired. If no receive follows, the next waiter
@@ -116,13 +118,13 @@ func (ws *servedWatches) get(peer *link.Peer, id uint64) *servedWatch {
 	defer ws.mu.Unlock()
 	w := ws.byID[id]
 	if w == nil {
-		w = new(servedWatch)
+		w = &servedWatch{wakeCaller: func() { wakeEvent.send(peer, id) }}
 		w.watch = core.NewWatch(func() {
 			w.woken.Store(true)
 			if old := w.timer.Swap(time.AfterFunc(wakeTimeout, w.passOn)); old != nil {
 				old.Stop()
 			}
-			wakeEvent.send(peer, id)
+			w.wakeCaller()
 		})
 		ws.byID[id] = w
 	}
@@ -153,17 +155,51 @@ type servedWatch struct {
 	timer  atomic.Pointer[time.Timer] // runs passOn
 	woken  atomic.Bool                // the watch has fired, and no receive has followed
 	closed atomic.Bool
+
+	wakeCaller   func()
+	refusedSince time.Time // when the wait for memory for a lease began, or zero; guarded by mu
 }
 
 // receive receives with the watch, which may be nil.
 func (w *servedWatch) receive(ctx context.Context, c *core.Client, name string, o core.ReceiveOptions) ([]core.Delivery, error) {
-	if w != nil {
-		w.mu.Lock()
-		defer w.unlock()
-		w.forgetWakeup()
-		o.Watch = w.watch
+	if w == nil {
+		out, _, err := receiveWithinBudget(ctx, c, name, o, time.Time{})
+		return out, err
 	}
-	return c.Receive(ctx, name, o, nil)
+	w.mu.Lock()
+	defer w.unlock()
+	w.forgetWakeup()
+	o.Watch = w.watch
+	out, refused, err := receiveWithinBudget(ctx, c, name, o, w.refusedSince)
+	if len(out) > 0 {
+		w.refusedSince = time.Time{}
+	}
+	if refused {
+		if w.refusedSince.IsZero() {
+			w.refusedSince = time.Now()
+		}
+		time.AfterFunc(budget.RetryPause(w.refusedSince), w.wakeCaller)
+	}
+	return out, err
+}
+
+// receiveWithinBudget limits a session's leases by the memory of this shard, which holds them. If it refuses the first
+// lease, it returns no error, and o.Watch does not fire. The session has waited for memory since the given time.
+func receiveWithinBudget(
+	ctx context.Context, c *core.Client, name string, o core.ReceiveOptions, since time.Time,
+) (out []core.Delivery, refused bool, err error) {
+	if owner := o.Owner; owner != nil {
+		o.GrantLease = func(held int) bool {
+			refused = !owner.Account.AdmitLease(held, since)
+			return !refused
+		}
+	}
+	out, err = c.Receive(ctx, name, o, nil)
+	if !refused || !errors.Is(err, context.Canceled) {
+		return out, false, err
+	}
+	o.Attachment.Pause() // let subscribers of lower priority have the messages
+	return nil, true, nil
 }
 
 func (w *servedWatch) forgetWakeup() {

@@ -5,6 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // Deliveries wait before they fill the pool. They wait only for memory that earlier deliveries hold, which is unsent
@@ -112,6 +114,17 @@ func (p *Pool) fits(n int, level int64) bool { return p.used.Load()+int64(n) <= 
 // MaySend reports whether messages of n bytes may join the account's output now. It reserves nothing.
 func (a *Account) MaySend(n int) bool { return a.maySend(outputKind, n, 0) }
 
+// AwaitSend pauses until MaySend(n) is true, for a request that began at the given time and is willing to wait that long,
+// but at least a second. It returns false if that time has passed or done is closed.
+func (a *Account) AwaitSend(done <-chan struct{}, n int, began time.Time, patience time.Duration) bool {
+	for wait.For(done, RetryPause(began)) && time.Since(began) <= max(patience, time.Second) {
+		if a.MaySend(n) {
+			return true
+		}
+	}
+	return false
+}
+
 // MayCopy is like MaySend for messages that are copied into the connection's own queue first. It leaves room for sending
 // the copies.
 func (a *Account) MayCopy(n int) bool {
@@ -164,6 +177,19 @@ func (a *Account) MayLease(held int) bool {
 	}
 	d, level := a.waitsFor(leaseKind)
 	return d == nil || a.pool.fits(0, level) || a.hasLeaseTurn()
+}
+
+// AdmitLease is like MayLease for a consumer that has waited since the given time, which is zero if it has not. It calls
+// ClaimLeaseTurn only after a wait, so that the consumers that are already waiting get the turn before its last holder.
+func (a *Account) AdmitLease(held int, since time.Time) bool {
+	if a.MayLease(held) {
+		return true
+	}
+	if since.IsZero() || time.Since(since) < MaxRetryPause {
+		return false
+	}
+	a.ClaimLeaseTurn()
+	return a.MayLease(held)
 }
 
 // ClaimLeaseTurn exempts the account from MayLease, unless another one has the turn. Consumers that acknowledge only

@@ -81,8 +81,8 @@ func (l *slowLink) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// dialSlowLink logs in as the writer, unless s names a user. The socket's options keep the kernel from buffering much.
-func dialSlowLink(t *testing.T, n *harness.Node, listener string, s session) (client, *slowLink) {
+// newSlowLink connects to addr. The socket's options keep the kernel from buffering much.
+func newSlowLink(t *testing.T, addr string) *slowLink {
 	dialer := net.Dialer{Control: func(_, _ string, raw syscall.RawConn) error {
 		var err error
 		controlErr := raw.Control(func(fd uintptr) {
@@ -91,10 +91,15 @@ func dialSlowLink(t *testing.T, n *harness.Node, listener string, s session) (cl
 		})
 		return errors.Join(controlErr, err)
 	}}
-	conn, err := dialer.Dial("tcp", n.Listeners[listener])
+	conn, err := dialer.Dial("tcp", addr)
 	must(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
-	link := &slowLink{Conn: conn}
+	return &slowLink{Conn: conn}
+}
+
+// dialSlowLink logs in as the writer, unless s names a user.
+func dialSlowLink(t *testing.T, n *harness.Node, listener string, s session) (client, *slowLink) {
+	link := newSlowLink(t, n.Listeners[listener])
 	timeout := func() time.Duration { return 4 * hangTimeout }
 	c, _, err := newActor(n.Listeners, writer).login(listenerNamed(listener), link, s, timeout, 0)
 	must(t, err)

@@ -1,10 +1,15 @@
 package admin
 
 import (
+	"context"
+	"encoding/base64"
+	"errors"
 	"fmt"
 	"net/http"
 	"sync"
+	"time"
 
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 )
 
@@ -26,6 +31,7 @@ type chargedWriter struct {
 	account *budget.Account
 	bytes   int
 	page    int // the part of bytes that was charged for messages in advance, and that Write has not used
+	output  int // the part of bytes that counts as unsent deliveries
 }
 
 func newChargedWriter(w http.ResponseWriter, r *http.Request) *chargedWriter {
@@ -70,12 +76,68 @@ func (c *chargedWriter) reservePage(n int) error {
 // not block. The caller takes the first message in any case, so that clients make progress; Write then charges it.
 func (c *chargedWriter) grantMessage(n int64) bool {
 	charge := bodyCopies * int(n)
-	if c.account.Oversized(int(n)) || c.page+charge > budget.SmallBytes && c.account.NearShare() {
+	if c.account.Oversized(int(n)) || c.pageFull(charge) {
 		return false
 	}
 	c.account.Add(charge)
 	c.bytes, c.page = c.bytes+charge, c.page+charge
 	return true
+}
+
+// receive receives and charges the messages of the response. If there is no memory for the first one, it waits for the
+// rest of o.Wait, or for a second if that is longer, and then returns none.
+func (c *chargedWriter) receive(ctx context.Context, client *core.Client, queue string, o core.ReceiveOptions) ([]core.Delivery, error) {
+	first := true
+	wanted := 0 // the charge that was refused
+	o.GrantFirst = true
+	o.Grant = func(n int64) bool {
+		if c.account.Oversized(int(n)) { // Write charges it
+			granted := first
+			first = false
+			return granted
+		}
+		charge := bodyCopies * base64.StdEncoding.EncodedLen(int(n))
+		if !c.account.MaySend(charge) {
+			wanted = charge
+			return false
+		}
+		if !first && c.pageFull(charge) {
+			return false
+		}
+		first = false
+		c.account.AddOutput(charge)
+		c.output += charge
+		c.bytes += charge
+		c.page += charge
+		return true
+	}
+	began := time.Now()
+	patience := o.Wait
+	for {
+		got, err := client.Receive(ctx, queue, o, nil)
+		if !errors.Is(err, context.Canceled) {
+			return got, err
+		}
+		c.releaseOutput() // of messages that were granted, but had expired
+		first = true
+		if !c.account.AwaitSend(ctx.Done(), wanted, began, patience) {
+			return nil, ctx.Err()
+		}
+		o.Wait = max(0, patience-time.Since(began))
+	}
+}
+
+// releaseOutput undoes the charges of receive.
+func (c *chargedWriter) releaseOutput() {
+	c.account.AddOutput(-c.output)
+	c.bytes -= c.output
+	c.output = 0
+	c.page = 0
+}
+
+// pageFull reports whether memory is too short to add a message with the given charge to the response.
+func (c *chargedWriter) pageFull(charge int) bool {
+	return c.page+charge > budget.SmallBytes && c.account.NearShare()
 }
 
 // Write sends part of the response. The bytes count against the memory budget until the request ends.
@@ -93,7 +155,10 @@ func (c *chargedWriter) Write(p []byte) (int, error) {
 // Unwrap lets an [http.ResponseController] reach the underlying writer.
 func (c *chargedWriter) Unwrap() http.ResponseWriter { return c.ResponseWriter }
 
-func (c *chargedWriter) close() { c.account.Add(-c.bytes) }
+func (c *chargedWriter) close() {
+	c.releaseOutput()
+	c.account.Add(-c.bytes)
+}
 
 // tryReserve charges n more bytes until the request ends. It fails if they are not available now.
 func (c *chargedWriter) tryReserve(n int) error {

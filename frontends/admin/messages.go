@@ -219,7 +219,6 @@ func (a *backend) receive(r *http.Request, b []byte) (int, any, error) {
 		Wait:      time.Duration(req.Wait),
 		AttemptID: req.AttemptID,
 		Alive:     func() bool { return r.Context().Err() == nil },
-		Grant:     callerOf(r).memory.grantMessage,
 	}
 	if req.Visibility != nil {
 		if *req.Visibility < 0 {
@@ -232,7 +231,7 @@ func (a *backend) receive(r *http.Request, b []byte) (int, any, error) {
 			return 0, nil, fmt.Errorf("%w: attempt_id requires a FIFO queue", core.ErrInvalidArgument)
 		}
 	}
-	got, err := a.clientFor(r).Receive(r.Context(), r.PathValue("queue"), o, nil)
+	got, err := callerOf(r).memory.receive(r.Context(), a.clientFor(r), r.PathValue("queue"), o)
 	if err != nil {
 		return 0, nil, err
 	}

@@ -123,18 +123,10 @@ func (k *Consumer) releaseRefused(batch []core.Delivery) []core.Delivery {
 
 // admitLease reports whether there is memory for one more unacknowledged message.
 func (k *Consumer) admitLease(held int) bool {
-	account, m := k.conn.Account, &k.memory
-	if account.MayLease(held) {
+	if k.conn.Account.AdmitLease(held, k.memory.since) {
 		return true
 	}
-	// Wait first, so that the consumers that are already waiting get the turn before its last holder does.
-	if !m.since.IsZero() && time.Since(m.since) >= budget.MaxRetryPause {
-		account.ClaimLeaseTurn()
-		if account.MayLease(held) {
-			return true
-		}
-	}
-	m.refuse(0)
+	k.memory.refuse(0)
 	return false
 }
 

@@ -12,9 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
-	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends"
-	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -174,26 +172,23 @@ func (req *request) receive(queue string, o core.ReceiveOptions) ([]core.Deliver
 }
 
 // receiveWithinBudget receives messages. If there is no memory for the first one, it waits for the rest of the request's
-// wait time, or for minMemoryWait if that is longer, and then returns none.
+// wait time, or for a second if that is longer, and then returns none.
 func (req *request) receiveWithinBudget(ctx context.Context, queue string, o core.ReceiveOptions) ([]core.Delivery, error) {
-	const minMemoryWait = time.Second
 	began := time.Now()
-	deadline := began.Add(max(o.Wait, minMemoryWait))
+	patience := o.Wait
 	for {
 		req.wanted = 0
 		deliveries, err := req.client.messages.Receive(ctx, queue, o, req.deliveries[:0])
 		if req.wanted == 0 || !errors.Is(err, context.Canceled) {
 			return deliveries, err
 		}
-		for room := false; !room; room = req.reservation.Account.MaySend(req.wanted) {
-			if !wait.For(ctx.Done(), budget.RetryPause(began)) || time.Now().After(deadline) {
-				return deliveries, ctx.Err()
-			}
+		if !req.reservation.Account.AwaitSend(ctx.Done(), req.wanted, began, patience) {
+			return deliveries, ctx.Err()
 		}
 		if !req.peerAlive() {
 			return deliveries, context.Canceled
 		}
-		o.Wait = max(0, min(o.Wait, time.Until(deadline)))
+		o.Wait = max(0, patience-time.Since(began))
 	}
 }
 

@@ -1,0 +1,144 @@
+package limits
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/tier"
+)
+
+// startTwoShards returns the primaries of a shard that stores no queue, and of the shard that stores all of them.
+func startTwoShards(t *testing.T) (entry, store *target) {
+	config := install(t).configure(t, t.TempDir(), brokerOptions{})
+	args := []string{"--config", config, "--memory-limit", "256MiB"}
+	for _, l := range listeners() {
+		if l.tls {
+			args = append(args, listenFlag(l), "127.0.0.1:0")
+		}
+	}
+	c := harness.StartShardsWith(t, 2, func(m *harness.Member) { m.Token = abusePassword }, args...)
+	primary := func(shard int) *target {
+		return &target{Node: c.Shards[shard].Primary().Node, admin: &http.Client{Timeout: hangTimeout}}
+	}
+	return primary(1), primary(0)
+}
+
+// sendLarge sends messages of 1 MiB to the queue a-q.
+func sendLarge(t *testing.T, b *target, count int) {
+	c, _ := dialSlowLink(t, b.Node, "stomp", session{})
+	for range count {
+		c.send(message{to: destination{queueKind, "a-q"}, body: strings.Repeat("x", 1<<20)})
+		must(t, c.sync())
+	}
+}
+
+func TestSlowRemoteSQSConsumersAreNotEvicted(t *testing.T) {
+	tier.Integration(t)
+	entry, store := startTwoShards(t)
+	clients := make([]client, 80)
+	sendLarge(t, store, len(clients))
+	for i := range clients {
+		c, link := dialSlowLink(t, entry.Node, "sqs", session{})
+		link.bytesPerSecond.Store(4 << 20)
+		clients[i] = c
+	}
+	consumeWithoutEviction(t, entry, clients, func(consumer client) {
+		c := consumer.(*sqsClient)
+		var out struct{ Messages []harness.SQSMessage }
+		c.call("ReceiveMessage", map[string]any{
+			"QueueUrl": sqsURL("a-q"), "WaitTimeSeconds": 20, "AttributeNames": []string{"All"},
+		}, &out)
+		if c.err != nil {
+			return
+		}
+		if len(out.Messages) != 1 || out.Messages[0].Attributes["ApproximateReceiveCount"] != "1" {
+			t.Errorf("got %d messages, want one on its first delivery", len(out.Messages))
+		}
+	})
+}
+
+// The prefetches together exceed the client budget of the shard that holds the leases.
+func TestRemoteWorkersAreNotEvicted(t *testing.T) {
+	tier.Integration(t)
+	const batch = 1000
+	entry, store := startTwoShards(t)
+	clients := make([]client, 280)
+	sendJobs(t, store, len(clients)*batch)
+	for i := range clients {
+		clients[i], _ = dialSlowLink(t, entry.Node, "stomp", session{})
+	}
+	holdUntil := time.Now().Add(5 * time.Second)
+	consumeWithoutEviction(t, store, clients, func(consumer client) {
+		c := consumer.(*stompClient)
+		c.write("SUBSCRIBE", "", "id", "s", "destination", "/queue/a-q", "ack", "client")
+		_ = c.sync() // sets c.err
+		for len(c.received) < batch && c.err == nil {
+			c.read()
+		}
+		if c.err == nil {
+			time.Sleep(time.Until(holdUntil))
+			c.write("ACK", "", "id", c.received[batch-1].Headers["ack"])
+			c.write("DISCONNECT", "")
+		}
+	})
+}
+
+// restConsumer receives over the REST API. Of the methods of client, it has only sync.
+type restConsumer struct {
+	client
+	link *slowLink
+	err  error
+}
+
+func (c *restConsumer) sync() error { return c.err }
+
+func (c *restConsumer) receiveOne() error {
+	req, err := http.NewRequest(http.MethodPost, "http://localhost/api/v1/queues/a-q/receive", strings.NewReader(`{"wait":"20s"}`))
+	if err != nil {
+		return err
+	}
+	req.Header.Set("Authorization", "Bearer "+abusePassword)
+	req.Header.Set("Content-Type", "application/json")
+	if err := req.Write(c.link); err != nil {
+		return err
+	}
+	res, err := http.ReadResponse(bufio.NewReader(c.link), req)
+	if err != nil {
+		return err
+	}
+	defer res.Body.Close()
+	body, err := io.ReadAll(res.Body)
+	if err != nil {
+		return err
+	}
+	var list admin.MessageList
+	if json.Unmarshal(body, &list) != nil || len(list.Messages) != 1 {
+		return fmt.Errorf("%s: %.200s", res.Status, bytes.TrimSpace(body))
+	}
+	return nil
+}
+
+func TestSlowRESTConsumersAreNotEvicted(t *testing.T) {
+	tier.Integration(t)
+	b := install(t).start(t, brokerOptions{memory: 256})
+	clients := make([]client, 40)
+	sendLarge(t, b, len(clients))
+	for i := range clients {
+		link := newSlowLink(t, b.Admin)
+		link.bytesPerSecond.Store(4 << 20)
+		clients[i] = &restConsumer{link: link}
+	}
+	consumeWithoutEviction(t, b, clients, func(consumer client) {
+		c := consumer.(*restConsumer)
+		c.err = c.receiveOne()
+	})
+}
