@@ -51,27 +51,13 @@ vulncheck: ## fail if the code can reach a known vulnerability (needs vuln.go.de
 	$(GO) run $(GOVULNCHECK) $(ARGS) ./...
 
 # Each test declares which of the following targets runs it; see package internal/tier.
-test-go integration-go race conformance: export LEASEMQ_BROKER := $(CURDIR)/bin/broker
-
-.PHONY: test test-go test-race
-test: lint ## run the linters and the tests that need only Go
-	@$(MAKE) --no-print-directory -j 2 test-go test-race
+test integration-go race conformance: export LEASEMQ_BROKER := $(CURDIR)/bin/broker
 
 PACKAGES := . ./core/... ./frontends/... ./storage/... ./configs/... ./plugins/... ./cmd/... ./internal/... ./cluster/... ./docs/examples/...
-test-go:
-	LEASEMQ_TIER=basic $(GO) test -count=1 -vet=off -p 4 -parallel 4 -timeout 15m $(PACKAGES) ./e2e/...
 
-# The race detector slows tests about tenfold. "make test" and "make integration" therefore use it only on the packages that
-# carry messages concurrently, and leave out their slowest tests. "make race" covers the rest.
-RACED             := ./core/budget ./frontends/push
-RACED_INTEGRATION := ./core ./frontends/amqp ./frontends/mqtt ./frontends/openwire ./frontends/stomp ./plugins/bridge ./cluster ./cluster/relay
-test-race:
-	@if echo '#include <stdlib.h>' | $$($(GO) env CC) -E - >/dev/null 2>&1; then \
-		echo "Running tests with the race detector."; \
-		LEASEMQ_TIER=basic $(RACE) -count=1 -short -timeout 15m $(RACED); \
-	else \
-		echo "Skipping the race detector, which needs a C compiler and the C library's headers."; \
-	fi
+.PHONY: test
+test: build ## run the tests that need only Go
+	LEASEMQ_TIER=basic $(GO) test -count=1 -vet=off -p 4 -parallel 4 -timeout 15m $(PACKAGES) ./e2e/...
 
 .PHONY: deps
 deps: ## list and install what "make integration" needs (Debian, Ubuntu): databases, a browser, third-party clients
@@ -84,8 +70,12 @@ integration: deps build docs ## install other clients, databases and a browser, 
 integration-go:
 	LEASEMQ_TIER=integration .ci/tier Integration -p 4 -parallel 4
 
+# The race detector slows tests about tenfold. "make integration" therefore uses it only on the packages that carry
+# messages concurrently, and leaves out their slowest tests. "make race" covers the rest.
+RACED := ./core ./core/budget ./frontends/push ./frontends/amqp ./frontends/mqtt ./frontends/openwire ./frontends/stomp \
+	./plugins/bridge ./cluster ./cluster/relay
 integration-race:
-	LEASEMQ_TIER=integration $(RACE) -count=1 -short -timeout 45m $(RACED_INTEGRATION)
+	LEASEMQ_TIER=integration $(RACE) -count=1 -short -timeout 45m $(RACED)
 
 .PHONY: race
 race: deps build ## run the tests of every package with the race detector (about an hour)
