@@ -50,7 +50,7 @@ lint: build ## go vet, staticcheck, gofumpt
 vulncheck: ## fail if the code can reach a known vulnerability (needs vuln.go.dev; add flags with ARGS)
 	$(GO) run $(GOVULNCHECK) $(ARGS) ./...
 
-# Each test declares which of the following targets runs it; see package internal/tier.
+# Each test declares which of the following targets runs it; see package internal/testing/tier.
 test integration-go race conformance: export LEASEMQ_BROKER := $(CURDIR)/bin/broker
 
 PACKAGES := . ./core/... ./frontends/... ./storage/... ./configs/... ./plugins/... ./cmd/... ./internal/... ./cluster/... ./docs/examples/...
@@ -83,7 +83,7 @@ race: deps build ## run the tests of every package with the race detector (about
 
 .PHONY: bench
 bench: build ## build bin/broker-bench and benchmark the core, SQS, STOMP and MQTT
-	$(GO) build -o bin/broker-bench ./cmd/broker-bench
+	$(GO) build -o bin/broker-bench ./e2e/bench
 	./bin/broker-bench core --duration $(BENCH_TIME)
 	for protocol in sqs stomp mqtt; do \
 		./bin/broker-bench $$protocol --spawn --duration $(BENCH_TIME) || exit 1; \
@@ -92,7 +92,7 @@ bench: build ## build bin/broker-bench and benchmark the core, SQS, STOMP and MQ
 .PHONY: compare
 compare: build ## install other brokers, benchmark them and update the results in the documentation (add flags with ARGS)
 	.ci/compare
-	$(GO) build -o bin/broker-bench ./cmd/broker-bench
+	$(GO) build -o bin/broker-bench ./e2e/bench
 	ulimit -n 16384 && ./bin/broker-bench compare --update $(ARGS)
 
 .PHONY: soak

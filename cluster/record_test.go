@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core/change"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 func record(kind Kind, body []byte) *Record {

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/meter"
+	"github.com/leasemq/broker/core/internal/meter"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // survey returns the totals and the activity of each visited queue.

@@ -13,7 +13,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // TestModel runs random operations on an engine with real storage and fake time, and compares the observable

@@ -9,9 +9,9 @@ import (
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/internal/lanes"
+	"github.com/leasemq/broker/core/internal/meter"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
-	"github.com/leasemq/broker/core/meter"
 )
 
 // QueueStats holds a queue's counters. Messages is the sum of Ready, InFlight and Delayed, except while deletions are

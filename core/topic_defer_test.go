@@ -15,7 +15,7 @@ import (
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // costly returns s with a filter that needs more than any allowance for bodies that start with "costly". It takes the given

@@ -37,7 +37,7 @@
 //   - LEASEMQ_POLLS: concurrent long polls in the scale test (1,000)
 //   - LEASEMQ_SOAK=1: run more iterations, and enable slow tests such as cluster disk faults
 //   - LEASEMQ_SEED: seed for randomized tests, which log the seed they use
-//   - LEASEMQ_TIER: the highest tier to run, which is basic, integration or slow; see package internal/tier
+//   - LEASEMQ_TIER: the highest tier to run, which is basic, integration or slow; see package internal/testing/tier
 //   - LEASEMQ_PYTHON_OLD: interpreter with an old boto3 (/usr/bin/python3)
 //   - LEASEMQ_PYTHON_NEW: interpreter with a new boto3 (.cache/venv/bin/python)
 //   - LEASEMQ_PYTHON_STOMP: interpreter with stomp.py (/usr/bin/python3)

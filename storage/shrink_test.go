@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/change"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // shrinkStore is a store whose memtables and slack are divided by a scale. It needs fake time.

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // tappedListener reports each accepted connection, so that a test can break it.

@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasemq/broker/cmd/cli/internal/activemq"
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/configs/activemq"
 	"github.com/leasemq/broker/configs/elasticmq"
 	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/plugins"

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/configs/hocon"
+	"github.com/leasemq/broker/configs/elasticmq/internal/hocon"
 )
 
 // ElasticMQ's defaults.

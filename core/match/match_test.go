@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core/match"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 func TestMatches(t *testing.T) {

@@ -12,10 +12,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasemq/broker/cluster/clustertest"
-	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/internal/testing/postgrestest"
+	"github.com/leasemq/broker/internal/testing/tier"
 	"github.com/leasemq/broker/plugins/bridge"
 )
 

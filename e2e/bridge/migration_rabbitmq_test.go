@@ -14,9 +14,9 @@ import (
 
 	"github.com/Azure/go-amqp"
 
-	"github.com/leasemq/broker/cluster/clustertest"
-	"github.com/leasemq/broker/cmd/broker-bench/servers"
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/e2e/servers"
+	"github.com/leasemq/broker/internal/testing/clustertest"
 	"github.com/leasemq/broker/plugins/bridge"
 )
 

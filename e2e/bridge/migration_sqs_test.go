@@ -16,7 +16,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 
-	"github.com/leasemq/broker/cmd/broker-bench/servers"
+	"github.com/leasemq/broker/e2e/servers"
 )
 
 const migrationGroups = 5

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasemq/broker/cluster/clustertest"
-	"github.com/leasemq/broker/cmd/broker-bench/servers"
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/e2e/servers"
+	"github.com/leasemq/broker/internal/testing/clustertest"
 	"github.com/leasemq/broker/plugins/bridge"
 )
 
@@ -80,9 +80,9 @@ type exampleSite struct {
 }
 
 func startExampleSites(t *testing.T, n int) []*exampleSite {
-	example, err := os.ReadFile("../../configs/activemq.yaml")
+	example, err := os.ReadFile("../../cmd/cli/internal/activemq.yaml")
 	must(t, err)
-	acl, err := os.ReadFile("../../configs/activemq.acl")
+	acl, err := os.ReadFile("../../cmd/cli/internal/activemq.acl")
 	must(t, err)
 	aclFile := configFile(t, "%s\ngroup sites\nmember site\nbridge\nqueue all *\ntopic readwrite #\n", acl)
 	users := filepath.Join(t.TempDir(), "users")

@@ -11,8 +11,8 @@ import (
 
 	"github.com/Azure/go-amqp"
 
-	"github.com/leasemq/broker/cmd/broker-bench/servers"
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/e2e/servers"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/plugins/bridge"
 )

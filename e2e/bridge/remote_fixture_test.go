@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/leasemq/broker/cmd/broker-bench/servers"
+	"github.com/leasemq/broker/e2e/servers"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/plugins/bridge"
 )

@@ -7,10 +7,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasemq/broker/cluster/clustertest"
-	"github.com/leasemq/broker/cmd/broker-bench/servers"
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/e2e/servers"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/testing/clustertest"
 	"github.com/leasemq/broker/plugins/bridge"
 )
 

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/cluster/clustertest"
-	"github.com/leasemq/broker/cmd/broker-bench/servers"
+	"github.com/leasemq/broker/e2e/servers"
+	"github.com/leasemq/broker/internal/testing/clustertest"
 	"github.com/leasemq/broker/plugins/bridge"
 )
 

@@ -6,8 +6,8 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/leasemq/broker/cmd/broker-bench/servers"
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/e2e/servers"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/plugins/bridge"
 )

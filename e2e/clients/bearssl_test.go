@@ -22,7 +22,7 @@ import (
 	"github.com/coder/websocket"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // TestBearSSLWithSmallBuffer uses a receive buffer of 1 KiB, as firmware for the ESP8266 does.

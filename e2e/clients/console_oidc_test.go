@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // TestConsoleSingleSignOn logs in through oidc-provider, which the script starts. The console is behind a reverse proxy

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // TestConsoleInABrowser drives the web console in a browser. It enters names and message bodies that contain HTML, to

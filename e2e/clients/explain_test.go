@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // backlogs fills queues whose messages do not move for different reasons. The flags apply to each queue. The result is

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // TestOldBoto3 tests the broker with an old boto3 version, which uses the SQS Query protocol and its XML responses.

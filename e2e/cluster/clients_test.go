@@ -20,7 +20,7 @@ import (
 	"github.com/eclipse/paho.golang/paho"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // clientFailoverTimeout bounds a client's whole workload, including the failover.

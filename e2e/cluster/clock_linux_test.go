@@ -7,7 +7,7 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/admin"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // Shards use the timestamps of definitions to decide whether shard 0 has lost its data or holds another cluster's, so one

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // TestDamageScenarios reproduces faults that caused data loss or an outage in the past. The scenarios spend most of

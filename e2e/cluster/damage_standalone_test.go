@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // salvageRemedy is the command that a standalone broker must suggest when it finds that its store is damaged.

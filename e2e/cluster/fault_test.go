@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/history"
 	"github.com/leasemq/broker/internal/status"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // loadStep is the number of sends, and also the number of deletes, that a test waits for before and after each fault.

@@ -12,10 +12,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/slowdisk"
 	"github.com/leasemq/broker/internal/status"
+	"github.com/leasemq/broker/internal/testing/postgrestest"
+	"github.com/leasemq/broker/internal/testing/slowdisk"
 )
 
 // deployment is a kind of cluster.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // startGrayForLargest starts a cluster with the highest max_message_size, and returns a body of that size.

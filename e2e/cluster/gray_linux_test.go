@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/slowdisk"
 	"github.com/leasemq/broker/internal/status"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/slowdisk"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // diskProblem matches a problem that blames a disk.

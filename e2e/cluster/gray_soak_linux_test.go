@@ -13,7 +13,7 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/history"
-	"github.com/leasemq/broker/internal/slowdisk"
+	"github.com/leasemq/broker/internal/testing/slowdisk"
 )
 
 // Most faults of the gray soak last a few seconds. A long fault lasts three periods, which exceed 30 s.

@@ -10,10 +10,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/internal/status"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/postgrestest"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // newBroker prepares another broker with the settings of node a. It does not start the broker.

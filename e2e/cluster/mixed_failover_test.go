@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // defaultFailovers is the number of failovers unless LEASEMQ_KILLS is set.

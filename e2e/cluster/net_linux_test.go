@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // lanPrefix is the start of every IP address in the test network. It lies in the range reserved for network benchmarks

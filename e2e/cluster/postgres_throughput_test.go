@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/leasemq/broker/cluster/postgrestest"
+	"github.com/leasemq/broker/internal/testing/postgrestest"
 )
 
 // TestPostgresThroughput compares the throughput of two setups:
@@ -22,7 +22,7 @@ func TestPostgresThroughput(t *testing.T) {
 		t.Skip("requires LEASEMQ_BENCH_TIME, such as 10s")
 	}
 	bench := filepath.Join(t.TempDir(), "broker-bench")
-	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", bench, "../../cmd/broker-bench").CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", bench, "../../e2e/bench").CombinedOutput(); err != nil {
 		t.Fatalf("build broker-bench: %v\n%s", err, out)
 	}
 	loopback := func(string) placement { return placement{} }

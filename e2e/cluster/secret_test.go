@@ -8,9 +8,9 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/postgrestest"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // writeSecrets creates two cluster secret files and returns their paths.

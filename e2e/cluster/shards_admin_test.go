@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // awaitOutput repeats a broker command on a node until its output matches the pattern, whatever the exit code.

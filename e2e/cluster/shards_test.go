@@ -11,7 +11,7 @@ import (
 	"github.com/coder/websocket"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // runOn retries a broker command against the node's admin API until it succeeds, and returns the output.

@@ -18,7 +18,7 @@ import (
 	"github.com/prometheus/procfs"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // snsArgs returns the arguments of a broker that may call endpoints on loopback, with additional configuration.

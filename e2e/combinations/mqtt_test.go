@@ -11,7 +11,7 @@ import (
 
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/mqtt"
-	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
+	"github.com/leasemq/broker/internal/testing/mqtttest"
 )
 
 func mqttDriver() *driver {

@@ -12,10 +12,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasemq/broker/cluster/mysqltest"
-	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/mysqltest"
+	"github.com/leasemq/broker/internal/testing/postgrestest"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // A backend is a place for the replication log. Its archive has each node's data directory, facts.json and, for a

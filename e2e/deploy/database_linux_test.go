@@ -8,8 +8,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/leasemq/broker/cluster/mysqltest"
-	"github.com/leasemq/broker/cluster/postgrestest"
+	"github.com/leasemq/broker/internal/testing/mysqltest"
+	"github.com/leasemq/broker/internal/testing/postgrestest"
 )
 
 // startDatabase starts a "mysql" or "postgres" server, and returns a URL with which containers can reach it. The

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasemq/broker/cmd/broker-bench/servers"
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/e2e/servers"
 )
 
 func TestMain(m *testing.M) {

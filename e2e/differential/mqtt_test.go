@@ -15,9 +15,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/leasemq/broker/cmd/broker-bench/servers"
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
+	"github.com/leasemq/broker/e2e/servers"
+	"github.com/leasemq/broker/internal/testing/mqtttest"
 )
 
 // TestMosquitto runs each scenario in testdata/mqtt.txt against Mosquitto and LeaseMQ, and compares the results. Both

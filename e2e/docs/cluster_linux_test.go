@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // TestGeneratedClusterRuns follows the instructions that "broker init --cluster" prints. The ports are fixed, so each

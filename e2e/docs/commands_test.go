@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // prelude is the shell code that runs before the examples of each page. It turns every "make" command into a dry run.

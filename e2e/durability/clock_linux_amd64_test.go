@@ -18,11 +18,11 @@ import (
 
 	"github.com/eclipse/paho.golang/paho"
 
-	"github.com/leasemq/broker/cluster/mysqltest"
-	"github.com/leasemq/broker/cluster/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/admin"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/mysqltest"
+	"github.com/leasemq/broker/internal/testing/postgrestest"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // beyondRetention exceeds the four days for which an SQS queue keeps messages.

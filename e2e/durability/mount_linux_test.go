@@ -4,7 +4,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // mountDisk mounts a tmpfs of the given size at dir until the test ends.

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // Link describes the connection of one node to a LAN. It applies in both directions, and also to clients. The zero value

@@ -17,10 +17,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/frontends/admin"
-	"github.com/leasemq/broker/internal/slowdisk"
 	"github.com/leasemq/broker/internal/status"
+	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/internal/testing/slowdisk"
 )
 
 // Timing of status requests.

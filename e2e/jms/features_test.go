@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // results runs a Java test program. It returns the result of each test by name: "ok" or a description of the failure.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 const day = 24 * time.Hour

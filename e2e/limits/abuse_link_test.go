@@ -3,7 +3,7 @@ package limits
 import (
 	"testing"
 
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // linkFlood fills the queue of a topic link that the victim publishes to as well.

@@ -10,7 +10,7 @@ import (
 	"github.com/eclipse/paho.golang/packets"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // Parameters of the MQTT scale tests. The Soak values apply when LEASEMQ_SOAK=1.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // TestSNSReachesManyQueues publishes as a user with an ACL, within 1 GiB, before and after a crash. A soak run has 5,000 queues.

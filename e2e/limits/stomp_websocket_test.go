@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // wsFrame encodes a WebSocket frame, masked as the protocol requires for a client. The caller supplies the frame's

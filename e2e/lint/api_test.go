@@ -55,7 +55,7 @@ func readText(t *testing.T, name string) string {
 
 // eachSource parses the product's Go files, without tests and benchmark programs.
 func eachSource(t *testing.T, visit func(folder string, f *ast.File)) {
-	skipped := regexp.MustCompile(`^(docs|e2e|cmd/broker-bench|\..+)$|/testdata$`)
+	skipped := regexp.MustCompile(`^(docs|e2e|e2e/bench|\..+)$|/testdata$`)
 	err := fs.WalkDir(os.DirFS("../.."), ".", func(p string, d fs.DirEntry, err error) error {
 		switch top, _, _ := strings.Cut(p, "/"); {
 		case err != nil:

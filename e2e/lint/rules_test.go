@@ -49,7 +49,7 @@ type importRule struct {
 
 // sharedLeaves returns the packages that all code may import. They import nothing from this module.
 func sharedLeaves() []string {
-	return []string{"internal/bulk", "internal/claims", "internal/connlimit", "internal/cowmap", "internal/errmatch", "internal/fairshare", "internal/loglimit", "internal/metric", "internal/printable", "internal/tier", "internal/wait"}
+	return []string{"internal/bulk", "internal/claims", "internal/connlimit", "internal/cowmap", "internal/errmatch", "internal/fairshare", "internal/loglimit", "internal/metric", "internal/printable", "internal/testing/tier", "internal/wait"}
 }
 
 // pureFolder holds decisions that a simulation drives, so its code must not use a network, a clock or a file system.
@@ -86,8 +86,8 @@ func importRules() []importRule {
 		{"cluster/router", []string{"core/...", "cluster/internal/link"}, []string{"cluster/..."}},
 		{"cluster/relay", []string{"core/budget"}, []string{"frontends"}},
 		{"cluster", []string{"core/...", "cluster/...", "internal/fsync", "internal/hostaddr", "internal/status"}, []string{"storage"}},
-		{"configs/hocon", nil, nil},
-		{"configs/activemq", []string{"configs", "core/match", "core/selector", "plugins/passwd"}, []string{"core/access"}},
+		{"configs/elasticmq/internal/hocon", nil, nil},
+		{"cmd/cli/internal/activemq", []string{"configs", "core/match", "core/selector", "plugins/passwd"}, []string{"core/access"}},
 		{"configs", []string{"configs/..."}, []string{"frontends/...", "plugins/passwd", "plugins/advisory"}},
 		{"frontends/frontendtest", []string{"core/...", "frontends", "plugins", "plugins/plugintest", "storage"}, nil},
 		{
@@ -102,14 +102,14 @@ func importRules() []importRule {
 		},
 		{
 			"frontends/sns",
-			[]string{"core/...", "configs", "plugins", "frontends/awswire", "frontends/sns/filter"},
+			[]string{"core/...", "configs", "plugins", "frontends/awswire", "frontends/sns/internal/filter"},
 			[]string{"storage", "cluster/router/...", "frontends/...", "plugins/plugintest"},
 		},
-		{"frontends/admin/jolokia", []string{"core/...", "plugins/advisory"}, nil},
+		{"frontends/admin/internal/jolokia", []string{"core/...", "plugins/advisory"}, nil},
 		{
 			"frontends/admin",
 			[]string{"core/...", "configs", "plugins", "frontends", "frontends/admin/...", "frontends/awswire", "frontends/transcode", "internal/definitions", "internal/explain", "internal/queuesettings", "internal/status"},
-			[]string{".", "storage", "cluster/clustertest", "cluster/router/...", "frontends/frontendtest", "plugins/plugintest"},
+			[]string{".", "storage", "internal/testing/clustertest", "cluster/router/...", "frontends/frontendtest", "plugins/plugintest"},
 		},
 		{
 			"frontends/*",
@@ -141,15 +141,15 @@ func importRules() []importRule {
 		{"internal/filewatch", nil, nil},
 		{"internal/dirlock", nil, nil},
 		{"internal/fsync", nil, nil},
-		{"internal/hostaddr", nil, []string{"cluster/clustertest"}},
+		{"internal/hostaddr", nil, []string{"internal/testing/clustertest"}},
 		{"internal/loglimit", nil, nil},
 		{"internal/metric", nil, nil},
 		{"internal/printable", nil, nil},
-		{"internal/slowdisk", nil, nil},
+		{"internal/testing/slowdisk", nil, nil},
 		{"internal/status", nil, nil},
 		{"internal/explain", []string{"core/event", "core/inspect", "core/settings", "plugins"}, nil},
 		{"internal/queuesettings", []string{"core", "core/match", "core/settings", "configs"}, nil},
-		{"internal/tier", nil, nil},
+		{"internal/testing/tier", nil, nil},
 		{"internal/wait", nil, nil},
 		{"cmd", anything, nil},
 		{"e2e", anything, nil},
@@ -163,16 +163,16 @@ func importRules() []importRule {
 // removed.
 func exceptions() map[string]string {
 	return map[string]string{
-		"core: interface Router has":                                  "the router takes over most operations of core.Client",
-		"cmd/cli/version.go: package-level var version":               "the linker sets it: -ldflags -X needs a variable",
-		"cmd/cli/version.go: package-level var revision":              "the linker sets it: -ldflags -X needs a variable",
-		"frontends/admin/console/console.go: package-level var":       "go:embed needs a variable",
-		"cluster/internal/postgres/conn.go: package-level var schema": "go:embed needs a variable",
-		"cluster/internal/mysql/conn.go: package-level var schema":    "go:embed needs a variable",
-		"cluster/internal/natstest/main.go: package-level var":        "go:linkname needs a variable",
-		"frontends/admin/openapi.go: package-level var":               "go:embed needs a variable",
-		"internal/queuesettings/settings.go: package-level var":       "read-only tables that are built once, by reflection",
-		"cmd/cli/serve.go: package-level var spareThreads":            "GOMAXPROCS must be raised only once per process",
+		"core: interface Router has":                                     "the router takes over most operations of core.Client",
+		"cmd/cli/version.go: package-level var version":                  "the linker sets it: -ldflags -X needs a variable",
+		"cmd/cli/version.go: package-level var revision":                 "the linker sets it: -ldflags -X needs a variable",
+		"frontends/admin/internal/console/console.go: package-level var": "go:embed needs a variable",
+		"cluster/internal/postgres/conn.go: package-level var schema":    "go:embed needs a variable",
+		"cluster/internal/mysql/conn.go: package-level var schema":       "go:embed needs a variable",
+		"cluster/internal/natstest/main.go: package-level var":           "go:linkname needs a variable",
+		"frontends/admin/openapi.go: package-level var":                  "go:embed needs a variable",
+		"internal/queuesettings/settings.go: package-level var":          "read-only tables that are built once, by reflection",
+		"cmd/cli/serve.go: package-level var spareThreads":               "GOMAXPROCS must be raised only once per process",
 	}
 }
 
@@ -218,7 +218,7 @@ func TestRulesDetectViolations(t *testing.T) {
 		"a plugin imports a frontend":     {"plugins/p/a.go", imports("/frontends"), "plugins/p/a.go: imports frontends"},
 		"configs imports core":            {"configs/a.go", imports("/core"), "configs/a.go: imports core"},
 		"a selector imports core":         {"core/selector/a.go", imports("/core"), "core/selector/a.go: imports core"},
-		"hocon imports configs":           {"configs/hocon/a.go", imports("/configs"), "configs/hocon/a.go: imports configs"},
+		"hocon imports configs":           {"configs/elasticmq/internal/hocon/a.go", imports("/configs"), "configs/elasticmq/internal/hocon/a.go: imports configs"},
 		"the root imports cmd":            {"a.go", imports("/cmd/cli"), "a.go: imports cmd/cli"},
 		"a folder without a rule":         {"util/a.go", doc, "util: no import rule"},
 		"a test imports another frontend": {"frontends/sqs/a_test.go", imports("/frontends/stomp"), "frontends/sqs/a_test.go: imports frontends/stomp"},

@@ -23,7 +23,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/slowdisk"
+	"github.com/leasemq/broker/internal/testing/slowdisk"
 )
 
 const (

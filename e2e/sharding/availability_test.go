@@ -12,7 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // ledger maps the body of each message that a queue must still deliver to true.

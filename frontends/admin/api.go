@@ -15,7 +15,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends/admin/sso"
+	"github.com/leasemq/broker/frontends/admin/internal/sso"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/plugins"

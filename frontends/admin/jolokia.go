@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasemq/broker/frontends/admin/jolokia"
+	"github.com/leasemq/broker/frontends/admin/internal/jolokia"
 )
 
 const (

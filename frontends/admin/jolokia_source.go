@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends/admin/jolokia"
+	"github.com/leasemq/broker/frontends/admin/internal/jolokia"
 )
 
 // subscriptionBytes estimates the memory that a Jolokia request needs for a subscription, not counting its names.

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/frontends/admin"
-	"github.com/leasemq/broker/frontends/admin/jolokia"
+	"github.com/leasemq/broker/frontends/admin/internal/jolokia"
 )
 
 const (

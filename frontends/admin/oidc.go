@@ -9,7 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
-	"github.com/leasemq/broker/frontends/admin/sso"
+	"github.com/leasemq/broker/frontends/admin/internal/sso"
 	"github.com/leasemq/broker/plugins"
 )
 

@@ -13,7 +13,7 @@ import (
 	gocmp "github.com/google/go-cmp/cmp"
 
 	"github.com/leasemq/broker/internal/status"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 func loadDocument(t *testing.T, build func() ([]byte, error)) *openapi3.T {

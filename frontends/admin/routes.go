@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/leasemq/broker/frontends/admin/console"
+	"github.com/leasemq/broker/frontends/admin/internal/console"
 )
 
 // role is a level of access to the admin API. Each role has all permissions of the lower roles. The zero value is

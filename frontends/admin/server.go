@@ -22,7 +22,7 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends"
-	"github.com/leasemq/broker/frontends/admin/sso"
+	"github.com/leasemq/broker/frontends/admin/internal/sso"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/plugins"
 )

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/leasemq/broker/frontends/admin/jolokia"
+	"github.com/leasemq/broker/frontends/admin/internal/jolokia"
 )
 
 // CodeStandby is the Error.Code with which a standby on a shared directory responds to every API request.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/frontends/admin"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 const (

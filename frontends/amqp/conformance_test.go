@@ -9,10 +9,10 @@ import (
 
 	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/frontends/amqp"
-	"github.com/leasemq/broker/frontends/amqp/amqptest"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/frontendtest"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/amqptest"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 func TestConformance(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/mochi-mqtt/server/v2/packets"
 
-	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
+	"github.com/leasemq/broker/internal/testing/mqtttest"
 )
 
 // BenchmarkRoundTrip publishes and receives over loopback, with 100 messages in flight and an in-memory

@@ -6,8 +6,8 @@ import (
 
 	"github.com/mochi-mqtt/server/v2/packets"
 
-	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/internal/testing/mqtttest"
 )
 
 func TestEncoderAliasesAndSizeLimit(t *testing.T) {

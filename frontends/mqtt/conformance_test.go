@@ -14,7 +14,7 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 
 	"github.com/leasemq/broker/frontends/frontendtest"
-	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
+	"github.com/leasemq/broker/internal/testing/mqtttest"
 )
 
 func TestConformance(t *testing.T) { conformanceSuite().Run(t) }

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/frontends/frontendtest"
-	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
+	"github.com/leasemq/broker/internal/testing/mqtttest"
 )
 
 // seeds returns typical client packet streams.

@@ -8,7 +8,7 @@ import (
 	"github.com/coder/websocket"
 	"github.com/mochi-mqtt/server/v2/packets"
 
-	"github.com/leasemq/broker/frontends/mqtt/mqtttest"
+	"github.com/leasemq/broker/internal/testing/mqtttest"
 )
 
 func dialWebSocket(t *testing.T, address string) *websocket.Conn {

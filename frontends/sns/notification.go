@@ -22,7 +22,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/awswire"
-	"github.com/leasemq/broker/frontends/sns/filter"
+	"github.com/leasemq/broker/frontends/sns/internal/filter"
 )
 
 // The types of messages to subscribers.

@@ -23,7 +23,7 @@ import (
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/awswire"
-	"github.com/leasemq/broker/frontends/sns/filter"
+	"github.com/leasemq/broker/frontends/sns/internal/filter"
 )
 
 // Limits of subscriptions.

@@ -9,7 +9,7 @@ import (
 	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
-	"github.com/leasemq/broker/frontends/sqs/sigv4"
+	"github.com/leasemq/broker/frontends/sqs/internal/sigv4"
 )
 
 // maxDiscardBytes is the largest request body that is read and discarded after authentication fails. Discarding the

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/frontends/frontendtest"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // protocol is one of the two SQS protocols: AWS JSON or Query.

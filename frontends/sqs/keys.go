@@ -3,7 +3,7 @@ package sqs
 import (
 	"cmp"
 
-	"github.com/leasemq/broker/frontends/sqs/sigv4"
+	"github.com/leasemq/broker/frontends/sqs/internal/sigv4"
 	"github.com/leasemq/broker/internal/cowmap"
 	"github.com/leasemq/broker/plugins"
 )

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/frontends/frontendtest"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // waitUnbuffered waits until the server no longer holds any large response in memory.

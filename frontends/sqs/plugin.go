@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/leasemq/broker/frontends/awswire"
-	"github.com/leasemq/broker/frontends/sqs/sigv4"
+	"github.com/leasemq/broker/frontends/sqs/internal/sigv4"
 	"github.com/leasemq/broker/plugins"
 )
 

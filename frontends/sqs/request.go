@@ -20,7 +20,7 @@ import (
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/bufpool"
-	"github.com/leasemq/broker/frontends/sqs/sigv4"
+	"github.com/leasemq/broker/frontends/sqs/internal/sigv4"
 	"github.com/leasemq/broker/plugins"
 )
 

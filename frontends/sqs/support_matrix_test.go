@@ -11,7 +11,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 var update = flag.Bool("update", false, "write docs/sqs-reference.md and the list in docs/migrating-from-sqs.md")

@@ -13,12 +13,12 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
-	"github.com/leasemq/broker/frontends/amqp/amqptest"
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	amqp "github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/openwire/jms"
 	openwire "github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/frontends/transcode"
+	"github.com/leasemq/broker/internal/testing/amqptest"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/internal/testing/clustertest"
 )
 
 // foreign is an address that does not belong to this machine. It comes from a range reserved for documentation.

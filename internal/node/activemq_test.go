@@ -19,13 +19,13 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/frontendtest"
-	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	internal "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/testing/openwiretest"
 	"github.com/leasemq/broker/storage"
 )
 
-// exampleNode runs configs/activemq.yaml with fake time, an in-memory disk and in-memory sockets.
+// exampleNode runs cmd/cli/internal/activemq.yaml with fake time, an in-memory disk and in-memory sockets.
 type exampleNode struct {
 	*broker.Node
 	t       *testing.T
@@ -37,8 +37,8 @@ type exampleNode struct {
 func withActiveMQExample(t *testing.T, test func(*testing.T, *exampleNode), overrides ...string) {
 	users := filepath.Join(t.TempDir(), "users")
 	writeUsers(t, users, "admin", "p", "app", "p", "guest", "p")
-	overrides = append(overrides, "users_file="+users, "acl_file=../../configs/activemq.acl", "storage.dir="+t.TempDir())
-	l, err := configs.Load(configs.Sources{File: "../../configs/activemq.yaml", Set: overrides}, internal.Sections(broker.Standard())...)
+	overrides = append(overrides, "users_file="+users, "acl_file=../../cmd/cli/internal/activemq.acl", "storage.dir="+t.TempDir())
+	l, err := configs.Load(configs.Sources{File: "../../cmd/cli/internal/activemq.yaml", Set: overrides}, internal.Sections(broker.Standard())...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,9 +9,9 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/internal/status"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // All nodes restart at new addresses. Two nodes learn the third one's address while their embedded NATS servers are

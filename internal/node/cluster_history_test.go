@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/internal/status"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // quarantinedStores returns the number of stores in node i's quarantine directory.

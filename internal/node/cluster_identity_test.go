@@ -15,9 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/internal/status"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // disguiseCopy makes a copied data directory look like a snapshot of the whole disk, which a node cannot recognize. It

@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/leasemq/broker/frontends/admin/openapitest"
+	"github.com/leasemq/broker/internal/testing/openapitest"
 )
 
 // TestMain validates the admin API traffic of http.DefaultClient against the OpenAPI document. Unlike the tests of

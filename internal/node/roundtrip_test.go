@@ -15,7 +15,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/queuesettings"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // sampleValues returns JSON values for a queue setting, both inside and outside its range.

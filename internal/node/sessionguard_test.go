@@ -10,8 +10,8 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/frontends/admin"
-	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/internal/testing/openwiretest"
 )
 
 // subscribeEveryWay opens each kind of subscription to the topic "t". It returns the clients that stay connected.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 func TestHungDiskFailsLiveness(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/internal/definitions"
 	internal "github.com/leasemq/broker/internal/node"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // consoleSession logs in with a token, and returns a function that sends GET requests with the session's cookie.

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // probe is a tracer that calls a function when a publish ends, and panics on every delivery.

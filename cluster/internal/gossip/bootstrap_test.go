@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/internal/testing/clustertest"
 )
 
 // Five nodes vote in random order, each with a partial and outdated view of the others. No node learns of another

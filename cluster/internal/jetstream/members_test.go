@@ -13,9 +13,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/core/change"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/internal/testing/tier"
 	"github.com/leasemq/broker/internal/wait"
 )
 

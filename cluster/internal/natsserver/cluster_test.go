@@ -10,9 +10,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/internal/natstest"
+	"github.com/leasemq/broker/internal/testing/clustertest"
 	"github.com/leasemq/broker/internal/wait"
 )
 

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/internal/identity"
+	"github.com/leasemq/broker/internal/testing/clustertest"
 )
 
 // logCounter counts the log messages that contain its text.

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // The time spent reading the log at startup must not count toward the startup timeout. To simulate a slow disk, the

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/cluster/internal/jetstream"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // mountDisk mounts a small file system at dir until the test ends. The returned function fills or frees it.

@@ -17,11 +17,11 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/internal/natsserver"
 	"github.com/leasemq/broker/cluster/internal/natstest"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/testing/clustertest"
 )
 
 func TestMain(m *testing.M) { natstest.Main(m) }

@@ -14,8 +14,8 @@ import (
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/postgres"
 	"github.com/leasemq/broker/cluster/internal/sqllog"
-	"github.com/leasemq/broker/cluster/postgrestest"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/postgrestest"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 func postgresDatabase(t testing.TB, s *postgrestest.Server) database {

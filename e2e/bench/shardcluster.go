@@ -16,7 +16,7 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"github.com/leasemq/broker/cmd/broker-bench/servers"
+	"github.com/leasemq/broker/e2e/servers"
 )
 
 // shardCluster is a running "broker cluster demo --shards N".

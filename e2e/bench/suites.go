@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasemq/broker/cmd/broker-bench/servers"
+	"github.com/leasemq/broker/e2e/servers"
 )
 
 // A workload is a broker-bench command line that the "compare" command runs against several contenders.

@@ -17,7 +17,7 @@ import (
 	"github.com/prometheus/procfs"
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/cmd/broker-bench/servers"
+	"github.com/leasemq/broker/e2e/servers"
 	"github.com/leasemq/broker/internal/wait"
 )
 

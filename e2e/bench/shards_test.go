@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 func TestShardRunsReportWhereMessagesAreCommitted(t *testing.T) {

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasemq/broker/frontends/admin/console"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/frontends/admin/internal/console"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 func get(t *testing.T, name string, header ...string) *httptest.ResponseRecorder {
@@ -133,7 +133,7 @@ func TestNoInlineCodeOrHTMLInjection(t *testing.T) {
 
 // TestCommandsMatchCLIReference checks that the commands and flags shown in the console exist.
 func TestCommandsMatchCLIReference(t *testing.T) {
-	b, err := os.ReadFile("../../../docs/cli.md")
+	b, err := os.ReadFile("../../../../docs/cli.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,9 +16,9 @@ import (
 
 	_ "github.com/go-sql-driver/mysql" // registers the driver
 
-	"github.com/leasemq/broker/cluster/clustertest"
-	"github.com/leasemq/broker/cluster/internal/dbtest"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/internal/testing/dbtest"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // Password is the password in the URLs of a Server and its proxies.

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 func TestEveryWorkloadHasValidArguments(t *testing.T) {

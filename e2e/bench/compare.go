@@ -17,8 +17,8 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/leasemq/broker/cmd/broker-bench/servers"
-	"github.com/leasemq/broker/internal/slowdisk"
+	"github.com/leasemq/broker/e2e/servers"
+	"github.com/leasemq/broker/internal/testing/slowdisk"
 )
 
 // comparison is the state of the "compare" command.

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/configs/hocon"
+	"github.com/leasemq/broker/configs/elasticmq/internal/hocon"
 )
 
 // show formats a value on one line for comparison.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/internal/testing/clustertest"
 )
 
 func TestLogInMemoryConforms(t *testing.T) {

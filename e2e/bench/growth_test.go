@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/internal/testing/tier"
 	"github.com/leasemq/broker/internal/wait"
 )
 

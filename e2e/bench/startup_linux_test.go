@@ -3,8 +3,8 @@ package main
 import (
 	"testing"
 
-	"github.com/leasemq/broker/cmd/broker-bench/servers"
-	"github.com/leasemq/broker/internal/tier"
+	"github.com/leasemq/broker/e2e/servers"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 func TestStartupMeasuresTheBrokerBehindTheEntryScript(t *testing.T) {

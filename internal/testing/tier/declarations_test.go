@@ -30,12 +30,12 @@ func misplaced(source string) (lines []int) {
 
 // No target would run a test that "make test" skips and that .ci/tier does not find.
 func TestDeclarationsCanBeFound(t *testing.T) {
-	repository := os.DirFS("../..")
+	repository := os.DirFS("../../..")
 	err := fs.WalkDir(repository, ".", func(path string, d fs.DirEntry, err error) error {
 		switch {
 		case err != nil || path == ".":
 			return err
-		case d.IsDir() && (strings.HasPrefix(d.Name(), ".") || d.Name() == "node_modules" || path == "internal/tier"):
+		case d.IsDir() && (strings.HasPrefix(d.Name(), ".") || d.Name() == "node_modules" || path == "internal/testing/tier"):
 			return fs.SkipDir
 		case d.IsDir() || !strings.HasSuffix(path, ".go"):
 			return nil

@@ -8,8 +8,8 @@ import (
 	"os/exec"
 	"path/filepath"
 
-	"github.com/leasemq/broker/cmd/broker-bench/servers"
-	"github.com/leasemq/broker/internal/slowdisk"
+	"github.com/leasemq/broker/e2e/servers"
+	"github.com/leasemq/broker/internal/testing/slowdisk"
 )
 
 const freePort = "127.0.0.1:0"
