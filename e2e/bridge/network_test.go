@@ -80,9 +80,9 @@ type exampleSite struct {
 }
 
 func startExampleSites(t *testing.T, n int) []*exampleSite {
-	example, err := os.ReadFile("../../cmd/cli/internal/activemq.yaml")
+	example, err := os.ReadFile("../../configs/activemq.yaml")
 	must(t, err)
-	acl, err := os.ReadFile("../../cmd/cli/internal/activemq.acl")
+	acl, err := os.ReadFile("../../configs/activemq.acl")
 	must(t, err)
 	aclFile := configFile(t, "%s\ngroup sites\nmember site\nbridge\nqueue all *\ntopic readwrite #\n", acl)
 	users := filepath.Join(t.TempDir(), "users")

@@ -11,7 +11,7 @@ import (
 func TestBackoffSurvivesFailover(t *testing.T) {
 	conformanceOnly(t)
 	program := compile(t, "client5", "Suite.java", "Redelivery.java")
-	example, err := os.ReadFile("../../cmd/cli/internal/activemq.yaml")
+	example, err := os.ReadFile("../../configs/activemq.yaml")
 	must(t, err)
 	config := strings.NewReplacer(
 		"delay: 1s, multiplier: 5", "delay: 200ms, multiplier: 2",

@@ -19,8 +19,8 @@ import (
 var update = flag.Bool("update", false, "add new entries to the lists in testdata")
 
 // checkList compares lines with a list in testdata. With -update, it rewrites the list, unless that would remove a line
-// from a stable list.
-func checkList(t *testing.T, name string, stable bool, lines []string) {
+// from it.
+func checkList(t *testing.T, name string, lines []string) {
 	t.Helper()
 	name, lines = "testdata/"+name, slices.Compact(slices.Sorted(slices.Values(lines)))
 	listed := strings.FieldsFunc(readText(t, name), func(r rune) bool { return r == '\n' })
@@ -33,14 +33,14 @@ func checkList(t *testing.T, name string, stable bool, lines []string) {
 	}
 	removed, added := missing(listed, lines), missing(lines, listed)
 	switch {
-	case stable && removed != "":
+	case removed != "":
 		t.Errorf("these entries of %s are stable, but were removed or changed; see docs/compatibility.md:\n%s", name, removed)
 	case *update:
 		if err := os.WriteFile(name, []byte(strings.Join(lines, "\n")+"\n"), 0o644); err != nil {
 			t.Fatal(err)
 		}
-	case removed+added != "":
-		t.Errorf("%s is out of date; run go test ./e2e/lint -update\nremoved:\n%s\nadded:\n%s", name, removed, added)
+	case added != "":
+		t.Errorf("%s is out of date; run go test ./e2e/lint -update\nadded:\n%s", name, added)
 	}
 }
 
@@ -55,7 +55,7 @@ func readText(t *testing.T, name string) string {
 
 // eachSource parses the product's Go files, without tests and benchmark programs.
 func eachSource(t *testing.T, visit func(folder string, f *ast.File)) {
-	skipped := regexp.MustCompile(`^(docs|e2e|e2e/bench|\..+)$|/testdata$`)
+	skipped := regexp.MustCompile(`^(docs|e2e|internal/testing|\..+)$|/testdata$`)
 	err := fs.WalkDir(os.DirFS("../.."), ".", func(p string, d fs.DirEntry, err error) error {
 		switch top, _, _ := strings.Cut(p, "/"); {
 		case err != nil:
@@ -77,7 +77,7 @@ func eachSource(t *testing.T, visit func(folder string, f *ast.File)) {
 }
 
 func TestExportedNames(t *testing.T) {
-	var stable, other []string
+	var stable []string
 	api := moduleAPI(t)
 	eachSource(t, func(folder string, f *ast.File) {
 		if f.Name.Name == "main" || strings.Contains("/"+folder+"/", "/internal/") {
@@ -85,15 +85,12 @@ func TestExportedNames(t *testing.T) {
 		}
 		for _, line := range exportedNames(f) {
 			name, member, _ := strings.Cut(strings.Fields(line)[0], ".")
-			list := &other
 			if api.promised[symbol{folder, name, member}] {
-				list = &stable
+				stable = append(stable, path.Join("broker", folder)+" "+line)
 			}
-			*list = append(*list, path.Join("broker", folder)+" "+line)
 		}
 	})
-	checkList(t, "go-stable.txt", true, stable)
-	checkList(t, "go-other.txt", false, other)
+	checkList(t, "go-stable.txt", stable)
 }
 
 // exportedNames returns a file's exported constants, variables, functions, types, methods and fields, with their declared
@@ -197,7 +194,7 @@ func TestJSONFields(t *testing.T) {
 			}
 		}
 	})
-	checkList(t, "json.txt", true, lines)
+	checkList(t, "json.txt", lines)
 }
 
 // A record that a build looks up under another name seems to be missing, and one with another version is rejected. This
@@ -222,5 +219,5 @@ func TestStoredNamesAndVersions(t *testing.T) {
 			}
 		}
 	})
-	checkList(t, "stored.txt", true, lines)
+	checkList(t, "stored.txt", lines)
 }

@@ -27,7 +27,7 @@ func TestConfigurationKeys(t *testing.T) {
 			}
 		}
 	}
-	checkList(t, "configuration.txt", true, lines)
+	checkList(t, "configuration.txt", lines)
 }
 
 // Tests of frontends/admin check that the OpenAPI document matches the route table and the Go types.
@@ -86,7 +86,7 @@ func TestRESTRoutes(t *testing.T) {
 	for _, m := range code.FindAllStringSubmatch(source, -1) {
 		lines = append(lines, "code "+m[2]+" "+m[1])
 	}
-	checkList(t, "rest.txt", true, lines)
+	checkList(t, "rest.txt", lines)
 }
 
 // Many metrics appear only in a certain role or after a failure, so this test reads their declarations. A plugin's names
@@ -109,7 +109,7 @@ func TestMetricNames(t *testing.T) {
 			return len(words) == 0
 		})
 	})
-	checkList(t, "metrics.txt", true, lines)
+	checkList(t, "metrics.txt", lines)
 }
 
 // metricWords returns the name and labels of a metric if n declares one, that is, if it is a call or a literal with a

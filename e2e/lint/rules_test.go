@@ -49,8 +49,11 @@ type importRule struct {
 
 // sharedLeaves returns the packages that all code may import. They import nothing from this module.
 func sharedLeaves() []string {
-	return []string{"internal/bulk", "internal/claims", "internal/connlimit", "internal/cowmap", "internal/errmatch", "internal/fairshare", "internal/loglimit", "internal/metric", "internal/printable", "internal/testing/tier", "internal/wait"}
+	return []string{"internal/bulk", "internal/claims", "internal/connlimit", "internal/cowmap", "internal/errmatch", "internal/fairshare", "internal/loglimit", "internal/metric", "internal/printable", "internal/wait"}
 }
+
+// testSupport matches the packages that every test may import, and that product code must not import.
+const testSupport = "internal/testing/..."
 
 // pureFolder holds decisions that a simulation drives, so its code must not use a network, a clock or a file system.
 const pureFolder = "cluster/internal/recovery"
@@ -109,7 +112,7 @@ func importRules() []importRule {
 		{
 			"frontends/admin",
 			[]string{"core/...", "configs", "plugins", "frontends", "frontends/admin/...", "frontends/awswire", "frontends/transcode", "internal/definitions", "internal/explain", "internal/queuesettings", "internal/status"},
-			[]string{".", "storage", "internal/testing/clustertest", "cluster/router/...", "frontends/frontendtest", "plugins/plugintest"},
+			[]string{".", "storage", "cluster/router/...", "frontends/frontendtest", "plugins/plugintest"},
 		},
 		{
 			"frontends/*",
@@ -141,15 +144,19 @@ func importRules() []importRule {
 		{"internal/filewatch", nil, nil},
 		{"internal/dirlock", nil, nil},
 		{"internal/fsync", nil, nil},
-		{"internal/hostaddr", nil, []string{"internal/testing/clustertest"}},
+		{"internal/hostaddr", nil, nil},
 		{"internal/loglimit", nil, nil},
 		{"internal/metric", nil, nil},
 		{"internal/printable", nil, nil},
-		{"internal/testing/slowdisk", nil, nil},
 		{"internal/status", nil, nil},
 		{"internal/explain", []string{"core/event", "core/inspect", "core/settings", "plugins"}, nil},
 		{"internal/queuesettings", []string{"core", "core/match", "core/settings", "configs"}, nil},
 		{"internal/testing/tier", nil, nil},
+		{
+			"internal/testing",
+			[]string{testSupport, "cluster", "core/change", "frontends/admin", "frontends/amqp/wire", "frontends/openwire/wire"},
+			nil,
+		},
 		{"internal/wait", nil, nil},
 		{"cmd", anything, nil},
 		{"e2e", anything, nil},
@@ -220,6 +227,7 @@ func TestRulesDetectViolations(t *testing.T) {
 		"a selector imports core":         {"core/selector/a.go", imports("/core"), "core/selector/a.go: imports core"},
 		"hocon imports configs":           {"configs/elasticmq/internal/hocon/a.go", imports("/configs"), "configs/elasticmq/internal/hocon/a.go: imports configs"},
 		"the root imports cmd":            {"a.go", imports("/cmd/cli"), "a.go: imports cmd/cli"},
+		"a command imports test support":  {"cmd/cli/a.go", imports("/internal/testing/tier"), "cmd/cli/a.go: imports internal/testing/tier"},
 		"a folder without a rule":         {"util/a.go", doc, "util: no import rule"},
 		"a test imports another frontend": {"frontends/sqs/a_test.go", imports("/frontends/stomp"), "frontends/sqs/a_test.go: imports frontends/stomp"},
 		"no package comment":              {"core/selector/a.go", "package selector\n", "core/selector: no package comment"},
@@ -414,8 +422,9 @@ func (in *inspector) checkImports(p string, f *ast.File, test bool) {
 	permitted := slices.Concat(r.imports, sharedLeaves())
 	if test {
 		// Test files may also import their own folder, because package foo_test has to import foo.
-		permitted = slices.Concat(permitted, r.tests, []string{path.Dir(p)})
+		permitted = slices.Concat(permitted, r.tests, []string{path.Dir(p), testSupport})
 	}
+	product := !test && !matchesPattern("e2e/...", p) && !matchesPattern(testSupport, p)
 	for _, spec := range f.Imports {
 		imported, err := strconv.Unquote(spec.Path.Value)
 		if !test && strings.HasPrefix(imported, "github.com/nats-io/nats-server/") && path.Dir(p) != "cluster/internal/natsserver" {
@@ -431,7 +440,9 @@ func (in *inspector) checkImports(p string, f *ast.File, test bool) {
 		if folder == "" {
 			folder = "."
 		}
-		if !slices.ContainsFunc(permitted, func(pattern string) bool { return matchesPattern(pattern, folder) }) {
+		if product && matchesPattern(testSupport, folder) {
+			in.reportf("%s: imports %s, which is only for tests", p, folder)
+		} else if !slices.ContainsFunc(permitted, func(pattern string) bool { return matchesPattern(pattern, folder) }) {
 			in.reportf("%s: imports %s, which importRules forbids", p, folder)
 		}
 	}

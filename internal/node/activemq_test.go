@@ -25,7 +25,7 @@ import (
 	"github.com/leasemq/broker/storage"
 )
 
-// exampleNode runs cmd/cli/internal/activemq.yaml with fake time, an in-memory disk and in-memory sockets.
+// exampleNode runs configs/activemq.yaml with fake time, an in-memory disk and in-memory sockets.
 type exampleNode struct {
 	*broker.Node
 	t       *testing.T
@@ -37,8 +37,8 @@ type exampleNode struct {
 func withActiveMQExample(t *testing.T, test func(*testing.T, *exampleNode), overrides ...string) {
 	users := filepath.Join(t.TempDir(), "users")
 	writeUsers(t, users, "admin", "p", "app", "p", "guest", "p")
-	overrides = append(overrides, "users_file="+users, "acl_file=../../cmd/cli/internal/activemq.acl", "storage.dir="+t.TempDir())
-	l, err := configs.Load(configs.Sources{File: "../../cmd/cli/internal/activemq.yaml", Set: overrides}, internal.Sections(broker.Standard())...)
+	overrides = append(overrides, "users_file="+users, "acl_file=../../configs/activemq.acl", "storage.dir="+t.TempDir())
+	l, err := configs.Load(configs.Sources{File: "../../configs/activemq.yaml", Set: overrides}, internal.Sections(broker.Standard())...)
 	if err != nil {
 		t.Fatal(err)
 	}

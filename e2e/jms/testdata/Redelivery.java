@@ -5,7 +5,7 @@ import org.apache.activemq.ActiveMQConnection;
 import org.apache.activemq.ActiveMQConnectionFactory;
 import org.apache.activemq.command.ActiveMQQueue;
 
-/** Tests of the broker's backoff. TestBackoffSurvivesFailover shortens the delays of cmd/cli/internal/activemq.yaml. */
+/** Tests of the broker's backoff. TestBackoffSurvivesFailover shortens the delays of configs/activemq.yaml. */
 public class Redelivery extends Suite {
     public void brokerRetries() throws Exception {
         alwaysRollBack(0, queue);
