@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/plugins"
 )
@@ -31,8 +32,8 @@ func newACLCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	c := addClient(cmd)
 	cmd.AddCommand(
 		newDefinitionListCommand(std, c, "permissions", []string{"NAME", "SOURCE", "MEMBERS", "RULES"},
-			func(p *admin.PermissionList) ([]admin.Permission, string) { return p.Permissions, p.Next },
-			func(p admin.Permission) []string {
+			func(p *adminapi.PermissionList) ([]adminapi.Permission, string) { return p.Permissions, p.Next },
+			func(p adminapi.Permission) []string {
 				return []string{p.Name, sourceText(p.Source), cmp.Or(strings.Join(p.Members, ","), "-"), strings.Join(p.Rules, "; ")}
 			}),
 		newACLEditCommand(std, c, "add", "Add rules to a user or group, or members to a group"),
@@ -50,7 +51,7 @@ func newACLEditCommand(std streams, c *client, verb, short string) *cobra.Comman
 		if len(args) == 1 && len(*members) == 0 {
 			return failf(exitUsage, "give a rule, such as 'queue read orders', or --member")
 		}
-		save := func(path string, p admin.Permission) error {
+		save := func(path string, p adminapi.Permission) error {
 			p.Rules, p.Members = appendMissing(p.Rules, args[1:]), appendMissing(p.Members, *members)
 			return changeDefinition(cmd, std, c, http.MethodPut, path, p, "saved the permissions of "+args[0])
 		}
@@ -58,7 +59,7 @@ func newACLEditCommand(std streams, c *client, verb, short string) *cobra.Comman
 		if verb == "add" {
 			return editDefinition(cmd.Context(), c, path, save)
 		}
-		return save(path, admin.Permission{})
+		return save(path, adminapi.Permission{})
 	})
 	return cmd
 }
@@ -88,7 +89,7 @@ func newACLTestCommand(std streams, c *client, list []plugins.Plugin) *cobra.Com
 			return cobra.ExactArgs(3)(cmd, args)
 		},
 	}
-	var test admin.AccessTest
+	var test adminapi.AccessTest
 	path := cmd.Flags().String("acl-file", "", "test this ACL `FILE` instead of a running broker")
 	config := cmd.Flags().StringP("config", "c", "", "test the acl_file of this configuration `FILE`")
 	cmd.Flags().StringVar(&test.User, "user", "", "user `NAME` (default: an anonymous client)")
@@ -101,7 +102,7 @@ func newACLTestCommand(std streams, c *client, list []plugins.Plugin) *cobra.Com
 			test.Resource, test.Name = args[1], args[2]
 			operation = fmt.Sprintf("%s %s %q", args[0], args[1], args[2])
 		}
-		var decision admin.AccessDecision
+		var decision adminapi.AccessDecision
 		if *path+*config == "" {
 			err = c.do(cmd.Context(), http.MethodPost, "/api/v1/permissions/test", test, &decision)
 		} else if decision, err = testACLFile(test, *path, *config, list); err != nil {
@@ -122,7 +123,7 @@ func newACLTestCommand(std streams, c *client, list []plugins.Plugin) *cobra.Com
 }
 
 // testACLFile tests the file at path or, if that is empty, the acl_file of the configuration.
-func testACLFile(test admin.AccessTest, path, config string, list []plugins.Plugin) (d admin.AccessDecision, err error) {
+func testACLFile(test adminapi.AccessTest, path, config string, list []plugins.Plugin) (d adminapi.AccessDecision, err error) {
 	if path == "" {
 		loaded, err := configs.Load(configs.Sources{File: config, Environ: os.Environ()}, node.Sections(list)...)
 		if err != nil {
@@ -141,12 +142,12 @@ func testACLFile(test admin.AccessTest, path, config string, list []plugins.Plug
 		return d, fmt.Errorf("%s: %w", path, err)
 	}
 	lines := strings.Split(string(text), "\n")
-	return test.Decide(policy, func(n int) admin.Permission {
-		return admin.Permission{Name: fmt.Sprint(path, ":", n), Rules: []string{strings.TrimSpace(lines[n-1])}}
+	return test.Decide(policy, func(n int) adminapi.Permission {
+		return adminapi.Permission{Name: fmt.Sprint(path, ":", n), Rules: []string{strings.TrimSpace(lines[n-1])}}
 	})
 }
 
-func printDecision(std streams, d admin.AccessDecision) {
+func printDecision(std streams, d adminapi.AccessDecision) {
 	verdict := "denied"
 	switch {
 	case d.Filtered:

@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/sqs"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
 
@@ -43,10 +44,10 @@ func TestAdminAttributeRulesMatchSQS(t *testing.T) {
 		}
 		return res.StatusCode == 200
 	}
-	one := func(name, kind, value string) []admin.Attribute {
-		return []admin.Attribute{{Name: name, Type: kind, Value: value}}
+	one := func(name, kind, value string) []adminapi.Attribute {
+		return []adminapi.Attribute{{Name: name, Type: kind, Value: value}}
 	}
-	cases := [][]admin.Attribute{
+	cases := [][]adminapi.Attribute{
 		append(one("a", "String", "x"), one("a", "String", "y")...),
 		append(one("a", "String", "x"), one("A", "Binary", "y")...),
 	}
@@ -78,7 +79,7 @@ func TestAdminAttributeRulesMatchSQS(t *testing.T) {
 			form.Set(prefix+"Value.DataType", a.Type)
 			form.Set(prefix+"Value."+field, value)
 		}
-		in, err := json.Marshal(admin.PublishRequest{Messages: []admin.NewMessage{{Body: "x", Attributes: attributes}}})
+		in, err := json.Marshal(adminapi.PublishRequest{Messages: []adminapi.NewMessage{{Body: "x", Attributes: attributes}}})
 		if err != nil {
 			t.Fatal(err)
 		}

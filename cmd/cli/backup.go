@@ -15,7 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/archive"
 	"github.com/leasemq/broker/internal/fsync"
 )
@@ -82,7 +82,7 @@ func download(ctx context.Context, c *client, w, stderr io.Writer) error {
 		return err
 	}
 	defer res.Body.Close()
-	if warning := res.Header.Get(admin.BackupWarningHeader); warning != "" {
+	if warning := res.Header.Get(adminapi.BackupWarningHeader); warning != "" {
 		printEscaped(stderr, "warning: %s\n", warning)
 	}
 	meter := newProgress(stderr, "downloaded", res.ContentLength)
@@ -146,8 +146,8 @@ func newBackupCreateCommand(std streams, c *client) *cobra.Command {
 	}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		var b admin.Backup
-		if err := c.do(cmd.Context(), http.MethodPost, backupsPath, admin.BackupRequest{Name: args[0]}, &b); err != nil {
+		var b adminapi.Backup
+		if err := c.do(cmd.Context(), http.MethodPost, backupsPath, adminapi.BackupRequest{Name: args[0]}, &b); err != nil {
 			return err
 		}
 		t := table{}
@@ -167,7 +167,7 @@ func newBackupListCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls", Short: "List backups", Args: cobra.NoArgs}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
-		list := admin.BackupList{Backups: []admin.Backup{}}
+		list := adminapi.BackupList{Backups: []adminapi.Backup{}}
 		if err := c.do(cmd.Context(), http.MethodGet, backupsPath, nil, &list); err != nil {
 			return err
 		}

@@ -17,14 +17,14 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // adminDefault is the admin URL of a broker with default settings.
 const adminDefault = "http://127.0.0.1:9325"
 
 // maxResponseBytes limits the size of a response body. It has room for the largest message with JSON's escapes.
-const maxResponseBytes = 2 * admin.MaxImportBytes
+const maxResponseBytes = 2 * adminapi.MaxImportBytes
 
 var errStandby = errors.New("this broker is a standby that waits for the lock of the shared data directory; point --admin to the primary")
 
@@ -105,7 +105,7 @@ func (c *client) open(ctx context.Context, method, path string, in any) (*http.R
 	var body io.Reader
 	contentType := "application/json"
 	if lines, ok := in.(jsonLines); ok {
-		body, contentType = bytes.NewReader(lines), admin.LinesContentType
+		body, contentType = bytes.NewReader(lines), adminapi.LinesContentType
 	} else if text, ok := in.(jsonText); ok {
 		body = bytes.NewReader(text)
 	} else if in != nil {
@@ -169,7 +169,7 @@ func (c *client) unreachable(ctx context.Context, err error) error {
 // responseError converts an HTTP error response to an error with an exit code. If the body is not in the admin API's
 // error format, responseError assumes that --admin points to the wrong server, such as the SQS listener.
 func (c *client) responseError(res *http.Response, body []byte) error {
-	var e admin.ErrorResponse
+	var e adminapi.ErrorResponse
 	if err := json.Unmarshal(body, &e); err != nil || e.Error.Message == "" {
 		code := exitCannotConnect
 		if res.StatusCode == http.StatusUnauthorized || res.StatusCode == http.StatusForbidden {
@@ -181,7 +181,7 @@ func (c *client) responseError(res *http.Response, body []byte) error {
 		e.Error.Message += "; " + credentialsHint
 	}
 	switch e.Error.Code {
-	case admin.CodeStandby:
+	case adminapi.CodeStandby:
 		return fail(exitNotPrimary, errStandby)
 	case "would_discard":
 		return fail(exitConflict, unconfirmedError(e.Error.Message))

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/core/clock"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -44,7 +44,7 @@ func newClockStatusCommand(std streams, c *client) *cobra.Command {
 	}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
-		var st admin.Clock
+		var st adminapi.Clock
 		if err := c.do(cmd.Context(), http.MethodGet, clockPath, nil, &st); err != nil {
 			return err
 		}
@@ -72,7 +72,7 @@ func newClockResetCommand(std streams, c *client) *cobra.Command {
 	}
 	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
-		var st admin.Clock
+		var st adminapi.Clock
 		if err := c.do(cmd.Context(), http.MethodGet, clockPath, nil, &st); err != nil {
 			return err
 		}
@@ -97,7 +97,7 @@ func newClockResetCommand(std streams, c *client) *cobra.Command {
 
 // resetClock starts a reset and waits until the broker serves with the new time.
 func resetClock(ctx context.Context, c *client) error {
-	var st admin.Clock
+	var st adminapi.Clock
 	if err := c.do(ctx, http.MethodPost, clockPath+"/reset", nil, &st); err != nil {
 		return err
 	}

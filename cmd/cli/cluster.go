@@ -13,7 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/plugins"
 )
@@ -128,10 +128,10 @@ func clusterStatus(ctx context.Context, c *client) (status.Cluster, error) {
 
 // handoverResult is the output of "cluster handover".
 type handoverResult struct {
-	Primary  string         `json:"primary"`
-	Previous string         `json:"previous"`
-	Epoch    uint64         `json:"epoch"`
-	Duration admin.Duration `json:"duration"` // time from the request until the new primary was observed
+	Primary  string            `json:"primary"`
+	Previous string            `json:"previous"`
+	Epoch    uint64            `json:"epoch"`
+	Duration adminapi.Duration `json:"duration"` // time from the request until the new primary was observed
 }
 
 func newClusterHandoverCommand(std streams, c *client) *cobra.Command {
@@ -181,7 +181,7 @@ func handOver(ctx context.Context, c *client, st status.Cluster, to string) (han
 		return none, failf(exitNotPrimary, "cannot hand over: no node is primary")
 	}
 	start := time.Now()
-	if err := c.do(ctx, http.MethodPost, clusterPath+"/handover", admin.HandoverRequest{To: to}, nil); err != nil {
+	if err := c.do(ctx, http.MethodPost, clusterPath+"/handover", adminapi.HandoverRequest{To: to}, nil); err != nil {
 		return none, err
 	}
 	timeout := time.NewTimer(failoverTimeout)
@@ -195,7 +195,7 @@ func handOver(ctx context.Context, c *client, st status.Cluster, to string) (han
 		// different primary or epoch than it did before the handover.
 		if now.Primary != "" && (now.Primary != st.Primary || now.Epoch != st.Epoch) {
 			took := time.Since(start).Round(time.Millisecond)
-			return handoverResult{Primary: now.Primary, Previous: st.Primary, Epoch: now.Epoch, Duration: admin.Duration(took)}, nil
+			return handoverResult{Primary: now.Primary, Previous: st.Primary, Epoch: now.Epoch, Duration: adminapi.Duration(took)}, nil
 		}
 		select {
 		case <-time.After(failoverPoll):
@@ -216,7 +216,7 @@ func newClusterRemoveCommand(std streams, c *client) *cobra.Command {
 		Args: cobra.ExactArgs(1),
 	}
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		if err := c.do(cmd.Context(), http.MethodPost, clusterPath+"/remove", admin.RemoveRequest{Node: args[0]}, nil); err != nil {
+		if err := c.do(cmd.Context(), http.MethodPost, clusterPath+"/remove", adminapi.RemoveRequest{Node: args[0]}, nil); err != nil {
 			return err
 		}
 		printEscaped(std.err, "removed %s from the cluster\n", args[0])
@@ -236,7 +236,7 @@ func newClusterReplaceCommand(std streams, c *client) *cobra.Command {
 	}
 	yes := addAcceptFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		req := admin.ReplaceRequest{Node: args[0]}
+		req := adminapi.ReplaceRequest{Node: args[0]}
 		if *yes {
 			req.Confirm = req.Node
 		}
@@ -259,7 +259,7 @@ func newClusterVerifyCommand(std streams, c *client) *cobra.Command {
 	}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
-		v := admin.ClusterVerify{Nodes: []admin.ClusterDigest{}}
+		v := adminapi.ClusterVerify{Nodes: []adminapi.ClusterDigest{}}
 		if err := c.do(cmd.Context(), http.MethodPost, clusterPath+"/verify", nil, &v); err != nil {
 			return err
 		}
@@ -303,7 +303,7 @@ func newClusterReseedCommand(std streams, c *client) *cobra.Command {
 		if !*yes {
 			return failf(exitUsage, "this would replace the data of all other nodes with that of %s, and lose what only they have; pass --yes to confirm", args[0])
 		}
-		req := admin.ReseedRequest{Confirm: args[0]}
+		req := adminapi.ReseedRequest{Confirm: args[0]}
 		if len(*without) > 0 {
 			req.Confirm += " without " + strings.Join(slices.Compact(slices.Sorted(slices.Values(*without))), " without ")
 		}

@@ -18,7 +18,7 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/plugins"
@@ -333,16 +333,16 @@ func (d *demo) pollShard(ctx context.Context, nodes []*demoNode) error {
 // pollLinks returns nil once the given primary reaches all of the demo's shards and knows that they have been added. A
 // resumed demo may also have shards that are draining or retired.
 func (d *demo) pollLinks(ctx context.Context, primary *demoNode) error {
-	var list admin.ShardList
+	var list adminapi.ShardList
 	if err := primary.client().do(ctx, http.MethodGet, shardsPath, nil, &list); err != nil {
 		return err
 	}
 	ready := map[int]bool{}
 	for _, s := range list.Shards {
-		if s.State == admin.ShardRetired && s.Shard == primary.shard {
+		if s.State == adminapi.ShardRetired && s.Shard == primary.shard {
 			return nil
 		}
-		ready[s.Shard] = s.State == admin.ShardRetired || s.Reachable && (s.State == admin.ShardActive || s.State == admin.ShardDraining)
+		ready[s.Shard] = s.State == adminapi.ShardRetired || s.Reachable && (s.State == adminapi.ShardActive || s.State == adminapi.ShardDraining)
 	}
 	for shard := range d.shards {
 		if !ready[shard] {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/status"
 )
 
@@ -60,7 +61,7 @@ func cluster(ts *testscript.TestScript, neg bool, args []string) {
 type fakeCluster struct {
 	mu     sync.Mutex
 	status status.Cluster
-	verify admin.ClusterVerify
+	verify adminapi.ClusterVerify
 }
 
 // fakeNode is one node's view of a fakeCluster.
@@ -108,7 +109,7 @@ func (n fakeNode) Handover(_ context.Context, to string) error {
 }
 
 // Verify returns the response that the test script supplied in FILE.verify; see the cluster function.
-func (n fakeNode) Verify(context.Context) (admin.ClusterVerify, error) { return n.verify, nil }
+func (n fakeNode) Verify(context.Context) (adminapi.ClusterVerify, error) { return n.verify, nil }
 
 // Remove succeeds only for node d.
 func (n fakeNode) Remove(_ context.Context, node string) error {

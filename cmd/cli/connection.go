@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 const connectionsPath = "/api/v1/connections"
@@ -77,10 +78,10 @@ func newQueueConsumersCommand(std streams, c *client) *cobra.Command {
 
 func listConnections(ctx context.Context, c *client, out *output, path string, query url.Values, list *listFlags) error {
 	var missing []int
-	all, err := fetchList(ctx, c, path, query, list, func(p *admin.ConnectionList) ([]admin.Connection, string) {
+	all, err := fetchList(ctx, c, path, query, list, func(p *adminapi.ConnectionList) ([]adminapi.Connection, string) {
 		missing = append(missing, p.MissingShards...)
 		return p.Connections, p.Next
-	}, func(c admin.Connection) string { return fmt.Sprint(c.ID) })
+	}, func(c adminapi.Connection) string { return fmt.Sprint(c.ID) })
 	if err != nil {
 		return err
 	}
@@ -118,7 +119,7 @@ func newConnectionShowCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "show ID", Short: "Show one connection and its subscriptions", Args: cobra.ExactArgs(1)}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		var conn admin.Connection
+		var conn adminapi.Connection
 		if err := c.do(cmd.Context(), http.MethodGet, connectionsPath+"/"+url.PathEscape(args[0]), nil, &conn); err != nil {
 			return err
 		}
@@ -169,7 +170,7 @@ func newConnectionCloseCommand(std streams, c *client) *cobra.Command {
 		if (len(ids) == 0) == (len(query) == 0) {
 			return failf(exitUsage, "pass either connection IDs or a filter, such as --user NAME")
 		}
-		result := admin.ClosedConnections{Closed: len(ids)}
+		result := adminapi.ClosedConnections{Closed: len(ids)}
 		for _, id := range ids {
 			if err := c.do(cmd.Context(), http.MethodDelete, connectionsPath+"/"+url.PathEscape(id), nil, nil); err != nil {
 				return err
@@ -206,7 +207,7 @@ func newSessionListCommand(std streams, c *client) *cobra.Command {
 	list := addListFlags(cmd, "ID, user or client ID", "id, or with the highest first: messages or unacked")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		all, err := fetchList(cmd.Context(), c, "/api/v1/sessions", query, list,
-			func(p *admin.SessionList) ([]admin.Session, string) { return p.Sessions, p.Next }, func(s admin.Session) string { return s.ID })
+			func(p *adminapi.SessionList) ([]adminapi.Session, string) { return p.Sessions, p.Next }, func(s adminapi.Session) string { return s.ID })
 		if err != nil {
 			return err
 		}

@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // maxEditAttempts limits how often editDefinition starts again.
@@ -76,7 +77,7 @@ func newDefinitionsImportCommand(std streams, c *client) *cobra.Command {
 		if err != nil {
 			return fail(exitUsage, err)
 		}
-		var res admin.Imported
+		var res adminapi.Imported
 		err = c.do(cmd.Context(), http.MethodPost, "/api/v1/definitions?dry_run=true", file, &res)
 		if err == nil && !*dryRun {
 			res, err = applyImport(cmd.Context(), std, c, file, res, *yes)
@@ -91,7 +92,7 @@ func newDefinitionsImportCommand(std streams, c *client) *cobra.Command {
 
 // applyImport imports a file whose dry run has returned plan. A failed request may still have stored credentials that nobody
 // has seen, so applyImport then says how to replace them.
-func applyImport(ctx context.Context, std streams, c *client, file jsonText, plan admin.Imported, yes bool) (res admin.Imported, err error) {
+func applyImport(ctx context.Context, std streams, c *client, file jsonText, plan adminapi.Imported, yes bool) (res adminapi.Imported, err error) {
 	what := announceOutcome(std.err, plan.Outcome)
 	if what != "" && !yes {
 		if err := confirm(std, what); err != nil {
@@ -113,7 +114,7 @@ func applyImport(ctx context.Context, std streams, c *client, file jsonText, pla
 	return res, err
 }
 
-func showImport(std streams, out *output, res admin.Imported, dryRun bool) error {
+func showImport(std streams, out *output, res adminapi.Imported, dryRun bool) error {
 	report := slices.Clone(res.Changes)
 	for _, name := range sortedKeys(res.Passwords) {
 		report = append(report, "password of user "+name+": "+res.Passwords[name])
@@ -155,7 +156,7 @@ func sendConfirmed(cmd *cobra.Command, std streams, c *client, method, path stri
 		if _, unconfirmed := errors.AsType[unconfirmedError](err); !unconfirmed {
 			return err
 		}
-		var preview admin.Outcome
+		var preview adminapi.Outcome
 		if err := c.do(ctx, method, path+separator+"dry_run=true", body, &preview); err != nil {
 			return err
 		}
@@ -173,7 +174,7 @@ func sendConfirmed(cmd *cobra.Command, std streams, c *client, method, path stri
 // changeDefinition makes a change, prints the summary, and writes any generated password or secret to standard output.
 // The command must have the flag of addDiscardFlag.
 func changeDefinition(cmd *cobra.Command, std streams, c *client, method, path string, body any, summary string) error {
-	var res admin.Applied
+	var res adminapi.Applied
 	if err := sendConfirmed(cmd, std, c, method, path, body, &res); err != nil {
 		return err
 	}
@@ -192,7 +193,7 @@ func changeDefinition(cmd *cobra.Command, std streams, c *client, method, path s
 }
 
 // warnPending prints the warnings about a change, and where it is not in effect yet.
-func warnPending(std streams, res admin.Outcome) {
+func warnPending(std streams, res adminapi.Outcome) {
 	for _, warning := range res.Warnings {
 		printEscaped(std.err, "warning: %s\n", warning)
 	}
@@ -220,7 +221,7 @@ func editDefinition[T any](ctx context.Context, c *client, path string, save fun
 		}
 		var current T
 		var entry struct {
-			Source admin.Source `json:"source"`
+			Source adminapi.Source `json:"source"`
 		}
 		if err := cmp.Or(json.Unmarshal(text, &current), json.Unmarshal(text, &entry)); err != nil {
 			return err
@@ -273,7 +274,7 @@ func newDefinitionRemoveCommand(std streams, c *client, collection, noun, short 
 	return cmd
 }
 
-func sourceText(s *admin.Source) string {
+func sourceText(s *adminapi.Source) string {
 	switch {
 	case s == nil:
 		return "-"

@@ -10,7 +10,7 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/node"
 )
 
@@ -51,12 +51,12 @@ func newDefinitionsApplyCommand(std streams, c *client, settings *settingFlags) 
 		if err != nil {
 			return err
 		}
-		return a.apply(cmd.Context(), admin.ApplyRequest{Files: files, Force: a.force})
+		return a.apply(cmd.Context(), adminapi.ApplyRequest{Files: files, Force: a.force})
 	})
 	return cmd
 }
 
-func (a *applyCommand) readFiles(cmd *cobra.Command) (files []admin.AppliedFile, err error) {
+func (a *applyCommand) readFiles(cmd *cobra.Command) (files []adminapi.AppliedFile, err error) {
 	loaded, err := a.settings.loadAndCheck(cmd, a.std.err, printWarnings)
 	if err != nil {
 		return nil, err
@@ -67,14 +67,14 @@ func (a *applyCommand) readFiles(cmd *cobra.Command) (files []admin.AppliedFile,
 	}
 	for kind, entries := range defined {
 		if entries != nil && len(entries) == 0 {
-			files = append(files, admin.AppliedFile{Kind: string(kind)})
+			files = append(files, adminapi.AppliedFile{Kind: string(kind)})
 		}
 		byPath := map[string]map[string]jsontext.Value{}
 		for _, e := range entries {
 			path := e.Source.File
 			if byPath[path] == nil {
 				byPath[path] = map[string]jsontext.Value{}
-				files = append(files, admin.AppliedFile{Kind: string(kind), Path: path, Entries: byPath[path]})
+				files = append(files, adminapi.AppliedFile{Kind: string(kind), Path: path, Entries: byPath[path]})
 			}
 			byPath[path][e.Name] = e.Value
 		}
@@ -85,8 +85,8 @@ func (a *applyCommand) readFiles(cmd *cobra.Command) (files []admin.AppliedFile,
 	return files, nil
 }
 
-func (a *applyCommand) apply(ctx context.Context, req admin.ApplyRequest) error {
-	var res admin.ApplyResult
+func (a *applyCommand) apply(ctx context.Context, req adminapi.ApplyRequest) error {
+	var res adminapi.ApplyResult
 	if err := a.client.do(ctx, http.MethodPost, applyPath+"?dry_run=true", req, &res); err != nil {
 		return err
 	}
@@ -113,7 +113,7 @@ func (a *applyCommand) apply(ctx context.Context, req admin.ApplyRequest) error 
 		printEscaped(a.std.err, "dry run: nothing was changed\n")
 		return a.conflictError(res)
 	}
-	var applied admin.ApplyResult
+	var applied adminapi.ApplyResult
 	if err := a.client.do(ctx, http.MethodPost, fmt.Sprint(applyPath, "?discard=", a.yes || effects != ""), req, &applied); err != nil {
 		return err
 	}
@@ -128,7 +128,7 @@ func (a *applyCommand) apply(ctx context.Context, req admin.ApplyRequest) error 
 }
 
 // approve returns nil if the flags or the user accept a plan. The effects are the result of announceOutcome.
-func (a *applyCommand) approve(plan admin.ApplyResult, effects string) error {
+func (a *applyCommand) approve(plan adminapi.ApplyResult, effects string) error {
 	switch {
 	case a.ifSafe && len(plan.Conflicts) > 0:
 		return fmt.Errorf("nothing was changed: %w", a.conflictError(plan))
@@ -141,7 +141,7 @@ func (a *applyCommand) approve(plan admin.ApplyResult, effects string) error {
 }
 
 // conflictError returns an error if entries still differ from the files.
-func (a *applyCommand) conflictError(res admin.ApplyResult) error {
+func (a *applyCommand) conflictError(res adminapi.ApplyResult) error {
 	if a.force || len(res.Conflicts) == 0 {
 		return nil
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // unconfirmedError is the broker's refusal of a change that needs confirmation.
@@ -30,7 +31,7 @@ func addAcceptFlag(cmd *cobra.Command) *bool {
 // confirmDiscards previews a request to the given path, and asks for confirmation if it would discard messages
 // or, as only a reload can, have other effects.
 func confirmDiscards(ctx context.Context, std streams, c *client, path string, body any) error {
-	var preview admin.ReloadPreview
+	var preview adminapi.ReloadPreview
 	err := c.do(ctx, http.MethodPost, path+"/preview", body, &preview)
 	if hasExitCode(err, exitUsage) {
 		return nil // the request is invalid, and its own failure is more precise
@@ -45,8 +46,8 @@ func confirmDiscards(ctx context.Context, std streams, c *client, path string, b
 }
 
 // announcePreview is like announceOutcome for the result of a preview.
-func announcePreview(w io.Writer, preview admin.ReloadPreview) (what string) {
-	outcome := admin.Outcome{Effects: preview.Effects}
+func announcePreview(w io.Writer, preview adminapi.ReloadPreview) (what string) {
+	outcome := adminapi.Outcome{Effects: preview.Effects}
 	if preview.Messages > 0 || preview.Partial {
 		outcome.Discards = &preview.DiscardEstimate
 	}
@@ -55,7 +56,7 @@ func announcePreview(w io.Writer, preview admin.ReloadPreview) (what string) {
 
 // announceOutcome prints the discards and effects of a change. It returns the phrase for confirm, which is empty if the
 // change needs no confirmation.
-func announceOutcome(w io.Writer, o admin.Outcome) (what string) {
+func announceOutcome(w io.Writer, o adminapi.Outcome) (what string) {
 	var phrases []string
 	if len(o.Effects) > 0 {
 		announceEffects(w, o.Effects)
@@ -74,7 +75,7 @@ func announceEffects(w io.Writer, effects []string) {
 }
 
 // announceDiscards prints what each queue would lose, and returns a phrase for the total.
-func announceDiscards(w io.Writer, estimate admin.DiscardEstimate) string {
+func announceDiscards(w io.Writer, estimate adminapi.DiscardEstimate) string {
 	for _, loss := range estimate.Queues {
 		printEscaped(w, "%s: %s would discard about %s\n", loss.Queue, loss.Setting, messagesText(loss.Messages, false))
 	}
@@ -88,7 +89,7 @@ func announceDiscards(w io.Writer, estimate admin.DiscardEstimate) string {
 // announceBacklog returns a function that prints how many messages are lost with a queue or a session.
 func announceBacklog(std streams, c *client) func(*cobra.Command, string) error {
 	return func(cmd *cobra.Command, name string) error {
-		var q admin.Queue
+		var q adminapi.Queue
 		switch err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(name), nil, &q); {
 		case err == nil:
 			printEscaped(std.err, "%s: %s would be discarded\n", name, messagesText(q.Stats.Messages, q.Stats.Partial))

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/explain"
 	"github.com/leasemq/broker/internal/printable"
 )
@@ -25,7 +26,7 @@ func newQueueExplainCommand(std streams, c *client) *cobra.Command {
 	}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		var x admin.Explanation
+		var x adminapi.Explanation
 		if err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(args[0], "explain"), nil, &x); err != nil {
 			return err
 		}
@@ -52,7 +53,7 @@ func newQueueExplainCommand(std streams, c *client) *cobra.Command {
 }
 
 // ratesParagraph gives a queue's recent rates and its largest producers.
-func ratesParagraph(x *admin.Explanation) string {
+func ratesParagraph(x *adminapi.Explanation) string {
 	t := x.Traffic
 	lines := []string{fmt.Sprintf("In the last %.0fs: %s published, %s acknowledged.", t.Seconds, explain.Rate(t.Published), explain.Rate(t.Acknowledged))}
 	if len(x.Producers) > 0 {
@@ -81,8 +82,8 @@ func newQueuePauseCommand(std streams, c *client, verb, short string) *cobra.Com
 
 // addDeliveryColumn adds a last column to a list of queues if any has messages that are held back. The table has one row
 // per queue.
-func addDeliveryColumn(t *table, queues []admin.Queue) {
-	if !slices.ContainsFunc(queues, func(q admin.Queue) bool { return deliveryText(q) != "" }) {
+func addDeliveryColumn(t *table, queues []adminapi.Queue) {
+	if !slices.ContainsFunc(queues, func(q adminapi.Queue) bool { return deliveryText(q) != "" }) {
 		return
 	}
 	t.header = append(t.header, "DELIVERY")
@@ -92,7 +93,7 @@ func addDeliveryColumn(t *table, queues []admin.Queue) {
 }
 
 // deliveryText says what holds back a queue's messages, or returns "".
-func deliveryText(q admin.Queue) string {
+func deliveryText(q adminapi.Queue) string {
 	var reasons []string
 	if !q.PausedAt.IsZero() {
 		reasons = append(reasons, "paused for "+age(q.PausedAt))
@@ -105,7 +106,7 @@ func deliveryText(q admin.Queue) string {
 
 // deliveryNote names a peeked message's group, and says what the message waits for and when it expires. It returns ""
 // if there is nothing to add to its state.
-func deliveryNote(m admin.Message) string {
+func deliveryNote(m adminapi.Message) string {
 	var parts []string
 	if m.Group != "" {
 		parts = append(parts, "group "+m.Group)
@@ -129,7 +130,7 @@ func deliveryNote(m admin.Message) string {
 }
 
 // limitCells returns the prefetch limit and the last acknowledgement of each of a connection's subscriptions.
-func limitCells(consumers ...admin.Consumer) (prefetch, acked string) {
+func limitCells(consumers ...adminapi.Consumer) (prefetch, acked string) {
 	var limits, ages []string
 	for _, s := range consumers {
 		limit := "-"
@@ -156,7 +157,7 @@ func ago(t time.Time, zero string) string {
 
 // showPollers prints the clients that receive from a queue without a subscription, if there are any.
 func showPollers(cmd *cobra.Command, c *client, out *output, queue string) error {
-	var x admin.Explanation
+	var x adminapi.Explanation
 	if err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(queue, "explain"), nil, &x); err != nil || len(x.Pollers) == 0 {
 		return err
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func newQueueExportCommand(std streams, c *client) *cobra.Command {
@@ -29,7 +30,7 @@ func newQueueExportCommand(std streams, c *client) *cobra.Command {
 	s := addSearch(cmd, std, c)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		err := s.run(cmd.Context(), args[0], func(query string) (step, error) {
-			var page admin.ExportList
+			var page adminapi.ExportList
 			err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(args[0], "export")+query, nil, &page)
 			var lines bytes.Buffer
 			for i := 0; i < len(page.Messages) && err == nil; i++ {
@@ -109,7 +110,7 @@ type importer struct {
 func (im *importer) run(ctx context.Context, in io.Reader, from int) error {
 	scanner := bufio.NewScanner(in)
 	scanner.Split(scanLongLines())
-	scanner.Buffer(make([]byte, importBytes), admin.MaxImportBytes)
+	scanner.Buffer(make([]byte, importBytes), adminapi.MaxImportBytes)
 	var batch jsonLines
 	lines := 0
 	for scanner.Scan() {
@@ -129,7 +130,7 @@ func (im *importer) run(ctx context.Context, in io.Reader, from int) error {
 		return err
 	}
 	if err := scanner.Err(); errors.Is(err, bufio.ErrTooLong) {
-		return im.stopped(failf(exitUsage, "longer than %d bytes", admin.MaxImportBytes))
+		return im.stopped(failf(exitUsage, "longer than %d bytes", adminapi.MaxImportBytes))
 	} else if err != nil {
 		return im.stopped(err)
 	}
@@ -141,7 +142,7 @@ func (im *importer) send(ctx context.Context, body jsonLines, lines int) error {
 	if lines == 0 {
 		return nil
 	}
-	var res admin.ImportResult
+	var res adminapi.ImportResult
 	err := im.client.do(ctx, http.MethodPost, admin.QueuePath(im.queue, "import"), body, &res)
 	if hasExitCode(err, exitUsage) || hasExitCode(err, exitNotFound) || hasExitCode(err, exitUnauthorized) {
 		return im.stopped(err)

@@ -19,6 +19,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // Limits of the "broker pub" and "broker receive" commands.
@@ -34,7 +35,7 @@ const (
 type pubFlags struct {
 	lines      bool
 	attributes []string
-	message    admin.NewMessage
+	message    adminapi.NewMessage
 	priority   int
 	delay, ttl time.Duration
 }
@@ -50,7 +51,7 @@ func newPubCommand(std streams) *cobra.Command {
 	}
 	c := addClient(cmd)
 	out := addOutput(cmd, std.out, "name")
-	addPub(cmd, std, c, func(ctx context.Context, queue string, batch []admin.NewMessage) error {
+	addPub(cmd, std, c, func(ctx context.Context, queue string, batch []adminapi.NewMessage) error {
 		if isSTOMP(c.base) {
 			return c.publishSTOMP(ctx, out, queueDestination(queue), batch, false)
 		}
@@ -63,7 +64,7 @@ func newPubCommand(std streams) *cobra.Command {
 //
 // When the command runs, it calls send with each batch of messages. The "to" argument of send is the destination queue
 // or topic, taken from the command's first argument.
-func addPub(cmd *cobra.Command, std streams, c *client, send func(ctx context.Context, to string, batch []admin.NewMessage) error) {
+func addPub(cmd *cobra.Command, std streams, c *client, send func(ctx context.Context, to string, batch []adminapi.NewMessage) error) {
 	var p pubFlags
 	f := cmd.Flags()
 	f.BoolVar(&p.lines, "lines", false, "send each line of standard input as a message")
@@ -79,7 +80,7 @@ func addPub(cmd *cobra.Command, std streams, c *client, send func(ctx context.Co
 			return err
 		}
 		defer func() { c.stomp.close(cmd.Context()) }()
-		send := func(batch []admin.NewMessage) error { return send(cmd.Context(), args[0], batch) }
+		send := func(batch []adminapi.NewMessage) error { return send(cmd.Context(), args[0], batch) }
 		fromInput := len(args) < 2 || args[1] == "-"
 		switch {
 		case p.lines && !fromInput:
@@ -96,9 +97,9 @@ func addPub(cmd *cobra.Command, std streams, c *client, send func(ctx context.Co
 			if err != nil {
 				return err
 			}
-			return send([]admin.NewMessage{p.with(body)})
+			return send([]adminapi.NewMessage{p.with(body)})
 		}
-		return send([]admin.NewMessage{p.with([]byte(args[1]))})
+		return send([]adminapi.NewMessage{p.with([]byte(args[1]))})
 	})
 }
 
@@ -109,20 +110,20 @@ func (p *pubFlags) prepare(cmd *cobra.Command) error {
 		return err
 	}
 	for _, name := range sortedKeys(pairs) {
-		p.message.Attributes = append(p.message.Attributes, admin.Attribute{Name: name, Type: "String", Value: pairs[name]})
+		p.message.Attributes = append(p.message.Attributes, adminapi.Attribute{Name: name, Type: "String", Value: pairs[name]})
 	}
 	if cmd.Flags().Changed("priority") {
 		p.message.Priority = &p.priority
 	}
 	if cmd.Flags().Changed("delay") {
-		delay := admin.Duration(p.delay)
+		delay := adminapi.Duration(p.delay)
 		p.message.Delay = &delay
 	}
-	p.message.TTL = admin.Duration(p.ttl)
+	p.message.TTL = adminapi.Duration(p.ttl)
 	return nil
 }
 
-func (p *pubFlags) with(body []byte) admin.NewMessage {
+func (p *pubFlags) with(body []byte) adminapi.NewMessage {
 	m := p.message
 	if len(body) > pubBatchSize/2 {
 		m.BodyBase64 = body // as text, JSON's escapes could make the request too large
@@ -133,11 +134,11 @@ func (p *pubFlags) with(body []byte) admin.NewMessage {
 }
 
 // sendLines sends each line of r as a message, in batches. A failure does not undo earlier batches.
-func (p *pubFlags) sendLines(r io.Reader, send func([]admin.NewMessage) error) error {
+func (p *pubFlags) sendLines(r io.Reader, send func([]adminapi.NewMessage) error) error {
 	scanner := bufio.NewScanner(r)
 	scanner.Split(scanLongLines())
 	scanner.Buffer(nil, core.MaxBodyBytes+len("\r\n"))
-	var batch []admin.NewMessage
+	var batch []adminapi.NewMessage
 	size := 0
 	for scanner.Scan() {
 		line := append([]byte(nil), scanner.Bytes()...)
@@ -155,9 +156,9 @@ func (p *pubFlags) sendLines(r io.Reader, send func([]admin.NewMessage) error) e
 	return send(batch)
 }
 
-func publish(ctx context.Context, c *client, out *output, queue string, batch []admin.NewMessage) error {
-	var res admin.PublishResponse
-	if err := c.do(ctx, http.MethodPost, admin.QueuePath(queue, "messages"), admin.PublishRequest{Messages: batch}, &res); err != nil {
+func publish(ctx context.Context, c *client, out *output, queue string, batch []adminapi.NewMessage) error {
+	var res adminapi.PublishResponse
+	if err := c.do(ctx, http.MethodPost, admin.QueuePath(queue, "messages"), adminapi.PublishRequest{Messages: batch}, &res); err != nil {
 		return err
 	}
 	t := table{header: []string{"ID", "SEQUENCE", "DUPLICATE"}}
@@ -172,7 +173,7 @@ func publish(ctx context.Context, c *client, out *output, queue string, batch []
 // messageSource supplies messages to the "broker receive" command, through either the admin API or STOMP.
 type messageSource interface {
 	// receive returns the next messages, or none if the wait time elapses first. The limit argument caps their number.
-	receive(ctx context.Context, limit int, wait time.Duration) ([]admin.Message, error)
+	receive(ctx context.Context, limit int, wait time.Duration) ([]adminapi.Message, error)
 	// ack deletes the first n messages returned by the latest call to receive.
 	ack(ctx context.Context, n int) error
 	// close releases all unacknowledged messages.
@@ -271,7 +272,7 @@ func (s *receiver) run(ctx context.Context) (err error) {
 		if s.wait > 0 {
 			wait = min(wait, max(0, s.wait-time.Since(last)))
 		}
-		var messages []admin.Message
+		var messages []adminapi.Message
 		err := s.retry(func() (err error) {
 			messages, err = s.source.receive(ctx, limit, wait)
 			return err
@@ -316,7 +317,7 @@ func (s *receiver) retry(operation func() error) error {
 }
 
 // deliver prints messages and only then deletes them. If printing fails, the remaining messages stay in the queue.
-func (s *receiver) deliver(ctx context.Context, messages []admin.Message) (err error) {
+func (s *receiver) deliver(ctx context.Context, messages []adminapi.Message) (err error) {
 	printed := 0
 	for ; printed < len(messages); printed++ {
 		err = s.print(messages[printed])
@@ -334,7 +335,7 @@ func (s *receiver) deliver(ctx context.Context, messages []admin.Message) (err e
 	return errors.Join(err, s.retry(func() error { return s.source.ack(ctx, printed) }))
 }
 
-func (s *receiver) print(m admin.Message) error {
+func (s *receiver) print(m adminapi.Message) error {
 	if s.out.format != "table" {
 		return s.out.stream(m, m.ID)
 	}
@@ -353,9 +354,9 @@ type adminSource struct {
 	batch  []string // receipt handles of the messages returned by the latest call to receive
 }
 
-func (s *adminSource) receive(ctx context.Context, limit int, wait time.Duration) ([]admin.Message, error) {
-	var list admin.MessageList
-	req := admin.ReceiveRequest{Max: limit, Wait: admin.Duration(wait)}
+func (s *adminSource) receive(ctx context.Context, limit int, wait time.Duration) ([]adminapi.Message, error) {
+	var list adminapi.MessageList
+	req := adminapi.ReceiveRequest{Max: limit, Wait: adminapi.Duration(wait)}
 	err := s.client.do(ctx, http.MethodPost, admin.QueuePath(s.queue, "receive"), req, &list)
 	s.batch = nil
 	for _, m := range list.Messages {
@@ -389,11 +390,11 @@ func (s *adminSource) close(ctx context.Context) error {
 // settle deletes or releases the messages with the given receipt handles, depending on the action argument. It returns
 // the first failure.
 func (s *adminSource) settle(ctx context.Context, action string, receipts []string) error {
-	var req admin.SettleRequest
+	var req adminapi.SettleRequest
 	for _, receipt := range receipts {
-		req.Settlements = append(req.Settlements, admin.Settlement{Receipt: receipt, Action: action})
+		req.Settlements = append(req.Settlements, adminapi.Settlement{Receipt: receipt, Action: action})
 	}
-	var res admin.SettleResponse
+	var res adminapi.SettleResponse
 	if err := s.client.do(ctx, http.MethodPost, admin.QueuePath(s.queue, "settle"), req, &res); err != nil {
 		return err
 	}

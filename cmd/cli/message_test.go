@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // The fake admin API answers the first attempt of each request with a not_primary error, as a broker does during a
@@ -79,9 +79,9 @@ func TestExportFailsAfterSkippingDamagedMessages(t *testing.T) {
 func TestFailureCountsAddUpPages(t *testing.T) {
 	counts := failureCounts{}
 	for range 2 {
-		counts.add(admin.Failure{Source: "a", Reason: "expired", Cause: "expired:", Messages: 5})
+		counts.add(adminapi.Failure{Source: "a", Reason: "expired", Cause: "expired:", Messages: 5})
 		for i := range maxFailureGroups + 9 {
-			counts.add(admin.Failure{Source: "a", Reason: "rejected", Explanation: fmt.Sprint(i), Cause: fmt.Sprint("rejected: ", i), Messages: 1})
+			counts.add(adminapi.Failure{Source: "a", Reason: "rejected", Explanation: fmt.Sprint(i), Cause: fmt.Sprint("rejected: ", i), Messages: 1})
 		}
 	}
 	g := counts.sorted()

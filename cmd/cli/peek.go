@@ -14,14 +14,15 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // peekPage is the maximum number of messages per request.
 const peekPage = 100
 
 // addFilter adds the flags that select messages.
-func addFilter(cmd *cobra.Command) *admin.MessageFilter {
-	f, flags := &admin.MessageFilter{}, cmd.Flags()
+func addFilter(cmd *cobra.Command) *adminapi.MessageFilter {
+	f, flags := &adminapi.MessageFilter{}, cmd.Flags()
 	flags.StringSliceVar(&f.IDs, "id", nil, "match the message with this `ID` (repeatable)")
 	flags.StringVar(&f.Text, "text", "", "match bodies that contain `TEXT`, including its case")
 	flags.StringVar(&f.Selector, "selector", "", "match a JMS `SELECTOR`, such as \"region = 'eu'\"")
@@ -38,7 +39,7 @@ func addFilter(cmd *cobra.Command) *admin.MessageFilter {
 type search struct {
 	std      streams
 	client   *client
-	filter   *admin.MessageFilter
+	filter   *adminapi.MessageFilter
 	reverse  bool
 	after    string // the cursor
 	maxCount int    // 0 means no limit
@@ -68,7 +69,7 @@ func (s *search) run(ctx context.Context, queue string, fetch func(query string)
 			printEscaped(s.std.err, "warning: skipped %d damaged messages, which cannot be read\n", s.damaged)
 		}
 	}()
-	var q admin.Queue
+	var q adminapi.Queue
 	for first := true; s.maxCount == 0 || s.found < s.maxCount; first = false {
 		query := s.filter.Query()
 		if s.maxCount > 0 {
@@ -115,7 +116,7 @@ func (s *search) clearProgress() {
 func (s *search) print(ctx context.Context, queue string, out *output, all string) error {
 	header := messageColumns()
 	err := s.run(ctx, queue, func(query string) (step, error) {
-		var page admin.MessageList
+		var page adminapi.MessageList
 		err := s.client.do(ctx, http.MethodGet, admin.QueuePath(queue, "messages")+query, nil, &page)
 		s.clearProgress()
 		t := table{header: header}
@@ -151,7 +152,7 @@ func messageColumns() []string {
 	return []string{"ID" + strings.Repeat(" ", 34), "STATE    ", "RECEIVES", "AGE       ", "BODY"}
 }
 
-func messageRow(m admin.Message) []string {
+func messageRow(m adminapi.Message) []string {
 	row := []string{m.ID, m.State, strconv.Itoa(int(m.Receives)), age(m.EnqueuedAt), oneLine(m)}
 	if note := deliveryNote(m); note != "" {
 		row = append(row, note)
@@ -223,9 +224,9 @@ func newQueueFailuresCommand(std streams, c *client) *cobra.Command {
 	}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		s, counts := search{std: std, client: c, filter: new(admin.MessageFilter)}, failureCounts{}
+		s, counts := search{std: std, client: c, filter: new(adminapi.MessageFilter)}, failureCounts{}
 		err := s.run(cmd.Context(), args[0], func(query string) (step, error) {
-			var page admin.FailureList
+			var page adminapi.FailureList
 			err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(args[0], "failures")+query, nil, &page)
 			for _, f := range page.Failures {
 				counts.add(f)
@@ -255,14 +256,14 @@ const maxFailureGroups = 1000
 
 // failureGroup is the sum of one group over all pages.
 type failureGroup struct {
-	admin.Failure
+	adminapi.Failure
 	Other bool `json:"other,omitzero"` // it holds the explanations that got no group of their own
 }
 
 // failureCounts holds groups by source and cause.
 type failureCounts map[[2]string]failureGroup
 
-func (c failureCounts) add(f admin.Failure) {
+func (c failureCounts) add(f adminapi.Failure) {
 	g := failureGroup{Failure: f}
 	if _, ok := c[[2]string{g.Source, g.Cause}]; !ok && len(c) >= maxFailureGroups && g.Explanation != "" {
 		g.Explanation, g.Cause, g.Other = "", g.Reason, true
@@ -297,7 +298,7 @@ func (c failureCounts) sorted() []failureGroup {
 const lineWidth = 60
 
 // oneLine shortens a message body to fit in a table cell. For a binary body, it returns the size instead.
-func oneLine(m admin.Message) string {
+func oneLine(m adminapi.Message) string {
 	if m.BodyBase64 != nil {
 		return fmt.Sprintf("(%d bytes)", len(m.BodyBase64))
 	}

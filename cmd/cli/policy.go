@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func newPolicyCommand(std streams) *cobra.Command {
@@ -23,13 +24,13 @@ func newPolicyCommand(std streams) *cobra.Command {
 	}
 	c := addClient(cmd)
 	list := newDefinitionListCommand(std, c, "policies", []string{"NAME", "ORDER", "MATCH", "APPLY-TO", "SOURCE", "SETTINGS"},
-		func(p *admin.PolicyList) ([]admin.Policy, string) { return p.Policies, p.Next }, policyRow)
+		func(p *adminapi.PolicyList) ([]adminapi.Policy, string) { return p.Policies, p.Next }, policyRow)
 	remove := newDefinitionRemoveCommand(std, c, "policies", "policy", "Remove a policy")
 	cmd.AddCommand(list, newPolicySetCommand(std, c), remove)
 	return cmd
 }
 
-func policyRow(p admin.Policy) []string {
+func policyRow(p adminapi.Policy) []string {
 	var settings []string
 	for _, f := range configs.QueueFields() {
 		if value, ok := p.Settings[f.Key]; ok {
@@ -47,7 +48,7 @@ func newPolicySetCommand(std streams, c *client) *cobra.Command {
 	applyTo := flags.StringSlice("apply-to", nil, "restrict the policy to a `LIST` of: queues, standard, auto-created, topics, durable, non-durable, temporary")
 	order := flags.Int("order", 0, "precedence: of the policies that have a setting, the one with the lowest `NUMBER` wins")
 	unset := flags.StringSlice("unset", nil, "remove a `LIST` of settings from the policy, such as retention,dead_letter")
-	save := func(path string, p admin.Policy) error {
+	save := func(path string, p adminapi.Policy) error {
 		name := flags.Arg(0)
 		p.Match = cmp.Or(*match, p.Match)
 		if p.Match == "" {
@@ -67,7 +68,7 @@ func newPolicySetCommand(std streams, c *client) *cobra.Command {
 			}
 		}
 		if p.Settings == nil {
-			p.Settings = admin.Settings{}
+			p.Settings = adminapi.Settings{}
 		}
 		maps.Copy(p.Settings, settings)
 		return changeDefinition(cmd, std, c, http.MethodPut, path, p, "saved policy "+name)

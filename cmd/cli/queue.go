@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
@@ -62,7 +63,7 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 			query.Set("prefix", args[0])
 		}
 		all, err := fetchList(cmd.Context(), c, "/api/v1/queues", query, list,
-			func(p *admin.QueueList) ([]admin.Queue, string) { return p.Queues, p.Next }, func(q admin.Queue) string { return q.Name })
+			func(p *adminapi.QueueList) ([]adminapi.Queue, string) { return p.Queues, p.Next }, func(q adminapi.Queue) string { return q.Name })
 		if err != nil {
 			return err
 		}
@@ -78,7 +79,7 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 				count(q.Stats.Delayed)+more, bytesText(q.Stats.Bytes)+more, age(q.Stats.Oldest), strconv.Itoa(q.Consumers),
 				rate(q.Stats.InRate), rate(q.Stats.OutRate))
 		}
-		if slices.ContainsFunc(all, func(q admin.Queue) bool { return q.Stats.Partial }) {
+		if slices.ContainsFunc(all, func(q adminapi.Queue) bool { return q.Stats.Partial }) {
 			printEscaped(std.err, "some counts are %s\n", partialCounts)
 		}
 		addDeliveryColumn(&t, all)
@@ -87,7 +88,7 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
-// partialCounts explains admin.Stats.Partial.
+// partialCounts explains adminapi.Stats.Partial.
 const partialCounts = "incomplete, because a shard is unreachable; see 'broker shard ls'"
 
 func count(n int64) string { return strconv.FormatInt(n, 10) }
@@ -103,7 +104,7 @@ func age(t time.Time) string {
 }
 
 // showQueue prints a queue's settings and statistics.
-func showQueue(std streams, out *output, q admin.Queue) error {
+func showQueue(std streams, out *output, q adminapi.Queue) error {
 	defer warnOverridden(std, q)
 	t := table{}
 	t.add("name", q.Name)
@@ -147,7 +148,7 @@ func showQueue(std streams, out *output, q admin.Queue) error {
 }
 
 // retentionText says how long a queue keeps a message that has no TTL.
-func retentionText(q admin.Queue) string {
+func retentionText(q adminapi.Queue) string {
 	if d, _ := q.Effective["retention"].(time.Duration); d > 0 {
 		return configs.DurationText(d)
 	}
@@ -164,7 +165,7 @@ func countsText(messages, ready, blocked, inFlight, delayed int64) string {
 }
 
 // partitionText describes the messages of a queue on one shard.
-func partitionText(counts []admin.PartitionCounts, shard int) string {
+func partitionText(counts []adminapi.PartitionCounts, shard int) string {
 	for _, c := range counts {
 		if c.Shard == shard {
 			return countsText(c.Messages, c.Ready, c.Blocked, c.InFlight, c.Delayed)
@@ -174,7 +175,7 @@ func partitionText(counts []admin.PartitionCounts, shard int) string {
 }
 
 // placementText lists the shards that hold a queue's messages, and marks those that take no new ones.
-func placementText(p admin.Placement) string {
+func placementText(p adminapi.Placement) string {
 	var items []string
 	for _, shard := range p.Partitions {
 		item := fmt.Sprint("shard ", shard)
@@ -197,7 +198,7 @@ func newQueueCreateCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "name")
 	settings := addQueueFlags(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		var q admin.Queue
+		var q adminapi.Queue
 		in := map[string]any{"name": args[0], "settings": settings}
 		if err := c.do(cmd.Context(), http.MethodPost, "/api/v1/queues", in, &q); err != nil {
 			return err
@@ -211,7 +212,7 @@ func newQueueShowCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "show NAME", Short: "Show one queue", Args: cobra.ExactArgs(1)}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		var q admin.Queue
+		var q adminapi.Queue
 		if err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(args[0]), nil, &q); err != nil {
 			return err
 		}
@@ -233,7 +234,7 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 		if len(settings) == 0 {
 			return failf(exitUsage, "nothing to set; see --help")
 		}
-		var q admin.Queue
+		var q adminapi.Queue
 		if !*yes {
 			if err := confirmDiscards(cmd.Context(), std, c, admin.QueuePath(args[0]), settings); err != nil {
 				return err

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
@@ -32,7 +32,7 @@ func newReloadCommand(std streams) *cobra.Command {
 				return err
 			}
 		}
-		var res admin.Reloaded
+		var res adminapi.Reloaded
 		if err := c.do(cmd.Context(), http.MethodPost, "/api/v1/reload", nil, &res); err != nil {
 			return err
 		}
@@ -51,7 +51,7 @@ func newReloadCommand(std streams) *cobra.Command {
 }
 
 // describeReload prints the warnings of a reload, and returns its changes. The verb follows each setting's key.
-func describeReload(std streams, res admin.Reloaded, verb string) table {
+func describeReload(std streams, res adminapi.Reloaded, verb string) table {
 	for _, warning := range res.Warnings {
 		printEscaped(std.err, "warning: %s\n", warning)
 	}
@@ -69,7 +69,7 @@ func describeReload(std streams, res admin.Reloaded, verb string) table {
 }
 
 func previewReload(ctx context.Context, std streams, c *client, out *output) error {
-	var preview admin.ReloadPreview
+	var preview adminapi.ReloadPreview
 	if err := c.do(ctx, http.MethodPost, "/api/v1/reload/preview", nil, &preview); err != nil {
 		return err
 	}
@@ -94,7 +94,7 @@ func previewReload(ctx context.Context, std streams, c *client, out *output) err
 }
 
 // warnOverridden prints a warning for each setting in which a queue differs from the configuration file.
-func warnOverridden(std streams, q admin.Queue) {
+func warnOverridden(std streams, q adminapi.Queue) {
 	for _, key := range sortedKeys(q.Overridden) {
 		outlook := "applies again at the next start, failover or reload; edit the file to keep this change"
 		if queuesettings.Fixed(key, q.Kind == "fifo") {

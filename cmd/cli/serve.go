@@ -22,7 +22,7 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/plugins"
@@ -185,25 +185,25 @@ func (r reloader) onStandby(ctx context.Context, s *node.Standby, signals <-chan
 		case <-signals:
 			r.systemd.reloading()
 			needRestart, err := s.Reload()
-			r.report(admin.Reloaded{NeedRestart: needRestart}, err)
+			r.report(adminapi.Reloaded{NeedRestart: needRestart}, err)
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-func (r reloader) plan(ctx context.Context) (admin.ReloadPlan, error) {
+func (r reloader) plan(ctx context.Context) (adminapi.ReloadPlan, error) {
 	select {
 	case n := <-r.idle:
 		defer func() { r.idle <- n }()
 		return n.PlanReload(r.load)
 	case <-ctx.Done():
-		return admin.ReloadPlan{}, ctx.Err()
+		return adminapi.ReloadPlan{}, ctx.Err()
 	}
 }
 
 // reload reloads the configuration. If the new one is invalid, the current one stays in effect.
-func (r reloader) reload(ctx context.Context) (outcome admin.Reloaded, err error) {
+func (r reloader) reload(ctx context.Context) (outcome adminapi.Reloaded, err error) {
 	select {
 	case n := <-r.idle:
 		defer func() { r.idle <- n }()
@@ -223,7 +223,7 @@ func (r reloader) reload(ctx context.Context) (outcome admin.Reloaded, err error
 	return outcome, err
 }
 
-func (r reloader) report(outcome admin.Reloaded, err error) {
+func (r reloader) report(outcome adminapi.Reloaded, err error) {
 	if err != nil {
 		r.log.Error("configuration reload failed", "error", err)
 	} else {

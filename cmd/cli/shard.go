@@ -14,7 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -47,7 +47,7 @@ func newShardListCommand(std streams, c *client) *cobra.Command {
 	}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
-		var list admin.ShardList
+		var list adminapi.ShardList
 		if err := c.do(cmd.Context(), http.MethodGet, shardsPath, nil, &list); err != nil {
 			return err
 		}
@@ -84,14 +84,14 @@ func newShardAddCommand(std streams, c *client) *cobra.Command {
 			"on it. Stored messages and existing FIFO queues stay where they are. The command is safe to repeat.",
 	}
 	return addShardChange(cmd, std, c, func(ctx context.Context, w shardWaiter) error {
-		starting := func(s admin.Shard) string {
-			if s.State == admin.ShardStarting {
+		starting := func(s adminapi.Shard) string {
+			if s.State == adminapi.ShardStarting {
 				return "waiting until it has a primary that reaches shard 0"
 			}
 			return ""
 		}
 		add := func() error {
-			return w.post(ctx, shardsPath, admin.AddShardRequest{Shard: &w.shard})
+			return w.post(ctx, shardsPath, adminapi.AddShardRequest{Shard: &w.shard})
 		}
 		// Wait for a shard whose nodes are still starting. For an unknown shard, the broker explains what is missing.
 		before, err := w.await(ctx, starting)
@@ -108,7 +108,7 @@ func newShardAddCommand(std streams, c *client) *cobra.Command {
 		if err != nil || w.noWait {
 			return err
 		}
-		s, err := w.await(ctx, func(s admin.Shard) string {
+		s, err := w.await(ctx, func(s adminapi.Shard) string {
 			if s.Partitions == nil {
 				return "waiting until it responds"
 			}
@@ -166,7 +166,7 @@ func newShardResumeCommand(std streams, c *client) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		method, out := http.MethodGet, admin.ShardConfirmation{}
+		method, out := http.MethodGet, adminapi.ShardConfirmation{}
 		path := fmt.Sprint(shardsPath, "/", shard, "/resume")
 		if *yes {
 			method, path = http.MethodPost, path+"?preview="+url.QueryEscape(*preview)
@@ -201,9 +201,9 @@ func parseShard(arg string) (int, error) {
 }
 
 // drainProgress describes what keeps a shard from retiring. It returns "" for a retired shard.
-func drainProgress(s admin.Shard) string {
+func drainProgress(s adminapi.Shard) string {
 	switch {
-	case s.State == admin.ShardRetired:
+	case s.State == adminapi.ShardRetired:
 		return ""
 	case s.Suspended:
 		return strings.Join(s.Problems, "; ")
@@ -269,12 +269,12 @@ func (w shardWaiter) post(ctx context.Context, path string, body any) error {
 
 // await polls the shard's status and prints each new result of progress, until that result is "". It outlasts
 // failovers. With --no-wait, it returns at once.
-func (w shardWaiter) await(ctx context.Context, progress func(admin.Shard) string) (s admin.Shard, _ error) {
+func (w shardWaiter) await(ctx context.Context, progress func(adminapi.Shard) string) (s adminapi.Shard, _ error) {
 	for printed := ""; !w.noWait; {
-		var list admin.ShardList
+		var list adminapi.ShardList
 		text := "waiting until the node at --admin has a primary"
 		if err := w.c.do(ctx, http.MethodGet, shardsPath, nil, &list); err == nil {
-			if i := slices.IndexFunc(list.Shards, func(s admin.Shard) bool { return s.Shard == w.shard }); i >= 0 {
+			if i := slices.IndexFunc(list.Shards, func(s adminapi.Shard) bool { return s.Shard == w.shard }); i >= 0 {
 				s = list.Shards[i]
 			}
 			text = progress(s)

@@ -15,11 +15,12 @@ import (
 	"github.com/leasemq/broker/cluster/router"
 	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func TestQueueShowListsEveryPartition(t *testing.T) {
-	q := admin.Queue{Placement: &admin.Placement{
-		Partitions: []int{0, 2}, Counts: []admin.PartitionCounts{{Shard: 2, Messages: 6, Ready: 3, InFlight: 2, Delayed: 1}},
+	q := adminapi.Queue{Placement: &adminapi.Placement{
+		Partitions: []int{0, 2}, Counts: []adminapi.PartitionCounts{{Shard: 2, Messages: 6, Ready: 3, InFlight: 2, Delayed: 1}},
 	}}
 	var out strings.Builder
 	if err := showQueue(streams{}, &output{w: &out}, q); err != nil {
@@ -71,10 +72,10 @@ func (s *slowShards) Add(ctx context.Context, n int) error   { return s.change(c
 func (s *slowShards) Drain(ctx context.Context, n int) error { return s.change(ctx, n, s.home.Drain) }
 func (s *slowShards) Peers() map[int]bool                    { return nil }
 
-func (s *slowShards) List(ctx context.Context) (list admin.ShardList, _ error) {
+func (s *slowShards) List(ctx context.Context) (list adminapi.ShardList, _ error) {
 	status, err := s.home.Status(ctx)
 	for _, shard := range status.Shards {
-		list.Shards = append(list.Shards, admin.Shard{Shard: shard.Shard, State: string(shard.State), Partitions: new(0)})
+		list.Shards = append(list.Shards, adminapi.Shard{Shard: shard.Shard, State: string(shard.State), Partitions: new(0)})
 	}
 	return list, err
 }

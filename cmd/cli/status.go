@@ -13,7 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/status"
 )
 
@@ -29,21 +29,21 @@ const maxStatusRows = 5 // of problems and of warnings, so that the table fits o
 
 // brokerStatus is the output of "broker status". A part that does not apply or could not be read is nil.
 type brokerStatus struct {
-	Version   string            `json:"version"`
-	Node      string            `json:"node,omitempty"`
-	Role      string            `json:"role"`
-	Health    string            `json:"health"`
-	Listeners map[string]string `json:"listeners"`
-	Cluster   *status.Cluster   `json:"cluster,omitzero"`
-	Shards    []admin.Shard     `json:"shards,omitempty"`
-	Totals    *statusTotals     `json:"totals,omitzero"`
-	Resources *admin.Resources  `json:"resources,omitzero"` // of the primary
-	Problems  []string          `json:"problems"`
-	Warnings  []string          `json:"warnings"` // these do not affect Health
+	Version   string              `json:"version"`
+	Node      string              `json:"node,omitempty"`
+	Role      string              `json:"role"`
+	Health    string              `json:"health"`
+	Listeners map[string]string   `json:"listeners"`
+	Cluster   *status.Cluster     `json:"cluster,omitzero"`
+	Shards    []adminapi.Shard    `json:"shards,omitempty"`
+	Totals    *statusTotals       `json:"totals,omitzero"`
+	Resources *adminapi.Resources `json:"resources,omitzero"` // of the primary
+	Problems  []string            `json:"problems"`
+	Warnings  []string            `json:"warnings"` // these do not affect Health
 
-	Attention     []admin.Attention `json:"attention"` // queues that need attention; these do not affect Health either
-	MoreAttention bool              `json:"more_attention,omitzero"`
-	Stopped       []string          `json:"stopped,omitempty"` // see admin.Overview
+	Attention     []adminapi.Attention `json:"attention"` // queues that need attention; these do not affect Health either
+	MoreAttention bool                 `json:"more_attention,omitzero"`
+	Stopped       []string             `json:"stopped,omitempty"` // see adminapi.Overview
 }
 
 // statusTotals holds the counts of all shards.
@@ -93,7 +93,7 @@ func newStatusCommand(std streams) *cobra.Command {
 
 // readStatus fails only if the node itself does not respond. Any other failure becomes a problem in the result.
 func readStatus(ctx context.Context, c *client) (*brokerStatus, error) {
-	var node admin.Node
+	var node adminapi.Node
 	if err := c.do(ctx, http.MethodGet, "/api/v1/node", nil, &node); errors.Is(err, errStandby) {
 		return &brokerStatus{Role: "standby", Health: healthStandby}, nil
 	} else if err != nil {
@@ -134,7 +134,7 @@ func (s *brokerStatus) check(what string, err error) bool {
 }
 
 func (s *brokerStatus) readResources(ctx context.Context, c *client) error {
-	var r admin.Resources
+	var r adminapi.Resources
 	if err := c.do(ctx, http.MethodGet, "/api/v1/resources", nil, &r); err != nil {
 		return err
 	}
@@ -152,7 +152,7 @@ func (s *brokerStatus) readShards(ctx context.Context, c *client) error {
 	if s.Cluster == nil {
 		return nil
 	}
-	var list admin.ShardList
+	var list adminapi.ShardList
 	err := c.do(ctx, http.MethodGet, shardsPath, nil, &list)
 	s.Shards = list.Shards
 	s.Problems = s.addFromShards(s.Problems, list.Problems)
@@ -171,7 +171,7 @@ func (s *brokerStatus) addFromShards(own, all []string) []string {
 }
 
 func (s *brokerStatus) readTotals(ctx context.Context, c *client) error {
-	var o admin.Overview
+	var o adminapi.Overview
 	if err := c.do(ctx, http.MethodGet, "/api/v1/overview?limit=1", nil, &o); err != nil {
 		return err
 	}
@@ -214,7 +214,7 @@ func (s *brokerStatus) table() (t table) {
 	for _, shard := range s.Shards {
 		if shard.Suspended {
 			shard.State = "suspended"
-		} else if !shard.Reachable && shard.State != admin.ShardRetired {
+		} else if !shard.Reachable && shard.State != adminapi.ShardRetired {
 			shard.State = "unreachable"
 		}
 		shards = append(shards, fmt.Sprint(shard.Shard, " ", shard.State))
@@ -247,7 +247,7 @@ func (s *brokerStatus) table() (t table) {
 	return t
 }
 
-func diskText(d *admin.DiskUsage) string {
+func diskText(d *adminapi.DiskUsage) string {
 	if d == nil {
 		return "none; messages are kept in memory and lost on exit"
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/go-stomp/stomp/v3/frame"
 
 	"github.com/leasemq/broker/core/match"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 const (
@@ -144,7 +144,7 @@ func isProtocolHeader(name string) bool {
 }
 
 // sendHeaders maps a message's properties to SEND headers.
-func sendHeaders(m admin.NewMessage, retain bool) (*frame.Header, error) {
+func sendHeaders(m adminapi.NewMessage, retain bool) (*frame.Header, error) {
 	h := frame.NewHeader()
 	for _, a := range m.Attributes {
 		if isProtocolHeader(a.Name) || a.Name == "JMSXUserID" {
@@ -187,7 +187,7 @@ type stompSent struct {
 }
 
 // publishSTOMP sends the messages in order and waits for a RECEIPT frame for each.
-func (c *client) publishSTOMP(ctx context.Context, out *output, destination string, batch []admin.NewMessage, retain bool) error {
+func (c *client) publishSTOMP(ctx context.Context, out *output, destination string, batch []adminapi.NewMessage, retain bool) error {
 	var sent []stompSent
 	t := table{header: []string{"DESTINATION", "BYTES"}}
 	for _, m := range batch {

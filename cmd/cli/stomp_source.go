@@ -11,7 +11,7 @@ import (
 
 	"github.com/go-stomp/stomp/v3"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // stompSource receives messages through a STOMP subscription.
@@ -66,7 +66,7 @@ func (s *stompSource) subscribe(ctx context.Context) error {
 	return nil
 }
 
-func (s *stompSource) receive(ctx context.Context, limit int, wait time.Duration) ([]admin.Message, error) {
+func (s *stompSource) receive(ctx context.Context, limit int, wait time.Duration) ([]adminapi.Message, error) {
 	messages, err := s.read(ctx, limit, wait)
 	if err == nil {
 		return messages, nil
@@ -84,7 +84,7 @@ func (s *stompSource) receive(ctx context.Context, limit int, wait time.Duration
 	return nil, err
 }
 
-func (s *stompSource) read(ctx context.Context, limit int, wait time.Duration) (messages []admin.Message, err error) {
+func (s *stompSource) read(ctx context.Context, limit int, wait time.Duration) (messages []adminapi.Message, err error) {
 	if s.conn == nil {
 		if err := s.subscribe(ctx); err != nil {
 			return nil, err
@@ -157,13 +157,13 @@ func (s *stompSource) close(ctx context.Context) error {
 
 // fromSTOMP converts a MESSAGE frame to the admin API's message type. Fields that STOMP does not carry, such as the
 // sequence number, stay zero.
-func fromSTOMP(m *stomp.Message) admin.Message {
+func fromSTOMP(m *stomp.Message) adminapi.Message {
 	h := m.Header
 	number := func(name, fallback string) int64 {
 		n, _ := strconv.ParseInt(cmp.Or(h.Get(name), fallback), 10, 64) // a malformed header counts as zero
 		return n
 	}
-	out := admin.Message{
+	out := adminapi.Message{
 		ID:          h.Get("message-id"),
 		Group:       cmp.Or(h.Get("JMSXGroupID"), h.Get("message_group")),
 		DedupID:     h.Get("_AMQ_DUPL_ID"),
@@ -175,11 +175,11 @@ func fromSTOMP(m *stomp.Message) admin.Message {
 	}
 	out.Body, out.BodyBase64 = textOrBinary(m.Body)
 	if source := h.Get("x-first-death-queue"); source != "" {
-		out.DeadLetter = &admin.DeadLetter{Source: source, Reason: h.Get("x-first-death-reason")}
+		out.DeadLetter = &adminapi.DeadLetter{Source: source, Reason: h.Get("x-first-death-reason")}
 	}
 	for i := range h.Len() {
 		if name, value := h.GetAt(i); !isProtocolHeader(name) {
-			a := admin.Attribute{Name: name, Type: "String"}
+			a := adminapi.Attribute{Name: name, Type: "String"}
 			a.Value, a.ValueBase64 = textOrBinary([]byte(value))
 			out.Attributes = append(out.Attributes, a)
 		}

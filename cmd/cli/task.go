@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -27,8 +28,8 @@ type taskStarter struct {
 	c      *client
 	out    *output
 	std    streams
-	req    admin.TaskRequest
-	filter *admin.MessageFilter
+	req    adminapi.TaskRequest
+	filter *adminapi.MessageFilter
 	wait   bool
 	yes    bool
 }
@@ -69,7 +70,7 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 	ctx, path := cmd.Context(), admin.QueuePath(source, "tasks")
 	// A script needs no --yes for a move, unless the destination would drop messages.
 	if m.req.DryRun || !m.yes && (m.req.Delete || m.req.Filter != nil && isTerminal(m.std.in)) {
-		var preview admin.TaskPreview
+		var preview adminapi.TaskPreview
 		dryRun := m.req
 		dryRun.DryRun = true
 		if err := m.c.do(ctx, http.MethodPost, path, dryRun, &preview); err != nil {
@@ -97,7 +98,7 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 			return err
 		}
 	}
-	var task admin.Task
+	var task adminapi.Task
 	if err := m.c.do(ctx, http.MethodPost, path, m.req, &task); err != nil {
 		return err
 	}
@@ -112,7 +113,7 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 		if err != nil {
 			return fmt.Errorf("%w; the task continues, see 'broker task ls %s'", err, source)
 		}
-		i := slices.IndexFunc(tasks, func(other admin.Task) bool { return other.ID == task.ID })
+		i := slices.IndexFunc(tasks, func(other adminapi.Task) bool { return other.ID == task.ID })
 		if i < 0 {
 			return failf(exitNotFound, "the task no longer exists")
 		}
@@ -122,7 +123,7 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 }
 
 // describe says what the task would do.
-func (m *taskStarter) describe(source string, preview admin.TaskPreview) string {
+func (m *taskStarter) describe(source string, preview adminapi.TaskPreview) string {
 	n := messagesText(preview.Matched, preview.Partial)
 	switch {
 	case m.req.Delete:
@@ -134,7 +135,7 @@ func (m *taskStarter) describe(source string, preview admin.TaskPreview) string 
 }
 
 // outcome returns an error if a finished task has failed, or has left messages that the user selected.
-func (m *taskStarter) outcome(task admin.Task) error {
+func (m *taskStarter) outcome(task adminapi.Task) error {
 	const skipped = "messages left: %d; they are not dead letters, or their source queue no longer exists. Use --to to choose a queue"
 	ids := int64(len(slices.Compact(slices.Sorted(slices.Values(m.filter.IDs)))))
 	switch {
@@ -152,18 +153,18 @@ func (m *taskStarter) outcome(task admin.Task) error {
 }
 
 // taken returns the number of messages that a task has moved or deleted.
-func taken(t admin.Task) int64 { return t.Moved + t.Deleted }
+func taken(t adminapi.Task) int64 { return t.Moved + t.Deleted }
 
-func isActive(m admin.Task) bool { return m.State == "running" || m.State == "cancelling" }
+func isActive(m adminapi.Task) bool { return m.State == "running" || m.State == "cancelling" }
 
-func listTasks(ctx context.Context, c *client, source string) ([]admin.Task, error) {
-	list := admin.TaskList{Tasks: []admin.Task{}}
+func listTasks(ctx context.Context, c *client, source string) ([]adminapi.Task, error) {
+	list := adminapi.TaskList{Tasks: []adminapi.Task{}}
 	err := c.do(ctx, http.MethodGet, admin.QueuePath(source, "tasks"), nil, &list)
 	return list.Tasks, err
 }
 
 // showTasks prints tasks.
-func showTasks(out *output, tasks ...admin.Task) error {
+func showTasks(out *output, tasks ...adminapi.Task) error {
 	t := table{header: []string{"ID", "ACTION", "QUEUE", "DESTINATION", "STATE", "MESSAGES", "RATE", "STARTED"}}
 	var ids []string
 	for _, m := range tasks {
@@ -267,7 +268,7 @@ func newTaskListCommand(std streams, c *client) *cobra.Command {
 	}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) (err error) {
-		var tasks []admin.Task
+		var tasks []adminapi.Task
 		if len(args) == 1 {
 			tasks, err = listTasks(cmd.Context(), c, args[0])
 		} else {
@@ -281,9 +282,9 @@ func newTaskListCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
-func listAllTasks(ctx context.Context, c *client) (all []admin.Task, _ error) {
+func listAllTasks(ctx context.Context, c *client) (all []adminapi.Task, _ error) {
 	queues, err := fetchList(ctx, c, "/api/v1/queues", url.Values{}, &listFlags{},
-		func(p *admin.QueueList) ([]admin.Queue, string) { return p.Queues, p.Next }, func(q admin.Queue) string { return q.Name })
+		func(p *adminapi.QueueList) ([]adminapi.Queue, string) { return p.Queues, p.Next }, func(q adminapi.Queue) string { return q.Name })
 	if err != nil {
 		return nil, err
 	}
@@ -294,7 +295,7 @@ func listAllTasks(ctx context.Context, c *client) (all []admin.Task, _ error) {
 		}
 		all = append(all, tasks...)
 	}
-	slices.SortStableFunc(all, func(a, b admin.Task) int { return b.StartedAt.Compare(a.StartedAt) })
+	slices.SortStableFunc(all, func(a, b adminapi.Task) int { return b.StartedAt.Compare(a.StartedAt) })
 	return all, nil
 }
 
@@ -322,7 +323,7 @@ func newTaskCancelCommand(std streams, c *client) *cobra.Command {
 			}
 			id = tasks[i].ID
 		}
-		var res admin.TaskProgress
+		var res adminapi.TaskProgress
 		if err := c.do(cmd.Context(), http.MethodDelete, admin.QueuePath(args[0], "tasks", id), nil, &res); err != nil {
 			return err
 		}

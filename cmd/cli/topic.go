@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // Admin API paths for topics.
@@ -58,8 +58,8 @@ func newTopicBindingsCommand(std streams, c *client) *cobra.Command {
 			query.Set("queue", args[0])
 		}
 		all, err := fetchList(cmd.Context(), c, bindingsPath, query, list,
-			func(p *admin.BindingList) ([]admin.Binding, string) { return p.Bindings, p.Next },
-			func(b admin.Binding) string { return b.Queue + "\x00" + b.Filter })
+			func(p *adminapi.BindingList) ([]adminapi.Binding, string) { return p.Bindings, p.Next },
+			func(b adminapi.Binding) string { return b.Queue + "\x00" + b.Filter })
 		if err != nil {
 			return err
 		}
@@ -83,7 +83,7 @@ func newTopicBindCommand(c *client) *cobra.Command {
 	var selector string
 	cmd.Flags().StringVar(&selector, "selector", "", "JMS selector that messages must match, such as \"color = 'red'\"")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		req := admin.BindRequest{Filter: args[0], Queue: args[1], Selector: selector}
+		req := adminapi.BindRequest{Filter: args[0], Queue: args[1], Selector: selector}
 		return c.do(cmd.Context(), http.MethodPost, bindingsPath, req, nil)
 	})
 	return cmd
@@ -114,12 +114,12 @@ func newTopicPubCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "name")
 	var retain bool
 	cmd.Flags().BoolVar(&retain, "retain", false, "store as the topic's retained message; an empty body removes it")
-	addPub(cmd, std, c, func(ctx context.Context, topic string, batch []admin.NewMessage) error {
+	addPub(cmd, std, c, func(ctx context.Context, topic string, batch []adminapi.NewMessage) error {
 		if isSTOMP(c.base) {
 			return c.publishSTOMP(ctx, out, topicDestination(topic), batch, retain)
 		}
-		var res admin.TopicResponse
-		req := admin.TopicRequest{Topic: topic, Messages: batch, Retain: retain}
+		var res adminapi.TopicResponse
+		req := adminapi.TopicRequest{Topic: topic, Messages: batch, Retain: retain}
 		if err := c.do(ctx, http.MethodPost, topicMessages, req, &res); err != nil {
 			return err
 		}
@@ -154,7 +154,7 @@ func newTopicRetainedCommand(std streams, c *client) *cobra.Command {
 		if len(args) == 1 {
 			query.Set("filter", args[0])
 		}
-		var page admin.RetainedList
+		var page adminapi.RetainedList
 		if err := c.do(cmd.Context(), http.MethodGet, retainedPath+"?"+query.Encode(), nil, &page); err != nil {
 			return err
 		}
@@ -211,7 +211,7 @@ func newTopicRemoveRetainedCommand(std streams, c *client) *cobra.Command {
 // deleteRetained deletes or counts all retained messages that match a filter. It returns their number so far.
 func (c *client) deleteRetained(ctx context.Context, filter string, dryRun bool) (n int, err error) {
 	for query := (url.Values{"filter": {filter}, "dry_run": {strconv.FormatBool(dryRun)}}); ; {
-		var res admin.RetainedDeleted
+		var res adminapi.RetainedDeleted
 		err := c.do(ctx, http.MethodDelete, retainedPath+"?"+query.Encode(), nil, &res)
 		n += res.Deleted
 		if err != nil || res.Next == "" {

@@ -15,7 +15,7 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -43,12 +43,12 @@ func newConnectionTraceCommand(std streams, c *client) *cobra.Command {
 	t.out = addOutput(cmd, std.out, "table")
 	addQueryFlag(cmd, t.query, "user", "user", "follow the clients that log in as `USER`")
 	addQueryFlag(cmd, t.query, "client-id", "client_id", "follow the clients with this client `ID`")
-	duration := cmd.Flags().Duration("duration", admin.DefaultTraceDuration, "how long to trace, at most 1h")
+	duration := cmd.Flags().Duration("duration", adminapi.DefaultTraceDuration, "how long to trace, at most 1h")
 	cmd.RunE = action(func(cmd *cobra.Command, ids []string) error {
 		switch {
 		case (len(ids) == 0) == (len(t.query) == 0):
 			return failf(exitUsage, "pass either a connection ID, or --user or --client-id")
-		case *duration <= 0 || *duration > admin.MaxTraceDuration:
+		case *duration <= 0 || *duration > adminapi.MaxTraceDuration:
 			return failf(exitUsage, "--duration must be positive and at most 1h")
 		case len(ids) > 0:
 			t.query.Set("connection", ids[0])
@@ -95,7 +95,7 @@ func (t *connectionTracer) read(parent context.Context, duration time.Duration) 
 		printEscaped(t.err, "tracing again; the events of the last %v or more were missed\n", time.Since(t.lostAt).Round(time.Millisecond))
 	}
 	for lines := bufio.NewReader(res.Body); ; {
-		var line admin.TraceLine
+		var line adminapi.TraceLine
 		silence.Reset(watchSilence)
 		text, err := lines.ReadBytes('\n')
 		silence.Stop() // printing may block for any time
@@ -131,7 +131,7 @@ func (t *connectionTracer) interrupted(reason string) error {
 	return failf(exitNotPrimary, "%s", reason)
 }
 
-func (t *connectionTracer) print(e *admin.TraceEvent) error {
+func (t *connectionTracer) print(e *adminapi.TraceEvent) error {
 	if t.out.format != "table" {
 		return t.out.stream(e, string(e.Kind))
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 const roleFlagHelp = "admin `ROLE`: monitor, operator, admin or none"
@@ -27,7 +28,7 @@ func newUserCommand(std streams, settings *settingFlags) *cobra.Command {
 	remove := newDefinitionRemoveCommand(std, c, "users", "user", "Remove a user's password, role and access keys, which closes their connections")
 	f.addFlags(std, remove, func(args []string) error { return f.remove(remove.Context(), std, args[0]) })
 	list := newDefinitionListCommand(std, c, "users", []string{"NAME", "STATE", "PASSWORD", "ROLE", "SOURCE"},
-		func(p *admin.UserList) ([]admin.User, string) { return p.Users, p.Next }, userRow)
+		func(p *adminapi.UserList) ([]adminapi.User, string) { return p.Users, p.Next }, userRow)
 	f.addFlags(std, list, func([]string) error { return f.list(&output{format: list.Flag("output").Value.String(), w: std.out}) }, "search", "count")
 	cmd.AddCommand(newUserAddCommand(std, c, f), newUserSetCommand(std, c), remove, list, newAccessKeyCommand(std, c), newQuotaCommand(std, c))
 	enable := &cobra.Command{Use: "enable NAME", Short: "Let a disabled user log in again", Args: cobra.ExactArgs(1)}
@@ -58,7 +59,7 @@ func newUserDisableCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
-func userRow(u admin.User) []string {
+func userRow(u adminapi.User) []string {
 	password, source := "no", sourceText(u.Source)
 	if u.HasPassword {
 		password = "yes"
@@ -84,7 +85,7 @@ func newUserAddCommand(std streams, c *client, f *usersFile) *cobra.Command {
 			"empty, a random password is generated and printed. A missing password file is created.",
 		Args: cobra.ExactArgs(1),
 	}
-	var user admin.NewUser
+	var user adminapi.NewUser
 	generate := cmd.Flags().Bool("generate", false, "generate and print a password without asking for one")
 	replace := cmd.Flags().Bool("replace", false, "change the password if the user exists, which closes the user's connections")
 	cmd.Flags().StringVar(&user.Role, "role", "", roleFlagHelp)
@@ -100,7 +101,7 @@ func newUserAddCommand(std streams, c *client, f *usersFile) *cobra.Command {
 			}
 		}
 		if *replace {
-			update := admin.UserUpdate{Password: user.Password, GeneratePassword: user.Password == "", Role: user.Role}
+			update := adminapi.UserUpdate{Password: user.Password, GeneratePassword: user.Password == "", Role: user.Role}
 			err := changeDefinition(cmd, std, c, http.MethodPatch, admin.ItemPath("users", user.Name), update, "saved user "+user.Name)
 			if !hasExitCode(err, exitNotFound) {
 				return err
@@ -119,7 +120,7 @@ func newUserSetCommand(std streams, c *client) *cobra.Command {
 		Long:  "A new password closes the user's connections. A role can also go to cert:NAME, jwt:NAME,\noidc:NAME or group:NAME.",
 		Args:  cobra.ExactArgs(1),
 	}
-	var update admin.UserUpdate
+	var update adminapi.UserUpdate
 	ask := cmd.Flags().Bool("password", false, "prompt for a new password, or read it from standard input")
 	cmd.Flags().BoolVar(&update.GeneratePassword, "generate", false, "generate and print a new password")
 	cmd.Flags().StringVar(&update.Role, "role", "", roleFlagHelp)
@@ -146,7 +147,7 @@ func newAccessKeyCommand(std streams, c *client) *cobra.Command {
 		Args:  onlyCommands,
 		RunE:  action(needSubcommand),
 	}
-	var key admin.NewAccessKey
+	var key adminapi.NewAccessKey
 	add := &cobra.Command{Use: "add NAME", Short: "Add an access key with that ID, and print its generated secret", Args: cobra.ExactArgs(1)}
 	file := add.Flags().String("secret-file", "", "`FILE` with the secret to use instead")
 	add.Flags().StringVar(&key.User, "user", "", "`NAME` of the key's user (default: that of the replaced key, or the ID)")
@@ -162,8 +163,8 @@ func newAccessKeyCommand(std streams, c *client) *cobra.Command {
 		return changeDefinition(cmd, std, c, http.MethodPost, "/api/v1/access-keys", key, "saved access key "+key.ID)
 	})
 	list := newDefinitionListCommand(std, c, "access-keys", []string{"ID", "USER", "STATE", "SOURCE"},
-		func(p *admin.AccessKeyList) ([]admin.AccessKey, string) { return p.AccessKeys, p.Next },
-		func(k admin.AccessKey) []string {
+		func(p *adminapi.AccessKeyList) ([]adminapi.AccessKey, string) { return p.AccessKeys, p.Next },
+		func(k adminapi.AccessKey) []string {
 			return []string{k.ID, k.User, enabledText(!k.Disabled), sourceText(k.Source)}
 		})
 	cmd.AddCommand(add, list, newDefinitionRemoveCommand(std, c, "access-keys", "access key", "Remove an access key, which ends its waiting requests"))

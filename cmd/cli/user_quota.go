@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func newQuotaCommand(std streams, c *client) *cobra.Command {
@@ -21,13 +22,13 @@ func newQuotaCommand(std streams, c *client) *cobra.Command {
 	}
 	header := []string{"NAME", "CONNECTIONS", "QUEUES", "SUBSCRIPTIONS", "RETAINED-SIZE", "PUBLISH-RATE", "FANOUT", "SOURCE"}
 	cmd.AddCommand(
-		newDefinitionListCommand(std, c, "quotas", header, func(p *admin.QuotaList) ([]admin.Quota, string) { return p.Quotas, p.Next }, quotaRow),
+		newDefinitionListCommand(std, c, "quotas", header, func(p *adminapi.QuotaList) ([]adminapi.Quota, string) { return p.Quotas, p.Next }, quotaRow),
 		newQuotaSetCommand(std, c),
 		newDefinitionRemoveCommand(std, c, "quotas", "the quota of", "Remove a user's limits, so that the defaults apply"))
 	return cmd
 }
 
-func quotaRow(q admin.Quota) []string {
+func quotaRow(q adminapi.Quota) []string {
 	text := func(limit *int64, format func(int64) string) string {
 		switch {
 		case limit == nil:

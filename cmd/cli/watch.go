@@ -15,13 +15,13 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/internal/wait"
 )
 
 // watchSilence is how long "broker topic watch" waits for a line before it considers the connection lost.
-const watchSilence = 3 * admin.WatchHeartbeat
+const watchSilence = 3 * adminapi.WatchHeartbeat
 
 // topicWatcher holds the state of a running "broker topic watch" command.
 type topicWatcher struct {
@@ -40,7 +40,7 @@ type topicWatcher struct {
 
 // watchedMessage is a message in the JSON and YAML output of "broker topic watch".
 type watchedMessage struct {
-	admin.Message
+	adminapi.Message
 	Retained bool `json:"retained,omitzero"`
 }
 
@@ -122,7 +122,7 @@ func (w *topicWatcher) watch(parent context.Context) error {
 		printEscaped(w.err, "watching again; messages published in the last %v or more were missed\n", time.Since(w.lostAt).Round(time.Millisecond))
 	}
 	for lines := bufio.NewReader(res.Body); w.count == 0 || w.got < w.count; {
-		var e admin.WatchEvent
+		var e adminapi.WatchEvent
 		silence.Reset(watchSilence)
 		line, err := lines.ReadBytes('\n')
 		silence.Stop() // printing may block for any time
@@ -166,7 +166,7 @@ func (w *topicWatcher) restartWait() {
 	}
 }
 
-func (w *topicWatcher) print(e admin.WatchEvent) error {
+func (w *topicWatcher) print(e adminapi.WatchEvent) error {
 	w.got++
 	if w.idle != nil {
 		w.idle.Stop()

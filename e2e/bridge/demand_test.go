@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/testing/openwiretest"
 	"github.com/leasemq/broker/plugins/bridge"
 )
@@ -134,7 +134,7 @@ func TestMessagesStayUnlessOnlyAnotherSiteWantsThem(t *testing.T) {
 	// The bridge attaches first, so that only its priority puts it behind the source's own consumer.
 	jmsConsumer(t, other.addrs["openwire"], "shared", wire.ConsumerInfo{PrefetchSize: n})
 	await(t, "the bridge to attach", func() error {
-		var q admin.Queue
+		var q adminapi.Queue
 		if err := source.call("GET /api/v1/queues/shared", nil, &q); err != nil || q.Consumers == 0 {
 			return fmt.Errorf("it has no consumer; error %v", err)
 		}

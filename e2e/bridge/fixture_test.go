@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/testing/clustertest"
 	"github.com/leasemq/broker/plugins/bridge"
 )
@@ -151,8 +151,8 @@ func (a api) call(request string, in, out any) error {
 }
 
 // numbered returns n messages whose bodies are the numbers from first on.
-func numbered(first, n int) []admin.NewMessage {
-	messages := make([]admin.NewMessage, n)
+func numbered(first, n int) []adminapi.NewMessage {
+	messages := make([]adminapi.NewMessage, n)
 	for i := range messages {
 		messages[i].Body = strconv.Itoa(first + i)
 	}
@@ -160,15 +160,15 @@ func numbered(first, n int) []admin.NewMessage {
 }
 
 // send sends messages to a queue, in order.
-func (a api) send(queue string, messages []admin.NewMessage) {
+func (a api) send(queue string, messages []adminapi.NewMessage) {
 	a.t.Helper()
 	for batch := range slices.Chunk(messages, maxBatch) {
-		must(a.t, a.call("POST /api/v1/queues/"+queue+"/messages", admin.PublishRequest{Messages: batch}, nil))
+		must(a.t, a.call("POST /api/v1/queues/"+queue+"/messages", adminapi.PublishRequest{Messages: batch}, nil))
 	}
 }
 
 // publish publishes messages to a topic, in order.
-func (a api) publish(topic string, messages []admin.NewMessage) {
+func (a api) publish(topic string, messages []adminapi.NewMessage) {
 	a.t.Helper()
 	for batch := range slices.Chunk(messages, maxBatch) {
 		must(a.t, a.call("POST /api/v1/topics/messages", map[string]any{"topic": topic, "messages": batch}, nil))
@@ -176,9 +176,9 @@ func (a api) publish(topic string, messages []admin.NewMessage) {
 }
 
 // stats returns a queue's counts. It waits until the queue exists and has a primary.
-func (a api) stats(queue string) admin.Stats {
+func (a api) stats(queue string) adminapi.Stats {
 	a.t.Helper()
-	var q admin.Queue
+	var q adminapi.Queue
 	await(a.t, "the queue "+queue, func() error { return a.call("GET /api/v1/queues/"+url.PathEscape(queue), nil, &q) })
 	return q.Stats
 }
@@ -196,10 +196,10 @@ func (a api) awaitMessages(queue string, n int) {
 }
 
 // peek returns all messages of a queue in the order of their arrival, without receiving them.
-func (a api) peek(queue string) (all []admin.Message) {
+func (a api) peek(queue string) (all []adminapi.Message) {
 	a.t.Helper()
 	for after := ""; ; {
-		var page admin.MessageList
+		var page adminapi.MessageList
 		must(a.t, a.call(fmt.Sprintf("GET /api/v1/queues/%s/messages?limit=%d&after=%s", queue, maxBatch, url.QueryEscape(after)), nil, &page))
 		if all, after = append(all, page.Messages...), page.Next; after == "" {
 			return all

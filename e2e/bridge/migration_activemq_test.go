@@ -20,7 +20,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/servers"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/testing/clustertest"
 	"github.com/leasemq/broker/plugins/bridge"
 )
@@ -87,12 +87,12 @@ func TestMigrationFromActiveMQ(t *testing.T) {
 	t.Run("poison", func(t *testing.T) {
 		s := newSite(t).start("%s", config)
 		s.awaitLinks(bridge.StateIdle)
-		binary := admin.Attribute{Name: "signature", Type: "Binary", ValueBase64: []byte{0, 255}}
-		s.publish("prices/signed", []admin.NewMessage{{Body: "whole", Attributes: []admin.Attribute{binary}}, {Body: "next"}})
+		binary := adminapi.Attribute{Name: "signature", Type: "Binary", ValueBase64: []byte{0, 255}}
+		s.publish("prices/signed", []adminapi.NewMessage{{Body: "whole", Attributes: []adminapi.Attribute{binary}}, {Body: "next"}})
 		awaitLinkCounts(t, s, bridge.Counts{}, bridge.Counts{Forwarded: 1, Poison: 1})
 		s.awaitMessages("bridge.DLQ", 1)
 		m := s.peek("bridge.DLQ")[0]
-		kept := slices.ContainsFunc(m.Attributes, func(a admin.Attribute) bool { return reflect.DeepEqual(a, binary) })
+		kept := slices.ContainsFunc(m.Attributes, func(a adminapi.Attribute) bool { return reflect.DeepEqual(a, binary) })
 		if m.Body != "whole" || !kept || !strings.Contains(attributeValue(m, message.HeaderFailureCause), `binary property "signature"`) {
 			t.Errorf("got the dead letter %+v, want the whole message and the reason", m)
 		}

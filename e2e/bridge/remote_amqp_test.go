@@ -13,7 +13,7 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/servers"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins/bridge"
 )
 
@@ -57,7 +57,7 @@ func TestRemoteRabbitMQ(t *testing.T) {
 	t.Run("oversized message", func(t *testing.T) {
 		r.declare(t, "large", nil)
 		local := r.bridge(t, r.addr, "out", "large", "")
-		local.send("large", []admin.NewMessage{{Body: strings.Repeat("x", maxMessageBytes+1)}})
+		local.send("large", []adminapi.NewMessage{{Body: strings.Repeat("x", maxMessageBytes+1)}})
 		local.send("large", numbered(0, 1))
 		local.awaitMessages("large", 0)
 		awaitLinkCounts(t, local, bridge.Counts{Forwarded: 1, Poison: 1})
@@ -128,7 +128,7 @@ func (r amqpRemote) testOut(t *testing.T) {
 	r.declare(t, "out", map[string]any{"x-queue-type": "quorum"})
 	local := r.bridge(t, startCutter(t, r.addr), "out", "out", "")
 	messages := numbered(0, remoteMessages)
-	messages[0].Attributes = []admin.Attribute{{Name: "color", Type: "String", Value: "red"}}
+	messages[0].Attributes = []adminapi.Attribute{{Name: "color", Type: "String", Value: "red"}}
 	local.send("out", messages)
 	local.awaitMessages("out", 0)
 	got := r.dial(t).drain(r.prefix + "out")
@@ -161,7 +161,7 @@ func (r amqpRemote) testLargeMessage(t *testing.T) {
 	local := bridgeTo(t, "amqp://"+r.addr, "guest", "there: {}, back: {}", fmt.Sprintf(
 		"{name: a, direction: out, queue: there, address: %s}, {name: b, direction: in, queue: back, address: %[1]s}", r.prefix+"there"))
 	body := harness.RandomText(harness.NewRand(t), 400_000)
-	local.send("there", []admin.NewMessage{{Body: body}})
+	local.send("there", []adminapi.NewMessage{{Body: body}})
 	local.awaitMessages("back", 1)
 	if got := local.peek("back")[0].Body; got != body {
 		t.Errorf("got a different body of %d bytes", len(got))

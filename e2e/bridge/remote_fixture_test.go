@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/servers"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins/bridge"
 )
 
@@ -86,8 +86,8 @@ func peekBodies(s *site, queue string) (bodies []string) {
 }
 
 // attributeValue returns the value of a message's attribute, or "" if it has none.
-func attributeValue(m admin.Message, name string) string {
-	if i := slices.IndexFunc(m.Attributes, func(a admin.Attribute) bool { return a.Name == name }); i >= 0 {
+func attributeValue(m adminapi.Message, name string) string {
+	if i := slices.IndexFunc(m.Attributes, func(a adminapi.Attribute) bool { return a.Name == name }); i >= 0 {
 		return m.Attributes[i].Value
 	}
 	return ""

@@ -9,7 +9,7 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/servers"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/testing/clustertest"
 	"github.com/leasemq/broker/plugins/bridge"
 )
@@ -110,7 +110,7 @@ func (r mosquitto) testOutage(t *testing.T) {
 func (r mosquitto) testSizeLimit(t *testing.T) {
 	local := r.bridge(t, string(r), "limit", "")
 	subscriber := mqttSubscriber(t, string(r), "limit/#")
-	local.publish("limit/a", append([]admin.NewMessage{{Body: strings.Repeat("x", mosquittoMaxBytes+1)}}, numbered(0, 1)...))
+	local.publish("limit/a", append([]adminapi.NewMessage{{Body: strings.Repeat("x", mosquittoMaxBytes+1)}}, numbered(0, 1)...))
 	awaitLinkCounts(t, local, bridge.Counts{Forwarded: 1}, bridge.Counts{Forwarded: 1, Skipped: 1, Poison: 1})
 	local.awaitMessages("bridge.DLQ", 1)
 	must(t, coversNumbers(mqttDrain(t, subscriber, mqttClient(t, string(r)), "limit/a"), 1, 0))

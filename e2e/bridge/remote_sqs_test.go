@@ -8,7 +8,7 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/servers"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins/bridge"
 )
 
@@ -95,15 +95,15 @@ func (r elasticMQ) testAttributes(t *testing.T) {
 }
 
 func (r elasticMQ) testPoison(t *testing.T) {
-	var many []admin.Attribute
+	var many []adminapi.Attribute
 	for i := range 11 {
-		many = append(many, admin.Attribute{Name: fmt.Sprint("a", i), Type: "String", Value: "v"})
+		many = append(many, adminapi.Attribute{Name: fmt.Sprint("a", i), Type: "String", Value: "v"})
 	}
-	poison := []admin.NewMessage{{Body: "eleven attributes", Attributes: many}}
-	encoded := []admin.NewMessage{{BodyBase64: []byte{255}}, {Body: "\x01"}, {}} // SQS accepts none of these as text
+	poison := []adminapi.NewMessage{{Body: "eleven attributes", Attributes: many}}
+	encoded := []adminapi.NewMessage{{BodyBase64: []byte{255}}, {Body: "\x01"}, {}} // SQS accepts none of these as text
 	client, url := r.create(t, "poison", nil)
 	local := r.bridge(t, string(r), "out", "poison")
-	local.send("poison", slices.Concat(numbered(0, 1), poison, encoded, []admin.NewMessage{{Body: "1", Attributes: many[:10]}}))
+	local.send("poison", slices.Concat(numbered(0, 1), poison, encoded, []adminapi.NewMessage{{Body: "1", Attributes: many[:10]}}))
 	local.awaitMessages("poison", 0)
 	awaitLinkCounts(t, local, bridge.Counts{Forwarded: 5, Poison: 1})
 	local.awaitMessages("bridge.DLQ", 1)

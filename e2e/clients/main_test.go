@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 const entryShardVariable = "LEASEMQ_ENTRY_SHARD"
@@ -59,7 +59,7 @@ func startShards(t *testing.T, args ...string) (n *harness.Node, restart func() 
 
 	// Make sure that the policy works, because the tests would also pass without it.
 	harness.CLI(t, n, "queue", "create", "probe")
-	probe := struct{ Placement admin.Placement }{admin.Placement{Partitions: []int{0}}} // the default is omitted
+	probe := struct{ Placement adminapi.Placement }{adminapi.Placement{Partitions: []int{0}}} // the default is omitted
 	_, body, err := harness.Get(t, "http://"+n.Admin+"/api/v1/queues/probe")
 	if err != nil || json.Unmarshal(body, &probe) != nil || !slices.Equal(probe.Placement.Partitions, []int{owner}) {
 		t.Fatalf("got the queue %s, error %v; want it on shard %d only", body, err, owner)

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
@@ -23,7 +23,7 @@ func TestDefinitionsAreDatedByTheClockOfMostNodes(t *testing.T) {
 	primary.ShiftClock(offset)
 	awaitOutput(t, primary, "clock", "status")
 	runOn(t, primary, "policy", "set", "orders", "--match", "orders", "--retention", "14d")
-	var policy admin.Policy
+	var policy adminapi.Policy
 	must(t, primary.Get("/api/v1/policies/orders", &policy))
 	if at := time.UnixMilli(int64(policy.Source.Version)); time.Since(at).Abs() > offset/2 {
 		t.Errorf("the policy's version is dated %v", at)

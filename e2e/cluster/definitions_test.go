@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/testing/tier"
 	"github.com/leasemq/broker/plugins/passwd"
 )
@@ -142,7 +142,7 @@ func (c *definedCluster) load(m *harness.Member, version int) {
 	c.t.Logf("%s loads version %d of %d", m.Name, version, c.latest)
 	c.writeFiles(m, version)
 	retry(c.t, "reload", func() error {
-		var result admin.Reloaded
+		var result adminapi.Reloaded
 		err := c.call(m, "", "POST /reload", "", &result)
 		if version == c.latest && len(result.Warnings)+len(result.Errors) > 0 {
 			return fmt.Errorf("not in effect: %+v", result)

@@ -14,7 +14,7 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/history"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/status"
 )
 
@@ -188,7 +188,7 @@ func testShardedUpgrade(t *testing.T, next string) {
 		loads = append(loads, l.run())
 		defer l.stop() // see testRollingUpgrade
 		for queue := range l.urls {
-			q := admin.Queue{Placement: &admin.Placement{Partitions: []int{0}}} // the response omits this default
+			q := adminapi.Queue{Placement: &adminapi.Placement{Partitions: []int{0}}} // the response omits this default
 			must(t, entry.a.adminRequest(http.MethodGet, "/api/v1/queues/"+l.queuePrefix+queue, statusTimeout, &q))
 			if !slices.Equal(q.Placement.Partitions, []int{i}) {
 				t.Fatalf("queue %s%s is on the shards %v, want only %d", l.queuePrefix, queue, q.Placement.Partitions, i)

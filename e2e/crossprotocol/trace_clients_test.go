@@ -19,7 +19,7 @@ import (
 	"github.com/eclipse/paho.golang/packets"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // headers holds the attributes of a message by name.
@@ -68,10 +68,10 @@ func traceClients() []traceClient {
 		{
 			"rest", "",
 			func(t *testing.T, n *harness.Node, queue, body string, h headers) {
-				postREST(t, n, "queues/"+queue+"/messages", admin.PublishRequest{Messages: restMessage(body, h)}, nil)
+				postREST(t, n, "queues/"+queue+"/messages", adminapi.PublishRequest{Messages: restMessage(body, h)}, nil)
 			},
 			func(t *testing.T, n *harness.Node, topic, body string, h headers) {
-				postREST(t, n, "topics/messages", admin.TopicRequest{Topic: topic, Retain: true, Messages: restMessage(body, h)}, nil)
+				postREST(t, n, "topics/messages", adminapi.TopicRequest{Topic: topic, Retain: true, Messages: restMessage(body, h)}, nil)
 			},
 			func(t *testing.T, n *harness.Node, queue string, count int) map[string]headers {
 				return restHeaders(receiveREST(t, n, queue, count))
@@ -288,24 +288,24 @@ func postREST(t *testing.T, n *harness.Node, path string, in, out any) {
 	}
 }
 
-func restMessage(body string, h headers) []admin.NewMessage {
-	m := admin.NewMessage{Body: body}
+func restMessage(body string, h headers) []adminapi.NewMessage {
+	m := adminapi.NewMessage{Body: body}
 	for name, value := range h {
-		m.Attributes = append(m.Attributes, admin.Attribute{Name: name, Value: value})
+		m.Attributes = append(m.Attributes, adminapi.Attribute{Name: name, Value: value})
 	}
-	return []admin.NewMessage{m}
+	return []adminapi.NewMessage{m}
 }
 
-func receiveREST(t *testing.T, n *harness.Node, queue string, count int) (all []admin.Message) {
+func receiveREST(t *testing.T, n *harness.Node, queue string, count int) (all []adminapi.Message) {
 	for range count {
-		var out admin.MessageList
+		var out adminapi.MessageList
 		postREST(t, n, "queues/"+queue+"/receive", map[string]string{"wait": "20s"}, &out)
 		all = append(all, out.Messages...)
 	}
 	return all
 }
 
-func restHeaders(list []admin.Message) map[string]headers {
+func restHeaders(list []adminapi.Message) map[string]headers {
 	got := map[string]headers{}
 	for _, m := range list {
 		got[m.Body] = headers{}
@@ -325,7 +325,7 @@ func attributeFlags(h headers, args ...string) []string {
 
 func receiveCLI(t *testing.T, n *harness.Node, queue string, count int) map[string]headers {
 	lines := json.NewDecoder(strings.NewReader(harness.CLI(t, n, "receive", queue, "--count", strconv.Itoa(count), "--timeout", "20s", "-o", "json")))
-	list := make([]admin.Message, count)
+	list := make([]adminapi.Message, count)
 	for i := range list {
 		must(t, lines.Decode(&list[i]))
 	}

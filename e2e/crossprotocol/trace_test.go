@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 const producerSpanID = "00f067aa0ba902b7"
@@ -116,7 +116,7 @@ func traceRoutes(n *harness.Node) map[string]func(t *testing.T, queue string) in
 		"redrive": func(t *testing.T, queue string) int {
 			create(t, queue+"-dlq")
 			count := deadLetterFromAll(t, n, queue, queue+"-dlq")
-			postREST(t, n, "queues/"+queue+"-dlq/tasks", admin.TaskRequest{}, nil)
+			postREST(t, n, "queues/"+queue+"-dlq/tasks", adminapi.TaskRequest{}, nil)
 			return count
 		},
 	}

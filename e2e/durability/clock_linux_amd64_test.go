@@ -19,7 +19,7 @@ import (
 	"github.com/eclipse/paho.golang/paho"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/testing/mysqltest"
 	"github.com/leasemq/broker/internal/testing/postgrestest"
 	"github.com/leasemq/broker/internal/testing/tier"
@@ -188,7 +188,7 @@ func (r *clockRun) startAhead(c *harness.Cluster, s *harness.Shard, queues ...st
 // awaitTime waits until the broker time and the agreed wall clock are ahead of the true time by about the given amounts.
 func (r *clockRun) awaitTime(n *harness.Node, broker, wall time.Duration) {
 	r.t.Helper()
-	var st admin.Clock
+	var st adminapi.Clock
 	err := harness.Eventually(time.Minute, func() (bool, error) {
 		out, _ := exec.Command(os.Getenv(harness.BrokerVariable), "clock", "status", "-o", "json", "--admin", n.Admin).Output() // fails if they differ
 		return json.Unmarshal(out, &st) == nil && st.Agreed && max((time.Until(st.Time)-broker).Abs(), (time.Until(st.Wall)-wall).Abs()) < time.Hour, nil

@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/testing/clustertest"
 	"github.com/leasemq/broker/internal/testing/slowdisk"
@@ -127,11 +127,11 @@ func (c *Cluster) AwaitActive(shards ...*Shard) {
 	c.t.Helper()
 	for _, s := range shards {
 		s.await("the shards to be active", func() error {
-			var list admin.ShardList
+			var list adminapi.ShardList
 			err := s.Primary().Get("/api/v1/shards", &list)
 			for _, other := range shards {
-				active := func(e admin.Shard) bool {
-					return e.Shard == other.Number && e.State == admin.ShardActive && e.Reachable
+				active := func(e adminapi.Shard) bool {
+					return e.Shard == other.Number && e.State == adminapi.ShardActive && e.Reachable
 				}
 				if !slices.ContainsFunc(list.Shards, active) {
 					return fmt.Errorf("shards %+v, error %v", list, err)

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
@@ -120,7 +120,7 @@ func (c *restConsumer) receiveOne() error {
 	if err != nil {
 		return err
 	}
-	var list admin.MessageList
+	var list adminapi.MessageList
 	if json.Unmarshal(body, &list) != nil || len(list.Messages) != 1 {
 		return fmt.Errorf("%s: %.200s", res.Status, bytes.TrimSpace(body))
 	}

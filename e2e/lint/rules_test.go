@@ -111,7 +111,7 @@ func importRules() []importRule {
 		{"frontends/admin/internal/jolokia", []string{"core/...", "plugins/advisory"}, nil},
 		{
 			"frontends/admin",
-			[]string{"core/...", "configs", "plugins", "frontends", "frontends/admin/...", "frontends/awswire", "frontends/transcode", "internal/definitions", "internal/explain", "internal/queuesettings", "internal/status"},
+			[]string{"core/...", "configs", "plugins", "frontends", "frontends/admin/...", "frontends/awswire", "frontends/transcode", "internal/adminapi", "internal/definitions", "internal/explain", "internal/queuesettings", "internal/status"},
 			[]string{".", "storage", "cluster/router/...", "frontends/frontendtest", "plugins/plugintest"},
 		},
 		{
@@ -131,6 +131,14 @@ func importRules() []importRule {
 			"internal/node",
 			[]string{"core/...", "storage", "cluster/...", "configs", "plugins", "frontends", "frontends/admin", "internal/..."},
 			anything,
+		},
+		{
+			"internal/adminapi",
+			[]string{
+				"core/...", "configs", "plugins",
+				"internal/adminapi", "internal/definitions", "internal/queuesettings", "internal/status",
+			},
+			nil,
 		},
 		{"internal/bulk", nil, nil},
 		{"internal/claims", nil, nil},

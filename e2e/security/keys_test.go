@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func TestSubscriptionsFollowTheirUserAcrossShards(t *testing.T) {
@@ -35,7 +36,7 @@ func TestSubscriptionsFollowTheirUserAcrossShards(t *testing.T) {
 		f.wantError(errorOf(subscriber.Publish("news", messageBody)), "status 403")
 		must(t, errorOf(publisher.Publish("news", messageBody)))
 		for _, queue := range queues {
-			var q admin.Queue
+			var q adminapi.Queue
 			must(t, member.Get(admin.QueuePath(queue), &q))
 			if q.Stats.Messages != 1 {
 				t.Errorf("after DELETE %s, queue %s has %d messages, want 1", removed, queue, q.Stats.Messages)

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // startTrace starts a trace. The returned function reads it until a line that contains all the parts has arrived. It
@@ -78,7 +78,7 @@ func connectionShowsTLSAndTraffic(t *testing.T, f *fixture) {
 	c, err := f.login(t, tls.Client(f.dial(f.name+"_tls"), config), "", "")
 	must(t, err)
 	must(t, c.send("a-q"))
-	var list admin.ConnectionList
+	var list adminapi.ConnectionList
 	body := f.admin("GET", "/api/v1/connections?sort=received")
 	must(t, json.Unmarshal([]byte(body), &list))
 	got := list.Connections[0]

@@ -27,6 +27,7 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/testing/tier"
 	"github.com/leasemq/broker/storage"
 )
@@ -153,16 +154,16 @@ func (n *node) want(status int, method, path, in string, out any) {
 // wantError sends a request and checks the status and error code.
 func (n *node) wantError(status int, code, method, path, in string) {
 	n.t.Helper()
-	var e admin.ErrorResponse
+	var e adminapi.ErrorResponse
 	n.want(status, method, path, in, &e)
 	if e.Error.Code != code || e.Error.Message == "" {
 		n.t.Errorf("%s %s %s = %+v, want code %s and a message", method, path, in, e, code)
 	}
 }
 
-func (n *node) create(name, settings string) admin.Queue {
+func (n *node) create(name, settings string) adminapi.Queue {
 	n.t.Helper()
-	var q admin.Queue
+	var q adminapi.Queue
 	n.want(http.StatusCreated, "POST", "/api/v1/queues", fmt.Sprintf(`{"name":%q,"settings":{%s}}`, name, settings), &q)
 	return q
 }
@@ -172,19 +173,19 @@ func TestMessageLifecycle(t *testing.T) {
 	n.create("orders", `"visibility_timeout":"1h"`)
 	path := admin.QueuePath("orders")
 
-	var sent admin.PublishResponse
+	var sent adminapi.PublishResponse
 	n.want(200, "POST", path+"/messages",
 		`{"messages":[{"body":"a","attributes":[{"name":"k","value":"v"}],"group":"g","content_type":"text/plain"},{"body_base64":"/w=="}]}`, &sent)
 	if len(sent.Messages) != 2 || sent.Messages[0].ID == "" {
 		t.Fatalf("publish response = %+v, want 2 messages with IDs", sent)
 	}
 
-	var got admin.MessageList
+	var got adminapi.MessageList
 	n.want(200, "POST", path+"/receive", `{"max":2}`, &got)
 	if len(got.Messages) != 2 {
 		t.Fatalf("received %d messages, want 2: %+v", len(got.Messages), got)
 	}
-	byID := map[string]admin.Message{}
+	byID := map[string]adminapi.Message{}
 	for _, m := range got.Messages {
 		byID[m.ID] = m
 	}
@@ -199,7 +200,7 @@ func TestMessageLifecycle(t *testing.T) {
 		t.Errorf("binary body = %q, want the byte 0xff", second.BodyBase64)
 	}
 
-	var settled admin.SettleResponse
+	var settled adminapi.SettleResponse
 	n.want(200, "POST", path+"/settle", fmt.Sprintf(
 		`{"settlements":[{"receipt":%q,"action":"delete"},{"receipt":%q,"action":"release"},{"receipt":"x","action":"delete"}]}`,
 		first.Receipt, second.Receipt), &settled)
@@ -207,13 +208,13 @@ func TestMessageLifecycle(t *testing.T) {
 		t.Fatalf("settle response = %+v, want two successes and a bad_receipt error", settled)
 	}
 
-	var left admin.MessageList
+	var left adminapi.MessageList
 	n.want(200, "GET", path+"/messages", "", &left)
 	if len(left.Messages) != 1 || left.Messages[0].ID != second.ID || left.Messages[0].State != "ready" || left.Messages[0].Receipt == "" {
 		t.Errorf("peek shows %+v, want the released message", left)
 	}
 	n.want(204, "POST", path+"/purge", "", nil)
-	var q admin.Queue
+	var q adminapi.Queue
 	n.want(200, "GET", path, "", &q)
 	if q.Stats.Messages != 0 {
 		t.Errorf("the queue has %d messages after a purge, want 0", q.Stats.Messages)
@@ -227,7 +228,7 @@ func TestPeekPaginatesAndReportsStates(t *testing.T) {
 	n.create("q", `"visibility_timeout":"1h"`)
 	path := admin.QueuePath("q")
 	n.want(200, "POST", path+"/messages", `{"messages":[{"body":"a"}]}`, nil)
-	var got admin.MessageList
+	var got adminapi.MessageList
 	n.want(200, "POST", path+"/receive", `{}`, &got)
 	n.want(200, "POST", path+"/messages", `{"messages":[{"body":"b"},{"body":"c"},{"body":"d","delay":"1h"}]}`, nil)
 
@@ -236,7 +237,7 @@ func TestPeekPaginatesAndReportsStates(t *testing.T) {
 		if pages > 10 {
 			t.Fatal("peek pagination does not terminate")
 		}
-		var page admin.MessageList
+		var page adminapi.MessageList
 		n.want(200, "GET", path+"/messages?limit=1"+after, "", &page)
 		for _, m := range page.Messages {
 			states[m.Body] = m.State
@@ -299,7 +300,7 @@ func TestQueuesAreListedInPages(t *testing.T) {
 	var names []string
 	path := "/api/v1/queues?limit=3"
 	for path != "" {
-		var page admin.QueueList
+		var page adminapi.QueueList
 		n.want(200, "GET", path, "", &page)
 		for _, q := range page.Queues {
 			names = append(names, q.Name)
@@ -312,12 +313,12 @@ func TestQueuesAreListedInPages(t *testing.T) {
 	if got, want := strings.Join(names, " "), "a b/1 b/2 c"; got != want {
 		t.Errorf("listed %q, want %q", got, want)
 	}
-	var some admin.QueueList
+	var some adminapi.QueueList
 	n.want(200, "GET", "/api/v1/queues?prefix=b/", "", &some)
 	if len(some.Queues) != 2 {
 		t.Errorf("queues with prefix b/ = %+v, want 2 queues", some)
 	}
-	var one admin.Queue
+	var one adminapi.Queue
 	n.want(200, "GET", admin.QueuePath("b/1"), "", &one)
 	if one.Name != "b/1" {
 		t.Errorf("GET of queue b/1 returned queue %q", one.Name)
@@ -328,7 +329,7 @@ func TestQueuePathEscapesNames(t *testing.T) {
 	n := start(t)
 	for _, name := range []string{".", "..", "a/b", "a b", "%2E", "?", "ü"} {
 		n.create(name, "")
-		var q admin.Queue
+		var q adminapi.Queue
 		n.want(200, "GET", admin.QueuePath(name), "", &q)
 		if q.Name != name {
 			t.Errorf("GET of queue %q returned queue %q", name, q.Name)
@@ -367,7 +368,7 @@ func TestSettingsRoundTrip(t *testing.T) {
 func TestPatchChangesOnlyGivenFields(t *testing.T) {
 	n := start(t)
 	n.create("q", `"delay":"8s","tags":{"a":"1","b":"2"},"sqs_attributes":{"x":"y"}`)
-	var q admin.Queue
+	var q adminapi.Queue
 	n.want(200, "PATCH", admin.QueuePath("q"), `{"visibility_timeout":"5s","tags":{"c":"3"}}`, &q)
 	if q.Settings["visibility_timeout"] != 5*time.Second || q.Settings["delay"] != 8*time.Second {
 		t.Errorf("settings = %+v, want the new 5s visibility timeout and the unchanged 8s delay", q.Settings)
@@ -401,7 +402,7 @@ func TestDeadLetterQueueNeedNotExist(t *testing.T) {
 	n.want(204, "DELETE", admin.QueuePath("dead"), "", nil)
 	n.want(200, "POST", "/api/v1/queues", `{"name":"q","settings":{`+policy("dead")+`}}`, nil)
 	n.want(200, "PATCH", admin.QueuePath("plain"), `{"delay":"1s"}`, nil)
-	var q admin.Queue
+	var q adminapi.Queue
 	n.want(200, "PATCH", admin.QueuePath("plain"), `{"dead_letter":{"queue":""}}`, &q)
 	if got := q.Effective["dead_letter.max_receives"]; got != 0 {
 		t.Errorf("max_receives = %v without a dead-letter queue, which would discard messages", got)
@@ -437,7 +438,7 @@ func TestValidationMessages(t *testing.T) {
 		`"dead_letter":{"queue":"dead"}`:      `queue configuration is not valid: dead_letter.queue requires dead_letter.max_receives, from 1 to 1000`,
 		`"redelivery":{"max_delay":"13h"}`:    `queue configuration is not valid: redelivery.max_delay: 13h is not between 0s and 12h, or unlimited`,
 	} {
-		var e admin.ErrorResponse
+		var e adminapi.ErrorResponse
 		n.want(400, "POST", "/api/v1/queues", `{"name":"q","settings":{`+settings+`}}`, &e)
 		if e.Error.Message != want {
 			t.Errorf("%s: the message is\n%s, want\n%s", settings, e.Error.Message, want)
@@ -448,7 +449,7 @@ func TestValidationMessages(t *testing.T) {
 func TestCreateIsIdempotentUnlessSettingsDiffer(t *testing.T) {
 	n := start(t)
 	n.create("q", `"delay":"8s","tags":{"a":"1"}`)
-	var q admin.Queue
+	var q adminapi.Queue
 	n.want(200, "POST", "/api/v1/queues", `{"name":"q"}`, &q)
 	n.want(200, "POST", "/api/v1/queues", `{"name":"q","settings":{"delay":"8s"}}`, &q)
 	n.wantError(409, "queue_exists", "POST", "/api/v1/queues", `{"name":"q","settings":{"delay":"9s"}}`)
@@ -507,7 +508,7 @@ func TestInvalidRequests(t *testing.T) {
 		"{":  "bad request: invalid JSON: unexpected EOF after offset 1",
 		"{}": "queue does not exist: none",
 	} {
-		var e admin.ErrorResponse
+		var e adminapi.ErrorResponse
 		if _, got := n.call("POST", admin.QueuePath("none")+"/receive", body); json.Unmarshal([]byte(got), &e) != nil || e.Error.Message != want {
 			t.Errorf("body %s: got %s, want message %q", body, got, want)
 		}
@@ -548,9 +549,9 @@ func TestReceiveWaitsForAMessage(t *testing.T) {
 	n := start(t)
 	n.create("q", "")
 	path := admin.QueuePath("q")
-	response := make(chan admin.MessageList, 1)
+	response := make(chan adminapi.MessageList, 1)
 	go func() {
-		var list admin.MessageList
+		var list adminapi.MessageList
 		n.want(200, "POST", path+"/receive", `{"wait":"20s"}`, &list)
 		response <- list
 	}()
@@ -579,9 +580,9 @@ func (n *node) awaitWaiter(queue string) {
 func TestDrainEndsLongPolls(t *testing.T) {
 	n := start(t)
 	n.create("q", "")
-	response := make(chan admin.MessageList, 1)
+	response := make(chan adminapi.MessageList, 1)
 	go func() {
-		var list admin.MessageList
+		var list adminapi.MessageList
 		n.want(200, "POST", admin.QueuePath("q")+"/receive", `{"wait":"20s"}`, &list)
 		response <- list
 	}()
@@ -630,7 +631,7 @@ func TestDisconnectCancelsReceive(t *testing.T) {
 		waiting = st.Waiters
 	}
 	n.want(200, "POST", path+"/messages", `{"messages":[{"body":"a"}]}`, nil)
-	var q admin.Queue
+	var q adminapi.Queue
 	n.want(200, "GET", path, "", &q)
 	if q.Stats.Ready != 1 || q.Stats.InFlight != 0 {
 		t.Errorf("stats are %+v, want one ready message", q.Stats)
@@ -750,7 +751,7 @@ func TestDefaultDeadLetterQueuesAreListed(t *testing.T) {
 	for limit := 1; limit <= 5; limit++ {
 		var got []string
 		for after, more := "", true; more; more = after != "" {
-			var page admin.DeadLetters
+			var page adminapi.DeadLetters
 			n.want(http.StatusOK, "GET", fmt.Sprintf("/api/v1/dead-letters?limit=%d&after=%s", limit, after), "", &page)
 			for _, q := range page.Queues {
 				got = append(got, q.Name)
@@ -761,7 +762,7 @@ func TestDefaultDeadLetterQueuesAreListed(t *testing.T) {
 			t.Errorf("pages of %d list %v, want %v", limit, got, want)
 		}
 	}
-	var overview admin.Overview
+	var overview adminapi.Overview
 	n.want(http.StatusOK, "GET", "/api/v1/overview", "", &overview)
 	if len(overview.DeadLetters) != len(want) {
 		t.Errorf("the overview lists %+v, want %v", overview.DeadLetters, want)
@@ -779,9 +780,9 @@ func TestPagesOfMessagesShrinkWhileMemoryIsShort(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	var received admin.MessageList
+	var received adminapi.MessageList
 	n.want(http.StatusOK, "POST", "/api/v1/queues/q/receive", `{"max":100}`, &received)
-	var retained admin.RetainedList
+	var retained adminapi.RetainedList
 	n.want(http.StatusOK, "GET", "/api/v1/topics/retained?limit=100", "", &retained)
 	for _, got := range []int{len(received.Messages), len(retained.Retained)} {
 		if got == 0 || got*size > capacity {
@@ -906,7 +907,7 @@ func TestLargeBodiesFit(t *testing.T) {
 	body := bytes.Repeat([]byte{0xff}, 1<<20)
 	in := `{"messages":[{"body_base64":"` + base64.StdEncoding.EncodeToString(body) + `"}]}`
 	n.want(200, "POST", admin.QueuePath("q")+"/messages", in, nil)
-	var got admin.MessageList
+	var got adminapi.MessageList
 	n.want(200, "POST", admin.QueuePath("q")+"/receive", `{}`, &got)
 	if len(got.Messages) != 1 || !bytes.Equal(got.Messages[0].BodyBase64, body) {
 		t.Error("the received body differs from the one sent")
@@ -927,7 +928,7 @@ func TestQueueMessageSizeLimit(t *testing.T) {
 	} {
 		n.wantError(413, "too_large", "POST", path, `{"messages":[`+body+`]}`)
 	}
-	var q admin.Queue
+	var q adminapi.Queue
 	n.want(200, "GET", admin.QueuePath("q"), "", &q)
 	if q.Stats.Messages != 2 {
 		t.Errorf("got %d messages, want 2", q.Stats.Messages)
@@ -988,7 +989,7 @@ func TestInterceptorFailuresFailThePublish(t *testing.T) {
 		admin.QueuePath("q", "messages"): `{"messages":[{"body":"good"},{"body":%q}]}`,
 		topicsPath:                       `{"topic":"t","messages":[{"body":"good"},{"body":%q}]}`,
 	} {
-		var e admin.ErrorResponse
+		var e adminapi.ErrorResponse
 		n.want(422, "POST", path, fmt.Sprintf(format, "bad"), &e)
 		if e.Error.Code != "rejected" || !strings.Contains(e.Error.Message, "bad body") {
 			t.Errorf("%s: error = %+v, want the interceptor's reason", path, e)
@@ -996,7 +997,7 @@ func TestInterceptorFailuresFailThePublish(t *testing.T) {
 		n.wantError(500, "internal", "POST", path, fmt.Sprintf(format, "panic"))
 		n.want(200, "POST", path, fmt.Sprintf(format, "good"), nil)
 	}
-	var q admin.Queue
+	var q adminapi.Queue
 	n.want(200, "GET", admin.QueuePath("q"), "", &q)
 	if q.Stats.Messages != 4 {
 		t.Errorf("got %d messages, want only the 4 from accepted requests", q.Stats.Messages)

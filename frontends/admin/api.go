@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin/internal/sso"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/plugins"
@@ -24,8 +25,6 @@ import (
 // API limits.
 const (
 	maxSettingsBytes = 1 << 20 // size limit of a request body, except for publishing
-	// maxPublishBytes limits the size of a publish request. With core.ScaleLimit, it has room for the largest body in base64.
-	maxPublishBytes = 24 << 20
 	// maxResponseBytes limits the total size of the message bodies in a response. A response always includes at least
 	// one available message, even if that message alone exceeds the limit.
 	maxResponseBytes = 16 << 20
@@ -38,7 +37,7 @@ const (
 )
 
 // Compile-time check that the largest message body fits in a publish request as base64.
-const _ = uint(maxPublishBytes - maxSettingsBytes - (core.DefaultBodyBytes+2)/3*4)
+const _ = uint(adminapi.MaxPublishBytes - maxSettingsBytes - (core.DefaultBodyBytes+2)/3*4)
 
 var errNoRoute = errors.New("no such resource or method")
 
@@ -89,7 +88,7 @@ func (s *Server) api(maxBody int64, h handler) http.Handler {
 
 // publishBytes returns the size limit of a request that publishes or imports messages.
 func (s *Server) publishBytes() int64 {
-	return core.ScaleLimit(maxPublishBytes, s.options.MaxBodyBytes)
+	return core.ScaleLimit(adminapi.MaxPublishBytes, s.options.MaxBodyBytes)
 }
 
 // reserveBody limits how many large request bodies are handled at once. If r's body is large or of unknown size,
@@ -198,9 +197,9 @@ func jsonLine(body any) []byte {
 	return append(b, '\n')
 }
 
-func writeError(w http.ResponseWriter, status int, e Error) {
+func writeError(w http.ResponseWriter, status int, e adminapi.Error) {
 	e.Message = printable.Escape(e.Message, "\n") // a configuration error can have several lines
-	writeJSON(w, status, ErrorResponse{Error: e})
+	writeJSON(w, status, adminapi.ErrorResponse{Error: e})
 }
 
 // readBody reads a request body, up to the given size limit.
@@ -208,7 +207,7 @@ func writeError(w http.ResponseWriter, status int, e Error) {
 // It requires a JSON content type, as a defense against cross-site requests. A browser sends such a type to another
 // site only if the site allows it in a CORS preflight.
 func readBody(r *http.Request, limit int64) ([]byte, error) {
-	if t, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || t != "application/json" && t != LinesContentType {
+	if t, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || t != "application/json" && t != adminapi.LinesContentType {
 		return nil, fmt.Errorf("%w: Content-Type must be application/json", errBadRequest)
 	}
 	b := bytes.NewBuffer(make([]byte, 0, min(r.ContentLength, limit)+bytes.MinRead))
@@ -231,7 +230,7 @@ func decode(b []byte, v any) error {
 }
 
 // rejectNullMessage keeps a null in a list of messages from being sent as an empty message.
-func rejectNullMessage(d *jsontext.Decoder, _ *NewMessage) error {
+func rejectNullMessage(d *jsontext.Decoder, _ *adminapi.NewMessage) error {
 	if d.PeekKind() == 'n' {
 		return errors.New("unexpected JSON null")
 	}
@@ -349,13 +348,13 @@ func errorTable() []errorMapping {
 }
 
 // mapError returns the status and body for err. Unknown errors are reported as internal, without their text.
-func mapError(err error) (int, Error) {
+func mapError(err error) (int, adminapi.Error) {
 	for _, e := range errorTable() {
 		if errors.Is(err, e.err) {
-			return e.status, Error{Code: e.code, Message: err.Error()}
+			return e.status, adminapi.Error{Code: e.code, Message: err.Error()}
 		}
 	}
-	return http.StatusInternalServerError, Error{Code: "internal", Message: "internal error; see the broker's log"}
+	return http.StatusInternalServerError, adminapi.Error{Code: "internal", Message: "internal error; see the broker's log"}
 }
 
 // setContentHeaders sets the type of a response, and forbids browsers to cache it or to guess another type.

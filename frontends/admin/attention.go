@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/explain"
 )
 
@@ -16,17 +17,11 @@ const (
 	maxExamined = maxDeadLetters + 2*maxAttention
 )
 
-// Attention says why a queue needs attention. Its [Explanation] has the details.
-type Attention struct {
-	Name     string `json:"name"`
-	Code     string `json:"code"`
-	Text     string `json:"text"`
-	Messages int64  `json:"messages"` // waiting or in flight, on the shard that reports the queue
-}
-
 // compareAttention sorts the most urgent queue first.
-func compareAttention(x, y Attention) int {
-	urgency := func(a Attention) int { return slices.Index([]string{explain.CodeGrowing, explain.CodeFailing}, a.Code) }
+func compareAttention(x, y adminapi.Attention) int {
+	urgency := func(a adminapi.Attention) int {
+		return slices.Index([]string{explain.CodeGrowing, explain.CodeFailing}, a.Code)
+	}
 	return cmp.Or(cmp.Compare(urgency(y), urgency(x)), cmp.Compare(y.Messages, x.Messages), cmp.Compare(x.Name, y.Name))
 }
 
@@ -35,14 +30,14 @@ func compareAttention(x, y Attention) int {
 type oldBacklogs struct {
 	now     int64
 	client  *core.Client
-	largest []Attention
+	largest []adminapi.Attention
 }
 
 func (o *oldBacklogs) visit(q *core.Activity) {
 	if q.OldestAt == 0 || o.now-q.OldestAt < inspect.MaxWaitingSeconds*1000 {
 		return
 	}
-	entry := Attention{Name: q.Name, Messages: q.Messages}
+	entry := adminapi.Attention{Name: q.Name, Messages: q.Messages}
 	if len(o.largest) == maxExamined && compareAttention(entry, o.largest[maxExamined-1]) > 0 || o.client.ReservedQueue(q.Name) {
 		return
 	}
@@ -52,7 +47,7 @@ func (o *oldBacklogs) visit(q *core.Activity) {
 }
 
 // attention returns the queues that need attention on this shard.
-func (a *backend) attention(old *oldBacklogs) (list []Attention) {
+func (a *backend) attention(old *oldBacklogs) (list []adminapi.Attention) {
 	if a.suspended() {
 		return nil
 	}
@@ -66,20 +61,20 @@ func (a *backend) attention(old *oldBacklogs) (list []Attention) {
 		if shard != nil {
 			text = fmt.Sprintf("Shard %d: %s", *shard, text)
 		}
-		list = append(list, Attention{Name: p.Name, Code: code, Text: text, Messages: p.Waiting + p.InFlight})
+		list = append(list, adminapi.Attention{Name: p.Name, Code: code, Text: text, Messages: p.Waiting + p.InFlight})
 	}
 	return list
 }
 
 // trimAttention keeps the most urgent entries of o.Attention, one per queue. Messages are expected to wait in the given
 // dead-letter queues, which the overview lists separately.
-func (o *Overview) trimAttention(deadLetterQueues []string) {
+func trimAttention(o *adminapi.Overview, deadLetterQueues []string) {
 	slices.SortStableFunc(o.Attention, compareAttention)
-	var kept []Attention
+	var kept []adminapi.Attention
 	for _, q := range o.Attention {
 		switch {
 		case q.Code != explain.CodeFailing && slices.Contains(deadLetterQueues, q.Name):
-		case slices.ContainsFunc(kept, func(k Attention) bool { return k.Name == q.Name }):
+		case slices.ContainsFunc(kept, func(k adminapi.Attention) bool { return k.Name == q.Name }):
 		case len(kept) == maxAttention:
 			o.MoreAttention = true
 		default:

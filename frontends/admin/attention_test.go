@@ -9,11 +9,12 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func (m monitored) wantAttention(want string) {
 	m.t.Helper()
-	var o admin.Overview
+	var o adminapi.Overview
 	m.get(200, "/api/v1/overview?limit=1", &o)
 	var got []string
 	for _, q := range o.Attention {
@@ -45,7 +46,7 @@ func TestOverviewListsQueuesThatNeedAttention(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		m.wantAttention("failing:deliveries_failing growing:backlog_growing forgotten:stalled")
-		var x admin.Explanation
+		var x adminapi.Explanation
 		m.get(200, "/api/v1/queues/draining/explain", &x)
 		if x.Findings[0].Code != "ok" || math.Abs(x.Traffic.DrainSeconds-130) > 5 {
 			t.Errorf("got %+v, want 130 seconds for 130 messages", x)
@@ -65,7 +66,7 @@ func TestAttentionListsTheLargestStalledQueues(t *testing.T) {
 			m.send(fmt.Sprint("q", i), 1+i/299, 0)
 		}
 		time.Sleep(10 * time.Minute)
-		var o admin.Overview
+		var o adminapi.Overview
 		m.get(200, "/api/v1/overview?limit=1", &o)
 		if len(o.Attention) != 20 || !o.MoreAttention || o.Attention[0].Name != "q299" {
 			t.Errorf("got %+v", o)
@@ -77,7 +78,7 @@ func TestExplainNamesAMissingForwardingTarget(t *testing.T) {
 	n := start(t)
 	n.create("source", `"forward_to":"target"`)
 	for _, want := range []string{"forward_target_missing", "ok"} {
-		var x admin.Explanation
+		var x adminapi.Explanation
 		n.want(200, "GET", admin.QueuePath("source", "explain"), "", &x)
 		if x.Findings[0].Code != want {
 			t.Errorf("got %+v, want %s", x.Findings, want)

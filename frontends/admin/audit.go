@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -86,7 +87,7 @@ func (s *Server) recordRead(r *http.Request) {
 	e, query := c.entry(audit.Read, c.action, ""), r.URL.Query()
 	if e.Resource == "" {
 		e.Resource = cmp.Or(query.Get("filter"), r.URL.Path)
-	} else if used := slices.DeleteFunc(filterParameters(), func(name string) bool { return !query.Has(name) }); len(used) > 0 {
+	} else if used := slices.DeleteFunc(adminapi.FilterParameters(), func(name string) bool { return !query.Has(name) }); len(used) > 0 {
 		slices.Sort(used)
 		e.Reason = "search by " + strings.Join(used, ", ") // without the values, which are message content
 	}

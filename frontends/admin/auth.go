@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/awswire"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -452,7 +453,7 @@ func (a *accessControl) watch(ctx context.Context, c *caller, needed role) (_ co
 func (s *Server) checkHost(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get(awswire.DeliveryHeader) != "" {
-			writeError(w, http.StatusForbidden, Error{Code: "forbidden", Message: "the admin API is not an endpoint for SNS subscriptions"})
+			writeError(w, http.StatusForbidden, adminapi.Error{Code: "forbidden", Message: "the admin API is not an endpoint for SNS subscriptions"})
 			return
 		}
 		from := r.Context().Value(sourceKey{}).(source)
@@ -460,7 +461,7 @@ func (s *Server) checkHost(next http.Handler) http.Handler {
 		exposed := local != nil && local.IP.IsLoopback() || !frontends.IsTLS(from.conn) && (from.metrics || !s.access.required())
 		ownName := frontends.IsOwnName(r.Host, s.options.AllowedHosts) || frontends.IsLANName(r.Host, from.conn.LocalAddr())
 		if exposed && !ownName {
-			writeError(w, http.StatusForbidden, Error{
+			writeError(w, http.StatusForbidden, adminapi.Error{
 				Code:    "foreign_host",
 				Message: "Host " + r.Host + " is not allowed: use an IP address or localhost, or add the name to allowed_hosts",
 			})
@@ -474,7 +475,7 @@ func (s *Server) checkHost(next http.Handler) http.Handler {
 func sameOriginOnly(next http.Handler) http.Handler {
 	p := http.NewCrossOriginProtection()
 	p.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		writeError(w, http.StatusForbidden, Error{
+		writeError(w, http.StatusForbidden, adminapi.Error{
 			Code:    "foreign_origin",
 			Message: "cross-origin requests are not allowed",
 		})

@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -85,7 +86,7 @@ func (n *node) logIn(body string) (cookie, csrf string) {
 	if err != nil || !c.HttpOnly || c.SameSite != http.SameSiteStrictMode {
 		n.t.Fatalf("cookie = %v, %v; want HttpOnly and SameSite=Strict", c, err)
 	}
-	var id admin.Identity
+	var id adminapi.Identity
 	if err := json.Unmarshal([]byte(response), &id); err != nil {
 		n.t.Fatal(err)
 	}

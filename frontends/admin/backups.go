@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"strconv"
 	"time"
+
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // Errors returned by [Backups], in addition to core errors.
@@ -21,39 +23,16 @@ var errNoStore = errors.New("this node stores no messages on disk: it is a witne
 // files and copy its write-ahead log.
 const backupTimeout = 10 * time.Minute
 
-// BackupWarningHeader is the response header that says why a downloaded backup may be incomplete.
-const BackupWarningHeader = "Backup-Warning"
-
 // Backups manages snapshots of the node's store. Its methods must be safe for concurrent use.
 type Backups interface {
 	// Create takes a snapshot that includes every acknowledged write.
-	Create(name string) (Backup, error)
+	Create(name string) (adminapi.Backup, error)
 	// List returns the backups sorted by name.
-	List() ([]Backup, error)
+	List() ([]adminapi.Backup, error)
 	Delete(name string) error
 	// Download takes a temporary snapshot and writes it as an archive to the writer that begin returns. The arguments
 	// of begin are the archive's length in bytes and an optional warning for the user.
 	Download(ctx context.Context, begin func(size int64, warning string) io.Writer) error
-}
-
-// Backup describes a snapshot of the node's data. A standalone broker can use a copy of the snapshot as its data
-// directory, unless the snapshot is of a shard other than 0.
-type Backup struct {
-	Name      string    `json:"name"`
-	Path      string    `json:"path"` // directory on the node's machine
-	CreatedAt time.Time `json:"created_at"`
-	Bytes     int64     `json:"bytes"`          // total file size, including hard links shared with the store
-	Shard     int       `json:"shard,omitzero"` // the only shard that the backup can be restored into
-}
-
-// BackupRequest names a backup to create.
-type BackupRequest struct {
-	Name string `json:"name"`
-}
-
-// BackupList lists a node's backups.
-type BackupList struct {
-	Backups []Backup `json:"backups"`
 }
 
 func (s *Server) listBackups(http.ResponseWriter, *http.Request) (int, any, error) {
@@ -61,14 +40,14 @@ func (s *Server) listBackups(http.ResponseWriter, *http.Request) (int, any, erro
 		return 0, nil, errNoStore
 	}
 	list, err := s.options.Backups.List()
-	return http.StatusOK, BackupList{Backups: list}, err
+	return http.StatusOK, adminapi.BackupList{Backups: list}, err
 }
 
 func (s *Server) createBackup(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	if s.options.Backups == nil {
 		return 0, nil, errNoStore
 	}
-	var req BackupRequest
+	var req adminapi.BackupRequest
 	b, err := readBody(r, maxSettingsBytes)
 	if err == nil {
 		err = decode(b, &req)
@@ -113,7 +92,7 @@ func (s *Server) downloadBackup(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Length", strconv.FormatInt(size, 10))
 			w.Header().Set("Cache-Control", "no-store")
 			if warning != "" {
-				w.Header().Set(BackupWarningHeader, warning)
+				w.Header().Set(adminapi.BackupWarningHeader, warning)
 			}
 			began = true
 			return streamWriter{ctx, w}

@@ -4,13 +4,13 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func TestResettingACorrectClockChangesNothing(t *testing.T) {
 	n := start(t)
 	n.want(http.StatusAccepted, "POST", "/api/v1/clock/reset", "", nil)
-	var c admin.Clock
+	var c adminapi.Clock
 	n.want(http.StatusOK, "GET", "/api/v1/clock", "", &c)
 	if c.Time.IsZero() || !c.Time.Equal(c.Wall) || !c.Agreed || !c.GraceUntil.IsZero() {
 		t.Errorf("clock = %+v, want equal times and no grace period", c)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/status"
 )
 
@@ -40,46 +41,10 @@ type Cluster interface {
 	// confirm equals that name, it changes nothing and returns an error that describes the possible loss.
 	Replace(ctx context.Context, node, confirm string) error
 	// Verify checks that all brokers store the same data. It compares them at the same position in the replication log.
-	Verify(ctx context.Context) (ClusterVerify, error)
+	Verify(ctx context.Context) (adminapi.ClusterVerify, error)
 	// Reseed replaces the replication log with a new one that starts from the data in this node's store. To prevent
 	// accidents, the caller must pass this node's name as confirmation.
 	Reseed(ctx context.Context, confirm string) error
-}
-
-// ClusterVerify is the result of comparing the brokers' stores.
-type ClusterVerify struct {
-	Sequence uint64          `json:"sequence"` // log position at which the nodes' data was compared
-	Equal    bool            `json:"equal"`
-	Nodes    []ClusterDigest `json:"nodes"`
-}
-
-// ClusterDigest is the hash of one node's store at a log position.
-type ClusterDigest struct {
-	Node     string `json:"node"`
-	Sequence uint64 `json:"sequence"`
-	SHA256   string `json:"sha256,omitempty"` // in hexadecimal
-	Error    string `json:"error,omitempty"`  // set if the hash could not be computed
-}
-
-// HandoverRequest names the node that should become the primary. If the name is empty, any standby may be chosen.
-type HandoverRequest struct {
-	To string `json:"to,omitempty"`
-}
-
-// RemoveRequest names the broker to remove from the cluster.
-type RemoveRequest struct {
-	Node string `json:"node"`
-}
-
-// ReplaceRequest is the request body for [Cluster.Replace].
-type ReplaceRequest struct {
-	Node    string `json:"node"`
-	Confirm string `json:"confirm,omitempty"`
-}
-
-// ReseedRequest is the request body for [Cluster.Reseed]. Confirm must name the node that receives the request.
-type ReseedRequest struct {
-	Confirm string `json:"confirm"`
 }
 
 func (s *Server) clusterStatus(w http.ResponseWriter, r *http.Request) (int, any, error) {
@@ -92,7 +57,7 @@ func (s *Server) clusterStatus(w http.ResponseWriter, r *http.Request) (int, any
 }
 
 func (s *Server) clusterHandover(w http.ResponseWriter, r *http.Request) (int, any, error) {
-	var req HandoverRequest
+	var req adminapi.HandoverRequest
 	return http.StatusNoContent, nil, s.callCluster(w, r, handoverTimeout, &req, func(ctx context.Context, c Cluster) error {
 		auditResource(r, req.To)
 		return c.Handover(ctx, req.To)
@@ -100,7 +65,7 @@ func (s *Server) clusterHandover(w http.ResponseWriter, r *http.Request) (int, a
 }
 
 func (s *Server) clusterRemove(w http.ResponseWriter, r *http.Request) (int, any, error) {
-	var req RemoveRequest
+	var req adminapi.RemoveRequest
 	return http.StatusNoContent, nil, s.callCluster(w, r, handoverTimeout, &req, func(ctx context.Context, c Cluster) error {
 		auditResource(r, req.Node)
 		return c.Remove(ctx, req.Node)
@@ -108,7 +73,7 @@ func (s *Server) clusterRemove(w http.ResponseWriter, r *http.Request) (int, any
 }
 
 func (s *Server) clusterReplace(w http.ResponseWriter, r *http.Request) (int, any, error) {
-	var req ReplaceRequest
+	var req adminapi.ReplaceRequest
 	return http.StatusNoContent, nil, s.callCluster(w, r, statusTimeout, &req, func(ctx context.Context, c Cluster) error {
 		auditResource(r, req.Node)
 		return c.Replace(ctx, req.Node, req.Confirm)
@@ -116,7 +81,7 @@ func (s *Server) clusterReplace(w http.ResponseWriter, r *http.Request) (int, an
 }
 
 func (s *Server) clusterVerify(w http.ResponseWriter, r *http.Request) (int, any, error) {
-	var v ClusterVerify
+	var v adminapi.ClusterVerify
 	err := s.callCluster(w, r, verifyTimeout, nil, func(ctx context.Context, c Cluster) (err error) {
 		v, err = c.Verify(ctx)
 		return err
@@ -125,7 +90,7 @@ func (s *Server) clusterVerify(w http.ResponseWriter, r *http.Request) (int, any
 }
 
 func (s *Server) clusterReseed(w http.ResponseWriter, r *http.Request) (int, any, error) {
-	var req ReseedRequest
+	var req adminapi.ReseedRequest
 	return http.StatusNoContent, nil, s.callCluster(w, r, reseedTimeout, &req, func(ctx context.Context, c Cluster) error {
 		if req.Confirm == "" {
 			return fmt.Errorf("%w: confirm must be the node's name", core.ErrInvalidArgument)

@@ -10,13 +10,14 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/status"
 )
 
 // fakeCluster returns canned results and records its calls.
 type fakeCluster struct {
 	status      status.Cluster
-	verify      admin.ClusterVerify
+	verify      adminapi.ClusterVerify
 	err         error
 	calls       []string
 	hasDeadline bool
@@ -36,7 +37,7 @@ func (f *fakeCluster) Handover(ctx context.Context, to string) error {
 	return f.record(ctx, "handover "+to)
 }
 
-func (f *fakeCluster) Verify(ctx context.Context) (admin.ClusterVerify, error) {
+func (f *fakeCluster) Verify(ctx context.Context) (adminapi.ClusterVerify, error) {
 	return f.verify, f.record(ctx, "verify")
 }
 
@@ -95,7 +96,7 @@ func TestClusterStatusIsNotRelayed(t *testing.T) {
 }
 
 func TestClusterOperations(t *testing.T) {
-	c := &fakeCluster{verify: admin.ClusterVerify{Sequence: 7, Nodes: []admin.ClusterDigest{
+	c := &fakeCluster{verify: adminapi.ClusterVerify{Sequence: 7, Nodes: []adminapi.ClusterDigest{
 		{Node: "a", Sequence: 7, SHA256: "ab"}, {Node: "b", Sequence: 7, Error: "gone"},
 	}}}
 	n := serve(t, nil, leaderless, c.option)
@@ -104,7 +105,7 @@ func TestClusterOperations(t *testing.T) {
 	n.want(204, "POST", "/api/v1/cluster/remove", `{"node":"d"}`, nil)
 	n.want(204, "POST", "/api/v1/cluster/replace", `{"node":"c","confirm":"c"}`, nil)
 	n.want(204, "POST", "/api/v1/cluster/reseed", `{"confirm":"a"}`, nil)
-	var got admin.ClusterVerify
+	var got adminapi.ClusterVerify
 	n.want(200, "POST", "/api/v1/cluster/verify", "", &got)
 	if !reflect.DeepEqual(got, c.verify) {
 		t.Errorf("verify = %+v, want %+v", got, c.verify)

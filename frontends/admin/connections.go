@@ -11,11 +11,11 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -37,69 +37,16 @@ type Conn interface {
 	Close(reason error)
 }
 
-// ConnectionList is one page of the client connections of all shards.
-type ConnectionList struct {
-	Connections []Connection `json:"connections"`
-	Total       int          `json:"total"`          // number of matching connections on all pages
-	Next        string       `json:"next,omitempty"` // "after" parameter for the next page; absent on the last page
-	// MissingShards lists the shards that did not respond. Their connections are neither listed nor counted.
-	MissingShards []int `json:"missing_shards,omitempty"`
-}
-
-// Connection describes a client connection.
-type Connection struct {
-	ID            uint64    `json:"id"`
-	Protocol      string    `json:"protocol"` // name of the frontend
-	User          string    `json:"user,omitempty"`
-	ClientID      string    `json:"client_id,omitempty"`
-	Remote        string    `json:"remote"`
-	Shard         *int      `json:"shard,omitempty"` // the shard whose primary serves the connection; nil with one shard
-	Subscriptions int       `json:"subscriptions"`
-	Unacked       int       `json:"unacked"`
-	ConnectedAt   time.Time `json:"connected_at"`
-	// Consumers describes the connection's subscriptions. When the connection is part of a [ConnectionList], at most 20
-	// subscriptions are included.
-	Consumers []Consumer `json:"consumers"`
-
-	Version string            `json:"version,omitempty"` // of the protocol
-	TLS     *ConnectionTLS    `json:"tls,omitempty"`     // nil if the client does not use TLS
-	Traffic ConnectionTraffic `json:"traffic"`
-}
-
-// ConnectionTLS describes a client's TLS session.
-type ConnectionTLS struct {
-	Version string `json:"version"`
-	Cipher  string `json:"cipher"`
-	Subject string `json:"subject,omitempty"` // of the verified client certificate
-}
-
-func describeTLS(socket net.Conn) *ConnectionTLS {
+func describeTLS(socket net.Conn) *adminapi.ConnectionTLS {
 	state := frontends.TLSState(socket)
 	if state == nil {
 		return nil
 	}
-	out := &ConnectionTLS{Version: tls.VersionName(state.Version), Cipher: tls.CipherSuiteName(state.CipherSuite)}
+	out := &adminapi.ConnectionTLS{Version: tls.VersionName(state.Version), Cipher: tls.CipherSuiteName(state.CipherSuite)}
 	if len(state.VerifiedChains) > 0 {
 		out.Subject = state.VerifiedChains[0][0].Subject.String()
 	}
 	return out
-}
-
-// Consumer describes a subscription or a waiting receive request; see [plugins.Subscription].
-type Consumer struct {
-	Topic    string    `json:"topic,omitempty"`
-	Queue    string    `json:"queue"`
-	Prefetch int       `json:"prefetch,omitzero"`
-	Unacked  int       `json:"unacked"`
-	AtLimit  bool      `json:"at_limit,omitzero"`
-	Stalled  bool      `json:"stalled,omitzero"`
-	AckedAt  time.Time `json:"acked_at,omitzero"`
-	Selector string    `json:"selector,omitempty"`
-}
-
-// ClosedConnections is the response to closing all connections that match a filter.
-type ClosedConnections struct {
-	Closed int `json:"closed"`
 }
 
 // clientFilter selects connections or sessions. An empty field matches everything.
@@ -126,16 +73,16 @@ func (f clientFilter) excludes(c Conn) bool {
 
 // describe converts a connection to its API representation. If a queue is given, the result includes only the
 // subscriptions to that queue.
-func (cs *connections) describe(c Conn, queue string) (Connection, error) {
+func (cs *connections) describe(c Conn, queue string) (adminapi.Connection, error) {
 	info, err := c.Info()
-	out := Connection{
+	out := adminapi.Connection{
 		ID: c.ID(), Protocol: c.Protocol(), ConnectedAt: fromMillis(c.Since()),
 		User: info.Principal.Name, ClientID: info.ClientID, Remote: info.Remote,
 		Version: info.Version, TLS: describeTLS(info.Socket), Traffic: cs.traffic.describe(c),
 	}
 	for _, s := range info.Subscriptions {
 		if queue == "" || s.Queue == queue {
-			out.Consumers = append(out.Consumers, Consumer{
+			out.Consumers = append(out.Consumers, adminapi.Consumer{
 				Topic: match.HideToken(s.Topic), Queue: s.Queue, Prefetch: s.Prefetch, Unacked: s.Unacked,
 				AtLimit: s.AtLimit, Stalled: s.Stalled, AckedAt: fromMillis(s.AckedAt), Selector: s.Description.Selector,
 			})
@@ -148,7 +95,7 @@ func (cs *connections) describe(c Conn, queue string) (Connection, error) {
 		// includes unacknowledged deliveries of subscriptions that have ended.
 		out.Unacked = info.Unacked
 	}
-	slices.SortFunc(out.Consumers, func(a, b Consumer) int {
+	slices.SortFunc(out.Consumers, func(a, b adminapi.Consumer) int {
 		return cmp.Or(cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Topic, b.Topic))
 	})
 	return out, err
@@ -170,7 +117,7 @@ func (cs *connections) matching(f clientFilter) []Conn {
 // list returns a page of connections. If the URL path names a queue, it includes only the connections that consume from
 // that queue.
 func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
-	p, err := newPager[*Connection](r, maxClientPage, "id", "user", "client_id", "unacked", "age", "protocol", "tls",
+	p, err := newPager[*adminapi.Connection](r, maxClientPage, "id", "user", "client_id", "unacked", "age", "protocol", "tls",
 		"received", "delivered", "refused", "errors", "bytes_in", "bytes_out", "received_rate", "delivered_rate")
 	if err != nil {
 		return 0, nil, err
@@ -180,7 +127,7 @@ func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
 		if err != nil {
 			return 0, nil, fmt.Errorf("%w: the parameter \"after\" must be a connection ID", errBadRequest)
 		}
-		p.after = (&Connection{ID: id}).key(p.sort)
+		p.after = connectionKey(&adminapi.Connection{ID: id}, p.sort)
 	}
 	filter := parseClientFilter(r.URL.Query())
 	if queue := r.PathValue("queue"); queue != "" {
@@ -192,9 +139,9 @@ func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
 	matching := slices.DeleteFunc(cs.matching(filter), func(c Conn) bool {
 		return p.search != "" && p.search != strconv.FormatUint(c.ID(), 10) && !p.matches(searchTexts(c)...)
 	})
-	list, shard := ConnectionList{Total: len(matching)}, a.ownShard()
+	list, shard := adminapi.ConnectionList{Total: len(matching)}, a.ownShard()
 	for _, c := range matching {
-		if p.defaultOrder && (&Connection{ID: c.ID()}).key(p.sort).text <= p.after.text {
+		if p.defaultOrder && connectionKey(&adminapi.Connection{ID: c.ID()}, p.sort).text <= p.after.text {
 			continue
 		}
 		out, err := cs.describe(c, filter.queue)
@@ -202,16 +149,16 @@ func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
 			return 0, nil, err
 		}
 		out.Consumers, out.Shard = slices.Clone(out.Consumers[:min(len(out.Consumers), maxListedSubscriptions)]), shard
-		if !p.add(out.key(p.sort), &out) {
+		if !p.add(connectionKey(&out, p.sort), &out) {
 			break
 		}
 	}
-	var others []ConnectionList
-	others, list.MissingShards = fanOut[ConnectionList](a, r)
+	var others []adminapi.ConnectionList
+	others, list.MissingShards = fanOut[adminapi.ConnectionList](a, r)
 	for _, other := range others {
 		list.Total, p.more = list.Total+other.Total, p.more || other.Next != ""
 		for _, c := range other.Connections {
-			p.add(c.key(p.sort), &c)
+			p.add(connectionKey(&c, p.sort), &c)
 		}
 	}
 	page, next := p.page()
@@ -232,9 +179,9 @@ func searchTexts(c Conn) []string {
 	return texts
 }
 
-// key returns the connection's position in a list. The IDs of different shards do not collide in practice, because each
+// connectionKey returns the connection's position in a list. The IDs of different shards do not collide in practice, because each
 // node starts at a random number.
-func (c *Connection) key(order string) listKey {
+func connectionKey(c *adminapi.Connection, order string) listKey {
 	id := fmt.Sprintf("%020d", c.ID)
 	switch order {
 	case "user":
@@ -246,7 +193,7 @@ func (c *Connection) key(order string) listKey {
 	case "protocol":
 		return listKey{text: c.Protocol + " " + c.Version + "\x00" + id}
 	case "tls":
-		return listKey{text: cmp.Or(c.TLS, &ConnectionTLS{}).Version + "\x00" + id}
+		return listKey{text: cmp.Or(c.TLS, &adminapi.ConnectionTLS{}).Version + "\x00" + id}
 	case "received":
 		return listKey{float64(c.Traffic.Received), id}
 	case "delivered":
@@ -270,14 +217,14 @@ func (c *Connection) key(order string) listKey {
 }
 
 // onOtherShard repeats a request for a connection that this shard does not have. It returns notFound if no shard has it.
-func onOtherShard(a *backend, r *http.Request, notFound error) (Connection, error) {
-	switch found, missing := fanOut[Connection](a, r); {
+func onOtherShard(a *backend, r *http.Request, notFound error) (adminapi.Connection, error) {
+	switch found, missing := fanOut[adminapi.Connection](a, r); {
 	case len(found) > 0:
 		return found[0], nil
 	case len(missing) > 0:
-		return Connection{}, errMissingShards(missing)
+		return adminapi.Connection{}, errMissingShards(missing)
 	}
-	return Connection{}, notFound
+	return adminapi.Connection{}, notFound
 }
 
 func (cs *connections) find(r *http.Request) (Conn, error) {
@@ -343,12 +290,12 @@ func (cs *connections) closeMatching(a *backend, r *http.Request) (int, any, err
 		c.Close(plugins.ErrClosedByOperator)
 	}
 	closed := len(matched)
-	others, missing := fanOut[ClosedConnections](a, r)
+	others, missing := fanOut[adminapi.ClosedConnections](a, r)
 	for _, other := range others {
 		closed += other.Closed
 	}
 	if len(missing) > 0 {
 		return 0, nil, fmt.Errorf("%w; connections closed on the other shards: %d", errMissingShards(missing), closed)
 	}
-	return http.StatusOK, ClosedConnections{closed}, nil
+	return http.StatusOK, adminapi.ClosedConnections{Closed: closed}, nil
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
 )
 
@@ -61,7 +62,7 @@ func (s *Server) definitionRoutes() []route {
 	write := func(maxBody int64, h changeHandler) http.Handler {
 		return s.atHome(serve(maxBody, func(a *backend, r *http.Request, body []byte) (int, any, error) {
 			response, err := h(a, r, body)
-			if applied, ok := response.(Applied); ok && callerOf(r).dryRun {
+			if applied, ok := response.(adminapi.Applied); ok && callerOf(r).dryRun {
 				response = applied.Outcome // a generated credential was not stored
 			}
 			return http.StatusOK, response, err
@@ -99,12 +100,12 @@ func (s *Server) definitionRoutes() []route {
 	}
 }
 
-func apiSource(e definitions.Entry) *Source {
-	return &Source{File: e.Source.File, Node: e.Source.Node, User: e.Source.User}
+func apiSource(e definitions.Entry) *adminapi.Source {
+	return &adminapi.Source{File: e.Source.File, Node: e.Source.Node, User: e.Source.User}
 }
 
 // versionedSource is like apiSource, for an entry that can be replaced conditionally.
-func versionedSource(e definitions.Entry) *Source {
+func versionedSource(e definitions.Entry) *adminapi.Source {
 	s := apiSource(e)
 	s.Version = e.Version
 	return s
@@ -209,7 +210,7 @@ func (d definitionsAPI) check(ops []definitions.Op) (changes []definitions.Entry
 }
 
 // commit stores checked ops, and notes in out where they are not in effect yet.
-func (d definitionsAPI) commit(r *http.Request, out *Outcome, ops ...definitions.Op) error {
+func (d definitionsAPI) commit(r *http.Request, out *adminapi.Outcome, ops ...definitions.Op) error {
 	c := callerOf(r)
 	result, err := d.store.Apply(definitions.WithRemote(r.Context(), c.remote), c.principal.Name, ops...)
 	out.PendingShards, out.PendingNodes = result.PendingShards, result.PendingNodes
@@ -218,7 +219,7 @@ func (d definitionsAPI) commit(r *http.Request, out *Outcome, ops ...definitions
 }
 
 // change checks ops, and stores them if confirm allows it.
-func (d definitionsAPI) change(a *backend, r *http.Request, ops ...definitions.Op) (out Applied, err error) {
+func (d definitionsAPI) change(a *backend, r *http.Request, ops ...definitions.Op) (out adminapi.Applied, err error) {
 	changes, warnings, err := d.check(ops)
 	if err != nil {
 		return out, err

@@ -6,37 +6,14 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/go-json-experiment/json/jsontext"
-
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
 )
 
 // maxApplyBytes limits an ApplyRequest. It has room for about 300,000 users with a permission each.
 const maxApplyBytes = 64 << 20
 
-// ApplyRequest is the body of POST /api/v1/definitions/apply. It contains password hashes and secrets.
-type ApplyRequest struct {
-	Files []AppliedFile `json:"files"`
-	Force bool          `json:"force,omitzero"` // also replace the entries that the API has changed or removed
-}
-
-// AppliedFile holds the definitions of one kind in one file.
-type AppliedFile struct {
-	Kind    string                    `json:"kind"`
-	Path    string                    `json:"path"`    // may be empty if there are no entries
-	Entries map[string]jsontext.Value `json:"entries"` // the values in their stored form, by name
-}
-
-// ApplyResult is the response of POST /api/v1/definitions/apply.
-type ApplyResult struct {
-	Outcome
-	Changes []string `json:"changes"`
-	// Conflicts names the entries that differ from the files because the API has changed or removed them. They stay as
-	// they are unless the request is forced.
-	Conflicts []string `json:"conflicts"`
-}
-
-func (req ApplyRequest) files() (definitions.Files, error) {
+func appliedFiles(req adminapi.ApplyRequest) (definitions.Files, error) {
 	if req.Files == nil {
 		return nil, fmt.Errorf("%w: files is required", errBadRequest)
 	}
@@ -65,11 +42,11 @@ func (req ApplyRequest) files() (definitions.Files, error) {
 
 // applyFiles replaces the cluster's entries that came from files.
 func (d definitionsAPI) applyFiles(a *backend, r *http.Request, b []byte) (int, any, error) {
-	var req ApplyRequest
+	var req adminapi.ApplyRequest
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
-	files, err := req.files()
+	files, err := appliedFiles(req)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -104,7 +81,7 @@ func (d definitionsAPI) applyFiles(a *backend, r *http.Request, b []byte) (int, 
 	return http.StatusOK, out, err
 }
 
-func (d definitionsAPI) describePlan(plan definitions.FilePlan, changes []definitions.Entry) (out ApplyResult) {
+func (d definitionsAPI) describePlan(plan definitions.FilePlan, changes []definitions.Entry) (out adminapi.ApplyResult) {
 	reordered := false
 	for _, e := range changes {
 		if e.Kind == definitions.KindPolicyOrder {

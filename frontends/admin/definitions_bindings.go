@@ -11,11 +11,12 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
 )
 
 // planBindings plans the file's bindings, after its queues have been planned.
-func (im *queueImport) planBindings(ctx context.Context, bindings []BindingDefinition) error {
+func (im *queueImport) planBindings(ctx context.Context, bindings []adminapi.BindingDefinition) error {
 	queues := map[string]*boundQueue{}
 	for i, b := range bindings {
 		pointer := fmt.Sprint("/bindings/", i)
@@ -59,7 +60,7 @@ func (im *queueImport) readBindings(ctx context.Context, name string) (*boundQue
 	return q, err
 }
 
-func (im *queueImport) planBinding(ctx context.Context, pointer string, b BindingDefinition, q *boundQueue) error {
+func (im *queueImport) planBinding(ctx context.Context, pointer string, b adminapi.BindingDefinition, q *boundQueue) error {
 	if q.listed[b.Filter] {
 		return errListedTwice
 	}
@@ -74,7 +75,7 @@ func (im *queueImport) planBinding(ctx context.Context, pointer string, b Bindin
 		}
 		return nil
 	}
-	binding, err := b.binding()
+	binding, err := coreBinding(b)
 	if err = cmp.Or(err, im.checkBinding(ctx, "binding.create", b.Filter, b.Queue)); err != nil {
 		return err
 	}
@@ -98,7 +99,7 @@ func (im *queueImport) planBinding(ctx context.Context, pointer string, b Bindin
 	return nil
 }
 
-func (b BindingDefinition) binding() (out core.Binding, _ error) {
+func coreBinding(b adminapi.BindingDefinition) (out core.Binding, _ error) {
 	origin := slices.Index(originNames(), cmp.Or(b.Origin, "admin"))
 	if origin < 0 {
 		return out, fmt.Errorf("%w: unknown origin %.100q", definitions.ErrInvalid, b.Origin)

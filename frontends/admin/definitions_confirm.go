@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
 )
 
@@ -23,7 +24,7 @@ const (
 
 // confirm adds to out what changed entries and queues would discard, and their other effects. It reports whether the
 // request's parameters dry_run and discard allow the change. Every change of definitions must pass it.
-func (d definitionsAPI) confirm(a *backend, r *http.Request, out *Outcome, changes []definitions.Entry, queues []QueueDefinition) (bool, error) {
+func (d definitionsAPI) confirm(a *backend, r *http.Request, out *adminapi.Outcome, changes []definitions.Entry, queues []adminapi.QueueDefinition) (bool, error) {
 	dryRun, badDryRun := queryFlag(r, "dry_run")
 	accepted, badDiscard := queryFlag(r, "discard")
 	if err := cmp.Or(badDryRun, badDiscard); err != nil {
@@ -34,7 +35,7 @@ func (d definitionsAPI) confirm(a *backend, r *http.Request, out *Outcome, chang
 	}
 	callerOf(r).dryRun = dryRun
 	if len(queues) > 0 || hasKind(changes, definitions.KindPolicy) {
-		estimate, err := a.estimate(r, EstimateRequest{d.policies(changes), queues})
+		estimate, err := a.estimate(r, adminapi.EstimateRequest{Policies: d.policies(changes), Queues: queues})
 		if err != nil {
 			return false, err
 		}
@@ -52,7 +53,7 @@ func (d definitionsAPI) confirm(a *backend, r *http.Request, out *Outcome, chang
 	if accepted || dryRun {
 		return !dryRun, nil
 	}
-	err := out.confirmationError()
+	err := confirmationError(*out)
 	return err == nil, err
 }
 
@@ -62,7 +63,7 @@ func hasKind(entries []definitions.Entry, kinds ...definitions.Kind) bool {
 }
 
 // confirmationError returns the reasons for which the change needs confirmation, or nil.
-func (o Outcome) confirmationError() error {
+func confirmationError(o adminapi.Outcome) error {
 	reasons := slices.Clone(o.Effects)
 	if o.Discards != nil {
 		loss := fmt.Sprintf("it would discard about %d messages", o.Discards.Messages)

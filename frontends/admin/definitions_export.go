@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
@@ -29,7 +30,7 @@ type definitionFiles struct {
 }
 
 func (d definitionFiles) export(a *backend, r *http.Request, _ []byte) (int, any, error) {
-	f := DefinitionsFile{Version: definitionsVersion, Users: d.exportUsers(), Policies: d.exportPolicies(), Plugins: map[string][]jsontext.Value{}}
+	f := adminapi.DefinitionsFile{Version: definitionsVersion, Users: d.exportUsers(), Policies: d.exportPolicies(), Plugins: map[string][]jsontext.Value{}}
 	f.KeyUsers = map[string]string{}
 	for _, e := range d.store.List(definitions.KindAccessKey) {
 		f.AccessKeys = append(f.AccessKeys, e.Name)
@@ -61,14 +62,14 @@ func (d definitionFiles) export(a *backend, r *http.Request, _ []byte) (int, any
 		return 0, nil, err
 	}
 	for _, name := range names {
-		if err := f.addQueue(r.Context(), a, name); err != nil && !errors.Is(err, core.ErrNoQueue) {
+		if err := exportQueue(r.Context(), &f, a, name); err != nil && !errors.Is(err, core.ErrNoQueue) {
 			return 0, nil, err
 		}
 	}
 	return http.StatusOK, f, nil
 }
 
-func (d definitionFiles) exportUsers() (users []User) {
+func (d definitionFiles) exportUsers() (users []adminapi.User) {
 	names := map[string]bool{}
 	for _, kind := range userKinds() {
 		for _, e := range d.store.List(kind) {
@@ -85,7 +86,7 @@ func (d definitionFiles) exportUsers() (users []User) {
 
 // exportPolicies raises orders where the precedence depends on the position in a configuration file. Imported policies
 // with equal orders are sorted by name.
-func (d definitionFiles) exportPolicies() []Policy {
+func (d definitionFiles) exportPolicies() []adminapi.Policy {
 	list := d.policies(nil)
 	for i := range list {
 		p := &list[i]
@@ -106,8 +107,8 @@ func isReserved(c *core.Client, queue string) bool {
 	return c.ReservedQueue(queue) || c.Guard(queue).Reserved
 }
 
-// addQueue adds a queue and its bindings, unless the queue belongs to a session, a connection or a plugin.
-func (f *DefinitionsFile) addQueue(ctx context.Context, a *backend, name string) error {
+// exportQueue adds a queue and its bindings, unless the queue belongs to a session, a connection or a plugin.
+func exportQueue(ctx context.Context, f *adminapi.DefinitionsFile, a *backend, name string) error {
 	if isReserved(a.client, name) {
 		return nil
 	}
@@ -131,22 +132,22 @@ func (f *DefinitionsFile) addQueue(ctx context.Context, a *backend, name string)
 	}
 	maps.Copy(authors.Rules, later.Rules)
 	maps.Copy(authors.Bindings, later.Bindings)
-	var ruleUsers []RuleUser
+	var ruleUsers []adminapi.RuleUser
 	for _, to := range c.Destinations(name) {
 		if user := authors.Rules[to]; user != nil {
-			ruleUsers = append(ruleUsers, RuleUser{to.Queue, to.Filter, *user})
+			ruleUsers = append(ruleUsers, adminapi.RuleUser{Queue: to.Queue, Filter: to.Filter, User: *user})
 		}
 	}
 	own := queuesettings.Own(c)
 	if c.KindPolicy != "" {
 		own[enumName(c.Kind, kindNames())] = true
 	}
-	f.Queues = append(f.Queues, QueueDefinition{
+	f.Queues = append(f.Queues, adminapi.QueueDefinition{
 		Name: name, Settings: own, RuleUsers: ruleUsers, Creator: authors.Creator, Defaults: queuesettings.SpecialDefaults(c),
 		KindPolicy: c.KindPolicy, AutoCreated: c.AutoCreated, ForDeadLetters: c.ForDeadLetters, DiscardIdle: c.DiscardIdle,
 	})
 	for _, b := range bindings {
-		out := BindingDefinition{BindRequest: BindRequest{Filter: b.Filter, Queue: name, Selector: b.Options.Selector}, Users: authors.Bindings[b.Filter]}
+		out := adminapi.BindingDefinition{BindRequest: adminapi.BindRequest{Filter: b.Filter, Queue: name, Selector: b.Options.Selector}, Users: authors.Bindings[b.Filter]}
 		if b.Origin != core.OriginCore && b.Origin != core.OriginAdmin {
 			out.Origin = enumName(b.Origin, originNames())
 		}

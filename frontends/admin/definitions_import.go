@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-json-experiment/json"
 
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
 )
 
@@ -24,9 +25,9 @@ var errPartialImport = errors.New("a part of the file may have been applied, and
 type definitionsImport struct {
 	definitionFiles
 	text   jsonFile
-	file   DefinitionsFile
+	file   adminapi.DefinitionsFile
 	queues queueImport
-	out    Imported
+	out    adminapi.Imported
 
 	ops      []definitions.Op
 	pointers []string // where the file defines each of the ops
@@ -219,10 +220,10 @@ func (im *definitionsImport) planAccess() error {
 		return err
 	}
 	for i, p := range im.file.Permissions {
-		im.add("permissions", i, p.op())
+		im.add("permissions", i, permissionOp(p))
 	}
 	for i, q := range im.file.Quotas {
-		im.add("quotas", i, q.op())
+		im.add("quotas", i, quotaOp(q))
 	}
 	return nil
 }
@@ -233,7 +234,7 @@ func (im *definitionsImport) planAccessKeys() error {
 		delete(unused, id)
 		user := cmp.Or(im.file.KeyUsers[id], id)
 		if old, exists := im.store.Get(definitions.KindAccessKey, id); !exists {
-			op, secret := NewAccessKey{ID: id, User: user}.op()
+			op, secret := accessKeyOp(adminapi.NewAccessKey{ID: id, User: user})
 			im.out.Secrets[id] = secret
 			im.out.NewAccessKeys = append(im.out.NewAccessKeys, id)
 			im.add("access_keys", i, op)
@@ -249,7 +250,7 @@ func (im *definitionsImport) planAccessKeys() error {
 }
 
 func (im *definitionsImport) planPolicies(ctx context.Context) error {
-	exported := map[string]Policy{}
+	exported := map[string]adminapi.Policy{}
 	for _, p := range im.exportPolicies() {
 		exported[p.Name] = p
 	}
@@ -259,8 +260,8 @@ func (im *definitionsImport) planPolicies(ctx context.Context) error {
 		if exists && p.Order == exported[p.Name].Order {
 			p.Order = apiPolicy(old).Order
 		}
-		op := p.op()
-		if exists && bytes.Equal(op.Value, apiPolicy(old).op().Value) {
+		op := policyOp(p)
+		if exists && bytes.Equal(op.Value, policyOp(apiPolicy(old)).Value) {
 			op.Value = old.Value
 		} else if err := im.queues.checkTargets(ctx, p, im.queues.listed); err != nil {
 			return im.text.locate(fmt.Sprint("/policies/", i), err)

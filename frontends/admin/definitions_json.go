@@ -11,12 +11,13 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
 // unmarshalDefinitions rejects unknown fields, also in queue settings.
 func unmarshalDefinitions(b []byte, v any) error {
-	return json.Unmarshal(b, v, json.RejectUnknownMembers(true), json.WithUnmarshalers(json.UnmarshalFunc(func(b []byte, s *Settings) (err error) {
+	return json.Unmarshal(b, v, json.RejectUnknownMembers(true), json.WithUnmarshalers(json.UnmarshalFunc(func(b []byte, s *adminapi.Settings) (err error) {
 		*s, err = queuesettings.ParseRequest(b)
 		if (*s)[queuesettings.UnsetKey] != nil {
 			return errors.New("unset applies only to the PATCH of a queue")

@@ -3,6 +3,8 @@ package admin
 import (
 	"strings"
 	"testing"
+
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func FuzzDefinitionsFileErrorsHaveALine(f *testing.F) {
@@ -10,7 +12,7 @@ func FuzzDefinitionsFileErrorsHaveALine(f *testing.F) {
 		f.Add([]byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		var file DefinitionsFile
+		var file adminapi.DefinitionsFile
 		if err := jsonFile(b).decode(&file); err != nil {
 			if !strings.HasPrefix(err.Error(), "line ") {
 				t.Errorf("the error has no line: %v", err)
@@ -18,7 +20,7 @@ func FuzzDefinitionsFileErrorsHaveALine(f *testing.F) {
 			return
 		}
 		for _, p := range file.Policies {
-			p.op() // must not panic
+			policyOp(p) // must not panic
 		}
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
@@ -25,11 +26,11 @@ const importWorkers = 32
 type queueImport struct {
 	*backend
 	text jsonFile
-	out  *Imported
+	out  *adminapi.Imported
 
-	policies settings.Policies // the file's; may be nil
-	listed   map[string]bool   // the names of the file's queues
-	updated  []QueueDefinition // the settings that change in existing queues
+	policies settings.Policies          // the file's; may be nil
+	listed   map[string]bool            // the names of the file's queues
+	updated  []adminapi.QueueDefinition // the settings that change in existing queues
 
 	// These maps are indexed by queue name.
 	configs   map[string]configChange
@@ -43,7 +44,7 @@ type queueImport struct {
 // configChange holds a queue's configuration before and after the import. For a new queue, before is the zero value.
 type configChange struct{ before, after settings.QueueConfig }
 
-func newQueueImport(a *backend, text jsonFile, out *Imported) queueImport {
+func newQueueImport(a *backend, text jsonFile, out *adminapi.Imported) queueImport {
 	return queueImport{
 		backend: a, text: text, out: out, listed: map[string]bool{}, resharded: map[string]bool{},
 		configs: map[string]configChange{}, authors: map[string]core.Authors{},
@@ -58,7 +59,7 @@ type importStep struct {
 	started bool
 }
 
-func (im *queueImport) plan(ctx context.Context, f *DefinitionsFile) error {
+func (im *queueImport) plan(ctx context.Context, f *adminapi.DefinitionsFile) error {
 	im.policies, _ = im.compile(f.Policies) // planPolicies reports any error
 	for i, q := range f.Queues {
 		pointer := fmt.Sprint("/queues/", i)
@@ -88,7 +89,7 @@ func (im *queueImport) importer(queue string) *core.Client {
 }
 
 // planRuleUsers records whose permissions limit the queue's new rules.
-func (im *queueImport) planRuleUsers(q QueueDefinition) error {
+func (im *queueImport) planRuleUsers(q adminapi.QueueDefinition) error {
 	if len(q.RuleUsers) == 0 {
 		return nil
 	}
@@ -130,7 +131,7 @@ func (im *queueImport) checkDeadLetterSource(ctx context.Context, source string)
 	return im.engine.CheckDeadLetterSource(target, existing.Config, source)
 }
 
-func (im *queueImport) planQueue(ctx context.Context, pointer string, q QueueDefinition) error {
+func (im *queueImport) planQueue(ctx context.Context, pointer string, q adminapi.QueueDefinition) error {
 	switch {
 	case im.listed[q.Name]:
 		return errListedTwice
@@ -147,7 +148,7 @@ func (im *queueImport) planQueue(ctx context.Context, pointer string, q QueueDef
 	if !errors.Is(err, core.ErrNoQueue) {
 		return err
 	}
-	cfg, err := q.config(im.setAllAttributes)
+	cfg, err := queueConfig(q, im.setAllAttributes)
 	if err = cmp.Or(err, im.checkConfig(q.Name, cfg)); err != nil {
 		return err
 	}
@@ -192,8 +193,8 @@ func (im *queueImport) setAllAttributes(c *settings.QueueConfig, attributes map[
 	return err
 }
 
-// config returns the configuration with which the queue is created.
-func (q QueueDefinition) config(setAttributes queuesettings.AttributeSetter) (settings.QueueConfig, error) {
+// queueConfig returns the configuration with which the queue is created.
+func queueConfig(q adminapi.QueueDefinition, setAttributes queuesettings.AttributeSetter) (settings.QueueConfig, error) {
 	name := q.Name
 	if q.KindPolicy != "" && q.Settings["fifo"] == true {
 		name += ".fifo" // a policy can make any queue a FIFO queue
@@ -224,7 +225,7 @@ func (im *queueImport) warnOfMissingDeadLetterQueue(name string, before, after s
 }
 
 // planUpdate plans to set those of the file's settings that are not already the queue's own.
-func (im *queueImport) planUpdate(pointer string, q QueueDefinition, current settings.QueueConfig) error {
+func (im *queueImport) planUpdate(pointer string, q adminapi.QueueDefinition, current settings.QueueConfig) error {
 	im.configs[q.Name] = configChange{current, current}
 	patch := q.Settings.NotOwnedBy(current)
 	if len(patch) == 0 {
@@ -246,7 +247,7 @@ func (im *queueImport) planUpdate(pointer string, q QueueDefinition, current set
 		im.out.Warnings = append(im.out.Warnings, "queue "+q.Name+" is declared in a configuration file, whose settings apply again at the next start, failover or reload")
 	}
 	im.out.Changes = append(im.out.Changes, "update queue "+q.Name+": "+strings.Join(slices.Sorted(maps.Keys(patch)), ", "))
-	im.updated = append(im.updated, QueueDefinition{Name: q.Name, Settings: patch})
+	im.updated = append(im.updated, adminapi.QueueDefinition{Name: q.Name, Settings: patch})
 	client := im.importer(q.Name)
 	im.updates = append(im.updates, &importStep{pointer: pointer, run: func(ctx context.Context) error {
 		_, err := client.Configure(ctx, q.Name, edit)

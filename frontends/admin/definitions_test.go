@@ -19,6 +19,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -232,7 +233,7 @@ func TestExportAndImportReproduceABroker(t *testing.T) {
 		}
 	}
 	for _, name := range []string{"plain", "off", "sqs", "sqs.fifo", "auto", "once", "Consumer.a.VirtualTopic.t"} {
-		var want, got admin.Queue
+		var want, got adminapi.Queue
 		from.want(200, "GET", admin.QueuePath(name), "", &want)
 		to.want(200, "GET", admin.QueuePath(name), "", &got)
 		if diff := cmp.Diff([]any{want.Effective, want.Origins}, []any{got.Effective, got.Origins}); diff != "" {

@@ -7,46 +7,15 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/explain"
 	"github.com/leasemq/broker/plugins"
 )
-
-// Explanation says why the messages of a queue are not moving.
-type Explanation struct {
-	Findings []Finding `json:"findings"` // never empty; the most important first
-	// Pollers lists clients without a subscription, such as those of SQS: the last one that asked for messages, and up to
-	// five per shard that have messages in flight.
-	Pollers []Poller `json:"pollers"`
-	// ExpiresAt is when a message at the front of the queue expires, by its TTL or the retention period.
-	ExpiresAt time.Time          `json:"expires_at,omitzero"`
-	Traffic   RecentTraffic      `json:"traffic,omitzero"`
-	Producers []inspect.Producer `json:"producers"` // up to five in the period of Traffic, the largest first
-}
-
-// RecentTraffic holds a queue's rates in messages per second.
-type RecentTraffic struct {
-	Seconds      float64 `json:"seconds"` // the period that the rates cover
-	Published    float64 `json:"published"`
-	Acknowledged float64 `json:"acknowledged"`
-	DrainSeconds float64 `json:"drain_seconds,omitzero"` // estimated time until a shrinking backlog is gone
-}
-
-// Finding is one reason in an [Explanation].
-type Finding = explain.Finding
-
-// Poller is a client that receives messages without a subscription.
-type Poller struct {
-	Receiver     inspect.Client `json:"receiver"`
-	InFlight     int            `json:"in_flight"`
-	HoldingSince time.Time      `json:"holding_since,omitzero"`
-	PolledAt     time.Time      `json:"polled_at,omitzero"` // set only for the client that asked last
-}
 
 // maxExplainedSubscriptions limits the subscriptions that one shard contributes to an explanation.
 const maxExplainedSubscriptions = 1000
@@ -125,9 +94,9 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 		expiresAt = clock.Earliest(expiresAt, shards[i].NextExpiry)
 	}
 	flow := in.Flow()
-	return http.StatusOK, Explanation{
+	return http.StatusOK, adminapi.Explanation{
 		Findings: explain.Explain(in), Pollers: pollers(in), ExpiresAt: fromMillis(expiresAt), Producers: flow.Producers,
-		Traffic: RecentTraffic{Seconds: flow.Seconds, Published: flow.Published, Acknowledged: flow.Acknowledged, DrainSeconds: in.DrainSeconds()},
+		Traffic: adminapi.RecentTraffic{Seconds: flow.Seconds, Published: flow.Published, Acknowledged: flow.Acknowledged, DrainSeconds: in.DrainSeconds()},
 	}, nil
 }
 
@@ -198,11 +167,11 @@ func (ss sessions) findOffline(ctx context.Context, id string) (found *plugins.S
 	return found, nil
 }
 
-func pollers(q *explain.Queue) (list []Poller) {
-	entry := func(r *inspect.Client) *Poller {
-		i := slices.IndexFunc(list, func(p Poller) bool { return p.Receiver == *r })
+func pollers(q *explain.Queue) (list []adminapi.Poller) {
+	entry := func(r *inspect.Client) *adminapi.Poller {
+		i := slices.IndexFunc(list, func(p adminapi.Poller) bool { return p.Receiver == *r })
 		if i < 0 {
-			i, list = len(list), append(list, Poller{Receiver: *r})
+			i, list = len(list), append(list, adminapi.Poller{Receiver: *r})
 		}
 		return &list[i]
 	}

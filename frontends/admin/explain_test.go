@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func TestExplainHidesGroupsFromMonitors(t *testing.T) {
@@ -27,7 +27,7 @@ func TestExplainHidesGroupsFromMonitors(t *testing.T) {
 func TestPauseIsNotASetting(t *testing.T) {
 	n := start(t)
 	n.create("q", `"delay":"0s"`)
-	var paused, again admin.Queue
+	var paused, again adminapi.Queue
 	n.want(200, "POST", "/api/v1/queues/q/pause", "", &paused)
 	n.want(200, "POST", "/api/v1/queues", `{"name":"q","settings":{"delay":"0s"}}`, nil)
 	n.want(200, "PATCH", "/api/v1/queues/q", `{"retention":"1h","unset":["delay"]}`, nil)
@@ -48,8 +48,8 @@ func TestExplainAndPauseReachOtherShards(t *testing.T) {
 	n := c.nodes[0]
 	n.create("q.fifo", `"shards":[1],"content_dedup":true`)
 	const q = "/api/v1/queues/q.fifo/"
-	var got admin.MessageList
-	var x admin.Explanation
+	var got adminapi.MessageList
+	var x adminapi.Explanation
 	n.want(200, "POST", q+"messages", `{"messages":[{"body":"1","group":"g"},{"body":"2","group":"g"},{"body":"3","group":"h"}]}`, nil)
 	n.want(200, "POST", q+"receive", `{"visibility":"1h"}`, &got)
 	n.want(200, "GET", q+"explain", "", &x)
@@ -67,7 +67,7 @@ func TestExplainNamesRESTProducersOnOtherShards(t *testing.T) {
 	n := startShards(t, 2).nodes[0]
 	n.create("q", `"shards":[1]`)
 	n.want(200, "POST", "/api/v1/queues/q/messages", `{"messages":[{"body":"1"},{"body":"2"}]}`, nil)
-	var x admin.Explanation
+	var x adminapi.Explanation
 	n.want(200, "GET", "/api/v1/queues/q/explain", "", &x)
 	if p := x.Producers; len(p) != 1 || p[0].Client.Protocol != "admin" || p[0].Client.Remote == "" || p[0].Rate != x.Traffic.Published {
 		t.Errorf("got %+v", x)

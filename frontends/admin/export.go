@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/go-json-experiment/json"
 
@@ -18,92 +17,11 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/transcode"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
-// Limits of one request that exports or imports messages.
-const (
-	MaxImportBytes = maxPublishBytes * core.MaxBodyBytes / core.DefaultBodyBytes // with the highest max_message_size
-	MaxImportLines = 10_000
-	maxExportPage  = 1000
-)
-
-// LinesContentType is the content type of an import request, which has one JSON [ExportedMessage] per line.
-const LinesContentType = "application/x-ndjson"
-
-// ExportedMessage is a message with all its stored properties. In an import, every field is optional.
-type ExportedMessage struct {
-	ID          string              `json:"id,omitempty"`
-	Body        string              `json:"body,omitempty"`
-	BodyBase64  []byte              `json:"body_base64,omitempty"`
-	Attributes  []ExportedAttribute `json:"attributes,omitempty"`
-	Protocol    string              `json:"protocol,omitempty"` // that published the message; it gives the attributes their meaning
-	Topic       string              `json:"topic,omitempty"`
-	Group       RawText             `json:"group,omitempty"`
-	DedupID     RawText             `json:"dedup_id,omitempty"`
-	ContentType RawText             `json:"content_type,omitempty"`
-	Priority    *int                `json:"priority,omitempty"`
-	Delay       Duration            `json:"delay,omitzero"` // that remained at the time of the export
-	// EnqueuedAt is not imported. As after a move, a message's age and retention period start again.
-	EnqueuedAt    time.Time   `json:"enqueued_at,omitzero"`
-	ExpiresAt     time.Time   `json:"expires_at,omitzero"`
-	DeadLetter    *DeadLetter `json:"dead_letter,omitempty"`
-	PriorReceives uint32      `json:"prior_receives,omitzero"` // before the message was dead-lettered
-	State         string      `json:"state,omitempty"`         // at the time of the export; not imported
-}
-
-// ExportedAttribute is like [Attribute], but can also be one of the attributes in which protocols keep their own data.
-type ExportedAttribute struct {
-	Kind        string  `json:"kind,omitempty"` // "system" or "property"; empty for a user attribute
-	Name        RawText `json:"name"`
-	Type        RawText `json:"type,omitempty"`
-	Value       string  `json:"value,omitempty"`
-	ValueBase64 []byte  `json:"value_base64,omitempty"`
-}
-
-// RawText is text from a client, which need not be UTF-8. In JSON it is a string if it is, and {"base64": "..."} if not.
-type RawText string
-
-type rawBytes struct {
-	Base64 []byte `json:"base64"`
-}
-
-// MarshalJSON implements [json.Marshaler].
-func (t RawText) MarshalJSON() ([]byte, error) {
-	if utf8.ValidString(string(t)) {
-		return json.Marshal(string(t))
-	}
-	return json.Marshal(rawBytes{[]byte(t)})
-}
-
-// UnmarshalJSON implements [json.Unmarshaler].
-func (t *RawText) UnmarshalJSON(b []byte) error {
-	var raw rawBytes
-	if json.Unmarshal(b, (*string)(t)) == nil {
-		return nil
-	} else if json.Unmarshal(b, &raw, json.RejectUnknownMembers(true)) != nil {
-		return errors.New("expected a string")
-	}
-	*t = RawText(raw.Base64)
-	return nil
-}
-
-// ExportList is a page of exported messages. Its other fields are those of [MessageList].
-type ExportList struct {
-	Messages []ExportedMessage `json:"messages"`
-	Examined int               `json:"examined,omitzero"`
-	Damaged  int               `json:"damaged,omitzero"`
-	Next     string            `json:"next,omitempty"`
-}
-
-// ImportResult says what became of the lines of an import, which are numbered from 1.
-type ImportResult struct {
-	Imported   int   `json:"imported"`
-	Duplicates []int `json:"duplicates,omitempty"` // lines that deduplication kept out of the queue
-	Expired    []int `json:"expired,omitempty"`    // imported lines whose expiry time has already passed
-	// FailedLine is the line that Error refers to. Neither it nor any later line was imported.
-	FailedLine int    `json:"failed_line,omitzero"`
-	Error      *Error `json:"error,omitempty"`
-}
+// maxExportPage limits the messages in one response of an export.
+const maxExportPage = 1000
 
 func attributeKindNames() []string { return []string{"", "system", "property"} }
 
@@ -113,23 +31,29 @@ func (a *backend) exportMessages(r *http.Request) (int, any, error) {
 		return 0, nil, err
 	}
 	q, err := a.client.Queue(r.Context(), r.PathValue("queue"))
-	list := ExportList{Messages: make([]ExportedMessage, len(page.Messages)), Examined: page.Examined, Damaged: page.Damaged, Next: next}
+	list := adminapi.ExportList{Messages: make([]adminapi.ExportedMessage, len(page.Messages)), Examined: page.Examined, Damaged: page.Damaged, Next: next}
 	now := a.engine.Now()
 	for i := range page.Messages {
 		p := &page.Messages[i]
-		m := ExportedMessage{
+		m := adminapi.ExportedMessage{
 			ID: p.ID.String(), Protocol: enumName(p.Origin, originNames()), Topic: string(p.Topic), Priority: new(int(p.Priority)),
-			Group: RawText(p.Group), DedupID: RawText(p.DedupID), ContentType: RawText(p.ContentType),
+			Group: adminapi.RawText(p.Group), DedupID: adminapi.RawText(p.DedupID), ContentType: adminapi.RawText(p.ContentType),
 			EnqueuedAt: fromMillis(p.EnqueuedAt), ExpiresAt: fromMillis(p.ExpiresAt),
 			DeadLetter: apiDeadLetter(&p.DeadLetter), PriorReceives: p.PriorReceives, State: string(p.Status.State),
 		}
 		m.Body, m.BodyBase64 = compactText(p.Body)
 		for x := range p.Attributes {
 			value, encoded := compactText(x.Value)
-			m.Attributes = append(m.Attributes, ExportedAttribute{enumName(x.Kind, attributeKindNames()), RawText(x.Name), RawText(x.Type), value, encoded})
+			m.Attributes = append(m.Attributes, adminapi.ExportedAttribute{
+				Kind:        enumName(x.Kind, attributeKindNames()),
+				Name:        adminapi.RawText(x.Name),
+				Type:        adminapi.RawText(x.Type),
+				Value:       value,
+				ValueBase64: encoded,
+			})
 		}
 		if p.Status.DueAt > now && p.Status.State != inspect.InFlight && delaysMessages(&q.Config) {
-			m.Delay = Duration(min(time.Duration(p.Status.DueAt-now)*time.Millisecond, settings.MaxDelay))
+			m.Delay = adminapi.Duration(min(time.Duration(p.Status.DueAt-now)*time.Millisecond, settings.MaxDelay))
 		}
 		list.Messages[i] = m
 	}
@@ -147,14 +71,14 @@ func compactText(b []byte) (string, []byte) {
 // importMessages publishes the lines in order, and stops at the first that cannot be imported. It returns an error only
 // if it imported nothing, or if it does not know what it imported.
 func (s *Server) importMessages(a *backend, r *http.Request, body []byte) (int, any, error) {
-	if bytes.Count(bytes.TrimSuffix(body, []byte("\n")), []byte("\n")) >= MaxImportLines {
-		return 0, nil, fmt.Errorf("%w: a request can import at most %d lines", core.ErrTooLarge, MaxImportLines)
+	if bytes.Count(bytes.TrimSuffix(body, []byte("\n")), []byte("\n")) >= adminapi.MaxImportLines {
+		return 0, nil, fmt.Errorf("%w: a request can import at most %d lines", core.ErrTooLarge, adminapi.MaxImportLines)
 	}
 	q, err := a.client.Queue(r.Context(), r.PathValue("queue"))
 	if err != nil {
 		return 0, nil, err
 	}
-	var res ImportResult
+	var res adminapi.ImportResult
 	fail := func(line int, err error) {
 		_, e := mapError(err)
 		res.FailedLine, res.Error = line, &e
@@ -183,7 +107,7 @@ func (s *Server) importMessages(a *backend, r *http.Request, body []byte) (int, 
 		published, err := a.clientFor(r).Publish(r.Context(), q.Name, msgs[:size], nil)
 		switch status, _ := mapError(err); {
 		case err == nil:
-			res.add(published, msgs, lines, a.engine.Now())
+			countImported(&res, published, msgs, lines, a.engine.Now())
 			msgs, lines = msgs[size:], lines[size:]
 			size = min(2*size, maxExportPage)
 		case status == http.StatusInternalServerError || isStop(err) || r.Context().Err() != nil:
@@ -241,8 +165,8 @@ func checkClaims(m *core.Message, stored *core.Stored) error {
 	return nil
 }
 
-// add records the results of the first len(published) messages, whose line numbers are in lines.
-func (res *ImportResult) add(published []core.Published, msgs []core.Message, lines []int, now int64) {
+// countImported records the results of the first len(published) messages, whose line numbers are in lines.
+func countImported(res *adminapi.ImportResult, published []core.Published, msgs []core.Message, lines []int, now int64) {
 	for i, p := range published {
 		if p.Duplicate {
 			res.Duplicates = append(res.Duplicates, lines[i])
@@ -260,7 +184,7 @@ func parseExported(line []byte, queue *settings.QueueConfig) (out core.Message, 
 	invalid := func(format string, args ...any) (core.Message, error) {
 		return out, fmt.Errorf("%w: %s", core.ErrInvalidArgument, fmt.Sprintf(format, args...))
 	}
-	var m *ExportedMessage
+	var m *adminapi.ExportedMessage
 	if err := decode(line, &m); errors.Is(err, json.ErrUnknownName) {
 		return out, fmt.Errorf("%w; use the format of an export, not of a peek", err)
 	} else if err != nil {
@@ -268,11 +192,11 @@ func parseExported(line []byte, queue *settings.QueueConfig) (out core.Message, 
 	} else if m == nil {
 		return invalid("unexpected JSON null")
 	}
-	common := NewMessage{
+	common := adminapi.NewMessage{
 		Body: m.Body, BodyBase64: m.BodyBase64, Priority: m.Priority, Delay: &m.Delay,
 		Group: string(m.Group), DedupID: string(m.DedupID), ContentType: string(m.ContentType),
 	}
-	if out, err = common.message(); err != nil {
+	if out, err = coreMessage(common); err != nil {
 		return out, err
 	}
 	origin := slices.Index(originNames(), m.Protocol)
@@ -309,20 +233,22 @@ func parseExported(line []byte, queue *settings.QueueConfig) (out core.Message, 
 	}
 	out.Attributes = make([]core.Attribute, len(m.Attributes))
 	for i := 0; i < len(m.Attributes) && err == nil; i++ {
-		out.Attributes[i], err = m.Attributes[i].attribute(m.Protocol == "")
+		out.Attributes[i], err = importedAttribute(m.Attributes[i], m.Protocol == "")
 	}
 	return out, err
 }
 
-// attribute converts x to the core's type. A user attribute of a message that no protocol has published must follow
+// importedAttribute converts x to the core's type. A user attribute of a message that no protocol has published must follow
 // the rules for new messages.
-func (x ExportedAttribute) attribute(isNew bool) (core.Attribute, error) {
+func importedAttribute(x adminapi.ExportedAttribute, isNew bool) (core.Attribute, error) {
 	kind, err := parseEnum[core.AttributeKind]("kind", x.Kind, attributeKindNames())
 	switch {
 	case err != nil:
 		return core.Attribute{}, fmt.Errorf("%w: attribute %.100q has invalid kind %.100q: use system or property, or omit it", core.ErrInvalidArgument, x.Name, x.Kind)
 	case isNew && kind == core.AttributeUser || x.Value != "" && x.ValueBase64 != nil:
-		return Attribute{string(x.Name), string(x.Type), x.Value, x.ValueBase64}.attribute()
+		return coreAttribute(adminapi.Attribute{
+			Name: string(x.Name), Type: string(x.Type), Value: x.Value, ValueBase64: x.ValueBase64,
+		})
 	}
 	return core.Attribute{Kind: kind, Name: string(x.Name), Type: string(x.Type), Value: append(x.ValueBase64, x.Value...)}, nil
 }

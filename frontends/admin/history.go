@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // Limits of the history. At these limits, the history takes about 5 MB.
@@ -19,49 +20,14 @@ const (
 	maxHistoryQueues = 200
 )
 
-// History holds the samples of the last hour, oldest first. S is NodeSample or QueueSample.
-type History[S any] struct {
-	IntervalSeconds int `json:"interval_seconds"`
-	Samples         []S `json:"samples"`
-	// Shard is set if the cluster has several shards. The samples then cover only this shard.
-	Shard *int `json:"shard,omitempty"`
-}
-
-// Sample holds the values that are recorded both for the node and for a queue. The rates are messages per second,
-// averaged since the previous sample.
-type Sample struct {
-	Time         time.Time `json:"time"`
-	Messages     int64     `json:"messages"`
-	Published    float64   `json:"published"`
-	Delivered    float64   `json:"delivered"`
-	Acknowledged float64   `json:"acknowledged"`
-}
-
-func (s Sample) sampledAt() time.Time { return s.Time }
-
-// NodeSample is one sample of the primary's history.
-type NodeSample struct {
-	Sample
-	Connections int   `json:"connections"`
-	MemoryBytes int64 `json:"memory_bytes"` // resident memory of the process
-	DiskBytes   int64 `json:"disk_bytes"`   // size of the store; 0 if the node stores nothing on disk
-}
-
-// QueueSample is one sample of a queue's history.
-type QueueSample struct {
-	Sample
-	Consumers     int     `json:"consumers"`
-	OldestSeconds float64 `json:"oldest_seconds"` // age of the oldest message; 0 if the queue is empty
-}
-
 // series holds the latest samples of the node or of one queue.
-type series[S interface{ sampledAt() time.Time }] struct {
+type series[S interface{ SampledAt() time.Time }] struct {
 	samples  []S
 	counters core.Counters // values at the latest sample
 }
 
 // rates returns a Sample with the rates since the previous call, which was the given number of seconds ago.
-func (s *series[S]) rates(now time.Time, seconds float64, messages int64, c core.Counters) Sample {
+func (s *series[S]) rates(now time.Time, seconds float64, messages int64, c core.Counters) adminapi.Sample {
 	rate := func(current, previous uint64) float64 {
 		if current < previous {
 			previous = 0 // the counter was reset
@@ -70,7 +36,7 @@ func (s *series[S]) rates(now time.Time, seconds float64, messages int64, c core
 	}
 	before := s.counters
 	s.counters = c
-	return Sample{
+	return adminapi.Sample{
 		Time: now.UTC().Truncate(time.Second), Messages: messages, Published: rate(c.Published, before.Published),
 		Delivered: rate(c.Delivered, before.Delivered), Acknowledged: rate(c.Acknowledged, before.Acknowledged),
 	}
@@ -84,14 +50,14 @@ func (s *series[S]) add(sample S) {
 }
 
 // after returns a copy of the samples that are newer than the given time.
-func (s *series[S]) after(since time.Time, shard *int) History[S] {
-	newer := slices.DeleteFunc(slices.Clone(s.samples), func(x S) bool { return !x.sampledAt().After(since) })
-	return History[S]{IntervalSeconds: int(sampleInterval / time.Second), Samples: newer, Shard: shard}
+func (s *series[S]) after(since time.Time, shard *int) adminapi.History[S] {
+	newer := slices.DeleteFunc(slices.Clone(s.samples), func(x S) bool { return !x.SampledAt().After(since) })
+	return adminapi.History[S]{IntervalSeconds: int(sampleInterval / time.Second), Samples: newer, Shard: shard}
 }
 
 // queueSeries is the history of one queue.
 type queueSeries struct {
-	series[QueueSample]
+	series[adminapi.QueueSample]
 	id core.QID // distinguishes the queue from a later queue with the same name; 0 if unknown
 }
 
@@ -104,7 +70,7 @@ type history struct {
 
 	mu        sync.Mutex
 	sampledAt time.Time // time of the latest sample, or of the engine's start
-	node      series[NodeSample]
+	node      series[adminapi.NodeSample]
 	queues    map[string]*queueSeries
 }
 
@@ -128,13 +94,13 @@ func (s *Server) RecordHistory(ctx context.Context) {
 }
 
 // sample adds one sample for the node and for each selected queue. It discards the history of all other queues.
-func (h *history) sample(ctx context.Context, e *core.Engine, r Resources) error {
+func (h *history) sample(ctx context.Context, e *core.Engine, r adminapi.Resources) error {
 	top, totals, err := h.selection.update(ctx, e, maxHistoryQueues)
 	if err != nil {
 		return err
 	}
 	now := time.Now()
-	gauges := make([]QueueSample, len(top))
+	gauges := make([]adminapi.QueueSample, len(top))
 	for i := range top {
 		gauges[i].Consumers = e.Consumers(top[i].Name)
 		if top[i].Messages > 0 {
@@ -145,7 +111,7 @@ func (h *history) sample(ctx context.Context, e *core.Engine, r Resources) error
 	defer h.mu.Unlock()
 	seconds := max(1, now.Sub(h.sampledAt).Seconds())
 	h.sampledAt = now
-	node := NodeSample{
+	node := adminapi.NodeSample{
 		Sample:      h.node.rates(now, seconds, totals.Messages, totals.Counters),
 		Connections: r.Connections.Total, MemoryBytes: r.Memory.ResidentBytes,
 	}

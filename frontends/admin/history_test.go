@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/testing/openapitest"
 )
 
@@ -74,8 +75,8 @@ func (m monitored) send(queue string, published, acknowledged int) {
 }
 
 func TestHistoryKeepsOneHourOfRates(t *testing.T) {
-	resources := admin.Resources{Disk: &admin.DiskUsage{StoreBytes: 7}, Connections: admin.ConnectionUsage{Total: 3}}
-	monitor(t, admin.Options{Resources: func() admin.Resources { return resources }}, func(t *testing.T, m monitored) {
+	resources := adminapi.Resources{Disk: &adminapi.DiskUsage{StoreBytes: 7}, Connections: adminapi.ConnectionUsage{Total: 3}}
+	monitor(t, admin.Options{Resources: func() adminapi.Resources { return resources }}, func(t *testing.T, m monitored) {
 		m.send("q", 30, 10)
 		subscriber, err := m.client.Attach("q", core.AttachOptions{})
 		if err != nil {
@@ -83,15 +84,15 @@ func TestHistoryKeepsOneHourOfRates(t *testing.T) {
 		}
 		defer subscriber.Close()
 		time.Sleep(10 * time.Second)
-		sample := admin.Sample{Time: time.Now().Add(-time.Second).UTC(), Messages: 20, Published: 3, Delivered: 1, Acknowledged: 1}
-		var node admin.History[admin.NodeSample]
+		sample := adminapi.Sample{Time: time.Now().Add(-time.Second).UTC(), Messages: 20, Published: 3, Delivered: 1, Acknowledged: 1}
+		var node adminapi.History[adminapi.NodeSample]
 		m.get(200, "/api/v1/history", &node)
-		if want := (admin.NodeSample{Sample: sample, Connections: 3, DiskBytes: 7}); len(node.Samples) != 2 || node.Samples[1] != want {
+		if want := (adminapi.NodeSample{Sample: sample, Connections: 3, DiskBytes: 7}); len(node.Samples) != 2 || node.Samples[1] != want {
 			t.Errorf("node history = %+v, want two samples that end with %+v", node, want)
 		}
-		var queue admin.History[admin.QueueSample]
+		var queue adminapi.History[adminapi.QueueSample]
 		m.get(200, "/api/v1/queues/q/history", &queue)
-		if want := (admin.QueueSample{Sample: sample, Consumers: 1, OldestSeconds: 9}); len(queue.Samples) != 1 || queue.Samples[0] != want {
+		if want := (adminapi.QueueSample{Sample: sample, Consumers: 1, OldestSeconds: 9}); len(queue.Samples) != 1 || queue.Samples[0] != want {
 			t.Errorf("queue history = %+v, want only %+v", queue, want)
 		}
 		time.Sleep(time.Hour)

@@ -19,12 +19,13 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/frontends/transcode"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
-func (n *node) importLines(queue string, lines ...string) (res admin.ImportResult) {
+func (n *node) importLines(queue string, lines ...string) (res adminapi.ImportResult) {
 	n.t.Helper()
 	_, body := n.expect(http.StatusOK, "POST "+admin.QueuePath(queue, "import")+" "+strings.Join(lines, "\n"),
-		"Content-Type: "+admin.LinesContentType, bearer("operator"))
+		"Content-Type: "+adminapi.LinesContentType, bearer("operator"))
 	if err := json.Unmarshal([]byte(body), &res); err != nil {
 		n.t.Fatal(err)
 	}
@@ -65,7 +66,7 @@ func TestImportRestoresEveryStoredField(t *testing.T) {
 	if _, err := n.engine.Client(core.Principal{}).Publish(t.Context(), "from", msgs, nil); err != nil {
 		t.Fatal(err)
 	}
-	var page admin.ExportList
+	var page adminapi.ExportList
 	if _, body := n.expect(http.StatusOK, "GET /api/v1/queues/from/export", bearer("operator")); json.Unmarshal([]byte(body), &page) != nil {
 		t.Fatalf("invalid export: %s", body)
 	}
@@ -124,7 +125,7 @@ func TestImportStopsAtTheFirstBadLine(t *testing.T) {
 		t.Errorf("the queue holds %q, want %q", got, want)
 	}
 	res := n.importLines("q.fifo", good(), `{"group":"g","dedup_id":"1"}`, `{"group":"g","dedup_id":"y","expires_at":"2001-01-01T00:00:00Z"}`)
-	if diff := cmp.Diff(admin.ImportResult{Imported: 2, Duplicates: []int{2}, Expired: []int{3}}, res); diff != "" {
+	if diff := cmp.Diff(adminapi.ImportResult{Imported: 2, Duplicates: []int{2}, Expired: []int{3}}, res); diff != "" {
 		t.Errorf("result differs (-want +got):\n%s", diff)
 	}
 }
@@ -147,7 +148,7 @@ func TestImportGrantsNoMoreThanASend(t *testing.T) {
 		return jms("amqp", string([]byte{byte(transcode.FormData), 4, 0, byte(len(list))})+list+"\x00")
 	}
 	for _, line := range []string{jms("openwire", "\x01\x00\x00\x00\x00"), amqp(1, "\xc0\x02\x01\xff")} { // no message type; a malformed list
-		_, body := n.expect(http.StatusOK, "POST /api/v1/queues/q/import "+line, "Content-Type: "+admin.LinesContentType, bearer("admin"))
+		_, body := n.expect(http.StatusOK, "POST /api/v1/queues/q/import "+line, "Content-Type: "+adminapi.LinesContentType, bearer("admin"))
 		if !strings.Contains(body, "could not decode") {
 			t.Errorf("importing %s had the result %s, want a refusal", line, body)
 		}
@@ -169,7 +170,7 @@ func TestImportGrantsNoMoreThanASend(t *testing.T) {
 		`{"protocol":"sqs","attributes":[{"name":"user-id","value":"ann"}]}`:         {"admin", "operator"},
 	} {
 		for _, role := range []string{"operator", "admin"} {
-			_, body := n.expect(http.StatusOK, "POST /api/v1/queues/q/import "+line, "Content-Type: "+admin.LinesContentType, bearer(role))
+			_, body := n.expect(http.StatusOK, "POST /api/v1/queues/q/import "+line, "Content-Type: "+adminapi.LinesContentType, bearer(role))
 			if want := slices.Contains(allowed, role); strings.Contains(body, `"imported":1`) != want || strings.Contains(body, "forbidden") == want {
 				t.Errorf("%s imported %s with the result %s, want success: %t", role, line, body, want)
 			}
@@ -196,7 +197,7 @@ func TestFailuresCoverTheWholeQueue(t *testing.T) {
 		}
 		return body
 	}
-	var list, rest admin.FailureList
+	var list, rest adminapi.FailureList
 	get("operator", "failures", &list)
 	get("operator", "failures?after="+list.Next, &rest)
 	sum := 0
@@ -205,7 +206,7 @@ func TestFailuresCoverTheWholeQueue(t *testing.T) {
 		if f.Source == "b" {
 			continue
 		}
-		var found admin.MessageList
+		var found adminapi.MessageList
 		get("operator", "messages?"+url.Values{"source": {f.Source}, "cause": {f.Cause}}.Encode(), &found)
 		if len(found.Messages) != f.Messages {
 			t.Errorf("the search for %+v found %d messages", f, len(found.Messages))
@@ -234,7 +235,7 @@ func TestPeekShowsTheLatestExpiryTime(t *testing.T) {
 	if _, err := n.engine.Client(core.Principal{}).Publish(t.Context(), "q", []core.Message{{ExpiresAt: message.MaxTime}}, nil); err != nil {
 		t.Fatal(err)
 	}
-	var list admin.MessageList
+	var list adminapi.MessageList
 	n.want(http.StatusOK, "GET", "/api/v1/queues/q/messages", "", &list)
 	if list.Messages[0].ExpiresAt.Year() != 9999 {
 		t.Errorf("got the expiry time %v", list.Messages[0].ExpiresAt)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin/internal/jolokia"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // subscriptionBytes estimates the memory that a Jolokia request needs for a subscription, not counting its names.
@@ -87,7 +88,7 @@ func (a *backend) jolokiaCounts(name string) jolokia.Counts {
 	}
 }
 
-func jolokiaUsage(r Resources) jolokia.Usage {
+func jolokiaUsage(r adminapi.Resources) jolokia.Usage {
 	u := jolokia.Usage{Connections: r.Connections.Total, Memory: r.Memory.ResidentBytes, MemoryLimit: r.Memory.LimitBytes}
 	if d := r.Disk; d != nil {
 		available := d.StoreBytes + d.FreeBytes

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/frontends/admin/internal/jolokia"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 const (
@@ -88,10 +89,10 @@ func TestJolokiaInventsNoValues(t *testing.T) {
 
 func TestJolokiaOnAStandby(t *testing.T) {
 	primary := start(t, func(o *admin.Options) {
-		o.Resources = func() admin.Resources {
-			return admin.Resources{
-				Disk:   &admin.DiskUsage{StoreBytes: 30, FreeBytes: 170, LimitBytes: 1000},
-				Memory: admin.MemoryUsage{ResidentBytes: 9, LimitBytes: 10, Alarm: true},
+		o.Resources = func() adminapi.Resources {
+			return adminapi.Resources{
+				Disk:   &adminapi.DiskUsage{StoreBytes: 30, FreeBytes: 170, LimitBytes: 1000},
+				Memory: adminapi.MemoryUsage{ResidentBytes: 9, LimitBytes: 10, Alarm: true},
 			}
 		}
 	})

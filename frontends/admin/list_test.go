@@ -10,13 +10,14 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // queueNames collects a list of queues in pages of two.
 func queueNames(get func(path string, out any), query string) string {
 	var names []string
 	for after, more := "", true; more; more = after != "" {
-		var page admin.QueueList
+		var page adminapi.QueueList
 		get("/api/v1/queues?limit=2&"+query+"&after="+url.QueryEscape(after), &page)
 		for _, q := range page.Queues {
 			names = append(names, q.Name)
@@ -60,12 +61,12 @@ func TestQueuesAreSortedAndSearchedAcrossPages(t *testing.T) {
 				t.Errorf("queues for %q = %q, want %q", query, got, want)
 			}
 		}
-		var busy admin.Queue
+		var busy adminapi.Queue
 		m.get(200, "/api/v1/queues/busy", &busy)
 		if busy.Stats.InRate != 2 || busy.Stats.OutRate != 1.9 {
 			t.Errorf("rates = %v and %v, want 2 and 1.9", busy.Stats.InRate, busy.Stats.OutRate)
 		}
-		var overview admin.Overview
+		var overview adminapi.Overview
 		m.get(200, "/api/v1/overview", &overview)
 		if overview.Queues != 4 || overview.InternalQueues != 1 {
 			t.Errorf("the overview has %d queues and %d internal ones, want 4 and 1", overview.Queues, overview.InternalQueues)
@@ -90,7 +91,7 @@ func TestListsAreSortedAcrossShards(t *testing.T) {
 			t.Errorf("shard %d lists %q, want c b a", shard, got)
 		}
 	}
-	var first, second admin.ConnectionList
+	var first, second adminapi.ConnectionList
 	const path = "/api/v1/connections?limit=3&sort=user&reverse=true&search=AN"
 	c.nodes[0].want(200, "GET", path, "", &first)
 	c.nodes[0].want(200, "GET", path+"&after="+url.QueryEscape(first.Next), "", &second)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -33,19 +34,6 @@ const (
 
 // csrfHeader carries a console session's CSRF token.
 const csrfHeader = "X-CSRF-Token"
-
-// LoginRequest is the body of POST /api/v1/login. To log in with a token, send it as the password without a user.
-type LoginRequest struct {
-	User     string `json:"user"`
-	Password string `json:"password"`
-}
-
-// Identity describes the client. It is the response of /api/v1/login.
-type Identity struct {
-	User      string `json:"user"` // empty if authentication is off
-	Role      string `json:"role"`
-	CSRFToken string `json:"csrf_token,omitempty"` // set for a console session
-}
 
 // login is a console session. It is immutable.
 type login struct {
@@ -135,7 +123,7 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) (int, any, error)
 	if !s.access.required() {
 		return 0, nil, fmt.Errorf("%w: admin.roles is not set on this node", errBadRequest)
 	}
-	var req LoginRequest
+	var req adminapi.LoginRequest
 	err := readLoginRequest(r, &req)
 	if err != nil {
 		return 0, nil, err
@@ -171,7 +159,7 @@ func (s *Server) startSession(w http.ResponseWriter, r *http.Request) (int, any,
 
 func (s *Server) identity(_ http.ResponseWriter, r *http.Request) (int, any, error) {
 	c := callerOf(r)
-	id := Identity{User: c.principal.Name, Role: s.access.callerRole(c).String()}
+	id := adminapi.Identity{User: c.principal.Name, Role: s.access.callerRole(c).String()}
 	if c.login != nil {
 		id.CSRFToken = c.login.csrfToken
 	}

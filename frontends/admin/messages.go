@@ -18,13 +18,14 @@ import (
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // maxReceiveWait limits one long poll. Clients repeat the request to wait longer.
 const maxReceiveWait = 20 * time.Second
 
 func (a *backend) publish(r *http.Request, b []byte) (int, any, error) {
-	var req PublishRequest
+	var req adminapi.PublishRequest
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
@@ -45,9 +46,9 @@ func (a *backend) publish(r *http.Request, b []byte) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	res := PublishResponse{Messages: make([]Published, len(out))}
+	res := adminapi.PublishResponse{Messages: make([]adminapi.Published, len(out))}
 	for i, p := range out {
-		res.Messages[i] = Published{ID: p.ID.String(), Sequence: uint64(p.Seq), Duplicate: p.Duplicate}
+		res.Messages[i] = adminapi.Published{ID: p.ID.String(), Sequence: uint64(p.Seq), Duplicate: p.Duplicate}
 	}
 	return http.StatusOK, res, nil
 }
@@ -73,22 +74,22 @@ func delaysMessages(c *settings.QueueConfig) bool {
 }
 
 // coreMessages validates and converts the messages of a request.
-func coreMessages(list []NewMessage) ([]core.Message, error) {
+func coreMessages(list []adminapi.NewMessage) ([]core.Message, error) {
 	if n := len(list); n < 1 || n > maxMessages {
 		return nil, fmt.Errorf("%w: got %d messages, want 1 to %d", errBadRequest, n, maxMessages)
 	}
 	msgs := make([]core.Message, len(list))
 	for i, m := range list {
 		var err error
-		if msgs[i], err = m.message(); err != nil {
+		if msgs[i], err = coreMessage(m); err != nil {
 			return nil, err
 		}
 	}
 	return msgs, nil
 }
 
-// message validates m and converts it to a core message.
-func (m NewMessage) message() (core.Message, error) {
+// coreMessage validates m and converts it to a core message.
+func coreMessage(m adminapi.NewMessage) (core.Message, error) {
 	out := core.Message{
 		Body:        m.BodyBase64,
 		Group:       m.Group,
@@ -116,7 +117,7 @@ func (m NewMessage) message() (core.Message, error) {
 		out.Delay = core.Exactly(time.Duration(*m.Delay))
 	}
 	for _, a := range m.Attributes {
-		attribute, err := a.attribute()
+		attribute, err := coreAttribute(a)
 		if err != nil {
 			return out, err
 		}
@@ -139,9 +140,9 @@ const (
 	maxNumberExponent = 126
 )
 
-// attribute validates the attribute and converts it to the core's type. It applies the SQS rules, because an SQS client
+// coreAttribute validates the attribute and converts it to the core's type. It applies the SQS rules, because an SQS client
 // may receive the message.
-func (a Attribute) attribute() (core.Attribute, error) {
+func coreAttribute(a adminapi.Attribute) (core.Attribute, error) {
 	out := core.Attribute{Name: a.Name, Type: cmp.Or(a.Type, "String"), Value: a.ValueBase64}
 	if out.Value == nil {
 		out.Value = []byte(a.Value)
@@ -203,7 +204,7 @@ func isNumber(s string) bool {
 }
 
 func (a *backend) receive(r *http.Request, b []byte) (int, any, error) {
-	req := ReceiveRequest{Max: 1}
+	req := adminapi.ReceiveRequest{Max: 1}
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
@@ -236,7 +237,7 @@ func (a *backend) receive(r *http.Request, b []byte) (int, any, error) {
 		return 0, nil, err
 	}
 	q, _ := a.client.Queue(r.Context(), r.PathValue("queue")) // after a failure, only the TTLs are known
-	list := MessageList{Messages: make([]Message, len(got))}
+	list := adminapi.MessageList{Messages: make([]adminapi.Message, len(got))}
 	for i := range got {
 		d := &got[i]
 		m := apiMessage(&d.Stored, d.State)
@@ -249,7 +250,7 @@ func (a *backend) receive(r *http.Request, b []byte) (int, any, error) {
 }
 
 func (a *backend) settle(r *http.Request, b []byte) (int, any, error) {
-	var req SettleRequest
+	var req adminapi.SettleRequest
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
@@ -274,7 +275,7 @@ func (a *backend) settle(r *http.Request, b []byte) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	res := SettleResponse{Results: make([]SettleResult, len(settlements))}
+	res := adminapi.SettleResponse{Results: make([]adminapi.SettleResult, len(settlements))}
 	for i, err := range errs {
 		if err != nil {
 			_, e := mapError(err)
@@ -290,7 +291,7 @@ func actionNames() []string {
 }
 
 // peekedMessage converts a message that a search has found to its API form.
-func (a *backend) peekedMessage(p *core.Peeked) Message {
+func (a *backend) peekedMessage(p *core.Peeked) adminapi.Message {
 	m := apiMessage(&p.Stored, p.State)
 	if p.Receipt != (core.Receipt{}) {
 		m.Receipt = string(a.client.AppendHandle(nil, p.Receipt))
@@ -355,8 +356,8 @@ func validPlace(p core.Place) bool {
 }
 
 // apiMessage converts a stored message to its API form.
-func apiMessage(m *core.Stored, st core.MessageState) Message {
-	out := Message{
+func apiMessage(m *core.Stored, st core.MessageState) adminapi.Message {
+	out := adminapi.Message{
 		ID:            m.ID.String(),
 		Sequence:      uint64(m.Seq),
 		Topic:         text(m.Topic),
@@ -383,7 +384,7 @@ func apiMessage(m *core.Stored, st core.MessageState) Message {
 		default:
 			return true
 		}
-		x := Attribute{Name: a.Name, Type: a.Type}
+		x := adminapi.Attribute{Name: a.Name, Type: a.Type}
 		x.Value, x.ValueBase64 = textOrBytes(a.Value)
 		out.Attributes = append(out.Attributes, x)
 		return true
@@ -392,11 +393,11 @@ func apiMessage(m *core.Stored, st core.MessageState) Message {
 }
 
 // apiDeadLetter returns nil if the message was never dead-lettered.
-func apiDeadLetter(d *core.DeadLetter) *DeadLetter {
+func apiDeadLetter(d *core.DeadLetter) *adminapi.DeadLetter {
 	if d.Reason == core.DeadLetterNone {
 		return nil
 	}
-	return &DeadLetter{Source: d.Source, Reason: enumName(d.Reason, inspect.ReasonNames()), At: fromMillis(d.FirstAt)}
+	return &adminapi.DeadLetter{Source: d.Source, Reason: enumName(d.Reason, inspect.ReasonNames()), At: fromMillis(d.FirstAt)}
 }
 
 // textOrBytes returns b as a string if it is valid UTF-8, and as bytes otherwise. It also chooses bytes for a very large

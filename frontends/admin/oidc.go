@@ -10,43 +10,21 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends/admin/internal/sso"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins"
 )
 
 // oidcLifetime is how long a user can take to log in at the provider.
 const oidcLifetime = 15 * time.Minute
 
-// OIDCStatus is the response of GET /api/v1/oidc.
-type OIDCStatus struct {
-	Enabled bool `json:"enabled"`
-}
-
-// OIDCStartRequest is the body of POST /api/v1/oidc.
-type OIDCStartRequest struct {
-	RedirectURL string `json:"redirect_url"`
-}
-
-// OIDCStartResponse is the response of POST /api/v1/oidc.
-type OIDCStartResponse struct {
-	URL string `json:"url"` // the provider's login page
-}
-
-// OIDCFinishRequest is the body of PUT /api/v1/oidc.
-type OIDCFinishRequest struct {
-	RedirectURL string `json:"redirect_url"`
-	Code        string `json:"code"`
-	State       string `json:"state"`
-	Issuer      string `json:"iss,omitempty"`
-}
-
 func (s *Server) oidcStatus(http.ResponseWriter, *http.Request) (int, any, error) {
-	return http.StatusOK, OIDCStatus{Enabled: s.options.Access.OIDC.Enabled()}, nil
+	return http.StatusOK, adminapi.OIDCStatus{Enabled: s.options.Access.OIDC.Enabled()}, nil
 }
 
 // startOIDC begins a single sign-on. The provider sends the browser back to the console, which then calls finishOIDC.
 // Both are same-origin requests, so the cookies can be SameSite=Strict, and the broker never redirects.
 func (s *Server) startOIDC(w http.ResponseWriter, r *http.Request) (int, any, error) {
-	var req OIDCStartRequest
+	var req adminapi.OIDCStartRequest
 	if err := readLoginRequest(r, &req); err != nil {
 		return 0, nil, err
 	}
@@ -59,12 +37,12 @@ func (s *Server) startOIDC(w http.ResponseWriter, r *http.Request) (int, any, er
 		return 0, nil, s.refuseOIDC(c, err)
 	}
 	setCookie(w, r, oidcCookie, string(attempt), oidcLifetime)
-	return http.StatusOK, OIDCStartResponse{URL: loginURL}, nil
+	return http.StatusOK, adminapi.OIDCStartResponse{URL: loginURL}, nil
 }
 
 // finishOIDC exchanges the provider's response for a console session.
 func (s *Server) finishOIDC(w http.ResponseWriter, r *http.Request) (int, any, error) {
-	var req OIDCFinishRequest
+	var req adminapi.OIDCFinishRequest
 	if err := readLoginRequest(r, &req); err != nil {
 		return 0, nil, err
 	}

@@ -20,6 +20,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 const (
@@ -78,7 +79,7 @@ func (p *provider) attach(o *admin.Options) {
 func (p *provider) authorize(n *node, changes map[string]any) (finish, cookie string) {
 	n.t.Helper()
 	header, body := n.expect(200, startOIDC)
-	var started admin.OIDCStartResponse
+	var started adminapi.OIDCStartResponse
 	if err := json.Unmarshal([]byte(body), &started); err != nil {
 		n.t.Fatal(err)
 	}

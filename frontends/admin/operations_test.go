@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/testing/openapitest"
 	"github.com/leasemq/broker/internal/testing/tier"
 	"github.com/leasemq/broker/plugins"
@@ -139,17 +140,17 @@ func TestClientsAreListedAndRemoved(t *testing.T) {
 }
 
 // fakeBackups is a list of backups without files.
-type fakeBackups []admin.Backup
+type fakeBackups []adminapi.Backup
 
-func (b *fakeBackups) List() ([]admin.Backup, error) { return *b, nil }
+func (b *fakeBackups) List() ([]adminapi.Backup, error) { return *b, nil }
 
-func (b *fakeBackups) Create(name string) (admin.Backup, error) {
-	*b = append(*b, admin.Backup{Name: name, CreatedAt: time.Now()})
+func (b *fakeBackups) Create(name string) (adminapi.Backup, error) {
+	*b = append(*b, adminapi.Backup{Name: name, CreatedAt: time.Now()})
 	return (*b)[len(*b)-1], nil
 }
 
 func (b *fakeBackups) Delete(name string) error {
-	*b = slices.DeleteFunc(*b, func(backup admin.Backup) bool { return backup.Name == name })
+	*b = slices.DeleteFunc(*b, func(backup adminapi.Backup) bool { return backup.Name == name })
 	return nil
 }
 
@@ -164,7 +165,7 @@ func TestBackupsNeedNoEngine(t *testing.T) {
 	n.expect(201, `POST /api/v1/backups {"name":"b"}`)
 	n.expect(204, "DELETE /api/v1/backups/a")
 	n.expect(200, "POST /api/v1/backups/download")
-	var list admin.BackupList
+	var list adminapi.BackupList
 	n.want(200, "GET", "/api/v1/backups", "", &list)
 	if len(list.Backups) != 1 || list.Backups[0].Name != "b" {
 		t.Errorf("backups = %+v, want only b", list)
@@ -174,13 +175,13 @@ func TestBackupsNeedNoEngine(t *testing.T) {
 func TestReloadNeedsAConfigurationSource(t *testing.T) {
 	serve(t, nil, func(*admin.Options) {}).expect(404, "POST /api/v1/reload")
 	serve(t, nil, func(o *admin.Options) {
-		o.Reload = func(context.Context) (admin.Reloaded, error) { return admin.Reloaded{}, nil }
+		o.Reload = func(context.Context) (adminapi.Reloaded, error) { return adminapi.Reloaded{}, nil }
 	}).expect(200, "POST /api/v1/reload")
 }
 
 func TestResourcesComeFromTheOptions(t *testing.T) {
 	n := start(t, func(o *admin.Options) {
-		o.Resources = func() admin.Resources { return admin.Resources{Disk: &admin.DiskUsage{StoreBytes: 7}} }
+		o.Resources = func() adminapi.Resources { return adminapi.Resources{Disk: &adminapi.DiskUsage{StoreBytes: 7}} }
 	})
 	if _, body := n.expect(200, "GET /api/v1/resources"); !strings.Contains(body, `"store_bytes":7`) {
 		t.Errorf("got %s, want a store of 7 bytes", body)
@@ -207,13 +208,13 @@ func TestPreviewsChangeNothingAndMessagesShowTheirExpiry(t *testing.T) {
 		{"queues/q/tasks", `{"destination":"small","filter":{"text":"a"}}`, 0},
 		{"reload", "", 0},
 	} {
-		var got admin.ReloadPreview // includes the fields of the other previews
+		var got adminapi.ReloadPreview // includes the fields of the other previews
 		n.want(200, "POST", "/api/v1/"+c.path+"/preview", c.body, &got)
 		if got.Messages != c.want {
 			t.Errorf("%+v: got %+v", c, got)
 		}
 	}
-	var peeked, received admin.MessageList
+	var peeked, received adminapi.MessageList
 	n.want(200, "GET", "/api/v1/queues/q/messages", "", &peeked)
 	n.want(200, "POST", "/api/v1/queues/q/receive", `{}`, &received)
 	for i, want := range []time.Duration{time.Hour, time.Minute, time.Hour} {

@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // Limits for responses that summarize many queues.
@@ -19,51 +20,6 @@ const (
 	maxDeadLetters = 100 // dead-letter queues per response
 	maxDeadSources = 10  // source queues listed for each dead-letter queue
 )
-
-// Overview summarizes all queues.
-//
-// The totals do not distinguish ready, in-flight and delayed messages, because getting those counts requires loading a
-// queue into memory. Only the queues listed in Largest and DeadLetters have the separate counts.
-type Overview struct {
-	Queues         int         `json:"queues"` // does not count the internal queues, which the list of queues hides too
-	InternalQueues int         `json:"internal_queues"`
-	Messages       int64       `json:"messages"`
-	Enqueued       uint64      `json:"enqueued"` // messages enqueued since the queues were created
-	Largest        []QueueLoad `json:"largest"`  // the queues with the most messages; ties are ordered by total messages enqueued
-	Others         int64       `json:"others"`   // messages in queues not listed in Largest
-	// DeadLetters lists the dead-letter queues that hold messages or have partial counts. At most 100 dead-letter queues
-	// are examined.
-	DeadLetters []QueueLoad `json:"dead_letters"`
-	// Attention lists up to 20 queues that are failing, growing or stalled, the most urgent first.
-	Attention     []Attention `json:"attention"`
-	MoreAttention bool        `json:"more_attention,omitzero"` // Attention is truncated
-	// Partial is set if a shard did not respond. The totals then lack its messages.
-	Partial bool `json:"partial,omitzero"`
-	// Stopped describes up to 20 subscriptions, forwarding rules and redrive policies whose users lack access, and then
-	// the number of others.
-	Stopped []string `json:"stopped,omitempty"`
-}
-
-// QueueLoad is a queue's name and statistics.
-type QueueLoad struct {
-	Name  string `json:"name"`
-	Stats Stats  `json:"stats"`
-}
-
-// DeadLetters is a page of dead-letter queues.
-type DeadLetters struct {
-	Queues []DeadLetterQueue `json:"queues"`
-	Next   string            `json:"next,omitempty"` // "after" parameter for the next page; empty on the last page
-}
-
-// DeadLetterQueue describes a dead-letter queue. For its contents, see [FailureList].
-type DeadLetterQueue struct {
-	Name        string   `json:"name"`
-	Missing     bool     `json:"missing,omitzero"` // configured as a dead-letter queue, but does not exist
-	Stats       Stats    `json:"stats"`
-	Sources     []string `json:"sources"`               // up to ten queues that use this dead-letter queue
-	MoreSources bool     `json:"more_sources,omitzero"` // Sources is truncated
-}
 
 func (a *backend) overview(r *http.Request) (int, any, error) {
 	limit, err := queryInt(r, "limit", 10, maxLargest)
@@ -78,22 +34,22 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	out := Overview{Queues: all.Queues - all.Internal, InternalQueues: all.Internal, Messages: all.Messages, Enqueued: all.Enqueued}
+	out := adminapi.Overview{Queues: all.Queues - all.Internal, InternalQueues: all.Internal, Messages: all.Messages, Enqueued: all.Enqueued}
 	for _, q := range largest {
-		out.Largest = append(out.Largest, QueueLoad{q.Name, Stats{Messages: q.Messages, Enqueued: q.Enqueued}})
+		out.Largest = append(out.Largest, adminapi.QueueLoad{Name: q.Name, Stats: adminapi.Stats{Messages: q.Messages, Enqueued: q.Enqueued}})
 	}
 	out.Attention = a.attention(&old)
 	out.Stopped = a.engine.Stopped().Lines("")
 	if isRepeated(r) {
 		return http.StatusOK, out, nil // the asking shard needs only the totals and the rankings
 	}
-	others, missing := fanOut[Overview](a, r)
+	others, missing := fanOut[adminapi.Overview](a, r)
 	out.Partial = len(missing) > 0 || a.suspended()
 	for _, other := range others {
 		out.Attention = append(out.Attention, other.Attention...)
 		out.Stopped = append(out.Stopped, other.Stopped...)
 	}
-	names := out.merge(others, limit)
+	names := mergeOverviews(&out, others, limit)
 	if out.Largest, err = a.loads(r.Context(), names); err != nil {
 		return 0, nil, err
 	}
@@ -101,15 +57,15 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 	if names, err = a.deadLetterNames(r.Context(), "", maxDeadLetters); err != nil {
 		return 0, nil, err
 	}
-	out.trimAttention(names)
+	trimAttention(&out, names)
 	out.DeadLetters, err = a.loads(r.Context(), names)
-	out.DeadLetters = slices.DeleteFunc(out.DeadLetters, func(q QueueLoad) bool { return q.Stats.Messages == 0 && !q.Stats.Partial })
+	out.DeadLetters = slices.DeleteFunc(out.DeadLetters, func(q adminapi.QueueLoad) bool { return q.Stats.Messages == 0 && !q.Stats.Partial })
 	return http.StatusOK, out, err
 }
 
-// merge adds the totals and rankings of other shards to o, and returns the names of the largest queues. A queue is
+// mergeOverviews adds the totals and rankings of other shards to o, and returns the names of the largest queues. A queue is
 // ranked by its messages on the shards where it is among the largest.
-func (o *Overview) merge(others []Overview, limit int) (names []string) {
+func mergeOverviews(o *adminapi.Overview, others []adminapi.Overview, limit int) (names []string) {
 	loads := o.Largest
 	for _, other := range others {
 		// Every shard has a copy of each queue, and shard 0 also has the internal queues.
@@ -117,10 +73,10 @@ func (o *Overview) merge(others []Overview, limit int) (names []string) {
 		o.InternalQueues += other.InternalQueues
 		loads = append(loads, other.Largest...)
 	}
-	sums := map[string]QueueLoad{}
+	sums := map[string]adminapi.QueueLoad{}
 	for _, q := range loads {
 		sum := sums[q.Name].Stats
-		sums[q.Name] = QueueLoad{q.Name, Stats{Messages: sum.Messages + q.Stats.Messages, Enqueued: sum.Enqueued + q.Stats.Enqueued}}
+		sums[q.Name] = adminapi.QueueLoad{Name: q.Name, Stats: adminapi.Stats{Messages: sum.Messages + q.Stats.Messages, Enqueued: sum.Enqueued + q.Stats.Enqueued}}
 	}
 	o.Others = o.Messages
 	for _, q := range slices.SortedFunc(maps.Values(sums), compareLoads)[:min(limit, len(sums))] {
@@ -130,16 +86,16 @@ func (o *Overview) merge(others []Overview, limit int) (names []string) {
 }
 
 // compareLoads sorts the largest queue first.
-func compareLoads(x, y QueueLoad) int {
+func compareLoads(x, y adminapi.QueueLoad) int {
 	return cmp.Or(cmp.Compare(y.Stats.Messages, x.Stats.Messages), cmp.Compare(y.Stats.Enqueued, x.Stats.Enqueued), cmp.Compare(x.Name, y.Name))
 }
 
 // loads returns the statistics of the named queues, skipping those that do not exist.
-func (a *backend) loads(ctx context.Context, names []string) ([]QueueLoad, error) {
+func (a *backend) loads(ctx context.Context, names []string) ([]adminapi.QueueLoad, error) {
 	queues, err := a.describeQueues(ctx, names...)
-	out := make([]QueueLoad, len(queues))
+	out := make([]adminapi.QueueLoad, len(queues))
 	for i, q := range queues {
-		out[i] = QueueLoad{Name: q.Name, Stats: q.Stats}
+		out[i] = adminapi.QueueLoad{Name: q.Name, Stats: q.Stats}
 	}
 	return out, err
 }
@@ -177,7 +133,7 @@ func (a *backend) deadLetters(r *http.Request) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	list := DeadLetters{Queues: make([]DeadLetterQueue, len(names))}
+	list := adminapi.DeadLetters{Queues: make([]adminapi.DeadLetterQueue, len(names))}
 	for i, name := range names {
 		if list.Queues[i], err = a.deadLetterQueue(r.Context(), name); err != nil {
 			return 0, nil, err
@@ -189,8 +145,8 @@ func (a *backend) deadLetters(r *http.Request) (int, any, error) {
 	return http.StatusOK, list, nil
 }
 
-func (a *backend) deadLetterQueue(ctx context.Context, name string) (DeadLetterQueue, error) {
-	out := DeadLetterQueue{Name: name}
+func (a *backend) deadLetterQueue(ctx context.Context, name string) (adminapi.DeadLetterQueue, error) {
+	out := adminapi.DeadLetterQueue{Name: name}
 	sources, err := a.client.Sources(ctx, name, "", maxDeadSources+1)
 	if err != nil {
 		return out, err

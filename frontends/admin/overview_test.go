@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func TestOverviewListsLargestQueues(t *testing.T) {
@@ -23,7 +24,7 @@ func TestOverviewListsLargestQueues(t *testing.T) {
 			n.want(http.StatusOK, "POST", admin.QueuePath(name, "messages"), `{"messages":[`+messages+`]}`, nil)
 		}
 	}
-	var o admin.Overview
+	var o adminapi.Overview
 	n.want(http.StatusOK, "GET", "/api/v1/overview?limit=2", "", &o)
 	if o.Queues != 4 || o.Messages != 6 || o.Others != 1 || len(o.Largest) != 2 || o.Largest[0].Name != "b" || o.Largest[1].Name != "c" {
 		t.Fatalf("overview = %+v, want 4 queues, 6 messages, b and c as the largest queues, and 1 message in the other queues", o)
@@ -56,19 +57,19 @@ func TestDeadLettersAreGroupedByReason(t *testing.T) {
 	n.want(http.StatusNoContent, "DELETE", admin.QueuePath("gone"), "", nil)
 	n.want(http.StatusOK, "POST", admin.QueuePath("dead", "messages"), `{"messages":[{"body":"sent by hand"}]}`, nil)
 	n.want(http.StatusOK, "POST", admin.QueuePath("orders", "messages"), `{"messages":[{"body":"1"},{"body":"2"}]}`, nil)
-	var got admin.MessageList
+	var got adminapi.MessageList
 	n.want(http.StatusOK, "POST", admin.QueuePath("orders", "receive"), `{"max":2}`, &got)
 	for _, m := range got.Messages {
 		n.want(http.StatusOK, "POST", admin.QueuePath("orders", "settle"), `{"settlements":[{"receipt":"`+m.Receipt+`","action":"dead_letter"}]}`, nil)
 	}
 
-	var list admin.DeadLetters
+	var list adminapi.DeadLetters
 	n.want(http.StatusOK, "GET", "/api/v1/dead-letters", "", &list)
 	if len(list.Queues) != 2 || list.Next != "" || !list.Queues[1].Missing || list.Queues[1].Name != "gone" {
 		t.Fatalf("dead-letter queues = %+v, want one page with 2 queues, the second marked as missing", list)
 	}
 	dead := list.Queues[0]
-	var failures admin.FailureList
+	var failures adminapi.FailureList
 	n.want(http.StatusOK, "GET", admin.QueuePath("dead", "failures"), "", &failures)
 	if dead.Name != "dead" || dead.Missing || dead.Stats.Ready != 3 || failures.Messages != 3 || len(dead.Sources) != 2 || len(failures.Failures) != 2 {
 		t.Fatalf("dead-letter queue = %+v with %+v, want 3 ready and counted messages, 2 sources and 2 groups", dead, failures)
@@ -91,7 +92,7 @@ func TestPeekReportsVisibleAt(t *testing.T) {
 	n.want(http.StatusOK, "POST", admin.QueuePath("q", "messages"), `{"messages":[{"body":"1"},{"body":"2","delay":"1h"}]}`, nil)
 	wantStates := func(states ...string) {
 		t.Helper()
-		var list admin.MessageList
+		var list adminapi.MessageList
 		n.want(http.StatusOK, "GET", admin.QueuePath("q", "messages"), "", &list)
 		for i, m := range list.Messages {
 			if m.State != states[i] || m.VisibleAt.IsZero() != (m.State == "ready") {
@@ -121,7 +122,7 @@ func TestInvalidUTF8IsEncodable(t *testing.T) {
 	if _, err := n.engine.Client(core.Principal{}).Publish(t.Context(), "q", []core.Message{m}, nil); err != nil {
 		t.Fatal(err)
 	}
-	var list admin.MessageList
+	var list adminapi.MessageList
 	n.want(http.StatusOK, "GET", admin.QueuePath("q", "messages"), "", &list)
 	if len(list.Messages) != 1 || len(list.Messages[0].Attributes) != 2 || list.Messages[0].Attributes[0].Name != "Gr\ufffd\ufffde" {
 		t.Errorf("peek = %+v, want 1 message with 2 attributes and invalid UTF-8 replaced", list)
@@ -150,9 +151,9 @@ func TestStalledUploadsDoNotBlockOthers(t *testing.T) {
 }
 
 func TestNodeInfoNeedsNoEngine(t *testing.T) {
-	want := admin.Node{Version: "1.2.3", Listeners: map[string]string{"sqs": "127.0.0.1:9324"}, Plugins: map[string]any{"sqs": map[string]any{"account": "000000000000"}}}
-	n := serve(t, nil, func(o *admin.Options) { o.Node = func() (admin.Node, error) { return want, nil } })
-	var got admin.Node
+	want := adminapi.Node{Version: "1.2.3", Listeners: map[string]string{"sqs": "127.0.0.1:9324"}, Plugins: map[string]any{"sqs": map[string]any{"account": "000000000000"}}}
+	n := serve(t, nil, func(o *admin.Options) { o.Node = func() (adminapi.Node, error) { return want, nil } })
+	var got adminapi.Node
 	n.want(http.StatusOK, "GET", "/api/v1/node", "", &got)
 	if got.Version != want.Version || got.Listeners["sqs"] != want.Listeners["sqs"] || !reflect.DeepEqual(got.Plugins, want.Plugins) {
 		t.Errorf("node = %+v, want %+v", got, want)

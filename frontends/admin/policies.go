@@ -12,23 +12,24 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
-func apiPolicy(e definitions.Entry) Policy {
+func apiPolicy(e definitions.Entry) adminapi.Policy {
 	stored := definitions.Decode[definitions.Policy](e)
-	p := Policy{Name: e.Name, Match: stored.Match, ApplyTo: stored.ApplyTo, Order: stored.Order, Source: versionedSource(e)}
+	p := adminapi.Policy{Name: e.Name, Match: stored.Match, ApplyTo: stored.ApplyTo, Order: stored.Order, Source: versionedSource(e)}
 	_ = p.Settings.UnmarshalJSON(stored.Settings) // validated before they were stored
 	return p
 }
 
-func (p Policy) op() definitions.Op {
+func policyOp(p adminapi.Policy) definitions.Op {
 	return definitions.Put(definitions.KindPolicy, p.Name, definitions.Policy{Match: p.Match, ApplyTo: p.ApplyTo, Order: p.Order, Settings: definitions.Encode(p.Settings)})
 }
 
 // policies returns the policies that the changes would leave, in order of precedence.
-func (d definitionsAPI) policies(changes []definitions.Entry) (list []Policy) {
+func (d definitionsAPI) policies(changes []definitions.Entry) (list []adminapi.Policy) {
 	for _, e := range d.store.Policies(changes...) {
 		list = append(list, apiPolicy(e))
 	}
@@ -36,7 +37,7 @@ func (d definitionsAPI) policies(changes []definitions.Entry) (list []Policy) {
 }
 
 func (d definitionsAPI) listPolicies(r *http.Request) (any, error) {
-	p, err := newPager[Policy](r, maxDefinitions, "precedence")
+	p, err := newPager[adminapi.Policy](r, maxDefinitions, "precedence")
 	if err != nil {
 		return nil, err
 	}
@@ -46,22 +47,22 @@ func (d definitionsAPI) listPolicies(r *http.Request) (any, error) {
 		}
 	}
 	policies, next := p.page()
-	return PolicyList{policies, next}, nil
+	return adminapi.PolicyList{Policies: policies, Next: next}, nil
 }
 
 func (d definitionsAPI) putPolicy(a *backend, r *http.Request, b []byte) (any, error) {
-	var p Policy
+	var p adminapi.Policy
 	if err := decodeNamed(r, b, &p, &p.Name); err != nil {
 		return nil, err
 	}
 	if err := a.checkTargets(r.Context(), p, nil); err != nil {
 		return nil, err
 	}
-	return d.put(a, r, p.op())
+	return d.put(a, r, policyOp(p))
 }
 
 // checkTargets requires the queues to which a policy forwards. Each must exist or be one of the planned queues.
-func (a *backend) checkTargets(ctx context.Context, p Policy, planned map[string]bool) error {
+func (a *backend) checkTargets(ctx context.Context, p adminapi.Policy, planned map[string]bool) error {
 	q := p.Settings.Queue()
 	for _, name := range append([]string{q.ForwardTo}, q.CopyTo...) {
 		if name == "" || planned[name] {
@@ -78,7 +79,7 @@ func (a *backend) checkTargets(ctx context.Context, p Policy, planned map[string
 
 func (a *backend) serveEstimate(r *http.Request, b []byte) (int, any, error) {
 	callerOf(r).dryRun = true
-	var req EstimateRequest
+	var req adminapi.EstimateRequest
 	if err := unmarshalDefinitions(b, &req); err != nil {
 		return 0, nil, badJSON(err)
 	}
@@ -89,7 +90,7 @@ func (a *backend) serveEstimate(r *http.Request, b []byte) (int, any, error) {
 	return http.StatusOK, estimate, err
 }
 
-func (a *backend) compile(policies []Policy) (settings.Policies, error) {
+func (a *backend) compile(policies []adminapi.Policy) (settings.Policies, error) {
 	var list []configs.Policy
 	for _, p := range policies {
 		list = append(list, configs.Policy{Match: p.Match, ApplyTo: p.ApplyTo, Queue: p.Settings.Queue()})
@@ -98,7 +99,7 @@ func (a *backend) compile(policies []Policy) (settings.Policies, error) {
 }
 
 // estimate adds up what all shards would discard.
-func (a *backend) estimate(r *http.Request, req EstimateRequest) (out DiscardEstimate, err error) {
+func (a *backend) estimate(r *http.Request, req adminapi.EstimateRequest) (out adminapi.DiscardEstimate, err error) {
 	policies, _ := a.compile(req.Policies) // a problem that files have caused does not keep the policies from applying
 	edits := map[string]func(*settings.QueueConfig) error{}
 	resharded := false // the partitions would get other shares of the limits
@@ -121,7 +122,7 @@ func (a *backend) estimate(r *http.Request, req EstimateRequest) (out DiscardEst
 	}
 	r = r.Clone(r.Context())
 	r.Method, r.URL = http.MethodPost, &url.URL{Path: "/api/v1/definitions/estimate"}
-	others, missing := fanOutBody[DiscardEstimate](a, r, body)
+	others, missing := fanOutBody[adminapi.DiscardEstimate](a, r, body)
 	for _, other := range others {
 		losses, total, resharded = append(losses, other.Queues...), total+other.Messages, resharded || other.Partial
 	}

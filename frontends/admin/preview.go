@@ -14,23 +14,16 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
 // maxListedLosses limits DiscardEstimate.Queues.
 const maxListedLosses = 20
 
-// DiscardEstimate says how many stored messages a request would discard.
-type DiscardEstimate struct {
-	Messages int64          `json:"messages"`
-	Queues   []inspect.Loss `json:"queues"`           // those that lose the most
-	Partial  bool           `json:"partial,omitzero"` // some messages could not be counted, so more may be discarded
-}
-
 // newDiscardEstimate adds up losses, of which several may belong to one queue.
-func newDiscardEstimate(losses []inspect.Loss, partial bool) DiscardEstimate {
-	out, byQueue := DiscardEstimate{Partial: partial}, map[string]inspect.Loss{}
+func newDiscardEstimate(losses []inspect.Loss, partial bool) adminapi.DiscardEstimate {
+	out, byQueue := adminapi.DiscardEstimate{Partial: partial}, map[string]inspect.Loss{}
 	for _, loss := range losses {
 		if loss.Messages > 0 {
 			out.Messages += loss.Messages
@@ -75,7 +68,7 @@ func (a *backend) previewPatch(r *http.Request, q core.Queue, b []byte) (own ins
 	if r.URL, err = url.Parse(QueuePath(q.Name, "preview")); err != nil {
 		return own, nil, false, err
 	}
-	responses, missing := fanOutBody[DiscardEstimate](a, r, b)
+	responses, missing := fanOutBody[adminapi.DiscardEstimate](a, r, b)
 	for _, response := range responses {
 		others = append(others, response.Queues...)
 	}
@@ -83,34 +76,18 @@ func (a *backend) previewPatch(r *http.Request, q core.Queue, b []byte) (own ins
 	return own, others, partial || resharded && !q.Placement.HomeOnly(), nil
 }
 
-// ReloadPreview says what a reload would discard and change.
-type ReloadPreview struct {
-	DiscardEstimate
-	Result  Reloaded `json:"result"`
-	Effects []string `json:"effects,omitempty"` // see Outcome
-}
-
-// ReloadPlan holds the expected result of a reload, and the parts of the configuration that can discard messages.
-type ReloadPlan struct {
-	Result          Reloaded
-	Effects         []string            // see Outcome
-	Policies        []definitions.Entry // all policies after the reload, in order of precedence
-	PoliciesChanged bool
-	Queues          map[string]*queuesettings.Declaration
-}
-
 // previewReload describes what reloading this node would do.
 func (s *Server) previewReload(_ http.ResponseWriter, r *http.Request) (int, any, error) {
 	callerOf(r).dryRun = true
 	if err := checkNoBody(r); err != nil || s.options.PlanReload == nil {
-		return http.StatusOK, ReloadPreview{}, err
+		return http.StatusOK, adminapi.ReloadPreview{}, err
 	}
 	plan, err := s.options.PlanReload(r.Context())
 	if err != nil {
 		return 0, nil, fmt.Errorf("%w: invalid configuration: %w", errBadRequest, err)
 	}
-	preview := ReloadPreview{Result: plan.Result, Effects: plan.Effects}
-	var req EstimateRequest
+	preview := adminapi.ReloadPreview{Result: plan.Result, Effects: plan.Effects}
+	var req adminapi.EstimateRequest
 	for _, e := range plan.Policies {
 		req.Policies = append(req.Policies, apiPolicy(e))
 	}
@@ -124,7 +101,7 @@ func (s *Server) previewReload(_ http.ResponseWriter, r *http.Request) (int, any
 }
 
 // previewPlan reports a failure as a partial estimate, because a node that is in trouble may need the reload.
-func (a *backend) previewPlan(r *http.Request, plan ReloadPlan, req EstimateRequest) DiscardEstimate {
+func (a *backend) previewPlan(r *http.Request, plan adminapi.ReloadPlan, req adminapi.EstimateRequest) adminapi.DiscardEstimate {
 	var remote []inspect.Loss
 	partial := false
 	edits := map[string]func(*settings.QueueConfig) error{}
@@ -136,7 +113,7 @@ func (a *backend) previewPlan(r *http.Request, plan ReloadPlan, req EstimateRequ
 		patch := declared.For(q.Config)
 		maps.DeleteFunc(patch, func(key string, _ any) bool { return queuesettings.Fixed(key, q.Config.Kind == settings.KindFIFO) })
 		edits[name] = func(c *settings.QueueConfig) error { return patch.Apply(c, nil) }
-		req.Queues = append(req.Queues, QueueDefinition{Name: name, Settings: patch})
+		req.Queues = append(req.Queues, adminapi.QueueDefinition{Name: name, Settings: patch})
 		if !q.Placement.HomeOnly() && !plan.PoliciesChanged {
 			b, encodeErr := json.Marshal(patch)
 			_, others, missing, err := a.previewPatch(r, q, b)
@@ -157,18 +134,18 @@ func (a *backend) previewPlan(r *http.Request, plan ReloadPlan, req EstimateRequ
 // of its messages together would overflow a destination.
 func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
 	callerOf(r).dryRun = true
-	var req TaskRequest
+	var req adminapi.TaskRequest
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
-	ctx, o := r.Context(), req.options(r.PathValue("queue"))
+	ctx, o := r.Context(), moveOptions(&req, r.PathValue("queue"))
 	source, err := a.describeQueue(ctx, o.Source)
 	names := []string{o.Destination}
 	if err == nil && o.Destination == "" {
 		names, err = a.client.Sources(ctx, o.Source, "", maxListedSources)
 	}
 	if err != nil || o.Delete {
-		return http.StatusOK, DiscardEstimate{}, err
+		return http.StatusOK, adminapi.DiscardEstimate{}, err
 	}
 	var losses []inspect.Loss
 	partial := false
@@ -188,7 +165,7 @@ func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
 		if excess(source.Stats.Messages).Messages == 0 {
 			continue
 		}
-		moved, part := TaskPreview{Matched: min(source.Stats.Ready+source.Stats.Blocked, cmp.Or(o.Limit, source.Stats.Messages))}, o
+		moved, part := adminapi.TaskPreview{Matched: min(source.Stats.Ready+source.Stats.Blocked, cmp.Or(o.Limit, source.Stats.Messages))}, o
 		if o.Destination == "" {
 			part.Filter.Source, part.Filter.IDs = name, nil
 			part.Limit = cmp.Or(o.Limit, int64(len(o.Filter.IDs))) // previewTask fails for the ID of another source's message

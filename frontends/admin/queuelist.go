@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // queueScores maps queue names to the values by which a list is sorted. A missing queue has the score 0.
@@ -52,7 +53,7 @@ func (a *backend) listQueues(r *http.Request) (int, any, error) {
 	}
 	names, next := p.page()
 	queues, err := a.describeQueues(r.Context(), names...)
-	return http.StatusOK, QueueList{Queues: queues, Next: next}, err
+	return http.StatusOK, adminapi.QueueList{Queues: queues, Next: next}, err
 }
 
 // eachQueue visits the names with the prefix in order, reading size names at a time, until visit returns false. Unless

@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
 )
@@ -25,7 +26,7 @@ const maxListedSources = 100
 // createRequest is the body of POST /api/v1/queues. It embeds Queue, so that a client can take the response of a GET
 // for one queue and post it to create a queue. The copy also gets that queue's defaults, such as the retention of SQS.
 type createRequest struct {
-	Queue
+	adminapi.Queue
 	Settings jsontext.Value `json:"settings"`
 }
 
@@ -181,8 +182,8 @@ func ItemPath(collection, name string, more ...string) string {
 	return "/api/v1/" + strings.Join(append([]string{collection, escaped}, more...), "/")
 }
 
-func apiQueue(q core.Queue) Queue {
-	out := Queue{
+func apiQueue(q core.Queue) adminapi.Queue {
+	out := adminapi.Queue{
 		Name:       q.Name,
 		Kind:       enumName(q.Config.Kind, kindNames()),
 		CreatedAt:  fromMillis(q.CreatedAt),
@@ -193,13 +194,13 @@ func apiQueue(q core.Queue) Queue {
 		Origins:    queuesettings.Origins(q.Config),
 	}
 	if !q.Placement.HomeOnly() {
-		out.Placement = &Placement{Sends: q.Placement.Sends, Partitions: q.Placement.Partitions}
+		out.Placement = &adminapi.Placement{Sends: q.Placement.Sends, Partitions: q.Placement.Partitions}
 	}
 	return out
 }
 
 // parseSettings decodes the queue settings in a request.
-func parseSettings(b []byte) (Settings, error) {
+func parseSettings(b []byte) (adminapi.Settings, error) {
 	s, err := queuesettings.ParseRequest(b)
 	if err != nil && !errors.Is(err, core.ErrInvalidConfig) {
 		err = fmt.Errorf("%w: %w", errBadRequest, err)
@@ -225,12 +226,12 @@ func checkKind(c settings.QueueConfig) error {
 
 // describeQueues returns the settings and statistics of the named queues, skipping those that do not exist. The
 // statistics cover all shards that respond.
-func (a *backend) describeQueues(ctx context.Context, names ...string) ([]Queue, error) {
+func (a *backend) describeQueues(ctx context.Context, names ...string) ([]adminapi.Queue, error) {
 	var remote map[int][]core.QueueReport
 	if a.shards != nil && len(names) > 0 {
 		remote = a.shards.Reports(ctx, names)
 	}
-	queues := make([]Queue, 0, len(names))
+	queues := make([]adminapi.Queue, 0, len(names))
 	for i, name := range names {
 		q, err := a.client.Queue(ctx, name)
 		var own core.QueueReport
@@ -249,11 +250,11 @@ func (a *backend) describeQueues(ctx context.Context, names ...string) ([]Queue,
 		}
 		out := apiQueue(q)
 		if a.declared != nil {
-			out.markDeclared(a.declared.LookUp(name), q.Config)
+			markDeclared(&out, a.declared.LookUp(name), q.Config)
 		}
 		out.Consumers, out.Stats = sum.Consumers, apiStats(sum)
 		out.Internal = a.client.ReservedQueue(name)
-		var counts []PartitionCounts
+		var counts []adminapi.PartitionCounts
 		for _, shard := range q.Placement.Partitions {
 			if shard == a.engine.Shard() && !a.suspended() {
 				counts = append(counts, partitionCounts(shard, own))
@@ -271,20 +272,20 @@ func (a *backend) describeQueues(ctx context.Context, names ...string) ([]Queue,
 }
 
 // describeQueue is like describeQueues for one queue, which must exist.
-func (a *backend) describeQueue(ctx context.Context, name string) (Queue, error) {
+func (a *backend) describeQueue(ctx context.Context, name string) (adminapi.Queue, error) {
 	queues, err := a.describeQueues(ctx, name)
 	if err != nil {
-		return Queue{}, err
+		return adminapi.Queue{}, err
 	}
 	if len(queues) == 0 {
-		return Queue{}, core.ErrNoQueue
+		return adminapi.Queue{}, core.ErrNoQueue
 	}
 	return queues[0], nil
 }
 
-func apiStats(r core.QueueReport) Stats {
+func apiStats(r core.QueueReport) adminapi.Stats {
 	s, c := r.Stats, r.Counters
-	return Stats{
+	return adminapi.Stats{
 		Messages: s.Messages, Ready: s.Ready - r.Blocked, Blocked: r.Blocked, InFlight: s.InFlight, Delayed: s.Delayed,
 		Bytes: s.Bytes, Oldest: fromMillis(s.OldestAt), Waiters: s.Waiters, Enqueued: s.Enqueued,
 		Published: c.Published, Delivered: c.Delivered, Redelivered: c.Redelivered,
@@ -293,7 +294,7 @@ func apiStats(r core.QueueReport) Stats {
 	}
 }
 
-func partitionCounts(shard int, r core.QueueReport) PartitionCounts {
+func partitionCounts(shard int, r core.QueueReport) adminapi.PartitionCounts {
 	s := apiStats(r)
-	return PartitionCounts{Shard: shard, Messages: s.Messages, Ready: s.Ready, Blocked: s.Blocked, InFlight: s.InFlight, Delayed: s.Delayed}
+	return adminapi.PartitionCounts{Shard: shard, Messages: s.Messages, Ready: s.Ready, Blocked: s.Blocked, InFlight: s.InFlight, Delayed: s.Delayed}
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
@@ -92,19 +93,19 @@ func TestRequestsAreRelayedToThePrimary(t *testing.T) {
 		n.create(name, "")
 		path := admin.QueuePath(name)
 		n.want(200, "POST", path+"/messages", `{"messages":[{"body":"a"},{"body":"b"}]}`, nil)
-		var got admin.MessageList
+		var got adminapi.MessageList
 		n.want(200, "POST", path+"/receive", `{"max":2}`, &got)
 		if len(got.Messages) != 2 {
 			t.Fatalf("received %+v from %s, want 2 messages", got, name)
 		}
 		n.want(200, "POST", path+"/settle", fmt.Sprintf(`{"settlements":[{"receipt":%q,"action":"delete"}]}`, got.Messages[0].Receipt), nil)
-		var q admin.Queue
+		var q adminapi.Queue
 		primary.want(200, "GET", path, "", &q)
 		if q.Name != name || q.Stats.Messages != 1 {
 			t.Errorf("queue on the primary = %+v, want the same name and 1 message", q)
 		}
 	}
-	var list admin.QueueList
+	var list adminapi.QueueList
 	n.want(200, "GET", "/api/v1/queues?prefix=o&limit=1", "", &list)
 	if len(list.Queues) != 1 || list.Queues[0].Name != "orders" {
 		t.Errorf("queues with prefix o = %+v, want only orders", list)
@@ -122,7 +123,7 @@ func TestLargeRequestsAreRelayedToThePrimary(t *testing.T) {
 
 	body := bytes.Repeat([]byte{0xff}, 1<<20)
 	n.want(200, "POST", admin.QueuePath("large")+"/messages", `{"messages":[{"body_base64":"`+base64.StdEncoding.EncodeToString(body)+`"}]}`, nil)
-	var got admin.MessageList
+	var got adminapi.MessageList
 	n.want(200, "POST", admin.QueuePath("large")+"/receive", `{}`, &got)
 	if len(got.Messages) != 1 || !bytes.Equal(got.Messages[0].BodyBase64, body) {
 		t.Error("the received body differs from the one sent")
@@ -211,9 +212,9 @@ func TestSetEngine(t *testing.T) {
 func TestEngineIsIdleAfterActiveRequests(t *testing.T) {
 	n := start(t, leaderless)
 	n.create("q", "")
-	response := make(chan admin.MessageList, 1)
+	response := make(chan adminapi.MessageList, 1)
 	go func() {
-		var list admin.MessageList
+		var list adminapi.MessageList
 		n.want(200, "POST", admin.QueuePath("q")+"/receive", `{"wait":"20s"}`, &list)
 		response <- list
 	}()

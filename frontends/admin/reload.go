@@ -5,18 +5,9 @@ import (
 	"net/http"
 
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
-
-// Reloaded is the result of reloading a node's configuration.
-type Reloaded struct {
-	Node         string   `json:"node,omitempty"` // name in the cluster; empty if standalone
-	Changed      []string `json:"changed"`        // keys of the settings that have a new value
-	QueueChanges []string `json:"queue_changes"`  // what happened to queues and bindings, in sentences
-	NeedRestart  []string `json:"need_restart"`   // keys of the changed settings that did not take effect
-	Warnings     []string `json:"warnings"`       // declared queues, bindings and edits of definitions that were not applied
-	Errors       []string `json:"errors"`         // why a part of the configuration was not applied
-}
 
 func (s *Server) reload(_ http.ResponseWriter, r *http.Request) (int, any, error) {
 	if s.options.Reload == nil {
@@ -42,7 +33,7 @@ type DeclaredQueues interface {
 }
 
 // markDeclared shows which settings of a queue the configuration declares, and which of those the queue overrides.
-func (q *Queue) markDeclared(declared *queuesettings.Declaration, c settings.QueueConfig) {
+func markDeclared(q *adminapi.Queue, declared *queuesettings.Declaration, c settings.QueueConfig) {
 	if declared == nil {
 		return
 	}

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/frontends/admin/internal/console"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // role is a level of access to the admin API. Each role has all permissions of the lower roles. The zero value is
@@ -217,9 +218,9 @@ func queryParameters(action string) []string {
 	case "queue.delete":
 		return []string{"if_empty"}
 	case "queue.peek":
-		return append(filterParameters(), "limit", "after", "reverse")
+		return append(adminapi.FilterParameters(), "limit", "after", "reverse")
 	case "queue.export":
-		return append(filterParameters(), "limit", "after")
+		return append(adminapi.FilterParameters(), "limit", "after")
 	case "queue.failures":
 		return []string{"after"}
 	case "dead_letter.list":
@@ -313,7 +314,7 @@ func checkNoBody(r *http.Request) error {
 // requires the admin role.
 func (s *Server) pluginRoute(name string, h http.Handler) route {
 	prefix := "/api/v1/plugins/" + name
-	h = http.StripPrefix(prefix, http.MaxBytesHandler(h, maxPublishBytes))
+	h = http.StripPrefix(prefix, http.MaxBytesHandler(h, adminapi.MaxPublishBytes))
 	return route{prefix + "/", roleAdmin, "plugin." + name, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		s.recordRead(r) // in advance, because a plugin can send data with any status, or hijack the connection
 		tracked := &trackedWriter{ResponseWriter: w}
@@ -328,7 +329,7 @@ func (s *Server) pluginRoute(name string, h http.Handler) route {
 			if v == http.ErrAbortHandler || tracked.status != 0 {
 				panic(http.ErrAbortHandler) // drop the connection, so that a partial response does not look complete
 			}
-			writeError(w, http.StatusInternalServerError, Error{Code: "internal", Message: "plugin failed; see the broker's log"})
+			writeError(w, http.StatusInternalServerError, adminapi.Error{Code: "internal", Message: "plugin failed; see the broker's log"})
 		}()
 		h.ServeHTTP(tracked, r)
 	})}

@@ -3,98 +3,13 @@ package admin
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"net/http"
-	"net/url"
-	"slices"
 	"strings"
-	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/internal/adminapi"
 )
-
-// MessageFilter selects the messages that meet all its conditions; see [inspect.Filter]. As query parameters, the
-// conditions have the same names as in JSON, and id and state can be repeated.
-type MessageFilter struct {
-	IDs       []string `json:"id,omitempty"`
-	Text      string   `json:"text,omitempty"`
-	Selector  string   `json:"selector,omitempty"`
-	States    []string `json:"state,omitempty"`
-	Group     string   `json:"group,omitempty"`
-	OlderThan Duration `json:"older_than,omitzero"`
-	NewerThan Duration `json:"newer_than,omitzero"`
-	Source    string   `json:"source,omitempty"`
-	Cause     string   `json:"cause,omitempty"`
-}
-
-// parameters maps the name of each query parameter to its field.
-func (f *MessageFilter) parameters() map[string]any {
-	return map[string]any{
-		"id": &f.IDs, "text": &f.Text, "selector": &f.Selector, "state": &f.States, "group": &f.Group,
-		"older_than": &f.OlderThan, "newer_than": &f.NewerThan, "source": &f.Source, "cause": &f.Cause,
-	}
-}
-
-func filterParameters() []string { return slices.Collect(maps.Keys(new(MessageFilter).parameters())) }
-
-// Query returns the filter as query parameters.
-func (f *MessageFilter) Query() url.Values {
-	query := url.Values{}
-	for name, field := range f.parameters() {
-		switch v := field.(type) {
-		case *[]string:
-			query[name] = *v
-		case *string:
-			if *v != "" {
-				query.Set(name, *v)
-			}
-		case *Duration:
-			if *v != 0 {
-				query.Set(name, time.Duration(*v).String())
-			}
-		}
-	}
-	return query
-}
-
-// parseFilter is the inverse of [MessageFilter.Query].
-func parseFilter(query url.Values) (f MessageFilter, _ error) {
-	for name, field := range f.parameters() {
-		if !query.Has(name) {
-			continue
-		}
-		switch v := field.(type) {
-		case *[]string:
-			*v = query[name]
-		case *string:
-			*v = query.Get(name)
-		case *Duration:
-			if err := v.UnmarshalText([]byte(query.Get(name))); err != nil {
-				return f, fmt.Errorf("%w: %s: %w", errBadRequest, name, err)
-			}
-		}
-	}
-	return f, nil
-}
-
-// IsZero reports whether the filter has no condition.
-func (f *MessageFilter) IsZero() bool {
-	converted := f.filter()
-	return converted.IsZero()
-}
-
-// filter converts f to the core's type. The core validates it.
-func (f *MessageFilter) filter() inspect.Filter {
-	out := inspect.Filter{
-		IDs: f.IDs, Text: f.Text, Selector: f.Selector, Group: f.Group, Source: f.Source, Cause: f.Cause,
-		MinAge: time.Duration(f.OlderThan), MaxAge: time.Duration(f.NewerThan),
-	}
-	for _, s := range f.States {
-		out.States = append(out.States, inspect.State(s))
-	}
-	return out
-}
 
 // search runs the step of a search that a request's query parameters describe. It also returns its nextCursor.
 func (a *backend) search(r *http.Request, defaultLimit, maxLimit int) (page core.SearchPage, next string, err error) {
@@ -113,11 +28,11 @@ func (a *backend) search(r *http.Request, defaultLimit, maxLimit int) (page core
 	if err != nil {
 		return page, "", err
 	}
-	f, err := parseFilter(r.URL.Query())
+	f, err := adminapi.ParseFilter(r.URL.Query())
 	if err != nil {
-		return page, "", err
+		return page, "", fmt.Errorf("%w: %w", errBadRequest, err)
 	}
-	o.Filter = f.filter()
+	o.Filter = f.Core()
 	page, err = a.client.Search(r.Context(), r.PathValue("queue"), o)
 	if err == nil {
 		err = callerOf(r).memory.reservePage(core.PeekedBytes(page.Messages))
@@ -166,33 +81,11 @@ func parseReverseCursor(s string) (pos core.ReversePos, _ error) {
 
 func (a *backend) peek(r *http.Request) (int, any, error) {
 	page, next, err := a.search(r, 10, maxMessages)
-	list := MessageList{Messages: make([]Message, len(page.Messages)), Examined: page.Examined, Damaged: page.Damaged, Next: next}
+	list := adminapi.MessageList{Messages: make([]adminapi.Message, len(page.Messages)), Examined: page.Examined, Damaged: page.Damaged, Next: next}
 	for i := range page.Messages {
 		list.Messages[i] = a.peekedMessage(&page.Messages[i])
 	}
 	return http.StatusOK, list, err
-}
-
-// FailureList counts a part of a queue's messages by source queue and failure cause. The sum of all pages covers the
-// whole queue. Its other fields are those of [MessageList].
-type FailureList struct {
-	Messages int       `json:"messages"`
-	Failures []Failure `json:"failures"` // the largest group first
-	Examined int       `json:"examined,omitzero"`
-	Damaged  int       `json:"damaged,omitzero"`
-	Next     string    `json:"next,omitempty"`
-}
-
-// Failure is a group of dead letters. Source and Reason are empty for messages that were sent directly to the queue.
-type Failure struct {
-	Source string `json:"source"`
-	Reason string `json:"reason"`
-	// Explanation is the consumer's. It is part of a message's content, so a monitor's groups do not have it.
-	Explanation string `json:"explanation,omitempty"`
-	// Cause and Source are the filter conditions that find the group. They identify it on every page.
-	Cause    string    `json:"cause"`
-	Messages int       `json:"messages"`
-	Last     time.Time `json:"last,omitzero"` // when the latest of these messages was dead-lettered
 }
 
 // listFailures runs one step of a search that counts all messages.
@@ -202,7 +95,7 @@ func (s *Server) listFailures(a *backend, r *http.Request) (int, any, error) {
 		return 0, nil, err
 	}
 	page, err := a.client.Search(r.Context(), r.PathValue("queue"), core.SearchOptions{After: after, Count: true})
-	list := FailureList{Messages: page.Matched, Examined: page.Examined, Damaged: page.Damaged, Next: nextCursor(&page)}
+	list := adminapi.FailureList{Messages: page.Matched, Examined: page.Examined, Damaged: page.Damaged, Next: nextCursor(&page)}
 	isMonitor := !s.revealContent(r)
 	groups := inspect.Failures{}
 	for _, g := range page.Failures {
@@ -217,7 +110,14 @@ func (s *Server) listFailures(a *backend, r *http.Request) (int, any, error) {
 		if reason != "" && !isMonitor {
 			cause = strings.TrimSpace(reason + ": " + g.Explanation)
 		}
-		list.Failures = append(list.Failures, Failure{g.Source, reason, g.Explanation, cause, g.Messages, fromMillis(g.LastAt)})
+		list.Failures = append(list.Failures, adminapi.Failure{
+			Source:      g.Source,
+			Reason:      reason,
+			Explanation: g.Explanation,
+			Cause:       cause,
+			Messages:    g.Messages,
+			Last:        fromMillis(g.LastAt),
+		})
 	}
 	return http.StatusOK, list, err
 }

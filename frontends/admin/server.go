@@ -23,6 +23,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/admin/internal/sso"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/plugins"
 )
@@ -82,17 +83,17 @@ type Options struct {
 	// Backups serves /api/v1/backups. It is nil if the node stores no messages on disk.
 	Backups Backups
 	// Reload serves /api/v1/reload. It is nil if the node has no configuration source to read again.
-	Reload func(context.Context) (Reloaded, error)
+	Reload func(context.Context) (adminapi.Reloaded, error)
 	// PlanReload reads the configuration that Reload would apply. The function is optional.
-	PlanReload func(context.Context) (ReloadPlan, error)
+	PlanReload func(context.Context) (adminapi.ReloadPlan, error)
 	// Declared describes the queues that the configuration declares. It may be nil.
 	Declared DeclaredQueues
 	// Node serves /api/v1/node. If nil, the response has only zero values.
-	Node func() (Node, error)
+	Node func() (adminapi.Node, error)
 	// Connections returns a new slice with the open client connections, sorted by ID. The function is optional.
 	Connections func() []Conn
 	// Resources serves /api/v1/resources and supplies values for the history. If nil, those values are zero.
-	Resources func() Resources
+	Resources func() adminapi.Resources
 	// Definitions holds the users, access keys, permissions, quotas and policies. If it is nil, their routes fail.
 	Definitions *definitions.Store
 	// Enforcer is required with Definitions.

@@ -8,38 +8,17 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins"
 )
-
-// SessionList is one page of sessions.
-type SessionList struct {
-	Sessions []Session `json:"sessions"`
-	Next     string    `json:"next,omitempty"` // "after" parameter for the next page; empty on the last page
-}
-
-// Session describes a persistent session or a durable subscription.
-type Session struct {
-	// ID identifies the session. If the session has an internal queue, the queue has this name.
-	ID            string    `json:"id"`
-	Protocol      string    `json:"protocol"`
-	User          string    `json:"user,omitempty"`
-	ClientID      string    `json:"client_id,omitempty"`
-	Connected     bool      `json:"connected"`
-	ExpiresAt     time.Time `json:"expires_at,omitzero"`
-	Subscriptions int       `json:"subscriptions"`
-	Topics        []string  `json:"topics"`   // topic filters of the first 20 subscriptions
-	Messages      int64     `json:"messages"` // includes the unacknowledged messages
-	Unacked       int64     `json:"unacked"`
-}
 
 // sessions maps frontend names to their session managers. Its methods serve the API routes for persistent sessions.
 type sessions map[string]plugins.SessionManager
 
 func (ss sessions) list(a *backend, r *http.Request) (int, any, error) {
-	p, err := newPager[*Session](r, maxClientPage, "id", "messages", "unacked")
+	p, err := newPager[*adminapi.Session](r, maxClientPage, "id", "messages", "unacked")
 	if err != nil {
 		return 0, nil, err
 	}
@@ -56,7 +35,7 @@ func (ss sessions) list(a *backend, r *http.Request) (int, any, error) {
 		}
 		err := manager.Sessions(r.Context(), p.start(), func(s plugins.Session) bool {
 			return !filter.matchesClient(protocol, s.User, s.ClientID) || !p.matches(s.ID, s.User, s.ClientID) ||
-				p.add(listKey{scores[s.ID], s.ID}, &Session{
+				p.add(listKey{scores[s.ID], s.ID}, &adminapi.Session{
 					ID: s.ID, Protocol: protocol, User: s.User, ClientID: s.ClientID, Connected: s.Connected,
 					ExpiresAt: fromMillis(s.Expires), Topics: s.Topics,
 				})
@@ -66,9 +45,9 @@ func (ss sessions) list(a *backend, r *http.Request) (int, any, error) {
 		}
 	}
 	page, next := p.page()
-	list := SessionList{Next: next}
+	list := adminapi.SessionList{Next: next}
 	for _, s := range page {
-		if err := s.addQueue(r.Context(), a.client); err != nil && !errors.Is(err, core.ErrNoQueue) {
+		if err := addQueueCounts(r.Context(), s, a.client); err != nil && !errors.Is(err, core.ErrNoQueue) {
 			return 0, nil, err
 		}
 		list.Sessions = append(list.Sessions, *s)
@@ -76,8 +55,8 @@ func (ss sessions) list(a *backend, r *http.Request) (int, any, error) {
 	return http.StatusOK, list, nil
 }
 
-// addQueue reads the bindings and message counts of the session's queue, and adds them to s.
-func (s *Session) addQueue(ctx context.Context, client *core.Client) error {
+// addQueueCounts reads the bindings and message counts of the session's queue, and adds them to s.
+func addQueueCounts(ctx context.Context, s *adminapi.Session, client *core.Client) error {
 	bindings, bindingsErr := client.Bindings(ctx, s.ID, "", core.MaxQueueBindings)
 	for i := range bindings {
 		s.Topics = append(s.Topics, bindings[i].Filter)

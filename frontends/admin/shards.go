@@ -9,32 +9,24 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // shardChangeTimeout limits a request to add or drain a shard. It is shorter than relayResponseWait.
 const shardChangeTimeout = 50 * time.Second
 
-// Values of Shard.State.
-const (
-	ShardStarting = "starting" // some of its nodes are running, but it has not connected to shard 0
-	ShardJoined   = "joined"   // it has connected to shard 0, but has not been added
-	ShardActive   = "active"
-	ShardDraining = "draining" // it takes no new sends, and retires once it is empty
-	ShardRetired  = "retired"
-)
-
 // Shards gives the admin API access to the shards of a cluster. Its methods must be safe for concurrent use. They are
 // called only on a primary.
 type Shards interface {
 	// List describes the shards. An unreachable shard does not cause an error.
-	List(ctx context.Context) (ShardList, error)
+	List(ctx context.Context) (adminapi.ShardList, error)
 	// Add registers a shard, and Drain starts to retire one. They run on shard 0, and succeed if they are repeated.
 	Add(ctx context.Context, shard int) error
 	Drain(ctx context.Context, shard int) error
 	// Confirm returns the consequences of accepting that a suspended shard has lost data, or none if the shard is not
 	// suspended. If apply is set, it also makes the shard resume, provided that the consequences are those of the given
 	// preview; see ShardConfirmation.Preview.
-	Confirm(ctx context.Context, shard int, apply bool, preview string) (ShardConfirmation, error)
+	Confirm(ctx context.Context, shard int, apply bool, preview string) (adminapi.ShardConfirmation, error)
 	// Suspended reports whether this shard has returned empty or older. It must not block.
 	Suspended() bool
 	// Peers reports, for each other shard that is in use, whether it is reachable. It must not block.
@@ -43,59 +35,6 @@ type Shards interface {
 	Reports(ctx context.Context, names []string) map[int][]core.QueueReport
 	// Dial connects to the admin API of a shard's primary.
 	Dial(ctx context.Context, shard int) (net.Conn, error)
-}
-
-// ShardList is the view that one shard has of all shards.
-type ShardList struct {
-	Shard    int      `json:"shard"`              // the reporting shard
-	Shards   []Shard  `json:"shards"`             // sorted by number
-	Problems []string `json:"problems"`           // empty if all shards are healthy
-	Warnings []string `json:"warnings,omitempty"` // those in the cluster status of each shard
-}
-
-// Shard is the status of one shard.
-type Shard struct {
-	Shard     int    `json:"shard"`
-	State     string `json:"state"`
-	Primary   string `json:"primary,omitempty"` // empty if unknown, or if the shard has stopped responding
-	Admin     string `json:"admin,omitempty"`   // address of the primary's admin listener
-	Reachable bool   `json:"reachable"`         // whether the shard has responded to the reporting shard
-	// Suspended is set if the shard has returned empty or older. It is not used until its data returns or an operator
-	// confirms the loss.
-	Suspended bool `json:"suspended,omitzero"`
-	// FailuresTolerated is the number of additional node failures that the shard can survive, or nil if unknown.
-	FailuresTolerated *int     `json:"failures_tolerated,omitzero"`
-	Problems          []string `json:"problems,omitempty"` // also listed in ShardList.Problems
-	// Partitions counts the queues that have a partition on the shard, and Messages the messages in them. Both are nil
-	// if the shard is unreachable or suspended.
-	Partitions *int   `json:"partitions,omitempty"`
-	Messages   *int64 `json:"messages,omitempty"`
-	// Largest lists up to five queues with the most messages on the shard, largest first.
-	Largest []ShardBacklog `json:"largest,omitempty"`
-}
-
-// ShardBacklog counts the messages of one queue on one shard.
-type ShardBacklog struct {
-	Queue       string `json:"queue"`
-	Messages    int64  `json:"messages"`
-	Ready       int64  `json:"ready"`
-	Blocked     int64  `json:"blocked,omitzero"`
-	InFlight    int64  `json:"in_flight"`
-	Delayed     int64  `json:"delayed"`
-	DeadLetters bool   `json:"dead_letters,omitzero"` // the queue is a dead-letter queue
-}
-
-// ShardConfirmation describes what it means to confirm that a shard has lost data.
-type ShardConfirmation struct {
-	Effects []string `json:"effects"` // empty if the shard is not suspended
-	// Preview identifies the effects. A confirmation that passes it is refused if they have changed, and a confirmation that
-	// discards messages or replaces users and policies must pass it.
-	Preview string `json:"preview,omitempty"`
-}
-
-// AddShardRequest names the shard to add.
-type AddShardRequest struct {
-	Shard *int `json:"shard"`
 }
 
 func (a *backend) listShards(r *http.Request) (int, any, error) {
@@ -107,7 +46,7 @@ func (a *backend) listShards(r *http.Request) (int, any, error) {
 }
 
 func (a *backend) addShard(r *http.Request, body []byte) (int, any, error) {
-	var req AddShardRequest
+	var req adminapi.AddShardRequest
 	if err := decode(body, &req); err != nil {
 		return 0, nil, err
 	}
@@ -125,7 +64,7 @@ func (a *backend) drainShard(r *http.Request) (int, any, error) {
 
 // resumeShard only describes the confirmation unless the method is POST.
 func (a *backend) resumeShard(r *http.Request) (int, any, error) {
-	var out ShardConfirmation
+	var out adminapi.ShardConfirmation
 	_, _, err := a.changeShard(r, r.PathValue("shard"), func(s Shards, ctx context.Context, shard int) (err error) {
 		out, err = s.Confirm(ctx, shard, r.Method == http.MethodPost, r.URL.Query().Get("preview"))
 		return err

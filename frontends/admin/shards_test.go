@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // shardedAdmin is one admin server per shard, on top of real routers.
@@ -37,8 +38,8 @@ type shardView struct {
 	shard int
 }
 
-func (v shardView) List(context.Context) (admin.ShardList, error) {
-	return admin.ShardList{Shard: v.shard, Shards: []admin.Shard{{State: admin.ShardActive, Reachable: true, Messages: new(int64)}}}, nil
+func (v shardView) List(context.Context) (adminapi.ShardList, error) {
+	return adminapi.ShardList{Shard: v.shard, Shards: []adminapi.Shard{{State: adminapi.ShardActive, Reachable: true, Messages: new(int64)}}}, nil
 }
 
 func (v shardView) Add(_ context.Context, shard int) error {
@@ -51,10 +52,10 @@ func (v shardView) Drain(_ context.Context, shard int) error {
 	return nil
 }
 
-func (v shardView) Confirm(ctx context.Context, shard int, apply bool, preview string) (admin.ShardConfirmation, error) {
+func (v shardView) Confirm(ctx context.Context, shard int, apply bool, preview string) (adminapi.ShardConfirmation, error) {
 	v.changes = append(v.changes, "confirm "+preview)
 	effects, err := v.Shard(v.shard).Router.Confirm(ctx, shard, apply, preview)
-	return admin.ShardConfirmation{Effects: effects, Preview: router.PreviewID(effects)}, err
+	return adminapi.ShardConfirmation{Effects: effects, Preview: router.PreviewID(effects)}, err
 }
 
 func (v shardView) Suspended() bool { return v.Shard(v.shard).Router.Suspended() != nil }
@@ -106,7 +107,7 @@ func TestShardChangesAreValidated(t *testing.T) {
 	start(t).wantError(404, "no_cluster", "POST", "/api/v1/shards/1/drain", "")
 	c := startShards(t, 1)
 	n := c.nodes[0]
-	n.want(200, "GET", "/api/v1/shards", "", new(admin.ShardList))
+	n.want(200, "GET", "/api/v1/shards", "", new(adminapi.ShardList))
 	n.want(204, "POST", "/api/v1/shards", `{"shard":2}`, nil)
 	n.want(204, "POST", "/api/v1/shards/2/drain", "", nil)
 	for _, body := range []string{`{}`, `{"shard":-1}`, `{"shard":65536}`} {
@@ -131,8 +132,8 @@ func TestSuspendedShardReportsPartialCountsUntilItIsConfirmed(t *testing.T) {
 		method    string
 		suspended bool
 	}{{"GET", true}, {"POST", true}, {"POST", false}} {
-		var q admin.Queue
-		var out admin.ShardConfirmation
+		var q adminapi.Queue
+		var out adminapi.ShardConfirmation
 		n.want(200, "GET", "/api/v1/queues/q", "", &q)
 		n.want(200, step.method, "/api/v1/shards/1/resume"+query, "", &out)
 		query = "?preview=" + out.Preview
@@ -159,7 +160,7 @@ func TestCountsCoverAllShardsOrAreMarkedPartial(t *testing.T) {
 	}
 	check := func(n *node, wantQueues, wantOverview string) {
 		t.Helper()
-		var list admin.QueueList
+		var list adminapi.QueueList
 		n.want(200, "GET", "/api/v1/queues", "", &list)
 		got := ""
 		for _, q := range list.Queues {
@@ -168,7 +169,7 @@ func TestCountsCoverAllShardsOrAreMarkedPartial(t *testing.T) {
 		if got != wantQueues {
 			t.Errorf("queues = %q, want %q", got, wantQueues)
 		}
-		var o admin.Overview
+		var o adminapi.Overview
 		n.want(200, "GET", "/api/v1/overview?limit=2", "", &o)
 		if got = fmt.Sprintln(o.Queues, o.Messages, o.Largest[0].Name, o.Largest[1].Name, o.Others, o.Partial); got != wantOverview+"\n" {
 			t.Errorf("overview = %q, want %q", got, wantOverview)
@@ -193,10 +194,10 @@ func TestQueueHasCountsForEachReachablePartition(t *testing.T) {
 	if err := errors.Join(sendErr, err); err != nil {
 		t.Fatal(err)
 	}
-	await := func(want ...admin.PartitionCounts) {
+	await := func(want ...adminapi.PartitionCounts) {
 		t.Helper()
 		for began := time.Now(); ; time.Sleep(2 * time.Millisecond) { // a busy machine can make a shard stall
-			var q admin.Queue
+			var q adminapi.Queue
 			c.nodes[1].want(200, "GET", "/api/v1/queues/q", "", &q)
 			if slices.Equal(q.Placement.Counts, want) {
 				return
@@ -206,7 +207,7 @@ func TestQueueHasCountsForEachReachablePartition(t *testing.T) {
 			}
 		}
 	}
-	all := []admin.PartitionCounts{{}, {Shard: 1, Messages: 1, Ready: 1}, {Shard: 2, Messages: 6, Ready: 3, InFlight: 2, Delayed: 1}}
+	all := []adminapi.PartitionCounts{{}, {Shard: 1, Messages: 1, Ready: 1}, {Shard: 2, Messages: 6, Ready: 3, InFlight: 2, Delayed: 1}}
 	await(all...)
 	c.Network.Cut(1, 0)
 	await(all[1:]...)
@@ -224,7 +225,7 @@ func TestQueueMetricsOfShardsCanBeSummed(t *testing.T) {
 			t.Errorf("shard %d must report %s, and the queue home only if it has a partition:\n%s", shard, want, body)
 		}
 	}
-	var history admin.History[admin.NodeSample]
+	var history adminapi.History[adminapi.NodeSample]
 	c.nodes[1].want(200, "GET", "/api/v1/history", "", &history)
 	if history.Shard == nil || *history.Shard != 1 {
 		t.Errorf("the history of shard 1 is not labeled: %+v", history)
@@ -235,7 +236,7 @@ func TestConnectionsOfAllShardsAreManagedFromOne(t *testing.T) {
 	c := startShards(t, 3)
 	n, got := c.nodes[1], ""
 	for after, more := "", true; more; more = after != "" {
-		var page admin.ConnectionList
+		var page adminapi.ConnectionList
 		n.want(200, "GET", fmt.Sprint("/api/v1/connections?limit=4&after=", after), "", &page)
 		for _, conn := range page.Connections {
 			got += fmt.Sprintf("%d@%d/%d ", conn.ID, *conn.Shard, page.Total)
@@ -245,13 +246,13 @@ func TestConnectionsOfAllShardsAreManagedFromOne(t *testing.T) {
 	if want := "1@0/6 2@1/6 3@2/6 101@0/6 102@1/6 103@2/6 "; got != want {
 		t.Errorf("connections = %q, want %q", got, want)
 	}
-	n.want(200, "GET", "/api/v1/connections/3", "", new(admin.Connection))
+	n.want(200, "GET", "/api/v1/connections/3", "", new(adminapi.Connection))
 	n.wantError(404, "no_connection", "DELETE", "/api/v1/connections/9", "")
 	n.want(204, "DELETE", "/api/v1/connections/103", "", nil)
 	if closed := c.clients[5].closed.Load(); closed != 1 {
 		t.Errorf("the connection on shard 2 was closed %d times, want 1", closed)
 	}
-	var all admin.ClosedConnections
+	var all adminapi.ClosedConnections
 	n.want(200, "DELETE", "/api/v1/connections?user=ann", "", &all)
 	if all.Closed != 6 {
 		t.Errorf("closed %d connections, want 6", all.Closed)
@@ -259,7 +260,7 @@ func TestConnectionsOfAllShardsAreManagedFromOne(t *testing.T) {
 
 	c.Network.Cut(1, 2)
 	c.AwaitLink(1, 2, false)
-	var list admin.ConnectionList
+	var list adminapi.ConnectionList
 	n.want(200, "GET", "/api/v1/connections", "", &list)
 	if list.Total != 4 || !slices.Equal(list.MissingShards, []int{2}) {
 		t.Errorf("list = %+v, want 4 connections and shard 2 missing", list)

@@ -10,10 +10,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/leasemq/broker/frontends/admin/internal/jolokia"
+	"github.com/leasemq/broker/internal/adminapi"
 )
-
-// CodeStandby is the Error.Code with which a standby on a shared directory responds to every API request.
-const CodeStandby = "standby"
 
 // maxStandbyBodyBytes is small, because the clients of a standby are anonymous.
 const maxStandbyBodyBytes = 4 << 10
@@ -52,7 +50,7 @@ func serveStandbyJolokia(w http.ResponseWriter, r *http.Request) {
 
 func refuseAsStandby(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Retry-After", "1")
-	writeError(w, http.StatusServiceUnavailable, Error{Code: CodeStandby, Message: errStandby.Error()})
+	writeError(w, http.StatusServiceUnavailable, adminapi.Error{Code: adminapi.CodeStandby, Message: errStandby.Error()})
 }
 
 // standbySource is the jolokia.Source of a node that has no store.

@@ -18,17 +18,18 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // maxPreviewTime limits the count of a dry run, so that the response arrives before a relay or client gives up.
 const maxPreviewTime = 20 * time.Second
 
 func (a *backend) startTask(r *http.Request, b []byte) (int, any, error) {
-	var req TaskRequest
+	var req adminapi.TaskRequest
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
-	o := req.options(r.PathValue("queue"))
+	o := moveOptions(&req, r.PathValue("queue"))
 	auditTask(r, &req)
 	var err error
 	switch {
@@ -59,19 +60,19 @@ func (a *backend) startTask(r *http.Request, b []byte) (int, any, error) {
 	return http.StatusCreated, apiTask(&t), nil
 }
 
-func (req *TaskRequest) options(source string) core.MoveOptions {
+func moveOptions(req *adminapi.TaskRequest, source string) core.MoveOptions {
 	o := core.MoveOptions{
 		Source: source, Destination: req.Destination, Rate: req.Rate, SkipUnroutable: true, Limit: req.Count, Delete: req.Delete,
 	}
 	if req.Filter != nil {
-		o.Filter = req.Filter.filter()
+		o.Filter = req.Filter.Core()
 	}
 	return o
 }
 
 // checkSelection refuses a request whose body has an empty condition, such as the "id": [] of a script whose search
 // found nothing. Ignoring the condition would widen the selection.
-func checkSelection(body []byte, req *TaskRequest) error {
+func checkSelection(body []byte, req *adminapi.TaskRequest) error {
 	var given, effective map[string]any
 	encoded, _ := json.Marshal(req) // omits the empty members
 	if err := cmp.Or(json.Unmarshal(body, &given), json.Unmarshal(encoded, &effective)); err != nil {
@@ -94,7 +95,7 @@ func checkSelection(body []byte, req *TaskRequest) error {
 }
 
 // auditTask describes the request for the audit log.
-func auditTask(r *http.Request, req *TaskRequest) {
+func auditTask(r *http.Request, req *adminapi.TaskRequest) {
 	c := callerOf(r)
 	if req.DryRun {
 		// The number of matches reveals what the messages contain, as a search does.
@@ -115,7 +116,7 @@ func auditTask(r *http.Request, req *TaskRequest) {
 
 // previewTask counts the messages that a task would take. It fails if one of the filter's IDs matches no message.
 // Unless countAll is set, it stops once it has found every ID.
-func (a *backend) previewTask(ctx context.Context, o *core.MoveOptions, countAll bool) (preview TaskPreview, _ error) {
+func (a *backend) previewTask(ctx context.Context, o *core.MoveOptions, countAll bool) (preview adminapi.TaskPreview, _ error) {
 	search := core.SearchOptions{Filter: o.Filter, Limit: maxMessages, Count: len(o.Filter.IDs) == 0}
 	if o.Filter.IsZero() {
 		q, err := a.client.Queue(ctx, o.Source)
@@ -177,7 +178,7 @@ func (a *backend) listTasks(r *http.Request) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	list := TaskList{Tasks: make([]Task, len(tasks))}
+	list := adminapi.TaskList{Tasks: make([]adminapi.Task, len(tasks))}
 	for i := range tasks {
 		list.Tasks[i] = apiTask(&tasks[i])
 	}
@@ -200,21 +201,21 @@ func (a *backend) cancelTask(r *http.Request) (int, any, error) {
 			return http.StatusOK, taskProgress(&t), nil
 		}
 	}
-	return http.StatusOK, TaskProgress{Action: "move", Moved: moved}, err // too old to be listed
+	return http.StatusOK, adminapi.TaskProgress{Action: "move", Moved: moved}, err // too old to be listed
 }
 
-func taskProgress(t *core.MoveTask) TaskProgress {
+func taskProgress(t *core.MoveTask) adminapi.TaskProgress {
 	switch {
 	case t.Delete:
-		return TaskProgress{Action: "delete", Deleted: t.Moved}
+		return adminapi.TaskProgress{Action: "delete", Deleted: t.Moved}
 	case t.Destination == "":
-		return TaskProgress{Action: "redrive", Moved: t.Moved}
+		return adminapi.TaskProgress{Action: "redrive", Moved: t.Moved}
 	}
-	return TaskProgress{Action: "move", Moved: t.Moved}
+	return adminapi.TaskProgress{Action: "move", Moved: t.Moved}
 }
 
-func apiTask(t *core.MoveTask) Task {
-	return Task{
+func apiTask(t *core.MoveTask) adminapi.Task {
+	return adminapi.Task{
 		TaskProgress: taskProgress(t),
 		ID:           strconv.FormatUint(uint64(t.ID), 16),
 		Source:       t.Source,

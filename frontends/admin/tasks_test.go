@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func TestMovesAreStartedListedAndCancelled(t *testing.T) {
@@ -20,18 +21,18 @@ func TestMovesAreStartedListedAndCancelled(t *testing.T) {
 	n.create("to", "")
 	n.want(200, "POST", admin.QueuePath("from", "messages"), `{"messages":[{"body":"a"},{"body":"b"},{"body":"c"}]}`, nil)
 	moves := admin.QueuePath("from", "tasks")
-	var list admin.TaskList
+	var list adminapi.TaskList
 	n.want(200, "GET", moves, "", &list)
 	if len(list.Tasks) != 0 {
 		t.Errorf("initial moves = %+v, want none", list.Tasks)
 	}
-	var started admin.Task
+	var started adminapi.Task
 	n.want(201, "POST", moves, `{"destination":"to","rate":1}`, &started)
 	if started.ID == "" || started.Source != "from" || started.Destination != "to" || started.Rate != 1 || started.State != "running" || started.Total != 3 || started.StartedAt.IsZero() {
 		t.Errorf("started move task = %+v, want a running task for 3 messages that matches the request", started)
 	}
 	n.wantError(409, "task_active", "POST", moves, `{"destination":"to"}`)
-	var cancelled admin.TaskProgress
+	var cancelled adminapi.TaskProgress
 	n.want(200, "DELETE", moves+"/"+started.ID, "", &cancelled)
 	if cancelled.Moved > 1 {
 		t.Errorf("moved %d messages before cancellation, want at most 1 at a rate of 1 per second", cancelled.Moved)
@@ -114,12 +115,12 @@ func TestDryRunIsNotAuditedAsADeletion(t *testing.T) {
 	n.create("q", "")
 	n.want(200, "POST", admin.QueuePath("q", "messages"), `{"messages":[{"body":"secret 1"},{"body":"b"},{"body":"secret 2"}]}`, nil)
 	moves := admin.QueuePath("q", "tasks")
-	var preview admin.TaskPreview
+	var preview adminapi.TaskPreview
 	n.want(200, "POST", moves, `{"delete":true,"filter":{"text":"secret"},"dry_run":true}`, &preview)
 	if preview.Matched != 2 {
 		t.Errorf("the dry run returned %+v, want 2 matches", preview)
 	}
-	var task admin.Task
+	var task adminapi.Task
 	n.want(201, "POST", moves, `{"delete":true,"filter":{"text":"secret"}}`, &task)
 	if task.Action != "delete" || !task.Filtered || task.ToExamine != 3 {
 		t.Errorf("got %+v, want a filtered deletion that examines 3 messages", task)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 const (
@@ -21,7 +22,7 @@ const (
 )
 
 func (a *backend) listBindings(r *http.Request) (int, any, error) {
-	p, err := newPager[Binding](r, maxBindings, "stored", "filter", "queue")
+	p, err := newPager[adminapi.Binding](r, maxBindings, "stored", "filter", "queue")
 	if err != nil {
 		return 0, nil, err
 	}
@@ -53,7 +54,7 @@ func (a *backend) listBindings(r *http.Request) (int, any, error) {
 		}
 		more = more && len(got) == size
 	}
-	var list BindingList
+	var list adminapi.BindingList
 	list.Bindings, list.Next = p.page()
 	return http.StatusOK, list, nil
 }
@@ -70,7 +71,7 @@ func bindingKey(b *core.Binding, order, cursor string) listKey {
 }
 
 func (a *backend) bind(r *http.Request, b []byte) (int, any, error) {
-	var req BindRequest
+	var req adminapi.BindRequest
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
@@ -100,7 +101,7 @@ func (a *backend) unbind(r *http.Request) (int, any, error) {
 }
 
 func (a *backend) publishTopic(r *http.Request, b []byte) (int, any, error) {
-	var req TopicRequest
+	var req adminapi.TopicRequest
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
@@ -116,9 +117,9 @@ func (a *backend) publishTopic(r *http.Request, b []byte) (int, any, error) {
 	if err != nil {
 		return 0, nil, withTopicName(err, req.Topic)
 	}
-	res := TopicResponse{Messages: make([]TopicPublished, len(out))}
+	res := adminapi.TopicResponse{Messages: make([]adminapi.TopicPublished, len(out))}
 	for i, p := range out {
-		res.Messages[i] = TopicPublished{ID: msgs[i].ID.String(), Queues: p.Matched, Full: p.Full, TooLarge: p.TooLarge}
+		res.Messages[i] = adminapi.TopicPublished{ID: msgs[i].ID.String(), Queues: p.Matched, Full: p.Full, TooLarge: p.TooLarge}
 	}
 	return http.StatusOK, res, nil
 }
@@ -141,7 +142,7 @@ func (a *backend) listRetained(r *http.Request) (int, any, error) {
 }
 
 // retainedPage reads up to limit retained messages, and fewer if memory is short.
-func (a *backend) retainedPage(ctx context.Context, memory *chargedWriter, filter, after string, limit int) (list RetainedList, err error) {
+func (a *backend) retainedPage(ctx context.Context, memory *chargedWriter, filter, after string, limit int) (list adminapi.RetainedList, err error) {
 	size, more := 0, false
 	err = a.client.RetainedAfter(ctx, filter, after, func(topic string, m *core.Stored) bool {
 		fits := len(list.Retained) < limit && size+len(m.Body) <= maxResponseBytes && memory.grantMessage(int64(m.SizeBytes()))
@@ -150,7 +151,7 @@ func (a *backend) retainedPage(ctx context.Context, memory *chargedWriter, filte
 			return false
 		}
 		size += len(m.Body)
-		list.Retained = append(list.Retained, Retained{Topic: topic, Message: apiMessage(m, core.MessageState{})})
+		list.Retained = append(list.Retained, adminapi.Retained{Topic: topic, Message: apiMessage(m, core.MessageState{})})
 		return true
 	})
 	if more {
@@ -167,7 +168,7 @@ func (a *backend) deleteRetained(r *http.Request) (int, any, error) {
 		return 0, nil, err
 	}
 	callerOf(r).dryRun = dryRun
-	var out RetainedDeleted
+	var out adminapi.RetainedDeleted
 	var topics []string
 	size := 0
 	err = a.client.RetainedAfter(r.Context(), filter, r.URL.Query().Get("after"), func(topic string, m *core.Stored) bool {
@@ -186,8 +187,8 @@ func (a *backend) deleteRetained(r *http.Request) (int, any, error) {
 	return http.StatusOK, out, err
 }
 
-func apiBinding(b *core.Binding) Binding {
-	return Binding{
+func apiBinding(b *core.Binding) adminapi.Binding {
+	return adminapi.Binding{
 		Filter: b.Filter, Queue: b.Queue, Origin: enumName(b.Origin, originNames()),
 		NoLocal: b.Options.NoLocal, Selector: b.Options.Selector,
 	}

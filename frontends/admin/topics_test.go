@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
@@ -25,7 +26,7 @@ func (n *node) bind(filter, queue string) {
 func (n *node) bindings(query string) []string {
 	out := []string{}
 	for after := ""; ; {
-		var list admin.BindingList
+		var list adminapi.BindingList
 		n.want(200, "GET", bindingsPath+"?"+query+"&after="+url.QueryEscape(after), "", &list)
 		for _, b := range list.Bindings {
 			if b.Origin != "admin" {
@@ -53,13 +54,13 @@ func TestTopicReachesBoundQueues(t *testing.T) {
 	if got, want := n.bindings("queue=a&limit=1"), []string{"+/new a", "orders/# a"}; !slices.Equal(got, want) {
 		t.Errorf("bindings of queue a = %q, want %q", got, want)
 	}
-	var res admin.TopicResponse
+	var res adminapi.TopicResponse
 	n.want(200, "POST", topicsPath, `{"topic":"orders/new","messages":[{"body":"one"},{"body":"two"}]}`, &res)
 	if len(res.Messages) != 2 || res.Messages[0].Queues != 2 || res.Messages[1].Queues != 2 {
 		t.Fatalf("publish response = %+v, want 2 messages, each routed to 2 queues", res)
 	}
 	for _, queue := range []string{"a", "b/c"} {
-		var list admin.MessageList
+		var list adminapi.MessageList
 		n.want(200, "GET", admin.QueuePath(queue, "messages"), "", &list)
 		if len(list.Messages) != 2 || list.Messages[0].ID != res.Messages[0].ID || list.Messages[0].Topic != "orders/new" || list.Messages[1].Body != "two" {
 			t.Errorf("queue %s holds %+v, want the published messages %+v", queue, list, res)
@@ -78,7 +79,7 @@ func TestFullQueueFailsTopicPublish(t *testing.T) {
 	n := start(t)
 	n.create("q", `"max_messages":1`)
 	n.bind("t", "q")
-	var res admin.TopicResponse
+	var res adminapi.TopicResponse
 	n.want(200, "POST", topicsPath, `{"topic":"t","messages":[{"body":"one"}]}`, &res)
 	n.want(507, "POST", topicsPath, `{"topic":"t","messages":[{"body":"two"}]}`, nil)
 }
@@ -91,7 +92,7 @@ func TestRetainedValues(t *testing.T) {
 	read := func(query string) []string {
 		out := []string{}
 		for after := ""; ; {
-			var list admin.RetainedList
+			var list adminapi.RetainedList
 			n.want(200, "GET", retainedPath+"?limit=1&"+query+"&after="+url.QueryEscape(after), "", &list)
 			for _, v := range list.Retained {
 				if v.Message.Body != "of "+v.Topic || v.Message.Topic != v.Topic || len(v.Message.Attributes) != 1 {
@@ -119,7 +120,7 @@ func TestRetainedPageHasByteLimit(t *testing.T) {
 	for _, topic := range []string{"a", "b"} {
 		n.want(200, "POST", topicsPath, fmt.Sprintf(`{"topic":%q,"retain":true,"messages":[{"body":%q}]}`, topic, body), nil)
 	}
-	var list admin.RetainedList
+	var list adminapi.RetainedList
 	n.want(200, "GET", retainedPath, "", &list)
 	if len(list.Retained) != 1 || list.Next != "a" {
 		t.Errorf("got %d messages and cursor %q, want 1 message and cursor \"a\"", len(list.Retained), list.Next)
@@ -157,7 +158,7 @@ func TestInvalidTopicRequests(t *testing.T) {
 	} {
 		n.wantError(c.status, c.code, c.method, c.path, c.body)
 	}
-	var e admin.ErrorResponse
+	var e adminapi.ErrorResponse
 	n.want(400, "POST", topicsPath, `{"topic":"a/+","messages":[{"body":"x"}]}`, &e)
 	if got, want := e.Error.Message, `topic or filter is not valid: "a/+"`; got != want {
 		t.Errorf("the message is %q, want %q", got, want)

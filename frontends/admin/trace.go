@@ -15,31 +15,15 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/activity"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/wait"
 )
 
-// Limits of connection traces.
 const (
-	DefaultTraceDuration = time.Minute
-	MaxTraceDuration     = time.Hour
-
 	maxTraces       = 8
 	maxUserTraces   = 4
 	traceRetryPause = 500 * time.Millisecond // between attempts to reach another shard
 )
-
-// TraceEvent is something that a traced client did, or that happened to it.
-type TraceEvent activity.Event
-
-// TraceLine is one line of a connection trace. A line without any field is a heartbeat; see [WatchHeartbeat].
-type TraceLine struct {
-	Event  *TraceEvent `json:"event,omitempty"`
-	Missed int64       `json:"missed,omitzero"`  // number of events that were dropped here because the reader is too slow
-	Shard  *int        `json:"shard,omitempty"`  // of Event or Missed; nil with one shard
-	Notice string      `json:"notice,omitempty"` // a shard's events are being missed, or are complete again
-	Done   bool        `json:"done,omitzero"`    // the duration has elapsed, or the selected connection has ended
-	Error  *Error      `json:"error,omitempty"`  // why the trace has ended early
-}
 
 func parseTraceQuery(q url.Values) (f activity.Filter, duration time.Duration, err error) {
 	f.User, f.ClientID = q.Get("user"), q.Get("client_id")
@@ -51,8 +35,8 @@ func parseTraceQuery(q url.Values) (f activity.Filter, duration time.Duration, e
 	if f == (activity.Filter{}) || q.Has("user") && f.User == "" || q.Has("client_id") && f.ClientID == "" {
 		return f, 0, fmt.Errorf("%w: select the clients to trace with a non-empty user, client_id or connection", errBadRequest)
 	}
-	duration, err = time.ParseDuration(cmp.Or(q.Get("duration"), DefaultTraceDuration.String()))
-	if err != nil || duration <= 0 || duration > MaxTraceDuration {
+	duration, err = time.ParseDuration(cmp.Or(q.Get("duration"), adminapi.DefaultTraceDuration.String()))
+	if err != nil || duration <= 0 || duration > adminapi.MaxTraceDuration {
 		return f, 0, fmt.Errorf("%w: the duration must be positive and at most 1h, such as 30s", errBadRequest)
 	}
 	return f, duration, nil
@@ -65,7 +49,7 @@ func (s *Server) traceConnections(w http.ResponseWriter, r *http.Request) {
 		s.relay(w, r)
 		return
 	}
-	t := &traceStream{backend: a, shard: a.ownShard(), w: w, remote: make(chan TraceLine), followed: map[int]bool{}}
+	t := &traceStream{backend: a, shard: a.ownShard(), w: w, remote: make(chan adminapi.TraceLine), followed: map[int]bool{}}
 	a.release() // a trace does not use the engine, and must not delay a handover
 	user := callerOf(r).principal.Name
 	filter, duration, err := parseTraceQuery(r.URL.Query())
@@ -87,11 +71,11 @@ func (s *Server) traceConnections(w http.ResponseWriter, r *http.Request) {
 	defer t.followers.Wait()
 	defer cancel()
 	t.r = r.WithContext(ctx)
-	defer time.AfterFunc(duration+WatchHeartbeat, func() { expireWrites(r) }).Stop() // in case the client stops reading
-	last := TraceLine{Done: true}
+	defer time.AfterFunc(duration+adminapi.WatchHeartbeat, func() { expireWrites(r) }).Stop() // in case the client stops reading
+	last := adminapi.TraceLine{Done: true}
 	if err := t.run(duration); err != nil {
 		_, e := mapError(err)
-		last = TraceLine{Error: &e}
+		last = adminapi.TraceLine{Error: &e}
 	}
 	_, _ = w.Write(jsonLine(last)) // the client may have left
 }
@@ -107,13 +91,13 @@ type traceStream struct {
 	oneConnection bool // the first disconnect ends the trace
 	done          bool
 
-	remote    chan TraceLine
+	remote    chan adminapi.TraceLine
 	followed  map[int]bool // by shard
 	followers sync.WaitGroup
 }
 
 func (t *traceStream) run(duration time.Duration) (err error) {
-	end, heartbeat := time.After(duration), time.Tick(WatchHeartbeat)
+	end, heartbeat := time.After(duration), time.Tick(adminapi.WatchHeartbeat)
 	t.followNewShards() // first, so that the response means that every reachable shard is tracing
 	setStreamHeaders(t.w)
 	t.w.WriteHeader(http.StatusOK)
@@ -128,7 +112,7 @@ func (t *traceStream) run(duration time.Duration) (err error) {
 			err = t.send(line)
 		case <-heartbeat:
 			t.followNewShards()
-			err = t.send(TraceLine{})
+			err = t.send(adminapi.TraceLine{})
 		case <-end:
 			return t.sendLocal()
 		case <-t.backend.idle:
@@ -143,17 +127,17 @@ func (t *traceStream) run(duration time.Duration) (err error) {
 func (t *traceStream) sendLocal() error {
 	events, missed := t.local.Take()
 	for i := range events {
-		if err := t.send(TraceLine{Event: (*TraceEvent)(&events[i]), Shard: t.shard}); err != nil {
+		if err := t.send(adminapi.TraceLine{Event: (*adminapi.TraceEvent)(&events[i]), Shard: t.shard}); err != nil {
 			return err
 		}
 	}
 	if missed > 0 {
-		return t.send(TraceLine{Missed: missed, Shard: t.shard})
+		return t.send(adminapi.TraceLine{Missed: missed, Shard: t.shard})
 	}
 	return nil
 }
 
-func (t *traceStream) send(line TraceLine) error {
+func (t *traceStream) send(line adminapi.TraceLine) error {
 	if err := context.Cause(t.r.Context()); err != nil {
 		return err
 	}
@@ -186,14 +170,14 @@ func (t *traceStream) follow(shard int, attempted func()) {
 		done := t.readShard(shard, func() {
 			attempted()
 			if missing {
-				t.forward(TraceLine{Notice: fmt.Sprintf("tracing shard %d again", shard)})
+				t.forward(adminapi.TraceLine{Notice: fmt.Sprintf("tracing shard %d again", shard)})
 			}
 			missing = false
 		})
 		attempted()
 		if !done && !missing {
 			missing = true
-			t.forward(TraceLine{Notice: fmt.Sprintf("shard %d is unavailable, so the events of its clients are being missed", shard)})
+			t.forward(adminapi.TraceLine{Notice: fmt.Sprintf("shard %d is unavailable, so the events of its clients are being missed", shard)})
 		}
 		if done || !wait.For(t.r.Context().Done(), traceRetryPause) {
 			return
@@ -222,8 +206,8 @@ func (t *traceStream) readShard(shard int, started func()) (done bool) {
 	silence.Stop()
 	started()
 	for lines := bufio.NewScanner(res.Body); ; {
-		var line TraceLine
-		silence.Reset(2 * WatchHeartbeat)
+		var line adminapi.TraceLine
+		silence.Reset(2 * adminapi.WatchHeartbeat)
 		if !lines.Scan() || json.Unmarshal(lines.Bytes(), &line) != nil || line.Done {
 			return line.Done
 		}
@@ -234,7 +218,7 @@ func (t *traceStream) readShard(shard int, started func()) (done bool) {
 	}
 }
 
-func (t *traceStream) forward(line TraceLine) {
+func (t *traceStream) forward(line adminapi.TraceLine) {
 	select {
 	case t.remote <- line:
 	case <-t.r.Context().Done():

@@ -7,24 +7,8 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/traffic"
+	"github.com/leasemq/broker/internal/adminapi"
 )
-
-// ConnectionTraffic holds the counts of a connection since it was opened, from the broker's point of view; see
-// [traffic.Kind]. The rates are per second, over the last 10 to 20 seconds.
-type ConnectionTraffic struct {
-	Received      int64   `json:"received"`
-	Refused       int64   `json:"refused"`
-	Delivered     int64   `json:"delivered"`
-	Acknowledged  int64   `json:"acknowledged"`
-	Rejected      int64   `json:"rejected"`
-	Errors        int64   `json:"errors"`
-	BytesIn       int64   `json:"bytes_in"`
-	BytesOut      int64   `json:"bytes_out"`
-	ReceivedRate  float64 `json:"received_rate"`
-	DeliveredRate float64 `json:"delivered_rate"`
-	BytesInRate   float64 `json:"bytes_in_rate"`
-	BytesOutRate  float64 `json:"bytes_out_rate"`
-}
 
 // trafficCounts holds those counts of a connection that have a rate.
 type trafficCounts struct {
@@ -59,7 +43,7 @@ func (m *trafficMeter) sample(conns []Conn) {
 	m.older, m.newer = m.newer, s
 }
 
-func (m *trafficMeter) describe(c Conn) ConnectionTraffic {
+func (m *trafficMeter) describe(c Conn) adminapi.ConnectionTraffic {
 	m.mu.Lock()
 	older := m.older
 	m.mu.Unlock()
@@ -68,7 +52,7 @@ func (m *trafficMeter) describe(c Conn) ConnectionTraffic {
 		before, since = older.counts[i], older.at
 	}
 	t, now, seconds := c.Traffic(), countsOf(c), max(time.Since(since).Seconds(), 1)
-	return ConnectionTraffic{
+	return adminapi.ConnectionTraffic{
 		Received: now.received, Delivered: now.delivered, BytesIn: now.bytesIn, BytesOut: now.bytesOut,
 		Refused: t.Load(traffic.Refused), Acknowledged: t.Load(traffic.Acknowledged), Rejected: t.Load(traffic.Rejected), Errors: t.Load(traffic.Errors),
 		ReceivedRate:  float64(now.received-before.received) / seconds,

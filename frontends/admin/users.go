@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
 )
 
@@ -17,8 +18,8 @@ func userKinds() []definitions.Kind {
 }
 
 // user describes a name. The result has no source if nothing is defined for the name.
-func (d definitionsAPI) user(name string) User {
-	u := User{Name: name}
+func (d definitionsAPI) user(name string) adminapi.User {
+	u := adminapi.User{Name: name}
 	if e, ok := d.store.Get(definitions.KindDisabled, name); ok {
 		u.Disabled, u.Source = true, apiSource(e)
 	}
@@ -45,8 +46,8 @@ func clientName(subject string) (string, bool) {
 }
 
 func (d definitionsAPI) listUsers(r *http.Request) (any, error) {
-	users, next, err := listDefinitions(d, r, func(e definitions.Entry) User { return d.user(e.Name) }, userKinds()...)
-	return UserList{users, next}, err
+	users, next, err := listDefinitions(d, r, func(e definitions.Entry) adminapi.User { return d.user(e.Name) }, userKinds()...)
+	return adminapi.UserList{Users: users, Next: next}, err
 }
 
 func (d definitionsAPI) getUser(r *http.Request) (any, error) {
@@ -81,7 +82,7 @@ func roleOps(name, role string) []definitions.Op {
 }
 
 func (d definitionsAPI) createUser(a *backend, r *http.Request, b []byte) (any, error) {
-	var req NewUser
+	var req adminapi.NewUser
 	if err := decode(b, &req); err != nil {
 		return nil, err
 	}
@@ -96,7 +97,7 @@ func (d definitionsAPI) createUser(a *backend, r *http.Request, b []byte) (any, 
 	op.Create = true
 	ops := append([]definitions.Op{op}, roleOps(req.Name, req.Role)...)
 	if len(req.Rules) > 0 {
-		ops = append(ops, Permission{Name: "user:" + req.Name, Rules: req.Rules}.op())
+		ops = append(ops, permissionOp(adminapi.Permission{Name: "user:" + req.Name, Rules: req.Rules}))
 	}
 	before, hadRules := d.user(req.Name), d.has(definitions.KindPermission, "user:"+req.Name)
 	out, err := d.change(a, r, ops...)
@@ -112,7 +113,7 @@ func (d definitionsAPI) createUser(a *backend, r *http.Request, b []byte) (any, 
 }
 
 // warnOfNoAccess says why a new credential may not work.
-func (d definitionsAPI) warnOfNoAccess(out *Applied, name string) {
+func (d definitionsAPI) warnOfNoAccess(out *adminapi.Applied, name string) {
 	switch {
 	case d.has(definitions.KindDisabled, name):
 		out.Warnings = append(out.Warnings, "this name is disabled; see 'broker user enable'")
@@ -122,14 +123,14 @@ func (d definitionsAPI) warnOfNoAccess(out *Applied, name string) {
 }
 
 func (d definitionsAPI) updateUser(a *backend, r *http.Request, b []byte) (any, error) {
-	var req UserUpdate
+	var req adminapi.UserUpdate
 	if err := decode(b, &req); err != nil {
 		return nil, err
 	}
 	name := r.PathValue("name")
 	ops := roleOps(name, req.Role)
 	switch {
-	case req == UserUpdate{}:
+	case req == adminapi.UserUpdate{}:
 		return nil, fmt.Errorf("%w: set password, generate_password or role", errBadRequest)
 	case req.GeneratePassword && req.Password != "":
 		return nil, fmt.Errorf("%w: set either password or generate_password", errBadRequest)
@@ -264,15 +265,15 @@ func (d definitionsAPI) keyNameWarnings(changes []definitions.Entry) (warnings [
 }
 
 func (d definitionsAPI) listAccessKeys(r *http.Request) (any, error) {
-	keys, next, err := listDefinitions(d, r, func(e definitions.Entry) AccessKey {
+	keys, next, err := listDefinitions(d, r, func(e definitions.Entry) adminapi.AccessKey {
 		user := definitions.KeyUser(e)
-		return AccessKey{ID: e.Name, User: user, Disabled: d.has(definitions.KindDisabled, user), Source: apiSource(e)}
+		return adminapi.AccessKey{ID: e.Name, User: user, Disabled: d.has(definitions.KindDisabled, user), Source: apiSource(e)}
 	}, definitions.KindAccessKey)
-	return AccessKeyList{keys, next}, err
+	return adminapi.AccessKeyList{AccessKeys: keys, Next: next}, err
 }
 
-// op returns the Op that stores the key, and the secret if it had to be generated.
-func (k NewAccessKey) op() (op definitions.Op, generated string) {
+// accessKeyOp returns the Op that stores the key, and the secret if it had to be generated.
+func accessKeyOp(k adminapi.NewAccessKey) (op definitions.Op, generated string) {
 	if k.Secret == "" {
 		k.Secret = rand.Text()
 		generated = k.Secret
@@ -283,7 +284,7 @@ func (k NewAccessKey) op() (op definitions.Op, generated string) {
 }
 
 func (d definitionsAPI) createAccessKey(a *backend, r *http.Request, b []byte) (any, error) {
-	var req NewAccessKey
+	var req adminapi.NewAccessKey
 	if err := decode(b, &req); err != nil {
 		return nil, err
 	}
@@ -293,7 +294,7 @@ func (d definitionsAPI) createAccessKey(a *backend, r *http.Request, b []byte) (
 	if keepsUser {
 		req.User = definitions.KeyUser(old)
 	}
-	op, generated := req.op()
+	op, generated := accessKeyOp(req)
 	if keepsUser {
 		op.IfVersion = old.Version // do not undo a concurrent move to another user
 	}
@@ -303,15 +304,15 @@ func (d definitionsAPI) createAccessKey(a *backend, r *http.Request, b []byte) (
 	return out, err
 }
 
-func apiQuota(e definitions.Entry) Quota {
+func apiQuota(e definitions.Entry) adminapi.Quota {
 	q := definitions.Decode[definitions.Quota](e)
-	return Quota{
+	return adminapi.Quota{
 		Name: e.Name, Connections: q.Connections, Queues: q.Queues, Subscriptions: q.Subscriptions,
-		RetainedSize: (*ByteSize)(q.RetainedSize), PublishRate: q.PublishRate, Fanout: q.Fanout, Source: versionedSource(e),
+		RetainedSize: (*adminapi.ByteSize)(q.RetainedSize), PublishRate: q.PublishRate, Fanout: q.Fanout, Source: versionedSource(e),
 	}
 }
 
-func (q Quota) op() definitions.Op {
+func quotaOp(q adminapi.Quota) definitions.Op {
 	return definitions.Put(definitions.KindQuota, q.Name, definitions.Quota{
 		Connections: q.Connections, Queues: q.Queues, Subscriptions: q.Subscriptions,
 		RetainedSize: (*int64)(q.RetainedSize), PublishRate: q.PublishRate, Fanout: q.Fanout,
@@ -320,13 +321,13 @@ func (q Quota) op() definitions.Op {
 
 func (d definitionsAPI) listQuotas(r *http.Request) (any, error) {
 	quotas, next, err := listDefinitions(d, r, apiQuota, definitions.KindQuota)
-	return QuotaList{quotas, next}, err
+	return adminapi.QuotaList{Quotas: quotas, Next: next}, err
 }
 
 func (d definitionsAPI) putQuota(a *backend, r *http.Request, b []byte) (any, error) {
-	var q Quota
+	var q adminapi.Quota
 	if err := decodeNamed(r, b, &q, &q.Name); err != nil {
 		return nil, err
 	}
-	return d.put(a, r, q.op())
+	return d.put(a, r, quotaOp(q))
 }

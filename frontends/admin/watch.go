@@ -10,26 +10,16 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/tap"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // Limits of topic watchers.
 const (
 	maxWatchers     = 32
 	maxUserWatchers = 8
-	// WatchHeartbeat is the longest pause between two lines of a topic watch. After a much longer silence, a client can
-	// assume that the connection is lost.
-	WatchHeartbeat = 5 * time.Second
 	// lastLineWait is how long a stream that must end waits for a client that is not reading.
 	lastLineWait = 100 * time.Millisecond
 )
-
-// WatchEvent is one line of a topic watch. An event without any field is a heartbeat.
-type WatchEvent struct {
-	Message  *Message `json:"message,omitempty"`
-	Retained bool     `json:"retained,omitzero"` // Message was retained before the watch began
-	Missed   int64    `json:"missed,omitzero"`   // number of messages that were skipped here because the client is too slow
-	Error    *Error   `json:"error,omitempty"`   // why the watch has ended
-}
 
 // streaming wraps a handler whose response has no end, whether this node serves or relays it. The response has no time
 // limit. It is cut off when the listener closes or the user loses access, even if the client is not reading.
@@ -50,7 +40,7 @@ func streaming(h http.Handler) http.Handler {
 }
 
 func setStreamHeaders(w http.ResponseWriter) {
-	setContentHeaders(w, LinesContentType)
+	setContentHeaders(w, adminapi.LinesContentType)
 	w.Header().Set("X-Accel-Buffering", "no") // keeps nginx from holding the lines back
 }
 
@@ -103,12 +93,12 @@ func (s *Server) watchTopics(w http.ResponseWriter, r *http.Request) {
 	if err = out.flush(); err == nil && retained {
 		err = out.sendRetained(filter)
 	}
-	for heartbeat := time.Tick(WatchHeartbeat); err == nil; {
+	for heartbeat := time.Tick(adminapi.WatchHeartbeat); err == nil; {
 		select {
 		case <-t.Ready():
 			err = out.sendNew(t)
 		case <-heartbeat:
-			err = out.send(WatchEvent{})
+			err = out.send(adminapi.WatchEvent{})
 		case <-ctx.Done():
 		}
 		if err == nil {
@@ -119,7 +109,7 @@ func (s *Server) watchTopics(w http.ResponseWriter, r *http.Request) {
 		err = context.Cause(ctx)
 	}
 	_, e := mapError(err)
-	_, _ = w.Write(jsonLine(WatchEvent{Error: &e})) // the client may have left
+	_, _ = w.Write(jsonLine(adminapi.WatchEvent{Error: &e})) // the client may have left
 }
 
 // watcher writes the response of a topic watch.
@@ -129,7 +119,7 @@ type watcher struct {
 	r       *http.Request
 }
 
-func (o watcher) send(e WatchEvent) error {
+func (o watcher) send(e adminapi.WatchEvent) error {
 	if err := o.r.Context().Err(); err != nil {
 		return err
 	}
@@ -148,13 +138,13 @@ func (o watcher) flush() error {
 
 // sendRetained sends the retained messages. It reads them in pages, so that a slow client keeps no read open.
 func (o watcher) sendRetained(filter string) (err error) {
-	for page, more := (RetainedList{}), true; more && err == nil; more = page.Next != "" {
+	for page, more := (adminapi.RetainedList{}), true; more && err == nil; more = page.Next != "" {
 		memory := newChargedWriter(o.w, o.r)
 		if page, err = o.backend.retainedPage(o.r.Context(), memory, filter, page.Next, maxRetained); err == nil {
 			err = o.backend.client.ConfirmPrimary()
 		}
 		for i := 0; i < len(page.Retained) && err == nil; i++ {
-			err = o.send(WatchEvent{Message: &page.Retained[i].Message, Retained: true})
+			err = o.send(adminapi.WatchEvent{Message: &page.Retained[i].Message, Retained: true})
 		}
 		memory.close()
 	}
@@ -173,11 +163,11 @@ func (o watcher) sendNew(t *tap.Tap) error {
 	for i := 0; i < len(records) && err == nil; i++ {
 		var m core.Stored
 		if err = message.Decode(records[i], &m); err == nil {
-			err = o.send(WatchEvent{Message: new(apiMessage(&m, core.MessageState{}))})
+			err = o.send(adminapi.WatchEvent{Message: new(apiMessage(&m, core.MessageState{}))})
 		}
 	}
 	if err == nil && missed > 0 {
-		err = o.send(WatchEvent{Missed: missed})
+		err = o.send(adminapi.WatchEvent{Missed: missed})
 	}
 	return err
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 const watchPath = "/api/v1/topics/watch"
@@ -50,9 +51,9 @@ func (n *node) tryWatch(query string, headers ...string) (watch, int) {
 }
 
 // next returns the next event that is not a heartbeat.
-func (w watch) next() (e admin.WatchEvent) {
+func (w watch) next() (e adminapi.WatchEvent) {
 	w.t.Helper()
-	for e == (admin.WatchEvent{}) {
+	for e == (adminapi.WatchEvent{}) {
 		line, err := w.lines.ReadBytes('\n')
 		if err != nil || json.Unmarshal(line, &e) != nil {
 			w.t.Fatalf("read %.100q with the error %v, want an event", line, err)
@@ -99,7 +100,7 @@ func TestWatchShowsAcceptedMessagesWithoutRoutingThem(t *testing.T) {
 	n.want(200, "POST", topicsPath, `{"topic":"a/old","retain":true,"messages":[{"body":"0"}]}`, nil)
 	w := serve(t, nil, follows(n.base)).watch("filter=a/%23&retained=true")
 	w.expect("a/old 0 true")
-	var res admin.TopicResponse
+	var res adminapi.TopicResponse
 	n.want(200, "POST", topicsPath, `{"topic":"a/free","messages":[{"body":"1"},{"body":"2"}]}`, &res)
 	if res.Messages[0].Queues != 0 {
 		t.Errorf("a watched topic without bindings reached %d queues, want 0", res.Messages[0].Queues)
@@ -201,21 +202,21 @@ func TestRetainedMessagesAreDeletedInBoundedSteps(t *testing.T) {
 	n.engine.BlockProducers(core.ErrDiskFull)
 	for _, step := range []struct {
 		query string
-		want  admin.RetainedDeleted
+		want  adminapi.RetainedDeleted
 	}{
-		{"&dry_run=true", admin.RetainedDeleted{Deleted: 1000, Next: "1/1000"}},
-		{"", admin.RetainedDeleted{Deleted: 1000, Next: "1/1000"}},
-		{"&after=1/1000", admin.RetainedDeleted{Deleted: 1}},
-		{"", admin.RetainedDeleted{}},
+		{"&dry_run=true", adminapi.RetainedDeleted{Deleted: 1000, Next: "1/1000"}},
+		{"", adminapi.RetainedDeleted{Deleted: 1000, Next: "1/1000"}},
+		{"&after=1/1000", adminapi.RetainedDeleted{Deleted: 1}},
+		{"", adminapi.RetainedDeleted{}},
 	} {
-		var got admin.RetainedDeleted
+		var got adminapi.RetainedDeleted
 		n.want(200, "DELETE", retainedPath+"?filter=1/%2B"+step.query, "", &got)
 		if got != step.want {
 			t.Errorf("deleting with %q = %+v, want %+v", step.query, got, step.want)
 		}
 	}
-	var left admin.RetainedList
-	var q admin.Queue
+	var left adminapi.RetainedList
+	var q adminapi.Queue
 	n.want(200, "GET", retainedPath, "", &left)
 	n.want(200, "GET", admin.QueuePath("q"), "", &q)
 	if purged := n.engine.Discarded(discard.Purged); len(left.Retained) != 1 || q.Stats.Messages != 0 || purged != 1001 {

@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/status"
 )
 
@@ -146,8 +147,8 @@ func (n *Node) serveAdmin() (stop func() error) {
 	}
 }
 
-func (n *Node) describe() (d admin.Node, err error) {
-	d = admin.Node{Version: n.opts.Version, Name: n.config.Node.Name, Listeners: n.addrs, Users: n.plugins.logins.required()}
+func (n *Node) describe() (d adminapi.Node, err error) {
+	d = adminapi.Node{Version: n.opts.Version, Name: n.config.Node.Name, Listeners: n.addrs, Users: n.plugins.logins.required()}
 	d.Warnings = append(n.clockWarnings(), n.warnings()...)
 	if n.config.Clustered() {
 		d.Ack = n.config.Cluster.Ack

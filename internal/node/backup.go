@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/archive"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/fsync"
@@ -94,22 +95,22 @@ func hasStore(dir string) bool {
 }
 
 // Create implements admin.Backups.
-func (b *backups) Create(name string) (admin.Backup, error) {
+func (b *backups) Create(name string) (adminapi.Backup, error) {
 	if err := checkBackupName(name); err != nil {
-		return admin.Backup{}, err
+		return adminapi.Backup{}, err
 	}
 	b.creating.Lock()
 	defer b.creating.Unlock()
 	dir, partial := filepath.Join(b.dir, name), filepath.Join(b.dir, backupPartial)
 	if _, err := os.Lstat(dir); !errors.Is(err, fs.ErrNotExist) {
-		return admin.Backup{}, errors.Join(err, fmt.Errorf("%w: %s", admin.ErrBackupExists, name))
+		return adminapi.Backup{}, errors.Join(err, fmt.Errorf("%w: %s", admin.ErrBackupExists, name))
 	}
 	err := b.checkpoint(partial)
 	if err == nil {
 		err = errors.Join(os.Rename(partial, dir), fsync.Dir(b.dir))
 	}
 	if err != nil {
-		return admin.Backup{}, errors.Join(err, os.RemoveAll(partial))
+		return adminapi.Backup{}, errors.Join(err, os.RemoveAll(partial))
 	}
 	backup, err := b.stat(name)
 	b.log.Info("backup created", "path", backup.Path, "bytes", backup.Bytes)
@@ -203,12 +204,12 @@ func makeStandalone(dir string, log *slog.Logger) error {
 }
 
 // List implements admin.Backups.
-func (b *backups) List() ([]admin.Backup, error) {
+func (b *backups) List() ([]adminapi.Backup, error) {
 	found, err := os.ReadDir(b.dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	var all []admin.Backup
+	var all []adminapi.Backup
 	for _, e := range found {
 		if !e.IsDir() || checkBackupName(e.Name()) != nil {
 			continue
@@ -242,18 +243,18 @@ func (b *backups) Delete(name string) error {
 }
 
 // stat describes an existing backup.
-func (b *backups) stat(name string) (admin.Backup, error) {
+func (b *backups) stat(name string) (adminapi.Backup, error) {
 	path, err := filepath.Abs(filepath.Join(b.dir, name))
 	if err != nil {
-		return admin.Backup{}, err
+		return adminapi.Backup{}, err
 	}
 	info, err := os.Stat(path)
 	if err != nil {
-		return admin.Backup{}, err
+		return adminapi.Backup{}, err
 	}
-	backup := admin.Backup{Name: name, Path: path, CreatedAt: info.ModTime().UTC()}
+	backup := adminapi.Backup{Name: name, Path: path, CreatedAt: info.ModTime().UTC()}
 	if backup.Shard, _, err = readShardFile(path); err != nil {
-		return admin.Backup{}, err
+		return adminapi.Backup{}, err
 	}
 	err = filepath.WalkDir(path, func(_ string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {

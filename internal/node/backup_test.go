@@ -22,21 +22,21 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/internal/testing/tier"
 	"github.com/leasemq/broker/storage"
 )
 
 // backUp creates a named backup through the admin API.
-func backUp(t *testing.T, n *broker.Node, name string) admin.Backup {
+func backUp(t *testing.T, n *broker.Node, name string) adminapi.Backup {
 	t.Helper()
 	res, err := http.Post("http://"+n.Addr("admin")+"/api/v1/backups", "application/json", strings.NewReader(`{"name":"`+name+`"}`))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer res.Body.Close()
-	var b admin.Backup
+	var b adminapi.Backup
 	if err := json.NewDecoder(res.Body).Decode(&b); err != nil || res.StatusCode != http.StatusCreated {
 		t.Fatalf("backup %s: status %d, %v; want 201", name, res.StatusCode, err)
 	}

@@ -16,7 +16,7 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -113,8 +113,8 @@ func TestDisconnectingAStuckConsumerRequeuesItsMessages(t *testing.T) {
 	stuck := stompAs(t, n, "ann", "").exchange("SUBSCRIBE\nid:1\ndestination:/queue/orders\nack:client\nprefetch-count:50\n\n\x00", "hello")
 	awaitAdmin(t, n, "/api/v1/queues/orders", 200, `"consumers":1`)
 	awaitAdmin(t, n, "/api/v1/queues/missing/consumers", 404, "no_queue")
-	list := getAdmin[admin.ConnectionList](t, n, "queues/orders/consumers").Connections
-	if len(list) != 1 || list[0].User != "ann" || list[0].Consumers[0] != (admin.Consumer{Queue: "orders", Prefetch: 50, Unacked: 1}) {
+	list := getAdmin[adminapi.ConnectionList](t, n, "queues/orders/consumers").Connections
+	if len(list) != 1 || list[0].User != "ann" || list[0].Consumers[0] != (adminapi.Consumer{Queue: "orders", Prefetch: 50, Unacked: 1}) {
 		t.Fatalf("consumers = %+v, want only ann's subscription", list)
 	}
 	for _, query := range []string{"", "?user=", "?protocol=stomp&usr=ann", "?protocol=stomp&user=%zz"} {
@@ -160,7 +160,7 @@ func TestSessionsAreListedApartFromQueues(t *testing.T) {
 	durable.exchange("SEND\ndestination:/topic/t\n\nhello\x00", "hello")
 	var got []string
 	for after, more := "", true; more; more = after != "" {
-		page := getAdmin[admin.SessionList](t, n, "sessions?limit=1&after="+after)
+		page := getAdmin[adminapi.SessionList](t, n, "sessions?limit=1&after="+after)
 		s := page.Sessions[0]
 		got, after = append(got, fmt.Sprintf("%s %s %s %v %d", s.ID, s.User, s.ClientID, s.Topics, s.Messages)), page.Next
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/fsync"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/storage"
@@ -113,12 +114,12 @@ func (a clusterAdmin) Reseed(ctx context.Context, confirm string) error {
 	return adminError(a.node.replica.Reseed(ctx, confirm))
 }
 
-func (a clusterAdmin) Verify(ctx context.Context) (admin.ClusterVerify, error) {
+func (a clusterAdmin) Verify(ctx context.Context) (adminapi.ClusterVerify, error) {
 	digests, equal, err := a.node.replica.Verify(ctx)
-	out := admin.ClusterVerify{Equal: equal}
+	out := adminapi.ClusterVerify{Equal: equal}
 	for _, d := range digests {
 		out.Sequence = max(out.Sequence, d.At.Seq)
-		out.Nodes = append(out.Nodes, admin.ClusterDigest{Node: d.Node, Sequence: d.At.Seq, SHA256: hex.EncodeToString(d.Sum[:])})
+		out.Nodes = append(out.Nodes, adminapi.ClusterDigest{Node: d.Node, Sequence: d.At.Seq, SHA256: hex.EncodeToString(d.Sum[:])})
 	}
 	return out, adminError(err)
 }

@@ -33,7 +33,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/testing/clustertest"
@@ -381,7 +381,7 @@ func TestLaggingStandbyFetchesSnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer res.Body.Close()
-	var v admin.ClusterVerify
+	var v adminapi.ClusterVerify
 	if err := json.NewDecoder(res.Body).Decode(&v); err != nil || !v.Equal || len(v.Nodes) != 2 {
 		t.Errorf("verify = %+v, %v; want two equal stores", v, err)
 	}

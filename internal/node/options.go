@@ -11,7 +11,7 @@ import (
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/clock"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/storage"
 )
@@ -25,9 +25,9 @@ type Options struct {
 	Logger            *slog.Logger
 	Version, Revision string
 	// Reload, if set, reads the configuration again and calls Node.ReloadFrom; see admin.Options.
-	Reload func(context.Context) (admin.Reloaded, error)
+	Reload func(context.Context) (adminapi.Reloaded, error)
 	// PlanReload is like Reload, but calls Node.PlanReload.
-	PlanReload func(context.Context) (admin.ReloadPlan, error)
+	PlanReload func(context.Context) (adminapi.ReloadPlan, error)
 	// Load, if set, reads the configuration again for a [Standby].
 	Load func() (*configs.Loaded, error)
 	// OnStandby, if set, runs while the node waits for a shared directory. It must return when its context is canceled.

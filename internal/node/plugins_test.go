@@ -21,7 +21,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/testing/clustertest"
 	"github.com/leasemq/broker/internal/testing/tier"
@@ -319,7 +319,7 @@ func TestConnectionList(t *testing.T) {
 	}
 	untrack = append(untrack, a.track())
 	const rest = `,"protocol":"a","user":"ann","client_id":"c","remote":"host:1","subscriptions":2,"unacked":3,`
-	page := getAdmin[admin.ConnectionList](t, n, "connections?limit=2")
+	page := getAdmin[adminapi.ConnectionList](t, n, "connections?limit=2")
 	if len(page.Connections) != 2 || page.Total != 3 || page.Next == "" {
 		t.Fatalf("first page = %+v, want Total to be 3, and the page to list the second and the fourth connection that the test opened", page)
 	}

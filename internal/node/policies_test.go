@@ -19,8 +19,8 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/frontends/mqtt"
+	"github.com/leasemq/broker/internal/adminapi"
 	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/advisory"
@@ -36,7 +36,7 @@ func reloadPolicies(t *testing.T, n *broker.Node, policies string) error {
 // wantSetting checks a setting's value and origin, such as "5s explicit".
 func wantSetting(t *testing.T, n *broker.Node, queue, key, want string) {
 	t.Helper()
-	q := getAdmin[admin.Queue](t, n, "queues/"+url.PathEscape(queue))
+	q := getAdmin[adminapi.Queue](t, n, "queues/"+url.PathEscape(queue))
 	if got := fmt.Sprintf("%v %s", q.Effective[key], q.Origins[key]); got != want {
 		t.Errorf("setting %s of queue %s has the value and origin %q, want %q", key, queue, got, want)
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/sqs/types"
 
 	"github.com/leasemq/broker"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func TestMaxMessageSizeAppliesToTheAPIAndToEachBatchEntry(t *testing.T) {
@@ -65,7 +65,7 @@ func TestPoliciesLimitMQTTSessionsByName(t *testing.T) {
 func TestSubscriberGetsTheBufferThatItAsksForUpToTheLimit(t *testing.T) {
 	n := run(t, broker.WithFrontends("stomp"), broker.Set("policies", "[{match: t, max_messages: 500000}]"))
 	defer stompAs(t, n, "ann", "").exchange("SUBSCRIBE\nid:1\ndestination:/topic/t\nx-max-length:200000\nreceipt:r\n\n\x00", "RECEIPT").Close()
-	queue := getAdmin[admin.ConnectionList](t, n, "connections").Connections[0].Consumers[0].Queue
+	queue := getAdmin[adminapi.ConnectionList](t, n, "connections").Connections[0].Consumers[0].Queue
 	wantSetting(t, n, queue, "max_messages", "200000 explicit")
 	for policies, want := range map[string]string{
 		"[{match: t, max_messages: 500000}]":     "200000 explicit",

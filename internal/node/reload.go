@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/filewatch"
 	"github.com/leasemq/broker/internal/printable"
@@ -142,7 +142,7 @@ func (n *Node) Reload(c configs.Config) error {
 
 // ReloadFrom is like Reload for the configuration that load returns, and describes the outcome. If only a
 // part of the configuration was applied, the error is also in the result.
-func (n *Node) ReloadFrom(load func() (*configs.Loaded, error)) (result admin.Reloaded, err error) {
+func (n *Node) ReloadFrom(load func() (*configs.Loaded, error)) (result adminapi.Reloaded, err error) {
 	r := &n.reloads
 	sums := filewatch.Read(r.watched())
 	loaded, err := load()
@@ -174,7 +174,7 @@ func (n *Node) checkReloaded(c configs.Config) error {
 		checkMessageSizes(running), checkLargeMessages(c))
 }
 
-func (n *Node) reload(c configs.Config) (result admin.Reloaded, err error) {
+func (n *Node) reload(c configs.Config) (result adminapi.Reloaded, err error) {
 	for _, p := range n.plugins.all {
 		if n.config.Section(p.name) != nil && c.Section(p.name) == nil {
 			return result, fmt.Errorf("the configuration has no section for plugin %s; start from Node.Config", p.name)

@@ -12,14 +12,14 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
 )
 
 // PlanReload describes what ReloadFrom would do. It changes nothing.
-func (n *Node) PlanReload(load func() (*configs.Loaded, error)) (plan admin.ReloadPlan, err error) {
+func (n *Node) PlanReload(load func() (*configs.Loaded, error)) (plan adminapi.ReloadPlan, err error) {
 	loaded, err := load()
 	if err != nil {
 		return plan, err
@@ -64,11 +64,11 @@ func (n *Node) readNextDefinitions(c configs.Config) definitions.Files {
 }
 
 // planSettings compares c with the settings in effect, and checks the files that a reload would read.
-func (n *Node) planSettings(c configs.Config) admin.Reloaded {
+func (n *Node) planSettings(c configs.Config) adminapi.Reloaded {
 	r := &n.reloads
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	result := admin.Reloaded{Node: n.config.Node.Name}
+	result := adminapi.Reloaded{Node: n.config.Node.Name}
 	_, result.Changed, result.NeedRestart = r.merge(c, nil)
 	result.NeedRestart = r.withClusterFiles(result.NeedRestart)
 	err := n.files.check(n.config, c, n.plugins)

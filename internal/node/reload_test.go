@@ -15,7 +15,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	internal "github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/testing/tier"
@@ -37,7 +37,7 @@ func eventually(t *testing.T, what string, done func() bool) {
 }
 
 // reloadWith reloads the node with its startup settings, changed by pairs of keys and values.
-func reloadWith(t *testing.T, n *broker.Node, pairs ...string) admin.Reloaded {
+func reloadWith(t *testing.T, n *broker.Node, pairs ...string) adminapi.Reloaded {
 	t.Helper()
 	c := n.Config()
 	for i := 0; i < len(pairs); i += 2 {
@@ -85,7 +85,7 @@ func TestChangeOfDeclaredSettingIsReported(t *testing.T) {
 	}
 	set("9")
 	awaitHealth(t, n, "queue a: delay differs from the configuration")
-	if got := getAdmin[admin.Queue](t, n, "queues/a").Overridden; got["delay"] != "1s" || len(log.lines("setting=delay value=9s declared=1s")) != 1 {
+	if got := getAdmin[adminapi.Queue](t, n, "queues/a").Overridden; got["delay"] != "1s" || len(log.lines("setting=delay value=9s declared=1s")) != 1 {
 		t.Errorf("overridden = %v, want the declared delay there and in the log:\n%s", got, &log)
 	}
 	set("1")

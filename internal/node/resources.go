@@ -5,20 +5,20 @@ import (
 	"os"
 	"runtime/metrics"
 
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // resources reports the node's current use of disk space, memory and connections.
-func (n *Node) resources() (r admin.Resources) {
+func (n *Node) resources() (r adminapi.Resources) {
 	if db := n.store.db.Load(); db != nil && !n.config.Storage.InMemory {
 		m := db.Metrics()
-		r.Disk = &admin.DiskUsage{
+		r.Disk = &adminapi.DiskUsage{
 			StoreBytes: int64(m.DiskBytes), FreeBytes: int64(m.DiskFreeBytes), TotalBytes: int64(m.DiskTotalBytes),
 			LimitBytes: n.config.Storage.MaxSize, Full: m.DiskFull,
 		}
 	}
 	clients := n.memory.clients.Stats()
-	r.Memory = admin.MemoryUsage{
+	r.Memory = adminapi.MemoryUsage{
 		ResidentBytes: residentBytes(), LimitBytes: n.memory.limit, Alarm: n.memory.alarm.Load(),
 		ConnectionBytes: clients.Used, ConnectionLimitBytes: clients.Limit,
 	}

@@ -5,13 +5,13 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker"
-	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func TestResourcesDescribeTheNode(t *testing.T) {
 	n := run(t, broker.Data(t.TempDir()), broker.Set("storage.max_size", "1GiB"), broker.Set("node.memory_limit", "2GiB"))
 	stompAs(t, n, "ann", "app")
-	r := getAdmin[admin.Resources](t, n, "resources")
+	r := getAdmin[adminapi.Resources](t, n, "resources")
 	if r.Disk == nil || r.Disk.LimitBytes != 1<<30 || r.Disk.TotalBytes < r.Disk.FreeBytes || r.Disk.FreeBytes == 0 || r.Disk.Full {
 		t.Errorf("disk = %+v, want free space and a limit of 1 GiB", r.Disk)
 	}
@@ -21,7 +21,7 @@ func TestResourcesDescribeTheNode(t *testing.T) {
 	if c := r.Connections; c.Total != 1 || c.ByProtocol["stomp"] != 1 {
 		t.Errorf("connections = %+v, want one STOMP connection", c)
 	}
-	if r := getAdmin[admin.Resources](t, run(t), "resources"); r.Disk != nil {
+	if r := getAdmin[adminapi.Resources](t, run(t), "resources"); r.Disk != nil {
 		t.Errorf("disk = %+v for a node that runs in memory, want none", r.Disk)
 	}
 }

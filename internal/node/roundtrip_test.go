@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
@@ -109,7 +110,7 @@ func declaring(n *broker.Node, name string, object []byte) (configs.Config, erro
 func checkWriteBack(t *testing.T, n *broker.Node, name string) {
 	t.Helper()
 	state := func(name string) []any {
-		q := getAdmin[admin.Queue](t, n, "queues/"+name)
+		q := getAdmin[adminapi.Queue](t, n, "queues/"+name)
 		stored, err := n.Client().Queue(t.Context(), name)
 		noError(t, err)
 		return []any{q.Settings, q.Effective, queuesettings.Origins(stored.Config), stored.Config.PrefetchLimit()}

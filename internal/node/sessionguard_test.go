@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/testing/openwiretest"
 )
 
@@ -66,7 +67,7 @@ func TestOperatorCannotChangeASessionUnseen(t *testing.T) {
 	advice := map[string]string{
 		"mqtt/dev": session, "mqtt/off": session, "dsub/app/s": session, "dsub/jms/s": session, "share/g/t": shared, "temp/jms/c:1": memory,
 	}
-	for _, c := range getAdmin[admin.ConnectionList](t, n, "connections").Connections {
+	for _, c := range getAdmin[adminapi.ConnectionList](t, n, "connections").Connections {
 		for _, s := range c.Consumers {
 			if advice[s.Queue] == "" && s.Queue != "named" {
 				advice[s.Queue] = memory

@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/cluster/router"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/metric"
 )
 
@@ -31,25 +32,25 @@ func (a shardAdmin) router() (*router.Router, error) {
 }
 
 // List combines the router's status with the nodes that gossip has found.
-func (a shardAdmin) List(ctx context.Context) (admin.ShardList, error) {
+func (a shardAdmin) List(ctx context.Context) (adminapi.ShardList, error) {
 	r, err := a.router()
 	if err != nil {
-		return admin.ShardList{}, err
+		return adminapi.ShardList{}, err
 	}
 	status, err := r.Status(ctx)
 	if err != nil {
-		return admin.ShardList{}, err
+		return adminapi.ShardList{}, err
 	}
-	shards := map[int]admin.Shard{}
+	shards := map[int]adminapi.Shard{}
 	for _, s := range status.Shards {
-		out := admin.Shard{
+		out := adminapi.Shard{
 			Shard: s.Shard, State: string(s.State), Reachable: s.Reachable,
 			Suspended: s.Suspended, FailuresTolerated: s.FailuresTolerated, Problems: s.Problems,
 		}
 		if c := s.Contents; c != nil {
 			out.Partitions, out.Messages = &c.Partitions, &c.Messages
 			for _, b := range c.Largest {
-				out.Largest = append(out.Largest, admin.ShardBacklog(b))
+				out.Largest = append(out.Largest, adminapi.ShardBacklog(b))
 			}
 		}
 		shards[s.Shard] = out
@@ -58,11 +59,11 @@ func (a shardAdmin) List(ctx context.Context) (admin.ShardList, error) {
 		s := shards[found.Shard]
 		for _, n := range found.Nodes {
 			if n.Alive {
-				s.Shard, s.State = found.Shard, cmp.Or(s.State, admin.ShardStarting)
+				s.Shard, s.State = found.Shard, cmp.Or(s.State, adminapi.ShardStarting)
 			}
 			// Gossip keeps announcing a dead primary for a while, so name only the primary of a shard that responds.
 			// A starting shard is an exception, because no shard calls it yet.
-			if n.Node == found.Primary && (s.Reachable || s.State == admin.ShardStarting) {
+			if n.Node == found.Primary && (s.Reachable || s.State == adminapi.ShardStarting) {
 				s.Primary, s.Admin = n.Node, n.Addresses["admin"]
 			}
 		}
@@ -70,9 +71,9 @@ func (a shardAdmin) List(ctx context.Context) (admin.ShardList, error) {
 			shards[s.Shard] = s
 		}
 	}
-	return admin.ShardList{
+	return adminapi.ShardList{
 		Shard:    status.Shard,
-		Shards:   slices.SortedFunc(maps.Values(shards), func(a, b admin.Shard) int { return cmp.Compare(a.Shard, b.Shard) }),
+		Shards:   slices.SortedFunc(maps.Values(shards), func(a, b adminapi.Shard) int { return cmp.Compare(a.Shard, b.Shard) }),
 		Problems: append(status.Problems, digestMismatches(r.Digests(ctx))...),
 		Warnings: status.Warnings,
 	}, nil
@@ -117,7 +118,7 @@ func (a shardAdmin) Drain(ctx context.Context, shard int) error {
 	return a.change(ctx, shard, (*router.Router).Drain)
 }
 
-func (a shardAdmin) Confirm(ctx context.Context, shard int, apply bool, preview string) (out admin.ShardConfirmation, err error) {
+func (a shardAdmin) Confirm(ctx context.Context, shard int, apply bool, preview string) (out adminapi.ShardConfirmation, err error) {
 	err = a.change(ctx, shard, func(r *router.Router, ctx context.Context, shard int) (err error) {
 		out.Effects, err = r.Confirm(ctx, shard, apply, preview)
 		return err

@@ -19,6 +19,7 @@ import (
 	"github.com/getkin/kin-openapi/routers"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // Validator is an http.RoundTripper that validates every response of a documented operation. If the response reports
@@ -44,7 +45,7 @@ func New() (*Validator, error) {
 	for _, s := range doc.Components.Schemas {
 		forbidUnknownFields(s.Value)
 	}
-	openapi3filter.RegisterBodyDecoder(admin.LinesContentType, decodeLines)
+	openapi3filter.RegisterBodyDecoder(adminapi.LinesContentType, decodeLines)
 	v := &Validator{mux: http.NewServeMux(), untested: map[string]bool{}}
 	for path, item := range doc.Paths.Map() {
 		for method, op := range item.Operations() {

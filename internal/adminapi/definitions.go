@@ -1,6 +1,7 @@
-package admin
+package adminapi
 
 import (
+	"fmt"
 	"strconv"
 	"strings"
 
@@ -8,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/match"
 )
 
 // Source says where a definition comes from: a file if File is set, and otherwise the API.
@@ -233,4 +235,59 @@ type Imported struct {
 	// Passwords and Secrets hold the generated credentials of new users and access keys, by name.
 	Passwords map[string]string `json:"passwords,omitempty"`
 	Secrets   map[string]string `json:"secrets,omitempty"`
+}
+
+// ApplyRequest is the body of POST /api/v1/definitions/apply. It contains password hashes and secrets.
+type ApplyRequest struct {
+	Files []AppliedFile `json:"files"`
+	Force bool          `json:"force,omitzero"` // also replace the entries that the API has changed or removed
+}
+
+// AppliedFile holds the definitions of one kind in one file.
+type AppliedFile struct {
+	Kind    string                    `json:"kind"`
+	Path    string                    `json:"path"`    // may be empty if there are no entries
+	Entries map[string]jsontext.Value `json:"entries"` // the values in their stored form, by name
+}
+
+// ApplyResult is the response of POST /api/v1/definitions/apply.
+type ApplyResult struct {
+	Outcome
+	Changes []string `json:"changes"`
+	// Conflicts names the entries that differ from the files because the API has changed or removed them. They stay as
+	// they are unless the request is forced.
+	Conflicts []string `json:"conflicts"`
+}
+
+// Decide runs the test against a parsed ACL file. The rule function describes the rule on a line of that file.
+func (t AccessTest) Decide(policy *access.Policy, rule func(line int) Permission) (AccessDecision, error) {
+	d, err := t.explain(policy.Of(t.User, t.ClientID, t.Groups...))
+	out := AccessDecision{Allowed: d.Allowed, Filtered: d.Filtered}
+	for _, line := range d.Lines {
+		out.Deciding = append(out.Deciding, rule(line))
+	}
+	if !d.Allowed && len(d.Lines) == 0 {
+		out.Reason = "no rule allows it"
+	}
+	return out, err
+}
+
+func (t AccessTest) explain(rights *access.Rights) (d access.Decision, err error) {
+	verb := map[string]access.Verb{"read": access.Read, "write": access.Write, "manage": access.Manage}[t.Permission]
+	switch {
+	case t.Permission == "bridge" && t.Resource+t.Name == "":
+		return rights.ExplainBridge(), nil
+	case verb == 0:
+		return d, fmt.Errorf("invalid permission %q: use read, write or manage", t.Permission)
+	case t.Resource == "queue":
+		return rights.ExplainQueue(verb, t.Name), nil
+	case t.Resource != "topic":
+		return d, fmt.Errorf("invalid resource type %q: use topic or queue", t.Resource)
+	case match.CheckFilter(t.Name) != nil, verb != access.Read && match.CheckTopic(t.Name) != nil:
+		return d, fmt.Errorf("invalid topic %q: wildcards must be whole levels, and are allowed only with read", t.Name)
+	}
+	if verb == access.Read {
+		err = match.CheckFilterSyntax(t.Name)
+	}
+	return rights.ExplainTopic(verb, t.Name), err
 }

@@ -1,0 +1,44 @@
+package adminapi
+
+import (
+	"encoding"
+	"fmt"
+	"time"
+
+	"github.com/leasemq/broker/configs"
+)
+
+// Duration is a time.Duration written as "30s" or "1h30m".
+type Duration time.Duration
+
+// MarshalText formats d like [time.Duration.String].
+func (d Duration) MarshalText() ([]byte, error) { return []byte(time.Duration(d).String()), nil }
+
+// UnmarshalText parses b with [configs.ParseDuration].
+func (d *Duration) UnmarshalText(b []byte) error {
+	v, err := configs.ParseDuration(string(b))
+	if err != nil {
+		return fmt.Errorf("invalid duration %q (use a form such as 30s)", b)
+	}
+	*d = Duration(v)
+	return nil
+}
+
+var (
+	_ encoding.TextMarshaler   = Duration(0)
+	_ encoding.TextUnmarshaler = (*Duration)(nil)
+)
+
+// Error describes a failure. Code is stable; Message is human-readable and may change.
+type Error struct {
+	Code    string `json:"code"`
+	Message string `json:"message"`
+}
+
+// ErrorResponse is the body of every API response with status 400 or higher.
+type ErrorResponse struct {
+	Error Error `json:"error"`
+}
+
+// CodeStandby is the Error.Code with which a standby on a shared directory responds to every API request.
+const CodeStandby = "standby"
