@@ -27,10 +27,9 @@ type Loaded struct {
 	// Warnings lists problems that do not prevent loading:
 	//   - secret files that every user can read
 	//   - imported settings that are not supported
-	//   - BROKER_* variable names that look like typos
+	//   - BROKER_* variables that are not settings
 	//
-	// An unknown BROKER_* variable is at most a warning, because the user may not have set it. For example, Kubernetes
-	// sets BROKER_PORT if a service is named "broker". The variable of a removed key is an error.
+	// An unknown BROKER_* variable is not an error, because it may be meant for another program.
 	Warnings []string
 	// EmptyFile reports whether Sources.File had no bytes, as it does for a moment while a program overwrites it.
 	EmptyFile bool
@@ -229,14 +228,34 @@ func (b *builder) environ(environ []string) {
 			b.errs = append(b.errs, err)
 			continue
 		}
+		if isServiceLink(name, vars) {
+			continue
+		}
 		meant := byFlag[name]
 		if near := Nearest(strings.TrimPrefix(name, EnvPrefix), names); meant == "" && near != "" {
 			meant = EnvPrefix + near
 		}
 		if meant != "" {
 			b.warn("%s is not a setting; did you mean %s?", name, meant)
+		} else {
+			b.warn("%s is not a setting and is ignored", name)
 		}
 	}
+}
+
+// isServiceLink reports whether Kubernetes has set the named variable. For a service such as "broker-admin", it sets
+// BROKER_ADMIN_SERVICE_HOST, and variables that start with BROKER_ADMIN_SERVICE_PORT or BROKER_ADMIN_PORT.
+func isServiceLink(name string, vars map[string]string) bool {
+	for host := range vars {
+		service, ok := strings.CutSuffix(host, "_SERVICE_HOST")
+		if !ok {
+			continue
+		}
+		if name == host || strings.HasPrefix(name, service+"_SERVICE_PORT") || strings.HasPrefix(name, service+"_PORT") {
+			return true
+		}
+	}
+	return false
 }
 
 // maxSecretBytes limits the size of a secret file. It also applies to any file that is named by an environment variable

@@ -225,13 +225,16 @@ func TestFileVariable(t *testing.T) {
 	}
 }
 
-func TestOnlyMisspelledVariablesWarn(t *testing.T) {
+func TestUnknownVariablesWarn(t *testing.T) {
 	l := load(t, configs.Sources{Environ: []string{
 		"BROKER_SERVICE_HOST=10.0.0.1", "BROKER_PORT=tcp://10.0.0.1:9324", // Kubernetes sets these for a service named broker
+		"BROKER_ADMIN_SERVICE_HOST=10.0.0.2", "BROKER_ADMIN_SERVICE_PORT_HTTP=80", "BROKER_ADMIN_PORT_80_TCP_PROTO=tcp",
 		"BROKER_STORAGE_SNYC=never",
-		"BROKER_MEMORY=true", "BROKER_FOO=1",
+		"BROKER_MEMORY=true", "BROKER_FOO=1", "BROKER_FOO_PORT=1",
 	}})
 	want := []string{
+		"BROKER_FOO is not a setting and is ignored",
+		"BROKER_FOO_PORT is not a setting and is ignored",
 		"BROKER_MEMORY is not a setting; did you mean BROKER_STORAGE_IN_MEMORY?", // a name wrongly guessed from the --memory flag
 		"BROKER_STORAGE_SNYC is not a setting; did you mean BROKER_STORAGE_SYNC?",
 	}

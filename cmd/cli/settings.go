@@ -62,9 +62,8 @@ func checkPlugins(list []plugins.Plugin) error {
 	errs := []error{defaults.CheckSections()}
 	reserved := []string{
 		"--config", "--import", "--set", "--ports-file", "--origin", "--output", "--help", "--help-all", "--version",
-		"BROKER_CONFIG", "BROKER_IMPORT", "BROKER_ADMIN",
 	}
-	reserved = append(reserved, credentialVariables()...)
+	reserved = append(reserved, ownVariables()...)
 	for _, f := range defaults.Fields() {
 		for _, name := range []string{"--" + f.Flag, f.Env} {
 			if slices.Contains(reserved, name) {
@@ -73,6 +72,11 @@ func checkPlugins(list []plugins.Plugin) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// ownVariables returns the environment variables that the CLI reads itself. They are not settings.
+func ownVariables() []string {
+	return append(credentialVariables(), "BROKER_CONFIG", "BROKER_IMPORT", "BROKER_ADMIN")
 }
 
 // settingGroup returns the heading under which a setting appears in --help-all and in the generated documentation.
@@ -160,11 +164,10 @@ func (s *settingFlags) load(cmd *cobra.Command) (*configs.Loaded, error) {
 			flags[v.field.Key] = v.text
 		}
 	}
-	// The CLI reads its credentials from variables such as BROKER_ADMIN_TOKEN. Leave those out, or package configs
-	// would report them as misspelled settings.
+	// Leave out the CLI's own variables, or package configs would report them as unknown.
 	environ := slices.DeleteFunc(os.Environ(), func(kv string) bool {
 		name, _, _ := strings.Cut(kv, "=")
-		return slices.Contains(credentialVariables(), name)
+		return slices.Contains(ownVariables(), name)
 	})
 	return configs.Load(configs.Sources{Import: elasticmq.Importer(s.importFile, os.Environ()), File: s.file, Environ: environ, Set: s.set, Flags: flags}, s.defaults.Sections()...)
 }
