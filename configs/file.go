@@ -135,7 +135,7 @@ func (d decoder) mapping(fields []Field, parent, prefix string, n ast.Node, deco
 		key := prefix + it.Key().GetToken().Value
 		f, isKey := findField(fields, key)
 		switch {
-		case !isKey && !hasSection(fields, key) && !hasRemovedKeys(parent+key):
+		case !isKey && !hasSection(fields, key):
 			d.unknownKey(fields, parent, key, it.Key())
 		case it.Value().Type() == ast.NullType: // an empty key or section keeps its defaults
 		case isKey:
@@ -147,11 +147,6 @@ func (d decoder) mapping(fields []Field, parent, prefix string, n ast.Node, deco
 }
 
 func (d decoder) unknownKey(fields []Field, parent, key string, n ast.Node) {
-	if err := removedKeyError(parent, key); err != nil {
-		d.redact = true // the key may have held a secret
-		d.failAt(n, "%s", err)
-		return
-	}
 	names := fieldKeys(fields)
 	if d.redact {
 		d.failAt(n, "%s: unknown key, expected one of %s%s", strings.TrimSuffix(parent, "."), strings.Join(names, ", "), didYouMean(key, names))

@@ -1,7 +1,6 @@
 package configs
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -150,8 +149,7 @@ func (b *builder) set(key, value, origin string) {
 	b.out.Config.setValueFile(key, "")
 	switch {
 	case !ok:
-		unknown := fmt.Errorf("unknown key %s%s", key, didYouMean(key, fieldKeys(b.fields)))
-		b.fail("%s: %w", origin, cmp.Or(removedKeyError("", key), unknown))
+		b.fail("%s: unknown key %s%s", origin, key, didYouMean(key, fieldKeys(b.fields)))
 	case f.isFlat():
 		if err := f.parse(f.in(&b.out.Config), value); err != nil {
 			b.fail("%s: %s: %w", origin, key, err)
@@ -224,10 +222,6 @@ func (b *builder) environ(environ []string) {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(vars)) {
-		if err := removedVariableError(name, b.fields); err != nil {
-			b.errs = append(b.errs, err)
-			continue
-		}
 		if isServiceLink(name, vars) {
 			continue
 		}

@@ -152,7 +152,7 @@ func TestQueueErrorsIncludePosition(t *testing.T) {
 	}, "\n"))
 	_, err := tryLoad(configs.Sources{
 		File:    file,
-		Environ: []string{"BROKER_QUEUES=[a]", "BROKER_AUTO_CREATE_QUEUE={dealy: 1s}"},
+		Environ: []string{"BROKER_QUEUES=[a]"},
 		Set:     []string{"queues={a: {fifo: perhaps}}", "queues={"},
 	})
 	if err == nil {
@@ -171,9 +171,8 @@ func TestQueueErrorsIncludePosition(t *testing.T) {
 		`queues.c.max_message_size: "5 parsecs" is not a size such as 256KiB`,
 		`queues.c.max_messages: "many" is not a whole number`,
 		`queues.c.redelivery.multiplier: "x" is not a number`,
-		":12:1: auto_create_queue was removed; move its settings to the last entry of policies",
+		":12:1: unknown key auto_create_queue",
 		"environment BROKER_QUEUES:1:1: queues: expected a mapping of names to values",
-		"environment BROKER_AUTO_CREATE_QUEUE: auto_create_queue was removed",
 		`--set:1:12: queues.a.fifo: "perhaps" is not true or false`,
 	} {
 		if !strings.Contains(err.Error(), want) {

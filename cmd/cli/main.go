@@ -48,7 +48,6 @@ func run(ctx context.Context, args []string, std streams, list ...plugins.Plugin
 		return exitUsage
 	}
 	root := newRootCommand(std, list)
-	addReplacedCommands(root)
 	root.SetArgs(args)
 	root.SetIn(std.in)
 	root.SetOut(std.out)

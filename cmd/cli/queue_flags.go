@@ -27,10 +27,6 @@ func addQueueFlags(cmd *cobra.Command) queuesettings.Settings {
 			flag.NoOptDefVal = "true"
 		}
 	}
-	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		name := strings.TrimPrefix(err.Error(), "unknown flag: --")
-		return cmp.Or(configs.CheckRemovedQueueFlag(name), suggestFlag(cmd, err))
-	})
 	return settings
 }
 

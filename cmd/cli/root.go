@@ -27,7 +27,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	root.Version = thisBuild().Version
 	root.SetHelpTemplate("{{.Short}}.{{with .Long}}\n\n{{. | trimTrailingWhitespaces}}{{end}}\n\n{{.UsageString}}")
 	root.SetUsageFunc(printUsage)
-	root.SetFlagErrorFunc(settings.explainFlagError)
+	root.SetFlagErrorFunc(suggestFlag)
 	group := func(title string, commands ...*cobra.Command) {
 		root.AddGroup(&cobra.Group{ID: title, Title: title})
 		for _, cmd := range commands {
@@ -100,9 +100,6 @@ func suggestFlag(cmd *cobra.Command, err error) error {
 	found := regexp.MustCompile(`^unknown flag: --([^\s=]+)`).FindStringSubmatch(err.Error())
 	if found == nil {
 		return err
-	}
-	if use := flagReplacement(cmd, found[1]); use != "" {
-		return fmt.Errorf("%w; use %s", err, use)
 	}
 	var names []string
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {

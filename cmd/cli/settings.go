@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -145,15 +144,6 @@ func (s *settingFlags) addTo(cmd *cobra.Command) {
 	cmd.Flags().SortFlags = false
 	cmd.Flags().AddFlagSet(s.flags)
 	addHelpAll(cmd)
-}
-
-// explainFlagError names the replacement of a removed setting's flag, and leaves other errors to suggestFlag.
-func (s *settingFlags) explainFlagError(cmd *cobra.Command, err error) error {
-	if cmd.Flags().Lookup(helpAllFlag) == nil { // the command takes no settings
-		return suggestFlag(cmd, err)
-	}
-	name := strings.TrimPrefix(err.Error(), "unknown flag: --")
-	return cmp.Or(s.defaults.CheckRemovedFlag(name), suggestFlag(cmd, err))
 }
 
 // load reads the settings from the configuration files, the environment and the flags.

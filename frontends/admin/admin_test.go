@@ -432,7 +432,6 @@ func TestValidationMessages(t *testing.T) {
 		`"visibility_timeout":"13h"`:          `queue configuration is not valid: visibility_timeout: 13h is not between 0s and 12h`,
 		`"forward_to":{}`:                     `bad request: forward_to: expected a string`,
 		`"max_size":"x"`:                      `bad request: max_size: "x" is not a size such as 256KiB, or unlimited`,
-		`"move_to":"x"`:                       `bad request: move_to was removed; use forward_to`,
 		`"overflow":"explode"`:                `queue configuration is not valid: invalid overflow "explode": use one of reject, drop-oldest, close`,
 		`"dead_letter":{"max_receives":1001}`: `queue configuration is not valid: dead_letter.max_receives: 1001 is not between 1 and 1000, or unlimited`,
 		`"dead_letter":{"queue":"dead"}`:      `queue configuration is not valid: dead_letter.queue requires dead_letter.max_receives, from 1 to 1000`,

@@ -1,7 +1,6 @@
 package queuesettings
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -73,7 +72,7 @@ func ParseRequest(b []byte) (Settings, error) {
 	}
 	if len(rest) > 0 {
 		key := slices.Min(slices.Collect(maps.Keys(rest)))
-		return nil, cmp.Or(configs.CheckRemovedQueueSetting(key), fmt.Errorf("unknown queue setting %.100q", key))
+		return nil, fmt.Errorf("unknown queue setting %.100q", key)
 	}
 	// A limit that outlived its dead-letter queue would discard messages.
 	unsetKeys, _ := s[UnsetKey].([]string)

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -178,9 +177,6 @@ func (s Settings) NotOwnedBy(c settings.QueueConfig) Settings {
 
 // unset restores the default of a setting, or of every setting in a section such as "dead_letter".
 func unset(c *settings.QueueConfig, key string) error {
-	if err := configs.CheckRemovedQueueSetting(key); err != nil {
-		return invalid("%v", err)
-	}
 	fields := slices.DeleteFunc(locateFields(), func(f field) bool { return !strings.HasPrefix(f.key+".", key+".") })
 	if len(fields) == 0 {
 		return invalid("cannot unset %.100q: name a queue setting other than fifo and priority, such as max_messages", key)
