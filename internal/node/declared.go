@@ -21,6 +21,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/errmatch"
+	"github.com/leasemq/broker/internal/fsync"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
 )
@@ -103,7 +104,7 @@ func (d *declaredQueues) saveVersion() {
 		return
 	}
 	b, err := json.Marshal(d.current.Load().version)
-	if err = errors.Join(err, writeLine(d.dir, declaredVersionFile, string(b))); err != nil {
+	if err = errors.Join(err, fsync.ReplaceFile(filepath.Join(d.dir, declaredVersionFile), b)); err != nil {
 		d.log.Warn("cannot save the version of the declared queues", "error", err)
 	}
 }
