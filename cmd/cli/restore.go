@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/offline"
 )
 
 func newRestoreCommand(std streams) *cobra.Command {
@@ -24,7 +24,7 @@ func newRestoreCommand(std streams) *cobra.Command {
 		Args:    cobra.ExactArgs(1),
 	}
 	var yes bool
-	r := node.Restore{Logger: slog.New(slog.NewTextHandler(std.err, &slog.HandlerOptions{Level: slog.LevelError}))}
+	r := offline.Restore{Logger: slog.New(slog.NewTextHandler(std.err, &slog.HandlerOptions{Level: slog.LevelError}))}
 	cmd.Flags().StringVar(&r.Dir, "data", "", "the data directory `DIR` to restore into")
 	cmd.Flags().StringVar(&r.Node, "node", "", "prepare DIR for the broker `NAME`, as the first node of a new cluster or shard")
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "if DIR is not empty, move its contents to DIR/replaced-TIME without asking")
@@ -62,7 +62,7 @@ func newRestoreCommand(std streams) *cobra.Command {
 	return cmd
 }
 
-func restore(ctx context.Context, r *node.Restore, source string, std streams) error {
+func restore(ctx context.Context, r *offline.Restore, source string, std streams) error {
 	in, meter := std.in, newProgress(std.err, "read", 0)
 	if source != "-" {
 		f, err := os.Open(source)

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/offline"
 )
 
 const storeDirHelp = "DIR is the data directory of a stopped broker (standalone or in a cluster), a backup or a quarantined\n" +
@@ -20,7 +20,7 @@ func newStoreCommand(std streams) *cobra.Command {
 		Long:  storeDirHelp + " The exit code is 1 if the store is damaged or cannot be checked.",
 		Args:  cobra.ExactArgs(1),
 		RunE: action(func(cmd *cobra.Command, args []string) error {
-			err := node.VerifyStore(cmd.Context(), args[0])
+			err := offline.VerifyStore(cmd.Context(), args[0])
 			if err == nil {
 				printEscaped(std.out, "no damage found in the store in %s\n", args[0])
 			}
@@ -40,7 +40,7 @@ func newStoreSalvageCommand(std streams) *cobra.Command {
 	}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		report, err := node.Salvage(cmd.Context(), args[0], args[1], slog.New(slog.NewTextHandler(std.err, &slog.HandlerOptions{Level: slog.LevelWarn})))
+		report, err := offline.Salvage(cmd.Context(), args[0], args[1], slog.New(slog.NewTextHandler(std.err, &slog.HandlerOptions{Level: slog.LevelWarn})))
 		if err != nil {
 			return err
 		}

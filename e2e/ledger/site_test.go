@@ -28,6 +28,7 @@ import (
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/offline"
 	"github.com/leasemq/broker/internal/testing/clustertest"
 )
 
@@ -205,7 +206,7 @@ func (s *site) backUp() []byte { return s.admin("POST", "/api/v1/backups/downloa
 
 func (s *site) restoreAsCluster(backup []byte) {
 	s.stop()
-	r := node.Restore{Dir: s.t.TempDir(), Node: "a", Logger: s.logger}
+	r := offline.Restore{Dir: s.t.TempDir(), Node: "a", Logger: s.logger}
 	check(s.t, r.FromArchive(s.t.Context(), bytes.NewReader(backup)))
 	s.machines = []*machine{{name: "a", dir: r.Dir}, {name: "b", dir: s.copyData(r.Dir)}}
 	s.log = clustertest.NewServer(rand.New(rand.NewPCG(1, 1)), lease)

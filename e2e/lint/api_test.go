@@ -185,7 +185,7 @@ func jsonFields(f *ast.File) (fields []string) {
 // A decoder skips a field that it does not know, so a rename would lose a value without any error.
 func TestJSONFields(t *testing.T) {
 	folders := regexp.MustCompile(`^(cluster/(replica|router|internal/(gossip|peers|natsserver|pace|recovery))|cmd/cli|` +
-		`core/(access|inspect|repair|settings|internal/record)|frontends/(sns|sqs)|internal/(definitions|node)|plugins/(bridge|jsonschema))$`)
+		`core/(access|inspect|repair|settings|internal/record)|frontends/(sns|sqs)|internal/(definitions|node(/.+)?)|plugins/(bridge|jsonschema))$`)
 	var lines []string
 	eachSource(t, func(folder string, f *ast.File) {
 		if folders.MatchString(folder) {
@@ -201,7 +201,7 @@ func TestJSONFields(t *testing.T) {
 // test recognizes the constants for such names and versions, and for the names of stored attributes, by their identifiers.
 func TestStoredNamesAndVersions(t *testing.T) {
 	folders := regexp.MustCompile(`^(cluster(/replica|/router|/internal/(jetstream|link|mysql|natsserver|postgres|sqllog))?|` +
-		`core(/.+)?|frontends/(awswire|destination|mqtt(/convert|/state)?|sns)|internal/(definitions|node)|plugins/bridge(/internal/driver)?|storage)$`)
+		`core(/.+)?|frontends/(awswire|destination|mqtt(/convert|/state)?|sns)|internal/(definitions|node(/.+)?)|plugins/bridge(/internal/driver)?|storage)$`)
 	identifier := regexp.MustCompile(`(?i)(version|format|prefix|records?|attribute|property)$|^Property`)
 	unrelated := regexp.MustCompile(`^(max|min|tested|attr|wrongLast)`)
 	var lines []string

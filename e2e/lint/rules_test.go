@@ -128,6 +128,11 @@ func importRules() []importRule {
 		{"plugins/*", []string{"core/...", "configs", "plugins"}, []string{"storage", "plugins/plugintest"}},
 		{"plugins", []string{"core/...", "configs"}, nil},
 		{
+			"internal/node/offline",
+			[]string{"core/...", "storage", "cluster", "cluster/replica", "internal/archive", "internal/definitions", "internal/fsync"},
+			nil,
+		},
+		{
 			"internal/node",
 			[]string{"core/...", "storage", "cluster/...", "configs", "plugins", "frontends", "frontends/admin", "internal/..."},
 			anything,

@@ -18,9 +18,6 @@ import (
 )
 
 const (
-	// addressBookDir is the folder of a shared data directory in which each broker leaves its advertised addresses.
-	addressBookDir = "addresses"
-
 	addressPollInterval  = 250 * time.Millisecond
 	addressRenewInterval = time.Minute
 	addressLifetime      = 15 * time.Minute // covers a restart, and differences between the hosts' clocks

@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/internal/node/offline"
 	"github.com/leasemq/broker/internal/status"
 )
 
@@ -65,7 +66,7 @@ func (n *Node) openAdmin() (err error) {
 	}
 	if !c.Storage.InMemory && !c.Cluster.Witness {
 		o.Backups = &backups{
-			store: n.store, dir: filepath.Join(c.Storage.Dir, backupsDir), replicated: c.Clustered(), shard: c.Cluster.Shard, log: n.log,
+			store: n.store, dir: filepath.Join(c.Storage.Dir, offline.BackupsDir), replicated: c.Clustered(), shard: c.Cluster.Shard, log: n.log,
 			status: func(ctx context.Context) status.Cluster { return n.replica.Status(ctx) }, downloading: make(chan struct{}, 1),
 			definitions: n.definitions,
 		}

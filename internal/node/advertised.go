@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/router"
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/node/offline"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -67,7 +68,7 @@ func (n *Node) newAddressBook() *addressBook {
 	switch {
 	case len(b.own) == 0:
 	case n.config.Storage.Shared:
-		b.dir = filepath.Join(n.config.Storage.Dir, addressBookDir)
+		b.dir = filepath.Join(n.config.Storage.Dir, offline.AddressBookDir)
 	default:
 		n.log.Warn("this broker is standalone, so update_cluster_clients gives clients no other broker to fail over to")
 	}

@@ -21,14 +21,13 @@ import (
 	"github.com/leasemq/broker/internal/archive"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/fsync"
+	"github.com/leasemq/broker/internal/node/offline"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/wait"
-	"github.com/leasemq/broker/storage"
 )
 
 // Backups are kept inside the data directory, so that they can hard-link the database files instead of copying them.
 const (
-	backupsDir      = "backups"
 	backupPartial   = ".partial"  // temporary directory name of a backup that is being created
 	backupRemoved   = ".removed"  // temporary directory name of a backup that is being deleted
 	backupDownload  = ".download" // temporary directory name of a backup that is being downloaded
@@ -40,7 +39,7 @@ const (
 const downloadWait = 30 * time.Second
 
 // backups implements admin.Backups. Every backup is a standalone data directory, even on a cluster node. A backup of a
-// shard other than 0 also records its shard; see shardFile.
+// shard other than 0 also records its shard; see offline.WriteShardFile.
 type backups struct {
 	store       *store
 	definitions *definitions.Store
@@ -62,7 +61,7 @@ type backups struct {
 // removeIncompleteBackups cleans up after a crash during Create, Delete or Download. The data directory must be locked.
 func removeIncompleteBackups(data string, log *slog.Logger) {
 	for _, name := range [...]string{backupPartial, backupRemoved, backupDownload} {
-		path := filepath.Join(data, backupsDir, name)
+		path := filepath.Join(data, offline.BackupsDir, name)
 		if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
@@ -77,21 +76,15 @@ func removeIncompleteBackups(data string, log *slog.Logger) {
 // warnOfNestedStore warns if the data directory has no store but one of its subdirectories does. That happens when a
 // backup is restored with cp -r and the target directory already exists.
 func warnOfNestedStore(data string, log *slog.Logger) {
-	if hasStore(data) {
+	if offline.HasStore(data) {
 		return
 	}
 	found, _ := os.ReadDir(data) // there may be no directory yet
 	for _, e := range found {
-		if below := filepath.Join(data, e.Name()); e.IsDir() && hasStore(below) {
+		if below := filepath.Join(data, e.Name()); e.IsDir() && offline.HasStore(below) {
 			log.Warn("data directory has no store, but a subdirectory does; to use that store, move its files into the data directory", "data", data, "folder", below)
 		}
 	}
-}
-
-// hasStore reports whether dir directly contains a store.
-func hasStore(dir string) bool {
-	found, _ := os.ReadDir(dir)
-	return slices.ContainsFunc(found, func(e fs.DirEntry) bool { return strings.HasPrefix(e.Name(), "MANIFEST-") })
 }
 
 // Create implements admin.Backups.
@@ -181,26 +174,12 @@ func (b *backups) checkpoint(dir string) error {
 	}
 	_, err := db.Checkpoint(dir)
 	if err == nil && b.replicated {
-		err = makeStandalone(dir, b.log)
+		err = offline.MakeStandalone(dir, b.log)
 	}
 	if err == nil && b.shard != core.HomeShard {
-		err = writeLine(dir, shardFile, b.shard)
+		err = offline.WriteShardFile(dir, b.shard)
 	}
 	return err
-}
-
-// copyProfile has small caches, for a copy of a store that is opened only to convert it.
-func copyProfile() storage.Profile {
-	return storage.Profile{MemTableBytes: 4 << 20, MaxMemTables: 2, CacheBytes: 8 << 20}
-}
-
-// makeStandalone converts the checkpoint in dir from a replicated store to a standalone store.
-func makeStandalone(dir string, log *slog.Logger) error {
-	db, _, err := storage.Open(storage.Options{Dir: dir, Replicated: true, Logger: log, Profile: copyProfile()})
-	if err != nil {
-		return err
-	}
-	return errors.Join(db.MakeStandalone(), db.Close())
 }
 
 // List implements admin.Backups.
@@ -253,7 +232,7 @@ func (b *backups) stat(name string) (adminapi.Backup, error) {
 		return adminapi.Backup{}, err
 	}
 	backup := adminapi.Backup{Name: name, Path: path, CreatedAt: info.ModTime().UTC()}
-	if backup.Shard, _, err = readShardFile(path); err != nil {
+	if backup.Shard, _, err = offline.ReadShardFile(path); err != nil {
 		return adminapi.Backup{}, err
 	}
 	err = filepath.WalkDir(path, func(_ string, e fs.DirEntry, err error) error {

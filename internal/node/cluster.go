@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/fsync"
+	"github.com/leasemq/broker/internal/node/offline"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/storage"
 )
@@ -27,7 +28,7 @@ const logRateVariable = "LEASEMQ_TEST_LOG_RATE"
 // openReplica prepares the node to join its cluster. It does not wait for peers.
 func (n *Node) openReplica() error {
 	c, dir := n.config.Cluster, n.config.Storage.Dir
-	if err := checkFormat(dir); err != nil {
+	if err := offline.CheckFormat(dir); err != nil {
 		return err
 	}
 	if err := fsync.MkdirAll(dir); err != nil {
@@ -44,10 +45,10 @@ func (n *Node) openReplica() error {
 	if c.Witness {
 		name = ""
 	}
-	if err := cmp.Or(checkShardFile(dir, c.Shard), checkRestored(dir, name)); err != nil {
+	if err := cmp.Or(offline.CheckShardFile(dir, c.Shard), offline.CheckRestored(dir, name)); err != nil {
 		return err
 	}
-	if hasStore(dir) && replica.CheckStandalone(dir) == nil {
+	if offline.HasStore(dir) && replica.CheckStandalone(dir) == nil {
 		return fmt.Errorf("data directory %s belongs to a standalone broker; use another directory, or copy the data with 'broker restore --node'", dir)
 	}
 	n.queues.openVersion(dir)

@@ -18,7 +18,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/configs"
-	internal "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/offline"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -59,11 +59,11 @@ func TestDataOfAnotherFormatIsRefusedAndLeftUntouched(t *testing.T) {
 			dir, out := filepath.Join(root, "data"), filepath.Join(root, "out")
 			writeStoreOfFormat(t, filepath.Join(dir, store), version)
 			before := treeOf(t, root)
-			_, salvageErr := internal.Salvage(t.Context(), dir, out, log)
+			_, salvageErr := offline.Salvage(t.Context(), dir, out, log)
 			for command, err := range map[string]error{
 				"serve":              startError(t, broker.Data(dir)),
 				"serve in a cluster": startError(t, broker.Data(dir), broker.Set("node.name", "a"), broker.Set("cluster.join", "127.0.0.1:1"), broker.Set("cluster.secret_file", secret)),
-				"verify":             internal.VerifyStore(t.Context(), dir),
+				"verify":             offline.VerifyStore(t.Context(), dir),
 				"salvage":            salvageErr,
 				"restore":            restoreTo(out, "a").FromDirectory(t.Context(), dir),
 			} {

@@ -21,14 +21,14 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/archive"
-	internal "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/offline"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/testing/tier"
 	"github.com/leasemq/broker/storage"
 )
 
-func restoreTo(dir, node string) *internal.Restore {
-	return &internal.Restore{Dir: dir, Node: node, Logger: slog.New(slog.DiscardHandler)}
+func restoreTo(dir, node string) *offline.Restore {
+	return &offline.Restore{Dir: dir, Node: node, Logger: slog.New(slog.DiscardHandler)}
 }
 
 func beginDownload(t *testing.T, n *broker.Node) *http.Response {
@@ -104,7 +104,7 @@ func TestRestoredStoreRepeatsNoIdentifier(t *testing.T) {
 		{"archive", fromArchive},
 		{"same archive again", fromArchive},
 		{"salvage", func(dir string) error {
-			_, err := internal.Salvage(t.Context(), snapshot, dir, slog.New(slog.DiscardHandler))
+			_, err := offline.Salvage(t.Context(), snapshot, dir, slog.New(slog.DiscardHandler))
 			return err
 		}},
 	} {
@@ -143,7 +143,7 @@ func TestRefusedRestoreChangesNothing(t *testing.T) {
 	n := run(t, broker.Data(data))
 	declare(t, n.Client(), "q", settings.KindStandard)
 	good, backup := download(t, n), backUp(t, n, "b").Path
-	restore := func(dir string, confirmed bool, b []byte) (*internal.Restore, error) {
+	restore := func(dir string, confirmed bool, b []byte) (*offline.Restore, error) {
 		r := restoreTo(dir, "")
 		if confirmed {
 			r.Confirm = func() error { return nil }
@@ -308,7 +308,7 @@ func TestSalvageKeepsSequenceNumbersIncreasing(t *testing.T) {
 	db.Submit(&change.Change{Edits: []change.Edit{{Kind: change.EditPutName, Ref: change.Ref{QID: ahead}, Key: []byte("q")}}},
 		func(_ change.Pos, err error) { done <- err })
 	noError(t, errors.Join(<-done, db.Close()))
-	_, err = internal.Salvage(t.Context(), dir, out, log)
+	_, err = offline.Salvage(t.Context(), dir, out, log)
 	noError(t, err)
 	if got, _ := sendAndReceive(t, run(t, broker.Data(out)).Client(), "q", "m"); got.Ref.Seq <= ahead {
 		t.Errorf("a new message got the number %d, want more than %d", got.Ref.Seq, ahead)

@@ -19,7 +19,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
-	internal "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/offline"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
@@ -91,11 +91,11 @@ func fingerprint(t *testing.T, dir string) (all string) {
 
 // salvageAndDrain salvages the store in dir into a new directory. It checks that dir is unchanged and that the new
 // store delivers exactly as many messages as the salvage report lists. It returns the report and that number.
-func salvageAndDrain(t *testing.T, dir string) (report internal.SalvageReport, total int64) {
+func salvageAndDrain(t *testing.T, dir string) (report offline.SalvageReport, total int64) {
 	before, out, ctx := fingerprint(t, dir), t.TempDir(), t.Context()
-	damage := internal.VerifyStore(ctx, dir)
-	report, err := internal.Salvage(ctx, dir, out, slog.New(slog.DiscardHandler))
-	noError(t, errors.Join(err, internal.VerifyStore(ctx, out)))
+	damage := offline.VerifyStore(ctx, dir)
+	report, err := offline.Salvage(ctx, dir, out, slog.New(slog.DiscardHandler))
+	noError(t, errors.Join(err, offline.VerifyStore(ctx, out)))
 	if errors.Is(damage, core.ErrCorrupt) != (len(report.Damage) > 0) {
 		t.Errorf("VerifyStore and Salvage disagree about damage: VerifyStore returned %v, but Salvage reported %q", damage, report.Damage)
 	}

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker"
-	internal "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/offline"
 )
 
 func TestCopiesOfAStoreStayWithTheirShard(t *testing.T) {
@@ -29,7 +29,7 @@ func TestCopiesOfAStoreStayWithTheirShard(t *testing.T) {
 	if err := restoreTo(path("alone"), "").FromDirectory(t.Context(), path("backup")); err == nil || !strings.Contains(err.Error(), "--node") {
 		t.Errorf("restore of shard 2 for a standalone broker: %v, want an error about --node", err)
 	}
-	_, err := internal.Salvage(t.Context(), path("backup"), path("salvaged"), log)
+	_, err := offline.Salvage(t.Context(), path("backup"), path("salvaged"), log)
 	must(err)
 
 	inShard := func(shard string) []string {

@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,6 +15,7 @@ import (
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/node/offline"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -68,20 +67,10 @@ func newStore(c configs.Config, log *slog.Logger, edit func(*storage.Options)) *
 	return s
 }
 
-// checkFormat returns an error if dir holds data of another format: a standalone store, or a cluster node's store,
-// metadata or log replica. It also refuses an interrupted restore. Call it before anything writes to dir.
-func checkFormat(dir string) error {
-	if _, err := os.Lstat(filepath.Join(dir, restoreInstall)); err == nil {
-		return fmt.Errorf("a restore into %s was interrupted; run 'broker restore' again", dir)
-	}
-	store, _ := replica.Paths(dir)
-	return cmp.Or(storage.CheckFormat(dir), storage.CheckFormat(store), replica.CheckFormat(dir))
-}
-
 func (s *store) openStandalone() (core.Boot, error) {
 	o := s.options
 	if !o.Memory {
-		if err := cmp.Or(checkFormat(o.Dir), replica.CheckStandalone(o.Dir), checkShardFile(o.Dir, core.HomeShard), checkRestored(o.Dir, "")); err != nil {
+		if err := offline.CheckStandalone(o.Dir); err != nil {
 			return core.Boot{}, err
 		}
 		warnOfNestedStore(o.Dir, o.Logger)

@@ -1,4 +1,4 @@
-package node
+package offline
 
 import (
 	"errors"
@@ -20,8 +20,8 @@ import (
 // restored for a cluster node always has it.
 const shardFile = "SHARD"
 
-// readShardFile returns the shard that dir records. Without the file, it returns shard 0 and false.
-func readShardFile(dir string) (shard int, found bool, err error) {
+// ReadShardFile returns the shard that dir records. Without the file, it returns shard 0 and false.
+func ReadShardFile(dir string) (shard int, found bool, err error) {
 	path := filepath.Join(dir, shardFile)
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -37,6 +37,11 @@ func readShardFile(dir string) (shard int, found bool, err error) {
 	return int(n), true, nil
 }
 
+// WriteShardFile records that the copy of a store in dir came from the given shard.
+func WriteShardFile(dir string, shard int) error {
+	return writeLine(dir, shardFile, shard)
+}
+
 // writeLine durably creates a file that holds one value as text.
 func writeLine(dir, name string, value any) error {
 	f, err := os.Create(filepath.Join(dir, name))
@@ -47,10 +52,10 @@ func writeLine(dir, name string, value any) error {
 	return errors.Join(err, f.Sync(), f.Close(), fsync.Dir(dir))
 }
 
-// checkShardFile returns an error if dir holds a copy of another shard's data. Messages on the wrong shard would be
+// CheckShardFile returns an error if dir holds a copy of another shard's data. Messages on the wrong shard would be
 // unreachable, and only shard 0 has the catalog of queues.
-func checkShardFile(dir string, shard int) error {
-	recorded, found, err := readShardFile(dir)
+func CheckShardFile(dir string, shard int) error {
+	recorded, found, err := ReadShardFile(dir)
 	if found && recorded != shard {
 		return fmt.Errorf("data directory %s holds data of shard %d, so only a cluster node with cluster.shard (--shard) %[2]d "+
 			"can use it; see 'broker restore --help'", dir, recorded)
@@ -60,7 +65,7 @@ func checkShardFile(dir string, shard int) error {
 
 // shardOfStore returns the shard of a directory that withStoppedStore accepts.
 func shardOfStore(dir string) (int, error) {
-	shard, found, err := readShardFile(dir)
+	shard, found, err := ReadShardFile(dir)
 	if found || err != nil {
 		return shard, err
 	}

@@ -1,4 +1,4 @@
-package node
+package offline
 
 import (
 	"cmp"
@@ -51,10 +51,10 @@ type Restore struct {
 // FromDirectory restores a backup directory, a salvaged store or the data of a stopped standalone broker. It does not
 // modify the source.
 func (r *Restore) FromDirectory(ctx context.Context, from string) error {
-	if err := cmp.Or(checkFormat(from), replica.CheckStandalone(from)); err != nil {
+	if err := cmp.Or(CheckFormat(from), replica.CheckStandalone(from)); err != nil {
 		return err
 	}
-	if !hasStore(from) {
+	if !HasStore(from) {
 		return fmt.Errorf("%s is neither a backup nor the data directory of a standalone broker", from)
 	}
 	source, _ := os.Stat(from)
@@ -105,7 +105,7 @@ func (r *Restore) FromArchive(ctx context.Context, in io.Reader) (err error) {
 		return err
 	}
 	old = slices.DeleteFunc(old, func(e fs.DirEntry) bool {
-		return slices.Contains([]string{lockFile, restoreStaging, restoreInstall, backupsDir, addressBookDir, "lost+found"}, e.Name()) ||
+		return slices.Contains([]string{lockFile, restoreStaging, restoreInstall, BackupsDir, AddressBookDir, "lost+found"}, e.Name()) ||
 			strings.HasPrefix(e.Name(), replacedPrefix) || strings.HasPrefix(e.Name(), definitions.KeyFile)
 	})
 	if len(old) > 0 {
@@ -141,7 +141,7 @@ func (r *Restore) stage(ctx context.Context, in io.Reader, dir string) (err erro
 	} else if err != nil {
 		return err
 	}
-	if r.Shard, _, err = readShardFile(store); err != nil {
+	if r.Shard, _, err = ReadShardFile(store); err != nil {
 		return err
 	}
 	if r.Node == "" && r.Shard != core.HomeShard {
@@ -160,11 +160,11 @@ func (r *Restore) stage(ctx context.Context, in io.Reader, dir string) (err erro
 		return errors.Join(err, db.Close(), os.Remove(filepath.Join(store, lockFile))) // it must not replace the lock on r.Dir
 	}
 	return errors.Join(db.Adopt(replica.RestoredEpoch(time.Now())), db.Close(), os.RemoveAll(filepath.Join(store, shardFile)),
-		fsync.Dir(store), writeLine(dir, shardFile, r.Shard), writeLine(dir, restoredNode, r.Node))
+		fsync.Dir(store), WriteShardFile(dir, r.Shard), writeLine(dir, restoredNode, r.Node))
 }
 
 // install moves the old entries of the data directory aside, and the staged ones into their place. After an error, it
-// moves them back. If it is interrupted, checkFormat refuses the directory until another restore has succeeded.
+// moves them back. If it is interrupted, CheckFormat refuses the directory until another restore has succeeded.
 func (r *Restore) install(staging string, old []fs.DirEntry) (err error) {
 	var undo []func() error
 	defer func() {
@@ -214,9 +214,9 @@ func (r *Restore) install(staging string, old []fs.DirEntry) (err error) {
 	return cmp.Or(os.Remove(mark), fsync.Dir(r.Dir))
 }
 
-// checkRestored returns an error if a restore prepared dir for another node than the given one, which is empty for a
+// CheckRestored returns an error if a restore prepared dir for another node than the given one, which is empty for a
 // standalone broker or a witness. Neither would use the restored store, so they would start without its messages.
-func checkRestored(dir, node string) error {
+func CheckRestored(dir, node string) error {
 	b, err := os.ReadFile(filepath.Join(dir, restoredNode))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

@@ -1,4 +1,4 @@
-package node
+package offline
 
 import (
 	"context"
@@ -39,7 +39,7 @@ func withStoppedStore(dir string, use func(store, log string) error) error {
 		return err
 	}
 	defer lock.Close()
-	if err := checkFormat(dir); err != nil {
+	if err := CheckFormat(dir); err != nil {
 		return err
 	}
 	// A damaged store may have lost some of its files. Treat dir as a store if it has a Pebble manifest, a table file
@@ -103,7 +103,7 @@ func Salvage(ctx context.Context, dir, out string, logger *slog.Logger) (report 
 		}
 		shard, err := shardOfStore(dir)
 		if err == nil && shard != core.HomeShard {
-			err = writeLine(partial, shardFile, shard)
+			err = WriteShardFile(partial, shard)
 		}
 		if err != nil {
 			return err

@@ -1,0 +1,62 @@
+// Package offline works on data directories that no node is running on. It restores backups, verifies and salvages
+// stores, and checks whether a node may start on the result.
+package offline
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/leasemq/broker/cluster/replica"
+	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/storage"
+)
+
+// Folders of a data directory that a restore leaves in place.
+const (
+	BackupsDir     = "backups"   // the broker's own backups
+	AddressBookDir = "addresses" // the advertised addresses of the brokers that share the directory
+)
+
+// CheckFormat returns an error if dir holds data of another format: a standalone store, or a cluster node's store,
+// metadata or log replica. It also refuses an interrupted restore. Call it before anything writes to dir.
+func CheckFormat(dir string) error {
+	if _, err := os.Lstat(filepath.Join(dir, restoreInstall)); err == nil {
+		return fmt.Errorf("a restore into %s was interrupted; run 'broker restore' again", dir)
+	}
+	store, _ := replica.Paths(dir)
+	return cmp.Or(storage.CheckFormat(dir), storage.CheckFormat(store), replica.CheckFormat(dir))
+}
+
+// CheckStandalone returns an error if a standalone broker must not start on dir.
+func CheckStandalone(dir string) error {
+	return cmp.Or(
+		CheckFormat(dir), replica.CheckStandalone(dir), CheckShardFile(dir, core.HomeShard), CheckRestored(dir, ""),
+	)
+}
+
+// HasStore reports whether dir directly contains a store.
+func HasStore(dir string) bool {
+	found, _ := os.ReadDir(dir)
+	return slices.ContainsFunc(found, func(e fs.DirEntry) bool { return strings.HasPrefix(e.Name(), "MANIFEST-") })
+}
+
+// copyProfile has small caches, for a copy of a store that is opened only to convert it.
+func copyProfile() storage.Profile {
+	return storage.Profile{MemTableBytes: 4 << 20, MaxMemTables: 2, CacheBytes: 8 << 20}
+}
+
+// MakeStandalone converts the checkpoint in dir from a replicated store to a standalone store.
+func MakeStandalone(dir string, log *slog.Logger) error {
+	db, _, err := storage.Open(storage.Options{Dir: dir, Replicated: true, Logger: log, Profile: copyProfile()})
+	if err != nil {
+		return err
+	}
+	return errors.Join(db.MakeStandalone(), db.Close())
+}
