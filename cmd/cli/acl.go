@@ -15,7 +15,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -125,7 +125,7 @@ func newACLTestCommand(std streams, c *client, list []plugins.Plugin) *cobra.Com
 // testACLFile tests the file at path or, if that is empty, the acl_file of the configuration.
 func testACLFile(test adminapi.AccessTest, path, config string, list []plugins.Plugin) (d adminapi.AccessDecision, err error) {
 	if path == "" {
-		loaded, err := configs.Load(configs.Sources{File: config, Environ: os.Environ()}, node.Sections(list)...)
+		loaded, err := configs.Load(configs.Sources{File: config, Environ: os.Environ()}, pluginhost.Sections(list)...)
 		if err != nil {
 			return d, err
 		}

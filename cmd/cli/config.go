@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -59,7 +60,7 @@ func newConfigSchemaCommand(std streams, list []plugins.Plugin) *cobra.Command {
 			"start the configuration with the line \"# yaml-language-server: $schema=FILE\".",
 		Args: cobra.NoArgs,
 		RunE: action(func(*cobra.Command, []string) error {
-			schema, err := configs.Schema(node.Sections(list)...)
+			schema, err := configs.Schema(pluginhost.Sections(list)...)
 			if err != nil {
 				return err
 			}

@@ -8,13 +8,13 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 )
 
 // Each round gives one text to every setting that can parse it. The texts include the zero values, which must not turn
 // back into defaults, and strings that YAML could take for something else.
 func TestShownSettingsLoadBackUnchanged(t *testing.T) {
-	sections := node.Sections(broker.Standard())
+	sections := pluginhost.Sections(broker.Standard())
 	for _, text := range []string{
 		"", "0", "0s", "false", "true", "007", "0.00000025", "1537KiB", "36h0.5s", "unlimited", "null", "[]", "*,a: #b", `C:\new "x"`,
 		"{a: {}, b.fifo: {delay: 0s, content_dedup: false, max_messages: 0, copy_to: [], tags: {on: ''}}}",

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/configs/elasticmq"
 	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -53,7 +54,7 @@ func convertElasticMQ(std streams, file string, list []plugins.Plugin) error {
 	// The ElasticMQ file may refer to environment variables as ${NAME}, so pass the environment to the importer.
 	// Leave out BROKER_* variables, so that this machine's settings do not appear in the output.
 	environ := slices.DeleteFunc(os.Environ(), func(kv string) bool { return strings.HasPrefix(kv, configs.EnvPrefix) })
-	loaded, err := configs.Load(configs.Sources{Import: elasticmq.Importer(file, environ)}, node.Sections(list)...)
+	loaded, err := configs.Load(configs.Sources{Import: elasticmq.Importer(file, environ)}, pluginhost.Sections(list)...)
 	printWarnings(std.err, loaded)
 	if err != nil {
 		return fail(exitUsage, err)
@@ -136,7 +137,7 @@ func checkConverted(files map[string]string, list []plugins.Plugin) error {
 	}
 	// The data directory may be on another machine, so its file system is not checked.
 	sources := configs.Sources{File: filepath.Join(dir, activemq.ConfigFile), Set: []string{"storage.shared=false", "storage.dir=" + filepath.Join(dir, "data")}}
-	loaded, err := configs.Load(sources, node.Sections(list)...)
+	loaded, err := configs.Load(sources, pluginhost.Sections(list)...)
 	if err = errors.Join(err, node.Check(loaded, list)); err == nil {
 		_, err = node.CheckFiles(loaded.Config, list)
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 )
 
 var update = flag.Bool("update", false, "regenerate docs/cli.md and docs/configuration.md")
@@ -35,7 +36,7 @@ func TestConfigurationReference(t *testing.T) {
 	}
 	var titles []string
 	groups := map[string][]configs.Field{}
-	for _, f := range configs.Default(node.Sections(broker.Standard())...).Fields() {
+	for _, f := range configs.Default(pluginhost.Sections(broker.Standard())...).Fields() {
 		title := settingGroup(f)
 		if groups[title] == nil {
 			titles = append(titles, title)

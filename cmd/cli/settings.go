@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/configs/elasticmq"
 	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -54,10 +55,10 @@ func (v *settingValue) Type() string { return v.field.Kind }
 // checkPlugins validates the plugins. It rejects a plugin setting that would reuse one of the CLI's own flags or
 // environment variables, such as --config.
 func checkPlugins(list []plugins.Plugin) error {
-	if err := node.ValidatePlugins(list); err != nil {
+	if err := pluginhost.Validate(list); err != nil {
 		return err
 	}
-	defaults := configs.Default(node.Sections(list)...)
+	defaults := configs.Default(pluginhost.Sections(list)...)
 	errs := []error{defaults.CheckSections()}
 	reserved := []string{
 		"--config", "--import", "--set", "--ports-file", "--origin", "--output", "--help", "--help-all", "--version",
@@ -116,7 +117,7 @@ func settingHelp(f configs.Field) string {
 // newSettingFlags defines --config, --import and --set, and the flags for individual settings, such as --data.
 func newSettingFlags(list []plugins.Plugin) *settingFlags {
 	flags := pflag.NewFlagSet("settings", pflag.ContinueOnError)
-	s := &settingFlags{flags: flags, plugins: list, defaults: configs.Default(node.Sections(list)...)}
+	s := &settingFlags{flags: flags, plugins: list, defaults: configs.Default(pluginhost.Sections(list)...)}
 	flags.SortFlags = false
 	flags.StringVarP(&s.file, "config", "c", os.Getenv("BROKER_CONFIG"), "YAML configuration `FILE` (environment: BROKER_CONFIG)")
 	flags.StringVar(&s.importFile, "import", os.Getenv("BROKER_IMPORT"), "ElasticMQ configuration `FILE` to import (environment: BROKER_IMPORT)")

@@ -12,13 +12,13 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 )
 
 // settingsOf returns the value of every key. Of a listener's address, it returns only the port.
 func settingsOf(t *testing.T, sources configs.Sources) map[string]string {
 	t.Helper()
-	loaded, err := configs.Load(sources, node.Sections(broker.Standard())...)
+	loaded, err := configs.Load(sources, pluginhost.Sections(broker.Standard())...)
 	check(t, err)
 	check(t, loaded.Config.ApplyOptIn(false))
 	values := map[string]string{}

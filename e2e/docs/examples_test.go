@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
@@ -38,7 +39,7 @@ func TestYAMLExamplesAreValid(t *testing.T) {
 			secret := writeFile(t, dir, "secret", "0123456789abcdef0123456789abcdef")
 			file := writeFile(t, dir, "broker.yaml", secretFile.ReplaceAllString(b.code, "${1}_file: "+secret))
 			plugins := broker.Standard()
-			loaded, err := configs.Load(configs.Sources{File: file}, node.Sections(plugins)...)
+			loaded, err := configs.Load(configs.Sources{File: file}, pluginhost.Sections(plugins)...)
 			check(t, err)
 			check(t, node.Check(loaded, plugins))
 		})

@@ -21,7 +21,7 @@ import (
 	"github.com/leasemq/broker/cmd/cli"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/configs/elasticmq"
-	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 )
 
 // cliVariable makes the test binary act as the broker command.
@@ -89,7 +89,7 @@ func runInit(t *testing.T, dir string) credentials {
 
 // loadConfig adds the settings that create queues to the configuration in dir.
 func loadConfig(t *testing.T, dir string) configs.Config {
-	sections := node.Sections(broker.Standard())
+	sections := pluginhost.Sections(broker.Standard())
 	imported, err := configs.Load(configs.Sources{Import: elasticmq.Importer(writeFile(t, dir, "elasticmq.conf", "queues { imported {} }"), nil)}, sections...)
 	check(t, err)
 	file := writeFile(t, dir, "broker.yaml", readFile(t, dir, "broker.yaml")+declarations)

@@ -132,6 +132,7 @@ func importRules() []importRule {
 			[]string{"core/...", "storage", "cluster", "cluster/replica", "internal/archive", "internal/definitions", "internal/fsync"},
 			nil,
 		},
+		{"internal/node/pluginhost", []string{"core/...", "configs", "plugins", "internal/definitions"}, nil},
 		{
 			"internal/node",
 			[]string{"core/...", "storage", "cluster/...", "configs", "plugins", "frontends", "frontends/admin", "internal/..."},

@@ -53,7 +53,7 @@ func (a *accessState) isDisabled(user string) bool {
 
 // keepsUser reports whether a user without a password still exists. A node that lists no users treats none as removed.
 func (a *accessState) keepsUser(name string) bool {
-	return a.keys.count(name) > 0 || !a.node.plugins.listsUsers()
+	return a.keys.count(name) > 0 || !a.node.plugins.ListsUsers()
 }
 
 // apply puts changed entries into effect, and returns once the connections that they revoke are closed.
@@ -142,10 +142,10 @@ func (a *accessState) revokeCredentials(kind definitions.Kind, entries []definit
 		due.stopped = due.stopped || e.Removed()
 	}
 	if first {
-		a.node.plugins.setCredentials(kind, secrets)
+		a.node.plugins.SetCredentials(kind, secrets)
 		a.node.conns.closeRevoked(nil)
 	} else if len(secrets) > 0 {
-		a.node.plugins.setCredentials(kind, secrets)
+		a.node.plugins.SetCredentials(kind, secrets)
 		a.closeRevoked(entries)
 	}
 }
@@ -156,7 +156,7 @@ func (a *accessState) unusableSecret(e definitions.Entry) string {
 	if e.Kind == definitions.KindAccessKey {
 		return rand.Text()
 	}
-	_, hash, err := a.node.plugins.hashPassword("") // a generated password needs no slow hash
+	_, hash, err := a.node.plugins.HashPassword("") // a generated password needs no slow hash
 	if err != nil {
 		return credentialOf(e).Secret // the plugin cannot generate passwords
 	}
@@ -179,7 +179,7 @@ func (a *accessState) putCredentials(kind definitions.Kind, entries []definition
 			a.credentials[e.Key] = true
 		}
 	}
-	a.node.plugins.setCredentials(kind, secrets)
+	a.node.plugins.SetCredentials(kind, secrets)
 	due.stored = true
 	if _, already := a.enforced.Swap(kind, true); already {
 		a.closeRevoked(entries)

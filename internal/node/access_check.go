@@ -47,8 +47,8 @@ func (a *accessState) check(ops ...definitions.Op) (warnings []string, err error
 	}
 	warnings = plan.keptKeyWarnings()
 	added := plan.added
-	sqs, _ := a.node.plugins.credentialStore(definitions.KindAccessKey)
-	if added[definitions.KindAccessKey] && !slices.Contains(a.node.plugins.enabled, sqs) {
+	sqs, _ := a.node.plugins.CredentialStore(definitions.KindAccessKey)
+	if added[definitions.KindAccessKey] && !slices.Contains(a.node.plugins.Enabled(), sqs) {
 		warnings = append(warnings, "access keys have no effect while the SQS frontend is turned off")
 	}
 	if added[definitions.KindPermission] && !added[definitions.KindUser] && !added[definitions.KindAccessKey] && !a.identifiesUsers() && acl.Named() {
@@ -78,11 +78,11 @@ func invalidOp(ops []definitions.Op, i int, err error) error {
 func (a *accessState) checkEntry(e definitions.Entry) error {
 	switch e.Kind {
 	case definitions.KindUser, definitions.KindAccessKey:
-		p, store := a.node.plugins.credentialStore(e.Kind)
+		p, store := a.node.plugins.CredentialStore(e.Kind)
 		if p == nil {
 			return errors.New("no plugin in this build checks such credentials")
 		}
-		return p.call("CheckCredential", func() error { return store.CheckCredential(e.Name, credentialOf(e)) })
+		return p.Call("CheckCredential", func() error { return store.CheckCredential(e.Name, credentialOf(e)) })
 	case definitions.KindPermission:
 		return sectionOf(e).Check(e.Name)
 	case definitions.KindRole:

@@ -12,7 +12,6 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/internal/definitions"
-	"github.com/leasemq/broker/plugins"
 )
 
 // Limits on the search for the effects of a change. A revocation must not wait long for its own description.
@@ -137,7 +136,7 @@ func (p *accessPlan) switchedOn() (effects []string) {
 		}
 	}
 	a := p.current
-	add(definitions.KindUser, a.node.plugins.logins.required(),
+	add(definitions.KindUser, a.node.plugins.AuthRequired(),
 		"the first user turns on authentication: STOMP, MQTT, OpenWire and AMQP clients without a valid password are disconnected")
 	add(definitions.KindAccessKey, a.enforces(definitions.KindAccessKey),
 		"the first access key turns on signature checks: SQS and SNS requests without a valid key are refused")
@@ -193,7 +192,7 @@ func (p *accessPlan) userChanges() (change *core.AccessChange, revokes bool) {
 		}
 	}
 	revokes = p.added[definitions.KindDisabled]
-	listsUsers := p.current.node.plugins.listsUsers()
+	listsUsers := p.current.node.plugins.ListsUsers()
 	for name, gained := range gainedKeys {
 		change.Removed[name] = listsUsers && !p.has(definitions.KindUser, name) && keys.count(name)+gained <= 0
 		revokes = revokes || change.Removed[name]
@@ -261,7 +260,7 @@ func (p *accessPlan) hasMember(subject string) bool {
 	before, _ := p.current.node.definitions.Get(definitions.KindPermission, subject)
 	members := definitions.Decode[definitions.Permission](p.get(definitions.KindPermission, subject)).Members
 	if len(members) == 0 && len(definitions.Decode[definitions.Permission](before).Members) == 0 {
-		return p.admin.OIDC.Enabled() || p.hasExternalLogins() // these assign their own groups
+		return p.admin.OIDC.Enabled() || p.current.node.plugins.HasExternalLogins() // these assign their own groups
 	}
 	return slices.ContainsFunc(members, p.canLogIn)
 }
@@ -281,24 +280,14 @@ func (p *accessPlan) canLogIn(subject string) bool {
 		if e, changed := p.byKey[definitions.Key{Kind: definitions.KindUser, Name: name}]; changed {
 			return !e.Removed()
 		}
-		return p.has(definitions.KindUser, name) || p.hasExternalLogins()
+		return p.has(definitions.KindUser, name) || p.current.node.plugins.HasExternalLogins()
 	case "cert":
 		certs := p.current.node.files.certs
 		return certs != nil && certs.clientAuth("admin_tls").CAFile != ""
 	case "jwt":
-		return p.hasExternalLogins()
+		return p.current.node.plugins.HasExternalLogins()
 	case "oidc":
 		return p.admin.OIDC.Enabled()
-	}
-	return false
-}
-
-// hasExternalLogins reports whether an authenticator accepts users that are not among the definitions.
-func (p *accessPlan) hasExternalLogins() bool {
-	for plugin := range implementing[plugins.Authenticator](p.current.node.plugins.enabled) {
-		if plugin.credentials == "" && !plugin.dormant.Load() {
-			return true
-		}
 	}
 	return false
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
 )
@@ -30,7 +31,7 @@ func ReadDefinitions(c configs.Config, list []plugins.Plugin) (definitions.Files
 	if c.Cluster.Witness {
 		return nil, errors.New("this is the configuration of a witness, which has no definitions; use that of a broker")
 	}
-	s, err := newPluginSet(c, list, slog.Default())
+	s, err := pluginhost.New(c, list, slog.Default())
 	if err != nil {
 		return nil, err
 	}
@@ -45,7 +46,7 @@ func ReadDefinitions(c configs.Config, list []plugins.Plugin) (definitions.Files
 }
 
 // load reads the given kinds from c and its files, or all kinds if none is given. A kind that fails keeps its entries.
-func (d definedFiles) load(c configs.Config, s *pluginSet, kinds ...definitions.Kind) (errs error) {
+func (d definedFiles) load(c configs.Config, s *pluginhost.Set, kinds ...definitions.Kind) (errs error) {
 	if len(kinds) == 0 {
 		kinds = definitions.Kinds()
 	}
@@ -62,7 +63,7 @@ func (d definedFiles) load(c configs.Config, s *pluginSet, kinds ...definitions.
 	return errs
 }
 
-func (d definedFiles) read(c configs.Config, s *pluginSet, kind definitions.Kind) ([]definitions.Entry, error) {
+func (d definedFiles) read(c configs.Config, s *pluginhost.Set, kind definitions.Kind) ([]definitions.Entry, error) {
 	inEffect := d[kind] != nil && !c.Clustered()
 	switch kind {
 	case definitions.KindUser:
@@ -106,14 +107,14 @@ func settingSource(c configs.Config, key string) string {
 }
 
 // readCredentials also asks a disabled frontend, so that turning it off removes no credentials.
-func readCredentials(c configs.Config, s *pluginSet, kind definitions.Kind, setting string) ([]definitions.Entry, error) {
-	p, store := s.credentialStore(kind)
+func readCredentials(c configs.Config, s *pluginhost.Set, kind definitions.Kind, setting string) ([]definitions.Entry, error) {
+	p, store := s.CredentialStore(kind)
 	if p == nil {
 		return nil, nil
 	}
 	var credentials map[string]plugins.Credential
-	err := p.call("ReadCredentials", func() (err error) {
-		credentials, err = store.ReadCredentials(cmp.Or(c.Section(p.name), p.impl.Config()))
+	err := p.Call("ReadCredentials", func() (err error) {
+		credentials, err = store.ReadCredentials(cmp.Or(c.Section(p.Name()), p.Impl().Config()))
 		return err
 	})
 	if err != nil || credentials == nil {

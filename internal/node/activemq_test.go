@@ -21,6 +21,7 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	internal "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/internal/testing/openwiretest"
 	"github.com/leasemq/broker/storage"
 )
@@ -38,7 +39,7 @@ func withActiveMQExample(t *testing.T, test func(*testing.T, *exampleNode), over
 	users := filepath.Join(t.TempDir(), "users")
 	writeUsers(t, users, "admin", "p", "app", "p", "guest", "p")
 	overrides = append(overrides, "users_file="+users, "acl_file=../../configs/activemq.acl", "storage.dir="+t.TempDir())
-	l, err := configs.Load(configs.Sources{File: "../../configs/activemq.yaml", Set: overrides}, internal.Sections(broker.Standard())...)
+	l, err := configs.Load(configs.Sources{File: "../../configs/activemq.yaml", Set: overrides}, pluginhost.Sections(broker.Standard())...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -32,29 +32,29 @@ func (n *Node) openAdmin() (err error) {
 		MaxBodyBytes:  maxBodyBytes(n.config),
 		MetricQueues:  cmp.Or(c.Admin.MetricQueues, -1),
 		Collectors:    []prometheus.Collector{n.store.fsync, newBuildInfo(n.opts.Version, n.opts.Revision), nodeCollector{n}},
-		Gatherers:     n.plugins.metrics,
-		Plugins:       n.plugins.routes,
-		StatusRoutes:  n.plugins.statusRoutes,
-		ExplainQueue:  n.plugins.explainQueue,
+		Gatherers:     n.plugins.Admin().Metrics,
+		Plugins:       n.plugins.Admin().Routes,
+		StatusRoutes:  n.plugins.Admin().StatusRoutes,
+		ExplainQueue:  n.plugins.ExplainQueue,
 		Connections:   n.conns.list,
 		Resources:     n.resources,
 		Definitions:   n.definitions,
 		Enforcer:      enforcer{&n.access, n.plugins},
-		Exporters:     n.plugins.exporters(),
+		Exporters:     n.plugins.Exporters(),
 		Declared:      &n.queues,
-		Sessions:      n.plugins.sessionManagers(),
+		Sessions:      n.plugins.SessionManagers(),
 		Activity:      n.activity,
 		Node:          n.describe,
 		Reload:        n.opts.Reload,
 		PlanReload:    n.opts.PlanReload,
 		Console:       c.Admin.Console,
-		SetAttributes: n.plugins.policy().SetAttributes,
+		SetAttributes: n.plugins.Policy().SetAttributes,
 		Access:        c.Admin,
 		AllowedHosts:  c.AllowedHosts,
 		AllowPublic:   c.Dev,
 		InGroup:       func(user, group string) bool { return n.access.acl.Load().InGroup(user, group) },
 		Disabled:      n.access.isDisabled,
-		Auth:          n.plugins.hostAuth,
+		Auth:          n.plugins.Admin().Auth,
 		Checks: []admin.Check{
 			{Name: "disk", Run: n.store.checkSpace},
 			{Name: "storage", Run: n.store.checkCommits},
@@ -149,13 +149,13 @@ func (n *Node) serveAdmin() (stop func() error) {
 }
 
 func (n *Node) describe() (d adminapi.Node, err error) {
-	d = adminapi.Node{Version: n.opts.Version, Name: n.config.Node.Name, Listeners: n.addrs, Users: n.plugins.logins.required()}
+	d = adminapi.Node{Version: n.opts.Version, Name: n.config.Node.Name, Listeners: n.addrs, Users: n.plugins.AuthRequired()}
 	d.Warnings = append(n.clockWarnings(), n.warnings()...)
 	if n.config.Clustered() {
 		d.Ack = n.config.Cluster.Ack
 	}
 	d.SharedStorage = n.config.Storage.Shared
-	d.Plugins, err = n.plugins.describe()
+	d.Plugins, err = n.plugins.Describe()
 	return d, err
 }
 

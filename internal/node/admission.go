@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/fsync"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -65,13 +66,13 @@ func (a *admission) requiresAdminLogin() bool {
 }
 
 // check returns why a frontend must not serve a client that has connected to the given address of this node or a standby.
-func (a *admission) check(p *plugin, l plugins.Listener, local net.Addr) error {
+func (a *admission) check(p *pluginhost.Plugin, l plugins.Listener, local net.Addr) error {
 	n := a.node
 	secured := a.securesAccess || a.securesAdmin
 	if secured && !n.definitions.Loaded() {
 		return errNoDefinitions
 	}
-	if authenticates(n.config, n.plugins, l) || n.access.enforces(p.credentials) || n.config.AllowsAnonymous(l.Name) {
+	if authenticates(n.config, n.plugins, l) || n.access.enforces(p.Credentials()) || n.config.AllowsAnonymous(l.Name) {
 		return nil
 	}
 	if n.config.CheckExposure(local.String()) != nil {
@@ -81,7 +82,7 @@ func (a *admission) check(p *plugin, l plugins.Listener, local net.Addr) error {
 }
 
 // guard returns a listener that closes the connections that check refuses.
-func (a *admission) guard(ln net.Listener, p *plugin, l plugins.Listener) net.Listener {
+func (a *admission) guard(ln net.Listener, p *pluginhost.Plugin, l plugins.Listener) net.Listener {
 	warnings := frontends.NewSampledLogger(l.Name, "connection refused", a.node.log)
 	return filteredListener{ln, func(c net.Conn) bool {
 		err := a.check(p, l, c.LocalAddr())

@@ -14,13 +14,14 @@ import (
 	"github.com/leasemq/broker/cluster/router"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/internal/node/offline"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
 
 // checkAdvertisedPorts refuses an advertise_port that no client would receive.
-func checkAdvertisedPorts(c configs.Config, s *pluginSet) (err error) {
+func checkAdvertisedPorts(c configs.Config, s *pluginhost.Set) (err error) {
 	for _, name := range slices.Sorted(maps.Keys(c.Listeners)) {
-		advertised := slices.ContainsFunc(s.listeners, func(l plugins.Listener) bool { return l.Name == name && l.Advertise })
+		advertised := slices.ContainsFunc(s.Listeners(), func(l plugins.Listener) bool { return l.Name == name && l.Advertise })
 		if c.Listeners[name].AdvertisePort != nil && !advertised {
 			err = errors.Join(err, fmt.Errorf("listeners.%s.advertise_port: has no effect, because clients are not sent this listener's address; "+
 				"set update_cluster_clients if the protocol has it", name))
@@ -34,8 +35,8 @@ func checkAdvertisedPorts(c configs.Config, s *pluginSet) (err error) {
 func (n *Node) advertisedAddresses(machine string) map[string]string {
 	addresses := map[string]string{}
 	var listeners []plugins.Listener
-	for _, p := range n.plugins.enabled {
-		listeners = append(listeners, p.listeners...)
+	for _, p := range n.plugins.Enabled() {
+		listeners = append(listeners, p.Listeners()...)
 	}
 	for _, l := range listeners {
 		// Unlike the bound address, the configured one keeps a host name. A standby on a shared directory has no other.

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -9,10 +8,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/internal/printable"
-	"github.com/leasemq/broker/plugins"
 )
 
 // openAudit returns an audit log that writes to the file at path, or to the main log if path is empty.
@@ -49,23 +46,6 @@ func (f auditFile) append(b []byte) error {
 	}
 	_, err = file.Write(b)
 	return errors.Join(err, file.Close())
-}
-
-// auditedAuthenticator records the failed logins of every protocol.
-type auditedAuthenticator struct {
-	inner plugins.Authenticator
-	log   *audit.Log
-}
-
-func (a auditedAuthenticator) Authenticate(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
-	p, err := a.inner.Authenticate(ctx, c)
-	if err != nil {
-		a.log.Record(audit.Entry{
-			Kind: audit.LoginFailed, Protocol: c.Protocol, User: c.User, Remote: c.Remote,
-			Action: "login", Resource: c.ClientID, Reason: err.Error(),
-		})
-	}
-	return p, err
 }
 
 // collectAudit exports the audit log's event counts as metrics, by protocol. A protocol with no events yet is exported

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -22,20 +23,21 @@ func Check(l *configs.Loaded, list []plugins.Plugin) error {
 	return err
 }
 
-func configure(l *configs.Loaded, list []plugins.Plugin, log *slog.Logger) (*pluginSet, error) {
-	s, err := newPluginSet(l.Config, list, log)
+func configure(l *configs.Loaded, list []plugins.Plugin, log *slog.Logger) (*pluginhost.Set, error) {
+	s, err := pluginhost.New(l.Config, list, log)
 	_, virtualErr := virtualTopics(l)
-	return s, errors.Join(err, virtualErr, l.Check(s.frontends), checkListeners(l, s), l.Locate(checkQueues(l.Config, s.policy())),
-		l.Locate(checkPolicies(l.Config, s)), l.Locate(checkReservedNames(l.Config, s)), l.Locate(checkMessageSizes(l.Config)),
+	return s, errors.Join(err, virtualErr, l.Check(s.Frontends()), checkListeners(l, s),
+		l.Locate(checkQueues(l.Config, s.Policy())), l.Locate(checkPolicies(l.Config, s)),
+		l.Locate(checkReservedNames(l.Config, s)), l.Locate(checkMessageSizes(l.Config)),
 		l.Locate(checkLargeMessages(l.Config)), l.Locate(checkLinks(l.Config, s)))
 }
 
 // checkLinks checks the bridge's links against topics.virtual, which is outside the bridge's section.
-func checkLinks(c configs.Config, s *pluginSet) (err error) {
+func checkLinks(c configs.Config, s *pluginhost.Set) (err error) {
 	type checker interface {
 		CheckVirtualTopics([]configs.VirtualTopic) error
 	}
-	for _, p := range implementing[checker](s.enabled) {
+	for _, p := range pluginhost.Implementing[checker](s.Enabled()) {
 		err = errors.Join(err, p.CheckVirtualTopics(c.Topics.Virtual))
 	}
 	return err
@@ -43,9 +45,9 @@ func checkLinks(c configs.Config, s *pluginSet) (err error) {
 
 // checkListeners checks that listener names are unique. It also uses checkExposure to reject public listeners that have
 // no authentication.
-func checkListeners(l *configs.Loaded, s *pluginSet) error {
+func checkListeners(l *configs.Loaded, s *pluginhost.Set) error {
 	usesTLS := map[string]bool{}
-	for _, ln := range slices.Concat(s.listeners, adminListeners(l.Config.Admin)) {
+	for _, ln := range slices.Concat(s.Listeners(), adminListeners(l.Config.Admin)) {
 		usesTLS[ln.Name] = ln.TLS
 	}
 	// Always include these two admin listeners, because the configuration may refer to them even while they are
@@ -59,19 +61,21 @@ func checkListeners(l *configs.Loaded, s *pluginSet) error {
 		}
 	}
 	fields := l.Config.Fields()
-	for _, p := range s.enabled {
-		for _, ln := range p.listeners {
+	for _, p := range s.Enabled() {
+		for _, ln := range p.Listeners() {
 			if owner, taken := owners[ln.Name]; taken {
-				errs = append(errs, fmt.Errorf("plugin %s: duplicate listener name %q, also used by %s", p.name, ln.Name, owner))
+				errs = append(errs, fmt.Errorf("plugin %s: duplicate listener name %q, also used by %s",
+					p.Name(), ln.Name, owner))
 			} else if ln.Name == "" {
-				errs = append(errs, fmt.Errorf("plugin %s: the listener on %s has no name", p.name, ln.Address))
+				errs = append(errs, fmt.Errorf("plugin %s: the listener on %s has no name", p.Name(), ln.Address))
 			}
-			owners[ln.Name] = "plugin " + p.name
+			owners[ln.Name] = "plugin " + p.Name()
 
 			// Find the setting that this listener's address came from, if any, so that an error can name it.
 			source := "listener " + ln.Name
 			if i := slices.IndexFunc(fields, func(f configs.Field) bool {
-				return f.Section == p.name && f.Address != "" && ln.TLS == (f.Address == "tls") && f.Text(l.Config) == ln.Address
+				isOwnAddress := f.Section == p.Name() && f.Address != ""
+				return isOwnAddress && ln.TLS == (f.Address == "tls") && f.Text(l.Config) == ln.Address
 			}); i >= 0 {
 				source = fields[i].Key
 				fields = slices.Delete(fields, i, i+1)
@@ -84,12 +88,12 @@ func checkListeners(l *configs.Loaded, s *pluginSet) error {
 					ln.Name, cmp.Or(ln.AuthKey, "users_file"))))
 			}
 			securedCluster := l.Config.Clustered() && l.Config.Admin.AuthRequired()
-			usesDefinitions := ln.UsesAuth || p.credentials != ""
+			usesDefinitions := ln.UsesAuth || p.Credentials() != ""
 			if securedCluster && usesDefinitions {
 				continue // the cluster may have credentials that the files lack; see admission.check
 			}
 			if err := checkExposure(l.Config, s, ln); err != nil {
-				errs = append(errs, fmt.Errorf("%s: %w, or leave %s out of frontends", source, err, p.name))
+				errs = append(errs, fmt.Errorf("%s: %w, or leave %s out of frontends", source, err, p.Name()))
 			}
 		}
 	}
@@ -97,13 +101,13 @@ func checkListeners(l *configs.Loaded, s *pluginSet) error {
 }
 
 // authenticates reports whether the listener checks who its clients are.
-func authenticates(c configs.Config, s *pluginSet, ln plugins.Listener) bool {
-	return ln.OwnAuth || ln.UsesAuth && s.logins.required() || ln.TLS && c.ClientAuth(ln.Name).Required
+func authenticates(c configs.Config, s *pluginhost.Set, ln plugins.Listener) bool {
+	return ln.OwnAuth || ln.UsesAuth && s.AuthRequired() || ln.TLS && c.ClientAuth(ln.Name).Required
 }
 
 // checkExposure fails if other machines could use the listener without authenticating, unless the configuration
 // explicitly allows that.
-func checkExposure(c configs.Config, s *pluginSet, ln plugins.Listener) error {
+func checkExposure(c configs.Config, s *pluginhost.Set, ln plugins.Listener) error {
 	if authenticates(c, s, ln) || c.AllowsAnonymous(ln.Name) {
 		return nil
 	}
@@ -119,8 +123,8 @@ func checkExposure(c configs.Config, s *pluginSet, ln plugins.Listener) error {
 		keys = append(keys, ln.AuthKey)
 	}
 	fields := c.Fields()
-	for p := range implementing[plugins.Authenticator](s.all) {
-		if i := slices.IndexFunc(fields, func(f configs.Field) bool { return f.Section == p.name }); i >= 0 && ln.UsesAuth {
+	for p := range pluginhost.Implementing[plugins.Authenticator](s.All()) {
+		if i := slices.IndexFunc(fields, func(f configs.Field) bool { return f.Section == p.Name() }); i >= 0 && ln.UsesAuth {
 			keys = append(keys, fields[i].Key)
 		}
 	}

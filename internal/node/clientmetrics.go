@@ -5,6 +5,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/traffic"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -26,8 +27,8 @@ func (s *clientState) add(info plugins.ConnInfo) {
 
 // collectClients reports the same metrics for each plugin that serves clients. A topic service, such as SNS, serves them
 // through a frontend's connections.
-func collectClients(ch chan<- prometheus.Metric, enabled []*plugin, conns *connRegistry) {
-	states := map[*plugin]clientState{}
+func collectClients(ch chan<- prometheus.Metric, enabled []*pluginhost.Plugin, conns *connRegistry) {
+	states := map[*pluginhost.Plugin]clientState{}
 	for _, c := range conns.list() {
 		e := c.(*connEntry)
 		info, _ := e.Info() // Info fails only on a plugin panic, which is already logged
@@ -36,9 +37,9 @@ func collectClients(ch chan<- prometheus.Metric, enabled []*plugin, conns *connR
 		states[e.plugin] = s
 	}
 	for _, p := range enabled {
-		switch p.impl.(type) {
+		switch p.Impl().(type) {
 		case plugins.Frontend, core.TopicService:
-			collectProtocol(ch, p.name, &p.traffic, states[p])
+			collectProtocol(ch, p.Name(), p.Traffic(), states[p])
 		}
 	}
 }

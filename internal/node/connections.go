@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/connlimit"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -45,7 +46,7 @@ type connRegistry struct {
 // connEntry is the registry's record of one open connection. It implements admin.Conn.
 type connEntry struct {
 	registry *connRegistry
-	plugin   *plugin
+	plugin   *pluginhost.Plugin
 	conn     plugins.Conn
 	socket   *frontends.Conn // nil if the frontend does not report it
 	user     string
@@ -61,7 +62,7 @@ type connEntry struct {
 // track registers a client connection and counts it toward the connection limits. Plugins call it as Host.Track. It
 // returns a function that unregisters the connection. Calling the returned function more than once has no further
 // effect.
-func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err error) {
+func (r *connRegistry) track(p *pluginhost.Plugin, c plugins.Conn) (untrack func(), err error) {
 	e := &connEntry{registry: r, plugin: p, conn: c, since: time.Now().UnixMilli()}
 	info, err := e.Info()
 	if err != nil {
@@ -73,7 +74,7 @@ func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err err
 	}
 	if !r.add(e, info.Principal.Expires) {
 		r.quotas.Add(e.user, quota.Connections, -1)
-		r.onFull(p.name, info)
+		r.onFull(p.Name(), info)
 		return nil, fmt.Errorf("%w: max_connections or the limit on open files allows %d connections, and user %.100q has used its share",
 			core.ErrQuota, r.shares.Max, e.user)
 	}
@@ -85,7 +86,7 @@ func (r *connRegistry) track(p *plugin, c plugins.Conn) (untrack func(), err err
 		return nil, err
 	}
 	if c, ok := c.(interface{ SetID(uint64) }); ok {
-		_ = p.do("Conn.SetID", func() { c.SetID(e.id) }) // fails only on a plugin panic, which is already logged
+		_ = p.Do("Conn.SetID", func() { c.SetID(e.id) }) // fails only on a plugin panic, which is already logged
 	}
 	if e.socket != nil {
 		e.socket.Activity().LoggedIn(e.id, e.user, info.ClientID, loginDetail(info))
@@ -121,7 +122,7 @@ func (r *connRegistry) add(e *connEntry, expires int64) bool {
 		r.lastID = (1 + rand.Uint64N(1e7)) * 1e7
 	}
 	r.lastID++
-	r.counts[e.plugin.name]++
+	r.counts[e.plugin.Name()]++
 	e.id = r.lastID
 	r.linkLocked(r.tail, e)
 	r.tail = e
@@ -185,7 +186,7 @@ func (r *connRegistry) closeRevoked(users map[string]bool) {
 }
 
 func (e *connEntry) checkCredentials(p core.Principal) error {
-	return e.plugin.call("Principal.Valid", func() error {
+	return e.plugin.Call("Principal.Valid", func() error {
 		switch {
 		case p.Expires != 0 && p.Expires <= e.registry.now().UnixMilli():
 			return plugins.ErrCredentialsExpired
@@ -200,7 +201,8 @@ func (e *connEntry) revoke(reason error) {
 	info, _ := e.Info() // Info fails only on a plugin panic, which is already logged
 	info.Principal.LimitPermissions()
 	e.Close(reason)
-	e.plugin.log.Info("connection closed", "protocol", e.plugin.name, "user", info.Principal.Name, "remote", info.Remote, "reason", reason)
+	e.plugin.Logger().Info("connection closed",
+		"protocol", e.plugin.Name(), "user", info.Principal.Name, "remote", info.Remote, "reason", reason)
 }
 
 func (e *connEntry) remove() {
@@ -215,9 +217,9 @@ func (e *connEntry) remove() {
 	r.shares.Release(cmp.Or(e.user, r.anonymousShare))
 	r.quotas.Add(e.user, quota.Connections, -1)
 	e.prev, e.next, e.removed = nil, nil, true
-	r.counts[e.plugin.name]--
-	if r.counts[e.plugin.name] == 0 {
-		delete(r.counts, e.plugin.name)
+	r.counts[e.plugin.Name()]--
+	if r.counts[e.plugin.Name()] == 0 {
+		delete(r.counts, e.plugin.Name())
 	}
 	if e.expiry != nil {
 		e.expiry.Stop()
@@ -225,11 +227,11 @@ func (e *connEntry) remove() {
 }
 
 func (e *connEntry) ID() uint64       { return e.id }
-func (e *connEntry) Protocol() string { return e.plugin.name }
+func (e *connEntry) Protocol() string { return e.plugin.Name() }
 func (e *connEntry) Since() int64     { return e.since }
 
 func (e *connEntry) Info() (info plugins.ConnInfo, err error) {
-	err = e.plugin.do("Conn.Info", func() { info = e.conn.Info() })
+	err = e.plugin.Do("Conn.Info", func() { info = e.conn.Info() })
 	return info, err
 }
 
@@ -244,7 +246,7 @@ func (e *connEntry) Close(reason error) {
 	if e.socket != nil {
 		e.socket.Activity().SetCause(reason)
 	}
-	if e.plugin.do("Conn.Close", func() { e.conn.Close(reason) }) == nil {
+	if e.plugin.Do("Conn.Close", func() { e.conn.Close(reason) }) == nil {
 		e.remove()
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -36,8 +37,8 @@ func (n *Node) updateDigests(admin configs.Admin) {
 	if names := anonymousListeners(n.config); len(names) > 0 && !witness {
 		add("allow_anonymous", names)
 	}
-	for p, source := range implementing[plugins.AccessSource](n.plugins.running) {
-		_ = p.do("AccessSettings", func() { // fails only after a panic, which p.do logs
+	for p, source := range pluginhost.Implementing[plugins.AccessSource](n.plugins.Running()) {
+		_ = p.Do("AccessSettings", func() { // fails only after a panic, which p.Do logs
 			if setting, entries := source.AccessSettings(); len(entries) > 0 {
 				add(setting, entries)
 			}

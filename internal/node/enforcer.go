@@ -4,12 +4,13 @@ import (
 	"context"
 
 	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 )
 
 // enforcer implements admin.Enforcer.
 type enforcer struct {
 	access  *accessState
-	plugins *pluginSet
+	plugins *pluginhost.Set
 }
 
 func (e enforcer) Check(ops ...definitions.Op) ([]string, error) { return e.access.check(ops...) }
@@ -21,5 +22,5 @@ func (e enforcer) Effects(ctx context.Context, changes []definitions.Entry) []st
 func (e enforcer) Enforces(kind definitions.Kind) bool { return e.access.enforces(kind) }
 
 func (e enforcer) HashPassword(given string) (password, hash string, err error) {
-	return e.plugins.hashPassword(given)
+	return e.plugins.HashPassword(given)
 }

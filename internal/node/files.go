@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/dirlock"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -33,7 +34,7 @@ type files struct {
 // CheckFiles reads the files that the configuration refers to, as [Run] does, and returns the warnings that
 // Run would log. The configuration must have passed [Check].
 func CheckFiles(c configs.Config, list []plugins.Plugin) (warnings []string, err error) {
-	s, err := newPluginSet(c, list, slog.Default())
+	s, err := pluginhost.New(c, list, slog.Default())
 	if err != nil {
 		return nil, err
 	}
@@ -48,7 +49,7 @@ func CheckFiles(c configs.Config, list []plugins.Plugin) (warnings []string, err
 
 // openFiles reads the files named in the node's configuration, and asks each plugin to check its own files. The error
 // lists every failure and wraps ErrFile.
-func openFiles(c configs.Config, s *pluginSet) (f *files, err error) {
+func openFiles(c configs.Config, s *pluginhost.Set) (f *files, err error) {
 	f = &files{defined: definedFiles{}}
 	var errs []error
 	check := func(prefix string, err error) {
@@ -60,8 +61,8 @@ func openFiles(c configs.Config, s *pluginSet) (f *files, err error) {
 		f.certs, err = openListenerCertificates(c)
 		check("", err)
 	}
-	for p, checker := range implementing[plugins.FileChecker](s.enabled) {
-		check("", p.call("CheckFiles", checker.CheckFiles))
+	for p, checker := range pluginhost.Implementing[plugins.FileChecker](s.Enabled()) {
+		check("", p.Call("CheckFiles", checker.CheckFiles))
 	}
 	for _, kind := range definitions.Kinds() {
 		check("", f.defined.load(c, s, kind))
@@ -101,7 +102,7 @@ func (f *files) reloadCertificates() error {
 
 // check returns the errors that reloading the TLS files and the definitions would have, given the configuration at startup and
 // the next one.
-func (f *files) check(started, next configs.Config, s *pluginSet) (err error) {
+func (f *files) check(started, next configs.Config, s *pluginhost.Set) (err error) {
 	if f.certs != nil {
 		_, err = openListenerCertificates(started)
 	}
@@ -121,21 +122,21 @@ func readNATSUser(path string) (replica.NATSUser, error) {
 }
 
 // identifiesUsers reports whether any client can log in as a user: with a password, a token, an access key or a certificate.
-func (f *files) identifiesUsers(s *pluginSet) bool {
-	for _, p := range s.enabled {
-		for _, l := range p.listeners {
+func (f *files) identifiesUsers(s *pluginhost.Set) bool {
+	for _, p := range s.Enabled() {
+		for _, l := range p.Listeners() {
 			if l.OwnAuth || l.TLS && f.certs != nil && f.certs.clientAuth(l.Name).CAFile != "" {
 				return true
 			}
 		}
 	}
-	return s.logins.required()
+	return s.AuthRequired()
 }
 
 // warnings returns the plugins' warnings, plus a warning if the ACL has user rules but authentication is off.
-func (f *files) warnings(s *pluginSet) (warnings []string) {
-	for _, p := range s.enabled {
-		if w, ok := p.impl.(plugins.Warner); ok {
+func (f *files) warnings(s *pluginhost.Set) (warnings []string) {
+	for _, p := range s.Enabled() {
+		if w, ok := p.Impl().(plugins.Warner); ok {
 			warnings = append(warnings, w.Warnings()...)
 		}
 	}

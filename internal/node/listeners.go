@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/internal/connlimit"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -27,25 +28,20 @@ const (
 )
 
 func adminListeners(c configs.Admin) []plugins.Listener {
-	return withAddress([]plugins.Listener{
+	return pluginhost.WithAddress([]plugins.Listener{
 		{Name: adminListener, Address: c.Listen},
 		{Name: adminTLSListener, Address: c.TLSListen, TLS: true},
 		{Name: metricsListener, Address: c.MetricsListen},
 	})
 }
 
-// withAddress returns the enabled listeners. A listener is disabled if its address is empty.
-func withAddress(list []plugins.Listener) []plugins.Listener {
-	return slices.DeleteFunc(slices.Clone(list), func(l plugins.Listener) bool { return l.Address == "" })
-}
-
 // plainTextWarnings reports the listeners without TLS that other machines can reach. It omits the metrics listener,
 // which carries no credentials or messages and has no TLS variant.
-func plainTextWarnings(c configs.Config, s *pluginSet) []string {
+func plainTextWarnings(c configs.Config, s *pluginhost.Set) []string {
 	listeners := adminListeners(c.Admin)
-	for _, p := range s.enabled {
+	for _, p := range s.Enabled() {
 		if !c.Cluster.Witness {
-			listeners = append(listeners, p.listeners...)
+			listeners = append(listeners, p.Listeners()...)
 		}
 	}
 	var names []string
@@ -71,17 +67,6 @@ func anonymousWarnings(c configs.Config) []string {
 		return []string{"anonymous clients can use every queue and topic through " + strings.Join(names, ", ") + "; set acl_file to limit them"}
 	}
 	return nil
-}
-
-// dropHomeListeners keeps the frontend from serving the listeners that only shard 0 serves. It returns their names.
-func (p *plugin) dropHomeListeners() (names []string) {
-	p.listeners = slices.DeleteFunc(p.listeners, func(l plugins.Listener) bool {
-		if l.HomeOnly {
-			names = append(names, l.Name)
-		}
-		return l.HomeOnly
-	})
-	return names
 }
 
 // sockets maps listener names to sockets. They stay bound when the node switches between primary and standby.

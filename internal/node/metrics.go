@@ -59,8 +59,8 @@ func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 		metric.Counter(ch, "broker_plugin_interceptor_panics_total", "Panics in interceptors.", s.InterceptorPanics)
 	}
 	metric.Gauge(ch, "broker_config_unapplied", "1 if a part of the configuration is not in effect, and 0 otherwise.", int64(min(len(c.node.unapplied()), 1)))
-	collectAudit(ch, c.node.audit, c.node.plugins.frontends)
-	collectClients(ch, c.node.plugins.enabled, &c.node.conns)
+	collectAudit(ch, c.node.audit, c.node.plugins.Frontends())
+	collectClients(ch, c.node.plugins.Enabled(), &c.node.conns)
 	c.node.dropped.Collect(ch)
 	if certs := c.node.files.certs; certs != nil {
 		metric.Gauge(ch, "broker_tls_certificate_expiry_timestamp_seconds", "Unix time at which the TLS server certificate expires.", certs.expiry().Unix())

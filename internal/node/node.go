@@ -24,6 +24,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/storage"
 )
@@ -36,7 +37,7 @@ type Node struct {
 	audit    *audit.Log
 	activity *activity.Hub
 	files    *files
-	plugins  *pluginSet
+	plugins  *pluginhost.Set
 	store    *store
 	memory   *memory
 	admin    *admin.Server
@@ -75,7 +76,7 @@ type Node struct {
 // Run starts a node and returns once every listener is bound. The node runs until it fails, ctx is canceled or Close is
 // called. With storage.shared, Run first waits as a standby until it has locked the data directory.
 func Run(ctx context.Context, o Options) (*Node, error) {
-	err := ValidatePlugins(o.Plugins)
+	err := pluginhost.Validate(o.Plugins)
 	if err != nil {
 		return nil, err
 	}
@@ -120,7 +121,7 @@ func (n *Node) setConfig(c configs.Config) error {
 		return err
 	}
 	n.config, n.plugins, n.queues.log = c, set, n.log
-	n.queues.set(c, set.policy())
+	n.queues.set(c, set.Policy())
 	n.reloads.start(c, set)
 	return nil
 }
@@ -188,18 +189,17 @@ func (n *Node) open() (err error) {
 	}
 	n.access.node, n.conns.now = n, n.now
 	n.conns.quotas.Source = n.access.quotas.policy.Load
-	n.conns.disabled, n.plugins.logins.disabled = n.access.isDisabled, n.access.isDisabled
-	n.plugins.logins.prepare = n.prepareAdminLogin
+	n.conns.disabled = n.access.isDisabled
 	n.limitConnections()
 	if !n.config.Storage.InMemory {
 		n.store.options.Reserve = storage.NewReserve(n.store.options)
 	}
 	if n.config.Clustered() {
 		n.admission = newAdmission(n)
-		n.plugins.awaitCredentials()
+		n.plugins.AwaitCredentials()
 	}
 	if n.config.Cluster.Witness {
-		n.plugins.keepAuthenticators()
+		n.plugins.KeepAuthenticators()
 	}
 	if err := n.openPlugins(); err != nil {
 		return err
@@ -231,20 +231,20 @@ func (n *Node) open() (err error) {
 }
 
 func (n *Node) openPlugins() error {
-	for _, p := range n.plugins.enabled {
-		if err := n.bindAsPrimary(p.listeners, n.clientSockets); err != nil {
+	for _, p := range n.plugins.Enabled() {
+		if err := n.bindAsPrimary(p.Listeners(), n.clientSockets); err != nil {
 			return err
 		}
 		if n.config.Cluster.Shard != 0 {
-			n.homeListeners = append(n.homeListeners, p.dropHomeListeners()...)
+			n.homeListeners = append(n.homeListeners, p.DropHomeListeners()...)
 		}
 	}
-	return n.plugins.init(plugins.Host{
+	return n.plugins.Init(plugins.Host{
 		Protocols: n.config.Protocols, Now: n.now,
 		Logger: n.log, Version: n.opts.Version, Dev: n.config.Dev, Shard: n.config.Cluster.Shard, Audit: n.audit, AllowedHosts: n.config.AllowedHosts,
 		Budget: plugins.NewReceiveBudget(receiveBufferBytes(n.config)), Memory: n.memory.clients, Addrs: n.allAddrs,
 		Brokers: n.brokerAddresses, Resetter: &n.resetter,
-	}, &n.conns)
+	}, pluginhost.Clients{Track: n.conns.track, Disabled: n.access.isDisabled, PrepareAdminLogin: n.prepareAdminLogin})
 }
 
 // serve runs the node until shutdown or failure, and then closes the node.
@@ -273,7 +273,7 @@ func (n *Node) serve() {
 }
 
 // startStandalone starts a term. After a reset, the term takes over the paused frontends.
-func (n *Node) startStandalone(boot core.Boot, paused *pluginGroup) error {
+func (n *Node) startStandalone(boot core.Boot, paused *pluginhost.Group) error {
 	t, err := n.openTerm(n.ctx, core.Options{
 		Committer: n.store.db.Load(), Boot: boot, Wall: n.opts.simulation.Wall,
 		LocalCommits: true, CommitDelay: 20 * time.Millisecond, // a wait is also limited to the duration of a commit
@@ -331,7 +331,7 @@ func (n *Node) close() (err error) {
 	if t := n.term.Load(); t != nil {
 		err = t.close()
 	}
-	err = errors.Join(err, n.plugins.close(), n.store.Close())
+	err = errors.Join(err, n.plugins.Close(), n.store.Close())
 	if n.dirLock != nil {
 		err = errors.Join(err, n.dirLock.Close())
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/storage"
 )
@@ -54,7 +55,7 @@ func (s Simulation) Apply(o *Options) {
 }
 
 func (o *Options) config() (configs.Config, error) {
-	c := configs.Default(Sections(o.Plugins)...)
+	c := configs.Default(pluginhost.Sections(o.Plugins)...)
 	c.Storage.InMemory = true
 	c.Cluster.RelayListen = ":0" // peers learn this port through gossip
 	for _, f := range c.Fields() {
@@ -71,7 +72,7 @@ func (o *Options) config() (configs.Config, error) {
 		}
 		// An edit can overwrite c with a Config that belongs to the caller. c would then share maps, slices and plugin
 		// settings with that Config. Make a deep copy, so that later edits do not modify the caller's Config.
-		c = c.With(Sections(o.Plugins)...)
+		c = c.With(pluginhost.Sections(o.Plugins)...)
 	}
 	err := c.ApplyOptIn(true)
 	return c, err

@@ -9,6 +9,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
@@ -19,8 +20,8 @@ type destinationPolicies struct {
 	engine   *core.Engine // nil while the node is not serving clients
 }
 
-func checkPolicies(c configs.Config, s *pluginSet) error {
-	policies, err := queuesettings.CompilePolicies(c.Policies, s.policy().SetAttributes)
+func checkPolicies(c configs.Config, s *pluginhost.Set) error {
+	policies, err := queuesettings.CompilePolicies(c.Policies, s.Policy().SetAttributes)
 	if err != nil || policies == nil || len(policies.DeadLetterQueues()) == 0 {
 		return err
 	}
@@ -54,9 +55,9 @@ func decodePolicies(entries []definitions.Entry) (list []configs.Policy, errs er
 
 // set replaces the current policies, even if it returns an error. Each policy was valid when it was written, but edits from
 // different sources can leave, for example, a dead-letter queue without max_receives. That must not keep old policies in effect.
-func (d *destinationPolicies) set(policies []definitions.Entry, s *pluginSet) error {
+func (d *destinationPolicies) set(policies []definitions.Entry, s *pluginhost.Set) error {
 	list, decodeErr := decodePolicies(policies)
-	compiled, err := queuesettings.CompilePolicies(list, s.policy().SetAttributes)
+	compiled, err := queuesettings.CompilePolicies(list, s.Policy().SetAttributes)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.compiled = compiled

@@ -22,6 +22,7 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt"
 	"github.com/leasemq/broker/internal/adminapi"
 	internal "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/advisory"
 )
@@ -227,7 +228,7 @@ func TestReservedNameIsReportedWithFileAndLine(t *testing.T) {
 	} {
 		noError(t, os.WriteFile(file, []byte("advisory: {enabled: true}\n"+setting), 0o600))
 		list := []plugins.Plugin{mqtt.New(), advisory.New()}
-		loaded, err := configs.Load(configs.Sources{File: file}, internal.Sections(list)...)
+		loaded, err := configs.Load(configs.Sources{File: file}, pluginhost.Sections(list)...)
 		noError(t, err)
 		err = internal.Check(loaded, list)
 		wantError(t, err, "broker.yaml:2: ")

@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
 )
@@ -99,10 +100,10 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 }
 
 // checkReservedNames reports the reserved queue names and topics in c, which the core would refuse later.
-func checkReservedNames(c configs.Config, s *pluginSet) (err error) {
-	queues := append([]string{settings.ScheduledPrefix}, s.reserved...)
+func checkReservedNames(c configs.Config, s *pluginhost.Set) (err error) {
+	queues := append([]string{settings.ScheduledPrefix}, s.ReservedQueuePrefixes()...)
 	var topics []string
-	for _, r := range implementing[plugins.TopicReserver](s.enabled) {
+	for _, r := range pluginhost.Implementing[plugins.TopicReserver](s.Enabled()) {
 		topics = append(topics, r.ReservedTopicPrefixes()...)
 	}
 	check := func(key, name string, prefixes []string) {

@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/filewatch"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/plugins"
 )
@@ -39,14 +40,14 @@ type reloadState struct {
 }
 
 // start records the configuration at startup. Call it before reading the files, so that no change is missed.
-func (r *reloadState) start(c configs.Config, s *pluginSet) {
+func (r *reloadState) start(c configs.Config, s *pluginhost.Set) {
 	reloads := map[string]bool{"": true} // by section; the empty name stands for the node's own settings
-	for p := range implementing[plugins.Reloader](s.all) {
-		e, optional := p.impl.(plugins.Enabler)
-		reloads[p.name] = !optional || e.Enabled()
+	for p := range pluginhost.Implementing[plugins.Reloader](s.All()) {
+		e, optional := p.Impl().(plugins.Enabler)
+		reloads[p.Name()] = !optional || e.Enabled()
 	}
-	for p := range implementing[plugins.CredentialStore](s.all) {
-		reloads[p.name] = true
+	for p := range pluginhost.Implementing[plugins.CredentialStore](s.All()) {
+		reloads[p.Name()] = true
 	}
 	r.reloadable = map[string]bool{}
 	for _, f := range c.Fields() {
@@ -170,21 +171,21 @@ func (n *Node) ReloadFrom(load func() (*configs.Loaded, error)) (result adminapi
 func (n *Node) checkReloaded(c configs.Config) error {
 	s, running := n.plugins, n.config
 	running.Queues, running.Policies = c.Queues, c.Policies // the node's size limit changes only at a restart
-	return errors.Join(c.Check(s.frontends), checkQueues(c, s.policy()), checkPolicies(c, s), checkReservedNames(c, s),
+	return errors.Join(c.Check(s.Frontends()), checkQueues(c, s.Policy()), checkPolicies(c, s), checkReservedNames(c, s),
 		checkMessageSizes(running), checkLargeMessages(c))
 }
 
 func (n *Node) reload(c configs.Config) (result adminapi.Reloaded, err error) {
-	for _, p := range n.plugins.all {
-		if n.config.Section(p.name) != nil && c.Section(p.name) == nil {
-			return result, fmt.Errorf("the configuration has no section for plugin %s; start from Node.Config", p.name)
+	for _, p := range n.plugins.All() {
+		if n.config.Section(p.Name()) != nil && c.Section(p.Name()) == nil {
+			return result, fmt.Errorf("the configuration has no section for plugin %s; start from Node.Config", p.Name())
 		}
 	}
 	if err := n.checkReloaded(c); err != nil {
 		return result, err
 	}
 	defer n.accessChanged() // even a reload that partly fails may have removed credentials
-	failed, err := n.plugins.reload(c.With())
+	failed, err := n.plugins.Reload(c.With())
 	err = errors.Join(n.files.reloadCertificates(), n.readDefinitions(c, failed), err)
 
 	r := &n.reloads
@@ -195,7 +196,7 @@ func (n *Node) reload(c configs.Config) (result adminapi.Reloaded, err error) {
 	n.access.setAdmin(applied.Admin) // tokens must not wait for the steps below, which may need a quorum
 
 	// Set the policies before creating queues, because a policy can choose the kind and the shards of a new queue.
-	edited := n.queues.set(c, n.plugins.policy())
+	edited := n.queues.set(c, n.plugins.Policy())
 	n.syncFiles()
 	result.Warnings = n.definitionProblems()
 	var queuesErr error
@@ -217,8 +218,8 @@ func (n *Node) readDefinitions(c configs.Config, failed map[string]bool) (errs e
 	c = withReloadedACL(n.config, c)
 	for _, kind := range definitions.Kinds() {
 		err := n.files.defined.load(c, n.plugins, kind)
-		if p, _ := n.plugins.credentialStore(kind); p != nil && err != nil {
-			failed[p.name] = true
+		if p, _ := n.plugins.CredentialStore(kind); p != nil && err != nil {
+			failed[p.Name()] = true
 		}
 		errs = errors.Join(errs, err)
 	}
@@ -294,7 +295,7 @@ func (n *Node) applyFiles(sums map[string]filewatch.Sum) {
 		if isChanged || err == nil {
 			outcomes[i] = err
 		}
-		if err == nil && n.plugins.kindIn(f) != "" {
+		if err == nil && n.plugins.KindIn(f) != "" {
 			definitionsLoaded = true
 		} else if err == nil {
 			othersLoaded = true
@@ -326,7 +327,7 @@ func (n *Node) loadIfComplete(f configs.File, sum filewatch.Sum) error {
 	if err := n.loadFile(f); err != nil {
 		return err
 	}
-	if n.plugins.kindIn(f) != "" && filewatch.Read([]string{f.Path})[f.Path] != sum {
+	if n.plugins.KindIn(f) != "" && filewatch.Read([]string{f.Path})[f.Path] != sum {
 		n.files.defined = before
 		return errStillChanging
 	}
@@ -341,12 +342,12 @@ func (n *Node) loadFile(f configs.File) error {
 	old := n.reloads.applied
 	c, err := old.Reread(f)
 	if err == nil && slices.ContainsFunc(c.Fields(), func(f configs.Field) bool { return f.Differs(old, c) }) {
-		err = c.Check(n.plugins.frontends)
+		err = c.Check(n.plugins.Frontends())
 	}
 	if err == nil {
-		err = n.plugins.reloadSection(c.With(), f.Setting.Section)
+		err = n.plugins.ReloadSection(c.With(), f.Setting.Section)
 	}
-	if kind := n.plugins.kindIn(f); err == nil && kind != "" {
+	if kind := n.plugins.KindIn(f); err == nil && kind != "" {
 		err = n.files.defined.load(c, n.plugins, kind)
 	}
 	if err == nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/plugins"
 )
@@ -24,7 +25,7 @@ func (n *Node) PlanReload(load func() (*configs.Loaded, error)) (plan adminapi.R
 	if err != nil {
 		return plan, err
 	}
-	c, policy := loaded.Config.With(), n.plugins.policy()
+	c, policy := loaded.Config.With(), n.plugins.Policy()
 	if err := n.checkReloaded(c); err != nil {
 		return plan, loaded.Locate(err)
 	}
@@ -72,13 +73,14 @@ func (n *Node) planSettings(c configs.Config) adminapi.Reloaded {
 	_, result.Changed, result.NeedRestart = r.merge(c, nil)
 	result.NeedRestart = r.withClusterFiles(result.NeedRestart)
 	err := n.files.check(n.config, c, n.plugins)
-	for p, checker := range implementing[plugins.FileChecker](n.plugins.enabled) {
-		switch _, reloads := p.impl.(plugins.Reloader); {
+	for p, checker := range pluginhost.Implementing[plugins.FileChecker](n.plugins.Enabled()) {
+		switch _, reloads := p.Impl().(plugins.Reloader); {
 		case !reloads:
-		case reflect.DeepEqual(p.impl.Config(), c.Section(p.name)):
-			err = errors.Join(err, p.call("CheckFiles", checker.CheckFiles))
+		case reflect.DeepEqual(p.Impl().Config(), c.Section(p.Name())):
+			err = errors.Join(err, p.Call("CheckFiles", checker.CheckFiles))
 		default: // a plugin can check only the settings that it has
-			result.Warnings = append(result.Warnings, "the files of plugin "+p.name+" were not checked; run 'broker config check'")
+			result.Warnings = append(result.Warnings,
+				"the files of plugin "+p.Name()+" were not checked; run 'broker config check'")
 		}
 	}
 	if err != nil {

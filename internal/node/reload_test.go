@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/adminapi"
 	internal "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
@@ -163,7 +164,7 @@ func TestMountedSecretsAreReloaded(t *testing.T) {
 	noError(t, os.WriteFile(file, fmt.Appendf(nil, `{storage: {in_memory: true}, frontends: [sqs, stomp], stomp: {listen: ":0", ws_listen: ""},
   admin: {listen: ":0"}, sqs: {listen: ":0", access_keys: [{id: app, secret_file: %q}]},
   users: [{name: ann, password_file: %q}]}`, v.path("key"), v.path("password")), 0o600))
-	loaded, err := configs.Load(configs.Sources{File: file, Environ: []string{"BROKER_ADMIN_TOKENS_FILE=" + v.path("tokens")}}, internal.Sections(broker.Standard())...)
+	loaded, err := configs.Load(configs.Sources{File: file, Environ: []string{"BROKER_ADMIN_TOKENS_FILE=" + v.path("tokens")}}, pluginhost.Sections(broker.Standard())...)
 	noError(t, err)
 	var log logs
 	n := run(t, broker.FromConfig(loaded.Config), broker.WithLogger(slog.New(slog.NewTextHandler(&log, nil))))

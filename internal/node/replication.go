@@ -123,7 +123,7 @@ func (n *Node) discardsUnder(ctx context.Context, policies []definitions.Entry) 
 	}
 	// As in destinationPolicies.set, the valid settings apply despite any error.
 	list, _ := decodePolicies(policies)
-	compiled, _ := queuesettings.CompilePolicies(list, n.plugins.policy().SetAttributes)
+	compiled, _ := queuesettings.CompilePolicies(list, n.plugins.Policy().SetAttributes)
 	losses, err := t.engine.PreviewPolicies(ctx, compiled, nil)
 	for _, loss := range losses {
 		queues = append(queues, loss.Queue)

@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/storage"
 )
@@ -157,8 +158,8 @@ func (r *resetter) replaceTerm() error {
 		err = n.startStandalone(core.Boot{LastTime: t.engine.Now(), Clean: true}, paused)
 	}
 	if err != nil {
-		paused.stop()
-		t.awaitPlugins(stopped(paused))
+		paused.Stop()
+		t.awaitPlugins(pluginhost.Stopped(paused))
 	}
 	return err
 }

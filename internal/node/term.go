@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -31,9 +32,9 @@ var errBlocked = errors.New("a plugin is still blocked after the end of the term
 type term struct {
 	node     *Node
 	engine   *core.Engine
-	router   *router.Router // nil on a standalone node
-	pausable *pluginGroup   // the frontends that implement plugins.Pauser; a reset passes them to the next term
-	others   *pluginGroup
+	router   *router.Router    // nil on a standalone node
+	pausable *pluginhost.Group // the frontends that implement plugins.Pauser; a reset passes them to the next term
+	others   *pluginhost.Group
 }
 
 // openTerm opens the engine, applies the declared queues and lets the plugins prepare. After an error nothing is left open.
@@ -52,7 +53,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	db := n.store.db.Load()
 	o.Quotas, o.Space, o.AwaitStore = n.access.quotas.policy.Load, db.Space, db.AwaitCompaction
 	o.Authenticates, o.Disabled, o.KeepsUser = n.access.identifiesUsers, n.access.isDisabled, n.access.keepsUser
-	n.plugins.addHooks(&o)
+	n.plugins.AddHooks(&o)
 	n.memory.fitEngine(&o)
 	o.BodyBytes = maxBodyBytes(n.config)
 	if n.replica != nil {
@@ -65,7 +66,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	}
 	n.store.setEngine(engine)
 	n.definitions.Attach(engine.PrivateRecords())
-	t := &term{node: n, engine: engine, pausable: newPluginGroup(), others: newPluginGroup()}
+	t := &term{node: n, engine: engine, pausable: pluginhost.NewGroup(), others: pluginhost.NewGroup()}
 	if err = t.openRouter(ctx); err == nil {
 		n.queues.term.Store(t)
 		if t.provisions() {
@@ -80,12 +81,12 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 }
 
 func (t *term) preparePlugins(ctx context.Context) {
-	for p, preparer := range implementing[plugins.Preparer](t.node.plugins.enabled) {
+	for p, preparer := range pluginhost.Implementing[plugins.Preparer](t.node.plugins.Enabled()) {
 		ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
-		err := p.call("Prepare", func() error { return preparer.Prepare(ctx, plugins.BrokerFor(preparer, t.engine)) })
+		err := p.Call("Prepare", func() error { return preparer.Prepare(ctx, plugins.BrokerFor(preparer, t.engine)) })
 		cancel()
 		if err != nil {
-			t.node.log.Error("plugin preparation failed", "plugin", p.name, "error", err)
+			t.node.log.Error("plugin preparation failed", "plugin", p.Name(), "error", err)
 		}
 	}
 }
@@ -97,7 +98,7 @@ func (t *term) preparePlugins(ctx context.Context) {
 //
 // A standalone node passes a nil callback, and Start then cannot fail.
 func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err error) {
-	n, ctx := t.node, t.others.ctx
+	n := t.node
 	if t.router != nil {
 		ln, err := relayed(replica.ShardListener)
 		if err != nil {
@@ -107,18 +108,18 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err e
 		if ln, err = relayed(definitionsListener); err != nil {
 			return err
 		}
-		t.others.running.Go(func() { t.serveDefinitions(ctx, ln) })
+		t.others.Go(func(ctx context.Context) { t.serveDefinitions(ctx, ln) })
 	}
-	for p, frontend := range implementing[plugins.Frontend](n.plugins.enabled) {
+	for p, frontend := range pluginhost.Implementing[plugins.Frontend](n.plugins.Enabled()) {
 		group := t.others
 		if _, ok := frontend.(plugins.Pauser); ok {
 			group = t.pausable
 		}
-		if slices.Contains(group.frontends, p) {
+		if slices.Contains(group.Frontends(), p) {
 			continue // it has been serving since before a reset
 		}
 		byName := map[string]net.Listener{}
-		for _, l := range p.listeners {
+		for _, l := range p.Listeners() {
 			var extra net.Listener
 			if relayed != nil {
 				if extra, err = relayed(l.Name); err != nil {
@@ -133,22 +134,18 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err e
 				ln = confirmingListener{ln, t.engine.Client(core.Principal{Broker: true})}
 			}
 			byName[l.Name] = frontends.NewListener(n.secure(l, ln), frontends.Limits{
-				Traffic:     &p.traffic,
-				NewActivity: func(remote net.Addr) *activity.Source { return n.activity.NewSource(p.name, remote) },
+				Traffic:     p.Traffic(),
+				NewActivity: func(remote net.Addr) *activity.Source { return n.activity.NewSource(p.Name(), remote) },
 			}, n.log)
-			group.listeners = append(group.listeners, byName[l.Name])
+			group.CloseOnStop(byName[l.Name])
 		}
 		if len(byName) == 0 {
 			continue
 		}
-		group.serve(p, frontend, plugins.BrokerFor(frontend, t.engine), byName)
+		group.Serve(p, frontend, t.engine, byName)
 	}
-	for p, runner := range implementing[plugins.Runner](n.plugins.enabled) {
-		t.others.running.Go(func() {
-			if err := p.call("Run", func() error { return runner.Run(ctx, plugins.BrokerFor(runner, t.engine)) }); err != nil && ctx.Err() == nil {
-				n.log.Error("plugin runner failed", "plugin", p.name, "error", err)
-			}
-		})
+	for p, runner := range pluginhost.Implementing[plugins.Runner](n.plugins.Enabled()) {
+		t.others.Run(p, runner, t.engine)
 	}
 	n.term.Store(t)
 	// A concurrent ACL reload reauthorizes clients only if n.term is set. In case one ran just before the line above,
@@ -179,8 +176,8 @@ func (t *term) waitOrReceive(ctx context.Context, calls <-chan func() error) (ca
 		return nil, t.engine.Err()
 	case <-db.Failed():
 		return nil, db.Err()
-	case err = <-t.pausable.failed:
-	case err = <-t.others.failed:
+	case err = <-t.pausable.Failed():
+	case err = <-t.others.Failed():
 	}
 	// An engine failure also makes the frontends fail, so return the engine's error if there is one. This matters
 	// when the node has lost the primary lease. Returning the engine's error then turns the node into a standby,
@@ -190,15 +187,14 @@ func (t *term) waitOrReceive(ctx context.Context, calls <-chan func() error) (ca
 
 // pause prepares for a reset. It pauses the frontends that support it, and removes them from the term. It disconnects the clients
 // of the others at once, because nothing that they could still finish would be kept.
-func (t *term) pause() (paused *pluginGroup, err error) {
-	paused, t.pausable = t.pausable, newPluginGroup()
-	for p, pauser := range implementing[plugins.Pauser](paused.frontends) {
-		err = errors.Join(err, p.call("PauseRequests", func() error { pauser.PauseRequests(); return nil }))
-	}
+func (t *term) pause() (paused *pluginhost.Group, err error) {
+	paused = t.pausable
+	t.pausable = pluginhost.NewGroup()
+	err = paused.Pause()
 	t.engine.Drain()
-	t.others.stop()
-	for _, p := range t.others.frontends {
-		for _, l := range p.listeners {
+	t.others.Stop()
+	for _, p := range t.others.Frontends() {
+		for _, l := range p.Listeners() {
 			t.node.clientSockets[l.Name].CloseAccepted()
 		}
 	}
@@ -206,13 +202,10 @@ func (t *term) pause() (paused *pluginGroup, err error) {
 }
 
 // resume is like Start for the term that follows a reset.
-func (t *term) resume(paused *pluginGroup) error {
+func (t *term) resume(paused *pluginhost.Group) error {
 	t.pausable = paused
 	err := t.Start(nil)
-	for p, pauser := range implementing[plugins.Pauser](paused.frontends) {
-		b := plugins.BrokerFor(pauser, t.engine)
-		err = errors.Join(err, p.call("ResumeRequests", func() error { pauser.ResumeRequests(b); return nil }))
-	}
+	err = errors.Join(err, paused.Resume(t.engine))
 	if err != nil {
 		return t.Stop(err, false)
 	}
@@ -231,12 +224,12 @@ func (t *term) Stop(cause error, graceful bool) error {
 // the engine, so that any calls still blocked in the engine fail.
 func (t *term) drain(graceful bool) {
 	t.engine.Drain()
-	t.pausable.stop()
-	t.others.stop()
+	t.pausable.Stop()
+	t.others.Stop()
 	if t.node.ctx.Err() != nil {
 		t.node.clientSockets.close() // refuse new clients, so that they try another node
 	}
-	drained := stopped(t.pausable, t.others)
+	drained := pluginhost.Stopped(t.pausable, t.others)
 	if graceful {
 		select {
 		case <-drained:

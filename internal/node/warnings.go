@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
 )
@@ -37,8 +38,8 @@ func (n *Node) warnings() []string {
 		all = append(all, "renew the TLS certificate: its expiry time is "+certs.expiry().UTC().Format(time.RFC3339))
 	}
 	all = append(all, n.unapplied()...)
-	for p, warner := range implementing[plugins.Warner](n.plugins.enabled) {
-		_ = p.do("Warnings", func() { all = append(all, warner.Warnings()...) }) // a panic is already logged
+	for p, warner := range pluginhost.Implementing[plugins.Warner](n.plugins.Enabled()) {
+		_ = p.Do("Warnings", func() { all = append(all, warner.Warnings()...) }) // a panic is already logged
 	}
 	return all
 }

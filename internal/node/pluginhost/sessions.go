@@ -1,4 +1,4 @@
-package node
+package pluginhost
 
 import (
 	"context"
@@ -6,10 +6,10 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// sessionManagers returns the running frontends that store sessions. The map's keys are plugin names.
-func (s *pluginSet) sessionManagers() map[string]plugins.SessionManager {
+// SessionManagers returns the running frontends that store sessions. The map's keys are plugin names.
+func (s *Set) SessionManagers() map[string]plugins.SessionManager {
 	managers := map[string]plugins.SessionManager{}
-	for p, m := range implementing[plugins.SessionManager](s.enabled) {
+	for p, m := range Implementing[plugins.SessionManager](s.enabled) {
 		if len(p.listeners) > 0 {
 			managers[p.name] = guardedSessions{p, m}
 		}
@@ -19,14 +19,14 @@ func (s *pluginSet) sessionManagers() map[string]plugins.SessionManager {
 
 // guardedSessions wraps a plugin's SessionManager. If one of its methods panics, the caller gets an error instead.
 type guardedSessions struct {
-	plugin *plugin
+	plugin *Plugin
 	inner  plugins.SessionManager
 }
 
 func (g guardedSessions) Sessions(ctx context.Context, after string, visit func(plugins.Session) bool) error {
-	return g.plugin.call("Sessions", func() error { return g.inner.Sessions(ctx, after, visit) })
+	return g.plugin.Call("Sessions", func() error { return g.inner.Sessions(ctx, after, visit) })
 }
 
 func (g guardedSessions) DeleteSession(ctx context.Context, id string) error {
-	return g.plugin.call("DeleteSession", func() error { return g.inner.DeleteSession(ctx, id) })
+	return g.plugin.Call("DeleteSession", func() error { return g.inner.DeleteSession(ctx, id) })
 }

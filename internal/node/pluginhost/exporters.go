@@ -1,4 +1,4 @@
-package node
+package pluginhost
 
 import (
 	"context"
@@ -6,9 +6,10 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-func (s *pluginSet) exporters() map[string]plugins.Exporter {
+// Exporters returns the enabled plugins that export definitions, by name.
+func (s *Set) Exporters() map[string]plugins.Exporter {
 	exporters := map[string]plugins.Exporter{}
-	for p, e := range implementing[plugins.Exporter](s.enabled) {
+	for p, e := range Implementing[plugins.Exporter](s.enabled) {
 		exporters[p.name] = guardedExporter{p, e}
 	}
 	return exporters
@@ -16,12 +17,12 @@ func (s *pluginSet) exporters() map[string]plugins.Exporter {
 
 // guardedExporter wraps a plugin's Exporter. If one of its methods panics, the caller gets an error instead.
 type guardedExporter struct {
-	plugin *plugin
+	plugin *Plugin
 	inner  plugins.Exporter
 }
 
 func (g guardedExporter) Export(ctx context.Context) (objects [][]byte, err error) {
-	err = g.plugin.call("Export", func() (err error) {
+	err = g.plugin.Call("Export", func() (err error) {
 		objects, err = g.inner.Export(ctx)
 		return err
 	})
@@ -29,7 +30,7 @@ func (g guardedExporter) Export(ctx context.Context) (objects [][]byte, err erro
 }
 
 func (g guardedExporter) Import(ctx context.Context, object []byte, dryRun bool) (changes, warnings []string, err error) {
-	err = g.plugin.call("Import", func() (err error) {
+	err = g.plugin.Call("Import", func() (err error) {
 		changes, warnings, err = g.inner.Import(ctx, object, dryRun)
 		return err
 	})

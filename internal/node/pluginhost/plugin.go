@@ -1,4 +1,4 @@
-package node
+package pluginhost
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"iter"
 	"log/slog"
 	"runtime/debug"
+	"slices"
 	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -18,8 +19,8 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// plugin is a registered plugin. Its methods call into the implementation and recover from any panic.
-type plugin struct {
+// Plugin is a registered plugin. Its methods call into the implementation and recover from any panic.
+type Plugin struct {
 	impl      plugins.Plugin
 	name      string
 	log       *slog.Logger
@@ -30,10 +31,39 @@ type plugin struct {
 	dormant     atomic.Bool      // the plugin is an authenticator that is not in use until the cluster has credentials for it
 }
 
-// call runs one of the plugin's hooks. If the hook panics, the panic is logged with its stack and an error is returned.
+// Name returns the name under which the plugin is registered.
+func (p *Plugin) Name() string { return p.name }
+
+// Impl returns the implementation. Run its hooks through [Plugin.Call] or [Plugin.Do].
+func (p *Plugin) Impl() plugins.Plugin { return p.impl }
+
+// Logger returns the log for events that concern the plugin.
+func (p *Plugin) Logger() *slog.Logger { return p.log }
+
+// Traffic returns the counters that the plugin receives as plugins.Host.Traffic.
+func (p *Plugin) Traffic() *traffic.Counters { return &p.traffic }
+
+// Credentials returns the kind of credentials that the plugin verifies, or "" if it is not a plugins.CredentialStore.
+func (p *Plugin) Credentials() definitions.Kind { return p.credentials }
+
+// Listeners returns the listeners that a frontend serves on this node. The caller must not modify them.
+func (p *Plugin) Listeners() []plugins.Listener { return p.listeners }
+
+// DropHomeListeners keeps the frontend from serving the listeners that only shard 0 serves. It returns their names.
+func (p *Plugin) DropHomeListeners() (names []string) {
+	p.listeners = slices.DeleteFunc(p.listeners, func(l plugins.Listener) bool {
+		if l.HomeOnly {
+			names = append(names, l.Name)
+		}
+		return l.HomeOnly
+	})
+	return names
+}
+
+// Call runs one of the plugin's hooks. If the hook panics, the panic is logged with its stack and an error is returned.
 //
 // Clients may see that error, so it does not include the panic value.
-func (p *plugin) call(hook string, f func() error) (err error) {
+func (p *Plugin) Call(hook string, f func() error) (err error) {
 	defer func() {
 		if v := recover(); v != nil {
 			p.log.Error("plugin panicked", "plugin", p.name, "hook", hook, "panic", v, "stack", string(debug.Stack()))
@@ -43,15 +73,15 @@ func (p *plugin) call(hook string, f func() error) (err error) {
 	return f()
 }
 
-// do runs a plugin hook that has no result. If the hook panics, do logs the panic and returns an error.
-func (p *plugin) do(hook string, f func()) error {
-	return p.call(hook, func() error { f(); return nil })
+// Do runs a plugin hook that has no result. If the hook panics, Do logs the panic and returns an error.
+func (p *Plugin) Do(hook string, f func()) error {
+	return p.Call(hook, func() error { f(); return nil })
 }
 
-// run calls one of the plugin's hooks and turns a panic into an error. Unlike plugin.call, it also adds the plugin's
+// run calls one of the plugin's hooks and turns a panic into an error. Unlike Plugin.Call, it also adds the plugin's
 // name to any error that the hook returns.
-func (p *plugin) run(hook string, f func() error) error {
-	return p.call(hook, func() error {
+func (p *Plugin) run(hook string, f func() error) error {
+	return p.Call(hook, func() error {
 		if err := f(); err != nil {
 			return fmt.Errorf("plugin %s: %w", p.name, err)
 		}
@@ -59,9 +89,9 @@ func (p *plugin) run(hook string, f func() error) error {
 	})
 }
 
-// implementing yields the plugins that implement T, in order.
-func implementing[T any](list []*plugin) iter.Seq2[*plugin, T] {
-	return func(yield func(*plugin, T) bool) {
+// Implementing yields the plugins that implement T, in order.
+func Implementing[T any](list []*Plugin) iter.Seq2[*Plugin, T] {
+	return func(yield func(*Plugin, T) bool) {
 		for _, p := range list {
 			if hook, ok := p.impl.(T); ok && !yield(p, hook) {
 				return
@@ -72,12 +102,12 @@ func implementing[T any](list []*plugin) iter.Seq2[*plugin, T] {
 
 // guardedAuthenticator denies the login if the authenticator panics.
 type guardedAuthenticator struct {
-	plugin *plugin
+	plugin *Plugin
 	inner  plugins.Authenticator
 }
 
 func (g guardedAuthenticator) Authenticate(ctx context.Context, c plugins.Credentials) (principal core.Principal, err error) {
-	err = g.plugin.call("Authenticate", func() (err error) {
+	err = g.plugin.Call("Authenticate", func() (err error) {
 		principal, err = g.inner.Authenticate(ctx, c)
 		return err
 	})
@@ -86,19 +116,19 @@ func (g guardedAuthenticator) Authenticate(ctx context.Context, c plugins.Creden
 
 func (g guardedAuthenticator) RecognizesSecret(c plugins.Credentials) (recognized bool) {
 	if r, ok := g.inner.(plugins.SecretRecognizer); ok {
-		_ = g.plugin.do("RecognizesSecret", func() { recognized = r.RecognizesSecret(c) }) // do logs a panic
+		_ = g.plugin.Do("RecognizesSecret", func() { recognized = r.RecognizesSecret(c) }) // Do logs a panic
 	}
 	return recognized
 }
 
 // queuePolicies combines the plugins that implement plugins.QueuePolicy. An operation is allowed only if
 // every plugin allows it, and a panic counts as a refusal.
-type queuePolicies []*plugin
+type queuePolicies []*Plugin
 
 func (list queuePolicies) SetAttributes(c *settings.QueueConfig, attributes map[string]string) error {
 	handled := false
-	for p, policy := range implementing[plugins.QueuePolicy](list) {
-		if err := p.call("SetAttributes", func() error { return policy.SetAttributes(c, attributes) }); err != nil {
+	for p, policy := range Implementing[plugins.QueuePolicy](list) {
+		if err := p.Call("SetAttributes", func() error { return policy.SetAttributes(c, attributes) }); err != nil {
 			return err
 		}
 		handled = true
@@ -110,9 +140,9 @@ func (list queuePolicies) SetAttributes(c *settings.QueueConfig, attributes map[
 }
 
 func (list queuePolicies) AllowDeadLetter(dlq *settings.QueueConfig, source string) bool {
-	for p, policy := range implementing[plugins.QueuePolicy](list) {
+	for p, policy := range Implementing[plugins.QueuePolicy](list) {
 		allowed := false
-		if p.do("AllowDeadLetter", func() { allowed = policy.AllowDeadLetter(dlq, source) }) != nil || !allowed {
+		if p.Do("AllowDeadLetter", func() { allowed = policy.AllowDeadLetter(dlq, source) }) != nil || !allowed {
 			return false
 		}
 	}
@@ -122,7 +152,7 @@ func (list queuePolicies) AllowDeadLetter(dlq *settings.QueueConfig, source stri
 // pluginRegistry holds one plugin's metrics, named broker_<plugin>_*. A panic while collecting them does not affect
 // other metrics.
 type pluginRegistry struct {
-	plugin   *plugin
+	plugin   *Plugin
 	registry *prometheus.Registry
 }
 
@@ -157,12 +187,12 @@ func (r pluginRegistry) Gather() (families []*dto.MetricFamily, err error) {
 // guardedCollector recovers from panics in a plugin's metrics collector. pluginRegistry.Gather cannot catch those
 // panics, because Prometheus runs collectors on separate goroutines.
 type guardedCollector struct {
-	plugin *plugin
+	plugin *Plugin
 	inner  prometheus.Collector
 }
 
 func (g guardedCollector) Describe(ch chan<- *prometheus.Desc) {
-	if err := g.plugin.do("Collector.Describe", func() { g.inner.Describe(ch) }); err != nil {
+	if err := g.plugin.Do("Collector.Describe", func() { g.inner.Describe(ch) }); err != nil {
 		// The plugin's Describe panicked, so registering this collector must fail. Describe cannot return an error.
 		// Instead, send a descriptor with an empty name, which Prometheus rejects.
 		//
@@ -172,5 +202,5 @@ func (g guardedCollector) Describe(ch chan<- *prometheus.Desc) {
 }
 
 func (g guardedCollector) Collect(ch chan<- prometheus.Metric) {
-	_ = g.plugin.do("Collector.Collect", func() { g.inner.Collect(ch) }) // plugin.do has already logged any panic
+	_ = g.plugin.Do("Collector.Collect", func() { g.inner.Collect(ch) }) // Plugin.Do has already logged any panic
 }

@@ -1,4 +1,4 @@
-package node
+package pluginhost
 
 import (
 	"cmp"
@@ -26,11 +26,10 @@ func Sections(list []plugins.Plugin) (sections []configs.Section) {
 	return sections
 }
 
-// ValidatePlugins reports programming errors in the plugins, such as an invalid name or a missing method.
+// Validate reports programming errors in the plugins, such as an invalid name or a missing method.
 //
-// [Run] validates its plugins automatically. All other functions in this package expect a list that is already
-// validated.
-func ValidatePlugins(list []plugins.Plugin) error {
+// [New] expects a list that is already validated.
+func Validate(list []plugins.Plugin) error {
 	var errs []error
 	seen := map[string]bool{}
 	for i, p := range list {

@@ -1,4 +1,4 @@
-package node
+package pluginhost
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/plugins"
 )
@@ -18,7 +19,7 @@ var errDisabled = fmt.Errorf("%w: the user is disabled", plugins.ErrUnauthentica
 type loginChain struct {
 	current  atomic.Pointer[plugins.Chain]
 	disabled func(user string) bool
-	prepare  func(context.Context) error // see Node.prepareAdminLogin; may be nil
+	prepare  func(context.Context) error // see Clients.PrepareAdminLogin
 }
 
 // required reports whether any authenticator is in use.
@@ -62,9 +63,9 @@ func (t throttledLogins) Authenticate(ctx context.Context, c plugins.Credentials
 }
 
 // updateLogins rebuilds the chain of authenticators.
-func (s *pluginSet) updateLogins() {
+func (s *Set) updateLogins() {
 	var chain plugins.Chain
-	for p, a := range implementing[plugins.Authenticator](s.enabled) {
+	for p, a := range Implementing[plugins.Authenticator](s.enabled) {
 		if !p.dormant.Load() {
 			chain = append(chain, guardedAuthenticator{p, a})
 		}
@@ -72,10 +73,10 @@ func (s *pluginSet) updateLogins() {
 	s.logins.current.Store(&chain)
 }
 
-// awaitCredentials turns off the checks that the plugins' own settings have turned on, until setCredentials is called. In
+// AwaitCredentials turns off the checks that the plugins' own settings have turned on, until SetCredentials is called. In
 // a cluster, only the replicated definitions decide.
-func (s *pluginSet) awaitCredentials() {
-	for p := range implementing[plugins.CredentialStore](s.enabled) {
+func (s *Set) AwaitCredentials() {
+	for p := range Implementing[plugins.CredentialStore](s.enabled) {
 		_, isFrontend := p.impl.(plugins.Frontend)
 		p.dormant.Store(!isFrontend)
 		for i := range p.listeners {
@@ -85,17 +86,30 @@ func (s *pluginSet) awaitCredentials() {
 	s.updateLogins()
 }
 
-// listsUsers reports whether a plugins.UserDirectory is in use.
-func (s *pluginSet) listsUsers() bool {
-	return slices.ContainsFunc(s.enabled, func(p *plugin) bool {
+// AuthRequired reports whether any authenticator is in use.
+func (s *Set) AuthRequired() bool { return s.logins.required() }
+
+// HasExternalLogins reports whether an authenticator accepts users that are not among the definitions.
+func (s *Set) HasExternalLogins() bool {
+	for p := range Implementing[plugins.Authenticator](s.enabled) {
+		if p.credentials == "" && !p.dormant.Load() {
+			return true
+		}
+	}
+	return false
+}
+
+// ListsUsers reports whether a plugins.UserDirectory is in use.
+func (s *Set) ListsUsers() bool {
+	return slices.ContainsFunc(s.enabled, func(p *Plugin) bool {
 		_, lists := p.impl.(plugins.UserDirectory)
 		return lists && !p.dormant.Load()
 	})
 }
 
-// credentialStore returns the plugin that verifies credentials of a kind, or nil.
-func (s *pluginSet) credentialStore(kind definitions.Kind) (*plugin, plugins.CredentialStore) {
-	for p, store := range implementing[plugins.CredentialStore](s.all) {
+// CredentialStore returns the plugin that verifies credentials of a kind, or nil.
+func (s *Set) CredentialStore(kind definitions.Kind) (*Plugin, plugins.CredentialStore) {
+	for p, store := range Implementing[plugins.CredentialStore](s.all) {
 		if p.credentials == kind {
 			return p, store
 		}
@@ -103,8 +117,8 @@ func (s *pluginSet) credentialStore(kind definitions.Kind) (*plugin, plugins.Cre
 	return nil, nil
 }
 
-// kindIn returns the kind of definitions that a file holds, or "".
-func (s *pluginSet) kindIn(f configs.File) definitions.Kind {
+// KindIn returns the kind of definitions that a file holds, or "".
+func (s *Set) KindIn(f configs.File) definitions.Kind {
 	if f.Setting.Key == "acl_file" {
 		return definitions.KindPermission
 	}
@@ -116,13 +130,13 @@ func (s *pluginSet) kindIn(f configs.File) definitions.Kind {
 	return ""
 }
 
-// setCredentials passes changed secrets to their plugin, and puts the plugin to use.
-func (s *pluginSet) setCredentials(kind definitions.Kind, secrets map[string]plugins.Credential) {
-	p, store := s.credentialStore(kind)
+// SetCredentials passes changed secrets to their plugin, and puts the plugin to use.
+func (s *Set) SetCredentials(kind definitions.Kind, secrets map[string]plugins.Credential) {
+	p, store := s.CredentialStore(kind)
 	if p == nil {
 		return
 	}
-	_ = p.do("SetCredentials", func() { store.SetCredentials(secrets) }) // do logs a panic
+	_ = p.Do("SetCredentials", func() { store.SetCredentials(secrets) }) // Do logs a panic
 	if p.dormant.Swap(false) {
 		s.updateLogins()
 	}
@@ -133,13 +147,30 @@ type passwordHasher interface {
 	HashPassword(password string) (_, hash string, err error)
 }
 
-// hashPassword returns the password and the hash to store for it. If the password is empty, it generates one.
-func (s *pluginSet) hashPassword(password string) (_, hash string, err error) {
-	for _, hasher := range implementing[passwordHasher](s.all) {
+// HashPassword returns the password and the hash to store for it. If the password is empty, it generates one.
+func (s *Set) HashPassword(password string) (_, hash string, err error) {
+	for _, hasher := range Implementing[passwordHasher](s.all) {
 		if password, hash, err = hasher.HashPassword(password); err != nil {
 			return "", "", fmt.Errorf("%w: %w", definitions.ErrInvalid, err)
 		}
 		return password, hash, nil
 	}
 	return "", "", fmt.Errorf("%w: no plugin in this build checks passwords", definitions.ErrInvalid)
+}
+
+// auditedAuthenticator records the failed logins of every protocol.
+type auditedAuthenticator struct {
+	inner plugins.Authenticator
+	log   *audit.Log
+}
+
+func (a auditedAuthenticator) Authenticate(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
+	p, err := a.inner.Authenticate(ctx, c)
+	if err != nil {
+		a.log.Record(audit.Entry{
+			Kind: audit.LoginFailed, Protocol: c.Protocol, User: c.User, Remote: c.Remote,
+			Action: "login", Resource: c.ClientID, Reason: err.Error(),
+		})
+	}
+	return p, err
 }
