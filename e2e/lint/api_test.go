@@ -201,7 +201,7 @@ func TestJSONFields(t *testing.T) {
 // test recognizes the constants for such names and versions, and for the names of stored attributes, by their identifiers.
 func TestStoredNamesAndVersions(t *testing.T) {
 	folders := regexp.MustCompile(`^(cluster(/replica|/router|/internal/(jetstream|link|mysql|natsserver|postgres|sqllog))?|` +
-		`core(/.+)?|frontends/(awswire|destination|mqtt(/convert|/state)?|sns)|internal/(definitions|node(/.+)?)|plugins/bridge(/internal/driver)?|storage)$`)
+		`core(/.+)?|frontends/(destination|mqtt(/convert|/state)?|sns)|internal/(awswire|definitions|node(/.+)?)|plugins/bridge(/internal/driver)?|storage)$`)
 	identifier := regexp.MustCompile(`(?i)(version|format|prefix|records?|attribute|property)$|^Property`)
 	unrelated := regexp.MustCompile(`^(max|min|tested|attr|wrongLast)`)
 	var lines []string

@@ -18,8 +18,8 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
-	"github.com/leasemq/broker/frontends/transcode"
 	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/internal/transcode"
 )
 
 func (n *node) importLines(queue string, lines ...string) (res adminapi.ImportResult) {

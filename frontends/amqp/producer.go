@@ -12,8 +12,8 @@ import (
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
-	"github.com/leasemq/broker/frontends/bufpool"
 	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/internal/bufpool"
 	"github.com/leasemq/broker/internal/bulk"
 )
 

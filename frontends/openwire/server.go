@@ -6,8 +6,8 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
-	"github.com/leasemq/broker/frontends/bufpool"
 	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/internal/bufpool"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/plugins"

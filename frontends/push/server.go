@@ -17,7 +17,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
-	"github.com/leasemq/broker/frontends/bufpool"
+	"github.com/leasemq/broker/frontends/internal/bufpool"
 	"github.com/leasemq/broker/plugins"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/frontends/awswire"
+	"github.com/leasemq/broker/internal/awswire"
 )
 
 // Config is the "sns" configuration section.

@@ -21,8 +21,8 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
-	"github.com/leasemq/broker/frontends/awswire"
 	"github.com/leasemq/broker/frontends/sns/internal/filter"
+	"github.com/leasemq/broker/internal/awswire"
 )
 
 // The types of messages to subscribers.

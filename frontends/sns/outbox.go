@@ -19,7 +19,7 @@ import (
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/core/traffic"
-	"github.com/leasemq/broker/frontends/awswire"
+	"github.com/leasemq/broker/internal/awswire"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
 )

@@ -14,7 +14,7 @@ import (
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/audit"
-	"github.com/leasemq/broker/frontends/awswire"
+	"github.com/leasemq/broker/internal/awswire"
 )
 
 // Limits of a topic, as on AWS.

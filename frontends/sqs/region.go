@@ -5,7 +5,7 @@ import (
 	"cmp"
 	"strings"
 
-	"github.com/leasemq/broker/frontends/awswire"
+	"github.com/leasemq/broker/internal/awswire"
 )
 
 // region returns the region of the ARNs in the response.

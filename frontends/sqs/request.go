@@ -19,7 +19,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
-	"github.com/leasemq/broker/frontends/bufpool"
+	"github.com/leasemq/broker/frontends/internal/bufpool"
 	"github.com/leasemq/broker/frontends/sqs/internal/sigv4"
 	"github.com/leasemq/broker/plugins"
 )

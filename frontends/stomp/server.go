@@ -2,8 +2,8 @@ package stomp
 
 import (
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends/bufpool"
 	dest "github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/internal/bufpool"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 	"github.com/leasemq/broker/plugins"

@@ -8,7 +8,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
-	"github.com/leasemq/broker/frontends/transcode"
+	"github.com/leasemq/broker/internal/transcode"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )

@@ -17,11 +17,11 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
-	"github.com/leasemq/broker/frontends/awswire"
 	mqttwire "github.com/leasemq/broker/frontends/mqtt/wire"
 	openwire "github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/frontends/transcode"
+	"github.com/leasemq/broker/internal/awswire"
 	"github.com/leasemq/broker/internal/testing/amqptest"
+	"github.com/leasemq/broker/internal/transcode"
 )
 
 // sendCarried sends a message in the carried form to the queue q, as an anonymous client. It returns once the broker has

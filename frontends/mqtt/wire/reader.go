@@ -5,7 +5,7 @@ import (
 
 	"github.com/mochi-mqtt/server/v2/packets"
 
-	"github.com/leasemq/broker/frontends/bufpool"
+	"github.com/leasemq/broker/frontends/internal/bufpool"
 )
 
 // Sizes of a Reader's buffer, in bytes.

@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/frontends/transcode"
+	"github.com/leasemq/broker/internal/transcode"
 )
 
 // maxForeignBytes is the longest message ID that is taken from another protocol. Encoding can triple

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/leasemq/broker/frontends/bufpool"
+	"github.com/leasemq/broker/frontends/internal/bufpool"
 	"github.com/leasemq/broker/internal/bulk"
 )
 

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"testing/iotest"
 
-	"github.com/leasemq/broker/frontends/bufpool"
+	"github.com/leasemq/broker/frontends/internal/bufpool"
 )
 
 func testLimits() Limits {

@@ -6,7 +6,7 @@ import (
 	"io"
 	"strings"
 
-	"github.com/leasemq/broker/frontends/bufpool"
+	"github.com/leasemq/broker/frontends/internal/bufpool"
 	"github.com/leasemq/broker/internal/bulk"
 )
 

@@ -18,7 +18,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
-	"github.com/leasemq/broker/frontends/awswire"
+	"github.com/leasemq/broker/internal/awswire"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 

@@ -17,8 +17,8 @@ import (
 	amqp "github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/openwire/jms"
 	openwire "github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/frontends/transcode"
 	"github.com/leasemq/broker/internal/testing/amqptest"
+	"github.com/leasemq/broker/internal/transcode"
 )
 
 const (
