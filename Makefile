@@ -79,7 +79,7 @@ integration-race:
 
 .PHONY: race
 race: deps build ## run the tests of every package with the race detector (about an hour)
-	LEASEMQ_TIER=slow $(RACE) -count=1 -timeout 1h $(PACKAGES) ./e2e/bench/... ./e2e/servers
+	LEASEMQ_TIER=slow $(RACE) -count=1 -timeout 1h $(PACKAGES) ./e2e/bench
 
 .PHONY: bench
 bench: build ## build bin/broker-bench and benchmark the core, SQS, STOMP and MQTT

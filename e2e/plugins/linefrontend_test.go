@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -18,12 +19,13 @@ import (
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
-// goInModule runs the go command in a module that requires the broker, without using the network.
+// goInModule runs the go command in a module that requires the broker, without using the network, and returns
+// its output.
 //
 // The module's go.mod does not list the broker's dependencies, and "go mod tidy" would need the network to add them.
 // goInModule therefore runs the command with a temporary go.mod, to which it adds the Go version and requirements from
 // the broker's go.mod.
-func goInModule(t *testing.T, module, command string, args ...string) {
+func goInModule(t *testing.T, module, command string, args ...string) string {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("builds a separate module")
@@ -41,8 +43,26 @@ func goInModule(t *testing.T, module, command string, args ...string) {
 	modfile := writeFile(t, dir, "go.mod", without("go", module+"/go.mod")+without("module", "../../go.mod"))
 	cmd := exec.CommandContext(t.Context(), "go", append([]string{command, "-modfile", modfile}, args...)...)
 	cmd.Dir, cmd.Env = module, append(os.Environ(), "CGO_ENABLED=0", "GOWORK=off")
-	if out, err := cmd.CombinedOutput(); err != nil {
+	out, err := cmd.CombinedOutput()
+	if err != nil {
 		t.Fatalf("go %s: %v\n%s", command, err, out)
+	}
+	return string(out)
+}
+
+func TestAnotherModuleCannotImportHelpers(t *testing.T) {
+	root, err := filepath.Abs("../..")
+	check(t, err)
+	dir := t.TempDir()
+	writeFile(t, dir, "go.mod", strings.Replace(readFile(t, exampleDir+"/go.mod"), "../../..", strconv.Quote(root), 1))
+	const prefix = "github.com/leasemq/broker/"
+	helpers := []string{"internal/testing/mqtttest", "frontends/internal/bufpool", "frontends/sqs/internal/sigv4"}
+	for _, name := range helpers {
+		writeFile(t, dir, "main.go", fmt.Sprintf("package main\nimport _ %q\n", prefix+name))
+		out := goInModule(t, dir, "list", "-e", "-f", "{{.Error}} {{.DepsErrors}}")
+		if !strings.Contains(out, "use of internal package "+prefix+name+" not allowed") {
+			t.Errorf("the import of %s was not refused as internal: %s", name, out)
+		}
 	}
 }
 
