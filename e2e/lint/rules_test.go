@@ -169,7 +169,7 @@ func importRules() []importRule {
 		{"internal/testing/tier", nil, nil},
 		{
 			"internal/testing",
-			[]string{testSupport, "cluster", "core/change", "frontends/admin", "frontends/amqp/wire", "frontends/openwire/wire"},
+			[]string{testSupport, "cluster", "core/change", "frontends/admin", "frontends/amqp/wire", "frontends/openwire/wire", "internal/adminapi"},
 			nil,
 		},
 		{"internal/wait", nil, nil},
