@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
-	"net/http"
+	"net/url"
 	"os"
 	"slices"
 	"strings"
@@ -13,7 +13,6 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
@@ -31,14 +30,16 @@ func newACLCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	}
 	c := addClient(cmd)
 	cmd.AddCommand(
-		newDefinitionListCommand(std, c, "permissions", []string{"NAME", "SOURCE", "MEMBERS", "RULES"},
+		newDefinitionListCommand(std, c, adminapi.ListPermissions,
+			[]string{"NAME", "SOURCE", "MEMBERS", "RULES"},
 			func(p *adminapi.PermissionList) ([]adminapi.Permission, string) { return p.Permissions, p.Next },
 			func(p adminapi.Permission) []string {
 				return []string{p.Name, sourceText(p.Source), cmp.Or(strings.Join(p.Members, ","), "-"), strings.Join(p.Rules, "; ")}
 			}),
 		newACLEditCommand(std, c, "add", "Add rules to a user or group, or members to a group"),
 		newACLEditCommand(std, c, "set", "Replace all rules and members of a user or group"),
-		newDefinitionRemoveCommand(std, c, "permissions", "the permissions of", "Remove all rules and members of a user or group"),
+		newDefinitionRemoveCommand(std, c, adminapi.DeletePermission,
+			"the permissions of", "Remove all rules and members of a user or group"),
 		newACLTestCommand(std, c, list))
 	return cmd
 }
@@ -51,15 +52,15 @@ func newACLEditCommand(std streams, c *client, verb, short string) *cobra.Comman
 		if len(args) == 1 && len(*members) == 0 {
 			return failf(exitUsage, "give a rule, such as 'queue read orders', or --member")
 		}
-		save := func(path string, p adminapi.Permission) error {
+		save := func(condition url.Values, p adminapi.Permission) error {
 			p.Rules, p.Members = appendMissing(p.Rules, args[1:]), appendMissing(p.Members, *members)
-			return changeDefinition(cmd, std, c, http.MethodPut, path, p, "saved the permissions of "+args[0])
+			put := adminapi.PutPermission.At(args[0]).WithQuery(condition)
+			return changeDefinition(cmd, std, c, put, p, "saved the permissions of "+args[0])
 		}
-		path := admin.ItemPath("permissions", args[0])
 		if verb == "add" {
-			return editDefinition(cmd.Context(), c, path, save)
+			return editDefinition(cmd.Context(), c, adminapi.GetPermission.At(args[0]), save)
 		}
-		return save(path, adminapi.Permission{})
+		return save(nil, adminapi.Permission{})
 	})
 	return cmd
 }
@@ -104,7 +105,7 @@ func newACLTestCommand(std streams, c *client, list []plugins.Plugin) *cobra.Com
 		}
 		var decision adminapi.AccessDecision
 		if *path+*config == "" {
-			err = c.do(cmd.Context(), http.MethodPost, "/api/v1/permissions/test", test, &decision)
+			err = call(cmd.Context(), c, adminapi.TestPermission, test, &decision)
 		} else if decision, err = testACLFile(test, *path, *config, list); err != nil {
 			err = fail(exitUsage, err)
 		}

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"net/http"
-	"net/url"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -19,8 +17,6 @@ import (
 	"github.com/leasemq/broker/internal/archive"
 	"github.com/leasemq/broker/internal/fsync"
 )
-
-const backupsPath = "/api/v1/backups"
 
 func newBackupCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
@@ -77,7 +73,7 @@ func newBackupDownloadCommand(std streams, c *client) *cobra.Command {
 
 // download writes a new backup to w, and verifies it on the way.
 func download(ctx context.Context, c *client, w, stderr io.Writer) error {
-	res, err := c.open(ctx, http.MethodPost, backupsPath+"/download", nil)
+	res, err := openStream(ctx, c, adminapi.DownloadBackup)
 	if err != nil {
 		return err
 	}
@@ -147,7 +143,7 @@ func newBackupCreateCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		var b adminapi.Backup
-		if err := c.do(cmd.Context(), http.MethodPost, backupsPath, adminapi.BackupRequest{Name: args[0]}, &b); err != nil {
+		if err := call(cmd.Context(), c, adminapi.CreateBackup, adminapi.BackupRequest{Name: args[0]}, &b); err != nil {
 			return err
 		}
 		t := table{}
@@ -168,7 +164,7 @@ func newBackupListCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		list := adminapi.BackupList{Backups: []adminapi.Backup{}}
-		if err := c.do(cmd.Context(), http.MethodGet, backupsPath, nil, &list); err != nil {
+		if err := call(cmd.Context(), c, adminapi.ListBackups, nil, &list); err != nil {
 			return err
 		}
 		t := table{header: []string{"NAME", "CREATED", "SIZE", "PATH"}}
@@ -184,6 +180,6 @@ func newBackupListCommand(std streams, c *client) *cobra.Command {
 
 func newBackupRemoveCommand(std streams, c *client) *cobra.Command {
 	return newDestructiveCommand(std, "rm NAME...", "Remove backups", "remove the backup", nil, func(cmd *cobra.Command, name string) error {
-		return c.do(cmd.Context(), http.MethodDelete, backupsPath+"/"+url.PathEscape(name), nil, nil)
+		return call(cmd.Context(), c, adminapi.DeleteBackup.At(name), nil, nil)
 	})
 }

@@ -2,10 +2,10 @@ package cli
 
 import (
 	"errors"
-	"net/http"
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins/bridge"
 )
 
@@ -27,10 +27,11 @@ func newBridgeListCommand(std streams, c *client) *cobra.Command {
 	}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
-		var list struct {
+		type linkList struct {
 			Links []bridge.Status `json:"links"`
 		}
-		err := c.do(cmd.Context(), http.MethodGet, "/api/v1/plugins/bridge/links", nil, &list)
+		var list linkList
+		err := call(cmd.Context(), c, adminapi.PluginStatus[linkList]("bridge", "links"), nil, &list)
 		if f, ok := errors.AsType[*failure](err); ok && f.code == exitNotFound {
 			return failf(exitNotFound, "no bridge is configured; set bridge.site and bridge.remotes in the configuration file, and restart the broker")
 		} else if err != nil {

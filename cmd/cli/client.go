@@ -15,6 +15,7 @@ import (
 	"syscall"
 
 	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/internal/adminapi"
@@ -75,8 +76,25 @@ func (c *client) endpoint(path string) (string, error) {
 	return strings.TrimSuffix(base, "/") + path, nil
 }
 
-// do calls the admin API. The last two arguments are the request body, which is sent as JSON, and a pointer that
-// receives the decoded response. Either may be nil. Returned errors carry an exit code.
+// call performs an operation and decodes its response into out, unless out is nil. Returned errors carry an exit code.
+func call[In, Out any](ctx context.Context, c *client, op adminapi.Operation[In, Out], in In, out *Out) error {
+	if out == nil {
+		return c.do(ctx, op.Method, op.URL(), in, nil)
+	}
+	return c.do(ctx, op.Method, op.URL(), in, out)
+}
+
+// openStream starts an operation, and returns a successful response with its body unread.
+func openStream[Out any](ctx context.Context, c *client, op adminapi.Operation[adminapi.None, Out]) (*http.Response, error) {
+	return c.open(ctx, op.Method, op.URL(), nil)
+}
+
+// undecoded makes an operation return its response as it is, including the fields that only a newer broker knows.
+func undecoded[In, Out any](op adminapi.Operation[In, Out]) adminapi.Operation[In, jsontext.Value] {
+	return adminapi.Operation[In, jsontext.Value](op)
+}
+
+// do is the part of call that does not depend on types. Commands use call.
 func (c *client) do(ctx context.Context, method, path string, in, out any) error {
 	res, err := c.open(ctx, method, path, in)
 	if err != nil {
@@ -104,11 +122,14 @@ func (c *client) open(ctx context.Context, method, path string, in any) (*http.R
 	}
 	var body io.Reader
 	contentType := "application/json"
-	if lines, ok := in.(jsonLines); ok {
-		body, contentType = bytes.NewReader(lines), adminapi.LinesContentType
-	} else if text, ok := in.(jsonText); ok {
-		body = bytes.NewReader(text)
-	} else if in != nil {
+	switch in := in.(type) {
+	case nil, adminapi.None:
+	case adminapi.Lines:
+		body = bytes.NewReader(in)
+		contentType = adminapi.LinesContentType
+	case jsonText:
+		body = bytes.NewReader(in)
+	default:
 		b, err := json.Marshal(in)
 		if err != nil {
 			return nil, failf(exitUsage, "encode request: %w", err)
@@ -126,7 +147,7 @@ func (c *client) open(ctx context.Context, method, path string, in any) (*http.R
 	if req.URL.User == nil { // credentials in the URL take precedence
 		req.Header = c.header.Clone()
 	}
-	if in != nil {
+	if body != nil {
 		req.Header.Set("Content-Type", contentType)
 	}
 	res, err := c.http.Do(req)

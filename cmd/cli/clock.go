@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -12,8 +11,6 @@ import (
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/wait"
 )
-
-const clockPath = "/api/v1/clock"
 
 // Time limit and polling interval when waiting for a reset, which reads every stored message.
 const (
@@ -45,7 +42,7 @@ func newClockStatusCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		var st adminapi.Clock
-		if err := c.do(cmd.Context(), http.MethodGet, clockPath, nil, &st); err != nil {
+		if err := call(cmd.Context(), c, adminapi.GetClock, nil, &st); err != nil {
 			return err
 		}
 		offset, grace := st.Time.Sub(st.Wall).Round(time.Second), "-"
@@ -73,7 +70,7 @@ func newClockResetCommand(std streams, c *client) *cobra.Command {
 	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		var st adminapi.Clock
-		if err := c.do(cmd.Context(), http.MethodGet, clockPath, nil, &st); err != nil {
+		if err := call(cmd.Context(), c, adminapi.GetClock, nil, &st); err != nil {
 			return err
 		}
 		if st.Time.Equal(st.Wall) {
@@ -98,14 +95,14 @@ func newClockResetCommand(std streams, c *client) *cobra.Command {
 // resetClock starts a reset and waits until the broker serves with the new time.
 func resetClock(ctx context.Context, c *client) error {
 	var st adminapi.Clock
-	if err := c.do(ctx, http.MethodPost, clockPath+"/reset", nil, &st); err != nil {
+	if err := call(ctx, c, adminapi.ResetClock, nil, &st); err != nil {
 		return err
 	}
 	for began := time.Now(); time.Since(began) < clockResetTimeout; {
 		if !wait.For(ctx.Done(), clockResetPoll) {
 			return ctx.Err()
 		}
-		if c.do(ctx, http.MethodGet, clockPath, nil, &st) == nil && st.Time.Equal(st.Wall) { // requests fail during the reset
+		if call(ctx, c, adminapi.GetClock, nil, &st) == nil && st.Time.Equal(st.Wall) { // requests fail during the reset
 			return nil
 		}
 	}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,8 +16,6 @@ import (
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/plugins"
 )
-
-const clusterPath = "/api/v1/cluster"
 
 // Time limit and polling interval when waiting for a new primary.
 const (
@@ -122,7 +119,7 @@ func reportHealth(std streams, warnings, problems []string) error {
 
 func clusterStatus(ctx context.Context, c *client) (status.Cluster, error) {
 	st := status.Cluster{Nodes: []status.Node{}}
-	err := c.do(ctx, http.MethodGet, clusterPath, nil, &st)
+	err := call(ctx, c, adminapi.GetCluster, nil, &st)
 	return st, err
 }
 
@@ -181,7 +178,7 @@ func handOver(ctx context.Context, c *client, st status.Cluster, to string) (han
 		return none, failf(exitNotPrimary, "cannot hand over: no node is primary")
 	}
 	start := time.Now()
-	if err := c.do(ctx, http.MethodPost, clusterPath+"/handover", adminapi.HandoverRequest{To: to}, nil); err != nil {
+	if err := call(ctx, c, adminapi.HandOver, adminapi.HandoverRequest{To: to}, nil); err != nil {
 		return none, err
 	}
 	timeout := time.NewTimer(failoverTimeout)
@@ -216,7 +213,7 @@ func newClusterRemoveCommand(std streams, c *client) *cobra.Command {
 		Args: cobra.ExactArgs(1),
 	}
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		if err := c.do(cmd.Context(), http.MethodPost, clusterPath+"/remove", adminapi.RemoveRequest{Node: args[0]}, nil); err != nil {
+		if err := call(cmd.Context(), c, adminapi.RemoveBroker, adminapi.RemoveRequest{Node: args[0]}, nil); err != nil {
 			return err
 		}
 		printEscaped(std.err, "removed %s from the cluster\n", args[0])
@@ -240,7 +237,7 @@ func newClusterReplaceCommand(std streams, c *client) *cobra.Command {
 		if *yes {
 			req.Confirm = req.Node
 		}
-		if err := c.do(cmd.Context(), http.MethodPost, clusterPath+"/replace", req, nil); err != nil {
+		if err := call(cmd.Context(), c, adminapi.ReplaceLogMember, req, nil); err != nil {
 			return err
 		}
 		printEscaped(std.err, "%s will join; service resumes once every other lost log member has returned or is replaced and confirmed\n", args[0])
@@ -260,7 +257,7 @@ func newClusterVerifyCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		v := adminapi.ClusterVerify{Nodes: []adminapi.ClusterDigest{}}
-		if err := c.do(cmd.Context(), http.MethodPost, clusterPath+"/verify", nil, &v); err != nil {
+		if err := call(cmd.Context(), c, adminapi.VerifyCluster, nil, &v); err != nil {
 			return err
 		}
 		t := table{header: []string{"NODE", "SEQUENCE", "SHA256", "ERROR"}}
@@ -307,7 +304,7 @@ func newClusterReseedCommand(std streams, c *client) *cobra.Command {
 		if len(*without) > 0 {
 			req.Confirm += " without " + strings.Join(slices.Compact(slices.Sorted(slices.Values(*without))), " without ")
 		}
-		if err := c.do(cmd.Context(), http.MethodPost, clusterPath+"/reseed", req, nil); err != nil {
+		if err := call(cmd.Context(), c, adminapi.ReseedCluster, req, nil); err != nil {
 			return err
 		}
 		printEscaped(std.err, "reseeded the log from the data of %s\n", args[0])

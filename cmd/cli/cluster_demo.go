@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"net/http"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -327,14 +326,14 @@ func (d *demo) pollShard(ctx context.Context, nodes []*demoNode) error {
 		return d.pollLinks(ctx, primary)
 	}
 	// A newly elected primary needs time to open its queues. The shard is ready once the primary can list them.
-	return primary.client().do(ctx, http.MethodGet, "/api/v1/queues?limit=1", nil, nil)
+	return call(ctx, primary.client(), adminapi.ListQueues.With("limit", "1"), nil, nil)
 }
 
 // pollLinks returns nil once the given primary reaches all of the demo's shards and knows that they have been added. A
 // resumed demo may also have shards that are draining or retired.
 func (d *demo) pollLinks(ctx context.Context, primary *demoNode) error {
 	var list adminapi.ShardList
-	if err := primary.client().do(ctx, http.MethodGet, shardsPath, nil, &list); err != nil {
+	if err := call(ctx, primary.client(), adminapi.ListShards, nil, &list); err != nil {
 		return err
 	}
 	ready := map[int]bool{}

@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"net/url"
 	"slices"
 	"strconv"
@@ -12,11 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 )
-
-const connectionsPath = "/api/v1/connections"
 
 func newConnectionCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
@@ -58,7 +54,7 @@ func newConnectionListCommand(std streams, c *client) *cobra.Command {
 	list := addListFlags(cmd, "user, client ID, address or subscription", "id, user, client-id, protocol, tls, or with the highest first: "+
 		"received, delivered, refused, errors, bytes-in, bytes-out, received-rate, delivered-rate, unacked or age")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
-		return listConnections(cmd.Context(), c, out, connectionsPath, query, list)
+		return listConnections(cmd.Context(), c, out, adminapi.ListConnections.WithQuery(query), list)
 	})
 	return cmd
 }
@@ -67,7 +63,7 @@ func newQueueConsumersCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "consumers NAME", Short: "List the connections that consume a queue", Args: cobra.ExactArgs(1)}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		err := listConnections(cmd.Context(), c, out, admin.QueuePath(args[0], "consumers"), url.Values{}, new(listFlags))
+		err := listConnections(cmd.Context(), c, out, adminapi.ListConsumers.At(args[0]), new(listFlags))
 		if err != nil || out.format != "table" {
 			return err
 		}
@@ -76,9 +72,11 @@ func newQueueConsumersCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
-func listConnections(ctx context.Context, c *client, out *output, path string, query url.Values, list *listFlags) error {
+func listConnections(ctx context.Context, c *client, out *output,
+	op adminapi.Operation[adminapi.None, adminapi.ConnectionList], list *listFlags,
+) error {
 	var missing []int
-	all, err := fetchList(ctx, c, path, query, list, func(p *adminapi.ConnectionList) ([]adminapi.Connection, string) {
+	all, err := fetchList(ctx, c, op, list, func(p *adminapi.ConnectionList) ([]adminapi.Connection, string) {
 		missing = append(missing, p.MissingShards...)
 		return p.Connections, p.Next
 	}, func(c adminapi.Connection) string { return fmt.Sprint(c.ID) })
@@ -86,7 +84,7 @@ func listConnections(ctx context.Context, c *client, out *output, path string, q
 		return err
 	}
 	t := table{header: []string{"ID", "PROTOCOL", "USER", "CLIENT-ID", "ADDRESS", "SUBSCRIPTIONS", "UNACKED", "AGE"}}
-	ofQueue := path != connectionsPath
+	ofQueue := op.ID == adminapi.ListConsumers.ID
 	if ofQueue {
 		t.header = append(t.header, "PREFETCH", "LAST-ACK")
 	} else {
@@ -120,7 +118,7 @@ func newConnectionShowCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		var conn adminapi.Connection
-		if err := c.do(cmd.Context(), http.MethodGet, connectionsPath+"/"+url.PathEscape(args[0]), nil, &conn); err != nil {
+		if err := call(cmd.Context(), c, adminapi.GetConnection.At(args[0]), nil, &conn); err != nil {
 			return err
 		}
 		t := table{}
@@ -172,12 +170,12 @@ func newConnectionCloseCommand(std streams, c *client) *cobra.Command {
 		}
 		result := adminapi.ClosedConnections{Closed: len(ids)}
 		for _, id := range ids {
-			if err := c.do(cmd.Context(), http.MethodDelete, connectionsPath+"/"+url.PathEscape(id), nil, nil); err != nil {
+			if err := call(cmd.Context(), c, adminapi.CloseConnection.At(id), nil, nil); err != nil {
 				return err
 			}
 		}
 		if len(query) > 0 {
-			if err := c.do(cmd.Context(), http.MethodDelete, connectionsPath+"?"+query.Encode(), nil, &result); err != nil {
+			if err := call(cmd.Context(), c, adminapi.CloseConnections.WithQuery(query), nil, &result); err != nil {
 				return err
 			}
 		}
@@ -194,7 +192,7 @@ func newSessionCommand(std streams) *cobra.Command {
 	}
 	c := addClient(cmd)
 	remove := func(cmd *cobra.Command, id string) error {
-		return c.do(cmd.Context(), http.MethodDelete, "/api/v1/sessions/"+url.PathEscape(id), nil, nil)
+		return call(cmd.Context(), c, adminapi.DeleteSession.At(id), nil, nil)
 	}
 	cmd.AddCommand(newSessionListCommand(std, c),
 		newDestructiveCommand(std, "rm ID...", "Delete sessions and their messages, and disconnect their clients", "delete", announceBacklog(std, c), remove))
@@ -206,7 +204,7 @@ func newSessionListCommand(std streams, c *client) *cobra.Command {
 	out, query := addOutput(cmd, std.out, "table"), addClientFilter(cmd, false)
 	list := addListFlags(cmd, "ID, user or client ID", "id, or with the highest first: messages or unacked")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
-		all, err := fetchList(cmd.Context(), c, "/api/v1/sessions", query, list,
+		all, err := fetchList(cmd.Context(), c, adminapi.ListSessions.WithQuery(query), list,
 			func(p *adminapi.SessionList) ([]adminapi.Session, string) { return p.Sessions, p.Next }, func(s adminapi.Session) string { return s.ID })
 		if err != nil {
 			return err

@@ -6,17 +6,16 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"net/url"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 )
 
@@ -25,6 +24,11 @@ const maxEditAttempts = 100
 
 // jsonText is a request body that is sent unchanged, so that the broker's errors can refer to its lines.
 type jsonText []byte
+
+// importText returns the operation that imports the text of a file.
+func importText() adminapi.Operation[jsonText, adminapi.Imported] {
+	return adminapi.Operation[jsonText, adminapi.Imported](adminapi.ImportDefinitions)
+}
 
 func newDefinitionsCommand(std streams, settings *settingFlags) *cobra.Command {
 	cmd := &cobra.Command{
@@ -41,7 +45,7 @@ func newDefinitionsCommand(std streams, settings *settingFlags) *cobra.Command {
 	export := &cobra.Command{Use: "export [FILE]", Short: "Write the definitions to a file or to standard output", Args: cobra.MaximumNArgs(1)}
 	export.RunE = action(func(cmd *cobra.Command, args []string) error {
 		var file jsontext.Value
-		if err := c.do(cmd.Context(), http.MethodGet, "/api/v1/definitions", nil, &file); err != nil {
+		if err := call(cmd.Context(), c, undecoded(adminapi.ExportDefinitions), nil, &file); err != nil {
 			return err
 		}
 		if err := file.Indent(jsontext.WithIndent("  ")); err != nil {
@@ -78,7 +82,7 @@ func newDefinitionsImportCommand(std streams, c *client) *cobra.Command {
 			return fail(exitUsage, err)
 		}
 		var res adminapi.Imported
-		err = c.do(cmd.Context(), http.MethodPost, "/api/v1/definitions?dry_run=true", file, &res)
+		err = call(cmd.Context(), c, importText().With("dry_run", "true"), file, &res)
 		if err == nil && !*dryRun {
 			res, err = applyImport(cmd.Context(), std, c, file, res, *yes)
 		}
@@ -99,7 +103,7 @@ func applyImport(ctx context.Context, std streams, c *client, file jsonText, pla
 			return res, err
 		}
 	}
-	err = c.do(ctx, http.MethodPost, fmt.Sprint("/api/v1/definitions?discard=", yes || what != ""), file, &res)
+	err = call(ctx, c, importText().With("discard", strconv.FormatBool(yes || what != "")), file, &res)
 	if err == nil || hasExitCode(err, exitUsage) || len(plan.NewUsers)+len(plan.NewAccessKeys) == 0 {
 		return res, err
 	}
@@ -145,37 +149,37 @@ func showImport(std streams, out *output, res adminapi.Imported, dryRun bool) er
 }
 
 // sendConfirmed sends a change of definitions. If the broker requires confirmation, it shows why and asks.
-func sendConfirmed(cmd *cobra.Command, std streams, c *client, method, path string, body, res any) error {
+func sendConfirmed[In any](cmd *cobra.Command, std streams, c *client,
+	op adminapi.Operation[In, adminapi.Applied], body In, res *adminapi.Applied,
+) error {
 	ctx := cmd.Context()
-	separator := "?"
-	if strings.Contains(path, "?") {
-		separator = "&"
-	}
 	if yes, _ := cmd.Flags().GetBool("yes"); !yes {
-		err := c.do(ctx, method, path, body, res)
+		err := call(ctx, c, op, body, res)
 		if _, unconfirmed := errors.AsType[unconfirmedError](err); !unconfirmed {
 			return err
 		}
-		var preview adminapi.Outcome
-		if err := c.do(ctx, method, path+separator+"dry_run=true", body, &preview); err != nil {
+		var preview adminapi.Applied
+		if err := call(ctx, c, op.With("dry_run", "true"), body, &preview); err != nil {
 			return err
 		}
-		what := announceOutcome(std.err, preview)
+		what := announceOutcome(std.err, preview.Outcome)
 		if what == "" {
-			return c.do(ctx, method, path, body, res)
+			return call(ctx, c, op, body, res)
 		}
 		if err := confirm(std, what); err != nil {
 			return err
 		}
 	}
-	return c.do(ctx, method, path+separator+"discard=true", body, res)
+	return call(ctx, c, op.With("discard", "true"), body, res)
 }
 
 // changeDefinition makes a change, prints the summary, and writes any generated password or secret to standard output.
 // The command must have the flag of addDiscardFlag.
-func changeDefinition(cmd *cobra.Command, std streams, c *client, method, path string, body any, summary string) error {
+func changeDefinition[In any](cmd *cobra.Command, std streams, c *client,
+	op adminapi.Operation[In, adminapi.Applied], body In, summary string,
+) error {
 	var res adminapi.Applied
-	if err := sendConfirmed(cmd, std, c, method, path, body, &res); err != nil {
+	if err := sendConfirmed(cmd, std, c, op, body, &res); err != nil {
 		return err
 	}
 	if yes, _ := cmd.Flags().GetBool("yes"); yes {
@@ -210,13 +214,15 @@ func warnPending(std streams, res adminapi.Outcome) {
 }
 
 // editDefinition reads a definition, which is the zero value if there is none, and passes it to save. That function must
-// write to the path that it is given. If someone else has changed the definition in between, editDefinition starts again.
-func editDefinition[T any](ctx context.Context, c *client, path string, save func(path string, current T) error) error {
+// add the condition to its query. If someone else has changed the definition in between, editDefinition starts again.
+func editDefinition[T any](ctx context.Context, c *client, get adminapi.Operation[adminapi.None, T],
+	save func(condition url.Values, current T) error,
+) error {
 	var conflict error
 	var tried uint64
 	for range maxEditAttempts {
 		text := jsontext.Value("{}")
-		if err := c.do(ctx, http.MethodGet, path, nil, &text); err != nil && !hasExitCode(err, exitNotFound) {
+		if err := call(ctx, c, undecoded(get), nil, &text); err != nil && !hasExitCode(err, exitNotFound) {
 			return err
 		}
 		var current T
@@ -230,7 +236,7 @@ func editDefinition[T any](ctx context.Context, c *client, path string, save fun
 			break // the conflict has another cause
 		}
 		tried = entry.Source.Version
-		err := save(fmt.Sprint(path, "?if_version=", tried), current)
+		err := save(url.Values{"if_version": {fmt.Sprint(tried)}}, current)
 		if !hasExitCode(err, exitConflict) {
 			return err
 		}
@@ -241,15 +247,15 @@ func editDefinition[T any](ctx context.Context, c *client, path string, save fun
 
 // newDefinitionListCommand returns the "ls" command of a collection whose pages have the type P. The first cell of a row
 // is the entry's name.
-func newDefinitionListCommand[P, T any](std streams, c *client, collection string, header []string,
-	entries func(*P) ([]T, string), row func(T) []string,
+func newDefinitionListCommand[P, T any](std streams, c *client, op adminapi.Operation[adminapi.None, P],
+	header []string, entries func(*P) ([]T, string), row func(T) []string,
 ) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls", Short: "List the " + strings.ReplaceAll(collection, "-", " ") + " and their sources", Args: cobra.NoArgs}
+	cmd := &cobra.Command{Use: "ls", Short: op.Summary + " and their sources", Args: cobra.NoArgs}
 	out, flags := addOutput(cmd, std.out, "table"), new(listFlags)
 	cmd.Flags().StringVar(&flags.search, "search", "", "list only entries whose name contains `TEXT`, ignoring case")
 	cmd.Flags().IntVar(&flags.count, "count", 0, "list only the first `N` entries")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
-		all, err := fetchList(cmd.Context(), c, "/api/v1/"+collection, url.Values{}, flags, entries, func(e T) string { return row(e)[0] })
+		all, err := fetchList(cmd.Context(), c, op, flags, entries, func(e T) string { return row(e)[0] })
 		if err != nil {
 			return err
 		}
@@ -265,11 +271,13 @@ func newDefinitionListCommand[P, T any](std streams, c *client, collection strin
 }
 
 // newDefinitionRemoveCommand returns the "rm" command of a collection.
-func newDefinitionRemoveCommand(std streams, c *client, collection, noun, short string) *cobra.Command {
+func newDefinitionRemoveCommand(std streams, c *client,
+	op adminapi.Operation[adminapi.None, adminapi.Applied], noun, short string,
+) *cobra.Command {
 	cmd := &cobra.Command{Use: "rm NAME", Short: short, Args: cobra.ExactArgs(1)}
 	addDiscardFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		return changeDefinition(cmd, std, c, http.MethodDelete, admin.ItemPath(collection, args[0]), nil, "removed "+noun+" "+args[0])
+		return changeDefinition(cmd, std, c, op.At(args[0]), nil, "removed "+noun+" "+args[0])
 	})
 	return cmd
 }

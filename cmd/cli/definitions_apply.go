@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net/http"
+	"strconv"
 	"strings"
 
 	"github.com/go-json-experiment/json/jsontext"
@@ -13,8 +13,6 @@ import (
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/node"
 )
-
-const applyPath = "/api/v1/definitions/apply"
 
 // applyCommand holds the state of "broker definitions apply".
 type applyCommand struct {
@@ -87,7 +85,7 @@ func (a *applyCommand) readFiles(cmd *cobra.Command) (files []adminapi.AppliedFi
 
 func (a *applyCommand) apply(ctx context.Context, req adminapi.ApplyRequest) error {
 	var res adminapi.ApplyResult
-	if err := a.client.do(ctx, http.MethodPost, applyPath+"?dry_run=true", req, &res); err != nil {
+	if err := call(ctx, a.client, adminapi.ApplyDefinitions.With("dry_run", "true"), req, &res); err != nil {
 		return err
 	}
 	var changes table
@@ -114,7 +112,8 @@ func (a *applyCommand) apply(ctx context.Context, req adminapi.ApplyRequest) err
 		return a.conflictError(res)
 	}
 	var applied adminapi.ApplyResult
-	if err := a.client.do(ctx, http.MethodPost, fmt.Sprint(applyPath, "?discard=", a.yes || effects != ""), req, &applied); err != nil {
+	apply := adminapi.ApplyDefinitions.With("discard", strconv.FormatBool(a.yes || effects != ""))
+	if err := call(ctx, a.client, apply, req, &applied); err != nil {
 		return err
 	}
 	if len(applied.Changes) == 0 {

@@ -4,12 +4,10 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net/http"
 	"strings"
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 )
 
@@ -28,11 +26,13 @@ func addAcceptFlag(cmd *cobra.Command) *bool {
 	return cmd.Flags().BoolP("yes", "y", false, "accept the loss; required even at a terminal")
 }
 
-// confirmDiscards previews a request to the given path, and asks for confirmation if it would discard messages
+// confirmDiscards runs the preview of a request, and asks for confirmation if the request would discard messages
 // or, as only a reload can, have other effects.
-func confirmDiscards(ctx context.Context, std streams, c *client, path string, body any) error {
-	var preview adminapi.ReloadPreview
-	err := c.do(ctx, http.MethodPost, path+"/preview", body, &preview)
+func confirmDiscards[In any, Out adminapi.DiscardEstimate | adminapi.ReloadPreview](ctx context.Context, std streams,
+	c *client, op adminapi.Operation[In, Out], body In,
+) error {
+	var preview adminapi.ReloadPreview // includes the fields of a DiscardEstimate
+	err := call(ctx, c, adminapi.Operation[In, adminapi.ReloadPreview](op), body, &preview)
 	if hasExitCode(err, exitUsage) {
 		return nil // the request is invalid, and its own failure is more precise
 	}
@@ -90,7 +90,7 @@ func announceDiscards(w io.Writer, estimate adminapi.DiscardEstimate) string {
 func announceBacklog(std streams, c *client) func(*cobra.Command, string) error {
 	return func(cmd *cobra.Command, name string) error {
 		var q adminapi.Queue
-		switch err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(name), nil, &q); {
+		switch err := call(cmd.Context(), c, adminapi.GetQueue.At(name), nil, &q); {
 		case err == nil:
 			printEscaped(std.err, "%s: %s would be discarded\n", name, messagesText(q.Stats.Messages, q.Stats.Partial))
 		case !hasExitCode(err, exitNotFound): // a session need not have a queue

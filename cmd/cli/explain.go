@@ -2,7 +2,6 @@ package cli
 
 import (
 	"fmt"
-	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,7 +10,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/core/inspect"
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/explain"
 	"github.com/leasemq/broker/internal/printable"
@@ -27,7 +25,7 @@ func newQueueExplainCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		var x adminapi.Explanation
-		if err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(args[0], "explain"), nil, &x); err != nil {
+		if err := call(cmd.Context(), c, adminapi.ExplainQueue.At(args[0]), nil, &x); err != nil {
 			return err
 		}
 		var codes, paragraphs []string
@@ -66,11 +64,13 @@ func ratesParagraph(x *adminapi.Explanation) string {
 }
 
 // newQueuePauseCommand returns the command for the verb "pause" or "resume".
-func newQueuePauseCommand(std streams, c *client, verb, short string) *cobra.Command {
+func newQueuePauseCommand(std streams, c *client,
+	op adminapi.Operation[adminapi.None, adminapi.Queue], verb, short string,
+) *cobra.Command {
 	cmd := &cobra.Command{Use: verb + " NAME...", Short: short, Args: cobra.MinimumNArgs(1)}
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		for _, name := range args {
-			if err := c.do(cmd.Context(), http.MethodPost, admin.QueuePath(name, verb), nil, nil); err != nil {
+			if err := call(cmd.Context(), c, op.At(name), nil, nil); err != nil {
 				return err
 			}
 			printEscaped(std.out, "Delivery from %s is %sd.\n", name, verb)
@@ -158,7 +158,7 @@ func ago(t time.Time, zero string) string {
 // showPollers prints the clients that receive from a queue without a subscription, if there are any.
 func showPollers(cmd *cobra.Command, c *client, out *output, queue string) error {
 	var x adminapi.Explanation
-	if err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(queue, "explain"), nil, &x); err != nil || len(x.Pollers) == 0 {
+	if err := call(cmd.Context(), c, adminapi.ExplainQueue.At(queue), nil, &x); err != nil || len(x.Pollers) == 0 {
 		return err
 	}
 	t := table{header: []string{"\nPOLLING CLIENT", "IN-FLIGHT", "HOLDING-FOR", "LAST-RECEIVE"}}

@@ -7,13 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
+	"net/url"
 	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 )
 
@@ -29,9 +28,9 @@ func newQueueExportCommand(std streams, c *client) *cobra.Command {
 	}
 	s := addSearch(cmd, std, c)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		err := s.run(cmd.Context(), args[0], func(query string) (step, error) {
+		err := s.run(cmd.Context(), args[0], func(query url.Values) (step, error) {
 			var page adminapi.ExportList
-			err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(args[0], "export")+query, nil, &page)
+			err := call(cmd.Context(), c, adminapi.ExportMessages.At(args[0]).WithQuery(query), nil, &page)
 			var lines bytes.Buffer
 			for i := 0; i < len(page.Messages) && err == nil; i++ {
 				err = (&output{w: &lines}).json(page.Messages[i])
@@ -59,9 +58,6 @@ const (
 	importLines = 1000
 	importBytes = 1 << 20
 )
-
-// jsonLines is a request body that is sent as it is.
-type jsonLines []byte
 
 func newQueueImportCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
@@ -111,7 +107,7 @@ func (im *importer) run(ctx context.Context, in io.Reader, from int) error {
 	scanner := bufio.NewScanner(in)
 	scanner.Split(scanLongLines())
 	scanner.Buffer(make([]byte, importBytes), adminapi.MaxImportBytes)
-	var batch jsonLines
+	var batch adminapi.Lines
 	lines := 0
 	for scanner.Scan() {
 		if im.line < from {
@@ -138,12 +134,12 @@ func (im *importer) run(ctx context.Context, in io.Reader, from int) error {
 }
 
 // send imports the given number of lines, which start at im.line.
-func (im *importer) send(ctx context.Context, body jsonLines, lines int) error {
+func (im *importer) send(ctx context.Context, body adminapi.Lines, lines int) error {
 	if lines == 0 {
 		return nil
 	}
 	var res adminapi.ImportResult
-	err := im.client.do(ctx, http.MethodPost, admin.QueuePath(im.queue, "import"), body, &res)
+	err := call(ctx, im.client, adminapi.ImportMessages.At(im.queue), body, &res)
 	if hasExitCode(err, exitUsage) || hasExitCode(err, exitNotFound) || hasExitCode(err, exitUnauthorized) {
 		return im.stopped(err)
 	} else if err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // maxHealthBytes limits the size of a health check's response.
@@ -35,11 +36,11 @@ func newHealthCommand(std streams, settings *settingFlags) *cobra.Command {
 	timeout := cmd.Flags().Duration("timeout", 4*time.Second, "how long to wait for the response")
 	cmd.MarkFlagsMutuallyExclusive("live", "primary")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
-		path := "/readyz"
+		check := adminapi.CheckReadiness
 		if *live {
-			path = "/livez"
+			check = adminapi.CheckLiveness
 		} else if *primary {
-			path = "/primaryz"
+			check = adminapi.CheckPrimary
 		}
 		// A configuration error alone does not fail the check, because the node may be running with an earlier, valid
 		// version of the file. The error is reported only if the check fails.
@@ -54,7 +55,7 @@ func newHealthCommand(std streams, settings *settingFlags) *cobra.Command {
 		}
 		ctx, cancel := context.WithTimeout(cmd.Context(), *timeout)
 		defer cancel()
-		if err := c.checkHealth(ctx, path, std.err); err != nil {
+		if err := c.checkHealth(ctx, check, std.err); err != nil {
 			return errors.Join(err, configErr)
 		}
 		_, err := fmt.Fprintln(std.out, "ok")
@@ -80,14 +81,16 @@ func localAdminURL(cfg configs.Config) (string, error) {
 	return "http://" + net.JoinHostPort(host, port), nil
 }
 
-// checkHealth requests a health check's path, without a password or token. If the check fails, the error includes the
+// checkHealth runs a health check, without a password or token. If the check fails, the error includes the
 // node's reasons. Configuration that is not in effect causes only a warning.
-func (c *client) checkHealth(ctx context.Context, path string, warnings io.Writer) error {
-	endpoint, err := c.endpoint(path + "?verbose")
+func (c *client) checkHealth(ctx context.Context,
+	check adminapi.Operation[adminapi.None, adminapi.Raw], warnings io.Writer,
+) error {
+	endpoint, err := c.endpoint(check.With("verbose", "true").URL())
 	if err != nil {
 		return err
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, endpoint, nil)
+	req, err := http.NewRequestWithContext(ctx, check.Method, endpoint, nil)
 	if err != nil {
 		return fail(exitUsage, err)
 	}
@@ -113,5 +116,5 @@ func (c *client) checkHealth(ctx context.Context, path string, warnings io.Write
 	if res.StatusCode == http.StatusOK {
 		return nil
 	}
-	return fmt.Errorf("%s returned %s: %s", path, res.Status, strings.TrimSpace(reasons.String()))
+	return fmt.Errorf("%s returned %s: %s", check.Path, res.Status, strings.TrimSpace(reasons.String()))
 }

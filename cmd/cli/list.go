@@ -2,12 +2,13 @@ package cli
 
 import (
 	"context"
-	"net/http"
 	"net/url"
 	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // listFlags holds the flags that search, sort and shorten a list.
@@ -29,13 +30,14 @@ func addListFlags(cmd *cobra.Command, searched, orders string) *listFlags {
 
 // fetchList reads the pages of a list, which have the type P. The entries function returns the entries of a page and the
 // next cursor. The id function identifies an entry, because one whose counts change can appear on two pages.
-func fetchList[P, T any](ctx context.Context, c *client, path string, query url.Values, l *listFlags,
+func fetchList[P, T any](ctx context.Context, c *client, op adminapi.Operation[adminapi.None, P], l *listFlags,
 	entries func(*P) ([]T, string), id func(T) string,
 ) ([]T, error) {
 	const pageSize = 1000
 	if l.count < 0 {
 		return nil, failf(exitUsage, "--count must not be negative")
 	}
+	query := url.Values{}
 	for name, value := range map[string]string{"search": l.search, "sort": strings.ReplaceAll(l.sort, "-", "_")} {
 		if value != "" {
 			query.Set(name, value)
@@ -49,7 +51,7 @@ func fetchList[P, T any](ctx context.Context, c *client, path string, query url.
 			query.Set("limit", strconv.Itoa(min(pageSize, l.count-len(all))))
 		}
 		var page P
-		if err := c.do(ctx, http.MethodGet, path+"?"+query.Encode(), nil, &page); err != nil {
+		if err := call(ctx, c, op.WithQuery(query), nil, &page); err != nil {
 			return nil, err
 		}
 		some, next := entries(&page)

@@ -5,7 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"net/http"
+	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,7 +13,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 )
 
@@ -61,8 +60,8 @@ func addSearch(cmd *cobra.Command, std streams, c *client) *search {
 	return s
 }
 
-// run calls fetch with the query string of each step, until the search is complete or has found s.maxCount messages.
-func (s *search) run(ctx context.Context, queue string, fetch func(query string) (step, error)) error {
+// run calls fetch with the query of each step, until the search is complete or has found s.maxCount messages.
+func (s *search) run(ctx context.Context, queue string, fetch func(query url.Values) (step, error)) error {
 	defer func() {
 		s.clearProgress()
 		if s.damaged > 0 {
@@ -81,7 +80,7 @@ func (s *search) run(ctx context.Context, queue string, fetch func(query string)
 		if s.reverse {
 			query.Set("reverse", "true")
 		}
-		got, err := fetch("?" + query.Encode())
+		got, err := fetch(query)
 		if err != nil && !first && s.pageSize > 0 {
 			s.clearProgress()
 			printEscaped(s.std.err, "the result is incomplete after %d messages; to continue, use --after %s\n", s.examined, s.after)
@@ -95,7 +94,7 @@ func (s *search) run(ctx context.Context, queue string, fetch func(query string)
 		}
 		if isTerminal(s.std.err) {
 			if first { // without the total, the progress is still useful
-				_ = s.client.do(ctx, http.MethodGet, admin.QueuePath(queue), nil, &q)
+				_ = call(ctx, s.client, adminapi.GetQueue.At(queue), nil, &q)
 			}
 			fmt.Fprintf(s.std.err, "\r%d found, %d of %d examined", s.found, s.examined, max(q.Stats.Messages, int64(s.examined)))
 			s.progressShown = true
@@ -115,9 +114,9 @@ func (s *search) clearProgress() {
 // print runs the search and prints the messages as they arrive. The flag "all" is how to ask for every match.
 func (s *search) print(ctx context.Context, queue string, out *output, all string) error {
 	header := messageColumns()
-	err := s.run(ctx, queue, func(query string) (step, error) {
+	err := s.run(ctx, queue, func(query url.Values) (step, error) {
 		var page adminapi.MessageList
-		err := s.client.do(ctx, http.MethodGet, admin.QueuePath(queue, "messages")+query, nil, &page)
+		err := call(ctx, s.client, adminapi.PeekMessages.At(queue).WithQuery(query), nil, &page)
 		s.clearProgress()
 		t := table{header: header}
 		for i := 0; i < len(page.Messages) && err == nil; i++ {
@@ -225,9 +224,9 @@ func newQueueFailuresCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		s, counts := search{std: std, client: c, filter: new(adminapi.MessageFilter)}, failureCounts{}
-		err := s.run(cmd.Context(), args[0], func(query string) (step, error) {
+		err := s.run(cmd.Context(), args[0], func(query url.Values) (step, error) {
 			var page adminapi.FailureList
-			err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(args[0], "failures")+query, nil, &page)
+			err := call(cmd.Context(), c, adminapi.ListFailures.At(args[0]).WithQuery(query), nil, &page)
 			for _, f := range page.Failures {
 				counts.add(f)
 			}

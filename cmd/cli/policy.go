@@ -3,14 +3,13 @@ package cli
 import (
 	"cmp"
 	"maps"
-	"net/http"
+	"net/url"
 	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 )
 
@@ -23,9 +22,11 @@ func newPolicyCommand(std streams) *cobra.Command {
 		RunE:    action(needSubcommand),
 	}
 	c := addClient(cmd)
-	list := newDefinitionListCommand(std, c, "policies", []string{"NAME", "ORDER", "MATCH", "APPLY-TO", "SOURCE", "SETTINGS"},
+	list := newDefinitionListCommand(std, c, adminapi.ListPolicies,
+		[]string{"NAME", "ORDER", "MATCH", "APPLY-TO", "SOURCE", "SETTINGS"},
 		func(p *adminapi.PolicyList) ([]adminapi.Policy, string) { return p.Policies, p.Next }, policyRow)
-	remove := newDefinitionRemoveCommand(std, c, "policies", "policy", "Remove a policy")
+	remove := newDefinitionRemoveCommand(std, c, adminapi.DeletePolicy,
+		"policy", "Remove a policy")
 	cmd.AddCommand(list, newPolicySetCommand(std, c), remove)
 	return cmd
 }
@@ -48,7 +49,7 @@ func newPolicySetCommand(std streams, c *client) *cobra.Command {
 	applyTo := flags.StringSlice("apply-to", nil, "restrict the policy to a `LIST` of: queues, standard, auto-created, topics, durable, non-durable, temporary")
 	order := flags.Int("order", 0, "precedence: of the policies that have a setting, the one with the lowest `NUMBER` wins")
 	unset := flags.StringSlice("unset", nil, "remove a `LIST` of settings from the policy, such as retention,dead_letter")
-	save := func(path string, p adminapi.Policy) error {
+	save := func(condition url.Values, p adminapi.Policy) error {
 		name := flags.Arg(0)
 		p.Match = cmp.Or(*match, p.Match)
 		if p.Match == "" {
@@ -71,10 +72,10 @@ func newPolicySetCommand(std streams, c *client) *cobra.Command {
 			p.Settings = adminapi.Settings{}
 		}
 		maps.Copy(p.Settings, settings)
-		return changeDefinition(cmd, std, c, http.MethodPut, path, p, "saved policy "+name)
+		return changeDefinition(cmd, std, c, adminapi.PutPolicy.At(name).WithQuery(condition), p, "saved policy "+name)
 	}
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		return editDefinition(cmd.Context(), c, admin.ItemPath("policies", args[0]), save)
+		return editDefinition(cmd.Context(), c, adminapi.GetPolicy.At(args[0]), save)
 	})
 	return cmd
 }

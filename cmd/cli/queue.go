@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net/http"
 	"net/url"
 	"slices"
 	"strconv"
@@ -15,7 +14,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
@@ -34,8 +32,8 @@ func newQueueCommand(std streams) *cobra.Command {
 		newQueueShowCommand(std, c),
 		newQueueExplainCommand(std, c),
 		newQueueConsumersCommand(std, c),
-		newQueuePauseCommand(std, c, "pause", "Stop delivery from queues, while sends continue"),
-		newQueuePauseCommand(std, c, "resume", "Resume delivery from paused queues"),
+		newQueuePauseCommand(std, c, adminapi.PauseQueue, "pause", "Stop delivery from queues, while sends continue"),
+		newQueuePauseCommand(std, c, adminapi.ResumeQueue, "resume", "Resume delivery from paused queues"),
 		newQueueSetCommand(std, c),
 		newQueueRemoveCommand(std, c),
 		newQueuePurgeCommand(std, c),
@@ -62,7 +60,7 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 		if len(args) == 1 {
 			query.Set("prefix", args[0])
 		}
-		all, err := fetchList(cmd.Context(), c, "/api/v1/queues", query, list,
+		all, err := fetchList(cmd.Context(), c, adminapi.ListQueues.WithQuery(query), list,
 			func(p *adminapi.QueueList) ([]adminapi.Queue, string) { return p.Queues, p.Next }, func(q adminapi.Queue) string { return q.Name })
 		if err != nil {
 			return err
@@ -196,11 +194,11 @@ func newQueueCreateCommand(std streams, c *client) *cobra.Command {
 		Args:  cobra.ExactArgs(1),
 	}
 	out := addOutput(cmd, std.out, "name")
-	settings := addQueueFlags(cmd)
+	settings := adminapi.SettingsUpdate(addQueueFlags(cmd))
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		var q adminapi.Queue
-		in := map[string]any{"name": args[0], "settings": settings}
-		if err := c.do(cmd.Context(), http.MethodPost, "/api/v1/queues", in, &q); err != nil {
+		in := adminapi.CreateQueueRequest{Name: args[0], Settings: settings}
+		if err := call(cmd.Context(), c, adminapi.CreateQueue, in, &q); err != nil {
 			return err
 		}
 		return showQueue(std, out, q)
@@ -213,7 +211,7 @@ func newQueueShowCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		var q adminapi.Queue
-		if err := c.do(cmd.Context(), http.MethodGet, admin.QueuePath(args[0]), nil, &q); err != nil {
+		if err := call(cmd.Context(), c, adminapi.GetQueue.At(args[0]), nil, &q); err != nil {
 			return err
 		}
 		return showQueue(std, out, q)
@@ -224,7 +222,7 @@ func newQueueShowCommand(std streams, c *client) *cobra.Command {
 func newQueueSetCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "set NAME", Short: "Change a queue's settings", Args: cobra.ExactArgs(1)}
 	out := addOutput(cmd, std.out, "table")
-	settings := addQueueFlags(cmd)
+	settings := adminapi.SettingsUpdate(addQueueFlags(cmd))
 	yes := addDiscardFlag(cmd)
 	unset := cmd.Flags().StringSlice("unset", nil, "Remove the explicit value of a `SETTING`, so that a policy or the default applies. Repeatable or comma-separated.")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
@@ -236,11 +234,11 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 		}
 		var q adminapi.Queue
 		if !*yes {
-			if err := confirmDiscards(cmd.Context(), std, c, admin.QueuePath(args[0]), settings); err != nil {
+			if err := confirmDiscards(cmd.Context(), std, c, adminapi.PreviewQueueUpdate.At(args[0]), settings); err != nil {
 				return err
 			}
 		}
-		if err := c.do(cmd.Context(), http.MethodPatch, admin.QueuePath(args[0]), settings, &q); err != nil {
+		if err := call(cmd.Context(), c, adminapi.UpdateQueue.At(args[0]), settings, &q); err != nil {
 			return err
 		}
 		return showQueue(std, out, q)
@@ -263,7 +261,7 @@ func parsePairs(flag string, list []string) (map[string]string, error) {
 
 func newQueueRemoveCommand(std streams, c *client) *cobra.Command {
 	cmd := newDestructiveCommand(std, "rm NAME...", "Delete queues and their messages", "delete", announceBacklog(std, c), func(cmd *cobra.Command, name string) error {
-		return c.do(cmd.Context(), http.MethodDelete, admin.QueuePath(name), nil, nil)
+		return call(cmd.Context(), c, adminapi.DeleteQueue.At(name), nil, nil)
 	})
 	cmd.Long = "--if-empty needs no confirmation. It keeps each queue that has a message, even one that is in flight or\n" +
 		"delayed, and then exits with 6. It is refused for a queue with a partition outside shard 0."
@@ -274,7 +272,7 @@ func newQueueRemoveCommand(std streams, c *client) *cobra.Command {
 			return removeAll(cmd, args)
 		}
 		for _, name := range args {
-			err = errors.Join(err, c.do(cmd.Context(), http.MethodDelete, admin.QueuePath(name)+"?if_empty=true", nil, nil))
+			err = errors.Join(err, call(cmd.Context(), c, adminapi.DeleteQueue.At(name).With("if_empty", "true"), nil, nil))
 		}
 		return err
 	})
@@ -283,7 +281,7 @@ func newQueueRemoveCommand(std streams, c *client) *cobra.Command {
 
 func newQueuePurgeCommand(std streams, c *client) *cobra.Command {
 	return newDestructiveCommand(std, "purge NAME...", "Delete all messages in queues", "empty", announceBacklog(std, c), func(cmd *cobra.Command, name string) error {
-		return c.do(cmd.Context(), http.MethodPost, admin.QueuePath(name, "purge"), nil, nil)
+		return call(cmd.Context(), c, adminapi.PurgeQueue.At(name), nil, nil)
 	})
 }
 

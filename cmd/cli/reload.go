@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"net/http"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -28,12 +27,12 @@ func newReloadCommand(std streams) *cobra.Command {
 			return previewReload(cmd.Context(), std, c, out)
 		}
 		if !*yes {
-			if err := confirmDiscards(cmd.Context(), std, c, "/api/v1/reload", nil); err != nil {
+			if err := confirmDiscards(cmd.Context(), std, c, adminapi.PreviewReload, nil); err != nil {
 				return err
 			}
 		}
 		var res adminapi.Reloaded
-		if err := c.do(cmd.Context(), http.MethodPost, "/api/v1/reload", nil, &res); err != nil {
+		if err := call(cmd.Context(), c, adminapi.ReloadConfiguration, nil, &res); err != nil {
 			return err
 		}
 		if res.Node != "" {
@@ -70,7 +69,7 @@ func describeReload(std streams, res adminapi.Reloaded, verb string) table {
 
 func previewReload(ctx context.Context, std streams, c *client, out *output) error {
 	var preview adminapi.ReloadPreview
-	if err := c.do(ctx, http.MethodPost, "/api/v1/reload/preview", nil, &preview); err != nil {
+	if err := call(ctx, c, adminapi.PreviewReload, nil, &preview); err != nil {
 		return err
 	}
 	res := preview.Result

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,8 +15,6 @@ import (
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/wait"
 )
-
-const shardsPath = "/api/v1/shards"
 
 // shardPoll is the interval at which "shard add" and "shard drain" check their progress.
 const shardPoll = time.Second
@@ -48,7 +44,7 @@ func newShardListCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		var list adminapi.ShardList
-		if err := c.do(cmd.Context(), http.MethodGet, shardsPath, nil, &list); err != nil {
+		if err := call(cmd.Context(), c, adminapi.ListShards, nil, &list); err != nil {
 			return err
 		}
 		t := table{header: []string{"SHARD", "STATE", "PRIMARY", "REACHABLE", "PARTITIONS", "MESSAGES", "TOLERATES", "ADMIN"}}
@@ -91,7 +87,7 @@ func newShardAddCommand(std streams, c *client) *cobra.Command {
 			return ""
 		}
 		add := func() error {
-			return w.post(ctx, shardsPath, adminapi.AddShardRequest{Shard: &w.shard})
+			return changeShard(ctx, w, adminapi.AddShard, adminapi.AddShardRequest{Shard: &w.shard})
 		}
 		// Wait for a shard whose nodes are still starting. For an unknown shard, the broker explains what is missing.
 		before, err := w.await(ctx, starting)
@@ -131,7 +127,7 @@ func newShardDrainCommand(std streams, c *client) *cobra.Command {
 			"The command is safe to repeat, and the drain continues if you interrupt it.",
 	}
 	return addShardChange(cmd, std, c, func(ctx context.Context, w shardWaiter) error {
-		err := w.post(ctx, fmt.Sprint(shardsPath, "/", w.shard, "/drain"), nil)
+		err := changeShard(ctx, w, adminapi.DrainShard.At(strconv.Itoa(w.shard)), nil)
 		if errors.Is(err, context.Canceled) {
 			return failf(exitError, "interrupted; shard %d may have started to drain; see 'broker shard ls'", w.shard)
 		}
@@ -166,12 +162,12 @@ func newShardResumeCommand(std streams, c *client) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		method, out := http.MethodGet, adminapi.ShardConfirmation{}
-		path := fmt.Sprint(shardsPath, "/", shard, "/resume")
+		op := adminapi.PreviewShardConfirmation
 		if *yes {
-			method, path = http.MethodPost, path+"?preview="+url.QueryEscape(*preview)
+			op = adminapi.ResumeShard.With("preview", *preview)
 		}
-		if err := c.do(cmd.Context(), method, path, nil, &out); err != nil {
+		var out adminapi.ShardConfirmation
+		if err := call(cmd.Context(), c, op.At(strconv.Itoa(shard)), nil, &out); err != nil {
 			return err
 		}
 		for _, effect := range out.Effects {
@@ -255,11 +251,12 @@ func addShardChange(cmd *cobra.Command, std streams, c *client, run func(context
 	return cmd
 }
 
-// post requests a change to the shard. With many queues, the change outlasts the broker's time limit for one request, so
-// post repeats a request that has timed out. It does so even with --no-wait, because the change may not be recorded yet.
-func (w shardWaiter) post(ctx context.Context, path string, body any) error {
+// changeShard requests a change to the shard. With many queues, the change outlasts the broker's time limit for one
+// request, so it repeats a request that has timed out. It does so even with --no-wait, because the change may not be
+// recorded yet.
+func changeShard[In any](ctx context.Context, w shardWaiter, op adminapi.Operation[In, adminapi.None], body In) error {
 	for {
-		if err := w.c.do(ctx, http.MethodPost, path, body, nil); !hasExitCode(err, exitTimeout) {
+		if err := call(ctx, w.c, op, body, nil); !hasExitCode(err, exitTimeout) {
 			return err
 		}
 		printEscaped(w.err, "shard %d: still updating the queues\n", w.shard)
@@ -273,7 +270,7 @@ func (w shardWaiter) await(ctx context.Context, progress func(adminapi.Shard) st
 	for printed := ""; !w.noWait; {
 		var list adminapi.ShardList
 		text := "waiting until the node at --admin has a primary"
-		if err := w.c.do(ctx, http.MethodGet, shardsPath, nil, &list); err == nil {
+		if err := call(ctx, w.c, adminapi.ListShards, nil, &list); err == nil {
 			if i := slices.IndexFunc(list.Shards, func(s adminapi.Shard) bool { return s.Shard == w.shard }); i >= 0 {
 				s = list.Shards[i]
 			}

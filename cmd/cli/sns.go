@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"errors"
-	"net/http"
 	"net/url"
 	"strconv"
 	"strings"
@@ -11,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/sns"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func newSNSCommand(std streams) *cobra.Command {
@@ -50,7 +50,7 @@ func fetchSNSTopics(ctx context.Context, c *client, query url.Values) ([]sns.Top
 	all := []sns.TopicStatus{}
 	for {
 		var page sns.TopicList
-		err := c.do(ctx, http.MethodGet, "/api/v1/plugins/sns/topics?"+query.Encode(), nil, &page)
+		err := call(ctx, c, adminapi.PluginStatus[sns.TopicList]("sns", "topics").WithQuery(query), nil, &page)
 		if f, ok := errors.AsType[*failure](err); ok && f.code == exitNotFound {
 			return nil, failf(exitNotFound, "SNS is turned off; set sns.enabled to true, and restart the broker")
 		}

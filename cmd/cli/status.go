@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -94,13 +93,13 @@ func newStatusCommand(std streams) *cobra.Command {
 // readStatus fails only if the node itself does not respond. Any other failure becomes a problem in the result.
 func readStatus(ctx context.Context, c *client) (*brokerStatus, error) {
 	var node adminapi.Node
-	if err := c.do(ctx, http.MethodGet, "/api/v1/node", nil, &node); errors.Is(err, errStandby) {
+	if err := call(ctx, c, adminapi.GetNode, nil, &node); errors.Is(err, errStandby) {
 		return &brokerStatus{Role: "standby", Health: healthStandby}, nil
 	} else if err != nil {
 		return nil, err
 	}
 	s := &brokerStatus{Version: node.Version, Node: node.Name, Role: "unknown", Listeners: node.Listeners, Warnings: node.Warnings}
-	s.check("not ready", c.checkHealth(ctx, "/readyz", io.Discard))
+	s.check("not ready", c.checkHealth(ctx, adminapi.CheckReadiness, io.Discard))
 	if node.SharedStorage {
 		s.Role = "primary"
 	} else if cluster, err := clusterStatus(ctx, c); hasExitCode(err, exitNotFound) {
@@ -135,7 +134,7 @@ func (s *brokerStatus) check(what string, err error) bool {
 
 func (s *brokerStatus) readResources(ctx context.Context, c *client) error {
 	var r adminapi.Resources
-	if err := c.do(ctx, http.MethodGet, "/api/v1/resources", nil, &r); err != nil {
+	if err := call(ctx, c, adminapi.GetResources, nil, &r); err != nil {
 		return err
 	}
 	s.Resources = &r
@@ -153,7 +152,7 @@ func (s *brokerStatus) readShards(ctx context.Context, c *client) error {
 		return nil
 	}
 	var list adminapi.ShardList
-	err := c.do(ctx, http.MethodGet, shardsPath, nil, &list)
+	err := call(ctx, c, adminapi.ListShards, nil, &list)
 	s.Shards = list.Shards
 	s.Problems = s.addFromShards(s.Problems, list.Problems)
 	s.Warnings = s.addFromShards(s.Warnings, list.Warnings)
@@ -172,7 +171,7 @@ func (s *brokerStatus) addFromShards(own, all []string) []string {
 
 func (s *brokerStatus) readTotals(ctx context.Context, c *client) error {
 	var o adminapi.Overview
-	if err := c.do(ctx, http.MethodGet, "/api/v1/overview?limit=1", nil, &o); err != nil {
+	if err := call(ctx, c, adminapi.GetOverview.With("limit", "1"), nil, &o); err != nil {
 		return err
 	}
 	s.Totals = &statusTotals{Queues: o.Queues, InternalQueues: o.InternalQueues, Messages: o.Messages, Partial: o.Partial}

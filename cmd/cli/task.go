@@ -4,15 +4,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -67,13 +64,13 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 	if !m.filter.IsZero() {
 		m.req.Filter, m.wait = m.filter, m.wait || !cmd.Flags().Changed("wait")
 	}
-	ctx, path := cmd.Context(), admin.QueuePath(source, "tasks")
+	ctx := cmd.Context()
 	// A script needs no --yes for a move, unless the destination would drop messages.
 	if m.req.DryRun || !m.yes && (m.req.Delete || m.req.Filter != nil && isTerminal(m.std.in)) {
 		var preview adminapi.TaskPreview
 		dryRun := m.req
 		dryRun.DryRun = true
-		if err := m.c.do(ctx, http.MethodPost, path, dryRun, &preview); err != nil {
+		if err := call(ctx, m.c, adminapi.StartTaskDryRun().At(source), dryRun, &preview); err != nil {
 			return err
 		}
 		switch what := m.describe(source, preview); {
@@ -94,12 +91,12 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 		}
 	}
 	if !m.yes && !m.req.Delete {
-		if err := confirmDiscards(ctx, m.std, m.c, path, m.req); err != nil {
+		if err := confirmDiscards(ctx, m.std, m.c, adminapi.PreviewTask.At(source), m.req); err != nil {
 			return err
 		}
 	}
 	var task adminapi.Task
-	if err := m.c.do(ctx, http.MethodPost, path, m.req, &task); err != nil {
+	if err := call(ctx, m.c, adminapi.StartTask.At(source), m.req, &task); err != nil {
 		return err
 	}
 	reportAt := time.Now().Add(taskReportInterval)
@@ -159,7 +156,7 @@ func isActive(m adminapi.Task) bool { return m.State == "running" || m.State == 
 
 func listTasks(ctx context.Context, c *client, source string) ([]adminapi.Task, error) {
 	list := adminapi.TaskList{Tasks: []adminapi.Task{}}
-	err := c.do(ctx, http.MethodGet, admin.QueuePath(source, "tasks"), nil, &list)
+	err := call(ctx, c, adminapi.ListTasks.At(source), nil, &list)
 	return list.Tasks, err
 }
 
@@ -283,7 +280,7 @@ func newTaskListCommand(std streams, c *client) *cobra.Command {
 }
 
 func listAllTasks(ctx context.Context, c *client) (all []adminapi.Task, _ error) {
-	queues, err := fetchList(ctx, c, "/api/v1/queues", url.Values{}, &listFlags{},
+	queues, err := fetchList(ctx, c, adminapi.ListQueues, &listFlags{},
 		func(p *adminapi.QueueList) ([]adminapi.Queue, string) { return p.Queues, p.Next }, func(q adminapi.Queue) string { return q.Name })
 	if err != nil {
 		return nil, err
@@ -324,7 +321,7 @@ func newTaskCancelCommand(std streams, c *client) *cobra.Command {
 			id = tasks[i].ID
 		}
 		var res adminapi.TaskProgress
-		if err := c.do(cmd.Context(), http.MethodDelete, admin.QueuePath(args[0], "tasks", id), nil, &res); err != nil {
+		if err := call(cmd.Context(), c, adminapi.CancelTask.At(args[0]).At(id), nil, &res); err != nil {
 			return err
 		}
 		if res.Action == "delete" {

@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"net/url"
 	"strconv"
 
@@ -13,12 +12,6 @@ import (
 )
 
 // Admin API paths for topics.
-const (
-	bindingsPath  = "/api/v1/topics/bindings"
-	topicMessages = "/api/v1/topics/messages"
-	retainedPath  = "/api/v1/topics/retained"
-	watchPath     = "/api/v1/topics/watch"
-)
 
 func newTopicCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
@@ -57,7 +50,7 @@ func newTopicBindingsCommand(std streams, c *client) *cobra.Command {
 		if len(args) == 1 {
 			query.Set("queue", args[0])
 		}
-		all, err := fetchList(cmd.Context(), c, bindingsPath, query, list,
+		all, err := fetchList(cmd.Context(), c, adminapi.ListBindings.WithQuery(query), list,
 			func(p *adminapi.BindingList) ([]adminapi.Binding, string) { return p.Bindings, p.Next },
 			func(b adminapi.Binding) string { return b.Queue + "\x00" + b.Filter })
 		if err != nil {
@@ -84,7 +77,7 @@ func newTopicBindCommand(c *client) *cobra.Command {
 	cmd.Flags().StringVar(&selector, "selector", "", "JMS selector that messages must match, such as \"color = 'red'\"")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		req := adminapi.BindRequest{Filter: args[0], Queue: args[1], Selector: selector}
-		return c.do(cmd.Context(), http.MethodPost, bindingsPath, req, nil)
+		return call(cmd.Context(), c, adminapi.CreateBinding, req, nil)
 	})
 	return cmd
 }
@@ -97,7 +90,7 @@ func newTopicUnbindCommand(c *client) *cobra.Command {
 	}
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		query := url.Values{"filter": {args[0]}, "queue": {args[1]}}
-		return c.do(cmd.Context(), http.MethodDelete, bindingsPath+"?"+query.Encode(), nil, nil)
+		return call(cmd.Context(), c, adminapi.DeleteBinding.WithQuery(query), nil, nil)
 	})
 	return cmd
 }
@@ -120,7 +113,7 @@ func newTopicPubCommand(std streams, c *client) *cobra.Command {
 		}
 		var res adminapi.TopicResponse
 		req := adminapi.TopicRequest{Topic: topic, Messages: batch, Retain: retain}
-		if err := c.do(ctx, http.MethodPost, topicMessages, req, &res); err != nil {
+		if err := call(ctx, c, adminapi.PublishMessages, req, &res); err != nil {
 			return err
 		}
 		t := table{header: []string{"ID", "QUEUES", "REFUSED"}}
@@ -155,7 +148,7 @@ func newTopicRetainedCommand(std streams, c *client) *cobra.Command {
 			query.Set("filter", args[0])
 		}
 		var page adminapi.RetainedList
-		if err := c.do(cmd.Context(), http.MethodGet, retainedPath+"?"+query.Encode(), nil, &page); err != nil {
+		if err := call(cmd.Context(), c, adminapi.ListRetainedMessages.WithQuery(query), nil, &page); err != nil {
 			return err
 		}
 		t := table{header: []string{"TOPIC", "ID", "AGE", "BODY"}}
@@ -212,7 +205,7 @@ func newTopicRemoveRetainedCommand(std streams, c *client) *cobra.Command {
 func (c *client) deleteRetained(ctx context.Context, filter string, dryRun bool) (n int, err error) {
 	for query := (url.Values{"filter": {filter}, "dry_run": {strconv.FormatBool(dryRun)}}); ; {
 		var res adminapi.RetainedDeleted
-		err := c.do(ctx, http.MethodDelete, retainedPath+"?"+query.Encode(), nil, &res)
+		err := call(ctx, c, adminapi.DeleteRetainedMessages.WithQuery(query), nil, &res)
 		n += res.Deleted
 		if err != nil || res.Next == "" {
 			return n, err

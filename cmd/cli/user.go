@@ -3,11 +3,9 @@ package cli
 import (
 	"cmp"
 	"errors"
-	"net/http"
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 )
 
@@ -25,16 +23,18 @@ func newUserCommand(std streams, settings *settingFlags) *cobra.Command {
 		RunE: action(needSubcommand),
 	}
 	c, f := addClient(cmd), &usersFile{settings: settings}
-	remove := newDefinitionRemoveCommand(std, c, "users", "user", "Remove a user's password, role and access keys, which closes their connections")
+	remove := newDefinitionRemoveCommand(std, c, adminapi.DeleteUser,
+		"user", "Remove a user's password, role and access keys, which closes their connections")
 	f.addFlags(std, remove, func(args []string) error { return f.remove(remove.Context(), std, args[0]) })
-	list := newDefinitionListCommand(std, c, "users", []string{"NAME", "STATE", "PASSWORD", "ROLE", "SOURCE"},
+	list := newDefinitionListCommand(std, c, adminapi.ListUsers,
+		[]string{"NAME", "STATE", "PASSWORD", "ROLE", "SOURCE"},
 		func(p *adminapi.UserList) ([]adminapi.User, string) { return p.Users, p.Next }, userRow)
 	f.addFlags(std, list, func([]string) error { return f.list(&output{format: list.Flag("output").Value.String(), w: std.out}) }, "search", "count")
 	cmd.AddCommand(newUserAddCommand(std, c, f), newUserSetCommand(std, c), remove, list, newAccessKeyCommand(std, c), newQuotaCommand(std, c))
 	enable := &cobra.Command{Use: "enable NAME", Short: "Let a disabled user log in again", Args: cobra.ExactArgs(1)}
 	addDiscardFlag(enable)
 	enable.RunE = action(func(cmd *cobra.Command, args []string) error {
-		return changeDefinition(cmd, std, c, http.MethodPost, admin.ItemPath("users", args[0], "enable"), nil, "enabled user "+args[0])
+		return changeDefinition(cmd, std, c, adminapi.EnableUser.At(args[0]), nil, "enabled user "+args[0])
 	})
 	cmd.AddCommand(newUserDisableCommand(std, c), enable)
 	return cmd
@@ -50,11 +50,11 @@ func newUserDisableCommand(std streams, c *client) *cobra.Command {
 		"or a user name that an admin token also has")
 	addDiscardFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		path := admin.ItemPath("users", args[0], "disable")
+		op := adminapi.DisableUser.At(args[0])
 		if *exact {
-			path += "?exact=true"
+			op = op.With("exact", "true")
 		}
-		return changeDefinition(cmd, std, c, http.MethodPost, path, nil, "disabled user "+args[0])
+		return changeDefinition(cmd, std, c, op, nil, "disabled user "+args[0])
 	})
 	return cmd
 }
@@ -102,12 +102,12 @@ func newUserAddCommand(std streams, c *client, f *usersFile) *cobra.Command {
 		}
 		if *replace {
 			update := adminapi.UserUpdate{Password: user.Password, GeneratePassword: user.Password == "", Role: user.Role}
-			err := changeDefinition(cmd, std, c, http.MethodPatch, admin.ItemPath("users", user.Name), update, "saved user "+user.Name)
+			err := changeDefinition(cmd, std, c, adminapi.UpdateUser.At(user.Name), update, "saved user "+user.Name)
 			if !hasExitCode(err, exitNotFound) {
 				return err
 			}
 		}
-		return changeDefinition(cmd, std, c, http.MethodPost, "/api/v1/users", user, "added user "+user.Name)
+		return changeDefinition(cmd, std, c, adminapi.CreateUser, user, "added user "+user.Name)
 	})
 	f.addFlags(std, cmd, func(args []string) error { return f.add(cmd.Context(), std, args[0], *generate, *replace) }, "role", "rule")
 	return cmd
@@ -134,7 +134,7 @@ func newUserSetCommand(std streams, c *client) *cobra.Command {
 			}
 			update.GeneratePassword = update.Password == ""
 		}
-		return changeDefinition(cmd, std, c, http.MethodPatch, admin.ItemPath("users", args[0]), update, "saved user "+args[0])
+		return changeDefinition(cmd, std, c, adminapi.UpdateUser.At(args[0]), update, "saved user "+args[0])
 	})
 	return cmd
 }
@@ -160,13 +160,15 @@ func newAccessKeyCommand(std streams, c *client) *cobra.Command {
 				return failf(exitUsage, "--secret-file: %w", cmp.Or(err, errors.New("the file is empty")))
 			}
 		}
-		return changeDefinition(cmd, std, c, http.MethodPost, "/api/v1/access-keys", key, "saved access key "+key.ID)
+		return changeDefinition(cmd, std, c, adminapi.CreateAccessKey, key, "saved access key "+key.ID)
 	})
-	list := newDefinitionListCommand(std, c, "access-keys", []string{"ID", "USER", "STATE", "SOURCE"},
+	list := newDefinitionListCommand(std, c, adminapi.ListAccessKeys,
+		[]string{"ID", "USER", "STATE", "SOURCE"},
 		func(p *adminapi.AccessKeyList) ([]adminapi.AccessKey, string) { return p.AccessKeys, p.Next },
 		func(k adminapi.AccessKey) []string {
 			return []string{k.ID, k.User, enabledText(!k.Disabled), sourceText(k.Source)}
 		})
-	cmd.AddCommand(add, list, newDefinitionRemoveCommand(std, c, "access-keys", "access key", "Remove an access key, which ends its waiting requests"))
+	cmd.AddCommand(add, list, newDefinitionRemoveCommand(std, c, adminapi.DeleteAccessKey,
+		"access key", "Remove an access key, which ends its waiting requests"))
 	return cmd
 }

@@ -1,13 +1,12 @@
 package cli
 
 import (
-	"net/http"
+	"net/url"
 	"strconv"
 
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 )
 
@@ -22,9 +21,11 @@ func newQuotaCommand(std streams, c *client) *cobra.Command {
 	}
 	header := []string{"NAME", "CONNECTIONS", "QUEUES", "SUBSCRIPTIONS", "RETAINED-SIZE", "PUBLISH-RATE", "FANOUT", "SOURCE"}
 	cmd.AddCommand(
-		newDefinitionListCommand(std, c, "quotas", header, func(p *adminapi.QuotaList) ([]adminapi.Quota, string) { return p.Quotas, p.Next }, quotaRow),
+		newDefinitionListCommand(std, c, adminapi.ListQuotas,
+			header, func(p *adminapi.QuotaList) ([]adminapi.Quota, string) { return p.Quotas, p.Next }, quotaRow),
 		newQuotaSetCommand(std, c),
-		newDefinitionRemoveCommand(std, c, "quotas", "the quota of", "Remove a user's limits, so that the defaults apply"))
+		newDefinitionRemoveCommand(std, c, adminapi.DeleteQuota,
+			"the quota of", "Remove a user's limits, so that the defaults apply"))
 	return cmd
 }
 
@@ -74,11 +75,14 @@ func newQuotaSetCommand(std streams, c *client) *cobra.Command {
 	cmd.MarkFlagsOneRequired("connections", "queues", "subscriptions", "retained-size", "publish-rate", "fanout")
 	addDiscardFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		return editDefinition(cmd.Context(), c, admin.ItemPath("quotas", args[0]), func(path string, quota map[string]any) error {
+		// Edit the quota as a map, which keeps the limits that only a newer broker knows.
+		get := adminapi.Operation[adminapi.None, map[string]any](adminapi.GetQuota.At(args[0]))
+		put := adminapi.Operation[map[string]any, adminapi.Applied](adminapi.PutQuota.At(args[0]))
+		return editDefinition(cmd.Context(), c, get, func(condition url.Values, quota map[string]any) error {
 			for key, limit := range given {
 				quota[key] = limit
 			}
-			return changeDefinition(cmd, std, c, http.MethodPut, path, quota, "saved the quota of "+args[0])
+			return changeDefinition(cmd, std, c, put.WithQuery(condition), quota, "saved the quota of "+args[0])
 		})
 	})
 	return cmd

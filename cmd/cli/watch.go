@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"net/url"
 	"strconv"
 	"time"
@@ -108,7 +107,7 @@ func (w *topicWatcher) watch(parent context.Context) error {
 	silence := time.AfterFunc(watchSilence, stop)
 	defer silence.Stop()
 	query := url.Values{"filter": {w.filter}, "retained": {strconv.FormatBool(w.retained)}}
-	res, err := w.client.open(ctx, http.MethodGet, watchPath+"?"+query.Encode(), nil)
+	res, err := openStream(ctx, w.client, adminapi.WatchTopics.WithQuery(query))
 	if errors.Is(err, context.Canceled) {
 		return failf(exitCannotConnect, "no response from %s", w.client.redacted())
 	} else if err != nil {

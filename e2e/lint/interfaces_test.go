@@ -4,7 +4,6 @@ import (
 	"go/ast"
 	"go/token"
 	"go/types"
-	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -30,12 +29,9 @@ func TestConfigurationKeys(t *testing.T) {
 	checkList(t, "configuration.txt", lines)
 }
 
-// Tests of frontends/admin check that the OpenAPI document matches the route table and the Go types.
+// The test of openapigen checks that the OpenAPI document is current.
 func TestRESTRoutes(t *testing.T) {
-	type parameter struct {
-		Name, In string
-		Ref      string `yaml:"$ref"`
-	}
+	type parameter struct{ Name, In string }
 	type operation struct{ Parameters []parameter }
 	var document struct {
 		Paths map[string]struct {
@@ -43,8 +39,7 @@ func TestRESTRoutes(t *testing.T) {
 			Get, Head, Put, Post, Patch, Delete *operation
 		}
 		Components struct {
-			Schemas    map[string]struct{ Properties map[string]any }
-			Parameters map[string]parameter
+			Schemas map[string]struct{ Properties map[string]any }
 		}
 	}
 	if err := yaml.Unmarshal([]byte(readText(t, "../../frontends/admin/openapi.yaml")), &document); err != nil {
@@ -60,9 +55,6 @@ func TestRESTRoutes(t *testing.T) {
 			}
 			lines = append(lines, "route "+route+" "+method)
 			for _, p := range slices.Concat(item.Parameters, op.Parameters) {
-				if p.Ref != "" {
-					p = document.Components.Parameters[path.Base(p.Ref)]
-				}
 				if p.In != "path" {
 					lines = append(lines, p.In+" "+route+" "+method+" "+p.Name)
 				}
@@ -70,6 +62,9 @@ func TestRESTRoutes(t *testing.T) {
 		}
 	}
 	for name, schema := range document.Components.Schemas {
+		if strings.HasPrefix(name, "QueueSettings") {
+			continue // configuration.txt lists the settings
+		}
 		for field := range schema.Properties {
 			lines = append(lines, "field "+name+"."+field)
 		}

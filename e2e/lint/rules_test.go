@@ -142,7 +142,7 @@ func importRules() []importRule {
 			"internal/adminapi",
 			[]string{
 				"core/...", "configs", "plugins",
-				"internal/adminapi", "internal/definitions", "internal/queuesettings", "internal/status",
+				"internal/definitions", "internal/queuesettings", "internal/status",
 			},
 			nil,
 		},
@@ -626,8 +626,22 @@ func (in *inspector) checkVariables(p string, spec *ast.ValueSpec) {
 		if i < len(spec.Values) && isError(name.Name, spec.Values[i]) {
 			continue
 		}
+		if i < len(spec.Values) && isAPIDeclaration(p, spec.Values[i]) {
+			continue
+		}
 		in.reportf("%s: package-level var %s", p, name.Name)
 	}
+}
+
+// isAPIDeclaration reports whether a value in the file p declares an operation or parameter of the REST API. These
+// would be constants if Go had constant structs.
+func isAPIDeclaration(p string, value ast.Expr) bool {
+	literal, ok := value.(*ast.CompositeLit)
+	if !ok || path.Dir(p) != "internal/adminapi" {
+		return false
+	}
+	name := types.ExprString(literal.Type)
+	return name == "Parameter" || strings.HasPrefix(name, "Operation[")
 }
 
 // isError reports whether a variable's name and initializer make it a sentinel error.

@@ -7,7 +7,6 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 )
 
@@ -37,7 +36,7 @@ func TestSubscriptionsFollowTheirUserAcrossShards(t *testing.T) {
 		must(t, errorOf(publisher.Publish("news", messageBody)))
 		for _, queue := range queues {
 			var q adminapi.Queue
-			must(t, member.Get(admin.QueuePath(queue), &q))
+			must(t, member.Get(adminapi.GetQueue.At(queue).URL(), &q))
 			if q.Stats.Messages != 1 {
 				t.Errorf("after DELETE %s, queue %s has %d messages, want 1", removed, queue, q.Stats.Messages)
 			}

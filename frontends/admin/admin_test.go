@@ -171,7 +171,7 @@ func (n *node) create(name, settings string) adminapi.Queue {
 func TestMessageLifecycle(t *testing.T) {
 	n := start(t)
 	n.create("orders", `"visibility_timeout":"1h"`)
-	path := admin.QueuePath("orders")
+	path := queuePath("orders")
 
 	var sent adminapi.PublishResponse
 	n.want(200, "POST", path+"/messages",
@@ -226,7 +226,7 @@ func TestMessageLifecycle(t *testing.T) {
 func TestPeekPaginatesAndReportsStates(t *testing.T) {
 	n := start(t)
 	n.create("q", `"visibility_timeout":"1h"`)
-	path := admin.QueuePath("q")
+	path := queuePath("q")
 	n.want(200, "POST", path+"/messages", `{"messages":[{"body":"a"}]}`, nil)
 	var got adminapi.MessageList
 	n.want(200, "POST", path+"/receive", `{}`, &got)
@@ -273,9 +273,9 @@ func TestForgedCursors(t *testing.T) {
 	for _, kind := range []string{"standard", "priority", "fifo"} {
 		name := strings.Replace(kind, "fifo", "q.fifo", 1)
 		n.create(name, fmt.Sprintf(`"priority":%t,"content_dedup":%t`, kind == "priority", kind == "fifo"))
-		n.want(200, "POST", admin.QueuePath(name)+"/messages", `{"messages":[{"body":"a","group":"g"}]}`, nil)
+		n.want(200, "POST", queuePath(name)+"/messages", `{"messages":[{"body":"a","group":"g"}]}`, nil)
 		n.bind("a/+", name)
-		paths = append(paths, admin.QueuePath(name)+"/messages?")
+		paths = append(paths, queuePath(name)+"/messages?")
 	}
 	n.want(200, "POST", topicsPath, `{"topic":"a/b","retain":true,"messages":[{"body":"a","group":"g","dedup_id":"b"}]}`, nil)
 	for _, path := range paths {
@@ -288,8 +288,8 @@ func TestForgedCursors(t *testing.T) {
 	}
 	// These two cursors must be rejected. The first holds an impossible delivery time for a delayed message, and the
 	// second an impossible priority.
-	n.wantError(400, "bad_request", "GET", admin.QueuePath("standard")+"/messages?after=AwABAAAAAAAAAAAAAAAAAAA", "")
-	n.wantError(400, "bad_request", "GET", admin.QueuePath("priority")+"/messages?after=AQAAAAAAAAAKAAAAAAAAAAA", "")
+	n.wantError(400, "bad_request", "GET", queuePath("standard")+"/messages?after=AwABAAAAAAAAAAAAAAAAAAA", "")
+	n.wantError(400, "bad_request", "GET", queuePath("priority")+"/messages?after=AQAAAAAAAAAKAAAAAAAAAAA", "")
 }
 
 func TestQueuesAreListedInPages(t *testing.T) {
@@ -319,7 +319,7 @@ func TestQueuesAreListedInPages(t *testing.T) {
 		t.Errorf("queues with prefix b/ = %+v, want 2 queues", some)
 	}
 	var one adminapi.Queue
-	n.want(200, "GET", admin.QueuePath("b/1"), "", &one)
+	n.want(200, "GET", queuePath("b/1"), "", &one)
 	if one.Name != "b/1" {
 		t.Errorf("GET of queue b/1 returned queue %q", one.Name)
 	}
@@ -330,12 +330,12 @@ func TestQueuePathEscapesNames(t *testing.T) {
 	for _, name := range []string{".", "..", "a/b", "a b", "%2E", "?", "ü"} {
 		n.create(name, "")
 		var q adminapi.Queue
-		n.want(200, "GET", admin.QueuePath(name), "", &q)
+		n.want(200, "GET", queuePath(name), "", &q)
 		if q.Name != name {
 			t.Errorf("GET of queue %q returned queue %q", name, q.Name)
 		}
-		n.want(200, "POST", admin.QueuePath(name, "messages"), `{"messages":[{"body":"a"}]}`, nil)
-		n.want(204, "DELETE", admin.QueuePath(name), "", nil)
+		n.want(200, "POST", queuePath(name, "messages"), `{"messages":[{"body":"a"}]}`, nil)
+		n.want(204, "DELETE", queuePath(name), "", nil)
 	}
 }
 
@@ -352,14 +352,14 @@ func TestSettingsRoundTrip(t *testing.T) {
 		`"overflow":"drop-oldest","receive_wait":"3s",` +
 		`"redelivery":{"delay":"1s","max_delay":"1m","multiplier":2},"retention":"9h",` +
 		`"sqs_attributes":{"Policy":"{}"},"tags":{"team":"shop"},"visibility_timeout":"7s"}`
-	if _, body := n.call("GET", admin.QueuePath("q.fifo"), ""); !strings.Contains(body, want) {
+	if _, body := n.call("GET", queuePath("q.fifo"), ""); !strings.Contains(body, want) {
 		t.Errorf("GET = %s, want it to contain %s", body, want)
 	}
 	// A client must be able to send the settings from a GET response, unchanged, as the body of a PATCH request.
-	n.want(200, "PATCH", admin.QueuePath("q.fifo"), strings.TrimPrefix(want, `"settings":`), nil)
+	n.want(200, "PATCH", queuePath("q.fifo"), strings.TrimPrefix(want, `"settings":`), nil)
 	n.create("plain", "")
 	for _, name := range []string{"q.fifo", "plain"} {
-		_, body := n.call("GET", admin.QueuePath(name), "")
+		_, body := n.call("GET", queuePath(name), "")
 		n.want(200, "POST", "/api/v1/queues", body, nil)
 		n.want(201, "POST", "/api/v1/queues", strings.Replace(body, name, "copy-"+name, 1), nil)
 	}
@@ -369,17 +369,17 @@ func TestPatchChangesOnlyGivenFields(t *testing.T) {
 	n := start(t)
 	n.create("q", `"delay":"8s","tags":{"a":"1","b":"2"},"sqs_attributes":{"x":"y"}`)
 	var q adminapi.Queue
-	n.want(200, "PATCH", admin.QueuePath("q"), `{"visibility_timeout":"5s","tags":{"c":"3"}}`, &q)
+	n.want(200, "PATCH", queuePath("q"), `{"visibility_timeout":"5s","tags":{"c":"3"}}`, &q)
 	if q.Settings["visibility_timeout"] != 5*time.Second || q.Settings["delay"] != 8*time.Second {
 		t.Errorf("settings = %+v, want the new 5s visibility timeout and the unchanged 8s delay", q.Settings)
 	}
 	if got, want := fmt.Sprint(q.Settings["tags"], q.Settings["sqs_attributes"]), "map[c:3] map[x:y]"; got != want {
 		t.Errorf("tags and attributes = %s, want %s", got, want)
 	}
-	n.wantError(400, "bad_request", "PATCH", admin.QueuePath("q"), `{"visibilty_timeout":"5s"}`)
-	n.wantError(400, "bad_request", "PATCH", admin.QueuePath("q"), `{"visibility_timeout":"soon"}`)
-	n.wantError(400, "invalid_settings", "PATCH", admin.QueuePath("q"), `{"overflow":"explode"}`)
-	n.wantError(404, "no_queue", "PATCH", admin.QueuePath("none"), `{}`)
+	n.wantError(400, "bad_request", "PATCH", queuePath("q"), `{"visibilty_timeout":"5s"}`)
+	n.wantError(400, "bad_request", "PATCH", queuePath("q"), `{"visibility_timeout":"soon"}`)
+	n.wantError(400, "invalid_settings", "PATCH", queuePath("q"), `{"overflow":"explode"}`)
+	n.wantError(404, "no_queue", "PATCH", queuePath("none"), `{}`)
 }
 
 func TestDeadLetterQueueNeedNotExist(t *testing.T) {
@@ -391,19 +391,19 @@ func TestDeadLetterQueueNeedNotExist(t *testing.T) {
 		return fmt.Sprintf(`"dead_letter":{"queue":%q,"max_receives":2}`, name)
 	}
 	n.wantError(400, "invalid_dead_letter_queue", "POST", "/api/v1/queues", `{"name":"q","settings":{`+policy("q")+`}}`)
-	n.wantError(400, "invalid_dead_letter_queue", "PATCH", admin.QueuePath("plain"), `{`+policy("{name}")+`}`)
-	n.wantError(400, "invalid_dead_letter_queue", "PATCH", admin.QueuePath("plain"), `{`+policy("$scheduled/x")+`}`)
-	n.want(200, "PATCH", admin.QueuePath("plain"), `{`+policy("none")+`}`, nil)
-	n.want(200, "PATCH", admin.QueuePath("plain"), `{`+policy("dead.fifo")+`}`, nil)
+	n.wantError(400, "invalid_dead_letter_queue", "PATCH", queuePath("plain"), `{`+policy("{name}")+`}`)
+	n.wantError(400, "invalid_dead_letter_queue", "PATCH", queuePath("plain"), `{`+policy("$scheduled/x")+`}`)
+	n.want(200, "PATCH", queuePath("plain"), `{`+policy("none")+`}`, nil)
+	n.want(200, "PATCH", queuePath("plain"), `{`+policy("dead.fifo")+`}`, nil)
 	n.create("q", policy("dead"))
-	n.want(200, "PATCH", admin.QueuePath("plain"), `{`+policy("dead")+`}`, nil)
+	n.want(200, "PATCH", queuePath("plain"), `{`+policy("dead")+`}`, nil)
 	// Delete the dead-letter queue. The queues that refer to it must still accept a repeated create request and an
 	// update.
-	n.want(204, "DELETE", admin.QueuePath("dead"), "", nil)
+	n.want(204, "DELETE", queuePath("dead"), "", nil)
 	n.want(200, "POST", "/api/v1/queues", `{"name":"q","settings":{`+policy("dead")+`}}`, nil)
-	n.want(200, "PATCH", admin.QueuePath("plain"), `{"delay":"1s"}`, nil)
+	n.want(200, "PATCH", queuePath("plain"), `{"delay":"1s"}`, nil)
 	var q adminapi.Queue
-	n.want(200, "PATCH", admin.QueuePath("plain"), `{"dead_letter":{"queue":""}}`, &q)
+	n.want(200, "PATCH", queuePath("plain"), `{"dead_letter":{"queue":""}}`, &q)
 	if got := q.Effective["dead_letter.max_receives"]; got != 0 {
 		t.Errorf("max_receives = %v without a dead-letter queue, which would discard messages", got)
 	}
@@ -416,10 +416,10 @@ func TestDeadLetterSettingsNeedADeadLetterQueue(t *testing.T) {
 	for _, setting := range []string{`"max_receives":3`, `"expired":true`, `"persistent_only":true`} {
 		settings := `{"dead_letter":{` + setting + `}}`
 		n.want(400, "POST", "/api/v1/queues", `{"name":"q","settings":`+settings+`}`, nil)
-		n.want(400, "PATCH", admin.QueuePath("plain"), settings, nil)
-		n.want(200, "PATCH", admin.QueuePath("source"), settings, nil)
+		n.want(400, "PATCH", queuePath("plain"), settings, nil)
+		n.want(200, "PATCH", queuePath("source"), settings, nil)
 	}
-	n.want(200, "PATCH", admin.QueuePath("source"), `{"dead_letter":{"queue":""}}`, nil)
+	n.want(200, "PATCH", queuePath("source"), `{"dead_letter":{"queue":""}}`, nil)
 }
 
 func TestValidationMessages(t *testing.T) {
@@ -464,14 +464,14 @@ func TestFIFOByName(t *testing.T) {
 	if q := n.create("q.fifo", ""); q.Kind != "fifo" || q.Effective["delivery_records"] != "sync" {
 		t.Errorf("settings are %+v, want a FIFO queue", q.Settings)
 	}
-	n.wantError(400, "missing_group", "POST", admin.QueuePath("q.fifo")+"/messages", `{"messages":[{"body":"a"}]}`)
-	n.wantError(400, "missing_dedup_id", "POST", admin.QueuePath("q.fifo")+"/messages", `{"messages":[{"body":"a","group":"g"}]}`)
+	n.wantError(400, "missing_group", "POST", queuePath("q.fifo")+"/messages", `{"messages":[{"body":"a"}]}`)
+	n.wantError(400, "missing_dedup_id", "POST", queuePath("q.fifo")+"/messages", `{"messages":[{"body":"a","group":"g"}]}`)
 }
 
 func TestInvalidRequests(t *testing.T) {
 	n := start(t)
 	n.create("q", "")
-	path := admin.QueuePath("q")
+	path := queuePath("q")
 	for _, c := range []struct {
 		status           int
 		code, path, body string
@@ -502,13 +502,13 @@ func TestInvalidRequests(t *testing.T) {
 	n.wantError(400, "bad_request", "GET", path+"/messages?after=%21", "")
 	n.wantError(400, "bad_request", "GET", path+"/messages?limit=0", "")
 	n.wantError(400, "bad_request", "GET", "/api/v1/queues?limit=1001", "")
-	n.wantError(404, "no_queue", "POST", admin.QueuePath("none")+"/receive", `{}`)
+	n.wantError(404, "no_queue", "POST", queuePath("none")+"/receive", `{}`)
 	for body, want := range map[string]string{
 		"{":  "bad request: invalid JSON: unexpected EOF after offset 1",
 		"{}": "queue does not exist: none",
 	} {
 		var e adminapi.ErrorResponse
-		if _, got := n.call("POST", admin.QueuePath("none")+"/receive", body); json.Unmarshal([]byte(got), &e) != nil || e.Error.Message != want {
+		if _, got := n.call("POST", queuePath("none")+"/receive", body); json.Unmarshal([]byte(got), &e) != nil || e.Error.Message != want {
 			t.Errorf("body %s: got %s, want message %q", body, got, want)
 		}
 	}
@@ -547,7 +547,7 @@ func TestCrossOriginRequestsAreRejected(t *testing.T) {
 func TestReceiveWaitsForAMessage(t *testing.T) {
 	n := start(t)
 	n.create("q", "")
-	path := admin.QueuePath("q")
+	path := queuePath("q")
 	response := make(chan adminapi.MessageList, 1)
 	go func() {
 		var list adminapi.MessageList
@@ -582,7 +582,7 @@ func TestDrainEndsLongPolls(t *testing.T) {
 	response := make(chan adminapi.MessageList, 1)
 	go func() {
 		var list adminapi.MessageList
-		n.want(200, "POST", admin.QueuePath("q")+"/receive", `{"wait":"20s"}`, &list)
+		n.want(200, "POST", queuePath("q")+"/receive", `{"wait":"20s"}`, &list)
 		response <- list
 	}()
 	n.awaitWaiter("q")
@@ -604,7 +604,7 @@ func TestDrainEndsLongPolls(t *testing.T) {
 func TestDisconnectCancelsReceive(t *testing.T) {
 	n := start(t)
 	n.create("q", "")
-	path := admin.QueuePath("q")
+	path := queuePath("q")
 	ctx, cancel := context.WithCancel(t.Context())
 	req, err := http.NewRequestWithContext(ctx, "POST", n.base+path+"/receive", strings.NewReader(`{"wait":"20s"}`))
 	if err != nil {
@@ -812,7 +812,7 @@ func TestLargePeekIsRefusedWhileMemoryIsShort(t *testing.T) {
 func TestMetricsHaveTheStatesOfTheAPI(t *testing.T) {
 	n := start(t)
 	n.create("q.fifo", `"content_dedup":true`)
-	path := admin.QueuePath("q.fifo")
+	path := queuePath("q.fifo")
 	n.want(200, "POST", path+"/messages", `{"messages":[{"body":"1","group":"a"},{"body":"2","group":"a"},{"body":"3","group":"a"}]}`, nil)
 	n.want(200, "POST", path+"/receive", `{"max":1,"visibility":"1h"}`, nil)
 	_, body := n.call("GET", "/metrics", "")
@@ -827,8 +827,8 @@ func TestMetricsHaveTheStatesOfTheAPI(t *testing.T) {
 func TestSequenceIsAString(t *testing.T) {
 	n := start(t)
 	n.create("q", "")
-	_, published := n.call("POST", admin.QueuePath("q")+"/messages", `{"messages":[{"body":"x"}]}`)
-	_, peeked := n.call("GET", admin.QueuePath("q")+"/messages", "")
+	_, published := n.call("POST", queuePath("q")+"/messages", `{"messages":[{"body":"x"}]}`)
+	_, peeked := n.call("GET", queuePath("q")+"/messages", "")
 	for _, body := range []string{published, peeked} {
 		if !strings.Contains(body, `"sequence":"`) {
 			t.Errorf("the sequence is not a string: %s", body)
@@ -841,7 +841,7 @@ func TestMetricsShowQueuesUpToTheLimit(t *testing.T) {
 	for _, name := range []string{"a", "b", "c"} {
 		n.create(name, "")
 	}
-	n.want(200, "POST", admin.QueuePath("a")+"/messages", `{"messages":[{"body":"xyz"},{"body":"d","delay":"1h"}]}`, nil)
+	n.want(200, "POST", queuePath("a")+"/messages", `{"messages":[{"body":"xyz"},{"body":"d","delay":"1h"}]}`, nil)
 	_, body := n.call("GET", "/metrics", "")
 	for _, line := range []string{
 		`broker_queue_messages{queue="a",state="ready"} 1`,
@@ -862,7 +862,7 @@ func TestMetricsShowQueuesUpToTheLimit(t *testing.T) {
 		t.Error("the metrics include queue c, want only the two queues that MetricQueues allows")
 	}
 	// When there are more queues than MetricQueues allows, the metrics omit the queues with the fewest messages.
-	n.want(200, "POST", admin.QueuePath("c")+"/messages", `{"messages":[{"body":"x"},{"body":"y"},{"body":"z"}]}`, nil)
+	n.want(200, "POST", queuePath("c")+"/messages", `{"messages":[{"body":"x"},{"body":"y"},{"body":"z"}]}`, nil)
 	_, body = n.call("GET", "/metrics", "")
 	for queue, want := range map[string]bool{"a": true, "b": false, "c": true} {
 		if got := strings.Contains(body, `queue="`+queue+`"`); got != want {
@@ -884,7 +884,7 @@ func TestBlockedProducersGetRetryAfter(t *testing.T) {
 	n := start(t)
 	n.create("q", "")
 	n.engine.BlockProducers(core.ErrDiskFull)
-	req, err := http.NewRequest("POST", n.base+admin.QueuePath("q")+"/messages", strings.NewReader(`{"messages":[{"body":"a"}]}`))
+	req, err := http.NewRequest("POST", n.base+queuePath("q")+"/messages", strings.NewReader(`{"messages":[{"body":"a"}]}`))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -905,19 +905,19 @@ func TestLargeBodiesFit(t *testing.T) {
 	n.create("q", "")
 	body := bytes.Repeat([]byte{0xff}, 1<<20)
 	in := `{"messages":[{"body_base64":"` + base64.StdEncoding.EncodeToString(body) + `"}]}`
-	n.want(200, "POST", admin.QueuePath("q")+"/messages", in, nil)
+	n.want(200, "POST", queuePath("q")+"/messages", in, nil)
 	var got adminapi.MessageList
-	n.want(200, "POST", admin.QueuePath("q")+"/receive", `{}`, &got)
+	n.want(200, "POST", queuePath("q")+"/receive", `{}`, &got)
 	if len(got.Messages) != 1 || !bytes.Equal(got.Messages[0].BodyBase64, body) {
 		t.Error("the received body differs from the one sent")
 	}
-	n.wantError(413, "too_large", "POST", admin.QueuePath("q")+"/messages", `{"messages":[{"body":"`+strings.Repeat("a", 24<<20)+`"}]}`)
+	n.wantError(413, "too_large", "POST", queuePath("q")+"/messages", `{"messages":[{"body":"`+strings.Repeat("a", 24<<20)+`"}]}`)
 }
 
 func TestQueueMessageSizeLimit(t *testing.T) {
 	n := start(t)
 	n.create("q", `"max_message_size":20`)
-	path := admin.QueuePath("q") + "/messages"
+	path := queuePath("q") + "/messages"
 	attribute := `"attributes":[{"name":"name","value":"value"}]` // counts as 15 bytes: the name, the value and the type "String"
 	n.want(200, "POST", path, `{"messages":[{"body":"`+strings.Repeat("a", 20)+`"},{"body":"aaaaa",`+attribute+`}]}`, nil)
 	for _, body := range []string{
@@ -928,7 +928,7 @@ func TestQueueMessageSizeLimit(t *testing.T) {
 		n.wantError(413, "too_large", "POST", path, `{"messages":[`+body+`]}`)
 	}
 	var q adminapi.Queue
-	n.want(200, "GET", admin.QueuePath("q"), "", &q)
+	n.want(200, "GET", queuePath("q"), "", &q)
 	if q.Stats.Messages != 2 {
 		t.Errorf("got %d messages, want 2", q.Stats.Messages)
 	}
@@ -985,8 +985,8 @@ func TestInterceptorFailuresFailThePublish(t *testing.T) {
 	n.create("q", "")
 	n.bind("t", "q")
 	for path, format := range map[string]string{
-		admin.QueuePath("q", "messages"): `{"messages":[{"body":"good"},{"body":%q}]}`,
-		topicsPath:                       `{"topic":"t","messages":[{"body":"good"},{"body":%q}]}`,
+		queuePath("q", "messages"): `{"messages":[{"body":"good"},{"body":%q}]}`,
+		topicsPath:                 `{"topic":"t","messages":[{"body":"good"},{"body":%q}]}`,
 	} {
 		var e adminapi.ErrorResponse
 		n.want(422, "POST", path, fmt.Sprintf(format, "bad"), &e)
@@ -997,7 +997,7 @@ func TestInterceptorFailuresFailThePublish(t *testing.T) {
 		n.want(200, "POST", path, fmt.Sprintf(format, "good"), nil)
 	}
 	var q adminapi.Queue
-	n.want(200, "GET", admin.QueuePath("q"), "", &q)
+	n.want(200, "GET", queuePath("q"), "", &q)
 	if q.Stats.Messages != 4 {
 		t.Errorf("got %d messages, want only the 4 from accepted requests", q.Stats.Messages)
 	}
@@ -1015,4 +1015,9 @@ func TestPluginPanicAbortsAPartialResponse(t *testing.T) {
 		t.Errorf("got %s, want a dropped connection", res.Status)
 	}
 	n.want(200, "GET", "/livez", "", nil)
+}
+
+// queuePath returns the path of a queue, followed by any further segments.
+func queuePath(name string, more ...string) string {
+	return strings.Join(append([]string{adminapi.GetQueue.At(name).URL()}, more...), "/")
 }

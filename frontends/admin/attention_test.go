@@ -79,7 +79,7 @@ func TestExplainNamesAMissingForwardingTarget(t *testing.T) {
 	n.create("source", `"forward_to":"target"`)
 	for _, want := range []string{"forward_target_missing", "ok"} {
 		var x adminapi.Explanation
-		n.want(200, "GET", admin.QueuePath("source", "explain"), "", &x)
+		n.want(200, "GET", queuePath("source", "explain"), "", &x)
 		if x.Findings[0].Code != want {
 			t.Errorf("got %+v, want %s", x.Findings, want)
 		}

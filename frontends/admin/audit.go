@@ -73,7 +73,7 @@ func (s *Server) serveAudited(w http.ResponseWriter, r *http.Request, rt route) 
 // request is audited as a read.
 func (s *Server) revealContent(r *http.Request) bool {
 	c := callerOf(r)
-	c.reads = s.access.callerRole(c) >= roleOperator
+	c.reads = s.access.callerRole(c) >= adminapi.RoleOperator
 	return c.reads
 }
 
@@ -129,7 +129,7 @@ func (s *Server) recordLogin(c *caller, target string) {
 // recordCredentials records a request that has its own credentials as a login, unless the same login was recorded
 // recently. A user without a role is not logged in, and gets a rate-limited denial instead.
 func (s *Server) recordCredentials(c *caller) {
-	if c.method == "" || s.access.callerRole(c) < roleMonitor {
+	if c.method == "" || s.access.callerRole(c) < adminapi.RoleMonitor {
 		return
 	}
 	host, _, _ := net.SplitHostPort(c.remote.String())

@@ -57,7 +57,7 @@ type source struct {
 // principal is an authenticated client of the admin API.
 type principal struct {
 	core.Principal
-	tokenRole role // the role of a static token of this node or of the relaying node; zero for other credentials
+	tokenRole adminapi.Role // the role of a static token of this node or of the relaying node; zero for other credentials
 }
 
 func (p principal) isToken() bool { return p.tokenRole != 0 }
@@ -71,8 +71,8 @@ type caller struct {
 	login     *login         // the console session, if the client used one
 	method    string         // how this node authenticated the request; empty for a session or a relayed identity
 	origin    string         // that of the definitions with which the client was authenticated; may be empty
-	maxRole   role           // the role that the client has on the node that relayed the request; otherwise zero
-	granted   role           // the role with which this node authorized the request; zero if the route needs none
+	maxRole   adminapi.Role  // the role that the client has on the node that relayed the request; otherwise zero
+	granted   adminapi.Role  // the role with which this node authorized the request; zero if the route needs none
 	// open is true if the client may use the API without logging in, provided that no authentication is configured. The
 	// client then has the admin role.
 	open bool
@@ -99,9 +99,9 @@ func callerOf(r *http.Request) *caller { return r.Context().Value(callerKey{}).(
 func (s *Server) guard(rt route) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		from := r.Context().Value(sourceKey{}).(source)
-		c := &caller{source: from, remote: from.conn.RemoteAddr(), action: rt.action, resource: resourceInURL(r)}
+		c := &caller{source: from, remote: from.conn.RemoteAddr(), action: rt.Action, resource: resourceInURL(r)}
 		r = r.WithContext(context.WithValue(r.Context(), callerKey{}, c))
-		if rt.role == roleNone {
+		if rt.Role == adminapi.RoleNone {
 			rt.handler.ServeHTTP(w, r)
 			return
 		}
@@ -110,7 +110,7 @@ func (s *Server) guard(rt route) http.Handler {
 			err = s.checkOrigin(c) // a login makes an empty node fetch the definitions
 		}
 		if err == nil {
-			err = s.authorize(r, c, rt.role, rt.action)
+			err = s.authorize(r, c, rt.Role, rt.Action)
 		}
 		if err != nil {
 			s.respond(w, r, 0, nil, err)
@@ -118,7 +118,7 @@ func (s *Server) guard(rt route) http.Handler {
 		}
 		// The share of connections does not apply here, because a full listener closes idle connections.
 		_ = from.conn.LogIn(memoryUserPrefix+c.principal.Name, nil)
-		if !c.peer && s.access.callerRole(c) == roleMonitor {
+		if !c.peer && s.access.callerRole(c) == adminapi.RoleMonitor {
 			// Once the handler has returned, a client that does not read the response must not keep the connection.
 			defer frontends.SetEvictable(from.conn, true)
 			if !s.monitors.add(c.principal.Name, 1) {
@@ -130,13 +130,13 @@ func (s *Server) guard(rt route) http.Handler {
 		// Cancel the request if its user loses access while it runs. Routes that require the admin role are never
 		// canceled this way, because they include backups and cluster operations, which must not be interrupted
 		// halfway.
-		if rt.role < roleAdmin {
-			ctx, stop := s.access.watch(r.Context(), c, rt.role)
+		if rt.Role < adminapi.RoleAdmin {
+			ctx, stop := s.access.watch(r.Context(), c, rt.Role)
 			defer stop()
 			r = r.WithContext(ctx)
 		}
 		if r.ContentLength != 0 {
-			r.Body = &revocableBody{ReadCloser: r.Body, allowed: func() bool { return s.access.callerRole(c) >= rt.role }}
+			r.Body = &revocableBody{ReadCloser: r.Body, allowed: func() bool { return s.access.callerRole(c) >= rt.Role }}
 		}
 		s.serveAudited(w, r, rt)
 	})
@@ -191,7 +191,7 @@ func (s *Server) identify(r *http.Request, c *caller) (err error) {
 	case c.peer || c.principal.Name != "":
 		// The request came from another cluster node and needs no further authentication. Either that node sent the
 		// request on its own behalf (c.peer), or it relayed the request for a client that it has already authenticated.
-	case session != nil && s.access.roleOf(session.principal) > roleNone:
+	case session != nil && s.access.roleOf(session.principal) > adminapi.RoleNone:
 		c.principal, c.login = session.principal, session
 	case cert == nil:
 		return errNoCredentials
@@ -258,7 +258,7 @@ func qualifiedName(p core.Principal, given plugins.Credentials) string {
 
 // authorize checks that the caller has the required role. For a console session, it also checks the CSRF token. Denials
 // are recorded in the audit log.
-func (s *Server) authorize(r *http.Request, c *caller, needed role, action string) error {
+func (s *Server) authorize(r *http.Request, c *caller, needed adminapi.Role, action string) error {
 	if s.access.isDisabled(c.principal) {
 		s.options.Audit.Record(c.entry(audit.LoginFailed, "login", "the user is disabled"))
 		return errRevoked
@@ -304,7 +304,7 @@ type grants struct {
 // staticToken is an entry of admin.tokens.
 type staticToken struct {
 	name string // starts with tokenPrefix
-	role role
+	role adminapi.Role
 }
 
 // tokenName returns the name under which a static token appears in the audit log.
@@ -336,14 +336,19 @@ func (s *Server) SetAccess(c configs.Admin) {
 		c.Roles = configs.AdminRoles{}
 	}
 	s.access.set(c)
-	s.logins.removeIf(func(l *login) bool { return s.access.roleOf(l.principal) == roleNone })
+	s.logins.removeIf(func(l *login) bool { return s.access.roleOf(l.principal) == adminapi.RoleNone })
 }
 
 func (a *accessControl) set(c configs.Admin) {
-	g, roles := &grants{tokens: map[digest]staticToken{}}, map[string]*role{}
-	for r, names := range [][]string{roleMonitor: c.Roles.Monitor, roleOperator: c.Roles.Operator, roleAdmin: c.Roles.Admin} {
+	g, roles := &grants{tokens: map[digest]staticToken{}}, map[string]*adminapi.Role{}
+	byRole := [][]string{
+		adminapi.RoleMonitor:  c.Roles.Monitor,
+		adminapi.RoleOperator: c.Roles.Operator,
+		adminapi.RoleAdmin:    c.Roles.Admin,
+	}
+	for r, names := range byRole {
 		for _, name := range names {
-			roles[name] = new(role(r))
+			roles[name] = new(adminapi.Role(r))
 		}
 	}
 	g.roles = g.roles.with(roles)
@@ -390,8 +395,8 @@ func (a *accessControl) hasToken(name string) bool {
 	return false
 }
 
-// roleOf returns the user's highest role. It returns roleNone if the user's credentials have expired or been revoked.
-func (a *accessControl) roleOf(p principal) role {
+// roleOf returns the user's highest role. It returns RoleNone if the user's credentials have expired or been revoked.
+func (a *accessControl) roleOf(p principal) adminapi.Role {
 	// Look up the role first, so that one granted after a revocation cannot apply.
 	highest := p.tokenRole
 	if !p.isToken() {
@@ -399,19 +404,19 @@ func (a *accessControl) roleOf(p principal) role {
 		highest = max(g.roles.highest(p.Principal, a.inGroup), shared.highest(p.Principal, a.inGroup))
 	}
 	if p.Name == "" || a.isDisabled(p) || p.Valid != nil && !p.Valid() || p.Expires != 0 && a.now().UnixMilli() >= p.Expires {
-		return roleNone
+		return adminapi.RoleNone
 	}
 	return highest
 }
 
 // callerRole returns the caller's role under the current access settings, which may have changed since the request
 // began.
-func (a *accessControl) callerRole(c *caller) role {
+func (a *accessControl) callerRole(c *caller) adminapi.Role {
 	switch {
 	case c.open && !c.principal.isToken() && !a.required():
-		return roleAdmin
+		return adminapi.RoleAdmin
 	case c.peer:
-		return roleMonitor
+		return adminapi.RoleMonitor
 	case c.maxRole != 0:
 		return min(c.maxRole, a.roleOf(c.principal))
 	}
@@ -420,7 +425,7 @@ func (a *accessControl) callerRole(c *caller) role {
 
 // watch returns a context for a running request. If the caller loses the role that the request needs, the context is
 // canceled with errRevoked. Call the returned function when the request is done.
-func (a *accessControl) watch(ctx context.Context, c *caller, needed role) (_ context.Context, stop func()) {
+func (a *accessControl) watch(ctx context.Context, c *caller, needed adminapi.Role) (_ context.Context, stop func()) {
 	stopTimer := func() {}
 	if expires := c.principal.Expires; expires != 0 {
 		ctx, stopTimer = context.WithTimeoutCause(ctx, time.UnixMilli(expires).Sub(a.now()), errRevoked)

@@ -83,7 +83,7 @@ func (s *Server) downloadBackup(w http.ResponseWriter, r *http.Request) {
 		err = errors.Join(control.SetReadDeadline(time.Time{}), control.SetWriteDeadline(time.Time{}))
 	}
 	// The archive holds every message, so the download ends if the user loses access.
-	ctx, stop := s.access.watch(r.Context(), callerOf(r), roleAdmin)
+	ctx, stop := s.access.watch(r.Context(), callerOf(r), adminapi.RoleAdmin)
 	defer stop()
 	began := false
 	if err == nil {

@@ -47,7 +47,7 @@ func (s *Server) definitionRoutes() []route {
 				return 0, nil, errNoRoute
 			}
 			// Check the role again, because the request may have waited. A revoked administrator must not restore their own access.
-			if !readOnly(r) && s.access.callerRole(callerOf(r)) < roleAdmin {
+			if !readOnly(r) && s.access.callerRole(callerOf(r)) < adminapi.RoleAdmin {
 				return 0, nil, errRevoked
 			}
 			return h(a, r, body)
@@ -70,33 +70,33 @@ func (s *Server) definitionRoutes() []route {
 	}
 	withBody := func(h changeHandler) http.Handler { return write(maxSettingsBytes, h) }
 	return []route{
-		{"GET /api/v1/users", roleAdmin, "definitions.list", noBody(d.listUsers)},
-		{"POST /api/v1/users", roleAdmin, "user.set", withBody(d.createUser)},
-		{"GET /api/v1/users/{name}", roleAdmin, "definitions.get", noBody(d.getUser)},
-		{"PATCH /api/v1/users/{name}", roleAdmin, "user.set", withBody(d.updateUser)},
-		{"DELETE /api/v1/users/{name}", roleAdmin, "user.delete", write(0, d.deleteUser)},
-		{"POST /api/v1/users/{name}/disable", roleAdmin, "user.disable", s.refuseTokenName(write(0, d.disableUser))},
-		{"POST /api/v1/users/{name}/enable", roleAdmin, "user.enable", write(0, d.enableUser)},
-		{"GET /api/v1/access-keys", roleAdmin, "definitions.list", noBody(d.listAccessKeys)},
-		{"POST /api/v1/access-keys", roleAdmin, "access_key.set", withBody(d.createAccessKey)},
-		{"DELETE /api/v1/access-keys/{name}", roleAdmin, "access_key.delete", write(0, d.remover(definitions.KindAccessKey))},
-		{"GET /api/v1/permissions", roleAdmin, "definitions.list", noBody(d.listPermissions)},
-		{"POST /api/v1/permissions/test", roleAdmin, "permission.test", withBody(d.testPermission)},
-		{"GET /api/v1/permissions/{name}", roleAdmin, "definitions.get", noBody(getter(d, definitions.KindPermission, apiPermission))},
-		{"PUT /api/v1/permissions/{name}", roleAdmin, "permission.set", withBody(d.putPermission)},
-		{"DELETE /api/v1/permissions/{name}", roleAdmin, "permission.delete", write(0, d.remover(definitions.KindPermission))},
-		{"GET /api/v1/quotas", roleMonitor, "definitions.list", noBody(d.listQuotas)},
-		{"GET /api/v1/quotas/{name}", roleMonitor, "definitions.get", noBody(getter(d, definitions.KindQuota, apiQuota))},
-		{"PUT /api/v1/quotas/{name}", roleAdmin, "quota.set", withBody(d.putQuota)},
-		{"DELETE /api/v1/quotas/{name}", roleAdmin, "quota.delete", write(0, d.remover(definitions.KindQuota))},
-		{"GET /api/v1/policies", roleMonitor, "definitions.list", noBody(d.listPolicies)},
-		{"GET /api/v1/policies/{name}", roleMonitor, "definitions.get", noBody(getter(d, definitions.KindPolicy, apiPolicy))},
-		{"PUT /api/v1/policies/{name}", roleAdmin, "policy.set", withBody(d.putPolicy)},
-		{"DELETE /api/v1/policies/{name}", roleAdmin, "policy.delete", write(0, d.remover(definitions.KindPolicy))},
-		{"GET /api/v1/definitions", roleAdmin, "definitions.export", slow(s.atHome(serve(0, files.export)))},
-		{"POST /api/v1/definitions", roleAdmin, "definitions.import", slow(s.atHome(serve(maxDefinitionsBytes, files.importFile)))},
-		{"POST /api/v1/definitions/apply", roleAdmin, "definitions.apply", slow(s.atHome(serve(maxApplyBytes, d.applyFiles)))},
-		{"POST /api/v1/definitions/estimate", roleAdmin, "definitions.estimate", serve(maxDefinitionsBytes, (*backend).serveEstimate)},
+		{adminapi.ListUsers.Spec(), noBody(d.listUsers)},
+		{adminapi.CreateUser.Spec(), withBody(d.createUser)},
+		{adminapi.GetUser.Spec(), noBody(d.getUser)},
+		{adminapi.UpdateUser.Spec(), withBody(d.updateUser)},
+		{adminapi.DeleteUser.Spec(), write(0, d.deleteUser)},
+		{adminapi.DisableUser.Spec(), s.refuseTokenName(write(0, d.disableUser))},
+		{adminapi.EnableUser.Spec(), write(0, d.enableUser)},
+		{adminapi.ListAccessKeys.Spec(), noBody(d.listAccessKeys)},
+		{adminapi.CreateAccessKey.Spec(), withBody(d.createAccessKey)},
+		{adminapi.DeleteAccessKey.Spec(), write(0, d.remover(definitions.KindAccessKey))},
+		{adminapi.ListPermissions.Spec(), noBody(d.listPermissions)},
+		{adminapi.TestPermission.Spec(), withBody(d.testPermission)},
+		{adminapi.GetPermission.Spec(), noBody(getter(d, definitions.KindPermission, apiPermission))},
+		{adminapi.PutPermission.Spec(), withBody(d.putPermission)},
+		{adminapi.DeletePermission.Spec(), write(0, d.remover(definitions.KindPermission))},
+		{adminapi.ListQuotas.Spec(), noBody(d.listQuotas)},
+		{adminapi.GetQuota.Spec(), noBody(getter(d, definitions.KindQuota, apiQuota))},
+		{adminapi.PutQuota.Spec(), withBody(d.putQuota)},
+		{adminapi.DeleteQuota.Spec(), write(0, d.remover(definitions.KindQuota))},
+		{adminapi.ListPolicies.Spec(), noBody(d.listPolicies)},
+		{adminapi.GetPolicy.Spec(), noBody(getter(d, definitions.KindPolicy, apiPolicy))},
+		{adminapi.PutPolicy.Spec(), withBody(d.putPolicy)},
+		{adminapi.DeletePolicy.Spec(), write(0, d.remover(definitions.KindPolicy))},
+		{adminapi.ExportDefinitions.Spec(), slow(s.atHome(serve(0, files.export)))},
+		{adminapi.ImportDefinitions.Spec(), slow(s.atHome(serve(maxDefinitionsBytes, files.importFile)))},
+		{adminapi.ApplyDefinitions.Spec(), slow(s.atHome(serve(maxApplyBytes, d.applyFiles)))},
+		{adminapi.EstimateDiscards.Spec(), serve(maxDefinitionsBytes, (*backend).serveEstimate)},
 	}
 }
 

@@ -18,7 +18,6 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins"
 )
@@ -234,8 +233,8 @@ func TestExportAndImportReproduceABroker(t *testing.T) {
 	}
 	for _, name := range []string{"plain", "off", "sqs", "sqs.fifo", "auto", "once", "Consumer.a.VirtualTopic.t"} {
 		var want, got adminapi.Queue
-		from.want(200, "GET", admin.QueuePath(name), "", &want)
-		to.want(200, "GET", admin.QueuePath(name), "", &got)
+		from.want(200, "GET", queuePath(name), "", &want)
+		to.want(200, "GET", queuePath(name), "", &got)
 		if diff := cmp.Diff([]any{want.Effective, want.Origins}, []any{got.Effective, got.Origins}); diff != "" {
 			t.Errorf("queue %s differs:\n%s", name, diff)
 		}

@@ -16,5 +16,5 @@
 //     been read, and releases it before the response is sent.
 //   - Cross-origin writes are rejected.
 //   - A listener on loopback or without authentication checks the Host header to prevent DNS rebinding.
-//   - Every route declares the role that it needs; see routes.go. A relayed request is authorized on both nodes.
+//   - Every route declares the role that it needs; see adminapi. A relayed request is authorized on both nodes.
 package admin

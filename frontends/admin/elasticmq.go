@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // elasticMQQueue is an entry of ElasticMQ's /statistics/queues, which health checks and scripts request.
@@ -22,8 +23,8 @@ type elasticMQCounts struct {
 func (s *Server) elasticMQRoutes() []route {
 	h := s.api(0, (*backend).elasticMQStatistics)
 	return []route{
-		{"GET /statistics/queues", roleMonitor, "statistics", h},
-		{"GET /statistics/queues/{$}", roleMonitor, "statistics", h},
+		extraRoute("GET", "/statistics/queues", adminapi.RoleMonitor, "statistics", h),
+		extraRoute("GET", "/statistics/queues/{$}", adminapi.RoleMonitor, "statistics", h),
 	}
 }
 

@@ -83,7 +83,7 @@ func (s *Server) importMessages(a *backend, r *http.Request, body []byte) (int, 
 		_, e := mapError(err)
 		res.FailedLine, res.Error = line, &e
 	}
-	isAdmin := s.access.callerRole(callerOf(r)) == roleAdmin
+	isAdmin := s.access.callerRole(callerOf(r)) == adminapi.RoleAdmin
 	var msgs []core.Message
 	var lines []int
 	for i, line := range bytes.Split(body, []byte("\n")) {

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // Check is a readiness check.
@@ -28,7 +29,8 @@ type Check struct {
 // checksFor returns Options.Checks in the form that the caller may see. Only a verbose request is authenticated.
 func (s *Server) checksFor(r *http.Request) []Check {
 	c := callerOf(r)
-	if r.URL.Query().Has("verbose") && !c.source.metrics && s.identify(r, c) == nil && s.access.callerRole(c) >= roleMonitor {
+	wantsDetails := r.URL.Query().Has("verbose") && !c.source.metrics
+	if wantsDetails && s.identify(r, c) == nil && s.access.callerRole(c) >= adminapi.RoleMonitor {
 		return s.options.Checks
 	}
 	checks := slices.Clone(s.options.Checks)

@@ -121,7 +121,7 @@ func TestHistoryCoversOnlySelectedQueues(t *testing.T) {
 		}
 		m.send("q0", 0, 0)
 		for queue, empty := range map[string]bool{"q1": false, "idle": true, "q0": true} {
-			if body := m.get(200, admin.QueuePath(queue, "history"), nil); strings.Contains(body, `"samples":[]`) != empty {
+			if body := m.get(200, queuePath(queue, "history"), nil); strings.Contains(body, `"samples":[]`) != empty {
 				t.Errorf("history of %s = %s, want empty: %t", queue, body, empty)
 			}
 		}

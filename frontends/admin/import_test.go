@@ -17,14 +17,13 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/transcode"
 )
 
 func (n *node) importLines(queue string, lines ...string) (res adminapi.ImportResult) {
 	n.t.Helper()
-	_, body := n.expect(http.StatusOK, "POST "+admin.QueuePath(queue, "import")+" "+strings.Join(lines, "\n"),
+	_, body := n.expect(http.StatusOK, "POST "+queuePath(queue, "import")+" "+strings.Join(lines, "\n"),
 		"Content-Type: "+adminapi.LinesContentType, bearer("operator"))
 	if err := json.Unmarshal([]byte(body), &res); err != nil {
 		n.t.Fatal(err)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/frontends/admin/internal/jolokia"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 const (
@@ -21,9 +22,10 @@ const (
 )
 
 func (s *Server) jolokiaRoutes() (routes []route) {
-	for _, method := range []string{"GET ", "POST "} {
+	h := http.HandlerFunc(s.serveJolokia)
+	for _, method := range []string{"GET", "POST"} {
 		for _, path := range []string{jolokia.Path, jolokia.Path + "/"} {
-			routes = append(routes, route{method + path, roleMonitor, "jolokia", http.HandlerFunc(s.serveJolokia)})
+			routes = append(routes, extraRoute(method, path, adminapi.RoleMonitor, "jolokia", h))
 		}
 	}
 	return routes

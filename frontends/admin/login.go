@@ -147,7 +147,7 @@ func readLoginRequest(r *http.Request, req any) error {
 // startSession starts a console session for the authenticated caller, who must have a role.
 func (s *Server) startSession(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	c := callerOf(r)
-	if err := s.authorize(r, c, roleMonitor, "login"); err != nil {
+	if err := s.authorize(r, c, adminapi.RoleMonitor, "login"); err != nil {
 		return 0, nil, err
 	}
 	s.recordLogin(c, "console")

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func TestConsoleSessionsExpire(t *testing.T) {
@@ -18,11 +19,11 @@ func TestConsoleSessionsExpire(t *testing.T) {
 		password, _ := s.logins.add(principal{Principal: core.Principal{Name: "ann"}}, time.Now())
 		token, _ := s.logins.add(principal{Principal: core.Principal{Name: "ann", Expires: time.Now().Add(time.Minute).UnixMilli()}}, time.Now())
 		time.Sleep(time.Minute)
-		if s.access.roleOf(token.principal) != roleNone || s.access.roleOf(password.principal) != roleAdmin {
+		if s.access.roleOf(token.principal) != adminapi.RoleNone || s.access.roleOf(password.principal) != adminapi.RoleAdmin {
 			t.Error("after the token expired, its session must have no role, while the session of the password login must keep the admin role")
 		}
 		time.Sleep(loginLifetime)
-		if s.access.roleOf(password.principal) != roleNone {
+		if s.access.roleOf(password.principal) != adminapi.RoleNone {
 			t.Error("a session is valid after its lifetime")
 		}
 	})
@@ -72,7 +73,7 @@ func TestRevokedCredentialDoesNotGetItsSuccessorsRole(t *testing.T) {
 		s.SetRoles(map[string]string{"ci": "admin"})
 		return true
 	}
-	if got := s.access.roleOf(principal{Principal: core.Principal{Name: "ci", Valid: revokedAfterCheck}}); got != roleMonitor {
+	if got := s.access.roleOf(principal{Principal: core.Principal{Name: "ci", Valid: revokedAfterCheck}}); got != adminapi.RoleMonitor {
 		t.Errorf("role = %v, want the one from the time when the credential was valid", got)
 	}
 }
@@ -86,7 +87,7 @@ func TestRevokedCredentialDoesNotGetItsSuccessorsGroup(t *testing.T) {
 		member = true
 		return true
 	}
-	if got := s.access.roleOf(principal{Principal: core.Principal{Name: "ci", Valid: revokedAfterCheck}}); got != roleMonitor {
+	if got := s.access.roleOf(principal{Principal: core.Principal{Name: "ci", Valid: revokedAfterCheck}}); got != adminapi.RoleMonitor {
 		t.Errorf("role = %v, want the one from the time when the credential was valid", got)
 	}
 }

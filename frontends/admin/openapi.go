@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"compress/gzip"
 	_ "embed"
 	"fmt"
 	"net/http"
@@ -10,31 +11,22 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 	"github.com/goccy/go-yaml"
-
-	"github.com/leasemq/broker/internal/queuesettings"
 )
 
-//go:embed openapi.yaml
+//go:generate go run ./internal/openapigen
+
+//go:embed openapi.yaml.gz
 var openAPISource string
 
 // OpenAPI returns the OpenAPI 3.0 document of the admin listener as JSON.
 func OpenAPI() ([]byte, error) {
-	type object = map[string]any
-	var doc object
-	if err := yaml.Unmarshal([]byte(openAPISource), &doc); err != nil {
-		return nil, fmt.Errorf("parse openapi.yaml: %w", err)
+	source, err := gzip.NewReader(strings.NewReader(openAPISource))
+	if err != nil {
+		return nil, err
 	}
-	delete(doc, "x-anchors")
-	schemas := doc["components"].(object)["schemas"].(object)
-	schemas["QueueSettings"], schemas["QueueSettingsUpdate"] = queuesettings.ResponseSchema(), queuesettings.RequestSchema()
-	// Repeat each role in the description, because most viewers and client generators ignore extensions.
-	for _, path := range doc["paths"].(object) {
-		for _, member := range path.(object) {
-			if op, ok := member.(object); ok && op["x-required-role"] != roleNone.String() {
-				text, _ := op["description"].(string)
-				op["description"] = strings.TrimSpace(fmt.Sprintf("%s Requires the %s role.", text, op["x-required-role"]))
-			}
-		}
+	var doc map[string]any
+	if err := yaml.NewDecoder(source).Decode(&doc); err != nil {
+		return nil, fmt.Errorf("parse openapi.yaml: %w", err)
 	}
 	return json.Marshal(doc, json.Deterministic(true), jsontext.WithIndent("  "))
 }

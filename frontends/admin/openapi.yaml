@@ -1,3313 +1,8055 @@
-# The source of the document that the broker serves at /api/v1/openapi.json. The code in openapi.go removes x-anchors,
-# adds the schemas QueueSettings and QueueSettingsUpdate, and repeats x-required-role in each description.
-openapi: 3.0.3
-info:
-  title: LeaseMQ admin API
-  version: "1"
-  description: |
-    Manage the queues, messages, topics, clients, backups and cluster of a LeaseMQ broker.
-
-    Each operation names the lowest role that may use it in `x-required-role`. The roles are `monitor`, `operator` and
-    `admin`, in ascending order; `none` means that the operation is public. If no roles are configured, a loopback
-    listener needs no credentials. A TLS listener can also authenticate clients by certificate.
-
-    Requests with unknown fields or with unknown or repeated query parameters are rejected. Newer brokers can add
-    fields to responses, so clients should ignore unknown fields. Durations are strings such as `90s`, `1h30m` or `7d`.
-    If a list response contains `next`, pass that value as `after` to get the next page.
-
-    This document omits the web console, `/debug/pprof`, `/api/jolokia`, `/statistics/queues` and the routes of plugins below `/api/v1/plugins`.
-servers:
-  - {url: /, description: The admin listener that serves this document. Its default port is 9325.}
-security:
-  - bearer: []
-  - basic: []
-  - {session: [], csrf: []}
-  - {}
-tags:
-  - {name: queues, description: Queues and their settings.}
-  - {name: messages, description: Messages in queues.}
-  - {name: tasks, description: Background tasks that move or delete messages.}
-  - {name: topics, description: Topic bindings and retained messages.}
-  - {name: clients, description: Client connections and persistent sessions.}
-  - {name: definitions, description: "Users, access keys, permissions, quotas and policies, which all nodes share."}
-  - {name: login, description: Sessions of the web console.}
-  - {name: node, description: The node that receives the request.}
-  - {name: backups, description: Snapshots of the store of the node that receives the request.}
-  - {name: cluster, description: Cluster status and operations. A standalone node responds with no_cluster.}
-  - {name: monitoring, description: "Health checks, metrics and recent activity."}
-
-x-anchors:
-  duration: &duration '^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$'
-  queue: &queue {$ref: "#/components/parameters/Queue"}
-  after: &after {$ref: "#/components/parameters/After"}
-  limit10: &limit10 {$ref: "#/components/parameters/SmallPageLimit"}
-  limit100: &limit100 {$ref: "#/components/parameters/PageLimit"}
-  protocol: &protocol {$ref: "#/components/parameters/Protocol"}
-  user: &user {$ref: "#/components/parameters/User"}
-  clientID: &clientID {$ref: "#/components/parameters/ClientID"}
-  remote: &remote {$ref: "#/components/parameters/Remote"}
-  consumedQueue: &consumedQueue {$ref: "#/components/parameters/ConsumedQueue"}
-  search: &search {name: search, in: query, description: "List only entries that contain this text, ignoring case.", schema: {type: string}}
-  reverse: &reverse {name: reverse, in: query, description: Reverse the order., schema: {type: boolean, default: false}}
-  sortConnections: &sortConnections {name: sort, in: query, description: "The order. With age, a count or a rate, the highest value comes first.", schema: {type: string, enum: [id, user, client_id, unacked, age, protocol, tls, received, delivered, refused, errors, bytes_in, bytes_out, received_rate, delivered_rate], default: id}}
-  since: &since {$ref: "#/components/parameters/Since"}
-  verbose: &verbose {$ref: "#/components/parameters/Verbose"}
-  states: &states [ready, in_flight, delayed, backoff, blocked, paused, expired]
-  byId: &byId
-    name: id
-    in: query
-    description: Any of these messages, by UUID or JMSMessageID. Up to 1000.
-    schema: {type: array, items: {type: string}}
-  byText: &byText
-    name: text
-    in: query
-    description: The body contains this text. Case matters.
-    schema: {type: string}
-  bySelector: &bySelector
-    name: selector
-    in: query
-    description: The message matches this JMS selector.
-    schema: {type: string}
-  byState: &byState
-    name: state
-    in: query
-    description: Any of these states. The default is every state except expired.
-    schema: {type: array, items: {type: string, enum: *states}}
-  byGroup: &byGroup
-    name: group
-    in: query
-    description: The message belongs to this group.
-    schema: {type: string}
-  byOlderThan: &byOlderThan
-    name: older_than
-    in: query
-    description: The message was enqueued at least this long ago.
-    schema: {type: string, pattern: *duration}
-  byNewerThan: &byNewerThan
-    name: newer_than
-    in: query
-    description: The message was enqueued at most this long ago.
-    schema: {type: string, pattern: *duration}
-  bySource: &bySource
-    name: source
-    in: query
-    description: The message was dead-lettered from this queue.
-    schema: {type: string}
-  byCause: &byCause
-    name: cause
-    in: query
-    description: "A dead-letter reason, part of the consumer's explanation, the cause of a Failure, or none."
-    schema: {type: string}
-  dryRun: &dryRun {name: dry_run, in: query, description: Only validate the change and report its discards and effects., schema: {type: boolean, default: false}}
-  discard: &discard {name: discard, in: query, description: "Accept the discards and effects. Otherwise, a change that has any fails with would_discard.", schema: {type: boolean, default: false}}
-  applied: &applied
-    description: The change is stored.
-    content: {application/json: {schema: {$ref: "#/components/schemas/Applied"}}}
-  notFound: &notFound {$ref: "#/components/responses/NotFound"}
-  conflict: &conflict {$ref: "#/components/responses/Conflict"}
-  tooLarge: &tooLarge {$ref: "#/components/responses/TooLarge"}
-  rejected: &rejected {$ref: "#/components/responses/Rejected"}
-  overLimit: &overLimit {$ref: "#/components/responses/OverLimit"}
-  queueFull: &queueFull {$ref: "#/components/responses/QueueFull"}
-  errors: &errors
-    "400": {$ref: "#/components/responses/BadRequest"}
-    "401": {$ref: "#/components/responses/Unauthenticated"}
-    "403": {$ref: "#/components/responses/Forbidden"}
-    "500": {$ref: "#/components/responses/Internal"}
-    "503": {$ref: "#/components/responses/Unavailable"}
-  health: &health
-    "200": {$ref: "#/components/responses/Healthy"}
-    "403": {$ref: "#/components/responses/Forbidden"}
-    "503": {$ref: "#/components/responses/Unhealthy"}
-  error: &error
-    application/json: {schema: {$ref: "#/components/schemas/ErrorResponse"}}
-
-paths:
-  /api/v1/overview:
-    get:
-      operationId: getOverview
-      tags: [queues]
-      x-required-role: monitor
-      summary: Get totals and the queues with the most messages
-      parameters: [*limit10]
-      responses:
-        <<: *errors
-        "200":
-          description: The overview.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Overview"}}}
-  /api/v1/users:
-    get:
-      operationId: listUsers
-      tags: [definitions]
-      x-required-role: admin
-      summary: List the users
-      description: >-
-        Lists every name that has a password or an admin role, or is disabled.
-      parameters: [*limit100, *after, *search, *reverse]
-      responses:
-        <<: *errors
-        "200":
-          description: A page of users.
-          content: {application/json: {schema: {$ref: "#/components/schemas/UserList"}}}
-    post:
-      operationId: createUser
-      tags: [definitions]
-      x-required-role: admin
-      summary: Add a user
-      parameters: [*dryRun, *discard]
-      requestBody:
-        required: true
-        content: {application/json: {schema: {$ref: "#/components/schemas/NewUser"}}}
-      responses:
-        <<: *errors
-        "200": *applied
-        "409": *conflict
-        "413": *tooLarge
-  /api/v1/users/{name}:
-    parameters:
-      - {name: name, in: path, required: true, description: "A user name, or any subject of admin.roles.", schema: {type: string}, example: "lamp-7"}
-    get:
-      operationId: getUser
-      tags: [definitions]
-      x-required-role: admin
-      summary: Get a user
-      responses:
-        <<: *errors
-        "200":
-          description: The user.
-          content: {application/json: {schema: {$ref: "#/components/schemas/User"}}}
-        "404": *notFound
-    patch:
-      operationId: updateUser
-      tags: [definitions]
-      x-required-role: admin
-      summary: Change a user's password or role
-      parameters: [*dryRun, *discard]
-      requestBody:
-        required: true
-        content: {application/json: {schema: {$ref: "#/components/schemas/UserUpdate"}}}
-      responses:
-        <<: *errors
-        "200": *applied
-        "404": *notFound
-        "409": *conflict
-        "413": *tooLarge
-    delete:
-      operationId: deleteUser
-      tags: [definitions]
-      x-required-role: admin
-      summary: Remove a user's password, role and access keys
-      description: >-
-        Permissions and quotas remain, because other credentials can have the same name.
-      parameters: [*dryRun, *discard]
-      responses:
-        <<: *errors
-        "200": *applied
-        "404": *notFound
-        "409": *conflict
-  /api/v1/users/{name}/disable:
-    parameters:
-      - {name: name, in: path, required: true, description: "A user name.", schema: {type: string}, example: "lamp-7"}
-    post:
-      operationId: disableUser
-      tags: [definitions]
-      x-required-role: admin
-      summary: Disable a name for every login method
-      description: >-
-        Closes the user's connections. The name can come from a file, a JWT or a certificate. Admin tokens cannot be disabled.
-      parameters:
-        - *dryRun
-        - *discard
-        - {name: exact, in: query, description: "Accept a name that starts with cert:, jwt: or user:, although messaging clients have no such prefix, or a name that an admin token or another user's access key also has.", schema: {type: boolean, default: false}}
-      responses:
-        <<: *errors
-        "200": *applied
-        "409": *conflict
-  /api/v1/users/{name}/enable:
-    parameters:
-      - {name: name, in: path, required: true, description: "A user name.", schema: {type: string}, example: "lamp-7"}
-    post:
-      operationId: enableUser
-      tags: [definitions]
-      x-required-role: admin
-      summary: Enable a disabled name
-      parameters: [*dryRun, *discard]
-      responses:
-        <<: *errors
-        "200": *applied
-        "404": *notFound
-        "409": *conflict
-  /api/v1/access-keys:
-    get:
-      operationId: listAccessKeys
-      tags: [definitions]
-      x-required-role: admin
-      summary: List the access keys
-      parameters: [*limit100, *after, *search, *reverse]
-      responses:
-        <<: *errors
-        "200":
-          description: A page of access keys.
-          content: {application/json: {schema: {$ref: "#/components/schemas/AccessKeyList"}}}
-    post:
-      operationId: createAccessKey
-      tags: [definitions]
-      x-required-role: admin
-      summary: Add an access key, or change its secret
-      parameters: [*dryRun, *discard]
-      requestBody:
-        required: true
-        content: {application/json: {schema: {$ref: "#/components/schemas/NewAccessKey"}}}
-      responses:
-        <<: *errors
-        "200": *applied
-        "409": *conflict
-        "413": *tooLarge
-  /api/v1/access-keys/{name}:
-    parameters:
-      - {name: name, in: path, required: true, description: "ID of the key.", schema: {type: string}, example: "orders-api"}
-    delete:
-      operationId: deleteAccessKey
-      tags: [definitions]
-      x-required-role: admin
-      summary: Remove an access key
-      parameters: [*dryRun, *discard]
-      responses:
-        <<: *errors
-        "200": *applied
-        "404": *notFound
-        "409": *conflict
-  /api/v1/permissions:
-    get:
-      operationId: listPermissions
-      tags: [definitions]
-      x-required-role: admin
-      summary: List the permissions
-      parameters: [*limit100, *after, *search, *reverse]
-      responses:
-        <<: *errors
-        "200":
-          description: A page of permissions.
-          content: {application/json: {schema: {$ref: "#/components/schemas/PermissionList"}}}
-  /api/v1/permissions/test:
-    post:
-      operationId: testPermission
-      tags: [definitions]
-      x-required-role: admin
-      summary: Test the permissions in effect
-      requestBody:
-        required: true
-        content: {application/json: {schema: {$ref: "#/components/schemas/AccessTest"}}}
-      responses:
-        <<: *errors
-        "200":
-          description: The decision.
-          content: {application/json: {schema: {$ref: "#/components/schemas/AccessDecision"}}}
-        "413": *tooLarge
-  /api/v1/permissions/{name}:
-    parameters:
-      - {name: name, in: path, required: true, description: "One of user:NAME, user:*, group:NAME, anonymous or pattern.", schema: {type: string}, example: "user:worker"}
-    get:
-      operationId: getPermission
-      tags: [definitions]
-      x-required-role: admin
-      summary: Get a permission
-      responses:
-        <<: *errors
-        "200":
-          description: The permission.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Permission"}}}
-        "404": *notFound
-    put:
-      operationId: putPermission
-      tags: [definitions]
-      x-required-role: admin
-      summary: Replace the rules of a user or group
-      parameters:
-        - *dryRun
-        - *discard
-        - &ifVersion {name: if_version, in: query, description: "Fail with 409 unless the entry still has this source.version. With 0, the entry must not exist.", schema: {type: string, pattern: "^[0-9]+$"}}
-      requestBody:
-        required: true
-        content: {application/json: {schema: {$ref: "#/components/schemas/Permission"}}}
-      responses:
-        <<: *errors
-        "200": *applied
-        "409": *conflict
-        "413": *tooLarge
-    delete:
-      operationId: deletePermission
-      tags: [definitions]
-      x-required-role: admin
-      summary: Remove the rules of a user or group
-      parameters: [*dryRun, *discard]
-      responses:
-        <<: *errors
-        "200": *applied
-        "404": *notFound
-        "409": *conflict
-  /api/v1/quotas:
-    get:
-      operationId: listQuotas
-      tags: [definitions]
-      x-required-role: monitor
-      summary: List the quotas
-      parameters: [*limit100, *after, *search, *reverse]
-      responses:
-        <<: *errors
-        "200":
-          description: A page of quotas.
-          content: {application/json: {schema: {$ref: "#/components/schemas/QuotaList"}}}
-  /api/v1/quotas/{name}:
-    parameters:
-      - {name: name, in: path, required: true, description: "A user name, or * for the defaults.", schema: {type: string}, example: "lamp-7"}
-    get:
-      operationId: getQuota
-      tags: [definitions]
-      x-required-role: monitor
-      summary: Get a quota
-      responses:
-        <<: *errors
-        "200":
-          description: The quota.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Quota"}}}
-        "404": *notFound
-    put:
-      operationId: putQuota
-      tags: [definitions]
-      x-required-role: admin
-      summary: Replace a user's limits
-      parameters: [*dryRun, *discard, *ifVersion]
-      requestBody:
-        required: true
-        content: {application/json: {schema: {$ref: "#/components/schemas/Quota"}}}
-      responses:
-        <<: *errors
-        "200": *applied
-        "409": *conflict
-        "413": *tooLarge
-    delete:
-      operationId: deleteQuota
-      tags: [definitions]
-      x-required-role: admin
-      summary: Remove a user's limits
-      parameters: [*dryRun, *discard]
-      responses:
-        <<: *errors
-        "200": *applied
-        "404": *notFound
-        "409": *conflict
-  /api/v1/policies:
-    get:
-      operationId: listPolicies
-      tags: [definitions]
-      x-required-role: monitor
-      summary: List the policies
-      description: >-
-        The list is in order of precedence.
-      parameters: [*limit100, *after, *search, *reverse]
-      responses:
-        <<: *errors
-        "200":
-          description: A page of policies.
-          content: {application/json: {schema: {$ref: "#/components/schemas/PolicyList"}}}
-  /api/v1/policies/{name}:
-    parameters:
-      - {name: name, in: path, required: true, description: "Name of the policy.", schema: {type: string}, example: "orders"}
-    get:
-      operationId: getPolicy
-      tags: [definitions]
-      x-required-role: monitor
-      summary: Get a policy
-      responses:
-        <<: *errors
-        "200":
-          description: The policy.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Policy"}}}
-        "404": *notFound
-    put:
-      operationId: putPolicy
-      tags: [definitions]
-      x-required-role: admin
-      summary: Add or replace a policy
-      parameters: [*dryRun, *discard, *ifVersion]
-      requestBody:
-        required: true
-        content: {application/json: {schema: {$ref: "#/components/schemas/Policy"}}}
-      responses:
-        <<: *errors
-        "200": *applied
-        "409": *conflict
-        "413": *tooLarge
-    delete:
-      operationId: deletePolicy
-      tags: [definitions]
-      x-required-role: admin
-      summary: Remove a policy
-      parameters: [*dryRun, *discard]
-      responses:
-        <<: *errors
-        "200": *applied
-        "404": *notFound
-        "409": *conflict
-  /api/v1/definitions:
-    get:
-      operationId: exportDefinitions
-      tags: [definitions]
-      x-required-role: admin
-      summary: Export everything but messages and secrets
-      responses:
-        <<: *errors
-        "200":
-          description: The definitions.
-          content: {application/json: {schema: {$ref: "#/components/schemas/DefinitionsFile"}}}
-    post:
-      operationId: importDefinitions
-      tags: [definitions]
-      x-required-role: admin
-      summary: Import definitions
-      description: >-
-        Creates and updates what the file lists, removes nothing and enables no user. An invalid file changes nothing,
-        and the error gives its line. The file can have up to 32 MiB.
-      parameters: [*dryRun, *discard]
-      requestBody:
-        required: true
-        content: {application/json: {schema: {$ref: "#/components/schemas/DefinitionsFile"}}}
-      responses:
-        <<: *errors
-        "200":
-          description: What the import changed.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Imported"}}}
-        "409": *conflict
-        "413": *tooLarge
-        "429": *overLimit
-  /api/v1/definitions/apply:
-    post:
-      operationId: applyDefinitions
-      tags: [definitions]
-      x-required-role: admin
-      summary: Replace a cluster's definitions that came from files
-      description: >-
-        The request of "broker definitions apply", of up to 64 MiB. Entries that came from files and are not in the request
-        are removed, except that a request without the kind permission keeps all permissions. A standalone broker refuses it.
-      parameters: [*dryRun, *discard]
-      requestBody:
-        required: true
-        content: {application/json: {schema: {$ref: "#/components/schemas/ApplyRequest"}}}
-      responses:
-        <<: *errors
-        "200":
-          description: What changed, and what conflicts.
-          content: {application/json: {schema: {$ref: "#/components/schemas/ApplyResult"}}}
-        "409": *conflict
-        "413": *tooLarge
-  /api/v1/definitions/estimate:
-    post:
-      operationId: estimateDiscards
-      tags: [definitions]
-      x-required-role: admin
-      summary: Estimate what other policies and queue settings would discard
-      requestBody:
-        required: true
-        content: {application/json: {schema: {$ref: "#/components/schemas/EstimateRequest"}}}
-      responses:
-        <<: *errors
-        "200":
-          description: The estimate for all shards.
-          content: {application/json: {schema: {$ref: "#/components/schemas/DiscardEstimate"}}}
-        "413": *tooLarge
-  /api/v1/dead-letters:
-    get:
-      operationId: listDeadLetterQueues
-      tags: [queues]
-      x-required-role: monitor
-      summary: List dead-letter queues
-      description: >-
-        Includes ActiveMQ.DLQ and bridge.DLQ, and their FIFO forms, if they exist. For the sources and causes of the messages in
-        a queue, see listFailures.
-      parameters: [*limit10, *after]
-      responses:
-        <<: *errors
-        "200":
-          description: A page of dead-letter queues.
-          content: {application/json: {schema: {$ref: "#/components/schemas/DeadLetters"}}}
-  /api/v1/queues:
-    get:
-      operationId: listQueues
-      tags: [queues]
-      x-required-role: monitor
-      summary: List queues
-      parameters:
-        - *limit100
-        - *after
-        - *search
-        - {name: sort, in: query, description: "The order of all queues. Except with name, the highest value comes first.", schema: {type: string, enum: [name, messages, in_flight, age, in_rate, out_rate], default: name}}
-        - *reverse
-        - {name: prefix, in: query, description: List only names with this prefix., schema: {type: string}}
-        - {name: internal, in: query, description: Include internal queues., schema: {type: boolean, default: false}}
-      responses:
-        <<: *errors
-        "200":
-          description: A page of queues.
-          content: {application/json: {schema: {$ref: "#/components/schemas/QueueList"}}}
-    post:
-      operationId: createQueue
-      tags: [queues]
-      x-required-role: operator
-      summary: Create a queue
-      description: Fails with queue_exists if the queue exists and one of the given settings differs.
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/CreateQueueRequest"}
-            example: {name: orders, settings: {visibility_timeout: 1m}}
-      responses:
-        <<: *errors
-        "200":
-          description: The queue already exists with the given settings.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Queue"}}}
-        "201":
-          description: The new queue.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Queue"}}}
-        "404": *notFound
-        "409": *conflict
-        "413": *tooLarge
-        "429": *overLimit
-  /api/v1/queues/{queue}:
-    parameters: [*queue]
-    get:
-      operationId: getQueue
-      tags: [queues]
-      x-required-role: monitor
-      summary: Get a queue
-      responses:
-        <<: *errors
-        "200":
-          description: The queue.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Queue"}}}
-        "404": *notFound
-    patch:
-      operationId: updateQueue
-      tags: [queues]
-      x-required-role: operator
-      summary: Change the settings of a queue
-      description: Omitted settings stay unchanged. The settings fifo and priority cannot be changed.
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/QueueSettingsUpdate"}
-            example: {retention: 7d, max_size: 4GiB, unset: [delay]}
-      responses:
-        <<: *errors
-        "200":
-          description: The changed queue.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Queue"}}}
-        "404": *notFound
-        "413": *tooLarge
-        "429": *overLimit
-    delete:
-      operationId: deleteQueue
-      tags: [queues]
-      x-required-role: operator
-      summary: Delete a queue with its messages and bindings
-      description: Deleting the internal queue of a persistent session also deletes the session.
-      parameters:
-        - name: if_empty
-          in: query
-          description: >-
-            Fail with queue_not_empty if the queue has a message in any state. The check and the deletion are atomic.
-            The status is 400 for an internal queue, or one with a partition outside shard 0.
-          schema: {type: boolean, default: false}
-      responses:
-        <<: *errors
-        "204": {description: The queue was deleted.}
-        "404": *notFound
-        "409": *conflict
-  /api/v1/queues/{queue}/preview:
-    parameters: [*queue]
-    post:
-      operationId: previewQueueUpdate
-      tags: [queues]
-      x-required-role: operator
-      summary: Estimate what a change of settings would discard
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/QueueSettingsUpdate"}
-            example: {retention: 1h}
-      responses:
-        <<: *errors
-        "200":
-          description: The estimate. Nothing was changed.
-          content: {application/json: {schema: {$ref: "#/components/schemas/DiscardEstimate"}}}
-        "404": *notFound
-        "413": *tooLarge
-  /api/v1/queues/{queue}/purge:
-    parameters: [*queue]
-    post:
-      operationId: purgeQueue
-      tags: [queues]
-      x-required-role: operator
-      summary: Delete all messages in a queue
-      responses:
-        <<: *errors
-        "204": {description: The messages were deleted.}
-        "404": *notFound
-  /api/v1/queues/{queue}/pause:
-    parameters: [*queue]
-    post:
-      operationId: pauseQueue
-      tags: [queues]
-      x-required-role: operator
-      summary: Pause delivery from a queue
-      description: >-
-        Consumers get no more messages until the queue is resumed. Sends, settlements, peeks and moves continue.
-        The state survives a restart and a failover.
-      responses:
-        <<: *errors
-        "200":
-          description: The paused queue.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Queue"}}}
-        "404": *notFound
-  /api/v1/queues/{queue}/resume:
-    parameters: [*queue]
-    post:
-      operationId: resumeQueue
-      tags: [queues]
-      x-required-role: operator
-      summary: Resume delivery from a queue
-      description: >-
-        Waiting consumers get messages at once. Resuming a queue that is not paused succeeds.
-      responses:
-        <<: *errors
-        "200":
-          description: The resumed queue.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Queue"}}}
-        "404": *notFound
-  /api/v1/queues/{queue}/explain:
-    parameters: [*queue]
-    get:
-      operationId: explainQueue
-      tags: [queues]
-      x-required-role: monitor
-      summary: Explain why messages are not moving
-      description: >-
-        The request leases no message. The sentences omit the names of message groups for the monitor role.
-        A response that has such names is recorded in the audit log.
-      parameters:
-        - {name: hide_groups, in: query, description: Omit the names of message groups., schema: {type: boolean, default: false}}
-      responses:
-        <<: *errors
-        "200":
-          description: The findings.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Explanation"}}}
-        "404": *notFound
-  /api/v1/queues/{queue}/messages:
-    parameters: [*queue]
-    get:
-      operationId: peekMessages
-      tags: [messages]
-      x-required-role: operator
-      summary: Peek at or search messages
-      description: >-
-        Peeking neither hides a message nor counts as a receive. A message must meet all conditions. One request
-        examines a limited number of messages, so a page can be empty. The search is complete only when next is absent.
-        With reverse, the newest message comes first, whatever its group, priority, delay or shard.
-      parameters: [*limit10, *after, *reverse, *byId, *byText, *bySelector, *byState, *byGroup, *byOlderThan, *byNewerThan, *bySource, *byCause]
-      responses:
-        <<: *errors
-        "200":
-          description: A page of messages.
-          content: {application/json: {schema: {$ref: "#/components/schemas/MessageList"}}}
-        "404": *notFound
-    post:
-      operationId: sendMessages
-      tags: [messages]
-      x-required-role: operator
-      summary: Send messages to a queue
-      description: Either all messages are stored or none. The request body can have up to 24 MiB, or 1.5 times max_message_size if that is more.
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/PublishRequest"}
-            example: {messages: [{body: hello, attributes: [{name: size, type: Number, value: "7"}]}]}
-      responses:
-        <<: *errors
-        "200":
-          description: The messages were stored.
-          content: {application/json: {schema: {$ref: "#/components/schemas/PublishResponse"}}}
-        "404": *notFound
-        "413": *tooLarge
-        "422": *rejected
-        "429": *overLimit
-        "507": *queueFull
-  /api/v1/queues/{queue}/export:
-    parameters: [*queue]
-    get:
-      operationId: exportMessages
-      tags: [messages]
-      x-required-role: operator
-      summary: Export messages with all their properties
-      description: Finds messages as peekMessages does, and returns them in the form that importMessages takes.
-      parameters: [*limit100, *after, *byId, *byText, *bySelector, *byState, *byGroup, *byOlderThan, *byNewerThan, *bySource, *byCause]
-      responses:
-        <<: *errors
-        "200":
-          description: A page of messages.
-          content: {application/json: {schema: {$ref: "#/components/schemas/ExportList"}}}
-        "404": *notFound
-  /api/v1/queues/{queue}/import:
-    parameters: [*queue]
-    post:
-      operationId: importMessages
-      tags: [messages]
-      x-required-role: operator
-      summary: Import exported messages
-      description: >-
-        The body has one ExportedMessage per line, and up to 10,000 lines and the size of a publish request. The import stops at the first line
-        that is invalid or refused, so check the result for an error even if the status is 200. After a status of 500
-        or higher, any number of the first lines may have been imported.
-      requestBody:
-        required: true
-        content:
-          application/x-ndjson:
-            schema: {type: string}
-            example: '{"body": "hello"}'
-      responses:
-        <<: *errors
-        "200":
-          description: What became of the lines.
-          content: {application/json: {schema: {$ref: "#/components/schemas/ImportResult"}}}
-        "404": *notFound
-        "413": *tooLarge
-  /api/v1/queues/{queue}/failures:
-    parameters: [*queue]
-    get:
-      operationId: listFailures
-      tags: [queues]
-      x-required-role: monitor
-      summary: Count dead letters by source and cause
-      description: >-
-        Counts a part of the queue. To count all of it, follow next and add up the groups that have the same source and
-        cause. A monitor gets no explanations, because they are part of the messages.
-      parameters: [*after]
-      responses:
-        <<: *errors
-        "200":
-          description: The groups of messages.
-          content: {application/json: {schema: {$ref: "#/components/schemas/FailureList"}}}
-        "404": *notFound
-  /api/v1/queues/{queue}/receive:
-    parameters: [*queue]
-    post:
-      operationId: receiveMessages
-      tags: [messages]
-      x-required-role: operator
-      summary: Receive messages
-      description: Each message stays hidden from other consumers until it is settled or its visibility timeout ends.
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/ReceiveRequest"}
-            example: {max: 10, wait: 1s, visibility: 30s}
-      responses:
-        <<: *errors
-        "200":
-          description: The received messages. The list is empty if none became available in time.
-          content: {application/json: {schema: {$ref: "#/components/schemas/MessageList"}}}
-        "404": *notFound
-        "413": *tooLarge
-        "429": *overLimit
-  /api/v1/queues/{queue}/settle:
-    parameters: [*queue]
-    post:
-      operationId: settleMessages
-      tags: [messages]
-      x-required-role: operator
-      summary: Delete, extend, release, reject or dead-letter messages
-      description: >-
-        Each settlement succeeds or fails individually. Check each result for an error, even if the status is 200.
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/SettleRequest"}
-            example: {settlements: [{receipt: RECEIPT, action: delete}]}
-      responses:
-        <<: *errors
-        "200":
-          description: One result for each settlement.
-          content: {application/json: {schema: {$ref: "#/components/schemas/SettleResponse"}}}
-        "404": *notFound
-        "413": *tooLarge
-  /api/v1/queues/{queue}/tasks:
-    parameters: [*queue]
-    get:
-      operationId: listTasks
-      tags: [tasks]
-      x-required-role: monitor
-      summary: List the recent tasks of a queue
-      parameters:
-        - {name: limit, in: query, description: Number of tasks., schema: {type: integer, minimum: 1, maximum: 10, default: 10}}
-      responses:
-        <<: *errors
-        "200":
-          description: The tasks, newest first.
-          content: {application/json: {schema: {$ref: "#/components/schemas/TaskList"}}}
-        "404": *notFound
-    post:
-      operationId: startTask
-      tags: [tasks]
-      x-required-role: operator
-      summary: Start moving, redriving or deleting messages
-      description: >-
-        A queue can have one active task that moves and one that deletes. A task fails after 36 hours. If one of the
-        filter's IDs matches no message, the request fails with no_message and changes nothing.
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/TaskRequest"}
-            example: {destination: archive, rate: 100}
-      responses:
-        <<: *errors
-        "200":
-          description: The result of a dry run.
-          content: {application/json: {schema: {$ref: "#/components/schemas/TaskPreview"}}}
-        "201":
-          description: The new task.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Task"}}}
-        "404": *notFound
-        "409": *conflict
-        "413": *tooLarge
-        "429": *overLimit
-  /api/v1/queues/{queue}/tasks/preview:
-    parameters: [*queue]
-    post:
-      operationId: previewTask
-      tags: [tasks]
-      x-required-role: operator
-      summary: Estimate what the destinations of a move would discard
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/TaskRequest"}
-            example: {destination: orders}
-      responses:
-        <<: *errors
-        "200":
-          description: The estimate. Nothing was changed.
-          content: {application/json: {schema: {$ref: "#/components/schemas/DiscardEstimate"}}}
-        "404": *notFound
-        "413": *tooLarge
-  /api/v1/queues/{queue}/tasks/{task}:
-    parameters:
-      - *queue
-      - {name: task, in: path, required: true, description: ID of the task., schema: {type: string}, example: 1f}
-    delete:
-      operationId: cancelTask
-      tags: [tasks]
-      x-required-role: operator
-      summary: Cancel a task
-      description: Messages that have been moved stay at the destination.
-      responses:
-        <<: *errors
-        "200":
-          description: The task was canceled.
-          content: {application/json: {schema: {$ref: "#/components/schemas/TaskProgress"}}}
-        "404": *notFound
-  /api/v1/topics/bindings:
-    get:
-      operationId: listBindings
-      tags: [topics]
-      x-required-role: monitor
-      summary: List bindings
-      description: The bindings of a memory queue appear only if the queue parameter names that queue.
-      parameters:
-        - *limit100
-        - *after
-        - *search
-        - {name: sort, in: query, description: "The order. The default groups the bindings by queue, and is the fastest.", schema: {type: string, enum: [stored, filter, queue], default: stored}}
-        - *reverse
-        - {name: kind, in: query, description: List only the bindings of ordinary queues or only those of sessions., schema: {type: string, enum: [queue, subscription]}}
-        - {name: queue, in: query, description: List only the bindings of this queue., schema: {type: string}}
-      responses:
-        <<: *errors
-        "200":
-          description: A page of bindings.
-          content: {application/json: {schema: {$ref: "#/components/schemas/BindingList"}}}
-        "404": *notFound
-    post:
-      operationId: createBinding
-      tags: [topics]
-      x-required-role: operator
-      summary: Create or replace a binding
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/BindRequest"}
-            example: {filter: "orders/#", queue: orders}
-      responses:
-        <<: *errors
-        "201":
-          description: The binding.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Binding"}}}
-        "404": *notFound
-        "413": *tooLarge
-        "429": *overLimit
-    delete:
-      operationId: deleteBinding
-      tags: [topics]
-      x-required-role: operator
-      summary: Remove a binding
-      description: Messages that are already in the queue stay there.
-      parameters:
-        - {name: filter, in: query, required: true, description: Topic filter., schema: {type: string}, example: "orders/#"}
-        - {name: queue, in: query, required: true, description: Bound queue., schema: {type: string}, example: orders}
-      responses:
-        <<: *errors
-        "204": {description: The binding was removed.}
-        "404": *notFound
-  /api/v1/topics/messages:
-    post:
-      operationId: publishMessages
-      tags: [topics]
-      x-required-role: operator
-      summary: Publish messages to a topic
-      description: All messages are published in one commit. The request body can have up to 24 MiB, or 1.5 times max_message_size if that is more.
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/TopicRequest"}
-            example: {topic: orders/new, messages: [{body: hello}]}
-      responses:
-        <<: *errors
-        "200":
-          description: One result for each message.
-          content: {application/json: {schema: {$ref: "#/components/schemas/TopicResponse"}}}
-        "404": *notFound
-        "413": *tooLarge
-        "422": *rejected
-        "429": *overLimit
-        "507": *queueFull
-  /api/v1/topics/retained:
-    get:
-      operationId: listRetainedMessages
-      tags: [topics]
-      x-required-role: operator
-      summary: List retained messages
-      parameters:
-        - *limit10
-        - *after
-        - {name: filter, in: query, description: Topic filter., schema: {type: string, default: "#"}}
-      responses:
-        <<: *errors
-        "200":
-          description: A page of retained messages, sorted by topic.
-          content: {application/json: {schema: {$ref: "#/components/schemas/RetainedList"}}}
-    delete:
-      operationId: deleteRetainedMessages
-      tags: [topics]
-      x-required-role: operator
-      summary: Delete retained messages
-      description: One request deletes up to 1,000 messages in one commit. Subscribers receive nothing.
-      parameters:
-        - {name: filter, in: query, required: true, description: Topic filter., schema: {type: string}, example: "lamps/#"}
-        - *after
-        - {name: dry_run, in: query, description: Only count the messages., schema: {type: boolean, default: false}}
-      responses:
-        <<: *errors
-        "200":
-          description: The number of messages, and the cursor for the rest.
-          content: {application/json: {schema: {$ref: "#/components/schemas/RetainedDeleted"}}}
-  /api/v1/topics/watch:
-    get:
-      operationId: watchTopics
-      tags: [topics]
-      x-required-role: operator
-      summary: Watch the messages that are published to topics
-      description: >-
-        The response continues until the client disconnects or loses access, or the primary stops. Watching has no
-        effect on publishers or subscribers. A client that reads too slowly misses messages and is told how many.
-      parameters:
-        - {name: filter, in: query, required: true, description: Topic filter., schema: {type: string}, example: "lamps/#"}
-        - {name: retained, in: query, description: Send the retained messages first., schema: {type: boolean, default: false}}
-      responses:
-        <<: *errors
-        "200":
-          description: One JSON object per line.
-          content: {application/x-ndjson: {schema: {$ref: "#/components/schemas/WatchEvent"}}}
-        "429": *overLimit
-  /api/v1/connections:
-    get:
-      operationId: listConnections
-      tags: [clients]
-      x-required-role: monitor
-      summary: List client connections
-      parameters: [*limit100, *after, *search, *sortConnections, *reverse, *protocol, *user, *clientID, *remote, *consumedQueue]
-      responses:
-        <<: *errors
-        "200":
-          description: A page of connections.
-          content: {application/json: {schema: {$ref: "#/components/schemas/ConnectionList"}}}
-    delete:
-      operationId: closeConnections
-      tags: [clients]
-      x-required-role: operator
-      summary: Disconnect all matching clients
-      description: At least one filter is required, and no filter may be empty.
-      parameters: [*protocol, *user, *clientID, *remote, *consumedQueue]
-      responses:
-        <<: *errors
-        "200":
-          description: The number of closed connections.
-          content: {application/json: {schema: {$ref: "#/components/schemas/ClosedConnections"}}}
-  /api/v1/connections/trace:
-    get:
-      operationId: traceConnections
-      tags: [clients]
-      x-required-role: operator
-      summary: Follow what one client, user or connection does
-      description: >-
-        At least one of user, client_id and connection is required. The trace covers all shards, and contains no
-        credentials, receipt handles or bodies. A reader that is too slow misses events and is told how many.
-      parameters:
-        - *user
-        - *clientID
-        - {name: connection, in: query, description: ID of an open connection., schema: {type: integer, format: int64, minimum: 1}}
-        - {name: duration, in: query, description: "How long to trace, at most 1h.", schema: {type: string, default: 1m}}
-      responses:
-        <<: *errors
-        "200":
-          description: One JSON object per line.
-          content: {application/x-ndjson: {schema: {$ref: "#/components/schemas/TraceLine"}}}
-        "404": *notFound
-        "429": *overLimit
-  /api/v1/connections/{connection}:
-    parameters:
-      - {name: connection, in: path, required: true, description: ID of the connection., schema: {type: integer, format: int64, minimum: 0}}
-    get:
-      operationId: getConnection
-      tags: [clients]
-      x-required-role: monitor
-      summary: Get a connection with all its subscriptions
-      responses:
-        <<: *errors
-        "200":
-          description: The connection.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Connection"}}}
-        "404": *notFound
-    delete:
-      operationId: closeConnection
-      tags: [clients]
-      x-required-role: operator
-      summary: Disconnect a client
-      responses:
-        <<: *errors
-        "204": {description: The connection was closed.}
-        "404": *notFound
-  /api/v1/queues/{queue}/consumers:
-    parameters: [*queue]
-    get:
-      operationId: listConsumers
-      tags: [clients]
-      x-required-role: monitor
-      summary: List the connections that consume a queue
-      description: The counts in each connection cover only this queue.
-      parameters: [*limit100, *after, *search, *sortConnections, *reverse, *protocol, *user, *clientID, *remote]
-      responses:
-        <<: *errors
-        "200":
-          description: A page of connections.
-          content: {application/json: {schema: {$ref: "#/components/schemas/ConnectionList"}}}
-        "404": *notFound
-  /api/v1/sessions:
-    get:
-      operationId: listSessions
-      tags: [clients]
-      x-required-role: monitor
-      summary: List persistent sessions and durable subscriptions
-      parameters:
-        - *limit100
-        - *after
-        - *search
-        - {name: sort, in: query, description: "The order. With a count, the highest value comes first.", schema: {type: string, enum: [id, messages, unacked], default: id}}
-        - *reverse
-        - *protocol
-        - *user
-        - *clientID
-      responses:
-        <<: *errors
-        "200":
-          description: A page of sessions.
-          content: {application/json: {schema: {$ref: "#/components/schemas/SessionList"}}}
-  /api/v1/sessions/{session}:
-    parameters:
-      - {name: session, in: path, required: true, description: ID of the session., schema: {type: string}, example: mqtt/sensor-1}
-    delete:
-      operationId: deleteSession
-      tags: [clients]
-      x-required-role: operator
-      summary: Delete a session with its messages
-      responses:
-        <<: *errors
-        "204": {description: The session was deleted.}
-        "404": *notFound
-  /api/v1/login:
-    post:
-      operationId: logIn
-      tags: [login]
-      x-required-role: none
-      summary: Start a console session
-      description: >-
-        The response sets the session cookie, which is valid on this node for up to 8 hours. The user needs at least
-        the monitor role. The request fails with bad_request if authentication is off.
-      security: []
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/LoginRequest"}
-            example: {user: ann, password: secret}
-      responses:
-        <<: *errors
-        "200":
-          description: The user and the CSRF token of the session.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Identity"}}}
-        "413": *tooLarge
-    get:
-      operationId: getIdentity
-      tags: [login]
-      x-required-role: monitor
-      summary: Get the user name and role of the client
-      responses:
-        <<: *errors
-        "200":
-          description: The identity.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Identity"}}}
-    delete:
-      operationId: logOut
-      tags: [login]
-      x-required-role: monitor
-      summary: End the console session
-      responses:
-        <<: *errors
-        "204": {description: The session has ended.}
-  /api/v1/oidc:
-    get:
-      operationId: getOIDC
-      tags: [login]
-      x-required-role: none
-      summary: Check whether the console offers single sign-on
-      security: []
-      responses:
-        <<: *errors
-        "200":
-          description: The status.
-          content: {application/json: {schema: {$ref: "#/components/schemas/OIDCStatus"}}}
-    post:
-      operationId: startOIDC
-      tags: [login]
-      x-required-role: none
-      summary: Start a login with OpenID Connect
-      description: The response sets a cookie that binds the login to this browser for 15 minutes.
-      security: []
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/OIDCStartRequest"}
-            example: {redirect_url: "https://mq.example.org/console/"}
-      responses:
-        <<: *errors
-        "200":
-          description: The URL that the browser must open.
-          content: {application/json: {schema: {$ref: "#/components/schemas/OIDCStartResponse"}}}
-        "413": *tooLarge
-    put:
-      operationId: finishOIDC
-      tags: [login]
-      x-required-role: none
-      summary: Finish a login with OpenID Connect
-      description: The request needs the cookie from the start of the login. The response sets the session cookie.
-      security: []
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/OIDCFinishRequest"}
-            example: {redirect_url: "https://mq.example.org/console/", code: abc, state: def}
-      responses:
-        <<: *errors
-        "200":
-          description: The user and the CSRF token of the session.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Identity"}}}
-        "413": *tooLarge
-  /api/v1/node:
-    get:
-      operationId: getNode
-      tags: [node]
-      x-required-role: monitor
-      summary: Get the version and listener addresses
-      responses:
-        <<: *errors
-        "200":
-          description: The node.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Node"}}}
-  /api/v1/openapi.json:
-    get:
-      operationId: getOpenAPIJSON
-      tags: [node]
-      x-required-role: none
-      summary: Get this document as JSON
-      security: []
-      responses:
-        <<: *errors
-        "200": {description: The OpenAPI document., content: {application/json: {schema: {type: object}}}}
-  /api/v1/openapi.yaml:
-    get:
-      operationId: getOpenAPIYAML
-      tags: [node]
-      x-required-role: none
-      summary: Get this document as YAML
-      security: []
-      responses:
-        <<: *errors
-        "200": {description: The OpenAPI document., content: {application/yaml: {schema: {type: object}}}}
-  /api/v1/reload:
-    post:
-      operationId: reloadConfiguration
-      tags: [node]
-      x-required-role: admin
-      summary: Reload this node's configuration
-      description: The effect is that of SIGHUP. The status is 400 if the configuration is invalid and nothing was applied.
-      responses:
-        <<: *errors
-        "200":
-          description: The configuration was reloaded, except for what `errors` lists.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Reloaded"}}}
-        "404": *notFound
-  /api/v1/reload/preview:
-    post:
-      operationId: previewReload
-      tags: [node]
-      x-required-role: admin
-      summary: Preview what a reload of this node would change and discard
-      responses:
-        <<: *errors
-        "200":
-          description: The estimate. Nothing was changed.
-          content: {application/json: {schema: {$ref: "#/components/schemas/ReloadPreview"}}}
-  /api/v1/backups:
-    get:
-      operationId: listBackups
-      tags: [backups]
-      x-required-role: monitor
-      summary: List backups
-      responses:
-        <<: *errors
-        "200":
-          description: The backups, sorted by name.
-          content: {application/json: {schema: {$ref: "#/components/schemas/BackupList"}}}
-        "409": *conflict
-    post:
-      operationId: createBackup
-      tags: [backups]
-      x-required-role: admin
-      summary: Create a backup
-      description: The backup includes every acknowledged write. The request can take up to 10 minutes.
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/BackupRequest"}
-            example: {name: monday}
-      responses:
-        <<: *errors
-        "201":
-          description: The new backup.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Backup"}}}
-        "409": *conflict
-        "413": *tooLarge
-  /api/v1/backups/download:
-    post:
-      operationId: downloadBackup
-      tags: [backups]
-      x-required-role: admin
-      summary: Download a new backup as an archive
-      description: >-
-        The node keeps no copy. A standby first catches up with the primary. If the node cannot reach a primary, the
-        response has a Backup-Warning header. The request has no time limit, but ends if the client reads nothing for
-        90 seconds.
-      responses:
-        <<: *errors
-        "200":
-          description: A tar archive for `broker restore`. Its last entry holds a SHA-256 hash of the bytes before it.
-          content: {application/x-tar: {}}
-        "409": *conflict
-  /api/v1/backups/{backup}:
-    parameters:
-      - {name: backup, in: path, required: true, description: Name of the backup., schema: {type: string}, example: monday}
-    delete:
-      operationId: deleteBackup
-      tags: [backups]
-      x-required-role: admin
-      summary: Delete a backup
-      responses:
-        <<: *errors
-        "204": {description: The backup was deleted.}
-        "404": *notFound
-        "409": *conflict
-  /api/v1/cluster:
-    get:
-      operationId: getCluster
-      tags: [cluster]
-      x-required-role: monitor
-      summary: Get roles, replication progress and health
-      responses:
-        <<: *errors
-        "200":
-          description: The cluster as this node sees it.
-          content: {application/json: {schema: {$ref: "#/components/schemas/ClusterStatus"}}}
-        "404": *notFound
-        "409": *conflict
-  /api/v1/cluster/handover:
-    post:
-      operationId: handOver
-      tags: [cluster]
-      x-required-role: admin
-      summary: Transfer the primary role to a standby
-      description: Send this request to the primary. It can take up to 1 minute.
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/HandoverRequest"}
-            example: {to: b}
-      responses:
-        <<: *errors
-        "204": {description: The role was transferred.}
-        "404": *notFound
-        "409": *conflict
-        "413": *tooLarge
-  /api/v1/clock:
-    get:
-      operationId: getClock
-      tags: [cluster]
-      x-required-role: monitor
-      summary: Compare the broker time with the wall clock
-      description: Each shard has its own time. The request also works on a standalone node.
-      responses:
-        <<: *errors
-        "200":
-          description: The two times.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Clock"}}}
-  /api/v1/clock/reset:
-    post:
-      operationId: resetClock
-      tags: [cluster]
-      x-required-role: admin
-      summary: Set the broker time to the wall clock
-      description: >-
-        If the times differ, the broker disconnects its clients, corrects the stored times and resumes. Most nodes must agree on
-        the wall clock. Poll /api/v1/clock for the result.
-      responses:
-        <<: *errors
-        "202":
-          description: The times before the reset.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Clock"}}}
-        "409": *conflict
-  /api/v1/cluster/verify:
-    post:
-      operationId: verifyCluster
-      tags: [cluster]
-      x-required-role: admin
-      summary: Compare the data of the brokers
-      description: Every broker reads its whole store. The request can take up to 10 minutes.
-      responses:
-        <<: *errors
-        "200":
-          description: The result of the comparison.
-          content: {application/json: {schema: {$ref: "#/components/schemas/ClusterVerify"}}}
-        "404": *notFound
-        "409": *conflict
-  /api/v1/cluster/remove:
-    post:
-      operationId: removeBroker
-      tags: [cluster]
-      x-required-role: admin
-      summary: Remove a broker from the cluster
-      description: The request can take up to 1 minute.
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/RemoveRequest"}
-            example: {node: d}
-      responses:
-        <<: *errors
-        "204": {description: The broker was removed.}
-        "404": *notFound
-        "409": *conflict
-        "413": *tooLarge
-  /api/v1/shards:
-    get:
-      operationId: listShards
-      tags: [cluster]
-      x-required-role: monitor
-      summary: List the shards
-      responses:
-        <<: *errors
-        "200":
-          description: The shards, as the shard of this node sees them.
-          content:
-            application/json:
-              schema: {$ref: "#/components/schemas/ShardList"}
-        "404": *notFound
-    post:
-      operationId: addShard
-      tags: [cluster]
-      x-required-role: admin
-      summary: Add a shard
-      description: The shard must be running. The request is safe to repeat, and can take up to 50 seconds.
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/AddShardRequest"}
-            example: {shard: 1}
-      responses:
-        <<: *errors
-        "204": {description: The shard is active.}
-        "404": *notFound
-        "409": *conflict
-        "413": *tooLarge
-  /api/v1/shards/{shard}/drain:
-    parameters:
-      - {name: shard, in: path, required: true, description: Number of the shard., schema: {type: integer, minimum: 0, maximum: 65535}, example: 1}
-    post:
-      operationId: drainShard
-      tags: [cluster]
-      x-required-role: admin
-      summary: Stop sending to a shard, and retire it once it is empty
-      description: The request is safe to repeat. The drain is complete once listShards shows the shard as retired.
-      responses:
-        <<: *errors
-        "204": {description: The shard is draining or retired.}
-        "404": *notFound
-        "409": *conflict
-  /api/v1/shards/{shard}/resume:
-    parameters:
-      - {name: shard, in: path, required: true, description: Number of the shard., schema: {type: integer, minimum: 0, maximum: 65535}, example: 1}
-    get:
-      operationId: previewShardConfirmation
-      tags: [cluster]
-      x-required-role: monitor
-      summary: Describe what a suspended shard has lost
-      responses: &shardConfirmation
-        <<: *errors
-        "200":
-          description: The consequences of the confirmation.
-          content:
-            application/json:
-              schema: {$ref: "#/components/schemas/ShardConfirmation"}
-        "404": *notFound
-        "409": *conflict
-    post:
-      operationId: resumeShard
-      tags: [cluster]
-      x-required-role: admin
-      summary: Accept that a suspended shard has lost data, and use it again
-      description: The request does nothing if the shard is not suspended.
-      parameters:
-        - name: preview
-          in: query
-          description: The ID that previewShardConfirmation returned. Required if the confirmation discards messages. The response is 409 if the effects have changed.
-          schema: {type: string}
-      responses: *shardConfirmation
-  /api/v1/cluster/replace:
-    post:
-      operationId: replaceLogMember
-      tags: [cluster]
-      x-required-role: admin
-      summary: Let a waiting node replace a log member although writes may be lost
-      description: >-
-        This operation is needed only if more than one log member has lost its data directory. Unless `confirm` repeats
-        the node's name, nothing changes and the response is a 400 error that describes the possible loss.
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/ReplaceRequest"}
-            example: {node: c, confirm: c}
-      responses:
-        <<: *errors
-        "204": {description: The waiting node has received the confirmation.}
-        "404": *notFound
-        "409": *conflict
-        "413": *tooLarge
-  /api/v1/cluster/reseed:
-    post:
-      operationId: reseedCluster
-      tags: [cluster]
-      x-required-role: admin
-      summary: Start a new replication log from the data of this node
-      description: Use this operation only if the replication log is lost. The request can take up to 10 minutes.
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema: {$ref: "#/components/schemas/ReseedRequest"}
-            example: {confirm: a}
-      responses:
-        <<: *errors
-        "204": {description: The new log was started.}
-        "404": *notFound
-        "409": *conflict
-        "413": *tooLarge
-  /api/v1/resources:
-    get:
-      operationId: getResources
-      tags: [monitoring]
-      x-required-role: monitor
-      summary: Get the disk space, memory and connections that the primary uses
-      responses:
-        <<: *errors
-        "200":
-          description: The resource usage.
-          content: {application/json: {schema: {$ref: "#/components/schemas/Resources"}}}
-  /api/v1/history:
-    get:
-      operationId: getHistory
-      tags: [monitoring]
-      x-required-role: monitor
-      summary: Get the last hour of activity of the primary
-      description: The history is lost on a restart or failover.
-      parameters: [*since]
-      responses:
-        <<: *errors
-        "200":
-          description: The history.
-          content: {application/json: {schema: {$ref: "#/components/schemas/NodeHistory"}}}
-  /api/v1/queues/{queue}/history:
-    parameters: [*queue]
-    get:
-      operationId: getQueueHistory
-      tags: [monitoring]
-      x-required-role: monitor
-      summary: Get the last hour of activity of a queue
-      description: Only the 200 queues with the most messages and recent traffic have samples.
-      parameters: [*since]
-      responses:
-        <<: *errors
-        "200":
-          description: The history.
-          content: {application/json: {schema: {$ref: "#/components/schemas/QueueHistory"}}}
-        "404": *notFound
-  /livez:
-    get:
-      operationId: checkLiveness
-      tags: [monitoring]
-      x-required-role: none
-      summary: Check whether the process is alive
-      description: The check fails if the process needs a restart.
-      security: []
-      parameters: [*verbose]
-      responses: *health
-  /readyz:
-    get:
-      operationId: checkReadiness
-      tags: [monitoring]
-      x-required-role: none
-      summary: Check whether the node can serve clients
-      description: On a primary, the verbose response also names unreachable shards. They do not affect the result.
-      security: []
-      parameters: [*verbose]
-      responses: *health
-  /primaryz:
-    get:
-      operationId: checkPrimary
-      tags: [monitoring]
-      x-required-role: none
-      summary: Check whether the node is a ready primary or standalone node
-      security: []
-      parameters: [*verbose]
-      responses: *health
-  /healthz:
-    get:
-      operationId: checkHealthz
-      tags: [monitoring]
-      x-required-role: none
-      summary: Check readiness (alias of /readyz)
-      security: []
-      parameters: [*verbose]
-      responses: *health
-  /health:
-    get:
-      operationId: checkHealth
-      tags: [monitoring]
-      x-required-role: none
-      summary: Check readiness (alias of /readyz)
-      security: []
-      parameters: [*verbose]
-      responses: *health
-  /metrics:
-    get:
-      operationId: getMetrics
-      tags: [monitoring]
-      x-required-role: monitor
-      summary: Get Prometheus metrics
-      description: At most four scrapes can run at once.
-      responses:
-        "200":
-          description: The metrics in the Prometheus exposition format.
-          content: {text/plain: {schema: {type: string}, example: "broker_queues 3\n"}}
-        "401": {$ref: "#/components/responses/Unauthenticated"}
-        "403": {$ref: "#/components/responses/Forbidden"}
-        "500": {description: No metrics could be gathered., content: {text/plain: {schema: {type: string}}}}
-        "503":
-          description: Too many scrapes are running (text), or an authenticator is unavailable (JSON).
-          content:
-            <<: *error
-            text/plain: {schema: {type: string}}
-
+# Code generated by "go generate ./frontends/admin" from internal/adminapi. DO NOT EDIT.
 components:
-  securitySchemes:
-    bearer: {type: http, scheme: bearer, description: A static token from admin.tokens or a JWT.}
-    basic: {type: http, scheme: basic, description: A user name and password. A token can be sent as the password.}
-    session:
-      type: apiKey
-      in: cookie
-      name: leasemq_session
-      description: >-
-        The cookie that logIn sets. The real name has a suffix that depends on the host and port, so use a cookie jar.
-    csrf:
-      type: apiKey
-      in: header
-      name: X-CSRF-Token
-      description: The csrf_token of a console session. It is checked in all requests except GET, HEAD and OPTIONS.
-
-  parameters:
-    Queue:
-      name: queue
-      in: path
-      required: true
-      description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
-      schema: {type: string, minLength: 1}
-      example: orders
-    After:
-      name: after
-      in: query
-      description: The value of next from the previous page.
-      schema: {type: string}
-    PageLimit:
-      name: limit
-      in: query
-      description: Maximum number of entries.
-      schema: {type: integer, minimum: 1, maximum: 1000, default: 100}
-    SmallPageLimit:
-      name: limit
-      in: query
-      description: Maximum number of entries.
-      schema: {type: integer, minimum: 1, maximum: 100, default: 10}
-    Protocol:
-      name: protocol
-      in: query
-      description: Match only this protocol, such as stomp or mqtt.
-      schema: {type: string}
-    User:
-      name: user
-      in: query
-      description: Match only this user.
-      schema: {type: string}
-    ClientID:
-      name: client_id
-      in: query
-      description: Match only this client ID.
-      schema: {type: string}
-    Remote:
-      name: remote
-      in: query
-      description: Match only this client address, with or without a port.
-      schema: {type: string}
-    ConsumedQueue:
-      name: queue
-      in: query
-      description: Match only consumers of this queue.
-      schema: {type: string}
-    Since:
-      name: since
-      in: query
-      allowEmptyValue: true
-      description: Return only the samples that are newer than this time.
-      schema: {type: string, format: date-time}
-    Verbose:
-      name: verbose
-      in: query
-      description: If present with any value, also list the checks that passed.
-      schema: {type: string}
-
   responses:
     BadRequest:
-      description: >-
-        The request is invalid. Codes include bad_request, invalid_name, invalid_settings, invalid_argument,
-        invalid_topic, invalid_dead_letter_queue, missing_group, missing_dedup_id and no_route.
-      content: *error
+      content:
+        application/json:
+          schema:
+            $ref: "#/components/schemas/ErrorResponse"
+      description: The request is invalid. Codes include bad_request, invalid_name, invalid_settings, invalid_argument, invalid_topic, invalid_dead_letter_queue, missing_group, missing_dedup_id and no_route.
+    Conflict:
+      content:
+        application/json:
+          schema:
+            $ref: "#/components/schemas/ErrorResponse"
+      description: The current state does not allow the request. Codes include queue_exists, task_active, backup_exists, cluster_state and no_store.
+    Forbidden:
+      content:
+        application/json:
+          schema:
+            $ref: "#/components/schemas/ErrorResponse"
+      description: The role or CSRF token is missing (forbidden), or the Host or Origin header is not allowed (foreign_host, foreign_origin).
+    Healthy:
+      content:
+        text/plain:
+          example: |
+            ok
+          schema:
+            type: string
+      description: All checks passed.
+    Internal:
+      content:
+        application/json:
+          schema:
+            $ref: "#/components/schemas/ErrorResponse"
+      description: The broker failed. The code is internal or corrupt.
+    NotFound:
+      content:
+        application/json:
+          schema:
+            $ref: "#/components/schemas/ErrorResponse"
+      description: A resource does not exist. Codes include no_queue, no_connection, no_session, no_binding, no_task, no_move_target, no_backup and no_cluster.
+    OverLimit:
+      content:
+        application/json:
+          schema:
+            $ref: "#/components/schemas/ErrorResponse"
+      description: A limit was reached. Codes include too_many_in_flight, too_many_tasks, too_many_bindings and quota_exceeded.
+    QueueFull:
+      content:
+        application/json:
+          schema:
+            $ref: "#/components/schemas/ErrorResponse"
+      description: A queue has reached max_messages or max_size. The code is queue_full.
+    Rejected:
+      content:
+        application/json:
+          schema:
+            $ref: "#/components/schemas/ErrorResponse"
+      description: An interceptor, such as JSON Schema validation, rejected a message. The code is rejected.
+    TooLarge:
+      content:
+        application/json:
+          schema:
+            $ref: "#/components/schemas/ErrorResponse"
+      description: The request body or a message is too large. The code is too_large.
     Unauthenticated:
+      content:
+        application/json:
+          schema:
+            $ref: "#/components/schemas/ErrorResponse"
       description: The credentials are missing, invalid or revoked. The code is unauthenticated.
       headers:
-        WWW-Authenticate: {required: true, description: The supported schemes., schema: {type: string}}
-      content: *error
-    Forbidden:
-      description: >-
-        The role or CSRF token is missing (forbidden), or the Host or Origin header is not allowed (foreign_host,
-        foreign_origin).
-      content: *error
-    NotFound:
-      description: >-
-        A resource does not exist. Codes include no_queue, no_connection, no_session, no_binding, no_task,
-        no_move_target, no_backup and no_cluster.
-      content: *error
-    Conflict:
-      description: >-
-        The current state does not allow the request. Codes include queue_exists, task_active, backup_exists,
-        cluster_state and no_store.
-      content: *error
-    TooLarge:
-      description: The request body or a message is too large. The code is too_large.
-      content: *error
-    Rejected:
-      description: An interceptor, such as JSON Schema validation, rejected a message. The code is rejected.
-      content: *error
-    OverLimit:
-      description: >-
-        A limit was reached. Codes include too_many_in_flight, too_many_tasks, too_many_bindings and quota_exceeded.
-      content: *error
-    Internal:
-      description: The broker failed. The code is internal or corrupt.
-      content: *error
+        WWW-Authenticate:
+          description: The supported schemes.
+          required: true
+          schema:
+            type: string
     Unavailable:
-      description: >-
-        The broker cannot serve the request now. Codes include not_primary, standby, disk_full, draining, stopped, busy and
-        timed_out. A request that a failover interrupted may or may not have taken effect.
+      content:
+        application/json:
+          schema:
+            $ref: "#/components/schemas/ErrorResponse"
+      description: The broker cannot serve the request now. Codes include not_primary, standby, disk_full, draining, stopped, busy and timed_out. A request that a failover interrupted may or may not have taken effect.
       headers:
-        Retry-After: {required: true, description: Seconds to wait before a retry., schema: {type: integer}}
-      content: *error
-    QueueFull:
-      description: A queue has reached max_messages or max_size. The code is queue_full.
-      content: *error
-    Healthy:
-      description: All checks passed.
-      content: {text/plain: {schema: {type: string}, example: "ok\n"}}
+        Retry-After:
+          description: Seconds to wait before a retry.
+          required: true
+          schema:
+            type: integer
     Unhealthy:
+      content:
+        text/plain:
+          example: "[-] relay: no primary\nfailed\n"
+          schema:
+            type: string
       description: A check failed. The body has one line for each failed check.
-      content: {text/plain: {schema: {type: string}, example: "[-] relay: no primary\nfailed\n"}}
-
   schemas:
-    ErrorResponse:
-      type: object
-      description: The body of an error response.
-      example: {error: {code: no_queue, message: "queue does not exist: orders"}}
-      required: [error]
+    AccessDecision:
+      description: Whether an operation is allowed.
       properties:
-        error: {$ref: "#/components/schemas/Error"}
-    Error:
-      type: object
-      description: A failure.
-      required: [code, message]
-      properties:
-        code: {type: string, description: "A stable identifier, such as no_queue."}
-        message: {type: string, description: An explanation for people. The text can change.}
-    Queue:
-      type: object
-      description: The settings and statistics of a queue.
-      required: [name, kind, consumers, stats, settings, effective_settings]
-      properties:
-        name: {type: string, example: orders}
-        kind: {type: string, enum: [standard, fifo, priority, memory]}
-        created_at: {type: string, format: date-time}
-        modified_at: {type: string, format: date-time, description: When the settings last changed.}
-        paused_at: {type: string, format: date-time, description: When delivery was paused. Absent unless the queue is paused.}
-        consumers: {type: integer, description: Number of subscriptions and waiting long polls.}
-        stats: {$ref: "#/components/schemas/Stats"}
-        settings:
-          description: The values that were set on the queue itself. Writing them back changes nothing.
-          allOf: [{$ref: "#/components/schemas/QueueSettings"}]
-        effective_settings:
-          description: The values in effect, including those of policies and the defaults.
-          allOf: [{$ref: "#/components/schemas/QueueSettings"}]
-        origins:
-          type: object
-          additionalProperties: {type: string}
-          example: {retention: default}
-          description: The source of each setting, which is file, explicit, default or policy PATTERN.
-        overridden:
-          type: object
-          additionalProperties: {type: string}
-          example: {visibility_timeout: 1m}
-          description: >-
-            The value in the configuration file of each declared setting that now has another value. The file's value
-            applies again at the next start, failover or reload, unless the setting cannot be changed.
-        placement: {$ref: "#/components/schemas/Placement"}
-        internal: {type: boolean, description: The queue belongs to a session or subscription.}
-        dead_letter_sources:
+        allowed:
+          type: boolean
+        deciding:
+          description: Each has one deciding rule.
+          items:
+            $ref: "#/components/schemas/Permission"
           type: array
-          items: {type: string}
-          description: Up to 100 queues that use this one as their dead-letter queue. Only getQueue returns it.
-    Placement:
+        filtered:
+          description: Only some of the topics are delivered.
+          type: boolean
+        reason:
+          description: Present if no rule decides.
+          type: string
+      required:
+      - allowed
+      - deciding
       type: object
-      description: The shards that hold the messages of a queue. Absent if the queue is only on shard 0.
-      required: [sends, partitions, counts]
+    AccessKey:
+      description: An access key for SQS and SNS.
       properties:
-        sends: {type: array, items: {type: integer}, description: Shards that take new messages.}
-        partitions:
-          type: array
-          items: {type: integer}
-          description: Shards that consumers receive from. These also include shards with earlier messages or dead letters.
-        counts:
-          type: array
-          items: {$ref: "#/components/schemas/PartitionCounts"}
-          description: The message counts of each partition. A partition is omitted if its shard did not respond.
-    PartitionCounts:
+        disabled:
+          description: The user is disabled.
+          type: boolean
+        id:
+          type: string
+        source:
+          $ref: "#/components/schemas/Source"
+        user:
+          type: string
+      required:
+      - id
+      - user
+      - disabled
       type: object
-      description: The message counts of one partition of a queue.
-      required: [shard, messages, ready, in_flight, delayed]
+    AccessKeyList:
+      description: A page of access keys.
       properties:
-        shard: {type: integer}
-        messages: {type: integer, format: int64}
-        ready: {type: integer, format: int64}
-        blocked: {type: integer, format: int64}
-        in_flight: {type: integer, format: int64}
-        delayed: {type: integer, format: int64}
-    CreateQueueRequest:
+        access_keys:
+          items:
+            $ref: "#/components/schemas/AccessKey"
+          type: array
+        next:
+          description: The cursor of the next page, if there is one.
+          type: string
+      required:
+      - access_keys
       type: object
-      description: >-
-        A queue to create. The response of getQueue is a valid request, and creates a queue with the same settings and defaults.
+    AccessTest:
+      description: An operation of a client.
+      properties:
+        client_id:
+          type: string
+        groups:
+          description: Groups that an authenticator assigns.
+          items:
+            type: string
+          type: array
+        name:
+          description: The queue, topic or topic filter.
+          type: string
+        permission:
+          enum:
+          - read
+          - write
+          - manage
+          - bridge
+          type: string
+        resource:
+          enum:
+          - topic
+          - queue
+          type: string
+        user:
+          description: Omit it for an anonymous client.
+          type: string
+      required:
+      - permission
+      type: object
+    AddShardRequest:
       additionalProperties: false
-      required: [name]
+      description: The shard to add.
       properties:
+        shard:
+          description: The cluster.shard setting of its nodes.
+          maximum: 65535
+          minimum: 0
+          type: integer
+      required:
+      - shard
+      type: object
+    Applied:
+      description: The result of a change of definitions.
+      properties:
+        discards:
+          $ref: "#/components/schemas/DiscardEstimate"
+        effects:
+          description: What the change stops, turns on or locks out.
+          items:
+            type: string
+          type: array
+        password:
+          description: The generated password. No later response contains it.
+          type: string
+        pending_nodes:
+          description: Nodes that have not applied it yet.
+          items:
+            type: string
+          type: array
+        pending_shards:
+          description: Shards that have not applied the change yet. They do so once they are reachable.
+          items:
+            type: integer
+          type: array
+        secret:
+          description: The generated secret. No later response contains it.
+          type: string
+        warnings:
+          items:
+            type: string
+          type: array
+      required:
+      - pending_shards
+      - pending_nodes
+      - warnings
+      type: object
+    AppliedFile:
+      description: The definitions of one kind in one file.
+      properties:
+        entries:
+          additionalProperties:
+            type: object
+          description: The values in their stored form, by name.
+          type: object
+        kind:
+          enum:
+          - user
+          - access_key
+          - permission
+          - role
+          - quota
+          - policy
+          - policy_order
+          type: string
+        path:
+          description: May be empty if there are no entries.
+          type: string
+      required:
+      - kind
+      - path
+      - entries
+      type: object
+    ApplyRequest:
+      description: All definitions of a configuration.
+      properties:
+        files:
+          items:
+            $ref: "#/components/schemas/AppliedFile"
+          type: array
+        force:
+          description: Also replace the entries that the API has changed or removed.
+          type: boolean
+      required:
+      - files
+      type: object
+    ApplyResult:
+      description: The result of applying files.
+      properties:
+        changes:
+          items:
+            type: string
+          type: array
+        conflicts:
+          description: The entries that the API has changed or removed. They stay as they are unless the request is forced.
+          items:
+            type: string
+          type: array
+        discards:
+          $ref: "#/components/schemas/DiscardEstimate"
+        effects:
+          description: What the change stops, turns on or locks out.
+          items:
+            type: string
+          type: array
+        pending_nodes:
+          description: Nodes that have not applied it yet.
+          items:
+            type: string
+          type: array
+        pending_shards:
+          description: Shards that have not applied the change yet. They do so once they are reachable.
+          items:
+            type: integer
+          type: array
+        warnings:
+          items:
+            type: string
+          type: array
+      required:
+      - pending_shards
+      - pending_nodes
+      - warnings
+      - changes
+      - conflicts
+      type: object
+    Attention:
+      description: Why a queue needs attention. Its explanation has the details.
+      properties:
+        code:
+          description: One of deliveries_failing, backlog_growing, stalled and paused. More may be added.
+          type: string
+        messages:
+          description: Messages that are waiting or in flight on the shard that reports the queue.
+          format: int64
+          type: integer
         name:
           type: string
-          minLength: 1
-          maxLength: 256
-          description: Up to 256 bytes of UTF-8. A name that ends in .fifo creates a FIFO queue.
-        settings: {$ref: "#/components/schemas/QueueSettingsUpdate"}
-        kind: {type: string, nullable: true, description: Ignored.}
-        created_at: {type: string, format: date-time, nullable: true, description: Ignored.}
-        modified_at: {type: string, format: date-time, nullable: true, description: Ignored.}
-        paused_at: {type: string, format: date-time, nullable: true, description: Ignored.}
-        consumers: {type: integer, nullable: true, description: Ignored.}
-        stats: {type: object, nullable: true, description: Ignored.}
-        effective_settings: {type: object, nullable: true, description: The values whose origin is default become the defaults of the new queue.}
-        origins: {type: object, additionalProperties: {type: string}, nullable: true, description: See effective_settings.}
-        overridden: {type: object, additionalProperties: {type: string}, nullable: true, description: Ignored.}
-        placement: {type: object, nullable: true, description: Ignored.}
-        dead_letter_sources: {type: array, items: {type: string}, nullable: true, description: Ignored.}
-    Stats:
-      type: object
-      description: >-
-        The message counts of a queue. The counters published, delivered, redelivered, acknowledged, dead_lettered and
-        expired start at zero when a node becomes the primary.
-      required: [messages, ready, blocked, in_flight, delayed, bytes, waiters, enqueued, published, delivered, redelivered, acknowledged, dead_lettered, expired]
-      properties:
-        messages: {type: integer, format: int64, description: "Number of ready, blocked, in-flight and delayed messages."}
-        ready: {type: integer, format: int64, description: "Messages that can be received now, unless the queue is paused."}
-        blocked:
-          type: integer
-          format: int64
-          description: Messages that wait for an earlier message of their group, or for the consumer that has their group.
-        in_flight: {type: integer, format: int64, description: Messages that were received and are not yet settled.}
-        delayed: {type: integer, format: int64, description: Messages whose delay has not ended.}
-        bytes: {type: integer, format: int64, description: Total size of the bodies and attributes in bytes.}
-        oldest: {type: string, format: date-time, description: When the oldest message was enqueued.}
-        in_rate: {type: number, format: double, description: Messages published per second in a recent period of 5 to 15 seconds.}
-        out_rate: {type: number, format: double, description: Messages acknowledged per second in that period.}
-        waiters: {type: integer, description: Receive requests that are waiting for a message.}
-        enqueued: {type: integer, format: int64, description: Messages enqueued since the queue was created.}
-        partial:
-          type: boolean
-          description: A shard that has a partition of the queue did not respond, so the counts lack that partition.
-        published:
-          type: integer
-          format: int64
-          description: Messages that entered the queue, including topic copies, dead letters and moved messages.
-        delivered: {type: integer, format: int64, description: Deliveries to consumers.}
-        redelivered: {type: integer, format: int64, description: Deliveries of messages that had been delivered before.}
-        acknowledged: {type: integer, format: int64, description: Messages that consumers acknowledged or deleted.}
-        dead_lettered: {type: integer, format: int64, description: Messages moved to the dead-letter queue.}
-        expired: {type: integer, format: int64, description: Messages that expired.}
-    QueueList:
-      type: object
-      description: A page of queues.
-      required: [queues]
-      properties:
-        queues: {type: array, items: {$ref: "#/components/schemas/Queue"}}
-        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
-    Overview:
-      type: object
-      description: A summary of all queues.
-      required: [queues, messages, enqueued, largest, others, dead_letters, attention]
-      properties:
-        queues: {type: integer, description: "Number of queues, without the internal ones."}
-        internal_queues: {type: integer, description: Number of internal queues.}
-        messages: {type: integer, format: int64, description: Messages in all queues.}
-        enqueued: {type: integer, format: int64, description: Messages enqueued since the queues were created.}
-        largest:
-          type: array
-          items: {$ref: "#/components/schemas/QueueLoad"}
-          description: The queues with the most messages.
-        others: {type: integer, format: int64, description: Messages in queues that are not listed in largest.}
-        dead_letters:
-          type: array
-          items: {$ref: "#/components/schemas/QueueLoad"}
-          description: Dead-letter queues that hold messages or have partial counts. At most 100 dead-letter queues are examined.
-        partial: {type: boolean, description: "A shard did not respond, so the totals lack its messages."}
-        attention:
-          type: array
-          items: {$ref: "#/components/schemas/Attention"}
-          description: Up to 20 queues that need attention, the most urgent first.
-        stopped: {type: array, items: {type: string}, description: "Up to 20 subscriptions, forwarding rules and redrive policies whose users lack access, and then the number of others."}
-        more_attention: {type: boolean, description: More queues need attention than are listed.}
-    Attention:
-      type: object
-      description: Why a queue needs attention. Its explanation has the details.
-      required: [name, code, text, messages]
-      properties:
-        name: {type: string}
-        code: {type: string, description: "One of deliveries_failing, backlog_growing, stalled and paused. More may be added."}
-        text: {type: string, description: What the broker has found. The wording may change.}
-        messages: {type: integer, format: int64, description: Messages that are waiting or in flight on the shard that reports the queue.}
-    QueueLoad:
-      type: object
-      description: The name and statistics of a queue.
-      required: [name, stats]
-      properties:
-        name: {type: string}
-        stats: {$ref: "#/components/schemas/Stats"}
-    DeadLetters:
-      type: object
-      description: A page of dead-letter queues.
-      required: [queues]
-      properties:
-        queues: {type: array, items: {$ref: "#/components/schemas/DeadLetterQueue"}}
-        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
-    DeadLetterQueue:
-      type: object
-      description: A dead-letter queue.
-      required: [name, stats, sources]
-      properties:
-        name: {type: string}
-        missing: {type: boolean, description: The queue is configured as a dead-letter queue but does not exist.}
-        stats: {$ref: "#/components/schemas/Stats"}
-        sources:
-          type: array
-          items: {type: string}
-          maxItems: 10
-          description: Queues that use this dead-letter queue.
-        more_sources: {type: boolean, description: The list of sources is truncated.}
-    FailureList:
-      type: object
-      description: A part of the messages of a queue, counted by source queue and failure cause.
-      required: [messages, failures]
-      properties:
-        messages: {type: integer}
-        failures: {type: array, items: {$ref: "#/components/schemas/Failure"}, description: The largest group comes first.}
-        examined: {type: integer, description: How many messages were tested for this page.}
-        damaged: {type: integer, description: How many corrupt messages were skipped for this page.}
-        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
-    Failure:
-      type: object
-      description: A group of messages with the same source queue and failure cause.
-      required: [source, reason, cause, messages]
-      properties:
-        source: {type: string, description: Empty for messages that were sent directly to the dead-letter queue.}
-        reason: {type: string, description: "One of max_receives, expired and rejected. Empty if source is empty."}
-        explanation: {type: string, description: What the consumer said about the failure.}
-        cause: {type: string, description: The value of the parameter cause that finds these messages.}
-        messages: {type: integer}
-        last: {type: string, format: date-time, description: When the latest of these messages was dead-lettered.}
-    RawText:
-      description: A string, or an object if the text is not valid UTF-8.
-      oneOf:
-        - {type: string}
-        - {type: object, required: [base64], properties: {base64: {type: string, format: byte}}}
-    ExportedAttribute:
-      type: object
-      description: A user attribute, or data that a protocol keeps with a message. Set either value or value_base64.
-      required: [name]
-      properties:
-        kind: {type: string, enum: [system, property], description: Absent for a user attribute.}
-        name: {$ref: "#/components/schemas/RawText"}
-        type: {$ref: "#/components/schemas/RawText"}
-        value: {type: string}
-        value_base64: {type: string, format: byte}
-    ExportedMessage:
-      type: object
-      description: A message with all its stored properties. Set either body or body_base64.
-      additionalProperties: false
-      properties:
-        id: {type: string, description: Message ID. An import generates one if it is absent.}
-        body: {type: string}
-        body_base64: {type: string, format: byte}
-        attributes: {type: array, items: {$ref: "#/components/schemas/ExportedAttribute"}}
-        protocol:
+        text:
+          description: What the broker has found. The wording may change.
           type: string
-          enum: [core, sqs, stomp, mqtt, admin, openwire, amqp, plugin]
-          description: The protocol that published the message, which gives the attributes their meaning.
-        topic: {type: string, description: The topic to which the message was published.}
-        group: {$ref: "#/components/schemas/RawText"}
-        dedup_id: {$ref: "#/components/schemas/RawText"}
-        content_type: {$ref: "#/components/schemas/RawText"}
-        priority: {type: integer, minimum: 0, maximum: 9}
-        delay: {type: string, pattern: *duration, description: The delay that remained at the time of the export.}
-        enqueued_at: {type: string, format: date-time, description: An imported message gets a new enqueue time.}
-        expires_at: {type: string, format: date-time}
-        dead_letter: {$ref: "#/components/schemas/DeadLetter"}
-        prior_receives: {type: integer, format: int64, description: Receives before the message was dead-lettered.}
-        state: {type: string, description: The state at the time of the export. An import ignores it.}
-    ExportList:
+      required:
+      - name
+      - code
+      - text
+      - messages
       type: object
-      description: A page of exported messages.
-      required: [messages]
-      properties:
-        messages: {type: array, items: {$ref: "#/components/schemas/ExportedMessage"}}
-        examined: {type: integer, description: How many messages were tested for this page.}
-        damaged: {type: integer, description: How many corrupt messages were skipped for this page.}
-        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
-    ImportResult:
-      type: object
-      description: What became of the lines of an import, which are numbered from 1.
-      required: [imported]
-      properties:
-        imported: {type: integer, description: Number of messages that were added.}
-        duplicates: {type: array, items: {type: integer}, description: Lines that deduplication kept out of the queue.}
-        expired: {type: array, items: {type: integer}, description: Imported lines whose expiry time has passed.}
-        failed_line: {type: integer, description: The line that has the error. It and later lines were not imported.}
-        error: {$ref: "#/components/schemas/Error"}
     Attribute:
-      type: object
       description: A message attribute, which follows the SQS rules. Set either value or value_base64.
-      required: [name]
       properties:
-        name: {type: string, description: "Up to 256 bytes of letters, digits, dots, hyphens and underscores."}
+        name:
+          description: Up to 256 bytes of letters, digits, dots, hyphens and underscores.
+          type: string
         type:
-          type: string
           description: String (the default), Number or Binary, optionally followed by a dot and a label.
-        value: {type: string, description: The value as text.}
-        value_base64: {type: string, format: byte, description: The value as binary data.}
-    NewMessage:
-      type: object
-      description: A message to send. Set either body or body_base64. The body is limited by max_message_size, which is 16 MiB by default.
-      additionalProperties: false
-      properties:
-        body: {type: string, nullable: true, description: The body as text.}
-        body_base64: {type: string, format: byte, nullable: true, description: The body as binary data.}
-        attributes: {type: array, items: {$ref: "#/components/schemas/Attribute"}, nullable: true}
-        group:
           type: string
-          maxLength: 256
-          nullable: true
-          description: Message group, up to 256 bytes. FIFO queues require it.
-        dedup_id: {type: string, nullable: true, description: Deduplication ID. Only FIFO queues accept it.}
-        content_type: {type: string, nullable: true, description: MIME type of the body.}
-        priority:
+        value:
+          description: The value as text.
+          type: string
+        value_base64:
+          description: The value as binary data.
+          format: byte
+          type: string
+      required:
+      - name
+      type: object
+    Backup:
+      description: A snapshot of the store. A standalone broker can use a copy as its data directory.
+      properties:
+        bytes:
+          description: Total file size in bytes, including hard links shared with the store.
+          format: int64
           type: integer
-          minimum: 0
-          maximum: 9
-          default: 4
-          nullable: true
-          description: Priority queues deliver higher values first.
-        delay:
-          type: string
-          pattern: *duration
-          nullable: true
-          description: >-
-            Delivery delay, up to 365d. Defaults to the delay of the queue. FIFO and memory queues reject it.
-        ttl: {type: string, pattern: *duration, nullable: true, description: Time to live.}
-    PublishRequest:
-      type: object
-      description: Messages to send to a queue.
-      additionalProperties: false
-      required: [messages]
-      properties:
-        messages: {type: array, items: {$ref: "#/components/schemas/NewMessage"}, minItems: 1, maxItems: 100}
-    PublishResponse:
-      type: object
-      description: One entry for each message of the request.
-      required: [messages]
-      properties:
-        messages: {type: array, items: {$ref: "#/components/schemas/Published"}}
-    Published:
-      type: object
-      description: The result of sending one message.
-      required: [id, sequence]
-      properties:
-        id: {type: string, description: Message ID.}
-        sequence: {type: string, pattern: "^[0-9]+$", description: "Sequence number of the message. It is a string because it exceeds 2^53."}
-        duplicate: {type: boolean, description: "The message was not stored again, because it is a duplicate."}
-    Message:
-      type: object
-      description: A received, peeked or retained message.
-      required: [id, sequence, priority, enqueued_at, receives]
-      properties:
-        id: {type: string, description: Message ID.}
-        sequence: {type: string, pattern: "^[0-9]+$", description: "Sequence number of the message. It is a string because it exceeds 2^53."}
-        body: {type: string, example: hello, description: "The body, if it is valid UTF-8 and not empty."}
-        body_base64: {type: string, format: byte, description: "The body, if it is not valid UTF-8, or exceeds 16 MiB and has control characters."}
-        attributes: {type: array, items: {$ref: "#/components/schemas/Attribute"}}
-        topic: {type: string, description: The topic to which the message was published.}
-        group: {type: string, description: Message group.}
-        dedup_id: {type: string, description: Deduplication ID.}
-        content_type: {type: string, description: MIME type of the body.}
-        priority: {type: integer, minimum: 0, maximum: 9}
-        enqueued_at: {type: string, format: date-time}
-        expires_at: {type: string, format: date-time, description: "The end of the TTL or of the queue's retention, whichever is first."}
-        receives: {type: integer, format: int64, description: How often the message has been received.}
-        first_received: {type: string, format: date-time}
-        dead_letter: {$ref: "#/components/schemas/DeadLetter"}
-        receipt: {type: string, description: The receipt handle for settleMessages.}
-        redelivered:
-          type: boolean
-          description: The message was delivered before. Only receiveMessages sets this field.
-        state: {type: string, enum: *states, description: Only peekMessages sets this field.}
-        visible_at:
-          type: string
+        created_at:
           format: date-time
-          description: When a delayed or in-flight message becomes available. Only peekMessages sets this field.
-        blocked_by:
           type: string
-          description: ID of the earlier message that a blocked message waits for. Absent if it waits for its group's consumer.
-        receiver: {$ref: "#/components/schemas/Client"}
-        received_at:
+        name:
           type: string
-          format: date-time
-          description: When the receiver got this message, or the one that blocks it.
-    DeadLetter:
-      type: object
-      description: Why and from which queue a message was dead-lettered.
-      required: [source, reason, at]
-      properties:
-        source: {type: string, description: Name of the source queue.}
-        reason: {type: string, enum: [max_receives, expired, rejected]}
-        at: {type: string, format: date-time}
-    MessageList:
-      type: object
-      description: A list of messages. The broker shortens the list if the bodies are large.
-      required: [messages]
-      properties:
-        messages: {type: array, items: {$ref: "#/components/schemas/Message"}}
-        examined: {type: integer, description: How many messages peekMessages tested for this page.}
-        damaged: {type: integer, description: How many corrupt messages were skipped for this page.}
-        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
-    ReceiveRequest:
-      type: object
-      description: Options for receiving messages.
-      additionalProperties: false
-      properties:
-        max: {type: integer, minimum: 1, maximum: 100, default: 1, description: Maximum number of messages.}
-        visibility:
+        path:
+          description: Directory on the machine of the node.
           type: string
-          pattern: *duration
-          nullable: true
-          description: How long to hide the messages, up to 12h. Defaults to the visibility timeout of the queue.
-        wait:
-          type: string
-          pattern: *duration
-          default: 0s
-          nullable: true
-          description: How long to wait for a message, up to 20s.
-        attempt_id:
-          type: string
-          nullable: true
-          description: For FIFO queues only. A retry with the same ID returns the same messages.
-    SettleRequest:
-      type: object
-      description: The outcomes of processing messages.
-      additionalProperties: false
-      required: [settlements]
-      properties:
-        settlements: {type: array, items: {$ref: "#/components/schemas/Settlement"}, minItems: 1, maxItems: 100}
-    Settlement:
-      type: object
-      description: The outcome of processing one message.
-      additionalProperties: false
-      required: [receipt, action]
-      properties:
-        receipt: {type: string, description: The receipt handle of the message.}
-        action:
-          type: string
-          enum: [delete, extend, release, reject, dead_letter]
-          description: >-
-            The action delete removes the message, extend hides it for the delay, release makes it ready after the
-            delay, and reject applies the redelivery policy. The action dead_letter moves the message to the
-            dead-letter queue, or deletes the message if no such queue is configured.
-        delay:
-          type: string
-          pattern: *duration
-          nullable: true
-          description: Not allowed with the actions delete and dead_letter.
-    SettleResponse:
-      type: object
-      description: One entry for each settlement of the request.
-      required: [results]
-      properties:
-        results: {type: array, items: {$ref: "#/components/schemas/SettleResult"}}
-    SettleResult:
-      type: object
-      description: The result of a settlement. Error codes include bad_receipt, receipt_expired and not_in_flight.
-      properties:
-        error: {$ref: "#/components/schemas/Error"}
-    TaskRequest:
-      type: object
-      description: Options of a task.
-      additionalProperties: false
-      properties:
-        destination:
-          type: string
-          nullable: true
-          description: If omitted, each message returns to the queue from which it was dead-lettered.
-        rate:
+        shard:
+          description: The only shard that the backup can be restored into. Absent for shard 0.
           type: integer
-          minimum: 0
-          maximum: 500
-          nullable: true
-          description: Messages per second. The default is 0, which means unlimited.
-        filter: {$ref: "#/components/schemas/MessageFilter"}
-        count: {type: integer, format: int64, minimum: 1, description: Most messages to take. The default is all.}
-        delete: {type: boolean, nullable: true, description: Delete the messages. Needs a filter and no destination.}
-        dry_run: {type: boolean, nullable: true, description: Only count the messages.}
-    MessageFilter:
+      required:
+      - name
+      - path
+      - created_at
+      - bytes
       type: object
-      nullable: true
-      additionalProperties: false
-      description: >-
-        Selects messages in any state, with the conditions of a search. At least one is required. Without a filter,
-        the task moves the ready messages.
+    BackupList:
+      description: The backups of a node.
       properties:
-        id: {type: array, items: {type: string}, maxItems: 1000, nullable: true}
-        text: {type: string, nullable: true}
-        selector: {type: string, nullable: true}
-        state:
+        backups:
+          items:
+            $ref: "#/components/schemas/Backup"
           type: array
-          items: {type: string, enum: [ready, in_flight, delayed, backoff, blocked, paused, expired]}
-          nullable: true
-        group: {type: string, nullable: true}
-        older_than: {type: string, pattern: *duration, nullable: true}
-        newer_than: {type: string, pattern: *duration, nullable: true}
-        source: {type: string, nullable: true}
-        cause: {type: string, nullable: true}
-    TaskPreview:
+      required:
+      - backups
       type: object
-      description: The result of a dry run.
-      required: [matched]
-      properties:
-        matched: {type: integer, format: int64, description: Messages that the task would select now.}
-        partial: {type: boolean, description: "The count stopped after 20 seconds, so more messages may match."}
-    Task:
-      type: object
-      description: A background task that moves messages between queues, or deletes them.
-      required: [id, source, state, started_at, total, action, moved, deleted]
-      properties:
-        id: {type: string}
-        source: {type: string}
-        destination: {type: string, description: Absent if messages return to their source queues or are deleted.}
-        filtered: {type: boolean, description: The task has a filter.}
-        rate: {type: integer, description: Messages per second. Absent if unlimited.}
-        state: {type: string, enum: [running, completed, cancelling, cancelled, failed]}
-        failure:
-          type: string
-          enum: [no_destination, no_origin, destination_full, unreadable, time_over, too_large]
-          description: Why the task failed.
-        started_at: {type: string, format: date-time}
-        total: {type: integer, format: int64, description: "Ready messages when the task started. With a filter, the matches found so far."}
-        action: {type: string, enum: [move, redrive, delete]}
-        moved: {type: integer, format: int64, description: Messages moved so far.}
-        deleted: {type: integer, format: int64, description: Messages deleted so far.}
-        skipped: {type: integer, format: int64, description: Messages that have no source queue to return to.}
-        examined: {type: integer, format: int64, description: Messages examined so far.}
-        to_examine: {type: integer, format: int64, description: Messages in the source queue when the task started.}
-        expired: {type: integer, format: int64, description: Messages that expired instead of being moved.}
-    TaskList:
-      type: object
-      description: Recent tasks.
-      required: [tasks]
-      properties:
-        tasks: {type: array, items: {$ref: "#/components/schemas/Task"}}
-    TaskProgress:
-      type: object
-      description: The result of canceling a task.
-      required: [action, moved, deleted]
-      properties:
-        action: {type: string, enum: [move, redrive, delete]}
-        moved: {type: integer, format: int64, description: Messages moved so far.}
-        deleted: {type: integer, format: int64, description: Messages deleted so far.}
-    BindRequest:
-      type: object
-      description: A binding to create.
+    BackupRequest:
       additionalProperties: false
-      required: [filter, queue]
+      description: A backup to create.
+      properties:
+        name:
+          maxLength: 128
+          pattern: ^[A-Za-z0-9_-][A-Za-z0-9._-]*$
+          type: string
+      required:
+      - name
+      type: object
+    BindRequest:
+      additionalProperties: false
+      description: A binding to create.
       properties:
         filter:
-          type: string
+          description: Topic filter. A plus sign matches one level, and a final number sign matches the remaining levels.
           minLength: 1
-          description: >-
-            Topic filter. A plus sign matches one level, and a final number sign matches the remaining levels.
-        queue: {type: string, minLength: 1, description: The queue that receives the copies.}
-        selector: {type: string, nullable: true, description: JMS selector. Only matching messages are copied.}
-    Binding:
-      type: object
-      description: A rule that copies messages from matching topics to a queue.
-      required: [filter, queue, origin]
-      properties:
-        filter: {type: string, description: Topic filter.}
-        queue: {type: string}
-        origin:
           type: string
-          description: What created the binding, such as core, sqs, stomp, mqtt, admin or plugin.
-        no_local: {type: string, description: ID of a publisher whose messages are not copied.}
-        selector: {type: string, description: JMS selector.}
-    BindingList:
-      type: object
-      description: A page of bindings.
-      required: [bindings]
-      properties:
-        bindings: {type: array, items: {$ref: "#/components/schemas/Binding"}}
-        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
-    TopicRequest:
-      type: object
-      description: Messages to publish to a topic.
-      additionalProperties: false
-      required: [topic, messages]
-      properties:
-        topic: {type: string, minLength: 1, description: Levels are separated by slashes. Wildcards are not allowed.}
-        messages: {type: array, items: {$ref: "#/components/schemas/NewMessage"}, minItems: 1, maxItems: 100}
-        retain:
-          type: boolean
+        queue:
+          description: The queue that receives the copies.
+          minLength: 1
+          type: string
+        selector:
+          description: JMS selector. Only matching messages are copied.
           nullable: true
-          description: Retain the last message. If its body is empty, the retained message is deleted instead.
-    TopicResponse:
+          type: string
+      required:
+      - filter
+      - queue
       type: object
-      description: One entry for each message of the request.
-      required: [messages]
+    Binding:
+      description: A rule that copies messages from matching topics to a queue.
       properties:
-        messages: {type: array, items: {$ref: "#/components/schemas/TopicPublished"}}
-    TopicPublished:
+        filter:
+          description: Topic filter.
+          type: string
+        no_local:
+          description: ID of a publisher whose messages are not copied.
+          type: string
+        origin:
+          description: What created the binding, such as core, sqs, stomp, mqtt, admin or plugin.
+          type: string
+        queue:
+          type: string
+        selector:
+          description: JMS selector.
+          type: string
+      required:
+      - filter
+      - queue
+      - origin
       type: object
-      description: The result of publishing one message.
-      required: [id, queues]
+    BindingDefinition:
+      description: A binding of a queue to topics.
       properties:
-        id: {type: string, description: Message ID.}
-        queues: {type: integer, description: Queues that received a copy.}
-        full: {type: integer, description: Queues skipped because they were full.}
-        too_large: {type: integer, description: Queues skipped because of their message size limit.}
-    Retained:
-      type: object
-      description: The retained message of a topic.
-      required: [topic, message]
-      properties:
-        topic: {type: string}
-        message: {$ref: "#/components/schemas/Message"}
-    RetainedDeleted:
-      type: object
-      description: The result of deleting one page of retained messages.
-      required: [deleted]
-      properties:
-        deleted: {type: integer, description: "Messages that were deleted, or that would be in a dry run."}
-        next: {type: string, description: The after parameter that continues the deletion. Absent if it is complete.}
-    WatchEvent:
-      type: object
-      description: One line of a topic watch. An empty object is a heartbeat, which is sent every 5 seconds.
-      properties:
-        message: {$ref: "#/components/schemas/Message"}
-        retained: {type: boolean, description: The message was retained before the watch began.}
-        missed: {type: integer, format: int64, description: Messages that were skipped here because the client is too slow.}
-        error: {$ref: "#/components/schemas/Error"}
-    RetainedList:
-      type: object
-      description: A page of retained messages.
-      required: [retained]
-      properties:
-        retained: {type: array, items: {$ref: "#/components/schemas/Retained"}}
-        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
-    ConnectionList:
-      type: object
-      description: A page of connections.
-      required: [connections, total]
-      properties:
-        connections: {type: array, items: {$ref: "#/components/schemas/Connection"}}
-        total: {type: integer, description: Number of matching connections on all pages.}
-        missing_shards:
+        filter:
+          description: Topic filter. A plus sign matches one level, and a final number sign matches the remaining levels.
+          minLength: 1
+          type: string
+        origin:
+          description: The protocol of the client that created the binding, if a client did.
+          type: string
+        queue:
+          description: The queue that receives the copies.
+          minLength: 1
+          type: string
+        selector:
+          description: JMS selector. Only matching messages are copied.
+          type: string
+        users:
+          description: The clients whose permissions limit the binding.
+          items:
+            $ref: "#/components/schemas/StoredUser"
           type: array
-          items: {type: integer}
-          description: Shards that did not respond. Their connections are neither listed nor counted.
-        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
+      required:
+      - filter
+      - queue
+      type: object
+    BindingList:
+      description: A page of bindings.
+      properties:
+        bindings:
+          items:
+            $ref: "#/components/schemas/Binding"
+          type: array
+        next:
+          description: The after parameter for the next page. Absent on the last page.
+          type: string
+      required:
+      - bindings
+      type: object
+    Client:
+      description: A client that sends or receives messages. In a peeked message, it holds that message or its group. It is absent there if the message was received before a restart or failover.
+      properties:
+        client_id:
+          description: The first 128 characters of the client ID.
+          type: string
+        connection:
+          description: ID of the connection. Absent for SQS and this API.
+          format: int64
+          type: integer
+        protocol:
+          description: Empty if the broker or a program that embeds it is the client.
+          example: stomp
+          type: string
+        remote:
+          description: The client's address.
+          type: string
+        user:
+          type: string
+      type: object
+    Clock:
+      description: The broker time and the wall clock.
+      properties:
+        agreed:
+          description: Whether most nodes have that wall-clock time.
+          type: boolean
+        grace_until:
+          description: End of the grace period after a restore or a gap in time.
+          format: date-time
+          type: string
+        time:
+          description: The broker time, which supplies all stored times.
+          format: date-time
+          type: string
+        wall:
+          description: The wall clock. It equals the broker time if they differ by at most a second.
+          format: date-time
+          type: string
+      required:
+      - time
+      - wall
+      - agreed
+      type: object
+    ClosedConnections:
+      description: The result of closing connections.
+      properties:
+        closed:
+          description: Number of closed connections.
+          type: integer
+      required:
+      - closed
+      type: object
+    ClusterDigest:
+      description: The hash of one store.
+      properties:
+        error:
+          description: Why the hash could not be computed.
+          type: string
+        node:
+          type: string
+        sequence:
+          description: Log position of the hash.
+          format: int64
+          type: integer
+        sha256:
+          description: The hash in hexadecimal.
+          type: string
+      required:
+      - node
+      - sequence
+      type: object
+    ClusterLog:
+      description: The state of the replication log.
+      properties:
+        bytes:
+          description: Size in bytes.
+          format: int64
+          type: integer
+        commit_ms:
+          description: Shortest recent commit of the primary to a database.
+          format: double
+          type: number
+        durability:
+          description: Whether all log servers fsync each write. The value is synced, unsynced or unverified.
+          type: string
+        first:
+          description: Number of the first record.
+          format: int64
+          type: integer
+        last:
+          description: Number of the last record.
+          format: int64
+          type: integer
+        leader:
+          description: The Raft leader of the log.
+          type: string
+        max_bytes:
+          description: Size limit in bytes.
+          format: int64
+          type: integer
+        replicas:
+          description: Sorted by name.
+          items:
+            $ref: "#/components/schemas/ClusterLogReplica"
+          type: array
+      required:
+      - durability
+      - first
+      - last
+      - bytes
+      - max_bytes
+      type: object
+    ClusterLogReplica:
+      description: One copy of the replication log.
+      properties:
+        name:
+          description: Name of the node or of the external NATS server.
+          type: string
+        state:
+          enum:
+          - current
+          - behind
+          - offline
+          - unknown
+          type: string
+      required:
+      - name
+      - state
+      type: object
+    ClusterNode:
+      description: The status of one node.
+      properties:
+        addresses:
+          additionalProperties:
+            type: string
+          description: Addresses by listener name.
+          type: object
+        applied:
+          description: Number of the last log record applied to the store.
+          format: int64
+          type: integer
+        clients:
+          additionalProperties:
+            type: integer
+          description: Number of connections by protocol.
+          type: object
+        clock_offset_ms:
+          description: How far the wall clock of the node is ahead of that of most nodes.
+          format: int64
+          type: integer
+        digests:
+          additionalProperties:
+            type: string
+          description: Hashes of the settings that are not replicated, by name, for comparing nodes.
+          type: object
+        durable:
+          description: Number of the last applied record that is synced to disk.
+          format: int64
+          type: integer
+        epoch:
+          format: int64
+          type: integer
+        fsync_ms:
+          description: Shortest recent fsync, or the age of one that has not returned.
+          format: double
+          type: number
+        lag:
+          description: How many log records the node is behind the primary.
+          format: int64
+          type: integer
+        lag_ms:
+          description: How far the store is behind that of the primary.
+          format: int64
+          type: integer
+        log_member:
+          description: Whether the node stores the log. Writes need a majority of such nodes.
+          type: boolean
+        node:
+          description: Name of the node.
+          type: string
+        packet_loss:
+          description: Share of lost probes, from 0 to 1.
+          format: double
+          type: number
+        reachable:
+          type: boolean
+        relay:
+          description: Whether a standby reaches the primary.
+          enum:
+          - ok
+          - failing
+          type: string
+        role:
+          description: Role of the node, such as primary, paused, standby, witness or starting.
+          type: string
+        round_trip_ms:
+          description: Shortest recent round trip to the nearest log replica on another machine.
+          format: double
+          type: number
+        secrets:
+          description: Fingerprints of the accepted cluster secrets. The node uses the first one.
+          items:
+            type: string
+          type: array
+        slow:
+          description: The slow parts of the node.
+          items:
+            enum:
+            - disk
+            - network
+            - lag
+            type: string
+          type: array
+        store:
+          enum:
+          - ok
+          - damaged
+          - diverged
+          - closed
+          type: string
+        version:
+          type: string
+        warning:
+          description: The most severe problem of the node.
+          type: string
+      required:
+      - node
+      - role
+      - epoch
+      - applied
+      - durable
+      - lag
+      - reachable
+      - log_member
+      - clock_offset_ms
+      type: object
+    ClusterStatus:
+      description: The cluster as one node sees it.
+      properties:
+        epoch:
+          description: Increases each time a broker becomes the primary.
+          format: int64
+          type: integer
+        failures_tolerated:
+          description: Additional node failures that the cluster can survive in the worst case.
+          type: integer
+        features:
+          description: Additions to the cluster protocol that every node supports. Absent while any node is unreachable.
+          items:
+            type: string
+          type: array
+        generation:
+          description: Increases each time a reseed replaces the log.
+          format: int64
+          type: integer
+        log:
+          $ref: "#/components/schemas/ClusterLog"
+        node:
+          description: The reporting node.
+          type: string
+        nodes:
+          description: Sorted by name.
+          items:
+            $ref: "#/components/schemas/ClusterNode"
+          type: array
+        primary:
+          description: Name of the primary. Absent if unknown.
+          type: string
+        problems:
+          description: Current problems. Empty if the cluster is healthy.
+          items:
+            type: string
+          type: array
+        role:
+          description: Role of the reporting node, such as primary, standby, witness or starting.
+          type: string
+        shard:
+          description: Shard of the reporting node. The other fields describe only this shard.
+          type: integer
+        shards:
+          description: Number of shards whose nodes the reporting node has discovered.
+          type: integer
+        time_offset_ms:
+          description: How far the broker time is ahead of the wall clocks. Absent within a second.
+          format: int64
+          type: integer
+        warnings:
+          description: What needs attention although it does not reduce availability.
+          items:
+            type: string
+          type: array
+      required:
+      - node
+      - role
+      - epoch
+      - generation
+      - log
+      - nodes
+      - problems
+      - failures_tolerated
+      type: object
+    ClusterVerify:
+      description: The result of comparing the stores of the brokers.
+      properties:
+        equal:
+          type: boolean
+        nodes:
+          items:
+            $ref: "#/components/schemas/ClusterDigest"
+          type: array
+        sequence:
+          description: Log position of the comparison.
+          format: int64
+          type: integer
+      required:
+      - sequence
+      - equal
+      - nodes
+      type: object
     Connection:
-      type: object
       description: A client connection.
-      required: [id, protocol, remote, subscriptions, unacked, connected_at, consumers, traffic]
       properties:
-        id: {type: integer, format: int64}
-        protocol: {type: string, example: stomp}
-        user: {type: string}
-        client_id: {type: string}
-        remote: {type: string, description: Address and port of the client.}
-        shard: {type: integer, description: The shard whose primary serves the connection. Absent with one shard.}
-        subscriptions: {type: integer, description: Number of subscriptions.}
-        unacked: {type: integer, description: Number of unacknowledged messages.}
-        connected_at: {type: string, format: date-time}
+        client_id:
+          type: string
+        connected_at:
+          format: date-time
+          type: string
         consumers:
-          type: array
-          items: {$ref: "#/components/schemas/Consumer"}
           description: The subscriptions. In a list of connections, at most 20 are included.
-        version: {type: string, description: "Version of the protocol. For SQS, JSON or Query.", example: "1.2"}
-        tls: {$ref: "#/components/schemas/ConnectionTLS"}
-        traffic: {$ref: "#/components/schemas/ConnectionTraffic"}
+          items:
+            $ref: "#/components/schemas/Consumer"
+          type: array
+        id:
+          format: int64
+          type: integer
+        protocol:
+          description: Name of the frontend.
+          example: stomp
+          type: string
+        remote:
+          description: Address and port of the client.
+          type: string
+        shard:
+          description: The shard whose primary serves the connection. Absent with one shard.
+          type: integer
+        subscriptions:
+          description: Number of subscriptions.
+          type: integer
+        tls:
+          $ref: "#/components/schemas/ConnectionTLS"
+        traffic:
+          $ref: "#/components/schemas/ConnectionTraffic"
+        unacked:
+          description: Number of unacknowledged messages.
+          type: integer
+        user:
+          type: string
+        version:
+          description: Version of the protocol. For SQS, JSON or Query.
+          example: "1.2"
+          type: string
+      required:
+      - id
+      - protocol
+      - remote
+      - subscriptions
+      - unacked
+      - connected_at
+      - consumers
+      - traffic
+      type: object
+    ConnectionList:
+      description: A page of connections.
+      properties:
+        connections:
+          items:
+            $ref: "#/components/schemas/Connection"
+          type: array
+        missing_shards:
+          description: Shards that did not respond. Their connections are neither listed nor counted.
+          items:
+            type: integer
+          type: array
+        next:
+          description: The after parameter for the next page. Absent on the last page.
+          type: string
+        total:
+          description: Number of matching connections on all pages.
+          type: integer
+      required:
+      - connections
+      - total
+      type: object
     ConnectionTLS:
-      type: object
       description: The TLS session of a client. Absent without TLS.
-      required: [version, cipher]
       properties:
-        version: {type: string, example: TLS 1.3}
-        cipher: {type: string}
-        subject: {type: string, description: Subject of the verified client certificate.}
+        cipher:
+          type: string
+        subject:
+          description: Subject of the verified client certificate.
+          type: string
+        version:
+          example: TLS 1.3
+          type: string
+      required:
+      - version
+      - cipher
+      type: object
     ConnectionTraffic:
-      type: object
       description: Counts for the whole connection since it was opened. Rates are per second, over the last 10 to 20 seconds.
-      required: [received, refused, delivered, acknowledged, rejected, errors, bytes_in, bytes_out, received_rate, delivered_rate, bytes_in_rate, bytes_out_rate]
       properties:
-        received: {type: integer, format: int64, description: "Messages that the client sent, including refused ones."}
-        refused: {type: integer, format: int64, description: "Received messages that the broker did not accept."}
-        delivered: {type: integer, format: int64, description: "Messages sent to the client."}
-        acknowledged: {type: integer, format: int64, description: "Deliveries that were acknowledged or needed no acknowledgement."}
-        rejected: {type: integer, format: int64, description: "Deliveries that the client returned or gave up on."}
-        errors: {type: integer, format: int64, description: "Errors reported to the client."}
-        bytes_in: {type: integer, format: int64, description: "Bytes read from the client."}
-        bytes_out: {type: integer, format: int64, description: "Bytes written to the client."}
-        received_rate: {type: number}
-        delivered_rate: {type: number}
-        bytes_in_rate: {type: number}
-        bytes_out_rate: {type: number}
-    TraceLine:
+        acknowledged:
+          description: Deliveries that were acknowledged or needed no acknowledgement.
+          format: int64
+          type: integer
+        bytes_in:
+          description: Bytes read from the client.
+          format: int64
+          type: integer
+        bytes_in_rate:
+          format: double
+          type: number
+        bytes_out:
+          description: Bytes written to the client.
+          format: int64
+          type: integer
+        bytes_out_rate:
+          format: double
+          type: number
+        delivered:
+          description: Messages sent to the client.
+          format: int64
+          type: integer
+        delivered_rate:
+          format: double
+          type: number
+        errors:
+          description: Errors reported to the client.
+          format: int64
+          type: integer
+        received:
+          description: Messages that the client sent, including refused ones.
+          format: int64
+          type: integer
+        received_rate:
+          format: double
+          type: number
+        refused:
+          description: Received messages that the broker did not accept.
+          format: int64
+          type: integer
+        rejected:
+          description: Deliveries that the client returned or gave up on.
+          format: int64
+          type: integer
+      required:
+      - received
+      - refused
+      - delivered
+      - acknowledged
+      - rejected
+      - errors
+      - bytes_in
+      - bytes_out
+      - received_rate
+      - delivered_rate
+      - bytes_in_rate
+      - bytes_out_rate
       type: object
-      description: One line of a connection trace. An empty object is a heartbeat, which is sent every 5 seconds.
+    ConnectionUsage:
+      description: The number of open client connections.
       properties:
-        event: {$ref: "#/components/schemas/TraceEvent"}
-        missed: {type: integer, format: int64, description: Events that were dropped here because the reader is too slow.}
-        shard: {type: integer, description: The shard that serves the client. Absent with one shard.}
-        notice: {type: string, description: Says that a shard has become unavailable or is traced again.}
-        done: {type: boolean, description: The duration has elapsed or the selected connection has ended.}
-        error: {$ref: "#/components/schemas/Error"}
-    TraceEvent:
+        by_protocol:
+          additionalProperties:
+            type: integer
+          description: Protocols without connections are omitted.
+          type: object
+        total:
+          type: integer
+      required:
+      - total
+      - by_protocol
       type: object
-      description: Something that a client did, or that happened to it.
-      required: [kind, at, protocol, remote]
+    Consumer:
+      description: A subscription or a waiting receive request.
+      properties:
+        acked_at:
+          description: When the consumer last acknowledged or rejected a message.
+          format: date-time
+          type: string
+        at_limit:
+          description: The consumer gets no more messages until it acknowledges some or asks for more.
+          type: boolean
+        prefetch:
+          description: Maximum number of unacknowledged messages.
+          type: integer
+        queue:
+          type: string
+        selector:
+          type: string
+        stalled:
+          description: The consumer gets no more messages until it reads those already sent.
+          type: boolean
+        topic:
+          description: Topic filter.
+          type: string
+        unacked:
+          description: Number of unacknowledged messages.
+          type: integer
+      required:
+      - queue
+      - unacked
+      type: object
+    CreateQueueRequest:
+      additionalProperties: false
+      description: A queue to create. The response of getQueue is a valid request, and creates a queue with the same settings and defaults.
+      properties:
+        consumers:
+          description: Ignored.
+          nullable: true
+          type: integer
+        created_at:
+          description: Ignored.
+          format: date-time
+          nullable: true
+          type: string
+        dead_letter_sources:
+          description: Ignored.
+          items:
+            type: string
+          nullable: true
+          type: array
+        effective_settings:
+          description: The values whose origin is default become the defaults of the new queue.
+          nullable: true
+          type: object
+        internal:
+          description: Ignored.
+          nullable: true
+          type: boolean
+        kind:
+          description: Ignored.
+          nullable: true
+          type: string
+        modified_at:
+          description: Ignored.
+          format: date-time
+          nullable: true
+          type: string
+        name:
+          description: Up to 256 bytes of UTF-8. A name that ends in .fifo creates a FIFO queue.
+          maxLength: 256
+          minLength: 1
+          type: string
+        origins:
+          additionalProperties:
+            type: string
+          description: See effective_settings.
+          nullable: true
+          type: object
+        overridden:
+          additionalProperties:
+            type: string
+          description: Ignored.
+          nullable: true
+          type: object
+        paused_at:
+          description: Ignored.
+          format: date-time
+          nullable: true
+          type: string
+        placement:
+          description: Ignored.
+          nullable: true
+          type: object
+        settings:
+          $ref: "#/components/schemas/QueueSettingsUpdate"
+        stats:
+          description: Ignored.
+          nullable: true
+          type: object
+      required:
+      - name
+      type: object
+    DeadLetter:
+      description: Why and from which queue a message was dead-lettered.
+      properties:
+        at:
+          format: date-time
+          type: string
+        reason:
+          enum:
+          - max_receives
+          - expired
+          - rejected
+          type: string
+        source:
+          description: Name of the source queue.
+          type: string
+      required:
+      - source
+      - reason
+      - at
+      type: object
+    DeadLetterQueue:
+      description: A dead-letter queue.
+      properties:
+        missing:
+          description: The queue is configured as a dead-letter queue but does not exist.
+          type: boolean
+        more_sources:
+          description: The list of sources is truncated.
+          type: boolean
+        name:
+          type: string
+        sources:
+          description: Queues that use this dead-letter queue.
+          items:
+            type: string
+          maxItems: 10
+          type: array
+        stats:
+          $ref: "#/components/schemas/Stats"
+      required:
+      - name
+      - stats
+      - sources
+      type: object
+    DeadLetters:
+      description: A page of dead-letter queues.
+      properties:
+        next:
+          description: The after parameter for the next page. Absent on the last page.
+          type: string
+        queues:
+          items:
+            $ref: "#/components/schemas/DeadLetterQueue"
+          type: array
+      required:
+      - queues
+      type: object
+    DefinitionsFile:
+      description: Everything but messages and secrets.
+      properties:
+        access_keys:
+          description: Their IDs.
+          items:
+            type: string
+          type: array
+        bindings:
+          items:
+            $ref: "#/components/schemas/BindingDefinition"
+          type: array
+        key_users:
+          additionalProperties:
+            type: string
+          description: The users of the access keys, by ID. The default is the ID.
+          type: object
+        permissions:
+          items:
+            $ref: "#/components/schemas/Permission"
+          type: array
+        plugins:
+          additionalProperties:
+            items:
+              type: object
+            type: array
+          description: The objects of each plugin, such as the topics of sns.
+          type: object
+        policies:
+          items:
+            $ref: "#/components/schemas/Policy"
+          type: array
+        queues:
+          items:
+            $ref: "#/components/schemas/QueueDefinition"
+          type: array
+        quotas:
+          items:
+            $ref: "#/components/schemas/Quota"
+          type: array
+        users:
+          items:
+            $ref: "#/components/schemas/User"
+          type: array
+        version:
+          enum:
+          - 1
+          type: integer
+      required:
+      - version
+      type: object
+    DiscardEstimate:
+      description: How many stored messages a request would discard.
+      properties:
+        messages:
+          format: int64
+          type: integer
+        partial:
+          description: Some messages could not be counted, for example on an unreachable shard.
+          type: boolean
+        queues:
+          description: The 20 queues that lose the most.
+          items:
+            $ref: "#/components/schemas/Loss"
+          type: array
+      required:
+      - messages
+      - queues
+      type: object
+    DiskUsage:
+      description: The store and the disk that holds it. All sizes are in bytes.
+      properties:
+        free_bytes:
+          format: int64
+          type: integer
+        full:
+          description: Producers are refused because the disk or the store is full.
+          type: boolean
+        limit_bytes:
+          description: The storage.max_size setting, or 0 for unlimited.
+          format: int64
+          type: integer
+        store_bytes:
+          format: int64
+          type: integer
+        total_bytes:
+          format: int64
+          type: integer
+      required:
+      - store_bytes
+      - free_bytes
+      - total_bytes
+      - limit_bytes
+      - full
+      type: object
+    Error:
+      description: A failure.
+      properties:
+        code:
+          description: A stable identifier, such as no_queue.
+          type: string
+        message:
+          description: An explanation for people. The text can change.
+          type: string
+      required:
+      - code
+      - message
+      type: object
+    ErrorResponse:
+      description: The body of an error response.
+      example:
+        error:
+          code: no_queue
+          message: "queue does not exist: orders"
+      properties:
+        error:
+          $ref: "#/components/schemas/Error"
+      required:
+      - error
+      type: object
+    EstimateRequest:
+      description: Settings whose effect is estimated.
+      properties:
+        policies:
+          description: All policies, in order of precedence.
+          items:
+            $ref: "#/components/schemas/Policy"
+          type: array
+        queues:
+          description: Changed settings of existing queues.
+          items:
+            $ref: "#/components/schemas/QueueDefinition"
+          type: array
+      required:
+      - policies
+      type: object
+    Explanation:
+      description: Why the messages of a queue are not moving.
+      properties:
+        expires_at:
+          description: When a message at the front of the queue expires.
+          format: date-time
+          type: string
+        findings:
+          description: At least one, the most important first.
+          items:
+            $ref: "#/components/schemas/Finding"
+          type: array
+        pollers:
+          description: The last client that polled, and up to five polling clients per shard that have messages in flight.
+          items:
+            $ref: "#/components/schemas/Poller"
+          type: array
+        producers:
+          description: Up to five producers in the period that traffic covers, the largest first.
+          items:
+            $ref: "#/components/schemas/Producer"
+          type: array
+        traffic:
+          $ref: "#/components/schemas/RecentTraffic"
+      required:
+      - findings
+      - pollers
+      - producers
+      type: object
+    ExportList:
+      description: A page of exported messages.
+      properties:
+        damaged:
+          description: How many corrupt messages were skipped for this page.
+          type: integer
+        examined:
+          description: How many messages were tested for this page.
+          type: integer
+        messages:
+          items:
+            $ref: "#/components/schemas/ExportedMessage"
+          type: array
+        next:
+          description: The after parameter for the next page. Absent on the last page.
+          type: string
+      required:
+      - messages
+      type: object
+    ExportedAttribute:
+      description: A user attribute, or data that a protocol keeps with a message. Set either value or value_base64.
       properties:
         kind:
+          description: Absent for a user attribute.
+          enum:
+          - system
+          - property
           type: string
-          enum: [login, login_failed, subscribe, unsubscribe, refused, disconnect, publish, deliver, acknowledge, extend, release, reject, commit, rollback, request]
-        queue: {type: string}
-        topic: {type: string, description: Topic or topic filter.}
-        message_id: {type: string}
-        sequence: {type: string, description: A number that is the same in a delivery and in its settlement.}
-        bytes: {type: integer, description: Size of the body.}
-        detail: {type: string}
-        reason: {type: string, description: Why the operation failed or the connection ended.}
-        at: {type: string, format: date-time}
-        connection: {type: integer, format: int64, description: Absent before the login.}
-        protocol: {type: string}
-        user: {type: string}
-        client_id: {type: string}
-        remote: {type: string}
-    Consumer:
+        name:
+          $ref: "#/components/schemas/RawText"
+        type:
+          $ref: "#/components/schemas/RawText"
+        value:
+          type: string
+        value_base64:
+          format: byte
+          type: string
+      required:
+      - name
       type: object
-      description: A subscription or a waiting receive request.
-      required: [queue, unacked]
+    ExportedMessage:
+      additionalProperties: false
+      description: A message with all its stored properties. Set either body or body_base64.
       properties:
-        topic: {type: string, description: Topic filter.}
-        queue: {type: string}
-        prefetch: {type: integer, description: Maximum number of unacknowledged messages.}
-        unacked: {type: integer, description: Number of unacknowledged messages.}
-        at_limit: {type: boolean, description: The consumer gets no more messages until it acknowledges some or asks for more.}
-        stalled: {type: boolean, description: The consumer gets no more messages until it reads those already sent.}
-        acked_at: {type: string, format: date-time, description: When the consumer last acknowledged or rejected a message.}
-        selector: {type: string}
-    Client:
-      type: object
-      description: >-
-        A client that sends or receives messages. In a peeked message, it holds that message or its group. It is absent there if
-        the message was received before a restart or failover.
-      properties:
-        connection: {type: integer, format: int64, description: ID of the connection. Absent for SQS and this API.}
-        protocol: {type: string, example: stomp}
-        user: {type: string}
-        client_id: {type: string, description: The first 128 characters of the client ID.}
-        remote: {type: string, description: The client's address.}
-    Explanation:
-      type: object
-      description: Why the messages of a queue are not moving.
-      required: [findings, pollers, producers]
-      properties:
-        findings: {type: array, items: {$ref: "#/components/schemas/Finding"}, description: "At least one, the most important first."}
-        pollers:
+        attributes:
+          items:
+            $ref: "#/components/schemas/ExportedAttribute"
           type: array
-          items: {$ref: "#/components/schemas/Poller"}
-          description: The last client that polled, and up to five polling clients per shard that have messages in flight.
-        expires_at: {type: string, format: date-time, description: When a message at the front of the queue expires.}
-        traffic: {$ref: "#/components/schemas/RecentTraffic"}
-        producers:
+        body:
+          type: string
+        body_base64:
+          format: byte
+          type: string
+        content_type:
+          $ref: "#/components/schemas/RawText"
+        dead_letter:
+          $ref: "#/components/schemas/DeadLetter"
+        dedup_id:
+          $ref: "#/components/schemas/RawText"
+        delay:
+          description: The delay that remained at the time of the export.
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          type: string
+        enqueued_at:
+          description: An imported message gets a new enqueue time.
+          format: date-time
+          type: string
+        expires_at:
+          format: date-time
+          type: string
+        group:
+          $ref: "#/components/schemas/RawText"
+        id:
+          description: Message ID. An import generates one if it is absent.
+          type: string
+        prior_receives:
+          description: Receives before the message was dead-lettered.
+          format: int64
+          type: integer
+        priority:
+          maximum: 9
+          minimum: 0
+          type: integer
+        protocol:
+          description: The protocol that published the message, which gives the attributes their meaning.
+          enum:
+          - core
+          - sqs
+          - stomp
+          - mqtt
+          - admin
+          - openwire
+          - amqp
+          - plugin
+          type: string
+        state:
+          description: The state at the time of the export. An import ignores it.
+          type: string
+        topic:
+          description: The topic to which the message was published.
+          type: string
+      type: object
+    Failure:
+      description: A group of messages with the same source queue and failure cause.
+      properties:
+        cause:
+          description: The value of the parameter cause that finds these messages.
+          type: string
+        explanation:
+          description: What the consumer said about the failure.
+          type: string
+        last:
+          description: When the latest of these messages was dead-lettered.
+          format: date-time
+          type: string
+        messages:
+          type: integer
+        reason:
+          description: One of max_receives, expired and rejected. Empty if source is empty.
+          type: string
+        source:
+          description: Empty for messages that were sent directly to the dead-letter queue.
+          type: string
+      required:
+      - source
+      - reason
+      - cause
+      - messages
+      type: object
+    FailureList:
+      description: A part of the messages of a queue, counted by source queue and failure cause.
+      properties:
+        damaged:
+          description: How many corrupt messages were skipped for this page.
+          type: integer
+        examined:
+          description: How many messages were tested for this page.
+          type: integer
+        failures:
+          description: The largest group comes first.
+          items:
+            $ref: "#/components/schemas/Failure"
           type: array
-          items: {$ref: "#/components/schemas/Producer"}
-          description: Up to five producers in the period that traffic covers, the largest first.
-    RecentTraffic:
+        messages:
+          type: integer
+        next:
+          description: The after parameter for the next page. Absent on the last page.
+          type: string
+      required:
+      - messages
+      - failures
       type: object
-      description: The recent rates of a queue, in messages per second.
-      required: [seconds, published, acknowledged]
-      properties:
-        seconds: {type: number, description: The period that the rates cover.}
-        published: {type: number}
-        acknowledged: {type: number}
-        drain_seconds: {type: number, description: Estimated time until the backlog is gone. Absent unless it is shrinking.}
-    Producer:
-      type: object
-      description: >-
-        A source of a queue's messages. A client whose address has no port stands for several connections of one user and
-        host. Without a client or a queue, the source is the broker itself.
-      required: [rate]
-      properties:
-        client: {$ref: "#/components/schemas/Client"}
-        queue: {type: string, description: The queue from which messages were dead-lettered or moved.}
-        rate: {type: number, description: Messages per second. A lower bound if the queue has more than eight producers.}
     Finding:
-      type: object
       description: One reason why messages are not moving.
-      required: [code, text]
+      properties:
+        advice:
+          description: What to do.
+          type: string
+        code:
+          description: A stable code. It is ok if nothing is wrong, and in_flight for a finding that names who holds messages. The others are deliveries_failing, backlog_growing, backlog_draining, stalled, forward_target_missing, paused, shard_unreachable, no_consumer, dead_letters, session_offline, prefetch_limit, consumer_not_reading, exclusive_consumer, consumer_priority, in_flight_limit, lookahead_exhausted, selector_no_match, group_blocked, group_assigned, group_selector_mismatch, more_groups, backoff, delayed, queue_full and producers_blocked. Plugins add their own, such as bridge_blocked and bridge_disconnected. More may be added.
+          example: group_blocked
+          type: string
+        command:
+          description: A command that follows the advice.
+          type: string
+        consumer:
+          description: True if the finding is about a plugin that normally consumes the queue, such as a bridge link.
+          type: boolean
+        text:
+          description: What the broker has found. The wording may change.
+          type: string
+      required:
+      - code
+      - text
+      type: object
+    HandoverRequest:
+      additionalProperties: false
+      description: The target of a handover.
+      properties:
+        to:
+          description: Name of the new primary. If omitted, any standby may be chosen.
+          nullable: true
+          type: string
+      type: object
+    Identity:
+      description: The identity of the client.
+      properties:
+        csrf_token:
+          description: The value for the X-CSRF-Token header. Present only in a console session.
+          type: string
+        role:
+          enum:
+          - monitor
+          - operator
+          - admin
+          type: string
+        user:
+          description: Empty if authentication is off.
+          type: string
+      required:
+      - user
+      - role
+      type: object
+    ImportResult:
+      description: What became of the lines of an import, which are numbered from 1.
+      properties:
+        duplicates:
+          description: Lines that deduplication kept out of the queue.
+          items:
+            type: integer
+          type: array
+        error:
+          $ref: "#/components/schemas/Error"
+        expired:
+          description: Imported lines whose expiry time has passed.
+          items:
+            type: integer
+          type: array
+        failed_line:
+          description: The line that has the error. It and later lines were not imported.
+          type: integer
+        imported:
+          description: Number of messages that were added.
+          type: integer
+      required:
+      - imported
+      type: object
+    Imported:
+      description: The result of an import.
+      properties:
+        changes:
+          items:
+            type: string
+          type: array
+        discards:
+          $ref: "#/components/schemas/DiscardEstimate"
+        effects:
+          description: What the change stops, turns on or locks out.
+          items:
+            type: string
+          type: array
+        new_access_keys:
+          description: The access keys that get a generated secret.
+          items:
+            type: string
+          type: array
+        new_users:
+          description: The users that get a generated password. A dry run lists them too.
+          items:
+            type: string
+          type: array
+        passwords:
+          additionalProperties:
+            type: string
+          description: The generated passwords of new users. No later response contains them.
+          type: object
+        pending_nodes:
+          description: Nodes that have not applied it yet.
+          items:
+            type: string
+          type: array
+        pending_shards:
+          description: Shards that have not applied the change yet. They do so once they are reachable.
+          items:
+            type: integer
+          type: array
+        secrets:
+          additionalProperties:
+            type: string
+          description: The generated secrets of new access keys.
+          type: object
+        warnings:
+          items:
+            type: string
+          type: array
+      required:
+      - pending_shards
+      - pending_nodes
+      - warnings
+      - changes
+      type: object
+    LoginRequest:
+      additionalProperties: false
+      description: Credentials. To log in with a token, send it as the password without a user.
+      properties:
+        password:
+          format: password
+          nullable: true
+          type: string
+        user:
+          nullable: true
+          type: string
+      type: object
+    Loss:
+      description: What one queue would lose.
+      properties:
+        messages:
+          format: int64
+          type: integer
+        queue:
+          type: string
+        setting:
+          description: The setting that discards the most.
+          example: retention
+          type: string
+      required:
+      - queue
+      - setting
+      - messages
+      type: object
+    MemoryUsage:
+      description: The memory of the broker process. All sizes are in bytes.
+      properties:
+        alarm:
+          description: Producers are refused because memory is low.
+          type: boolean
+        connection_bytes:
+          description: Estimated memory that client connections hold.
+          format: int64
+          type: integer
+        connection_limit_bytes:
+          description: Memory that all connections together may hold.
+          format: int64
+          type: integer
+        limit_bytes:
+          format: int64
+          type: integer
+        resident_bytes:
+          format: int64
+          type: integer
+      required:
+      - resident_bytes
+      - limit_bytes
+      - connection_bytes
+      - connection_limit_bytes
+      - alarm
+      type: object
+    Message:
+      description: A received, peeked or retained message.
+      properties:
+        attributes:
+          items:
+            $ref: "#/components/schemas/Attribute"
+          type: array
+        blocked_by:
+          description: ID of the earlier message that a blocked message waits for. Absent if it waits for its group's consumer.
+          type: string
+        body:
+          description: The body, if it is valid UTF-8 and not empty.
+          example: hello
+          type: string
+        body_base64:
+          description: The body, if it is not valid UTF-8, or exceeds 16 MiB and has control characters.
+          format: byte
+          type: string
+        content_type:
+          description: MIME type of the body.
+          type: string
+        dead_letter:
+          $ref: "#/components/schemas/DeadLetter"
+        dedup_id:
+          description: Deduplication ID.
+          type: string
+        enqueued_at:
+          format: date-time
+          type: string
+        expires_at:
+          description: The end of the TTL or of the queue's retention, whichever is first.
+          format: date-time
+          type: string
+        first_received:
+          format: date-time
+          type: string
+        group:
+          description: Message group.
+          type: string
+        id:
+          description: Message ID.
+          type: string
+        priority:
+          maximum: 9
+          minimum: 0
+          type: integer
+        receipt:
+          description: The receipt handle for settleMessages.
+          type: string
+        received_at:
+          description: When the receiver got this message, or the one that blocks it.
+          format: date-time
+          type: string
+        receiver:
+          $ref: "#/components/schemas/Client"
+        receives:
+          description: How often the message has been received.
+          format: int64
+          type: integer
+        redelivered:
+          description: The message was delivered before. Only receiveMessages sets this field.
+          type: boolean
+        sequence:
+          description: Sequence number of the message. It is a string because it exceeds 2^53.
+          pattern: ^[0-9]+$
+          type: string
+        state:
+          description: Only peekMessages sets this field.
+          enum:
+          - ready
+          - in_flight
+          - delayed
+          - backoff
+          - blocked
+          - paused
+          - expired
+          type: string
+        topic:
+          description: The topic to which the message was published.
+          type: string
+        visible_at:
+          description: When a delayed or in-flight message becomes available. Only peekMessages sets this field.
+          format: date-time
+          type: string
+      required:
+      - id
+      - sequence
+      - priority
+      - enqueued_at
+      - receives
+      type: object
+    MessageFilter:
+      additionalProperties: false
+      description: The conditions of a search, which select messages in any state. At least one is required. Without a filter, the task moves the ready messages.
+      nullable: true
+      properties:
+        cause:
+          nullable: true
+          type: string
+        group:
+          nullable: true
+          type: string
+        id:
+          items:
+            type: string
+          maxItems: 1000
+          nullable: true
+          type: array
+        newer_than:
+          nullable: true
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          type: string
+        older_than:
+          nullable: true
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          type: string
+        selector:
+          nullable: true
+          type: string
+        source:
+          nullable: true
+          type: string
+        state:
+          items:
+            enum:
+            - ready
+            - in_flight
+            - delayed
+            - backoff
+            - blocked
+            - paused
+            - expired
+            type: string
+          nullable: true
+          type: array
+        text:
+          nullable: true
+          type: string
+      type: object
+    MessageList:
+      description: A list of messages. The broker shortens the list if the bodies are large.
+      properties:
+        damaged:
+          description: How many corrupt messages were skipped for this page.
+          type: integer
+        examined:
+          description: How many messages peekMessages tested for this page.
+          type: integer
+        messages:
+          items:
+            $ref: "#/components/schemas/Message"
+          type: array
+        next:
+          description: The after parameter for the next page. Absent on the last page.
+          type: string
+      required:
+      - messages
+      type: object
+    NewAccessKey:
+      description: An access key to add.
+      properties:
+        id:
+          example: orders-api
+          type: string
+        replace:
+          description: Change the secret if the key exists.
+          type: boolean
+        secret:
+          description: Generated if omitted.
+          type: string
+        user:
+          description: The user to whom the key belongs. Defaults to that of the replaced key, or else to the ID.
+          type: string
+      required:
+      - id
+      type: object
+    NewMessage:
+      additionalProperties: false
+      description: A message to send. Set either body or body_base64. The body is limited by max_message_size, which is 16 MiB by default.
+      properties:
+        attributes:
+          items:
+            $ref: "#/components/schemas/Attribute"
+          nullable: true
+          type: array
+        body:
+          description: The body as text.
+          nullable: true
+          type: string
+        body_base64:
+          description: The body as binary data.
+          format: byte
+          nullable: true
+          type: string
+        content_type:
+          description: MIME type of the body.
+          nullable: true
+          type: string
+        dedup_id:
+          description: Deduplication ID. Only FIFO queues accept it.
+          nullable: true
+          type: string
+        delay:
+          description: Delivery delay, up to 365d. Defaults to the delay of the queue. FIFO and memory queues reject it.
+          nullable: true
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          type: string
+        group:
+          description: Message group, up to 256 bytes. FIFO queues require it.
+          maxLength: 256
+          nullable: true
+          type: string
+        priority:
+          default: 4
+          description: Priority queues deliver higher values first.
+          maximum: 9
+          minimum: 0
+          nullable: true
+          type: integer
+        ttl:
+          description: Time to live.
+          nullable: true
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          type: string
+      type: object
+    NewUser:
+      description: A user to add.
+      properties:
+        name:
+          example: lamp-7
+          type: string
+        password:
+          description: Generated if omitted.
+          type: string
+        role:
+          enum:
+          - monitor
+          - operator
+          - admin
+          - none
+          type: string
+        rules:
+          description: Lines of an ACL file.
+          items:
+            type: string
+          type: array
+      required:
+      - name
+      type: object
+    Node:
+      additionalProperties: true
+      description: A node. Each additional property holds the settings that clients need for the plugin with that name.
+      properties:
+        ack:
+          description: The cluster.ack setting.
+          type: string
+        listeners:
+          additionalProperties:
+            type: string
+          description: Addresses by listener name.
+          type: object
+        name:
+          description: Name in the cluster. Absent on a standalone node.
+          type: string
+        shared_storage:
+          description: Whether the node is the primary on a shared data directory.
+          type: boolean
+        users:
+          description: Whether an authentication plugin is configured.
+          type: boolean
+        version:
+          type: string
+        warnings:
+          description: What needs attention on this node.
+          items:
+            type: string
+          type: array
+      required:
+      - version
+      - listeners
+      - users
+      type: object
+    NodeHistory:
+      description: The samples of the last hour.
+      properties:
+        interval_seconds:
+          description: Seconds between samples.
+          example: 10
+          type: integer
+        samples:
+          description: The oldest sample comes first.
+          items:
+            $ref: "#/components/schemas/NodeSample"
+          type: array
+        shard:
+          description: If the cluster has several shards, the only shard that the samples cover.
+          type: integer
+      required:
+      - interval_seconds
+      - samples
+      type: object
+    NodeSample:
+      description: One sample of the history of a node.
+      properties:
+        acknowledged:
+          description: Messages per second since the previous sample.
+          format: double
+          type: number
+        connections:
+          description: Open client connections.
+          type: integer
+        delivered:
+          description: Messages per second since the previous sample.
+          format: double
+          type: number
+        disk_bytes:
+          description: Size of the store in bytes, or 0 if the node stores nothing on disk.
+          format: int64
+          type: integer
+        memory_bytes:
+          description: Resident memory of the process in bytes.
+          format: int64
+          type: integer
+        messages:
+          description: Stored messages.
+          format: int64
+          type: integer
+        published:
+          description: Messages per second since the previous sample.
+          format: double
+          type: number
+        time:
+          format: date-time
+          type: string
+      required:
+      - time
+      - messages
+      - published
+      - delivered
+      - acknowledged
+      - connections
+      - memory_bytes
+      - disk_bytes
+      type: object
+    OIDCFinishRequest:
+      additionalProperties: false
+      description: The query parameters that the provider added to the URL of the console.
       properties:
         code:
           type: string
-          example: group_blocked
-          description: >-
-            A stable code. It is ok if nothing is wrong, and in_flight for a finding that names who holds messages. The
-            others are deliveries_failing, backlog_growing, backlog_draining, stalled, forward_target_missing,
-            paused, shard_unreachable, no_consumer, dead_letters, session_offline, prefetch_limit,
-            consumer_not_reading, exclusive_consumer, consumer_priority, in_flight_limit, lookahead_exhausted,
-            selector_no_match, group_blocked, group_assigned, group_selector_mismatch, more_groups, backoff, delayed, queue_full and
-            producers_blocked. Plugins add their own, such as bridge_blocked and bridge_disconnected. More may be added.
-        text: {type: string, description: What the broker has found. The wording may change.}
-        advice: {type: string, description: What to do.}
-        command: {type: string, description: A command that follows the advice.}
-        consumer: {type: boolean, description: 'True if the finding is about a plugin that normally consumes the queue, such as a bridge link.'}
-    Poller:
-      type: object
-      description: A client that receives messages without a subscription, over SQS or this API.
-      required: [receiver, in_flight]
-      properties:
-        receiver: {$ref: "#/components/schemas/Client"}
-        in_flight: {type: integer}
-        holding_since: {type: string, format: date-time, description: When it received the oldest of those messages.}
-        polled_at: {type: string, format: date-time, description: Set only for the client that asked for messages last.}
-    ClosedConnections:
-      type: object
-      description: The result of closing connections.
-      required: [closed]
-      properties:
-        closed: {type: integer, description: Number of closed connections.}
-    SessionList:
-      type: object
-      description: A page of sessions.
-      required: [sessions]
-      properties:
-        sessions: {type: array, items: {$ref: "#/components/schemas/Session"}}
-        next: {type: string, description: The after parameter for the next page. Absent on the last page.}
-    Session:
-      type: object
-      description: A persistent session or a durable subscription.
-      required: [id, protocol, connected, subscriptions, topics, messages, unacked]
-      properties:
-        id: {type: string, description: "If the session has an internal queue, the queue has this name."}
-        protocol: {type: string, example: mqtt}
-        user: {type: string}
-        client_id: {type: string}
-        connected: {type: boolean}
-        expires_at: {type: string, format: date-time}
-        subscriptions: {type: integer, description: Number of subscriptions.}
-        topics:
-          type: array
-          items: {type: string}
-          maxItems: 20
-          description: Topic filters of the first subscriptions.
-        messages: {type: integer, format: int64, description: "Stored messages, including unacknowledged ones."}
-        unacked: {type: integer, format: int64, description: Number of unacknowledged messages.}
-    LoginRequest:
-      type: object
-      description: Credentials. To log in with a token, send it as the password without a user.
-      additionalProperties: false
-      properties:
-        user: {type: string, nullable: true}
-        password: {type: string, format: password, nullable: true}
-    OIDCStatus:
-      type: object
-      description: Whether single sign-on is configured.
-      required: [enabled]
-      properties:
-        enabled: {type: boolean}
-    OIDCStartRequest:
-      type: object
-      description: The start of a single sign-on.
-      additionalProperties: false
-      required: [redirect_url]
-      properties:
-        redirect_url: {type: string, description: The URL of the console. It must be in admin.oidc.redirect_urls.}
-    OIDCStartResponse:
-      type: object
-      description: The login page of the provider.
-      required: [url]
-      properties:
-        url: {type: string}
-    OIDCFinishRequest:
-      type: object
-      description: The query parameters that the provider added to the URL of the console.
-      additionalProperties: false
-      required: [redirect_url, code, state]
-      properties:
-        redirect_url: {type: string, description: The same URL as at the start of the login.}
-        code: {type: string}
-        state: {type: string}
-        iss: {type: string, nullable: true}
-    Identity:
-      type: object
-      description: The identity of the client.
-      required: [user, role]
-      properties:
-        user: {type: string, description: Empty if authentication is off.}
-        role: {type: string, enum: [monitor, operator, admin]}
-        csrf_token:
-          type: string
-          description: The value for the X-CSRF-Token header. Present only in a console session.
-    Node:
-      type: object
-      description: >-
-        A node. Each additional property holds the settings that clients need for the plugin with that name.
-      additionalProperties: true
-      required: [version, listeners, users]
-      properties:
-        version: {type: string}
-        name: {type: string, description: Name in the cluster. Absent on a standalone node.}
-        ack: {type: string, description: The cluster.ack setting.}
-        shared_storage: {type: boolean, description: Whether the node is the primary on a shared data directory.}
-        listeners: {type: object, additionalProperties: {type: string}, description: Addresses by listener name.}
-        users: {type: boolean, description: Whether an authentication plugin is configured.}
-        warnings: {type: array, items: {type: string}, description: What needs attention on this node.}
-    Backup:
-      type: object
-      description: A snapshot of the store. A standalone broker can use a copy as its data directory.
-      required: [name, path, created_at, bytes]
-      properties:
-        name: {type: string}
-        path: {type: string, description: Directory on the machine of the node.}
-        created_at: {type: string, format: date-time}
-        bytes:
-          type: integer
-          format: int64
-          description: Total file size in bytes, including hard links shared with the store.
-        shard: {type: integer, description: The only shard that the backup can be restored into. Absent for shard 0.}
-    DiscardEstimate:
-      type: object
-      description: How many stored messages a request would discard.
-      required: [messages, queues]
-      properties:
-        messages: {type: integer, format: int64}
-        queues: {type: array, items: {$ref: "#/components/schemas/Loss"}, description: The 20 queues that lose the most.}
-        partial: {type: boolean, description: "Some messages could not be counted, for example on an unreachable shard."}
-    ReloadPreview:
-      type: object
-      description: How many stored messages a reload would discard, and the result that it would have.
-      required: [messages, queues, result]
-      properties:
-        messages: {type: integer, format: int64}
-        queues: {type: array, items: {$ref: "#/components/schemas/Loss"}, description: The 20 queues that lose the most.}
-        partial: {type: boolean, description: "Some messages could not be counted, for example on an unreachable shard."}
-        result: {$ref: "#/components/schemas/Reloaded"}
-        effects: {type: array, items: {type: string}, description: "What the reload stops, turns on or locks out."}
-    Loss:
-      type: object
-      description: What one queue would lose.
-      required: [queue, setting, messages]
-      properties:
-        queue: {type: string}
-        setting: {type: string, description: The setting that discards the most., example: retention}
-        messages: {type: integer, format: int64}
-    Reloaded:
-      type: object
-      required: [changed, queue_changes, need_restart, warnings, errors]
-      properties:
-        node: {type: string, description: Name of the node that reloaded. Absent on a standalone node.}
-        changed: {type: array, items: {type: string}, description: Keys of the settings that have a new value.}
-        queue_changes: {type: array, items: {type: string}, description: What happened to queues and bindings.}
-        warnings: {type: array, items: {type: string}, description: Declared queues and bindings that were not applied.}
-        errors: {type: array, items: {type: string}, description: Why a part of the configuration was not applied.}
-        need_restart: {type: array, items: {type: string}, description: Keys of the changed settings that need a restart.}
-    BackupRequest:
-      type: object
-      description: A backup to create.
-      additionalProperties: false
-      required: [name]
-      properties:
-        name: {type: string, pattern: "^[A-Za-z0-9_-][A-Za-z0-9._-]*$", maxLength: 128}
-    BackupList:
-      type: object
-      description: The backups of a node.
-      required: [backups]
-      properties:
-        backups: {type: array, items: {$ref: "#/components/schemas/Backup"}}
-    ClusterStatus:
-      type: object
-      description: The cluster as one node sees it.
-      required: [node, role, epoch, generation, log, nodes, problems, failures_tolerated]
-      properties:
-        node: {type: string, description: The reporting node.}
-        role: {type: string, description: "Role of the reporting node, such as primary, standby, witness or starting."}
-        epoch: {type: integer, format: int64, description: Increases each time a broker becomes the primary.}
-        generation: {type: integer, format: int64, description: Increases each time a reseed replaces the log.}
-        primary: {type: string, description: Name of the primary. Absent if unknown.}
-        log: {$ref: "#/components/schemas/ClusterLog"}
-        nodes: {type: array, items: {$ref: "#/components/schemas/ClusterNode"}, description: Sorted by name.}
-        shard: {type: integer, description: Shard of the reporting node. The other fields describe only this shard.}
-        shards: {type: integer, description: Number of shards whose nodes the reporting node has discovered.}
-        problems: {type: array, items: {type: string}, description: Current problems. Empty if the cluster is healthy.}
-        warnings: {type: array, items: {type: string}, description: What needs attention although it does not reduce availability.}
-        time_offset_ms: {type: integer, format: int64, description: How far the broker time is ahead of the wall clocks. Absent within a second.}
-        failures_tolerated:
-          type: integer
-          description: Additional node failures that the cluster can survive in the worst case.
-        features:
-          type: array
-          items: {type: string}
-          description: Additions to the cluster protocol that every node supports. Absent while any node is unreachable.
-    ClusterLog:
-      type: object
-      description: The state of the replication log.
-      required: [durability, first, last, bytes, max_bytes]
-      properties:
-        leader: {type: string, description: The Raft leader of the log.}
-        durability:
-          type: string
-          description: Whether all log servers fsync each write. The value is synced, unsynced or unverified.
-        first: {type: integer, format: int64, description: Number of the first record.}
-        last: {type: integer, format: int64, description: Number of the last record.}
-        bytes: {type: integer, format: int64, description: Size in bytes.}
-        max_bytes: {type: integer, format: int64, description: Size limit in bytes.}
-        commit_ms: {type: number, description: Shortest recent commit of the primary to a database.}
-        replicas: {type: array, items: {$ref: "#/components/schemas/ClusterLogReplica"}}
-    ClusterLogReplica:
-      type: object
-      description: One copy of the replication log.
-      required: [name, state]
-      properties:
-        name: {type: string, description: Name of the node or of the external NATS server.}
-        state: {type: string, enum: [current, behind, offline, unknown]}
-    ClusterNode:
-      type: object
-      description: The status of one node.
-      required: [node, role, epoch, applied, durable, lag, reachable, log_member, clock_offset_ms]
-      properties:
-        node: {type: string, description: Name of the node.}
-        role: {type: string, description: "Role of the node, such as primary, paused, standby, witness or starting."}
-        epoch: {type: integer, format: int64}
-        applied: {type: integer, format: int64, description: Number of the last log record applied to the store.}
-        durable: {type: integer, format: int64, description: Number of the last applied record that is synced to disk.}
-        lag: {type: integer, format: int64, description: How many log records the node is behind the primary.}
-        reachable: {type: boolean}
-        round_trip_ms: {type: number, description: Shortest recent round trip to the nearest log replica on another machine.}
-        fsync_ms: {type: number, description: "Shortest recent fsync, or the age of one that has not returned."}
-        packet_loss: {type: number, description: "Share of lost probes, from 0 to 1."}
-        lag_ms: {type: integer, format: int64, description: How far the store is behind that of the primary.}
-        slow: {type: array, items: {type: string, enum: [disk, network, lag]}, description: The slow parts of the node.}
-        clock_offset_ms: {type: integer, format: int64, description: How far the wall clock of the node is ahead of that of most nodes.}
-        log_member: {type: boolean, description: Whether the node stores the log. Writes need a majority of such nodes.}
-        version: {type: string}
-        addresses: {type: object, additionalProperties: {type: string}, description: Addresses by listener name.}
-        clients: {type: object, additionalProperties: {type: integer}, description: Number of connections by protocol.}
-        relay: {type: string, enum: [ok, failing], description: Whether a standby reaches the primary.}
-        store: {type: string, enum: [ok, damaged, diverged, closed]}
-        warning: {type: string, description: The most severe problem of the node.}
-        digests:
-          type: object
-          additionalProperties: {type: string}
-          description: Hashes of the settings that are not replicated, by name, for comparing nodes.
-        secrets:
-          type: array
-          items: {type: string}
-          description: Fingerprints of the accepted cluster secrets. The node uses the first one.
-    Clock:
-      type: object
-      description: The broker time and the wall clock.
-      required: [time, wall, agreed]
-      properties:
-        time: {type: string, format: date-time, description: "The broker time, which supplies all stored times."}
-        wall: {type: string, format: date-time, description: The wall clock. It equals the broker time if they differ by at most a second.}
-        agreed: {type: boolean, description: Whether most nodes have that wall-clock time.}
-        grace_until: {type: string, format: date-time, description: End of the grace period after a restore or a gap in time.}
-    ClusterVerify:
-      type: object
-      description: The result of comparing the stores of the brokers.
-      required: [sequence, equal, nodes]
-      properties:
-        sequence: {type: integer, format: int64, description: Log position of the comparison.}
-        equal: {type: boolean}
-        nodes: {type: array, items: {$ref: "#/components/schemas/ClusterDigest"}}
-    ClusterDigest:
-      type: object
-      description: The hash of one store.
-      required: [node, sequence]
-      properties:
-        node: {type: string}
-        sequence: {type: integer, format: int64, description: Log position of the hash.}
-        sha256: {type: string, description: The hash in hexadecimal.}
-        error: {type: string, description: Why the hash could not be computed.}
-    HandoverRequest:
-      type: object
-      description: The target of a handover.
-      additionalProperties: false
-      properties:
-        to:
-          type: string
+        iss:
           nullable: true
-          description: Name of the new primary. If omitted, any standby may be chosen.
-    ShardList:
-      type: object
-      description: The view that one shard has of all shards.
-      required: [shard, shards, problems]
-      properties:
-        shard: {type: integer, description: The reporting shard.}
-        shards: {type: array, items: {$ref: "#/components/schemas/Shard"}, description: Sorted by number.}
-        problems: {type: array, items: {type: string}, description: Empty if all shards are healthy.}
-        warnings: {type: array, items: {type: string}, description: What needs attention although it does not reduce availability.}
-    Shard:
-      type: object
-      description: The status of one shard.
-      required: [shard, state, reachable]
-      properties:
-        shard: {type: integer}
+          type: string
+        redirect_url:
+          description: The same URL as at the start of the login.
+          type: string
         state:
           type: string
-          enum: [starting, joined, active, draining, retired]
-          description: A starting shard has not connected to shard 0 yet. A joined shard has, and can be added.
-        primary: {type: string, description: Name of the primary. Absent if it is unknown or the shard has stopped responding.}
-        admin: {type: string, description: Address of the admin listener of the primary.}
-        reachable: {type: boolean, description: Whether the shard has responded to the reporting shard.}
-        suspended: {type: boolean, description: The shard has returned empty or older. It is not used until its data returns or the loss is confirmed.}
-        failures_tolerated: {type: integer, description: Additional node failures that the shard can survive. Absent if unknown.}
-        problems: {type: array, items: {type: string}, description: The problems in the list of shards that concern this shard.}
-        partitions: {type: integer, description: Queues that have a partition on the shard. Absent if it is unreachable or suspended.}
-        messages: {type: integer, format: int64, description: Messages in those partitions. Absent if the shard is unreachable or suspended.}
-        largest:
+      required:
+      - redirect_url
+      - code
+      - state
+      type: object
+    OIDCStartRequest:
+      additionalProperties: false
+      description: The start of a single sign-on.
+      properties:
+        redirect_url:
+          description: The URL of the console. It must be in admin.oidc.redirect_urls.
+          type: string
+      required:
+      - redirect_url
+      type: object
+    OIDCStartResponse:
+      description: The login page of the provider.
+      properties:
+        url:
+          description: The provider's login page.
+          type: string
+      required:
+      - url
+      type: object
+    OIDCStatus:
+      description: Whether single sign-on is configured.
+      properties:
+        enabled:
+          type: boolean
+      required:
+      - enabled
+      type: object
+    Overview:
+      description: A summary of all queues.
+      properties:
+        attention:
+          description: Up to 20 queues that need attention, the most urgent first.
+          items:
+            $ref: "#/components/schemas/Attention"
           type: array
-          items: {$ref: "#/components/schemas/ShardBacklog"}
-          description: Up to five queues with the most messages on the shard.
-    ShardConfirmation:
+        dead_letters:
+          description: Dead-letter queues that hold messages or have partial counts. At most 100 dead-letter queues are examined.
+          items:
+            $ref: "#/components/schemas/QueueLoad"
+          type: array
+        enqueued:
+          description: Messages enqueued since the queues were created.
+          format: int64
+          type: integer
+        internal_queues:
+          description: Number of internal queues.
+          type: integer
+        largest:
+          description: The queues with the most messages.
+          items:
+            $ref: "#/components/schemas/QueueLoad"
+          type: array
+        messages:
+          description: Messages in all queues.
+          format: int64
+          type: integer
+        more_attention:
+          description: More queues need attention than are listed.
+          type: boolean
+        others:
+          description: Messages in queues that are not listed in largest.
+          format: int64
+          type: integer
+        partial:
+          description: A shard did not respond, so the totals lack its messages.
+          type: boolean
+        queues:
+          description: Number of queues, without the internal ones.
+          type: integer
+        stopped:
+          description: Up to 20 subscriptions, forwarding rules and redrive policies whose users lack access, and then the number of others.
+          items:
+            type: string
+          type: array
+      required:
+      - queues
+      - messages
+      - enqueued
+      - largest
+      - others
+      - dead_letters
+      - attention
       type: object
-      description: What it means to confirm that a shard has lost data.
-      required: [effects]
+    PartitionCounts:
+      description: The message counts of one partition of a queue.
       properties:
-        effects: {type: array, items: {type: string}, description: Empty if the shard is not suspended.}
-        preview: {type: string, description: Identifies the effects. Pass it to resumeShard.}
-    ShardBacklog:
+        blocked:
+          format: int64
+          type: integer
+        delayed:
+          format: int64
+          type: integer
+        in_flight:
+          format: int64
+          type: integer
+        messages:
+          format: int64
+          type: integer
+        ready:
+          format: int64
+          type: integer
+        shard:
+          type: integer
+      required:
+      - shard
+      - messages
+      - ready
+      - in_flight
+      - delayed
       type: object
-      description: The message counts of one queue on one shard.
-      required: [queue, messages, ready, in_flight, delayed]
-      properties:
-        queue: {type: string}
-        messages: {type: integer, format: int64}
-        ready: {type: integer, format: int64}
-        blocked: {type: integer, format: int64}
-        in_flight: {type: integer, format: int64}
-        delayed: {type: integer, format: int64}
-        dead_letters: {type: boolean, description: The queue is a dead-letter queue.}
-    AddShardRequest:
-      type: object
-      description: The shard to add.
-      additionalProperties: false
-      required: [shard]
-      properties:
-        shard: {type: integer, minimum: 0, maximum: 65535, description: The cluster.shard setting of its nodes.}
-    RemoveRequest:
-      type: object
-      description: The broker to remove.
-      additionalProperties: false
-      required: [node]
-      properties:
-        node: {type: string, description: Name of the broker.}
-    ReplaceRequest:
-      type: object
-      description: The log member to replace.
-      additionalProperties: false
-      required: [node]
-      properties:
-        node: {type: string, description: Name of the log member.}
-        confirm: {type: string, description: "The same name, to accept the possible loss."}
-    ReseedRequest:
-      type: object
-      description: The confirmation of a reseed.
-      additionalProperties: false
-      required: [confirm]
-      properties:
-        confirm: {type: string, minLength: 1, description: Name of the node that receives the request.}
-    Source:
-      type: object
-      description: Where a definition comes from. Without a file, it is the API. Requests cannot set it.
-      properties:
-        file: {type: string}
-        node: {type: string, description: "The node whose file seeded the cluster."}
-        user: {type: string, description: "Who made the request."}
-        version: {type: string, description: "Changes with every edit of a permission, quota or policy."}
-    Applied:
-      type: object
-      description: The result of a change of definitions.
-      required: [pending_shards, pending_nodes, warnings]
-      properties:
-        pending_shards: {type: array, items: {type: integer}, description: "Shards that have not applied the change yet. They do so once they are reachable."}
-        pending_nodes: {type: array, items: {type: string}, description: "Nodes that have not applied it yet."}
-        warnings: {type: array, items: {type: string}}
-        password: {type: string, description: "The generated password. No later response contains it."}
-        secret: {type: string, description: "The generated secret. No later response contains it."}
-        discards: {$ref: "#/components/schemas/DiscardEstimate"}
-        effects: {type: array, items: {type: string}, description: "What the change stops, turns on or locks out."}
-    User:
-      type: object
-      description: A name that has a password or a role, or is disabled.
-      required: [name]
-      properties:
-        name: {type: string}
-        has_password: {type: boolean}
-        role: {type: string, enum: [monitor, operator, admin, none]}
-        disabled: {type: boolean}
-        source: {$ref: "#/components/schemas/Source"}
-        disabled_as: {type: string, readOnly: true, description: "For a name such as jwt:ann, the disabled user that blocks it."}
-        role_source: {$ref: "#/components/schemas/Source"}
-    UserList:
-      type: object
-      description: A page of users.
-      required: [users]
-      properties:
-        users: {type: array, items: {$ref: "#/components/schemas/User"}}
-        next: {type: string, description: "The cursor of the next page, if there is one."}
-    NewUser:
-      type: object
-      description: A user to add.
-      required: [name]
-      properties:
-        name: {type: string, example: lamp-7}
-        password: {type: string, description: "Generated if omitted."}
-        role: {type: string, enum: [monitor, operator, admin, none]}
-        rules: {type: array, items: {type: string}, description: "Lines of an ACL file."}
-    UserUpdate:
-      type: object
-      description: Changes to a user. Omitted fields keep their values.
-      properties:
-        password: {type: string}
-        generate_password: {type: boolean}
-        role: {type: string, enum: [monitor, operator, admin, none]}
-    AccessKey:
-      type: object
-      description: An access key for SQS and SNS.
-      required: [id, user, disabled]
-      properties:
-        id: {type: string}
-        user: {type: string}
-        disabled: {type: boolean, description: "The user is disabled."}
-        source: {$ref: "#/components/schemas/Source"}
-    AccessKeyList:
-      type: object
-      description: A page of access keys.
-      required: [access_keys]
-      properties:
-        access_keys: {type: array, items: {$ref: "#/components/schemas/AccessKey"}}
-        next: {type: string, description: "The cursor of the next page, if there is one."}
-    NewAccessKey:
-      type: object
-      description: An access key to add.
-      required: [id]
-      properties:
-        id: {type: string, example: orders-api}
-        user: {type: string, description: "The user to whom the key belongs. Defaults to that of the replaced key, or else to the ID."}
-        secret: {type: string, description: "Generated if omitted."}
-        replace: {type: boolean, description: "Change the secret if the key exists."}
     Permission:
-      type: object
       description: One section of the ACL.
       properties:
-        name: {type: string}
-        rules: {type: array, items: {type: string}, description: "Lines of an ACL file."}
-        members: {type: array, items: {type: string}, description: "The users in a group."}
-        source: {$ref: "#/components/schemas/Source"}
+        members:
+          description: The users in a group.
+          items:
+            type: string
+          type: array
+        name:
+          description: One of user:NAME, user:*, group:NAME, anonymous or pattern.
+          type: string
+        rules:
+          description: Lines of an ACL file.
+          items:
+            type: string
+          type: array
+        source:
+          $ref: "#/components/schemas/Source"
+      type: object
     PermissionList:
-      type: object
       description: A page of permissions.
-      required: [permissions]
       properties:
-        permissions: {type: array, items: {$ref: "#/components/schemas/Permission"}}
-        next: {type: string, description: "The cursor of the next page, if there is one."}
-    AccessTest:
+        next:
+          description: The cursor of the next page, if there is one.
+          type: string
+        permissions:
+          items:
+            $ref: "#/components/schemas/Permission"
+          type: array
+      required:
+      - permissions
       type: object
-      description: An operation of a client.
-      required: [permission]
+    Placement:
+      description: The shards that hold the messages of a queue. Absent if the queue is only on shard 0.
       properties:
-        user: {type: string, description: "Omit it for an anonymous client."}
-        client_id: {type: string}
-        groups: {type: array, items: {type: string}, description: "Groups that an authenticator assigns."}
-        permission: {type: string, enum: [read, write, manage, bridge]}
-        resource: {type: string, enum: [topic, queue]}
-        name: {type: string, description: "The queue, topic or topic filter."}
-    AccessDecision:
+        counts:
+          description: The message counts of each partition. A partition is omitted if its shard did not respond.
+          items:
+            $ref: "#/components/schemas/PartitionCounts"
+          type: array
+        partitions:
+          description: Shards that consumers receive from. These also include shards with earlier messages or dead letters.
+          items:
+            type: integer
+          type: array
+        sends:
+          description: Shards that take new messages.
+          items:
+            type: integer
+          type: array
+      required:
+      - sends
+      - partitions
+      - counts
       type: object
-      description: Whether an operation is allowed.
-      required: [allowed, deciding]
+    Policy:
+      description: A destination policy. The settings object has only the settings that the policy sets.
       properties:
-        allowed: {type: boolean}
-        filtered: {type: boolean, description: "Only some of the topics are delivered."}
-        reason: {type: string, description: "Present if no rule decides."}
-        deciding: {type: array, items: {$ref: "#/components/schemas/Permission"}, description: "Each has one deciding rule."}
+        apply_to:
+          description: Kinds of destinations. Empty if the policy applies to every kind.
+          items:
+            type: string
+          type: array
+        match:
+          description: Pattern for destination names.
+          type: string
+        name:
+          type: string
+        order:
+          description: A lower number takes precedence.
+          type: integer
+        settings:
+          $ref: "#/components/schemas/QueueSettings"
+        source:
+          $ref: "#/components/schemas/Source"
+      required:
+      - match
+      - settings
+      type: object
+    PolicyList:
+      description: A page of policies.
+      properties:
+        next:
+          description: The cursor of the next page, if there is one.
+          type: string
+        policies:
+          items:
+            $ref: "#/components/schemas/Policy"
+          type: array
+      required:
+      - policies
+      type: object
+    Poller:
+      description: A client that receives messages without a subscription, over SQS or this API.
+      properties:
+        holding_since:
+          description: When it received the oldest of those messages.
+          format: date-time
+          type: string
+        in_flight:
+          type: integer
+        polled_at:
+          description: Set only for the client that asked for messages last.
+          format: date-time
+          type: string
+        receiver:
+          $ref: "#/components/schemas/Client"
+      required:
+      - receiver
+      - in_flight
+      type: object
+    Producer:
+      description: A source of a queue's messages. A client whose address has no port stands for several connections of one user and host. Without a client or a queue, the source is the broker itself.
+      properties:
+        client:
+          $ref: "#/components/schemas/Client"
+        queue:
+          description: The queue from which messages were dead-lettered or moved.
+          type: string
+        rate:
+          description: Messages per second. A lower bound if the queue has more than eight producers.
+          format: double
+          type: number
+      required:
+      - rate
+      type: object
+    PublishRequest:
+      additionalProperties: false
+      description: Messages to send to a queue.
+      properties:
+        messages:
+          items:
+            $ref: "#/components/schemas/NewMessage"
+          maxItems: 100
+          minItems: 1
+          type: array
+      required:
+      - messages
+      type: object
+    PublishResponse:
+      description: One entry for each message of the request.
+      properties:
+        messages:
+          items:
+            $ref: "#/components/schemas/Published"
+          type: array
+      required:
+      - messages
+      type: object
+    Published:
+      description: The result of sending one message.
+      properties:
+        duplicate:
+          description: The message was not stored again, because it is a duplicate.
+          type: boolean
+        id:
+          description: Message ID.
+          type: string
+        sequence:
+          description: Sequence number of the message. It is a string because it exceeds 2^53.
+          pattern: ^[0-9]+$
+          type: string
+      required:
+      - id
+      - sequence
+      type: object
+    Queue:
+      description: The settings and statistics of a queue.
+      properties:
+        consumers:
+          description: Number of subscriptions and waiting long polls.
+          type: integer
+        created_at:
+          format: date-time
+          type: string
+        dead_letter_sources:
+          description: Up to 100 queues that use this one as their dead-letter queue. Only getQueue returns it.
+          items:
+            type: string
+          type: array
+        effective_settings:
+          allOf:
+          - $ref: "#/components/schemas/QueueSettings"
+          description: The values in effect, including those of policies and the defaults.
+        internal:
+          description: The queue belongs to a session or subscription.
+          type: boolean
+        kind:
+          enum:
+          - standard
+          - fifo
+          - priority
+          - memory
+          type: string
+        modified_at:
+          description: When the settings last changed.
+          format: date-time
+          type: string
+        name:
+          example: orders
+          type: string
+        origins:
+          additionalProperties:
+            type: string
+          description: The source of each setting, which is file, explicit, default or policy PATTERN.
+          example:
+            retention: default
+          type: object
+        overridden:
+          additionalProperties:
+            type: string
+          description: The value in the configuration file of each declared setting that now has another value. The file's value applies again at the next start, failover or reload, unless the setting cannot be changed.
+          example:
+            visibility_timeout: 1m
+          type: object
+        paused_at:
+          description: When delivery was paused. Absent unless the queue is paused.
+          format: date-time
+          type: string
+        placement:
+          $ref: "#/components/schemas/Placement"
+        settings:
+          allOf:
+          - $ref: "#/components/schemas/QueueSettings"
+          description: The values that were set on the queue itself. Writing them back changes nothing.
+        stats:
+          $ref: "#/components/schemas/Stats"
+      required:
+      - name
+      - kind
+      - consumers
+      - stats
+      - settings
+      - effective_settings
+      type: object
+    QueueDefinition:
+      description: A queue. The fields other than name, settings and rule_users apply only if the import creates the queue.
+      properties:
+        auto_created:
+          type: boolean
+        creator:
+          description: The user toward whose quotas and shares the queue counts.
+          type: string
+        defaults:
+          $ref: "#/components/schemas/QueueSettings"
+        discard_idle:
+          description: The setting idle_expiry applies even if the queue has messages.
+          type: boolean
+        for_dead_letters:
+          type: boolean
+        kind_policy:
+          description: The pattern of the policy that chose fifo or priority.
+          type: string
+        name:
+          type: string
+        rule_users:
+          items:
+            $ref: "#/components/schemas/RuleUser"
+          type: array
+        settings:
+          $ref: "#/components/schemas/QueueSettings"
+      required:
+      - name
+      type: object
+    QueueHistory:
+      description: The samples of the last hour.
+      properties:
+        interval_seconds:
+          description: Seconds between samples.
+          example: 10
+          type: integer
+        samples:
+          description: The oldest sample comes first.
+          items:
+            $ref: "#/components/schemas/QueueSample"
+          type: array
+        shard:
+          description: If the cluster has several shards, the only shard that the samples cover.
+          type: integer
+      required:
+      - interval_seconds
+      - samples
+      type: object
+    QueueList:
+      description: A page of queues.
+      properties:
+        next:
+          description: The after parameter for the next page. Absent on the last page.
+          type: string
+        queues:
+          items:
+            $ref: "#/components/schemas/Queue"
+          type: array
+      required:
+      - queues
+      type: object
+    QueueLoad:
+      description: The name and statistics of a queue.
+      properties:
+        name:
+          type: string
+        stats:
+          $ref: "#/components/schemas/Stats"
+      required:
+      - name
+      - stats
+      type: object
+    QueueSample:
+      description: One sample of the history of a queue.
+      properties:
+        acknowledged:
+          description: Messages per second since the previous sample.
+          format: double
+          type: number
+        consumers:
+          description: Number of subscriptions and waiting long polls.
+          type: integer
+        delivered:
+          description: Messages per second since the previous sample.
+          format: double
+          type: number
+        messages:
+          description: Stored messages.
+          format: int64
+          type: integer
+        oldest_seconds:
+          description: Age of the oldest message in seconds, or 0 if the queue is empty.
+          format: double
+          type: number
+        published:
+          description: Messages per second since the previous sample.
+          format: double
+          type: number
+        time:
+          format: date-time
+          type: string
+      required:
+      - time
+      - messages
+      - published
+      - delivered
+      - acknowledged
+      - consumers
+      - oldest_seconds
+      type: object
+    QueueSettings:
+      description: Queue settings. Those without a value are omitted.
+      properties:
+        content_dedup:
+          description: "FIFO only: if a message that is sent with SQS or the REST API has no deduplication ID, use a hash of its body as the ID (default false, or true if SQS creates the queue on first use)."
+          type: boolean
+        copy_to:
+          description: Up to 16 queues that receive a copy of each message sent to this queue.
+          items:
+            type: string
+          type: array
+        dead_letter:
+          properties:
+            expired:
+              description: Dead-letter expired messages instead of dropping them (default false). Messages are moved about a second after they expire; just after startup, it can take up to a minute.
+              type: boolean
+            max_receives:
+              description: Number of failed deliveries before a message is dead-lettered. In SQS, a delivery counts as failed if the consumer does not delete the message. In STOMP, MQTT and JMS, it counts as failed if the consumer rejects the message. In STOMP and JMS, a timeout or a lost connection also counts. Must be between 1 and 1000, or unlimited.
+              oneOf:
+              - format: int64
+                minimum: 0
+                type: integer
+              - enum:
+                - unlimited
+                type: string
+            persistent_only:
+              description: Discard non-persistent messages instead of dead-lettering them (default false). These are NON_PERSISTENT JMS messages, STOMP messages with persistent:false and MQTT messages with QoS 0.
+              type: boolean
+            queue:
+              description: Name of the dead-letter queue, which is created on demand. {queue} stands for the name of this queue, as in DLQ.{queue}.
+              type: string
+          type: object
+        dedup_scope:
+          description: "FIFO only: whether duplicates are detected across the whole queue (the default) or within each message group."
+          enum:
+          - queue
+          - group
+          type: string
+        delay:
+          description: Delivery delay for new messages (default 0s). Must be between 0s and 365d.
+          example: 10s
+          type: string
+        delivery_records:
+          description: With 'sync', a receive waits until the broker has recorded the delivery on disk. With 'async' (the default), it does not wait. FIFO queues always wait.
+          enum:
+          - async
+          - sync
+          type: string
+        fifo:
+          description: "Deliver in order, with deduplication. Must match the name: a queue is FIFO if and only if its name ends in .fifo."
+          type: boolean
+        forward_to:
+          description: A queue that receives the messages instead of this queue.
+          type: string
+        idle_expiry:
+          description: Delete the queue when it is empty and has been unused for this long (default unlimited). A durable subscription is deleted with its messages when it has been offline for this long. Must be between 1ms and 3650d, or unlimited.
+          example: 10s
+          type: string
+        max_message_size:
+          description: Maximum message size (default unlimited). The limit of the sender's protocol, such as 1MiB for SQS, always applies. Must be at least 1B, or unlimited. The unit is bytes, unless the value has a suffix such as KiB.
+          example: 1MiB
+          type: string
+        max_messages:
+          description: Maximum number of messages (default unlimited). Must be between 1 and 4611686018427387904, or unlimited.
+          oneOf:
+          - format: int64
+            minimum: 0
+            type: integer
+          - enum:
+            - unlimited
+            type: string
+        max_size:
+          description: Maximum total size of all messages (default unlimited). Must be between 1B and 4194304TiB, or unlimited. The unit is bytes, unless the value has a suffix such as KiB.
+          example: 1MiB
+          type: string
+        overflow:
+          description: Policy when max_messages or max_size is reached (default reject). The value close disconnects the subscriber, and is only for non-durable subscriptions and temporary queues. With drop-oldest, in-flight messages are never dropped and do not count toward max_messages.
+          enum:
+          - reject
+          - drop-oldest
+          - close
+          type: string
+        prefetch:
+          description: "Maximum number of unacknowledged messages per subscriber (default: the protocol's limit). Setting it to 0 makes JMS consumers fetch each message, and means 1 for other subscribers. A STOMP subscriber can choose another value. Must be between 0 and 120000."
+          format: int64
+          minimum: 0
+          type: integer
+        priority:
+          description: Deliver messages by priority, 0 to 9.
+          type: boolean
+        publish_topic:
+          description: Topic to publish messages to instead of storing them. A {name} placeholder is replaced by the message attribute with that name; the send fails if the attribute is missing.
+          type: string
+        receive_wait:
+          description: Long-poll wait time of a receive (default 0s). Must be between 0s and 1h.
+          example: 10s
+          type: string
+        redelivery:
+          properties:
+            after_timeout:
+              description: Also apply the delay after an SQS or REST visibility timeout (default false).
+              type: boolean
+            delay:
+              description: Delay after the first rejection, such as a STOMP NACK or a JMS client giving up (default 0s). Must be between 0s and 12h.
+              example: 10s
+              type: string
+            max_delay:
+              description: Maximum delay (default unlimited). Must be between 0s and 12h, or unlimited.
+              example: 10s
+              type: string
+            multiplier:
+              description: Factor applied to the delay after each further failure. With 0 (the default) or 1, the delay stays constant. Values between 0 and 1 are invalid. Must be between 0 and 1000.
+              format: double
+              minimum: 0
+              type: number
+          type: object
+        retention:
+          description: How long a message is kept once it is due. The default is unlimited, or 4d if SQS creates the queue. Must be at least 1ms, or unlimited.
+          example: 10s
+          type: string
+        retention_from:
+          description: "For a dead-letter queue: whether retention counts from the original send (the default if SQS creates the queue) or from the arrival in this queue (the default otherwise). FIFO queues always count from the arrival."
+          enum:
+          - send
+          - arrival
+          type: string
+        shards:
+          description: "Shards that take the queue's new messages: all, or a list of shard numbers (default: shard 0). A FIFO queue keeps the shards that it was created on."
+          oneOf:
+          - example: all
+            type: string
+          - items:
+              maximum: 65535
+              minimum: 0
+              type: integer
+            type: array
+        sqs_attributes:
+          additionalProperties:
+            type: string
+          description: "SQS-specific attributes, as in SetQueueAttributes: Policy, RedriveAllowPolicy, KmsMasterKeyId, KmsDataKeyReusePeriodSeconds, SqsManagedSseEnabled, FifoThroughputLimit."
+          type: object
+        tags:
+          additionalProperties:
+            type: string
+          description: Up to 50 tags.
+          type: object
+        visibility_timeout:
+          description: How long a received message is hidden from other consumers (default 30s). Must be between 0s and 12h.
+          example: 10s
+          type: string
+      type: object
+    QueueSettingsUpdate:
+      additionalProperties: false
+      description: Queue settings to change. A null value counts as omitted. Lists and maps are replaced, not merged.
+      nullable: true
+      properties:
+        content_dedup:
+          description: "FIFO only: if a message that is sent with SQS or the REST API has no deduplication ID, use a hash of its body as the ID (default false, or true if SQS creates the queue on first use)."
+          nullable: true
+          type: boolean
+        copy_to:
+          description: Up to 16 queues that receive a copy of each message sent to this queue.
+          items:
+            type: string
+          nullable: true
+          type: array
+        dead_letter:
+          additionalProperties: false
+          nullable: true
+          properties:
+            expired:
+              description: Dead-letter expired messages instead of dropping them (default false). Messages are moved about a second after they expire; just after startup, it can take up to a minute.
+              nullable: true
+              type: boolean
+            max_receives:
+              description: Number of failed deliveries before a message is dead-lettered. In SQS, a delivery counts as failed if the consumer does not delete the message. In STOMP, MQTT and JMS, it counts as failed if the consumer rejects the message. In STOMP and JMS, a timeout or a lost connection also counts. Must be between 1 and 1000, or unlimited.
+              oneOf:
+              - format: int64
+                minimum: 0
+                nullable: true
+                type: integer
+              - enum:
+                - unlimited
+                type: string
+            persistent_only:
+              description: Discard non-persistent messages instead of dead-lettering them (default false). These are NON_PERSISTENT JMS messages, STOMP messages with persistent:false and MQTT messages with QoS 0.
+              nullable: true
+              type: boolean
+            queue:
+              description: Name of the dead-letter queue, which is created on demand. {queue} stands for the name of this queue, as in DLQ.{queue}.
+              nullable: true
+              type: string
+          type: object
+        dedup_scope:
+          description: "FIFO only: whether duplicates are detected across the whole queue (the default) or within each message group."
+          enum:
+          - queue
+          - group
+          - null
+          nullable: true
+          type: string
+        delay:
+          description: Delivery delay for new messages (default 0s). Must be between 0s and 365d.
+          example: 10s
+          nullable: true
+          type: string
+        delivery_records:
+          description: With 'sync', a receive waits until the broker has recorded the delivery on disk. With 'async' (the default), it does not wait. FIFO queues always wait.
+          enum:
+          - async
+          - sync
+          - null
+          nullable: true
+          type: string
+        fifo:
+          description: "Deliver in order, with deduplication. Must match the name: a queue is FIFO if and only if its name ends in .fifo."
+          nullable: true
+          type: boolean
+        forward_to:
+          description: A queue that receives the messages instead of this queue.
+          nullable: true
+          type: string
+        idle_expiry:
+          description: Delete the queue when it is empty and has been unused for this long (default unlimited). A durable subscription is deleted with its messages when it has been offline for this long. Must be between 1ms and 3650d, or unlimited.
+          example: 10s
+          nullable: true
+          type: string
+        max_message_size:
+          description: Maximum message size (default unlimited). The limit of the sender's protocol, such as 1MiB for SQS, always applies. Must be at least 1B, or unlimited. The unit is bytes, unless the value has a suffix such as KiB.
+          example: 1MiB
+          oneOf:
+          - nullable: true
+            type: string
+          - format: int64
+            minimum: 0
+            type: integer
+        max_messages:
+          description: Maximum number of messages (default unlimited). Must be between 1 and 4611686018427387904, or unlimited.
+          oneOf:
+          - format: int64
+            minimum: 0
+            nullable: true
+            type: integer
+          - enum:
+            - unlimited
+            type: string
+        max_size:
+          description: Maximum total size of all messages (default unlimited). Must be between 1B and 4194304TiB, or unlimited. The unit is bytes, unless the value has a suffix such as KiB.
+          example: 1MiB
+          oneOf:
+          - nullable: true
+            type: string
+          - format: int64
+            minimum: 0
+            type: integer
+        overflow:
+          description: Policy when max_messages or max_size is reached (default reject). The value close disconnects the subscriber, and is only for non-durable subscriptions and temporary queues. With drop-oldest, in-flight messages are never dropped and do not count toward max_messages.
+          enum:
+          - reject
+          - drop-oldest
+          - close
+          - null
+          nullable: true
+          type: string
+        prefetch:
+          description: "Maximum number of unacknowledged messages per subscriber (default: the protocol's limit). Setting it to 0 makes JMS consumers fetch each message, and means 1 for other subscribers. A STOMP subscriber can choose another value. Must be between 0 and 120000."
+          format: int64
+          minimum: 0
+          nullable: true
+          type: integer
+        priority:
+          description: Deliver messages by priority, 0 to 9.
+          nullable: true
+          type: boolean
+        publish_topic:
+          description: Topic to publish messages to instead of storing them. A {name} placeholder is replaced by the message attribute with that name; the send fails if the attribute is missing.
+          nullable: true
+          type: string
+        receive_wait:
+          description: Long-poll wait time of a receive (default 0s). Must be between 0s and 1h.
+          example: 10s
+          nullable: true
+          type: string
+        redelivery:
+          additionalProperties: false
+          nullable: true
+          properties:
+            after_timeout:
+              description: Also apply the delay after an SQS or REST visibility timeout (default false).
+              nullable: true
+              type: boolean
+            delay:
+              description: Delay after the first rejection, such as a STOMP NACK or a JMS client giving up (default 0s). Must be between 0s and 12h.
+              example: 10s
+              nullable: true
+              type: string
+            max_delay:
+              description: Maximum delay (default unlimited). Must be between 0s and 12h, or unlimited.
+              example: 10s
+              nullable: true
+              type: string
+            multiplier:
+              description: Factor applied to the delay after each further failure. With 0 (the default) or 1, the delay stays constant. Values between 0 and 1 are invalid. Must be between 0 and 1000.
+              format: double
+              minimum: 0
+              nullable: true
+              type: number
+          type: object
+        retention:
+          description: How long a message is kept once it is due. The default is unlimited, or 4d if SQS creates the queue. Must be at least 1ms, or unlimited.
+          example: 10s
+          nullable: true
+          type: string
+        retention_from:
+          description: "For a dead-letter queue: whether retention counts from the original send (the default if SQS creates the queue) or from the arrival in this queue (the default otherwise). FIFO queues always count from the arrival."
+          enum:
+          - send
+          - arrival
+          - null
+          nullable: true
+          type: string
+        shards:
+          description: "Shards that take the queue's new messages: all, or a list of shard numbers (default: shard 0). A FIFO queue keeps the shards that it was created on."
+          oneOf:
+          - example: all
+            nullable: true
+            type: string
+          - items:
+              maximum: 65535
+              minimum: 0
+              type: integer
+            type: array
+        sqs_attributes:
+          additionalProperties:
+            type: string
+          description: "SQS-specific attributes, as in SetQueueAttributes: Policy, RedriveAllowPolicy, KmsMasterKeyId, KmsDataKeyReusePeriodSeconds, SqsManagedSseEnabled, FifoThroughputLimit."
+          nullable: true
+          type: object
+        tags:
+          additionalProperties:
+            type: string
+          description: Up to 50 tags.
+          nullable: true
+          type: object
+        unset:
+          description: Names of settings that lose their explicit values, so that a policy or the default applies.
+          items:
+            type: string
+          type: array
+        visibility_timeout:
+          description: How long a received message is hidden from other consumers (default 30s). Must be between 0s and 12h.
+          example: 10s
+          nullable: true
+          type: string
+      type: object
     Quota:
-      type: object
       description: A user's limits. An omitted limit is inherited, and 0 means unlimited.
       properties:
-        name: {type: string}
-        connections: {type: integer, format: int64, minimum: 0, nullable: true}
-        queues: {type: integer, format: int64, minimum: 0, nullable: true}
-        subscriptions: {type: integer, format: int64, minimum: 0, nullable: true}
-        retained_size: {nullable: true, oneOf: [{type: string}, {type: integer}], description: "Bytes, or a size such as 256MiB."}
-        publish_rate: {type: integer, format: int64, minimum: 0, nullable: true}
-        fanout: {type: integer, format: int64, minimum: 0, nullable: true}
-        source: {$ref: "#/components/schemas/Source"}
+        connections:
+          format: int64
+          minimum: 0
+          nullable: true
+          type: integer
+        fanout:
+          format: int64
+          minimum: 0
+          nullable: true
+          type: integer
+        name:
+          type: string
+        publish_rate:
+          format: int64
+          minimum: 0
+          nullable: true
+          type: integer
+        queues:
+          format: int64
+          minimum: 0
+          nullable: true
+          type: integer
+        retained_size:
+          description: Bytes, or a size such as 256MiB.
+          nullable: true
+          oneOf:
+          - type: string
+          - type: integer
+        source:
+          $ref: "#/components/schemas/Source"
+        subscriptions:
+          format: int64
+          minimum: 0
+          nullable: true
+          type: integer
+      type: object
     QuotaList:
-      type: object
       description: A page of quotas.
-      required: [quotas]
       properties:
-        quotas: {type: array, items: {$ref: "#/components/schemas/Quota"}}
-        next: {type: string, description: "The cursor of the next page, if there is one."}
-    Policy:
+        next:
+          description: The cursor of the next page, if there is one.
+          type: string
+        quotas:
+          items:
+            $ref: "#/components/schemas/Quota"
+          type: array
+      required:
+      - quotas
       type: object
-      description: A destination policy. The settings object has only the settings that the policy sets.
-      required: [match, settings]
+    RawText:
+      description: A string, or an object if the text is not valid UTF-8.
+      oneOf:
+      - type: string
+      - properties:
+          base64:
+            format: byte
+            type: string
+        required:
+        - base64
+        type: object
+    ReceiveRequest:
+      additionalProperties: false
+      description: Options for receiving messages.
       properties:
-        name: {type: string}
-        match: {type: string, description: "Pattern for destination names."}
-        apply_to: {type: array, items: {type: string}, description: "Kinds of destinations. Empty if the policy applies to every kind."}
-        order: {type: integer, description: "A lower number takes precedence."}
-        settings: {$ref: "#/components/schemas/QueueSettings"}
-        source: {$ref: "#/components/schemas/Source"}
-    PolicyList:
+        attempt_id:
+          description: For FIFO queues only. A retry with the same ID returns the same messages.
+          nullable: true
+          type: string
+        max:
+          default: 1
+          description: Maximum number of messages.
+          maximum: 100
+          minimum: 1
+          nullable: false
+          type: integer
+        visibility:
+          description: How long to hide the messages, up to 12h. Defaults to the visibility timeout of the queue.
+          nullable: true
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          type: string
+        wait:
+          default: 0s
+          description: How long to wait for a message, up to 20s.
+          nullable: true
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          type: string
       type: object
-      description: A page of policies.
-      required: [policies]
+    RecentTraffic:
+      description: The recent rates of a queue, in messages per second.
       properties:
-        policies: {type: array, items: {$ref: "#/components/schemas/Policy"}}
-        next: {type: string, description: "The cursor of the next page, if there is one."}
-    DefinitionsFile:
+        acknowledged:
+          format: double
+          type: number
+        drain_seconds:
+          description: Estimated time until the backlog is gone. Absent unless it is shrinking.
+          format: double
+          type: number
+        published:
+          format: double
+          type: number
+        seconds:
+          description: The period that the rates cover.
+          format: double
+          type: number
+      required:
+      - seconds
+      - published
+      - acknowledged
       type: object
-      description: Everything but messages and secrets.
-      required: [version]
+    ReloadPreview:
+      description: How many stored messages a reload would discard, and the result that it would have.
       properties:
-        version: {type: integer, enum: [1]}
-        queues: {type: array, items: {$ref: "#/components/schemas/QueueDefinition"}}
-        bindings: {type: array, items: {$ref: "#/components/schemas/BindingDefinition"}}
-        users: {type: array, items: {$ref: "#/components/schemas/User"}}
-        access_keys: {type: array, items: {type: string}, description: "Their IDs."}
-        key_users: {type: object, additionalProperties: {type: string}, description: "The users of the access keys, by ID. The default is the ID."}
-        permissions: {type: array, items: {$ref: "#/components/schemas/Permission"}}
-        quotas: {type: array, items: {$ref: "#/components/schemas/Quota"}}
-        policies: {type: array, items: {$ref: "#/components/schemas/Policy"}}
-        plugins: {type: object, additionalProperties: {type: array, items: {type: object}}, description: "The objects of each plugin, such as the topics of sns."}
-    QueueDefinition:
+        effects:
+          description: What the reload stops, turns on or locks out.
+          items:
+            type: string
+          type: array
+        messages:
+          format: int64
+          type: integer
+        partial:
+          description: Some messages could not be counted, for example on an unreachable shard.
+          type: boolean
+        queues:
+          description: The 20 queues that lose the most.
+          items:
+            $ref: "#/components/schemas/Loss"
+          type: array
+        result:
+          $ref: "#/components/schemas/Reloaded"
+      required:
+      - messages
+      - queues
+      - result
       type: object
-      description: A queue. The fields other than name, settings and rule_users apply only if the import creates the queue.
-      required: [name]
+    Reloaded:
+      description: The result of a reload.
       properties:
-        name: {type: string}
-        settings: {$ref: "#/components/schemas/QueueSettings"}
-        defaults: {$ref: "#/components/schemas/QueueSettings"}
-        rule_users: {type: array, items: {$ref: "#/components/schemas/RuleUser"}}
-        creator: {type: string, description: "The user toward whose quotas and shares the queue counts."}
-        kind_policy: {type: string, description: "The pattern of the policy that chose fifo or priority."}
-        auto_created: {type: boolean}
-        for_dead_letters: {type: boolean}
-        discard_idle: {type: boolean, description: "idle_expiry applies even if the queue has messages."}
-    BindingDefinition:
+        changed:
+          description: Keys of the settings that have a new value.
+          items:
+            type: string
+          type: array
+        errors:
+          description: Why a part of the configuration was not applied.
+          items:
+            type: string
+          type: array
+        need_restart:
+          description: Keys of the changed settings that need a restart.
+          items:
+            type: string
+          type: array
+        node:
+          description: Name of the node that reloaded. Absent on a standalone node.
+          type: string
+        queue_changes:
+          description: What happened to queues and bindings.
+          items:
+            type: string
+          type: array
+        warnings:
+          description: Declared queues and bindings that were not applied.
+          items:
+            type: string
+          type: array
+      required:
+      - changed
+      - queue_changes
+      - need_restart
+      - warnings
+      - errors
       type: object
-      description: A binding of a queue to topics.
-      required: [filter, queue]
+    RemoveRequest:
+      additionalProperties: false
+      description: The broker to remove.
       properties:
-        filter: {type: string}
-        queue: {type: string}
-        selector: {type: string}
-        origin: {type: string, description: "The protocol of the client that created the binding, if a client did."}
-        users: {type: array, items: {$ref: "#/components/schemas/StoredUser"}, description: "The clients whose permissions limit the binding."}
+        node:
+          description: Name of the broker.
+          type: string
+      required:
+      - node
+      type: object
+    ReplaceRequest:
+      additionalProperties: false
+      description: The log member to replace.
+      properties:
+        confirm:
+          description: The same name, to accept the possible loss.
+          nullable: false
+          type: string
+        node:
+          description: Name of the log member.
+          type: string
+      required:
+      - node
+      type: object
+    ReseedRequest:
+      additionalProperties: false
+      description: The confirmation of a reseed.
+      properties:
+        confirm:
+          description: Name of the node that receives the request.
+          minLength: 1
+          type: string
+      required:
+      - confirm
+      type: object
+    Resources:
+      description: The resources that the primary uses. The disk is absent if the node stores nothing on disk.
+      properties:
+        connections:
+          $ref: "#/components/schemas/ConnectionUsage"
+        disk:
+          $ref: "#/components/schemas/DiskUsage"
+        memory:
+          $ref: "#/components/schemas/MemoryUsage"
+      required:
+      - memory
+      - connections
+      type: object
+    Retained:
+      description: The retained message of a topic.
+      properties:
+        message:
+          $ref: "#/components/schemas/Message"
+        topic:
+          type: string
+      required:
+      - topic
+      - message
+      type: object
+    RetainedDeleted:
+      description: The result of deleting one page of retained messages.
+      properties:
+        deleted:
+          description: Messages that were deleted, or that would be in a dry run.
+          type: integer
+        next:
+          description: The after parameter that continues the deletion. Absent if it is complete.
+          type: string
+      required:
+      - deleted
+      type: object
+    RetainedList:
+      description: A page of retained messages.
+      properties:
+        next:
+          description: The after parameter for the next page. Absent on the last page.
+          type: string
+        retained:
+          items:
+            $ref: "#/components/schemas/Retained"
+          type: array
+      required:
+      - retained
+      type: object
     RuleUser:
-      type: object
       description: The user whose permissions limit forwarding or dead-lettering to a queue, or to the topics of a filter.
-      required: [user]
       properties:
-        queue: {type: string}
-        filter: {type: string}
-        user: {$ref: "#/components/schemas/StoredUser"}
-    StoredUser:
+        filter:
+          type: string
+        queue:
+          type: string
+        user:
+          $ref: "#/components/schemas/StoredUser"
+      required:
+      - user
       type: object
+    Session:
+      description: A persistent session or a durable subscription.
+      properties:
+        client_id:
+          type: string
+        connected:
+          type: boolean
+        expires_at:
+          format: date-time
+          type: string
+        id:
+          description: If the session has an internal queue, the queue has this name.
+          type: string
+        messages:
+          description: Stored messages, including unacknowledged ones.
+          format: int64
+          type: integer
+        protocol:
+          example: mqtt
+          type: string
+        subscriptions:
+          description: Number of subscriptions.
+          type: integer
+        topics:
+          description: Topic filters of the first subscriptions.
+          items:
+            type: string
+          maxItems: 20
+          type: array
+        unacked:
+          description: Number of unacknowledged messages.
+          format: int64
+          type: integer
+        user:
+          type: string
+      required:
+      - id
+      - protocol
+      - connected
+      - subscriptions
+      - topics
+      - messages
+      - unacked
+      type: object
+    SessionList:
+      description: A page of sessions.
+      properties:
+        next:
+          description: The after parameter for the next page. Absent on the last page.
+          type: string
+        sessions:
+          items:
+            $ref: "#/components/schemas/Session"
+          type: array
+      required:
+      - sessions
+      type: object
+    SettleRequest:
+      additionalProperties: false
+      description: The outcomes of processing messages.
+      properties:
+        settlements:
+          items:
+            $ref: "#/components/schemas/Settlement"
+          maxItems: 100
+          minItems: 1
+          type: array
+      required:
+      - settlements
+      type: object
+    SettleResponse:
+      description: One entry for each settlement of the request.
+      properties:
+        results:
+          items:
+            $ref: "#/components/schemas/SettleResult"
+          type: array
+      required:
+      - results
+      type: object
+    SettleResult:
+      description: The result of a settlement. Error codes include bad_receipt, receipt_expired and not_in_flight.
+      properties:
+        error:
+          $ref: "#/components/schemas/Error"
+      type: object
+    Settlement:
+      additionalProperties: false
+      description: The outcome of processing one message.
+      properties:
+        action:
+          description: The action delete removes the message, extend hides it for the delay, release makes it ready after the delay, and reject applies the redelivery policy. The action dead_letter moves the message to the dead-letter queue, or deletes the message if no such queue is configured.
+          enum:
+          - delete
+          - extend
+          - release
+          - reject
+          - dead_letter
+          type: string
+        delay:
+          description: Not allowed with the actions delete and dead_letter.
+          nullable: true
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          type: string
+        receipt:
+          description: The receipt handle of the message.
+          type: string
+      required:
+      - receipt
+      - action
+      type: object
+    Shard:
+      description: The status of one shard.
+      properties:
+        admin:
+          description: Address of the admin listener of the primary.
+          type: string
+        failures_tolerated:
+          description: Additional node failures that the shard can survive. Absent if unknown.
+          type: integer
+        largest:
+          description: Up to five queues with the most messages on the shard.
+          items:
+            $ref: "#/components/schemas/ShardBacklog"
+          type: array
+        messages:
+          description: Messages in those partitions. Absent if the shard is unreachable or suspended.
+          format: int64
+          type: integer
+        partitions:
+          description: Queues that have a partition on the shard. Absent if it is unreachable or suspended.
+          type: integer
+        primary:
+          description: Name of the primary. Absent if it is unknown or the shard has stopped responding.
+          type: string
+        problems:
+          description: The problems in the list of shards that concern this shard.
+          items:
+            type: string
+          type: array
+        reachable:
+          description: Whether the shard has responded to the reporting shard.
+          type: boolean
+        shard:
+          type: integer
+        state:
+          description: A starting shard has not connected to shard 0 yet. A joined shard has, and can be added.
+          enum:
+          - starting
+          - joined
+          - active
+          - draining
+          - retired
+          type: string
+        suspended:
+          description: The shard has returned empty or older. It is not used until its data returns or the loss is confirmed.
+          type: boolean
+      required:
+      - shard
+      - state
+      - reachable
+      type: object
+    ShardBacklog:
+      description: The message counts of one queue on one shard.
+      properties:
+        blocked:
+          format: int64
+          type: integer
+        dead_letters:
+          description: The queue is a dead-letter queue.
+          type: boolean
+        delayed:
+          format: int64
+          type: integer
+        in_flight:
+          format: int64
+          type: integer
+        messages:
+          format: int64
+          type: integer
+        queue:
+          type: string
+        ready:
+          format: int64
+          type: integer
+      required:
+      - queue
+      - messages
+      - ready
+      - in_flight
+      - delayed
+      type: object
+    ShardConfirmation:
+      description: What it means to confirm that a shard has lost data.
+      properties:
+        effects:
+          description: Empty if the shard is not suspended.
+          items:
+            type: string
+          type: array
+        preview:
+          description: Identifies the effects. Pass it to resumeShard.
+          type: string
+      required:
+      - effects
+      type: object
+    ShardList:
+      description: The view that one shard has of all shards.
+      properties:
+        problems:
+          description: Empty if all shards are healthy.
+          items:
+            type: string
+          type: array
+        shard:
+          description: The reporting shard.
+          type: integer
+        shards:
+          description: Sorted by number.
+          items:
+            $ref: "#/components/schemas/Shard"
+          type: array
+        warnings:
+          description: What needs attention although it does not reduce availability.
+          items:
+            type: string
+          type: array
+      required:
+      - shard
+      - shards
+      - problems
+      type: object
+    Source:
+      description: Where a definition comes from. Without a file, it is the API. Requests cannot set it.
+      properties:
+        file:
+          type: string
+        node:
+          description: The node whose file seeded the cluster.
+          type: string
+        user:
+          description: Who made the request.
+          type: string
+        version:
+          description: Changes with every edit of a permission, quota or policy.
+          type: string
+      type: object
+    Stats:
+      description: The message counts of a queue. The counters published, delivered, redelivered, acknowledged, dead_lettered and expired start at zero when a node becomes the primary.
+      properties:
+        acknowledged:
+          description: Messages that consumers acknowledged or deleted.
+          format: int64
+          type: integer
+        blocked:
+          description: Messages that wait for an earlier message of their group, or for the consumer that has their group.
+          format: int64
+          type: integer
+        bytes:
+          description: Total size of the bodies and attributes in bytes.
+          format: int64
+          type: integer
+        dead_lettered:
+          description: Messages moved to the dead-letter queue.
+          format: int64
+          type: integer
+        delayed:
+          description: Messages whose delay has not ended.
+          format: int64
+          type: integer
+        delivered:
+          description: Deliveries to consumers.
+          format: int64
+          type: integer
+        enqueued:
+          description: Messages enqueued since the queue was created.
+          format: int64
+          type: integer
+        expired:
+          description: Messages that expired.
+          format: int64
+          type: integer
+        in_flight:
+          description: Messages that were received and are not yet settled.
+          format: int64
+          type: integer
+        in_rate:
+          description: Messages published per second in a recent period of 5 to 15 seconds.
+          format: double
+          type: number
+        messages:
+          description: Number of ready, blocked, in-flight and delayed messages.
+          format: int64
+          type: integer
+        oldest:
+          description: When the oldest message was enqueued.
+          format: date-time
+          type: string
+        out_rate:
+          description: Messages acknowledged per second in that period.
+          format: double
+          type: number
+        partial:
+          description: A shard that has a partition of the queue did not respond, so the counts lack that partition.
+          type: boolean
+        published:
+          description: Messages that entered the queue, including topic copies, dead letters and moved messages.
+          format: int64
+          type: integer
+        ready:
+          description: Messages that can be received now, unless the queue is paused.
+          format: int64
+          type: integer
+        redelivered:
+          description: Deliveries of messages that had been delivered before.
+          format: int64
+          type: integer
+        waiters:
+          description: Receive requests that are waiting for a message.
+          type: integer
+      required:
+      - messages
+      - ready
+      - blocked
+      - in_flight
+      - delayed
+      - bytes
+      - waiters
+      - enqueued
+      - published
+      - delivered
+      - redelivered
+      - acknowledged
+      - dead_lettered
+      - expired
+      type: object
+    StoredUser:
       description: A client for which the broker acts.
       properties:
-        name: {type: string}
-        client_id: {type: string}
-        groups: {type: array, items: {type: string}}
-        listed: {type: boolean, description: "The client has no permissions unless this user has a password or an access key."}
-        from_key: {type: boolean, deprecated: true, description: "Ignored. Older exports have it."}
-    ApplyRequest:
-      type: object
-      description: All definitions of a configuration.
-      required: [files]
-      properties:
-        files: {type: array, items: {$ref: "#/components/schemas/AppliedFile"}}
-        force: {type: boolean, description: "Also replace the entries that the API has changed or removed."}
-    AppliedFile:
-      type: object
-      description: The definitions of one kind in one file.
-      required: [kind, path, entries]
-      properties:
-        kind: {type: string, enum: [user, access_key, permission, role, quota, policy, policy_order]}
-        path: {type: string}
-        entries: {type: object, additionalProperties: {type: object, additionalProperties: true}, description: "The values in their stored form, by name."}
-    ApplyResult:
-      type: object
-      description: The result of applying files.
-      required: [pending_shards, pending_nodes, warnings, changes, conflicts]
-      properties:
-        pending_shards: {type: array, items: {type: integer}, description: "Shards that have not applied the change yet. They do so once they are reachable."}
-        pending_nodes: {type: array, items: {type: string}, description: "Nodes that have not applied it yet."}
-        warnings: {type: array, items: {type: string}}
-        discards: {$ref: "#/components/schemas/DiscardEstimate"}
-        effects: {type: array, items: {type: string}, description: "What the change stops, turns on or locks out."}
-        changes: {type: array, items: {type: string}}
-        conflicts: {type: array, items: {type: string}, description: "The entries that the API has changed or removed. They stay as they are unless the request is forced."}
-    Imported:
-      type: object
-      description: The result of an import.
-      required: [pending_shards, pending_nodes, warnings, changes]
-      properties:
-        pending_shards: {type: array, items: {type: integer}, description: "Shards that have not applied the change yet. They do so once they are reachable."}
-        pending_nodes: {type: array, items: {type: string}, description: "Nodes that have not applied it yet."}
-        warnings: {type: array, items: {type: string}}
-        discards: {$ref: "#/components/schemas/DiscardEstimate"}
-        effects: {type: array, items: {type: string}, description: "What the change stops, turns on or locks out."}
-        changes: {type: array, items: {type: string}}
-        new_users: {type: array, items: {type: string}, description: "The users that get a generated password. A dry run lists them too."}
-        new_access_keys: {type: array, items: {type: string}, description: "The access keys that get a generated secret."}
-        passwords: {type: object, additionalProperties: {type: string}, description: "The generated passwords of new users. No later response contains them."}
-        secrets: {type: object, additionalProperties: {type: string}, description: "The generated secrets of new access keys."}
-    EstimateRequest:
-      type: object
-      description: Settings whose effect is estimated.
-      required: [policies]
-      properties:
-        policies: {type: array, items: {$ref: "#/components/schemas/Policy"}, description: "All policies, in order of precedence."}
-        queues: {type: array, items: {$ref: "#/components/schemas/QueueDefinition"}, description: "Changed settings of existing queues."}
-    Resources:
-      type: object
-      description: The resources that the primary uses. The disk is absent if the node stores nothing on disk.
-      required: [memory, connections]
-      properties:
-        disk: {$ref: "#/components/schemas/DiskUsage"}
-        memory: {$ref: "#/components/schemas/MemoryUsage"}
-        connections: {$ref: "#/components/schemas/ConnectionUsage"}
-    DiskUsage:
-      type: object
-      description: The store and the disk that holds it. All sizes are in bytes.
-      required: [store_bytes, free_bytes, total_bytes, limit_bytes, full]
-      properties:
-        store_bytes: {type: integer, format: int64}
-        free_bytes: {type: integer, format: int64}
-        total_bytes: {type: integer, format: int64}
-        limit_bytes: {type: integer, format: int64, description: "The storage.max_size setting, or 0 for unlimited."}
-        full: {type: boolean, description: Producers are refused because the disk or the store is full.}
-    MemoryUsage:
-      type: object
-      description: The memory of the broker process. All sizes are in bytes.
-      required: [resident_bytes, limit_bytes, connection_bytes, connection_limit_bytes, alarm]
-      properties:
-        resident_bytes: {type: integer, format: int64}
-        limit_bytes: {type: integer, format: int64}
-        connection_bytes: {type: integer, format: int64, description: Estimated memory that client connections hold.}
-        connection_limit_bytes:
-          type: integer
-          format: int64
-          description: Memory that all connections together may hold.
-        alarm: {type: boolean, description: Producers are refused because memory is low.}
-    ConnectionUsage:
-      type: object
-      description: The number of open client connections.
-      required: [total, by_protocol]
-      properties:
-        total: {type: integer}
-        by_protocol:
-          type: object
-          additionalProperties: {type: integer}
-          description: Protocols without connections are omitted.
-    NodeHistory:
-      type: object
-      description: The samples of the last hour.
-      required: [interval_seconds, samples]
-      properties:
-        interval_seconds: {type: integer, example: 10, description: Seconds between samples.}
-        shard: {type: integer, description: "If the cluster has several shards, the only shard that the samples cover."}
-        samples:
+        client_id:
+          type: string
+        from_key:
+          deprecated: true
+          description: Ignored. Older exports have it.
+          type: boolean
+        groups:
+          description: Assigned by the authenticator.
+          items:
+            type: string
           type: array
-          items: {$ref: "#/components/schemas/NodeSample"}
-          description: The oldest sample comes first.
-    NodeSample:
+        listed:
+          description: The client has no permissions unless this user has a password or an access key.
+          type: boolean
+        name:
+          type: string
       type: object
-      description: One sample of the history of a node.
-      required: [time, messages, published, delivered, acknowledged, connections, memory_bytes, disk_bytes]
+    Task:
+      description: A background task that moves messages between queues, or deletes them.
       properties:
-        time: {type: string, format: date-time}
-        messages: {type: integer, format: int64, description: Stored messages.}
-        published: {type: number, format: double, description: Messages per second since the previous sample.}
-        delivered: {type: number, format: double, description: Messages per second since the previous sample.}
-        acknowledged: {type: number, format: double, description: Messages per second since the previous sample.}
-        connections: {type: integer, description: Open client connections.}
-        memory_bytes: {type: integer, format: int64, description: Resident memory of the process in bytes.}
-        disk_bytes:
-          type: integer
+        action:
+          enum:
+          - move
+          - redrive
+          - delete
+          type: string
+        deleted:
+          description: Messages deleted so far.
           format: int64
-          description: Size of the store in bytes, or 0 if the node stores nothing on disk.
-    QueueHistory:
+          type: integer
+        destination:
+          description: Absent if messages return to their source queues or are deleted.
+          type: string
+        examined:
+          description: Messages examined so far.
+          format: int64
+          type: integer
+        expired:
+          description: Messages that expired instead of being moved.
+          format: int64
+          type: integer
+        failure:
+          description: Why the task failed.
+          enum:
+          - no_destination
+          - no_origin
+          - destination_full
+          - unreadable
+          - time_over
+          - too_large
+          type: string
+        filtered:
+          description: The task has a filter.
+          type: boolean
+        id:
+          type: string
+        moved:
+          description: Messages moved so far.
+          format: int64
+          type: integer
+        rate:
+          description: Messages per second. Absent if unlimited.
+          type: integer
+        skipped:
+          description: Messages that have no source queue to return to.
+          format: int64
+          type: integer
+        source:
+          type: string
+        started_at:
+          format: date-time
+          type: string
+        state:
+          enum:
+          - running
+          - completed
+          - cancelling
+          - cancelled
+          - failed
+          type: string
+        to_examine:
+          description: Messages in the source queue when the task started.
+          format: int64
+          type: integer
+        total:
+          description: Ready messages when the task started. With a filter, the matches found so far.
+          format: int64
+          type: integer
+      required:
+      - action
+      - moved
+      - deleted
+      - id
+      - source
+      - state
+      - started_at
+      - total
       type: object
-      description: The samples of the last hour.
-      required: [interval_seconds, samples]
+    TaskList:
+      description: Recent tasks.
       properties:
-        interval_seconds: {type: integer, example: 10, description: Seconds between samples.}
-        shard: {type: integer, description: "If the cluster has several shards, the only shard that the samples cover."}
-        samples:
+        tasks:
+          items:
+            $ref: "#/components/schemas/Task"
           type: array
-          items: {$ref: "#/components/schemas/QueueSample"}
-          description: The oldest sample comes first.
-    QueueSample:
+      required:
+      - tasks
       type: object
-      description: One sample of the history of a queue.
-      required: [time, messages, published, delivered, acknowledged, consumers, oldest_seconds]
+    TaskPreview:
+      description: The result of a dry run.
       properties:
-        time: {type: string, format: date-time}
-        messages: {type: integer, format: int64, description: Stored messages.}
-        published: {type: number, format: double, description: Messages per second since the previous sample.}
-        delivered: {type: number, format: double, description: Messages per second since the previous sample.}
-        acknowledged: {type: number, format: double, description: Messages per second since the previous sample.}
-        consumers: {type: integer, description: Number of subscriptions and waiting long polls.}
-        oldest_seconds:
-          type: number
-          format: double
-          description: Age of the oldest message in seconds, or 0 if the queue is empty.
+        matched:
+          description: Messages that the task would select now.
+          format: int64
+          type: integer
+        partial:
+          description: The count stopped after 20 seconds, so more messages may match.
+          type: boolean
+      required:
+      - matched
+      type: object
+    TaskProgress:
+      description: The result of canceling a task.
+      properties:
+        action:
+          enum:
+          - move
+          - redrive
+          - delete
+          type: string
+        deleted:
+          description: Messages deleted so far.
+          format: int64
+          type: integer
+        moved:
+          description: Messages moved so far.
+          format: int64
+          type: integer
+      required:
+      - action
+      - moved
+      - deleted
+      type: object
+    TaskRequest:
+      additionalProperties: false
+      description: Options of a task.
+      properties:
+        count:
+          description: Most messages to take. The default is all.
+          format: int64
+          minimum: 1
+          nullable: false
+          type: integer
+        delete:
+          description: Delete the messages. Needs a filter and no destination.
+          nullable: true
+          type: boolean
+        destination:
+          description: If omitted, each message returns to the queue from which it was dead-lettered.
+          nullable: true
+          type: string
+        dry_run:
+          description: Only count the messages.
+          nullable: true
+          type: boolean
+        filter:
+          $ref: "#/components/schemas/MessageFilter"
+        rate:
+          description: Messages per second. The default is 0, which means unlimited.
+          maximum: 500
+          minimum: 0
+          nullable: true
+          type: integer
+      type: object
+    TopicPublished:
+      description: The result of publishing one message.
+      properties:
+        full:
+          description: Queues skipped because they were full.
+          type: integer
+        id:
+          description: Message ID.
+          type: string
+        queues:
+          description: Queues that received a copy.
+          type: integer
+        too_large:
+          description: Queues skipped because of their message size limit.
+          type: integer
+      required:
+      - id
+      - queues
+      type: object
+    TopicRequest:
+      additionalProperties: false
+      description: Messages to publish to a topic.
+      properties:
+        messages:
+          items:
+            $ref: "#/components/schemas/NewMessage"
+          maxItems: 100
+          minItems: 1
+          type: array
+        retain:
+          description: Retain the last message. If its body is empty, the retained message is deleted instead.
+          nullable: true
+          type: boolean
+        topic:
+          description: Levels are separated by slashes. Wildcards are not allowed.
+          minLength: 1
+          type: string
+      required:
+      - topic
+      - messages
+      type: object
+    TopicResponse:
+      description: One entry for each message of the request.
+      properties:
+        messages:
+          items:
+            $ref: "#/components/schemas/TopicPublished"
+          type: array
+      required:
+      - messages
+      type: object
+    TraceEvent:
+      description: Something that a client did, or that happened to it.
+      properties:
+        at:
+          format: date-time
+          type: string
+        bytes:
+          description: Size of the body.
+          type: integer
+        client_id:
+          type: string
+        connection:
+          description: Absent before the login.
+          format: int64
+          type: integer
+        detail:
+          type: string
+        kind:
+          enum:
+          - login
+          - login_failed
+          - subscribe
+          - unsubscribe
+          - refused
+          - disconnect
+          - publish
+          - deliver
+          - acknowledge
+          - extend
+          - release
+          - reject
+          - commit
+          - rollback
+          - request
+          type: string
+        message_id:
+          type: string
+        protocol:
+          type: string
+        queue:
+          type: string
+        reason:
+          description: Why the operation failed or the connection ended.
+          type: string
+        remote:
+          type: string
+        sequence:
+          description: A number that is the same in a delivery and in its settlement.
+          type: string
+        topic:
+          description: Topic or topic filter.
+          type: string
+        user:
+          type: string
+      required:
+      - kind
+      - at
+      - protocol
+      - remote
+      type: object
+    TraceLine:
+      description: One line of a connection trace. An empty object is a heartbeat, which is sent every 5 seconds.
+      properties:
+        done:
+          description: The duration has elapsed or the selected connection has ended.
+          type: boolean
+        error:
+          $ref: "#/components/schemas/Error"
+        event:
+          $ref: "#/components/schemas/TraceEvent"
+        missed:
+          description: Events that were dropped here because the reader is too slow.
+          format: int64
+          type: integer
+        notice:
+          description: Says that a shard has become unavailable or is traced again.
+          type: string
+        shard:
+          description: The shard that serves the client. Absent with one shard.
+          type: integer
+      type: object
+    User:
+      description: A name that has a password or a role, or is disabled.
+      properties:
+        disabled:
+          type: boolean
+        disabled_as:
+          description: For a name such as jwt:ann, the disabled user that blocks it.
+          readOnly: true
+          type: string
+        has_password:
+          type: boolean
+        name:
+          type: string
+        role:
+          enum:
+          - monitor
+          - operator
+          - admin
+          - none
+          type: string
+        role_source:
+          $ref: "#/components/schemas/Source"
+        source:
+          $ref: "#/components/schemas/Source"
+      required:
+      - name
+      type: object
+    UserList:
+      description: A page of users.
+      properties:
+        next:
+          description: The cursor of the next page, if there is one.
+          type: string
+        users:
+          items:
+            $ref: "#/components/schemas/User"
+          type: array
+      required:
+      - users
+      type: object
+    UserUpdate:
+      description: Changes to a user. Omitted fields keep their values.
+      properties:
+        generate_password:
+          type: boolean
+        password:
+          type: string
+        role:
+          enum:
+          - monitor
+          - operator
+          - admin
+          - none
+          type: string
+      type: object
+    WatchEvent:
+      description: One line of a topic watch. An empty object is a heartbeat, which is sent every 5 seconds.
+      properties:
+        error:
+          $ref: "#/components/schemas/Error"
+        message:
+          $ref: "#/components/schemas/Message"
+        missed:
+          description: Messages that were skipped here because the client is too slow.
+          format: int64
+          type: integer
+        retained:
+          description: The message was retained before the watch began.
+          type: boolean
+      type: object
+  securitySchemes:
+    basic:
+      description: A user name and password. A token can be sent as the password.
+      scheme: basic
+      type: http
+    bearer:
+      description: A static token from admin.tokens or a JWT.
+      scheme: bearer
+      type: http
+    csrf:
+      description: The csrf_token of a console session. It is checked in all requests except GET, HEAD and OPTIONS.
+      in: header
+      name: X-CSRF-Token
+      type: apiKey
+    session:
+      description: The cookie that logIn sets. The real name has a suffix that depends on the host and port, so use a cookie jar.
+      in: cookie
+      name: leasemq_session
+      type: apiKey
+info:
+  description: |
+    Manage the queues, messages, topics, clients, backups and cluster of a LeaseMQ broker.
+    
+    Each operation names the lowest role that may use it in `x-required-role`. The roles are `monitor`, `operator` and
+    `admin`, in ascending order; `none` means that the operation is public. If no roles are configured, a loopback
+    listener needs no credentials. A TLS listener can also authenticate clients by certificate.
+    
+    Requests with unknown fields or with unknown or repeated query parameters are rejected. Newer brokers can add
+    fields to responses, so clients should ignore unknown fields. Durations are strings such as `90s`, `1h30m` or `7d`.
+    If a list response contains `next`, pass that value as `after` to get the next page.
+    
+    This document omits the web console, `/debug/pprof`, `/api/jolokia`, `/statistics/queues` and the routes of plugins below `/api/v1/plugins`.
+  title: LeaseMQ admin API
+  version: "1"
+openapi: 3.0.3
+paths:
+  /api/v1/access-keys:
+    get:
+      description: Requires the admin role.
+      operationId: listAccessKeys
+      parameters:
+      - description: Maximum number of entries.
+        in: query
+        name: limit
+        schema:
+          default: 100
+          maximum: 1000
+          minimum: 1
+          type: integer
+      - description: The value of next from the previous page.
+        in: query
+        name: after
+        schema:
+          type: string
+      - description: List only entries that contain this text, ignoring case.
+        in: query
+        name: search
+        schema:
+          type: string
+      - description: Reverse the order.
+        in: query
+        name: reverse
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/AccessKeyList"
+          description: A page of access keys.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: List the access keys
+      tags:
+      - definitions
+      x-required-role: admin
+    post:
+      description: Requires the admin role.
+      operationId: createAccessKey
+      parameters:
+      - description: Only validate the change and report its discards and effects.
+        in: query
+        name: dry_run
+        schema:
+          default: false
+          type: boolean
+      - description: Accept the discards and effects. Otherwise, a change that has any fails with would_discard.
+        in: query
+        name: discard
+        schema:
+          default: false
+          type: boolean
+      requestBody:
+        content:
+          application/json:
+            schema:
+              $ref: "#/components/schemas/NewAccessKey"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Add an access key, or change its secret
+      tags:
+      - definitions
+      x-required-role: admin
+  /api/v1/access-keys/{name}:
+    delete:
+      description: Requires the admin role.
+      operationId: deleteAccessKey
+      parameters:
+      - description: Only validate the change and report its discards and effects.
+        in: query
+        name: dry_run
+        schema:
+          default: false
+          type: boolean
+      - description: Accept the discards and effects. Otherwise, a change that has any fails with would_discard.
+        in: query
+        name: discard
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Remove an access key
+      tags:
+      - definitions
+      x-required-role: admin
+    parameters:
+    - description: ID of the key.
+      example: orders-api
+      in: path
+      name: name
+      required: true
+      schema:
+        type: string
+  /api/v1/backups:
+    get:
+      description: Requires the monitor role.
+      operationId: listBackups
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/BackupList"
+          description: The backups, sorted by name.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: List backups
+      tags:
+      - backups
+      x-required-role: monitor
+    post:
+      description: The backup includes every acknowledged write. The request can take up to 10 minutes. Requires the admin role.
+      operationId: createBackup
+      requestBody:
+        content:
+          application/json:
+            example:
+              name: monday
+            schema:
+              $ref: "#/components/schemas/BackupRequest"
+        required: true
+      responses:
+        "201":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Backup"
+          description: The new backup.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Create a backup
+      tags:
+      - backups
+      x-required-role: admin
+  /api/v1/backups/download:
+    post:
+      description: The node keeps no copy. A standby first catches up with the primary. If the node cannot reach a primary, the response has a Backup-Warning header. The request has no time limit, but ends if the client reads nothing for 90 seconds. Requires the admin role.
+      operationId: downloadBackup
+      responses:
+        "200":
+          content:
+            application/x-tar: {}
+          description: A tar archive for `broker restore`. Its last entry holds a SHA-256 hash of the bytes before it.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Download a new backup as an archive
+      tags:
+      - backups
+      x-required-role: admin
+  /api/v1/backups/{backup}:
+    delete:
+      description: Requires the admin role.
+      operationId: deleteBackup
+      responses:
+        "204":
+          description: The backup was deleted.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Delete a backup
+      tags:
+      - backups
+      x-required-role: admin
+    parameters:
+    - description: Name of the backup.
+      example: monday
+      in: path
+      name: backup
+      required: true
+      schema:
+        type: string
+  /api/v1/clock:
+    get:
+      description: Each shard has its own time. The request also works on a standalone node. Requires the monitor role.
+      operationId: getClock
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Clock"
+          description: The two times.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Compare the broker time with the wall clock
+      tags:
+      - cluster
+      x-required-role: monitor
+  /api/v1/clock/reset:
+    post:
+      description: If the times differ, the broker disconnects its clients, corrects the stored times and resumes. Most nodes must agree on the wall clock. Poll /api/v1/clock for the result. Requires the admin role.
+      operationId: resetClock
+      responses:
+        "202":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Clock"
+          description: The times before the reset.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Set the broker time to the wall clock
+      tags:
+      - cluster
+      x-required-role: admin
+  /api/v1/cluster:
+    get:
+      description: Requires the monitor role.
+      operationId: getCluster
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ClusterStatus"
+          description: The cluster as this node sees it.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Get roles, replication progress and health
+      tags:
+      - cluster
+      x-required-role: monitor
+  /api/v1/cluster/handover:
+    post:
+      description: Send this request to the primary. It can take up to 1 minute. Requires the admin role.
+      operationId: handOver
+      requestBody:
+        content:
+          application/json:
+            example:
+              to: b
+            schema:
+              $ref: "#/components/schemas/HandoverRequest"
+        required: true
+      responses:
+        "204":
+          description: The role was transferred.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Transfer the primary role to a standby
+      tags:
+      - cluster
+      x-required-role: admin
+  /api/v1/cluster/remove:
+    post:
+      description: The request can take up to 1 minute. Requires the admin role.
+      operationId: removeBroker
+      requestBody:
+        content:
+          application/json:
+            example:
+              node: d
+            schema:
+              $ref: "#/components/schemas/RemoveRequest"
+        required: true
+      responses:
+        "204":
+          description: The broker was removed.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Remove a broker from the cluster
+      tags:
+      - cluster
+      x-required-role: admin
+  /api/v1/cluster/replace:
+    post:
+      description: This operation is needed only if more than one log member has lost its data directory. Unless `confirm` repeats the node's name, nothing changes and the response is a 400 error that describes the possible loss. Requires the admin role.
+      operationId: replaceLogMember
+      requestBody:
+        content:
+          application/json:
+            example:
+              confirm: c
+              node: c
+            schema:
+              $ref: "#/components/schemas/ReplaceRequest"
+        required: true
+      responses:
+        "204":
+          description: The waiting node has received the confirmation.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Let a waiting node replace a log member although writes may be lost
+      tags:
+      - cluster
+      x-required-role: admin
+  /api/v1/cluster/reseed:
+    post:
+      description: Use this operation only if the replication log is lost. The request can take up to 10 minutes. Requires the admin role.
+      operationId: reseedCluster
+      requestBody:
+        content:
+          application/json:
+            example:
+              confirm: a
+            schema:
+              $ref: "#/components/schemas/ReseedRequest"
+        required: true
+      responses:
+        "204":
+          description: The new log was started.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Start a new replication log from the data of this node
+      tags:
+      - cluster
+      x-required-role: admin
+  /api/v1/cluster/verify:
+    post:
+      description: Every broker reads its whole store. The request can take up to 10 minutes. Requires the admin role.
+      operationId: verifyCluster
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ClusterVerify"
+          description: The result of the comparison.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Compare the data of the brokers
+      tags:
+      - cluster
+      x-required-role: admin
+  /api/v1/connections:
+    delete:
+      description: At least one filter is required, and no filter may be empty. Requires the operator role.
+      operationId: closeConnections
+      parameters:
+      - description: Match only this protocol, such as stomp or mqtt.
+        in: query
+        name: protocol
+        schema:
+          type: string
+      - description: Match only this user.
+        in: query
+        name: user
+        schema:
+          type: string
+      - description: Match only this client ID.
+        in: query
+        name: client_id
+        schema:
+          type: string
+      - description: Match only this client address, with or without a port.
+        in: query
+        name: remote
+        schema:
+          type: string
+      - description: Match only consumers of this queue.
+        in: query
+        name: queue
+        schema:
+          type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ClosedConnections"
+          description: The number of closed connections.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Disconnect all matching clients
+      tags:
+      - clients
+      x-required-role: operator
+    get:
+      description: Requires the monitor role.
+      operationId: listConnections
+      parameters:
+      - description: Maximum number of entries.
+        in: query
+        name: limit
+        schema:
+          default: 100
+          maximum: 1000
+          minimum: 1
+          type: integer
+      - description: The value of next from the previous page.
+        in: query
+        name: after
+        schema:
+          type: string
+      - description: List only entries that contain this text, ignoring case.
+        in: query
+        name: search
+        schema:
+          type: string
+      - description: The order. With age, a count or a rate, the highest value comes first.
+        in: query
+        name: sort
+        schema:
+          default: id
+          enum:
+          - id
+          - user
+          - client_id
+          - unacked
+          - age
+          - protocol
+          - tls
+          - received
+          - delivered
+          - refused
+          - errors
+          - bytes_in
+          - bytes_out
+          - received_rate
+          - delivered_rate
+          type: string
+      - description: Reverse the order.
+        in: query
+        name: reverse
+        schema:
+          default: false
+          type: boolean
+      - description: Match only this protocol, such as stomp or mqtt.
+        in: query
+        name: protocol
+        schema:
+          type: string
+      - description: Match only this user.
+        in: query
+        name: user
+        schema:
+          type: string
+      - description: Match only this client ID.
+        in: query
+        name: client_id
+        schema:
+          type: string
+      - description: Match only this client address, with or without a port.
+        in: query
+        name: remote
+        schema:
+          type: string
+      - description: Match only consumers of this queue.
+        in: query
+        name: queue
+        schema:
+          type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ConnectionList"
+          description: A page of connections.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: List client connections
+      tags:
+      - clients
+      x-required-role: monitor
+  /api/v1/connections/trace:
+    get:
+      description: At least one of user, client_id and connection is required. The trace covers all shards, and contains no credentials, receipt handles or bodies. A reader that is too slow misses events and is told how many. Requires the operator role.
+      operationId: traceConnections
+      parameters:
+      - description: Match only this user.
+        in: query
+        name: user
+        schema:
+          type: string
+      - description: Match only this client ID.
+        in: query
+        name: client_id
+        schema:
+          type: string
+      - description: ID of an open connection.
+        in: query
+        name: connection
+        schema:
+          format: int64
+          minimum: 1
+          type: integer
+      - description: How long to trace, at most 1h.
+        in: query
+        name: duration
+        schema:
+          default: 1m
+          type: string
+      responses:
+        "200":
+          content:
+            application/x-ndjson:
+              schema:
+                $ref: "#/components/schemas/TraceLine"
+          description: One JSON object per line.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "429":
+          $ref: "#/components/responses/OverLimit"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Follow what one client, user or connection does
+      tags:
+      - clients
+      x-required-role: operator
+  /api/v1/connections/{connection}:
+    delete:
+      description: Requires the operator role.
+      operationId: closeConnection
+      responses:
+        "204":
+          description: The connection was closed.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Disconnect a client
+      tags:
+      - clients
+      x-required-role: operator
+    get:
+      description: Requires the monitor role.
+      operationId: getConnection
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Connection"
+          description: The connection.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Get a connection with all its subscriptions
+      tags:
+      - clients
+      x-required-role: monitor
+    parameters:
+    - description: ID of the connection.
+      in: path
+      name: connection
+      required: true
+      schema:
+        format: int64
+        minimum: 0
+        type: integer
+  /api/v1/dead-letters:
+    get:
+      description: Includes ActiveMQ.DLQ and bridge.DLQ, and their FIFO forms, if they exist. For the sources and causes of the messages in a queue, see listFailures. Requires the monitor role.
+      operationId: listDeadLetterQueues
+      parameters:
+      - description: Maximum number of entries.
+        in: query
+        name: limit
+        schema:
+          default: 10
+          maximum: 100
+          minimum: 1
+          type: integer
+      - description: The value of next from the previous page.
+        in: query
+        name: after
+        schema:
+          type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/DeadLetters"
+          description: A page of dead-letter queues.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: List dead-letter queues
+      tags:
+      - queues
+      x-required-role: monitor
+  /api/v1/definitions:
+    get:
+      description: Requires the admin role.
+      operationId: exportDefinitions
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/DefinitionsFile"
+          description: The definitions.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Export everything but messages and secrets
+      tags:
+      - definitions
+      x-required-role: admin
+    post:
+      description: Creates and updates what the file lists, removes nothing and enables no user. An invalid file changes nothing, and the error gives its line. The file can have up to 32 MiB. Requires the admin role.
+      operationId: importDefinitions
+      parameters:
+      - description: Only validate the change and report its discards and effects.
+        in: query
+        name: dry_run
+        schema:
+          default: false
+          type: boolean
+      - description: Accept the discards and effects. Otherwise, a change that has any fails with would_discard.
+        in: query
+        name: discard
+        schema:
+          default: false
+          type: boolean
+      requestBody:
+        content:
+          application/json:
+            schema:
+              $ref: "#/components/schemas/DefinitionsFile"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Imported"
+          description: What the import changed.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "429":
+          $ref: "#/components/responses/OverLimit"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Import definitions
+      tags:
+      - definitions
+      x-required-role: admin
+  /api/v1/definitions/apply:
+    post:
+      description: The request of "broker definitions apply", of up to 64 MiB. Entries that came from files and are not in the request are removed, except that a request without the kind permission keeps all permissions. A standalone broker refuses it. Requires the admin role.
+      operationId: applyDefinitions
+      parameters:
+      - description: Only validate the change and report its discards and effects.
+        in: query
+        name: dry_run
+        schema:
+          default: false
+          type: boolean
+      - description: Accept the discards and effects. Otherwise, a change that has any fails with would_discard.
+        in: query
+        name: discard
+        schema:
+          default: false
+          type: boolean
+      requestBody:
+        content:
+          application/json:
+            schema:
+              $ref: "#/components/schemas/ApplyRequest"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ApplyResult"
+          description: What changed, and what conflicts.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Replace a cluster's definitions that came from files
+      tags:
+      - definitions
+      x-required-role: admin
+  /api/v1/definitions/estimate:
+    post:
+      description: Requires the admin role.
+      operationId: estimateDiscards
+      requestBody:
+        content:
+          application/json:
+            schema:
+              $ref: "#/components/schemas/EstimateRequest"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/DiscardEstimate"
+          description: The estimate for all shards.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Estimate what other policies and queue settings would discard
+      tags:
+      - definitions
+      x-required-role: admin
+  /api/v1/history:
+    get:
+      description: The history is lost on a restart or failover. Requires the monitor role.
+      operationId: getHistory
+      parameters:
+      - allowEmptyValue: true
+        description: Return only the samples that are newer than this time.
+        in: query
+        name: since
+        schema:
+          format: date-time
+          type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/NodeHistory"
+          description: The history.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Get the last hour of activity of the primary
+      tags:
+      - monitoring
+      x-required-role: monitor
+  /api/v1/login:
+    delete:
+      description: Requires the monitor role.
+      operationId: logOut
+      responses:
+        "204":
+          description: The session has ended.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: End the console session
+      tags:
+      - login
+      x-required-role: monitor
+    get:
+      description: Requires the monitor role.
+      operationId: getIdentity
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Identity"
+          description: The identity.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Get the user name and role of the client
+      tags:
+      - login
+      x-required-role: monitor
+    post:
+      description: The response sets the session cookie, which is valid on this node for up to 8 hours. The user needs at least the monitor role. The request fails with bad_request if authentication is off.
+      operationId: logIn
+      requestBody:
+        content:
+          application/json:
+            example:
+              password: secret
+              user: ann
+            schema:
+              $ref: "#/components/schemas/LoginRequest"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Identity"
+          description: The user and the CSRF token of the session.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      security: []
+      summary: Start a console session
+      tags:
+      - login
+      x-required-role: none
+  /api/v1/node:
+    get:
+      description: Requires the monitor role.
+      operationId: getNode
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Node"
+          description: The node.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Get the version and listener addresses
+      tags:
+      - node
+      x-required-role: monitor
+  /api/v1/oidc:
+    get:
+      operationId: getOIDC
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/OIDCStatus"
+          description: The status.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      security: []
+      summary: Check whether the console offers single sign-on
+      tags:
+      - login
+      x-required-role: none
+    post:
+      description: The response sets a cookie that binds the login to this browser for 15 minutes.
+      operationId: startOIDC
+      requestBody:
+        content:
+          application/json:
+            example:
+              redirect_url: https://mq.example.org/console/
+            schema:
+              $ref: "#/components/schemas/OIDCStartRequest"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/OIDCStartResponse"
+          description: The URL that the browser must open.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      security: []
+      summary: Start a login with OpenID Connect
+      tags:
+      - login
+      x-required-role: none
+    put:
+      description: The request needs the cookie from the start of the login. The response sets the session cookie.
+      operationId: finishOIDC
+      requestBody:
+        content:
+          application/json:
+            example:
+              code: abc
+              redirect_url: https://mq.example.org/console/
+              state: def
+            schema:
+              $ref: "#/components/schemas/OIDCFinishRequest"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Identity"
+          description: The user and the CSRF token of the session.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      security: []
+      summary: Finish a login with OpenID Connect
+      tags:
+      - login
+      x-required-role: none
+  /api/v1/openapi.json:
+    get:
+      operationId: getOpenAPIJSON
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                type: object
+          description: The OpenAPI document.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      security: []
+      summary: Get this document as JSON
+      tags:
+      - node
+      x-required-role: none
+  /api/v1/openapi.yaml:
+    get:
+      operationId: getOpenAPIYAML
+      responses:
+        "200":
+          content:
+            application/yaml:
+              schema:
+                type: object
+          description: The OpenAPI document.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      security: []
+      summary: Get this document as YAML
+      tags:
+      - node
+      x-required-role: none
+  /api/v1/overview:
+    get:
+      description: Requires the monitor role.
+      operationId: getOverview
+      parameters:
+      - description: Maximum number of entries.
+        in: query
+        name: limit
+        schema:
+          default: 10
+          maximum: 100
+          minimum: 1
+          type: integer
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Overview"
+          description: The overview.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Get totals and the queues with the most messages
+      tags:
+      - queues
+      x-required-role: monitor
+  /api/v1/permissions:
+    get:
+      description: Requires the admin role.
+      operationId: listPermissions
+      parameters:
+      - description: Maximum number of entries.
+        in: query
+        name: limit
+        schema:
+          default: 100
+          maximum: 1000
+          minimum: 1
+          type: integer
+      - description: The value of next from the previous page.
+        in: query
+        name: after
+        schema:
+          type: string
+      - description: List only entries that contain this text, ignoring case.
+        in: query
+        name: search
+        schema:
+          type: string
+      - description: Reverse the order.
+        in: query
+        name: reverse
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/PermissionList"
+          description: A page of permissions.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: List the permissions
+      tags:
+      - definitions
+      x-required-role: admin
+  /api/v1/permissions/test:
+    post:
+      description: Requires the admin role.
+      operationId: testPermission
+      requestBody:
+        content:
+          application/json:
+            schema:
+              $ref: "#/components/schemas/AccessTest"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/AccessDecision"
+          description: The decision.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Test the permissions in effect
+      tags:
+      - definitions
+      x-required-role: admin
+  /api/v1/permissions/{name}:
+    delete:
+      description: Requires the admin role.
+      operationId: deletePermission
+      parameters:
+      - description: Only validate the change and report its discards and effects.
+        in: query
+        name: dry_run
+        schema:
+          default: false
+          type: boolean
+      - description: Accept the discards and effects. Otherwise, a change that has any fails with would_discard.
+        in: query
+        name: discard
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Remove the rules of a user or group
+      tags:
+      - definitions
+      x-required-role: admin
+    get:
+      description: Requires the admin role.
+      operationId: getPermission
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Permission"
+          description: The permission.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Get a permission
+      tags:
+      - definitions
+      x-required-role: admin
+    parameters:
+    - description: One of user:NAME, user:*, group:NAME, anonymous or pattern.
+      example: user:worker
+      in: path
+      name: name
+      required: true
+      schema:
+        type: string
+    put:
+      description: Requires the admin role.
+      operationId: putPermission
+      parameters:
+      - description: Only validate the change and report its discards and effects.
+        in: query
+        name: dry_run
+        schema:
+          default: false
+          type: boolean
+      - description: Accept the discards and effects. Otherwise, a change that has any fails with would_discard.
+        in: query
+        name: discard
+        schema:
+          default: false
+          type: boolean
+      - description: Fail with 409 unless the entry still has this source.version. With 0, the entry must not exist.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
+      requestBody:
+        content:
+          application/json:
+            schema:
+              $ref: "#/components/schemas/Permission"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Replace the rules of a user or group
+      tags:
+      - definitions
+      x-required-role: admin
+  /api/v1/policies:
+    get:
+      description: The list is in order of precedence. Requires the monitor role.
+      operationId: listPolicies
+      parameters:
+      - description: Maximum number of entries.
+        in: query
+        name: limit
+        schema:
+          default: 100
+          maximum: 1000
+          minimum: 1
+          type: integer
+      - description: The value of next from the previous page.
+        in: query
+        name: after
+        schema:
+          type: string
+      - description: List only entries that contain this text, ignoring case.
+        in: query
+        name: search
+        schema:
+          type: string
+      - description: Reverse the order.
+        in: query
+        name: reverse
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/PolicyList"
+          description: A page of policies.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: List the policies
+      tags:
+      - definitions
+      x-required-role: monitor
+  /api/v1/policies/{name}:
+    delete:
+      description: Requires the admin role.
+      operationId: deletePolicy
+      parameters:
+      - description: Only validate the change and report its discards and effects.
+        in: query
+        name: dry_run
+        schema:
+          default: false
+          type: boolean
+      - description: Accept the discards and effects. Otherwise, a change that has any fails with would_discard.
+        in: query
+        name: discard
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Remove a policy
+      tags:
+      - definitions
+      x-required-role: admin
+    get:
+      description: Requires the monitor role.
+      operationId: getPolicy
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Policy"
+          description: The policy.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Get a policy
+      tags:
+      - definitions
+      x-required-role: monitor
+    parameters:
+    - description: Name of the policy.
+      example: orders
+      in: path
+      name: name
+      required: true
+      schema:
+        type: string
+    put:
+      description: Requires the admin role.
+      operationId: putPolicy
+      parameters:
+      - description: Only validate the change and report its discards and effects.
+        in: query
+        name: dry_run
+        schema:
+          default: false
+          type: boolean
+      - description: Accept the discards and effects. Otherwise, a change that has any fails with would_discard.
+        in: query
+        name: discard
+        schema:
+          default: false
+          type: boolean
+      - description: Fail with 409 unless the entry still has this source.version. With 0, the entry must not exist.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
+      requestBody:
+        content:
+          application/json:
+            schema:
+              $ref: "#/components/schemas/Policy"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Add or replace a policy
+      tags:
+      - definitions
+      x-required-role: admin
+  /api/v1/queues:
+    get:
+      description: Requires the monitor role.
+      operationId: listQueues
+      parameters:
+      - description: Maximum number of entries.
+        in: query
+        name: limit
+        schema:
+          default: 100
+          maximum: 1000
+          minimum: 1
+          type: integer
+      - description: The value of next from the previous page.
+        in: query
+        name: after
+        schema:
+          type: string
+      - description: List only entries that contain this text, ignoring case.
+        in: query
+        name: search
+        schema:
+          type: string
+      - description: The order of all queues. Except with name, the highest value comes first.
+        in: query
+        name: sort
+        schema:
+          default: name
+          enum:
+          - name
+          - messages
+          - in_flight
+          - age
+          - in_rate
+          - out_rate
+          type: string
+      - description: Reverse the order.
+        in: query
+        name: reverse
+        schema:
+          default: false
+          type: boolean
+      - description: List only names with this prefix.
+        in: query
+        name: prefix
+        schema:
+          type: string
+      - description: Include internal queues.
+        in: query
+        name: internal
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/QueueList"
+          description: A page of queues.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: List queues
+      tags:
+      - queues
+      x-required-role: monitor
+    post:
+      description: Fails with queue_exists if the queue exists and one of the given settings differs. Requires the operator role.
+      operationId: createQueue
+      requestBody:
+        content:
+          application/json:
+            example:
+              name: orders
+              settings:
+                visibility_timeout: 1m
+            schema:
+              $ref: "#/components/schemas/CreateQueueRequest"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Queue"
+          description: The queue already exists with the given settings.
+        "201":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Queue"
+          description: The new queue.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "429":
+          $ref: "#/components/responses/OverLimit"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Create a queue
+      tags:
+      - queues
+      x-required-role: operator
+  /api/v1/queues/{queue}:
+    delete:
+      description: Deleting the internal queue of a persistent session also deletes the session. Requires the operator role.
+      operationId: deleteQueue
+      parameters:
+      - description: Fail with queue_not_empty if the queue has a message in any state. The check and the deletion are atomic. The status is 400 for an internal queue, or one with a partition outside shard 0.
+        in: query
+        name: if_empty
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "204":
+          description: The queue was deleted.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Delete a queue with its messages and bindings
+      tags:
+      - queues
+      x-required-role: operator
+    get:
+      description: Requires the monitor role.
+      operationId: getQueue
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Queue"
+          description: The queue.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Get a queue
+      tags:
+      - queues
+      x-required-role: monitor
+    parameters:
+    - description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      example: orders
+      in: path
+      name: queue
+      required: true
+      schema:
+        minLength: 1
+        type: string
+    patch:
+      description: Omitted settings stay unchanged. The settings fifo and priority cannot be changed. Requires the operator role.
+      operationId: updateQueue
+      requestBody:
+        content:
+          application/json:
+            example:
+              max_size: 4GiB
+              retention: 7d
+              unset:
+              - delay
+            schema:
+              $ref: "#/components/schemas/QueueSettingsUpdate"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Queue"
+          description: The changed queue.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "429":
+          $ref: "#/components/responses/OverLimit"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Change the settings of a queue
+      tags:
+      - queues
+      x-required-role: operator
+  /api/v1/queues/{queue}/consumers:
+    get:
+      description: The counts in each connection cover only this queue. Requires the monitor role.
+      operationId: listConsumers
+      parameters:
+      - description: Maximum number of entries.
+        in: query
+        name: limit
+        schema:
+          default: 100
+          maximum: 1000
+          minimum: 1
+          type: integer
+      - description: The value of next from the previous page.
+        in: query
+        name: after
+        schema:
+          type: string
+      - description: List only entries that contain this text, ignoring case.
+        in: query
+        name: search
+        schema:
+          type: string
+      - description: The order. With age, a count or a rate, the highest value comes first.
+        in: query
+        name: sort
+        schema:
+          default: id
+          enum:
+          - id
+          - user
+          - client_id
+          - unacked
+          - age
+          - protocol
+          - tls
+          - received
+          - delivered
+          - refused
+          - errors
+          - bytes_in
+          - bytes_out
+          - received_rate
+          - delivered_rate
+          type: string
+      - description: Reverse the order.
+        in: query
+        name: reverse
+        schema:
+          default: false
+          type: boolean
+      - description: Match only this protocol, such as stomp or mqtt.
+        in: query
+        name: protocol
+        schema:
+          type: string
+      - description: Match only this user.
+        in: query
+        name: user
+        schema:
+          type: string
+      - description: Match only this client ID.
+        in: query
+        name: client_id
+        schema:
+          type: string
+      - description: Match only this client address, with or without a port.
+        in: query
+        name: remote
+        schema:
+          type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ConnectionList"
+          description: A page of connections.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: List the connections that consume a queue
+      tags:
+      - clients
+      x-required-role: monitor
+    parameters:
+    - description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      example: orders
+      in: path
+      name: queue
+      required: true
+      schema:
+        minLength: 1
+        type: string
+  /api/v1/queues/{queue}/explain:
+    get:
+      description: The request leases no message. The sentences omit the names of message groups for the monitor role. A response that has such names is recorded in the audit log. Requires the monitor role.
+      operationId: explainQueue
+      parameters:
+      - description: Omit the names of message groups.
+        in: query
+        name: hide_groups
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Explanation"
+          description: The findings.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Explain why messages are not moving
+      tags:
+      - queues
+      x-required-role: monitor
+    parameters:
+    - description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      example: orders
+      in: path
+      name: queue
+      required: true
+      schema:
+        minLength: 1
+        type: string
+  /api/v1/queues/{queue}/export:
+    get:
+      description: Finds messages as peekMessages does, and returns them in the form that importMessages takes. Requires the operator role.
+      operationId: exportMessages
+      parameters:
+      - description: Maximum number of entries.
+        in: query
+        name: limit
+        schema:
+          default: 100
+          maximum: 1000
+          minimum: 1
+          type: integer
+      - description: The value of next from the previous page.
+        in: query
+        name: after
+        schema:
+          type: string
+      - description: Any of these messages, by UUID or JMSMessageID. Up to 1000.
+        in: query
+        name: id
+        schema:
+          items:
+            type: string
+          type: array
+      - description: The body contains this text. Case matters.
+        in: query
+        name: text
+        schema:
+          type: string
+      - description: The message matches this JMS selector.
+        in: query
+        name: selector
+        schema:
+          type: string
+      - description: Any of these states. The default is every state except expired.
+        in: query
+        name: state
+        schema:
+          items:
+            enum:
+            - ready
+            - in_flight
+            - delayed
+            - backoff
+            - blocked
+            - paused
+            - expired
+            type: string
+          type: array
+      - description: The message belongs to this group.
+        in: query
+        name: group
+        schema:
+          type: string
+      - description: The message was enqueued at least this long ago.
+        in: query
+        name: older_than
+        schema:
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          type: string
+      - description: The message was enqueued at most this long ago.
+        in: query
+        name: newer_than
+        schema:
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          type: string
+      - description: The message was dead-lettered from this queue.
+        in: query
+        name: source
+        schema:
+          type: string
+      - description: A dead-letter reason, part of the consumer's explanation, the cause of a Failure, or none.
+        in: query
+        name: cause
+        schema:
+          type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ExportList"
+          description: A page of messages.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Export messages with all their properties
+      tags:
+      - messages
+      x-required-role: operator
+    parameters:
+    - description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      example: orders
+      in: path
+      name: queue
+      required: true
+      schema:
+        minLength: 1
+        type: string
+  /api/v1/queues/{queue}/failures:
+    get:
+      description: Counts a part of the queue. To count all of it, follow next and add up the groups that have the same source and cause. A monitor gets no explanations, because they are part of the messages. Requires the monitor role.
+      operationId: listFailures
+      parameters:
+      - description: The value of next from the previous page.
+        in: query
+        name: after
+        schema:
+          type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/FailureList"
+          description: The groups of messages.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Count dead letters by source and cause
+      tags:
+      - queues
+      x-required-role: monitor
+    parameters:
+    - description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      example: orders
+      in: path
+      name: queue
+      required: true
+      schema:
+        minLength: 1
+        type: string
+  /api/v1/queues/{queue}/history:
+    get:
+      description: Only the 200 queues with the most messages and recent traffic have samples. Requires the monitor role.
+      operationId: getQueueHistory
+      parameters:
+      - allowEmptyValue: true
+        description: Return only the samples that are newer than this time.
+        in: query
+        name: since
+        schema:
+          format: date-time
+          type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/QueueHistory"
+          description: The history.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Get the last hour of activity of a queue
+      tags:
+      - monitoring
+      x-required-role: monitor
+    parameters:
+    - description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      example: orders
+      in: path
+      name: queue
+      required: true
+      schema:
+        minLength: 1
+        type: string
+  /api/v1/queues/{queue}/import:
+    parameters:
+    - description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      example: orders
+      in: path
+      name: queue
+      required: true
+      schema:
+        minLength: 1
+        type: string
+    post:
+      description: The body has one ExportedMessage per line, and up to 10,000 lines and the size of a publish request. The import stops at the first line that is invalid or refused, so check the result for an error even if the status is 200. After a status of 500 or higher, any number of the first lines may have been imported. Requires the operator role.
+      operationId: importMessages
+      requestBody:
+        content:
+          application/x-ndjson:
+            example: "{\"body\": \"hello\"}"
+            schema:
+              type: string
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ImportResult"
+          description: What became of the lines.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Import exported messages
+      tags:
+      - messages
+      x-required-role: operator
+  /api/v1/queues/{queue}/messages:
+    get:
+      description: Peeking neither hides a message nor counts as a receive. A message must meet all conditions. One request examines a limited number of messages, so a page can be empty. The search is complete only when next is absent. With reverse, the newest message comes first, whatever its group, priority, delay or shard. Requires the operator role.
+      operationId: peekMessages
+      parameters:
+      - description: Maximum number of entries.
+        in: query
+        name: limit
+        schema:
+          default: 10
+          maximum: 100
+          minimum: 1
+          type: integer
+      - description: The value of next from the previous page.
+        in: query
+        name: after
+        schema:
+          type: string
+      - description: Reverse the order.
+        in: query
+        name: reverse
+        schema:
+          default: false
+          type: boolean
+      - description: Any of these messages, by UUID or JMSMessageID. Up to 1000.
+        in: query
+        name: id
+        schema:
+          items:
+            type: string
+          type: array
+      - description: The body contains this text. Case matters.
+        in: query
+        name: text
+        schema:
+          type: string
+      - description: The message matches this JMS selector.
+        in: query
+        name: selector
+        schema:
+          type: string
+      - description: Any of these states. The default is every state except expired.
+        in: query
+        name: state
+        schema:
+          items:
+            enum:
+            - ready
+            - in_flight
+            - delayed
+            - backoff
+            - blocked
+            - paused
+            - expired
+            type: string
+          type: array
+      - description: The message belongs to this group.
+        in: query
+        name: group
+        schema:
+          type: string
+      - description: The message was enqueued at least this long ago.
+        in: query
+        name: older_than
+        schema:
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          type: string
+      - description: The message was enqueued at most this long ago.
+        in: query
+        name: newer_than
+        schema:
+          pattern: ^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$
+          type: string
+      - description: The message was dead-lettered from this queue.
+        in: query
+        name: source
+        schema:
+          type: string
+      - description: A dead-letter reason, part of the consumer's explanation, the cause of a Failure, or none.
+        in: query
+        name: cause
+        schema:
+          type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/MessageList"
+          description: A page of messages.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Peek at or search messages
+      tags:
+      - messages
+      x-required-role: operator
+    parameters:
+    - description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      example: orders
+      in: path
+      name: queue
+      required: true
+      schema:
+        minLength: 1
+        type: string
+    post:
+      description: Either all messages are stored or none. The request body can have up to 24 MiB, or 1.5 times max_message_size if that is more. Requires the operator role.
+      operationId: sendMessages
+      requestBody:
+        content:
+          application/json:
+            example:
+              messages:
+              - attributes:
+                - name: size
+                  type: Number
+                  value: "7"
+                body: hello
+            schema:
+              $ref: "#/components/schemas/PublishRequest"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/PublishResponse"
+          description: The messages were stored.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "422":
+          $ref: "#/components/responses/Rejected"
+        "429":
+          $ref: "#/components/responses/OverLimit"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+        "507":
+          $ref: "#/components/responses/QueueFull"
+      summary: Send messages to a queue
+      tags:
+      - messages
+      x-required-role: operator
+  /api/v1/queues/{queue}/pause:
+    parameters:
+    - description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      example: orders
+      in: path
+      name: queue
+      required: true
+      schema:
+        minLength: 1
+        type: string
+    post:
+      description: Consumers get no more messages until the queue is resumed. Sends, settlements, peeks and moves continue. The state survives a restart and a failover. Requires the operator role.
+      operationId: pauseQueue
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Queue"
+          description: The paused queue.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Pause delivery from a queue
+      tags:
+      - queues
+      x-required-role: operator
+  /api/v1/queues/{queue}/preview:
+    parameters:
+    - description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      example: orders
+      in: path
+      name: queue
+      required: true
+      schema:
+        minLength: 1
+        type: string
+    post:
+      description: Requires the operator role.
+      operationId: previewQueueUpdate
+      requestBody:
+        content:
+          application/json:
+            example:
+              retention: 1h
+            schema:
+              $ref: "#/components/schemas/QueueSettingsUpdate"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/DiscardEstimate"
+          description: The estimate. Nothing was changed.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Estimate what a change of settings would discard
+      tags:
+      - queues
+      x-required-role: operator
+  /api/v1/queues/{queue}/purge:
+    parameters:
+    - description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      example: orders
+      in: path
+      name: queue
+      required: true
+      schema:
+        minLength: 1
+        type: string
+    post:
+      description: Requires the operator role.
+      operationId: purgeQueue
+      responses:
+        "204":
+          description: The messages were deleted.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Delete all messages in a queue
+      tags:
+      - queues
+      x-required-role: operator
+  /api/v1/queues/{queue}/receive:
+    parameters:
+    - description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      example: orders
+      in: path
+      name: queue
+      required: true
+      schema:
+        minLength: 1
+        type: string
+    post:
+      description: Each message stays hidden from other consumers until it is settled or its visibility timeout ends. Requires the operator role.
+      operationId: receiveMessages
+      requestBody:
+        content:
+          application/json:
+            example:
+              max: 10
+              visibility: 30s
+              wait: 1s
+            schema:
+              $ref: "#/components/schemas/ReceiveRequest"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/MessageList"
+          description: The received messages. The list is empty if none became available in time.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "429":
+          $ref: "#/components/responses/OverLimit"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Receive messages
+      tags:
+      - messages
+      x-required-role: operator
+  /api/v1/queues/{queue}/resume:
+    parameters:
+    - description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      example: orders
+      in: path
+      name: queue
+      required: true
+      schema:
+        minLength: 1
+        type: string
+    post:
+      description: Waiting consumers get messages at once. Resuming a queue that is not paused succeeds. Requires the operator role.
+      operationId: resumeQueue
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Queue"
+          description: The resumed queue.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Resume delivery from a queue
+      tags:
+      - queues
+      x-required-role: operator
+  /api/v1/queues/{queue}/settle:
+    parameters:
+    - description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      example: orders
+      in: path
+      name: queue
+      required: true
+      schema:
+        minLength: 1
+        type: string
+    post:
+      description: Each settlement succeeds or fails individually. Check each result for an error, even if the status is 200. Requires the operator role.
+      operationId: settleMessages
+      requestBody:
+        content:
+          application/json:
+            example:
+              settlements:
+              - action: delete
+                receipt: RECEIPT
+            schema:
+              $ref: "#/components/schemas/SettleRequest"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/SettleResponse"
+          description: One result for each settlement.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Delete, extend, release, reject or dead-letter messages
+      tags:
+      - messages
+      x-required-role: operator
+  /api/v1/queues/{queue}/tasks:
+    get:
+      description: Requires the monitor role.
+      operationId: listTasks
+      parameters:
+      - description: Number of tasks.
+        in: query
+        name: limit
+        schema:
+          default: 10
+          maximum: 10
+          minimum: 1
+          type: integer
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/TaskList"
+          description: The tasks, newest first.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: List the recent tasks of a queue
+      tags:
+      - tasks
+      x-required-role: monitor
+    parameters:
+    - description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      example: orders
+      in: path
+      name: queue
+      required: true
+      schema:
+        minLength: 1
+        type: string
+    post:
+      description: A queue can have one active task that moves and one that deletes. A task fails after 36 hours. If one of the filter's IDs matches no message, the request fails with no_message and changes nothing. Requires the operator role.
+      operationId: startTask
+      requestBody:
+        content:
+          application/json:
+            example:
+              destination: archive
+              rate: 100
+            schema:
+              $ref: "#/components/schemas/TaskRequest"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/TaskPreview"
+          description: The result of a dry run.
+        "201":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Task"
+          description: The new task.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "429":
+          $ref: "#/components/responses/OverLimit"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Start moving, redriving or deleting messages
+      tags:
+      - tasks
+      x-required-role: operator
+  /api/v1/queues/{queue}/tasks/preview:
+    parameters:
+    - description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      example: orders
+      in: path
+      name: queue
+      required: true
+      schema:
+        minLength: 1
+        type: string
+    post:
+      description: Requires the operator role.
+      operationId: previewTask
+      requestBody:
+        content:
+          application/json:
+            example:
+              destination: orders
+            schema:
+              $ref: "#/components/schemas/TaskRequest"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/DiscardEstimate"
+          description: The estimate. Nothing was changed.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Estimate what the destinations of a move would discard
+      tags:
+      - tasks
+      x-required-role: operator
+  /api/v1/queues/{queue}/tasks/{task}:
+    delete:
+      description: Messages that have been moved stay at the destination. Requires the operator role.
+      operationId: cancelTask
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/TaskProgress"
+          description: The task was canceled.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Cancel a task
+      tags:
+      - tasks
+      x-required-role: operator
+    parameters:
+    - description: Name of the queue, up to 256 bytes of UTF-8. Escape a slash as %2F.
+      example: orders
+      in: path
+      name: queue
+      required: true
+      schema:
+        minLength: 1
+        type: string
+    - description: ID of the task.
+      example: 1f
+      in: path
+      name: task
+      required: true
+      schema:
+        type: string
+  /api/v1/quotas:
+    get:
+      description: Requires the monitor role.
+      operationId: listQuotas
+      parameters:
+      - description: Maximum number of entries.
+        in: query
+        name: limit
+        schema:
+          default: 100
+          maximum: 1000
+          minimum: 1
+          type: integer
+      - description: The value of next from the previous page.
+        in: query
+        name: after
+        schema:
+          type: string
+      - description: List only entries that contain this text, ignoring case.
+        in: query
+        name: search
+        schema:
+          type: string
+      - description: Reverse the order.
+        in: query
+        name: reverse
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/QuotaList"
+          description: A page of quotas.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: List the quotas
+      tags:
+      - definitions
+      x-required-role: monitor
+  /api/v1/quotas/{name}:
+    delete:
+      description: Requires the admin role.
+      operationId: deleteQuota
+      parameters:
+      - description: Only validate the change and report its discards and effects.
+        in: query
+        name: dry_run
+        schema:
+          default: false
+          type: boolean
+      - description: Accept the discards and effects. Otherwise, a change that has any fails with would_discard.
+        in: query
+        name: discard
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Remove a user's limits
+      tags:
+      - definitions
+      x-required-role: admin
+    get:
+      description: Requires the monitor role.
+      operationId: getQuota
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Quota"
+          description: The quota.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Get a quota
+      tags:
+      - definitions
+      x-required-role: monitor
+    parameters:
+    - description: A user name, or * for the defaults.
+      example: lamp-7
+      in: path
+      name: name
+      required: true
+      schema:
+        type: string
+    put:
+      description: Requires the admin role.
+      operationId: putQuota
+      parameters:
+      - description: Only validate the change and report its discards and effects.
+        in: query
+        name: dry_run
+        schema:
+          default: false
+          type: boolean
+      - description: Accept the discards and effects. Otherwise, a change that has any fails with would_discard.
+        in: query
+        name: discard
+        schema:
+          default: false
+          type: boolean
+      - description: Fail with 409 unless the entry still has this source.version. With 0, the entry must not exist.
+        in: query
+        name: if_version
+        schema:
+          pattern: ^[0-9]+$
+          type: string
+      requestBody:
+        content:
+          application/json:
+            schema:
+              $ref: "#/components/schemas/Quota"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Replace a user's limits
+      tags:
+      - definitions
+      x-required-role: admin
+  /api/v1/reload:
+    post:
+      description: The effect is that of SIGHUP. The status is 400 if the configuration is invalid and nothing was applied. Requires the admin role.
+      operationId: reloadConfiguration
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Reloaded"
+          description: The configuration was reloaded, except for what `errors` lists.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Reload this node's configuration
+      tags:
+      - node
+      x-required-role: admin
+  /api/v1/reload/preview:
+    post:
+      description: Requires the admin role.
+      operationId: previewReload
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ReloadPreview"
+          description: The estimate. Nothing was changed.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Preview what a reload of this node would change and discard
+      tags:
+      - node
+      x-required-role: admin
+  /api/v1/resources:
+    get:
+      description: Requires the monitor role.
+      operationId: getResources
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Resources"
+          description: The resource usage.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Get the disk space, memory and connections that the primary uses
+      tags:
+      - monitoring
+      x-required-role: monitor
+  /api/v1/sessions:
+    get:
+      description: Requires the monitor role.
+      operationId: listSessions
+      parameters:
+      - description: Maximum number of entries.
+        in: query
+        name: limit
+        schema:
+          default: 100
+          maximum: 1000
+          minimum: 1
+          type: integer
+      - description: The value of next from the previous page.
+        in: query
+        name: after
+        schema:
+          type: string
+      - description: List only entries that contain this text, ignoring case.
+        in: query
+        name: search
+        schema:
+          type: string
+      - description: The order. With a count, the highest value comes first.
+        in: query
+        name: sort
+        schema:
+          default: id
+          enum:
+          - id
+          - messages
+          - unacked
+          type: string
+      - description: Reverse the order.
+        in: query
+        name: reverse
+        schema:
+          default: false
+          type: boolean
+      - description: Match only this protocol, such as stomp or mqtt.
+        in: query
+        name: protocol
+        schema:
+          type: string
+      - description: Match only this user.
+        in: query
+        name: user
+        schema:
+          type: string
+      - description: Match only this client ID.
+        in: query
+        name: client_id
+        schema:
+          type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/SessionList"
+          description: A page of sessions.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: List persistent sessions and durable subscriptions
+      tags:
+      - clients
+      x-required-role: monitor
+  /api/v1/sessions/{session}:
+    delete:
+      description: Requires the operator role.
+      operationId: deleteSession
+      responses:
+        "204":
+          description: The session was deleted.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Delete a session with its messages
+      tags:
+      - clients
+      x-required-role: operator
+    parameters:
+    - description: ID of the session.
+      example: mqtt/sensor-1
+      in: path
+      name: session
+      required: true
+      schema:
+        type: string
+  /api/v1/shards:
+    get:
+      description: Requires the monitor role.
+      operationId: listShards
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ShardList"
+          description: The shards, as the shard of this node sees them.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: List the shards
+      tags:
+      - cluster
+      x-required-role: monitor
+    post:
+      description: The shard must be running. The request is safe to repeat, and can take up to 50 seconds. Requires the admin role.
+      operationId: addShard
+      requestBody:
+        content:
+          application/json:
+            example:
+              shard: 1
+            schema:
+              $ref: "#/components/schemas/AddShardRequest"
+        required: true
+      responses:
+        "204":
+          description: The shard is active.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Add a shard
+      tags:
+      - cluster
+      x-required-role: admin
+  /api/v1/shards/{shard}/drain:
+    parameters:
+    - description: Number of the shard.
+      example: 1
+      in: path
+      name: shard
+      required: true
+      schema:
+        maximum: 65535
+        minimum: 0
+        type: integer
+    post:
+      description: The request is safe to repeat. The drain is complete once listShards shows the shard as retired. Requires the admin role.
+      operationId: drainShard
+      responses:
+        "204":
+          description: The shard is draining or retired.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Stop sending to a shard, and retire it once it is empty
+      tags:
+      - cluster
+      x-required-role: admin
+  /api/v1/shards/{shard}/resume:
+    get:
+      description: Requires the monitor role.
+      operationId: previewShardConfirmation
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ShardConfirmation"
+          description: The consequences of the confirmation.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Describe what a suspended shard has lost
+      tags:
+      - cluster
+      x-required-role: monitor
+    parameters:
+    - description: Number of the shard.
+      example: 1
+      in: path
+      name: shard
+      required: true
+      schema:
+        maximum: 65535
+        minimum: 0
+        type: integer
+    post:
+      description: The request does nothing if the shard is not suspended. Requires the admin role.
+      operationId: resumeShard
+      parameters:
+      - description: The ID that previewShardConfirmation returned. Required if the confirmation discards messages. The response is 409 if the effects have changed.
+        in: query
+        name: preview
+        schema:
+          type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ShardConfirmation"
+          description: The consequences of the confirmation.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Accept that a suspended shard has lost data, and use it again
+      tags:
+      - cluster
+      x-required-role: admin
+  /api/v1/topics/bindings:
+    delete:
+      description: Messages that are already in the queue stay there. Requires the operator role.
+      operationId: deleteBinding
+      parameters:
+      - description: Topic filter.
+        example: "orders/#"
+        in: query
+        name: filter
+        required: true
+        schema:
+          type: string
+      - description: Bound queue.
+        example: orders
+        in: query
+        name: queue
+        required: true
+        schema:
+          type: string
+      responses:
+        "204":
+          description: The binding was removed.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Remove a binding
+      tags:
+      - topics
+      x-required-role: operator
+    get:
+      description: The bindings of a memory queue appear only if the queue parameter names that queue. Requires the monitor role.
+      operationId: listBindings
+      parameters:
+      - description: Maximum number of entries.
+        in: query
+        name: limit
+        schema:
+          default: 100
+          maximum: 1000
+          minimum: 1
+          type: integer
+      - description: The value of next from the previous page.
+        in: query
+        name: after
+        schema:
+          type: string
+      - description: List only entries that contain this text, ignoring case.
+        in: query
+        name: search
+        schema:
+          type: string
+      - description: The order. The default groups the bindings by queue, and is the fastest.
+        in: query
+        name: sort
+        schema:
+          default: stored
+          enum:
+          - stored
+          - filter
+          - queue
+          type: string
+      - description: Reverse the order.
+        in: query
+        name: reverse
+        schema:
+          default: false
+          type: boolean
+      - description: List only the bindings of ordinary queues or only those of sessions.
+        in: query
+        name: kind
+        schema:
+          enum:
+          - queue
+          - subscription
+          type: string
+      - description: List only the bindings of this queue.
+        in: query
+        name: queue
+        schema:
+          type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/BindingList"
+          description: A page of bindings.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: List bindings
+      tags:
+      - topics
+      x-required-role: monitor
+    post:
+      description: Requires the operator role.
+      operationId: createBinding
+      requestBody:
+        content:
+          application/json:
+            example:
+              filter: "orders/#"
+              queue: orders
+            schema:
+              $ref: "#/components/schemas/BindRequest"
+        required: true
+      responses:
+        "201":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Binding"
+          description: The binding.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "429":
+          $ref: "#/components/responses/OverLimit"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Create or replace a binding
+      tags:
+      - topics
+      x-required-role: operator
+  /api/v1/topics/messages:
+    post:
+      description: All messages are published in one commit. The request body can have up to 24 MiB, or 1.5 times max_message_size if that is more. Requires the operator role.
+      operationId: publishMessages
+      requestBody:
+        content:
+          application/json:
+            example:
+              messages:
+              - body: hello
+              topic: orders/new
+            schema:
+              $ref: "#/components/schemas/TopicRequest"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/TopicResponse"
+          description: One result for each message.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "422":
+          $ref: "#/components/responses/Rejected"
+        "429":
+          $ref: "#/components/responses/OverLimit"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+        "507":
+          $ref: "#/components/responses/QueueFull"
+      summary: Publish messages to a topic
+      tags:
+      - topics
+      x-required-role: operator
+  /api/v1/topics/retained:
+    delete:
+      description: One request deletes up to 1,000 messages in one commit. Subscribers receive nothing. Requires the operator role.
+      operationId: deleteRetainedMessages
+      parameters:
+      - description: Topic filter.
+        example: "lamps/#"
+        in: query
+        name: filter
+        required: true
+        schema:
+          type: string
+      - description: The value of next from the previous page.
+        in: query
+        name: after
+        schema:
+          type: string
+      - description: Only count the messages.
+        in: query
+        name: dry_run
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/RetainedDeleted"
+          description: The number of messages, and the cursor for the rest.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Delete retained messages
+      tags:
+      - topics
+      x-required-role: operator
+    get:
+      description: Requires the operator role.
+      operationId: listRetainedMessages
+      parameters:
+      - description: Maximum number of entries.
+        in: query
+        name: limit
+        schema:
+          default: 10
+          maximum: 100
+          minimum: 1
+          type: integer
+      - description: The value of next from the previous page.
+        in: query
+        name: after
+        schema:
+          type: string
+      - description: Topic filter.
+        in: query
+        name: filter
+        schema:
+          default: "#"
+          type: string
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/RetainedList"
+          description: A page of retained messages, sorted by topic.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: List retained messages
+      tags:
+      - topics
+      x-required-role: operator
+  /api/v1/topics/watch:
+    get:
+      description: The response continues until the client disconnects or loses access, or the primary stops. Watching has no effect on publishers or subscribers. A client that reads too slowly misses messages and is told how many. Requires the operator role.
+      operationId: watchTopics
+      parameters:
+      - description: Topic filter.
+        example: "lamps/#"
+        in: query
+        name: filter
+        required: true
+        schema:
+          type: string
+      - description: Send the retained messages first.
+        in: query
+        name: retained
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "200":
+          content:
+            application/x-ndjson:
+              schema:
+                $ref: "#/components/schemas/WatchEvent"
+          description: One JSON object per line.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "429":
+          $ref: "#/components/responses/OverLimit"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Watch the messages that are published to topics
+      tags:
+      - topics
+      x-required-role: operator
+  /api/v1/users:
+    get:
+      description: Lists every name that has a password or an admin role, or is disabled. Requires the admin role.
+      operationId: listUsers
+      parameters:
+      - description: Maximum number of entries.
+        in: query
+        name: limit
+        schema:
+          default: 100
+          maximum: 1000
+          minimum: 1
+          type: integer
+      - description: The value of next from the previous page.
+        in: query
+        name: after
+        schema:
+          type: string
+      - description: List only entries that contain this text, ignoring case.
+        in: query
+        name: search
+        schema:
+          type: string
+      - description: Reverse the order.
+        in: query
+        name: reverse
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/UserList"
+          description: A page of users.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: List the users
+      tags:
+      - definitions
+      x-required-role: admin
+    post:
+      description: Requires the admin role.
+      operationId: createUser
+      parameters:
+      - description: Only validate the change and report its discards and effects.
+        in: query
+        name: dry_run
+        schema:
+          default: false
+          type: boolean
+      - description: Accept the discards and effects. Otherwise, a change that has any fails with would_discard.
+        in: query
+        name: discard
+        schema:
+          default: false
+          type: boolean
+      requestBody:
+        content:
+          application/json:
+            schema:
+              $ref: "#/components/schemas/NewUser"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Add a user
+      tags:
+      - definitions
+      x-required-role: admin
+  /api/v1/users/{name}:
+    delete:
+      description: Permissions and quotas remain, because other credentials can have the same name. Requires the admin role.
+      operationId: deleteUser
+      parameters:
+      - description: Only validate the change and report its discards and effects.
+        in: query
+        name: dry_run
+        schema:
+          default: false
+          type: boolean
+      - description: Accept the discards and effects. Otherwise, a change that has any fails with would_discard.
+        in: query
+        name: discard
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Remove a user's password, role and access keys
+      tags:
+      - definitions
+      x-required-role: admin
+    get:
+      description: Requires the admin role.
+      operationId: getUser
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/User"
+          description: The user.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Get a user
+      tags:
+      - definitions
+      x-required-role: admin
+    parameters:
+    - description: A user name, or any subject of admin.roles.
+      example: lamp-7
+      in: path
+      name: name
+      required: true
+      schema:
+        type: string
+    patch:
+      description: Requires the admin role.
+      operationId: updateUser
+      parameters:
+      - description: Only validate the change and report its discards and effects.
+        in: query
+        name: dry_run
+        schema:
+          default: false
+          type: boolean
+      - description: Accept the discards and effects. Otherwise, a change that has any fails with would_discard.
+        in: query
+        name: discard
+        schema:
+          default: false
+          type: boolean
+      requestBody:
+        content:
+          application/json:
+            schema:
+              $ref: "#/components/schemas/UserUpdate"
+        required: true
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "413":
+          $ref: "#/components/responses/TooLarge"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Change a user's password or role
+      tags:
+      - definitions
+      x-required-role: admin
+  /api/v1/users/{name}/disable:
+    parameters:
+    - description: A user name.
+      example: lamp-7
+      in: path
+      name: name
+      required: true
+      schema:
+        type: string
+    post:
+      description: Closes the user's connections. The name can come from a file, a JWT or a certificate. Admin tokens cannot be disabled. Requires the admin role.
+      operationId: disableUser
+      parameters:
+      - description: Only validate the change and report its discards and effects.
+        in: query
+        name: dry_run
+        schema:
+          default: false
+          type: boolean
+      - description: Accept the discards and effects. Otherwise, a change that has any fails with would_discard.
+        in: query
+        name: discard
+        schema:
+          default: false
+          type: boolean
+      - description: "Accept a name that starts with cert:, jwt: or user:, although messaging clients have no such prefix, or a name that an admin token or another user's access key also has."
+        in: query
+        name: exact
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Disable a name for every login method
+      tags:
+      - definitions
+      x-required-role: admin
+  /api/v1/users/{name}/enable:
+    parameters:
+    - description: A user name.
+      example: lamp-7
+      in: path
+      name: name
+      required: true
+      schema:
+        type: string
+    post:
+      description: Requires the admin role.
+      operationId: enableUser
+      parameters:
+      - description: Only validate the change and report its discards and effects.
+        in: query
+        name: dry_run
+        schema:
+          default: false
+          type: boolean
+      - description: Accept the discards and effects. Otherwise, a change that has any fails with would_discard.
+        in: query
+        name: discard
+        schema:
+          default: false
+          type: boolean
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Applied"
+          description: The change is stored.
+        "400":
+          $ref: "#/components/responses/BadRequest"
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "404":
+          $ref: "#/components/responses/NotFound"
+        "409":
+          $ref: "#/components/responses/Conflict"
+        "500":
+          $ref: "#/components/responses/Internal"
+        "503":
+          $ref: "#/components/responses/Unavailable"
+      summary: Enable a disabled name
+      tags:
+      - definitions
+      x-required-role: admin
+  /health:
+    get:
+      operationId: checkHealth
+      parameters:
+      - description: If present with any value, also list the checks that passed.
+        in: query
+        name: verbose
+        schema:
+          type: string
+      responses:
+        "200":
+          $ref: "#/components/responses/Healthy"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "503":
+          $ref: "#/components/responses/Unhealthy"
+      security: []
+      summary: Check readiness (alias of /readyz)
+      tags:
+      - monitoring
+      x-required-role: none
+  /healthz:
+    get:
+      operationId: checkHealthz
+      parameters:
+      - description: If present with any value, also list the checks that passed.
+        in: query
+        name: verbose
+        schema:
+          type: string
+      responses:
+        "200":
+          $ref: "#/components/responses/Healthy"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "503":
+          $ref: "#/components/responses/Unhealthy"
+      security: []
+      summary: Check readiness (alias of /readyz)
+      tags:
+      - monitoring
+      x-required-role: none
+  /livez:
+    get:
+      description: The check fails if the process needs a restart.
+      operationId: checkLiveness
+      parameters:
+      - description: If present with any value, also list the checks that passed.
+        in: query
+        name: verbose
+        schema:
+          type: string
+      responses:
+        "200":
+          $ref: "#/components/responses/Healthy"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "503":
+          $ref: "#/components/responses/Unhealthy"
+      security: []
+      summary: Check whether the process is alive
+      tags:
+      - monitoring
+      x-required-role: none
+  /metrics:
+    get:
+      description: At most four scrapes can run at once. Requires the monitor role.
+      operationId: getMetrics
+      responses:
+        "200":
+          content:
+            text/plain:
+              example: |
+                broker_queues 3
+              schema:
+                type: string
+          description: The metrics in the Prometheus exposition format.
+        "401":
+          $ref: "#/components/responses/Unauthenticated"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "500":
+          content:
+            text/plain:
+              schema:
+                type: string
+          description: No metrics could be gathered.
+        "503":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/ErrorResponse"
+            text/plain:
+              schema:
+                type: string
+          description: Too many scrapes are running (text), or an authenticator is unavailable (JSON).
+      summary: Get Prometheus metrics
+      tags:
+      - monitoring
+      x-required-role: monitor
+  /primaryz:
+    get:
+      operationId: checkPrimary
+      parameters:
+      - description: If present with any value, also list the checks that passed.
+        in: query
+        name: verbose
+        schema:
+          type: string
+      responses:
+        "200":
+          $ref: "#/components/responses/Healthy"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "503":
+          $ref: "#/components/responses/Unhealthy"
+      security: []
+      summary: Check whether the node is a ready primary or standalone node
+      tags:
+      - monitoring
+      x-required-role: none
+  /readyz:
+    get:
+      description: On a primary, the verbose response also names unreachable shards. They do not affect the result.
+      operationId: checkReadiness
+      parameters:
+      - description: If present with any value, also list the checks that passed.
+        in: query
+        name: verbose
+        schema:
+          type: string
+      responses:
+        "200":
+          $ref: "#/components/responses/Healthy"
+        "403":
+          $ref: "#/components/responses/Forbidden"
+        "503":
+          $ref: "#/components/responses/Unhealthy"
+      security: []
+      summary: Check whether the node can serve clients
+      tags:
+      - monitoring
+      x-required-role: none
+security:
+- bearer: []
+- basic: []
+- csrf: []
+  session: []
+- {}
+servers:
+- description: The admin listener that serves this document. Its default port is 9325.
+  url: /
+tags:
+- description: Queues and their settings.
+  name: queues
+- description: Messages in queues.
+  name: messages
+- description: Background tasks that move or delete messages.
+  name: tasks
+- description: Topic bindings and retained messages.
+  name: topics
+- description: Client connections and persistent sessions.
+  name: clients
+- description: Users, access keys, permissions, quotas and policies, which all nodes share.
+  name: definitions
+- description: Sessions of the web console.
+  name: login
+- description: The node that receives the request.
+  name: node
+- description: Snapshots of the store of the node that receives the request.
+  name: backups
+- description: Cluster status and operations. A standalone node responds with no_cluster.
+  name: cluster
+- description: Health checks, metrics and recent activity.
+  name: monitoring

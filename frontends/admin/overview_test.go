@@ -21,7 +21,7 @@ func TestOverviewListsLargestQueues(t *testing.T) {
 	} {
 		n.want(http.StatusCreated, "POST", "/api/v1/queues", `{"name":"`+name+`"}`, nil)
 		if messages != "" {
-			n.want(http.StatusOK, "POST", admin.QueuePath(name, "messages"), `{"messages":[`+messages+`]}`, nil)
+			n.want(http.StatusOK, "POST", queuePath(name, "messages"), `{"messages":[`+messages+`]}`, nil)
 		}
 	}
 	var o adminapi.Overview
@@ -35,8 +35,8 @@ func TestOverviewListsLargestQueues(t *testing.T) {
 	if len(o.DeadLetters) != 0 {
 		t.Errorf("dead-letter queues = %+v, want none", o.DeadLetters)
 	}
-	n.want(http.StatusOK, "PATCH", admin.QueuePath("a"), `{"dead_letter":{"queue":"b","max_receives":1}}`, nil)
-	n.want(http.StatusOK, "PATCH", admin.QueuePath("b"), `{"dead_letter":{"queue":"d","max_receives":1}}`, nil)
+	n.want(http.StatusOK, "PATCH", queuePath("a"), `{"dead_letter":{"queue":"b","max_receives":1}}`, nil)
+	n.want(http.StatusOK, "PATCH", queuePath("b"), `{"dead_letter":{"queue":"d","max_receives":1}}`, nil)
 	n.want(http.StatusOK, "GET", "/api/v1/overview", "", &o)
 	if len(o.DeadLetters) != 1 || o.DeadLetters[0].Name != "b" || o.DeadLetters[0].Stats.Messages != 3 {
 		t.Errorf("dead-letter queues = %+v, want b", o.DeadLetters)
@@ -54,13 +54,13 @@ func TestDeadLettersAreGroupedByReason(t *testing.T) {
 		n.want(http.StatusCreated, "POST", "/api/v1/queues", `{"name":"`+q+`","settings":{"dead_letter":{"queue":"dead","max_receives":1}}}`, nil)
 	}
 	n.want(http.StatusCreated, "POST", "/api/v1/queues", `{"name":"lost","settings":{"dead_letter":{"queue":"gone","max_receives":1}}}`, nil)
-	n.want(http.StatusNoContent, "DELETE", admin.QueuePath("gone"), "", nil)
-	n.want(http.StatusOK, "POST", admin.QueuePath("dead", "messages"), `{"messages":[{"body":"sent by hand"}]}`, nil)
-	n.want(http.StatusOK, "POST", admin.QueuePath("orders", "messages"), `{"messages":[{"body":"1"},{"body":"2"}]}`, nil)
+	n.want(http.StatusNoContent, "DELETE", queuePath("gone"), "", nil)
+	n.want(http.StatusOK, "POST", queuePath("dead", "messages"), `{"messages":[{"body":"sent by hand"}]}`, nil)
+	n.want(http.StatusOK, "POST", queuePath("orders", "messages"), `{"messages":[{"body":"1"},{"body":"2"}]}`, nil)
 	var got adminapi.MessageList
-	n.want(http.StatusOK, "POST", admin.QueuePath("orders", "receive"), `{"max":2}`, &got)
+	n.want(http.StatusOK, "POST", queuePath("orders", "receive"), `{"max":2}`, &got)
 	for _, m := range got.Messages {
-		n.want(http.StatusOK, "POST", admin.QueuePath("orders", "settle"), `{"settlements":[{"receipt":"`+m.Receipt+`","action":"dead_letter"}]}`, nil)
+		n.want(http.StatusOK, "POST", queuePath("orders", "settle"), `{"settlements":[{"receipt":"`+m.Receipt+`","action":"dead_letter"}]}`, nil)
 	}
 
 	var list adminapi.DeadLetters
@@ -70,7 +70,7 @@ func TestDeadLettersAreGroupedByReason(t *testing.T) {
 	}
 	dead := list.Queues[0]
 	var failures adminapi.FailureList
-	n.want(http.StatusOK, "GET", admin.QueuePath("dead", "failures"), "", &failures)
+	n.want(http.StatusOK, "GET", queuePath("dead", "failures"), "", &failures)
 	if dead.Name != "dead" || dead.Missing || dead.Stats.Ready != 3 || failures.Messages != 3 || len(dead.Sources) != 2 || len(failures.Failures) != 2 {
 		t.Fatalf("dead-letter queue = %+v with %+v, want 3 ready and counted messages, 2 sources and 2 groups", dead, failures)
 	}
@@ -89,11 +89,11 @@ func TestDeadLettersAreGroupedByReason(t *testing.T) {
 func TestPeekReportsVisibleAt(t *testing.T) {
 	n := start(t)
 	n.want(http.StatusCreated, "POST", "/api/v1/queues", `{"name":"q"}`, nil)
-	n.want(http.StatusOK, "POST", admin.QueuePath("q", "messages"), `{"messages":[{"body":"1"},{"body":"2","delay":"1h"}]}`, nil)
+	n.want(http.StatusOK, "POST", queuePath("q", "messages"), `{"messages":[{"body":"1"},{"body":"2","delay":"1h"}]}`, nil)
 	wantStates := func(states ...string) {
 		t.Helper()
 		var list adminapi.MessageList
-		n.want(http.StatusOK, "GET", admin.QueuePath("q", "messages"), "", &list)
+		n.want(http.StatusOK, "GET", queuePath("q", "messages"), "", &list)
 		for i, m := range list.Messages {
 			if m.State != states[i] || m.VisibleAt.IsZero() != (m.State == "ready") {
 				t.Errorf("message %s has state %s and becomes visible at %v; want state %s", m.Body, m.State, m.VisibleAt, states[i])
@@ -101,7 +101,7 @@ func TestPeekReportsVisibleAt(t *testing.T) {
 		}
 	}
 	wantStates("ready", "delayed")
-	n.want(http.StatusOK, "POST", admin.QueuePath("q", "receive"), `{}`, nil)
+	n.want(http.StatusOK, "POST", queuePath("q", "receive"), `{}`, nil)
 	wantStates("in_flight", "delayed")
 }
 
@@ -123,11 +123,11 @@ func TestInvalidUTF8IsEncodable(t *testing.T) {
 		t.Fatal(err)
 	}
 	var list adminapi.MessageList
-	n.want(http.StatusOK, "GET", admin.QueuePath("q", "messages"), "", &list)
+	n.want(http.StatusOK, "GET", queuePath("q", "messages"), "", &list)
 	if len(list.Messages) != 1 || len(list.Messages[0].Attributes) != 2 || list.Messages[0].Attributes[0].Name != "Gr\ufffd\ufffde" {
 		t.Errorf("peek = %+v, want 1 message with 2 attributes and invalid UTF-8 replaced", list)
 	}
-	n.want(http.StatusOK, "POST", admin.QueuePath("q", "receive"), "{}", &list)
+	n.want(http.StatusOK, "POST", queuePath("q", "receive"), "{}", &list)
 }
 
 // The server reads only a few large request bodies at a time. While stalled uploads occupy all of those slots, small
@@ -135,7 +135,7 @@ func TestInvalidUTF8IsEncodable(t *testing.T) {
 func TestStalledUploadsDoNotBlockOthers(t *testing.T) {
 	n := start(t)
 	n.create("q", "")
-	path := admin.QueuePath("q", "messages")
+	path := queuePath("q", "messages")
 	for range 20 {
 		conn, err := net.Dial("tcp", strings.TrimPrefix(n.base, "http://"))
 		if err != nil {

@@ -121,7 +121,8 @@ func (a *backend) estimate(r *http.Request, req adminapi.EstimateRequest) (out a
 		return out, err
 	}
 	r = r.Clone(r.Context())
-	r.Method, r.URL = http.MethodPost, &url.URL{Path: "/api/v1/definitions/estimate"}
+	r.Method = adminapi.EstimateDiscards.Method
+	r.URL = &url.URL{Path: adminapi.EstimateDiscards.Path}
 	others, missing := fanOutBody[adminapi.DiscardEstimate](a, r, body)
 	for _, other := range others {
 		losses, total, resharded = append(losses, other.Queues...), total+other.Messages, resharded || other.Partial

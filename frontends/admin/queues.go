@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"math"
 	"net/http"
-	"net/url"
 	"strings"
 
 	"github.com/go-json-experiment/json/jsontext"
@@ -23,8 +22,8 @@ import (
 // maxListedSources limits Queue.DeadLetterSources.
 const maxListedSources = 100
 
-// createRequest is the body of POST /api/v1/queues. It embeds Queue, so that a client can take the response of a GET
-// for one queue and post it to create a queue. The copy also gets that queue's defaults, such as the retention of SQS.
+// createRequest decodes an [adminapi.CreateQueueRequest]. It embeds Queue, so that a client can post the response of
+// a GET to create a queue. The copy also gets that queue's defaults, such as the retention of SQS.
 type createRequest struct {
 	adminapi.Queue
 	Settings jsontext.Value `json:"settings"`
@@ -168,18 +167,6 @@ func (a *backend) deleteQueue(r *http.Request) (int, any, error) {
 
 func (a *backend) purgeQueue(r *http.Request) (int, any, error) {
 	return http.StatusNoContent, nil, a.client.Purge(r.Context(), r.PathValue("queue"))
-}
-
-// QueuePath returns the API path of a queue, followed by any further segments.
-func QueuePath(name string, more ...string) string { return ItemPath("queues", name, more...) }
-
-// ItemPath is like QueuePath for any collection, such as "users".
-func ItemPath(collection, name string, more ...string) string {
-	escaped := url.PathEscape(name)
-	if name == "." || name == ".." {
-		escaped = strings.ReplaceAll(name, ".", "%2E") // URL path cleaning would remove an unescaped "." or ".."
-	}
-	return "/api/v1/" + strings.Join(append([]string{collection, escaped}, more...), "/")
 }
 
 func apiQueue(q core.Queue) adminapi.Queue {

@@ -35,14 +35,14 @@ func TestOnlySlowRoutesWaitLongForThePrimary(t *testing.T) {
 		}
 		for _, rt := range s.definitionRoutes() {
 			want := http.StatusServiceUnavailable
-			if rt.action == "definitions.import" || rt.action == "definitions.apply" || rt.action == "definitions.export" {
+			if rt.Action == "definitions.import" || rt.Action == "definitions.apply" || rt.Action == "definitions.export" {
 				want = http.StatusNoContent
 			}
 			ctx := context.WithValue(t.Context(), callerKey{}, &caller{remote: new(net.TCPAddr)})
 			w := httptest.NewRecorder()
 			rt.handler.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodPost, "/", nil))
 			if w.Code != want {
-				t.Errorf("%s returned %d, want %d", rt.action, w.Code, want)
+				t.Errorf("%s returned %d, want %d", rt.Action, w.Code, want)
 			}
 		}
 		time.Sleep(delay)

@@ -91,7 +91,7 @@ func TestRequestsAreRelayedToThePrimary(t *testing.T) {
 	// request to the primary.
 	for _, name := range []string{"orders", "a/b", "..", "50% off?", "mqtt/é"} {
 		n.create(name, "")
-		path := admin.QueuePath(name)
+		path := queuePath(name)
 		n.want(200, "POST", path+"/messages", `{"messages":[{"body":"a"},{"body":"b"}]}`, nil)
 		var got adminapi.MessageList
 		n.want(200, "POST", path+"/receive", `{"max":2}`, &got)
@@ -110,21 +110,21 @@ func TestRequestsAreRelayedToThePrimary(t *testing.T) {
 	if len(list.Queues) != 1 || list.Queues[0].Name != "orders" {
 		t.Errorf("queues with prefix o = %+v, want only orders", list)
 	}
-	n.wantError(404, "no_queue", "GET", admin.QueuePath("none"), "")
+	n.wantError(404, "no_queue", "GET", queuePath("none"), "")
 	n.wantError(400, "bad_request", "POST", "/api/v1/queues", "{")
-	n.want(204, "DELETE", admin.QueuePath("orders"), "", nil)
+	n.want(204, "DELETE", queuePath("orders"), "", nil)
 }
 
 func TestLargeRequestsAreRelayedToThePrimary(t *testing.T) {
 	tier.NoRace(t)
 	n := serve(t, nil, follows(start(t).base))
 	n.create("large", "")
-	n.wantError(413, "too_large", "POST", admin.QueuePath("large")+"/messages", `{"messages":[{"body":"`+strings.Repeat("a", 24<<20)+`"}]}`)
+	n.wantError(413, "too_large", "POST", queuePath("large")+"/messages", `{"messages":[{"body":"`+strings.Repeat("a", 24<<20)+`"}]}`)
 
 	body := bytes.Repeat([]byte{0xff}, 1<<20)
-	n.want(200, "POST", admin.QueuePath("large")+"/messages", `{"messages":[{"body_base64":"`+base64.StdEncoding.EncodeToString(body)+`"}]}`, nil)
+	n.want(200, "POST", queuePath("large")+"/messages", `{"messages":[{"body_base64":"`+base64.StdEncoding.EncodeToString(body)+`"}]}`, nil)
 	var got adminapi.MessageList
-	n.want(200, "POST", admin.QueuePath("large")+"/receive", `{}`, &got)
+	n.want(200, "POST", queuePath("large")+"/receive", `{}`, &got)
 	if len(got.Messages) != 1 || !bytes.Equal(got.Messages[0].BodyBase64, body) {
 		t.Error("the received body differs from the one sent")
 	}
@@ -163,7 +163,7 @@ func TestDisconnectCancelsRelayedReceive(t *testing.T) {
 	primary := start(t)
 	n := serve(t, nil, follows(primary.base))
 	primary.create("q", "")
-	req, err := http.NewRequest("POST", n.base+admin.QueuePath("q")+"/receive", strings.NewReader(`{"wait":"20s"}`))
+	req, err := http.NewRequest("POST", n.base+queuePath("q")+"/receive", strings.NewReader(`{"wait":"20s"}`))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -205,7 +205,7 @@ func TestSetEngine(t *testing.T) {
 		t.Errorf("GET /readyz = %d %s, want 200", status, body)
 	}
 	n.server.SetEngine(openEngine(t)) // the new engine has an empty store, so the queue no longer exists
-	n.wantError(404, "no_queue", "GET", admin.QueuePath("q"), "")
+	n.wantError(404, "no_queue", "GET", queuePath("q"), "")
 	n.server.SetEngine(nil)
 }
 
@@ -215,7 +215,7 @@ func TestEngineIsIdleAfterActiveRequests(t *testing.T) {
 	response := make(chan adminapi.MessageList, 1)
 	go func() {
 		var list adminapi.MessageList
-		n.want(200, "POST", admin.QueuePath("q")+"/receive", `{"wait":"20s"}`, &list)
+		n.want(200, "POST", queuePath("q")+"/receive", `{"wait":"20s"}`, &list)
 		response <- list
 	}()
 	n.awaitWaiter("q")
@@ -244,7 +244,7 @@ func TestStoppedEngineIsRetryableInACluster(t *testing.T) {
 			sent.Close()
 		}()
 	}}
-	req, err := http.NewRequestWithContext(httptrace.WithClientTrace(t.Context(), awaited), "POST", n.base+admin.QueuePath("q")+"/messages", body)
+	req, err := http.NewRequestWithContext(httptrace.WithClientTrace(t.Context(), awaited), "POST", n.base+queuePath("q")+"/messages", body)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -265,7 +265,7 @@ func TestStoppedEngineIsRetryableInACluster(t *testing.T) {
 	if err := n.engine.Close(); err != nil {
 		t.Fatal(err)
 	}
-	n.wantError(503, "not_primary", "POST", admin.QueuePath("q")+"/messages", `{"messages":[{"body":"a"}]}`)
+	n.wantError(503, "not_primary", "POST", queuePath("q")+"/messages", `{"messages":[{"body":"a"}]}`)
 }
 
 func TestStoppedEngineOnStandaloneNode(t *testing.T) {

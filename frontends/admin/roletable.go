@@ -7,18 +7,19 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/cowmap"
 )
 
 // roleTable holds the roles of users and groups. It is immutable.
 type roleTable struct {
-	users  cowmap.Map[role]
-	groups map[string]role
+	users  cowmap.Map[adminapi.Role]
+	groups map[string]adminapi.Role
 }
 
 // with returns a copy of t with the given roles, by subject as in admin.roles. A nil role is removed.
-func (t *roleTable) with(roles map[string]*role) roleTable {
-	users, groups := map[string]*role{}, maps.Collect(maps.All(t.groups))
+func (t *roleTable) with(roles map[string]*adminapi.Role) roleTable {
+	users, groups := map[string]*adminapi.Role{}, maps.Collect(maps.All(t.groups))
 	for name, r := range roles {
 		switch group, isGroup := strings.CutPrefix(name, "group:"); {
 		case !isGroup:
@@ -33,8 +34,8 @@ func (t *roleTable) with(roles map[string]*role) roleTable {
 }
 
 // highest returns the highest role of a user and the user's groups. The table and inGroup may be nil.
-func (t *roleTable) highest(p core.Principal, inGroup func(user, group string) bool) role {
-	highest := roleNone
+func (t *roleTable) highest(p core.Principal, inGroup func(user, group string) bool) adminapi.Role {
+	highest := adminapi.RoleNone
 	if t == nil {
 		return highest
 	}
@@ -52,10 +53,10 @@ func (t *roleTable) highest(p core.Principal, inGroup func(user, group string) b
 // SetRoles changes the roles of the given subjects, and turns on authentication. An empty or unknown role is removed. These
 // roles apply in addition to those of [Server.SetAccess], which the caller must then call to end revoked sessions and requests.
 func (s *Server) SetRoles(changed map[string]string) {
-	roles := make(map[string]*role, len(changed))
+	roles := make(map[string]*adminapi.Role, len(changed))
 	for subject, name := range changed {
 		roles[subject] = nil
-		if r := parseRole(name); r != roleNone {
+		if r := parseRole(name); r != adminapi.RoleNone {
 			roles[subject] = &r
 		}
 	}
@@ -65,14 +66,14 @@ func (s *Server) SetRoles(changed map[string]string) {
 	a.shared.Store(new(cmp.Or(a.shared.Load(), new(roleTable)).with(roles)))
 }
 
-// parseRole returns the role with the given name, or roleNone.
-func parseRole(name string) role {
-	for r := roleMonitor; r <= roleAdmin; r++ {
+// parseRole returns the role with the given name, or adminapi.RoleNone.
+func parseRole(name string) adminapi.Role {
+	for r := adminapi.RoleMonitor; r <= adminapi.RoleAdmin; r++ {
 		if r.String() == name {
 			return r
 		}
 	}
-	return roleNone
+	return adminapi.RoleNone
 }
 
 // isDisabled reports whether a user is disabled. Disabling "ann" also disables "cert:ann" and the other prefixed forms,

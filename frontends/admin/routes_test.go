@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func TestEveryRouteDeclaresARole(t *testing.T) {
@@ -15,15 +17,15 @@ func TestEveryRouteDeclaresARole(t *testing.T) {
 	public = append(public, "GET /api/v1/openapi.json", "GET /api/v1/openapi.yaml", "GET /api/v1/oidc", "POST /api/v1/oidc", "PUT /api/v1/oidc")
 	public = append(public, "GET /console")
 	for _, rt := range s.routes(nil) {
-		lowest := roleOperator
+		lowest := adminapi.RoleOperator
 		switch {
-		case slices.Contains(public, rt.pattern):
-			lowest = roleNone
-		case strings.HasPrefix(rt.pattern, "GET "), rt.pattern == "DELETE /api/v1/login", rt.pattern == "/api/", rt.action == "jolokia":
-			lowest = roleMonitor
+		case slices.Contains(public, rt.Pattern()):
+			lowest = adminapi.RoleNone
+		case strings.HasPrefix(rt.Pattern(), "GET "), rt.Pattern() == "DELETE /api/v1/login", rt.Pattern() == "/api/", rt.Action == "jolokia":
+			lowest = adminapi.RoleMonitor
 		}
-		if rt.role < lowest {
-			t.Errorf("%s declares the role %q, want at least %q", rt.pattern, rt.role, lowest)
+		if rt.Role < lowest {
+			t.Errorf("%s declares the role %q, want at least %q", rt.Pattern(), rt.Role, lowest)
 		}
 	}
 }

@@ -188,7 +188,7 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 		return nil, err
 	}
 	s.handler = crashOnPanic(admitJolokiaClients(sameOriginOnly(s.newMux(s.routes(metrics)))))
-	s.monitoring = crashOnPanic(s.newMux(s.monitoringRoutes(metrics, roleNone)))
+	s.monitoring = crashOnPanic(s.newMux(s.publicMonitoringRoutes(metrics)))
 	return s, nil
 }
 

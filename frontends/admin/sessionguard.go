@@ -18,7 +18,7 @@ import (
 // command that ends the whole session or connection, which every protocol can report. Removing stored messages is
 // allowed: as when they expire, the session stays what its client believes it to be.
 
-// checkInternal returns ErrForbidden if an action, as the route table names it, must not be applied to the named queue
+// checkInternal returns ErrForbidden if an action, as its operation names it, must not be applied to the named queue
 // because the queue is internal. It refuses every action that it does not list, so a new route is safe by default.
 func (a *backend) checkInternal(ctx context.Context, action, name string) error {
 	if a.client.Guard(name).Reserved && (action == "queue.send" || action == "binding.create") {

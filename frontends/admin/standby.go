@@ -25,11 +25,11 @@ var errStandby = errors.New("this broker is a standby that waits for the lock of
 func (s *Server) ServeStandby(ctx context.Context, ln net.Listener, metrics prometheus.Gatherer) error {
 	waiting := []Check{{Name: "standby", Run: func() (string, error) { return "", errStandby }}}
 	mux := http.NewServeMux()
-	for _, rt := range s.monitoringRoutes(promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}), roleNone) {
-		if rt.action == "health" && rt.pattern != "GET /livez" {
+	for _, rt := range s.monitoringRoutes(promhttp.HandlerFor(metrics, promhttp.HandlerOpts{})) {
+		if rt.Action == "health" && rt.ID != adminapi.CheckLiveness.ID {
 			rt.handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { writeChecks(w, r, waiting) })
 		}
-		mux.Handle(rt.pattern, rt.handler)
+		mux.Handle(rt.Pattern(), rt.handler)
 	}
 	mux.HandleFunc(jolokia.Path+"/", serveStandbyJolokia)
 	mux.HandleFunc("/", refuseAsStandby)

@@ -19,8 +19,8 @@ func TestMovesAreStartedListedAndCancelled(t *testing.T) {
 	n := start(t)
 	n.create("from", "")
 	n.create("to", "")
-	n.want(200, "POST", admin.QueuePath("from", "messages"), `{"messages":[{"body":"a"},{"body":"b"},{"body":"c"}]}`, nil)
-	moves := admin.QueuePath("from", "tasks")
+	n.want(200, "POST", queuePath("from", "messages"), `{"messages":[{"body":"a"},{"body":"b"},{"body":"c"}]}`, nil)
+	moves := queuePath("from", "tasks")
 	var list adminapi.TaskList
 	n.want(200, "GET", moves, "", &list)
 	if len(list.Tasks) != 0 {
@@ -47,7 +47,7 @@ func TestMovesAreStartedListedAndCancelled(t *testing.T) {
 func TestFallbackDeadLetterQueueCanBeRedriven(t *testing.T) {
 	n := start(t)
 	n.create("jobs", "")
-	n.want(200, "POST", admin.QueuePath("jobs", "messages"), `{"messages":[{"body":"a"}]}`, nil)
+	n.want(200, "POST", queuePath("jobs", "messages"), `{"messages":[{"body":"a"}]}`, nil)
 	client := n.engine.Client(core.Principal{Broker: true})
 	got, err := client.Receive(t.Context(), "jobs", core.ReceiveOptions{}, nil)
 	if err != nil || len(got) != 1 {
@@ -57,7 +57,7 @@ func TestFallbackDeadLetterQueueCanBeRedriven(t *testing.T) {
 	if _, err := client.Settle(t.Context(), "jobs", poison, nil); err != nil {
 		t.Fatal(err)
 	}
-	n.want(201, "POST", admin.QueuePath("fallback", "tasks"), `{}`, nil)
+	n.want(201, "POST", queuePath("fallback", "tasks"), `{}`, nil)
 	if got, err = client.Receive(t.Context(), "jobs", core.ReceiveOptions{Wait: 20 * time.Second}, nil); err != nil || len(got) != 1 {
 		t.Errorf("received %d messages after the redrive, error %v; want one", len(got), err)
 	}
@@ -66,15 +66,15 @@ func TestFallbackDeadLetterQueueCanBeRedriven(t *testing.T) {
 func TestInvalidMoveRequests(t *testing.T) {
 	n := start(t)
 	n.create("from", "")
-	moves := admin.QueuePath("from", "tasks")
+	moves := queuePath("from", "tasks")
 	for _, c := range []struct {
 		status             int
 		code, method, path string
 		body               string
 	}{
-		{404, "no_queue", "POST", admin.QueuePath("none", "tasks"), `{}`},
-		{404, "no_queue", "GET", admin.QueuePath("none", "tasks"), ""},
-		{404, "no_queue", "DELETE", admin.QueuePath("none", "tasks", "1"), ""},
+		{404, "no_queue", "POST", queuePath("none", "tasks"), `{}`},
+		{404, "no_queue", "GET", queuePath("none", "tasks"), ""},
+		{404, "no_queue", "DELETE", queuePath("none", "tasks", "1"), ""},
 		{400, "invalid_argument", "POST", moves, `{}`}, // a destination is required, because the source is not a dead-letter queue
 		{404, "no_move_target", "POST", moves, `{"destination":"none"}`},
 		{400, "invalid_argument", "POST", moves, `{"destination":"from"}`},
@@ -113,8 +113,8 @@ func TestDryRunIsNotAuditedAsADeletion(t *testing.T) {
 	defer file.Close()
 	n := start(t, func(o *admin.Options) { o.Audit = audit.New(slog.NewTextHandler(file, nil)) })
 	n.create("q", "")
-	n.want(200, "POST", admin.QueuePath("q", "messages"), `{"messages":[{"body":"secret 1"},{"body":"b"},{"body":"secret 2"}]}`, nil)
-	moves := admin.QueuePath("q", "tasks")
+	n.want(200, "POST", queuePath("q", "messages"), `{"messages":[{"body":"secret 1"},{"body":"b"},{"body":"secret 2"}]}`, nil)
+	moves := queuePath("q", "tasks")
 	var preview adminapi.TaskPreview
 	n.want(200, "POST", moves, `{"delete":true,"filter":{"text":"secret"},"dry_run":true}`, &preview)
 	if preview.Matched != 2 {

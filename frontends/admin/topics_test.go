@@ -7,7 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
@@ -61,7 +60,7 @@ func TestTopicReachesBoundQueues(t *testing.T) {
 	}
 	for _, queue := range []string{"a", "b/c"} {
 		var list adminapi.MessageList
-		n.want(200, "GET", admin.QueuePath(queue, "messages"), "", &list)
+		n.want(200, "GET", queuePath(queue, "messages"), "", &list)
 		if len(list.Messages) != 2 || list.Messages[0].ID != res.Messages[0].ID || list.Messages[0].Topic != "orders/new" || list.Messages[1].Body != "two" {
 			t.Errorf("queue %s holds %+v, want the published messages %+v", queue, list, res)
 		}

@@ -75,7 +75,7 @@ func roleOps(name, role string) []definitions.Op {
 	switch role {
 	case "":
 		return nil
-	case roleNone.String():
+	case adminapi.RoleNone.String():
 		return []definitions.Op{definitions.Remove(definitions.KindRole, name)}
 	}
 	return []definitions.Op{definitions.Put(definitions.KindRole, name, definitions.Role{Role: role})}
@@ -135,7 +135,8 @@ func (d definitionsAPI) updateUser(a *backend, r *http.Request, b []byte) (any, 
 	case req.GeneratePassword && req.Password != "":
 		return nil, fmt.Errorf("%w: set either password or generate_password", errBadRequest)
 	case !req.GeneratePassword && req.Password == "":
-		ops[0].MustExist = req.Role == roleNone.String() && d.user(name).Source == nil // a misspelled name revokes nothing
+		// A misspelled name revokes nothing.
+		ops[0].MustExist = req.Role == adminapi.RoleNone.String() && d.user(name).Source == nil
 		return d.change(a, r, ops...)
 	}
 	op, generated, err := d.passwordOp(name, req.Password)

@@ -13,7 +13,6 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
-	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/adminapi"
 )
 
@@ -109,7 +108,7 @@ func TestWatchShowsAcceptedMessagesWithoutRoutingThem(t *testing.T) {
 	n.want(200, "POST", topicsPath, `{"topic":"a/late","messages":[{"body":"later","delay":"1h"}]}`, nil)
 	n.want(200, "POST", topicsPath, `{"topic":"a/bound","messages":[{"body":"3"}]}`, nil)
 	n.want(507, "POST", topicsPath, `{"topic":"a/bound","messages":[{"body":"refused"}]}`, nil)
-	n.want(200, "POST", admin.QueuePath("relay", "messages"), `{"messages":[{"body":"4"}]}`, nil)
+	n.want(200, "POST", queuePath("relay", "messages"), `{"messages":[{"body":"4"}]}`, nil)
 	n.want(200, "POST", topicsPath, `{"topic":"a/late","messages":[{"body":"5","delay":"1ms"}]}`, nil)
 	w.expect("a/free 1 false", "a/free 2 false", "a/bound 3 false", "a/forwarded 4 false", "a/late 5 false")
 	n.wantError(400, "invalid_topic", "GET", watchPath+"?filter=a.*", "")
@@ -218,7 +217,7 @@ func TestRetainedMessagesAreDeletedInBoundedSteps(t *testing.T) {
 	var left adminapi.RetainedList
 	var q adminapi.Queue
 	n.want(200, "GET", retainedPath, "", &left)
-	n.want(200, "GET", admin.QueuePath("q"), "", &q)
+	n.want(200, "GET", queuePath("q"), "", &q)
 	if purged := n.engine.Discarded(discard.Purged); len(left.Retained) != 1 || q.Stats.Messages != 0 || purged != 1001 {
 		t.Errorf("%d retained messages are left, a subscriber got %d and %d were counted; want 1, 0 and 1001", len(left.Retained), q.Stats.Messages, purged)
 	}

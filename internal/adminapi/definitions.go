@@ -12,66 +12,353 @@ import (
 	"github.com/leasemq/broker/core/match"
 )
 
-// Source says where a definition comes from: a file if File is set, and otherwise the API.
+var ListUsers = Operation[None, UserList]{
+	Method: "GET", Path: "/api/v1/users",
+	Role: RoleAdmin, Action: "definitions.list", Audit: AuditNever,
+	ID: "listUsers", Tag: "definitions",
+	Summary:     "List the users",
+	Description: "Lists every name that has a password or an admin role, or is disabled.",
+	Parameters:  []Parameter{pageLimit, pageAfter, listSearch, listReverse},
+	Result:      "A page of users.",
+}
+
+var CreateUser = Operation[NewUser, Applied]{
+	Method: "POST", Path: "/api/v1/users",
+	Role: RoleAdmin, Action: "user.set",
+	ID: "createUser", Tag: "definitions",
+	Summary:    "Add a user",
+	Parameters: []Parameter{dryRun, acceptDiscards},
+	Result:     "The change is stored.",
+	Errors:     []int{409},
+}
+
+var GetUser = Operation[None, User]{
+	Method: "GET", Path: "/api/v1/users/{name}",
+	Role: RoleAdmin, Action: "definitions.get", Audit: AuditNever,
+	ID: "getUser", Tag: "definitions",
+	Summary:    "Get a user",
+	Parameters: []Parameter{subjectName},
+	Result:     "The user.",
+	Errors:     []int{404},
+}
+
+var UpdateUser = Operation[UserUpdate, Applied]{
+	Method: "PATCH", Path: "/api/v1/users/{name}",
+	Role: RoleAdmin, Action: "user.set",
+	ID: "updateUser", Tag: "definitions",
+	Summary:    "Change a user's password or role",
+	Parameters: []Parameter{subjectName, dryRun, acceptDiscards},
+	Result:     "The change is stored.",
+	Errors:     []int{404, 409},
+}
+
+var DeleteUser = Operation[None, Applied]{
+	Method: "DELETE", Path: "/api/v1/users/{name}",
+	Role: RoleAdmin, Action: "user.delete",
+	ID: "deleteUser", Tag: "definitions",
+	Summary:     "Remove a user's password, role and access keys",
+	Description: "Permissions and quotas remain, because other credentials can have the same name.",
+	Parameters:  []Parameter{subjectName, dryRun, acceptDiscards},
+	Result:      "The change is stored.",
+	Errors:      []int{404, 409},
+}
+
+var DisableUser = Operation[None, Applied]{
+	Method: "POST", Path: "/api/v1/users/{name}/disable",
+	Role: RoleAdmin, Action: "user.disable",
+	ID: "disableUser", Tag: "definitions",
+	Summary: "Disable a name for every login method",
+	Description: "Closes the user's connections. The name can come from a file, a JWT or a certificate. Admin " +
+		"tokens cannot be disabled.",
+	Parameters: []Parameter{
+		userName,
+		dryRun,
+		acceptDiscards,
+		{
+			Name: "exact",
+			Description: "Accept a name that starts with cert:, jwt: or user:, although messaging clients have no " +
+				"such prefix, or a name that an admin token or another user's access key also has.",
+			Type:   "boolean",
+			Schema: "default: false",
+		},
+	},
+	Result: "The change is stored.",
+	Errors: []int{409},
+}
+
+var EnableUser = Operation[None, Applied]{
+	Method: "POST", Path: "/api/v1/users/{name}/enable",
+	Role: RoleAdmin, Action: "user.enable",
+	ID: "enableUser", Tag: "definitions",
+	Summary:    "Enable a disabled name",
+	Parameters: []Parameter{userName, dryRun, acceptDiscards},
+	Result:     "The change is stored.",
+	Errors:     []int{404, 409},
+}
+
+var ListAccessKeys = Operation[None, AccessKeyList]{
+	Method: "GET", Path: "/api/v1/access-keys",
+	Role: RoleAdmin, Action: "definitions.list", Audit: AuditNever,
+	ID: "listAccessKeys", Tag: "definitions",
+	Summary:    "List the access keys",
+	Parameters: []Parameter{pageLimit, pageAfter, listSearch, listReverse},
+	Result:     "A page of access keys.",
+}
+
+var CreateAccessKey = Operation[NewAccessKey, Applied]{
+	Method: "POST", Path: "/api/v1/access-keys",
+	Role: RoleAdmin, Action: "access_key.set",
+	ID: "createAccessKey", Tag: "definitions",
+	Summary:    "Add an access key, or change its secret",
+	Parameters: []Parameter{dryRun, acceptDiscards},
+	Result:     "The change is stored.",
+	Errors:     []int{409},
+}
+
+var DeleteAccessKey = Operation[None, Applied]{
+	Method: "DELETE", Path: "/api/v1/access-keys/{name}",
+	Role: RoleAdmin, Action: "access_key.delete",
+	ID: "deleteAccessKey", Tag: "definitions",
+	Summary: "Remove an access key",
+	Parameters: []Parameter{
+		{Name: "name", Description: "ID of the key.", Example: "orders-api"},
+		dryRun,
+		acceptDiscards,
+	},
+	Result: "The change is stored.",
+	Errors: []int{404, 409},
+}
+
+var ListPermissions = Operation[None, PermissionList]{
+	Method: "GET", Path: "/api/v1/permissions",
+	Role: RoleAdmin, Action: "definitions.list", Audit: AuditNever,
+	ID: "listPermissions", Tag: "definitions",
+	Summary:    "List the permissions",
+	Parameters: []Parameter{pageLimit, pageAfter, listSearch, listReverse},
+	Result:     "A page of permissions.",
+}
+
+var TestPermission = Operation[AccessTest, AccessDecision]{
+	Method: "POST", Path: "/api/v1/permissions/test",
+	Role: RoleAdmin, Action: "permission.test",
+	ID: "testPermission", Tag: "definitions",
+	Summary: "Test the permissions in effect",
+	Result:  "The decision.",
+}
+
+var GetPermission = Operation[None, Permission]{
+	Method: "GET", Path: "/api/v1/permissions/{name}",
+	Role: RoleAdmin, Action: "definitions.get", Audit: AuditNever,
+	ID: "getPermission", Tag: "definitions",
+	Summary:    "Get a permission",
+	Parameters: []Parameter{permissionName},
+	Result:     "The permission.",
+	Errors:     []int{404},
+}
+
+var PutPermission = Operation[Permission, Applied]{
+	Method: "PUT", Path: "/api/v1/permissions/{name}",
+	Role: RoleAdmin, Action: "permission.set",
+	ID: "putPermission", Tag: "definitions",
+	Summary:    "Replace the rules of a user or group",
+	Parameters: []Parameter{permissionName, dryRun, acceptDiscards, ifVersion},
+	Result:     "The change is stored.",
+	Errors:     []int{409},
+}
+
+var DeletePermission = Operation[None, Applied]{
+	Method: "DELETE", Path: "/api/v1/permissions/{name}",
+	Role: RoleAdmin, Action: "permission.delete",
+	ID: "deletePermission", Tag: "definitions",
+	Summary:    "Remove the rules of a user or group",
+	Parameters: []Parameter{permissionName, dryRun, acceptDiscards},
+	Result:     "The change is stored.",
+	Errors:     []int{404, 409},
+}
+
+var ListQuotas = Operation[None, QuotaList]{
+	Method: "GET", Path: "/api/v1/quotas",
+	Role: RoleMonitor, Action: "definitions.list",
+	ID: "listQuotas", Tag: "definitions",
+	Summary:    "List the quotas",
+	Parameters: []Parameter{pageLimit, pageAfter, listSearch, listReverse},
+	Result:     "A page of quotas.",
+}
+
+var GetQuota = Operation[None, Quota]{
+	Method: "GET", Path: "/api/v1/quotas/{name}",
+	Role: RoleMonitor, Action: "definitions.get",
+	ID: "getQuota", Tag: "definitions",
+	Summary:    "Get a quota",
+	Parameters: []Parameter{quotaName},
+	Result:     "The quota.",
+	Errors:     []int{404},
+}
+
+var PutQuota = Operation[Quota, Applied]{
+	Method: "PUT", Path: "/api/v1/quotas/{name}",
+	Role: RoleAdmin, Action: "quota.set",
+	ID: "putQuota", Tag: "definitions",
+	Summary:    "Replace a user's limits",
+	Parameters: []Parameter{quotaName, dryRun, acceptDiscards, ifVersion},
+	Result:     "The change is stored.",
+	Errors:     []int{409},
+}
+
+var DeleteQuota = Operation[None, Applied]{
+	Method: "DELETE", Path: "/api/v1/quotas/{name}",
+	Role: RoleAdmin, Action: "quota.delete",
+	ID: "deleteQuota", Tag: "definitions",
+	Summary:    "Remove a user's limits",
+	Parameters: []Parameter{quotaName, dryRun, acceptDiscards},
+	Result:     "The change is stored.",
+	Errors:     []int{404, 409},
+}
+
+var ListPolicies = Operation[None, PolicyList]{
+	Method: "GET", Path: "/api/v1/policies",
+	Role: RoleMonitor, Action: "definitions.list",
+	ID: "listPolicies", Tag: "definitions",
+	Summary:     "List the policies",
+	Description: "The list is in order of precedence.",
+	Parameters:  []Parameter{pageLimit, pageAfter, listSearch, listReverse},
+	Result:      "A page of policies.",
+}
+
+var GetPolicy = Operation[None, Policy]{
+	Method: "GET", Path: "/api/v1/policies/{name}",
+	Role: RoleMonitor, Action: "definitions.get",
+	ID: "getPolicy", Tag: "definitions",
+	Summary:    "Get a policy",
+	Parameters: []Parameter{policyName},
+	Result:     "The policy.",
+	Errors:     []int{404},
+}
+
+var PutPolicy = Operation[Policy, Applied]{
+	Method: "PUT", Path: "/api/v1/policies/{name}",
+	Role: RoleAdmin, Action: "policy.set",
+	ID: "putPolicy", Tag: "definitions",
+	Summary:    "Add or replace a policy",
+	Parameters: []Parameter{policyName, dryRun, acceptDiscards, ifVersion},
+	Result:     "The change is stored.",
+	Errors:     []int{409},
+}
+
+var DeletePolicy = Operation[None, Applied]{
+	Method: "DELETE", Path: "/api/v1/policies/{name}",
+	Role: RoleAdmin, Action: "policy.delete",
+	ID: "deletePolicy", Tag: "definitions",
+	Summary:    "Remove a policy",
+	Parameters: []Parameter{policyName, dryRun, acceptDiscards},
+	Result:     "The change is stored.",
+	Errors:     []int{404, 409},
+}
+
+var ExportDefinitions = Operation[None, DefinitionsFile]{
+	Method: "GET", Path: "/api/v1/definitions",
+	Role: RoleAdmin, Action: "definitions.export",
+	ID: "exportDefinitions", Tag: "definitions",
+	Summary: "Export everything but messages and secrets",
+	Result:  "The definitions.",
+}
+
+var ImportDefinitions = Operation[DefinitionsFile, Imported]{
+	Method: "POST", Path: "/api/v1/definitions",
+	Role: RoleAdmin, Action: "definitions.import",
+	ID: "importDefinitions", Tag: "definitions",
+	Summary: "Import definitions",
+	Description: "Creates and updates what the file lists, removes nothing and enables no user. An invalid file " +
+		"changes nothing, and the error gives its line. The file can have up to 32 MiB.",
+	Parameters: []Parameter{dryRun, acceptDiscards},
+	Result:     "What the import changed.",
+	Errors:     []int{409, 429},
+}
+
+var ApplyDefinitions = Operation[ApplyRequest, ApplyResult]{
+	Method: "POST", Path: "/api/v1/definitions/apply",
+	Role: RoleAdmin, Action: "definitions.apply",
+	ID: "applyDefinitions", Tag: "definitions",
+	Summary: "Replace a cluster's definitions that came from files",
+	Description: "The request of \"broker definitions apply\", of up to 64 MiB. Entries that came from files and are " +
+		"not in the request are removed, except that a request without the kind permission keeps all " +
+		"permissions. A standalone broker refuses it.",
+	Parameters: []Parameter{dryRun, acceptDiscards},
+	Result:     "What changed, and what conflicts.",
+	Errors:     []int{409},
+}
+
+var EstimateDiscards = Operation[EstimateRequest, DiscardEstimate]{
+	Method: "POST", Path: "/api/v1/definitions/estimate",
+	Role: RoleAdmin, Action: "definitions.estimate",
+	ID: "estimateDiscards", Tag: "definitions",
+	Summary: "Estimate what other policies and queue settings would discard",
+	Result:  "The estimate for all shards.",
+}
+
+// Source says where a definition comes from. Without a file, it is the API. Requests cannot set it.
 type Source struct {
-	File string `json:"file,omitzero"`
-	Node string `json:"node,omitzero"` // its file seeded the cluster
-	User string `json:"user,omitzero"` // made the request; empty without authentication
-	// Version changes with every edit of a permission, quota or policy; see the parameter if_version.
-	Version uint64 `json:"version,omitzero,string"`
+	File    string `json:"file,omitzero"`
+	Node    string `json:"node,omitzero"`           // the node whose file seeded the cluster
+	User    string `json:"user,omitzero"`           // who made the request
+	Version uint64 `json:"version,omitzero,string"` // changes with every edit of a permission, quota or policy
 }
 
 // Outcome is the part of the response that all changes of definitions have.
 type Outcome struct {
-	PendingShards []int            `json:"pending_shards"` // have not applied the change yet
-	PendingNodes  []string         `json:"pending_nodes"`
+	// Shards that have not applied the change yet. They do so once they are reachable.
+	PendingShards []int            `json:"pending_shards"`
+	PendingNodes  []string         `json:"pending_nodes"` // nodes that have not applied it yet
 	Warnings      []string         `json:"warnings"`
 	Discards      *DiscardEstimate `json:"discards,omitzero"` // nil unless the change discards messages
-	// Effects says what the change stops, turns on or locks out. Like Discards, it needs confirmation.
-	Effects []string `json:"effects,omitempty"`
+	Effects       []string         `json:"effects,omitempty"` // what the change stops, turns on or locks out
 }
 
-// Applied is the response to a change of one definition.
+// Applied is the result of a change of definitions.
 type Applied struct {
 	Outcome
-	// Password and Secret are set if the broker generated them. No later response contains them.
+	// The generated password. No later response contains it.
 	Password string `json:"password,omitzero"`
-	Secret   string `json:"secret,omitzero"`
+	// The generated secret. No later response contains it.
+	Secret string `json:"secret,omitzero"`
 }
 
-// User describes a name that has a password or an admin role, or is disabled.
+// User is a name that has a password or a role, or is disabled.
 type User struct {
-	Name        string  `json:"name"`
-	HasPassword bool    `json:"has_password"`
-	Role        string  `json:"role,omitzero"`
-	Disabled    bool    `json:"disabled"`
-	DisabledAs  string  `json:"disabled_as,omitzero"` // for a name such as jwt:ann, the disabled user that blocks it
-	Source      *Source `json:"source,omitzero"`      // of the password; without one, of the role or the disabled flag
-	RoleSource  *Source `json:"role_source,omitzero"`
+	Name        string `json:"name"`
+	HasPassword bool   `json:"has_password" schema:"required: false"`
+	Role        string `json:"role,omitzero" schema:"enum: [monitor, operator, admin, none]"`
+	Disabled    bool   `json:"disabled" schema:"required: false"`
+	// For a name such as jwt:ann, the disabled user that blocks it.
+	DisabledAs string  `json:"disabled_as,omitzero" schema:"readOnly: true"`
+	Source     *Source `json:"source,omitzero"` // of the password; without one, of the role or the disabled flag
+	RoleSource *Source `json:"role_source,omitzero"`
 }
 
 // UserList is a page of users.
 type UserList struct {
 	Users []User `json:"users"`
-	Next  string `json:"next,omitzero"`
+	Next  string `json:"next,omitzero"` // the cursor of the next page, if there is one
 }
 
-// NewUser is the body of POST /api/v1/users.
+// NewUser is a user to add.
 type NewUser struct {
-	Name     string   `json:"name"`
-	Password string   `json:"password,omitzero"` // generated if empty
-	Role     string   `json:"role,omitzero"`
+	Name     string   `json:"name" schema:"example: lamp-7"`
+	Password string   `json:"password,omitzero"` // generated if omitted
+	Role     string   `json:"role,omitzero" schema:"enum: [monitor, operator, admin, none]"`
 	Rules    []string `json:"rules,omitempty"` // lines of an ACL file
 }
 
-// UserUpdate is the body of PATCH /api/v1/users/NAME. Empty fields change nothing.
+// UserUpdate holds changes to a user. Omitted fields keep their values.
+//
+// The role "none" removes the role.
 type UserUpdate struct {
 	Password         string `json:"password,omitzero"`
 	GeneratePassword bool   `json:"generate_password,omitzero"`
-	Role             string `json:"role,omitzero"` // "none" removes the role
+	Role             string `json:"role,omitzero" schema:"enum: [monitor, operator, admin, none]"`
 }
 
-// AccessKey describes an access key for SQS and SNS.
+// AccessKey is an access key for SQS and SNS.
 type AccessKey struct {
 	ID       string  `json:"id"`
 	User     string  `json:"user"`
@@ -82,59 +369,62 @@ type AccessKey struct {
 // AccessKeyList is a page of access keys.
 type AccessKeyList struct {
 	AccessKeys []AccessKey `json:"access_keys"`
-	Next       string      `json:"next,omitzero"`
+	Next       string      `json:"next,omitzero"` // the cursor of the next page, if there is one
 }
 
-// NewAccessKey is the body of POST /api/v1/access-keys.
+// NewAccessKey is an access key to add.
 type NewAccessKey struct {
-	ID      string `json:"id"`
-	User    string `json:"user,omitzero"`    // if empty, that of the replaced key, or else the ID
-	Secret  string `json:"secret,omitzero"`  // generated if empty
+	ID string `json:"id" schema:"example: orders-api"`
+	// The user to whom the key belongs. Defaults to that of the replaced key, or else to the ID.
+	User    string `json:"user,omitzero"`
+	Secret  string `json:"secret,omitzero"`  // generated if omitted
 	Replace bool   `json:"replace,omitzero"` // change the secret if the key exists
 }
 
 // Permission is one section of the ACL.
 type Permission struct {
-	Name    string   `json:"name,omitzero"`     // user:NAME, user:*, group:NAME, anonymous or pattern
-	Rules   []string `json:"rules"`             // lines of an ACL file
-	Members []string `json:"members,omitempty"` // of a group
+	Name string `json:"name,omitzero"` // one of user:NAME, user:*, group:NAME, anonymous or pattern
+	// Lines of an ACL file.
+	Rules   []string `json:"rules" schema:"required: false"`
+	Members []string `json:"members,omitempty"` // the users in a group
 	Source  *Source  `json:"source,omitzero"`
 }
 
 // PermissionList is a page of permissions.
 type PermissionList struct {
 	Permissions []Permission `json:"permissions"`
-	Next        string       `json:"next,omitzero"`
+	Next        string       `json:"next,omitzero"` // the cursor of the next page, if there is one
 }
 
-// AccessTest asks whether a client may perform an operation.
+// AccessTest is an operation of a client.
 type AccessTest struct {
-	User       string   `json:"user,omitzero"`
+	User       string   `json:"user,omitzero"` // omit it for an anonymous client
 	ClientID   string   `json:"client_id,omitzero"`
-	Groups     []string `json:"groups,omitempty"`
-	Permission string   `json:"permission"`        // read, write, manage or bridge
-	Resource   string   `json:"resource,omitzero"` // topic or queue
-	Name       string   `json:"name,omitzero"`
+	Groups     []string `json:"groups,omitempty"` // groups that an authenticator assigns
+	Permission string   `json:"permission" schema:"enum: [read, write, manage, bridge]"`
+	Resource   string   `json:"resource,omitzero" schema:"enum: [topic, queue]"`
+	Name       string   `json:"name,omitzero"` // the queue, topic or topic filter
 }
 
-// AccessDecision is the response to an AccessTest.
+// AccessDecision says whether an operation is allowed.
 type AccessDecision struct {
 	Allowed  bool         `json:"allowed"`
 	Filtered bool         `json:"filtered,omitzero"` // only some of the topics are delivered
-	Reason   string       `json:"reason,omitzero"`   // set if no rule decides
-	Deciding []Permission `json:"deciding"`          // each with one deciding rule
+	Reason   string       `json:"reason,omitzero"`   // present if no rule decides
+	Deciding []Permission `json:"deciding"`          // each has one deciding rule
 }
 
-// Quota holds the limits of one user or, with the name "*", the defaults. A nil limit is inherited, and 0 is unlimited.
+// Quota is a user's limits. An omitted limit is inherited, and 0 means unlimited.
 type Quota struct {
-	Name          string    `json:"name,omitzero"`
-	Connections   *int64    `json:"connections,omitzero"`
-	Queues        *int64    `json:"queues,omitzero"`
-	Subscriptions *int64    `json:"subscriptions,omitzero"`
-	RetainedSize  *ByteSize `json:"retained_size,omitzero"`
-	PublishRate   *int64    `json:"publish_rate,omitzero"`
-	Fanout        *int64    `json:"fanout,omitzero"`
-	Source        *Source   `json:"source,omitzero"`
+	Name          string `json:"name,omitzero"`
+	Connections   *int64 `json:"connections,omitzero" schema:"nullable: true, minimum: 0"`
+	Queues        *int64 `json:"queues,omitzero" schema:"nullable: true, minimum: 0"`
+	Subscriptions *int64 `json:"subscriptions,omitzero" schema:"nullable: true, minimum: 0"`
+	// Bytes, or a size such as 256MiB.
+	RetainedSize *ByteSize `json:"retained_size,omitzero" schema:"nullable: true"`
+	PublishRate  *int64    `json:"publish_rate,omitzero" schema:"nullable: true, minimum: 0"`
+	Fanout       *int64    `json:"fanout,omitzero" schema:"nullable: true, minimum: 0"`
+	Source       *Source   `json:"source,omitzero"`
 }
 
 // ByteSize is a number of bytes, which JSON holds as a string such as "256MiB".
@@ -155,89 +445,104 @@ func (s *ByteSize) UnmarshalJSON(b []byte) error {
 // QuotaList is a page of quotas.
 type QuotaList struct {
 	Quotas []Quota `json:"quotas"`
-	Next   string  `json:"next,omitzero"`
+	Next   string  `json:"next,omitzero"` // the cursor of the next page, if there is one
 }
 
-// Policy is a destination policy.
+// Policy is a destination policy. The settings object has only the settings that the policy sets.
 type Policy struct {
-	Name     string   `json:"name,omitzero"`
-	Match    string   `json:"match"`
-	ApplyTo  []string `json:"apply_to"` // empty if the policy applies to every kind of destination
-	Order    int      `json:"order"`    // a lower number takes precedence
+	Name  string `json:"name,omitzero"`
+	Match string `json:"match"` // pattern for destination names
+	// Kinds of destinations. Empty if the policy applies to every kind.
+	ApplyTo []string `json:"apply_to" schema:"required: false"`
+	// A lower number takes precedence.
+	Order    int      `json:"order" schema:"required: false"`
 	Settings Settings `json:"settings"` // only the settings that the policy sets
 	Source   *Source  `json:"source,omitzero"`
 }
 
-// PolicyList is a page of policies, in order of precedence.
+// PolicyList is a page of policies.
 type PolicyList struct {
 	Policies []Policy `json:"policies"`
-	Next     string   `json:"next,omitzero"`
+	Next     string   `json:"next,omitzero"` // the cursor of the next page, if there is one
 }
 
-// DefinitionsFile is what an export produces and an import reads. It has neither secrets nor sources.
+// DefinitionsFile holds everything but messages and secrets.
 type DefinitionsFile struct {
-	Version     int                         `json:"version"`
-	Queues      []QueueDefinition           `json:"queues"`
-	Bindings    []BindingDefinition         `json:"bindings"`
-	Users       []User                      `json:"users"`
-	AccessKeys  []string                    `json:"access_keys"`         // their IDs
-	KeyUsers    map[string]string           `json:"key_users,omitempty"` // by key ID; the default is the ID
-	Permissions []Permission                `json:"permissions"`
-	Quotas      []Quota                     `json:"quotas"`
-	Policies    []Policy                    `json:"policies"`
-	Plugins     map[string][]jsontext.Value `json:"plugins,omitempty"` // by plugin name; see plugins.Exporter
+	Version  int                 `json:"version" schema:"enum: [1]"`
+	Queues   []QueueDefinition   `json:"queues" schema:"required: false"`
+	Bindings []BindingDefinition `json:"bindings" schema:"required: false"`
+	Users    []User              `json:"users" schema:"required: false"`
+	// Their IDs.
+	AccessKeys []string `json:"access_keys" schema:"required: false"`
+	// The users of the access keys, by ID. The default is the ID.
+	KeyUsers    map[string]string `json:"key_users,omitempty"`
+	Permissions []Permission      `json:"permissions" schema:"required: false"`
+	Quotas      []Quota           `json:"quotas" schema:"required: false"`
+	Policies    []Policy          `json:"policies" schema:"required: false"`
+	// The objects of each plugin, such as the topics of sns.
+	Plugins map[string][]jsontext.Value `json:"plugins,omitempty"`
 }
 
-// QueueDefinition describes a queue in a DefinitionsFile. The fields after RuleUsers apply only to a new queue.
+// QueueDefinition is a queue. The fields other than name, settings and rule_users apply only if the import creates the
+// queue.
 type QueueDefinition struct {
 	Name      string     `json:"name"`
 	Settings  Settings   `json:"settings,omitempty"` // the queue's own
 	RuleUsers []RuleUser `json:"rule_users,omitempty"`
-	Creator   string     `json:"creator,omitzero"` // the user toward whose quotas and shares the queue counts
+	// The user toward whose quotas and shares the queue counts.
+	Creator string `json:"creator,omitzero"`
 	// Defaults holds the defaults of the protocol that created the queue, such as the retention of SQS.
 	Defaults Settings `json:"defaults,omitempty"`
-	// KindPolicy is the pattern of the policy that chose the setting fifo or priority.
+	// The pattern of the policy that chose fifo or priority.
 	KindPolicy     string `json:"kind_policy,omitzero"`
 	AutoCreated    bool   `json:"auto_created,omitzero"`
 	ForDeadLetters bool   `json:"for_dead_letters,omitzero"`
-	DiscardIdle    bool   `json:"discard_idle,omitzero"` // idle_expiry applies even if the queue has messages
+	// The setting idle_expiry applies even if the queue has messages.
+	DiscardIdle bool `json:"discard_idle,omitzero"`
 }
 
-// RuleUser names the user who made a queue pass messages or dead letters to another queue, or to the topics of a filter. The
-// rule works only while that user has the permissions for it.
+// RuleUser holds the user whose permissions limit forwarding or dead-lettering to a queue, or to the topics of a
+// filter.
+//
+// The rule works only while that user has the permissions for it.
 type RuleUser struct {
 	Queue  string      `json:"queue,omitzero"`
 	Filter string      `json:"filter,omitzero"`
 	User   access.User `json:"user"`
 }
 
-// BindingDefinition describes a binding in a DefinitionsFile.
+// BindingDefinition is a binding of a queue to topics.
 type BindingDefinition struct {
 	BindRequest
-	Origin string `json:"origin,omitzero"` // the protocol of the client that created it, if a client did
-	// Users lists the clients whose permissions limit the binding. Without any, the binding is the operator's.
+	// The protocol of the client that created the binding, if a client did.
+	Origin string `json:"origin,omitzero"`
+	// The clients whose permissions limit the binding.
+	//
+	// Without any, the binding is the operator's.
 	Users []access.User `json:"users,omitempty"`
 }
 
-// EstimateRequest is the body of POST /api/v1/definitions/estimate.
+// EstimateRequest holds settings whose effect is estimated.
 type EstimateRequest struct {
-	Policies []Policy          `json:"policies"`         // all of them, in order of precedence
+	Policies []Policy          `json:"policies"`         // all policies, in order of precedence
 	Queues   []QueueDefinition `json:"queues,omitempty"` // changed settings of existing queues
 }
 
-// Imported is the response of POST /api/v1/definitions.
+// Imported is the result of an import.
 type Imported struct {
 	Outcome
 	Changes []string `json:"changes"`
-	// NewUsers and NewAccessKeys name those that get a generated credential. A dry run has them too.
+	// The users that get a generated password. A dry run lists them too.
 	NewUsers      []string `json:"new_users,omitempty"`
-	NewAccessKeys []string `json:"new_access_keys,omitempty"`
-	// Passwords and Secrets hold the generated credentials of new users and access keys, by name.
+	NewAccessKeys []string `json:"new_access_keys,omitempty"` // the access keys that get a generated secret
+	// The generated passwords of new users. No later response contains them.
 	Passwords map[string]string `json:"passwords,omitempty"`
-	Secrets   map[string]string `json:"secrets,omitempty"`
+	Secrets   map[string]string `json:"secrets,omitempty"` // the generated secrets of new access keys
 }
 
-// ApplyRequest is the body of POST /api/v1/definitions/apply. It contains password hashes and secrets.
+// ApplyRequest holds all definitions of a configuration.
+//
+// It contains password hashes and secrets.
 type ApplyRequest struct {
 	Files []AppliedFile `json:"files"`
 	Force bool          `json:"force,omitzero"` // also replace the entries that the API has changed or removed
@@ -245,17 +550,16 @@ type ApplyRequest struct {
 
 // AppliedFile holds the definitions of one kind in one file.
 type AppliedFile struct {
-	Kind    string                    `json:"kind"`
+	Kind    string                    `json:"kind" schema:"enum: [user, access_key, permission, role, quota, policy, policy_order]"`
 	Path    string                    `json:"path"`    // may be empty if there are no entries
 	Entries map[string]jsontext.Value `json:"entries"` // the values in their stored form, by name
 }
 
-// ApplyResult is the response of POST /api/v1/definitions/apply.
+// ApplyResult is the result of applying files.
 type ApplyResult struct {
 	Outcome
 	Changes []string `json:"changes"`
-	// Conflicts names the entries that differ from the files because the API has changed or removed them. They stay as
-	// they are unless the request is forced.
+	// The entries that the API has changed or removed. They stay as they are unless the request is forced.
 	Conflicts []string `json:"conflicts"`
 }
 

@@ -15,118 +15,235 @@ import (
 	"github.com/leasemq/broker/core/inspect"
 )
 
-// Attribute is a message attribute. The Value field holds UTF-8 text, and ValueBase64 holds any other data.
+var PeekMessages = Operation[None, MessageList]{
+	Method: "GET", Path: "/api/v1/queues/{queue}/messages",
+	Role: RoleOperator, Action: "queue.peek",
+	ID: "peekMessages", Tag: "messages",
+	Summary: "Peek at or search messages",
+	Description: "Peeking neither hides a message nor counts as a receive. A message must meet all conditions. One " +
+		"request examines a limited number of messages, so a page can be empty. The search is complete " +
+		"only when next is absent. With reverse, the newest message comes first, whatever its group, " +
+		"priority, delay or shard.",
+	Parameters: []Parameter{
+		queueName, smallPageLimit, pageAfter, listReverse, byID, byText, bySelector, byState, byGroup, byOlderThan,
+		byNewerThan, bySource, byCause,
+	},
+	Result: "A page of messages.",
+	Errors: []int{404},
+}
+
+var SendMessages = Operation[PublishRequest, PublishResponse]{
+	Method: "POST", Path: "/api/v1/queues/{queue}/messages",
+	Role: RoleOperator, Action: "queue.send",
+	ID: "sendMessages", Tag: "messages",
+	Summary: "Send messages to a queue",
+	Description: "Either all messages are stored or none. The request body can have up to 24 MiB, or 1.5 times " +
+		"max_message_size if that is more.",
+	Parameters: []Parameter{queueName},
+	Example:    `{"messages": [{"body": "hello", "attributes": [{"name": "size", "type": "Number", "value": "7"}]}]}`,
+	Result:     "The messages were stored.",
+	Errors:     []int{404, 422, 429, 507},
+}
+
+var ExportMessages = Operation[None, ExportList]{
+	Method: "GET", Path: "/api/v1/queues/{queue}/export",
+	Role: RoleOperator, Action: "queue.export",
+	ID: "exportMessages", Tag: "messages",
+	Summary:     "Export messages with all their properties",
+	Description: "Finds messages as peekMessages does, and returns them in the form that importMessages takes.",
+	Parameters: []Parameter{
+		queueName, pageLimit, pageAfter, byID, byText, bySelector, byState, byGroup, byOlderThan, byNewerThan,
+		bySource, byCause,
+	},
+	Result: "A page of messages.",
+	Errors: []int{404},
+}
+
+var ImportMessages = Operation[Lines, ImportResult]{
+	Method: "POST", Path: "/api/v1/queues/{queue}/import",
+	Role: RoleOperator, Action: "queue.import",
+	ID: "importMessages", Tag: "messages",
+	Summary: "Import exported messages",
+	Description: "The body has one ExportedMessage per line, and up to 10,000 lines and the size of a publish " +
+		"request. The import stops at the first line that is invalid or refused, so check the result for " +
+		"an error even if the status is 200. After a status of 500 or higher, any number of the first " +
+		"lines may have been imported.",
+	Parameters: []Parameter{queueName},
+	Example:    `{"body": "hello"}`,
+	Result:     "What became of the lines.",
+	Errors:     []int{404},
+}
+
+var ReceiveMessages = Operation[ReceiveRequest, MessageList]{
+	Method: "POST", Path: "/api/v1/queues/{queue}/receive",
+	Role: RoleOperator, Action: "queue.receive", Audit: AuditReadAndChange,
+	ID: "receiveMessages", Tag: "messages",
+	Summary: "Receive messages",
+	Description: "Each message stays hidden from other consumers until it is settled or its visibility timeout " +
+		"ends.",
+	Parameters: []Parameter{queueName},
+	Example:    `{"max": 10, "wait": "1s", "visibility": "30s"}`,
+	Result:     "The received messages. The list is empty if none became available in time.",
+	Errors:     []int{404, 429},
+}
+
+var SettleMessages = Operation[SettleRequest, SettleResponse]{
+	Method: "POST", Path: "/api/v1/queues/{queue}/settle",
+	Role: RoleOperator, Action: "queue.settle",
+	ID: "settleMessages", Tag: "messages",
+	Summary: "Delete, extend, release, reject or dead-letter messages",
+	Description: "Each settlement succeeds or fails individually. Check each result for an error, even if the " +
+		"status is 200.",
+	Parameters: []Parameter{queueName},
+	Example:    `{"settlements": [{"receipt": "RECEIPT", "action": "delete"}]}`,
+	Result:     "One result for each settlement.",
+	Errors:     []int{404},
+}
+
+// Attribute is a message attribute, which follows the SQS rules. Set either value or value_base64.
 type Attribute struct {
-	Name        string `json:"name"`
+	// Up to 256 bytes of letters, digits, dots, hyphens and underscores.
+	Name string `json:"name"`
+	// String (the default), Number or Binary, optionally followed by a dot and a label.
 	Type        string `json:"type,omitempty"`
-	Value       string `json:"value,omitempty"`
-	ValueBase64 []byte `json:"value_base64,omitempty"`
+	Value       string `json:"value,omitempty"`        // the value as text
+	ValueBase64 []byte `json:"value_base64,omitempty"` // the value as binary data
 }
 
-// NewMessage is a message to send. Absent fields take the queue's defaults.
+// NewMessage is a message to send. Set either body or body_base64. The body is limited by max_message_size, which is 16
+// MiB by default.
+//
+//openapi:request
 type NewMessage struct {
-	Body        string      `json:"body,omitempty"`
-	BodyBase64  []byte      `json:"body_base64,omitempty"`
-	Attributes  []Attribute `json:"attributes,omitempty"`
-	Group       string      `json:"group,omitempty"`
-	DedupID     string      `json:"dedup_id,omitempty"`
-	ContentType string      `json:"content_type,omitempty"`
-	Priority    *int        `json:"priority,omitempty"` // 0 to 9; default 4
-	Delay       *Duration   `json:"delay,omitempty"`
-	TTL         Duration    `json:"ttl,omitzero"`
+	Body       string      `json:"body,omitempty"`        // the body as text
+	BodyBase64 []byte      `json:"body_base64,omitempty"` // the body as binary data
+	Attributes []Attribute `json:"attributes,omitempty"`
+	// Message group, up to 256 bytes. FIFO queues require it.
+	Group string `json:"group,omitempty" schema:"maxLength: 256"`
+	// Deduplication ID. Only FIFO queues accept it.
+	DedupID     string `json:"dedup_id,omitempty"`
+	ContentType string `json:"content_type,omitempty"` // MIME type of the body
+	// Priority queues deliver higher values first.
+	Priority *int `json:"priority,omitempty" schema:"minimum: 0, maximum: 9, default: 4"`
+	// Delivery delay, up to 365d. Defaults to the delay of the queue. FIFO and memory queues reject it.
+	Delay *Duration `json:"delay,omitempty"`
+	TTL   Duration  `json:"ttl,omitzero"` // time to live
 }
 
-// PublishRequest is a request to send messages to a queue. Either all of them are stored or none.
+// PublishRequest holds messages to send to a queue.
+//
+//openapi:request
 type PublishRequest struct {
-	Messages []NewMessage `json:"messages"`
+	Messages []NewMessage `json:"messages" schema:"minItems: 1, maxItems: 100"`
 }
 
-// PublishResponse has one entry for each message of the request.
+// PublishResponse holds one entry for each message of the request.
 type PublishResponse struct {
 	Messages []Published `json:"messages"`
 }
 
 // Published is the result of sending one message.
 type Published struct {
-	ID        string `json:"id"`
-	Sequence  uint64 `json:"sequence,string"`
-	Duplicate bool   `json:"duplicate,omitzero"`
+	ID string `json:"id"` // message ID
+	// Sequence number of the message. It is a string because it exceeds 2^53.
+	Sequence  uint64 `json:"sequence,string" schema:"pattern: '^[0-9]+$'"`
+	Duplicate bool   `json:"duplicate,omitzero"` // the message was not stored again, because it is a duplicate
 }
 
-// Message is a peeked or delivered message.
+// Message is a received, peeked or retained message.
 type Message struct {
-	ID            string      `json:"id"`
-	Sequence      uint64      `json:"sequence,string"`
-	Body          string      `json:"body,omitempty"`
-	BodyBase64    []byte      `json:"body_base64,omitempty"`
-	Attributes    []Attribute `json:"attributes,omitempty"`
-	Topic         string      `json:"topic,omitempty"` // set if the message was published to a topic
-	Group         string      `json:"group,omitempty"`
-	DedupID       string      `json:"dedup_id,omitempty"`
-	ContentType   string      `json:"content_type,omitempty"`
-	Priority      uint8       `json:"priority"`
-	EnqueuedAt    time.Time   `json:"enqueued_at"`
+	ID string `json:"id"` // message ID
+	// Sequence number of the message. It is a string because it exceeds 2^53.
+	Sequence uint64 `json:"sequence,string" schema:"pattern: '^[0-9]+$'"`
+	// The body, if it is valid UTF-8 and not empty.
+	Body string `json:"body,omitempty" schema:"example: hello"`
+	// The body, if it is not valid UTF-8, or exceeds 16 MiB and has control characters.
+	BodyBase64  []byte      `json:"body_base64,omitempty"`
+	Attributes  []Attribute `json:"attributes,omitempty"`
+	Topic       string      `json:"topic,omitempty"`        // the topic to which the message was published
+	Group       string      `json:"group,omitempty"`        // message group
+	DedupID     string      `json:"dedup_id,omitempty"`     // deduplication ID
+	ContentType string      `json:"content_type,omitempty"` // MIME type of the body
+	Priority    uint8       `json:"priority" schema:"minimum: 0, maximum: 9"`
+	EnqueuedAt  time.Time   `json:"enqueued_at"`
+	// The end of the TTL or of the queue's retention, whichever is first.
 	ExpiresAt     time.Time   `json:"expires_at,omitzero"`
-	Receives      uint32      `json:"receives"`
+	Receives      uint32      `json:"receives"` // how often the message has been received
 	FirstReceived time.Time   `json:"first_received,omitzero"`
 	DeadLetter    *DeadLetter `json:"dead_letter,omitempty"`
 
-	// Receipt is the receipt handle. Peek responses include it too, so that a client can delete a message without
-	// receiving it.
-	Receipt     string `json:"receipt,omitempty"`
-	Redelivered bool   `json:"redelivered,omitempty"` // set only in receive responses
-	State       string `json:"state,omitempty"`       // set only in peek responses; see inspect.State
-	// VisibleAt is when a delayed or in-flight message will become available to consumers. It is set only in peek
-	// responses, and only if the message has a pending delay or visibility timeout.
+	// The receipt handle for settleMessages.
+	//
+	// Peek responses include it too, so that a client can delete a message without receiving it.
+	Receipt string `json:"receipt,omitempty"`
+	// The message was delivered before. Only receiveMessages sets this field.
+	Redelivered bool `json:"redelivered,omitempty"`
+	// Only peekMessages sets this field.
+	State string `json:"state,omitempty" schema:"enum: [ready, in_flight, delayed, backoff, blocked, paused, expired]"`
+	// When a delayed or in-flight message becomes available. Only peekMessages sets this field.
 	VisibleAt time.Time `json:"visible_at,omitzero"`
-	// These fields are set only in peek responses; see [inspect.Status].
-	BlockedBy  string          `json:"blocked_by,omitempty"`
-	Receiver   *inspect.Client `json:"receiver,omitzero"`
-	ReceivedAt time.Time       `json:"received_at,omitzero"`
+	// ID of the earlier message that a blocked message waits for. Absent if it waits for its group's consumer.
+	BlockedBy string          `json:"blocked_by,omitempty"`
+	Receiver  *inspect.Client `json:"receiver,omitzero"`
+	// When the receiver got this message, or the one that blocks it.
+	ReceivedAt time.Time `json:"received_at,omitzero"`
 }
 
-// DeadLetter records why and from which queue a message was dead-lettered.
+// DeadLetter says why and from which queue a message was dead-lettered.
 type DeadLetter struct {
-	Source string    `json:"source"`
-	Reason string    `json:"reason"`
+	Source string    `json:"source"` // name of the source queue
+	Reason string    `json:"reason" schema:"enum: [max_receives, expired, rejected]"`
 	At     time.Time `json:"at"`
 }
 
-// MessageList is a page of messages.
+// MessageList is a list of messages. The broker shortens the list if the bodies are large.
 type MessageList struct {
 	Messages []Message `json:"messages"`
-	Examined int       `json:"examined,omitzero"` // messages that a peek tested for this page
-	Damaged  int       `json:"damaged,omitzero"`  // those of them that it skipped because they are corrupt
-	Next     string    `json:"next,omitempty"`    // "after" parameter for the next page; empty on the last page
+	Examined int       `json:"examined,omitzero"` // how many messages peekMessages tested for this page
+	Damaged  int       `json:"damaged,omitzero"`  // how many corrupt messages were skipped for this page
+	// The after parameter for the next page. Absent on the last page.
+	Next string `json:"next,omitempty"`
 }
 
-// ReceiveRequest is a request to receive messages and hide them for a visibility timeout.
+// ReceiveRequest holds options for receiving messages.
+//
+//openapi:request
 type ReceiveRequest struct {
-	Max        int       `json:"max,omitzero"`         // 1 to 100; default 1
-	Visibility *Duration `json:"visibility,omitempty"` // defaults to the queue's visibility timeout
-	Wait       Duration  `json:"wait,omitzero"`        // long-poll wait time, up to 20s
-	AttemptID  string    `json:"attempt_id,omitempty"`
+	// Maximum number of messages.
+	Max int `json:"max,omitzero" schema:"nullable: false, minimum: 1, maximum: 100, default: 1"`
+	// How long to hide the messages, up to 12h. Defaults to the visibility timeout of the queue.
+	Visibility *Duration `json:"visibility,omitempty"`
+	// How long to wait for a message, up to 20s.
+	Wait Duration `json:"wait,omitzero" schema:"default: 0s"`
+	// For FIFO queues only. A retry with the same ID returns the same messages.
+	AttemptID string `json:"attempt_id,omitempty"`
 }
 
-// SettleRequest reports the outcome of processing received messages; see [Settlement].
+// SettleRequest holds the outcomes of processing messages.
+//
+//openapi:request
 type SettleRequest struct {
-	Settlements []Settlement `json:"settlements"`
+	Settlements []Settlement `json:"settlements" schema:"minItems: 1, maxItems: 100"`
 }
 
-// Settlement says what to do with one received message. Action is "delete", "extend", "release", "reject" or
-// "dead_letter".
+// Settlement is the outcome of processing one message.
+//
+//openapi:request
 type Settlement struct {
-	Receipt string   `json:"receipt"`
-	Action  string   `json:"action"`
-	Delay   Duration `json:"delay,omitzero"`
+	Receipt string `json:"receipt"` // the receipt handle of the message
+	// The action delete removes the message, extend hides it for the delay, release makes it ready after the delay, and
+	// reject applies the redelivery policy. The action dead_letter moves the message to the dead-letter queue, or
+	// deletes the message if no such queue is configured.
+	Action string   `json:"action" schema:"enum: [delete, extend, release, reject, dead_letter]"`
+	Delay  Duration `json:"delay,omitzero"` // not allowed with the actions delete and dead_letter
 }
 
-// SettleResponse has one entry for each settlement of the request.
+// SettleResponse holds one entry for each settlement of the request.
 type SettleResponse struct {
 	Results []SettleResult `json:"results"`
 }
 
-// SettleResult is the outcome of one [Settlement]. Error is nil if it succeeded.
+// SettleResult is the result of a settlement. Error codes include bad_receipt, receipt_expired and not_in_flight.
 type SettleResult struct {
 	Error *Error `json:"error,omitempty"`
 }
@@ -143,30 +260,35 @@ const (
 // LinesContentType is the content type of an import request, which has one JSON [ExportedMessage] per line.
 const LinesContentType = "application/x-ndjson"
 
-// ExportedMessage is a message with all its stored properties. In an import, every field is optional.
+// ExportedMessage is a message with all its stored properties. Set either body or body_base64.
 type ExportedMessage struct {
-	ID          string              `json:"id,omitempty"`
-	Body        string              `json:"body,omitempty"`
-	BodyBase64  []byte              `json:"body_base64,omitempty"`
-	Attributes  []ExportedAttribute `json:"attributes,omitempty"`
-	Protocol    string              `json:"protocol,omitempty"` // that published the message; it gives the attributes their meaning
-	Topic       string              `json:"topic,omitempty"`
-	Group       RawText             `json:"group,omitempty"`
-	DedupID     RawText             `json:"dedup_id,omitempty"`
-	ContentType RawText             `json:"content_type,omitempty"`
-	Priority    *int                `json:"priority,omitempty"`
-	Delay       Duration            `json:"delay,omitzero"` // that remained at the time of the export
-	// EnqueuedAt is not imported. As after a move, a message's age and retention period start again.
-	EnqueuedAt    time.Time   `json:"enqueued_at,omitzero"`
+	// Message ID. An import generates one if it is absent.
+	ID         string              `json:"id,omitempty"`
+	Body       string              `json:"body,omitempty"`
+	BodyBase64 []byte              `json:"body_base64,omitempty"`
+	Attributes []ExportedAttribute `json:"attributes,omitempty"`
+	// The protocol that published the message, which gives the attributes their meaning.
+	Protocol    string  `json:"protocol,omitempty" schema:"enum: [core, sqs, stomp, mqtt, admin, openwire, amqp, plugin]"`
+	Topic       string  `json:"topic,omitempty"` // the topic to which the message was published
+	Group       RawText `json:"group,omitempty"`
+	DedupID     RawText `json:"dedup_id,omitempty"`
+	ContentType RawText `json:"content_type,omitempty"`
+	Priority    *int    `json:"priority,omitempty" schema:"minimum: 0, maximum: 9"`
+	// The delay that remained at the time of the export.
+	Delay         Duration    `json:"delay,omitzero"`
+	EnqueuedAt    time.Time   `json:"enqueued_at,omitzero"` // an imported message gets a new enqueue time
 	ExpiresAt     time.Time   `json:"expires_at,omitzero"`
 	DeadLetter    *DeadLetter `json:"dead_letter,omitempty"`
-	PriorReceives uint32      `json:"prior_receives,omitzero"` // before the message was dead-lettered
-	State         string      `json:"state,omitempty"`         // at the time of the export; not imported
+	PriorReceives uint32      `json:"prior_receives,omitzero"` // receives before the message was dead-lettered
+	// The state at the time of the export. An import ignores it.
+	State string `json:"state,omitempty"`
 }
 
-// ExportedAttribute is like [Attribute], but can also be one of the attributes in which protocols keep their own data.
+// ExportedAttribute is a user attribute, or data that a protocol keeps with a message. Set either value or
+// value_base64.
 type ExportedAttribute struct {
-	Kind        string  `json:"kind,omitempty"` // "system" or "property"; empty for a user attribute
+	// Absent for a user attribute.
+	Kind        string  `json:"kind,omitempty" schema:"enum: [system, property]"`
 	Name        RawText `json:"name"`
 	Type        RawText `json:"type,omitempty"`
 	Value       string  `json:"value,omitempty"`
@@ -200,31 +322,34 @@ func (t *RawText) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// ExportList is a page of exported messages. Its other fields are those of [MessageList].
+// ExportList is a page of exported messages.
 type ExportList struct {
 	Messages []ExportedMessage `json:"messages"`
-	Examined int               `json:"examined,omitzero"`
-	Damaged  int               `json:"damaged,omitzero"`
-	Next     string            `json:"next,omitempty"`
+	Examined int               `json:"examined,omitzero"` // how many messages were tested for this page
+	Damaged  int               `json:"damaged,omitzero"`  // how many corrupt messages were skipped for this page
+	// The after parameter for the next page. Absent on the last page.
+	Next string `json:"next,omitempty"`
 }
 
 // ImportResult says what became of the lines of an import, which are numbered from 1.
 type ImportResult struct {
-	Imported   int   `json:"imported"`
+	Imported   int   `json:"imported"`             // number of messages that were added
 	Duplicates []int `json:"duplicates,omitempty"` // lines that deduplication kept out of the queue
-	Expired    []int `json:"expired,omitempty"`    // imported lines whose expiry time has already passed
-	// FailedLine is the line that Error refers to. Neither it nor any later line was imported.
+	Expired    []int `json:"expired,omitempty"`    // imported lines whose expiry time has passed
+	// The line that has the error. It and later lines were not imported.
 	FailedLine int    `json:"failed_line,omitzero"`
 	Error      *Error `json:"error,omitempty"`
 }
 
-// MessageFilter selects the messages that meet all its conditions; see [inspect.Filter]. As query parameters, the
-// conditions have the same names as in JSON, and id and state can be repeated.
+// MessageFilter holds the conditions of a search, which select messages in any state. At least one is required.
+// Without a filter, the task moves the ready messages.
+//
+//openapi:request
 type MessageFilter struct {
-	IDs       []string `json:"id,omitempty"`
+	IDs       []string `json:"id,omitempty" schema:"maxItems: 1000"`
 	Text      string   `json:"text,omitempty"`
 	Selector  string   `json:"selector,omitempty"`
-	States    []string `json:"state,omitempty"`
+	States    []string `json:"state,omitempty" schema:"enum: [ready, in_flight, delayed, backoff, blocked, paused, expired]"`
 	Group     string   `json:"group,omitempty"`
 	OlderThan Duration `json:"older_than,omitzero"`
 	NewerThan Duration `json:"newer_than,omitzero"`

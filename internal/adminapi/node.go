@@ -5,11 +5,52 @@ import (
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
-// ReloadPreview says what a reload would discard and change.
+var GetNode = Operation[None, Node]{
+	Method: "GET", Path: "/api/v1/node",
+	Role: RoleMonitor, Action: "node.get",
+	ID: "getNode", Tag: "node",
+	Summary: "Get the version and listener addresses",
+	Result:  "The node.",
+}
+
+var GetOpenAPIJSON = Operation[None, Raw]{
+	Method: "GET", Path: "/api/v1/openapi.json",
+	Role: RoleNone, Action: "openapi",
+	ID: "getOpenAPIJSON", Tag: "node",
+	Summary: "Get this document as JSON",
+}
+
+var GetOpenAPIYAML = Operation[None, Raw]{
+	Method: "GET", Path: "/api/v1/openapi.yaml",
+	Role: RoleNone, Action: "openapi",
+	ID: "getOpenAPIYAML", Tag: "node",
+	Summary: "Get this document as YAML",
+}
+
+var ReloadConfiguration = Operation[None, Reloaded]{
+	Method: "POST", Path: "/api/v1/reload",
+	Role: RoleAdmin, Action: "config.reload",
+	ID: "reloadConfiguration", Tag: "node",
+	Summary: "Reload this node's configuration",
+	Description: "The effect is that of SIGHUP. The status is 400 if the configuration is invalid and nothing was " +
+		"applied.",
+	Result: "The configuration was reloaded, except for what `errors` lists.",
+	Errors: []int{404},
+}
+
+var PreviewReload = Operation[None, ReloadPreview]{
+	Method: "POST", Path: "/api/v1/reload/preview",
+	Role: RoleAdmin, Action: "config.reload",
+	ID: "previewReload", Tag: "node",
+	Summary: "Preview what a reload of this node would change and discard",
+	Result:  "The estimate. Nothing was changed.",
+}
+
+// ReloadPreview says how many stored messages a reload would discard, and the result that it would have.
 type ReloadPreview struct {
 	DiscardEstimate
 	Result  Reloaded `json:"result"`
-	Effects []string `json:"effects,omitempty"` // see Outcome
+	Effects []string `json:"effects,omitempty"` // what the reload stops, turns on or locks out
 }
 
 // ReloadPlan holds the expected result of a reload, and the parts of the configuration that can discard messages.
@@ -21,25 +62,27 @@ type ReloadPlan struct {
 	Queues          map[string]*queuesettings.Declaration
 }
 
-// Reloaded is the result of reloading a node's configuration.
+// Reloaded is the result of a reload.
 type Reloaded struct {
-	Node         string   `json:"node,omitempty"` // name in the cluster; empty if standalone
-	Changed      []string `json:"changed"`        // keys of the settings that have a new value
-	QueueChanges []string `json:"queue_changes"`  // what happened to queues and bindings, in sentences
-	NeedRestart  []string `json:"need_restart"`   // keys of the changed settings that did not take effect
-	Warnings     []string `json:"warnings"`       // declared queues, bindings and edits of definitions that were not applied
-	Errors       []string `json:"errors"`         // why a part of the configuration was not applied
+	// Name of the node that reloaded. Absent on a standalone node.
+	Node         string   `json:"node,omitempty"`
+	Changed      []string `json:"changed"`       // keys of the settings that have a new value
+	QueueChanges []string `json:"queue_changes"` // what happened to queues and bindings
+	NeedRestart  []string `json:"need_restart"`  // keys of the changed settings that need a restart
+	Warnings     []string `json:"warnings"`      // declared queues and bindings that were not applied
+	Errors       []string `json:"errors"`        // why a part of the configuration was not applied
 }
 
-// Node is the response of GET /api/v1/node.
+// Node is a node. Each additional property holds the settings that clients need for the plugin with that name.
 type Node struct {
-	Version   string            `json:"version"`
-	Name      string            `json:"name,omitempty"`     // name in the cluster; empty if standalone
+	Version string `json:"version"`
+	// Name in the cluster. Absent on a standalone node.
+	Name      string            `json:"name,omitempty"`
 	Ack       string            `json:"ack,omitempty"`      // the cluster.ack setting
-	Listeners map[string]string `json:"listeners"`          // address of each listener, keyed by listener name
-	Warnings  []string          `json:"warnings,omitempty"` // what needs an operator's attention on this node
+	Listeners map[string]string `json:"listeners"`          // addresses by listener name
+	Warnings  []string          `json:"warnings,omitempty"` // what needs attention on this node
 	Users     bool              `json:"users"`              // whether an authentication plugin is configured
-	// SharedStorage is set if the node is the primary on a shared data directory.
+	// Whether the node is the primary on a shared data directory.
 	SharedStorage bool `json:"shared_storage,omitzero"`
 	// Plugins holds the plugin settings that a client needs in order to connect, keyed by plugin name. In JSON, each
 	// entry becomes a field of the Node object.

@@ -4,51 +4,126 @@ import (
 	"time"
 )
 
-// TaskRequest starts a task that moves or deletes messages. If Destination is empty, each message returns to the queue
-// that it was dead-lettered from. Messages that have no queue to return to are skipped.
+var ListTasks = Operation[None, TaskList]{
+	Method: "GET", Path: "/api/v1/queues/{queue}/tasks",
+	Role: RoleMonitor, Action: "task.list",
+	ID: "listTasks", Tag: "tasks",
+	Summary: "List the recent tasks of a queue",
+	Parameters: []Parameter{
+		queueName,
+		{
+			Name:        "limit",
+			Description: "Number of tasks.",
+			Type:        "integer",
+			Schema:      "minimum: 1, maximum: 10, default: 10",
+		},
+	},
+	Result: "The tasks, newest first.",
+	Errors: []int{404},
+}
+
+var StartTask = Operation[TaskRequest, Task]{
+	Method: "POST", Path: "/api/v1/queues/{queue}/tasks",
+	Role: RoleOperator, Action: "task.start",
+	ID: "startTask", Tag: "tasks",
+	Summary: "Start moving, redriving or deleting messages",
+	Description: "A queue can have one active task that moves and one that deletes. A task fails after 36 hours. " +
+		"If one of the filter's IDs matches no message, the request fails with no_message and changes " +
+		"nothing.",
+	Parameters:  []Parameter{queueName},
+	Example:     `{"destination": "archive", "rate": 100}`,
+	Status:      201,
+	Result:      "The new task.",
+	Alternative: &Response{Status: 200, Result: "The result of a dry run.", Body: TaskPreview{}},
+	Errors:      []int{404, 409, 429},
+}
+
+// StartTaskDryRun returns StartTask with the response type of a request that sets DryRun.
+func StartTaskDryRun() Operation[TaskRequest, TaskPreview] {
+	return Operation[TaskRequest, TaskPreview](StartTask)
+}
+
+var PreviewTask = Operation[TaskRequest, DiscardEstimate]{
+	Method: "POST", Path: "/api/v1/queues/{queue}/tasks/preview",
+	Role: RoleOperator, Action: "task.preview", Audit: AuditRead,
+	ID: "previewTask", Tag: "tasks",
+	Summary:    "Estimate what the destinations of a move would discard",
+	Parameters: []Parameter{queueName},
+	Example:    `{"destination": "orders"}`,
+	Result:     "The estimate. Nothing was changed.",
+	Errors:     []int{404},
+}
+
+var CancelTask = Operation[None, TaskProgress]{
+	Method: "DELETE", Path: "/api/v1/queues/{queue}/tasks/{task}",
+	Role: RoleOperator, Action: "task.cancel",
+	ID: "cancelTask", Tag: "tasks",
+	Summary:     "Cancel a task",
+	Description: "Messages that have been moved stay at the destination.",
+	Parameters: []Parameter{
+		queueName,
+		{Name: "task", Description: "ID of the task.", Example: "1f"},
+	},
+	Result: "The task was canceled.",
+	Errors: []int{404},
+}
+
+// TaskRequest holds options of a task.
+//
+//openapi:request
 type TaskRequest struct {
+	// If omitted, each message returns to the queue from which it was dead-lettered.
 	Destination string `json:"destination,omitempty"`
-	Rate        int    `json:"rate,omitzero"` // messages per second, up to 500; 0 means unlimited
+	// Messages per second. The default is 0, which means unlimited.
+	Rate int `json:"rate,omitzero" schema:"minimum: 0, maximum: 500"`
 	// Filter selects messages in any state, and must have a condition. Without it, the task moves the ready messages.
 	Filter *MessageFilter `json:"filter,omitzero"`
-	Count  int64          `json:"count,omitzero"`   // most messages to take; if omitted, all
-	Delete bool           `json:"delete,omitzero"`  // delete the messages; needs a Filter
-	DryRun bool           `json:"dry_run,omitzero"` // start no task, and respond with a TaskPreview
+	// Most messages to take. The default is all.
+	Count int64 `json:"count,omitzero" schema:"nullable: false, minimum: 1"`
+	// Delete the messages. Needs a filter and no destination.
+	Delete bool `json:"delete,omitzero"`
+	DryRun bool `json:"dry_run,omitzero"` // only count the messages
 }
 
 // TaskPreview is the result of a dry run.
 type TaskPreview struct {
-	Matched int64 `json:"matched"`
-	// Partial is set if the queue was too long to count in one request. More messages may then match.
-	Partial bool `json:"partial,omitzero"`
+	Matched int64 `json:"matched"`          // messages that the task would select now
+	Partial bool  `json:"partial,omitzero"` // the count stopped after 20 seconds, so more messages may match
 }
 
-// Task describes a background task that moves messages between queues, like an SQS message move task, or deletes them.
+// Task is a background task that moves messages between queues, or deletes them.
 type Task struct {
 	TaskProgress
-	ID          string    `json:"id"`
-	Source      string    `json:"source"`
-	Destination string    `json:"destination,omitempty"`
-	Filtered    bool      `json:"filtered,omitzero"` // the filter is not shown, because it may quote a message
-	Rate        int       `json:"rate,omitzero"`
-	State       string    `json:"state"`             // running, completed, cancelling, cancelled or failed
-	Failure     string    `json:"failure,omitempty"` // reason, if the state is failed
-	StartedAt   time.Time `json:"started_at"`
-	Total       int64     `json:"total"`            // ready messages when the task started; with a filter, matches so far
-	Expired     int64     `json:"expired,omitzero"` // messages that expired instead of being moved
-	Skipped     int64     `json:"skipped,omitzero"` // messages that have no queue to return to
-	Examined    int64     `json:"examined,omitzero"`
-	ToExamine   int64     `json:"to_examine,omitzero"` // messages in the source queue when the task started
+	ID     string `json:"id"`
+	Source string `json:"source"`
+	// Absent if messages return to their source queues or are deleted.
+	Destination string `json:"destination,omitempty"`
+	// The task has a filter.
+	//
+	// The filter is not shown, because it may quote a message.
+	Filtered bool `json:"filtered,omitzero"`
+	// Messages per second. Absent if unlimited.
+	Rate  int    `json:"rate,omitzero"`
+	State string `json:"state" schema:"enum: [running, completed, cancelling, cancelled, failed]"`
+	// Why the task failed.
+	Failure   string    `json:"failure,omitempty" schema:"enum: [no_destination, no_origin, destination_full, unreadable, time_over, too_large]"`
+	StartedAt time.Time `json:"started_at"`
+	// Ready messages when the task started. With a filter, the matches found so far.
+	Total     int64 `json:"total"`
+	Expired   int64 `json:"expired,omitzero"`    // messages that expired instead of being moved
+	Skipped   int64 `json:"skipped,omitzero"`    // messages that have no source queue to return to
+	Examined  int64 `json:"examined,omitzero"`   // messages examined so far
+	ToExamine int64 `json:"to_examine,omitzero"` // messages in the source queue when the task started
 }
 
-// TaskList lists a queue's recent tasks, newest first.
+// TaskList holds recent tasks.
 type TaskList struct {
 	Tasks []Task `json:"tasks"`
 }
 
-// TaskProgress reports what a task has done so far. It is also the response to a cancellation.
+// TaskProgress is the result of canceling a task.
 type TaskProgress struct {
-	Action  string `json:"action"` // move, redrive or delete
-	Moved   int64  `json:"moved"`
-	Deleted int64  `json:"deleted"`
+	Action  string `json:"action" schema:"enum: [move, redrive, delete]"`
+	Moved   int64  `json:"moved"`   // messages moved so far
+	Deleted int64  `json:"deleted"` // messages deleted so far
 }

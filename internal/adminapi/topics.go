@@ -4,75 +4,202 @@ import (
 	"time"
 )
 
-// BindRequest binds a queue to the topics that a filter matches.
-type BindRequest struct {
-	Filter   string `json:"filter"`
-	Queue    string `json:"queue"`
-	Selector string `json:"selector,omitempty"` // optional JMS selector; only messages that match it are copied
+var ListBindings = Operation[None, BindingList]{
+	Method: "GET", Path: "/api/v1/topics/bindings",
+	Role: RoleMonitor, Action: "binding.list",
+	ID: "listBindings", Tag: "topics",
+	Summary:     "List bindings",
+	Description: "The bindings of a memory queue appear only if the queue parameter names that queue.",
+	Parameters: []Parameter{
+		pageLimit,
+		pageAfter,
+		listSearch,
+		{
+			Name:        "sort",
+			Description: "The order. The default groups the bindings by queue, and is the fastest.",
+			Schema:      "enum: [stored, filter, queue], default: stored",
+		},
+		listReverse,
+		{
+			Name:        "kind",
+			Description: "List only the bindings of ordinary queues or only those of sessions.",
+			Schema:      "enum: [queue, subscription]",
+		},
+		{Name: "queue", Description: "List only the bindings of this queue."},
+	},
+	Result: "A page of bindings.",
+	Errors: []int{404},
 }
 
-// Binding is a rule that copies a message to a queue if the message's topic matches a filter.
-type Binding struct {
-	Filter string `json:"filter"`
-	Queue  string `json:"queue"`
-	Origin string `json:"origin"` // what created the binding: core, sqs, stomp, mqtt, admin, openwire, amqp or plugin
-	// NoLocal, if set, is the ID of a publisher whose messages this binding does not copy. It keeps a subscriber from
-	// receiving its own messages.
-	NoLocal  string `json:"no_local,omitempty"`
+var CreateBinding = Operation[BindRequest, Binding]{
+	Method: "POST", Path: "/api/v1/topics/bindings",
+	Role: RoleOperator, Action: "binding.create",
+	ID: "createBinding", Tag: "topics",
+	Summary: "Create or replace a binding",
+	Example: `{"filter": "orders/#", "queue": "orders"}`,
+	Status:  201,
+	Result:  "The binding.",
+	Errors:  []int{404, 429},
+}
+
+var DeleteBinding = Operation[None, None]{
+	Method: "DELETE", Path: "/api/v1/topics/bindings",
+	Role: RoleOperator, Action: "binding.delete",
+	ID: "deleteBinding", Tag: "topics",
+	Summary:     "Remove a binding",
+	Description: "Messages that are already in the queue stay there.",
+	Parameters: []Parameter{
+		{Name: "filter", Description: "Topic filter.", Required: true, Example: "orders/#"},
+		{Name: "queue", Description: "Bound queue.", Required: true, Example: "orders"},
+	},
+	Result: "The binding was removed.",
+	Errors: []int{404},
+}
+
+var PublishMessages = Operation[TopicRequest, TopicResponse]{
+	Method: "POST", Path: "/api/v1/topics/messages",
+	Role: RoleOperator, Action: "topic.publish",
+	ID: "publishMessages", Tag: "topics",
+	Summary: "Publish messages to a topic",
+	Description: "All messages are published in one commit. The request body can have up to 24 MiB, or 1.5 times " +
+		"max_message_size if that is more.",
+	Example: `{"topic": "orders/new", "messages": [{"body": "hello"}]}`,
+	Result:  "One result for each message.",
+	Errors:  []int{404, 422, 429, 507},
+}
+
+var ListRetainedMessages = Operation[None, RetainedList]{
+	Method: "GET", Path: "/api/v1/topics/retained",
+	Role: RoleOperator, Action: "retained.list",
+	ID: "listRetainedMessages", Tag: "topics",
+	Summary: "List retained messages",
+	Parameters: []Parameter{
+		smallPageLimit,
+		pageAfter,
+		{Name: "filter", Description: "Topic filter.", Schema: "default: '#'"},
+	},
+	Result: "A page of retained messages, sorted by topic.",
+}
+
+var DeleteRetainedMessages = Operation[None, RetainedDeleted]{
+	Method: "DELETE", Path: "/api/v1/topics/retained",
+	Role: RoleOperator, Action: "retained.delete",
+	ID: "deleteRetainedMessages", Tag: "topics",
+	Summary:     "Delete retained messages",
+	Description: "One request deletes up to 1,000 messages in one commit. Subscribers receive nothing.",
+	Parameters: []Parameter{
+		topicFilter,
+		pageAfter,
+		{
+			Name:        "dry_run",
+			Description: "Only count the messages.",
+			Type:        "boolean",
+			Schema:      "default: false",
+		},
+	},
+	Result: "The number of messages, and the cursor for the rest.",
+}
+
+var WatchTopics = Operation[None, WatchEvent]{
+	Method: "GET", Path: "/api/v1/topics/watch",
+	Role: RoleOperator, Action: "topic.watch",
+	ID: "watchTopics", Tag: "topics",
+	Summary: "Watch the messages that are published to topics",
+	Description: "The response continues until the client disconnects or loses access, or the primary stops. " +
+		"Watching has no effect on publishers or subscribers. A client that reads too slowly misses " +
+		"messages and is told how many.",
+	Parameters: []Parameter{
+		topicFilter,
+		{
+			Name:        "retained",
+			Description: "Send the retained messages first.",
+			Type:        "boolean",
+			Schema:      "default: false",
+		},
+	},
+	Result: "One JSON object per line.",
+	Stream: true,
+	Errors: []int{429},
+}
+
+// BindRequest is a binding to create.
+//
+//openapi:request
+type BindRequest struct {
+	// Topic filter. A plus sign matches one level, and a final number sign matches the remaining levels.
+	Filter string `json:"filter" schema:"minLength: 1"`
+	// The queue that receives the copies.
+	Queue string `json:"queue" schema:"minLength: 1"`
+	// JMS selector. Only matching messages are copied.
 	Selector string `json:"selector,omitempty"`
+}
+
+// Binding is a rule that copies messages from matching topics to a queue.
+type Binding struct {
+	Filter string `json:"filter"` // topic filter
+	Queue  string `json:"queue"`
+	// What created the binding, such as core, sqs, stomp, mqtt, admin or plugin.
+	Origin   string `json:"origin"`
+	NoLocal  string `json:"no_local,omitempty"` // ID of a publisher whose messages are not copied
+	Selector string `json:"selector,omitempty"` // JMS selector
 }
 
 // BindingList is a page of bindings.
 type BindingList struct {
 	Bindings []Binding `json:"bindings"`
-	Next     string    `json:"next,omitempty"` // "after" parameter for the next page; empty on the last page
+	// The after parameter for the next page. Absent on the last page.
+	Next string `json:"next,omitempty"`
 }
 
-// TopicRequest publishes messages to a topic. Each bound queue receives a copy of every message.
+// TopicRequest holds messages to publish to a topic.
+//
+//openapi:request
 type TopicRequest struct {
-	Topic    string       `json:"topic"`
-	Messages []NewMessage `json:"messages"`
-	// Retain stores the last of Messages as the topic's retained message. If that message has an empty body, the
-	// topic's retained message is deleted instead.
+	// Levels are separated by slashes. Wildcards are not allowed.
+	Topic    string       `json:"topic" schema:"minLength: 1"`
+	Messages []NewMessage `json:"messages" schema:"minItems: 1, maxItems: 100"`
+	// Retain the last message. If its body is empty, the retained message is deleted instead.
 	Retain bool `json:"retain,omitzero"`
 }
 
-// TopicResponse has one entry for each message of the request.
+// TopicResponse holds one entry for each message of the request.
 type TopicResponse struct {
 	Messages []TopicPublished `json:"messages"`
 }
 
 // TopicPublished is the result of publishing one message.
 type TopicPublished struct {
-	ID       string `json:"id"`
-	Queues   int    `json:"queues"`             // queues that got a copy
-	Full     int    `json:"full,omitzero"`      // queues skipped because they are full
+	ID       string `json:"id"`                 // message ID
+	Queues   int    `json:"queues"`             // queues that received a copy
+	Full     int    `json:"full,omitzero"`      // queues skipped because they were full
 	TooLarge int    `json:"too_large,omitzero"` // queues skipped because of their message size limit
 }
 
-// Retained is a topic's retained message.
+// Retained is the retained message of a topic.
 type Retained struct {
 	Topic   string  `json:"topic"`
 	Message Message `json:"message"`
 }
 
-// RetainedList is a page of retained messages, sorted by topic.
+// RetainedList is a page of retained messages.
 type RetainedList struct {
 	Retained []Retained `json:"retained"`
-	Next     string     `json:"next,omitempty"` // "after" parameter for the next page; empty on the last page
+	// The after parameter for the next page. Absent on the last page.
+	Next string `json:"next,omitempty"`
 }
 
 // RetainedDeleted is the result of deleting one page of retained messages.
 type RetainedDeleted struct {
-	Deleted int    `json:"deleted"`        // in a dry run, the number that would be deleted
-	Next    string `json:"next,omitempty"` // "after" parameter that continues the deletion; empty if it is complete
+	Deleted int `json:"deleted"` // messages that were deleted, or that would be in a dry run
+	// The after parameter that continues the deletion. Absent if it is complete.
+	Next string `json:"next,omitempty"`
 }
 
-// WatchEvent is one line of a topic watch. An event without any field is a heartbeat.
+// WatchEvent is one line of a topic watch. An empty object is a heartbeat, which is sent every 5 seconds.
 type WatchEvent struct {
 	Message  *Message `json:"message,omitempty"`
-	Retained bool     `json:"retained,omitzero"` // Message was retained before the watch began
-	Missed   int64    `json:"missed,omitzero"`   // number of messages that were skipped here because the client is too slow
+	Retained bool     `json:"retained,omitzero"` // the message was retained before the watch began
+	Missed   int64    `json:"missed,omitzero"`   // messages that were skipped here because the client is too slow
 	Error    *Error   `json:"error,omitempty"`   // why the watch has ended
 }
 

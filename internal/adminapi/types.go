@@ -11,6 +11,9 @@ import (
 // Duration is a time.Duration written as "30s" or "1h30m".
 type Duration time.Duration
 
+// DurationPattern is a regular expression that matches the text of a Duration.
+const DurationPattern = `^[-+]?(0|([0-9.]+(ns|us|µs|μs|ms|s|m|h|d))+)$`
+
 // MarshalText formats d like [time.Duration.String].
 func (d Duration) MarshalText() ([]byte, error) { return []byte(time.Duration(d).String()), nil }
 
@@ -29,13 +32,14 @@ var (
 	_ encoding.TextUnmarshaler = (*Duration)(nil)
 )
 
-// Error describes a failure. Code is stable; Message is human-readable and may change.
+// Error is a failure.
 type Error struct {
-	Code    string `json:"code"`
+	Code string `json:"code"` // a stable identifier, such as no_queue
+	// An explanation for people. The text can change.
 	Message string `json:"message"`
 }
 
-// ErrorResponse is the body of every API response with status 400 or higher.
+// ErrorResponse is the body of an error response.
 type ErrorResponse struct {
 	Error Error `json:"error"`
 }
