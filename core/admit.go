@@ -126,7 +126,7 @@ func (e *Engine) checkSizeSetting(cfg *settings.QueueConfig) error {
 func (q *queue) refusesLocked(n, size int64) bool {
 	c := q.rec.Config
 	if q.memory != nil {
-		return q.memory.Rejects(c, &q.journal.state, int(n), size)
+		return q.memory.Rejects(c, &q.journal.State, int(n), size)
 	}
 	if !mayRefuse(c) {
 		return false
@@ -142,20 +142,16 @@ func (q *queue) refusesLocked(n, size int64) bool {
 // wouldExceedLocked reports whether adding n messages of the given total size would exceed the queue's limits.
 func (q *queue) wouldExceedLocked(n, size int64) bool {
 	maxMessages, maxBytes := q.rec.PartitionLimit(q.rec.Config.MaxMessages), q.rec.PartitionLimit(q.rec.Config.MaxBytes)
-	return maxMessages > 0 && q.journal.state.Messages+n > maxMessages || maxBytes > 0 && q.journal.state.Bytes+size > maxBytes
+	return maxMessages > 0 && q.journal.State.Messages+n > maxMessages || maxBytes > 0 && q.journal.State.Bytes+size > maxBytes
 }
 
 // checkSpaceLocked returns ErrQuota if the queue's payer has no space in the store for size more bytes.
 func (q *queue) checkSpaceLocked(size int64) error {
-	used := q.journal.state.StoredBytes()
-	if q.journal.space != nil {
-		used = q.journal.space.Bytes(q.engine.bodies.bytes.Load())
-	}
-	return q.engine.space.Check(q.lanes.Usage.Payer, used+size)
+	return q.engine.space.Check(q.lanes.Usage.Payer, q.journal.PayerBytes()+size)
 }
 
 // start checks the node's size limits. Call it before encoding the messages. A large operation waits for the publisher's
-// turn and for the store, so that a user's connections cannot all hold encoded copies while they wait for sequencer.admit.
+// turn and for the store, so that a user's connections cannot all hold encoded copies while they wait for commit.Sequencer.Admit.
 func (l *queueOpsList) start() error {
 	switch e := l.publisher.engine; {
 	case l.body > e.bodyBytes:

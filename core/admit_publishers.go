@@ -49,9 +49,9 @@ func (b *binding) feedsRemote(q *queue) bool {
 // publishersLocked returns the publishers' shares, without the messages that have left the queue.
 func (q *queue) publishersLocked() *publisherShares {
 	if q.publishers == nil {
-		q.publishers = decodePublisherShares(q.journal.state.Publishers)
+		q.publishers = decodePublisherShares(q.journal.State.Publishers)
 	}
-	s, st := q.publishers, &q.journal.state
+	s, st := q.publishers, &q.journal.State
 	s.messages.Resize(st.Messages)
 	s.bytes.Resize(st.Bytes)
 	if q.rec.Config.Overflow == settings.OverflowDropOldest { // a flood must not be credited with the messages that it pushes out

@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 
+	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
 )
@@ -195,7 +196,7 @@ func (q *queue) auditLaneIndex() (errs []error) {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	store, qid := q.engine.store, q.journal.qid
+	store, qid := q.engine.store, q.journal.QID()
 	state, err := record.ReadQueueState(store, qid)
 	want := map[record.LaneKey]bool{}
 	err = errors.Join(err, store.Lanes(qid, Place{}, func(p Place, value []byte) bool {
@@ -391,8 +392,8 @@ func AlwaysBroadcast(e *Engine) { e.broadcasts.maxDirect = 0 }
 
 // HoldAdmission makes operations wait just before they commit.
 func HoldAdmission(e *Engine) (resume func()) {
-	e.seq.admit(2 * targetBatchBytes)
-	return func() { e.seq.releaseAdmission(2 * targetBatchBytes) }
+	e.seq.Admit(2 * commit.TargetBatchBytes)
+	return func() { e.seq.ReleaseAdmission(2 * commit.TargetBatchBytes) }
 }
 
 // Overdraw charges the payer of a queue for far more leases than the node allows.

@@ -380,10 +380,10 @@ func TestEmptySegmentIsRemovedOnce(t *testing.T) {
 	for range 10 {
 		synctest.Test(t, func(t *testing.T) {
 			late := new(delayedAcks)
-			n := &node{
-				t: t, tune: func(o *core.Options) { late.Committer, o.Committer = o.Committer, late },
-				opened: func(e *core.Engine) { core.SetSegmentBytes(e, 1) },
-			}
+			n := &node{t: t, tune: func(o *core.Options) {
+				late.Committer, o.Committer = o.Committer, late
+				core.SetSegmentBytes(o, 1)
+			}}
 			queues := []string{"q0", "q1", "q2", "q3"}
 			openFanOut(t, n, queues...)
 			defer n.close()
@@ -462,8 +462,9 @@ func TestWaitingMessagesKeepOnlyTheirOwnBodies(t *testing.T) {
 		t.Run(variant, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var moveAt atomic.Uint64
-				n := &node{t: t, opened: func(e *core.Engine) { core.SetSegmentBytes(e, 10_000) }}
+				n := &node{t: t}
 				n.tune = func(o *core.Options) {
+					core.SetSegmentBytes(o, 10_000)
 					o.Store = scanHook{o.Store, func(q core.QID) {
 						if moveAt.CompareAndSwap(uint64(q), 0) {
 							_, _ = n.client.StartMove(t.Context(), core.MoveOptions{Source: "waiting", Destination: "q0"})

@@ -54,7 +54,7 @@ func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicRe
 		return out, err
 	}
 	if done != nil {
-		if err := c.engine.awaitAck(ctx, done); err != nil {
+		if err := c.engine.seq.AwaitAck(ctx, done); err != nil {
 			return out, err
 		}
 	}
@@ -269,7 +269,7 @@ func (c *Client) IsRetained(topic string, id MessageID) (bool, error) {
 	if r := c.homeRouter(); r != nil {
 		return r.IsRetained(c, topic, id)
 	}
-	return c.engine.isRetained(topic, id)
+	return c.engine.retained.Holds(topic, id)
 }
 
 // WatchRetained makes p conditional. Publishing p fails with ErrSuperseded if an unconditional publish has set or cleared
@@ -281,6 +281,6 @@ func (c *Client) WatchRetained(p *TopicPublish) (stop func(), _ error) {
 	if c.homeRouter() != nil {
 		return nil, fmt.Errorf("%w: only the home shard can watch retained messages", ErrCrossShard)
 	}
-	p.watch, stop = c.engine.retained.watch(p.Topic)
+	p.watch, stop = c.engine.retained.Watch(p.Topic)
 	return stop, nil
 }

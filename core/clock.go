@@ -69,22 +69,6 @@ func (e *Engine) ExpiresAt(cfg *settings.QueueConfig, d *Delivery) int64 {
 	return clock.Earliest(d.ExpiresAt, e.clock.ToClient(lanes.Expiry{Config: cfg, Clock: e.clock}.At(t)))
 }
 
-// storeTime is called at shutdown. It keeps the next start from mistaking an idle period for an outage.
-func (e *Engine) storeTime() {
-	if e.clock.Now()-e.seq.storedTime.Load() >= clock.LongGap/2 && e.confirmLease == nil { // a cluster's heartbeats carry the time
-		_, _ = e.seq.write(e.clock.State().Edit()) // Close reports a failed commit
-	}
-	e.storeClockState()
-}
-
-// storeClockState stores a change of the clock's state that no commit has carried yet.
-func (e *Engine) storeClockState() {
-	e.clock.Now() // reads the wall clock if that is due
-	if state := e.clock.State(); !state.Equal(e.seq.storedClock.Load()) {
-		_, _ = e.seq.write(state.Edit()) // it fails only if the engine has stopped
-	}
-}
-
 // warnOfGrace logs how many messages will expire by the end of the grace period, if one is in progress.
 func (e *Engine) warnOfGrace() {
 	end := e.ClockStatus().GraceEnd

@@ -8,8 +8,10 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/paced"
 	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/internal/retained"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -39,12 +41,12 @@ func (e *Engine) ResetClock() error {
 	if s.Offset > 0 {
 		edit = record.PutSeq(rewindRecord, Seq(s.Offset.Milliseconds()))
 	}
-	done, err := e.seq.write(edit)
+	done, err := e.seq.Write(edit)
 	if err != nil {
 		return err
 	}
 	defer wait.Signal(e.reopen)
-	return done.wait()
+	return done.Wait()
 }
 
 // MustReopen returns a channel that is signaled when the engine's owner must close it, so that a new engine can take over.
@@ -95,7 +97,7 @@ func (r *rewind) add(edits ...change.Edit) bool {
 	for _, e := range edits {
 		r.edits, r.bytes = append(r.edits, e), r.bytes+len(e.Value)+editOverhead
 	}
-	if r.err == nil && r.bytes >= targetBatchBytes {
+	if r.err == nil && r.bytes >= commit.TargetBatchBytes {
 		r.err = commitNow(r.committer, &change.Change{Time: r.from, Edits: r.edits})
 		r.edits, r.bytes = nil, 0
 	}
@@ -179,7 +181,7 @@ func (r *rewind) message(ref Ref, rec []byte) bool {
 
 func (r *rewind) retained() error {
 	var bad error
-	err := paced.Walk(r.store, retainedPrefix, "", func(name string, rec []byte) bool {
+	err := paced.Walk(r.store, retained.Prefix, "", func(name string, rec []byte) bool {
 		if bad = message.CheckRecord(rec); bad != nil {
 			return false
 		}

@@ -221,9 +221,11 @@ func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change)
 	found, n, idle := w.recovered(base, later, boot)
 	w.tap = &tap{db: db, term: term, history: w.history, report: w.report, latency: w.latency, head: found.clone(), durable: found, basePos: pos + change.Pos(n), posSlack: change.Pos(idle)}
 	w.tap.paced.Store(true)
-	w.engine, err = core.Open(core.Options{
+	options := core.Options{
 		Store: pages{db, w.tap}, Committer: w.tap, Boot: boot, Logger: quiet, WindowBytes: w.window,
-	})
+	}
+	core.SetSegmentBytes(&options, w.segment)
+	w.engine, err = core.Open(options)
 	if err != nil {
 		return errors.Join(fmt.Errorf("seed %d, restart %d: %w", w.o.seed, w.restarts, err), db.Close())
 	}
@@ -233,9 +235,6 @@ func (w *crashDriver) open(base *ledger, pos change.Pos, later []*change.Change)
 	}
 	if w.o.seed%2 == 1 {
 		core.SetMaxLanes(w.engine, 1)
-	}
-	if w.segment > 0 {
-		core.SetSegmentBytes(w.engine, w.segment)
 	}
 	w.client = w.engine.Client(core.Principal{})
 	w.owners = []*core.Owner{w.client.NewOwner(), w.client.NewOwner()}

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
@@ -37,4 +38,4 @@ const LeaseTickMS = lanes.LeaseTickMS
 
 // RecordDeferMS is how long the engine may postpone writing a delivery record after it has delivered a message to a
 // session, in milliseconds.
-const RecordDeferMS = recordDeferMS
+const RecordDeferMS = commit.RecordDeferMS

@@ -10,13 +10,14 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/internal/bloom"
+	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/lifecycle"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
 )
 
 // dedupKey is the hash of a deduplication ID within its scope.
-type dedupKey [16]byte
+type dedupKey = [16]byte
 
 // pendingDedup is a deduplication entry and the batch that will store it.
 type pendingDedup struct {
@@ -133,16 +134,16 @@ func (o dedupOverlay) findOriginal(x *dedupIndex, qid QID, d *pendingMessage, no
 }
 
 // add stores a message's deduplication entry in the same batch as the message.
-func (o *dedupOverlay) add(x *dedupIndex, batch *commitBatch, qid QID, d *pendingMessage) {
+func (o *dedupOverlay) add(x *dedupIndex, batch *commit.Batch, j *commit.Journal, d *pendingMessage) {
 	entry := record.Dedup{Seq: d.seq, ID: d.id, SentAt: d.at, Group: d.lane.N}
 	key := d.dedup.current()
 	if *o == nil {
 		*o = make(dedupOverlay)
 	}
-	(*o)[key] = pendingDedup{Dedup: entry, batch: batch.n}
+	(*o)[key] = pendingDedup{Dedup: entry, batch: batch.Number()}
 	minute := uint32(d.at / minuteMS)
-	x.filter.add(minute, qid, d.dedup.scope, key)
-	batch.put(change.Edit{Kind: change.EditPutDedup, Ref: Ref{QID: qid}, Minute: minute, Key: key[:], Value: entry.Append(make([]byte, 0, 41))})
+	x.filter.add(minute, j.QID(), d.dedup.scope, key)
+	j.PutDedup(batch, minute, key, entry)
 	x.arm()
 }
 
@@ -188,7 +189,7 @@ func (f *dedupFilter) maybeLocked(minute uint32, q QID, scope settings.DedupScop
 // dedupIndex looks up and expires the stored deduplication entries of all queues.
 type dedupIndex struct {
 	store change.Index
-	seq   *sequencer
+	seq   *commit.Sequencer
 	clock *clock.Clock
 	life  *lifecycle.State
 
@@ -267,7 +268,7 @@ func (x *dedupIndex) expire() {
 	}
 	if ok && from < below {
 		// The error can be ignored, because the write fails only if the engine is shutting down.
-		_, _ = x.seq.write(change.Edit{Kind: change.EditDropDedup, Minute: below})
+		_, _ = x.seq.Write(change.Edit{Kind: change.EditDropDedup, Minute: below})
 	}
 	x.armed.Store(live || ok)
 	if live || ok {

@@ -31,7 +31,7 @@ type lossEstimator struct {
 }
 
 func newLossEstimatorLocked(q *queue) lossEstimator {
-	return lossEstimator{q.engine, q.journal.qid, q.journal.state, q.leases.Held(), q.use.consumers > 0}
+	return lossEstimator{q.engine, q.journal.QID(), q.journal.State, q.leases.Held(), q.use.consumers > 0}
 }
 
 // stricter reports whether a limit is lowered. Zero means no limit.
@@ -81,7 +81,7 @@ func (x lossEstimator) pastRetention(cfg *settings.QueueConfig) (int64, error) {
 		return 0, nil
 	}
 	deadLetters := cfg.DeadLettersExpired() && cfg.Redelivery.DeadLetterQueue != ""
-	return record.EstimateMessages(e.store, x.qid, x.state, e.seq.lastSeq()+1, func(p Place, rec []byte) bool {
+	return record.EstimateMessages(e.store, x.qid, x.state, e.seq.LastSeq()+1, func(p Place, rec []byte) bool {
 		var s Stored
 		return lanes.TimesOf(rec, p).RetentionEnd(cfg) <= now && (!deadLetters || message.Decode(rec, &s) != nil ||
 			s.DeadLetter.Reason == DeadLetterExpired || cfg.Redelivery.PersistentOnly && s.QoS() == 0)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/internal/printable"
 )
@@ -53,7 +54,7 @@ func eventName(name string) string {
 
 // recordEvent adds an event that is emitted when the batch commits. The rec argument is the encoded message, or nil for
 // an event that concerns the whole queue. The caller holds the sequencer lock.
-func (e *Engine) recordEvent(batch *commitBatch, kind, queue string, rec []byte) {
+func (e *Engine) recordEvent(batch *commit.Batch, kind, queue string, rec []byte) {
 	if !e.events.Wants(kind) {
 		return
 	}
@@ -64,14 +65,14 @@ func (e *Engine) recordEvent(batch *commitBatch, kind, queue string, rec []byte)
 	if e.reservedTopic(topic) {
 		return
 	}
-	ev := event.Event{Kind: kind, Queue: queue, User: batch.user, ID: message.RecordID(rec), At: e.clock.Now()}
+	ev := event.Event{Kind: kind, Queue: queue, ID: message.RecordID(rec), At: e.clock.Now()}
 	if kind != event.Published && kind != event.Deleted {
 		ev.Topic = eventName(topic)
 	}
 	if kind == event.DeadLettered || kind == event.Expired || kind == event.NoConsumer {
 		ev.Headers = message.RecordHeaders(rec)
 	}
-	batch.events = append(batch.events, ev)
+	batch.AddEvent(ev)
 }
 
 // discardEvent returns the kind of event for a message that is dropped without being acknowledged.
@@ -158,7 +159,7 @@ func (s *eventSource) checkBacklog(q *queue, pending []pendingMessage) {
 
 // checkConsumers records event.NoConsumer if a message enters an ordinary queue that nobody consumes. The caller holds
 // the sequencer lock.
-func (s *eventSource) checkConsumers(batch *commitBatch, q *queue, rec []byte) {
+func (s *eventSource) checkConsumers(batch *commit.Batch, q *queue, rec []byte) {
 	e := q.engine
 	if s.unconsumed && !e.reservedQueue(q.name) && e.Now()-q.backlog.polledAt.Load() > pollerPresentMS && !s.subscribed(q) {
 		e.recordEvent(batch, event.NoConsumer, q.name, rec)

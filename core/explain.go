@@ -118,8 +118,8 @@ func (e *Engine) Explain(name string) (f inspect.Facts, err error) {
 			f.Flow.Producers = q.flow.Producers()
 		}
 		refs = q.dispatch.Explain(&q.mu, &f)
-		qid, delayed = q.journal.qid, n > 0 && !q.lanes.FIFO()
-		st, expiry = q.journal.state, q.lanes.Expiry()
+		qid, delayed = q.journal.QID(), n > 0 && !q.lanes.FIFO()
+		st, expiry = q.journal.State, q.lanes.Expiry()
 		f.Full = q.wouldExceedLocked(1, st.Bytes/max(st.Messages, 1))
 		noSpace, refusal := e.publishRefusals()
 		if q.memory == nil {

@@ -51,12 +51,8 @@ func DecodeSegment(b []byte) (uint64, error) {
 	return uint64(n), err
 }
 
-// SetSegmentBytes sets the size limit of a body segment. Call it before using the engine.
-func SetSegmentBytes(e *Engine, n int) {
-	e.seq.mu.Lock()
-	defer e.seq.mu.Unlock()
-	e.bodies.maxBytes = n
-}
+// SetSegmentBytes sets the size limit of a body segment.
+func SetSegmentBytes(o *Options, n int) { o.segmentBytes = n }
 
 // ScanIdle scans the stored queues and schedules the checks that delete them once they have been idle for too long.
 func ScanIdle(e *Engine) error { return e.idle.scan() }
@@ -68,7 +64,7 @@ func IsLoaded(e *Engine, name string) bool { return e.queues.get(name) != nil }
 func FirstSeq(e *Engine) Seq { return e.firstSeq }
 
 // CollectBodies does what each sweep does to delete unused shared bodies.
-func CollectBodies(e *Engine) { e.reaper.collectBodies() }
+func CollectBodies(e *Engine) { e.reaper.CollectBodies() }
 
 // MaxIdleMeters returns how many unloaded queues keep their meters, given Options.BindingBytes.
 func MaxIdleMeters(bindingBytes int64) int { return maxIdleMeters(bindingBytes) }

@@ -26,15 +26,15 @@ func (q *queue) PageOutLocked() {
 
 // WriteLanesLocked adds the state of the given lanes, and that of the queue, to the open batch.
 func (q *queue) WriteLanesLocked(changed []*lanes.Lane) error {
-	batch, err := q.engine.seq.begin()
+	batch, err := q.engine.seq.Begin()
 	if err != nil {
 		return err
 	}
-	defer q.engine.seq.end()
+	defer q.engine.seq.End()
 	for _, l := range changed {
-		q.journal.touchLane(batch, l)
+		q.journal.TouchLane(batch, l)
 	}
-	q.journal.snapshot(batch)
+	q.journal.Snapshot(batch)
 	return nil
 }
 
@@ -42,7 +42,7 @@ func (q *queue) WriteLanesLocked(changed []*lanes.Lane) error {
 func (q *queue) FlushLocked() error {
 	q.mu.Unlock()
 	defer q.mu.Lock()
-	q.engine.seq.flush()
+	q.engine.seq.Flush()
 	if q.engine.life.Stopped() {
 		return ErrStopped
 	}
@@ -164,7 +164,7 @@ func (e *Engine) oldestInGroups(q *queue, qid QID, st *record.QueueState) (int64
 func (e *Engine) oldestBounds(q *queue, qid QID, st *record.QueueState) (bounds []Ref, indexFrom Seq, err error) {
 	if q != nil {
 		q.mu.Lock()
-		if q.loaded && q.journal.qid == qid {
+		if q.loaded && q.journal.QID() == qid {
 			defer q.mu.Unlock()
 			return q.lanes.OldestBounds(), q.lanes.PagedFrom(), nil
 		}

@@ -92,7 +92,7 @@ func (t *maintenance) next() (job *deadLetterJob, ok bool) {
 }
 
 // trimStep drops one batch of messages if a trim has been requested. If the queue is still over its limits after that
-// commit, queue.onDurable requests the next.
+// commit, queue.OnDurable requests the next.
 func (t *maintenance) trimStep() {
 	q := t.q
 	q.mu.Lock()
@@ -101,7 +101,7 @@ func (t *maintenance) trimStep() {
 	dropped := requested && q.trimBatchLocked()
 	q.mu.Unlock()
 	if dropped {
-		q.engine.seq.flush()
+		q.engine.seq.Flush()
 	}
 }
 
@@ -166,7 +166,7 @@ func (t *maintenance) expireStep() bool {
 			return cmp.Or(err, q.finishDeadLetters(&deadLetterJob{seqs: seqs}, math.MaxInt))
 		}
 		if len(seqs) > 0 {
-			q.engine.seq.flush()
+			q.engine.seq.Flush()
 		}
 		return err
 	})
@@ -194,7 +194,7 @@ func (t *maintenance) paced(largest int, write func() error) error {
 				return ErrStopped
 			}
 			defer end()
-			defer e.seq.flush()
+			defer e.seq.Flush()
 			return write()
 		}
 	}

@@ -143,9 +143,14 @@ type modelRun struct {
 func newModelRun(t *rapid.T, p profile) *modelRun {
 	r := &modelRun{t: t, p: p, start: time.Now(), byID: make(map[core.MessageID][]*mMessage), retained: make(map[string]mRetained)}
 	r.n = &node{
-		t: t, fs: vfs.NewMem(), tune: p.tune,
+		t: t, fs: vfs.NewMem(),
+		tune: func(o *core.Options) {
+			core.SetSegmentBytes(o, 3000)
+			if p.tune != nil {
+				p.tune(o)
+			}
+		},
 		opened: func(e *core.Engine) {
-			core.SetSegmentBytes(e, 3000)
 			if p.pagedGroups {
 				core.SetMaxLanes(e, 1)
 			}

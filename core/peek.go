@@ -230,7 +230,7 @@ func (s *search) read() error {
 	var recs [][]byte
 	inMemory := false
 	err := s.engine.withQueue(s.name, func(q *queue) error {
-		s.qid, first, last = q.journal.qid, min(q.journal.state.OldState, q.journal.state.Cursor), q.lanes.DurableTail
+		s.qid, first, last = q.journal.QID(), min(q.journal.State.OldState, q.journal.State.Cursor), q.lanes.DurableTail
 		if inMemory = q.memory != nil; inMemory {
 			most := maxMemoryRecords
 			if s.Browse {
@@ -364,7 +364,7 @@ func (s *search) annotateLocked(q *queue) error {
 		}
 		expiry, times := q.lanes.Expiry(), lanes.TimesOf(c.rec, c.Place)
 		c.Expired, c.Status.ExpiresAt = expiry.Expired(times, now), s.engine.clock.ToClient(expiry.At(times))
-		if c.gone = q.journal.qid != s.qid || !q.annotateLocked(&c.Peeked); c.gone || q.memory != nil {
+		if c.gone = q.journal.QID() != s.qid || !q.annotateLocked(&c.Peeked); c.gone || q.memory != nil {
 			continue
 		}
 		c.Receipt = Receipt{Queue: q.id, Ref: Ref{QID: s.qid, Place: c.Place, Seq: c.Seq}, Shard: uint16(s.engine.shard)}

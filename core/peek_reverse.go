@@ -39,7 +39,7 @@ func (s *search) readReverse(ctx context.Context) error {
 	var recs [][]byte
 	inMemory := false
 	err := s.engine.withQueue(s.name, func(q *queue) error {
-		s.qid, first = q.journal.qid, min(q.journal.state.OldState, q.journal.state.Cursor)
+		s.qid, first = q.journal.QID(), min(q.journal.State.OldState, q.journal.State.Cursor)
 		before = min(s.page.Next.Seq, q.lanes.DurableTail+1)
 		if inMemory = q.memory != nil; inMemory && before > 0 {
 			w := &q.lanes.Tail.Window

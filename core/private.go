@@ -35,13 +35,13 @@ func (e *Engine) PrivateRecords() PrivateRecords {
 		if bytes > e.commitLimits.fanout {
 			return fmt.Errorf("%w: the changes take %d bytes, but one commit holds %d; divide them", ErrInvalidArgument, bytes, e.commitLimits.fanout)
 		}
-		e.seq.admit(bytes)
-		done, err := e.seq.write(edits...)
-		e.seq.releaseAdmission(bytes)
+		e.seq.Admit(bytes)
+		done, err := e.seq.Write(edits...)
+		e.seq.ReleaseAdmission(bytes)
 		if err != nil {
 			return err
 		}
-		return done.wait()
+		return done.Wait()
 	}}
 }
 

@@ -16,14 +16,14 @@ const minMeasuredBacklog = 10
 // flowLocked returns the queue's traffic window, ready for an event at the given time. It creates the window if necessary.
 func (q *queue) flowLocked(now int64) *flow.Window {
 	if q.flow == nil {
-		q.flow = flow.NewWindow(now, q.journal.state.Messages)
+		q.flow = flow.NewWindow(now, q.journal.State.Messages)
 	}
-	q.flow.Advance(now, q.journal.state.Messages)
+	q.flow.Advance(now, q.journal.State.Messages)
 	return q.flow
 }
 
 func (q *queue) measuredLocked() bool {
-	return q.flow != nil || !q.internal || q.journal.state.Messages >= minMeasuredBacklog
+	return q.flow != nil || !q.internal || q.journal.State.Messages >= minMeasuredBacklog
 }
 
 // countAcknowledgedLocked records that a consumer has deleted a message.
@@ -61,7 +61,7 @@ func (q *queue) producerLocked() *flow.Producer {
 
 // progressLocked returns the queue's progress, given its number of delayed messages.
 func (q *queue) progressLocked(now, delayed int64) inspect.Progress {
-	p, st := inspect.Progress{Name: q.name, Paused: q.rec.Config.Paused()}, &q.journal.state
+	p, st := inspect.Progress{Name: q.name, Paused: q.rec.Config.Paused()}, &q.journal.State
 	if q.flow != nil {
 		p.Flow = q.flowLocked(now).Flow()
 	}
@@ -88,7 +88,7 @@ func (e *Engine) Troubled(names []string, limit int) (found []inspect.Progress) 
 	for _, q := range e.queues.all() {
 		q.mu.Lock()
 		if p := q.progressLocked(now, 0); p.Trouble() != inspect.NoTrouble {
-			suspects = append(suspects, suspect{q.name, p.Trouble(), p.Waiting - q.journal.state.Delayed})
+			suspects = append(suspects, suspect{q.name, p.Trouble(), p.Waiting - q.journal.State.Delayed})
 		}
 		q.mu.Unlock()
 	}

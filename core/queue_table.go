@@ -129,8 +129,8 @@ func (e *Engine) acquire(name string) (*queue, error) {
 		return nil, err
 	}
 	if n := q.broadcastBatch.Load(); n != 0 {
-		if n >= e.seq.durableBatch() { // the newest durable batch may not be visible yet
-			e.seq.flush()
+		if n >= e.seq.DurableBatch() { // the newest durable batch may not be visible yet
+			e.seq.Flush()
 		}
 		q.broadcastBatch.CompareAndSwap(n, 0)
 	}
@@ -277,8 +277,8 @@ func (q *queue) evict() {
 		q.lanes.PageOutUnused() // holds a reference, so a later pass unloads the queue
 	}
 	parked := q.dispatch.Parked() + q.dispatch.Waiters.Standby.Len
-	busy := q.memory != nil || parked > 0 || q.use.consumers > 0 || q.leases.Held() > 0 || len(q.dedup) > 0 || len(q.journal.deferred) > 0 ||
-		q.expiryScanAt != 0 && q.journal.state.Messages > 0 || q.journal.lastBatch > e.seq.durableBatch()
+	busy := q.memory != nil || parked > 0 || q.use.consumers > 0 || q.leases.Held() > 0 || len(q.dedup) > 0 || q.journal.Busy() ||
+		q.expiryScanAt != 0 && q.journal.State.Messages > 0
 	if q.lanes.Closed || busy || q.idleSweeps < evictAfter || !e.queues.removeUnused(q) {
 		return
 	}

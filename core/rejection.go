@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/record"
 )
 
@@ -17,7 +18,7 @@ import (
 // the record keeps the messages from being delivered, even after a restart.
 
 // loadDeadLettersLocked loads the messages of the decisions that can move to a dead-letter queue at once. It returns the
-// space that it has reserved for them, which the caller must pass to sequencer.releaseAdmission.
+// space that it has reserved for them, which the caller must pass to commit.Sequencer.ReleaseAdmission.
 func (q *queue) loadDeadLettersLocked(decisions []decision) (reserved int) {
 	for i := range decisions {
 		d := &decisions[i]
@@ -27,8 +28,8 @@ func (q *queue) loadDeadLettersLocked(decisions []decision) (reserved int) {
 		le := &q.leases.Slab[d.index]
 		// A memory queue ends with its session, which has been charged for the messages.
 		if q.memory == nil {
-			size := max(int(le.Size)+len(d.cause), largeOperationBytes)
-			if size > maxFreeBytes || q.lastDeadLetterJobLocked() != nil || !q.engine.seq.tryAdmit(size) {
+			size := max(int(le.Size)+len(d.cause), commit.LargeOperationBytes)
+			if size > maxFreeBytes || q.lastDeadLetterJobLocked() != nil || !q.engine.seq.TryAdmit(size) {
 				break // later messages must not overtake this one
 			}
 			reserved += size
@@ -40,7 +41,7 @@ func (q *queue) loadDeadLettersLocked(decisions []decision) (reserved int) {
 
 // rejectLaterLocked sets the messages of the decisions aside. It stores one record.Rejection for each run of messages with the
 // same reason and cause.
-func (q *queue) rejectLaterLocked(batch *commitBatch, decisions []decision) {
+func (q *queue) rejectLaterLocked(batch *commit.Batch, decisions []decision) {
 	for len(decisions) > 0 {
 		r := record.Rejection{Queue: q.name, Reason: decisions[0].dead, Cause: decisions[0].cause}
 		if q.rec.Config.Redelivery.DeadLetterQueue == "" {
@@ -54,13 +55,13 @@ func (q *queue) rejectLaterLocked(batch *commitBatch, decisions []decision) {
 			}
 			q.lanes.SetAside(i)
 			le.InvalidateReceipts()
-			q.journal.putState(batch, le, le.StateAt(q.engine.clock.Now()))
-			q.journal.touchLane(batch, le.Lane)
+			q.journal.PutState(batch, le, le.StateAt(q.engine.clock.Now()))
+			q.journal.TouchLane(batch, le.Lane)
 			r.Seqs = append(r.Seqs, le.Seq)
 		}
-		name := record.RejectionName(q.journal.qid, q.engine.seq.takeSeq())
-		batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(name), Value: r.Append(nil)})
-		q.deadLetterLaterLocked(&deadLetterJob{seqs: r.Seqs, record: name, storedIn: batch.n})
+		name := record.RejectionName(q.journal.QID(), batch.TakeSeq())
+		batch.Put(change.Edit{Kind: change.EditPutRecord, Key: []byte(name), Value: r.Append(nil)})
+		q.deadLetterLaterLocked(&deadLetterJob{seqs: r.Seqs, record: name, storedIn: batch.Number()})
 	}
 }
 
@@ -70,7 +71,7 @@ func (e *Engine) readRejection(job *deadLetterJob) (record.Rejection, error) {
 	if job.record == "" {
 		return record.Rejection{}, nil
 	}
-	if err := awaitCommit(context.Background(), e.seq.commitOf(job.storedIn)); err != nil {
+	if err := e.seq.ResultOf(job.storedIn).Await(context.Background()); err != nil {
 		return record.Rejection{}, err
 	}
 	b, err := e.store.Record(job.record)
@@ -87,7 +88,7 @@ func (e *Engine) readRejection(job *deadLetterJob) (record.Rejection, error) {
 // record, whose messages are then delivered again.
 func (q *queue) readRejectionsLocked() (jobs []*deadLetterJob, rejected map[Seq]bool, err error) {
 	rejected = make(map[Seq]bool)
-	err = q.engine.store.Records(record.RejectionPrefix(q.journal.qid), "", func(name string, value []byte) bool {
+	err = q.engine.store.Records(record.RejectionPrefix(q.journal.QID()), "", func(name string, value []byte) bool {
 		if r, err := record.DecodeRejection(value); err == nil {
 			jobs = append(jobs, &deadLetterJob{seqs: r.Seqs, record: name})
 			for _, s := range r.Seqs {
@@ -125,7 +126,7 @@ func (e *Engine) resumeRejectionsOf(name string, records []string) error {
 	inUse := "" // prefix of the records that the queue's task will delete
 	err := e.withQueue(name, func(q *queue) error {
 		if q.lastDeadLetterJobLocked() != nil {
-			inUse = record.RejectionPrefix(q.journal.qid)
+			inUse = record.RejectionPrefix(q.journal.QID())
 		}
 		return nil
 	})
@@ -137,7 +138,7 @@ func (e *Engine) resumeRejectionsOf(name string, records []string) error {
 			obsolete = append(obsolete, change.Edit{Kind: change.EditDropRecord, Key: []byte(r)})
 		}
 	}
-	_, err = e.seq.write(obsolete...)
+	_, err = e.seq.Write(obsolete...)
 	return err
 }
 

@@ -3,6 +3,9 @@ package core
 import (
 	"cmp"
 	"fmt"
+
+	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/commit"
 )
 
 // Limits on the size of a message body. See [Client.MaxBodyBytes] for the limit of a node.
@@ -16,6 +19,10 @@ const (
 	defaultFanoutBytes = 64 << 20
 	maxFanoutBytes     = defaultFanoutBytes * MaxBodyBytes / DefaultBodyBytes
 )
+
+// This constant is a compile-time check that a nearly full batch plus the largest operation fits in a Change. If their
+// sum is too large, the expression is negative and the conversion to uint does not compile.
+const _ = uint(change.MaxBytes - (commit.TargetBatchBytes + 2*maxFanoutBytes + 16<<20)) // see queueOpsList.maxBytes
 
 // ScaleLimit adapts a limit in bytes that suits bodies of DefaultBodyBytes to bodies of bodyBytes. The limit grows in
 // proportion, and never shrinks. Every buffer or budget that must hold whole messages gets its size from this function.

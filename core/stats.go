@@ -8,6 +8,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/internal/meter"
 	"github.com/leasemq/broker/core/internal/record"
@@ -50,9 +51,9 @@ func (e *Engine) stats(name string) (st QueueStats, err error) {
 			return err
 		}
 		st = QueueStats{
-			Messages: q.journal.state.Messages, Bytes: q.journal.state.Bytes,
+			Messages: q.journal.State.Messages, Bytes: q.journal.State.Bytes,
 			InFlight: q.leases.Held(), Delayed: delayed,
-			OldestAt: q.journal.state.OldestAt, Waiters: q.dispatch.Parked(), Enqueued: q.journal.state.Ordinal,
+			OldestAt: q.journal.State.OldestAt, Waiters: q.dispatch.Parked(), Enqueued: q.journal.State.Ordinal,
 			Expired: q.meter.Expired.Load(), Consumers: int(q.use.consumers),
 		}
 		if q.rec.Config.Paused() {
@@ -172,7 +173,7 @@ func (e *Engine) OldestAt(name string) int64 {
 			defer q.mu.Unlock()
 			return q.memory.OldestAt(q.lanes.Tail)
 		}
-		qid, st = q.journal.qid, q.journal.state
+		qid, st = q.journal.QID(), q.journal.State
 		q.mu.Unlock()
 	} else if at := e.meters.Oldest(name); at != 0 {
 		return at
@@ -182,10 +183,10 @@ func (e *Engine) OldestAt(name string) int64 {
 	if st.Messages == 0 {
 		return 0
 	}
-	delayed, exact := e.delayedAges.Oldest(qid, st, e.seq.lastSeq())
+	delayed, exact := e.delayedAges.Oldest(qid, st, e.seq.LastSeq())
 	at := clock.Earliest(delayed, e.oldestHead(q, qid, st))
 	if q == nil && exact {
-		e.meters.SetOldest(name, backlogOf(&st), at)
+		e.meters.SetOldest(name, commit.BacklogOf(&st), at)
 	}
 	return at
 }
@@ -266,10 +267,6 @@ type (
 	Totals = meter.Totals
 )
 
-func backlogOf(st *record.QueueState) meter.Backlog {
-	return meter.Backlog{Messages: st.Messages, Enqueued: st.Ordinal, OldestAt: st.OldestAt, Received: st.Received > 0}
-}
-
 // maxIdleMeters returns how many unloaded queues keep their meters, given Options.BindingBytes. With an ACL, clients cannot
 // create that many queues, because each is charged at least offlineQueueBytes.
 func maxIdleMeters(bindingBytes int64) int {
@@ -324,7 +321,7 @@ func (e *Engine) scanMeter(name string) (err error) {
 			// Count the queue as empty, so that one damaged queue does not disable the monitoring of all others.
 			e.life.LogError("failed to read queue state", err, "queue", name)
 		}
-		backlog = new(backlogOf(&st))
+		backlog = new(commit.BacklogOf(&st))
 	}
 	e.meters.Scanned(name, backlog)
 	return nil

@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/lifecycle"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/match"
@@ -347,10 +348,10 @@ func (t *bindingTable) page(id QID, after string, limit int) (out []Binding) {
 
 // removeQueue removes all bindings of a queue from the table, and adds their deletion to the batch. For a memory queue,
 // pass a nil batch, because its bindings are not stored.
-func (t *bindingTable) removeQueue(batch *commitBatch, id QID) {
+func (t *bindingTable) removeQueue(batch *commit.Batch, id QID) {
 	for _, b := range t.list(id) {
 		if batch != nil {
-			batch.dropBinding(b)
+			b.drop(batch)
 		}
 		t.remove(id, b.Filter)
 	}
@@ -386,15 +387,15 @@ func newBindings(c *Client, queue string, bindings []Binding) ([]*binding, error
 	return fresh, nil
 }
 
-// putBinding stores b for the queue with the given ID.
-func (batch *commitBatch) putBinding(b *binding, id QID) {
-	b.id, b.batch = id, batch.n
-	batch.put(change.Edit{Kind: change.EditPutRecord, Key: []byte(b.recordName()), Value: b.encode()})
+// put stores b for the queue with the given ID.
+func (b *binding) put(batch *commit.Batch, id QID) {
+	b.id, b.batch = id, batch.Number()
+	batch.Put(change.Edit{Kind: change.EditPutRecord, Key: []byte(b.recordName()), Value: b.encode()})
 }
 
-// dropBinding deletes b from storage.
-func (batch *commitBatch) dropBinding(b *binding) {
-	batch.put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.recordName())})
+// drop deletes b from storage.
+func (b *binding) drop(batch *commit.Batch) {
+	batch.Put(change.Edit{Kind: change.EditDropRecord, Key: []byte(b.recordName())})
 }
 
 // bind creates or replaces a binding that c is authorized to create.
@@ -409,7 +410,7 @@ func (e *Engine) bind(ctx context.Context, c *Client, b Binding) error {
 	if err := e.backlogs.awaitBinding(ctx, b.Queue, b.Filter, &b); err != nil {
 		return err
 	}
-	var done *commit
+	var done *commit.Result
 	err = e.withQueue(b.Queue, func(q *queue) (err error) {
 		old, _ := e.bindings.find(q.id, b.Filter)
 		fresh[0].inheritUsers(c, old)
@@ -422,7 +423,7 @@ func (e *Engine) bind(ctx context.Context, c *Client, b Binding) error {
 	if done != nil {
 		c.auditChange("binding.create", b.Queue)
 	}
-	return awaitCommit(ctx, done)
+	return done.Await(ctx)
 }
 
 // awaitBindings blocks until the stored bindings have been loaded at startup.
@@ -439,14 +440,14 @@ func (e *Engine) awaitBindings(name string) error {
 
 // bindLocked adds binding b to the queue. It returns the commit that makes the binding durable, or nil if there is
 // nothing to wait for.
-func (q *queue) bindLocked(b *binding) (*commit, error) {
+func (q *queue) bindLocked(b *binding) (*commit.Result, error) {
 	e := q.engine
 	old, n := e.bindings.find(q.id, b.Filter)
 	switch {
 	case b.Options.FallbackFor != 0 && q.memory == nil:
 		return nil, ErrInvalidArgument
 	case old != nil && old.same(&b.Binding) && slices.EqualFunc(old.users, b.users, access.User.Equal):
-		return e.seq.commitOf(old.batch), nil
+		return e.seq.ResultOf(old.batch), nil
 	case old == nil && n >= MaxQueueBindings:
 		return nil, ErrTooManyBindings
 	}
@@ -475,15 +476,15 @@ func (q *queue) bindLocked(b *binding) (*commit, error) {
 			return nil, err
 		}
 	}
-	batch, err := e.seq.begin()
+	batch, err := e.seq.Begin()
 	if err != nil {
 		return nil, err
 	}
-	defer e.seq.end()
-	batch.putBinding(b, q.id)
+	defer e.seq.End()
+	b.put(batch, q.id)
 	q.noteLimitsLocked(b)
 	e.bindings.put(b)
-	return batch.done, nil
+	return batch.Result(), nil
 }
 
 // same reports whether b and o have the same origin and options.
@@ -501,7 +502,7 @@ func (e *Engine) unbind(ctx context.Context, c *Client, filter, name string) err
 	if err := e.backlogs.awaitBinding(ctx, name, filter, nil); err != nil {
 		return err
 	}
-	var done *commit
+	var done *commit.Result
 	err := e.withQueue(name, func(q *queue) error {
 		defer e.resolver.bindingsChangedLocked(q)
 		b, _ := e.bindings.find(q.id, filter)
@@ -512,14 +513,14 @@ func (e *Engine) unbind(ctx context.Context, c *Client, filter, name string) err
 			e.bindings.remove(q.id, filter)
 			return nil
 		}
-		batch, err := e.seq.begin()
+		batch, err := e.seq.Begin()
 		if err != nil {
 			return err
 		}
-		defer e.seq.end()
-		batch.dropBinding(b)
+		defer e.seq.End()
+		b.drop(batch)
 		e.bindings.remove(q.id, filter)
-		done = batch.done
+		done = batch.Result()
 		return nil
 	})
 	if err != nil {
@@ -528,7 +529,7 @@ func (e *Engine) unbind(ctx context.Context, c *Client, filter, name string) err
 	if done != nil {
 		c.auditChange("binding.delete", name)
 	}
-	return awaitCommit(ctx, done)
+	return done.Await(ctx)
 }
 
 // listBindings implements Client.Bindings on the home shard.
@@ -758,7 +759,7 @@ func (e *Engine) resumeBindings(ctx context.Context, c *Client, name string) err
 	if err := e.awaitBindings(name); err != nil {
 		return err
 	}
-	var done *commit
+	var done *commit.Result
 	err := e.withQueue(name, func(q *queue) (err error) {
 		for _, old := range e.bindings.list(q.id) {
 			if slices.ContainsFunc(old.users, self.Equal) {
@@ -774,7 +775,7 @@ func (e *Engine) resumeBindings(ctx context.Context, c *Client, name string) err
 	if err != nil {
 		return err
 	}
-	return awaitCommit(ctx, done)
+	return done.Await(ctx)
 }
 
 // hasStoredUser reports whether u is already recorded in storage as a user of the queue's bindings. The result is true

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/flow"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
@@ -99,11 +100,11 @@ func (b *broadcast) owes(id QID) bool {
 
 // share replaces the record of copy d with one that only refers to the body. The broadcast holds no reference of its own,
 // so it stores the body again if all earlier copies have been deleted.
-func (c *broadcastContent) share(batch *commitBatch, bodies *bodyStore, d *pendingMessage) {
+func (c *broadcastContent) share(batch *commit.Batch, bodies *commit.BodyStore, d *pendingMessage) {
 	stub := c.stubs[&d.rec[0]]
-	if stub == nil || !bodies.holds(message.RecordRef(stub)) {
-		body := sharedBody{length: d.share.length}
-		stub = slices.Clone(body.place(batch, bodies, body.record(d.rec)))
+	if stub == nil || !bodies.Holds(message.RecordRef(stub)) {
+		body := commit.NewSharedBody(d.share.Len())
+		stub = slices.Clone(body.Place(batch, bodies, body.Record(d.rec)))
 		c.stubs[&d.rec[0]] = stub
 	}
 	d.rec, d.share = stub, nil
@@ -176,19 +177,19 @@ func (t *broadcastTable) pageOut(b *broadcast) error {
 	if err != nil {
 		return err
 	}
-	e.seq.admit(b.size)
-	defer e.seq.releaseAdmission(b.size)
-	batch, err := e.seq.begin()
+	e.seq.Admit(b.size)
+	defer e.seq.ReleaseAdmission(b.size)
+	batch, err := e.seq.Begin()
 	if err != nil {
 		return err
 	}
-	defer e.seq.end()
+	defer e.seq.End()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if b.left > 0 {
 		r.Targets = b.Remaining()
-		b.Drop(batch.put)
-		batch.put(r.Put(r.Encode()))
+		b.Drop(batch.Put)
+		batch.Put(r.Put(r.Encode()))
 		r.Message = nil
 		b.Broadcast, b.progress, b.progressBatch = r, nil, 0
 	}
@@ -289,7 +290,7 @@ func (t *broadcastTable) hasFailed(id QID) bool {
 }
 
 // dropCopies cancels the missing copies of a queue that the batch purges or deletes, and returns their number.
-func (t *broadcastTable) dropCopies(batch *commitBatch, id QID) int64 {
+func (t *broadcastTable) dropCopies(batch *commit.Batch, id QID) int64 {
 	owed := t.owed(id)
 	for _, b := range owed {
 		t.markDone(batch, b, id)
@@ -313,7 +314,7 @@ func (t *broadcastTable) owed(id QID) (owed []*broadcast) {
 }
 
 // markDone records in the batch that a queue needs no further copy of b, and ends b if that was its last queue.
-func (t *broadcastTable) markDone(batch *commitBatch, b *broadcast, id QID) {
+func (t *broadcastTable) markDone(batch *commit.Batch, b *broadcast, id QID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	i, found := slices.BinarySearch(b.Targets, id)
@@ -324,16 +325,16 @@ func (t *broadcastTable) markDone(batch *commitBatch, b *broadcast, id QID) {
 	b.left--
 	switch page := i / record.BroadcastPage; {
 	case b.left == 0:
-		b.Drop(batch.put)
+		b.Drop(batch.Put)
 		t.pending = slices.DeleteFunc(t.pending, func(o *broadcast) bool { return o == b })
 		t.count.Add(-1)
 		t.wakePublishersLocked()
-	case b.progressBatch == batch.n && b.progressPage == page:
+	case b.progressBatch == batch.Number() && b.progressPage == page:
 		b.AppendProgress(b.progress[:0], page)
 	default:
 		edit := b.PutProgress(page)
-		b.progress, b.progressBatch, b.progressPage = edit.Value, batch.n, page
-		batch.put(edit)
+		b.progress, b.progressBatch, b.progressPage = edit.Value, batch.Number(), page
+		batch.Put(edit)
 	}
 }
 
@@ -356,8 +357,8 @@ func (t *broadcastTable) catchUp(q *queue) error {
 // appendCopies is one step of catchUp. It overwrites owed.
 func (t *broadcastTable) appendCopies(q *queue, owed []*broadcast, size int) error {
 	e := t.engine
-	e.seq.admit(size)
-	defer e.seq.releaseAdmission(size)
+	e.seq.Admit(size)
+	defer e.seq.ReleaseAdmission(size)
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	t.mu.Lock()
@@ -380,15 +381,15 @@ func (t *broadcastTable) appendCopies(q *queue, owed []*broadcast, size int) err
 	if err := p.checkSends(); err != nil {
 		return err
 	}
-	batch, err := e.seq.begin()
+	batch, err := e.seq.Begin()
 	if err != nil {
 		return err
 	}
-	defer e.seq.end()
-	q.broadcastBatch.Store(batch.n)
+	defer e.seq.End()
+	q.broadcastBatch.Store(batch.Number())
 	for i, b := range owed {
 		if d := &p.pending[i]; d.share != nil && d.skip == skipNone && d.original == nil && d.sameAs == nil {
-			contents[i].share(batch, &e.bodies, d)
+			contents[i].share(batch, e.bodies, d)
 		}
 		t.markDone(batch, b, q.id)
 	}
@@ -444,7 +445,7 @@ func (t *broadcastTable) finishAll() (err error) {
 		err = cmp.Or(err, failed)
 	}
 	if len(stuck) > 0 {
-		t.engine.seq.flush()
+		t.engine.seq.Flush()
 	}
 	for _, b := range stuck {
 		err = cmp.Or(err, t.pageOut(b))
@@ -459,7 +460,7 @@ func (t *broadcastTable) finish(b *broadcast, failures map[QID]error) (failed er
 	var loaded []*queue
 	flush := func() {
 		if copies > 0 {
-			e.seq.flush()
+			e.seq.Flush()
 		}
 		for _, q := range loaded {
 			q.unload()
@@ -533,10 +534,10 @@ func (t *broadcastTable) visit(b *broadcast, id QID) (loaded *queue, overdrawn b
 	case err != ErrNoQueue:
 		return loaded, overdrawn, fmt.Errorf("copy to %q: %w", name, err)
 	}
-	batch, err := e.seq.begin()
+	batch, err := e.seq.Begin()
 	if err == nil {
 		t.markDone(batch, b, id)
-		e.seq.end()
+		e.seq.End()
 	}
 	return nil, false, err
 }
@@ -787,12 +788,12 @@ func (c *offlineCopies) encode() error {
 }
 
 // write stores the broadcasts.
-func (c *offlineCopies) write(batch *commitBatch, user string, by *flow.Producer) {
+func (c *offlineCopies) write(batch *commit.Batch, user string, by *flow.Producer) {
 	e := c.fan.engine
 	for i, b := range c.broadcasts {
 		if b != nil && !c.fan.isDuplicate(i) {
-			b.Seq, b.user, b.producer = e.seq.takeSeq(), user, by
-			batch.put(b.Put(c.values[i]))
+			b.Seq, b.user, b.producer = batch.TakeSeq(), user, by
+			batch.Put(b.Put(c.values[i]))
 			e.broadcasts.add(b)
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
@@ -182,7 +183,7 @@ func (t *backlogTable) awaitBinding(ctx context.Context, queue, filter string, r
 // state returns the counters of a backlog queue. They are zero if it does not exist.
 func (t *backlogTable) state(name string) (st record.QueueState, err error) {
 	err = t.client.engine.withQueue(name, func(q *queue) error {
-		st = q.journal.state
+		st = q.journal.State
 		return nil
 	})
 	if err == ErrNoQueue {
@@ -273,8 +274,8 @@ func (l *queueOpsList) deferLargest(parts []queueOps) error {
 			n, user := copyBytes, d.via.payer
 			if size, body := d.storedBytes(); parts[i].q.memory == nil {
 				n = max(n, size)
-				if body != nil && !body.sharedBy(sharers[body]) {
-					n += body.length
+				if body != nil && !body.SharedBy(sharers[body]) {
+					n += body.Len()
 				}
 			}
 			firstQueue[user] = cmp.Or(firstQueue[user], parts[i].q)
@@ -336,7 +337,7 @@ func (e *Engine) operatorRejects(b *binding) bool {
 // The body of an entry is the message's record, followed by its sequence number on a FIFO topic, or else by zeros. The
 // users share that body, so a large message is stored once, including its attributes.
 func (f *fanout) addBacklogEntries(l *queueOpsList, parts []queueOps, deferred map[string]bool) ([]queueOps, error) {
-	bodies := make([]*sharedBody, len(f.msgs))
+	bodies := make([]*commit.SharedBody, len(f.msgs))
 	for user, mayBlock := range deferred {
 		q, _, err := l.internalQueue(l.backlogs[user].queue, settings.QueueConfig{InOrder: true})
 		if err != nil {
@@ -349,8 +350,8 @@ func (f *fanout) addBacklogEntries(l *queueOpsList, parts []queueOps, deferred m
 			}
 			base := &f.base[i]
 			if bodies[i] == nil {
-				bodies[i] = newDetachedBody(base.rec, Seq(0).AppendPadded(nil))
-				l.deferredBytes += bodies[i].length
+				bodies[i] = commit.NewDetachedBody(base.rec, Seq(0).AppendPadded(nil))
+				l.deferredBytes += bodies[i].Len()
 			}
 			m := Message{Attributes: []Attribute{encodeDeferred(user, f.publish, &f.msgs[i])}}
 			if f.engine.reservedTopic(f.publish.Topic) {
@@ -467,7 +468,7 @@ func (w *backlogWorker) run() {
 			return
 		case received == 0:
 			e.life.Sleep(time.Second, b.wakeup)
-			e.seq.flush()
+			e.seq.Flush()
 		case time.Since(behindAt) > caughtUp:
 			pause, cancel := context.WithCancel(ctx)
 			time.AfterFunc(backlogPause, cancel)
@@ -502,7 +503,7 @@ func (w *backlogWorker) work(ctx context.Context) (received, finished int, err e
 	}
 	if rest != nil {
 		settleEventually(c, queue, rest...)
-		c.engine.seq.flush() // so that the next receive starts with these entries
+		c.engine.seq.Flush() // so that the next receive starts with these entries
 	}
 	return len(entries), finished, err
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/quota"
@@ -328,8 +329,8 @@ type subscriberCopies struct {
 	list  *queueOpsList
 	parts []queueOps
 	// common holds the large bodies that the copies share, keyed by the address of each body's first byte.
-	// It is nil if there are fewer than minShareCopies subscribers.
-	common map[*byte]*sharedBody
+	// It is nil if there are fewer than commit.MinShareCopies subscribers.
+	common map[*byte]*commit.SharedBody
 	bytes  int // size of the encoded copies
 }
 
@@ -351,8 +352,8 @@ func (f *fanout) addSubscribers(l *queueOpsList, parts []queueOps, subscribers [
 		}
 		subscribers = slices.Delete(subscribers, i, i+1)
 	}
-	if len(subscribers) >= minShareCopies {
-		c.common = make(map[*byte]*sharedBody)
+	if len(subscribers) >= commit.MinShareCopies {
+		c.common = make(map[*byte]*commit.SharedBody)
 	}
 	for _, b := range subscribers {
 		if err := c.add(b); err != nil {
@@ -575,9 +576,9 @@ func (c *subscriberCopies) encode(m *Message, i int, made *Copy) (d pendingMessa
 	d = pendingMessage{id: NewMessageID(), at: c.base[i].at, copy: true, subscriber: true, op: int32(i)}
 	if c.common != nil && len(m.Body) >= minDetachBytes {
 		body := c.common[&m.Body[0]]
-		if body == nil || body.length != len(m.Body) {
-			body = newDetachedBody(m.Body)
-			c.common[&m.Body[0]], size = body, body.length
+		if body == nil || body.Len() != len(m.Body) {
+			body = commit.NewDetachedBody(m.Body)
+			c.common[&m.Body[0]], size = body, body.Len()
 		}
 		d.encodeDetached(*m, body, made.Insertion, c.engine.clock)
 	} else {
@@ -613,7 +614,7 @@ func (p *queueOps) ordersTopic() bool { return len(p.pending) > 0 && p.pending[0
 func skipTopicDuplicates(parts []queueOps) error {
 	for i := range parts {
 		if p := &parts[i]; p.ordersTopic() && p.q.loaded {
-			if _, err := p.q.dedup.findDuplicates(p.q.engine.dedup, p.q.journal.qid, p.pending); err != nil {
+			if _, err := p.q.dedup.findDuplicates(p.q.engine.dedup, p.q.journal.QID(), p.pending); err != nil {
 				return err
 			}
 			for _, d := range p.pending {
@@ -631,17 +632,17 @@ func skipTopicDuplicates(parts []queueOps) error {
 
 // numberTopicMessages gives the messages of FIFO topics their sequence numbers. The caller has begun a batch, so the
 // numbers rise in the order in which the messages are stored.
-func (e *Engine) numberTopicMessages(parts []queueOps) {
+func numberTopicMessages(batch *commit.Batch, parts []queueOps) {
 	eachOrdered(parts, func(d *pendingMessage) {
 		if d.orderOnly && !d.order.duplicate {
-			d.seq = e.seq.takeSeq()
+			d.seq = batch.TakeSeq()
 			d.order.seq = d.seq
 		}
 	})
 	eachOrdered(parts, func(d *pendingMessage) {
 		buf := d.rec
-		if d.share != nil && d.share.detached != nil {
-			buf = d.share.detached
+		if d.share != nil && d.share.Detached() != nil {
+			buf = d.share.Detached()
 		}
 		if at := len(buf) - int(d.sequenceFromEnd); d.sequenceFromEnd >= SequenceDigits {
 			d.order.seq.AppendPadded(buf[at:at])

@@ -2,6 +2,7 @@ package core
 
 import (
 	"github.com/leasemq/broker/core/discard"
+	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/lanes"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/wait"
@@ -11,7 +12,7 @@ import (
 // settings.OverflowDropOldest.
 func (q *queue) startTrimLocked() {
 	if m := q.memory; m != nil && m.UnlimitedPrefetch() &&
-		q.journal.state.Messages-int64(len(m.Leased)) > q.rec.Config.MaxMessages && m.Uncounted(q.rec.Config, &q.dispatch) > len(m.Leased) {
+		q.journal.State.Messages-int64(len(m.Leased)) > q.rec.Config.MaxMessages && m.Uncounted(q.rec.Config, &q.dispatch) > len(m.Leased) {
 		// This memory queue holds more than MaxMessages. The excess is allowed only while the subscriber keeps taking
 		// messages (see lanes.MemoryBuffer.Uncounted). Schedule another check, in case the subscriber stalls.
 		q.scheduleExpiryLocked(q.engine.clock.Now() + lanes.ReadyGraceMS)
@@ -32,7 +33,7 @@ func (q *queue) trimBatchLocked() bool {
 	now := q.engine.clock.Now()
 	var picks []pick
 	freed := int64(0)
-	for len(picks) < dropBatch && freed < targetBatchBytes && q.usableLocked() == nil && q.needsTrimLocked(-int64(len(picks)), -freed) {
+	for len(picks) < dropBatch && freed < commit.TargetBatchBytes && q.usableLocked() == nil && q.needsTrimLocked(-int64(len(picks)), -freed) {
 		// If groups are paged out, round-robin would start with the active ones, which are often the newest.
 		c, f := q.dispatch.Next(&lanes.Search{Now: now, Ordered: q.lanes.IndexFrom() != 0})
 		if f == lanes.NeedPage && len(picks) == 0 && q.pagerLocked().ReadMore(&reader, &c, nil) == nil {
@@ -75,13 +76,13 @@ func (q *queue) needsTrimLocked(n, size int64) bool {
 	if c.Overflow != settings.OverflowDropOldest || q.lanes.DiscardsHeld {
 		return false
 	}
-	waiting := q.journal.state.Messages - q.leases.Held() + n
+	waiting := q.journal.State.Messages - q.leases.Held() + n
 	if q.memory != nil && waiting > c.MaxMessages {
-		waiting = min(waiting, q.journal.state.Messages+n-int64(q.memory.Uncounted(c, &q.dispatch)))
+		waiting = min(waiting, q.journal.State.Messages+n-int64(q.memory.Uncounted(c, &q.dispatch)))
 	} else if q.use.prefetch > 0 && c.LimitExcludesPrefetch() {
-		waiting = min(waiting, q.journal.state.Messages+n-min(q.use.prefetch, MaxInFlight))
+		waiting = min(waiting, q.journal.State.Messages+n-min(q.use.prefetch, MaxInFlight))
 	}
 	maxMessages, maxBytes := q.rec.PartitionLimit(c.MaxMessages), q.rec.PartitionLimit(c.MaxBytes)
 	return maxMessages > 0 && waiting > maxMessages ||
-		maxBytes > 0 && waiting > 1 && q.leases.DeadUndescribed == 0 && q.journal.state.Bytes-q.leases.DeadBytes+size > maxBytes
+		maxBytes > 0 && waiting > 1 && q.leases.DeadUndescribed == 0 && q.journal.State.Bytes-q.leases.DeadBytes+size > maxBytes
 }

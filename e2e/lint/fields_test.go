@@ -84,8 +84,11 @@ func hasField(p *types.Package, name string) bool {
 }
 
 func TestCoreWritesNoFieldOfLanes(t *testing.T) {
-	for _, finding := range newGoAPI(t, os.DirFS("../..")).checkFieldWrites("core", lanesFolder) {
-		t.Error(finding)
+	api := newGoAPI(t, os.DirFS("../.."))
+	for _, folder := range []string{"core", "core/internal/commit"} {
+		for _, finding := range api.checkFieldWrites(folder, lanesFolder) {
+			t.Error(finding)
+		}
 	}
 }
 

@@ -76,6 +76,24 @@ func importRules() []importRule {
 			[]string{"core/inspect", "core/internal/record", "core/settings", "core/message", "core/change", "core/selector", "core/budget", "core/quota", "core/clock", "core/discard"},
 			nil,
 		},
+		{
+			"core/internal/commit",
+			[]string{
+				"core/budget", "core/change", "core/clock", "core/event", "core/message", "core/settings",
+				"core/internal/forecast", "core/internal/lanes", "core/internal/lifecycle", "core/internal/meter",
+				"core/internal/record",
+			},
+			[]string{"storage"},
+		},
+		{
+			"core/internal/retained",
+			[]string{
+				"core/access", "core/budget", "core/change", "core/clock", "core/discard", "core/match", "core/message",
+				"core/quota", "core/settings", "core/internal/commit", "core/internal/due", "core/internal/fence",
+				"core/internal/lifecycle", "core/internal/paced",
+			},
+			[]string{"core/event", "storage"},
+		},
 		{"core/repair", []string{"core/internal/record", "core/settings", "core/message", "core/change"}, nil},
 		{"core/claim", []string{"core/access"}, []string{"core", "storage"}},
 		{"core/internal/flow", []string{"core/inspect"}, nil},

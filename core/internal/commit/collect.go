@@ -1,4 +1,4 @@
-package core
+package commit
 
 import (
 	"cmp"
@@ -21,7 +21,7 @@ const (
 
 // segmentMarks records which bodies of a segment a collection has found to be in use.
 type segmentMarks struct {
-	bodies     map[Seq]struct{}
+	bodies     map[change.Seq]struct{}
 	bytes      int   // their total size
 	references int64 // that were found or added
 	added      bool  // a reference was added, and may be counted twice
@@ -30,20 +30,20 @@ type segmentMarks struct {
 // A bodyCollection deletes the unused bodies from segments that a few messages keep alive (ADR 5). It marks the bodies that stored
 // messages refer to, and deletes the others. A reference that is added meanwhile, as by a move, also marks its body.
 type bodyCollection struct {
-	*reaper
+	*Reaper
 	segments []*bodySegment // oldest first
 	resumed  time.Time      // end of the latest pause
 	damaged  bool           // a queue or a message could not be read
 }
 
-// collectBodies runs a bodyCollection if there may be enough garbage. Calls must not overlap.
-func (rp *reaper) collectBodies() {
-	c := bodyCollection{reaper: rp, segments: rp.bodies.beginMarking(), resumed: time.Now()}
+// CollectBodies runs a bodyCollection if there may be enough garbage. Calls must not overlap.
+func (rp *Reaper) CollectBodies() {
+	c := bodyCollection{Reaper: rp, segments: rp.bodies.beginMarking(), resumed: time.Now()}
 	if len(c.segments) == 0 {
 		return
 	}
 	defer rp.bodies.endMarking(c.segments)
-	rp.seq.flush() // every earlier reference is now in the store
+	rp.seq.Flush() // every earlier reference is now in the store
 	err := record.WalkQueues(rp.store, c.markQueue)
 	for i := 0; i < len(c.segments) && err == nil; i++ {
 		err = cmp.Or(c.sweep(c.segments[i]), c.pace())
@@ -60,19 +60,19 @@ func (c *bodyCollection) pace() error {
 		c.resumed = time.Now()
 	}
 	if c.life.Stopped() {
-		return ErrStopped
+		return change.ErrStopped
 	}
 	return nil
 }
 
-func (c *bodyCollection) markQueue(qid QID) error {
+func (c *bodyCollection) markQueue(qid change.QID) error {
 	st, err := record.ReadQueueState(c.store, qid)
 	// A message gets its sequence number just before its body does, so no earlier one can refer to these segments.
-	walk := reapTask{qid: qid, shared: st.Shared > 0, from: Seq(c.segments[0].id) - 1, next: Ref{Seq: min(st.OldState, st.Cursor)}}
+	walk := ReapTask{qid: qid, shared: st.Shared > 0, from: change.Seq(c.segments[0].id) - 1, next: change.Ref{Seq: min(st.OldState, st.Cursor)}}
 	var found []message.BodyRef
 	for err = cmp.Or(err, c.pace()); walk.shared && err == nil; err = cmp.Or(err, c.pace()) {
 		found = found[:0]
-		err = walk.walkPage(c.store, func(_ Ref, rec []byte) {
+		err = walk.walkPage(c.store, func(_ change.Ref, rec []byte) {
 			if message.CheckRecord(rec) != nil {
 				c.damaged = true
 			} else if ref := message.RecordRef(rec); ref != nil {
@@ -85,7 +85,7 @@ func (c *bodyCollection) markQueue(qid QID) error {
 		}
 		c.seq.mu.Unlock()
 	}
-	if errors.Is(err, ErrCorrupt) {
+	if errors.Is(err, change.ErrCorrupt) {
 		c.damaged = true
 		return nil
 	}
@@ -100,26 +100,26 @@ func (c *bodyCollection) sweep(seg *bodySegment) error {
 	if !wanted {
 		return nil
 	}
-	var stored []Seq
-	err := c.store.SegmentBodies(seg.id, func(s Seq) bool {
+	var stored []change.Seq
+	err := c.store.SegmentBodies(seg.id, func(s change.Seq) bool {
 		stored = append(stored, s)
 		return true
 	})
 	if err != nil {
 		return err
 	}
-	c.seq.admit(0)
-	batch, err := c.seq.begin()
+	c.seq.Admit(0)
+	batch, err := c.seq.Begin()
 	if err != nil {
 		return err
 	}
-	defer c.seq.end()
+	defer c.seq.End()
 	if !c.fullyMarked(seg) {
 		return nil
 	}
 	for _, s := range stored {
 		if _, used := seg.marks.bodies[s]; !used {
-			batch.put(change.Edit{Kind: change.EditDropBody, Ref: Ref{QID: seg.id, Seq: s}})
+			batch.Put(change.Edit{Kind: change.EditDropBody, Ref: change.Ref{QID: seg.id, Seq: s}})
 		}
 	}
 	c.bodies.resize(seg, seg.marks.bytes)
@@ -136,7 +136,7 @@ func (c *bodyCollection) fullyMarked(seg *bodySegment) bool {
 
 // beginMarking chooses the segments for a collection. They lost a reference before the previous call, so consumers that keep up
 // cause no collection.
-func (t *bodyStore) beginMarking() (chosen []*bodySegment) {
+func (t *BodyStore) beginMarking() (chosen []*bodySegment) {
 	t.seq.mu.Lock()
 	defer t.seq.mu.Unlock()
 	bytes := 0
@@ -151,13 +151,13 @@ func (t *bodyStore) beginMarking() (chosen []*bodySegment) {
 	}
 	t.marked = 0
 	for _, seg := range chosen {
-		seg.released, seg.collectable, seg.marks = false, false, &segmentMarks{bodies: make(map[Seq]struct{})}
+		seg.released, seg.collectable, seg.marks = false, false, &segmentMarks{bodies: make(map[change.Seq]struct{})}
 	}
 	return chosen
 }
 
 // endMarking frees the marks that a collection has left.
-func (t *bodyStore) endMarking(chosen []*bodySegment) {
+func (t *BodyStore) endMarking(chosen []*bodySegment) {
 	t.seq.mu.Lock()
 	defer t.seq.mu.Unlock()
 	for _, seg := range chosen {
@@ -167,7 +167,7 @@ func (t *bodyStore) endMarking(chosen []*bodySegment) {
 
 // mark records a reference to a body, if its segment is being collected. A segment leaves the collection once three quarters of it
 // are known to be in use.
-func (t *bodyStore) mark(ref *message.BodyRef) {
+func (t *BodyStore) mark(ref *message.BodyRef) {
 	seg := t.byID[ref.Segment()]
 	if seg == nil || seg.marks == nil {
 		return

@@ -1,4 +1,4 @@
-package core
+package commit
 
 import (
 	"cmp"
@@ -29,49 +29,46 @@ const reapRuns = 16
 // reapShared is the most messages and lanes of one queue that the reaper examines per commit for shared bodies.
 const reapShared = 512
 
-// reapTask describes the stored keys that a queue deletion or purge left behind, to be removed in the background.
-type reapTask struct {
-	qid    QID
+// ReapTask describes the stored keys that a queue deletion or purge left behind, to be removed in the background.
+type ReapTask struct {
+	qid    change.QID
 	small  bool
 	shared bool // some of the queue's messages may have shared bodies
 	// after is the commit that deletes or purges the queue. If it is not nil, the task waits until it is durable.
-	after *commit
+	after *Result
 
-	next Ref // where the search for shared bodies continues
-	from Seq // that search may skip older messages
+	next change.Ref // where the search for shared bodies continues
+	from change.Seq // that search may skip older messages
 }
 
-// reaper frees storage in the background. It removes the data of deleted or purged queues, and the body segments that
+// Reaper frees storage in the background. It removes the data of deleted or purged queues, and the body segments that
 // no message refers to. Its pending work is stored, so it resumes after a restart.
-type reaper struct {
-	store  Store
-	seq    *sequencer
+type Reaper struct {
+	store  change.Store
+	seq    *Sequencer
 	life   *lifecycle.State
-	bodies *bodyStore
+	bodies *BodyStore
 
 	wakeup  chan struct{}
 	mu      sync.Mutex
-	pending []reapTask
-	sharing []reapTask // tasks that runShared serves; the first is in progress
+	pending []ReapTask
+	sharing []ReapTask // tasks that runShared serves; the first is in progress
 }
 
-// batchDurable is called when a batch becomes durable. If the batch removed the last reference to a segment of shared
-// bodies, batchDurable wakes the reaper to delete that segment. The caller holds the sequencer lock.
-func (rp *reaper) batchDurable(batch *commitBatch) {
-	if len(batch.segments) > 0 && rp.bodies.markDead(batch) {
-		wait.Signal(rp.wakeup)
-	}
+// NewReaper returns a reaper that commits through the sequencer of bodies.
+func NewReaper(store change.Store, bodies *BodyStore) *Reaper {
+	return &Reaper{store: store, seq: bodies.seq, life: bodies.seq.life, bodies: bodies, wakeup: bodies.wakeup}
 }
 
-// start resumes the queue deletions that were pending at shutdown.
+// Start resumes the queue deletions that were pending at shutdown. Call it after BodyStore.Load.
 //
 // Deleting a message with a shared body must also decrement the body's reference count. A stored deletion task does not
 // say whether its queue had such messages. So if the node stores any shared body, every resumed task checks its queue's
 // messages for shared bodies.
-func (rp *reaper) start() error {
+func (rp *Reaper) Start() error {
 	shared := len(rp.bodies.order) > 0
-	err := rp.store.Reaps(func(q QID) bool {
-		rp.pending = append(rp.pending, reapTask{qid: q, shared: shared})
+	err := rp.store.Reaps(func(q change.QID) bool {
+		rp.pending = append(rp.pending, ReapTask{qid: q, shared: shared})
 		return true
 	})
 	if err != nil {
@@ -81,8 +78,8 @@ func (rp *reaper) start() error {
 	return nil
 }
 
-// add enqueues a task.
-func (rp *reaper) add(r reapTask) {
+// Add enqueues a task.
+func (rp *Reaper) Add(r ReapTask) {
 	rp.mu.Lock()
 	rp.pending = append(rp.pending, r)
 	rp.mu.Unlock()
@@ -90,7 +87,7 @@ func (rp *reaper) add(r reapTask) {
 }
 
 // next dequeues a task, if there is one.
-func (rp *reaper) next() (r reapTask, found bool) {
+func (rp *Reaper) next() (r ReapTask, found bool) {
 	rp.mu.Lock()
 	defer rp.mu.Unlock()
 	if found = len(rp.pending) > 0; found {
@@ -99,7 +96,7 @@ func (rp *reaper) next() (r reapTask, found bool) {
 	return r, found
 }
 
-func (rp *reaper) run() {
+func (rp *Reaper) run() {
 	for !rp.life.Stopped() {
 		some, err := rp.reapSegments()
 		if err != nil {
@@ -119,7 +116,7 @@ func (rp *reaper) run() {
 				return
 			}
 		}
-		if rp.life.Stopped() || r.after != nil && r.after.wait() != nil {
+		if rp.life.Stopped() || r.after.Wait() != nil {
 			return // the task is stored and resumes after a restart
 		}
 		if err := rp.reapOne(r); err != nil {
@@ -129,19 +126,19 @@ func (rp *reaper) run() {
 }
 
 // reapSegments removes one batch of unreferenced body segments and reports whether there were any.
-func (rp *reaper) reapSegments() (some bool, err error) {
-	batch, err := rp.seq.begin()
+func (rp *Reaper) reapSegments() (some bool, err error) {
+	batch, err := rp.seq.Begin()
 	if err != nil {
 		return false, err
 	}
-	var runs []Ref
+	var runs []change.Ref
 	if rp.bodies.dead > 0 {
 		runs = rp.bodies.takeDead(reapRuns)
 	}
 	for _, r := range runs {
-		batch.put(change.Edit{Kind: change.EditReapSegments, Ref: r})
+		batch.Put(change.Edit{Kind: change.EditReapSegments, Ref: r})
 	}
-	rp.seq.end()
+	rp.seq.End()
 	if len(runs) > 0 {
 		rp.life.Sleep(reapRangeInterval, nil)
 	}
@@ -153,12 +150,12 @@ func (rp *reaper) reapSegments() (some bool, err error) {
 //
 // Messages with shared bodies are removed first, one by one, because a bulk deletion would not decrement the bodies'
 // reference counts.
-func (rp *reaper) reapOne(r reapTask) error {
+func (rp *Reaper) reapOne(r ReapTask) error {
 	if r.shared {
 		rp.addShared(r)
 		return nil
 	}
-	edits, ranged := []change.Edit{{Kind: change.EditReapQueue, Ref: Ref{QID: r.qid}}}, true
+	edits, ranged := []change.Edit{{Kind: change.EditReapQueue, Ref: change.Ref{QID: r.qid}}}, true
 	if r.small {
 		few, err := rp.keysOf(r.qid)
 		if err != nil {
@@ -168,7 +165,7 @@ func (rp *reaper) reapOne(r reapTask) error {
 			edits, ranged = few, false
 		}
 	}
-	_, err := rp.seq.write(append(edits, change.Edit{Kind: change.EditDropReap, Ref: Ref{QID: r.qid}})...)
+	_, err := rp.seq.Write(append(edits, change.Edit{Kind: change.EditDropReap, Ref: change.Ref{QID: r.qid}})...)
 	if err == nil && ranged {
 		rp.life.Sleep(reapRangeInterval, nil)
 	}
@@ -176,7 +173,7 @@ func (rp *reaper) reapOne(r reapTask) error {
 }
 
 // addShared hands a task to runShared, and starts that if necessary.
-func (rp *reaper) addShared(r reapTask) {
+func (rp *Reaper) addShared(r ReapTask) {
 	rp.mu.Lock()
 	rp.sharing = append(rp.sharing, r)
 	idle := len(rp.sharing) == 1
@@ -188,7 +185,7 @@ func (rp *reaper) addShared(r reapTask) {
 
 // runShared removes the messages with shared bodies, one page of each queue in turn, so that a large queue delays no other.
 // It enqueues each task again when only other keys remain. A task can safely start over after an interruption.
-func (rp *reaper) runShared() {
+func (rp *Reaper) runShared() {
 	rp.mu.Lock()
 	defer rp.mu.Unlock()
 	for len(rp.sharing) > 0 && !rp.life.Stopped() {
@@ -198,7 +195,7 @@ func (rp *reaper) runShared() {
 		if err != nil {
 			rp.life.LogError("failed to remove data of deleted queue", err, "qid", uint64(r.qid))
 		} else if !r.shared {
-			rp.add(r)
+			rp.Add(r)
 		}
 		rp.mu.Lock()
 		rp.sharing = rp.sharing[1:]
@@ -209,27 +206,27 @@ func (rp *reaper) runShared() {
 }
 
 // walkPage visits the task's next messages, the delayed ones last. After the last message, it clears r.shared.
-func (r *reapTask) walkPage(store Store, visit func(r Ref, rec []byte)) (err error) {
+func (r *ReapTask) walkPage(store change.Store, visit func(r change.Ref, rec []byte)) (err error) {
 	room := reapShared
-	each := func(p Place, s Seq, rec []byte) bool {
-		visit(Ref{QID: r.qid, Place: p, Seq: s}, rec)
-		r.next = Ref{Place: p, Seq: s + 1}
+	each := func(p change.Place, s change.Seq, rec []byte) bool {
+		visit(change.Ref{QID: r.qid, Place: p, Seq: s}, rec)
+		r.next = change.Ref{Place: p, Seq: s + 1}
 		room--
 		return room > 0
 	}
 	for ; room > 0 && err == nil; room-- {
 		p := r.next.Place
-		if p.Kind == PlaceDelayed {
-			err = store.Delayed(r.qid, p.N, r.next.Seq, lanes.MaxDueTime, func(due uint64, s Seq, rec []byte) bool {
-				return each(Place{Kind: PlaceDelayed, N: due}, s, rec)
+		if p.Kind == change.PlaceDelayed {
+			err = store.Delayed(r.qid, p.N, r.next.Seq, lanes.MaxDueTime, func(due uint64, s change.Seq, rec []byte) bool {
+				return each(change.Place{Kind: change.PlaceDelayed, N: due}, s, rec)
 			})
 			r.shared = room == 0
 			break
 		}
-		err = store.Messages(r.qid, p, max(r.next.Seq, r.from), change.MaxSeq, func(s Seq, rec []byte) bool { return each(p, s, rec) })
+		err = store.Messages(r.qid, p, max(r.next.Seq, r.from), change.MaxSeq, func(s change.Seq, rec []byte) bool { return each(p, s, rec) })
 		if room > 0 {
-			r.next = Ref{Place: Place{Kind: PlaceDelayed}}
-			err = cmp.Or(err, store.Lanes(r.qid, p, func(next Place, _ []byte) bool {
+			r.next = change.Ref{Place: change.Place{Kind: change.PlaceDelayed}}
+			err = cmp.Or(err, store.Lanes(r.qid, p, func(next change.Place, _ []byte) bool {
 				r.next.Place = next
 				return false
 			}))
@@ -239,13 +236,13 @@ func (r *reapTask) walkPage(store Store, visit func(r Ref, rec []byte)) (err err
 }
 
 // reapSharedPage deletes the messages with shared bodies from the task's next page, in one commit.
-func (rp *reaper) reapSharedPage(task *reapTask) error {
+func (rp *Reaper) reapSharedPage(task *ReapTask) error {
 	type found struct {
-		r       Ref
-		segment QID
+		r       change.Ref
+		segment change.QID
 	}
 	var page []found
-	err := task.walkPage(rp.store, func(r Ref, rec []byte) {
+	err := task.walkPage(rp.store, func(r change.Ref, rec []byte) {
 		if message.CheckRecord(rec) == nil {
 			if ref := message.RecordRef(rec); ref != nil {
 				page = append(page, found{r, ref.Segment()})
@@ -255,51 +252,51 @@ func (rp *reaper) reapSharedPage(task *reapTask) error {
 	if err != nil || len(page) == 0 {
 		return err
 	}
-	rp.seq.admit(0)
-	batch, err := rp.seq.begin()
+	rp.seq.Admit(0)
+	batch, err := rp.seq.Begin()
 	if err != nil {
 		return err
 	}
 	for i := range page {
-		batch.put(change.Edit{Kind: change.EditDropMessage, Ref: page[i].r})
+		batch.Put(change.Edit{Kind: change.EditDropMessage, Ref: page[i].r})
 		rp.bodies.addRefs(batch, page[i].segment, -1)
 	}
 	done := batch.done
-	rp.seq.end()
-	return done.wait()
+	rp.seq.End()
+	return done.Wait()
 }
 
 // keysOf returns a delete edit for every storage key that belongs to the QID q. It returns nil if there are too many
 // keys to delete one by one.
-func (rp *reaper) keysOf(q QID) ([]change.Edit, error) {
+func (rp *Reaper) keysOf(q change.QID) ([]change.Edit, error) {
 	edits := make([]change.Edit, 0, 16)
-	drop := func(kind change.EditKind, p Place, s Seq) bool {
-		edits = append(edits, change.Edit{Kind: kind, Ref: Ref{QID: q, Place: p, Seq: s}})
+	drop := func(kind change.EditKind, p change.Place, s change.Seq) bool {
+		edits = append(edits, change.Edit{Kind: kind, Ref: change.Ref{QID: q, Place: p, Seq: s}})
 		return len(edits) < 4*maxPointDeletes
 	}
-	places := []Place{{}}
-	err := rp.store.Lanes(q, Place{}, func(p Place, value []byte) bool {
+	places := []change.Place{{}}
+	err := rp.store.Lanes(q, change.Place{}, func(p change.Place, value []byte) bool {
 		places = append(places, p)
 		lane, _ := record.DecodeLane(value) // nothing reads the index entries that a damaged record leaves behind
-		record.MoveHead(Ref{QID: q, Place: p}, lane.Head, record.Head{}, 0, func(e change.Edit) { edits = append(edits, e) })
+		record.MoveHead(change.Ref{QID: q, Place: p}, lane.Head, record.Head{}, 0, func(e change.Edit) { edits = append(edits, e) })
 		return drop(change.EditDropLane, p, 0)
 	})
 	if err != nil {
 		return nil, err
 	}
 	for _, p := range places {
-		err := rp.store.Messages(q, p, 0, change.MaxSeq, func(s Seq, _ []byte) bool { return drop(change.EditDropMessage, p, s) })
+		err := rp.store.Messages(q, p, 0, change.MaxSeq, func(s change.Seq, _ []byte) bool { return drop(change.EditDropMessage, p, s) })
 		if err != nil {
 			return nil, err
 		}
 	}
-	err = rp.store.Delayed(q, 0, 0, lanes.MaxDueTime, func(due uint64, s Seq, _ []byte) bool {
-		return drop(change.EditDropMessage, Place{Kind: PlaceDelayed, N: due}, s)
+	err = rp.store.Delayed(q, 0, 0, lanes.MaxDueTime, func(due uint64, s change.Seq, _ []byte) bool {
+		return drop(change.EditDropMessage, change.Place{Kind: change.PlaceDelayed, N: due}, s)
 	})
 	if err != nil {
 		return nil, err
 	}
-	err = rp.store.States(Ref{QID: q}, func(r Ref, _ MessageState) bool { return drop(change.EditDropState, r.Place, r.Seq) })
+	err = rp.store.States(change.Ref{QID: q}, func(r change.Ref, _ change.MessageState) bool { return drop(change.EditDropState, r.Place, r.Seq) })
 	if err != nil || len(edits) >= 4*maxPointDeletes {
 		return nil, err
 	}

@@ -1,6 +1,7 @@
-package core
+package commit
 
 import (
+	"sync/atomic"
 	"testing"
 
 	"github.com/leasemq/broker/core/change"
@@ -11,21 +12,33 @@ import (
 )
 
 // newTestJournal returns the journal of an empty standard queue without an engine or storage.
-func newTestJournal() *journal {
+func newTestJournal(bodies *BodyStore, qid change.QID) *Journal {
 	set := &lanes.Set{Config: new(settings.QueueConfig), Leases: new(lanes.LeaseTable), Budget: new(lanes.Budget)}
 	set.Reset(new(record.QueueState))
-	return &journal{listener: new(queue), lanes: set, ages: new(lanes.AgeTracker), meter: new(meter.Meter)}
+	q := Queue{Listener: new(counter), Lanes: set, Ages: new(lanes.AgeTracker), Meter: new(meter.Meter)}
+	return new(NewJournal(bodies, q, qid, record.QueueState{}))
+}
+
+// counter is a Listener that counts pending batches and durable messages.
+type counter struct{ pending, published atomic.Int64 }
+
+func (c *counter) OnJoin() { c.pending.Add(1) }
+
+func (c *counter) OnDurable(_ uint64, delta *QueueDelta, _ int) {
+	c.pending.Add(-1)
+	c.published.Add(int64(delta.Published))
 }
 
 func TestJournalCursorWaitsForDeferredRecord(t *testing.T) {
-	j, seq := newTestJournal(), newTestSequencer()
+	seq := newTestSequencer(Config{})
+	j := newTestJournal(NewBodyStore(seq, 0), 1)
 	_, le := j.lanes.Leases.Add(1)
 	le.Lane, j.lanes.Tail.Pos = j.lanes.Tail, 2
-	j.deferRecord(le, 0)
-	for i, now := range []int64{recordDeferMS - 1, recordDeferMS} {
-		j.flushDeferred(seq, now)
-		j.snapshot(seq.open)
-		if st := j.delta(seq.open).state; st.Cursor != Seq(1+i) || st.Received != int64(i) {
+	j.DeferRecord(le, 0)
+	for i, now := range []int64{RecordDeferMS - 1, RecordDeferMS} {
+		j.FlushDeferred(now)
+		j.Snapshot(seq.open)
+		if st := j.delta(seq.open).state; st.Cursor != change.Seq(1+i) || st.Received != int64(i) {
 			t.Errorf("at %d ms: the cursor is %d and there are %d delivery records, want %d and %d", now, st.Cursor, st.Received, 1+i, i)
 		}
 	}
@@ -33,12 +46,12 @@ func TestJournalCursorWaitsForDeferredRecord(t *testing.T) {
 
 func TestJournalUsesSingleDeleteOnlyAfterOneWrite(t *testing.T) {
 	for writes := 1; writes <= 3; writes++ {
-		j := newTestJournal()
-		batch, le := &commitBatch{n: 1}, &lanes.Lease{Seq: 1}
+		j := newTestJournal(nil, 1)
+		batch, le := &Batch{n: 1}, &lanes.Lease{Seq: 1}
 		for range writes {
-			j.putState(batch, le, MessageState{})
+			j.PutState(batch, le, change.MessageState{})
 		}
-		j.putDrop(batch, le)
+		j.PutDrop(batch, le)
 		if e := batch.change.Edits[writes+1]; e.Kind != change.EditDropState || e.Single != (writes == 1) {
 			t.Errorf("deleting a delivery record that was written %d times produced %+v; want EditDropState, with Single=true only if the record was written once", writes, e)
 		}
