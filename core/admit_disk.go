@@ -25,6 +25,14 @@ func (f *fanout) skipsStored(l *queueOpsList) bool {
 	return l.noSpace != nil && p.Unreliable && p.SkipFull && p.deferred == nil
 }
 
+// skipRetainedIfFull makes a publish that goes ahead without its stored copies leave the retained message as it is.
+func (f *fanout) skipRetainedIfFull(l *queueOpsList) {
+	if f.skipsStored(l) && f.storesRetained() {
+		f.skipsRetained = true
+		f.publish.Retain = false
+	}
+}
+
 // missStored removes the stored queues from parts, and counts their copies as discarded.
 func (l *queueOpsList) missStored(parts []queueOps) []queueOps {
 	kept := parts[:0]

@@ -917,7 +917,7 @@ func (l *queueOpsList) limitFanout(bindings []*binding, topic string) {
 			limit = quota.DefaultFanout
 		}
 		if limit > 0 && weight/2 > limit {
-			l.deferUser(user, "fanout quota")
+			l.deferral.deferUser(user, "fanout quota")
 		}
 	}
 }

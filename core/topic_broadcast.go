@@ -41,7 +41,7 @@ const (
 	catchUpBytes = 1 << 20 // size of the messages that a queue appends at a time
 )
 
-// errBehind means that an operation must start again after broadcastTable.awaitRoom. It is never returned to clients.
+// errBehind means that an operation must start again after broadcastPlan.awaitRoom. It is never returned to clients.
 var errBehind = errors.New("too many unfinished broadcasts")
 
 // broadcast is a message that has yet to be appended to some of its queues.
@@ -229,51 +229,6 @@ func (t *broadcastTable) room(user string) broadcastRoom {
 	}
 	return broadcastRoom{
 		full: all >= slot*maxBroadcasts, userFull: own >= slot*maxBroadcasts*3/4, changed: t.finished,
-	}
-}
-
-// admit returns errBehind if l must wait before it adds broadcasts. Success is final only under the sequencer lock.
-func (t *broadcastTable) admit(l *queueOpsList) error {
-	if r := t.room(l.broadcastUser); r.full || r.userFull || len(t.front) > 0 && !l.atFront {
-		return errBehind
-	}
-	return nil
-}
-
-// awaitRoom slows a publisher down to the speed of the worker. Publishers that are within their user's share get room in the order
-// of their arrival. The caller must call l.leaveFront.
-func (t *broadcastTable) awaitRoom(l *queueOpsList) error {
-	e := t.engine
-	for !isClosed(l.publisher.Done) {
-		if e.life.IsDraining() {
-			return ErrStopped
-		}
-		if err := cmp.Or(e.life.CheckServing(), e.producersBlocked()); err != nil {
-			return err
-		}
-		switch r := t.room(l.broadcastUser); {
-		case r.userFull:
-			l.leaveFront()
-			e.life.Sleep(maintenanceRetry, r.changed)
-		case !l.atFront:
-			select {
-			case t.front <- struct{}{}:
-				l.atFront = true
-			case <-l.publisher.Done:
-			}
-		case r.full:
-			e.life.Sleep(maintenanceRetry, r.changed)
-		default:
-			return nil
-		}
-	}
-	return context.Canceled
-}
-
-func (l *queueOpsList) leaveFront() {
-	if l.atFront {
-		<-l.publisher.engine.broadcasts.front
-		l.atFront = false
 	}
 }
 
@@ -627,7 +582,7 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 	offline, isOffline := make([]target, 0, len(bindings)), false
 	for i, b := range bindings {
 		if i == 0 || b.id != bindings[i-1].id {
-			isOffline = !l.direct[b.id] && !b.feedsLink() && e.offline(b) // a link's copy differs; see markCopied
+			isOffline = !l.broadcasts.direct[b.id] && !b.feedsLink() && e.offline(b) // a link's copy differs; see markCopied
 		}
 		if isOffline {
 			offline = append(offline, target{binding: b})
@@ -641,11 +596,11 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 	if l.noSpace != nil {
 		return direct, f.refuseOffline(l, offline)
 	}
-	l.broadcastUser = l.publisher.principal.Name
+	l.broadcasts.user = l.publisher.principal.Name
 	if d := f.publish.deferred; d != nil {
-		l.broadcastUser = d.user
+		l.broadcasts.user = d.user
 	}
-	if err := e.broadcasts.admit(l); err != nil {
+	if err := l.broadcasts.admit(); err != nil {
 		return nil, err
 	}
 	if err := l.chargeBroadcasts(f, offline); err != nil {
@@ -664,7 +619,7 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 			return nil, err
 		}
 	}
-	l.offline = append(l.offline, c)
+	l.broadcasts.copies = append(l.broadcasts.copies, c)
 	return direct, c.encode()
 }
 
@@ -672,10 +627,11 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 func (l *queueOpsList) chargeBroadcasts(f *fanout, offline []target) error {
 	for i := range f.base {
 		size, _ := f.base[i].storedBytes()
-		l.offlineBytes += max(int64(len(offline))*int64(max(size, minBroadcastCopyBytes)), maxBroadcastBytes/maxBroadcastsPerOp)
-		l.broadcastBytes += len(f.base[i].rec) + 4*len(offline)
+		l.broadcasts.copyBytes += max(int64(len(offline))*int64(max(size, minBroadcastCopyBytes)), maxBroadcastBytes/maxBroadcastsPerOp)
+		l.broadcasts.storedBytes += len(f.base[i].rec) + 4*len(offline)
 	}
-	if l.byWorker || l.offlineBytes <= maxBroadcastBytes && l.broadcastBytes <= l.limits().fanout {
+	fits := l.broadcasts.copyBytes <= maxBroadcastBytes && l.broadcasts.storedBytes <= l.limits().fanout
+	if fits || l.deferral.byWorker {
 		return nil
 	}
 	counts := make(map[string]int)
@@ -686,10 +642,10 @@ func (l *queueOpsList) chargeBroadcasts(f *fanout, offline []target) error {
 	}
 	for user, n := range counts {
 		if n > minBroadcast {
-			l.deferUser(user, "size of the copies")
+			l.deferral.deferUser(user, "size of the copies")
 		}
 	}
-	if l.restart {
+	if l.deferral.restart {
 		return errRetry
 	}
 	return errTooManyCopies
@@ -729,7 +685,7 @@ func (c *offlineCopies) checkAndAdd(l *queueOpsList, bindings []target) error {
 	}
 	defer q.unref()
 	if mayRefuse(q.config()) || e.broadcasts.hasFailed(q.id) {
-		if err := l.catchUp(q); err != nil {
+		if err := l.broadcasts.catchUp(q); err != nil {
 			return c.fan.failIfSelected(l, bindings, err)
 		}
 	}
@@ -802,7 +758,7 @@ func (c *offlineCopies) write(batch *commit.Batch, user string, by *flow.Produce
 // countResults adds the outcome of all copies to the results of the operation's topic messages.
 func (l *queueOpsList) countResults(results []TopicResult) {
 	countCopies(l.parts, results)
-	for _, c := range l.offline {
+	for _, c := range l.broadcasts.copies {
 		for i := 0; i < len(c.results) && c.first >= 0; i++ {
 			to, r := &results[int(c.first)+i], &c.results[i]
 			to.Matched, to.Full, to.TooLarge = to.Matched+r.Matched, to.Full+r.Full, to.TooLarge+r.TooLarge
@@ -810,17 +766,85 @@ func (l *queueOpsList) countResults(results []TopicResult) {
 	}
 }
 
+// broadcastPlan is the state of an operation that leaves the copies for offline queues to broadcasts.
+type broadcastPlan struct {
+	table   *broadcastTable
+	user    string       // see broadcast.user
+	direct  map[QID]bool // see mixesRoutes
+	atFront bool         // the operation holds broadcastTable.front
+
+	// These fields describe the current attempt.
+	lacksCopies bool             // a queue could not catch up, so even a direct send might overtake a broadcast
+	copies      []*offlineCopies // see addBroadcasts
+	copyBytes   int64            // see maxBroadcastBytes
+	storedBytes int              // estimated size of the broadcasts in the Change
+}
+
+func (p *broadcastPlan) beginAttempt() {
+	*p = broadcastPlan{table: p.table, user: p.user, direct: p.direct, atFront: p.atFront}
+}
+
+// admit returns errBehind if the operation must wait before it adds broadcasts. Success is final only under the
+// sequencer lock.
+func (p *broadcastPlan) admit() error {
+	room := p.table.room(p.user)
+	anotherIsFirst := len(p.table.front) > 0 && !p.atFront
+	if room.full || room.userFull || anotherIsFirst {
+		return errBehind
+	}
+	return nil
+}
+
+// awaitRoom slows a publisher down to the speed of the worker. Publishers that are within their user's share get room in the order
+// of their arrival. The caller must call p.leaveFront.
+func (p *broadcastPlan) awaitRoom(cancel <-chan struct{}) error {
+	t := p.table
+	e := t.engine
+	for !isClosed(cancel) {
+		if e.life.IsDraining() {
+			return ErrStopped
+		}
+		if err := cmp.Or(e.life.CheckServing(), e.producersBlocked()); err != nil {
+			return err
+		}
+		switch r := t.room(p.user); {
+		case r.userFull:
+			p.leaveFront()
+			e.life.Sleep(maintenanceRetry, r.changed)
+		case !p.atFront:
+			select {
+			case t.front <- struct{}{}:
+				p.atFront = true
+			case <-cancel:
+			}
+		case r.full:
+			e.life.Sleep(maintenanceRetry, r.changed)
+		default:
+			return nil
+		}
+	}
+	return context.Canceled
+}
+
+func (p *broadcastPlan) leaveFront() {
+	if p.atFront {
+		<-p.table.front
+		p.atFront = false
+	}
+}
+
 // mixesRoutes reports whether a queue would get some of the operation's messages directly and others from a broadcast,
 // which would reorder them. The next attempt then serves that queue directly.
-func (l *queueOpsList) mixesRoutes() (found bool) {
-	for _, c := range l.offline {
-		for i := range l.parts {
-			id := l.parts[i].q.id
+func (p *broadcastPlan) mixesRoutes(parts []queueOps) (found bool) {
+	for _, c := range p.copies {
+		for i := range parts {
+			id := parts[i].q.id
 			if slices.ContainsFunc(c.broadcasts, func(b *broadcast) bool { return b != nil && b.owes(id) }) {
-				if l.direct == nil {
-					l.direct = make(map[QID]bool)
+				if p.direct == nil {
+					p.direct = make(map[QID]bool)
 				}
-				l.direct[id], found = true, true
+				p.direct[id] = true
+				found = true
 			}
 		}
 	}
@@ -828,32 +852,37 @@ func (l *queueOpsList) mixesRoutes() (found bool) {
 }
 
 // catchUp is like broadcastTable.catchUp, but leaves a deleted queue and a lack of memory to queueOps.usable.
-func (l *queueOpsList) catchUp(q *queue) error {
-	err := l.publisher.engine.broadcasts.catchUp(q)
+func (p *broadcastPlan) catchUp(q *queue) error {
+	err := p.table.catchUp(q)
 	if err == ErrNoQueue || errors.Is(err, ErrQuota) {
-		l.lacksCopies = true
+		p.lacksCopies = true
 		return nil
 	}
 	return err
 }
 
-// checkBroadcasts returns an error if other broadcasts keep l from committing now. The caller has locked the queues and the sequencer.
-func (l *queueOpsList) checkBroadcasts() error {
+// check returns an error if other broadcasts keep the operation from committing now. The caller has locked the queues
+// and the sequencer.
+func (p *broadcastPlan) check(parts []queueOps) error {
 	switch {
-	case l.overtakesBroadcast():
+	case p.table.count.Load() > 0 && slices.ContainsFunc(parts, p.overtakes):
 		return errRetry
-	case l.offline != nil:
-		return l.publisher.engine.broadcasts.admit(l)
+	case p.copies != nil:
+		return p.admit()
 	}
 	return nil
 }
 
-// overtakesBroadcast reports whether a queue has become the target of a broadcast since the operation made its topic
-// copies. Subscribers would then see the two in different orders. The caller has locked the queues and the sequencer.
-func (l *queueOpsList) overtakesBroadcast() bool {
-	t := &l.publisher.engine.broadcasts
-	return t.count.Load() > 0 && slices.ContainsFunc(l.parts, func(p queueOps) bool {
-		return p.q.loaded && slices.ContainsFunc(p.pending, func(d pendingMessage) bool { return d.via != nil || l.lacksCopies }) &&
-			t.owed(p.q.id) != nil
-	})
+// overtakes reports whether a queue has become the target of a broadcast since the operation made its topic copies.
+// Subscribers would then see the two in different orders.
+func (p *broadcastPlan) overtakes(ops queueOps) bool {
+	mustFollow := func(d pendingMessage) bool { return d.via != nil || p.lacksCopies }
+	return ops.q.loaded && slices.ContainsFunc(ops.pending, mustFollow) && p.table.owed(ops.q.id) != nil
+}
+
+// write stores the broadcasts of all topic publishes.
+func (p *broadcastPlan) write(batch *commit.Batch, by *flow.Producer) {
+	for _, c := range p.copies {
+		c.write(batch, p.user, by)
+	}
 }

@@ -192,15 +192,6 @@ func (t *backlogTable) state(name string) (st record.QueueState, err error) {
 	return st, err
 }
 
-// overtakesBacklog reports whether another operation has deferred a user for whom this attempt has made a copy.
-func (l *queueOpsList) overtakesBacklog() bool {
-	t := &l.publisher.engine.backlogs
-	if l.byWorker || l.backlogsStarted == t.started.Load() {
-		return false
-	}
-	return slices.ContainsFunc(l.parts, func(p queueOps) bool { return len(p.pending) > 0 && t.defers(p.pending[0].via) })
-}
-
 // pause makes publishers that would join b wait until the channel is closed.
 func (t *backlogTable) pause(b *backlog, until <-chan struct{}) {
 	t.mu.Lock()
@@ -227,36 +218,71 @@ func (t *backlogTable) removeIfEmpty(b *backlog) bool {
 // deferrable reports whether b belongs to a client. The operator's bindings are never deferred.
 func (b *binding) deferrable() bool { return !b.operator && (b.users != nil || b.session != nil) }
 
-// deferUser defers a user's subscriptions. The operation must then start again, because it may have made some of their
-// copies already. The reason is for the log.
-func (l *queueOpsList) deferUser(user, reason string) {
-	if l.costly[user] {
-		return
-	}
-	if l.costly == nil {
-		l.costly = make(map[string]bool)
-	}
-	e := l.publisher.engine
-	l.costly[user], l.restart = true, true
-	if e.backlogs.deferWarning.Allow() {
-		e.life.Log.Warn("delaying copies for costly subscriptions", "user", user, "reason", reason)
+// deferral is the state of an operation that leaves some users' copies to their workers.
+type deferral struct {
+	table    *backlogTable
+	byWorker bool                // a backlogWorker runs the operation, and limits its size and work
+	costly   map[string]bool     // users whom the operation has deferred
+	joined   map[string]*backlog // by user
+
+	// These fields describe the current attempt.
+	restart bool   // see deferUser
+	bytes   int    // the part of opsAttempt.bytes that is in the bodies of backlog entries
+	started uint64 // backlogTable.started at the beginning of the attempt
+}
+
+func (d *deferral) beginAttempt() {
+	d.restart = false
+	d.bytes = 0
+	d.started = d.table.started.Load()
+}
+
+func (d *deferral) end() {
+	for _, b := range d.joined {
+		d.table.leave(b)
 	}
 }
 
-// joinBacklog reports whether the operation defers a user's subscriptions.
-func (l *queueOpsList) joinBacklog(user string) bool {
-	if l.backlogs[user] != nil {
+// deferUser defers a user's subscriptions. The operation must then start again, because it may have made some of their
+// copies already. The reason is for the log.
+func (d *deferral) deferUser(user, reason string) {
+	if d.costly[user] {
+		return
+	}
+	if d.costly == nil {
+		d.costly = make(map[string]bool)
+	}
+	d.costly[user] = true
+	d.restart = true
+	if d.table.deferWarning.Allow() {
+		d.table.client.engine.life.Log.Warn("delaying copies for costly subscriptions", "user", user, "reason", reason)
+	}
+}
+
+// join reports whether the operation defers a user's subscriptions.
+func (d *deferral) join(user string) bool {
+	if d.joined[user] != nil {
 		return true
 	}
-	b := l.publisher.engine.backlogs.join(userQueueName(backlogQueue, user), l.costly[user])
+	b := d.table.join(userQueueName(backlogQueue, user), d.costly[user])
 	if b == nil {
 		return false
 	}
-	if l.backlogs == nil {
-		l.backlogs = make(map[string]*backlog)
+	if d.joined == nil {
+		d.joined = make(map[string]*backlog)
 	}
-	l.backlogs[user] = b
+	d.joined[user] = b
 	return true
+}
+
+// overtakes reports whether another operation has deferred a user for whom this attempt has made a copy.
+func (d *deferral) overtakes(parts []queueOps) bool {
+	if d.byWorker || d.started == d.table.started.Load() {
+		return false
+	}
+	return slices.ContainsFunc(parts, func(p queueOps) bool {
+		return len(p.pending) > 0 && d.table.defers(p.pending[0].via)
+	})
 }
 
 // deferLargest shrinks an operation that has too many copies, by deferring the users whose copies take the most space. It
@@ -291,7 +317,7 @@ func (l *queueOpsList) deferLargest(parts []queueOps) error {
 	}
 	for user, n := range savings {
 		if n > largest/2 {
-			l.deferUser(user, "size of the copies")
+			l.deferral.deferUser(user, "size of the copies")
 		}
 	}
 	return errRetry
@@ -301,7 +327,7 @@ func (l *queueOpsList) deferLargest(parts []queueOps) error {
 // of the bindings may make the publish fail.
 func (l *queueOpsList) splitDeferred(bindings []*binding, p *TopicPublish) (_ []*binding, deferred map[string]bool) {
 	e := l.publisher.engine
-	if e.backlogs.count.Load() == 0 && l.costly == nil {
+	if e.backlogs.count.Load() == 0 && l.deferral.costly == nil {
 		return bindings, nil
 	}
 	scarce := e.space.Check(budget.Payer{}, math.MaxInt64) != nil // otherwise no backlog can be full, so skip the lookups
@@ -312,12 +338,12 @@ func (l *queueOpsList) splitDeferred(bindings []*binding, p *TopicPublish) (_ []
 		}
 		if b.session != nil && strings.HasPrefix(p.Topic, replyTopicPrefix) {
 			// A temporary topic needs no permission, so it must store nothing. Its subscriptions are never durable.
-			for i := 0; i < len(p.Messages) && l.costly[b.payer]; i++ {
+			for i := 0; i < len(p.Messages) && l.deferral.costly[b.payer]; i++ {
 				l.miss(discard.Overflow, b.Queue)
 			}
-			return l.costly[b.payer]
+			return l.deferral.costly[b.payer]
 		}
-		if !l.joinBacklog(b.payer) {
+		if !l.deferral.join(b.payer) {
 			current[b.payer] = true
 			return false
 		}
@@ -339,7 +365,7 @@ func (e *Engine) operatorRejects(b *binding) bool {
 func (f *fanout) addBacklogEntries(l *queueOpsList, parts []queueOps, deferred map[string]bool) ([]queueOps, error) {
 	bodies := make([]*commit.SharedBody, len(f.msgs))
 	for user, mayBlock := range deferred {
-		q, _, err := l.internalQueue(l.backlogs[user].queue, settings.QueueConfig{InOrder: true})
+		q, _, err := l.internalQueue(l.deferral.joined[user].queue, settings.QueueConfig{InOrder: true})
 		if err != nil {
 			return nil, err
 		}
@@ -351,7 +377,7 @@ func (f *fanout) addBacklogEntries(l *queueOpsList, parts []queueOps, deferred m
 			base := &f.base[i]
 			if bodies[i] == nil {
 				bodies[i] = commit.NewDetachedBody(base.rec, Seq(0).AppendPadded(nil))
-				l.deferredBytes += bodies[i].Len()
+				l.deferral.bytes += bodies[i].Len()
 			}
 			m := Message{Attributes: []Attribute{encodeDeferred(user, f.publish, &f.msgs[i])}}
 			if f.engine.reservedTopic(f.publish.Topic) {

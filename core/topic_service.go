@@ -186,7 +186,7 @@ func (c *Client) AuthorizeSubscription(s Subscription) error {
 	if err == nil && s.DeadLetterQueue != "" {
 		err = cmp.Or(c.checkDestination(settings.Destination{Queue: s.DeadLetterQueue}), c.checkUnvalidated(s.DeadLetterQueue, Target{Topic: s.Topic}))
 	}
-	l := queueOpsList{publisher: c}
+	l := newOpsList(c)
 	defer l.end()
 	for _, name := range []string{s.Queue, s.DeadLetterQueue} {
 		if err == nil {
@@ -386,7 +386,7 @@ func (b *binding) describesTopic() bool { return b.subscribed != nil && b.subscr
 // applyTopic checks the topic's size limit. For a FIFO topic, it adds the entries that deduplicate and number the
 // messages.
 func (c *subscriberCopies) applyTopic(t *Subscribed) error {
-	accepted := c.list.publisher == c.engine.broker || c.list.byWorker // a delayed message was checked when it was sent
+	accepted := c.list.publisher == c.engine.broker || c.list.deferral.byWorker // a delayed message was checked when it was sent
 	for i := range c.msgs {
 		if size := c.base[i].size; t.MaxMessageBytes > 0 && size > int64(t.MaxMessageBytes) && !accepted {
 			return fmt.Errorf("%w: %d bytes exceeds the topic's limit of %d", ErrTooLarge, size, t.MaxMessageBytes)
@@ -473,7 +473,7 @@ func (c *subscriberCopies) destination(b *binding, made *Copy) (copyDestination,
 	valid := checkMessage(made.Message, &settings.QueueConfig{}) == nil
 	fits := valid && q != nil && misplaced == nil && !made.Undeliverable &&
 		(made.Message.Internal || checkSize(int64(made.Message.SizeBytes()+len(made.Insertion.Text)), q.config()) == nil)
-	if fits && c.list.mayFit(b) {
+	if fits && c.list.redirection.mayFit(b) {
 		return copyDestination{q: q, redirectable: s.DeadLetterQueue != ""}, nil
 	}
 	reason := discard.TooLarge
@@ -498,36 +498,50 @@ func (c *subscriberCopies) destination(b *binding, made *Copy) (copyDestination,
 	return copyDestination{}, misplaced
 }
 
+// redirection is the state of an operation that sends copies for full queues to their subscriptions' dead-letter queues.
+type redirection struct {
+	accepts map[*binding]int // for a Subscription whose queue was found to be full, the number of copies that fit
+
+	// These fields describe the current attempt.
+	offered  map[*binding]int // for the keys of accepts, the number of copies so far
+	possible bool             // some pendingMessage is redirectable
+}
+
+func (r *redirection) beginAttempt() { *r = redirection{accepts: r.accepts} }
+
 // mayFit reports whether a subscription's next copy should go to its queue. It returns false once the subscription has
 // made as many copies as that queue accepted in an earlier attempt.
-func (l *queueOpsList) mayFit(b *binding) bool {
-	limit, full := l.accepts[b]
+func (r *redirection) mayFit(b *binding) bool {
+	limit, full := r.accepts[b]
 	if !full {
 		return true
 	}
-	if l.offered == nil {
-		l.offered = make(map[*binding]int)
+	if r.offered == nil {
+		r.offered = make(map[*binding]int)
 	}
-	l.offered[b]++
-	return l.offered[b] <= limit
+	r.offered[b]++
+	return r.offered[b] <= limit
 }
 
-// redirectRefused reports whether a queue has refused a redirectable copy. If so, the next attempt sends that copy and the
+// noteRefused reports whether a queue has refused a redirectable copy. If so, the next attempt sends that copy and the
 // subscription's later ones to its dead-letter queue. The caller has locked and checked the queues.
-func (l *queueOpsList) redirectRefused() (found bool) {
+func (r *redirection) noteRefused(parts []queueOps) (found bool) {
+	if !r.possible {
+		return false
+	}
 	refused := func(d pendingMessage) bool { return d.redirectable && d.skip == skipFull }
-	for i := range l.parts {
-		p := &l.parts[i]
+	for i := range parts {
+		p := &parts[i]
 		if !slices.ContainsFunc(p.pending, refused) {
 			continue
 		}
-		if l.accepts == nil {
-			l.accepts = make(map[*binding]int)
+		if r.accepts == nil {
+			r.accepts = make(map[*binding]int)
 		}
 		earlier := make(map[*binding]int)
 		for _, d := range p.pending {
-			if limit, full := l.accepts[d.via]; refused(d) && (!full || earlier[d.via] < limit) {
-				l.accepts[d.via], found = earlier[d.via], true
+			if limit, full := r.accepts[d.via]; refused(d) && (!full || earlier[d.via] < limit) {
+				r.accepts[d.via], found = earlier[d.via], true
 			}
 			earlier[d.via]++
 		}
@@ -555,7 +569,9 @@ func (c *subscriberCopies) put(to copyDestination, b *binding, i int, made *Copy
 	if to.deadLetter {
 		d.from = fromDeadLetter
 	} else if to.redirectable {
-		d.from, d.redirectable, c.list.redirectable = fromCopy, true, true
+		d.from = fromCopy
+		d.redirectable = true
+		c.list.redirection.possible = true
 	}
 	if last := len(c.parts) - 1; last >= 0 && c.parts[last].q == to.q {
 		c.parts[last].pending = append(c.parts[last].pending, d)
@@ -565,7 +581,7 @@ func (c *subscriberCopies) put(to copyDestination, b *binding, i int, made *Copy
 	}
 	// Copies differ, so their memory must be limited while they are being made.
 	c.bytes += size
-	if (c.bytes > c.list.maxBytes() || c.list.copies > c.engine.maxCopies) && !c.list.byWorker {
+	if (c.bytes > c.list.maxBytes() || c.list.copies > c.engine.maxCopies) && !c.list.deferral.byWorker {
 		return c.list.deferLargest(slices.Concat(c.list.parts, c.parts))
 	}
 	return c.list.spend(int64(size / encodedBytesPerWork))

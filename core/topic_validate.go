@@ -19,16 +19,13 @@ func (e *Engine) stricter(queue string, source Target) bool {
 // rejection is an [InterceptError].
 //
 // It runs before the publish is acknowledged, even if the copies are made later, so a rejection never discards a message.
-func (c *Client) validateCopies(p TopicPublish, msgs []Message) (err error) {
+func (c *Client) validateCopies(p TopicPublish, msgs []Message) error {
 	if p.Topic == "" || len(c.engine.validators) == 0 || c.engine.shard != HomeShard {
 		return nil
 	}
-	l := queueOpsList{publisher: c}
+	l := newOpsList(c)
 	defer l.end()
-	for err = errRetry; l.retry(&err); {
-		err = l.validateCopies(p, msgs)
-	}
-	return err
+	return l.retry(func() error { return l.validateCopies(p, msgs) })
 }
 
 // validateCopies is one attempt of Client.validateCopies.
