@@ -5,6 +5,7 @@ import (
 	"context"
 	"log/slog"
 	"reflect"
+	"slices"
 	"time"
 
 	"github.com/leasemq/broker/core/clock"
@@ -34,44 +35,78 @@ func newLossEstimatorLocked(q *queue) lossEstimator {
 	return lossEstimator{q.engine, q.journal.QID(), q.journal.State, q.leases.Held(), q.use.consumers > 0}
 }
 
-// stricter reports whether a limit is lowered. Zero means no limit.
-func stricter[T ~int | ~int64](before, after T) bool {
-	return after > 0 && (before == 0 || after < before)
+// partitionConfig returns the settings of rec with the limits of one partition.
+func partitionConfig(rec *record.Queue) *settings.QueueConfig {
+	if rec.Placement == nil {
+		return rec.Config
+	}
+	cfg := *rec.Config
+	cfg.MaxMessages = rec.PartitionLimit(cfg.MaxMessages)
+	cfg.MaxBytes = rec.PartitionLimit(cfg.MaxBytes)
+	return &cfg
+}
+
+// tightenedRules returns the rules by which a change could discard more from a partition, now or later.
+func tightenedRules(before, after *record.Queue) []settings.DiscardRule {
+	old := partitionConfig(before)
+	next := partitionConfig(after)
+	return slices.DeleteFunc(settings.DiscardRules(), func(r settings.DiscardRule) bool {
+		return !r.Tightened(old, next)
+	})
 }
 
 // estimate compares two records to which policies have been applied. The limits mostly take the same messages, the
 // oldest, so the result is the largest loss and not the sum.
 func (x lossEstimator) estimate(before, after *record.Queue) inspect.Loss {
-	e, old, cfg := x.engine, before.Config, after.Config
 	loss := inspect.Loss{Queue: after.Name}
-	add := func(setting string, n int64, err error) {
+	for _, rule := range tightenedRules(before, after) {
+		setting, n, err := x.count(rule, before, after)
 		if err != nil {
 			n = x.state.Messages // assume the worst; the error is reported when the messages are received
 		}
 		if loss.Setting == "" || n > loss.Messages {
-			loss.Setting, loss.Messages = setting, n
+			loss.Setting = setting
+			loss.Messages = n
 		}
 	}
-	if stricter(old.Retention, cfg.Retention) || cfg.Retention > 0 && old.ExpiredToDLQ && !cfg.ExpiredToDLQ {
-		n, err := x.pastRetention(cfg)
-		add("retention", n, err)
-	}
-	limits := settings.QueueConfig{Overflow: cfg.Overflow, MaxMessages: after.PartitionLimit(cfg.MaxMessages), MaxBytes: after.PartitionLimit(cfg.MaxBytes)}
-	if cfg.DropsOldest() && (!old.DropsOldest() ||
-		stricter(before.PartitionLimit(old.MaxMessages), limits.MaxMessages) || stricter(before.PartitionLimit(old.MaxBytes), limits.MaxBytes)) {
-		setting, n := limits.Excess(x.state.Messages, x.inFlight, x.state.Bytes)
-		add(setting, n, nil)
-	}
-	if was, r := old.Redelivery, cfg.Redelivery; r.DeadLetterQueue == "" && r.MaxReceives > 0 && (was.DeadLetterQueue != "" || stricter(was.MaxReceives, r.MaxReceives)) {
-		n, err := record.EstimateReceived(e.store, x.qid, x.state, r.MaxReceives)
-		add("dead_letter.max_receives", n, err)
-	}
-	now := e.clock.Now()
-	if was, rule := e.idle.rule(before), e.idle.rule(after); rule.discard && stricter(was.after, rule.after) && !x.consumed &&
-		clock.Earliest(after.UsedUntil, now)+ceilMS(rule.after) <= now+idleHorizon.Milliseconds() {
-		add("idle_expiry", x.state.Messages, nil)
-	}
 	return loss
+}
+
+// count estimates the messages that a tightened rule discards, and names the setting that causes it. It names none if
+// the loss depends on what consumers do, or on another queue's settings.
+func (x lossEstimator) count(rule settings.DiscardRule, before, after *record.Queue) (string, int64, error) {
+	cfg := partitionConfig(after)
+	switch rule.Key {
+	case settings.DiscardByRetention:
+		if cfg.Retention > 0 {
+			n, err := x.pastRetention(cfg)
+			return rule.Key, n, err
+		}
+	case settings.DiscardByOverflow:
+		limit, n := cfg.Excess(x.state.Messages, x.inFlight, x.state.Bytes)
+		return limit, n, nil
+	case settings.DiscardByMaxReceives:
+		if r := &cfg.Redelivery; r.DeadLetterQueue == "" && r.MaxReceives > 0 {
+			n, err := record.EstimateReceived(x.engine.store, x.qid, x.state, r.MaxReceives)
+			return rule.Key, n, err
+		}
+	case settings.DiscardByIdleExpiry:
+		if x.expiresSoon(before, after) {
+			return rule.Key, x.state.Messages, nil
+		}
+	}
+	return "", 0, nil
+}
+
+// expiresSoon reports whether a change makes idle expiry delete the queue and its messages within idleHorizon.
+func (x lossEstimator) expiresSoon(before, after *record.Queue) bool {
+	old := x.engine.idle.rule(before)
+	next := x.engine.idle.rule(after)
+	if x.consumed || !next.discard || !settings.Lowered(old.after, next.after) {
+		return false
+	}
+	now := x.engine.clock.Now()
+	return clock.Earliest(after.UsedUntil, now)+ceilMS(next.after) <= now+idleHorizon.Milliseconds()
 }
 
 // pastRetention estimates the messages that have exceeded cfg.Retention and would not be dead-lettered.

@@ -1,0 +1,85 @@
+package settings
+
+// A DiscardRule is a way in which a queue's settings discard acknowledged messages. The engine estimates the loss when
+// a change tightens a rule, and applies no rule while a queue's settings may be outdated.
+//
+// Unstable: for use by the broker's own packages.
+type DiscardRule struct {
+	Key    string   // the key of the rule's main setting
+	Fields []string // the fields of QueueConfig that affect what the rule discards
+	// Tightened reports whether the rule could, under the next settings, discard a message that the old ones keep.
+	Tightened func(old, next *QueueConfig) bool
+}
+
+// The values of DiscardRule.Key.
+//
+// Unstable: for use by the broker's own packages.
+const (
+	DiscardByRetention   = "retention"
+	DiscardByOverflow    = "overflow"
+	DiscardByMaxReceives = "dead_letter.max_receives"
+	DiscardByPersistence = "dead_letter.persistent_only"
+	DiscardByIdleExpiry  = "idle_expiry"
+)
+
+// DiscardRules returns all rules. A new setting that can discard messages must be added here. The tests of package core
+// then ask for an example, with which they check the estimate and the hold.
+//
+// Unstable: for use by the broker's own packages.
+func DiscardRules() []DiscardRule {
+	return []DiscardRule{
+		{
+			Key:    DiscardByRetention,
+			Fields: []string{"Retention", "RetentionFrom", "ExpiredToDLQ"},
+			Tightened: func(old, next *QueueConfig) bool {
+				stopsDeadLettering := old.ExpiredToDLQ && !next.ExpiredToDLQ
+				return Lowered(old.Retention, next.Retention) || stopsDeadLettering
+			},
+		},
+		{
+			Key:    DiscardByOverflow,
+			Fields: []string{"Overflow", "MaxMessages", "MaxBytes", "Shards"}, // the partitions share the limits
+			Tightened: func(old, next *QueueConfig) bool {
+				if !next.DropsOldest() {
+					return false
+				}
+				lowered := Lowered(old.MaxMessages, next.MaxMessages) || Lowered(old.MaxBytes, next.MaxBytes)
+				return lowered || !old.DropsOldest()
+			},
+		},
+		{
+			Key:    DiscardByMaxReceives,
+			Fields: []string{"Redelivery.MaxReceives", "Redelivery.DeadLetterQueue"},
+			Tightened: func(old, next *QueueConfig) bool {
+				target := next.Redelivery.DeadLetterQueue
+				if target != old.Redelivery.DeadLetterQueue {
+					return true // another dead-letter queue has its own rules
+				}
+				return target == "" && Lowered(old.Redelivery.MaxReceives, next.Redelivery.MaxReceives)
+			},
+		},
+		{
+			Key:    DiscardByPersistence,
+			Fields: []string{"Redelivery.PersistentOnly"},
+			Tightened: func(old, next *QueueConfig) bool {
+				return next.Redelivery.PersistentOnly && !old.Redelivery.PersistentOnly
+			},
+		},
+		{
+			Key:    DiscardByIdleExpiry,
+			Fields: []string{"IdleExpiry", "OrphanExpiry", "DiscardIdle", "ForDeadLetters", "PausedAt"},
+			// Even an unchanged period counts, because its effect also depends on the queue's placement and last use.
+			Tightened: func(_, next *QueueConfig) bool { return next.IdleExpiry > 0 || next.OrphanExpiry > 0 },
+		},
+	}
+}
+
+// Lowered reports whether the next value of a limit is stricter than the old one. Zero means no limit.
+//
+// Unstable: for use by the broker's own packages.
+func Lowered[T ~int | ~int64](old, next T) bool {
+	if next <= 0 {
+		return false
+	}
+	return old == 0 || next < old
+}
