@@ -8,6 +8,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/fairshare"
 )
 
 // publisherShares keeps one user from filling a queue in which the messages of all publishers wait for another server. It
@@ -77,7 +78,7 @@ func (s *publisherShares) check(rec *record.Queue, user string, n, size int64) e
 	exceeds := func(b *budget.Backlog, more, limit int64) bool {
 		if cfg.Overflow == settings.OverflowDropOldest {
 			// The queue must keep turning over when it is full, so refuse only a user who would push out everyone else.
-			return limit > 0 && s.messages.OfOthers(user) > 0 && b.Of(user)+more > limit-limit/4
+			return limit > 0 && s.messages.OfOthers(user) > 0 && b.Of(user)+more > fairshare.OfTotal(limit)
 		}
 		return b.Exceeds(user, more, limit)
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/fairshare"
 	"github.com/leasemq/broker/internal/loglimit"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -228,7 +229,9 @@ func (t *broadcastTable) room(user string) broadcastRoom {
 		}
 	}
 	return broadcastRoom{
-		full: all >= slot*maxBroadcasts, userFull: own >= slot*maxBroadcasts*3/4, changed: t.finished,
+		full:     all >= slot*maxBroadcasts,
+		userFull: own >= fairshare.OfTotal(slot*maxBroadcasts),
+		changed:  t.finished,
 	}
 }
 

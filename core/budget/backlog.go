@@ -4,6 +4,8 @@ import (
 	"iter"
 	"math"
 	"slices"
+
+	"github.com/leasemq/broker/internal/fairshare"
 )
 
 const (
@@ -155,5 +157,5 @@ func (b *Backlog) Largest() (user string, size int64) {
 // Exceeds reports whether n more would give the user over three quarters of what the others leave of the limit. A limit of
 // 0 means none.
 func (b *Backlog) Exceeds(user string, n, limit int64) bool {
-	return limit > 0 && float64(b.Of(user)+n) > 3*float64(limit-b.total-n)
+	return limit > 0 && b.Of(user)+n > fairshare.OfRemainder(limit-b.total-n)
 }

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/internal/fairshare"
 )
 
 const (
@@ -53,7 +54,7 @@ func (c *Counter) borrows() bool { return c.Pool != nil && c.Pool.lender != nil 
 func (c *Counter) minimum() int64 { return cmp.Or(int64(c.Private), c.Pool.lender.counterMinimum) }
 
 // beyondMinimum returns by how much a payer's usage exceeds the largest share of the minimum. It can be negative.
-func (c *Counter) beyondMinimum(used int) int { return used - int(c.minimum()/4*3) }
+func (c *Counter) beyondMinimum(used int) int { return used - int(fairshare.OfTotal(c.minimum())) }
 
 func (c *Counter) capacityLocked() int {
 	if !c.borrows() {
@@ -128,7 +129,7 @@ func (c *Counter) Room(p Payer) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	used, capacity := c.payers[p].bytes, c.capacityLocked()
-	room := shareOf(int64(capacity-c.total), used)
+	room := fairshare.RoomInRemainder(used, int64(capacity-c.total))
 	if c.borrows() {
 		l := c.Pool.lender
 		borrowed := l.borrowedBy(p)
@@ -137,14 +138,11 @@ func (c *Counter) Room(p Payer) int {
 		// leave an eighth of what it holds.
 		reserve := c.minimum() + c.loan - int64(c.bytes)
 		room = max(room, (8*reserve-int64(max(used, borrowed)))/9)
-		ofAllUses := max(shareOf(l.unlent.Load(), borrowed), -int64(c.beyondMinimum(used)))
-		room = min(room, ofAllUses, shareOf(int64(c.Capacity-c.total), used))
+		ofAllUses := max(fairshare.RoomInRemainder(borrowed, l.unlent.Load()), -int64(c.beyondMinimum(used)))
+		room = min(room, ofAllUses, fairshare.RoomInRemainder(used, int64(c.Capacity-c.total)))
 	}
 	return max(int(room), min(minShare-used, capacity+capacity/4-c.total))
 }
-
-// shareOf returns how much of the free memory a payer may add to its usage, to reach three quarters of their sum.
-func shareOf(free int64, used int) int64 { return (3*free - int64(used)) / 4 }
 
 // Overdrawn reports whether p alone uses more than the whole capacity.
 func (c *Counter) Overdrawn(p Payer) bool {
@@ -184,7 +182,7 @@ func (c *Counter) Add(p Payer, n int) {
 	}
 	u, capacity := c.payers[p], c.capacityLocked()
 	bytes := u.bytes + n
-	counted := min(bytes, max(u.counted, capacity-capacity/4))
+	counted := min(bytes, max(u.counted, fairshare.OfTotal(capacity)))
 	c.chargeLenderLocked(p, u.bytes, bytes)
 	c.bytes += n
 	c.total += counted - u.counted
@@ -205,7 +203,8 @@ func (c *Counter) Allows(e *Entry, p Payer, n int) bool {
 		return true
 	}
 	left := c.Room(p) - more
-	return left >= 0 && (p.Queue != "" || n <= max(minShare, 3*left))
+	withinShare := p.Queue != "" || n <= minShare || int64(n) <= fairshare.OfRemainder(left)
+	return left >= 0 && withinShare
 }
 
 // Grow records that e holds at least n bytes, even if that exceeds the limit.

@@ -5,6 +5,8 @@ import (
 	"sync"
 
 	"golang.org/x/sync/semaphore"
+
+	"github.com/leasemq/broker/internal/fairshare"
 )
 
 // Limit bounds the memory for one purpose, such as uploads. To leave room for other users, each user may take at most
@@ -25,7 +27,11 @@ type userLimit struct {
 
 // NewLimit returns a limit of the given size.
 func NewLimit(bytes int64) *Limit {
-	return &Limit{all: semaphore.NewWeighted(bytes), userBytes: bytes - bytes/4, users: make(map[string]*userLimit)}
+	return &Limit{
+		all:       semaphore.NewWeighted(bytes),
+		userBytes: fairshare.OfTotal(bytes),
+		users:     make(map[string]*userLimit),
+	}
 }
 
 // Share is memory taken from one [Limit]. The zero value holds none. It is not safe for concurrent use.

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/internal/fairshare"
 )
 
 // Space keeps one payer from filling the store. It is safe for concurrent use.
@@ -47,7 +48,7 @@ func (s *Space) Check(p Payer, bytes int64) error {
 	if s.Measure == nil {
 		return nil
 	}
-	if used, free := s.Measure(); used <= free || bytes/3 <= free || bytes <= minShare {
+	if used, free := s.Measure(); used <= free || bytes <= fairshare.OfRemainder(free) || bytes <= minShare {
 		return nil
 	}
 	return fmt.Errorf("%w: the messages of %v have used their share of the disk or of storage.max_size", quota.ErrQuota, p)

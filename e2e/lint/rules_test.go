@@ -47,7 +47,7 @@ type importRule struct {
 	tests   []string // additional imports allowed in test files
 }
 
-// sharedLeaves returns the packages that all code may import. They import nothing from this module.
+// sharedLeaves returns the packages that all code may import. From this module, they import only each other.
 func sharedLeaves() []string {
 	return []string{"internal/bulk", "internal/claims", "internal/connlimit", "internal/cowmap", "internal/errmatch", "internal/fairshare", "internal/loglimit", "internal/metric", "internal/printable", "internal/wait"}
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/sns/internal/filter"
 	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/internal/fairshare"
 )
 
 // Limits of subscriptions.
@@ -286,7 +287,7 @@ func (t *topic) admit(user *access.User) error {
 			own++
 		}
 	}
-	if own >= 3*free {
+	if int64(own) >= fairshare.OfRemainder(free) {
 		return fail(http.StatusForbidden, "SubscriptionLimitExceeded", "The user %.100q has used its share of the topic's %d subscriptions", user.Name, maxSubscriptions)
 	}
 	return nil

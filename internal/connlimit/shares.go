@@ -1,6 +1,10 @@
 package connlimit
 
-import "sync"
+import (
+	"sync"
+
+	"github.com/leasemq/broker/internal/fairshare"
+)
 
 // Shares keeps one user from taking all connections. A user may have three quarters of the connections that the other
 // users leave free. The zero value has no limit. It is safe for concurrent use.
@@ -20,7 +24,7 @@ func (s *Shares) Take(user string) bool {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if own := s.users[user]; own > 0 && own >= 3*(s.Max-s.total) {
+	if own := s.users[user]; own > 0 && int64(own) >= fairshare.OfRemainder(s.Max-s.total) {
 		return false
 	}
 	if s.users == nil {

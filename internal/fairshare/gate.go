@@ -1,4 +1,4 @@
-// Package fairshare keeps one user from taking all places in a bounded queue or list.
+// Package fairshare keeps one user from taking all of a limited resource.
 package fairshare
 
 import (

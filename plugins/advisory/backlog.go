@@ -11,6 +11,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/internal/fairshare"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -71,7 +72,7 @@ func (b *backlog) add(e *event.Event) error {
 	case n.bulk == 0 && n.prompt < maxPrompt && len(b.prompt) < maxPending:
 		b.waiting[who] = counts{n.prompt + 1, 0}
 		b.prompt <- e
-	case n.bulk < 3*(maxPending-len(b.bulk)): // three quarters of the room that the others leave
+	case int64(n.bulk) < fairshare.OfRemainder(maxPending-len(b.bulk)):
 		b.waiting[who] = counts{n.prompt, n.bulk + 1}
 		b.bulk <- e
 	default:
