@@ -69,7 +69,7 @@ func TestFullDiskClearsButDoesNotReplaceARetainedMessage(t *testing.T) {
 	withService(t, func(n *serviceNode) {
 		retains := func(want string) {
 			got := ""
-			n.ok(n.client.Retained(n.t.Context(), serviceTopic, func(_ string, m *core.Stored) bool {
+			n.ok(n.client.Retained().Visit(n.t.Context(), serviceTopic, "", func(_ string, m *core.Stored) bool {
 				got = string(m.Body)
 				return true
 			}))

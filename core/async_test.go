@@ -44,10 +44,10 @@ func TestAsyncOperationsCompleteInCommitOrder(t *testing.T) {
 		return []core.Settlement{{Receipt: d.Receipt, Action: core.SettleDelete}}
 	}
 	n.gate.hold()
-	if err := n.client.SettleAsync("q", del(got[0]), ok("first")); err != nil {
+	if err := n.client.SettleAsync("q", del(got[0]), core.CommitNow, ok("first")); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.client.SettleAsync("q", del(got[0]), ok("first again")); err != nil {
+	if err := n.client.SettleAsync("q", del(got[0]), core.CommitNow, ok("first again")); err != nil {
 		t.Fatal(err)
 	}
 	tx := n.client.Begin()
@@ -68,15 +68,15 @@ func TestAsyncOperationsCompleteInCommitOrder(t *testing.T) {
 			t.Errorf("operations completed out of order: got %q, want %q", what, want)
 		}
 	}
-	if err := n.client.SettleAsync("q", del(got[0]), ok("nothing to do")); err != nil || <-completed != "nothing to do" {
+	if err := n.client.SettleAsync("q", del(got[0]), core.CommitNow, ok("nothing to do")); err != nil || <-completed != "nothing to do" {
 		t.Errorf("deleting an already deleted message did not complete successfully (error %v)", err)
 	}
 	release := del(got[0])
 	release[0].Action = core.SettleRelease
-	if err := n.client.SettleAsync("q", release, report("gone:")); err != nil || <-completed != "gone: "+core.ErrNoMessage.Error() {
+	if err := n.client.SettleAsync("q", release, core.CommitNow, report("gone:")); err != nil || <-completed != "gone: "+core.ErrNoMessage.Error() {
 		t.Errorf("releasing a deleted message did not complete with ErrNoMessage (error %v)", err)
 	}
-	if err := n.client.SettleAsync("none", release, report("no queue")); !errors.Is(err, core.ErrNoQueue) {
+	if err := n.client.SettleAsync("none", release, core.CommitNow, report("no queue")); !errors.Is(err, core.ErrNoQueue) {
 		t.Errorf("SettleAsync on a missing queue returned %v, want ErrNoQueue", err)
 	}
 	if err := n.client.Begin().CommitAsync(func([]core.Published, error) { completed <- "empty" }); err != nil || <-completed != "empty" {

@@ -110,7 +110,7 @@ func messageOps(ctx context.Context) []authorizationCase {
 			return err
 		}},
 		{"settle", "owner reader", func(c *core.Client) error { _, err := c.Settle(ctx, "q", nil, nil); return err }},
-		{"settle async", "owner reader", func(c *core.Client) error { return c.SettleAsync("q", nil, func([]error, error) {}) }},
+		{"settle async", "owner reader", func(c *core.Client) error { return c.SettleAsync("q", nil, core.CommitNow, func([]error, error) {}) }},
 		{"settle in a transaction", "owner reader", func(c *core.Client) error { return c.Begin().Settle("q", core.Settlement{}) }},
 		{"peek", "owner reader", func(c *core.Client) error { _, _, err := c.Peek(ctx, "q", core.PeekPos{}, 1); return err }},
 		{"publish a reply", " manager owner reader writer", func(c *core.Client) error {
@@ -118,10 +118,10 @@ func messageOps(ctx context.Context) []authorizationCase {
 			return err
 		}},
 		{"retained replies", "", func(c *core.Client) error {
-			return c.Retained(ctx, "$temp/#", func(string, *core.Stored) bool { return true })
+			return c.Retained().Visit(ctx, "$temp/#", "", func(string, *core.Stored) bool { return true })
 		}},
 		{"retained", "manager owner reader", func(c *core.Client) error {
-			return c.Retained(ctx, "t/+", func(string, *core.Stored) bool { return true })
+			return c.Retained().Visit(ctx, "t/+", "", func(string, *core.Stored) bool { return true })
 		}},
 	}
 }

@@ -85,7 +85,7 @@ func TestSessionResumesWhileBindingsLoad(t *testing.T) {
 	if got, err = n.client.Bindings(ctx, "s", "", 10); err != nil || len(got) != 2 {
 		t.Errorf("Bindings after the load = %v, %v; want two bindings", got, err)
 	}
-	if err := n.client.ReleaseOwner(owner, nil); err != nil {
+	if err := owner.Release(nil); err != nil {
 		t.Error(err)
 	}
 }

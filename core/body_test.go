@@ -193,7 +193,7 @@ func TestOnlyStoredCopiesShareBodies(t *testing.T) {
 	for range 2 {
 		takeBody(t, n, "memory", body, core.SettleDelete)
 	}
-	if err := n.client.ReleaseOwner(owner, nil); err != nil {
+	if err := owner.Release(nil); err != nil {
 		t.Fatal(err)
 	}
 	if got := segmentCounts(t, n); !slices.Equal(got, []uint64{4}) {
@@ -249,7 +249,7 @@ func TestRetainedMessageOutlivesSharedBody(t *testing.T) {
 		takeBody(t, n, q, body, core.SettleDelete)
 	}
 	shown := 0
-	err := n.client.Retained(t.Context(), "a/b", func(_ string, m *core.Stored) bool {
+	err := n.client.Retained().Visit(t.Context(), "a/b", "", func(_ string, m *core.Stored) bool {
 		shown++
 		if !bytes.Equal(m.Body, body) {
 			t.Errorf("retained body = %.40q, want the published body", m.Body)
@@ -266,7 +266,7 @@ func TestFIFOAndTransactionsShareBodies(t *testing.T) {
 	openFanOut(t, n, "q0", "q1", "q2")
 	defer func() { n.close() }()
 	for _, name := range []string{"a.fifo", "b.fifo"} {
-		if _, _, err := n.client.DeclareBound(t.Context(), name, settings.DefaultQueueConfig(settings.KindFIFO), core.Binding{Filter: "a/#"}); err != nil {
+		if _, _, err := n.client.Declare(t.Context(), name, settings.DefaultQueueConfig(settings.KindFIFO), core.Binding{Filter: "a/#"}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -398,7 +398,7 @@ func TestEmptySegmentIsRemovedOnce(t *testing.T) {
 			}
 			synctest.Wait()
 			late.hold()
-			err = n.client.SettleAsync("q3", []core.Settlement{{Receipt: got[0].Receipt}}, func([]error, error) {})
+			err = n.client.SettleAsync("q3", []core.Settlement{{Receipt: got[0].Receipt}}, core.CommitNow, func([]error, error) {})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -474,7 +474,7 @@ func TestWaitingMessagesKeepOnlyTheirOwnBodies(t *testing.T) {
 				}
 				openFanOut(t, n, "q0", "q1", "q2", "q3")
 				defer func() { n.close() }()
-				waiting, _, err := n.client.DeclareBound(t.Context(), "waiting", settings.QueueConfig{}, core.Binding{Filter: "a/0"})
+				waiting, _, err := n.client.Declare(t.Context(), "waiting", settings.QueueConfig{}, core.Binding{Filter: "a/0"})
 				if err != nil {
 					t.Fatal(err)
 				}

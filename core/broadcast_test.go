@@ -65,7 +65,7 @@ func TestLargeMessagesReachManyQueues(t *testing.T) {
 	if _, err := tx.Commit(ctx); err != nil {
 		t.Errorf("commit of a transactional publish failed: %v", err)
 	}
-	if err := n.client.ReleaseOwner(owner, nil); err != nil {
+	if err := owner.Release(nil); err != nil {
 		t.Error(err)
 	}
 	if used := pool.Stats().Used; max(used, -used) > 4<<10 {

@@ -50,7 +50,13 @@ type Principal struct {
 // Client performs operations on behalf of one authenticated or anonymous user, its Principal. It is safe for concurrent
 // use.
 //
-// Frontends reach the engine only through a Client, so they cannot skip authorization, limits or interceptors.
+// Frontends reach the engine only through a Client, so they cannot skip authorization, limits or interceptors. A small
+// frontend needs only Publish, Receive and Settle; see the package's example. For more, start with these methods:
+//   - Queues: Declare, Queue, Queues, Configure, Stats, Peek, Purge and Delete.
+//   - Topics: Bind, Unbind, PublishTopic and Retained.
+//   - Pipelining: PublishAsync, PublishTopicAsync and SettleAsync, which do not wait for the commit.
+//   - Sessions: NewOwner for leases that end with a connection, Attach for subscribers, and Claims for client IDs.
+//   - Transactions and the frontend's own stored state: Begin, Record and Records.
 type Client struct {
 	// Chain is optional. A frontend sets it before using the client if a refused publish ends the client's connection.
 	//
@@ -71,69 +77,38 @@ type Client struct {
 	// Unstable: for use by the broker's own packages.
 	Activity *activity.Source
 
-	engine     *Engine
-	principal  Principal
-	imported   *Authors      // see Engine.Importer
-	assumed    *AccessChange // see Engine.actAfter
-	cached     atomic.Pointer[cachedRights]
-	limit      atomic.Pointer[access.Rights] // see Principal.LimitPermissions
-	connection atomic.Uint64                 // see SetConnection
-	described  atomic.Pointer[flow.Producer] // result of producer; nil until first needed
-	label      atomic.Pointer[string]        // see SetLabel
+	engine    *Engine
+	principal Principal
+	imported  *Authors      // see Engine.Importer
+	assumed   *AccessChange // see Engine.actAfter
+	cached    atomic.Pointer[cachedRights]
+	limit     atomic.Pointer[access.Rights] // see Principal.LimitPermissions
+	described atomic.Pointer[flow.Producer] // result of producer; nil until first needed
 
-	local       atomic.Pointer[Client] // result of Local; nil until first needed
-	caller      atomic.Pointer[Client] // the client that Call last passed to a service
-	onInterrupt func(error)
-	interrupted atomic.Bool
-	isLocal     bool // the client is a result of Local
+	local   atomic.Pointer[Client] // result of Local; nil until first needed
+	caller  atomic.Pointer[Client] // the client that Call last passed to a service
+	isLocal bool                   // the client is a result of Local
+
+	connection       Connection
+	sharedConnection *Connection // replaces connection in a result of Local
 }
 
 // Principal returns the identity that the client acts for.
 func (c *Client) Principal() Principal { return c.principal }
 
-// SetConnection records the ID under which operators see the client's connection. Call it before the first receive.
-//
-// Unstable: for use by the broker's own packages.
-func (c *Client) SetConnection(id uint64) {
-	c.connection.Store(id)
-	if local := c.local.Load(); local != nil {
-		local.connection.Store(id)
-	}
-}
-
-// Connection returns the ID that was given to SetConnection, or 0.
-//
-// Unstable: for use by the broker's own packages.
-func (c *Client) Connection() uint64 { return c.connection.Load() }
-
-// SetLabel records the client ID that operators see, for a protocol that has no Principal.ClientID. It grants no
-// permission. Call it before the first publish or receive.
-//
-// Unstable: for use by the broker's own packages.
-func (c *Client) SetLabel(clientID string) {
-	c.label.Store(&clientID)
-	if local := c.local.Load(); local != nil {
-		local.label.Store(&clientID)
-	}
-}
-
-// Label returns the value that was given to SetLabel, or "".
-//
-// Unstable: for use by the broker's own packages.
-func (c *Client) Label() string {
-	if label := c.label.Load(); label != nil {
-		return *label
-	}
-	return ""
-}
-
 // producer returns the description that the client's leases and traffic counts share. They can outlast the client, so the
 // description does not refer to it.
 func (c *Client) producer() *flow.Producer {
+	conn := c.Connection()
 	described := c.described.Load()
-	if described == nil || described.Client.Connection != c.Connection() {
+	if described == nil || described.Client.Connection != conn.ID() {
 		p := &c.principal
-		who := inspect.Client{Connection: c.Connection(), Protocol: p.Protocol, User: p.Name, ClientID: inspect.ShortID(cmp.Or(c.Label(), p.ClientID))}
+		who := inspect.Client{
+			Connection: conn.ID(),
+			Protocol:   p.Protocol,
+			User:       p.Name,
+			ClientID:   inspect.ShortID(cmp.Or(conn.Label(), p.ClientID)),
+		}
 		if p.Remote != nil {
 			who.Remote = p.Remote.String()
 		}

@@ -9,8 +9,8 @@ import (
 // ReportDeliveries shows the messages that a frontend has sent to its client in the traces that follow that client.
 //
 // Unstable: for use by the broker's own packages.
-func (c *Client) ReportDeliveries(queue string, sent []Delivery) {
-	if !c.Activity.Traced() {
+func ReportDeliveries(to *activity.Source, queue string, sent []Delivery) {
+	if !to.Traced() {
 		return
 	}
 	for i := range sent {
@@ -21,7 +21,7 @@ func (c *Client) ReportDeliveries(queue string, sent []Delivery) {
 		if d.Redelivered {
 			e.Detail = "redelivered"
 		}
-		c.Activity.Report(e)
+		to.Report(e)
 	}
 }
 

@@ -57,7 +57,7 @@ func (c *Client) checkGuard(v access.Verb, name string) error {
 		return nil
 	}
 	for _, filter := range guard.Topics {
-		if err := c.CheckTopic(access.Read, filter); err != nil {
+		if err := c.checkTopic(access.Read, filter); err != nil {
 			return err
 		}
 	}
@@ -161,7 +161,7 @@ func (p Principal) LimitPermissions() {
 // unrestricted client.
 //
 // Unstable: for use by the broker's own packages.
-func (c *Client) PermissionsKey() string {
+func (e *Engine) PermissionsKey(c *Client) string {
 	r := c.enabledRights()
 	if limit := c.currentLimit(); limit != nil {
 		r = limit
@@ -173,11 +173,11 @@ func (c *Client) PermissionsKey() string {
 }
 
 // WithPermissions returns a client for a request that the calling shard could not authorize. The key is the result of
-// [Client.PermissionsKey] on that shard, and the returned client never has more permissions on queues and topics.
+// [Engine.PermissionsKey] on that shard, and the returned client never has more permissions on queues and topics.
 // The error wraps ErrShardUnavailable while only one of the shards has applied a change to them.
 //
 // Unstable: for use by the broker's own packages.
-func (c *Client) WithPermissions(key string) (*Client, error) {
+func (e *Engine) WithPermissions(c *Client, key string) (*Client, error) {
 	r := c.enabledRights()
 	if key == "" || r == nil {
 		return c, nil
@@ -185,7 +185,7 @@ func (c *Client) WithPermissions(key string) (*Client, error) {
 	if c.keyOf(r) != key {
 		return nil, fmt.Errorf("%w: a change to the user's permissions has not reached all shards yet; try again", ErrShardUnavailable)
 	}
-	limited := &Client{Done: c.Done, engine: c.engine, principal: c.principal, isLocal: c.isLocal}
+	limited := &Client{Done: c.Done, engine: e, principal: c.principal, isLocal: c.isLocal}
 	limited.principal.client = limited
 	limited.limit.Store(r)
 	return limited, nil
@@ -218,18 +218,53 @@ func (c *Client) allows(r *access.Rights, test func(*access.Rights) bool) bool {
 	return (r == nil || test(r)) && (limit == nil || test(limit))
 }
 
-// AuthorizeQueue returns ErrForbidden unless the client has every permission in v on the queue. If v is 0,
-// any one permission is enough. A denial is recorded in the audit log.
-func (c *Client) AuthorizeQueue(v access.Verb, name string) error {
-	return c.auditDenial(c.CheckQueue(v, name))
+// A Permission is something that a client may be allowed to do. The methods of [Client] check their own permissions,
+// so a frontend needs one only to refuse a request early, or to protect state of its own.
+type Permission struct {
+	kind permissionKind
+	verb access.Verb
+	name string
 }
 
-// CheckQueue returns ErrForbidden unless the client has every permission in v on the queue. Unlike AuthorizeQueue, it
-// does not record a denial in the audit log. Use it where a denial does not fail the client's request.
-//
-// To read the consumer queue of a virtual topic, the client must also be allowed to subscribe to that topic. A
-// [QueueGuard] applies too.
-func (c *Client) CheckQueue(v access.Verb, name string) error {
+type permissionKind uint8
+
+const (
+	queuePermission permissionKind = iota + 1
+	topicPermission
+	subscribePermission
+)
+
+// OnQueue requires every verb in v on the queue, or any one verb if v is 0. To read the consumer queue of a virtual
+// topic, the client must also be allowed to subscribe to that topic. A [QueueGuard] applies too.
+func OnQueue(v access.Verb, name string) Permission { return Permission{queuePermission, v, name} }
+
+// OnTopic requires every verb in v on every topic that the filter matches. Nobody may write to the topics that a plugin
+// has reserved, whatever the ACL says.
+func OnTopic(v access.Verb, filter string) Permission { return Permission{topicPermission, v, filter} }
+
+// ToSubscribe requires that the client may read at least one topic that the filter matches. The client receives
+// neither live nor retained messages from the others.
+func ToSubscribe(filter string) Permission {
+	return Permission{kind: subscribePermission, name: filter}
+}
+
+// Authorize returns ErrForbidden unless the client has the permission, and records a denial in the audit log.
+func (c *Client) Authorize(p Permission) error { return c.auditDenial(c.Check(p)) }
+
+// Check is like Authorize without the audit log. Use it where a denial does not fail the client's request.
+func (c *Client) Check(p Permission) error {
+	switch p.kind {
+	case queuePermission:
+		return c.checkQueue(p.verb, p.name)
+	case topicPermission:
+		return c.checkTopic(p.verb, p.name)
+	case subscribePermission:
+		return c.checkSubscribe(p.name)
+	}
+	return ErrForbidden
+}
+
+func (c *Client) checkQueue(v access.Verb, name string) error {
 	if err := c.checkGuard(v, name); err != nil {
 		return err
 	}
@@ -253,25 +288,16 @@ func (c *Client) CheckQueue(v access.Verb, name string) error {
 // if this broker has links or admits bridges, it is not enough that the client may read some of the filter's topics.
 func (c *Client) checkVirtualTopic(r *access.Rights, filter string) error {
 	if (c.engine.mesh != nil || c.acl().HasBridges()) && !r.Bridge() {
-		return c.CheckTopic(access.Read, filter)
+		return c.checkTopic(access.Read, filter)
 	}
 	return c.checkSubscribe(filter)
 }
 
-// AuthorizeTopic returns ErrForbidden unless c has every permission in v on every topic that the filter matches. A
-// denial is recorded in the audit log. Topics that a plugin has reserved are a special case: the Write permission on
-// them is always denied, whatever the ACL says.
-func (c *Client) AuthorizeTopic(v access.Verb, filter string) error {
-	return c.auditDenial(c.CheckTopic(v, filter))
+func (c *Client) checkTopic(v access.Verb, filter string) error {
+	return c.checkTopicWith(c.rights(), v, filter)
 }
 
-// CheckTopic returns ErrForbidden unless the client has every permission in v on every topic that the filter matches.
-// Unlike AuthorizeTopic, it does not record a denial in the audit log.
-func (c *Client) CheckTopic(v access.Verb, filter string) error {
-	return c.checkTopic(c.rights(), v, filter)
-}
-
-func (c *Client) checkTopic(r *access.Rights, v access.Verb, filter string) error {
+func (c *Client) checkTopicWith(r *access.Rights, v access.Verb, filter string) error {
 	if !c.allows(r, func(r *access.Rights) bool { return r.Topic(v, filter) }) || v&access.Write != 0 && c.engine.reservedTopic(filter) {
 		return &denial{user: c.principal.Name, kind: "topic", verb: v, resource: filter}
 	}
@@ -288,7 +314,7 @@ func (c *Client) check(v access.Verb, name string) error {
 	if c.ReservedQueue(name) {
 		return c.checkOwner(v, name)
 	}
-	return c.CheckQueue(v, name)
+	return c.checkQueue(v, name)
 }
 
 // checkOwner returns ErrForbidden if name is reserved and the client may not use it in the way that v says. Any Broker
@@ -352,7 +378,7 @@ func (c *Client) checkDestination(to settings.Destination) error {
 	case to.Filter == settings.AnyTopic: // see forwarder.authorizeChosenTopic
 		return nil
 	case to.Filter != "":
-		return c.CheckTopic(access.Write, to.Filter)
+		return c.checkTopic(access.Write, to.Filter)
 	case !c.principal.Broker && c.ReservedQueue(to.Queue):
 		return &denial{kind: "queue", verb: access.Write, resource: to.Queue, reserved: true}
 	}
@@ -380,7 +406,7 @@ func (c *Client) checkForward(name string, to settings.Destination) error {
 	if c.ReservedQueue(name) {
 		return c.checkDestination(to) // the queue's frontend decides who may read it
 	}
-	return cmp.Or(c.CheckQueue(access.Read, name), c.checkDestination(to))
+	return cmp.Or(c.checkQueue(access.Read, name), c.checkDestination(to))
 }
 
 // granted reports whether a queue may pass messages to a destination now. That is false if a client chose the
@@ -413,7 +439,7 @@ func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *setting
 	// So does raising a limit that the operator has set in a policy.
 	if err == nil && cfg.Charge == settings.ChargeSubscription &&
 		(cfg.Overflow == settings.OverflowReject || cfg.Kind == settings.KindFIFO || c.engine.resolver.raisesLimits(name, cfg, bindings)) {
-		err = c.CheckQueue(access.Manage, name)
+		err = c.checkQueue(access.Manage, name)
 	}
 	for i := range bindings {
 		if err == nil {
@@ -442,13 +468,6 @@ func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *setting
 // AccessChanged returns a channel that is closed at the next call of [Engine.Reauthorize].
 func (c *Client) AccessChanged() <-chan struct{} { return c.engine.aclVersion.Load().ended }
 
-// AuthorizeSubscribe allows a subscription if c may read at least one topic that the filter matches. Otherwise it
-// returns ErrForbidden. If the filter also matches forbidden topics, the client receives neither live nor retained
-// messages from those topics.
-func (c *Client) AuthorizeSubscribe(filter string) error {
-	return c.auditDenial(c.checkSubscribe(filter))
-}
-
 func (c *Client) checkSubscribe(filter string) error {
 	readsSome := func(r *access.Rights) bool {
 		return r.Topic(access.Read, filter) || r.Within(access.Read, filter) != nil
@@ -456,12 +475,15 @@ func (c *Client) checkSubscribe(filter string) error {
 	if c.allows(c.rights(), readsSome) {
 		return nil
 	}
-	return c.CheckTopic(access.Read, filter)
+	return c.checkTopic(access.Read, filter)
 }
 
-// MayRead reports whether the ACL lets c read the target's queue, or else every topic that its filter matches.
-func (c *Client) MayRead(t Target) bool {
-	return t.Queue == "" && c.mayRead(t.Topic) || t.Queue != "" && c.CheckQueue(access.Read, t.Queue) == nil
+// ReadableBy reports whether the ACL lets c read the target's queue, or else every topic that its filter matches.
+func (t Target) ReadableBy(c *Client) bool {
+	if t.Queue == "" {
+		return c.mayRead(t.Topic)
+	}
+	return c.checkQueue(access.Read, t.Queue) == nil
 }
 
 // mayRead reports whether c may read a topic. A message without a topic is not subject to topic rules.
@@ -481,8 +503,8 @@ func (c *Client) AdmitDelivery(d *Delivery) bool {
 	}
 	c.engine.refused[refusedDenied].Add(1)
 	c.engine.discards.Add(discard.Denied, string(d.Topic), 1)
-	// The client may not read the topic. Call AuthorizeTopic anyway, because it records the denial in the audit log.
-	return c.AuthorizeTopic(access.Read, string(d.Topic)) == nil
+	// The client may not read the topic. Call Authorize anyway, because it records the denial in the audit log.
+	return c.Authorize(OnTopic(access.Read, string(d.Topic))) == nil
 }
 
 // ReadableSelector returns a selector that matches only messages whose topics c may read. It returns nil if c may read
@@ -521,7 +543,7 @@ func (c *Client) authorizePublish(p *TopicPublish) error {
 			return nil
 		}
 	}
-	return c.AuthorizeTopic(access.Write, p.Topic)
+	return c.Authorize(OnTopic(access.Write, p.Topic))
 }
 
 func (c *Client) isLiveReplyTopic(topic string) bool {

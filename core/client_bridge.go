@@ -25,20 +25,14 @@ func (c *Client) IsBridge() bool {
 	return c.principal.Broker || c.principal.Name == "" && (c.engine.authenticates == nil || !c.engine.authenticates())
 }
 
-// BridgeTrust returns the response to a client that has announced itself as a bridge. It is never message.Foreign.
-func (c *Client) BridgeTrust() message.Trust {
-	if c.IsBridge() {
-		return message.Trusted
-	}
-	return message.Untrusted
-}
-
-// Unpack decodes a message in the carried form, which the client is about to publish. The result points into data. If the
+// UnpackCarried decodes a message in the carried form, which c is about to publish. The result points into data. If the
 // message is for a topic, the caller must call [message.Message.Readdress]. Frontends use transcode.Unpack, which also checks
 // the parts that are specific to a protocol.
 //
 // The publish is authorized, intercepted and limited like any other. Errors wrap ErrNotBridge or ErrInvalidArgument.
-func (c *Client) Unpack(data []byte) (message.Carried, error) {
+//
+// Unstable: for use by the broker's own packages.
+func UnpackCarried(c *Client, data []byte) (message.Carried, error) {
 	if !c.IsBridge() {
 		c.Audit(audit.Denied, "bridge", "")
 		return message.Carried{}, fmt.Errorf("%w: %w", ErrForbidden, ErrNotBridge)
@@ -59,5 +53,5 @@ func (c *Client) Unpack(data []byte) (message.Carried, error) {
 // mayReturnTo reports whether the client may name a queue as the source of a dead letter. A redrive moves the message there.
 func (c *Client) mayReturnTo(source string) bool {
 	internal := c.ReservedQueue(source) || c.Guard(source).Reserved
-	return settings.ValidQueueName(source) && !internal && c.CheckQueue(access.Write, source) == nil
+	return settings.ValidQueueName(source) && !internal && c.checkQueue(access.Write, source) == nil
 }

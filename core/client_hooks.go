@@ -263,11 +263,11 @@ func (c *Client) checkReroute(to Target) error {
 	case c.ReservedQueue(to.Queue):
 		return fmt.Errorf("queue %q is reserved", to.Queue)
 	case to.Queue != "":
-		return c.AuthorizeQueue(access.Write, to.Queue)
+		return c.Authorize(OnQueue(access.Write, to.Queue))
 	case match.CheckTopic(to.Topic) != nil:
 		return ErrInvalidTopic
 	}
-	return c.AuthorizeTopic(access.Write, to.Topic)
+	return c.Authorize(OnTopic(access.Write, to.Topic))
 }
 
 // checkEdit returns an error if the interceptors made a message invalid for its destination. The queue name is empty if

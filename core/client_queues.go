@@ -2,6 +2,7 @@ package core
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,25 +15,23 @@ import (
 // Declare creates a queue if it does not exist and reports whether it was created. An existing queue is
 // returned unchanged, even if cfg differs. Creation fails with ErrDeadLetterQueue if the configured
 // dead-letter queue does not allow this queue as a source.
-func (c *Client) Declare(ctx context.Context, name string, cfg settings.QueueConfig) (Queue, bool, error) {
-	return c.DeclareBound(ctx, name, cfg)
-}
-
-// DeclareBound is like Declare, but a new queue gets the given bindings in the same commit. The bindings' Queue fields
-// are ignored.
-func (c *Client) DeclareBound(ctx context.Context, name string, cfg settings.QueueConfig, bindings ...Binding) (Queue, bool, error) {
-	queue, created, err := c.declareBound(ctx, name, cfg, bindings)
+//
+// A new queue gets the given bindings in the same commit. Their Queue fields are ignored.
+func (c *Client) Declare(
+	ctx context.Context, name string, cfg settings.QueueConfig, bindings ...Binding,
+) (Queue, bool, error) {
+	queue, created, err := c.declare(ctx, name, cfg, bindings)
 	if created && err == nil {
 		c.spread(ctx, name)
 	}
 	return queue, created, err
 }
 
-func (c *Client) declareBound(ctx context.Context, name string, cfg settings.QueueConfig, bindings []Binding) (Queue, bool, error) {
+func (c *Client) declare(ctx context.Context, name string, cfg settings.QueueConfig, bindings []Binding) (Queue, bool, error) {
 	cfg.FillDefaults()
 	if r := c.router(); r != nil && c.engine.shard == HomeShard {
 		// The router calls back with c.Local(), which is authorized below.
-		return r.DeclareBound(ctx, c, name, cfg, slices.Clone(bindings))
+		return r.Declare(ctx, c, name, cfg, slices.Clone(bindings))
 	}
 	if !settings.ValidQueueName(name) {
 		return Queue{}, false, ErrInvalidName
@@ -48,7 +47,7 @@ func (c *Client) declareBound(ctx context.Context, name string, cfg settings.Que
 		return existing, false, err
 	}
 	if r := c.homeRouter(); r != nil {
-		return r.DeclareBound(ctx, c, name, cfg, slices.Clone(bindings))
+		return r.Declare(ctx, c, name, cfg, slices.Clone(bindings))
 	}
 	if err := c.engine.checkSizeSetting(&cfg); err != nil {
 		return Queue{}, false, err
@@ -176,10 +175,34 @@ func (c *Client) Delete(ctx context.Context, name string) error {
 	return c.engine.delete(ctx, c, name, func(*queue) bool { return true })
 }
 
-// DeleteIfEmpty is like Delete, but returns ErrNotEmpty if the queue has a message in any state, or may still get the
-// copy of an earlier publish to a topic. The check and the deletion are atomic. That is impossible for a memory queue, or
-// if any shard but the home shard is involved, and the error is then ErrInvalidArgument.
-func (c *Client) DeleteIfEmpty(ctx context.Context, name string) error {
+// ErrInUse means that a queue was not deleted because it is in use; see IfUnused.
+var ErrInUse = errors.New("queue is in use")
+
+// A DeleteCondition says when [Client.DeleteIf] deletes a queue.
+type DeleteCondition uint8
+
+const (
+	// IfEmpty fails with ErrNotEmpty if the queue has a message in any state, or may still get the copy of an earlier
+	// publish to a topic. The check and the deletion are atomic. That is impossible for a memory queue, or if any shard
+	// but the home shard is involved, and the error is then ErrInvalidArgument.
+	IfEmpty DeleteCondition = iota
+	// IfUnused fails with ErrInUse if the queue has a subscriber, a long poll or a message in flight. With several
+	// shards, all partitions must respond, and the check is not atomic with the deletion.
+	IfUnused
+)
+
+// DeleteIf is like Delete, but keeps the queue unless the condition holds.
+func (c *Client) DeleteIf(ctx context.Context, name string, condition DeleteCondition) error {
+	switch condition {
+	case IfEmpty:
+		return c.deleteIfEmpty(ctx, name)
+	case IfUnused:
+		return c.deleteIfUnused(ctx, name)
+	}
+	return ErrInvalidArgument
+}
+
+func (c *Client) deleteIfEmpty(ctx context.Context, name string) error {
 	if c.engine.shard != HomeShard {
 		return fmt.Errorf("%w: only shard %d can delete a queue on condition that it is empty", ErrInvalidArgument, HomeShard)
 	}
@@ -191,29 +214,30 @@ func (c *Client) DeleteIfEmpty(ctx context.Context, name string) error {
 		refusal = q.checkEmptyLocked()
 		return refusal == nil
 	})
-	if err == errInUse {
+	if err == ErrInUse {
 		return refusal
 	}
 	return err
 }
 
-// DeleteUnused is like Delete, but returns false and keeps the queue if it has a subscriber, a long poll or a message in
-// flight. With several shards, all partitions must respond, and the check is not atomic with the deletion.
-func (c *Client) DeleteUnused(ctx context.Context, name string) (deleted bool, err error) {
-	var st QueueStats
-	if e := c.engine; c.router() == nil {
-		err = e.delete(ctx, c, name, func(q *queue) bool { return q.use.consumers+q.longPolls.Load() == 0 && q.leases.InFlight == 0 })
-	} else if err = c.authorize(access.Manage, name); err != nil {
-		return false, err
-	} else if st, err = c.Stats(ctx, name); err == nil && int(st.InFlight)+st.Waiters+e.Consumers(name)+e.subscribersElsewhere(name) > 0 {
-		err = errInUse
-	} else if err == nil {
-		err = c.Delete(ctx, name)
+func (c *Client) deleteIfUnused(ctx context.Context, name string) error {
+	e := c.engine
+	if c.router() == nil {
+		return e.delete(ctx, c, name, func(q *queue) bool {
+			return q.use.consumers+q.longPolls.Load() == 0 && q.leases.InFlight == 0
+		})
 	}
-	if err == errInUse {
-		return false, nil
+	if err := c.authorize(access.Manage, name); err != nil {
+		return err
 	}
-	return err == nil, err
+	st, err := c.Stats(ctx, name)
+	if err != nil {
+		return err
+	}
+	if int(st.InFlight)+st.Waiters+e.Consumers(name)+e.subscribersElsewhere(name) > 0 {
+		return ErrInUse
+	}
+	return c.Delete(ctx, name)
 }
 
 // Sources lists the queues that use the named queue as their dead-letter queue. It returns up to max names

@@ -3,11 +3,9 @@ package core
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 
 	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -141,7 +139,7 @@ func (c *Client) topicBatchSize(p *TopicPublish) int {
 // already exists, and the client may read the topics and see the queue. Bind then succeeds and changes nothing.
 func (c *Client) Bind(ctx context.Context, b Binding) error {
 	if err := c.authorizeBind(b.Filter, b.Queue); err != nil {
-		if c.CheckTopic(access.Read, b.Filter) == nil && c.check(0, b.Queue) == nil {
+		if c.checkTopic(access.Read, b.Filter) == nil && c.check(0, b.Queue) == nil {
 			// An unreachable home shard is not a denial, because the binding may exist.
 			if bound, err := c.isBound(ctx, b.Filter, b.Queue); bound || errors.Is(err, ErrShardUnavailable) {
 				return err
@@ -236,51 +234,4 @@ func (c *Client) appendVirtualBindings(bindings []Binding, queue string) []Bindi
 		}
 	}
 	return bindings
-}
-
-// Retained calls visit with the retained message of each topic that matches filter, until visit returns false. The
-// callback runs without locks. Retained sees all earlier publishes and may see concurrent ones. It skips the topics
-// that the client may not read.
-//
-// A client that calls Bind and then Retained cannot miss a retained message that is published at the same time. It gets
-// the message through the binding, from Retained, or both.
-func (c *Client) Retained(ctx context.Context, filter string, visit func(topic string, m *Stored) bool) error {
-	return c.RetainedAfter(ctx, filter, "", visit)
-}
-
-// RetainedAfter visits the retained messages that match the filter, as Retained does, starting after the given topic.
-// Topics are visited in name order.
-func (c *Client) RetainedAfter(ctx context.Context, filter, after string, visit func(topic string, m *Stored) bool) error {
-	if match.CheckFilter(filter) != nil {
-		return ErrInvalidTopic
-	}
-	if err := c.AuthorizeSubscribe(filter); err != nil {
-		return err
-	}
-	if r := c.homeRouter(); r != nil {
-		return r.RetainedAfter(ctx, c, filter, after, func(topic string, m *Stored) bool { return !c.mayRead(topic) || visit(topic, m) })
-	}
-	return c.engine.visitRetained(ctx, c, filter, after, visit)
-}
-
-// IsRetained reports whether a topic's retained message has the given ID. It does not wait for pending commits, but it
-// does see every retained message that has already been delivered to a subscriber.
-func (c *Client) IsRetained(topic string, id MessageID) (bool, error) {
-	if r := c.homeRouter(); r != nil {
-		return r.IsRetained(c, topic, id)
-	}
-	return c.engine.retained.Holds(topic, id)
-}
-
-// WatchRetained makes p conditional. Publishing p fails with ErrSuperseded if an unconditional publish has set or cleared
-// the retained message of p.Topic since this call. A caller can therefore read the retained message and then decide whether
-// to publish. It must call stop afterward.
-//
-// On a shard other than the home shard, WatchRetained returns ErrCrossShard.
-func (c *Client) WatchRetained(p *TopicPublish) (stop func(), _ error) {
-	if c.homeRouter() != nil {
-		return nil, fmt.Errorf("%w: only the home shard can watch retained messages", ErrCrossShard)
-	}
-	p.watch, stop = c.engine.retained.Watch(p.Topic)
-	return stop, nil
 }

@@ -197,7 +197,7 @@ func TestLazyDeletionJoinsNextCommit(t *testing.T) {
 					requireOK(t, err)
 					synctest.Wait()
 					s, began, took := core.Settlement{Receipt: got[0].Receipt, Action: c.action}, time.Now(), make(chan time.Duration, 1)
-					requireOK(t, n.client.SettleLazily(c.queue, []core.Settlement{s}, func(errs []error, err error) {
+					requireOK(t, n.client.SettleAsync(c.queue, []core.Settlement{s}, core.CommitLazily, func(errs []error, err error) {
 						if err = errors.Join(err, errors.Join(errs...)); err != nil {
 							t.Error(err)
 						}
@@ -242,7 +242,7 @@ func TestLazyDeletionIsCommittedAfterAnEmptiedBatch(t *testing.T) {
 		time.Sleep(time.Second)
 		got := expectBodies(t, n.client, "q", "a", "b")
 		acknowledge := func(d core.Delivery) {
-			requireOK(t, n.client.SettleLazily("q", []core.Settlement{{Receipt: d.Receipt}}, func([]error, error) {}))
+			requireOK(t, n.client.SettleAsync("q", []core.Settlement{{Receipt: d.Receipt}}, core.CommitLazily, func([]error, error) {}))
 			time.Sleep(10 * time.Millisecond)
 		}
 		time.Sleep(time.Second)

@@ -396,7 +396,7 @@ func (w *crashDriver) checkLease(r *received, p *sentMessage, d *core.Delivery) 
 // releaseOwner ends a session and begins another.
 func (w *crashDriver) releaseOwner(o *core.Owner, abnormal bool) {
 	w.note("release owner abnormal=%t", abnormal)
-	if err := w.client.ReleaseOwner(o, allFailed(abnormal)); err != nil {
+	if err := o.Release(allFailed(abnormal)); err != nil {
 		w.failf("release owner: %w", err)
 	}
 	for _, p := range w.history.order {

@@ -63,7 +63,7 @@ func TestReleaseOwnerIgnoresEvictedQueue(t *testing.T) {
 		}
 		time.Sleep(10 * time.Minute) // long enough to evict the idle queue
 		publish(t, n, text("a"), text("b"), text("c"))
-		if err := n.client.ReleaseOwner(o, nil); err != nil {
+		if err := o.Release(nil); err != nil {
 			t.Fatal(err)
 		}
 		n.close()

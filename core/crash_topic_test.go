@@ -257,7 +257,7 @@ func (w *crashDriver) checkTopics() {
 	before := w.tap.submitted()
 	listed, err := w.client.Bindings(context.Background(), "", "", 1000)
 	kept := map[string]core.MessageID{}
-	err = errors.Join(err, w.client.Retained(context.Background(), "#", func(topic string, m *core.Stored) bool {
+	err = errors.Join(err, w.client.Retained().Visit(context.Background(), "#", "", func(topic string, m *core.Stored) bool {
 		kept[topic] = m.ID
 		return true
 	}))

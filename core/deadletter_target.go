@@ -57,7 +57,7 @@ func (t deadLetterTarget) resolveFor(c *Client, s *Settlement) *queue {
 		if cfg.Kind == settings.KindFIFO {
 			name += ".fifo"
 		}
-		if name == q.name || c.AuthorizeQueue(access.Write, name) != nil {
+		if name == q.name || c.Authorize(OnQueue(access.Write, name)) != nil {
 			return nil
 		}
 		return t.ensure(name, false)
@@ -76,7 +76,7 @@ func (t deadLetterTarget) resolve() *queue {
 	}
 	name := settings.DeadLetterName(policy.DeadLetterQueue, q.name)
 	// Any client can fill a memory queue, so the operator's policy is not enough to store its messages.
-	if q.memory != nil && q.creator.AuthorizeQueue(access.Write, name) != nil {
+	if q.memory != nil && q.creator.Authorize(OnQueue(access.Write, name)) != nil {
 		return nil
 	}
 	granted := e.granted(q.shared.Load(), settings.Destination{Queue: name})

@@ -37,7 +37,7 @@ func (c *changeTap) Submit(ch *change.Change, done func(change.Pos, error)) {
 	c.Committer.Submit(ch, done)
 }
 
-// DeclareBound must commit a new queue and its bindings atomically, so that a crash cannot leave the queue without
+// Declare must commit a new queue and its bindings atomically, so that a crash cannot leave the queue without
 // them.
 func TestDeclareBound(t *testing.T) {
 	fs := vfs.NewMem()
@@ -63,22 +63,22 @@ func TestDeclareBound(t *testing.T) {
 	c, tap, end := open()
 	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	b := core.Binding{Filter: "a/+", Options: core.BindingOptions{Data: []byte("x")}}
-	if _, created, err := c.DeclareBound(t.Context(), "q", cfg, b); !created || err != nil {
-		t.Fatalf("DeclareBound returned created=%v, error %v; want a new queue", created, err)
+	if _, created, err := c.Declare(t.Context(), "q", cfg, b); !created || err != nil {
+		t.Fatalf("Declare returned created=%v, error %v; want a new queue", created, err)
 	}
 	want := [][]change.EditKind{{change.EditPutQueue, change.EditPutRecord}}
 	if !slices.EqualFunc(tap.seen, want, slices.Equal) {
 		t.Errorf("the committed Changes have the edit kinds %v, want %v: one Change with both the queue and its binding", tap.seen, want)
 	}
 	b.Filter = "b"
-	if _, created, err := c.DeclareBound(t.Context(), "q", cfg, b); created || err != nil {
-		t.Errorf("second DeclareBound returned created=%v, error %v; want the existing queue", created, err)
+	if _, created, err := c.Declare(t.Context(), "q", cfg, b); created || err != nil {
+		t.Errorf("second Declare returned created=%v, error %v; want the existing queue", created, err)
 	}
-	if _, _, err := c.DeclareBound(t.Context(), "r", cfg, core.Binding{Filter: "a/#/b"}); err != core.ErrInvalidTopic {
-		t.Errorf("DeclareBound with an invalid filter returned %v, want ErrInvalidTopic", err)
+	if _, _, err := c.Declare(t.Context(), "r", cfg, core.Binding{Filter: "a/#/b"}); err != core.ErrInvalidTopic {
+		t.Errorf("Declare with an invalid filter returned %v, want ErrInvalidTopic", err)
 	}
 	if _, err := c.Queue(t.Context(), "r"); err != core.ErrNoQueue {
-		t.Errorf("Queue after a failed DeclareBound returned %v, want ErrNoQueue", err)
+		t.Errorf("Queue after a failed Declare returned %v, want ErrNoQueue", err)
 	}
 	for range 2 {
 		got, err := c.Bindings(t.Context(), "q", "", 10)

@@ -18,11 +18,11 @@ func TestDeleteIfEmptyCountsHiddenMessages(t *testing.T) {
 			must(t, err)
 			_, err = n.client.Receive(t.Context(), name, core.ReceiveOptions{Max: 1}, nil)
 			must(t, err)
-			if err := n.client.DeleteIfEmpty(t.Context(), name); !errors.Is(err, core.ErrNotEmpty) {
+			if err := n.client.DeleteIf(t.Context(), name, core.IfEmpty); !errors.Is(err, core.ErrNotEmpty) {
 				t.Fatalf("%s: got %v, want ErrNotEmpty", name, err)
 			}
 			must(t, n.client.Purge(t.Context(), name))
-			must(t, n.client.DeleteIfEmpty(t.Context(), name))
+			must(t, n.client.DeleteIf(t.Context(), name, core.IfEmpty))
 		}
 	})
 }
@@ -33,7 +33,7 @@ func TestDeleteIfEmptyExcludesConcurrentPublish(t *testing.T) {
 			_, _, err := n.client.Declare(t.Context(), "k", settings.DefaultQueueConfig(settings.KindStandard))
 			must(t, err)
 			deleted := make(chan error)
-			go func() { deleted <- n.client.DeleteIfEmpty(t.Context(), "k") }()
+			go func() { deleted <- n.client.DeleteIf(t.Context(), "k", core.IfEmpty) }()
 			_, err = n.client.Publish(t.Context(), "k", []core.Message{{Body: []byte("m")}}, nil)
 			if deleteErr := <-deleted; (err == nil) == (deleteErr == nil) {
 				t.Fatalf("publish: %v; delete: %v; want exactly one to succeed", err, deleteErr)
@@ -51,7 +51,7 @@ func TestDeleteIfEmptyCountsDeferredCopies(t *testing.T) {
 		n.add("ann", costly(tagged("ann", "", ""), time.Minute))
 		n.send("costly")
 		n.holds("ann")
-		n.fails(n.as("").DeleteIfEmpty(n.t.Context(), "ann"), core.ErrNotEmpty)
+		n.fails(n.as("").DeleteIf(n.t.Context(), "ann", core.IfEmpty), core.ErrNotEmpty)
 		time.Sleep(3 * time.Minute)
 		n.holds("ann", "costly")
 	})

@@ -15,7 +15,7 @@ func TestUndeliverableMessagesAreCounted(t *testing.T) {
 	onNode(t, &node{}, func(t *testing.T, n *node) {
 		limited := settings.QueueConfig{Redelivery: settings.Redelivery{DeadLetterQueue: "dlq", MaxReceives: 1, PersistentOnly: true}}
 		for name, cfg := range map[string]settings.QueueConfig{"plain": {}, "limited": limited, "small": {MaxMessageBytes: 1024}} {
-			if _, _, err := n.client.DeclareBound(t.Context(), name, cfg, core.Binding{Filter: "t"}); err != nil {
+			if _, _, err := n.client.Declare(t.Context(), name, cfg, core.Binding{Filter: "t"}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -48,7 +48,7 @@ func (s truncating) Message(ref core.Ref) ([]byte, error) {
 func TestDamagedMessageIsDeadLettered(t *testing.T) {
 	onNode(t, &node{tune: func(o *core.Options) { o.Store = truncating{o.Store} }}, func(t *testing.T, n *node) {
 		cfg := settings.QueueConfig{Redelivery: settings.Redelivery{DeadLetterQueue: "q", MaxReceives: 1}}
-		if _, _, err := n.client.DeclareBound(t.Context(), "source", cfg, core.Binding{Filter: "t"}); err != nil {
+		if _, _, err := n.client.Declare(t.Context(), "source", cfg, core.Binding{Filter: "t"}); err != nil {
 			t.Fatal(err)
 		}
 		publishTo(t, n, core.TopicPublish{Topic: "t", Messages: make([]core.Message, 1)}) // the body is empty, so cutting the last byte corrupts the header

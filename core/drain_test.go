@@ -34,7 +34,7 @@ func TestDrainStopsSessionDeliveries(t *testing.T) {
 		t.Fatal("nothing to receive")
 	}
 	n.engine.Drain()
-	if err := n.client.ReleaseOwner(first, nil); err != nil {
+	if err := first.Release(nil); err != nil {
 		t.Fatal(err)
 	}
 	if receive(n.client.NewOwner()) != 0 {

@@ -67,7 +67,7 @@ func openHookNode(t *testing.T, observers ...event.Observer) *node {
 		if name == "tiny" {
 			cfg.MaxMessageBytes = 1
 		}
-		_, _, err := n.engine.Client(core.Principal{Broker: true, OwnedPrefixes: []string{"own/"}}).DeclareBound(t.Context(), name, cfg, core.Binding{Filter: name})
+		_, _, err := n.engine.Client(core.Principal{Broker: true, OwnedPrefixes: []string{"own/"}}).Declare(t.Context(), name, cfg, core.Binding{Filter: name})
 		requireOK(t, err)
 	}
 	n.client = n.engine.Client(core.Principal{Name: "ann", OwnedPrefixes: []string{"own/"}})
@@ -196,7 +196,7 @@ func TestInterceptorRerouteKeepsAsyncOrderAndRetain(t *testing.T) {
 		}
 	}
 	var retained []string
-	requireOK(t, n.engine.Client(core.Principal{Broker: true}).Retained(t.Context(), "#", func(topic string, m *core.Stored) bool {
+	requireOK(t, n.engine.Client(core.Principal{Broker: true}).Retained().Visit(t.Context(), "#", "", func(topic string, m *core.Stored) bool {
 		retained = append(retained, topic+"="+string(m.Body))
 		return true
 	}))

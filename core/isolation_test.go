@@ -56,7 +56,7 @@ func (n *aclNode) fails(err, want error, parts ...string) {
 }
 
 func (n *aclNode) declare(user, name string, cfg settings.QueueConfig, bindings ...core.Binding) error {
-	_, _, err := n.as(user).DeclareBound(context.Background(), name, cfg, bindings...)
+	_, _, err := n.as(user).Declare(context.Background(), name, cfg, bindings...)
 	return err
 }
 
@@ -263,8 +263,8 @@ func TestQueueWithMessageInFlightIsInUse(t *testing.T) {
 	withGroups(t, func(g *groupFixture) {
 		g.send("1")
 		g.take(nil, 1)
-		if deleted, err := g.n.client.DeleteUnused(g.t.Context(), "q"); deleted || err != nil {
-			g.t.Errorf("DeleteUnused returned %v, %v", deleted, err)
+		if err := g.n.client.DeleteIf(g.t.Context(), "q", core.IfUnused); !errors.Is(err, core.ErrInUse) {
+			g.t.Errorf("DeleteIf returned %v, want ErrInUse", err)
 		}
 	})
 }

@@ -39,7 +39,7 @@ type Delivery struct {
 }
 
 // Deleted reports whether the queue has already deleted the message, because of ReceiveOptions.AtMostOnce. Such a
-// delivery has no receipt. A caller that cannot pass it on must count it with [Client.CountDiscarded].
+// delivery has no receipt. A caller that cannot pass it on must count it with [Client.Discards].
 func (d *Delivery) Deleted() bool { return d.Receipt.Queue == 0 }
 
 // Message types, documented in package message.

@@ -326,7 +326,7 @@ func (r *modelRun) opSession(t *rapid.T) {
 
 func (r *modelRun) endOwner(owner *mOwner, abnormal bool) {
 	r.verify()
-	if err := r.n.client.ReleaseOwner(owner.o, allFailed(abnormal)); err != nil {
+	if err := owner.o.Release(allFailed(abnormal)); err != nil {
 		r.failf("release owner: %v", err)
 	}
 	r.note("  %s, abnormal %v", owner.name, abnormal)

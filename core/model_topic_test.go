@@ -204,7 +204,7 @@ func (r *modelRun) checkTopics() {
 		}
 	}
 	left, now := maps.Clone(r.retained), r.now()
-	err := r.n.client.Retained(r.t.Context(), "#", func(topic string, m *core.Stored) bool {
+	err := r.n.client.Retained().Visit(r.t.Context(), "#", "", func(topic string, m *core.Stored) bool {
 		if k := left[topic]; k.id != m.ID || k.expires != 0 && k.expires <= now {
 			r.failf("topic %s has retained message %s, want %+v unless it has expired; the time is now %d", topic, m.Body, k, now)
 		}

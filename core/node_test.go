@@ -174,6 +174,6 @@ func (g *gate) fail() {
 	g.err = errNoDisk
 }
 
-// allFailed returns a "failed" callback for ReleaseOwner that gives the same result for every message. Pass true to
+// allFailed returns a "failed" callback for Owner.Release that gives the same result for every message. Pass true to
 // count all of the session's deliveries as failed, or false to count none.
 func allFailed(is bool) func(core.MessageKey) bool { return func(core.MessageKey) bool { return is } }

@@ -184,7 +184,7 @@ func (s *orderSubscriber) wake() {
 
 func (m *orderModel) detach(s *orderSubscriber) {
 	s.options.Watch.Cancel()
-	m.must(m.n.client.ReleaseOwner(s.options.Owner, nil))
+	m.must(s.options.Owner.Release(nil))
 	if !s.plain {
 		s.options.Consumer.Close()
 	}

@@ -22,7 +22,7 @@ func TestReverseSearchIsNewestFirst(t *testing.T) {
 
 func searchInReverse(t *testing.T, n *node, kind settings.QueueKind) {
 	owner := n.client.NewOwner()
-	defer func() { must(t, n.client.ReleaseOwner(owner, allFailed(false))) }()
+	defer func() { must(t, owner.Release(allFailed(false))) }()
 	var err error
 	if kind == settings.KindMemory {
 		_, err = n.client.DeclareMemory("k", settings.QueueConfig{Kind: kind, VisibilityTimeout: time.Hour}, owner, nil)

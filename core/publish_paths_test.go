@@ -150,7 +150,7 @@ func runSends(t *testing.T, path publishPath, sends []pathSend, broadcast bool) 
 			logf("%s: ID %v, group %q, body %x", q.name, m.ID, m.Group, crc32.ChecksumIEEE(m.Body))
 		}
 	}
-	must(t, n.client.Retained(t.Context(), "#", func(topic string, m *core.Stored) bool {
+	must(t, n.client.Retained().Visit(t.Context(), "#", "", func(topic string, m *core.Stored) bool {
 		logf("%s retains %v", topic, m.ID)
 		return true
 	}))

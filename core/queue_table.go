@@ -212,7 +212,7 @@ func (e *Engine) withQueue(name string, f func(q *queue) error) error {
 }
 
 // withQueueToEmpty is like withQueue for a purge or deletion, which must also work if the queue is damaged or its payer has no
-// memory. The queue may therefore not be loaded, and may lack copies of broadcasts. The error is errInUse if the condition is false.
+// memory. The queue may therefore not be loaded, and may lack copies of broadcasts. The error is ErrInUse if the condition is false.
 func (e *Engine) withQueueToEmpty(name string, condition func(*queue) bool, f func(q *queue) error) error {
 	q, err := e.acquire(name)
 	if errors.Is(err, ErrCorrupt) || errors.Is(err, ErrQuota) {
@@ -232,7 +232,7 @@ func (e *Engine) withQueueToEmpty(name string, condition func(*queue) bool, f fu
 	case err != nil && !errors.Is(err, ErrCorrupt):
 		return err
 	case !condition(q):
-		return errInUse
+		return ErrInUse
 	}
 	return f(q)
 }

@@ -103,7 +103,7 @@ func TestRetainedQuotaFollowsTheLastPublisher(t *testing.T) {
 		n.expect(will.PublishTopicAs(n.as("ann"), retained("will", 1000)), nil)
 		_, err := will.Commit(t.Context())
 		n.expect(err, nil)
-		n.expect(n.client.Retained(t.Context(), "will", func(string, *core.Stored) bool {
+		n.expect(n.client.Retained().Visit(t.Context(), "will", "", func(string, *core.Stored) bool {
 			t.Error("the broker retained an MQTT will message although it exceeds the user's quota")
 			return false
 		}), nil)
@@ -203,7 +203,7 @@ func TestPublishTopicEachRefusesSingleMessages(t *testing.T) {
 		synctest.Wait()
 	}
 	testQuotas(t, func(t *testing.T, n *quotaNode) {
-		_, _, err := n.client.DeclareBound(t.Context(), "a", settings.DefaultQueueConfig(settings.KindStandard), core.Binding{Filter: "a"})
+		_, _, err := n.client.Declare(t.Context(), "a", settings.DefaultQueueConfig(settings.KindStandard), core.Binding{Filter: "a"})
 		requireOK(t, err)
 		msgs := messagesWithBodies("1", "invalid", "3")
 		msgs[1].Priority = 99

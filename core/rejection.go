@@ -143,7 +143,7 @@ func (e *Engine) resumeRejectionsOf(name string, records []string) error {
 }
 
 // removeMessages calls remove, which purges or deletes the named queue, with the queue locked. It first waits until the
-// rejected messages have left the queue, because their consumers expect them in the dead-letter queue. It returns errInUse
+// rejected messages have left the queue, because their consumers expect them in the dead-letter queue. It returns ErrInUse
 // as soon as the condition is false.
 func (e *Engine) removeMessages(name string, condition func(*queue) bool, remove func(*queue) error) error {
 	for {

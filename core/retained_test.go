@@ -36,7 +36,7 @@ func TestRetainedPagingSkipsEarlierTopics(t *testing.T) {
 	}
 	s.records.Store(0)
 	var got []string
-	err := n.client.RetainedAfter(t.Context(), "a/#", "a/997", func(topic string, _ *core.Stored) bool {
+	err := n.client.Retained().Visit(t.Context(), "a/#", "a/997", func(topic string, _ *core.Stored) bool {
 		got = append(got, topic)
 		return true
 	})
@@ -56,7 +56,7 @@ func TestRetainedTopicWithEmptyLevel(t *testing.T) {
 		"a/": "[a/]", "a": "[a]", "/": "[/]", "a/#": "[a a/]", "a/+": "[a/]", "/#": "[/ /b]", "#": "[/ /b a a/]",
 	} {
 		got := []string{}
-		if err := n.client.Retained(t.Context(), filter, func(topic string, _ *core.Stored) bool {
+		if err := n.client.Retained().Visit(t.Context(), filter, "", func(topic string, _ *core.Stored) bool {
 			got = append(got, topic)
 			return true
 		}); err != nil || fmt.Sprint(got) != want {
@@ -101,7 +101,7 @@ func TestRetainedSearchSkipsOtherTopics(t *testing.T) {
 		for _, after := range []string{"", "site/a", topics[1200]} {
 			s.records.Store(0)
 			var got []string
-			err := n.client.RetainedAfter(t.Context(), filter, after, func(topic string, _ *core.Stored) bool {
+			err := n.client.Retained().Visit(t.Context(), filter, after, func(topic string, _ *core.Stored) bool {
 				got = append(got, topic)
 				return true
 			})
@@ -132,7 +132,7 @@ func TestRetainedSearchSkipsForbiddenTopics(t *testing.T) {
 	retainAll(t, n.engine.Client(core.Principal{Broker: true}), core.Message{Body: []byte("x")}, topics...)
 	s.records.Store(0)
 	var got []string
-	err = n.engine.Client(core.Principal{Name: "d7"}).Retained(t.Context(), "#", func(topic string, _ *core.Stored) bool {
+	err = n.engine.Client(core.Principal{Name: "d7"}).Retained().Visit(t.Context(), "#", "", func(topic string, _ *core.Stored) bool {
 		got = append(got, topic)
 		return true
 	})

@@ -99,13 +99,13 @@ func TestLimitedClientGainsNoPermissionsAndLosesNoMessages(t *testing.T) {
 	n.reload("user ann; bridge; queue all q; topic readwrite a; topic read b")
 	c.Principal().LimitPermissions()
 	for _, c := range []*core.Client{c, c.Local()} {
-		n.ok(errors.Join(c.CheckQueue(access.Read, "q"), c.AuthorizeSubscribe("a")))
+		n.ok(errors.Join(c.Check(core.OnQueue(access.Read, "q")), c.Authorize(core.ToSubscribe("a"))))
 		for name, allowed := range map[string]bool{
-			"manage the queue":          c.CheckQueue(access.Manage, "q") == nil,
-			"publish":                   c.CheckTopic(access.Write, "a") == nil,
-			"subscribe to a new topic":  c.AuthorizeSubscribe("b") == nil,
-			"subscribe to a lost topic": c.AuthorizeSubscribe("c") == nil,
-			"read a new topic":          c.MayRead(core.Target{Topic: "b"}),
+			"manage the queue":          c.Check(core.OnQueue(access.Manage, "q")) == nil,
+			"publish":                   c.Check(core.OnTopic(access.Write, "a")) == nil,
+			"subscribe to a new topic":  c.Authorize(core.ToSubscribe("b")) == nil,
+			"subscribe to a lost topic": c.Authorize(core.ToSubscribe("c")) == nil,
+			"read a new topic":          (core.Target{Topic: "b"}).ReadableBy(c),
 			"act as a bridge":           c.IsBridge(),
 		} {
 			if allowed {

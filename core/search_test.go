@@ -53,7 +53,7 @@ func searchEveryCondition(t *testing.T, n *node, kind settings.QueueKind) {
 	var err error
 	if kind == settings.KindMemory {
 		owner := n.client.NewOwner()
-		defer func() { must(t, n.client.ReleaseOwner(owner, allFailed(false))) }()
+		defer func() { must(t, owner.Release(allFailed(false))) }()
 		_, err = n.client.DeclareMemory("k", settings.QueueConfig{Kind: kind, VisibilityTimeout: time.Hour}, owner, func() {})
 	} else {
 		_, _, err = n.client.Declare(t.Context(), "k", settings.DefaultQueueConfig(kind))

@@ -278,7 +278,7 @@ func TestPoisonIsKeptWhileFallbackIsUnusable(t *testing.T) {
 
 func TestPoisonKeepsSharedBodyAndShortensCause(t *testing.T) {
 	forEachSettleCase(t, settings.QueueConfig{ContentDedup: true}, func(c *settleCase) {
-		_, _, err := c.n.client.DeclareBound(c.Context(), "other", settings.QueueConfig{}, core.Binding{Filter: "t"})
+		_, _, err := c.n.client.Declare(c.Context(), "other", settings.QueueConfig{}, core.Binding{Filter: "t"})
 		c.must(err)
 		for _, queue := range []string{"src", "q"} {
 			c.must(c.n.client.Bind(c.Context(), core.Binding{Filter: "t", Queue: queue}))
@@ -333,7 +333,7 @@ func TestSettleHeldFailsTransactionIfDeliveryIsLost(t *testing.T) {
 			c.settle("src", got, core.SettleUnseen)
 			c.receive("src", 1)
 		},
-		"session ended": func(c *settleCase, _ []core.Delivery) { c.must(c.n.client.ReleaseOwner(c.owner, nil)) },
+		"session ended": func(c *settleCase, _ []core.Delivery) { c.must(c.owner.Release(nil)) },
 		"purged":        func(c *settleCase, _ []core.Delivery) { c.must(c.n.client.Purge(c.Context(), "src")) },
 		"queue deleted": func(c *settleCase, _ []core.Delivery) { c.must(c.n.client.Delete(c.Context(), "src")) },
 		"restarted":     func(c *settleCase, _ []core.Delivery) { c.restart(true) },

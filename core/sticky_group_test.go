@@ -134,7 +134,7 @@ func TestAGroupStaysWithItsConsumer(t *testing.T) {
 		g.expect(g.take(two, 10), "")
 		g.settle(second, core.SettleRelease)
 		g.expect(g.take(one, 10), "a 3")
-		if err := g.n.client.ReleaseOwner(two.owner, nil); err != nil {
+		if err := two.owner.Release(nil); err != nil {
 			t.Fatal(err)
 		}
 		g.expect(g.take(one, 10), "")
@@ -247,7 +247,7 @@ func TestWaitingConsumersAreWoken(t *testing.T) {
 			t.Errorf("the second consumer got %q, want \"b 1\"", got)
 		}
 		second = waits(two)
-		if err := g.n.client.ReleaseOwner(one.owner, nil); err != nil {
+		if err := one.owner.Release(nil); err != nil {
 			t.Fatal(err)
 		}
 		one.Close()
@@ -482,7 +482,7 @@ func (c *consumerPool) runConsumer(rng *rand.Rand, plain bool) {
 			delete(c.held[group], n)
 		}
 	}
-	err := c.n.client.ReleaseOwner(m.owner, allFailed(rng.IntN(2) == 0))
+	err := m.owner.Release(allFailed(rng.IntN(2) == 0))
 	c.mu.Unlock()
 	if err != nil {
 		c.t.Error(err)

@@ -151,7 +151,7 @@ func (s *stress) receive(i int, rng *rand.Rand) {
 			owner = s.n.client.NewOwner()
 			o.Owner = owner
 			time.AfterFunc(time.Duration(rng.IntN(30))*time.Millisecond, func() {
-				if err := s.n.client.ReleaseOwner(owner, nil); err != nil {
+				if err := owner.Release(nil); err != nil {
 					s.t.Error(err)
 				}
 				cancel()

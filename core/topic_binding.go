@@ -681,7 +681,7 @@ func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
 	}
 	// Deliveries are not checked against p.About, so every user of the binding must pass. A shared subscription with more
 	// than MaxBindingUsers users lists none.
-	if p.About != (Target{}) && (slices.ContainsFunc(b.users, func(u access.User) bool { return !e.actAs(u).MayRead(p.About) }) ||
+	if p.About != (Target{}) && (slices.ContainsFunc(b.users, func(u access.User) bool { return !p.About.ReadableBy(e.actAs(u)) }) ||
 		b.users == nil && b.session == nil && e.acl() != nil && e.reservedQueue(b.Queue)) {
 		return false
 	}

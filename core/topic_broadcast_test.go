@@ -24,7 +24,7 @@ func device(i int) string { return fmt.Sprint("d", i) }
 
 func (n *serviceNode) subscribeQueue(user, name string, cfg settings.QueueConfig, selector string) {
 	b := core.Binding{Filter: serviceTopic, Options: core.BindingOptions{Selector: selector}}
-	if _, _, err := n.as(user).DeclareBound(n.t.Context(), name, cfg, b); err != nil {
+	if _, _, err := n.as(user).Declare(n.t.Context(), name, cfg, b); err != nil {
 		n.t.Errorf("declare %s: %v", name, err)
 	}
 }

@@ -309,7 +309,7 @@ func (w *fanOutDriver) check() {
 			kept[s.topic] = n
 		}
 	}
-	err := w.client.Retained(w.t.Context(), "#", func(topic string, m *core.Stored) bool {
+	err := w.client.Retained().Visit(w.t.Context(), "#", "", func(topic string, m *core.Stored) bool {
 		if n := number(w.t, m); kept[topic] != n {
 			w.t.Errorf("the retained message of topic %s is number %d, want %d", topic, n, kept[topic])
 		}

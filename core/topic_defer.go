@@ -476,7 +476,7 @@ func (w *backlogWorker) run() {
 	w.owner = t.client.NewOwner()
 	ctx, endPause := context.WithCancel(e.life.Hooks)
 	defer endPause()
-	defer func() { _ = t.client.ReleaseOwner(w.owner, nil) }() // after an error, the engine has stopped
+	defer func() { _ = w.owner.Release(nil) }() // after an error, the engine has stopped
 	for behindAt, caughtUp := time.Now(), backlogCaughtUp; !e.life.Stopped() && !e.life.IsDraining(); {
 		t.active <- struct{}{}
 		received, finished, err := w.work(ctx)

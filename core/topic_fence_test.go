@@ -55,7 +55,7 @@ func TestNewSubscriberSeesConcurrentRetainedPublish(t *testing.T) {
 		}
 		time.AfterFunc(20*time.Millisecond, unlock)
 		got := ""
-		err := n.client.Retained(ctx, "t", func(_ string, m *core.Stored) bool { got = string(m.Body); return true })
+		err := n.client.Retained().Visit(ctx, "t", "", func(_ string, m *core.Stored) bool { got = string(m.Body); return true })
 		if err := errors.Join(err, <-published); err != nil || got != string(m.Body) {
 			t.Errorf("retained message = %q, error %v; want %q", got, err, m.Body)
 		}

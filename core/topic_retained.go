@@ -73,18 +73,6 @@ func (f *fanout) retainedBytes() int {
 	return len(f.retainedRecord()) + 2*(editOverhead+len(f.publish.Topic))
 }
 
-// visitRetained implements Client.RetainedAfter on the home shard. It skips the topics that c may not read.
-func (e *Engine) visitRetained(ctx context.Context, c *Client, filter, after string, visit func(topic string, m *Stored) bool) error {
-	query := retained.Query{Filter: filter, After: after, User: c.principal.Name, Rights: c.rights}
-	return e.retained.Visit(ctx, query, func(topic string, m *Stored) bool {
-		if !c.mayRead(topic) {
-			return true
-		}
-		e.adjustExpiry(m)
-		return visit(topic, m)
-	})
-}
-
 // DeleteRetained durably deletes the retained messages of the given topics in one commit, and counts them as purged.
 // Unlike a publish with an empty body, it sends nothing to subscribers, so a full disk never refuses it. It is meant for
 // the operator, so the ACL does not apply. Only the home shard has retained messages.

@@ -36,7 +36,7 @@ func (n *scheduleNode) ok(err error) {
 }
 
 func (n *scheduleNode) subscribe(queue, topic string, cfg settings.QueueConfig, o core.BindingOptions) {
-	_, _, err := n.client.DeclareBound(n.t.Context(), queue, cfg, core.Binding{Filter: topic, Options: o})
+	_, _, err := n.client.Declare(n.t.Context(), queue, cfg, core.Binding{Filter: topic, Options: o})
 	n.ok(err)
 }
 
@@ -68,7 +68,7 @@ func (n *scheduleNode) expect(wait time.Duration, queue, want string) {
 func TestDelayedTopicMessageIsPublishedOnceWhenDue(t *testing.T) {
 	withScheduleNode(t, func(n *scheduleNode) {
 		retained := func() (found bool) {
-			n.ok(n.client.Retained(n.t.Context(), "t", func(string, *core.Stored) bool { found = true; return true }))
+			n.ok(n.client.Retained().Visit(n.t.Context(), "t", "", func(string, *core.Stored) bool { found = true; return true }))
 			return found
 		}
 		n.subscribe("q.fifo", "t", settings.DefaultQueueConfig(settings.KindFIFO), core.BindingOptions{})

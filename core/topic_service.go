@@ -172,10 +172,10 @@ type Subscribed struct {
 	next    atomic.Pointer[binding] // the binding that replaces this one, if any
 }
 
-// AuthorizeSubscription checks that c may create s, or that s.User may if it is set. That takes the same permissions as a binding,
+// Authorize checks that c may create s, or that s.User may if it is set. That takes the same permissions as a binding,
 // and the Write permission on the dead-letter queue. The error is ErrCrossShard if the home shard cannot store the
 // messages of one of the queues.
-func (c *Client) AuthorizeSubscription(s Subscription) error {
+func (s Subscription) Authorize(c *Client) error {
 	if s.User != nil {
 		c = c.engine.actAs(*s.User)
 	}
@@ -252,7 +252,7 @@ func (s *Subscribed) admit(c *Client, old *Subscribed) error {
 
 // checkDeadLetters checks that the subscription's user may use its dead-letter queue.
 func (s *Subscribed) checkDeadLetters(user *Client) error {
-	return user.CheckQueue(access.Write, s.DeadLetterQueue)
+	return user.checkQueue(access.Write, s.DeadLetterQueue)
 }
 
 // counted reports whether s counts toward quota.Subscriptions.
@@ -277,12 +277,15 @@ func (s *Subscribed) Close() {
 // AwaitCopies waits until the subscriptions have their copies of all earlier publishes, which are delayed if a user's
 // subscriptions are costly. Call it before replacing or closing subscriptions whose queues must get those copies. It returns
 // ErrQuota if that takes more than ten seconds.
-func (c *Client) AwaitCopies(ctx context.Context, subscriptions ...*Subscribed) error {
+func AwaitCopies(ctx context.Context, subscriptions ...*Subscribed) error {
+	if len(subscriptions) == 0 {
+		return nil
+	}
 	bindings := make([]*binding, len(subscriptions))
 	for i, s := range subscriptions {
 		bindings[i] = s.binding
 	}
-	return c.engine.backlogs.await(ctx, bindings...)
+	return subscriptions[0].engine.backlogs.await(ctx, bindings...)
 }
 
 // subscriberQueue looks up the named queue. It returns nil if there is no stored queue of that name.

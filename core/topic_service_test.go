@@ -333,11 +333,11 @@ func TestSubscriptionFollowsTheACL(t *testing.T) {
 		n.declare(settings.QueueConfig{}, "q", "dead")
 		s := tagged("q", "dead", "")
 		n.setACL(full)
-		n.ok(n.as("ann").AuthorizeSubscription(s))
+		n.ok(s.Authorize(n.as("ann")))
 		n.add("ann", s)
 		for _, denied := range []string{"topic deny svc/t", "queue deny q", "queue deny dead"} {
 			n.setACL(full + denied)
-			n.fails(n.as("ann").AuthorizeSubscription(s), core.ErrForbidden)
+			n.fails(s.Authorize(n.as("ann")), core.ErrForbidden)
 			n.send(denied)
 		}
 		n.holds("q", "queue deny dead")

@@ -475,7 +475,7 @@ func session(c *call) string {
 
 func endSession(c *call) string {
 	abnormal := c.flag("abnormal")
-	return errorText(c.s.n.client.ReleaseOwner(c.s.owner(c.arg(0)), allFailed(abnormal)))
+	return errorText(c.s.owner(c.arg(0)).Release(allFailed(abnormal)))
 }
 
 // tx adds an operation to a named transaction. For example:

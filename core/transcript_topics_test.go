@@ -118,7 +118,7 @@ func matches(out []core.TopicResult, err error) string {
 func retained(c *call) string {
 	var out []string
 	limit := c.number("max", 1000)
-	err := c.s.n.client.Retained(c.ctx, c.arg(0), func(topic string, m *core.Stored) bool {
+	err := c.s.n.client.Retained().Visit(c.ctx, c.arg(0), "", func(topic string, m *core.Stored) bool {
 		if topic != string(m.Topic) {
 			out = append(out, "wrong topic: "+string(m.Topic))
 		}

@@ -26,7 +26,7 @@ func CredentialsEnded(err error) bool {
 // called before Track returns.
 //
 // If a Conn also has the method SetID(uint64), Track calls it with the ID that operators see. Pass that ID to
-// [core.Client.SetConnection], so that messages in flight name the connection.
+// [core.Connection.SetID], so that messages in flight name the connection.
 type Conn interface {
 	Info() ConnInfo
 	// Close disconnects the client and must not block. It tells the client the reason, if the protocol allows that.

@@ -40,7 +40,7 @@ func TestCallingShardAuthorizes(t *testing.T) {
 	last := func(_ any, err error) error { return err }
 	declare := func(cfg settings.QueueConfig, bindings ...core.Binding) func(*core.Client) error {
 		return func(c *core.Client) error {
-			_, _, err := c.DeclareBound(ctx, "new", cfg, bindings...)
+			_, _, err := c.Declare(ctx, "new", cfg, bindings...)
 			return err
 		}
 	}
@@ -66,11 +66,13 @@ func TestCallingShardAuthorizes(t *testing.T) {
 		"publish to topic": {"topic read a", func(c *core.Client) error { return last(c.PublishTopic(ctx, publish, nil)) }},
 		"receive":          {"queue write q", func(c *core.Client) error { return last(c.Receive(ctx, "q", core.ReceiveOptions{}, nil)) }},
 		"settle":           {"queue write q", func(c *core.Client) error { return last(c.Settle(ctx, "q", settlements, nil)) }},
-		"settle async":     {"queue write q", func(c *core.Client) error { return c.SettleAsync("q", settlements, func([]error, error) {}) }},
-		"search":           {"queue write q", func(c *core.Client) error { return last(c.Search(ctx, "q", core.SearchOptions{Limit: 1})) }},
-		"purge":            {"queue read q", func(c *core.Client) error { return c.Purge(ctx, "q") }},
-		"delete":           {"queue read q", func(c *core.Client) error { return c.Delete(ctx, "q") }},
-		"delete unused":    {"queue read q", func(c *core.Client) error { return last(c.DeleteUnused(ctx, "q")) }},
+		"settle async": {"queue write q", func(c *core.Client) error {
+			return c.SettleAsync("q", settlements, core.CommitNow, func([]error, error) {})
+		}},
+		"search":        {"queue write q", func(c *core.Client) error { return last(c.Search(ctx, "q", core.SearchOptions{Limit: 1})) }},
+		"purge":         {"queue read q", func(c *core.Client) error { return c.Purge(ctx, "q") }},
+		"delete":        {"queue read q", func(c *core.Client) error { return c.Delete(ctx, "q") }},
+		"delete unused": {"queue read q", func(c *core.Client) error { return c.DeleteIf(ctx, "q", core.IfUnused) }},
 
 		"transaction publish":          {"queue read q", func(c *core.Client) error { return c.Begin().Publish("q", messages[0]) }},
 		"transaction publish to topic": {"topic read a", func(c *core.Client) error { return c.Begin().PublishTopic(publish) }},
@@ -98,7 +100,7 @@ func TestCallingShardAuthorizes(t *testing.T) {
 		"unbind":        {"queue read q", func(c *core.Client) error { return c.Unbind(ctx, "a", "q") }},
 		"list bindings": {"", func(c *core.Client) error { return last(c.Bindings(ctx, "q", "", 1)) }},
 		"retained": {"", func(c *core.Client) error {
-			return c.Retained(ctx, "a", func(string, *core.Stored) bool { return true })
+			return c.Retained().Visit(ctx, "a", "", func(string, *core.Stored) bool { return true })
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -137,7 +139,7 @@ func TestServiceCallGetsOnlyThePermissionsOfTheCallingShard(t *testing.T) {
 	wide := parse("topic read #")
 	handler := callFunc(func(c *core.Client) error {
 		policies[0].Store(wide) // the edit arrives during the call
-		return c.CheckTopic(access.Read, "secret")
+		return c.Check(core.OnTopic(access.Read, "secret"))
 	})
 	f := newFixture(t, 2, func(o *core.Options) {
 		o.Access = policies[o.Shard].Load
@@ -164,7 +166,7 @@ func TestCallingShardFiltersRetainedMessages(t *testing.T) {
 		f.must(err)
 	}
 	topics := ""
-	f.must(c.Retained(t.Context(), "#", func(topic string, _ *core.Stored) bool {
+	f.must(c.Retained().Visit(t.Context(), "#", "", func(topic string, _ *core.Stored) bool {
 		topics += topic
 		return true
 	}))

@@ -112,7 +112,7 @@ func (v backlogRouter) Purge(ctx context.Context, c *core.Client, name string) e
 func (r *Router) preparePurge(ctx context.Context, c *core.Client, queue queueRef) (purgeCall, error) {
 	q, err := c.Queue(ctx, queue.Name)
 	if err == nil && !c.ReservedQueue(queue.Name) {
-		err = c.AuthorizeQueue(access.Manage, queue.Name) // the shards' ACLs may differ
+		err = c.Authorize(core.OnQueue(access.Manage, queue.Name)) // the shards' ACLs may differ
 	}
 	return purgeCall{queue, q.QID, r.options.Engine.Now() + purgeTimeout.Milliseconds()}, err
 }

@@ -55,8 +55,8 @@ type principal struct {
 	Remote                    string
 	Groups, OwnedPrefixes     string // lists; see joinNames
 	Expires                   int64
-	Connection                uint64 // see core.Client.SetConnection
-	Label                     string // see core.Client.SetLabel
+	Connection                uint64 // see core.Connection.SetID
+	Label                     string // see core.Connection.SetLabel
 	Broker, Operator, FromJWT bool
 	Revocable                 bool // core.Principal.Valid is set
 }
@@ -85,7 +85,7 @@ func principalOf(c *core.Client) principal {
 	w := principal{
 		Name: p.Name, ClientID: p.ClientID, Protocol: p.Protocol, Expires: p.Expires, Broker: p.Broker, FromJWT: p.FromJWT,
 		Operator: p.Operator, Revocable: p.Valid != nil, Groups: joinNames(p.Groups), OwnedPrefixes: joinNames(p.OwnedPrefixes),
-		Connection: c.Connection(), Label: c.Label(),
+		Connection: c.Connection().ID(), Label: c.Connection().Label(),
 	}
 	if p.Remote != nil {
 		w.Remote = p.Remote.String()

@@ -345,7 +345,7 @@ func (c *catalog) delete(ctx context.Context, client *core.Client, name string) 
 			return err
 		}
 	}
-	if err := client.AuthorizeQueue(access.Manage, name); err != nil {
+	if err := client.Authorize(core.OnQueue(access.Manage, name)); err != nil {
 		return err
 	}
 	if t == nil {

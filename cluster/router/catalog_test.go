@@ -79,7 +79,7 @@ func TestSettingsThatCannotWorkAcrossShardsAreRefused(t *testing.T) {
 	for _, queue := range []string{"remote", "all.fifo"} {
 		f.wantError(f.Client(1).Bind(t.Context(), core.Binding{Filter: "t", Queue: queue}), core.ErrCrossShard)
 	}
-	_, _, err := f.Client(1).DeclareBound(t.Context(), "new", standard(2), core.Binding{Filter: "t"})
+	_, _, err := f.Client(1).Declare(t.Context(), "new", standard(2), core.Binding{Filter: "t"})
 	f.wantError(err, core.ErrCrossShard)
 	_, err = f.Client(1).Queue(t.Context(), "new")
 	f.wantError(err, core.ErrNoQueue)
@@ -304,11 +304,11 @@ func TestDeleteIfEmptyIsRefusedOutsideTheHomeShard(t *testing.T) {
 	f := newFixture(t, 2)
 	f.declare("spread", standard())
 	f.send(1, "spread", "kept")
-	f.wantError(f.Client(0).DeleteIfEmpty(t.Context(), "spread"), core.ErrInvalidArgument)
+	f.wantError(f.Client(0).DeleteIf(t.Context(), "spread", core.IfEmpty), core.ErrInvalidArgument)
 	f.wantStored("spread", 0, 1)
 
 	f.declare("home", standard(0))
-	f.wantError(f.Client(1).DeleteIfEmpty(t.Context(), "home"), core.ErrInvalidArgument)
-	f.must(f.Client(0).DeleteIfEmpty(t.Context(), "home"))
+	f.wantError(f.Client(1).DeleteIf(t.Context(), "home", core.IfEmpty), core.ErrInvalidArgument)
+	f.must(f.Client(0).DeleteIf(t.Context(), "home", core.IfEmpty))
 	f.wantError(f.trySend(1, "home", "", "late"), core.ErrNoQueue)
 }

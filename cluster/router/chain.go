@@ -48,7 +48,7 @@ func (m method[In, Out]) startChained(k *conn, c *core.Client, in In, final bool
 		if ref.brokenBy(err) {
 			if ref.OnlyUnavailable {
 				// Interrupt before breaking the chain. The client must not see errChainBroken, which it would not retry.
-				c.Interrupt(err)
+				c.Connection().Interrupt(err)
 			}
 			chain.Lock()
 			chain.Broken = true

@@ -84,6 +84,7 @@ func sentinels() []error {
 		54: message.ErrEncoding,
 		55: core.ErrNotEmpty,
 		56: activity.ErrClientLeft,
+		57: core.ErrInUse,
 	}
 }
 

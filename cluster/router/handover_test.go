@@ -50,7 +50,7 @@ func TestHandoverInterruptsOnlySessionsThatKeepTheirMessages(t *testing.T) {
 	f.Handover(1)
 	acknowledging.Wait()
 	f.wantError(<-slow.interrupted, core.ErrShardUnavailable)
-	if again := prompt.take("q", nil); string(again.Body) != "b" || prompt.Interrupted() {
-		t.Errorf("got %q (interrupted: %v), want b", again.Body, prompt.Interrupted())
+	if again := prompt.take("q", nil); string(again.Body) != "b" || prompt.Connection().Interrupted() {
+		t.Errorf("got %q (interrupted: %v), want b", again.Body, prompt.Connection().Interrupted())
 	}
 }

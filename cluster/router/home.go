@@ -40,7 +40,7 @@ type isRetainedCall struct {
 type serviceCall struct {
 	Service     string
 	Request     [][]byte
-	Permissions string // from core.Client.PermissionsKey
+	Permissions string // from core.Engine.PermissionsKey
 }
 
 // homeRouter sends the calls about topics and records to the home shard.
@@ -104,7 +104,8 @@ func (v homeRouter) Records(ctx context.Context, c *core.Client, prefix, after s
 
 // Call implements core.Router.
 func (v homeRouter) Call(ctx context.Context, c *core.Client, service string, request [][]byte) ([][]byte, error) {
-	return serviceMethod.call(ctx, v.router, core.HomeShard, c, serviceCall{service, request, c.PermissionsKey()})
+	permissions := v.router.options.Engine.PermissionsKey(c)
+	return serviceMethod.call(ctx, v.router, core.HomeShard, c, serviceCall{service, request, permissions})
 }
 
 // walk fetches pages until the list ends or visit returns false.
@@ -127,8 +128,8 @@ func handleHome(h handlers) {
 	publishTopicMethod.handle(h, func(_ *inbound, c *core.Client, in core.TopicPublish, respond func([]core.TopicResult, error)) error {
 		return c.PublishTopicAsync(in, respond)
 	})
-	serviceMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, in serviceCall) ([][]byte, error) {
-		c, err := c.WithPermissions(in.Permissions)
+	serviceMethod.handleBlocking(h, func(ctx context.Context, s *inbound, c *core.Client, in serviceCall) ([][]byte, error) {
+		c, err := s.router.options.Engine.WithPermissions(c, in.Permissions)
 		if err != nil {
 			return nil, err
 		}
@@ -147,10 +148,10 @@ func handleHome(h handlers) {
 		return none{}, c.ResumeBindings(ctx, name)
 	})
 	isRetainedMethod.handleBlocking(h, func(_ context.Context, _ *inbound, c *core.Client, in isRetainedCall) (bool, error) {
-		return c.IsRetained(in.Topic, in.ID)
+		return c.Retained().Holds(in.Topic, in.ID)
 	})
 	retainedMethod.handlePaged(h, func(ctx context.Context, _ *inbound, c *core.Client, in pageCall) (p page, err error) {
-		err = c.RetainedAfter(ctx, in.Key, in.After, func(topic string, m *core.Stored) bool { return p.add(topic, message.EncodeWithBody(*m)) })
+		err = c.Retained().Visit(ctx, in.Key, in.After, func(topic string, m *core.Stored) bool { return p.add(topic, message.EncodeWithBody(*m)) })
 		return p, err
 	})
 	recordMethod.handlePaged(h, func(ctx context.Context, _ *inbound, c *core.Client, name string) (p page, err error) {

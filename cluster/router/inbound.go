@@ -147,8 +147,8 @@ func (s *inbound) client(p principal) *core.Client {
 			clear(s.clients)
 		}
 		c = s.router.options.Engine.Client(p.decode()).Local()
-		c.SetConnection(p.Connection)
-		c.SetLabel(p.Label)
+		c.Connection().SetID(p.Connection)
+		c.Connection().SetLabel(p.Label)
 		s.clients[p], c.Serial = c, true
 	}
 	return c

@@ -129,7 +129,7 @@ func TestLostOffloadedSendKeepsTheConnection(t *testing.T) {
 	f := newGatedFixture(t, &gate)
 	f.declare("q", standard())
 	c := f.Client(0)
-	c.OnInterrupt(func(err error) { t.Errorf("the client was interrupted: %v", err) })
+	c.Connection().OnInterrupt(func(err error) { t.Errorf("the client was interrupted: %v", err) })
 	release := f.overload(&gate, "q")
 	f.Network.Pause(0, 1)
 	result := publishOne(c, "q", core.Message{})

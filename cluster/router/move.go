@@ -220,7 +220,7 @@ func (v *mover) CancelMove(ctx context.Context, c *core.Client, source string, i
 	if c.ReservedQueue(source) {
 		return c.Local().CancelMove(ctx, source, id)
 	}
-	if err := c.AuthorizeQueue(access.Manage, source); err != nil {
+	if err := c.Authorize(core.OnQueue(access.Manage, source)); err != nil {
 		return 0, err
 	}
 	route, err := r.definitions.Route(source)

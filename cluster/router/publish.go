@@ -287,12 +287,12 @@ func (m method[In, Out]) startOrdered(k *conn, c *core.Client, in In, repeat boo
 
 // writeOrdered is startOrdered for a request that has already been built.
 func (m method[In, Out]) writeOrdered(k *conn, c *core.Client, req *request[In], done func(Out, error)) error {
-	if c.Interrupted() {
+	if c.Connection().Interrupted() {
 		return fmt.Errorf("%w: the connection has lost a shard that it was using", core.ErrShardUnavailable)
 	}
 	return m.write(k, req, func(out Out, err error) {
 		if errors.Is(err, core.ErrOutcomeUnknown) {
-			c.Interrupt(err)
+			c.Connection().Interrupt(err)
 		}
 		if err == nil || !m.hold(k.peer, c, err, done) {
 			done(out, err)

@@ -63,7 +63,7 @@ func TestSendIsNotStoredAfterALostOne(t *testing.T) {
 	f := newFixture(t, 2)
 	f.declare("q", fifo(1))
 	c, interrupted := f.Client(0), make(chan error, 1)
-	c.OnInterrupt(func(err error) { interrupted <- err })
+	c.Connection().OnInterrupt(func(err error) { interrupted <- err })
 	results := make(chan error, 3)
 	publish := func(body string) error {
 		return c.PublishAsync("q", []core.Message{{Body: []byte(body), Group: "g"}}, func(_ []core.Published, err error) { results <- err })

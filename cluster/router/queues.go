@@ -97,14 +97,14 @@ func serveLookUp(ctx context.Context, s *inbound, _ *core.Client, name string) (
 // queueRouter manages queues across shards. The home shard makes every change, and waits until the partitions have it.
 type queueRouter struct{ router *Router }
 
-// DeclareBound implements core.Router.
-func (v queueRouter) DeclareBound(ctx context.Context, c *core.Client, name string, cfg settings.QueueConfig, bindings []core.Binding) (core.Queue, bool, error) {
+// Declare implements core.Router.
+func (v queueRouter) Declare(ctx context.Context, c *core.Client, name string, cfg settings.QueueConfig, bindings []core.Binding) (core.Queue, bool, error) {
 	r := v.router
 	if r.isHome() {
 		if err := r.Suspended(); err != nil {
 			return core.Queue{}, false, err
 		}
-		q, created, err := c.Local().DeclareBound(ctx, name, cfg, bindings...)
+		q, created, err := c.Local().Declare(ctx, name, cfg, bindings...)
 		if err != nil {
 			return q, created, err
 		}
@@ -196,7 +196,7 @@ func (v queueRouter) DeleteIfEmpty(ctx context.Context, c *core.Client, name str
 	if err := v.router.Suspended(); err != nil {
 		return err
 	}
-	if err := c.Local().DeleteIfEmpty(ctx, name); err != nil {
+	if err := c.Local().DeleteIf(ctx, name, core.IfEmpty); err != nil {
 		return err
 	}
 	return v.router.catalog.confirm(ctx, name, nil)
@@ -259,7 +259,7 @@ func handleQueues(h handlers) {
 	settingsMethod.handleBlocking(h, serveSettings)
 	configureMethod.handleBlocking(h, serveConfigure)
 	declareMethod.handleBlocking(h, func(ctx context.Context, s *inbound, c *core.Client, in declareCall) (out declareResult, err error) {
-		out.Queue, out.Created, err = queueRouter{s.router}.DeclareBound(ctx, c, in.Name, in.Config, in.Bindings)
+		out.Queue, out.Created, err = queueRouter{s.router}.Declare(ctx, c, in.Name, in.Config, in.Bindings)
 		return out, err
 	})
 	deleteMethod.handleBlocking(h, func(ctx context.Context, s *inbound, c *core.Client, name string) (none, error) {

@@ -77,7 +77,7 @@ func (k *conn) interruptSessions() {
 	}
 	k.mu.Unlock()
 	for _, c := range interrupted {
-		c.Interrupt(reason)
+		c.Connection().Interrupt(reason)
 	}
 	k.claims.end(reason)
 }
@@ -109,7 +109,7 @@ func (k *conn) onEvent(op link.Op, decode func(any) error) error {
 	case link.Op(evictedEvent):
 		return evictedEvent.receive(decode, func(id uint64) {
 			if c := k.clientOf(id); c != nil {
-				c.Interrupt(fmt.Errorf("shard %d: %w", k.shard, budget.ErrExhausted))
+				c.Connection().Interrupt(fmt.Errorf("shard %d: %w", k.shard, budget.ErrExhausted))
 			}
 		})
 	case link.Op(stampEvent):
@@ -324,7 +324,7 @@ func (v sessionRouter) ReleaseOwner(o *core.Owner, failed func(core.MessageKey) 
 		in := releaseCall{Owner: s.id}
 		for seq := range s.leases {
 			delete(k.holders, seq)
-			if failed != nil && !s.client.Interrupted() && failed(core.MessageKey{Shard: uint16(k.shard), Seq: seq}) {
+			if failed != nil && !s.client.Connection().Interrupted() && failed(core.MessageKey{Shard: uint16(k.shard), Seq: seq}) {
 				in.Failed = append(in.Failed, seq)
 			}
 		}
@@ -404,7 +404,7 @@ func (s *inbound) releaseOwner(id uint64, failed []core.Seq) error {
 	}
 	delete(s.owners, id)
 	defer o.Account.Close()
-	return s.router.broker.ReleaseOwner(o, func(k core.MessageKey) bool { return slices.Contains(failed, k.Seq) })
+	return o.Release(func(k core.MessageKey) bool { return slices.Contains(failed, k.Seq) })
 }
 
 // consumer returns the consumer with the given ID, and creates it if necessary. It returns nil for ID 0.

@@ -21,7 +21,7 @@ type connection struct {
 func (f *fixture) connect(via int) *connection {
 	c := &connection{Client: f.Client(via), f: f, interrupted: make(chan error, 1)}
 	c.owner = c.NewOwner()
-	c.OnInterrupt(func(err error) { c.interrupted <- err })
+	c.Connection().OnInterrupt(func(err error) { c.interrupted <- err })
 	return c
 }
 
@@ -43,7 +43,7 @@ func (c *connection) acknowledge(queue string, deliveries ...core.Delivery) erro
 		all = append(all, core.Settlement{Receipt: d.Receipt})
 	}
 	result := make(chan error, 1)
-	if err := c.SettleAsync(queue, all, func(errs []error, err error) { result <- errors.Join(append(errs, err)...) }); err != nil {
+	if err := c.SettleAsync(queue, all, core.CommitNow, func(errs []error, err error) { result <- errors.Join(append(errs, err)...) }); err != nil {
 		return err
 	}
 	return <-result
@@ -71,8 +71,8 @@ func TestLostLinkInterruptsSessionsBeforeTheirLeasesAreReleased(t *testing.T) {
 
 	f.Network.Heal(0, 1)
 	f.send(1, "q", "c")
-	if d := idle.take("q", nil); string(d.Body) != "c" || idle.Interrupted() {
-		t.Errorf("the session without leases got %q (interrupted: %v), want c", d.Body, idle.Interrupted())
+	if d := idle.take("q", nil); string(d.Body) != "c" || idle.Connection().Interrupted() {
+		t.Errorf("the session without leases got %q (interrupted: %v), want c", d.Body, idle.Connection().Interrupted())
 	}
 }
 
@@ -86,7 +86,7 @@ func TestReleasedSessionRequeuesOnEveryShard(t *testing.T) {
 	if first.Seq != second.Seq {
 		t.Logf("sequence numbers %d and %d differ, so this run does not show that keys include the shard", first.Seq, second.Seq)
 	}
-	f.must(c.ReleaseOwner(c.owner, func(k core.MessageKey) bool { return k == first.Receipt.Key() }))
+	f.must(c.owner.Release(func(k core.MessageKey) bool { return k == first.Receipt.Key() }))
 	next := f.connect(0)
 	failures := map[string]uint32{}
 	for range 2 {
@@ -181,7 +181,7 @@ func TestTopicsAndMemoryQueuesAreOnTheHomeShard(t *testing.T) {
 	publish("b")
 	<-overflowed
 	var retained []string
-	f.must(c.Retained(t.Context(), "news/#", func(topic string, m *core.Stored) bool {
+	f.must(c.Retained().Visit(t.Context(), "news/#", "", func(topic string, m *core.Stored) bool {
 		retained = append(retained, topic+"="+string(m.Body))
 		return true
 	}))
@@ -237,5 +237,5 @@ func TestSessionIsInterruptedIfItsAcknowledgementWaitsForALostLink(t *testing.T)
 		return err == nil
 	})
 	f.wantError(c.acknowledge("q", d), core.ErrShardUnavailable)
-	f.eventually("the session is interrupted", c.Interrupted)
+	f.eventually("the session is interrupted", c.Connection().Interrupted)
 }

@@ -92,7 +92,7 @@ func (v settler) settleOn(ctx context.Context, c *core.Client, shard int, in set
 		if err := r.Suspended(); err != nil {
 			return err
 		}
-		return c.Local().SettleAsync(in.Queue, in.Settlements, done)
+		return c.Local().SettleAsync(in.Queue, in.Settlements, core.CommitNow, done)
 	}
 	errs := make([]error, len(in.Settlements))
 	if state := r.shards.state(shard); shard != core.HomeShard && !state.inUse() {
@@ -161,7 +161,7 @@ func (j *joinedSettlement) add(positions []int, errs []error, err error) {
 }
 
 func serveSettle(s *inbound, c *core.Client, in settleCall, respond func([]settlementError, error)) error {
-	return c.SettleAsync(in.Queue, in.Settlements, func(errs []error, err error) {
+	return c.SettleAsync(in.Queue, in.Settlements, core.CommitNow, func(errs []error, err error) {
 		var failures []settlementError
 		for i, err := range errs {
 			if err != nil {

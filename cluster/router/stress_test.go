@@ -132,7 +132,7 @@ func (s *stress) injectFault(random *rand.Rand) {
 func (s *stress) dial(ctx context.Context, random *rand.Rand) (*core.Client, context.Context, context.CancelFunc) {
 	c := s.engines[random.IntN(stressShards)].Load().Client(core.Principal{Broker: true})
 	ctx, cancel := context.WithCancel(ctx)
-	c.OnInterrupt(func(error) { cancel() })
+	c.Connection().OnInterrupt(func(error) { cancel() })
 	return c, ctx, cancel
 }
 
@@ -182,7 +182,7 @@ func (s *stress) consumeAwhile(ctx context.Context, random *rand.Rand, queue str
 		}
 		defer o.Attachment.Close()
 		o.Owner = c.NewOwner()
-		defer func() { _ = c.ReleaseOwner(o.Owner, nil) }() // fails if the engine has stopped
+		defer func() { _ = o.Owner.Release(nil) }() // fails if the engine has stopped
 	}
 	for range 20 {
 		began := time.Now()

@@ -28,7 +28,7 @@ type subscriber struct {
 func (f *fixture) subscribe(via int, queue string, o core.AttachOptions) *subscriber {
 	f.t.Helper()
 	s := &subscriber{f: f, queue: queue, client: f.Client(via), woken: make(chan struct{}, 1)}
-	s.client.OnInterrupt(func(error) { s.interrupted.Store(true) })
+	s.client.Connection().OnInterrupt(func(error) { s.interrupted.Store(true) })
 	s.owner, s.watch = s.client.NewOwner(), core.NewWatch(func() {
 		select {
 		case s.woken <- struct{}{}:
@@ -83,7 +83,7 @@ func (s *subscriber) pause() {
 
 func (s *subscriber) leave() (last bool) {
 	s.watch.Cancel()
-	s.f.must(s.client.ReleaseOwner(s.owner, nil))
+	s.f.must(s.owner.Release(nil))
 	return s.Close()
 }
 

@@ -29,7 +29,7 @@ func (v committer) Commit(ctx context.Context, c *core.Client, tx *core.StagedTx
 	for began := time.Now(); ; {
 		err := v.try(ctx, c, tx, done)
 		repeat := errors.Is(err, core.ErrShardUnavailable) && (tx.Producer != (core.ProducerSeq{}) || asStopping(err) != nil)
-		if !repeat || c.Interrupted() || time.Since(began) > r.options.Patience || !r.sleep(ctx, minRedialPause) {
+		if !repeat || c.Connection().Interrupted() || time.Since(began) > r.options.Patience || !r.sleep(ctx, minRedialPause) {
 			return err
 		}
 	}

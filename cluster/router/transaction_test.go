@@ -171,7 +171,7 @@ func TestOnlyACommittedTransactionEndsRemoteLeases(t *testing.T) {
 	consume := func(step txStep) (*core.Client, error) {
 		f.send(1, "q", "job")
 		c := f.Client(0)
-		c.OnInterrupt(func(error) {})
+		c.Connection().OnInterrupt(func(error) {})
 		got, err := c.Receive(t.Context(), "q", core.ReceiveOptions{Max: 1, Owner: c.NewOwner(), Wait: time.Minute}, nil)
 		f.must(err)
 		committed := make(chan error, 1)
@@ -186,8 +186,8 @@ func TestOnlyACommittedTransactionEndsRemoteLeases(t *testing.T) {
 	holding, err := consume(sendStep("fifo", ""))
 	f.wantError(err, core.ErrMissingGroup)
 	f.stop(1)
-	f.eventually("the session that holds a lease is interrupted", holding.Interrupted)
-	if finished.Interrupted() {
+	f.eventually("the session that holds a lease is interrupted", holding.Connection().Interrupted)
+	if finished.Connection().Interrupted() {
 		t.Error("a session without leases was interrupted")
 	}
 }

@@ -162,7 +162,7 @@ type Carried struct {
 
 // DecodeCarried decodes the carried form. The result points into b. Errors wrap ErrInvalidCarried.
 //
-// The result names its own origin and sender, so frontends must use core.Client.Unpack instead, which authorizes that.
+// The result names its own origin and sender, so frontends must use core.UnpackCarried instead, which authorizes that.
 func DecodeCarried(b []byte) (Carried, error) {
 	r := change.Reader{Rest: b}
 	if version := r.Byte(); version != carriedVersion {
@@ -302,4 +302,14 @@ func (o Origin) redirectReply(a *Attribute, topic string) {
 	case a.Name == HeaderReplyTo && bytes.HasPrefix(a.Value, []byte(prefix)):
 		a.Value = match.AppendDotted([]byte(prefix), topic)
 	}
+}
+
+// BridgeTrust returns the response to a client that has announced itself as a bridge; see core.Client.IsBridge.
+//
+// Unstable: for use by the broker's own packages.
+func BridgeTrust(authorized bool) Trust {
+	if authorized {
+		return Trusted
+	}
+	return Untrusted
 }

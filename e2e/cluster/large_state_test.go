@@ -46,7 +46,7 @@ func fillStore(t *testing.T, dir string) {
 		key, sub := state.Key(rec.ClientID), state.Sub{Filter: fmt.Sprintf("devices/%d/#", i), QoS: 1}
 		own := cfg
 		own.Retention, own.InOrder = 0, true
-		_, _, err := c.DeclareBound(ctx, state.Queue(key), own, core.Binding{Filter: sub.Filter, Origin: core.OriginMQTT, Options: core.BindingOptions{
+		_, _, err := c.Declare(ctx, state.Queue(key), own, core.Binding{Filter: sub.Filter, Origin: core.OriginMQTT, Options: core.BindingOptions{
 			Accept: core.AcceptReliable, QoS: sub.QoS, Data: sub.Append(nil),
 		}})
 		tx := c.Begin()

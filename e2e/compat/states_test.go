@@ -121,7 +121,7 @@ func declare(t *testing.T, c *core.Client, queue string, cfg settings.QueueConfi
 }
 
 func bind(t *testing.T, c *core.Client, queue string) {
-	_, _, err := c.DeclareBound(t.Context(), queue, settings.QueueConfig{}, core.Binding{Filter: "all"})
+	_, _, err := c.Declare(t.Context(), queue, settings.QueueConfig{}, core.Binding{Filter: "all"})
 	check(t, err)
 }
 

@@ -48,7 +48,7 @@ func (f advisoryFixture) check(err error) {
 }
 
 func (f advisoryFixture) declare(name string, cfg settings.QueueConfig, bindings ...core.Binding) {
-	_, _, err := f.client.DeclareBound(f.Context(), name, cfg, bindings...)
+	_, _, err := f.client.Declare(f.Context(), name, cfg, bindings...)
 	f.check(err)
 }
 

@@ -60,7 +60,7 @@ func startNode(t *testing.T) *broker.Node {
 		}))
 	check(t, err)
 	t.Cleanup(func() { check(t, n.Close()) })
-	_, _, err = n.Client().DeclareBound(t.Context(), "orders", settings.DefaultQueueConfig(settings.KindStandard), core.Binding{Filter: "orders"})
+	_, _, err = n.Client().Declare(t.Context(), "orders", settings.DefaultQueueConfig(settings.KindStandard), core.Binding{Filter: "orders"})
 	check(t, err)
 	return n
 }

@@ -168,7 +168,7 @@ func (im *queueImport) planQueue(ctx context.Context, pointer string, q adminapi
 			if !created {
 				return nil
 			}
-			return im.client.DeleteIfEmpty(ctx, q.Name)
+			return im.client.DeleteIf(ctx, q.Name, core.IfEmpty)
 		},
 	})
 	return nil

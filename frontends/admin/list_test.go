@@ -151,7 +151,7 @@ func TestBindingsAreSearchedAndSorted(t *testing.T) {
 		n.bind(filter, queue)
 	}
 	session := n.engine.Client(core.Principal{Broker: true, OwnedPrefixes: []string{""}})
-	if _, _, err := session.DeclareBound(t.Context(), "$scheduled/s", settings.QueueConfig{}, core.Binding{Filter: "lamp", Origin: core.OriginAdmin}); err != nil {
+	if _, _, err := session.Declare(t.Context(), "$scheduled/s", settings.QueueConfig{}, core.Binding{Filter: "lamp", Origin: core.OriginAdmin}); err != nil {
 		t.Fatal(err)
 	}
 	for query, want := range map[string]string{

@@ -156,7 +156,7 @@ func (a *backend) deleteQueue(r *http.Request) (int, any, error) {
 	case ifEmpty && a.client.ReservedQueue(name):
 		return 0, nil, fmt.Errorf("%w: %s is an internal queue, which cannot be deleted on condition that it is empty; see 'broker session rm'", errBadRequest, name)
 	case ifEmpty:
-		return http.StatusNoContent, nil, a.client.DeleteIfEmpty(r.Context(), name)
+		return http.StatusNoContent, nil, a.client.DeleteIf(r.Context(), name, core.IfEmpty)
 	case a.client.ReservedQueue(name):
 		if err := a.sessions.deleteByID(r.Context(), name); !errors.Is(err, plugins.ErrNoSession) {
 			return http.StatusNoContent, nil, err

@@ -144,7 +144,7 @@ func (a *backend) listRetained(r *http.Request) (int, any, error) {
 // retainedPage reads up to limit retained messages, and fewer if memory is short.
 func (a *backend) retainedPage(ctx context.Context, memory *chargedWriter, filter, after string, limit int) (list adminapi.RetainedList, err error) {
 	size, more := 0, false
-	err = a.client.RetainedAfter(ctx, filter, after, func(topic string, m *core.Stored) bool {
+	err = a.client.Retained().Visit(ctx, filter, after, func(topic string, m *core.Stored) bool {
 		fits := len(list.Retained) < limit && size+len(m.Body) <= maxResponseBytes && memory.grantMessage(int64(m.SizeBytes()))
 		if !fits && len(list.Retained) > 0 {
 			more = true
@@ -171,7 +171,7 @@ func (a *backend) deleteRetained(r *http.Request) (int, any, error) {
 	var out adminapi.RetainedDeleted
 	var topics []string
 	size := 0
-	err = a.client.RetainedAfter(r.Context(), filter, r.URL.Query().Get("after"), func(topic string, m *core.Stored) bool {
+	err = a.client.Retained().Visit(r.Context(), filter, r.URL.Query().Get("after"), func(topic string, m *core.Stored) bool {
 		if len(topics) == maxDeletedRetained || size >= maxDeletedBytes {
 			out.Next = topics[len(topics)-1]
 			return false

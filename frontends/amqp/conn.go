@@ -213,7 +213,7 @@ func (c *conn) releaseLeases() {
 	for _, d := range oldest {
 		failed[d.receipt.Key()] = true
 	}
-	if err := c.Client.ReleaseOwner(c.Owner, func(k core.MessageKey) bool { return failed[k] }); err != nil {
+	if err := c.Owner.Release(func(k core.MessageKey) bool { return failed[k] }); err != nil {
 		c.server.LogError("releasing a session failed", err)
 	}
 }

@@ -294,7 +294,7 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, late *la
 		}
 		return err == nil
 	}
-	readErr := client.Retained(ctx, t.filters[i], func(topic string, m *core.Stored) bool {
+	readErr := client.Retained().Visit(ctx, t.filters[i], "", func(topic string, m *core.Stored) bool {
 		return visit(topic, m, true) && total < maxReplay
 	})
 	if err == nil && readErr == nil {

@@ -40,7 +40,7 @@ func (c *Conn) ClaimClientID(id string) error {
 	if len(id) > MaxClientIDBytes {
 		return fmt.Errorf("%w: the limit is %d bytes", ErrClientID, MaxClientIDBytes)
 	}
-	c.client.SetLabel(id)
+	c.client.Connection().SetLabel(id)
 	key := claim.Key{Space: clientIDSpace, Name: userScope(c.user) + escapeName(id)}
 	optional := c.options.GeneratedID || c.options.SharedID
 	var err error

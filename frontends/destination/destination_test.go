@@ -118,7 +118,7 @@ func (c *client) Finish(error) {
 	c.Close(nil)
 	c.conn.WaitConsumers()
 	if c.conn.Owner != nil {
-		_ = c.conn.Client.ReleaseOwner(c.conn.Owner, nil)
+		_ = c.conn.Owner.Release(nil)
 	}
 	c.Release()
 	close(c.done)

@@ -81,7 +81,7 @@ func (c *Conn) public(t core.Target) bool {
 	return t.Topic != "" && t.Topic[0] != '$' && !strings.HasPrefix(t.Topic, advisory.TopicPrefix)
 }
 
-func (c *Conn) sees(t core.Target) bool { return c.public(t) && c.client.MayRead(t) }
+func (c *Conn) sees(t core.Target) bool { return c.public(t) && t.ReadableBy(c.client) }
 
 // pace counts n queues, bindings or consumers toward the user's surveyRate, and waits if they exceed it.
 func (c *Conn) pace(n int) error {
@@ -192,7 +192,7 @@ func (c *Conn) visitExisting(queue, filter string, visit func(topic string, m *c
 	}
 	report := func(e event.Event) error {
 		p, ok := advisory.Existing(c.client, &e, filter)
-		if !ok || !c.client.MayRead(core.Target{Topic: p.Topic}) {
+		if !ok || !(core.Target{Topic: p.Topic}).ReadableBy(c.client) {
 			return nil
 		}
 		left--

@@ -130,7 +130,7 @@ func (r *lateReplay) copy(ctx context.Context, topic string, late *lateCopy) err
 	defer account.CountCopies(-late.size)
 
 	var batch []core.Message
-	err := r.client.Retained(ctx, topic, func(_ string, m *core.Stored) bool {
+	err := r.client.Retained().Visit(ctx, topic, "", func(_ string, m *core.Stored) bool {
 		if m.ID == late.original {
 			out := copyRetained(r.queue, topic, m)
 			out.ID = late.id

@@ -62,7 +62,7 @@ func (s *shards) open(owner *jms, kind, name string) (to, from wire.Destination)
 	case "topic", "durable":
 		to.Kind = wire.Topic
 	case "topic-to-fifo":
-		_, _, err := s.Client(0).DeclareBound(s.t.Context(), name+".fifo", settings.DefaultQueueConfig(settings.KindFIFO), core.Binding{Filter: name})
+		_, _, err := s.Client(0).Declare(s.t.Context(), name+".fifo", settings.DefaultQueueConfig(settings.KindFIFO), core.Binding{Filter: name})
 		must(s.t, err)
 		return openwiretest.Topic(name), openwiretest.Queue(name + ".fifo")
 	case "virtual":

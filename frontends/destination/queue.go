@@ -74,9 +74,9 @@ func (c *Conn) AuthorizeSend(t Target) error {
 	case t.Temporary:
 		return nil
 	case t.Topic != "":
-		return c.client.AuthorizeTopic(access.Write, t.Topic)
+		return c.client.Authorize(core.OnTopic(access.Write, t.Topic))
 	}
-	return c.client.AuthorizeQueue(access.Write, t.Queue)
+	return c.client.Authorize(core.OnQueue(access.Write, t.Queue))
 }
 
 // CheckSend returns [ErrUnsupported] if the message, or its retention, asks for something that the targets cannot do.
@@ -136,9 +136,9 @@ func (c *Conn) DedupID(id string) string {
 func (c *Conn) DropReply(queue string, err error) bool {
 	switch {
 	case isNoQueue(err):
-		c.client.CountDiscarded(discard.NoQueue, queue, 1)
+		c.client.Discards().Add(discard.NoQueue, queue, 1)
 	case errors.Is(err, core.ErrQueueFull):
-		c.client.CountDiscarded(discard.Overflow, queue, 1)
+		c.client.Discards().Add(discard.Overflow, queue, 1)
 	default:
 		return false
 	}
@@ -173,7 +173,7 @@ func (c *Conn) CreateQueue(name string, configure ConfigureFunc) error {
 	if err == nil {
 		_, err = c.declare(name, cfg)
 	}
-	if errors.Is(err, core.ErrForbidden) && c.client.CheckQueue(access.Manage, name) != nil {
+	if errors.Is(err, core.ErrForbidden) && c.client.Check(core.OnQueue(access.Manage, name)) != nil {
 		return fmt.Errorf("%w; %w", err, ErrCannotCreate)
 	}
 	return err
@@ -189,10 +189,10 @@ func (c *Conn) Destroy(t Target) error {
 	case t.Topic != "":
 		return c.checkUnsubscribed(t.Topic)
 	}
-	switch deleted, err := c.client.DeleteUnused(c.conn.Context(), t.Queue); {
-	case deleted, isNoQueue(err):
+	switch err := c.client.DeleteIf(c.conn.Context(), t.Queue, core.IfUnused); {
+	case err == nil, isNoQueue(err):
 		return nil
-	case err != nil:
+	case !errors.Is(err, core.ErrInUse):
 		return fmt.Errorf("delete queue %q: %w", t.Queue, err)
 	}
 	return fmt.Errorf("%w: the queue %q still has an active subscription", ErrInUse, t.Queue)
@@ -201,7 +201,7 @@ func (c *Conn) Destroy(t Target) error {
 // checkUnsubscribed returns ErrInUse if a durable subscription or a persistent session receives the topic.
 func (c *Conn) checkUnsubscribed(topic string) error {
 	const pageSize = 1000
-	if err := c.client.AuthorizeTopic(access.Write, topic); err != nil {
+	if err := c.client.Authorize(core.OnTopic(access.Write, topic)); err != nil {
 		return err
 	}
 	defer c.conn.Account.TakeTurn(c.conn.Context())() // the search reads all stored bindings
@@ -219,7 +219,7 @@ func (c *Conn) checkUnsubscribed(topic string) error {
 
 // declare creates a queue together with its bindings, and reports whether the queue is new.
 func (c *Conn) declare(name string, cfg settings.QueueConfig, bindings ...core.Binding) (created bool, err error) {
-	_, created, err = c.client.DeclareBound(c.conn.Context(), name, cfg, bindings...)
+	_, created, err = c.client.Declare(c.conn.Context(), name, cfg, bindings...)
 	if o := &c.server.options; created && err == nil {
 		o.Host.Logger.Info("queue created", "queue", name, "frontend", o.Name)
 	}

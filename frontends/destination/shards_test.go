@@ -2,6 +2,7 @@ package destination_test
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"slices"
 	"testing"
@@ -339,8 +340,8 @@ func TestQueueOnUnreachableShardIsNotDestroyed(t *testing.T) {
 	s.Fill("q", []int{1}, "a")
 	s.Stop(1)
 	s.AwaitLink(0, 1, false)
-	if _, err := s.Client(0).DeleteUnused(t.Context(), "q"); err == nil {
-		t.Error("DeleteUnused succeeded without asking the queue's shard")
+	if err := s.Client(0).DeleteIf(t.Context(), "q", core.IfUnused); err == nil || errors.Is(err, core.ErrInUse) {
+		t.Error("DeleteIf decided without asking the queue's shard")
 	}
 	s.Start(1)
 	s.AwaitLink(0, 1, true)

@@ -173,7 +173,7 @@ func (n Name) standInKey() claim.Key { return claim.Key{Space: standInSpace, Nam
 func (s *StandIn) Close() {
 	if s != nil {
 		s.claims.Close()
-		_ = s.client.ReleaseOwner(s.holder, nil) // fails only if the engine has stopped, which ends the queue too
+		_ = s.holder.Release(nil) // fails only if the engine has stopped, which ends the queue too
 	}
 }
 

@@ -203,7 +203,7 @@ func (c *Conn) brokerStatistics(reply func(...Statistic) error) error {
 func (c *Conn) subscriptionStatistics(reply func(...Statistic) error) error {
 	return c.visitConsumers(func(l *listing) error {
 		d, e := &l.Consumer, l.started(1)
-		if p, _ := advisory.Existing(c.client, &e, "#"); l.User != c.user && c.client.CheckTopic(access.Read, p.Topic) != nil {
+		if p, _ := advisory.Existing(c.client, &e, "#"); l.User != c.user && c.client.Check(core.OnTopic(access.Read, p.Topic)) != nil {
 			return nil
 		}
 		var s core.QueueStats

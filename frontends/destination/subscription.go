@@ -185,7 +185,7 @@ func (s *Subscription) openQueue(from Source, o SubscribeOptions) error {
 		s.Type = TempQueueSubscription
 		return nil
 	}
-	s.Options.Authorize = func() error { return c.client.AuthorizeQueue(access.Read, s.Queue) }
+	s.Options.Authorize = func() error { return c.client.Authorize(core.OnQueue(access.Read, s.Queue)) }
 	if err := s.Options.Authorize(); err != nil {
 		return err
 	}
@@ -237,7 +237,7 @@ func (s *Subscription) authorizeTopics(filters []string) error {
 	s.Options.DiscardDenied = true
 	s.Options.Authorize = func() error {
 		for _, filter := range filters {
-			if err := s.conn.client.AuthorizeSubscribe(filter); err != nil {
+			if err := s.conn.client.Authorize(core.ToSubscribe(filter)); err != nil {
 				return err
 			}
 		}
@@ -272,7 +272,7 @@ func (s *Subscription) chooseBoundQueue(o SubscribeOptions) error {
 	if err := CheckOrdinaryQueue(s.conn.client, s.Queue); err != nil {
 		return err
 	}
-	if err := s.conn.client.AuthorizeQueue(access.Read, s.Queue); err != nil {
+	if err := s.conn.client.Authorize(core.OnQueue(access.Read, s.Queue)); err != nil {
 		return &RefusedError{Queue: s.Queue, Err: err}
 	}
 	return nil

@@ -130,7 +130,7 @@ func (c *Conn) CreateTemporary(n Name) error {
 // and is treated like an anonymous client: the ID must be free, but it is not reserved.
 func (c *Conn) reserveConnectionID() error {
 	claims := c.claims
-	if c.client.CheckQueue(0, access.AnyResource) != nil {
+	if c.client.Check(core.OnQueue(0, access.AnyResource)) != nil {
 		claims = c.server.client.Claims().NewSession(claim.Holder{Lost: func(error) {}})
 		defer claims.Close()
 	}
@@ -238,7 +238,7 @@ func (c *Conn) temporaryTarget(n Name) (Target, error) {
 	}
 	claim, err := c.findTemporary(n)
 	if err == nil && (c.user == "" || c.user != claim.User) {
-		err = c.client.AuthorizeQueue(access.Write, NamedTemporaryPrefix+n.Text)
+		err = c.client.Authorize(core.OnQueue(access.Write, NamedTemporaryPrefix+n.Text))
 	}
 	switch {
 	case err != nil:
@@ -252,7 +252,7 @@ func (c *Conn) temporaryTarget(n Name) (Target, error) {
 // SeesTemporary reports whether the client should be told about a temporary destination that the named user created.
 // The caller may hold the connection's lock.
 func (c *Conn) SeesTemporary(n Name, creator string) bool {
-	return c.user == creator || c.client.CheckQueue(access.Write, NamedTemporaryPrefix+n.Text) == nil
+	return c.user == creator || c.client.Check(core.OnQueue(access.Write, NamedTemporaryPrefix+n.Text)) == nil
 }
 
 // WatchTemporaries calls notify for each existing temporary destination that a client has named. It then calls notify

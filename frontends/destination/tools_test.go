@@ -48,7 +48,7 @@ func TestAdvisoriesListReadableDestinationsAndConsumers(t *testing.T) {
 	s := startWithSecrets(t)
 	s.declare("secret.old", 0)
 	s.declare("open.old", 0)
-	_, _, err := s.Client(0).DeclareBound(t.Context(), "secret.bound", core.Queue{}.Config, core.Binding{Filter: "secret/a"}, core.Binding{Filter: "open/bound"})
+	_, _, err := s.Client(0).Declare(t.Context(), "secret.bound", core.Queue{}.Config, core.Binding{Filter: "secret/a"}, core.Binding{Filter: "open/bound"})
 	must(t, err)
 	client := s.jms(0, wire.ConnectionInfo{ClientID: "worker"})
 	client.consume(openwiretest.Topic("open.news"), "")

@@ -72,7 +72,7 @@ func (t *Tx) Join(c *Conn) { t.joined = append(t.joined, c) }
 
 // interrupted reports whether one of the transaction's connections may have lost its leases.
 func (t *Tx) interrupted() bool {
-	return t.conn.client.Interrupted() || slices.ContainsFunc(t.joined, func(c *Conn) bool { return c.client.Interrupted() })
+	return t.conn.client.Connection().Interrupted() || slices.ContainsFunc(t.joined, func(c *Conn) bool { return c.client.Connection().Interrupted() })
 }
 
 // Bytes returns the total size of the transaction's sends.

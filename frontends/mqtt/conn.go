@@ -334,12 +334,12 @@ func (c *conn) closeSession(drained bool) {
 			// returning it to the queue would deliver it to a second subscriber. Delete it instead (MQTT-4.8.2-5).
 			if d.source.kind == sourceShared {
 				c.settleLater(d, packets.CodeSuccess.Code)
-				c.Client.CountDiscarded(discard.SubscriptionEnded, d.source.queue, 1)
+				c.Client.Discards().Add(discard.SubscriptionEnded, d.source.queue, 1)
 			}
 		}
 		c.flushAcks()
 	}
-	logError(c.server.log, "releasing deliveries failed", c.Client.ReleaseOwner(c.Owner, nil))
+	logError(c.server.log, "releasing deliveries failed", c.Owner.Release(nil))
 	if !c.session.persistent {
 		c.server.sessions.usage.set(c.session.key, sessionCharge{})
 		for _, s := range c.shared {

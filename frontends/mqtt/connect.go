@@ -139,11 +139,11 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 // dropUnauthorized removes from a CONNECT what the client may not store: a will that it may not publish, and a
 // persistent session if it has no permissions at all.
 func dropUnauthorized(client *core.Client, in *wire.Connect, ack *wire.Connack) {
-	if w := in.Will; w != nil && client.AuthorizeTopic(access.Write, w.Topic) != nil {
-		client.CountDiscarded(discard.Refused, w.Topic, 1)
+	if w := in.Will; w != nil && client.Authorize(core.OnTopic(access.Write, w.Topic)) != nil {
+		client.Discards().Add(discard.Refused, w.Topic, 1)
 		in.Will = nil
 	}
-	if client.CheckQueue(0, access.AnyResource) != nil {
+	if client.Check(core.OnQueue(0, access.AnyResource)) != nil {
 		ack.SessionExpiryInterval, ack.SessionExpiryIntervalFlag = 0, in.SessionExpiry > 0
 		in.SessionExpiry, in.Clean = 0, true
 	}

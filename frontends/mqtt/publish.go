@@ -131,7 +131,7 @@ func (c *conn) dropQoS0(topic string, reason error) {
 	}
 	c.server.dropped.Add(1)
 	c.Traffic().Add(traffic.Refused, 1)
-	c.Client.CountDiscarded(discard.Refused, topic, 1)
+	c.Client.Discards().Add(discard.Refused, topic, 1)
 }
 
 // batchable reports whether p is a QoS 0 message that differs from others of its topic only in its payload.
@@ -285,7 +285,7 @@ func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
 		// The ACL denied the message. Acknowledge it to an MQTT 3 client anyway, as Mosquitto does. Otherwise, the
 		// client would resend the message forever.
 		if c.version != wire.V5 {
-			c.Client.CountDiscarded(discard.Refused, string(p.Topic), 1)
+			c.Client.Discards().Add(discard.Refused, string(p.Topic), 1)
 		}
 	case c.version != wire.V5:
 		return fault // MQTT 3 cannot send the error to the client, so it is only logged

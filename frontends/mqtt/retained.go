@@ -132,7 +132,7 @@ func (p *replayer) findCutoff(ctx context.Context, filter string) replayScope {
 		return replayScope{cutoff: noCutoff}
 	}
 	cutoff, last, messages, size := noRetained, "", 0, 0
-	err := p.session.client.Retained(ctx, filter, func(topic string, m *core.Stored) bool {
+	err := p.session.client.Retained().Visit(ctx, filter, "", func(topic string, m *core.Stored) bool {
 		last = topic
 		cutoff, messages, size = max(cutoff, m.EnqueuedAt), messages+1, size+m.SizeBytes()
 		if messages > cutoffMessages || size > cutoffBytes {
@@ -420,7 +420,7 @@ func (p *replayer) runPass(ctx context.Context, r *replay) error {
 // copyMessages copies the retained messages that follow r.after. If there is no memory for one, it stops and returns that
 // message's size, so that the caller can wait without holding it.
 func (p *replayer) copyMessages(ctx context.Context, r *replay, limits replayLimits, marker core.Attribute) (wanted int, err error) {
-	readErr := p.session.client.RetainedAfter(ctx, cmp.Or(r.scope.sole, r.sub.Filter), r.after, func(topic string, m *core.Stored) bool {
+	readErr := p.session.client.Retained().Visit(ctx, cmp.Or(r.scope.sole, r.sub.Filter), r.after, func(topic string, m *core.Stored) bool {
 		if p.subs.find(r.sub.Filter) == nil {
 			return false
 		}
@@ -567,7 +567,7 @@ func (p *replayer) expireStale(batch []core.Delivery) {
 		if !inherited && d.Seq > p.order.heldAfter() {
 			continue
 		}
-		current, err := p.session.store.client.IsRetained(string(d.Topic), d.ID)
+		current, err := p.session.store.client.Retained().Holds(string(d.Topic), d.ID)
 		logError(p.session.store.log, "retained message lookup failed", err)
 		if err == nil && !current {
 			d.ExpiresAt = 1

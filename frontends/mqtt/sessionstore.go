@@ -226,7 +226,7 @@ func (s *sessionStore) addWill(tx *core.Tx, rec *state.Session, will core.TopicP
 
 func (s *sessionStore) reportLostWill(rec *state.Session, err error) {
 	s.log.Warn("will discarded", "client", rec.ClientID, "reason", err)
-	s.client.CountDiscarded(discard.Refused, string(rec.Will.Topic), 1)
+	s.client.Discards().Add(discard.Refused, string(rec.Will.Topic), 1)
 }
 
 // publishWill atomically publishes the will, if any, and removes it from the record. A superseded will is discarded.
@@ -239,14 +239,14 @@ func (s *sessionStore) publishWill(ctx context.Context, rec *state.Session) erro
 	if !errors.Is(err, core.ErrSuperseded) {
 		return err
 	}
-	s.client.CountDiscarded(discard.Refused, will.Topic, 1)
+	s.client.Discards().Add(discard.Refused, will.Topic, 1)
 	return s.removeWill(ctx, s.client.Begin(), rec)
 }
 
 // commitWill is like publishWill, but leaves a superseded will in the record and returns core.ErrSuperseded.
 func (s *sessionStore) commitWill(ctx context.Context, rec *state.Session, will core.TopicPublish) error {
 	if s.recovered.covers(rec) {
-		stop, err := s.client.WatchRetained(&will)
+		stop, err := s.client.Retained().Watch(&will)
 		if err != nil {
 			return err
 		}

@@ -77,9 +77,9 @@ func (q sharedQueue) valid(client *core.Client) bool {
 func authorizeFilter(client *core.Client, filter string) error {
 	q, shared := parseShared(filter)
 	if shared && !q.isGroup() {
-		return client.AuthorizeQueue(access.Read, q.name)
+		return client.Authorize(core.OnQueue(access.Read, q.name))
 	}
-	return client.AuthorizeSubscribe(cmp.Or(q.filter, filter))
+	return client.Authorize(core.ToSubscribe(cmp.Or(q.filter, filter)))
 }
 
 // groups tracks which sessions, online or offline, belong to each $share group. It deletes the queues of groups that

@@ -249,7 +249,7 @@ func (s *source) appendLocked(b *[]byte, sent *sentCounts, d *core.Delivery, now
 	}
 	if send && d.ExpiresAt > 0 && d.ExpiresAt <= now && (!d.Immediate() || d.Redelivered) {
 		send = false
-		c.Client.CountDiscarded(discard.Expired, s.queue, 1)
+		c.Client.Discards().Add(discard.Expired, s.queue, 1)
 	}
 	if send {
 		if *b, send = c.encoder.appendPublish(*b, &p.Outgoing); send {
@@ -259,7 +259,7 @@ func (s *source) appendLocked(b *[]byte, sent *sentCounts, d *core.Delivery, now
 			}
 		} else {
 			c.server.dropped.Add(1)
-			c.Client.CountDiscarded(discard.TooLarge, s.queue, 1)
+			c.Client.Discards().Add(discard.TooLarge, s.queue, 1)
 		}
 	}
 	switch {
@@ -334,7 +334,7 @@ func (s *source) admit(d *core.Delivery) bool {
 	}
 	if config := s.conn.server.config; len(config.DenySubscribe) > 0 && config.denies(string(d.Topic)) {
 		s.conn.server.dropped.Add(1)
-		s.conn.Client.CountDiscarded(discard.Denied, s.queue, 1)
+		s.conn.Client.Discards().Add(discard.Denied, s.queue, 1)
 		return false
 	}
 	// A $share subscription needs no ACL check here. Its consumer has the option push.ConsumeOptions.GroupFilter, which

@@ -216,7 +216,7 @@ func (c *conn) addSubscription(r *subscribeRequest) error {
 	if c.server.config.denies(r.Filter) {
 		return errDenied
 	}
-	if err := c.Client.AuthorizeSubscribe(r.Filter); err != nil {
+	if err := c.Client.Authorize(core.ToSubscribe(r.Filter)); err != nil {
 		return err
 	}
 	if r.previous == nil && c.subs.len() >= core.MaxQueueBindings {

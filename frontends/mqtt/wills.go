@@ -178,7 +178,7 @@ func (w *recoveredWills) flush(publisher *session, topic, will string) {
 	w.mu.Lock()
 	pending := len(w.sessions[will]) > 0
 	w.mu.Unlock()
-	if !pending || publisher.client.CheckTopic(access.Write, topic) != nil {
+	if !pending || publisher.client.Check(core.OnTopic(access.Write, topic)) != nil {
 		return
 	}
 	_, _, _ = w.flushes.Do(will, func() (any, error) {
@@ -224,7 +224,7 @@ func (w *recoveredWills) resolve(session string) error {
 
 // superseded reports whether the topic of a session's recovered will got a retained message after the connection ended.
 func (w *recoveredWills) superseded(ctx context.Context, rec *state.Session) (newer bool, err error) {
-	err = w.store.client.Retained(ctx, rec.Will.Topic, func(_ string, m *core.Stored) bool {
+	err = w.store.client.Retained().Visit(ctx, rec.Will.Topic, "", func(_ string, m *core.Stored) bool {
 		// A time in the future was stored before the clock was set back.
 		newer = m.EnqueuedAt > w.lostAt(rec) && m.EnqueuedAt <= w.store.now()
 		w.mu.Lock()

@@ -275,7 +275,7 @@ func (c *conn) releaseLeases() {
 	}
 	clear(c.consumers)
 	c.Unlock()
-	if err := c.Client.ReleaseOwner(c.Owner, func(k core.MessageKey) bool { return failed[k] }); err != nil {
+	if err := c.Owner.Release(func(k core.MessageKey) bool { return failed[k] }); err != nil {
 		c.server.LogError("releasing a session failed", err)
 	}
 }

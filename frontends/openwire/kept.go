@@ -111,7 +111,7 @@ func (k *consumer) settleKept(ack *wire.MessageAck) {
 	c.Unlock()
 	c.countSettled(ack, max(prefetched, len(batch))) // either list may have dropped the messages already
 	if lost := min(max(int(ack.MessageCount), 1), core.MaxInFlight) - len(batch); ack.AckType == wire.AckPoison && lost > 0 {
-		c.Client.CountDiscarded(discard.Rejected, k.destination.Name, int64(lost))
+		c.Client.Discards().Add(discard.Rejected, k.destination.Name, int64(lost))
 	}
 	if len(batch) == 0 {
 		c.respond(h, nil)

@@ -27,7 +27,7 @@ func (r clientRecorder) Client(p core.Principal) *core.Client {
 }
 
 func TestCallbacksCloseOnlyTheirOwnSession(t *testing.T) {
-	interrupt := func(c *core.Client, _ plugins.Conn) { c.Interrupt(core.ErrShardUnavailable) }
+	interrupt := func(c *core.Client, _ plugins.Conn) { c.Connection().Interrupt(core.ErrShardUnavailable) }
 	revoke := func(_ *core.Client, c plugins.Conn) { c.Close(plugins.ErrCredentialsRevoked) }
 	for name, tc := range map[string]struct {
 		callback func(*core.Client, plugins.Conn)

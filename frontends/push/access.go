@@ -39,7 +39,7 @@ func (k *Consumer) reauthorize() {
 	c := k.conn
 	var err error
 	if !k.client.ReservedQueue(k.queue) {
-		err = k.client.AuthorizeQueue(access.Read, k.queue)
+		err = k.client.Authorize(core.OnQueue(access.Read, k.queue))
 	}
 	if err == nil && k.options.Authorize != nil {
 		err = k.options.Authorize()

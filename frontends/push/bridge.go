@@ -15,13 +15,13 @@ var ErrTrustChanged = errors.New("the user's authorization as a bridge has chang
 func (c *Conn) RecognizeBridge() {
 	c.Lock()
 	defer c.Unlock()
-	c.Trust = c.Client.BridgeTrust()
+	c.Trust = message.BridgeTrust(c.Client.IsBridge())
 }
 
 // reauthorizeBridge closes the connection if c.Trust is outdated.
 func (c *Conn) reauthorizeBridge() {
 	c.Lock()
-	changed := c.Trust != message.Foreign && c.Trust != c.Client.BridgeTrust()
+	changed := c.Trust != message.Foreign && c.Trust != message.BridgeTrust(c.Client.IsBridge())
 	c.Unlock()
 	if changed {
 		c.Handler.Close(ErrTrustChanged)

@@ -60,7 +60,7 @@ type Conn struct {
 	// settled receives the results of Settle. It keeps its own reference to the client, because a result can arrive after
 	// another login has replaced c.Client. BeginSession creates it, so that Settle does not allocate a closure.
 	settled  func([]error, error)
-	lazyAcks atomic.Bool // core.Client.SettleLazily has been called since CommitAcks
+	lazyAcks atomic.Bool // core.CommitLazily has been called since CommitAcks
 
 	// Used only by the handler's goroutine.
 	login      loginState
@@ -246,7 +246,7 @@ func (c *Conn) BeginSession(client *core.Client) error { return c.BeginSessionAs
 // login, and must then do nothing.
 func (c *Conn) BeginSessionAs(client *core.Client, session plugins.Conn) (err error) {
 	c.unlist()
-	client.OnInterrupt(session.Close)
+	client.Connection().OnInterrupt(session.Close)
 	c.Lock()
 	c.Client, c.Owner, client.Done = client, client.NewOwner(), c.ctx.Done()
 	client.Activity = c.Activity()
@@ -262,7 +262,7 @@ func (c *Conn) BeginSessionAs(client *core.Client, session plugins.Conn) (err er
 }
 
 // SetID lets the core name this connection as the receiver of its messages; see [plugins.Conn].
-func (c *Conn) SetID(id uint64) { c.Client.SetConnection(id) }
+func (c *Conn) SetID(id uint64) { c.Client.Connection().SetID(id) }
 
 // LogTooLarge logs a rate-limited warning about a message that was refused for its size. It does not block.
 func (c *Conn) LogTooLarge(reason error) {
@@ -367,15 +367,15 @@ func ShardLost(err error) bool {
 // callback gets the results for the whole batch.
 //
 // Pass lazy=true if the client gets no response to this acknowledgement. The commit may then start a
-// few milliseconds later; see [core.Client.SettleLazily] and [Conn.CommitAcks].
+// few milliseconds later; see [core.CommitLazily] and [Conn.CommitAcks].
 func (c *Conn) SettleAsync(queue string, batch []core.Settlement, lazy bool, done func([]error, error)) (err error) {
 	switch {
 	case len(batch) > maxSettleBatch:
 	case !lazy:
-		return c.Client.SettleAsync(queue, batch, done)
+		return c.Client.SettleAsync(queue, batch, core.CommitNow, done)
 	default:
 		defer c.lazyAcks.Store(true)
-		return c.Client.SettleLazily(queue, batch, done)
+		return c.Client.SettleAsync(queue, batch, core.CommitLazily, done)
 	}
 	var results []error
 	for ; len(batch) > maxSettleBatch; batch = batch[maxSettleBatch:] {
@@ -383,7 +383,7 @@ func (c *Conn) SettleAsync(queue string, batch []core.Settlement, lazy bool, don
 			return err
 		}
 	}
-	return c.Client.SettleAsync(queue, batch, func(last []error, err error) { done(append(results, last...), err) })
+	return c.Client.SettleAsync(queue, batch, core.CommitNow, func(last []error, err error) { done(append(results, last...), err) })
 }
 
 // CommitAcks starts the commit of the acknowledgements that got no response. Call it, without the connection's lock, if
@@ -409,6 +409,6 @@ func checkSettled(client *core.Client, errs []error, err error) {
 		err = errs[i]
 	}
 	if ShardLost(err) {
-		client.Interrupt(err)
+		client.Connection().Interrupt(err)
 	}
 }

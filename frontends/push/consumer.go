@@ -516,7 +516,7 @@ func (k *Consumer) deliver(batch []core.Delivery) (taken int, offered bool) {
 	defer c.Unlock()
 	if offered = len(batch) > 0 && !k.StoppedLocked() && !k.recallingLocked(); offered {
 		taken = k.sink.DeliverLocked(batch)
-		k.client.ReportDeliveries(k.queue, batch[:taken])
+		core.ReportDeliveries(k.client.Activity, k.queue, batch[:taken])
 		k.refused = taken < len(batch) && !k.recallingLocked()
 	}
 	wasFull := c.out.free() <= 0
@@ -573,7 +573,7 @@ func (k *Consumer) dropDeleted(unsent []core.Delivery) []core.Delivery {
 	return slices.DeleteFunc(unsent, func(d core.Delivery) bool {
 		lost := k.options.AtMostOnce && d.Deleted()
 		if lost {
-			k.client.CountDiscarded(discard.SubscriptionEnded, k.queue, 1)
+			k.client.Discards().Add(discard.SubscriptionEnded, k.queue, 1)
 		}
 		return lost
 	})

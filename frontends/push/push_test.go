@@ -115,7 +115,7 @@ func (h *testHandler) Finish(err error) {
 	h.write("bye")
 	h.Close(nil)
 	h.WaitConsumers()
-	if err := h.Client.ReleaseOwner(h.Owner, func(core.MessageKey) bool { return false }); err != nil {
+	if err := h.Owner.Release(func(core.MessageKey) bool { return false }); err != nil {
 		h.fixture.t.Error(err)
 	}
 }

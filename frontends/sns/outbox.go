@@ -105,7 +105,7 @@ func (r *outboxRunner) run(ctx context.Context, o *outbox) {
 	var requests sync.WaitGroup
 	defer func() {
 		requests.Wait()
-		_ = r.broker.ReleaseOwner(owner, nil) // after an error, the engine has stopped and the leases have ended
+		_ = owner.Release(nil) // after an error, the engine has stopped and the leases have ended
 	}()
 	for ctx.Err() == nil {
 		got, held, err := r.receive(ctx, o, owner)
@@ -183,7 +183,7 @@ func (r *outboxRunner) deliver(ctx context.Context, sub *subscription, policy *d
 	settlement, isNotice := core.Settlement{Receipt: d.Receipt}, len(d.Topic) == 0
 	switch {
 	case !isNotice && sub.State != stateConfirmed:
-		client.CountDiscarded(discard.SubscriptionEnded, sub.queue, 1)
+		client.Discards().Add(discard.SubscriptionEnded, sub.queue, 1)
 	case client.Disabled():
 		sub.outbox.lastError.Store(&deliveryError{"paused: the user is disabled", time.Now()})
 		wait.For(ctx.Done(), time.Second)
@@ -236,7 +236,7 @@ func (r *outboxRunner) attempt(ctx context.Context, c *core.Client, sub *subscri
 // settle keeps trying while the node may still renew its primary lease. Any other error means that the message is gone or
 // that the engine has stopped.
 func (r *outboxRunner) settle(ctx context.Context, queue string, s core.Settlement) {
-	for errors.Is(r.broker.SettleAsync(queue, []core.Settlement{s}, func([]error, error) {}), core.ErrNotPrimary) && wait.For(ctx.Done(), time.Second) {
+	for errors.Is(r.broker.SettleAsync(queue, []core.Settlement{s}, core.CommitNow, func([]error, error) {}), core.ErrNotPrimary) && wait.For(ctx.Done(), time.Second) {
 	}
 }
 
@@ -326,7 +326,7 @@ func (r *outboxRunner) giveUp(ctx context.Context, c *core.Client, sub *subscrip
 			return true
 		}
 	}
-	c.CountDiscarded(reason, prefix+sub.Topic, 1)
+	c.Discards().Add(reason, prefix+sub.Topic, 1)
 	return true
 }
 

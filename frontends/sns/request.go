@@ -149,7 +149,7 @@ func awaitSubscription(r *request) error {
 		}
 		return nil
 	})
-	return overLimit("Throttled", r.caller.AwaitCopies(r.ctx, active...))
+	return overLimit("Throttled", core.AwaitCopies(r.ctx, active...))
 }
 
 // awaitTopic is like awaitSubscription for all subscriptions of a topic.
@@ -158,14 +158,14 @@ func awaitTopic(r *request) error {
 	_ = r.locked(func(r *request) error {
 		arn := r.params["TopicArn"]
 		name := arn[strings.LastIndexByte(arn, ':')+1:]
-		if t := r.topic(name); t != nil && r.caller.CheckTopic(access.Manage, prefix+name) == nil {
+		if t := r.topic(name); t != nil && r.caller.Check(core.OnTopic(access.Manage, prefix+name)) == nil {
 			for _, sub := range t.subscriptions {
 				active = append(active, sub.active)
 			}
 		}
 		return nil
 	})
-	return overLimit("Throttled", r.caller.AwaitCopies(r.ctx, active...))
+	return overLimit("Throttled", core.AwaitCopies(r.ctx, active...))
 }
 
 // failure is an SNS error that the client has caused.

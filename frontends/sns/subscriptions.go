@@ -258,7 +258,7 @@ func (s *service) authorize(c *core.Client, r *subscriptionRecord) error {
 	if c.ReservedQueue(wanted.Queue) || c.ReservedQueue(wanted.DeadLetterQueue) {
 		return invalid("Endpoint Reason: The name of the queue is reserved for internal queues")
 	}
-	if err := c.AuthorizeSubscription(wanted); err != nil {
+	if err := wanted.Authorize(c); err != nil {
 		return err
 	}
 	r.User = c.User()
@@ -406,7 +406,7 @@ func subscribe(r *request) error {
 // lapsed reports whether the user of a queue's subscription has lost the permissions for it. Whoever subscribes the queue
 // again then takes that user's place.
 func (s *service) lapsed(sub *subscription) bool {
-	return errors.Is(s.broker.AuthorizeSubscription(core.Subscription{Topic: prefix + sub.Topic, Queue: sub.queue, User: sub.User}), core.ErrForbidden)
+	return errors.Is(core.Subscription{Topic: prefix + sub.Topic, Queue: sub.queue, User: sub.User}.Authorize(s.broker), core.ErrForbidden)
 }
 
 // confirmSubscription needs no permission, because only the endpoint knows the token. As on AWS, the token alone
@@ -443,7 +443,7 @@ func confirmSubscription(r *request) error {
 // UnsubscribeURL needs. A queue's subscription also belongs to the users who could have created it.
 func (r *request) owns(sub *subscription) bool {
 	return !r.Public && (sub.User != nil && sub.User.Name == r.caller.Principal().Name || r.mayManage(sub.Topic) ||
-		sub.Protocol == protocolSQS && r.caller.CheckQueue(access.Manage|access.Write, sub.queue) == nil && r.caller.CheckTopic(access.Read, prefix+sub.Topic) == nil)
+		sub.Protocol == protocolSQS && r.caller.Check(core.OnQueue(access.Manage|access.Write, sub.queue)) == nil && r.caller.Check(core.OnTopic(access.Read, prefix+sub.Topic)) == nil)
 }
 
 // findSubscription returns the subscription in the parameter SubscriptionArn, or nil if there is none.
@@ -468,7 +468,7 @@ func (r *request) ownSubscription() (*subscription, error) {
 	case sub == nil:
 		return nil, fail(http.StatusNotFound, "NotFound", "Subscription does not exist%s", r.aws.Mismatch(r.params["SubscriptionArn"]))
 	case !r.owns(sub):
-		return sub, r.caller.AuthorizeTopic(access.Manage, prefix+sub.Topic)
+		return sub, r.caller.Authorize(core.OnTopic(access.Manage, prefix+sub.Topic))
 	}
 	return sub, nil
 }
@@ -492,7 +492,7 @@ func unsubscribe(r *request) error {
 	case r.Public || !r.Signed && sub.isHTTP() && (sub.Authenticated || !r.hasUnsubscribeURL(sub)):
 		return errUnsigned()
 	case !r.owns(sub):
-		return r.caller.AuthorizeTopic(access.Manage, prefix+sub.Topic)
+		return r.caller.Authorize(core.OnTopic(access.Manage, prefix+sub.Topic))
 	default:
 		err = r.deleteSubscription(r.ctx, r.caller, sub)
 	}

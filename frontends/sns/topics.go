@@ -12,6 +12,7 @@ import (
 
 	"github.com/go-json-experiment/json/jsontext"
 
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/internal/awswire"
@@ -164,12 +165,12 @@ func (r *request) includes(have, want, given map[string]string) bool {
 // mayUse reports whether the caller has any permission on a topic.
 func (r *request) mayUse(name string) bool {
 	return slices.ContainsFunc([]access.Verb{access.Write, access.Read, access.Manage}, func(v access.Verb) bool {
-		return r.caller.CheckTopic(v, prefix+name) == nil
+		return r.caller.Check(core.OnTopic(v, prefix+name)) == nil
 	})
 }
 
 func (r *request) mayManage(name string) bool {
-	return r.caller.CheckTopic(access.Manage, prefix+name) == nil
+	return r.caller.Check(core.OnTopic(access.Manage, prefix+name)) == nil
 }
 
 // findTopic returns the topic whose ARN is in a parameter, if the caller has the permission v on it. If v is 0, any
@@ -181,7 +182,7 @@ func (r *request) findTopic(parameter string, v access.Verb) (*topic, error) {
 		return nil, err
 	case own && validTopicName(name, isFIFO(name)):
 		if v != 0 || !r.mayUse(name) {
-			err = r.caller.AuthorizeTopic(cmp.Or(v, access.Read), prefix+name)
+			err = r.caller.Authorize(core.OnTopic(cmp.Or(v, access.Read), prefix+name))
 		}
 		if t := r.topic(name); err != nil || t != nil {
 			return t, err
@@ -228,7 +229,7 @@ func createTopic(r *request) error {
 	// Clients call CreateTopic to look up an ARN, so any permission is enough for a topic that exists.
 	t := r.topic(name)
 	if t == nil || !r.mayUse(name) {
-		if err := r.caller.AuthorizeTopic(access.Manage, prefix+name); err != nil {
+		if err := r.caller.Authorize(core.OnTopic(access.Manage, prefix+name)); err != nil {
 			return err
 		}
 	}

@@ -16,7 +16,7 @@ import (
 // recognizeBridge sets req.trust for an authenticated request with awswire.BridgeHeader, whose value is assumed. It moves the
 // labels out of the system attributes, and fails if the messages were encoded for a different trust.
 func (req *request) recognizeBridge(assumed []byte) error {
-	req.trust = req.client.BridgeTrust()
+	req.trust = message.BridgeTrust(req.client.IsBridge())
 	req.http.Response.Header.Set(awswire.BridgeHeader, string(req.trust))
 	sends := req.params.one.takeLabel()
 	for i := range req.params.entries {

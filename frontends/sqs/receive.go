@@ -46,7 +46,7 @@ func receiveMessage(req *request) error {
 	}
 	req.releaseIfUnsent(name)
 	req.traffic.Add(traffic.Delivered, len(req.deliveries))
-	req.client.ReportDeliveries(name, req.deliveries)
+	core.ReportDeliveries(req.client.Activity, name, req.deliveries)
 	req.growResponse()
 	if wanted&nameSequenceNumber != 0 && !req.receivedFromFIFO(name) {
 		wanted &^= nameSequenceNumber

@@ -291,7 +291,7 @@ func (req *request) checkTopic(rules *settings.Forwarding, m *core.Message) erro
 	if err != nil || !rules.SenderChoosesTopic() {
 		return err
 	}
-	return req.client.AuthorizeTopic(access.Write, to.Topic)
+	return req.client.Authorize(core.OnTopic(access.Write, to.Topic))
 }
 
 // checkDelay returns the entry's core.Message.Delay.

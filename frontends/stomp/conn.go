@@ -201,7 +201,7 @@ func (c *conn) release() {
 	all := c.byNumber
 	c.subs, c.byNumber, c.txs = nil, nil, nil
 	c.Unlock()
-	if err := c.Client.ReleaseOwner(c.Owner, func(k core.MessageKey) bool { return failed[k] }); err != nil {
+	if err := c.Owner.Release(func(k core.MessageKey) bool { return failed[k] }); err != nil {
 		c.server.LogError("releasing a session failed", err)
 	}
 	// Let other consumers take over this connection's message groups, including those of detached subscriptions. This

@@ -304,5 +304,5 @@ func (c *conn) authorizeDurable(v access.Verb, d destination) error {
 	if d.kind != toQueue || !strings.HasPrefix(d.queue, dest.DurablePrefix) {
 		return nil
 	}
-	return c.Client.AuthorizeQueue(v, d.queue)
+	return c.Client.Authorize(core.OnQueue(v, d.queue))
 }

@@ -116,7 +116,7 @@ func TestDurableSubscriptionIsCompleted(t *testing.T) {
 		"dsub/~/t/s": {"durable", "true"}, "named": {"x-queue-name", "named", "durable", "true"},
 	} {
 		b := core.Binding{Filter: "t", Origin: core.OriginSTOMP, Options: core.BindingOptions{Data: []byte("fresh")}}
-		if _, _, err := client.DeclareBound(t.Context(), queue, settings.DefaultQueueConfig(settings.KindStandard), b); err != nil {
+		if _, _, err := client.Declare(t.Context(), queue, settings.DefaultQueueConfig(settings.KindStandard), b); err != nil {
 			t.Fatal(err)
 		}
 		p, err := dialPeer(address)

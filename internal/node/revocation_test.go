@@ -46,7 +46,7 @@ func TestBufferedPacketsOfAnOldPasswordGainNoPermissions(t *testing.T) {
 	close(p.resume)
 	old.awaitClose()
 	topics := ""
-	noError(t, n.Client().Retained(t.Context(), "#", func(topic string, _ *core.Stored) bool {
+	noError(t, n.Client().Retained().Visit(t.Context(), "#", "", func(topic string, _ *core.Stored) bool {
 		topics += topic
 		return true
 	}))

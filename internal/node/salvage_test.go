@@ -48,7 +48,7 @@ func buildMixedStore(t *testing.T) (dir string, messages int64) {
 		c := n.Client()
 		for i, name := range names {
 			kind := settings.QueueKind(i % 3)
-			_, _, err := c.DeclareBound(ctx, name, settings.DefaultQueueConfig(kind), core.Binding{Filter: "all"})
+			_, _, err := c.Declare(ctx, name, settings.DefaultQueueConfig(kind), core.Binding{Filter: "all"})
 			noError(t, err)
 			for j := range 30 {
 				m := next()

@@ -16,9 +16,9 @@ import (
 // amqpFields is the number of fields in the properties section of an AMQP message.
 const amqpFields = 13
 
-// Unpack calls [core.Client.Unpack] and [CheckEncoded].
+// Unpack calls [core.UnpackCarried] and [CheckEncoded].
 func Unpack(c *core.Client, data []byte) (message.Carried, error) {
-	m, err := c.Unpack(data)
+	m, err := core.UnpackCarried(c, data)
 	if err != nil {
 		return m, err
 	}

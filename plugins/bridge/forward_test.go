@@ -203,7 +203,7 @@ func TestRetainedFlagCrossesMQTT(t *testing.T) {
 		p.source.send("t/passing", texts("passing")...)
 		p.target.expect("q", "first", "kept", "passing")
 		var topics []string
-		check(t, p.target.client.Retained(t.Context(), "#", func(topic string, _ *core.Stored) bool { topics = append(topics, topic); return true }))
+		check(t, p.target.client.Retained().Visit(t.Context(), "#", "", func(topic string, _ *core.Stored) bool { topics = append(topics, topic); return true }))
 		if !slices.Equal(topics, []string{"t/kept"}) {
 			t.Errorf("retained topics = %q", topics)
 		}

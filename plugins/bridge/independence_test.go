@@ -332,9 +332,9 @@ func TestClientsCannotUseTheQueuesOfTopicLinks(t *testing.T) {
 				}
 			}
 		}
-		check(t, errors.Join(wide.CheckQueue(access.Read, dlq), wide.CheckQueue(access.Read, "bridge.jobs")))
+		check(t, errors.Join(wide.Check(core.OnQueue(access.Read, dlq)), wide.Check(core.OnQueue(access.Read, "bridge.jobs"))))
 		s.allow("user wide\nqueue all *\ntopic readwrite #\ntopic deny t/hidden")
-		if wide.CheckQueue(access.Read, dlq) == nil {
+		if wide.Check(core.OnQueue(access.Read, dlq)) == nil {
 			t.Error("the dead letters expose a denied topic")
 		}
 	})
@@ -346,7 +346,7 @@ func TestDeadLettersAreGuardedByLocalTopics(t *testing.T) {
 	s.connect(remoteAt("b", "mqtt", serve(t, func(net.Conn) {}), bridge.Link{Direction: "out", Topic: "t/#", LocalPrefix: "site/"}))
 	for filter, want := range map[string]error{"t/#": core.ErrForbidden, "site/t/#": nil} {
 		s.allow("user wide\nqueue all *\ntopic read " + filter)
-		if err := s.engine.Client(core.Principal{Name: "wide"}).CheckQueue(access.Read, dlq); !errors.Is(err, want) {
+		if err := s.engine.Client(core.Principal{Name: "wide"}).Check(core.OnQueue(access.Read, dlq)); !errors.Is(err, want) {
 			t.Errorf("a reader of %s got %v, want %v", filter, err, want)
 		}
 	}
@@ -357,7 +357,7 @@ func TestCarriedDeadLetterCannotReturnToALinksQueue(t *testing.T) {
 	s := newSite(t, "a")
 	for source, kept := range map[string]bool{"orders": true, "bridge.b.l0": false} {
 		letter := stored(t, core.Message{Imported: &message.ImportedDeadLetter{DeadLetter: core.DeadLetter{Source: source, Reason: core.DeadLetterRejected}}})
-		m, err := s.client.Unpack(letter.AppendCarried(nil, "", 0))
+		m, err := core.UnpackCarried(s.client, letter.AppendCarried(nil, "", 0))
 		check(t, err)
 		if (m.Imported != nil) != kept {
 			t.Errorf("the source %s became %+v", source, m.Imported)

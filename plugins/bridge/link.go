@@ -160,7 +160,7 @@ func (l *link) prepare(ctx context.Context) error {
 
 // tend looks after the link's queues until ctx ends, whether or not the remote is connected.
 func (l *link) tend(ctx context.Context) {
-	defer l.client.WatchDiscards(l.discarded)()
+	defer l.client.Discards().Watch(l.discarded)()
 	switch {
 	case l.Topic == "":
 		<-ctx.Done()
@@ -228,7 +228,7 @@ func (l *link) declare(ctx context.Context, name string, bindings ...core.Bindin
 	cfg := l.queueConfig(name)
 	queue, err := l.client.Queue(ctx, name)
 	if errors.Is(err, core.ErrNoQueue) {
-		_, _, err = l.client.DeclareBound(ctx, name, cfg, bindings...)
+		_, _, err = l.client.Declare(ctx, name, cfg, bindings...)
 	} else if old := queue.Config.Defaults; bindings != nil && old != nil && old.Overflow == settings.OverflowDropOldest && old.Overflow != cfg.Overflow {
 		_, err = l.client.Configure(ctx, name, func(stored *settings.QueueConfig) error {
 			replaceDefaultLimits(stored, &cfg)

@@ -159,7 +159,7 @@ func (s *site) awaitRetained(want map[string]string) {
 		s.await(fmt.Sprintf("the retained messages %.300s", fmt.Sprint(want)), func() bool {
 			time.Sleep(time.Duration(len(got)) * 50 * time.Microsecond)
 			clear(got)
-			check(s.t, s.client.Retained(s.t.Context(), "#", func(topic string, m *core.Stored) bool {
+			check(s.t, s.client.Retained().Visit(s.t.Context(), "#", "", func(topic string, m *core.Stored) bool {
 				got[topic] = string(m.Body)
 				return true
 			}))

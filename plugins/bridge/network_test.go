@@ -288,11 +288,11 @@ func TestLinkDoesNotWidenWhatAConsumerQueueShows(t *testing.T) {
 	if got, err := mallory.Receive(t.Context(), queue, core.ReceiveOptions{}, nil); !errors.Is(err, core.ErrForbidden) {
 		t.Errorf("got %d messages of a forbidden topic, and the error %v", len(got), err)
 	}
-	check(t, mallory.CheckQueue(access.Read, "Consumer.eve.VirtualTopic.public"))
+	check(t, mallory.Check(core.OnQueue(access.Read, "Consumer.eve.VirtualTopic.public")))
 
 	// Links also fill the queue if no user has the rule "bridge".
 	b.allow("user mallory\nqueue all Consumer.eve.*\ntopic read VirtualTopic/public\n")
-	if err := mallory.CheckQueue(access.Read, queue); !errors.Is(err, core.ErrForbidden) {
+	if err := mallory.Check(core.OnQueue(access.Read, queue)); !errors.Is(err, core.ErrForbidden) {
 		t.Errorf("without the rule, got the error %v", err)
 	}
 }

@@ -123,8 +123,8 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 	o.options.Owner.Account = f.conn.account
 	defer func() {
 		o.options.Watch.Cancel()
-		o.committing.Wait()                             // on another shard, the release could overtake a deletion
-		_ = f.client.ReleaseOwner(o.options.Owner, nil) // fails only if the engine has stopped, which ends the leases too
+		o.committing.Wait()              // on another shard, the release could overtake a deletion
+		_ = o.options.Owner.Release(nil) // fails only if the engine has stopped, which ends the leases too
 		f.conn.account.Add(-o.bytes)
 		f.held.kept, f.held.outdated = nil, true
 		f.held.restart()
@@ -441,7 +441,7 @@ func (o *outbox) settle(first *pending) {
 	}
 	if batch == nil {
 		done(nil, nil)
-	} else if err := o.client.SettleAsync(o.queue, batch, done); err != nil {
+	} else if err := o.client.SettleAsync(o.queue, batch, core.CommitNow, done); err != nil {
 		done(nil, err)
 	}
 }

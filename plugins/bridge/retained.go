@@ -313,7 +313,7 @@ func (a *agreements) readOne(ctx context.Context, topics topicPair) (state retai
 	if err != nil {
 		return state, err
 	}
-	err = s.client.Retained(ctx, topics.local, func(_ string, m *core.Stored) bool {
+	err = s.client.Retained().Visit(ctx, topics.local, "", func(_ string, m *core.Stored) bool {
 		state.local = &localValue{
 			id: m.ID, hash: xxh3.Hash(m.Body), enqueuedAt: m.EnqueuedAt, expiresAt: m.ExpiresAt, forwarded: s.forwarder(topics, m) != nil,
 		}
@@ -376,7 +376,7 @@ func (s *session) obsolete(agreed *agreement) bool {
 	if agreed.hasAside() || s.forwarder(agreed.topics, nil) != nil {
 		return false
 	}
-	current, err := s.client.IsRetained(agreed.topics.local, agreed.ID)
+	current, err := s.client.Retained().Holds(agreed.topics.local, agreed.ID)
 	return err == nil && !current
 }
 
@@ -416,7 +416,7 @@ func (a *agreements) tryPublish(ctx context.Context, l *link, batch []driver.Inc
 		}
 		publishes[i] = topicPublish(m)
 		if m.Retain && (m.Replayed || m.ParkedAt != 0 || s.forwarder(pairs[i], nil) != nil) {
-			stop, err := s.client.WatchRetained(&publishes[i])
+			stop, err := s.client.Retained().Watch(&publishes[i])
 			if err != nil {
 				return 0, err
 			}
@@ -527,7 +527,7 @@ func (r retainingSender) Send(batch []*driver.Outgoing) error {
 		if !m.Retain() {
 			continue
 		}
-		current, err := s.client.IsRetained(string(m.Topic), m.ID)
+		current, err := s.client.Retained().Holds(string(m.Topic), m.ID)
 		if err != nil {
 			return err
 		}

@@ -163,7 +163,7 @@ func (t *route) push(ctx context.Context, c *connection, fail func(error)) (err 
 	t.attempt.finish(nil)
 	options := core.ReceiveOptions{Max: routeWindow, MaxBytes: routeWindowBytes, Wait: recheckInterval, Owner: t.client.NewOwner()}
 	options.Owner.Account = t.account
-	defer func() { _ = t.client.ReleaseOwner(options.Owner, nil) }() // fails only if the engine has stopped
+	defer func() { _ = options.Owner.Release(nil) }() // fails only if the engine has stopped
 	for began := time.Now(); c.trusted.Load() || time.Since(began) < recheckInterval; {
 		batch, err := t.client.Receive(ctx, t.standIn.Queue, options, nil)
 		if err == nil && len(batch) > 0 {
@@ -226,7 +226,7 @@ func (t *route) send(ctx context.Context, c *connection, sender driver.Sender, b
 		select {
 		case r := <-results:
 			if errors.Is(r.err, driver.ErrPoison) {
-				t.client.CountDiscarded(discard.Refused, t.remote.principal(), 1)
+				t.client.Discards().Add(discard.Refused, t.remote.principal(), 1)
 				t.lost(r.err)
 			} else if r.err != nil {
 				refusal = cmp.Or(refusal, r.err)
@@ -318,9 +318,9 @@ func (t *route) publish(ctx context.Context, m *driver.Incoming) {
 	}
 	switch {
 	case errors.Is(err, core.ErrNoQueue):
-		t.client.CountDiscarded(discard.NoQueue, t.remote.principal(), 1)
+		t.client.Discards().Add(discard.NoQueue, t.remote.principal(), 1)
 	case err != nil:
-		t.client.CountDiscarded(discard.Refused, t.remote.principal(), 1)
+		t.client.Discards().Add(discard.Refused, t.remote.principal(), 1)
 		t.lost(err)
 	}
 }

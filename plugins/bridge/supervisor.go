@@ -180,7 +180,7 @@ func (s *supervisor) dial(ctx context.Context, address string, c *connection) (_
 		Uploading:  func() { c.uploadedAt.Store(time.Now().UnixNano()) },
 		Recognized: func(trust message.Trust) { s.recognized(c, trust) },
 		Dropped: func(filter string, counted discard.Reason, reason error) {
-			client.CountDiscarded(counted, r.principal(), 1)
+			client.Discards().Add(counted, r.principal(), 1)
 			s.missed(filter, reason)
 		},
 	}

@@ -36,7 +36,7 @@ func validatedOrders(t *testing.T) (writer, manager *core.Client) {
 	})
 	wantError(t, "open the engine", err, nil)
 	t.Cleanup(func() { wantError(t, "close", errors.Join(e.Close(), db.Close()), nil) })
-	_, _, err = e.Client(core.Principal{Broker: true}).DeclareBound(t.Context(), "orders", settings.QueueConfig{}, core.Binding{Filter: "orders"})
+	_, _, err = e.Client(core.Principal{Broker: true}).Declare(t.Context(), "orders", settings.QueueConfig{}, core.Binding{Filter: "orders"})
 	wantError(t, "declare", err, nil)
 	return e.Client(core.Principal{Name: "writer"}), e.Client(core.Principal{Name: "manager"})
 }
@@ -87,14 +87,13 @@ func TestUnvalidatedRoutesNeedTheManagePermission(t *testing.T) {
 	_, err := writer.DeclareMemory("own-memory", memory, writer.NewOwner(), nil)
 	wantError(t, "dead letters of a memory queue", err, core.ErrForbidden)
 	for topic, want := range map[string]error{"other": core.ErrForbidden, "orders": nil} {
-		wantError(t, "subscription to "+topic, writer.AuthorizeSubscription(core.Subscription{Topic: topic, DeadLetterQueue: "orders"}), want)
+		wantError(t, "subscription to "+topic, core.Subscription{Topic: topic, DeadLetterQueue: "orders"}.Authorize(writer), want)
 	}
 }
 
 func TestTopicsDoNotEvadeTheSchemaOfAQueue(t *testing.T) {
 	writer, reader := validatedOrders(t)
-	_, _, err := writer.DeclareBound(t.Context(), "own-checked", settings.QueueConfig{},
-		core.Binding{Filter: "all"}, core.Binding{Filter: "some", Options: core.BindingOptions{Selector: "color = 'red'"}})
+	_, _, err := writer.Declare(t.Context(), "own-checked", settings.QueueConfig{}, core.Binding{Filter: "all"}, core.Binding{Filter: "some", Options: core.BindingOptions{Selector: "color = 'red'"}})
 	wantError(t, "bind", cmp.Or(err, reader.Bind(t.Context(), core.Binding{Filter: "read", Queue: "orders"})), nil)
 	invalid, red := []byte(`{}`), []core.Attribute{{Name: "color", Type: "String", Value: []byte("red")}}
 	for name, c := range map[string]struct {
