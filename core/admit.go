@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/internal/lifecycle"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -112,15 +114,6 @@ func checkSize(size int64, cfg *settings.QueueConfig) error {
 	return nil
 }
 
-// checkSizeSetting refuses a queue's size limit that the node's lower limit would override.
-func (e *Engine) checkSizeSetting(cfg *settings.QueueConfig) error {
-	if cfg.MaxMessageBytes > int64(e.bodyBytes) {
-		return fmt.Errorf("%w: a max_message_size of %d exceeds the node's limit of %d bytes, which follows its own max_message_size and memory limit",
-			ErrInvalidConfig, cfg.MaxMessageBytes, e.bodyBytes)
-	}
-	return nil
-}
-
 // refusesLocked reports whether the queue is too full for n more messages of the given total size. A queue with
 // settings.OverflowDropOldest always accepts them, and drops its oldest messages later.
 func (q *queue) refusesLocked(n, size int64) bool {
@@ -154,15 +147,15 @@ func (q *queue) checkSpaceLocked(size int64) error {
 // turn and for the store, so that a user's connections cannot all hold encoded copies while they wait for commit.Sequencer.Admit.
 func (l *queueOpsList) start() error {
 	switch e := l.publisher.engine; {
-	case l.body > e.bodyBytes:
-		return e.bodyTooLarge(l.body)
+	case l.body > e.sizes.bodyBytes:
+		return e.sizes.bodyTooLarge(l.body)
 	case l.size <= maxFreeBytes:
 	case l.size > l.limits().messages:
 		return fmt.Errorf("%w: one publish or transaction can store at most %d MiB", ErrTooLarge, l.limits().messages>>20)
 	case !l.takeTurn():
 		return context.Canceled
 	case !l.publisher.Serial:
-		e.awaitStore(e.life.Draining, l.largest)
+		e.pacer.awaitStore(l.largest)
 	}
 	return nil
 }
@@ -176,17 +169,34 @@ func (l *queueOpsList) takeTurn() bool {
 	return l.endTurn != nil
 }
 
+// pacer makes costly work wait for its user's turn, and for the store.
+type pacer struct {
+	life       *lifecycle.State
+	storeReady func(cancel <-chan struct{}, messageBytes int) // Options.AwaitStore; may be nil
+
+	searches budget.Turns // of filtered searches
+	peeks    budget.Turns // of other searches, which are too quick to wait behind those
+	rewrites budget.Turns // see awaitRewrite
+}
+
+// awaitStore waits until the store is ready for messages of the given size, or the engine is shutting down.
+func (p *pacer) awaitStore(largest int) {
+	if p.storeReady != nil {
+		p.storeReady(p.life.Draining, largest)
+	}
+}
+
 // awaitRewrite takes the user's turn for moves and dead letters, and waits until the store is ready for messages of the
 // given size. Call it before loading the messages, with no lock and no other turn.
 //
 // It returns the function that ends the turn, or nil if the engine is shutting down. Publishes have a separate turn,
 // so that they do not wait behind the background work of all of the user's queues.
-func (e *Engine) awaitRewrite(user string, largest int) (end func()) {
-	end = e.rewrites.Take(user, e.life.Draining)
+func (p *pacer) awaitRewrite(user string, largest int) (end func()) {
+	end = p.rewrites.Take(user, p.life.Draining)
 	if end != nil && largest > maxFreeBytes {
-		e.awaitStore(e.life.Draining, largest)
+		p.awaitStore(largest)
 	}
-	if end != nil && e.life.IsDraining() {
+	if end != nil && p.life.IsDraining() {
 		end()
 		return nil
 	}

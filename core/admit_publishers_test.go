@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 func TestPublishersShareTheQueueOfALink(t *testing.T) {
@@ -30,7 +31,7 @@ func TestPublishersShareTheQueueOfALink(t *testing.T) {
 		"store":             {tune: space(1 << 20), ann: 10, bob: 8},
 		"mostly free store": {tune: space(0), ann: attempts, bob: attempts},
 		"ordinary queue":    {cfg: limited, ordinary: true, ann: 100},
-		"no ACL":            {cfg: limited, tune: func(o *core.Options) { o.Access = nil }, ann: 100},
+		"no ACL":            {cfg: limited, tune: func(o *core.Options) { usertest.Of(o).Access = nil }, ann: 100},
 		"drop-oldest":       {cfg: settings.QueueConfig{MaxMessages: 2 * attempts, Overflow: settings.OverflowDropOldest}, ann: attempts, bob: attempts},
 	} {
 		t.Run(name, func(t *testing.T) {

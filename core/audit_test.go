@@ -58,7 +58,7 @@ func LowerLoadedLimit(e *Engine) {
 func HoldDeadLetters(e *Engine, name string) (release func()) {
 	q, _ := e.acquire(name)
 	defer q.unref()
-	return e.rewrites.Take(q.lanes.Usage.Payer.User, nil)
+	return e.pacer.rewrites.Take(q.lanes.Usage.Payer.User, nil)
 }
 
 // Loaded returns how many queues are in memory.

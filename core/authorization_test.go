@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 // TestClientAuthorization checks which users may perform each Client operation.
@@ -36,7 +37,7 @@ topic read t/a
 	if err != nil {
 		t.Fatal(err)
 	}
-	n := &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) { o.Access = func() *access.Policy { return policy } }}
+	n := &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) { usertest.Of(o).Access = func() *access.Policy { return policy } }}
 	n.open()
 	defer n.close()
 	ctx := t.Context()

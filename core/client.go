@@ -39,7 +39,7 @@ type Principal struct {
 	// Valid reports whether the credential used to log in is still in effect. It returns false once the credential has
 	// been removed or changed. It must be cheap and safe for concurrent use. A nil function means always valid.
 	Valid func() bool
-	// Listed means that Options.HasUser knew the user at login; [Engine.Client] sets it. To act for a client that has
+	// Listed means that Users.Listed knew the user at login; [Engine.Client] sets it. To act for a client that has
 	// disconnected, keep its Name, ClientID, Groups and Listed. Such a principal has no permissions while a listed user
 	// does not exist.
 	Listed bool
@@ -122,7 +122,7 @@ func (c *Client) receiver() *inspect.Client { return &c.producer().Client }
 
 // MaxBodyBytes returns the size of the largest body that this node accepts; see Options.BodyBytes. Every publish checks
 // it. A frontend needs it only to stop decompressing a body early.
-func (c *Client) MaxBodyBytes() int { return c.engine.bodyBytes }
+func (c *Client) MaxBodyBytes() int { return c.engine.sizes.bodyBytes }
 
 // ConfirmPrimary keeps a node that has lost the primary role from sending stale results to clients. Call it after an
 // operation completes and before sending the result. If it returns nil, no other node had become the primary when the

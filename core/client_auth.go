@@ -25,9 +25,7 @@ import (
 // Operations on such a queue fail with ErrForbidden unless the client's plugin owns the name; see
 // Principal.OwnedPrefixes. The ACL does not apply to these queues, so their owner must reject any request in which a
 // client names one.
-func (c *Client) ReservedQueue(name string) bool { return c.engine.reservedQueue(name) }
-
-func (e *Engine) reservedQueue(name string) bool { return hasAnyPrefix(name, e.reservedPrefixes) }
+func (c *Client) ReservedQueue(name string) bool { return c.engine.names.reservedQueue(name) }
 
 // A QueueGuard restricts the clients of an ordinary queue in which a plugin keeps messages, whatever the ACL grants. Unlike
 // an internal queue, such a queue is listed, placed and matched by policies as any other. Broker principals are exempt.
@@ -37,12 +35,7 @@ type QueueGuard struct {
 }
 
 // Guard returns the restrictions that plugins place on the named queue.
-func (c *Client) Guard(name string) QueueGuard {
-	if c.engine.guardQueue == nil {
-		return QueueGuard{}
-	}
-	return c.engine.guardQueue(name)
-}
+func (c *Client) Guard(name string) QueueGuard { return c.engine.names.guard(name) }
 
 // checkGuard returns ErrForbidden if the queue's guard denies the client any of the permissions in v.
 func (c *Client) checkGuard(v access.Verb, name string) error {
@@ -64,16 +57,6 @@ func (c *Client) checkGuard(v access.Verb, name string) error {
 	return nil
 }
 
-// reservedTopic reports whether a topic or filter falls under one of Options.ReservedTopicPrefixes. The engine emits no
-// events for activity on reserved topics.
-//
-// Reserving the prefix "a/" also reserves the topic "a", because the filter "a/#" matches that topic too.
-func (e *Engine) reservedTopic(topic string) bool {
-	return slices.ContainsFunc(e.reservedTopics, func(prefix string) bool {
-		return strings.HasPrefix(topic, prefix) || topic == strings.TrimSuffix(prefix, "/")
-	})
-}
-
 func hasAnyPrefix(name string, prefixes []string) bool {
 	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(name, p) })
 }
@@ -93,7 +76,7 @@ func (c *Client) Disabled() bool {
 			return disabled
 		}
 	}
-	return !c.principal.Broker && c.engine.disabled != nil && c.engine.disabled(c.principal.Name)
+	return !c.principal.Broker && c.engine.users.Disabled(c.principal.Name)
 }
 
 // removed reports whether the client acts for a user who no longer exists.
@@ -103,7 +86,8 @@ func (c *Client) removed() bool {
 			return removed && c.principal.Listed
 		}
 	}
-	return c.engine.userRemoved(&c.principal)
+	p := &c.principal
+	return p.Listed && p.Valid == nil && c.engine.users.Removed(p.Name) // a connected client has Valid instead
 }
 
 // acl returns the ACL that applies to the client, or nil.
@@ -111,7 +95,7 @@ func (c *Client) acl() *access.Policy {
 	if c.assumed != nil {
 		return c.assumed.ACL
 	}
-	return c.engine.acl()
+	return c.engine.users.ACL()
 }
 
 // rights returns the client's rights, or nil if it is unrestricted.
@@ -298,7 +282,7 @@ func (c *Client) checkTopic(v access.Verb, filter string) error {
 }
 
 func (c *Client) checkTopicWith(r *access.Rights, v access.Verb, filter string) error {
-	if !c.allows(r, func(r *access.Rights) bool { return r.Topic(v, filter) }) || v&access.Write != 0 && c.engine.reservedTopic(filter) {
+	if !c.allows(r, func(r *access.Rights) bool { return r.Topic(v, filter) }) || v&access.Write != 0 && c.engine.names.reservedTopic(filter) {
 		return &denial{user: c.principal.Name, kind: "topic", verb: v, resource: filter}
 	}
 	return nil
@@ -569,11 +553,10 @@ func newACLVersion(ended chan struct{}) *aclVersion {
 	return v
 }
 
-// Reauthorize applies the current ACL and users to existing bindings and waiting receives. Call it whenever the result
-// of Options.Access or Options.HasUser may have changed.
+// Reauthorize applies the current ACL and users to existing bindings and waiting receives; see [Users].
 func (e *Engine) Reauthorize() {
 	close(e.aclVersion.Swap(newACLVersion(make(chan struct{}))).ended)
-	if e.acl() == nil {
+	if e.users.ACL() == nil {
 		return
 	}
 	for _, q := range e.queues.all() {
@@ -592,20 +575,6 @@ func (e *Engine) Reauthorize() {
 func (e *Engine) ReauthorizeStored() {
 	old := e.aclVersion.Load()
 	e.aclVersion.CompareAndSwap(old, newACLVersion(old.ended)) // fails only if another call has just started a new period
-}
-
-// userRemoved reports whether the listed user of a client that has disconnected no longer exists.
-func (e *Engine) userRemoved(p *Principal) bool {
-	unlisted := p.Listed && p.Valid == nil && e.hasUser != nil && !e.hasUser(p.Name)
-	return unlisted && (e.keepsUser == nil || !e.keepsUser(p.Name))
-}
-
-// acl returns the current ACL, or nil if there is none.
-func (e *Engine) acl() *access.Policy {
-	if e.access == nil {
-		return nil
-	}
-	return e.access()
 }
 
 // Account returns the quota account of the client's user. If the client acts as the broker itself, the result is the
@@ -650,7 +619,7 @@ func (c *Client) limitRate(n int) error {
 // the broker itself, or c is anonymous and there is no ACL.
 func (c *Client) User() *access.User {
 	p := &c.principal
-	if p.Broker || p.Name == "" && c.engine.acl() == nil {
+	if p.Broker || p.Name == "" && c.engine.users.ACL() == nil {
 		return nil
 	}
 	return &access.User{Name: p.Name, ClientID: p.ClientID, Groups: p.Groups, Listed: p.Listed}

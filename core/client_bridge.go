@@ -22,7 +22,8 @@ func (c *Client) IsBridge() bool {
 	if r := c.rights(); r != nil {
 		return c.allows(r, (*access.Rights).Bridge)
 	}
-	return c.principal.Broker || c.principal.Name == "" && (c.engine.authenticates == nil || !c.engine.authenticates())
+	withoutUsers := c.principal.Name == "" && !c.engine.users.Authenticates()
+	return c.principal.Broker || withoutUsers
 }
 
 // UnpackCarried decodes a message in the carried form, which c is about to publish. The result points into data. If the
@@ -41,7 +42,7 @@ func UnpackCarried(c *Client, data []byte) (message.Carried, error) {
 	if err != nil {
 		return m, fmt.Errorf("%w: %w", ErrInvalidArgument, err)
 	}
-	if c.engine.reservedTopic(m.Topic) { // consumers would take the message for one of this broker's own
+	if c.engine.names.reservedTopic(m.Topic) { // consumers would take the message for one of this broker's own
 		m.Topic = ""
 	}
 	if m.Imported != nil && !c.mayReturnTo(m.Imported.Source) {

@@ -8,6 +8,7 @@ import (
 	"runtime/debug"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"unicode"
 	"unsafe"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/loglimit"
 )
 
 var (
@@ -79,19 +81,43 @@ type Validator interface {
 	Stricter(queue string, source Target) bool
 }
 
-func validatorsOf(interceptors []Interceptor) (validators []Interceptor) {
-	for _, interceptor := range interceptors {
+// hookSet holds the code outside the core that takes part in operations. Each hook is described in Options.
+type hookSet struct {
+	interceptors    []Interceptor
+	validators      []Interceptor // those that implement Validator
+	tracers         []Tracer
+	allowDeadLetter func(deadLetter *settings.QueueConfig, source string) bool // may be nil
+	configured      func(Queue)                                                // may be nil
+
+	interceptorPanics   atomic.Int64
+	interceptorPanicLog loglimit.Limiter
+}
+
+func newHookSet(o *Options) hookSet {
+	var validators []Interceptor
+	for _, interceptor := range o.Interceptors {
 		if _, ok := interceptor.(Validator); ok {
 			validators = append(validators, interceptor)
 		}
 	}
-	return validators
+	return hookSet{
+		interceptors:    o.Interceptors,
+		validators:      validators,
+		tracers:         o.Tracers,
+		allowDeadLetter: o.AllowDeadLetter,
+		configured:      o.Configured,
+	}
+}
+
+// stricter reports whether a [Validator] might reject a message for the queue that it accepts for the source.
+func (h *hookSet) stricter(queue string, source Target) bool {
+	return slices.ContainsFunc(h.validators, func(v Interceptor) bool { return v.(Validator).Stricter(queue, source) })
 }
 
 // checkUnvalidated checks that c may direct the source's messages to a queue by a route on which no [Validator] runs. The name
 // may be empty.
 func (c *Client) checkUnvalidated(queue string, source Target) error {
-	if queue == "" || !c.engine.stricter(queue, source) {
+	if queue == "" || !c.engine.hooks.stricter(queue, source) {
 		return nil
 	}
 	if err := c.check(access.Manage, queue); err != nil {
@@ -108,7 +134,7 @@ type HookStats struct{ InterceptorPanics, ObserverPanics, DroppedEvents int64 }
 // HookStats returns the current counts.
 func (e *Engine) HookStats() HookStats {
 	dropped, panics := e.events.Failures()
-	return HookStats{e.interceptorPanics.Load(), panics, dropped}
+	return HookStats{e.hooks.interceptorPanics.Load(), panics, dropped}
 }
 
 // intercept runs the interceptors on a batch of messages and returns edited copies of the messages. The batch is
@@ -117,7 +143,7 @@ func (e *Engine) HookStats() HookStats {
 // An interceptor may also reroute a message, that is, change its target. If any message was rerouted, the second result
 // has one txOp per message in the batch, which gives that message's final target.
 func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, batch []Message) ([]Message, []txOp, error) {
-	if len(c.engine.interceptors) == 0 || queue == "" && p.Topic == "" {
+	if len(c.engine.hooks.interceptors) == 0 || queue == "" && p.Topic == "" {
 		return batch, nil, nil
 	}
 	if c.isLocal { // the interceptors have run, but on a shard that has no bindings
@@ -203,8 +229,8 @@ func (c *Client) callInterceptors(ctx context.Context, interceptors []Intercepto
 	defer func() {
 		if v := recover(); v != nil {
 			err = ErrInterceptorPanic
-			e.interceptorPanics.Add(1)
-			if e.interceptorPanicLog.Allow() {
+			e.hooks.interceptorPanics.Add(1)
+			if e.hooks.interceptorPanicLog.Allow() {
 				e.life.Log.Error("interceptor panicked", "panic", v, "stack", string(debug.Stack()))
 			}
 		}
@@ -223,7 +249,7 @@ func (c *Client) callInterceptors(ctx context.Context, interceptors []Intercepto
 // interceptMessage runs all interceptors on one message, and checks their changes.
 func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (err error) {
 	e, from, original := c.engine, *to, *m
-	if err := c.runInterceptors(ctx, e.interceptors, to, m); err != nil {
+	if err := c.runInterceptors(ctx, e.hooks.interceptors, to, m); err != nil {
 		return err
 	}
 	m.Origin, m.Internal = original.Origin, original.Internal
@@ -284,8 +310,8 @@ func (e *Engine) checkEdit(queue string, rerouted bool, original, edited *Messag
 			return fmt.Errorf("queue %q: %w", queue, err)
 		}
 	}
-	if len(edited.Body) > e.bodyBytes && len(original.Body) <= e.bodyBytes {
-		return e.bodyTooLarge(len(edited.Body))
+	if len(edited.Body) > e.sizes.bodyBytes && len(original.Body) <= e.sizes.bodyBytes {
+		return e.sizes.bodyTooLarge(len(edited.Body))
 	}
 	if err := checkMessage(edited, cfg); err != nil && (rerouted || checkMessage(original, cfg) == nil) {
 		return err
@@ -403,7 +429,7 @@ func (c *Client) tracePublish(to Target, batch []Message) ([]Message, publishTra
 		if c.Activity.Traced() {
 			trace = append(trace, c.publishReporter(to, m))
 		}
-		for _, tracer := range c.engine.tracers {
+		for _, tracer := range c.engine.hooks.tracers {
 			c.engine.guardTracer(func() {
 				if end := tracer.TracePublish(c.principal, to, m); end != nil {
 					trace = append(trace, func(err error) { c.engine.guardTracer(func() { end(err) }) })
@@ -421,14 +447,14 @@ func (c *Client) traceDeliveries(queue string, deliveries []Delivery) {
 	if isScheduleQueue(queue) {
 		return
 	}
-	if e.reservedQueue(queue) {
+	if e.names.reservedQueue(queue) {
 		queue = ""
 	}
 	for _, d := range deliveries { // passing a copy to the tracers lets callers keep their slice on the stack
-		if e.reservedTopic(string(d.Topic)) {
+		if e.names.reservedTopic(string(d.Topic)) {
 			continue
 		}
-		for _, tracer := range e.tracers {
+		for _, tracer := range e.hooks.tracers {
 			e.guardTracer(func() { tracer.TraceDelivery(c.principal, queue, &d) })
 		}
 	}
@@ -445,14 +471,16 @@ func (e *Engine) guardTracer(call func()) {
 }
 
 // traced reports whether tracers or a connection trace follow the client's publishes.
-func (c *Client) traced() bool { return len(c.engine.tracers) > 0 && !c.isLocal || c.Activity.Traced() }
+func (c *Client) traced() bool {
+	return len(c.engine.hooks.tracers) > 0 && !c.isLocal || c.Activity.Traced()
+}
 
 // emitDelivered emits an event.Delivered for each delivery. It does not wait for a commit, because a receive may write
 // nothing to storage.
 func (c *Client) emitDelivered(queue string, deliveries []Delivery) {
 	if e := c.engine; e.events.Wants(event.Delivered) {
 		for i := range deliveries {
-			if topic := deliveries[i].Topic; e.reservedTopic(unsafe.String(unsafe.SliceData(topic), len(topic))) {
+			if topic := deliveries[i].Topic; e.names.reservedTopic(unsafe.String(unsafe.SliceData(topic), len(topic))) {
 				continue
 			}
 			e.events.Emit(event.Event{Kind: event.Delivered, Queue: queue, User: c.principal.Name, ID: deliveries[i].ID, At: e.Now()})

@@ -42,14 +42,14 @@ func (c *Client) declare(ctx context.Context, name string, cfg settings.QueueCon
 	if err := cfg.Validate(name); err != nil {
 		return Queue{}, false, err
 	}
-	all := c.appendVirtualBindings(bindings, name)
+	all := c.engine.names.appendVirtualBindings(bindings, name)
 	if existing, err := c.authorizeDeclare(ctx, name, &cfg, all); err != nil || existing.Name != "" {
 		return existing, false, err
 	}
 	if r := c.homeRouter(); r != nil {
 		return r.Declare(ctx, c, name, cfg, slices.Clone(bindings))
 	}
-	if err := c.engine.checkSizeSetting(&cfg); err != nil {
+	if err := c.engine.sizes.checkSizeSetting(&cfg); err != nil {
 		return Queue{}, false, err
 	}
 	return c.engine.declare(ctx, c, name, cfg, all)

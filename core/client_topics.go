@@ -117,7 +117,7 @@ func (c *Client) PublishTopicEach(p TopicPublish, refused func(error) error) err
 // topicBatchSize returns how many of p.Messages can be published at a time without affecting each other.
 func (c *Client) topicBatchSize(p *TopicPublish) int {
 	e := c.engine
-	if len(p.Messages) == 1 || p.Retain || len(e.interceptors) > 0 || c.traced() || c.homeRouter() != nil ||
+	if len(p.Messages) == 1 || p.Retain || len(e.hooks.interceptors) > 0 || c.traced() || c.homeRouter() != nil ||
 		e.quotas.Policy().Limit(c.principal.Name, quota.PublishRate) != 0 || e.bindings.awaitLoaded() != nil {
 		return 1
 	}
@@ -212,7 +212,9 @@ func (c *Client) BindingCounts(prefix string) (map[string]int, error) {
 //
 // Calling Bind also records the client as one of the binding's creators. The queue gets messages only from topics that
 // the creators may read.
-func (c *Client) VirtualBindings(queue string) []Binding { return c.appendVirtualBindings(nil, queue) }
+func (c *Client) VirtualBindings(queue string) []Binding {
+	return c.engine.names.appendVirtualBindings(nil, queue)
+}
 
 // ApplyVirtualDefaults keeps an absent consumer of a virtual topic from blocking publishers. If the new queue consumes
 // a virtual topic, its default overflow policy becomes settings.OverflowDropOldest. Otherwise, cfg is unchanged.
@@ -223,15 +225,4 @@ func (c *Client) ApplyVirtualDefaults(queue string, cfg *settings.QueueConfig) {
 		cfg.Overflow = settings.OverflowDropOldest
 		cfg.SaveDefaults()
 	}
-}
-
-func (c *Client) appendVirtualBindings(bindings []Binding, queue string) []Binding {
-	for _, rule := range c.engine.virtualTopics {
-		filter := rule.Filter(queue)
-		known := slices.ContainsFunc(bindings, func(b Binding) bool { return b.Filter == filter })
-		if filter != "" && !known && !c.ReservedQueue(queue) {
-			bindings = append(slices.Clip(bindings), Binding{Filter: filter, Queue: queue})
-		}
-	}
-	return bindings
 }

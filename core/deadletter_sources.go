@@ -152,7 +152,7 @@ func (r *resolver) inheritingSources(c *Client, name, after string, max int) (na
 func (r *resolver) inherits(p settings.Policies, name string, qid QID, configured string) bool {
 	// First apply the policies to a default configuration with this queue name. That rules out most queues without a
 	// storage read.
-	if !r.engine.reservedQueue(name) {
+	if !r.engine.names.reservedQueue(name) {
 		probe := settings.DefaultQueueConfig(settings.KindStandard)
 		p.Apply(settings.PolicyTarget{Name: name}, &probe)
 		if probe.Redelivery.DeadLetterQueue != configured {

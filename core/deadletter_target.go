@@ -149,7 +149,7 @@ func (t deadLetterTarget) check(name string, kind settings.QueueKind) error {
 	switch q := t.source; {
 	case name == q.name:
 		return errors.New("a queue cannot be its own dead-letter queue")
-	case kind == settings.KindMemory || q.engine.reservedQueue(name):
+	case kind == settings.KindMemory || q.engine.names.reservedQueue(name):
 		return errors.New("the name is reserved for internal queues")
 	}
 	return nil
@@ -161,7 +161,7 @@ func (t deadLetterTarget) check(name string, kind settings.QueueKind) error {
 func (t deadLetterTarget) admit(dlq *queue) error {
 	dlq.mu.Lock()
 	defer dlq.mu.Unlock()
-	if !dlq.loaded && dlq.engine.acl() != nil && dlq.lanes.AdmitLoad() != nil {
+	if !dlq.loaded && dlq.engine.users.ACL() != nil && dlq.lanes.AdmitLoad() != nil {
 		if err := dlq.loadLocked(); err != nil { // succeeds if the queue has no leases to load
 			return err
 		}
@@ -199,8 +199,8 @@ func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {
 	}
 	e.queueUsage.changing.RLock()
 	defer e.queueUsage.changing.RUnlock()
-	e.loadMu.Lock()
-	defer e.loadMu.Unlock()
+	e.queues.loadMu.Lock()
+	defer e.queues.loadMu.Unlock()
 	dlq, err := e.loadQueue(name)
 	if err != ErrNoQueue && (err != nil || !dlq.isDeleted()) {
 		return dlq, err
@@ -215,9 +215,9 @@ func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {
 }
 
 // checkDeadLetter checks that the source queue may use the named dead-letter queue, which need not exist yet. The
-// caller holds e.loadMu.
+// caller holds e.queues.loadMu.
 func (e *Engine) checkDeadLetter(c *Client, source, name string) error {
-	if e.allowDeadLetter == nil || name == "" || name == source || c.imported != nil {
+	if e.hooks.allowDeadLetter == nil || name == "" || name == source || c.imported != nil {
 		return nil
 	}
 	name = settings.DeadLetterName(name, source)
@@ -235,7 +235,7 @@ func (e *Engine) checkDeadLetter(c *Client, source, name string) error {
 }
 
 func (e *Engine) checkDeadLetterSource(name string, cfg *settings.QueueConfig, source string) error {
-	if e.allowDeadLetter != nil && !e.allowDeadLetter(cfg, source) {
+	if e.hooks.allowDeadLetter != nil && !e.hooks.allowDeadLetter(cfg, source) {
 		return fmt.Errorf("%w: queue %s may not use %s as its dead-letter queue", ErrDeadLetterQueue, source, name)
 	}
 	return nil

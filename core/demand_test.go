@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 // expectDemand sleeps for d, then checks the demand. Each entry is a queue's name, followed by a selector if there is one.
@@ -95,7 +96,7 @@ func TestDemandListsOnlyReadableQueues(t *testing.T) {
 		policy, err := access.Parse(strings.NewReader("user ann\nqueue read mine"))
 		n.must(policy, err)
 		n.close()
-		n.tune = func(o *core.Options) { o.Access = func() *access.Policy { return policy } }
+		n.tune = func(o *core.Options) { usertest.Of(o).Access = func() *access.Policy { return policy } }
 		n.open()
 		for _, name := range []string{"mine", "other"} {
 			n.must(n.engine.Client(core.Principal{Broker: true}).Receive(n.t.Context(), name, core.ReceiveOptions{}, nil))

@@ -8,11 +8,14 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 func TestDisabledUserLosesNoStoredMessage(t *testing.T) {
 	var disabled atomic.Bool
-	tune := func(o *core.Options) { o.Disabled = func(name string) bool { return name == "ann" && disabled.Load() } }
+	tune := func(o *core.Options) {
+		usertest.Of(o).IsDisabled = func(name string) bool { return name == "ann" && disabled.Load() }
+	}
 	withUsers(t, tune, func(t *testing.T, n *aclNode) {
 		n.ok(n.declare("operator", "seen", settings.QueueConfig{}, core.Binding{Filter: "a/#"}))
 		n.ok(n.publish("ann", "a/x", core.Message{Delay: time.Minute}))
@@ -36,7 +39,7 @@ func TestDisabledUserLosesNoStoredMessage(t *testing.T) {
 }
 
 func TestUserWithAnotherCredentialIsNotRemoved(t *testing.T) {
-	tune := func(o *core.Options) { o.KeepsUser = func(name string) bool { return name == "ann" } }
+	tune := func(o *core.Options) { usertest.Of(o).KeepsUser = func(name string) bool { return name == "ann" } }
 	withUsers(t, tune, func(t *testing.T, n *aclNode) {
 		n.ok(n.declare("operator", "seen", settings.QueueConfig{}, core.Binding{Filter: "a/#"}))
 		n.ok(n.publish("ann", "a/x", core.Message{Delay: time.Minute}))

@@ -62,7 +62,7 @@ func (e *Engine) recordEvent(batch *commit.Batch, kind, queue string, rec []byte
 		return // every shard has a copy of each queue, but the cluster must report the change only once
 	}
 	topic := recordTopic(rec)
-	if e.reservedTopic(topic) {
+	if e.names.reservedTopic(topic) {
 		return
 	}
 	ev := event.Event{Kind: kind, Queue: queue, ID: message.RecordID(rec), At: e.clock.Now()}
@@ -126,7 +126,7 @@ func (s *eventSource) checkBacklog(q *queue, pending []pendingMessage) {
 	var n, size int64
 	var last []byte
 	for i := range pending {
-		if d := &pending[i]; d.original == nil && d.sameAs == nil && d.skip != skipDuplicate && !q.engine.reservedTopic(recordTopic(d.rec)) {
+		if d := &pending[i]; d.original == nil && d.sameAs == nil && d.skip != skipDuplicate && !q.engine.names.reservedTopic(recordTopic(d.rec)) {
 			n, size, last = n+1, size+d.counted, d.rec
 		}
 	}
@@ -152,7 +152,7 @@ func (s *eventSource) checkBacklog(q *queue, pending []pendingMessage) {
 	}
 	// A queue with selectors never counts as stalled, because its ready messages may simply match no selector.
 	stalled := now-since >= stalledAfterMS && q.lanes.Available() && len(q.dispatch.Selectors.Cursors) == 0 && !q.rec.Config.Paused()
-	if full && q.engine.reservedQueue(q.name) || stalled && s.subscribed(q) {
+	if full && q.engine.names.reservedQueue(q.name) || stalled && s.subscribed(q) {
 		report(event.SlowConsumer)
 	}
 }
@@ -161,7 +161,7 @@ func (s *eventSource) checkBacklog(q *queue, pending []pendingMessage) {
 // the sequencer lock.
 func (s *eventSource) checkConsumers(batch *commit.Batch, q *queue, rec []byte) {
 	e := q.engine
-	if s.unconsumed && !e.reservedQueue(q.name) && e.Now()-q.backlog.polledAt.Load() > pollerPresentMS && !s.subscribed(q) {
+	if s.unconsumed && !e.names.reservedQueue(q.name) && e.Now()-q.backlog.polledAt.Load() > pollerPresentMS && !s.subscribed(q) {
 		e.recordEvent(batch, event.NoConsumer, q.name, rec)
 	}
 }
@@ -173,7 +173,7 @@ func (s *eventSource) subscribed(q *queue) bool {
 
 // reportUnrouted emits event.NoConsumer for the messages of a topic publish that matches no binding.
 func (s *eventSource) reportUnrouted(f *fanout) {
-	if !s.unconsumed || f.engine.reservedTopic(f.publish.Topic) {
+	if !s.unconsumed || f.engine.names.reservedTopic(f.publish.Topic) {
 		return
 	}
 	for i := range f.msgs {
@@ -249,7 +249,7 @@ func (p *Presence) Close() {
 }
 
 func (p *Presence) count(kind string, t event.Consumer, id string, delta int) {
-	if e := p.client.engine; !e.reservedTopic(t.Topic) {
+	if e := p.client.engine; !e.names.reservedTopic(t.Topic) {
 		elsewhere := e.subscribersElsewhere(t.Queue)
 		e.events.consumers.add(Target{Queue: t.Queue, Topic: t.Topic}, delta, func(total int) {
 			t.ID, t.Queue, t.Topic = id, eventName(t.Queue), eventName(t.Topic)

@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 // scriptedInterceptor is an interceptor that does what the message body says, such as "reject" or "queue:NAME".
@@ -58,7 +59,7 @@ func openHookNode(t *testing.T, observers ...event.Observer) *node {
 	requireOK(t, err)
 	n := &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) {
 		o.Interceptors, o.Observers = []core.Interceptor{scriptedInterceptor{}}, observers
-		o.Access, o.ReservedQueuePrefixes = func() *access.Policy { return policy }, []string{"own/"}
+		usertest.Of(o).Access, o.ReservedQueuePrefixes = func() *access.Policy { return policy }, []string{"own/"}
 	}}
 	n.open()
 	t.Cleanup(n.close)

@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 // sharedRules lets ann and bob use their own queues and topics. Only bob may publish to the topics that both read.
@@ -218,7 +219,7 @@ func TestSelectorsUseOnlyTheirUsersMemory(t *testing.T) {
 
 func TestFanoutQuotaIsRefusedToTheSubscriber(t *testing.T) {
 	policy := &quota.Policy{Default: quota.Limits{quota.Fanout: 2400}}
-	withUsers(t, func(o *core.Options) { o.Quotas = func() *quota.Policy { return policy } }, func(t *testing.T, n *aclNode) {
+	withUsers(t, func(o *core.Options) { usertest.Of(o).Limits = func() *quota.Policy { return policy } }, func(t *testing.T, n *aclNode) {
 		costly := func(filter string) core.Binding { // counts about 920 in a memory queue
 			return core.Binding{Filter: filter, Options: core.BindingOptions{Selector: "b IS NULL OR " + likes(100)}}
 		}
@@ -284,7 +285,7 @@ func TestBodyLimitAppliesToEveryPublish(t *testing.T) {
 }
 
 func TestAnonymousBindingsLeaveRoomForTheOperator(t *testing.T) {
-	withUsers(t, func(o *core.Options) { o.BindingBytes, o.Access = 1<<20, nil }, func(t *testing.T, n *aclNode) {
+	withUsers(t, func(o *core.Options) { o.BindingBytes, usertest.Of(o).Access = 1<<20, nil }, func(t *testing.T, n *aclNode) {
 		n.ok(n.declare("", "q", settings.QueueConfig{}))
 		var err error
 		for i := 0; err == nil; i++ {
@@ -353,7 +354,9 @@ func TestBatchCannotMultiplyCopiesWithoutBound(t *testing.T) {
 
 func TestStoredStateHasAShareOfMemoryPerUser(t *testing.T) {
 	policy := &quota.Policy{Default: quota.Limits{quota.RetainedBytes: 1 << 30}}
-	tune := func(o *core.Options) { o.BindingBytes, o.Quotas = 256<<10, func() *quota.Policy { return policy } }
+	tune := func(o *core.Options) {
+		o.BindingBytes, usertest.Of(o).Limits = 256<<10, func() *quota.Policy { return policy }
+	}
 	long := strings.Repeat("/x", 100)
 	for name, add := range map[string]func(n *aclNode, user string, i int) error{
 		"bindings": func(n *aclNode, user string, i int) error {

@@ -158,8 +158,8 @@ func (t *maintenance) expireStep() bool {
 			return nil
 		}
 		if !keep {
-			q.engine.expiring <- struct{}{}
-			defer func() { <-q.engine.expiring }()
+			q.engine.expiry.batches <- struct{}{}
+			defer func() { <-q.engine.expiry.batches }()
 		}
 		seqs, err := q.expireBatch(scan, keep)
 		if keep {
@@ -184,7 +184,7 @@ func (t *maintenance) paced(largest int, write func() error) error {
 	}
 	e := t.q.engine
 	turn := make(chan func(), 1)
-	go func() { turn <- e.awaitRewrite(t.q.lanes.Usage.Payer.User, largest) }()
+	go func() { turn <- e.pacer.awaitRewrite(t.q.lanes.Usage.Payer.User, largest) }()
 	for {
 		select {
 		case <-t.wake:

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
@@ -48,13 +47,9 @@ func (c *Client) Site() string {
 // spread is called for a queue that the client has created. Another site's link spreads the queue by itself, and two sites
 // that waited for each other's links would stall.
 func (c *Client) spread(ctx context.Context, queue string) {
-	if e := c.engine; e.mesh != nil && !c.isLocal && !c.RemoteLink && e.consumesVirtualTopic(queue) {
+	if e := c.engine; e.mesh != nil && !c.isLocal && !c.RemoteLink && e.names.consumesVirtualTopic(queue) {
 		e.mesh.Spread(ctx, queue)
 	}
-}
-
-func (e *Engine) consumesVirtualTopic(queue string) bool {
-	return slices.ContainsFunc(e.virtualTopics, func(rule match.VirtualTopic) bool { return rule.Filter(queue) != "" }) && !e.reservedQueue(queue)
 }
 
 // feedsLink reports whether the binding's queue holds messages for another site.
@@ -111,7 +106,7 @@ func (f *fanout) noteCopied(bindings []*binding) {
 		return
 	}
 	for _, b := range bindings {
-		if b.stored() && b.sel == nil && !b.feedsLink() && len(f.copied) < 8*maxCopiedQueues && f.engine.consumesVirtualTopic(b.Queue) {
+		if b.stored() && b.sel == nil && !b.feedsLink() && len(f.copied) < 8*maxCopiedQueues && f.engine.names.consumesVirtualTopic(b.Queue) {
 			f.copied = binary.BigEndian.AppendUint64(f.copied, copyKey(mesh.Site(), f.publish.Topic, b.Queue))
 		}
 	}

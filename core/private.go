@@ -32,8 +32,8 @@ func PrivateRecordsOf(o Options) PrivateRecords {
 // PrivateRecords gives access to the records while the engine runs.
 func (e *Engine) PrivateRecords() PrivateRecords {
 	return PrivateRecords{e.store, func(edits []change.Edit, bytes int) error {
-		if bytes > e.commitLimits.fanout {
-			return fmt.Errorf("%w: the changes take %d bytes, but one commit holds %d; divide them", ErrInvalidArgument, bytes, e.commitLimits.fanout)
+		if bytes > e.sizes.commit.fanout {
+			return fmt.Errorf("%w: the changes take %d bytes, but one commit holds %d; divide them", ErrInvalidArgument, bytes, e.sizes.commit.fanout)
 		}
 		e.seq.Admit(bytes)
 		done, err := e.seq.Write(edits...)

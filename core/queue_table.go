@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/core/internal/record"
@@ -25,6 +26,11 @@ const minLoadedLimit = 16 << 10
 // A queue that is being created or deleted stays in the map until the creation or deletion is durable. Until then,
 // a lookup in storage could miss the new queue or still find the deleted one.
 type queueTable struct {
+	loadMu        sync.Mutex  // serializes loading and creating queues
+	memoryConfigs configCache // guarded by loadMu
+	discardsHeld  atomic.Bool // changed under loadMu; see Definitions.HoldDiscards
+	uncleanBelow  Seq         // lower numbers were assigned before the latest crash; set at startup
+
 	mu        sync.RWMutex
 	byName    map[string]*queue
 	demanded  map[*queue]struct{} // the queues that may have demand; see Client.Demand
@@ -146,8 +152,8 @@ func (e *Engine) acquireAsIs(name string) (q *queue, loaded bool, err error) {
 	if q != nil {
 		return q, false, nil
 	}
-	e.loadMu.Lock()
-	defer e.loadMu.Unlock()
+	e.queues.loadMu.Lock()
+	defer e.queues.loadMu.Unlock()
 	q, err = e.loadQueue(name)
 	return q, true, err
 }
@@ -164,7 +170,7 @@ func (e *Engine) queueRecord(name string) (*record.Queue, error) {
 }
 
 // loadQueue returns the named queue, first reading it from storage into e.queues if needed. The caller holds
-// e.loadMu, and must call unref.
+// e.queues.loadMu, and must call unref.
 func (e *Engine) loadQueue(name string) (*queue, error) {
 	q := e.queues.acquire(name)
 	if q != nil {
@@ -190,7 +196,7 @@ func (e *Engine) loadQueue(name string) (*queue, error) {
 		return nil, fmt.Errorf("queue %q: %w", name, err)
 	}
 	q = e.newQueue(rec, qid, st, false)
-	q.redeliverBelow = min(st.Watermark, e.uncleanBelow)
+	q.redeliverBelow = min(st.Watermark, e.queues.uncleanBelow)
 	q.ref()
 	e.queues.add(q)
 	return q, nil

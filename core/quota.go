@@ -37,7 +37,7 @@ func countExternal(msgs []Message) (n int) {
 // payerOf returns the party that is charged for a queue's message groups, leases and stored messages. That is the
 // queue's creator. A queue of the operator is its own payer, and so is one of an anonymous client if there is no ACL.
 func (e *Engine) payerOf(rec *record.Queue) budget.Payer {
-	if rec.Creator == nil || *rec.Creator == "" && e.acl() == nil {
+	if rec.Creator == nil || *rec.Creator == "" && e.users.ACL() == nil {
 		return budget.Payer{Queue: rec.Name}
 	}
 	return budget.Payer{User: *rec.Creator}
@@ -58,7 +58,7 @@ type queueUsage struct {
 
 // current reports whether load has nothing to do.
 func (u *queueUsage) current() bool {
-	return u.loaded.Load() && (u.withACL.Load() || u.engine.acl() == nil)
+	return u.loaded.Load() && (u.withACL.Load() || u.engine.users.ACL() == nil)
 }
 
 // startLoad runs load in the background, the first time that it is called.
@@ -115,7 +115,7 @@ func (u *queueUsage) load() error {
 	if err = cmp.Or(err, readErr); err != nil {
 		return err
 	}
-	withACL := e.acl() != nil
+	withACL := e.users.ACL() != nil
 	for name, of := range users {
 		if !u.loaded.Load() {
 			for r, n := range of.queues {
@@ -147,7 +147,7 @@ func (u *queueUsage) memoryBytes(rec *record.Queue) int {
 
 func (u *queueUsage) estimateMemory(rec *record.Queue) int {
 	n := rec.WithoutPolicies().MemoryBytes()
-	if u.engine.reservedQueue(rec.Name) {
+	if u.engine.names.reservedQueue(rec.Name) {
 		n -= record.LoadedQueueBytes - offlineQueueBytes
 	}
 	return n

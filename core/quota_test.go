@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 // quotaNode is a node whose quotas can be changed while it runs.
@@ -26,7 +27,7 @@ type quotaNode struct {
 func testQuotas(t *testing.T, test func(*testing.T, *quotaNode)) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &quotaNode{node: node{t: t, fs: vfs.NewCrashableMem()}}
-		n.tune = func(o *core.Options) { o.Quotas = n.policy.Load }
+		n.tune = func(o *core.Options) { usertest.Of(o).Limits = n.policy.Load }
 		n.open()
 		defer n.close()
 		test(t, n)

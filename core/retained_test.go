@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 func retain(t *testing.T, n *node, topics ...string) {
@@ -124,7 +125,7 @@ func TestRetainedSearchSkipsForbiddenTopics(t *testing.T) {
 	s := new(countingStore)
 	n := &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) {
 		s.Store, o.Store = o.Store, s
-		o.Access = func() *access.Policy { return policy }
+		usertest.Of(o).Access = func() *access.Policy { return policy }
 	}}
 	n.open()
 	defer n.close()

@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/repair"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/usertest"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -30,8 +31,8 @@ type aclNode struct {
 func newACLNode(t *testing.T, rules string) *aclNode {
 	n := new(aclNode)
 	n.node = &node{t: t, fs: vfs.NewMem(), tune: func(o *core.Options) {
-		o.Access, o.ReservedQueuePrefixes = n.policy.Load, []string{"session/"}
-		o.HasUser = func(name string) bool { return name == "ann" && !n.removed.Load() }
+		usertest.Of(o).Access, o.ReservedQueuePrefixes = n.policy.Load, []string{"session/"}
+		usertest.Of(o).HasUser = func(name string) bool { return name == "ann" && !n.removed.Load() }
 	}}
 	n.open()
 	t.Cleanup(n.close)

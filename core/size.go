@@ -3,9 +3,12 @@ package core
 import (
 	"cmp"
 	"fmt"
+	"math"
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/internal/commit"
+	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/core/settings"
 )
 
 // Limits on the size of a message body. See [Client.MaxBodyBytes] for the limit of a node.
@@ -30,6 +33,40 @@ func ScaleLimit[T int | int64](limit, bodyBytes T) T {
 	return max(limit, T(int64(limit)*int64(bodyBytes)/DefaultBodyBytes))
 }
 
+// sizeLimits holds the node's limits on the size of messages and operations.
+type sizeLimits struct {
+	bodyBytes int // see Options.BodyBytes
+	maxCopies int // see opsAttempt.copies
+	commit    commitLimits
+}
+
+func newSizeLimits(o *Options) sizeLimits {
+	bodyBytes := int(min(cmp.Or(o.BodyBytes, DefaultBodyBytes), MaxBodyBytes))
+	return sizeLimits{
+		bodyBytes: bodyBytes,
+		maxCopies: cmp.Or(int(o.CopyBytes/copyBytes), math.MaxInt32),
+		commit:    newCommitLimits(o, bodyBytes),
+	}
+}
+
+func (s *sizeLimits) bodyTooLarge(size int) error {
+	return fmt.Errorf("%w: a body of %d bytes exceeds this node's limit of %d (max_message_size)", ErrTooLarge, size, s.bodyBytes)
+}
+
+// checkSizeSetting refuses a queue's size limit that the node's lower limit would override.
+func (s *sizeLimits) checkSizeSetting(cfg *settings.QueueConfig) error {
+	if cfg.MaxMessageBytes > int64(s.bodyBytes) {
+		return fmt.Errorf("%w: a max_message_size of %d exceeds the node's limit of %d bytes, which follows its own max_message_size and memory limit",
+			ErrInvalidConfig, cfg.MaxMessageBytes, s.bodyBytes)
+	}
+	return nil
+}
+
+// maxLoads returns how many queues one operation may load for its copies.
+func (s *sizeLimits) maxLoads() int {
+	return max(4*maxDirectOffline, s.maxCopies/(record.LoadedQueueBytes/copyBytes))
+}
+
 // commitLimits bounds the size of one publish or transaction.
 type commitLimits struct {
 	messages int // total size of the messages; see Options.CommitBytes
@@ -49,16 +86,12 @@ func newCommitLimits(o *Options, bodyBytes int) commitLimits {
 // it accepted under a higher Options.BodyBytes.
 func (l *queueOpsList) limits() commitLimits {
 	e := l.publisher.engine
-	c := e.commitLimits
-	if l.storedBody > e.bodyBytes {
+	c := e.sizes.commit
+	if l.storedBody > e.sizes.bodyBytes {
 		c.fanout = min(ScaleLimit(defaultFanoutBytes, l.storedBody), c.log)
 		c.messages = min(c.messages+l.storedBody, c.fanout)
 	}
 	return c
-}
-
-func (e *Engine) bodyTooLarge(size int) error {
-	return fmt.Errorf("%w: a body of %d bytes exceeds this node's limit of %d (max_message_size)", ErrTooLarge, size, e.bodyBytes)
 }
 
 // canRewrite reports whether the replication log can hold a stored record. If not, it came from a backup or through a larger log,

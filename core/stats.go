@@ -278,13 +278,7 @@ func maxIdleMeters(bindingBytes int64) int {
 // failure, the next call resumes the scan.
 func (e *Engine) scanMeters(ctx context.Context) error {
 	const pageNames = 1000
-	select {
-	case e.meterScan <- struct{}{}:
-		defer func() { <-e.meterScan }()
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	return e.meters.Scan(func(after string) (more bool, err error) {
+	return e.meters.Scan(ctx, func(after string) (more bool, err error) {
 		var page []string
 		err = e.store.Names("", after, func(name string, _ QID) bool {
 			page = append(page, name)
@@ -304,8 +298,8 @@ func (e *Engine) scanMeter(name string) (err error) {
 	if err := e.life.CheckServing(); err != nil {
 		return err
 	}
-	e.loadMu.Lock()
-	defer e.loadMu.Unlock()
+	e.queues.loadMu.Lock()
+	defer e.queues.loadMu.Unlock()
 	_, known := e.meters.Counters(name)
 	var qid QID
 	if q := e.queues.get(name); !known && (q == nil || !q.isDeleted()) {

@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/internal/lifecycle"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
@@ -66,7 +68,7 @@ type stoppedScan struct {
 // concerns reports whether the scan can find anything for a user.
 func (s *stoppedScan) concerns(u access.User) bool {
 	c := s.change
-	return c == nil || c.ACL != s.engine.acl() || c.Disabled[u.Name] || c.Removed[u.Name]
+	return c == nil || c.ACL != s.engine.users.ACL() || c.Disabled[u.Name] || c.Removed[u.Name]
 }
 
 func (s *stoppedScan) visitBinding(b *binding) {
@@ -130,7 +132,10 @@ const (
 
 // stoppedCache holds a recent result of Engine.FindStopped, and renews it in the background on request.
 type stoppedCache struct {
-	wake chan struct{} // has a value while a scan is requested
+	life   *lifecycle.State
+	latest *atomic.Pointer[aclVersion]
+	find   func(context.Context, *AccessChange) (inspect.Stopped, error) // Engine.FindStopped
+	wake   chan struct{}                                                 // has a value while a scan is requested
 
 	mu        sync.Mutex
 	requested chan struct{} // closed after the next scan; nil if none is requested
@@ -174,11 +179,11 @@ func (c *stoppedCache) request() <-chan struct{} {
 	return c.requested
 }
 
-func (c *stoppedCache) run(e *Engine) {
+func (c *stoppedCache) run() {
 	for {
 		select {
 		case <-c.wake:
-		case <-e.life.Closing:
+		case <-c.life.Closing:
 			return
 		}
 		c.mu.Lock()
@@ -186,29 +191,29 @@ func (c *stoppedCache) run(e *Engine) {
 		c.requested = nil
 		c.mu.Unlock()
 		start := time.Now()
-		if err := c.renew(e); err != nil && e.life.CheckServing() == nil {
-			e.life.LogError("failed to list stopped subscriptions", err)
+		if err := c.renew(); err != nil && c.life.CheckServing() == nil {
+			c.life.LogError("failed to list stopped subscriptions", err)
 		}
 		close(done)
-		e.life.Sleep(stoppedPauseFactor*time.Since(start), nil)
+		c.life.Sleep(stoppedPauseFactor*time.Since(start), nil)
 	}
 }
 
 // renew replaces the list, and logs its new entries.
-func (c *stoppedCache) renew(e *Engine) error {
-	version := e.aclVersion.Load()
+func (c *stoppedCache) renew() error {
+	version := c.latest.Load()
 	old, current := c.get(version)
 	if current {
 		return nil
 	}
 	start := time.Now()
-	list, err := e.FindStopped(context.Background(), nil)
+	list, err := c.find(context.Background(), nil)
 	if err != nil {
 		return err
 	}
 	added := slices.DeleteFunc(slices.Clone(list.First), func(s string) bool { return slices.Contains(old.First, s) })
 	if len(added) > 0 || list.Total > old.Total {
-		e.life.Log.Warn("subscriptions or rules stopped because their users lack access", "stopped", added, "total", list.Total)
+		c.life.Log.Warn("subscriptions or rules stopped because their users lack access", "stopped", added, "total", list.Total)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -593,7 +593,7 @@ func (e *Engine) bindingCounts(prefix string) (map[string]int, error) {
 	defer t.mu.Unlock()
 	counts := make(map[string]int)
 	for _, bindings := range t.byQueue {
-		if name := bindings[0].Queue; strings.HasPrefix(name, prefix) && e.reservedQueue(name) {
+		if name := bindings[0].Queue; strings.HasPrefix(name, prefix) && e.names.reservedQueue(name) {
 			counts[name] = len(bindings)
 		}
 	}
@@ -624,7 +624,7 @@ func (b *binding) inheritUsers(c *Client, old *binding) {
 
 // withUser returns b's users, with u added or updated.
 func (b *binding) withUser(c *Client, u access.User) []access.User {
-	policy := c.engine.acl()
+	policy := c.engine.users.ACL()
 	users := slices.Clone(b.users)
 	for i, have := range users {
 		if have.Name == u.Name && (have.ClientID == u.ClientID || policy == nil || !policy.UsesClientID()) {
@@ -682,7 +682,7 @@ func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
 	// Deliveries are not checked against p.About, so every user of the binding must pass. A shared subscription with more
 	// than MaxBindingUsers users lists none.
 	if p.About != (Target{}) && (slices.ContainsFunc(b.users, func(u access.User) bool { return !p.About.ReadableBy(e.actAs(u)) }) ||
-		b.users == nil && b.session == nil && e.acl() != nil && e.reservedQueue(b.Queue)) {
+		b.users == nil && b.session == nil && e.users.ACL() != nil && e.names.reservedQueue(b.Queue)) {
 		return false
 	}
 	if b.users == nil {
@@ -727,7 +727,7 @@ func (b *binding) accessAfter(e *Engine, change *AccessChange, version *aclVersi
 	a := &bindingAccess{version: version}
 	for _, u := range b.users {
 		r := e.actAfter(u, change).rights()
-		if r != nil && !e.reservedQueue(b.Queue) && !r.Queue(access.Write, b.Queue) {
+		if r != nil && !e.names.reservedQueue(b.Queue) && !r.Queue(access.Write, b.Queue) {
 			continue
 		}
 		if r == nil || r.Topic(access.Read|access.Write, b.Filter) {

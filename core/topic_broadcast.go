@@ -216,7 +216,7 @@ type broadcastRoom struct {
 func (t *broadcastTable) room(user string) broadcastRoom {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	slot := t.engine.commitLimits.messages / 2 / maxBroadcasts
+	slot := t.engine.sizes.commit.messages / 2 / maxBroadcasts
 	var all, own int
 	for _, b := range t.pending {
 		if !b.failedAt.IsZero() {
@@ -575,7 +575,7 @@ type offlineCopies struct {
 // The bindings of one queue must be adjacent.
 func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding, error) {
 	e, limit := f.engine, f.engine.broadcasts.maxDirect
-	if l.loads > e.maxLoads()/4 {
+	if l.loads > e.sizes.maxLoads()/4 {
 		limit = minBroadcast
 	}
 	if len(bindings) <= limit {

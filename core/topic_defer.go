@@ -167,7 +167,7 @@ func (t *backlogTable) await(ctx context.Context, bindings ...*binding) error {
 // changes the subscriptions of an internal queue gives up what that queue has not got yet.
 func (t *backlogTable) awaitBinding(ctx context.Context, queue, filter string, replacement *Binding) error {
 	e := t.client.engine
-	if t.count.Load() == 0 || e.reservedQueue(queue) {
+	if t.count.Load() == 0 || e.names.reservedQueue(queue) {
 		return nil
 	}
 	rec, err := e.queueRecord(queue)
@@ -355,7 +355,7 @@ func (l *queueOpsList) splitDeferred(bindings []*binding, p *TopicPublish) (_ []
 // operatorRejects reports whether the operator wants a publish to fail rather than miss b's internal queue.
 func (e *Engine) operatorRejects(b *binding) bool {
 	rec, err := e.queueRecord(b.Queue)
-	return err == nil && rec.Config.OperatorRejects() && e.reservedQueue(b.Queue)
+	return err == nil && rec.Config.OperatorRejects() && e.names.reservedQueue(b.Queue)
 }
 
 // addBacklogEntries adds an entry for each message to the backlog of each user in a result of splitDeferred.
@@ -380,7 +380,7 @@ func (f *fanout) addBacklogEntries(l *queueOpsList, parts []queueOps, deferred m
 				l.deferral.bytes += bodies[i].Len()
 			}
 			m := Message{Attributes: []Attribute{encodeDeferred(user, f.publish, &f.msgs[i])}}
-			if f.engine.reservedTopic(f.publish.Topic) {
+			if f.engine.names.reservedTopic(f.publish.Topic) {
 				m.Topic = f.publish.Topic // an entry for an event must not cause further events
 			}
 			d := pendingMessage{

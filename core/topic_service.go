@@ -584,7 +584,7 @@ func (c *subscriberCopies) put(to copyDestination, b *binding, i int, made *Copy
 	}
 	// Copies differ, so their memory must be limited while they are being made.
 	c.bytes += size
-	if (c.bytes > c.list.maxBytes() || c.list.copies > c.engine.maxCopies) && !c.list.deferral.byWorker {
+	if (c.bytes > c.list.maxBytes() || c.list.copies > c.engine.sizes.maxCopies) && !c.list.deferral.byWorker {
 		return c.list.deferLargest(slices.Concat(c.list.parts, c.parts))
 	}
 	return c.list.spend(int64(size / encodedBytesPerWork))

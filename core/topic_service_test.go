@@ -22,6 +22,7 @@ import (
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 const serviceTopic = "svc/t"
@@ -41,7 +42,7 @@ func withService(t *testing.T, test func(n *serviceNode)) {
 		n := &serviceNode{scheduleNode: scheduleNode{node{t: t, fs: vfs.NewCrashableMem()}, t}}
 		n.tune = func(o *core.Options) {
 			n.opens = 0
-			o.TopicServices, o.Access, o.Quotas = map[string]core.TopicService{"svc": n}, n.acl.Load, n.quotas.Load
+			o.TopicServices, usertest.Of(o).Access, usertest.Of(o).Limits = map[string]core.TopicService{"svc": n}, n.acl.Load, n.quotas.Load
 		}
 		n.open()
 		defer n.close()

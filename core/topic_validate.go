@@ -10,17 +10,12 @@ import (
 	"github.com/leasemq/broker/core/quota"
 )
 
-// stricter reports whether a [Validator] might reject a message for the queue that it accepts for the source.
-func (e *Engine) stricter(queue string, source Target) bool {
-	return slices.ContainsFunc(e.validators, func(v Interceptor) bool { return v.(Validator).Stricter(queue, source) })
-}
-
 // validateCopies lets each [Validator] check the copies that queues would get if msgs were published to p.Topic now. A
 // rejection is an [InterceptError].
 //
 // It runs before the publish is acknowledged, even if the copies are made later, so a rejection never discards a message.
 func (c *Client) validateCopies(p TopicPublish, msgs []Message) error {
-	if p.Topic == "" || len(c.engine.validators) == 0 || c.engine.shard != HomeShard {
+	if p.Topic == "" || len(c.engine.hooks.validators) == 0 || c.engine.shard != HomeShard {
 		return nil
 	}
 	l := newOpsList(c)
@@ -31,7 +26,7 @@ func (c *Client) validateCopies(p TopicPublish, msgs []Message) error {
 // validateCopies is one attempt of Client.validateCopies.
 func (l *queueOpsList) validateCopies(p TopicPublish, msgs []Message) error {
 	e := l.publisher.engine
-	if len(e.validators) == 0 || countExternal(msgs) == 0 || match.CheckTopic(p.Topic) != nil {
+	if len(e.hooks.validators) == 0 || countExternal(msgs) == 0 || match.CheckTopic(p.Topic) != nil {
 		return nil
 	}
 	if err := cmp.Or(e.openService(p.Topic), e.bindings.awaitLoaded()); err != nil {
@@ -40,8 +35,8 @@ func (l *queueOpsList) validateCopies(p TopicPublish, msgs []Message) error {
 	p.Messages = nil // the publish itself counts the denied copies
 	// A user who may only read the topic must not be able to make its publishes fail.
 	bindings := slices.DeleteFunc(e.matchingBindings(nil, &p), func(b *binding) bool {
-		return b.describesTopic() || e.reservedQueue(b.Queue) || b.feedsLink() || !b.mayBlock(e, p.Topic) ||
-			!e.stricter(b.Queue, Target{Topic: p.Topic}) || !b.authorized(e, &p)
+		return b.describesTopic() || e.names.reservedQueue(b.Queue) || b.feedsLink() || !b.mayBlock(e, p.Topic) ||
+			!e.hooks.stricter(b.Queue, Target{Topic: p.Topic}) || !b.authorized(e, &p)
 	})
 	if len(bindings) == 0 {
 		return nil
@@ -65,7 +60,7 @@ func (f *fanout) validate(l *queueOpsList, bindings []*binding, i int) error {
 	e, offer := f.engine, Offer{Message: &f.msgs[i], At: f.base[i].at, list: l}
 	passed := Target{Topic: f.publish.Topic} // accepts the message as it was published
 	for _, b := range bindings {
-		if b.subscribed == nil && !e.stricter(b.Queue, passed) {
+		if b.subscribed == nil && !e.hooks.stricter(b.Queue, passed) {
 			continue
 		}
 		m, steps := f.previewCopy(b, i, &offer)
@@ -75,7 +70,7 @@ func (f *fanout) validate(l *queueOpsList, bindings []*binding, i int) error {
 		if m == nil {
 			continue
 		}
-		if err := l.publisher.runInterceptors(e.life.Hooks, e.validators, &Target{Queue: b.Queue}, new(*m)); err != nil {
+		if err := l.publisher.runInterceptors(e.life.Hooks, e.hooks.validators, &Target{Queue: b.Queue}, new(*m)); err != nil {
 			return err
 		}
 		if b.subscribed == nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 // newStaleACLFixture returns a client of shard 1, where it has only the given rules. The home shard allows everything, and
@@ -27,7 +28,7 @@ func newStaleACLFixture(t *testing.T, rules string) (*fixture, *core.Client, *au
 		if err != nil {
 			t.Fatal(err)
 		}
-		o.Access, o.Audit = func() *access.Policy { return policy }, log
+		usertest.Of(o).Access, o.Audit = func() *access.Policy { return policy }, log
 	})
 	f.declare("q", standard(0))
 	f.declare("other", standard(0))
@@ -142,7 +143,7 @@ func TestServiceCallGetsOnlyThePermissionsOfTheCallingShard(t *testing.T) {
 		return c.Check(core.OnTopic(access.Read, "secret"))
 	})
 	f := newFixture(t, 2, func(o *core.Options) {
-		o.Access = policies[o.Shard].Load
+		usertest.Of(o).Access = policies[o.Shard].Load
 		o.TopicServices = map[string]core.TopicService{"s": handler}
 	})
 	call := func(c *core.Client) error {

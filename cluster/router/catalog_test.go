@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 func withDeadLetters(cfg settings.QueueConfig, queue string) settings.QueueConfig {
@@ -284,7 +285,7 @@ func TestOwningShardAuthorizesTheForwardedUser(t *testing.T) {
 	}
 	f := newFixture(t, 2, func(o *core.Options) {
 		if o.Shard == core.HomeShard {
-			o.Access = func() *access.Policy { return policy }
+			usertest.Of(o).Access = func() *access.Policy { return policy }
 		}
 	})
 	f.declare("q", standard(0))

@@ -7,6 +7,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 // interruptedDelete starts three shards. The returned function deletes the queue "q", and calls meanwhile when the
@@ -14,7 +15,7 @@ import (
 func interruptedDelete(t *testing.T) (_ *fixture, deleteQueue func(meanwhile func()) error) {
 	var hook atomic.Pointer[func()]
 	f := newFixture(t, 3, func(o *core.Options) {
-		o.Access = func() *access.Policy {
+		usertest.Of(o).Access = func() *access.Policy {
 			if meanwhile := hook.Swap(nil); meanwhile != nil {
 				(*meanwhile)()
 			}

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 // simulation is a fixture that runs on fake time. No link stalls unless the test causes it, and synctest.Wait returns
@@ -369,7 +370,7 @@ func TestSlowPurgeMissesItsDeadline(t *testing.T) {
 	// Shard 2 reads its ACL while it prepares the purge. Meanwhile, the deadline of shard 1 passes.
 	var slow atomic.Bool
 	slowACL := func(o *core.Options) {
-		o.Access = func() *access.Policy {
+		usertest.Of(o).Access = func() *access.Policy {
 			if o.Shard == 2 && slow.Swap(false) {
 				time.Sleep(10 * time.Second)
 			}

@@ -8,6 +8,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 // gatedCommitter holds back commits while its gate is locked.
@@ -109,7 +110,7 @@ func TestSendReturnsToAnOverloadedPartitionAfterAnyRefusal(t *testing.T) {
 			f := newGatedFixture(t, &gate, func(o *core.Options) {
 				if o.Shard == 1 {
 					denyAll := new(access.Policy)
-					o.Access = func() *access.Policy { return denyAll }
+					usertest.Of(o).Access = func() *access.Policy { return denyAll }
 				}
 			})
 			f.declare("q", standard())

@@ -8,6 +8,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 func movingTo(cfg settings.QueueConfig, queue string) settings.QueueConfig {
@@ -81,7 +82,7 @@ func TestForbiddenUserCannotTellWhetherAQueueExists(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := newFixture(t, 2, func(o *core.Options) { o.Access = func() *access.Policy { return policy } })
+	f := newFixture(t, 2, func(o *core.Options) { usertest.Of(o).Access = func() *access.Policy { return policy } })
 	f.declare("home", standard(0))
 	f.declare("remote", standard(1))
 	f.declare("all", standard())

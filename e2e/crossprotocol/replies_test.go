@@ -20,6 +20,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 func TestWorkersAnswerADeviceOnItsResponseTopic(t *testing.T) {
@@ -132,7 +133,7 @@ func TestChosenTopicNeedsTheSendersPermission(t *testing.T) { synctest.Test(t, t
 
 func testChosenTopic(t *testing.T) {
 	var policy atomic.Pointer[access.Policy]
-	engine := frontendtest.NewEngine(t, func(o *core.Options) { o.Access = policy.Load })
+	engine := frontendtest.NewEngine(t, func(o *core.Options) { usertest.Of(o).Access = policy.Load })
 	allow := func(workerTopics string) {
 		p, err := access.Parse(strings.NewReader("user owner\nqueue all *\ntopic readwrite devices/#\nuser worker\nqueue write replies\ntopic write " + workerTopics))
 		check(t, err)

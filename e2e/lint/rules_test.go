@@ -185,6 +185,7 @@ func importRules() []importRule {
 		{"internal/explain", []string{"core/event", "core/inspect", "core/settings", "plugins"}, nil},
 		{"internal/queuesettings", []string{"core", "core/match", "core/settings", "configs"}, nil},
 		{"internal/testing/tier", nil, nil},
+		{"internal/testing/usertest", []string{"core", "core/access", "core/quota"}, nil},
 		{
 			"internal/testing",
 			[]string{testSupport, "cluster", "core/change", "frontends/admin", "frontends/amqp/wire", "frontends/openwire/wire", "internal/adminapi"},

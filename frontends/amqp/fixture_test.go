@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/internal/testing/amqptest"
+	"github.com/leasemq/broker/internal/testing/usertest"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
@@ -47,7 +48,7 @@ func newFixture(t testing.TB, tune ...func(*fixture, *amqp.Config)) *fixture {
 
 func (f *fixture) newEngine() *core.Engine {
 	return frontendtest.NewEngine(f.t, frontendtest.WithPlugins(f.plugin), func(o *core.Options) {
-		o.Access, o.BodyBytes = f.acl.Load, f.host.Protocols.MaxMessageSize
+		usertest.Of(o).Access, o.BodyBytes = f.acl.Load, f.host.Protocols.MaxMessageSize
 	})
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp"
+	"github.com/leasemq/broker/internal/testing/usertest"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
@@ -68,7 +69,7 @@ func newNode(t *testing.T) *node {
 	must(t, err)
 	n, host := &node{t: t, stomp: stomp.New(), accepted: make(chan *client, 1)}, plugintest.NewHost()
 	n.engine = frontendtest.NewEngine(t, frontendtest.WithPlugins(n.stomp), func(o *core.Options) {
-		o.Access = func() *access.Policy { return policy }
+		usertest.Of(o).Access = func() *access.Policy { return policy }
 	})
 	must(t, n.stomp.Init(host))
 	addresses, stop := frontendtest.Serve(t, n.stomp, n.engine)

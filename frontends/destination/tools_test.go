@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/internal/testing/openwiretest"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 func withVirtualTopics(o *core.Options) {
@@ -23,7 +24,7 @@ func withVirtualTopics(o *core.Options) {
 func startWithSecrets(t *testing.T) *shards {
 	policy, err := access.Parse(strings.NewReader("queue all open.*\nqueue all ActiveMQ.DLQ\nqueue write secret.*\ntopic readwrite open/#\ntopic read ActiveMQ/Advisory/#\n"))
 	must(t, err)
-	return newShards(t, 2, func(o *core.Options) { o.Access = func() *access.Policy { return policy } })
+	return newShards(t, 2, func(o *core.Options) { usertest.Of(o).Access = func() *access.Policy { return policy } })
 }
 
 // subject returns the next advisory that is not about a temporary destination.

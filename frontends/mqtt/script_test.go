@@ -31,6 +31,7 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/internal/testing/mqtttest"
 	"github.com/leasemq/broker/internal/testing/tier"
+	"github.com/leasemq/broker/internal/testing/usertest"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 	"github.com/leasemq/broker/storage"
@@ -193,7 +194,8 @@ func (w *testNode) start() {
 	w.gate.Committer = w.db
 	if w.engine, err = core.Open(core.Options{
 		QueueDefaults: w.plugin.QueueDefaults, Policies: sessionPolicies(w.t, w.buffer, w.stored), BodyBytes: w.bodyBytes,
-		Store: w.db, Committer: w.gate, Boot: boot, Logger: discardLogger(), Access: w.access.Load,
+		Store: w.db, Committer: w.gate, Boot: boot, Logger: discardLogger(),
+		Users:                 &usertest.Users{Access: w.access.Load},
 		ReservedQueuePrefixes: w.plugin.ReservedQueuePrefixes(), Interceptors: w.interceptors,
 	}); err != nil {
 		w.t.Fatal(err)

@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/internal/testing/openwiretest"
+	"github.com/leasemq/broker/internal/testing/usertest"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
 
@@ -43,7 +44,7 @@ func start(t *testing.T, tune ...func(*configs.Config)) *fixture {
 	}
 	acl := new(atomic.Pointer[access.Policy])
 	engine := frontendtest.NewEngine(t, frontendtest.WithPlugins(p), func(o *core.Options) {
-		o.Access, o.BodyBytes, o.Policies = acl.Load, config.MaxMessageSize, policies
+		usertest.Of(o).Access, o.BodyBytes, o.Policies = acl.Load, config.MaxMessageSize, policies
 	})
 	addresses, _ := frontendtest.Serve(t, p, engine)
 	return &fixture{t: t, engine: engine, core: engine.Client(core.Principal{Broker: true}), address: addresses["openwire"], acl: acl}

@@ -20,6 +20,7 @@ import (
 	"github.com/leasemq/broker/frontends/openwire"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/internal/testing/openwiretest"
+	"github.com/leasemq/broker/internal/testing/usertest"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
@@ -53,7 +54,7 @@ func startWithUsers(t *testing.T, capacity int64) (*fixture, *budget.Pool) {
 		return nil
 	}}
 	engine := frontendtest.NewEngine(t, frontendtest.WithPlugins(p), func(o *core.Options) {
-		o.Access, o.Quotas = f.acl.Load, func() *quota.Policy { return quotas }
+		usertest.Of(o).Access, usertest.Of(o).Limits = f.acl.Load, func() *quota.Policy { return quotas }
 	})
 	addresses, _ := frontendtest.Serve(t, p, engine)
 	f.core, f.address = engine.Client(core.Principal{Broker: true}), addresses["openwire"]

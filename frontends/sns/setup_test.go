@@ -34,6 +34,7 @@ import (
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/sqs"
 	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/internal/testing/usertest"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 	"github.com/leasemq/broker/storage"
@@ -110,7 +111,10 @@ func (b *broker) start(t testing.TB) *broker {
 	log := slog.New(slog.DiscardHandler)
 	db, boot, err := storage.Open(storage.Options{Dir: "data", FS: b.fs, Logger: log, Profile: storage.Profile{MemTableBytes: 1 << 20, CacheBytes: 4 << 20}})
 	b.ok(err)
-	o := core.Options{Store: db, Committer: db, Boot: boot, Logger: log, Access: b.acl.Load, Quotas: b.quotas.Load, Interceptors: b.hooks}
+	o := core.Options{
+		Store: db, Committer: db, Boot: boot, Logger: log,
+		Users: &usertest.Users{Access: b.acl.Load, Limits: b.quotas.Load}, Interceptors: b.hooks,
+	}
 	o.CommitBytes, o.Space = b.commitBytes, b.space
 	if !b.disabled {
 		b.ok(b.plugin.Init(host))

@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/internal/testing/usertest"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -22,7 +23,7 @@ func TestActionsRequirePermissions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := frontendtest.NewEngine(t, func(o *core.Options) { o.Access = func() *access.Policy { return policy } })
+	e := frontendtest.NewEngine(t, func(o *core.Options) { usertest.Of(o).Access = func() *access.Policy { return policy } })
 	broker := e.Client(core.Principal{Broker: true})
 	names := []string{"a", "hidden", "m", "r", "w"}
 	for _, name := range names {

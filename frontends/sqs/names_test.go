@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 func declare(t *testing.T, e *core.Engine, name string, kind settings.QueueKind) {
@@ -114,7 +115,7 @@ func TestKindOfAQueueDoesNotDependOnItsName(t *testing.T) {
 func TestVirtualTopicQueueNeedsThePermissionToSubscribe(t *testing.T) {
 	policy := must[*access.Policy](t)(access.Parse(strings.NewReader("queue all *\ntopic read VirtualTopic/open")))
 	e := frontendtest.NewEngine(t, func(o *core.Options) {
-		o.Access, o.VirtualTopics = func() *access.Policy { return policy }, []match.VirtualTopic{match.DefaultVirtualTopic()}
+		usertest.Of(o).Access, o.VirtualTopics = func() *access.Policy { return policy }, []match.VirtualTopic{match.DefaultVirtualTopic()}
 	})
 	c := newSDKForEngine(t, e, Config{})
 	receive := func(name string) error {

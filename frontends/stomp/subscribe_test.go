@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 // withUsers runs the test against a server that authenticates users and limits their subscriptions. A limit of 0 means
@@ -20,7 +21,7 @@ func withUsers(t *testing.T, subscriptions int64, test func(w *fixture)) {
 		w := &fixture{t: t, clients: map[string]*client{}, options: []datadriven.CmdArg{{Key: "users"}}}
 		policy := &quota.Policy{Default: quota.Limits{quota.Subscriptions: subscriptions}}
 		w.engine = newEngine(t, func(o *core.Options) {
-			o.Access, o.Quotas = w.access.Load, func() *quota.Policy { return policy }
+			usertest.Of(o).Access, usertest.Of(o).Limits = w.access.Load, func() *quota.Policy { return policy }
 		})
 		w.client = w.engine.Client(core.Principal{Broker: true})
 		defer w.stop()

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/internal/testing/usertest"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
@@ -74,7 +75,7 @@ func TestClientCertificateIdentity(t *testing.T) {
 		"unverified login is ignored": {login: []string{"login", "ann"}, want: "device"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			e := newEngine(t, func(o *core.Options) { o.Access = func() *access.Policy { return policy } })
+			e := newEngine(t, func(o *core.Options) { usertest.Of(o).Access = func() *access.Policy { return policy } })
 			address, config := serveTLS(t, newPlugin(t, func(p *Plugin) { p.host = plugintest.NewHost(c.auth...) }), e)
 			if c.noCert {
 				config.Certificates = nil

@@ -27,6 +27,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/internal/queuesettings"
+	"github.com/leasemq/broker/internal/testing/usertest"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
@@ -75,7 +76,7 @@ func runTranscripts(t *testing.T, open func(*testing.T, func(*core.Options)) (en
 		t.Run(strings.TrimSuffix(filepath.Base(path), ".txt"), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w, began := &fixture{t: t, clients: map[string]*client{}}, time.Now()
-				w.engine, w.home = open(t, func(o *core.Options) { o.Access = w.access.Load })
+				w.engine, w.home = open(t, func(o *core.Options) { usertest.Of(o).Access = w.access.Load })
 				w.client, w.startup = cmp.Or(w.home, w.engine).Client(core.Principal{Broker: true}), time.Since(began)
 				defer w.stop()
 				datadriven.RunTest(t, path, w.run)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/internal/cowmap"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/plugins"
@@ -46,14 +47,25 @@ func (a *accessState) enforces(kind definitions.Kind) bool {
 	return ok
 }
 
-func (a *accessState) isDisabled(user string) bool {
+// Disabled implements core.Users.
+func (a *accessState) Disabled(user string) bool {
 	names := a.disabled.Load()
 	return names != nil && names.Get(user) != nil
 }
 
-// keepsUser reports whether a user without a password still exists. A node that lists no users treats none as removed.
-func (a *accessState) keepsUser(name string) bool {
-	return a.keys.count(name) > 0 || !a.node.plugins.ListsUsers()
+// ACL implements core.Users.
+func (a *accessState) ACL() *access.Policy { return a.acl.Load() }
+
+// Quotas implements core.Users.
+func (a *accessState) Quotas() *quota.Policy { return a.quotas.policy.Load() }
+
+// Listed implements core.Users.
+func (a *accessState) Listed(name string) bool { return a.node.plugins.HasUser(name) }
+
+// Removed implements core.Users. A user with an access key still exists, and a node that lists no users treats none as
+// removed.
+func (a *accessState) Removed(name string) bool {
+	return !a.Listed(name) && a.keys.count(name) == 0 && a.node.plugins.ListsUsers()
 }
 
 // apply puts changed entries into effect, and returns once the connections that they revoke are closed.
@@ -254,8 +266,8 @@ func (a *accessState) adminSettings() configs.Admin {
 	return a.admin
 }
 
-// identifiesUsers reports whether any client can log in as a user.
-func (a *accessState) identifiesUsers() bool {
+// Authenticates reports whether any client can log in as a user.
+func (a *accessState) Authenticates() bool {
 	return a.enforces(definitions.KindUser) || a.enforces(definitions.KindAccessKey) || a.node.files.identifiesUsers(a.node.plugins)
 }
 

@@ -51,7 +51,7 @@ func (a *accessState) check(ops ...definitions.Op) (warnings []string, err error
 	if added[definitions.KindAccessKey] && !slices.Contains(a.node.plugins.Enabled(), sqs) {
 		warnings = append(warnings, "access keys have no effect while the SQS frontend is turned off")
 	}
-	if added[definitions.KindPermission] && !added[definitions.KindUser] && !added[definitions.KindAccessKey] && !a.identifiesUsers() && acl.Named() {
+	if added[definitions.KindPermission] && !added[definitions.KindUser] && !added[definitions.KindAccessKey] && !a.Authenticates() && acl.Named() {
 		warnings = append(warnings, "permissions for users have no effect yet: all clients are anonymous until you add a user or an access key")
 	}
 	return warnings, nil

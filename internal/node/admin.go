@@ -53,7 +53,7 @@ func (n *Node) openAdmin() (err error) {
 		AllowedHosts:  c.AllowedHosts,
 		AllowPublic:   c.Dev,
 		InGroup:       func(user, group string) bool { return n.access.acl.Load().InGroup(user, group) },
-		Disabled:      n.access.isDisabled,
+		Disabled:      n.access.Disabled,
 		Auth:          n.plugins.Admin().Auth,
 		Checks: []admin.Check{
 			{Name: "disk", Run: n.store.checkSpace},

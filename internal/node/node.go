@@ -189,7 +189,7 @@ func (n *Node) open() (err error) {
 	}
 	n.access.node, n.conns.now = n, n.now
 	n.conns.quotas.Source = n.access.quotas.policy.Load
-	n.conns.disabled = n.access.isDisabled
+	n.conns.disabled = n.access.Disabled
 	n.limitConnections()
 	if !n.config.Storage.InMemory {
 		n.store.options.Reserve = storage.NewReserve(n.store.options)
@@ -244,7 +244,7 @@ func (n *Node) openPlugins() error {
 		Logger: n.log, Version: n.opts.Version, Dev: n.config.Dev, Shard: n.config.Cluster.Shard, Audit: n.audit, AllowedHosts: n.config.AllowedHosts,
 		Budget: plugins.NewReceiveBudget(receiveBufferBytes(n.config)), Memory: n.memory.clients, Addrs: n.allAddrs,
 		Brokers: n.brokerAddresses, Resetter: &n.resetter,
-	}, pluginhost.Clients{Track: n.conns.track, Disabled: n.access.isDisabled, PrepareAdminLogin: n.prepareAdminLogin})
+	}, pluginhost.Clients{Track: n.conns.track, Disabled: n.access.Disabled, PrepareAdminLogin: n.prepareAdminLogin})
 }
 
 // serve runs the node until shutdown or failure, and then closes the node.

@@ -112,7 +112,7 @@ func (r *resetter) authorize(p core.Principal) error {
 		return plugins.ErrNoReset
 	case p.Broker:
 		return nil
-	case p.Name == "" && (needsRole || n.access.identifiesUsers()):
+	case p.Name == "" && (needsRole || n.access.Authenticates()):
 		return fmt.Errorf("%w: the broker has authentication, so sign the request with a key from sqs.access_keys", core.ErrForbidden)
 	case needsRole && (!hasRole || definitions.Decode[definitions.Role](role).Role != "admin"):
 		return fmt.Errorf("%w: the user %q needs the admin role", core.ErrForbidden, p.Name)

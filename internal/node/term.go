@@ -39,7 +39,9 @@ type term struct {
 
 // openTerm opens the engine, applies the declared queues and lets the plugins prepare. After an error nothing is left open.
 func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
-	o.Store, o.Logger, o.Access = n.store.db.Load(), n.log, n.access.acl.Load
+	o.Store = n.store.db.Load()
+	o.Logger = n.log
+	o.Users = &n.access
 	o.ExpiryGrace = cmp.Or(n.config.Node.ExpiryGrace, -1)
 	o.Audit, o.Shard = n.audit, n.config.Cluster.Shard
 	if err := n.loadDefinitions(ctx, o); err != nil {
@@ -51,8 +53,8 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Configured = n.queues.review
 	o.VirtualTopics, _ = virtualTopics(&configs.Loaded{Config: n.config}) // cannot fail: the setting was validated at startup
 	db := n.store.db.Load()
-	o.Quotas, o.Space, o.AwaitStore = n.access.quotas.policy.Load, db.Space, db.AwaitCompaction
-	o.Authenticates, o.Disabled, o.KeepsUser = n.access.identifiesUsers, n.access.isDisabled, n.access.keepsUser
+	o.Space = db.Space
+	o.AwaitStore = db.AwaitCompaction
 	n.plugins.AddHooks(&o)
 	n.memory.fitEngine(&o)
 	o.BodyBytes = maxBodyBytes(n.config)

@@ -28,6 +28,7 @@ import (
 	"github.com/leasemq/broker/frontends/mqtt"
 	"github.com/leasemq/broker/frontends/sqs"
 	"github.com/leasemq/broker/internal/queuesettings"
+	"github.com/leasemq/broker/internal/testing/usertest"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/bridge"
 	"github.com/leasemq/broker/plugins/plugintest"
@@ -72,7 +73,7 @@ func newSite(t *testing.T, name string, tune ...func(*core.Options)) *site {
 	s.guarder.Store(bridge.New())
 	s.engine = frontendtest.NewEngine(t, append(tune, frontendtest.WithPlugins(mqtt.New(), s), func(o *core.Options) {
 		o.GuardQueue = func(name string) core.QueueGuard { return s.guarder.Load().GuardQueue(name) }
-		o.Access, o.ConfirmLease = s.policy.Load, func() error { return map[bool]error{true: errors.New("deposed")}[s.deposed.Load()] }
+		usertest.Of(o).Access, o.ConfirmLease = s.policy.Load, func() error { return map[bool]error{true: errors.New("deposed")}[s.deposed.Load()] }
 	})...)
 	s.client = s.engine.Client(core.Principal{Broker: true, Operator: true})
 	return s

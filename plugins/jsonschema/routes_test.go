@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/usertest"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -32,7 +33,8 @@ func validatedOrders(t *testing.T) (writer, manager *core.Client) {
 	db, boot, err := storage.Open(storage.Options{Memory: true, Logger: log, Profile: storage.Profile{MemTableBytes: 1 << 20, CacheBytes: 4 << 20}})
 	wantError(t, "open the store", err, nil)
 	e, err := core.Open(core.Options{
-		Store: db, Committer: db, Boot: boot, Logger: log, Interceptors: []core.Interceptor{p}, Access: func() *access.Policy { return acl },
+		Store: db, Committer: db, Boot: boot, Logger: log, Interceptors: []core.Interceptor{p},
+		Users: &usertest.Users{Access: func() *access.Policy { return acl }},
 	})
 	wantError(t, "open the engine", err, nil)
 	t.Cleanup(func() { wantError(t, "close", errors.Join(e.Close(), db.Close()), nil) })

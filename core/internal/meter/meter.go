@@ -2,6 +2,7 @@
 package meter
 
 import (
+	"context"
 	"math"
 	"sync"
 	"sync/atomic"
@@ -176,6 +177,7 @@ const (
 // The table learns about the queues that have never been loaded from a scan of storage, which the first survey runs.
 // Once the scan has passed a stored queue's name, the queue is counted exactly once: in byName or in rest.
 type Table struct {
+	scanTurn chan struct{} // semaphore that is held during Scan
 	internal func(name string) bool
 	maxIdle  int // see limit
 
@@ -194,7 +196,12 @@ type Table struct {
 // NewTable returns an empty table that keeps the meters of about maxIdle unloaded queues. The function reports whether a
 // name is that of an internal queue.
 func NewTable(maxIdle int, internal func(name string) bool) *Table {
-	return &Table{internal: internal, maxIdle: maxIdle, byName: make(map[string]*Meter)}
+	return &Table{
+		scanTurn: make(chan struct{}, 1),
+		internal: internal,
+		maxIdle:  maxIdle,
+		byName:   make(map[string]*Meter),
+	}
 }
 
 // coversLocked reports whether the scan has passed the given name.
@@ -283,8 +290,14 @@ func (t *Table) Remove(name string, m *Meter) {
 
 // Scan calls next until the table knows every stored queue. The function must pass some of the queues whose names sort
 // after the given one to Scanned, in order, and report whether any remain. After an error, another call resumes the
-// scan. Calls must not overlap.
-func (t *Table) Scan(next func(after string) (more bool, err error)) error {
+// scan. A call waits for an earlier one, unless ctx ends first.
+func (t *Table) Scan(ctx context.Context, next func(after string) (more bool, err error)) error {
+	select {
+	case t.scanTurn <- struct{}{}:
+		defer func() { <-t.scanTurn }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	defer func() { t.scanning = false }()

@@ -107,6 +107,14 @@ func (s *Set) ListsUsers() bool {
 	})
 }
 
+// HasUser reports whether an enabled plugins.UserDirectory has the user.
+func (s *Set) HasUser(name string) bool {
+	return slices.ContainsFunc(s.enabled, func(p *Plugin) bool {
+		directory, lists := p.impl.(plugins.UserDirectory)
+		return lists && directory.HasUser(name)
+	})
+}
+
 // CredentialStore returns the plugin that verifies credentials of a kind, or nil.
 func (s *Set) CredentialStore(kind definitions.Kind) (*Plugin, plugins.CredentialStore) {
 	for p, store := range Implementing[plugins.CredentialStore](s.all) {

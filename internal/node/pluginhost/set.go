@@ -220,10 +220,6 @@ func (s *Set) AddHooks(o *core.Options) {
 			}
 		}
 	}
-	for _, directory := range Implementing[plugins.UserDirectory](s.enabled) {
-		others := o.HasUser
-		o.HasUser = func(name string) bool { return directory.HasUser(name) || others != nil && others(name) }
-	}
 	for _, guarder := range Implementing[plugins.QueueGuarder](s.all) {
 		others := o.GuardQueue
 		o.GuardQueue = func(name string) core.QueueGuard {
