@@ -15,7 +15,7 @@ type source uint8
 const (
 	fromPublish   source = iota
 	fromCopy             // made by a topic or a forwarding rule
-	fromBacklog          // a deferred copy for a queue that could have refused the publish
+	fromDeferred         // a deferred copy for a queue that could have refused the publish
 	fromBroadcast        // a copy that was admitted when it was published
 	fromMove
 	fromDeadLetter
@@ -49,7 +49,7 @@ func (a *admission) exemptions() limits {
 		fromCopy:    0,
 		fromMove:    0,
 		// The publish has been acknowledged, and waiting for this queue would hold up the user's other subscriptions.
-		fromBacklog:   limitLength,
+		fromDeferred:  limitLength,
 		fromBroadcast: limitLength | limitShares,
 		// A refused dead letter would be delivered again and again, and block its FIFO group.
 		fromDeadLetter: limitSize | limitLength,

@@ -19,7 +19,7 @@ func (f *fanout) storesRetained() bool {
 }
 
 // skipsStored reports whether the disk is full, and the publish goes ahead without its stored copies. A deferred
-// publish does not, because it can wait in its backlog.
+// publish does not, because it can wait in its copy queue.
 func (f *fanout) skipsStored(l *queueOpsList) bool {
 	p := f.publish
 	return l.noSpace != nil && p.Unreliable && p.SkipFull && p.deferred == nil

@@ -13,16 +13,16 @@ import (
 
 // publisherShares keeps one user from filling a queue in which the messages of all publishers wait for another server. It
 // is stored in record.QueueState.Publishers with every publish.
-type publisherShares struct{ messages, bytes budget.Backlog }
+type publisherShares struct{ messages, bytes budget.PublisherUsage }
 
 // encode writes, for the messages and then for the bytes: each part's size and user, a zero, and the total.
 func (s *publisherShares) encode() string {
 	b := make([]byte, 0, 1024)
-	for _, backlog := range []*budget.Backlog{&s.messages, &s.bytes} {
-		for user, size := range backlog.Parts() {
+	for _, usage := range []*budget.PublisherUsage{&s.messages, &s.bytes} {
+		for user, size := range usage.Parts() {
 			b = change.AppendString(binary.AppendUvarint(b, uint64(size)), user)
 		}
-		b = binary.AppendUvarint(append(b, 0), uint64(backlog.Total()))
+		b = binary.AppendUvarint(append(b, 0), uint64(usage.Total()))
 	}
 	return string(b)
 }
@@ -30,11 +30,11 @@ func (s *publisherShares) encode() string {
 // decodePublisherShares returns no parts if the value is empty or damaged, because they are only estimates.
 func decodePublisherShares(stored string) *publisherShares {
 	s, r := new(publisherShares), change.Reader{Rest: []byte(stored)}
-	for _, backlog := range []*budget.Backlog{&s.messages, &s.bytes} {
+	for _, usage := range []*budget.PublisherUsage{&s.messages, &s.bytes} {
 		for size := r.Uvarint(); size > 0 && !r.Failed; size = r.Uvarint() {
-			backlog.Add(string(r.Bytes()), int64(size))
+			usage.Add(string(r.Bytes()), int64(size))
 		}
-		backlog.Resize(int64(r.Uvarint()))
+		usage.Resize(int64(r.Uvarint()))
 	}
 	if r.Failed {
 		return new(publisherShares)
@@ -75,7 +75,7 @@ func (s *publisherShares) check(rec *record.Queue, user string, n, size int64) e
 		return nil
 	}
 	cfg := rec.Config
-	exceeds := func(b *budget.Backlog, more, limit int64) bool {
+	exceeds := func(b *budget.PublisherUsage, more, limit int64) bool {
 		if cfg.Overflow == settings.OverflowDropOldest {
 			// The queue must keep turning over when it is full, so refuse only a user who would push out everyone else.
 			return limit > 0 && s.messages.OfOthers(user) > 0 && b.Of(user)+more > fairshare.OfTotal(limit)

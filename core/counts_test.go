@@ -249,7 +249,7 @@ func TestReportsCoverAllLeases(t *testing.T) {
 			left -= len(got)
 		}
 		sendCopies(t, n, "f", text("x"), groups, groups)
-		if r, err := n.engine.Definitions().Report(t.Context(), "f"); err != nil || r.Blocked != groups {
+		if r, err := n.engine.Catalog().Report(t.Context(), "f"); err != nil || r.Blocked != groups {
 			t.Errorf("Blocked = %d, %v; want %d", r.Blocked, err, groups)
 		}
 		if f, err := n.engine.Explain("f"); err != nil || len(f.Groups)+f.MoreGroups != groups || f.Holders[0].Messages != leases {
@@ -325,7 +325,7 @@ func TestCopyOfDefinitionReadsWithoutLocks(t *testing.T) {
 	store := new(scannedStore)
 	onNode(t, store.node(), func(t *testing.T, n *node) {
 		reconfigure(t, n, "q", func(c *settings.QueueConfig) { c.Retention = time.Hour })
-		def, _, err := n.engine.Definitions().Get("q")
+		def, _, err := n.engine.Catalog().Get("q")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -337,7 +337,7 @@ func TestCopyOfDefinitionReadsWithoutLocks(t *testing.T) {
 			declareAll(t, n, "other")
 			publish(t, n, text("new"))
 		}))
-		err = n.engine.Definitions().Copy(def, func(_, discardsMore bool) bool { return discardsMore })
+		err = n.engine.Catalog().Copy(def, func(_, discardsMore bool) bool { return discardsMore })
 		if read := store.after.Swap(nil) == nil; err != nil || !read {
 			t.Errorf("Copy = %v, read = %t; want nil, true", err, read)
 		}

@@ -20,8 +20,8 @@ func (e *Engine) sourceNames(ctx context.Context, c *Client, name, after string,
 
 // IsDeadLetterQueue reports whether another queue uses the named one for its dead letters. Unlike [Client.Sources], it does
 // not wait for pending commits.
-func (d Definitions) IsDeadLetterQueue(name string) (bool, error) {
-	e := d.engine
+func (cat Catalog) IsDeadLetterQueue(name string) (bool, error) {
+	e := cat.engine
 	if err := e.life.CheckServing(); err != nil {
 		return false, err
 	}
@@ -31,8 +31,8 @@ func (d Definitions) IsDeadLetterQueue(name string) (bool, error) {
 
 // DeadLetterFilter returns a function that approximates IsDeadLetterQueue, and can also accept a few other queues. It takes
 // no lock and reads no storage, so the visit function of [Engine.Survey] may call it.
-func (d Definitions) DeadLetterFilter() (func(name string) bool, error) {
-	e := d.engine
+func (cat Catalog) DeadLetterFilter() (func(name string) bool, error) {
+	e := cat.engine
 	if err := e.life.CheckServing(); err != nil {
 		return nil, err
 	}

@@ -78,7 +78,7 @@ func TestHoldSuspendsEveryDiscardRule(t *testing.T) {
 		if count("free")+count("dead") == 2 {
 			t.Fatal("the example discards nothing even without a hold")
 		}
-		n.engine.Definitions().HoldDiscards(true)
+		n.engine.Catalog().HoldDiscards(true)
 		n.neglect(t, "held", example.config)
 		if kept := count("held") + count("dead"); kept != 2 {
 			t.Errorf("%d of 2 messages are left during a hold", kept)

@@ -81,7 +81,7 @@ func (n explained) status(i int) inspect.Status {
 
 func (n explained) wantBlocked(want int64) {
 	n.t.Helper()
-	if r, err := n.engine.Definitions().Report(n.t.Context(), "q"); err != nil || r.Blocked != want {
+	if r, err := n.engine.Catalog().Report(n.t.Context(), "q"); err != nil || r.Blocked != want {
 		n.t.Errorf("the report has %d blocked messages and error %v, want %d", r.Blocked, err, want)
 	}
 }

@@ -71,7 +71,7 @@ func (e *Engine) Stats(name string) (QueueStats, error) {
 	if e.queues.get(name) != nil {
 		return e.stats(name)
 	}
-	rec, qid, err := e.Definitions().stored(name)
+	rec, qid, err := e.Catalog().stored(name)
 	if err != nil {
 		return QueueStats{}, err
 	}

@@ -407,7 +407,7 @@ func (e *Engine) bind(ctx context.Context, c *Client, b Binding) error {
 	if err := e.awaitBindings(b.Queue); err != nil {
 		return err
 	}
-	if err := e.backlogs.awaitBinding(ctx, b.Queue, b.Filter, &b); err != nil {
+	if err := e.deferred.awaitBinding(ctx, b.Queue, b.Filter, &b); err != nil {
 		return err
 	}
 	var done *commit.Result
@@ -455,7 +455,7 @@ func (q *queue) bindLocked(b *binding) (*commit.Result, error) {
 		by := &q.creator.principal
 		b.id, b.session, b.payer, b.operator = q.id, q.owner, by.Name, by.Broker
 	}
-	if err := cmp.Or(checkBindable(q.rec), e.backlogs.checkReplace(old, b)); err != nil {
+	if err := cmp.Or(checkBindable(q.rec), e.deferred.checkReplace(old, b)); err != nil {
 		return nil, err
 	}
 	if old == nil || b.weight() > old.weight() || b.Options.Accept != old.Options.Accept {
@@ -499,7 +499,7 @@ func (e *Engine) unbind(ctx context.Context, c *Client, filter, name string) err
 	if err := e.bindings.awaitLoaded(); err != nil {
 		return err
 	}
-	if err := e.backlogs.awaitBinding(ctx, name, filter, nil); err != nil {
+	if err := e.deferred.awaitBinding(ctx, name, filter, nil); err != nil {
 		return err
 	}
 	var done *commit.Result

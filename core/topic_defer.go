@@ -26,65 +26,65 @@ import (
 )
 
 // A publish normally stores all its copies in one commit. If one user's subscriptions need too much work or space for
-// that, the publish defers them: it stores the message once in that user's backlog queue, and a background worker makes
-// the user's copies. Until the backlog is empty, all publishes defer that user's subscriptions, which preserves the order.
-// See ADR 30.
+// that, the publish defers them: it stores the message once in that user's copy queue, and a background worker makes
+// the user's copies. Until the copy queue is empty, all publishes defer that user's subscriptions, which preserves the
+// order. See ADR 30.
 const (
-	backlogQueue = settings.ScheduledPrefix + "copies" // see userQueueName
-	// deferredAttribute names the system attribute of a backlog entry; see encodeDeferred.
+	copyQueueBase = settings.ScheduledPrefix + "copies" // see userQueueName
+	// deferredAttribute names the system attribute of a deferred entry; see encodeDeferred.
 	deferredAttribute = "deferred-publish"
 
-	maxActiveBacklogs = 4                     // workers that may hold messages at the same time
-	backlogTurn       = 50 * time.Millisecond // after this time, a worker lets the others run
-	maxBacklogWait    = 10 * time.Second      // see backlogTable.await
-	backlogBatch      = 256
-	backlogStepBytes  = 2 << 20 // estimated size of the copies in one of a worker's commits
-	backlogStepWork   = 8 << 20 // estimated work of their filters, in the unit of selector.Selector.Cost
+	maxActiveCopyWorkers = 4                     // workers that may hold messages at the same time
+	copyTurn             = 50 * time.Millisecond // after this time, a worker lets the others run
+	maxCopyWait          = 10 * time.Second      // see deferredCopies.await
+	copyBatch            = 256
+	copyStepBytes        = 2 << 20 // estimated size of the copies in one of a worker's commits
+	copyStepWork         = 8 << 20 // estimated work of their filters, in the unit of selector.Selector.Cost
 
-	// Under steady traffic a backlog is never empty, because some entries are not durable yet. When a worker has kept up
-	// for backlogCaughtUp, publishers therefore wait up to backlogPause for it to finish. If it does not, it must keep up
-	// twice as long before the next attempt.
-	backlogCaughtUp = 5 * time.Second
-	backlogPause    = 250 * time.Millisecond
+	// Under steady traffic a copy queue is never empty, because some entries are not durable yet. When a worker has
+	// kept up for copyCaughtUp, publishers therefore wait up to copyPause for it to finish. If it does not, it must
+	// keep up twice as long before the next attempt.
+	copyCaughtUp = 5 * time.Second
+	copyPause    = 250 * time.Millisecond
 )
 
-// backlogTable holds the backlogs of the users whose subscriptions are deferred.
-type backlogTable struct {
+// deferredCopies holds the copy queues of the users whose subscriptions are deferred.
+type deferredCopies struct {
 	client  *Client       // acts as the broker
-	active  chan struct{} // semaphore of size maxActiveBacklogs
+	active  chan struct{} // semaphore of size maxActiveCopyWorkers
 	count   atomic.Int32  // len(byQueue)
-	started atomic.Uint64 // number of backlogs that have begun
+	started atomic.Uint64 // number of copy queues that have begun
 
 	deferWarning, errorWarning loglimit.Limiter
 
 	mu      sync.Mutex // taken after the locks of queues
-	byQueue map[string]*backlog
+	byQueue map[string]*copyQueue
 }
 
-// backlog is the shared state of one user's backlog queue and its worker.
-type backlog struct {
+// copyQueue is the shared state of one user's copy queue and its worker.
+type copyQueue struct {
 	queue  string
 	wakeup chan struct{}
 
-	// These fields are guarded by backlogTable.mu.
+	// These fields are guarded by deferredCopies.mu.
 	joined, left uint64          // operations that have begun and finished adding entries
-	paused       <-chan struct{} // if not nil, closed when publishers may continue; see backlogPause
+	paused       <-chan struct{} // if not nil, closed when publishers may continue; see copyPause
 }
 
-// resume starts a worker for each backlog queue of an earlier run.
-func (t *backlogTable) resume(e *Engine) error {
+// resume starts a worker for each copy queue of an earlier run.
+func (t *deferredCopies) resume(e *Engine) error {
 	t.client = e.Client(e.broker.principal).Local()
 	t.client.Done = e.life.Hooks.Done()
-	t.active, t.byQueue = make(chan struct{}, maxActiveBacklogs), make(map[string]*backlog)
-	return e.store.Names(backlogQueue, "", func(name string, _ QID) bool {
+	t.active, t.byQueue = make(chan struct{}, maxActiveCopyWorkers), make(map[string]*copyQueue)
+	return e.store.Names(copyQueueBase, "", func(name string, _ QID) bool {
 		t.leave(t.join(name, true))
 		return true
 	})
 }
 
-// join returns the backlog with the given queue, which then lasts at least until the caller calls leave. If there is
+// join returns the state of the named copy queue, which then lasts at least until the caller calls leave. If there is
 // none, join starts one if start is set, and otherwise returns nil.
-func (t *backlogTable) join(queue string, start bool) *backlog {
+func (t *deferredCopies) join(queue string, start bool) *copyQueue {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if b := t.byQueue[queue]; b != nil && b.paused != nil {
@@ -98,35 +98,35 @@ func (t *backlogTable) join(queue string, start bool) *backlog {
 		if !start {
 			return nil
 		}
-		b = &backlog{queue: queue, wakeup: make(chan struct{}, 1)}
+		b = &copyQueue{queue: queue, wakeup: make(chan struct{}, 1)}
 		t.byQueue[queue] = b
 		t.count.Add(1)
 		t.started.Add(1)
-		t.client.engine.life.Background((&backlogWorker{table: t, backlog: b}).run)
+		t.client.engine.life.Background((&copyWorker{table: t, source: b}).run)
 	}
 	b.joined++
 	return b
 }
 
-func (t *backlogTable) leave(b *backlog) {
+func (t *deferredCopies) leave(b *copyQueue) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	b.left++
 	wait.Signal(b.wakeup)
 }
 
-// defers reports whether b's user has a backlog.
-func (t *backlogTable) defers(b *binding) bool {
+// defers reports whether b's user has a copy queue.
+func (t *deferredCopies) defers(b *binding) bool {
 	if b == nil || !b.deferrable() || t.count.Load() == 0 {
 		return false
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.byQueue[userQueueName(backlogQueue, b.payer)] != nil
+	return t.byQueue[userQueueName(copyQueueBase, b.payer)] != nil
 }
 
-// checkReplace returns ErrQuota if replacing a binding, which may be nil, would cut its queue off from a backlog.
-func (t *backlogTable) checkReplace(old, b *binding) error {
+// checkReplace returns ErrQuota if replacing a binding, which may be nil, would cut its queue off from a copy queue.
+func (t *deferredCopies) checkReplace(old, b *binding) error {
 	if t.defers(old) && (!b.deferrable() || b.payer != old.payer) {
 		return fmt.Errorf("%w: the subscription cannot change its user while that user's copies are delayed; try again later", ErrQuota)
 	}
@@ -134,9 +134,9 @@ func (t *backlogTable) checkReplace(old, b *binding) error {
 }
 
 // await waits until the bindings, of which some may be nil, have their copies of all earlier publishes. A worker uses the
-// current bindings, so call await before changing or removing one. It returns ErrQuota after maxBacklogWait.
-func (t *backlogTable) await(ctx context.Context, bindings ...*binding) error {
-	e, deadline, awaited := t.client.engine, time.Now().Add(maxBacklogWait), make(map[string]bool)
+// current bindings, so call await before changing or removing one. It returns ErrQuota after maxCopyWait.
+func (t *deferredCopies) await(ctx context.Context, bindings ...*binding) error {
+	e, deadline, awaited := t.client.engine, time.Now().Add(maxCopyWait), make(map[string]bool)
 	for _, b := range bindings {
 		if !t.defers(b) || awaited[b.payer] {
 			continue
@@ -145,13 +145,13 @@ func (t *backlogTable) await(ctx context.Context, bindings ...*binding) error {
 			continue
 		}
 		awaited[b.payer] = true
-		queue := userQueueName(backlogQueue, b.payer)
+		queue := userQueueName(copyQueueBase, b.payer)
 		st, err := t.state(queue)
 		for added := st.Ordinal; err == nil && st.Messages > 0 && st.Ordinal-uint64(st.Messages) < added; st, err = t.state(queue) {
 			if time.Now().After(deadline) {
 				return fmt.Errorf("%w: copies for the queue %q are still delayed; try again later, or delete the queue", ErrQuota, b.Queue)
 			}
-			e.life.Sleep(backlogTurn, ctx.Done())
+			e.life.Sleep(copyTurn, ctx.Done())
 			if err := cmp.Or(ctx.Err(), e.life.CheckServing()); err != nil {
 				return err
 			}
@@ -165,7 +165,7 @@ func (t *backlogTable) await(ctx context.Context, bindings ...*binding) error {
 
 // awaitBinding calls await for the binding of an ordinary queue, unless it equals the optional replacement. A client that
 // changes the subscriptions of an internal queue gives up what that queue has not got yet.
-func (t *backlogTable) awaitBinding(ctx context.Context, queue, filter string, replacement *Binding) error {
+func (t *deferredCopies) awaitBinding(ctx context.Context, queue, filter string, replacement *Binding) error {
 	e := t.client.engine
 	if t.count.Load() == 0 || e.names.reservedQueue(queue) {
 		return nil
@@ -180,8 +180,8 @@ func (t *backlogTable) awaitBinding(ctx context.Context, queue, filter string, r
 	return nil
 }
 
-// state returns the counters of a backlog queue. They are zero if it does not exist.
-func (t *backlogTable) state(name string) (st record.QueueState, err error) {
+// state returns the counters of a copy queue. They are zero if it does not exist.
+func (t *deferredCopies) state(name string) (st record.QueueState, err error) {
 	err = t.client.engine.withQueue(name, func(q *queue) error {
 		st = q.journal.State
 		return nil
@@ -193,14 +193,14 @@ func (t *backlogTable) state(name string) (st record.QueueState, err error) {
 }
 
 // pause makes publishers that would join b wait until the channel is closed.
-func (t *backlogTable) pause(b *backlog, until <-chan struct{}) {
+func (t *deferredCopies) pause(b *copyQueue, until <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	b.paused = until
 }
 
 // removeIfEmpty ends b and returns true, unless its queue has entries or may be about to get some.
-func (t *backlogTable) removeIfEmpty(b *backlog) bool {
+func (t *deferredCopies) removeIfEmpty(b *copyQueue) bool {
 	t.mu.Lock()
 	left := b.left
 	t.mu.Unlock()
@@ -220,15 +220,15 @@ func (b *binding) deferrable() bool { return !b.operator && (b.users != nil || b
 
 // deferral is the state of an operation that leaves some users' copies to their workers.
 type deferral struct {
-	table    *backlogTable
-	byWorker bool                // a backlogWorker runs the operation, and limits its size and work
-	costly   map[string]bool     // users whom the operation has deferred
-	joined   map[string]*backlog // by user
+	table    *deferredCopies
+	byWorker bool                  // a copyWorker runs the operation, and limits its size and work
+	costly   map[string]bool       // users whom the operation has deferred
+	joined   map[string]*copyQueue // by user
 
 	// These fields describe the current attempt.
 	restart bool   // see deferUser
-	bytes   int    // the part of opsAttempt.bytes that is in the bodies of backlog entries
-	started uint64 // backlogTable.started at the beginning of the attempt
+	bytes   int    // the part of opsAttempt.bytes that is in the bodies of deferred entries
+	started uint64 // deferredCopies.started at the beginning of the attempt
 }
 
 func (d *deferral) beginAttempt() {
@@ -264,12 +264,12 @@ func (d *deferral) join(user string) bool {
 	if d.joined[user] != nil {
 		return true
 	}
-	b := d.table.join(userQueueName(backlogQueue, user), d.costly[user])
+	b := d.table.join(userQueueName(copyQueueBase, user), d.costly[user])
 	if b == nil {
 		return false
 	}
 	if d.joined == nil {
-		d.joined = make(map[string]*backlog)
+		d.joined = make(map[string]*copyQueue)
 	}
 	d.joined[user] = b
 	return true
@@ -289,7 +289,7 @@ func (d *deferral) overtakes(parts []queueOps) bool {
 // returns errRetry, or ErrTooLarge if no user is left for whom that would save space. The publisher's own subscriptions
 // are not deferred, because the publisher can send less at a time.
 func (l *queueOpsList) deferLargest(parts []queueOps) error {
-	const entryBytes = 1 << 10 // generous estimate for a backlog entry
+	const entryBytes = 1 << 10 // generous estimate for a deferred entry
 	sharers, savings, firstQueue, largest := countSharers(parts), make(map[string]int), make(map[string]*queue), 0
 	for i := range parts {
 		for j := range parts[i].pending {
@@ -327,10 +327,10 @@ func (l *queueOpsList) deferLargest(parts []queueOps) error {
 // of the bindings may make the publish fail.
 func (l *queueOpsList) splitDeferred(bindings []*binding, p *TopicPublish) (_ []*binding, deferred map[string]bool) {
 	e := l.publisher.engine
-	if e.backlogs.count.Load() == 0 && l.deferral.costly == nil {
+	if e.deferred.count.Load() == 0 && l.deferral.costly == nil {
 		return bindings, nil
 	}
-	scarce := e.space.Check(budget.Payer{}, math.MaxInt64) != nil // otherwise no backlog can be full, so skip the lookups
+	scarce := e.space.Check(budget.Payer{}, math.MaxInt64) != nil // otherwise no copy queue can be full, so skip the lookups
 	deferred, current := make(map[string]bool), make(map[string]bool)
 	return slices.DeleteFunc(bindings, func(b *binding) bool {
 		if !b.deferrable() || current[b.payer] {
@@ -358,11 +358,11 @@ func (e *Engine) operatorRejects(b *binding) bool {
 	return err == nil && rec.Config.OperatorRejects() && e.names.reservedQueue(b.Queue)
 }
 
-// addBacklogEntries adds an entry for each message to the backlog of each user in a result of splitDeferred.
+// addDeferredEntries adds an entry for each message to the copy queue of each user in a result of splitDeferred.
 //
 // The body of an entry is the message's record, followed by its sequence number on a FIFO topic, or else by zeros. The
 // users share that body, so a large message is stored once, including its attributes.
-func (f *fanout) addBacklogEntries(l *queueOpsList, parts []queueOps, deferred map[string]bool) ([]queueOps, error) {
+func (f *fanout) addDeferredEntries(l *queueOpsList, parts []queueOps, deferred map[string]bool) ([]queueOps, error) {
 	bodies := make([]*commit.SharedBody, len(f.msgs))
 	for user, mayBlock := range deferred {
 		q, _, err := l.internalQueue(l.deferral.joined[user].queue, settings.QueueConfig{InOrder: true})
@@ -398,11 +398,11 @@ func (f *fanout) addBacklogEntries(l *queueOpsList, parts []queueOps, deferred m
 	return parts, l.spend(int64(len(deferred) * len(f.msgs)))
 }
 
-// deferredPublish is the part of a TopicPublish that only a backlog's worker sets.
+// deferredPublish is the part of a TopicPublish that only a copy queue's worker sets.
 type deferredPublish struct {
 	user     string
 	at       int64      // time of the original publish
-	entry    Seq        // position of the backlog entry; a queue with a higher ID was created after the publish
+	entry    Seq        // position of the deferred entry; a queue with a higher ID was created after the publish
 	seq      Seq        // sequence number on a FIFO topic
 	bindings []*binding // the bindings to serve in this commit
 }
@@ -435,7 +435,7 @@ func republishedWithTTL(s *Stored) Message {
 	return m
 }
 
-// decodeDeferred rebuilds a publish from a backlog entry. It returns nil if the message is not such an entry.
+// decodeDeferred rebuilds a publish from a deferred entry. It returns nil if the message is not such an entry.
 func decodeDeferred(entry *Stored) *TopicPublish {
 	var s Stored
 	options, end := slices.Collect(entry.Attributes), len(entry.Body)-SequenceDigits
@@ -459,25 +459,25 @@ func decodeDeferred(entry *Stored) *TopicPublish {
 	return p
 }
 
-// backlogWorker makes the copies for the entries of one backlog, in order.
-type backlogWorker struct {
-	table   *backlogTable
-	backlog *backlog
-	owner   *Owner
+// copyWorker makes the copies for the entries of one copy queue, in order.
+type copyWorker struct {
+	table  *deferredCopies
+	source *copyQueue
+	owner  *Owner
 	// progress is set while an entry takes several commits. It holds the entry's sequence number (8 bytes) and the name of
 	// the last queue that has its copy. Each commit stores it in a record, so that a restart repeats no copy.
 	progress []byte
 	loaded   bool // progress has been read from that record
 }
 
-func (w *backlogWorker) run() {
-	t, b := w.table, w.backlog
+func (w *copyWorker) run() {
+	t, b := w.table, w.source
 	e := t.client.engine
 	w.owner = t.client.NewOwner()
 	ctx, endPause := context.WithCancel(e.life.Hooks)
 	defer endPause()
 	defer func() { _ = w.owner.Release(nil) }() // after an error, the engine has stopped
-	for behindAt, caughtUp := time.Now(), backlogCaughtUp; !e.life.Stopped() && !e.life.IsDraining(); {
+	for behindAt, caughtUp := time.Now(), copyCaughtUp; !e.life.Stopped() && !e.life.IsDraining(); {
 		t.active <- struct{}{}
 		received, finished, err := w.work(ctx)
 		<-t.active
@@ -488,7 +488,7 @@ func (w *backlogWorker) run() {
 			}
 			e.life.Sleep(time.Second, nil)
 			behindAt = time.Now()
-		case finished < received || received == backlogBatch:
+		case finished < received || received == copyBatch:
 			behindAt = time.Now()
 		case t.removeIfEmpty(b):
 			return
@@ -497,27 +497,27 @@ func (w *backlogWorker) run() {
 			e.seq.Flush()
 		case time.Since(behindAt) > caughtUp:
 			pause, cancel := context.WithCancel(ctx)
-			time.AfterFunc(backlogPause, cancel)
+			time.AfterFunc(copyPause, cancel)
 			t.pause(b, pause.Done())
 			behindAt, caughtUp = time.Now(), 2*caughtUp
 		}
 	}
 }
 
-// work receives a batch of entries, and works on them for about backlogTurn. It returns the others to the queue.
-func (w *backlogWorker) work(ctx context.Context) (received, finished int, err error) {
-	c, queue := w.table.client, w.backlog.queue
+// work receives a batch of entries, and works on them for about copyTurn. It returns the others to the queue.
+func (w *copyWorker) work(ctx context.Context) (received, finished int, err error) {
+	c, queue := w.table.client, w.source.queue
 	if !w.loaded {
 		if w.progress, err = c.Record(ctx, queue); err != nil {
 			return 0, 0, err
 		}
 		w.loaded = true
 	}
-	entries, err := c.Receive(ctx, queue, ReceiveOptions{Max: backlogBatch, MaxBytes: backlogStepBytes, Owner: w.owner}, nil)
+	entries, err := c.Receive(ctx, queue, ReceiveOptions{Max: copyBatch, MaxBytes: copyStepBytes, Owner: w.owner}, nil)
 	if errors.Is(err, ErrNoQueue) {
 		return 0, 0, nil
 	}
-	for began := time.Now(); err == nil && finished < len(entries) && time.Since(began) < backlogTurn; {
+	for began := time.Now(); err == nil && finished < len(entries) && time.Since(began) < copyTurn; {
 		var done bool
 		if done, err = w.step(&entries[finished]); done {
 			finished++
@@ -535,8 +535,8 @@ func (w *backlogWorker) work(ctx context.Context) (received, finished int, err e
 }
 
 // step commits the next copies of an entry. If they are the last, it deletes the entry in the same commit and returns true.
-func (w *backlogWorker) step(entry *Delivery) (done bool, err error) {
-	c, queue := w.table.client, w.backlog.queue
+func (w *copyWorker) step(entry *Delivery) (done bool, err error) {
+	c, queue := w.table.client, w.source.queue
 	tx := c.Begin()
 	tx.alreadyStored = true
 	p := decodeDeferred(&entry.Stored)
@@ -595,7 +595,7 @@ func (e *Engine) chooseDeferred(p *TopicPublish, after string) (last string, _ e
 	headerBytes := m.CountedBytes() - len(m.Body) + len(p.Topic)
 	var bytes, work, offline int
 	for _, b := range own {
-		if b.Queue != last && (bytes > backlogStepBytes || work > backlogStepWork) {
+		if b.Queue != last && (bytes > copyStepBytes || work > copyStepWork) {
 			return last, nil
 		}
 		d.bindings, last = append(d.bindings, b), b.Queue

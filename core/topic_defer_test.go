@@ -125,7 +125,7 @@ func TestDeferredCopiesKeepTheirSequenceNumbersAndExpiry(t *testing.T) {
 }
 
 // The publisher sends the next message before the worker has finished the previous one, so the backlog is never empty.
-func TestBacklogEndsUnderSteadyTraffic(t *testing.T) {
+func TestDeferralEndsUnderSteadyTraffic(t *testing.T) {
 	withService(t, func(n *serviceNode) {
 		n.declare(settings.QueueConfig{}, "a", "b")
 		var latest atomic.Value

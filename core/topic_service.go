@@ -217,7 +217,7 @@ func (c *Client) Subscribe(s Subscription, old *Subscribed) (*Subscribed, error)
 		}
 	}
 	if old != nil {
-		if err := e.backlogs.checkReplace(old.binding, b); err != nil {
+		if err := e.deferred.checkReplace(old.binding, b); err != nil {
 			return nil, err
 		}
 		old.next.Store(b)
@@ -285,7 +285,7 @@ func AwaitCopies(ctx context.Context, subscriptions ...*Subscribed) error {
 	for i, s := range subscriptions {
 		bindings[i] = s.binding
 	}
-	return subscriptions[0].engine.backlogs.await(ctx, bindings...)
+	return subscriptions[0].engine.deferred.await(ctx, bindings...)
 }
 
 // subscriberQueue looks up the named queue. It returns nil if there is no stored queue of that name.

@@ -33,7 +33,7 @@ type queueID struct {
 	CreatedAt int64    `json:"created_at"`
 }
 
-func idOf(d core.Definition) queueID { return queueID{d.UID, d.CreatedAt} }
+func idOf(d core.CatalogEntry) queueID { return queueID{d.UID, d.CreatedAt} }
 
 // tombstone represents a deleted queue until all of its partitions have been deleted. It keeps the name from being
 // reused, because the messages of an unreachable partition would otherwise reappear in the new queue.
@@ -56,13 +56,13 @@ type adoptCall struct {
 type catalog struct {
 	router   *Router
 	wake     chan struct{} // wakes maintain; capacity 1
-	progress signal        // a copier has confirmed definitions, a tombstone has been removed, or a review has ended
+	progress signal        // a copier has confirmed catalog entries, a tombstone has been removed, or a review has ended
 
 	requests atomic.Uint64                // number of the latest request to review every queue
 	outdated signal                       // requests has risen
 	reviewed atomic.Pointer[reviewResult] // nil until the first review has ended
 
-	takingBack sync.Mutex // held while a copier stores a shard's definitions; see copier.takeBack
+	takingBack sync.Mutex // held while a copier stores a shard's catalog entries; see copier.takeBack
 
 	mu         sync.Mutex // taken under engine locks
 	tombstones map[string]*tombstone
@@ -184,7 +184,7 @@ func (c *catalog) maintain() {
 // queue has been deleted or is damaged, so that one damaged queue does not affect the others.
 func (c *catalog) eachName(ctx context.Context, visit func(name string) error) error {
 	for after := ""; ; {
-		names, err := c.router.definitions.Names(ctx, after, pageEntries)
+		names, err := c.router.entries.Names(ctx, after, pageEntries)
 		if err != nil || len(names) == 0 {
 			return cmp.Or(err, ctx.Err())
 		}
@@ -212,7 +212,7 @@ func (c *catalog) review(ctx context.Context) error {
 			return err
 		}
 		misplaced[name] = err
-		return r.definitions.Reassign(name, func(q core.Queue) (settings.Placement, error) {
+		return r.entries.Reassign(name, func(q core.Queue) (settings.Placement, error) {
 			return r.withChangedAt(q.Placement, r.drainer.withdraw(q.Config.Kind, q.Placement)), nil
 		})
 	})
@@ -231,7 +231,7 @@ func (c *catalog) review(ctx context.Context) error {
 
 // isStranded reports whether a queue needs a new partition on this shard. That is the case if this shard has created the
 // queue on demand, or if it holds messages of the queue although the placement does not include it.
-func (c *catalog) isStranded(d core.Definition, messages int64) bool {
+func (c *catalog) isStranded(d core.CatalogEntry, messages int64) bool {
 	if c.router.shards.state(c.router.shard) == Retired {
 		return false // the home shard would refuse the partition
 	}
@@ -239,7 +239,7 @@ func (c *catalog) isStranded(d core.Definition, messages int64) bool {
 }
 
 func (c *catalog) checkStranded(name string) error {
-	d, messages, err := c.router.definitions.Get(name)
+	d, messages, err := c.router.entries.Get(name)
 	if err == nil && c.isStranded(d, messages) {
 		c.Stranded(name)
 	}
@@ -254,7 +254,7 @@ func (c *catalog) placeStranded() (failed error) {
 	c.stranded = map[string]struct{}{}
 	c.mu.Unlock()
 	for name := range names {
-		d, messages, err := r.definitions.Get(name)
+		d, messages, err := r.entries.Get(name)
 		switch {
 		case err != nil || !c.isStranded(d, messages):
 		case r.isHome():
@@ -276,7 +276,7 @@ func serveAdopt(_ context.Context, s *inbound, _ *core.Client, in adoptCall) (no
 		return none{}, fmt.Errorf("%w: shard %d is %s", ErrState, shard, state)
 	}
 	if in.UID == 0 {
-		if err := r.definitions.Adopt(in.Encoded); err != nil {
+		if err := r.entries.Adopt(in.Encoded); err != nil {
 			return none{}, err
 		}
 	}
@@ -284,8 +284,8 @@ func serveAdopt(_ context.Context, s *inbound, _ *core.Client, in adoptCall) (no
 	return none{}, r.catalog.placeAgain(in.Name, shard)
 }
 
-// confirm runs on the home shard. It waits until the given shards have the current definition of a queue. It also waits
-// for the other shards while they are reachable, so that a client sees the change on every node.
+// confirm runs on the home shard. It waits until the given shards have the current catalog entry of a queue. It also
+// waits for the other shards while they are reachable, so that a client sees the change on every node.
 func (c *catalog) confirm(ctx context.Context, name string, required []int) error {
 	for shard, p := range c.router.peers.all() {
 		need := slices.Contains(required, shard) && c.router.shards.state(shard) != Retired
@@ -303,7 +303,7 @@ func (c *catalog) confirm(ctx context.Context, name string, required []int) erro
 	return nil
 }
 
-// confirmAll waits until the required shard and all reachable shards have every current definition.
+// confirmAll waits until the required shard and all reachable shards have every current catalog entry.
 func (c *catalog) confirmAll(ctx context.Context, required int) error {
 	for shard, p := range c.router.peers.all() {
 		if shard != required && p.usable.Load() == nil {
@@ -331,17 +331,17 @@ func (c *catalog) delete(ctx context.Context, client *core.Client, name string) 
 	if err := r.Suspended(); err != nil {
 		return err
 	}
-	d, _, err := r.definitions.Get(name)
+	d, _, err := r.entries.Get(name)
 	t := c.tombstone(name)
 	if t == nil && (err != nil || d.Placement.HomeOnly()) {
-		switch deleted, err := r.definitions.DeleteHomeOnly(ctx, client, name); {
+		switch deleted, err := r.entries.DeleteHomeOnly(ctx, client, name); {
 		case err != nil:
 			return err
 		case deleted:
 			return c.confirm(ctx, name, nil)
 		}
 		// The queue has just gained a partition on another shard, so it needs a tombstone after all.
-		if d, _, err = r.definitions.Get(name); err != nil {
+		if d, _, err = r.entries.Get(name); err != nil {
 			return err
 		}
 	}
@@ -389,7 +389,7 @@ func (c *catalog) beginDelete(ctx context.Context, client *core.Client, name str
 		return core.ErrNoQueue
 	}
 	// Read the queue again, now that the tombstone keeps it from being created or placed.
-	d, _, err := c.router.definitions.Get(name)
+	d, _, err := c.router.entries.Get(name)
 	if err == nil && d.UID != t.UID {
 		err = core.ErrNoQueue
 	}
@@ -419,7 +419,7 @@ func (c *catalog) loadTombstones(ctx context.Context) error {
 		name, t := strings.TrimPrefix(record, tombstonePrefix), &tombstone{announced: true}
 		if bad = json.Unmarshal(value, t); bad == nil {
 			c.tombstones[name] = t
-			_, bad = r.definitions.Remove(name, func(uid core.QID, _ int64) bool { return uid == t.UID })
+			_, bad = r.entries.Remove(name, func(uid core.QID, _ int64) bool { return uid == t.UID })
 		}
 		return bad == nil
 	})

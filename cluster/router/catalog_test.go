@@ -45,7 +45,7 @@ func TestSingleShardHasNoRouter(t *testing.T) {
 	}
 	f.declare("q", standard())
 	f.wantError(f.tryDeclare(0, "other", standard(2)), core.ErrNoShard)
-	if d, _, err := f.Shard(0).Engine.Definitions().Get("q"); err != nil || strings.Contains(string(d.Encoded), "placement") {
+	if d, _, err := f.Shard(0).Engine.Catalog().Get("q"); err != nil || strings.Contains(string(d.Encoded), "placement") {
 		t.Errorf("the definition is %s (error %v), want one without a placement", d.Encoded, err)
 	}
 }

@@ -121,17 +121,17 @@ func (r *Router) confirm(ctx context.Context, apply bool, preview string) (effec
 	defer r.identity.edit(func() { r.identity.resuming = false })
 	r.log.Warn("loss of shard data confirmed", "shard", r.shard, "effects", strings.Join(effects, "; "))
 	if r.isHome() {
-		// Take the definitions back first, so that no client creates or changes a queue that another shard knows better.
-		// An error leaves the rest to the copiers.
+		// Take the catalog entries back first, so that no client creates or changes a queue that another shard knows
+		// better. An error leaves the rest to the copiers.
 		_ = r.catalog.confirmAll(ctx, core.HomeShard)
 		return effects, nil
 	}
 	for name, q := range deleted {
-		if _, err := r.definitions.Remove(name, func(own core.QID, messages int64) bool { return own == q.uid && (q.hasMessages || messages == 0) }); err != nil {
+		if _, err := r.entries.Remove(name, func(own core.QID, messages int64) bool { return own == q.uid && (q.hasMessages || messages == 0) }); err != nil {
 			return nil, err
 		}
 	}
-	return effects, r.definitions.Sync(ctx)
+	return effects, r.entries.Sync(ctx)
 }
 
 // checkPreview returns an error unless the operator has accepted the effects. The action says why that is necessary.
@@ -165,7 +165,7 @@ func (c *catalog) deletedSince(ctx context.Context) (deleted map[string]deletedQ
 		theirs, h, err := fetchInventory(ctx, k, func() {})
 		if err == nil {
 			err = c.eachName(ctx, func(name string) error {
-				d, messages, err := r.definitions.Get(name)
+				d, messages, err := r.entries.Get(name)
 				// An entry without a UID is damaged. The home shard takes a replaced queue back, so its own does not return.
 				e, found := theirs[name]
 				replaced := !r.isHome() && e.ID.UID != 0 && e.ID != idOf(d)

@@ -26,16 +26,16 @@ const shardListKey = ""
 // maxPendingCopies limits the names that a copier remembers while its shard is down.
 const maxPendingCopies = 1 << 16
 
-// problemRetryInterval is how often a copier sends the definitions again that its shard has refused.
+// problemRetryInterval is how often a copier sends the catalog entries again that its shard has refused.
 const problemRetryInterval = 5 * time.Second
 
-// inventory is one page of a shard's definitions.
+// inventory is one page of a shard's catalog entries.
 type inventory struct {
 	Entries []inventoryEntry
 	History history // read before the entries
 }
 
-// inventoryEntry describes a shard's copy of one definition, so that the home shard can tell whether it is current.
+// inventoryEntry describes a shard's copy of one catalog entry, so that the home shard can tell whether it is current.
 type inventoryEntry struct {
 	Name   string
 	ID     queueID
@@ -43,7 +43,7 @@ type inventoryEntry struct {
 	Copied [2]uint64
 }
 
-func hashDefinition(d core.Definition) []byte {
+func hashEntry(d core.CatalogEntry) []byte {
 	sum := sha256.Sum256(d.Encoded)
 	return sum[:16]
 }
@@ -57,15 +57,15 @@ type copyCall struct {
 
 type queueChange struct {
 	Name       string
-	Definition core.Definition // zero if the catalog has no such queue
-	Deleted    queueID         // the queue, if it has a tombstone
-	Named      bool            // the queue's own settings list the receiving shard
+	Definition core.CatalogEntry // zero if the catalog has no such queue
+	Deleted    queueID           // the queue, if it has a tombstone
+	Named      bool              // the queue's own settings list the receiving shard
 }
 
 type copyResult struct {
 	Shards   map[int]State
-	Problems map[string]string // the queues that the shard has left unchanged, each with the reason
-	Newer    []core.Definition // the definitions that the home shard has lost
+	Problems map[string]string   // the queues that the shard has left unchanged, each with the reason
+	Newer    []core.CatalogEntry // the catalog entries that the home shard has lost
 }
 
 // copier runs on the home shard, and keeps one other shard's copy of the catalog current.
@@ -73,10 +73,10 @@ type copier struct {
 	catalog *catalog
 	peer    *peer
 	wake    chan struct{} // capacity 1
-	steps   atomic.Uint64 // rises while definitions are being compared, sorted or copied
+	steps   atomic.Uint64 // rises while catalog entries are being compared, sorted or copied
 	failing atomic.Int32  // number of steps that are being repeated after an error
 	synced  atomic.Bool   // in this term, every difference that a comparison found has been copied or taken back
-	skipped bool          // takeBack has left a definition for the next pass; used only by run
+	skipped bool          // takeBack has left a catalog entry for the next pass; used only by run
 
 	mu       sync.Mutex        // taken under engine locks
 	pending  map[string]uint64 // names that the shard has not confirmed, each with the number of its latest change
@@ -96,14 +96,14 @@ func newCopier(c *catalog, p *peer) *copier {
 	return x
 }
 
-// mark records that definitions have changed.
+// mark records that catalog entries have changed.
 func (x *copier) mark(names ...string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.markLocked(names)
 }
 
-// markIfNeverCompared marks a definition if the shard may have missed a change to it in an earlier term.
+// markIfNeverCompared marks a catalog entry if the shard may have missed a change to it in an earlier term.
 func (x *copier) markIfNeverCompared(name string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -124,22 +124,22 @@ func (x *copier) markLocked(names []string) {
 	wait.Signal(x.wake)
 }
 
-// confirmed reports whether the shard has every change to a definition that was made in this term.
+// confirmed reports whether the shard has every change to a catalog entry that was made in this term.
 func (x *copier) confirmed(name string) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return !x.overflow && x.pending[name] == 0
 }
 
-// has reports whether the shard's copy of a definition is known to be current. Unlike confirmed, it returns false until
-// the shard's copy has been compared with the catalog over the current link.
+// has reports whether the shard's copy of a catalog entry is known to be current. Unlike confirmed, it returns false
+// until the shard's copy has been compared with the catalog over the current link.
 func (x *copier) has(name string) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.compared && x.pending[name] == 0
 }
 
-// current is like has, for all definitions.
+// current is like has, for all catalog entries.
 func (x *copier) current() bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -175,7 +175,7 @@ func (x *copier) await(ctx context.Context, required bool, condition func() bool
 	}
 }
 
-// awaitSynced waits until the shard has the named definitions as they are now. With no names, it waits for all.
+// awaitSynced waits until the shard has the named catalog entries as they are now. With no names, it waits for all.
 func (x *copier) awaitSynced(ctx context.Context, names ...string) error {
 	if len(names) > 0 {
 		x.mark(names...)
@@ -254,7 +254,7 @@ func (x *copier) retry(k *conn, step func(*conn) error) {
 // errUnconfirmed keeps a home shard that has lost data from changing the other shards.
 var errUnconfirmed = errors.New("the home shard is suspended")
 
-// fetchInventory returns a shard's definitions by name, and a history that they are no older than. It calls progress
+// fetchInventory returns a shard's catalog entries by name, and a history that they are no older than. It calls progress
 // after each page.
 func fetchInventory(ctx context.Context, k *conn, progress func()) (entries map[string]inventoryEntry, h history, err error) {
 	entries = map[string]inventoryEntry{}
@@ -272,7 +272,7 @@ func fetchInventory(ctx context.Context, k *conn, progress func()) (entries map[
 	}
 }
 
-// compare marks every definition that differs between the catalog and the shard's copy.
+// compare marks every catalog entry that differs between the catalog and the shard's copy.
 func (x *copier) compare(k *conn) error {
 	r := x.catalog.router
 	own, complete := r.identity.history()
@@ -289,9 +289,9 @@ func (x *copier) compare(k *conn) error {
 			return err // do not delay the next link
 		}
 		x.steps.Add(1)
-		d, _, err := r.definitions.Get(name)
+		d, _, err := r.entries.Get(name)
 		if err == nil {
-			if e := copies[name]; !bytes.Equal(e.Hash, hashDefinition(d)) || !own.includes(e.Copied) {
+			if e := copies[name]; !bytes.Equal(e.Hash, hashEntry(d)) || !own.includes(e.Copied) {
 				differing = append(differing, name)
 			}
 			delete(copies, name)
@@ -303,14 +303,14 @@ func (x *copier) compare(k *conn) error {
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.overflow = false // markLocked sets it again if the link has just ended and too many definitions differ
+	x.overflow = false // markLocked sets it again if the link has just ended and too many catalog entries differ
 	x.markLocked(slices.AppendSeq(differing, maps.Keys(copies)))
 	x.compared, x.everCompared = !x.overflow, true
 	clear(x.problems)
 	return nil
 }
 
-// copyPending sends the marked definitions.
+// copyPending sends the marked catalog entries.
 func (x *copier) copyPending(k *conn) error {
 	r := x.catalog.router
 	x.mu.Lock()
@@ -322,7 +322,7 @@ func (x *copier) copyPending(k *conn) error {
 			return err
 		}
 		// Send only what is durable and stamped, and only while this node is the primary.
-		if err := cmp.Or(r.definitions.Sync(r.ctx), r.identity.save(false), r.broker.ConfirmPrimary()); err != nil {
+		if err := cmp.Or(r.entries.Sync(r.ctx), r.identity.save(false), r.broker.ConfirmPrimary()); err != nil {
 			return err
 		}
 		var complete bool
@@ -342,7 +342,7 @@ func (x *copier) copyPending(k *conn) error {
 				r.log.Warn("partition differs from the catalog; keeping it", "shard", k.shard, "queue", name, "reason", problem)
 			}
 			delete(x.problems, name)
-			if x.pending[name] == pending[name] { // otherwise the definition has changed again
+			if x.pending[name] == pending[name] { // otherwise the catalog entry has changed again
 				delete(x.pending, name)
 			}
 		}
@@ -355,8 +355,9 @@ func (x *copier) copyPending(k *conn) error {
 	return nil
 }
 
-// takeBack stores the states and definitions that the home shard has lost. It skips a definition that has changed since
-// the call, for example through another copier, because the shard has not compared its copy with that change.
+// takeBack stores the states and catalog entries that the home shard has lost. It skips a catalog entry that has
+// changed since the call, for example through another copier, because the shard has not compared its copy with that
+// change.
 func (x *copier) takeBack(k *conn, out copyResult, pending map[string]uint64) error {
 	c, r := x.catalog, x.catalog.router
 	c.takingBack.Lock()
@@ -383,7 +384,7 @@ func (x *copier) takeBack(k *conn, out copyResult, pending map[string]uint64) er
 		}
 		r.log.Warn("took a newer queue definition back from another shard", "queue", d.Name, "shard", x.peer.shard)
 		delete(out.Problems, d.Name)
-		c.PoliciesChanged() // the definition may be older than the list of shards
+		c.PoliciesChanged() // the catalog entry may be older than the list of shards
 	}
 	return nil
 }
@@ -399,7 +400,7 @@ func (x *copier) inOrder(pending map[string]uint64, compared bool) (names []stri
 		}
 		seen[name] = true
 		x.steps.Add(1)
-		if q, err := x.catalog.router.definitions.Describe(name); err == nil {
+		if q, err := x.catalog.router.entries.Describe(name); err == nil {
 			for _, target := range targets(&q) {
 				visit(target)
 			}
@@ -421,7 +422,7 @@ func (x *copier) nextCall(names []string) (in copyCall, n int, err error) {
 			continue
 		}
 		x.steps.Add(1)
-		d, _, err := r.definitions.Get(name)
+		d, _, err := r.entries.Get(name)
 		if errors.Is(err, core.ErrCorrupt) {
 			continue // the shard keeps its copy, which may be the only intact one
 		}
@@ -432,12 +433,12 @@ func (x *copier) nextCall(names []string) (in copyCall, n int, err error) {
 		if t := x.catalog.tombstone(name); t != nil {
 			change.Deleted = t.queueID
 		}
-		if q, err := r.definitions.Describe(name); err == nil {
+		if q, err := r.entries.Describe(name); err == nil {
 			change.Named = q.Config.InheritedFrom("shards") == "" && slices.Contains(q.Config.Shards.List, x.peer.shard)
 		}
 		in.Queues, size = append(in.Queues, change), size+len(d.Encoded)
 	}
-	// Read the list last and send it with every call, so that it covers each shard that a definition names.
+	// Read the list last and send it with every call, so that it covers each shard that a catalog entry names.
 	in.Shards = r.shards.current()
 	return in, n, nil
 }
@@ -455,16 +456,17 @@ func serveInventory(ctx context.Context, s *inbound, _ *core.Client, after strin
 			return out, err
 		}
 	}
-	definitions := s.router.definitions
+	entries := s.router.entries
 	out.History, _ = s.router.identity.history()
-	names, err := definitions.Names(ctx, after, 4*pageEntries)
+	names, err := entries.Names(ctx, after, 4*pageEntries)
 	for _, name := range names {
-		// A damaged copy gets the hash of an empty definition. The home shard then sends the queue, and serveCopy reports it.
-		d, _, err := definitions.Get(name)
+		// A damaged copy gets the hash of an empty catalog entry. The home shard then sends the queue, and serveCopy
+		// reports it.
+		d, _, err := entries.Get(name)
 		if err != nil && !errmatch.Any(err, core.ErrNoQueue, core.ErrCorrupt) {
 			return out, err
 		}
-		out.Entries = append(out.Entries, inventoryEntry{name, idOf(d), hashDefinition(d), d.Copied})
+		out.Entries = append(out.Entries, inventoryEntry{name, idOf(d), hashEntry(d), d.Copied})
 	}
 	return out, err
 }
@@ -474,7 +476,7 @@ func serveCopy(ctx context.Context, s *inbound, _ *core.Client, in copyCall) (ou
 	if err := r.shards.merge(ctx, in.Shards); err != nil {
 		return out, err
 	}
-	// A shard that has a definition must be able to tell if the home shard loses it.
+	// A shard that has a catalog entry must be able to tell if the home shard loses it.
 	r.identity.record(core.HomeShard, s.origin(), in.History.last())
 	defer r.partitions.valid.Store(false)
 	out = copyResult{Shards: r.shards.current(), Problems: map[string]string{}}
@@ -489,14 +491,14 @@ func serveCopy(ctx context.Context, s *inbound, _ *core.Client, in copyCall) (ou
 			out.Problems[change.Name] = problem
 		}
 	}
-	return out, cmp.Or(r.identity.save(false), r.definitions.Sync(ctx))
+	return out, cmp.Or(r.identity.save(false), r.entries.Sync(ctx))
 }
 
 // apply changes this shard's copy of a queue. If it has to leave the queue unchanged, it returns the reason. If the copy
 // is newer than the catalog, it also adds the copy to out.
 func (c *catalog) apply(change queueChange, home history, out *copyResult) (problem string, err error) {
 	r, next := c.router, change.Definition
-	own, _, err := r.definitions.Get(change.Name)
+	own, _, err := r.entries.Get(change.Name)
 	if err != nil && err != core.ErrNoQueue {
 		return "", err
 	}
@@ -521,7 +523,7 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 			return "", nil // the queue does not exist, or is waiting to be adopted
 		}
 		// Only a tombstone deletes messages, because a salvaged catalog can lack a queue that nobody has deleted.
-		removed, err := r.definitions.Remove(change.Name, func(uid core.QID, messages int64) bool { return uid == own.UID && (deleted || messages == 0) })
+		removed, err := r.entries.Remove(change.Name, func(uid core.QID, messages int64) bool { return uid == own.UID && (deleted || messages == 0) })
 		if err != nil || removed {
 			return "", err
 		}
@@ -559,13 +561,13 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 	return "its messages belong to an earlier queue of this name; consume them through that shard's nodes, or empty and delete the new queue first", nil
 }
 
-// store is like core.Definitions.Copy, but also replaces an empty queue of another kind.
-func (c *catalog) store(d core.Definition, accept func(sameSettings, discardsMore bool) bool) error {
-	definitions := c.router.definitions
-	err := definitions.Copy(d, accept)
+// store is like core.Catalog.Copy, but also replaces an empty queue of another kind.
+func (c *catalog) store(d core.CatalogEntry, accept func(sameSettings, discardsMore bool) bool) error {
+	entries := c.router.entries
+	err := entries.Copy(d, accept)
 	if err == core.ErrQueueExists {
-		if _, err = definitions.Remove(d.Name, func(_ core.QID, messages int64) bool { return messages == 0 }); err == nil {
-			err = definitions.Copy(d, accept)
+		if _, err = entries.Remove(d.Name, func(_ core.QID, messages int64) bool { return messages == 0 }); err == nil {
+			err = entries.Copy(d, accept)
 		}
 	}
 	if err != nil {

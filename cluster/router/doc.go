@@ -4,13 +4,13 @@
 //
 // # The catalog
 //
-// Shard 0, the home shard, owns the list of shards and the definition of every queue. It copies both to all other
+// Shard 0, the home shard, owns the list of shards and the catalog entry of every queue. It copies both to all other
 // shards, so a router finds a queue's partitions without a call and keeps working while the home shard is down. Topics,
 // internal queues and records exist only on the home shard.
 //
 // # Terms
 //
-// Package core defines partitions, placements, definitions and claims. In addition:
+// Package core defines partitions, placements, catalog entries and claims. In addition:
 //
 //   - The route of a queue, core.Route, says where its partitions are. It always comes from the catalog.
 //   - A shard takes sends for a queue if it is listed in the queue's settings.Placement.Sends.

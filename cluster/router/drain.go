@@ -83,7 +83,7 @@ func (d *drainer) checkDependents(ctx context.Context, shard int) error {
 	r := d.router
 	var fifo, standard, damaged, reasons []string
 	err := r.catalog.eachName(ctx, func(name string) error {
-		def, _, err := r.definitions.Get(name) // waits for a change of settings that is in progress
+		def, _, err := r.entries.Get(name) // waits for a change of settings that is in progress
 		if errors.Is(err, core.ErrCorrupt) {
 			// The other shards still serve the queue from their copies, so decide by the shard's own copy.
 			q, copyErr := describeMethod.query(ctx, r, shard, r.broker, describeCall{Name: name})
@@ -203,7 +203,7 @@ func (d *drainer) sealIfEmpty(survey func() (core.Totals, error)) error {
 	// A survey counts a queue as empty if its message count is unreadable. The error must not wrap core.ErrCorrupt,
 	// because eachName would then skip the queue.
 	err = r.catalog.eachName(r.ctx, func(name string) error {
-		if err := r.definitions.CheckState(name); err != nil {
+		if err := r.entries.CheckState(name); err != nil {
 			return fmt.Errorf("queue %q may hold messages: %s", name, err.Error())
 		}
 		return nil
@@ -211,7 +211,7 @@ func (d *drainer) sealIfEmpty(survey func() (core.Totals, error)) error {
 	if err != nil {
 		return err
 	}
-	if err := r.definitions.Sync(r.ctx); err != nil { // lets a move that overlapped the first survey finish
+	if err := r.entries.Sync(r.ctx); err != nil { // lets a move that overlapped the first survey finish
 		return err
 	}
 	r.gate.Lock()

@@ -76,7 +76,7 @@ func (f *fixture) declare(name string, cfg settings.QueueConfig) {
 	f.eventually("every running shard has the queue", func() bool {
 		for shard := 0; f.Shard(shard) != nil; shard++ {
 			if s := f.Shard(shard); s.Engine != nil && f.Shard(core.HomeShard).Router.Reaches(shard) {
-				if _, err := s.Engine.Definitions().Route(name); err != nil {
+				if _, err := s.Engine.Catalog().Route(name); err != nil {
 					return false
 				}
 			}

@@ -14,7 +14,7 @@ type stamp struct {
 	Time      int64  `json:"time"`               // Unix milliseconds; only used to describe a loss to operators
 }
 
-// point returns the term and count of the stamp, as they are stored in core.Definition.Copied.
+// point returns the term and count of the stamp, as they are stored in core.CatalogEntry.Copied.
 func (s stamp) point() [2]uint64 { return [2]uint64{s.Term, s.Count} }
 
 // history holds the last stamp of each recent term of a store, oldest first. It is replaced, never modified.

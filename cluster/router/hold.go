@@ -10,14 +10,14 @@ import (
 )
 
 // discardHold keeps this shard's queue settings from discarding messages while another shard may have newer ones. See
-// core.Definitions.HoldDiscards and ADR 23.
+// core.Catalog.HoldDiscards and ADR 23.
 type discardHold struct {
 	router *Router
 
 	mu       sync.Mutex
 	started  bool     // Open has loaded the state that the decision depends on
 	released bool     // the settings are known to be current
-	source   *inbound // the open link on which the home shard has sent every definition; may be nil
+	source   *inbound // the open link on which the home shard has sent every catalog entry; may be nil
 }
 
 // edit runs f under the lock, and then starts or ends the hold.
@@ -31,7 +31,7 @@ func (h *discardHold) edit(f func()) {
 	if h.released == was {
 		return
 	}
-	r.definitions.HoldDiscards(!h.released)
+	r.entries.HoldDiscards(!h.released)
 	if h.released && r.isHome() {
 		for _, p := range r.peers.all() {
 			wait.Signal(p.copier.wake)
@@ -42,8 +42,8 @@ func (h *discardHold) edit(f func()) {
 // update starts or ends the hold after the state of the router has changed.
 func (h *discardHold) update() { h.edit(func() {}) }
 
-// catalogChecked reports whether the home shard has taken back the definitions that it may have lost. One other shard is
-// enough to reveal a loss. After a loss, any of them may have the latest definition.
+// catalogChecked reports whether the home shard has taken back the catalog entries that it may have lost. One other
+// shard is enough to reveal a loss. After a loss, any of them may have the latest catalog entry.
 func (h *discardHold) catalogChecked() bool {
 	r, some, all := h.router, false, true
 	for shard, p := range r.peers.all() {

@@ -85,14 +85,14 @@ func TestOutdatedSettingsDiscardNothing(t *testing.T) {
 				s.Start(other)
 				time.Sleep(5 * time.Second)
 				each("", func(queue string) {
-					if _, n, err := s.Shard(shard).Engine.Definitions().Get(queue); n != 2 {
+					if _, n, err := s.Shard(shard).Engine.Catalog().Get(queue); n != 2 {
 						s.t.Errorf("%s has %d messages (error %v), want 2", queue, n, err)
 					}
 				})
 				each("-unchanged", func(queue string) {
 					s.rejectAll(shard, queue)
 					s.settle()
-					if _, n, _ := s.Shard(shard).Engine.Definitions().Get(queue); n == 2 {
+					if _, n, _ := s.Shard(shard).Engine.Catalog().Get(queue); n == 2 {
 						s.t.Errorf("%s discards nothing although its settings are current", queue)
 					}
 				})

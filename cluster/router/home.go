@@ -7,7 +7,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 )
 
-// Limits of one page of records, retained messages or definitions.
+// Limits of one page of records, retained messages or catalog entries.
 const (
 	pageEntries = 256
 	pageBytes   = 1 << 20

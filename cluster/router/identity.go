@@ -427,7 +427,7 @@ func (id *identity) save(confirm bool) error {
 	}
 	err := r.putRecord(r.ctx, identityRecord, s)
 	if err == nil {
-		err = r.definitions.Sync(r.ctx) // an asynchronous commit returns before it is durable
+		err = r.entries.Sync(r.ctx) // an asynchronous commit returns before it is durable
 	}
 	id.mu.Lock()
 	id.unsaved = id.unsaved || err != nil

@@ -176,13 +176,14 @@ type queueRef struct {
 }
 
 // route returns this shard's route of the queue that a call names. It refuses the call if the two shards disagree
-// about the queue, because one of them has not received the latest definition yet.
+// about the queue, because one of them has not received the latest catalog entry yet.
 func (s *inbound) route(q queueRef) (core.Route, error) { return s.router.servedRoute(q) }
 
-// awaitRoute is like route, but first fetches the definition if this shard has no partition of the queue. A new or moved
-// queue reaches the shards one after another, and a refusal would end a producer's connection.
+// awaitRoute is like route, but first fetches the catalog entry if this shard has no partition of the queue. A new or
+// moved queue reaches the shards one after another, and a refusal would end a producer's connection.
 //
-// A call from the home shard must not wait here, because the definition arrives over the same link; see peer.awaitCopy.
+// A call from the home shard must not wait here, because the catalog entry arrives over the same link; see
+// peer.awaitCopy.
 func (s *inbound) awaitRoute(q queueRef) (core.Route, error) {
 	r := s.router
 	route, err := s.route(q)
@@ -201,7 +202,7 @@ func (r *Router) servedRoute(q queueRef) (core.Route, error) {
 	if r.broker.ReservedQueue(q.Name) {
 		return r.homeRoute, nil
 	}
-	route, err := r.definitions.Route(q.Name)
+	route, err := r.entries.Route(q.Name)
 	if err == core.ErrNoQueue && (!r.isHome() || q.UID == 0) || err == nil && route.UID != q.UID {
 		err = fmt.Errorf("%w: shard %d has another definition of queue %q", core.ErrShardUnavailable, r.shard, q.Name)
 	}

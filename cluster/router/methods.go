@@ -54,7 +54,7 @@ const (
 const (
 	inventoryMethod         method[string, inventory]    = 9
 	copyMethod              method[copyCall, copyResult] = 10
-	catalogCurrentMethod    method[none, none]           = 122 // the shard has every definition; see discardHold
+	catalogCurrentMethod    method[none, none]           = 122 // the shard has every catalog entry; see discardHold
 	announceMethod          method[announcement, none]   = 120
 	directoryCompleteMethod method[none, none]           = 121
 )

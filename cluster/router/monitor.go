@@ -69,7 +69,7 @@ func askReachable[In, Out any](ctx context.Context, r *Router, m method[In, Out]
 func serveQueueReports(ctx context.Context, s *inbound, _ *core.Client, names []string) (reports []core.QueueReport, err error) {
 	reports = make([]core.QueueReport, len(names))
 	for i, name := range names {
-		if reports[i], err = s.router.definitions.Report(ctx, name); err != nil {
+		if reports[i], err = s.router.entries.Report(ctx, name); err != nil {
 			return nil, err
 		}
 	}

@@ -158,14 +158,14 @@ func (v *mover) create(ctx context.Context, c *core.Client, o core.MoveOptions) 
 	if task, err = core.PartitionOf(c, o.Source).PrepareMove(o); err != nil {
 		return task, nil, err
 	}
-	source, err := r.definitions.Describe(o.Source)
+	source, err := r.entries.Describe(o.Source)
 	if err == nil && o.Destination != "" {
 		err = v.checkDestination(&source, o.Destination)
 	}
 	if err != nil || o.CheckOnly {
 		return task, nil, err
 	}
-	route, err := r.definitions.Route(o.Source)
+	route, err := r.entries.Route(o.Source)
 	if err != nil {
 		return task, nil, err
 	}
@@ -196,7 +196,7 @@ func (v *mover) create(ctx context.Context, c *core.Client, o core.MoveOptions) 
 
 // checkDestination returns an error unless the source can pass messages to the named queue.
 func (v *mover) checkDestination(source *core.Queue, name string) error {
-	target, err := v.router.definitions.Describe(name)
+	target, err := v.router.entries.Describe(name)
 	if err == core.ErrNoQueue {
 		return core.ErrMoveTarget
 	}
@@ -223,7 +223,7 @@ func (v *mover) CancelMove(ctx context.Context, c *core.Client, source string, i
 	if err := c.Authorize(core.OnQueue(access.Manage, source)); err != nil {
 		return 0, err
 	}
-	route, err := r.definitions.Route(source)
+	route, err := r.entries.Route(source)
 	if err != nil {
 		return 0, err
 	}
@@ -260,7 +260,7 @@ func (v *mover) MoveTasks(ctx context.Context, c *core.Client, source string, li
 	if err != nil {
 		return nil, err
 	}
-	route, err := r.definitions.Route(source)
+	route, err := r.entries.Route(source)
 	if err != nil {
 		return nil, err
 	}
@@ -336,7 +336,7 @@ func (v *mover) review(ctx context.Context, prefix string) error {
 }
 
 func (v *mover) sourceDeleted(m *moveRecord) bool {
-	d, _, err := v.router.definitions.Get(m.Options.Source)
+	d, _, err := v.router.entries.Get(m.Options.Source)
 	return err == core.ErrNoQueue || err == nil && d.UID != m.UID
 }
 

@@ -124,12 +124,12 @@ func (r *Router) forgetCluster(ctx context.Context) error {
 		return err
 	}
 	err = r.catalog.eachName(ctx, func(name string) error {
-		d, _, err := r.definitions.Get(name)
+		d, _, err := r.entries.Get(name)
 		if err != nil || d.Copied == [2]uint64{} {
 			return err
 		}
 		d.Copied = [2]uint64{}
-		return r.definitions.Copy(d, func(_, _ bool) bool { return true })
+		return r.entries.Copy(d, func(_, _ bool) bool { return true })
 	})
-	return cmp.Or(err, r.definitions.Sync(ctx))
+	return cmp.Or(err, r.entries.Sync(ctx))
 }

@@ -211,7 +211,7 @@ func (p *peer) run() {
 	r := p.router
 	defer p.failHeld()
 	for pause := minRedialPause; r.ctx.Err() == nil; pause = min(2*pause, maxRedialPause) {
-		// Only the home shard still calls a retired shard, to keep its definitions current.
+		// Only the home shard still calls a retired shard, to keep its catalog entries current.
 		if !r.isHome() && r.shards.state(p.shard) == Retired {
 			return
 		}
@@ -347,8 +347,8 @@ func (p *peer) setUsable(k *conn) {
 	}
 }
 
-// awaitCopy waits for a limited time until the shard has the latest definitions of the queues. It does nothing unless
-// this is the home shard; see inbound.awaitRoute.
+// awaitCopy waits for a limited time until the shard has the latest catalog entries of the queues. It does nothing
+// unless this is the home shard; see inbound.awaitRoute.
 func (p *peer) awaitCopy(ctx context.Context, queues ...queueRef) {
 	for _, q := range queues {
 		if x := p.copier; x != nil && !x.confirmed(q.Name) {

@@ -28,7 +28,7 @@ func (c *catalog) Place(q core.Queue, before *core.Queue) (settings.Placement, e
 // placeAgain runs on the home shard. It places a queue as its settings ask, adds a partition on each of the given shards,
 // and stores the result if it has changed.
 func (c *catalog) placeAgain(name string, partitions ...int) error {
-	return c.router.definitions.Reassign(name, func(q core.Queue) (settings.Placement, error) {
+	return c.router.entries.Reassign(name, func(q core.Queue) (settings.Placement, error) {
 		p, err := c.Place(q, &q)
 		if len(partitions) > 0 {
 			if err != nil {
@@ -71,19 +71,20 @@ func (c *catalog) place(q core.Queue, before *core.Queue) (settings.Placement, e
 }
 
 // checkTargetsIntact returns an error if the queue passes messages to a damaged queue, directly or through other queues.
-// A damaged definition is not copied, and a shard that lacks a target would discard the messages that are meant for it.
+// A damaged catalog entry is not copied, and a shard that lacks a target would discard the messages that are meant for
+// it.
 func (c *catalog) checkTargetsIntact(q *core.Queue, seen map[string]bool) error {
-	definitions := c.router.definitions
+	entries := c.router.entries
 	for _, name := range targets(q) {
 		if seen[name] {
 			continue
 		}
 		seen[name] = true
-		target, err := definitions.Describe(name)
+		target, err := entries.Describe(name)
 		if err == core.ErrNoQueue {
 			continue
 		}
-		if err := cmp.Or(err, definitions.CheckState(name)); err != nil {
+		if err := cmp.Or(err, entries.CheckState(name)); err != nil {
 			return fmt.Errorf("read target queue %q: %w", name, err)
 		}
 		if err := c.checkTargetsIntact(&target, seen); err != nil {
@@ -183,7 +184,7 @@ func (c *catalog) checkTargets(q, before *core.Queue) error {
 		if before != nil && before.Config.Shards.Equal(q.Config.Shards) && slices.Contains(targets(before), name) {
 			continue
 		}
-		target, err := c.router.definitions.Describe(name)
+		target, err := c.router.entries.Describe(name)
 		if err == core.ErrNoQueue {
 			continue
 		}

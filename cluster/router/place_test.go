@@ -43,7 +43,7 @@ func TestForwardingKeepsEachGroupOfLaterFIFOQueueOnItsShard(t *testing.T) {
 	f := newFixture(t, 2)
 	f.declare("q", movingTo(standard(), "ordered"))
 	f.declare("ordered", fifo())
-	route, err := f.Shard(0).Engine.Definitions().Route("ordered")
+	route, err := f.Shard(0).Engine.Catalog().Route("ordered")
 	f.must(err)
 	f.must(f.trySend(0, "q", "g", "a"))
 	f.must(f.trySend(1, "q", "g", "b"))
@@ -63,7 +63,7 @@ func (spreadPolicy) Apply(_ settings.PolicyTarget, cfg *settings.QueueConfig) {
 func TestPolicyCannotPreventOnDemandDeadLetterQueue(t *testing.T) {
 	f := newFixture(t, 2, func(o *core.Options) { o.Policies = spreadPolicy{} })
 	f.declare("q", fifo())
-	route, err := f.Shard(0).Engine.Definitions().Route("q")
+	route, err := f.Shard(0).Engine.Catalog().Route("q")
 	f.must(err)
 	for _, group := range numbered("g", 100) {
 		if route.ShardOf(group) == 1 {

@@ -176,7 +176,7 @@ func (p *producers) importFrom(ctx context.Context, shard int, q movedQueue) err
 // route returns the queue's route if this shard has the same placement as the caller.
 func (p *producers) route(q movedQueue) (core.Route, error) {
 	r := p.router
-	route, err := r.definitions.Route(q.Queue.Name)
+	route, err := r.entries.Route(q.Queue.Name)
 	if err == core.ErrNoQueue || err == nil && (route.UID != q.Queue.UID || route.ChangedAt != q.ChangedAt) {
 		err = fmt.Errorf("%w: shard %d has another placement of queue %q", core.ErrShardUnavailable, r.shard, q.Queue.Name)
 	}

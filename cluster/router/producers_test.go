@@ -93,7 +93,7 @@ func TestProducerDoesNotMoveWhileItsShardHasTheOldPlacement(t *testing.T) {
 	})
 	f.wantError(err, core.ErrShardUnavailable)
 	f.eventually("shard 2 has the new placement", func() bool {
-		route, err := f.Shard(2).Engine.Definitions().Route("q")
+		route, err := f.Shard(2).Engine.Catalog().Route("q")
 		return err == nil && route.Sends[0] == 2
 	})
 	_, err = f.produce(2, "q", "producer000", 1)

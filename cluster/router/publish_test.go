@@ -236,7 +236,7 @@ func TestSendWaitsForTheDefinitionOfANewQueue(t *testing.T) {
 	}
 	run(func() error { return f.tryDeclare(0, "q", standard(2)) })
 	f.eventually("shard 1 has the queue", func() bool {
-		_, err := f.Shard(1).Engine.Definitions().Route("q")
+		_, err := f.Shard(1).Engine.Catalog().Route("q")
 		return err == nil
 	})
 	for via := range 2 {
@@ -273,7 +273,7 @@ func TestSendsContinueWhileAQueueMoves(t *testing.T) {
 			})
 			f.eventually("the other shards have the new placement", func() bool {
 				return !slices.ContainsFunc([]int{1, 2, 3}, func(shard int) bool {
-					route, _ := f.Shard(shard).Engine.Definitions().Route("q")
+					route, _ := f.Shard(shard).Engine.Catalog().Route("q")
 					return shard != held && !slices.Equal(route.Sends, []int{2})
 				})
 			})

@@ -59,7 +59,7 @@ func (r *Router) route(ctx context.Context, c *core.Client, name string) (core.R
 	if !r.isHome() && c.ReservedQueue(name) {
 		return r.homeRoute, nil
 	}
-	route, err := r.definitions.Route(name)
+	route, err := r.entries.Route(name)
 	if err != core.ErrNoQueue {
 		return route, err
 	}
@@ -75,7 +75,7 @@ func (r *Router) route(ctx context.Context, c *core.Client, name string) (core.R
 		route.UID = found.UID
 		return route, nil
 	}
-	if route, err = r.definitions.Route(name); err == core.ErrNoQueue {
+	if route, err = r.entries.Route(name); err == core.ErrNoQueue {
 		err = fmt.Errorf("%w: shard %d has not received the definition of queue %q yet", core.ErrShardUnavailable, r.shard, name)
 	}
 	return route, err
@@ -84,7 +84,7 @@ func (r *Router) route(ctx context.Context, c *core.Client, name string) (core.R
 // serveLookUp returns once the calling shard has a copy of the queue.
 func serveLookUp(ctx context.Context, s *inbound, _ *core.Client, name string) (lookUpResult, error) {
 	r := s.router
-	route, err := r.definitions.Route(name)
+	route, err := r.entries.Route(name)
 	if err != nil {
 		return lookUpResult{}, err
 	}

@@ -191,7 +191,7 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 	o := &p.options
 	peer := p.router.peers.all()[shard]
 	if peer == nil {
-		return nil, errSkipped // the list of shards arrives before the definitions, so the shard is being added
+		return nil, errSkipped // the list of shards arrives before the catalog entries, so the shard is being added
 	}
 	k := peer.usable.Load()
 	if k == nil {

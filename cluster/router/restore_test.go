@@ -107,7 +107,7 @@ func (s *simulation) setRetention(queue string, d time.Duration) error {
 
 func (s *simulation) wantRetention(shard int, queue string, want time.Duration) {
 	s.t.Helper()
-	if q, err := s.Shard(shard).Engine.Definitions().Describe(queue); err != nil || q.Config.Retention != want {
+	if q, err := s.Shard(shard).Engine.Catalog().Describe(queue); err != nil || q.Config.Retention != want {
 		s.t.Fatalf("retention of %s on shard %d: got %v (error %v), want %v", queue, shard, q.Config.Retention, err, want)
 	}
 }
@@ -578,7 +578,7 @@ func TestOperatorCanRemoveOrphanedPartitionFromDrainingShard(t *testing.T) {
 			s.declare("q", cfg)
 			s.settle()
 			s.must(s.Client(0).Delete(s.t.Context(), "q"))
-			if _, n, err := s.Shard(1).Engine.Definitions().Get("q"); n != 1 {
+			if _, n, err := s.Shard(1).Engine.Catalog().Get("q"); n != 1 {
 				s.t.Fatalf("%s: the orphaned partition has %d messages (error %v), want 1", name, n, err)
 			}
 		}
@@ -670,7 +670,7 @@ func TestConfirmationDiscardsOnlyWhatItsPreviewNamed(t *testing.T) {
 		for via := range 2 {
 			for _, preview := range []string{withoutHome, ""} {
 				_, err := s.Shard(via).Router.Confirm(s.t.Context(), 1, true, preview)
-				if _, n, _ := s.Shard(1).Engine.Definitions().Get(names[0]); n != 1 {
+				if _, n, _ := s.Shard(1).Engine.Catalog().Get(names[0]); n != 1 {
 					s.t.Fatalf("preview %q: the confirmation discarded a message", preview)
 				}
 				s.wantError(err, router.ErrState)

@@ -64,12 +64,12 @@ type Options struct {
 //
 // On the home shard, a Router does nothing until another shard is added or connects.
 type Router struct {
-	options     Options
-	shard       int
-	log         *slog.Logger
-	broker      *core.Client // acts as the broker itself, on this shard only
-	definitions core.Definitions
-	homeRoute   core.Route // route of the queues that exist only on the home shard: internal and memory queues
+	options   Options
+	shard     int
+	log       *slog.Logger
+	broker    *core.Client // acts as the broker itself, on this shard only
+	entries   core.Catalog
+	homeRoute core.Route // route of the queues that exist only on the home shard: internal and memory queues
 
 	shards      shardList
 	peers       peerSet
@@ -125,7 +125,7 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 	o.Origin = cmp.Or[DefinitionStore](o.Origin, unknownOrigin{})
 	home := []int{core.HomeShard}
 	r := &Router{
-		options: o, shard: o.Engine.Shard(), log: cmp.Or(o.Logger, slog.Default()), definitions: o.Engine.Definitions(),
+		options: o, shard: o.Engine.Shard(), log: cmp.Or(o.Logger, slog.Default()), entries: o.Engine.Catalog(),
 		broker:    o.Engine.Client(core.Principal{Broker: true, OwnedPrefixes: []string{""}}).Local(),
 		homeRoute: core.Route{Placement: settings.Placement{Sends: home, Partitions: home}, Config: new(settings.QueueConfig)},
 	}

@@ -204,7 +204,8 @@ func (r *Router) Add(ctx context.Context, shard int) error {
 		states[shard] = Active
 		return nil
 	}
-	// Copy the definitions first, so that dead-letter queues and forwarding targets exist before any message arrives.
+	// Copy the catalog entries first, so that dead-letter queues and forwarding targets exist before any message
+	// arrives.
 	copier := r.peers.all()[shard].copier
 	err := activate(map[int]State{shard: r.shards.state(shard)})
 	if err == nil {

@@ -37,7 +37,7 @@ type ShardStatus struct {
 	// Reachable is set if the shard responds to the reporting shard. For a joined or retired shard, which other shards
 	// do not call, it is also set if the shard responds to the home shard.
 	Reachable bool
-	// CatalogCurrent is set if the home shard confirms that the shard has every queue definition.
+	// CatalogCurrent is set if the home shard confirms that the shard has every catalog entry.
 	CatalogCurrent    bool
 	Contents          *Contents // nil if the shard has not responded, or is suspended
 	Suspended         bool      // the shard has returned empty or older; see [Router.Confirm]
@@ -192,7 +192,7 @@ func (r *Router) contents(ctx context.Context) (c Contents, err error) {
 	})
 	for _, b := range backlogs[:min(len(backlogs), examinedQueues)] {
 		// If the queue has just been deleted or is unreadable, its messages are not counted by state.
-		report, _ := r.options.Engine.Definitions().Report(ctx, b.Queue)
+		report, _ := r.options.Engine.Catalog().Report(ctx, b.Queue)
 		stats := report.Stats
 		b.Ready, b.Blocked, b.InFlight, b.Delayed = stats.Ready-report.Blocked, report.Blocked, stats.InFlight, stats.Delayed
 		c.Ready, c.InFlight, c.Delayed = c.Ready+b.Ready, c.InFlight+b.InFlight, c.Delayed+b.Delayed
@@ -205,16 +205,16 @@ func (r *Router) contents(ctx context.Context) (c Contents, err error) {
 }
 
 func (r *Router) holdsDeadLetters(ctx context.Context, name string) bool {
-	if q, err := r.definitions.Describe(name); err != nil || q.Config.ForDeadLetters {
+	if q, err := r.entries.Describe(name); err != nil || q.Config.ForDeadLetters {
 		return err == nil
 	}
 	sources, _ := r.broker.Sources(ctx, name, "", 1)
 	return len(sources) > 0
 }
 
-// partitionCount caches the number of partitions on this shard, because counting them reads every definition.
+// partitionCount caches the number of partitions on this shard, because counting them reads every catalog entry.
 type partitionCount struct {
-	valid atomic.Bool // cleared after a definition has changed
+	valid atomic.Bool // cleared after a catalog entry has changed
 
 	mu sync.Mutex // held while counting
 	n  int
@@ -229,7 +229,7 @@ func (p *partitionCount) count(ctx context.Context, r *Router) (int, error) {
 	}
 	p.n = 0
 	err := r.catalog.eachName(ctx, func(name string) error {
-		q, err := r.definitions.Describe(name)
+		q, err := r.entries.Describe(name)
 		if slices.Contains(q.Placement.Partitions, r.shard) {
 			p.n++
 		}

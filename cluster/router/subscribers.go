@@ -83,7 +83,7 @@ func (v *subscriberRouter) partitions(s *subscriber) []int {
 	if s.internal {
 		return v.router.homeRoute.Partitions
 	}
-	route, _ := v.router.definitions.Route(s.queue.Name) // a deleted queue has no partitions
+	route, _ := v.router.entries.Route(s.queue.Name) // a deleted queue has no partitions
 	return route.Partitions
 }
 

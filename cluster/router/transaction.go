@@ -117,7 +117,7 @@ func (v committer) resolve(ctx context.Context, c *core.Client, tx *core.StagedT
 	return routes, nil
 }
 
-// commitHere commits a transaction on this shard. It plans the transaction again with this shard's own definitions,
+// commitHere commits a transaction on this shard. It plans the transaction again with this shard's own catalog entries,
 // because the caller's may be older or newer.
 func (v committer) commitHere(c *core.Client, in *commitCall, done func(core.TxResult, error)) error {
 	r := v.router
@@ -136,8 +136,8 @@ func (v committer) commitHere(c *core.Client, in *commitCall, done func(core.TxR
 	}
 	p, err := planOf(&in.Tx, routes)
 	if err != nil {
-		// The caller's definitions allow the transaction, so one side is out of date. A retry succeeds, or reports the
-		// real error, once both sides have the same definitions.
+		// The caller's catalog entries allow the transaction, so one side is out of date. A retry succeeds, or reports
+		// the real error, once both sides have the same catalog entries.
 		return fmt.Errorf("%w: shard %d has other definitions of the transaction's queues; try again", core.ErrShardUnavailable, r.shard)
 	}
 	// A consumer must be able to finish its work on a draining shard, even if that work produces new messages.

@@ -291,7 +291,7 @@ func (f *fixture) awaitRetirement(retired int, queue string) {
 	f.t.Helper()
 	for shard := 0; f.Shard(shard) != nil; shard++ {
 		f.eventually("the shard has retired", func() bool {
-			route, err := f.Shard(shard).Engine.Definitions().Route(queue)
+			route, err := f.Shard(shard).Engine.Catalog().Route(queue)
 			return err == nil && !slices.Contains(route.Partitions, retired)
 		})
 	}
@@ -338,7 +338,7 @@ func TestTransactionIsRetryableWhileItsShardHasOlderDefinitions(t *testing.T) {
 	})
 	awaitChange := func(shard int) {
 		f.eventually("the shard has the new placement", func() bool {
-			route, _ := f.Shard(shard).Engine.Definitions().Route("out")
+			route, _ := f.Shard(shard).Engine.Catalog().Route("out")
 			return route.Partitioned()
 		})
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	backlog      = (16 << 10) * 4 / 3 // events buffered per observer; one user can fill 16,384 of them
+	maxBuffered  = (16 << 10) * 4 / 3 // events buffered per observer; one user can fill 16,384 of them
 	flushTimeout = time.Second        // how long Close waits for observers to catch up
 )
 
@@ -38,7 +38,7 @@ type observerQueue struct {
 
 // offer queues the event unless the queue, or the share of the event's user, is full.
 func (q *observerQueue) offer(event *Event) bool {
-	if q.shares.Allow(event.User, len(q.events), backlog) {
+	if q.shares.Allow(event.User, len(q.events), maxBuffered) {
 		select {
 		case q.events <- *event:
 			return true
@@ -53,7 +53,7 @@ func (b *Bus) Start(observers []Observer, log *slog.Logger) {
 	b.log, b.closing, b.exited = log, make(chan struct{}), make(chan struct{}, len(observers))
 	b.byKind = make(map[string][]*observerQueue)
 	for _, o := range observers {
-		queue := &observerQueue{events: make(chan Event, backlog)}
+		queue := &observerQueue{events: make(chan Event, maxBuffered)}
 		b.queues = append(b.queues, queue)
 		for _, kind := range kindsOf(o) {
 			if !slices.Contains(b.byKind[kind], queue) {

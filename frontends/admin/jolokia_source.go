@@ -171,7 +171,7 @@ func (j *jolokiaSource) Counts(names []string) ([]jolokia.Counts, error) {
 	counts := make([]jolokia.Counts, len(names))
 	return counts, j.withEngine(func(a *backend) error {
 		for i, name := range names {
-			q, err := a.engine.Definitions().Describe(name)
+			q, err := a.engine.Catalog().Describe(name)
 			if errors.Is(err, core.ErrNoQueue) {
 				continue
 			}

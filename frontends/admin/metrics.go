@@ -220,7 +220,7 @@ func (c *queueCollector) queue(ctx context.Context, ch chan<- prometheus.Metric,
 	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, append([]string{name}, labels...)...)
 	}
-	described, err := a.engine.Definitions().Describe(name)
+	described, err := a.engine.Catalog().Describe(name)
 	if err == nil && q.Messages == 0 && !slices.Contains(described.Placement.Partitions, a.engine.Shard()) {
 		// The queue's messages are on other shards, but its consumers can be connected to this one.
 		if n := a.engine.Consumers(name); n > 0 {
@@ -228,7 +228,7 @@ func (c *queueCollector) queue(ctx context.Context, ch chan<- prometheus.Metric,
 		}
 		return
 	}
-	report, err := a.engine.Definitions().Report(ctx, name)
+	report, err := a.engine.Catalog().Report(ctx, name)
 	if err != nil {
 		c.log.Debug("reading queue metrics failed", "queue", name, "error", err)
 		return
@@ -243,7 +243,7 @@ func (c *queueCollector) queue(ctx context.Context, ch chan<- prometheus.Metric,
 	gauge(c.consumers, float64(report.Consumers))
 	gauge(c.paused, float64(min(described.Config.PausedAt, 1)))
 	gauge(c.oldest, oldestSeconds(a.engine, name))
-	if used, err := a.engine.Definitions().IsDeadLetterQueue(name); err != nil {
+	if used, err := a.engine.Catalog().IsDeadLetterQueue(name); err != nil {
 		c.log.Debug("reading dead-letter sources for metrics failed", "queue", name, "error", err)
 	} else if used || described.Config.ForDeadLetters || isFallbackQueue(name) {
 		gauge(c.deadLetter, 1)

@@ -117,7 +117,7 @@ func (a *backend) deadLetterNames(ctx context.Context, after string, limit int) 
 	order := func(x, y string) int { return cmp.Or(len(x)-len(y), strings.Compare(x, y)) }
 	for _, name := range fallbackQueues() {
 		i, listed := slices.BinarySearchFunc(names, name, order)
-		if _, err := a.engine.Definitions().Describe(name); err == nil && !listed && order(name, after) > 0 {
+		if _, err := a.engine.Catalog().Describe(name); err == nil && !listed && order(name, after) > 0 {
 			names = slices.Insert(names, i, name)
 		}
 	}
@@ -235,7 +235,7 @@ func (s *selection) update(ctx context.Context, e *core.Engine, limit int) ([]ra
 	previous := s.selected
 	s.mu.Unlock()
 	client := e.Client(core.Principal{})
-	isConfigured, err := e.Definitions().DeadLetterFilter()
+	isConfigured, err := e.Catalog().DeadLetterFilter()
 	if err != nil {
 		return nil, core.Totals{}, err
 	}

@@ -223,7 +223,7 @@ func (a *backend) describeQueues(ctx context.Context, names ...string) ([]admina
 		q, err := a.client.Queue(ctx, name)
 		var own core.QueueReport
 		if err == nil {
-			own, err = a.engine.Definitions().Report(ctx, name)
+			own, err = a.engine.Catalog().Report(ctx, name)
 		}
 		if errors.Is(err, core.ErrNoQueue) {
 			continue

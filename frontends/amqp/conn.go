@@ -68,7 +68,7 @@ type conn struct {
 	encoder    wire.Encoder
 	consumers  map[*consumer]struct{}
 	replyLinks map[*link]bool // the links that have repliesTo
-	backlog    push.Backlog
+	requests   push.PendingRequests
 	keepAlive  *push.Timer
 	accepted   acceptedRange
 	written    []writtenDelivery // in the order of the output
@@ -92,7 +92,7 @@ func (s *server) newHandler(base *push.Conn) push.Handler {
 // Serve handles frames until the connection ends.
 func (c *conn) Serve() error {
 	err := c.handshake()
-	for err == nil && c.Wait(c.backlog.HasCapacity) && c.Context().Err() == nil {
+	for err == nil && c.Wait(c.requests.HasCapacity) && c.Context().Err() == nil {
 		var f wire.Frame
 		if f, err = c.reader.Read(); err == nil && f.Body != nil {
 			err = c.handle(f)
@@ -295,7 +295,7 @@ func (c *conn) writeLocked(channel uint16, body wire.Body) {
 		return
 	}
 	c.WriteLocked(b)
-	c.backlog.Responded(int64(size))
+	c.requests.Responded(int64(size))
 }
 
 // offsetLocked returns the position in the output at which the next frame starts.
@@ -304,7 +304,7 @@ func (c *conn) offsetLocked() int64 { return c.FlushedLocked() + c.BufferedLocke
 // flushed runs after each write to the socket. It deletes the messages that were sent settled.
 func (c *conn) flushed() {
 	c.Lock()
-	c.backlog.Flushed(c.BufferedLocked())
+	c.requests.Flushed(c.BufferedLocked())
 	n := 0
 	for n < len(c.written) && c.written[n].end <= c.FlushedLocked() {
 		n++
@@ -333,18 +333,18 @@ func (c *conn) flushed() {
 func (c *conn) beginCommit(size int) {
 	c.Lock()
 	defer c.Unlock()
-	c.backlog.Begin(size)
+	c.requests.Begin(size)
 }
 
 func (c *conn) endCommitLocked(size int) {
-	c.backlog.End(size)
+	c.requests.End(size)
 	c.NotifyLocked()
 }
 
 // awaitCommits blocks until the connection's earlier requests are durable or the connection is stopped.
 func (c *conn) awaitCommits() {
 	c.CommitAcks()
-	c.Wait(c.backlog.Idle)
+	c.Wait(c.requests.Idle)
 }
 
 // checkAckTimeout closes the connection if a link holds messages and has settled none for too long. The time does not

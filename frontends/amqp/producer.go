@@ -417,5 +417,5 @@ func (s *session) acceptLocked(id uint32) {
 	}
 	c.WriteLocked(c.encoder.Append(b, wire.Frame{Channel: s.channel, Body: &r.frame}))
 	r.end = c.offsetLocked()
-	c.backlog.Responded(r.end - r.start - int64(size))
+	c.requests.Responded(r.end - r.start - int64(size))
 }

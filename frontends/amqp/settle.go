@@ -267,7 +267,7 @@ func (k *consumer) settle(batch []core.Settlement, requeues, lazy bool, doneLock
 	c := k.conn
 	c.Lock()
 	k.settling += len(batch)
-	c.backlog.Begin(0)
+	c.requests.Begin(0)
 	if requeues {
 		k.requeuing++
 	}

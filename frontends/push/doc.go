@@ -5,7 +5,7 @@
 //   - [Server] accepts TCP and WebSocket connections and runs the protocol's [Handler] on each.
 //   - [Conn] provides login and a write buffer.
 //   - [Replies] keeps responses in request order.
-//   - [Backlog] limits the work that a client's requests leave unfinished.
+//   - [PendingRequests] limits the work that a client's requests leave unfinished.
 //   - [Consumer] delivers messages from a queue for as long as the client can accept them.
 //
 // Each protocol implements its own encoding, sessions, heart-beats and acknowledgement tracking.

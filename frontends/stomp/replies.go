@@ -11,7 +11,7 @@ import (
 type reply struct {
 	receipt string
 	fault   *fault
-	size    int           // size of the client frame's body and receipt ID, for the push.Backlog
+	size    int           // size of the client frame's body and receipt ID, for the push.PendingRequests
 	starts  *subscription // subscription to start once this reply is sent
 	last    bool          // the connection closes after this reply
 	clean   bool          // the reply confirms a DISCONNECT
@@ -20,7 +20,7 @@ type reply struct {
 // replyQueue keeps a connection's replies in request order and tracks how much memory they use.
 type replyQueue struct {
 	push.Replies[reply]
-	push.Backlog
+	push.PendingRequests
 }
 
 func (q *replyQueue) add(r reply) (ticket uint64) {

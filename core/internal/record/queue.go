@@ -42,8 +42,8 @@ type Queue struct {
 	UsedUntil int64 `json:"used_until,omitzero"`
 	// Placement is nil if the queue is only on the home shard. It is never modified.
 	Placement *settings.Placement `json:"placement,omitzero"`
-	HomeID    change.QID          `json:"home_id,omitzero"` // in a copy from another shard, the queue's UID; see core.Definition
-	Copied    [2]uint64           `json:"copied,omitzero"`  // see core.Definition
+	HomeID    change.QID          `json:"home_id,omitzero"` // in a copy from another shard, the queue's UID; see core.CatalogEntry
+	Copied    [2]uint64           `json:"copied,omitzero"`  // see core.CatalogEntry
 
 	// Own is the record as it was before policies were applied to Config, or nil if no policy changed Config. It is
 	// kept because settings from policies must never be written to storage.

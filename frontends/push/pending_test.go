@@ -2,12 +2,12 @@ package push
 
 import "testing"
 
-func TestBacklogLimitsPendingRequests(t *testing.T) {
+func TestPendingRequestsLimitsPendingRequests(t *testing.T) {
 	for name, c := range map[string]struct{ requests, size int }{
 		"count": {maxPendingRequests, 0},
 		"size":  {3, maxPendingBytes / 2},
 	} {
-		var b Backlog
+		var b PendingRequests
 		for i := range c.requests {
 			if !b.HasCapacity() {
 				t.Fatalf("%s: no capacity after %d requests", name, i)
@@ -25,8 +25,8 @@ func TestBacklogLimitsPendingRequests(t *testing.T) {
 }
 
 // A response may have missed the write that was in progress, so only the write after that is sure to have sent it.
-func TestBacklogCountsResponsesUntilTheyAreSent(t *testing.T) {
-	var b Backlog
+func TestPendingRequestsCountsResponsesUntilTheyAreSent(t *testing.T) {
+	var b PendingRequests
 	b.Responded(MaxResponseBytes)
 	b.Flushed(MaxResponseBytes)
 	if b.HasCapacity() {
