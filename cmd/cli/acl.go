@@ -54,11 +54,11 @@ func newACLEditCommand(std streams, c *client, verb, short string) *cobra.Comman
 		}
 		save := func(condition url.Values, p adminapi.Permission) error {
 			p.Rules, p.Members = appendMissing(p.Rules, args[1:]), appendMissing(p.Members, *members)
-			put := adminapi.PutPermission.At(args[0]).WithQuery(condition)
+			put := withQuery(at(adminapi.PutPermission, args[0]), condition)
 			return changeDefinition(cmd, std, c, put, p, "saved the permissions of "+args[0])
 		}
 		if verb == "add" {
-			return editDefinition(cmd.Context(), c, adminapi.GetPermission.At(args[0]), save)
+			return editDefinition(cmd.Context(), c, at(adminapi.GetPermission, args[0]), save)
 		}
 		return save(nil, adminapi.Permission{})
 	})

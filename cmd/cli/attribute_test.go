@@ -84,7 +84,7 @@ func TestAdminAttributeRulesMatchSQS(t *testing.T) {
 			t.Fatal(err)
 		}
 		want := takes(bySQS, "application/x-www-form-urlencoded", []byte(form.Encode()))
-		if got := takes(byAPI+adminapi.SendMessages.At("q").URL(), "application/json", in); got != want {
+		if got := takes(byAPI+adminapi.Spec(adminapi.SendMessages).At("q").URL(), "application/json", in); got != want {
 			t.Errorf("attributes %.100q: admin API accepted = %v, SQS accepted = %v; want the same result", attributes, got, want)
 		}
 	}

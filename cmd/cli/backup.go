@@ -180,6 +180,6 @@ func newBackupListCommand(std streams, c *client) *cobra.Command {
 
 func newBackupRemoveCommand(std streams, c *client) *cobra.Command {
 	return newDestructiveCommand(std, "rm NAME...", "Remove backups", "remove the backup", nil, func(cmd *cobra.Command, name string) error {
-		return call(cmd.Context(), c, adminapi.DeleteBackup.At(name), nil, nil)
+		return call(cmd.Context(), c, at(adminapi.DeleteBackup, name), nil, nil)
 	})
 }

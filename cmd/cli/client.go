@@ -78,15 +78,31 @@ func (c *client) endpoint(path string) (string, error) {
 
 // call performs an operation and decodes its response into out, unless out is nil. Returned errors carry an exit code.
 func call[In, Out any](ctx context.Context, c *client, op adminapi.Operation[In, Out], in In, out *Out) error {
-	if out == nil {
-		return c.do(ctx, op.Method, op.URL(), in, nil)
+	var target any
+	if out != nil {
+		target = out
 	}
-	return c.do(ctx, op.Method, op.URL(), in, out)
+	return c.do(ctx, adminapi.Spec(op), in, target)
+}
+
+// at fills the first remaining wildcard in the path of an operation.
+func at[In, Out any](op adminapi.Operation[In, Out], value string) adminapi.Operation[In, Out] {
+	return adminapi.Operation[In, Out](adminapi.Spec(op).At(value))
+}
+
+// with sets a query parameter of an operation.
+func with[In, Out any](op adminapi.Operation[In, Out], name, value string) adminapi.Operation[In, Out] {
+	return withQuery(op, url.Values{name: {value}})
+}
+
+// withQuery sets several query parameters of an operation.
+func withQuery[In, Out any](op adminapi.Operation[In, Out], query url.Values) adminapi.Operation[In, Out] {
+	return adminapi.Operation[In, Out](adminapi.Spec(op).WithQuery(query))
 }
 
 // openStream starts an operation, and returns a successful response with its body unread.
 func openStream[Out any](ctx context.Context, c *client, op adminapi.Operation[adminapi.None, Out]) (*http.Response, error) {
-	return c.open(ctx, op.Method, op.URL(), nil)
+	return c.open(ctx, adminapi.Spec(op), nil)
 }
 
 // undecoded makes an operation return its response as it is, including the fields that only a newer broker knows.
@@ -95,8 +111,8 @@ func undecoded[In, Out any](op adminapi.Operation[In, Out]) adminapi.Operation[I
 }
 
 // do is the part of call that does not depend on types. Commands use call.
-func (c *client) do(ctx context.Context, method, path string, in, out any) error {
-	res, err := c.open(ctx, method, path, in)
+func (c *client) do(ctx context.Context, op adminapi.Spec, in, out any) error {
+	res, err := c.open(ctx, op, in)
 	if err != nil {
 		return err
 	}
@@ -115,8 +131,8 @@ func (c *client) do(ctx context.Context, method, path string, in, out any) error
 }
 
 // open sends a request as do does, and returns a successful response with its body unread.
-func (c *client) open(ctx context.Context, method, path string, in any) (*http.Response, error) {
-	endpoint, err := c.endpoint(path)
+func (c *client) open(ctx context.Context, op adminapi.Spec, in any) (*http.Response, error) {
+	endpoint, err := c.endpoint(op.URL())
 	if err != nil {
 		return nil, err
 	}
@@ -136,7 +152,7 @@ func (c *client) open(ctx context.Context, method, path string, in any) (*http.R
 		}
 		body = bytes.NewReader(b)
 	}
-	req, err := http.NewRequestWithContext(ctx, method, endpoint, body)
+	req, err := http.NewRequestWithContext(ctx, op.Method, endpoint, body)
 	if err != nil {
 		return nil, fail(exitUsage, err)
 	}

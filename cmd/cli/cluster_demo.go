@@ -326,7 +326,7 @@ func (d *demo) pollShard(ctx context.Context, nodes []*demoNode) error {
 		return d.pollLinks(ctx, primary)
 	}
 	// A newly elected primary needs time to open its queues. The shard is ready once the primary can list them.
-	return call(ctx, primary.client(), adminapi.ListQueues.With("limit", "1"), nil, nil)
+	return call(ctx, primary.client(), with(adminapi.ListQueues, "limit", "1"), nil, nil)
 }
 
 // pollLinks returns nil once the given primary reaches all of the demo's shards and knows that they have been added. A

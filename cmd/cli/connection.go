@@ -54,7 +54,7 @@ func newConnectionListCommand(std streams, c *client) *cobra.Command {
 	list := addListFlags(cmd, "user, client ID, address or subscription", "id, user, client-id, protocol, tls, or with the highest first: "+
 		"received, delivered, refused, errors, bytes-in, bytes-out, received-rate, delivered-rate, unacked or age")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
-		return listConnections(cmd.Context(), c, out, adminapi.ListConnections.WithQuery(query), list)
+		return listConnections(cmd.Context(), c, out, withQuery(adminapi.ListConnections, query), list)
 	})
 	return cmd
 }
@@ -63,7 +63,7 @@ func newQueueConsumersCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "consumers NAME", Short: "List the connections that consume a queue", Args: cobra.ExactArgs(1)}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		err := listConnections(cmd.Context(), c, out, adminapi.ListConsumers.At(args[0]), new(listFlags))
+		err := listConnections(cmd.Context(), c, out, at(adminapi.ListConsumers, args[0]), new(listFlags))
 		if err != nil || out.format != "table" {
 			return err
 		}
@@ -118,7 +118,7 @@ func newConnectionShowCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		var conn adminapi.Connection
-		if err := call(cmd.Context(), c, adminapi.GetConnection.At(args[0]), nil, &conn); err != nil {
+		if err := call(cmd.Context(), c, at(adminapi.GetConnection, args[0]), nil, &conn); err != nil {
 			return err
 		}
 		t := table{}
@@ -170,12 +170,12 @@ func newConnectionCloseCommand(std streams, c *client) *cobra.Command {
 		}
 		result := adminapi.ClosedConnections{Closed: len(ids)}
 		for _, id := range ids {
-			if err := call(cmd.Context(), c, adminapi.CloseConnection.At(id), nil, nil); err != nil {
+			if err := call(cmd.Context(), c, at(adminapi.CloseConnection, id), nil, nil); err != nil {
 				return err
 			}
 		}
 		if len(query) > 0 {
-			if err := call(cmd.Context(), c, adminapi.CloseConnections.WithQuery(query), nil, &result); err != nil {
+			if err := call(cmd.Context(), c, withQuery(adminapi.CloseConnections, query), nil, &result); err != nil {
 				return err
 			}
 		}
@@ -192,7 +192,7 @@ func newSessionCommand(std streams) *cobra.Command {
 	}
 	c := addClient(cmd)
 	remove := func(cmd *cobra.Command, id string) error {
-		return call(cmd.Context(), c, adminapi.DeleteSession.At(id), nil, nil)
+		return call(cmd.Context(), c, at(adminapi.DeleteSession, id), nil, nil)
 	}
 	cmd.AddCommand(newSessionListCommand(std, c),
 		newDestructiveCommand(std, "rm ID...", "Delete sessions and their messages, and disconnect their clients", "delete", announceBacklog(std, c), remove))
@@ -204,7 +204,7 @@ func newSessionListCommand(std streams, c *client) *cobra.Command {
 	out, query := addOutput(cmd, std.out, "table"), addClientFilter(cmd, false)
 	list := addListFlags(cmd, "ID, user or client ID", "id, or with the highest first: messages or unacked")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
-		all, err := fetchList(cmd.Context(), c, adminapi.ListSessions.WithQuery(query), list,
+		all, err := fetchList(cmd.Context(), c, withQuery(adminapi.ListSessions, query), list,
 			func(p *adminapi.SessionList) ([]adminapi.Session, string) { return p.Sessions, p.Next }, func(s adminapi.Session) string { return s.ID })
 		if err != nil {
 			return err

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func TestClientUsesCertificateAndCA(t *testing.T) {
@@ -32,7 +34,7 @@ func TestClientUsesCertificateAndCA(t *testing.T) {
 	for want, given := range map[int]credentials{
 		exitOK: {ca: cert, cert: cert, key: key}, exitUnauthorized: {ca: cert}, exitCannotConnect: {ca: ""}, exitUsage: {ca: key},
 	} {
-		err := (&client{base: server.URL, credentials: given}).do(t.Context(), "GET", "/", nil, nil)
+		err := call(t.Context(), &client{base: server.URL, credentials: given}, adminapi.GetNode, nil, nil)
 		if !hasExitCode(err, want) && (err != nil || want != exitOK) {
 			t.Errorf("request with %+v = %v, want exit code %d", given, err, want)
 		}

@@ -82,7 +82,7 @@ func newDefinitionsImportCommand(std streams, c *client) *cobra.Command {
 			return fail(exitUsage, err)
 		}
 		var res adminapi.Imported
-		err = call(cmd.Context(), c, importText().With("dry_run", "true"), file, &res)
+		err = call(cmd.Context(), c, with(importText(), "dry_run", "true"), file, &res)
 		if err == nil && !*dryRun {
 			res, err = applyImport(cmd.Context(), std, c, file, res, *yes)
 		}
@@ -103,7 +103,7 @@ func applyImport(ctx context.Context, std streams, c *client, file jsonText, pla
 			return res, err
 		}
 	}
-	err = call(ctx, c, importText().With("discard", strconv.FormatBool(yes || what != "")), file, &res)
+	err = call(ctx, c, with(importText(), "discard", strconv.FormatBool(yes || what != "")), file, &res)
 	if err == nil || hasExitCode(err, exitUsage) || len(plan.NewUsers)+len(plan.NewAccessKeys) == 0 {
 		return res, err
 	}
@@ -159,7 +159,7 @@ func sendConfirmed[In any](cmd *cobra.Command, std streams, c *client,
 			return err
 		}
 		var preview adminapi.Applied
-		if err := call(ctx, c, op.With("dry_run", "true"), body, &preview); err != nil {
+		if err := call(ctx, c, with(op, "dry_run", "true"), body, &preview); err != nil {
 			return err
 		}
 		what := announceOutcome(std.err, preview.Outcome)
@@ -170,7 +170,7 @@ func sendConfirmed[In any](cmd *cobra.Command, std streams, c *client,
 			return err
 		}
 	}
-	return call(ctx, c, op.With("discard", "true"), body, res)
+	return call(ctx, c, with(op, "discard", "true"), body, res)
 }
 
 // changeDefinition makes a change, prints the summary, and writes any generated password or secret to standard output.
@@ -277,7 +277,7 @@ func newDefinitionRemoveCommand(std streams, c *client,
 	cmd := &cobra.Command{Use: "rm NAME", Short: short, Args: cobra.ExactArgs(1)}
 	addDiscardFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		return changeDefinition(cmd, std, c, op.At(args[0]), nil, "removed "+noun+" "+args[0])
+		return changeDefinition(cmd, std, c, at(op, args[0]), nil, "removed "+noun+" "+args[0])
 	})
 	return cmd
 }

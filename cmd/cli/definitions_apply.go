@@ -85,7 +85,7 @@ func (a *applyCommand) readFiles(cmd *cobra.Command) (files []adminapi.AppliedFi
 
 func (a *applyCommand) apply(ctx context.Context, req adminapi.ApplyRequest) error {
 	var res adminapi.ApplyResult
-	if err := call(ctx, a.client, adminapi.ApplyDefinitions.With("dry_run", "true"), req, &res); err != nil {
+	if err := call(ctx, a.client, with(adminapi.ApplyDefinitions, "dry_run", "true"), req, &res); err != nil {
 		return err
 	}
 	var changes table
@@ -112,7 +112,7 @@ func (a *applyCommand) apply(ctx context.Context, req adminapi.ApplyRequest) err
 		return a.conflictError(res)
 	}
 	var applied adminapi.ApplyResult
-	apply := adminapi.ApplyDefinitions.With("discard", strconv.FormatBool(a.yes || effects != ""))
+	apply := with(adminapi.ApplyDefinitions, "discard", strconv.FormatBool(a.yes || effects != ""))
 	if err := call(ctx, a.client, apply, req, &applied); err != nil {
 		return err
 	}

@@ -90,7 +90,7 @@ func announceDiscards(w io.Writer, estimate adminapi.DiscardEstimate) string {
 func announceBacklog(std streams, c *client) func(*cobra.Command, string) error {
 	return func(cmd *cobra.Command, name string) error {
 		var q adminapi.Queue
-		switch err := call(cmd.Context(), c, adminapi.GetQueue.At(name), nil, &q); {
+		switch err := call(cmd.Context(), c, at(adminapi.GetQueue, name), nil, &q); {
 		case err == nil:
 			printEscaped(std.err, "%s: %s would be discarded\n", name, messagesText(q.Stats.Messages, q.Stats.Partial))
 		case !hasExitCode(err, exitNotFound): // a session need not have a queue

@@ -25,7 +25,7 @@ func newQueueExplainCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		var x adminapi.Explanation
-		if err := call(cmd.Context(), c, adminapi.ExplainQueue.At(args[0]), nil, &x); err != nil {
+		if err := call(cmd.Context(), c, at(adminapi.ExplainQueue, args[0]), nil, &x); err != nil {
 			return err
 		}
 		var codes, paragraphs []string
@@ -70,7 +70,7 @@ func newQueuePauseCommand(std streams, c *client,
 	cmd := &cobra.Command{Use: verb + " NAME...", Short: short, Args: cobra.MinimumNArgs(1)}
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		for _, name := range args {
-			if err := call(cmd.Context(), c, op.At(name), nil, nil); err != nil {
+			if err := call(cmd.Context(), c, at(op, name), nil, nil); err != nil {
 				return err
 			}
 			printEscaped(std.out, "Delivery from %s is %sd.\n", name, verb)
@@ -158,7 +158,7 @@ func ago(t time.Time, zero string) string {
 // showPollers prints the clients that receive from a queue without a subscription, if there are any.
 func showPollers(cmd *cobra.Command, c *client, out *output, queue string) error {
 	var x adminapi.Explanation
-	if err := call(cmd.Context(), c, adminapi.ExplainQueue.At(queue), nil, &x); err != nil || len(x.Pollers) == 0 {
+	if err := call(cmd.Context(), c, at(adminapi.ExplainQueue, queue), nil, &x); err != nil || len(x.Pollers) == 0 {
 		return err
 	}
 	t := table{header: []string{"\nPOLLING CLIENT", "IN-FLIGHT", "HOLDING-FOR", "LAST-RECEIVE"}}

@@ -30,7 +30,7 @@ func newQueueExportCommand(std streams, c *client) *cobra.Command {
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		err := s.run(cmd.Context(), args[0], func(query url.Values) (step, error) {
 			var page adminapi.ExportList
-			err := call(cmd.Context(), c, adminapi.ExportMessages.At(args[0]).WithQuery(query), nil, &page)
+			err := call(cmd.Context(), c, withQuery(at(adminapi.ExportMessages, args[0]), query), nil, &page)
 			var lines bytes.Buffer
 			for i := 0; i < len(page.Messages) && err == nil; i++ {
 				err = (&output{w: &lines}).json(page.Messages[i])
@@ -139,7 +139,7 @@ func (im *importer) send(ctx context.Context, body adminapi.Lines, lines int) er
 		return nil
 	}
 	var res adminapi.ImportResult
-	err := call(ctx, im.client, adminapi.ImportMessages.At(im.queue), body, &res)
+	err := call(ctx, im.client, at(adminapi.ImportMessages, im.queue), body, &res)
 	if hasExitCode(err, exitUsage) || hasExitCode(err, exitNotFound) || hasExitCode(err, exitUnauthorized) {
 		return im.stopped(err)
 	} else if err != nil {

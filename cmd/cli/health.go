@@ -86,7 +86,7 @@ func localAdminURL(cfg configs.Config) (string, error) {
 func (c *client) checkHealth(ctx context.Context,
 	check adminapi.Operation[adminapi.None, adminapi.Raw], warnings io.Writer,
 ) error {
-	endpoint, err := c.endpoint(check.With("verbose", "true").URL())
+	endpoint, err := c.endpoint(adminapi.Spec(with(check, "verbose", "true")).URL())
 	if err != nil {
 		return err
 	}

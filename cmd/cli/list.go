@@ -51,7 +51,7 @@ func fetchList[P, T any](ctx context.Context, c *client, op adminapi.Operation[a
 			query.Set("limit", strconv.Itoa(min(pageSize, l.count-len(all))))
 		}
 		var page P
-		if err := call(ctx, c, op.WithQuery(query), nil, &page); err != nil {
+		if err := call(ctx, c, withQuery(op, query), nil, &page); err != nil {
 			return nil, err
 		}
 		some, next := entries(&page)

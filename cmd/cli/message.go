@@ -156,7 +156,7 @@ func (p *pubFlags) sendLines(r io.Reader, send func([]adminapi.NewMessage) error
 
 func publish(ctx context.Context, c *client, out *output, queue string, batch []adminapi.NewMessage) error {
 	var res adminapi.PublishResponse
-	if err := call(ctx, c, adminapi.SendMessages.At(queue), adminapi.PublishRequest{Messages: batch}, &res); err != nil {
+	if err := call(ctx, c, at(adminapi.SendMessages, queue), adminapi.PublishRequest{Messages: batch}, &res); err != nil {
 		return err
 	}
 	t := table{header: []string{"ID", "SEQUENCE", "DUPLICATE"}}
@@ -355,7 +355,7 @@ type adminSource struct {
 func (s *adminSource) receive(ctx context.Context, limit int, wait time.Duration) ([]adminapi.Message, error) {
 	var list adminapi.MessageList
 	req := adminapi.ReceiveRequest{Max: limit, Wait: adminapi.Duration(wait)}
-	err := call(ctx, s.client, adminapi.ReceiveMessages.At(s.queue), req, &list)
+	err := call(ctx, s.client, at(adminapi.ReceiveMessages, s.queue), req, &list)
 	s.batch = nil
 	for _, m := range list.Messages {
 		s.batch = append(s.batch, m.Receipt)
@@ -393,7 +393,7 @@ func (s *adminSource) settle(ctx context.Context, action string, receipts []stri
 		req.Settlements = append(req.Settlements, adminapi.Settlement{Receipt: receipt, Action: action})
 	}
 	var res adminapi.SettleResponse
-	if err := call(ctx, s.client, adminapi.SettleMessages.At(s.queue), req, &res); err != nil {
+	if err := call(ctx, s.client, at(adminapi.SettleMessages, s.queue), req, &res); err != nil {
 		return err
 	}
 	for _, r := range res.Results {

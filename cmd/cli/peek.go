@@ -94,7 +94,7 @@ func (s *search) run(ctx context.Context, queue string, fetch func(query url.Val
 		}
 		if isTerminal(s.std.err) {
 			if first { // without the total, the progress is still useful
-				_ = call(ctx, s.client, adminapi.GetQueue.At(queue), nil, &q)
+				_ = call(ctx, s.client, at(adminapi.GetQueue, queue), nil, &q)
 			}
 			fmt.Fprintf(s.std.err, "\r%d found, %d of %d examined", s.found, s.examined, max(q.Stats.Messages, int64(s.examined)))
 			s.progressShown = true
@@ -116,7 +116,7 @@ func (s *search) print(ctx context.Context, queue string, out *output, all strin
 	header := messageColumns()
 	err := s.run(ctx, queue, func(query url.Values) (step, error) {
 		var page adminapi.MessageList
-		err := call(ctx, s.client, adminapi.PeekMessages.At(queue).WithQuery(query), nil, &page)
+		err := call(ctx, s.client, withQuery(at(adminapi.PeekMessages, queue), query), nil, &page)
 		s.clearProgress()
 		t := table{header: header}
 		for i := 0; i < len(page.Messages) && err == nil; i++ {
@@ -226,7 +226,7 @@ func newQueueFailuresCommand(std streams, c *client) *cobra.Command {
 		s, counts := search{std: std, client: c, filter: new(adminapi.MessageFilter)}, failureCounts{}
 		err := s.run(cmd.Context(), args[0], func(query url.Values) (step, error) {
 			var page adminapi.FailureList
-			err := call(cmd.Context(), c, adminapi.ListFailures.At(args[0]).WithQuery(query), nil, &page)
+			err := call(cmd.Context(), c, withQuery(at(adminapi.ListFailures, args[0]), query), nil, &page)
 			for _, f := range page.Failures {
 				counts.add(f)
 			}

@@ -72,10 +72,10 @@ func newPolicySetCommand(std streams, c *client) *cobra.Command {
 			p.Settings = adminapi.Settings{}
 		}
 		maps.Copy(p.Settings, settings)
-		return changeDefinition(cmd, std, c, adminapi.PutPolicy.At(name).WithQuery(condition), p, "saved policy "+name)
+		return changeDefinition(cmd, std, c, withQuery(at(adminapi.PutPolicy, name), condition), p, "saved policy "+name)
 	}
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		return editDefinition(cmd.Context(), c, adminapi.GetPolicy.At(args[0]), save)
+		return editDefinition(cmd.Context(), c, at(adminapi.GetPolicy, args[0]), save)
 	})
 	return cmd
 }

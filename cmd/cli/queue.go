@@ -60,7 +60,7 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 		if len(args) == 1 {
 			query.Set("prefix", args[0])
 		}
-		all, err := fetchList(cmd.Context(), c, adminapi.ListQueues.WithQuery(query), list,
+		all, err := fetchList(cmd.Context(), c, withQuery(adminapi.ListQueues, query), list,
 			func(p *adminapi.QueueList) ([]adminapi.Queue, string) { return p.Queues, p.Next }, func(q adminapi.Queue) string { return q.Name })
 		if err != nil {
 			return err
@@ -211,7 +211,7 @@ func newQueueShowCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		var q adminapi.Queue
-		if err := call(cmd.Context(), c, adminapi.GetQueue.At(args[0]), nil, &q); err != nil {
+		if err := call(cmd.Context(), c, at(adminapi.GetQueue, args[0]), nil, &q); err != nil {
 			return err
 		}
 		return showQueue(std, out, q)
@@ -234,11 +234,11 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 		}
 		var q adminapi.Queue
 		if !*yes {
-			if err := confirmDiscards(cmd.Context(), std, c, adminapi.PreviewQueueUpdate.At(args[0]), settings); err != nil {
+			if err := confirmDiscards(cmd.Context(), std, c, at(adminapi.PreviewQueueUpdate, args[0]), settings); err != nil {
 				return err
 			}
 		}
-		if err := call(cmd.Context(), c, adminapi.UpdateQueue.At(args[0]), settings, &q); err != nil {
+		if err := call(cmd.Context(), c, at(adminapi.UpdateQueue, args[0]), settings, &q); err != nil {
 			return err
 		}
 		return showQueue(std, out, q)
@@ -261,7 +261,7 @@ func parsePairs(flag string, list []string) (map[string]string, error) {
 
 func newQueueRemoveCommand(std streams, c *client) *cobra.Command {
 	cmd := newDestructiveCommand(std, "rm NAME...", "Delete queues and their messages", "delete", announceBacklog(std, c), func(cmd *cobra.Command, name string) error {
-		return call(cmd.Context(), c, adminapi.DeleteQueue.At(name), nil, nil)
+		return call(cmd.Context(), c, at(adminapi.DeleteQueue, name), nil, nil)
 	})
 	cmd.Long = "--if-empty needs no confirmation. It keeps each queue that has a message, even one that is in flight or\n" +
 		"delayed, and then exits with 6. It is refused for a queue with a partition outside shard 0."
@@ -272,7 +272,7 @@ func newQueueRemoveCommand(std streams, c *client) *cobra.Command {
 			return removeAll(cmd, args)
 		}
 		for _, name := range args {
-			err = errors.Join(err, call(cmd.Context(), c, adminapi.DeleteQueue.At(name).With("if_empty", "true"), nil, nil))
+			err = errors.Join(err, call(cmd.Context(), c, with(at(adminapi.DeleteQueue, name), "if_empty", "true"), nil, nil))
 		}
 		return err
 	})
@@ -281,7 +281,7 @@ func newQueueRemoveCommand(std streams, c *client) *cobra.Command {
 
 func newQueuePurgeCommand(std streams, c *client) *cobra.Command {
 	return newDestructiveCommand(std, "purge NAME...", "Delete all messages in queues", "empty", announceBacklog(std, c), func(cmd *cobra.Command, name string) error {
-		return call(cmd.Context(), c, adminapi.PurgeQueue.At(name), nil, nil)
+		return call(cmd.Context(), c, at(adminapi.PurgeQueue, name), nil, nil)
 	})
 }
 

@@ -127,7 +127,7 @@ func newShardDrainCommand(std streams, c *client) *cobra.Command {
 			"The command is safe to repeat, and the drain continues if you interrupt it.",
 	}
 	return addShardChange(cmd, std, c, func(ctx context.Context, w shardWaiter) error {
-		err := changeShard(ctx, w, adminapi.DrainShard.At(strconv.Itoa(w.shard)), nil)
+		err := changeShard(ctx, w, at(adminapi.DrainShard, strconv.Itoa(w.shard)), nil)
 		if errors.Is(err, context.Canceled) {
 			return failf(exitError, "interrupted; shard %d may have started to drain; see 'broker shard ls'", w.shard)
 		}
@@ -164,10 +164,10 @@ func newShardResumeCommand(std streams, c *client) *cobra.Command {
 		}
 		op := adminapi.PreviewShardConfirmation
 		if *yes {
-			op = adminapi.ResumeShard.With("preview", *preview)
+			op = with(adminapi.ResumeShard, "preview", *preview)
 		}
 		var out adminapi.ShardConfirmation
-		if err := call(cmd.Context(), c, op.At(strconv.Itoa(shard)), nil, &out); err != nil {
+		if err := call(cmd.Context(), c, at(op, strconv.Itoa(shard)), nil, &out); err != nil {
 			return err
 		}
 		for _, effect := range out.Effects {

@@ -50,7 +50,7 @@ func fetchSNSTopics(ctx context.Context, c *client, query url.Values) ([]sns.Top
 	all := []sns.TopicStatus{}
 	for {
 		var page sns.TopicList
-		err := call(ctx, c, adminapi.PluginStatus[sns.TopicList]("sns", "topics").WithQuery(query), nil, &page)
+		err := call(ctx, c, withQuery(adminapi.PluginStatus[sns.TopicList]("sns", "topics"), query), nil, &page)
 		if f, ok := errors.AsType[*failure](err); ok && f.code == exitNotFound {
 			return nil, failf(exitNotFound, "SNS is turned off; set sns.enabled to true, and restart the broker")
 		}

@@ -171,7 +171,7 @@ func (s *brokerStatus) addFromShards(own, all []string) []string {
 
 func (s *brokerStatus) readTotals(ctx context.Context, c *client) error {
 	var o adminapi.Overview
-	if err := call(ctx, c, adminapi.GetOverview.With("limit", "1"), nil, &o); err != nil {
+	if err := call(ctx, c, with(adminapi.GetOverview, "limit", "1"), nil, &o); err != nil {
 		return err
 	}
 	s.Totals = &statusTotals{Queues: o.Queues, InternalQueues: o.InternalQueues, Messages: o.Messages, Partial: o.Partial}

@@ -70,7 +70,7 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 		var preview adminapi.TaskPreview
 		dryRun := m.req
 		dryRun.DryRun = true
-		if err := call(ctx, m.c, adminapi.StartTaskDryRun().At(source), dryRun, &preview); err != nil {
+		if err := call(ctx, m.c, at(adminapi.StartTaskDryRun(), source), dryRun, &preview); err != nil {
 			return err
 		}
 		switch what := m.describe(source, preview); {
@@ -91,12 +91,12 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 		}
 	}
 	if !m.yes && !m.req.Delete {
-		if err := confirmDiscards(ctx, m.std, m.c, adminapi.PreviewTask.At(source), m.req); err != nil {
+		if err := confirmDiscards(ctx, m.std, m.c, at(adminapi.PreviewTask, source), m.req); err != nil {
 			return err
 		}
 	}
 	var task adminapi.Task
-	if err := call(ctx, m.c, adminapi.StartTask.At(source), m.req, &task); err != nil {
+	if err := call(ctx, m.c, at(adminapi.StartTask, source), m.req, &task); err != nil {
 		return err
 	}
 	reportAt := time.Now().Add(taskReportInterval)
@@ -156,7 +156,7 @@ func isActive(m adminapi.Task) bool { return m.State == "running" || m.State == 
 
 func listTasks(ctx context.Context, c *client, source string) ([]adminapi.Task, error) {
 	list := adminapi.TaskList{Tasks: []adminapi.Task{}}
-	err := call(ctx, c, adminapi.ListTasks.At(source), nil, &list)
+	err := call(ctx, c, at(adminapi.ListTasks, source), nil, &list)
 	return list.Tasks, err
 }
 
@@ -321,7 +321,7 @@ func newTaskCancelCommand(std streams, c *client) *cobra.Command {
 			id = tasks[i].ID
 		}
 		var res adminapi.TaskProgress
-		if err := call(cmd.Context(), c, adminapi.CancelTask.At(args[0]).At(id), nil, &res); err != nil {
+		if err := call(cmd.Context(), c, at(at(adminapi.CancelTask, args[0]), id), nil, &res); err != nil {
 			return err
 		}
 		if res.Action == "delete" {

@@ -50,7 +50,7 @@ func newTopicBindingsCommand(std streams, c *client) *cobra.Command {
 		if len(args) == 1 {
 			query.Set("queue", args[0])
 		}
-		all, err := fetchList(cmd.Context(), c, adminapi.ListBindings.WithQuery(query), list,
+		all, err := fetchList(cmd.Context(), c, withQuery(adminapi.ListBindings, query), list,
 			func(p *adminapi.BindingList) ([]adminapi.Binding, string) { return p.Bindings, p.Next },
 			func(b adminapi.Binding) string { return b.Queue + "\x00" + b.Filter })
 		if err != nil {
@@ -90,7 +90,7 @@ func newTopicUnbindCommand(c *client) *cobra.Command {
 	}
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		query := url.Values{"filter": {args[0]}, "queue": {args[1]}}
-		return call(cmd.Context(), c, adminapi.DeleteBinding.WithQuery(query), nil, nil)
+		return call(cmd.Context(), c, withQuery(adminapi.DeleteBinding, query), nil, nil)
 	})
 	return cmd
 }
@@ -148,7 +148,7 @@ func newTopicRetainedCommand(std streams, c *client) *cobra.Command {
 			query.Set("filter", args[0])
 		}
 		var page adminapi.RetainedList
-		if err := call(cmd.Context(), c, adminapi.ListRetainedMessages.WithQuery(query), nil, &page); err != nil {
+		if err := call(cmd.Context(), c, withQuery(adminapi.ListRetainedMessages, query), nil, &page); err != nil {
 			return err
 		}
 		t := table{header: []string{"TOPIC", "ID", "AGE", "BODY"}}
@@ -205,7 +205,7 @@ func newTopicRemoveRetainedCommand(std streams, c *client) *cobra.Command {
 func (c *client) deleteRetained(ctx context.Context, filter string, dryRun bool) (n int, err error) {
 	for query := (url.Values{"filter": {filter}, "dry_run": {strconv.FormatBool(dryRun)}}); ; {
 		var res adminapi.RetainedDeleted
-		err := call(ctx, c, adminapi.DeleteRetainedMessages.WithQuery(query), nil, &res)
+		err := call(ctx, c, withQuery(adminapi.DeleteRetainedMessages, query), nil, &res)
 		n += res.Deleted
 		if err != nil || res.Next == "" {
 			return n, err

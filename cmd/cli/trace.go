@@ -81,7 +81,7 @@ func (t *connectionTracer) read(parent context.Context, duration time.Duration) 
 	silence := time.AfterFunc(watchSilence, stop)
 	defer silence.Stop()
 	t.query.Set("duration", duration.String())
-	res, err := openStream(ctx, t.client, adminapi.TraceConnections.WithQuery(t.query))
+	res, err := openStream(ctx, t.client, withQuery(adminapi.TraceConnections, t.query))
 	if errors.Is(err, context.Canceled) {
 		return failf(exitCannotConnect, "no response from %s", t.client.redacted())
 	} else if err != nil {

@@ -34,7 +34,7 @@ func newUserCommand(std streams, settings *settingFlags) *cobra.Command {
 	enable := &cobra.Command{Use: "enable NAME", Short: "Let a disabled user log in again", Args: cobra.ExactArgs(1)}
 	addDiscardFlag(enable)
 	enable.RunE = action(func(cmd *cobra.Command, args []string) error {
-		return changeDefinition(cmd, std, c, adminapi.EnableUser.At(args[0]), nil, "enabled user "+args[0])
+		return changeDefinition(cmd, std, c, at(adminapi.EnableUser, args[0]), nil, "enabled user "+args[0])
 	})
 	cmd.AddCommand(newUserDisableCommand(std, c), enable)
 	return cmd
@@ -50,9 +50,9 @@ func newUserDisableCommand(std streams, c *client) *cobra.Command {
 		"or a user name that an admin token also has")
 	addDiscardFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		op := adminapi.DisableUser.At(args[0])
+		op := at(adminapi.DisableUser, args[0])
 		if *exact {
-			op = op.With("exact", "true")
+			op = with(op, "exact", "true")
 		}
 		return changeDefinition(cmd, std, c, op, nil, "disabled user "+args[0])
 	})
@@ -102,7 +102,7 @@ func newUserAddCommand(std streams, c *client, f *usersFile) *cobra.Command {
 		}
 		if *replace {
 			update := adminapi.UserUpdate{Password: user.Password, GeneratePassword: user.Password == "", Role: user.Role}
-			err := changeDefinition(cmd, std, c, adminapi.UpdateUser.At(user.Name), update, "saved user "+user.Name)
+			err := changeDefinition(cmd, std, c, at(adminapi.UpdateUser, user.Name), update, "saved user "+user.Name)
 			if !hasExitCode(err, exitNotFound) {
 				return err
 			}
@@ -134,7 +134,7 @@ func newUserSetCommand(std streams, c *client) *cobra.Command {
 			}
 			update.GeneratePassword = update.Password == ""
 		}
-		return changeDefinition(cmd, std, c, adminapi.UpdateUser.At(args[0]), update, "saved user "+args[0])
+		return changeDefinition(cmd, std, c, at(adminapi.UpdateUser, args[0]), update, "saved user "+args[0])
 	})
 	return cmd
 }

@@ -76,13 +76,13 @@ func newQuotaSetCommand(std streams, c *client) *cobra.Command {
 	addDiscardFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		// Edit the quota as a map, which keeps the limits that only a newer broker knows.
-		get := adminapi.Operation[adminapi.None, map[string]any](adminapi.GetQuota.At(args[0]))
-		put := adminapi.Operation[map[string]any, adminapi.Applied](adminapi.PutQuota.At(args[0]))
+		get := adminapi.Operation[adminapi.None, map[string]any](at(adminapi.GetQuota, args[0]))
+		put := adminapi.Operation[map[string]any, adminapi.Applied](at(adminapi.PutQuota, args[0]))
 		return editDefinition(cmd.Context(), c, get, func(condition url.Values, quota map[string]any) error {
 			for key, limit := range given {
 				quota[key] = limit
 			}
-			return changeDefinition(cmd, std, c, put.WithQuery(condition), quota, "saved the quota of "+args[0])
+			return changeDefinition(cmd, std, c, withQuery(put, condition), quota, "saved the quota of "+args[0])
 		})
 	})
 	return cmd

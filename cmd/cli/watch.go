@@ -107,7 +107,7 @@ func (w *topicWatcher) watch(parent context.Context) error {
 	silence := time.AfterFunc(watchSilence, stop)
 	defer silence.Stop()
 	query := url.Values{"filter": {w.filter}, "retained": {strconv.FormatBool(w.retained)}}
-	res, err := openStream(ctx, w.client, adminapi.WatchTopics.WithQuery(query))
+	res, err := openStream(ctx, w.client, withQuery(adminapi.WatchTopics, query))
 	if errors.Is(err, context.Canceled) {
 		return failf(exitCannotConnect, "no response from %s", w.client.redacted())
 	} else if err != nil {

@@ -36,7 +36,7 @@ func TestSubscriptionsFollowTheirUserAcrossShards(t *testing.T) {
 		must(t, errorOf(publisher.Publish("news", messageBody)))
 		for _, queue := range queues {
 			var q adminapi.Queue
-			must(t, member.Get(adminapi.GetQueue.At(queue).URL(), &q))
+			must(t, member.Get(adminapi.Spec(adminapi.GetQueue).At(queue).URL(), &q))
 			if q.Stats.Messages != 1 {
 				t.Errorf("after DELETE %s, queue %s has %d messages, want 1", removed, queue, q.Stats.Messages)
 			}

@@ -1019,5 +1019,5 @@ func TestPluginPanicAbortsAPartialResponse(t *testing.T) {
 
 // queuePath returns the path of a queue, followed by any further segments.
 func queuePath(name string, more ...string) string {
-	return strings.Join(append([]string{adminapi.GetQueue.At(name).URL()}, more...), "/")
+	return strings.Join(append([]string{adminapi.Spec(adminapi.GetQueue).At(name).URL()}, more...), "/")
 }

@@ -241,7 +241,7 @@ func (cs *connections) find(r *http.Request) (Conn, error) {
 // checkExists returns an error unless some shard has the connection.
 func (cs *connections) checkExists(a *backend, r *http.Request, id uint64) error {
 	r = r.Clone(r.Context())
-	r.URL = &url.URL{Path: adminapi.GetConnection.At(fmt.Sprint(id)).URL()}
+	r.URL = &url.URL{Path: adminapi.Spec(adminapi.GetConnection).At(fmt.Sprint(id)).URL()}
 	r.SetPathValue("connection", fmt.Sprint(id))
 	_, err := cs.find(r)
 	if err != nil {

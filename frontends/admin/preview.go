@@ -65,7 +65,7 @@ func (a *backend) previewPatch(r *http.Request, q core.Queue, b []byte) (own ins
 		return own, nil, false, err
 	}
 	r = r.Clone(r.Context())
-	if r.URL, err = url.Parse(adminapi.PreviewQueueUpdate.At(q.Name).URL()); err != nil {
+	if r.URL, err = url.Parse(adminapi.Spec(adminapi.PreviewQueueUpdate).At(q.Name).URL()); err != nil {
 		return own, nil, false, err
 	}
 	responses, missing := fanOutBody[adminapi.DiscardEstimate](a, r, b)

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/pprof"
 	"net/url"
+	"reflect"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -18,6 +19,13 @@ import (
 type route struct {
 	adminapi.Spec
 	handler http.Handler
+}
+
+// newRoute returns the route of an operation.
+func newRoute[In, Out any](op adminapi.Operation[In, Out], h http.Handler) route {
+	op.In = reflect.TypeFor[In]()
+	op.Out = reflect.TypeFor[Out]()
+	return route{adminapi.Spec(op), h}
 }
 
 // extraRoute returns a route that is not an operation of the REST API. An empty method matches every method.
@@ -80,12 +88,12 @@ func redirectToConsole(w http.ResponseWriter, _ *http.Request) {
 // monitoringRoutes lists the health checks and metrics.
 func (s *Server) monitoringRoutes(metrics http.Handler) []route {
 	return []route{
-		{adminapi.CheckLiveness.Spec(), http.HandlerFunc(s.livez)},
-		{adminapi.CheckReadiness.Spec(), http.HandlerFunc(s.readyz)},
-		{adminapi.CheckPrimary.Spec(), http.HandlerFunc(s.primaryz)},
-		{adminapi.CheckHealthz.Spec(), http.HandlerFunc(s.readyz)},
-		{adminapi.CheckHealth.Spec(), http.HandlerFunc(s.readyz)},
-		{adminapi.GetMetrics.Spec(), metrics},
+		newRoute(adminapi.CheckLiveness, http.HandlerFunc(s.livez)),
+		newRoute(adminapi.CheckReadiness, http.HandlerFunc(s.readyz)),
+		newRoute(adminapi.CheckPrimary, http.HandlerFunc(s.primaryz)),
+		newRoute(adminapi.CheckHealthz, http.HandlerFunc(s.readyz)),
+		newRoute(adminapi.CheckHealth, http.HandlerFunc(s.readyz)),
+		newRoute(adminapi.GetMetrics, metrics),
 	}
 }
 
@@ -111,81 +119,81 @@ func (s *Server) engineRoutes() []route {
 	}
 	withBody := func(h handler) http.Handler { return s.api(maxSettingsBytes, h) }
 	return []route{
-		{adminapi.GetOverview.Spec(), noBody((*backend).overview)},
-		{adminapi.GetHistory.Spec(), noBody((*backend).nodeHistory)},
-		{adminapi.GetQueueHistory.Spec(), noBody((*backend).queueHistory)},
-		{adminapi.GetResources.Spec(), noBody(s.getResources)},
-		{adminapi.GetClock.Spec(), noBody((*backend).getClock)},
-		{adminapi.ResetClock.Spec(), noBody((*backend).resetClock)},
-		{adminapi.ListConnections.Spec(), noBody(s.conns.list)},
-		{adminapi.CloseConnections.Spec(), noBody(s.conns.closeMatching)},
-		{adminapi.TraceConnections.Spec(), streaming(http.HandlerFunc(s.traceConnections))},
-		{adminapi.GetConnection.Spec(), noBody(s.conns.get)},
-		{adminapi.CloseConnection.Spec(), noBody(s.conns.close)},
-		{adminapi.ListSessions.Spec(), s.atHome(noBody(sessions(s.options.Sessions).list))},
-		{adminapi.DeleteSession.Spec(), s.atHome(noBody(sessions(s.options.Sessions).delete))},
-		{adminapi.ListConsumers.Spec(), noBody(s.conns.list)},
-		{adminapi.ListDeadLetterQueues.Spec(), noBody((*backend).deadLetters)},
-		{adminapi.ListQueues.Spec(), noBody((*backend).listQueues)},
-		{adminapi.CreateQueue.Spec(), withBody((*backend).createQueue)},
-		{adminapi.GetQueue.Spec(), noBody((*backend).getQueue)},
-		{adminapi.UpdateQueue.Spec(), withBody((*backend).patchQueue)},
-		{adminapi.DeleteQueue.Spec(), s.atHome(noBody((*backend).deleteQueue))},
-		{adminapi.PreviewQueueUpdate.Spec(), withBody((*backend).previewSettings)},
-		{adminapi.PurgeQueue.Spec(), noBody((*backend).purgeQueue)},
-		{adminapi.PauseQueue.Spec(), noBody(pauseQueue(true))},
-		{adminapi.ResumeQueue.Spec(), noBody(pauseQueue(false))},
-		{adminapi.ExplainQueue.Spec(), noBody(s.explainQueue)},
-		{adminapi.PeekMessages.Spec(), noBody((*backend).peek)},
-		{adminapi.SendMessages.Spec(), s.api(s.publishBytes(), (*backend).publish)},
-		{adminapi.ExportMessages.Spec(), noBody((*backend).exportMessages)},
-		{adminapi.ImportMessages.Spec(), s.api(s.publishBytes(), s.importMessages)},
-		{adminapi.ListFailures.Spec(), noBody(s.listFailures)},
-		{adminapi.ReceiveMessages.Spec(), withBody((*backend).receive)},
-		{adminapi.SettleMessages.Spec(), withBody((*backend).settle)},
-		{adminapi.ListTasks.Spec(), noBody((*backend).listTasks)},
-		{adminapi.StartTask.Spec(), withBody((*backend).startTask)},
-		{adminapi.PreviewTask.Spec(), withBody((*backend).previewOverflow)},
-		{adminapi.CancelTask.Spec(), noBody((*backend).cancelTask)},
-		{adminapi.ListBindings.Spec(), noBody((*backend).listBindings)},
-		{adminapi.CreateBinding.Spec(), withBody((*backend).bind)},
-		{adminapi.DeleteBinding.Spec(), noBody((*backend).unbind)},
-		{adminapi.PublishMessages.Spec(), s.api(s.publishBytes(), (*backend).publishTopic)},
-		{adminapi.ListRetainedMessages.Spec(), noBody((*backend).listRetained)},
-		{adminapi.DeleteRetainedMessages.Spec(), s.atHome(noBody((*backend).deleteRetained))},
-		{adminapi.WatchTopics.Spec(), streaming(s.atHome(http.HandlerFunc(s.watchTopics)))},
-		{adminapi.ListShards.Spec(), noBody((*backend).listShards)},
-		{adminapi.AddShard.Spec(), s.atHome(withBody((*backend).addShard))},
-		{adminapi.DrainShard.Spec(), s.atHome(noBody((*backend).drainShard))},
-		{adminapi.PreviewShardConfirmation.Spec(), noBody((*backend).resumeShard)},
-		{adminapi.ResumeShard.Spec(), noBody((*backend).resumeShard)},
+		newRoute(adminapi.GetOverview, noBody((*backend).overview)),
+		newRoute(adminapi.GetHistory, noBody((*backend).nodeHistory)),
+		newRoute(adminapi.GetQueueHistory, noBody((*backend).queueHistory)),
+		newRoute(adminapi.GetResources, noBody(s.getResources)),
+		newRoute(adminapi.GetClock, noBody((*backend).getClock)),
+		newRoute(adminapi.ResetClock, noBody((*backend).resetClock)),
+		newRoute(adminapi.ListConnections, noBody(s.conns.list)),
+		newRoute(adminapi.CloseConnections, noBody(s.conns.closeMatching)),
+		newRoute(adminapi.TraceConnections, streaming(http.HandlerFunc(s.traceConnections))),
+		newRoute(adminapi.GetConnection, noBody(s.conns.get)),
+		newRoute(adminapi.CloseConnection, noBody(s.conns.close)),
+		newRoute(adminapi.ListSessions, s.atHome(noBody(sessions(s.options.Sessions).list))),
+		newRoute(adminapi.DeleteSession, s.atHome(noBody(sessions(s.options.Sessions).delete))),
+		newRoute(adminapi.ListConsumers, noBody(s.conns.list)),
+		newRoute(adminapi.ListDeadLetterQueues, noBody((*backend).deadLetters)),
+		newRoute(adminapi.ListQueues, noBody((*backend).listQueues)),
+		newRoute(adminapi.CreateQueue, withBody((*backend).createQueue)),
+		newRoute(adminapi.GetQueue, noBody((*backend).getQueue)),
+		newRoute(adminapi.UpdateQueue, withBody((*backend).patchQueue)),
+		newRoute(adminapi.DeleteQueue, s.atHome(noBody((*backend).deleteQueue))),
+		newRoute(adminapi.PreviewQueueUpdate, withBody((*backend).previewSettings)),
+		newRoute(adminapi.PurgeQueue, noBody((*backend).purgeQueue)),
+		newRoute(adminapi.PauseQueue, noBody(pauseQueue(true))),
+		newRoute(adminapi.ResumeQueue, noBody(pauseQueue(false))),
+		newRoute(adminapi.ExplainQueue, noBody(s.explainQueue)),
+		newRoute(adminapi.PeekMessages, noBody((*backend).peek)),
+		newRoute(adminapi.SendMessages, s.api(s.publishBytes(), (*backend).publish)),
+		newRoute(adminapi.ExportMessages, noBody((*backend).exportMessages)),
+		newRoute(adminapi.ImportMessages, s.api(s.publishBytes(), s.importMessages)),
+		newRoute(adminapi.ListFailures, noBody(s.listFailures)),
+		newRoute(adminapi.ReceiveMessages, withBody((*backend).receive)),
+		newRoute(adminapi.SettleMessages, withBody((*backend).settle)),
+		newRoute(adminapi.ListTasks, noBody((*backend).listTasks)),
+		newRoute(adminapi.StartTask, withBody((*backend).startTask)),
+		newRoute(adminapi.PreviewTask, withBody((*backend).previewOverflow)),
+		newRoute(adminapi.CancelTask, noBody((*backend).cancelTask)),
+		newRoute(adminapi.ListBindings, noBody((*backend).listBindings)),
+		newRoute(adminapi.CreateBinding, withBody((*backend).bind)),
+		newRoute(adminapi.DeleteBinding, noBody((*backend).unbind)),
+		newRoute(adminapi.PublishMessages, s.api(s.publishBytes(), (*backend).publishTopic)),
+		newRoute(adminapi.ListRetainedMessages, noBody((*backend).listRetained)),
+		newRoute(adminapi.DeleteRetainedMessages, s.atHome(noBody((*backend).deleteRetained))),
+		newRoute(adminapi.WatchTopics, streaming(s.atHome(http.HandlerFunc(s.watchTopics)))),
+		newRoute(adminapi.ListShards, noBody((*backend).listShards)),
+		newRoute(adminapi.AddShard, s.atHome(withBody((*backend).addShard))),
+		newRoute(adminapi.DrainShard, s.atHome(noBody((*backend).drainShard))),
+		newRoute(adminapi.PreviewShardConfirmation, noBody((*backend).resumeShard)),
+		newRoute(adminapi.ResumeShard, noBody((*backend).resumeShard)),
 	}
 }
 
 // nodeRoutes lists the API routes that every node serves itself.
 func (s *Server) nodeRoutes() []route {
 	return []route{
-		{adminapi.LogIn.Spec(), s.local(s.logIn)},
-		{adminapi.GetIdentity.Spec(), s.local(s.identity)},
-		{adminapi.LogOut.Spec(), s.local(s.logOut)},
-		{adminapi.GetOIDC.Spec(), s.local(s.oidcStatus)},
-		{adminapi.StartOIDC.Spec(), s.local(s.startOIDC)},
-		{adminapi.FinishOIDC.Spec(), s.local(s.finishOIDC)},
-		{adminapi.GetNode.Spec(), s.local(s.node)},
-		{adminapi.ReloadConfiguration.Spec(), s.local(s.reload)},
-		{adminapi.PreviewReload.Spec(), s.local(s.previewReload)},
-		{adminapi.GetOpenAPIJSON.Spec(), s.document("application/json", OpenAPI)},
-		{adminapi.GetOpenAPIYAML.Spec(), s.document("application/yaml", openAPIYAML)},
-		{adminapi.ListBackups.Spec(), s.local(s.listBackups)},
-		{adminapi.CreateBackup.Spec(), s.local(s.createBackup)},
-		{adminapi.DownloadBackup.Spec(), http.HandlerFunc(s.downloadBackup)},
-		{adminapi.DeleteBackup.Spec(), s.local(s.deleteBackup)},
-		{adminapi.GetCluster.Spec(), s.local(s.clusterStatus)},
-		{adminapi.HandOver.Spec(), s.local(s.clusterHandover)},
-		{adminapi.VerifyCluster.Spec(), s.local(s.clusterVerify)},
-		{adminapi.RemoveBroker.Spec(), s.local(s.clusterRemove)},
-		{adminapi.ReplaceLogMember.Spec(), s.local(s.clusterReplace)},
-		{adminapi.ReseedCluster.Spec(), s.local(s.clusterReseed)},
+		newRoute(adminapi.LogIn, s.local(s.logIn)),
+		newRoute(adminapi.GetIdentity, s.local(s.identity)),
+		newRoute(adminapi.LogOut, s.local(s.logOut)),
+		newRoute(adminapi.GetOIDC, s.local(s.oidcStatus)),
+		newRoute(adminapi.StartOIDC, s.local(s.startOIDC)),
+		newRoute(adminapi.FinishOIDC, s.local(s.finishOIDC)),
+		newRoute(adminapi.GetNode, s.local(s.node)),
+		newRoute(adminapi.ReloadConfiguration, s.local(s.reload)),
+		newRoute(adminapi.PreviewReload, s.local(s.previewReload)),
+		newRoute(adminapi.GetOpenAPIJSON, s.document("application/json", OpenAPI)),
+		newRoute(adminapi.GetOpenAPIYAML, s.document("application/yaml", openAPIYAML)),
+		newRoute(adminapi.ListBackups, s.local(s.listBackups)),
+		newRoute(adminapi.CreateBackup, s.local(s.createBackup)),
+		newRoute(adminapi.DownloadBackup, http.HandlerFunc(s.downloadBackup)),
+		newRoute(adminapi.DeleteBackup, s.local(s.deleteBackup)),
+		newRoute(adminapi.GetCluster, s.local(s.clusterStatus)),
+		newRoute(adminapi.HandOver, s.local(s.clusterHandover)),
+		newRoute(adminapi.VerifyCluster, s.local(s.clusterVerify)),
+		newRoute(adminapi.RemoveBroker, s.local(s.clusterRemove)),
+		newRoute(adminapi.ReplaceLogMember, s.local(s.clusterReplace)),
+		newRoute(adminapi.ReseedCluster, s.local(s.clusterReseed)),
 	}
 }
 

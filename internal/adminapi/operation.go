@@ -8,7 +8,9 @@ import (
 )
 
 // Operation is a route whose request body has the type In and whose response body has the type Out. Operations are
-// never modified: the methods return copies.
+// never modified.
+//
+// Operation has no methods, because the linker would keep a copy of each for every instantiation: about 1 MB in all.
 type Operation[In, Out any] Spec
 
 // Spec holds the fields of an [Operation].
@@ -33,8 +35,9 @@ type Spec struct {
 	Alternative *Response // a second kind of success
 	Errors      []int     // statuses other than 400, 401, 403, 413, 500 and 503, which are implied
 
-	in, out reflect.Type
-	query   url.Values
+	In, Out reflect.Type // the type parameters; the server sets them
+
+	query url.Values
 }
 
 // Response describes a successful response.
@@ -99,38 +102,43 @@ func PluginStatus[Out any](plugin, path string) Operation[None, Out] {
 	return Operation[None, Out]{Method: "GET", Path: "/api/v1/plugins/" + plugin + "/" + path}
 }
 
-// Spec returns the operation without its type parameters.
-func (o Operation[In, Out]) Spec() Spec {
-	o.in = reflect.TypeFor[In]()
-	o.out = reflect.TypeFor[Out]()
-	return Spec(o)
-}
-
 // At fills the first remaining wildcard of the path. It panics if there is none.
-func (o Operation[In, Out]) At(value string) Operation[In, Out] {
-	o.Path = fillWildcard(o.Path, value)
-	return o
+func (s Spec) At(value string) Spec {
+	before, rest, ok := strings.Cut(s.Path, "{")
+	if !ok {
+		panic("adminapi: no wildcard in " + s.Path)
+	}
+	_, after, _ := strings.Cut(rest, "}")
+	escaped := url.PathEscape(value)
+	if value == "." || value == ".." {
+		escaped = strings.ReplaceAll(value, ".", "%2E") // URL path cleaning would remove an unescaped "." or ".."
+	}
+	s.Path = before + escaped + after
+	return s
 }
 
-// With sets a query parameter.
-func (o Operation[In, Out]) With(name, value string) Operation[In, Out] {
-	return o.WithQuery(url.Values{name: {value}})
-}
-
-// WithQuery sets several query parameters.
-func (o Operation[In, Out]) WithQuery(query url.Values) Operation[In, Out] {
-	o.query = mergeQueries(o.query, query)
-	return o
+// WithQuery sets query parameters, and keeps the others.
+func (s Spec) WithQuery(query url.Values) Spec {
+	merged := url.Values{}
+	maps.Copy(merged, s.query)
+	maps.Copy(merged, query)
+	s.query = merged
+	return s
 }
 
 // URL returns the escaped path and the query. It panics if a wildcard has not been filled.
-func (o Operation[In, Out]) URL() string { return requestURL(o.Path, o.query) }
+func (s Spec) URL() string {
+	if strings.Contains(s.Path, "{") {
+		panic("adminapi: unfilled wildcard in " + s.Path)
+	}
+	if len(s.query) == 0 {
+		return s.Path
+	}
+	return s.Path + "?" + s.query.Encode()
+}
 
 // Pattern returns the pattern for an http.ServeMux.
 func (s Spec) Pattern() string { return strings.TrimSpace(s.Method + " " + s.Path) }
-
-// Types returns the type parameters of the operation.
-func (s Spec) Types() (in, out reflect.Type) { return s.in, s.out }
 
 // InPath reports whether p is a wildcard of the path, and not a query parameter.
 func (s Spec) InPath(p Parameter) bool {
@@ -145,34 +153,4 @@ func (s Spec) QueryParameter(name string) (Parameter, bool) {
 		}
 	}
 	return Parameter{}, false
-}
-
-func fillWildcard(path, value string) string {
-	before, rest, ok := strings.Cut(path, "{")
-	if !ok {
-		panic("adminapi: no wildcard in " + path)
-	}
-	_, after, _ := strings.Cut(rest, "}")
-	escaped := url.PathEscape(value)
-	if value == "." || value == ".." {
-		escaped = strings.ReplaceAll(value, ".", "%2E") // URL path cleaning would remove an unescaped "." or ".."
-	}
-	return before + escaped + after
-}
-
-func mergeQueries(a, b url.Values) url.Values {
-	merged := url.Values{}
-	maps.Copy(merged, a)
-	maps.Copy(merged, b)
-	return merged
-}
-
-func requestURL(path string, query url.Values) string {
-	if strings.Contains(path, "{") {
-		panic("adminapi: unfilled wildcard in " + path)
-	}
-	if len(query) == 0 {
-		return path
-	}
-	return path + "?" + query.Encode()
 }

@@ -115,7 +115,7 @@ func checkWriteBack(t *testing.T, n *broker.Node, name string) {
 		return []any{q.Settings, q.Effective, queuesettings.Origins(stored.Config), stored.Config.PrefetchLimit()}
 	}
 	want := state(name)
-	_, response := callAdmin(t, n, "GET", adminapi.GetQueue.At(name).URL(), "")
+	_, response := callAdmin(t, n, "GET", adminapi.Spec(adminapi.GetQueue).At(name).URL(), "")
 	var read struct{ Settings json.RawMessage }
 	noError(t, json.Unmarshal([]byte(response), &read))
 	unchanged := func(how, name string) {
@@ -125,7 +125,7 @@ func checkWriteBack(t *testing.T, n *broker.Node, name string) {
 		}
 	}
 
-	if status, body := callAdmin(t, n, "PATCH", adminapi.UpdateQueue.At(name).URL(), string(read.Settings)); status != 200 {
+	if status, body := callAdmin(t, n, "PATCH", adminapi.Spec(adminapi.UpdateQueue).At(name).URL(), string(read.Settings)); status != 200 {
 		t.Fatalf("PATCH %s: %s", read.Settings, body)
 	}
 	unchanged("PATCH", name)
@@ -160,7 +160,7 @@ func TestDeclaredQueueCanInheritItsDeadLetterQueue(t *testing.T) {
 func TestDeadLetterQueueOfTheAPIIsCreatedOnDemand(t *testing.T) {
 	n := run(t)
 	callAdmin(t, n, "POST", "/api/v1/queues", `{"name":"q","settings":{"visibility_timeout":"0s","dead_letter":{"queue":"dead","max_receives":1}}}`)
-	callAdmin(t, n, "POST", adminapi.SendMessages.At("q").URL(), `{"messages":[{"body":"a"}]}`)
+	callAdmin(t, n, "POST", adminapi.Spec(adminapi.SendMessages).At("q").URL(), `{"messages":[{"body":"a"}]}`)
 	for range 2 {
 		_, err := sqsClient(n).ReceiveMessage(t.Context(), &sqs.ReceiveMessageInput{QueueUrl: new("http://localhost/000000000000/q")})
 		noError(t, err)

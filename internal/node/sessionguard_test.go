@@ -101,7 +101,7 @@ func TestOperatorCannotChangeASessionUnseen(t *testing.T) {
 		}
 	}
 	for queue, kind := range advice {
-		if status, body := callAdmin(t, n, "POST", adminapi.SendMessages.At(queue).URL(), `{"messages":[{}]}`); status != 403 || !strings.Contains(body, "broker topic pub") {
+		if status, body := callAdmin(t, n, "POST", adminapi.Spec(adminapi.SendMessages).At(queue).URL(), `{"messages":[{}]}`); status != 403 || !strings.Contains(body, "broker topic pub") {
 			t.Errorf("sending to %s = %d %s, want a refusal that names the command", queue, status, body)
 		}
 		if kind != session {
@@ -113,7 +113,7 @@ func TestOperatorCannotChangeASessionUnseen(t *testing.T) {
 	// Every subscription still works.
 	for queue, kind := range advice {
 		if kind != memory {
-			awaitAdmin(t, n, adminapi.ListTasks.At(queue).URL(), 200, `"state":"completed"`)
+			awaitAdmin(t, n, adminapi.Spec(adminapi.ListTasks).At(queue).URL(), 200, `"state":"completed"`)
 		}
 	}
 	publishToAll(t, n, raw, jms, "after")

@@ -144,8 +144,8 @@ func (g *generator) pathItem(op adminapi.Spec) object {
 	if description != "" {
 		operation["description"] = strings.TrimSpace(description)
 	}
-	if in, _ := op.Types(); hasBody(in) {
-		operation["requestBody"] = object{"required": true, "content": g.requestContent(in, op.Example)}
+	if hasBody(op.In) {
+		operation["requestBody"] = object{"required": true, "content": g.requestContent(op.In, op.Example)}
 	}
 	item := object{strings.ToLower(op.Method): operation}
 	for _, p := range op.Parameters {
@@ -207,12 +207,12 @@ func (g *generator) responses(op adminapi.Spec) object {
 		}
 		responses[strconv.Itoa(status)] = response
 	}
-	switch _, out := op.Types(); out {
+	switch op.Out {
 	case reflect.TypeFor[adminapi.Raw](): // see base.yaml
 	case reflect.TypeFor[adminapi.None]():
-		add(cmp.Or(op.Status, http.StatusNoContent), op.Result, out)
+		add(cmp.Or(op.Status, http.StatusNoContent), op.Result, op.Out)
 	default:
-		add(cmp.Or(op.Status, http.StatusOK), op.Result, out)
+		add(cmp.Or(op.Status, http.StatusOK), op.Result, op.Out)
 	}
 	if other := op.Alternative; other != nil {
 		add(other.Status, other.Result, reflect.TypeOf(other.Body))
@@ -229,7 +229,7 @@ func (g *generator) errorResponses(op adminapi.Spec) object {
 	if strings.HasPrefix(op.Path, "/api/") {
 		statuses = append(statuses, 400, 401, 403, 500, 503)
 	}
-	if in, _ := op.Types(); hasBody(in) {
+	if hasBody(op.In) {
 		statuses = append(statuses, 413)
 	}
 	responses := object{}
