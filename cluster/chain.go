@@ -102,7 +102,8 @@ func (c *Chain) stepOwn(seq uint64, r *Record, hash Hash) (Step, error) {
 	}
 	s, err := c.evaluate(seq, r, func() Hash { return hash })
 	if !c.partial {
-		c.parts, c.ownParts = nil, nil
+		c.parts = nil
+		c.ownParts = nil
 	} else if s.Valid && r.Kind == KindBatch {
 		c.ownParts = append(c.ownParts, r.Body[1:])
 	}
@@ -120,7 +121,8 @@ func (c *Chain) evaluate(seq uint64, r *Record, hash func() Hash) (Step, error) 
 	if err := c.checkLink(r); err != nil && !c.acceptAll {
 		return Step{}, fmt.Errorf("record %d, %s of epoch %d: %w", seq, r.Kind, r.Epoch, err)
 	}
-	s.Valid, c.skipped = true, false
+	s.Valid = true
+	c.skipped = false
 	c.at.Time = r.Time
 	switch r.Kind {
 	case KindEpoch:
@@ -173,7 +175,8 @@ func (c *Chain) checkPart(body []byte) error {
 
 // addPart adds a part that checkPart has accepted. It returns the whole batch if this was the last part.
 func (c *Chain) addPart(body []byte) ([]byte, error) {
-	first, last := body[0]&partFirst != 0, body[0]&partLast != 0
+	first := body[0]&partFirst != 0
+	last := body[0]&partLast != 0
 	body = body[1:]
 	if first && last {
 		return body, nil

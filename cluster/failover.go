@@ -75,7 +75,8 @@ func (t *failoverTimer) expireIn(delay time.Duration) { t.set(delay, delay) }
 
 func (t *failoverTimer) set(normal, suspected time.Duration) {
 	now := t.clock()
-	normalAt, suspectedAt := int64(now+normal), int64(now+suspected)
+	normalAt := int64(now + normal)
+	suspectedAt := int64(now + suspected)
 	// Wake t.wait only if a deadline has moved earlier. t.wait notices a later deadline by itself when its timer fires.
 	if a, b := t.normalAt.Swap(normalAt), t.suspectedAt.Swap(suspectedAt); normalAt < a || suspectedAt < b {
 		t.notify()

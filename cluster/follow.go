@@ -132,7 +132,8 @@ func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 		m.time.set(s.Time)
 	}
 	if s.Epoch != nil {
-		m.epoch, m.ownsEpoch = s.Epoch, s.Epoch.Instance == m.o.Instance && !s.Epoch.Vacant
+		m.epoch = s.Epoch
+		m.ownsEpoch = s.Epoch.Instance == m.o.Instance && !s.Epoch.Vacant
 		m.coverLoaded = false
 		m.failover.beginEpoch()
 		if m.o.OnEpoch != nil {

@@ -39,7 +39,9 @@ func (t *lagTracker) measure(applied uint64, limit time.Duration) (lag time.Dura
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for len(t.marks) > 0 && t.marks[0].seq <= applied {
-		t.reached, t.asOf, t.marks = true, t.marks[0].at, t.marks[1:]
+		t.reached = true
+		t.asOf = t.marks[0].at
+		t.marks = t.marks[1:]
 	}
 	if n := len(t.marks); n > 0 {
 		lag = t.marks[n-1].at - t.asOf

@@ -148,7 +148,8 @@ func (m *Member) ackReplicated(l *Lease) (next time.Duration) {
 	if len(l.waiting) == 0 {
 		return m.o.Lease
 	}
-	now, replicated := m.clock(), l.committed.Load()
+	now := m.clock()
+	replicated := l.committed.Load()
 	m.reportsMu.Lock()
 	for _, name := range *l.trimSet.Load() {
 		h, ok := m.reports[name]
@@ -200,7 +201,8 @@ func (m *Member) endLease(l *Lease, returned <-chan error, h handover, err error
 func (l *Lease) failPending() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.queue, l.waiting = append(l.waiting, l.queue...), nil
+	l.queue = append(l.waiting, l.queue...)
+	l.waiting = nil
 	for len(l.queue) > 0 {
 		p := l.queue[0]
 		l.queue = l.queue[1:]
@@ -211,7 +213,8 @@ func (l *Lease) failPending() {
 		p.done(0, l.err)
 		l.mu.Lock()
 	}
-	l.inFlight, l.inFlightBytes = nil, 0
+	l.inFlight = nil
+	l.inFlightBytes = 0
 }
 
 // close fails all pending changes. After close, the goroutine of Member.Run no longer processes l.queue. A later call

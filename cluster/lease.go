@@ -203,7 +203,8 @@ func (l *Lease) sendParts(body []byte, p *pending) bool {
 		}
 		// Advance to the next part. The new slice starts with the last few bytes of the part just sent, as space for
 		// the next record's header. Overwriting those bytes is safe, because the part was sent from a copy.
-		body, flags = body[limit:], 0
+		body = body[limit:]
+		flags = 0
 	}
 	body[head-1] = flags | partLast
 	return l.send(KindBatch, body, p)
@@ -246,7 +247,8 @@ func (l *Lease) send(kind Kind, body []byte, p *pending) bool {
 	l.inFlight = append(l.inFlight, p)
 	l.inFlightBytes += len(p.data)
 	l.usage.add(p.seq, len(p.data))
-	due, becameFull := l.usage.due(), l.usage.exceeds(l.usage.used(), rejectPercent) && !l.usage.rejecting
+	due := l.usage.due()
+	becameFull := l.usage.exceeds(l.usage.used(), rejectPercent) && !l.usage.rejecting
 	l.mu.Unlock()
 	if due {
 		l.wakeTrimmer()

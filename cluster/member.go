@@ -171,9 +171,12 @@ type handover struct {
 // New validates o and returns a member that resumes after the last log record applied to the store. The error
 // wraps ErrGeneration if the store does not belong to the log's generation.
 func New(o Options) (*Member, error) {
-	o.Lease, o.Depth, o.partBytes = cmp.Or(o.Lease, DefaultLease), cmp.Or(o.Depth, DefaultDepth), cmp.Or(o.partBytes, maxPartBytes)
+	o.Lease = cmp.Or(o.Lease, DefaultLease)
+	o.Depth = cmp.Or(o.Depth, DefaultDepth)
+	o.partBytes = cmp.Or(o.partBytes, maxPartBytes)
 	o.TrimAfter = cmp.Or(o.TrimAfter, DefaultTrimAfter)
-	o.failoverPerMille, o.coverPerMille = cmp.Or(o.failoverPerMille, failoverPerMille), cmp.Or(o.coverPerMille, coverPerMille)
+	o.failoverPerMille = cmp.Or(o.failoverPerMille, failoverPerMille)
+	o.coverPerMille = cmp.Or(o.coverPerMille, coverPerMille)
 	o.statedPerMille = cmp.Or(o.statedPerMille, o.coverPerMille)
 	switch {
 	case o.Node == "" || len(o.Node) > maxNodeNameBytes:

@@ -47,7 +47,8 @@ func (m *Member) handoverDelay() time.Duration {
 // until ctx ends.
 func (m *Member) handOverIfDegraded(ctx context.Context) {
 	for wait.For(ctx.Done(), m.o.Lease) {
-		degraded, unfit := m.degraded(), m.unfit()
+		degraded := m.degraded()
+		unfit := m.unfit()
 		if !degraded && unfit[m.o.Node] != Slow {
 			continue
 		}
@@ -116,7 +117,8 @@ func (m *Member) relocateLogLeader(ctx context.Context, l *Lease) {
 	placement := leaderPlacement{primary: m.o.Node, deposed: map[string]time.Duration{}}
 	// Delay the first move, because moving the log leader pauses writes. Clients have been waiting for this node's
 	// promotion and should be served first.
-	next, backoff := m.o.Lease/2, time.Duration(0)
+	next := m.o.Lease / 2
+	backoff := time.Duration(0)
 	var leading <-chan struct{}
 	for m.awaitLeaderCheck(ctx, next, leading) {
 		asking, cancel := context.WithTimeout(ctx, m.o.Lease) // Leader blocks while an election is running
@@ -131,7 +133,8 @@ func (m *Member) relocateLogLeader(ctx context.Context, l *Lease) {
 		if err != nil && ctx.Err() == nil {
 			m.log.Info("cannot move the log leader to another node", "node", at, "error", err)
 			backoff = min(2*backoff+m.o.Lease/2, moveLeaderInterval)
-			next, leading = backoff, nil
+			next = backoff
+			leading = nil
 			continue
 		}
 		next, leading, backoff = moveLeaderInterval, mover.Leading(), 0

@@ -75,7 +75,8 @@ func (m *Member) ownSilence(ctx context.Context) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.o.Lease/2)
 	defer cancel()
-	began, next := m.clock(), m.chain.At().Seq+1
+	began := m.clock()
+	next := m.chain.At().Seq + 1
 	if log.Isolated(ctx) {
 		m.retryLog.Warn("promotion postponed: this node is cut off")
 		m.isolatedAt = next
@@ -129,7 +130,8 @@ func (m *Member) confirmLoss(ctx context.Context, node string, applied, last uin
 		waited := m.clock() - began
 		switch seq, err := m.lastSeq(ctx); {
 		case err == nil && seq < applied:
-			last, doubtful = seq, waited < deposedLeaderTime
+			last = seq
+			doubtful = waited < deposedLeaderTime
 		case err == nil && m.reachesEpoch(ctx, seq):
 			return errors.New("a deposed log leader responded")
 		default:

@@ -220,7 +220,8 @@ func decodeBatch(b []byte) ([]*change.Change, error) {
 		if err != nil {
 			return nil, err
 		}
-		changes, b = append(changes, c), b[w+int(n):]
+		changes = append(changes, c)
+		b = b[w+int(n):]
 	}
 	return changes, nil
 }

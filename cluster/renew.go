@@ -27,7 +27,8 @@ func (l *Lease) renew() {
 		case <-l.done:
 			return
 		}
-		now, cause := m.clock(), ErrUnknown
+		now := m.clock()
+		cause := ErrUnknown
 		if l.storeStalled(now) {
 			cause = errStoreStalled
 		}
@@ -80,7 +81,8 @@ func (l *Lease) applyTime(now time.Duration) time.Duration {
 func (l *Lease) heartbeatIfDue(now time.Duration) (next time.Duration) {
 	every := l.member.o.Lease / heartbeatsPerLease
 	l.mu.Lock()
-	next, awaited := l.sentAt+every-now, l.renewed != nil
+	next = l.sentAt + every - now
+	awaited := l.renewed != nil
 	l.mu.Unlock()
 	switch {
 	case next > 0 && !awaited:

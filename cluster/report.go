@@ -146,7 +146,8 @@ func (m *Member) furthestPeer() (node string, seq uint64) {
 	seq = at.Seq
 	for name, h := range m.peerReports() {
 		if h.Generation == at.Generation && h.Epoch >= at.Epoch && h.Applied > seq {
-			node, seq = name, h.Applied
+			node = name
+			seq = h.Applied
 		}
 	}
 	return node, seq

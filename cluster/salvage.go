@@ -26,7 +26,9 @@ type Salvaged struct {
 //
 // If the log conflicts with the store's history, nothing is applied and the error wraps ErrDiverged.
 func Salvage(records iter.Seq2[uint64, []byte], at change.LogPosition, apply func(*change.Change) error) (Salvaged, error) {
-	result, from, unbrokenFrom := Salvaged{Last: at.Seq}, at.Seq+1, uint64(0)
+	result := Salvaged{Last: at.Seq}
+	from := at.Seq + 1
+	unbrokenFrom := uint64(0)
 	err := walkDamaged(records, at, func(now change.LogPosition, _ Step, resumed bool) error {
 		if resumed {
 			unbrokenFrom = now.Seq
@@ -67,7 +69,8 @@ func Salvage(records iter.Seq2[uint64, []byte], at change.LogPosition, apply fun
 // The at argument is the store's position in the log. The record that directly follows that position must link to the
 // last record that the store applied. Otherwise the log conflicts with the store, and walkDamaged fails.
 func walkDamaged(records iter.Seq2[uint64, []byte], at change.LogPosition, visit func(now change.LogPosition, step Step, resumed bool) error) error {
-	chain, seal := NewChain(at), SealRecord()
+	chain := NewChain(at)
+	seal := SealRecord()
 	for seq, data := range records {
 		if bytes.Equal(data, seal) { // left by an interrupted reseed
 			break

@@ -34,7 +34,8 @@ func DecodeTrimSet(b []byte) ([]string, error) {
 		if w <= 0 || n == 0 || n > uint64(len(b)-w) || n > maxNodeNameBytes || len(set) >= 2*maxNodes {
 			return nil, fmt.Errorf("decode trim set record: %w", ErrMalformed)
 		}
-		set, b = append(set, string(b[w:w+int(n)])), b[w+int(n):]
+		set = append(set, string(b[w:w+int(n)]))
+		b = b[w+int(n):]
 	}
 	return set, nil
 }
@@ -69,7 +70,8 @@ const trimWarningLeases = 10
 // trimLoop trims the log until ctx ends.
 func (m *Member) trimLoop(ctx context.Context, l *Lease) {
 	t := &trimmer{m: m, l: l, set: *l.trimSet.Load(), began: m.clock()}
-	succeededAt, warned := t.began, false
+	succeededAt := t.began
+	warned := false
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -82,7 +84,8 @@ func (m *Member) trimLoop(ctx context.Context, l *Lease) {
 		urgent, err := t.round(ctx)
 		switch {
 		case err == nil:
-			succeededAt, warned = m.clock(), false
+			succeededAt = m.clock()
+			warned = false
 		case warned, ctx.Err() != nil, errors.Is(err, change.ErrNotPrimary):
 		case m.clock()-succeededAt >= trimWarningLeases*m.o.Lease:
 			m.log.Warn("cannot trim the replication log, retrying", "error", err)
@@ -156,7 +159,8 @@ func (t *trimmer) plan() (trimPlan, error) {
 			pinned = append(pinned, *h)
 		}
 	}
-	now, others := m.clock(), m.peerReports()
+	now := m.clock()
+	others := m.peerReports()
 	t.l.mu.Lock()
 	defer t.l.mu.Unlock()
 	log := &t.l.usage
@@ -198,7 +202,8 @@ func (t *trimmer) plan() (trimPlan, error) {
 // Otherwise, it returns the reason to leave the broker out of the trim set. The caller must hold t.l.mu.
 func (t *trimmer) evictionReason(name string, h *peerReport, now time.Duration) string {
 	m := t.m
-	in, silent := slices.Contains(t.set, name), now-max(h.at, t.began)
+	in := slices.Contains(t.set, name)
+	silent := now - max(h.at, t.began)
 	switch {
 	case h.Node != "" && h.at >= t.began && h.Generation != m.o.Log.Generation():
 		return "different log generation"

@@ -136,7 +136,9 @@ func (l *Lease) measure(ctx context.Context) (LogInfo, error) {
 	l.mu.Lock()
 	l.usage.queried = true // set even after an error, so that a failing Log.Info does not block writes
 	if err == nil {
-		l.usage.capacity, l.usage.measured, l.usage.sentInMeasured = info.MaxBytes, info.Bytes, acked
+		l.usage.capacity = info.MaxBytes
+		l.usage.measured = info.Bytes
+		l.usage.sentInMeasured = acked
 	}
 	l.spaceFreed.Broadcast()
 	l.mu.Unlock()

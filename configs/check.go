@@ -22,7 +22,8 @@ func (c Config) Check(frontends []string) error { return (&Loaded{Config: c}).Ch
 // Check validates the configuration by the same rules as [Config.Check]. In addition, it prefixes each error with the
 // place where the invalid value was set, such as a file and line.
 func (l *Loaded) Check(frontends []string) error {
-	c, k := l.Config, checker{origins: l.origins}
+	c := l.Config
+	k := checker{origins: l.origins}
 	if err := c.CheckSections(); err != nil {
 		return err
 	}

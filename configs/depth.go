@@ -16,7 +16,9 @@ var errTooDeep = errors.New("nested too deep")
 //
 // Brackets in strings and comments are counted too, but real files still stay far below the limit.
 func checkNesting(data []byte) error {
-	open, dashes, atStart := 0, 0, true
+	open := 0
+	dashes := 0
+	atStart := true
 	for i, c := range data {
 		switch c {
 		case '[', '{':
@@ -24,7 +26,8 @@ func checkNesting(data []byte) error {
 		case ']', '}':
 			open = max(open-1, 0)
 		case '\n', '\r':
-			dashes, atStart = 0, true
+			dashes = 0
+			atStart = true
 			continue
 		case ' ', '\t':
 			continue

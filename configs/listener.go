@@ -61,7 +61,8 @@ func (l *Loaded) CheckListeners(usesTLS map[string]bool) []error {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(l.Config.Listeners)) {
-		key, s := "listeners."+name, l.Config.Listeners[name]
+		key := "listeners." + name
+		s := l.Config.Listeners[name]
 		wantsCert := s.ClientCert != "" && s.ClientCert != "none"
 		switch isTLS, ok := usesTLS[name]; {
 		case !ok:

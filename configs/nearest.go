@@ -15,13 +15,15 @@ const shortWord = 4
 //   - One extra typo is tolerated.
 //   - If no candidate is close but exactly one starts with s, that one is returned.
 func Nearest(s string, words []string) string {
-	best, bestAt := "", max(1, len(s)/3)
+	best := ""
+	bestAt := max(1, len(s)/3)
 	if len(s) > shortWord {
 		bestAt++
 	}
 	for _, w := range words {
 		if d := distance(strings.ToLower(s), strings.ToLower(w)); d <= bestAt && (best == "" || d < bestAt) {
-			best, bestAt = w, d
+			best = w
+			bestAt = d
 		}
 	}
 	if best == "" && len(s) > shortWord {
@@ -74,7 +76,8 @@ func distance(a, b string) int {
 				row[j+1] = min(row[j+1], before[j-1]+1)
 			}
 		}
-		before, last = last, row
+		before = last
+		last = row
 	}
 	return last[len(b)]
 }

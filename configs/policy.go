@@ -16,9 +16,11 @@ type Policy struct {
 
 // PolicyNames returns the name of each policy. A default name that is already taken gets a suffix such as ~2.
 func PolicyNames(list []Policy) []string {
-	names, taken := make([]string, len(list)), map[string]bool{}
+	names := make([]string, len(list))
+	taken := map[string]bool{}
 	for i, p := range list {
-		names[i], taken[p.PolicyName] = p.PolicyName, true
+		names[i] = p.PolicyName
+		taken[p.PolicyName] = true
 	}
 	for i, p := range list {
 		if p.PolicyName != "" {

@@ -37,7 +37,8 @@ func Schema(sections ...Section) ([]byte, error) {
 
 // objectSchema describes a mapping with the given fields. Dotted keys become nested objects.
 func objectSchema(fields []Field) schema {
-	properties, sections := schema{}, map[string][]Field{}
+	properties := schema{}
+	sections := map[string][]Field{}
 	s := schema{"type": []string{"object", "null"}, "properties": properties, "additionalProperties": false}
 	var required []string
 	for _, f := range fields {

@@ -66,10 +66,12 @@ func SizeText(n int64) string {
 
 // ParseSize parses a number of bytes, such as 65536, 256KiB or 1 MiB.
 func ParseSize(s string) (int64, error) {
-	number, scale := s, int64(1)
+	number := s
+	scale := int64(1)
 	for _, u := range sizeUnits() {
 		if before, ok := strings.CutSuffix(s, u.name); ok {
-			number, scale = strings.TrimRight(before, " "), u.bytes
+			number = strings.TrimRight(before, " ")
+			scale = u.bytes
 			break
 		}
 	}

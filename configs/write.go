@@ -60,7 +60,8 @@ func insert(tree yaml.MapSlice, key string, value any) yaml.MapSlice {
 func block(m yaml.MapSlice, indent string) string {
 	var b strings.Builder
 	for _, item := range m {
-		line, below := indent+scalar(fmt.Sprint(item.Key))+":", ""
+		line := indent + scalar(fmt.Sprint(item.Key)) + ":"
+		below := ""
 		c, hasComment := item.Value.(commented)
 		if hasComment {
 			item.Value = c.value

@@ -69,7 +69,8 @@ func (q *queue) admissionFrom(other *queue, from source) admission {
 // ErrTooLarge, ErrQueueFull or ErrQuota, unless a read failed. The caller chooses the consequence: it fails, skips the copy, or
 // leaves the message where it is.
 func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
-	exempt, next := a.exemptions(), *a
+	exempt := a.exemptions()
+	next := *a
 	next.messages++
 	next.bytes += d.counted
 	if exempt&limitSize == 0 {
@@ -83,7 +84,8 @@ func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
 	if exempt&limitShares == 0 && q.memory == nil {
 		charged := next.bytes
 		if d.publisher != nil {
-			shares, user := q.publishersLocked(), d.publisher.Name
+			shares := q.publishersLocked()
+			user := d.publisher.Name
 			if err := shares.check(q.rec, user, next.messages, next.bytes); err != nil {
 				return err
 			}
@@ -93,7 +95,8 @@ func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
 			return err
 		}
 		if d.lane != a.lastGroup && q.lanes.StartsGroup(d.lane) {
-			next.groups, next.lastGroup = a.groups+1, d.lane
+			next.groups = a.groups + 1
+			next.lastGroup = d.lane
 			if err := q.lanes.AdmitGroups(next.groups); err != nil {
 				return err
 			}
@@ -134,7 +137,8 @@ func (q *queue) refusesLocked(n, size int64) bool {
 
 // wouldExceedLocked reports whether adding n messages of the given total size would exceed the queue's limits.
 func (q *queue) wouldExceedLocked(n, size int64) bool {
-	maxMessages, maxBytes := q.rec.PartitionLimit(q.rec.Config.MaxMessages), q.rec.PartitionLimit(q.rec.Config.MaxBytes)
+	maxMessages := q.rec.PartitionLimit(q.rec.Config.MaxMessages)
+	maxBytes := q.rec.PartitionLimit(q.rec.Config.MaxBytes)
 	return maxMessages > 0 && q.journal.State.Messages+n > maxMessages || maxBytes > 0 && q.journal.State.Bytes+size > maxBytes
 }
 

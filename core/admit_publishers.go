@@ -29,7 +29,8 @@ func (s *publisherShares) encode() string {
 
 // decodePublisherShares returns no parts if the value is empty or damaged, because they are only estimates.
 func decodePublisherShares(stored string) *publisherShares {
-	s, r := new(publisherShares), change.Reader{Rest: []byte(stored)}
+	s := new(publisherShares)
+	r := change.Reader{Rest: []byte(stored)}
 	for _, usage := range []*budget.PublisherUsage{&s.messages, &s.bytes} {
 		for size := r.Uvarint(); size > 0 && !r.Failed; size = r.Uvarint() {
 			usage.Add(string(r.Bytes()), int64(size))
@@ -52,7 +53,8 @@ func (q *queue) publishersLocked() *publisherShares {
 	if q.publishers == nil {
 		q.publishers = decodePublisherShares(q.journal.State.Publishers)
 	}
-	s, st := q.publishers, &q.journal.State
+	s := q.publishers
+	st := &q.journal.State
 	s.messages.Resize(st.Messages)
 	s.bytes.Resize(st.Bytes)
 	if q.rec.Config.Overflow == settings.OverflowDropOldest { // a flood must not be credited with the messages that it pushes out

@@ -55,7 +55,8 @@ func (c *Client) reportSettlements(queue, detail string, settlements ...Settleme
 		case SettleDelete:
 			e.Kind = activity.Acknowledge
 		case SettleExtend:
-			e.Kind, e.Detail = activity.Extend, "visible in "+s.Delay.String()
+			e.Kind = activity.Extend
+			e.Detail = "visible in " + s.Delay.String()
 		case SettleRelease, SettleUnseen:
 			e.Kind = activity.Release
 		case SettleRolledBack:

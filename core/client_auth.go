@@ -396,7 +396,8 @@ func (c *Client) checkForward(name string, to settings.Destination) error {
 // granted reports whether a queue may pass messages to a destination now. That is false if a client chose the
 // destination, and its user has since lost the permissions for that. A denial is recorded in the audit log.
 func (e *Engine) granted(rec *record.Queue, to settings.Destination) bool {
-	g, version := rec.GrantFor(to), e.aclVersion.Load()
+	g := rec.GrantFor(to)
+	version := e.aclVersion.Load()
 	if g == nil || g.Allowed.Load() == version {
 		return true
 	}

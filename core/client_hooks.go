@@ -160,7 +160,9 @@ func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, ba
 		defer cancel()
 		defer context.AfterFunc(hooks, cancel)()
 	}
-	msgs, targets, rerouted := slices.Clone(batch), make([]Target, len(batch)), false
+	msgs := slices.Clone(batch)
+	targets := make([]Target, len(batch))
+	rerouted := false
 	for i := range msgs {
 		from := Target{Queue: queue, Topic: p.Topic, Retain: p.Retain && i == len(msgs)-1}
 		targets[i] = from
@@ -187,7 +189,9 @@ func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, ba
 			msgs[i].ID = NewMessageID()
 		}
 		one := p
-		one.Topic, one.Retain, one.Messages = to.Topic, to.Retain, msgs[i:i+1]
+		one.Topic = to.Topic
+		one.Retain = to.Retain
+		one.Messages = msgs[i : i+1]
 		if err := c.validateCopies(one, one.Messages); err != nil {
 			if rejected, ok := errors.AsType[*InterceptError](err); ok {
 				err = &InterceptError{Index: i, Err: rejected.Err}
@@ -201,7 +205,8 @@ func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, ba
 
 // runInterceptors passes m to the interceptors, and then again with each of its alternative bodies as the body.
 func (c *Client) runInterceptors(ctx context.Context, interceptors []Interceptor, to *Target, m *Message) error {
-	from, original := *to, *m
+	from := *to
+	original := *m
 	if err := c.callInterceptors(ctx, interceptors, to, m); err != nil {
 		return err
 	}
@@ -210,7 +215,8 @@ func (c *Client) runInterceptors(ctx context.Context, interceptors []Interceptor
 		if !a.IsAlternativeBody() {
 			continue
 		}
-		alternative, target := original, Target{Queue: from.Queue, Topic: from.Topic}
+		alternative := original
+		target := Target{Queue: from.Queue, Topic: from.Topic}
 		alternative.Body = a.Value
 		if err := c.callInterceptors(ctx, interceptors, &target, &alternative); err != nil {
 			return err
@@ -235,7 +241,8 @@ func (c *Client) callInterceptors(ctx context.Context, interceptors []Intercepto
 			}
 		}
 	}()
-	m.Body, m.Attributes = slices.Clip(m.Body), slices.Clone(m.Attributes)
+	m.Body = slices.Clip(m.Body)
+	m.Attributes = slices.Clone(m.Attributes)
 	for _, interceptor := range interceptors {
 		if err := interceptor.BeforePublish(ctx, c.principal, to, m); err != nil {
 			// The interceptor may have failed only because of shutdown or cancellation. Report that cause instead of a
@@ -248,11 +255,14 @@ func (c *Client) callInterceptors(ctx context.Context, interceptors []Intercepto
 
 // interceptMessage runs all interceptors on one message, and checks their changes.
 func (c *Client) interceptMessage(ctx context.Context, to *Target, m *Message) (err error) {
-	e, from, original := c.engine, *to, *m
+	e := c.engine
+	from := *to
+	original := *m
 	if err := c.runInterceptors(ctx, e.hooks.interceptors, to, m); err != nil {
 		return err
 	}
-	m.Origin, m.Internal = original.Origin, original.Internal
+	m.Origin = original.Origin
+	m.Internal = original.Internal
 	if *to != from {
 		err = c.checkReroute(*to)
 	}
@@ -356,14 +366,18 @@ func callerResults(ops []txOp, queued []Published, copied []TopicResult) (sends 
 	for i := range ops {
 		switch op := &ops[i]; {
 		case op.msg != nil && op.converted:
-			topics, queued = append(topics, TopicResult{Matched: 1}), queued[1:]
+			topics = append(topics, TopicResult{Matched: 1})
+			queued = queued[1:]
 		case op.msg != nil:
-			sends, queued = append(sends, queued[0]), queued[1:]
+			sends = append(sends, queued[0])
+			queued = queued[1:]
 		case op.converted:
-			sends, copied = append(sends, Published{ID: op.topic.Messages[0].ID}), copied[1:]
+			sends = append(sends, Published{ID: op.topic.Messages[0].ID})
+			copied = copied[1:]
 		case op.topic != nil:
 			n := len(op.topic.Messages)
-			topics, copied = append(topics, copied[:n]...), copied[n:]
+			topics = append(topics, copied[:n]...)
+			copied = copied[n:]
 		}
 	}
 	return sends, topics

@@ -67,7 +67,8 @@ func loadClock(o *Options, log *slog.Logger) (clock.State, error) {
 	if err := cmp.Or(walkQueueRecords(o.Store, r.queue), r.skipDamage(r.retained()), r.skipDamage(r.broadcasts()), r.err); err != nil {
 		return state, err
 	}
-	state, o.Boot.LastTime = state.Rewound(r.to), r.to
+	state = state.Rewound(r.to)
+	o.Boot.LastTime = r.to
 	return state, commitNow(o.Committer, &change.Change{Time: r.to, Edits: append(r.edits,
 		state.Edit(),
 		// When the time returned to these IDs, they would discard new messages as duplicates.
@@ -95,11 +96,13 @@ type rewind struct {
 func (r *rewind) add(edits ...change.Edit) bool {
 	const editOverhead = 256
 	for _, e := range edits {
-		r.edits, r.bytes = append(r.edits, e), r.bytes+len(e.Value)+editOverhead
+		r.edits = append(r.edits, e)
+		r.bytes = r.bytes + len(e.Value) + editOverhead
 	}
 	if r.err == nil && r.bytes >= commit.TargetBatchBytes {
 		r.err = commitNow(r.committer, &change.Change{Time: r.from, Edits: r.edits})
-		r.edits, r.bytes = nil, 0
+		r.edits = nil
+		r.bytes = 0
 	}
 	return r.err == nil
 }
@@ -110,7 +113,9 @@ func (r *rewind) deadline(at int64) int64 { return r.to + max(at-r.from, 0) }
 func (r *rewind) queue(qid QID, _ *record.Queue, st record.QueueState) error {
 	if st.OldestAt > r.to || st.DueCursor >= uint64(r.to) {
 		// A new delayed message that is due before the cursor would never be read.
-		st.OldestAt, st.DueCursor, st.DueSeq = min(st.OldestAt, r.to), min(st.DueCursor, uint64(r.to)), 0
+		st.OldestAt = min(st.OldestAt, r.to)
+		st.DueCursor = min(st.DueCursor, uint64(r.to))
+		st.DueSeq = 0
 		r.add(change.Edit{Kind: change.EditPutQueueState, Ref: Ref{QID: qid}, Value: st.Append(nil)})
 	}
 	if st.Messages == 0 {
@@ -159,7 +164,8 @@ func (r *rewind) deliveryRecord(ref Ref, st MessageState) bool {
 	if st.VisibleAt <= r.to && st.FirstReceived <= r.to {
 		return true
 	}
-	st.VisibleAt, st.FirstReceived = min(st.VisibleAt, r.deadline(st.VisibleAt)), min(st.FirstReceived, r.to)
+	st.VisibleAt = min(st.VisibleAt, r.deadline(st.VisibleAt))
+	st.FirstReceived = min(st.FirstReceived, r.to)
 	return r.add(change.Edit{Kind: change.EditPutState, Ref: ref, State: st})
 }
 
@@ -209,6 +215,7 @@ func (r *rewind) correct(rec []byte) []byte {
 		return nil
 	}
 	s.ExpiresAt = r.expiry(s.EnqueuedAt, s.ExpiresAt)
-	s.EnqueuedAt, s.DeadLetter.FirstAt = r.to, min(s.DeadLetter.FirstAt, r.to)
+	s.EnqueuedAt = r.to
+	s.DeadLetter.FirstAt = min(s.DeadLetter.FirstAt, r.to)
 	return message.Reencode(&s, int(message.CountedBytes(rec)))
 }

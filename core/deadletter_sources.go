@@ -36,7 +36,8 @@ func (cat Catalog) DeadLetterFilter() (func(name string) bool, error) {
 	if err := e.life.CheckServing(); err != nil {
 		return nil, err
 	}
-	p, hasSources := e.resolver.current(), e.sources.Filter()
+	p := e.resolver.current()
+	hasSources := e.sources.Filter()
 	return func(name string) bool { return hasSources(name) || p != nil && namesDeadLetterQueue(p, name) }, nil
 }
 

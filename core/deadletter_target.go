@@ -69,7 +69,8 @@ func (t deadLetterTarget) resolveFor(c *Client, s *Settlement) *queue {
 
 // resolve returns the dead-letter queue, or nil if it is unset or unusable. The caller must call unref.
 func (t deadLetterTarget) resolve() *queue {
-	q, e := t.source, t.source.engine
+	q := t.source
+	e := t.source.engine
 	policy := &q.config().Redelivery
 	if policy.DeadLetterQueue == "" {
 		return nil
@@ -117,7 +118,8 @@ func (t deadLetterTarget) resolveOr(fallback string) *queue {
 // ensure returns the named dead-letter queue, creating it if necessary. If the queue is unusable, ensure logs the
 // reason and returns nil. A dedicated queue serves only this source queue.
 func (t deadLetterTarget) ensure(name string, dedicated bool) *queue {
-	q, e := t.source, t.source.engine
+	q := t.source
+	e := t.source.engine
 	dlq, err := e.acquire(name)
 	if errors.Is(err, ErrNoQueue) || err == nil && dlq.isDeleted() {
 		dlq.unref()
@@ -137,7 +139,8 @@ func (t deadLetterTarget) ensure(name string, dedicated bool) *queue {
 
 // markUnusable makes the source keep its messages until the next attempt, and logs the reason once per attempt.
 func (t deadLetterTarget) markUnusable(name string, reason error) {
-	q, e := t.source, t.source.engine
+	q := t.source
+	e := t.source.engine
 	if now := e.clock.Now(); now >= q.deadLetterRetryAt.Load() {
 		q.deadLetterRetryAt.Store(now + deadLetterRetry.Milliseconds())
 		e.life.LogError("dead-letter queue is unusable; keeping messages", reason, "queue", q.name, "dead_letter_queue", name)
@@ -184,7 +187,9 @@ func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {
 	if strings.HasSuffix(name, ".fifo") || dedicated && t.source.config().Kind == settings.KindFIFO {
 		cfg = settings.DefaultQueueConfig(settings.KindFIFO)
 	}
-	cfg.ForDeadLetters, cfg.Retention, cfg.RetentionFrom = true, 0, settings.RetentionFromArrival
+	cfg.ForDeadLetters = true
+	cfg.Retention = 0
+	cfg.RetentionFrom = settings.RetentionFromArrival
 	cfg.SaveDefaults()
 	if err := t.check(name, cfg.Kind); err != nil {
 		return nil, err

@@ -47,7 +47,8 @@ type dedupKeys struct {
 func newDedupKeys(scope settings.DedupScope, m *Message) dedupKeys {
 	b := append(make([]byte, 0, 260), m.Group...) // the constant capacity keeps the buffer on the stack
 	b = append(append(b, 0), m.DedupID...)
-	inQueue, inGroup := sha256.Sum256(b[len(m.Group):]), sha256.Sum256(b)
+	inQueue := sha256.Sum256(b[len(m.Group):])
+	inGroup := sha256.Sum256(b)
 	return dedupKeys{[2]dedupKey{settings.DedupQueue: dedupKey(inQueue[:16]), settings.DedupGroup: dedupKey(inGroup[:16])}, scope}
 }
 
@@ -77,7 +78,8 @@ func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMe
 	now := x.clock.Now()
 	for i := range pending {
 		d := &pending[i]
-		d.original, d.sameAs = nil, nil
+		d.original = nil
+		d.sameAs = nil
 		if d.skip == skipDuplicate {
 			continue
 		}
@@ -86,7 +88,8 @@ func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMe
 			return 0, err
 		}
 		if original != nil {
-			d.original, waitFor = original, max(waitFor, n)
+			d.original = original
+			waitFor = max(waitFor, n)
 			continue
 		}
 		if len(pending) > 1 {

@@ -92,7 +92,8 @@ func (q *queue) noteDemandLocked(o *ReceiveOptions) {
 		q.engine.queues.setDemanded(q, true)
 	}
 	if user := o.client.principal.Name; o.Selector == nil {
-		q.backlog.starvedAt, q.backlog.starvedUser = q.engine.Now(), user
+		q.backlog.starvedAt = q.engine.Now()
+		q.backlog.starvedUser = user
 	} else {
 		q.dispatch.Selectors.Starve(o.Selector, user, q.engine.Now())
 	}

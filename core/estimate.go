@@ -135,7 +135,8 @@ func (e *Engine) PreviewConfigure(name string, edit func(*settings.QueueConfig) 
 	var x lossEstimator
 	var before *record.Queue
 	if err := e.withQueue(name, func(q *queue) error {
-		x, before = newLossEstimatorLocked(q), q.rec
+		x = newLossEstimatorLocked(q)
+		before = q.rec
 		return nil
 	}); err != nil {
 		return inspect.Loss{}, err
@@ -155,7 +156,9 @@ func (e *Engine) estimateCopy(rec record.Queue) inspect.Loss {
 	var x lossEstimator
 	var before *record.Queue
 	err := e.withQueue(rec.Name, func(q *queue) error {
-		x, before, rec.ID = newLossEstimatorLocked(q), q.rec, q.id
+		x = newLossEstimatorLocked(q)
+		before = q.rec
+		rec.ID = q.id
 		return nil
 	})
 	if err != nil || x.state.Messages == 0 {

@@ -127,7 +127,9 @@ func (s *eventSource) checkBacklog(q *queue, pending []pendingMessage) {
 	var last []byte
 	for i := range pending {
 		if d := &pending[i]; d.original == nil && d.sameAs == nil && d.skip != skipDuplicate && !q.engine.names.reservedTopic(recordTopic(d.rec)) {
-			n, size, last = n+1, size+d.counted, d.rec
+			n = n + 1
+			size = size + d.counted
+			last = d.rec
 		}
 	}
 	if n == 0 {
@@ -198,7 +200,8 @@ func (p *Presence) SetSubscriptions(consumers []event.Consumer) {
 	for _, t := range consumers {
 		var id string
 		if ids := p.consumers[t]; len(ids) > 0 {
-			id, p.consumers[t] = ids[0], ids[1:]
+			id = ids[0]
+			p.consumers[t] = ids[1:]
 		} else {
 			id = p.start(t)
 		}

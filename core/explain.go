@@ -27,7 +27,8 @@ func (q *queue) annotateLocked(v *Peeked) (exists bool) {
 	case le != nil && le.Status == lanes.LeaseDeleting:
 		return false
 	case le != nil:
-		v.State, v.InFlight = le.State(), le.Status == lanes.LeaseInFlight || le.Status == lanes.LeaseHidden || le.Status == lanes.LeaseDead
+		v.State = le.State()
+		v.InFlight = le.Status == lanes.LeaseInFlight || le.Status == lanes.LeaseHidden || le.Status == lanes.LeaseDead
 		v.Status.DueAt = v.State.VisibleAt
 	}
 	if v.Status.DueAt <= now {
@@ -35,7 +36,9 @@ func (q *queue) annotateLocked(v *Peeked) (exists bool) {
 	}
 	switch {
 	case le != nil && le.Status == lanes.LeaseInFlight:
-		v.Status.State, v.Status.Receiver, v.Status.ReceivedAt = inspect.InFlight, le.Receiver, le.ReceivedAt
+		v.Status.State = inspect.InFlight
+		v.Status.Receiver = le.Receiver
+		v.Status.ReceivedAt = le.ReceivedAt
 	case v.Expired:
 		v.Status.State = inspect.Expired
 	case le != nil && le.Status == lanes.LeaseDead:
@@ -56,13 +59,16 @@ func (q *queue) annotateLocked(v *Peeked) (exists bool) {
 // annotateGroupLocked marks v as blocked if it waits for another message of its group, or for the group's consumer.
 func (q *queue) annotateGroupLocked(v *Peeked) {
 	if le := q.lanes.Blocker(q.lanes.Get(v.Place), v.Seq); le != nil {
-		v.Status.State, v.blocker = inspect.Blocked, le.Seq
+		v.Status.State = inspect.Blocked
+		v.blocker = le.Seq
 		if le.Status == lanes.LeaseInFlight {
-			v.Status.Receiver, v.Status.ReceivedAt = le.Receiver, le.ReceivedAt
+			v.Status.Receiver = le.Receiver
+			v.Status.ReceivedAt = le.ReceivedAt
 		}
 	} else if q.dispatch.Sticky != nil {
 		if c := q.dispatch.HolderOf(settings.GroupHash(string(v.Group))); c != nil {
-			v.Status.State, v.Status.Receiver = inspect.Blocked, c.Receiver
+			v.Status.State = inspect.Blocked
+			v.Status.Receiver = c.Receiver
 		}
 	}
 }
@@ -111,7 +117,9 @@ func (e *Engine) Explain(name string) (f inspect.Facts, err error) {
 		if q.lanes.FIFO() && n > 0 {
 			f.NextDue = q.ages.NextDue(q.rec.Config.Delay.Milliseconds())
 		}
-		f.PolledAt, f.Poller, f.AckedAt = q.backlog.polledAt.Load(), q.backlog.poller.Load(), q.backlog.ackedAt
+		f.PolledAt = q.backlog.polledAt.Load()
+		f.Poller = q.backlog.poller.Load()
+		f.AckedAt = q.backlog.ackedAt
 		progress := q.progressLocked(e.Now(), n)
 		f.Flow, f.Stalled = progress.Flow, progress.Trouble() == inspect.Stalled
 		if q.flow != nil {
@@ -146,7 +154,8 @@ func (e *Engine) Explain(name string) (f inspect.Facts, err error) {
 		})
 	}
 	for i := 0; i < len(refs) && err == nil; i++ {
-		g, end := &f.Groups[i], Seq(math.MaxUint64)
+		g := &f.Groups[i]
+		end := Seq(math.MaxUint64)
 		refs[i].QID = qid
 		if g.Reason == inspect.GroupInFlight || g.Reason == inspect.GroupBackoff {
 			end = refs[i].Seq + 1 // never blame the next message if this one has just been deleted

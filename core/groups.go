@@ -131,7 +131,8 @@ func (e *Engine) oldestInGroups(q *queue, qid QID, st *record.QueueState) (int64
 		}
 	}
 	bounds, indexFrom, err := e.oldestBounds(q, qid, st)
-	oldest, at := Ref{Seq: change.MaxSeq}, int64(0)
+	oldest := Ref{Seq: change.MaxSeq}
+	at := int64(0)
 	// Lanes are visited in the order of their bounds, so the first bound after the oldest message ends the search.
 	visit := func(p Place, from Seq) bool {
 		if from >= oldest.Seq || err != nil {
@@ -140,7 +141,8 @@ func (e *Engine) oldestInGroups(q *queue, qid QID, st *record.QueueState) (int64
 		var head record.Head
 		head, err = record.FirstMessage(e.store, Ref{QID: qid, Place: p, Seq: from})
 		if head.Current() && head.Seq < oldest.Seq {
-			oldest, at = Ref{QID: qid, Place: p, Seq: head.Seq}, head.EnqueuedAt
+			oldest = Ref{QID: qid, Place: p, Seq: head.Seq}
+			at = head.EnqueuedAt
 		}
 		return true
 	}

@@ -76,7 +76,8 @@ func (t *maintenance) next() (job *deadLetterJob, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if t.expire && t.scan == nil {
-		t.expire, t.scan = false, new(expiryScan)
+		t.expire = false
+		t.scan = new(expiryScan)
 	}
 	if len(t.deadLetters) > 0 {
 		job = t.deadLetters[0]
@@ -124,7 +125,8 @@ func (t *maintenance) deadLetterStep(job *deadLetterJob) {
 }
 
 func (t *maintenance) moveNextDeadLetters(job *deadLetterJob) error {
-	q, largest := t.q, 0
+	q := t.q
+	largest := 0
 	q.mu.Lock()
 	if q.leases.DeadUndescribed > 0 {
 		largest = maxFreeBytes + 1 // after a restart, finding the sizes loads messages that may be large
@@ -149,7 +151,8 @@ func (t *maintenance) moveNextDeadLetters(job *deadLetterJob) error {
 // A batch ends before a large dead letter, and the next step waits for the store. No message is set aside during that wait,
 // so receives and the queue's limits work as usual.
 func (t *maintenance) expireStep() bool {
-	q, scan := t.q, t.scan
+	q := t.q
+	scan := t.scan
 	err := t.paced(scan.stoppedAt, func() error {
 		target := deadLetterTarget{q}
 		keep := target.takesExpired()

@@ -156,7 +156,8 @@ func (e *Engine) search(ctx context.Context, name string, o SearchOptions) (_ Se
 		return s.page, err // a position in a later partition leaves nothing to find here
 	}
 	if o.Count {
-		s.page.Failures, s.batchSize = inspect.Failures{}, maxSearchBatch
+		s.page.Failures = inspect.Failures{}
+		s.batchSize = maxSearchBatch
 	}
 	read := s.read
 	if o.Reverse {
@@ -197,7 +198,8 @@ func (s *search) runBatch(read func() error) error {
 	if s.task != nil && !s.task.Filter.IsZero() {
 		defer s.engine.store.HoldCache()() // as Client.Search does
 	}
-	s.batch, s.headers = s.batch[:0], s.headers[:0]
+	s.batch = s.batch[:0]
+	s.headers = s.headers[:0]
 	if err := read(); err != nil || s.err != nil || len(s.batch) == 0 {
 		return cmp.Or(err, s.err)
 	}
@@ -210,7 +212,8 @@ func (s *search) runBatch(read func() error) error {
 			return err
 		}
 		if s.full() {
-			s.page.Examined, s.page.More = c.examined, true
+			s.page.Examined = c.examined
+			s.page.More = true
 			s.page.ReachedAt = ArrivedAt(&c.Stored)
 			s.advance(c.Place, c.Seq)
 			break
@@ -230,14 +233,17 @@ func (s *search) read() error {
 	var recs [][]byte
 	inMemory := false
 	err := s.engine.withQueue(s.name, func(q *queue) error {
-		s.qid, first, last = q.journal.QID(), min(q.journal.State.OldState, q.journal.State.Cursor), q.lanes.DurableTail
+		s.qid = q.journal.QID()
+		first = min(q.journal.State.OldState, q.journal.State.Cursor)
+		last = q.lanes.DurableTail
 		if inMemory = q.memory != nil; inMemory {
 			most := maxMemoryRecords
 			if s.Browse {
 				most = s.batchSize
 			}
 			q.memory.Peek(&q.lanes.Tail.Window, start.Seq, last, func(seq Seq, rec []byte) bool {
-				seqs, recs = append(seqs, seq), append(recs, rec)
+				seqs = append(seqs, seq)
+				recs = append(recs, rec)
 				return len(seqs) < most
 			})
 		}
@@ -303,7 +309,8 @@ func (s *search) readStore(start PeekPos, first, last Seq) error {
 func (s *search) skip(p Place, next Seq, size int) bool {
 	s.work += workPerMessage + size
 	if s.exhausted() {
-		s.page.Next, s.page.More = PeekPos{Shard: uint16(s.engine.shard), Place: p, Seq: next}, true
+		s.page.Next = PeekPos{Shard: uint16(s.engine.shard), Place: p, Seq: next}
+		s.page.More = true
 	}
 	return !s.page.More
 }
@@ -362,7 +369,8 @@ func (s *search) annotateLocked(q *queue) error {
 		if c.damaged {
 			continue
 		}
-		expiry, times := q.lanes.Expiry(), lanes.TimesOf(c.rec, c.Place)
+		expiry := q.lanes.Expiry()
+		times := lanes.TimesOf(c.rec, c.Place)
 		c.Expired, c.Status.ExpiresAt = expiry.Expired(times, now), s.engine.clock.ToClient(expiry.At(times))
 		if c.gone = q.journal.QID() != s.qid || !q.annotateLocked(&c.Peeked); c.gone || q.memory != nil {
 			continue
@@ -380,7 +388,8 @@ func (s *search) accept(c *candidate) (err error) {
 		s.page.Damaged++
 		return nil
 	}
-	store, stored := s.engine.store, c.Receipt != Receipt{}
+	store := s.engine.store
+	stored := c.Receipt != Receipt{}
 	if c.spilled {
 		if c.State, _, err = store.State(c.Receipt.Ref); err != nil {
 			return err
@@ -390,9 +399,11 @@ func (s *search) accept(c *candidate) (err error) {
 		c.gone = true
 		return err
 	}
-	v, returned := c.Peeked, !s.Count && s.task == nil
+	v := c.Peeked
+	returned := !s.Count && s.task == nil
 	if stored && returned {
-		v.Receipt.Receives, v.Receipt.Nonce = v.State.Receives, v.State.Nonce
+		v.Receipt.Receives = v.State.Receives
+		v.Receipt.Nonce = v.State.Nonce
 		// Reading the message again also shows that it still existed when its state was recorded.
 		rec, err := store.Message(v.Receipt.Ref)
 		if err != nil || rec == nil {
@@ -410,7 +421,8 @@ func (s *search) accept(c *candidate) (err error) {
 				return err
 			}
 		}
-		s.blocker, v.Status.BlockedBy = v.blocker, s.blockerID
+		s.blocker = v.blocker
+		v.Status.BlockedBy = s.blockerID
 	}
 	if v.BodyRef() != nil && (returned || s.matcher.NeedsBody()) {
 		if found, err := s.readBody(&v); !found || !s.matcher.Body(v.Body) {

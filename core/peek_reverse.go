@@ -39,13 +39,15 @@ func (s *search) readReverse(ctx context.Context) error {
 	var recs [][]byte
 	inMemory := false
 	err := s.engine.withQueue(s.name, func(q *queue) error {
-		s.qid, first = q.journal.QID(), min(q.journal.State.OldState, q.journal.State.Cursor)
+		s.qid = q.journal.QID()
+		first = min(q.journal.State.OldState, q.journal.State.Cursor)
 		before = min(s.page.Next.Seq, q.lanes.DurableTail+1)
 		if inMemory = q.memory != nil; inMemory && before > 0 {
 			w := &q.lanes.Tail.Window
 			q.memory.Peek(w, q.memory.PeekStart(w, before-1, maxSearchBatch), before-1, func(seq Seq, rec []byte) bool {
 				if seq < before {
-					seqs, recs = append(seqs, seq), append(recs, rec)
+					seqs = append(seqs, seq)
+					recs = append(recs, rec)
 				}
 				return seq < before
 			})

@@ -67,7 +67,8 @@ func (p PrivateRecords) Write(records map[string][]byte) error {
 		if value := records[name]; value != nil {
 			e.Kind, e.Value = change.EditPutRecord, slices.Concat([]byte{clientRecordVersion}, value)
 		}
-		edits, bytes = append(edits, e), bytes+len(e.Key)+len(e.Value)
+		edits = append(edits, e)
+		bytes = bytes + len(e.Key) + len(e.Value)
 	}
 	return p.commit(edits, bytes)
 }

@@ -61,13 +61,15 @@ func (q *queue) producerLocked() *flow.Producer {
 
 // progressLocked returns the queue's progress, given its number of delayed messages.
 func (q *queue) progressLocked(now, delayed int64) inspect.Progress {
-	p, st := inspect.Progress{Name: q.name, Paused: q.rec.Config.Paused()}, &q.journal.State
+	p := inspect.Progress{Name: q.name, Paused: q.rec.Config.Paused()}
+	st := &q.journal.State
 	if q.flow != nil {
 		p.Flow = q.flowLocked(now).Flow()
 	}
 	// Dead letters and the messages of offline sessions are expected to wait.
 	if q.use.consumers > 0 || !q.internal && !q.rec.Config.ForDeadLetters {
-		p.Waiting, p.InFlight = max(0, st.Messages-q.leases.Held()-delayed), int64(q.leases.InFlight)
+		p.Waiting = max(0, st.Messages-q.leases.Held()-delayed)
+		p.InFlight = int64(q.leases.InFlight)
 		// An old message may have just become due, so its consumer gets time from the delivery on.
 		due := st.OldestAt + q.rec.Config.Delay.Milliseconds()
 		p.QuietSeconds = (now - max(due, q.backlog.startedAt, q.backlog.ackedAt, q.engine.openedAt)) / 1000

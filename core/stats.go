@@ -173,7 +173,8 @@ func (e *Engine) OldestAt(name string) int64 {
 			defer q.mu.Unlock()
 			return q.memory.OldestAt(q.lanes.Tail)
 		}
-		qid, st = q.journal.QID(), q.journal.State
+		qid = q.journal.QID()
+		st = q.journal.State
 		q.mu.Unlock()
 	} else if at := e.meters.Oldest(name); at != 0 {
 		return at
@@ -222,7 +223,8 @@ func (e *Engine) oldestHead(q *queue, qid QID, st record.QueueState) int64 {
 // The result is true if every lane was visited. It is false after a read error, and for a queue with more than
 // limit lanes.
 func visitHeads(store Store, qid QID, st *record.QueueState, limit int, dueBefore uint64, visit func(lanes.Times) bool) (complete bool) {
-	more, complete := true, true
+	more := true
+	complete = true
 	first := func(p Place, rec []byte) bool {
 		more = message.CheckRecord(rec) != nil || visit(lanes.TimesOf(rec, p))
 		return false
@@ -231,7 +233,8 @@ func visitHeads(store Store, qid QID, st *record.QueueState, limit int, dueBefor
 	// Start reading at each lane's stored cursor, because skipping the deleted messages before the cursor is slow.
 	// Messages that were received but not deleted can also lie before the cursor. If there are any, start early enough
 	// to include them.
-	due, starts := uint64(0), []Ref{{Seq: min(st.OldState, st.Cursor)}}
+	due := uint64(0)
+	starts := []Ref{{Seq: min(st.OldState, st.Cursor)}}
 	if st.Received == 0 {
 		due = st.DueCursor
 	}
@@ -375,7 +378,8 @@ func (e *Engine) Counters(name string) Counters {
 func (e *Engine) InFlight(name string) (n int64) {
 	if q := e.queues.get(name); q != nil {
 		q.mu.Lock()
-		held, known := q.leases.Held(), q.loaded || q.deleted
+		held := q.leases.Held()
+		known := q.loaded || q.deleted
 		q.mu.Unlock()
 		if known {
 			return held

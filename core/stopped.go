@@ -102,7 +102,8 @@ func (s *stoppedScan) visitQueue(rec *record.Queue) {
 		if !s.denies(g.By, func(c *Client) error { return c.checkForward(rec.Name, g.To) }) {
 			continue
 		}
-		rule, kind := "forwarding rule", "queue"
+		rule := "forwarding rule"
+		kind := "queue"
 		if g.To.Filter != "" {
 			kind = "topic"
 		} else if g.To.Queue == settings.DeadLetterName(rec.Config.Redelivery.DeadLetterQueue, rec.Name) {
@@ -217,7 +218,8 @@ func (c *stoppedCache) renew() error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.list, c.version = list, version
+	c.list = list
+	c.version = version
 	c.expires = time.Now().Add(max(stoppedMinAge, stoppedAgeFactor*time.Since(start)))
 	return nil
 }

@@ -120,7 +120,8 @@ func (b *binding) filtered() bool {
 
 // setUsers sets the users of a stored binding, or of one that is not bound yet.
 func (b *binding) setUsers(users []access.User) *binding {
-	b.users, b.payer = users, ""
+	b.users = users
+	b.payer = ""
 	if users != nil {
 		b.payer = users[0].Name
 	}
@@ -379,7 +380,8 @@ func newBindings(c *Client, queue string, bindings []Binding) ([]*binding, error
 		if err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrInvalidArgument, err)
 		}
-		b.Queue, b.Options.Data = queue, slices.Clone(b.Options.Data)
+		b.Queue = queue
+		b.Options.Data = slices.Clone(b.Options.Data)
 		users := c.bindingAuthors(b.Filter)
 		fresh[i] = &binding{Binding: b, sel: sel, operator: c.principal.Broker && users == nil}
 		fresh[i].setUsers(users)
@@ -453,7 +455,10 @@ func (q *queue) bindLocked(b *binding) (*commit.Result, error) {
 	}
 	if q.memory != nil {
 		by := &q.creator.principal
-		b.id, b.session, b.payer, b.operator = q.id, q.owner, by.Name, by.Broker
+		b.id = q.id
+		b.session = q.owner
+		b.payer = by.Name
+		b.operator = by.Broker
 	}
 	if err := cmp.Or(checkBindable(q.rec), e.deferred.checkReplace(old, b)); err != nil {
 		return nil, err
@@ -489,7 +494,8 @@ func (q *queue) bindLocked(b *binding) (*commit.Result, error) {
 
 // same reports whether b and o have the same origin and options.
 func (b *binding) same(o *Binding) bool {
-	x, y := &b.Options, &o.Options
+	x := &b.Options
+	y := &o.Options
 	return b.Origin == o.Origin && x.NoLocal == y.NoLocal && x.Accept == y.Accept && x.QoS == y.QoS &&
 		x.Selector == y.Selector && x.FallbackFor == y.FallbackFor && string(x.Data) == string(y.Data)
 }
@@ -628,7 +634,8 @@ func (b *binding) withUser(c *Client, u access.User) []access.User {
 	users := slices.Clone(b.users)
 	for i, have := range users {
 		if have.Name == u.Name && (have.ClientID == u.ClientID || policy == nil || !policy.UsesClientID()) {
-			users[i].Groups, users[i].Listed = u.Groups, u.Listed
+			users[i].Groups = u.Groups
+			users[i].Listed = u.Listed
 			return users
 		}
 	}
@@ -713,7 +720,8 @@ func (b *binding) mayBlock(e *Engine, topic string) bool {
 
 // currentAccess works out what b may do under the current ACL, and caches the result.
 func (b *binding) currentAccess(e *Engine) *bindingAccess {
-	version, a := e.aclVersion.Load(), b.access.Load()
+	version := e.aclVersion.Load()
+	a := b.access.Load()
 	if a != nil && a.version == version {
 		return a
 	}
@@ -904,7 +912,8 @@ func (e *Engine) admitFanout(bindings ...*binding) error {
 // a binding without a selector counts only if its users must not affect the topic's publishers.
 func (l *queueOpsList) limitFanout(bindings []*binding, topic string) {
 	e := l.publisher.engine
-	policy, used := e.quotas.Policy(), make(map[string]int64)
+	policy := e.quotas.Policy()
+	used := make(map[string]int64)
 	for _, b := range bindings {
 		exempt := b.stored() && !b.filtered() && b.fanoutLimit(policy) == quota.AutoFanout && b.mayBlock(e, topic)
 		if b.deferrable() && !exempt {

@@ -29,7 +29,9 @@ func (d *pendingMessage) encodeDetached(m Message, body *commit.SharedBody, in m
 	m.Body = nil
 	d.counted = int64(m.CountedBytes())
 	d.encode(&m, clk)
-	d.rec, d.share, d.shared = message.DetachedRecord(d.rec, body.Len(), in), body, true
+	d.rec = message.DetachedRecord(d.rec, body.Len(), in)
+	d.share = body
+	d.shared = true
 	d.counted = message.CountedBytes(d.rec)
 }
 

@@ -108,7 +108,8 @@ func (c *broadcastContent) share(batch *commit.Batch, bodies *commit.BodyStore, 
 		stub = slices.Clone(body.Place(batch, bodies, body.Record(d.rec)))
 		c.stubs[&d.rec[0]] = stub
 	}
-	d.rec, d.share = stub, nil
+	d.rec = stub
+	d.share = nil
 }
 
 // broadcastTable holds the unfinished broadcasts.
@@ -129,7 +130,9 @@ type broadcastTable struct {
 
 // load reads the broadcasts of an earlier run. Call it before any queue is used.
 func (t *broadcastTable) load(e *Engine) error {
-	t.engine, t.wakeup, t.finished = e, make(chan struct{}, 1), make(chan struct{})
+	t.engine = e
+	t.wakeup = make(chan struct{}, 1)
+	t.finished = make(chan struct{})
 	t.maxDirect = maxDirectOffline
 	t.front = make(chan struct{}, 1)
 	stored, sizes, err := record.ReadBroadcastTargets(e.store)
@@ -145,7 +148,8 @@ func (t *broadcastTable) load(e *Engine) error {
 // loadContent returns the content of b, which it reads from the store if necessary.
 func (t *broadcastTable) loadContent(b *broadcast) (*broadcastContent, error) {
 	t.mu.Lock()
-	content, seq := b.content, b.Seq
+	content := b.content
+	seq := b.Seq
 	t.mu.Unlock()
 	if content != nil {
 		return content, nil
@@ -192,7 +196,9 @@ func (t *broadcastTable) pageOut(b *broadcast) error {
 		b.Drop(batch.Put)
 		batch.Put(r.Put(r.Encode()))
 		r.Message = nil
-		b.Broadcast, b.progress, b.progressBatch = r, nil, 0
+		b.Broadcast = r
+		b.progress = nil
+		b.progressBatch = 0
 	}
 	return nil
 }
@@ -300,7 +306,8 @@ func (t *broadcastTable) markDone(batch *commit.Batch, b *broadcast, id QID) {
 func (t *broadcastTable) catchUp(q *queue) error {
 	for owed := t.owed(q.id); len(owed) > 0; {
 		// Any copy may have to store its body; see broadcastContent.share.
-		n, size := 1, owed[0].size
+		n := 1
+		size := owed[0].size
 		for ; n < len(owed) && size+owed[n].size <= catchUpBytes; n++ {
 			size += owed[n].size
 		}
@@ -414,7 +421,8 @@ func (t *broadcastTable) finishAll() (err error) {
 // finish visits the remaining queues of b. Each visit also appends the queue's copies of later broadcasts. A queue that
 // fails does not hold up the others: finish adds it to failures, and skips the queues that are already there.
 func (t *broadcastTable) finish(b *broadcast, failures map[QID]error) (failed error) {
-	e, copies := t.engine, 0
+	e := t.engine
+	copies := 0
 	var loaded []*queue
 	flush := func() {
 		if copies > 0 {
@@ -423,7 +431,8 @@ func (t *broadcastTable) finish(b *broadcast, failures map[QID]error) (failed er
 		for _, q := range loaded {
 			q.unload()
 		}
-		loaded, copies = loaded[:0], 0
+		loaded = loaded[:0]
+		copies = 0
 	}
 	defer flush()
 	for i, id := range b.Targets {
@@ -446,7 +455,8 @@ func (t *broadcastTable) finish(b *broadcast, failures map[QID]error) (failed er
 			loaded = append(loaded, q)
 		}
 		if err != nil {
-			failed, failures[id] = err, err
+			failed = err
+			failures[id] = err
 			e.bindings.recheckLimits(id) // later publishes must not add to what the queue cannot take
 		}
 		if copies >= broadcastStep || overdrawn {
@@ -574,7 +584,8 @@ type offlineCopies struct {
 // addBroadcasts adds broadcasts to l if many of the bindings have offline queues, and returns the bindings that are left.
 // The bindings of one queue must be adjacent.
 func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding, error) {
-	e, limit := f.engine, f.engine.broadcasts.maxDirect
+	e := f.engine
+	limit := f.engine.broadcasts.maxDirect
 	if l.loads > e.sizes.maxLoads()/4 {
 		limit = minBroadcast
 	}
@@ -582,7 +593,8 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 		return bindings, nil
 	}
 	var direct []*binding
-	offline, isOffline := make([]target, 0, len(bindings)), false
+	offline := make([]target, 0, len(bindings))
+	isOffline := false
 	for i, b := range bindings {
 		if i == 0 || b.id != bindings[i-1].id {
 			isOffline = !l.broadcasts.direct[b.id] && !b.feedsLink() && e.offline(b) // a link's copy differs; see markCopied
@@ -728,7 +740,8 @@ func (c *offlineCopies) checkAndAdd(l *queueOpsList, bindings []target) error {
 
 func (c *offlineCopies) encode() error {
 	f := c.fan
-	c.broadcasts, c.values = make([]*broadcast, len(c.targets)), make([][]byte, len(c.targets))
+	c.broadcasts = make([]*broadcast, len(c.targets))
+	c.values = make([][]byte, len(c.targets))
 	for i, ids := range c.targets {
 		if len(ids) == 0 {
 			continue
@@ -751,7 +764,9 @@ func (c *offlineCopies) write(batch *commit.Batch, user string, by *flow.Produce
 	e := c.fan.engine
 	for i, b := range c.broadcasts {
 		if b != nil && !c.fan.isDuplicate(i) {
-			b.Seq, b.user, b.producer = batch.TakeSeq(), user, by
+			b.Seq = batch.TakeSeq()
+			b.user = user
+			b.producer = by
 			batch.Put(b.Put(c.values[i]))
 			e.broadcasts.add(b)
 		}
@@ -763,8 +778,11 @@ func (l *queueOpsList) countResults(results []TopicResult) {
 	countCopies(l.parts, results)
 	for _, c := range l.broadcasts.copies {
 		for i := 0; i < len(c.results) && c.first >= 0; i++ {
-			to, r := &results[int(c.first)+i], &c.results[i]
-			to.Matched, to.Full, to.TooLarge = to.Matched+r.Matched, to.Full+r.Full, to.TooLarge+r.TooLarge
+			to := &results[int(c.first)+i]
+			r := &c.results[i]
+			to.Matched = to.Matched + r.Matched
+			to.Full = to.Full + r.Full
+			to.TooLarge = to.TooLarge + r.TooLarge
 		}
 	}
 }

@@ -75,7 +75,8 @@ type copyQueue struct {
 func (t *deferredCopies) resume(e *Engine) error {
 	t.client = e.Client(e.broker.principal).Local()
 	t.client.Done = e.life.Hooks.Done()
-	t.active, t.byQueue = make(chan struct{}, maxActiveCopyWorkers), make(map[string]*copyQueue)
+	t.active = make(chan struct{}, maxActiveCopyWorkers)
+	t.byQueue = make(map[string]*copyQueue)
 	return e.store.Names(copyQueueBase, "", func(name string, _ QID) bool {
 		t.leave(t.join(name, true))
 		return true
@@ -136,7 +137,9 @@ func (t *deferredCopies) checkReplace(old, b *binding) error {
 // await waits until the bindings, of which some may be nil, have their copies of all earlier publishes. A worker uses the
 // current bindings, so call await before changing or removing one. It returns ErrQuota after maxCopyWait.
 func (t *deferredCopies) await(ctx context.Context, bindings ...*binding) error {
-	e, deadline, awaited := t.client.engine, time.Now().Add(maxCopyWait), make(map[string]bool)
+	e := t.client.engine
+	deadline := time.Now().Add(maxCopyWait)
+	awaited := make(map[string]bool)
 	for _, b := range bindings {
 		if !t.defers(b) || awaited[b.payer] {
 			continue
@@ -290,14 +293,18 @@ func (d *deferral) overtakes(parts []queueOps) bool {
 // are not deferred, because the publisher can send less at a time.
 func (l *queueOpsList) deferLargest(parts []queueOps) error {
 	const entryBytes = 1 << 10 // generous estimate for a deferred entry
-	sharers, savings, firstQueue, largest := countSharers(parts), make(map[string]int), make(map[string]*queue), 0
+	sharers := countSharers(parts)
+	savings := make(map[string]int)
+	firstQueue := make(map[string]*queue)
+	largest := 0
 	for i := range parts {
 		for j := range parts[i].pending {
 			d := &parts[i].pending[j]
 			if d.via == nil || !d.via.deferrable() || l.owns(d.via) {
 				continue
 			}
-			n, user := copyBytes, d.via.payer
+			n := copyBytes
+			user := d.via.payer
 			if size, body := d.storedBytes(); parts[i].q.memory == nil {
 				n = max(n, size)
 				if body != nil && !body.SharedBy(sharers[body]) {
@@ -331,7 +338,8 @@ func (l *queueOpsList) splitDeferred(bindings []*binding, p *TopicPublish) (_ []
 		return bindings, nil
 	}
 	scarce := e.space.Check(budget.Payer{}, math.MaxInt64) != nil // otherwise no copy queue can be full, so skip the lookups
-	deferred, current := make(map[string]bool), make(map[string]bool)
+	deferred = make(map[string]bool)
+	current := make(map[string]bool)
 	return slices.DeleteFunc(bindings, func(b *binding) bool {
 		if !b.deferrable() || current[b.payer] {
 			return false
@@ -428,9 +436,11 @@ func republishedWithTTL(s *Stored) Message {
 	case ttl < 0:
 		m.ExpiresAt = 1
 	case ttl == 0:
-		m.ExpiresAt, m.TTL = 0, TTLImmediate
+		m.ExpiresAt = 0
+		m.TTL = TTLImmediate
 	case ttl < math.MaxInt64/int64(time.Millisecond):
-		m.ExpiresAt, m.TTL = 0, time.Duration(ttl)*time.Millisecond
+		m.ExpiresAt = 0
+		m.TTL = time.Duration(ttl) * time.Millisecond
 	}
 	return m
 }
@@ -438,7 +448,8 @@ func republishedWithTTL(s *Stored) Message {
 // decodeDeferred rebuilds a publish from a deferred entry. It returns nil if the message is not such an entry.
 func decodeDeferred(entry *Stored) *TopicPublish {
 	var s Stored
-	options, end := slices.Collect(entry.Attributes), len(entry.Body)-SequenceDigits
+	options := slices.Collect(entry.Attributes)
+	end := len(entry.Body) - SequenceDigits
 	if len(options) != 1 || options[0].Kind != AttributeSystem || options[0].Name != deferredAttribute ||
 		end < 0 || message.Decode(entry.Body[:end], &s) != nil {
 		return nil
@@ -471,7 +482,8 @@ type copyWorker struct {
 }
 
 func (w *copyWorker) run() {
-	t, b := w.table, w.source
+	t := w.table
+	b := w.source
 	e := t.client.engine
 	w.owner = t.client.NewOwner()
 	ctx, endPause := context.WithCancel(e.life.Hooks)
@@ -499,14 +511,16 @@ func (w *copyWorker) run() {
 			pause, cancel := context.WithCancel(ctx)
 			time.AfterFunc(copyPause, cancel)
 			t.pause(b, pause.Done())
-			behindAt, caughtUp = time.Now(), 2*caughtUp
+			behindAt = time.Now()
+			caughtUp = 2 * caughtUp
 		}
 	}
 }
 
 // work receives a batch of entries, and works on them for about copyTurn. It returns the others to the queue.
 func (w *copyWorker) work(ctx context.Context) (received, finished int, err error) {
-	c, queue := w.table.client, w.source.queue
+	c := w.table.client
+	queue := w.source.queue
 	if !w.loaded {
 		if w.progress, err = c.Record(ctx, queue); err != nil {
 			return 0, 0, err
@@ -536,7 +550,8 @@ func (w *copyWorker) work(ctx context.Context) (received, finished int, err erro
 
 // step commits the next copies of an entry. If they are the last, it deletes the entry in the same commit and returns true.
 func (w *copyWorker) step(entry *Delivery) (done bool, err error) {
-	c, queue := w.table.client, w.source.queue
+	c := w.table.client
+	queue := w.source.queue
 	tx := c.Begin()
 	tx.alreadyStored = true
 	p := decodeDeferred(&entry.Stored)
@@ -581,7 +596,8 @@ func (e *Engine) chooseDeferred(p *TopicPublish, after string) (last string, _ e
 	if err := cmp.Or(e.openService(p.Topic), e.bindings.awaitLoaded()); err != nil {
 		return "", err
 	}
-	d, m := p.deferred, &p.Messages[0]
+	d := p.deferred
+	m := &p.Messages[0]
 	var own []*binding
 	served, _ := e.servedBindings(e.matchingBindings(nil, p), p)
 	for _, b := range served {
@@ -598,7 +614,8 @@ func (e *Engine) chooseDeferred(p *TopicPublish, after string) (last string, _ e
 		if b.Queue != last && (bytes > copyStepBytes || work > copyStepWork) {
 			return last, nil
 		}
-		d.bindings, last = append(d.bindings, b), b.Queue
+		d.bindings = append(d.bindings, b)
+		last = b.Queue
 		size := headerBytes + minDetachBytes
 		if len(own) > maxDirectOffline && e.offline(b) {
 			// Such a copy takes little space once there are enough for a broadcast. The step must get that far unless the

@@ -233,7 +233,8 @@ func (c *Client) Subscribe(s Subscription, old *Subscribed) (*Subscribed, error)
 
 // admit checks the limits of the subscription's user.
 func (s *Subscribed) admit(c *Client, old *Subscribed) error {
-	e, b := s.engine, s.binding
+	e := s.engine
+	b := s.binding
 	more := b.memoryBytes()
 	if old != nil && old.binding.memoryPayer() == b.memoryPayer() {
 		more -= old.binding.memoryBytes()
@@ -402,7 +403,8 @@ func (c *subscriberCopies) applyTopic(t *Subscribed) error {
 	if q == nil || err != nil {
 		return fmt.Errorf("queue %q: %w", t.Queue, cmp.Or(err, ErrNoQueue))
 	}
-	c.orders, c.list.ordered = make([]topicOrder, len(c.msgs)), true
+	c.orders = make([]topicOrder, len(c.msgs))
+	c.list.ordered = true
 	p := queueOps{q: q}
 	for i := range c.msgs {
 		if c.msgs[i].Delay > 0 {
@@ -410,7 +412,10 @@ func (c *subscriberCopies) applyTopic(t *Subscribed) error {
 		}
 		var d pendingMessage
 		c.offers[i].Message, d = c.variantFor(i, q.config(), q.config().ContentDedup)
-		d.rec, d.share, d.subscriber, d.orderOnly = nil, nil, true, true
+		d.rec = nil
+		d.share = nil
+		d.subscriber = true
+		d.orderOnly = true
 		p.pending = append(p.pending, d)
 	}
 	if d := c.publish.deferred; d != nil {
@@ -431,7 +436,8 @@ func (c *subscriberCopies) add(b *binding) error {
 			continue
 		}
 		var made Copy
-		o.list, o.err = c.list, nil
+		o.list = c.list
+		o.err = nil
 		finished, err := c.runFilter(c.list, b, i, message.ExtraSteps(int(c.base[i].counted)), func(extra int) int {
 			o.Steps = s.Cost + extra
 			made = s.Copy(o)
@@ -544,7 +550,8 @@ func (r *redirection) noteRefused(parts []queueOps) (found bool) {
 		earlier := make(map[*binding]int)
 		for _, d := range p.pending {
 			if limit, full := r.accepts[d.via]; refused(d) && (!full || earlier[d.via] < limit) {
-				r.accepts[d.via], found = earlier[d.via], true
+				r.accepts[d.via] = earlier[d.via]
+				found = true
 			}
 			earlier[d.via]++
 		}
@@ -557,7 +564,8 @@ func (r *redirection) noteRefused(parts []queueOps) (found bool) {
 
 // put adds a copy of message i to its destination.
 func (c *subscriberCopies) put(to copyDestination, b *binding, i int, made *Copy, optional bool) error {
-	cfg, m := to.q.config(), *made.Message
+	cfg := to.q.config()
+	m := *made.Message
 	if cfg.Kind == settings.KindFIFO {
 		if to.deadLetter {
 			m.DedupID = "" // other subscriptions may have the same dead-letter queue, and their copies are no duplicates

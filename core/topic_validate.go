@@ -57,7 +57,8 @@ func (l *queueOpsList) validateCopies(p TopicPublish, msgs []Message) error {
 
 // validate checks each binding's copy of message i.
 func (f *fanout) validate(l *queueOpsList, bindings []*binding, i int) error {
-	e, offer := f.engine, Offer{Message: &f.msgs[i], At: f.base[i].at, list: l}
+	e := f.engine
+	offer := Offer{Message: &f.msgs[i], At: f.base[i].at, list: l}
 	passed := Target{Topic: f.publish.Topic} // accepts the message as it was published
 	for _, b := range bindings {
 		if b.subscribed == nil && !e.hooks.stricter(b.Queue, passed) {

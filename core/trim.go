@@ -82,7 +82,8 @@ func (q *queue) needsTrimLocked(n, size int64) bool {
 	} else if q.use.prefetch > 0 && c.LimitExcludesPrefetch() {
 		waiting = min(waiting, q.journal.State.Messages+n-min(q.use.prefetch, MaxInFlight))
 	}
-	maxMessages, maxBytes := q.rec.PartitionLimit(c.MaxMessages), q.rec.PartitionLimit(c.MaxBytes)
+	maxMessages := q.rec.PartitionLimit(c.MaxMessages)
+	maxBytes := q.rec.PartitionLimit(c.MaxBytes)
 	return maxMessages > 0 && waiting > maxMessages ||
 		maxBytes > 0 && waiting > 1 && q.leases.DeadUndescribed == 0 && q.journal.State.Bytes-q.leases.DeadBytes+size > maxBytes
 }

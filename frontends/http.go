@@ -50,7 +50,8 @@ func (h *headerCounter) count(p []byte) bool {
 			h.active = false
 			return false
 		default:
-			h.lines, h.inLine = h.lines+1, false
+			h.lines = h.lines + 1
+			h.inLine = false
 		}
 	}
 	return true

@@ -106,7 +106,8 @@ func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 		log = slog.Default()
 	}
 	if base, ok := ln.(*Listener); ok {
-		ln, limits.PerAddress = base.inner, cmp.Or(limits.PerAddress, base.limits.PerAddress)
+		ln = base.inner
+		limits.PerAddress = cmp.Or(limits.PerAddress, base.limits.PerAddress)
 		limits.TLS = cmp.Or(limits.TLS, base.limits.TLS)
 		limits.Traffic = cmp.Or(limits.Traffic, base.limits.Traffic)
 		limits.AllowAnonymous = limits.AllowAnonymous || base.limits.AllowAnonymous
@@ -313,7 +314,8 @@ func (l *Listener) closeConns(which func(*Conn) bool) {
 func (l *Listener) Wait(ctx context.Context) error {
 	for {
 		l.mu.Lock()
-		open, changed := len(l.conns), l.changed
+		open := len(l.conns)
+		changed := l.changed
 		l.mu.Unlock()
 		if open == 0 {
 			return nil

@@ -47,7 +47,8 @@ func (l *recordLimiter) Read(p []byte) (int, error) {
 func (l *recordLimiter) Write(p []byte) (int, error) {
 	if !l.parsed {
 		l.limit = requestedRecordBytes(helloExtensions(l.hello))
-		l.hello, l.parsed = nil, true
+		l.hello = nil
+		l.parsed = true
 	}
 	return l.Conn.Write(p)
 }

@@ -97,7 +97,9 @@ func (chain Chain) Authenticate(ctx context.Context, c Credentials) (core.Princi
 	for _, a := range chain {
 		p, err := a.Authenticate(ctx, c)
 		if err == nil {
-			p.ClientID, p.Protocol, p.Remote = c.ClientID, c.Protocol, c.Remote
+			p.ClientID = c.ClientID
+			p.Protocol = c.Protocol
+			p.Remote = c.Remote
 			return p, nil
 		}
 		if d, ok := errors.AsType[Decoy](err); ok {

@@ -56,8 +56,11 @@ type queueTraffic struct {
 
 func (b *backlogs) init(memTableBytes int) {
 	b.bounds.Store(new([][]byte))
-	b.flushed, b.done = make(chan struct{}, 1), make(chan struct{})
-	b.windowBytes, b.queues, b.growing = memTableBytes/2, make(map[change.QID]queueTraffic), make(map[change.QID]bool)
+	b.flushed = make(chan struct{}, 1)
+	b.done = make(chan struct{})
+	b.windowBytes = memTableBytes / 2
+	b.queues = make(map[change.QID]queueTraffic)
+	b.growing = make(map[change.QID]bool)
 }
 
 // record adds c to the current window. When the window is full, record updates the set of growing backlogs.
@@ -160,7 +163,8 @@ func (b *backlogs) moveTables(ctx context.Context, d *DB) {
 		return
 	}
 	for _, t := range levels[0] {
-		first, last := t.Smallest.UserKey, t.Largest.UserKey
+		first := t.Smallest.UserKey
+		last := t.Largest.UserKey
 		if end, ok := b.nextBound(first); !ok || bytes.Compare(last, end) >= 0 || !isCheapToMove(levels, first, last) {
 			continue
 		}

@@ -38,7 +38,8 @@ func (d *DB) HoldCache() (release func()) {
 	c.holders++
 	if c.holders == 1 {
 		if time.Since(c.measuredAt) > holdMemory {
-			c.bytes, c.measuredAt = max(c.Size(), minHeldCacheBytes), time.Now()
+			c.bytes = max(c.Size(), minHeldCacheBytes)
+			c.measuredAt = time.Now()
 		}
 		tables := d.pebble.Metrics().MemTable // Pebble reserves their size itself
 		c.release = c.Reserve(int(max(c.MaxSize()-int64(tables.Size+tables.ZombieSize)-c.bytes, 0)))

@@ -60,7 +60,8 @@ func (d *DB) failOnStall() {
 // then gives up on the compaction, returns nil and leaves the directory locked.
 func (d *DB) Close() error {
 	close(d.guard.closed)
-	drained, done := make(chan struct{}), make(chan error, 1)
+	drained := make(chan struct{})
+	done := make(chan error, 1)
 	go func() {
 		d.pipe.drain()
 		close(drained)

@@ -212,7 +212,9 @@ func (p *pipeline) applyNext() (item pending, n uint64, ok bool) {
 	for (p.applying || p.applied == p.submitted) && p.err == nil {
 		p.submit.Wait()
 	}
-	item, n, ok = p.ring[p.applied%pipelineDepth], p.applied, p.err == nil
+	item = p.ring[p.applied%pipelineDepth]
+	n = p.applied
+	ok = p.err == nil
 	p.applying = true
 	p.mu.Unlock()
 	if !ok {

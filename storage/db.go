@@ -174,7 +174,8 @@ func newDB(o Options, lock *pebble.Lock) *DB {
 	d.reclaim.db = d
 	d.shrinker = newShrinker(d)
 	d.backlogs.init(o.Profile.MemTableBytes)
-	d.damage.found, d.damage.compactionBlocked = make(chan struct{}), make(chan struct{})
+	d.damage.found = make(chan struct{})
+	d.damage.compactionBlocked = make(chan struct{})
 	d.guard = &guardFS{
 		FS: o.FS, dir: o.Dir, shared: o.SharedDir, log: o.Logger,
 		fail: d.fail, onExhausted: d.watch.onExhausted, allowCompaction: d.watch.allowCompaction, onSync: o.OnSync,
@@ -197,7 +198,9 @@ func (d *DB) open() (change.Boot, error) {
 	p := d.opts.pebbleOptions()
 	d.cache.Cache = pebble.NewCache(p.CacheSize)
 	defer d.cache.Unref() // Pebble takes its own reference
-	p.FS, p.Lock, p.Cache = d.guard, d.lock, d.cache.Cache
+	p.FS = d.guard
+	p.Lock = d.lock
+	p.Cache = d.cache.Cache
 	p.Logger = pebbleLogger{log: d.log, guard: d.guard}
 	p.EventListener = d.listener()
 	p.Experimental.SpanPolicyFunc = d.backlogs.spanPolicy
@@ -249,7 +252,8 @@ func (d *DB) prepareFiles() error {
 	// The tracker maintains the SYNCED file, which records how many bytes of each WAL and of the manifest are durable.
 	// Start the tracker with the lengths that SYNCED already records. The files' actual sizes would be wrong for this
 	// purpose, because they can include bytes that were never fsynced.
-	d.guard.tracker.lengths, d.discardedBytes = in.synced, uint64(in.discardedBytes)
+	d.guard.tracker.lengths = in.synced
+	d.discardedBytes = uint64(in.discardedBytes)
 	if in.manifest != "" && in.version == 0 {
 		d.log.Warn("SYNCED file is missing or damaged; the store was only partly checked", "dir", d.opts.Dir)
 	}
@@ -297,7 +301,8 @@ func (d *DB) boot() (change.Boot, error) {
 	if err := d.checkMode(last); err != nil {
 		return change.Boot{}, err
 	}
-	d.pos, boot.LastTime = last.pos, last.time
+	d.pos = last.pos
+	boot.LastTime = last.time
 
 	b := d.pebble.NewBatch()
 	err = errors.Join(

@@ -185,7 +185,8 @@ func (d *DB) hashAll(ctx context.Context, from pebble.Reader, h hash.Hash) (err 
 		}
 	}()
 	var lengths [2 * binary.MaxVarintLen64]byte
-	start, left := time.Now(), digestSliceBytes
+	start := time.Now()
+	left := digestSliceBytes
 	for ok := it.First(); ok; ok = it.Next() {
 		v, err := it.ValueAndErr()
 		if err != nil {
@@ -202,7 +203,8 @@ func (d *DB) hashAll(ctx context.Context, from pebble.Reader, h hash.Hash) (err 
 		if err := d.pause(ctx, min(time.Since(start), maxDigestPause), nil); err != nil {
 			return err
 		}
-		start, left = time.Now(), digestSliceBytes
+		start = time.Now()
+		left = digestSliceBytes
 	}
 	return d.readError(it.Error())
 }

@@ -100,7 +100,8 @@ func (d *DB) backgroundError(err error) {
 	}
 	d.guard.pauseCompaction.Store(true)
 	d.events.backgroundErrors.Add(1)
-	now, last := int64(time.Since(d.openedAt)), d.events.logged.Load()
+	now := int64(time.Since(d.openedAt))
+	last := d.events.logged.Load()
 	if (last == 0 || now-last >= int64(backgroundErrorLogDelay)) && d.events.logged.CompareAndSwap(last, now) {
 		d.log.Error("storage flush or compaction failed; retrying", "error", plainError{err}.Error())
 	}

@@ -157,14 +157,16 @@ func (in *inspection) readVersionEdit(b []byte) {
 }
 
 func (in *inspection) checkWAL(fs vfs.FS, path string, num uint64) error {
-	want, name := in.synced.find(num), fs.PathBase(path)
+	want := in.synced.find(num)
+	name := fs.PathBase(path)
 	var lastSeq uint64
 	var skipped bool
 	scan, err := scanRecords(fs, path, num, func(r logRecord) {
 		batch, _ := batchrepr.ReadHeader(r.data)
 		if seq := uint64(batch.SeqNum); !r.afterGap {
 			skipped = skipped || seq > in.nextSeq
-			lastSeq, in.nextSeq = seq, max(in.nextSeq, seq+uint64(batch.Count))
+			lastSeq = seq
+			in.nextSeq = max(in.nextSeq, seq+uint64(batch.Count))
 		} else if r.syncOffset <= r.offset && seq >= lastSeq && seq <= in.nextSeq+uint64(r.offset) {
 			// There are unreadable bytes before this record. Decide whether they are damage or just a write that a
 			// crash interrupted. r.syncOffset is how much of the WAL had been fsynced when this record was written. A

@@ -83,8 +83,10 @@ func (d *DB) Metrics() Metrics {
 	m.LiveLogBytes = p.WAL.Size
 	m.MemTableBytes = p.MemTable.Size
 	m.CacheBytes = uint64(p.BlockCache.Size)
-	m.CacheHits, m.CacheMisses = p.BlockCache.Hits, p.BlockCache.Misses
-	m.Flushes, m.Compactions = p.Flush.Count, p.Compact.Count
+	m.CacheHits = p.BlockCache.Hits
+	m.CacheMisses = p.BlockCache.Misses
+	m.Flushes = p.Flush.Count
+	m.Compactions = p.Compact.Count
 	m.CompactionDebtBytes = p.Compact.EstimatedDebt
 	m.ReadAmplification = p.ReadAmp()
 	m.Tables = total.TablesCount

@@ -50,7 +50,8 @@ func (t *newestRefs) read(ctx context.Context, it *pebble.Iterator) error {
 			return fmt.Errorf("key %x: %w", it.Key(), err)
 		}
 		if r.Place != lane {
-			lane, seen = r.Place, 0
+			lane = r.Place
+			seen = 0
 		}
 		switch {
 		case r.Seq >= t.before:

@@ -238,7 +238,8 @@ func (o Options) withDefaults() Options {
 		o.Dir = "memory"
 	}
 	if o.Replicated {
-		o.Sync, o.SyncInterval = SyncInterval, cmp.Or(o.SyncInterval, DefaultReplicatedSyncInterval)
+		o.Sync = SyncInterval
+		o.SyncInterval = cmp.Or(o.SyncInterval, DefaultReplicatedSyncInterval)
 	}
 	o.SyncInterval = cmp.Or(o.SyncInterval, DefaultSyncInterval)
 	p, d := &o.Profile, DefaultProfile()

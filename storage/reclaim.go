@@ -83,11 +83,13 @@ func (r *reclaimer) recordAll() {
 	slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int { return bytes.Compare(a.Largest.UserKey, b.Largest.UserKey) })
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	first, number := []byte{0}, uint64(0)
+	first := []byte{0}
+	number := uint64(0)
 	for step := range slices.Chunk(tables, 1+len(tables)/compactAllSteps) {
 		last := step[len(step)-1].Largest.UserKey
 		r.dropped.add(number, keySpan{first, last})
-		first, number = last, number+1
+		first = last
+		number = number + 1
 	}
 }
 
@@ -103,7 +105,8 @@ func (s *keySpans) add(number uint64, span keySpan) {
 	s.join(spanID{span.first[0], number >> s.shift}, span)
 	for len(s.spans) > maxReclaimSpans {
 		narrow := s.spans
-		s.shift, s.spans = s.shift+1, make(map[spanID]*keySpan)
+		s.shift = s.shift + 1
+		s.spans = make(map[spanID]*keySpan)
 		for id, span := range narrow {
 			s.join(spanID{id.space, id.number >> 1}, *span)
 		}
@@ -149,12 +152,14 @@ func (r *reclaimer) maybeStart() {
 		return
 	}
 	due := r.ready
-	r.ready, r.collectedAt = r.take(), now
+	r.ready = r.take()
+	r.collectedAt = now
 	if !r.db.watch.needsSpace() || len(due.spans) == 0 {
 		return // with enough space, the shrinker decides what is worth a compaction
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	r.done, r.cancel = make(chan struct{}), cancel
+	r.done = make(chan struct{})
+	r.cancel = cancel
 	go func(done chan struct{}) {
 		defer close(done)
 		defer cancel()

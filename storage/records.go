@@ -59,17 +59,21 @@ func scanRecords(fs vfs.FS, path string, walNum uint64, visit func(logRecord)) (
 		s.walNum = binary.LittleEndian.AppendUint32(nil, uint32(walNum))
 		s.trailer = binary.LittleEndian.AppendUint32([]byte{0, 0, 0, 0, 0, 0, 5}, uint32(walNum+1))
 	}
-	block, zeros := make([]byte, recordBlockBytes), make([]byte, recordBlockBytes)
+	block := make([]byte, recordBlockBytes)
+	zeros := make([]byte, recordBlockBytes)
 	var badSector error
 	for offset := int64(0); offset < info.Size(); offset += recordBlockBytes {
 		n, err := f.ReadAt(block, offset)
 		switch {
 		case errors.Is(err, syscall.EIO): // the later blocks may still be readable
-			s.gap, s.inRecord, badSector = true, false, err
+			s.gap = true
+			s.inRecord = false
+			badSector = err
 		case err != nil && err != io.EOF:
 			return s.recordScan, err
 		case bytes.Equal(block[:n], zeros[:n]):
-			s.gap, s.inRecord = true, false
+			s.gap = true
+			s.inRecord = false
 		default:
 			s.scanBlock(block[:n], offset)
 		}
@@ -92,7 +96,8 @@ type recordScanner struct {
 // scanBlock scans the block b, which starts at the given file offset.
 func (s *recordScanner) scanBlock(b []byte, offset int64) {
 	s.nonZeroEnd = offset + int64(len(bytes.TrimRight(b, "\x00")))
-	blockEnd, maxPadding := offset+recordBlockBytes, int64(walHeaderBytes-1)
+	blockEnd := offset + recordBlockBytes
+	maxPadding := int64(walHeaderBytes - 1)
 	if s.walNum == nil {
 		maxPadding = manifestHeaderBytes - 1
 	}
@@ -105,10 +110,12 @@ func (s *recordScanner) scanBlock(b []byte, offset int64) {
 		case s.walNum != nil && bytes.HasPrefix(b, s.trailer):
 			n = len(s.trailer)
 		default:
-			s.gap, s.inRecord = true, false
+			s.gap = true
+			s.inRecord = false
 			n = s.nextCandidate(b)
 		}
-		b, offset = b[n:], offset+int64(n)
+		b = b[n:]
+		offset = offset + int64(n)
 		if !s.gap {
 			s.intactEnd = offset
 			if !s.inRecord {
@@ -137,7 +144,8 @@ func (s *recordScanner) readChunk(b []byte, offset int64) int {
 	// Each header format has four chunk types: a whole record, and the first, middle and last part of one.
 	const whole, first, last = 0, 1, 3
 	header := [...]int{manifestHeaderBytes, recyclableHeaderBytes, walHeaderBytes}[(b[6]-1)/4]
-	part, size := (b[6]-1)%4, header+int(binary.LittleEndian.Uint16(b[4:]))
+	part := (b[6] - 1) % 4
+	size := header + int(binary.LittleEndian.Uint16(b[4:]))
 	if (header == manifestHeaderBytes) != (s.walNum == nil) {
 		return 0
 	}
@@ -158,7 +166,8 @@ func (s *recordScanner) readChunk(b []byte, offset int64) int {
 		s.gap = true
 	}
 	if starts {
-		s.record, s.inRecord = logRecord{data: s.record.data[:0], offset: offset, afterGap: s.gap}, true
+		s.record = logRecord{data: s.record.data[:0], offset: offset, afterGap: s.gap}
+		s.inRecord = true
 		if header == walHeaderBytes {
 			s.record.syncOffset = int64(binary.LittleEndian.Uint64(b[recyclableHeaderBytes:]))
 		}

@@ -96,7 +96,8 @@ func (rs *regions) update(before, measured region) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	r := &rs.list[rs.indexLocked(before.start)]
-	measured.points, measured.ranges = r.points-before.points, r.ranges-before.ranges
+	measured.points = r.points - before.points
+	measured.ranges = r.ranges - before.ranges
 	*r = measured
 }
 
@@ -114,7 +115,8 @@ func (rs *regions) resize(levels [][]pebble.SSTableInfo, target int64) {
 	defer rs.mu.Unlock()
 	var list []region
 	for _, r := range joinSmall(rs.list, target/2) {
-		n, size := 0, uint64(0)
+		n := 0
+		size := uint64(0)
 		for ; n < len(tables) && bytes.Compare(tables[n].Largest.UserKey, r.end) < 0; n++ {
 			size += tables[n].Size
 		}
@@ -137,15 +139,19 @@ func joinSmall(list []region, limit int64) []region {
 			out = append(out, r)
 			continue
 		}
-		last.end, last.measured, last.largest = r.end, last.measured+r.measured, max(last.largest, r.largest)
-		last.points, last.ranges = last.points+r.points, last.ranges+r.ranges
+		last.end = r.end
+		last.measured = last.measured + r.measured
+		last.largest = max(last.largest, r.largest)
+		last.points = last.points + r.points
+		last.ranges = last.ranges + r.ranges
 	}
 	return out
 }
 
 // split divides r into unmeasured regions. The tables are those that end in r, ordered by their last key.
 func (r *region) split(tables []*pebble.SSTableInfo, target int64) (parts []region) {
-	start, size := r.start, int64(0)
+	start := r.start
+	size := int64(0)
 	for _, t := range tables {
 		size += int64(t.Size)
 		if size < target {
@@ -153,7 +159,8 @@ func (r *region) split(tables []*pebble.SSTableInfo, target int64) (parts []regi
 		}
 		if end := append(bytes.Clone(t.Largest.UserKey), 0); bytes.Compare(start, end) < 0 && bytes.Compare(end, r.end) < 0 {
 			parts = append(parts, region{start: start, end: end, ranges: 1})
-			start, size = end, 0
+			start = end
+			size = 0
 		}
 	}
 	return append(parts, region{start: start, end: r.end, ranges: 1})

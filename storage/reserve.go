@@ -109,7 +109,8 @@ func (r *Reserve) adjust(ranOut bool) (missing bool) {
 		r.release(runReserveName)
 		return true
 	}
-	name, size := startReserveName, start
+	name := startReserveName
+	size := start
 	for range 2 {
 		if r.allocating {
 			return true
@@ -119,13 +120,15 @@ func (r *Reserve) adjust(ranOut bool) (missing bool) {
 				return true
 			}
 			// Writing the file can take seconds, and must not delay the other callers. They may release it meanwhile.
-			r.held[name], r.allocating = true, true
+			r.held[name] = true
+			r.allocating = true
 			r.mu.Unlock()
 			err := r.allocate(name, size)
 			r.mu.Lock()
 			r.allocating = false
 			if err != nil {
-				r.held[name], r.retryAt = false, time.Now().Add(reserveRetryDelay)
+				r.held[name] = false
+				r.retryAt = time.Now().Add(reserveRetryDelay)
 				r.o.Logger.Warn("failed to reserve disk space", "error", errors.Join(err, r.o.FS.Remove(r.path(name))).Error())
 				return true
 			}
@@ -134,7 +137,8 @@ func (r *Reserve) adjust(ranOut bool) (missing bool) {
 			}
 			usage.AvailBytes -= size
 		}
-		name, size = runReserveName, run
+		name = runReserveName
+		size = run
 	}
 	return false
 }

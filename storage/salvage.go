@@ -85,7 +85,8 @@ func (s *Salvage) Read(ctx context.Context, dir string) error {
 	// hold the last good copy of some data.
 	tableDamage := damage != nil && walOrManifestDamage == nil
 	for _, name := range names {
-		extension, number := filepath.Ext(name), fileNumber(name)
+		extension := filepath.Ext(name)
+		number := fileNumber(name)
 		switch path := filepath.Join(dir, name); {
 		case extension == ".sst" && (damage != nil || slices.Contains(live, name)):
 			err = s.readTable(path)
@@ -119,9 +120,12 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 		// new database.
 		return nil
 	}
-	index, seen, newer := append([]byte{spaceSalvage}, key...), false, false
+	index := append([]byte{spaceSalvage}, key...)
+	seen := false
+	newer := false
 	err := s.readMetadata(string(index), func(v []byte) error {
-		seen, newer = true, binary.BigEndian.Uint64(v) > uint64(seq)
+		seen = true
+		newer = binary.BigEndian.Uint64(v) > uint64(seq)
 		return nil
 	})
 	if err != nil || newer {
@@ -169,7 +173,8 @@ func (s *Salvage) Finish() error {
 	for _, r := range append(s.ranges, keySpan{[]byte{spaceSalvage}, []byte{spaceSalvage + 1}}) {
 		err = errors.Join(err, b.DeleteRange(r.first, r.last, nil))
 	}
-	s.pos, s.unclean = change.Pos(max(s.Reached.Seq, 1)), true
+	s.pos = change.Pos(max(s.Reached.Seq, 1))
+	s.unclean = true
 	return errors.Join(err,
 		b.Set([]byte(keyPosition), position{pos: s.pos, time: s.Reached.Time}.append(nil), nil),
 		s.apply(b, true), b.Close())
@@ -346,13 +351,16 @@ func (s *Salvage) readTable(path string) error {
 // findBlocks extends the block one byte at a time, until its checksum matches the bytes that follow.
 func findBlocks(f vfs.File) *sstable.Layout {
 	b, _ := io.ReadAll(f) // after an error, use the part that was read
-	layout, table := new(sstable.Layout), crc32.MakeTable(crc32.Castagnoli)
+	layout := new(sstable.Layout)
+	table := crc32.MakeTable(crc32.Castagnoli)
 	for start, end, sum := 0, 0, uint32(0); end+block.TrailerLen <= len(b); end++ {
 		sum = crc32.Update(sum, table, b[end:end+1])
 		if b[end] <= byte(block.SnappyCompressionIndicator) && maskCRC(sum) == binary.LittleEndian.Uint32(b[end+1:]) {
 			h := block.Handle{Offset: uint64(start), Length: uint64(end - start)}
 			layout.Data = append(layout.Data, block.HandleWithProperties{Handle: h})
-			start, end, sum = end+block.TrailerLen, end+block.TrailerLen-1, 0
+			start = end + block.TrailerLen
+			end = end + block.TrailerLen - 1
+			sum = 0
 		}
 	}
 	return layout
@@ -360,7 +368,8 @@ func findBlocks(f vfs.File) *sstable.Layout {
 
 // decompress returns the contents of a block from readBlock.
 func decompress(stored []byte) ([]byte, error) {
-	compression, stored := block.CompressionIndicator(stored[len(stored)-1]), stored[:len(stored)-1]
+	compression := block.CompressionIndicator(stored[len(stored)-1])
+	stored = stored[:len(stored)-1]
 	n, err := block.DecompressedLen(compression, stored)
 	if err != nil {
 		return nil, err

@@ -157,7 +157,8 @@ func (s *shrinker) measure(ctx context.Context, r region, limit int64) (region, 
 	for ok := it.First(); ok && m.measured < limit && ctx.Err() == nil; ok = it.Next() {
 		value := it.LazyValue()
 		n := int64(len(it.Key()) + value.Len())
-		m.measured, m.largest = m.measured+n, max(m.largest, n)
+		m.measured = m.measured + n
+		m.largest = max(m.largest, n)
 	}
 	if err := it.Close(); err != nil {
 		return m, err

@@ -376,7 +376,8 @@ type scan struct {
 
 func (d *DB) scan() *scan {
 	s := d.scans.Get().(*scan)
-	s.lower, s.upper = s.lower[:0], s.upper[:0]
+	s.lower = s.lower[:0]
+	s.upper = s.upper[:0]
 	return s
 }
 
@@ -409,7 +410,8 @@ func (s *scan) iterate(what string, read func(*pebble.Iterator) error) error {
 		return change.ErrStopped
 	}
 	defer d.endRead()
-	s.options.LowerBound, s.options.UpperBound = s.lower, s.upper
+	s.options.LowerBound = s.lower
+	s.options.UpperBound = s.upper
 	it, err := d.pebble.NewIter(&s.options)
 	if err != nil {
 		return fmt.Errorf("read %s: %w", what, d.readError(err))

@@ -205,6 +205,7 @@ func (t *syncTracker) close() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	err = errors.Join(err, unmapFile(t.mapped), t.file.Close())
-	t.file, t.mapped = nil, nil
+	t.file = nil
+	t.mapped = nil
 	return err
 }

@@ -44,7 +44,9 @@ func decodeState(v []byte) (change.MessageState, error) {
 	s.VisibleAt = f.varint()
 	s.FirstReceived = s.VisibleAt - f.varint()
 	if version == stateVersionCompact {
-		s.Receives, s.Failures, version = 1, 1, stateVersion
+		s.Receives = 1
+		s.Failures = 1
+		version = stateVersion
 	} else {
 		s.Receives, s.Failures = f.uvarint32(), f.uvarint32()
 	}

@@ -155,7 +155,8 @@ func (w *watcher) allowCompaction() bool {
 	if err != nil {
 		return true
 	}
-	now, last := int64(time.Since(w.db.openedAt)), w.compactedAt.Load()
+	now := int64(time.Since(w.db.openedAt))
+	last := w.compactedAt.Load()
 	if usage.AvailBytes < w.db.opts.watermark(usage.TotalBytes)/compactionDiskShare && now-last < int64(compactionProbeDelay) {
 		return false
 	}
@@ -271,7 +272,8 @@ func (w *watcher) checkLog() {
 		w.db.fail(err)
 		return
 	}
-	w.flushed, w.flushedAt = flushed, time.Since(w.db.openedAt)
+	w.flushed = flushed
+	w.flushedAt = time.Since(w.db.openedAt)
 }
 
 // close stops the watcher goroutine and waits for it.

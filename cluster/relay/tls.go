@@ -22,7 +22,8 @@ func clientTLS(c *tls.Config) (*tls.Config, error) {
 		return nil, errors.New("relay needs a certificate")
 	}
 	c = c.Clone()
-	c.MinVersion, c.NextProtos = tls.VersionTLS13, []string{protocol}
+	c.MinVersion = tls.VersionTLS13
+	c.NextProtos = []string{protocol}
 	return c, nil
 }
 
@@ -39,7 +40,8 @@ func serverTLS(c *tls.Config) (*tls.Config, error) {
 		return nil, errors.New("relay does not support GetConfigForClient")
 	}
 	c = c.Clone()
-	c.MinVersion, c.NextProtos = tls.VersionTLS13, []string{protocol}
+	c.MinVersion = tls.VersionTLS13
+	c.NextProtos = []string{protocol}
 	c.ClientAuth = tls.RequireAndVerifyClientCert
 	// Standbys never resume TLS sessions, so they need no session tickets.
 	c.SessionTicketsDisabled = true

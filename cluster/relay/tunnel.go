@@ -169,7 +169,8 @@ func (w *readWaits) observe(waited time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if waited >= w.recent() {
-		w.longest, w.at = waited, time.Now()
+		w.longest = waited
+		w.at = time.Now()
 	}
 }
 
@@ -193,7 +194,8 @@ type tunnelConn struct {
 }
 
 func (c *tunnelConn) Read(b []byte) (n int, err error) {
-	began, timeout := time.Now(), c.waits.timeout(c.silence)
+	began := time.Now()
+	timeout := c.waits.timeout(c.silence)
 	defer func() { c.waits.observe(time.Since(began)) }()
 	// Split the timeout across two reads, so that a pause of this process is not mistaken for a silent peer. A pause
 	// can make the first read time out, but the second read then finds the waiting data.

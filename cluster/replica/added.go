@@ -100,7 +100,8 @@ func (l *logClient) runTunnels(f func(context.Context)) {
 // not learn that it was removed.
 func (r *Replica) offerLog(ctx context.Context) {
 	type target struct{ name, address string }
-	server, offers := r.log.server.Load(), map[target]context.CancelFunc{}
+	server := r.log.server.Load()
+	offers := map[target]context.CancelFunc{}
 	var running sync.WaitGroup
 	defer running.Wait()
 	for ctx.Err() == nil {
@@ -111,7 +112,8 @@ func (r *Replica) offerLog(ctx context.Context) {
 			n, entry := peer.Node, r.meta.get().Brokers.Find(peer.Node.Name)
 			expected := peer.State == gossip.Alive || peer.State == gossip.Dead && entry.ID == peer.OriginalID() && !entry.Removed
 			if expected && n.LogMembers != nil && !slices.Contains(n.LogMembers, n.Name) {
-				wanted[target{n.Name, n.Route}], recheck = !server.Isolated(), time.After(monitorInterval)
+				wanted[target{n.Name, n.Route}] = !server.Isolated()
+				recheck = time.After(monitorInterval)
 			}
 		}
 		for t, cancel := range offers {
@@ -124,7 +126,8 @@ func (r *Replica) offerLog(ctx context.Context) {
 			if want && offers[t] == nil {
 				offerCtx, cancel := context.WithCancel(ctx)
 				config := r.id.Client()
-				offers[t], config.ServerName = cancel, t.name
+				offers[t] = cancel
+				config.ServerName = t.name
 				running.Go(func() { relay.OfferTunnel(offerCtx, t.address, config, server.InProcessConn) })
 			}
 		}

@@ -62,7 +62,8 @@ type admissionReport struct {
 }
 
 func (a *admission) report() recovery.Report {
-	md, self := a.meta.get(), a.members.gossip.Self()
+	md := a.meta.get()
+	self := a.members.gossip.Self()
 	return recovery.Report{
 		Self:      recovery.LogMember{Node: md.Node, Route: self.Node.Route, Witness: a.opts.Witness, ID: md.ID, Address: self.Address},
 		ClusterID: md.ClusterID, Log: md.Log,
@@ -106,7 +107,8 @@ func (a *admission) record(claim recovery.LogMember) (refusal string) {
 		return refusal
 	}
 	// Read joined only now. If it is false, the log server will start with the new list.
-	joined, server := a.joined.Load(), a.log.server.Load()
+	joined := a.joined.Load()
+	server = a.log.server.Load()
 	if replaces && joined && (server == nil || !server.Awaits(claim.Node, claim.ID)) {
 		return "it is closing its connections to the previous node with this name"
 	}

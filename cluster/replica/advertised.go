@@ -30,7 +30,8 @@ func (r *Replica) AdvertisedBrokers(listener string) (list []AdvertisedBroker) {
 	})
 	members = append(members, r.members.nodes()...)
 	slices.SortStableFunc(members, func(a, b gossip.Member) int { return strings.Compare(a.Node.Name, b.Node.Name) })
-	primaries, self := announcedPrimaries(members), r.members.gossip.Self()
+	primaries := announcedPrimaries(members)
+	self := r.members.gossip.Self()
 	if self.Node.PrimaryEpoch != 0 {
 		primaries[r.opts.Shard] = self.Node // gossip may not have published the promotion yet
 	}

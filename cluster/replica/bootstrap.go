@@ -64,7 +64,8 @@ func planBootstrap(ctx context.Context, self recovery.State, log cluster.Log, al
 		switch step.Action {
 		case recovery.ReadLog:
 			info, err := log.Info(ctx)
-			v.Last, v.Err = info.Last, err
+			v.Last = info.Last
+			v.Err = err
 		case recovery.ProbeLog:
 			v.Last, v.Err = cluster.LastSeq(ctx, log)
 		default:

@@ -127,7 +127,8 @@ func (w *wallClocks) assess(st *status.Cluster) {
 	byNode, wall, agreed := w.vote()
 	reference := "most nodes"
 	if !agreed {
-		wall, reference = byNode[w.self], w.self+", and no majority agrees on the time"
+		wall = byNode[w.self]
+		reference = w.self + ", and no majority agrees on the time"
 	}
 	for i := range st.Nodes {
 		n := &st.Nodes[i]

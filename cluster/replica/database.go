@@ -88,7 +88,8 @@ func (b *databaseBackend) open(ctx context.Context, generation uint32, replaceEa
 		return nil, err
 	}
 	o := b.options()
-	o.Generation, o.ReplaceEarlier = generation, replaceEarlier
+	o.Generation = generation
+	o.ReplaceEarlier = replaceEarlier
 	if !replaceEarlier {
 		o.Generation = slices.Min(append(found, generation))
 	}
@@ -115,7 +116,8 @@ func (b *databaseBackend) problem() string {
 
 // readClock reports the database's time to clocks, unless the query fails or is slow.
 func (b *databaseBackend) readClock(ctx context.Context, clocks *wallClocks) {
-	log, asked := b.latest.Load(), time.Now()
+	log := b.latest.Load()
+	asked := time.Now()
 	if log == nil {
 		return
 	}
@@ -217,7 +219,8 @@ func (r *Replica) contactBrokers(ctx context.Context) (all []peers.Status) {
 // checkLostCommits keeps a starting broker from becoming the primary while another broker has data that the database
 // has lost. If the database lacks records that a broker has applied, the returned error wraps cluster.ErrDiverged.
 func (r *Replica) checkLostCommits(ctx context.Context) error {
-	log, own := r.log.current.Load(), r.localStatus()
+	log := r.log.current.Load()
+	own := r.localStatus()
 	if known := r.meta.get().Generation; log.Generation() < known {
 		return fmt.Errorf("the database holds log generation %d, but this node has reached %d: %w", log.Generation(), known, cluster.ErrDiverged)
 	}

@@ -36,7 +36,8 @@ const maxDiskWait = 3 * time.Second
 // If this node is new and its peers use another log backend, monitor shuts the node down and returns the reason. It
 // also shuts down a node that was removed from the cluster.
 func (r *Replica) monitor(ctx context.Context) error {
-	started, logged := time.Now(), ""
+	started := time.Now()
+	logged := ""
 	problems := problemLog{log: r.logger}
 	for previous := ""; ; {
 		if err := checkPeerBackends(r.opts, r.meta.get(), r.members.gossip.Members()); err != nil {
@@ -98,7 +99,8 @@ func (p *problemLog) observe(st *status.Cluster, now time.Time) {
 // quorumFull reports whether every majority of the reachable log members includes a nearly full disk. More sends would
 // then stop the log, and consumers could no longer free any space.
 func quorumFull(nodes []status.Node) bool {
-	reachable, full := 0, 0
+	reachable := 0
+	full := 0
 	for _, n := range nodes {
 		if n.LogMember && n.Reachable && !n.Delayed {
 			reachable++
@@ -117,7 +119,8 @@ func quorumFull(nodes []status.Node) bool {
 //   - The node is a standby or witness whose log replica is not up to date. This keeps a rolling restart from
 //     stopping the next node before this replica can help form a quorum.
 func (r *Replica) Ready() (string, error) {
-	role, p := r.role(), r.members.primary()
+	role := r.role()
+	p := r.members.primary()
 	// A primary stays ready while its own log replica is being repaired, because the other two log replicas still form
 	// a quorum.
 	if fault := r.fault(role); fault != "" && (role != peers.RolePrimary || fault != r.logWarning()) {
@@ -241,7 +244,8 @@ func assess(st *status.Cluster, database bool) {
 	if st.Primary == "" {
 		st.Problems = append(st.Problems, "no node is primary")
 	}
-	brokers, cutOff := 0, map[string]bool{}
+	brokers := 0
+	cutOff := map[string]bool{}
 	for _, n := range st.Nodes {
 		cutOff[n.Node] = n.LogMember && (!n.Reachable || n.Relay == relayFailing)
 		for _, warning := range n.Warnings {
@@ -271,7 +275,8 @@ func assess(st *status.Cluster, database bool) {
 			brokers++
 		}
 	}
-	replicas, known := 0, false
+	replicas := 0
+	known := false
 	for _, l := range st.Log.Replicas {
 		known = known || l.State != jetstream.ReplicaUnknown
 		switch {

@@ -130,7 +130,8 @@ func (l *logClient) wantedRoutes() []string {
 
 // updateRoutes passes changed peer addresses to the embedded server. Calls must not overlap.
 func (l *logClient) updateRoutes() {
-	server, routes := l.server.Load(), l.wantedRoutes()
+	server := l.server.Load()
+	routes := l.wantedRoutes()
 	if server == nil || slices.Equal(routes, l.routes) {
 		return
 	}

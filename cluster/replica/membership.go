@@ -49,10 +49,12 @@ func startMembership(o *Options, id *identity.Identity, meta *metadataFile, rela
 	}
 	setAdvertised(&self, o.Advertised)
 	if !o.Witness {
-		self.Relay, self.Roles = o.advertised(relayAddr).String(), append(self.Roles, roleBroker)
+		self.Relay = o.advertised(relayAddr).String()
+		self.Roles = append(self.Roles, roleBroker)
 	}
 	if o.embeddedLog() {
-		self.Route, self.Roles = o.advertised(o.LogAddr).String(), append(self.Roles, gossip.RoleLog)
+		self.Route = o.advertised(o.LogAddr).String()
+		self.Roles = append(self.Roles, gossip.RoleLog)
 	}
 	if driver, _ := o.database(); driver != nil {
 		self.Route, self.Roles = o.advertised(o.LogAddr).String(), append(self.Roles, driver.Name())
@@ -293,10 +295,12 @@ func (m *membership) fallbackStatuses() map[string]status.Node {
 		if peer.State == gossip.Dead {
 			s.Warning = "unreachable"
 		} else if n.Fault != "" {
-			s.Warning, s.Faulty = n.Fault, true
+			s.Warning = n.Fault
+			s.Faulty = true
 		}
 		if peer.State == gossip.Alive && slices.Contains(n.Roles, gossip.RoleLog) && m.meta.get().Log == nil {
-			s.Warning, s.Discovered = cmp.Or(n.Fault, "found by gossip; status unknown"), true
+			s.Warning = cmp.Or(n.Fault, "found by gossip; status unknown")
+			s.Discovered = true
 		}
 		// After a node is replaced, gossip can list both the old and the new node under one name. If the entry already
 		// stored for that name reports a fault, do not overwrite it.

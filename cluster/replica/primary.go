@@ -121,7 +121,8 @@ func (r *Replica) Handover(ctx context.Context, to string) error {
 	if err != nil {
 		return err
 	}
-	primary, reachable := "", false
+	primary := ""
+	reachable := false
 	for _, s := range all {
 		if s.Role == peers.RolePrimary {
 			primary = s.Node

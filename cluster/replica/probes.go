@@ -61,9 +61,11 @@ func (t *trafficMeter) rate() int64 {
 	if err != nil {
 		return -1
 	}
-	bytes, now := transferred(string(table)), time.Now()
+	bytes := transferred(string(table))
+	now := time.Now()
 	rate := int64(float64(max(bytes-t.bytes, 0)) / now.Sub(t.at).Seconds())
-	t.bytes, t.at = bytes, now
+	t.bytes = bytes
+	t.at = now
 	return rate
 }
 

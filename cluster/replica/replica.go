@@ -210,7 +210,10 @@ func (r *Replica) join(ctx context.Context) error {
 	r.members.syncRoster(nil)
 	o := peers.Options{Cluster: r.opts.logName(), Node: r.opts.Node, Status: r.localStatus, Remove: r.recordRemoval, Logger: r.logger}
 	if !r.opts.Witness {
-		o.Handover, o.Digest, o.History, o.Checkpoint = r.handover, r.digest, r.history, r.checkpoint
+		o.Handover = r.handover
+		o.Digest = r.digest
+		o.History = r.history
+		o.Checkpoint = r.checkpoint
 		o.Dir = filepath.Join(r.opts.Dir, checkpointsDir)
 	}
 	if r.peerServer, err = peers.Serve(r.log.conn, o); err != nil {
@@ -397,7 +400,10 @@ func (r *Replica) announceHalted() {
 	report := cluster.Report{Node: r.opts.Node, Generation: r.meta.get().Generation, Stopping: true}
 	if store := r.store(); store != nil {
 		durable, at := store.Durable().Seq, store.Applied()
-		report.Generation, report.Epoch, report.Applied, report.Durable = at.Generation, at.Epoch, at.Seq, durable
+		report.Generation = at.Generation
+		report.Epoch = at.Epoch
+		report.Applied = at.Seq
+		report.Durable = durable
 	}
 	r.peers.Load().Broadcast(report)
 }

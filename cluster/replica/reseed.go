@@ -67,7 +67,8 @@ func (r *Replica) halt(ctx context.Context, timeout <-chan time.Time) (resume bo
 	if store := r.store(); store != nil {
 		damaged = store.Damaged()
 	}
-	poll, report := time.Tick(generationPollInterval), time.Tick(haltedReportInterval)
+	poll := time.Tick(generationPollInterval)
+	report := time.Tick(haltedReportInterval)
 	for {
 		r.announceHalted()
 		select {

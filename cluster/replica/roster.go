@@ -94,7 +94,9 @@ func (r *Replica) Remove(ctx context.Context, name string) error {
 // removal returns the roster entry that removes the named broker.
 func (m *membership) removal(name string) peers.RosterEntry {
 	e := m.meta.get().Brokers.Find(name)
-	e.Node, e.Version, e.Removed = name, max(e.Version+1, time.Now().UnixMilli()), true
+	e.Node = name
+	e.Version = max(e.Version+1, time.Now().UnixMilli())
+	e.Removed = true
 	// The entry needs the ID of the broker's data directory. A broker that has not connected to the log yet is not in
 	// the roster, so look for its ID in gossip.
 	for _, peer := range m.nodes() {

@@ -111,7 +111,8 @@ func (r *Replica) checkOwnShard(name string) error {
 func announcedPrimaries(members []gossip.Member) map[int]gossip.Node {
 	primaries := map[int]gossip.Node{}
 	for _, m := range members {
-		n, best := m.Node, primaries[m.Node.Shard]
+		n := m.Node
+		best := primaries[m.Node.Shard]
 		later := cmp.Or(cmp.Compare(n.Generation, best.Generation), cmp.Compare(n.PrimaryEpoch, best.PrimaryEpoch)) > 0
 		if m.State == gossip.Alive && n.PrimaryEpoch > 0 && later {
 			primaries[n.Shard] = n

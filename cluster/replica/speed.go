@@ -111,7 +111,9 @@ func (m *speedMonitor) step(nodes []gossip.Member, traffic int64) (p ping, targe
 	defer m.mu.Unlock()
 	own := m.sampleLocked()
 	own.Traffic = traffic
-	samples, links, copies := map[string]pace.Sample{m.opts.Node: own}, map[string]*peerLink{}, 1
+	samples := map[string]pace.Sample{m.opts.Node: own}
+	links := map[string]*peerLink{}
+	copies := 1
 	for _, l := range m.links {
 		if l.trips.Lossy() {
 			copies = pace.Burst
@@ -130,7 +132,8 @@ func (m *speedMonitor) step(nodes []gossip.Member, traffic int64) (p ping, targe
 			samples[name] = l.sample
 		}
 		l.trips.Begin(copies)
-		links[name], targets = l, append(targets, l.address)
+		links[name] = l
+		targets = append(targets, l.address)
 	}
 	for _, s := range []*pace.Series{&m.fsync, &m.external, &m.commits} {
 		s.Begin(1)
@@ -184,7 +187,8 @@ func (m *speedMonitor) receive(body []byte) {
 	case p.Sample == nil:
 		l.trips.Add(m.round-p.Round, now.Sub(m.started)-p.Sent)
 	default:
-		l.sample, l.heard = *p.Sample, now
+		l.sample = *p.Sample
+		l.heard = now
 	}
 	m.mu.Unlock()
 	if l != nil && p.Sample != nil {
@@ -232,7 +236,8 @@ func (m *speedMonitor) diskStall() time.Duration {
 
 func logChanges(log *slog.Logger, before, after map[string]pace.Verdict) {
 	for _, name := range slices.Sorted(maps.Keys(after)) {
-		old, v := before[name], after[name]
+		old := before[name]
+		v := after[name]
 		if v.SlowDisk && !old.SlowDisk {
 			log.Warn("disk is slow", "member", name, "fsync", v.Fsync)
 		}

@@ -77,16 +77,21 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 			st.Log.Replicas[i].State = jetstream.ReplicaBehind
 		}
 		if s.Role == peers.RolePrimary && uint64(s.Epoch) >= st.Epoch {
-			st.Primary, st.Epoch, st.TimeOffset, primaryApplied = s.Node, uint64(s.Epoch), s.TimeOffset, s.Applied
+			st.Primary = s.Node
+			st.Epoch = uint64(s.Epoch)
+			st.TimeOffset = s.TimeOffset
+			primaryApplied = s.Applied
 		}
 	}
 	if st.Primary == "" {
 		// No node responded as the primary, but the primary may just be unreachable from here. If log records are still
 		// arriving from the last known primary, that node is still serving. Show it as the primary.
-		n, member := byName[r.members.primary().Node], r.member.Load()
+		n := byName[r.members.primary().Node]
+		member := r.member.Load()
 		if n.Node != "" && !n.Reachable && member != nil && member.SinceLastRecord() < min(r.opts.Lease/2, statusTimeout) {
 			n.Role = string(peers.RolePrimary)
-			st.Primary, byName[n.Node] = n.Node, n
+			st.Primary = n.Node
+			byName[n.Node] = n
 		}
 	} else if self.Role == peers.RolePrimary && st.Primary != self.Node {
 		st.Role = string(peers.RoleStandby) // another node became the primary during the query
@@ -136,7 +141,8 @@ func (r *Replica) includeSlowNodes(st *status.Cluster, byName map[string]status.
 	primary := r.members.primary().Node
 	for name, n := range byName {
 		if !n.Reachable && r.peers.Load() != nil && r.speed.delayed(name) {
-			n.Reachable, n.Delayed = true, true
+			n.Reachable = true
+			n.Delayed = true
 			if !n.Faulty {
 				n.Warning = "responds slowly"
 			}
@@ -144,9 +150,11 @@ func (r *Replica) includeSlowNodes(st *status.Cluster, byName map[string]status.
 		switch {
 		case st.Primary != "" || name != primary:
 		case n.Delayed && r.speed.current()[name].Primary:
-			st.Primary, n.Role = name, string(peers.RolePrimary)
+			st.Primary = name
+			n.Role = string(peers.RolePrimary)
 		case slices.ContainsFunc(responses, func(s peers.Status) bool { return s.Node == name && s.Paused }):
-			st.Primary, n.Role = name, rolePaused
+			st.Primary = name
+			n.Role = rolePaused
 			if name == st.Node {
 				st.Role = rolePaused
 			}
@@ -175,7 +183,8 @@ func (r *Replica) logReplicas() (list []status.LogReplica) {
 	// Take the server names from the metadata, because the log leader's list of replicas may be incomplete. The leader
 	// does not know the name of a server that has been down ever since the leader started. Report a server that is
 	// missing from the leader's list as offline.
-	names, unlisted := r.meta.get().logMembers(), jetstream.ReplicaOffline
+	names := r.meta.get().logMembers()
+	unlisted := jetstream.ReplicaOffline
 	if states == nil {
 		unlisted = jetstream.ReplicaUnknown
 	} else if !r.opts.embeddedLog() {

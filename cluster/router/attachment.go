@@ -73,7 +73,8 @@ func takeBytes[T any](items *[]T, field func(*T) *[]byte) [][]byte {
 	values := make([][]byte, len(*items))
 	for i := range values {
 		f := field(&(*items)[i])
-		values[i], *f = *f, nil
+		values[i] = *f
+		*f = nil
 	}
 	return values
 }

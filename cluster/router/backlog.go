@@ -169,21 +169,28 @@ func (v backlogRouter) Search(ctx context.Context, c *core.Client, name string, 
 			continue
 		}
 		if out.Matched > 0 && (o.Count || !o.Filter.IsZero()) {
-			out.Next, out.More = core.PeekPos{Shard: uint16(shard)}, true
+			out.Next = core.PeekPos{Shard: uint16(shard)}
+			out.More = true
 			break
 		}
 		step := o
-		step.After, step.Limit = out.Next, o.Limit-len(out.Messages)
+		step.After = out.Next
+		step.Limit = o.Limit - len(out.Messages)
 		page, err := v.searchOn(ctx, c, shard, searchCall{queue, step})
 		if err != nil {
 			return core.SearchPage{Next: o.After}, err
 		}
 		if page.Damaged > 0 && size > 0 { // if this page were cut below, the next step would count them again
-			out.Next, out.More = core.PeekPos{Shard: uint16(shard)}, true
+			out.Next = core.PeekPos{Shard: uint16(shard)}
+			out.More = true
 			break
 		}
-		out.Examined, out.Matched, out.Damaged = out.Examined+page.Examined, out.Matched+page.Matched, out.Damaged+page.Damaged
-		out.Failures, out.Next, out.More = page.Failures, page.Next, page.More
+		out.Examined = out.Examined + page.Examined
+		out.Matched = out.Matched + page.Matched
+		out.Damaged = out.Damaged + page.Damaged
+		out.Failures = page.Failures
+		out.Next = page.Next
+		out.More = page.More
 		for i, p := range page.Messages {
 			out.Messages, size = append(out.Messages, p), size+p.SizeBytes()
 			if rest := len(page.Messages) - 1 - i; size >= core.MaxPeekBytes {

@@ -124,7 +124,8 @@ type reviewResult struct {
 func (c *catalog) keepReviewed() {
 	r := c.router
 	for done := uint64(0); r.ctx.Err() == nil; {
-		outdated, request := c.outdated.wait(), c.requests.Load()
+		outdated := c.outdated.wait()
+		request := c.requests.Load()
 		if request == done {
 			select {
 			case <-outdated:
@@ -416,7 +417,8 @@ func (c *catalog) loadTombstones(ctx context.Context) error {
 	r := c.router
 	var bad error
 	err := r.broker.Records(ctx, tombstonePrefix, "", func(record string, value []byte) bool {
-		name, t := strings.TrimPrefix(record, tombstonePrefix), &tombstone{announced: true}
+		name := strings.TrimPrefix(record, tombstonePrefix)
+		t := &tombstone{announced: true}
 		if bad = json.Unmarshal(value, t); bad == nil {
 			c.tombstones[name] = t
 			_, bad = r.entries.Remove(name, func(uid core.QID, _ int64) bool { return uid == t.UID })
@@ -439,14 +441,16 @@ func (c *catalog) removeTombstones() error {
 	for _, name := range c.deletedNames() {
 		c.mu.Lock()
 		t := c.tombstones[name]
-		announced, excess := t != nil && t.announced, len(c.tombstones) > maxTombstones
+		announced := t != nil && t.announced
+		excess := len(c.tombstones) > maxTombstones
 		c.mu.Unlock()
 		var skipped []int
 		if !announced || slices.ContainsFunc(t.Partitions, func(shard int) bool {
 			p := r.peers.all()[shard]
 			waiting := p != nil && !p.copier.confirmed(name) && r.shards.state(shard) != Retired
 			if waiting && excess && p.current.Load() == nil {
-				skipped, waiting = append(skipped, shard), false
+				skipped = append(skipped, shard)
+				waiting = false
 			}
 			return waiting
 		}) {

@@ -150,14 +150,17 @@ func (x *copier) current() bool {
 // Options.Patience. For any other shard, it waits at most that long in total, and only while the shard is usable.
 func (x *copier) await(ctx context.Context, required bool, condition func() bool) error {
 	r := x.catalog.router
-	steps, deadline := x.steps.Load(), time.Now().Add(r.options.Patience)
+	steps := x.steps.Load()
+	deadline := time.Now().Add(r.options.Patience)
 	for {
-		progress, changed := x.catalog.progress.wait(), r.peers.changed.wait()
+		progress := x.catalog.progress.wait()
+		changed := r.peers.changed.wait()
 		if condition() {
 			return nil
 		}
 		if now := x.steps.Load(); required && now != steps && x.failing.Load() == 0 {
-			steps, deadline = now, time.Now().Add(r.options.Patience)
+			steps = now
+			deadline = time.Now().Add(r.options.Patience)
 		}
 		wait := min(time.Until(deadline), r.peers.patienceLeft(x.peer.shard))
 		if wait <= 0 || !required && x.peer.usable.Load() == nil {
@@ -267,7 +270,8 @@ func fetchInventory(ctx context.Context, k *conn, progress func()) (entries map[
 			return entries, h, err
 		}
 		for _, e := range page.Entries {
-			entries[e.Name], after = e, e.Name
+			entries[e.Name] = e
+			after = e.Name
 		}
 	}
 }
@@ -305,7 +309,8 @@ func (x *copier) compare(k *conn) error {
 	defer x.mu.Unlock()
 	x.overflow = false // markLocked sets it again if the link has just ended and too many catalog entries differ
 	x.markLocked(slices.AppendSeq(differing, maps.Keys(copies)))
-	x.compared, x.everCompared = !x.overflow, true
+	x.compared = !x.overflow
+	x.everCompared = true
 	clear(x.problems)
 	return nil
 }
@@ -314,7 +319,8 @@ func (x *copier) compare(k *conn) error {
 func (x *copier) copyPending(k *conn) error {
 	r := x.catalog.router
 	x.mu.Lock()
-	pending, compared := maps.Clone(x.pending), x.compared
+	pending := maps.Clone(x.pending)
+	compared := x.compared
 	x.mu.Unlock()
 	for names := x.inOrder(pending, compared); len(names) > 0; {
 		in, n, err := x.nextCall(names)
@@ -359,7 +365,8 @@ func (x *copier) copyPending(k *conn) error {
 // changed since the call, for example through another copier, because the shard has not compared its copy with that
 // change.
 func (x *copier) takeBack(k *conn, out copyResult, pending map[string]uint64) error {
-	c, r := x.catalog, x.catalog.router
+	c := x.catalog
+	r := x.catalog.router
 	c.takingBack.Lock()
 	defer c.takingBack.Unlock()
 	if r.foreign(k.origin) {
@@ -436,7 +443,8 @@ func (x *copier) nextCall(names []string) (in copyCall, n int, err error) {
 		if q, err := r.entries.Describe(name); err == nil {
 			change.Named = q.Config.InheritedFrom("shards") == "" && slices.Contains(q.Config.Shards.List, x.peer.shard)
 		}
-		in.Queues, size = append(in.Queues, change), size+len(d.Encoded)
+		in.Queues = append(in.Queues, change)
+		size = size + len(d.Encoded)
 	}
 	// Read the list last and send it with every call, so that it covers each shard that a catalog entry names.
 	in.Shards = r.shards.current()
@@ -497,7 +505,8 @@ func serveCopy(ctx context.Context, s *inbound, _ *core.Client, in copyCall) (ou
 // apply changes this shard's copy of a queue. If it has to leave the queue unchanged, it returns the reason. If the copy
 // is newer than the catalog, it also adds the copy to out.
 func (c *catalog) apply(change queueChange, home history, out *copyResult) (problem string, err error) {
-	r, next := c.router, change.Definition
+	r := c.router
+	next := change.Definition
 	own, _, err := r.entries.Get(change.Name)
 	if err != nil && err != core.ErrNoQueue {
 		return "", err

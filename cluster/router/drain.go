@@ -88,7 +88,9 @@ func (d *drainer) checkDependents(ctx context.Context, shard int) error {
 			// The other shards still serve the queue from their copies, so decide by the shard's own copy.
 			q, copyErr := describeMethod.query(ctx, r, shard, r.broker, describeCall{Name: name})
 			if copyErr == nil {
-				def.Kind, def.Placement, err = q.Config.Kind, q.Placement, nil
+				def.Kind = q.Config.Kind
+				def.Placement = q.Placement
+				err = nil
 			} else if copyErr != core.ErrNoQueue {
 				damaged = append(damaged, strconv.Quote(name))
 			}

@@ -42,7 +42,8 @@ func (h history) includes(point [2]uint64) bool {
 
 // lists is like includes, but returns false for a point whose term the history no longer remembers.
 func (h history) lists(point [2]uint64) bool {
-	term, count := point[0], point[1]
+	term := point[0]
+	count := point[1]
 	return count == 0 || slices.ContainsFunc(h, func(s stamp) bool { return s.Term == term && s.Count >= count })
 }
 

@@ -45,11 +45,14 @@ func (h *discardHold) update() { h.edit(func() {}) }
 // catalogChecked reports whether the home shard has taken back the catalog entries that it may have lost. One other
 // shard is enough to reveal a loss. After a loss, any of them may have the latest catalog entry.
 func (h *discardHold) catalogChecked() bool {
-	r, some, all := h.router, false, true
+	r := h.router
+	some := false
+	all := true
 	for shard, p := range r.peers.all() {
 		if r.shards.state(shard).inUse() {
 			synced := p.copier.synced.Load()
-			some, all = some || synced, all && synced
+			some = some || synced
+			all = all && synced
 		}
 	}
 	if !r.identity.recovering() {
@@ -86,7 +89,8 @@ func (h *discardHold) note(shard int) string {
 
 // syncPolicies calls Options.SyncPolicies.
 func (s *inbound) syncPolicies(ctx context.Context) error {
-	r, caller := s.router, s.caller.Load()
+	r := s.router
+	caller := s.caller.Load()
 	if r.options.SyncPolicies != nil && caller != nil && caller.SyncsPolicies && !r.isHome() {
 		if err := r.options.SyncPolicies(ctx); err != nil {
 			return fmt.Errorf("%w: shard %d cannot compare its policies: %v", core.ErrShardUnavailable, r.shard, err)

@@ -27,7 +27,8 @@ type pageEntry struct {
 
 // add appends an entry, and reports whether the page has room for another.
 func (p *page) add(name string, value []byte) bool {
-	p.Entries, p.size = append(p.Entries, pageEntry{name, value}), p.size+len(value)
+	p.Entries = append(p.Entries, pageEntry{name, value})
+	p.size = p.size + len(value)
 	p.More = len(p.Entries) >= pageEntries || p.size >= pageBytes
 	return !p.More
 }

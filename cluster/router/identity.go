@@ -116,7 +116,8 @@ func (s *identityState) continuedBy(o *Options) bool {
 // start runs once the list of shards is loaded. Unless the term continues a running shard, it waits for a limited time
 // until another shard has checked this one, or none has responded.
 func (id *identity) start(ctx context.Context) {
-	r, continues := id.router, false
+	r := id.router
+	continues := false
 	defer r.work.Go(id.run)
 	id.edit(func() {
 		s, o, states := &id.state, &r.options, r.shards.current()
@@ -127,10 +128,12 @@ func (id *identity) start(ctx context.Context) {
 				s.Missing[r.shard] = stamp{}
 			}
 		}
-		s.Generation, s.Epoch = o.Generation, o.Epoch
+		s.Generation = o.Generation
+		s.Epoch = o.Epoch
 	})
 	for timeout := time.After(startupWait); ; {
-		changed, pending := r.peers.changed.wait(), false
+		changed := r.peers.changed.wait()
+		pending := false
 		for _, p := range r.peers.all() {
 			pending = pending || !p.tried.Load()
 		}
@@ -200,7 +203,8 @@ func (id *identity) applyLocked() {
 
 // reasonLocked says why this shard is suspended, or returns "".
 func (id *identity) reasonLocked() string {
-	self, s := id.router.shard, &id.state
+	self := id.router.shard
+	s := &id.state
 	var latest stamp
 	foreign := -1 // the highest shard in s.OtherOrigin
 	for shard, missing := range s.Missing {
@@ -267,7 +271,8 @@ func (id *identity) greeting(shard int) hello {
 	defer id.mu.Unlock()
 	id.updateOriginLocked()
 	out := hello{Mine: id.state.History.last(), Key: r.options.Engine.ReceiptKey(), Suspended: id.reasonLocked()}
-	out.Origin, out.MayBeForeign = id.state.Origin, mayBeForeign
+	out.Origin = id.state.Origin
+	out.MayBeForeign = mayBeForeign
 	if shard == core.HomeShard || r.shards.state(shard).inUse() {
 		out.Yours = id.state.Seen[shard]
 	}
@@ -295,7 +300,8 @@ func (id *identity) check(shard int, in hello) {
 		return
 	}
 	defer id.applyLocked()
-	s, seen := &id.state, in.Yours
+	s := &id.state
+	seen := in.Yours
 	if in.Origin != "" {
 		s.SameOrigin[shard] = true
 		if s.OtherOrigin[shard] {
@@ -332,7 +338,8 @@ func (id *identity) checkForeignLocked(shard int, in hello) {
 	if keptRunning || in.MayBeForeign || id.isOutsiderLocked(shard) {
 		return
 	}
-	s.Missing[shard], s.OtherOrigin[shard] = in.Yours, true
+	s.Missing[shard] = in.Yours
+	s.OtherOrigin[shard] = true
 	id.applyLocked()
 }
 
@@ -369,7 +376,8 @@ func (id *identity) record(shard int, origin string, s stamp) {
 		return
 	}
 	if old := id.state.Seen[shard]; s.Count > 0 && (s.Term != old.Term || s.Count > old.Count) {
-		id.state.Seen[shard], id.unsaved = s, true
+		id.state.Seen[shard] = s
+		id.unsaved = true
 		wait.Signal(id.wake)
 	}
 }
@@ -403,9 +411,13 @@ func (id *identity) save(confirm bool) error {
 	defer func() { <-id.saving }()
 	id.mu.Lock()
 	id.state.Recovering = id.state.Recovering || confirm && r.isHome()
-	s, unsaved := id.state, id.unsaved
-	s.Seen, s.Missing, id.unsaved = maps.Clone(s.Seen), maps.Clone(s.Missing), false
-	s.OtherOrigin, s.SameOrigin = maps.Clone(s.OtherOrigin), maps.Clone(s.SameOrigin)
+	s := id.state
+	unsaved := id.unsaved
+	s.Seen = maps.Clone(s.Seen)
+	s.Missing = maps.Clone(s.Missing)
+	id.unsaved = false
+	s.OtherOrigin = maps.Clone(s.OtherOrigin)
+	s.SameOrigin = maps.Clone(s.SameOrigin)
 	id.mu.Unlock()
 	next := s.History.last()
 	stamped := confirm || len(s.Missing) == 0 && id.written.Swap(false)
@@ -434,7 +446,8 @@ func (id *identity) save(confirm bool) error {
 	if err == nil {
 		id.state.History = s.History
 		if confirm {
-			id.state.Overridden, id.confirmed = s.Overridden, true
+			id.state.Overridden = s.Overridden
+			id.confirmed = true
 		}
 	}
 	id.mu.Unlock()

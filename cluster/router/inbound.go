@@ -149,7 +149,8 @@ func (s *inbound) client(p principal) *core.Client {
 		c = s.router.options.Engine.Client(p.decode()).Local()
 		c.Connection().SetID(p.Connection)
 		c.Connection().SetLabel(p.Label)
-		s.clients[p], c.Serial = c, true
+		s.clients[p] = c
+		c.Serial = true
 	}
 	return c
 }

@@ -30,7 +30,8 @@ type sendLoad struct {
 
 // track runs start, which begins one send, and measures the time until that send completes.
 func (l *sendLoad) track(done func([]core.Published, error), start func(done func([]core.Published, error)) error) error {
-	began, queued := time.Now(), l.pending.Add(1)
+	began := time.Now()
+	queued := l.pending.Add(1)
 	err := start(func(out []core.Published, err error) {
 		if now := time.Now(); err == nil {
 			l.perSend.Store(max(1, int64(now.Sub(began))/queued))
@@ -57,7 +58,8 @@ func (l *sendLoad) refused() {
 // wait returns how long the next send is expected to take. It returns false while the first send is pending, and after
 // a refusal.
 func (l *sendLoad) wait() (_ time.Duration, known bool) {
-	pending, perSend := l.pending.Load(), l.perSend.Load()
+	pending := l.pending.Load()
+	perSend := l.perSend.Load()
 	if pending == 0 && time.Since(time.Unix(0, l.sampledAt.Load())).Abs() > loadSampleLife {
 		return 0, true
 	}
@@ -78,7 +80,8 @@ func (r *Router) fasterShard(shards []int) (best *conn) {
 	for _, shard := range shards {
 		if k := r.peers.leastBusy(shard); k != nil {
 			if wait, known := k.peer.load.wait(); known && wait < limit {
-				best, limit = k, wait
+				best = k
+				limit = wait
 			}
 		}
 	}

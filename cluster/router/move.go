@@ -84,7 +84,8 @@ func (m *moveRecord) task() core.MoveTask {
 	case m.Canceled:
 		t.State = core.MoveCancelled
 	case failure != core.MoveFailureNone:
-		t.State, t.Failure = core.MoveFailed, failure
+		t.State = core.MoveFailed
+		t.Failure = failure
 	default:
 		t.State = core.MoveCompleted
 	}
@@ -381,7 +382,8 @@ func (v *mover) advance(ctx context.Context, key string) (*moveRecord, error) {
 			// A concurrent call may already have stored a later state.
 			if old, s := m.Shares[i], shares[n]; errs[n] == nil && s != old && old.State.Active() &&
 				s.Progress.Moved+s.Progress.Expired >= old.Progress.Moved+old.Progress.Expired {
-				m.Shares[i], changed = s, true
+				m.Shares[i] = s
+				changed = true
 			}
 		}
 		return changed

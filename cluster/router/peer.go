@@ -78,7 +78,8 @@ func (ps *peerSet) add(shard int) {
 
 // leastBusy returns the usable link with the fewest pending calls among the given shards, or nil.
 func (ps *peerSet) leastBusy(shards ...int) (best *conn) {
-	all, first := ps.all(), 0
+	all := ps.all()
+	first := 0
 	if len(shards) > 1 {
 		first = int(ps.turn.Add(1) % uint32(len(shards)))
 	}

@@ -34,7 +34,8 @@ func (c *catalog) placeAgain(name string, partitions ...int) error {
 			if err != nil {
 				p = q.Placement
 			}
-			p.Partitions, err = slices.Compact(slices.Sorted(slices.Values(slices.Concat(p.Partitions, partitions)))), nil
+			p.Partitions = slices.Compact(slices.Sorted(slices.Values(slices.Concat(p.Partitions, partitions))))
+			err = nil
 		}
 		return p, err
 	})
@@ -112,7 +113,8 @@ func (r *Router) wallTime() int64 {
 
 // chooseSends returns the shards that take the queue's new messages.
 func (c *catalog) chooseSends(q, before *core.Queue) ([]int, error) {
-	cfg, shards := &q.Config, &c.router.shards
+	cfg := &q.Config
+	shards := &c.router.shards
 	setting, explicit := cfg.Shards, !cfg.Shards.IsZero() && cfg.InheritedFrom("shards") == ""
 	switch {
 	case before != nil && cfg.Kind == settings.KindFIFO:
@@ -152,7 +154,8 @@ func expires(cfg *settings.QueueConfig) bool { return cfg.IdleExpiry > 0 || cfg.
 
 // checkSettings refuses the settings that cannot work with the queue's placement.
 func checkSettings(q, before *core.Queue) error {
-	cfg, p := &q.Config, q.Placement
+	cfg := &q.Config
+	p := q.Placement
 	sendsHome := slices.Equal(p.Sends, []int{core.HomeShard})
 	switch {
 	case cfg.Kind == settings.KindFIFO && len(p.Sends) > 1 && cfg.DedupScope != settings.DedupGroup:

@@ -165,7 +165,8 @@ func (p *producers) importFrom(ctx context.Context, shard int, q movedQueue) err
 		}
 		records := make([]dedup.Record, len(out.Entries))
 		for i, e := range out.Entries {
-			records[i], in.After = dedup.Record(e), e.Name
+			records[i] = dedup.Record(e)
+			in.After = e.Name
 		}
 		if err := r.options.Engine.ImportProducers(ctx, records); err != nil || !out.More {
 			return err

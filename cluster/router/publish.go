@@ -133,7 +133,8 @@ func (s send) startLocal(ctx context.Context, route core.Route, shards []int) er
 // offload sends the messages to a shard that is faster than this one. After a refusal, the local partition gets them. If
 // offload returns the refusal, the caller must call startLocal. If the refusal arrives later, offload does so itself.
 func (s send) offload(k *conn, route core.Route, shards []int) error {
-	r, load := s.router, &k.peer.load
+	r := s.router
+	load := &k.peer.load
 	if s.client.Chain != nil {
 		err := load.track(s.done, func(done func([]core.Published, error)) error { return s.offer(k, done) })
 		if err != nil {
@@ -302,7 +303,8 @@ func (m method[In, Out]) writeOrdered(k *conn, c *core.Client, req *request[In],
 
 // clone returns a copy that shares no memory with the publisher's network buffers.
 func (p publishCall) clone() publishCall {
-	p.Queue.Name, p.Messages = strings.Clone(p.Queue.Name), slices.Clone(p.Messages)
+	p.Queue.Name = strings.Clone(p.Queue.Name)
+	p.Messages = slices.Clone(p.Messages)
 	for i := range p.Messages {
 		p.Messages[i] = cloneMessage(p.Messages[i])
 	}
@@ -310,13 +312,16 @@ func (p publishCall) clone() publishCall {
 }
 
 func cloneMessage(m core.Message) core.Message {
-	m.Body, m.Attributes = bulk.Clone(m.Body), slices.Clone(m.Attributes)
+	m.Body = bulk.Clone(m.Body)
+	m.Attributes = slices.Clone(m.Attributes)
 	for _, s := range []*string{&m.Group, &m.DedupID, &m.ContentType, &m.Topic} {
 		*s = strings.Clone(*s)
 	}
 	for i := range m.Attributes {
 		a := &m.Attributes[i]
-		a.Name, a.Type, a.Value = strings.Clone(a.Name), strings.Clone(a.Type), bytes.Clone(a.Value)
+		a.Name = strings.Clone(a.Name)
+		a.Type = strings.Clone(a.Type)
+		a.Value = bytes.Clone(a.Value)
 	}
 	return m
 }

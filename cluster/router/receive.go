@@ -146,7 +146,8 @@ func (p *poll) run(ctx context.Context, route core.Route, t *rotation) ([]core.D
 	if p.options.AttemptID != "" && route.Config.Kind == settings.KindFIFO && route.Partitioned() {
 		// The first attempt may have entered at another node, and may have leased messages of any partition.
 		replay := *p
-		replay.options.ReplayOnly, replay.options.Watch = true, nil
+		replay.options.ReplayOnly = true
+		replay.options.Watch = nil
 		if out, err := replay.try(ctx, route, order, t); err != nil || len(out) > 0 {
 			return out, err
 		}
@@ -295,7 +296,8 @@ func (p *pendingReceive) wait(ctx context.Context, partitioned bool) ([]delivery
 func (p *pendingReceive) finish(received []delivery, err error, record func(delivered bool)) {
 	if !p.decided.Swap(true) {
 		record(true)
-		p.received, p.err = received, err
+		p.received = received
+		p.err = err
 		close(p.finished)
 		return
 	}

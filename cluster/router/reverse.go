@@ -33,12 +33,15 @@ func (v backlogRouter) searchReverse(ctx context.Context, c *core.Client, shards
 		next := core.PeekPos{Shard: uint16(shards[i])} // a finished partition has nothing below 0
 		switch {
 		case len(page.Messages) > 0:
-			next.Seq, page.Examined = page.Messages[0].Seq+1, page.Matched-len(page.Messages)
+			next.Seq = page.Messages[0].Seq + 1
+			page.Examined = page.Matched - len(page.Messages)
 		case page.More:
 			next.Seq = page.Next.Seq
 		}
-		out.Before, out.More = append(out.Before, next), out.More || next.Seq > 0
-		out.Examined, out.Damaged = out.Examined+page.Examined, out.Damaged+page.Damaged
+		out.Before = append(out.Before, next)
+		out.More = out.More || next.Seq > 0
+		out.Examined = out.Examined + page.Examined
+		out.Damaged = out.Damaged + page.Damaged
 	}
 	return out, nil
 }

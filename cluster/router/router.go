@@ -132,7 +132,8 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.shards.router, r.peers.router, r.catalog, r.handlers = r, r, newCatalog(r), newHandlers()
 	r.subscribers = subscriberRouter{router: r, all: map[*core.Attachment]*subscriber{}}
-	r.producers, r.callers.links = newProducers(r), map[*link.Peer]struct{}{}
+	r.producers = newProducers(r)
+	r.callers.links = map[*link.Peer]struct{}{}
 	r.drainer.router, r.mover = r, mover{router: r, active: map[string]struct{}{}}
 	r.identity, r.hold.router = newIdentity(r), r
 	err := cmp.Or(r.identity.load(ctx), r.catalog.loadTombstones(ctx))

@@ -87,7 +87,8 @@ func (k *conn) end() {
 	k.mu.Lock()
 	k.ended = true
 	watches := k.watches
-	k.watches, k.watchByID = nil, nil
+	k.watches = nil
+	k.watchByID = nil
 	k.mu.Unlock()
 	for w := range watches {
 		w.Wake()
@@ -184,7 +185,8 @@ func (k *conn) startReceive(p *pendingReceive, o *core.ReceiveOptions) error {
 		if l == nil {
 			return context.Canceled
 		}
-		in.Attachment, l.paused = sub.attachmentRef, false
+		in.Attachment = sub.attachmentRef
+		l.paused = false
 	}
 	rw := new(remoteWatch)
 	if o.Watch != nil {
@@ -206,14 +208,17 @@ func (k *conn) startReceive(p *pendingReceive, o *core.ReceiveOptions) error {
 		}
 		return errSkipped
 	}
-	rw.state, rw.woken, rw.served = watchReceiving, false, true
+	rw.state = watchReceiving
+	rw.woken = false
+	rw.served = true
 	return nil
 }
 
 // callReceiveLocked writes a receive to the link, unless the client's user has used its share.
 func (k *conn) callReceiveLocked(c *core.Client, in receiveCall, done func([]delivery, error)) error {
 	p := c.Principal()
-	user, size := p.Name, receiveCallBytes+len(in.Selector)+len(in.Queue.Name)+len(in.AttemptID)+len(p.Name)+len(p.ClientID)
+	user := p.Name
+	size := receiveCallBytes + len(in.Selector) + len(in.Queue.Name) + len(in.AttemptID) + len(p.Name) + len(p.ClientID)
 	if k.receiving[user] >= maxPendingReceiveBytes {
 		return link.ErrNoCredit
 	}
@@ -243,7 +248,8 @@ func (k *conn) received(s *session, rw *remoteWatch, dropsWatch bool, received [
 	case err == nil && len(received) == 0 && !rw.woken:
 		rw.state = watchParked
 	default:
-		rw.state, rw.served = watchReady, len(received) == 0 || !dropsWatch
+		rw.state = watchReady
+		rw.served = len(received) == 0 || !dropsWatch
 	}
 	if rw.canceled {
 		k.cancelWatchLocked(rw)
@@ -332,7 +338,8 @@ func (v sessionRouter) ReleaseOwner(o *core.Owner, failed func(core.MessageKey) 
 			delete(k.memory, name)
 		}
 		delete(k.sessions, o)
-		s.leases, s.queues = nil, nil
+		s.leases = nil
+		s.queues = nil
 		releaseOwnerMethod.notify(k, v.router.broker, in)
 	})
 }

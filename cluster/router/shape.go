@@ -94,7 +94,9 @@ func (s *shape) add(op *core.StagedOp, route core.Route) error {
 	a := anchor{what: "sending to", queue: op.Queue, shard: shards[0], isSend: true}
 	switch cfg := route.Config; {
 	case cfg.Kind == settings.KindFIFO && len(route.Sends) > 1:
-		a.what, a.candidates, a.group = "sending a message group to", route.Sends, op.Message.Group
+		a.what = "sending a message group to"
+		a.candidates = route.Sends
+		a.group = op.Message.Group
 	case cfg.Kind != settings.KindFIFO && cfg.Forwarding.PublishTopic == "" && !expires(cfg) && spreads(route):
 		if !slices.Contains(s.spread, op.Queue) {
 			s.spread = append(s.spread, op.Queue)
@@ -200,7 +202,8 @@ func producerShard(producer dedup.Key, shards []int) (best int) {
 	var highest uint64
 	for _, shard := range shards {
 		if score := siphash.Hash(uint64(shard), 0, producer[:]); score >= highest {
-			best, highest = shard, score
+			best = shard
+			highest = score
 		}
 	}
 	return best

@@ -107,9 +107,12 @@ func (r *Router) Status(ctx context.Context) (Status, error) {
 		}
 		switch {
 		case suspension != "":
-			s.Reachable, s.Suspended, s.Problems = true, true, []string{suspension}
+			s.Reachable = true
+			s.Suspended = true
+			s.Problems = []string{suspension}
 		case responded:
-			s.Contents, s.Problems = &own.Contents, own.Problems
+			s.Contents = &own.Contents
+			s.Problems = own.Problems
 		case r.refuses(s.Shard) && s.State != Retired:
 			s.Problems = []string{fmt.Sprintf("shard %d does not call shard %d: %v%s", r.shard, s.Shard, errForeignShard, r.hold.note(s.Shard))}
 		case s.State == Draining:
@@ -194,8 +197,13 @@ func (r *Router) contents(ctx context.Context) (c Contents, err error) {
 		// If the queue has just been deleted or is unreadable, its messages are not counted by state.
 		report, _ := r.options.Engine.Catalog().Report(ctx, b.Queue)
 		stats := report.Stats
-		b.Ready, b.Blocked, b.InFlight, b.Delayed = stats.Ready-report.Blocked, report.Blocked, stats.InFlight, stats.Delayed
-		c.Ready, c.InFlight, c.Delayed = c.Ready+b.Ready, c.InFlight+b.InFlight, c.Delayed+b.Delayed
+		b.Ready = stats.Ready - report.Blocked
+		b.Blocked = report.Blocked
+		b.InFlight = stats.InFlight
+		b.Delayed = stats.Delayed
+		c.Ready = c.Ready + b.Ready
+		c.InFlight = c.InFlight + b.InFlight
+		c.Delayed = c.Delayed + b.Delayed
 		if len(c.Largest) < listedQueues {
 			b.DeadLetters = r.holdsDeadLetters(ctx, b.Queue)
 			c.Largest = append(c.Largest, b)
@@ -298,7 +306,8 @@ func (r *Router) Links() (links []LinkStatus) {
 
 // inParallel calls f for all inputs at once, and returns the results in the same order.
 func inParallel[In, Out any](inputs []In, f func(In) (Out, error)) ([]Out, []error) {
-	outs, errs := make([]Out, len(inputs)), make([]error, len(inputs))
+	outs := make([]Out, len(inputs))
+	errs := make([]error, len(inputs))
 	var running sync.WaitGroup
 	for i, in := range inputs {
 		running.Go(func() { outs[i], errs[i] = f(in) })

@@ -54,7 +54,8 @@ func (k *conn) watchLocked(w *core.Watch) *remoteWatch {
 	rw := k.watches[w]
 	if rw == nil {
 		rw = &remoteWatch{id: k.peer.router.lastID.Add(1), watch: w}
-		k.watches[w], k.watchByID[rw.id] = rw, rw
+		k.watches[w] = rw
+		k.watchByID[rw.id] = rw
 	}
 	return rw
 }

@@ -100,7 +100,8 @@ func newACLTestCommand(std streams, c *client, list []plugins.Plugin) *cobra.Com
 		test.Permission = args[0]
 		operation := "act as a bridge"
 		if len(args) == 3 {
-			test.Resource, test.Name = args[1], args[2]
+			test.Resource = args[1]
+			test.Name = args[2]
 			operation = fmt.Sprintf("%s %s %q", args[0], args[1], args[2])
 		}
 		var decision adminapi.AccessDecision

@@ -40,7 +40,10 @@ func newBridgeListCommand(std streams, c *client) *cobra.Command {
 		t := table{header: []string{"LINK", "DIRECTION", "MOVES", "STATE", "BACKLOG", "FORWARDED", "SKIPPED", "POISON", "GAPS", "LAST-CONFIRMED", "LAST-ERROR"}}
 		names := make([]string, len(list.Links))
 		for i, l := range list.Links {
-			direction, moves, backlog, lastError := l.Direction, "queue "+l.Queue, "-", "-"
+			direction := l.Direction
+			moves := "queue " + l.Queue
+			backlog := "-"
+			lastError := "-"
 			if l.OnDemand {
 				direction += ", on demand"
 			}

@@ -45,7 +45,8 @@ func newClockStatusCommand(std streams, c *client) *cobra.Command {
 		if err := call(cmd.Context(), c, adminapi.GetClock, nil, &st); err != nil {
 			return err
 		}
-		offset, grace := st.Time.Sub(st.Wall).Round(time.Second), "-"
+		offset := st.Time.Sub(st.Wall).Round(time.Second)
+		grace := "-"
 		if !st.GraceUntil.IsZero() {
 			grace = st.GraceUntil.Format(time.RFC3339)
 		}

@@ -71,7 +71,8 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 				dash(n.Store), dash(n.Relay), dash(n.Version), dash(clientsText(n.Clients)), dash(n.Addresses["admin"]), dash(n.Warning))
 		}
 		if out.format == "table" {
-			l, role := st.Log, st.Role
+			l := st.Log
+			role := st.Role
 			if st.Shard != 0 || st.Shards > 1 {
 				role += " in shard " + strconv.Itoa(st.Shard)
 			}
@@ -334,7 +335,8 @@ func yesNo(b bool) string {
 // authenticate themselves with the secret, and the nodes that accept the secret from peers. The lists can differ while
 // a secret is being rotated.
 func secretLines(nodes []status.Node) (lines []string) {
-	using, accepting := map[string][]string{}, map[string][]string{}
+	using := map[string][]string{}
+	accepting := map[string][]string{}
 	for _, n := range nodes {
 		for i, fingerprint := range n.Secrets {
 			accepting[fingerprint] = append(accepting[fingerprint], n.Node)

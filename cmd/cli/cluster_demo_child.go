@@ -35,7 +35,9 @@ func startDemoChild(program string, args, env []string, log string) (*demoChild,
 	}
 	defer f.Close() // safe to close, because the child process gets its own copy of the file descriptor
 	c := &demoChild{cmd: exec.Command(program, args...), log: log, exited: make(chan struct{})}
-	c.cmd.Env, c.cmd.Stdout, c.cmd.Stderr = env, f, f
+	c.cmd.Env = env
+	c.cmd.Stdout = f
+	c.cmd.Stderr = f
 	c.cmd.SysProcAttr = childAttributes()
 	if err := c.cmd.Start(); err != nil {
 		return nil, err

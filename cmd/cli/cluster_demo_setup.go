@@ -229,7 +229,8 @@ func freePort(want int, udp bool, saved map[int]bool) (int, []io.Closer, error) 
 		if err == nil {
 			return want, hold, nil
 		}
-		want, last = 0, err
+		want = 0
+		last = err
 	}
 	return 0, nil, fmt.Errorf("no port is free: %w", last)
 }

@@ -50,7 +50,8 @@ func addQueryFlag(cmd *cobra.Command, query url.Values, flag, parameter, usage s
 
 func newConnectionListCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls", Short: "List client connections", Args: cobra.NoArgs}
-	out, query := addOutput(cmd, std.out, "table"), addClientFilter(cmd, true)
+	out := addOutput(cmd, std.out, "table")
+	query := addClientFilter(cmd, true)
 	list := addListFlags(cmd, "user, client ID, address or subscription", "id, user, client-id, protocol, tls, or with the highest first: "+
 		"received, delivered, refused, errors, bytes-in, bytes-out, received-rate, delivered-rate, unacked or age")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
@@ -99,7 +100,8 @@ func listConnections(ctx context.Context, c *client, out *output,
 			prefetch, acked := limitCells(conn.Consumers...)
 			t.rows[i] = append(t.rows[i], prefetch, acked)
 		} else {
-			n, tls := conn.Traffic, "-"
+			n := conn.Traffic
+			tls := "-"
 			if conn.TLS != nil {
 				tls = strings.TrimPrefix(conn.TLS.Version, "TLS ")
 			}
@@ -145,9 +147,11 @@ func newConnectionShowCommand(std streams, c *client) *cobra.Command {
 		t.add("bytes out", fmt.Sprintf("%s (%s/s)", bytesText(n.BytesOut), bytesText(int64(n.BytesOutRate))))
 		t.add("errors", count(n.Errors))
 		for _, s := range conn.Consumers {
-			kind, name := "queue", s.Queue
+			kind := "queue"
+			name := s.Queue
 			if s.Topic != "" {
-				kind, name = "topic", s.Topic
+				kind = "topic"
+				name = s.Topic
 			}
 			prefetch, acked := limitCells(s)
 			t.add(kind, fmt.Sprintf("%s (%d unacknowledged), prefetch %s, last acknowledgement %s", name, s.Unacked, prefetch, acked))
@@ -201,7 +205,8 @@ func newSessionCommand(std streams) *cobra.Command {
 
 func newSessionListCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls", Short: "List persistent sessions and durable subscriptions", Args: cobra.NoArgs}
-	out, query := addOutput(cmd, std.out, "table"), addClientFilter(cmd, false)
+	out := addOutput(cmd, std.out, "table")
+	query := addClientFilter(cmd, false)
 	list := addListFlags(cmd, "ID, user or client ID", "id, or with the highest first: messages or unacked")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		all, err := fetchList(cmd.Context(), c, withQuery(adminapi.ListSessions, query), list,
@@ -212,7 +217,8 @@ func newSessionListCommand(std streams, c *client) *cobra.Command {
 		t := table{header: []string{"ID", "PROTOCOL", "USER", "STATE", "MESSAGES", "UNACKED", "EXPIRES", "TOPICS"}}
 		ids := make([]string, len(all))
 		for i, s := range all {
-			state, expires := "offline", "-"
+			state := "offline"
+			expires := "-"
 			if s.Connected {
 				state = "connected"
 			} else if !s.ExpiresAt.IsZero() {

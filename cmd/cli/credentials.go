@@ -78,7 +78,8 @@ func (c credentials) load() (*http.Client, http.Header, error) {
 	// Choose between a token login and a password login. If the user gave any login flag, the flags decide, and the
 	// environment does not. For example, with --token-file, a password in the environment is ignored.
 	flagged := c.user+c.passwordFile+c.tokenFile+c.cert != ""
-	useToken, usePassword := !flagged || c.tokenFile != "", !flagged || c.user+c.passwordFile != ""
+	useToken := !flagged || c.tokenFile != ""
+	usePassword := !flagged || c.user+c.passwordFile != ""
 	c = c.withEnvironment()
 	req := http.Request{Header: http.Header{}}
 	switch {

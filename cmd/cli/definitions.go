@@ -69,7 +69,8 @@ func newDefinitionsImportCommand(std streams, c *client) *cobra.Command {
 			"generated passwords and secrets, which are printed once.",
 		Args: cobra.ExactArgs(1),
 	}
-	out, yes := addOutput(cmd, std.out, "table"), addDiscardFlag(cmd)
+	out := addOutput(cmd, std.out, "table")
+	yes := addDiscardFlag(cmd)
 	dryRun := cmd.Flags().Bool("dry-run", false, "only show what would change and what would be discarded")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) (err error) {
 		var file jsonText
@@ -251,7 +252,8 @@ func newDefinitionListCommand[P, T any](std streams, c *client, op adminapi.Oper
 	header []string, entries func(*P) ([]T, string), row func(T) []string,
 ) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls", Short: op.Summary + " and their sources", Args: cobra.NoArgs}
-	out, flags := addOutput(cmd, std.out, "table"), new(listFlags)
+	out := addOutput(cmd, std.out, "table")
+	flags := new(listFlags)
 	cmd.Flags().StringVar(&flags.search, "search", "", "list only entries whose name contains `TEXT`, ignoring case")
 	cmd.Flags().IntVar(&flags.count, "count", 0, "list only the first `N` entries")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
@@ -259,7 +261,8 @@ func newDefinitionListCommand[P, T any](std streams, c *client, op adminapi.Oper
 		if err != nil {
 			return err
 		}
-		t, names := table{header: header}, []string{}
+		t := table{header: header}
+		names := []string{}
 		for _, entry := range all {
 			cells := row(entry)
 			t.add(cells...)

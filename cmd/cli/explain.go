@@ -34,7 +34,8 @@ func newQueueExplainCommand(std streams, c *client) *cobra.Command {
 			if f.Command != "" {
 				text += "    " + printable.Escape(f.Command, "") + "\n"
 			}
-			codes, paragraphs = append(codes, f.Code), append(paragraphs, text)
+			codes = append(codes, f.Code)
+			paragraphs = append(paragraphs, text)
 		}
 		if !x.ExpiresAt.IsZero() {
 			paragraphs = append(paragraphs, "A message at the front of the queue expires at "+x.ExpiresAt.Format(time.RFC3339)+".\n")

@@ -118,9 +118,11 @@ func (im *importer) run(ctx context.Context, in io.Reader, from int) error {
 			if err := im.send(ctx, batch, lines); err != nil {
 				return err
 			}
-			batch, lines = nil, 0
+			batch = nil
+			lines = 0
 		}
-		batch, lines = append(append(batch, scanner.Bytes()...), '\n'), lines+1
+		batch = append(append(batch, scanner.Bytes()...), '\n')
+		lines = lines + 1
 	}
 	if err := im.send(ctx, batch, lines); err != nil {
 		return err
@@ -146,7 +148,8 @@ func (im *importer) send(ctx context.Context, body adminapi.Lines, lines int) er
 		return fmt.Errorf("%w\nlines %d to %d may or may not have been imported, and later lines were not; search the queue for their IDs, then continue with --from-line",
 			err, im.line, im.line+lines-1)
 	}
-	im.imported, im.duplicates = im.imported+res.Imported, im.duplicates+len(res.Duplicates)
+	im.imported = im.imported + res.Imported
+	im.duplicates = im.duplicates + len(res.Duplicates)
 	im.warn(res.Duplicates, "not imported, because the queue has seen the deduplication ID in the last 5 minutes")
 	im.warn(res.Expired, "imported, but already expired; remove expires_at to keep such a message")
 	if res.Error != nil {

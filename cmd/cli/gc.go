@@ -37,11 +37,14 @@ func tuneGC(ctx context.Context, clustered bool) {
 	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/heap/allocs:objects"}}
 	var bursts burstDetector
 	metrics.Read(samples)
-	percent, bytes, objects := 0, samples[1].Value.Uint64(), samples[2].Value.Uint64()
+	percent := 0
+	bytes := samples[1].Value.Uint64()
+	objects := samples[2].Value.Uint64()
 	for tick := time.Tick(gcTuneInterval); ; {
 		metrics.Read(samples)
 		recentBytes, recentObjects := samples[1].Value.Uint64()-bytes, samples[2].Value.Uint64()-objects
-		bytes, objects = bytes+recentBytes, objects+recentObjects
+		bytes = bytes + recentBytes
+		objects = objects + recentObjects
 		if p := gcPercentFor(samples[0].Value.Uint64(), gcHeadroom(clustered, recentBytes, recentObjects)); p != percent {
 			percent = p
 			debug.SetGCPercent(p)

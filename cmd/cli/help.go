@@ -89,7 +89,8 @@ func flagHelp(cmd *cobra.Command) string {
 			return briefFlagHelp(cmd, serveFlags(cmd)) + footer
 		}
 	}
-	titles, groups := []string{"Flags"}, map[string]*pflag.FlagSet{"Flags": {SortFlags: true}}
+	titles := []string{"Flags"}
+	groups := map[string]*pflag.FlagSet{"Flags": {SortFlags: true}}
 	cmd.Flags().AddFlagSet(cmd.InheritedFlags())
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		title := "Flags"
@@ -100,7 +101,8 @@ func flagHelp(cmd *cobra.Command) string {
 			title = group[0]
 		}
 		if groups[title] == nil {
-			titles, groups[title] = append(titles, title), &pflag.FlagSet{}
+			titles = append(titles, title)
+			groups[title] = &pflag.FlagSet{}
 		}
 		groups[title].AddFlag(f)
 	})

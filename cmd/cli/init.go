@@ -124,7 +124,8 @@ func generateSetup(dir string, hosts []string, nodes []initNode, list []plugins.
 	if err != nil {
 		return nil, "", fmt.Errorf("generate the TLS certificate: %w", err)
 	}
-	passwords, users := map[string]string{}, ""
+	passwords := map[string]string{}
+	users := ""
 	for _, user := range []string{"admin", "app"} {
 		password, line, err := passwd.Generate(user)
 		if err != nil {
@@ -156,7 +157,8 @@ func generateSetup(dir string, hosts []string, nodes []initNode, list []plugins.
 
 	instructions = initClusterInstructions
 	if len(nodes) == 0 {
-		nodes, instructions = []initNode{{Host: hosts[0]}}, initInstructions
+		nodes = []initNode{{Host: hosts[0]}}
+		instructions = initInstructions
 	}
 	files = map[string]string{
 		caFile: certs.ca, caKeyFile: certs.caKey, serverFile: certs.server,

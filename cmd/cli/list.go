@@ -20,7 +20,8 @@ type listFlags struct {
 
 // addListFlags adds those flags. The arguments describe, for the help, what is searched and the available orders.
 func addListFlags(cmd *cobra.Command, searched, orders string) *listFlags {
-	l, f := new(listFlags), cmd.Flags()
+	l := new(listFlags)
+	f := cmd.Flags()
 	f.StringVar(&l.search, "search", "", "list only entries whose "+searched+" contains `TEXT`, ignoring case")
 	f.StringVar(&l.sort, "sort", "", "sort by `KEY`: "+orders)
 	f.BoolVar(&l.reverse, "reverse", false, "reverse the order")
@@ -45,7 +46,8 @@ func fetchList[P, T any](ctx context.Context, c *client, op adminapi.Operation[a
 	}
 	query.Set("reverse", strconv.FormatBool(l.reverse))
 	query.Set("limit", strconv.Itoa(pageSize))
-	all, seen := []T{}, map[string]bool{}
+	all := []T{}
+	seen := map[string]bool{}
 	for {
 		if l.count > 0 {
 			query.Set("limit", strconv.Itoa(min(pageSize, l.count-len(all))))
@@ -57,7 +59,8 @@ func fetchList[P, T any](ctx context.Context, c *client, op adminapi.Operation[a
 		some, next := entries(&page)
 		for _, entry := range some {
 			if key := id(entry); !seen[key] {
-				all, seen[key] = append(all, entry), true
+				all = append(all, entry)
+				seen[key] = true
 			}
 		}
 		if next == "" || l.count > 0 && len(all) >= l.count {

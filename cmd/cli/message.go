@@ -144,9 +144,11 @@ func (p *pubFlags) sendLines(r io.Reader, send func([]adminapi.NewMessage) error
 			if err := send(batch); err != nil {
 				return err
 			}
-			batch, size = nil, 0
+			batch = nil
+			size = 0
 		}
-		batch, size = append(batch, p.with(line)), size+len(line)
+		batch = append(batch, p.with(line))
+		size = size + len(line)
 	}
 	if err := scanner.Err(); err != nil || len(batch) == 0 {
 		return err
@@ -380,7 +382,8 @@ func (s *adminSource) close(ctx context.Context) error {
 		if hasExitCode(err, exitNotPrimary) {
 			return err // the batch was not released, so leave it in s.held for the caller to retry
 		}
-		errs, s.held = append(errs, err), s.held[:from]
+		errs = append(errs, err)
+		s.held = s.held[:from]
 	}
 	return errors.Join(errs...)
 }

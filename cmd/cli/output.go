@@ -157,9 +157,11 @@ func bytesText(n int64) string {
 	if n < 1024 {
 		return fmt.Sprint(n)
 	}
-	v, i := float64(n)/1024, 0
+	v := float64(n) / 1024
+	i := 0
 	for v >= 1024 && i < len(units)-1 {
-		v, i = v/1024, i+1
+		v = v / 1024
+		i = i + 1
 	}
 	return fmt.Sprintf("%.1f%ci", v, units[i])
 }

@@ -88,7 +88,10 @@ func (s *search) run(ctx context.Context, queue string, fetch func(query url.Val
 		if err != nil {
 			return err
 		}
-		s.found, s.examined, s.damaged, s.after = s.found+got.found, s.examined+got.examined, s.damaged+got.damaged, got.next
+		s.found = s.found + got.found
+		s.examined = s.examined + got.examined
+		s.damaged = s.damaged + got.damaged
+		s.after = got.next
 		if s.after == "" {
 			break
 		}
@@ -166,7 +169,8 @@ func newQueuePeekCommand(std streams, c *client) *cobra.Command {
 		Long:  "-o json prints one line per message with its metadata, and -o yaml one document per message.",
 		Args:  cobra.ExactArgs(1),
 	}
-	out, s := addOutput(cmd, std.out, "table"), addSearch(cmd, std, c)
+	out := addOutput(cmd, std.out, "table")
+	s := addSearch(cmd, std, c)
 	cmd.Flags().BoolVar(&s.reverse, "reverse", false, "show the newest message first")
 	cmd.Flags().IntVar(&s.maxCount, "count", 10, "maximum number of messages to show")
 	all := cmd.Flags().Bool("all", false, "show all messages")
@@ -193,7 +197,8 @@ func newQueueSearchCommand(std streams, c *client) *cobra.Command {
 		Example: "  broker queue search dead order-4711\n  broker queue search orders --state in_flight --older-than 1h",
 		Args:    cobra.RangeArgs(1, 2),
 	}
-	out, s := addOutput(cmd, std.out, "table"), addSearch(cmd, std, c)
+	out := addOutput(cmd, std.out, "table")
+	s := addSearch(cmd, std, c)
 	cmd.Flags().BoolVar(&s.reverse, "reverse", false, "show the newest message first")
 	cmd.Flags().IntVar(&s.maxCount, "count", 0, "stop after this many matches (default: no limit)")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
@@ -223,7 +228,8 @@ func newQueueFailuresCommand(std streams, c *client) *cobra.Command {
 	}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		s, counts := search{std: std, client: c, filter: new(adminapi.MessageFilter)}, failureCounts{}
+		s := search{std: std, client: c, filter: new(adminapi.MessageFilter)}
+		counts := failureCounts{}
 		err := s.run(cmd.Context(), args[0], func(query url.Values) (step, error) {
 			var page adminapi.FailureList
 			err := call(cmd.Context(), c, withQuery(at(adminapi.ListFailures, args[0]), query), nil, &page)
@@ -236,7 +242,8 @@ func newQueueFailuresCommand(std streams, c *client) *cobra.Command {
 			return err
 		}
 		groups := counts.sorted()
-		t, causes := table{header: []string{"MESSAGES", "SOURCE", "LATEST", "CAUSE"}}, []string{}
+		t := table{header: []string{"MESSAGES", "SOURCE", "LATEST", "CAUSE"}}
+		causes := []string{}
 		for _, g := range groups {
 			causes = append(causes, g.Cause)
 			if g.Other {
@@ -265,7 +272,9 @@ type failureCounts map[[2]string]failureGroup
 func (c failureCounts) add(f adminapi.Failure) {
 	g := failureGroup{Failure: f}
 	if _, ok := c[[2]string{g.Source, g.Cause}]; !ok && len(c) >= maxFailureGroups && g.Explanation != "" {
-		g.Explanation, g.Cause, g.Other = "", g.Reason, true
+		g.Explanation = ""
+		g.Cause = g.Reason
+		g.Other = true
 	}
 	key := [2]string{g.Source, g.Cause}
 	g.Messages += c[key].Messages
@@ -304,7 +313,8 @@ func oneLine(m adminapi.Message) string {
 	runes := []rune(m.Body)
 	dots := ""
 	if len(runes) > lineWidth {
-		runes, dots = runes[:lineWidth], "..."
+		runes = runes[:lineWidth]
+		dots = "..."
 	}
 	return string(runes) + dots
 }

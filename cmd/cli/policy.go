@@ -43,7 +43,8 @@ func policyRow(p adminapi.Policy) []string {
 
 func newPolicySetCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "set NAME", Short: "Add a policy, or change some of its settings", Args: cobra.ExactArgs(1)}
-	settings, flags := addQueueFlags(cmd), cmd.Flags()
+	settings := addQueueFlags(cmd)
+	flags := cmd.Flags()
 	addDiscardFlag(cmd)
 	match := flags.String("match", "", "`PATTERN` of the queues or topics; required for a new policy")
 	applyTo := flags.StringSlice("apply-to", nil, "restrict the policy to a `LIST` of: queues, standard, auto-created, topics, durable, non-durable, temporary")

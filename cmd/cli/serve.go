@@ -102,7 +102,9 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 	reloads := reloader{idle: make(chan *node.Node, 1), load: load, systemd: systemd, log: log, level: level}
 	running, err := broker.Run(ctx,
 		func(o *node.Options) {
-			o.Reload, o.PlanReload, o.Load = reloads.reload, reloads.plan, load
+			o.Reload = reloads.reload
+			o.PlanReload = reloads.plan
+			o.Load = load
 			o.OnStandby = func(ctx context.Context, s *node.Standby) { reloads.onStandby(ctx, s, hangups) }
 		},
 		broker.FromConfig(cfg),

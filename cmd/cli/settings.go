@@ -187,7 +187,8 @@ func (s *settingFlags) loadAndCheck(cmd *cobra.Command, w io.Writer, warn func(i
 
 // unusedAddresses returns a warning for each address that was chosen for a frontend that does not run.
 func (s *settingFlags) unusedAddresses(loaded *configs.Loaded) (warnings []string) {
-	c, off := loaded.Config, map[string]bool{}
+	c := loaded.Config
+	off := map[string]bool{}
 	for _, p := range s.plugins {
 		_, isFrontend := p.(plugins.Frontend)
 		off[p.Name()] = isFrontend && len(c.Frontends) > 0 && !slices.Contains(c.Frontends, p.Name())

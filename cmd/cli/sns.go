@@ -76,7 +76,11 @@ func showSNSSubscriptions(out *output, topic sns.TopicStatus) error {
 	t := table{header: []string{"PROTOCOL", "ENDPOINT", "STATE", "FORMAT", "DEAD-LETTER-QUEUE", "BACKLOG", "DELIVERED", "FAILED", "FILTER", "LAST-ERROR"}}
 	var endpoints []string
 	for _, s := range topic.Subscriptions {
-		format, backlog, delivered, failed, lastError := "envelope", "-", "-", "-", "-"
+		format := "envelope"
+		backlog := "-"
+		delivered := "-"
+		failed := "-"
+		lastError := "-"
 		filter := strings.Join(strings.Fields(s.FilterPolicy), " ")
 		if s.QueueMissing {
 			s.State = "queue missing"

@@ -64,7 +64,8 @@ func newStatusCommand(std streams) *cobra.Command {
 			"Requires the monitor role.",
 		Args: cobra.NoArgs,
 	}
-	c, out := addClient(cmd), addOutput(cmd, std.out, "table")
+	c := addClient(cmd)
+	out := addOutput(cmd, std.out, "table")
 	timeout := cmd.Flags().Duration("timeout", 20*time.Second, "how long to wait for the responses")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		ctx, cancel := context.WithTimeout(cmd.Context(), *timeout)
@@ -105,7 +106,9 @@ func readStatus(ctx context.Context, c *client) (*brokerStatus, error) {
 	} else if cluster, err := clusterStatus(ctx, c); hasExitCode(err, exitNotFound) {
 		s.Role = "standalone"
 	} else if s.check("cannot read the cluster's status", err) {
-		s.Role, s.Cluster, s.Problems = cluster.Role, &cluster, append(s.Problems, cluster.Problems...)
+		s.Role = cluster.Role
+		s.Cluster = &cluster
+		s.Problems = append(s.Problems, cluster.Problems...)
 		s.Warnings = slices.Clone(cluster.Warnings) // they include the node's own
 	}
 	if s.Cluster != nil && s.Cluster.Primary == "" {
@@ -175,7 +178,8 @@ func (s *brokerStatus) readTotals(ctx context.Context, c *client) error {
 		return err
 	}
 	s.Totals = &statusTotals{Queues: o.Queues, InternalQueues: o.InternalQueues, Messages: o.Messages, Partial: o.Partial}
-	s.Attention, s.MoreAttention = o.Attention, o.MoreAttention
+	s.Attention = o.Attention
+	s.MoreAttention = o.MoreAttention
 	s.Stopped = o.Stopped
 	for _, q := range o.DeadLetters {
 		s.Totals.DeadLetters += q.Stats.Messages

@@ -62,7 +62,8 @@ func (s *stompSource) subscribe(ctx context.Context) error {
 			incoming <- m
 		}
 	}()
-	s.sub, s.incoming = sub, incoming
+	s.sub = sub
+	s.incoming = incoming
 	return nil
 }
 
@@ -118,7 +119,10 @@ func (s *stompSource) read(ctx context.Context, limit int, wait time.Duration) (
 // The go-stomp library cannot request a RECEIPT for an ACK. As a workaround, this method sends the ACKs in a STOMP
 // transaction and requests a RECEIPT for its COMMIT frame.
 func (s *stompSource) ack(ctx context.Context, n int) error {
-	conn, sub, incoming, batch := s.conn, s.sub, s.incoming, s.batch[:n]
+	conn := s.conn
+	sub := s.sub
+	incoming := s.incoming
+	batch := s.batch[:n]
 	s.remaining -= n
 	last := s.remaining == 0
 	err := conn.call(ctx, func() error {

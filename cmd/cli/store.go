@@ -50,7 +50,8 @@ func newStoreSalvageCommand(std streams) *cobra.Command {
 		t := table{header: []string{"QUEUE", "RECOVERED", "EXPECTED", "MISSING", "SETTINGS LOST"}}
 		var names []string
 		for _, q := range report.Queues {
-			expected, missing := "-", "-"
+			expected := "-"
+			missing := "-"
 			if q.Expected != nil {
 				expected, missing = fmt.Sprint(*q.Expected), fmt.Sprint(max(*q.Expected-q.Messages, 0))
 			}

@@ -165,7 +165,9 @@ func showTasks(out *output, tasks ...adminapi.Task) error {
 	t := table{header: []string{"ID", "ACTION", "QUEUE", "DESTINATION", "STATE", "MESSAGES", "RATE", "STARTED"}}
 	var ids []string
 	for _, m := range tasks {
-		to, rate, state := dash(m.Destination), "-", m.State
+		to := dash(m.Destination)
+		rate := "-"
+		state := m.State
 		if m.Action == "redrive" {
 			to = "(original queues)"
 		}
@@ -234,7 +236,8 @@ func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
 	}
 	m := addTaskStarter(cmd, std, c)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		m.req.Delete, m.filter.IDs = true, append(m.filter.IDs, args[1:]...)
+		m.req.Delete = true
+		m.filter.IDs = append(m.filter.IDs, args[1:]...)
 		if m.filter.IsZero() {
 			return failf(exitUsage, "give message IDs or a filter, such as --text; 'broker queue peek %s' shows the messages", args[0])
 		}

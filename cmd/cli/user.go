@@ -22,7 +22,8 @@ func newUserCommand(std streams, settings *settingFlags) *cobra.Command {
 		Args: onlyCommands,
 		RunE: action(needSubcommand),
 	}
-	c, f := addClient(cmd), &usersFile{settings: settings}
+	c := addClient(cmd)
+	f := &usersFile{settings: settings}
 	remove := newDefinitionRemoveCommand(std, c, adminapi.DeleteUser,
 		"user", "Remove a user's password, role and access keys, which closes their connections")
 	f.addFlags(std, remove, func(args []string) error { return f.remove(remove.Context(), std, args[0]) })
@@ -60,7 +61,8 @@ func newUserDisableCommand(std streams, c *client) *cobra.Command {
 }
 
 func userRow(u adminapi.User) []string {
-	password, source := "no", sourceText(u.Source)
+	password := "no"
+	source := sourceText(u.Source)
 	if u.HasPassword {
 		password = "yes"
 	}

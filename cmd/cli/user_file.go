@@ -69,7 +69,8 @@ func (f *usersFile) find(std streams) error {
 	loaded, err := f.settings.load(new(cobra.Command)) // the commands have no flags for single settings
 	f.acl = loaded.Config.ACLFile
 	if c, ok := loaded.Config.Section("passwd").(*passwd.Config); ok {
-		f.path, f.listed = cmp.Or(f.path, c.UsersFile), c.Users
+		f.path = cmp.Or(f.path, c.UsersFile)
+		f.listed = c.Users
 	}
 	if f.path == "" {
 		return fail(exitUsage, cmp.Or(err, errors.New("no users_file is configured; use --users-file, or omit --config to manage a running broker")))
@@ -91,7 +92,9 @@ func (f *usersFile) replace(ctx context.Context, name, line string, check func(e
 		exists := false
 		for l := range strings.Lines(string(old)) {
 			if user, _, _ := strings.Cut(strings.TrimSpace(l), ":"); user == name && !strings.HasPrefix(name, "#") {
-				text, line, exists = append(text, line...), "", true
+				text = append(text, line...)
+				line = ""
+				exists = true
 			} else {
 				text = append(text, strings.TrimSuffix(l, "\n")+"\n"...)
 			}
@@ -176,7 +179,8 @@ func (f *usersFile) list(out *output) error {
 	if err != nil {
 		return failf(exitUsage, "%s: %v", f.path, err)
 	}
-	names, t := users.Names(), table{header: []string{"NAME", "SOURCE"}}
+	names := users.Names()
+	t := table{header: []string{"NAME", "SOURCE"}}
 	for _, name := range names {
 		t.add(name, "users_file")
 	}

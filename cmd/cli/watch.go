@@ -175,7 +175,8 @@ func (w *topicWatcher) print(e adminapi.WatchEvent) error {
 	if w.out.format != "table" {
 		return w.out.stream(watchedMessage{*m, e.Retained}, m.Topic)
 	}
-	label, body := m.Topic, m.Body
+	label := m.Topic
+	body := m.Body
 	if e.Retained {
 		label += " (retained)"
 	}

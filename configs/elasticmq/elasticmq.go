@@ -275,7 +275,10 @@ func (m *importer) nodeAddress(root *hocon.Value) {
 	if v == nil {
 		return
 	}
-	protocol, host, port, context := "http", "localhost", defaultPort, ""
+	protocol := "http"
+	host := "localhost"
+	port := defaultPort
+	context := ""
 	m.each(v, "node-address", func(name string, v *hocon.Value) bool {
 		switch name {
 		case "protocol":

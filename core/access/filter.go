@@ -54,7 +54,8 @@ func (r *Rights) SeekTopic(v Verb, topic string) (next string, ok bool) {
 				return topic + "\x00", true
 			}
 			if candidate, more := match.Seek(u.pattern, topic); more && (!ok || candidate < next) {
-				next, ok = candidate, true
+				next = candidate
+				ok = true
 			}
 		}
 	}

@@ -29,8 +29,10 @@ func (r *rules) keeps(old *rules) bool {
 	if old.bridge != 0 && r.bridge == 0 {
 		return false
 	}
-	have, had := r.set(), old.set()
-	after, before := slices.Concat(r.plain, r.templates), slices.Concat(old.plain, old.templates)
+	have := r.set()
+	had := old.set()
+	after := slices.Concat(r.plain, r.templates)
+	before := slices.Concat(old.plain, old.templates)
 	for u := range had {
 		if !u.deny && !have[u] && !u.coveredBy(after) {
 			return false

@@ -46,7 +46,8 @@ func Split(r io.Reader) (map[string]*Section, error) {
 	memberLines := map[string]int{}
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxLineBytes)
-	current, n := anonymousSection, 1
+	current := anonymousSection
+	n := 1
 	for ; lines.Scan(); n++ {
 		line := strings.TrimSpace(lines.Text())
 		if line == "" || line[0] == '#' {
@@ -65,7 +66,8 @@ func Split(r io.Reader) (map[string]*Section, error) {
 			section(current)
 		case kind == "member" && strings.HasPrefix(current, groupPrefix):
 			s := section(current)
-			s.Members, memberLines[rest] = append(s.Members, rest), n
+			s.Members = append(s.Members, rest)
+			memberLines[rest] = n
 			err = checkMember(rest)
 		default:
 			name := current
@@ -73,7 +75,8 @@ func Split(r io.Reader) (map[string]*Section, error) {
 				name = patternSection
 			}
 			s := section(name)
-			s.Rules, s.lines = append(s.Rules, line), append(s.lines, n)
+			s.Rules = append(s.Rules, line)
+			s.lines = append(s.lines, n)
 			err = new(rules).add(kind, rest, n)
 		}
 		if err != nil {

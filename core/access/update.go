@@ -125,7 +125,8 @@ func (r *rules) hasMember(user string) bool {
 // includes reports whether r has every grant of old and no additional deny rule. The bridge rule must be the same, because
 // the first bridge restricts other users; see Policy.HasBridges.
 func (r *rules) includes(old *rules) bool {
-	have, had := r.set(), old.set()
+	have := r.set()
+	had := old.set()
 	for u := range had {
 		if !u.deny && !have[u] {
 			return false

@@ -129,8 +129,10 @@ func (t *Trace) Ready() <-chan struct{} { return t.ready }
 func (t *Trace) Take() (events []Event, missed int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	events, missed = t.events, t.missed
-	t.events, t.missed = nil, 0
+	events = t.events
+	missed = t.missed
+	t.events = nil
+	t.missed = 0
 	return events, missed
 }
 

@@ -76,7 +76,8 @@ func (s *Source) Report(e Event) {
 	e.Queue, e.Topic, e.Detail, e.Reason = clip(e.Queue), clip(e.Topic), clip(e.Detail), clipReason(e.Reason)
 	client := s.client.Load()
 	if client != nil {
-		e.Connection, e.ClientID = client.connection, client.clientID
+		e.Connection = client.connection
+		e.ClientID = client.clientID
 		if client.connection != 0 {
 			e.User = client.user
 		}

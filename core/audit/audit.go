@@ -77,7 +77,9 @@ func (l *Log) Record(e Entry) {
 	if e.Kind.limited() {
 		e.User, e.Action, e.Resource, e.Reason = clip(e.User), clip(e.Action), clip(e.Resource), clip(e.Reason)
 	}
-	now, allowed, suppressed := time.Now(), true, 0
+	now := time.Now()
+	allowed := true
+	suppressed := 0
 	l.mu.Lock()
 	l.counts[Counter{e.Kind, e.Protocol}]++
 	if e.Kind.limited() {
@@ -106,12 +108,16 @@ func (l *Log) Counts() map[Counter]uint64 {
 }
 
 func (e *Entry) record(now time.Time) slog.Record {
-	level, message, remote := slog.LevelInfo, "administrative change", ""
+	level := slog.LevelInfo
+	message := "administrative change"
+	remote := ""
 	switch e.Kind {
 	case LoginFailed:
-		level, message = slog.LevelWarn, "login refused"
+		level = slog.LevelWarn
+		message = "login refused"
 	case Denied:
-		level, message = slog.LevelWarn, "access denied"
+		level = slog.LevelWarn
+		message = "access denied"
 	case Login:
 		message = "operator logged in"
 	case Logout:

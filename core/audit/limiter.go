@@ -45,13 +45,18 @@ type limiter struct {
 // entries suppressed since the previous allowed entry.
 func (l *limiter) allow(now time.Time, e *Entry) (ok bool, suppressed int) {
 	if now.Sub(l.start) >= interval {
-		l.start, l.kinds, l.sources, l.events = now, map[Kind]int{}, map[source]int{}, map[event]int{}
+		l.start = now
+		l.kinds = map[Kind]int{}
+		l.sources = map[source]int{}
+		l.events = map[event]int{}
 	}
 	from := source{Counter: Counter{e.Kind, e.Protocol}, network: network(e.Remote)}
 	if e.Kind == Denied {
 		from.user = e.User
 	}
-	key, total, written := event{from, e.User, e.Action, e.Resource}, l.kinds[e.Kind], l.sources[from]
+	key := event{from, e.User, e.Action, e.Resource}
+	total := l.kinds[e.Kind]
+	written := l.sources[from]
 	if l.events[key] >= maxRepeats || written >= maxPerSource || total >= softLimit && written > 0 || total >= hardLimit {
 		l.suppressed++
 		return false, 0

@@ -11,7 +11,8 @@ func (a *Account) LogIn(name string, fixed int) error {
 		a.SetUser(name)
 		return nil
 	}
-	p, payer := a.pool, Payer{User: name}
+	p := a.pool
+	payer := Payer{User: name}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	a.mu.Lock()
@@ -43,7 +44,8 @@ func (a *Account) growFixed(n int) bool {
 	if a.fixed == 0 {
 		return false
 	}
-	p, payer := a.pool, Payer{User: a.user.Load().name}
+	p := a.pool
+	payer := Payer{User: a.user.Load().name}
 	if p.connections.Room(payer) < n {
 		return false
 	}

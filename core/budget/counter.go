@@ -80,7 +80,8 @@ func (c *Counter) resizeLoanLocked(p Payer, n int) {
 	if !c.borrows() {
 		return
 	}
-	l, total := c.Pool.lender, int64(c.bytes)
+	l := c.Pool.lender
+	total := int64(c.bytes)
 	want := max(0, total+min(total/3, c.minimum())-c.minimum())
 	if c.closed {
 		want = 0

@@ -50,7 +50,8 @@ func (a *Account) evictFilesLocked() {
 func (a *Account) releaseFilesLocked() {
 	a.pool.files.Add(-int64(a.files))
 	a.pool.closingFiles.Add(-int64(a.closingFiles))
-	a.files, a.closingFiles = 0, 0
+	a.files = 0
+	a.closingFiles = 0
 }
 
 func (p *Pool) trimFiles() {

@@ -163,7 +163,8 @@ func (p *Pool) Refuse() error {
 }
 
 func (p *Pool) add(n int64) {
-	used, capacity := p.used.Add(n), p.capacity()
+	used := p.used.Add(n)
+	capacity := p.capacity()
 	if short, wasShort := used > capacity, used-n > capacity; short && !wasShort || n > 0 && p.tooManyPending() {
 		p.signal()
 	} else if wasShort && !short {
@@ -234,7 +235,8 @@ func (p *Pool) largestUser() (name string) {
 	}
 	for _, u := range p.users {
 		if used := u.used.Load(); used > most {
-			name, most = u.name, used
+			name = u.name
+			most = used
 		}
 	}
 	return name
@@ -251,9 +253,11 @@ func (p *Pool) reclaimLocked() {
 		rank int64
 	}
 	var all []candidate
-	before, leaving := p.used.Load(), int64(0)
+	before := p.used.Load()
+	leaving := int64(0)
 	for _, u := range p.users {
-		from, total := len(all), int64(0)
+		from := len(all)
+		total := int64(0)
 		for a := range u.accounts {
 			if size := a.counted(); a.evicted.Load() {
 				leaving += size // already evicted, so its memory will soon be freed

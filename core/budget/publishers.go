@@ -113,7 +113,8 @@ func (u *PublisherUsage) track(user string) *userPart {
 		u.parts = append(u.parts, userPart{user: user})
 		return &u.parts[len(u.parts)-1]
 	}
-	lightest.user, lightest.segments = user, segments{}
+	lightest.user = user
+	lightest.segments = segments{}
 	return lightest
 }
 
@@ -148,7 +149,8 @@ func (u *PublisherUsage) OfOthers(user string) int64 { return u.total - u.Of(use
 func (u *PublisherUsage) Largest() (user string, size int64) {
 	for name, part := range u.Parts() {
 		if part > size {
-			user, size = name, part
+			user = name
+			size = part
 		}
 	}
 	return user, size

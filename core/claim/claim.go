@@ -265,7 +265,8 @@ func (s *session) add(c Claim) (added bool, err error) {
 	if s.held == nil {
 		s.held = map[Key]bool{}
 	}
-	t.holders[c.Space][c.Name], s.held[c.Key] = s, c.Announced
+	t.holders[c.Space][c.Name] = s
+	s.held[c.Key] = c.Announced
 	return true, nil
 }
 
@@ -273,7 +274,8 @@ func (s *session) add(c Claim) (added bool, err error) {
 func (s *session) Reserve(ctx context.Context, key Key) error {
 	t := s.table
 	t.mu.Lock()
-	all, done := t.reservations[key.Space], s.reserved[key] != nil
+	all := t.reservations[key.Space]
+	done := s.reserved[key] != nil
 	if all == nil {
 		all = &reservations{store: t.store, prefix: key.Space, limit: maxUserReservations}
 		t.reservations[key.Space] = all
@@ -328,8 +330,11 @@ func (s *session) Close() {
 	t := s.table
 	t.directory.mu.Lock()
 	t.mu.Lock()
-	held, reserved := s.held, s.reserved
-	s.held, s.reserved, s.closed = nil, nil, true
+	held := s.held
+	reserved := s.reserved
+	s.held = nil
+	s.reserved = nil
+	s.closed = true
 	for key := range held {
 		s.removeLocked(key)
 	}

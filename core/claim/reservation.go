@@ -115,7 +115,8 @@ func (all *reservations) release(r *reservation) {
 	defer all.mu.Unlock()
 	r.holders--
 	if r.holders == 0 {
-		r.idle, r.idleSince = all.idle.PushBack(r), time.Now()
+		r.idle = all.idle.PushBack(r)
+		r.idleSince = time.Now()
 	}
 }
 
@@ -124,7 +125,8 @@ func (all *reservations) loadLocked(ctx context.Context) error {
 	if all.byID != nil {
 		return nil
 	}
-	all.byID, all.perUser = map[string]*reservation{}, map[string]int{}
+	all.byID = map[string]*reservation{}
+	all.perUser = map[string]int{}
 	err := all.store.Load(ctx, all.prefix, func(name string, user []byte) bool {
 		all.addLocked(name[len(all.prefix):], string(user)).durable = true
 		return true

@@ -91,7 +91,9 @@ func New(o Options) *Clock {
 	c.compare(&s, 0)
 	c.start = time.Now()
 	if s.state.Restored {
-		s.state.Restored, s.state.GapStart, s.state.GraceEnd = false, o.LastTime, s.base+c.gracePeriod
+		s.state.Restored = false
+		s.state.GapStart = o.LastTime
+		s.state.GraceEnd = s.base + c.gracePeriod
 	}
 	c.current.Store(&s)
 	return c
@@ -99,7 +101,8 @@ func New(o Options) *Clock {
 
 // Now returns the broker's time.
 func (c *Clock) Now() int64 {
-	s, elapsed := c.current.Load(), time.Since(c.start).Milliseconds()
+	s := c.current.Load()
+	elapsed := time.Since(c.start).Milliseconds()
 	if elapsed >= s.elapsed+sampleInterval {
 		s, elapsed = c.resample()
 	}
@@ -109,7 +112,8 @@ func (c *Clock) Now() int64 {
 func (c *Clock) resample() (*sample, int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s, elapsed := *c.current.Load(), time.Since(c.start).Milliseconds()
+	s := *c.current.Load()
+	elapsed := time.Since(c.start).Milliseconds()
 	if elapsed >= s.elapsed+sampleInterval {
 		s.floor = s.time(s.elapsed + sampleInterval - 1) // the latest time that Now may have returned
 		if total := Suspended(); total > c.suspended+time.Second {
@@ -142,7 +146,9 @@ func (c *Clock) compare(s *sample, elapsed int64) {
 		s.state.Lag = lag
 	}
 	c.logOffset(s.offset, offset)
-	s.elapsed, s.offset, s.agreed = elapsed, offset, agreed
+	s.elapsed = elapsed
+	s.offset = offset
+	s.agreed = agreed
 }
 
 // follow moves s toward the agreed wall-clock time.
@@ -175,7 +181,8 @@ func (c *Clock) step(s *sample, now, distance, skipped int64) {
 		c.log.Warn("broker time stepped forward; the age of stored messages is unchanged", "by", (time.Duration(skipped) * time.Millisecond).String())
 	}
 	if distance-skipped >= LongGap {
-		s.state.GapStart, s.state.GraceEnd = now, now+distance+c.gracePeriod
+		s.state.GapStart = now
+		s.state.GraceEnd = now + distance + c.gracePeriod
 	} else if s.state.GraceEnd > now {
 		s.state.GraceEnd += skipped
 	}

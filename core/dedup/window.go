@@ -28,7 +28,8 @@ func (w window) find(seq uint64) (int, bool) {
 // gap instead would make a refused message look like a duplicate.
 func (w window) add(seq uint64) window {
 	i, found := w.find(seq)
-	extendsPrevious, extendsNext := i > 0 && w[i-1].last+1 == seq, i < len(w) && w[i].first-1 == seq
+	extendsPrevious := i > 0 && w[i-1].last+1 == seq
+	extendsNext := i < len(w) && w[i].first-1 == seq
 	switch {
 	case found:
 	case extendsPrevious && extendsNext:
@@ -80,7 +81,8 @@ func decode(b []byte) (w window, minute int64, ok bool) {
 		if len(w) == maxRuns || last < first || len(w) > 0 && (first <= end || first == end+1) {
 			return nil, 0, false
 		}
-		w, end = append(w, run{first, last}), last
+		w = append(w, run{first, last})
+		end = last
 	}
 	return w, minute, !r.Failed && len(w) > 0
 }

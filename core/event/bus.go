@@ -50,7 +50,9 @@ func (q *observerQueue) offer(event *Event) bool {
 
 // Start starts one goroutine per observer. Call it once, before any other method, and end the bus with Close.
 func (b *Bus) Start(observers []Observer, log *slog.Logger) {
-	b.log, b.closing, b.exited = log, make(chan struct{}), make(chan struct{}, len(observers))
+	b.log = log
+	b.closing = make(chan struct{})
+	b.exited = make(chan struct{}, len(observers))
 	b.byKind = make(map[string][]*observerQueue)
 	for _, o := range observers {
 		queue := &observerQueue{events: make(chan Event, maxBuffered)}

@@ -108,7 +108,8 @@ func (f *Filter) Compile(now int64) (*Matcher, error) {
 	m.explanation = []byte(f.Cause)
 	name, explanation, whole := strings.Cut(f.Cause, ":")
 	if i := slices.Index(ReasonNames(), name); i > 0 {
-		m.reason, m.wholeExplanation = message.DeadLetterReason(i), whole
+		m.reason = message.DeadLetterReason(i)
+		m.wholeExplanation = whole
 		m.explanation = []byte(strings.TrimSpace(explanation))
 	}
 	return m, nil
@@ -140,7 +141,8 @@ func (m *Matcher) Cost() int { return m.selector.Cost() + m.lateSelector.Cost() 
 // Headers tests the conditions that need neither the body nor the delivery state. It fails rather than skip a message
 // for which the selector needs too much work.
 func (m *Matcher) Headers(s *message.Stored) (bool, error) {
-	f, age := &m.filter, m.now-s.EnqueuedAt
+	f := &m.filter
+	age := m.now - s.EnqueuedAt
 	switch {
 	case len(f.IDs) > 0 && !m.hasID(s),
 		f.Group != "" && f.Group != string(s.Group),

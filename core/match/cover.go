@@ -23,7 +23,8 @@ func Covers(filter, other string) bool {
 		case !filterMore:
 			return false
 		}
-		filter, other = filterRest, otherRest
+		filter = filterRest
+		other = otherRest
 	}
 }
 
@@ -48,7 +49,8 @@ func Overlap(a, b string) bool {
 		case !bMore:
 			return aRest == "#"
 		}
-		a, b = aRest, bRest
+		a = aRest
+		b = bRest
 	}
 }
 

@@ -45,9 +45,11 @@ func parseDotted(name string, hashIsWild bool) (filter, pattern string, wild, ok
 		case level == ">" && more:
 			return "", "", false, false
 		case level == "*":
-			b, wild = append(b, '+'), true
+			b = append(b, '+')
+			wild = true
 		case level == ">", level == "#" && hashIsWild:
-			b, wild = append(b, '#'), true
+			b = append(b, '#')
+			wild = true
 		case isWildcardText(level):
 			b = appendLevel(b, level, "", "*>")
 		default:
@@ -154,14 +156,18 @@ func MatchesRoutingPattern(pattern, topic string) bool {
 		got, nextT := levelAt(topic, t)
 		switch {
 		case want == "#":
-			p, retryP, retryT = nextP, nextP, t
+			p = nextP
+			retryP = nextP
+			retryT = t
 		case p <= len(pattern) && (want == "+" || want == got):
-			p, t = nextP, nextT
+			p = nextP
+			t = nextT
 		case retryP < 0:
 			return false
 		default: // let the latest '#' match one more level
 			_, retryT = levelAt(topic, retryT)
-			p, t = retryP, retryT
+			p = retryP
+			t = retryT
 		}
 	}
 	for p <= len(pattern) {

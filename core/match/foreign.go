@@ -15,7 +15,8 @@ func CheckFilterSyntax(filter string) error {
 	if valid && !slices.ContainsFunc(splitAny(filter), func(level string) bool { return level == ">" || strings.HasSuffix(level, "*") }) {
 		return nil
 	}
-	problem, example := "is not a valid topic filter", respell(filter, "/", "+", "#")
+	problem := "is not a valid topic filter"
+	example := respell(filter, "/", "+", "#")
 	if valid {
 		problem = "has wildcards that match only themselves"
 	}

@@ -89,7 +89,8 @@ func Matches(filter, topic string) bool {
 		case !filterMore:
 			return false
 		}
-		filter, topic = filterRest, topicRest
+		filter = filterRest
+		topic = topicRest
 	}
 }
 
@@ -112,7 +113,8 @@ func Seek(filter, topic string) (next string, ok bool) {
 		have, topicRest, topicMore := strings.Cut(rest, "/")
 		switch {
 		case filterMore && topicMore && (want == "+" || want == have):
-			filter, rest = filterRest, topicRest
+			filter = filterRest
+			rest = topicRest
 		case want == "+" && topicMore:
 			return parent + have + afterSlash, true
 		case want == "+":

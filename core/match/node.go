@@ -58,7 +58,8 @@ func (n *node[V]) ensureChild(level string) *node[V] {
 		for _, k := range n.few {
 			n.many[k.level] = k.node
 		}
-		n.many[level], n.few = c, nil
+		n.many[level] = c
+		n.few = nil
 	}
 	return c
 }

@@ -86,9 +86,11 @@ func (p Pattern) Overlaps(other Pattern) bool {
 		y, yWild := other.start()
 		return yWild && strings.HasPrefix(x, y) || xWild && strings.HasPrefix(y, x)
 	}
-	a, b := p.levels, other.levels
+	a := p.levels
+	b := other.levels
 	for len(a) > 0 && len(b) > 0 && a[0] != ">" && b[0] != ">" && (a[0] == b[0] || a[0] == "*" || b[0] == "*") {
-		a, b = a[1:], b[1:]
+		a = a[1:]
+		b = b[1:]
 	}
 	return len(a)+len(b) == 0 || len(a) > 0 && a[0] == ">" || len(b) > 0 && b[0] == ">"
 }

@@ -52,7 +52,8 @@ func (v VirtualTopic) Filter(queue string) string {
 	}
 	// The queue's name may contain wildcards, so the filter derived from it could match topics that this rule does not
 	// cover. Narrow each wildcard in the filter, so that the result matches only topics that v.topics also matches.
-	levels, allowed := strings.Split(filter, "/"), strings.Split(v.topics, "/")
+	levels := strings.Split(filter, "/")
+	allowed := strings.Split(v.topics, "/")
 	for i, level := range levels {
 		switch {
 		case level == "#":

@@ -185,7 +185,8 @@ func DecodeCarried(b []byte) (Carried, error) {
 	if count > MaxAttributes {
 		return Carried{}, fmt.Errorf("%w: %d attributes exceed the limit of %d", ErrInvalidCarried, count, MaxAttributes)
 	}
-	s.attributes, s.attributeCount = r.Rest, int(count)
+	s.attributes = r.Rest
+	s.attributeCount = int(count)
 	m.Attributes = make([]Attribute, 0, count)
 	for range count {
 		m.Attributes = append(m.Attributes, Attribute{Kind: AttributeKind(r.Byte()), Name: string(r.Bytes()), Type: string(r.Bytes()), Value: r.Bytes()})
@@ -235,7 +236,8 @@ func (m *Message) Readdress(topic string) {
 		})
 		m.Attributes = append(m.Attributes, Attribute{Kind: AttributeSystem, Name: RenamedAttribute})
 	}
-	m.Topic, m.Imported = "", nil
+	m.Topic = ""
+	m.Imported = nil
 }
 
 // Downgrade makes a bridged message's properties agree with how it is published: with QoS 0 if it is unreliable, and
@@ -283,13 +285,16 @@ func (s *Stored) SetReplyTo(topic string) {
 
 // SetAttribute adds an attribute, which replaces those of the same kind and name. It leaves the record unchanged.
 func (s *Stored) SetAttribute(added Attribute) {
-	encoded, count := []byte(nil), 1
+	encoded := []byte(nil)
+	count := 1
 	for a := range s.AttributeViews {
 		if a.Kind != added.Kind || a.Name != added.Name {
-			encoded, count = appendAttribute(encoded, &a), count+1
+			encoded = appendAttribute(encoded, &a)
+			count = count + 1
 		}
 	}
-	s.attributes, s.attributeCount = appendAttribute(encoded, &added), count
+	s.attributes = appendAttribute(encoded, &added)
+	s.attributeCount = count
 }
 
 // redirectReply gives a a new value if it names the reply topic of a message with the origin o.

@@ -53,5 +53,6 @@ func (s *Stored) SetFailureCause(cause string) {
 		encoded = appendAttribute(encoded, &a)
 		count++
 	}
-	s.attributes, s.attributeCount = encoded, count
+	s.attributes = encoded
+	s.attributeCount = count
 }

@@ -249,12 +249,14 @@ func RestoreBase64(attributes []Attribute) []Attribute {
 		if !isMarker {
 			continue
 		}
-		a, typ := markedAttribute(attributes, i, name), string(attributes[i].Value)
+		a := markedAttribute(attributes, i, name)
+		typ := string(attributes[i].Value)
 		if a == nil || typ != TypeString && typ != TypeBinary {
 			continue
 		}
 		if value, err := base64.StdEncoding.AppendDecode([]byte{}, a.Value); err == nil {
-			a.Type, a.Value = typ, value
+			a.Type = typ
+			a.Value = value
 			attributes = slices.Delete(attributes, i, i+1)
 			i--
 		}

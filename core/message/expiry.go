@@ -34,5 +34,7 @@ func (s *Stored) ClearExpiry() {
 		return true
 	})
 	add(Attribute{Kind: AttributeProperty, Name: PropertyOriginalExpiration, Value: strconv.AppendInt(nil, s.ExpiresAt, 10)})
-	s.ExpiresAt, s.attributes, s.attributeCount = 0, encoded, count
+	s.ExpiresAt = 0
+	s.attributes = encoded
+	s.attributeCount = count
 }

@@ -78,14 +78,18 @@ func (s *Stored) resolve(a *Attribute, consumer Origin) bool {
 	case AttributeContentType, HeaderContentType:
 		return !bytes.Equal(a.Value, s.ContentType)
 	case PropertyCorrelationID:
-		a.Kind, a.Type = AttributeProperty, ""
+		a.Kind = AttributeProperty
+		a.Type = ""
 	case HeaderCorrelationID:
 		if a.IsBinary() {
-			a.Kind, a.Name, a.Type = AttributeProperty, PropertyCorrelationID, ""
+			a.Kind = AttributeProperty
+			a.Name = PropertyCorrelationID
+			a.Type = ""
 		}
 	case PropertyReplyTo:
 		if match.CheckTopic(string(a.Value)) == nil {
-			a.Kind, a.Type = AttributeProperty, ""
+			a.Kind = AttributeProperty
+			a.Type = ""
 		}
 	}
 	return true
@@ -132,7 +136,8 @@ func toDeliveryProperty(a *Attribute) {
 	case a.Name == "retain":
 		a.Name = PropertyRetain
 	case a.Name == HeaderPersistent && string(a.Value) == "false":
-		a.Name, a.Value = PropertyQoS, []byte("0")
+		a.Name = PropertyQoS
+		a.Value = []byte("0")
 	}
 }
 

@@ -324,13 +324,18 @@ func shorten(rec []byte, keepTopic bool) []byte {
 		return nil
 	}
 	kept := s
-	kept.Body, kept.ref, kept.Topic, kept.attributes, kept.attributeCount = nil, nil, nil, nil, 0
+	kept.Body = nil
+	kept.ref = nil
+	kept.Topic = nil
+	kept.attributes = nil
+	kept.attributeCount = 0
 	if keepTopic {
 		kept.Topic = s.Topic
 	}
 	for a := range s.AttributeViews {
 		if len(kept.attributes)+len(a.Name)+len(a.Type)+len(a.Value) <= maxHeaderBytes {
-			kept.attributes, kept.attributeCount = appendAttribute(kept.attributes, &a), kept.attributeCount+1
+			kept.attributes = appendAttribute(kept.attributes, &a)
+			kept.attributeCount = kept.attributeCount + 1
 		}
 	}
 	return Reencode(&kept, len(kept.attributes))
@@ -494,7 +499,8 @@ func Decode(rec []byte, s *Stored) error {
 	}
 	s.attributes = start[:len(start)-len(r.Rest)]
 	if rec[1]&recordInsertion != 0 {
-		at, text := r.Uvarint(), r.Bytes()
+		at := r.Uvarint()
+		text := r.Bytes()
 		if r.Failed || s.ref == nil || at > uint64(s.ref.Length()) {
 			return fmt.Errorf("message record has an invalid insertion: %w", change.ErrCorrupt)
 		}

@@ -151,7 +151,8 @@ func (x *SelectorEnv) attribute(name string) (selector.Value, bool) {
 func (x *SelectorEnv) find(name string) (value, typ []byte, ok bool) {
 	r := change.Reader{Rest: x.s.attributes}
 	for range x.s.attributeCount {
-		kind, n := AttributeKind(r.Byte()), r.Bytes()
+		kind := AttributeKind(r.Byte())
+		n := r.Bytes()
 		typ, value = r.Bytes(), r.Bytes()
 		if kind != AttributeSystem && string(n) == name && !x.s.Withheld(&Attribute{Kind: kind, Name: name}, OriginCore) {
 			return value, typ, !r.Failed
@@ -244,7 +245,8 @@ func (m *Stored) Selected(sel *selector.Selector, receives uint32) (bool, error)
 		return true, nil
 	}
 	x := NewSelectorEnv()
-	x.s, x.receives = *m, receives
+	x.s = *m
+	x.receives = receives
 	x.Steps = sel.Cost() + x.ExtraSteps()
 	if ok := x.Match(sel); x.Steps >= 0 {
 		return ok, nil

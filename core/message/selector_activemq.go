@@ -68,7 +68,8 @@ func (x *SelectorEnv) replyTo() selector.Value {
 			continue
 		}
 		x.Steps -= len(a.Value) / 4
-		scheme, name := "queue://", unsafe.String(unsafe.SliceData(a.Value), len(a.Value))
+		scheme := "queue://"
+		name := unsafe.String(unsafe.SliceData(a.Value), len(a.Value))
 		for _, form := range [...][2]string{
 			{"/queue/", "queue://"},
 			{"/topic/", "topic://"},
@@ -77,7 +78,8 @@ func (x *SelectorEnv) replyTo() selector.Value {
 			{"/reply-queue/", "queue://temp/"},
 		} {
 			if rest, ok := strings.CutPrefix(name, form[0]); ok {
-				scheme, name = form[1], rest
+				scheme = form[1]
+				name = rest
 				break
 			}
 		}

@@ -81,7 +81,8 @@ func Repair(store Store) ([]Queue, error) {
 		store.Scan(change.EditPutBody, func(r change.Ref, _ []byte) error {
 			// Start each body segment's reference count at zero. The reaper later removes any segment whose count stays
 			// zero.
-			rp.segments[r.QID], rp.highest = 0, max(rp.highest, r.Seq)
+			rp.segments[r.QID] = 0
+			rp.highest = max(rp.highest, r.Seq)
 			return nil
 		}),
 		store.Scan(change.EditPutMessage, rp.countMessage),
@@ -121,7 +122,8 @@ func Repair(store Store) ([]Queue, error) {
 
 func (rp *repairer) put(e change.Edit) {
 	if rp.edits = append(rp.edits, e); len(rp.edits) == batchEdits {
-		rp.err, rp.edits = cmp.Or(rp.err, rp.store.Commit(rp.edits)), nil
+		rp.err = cmp.Or(rp.err, rp.store.Commit(rp.edits))
+		rp.edits = nil
 	}
 }
 
@@ -212,7 +214,8 @@ func (q *queueRepair) add(r change.Ref, rec []byte, received bool) {
 		if !received {
 			q.state.Delayed++
 		} else if q.state.Delayed == 0 {
-			q.state.DueCursor, q.state.DueSeq = r.Place.N, r.Seq+1
+			q.state.DueCursor = r.Place.N
+			q.state.DueSeq = r.Seq + 1
 		}
 		return
 	}
@@ -253,7 +256,9 @@ func (rp *repairer) writeQueue(qid change.QID, q *queueRepair) Queue {
 	if err == nil && old != (record.QueueState{}) {
 		result.Expected = &old.Messages
 	}
-	q.state.Cursor, q.state.Watermark, q.state.Ordinal = q.lanes[change.Place{}].Cursor, old.Watermark, max(old.Ordinal, uint64(q.state.Messages))
+	q.state.Cursor = q.lanes[change.Place{}].Cursor
+	q.state.Watermark = old.Watermark
+	q.state.Ordinal = max(old.Ordinal, uint64(q.state.Messages))
 	delete(q.lanes, change.Place{})
 	for place, lane := range q.lanes {
 		if len(q.lanes) <= record.MaxUnindexedLanes {

@@ -57,7 +57,8 @@ func (s *Selector) measure(n *node) {
 // steps returns the work of matching the pattern against n bytes. Only the segments between two % wildcards are
 // searched for, in a single pass, so the slowest of them decides.
 func (p *pattern) steps(n int) int {
-	fixed, search := 0, 0
+	fixed := 0
+	search := 0
 	for i, one := range p.segments {
 		fixed += len(one.parts)
 		switch {

@@ -219,7 +219,8 @@ func calculate(o op, a, b Value) Value {
 		return Value{}
 	}
 	if a.kind == kindInt && b.kind == kindInt {
-		x, y := int64(a.bits), int64(b.bits)
+		x := int64(a.bits)
+		y := int64(b.bits)
 		switch {
 		case o == opAdd:
 			return Int(x + y)
@@ -234,7 +235,8 @@ func calculate(o op, a, b Value) Value {
 		}
 		return Int(x / y)
 	}
-	x, y := a.float(), b.float()
+	x := a.float()
+	y := b.float()
 	switch o {
 	case opAdd:
 		return Float(x + y)

@@ -67,7 +67,8 @@ func (f *finder) after(s string) (string, bool) {
 			// extra mask at the end of f.masks.
 			n = len(f.runes)
 		}
-		mask, carry := &f.masks[n], uint64(1)
+		mask := &f.masks[n]
+		carry := uint64(1)
 		for i := range f.last/64 + 1 {
 			out := state[i] >> 63
 			state[i] = (state[i]<<1 | carry) & mask[i]

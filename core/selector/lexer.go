@@ -78,7 +78,8 @@ func (l *lexer) next() (token, error) {
 	}
 	for _, sign := range [...]string{"<>", "<=", ">=", "<", ">", "=", "(", ")", ",", "+", "-", "*", "/", "%"} {
 		if strings.HasPrefix(rest, sign) {
-			t.kind, t.text = tokenSymbol, sign
+			t.kind = tokenSymbol
+			t.text = sign
 			l.at += len(sign)
 			return t, nil
 		}
@@ -99,10 +100,12 @@ func (l *lexer) word(t token) token {
 	if end < 0 {
 		end = len(rest)
 	}
-	t.kind, t.text = tokenName, rest[:end]
+	t.kind = tokenName
+	t.text = rest[:end]
 	l.at += end
 	if upper := strings.ToUpper(t.text); reserved(upper) {
-		t.kind, t.text = tokenKeyword, upper
+		t.kind = tokenKeyword
+		t.text = upper
 	}
 	return t
 }
@@ -146,7 +149,8 @@ func (l *lexer) number(t token) (token, error) {
 		case c == 'l' && whole:
 			end++
 		case (c == 'f' || c == 'd') && !isHex(body):
-			end, whole = end+1, false
+			end = end + 1
+			whole = false
 		}
 	}
 	if r, _ := utf8.DecodeRuneInString(s[end:]); end < len(s) && (startsName(r) || unicode.IsDigit(r) || r == '.') {
@@ -164,9 +168,11 @@ func (l *lexer) number(t token) (token, error) {
 	base := 10
 	switch {
 	case isHex(body):
-		base, body = 16, body[2:]
+		base = 16
+		body = body[2:]
 	case len(body) > 1 && body[0] == '0':
-		base, body = 8, body[1:]
+		base = 8
+		body = body[1:]
 	}
 	n, err := strconv.ParseUint(body, base, 64)
 	t.minInt = n == 1<<63 && base == 10
@@ -190,9 +196,11 @@ func numberEnd(s string) (end int, whole bool) {
 	if isHex(s) {
 		return digits(2, true), true
 	}
-	end, whole = digits(0, false), true
+	end = digits(0, false)
+	whole = true
 	if end < len(s) && s[end] == '.' {
-		end, whole = digits(end+1, false), false
+		end = digits(end+1, false)
+		whole = false
 	}
 	if end < len(s) && s[end]|0x20 == 'e' {
 		i := end + 1
@@ -200,7 +208,8 @@ func numberEnd(s string) (end int, whole bool) {
 			i++
 		}
 		if to := digits(i, false); to > i {
-			end, whole = to, false
+			end = to
+			whole = false
 		}
 	}
 	return end, whole

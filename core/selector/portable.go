@@ -15,7 +15,8 @@ func (s *Selector) Portable() string {
 		if !ok {
 			break
 		}
-		condition, strict = inner, strict || marker == jmsMarker
+		condition = inner
+		strict = strict || marker == jmsMarker
 	}
 	switch {
 	case strings.Contains(condition, TopicOutside):
@@ -34,7 +35,8 @@ func cutMarker(condition string) (inner, marker string, ok bool) {
 	if !ok || i < 0 || rest[0] != '(' {
 		return "", "", false
 	}
-	inner, marker = rest[1:i], rest[i+len(separator):]
+	inner = rest[1:i]
+	marker = rest[i+len(separator):]
 	return inner, marker, marker == jmsMarker || strings.HasPrefix(marker, destinationMarker)
 }
 

@@ -85,10 +85,12 @@ func regexSize(re *syntax.Regexp) (size, runes int) {
 	if re.Op == syntax.OpLiteral {
 		return len(re.Rune), len(re.Rune)
 	}
-	size, runes = 1, len(re.Rune)
+	size = 1
+	runes = len(re.Rune)
 	for _, sub := range re.Sub {
 		s, r := regexSize(sub)
-		size, runes = size+s, runes+r
+		size = size + s
+		runes = runes + r
 	}
 	copies := max(re.Min, re.Max, 1)
 	return size * copies, runes * copies

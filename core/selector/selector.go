@@ -104,7 +104,8 @@ func Parse(text string) (*Selector, error) {
 	}
 	name := Destination
 	if p.marker != nil {
-		name, *p.marker = name+p.marker.name[len(destinationMarker):], node{op: opLiteral}
+		name = name + p.marker.name[len(destinationMarker):]
+		*p.marker = node{op: opLiteral}
 	}
 	if p.jms {
 		root.applyJMSRules(!p.convert)
@@ -163,7 +164,8 @@ func (n *node) equality() (name, text string, ok bool) {
 		}
 		return n.b.equality()
 	case opEqual:
-		a, b := n.a, n.b
+		a := n.a
+		b := n.b
 		if b.op == opName {
 			a, b = b, a
 		}

@@ -99,7 +99,8 @@ func parseNumber(s string) (Value, bool) {
 	if len(s) == 0 || len(s) > maxNumberBytes {
 		return Value{}, false
 	}
-	digits, whole := false, true
+	digits := false
+	whole := true
 	for i := range len(s) {
 		switch c := s[i]; {
 		case c >= '0' && c <= '9':

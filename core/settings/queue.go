@@ -158,7 +158,8 @@ func DefaultQueueConfig(kind QueueKind) QueueConfig {
 // The queue keeps its messages until they are deleted. If it is given a retention period, that of a dead letter starts on arrival.
 func UnlimitedQueueConfig(kind QueueKind) QueueConfig {
 	c := DefaultQueueConfig(kind)
-	c.Retention, c.RetentionFrom = 0, RetentionFromArrival
+	c.Retention = 0
+	c.RetentionFrom = RetentionFromArrival
 	c.SaveDefaults()
 	return c
 }
@@ -173,7 +174,8 @@ func (c *QueueConfig) FillDefaults() {
 // Clone returns a copy of c with its own Attributes, Tags and Forwarding.CopyTo.
 func (c *QueueConfig) Clone() QueueConfig {
 	d := *c
-	d.Attributes, d.Tags = maps.Clone(c.Attributes), maps.Clone(c.Tags)
+	d.Attributes = maps.Clone(c.Attributes)
+	d.Tags = maps.Clone(c.Tags)
 	d.Forwarding.CopyTo = append([]string(nil), c.Forwarding.CopyTo...) // normalizes empty to nil
 	return d
 }

@@ -97,7 +97,8 @@ func (t *Tap) add(m *Message) {
 	case t.missed > 0 || t.bytes >= maxBufferBytes || t.account.OverShare():
 		t.missed++ // after the first, all are missed until the next Take, so that the gap has one position
 	default:
-		t.records, t.bytes = append(t.records, m.Record), t.bytes+len(m.Record)+recordOverhead
+		t.records = append(t.records, m.Record)
+		t.bytes = t.bytes + len(m.Record) + recordOverhead
 		t.account.Add(len(m.Record) + recordOverhead)
 	}
 	wait.Signal(t.ready)
@@ -113,7 +114,8 @@ func (t *Tap) Draining() <-chan struct{} { return t.set.Draining }
 // missed after them.
 func (t *Tap) Take(ctx context.Context) (records [][]byte, missed int64, err error) {
 	t.mu.Lock()
-	records, missed = t.records, t.missed
+	records = t.records
+	missed = t.missed
 	t.account.Add(-t.taken)
 	t.records, t.missed, t.bytes, t.taken = nil, 0, 0, t.bytes
 	t.mu.Unlock()
@@ -129,5 +131,8 @@ func (t *Tap) Close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.account.Add(-t.bytes - t.taken)
-	t.records, t.bytes, t.taken, t.closed = nil, 0, 0, true
+	t.records = nil
+	t.bytes = 0
+	t.taken = 0
+	t.closed = true
 }

@@ -70,7 +70,8 @@ func (p *bodyPool) parse(body []byte) (stamp, bool) {
 	}
 	var raw [stampBytes / 2]byte
 	_, err := hex.Decode(raw[:], body[:stampBytes])
-	id, due := binary.BigEndian.Uint64(raw[:]), binary.BigEndian.Uint64(raw[8:])
+	id := binary.BigEndian.Uint64(raw[:])
+	due := binary.BigEndian.Uint64(raw[8:])
 	s := stamp{producer: int(id >> seqBits), seq: int64(id % (1 << seqBits)), due: time.Duration(due)}
 	return s, err == nil && bytes.Equal(body[stampBytes:], p.padding(id, due))
 }

@@ -154,7 +154,8 @@ func (c *comparison) runAlternating(ctx context.Context, w *workload) (out outco
 	for round := range out.Runs {
 		for i := range w.contenders {
 			i = (i + round) % len(w.contenders)
-			k, e := w.contenders[i], &out.Entries[i]
+			k := w.contenders[i]
+			e := &out.Entries[i]
 			if e.Failed || ctx.Err() != nil {
 				continue
 			}
@@ -163,7 +164,8 @@ func (c *comparison) runAlternating(ctx context.Context, w *workload) (out outco
 			if err != nil || !k.reuse {
 				err = errors.Join(err, c.stop(k))
 			}
-			e.Version, e.Warmup = cmp.Or(e.Version, m.version), cmp.Or(e.Warmup, m.warmup)
+			e.Version = cmp.Or(e.Version, m.version)
+			e.Warmup = cmp.Or(e.Warmup, m.warmup)
 			if err != nil {
 				err = fmt.Errorf("%s, %s, run %d failed: %w", w.name, k.name, round+1, err)
 				e.Failed, e.Samples, failures = true, nil, errors.Join(failures, err)
@@ -260,7 +262,9 @@ func parseLoad(line string, k *contender, duration time.Duration) (loadCommand, 
 	if err := l.cmd.ParseFlags(args[1:]); err != nil {
 		return l, err
 	}
-	l.o.Duration, l.o.broker, l.o.skipCleanup = duration, k.binary, !k.reuse
+	l.o.Duration = duration
+	l.o.broker = k.binary
+	l.o.skipCleanup = !k.reuse
 	if !l.o.given("warmup") {
 		l.o.Warmup = duration / 8
 	}
@@ -269,7 +273,8 @@ func parseLoad(line string, k *contender, duration time.Duration) (loadCommand, 
 
 // runOn runs the load against a server. A failed verification is an error.
 func (l loadCommand) runOn(ctx context.Context, server *instance) (*result, error) {
-	l.o.address, l.o.pids = server.Addresses[l.o.Protocol], server.PIDs
+	l.o.address = server.Addresses[l.o.Protocol]
+	l.o.pids = server.PIDs
 	res, err := runWorkload(ctx, l.o, l.driver)
 	return res, cmp.Or(err, res.Check.err())
 }

@@ -118,7 +118,9 @@ func (g *growth) run(ctx context.Context, rows []growthRow, progress io.Writer) 
 		results[i].growthRow = row
 		for j, size := range row.sizes {
 			t := &results[i].trials[j]
-			t.growth, t.binary, t.size = g, g.broker, max(1, int(float64(size)*g.scale))
+			t.growth = g
+			t.binary = g.broker
+			t.size = max(1, int(float64(size)*g.scale))
 			if row.fsyncDelay > 0 && j == 0 {
 				running.Wait()
 				t.binary = g.baseline
@@ -151,7 +153,8 @@ func (g *growth) describe(ctx context.Context) string {
 
 // verdict describes the result, and reports whether the row missed its target.
 func (r *growthResult) verdict() (text string, missed bool) {
-	first, second := &r.trials[0], &r.trials[1]
+	first := &r.trials[0]
+	second := &r.trials[1]
 	switch failure := cmp.Or(second.failure(), first.failure()); {
 	case failure != "":
 		return failure, true
@@ -170,7 +173,8 @@ func growthTable(results []growthResult) (string, error) {
 	text := tableHeader("Work", "Trials", "Measure", "First", "Second", "Ratio", "Peak RSS (MiB)", "Target", "Result")
 	var misses []string
 	for _, r := range results {
-		first, second := &r.trials[0], &r.trials[1]
+		first := &r.trials[0]
+		second := &r.trials[1]
 		trials := formatCount(first.size) + " and " + formatCount(second.size)
 		if r.fsyncDelay > 0 {
 			trials = "Baseline and current"

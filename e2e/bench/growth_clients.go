@@ -229,11 +229,13 @@ func (d *mqttDriver) createSessions(ctx context.Context, n int, topic string) er
 
 // publish sends messages with QoS 1, as many at a time as the server allows, and waits for their acknowledgements.
 func (c *mqttConn) publish(messages ...wire.Outgoing) error {
-	window, sent := cmp.Or(c.serverReceiveMax, maxWindow), 0
+	window := cmp.Or(c.serverReceiveMax, maxWindow)
+	sent := 0
 	for acked := range messages {
 		for ; sent < min(len(messages), acked+window); sent++ {
 			m := messages[sent]
-			m.ID, m.QoS = uint16(sent%maxWindow+1), 1
+			m.ID = uint16(sent%maxWindow + 1)
+			m.QoS = 1
 			c.replies = m.Append(c.replies, c.version)
 		}
 		if err := c.expect(packets.Puback); err != nil {

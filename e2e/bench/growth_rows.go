@@ -113,7 +113,8 @@ func (t *trial) diskWithWaitingMessages(ctx context.Context) (float64, error) {
 		sessions = 4
 		traffic  = "mqtt --publishers 1 --subscribers 4 --topics 1 --prefix events --size 65536 --count 48 --seed "
 	)
-	b, rounds := t.broker, max(1, t.size/3)
+	b := t.broker
+	rounds := max(1, t.size/3)
 	waiting := wire.Outgoing{Topic: []byte("config"), Payload: randomText(1000)}
 	if err := b.mqtt("mqtt").createSessions(ctx, sessions, "config"); err != nil {
 		return 0, err
@@ -157,7 +158,8 @@ func (t *trial) awaitDiskSpace(ctx context.Context, liveBytes int) (float64, err
 	var tables int64
 	var waited time.Duration // Excludes the time spent waiting for other trials.
 	_, err := t.aroundRestart(ctx, func() (float64, error) {
-		client, start := b.aws(), time.Now().Add(-waited)
+		client := b.aws()
+		start := time.Now().Add(-waited)
 		return 0, t.await(ctx, start.Add(t.growth.patience), time.Second, func() (_ bool, err error) {
 			if err := client.call(ctx, "other", "SendMessage", sqsRequest{MessageBody: "tick"}); err != nil {
 				return false, err
@@ -207,7 +209,8 @@ func (t *trial) expiry(ctx context.Context) (cost float64, err error) {
 // fifoBacklog fills a queue. After a restart, the queue must accept new groups, deliver messages and count them correctly.
 func (t *trial) fifoBacklog(ctx context.Context) (float64, error) {
 	const queue = "orders.fifo"
-	b, sample := t.broker, min(t.size, 5000)
+	b := t.broker
+	sample := min(t.size, 5000)
 	cost, err := b.cost(t.size, func() error { return b.aws().sendGroups(ctx, queue, 0, t.size) })
 	if err != nil {
 		return 0, err
@@ -265,7 +268,8 @@ func (t *trial) tlsDevices(ctx context.Context) (float64, error) {
 	return t.aroundRestart(ctx, func() (float64, error) {
 		ctx, closeConnections := context.WithCancel(ctx)
 		defer closeConnections()
-		d, conns := t.broker.mqtt("mqtt_tls"), make([]*mqttConn, t.size)
+		d := t.broker.mqtt("mqtt_tls")
+		conns := make([]*mqttConn, t.size)
 		cost, err := t.broker.cost(t.size, func() error {
 			return inBatches(ctx, t.size, 1, func(_, i, _ int) (err error) {
 				if conns[i], err = d.dial(ctx, "device", i, true); err != nil {
@@ -327,7 +331,8 @@ func (t *trial) retainedLookup(ctx context.Context) (float64, error) {
 
 // firstLogin logs each device in twice after a restart. Like a promoted standby, the new process has verified no password.
 func (t *trial) firstLogin(ctx context.Context) (_ float64, err error) {
-	b, passwords := t.broker, make([]string, t.size)
+	b := t.broker
+	passwords := make([]string, t.size)
 	for i := range passwords {
 		if passwords[i], err = b.addUser(ctx, fmt.Sprint("device", i)); err != nil {
 			return 0, err
@@ -339,7 +344,8 @@ func (t *trial) firstLogin(ctx context.Context) (_ float64, err error) {
 	logIn := func() (err error) {
 		d := b.mqtt("mqtt")
 		for i := 0; i < t.size && err == nil; i++ {
-			d.username, d.password = fmt.Sprint("device", i), passwords[i]
+			d.username = fmt.Sprint("device", i)
+			d.password = passwords[i]
 			err = d.visit(ctx, i, false, func(*mqttConn) error { return nil })
 		}
 		return err

@@ -70,7 +70,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	}
 	code := exitUsage // Any error before the benchmark starts is a usage error.
 	for _, w := range loadCommands() {
-		cmd, o, d := w.cmd, w.o, w.driver
+		cmd := w.cmd
+		o := w.o
+		d := w.driver
 		cmd.RunE = func(*cobra.Command, []string) error {
 			if err := errors.Join(d.configure(), o.validate()); err != nil {
 				return err
@@ -120,7 +122,8 @@ func benchmark(ctx context.Context, o *options, d driver) (res *result, err erro
 				err = errors.Join(err, stopErr)
 			}
 		}()
-		o.address, o.pids = b.Addresses[o.Protocol], b.PIDs
+		o.address = b.Addresses[o.Protocol]
+		o.pids = b.PIDs
 	}
 	if o.cpuProfile != "" {
 		f, err := os.Create(o.cpuProfile)

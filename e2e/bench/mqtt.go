@@ -65,7 +65,8 @@ func (d *mqttDriver) configure() error {
 	d.o.Fanout, d.o.ordered = !d.Share, !d.Share // Shared subscriptions do not guarantee order.
 	d.Persistent = d.Persistent && (d.o.Idle == 0 || d.o.given("persistent"))
 	if d.o.Secure {
-		d.username, d.password = secureUser, securePassword
+		d.username = secureUser
+		d.password = securePassword
 	}
 	if d.Version != "3.1.1" && d.Version != "5" {
 		return fmt.Errorf("invalid --mqtt-version %q: use 3.1.1 or 5", d.Version)
@@ -120,7 +121,8 @@ func (d *mqttDriver) dial(ctx context.Context, role string, index int, persisten
 		},
 	}
 	if persistent {
-		connect.Properties.SessionExpiryIntervalFlag, connect.Properties.SessionExpiryInterval = true, sessionExpirySeconds
+		connect.Properties.SessionExpiryIntervalFlag = true
+		connect.Properties.SessionExpiryInterval = sessionExpirySeconds
 	}
 	ack, err := c.request(connect.ConnectEncode, packets.Connack, (*packets.Packet).ConnackDecode)
 	if err != nil {

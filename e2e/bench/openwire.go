@@ -48,7 +48,8 @@ func openWireCommand(o *options) (*cobra.Command, driver) {
 
 func (d *openWireDriver) configure() error {
 	if d.o.Secure {
-		d.username, d.password = secureUser, securePassword
+		d.username = secureUser
+		d.password = securePassword
 	}
 	if d.Prefetch < 1 {
 		return fmt.Errorf("invalid --prefetch %d: use at least 1", d.Prefetch)
@@ -204,7 +205,8 @@ func (c *openWireConn) send(slot int, batch []message) error {
 	m := &c.message
 	m.MessageID.ProducerSequenceID++
 	m.CommandID = int32(m.MessageID.ProducerSequenceID%math.MaxInt16+1)<<slotBits | int32(slot)
-	m.Timestamp, m.Content = time.Now().UnixMilli(), batch[0].body
+	m.Timestamp = time.Now().UnixMilli()
+	m.Content = batch[0].body
 	c.pending[slot].Store(m.CommandID)
 	err := c.append(&c.out, m)
 	m.Content = nil

@@ -71,7 +71,8 @@ type options struct {
 
 func (o *options) addCommonFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	o.Protocol, o.given = cmd.Name(), f.Changed
+	o.Protocol = cmd.Name()
+	o.given = f.Changed
 	f.IntVar(&o.Size, "size", 200, "body size in bytes")
 	f.Float64Var(&o.Rate, "rate", 0, "total messages per second, sent on a fixed schedule (default: as fast as possible)")
 	f.Int64Var(&o.Count, "count", 0, "send this many messages in total instead of running for --duration")
@@ -180,9 +181,12 @@ func (o *options) validate() error {
 		o.Sync = "" // An external server's fsync policy is unknown, so omit it from the result.
 	}
 	if o.Idle > 0 {
-		o.Producers, o.Consumers, o.Destinations = 0, o.Idle, o.Idle
+		o.Producers = 0
+		o.Consumers = o.Idle
+		o.Destinations = o.Idle
 	} else {
-		o.HeartBeat, o.Subscribed = 0, true
+		o.HeartBeat = 0
+		o.Subscribed = true
 	}
 	if o.caFile != "" {
 		o.TLS, o.tlsConfig = true, &tls.Config{RootCAs: x509.NewCertPool()}

@@ -154,13 +154,15 @@ func printOutcomes(out io.Writer, outcomes []outcome) {
 	defer w.Flush()
 	fmt.Fprintln(w, "WORKLOAD\tMETRIC\tA\tMEDIAN\tB\tMEDIAN\tA/B")
 	for _, o := range outcomes {
-		a, others := o.Entries[0], o.Entries[1:]
+		a := o.Entries[0]
+		others := o.Entries[1:]
 		if len(others) == 0 {
 			others = []entry{{Name: "-"}}
 		}
 		for _, b := range others {
 			for _, m := range o.Metrics {
-				x, y := a.median(m), b.median(m)
+				x := a.median(m)
+				y := b.median(m)
 				fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", o.Name, m, a.Name, formatNumber(x), b.Name, formatNumber(y), formatNumber(x/y))
 			}
 		}

@@ -56,7 +56,8 @@ func newProducer(r *runner, index int) *producer {
 // actual send would hide most of a server stall, because the stall also delays the sends. That mistake is known as
 // coordinated omission.
 func (p *producer) produce(ctx context.Context, begin time.Duration) error {
-	r, o := p.run, p.run.o
+	r := p.run
+	o := p.run.o
 	for slot := range p.window {
 		p.free <- slot
 	}
@@ -83,7 +84,8 @@ func (p *producer) produce(ctx context.Context, begin time.Duration) error {
 			due = r.now()
 		}
 		for i := range batch {
-			m, s := &batch[i], stamp{producer: p.index, seq: seq + int64(i), due: due}
+			m := &batch[i]
+			s := stamp{producer: p.index, seq: seq + int64(i), due: due}
 			m.body = r.bodies.append(m.body[:0], s)
 			if o.FIFO {
 				m.group = strconv.Itoa(p.index*o.Groups + int(s.seq%int64(o.Groups)))

@@ -63,14 +63,16 @@ func (s *reconnectStorm) run(ctx context.Context, out io.Writer) (err error) {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	users, start := filepath.Join(dir, "users"), time.Now()
+	users := filepath.Join(dir, "users")
+	start := time.Now()
 	if err := s.writeUsers(ctx, users); err != nil {
 		return err
 	}
 	// Time the hashing to get a baseline for the broker's login time. Verifying a password takes about as long as
 	// hashing it.
 	hashing := time.Since(start)
-	s.data, s.brokerArgs = filepath.Join(dir, "data"), []string{"--users-file", users}
+	s.data = filepath.Join(dir, "data")
+	s.brokerArgs = []string{"--users-file", users}
 	b, err := spawnBroker(ctx, &s.options)
 	if err != nil {
 		return err

@@ -37,7 +37,8 @@ func updateDocumentation(root string, known []workload, outcomes []outcome) erro
 		return fmt.Errorf("read %s: %w", resultsFile, err)
 	}
 	all = slices.Concat(outcomes, all)
-	sections, lines := map[string][]outcome{}, []string{}
+	sections := map[string][]outcome{}
+	lines := []string{}
 	for _, w := range known {
 		i := slices.IndexFunc(all, func(o outcome) bool { return o.Section == w.section && o.Name == w.name })
 		if i < 0 {
@@ -48,7 +49,8 @@ func updateDocumentation(root string, known []workload, outcomes []outcome) erro
 		if err != nil {
 			return err
 		}
-		sections[o.Section], lines = append(sections[o.Section], o), append(lines, string(line))
+		sections[o.Section] = append(sections[o.Section], o)
+		lines = append(lines, string(line))
 	}
 	errs := []error{os.WriteFile(filepath.Join(root, resultsFile), []byte("[\n"+strings.Join(lines, ",\n")+"\n]\n"), 0o644)}
 	for name, list := range sections {
@@ -72,7 +74,8 @@ func replaceSection(file, section, text string) error {
 	if err != nil {
 		return err
 	}
-	begin, end := "<!-- begin generated: "+section+" -->\n", "<!-- end generated: "+section+" -->"
+	begin := "<!-- begin generated: " + section + " -->\n"
+	end := "<!-- end generated: " + section + " -->"
 	head, rest, _ := strings.Cut(string(old), begin)
 	_, tail, ok := strings.Cut(rest, end)
 	if !ok {
@@ -193,9 +196,11 @@ func describeOrigin(list []outcome) string {
 	if first.Runs == 1 {
 		runs = "One run"
 	}
-	shortest, longest := first.Seconds, first.Seconds
+	shortest := first.Seconds
+	longest := first.Seconds
 	for _, o := range list {
-		shortest, longest = min(shortest, o.Seconds), max(longest, o.Seconds)
+		shortest = min(shortest, o.Seconds)
+		longest = max(longest, o.Seconds)
 	}
 	switch {
 	case first.Section == "backlog": // That workload ends after a fixed number of messages.
@@ -224,7 +229,8 @@ func chart(list []outcome) string {
 	for _, o := range list {
 		best := o.others()[0]
 		if r := o.advantage(best); r > 0 && !math.IsInf(r, 0) {
-			labels, ratios = append(labels, o.Title+" vs. "+best.Name), append(ratios, r)
+			labels = append(labels, o.Title+" vs. "+best.Name)
+			ratios = append(ratios, r)
 			low, high = min(low, math.Log2(r)), max(high, math.Log2(r))
 		}
 	}
@@ -241,9 +247,14 @@ func chart(list []outcome) string {
 	text(center-8, 22, "end", orange, "LeaseMQ is worse")
 	text(center+8, 22, "start", blue, "LeaseMQ is better")
 	for i, r := range ratios {
-		y, color, anchor, gap := top+rowHeight*i, blue, "start", 6.0
+		y := top + rowHeight*i
+		color := blue
+		anchor := "start"
+		gap := 6.0
 		if r < 1 {
-			color, anchor, gap = orange, "end", -6
+			color = orange
+			anchor = "end"
+			gap = -6
 		}
 		text(0, y+13, "start", gray, labels[i])
 		fmt.Fprintf(&b, `<rect x="%.1f" y="%d" width="%.1f" height="16" fill="%s"/>`+"\n", min(center, x(r)), y, math.Abs(x(r)-center), color)

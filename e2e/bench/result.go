@@ -46,12 +46,15 @@ func (r *result) setInterval(from, to sample) {
 		}
 		return a / b
 	}
-	sent, serverCPU := to.acked-from.acked, to.server.cpuSeconds-from.server.cpuSeconds
-	r.Seconds, r.Messages = (to.at - from.at).Seconds(), to.settled-from.settled
+	sent := to.acked - from.acked
+	serverCPU := to.server.cpuSeconds - from.server.cpuSeconds
+	r.Seconds = (to.at - from.at).Seconds()
+	r.Messages = to.settled - from.settled
 	if r.Options.Consumers == 0 {
 		r.Messages = sent
 	}
-	r.PerSecond, r.ServerMemory = ratio(float64(r.Messages), r.Seconds), to.server.memory
+	r.PerSecond = ratio(float64(r.Messages), r.Seconds)
+	r.ServerMemory = to.server.memory
 	r.Cost = cost{
 		ProcessCPU:         ratio(1e6*(to.self.cpuSeconds-from.self.cpuSeconds), float64(r.Messages)),
 		ServerCPU:          ratio(1e6*serverCPU, float64(r.Messages)),

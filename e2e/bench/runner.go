@@ -238,12 +238,15 @@ func (r *runner) measure(res *result, phase func() error) error {
 //   - An unacknowledged send is an error.
 //   - A missing delivery is not an error here. The verifier reports it later.
 func (r *runner) drain(ctx context.Context, copies int) error {
-	progress, progressAt := int64(0), r.now()
+	progress := int64(0)
+	progressAt := r.now()
 	for {
 		// Check whether the producers have finished before reading totalSent. In the opposite order, a producer could
 		// send more messages and finish between the two reads.
 		finished := r.producing.Load() == 0
-		acked, settled, sent := r.acked.Load(), r.settled.Load(), r.verifier.totalSent.Load()
+		acked := r.acked.Load()
+		settled := r.settled.Load()
+		sent := r.verifier.totalSent.Load()
 		caughtUp := acked == sent && settled == sent*int64(copies)
 		switch {
 		case caughtUp && finished:

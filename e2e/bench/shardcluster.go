@@ -101,8 +101,10 @@ func (c *shardCluster) prepare(ctx context.Context, w shardLoad, duration time.D
 		if err != nil {
 			return nil, d, err
 		}
-		o, d.drivers = l.o, append(d.drivers, l.driver)
-		o.address, o.Warmup = map[string]string{"sqs": n.SQS, "stomp": n.STOMP}[o.Protocol], duration/3
+		o = l.o
+		d.drivers = append(d.drivers, l.driver)
+		o.address = map[string]string{"sqs": n.SQS, "stomp": n.STOMP}[o.Protocol]
+		o.Warmup = duration / 3
 		for i := 0; shard == 0 && i < o.Destinations; i++ {
 			settings := `"shards":` + w.shards
 			if o.FIFO {
@@ -209,7 +211,8 @@ func (c *shardCluster) run(ctx context.Context, w shardLoad, duration time.Durat
 	}
 	increase := func(from, to []float64) (each []float64, total float64) {
 		for i := range to {
-			each, total = append(each, to[i]-from[i]), total+to[i]-from[i]
+			each = append(each, to[i]-from[i])
+			total = total + to[i] - from[i]
 		}
 		return each, total
 	}

@@ -132,7 +132,8 @@ type scaling struct {
 // scale prints a row for each kind of queue, placement and number of shards.
 func (b *shardBenchmark) scale(ctx context.Context, s scaling) error {
 	var titles []string
-	rows, oneShard := map[string]string{}, map[string]shardResult{}
+	rows := map[string]string{}
+	oneShard := map[string]shardResult{}
 	for _, shards := range []int{1, 2, 4} {
 		var cases []shardCase
 		add := func(title, args string, placements []placement) {
@@ -156,7 +157,9 @@ func (b *shardBenchmark) scale(ctx context.Context, s scaling) error {
 		}
 		for _, k := range cases {
 			if shards == 1 {
-				titles, oneShard[k.title], k.load.name = append(titles, k.title), k.shardResult, "-"
+				titles = append(titles, k.title)
+				oneShard[k.title] = k.shardResult
+				k.load.name = "-"
 			}
 			rows[k.title] += tableRow(append([]string{k.title, strconv.Itoa(shards), k.load.name}, s.cells(k.shardResult, oneShard[k.title])...)...)
 		}

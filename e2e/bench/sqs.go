@@ -59,12 +59,15 @@ func sqsCommand(o *options) (*cobra.Command, driver) {
 }
 
 func (d *sqsDriver) configure() error {
-	o, key := d.o, &d.key
+	o := d.o
+	key := &d.key
 	u, err := url.Parse(o.address)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" {
 		return fmt.Errorf("invalid --target %q: use http://HOST:PORT or https://HOST:PORT", o.address)
 	}
-	o.address, o.TLS, o.textBodies = u.Host, o.TLS || u.Scheme == "https", true
+	o.address = u.Host
+	o.TLS = o.TLS || u.Scheme == "https"
+	o.textBodies = true
 	if o.Batch > 10 {
 		return fmt.Errorf("invalid --batch %d: SQS allows at most 10", o.Batch)
 	}
@@ -73,7 +76,8 @@ func (d *sqsDriver) configure() error {
 		key.SecretAccessKey = cmp.Or(key.SecretAccessKey, os.Getenv("AWS_SECRET_ACCESS_KEY"))
 	}
 	if o.Secure {
-		key.AccessKeyID, key.SecretAccessKey = secureUser, securePassword
+		key.AccessKeyID = secureUser
+		key.SecretAccessKey = securePassword
 	}
 	if (key.AccessKeyID == "") != (key.SecretAccessKey == "") {
 		return errors.New("--access-key and --secret-key must be set together")
@@ -246,7 +250,8 @@ func (c *sqsConn) call(action string, request sqsRequest) error {
 
 func (c *sqsConn) roundTrip(action string, request *sqsRequest) error {
 	const contentType = "application/x-amz-json-1.0"
-	header, target := &c.request.Header, "AmazonSQS."+action
+	header := &c.request.Header
+	target := "AmazonSQS." + action
 	header.SetMethod(http.MethodPost)
 	header.SetHost(c.d.o.address)
 	header.SetContentType(contentType)

@@ -171,7 +171,8 @@ func processTreeMemory(root int) (resident, anonymous uint64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
-	children, statuses := map[int][]int{}, map[int]procfs.ProcStatus{}
+	children := map[int][]int{}
+	statuses := map[int]procfs.ProcStatus{}
 	for _, p := range all {
 		stat, statErr := p.Stat()
 		status, statusErr := p.NewStatus()

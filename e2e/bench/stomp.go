@@ -48,7 +48,8 @@ func stompCommand(o *options) (*cobra.Command, driver) {
 
 func (d *stompDriver) configure() error {
 	if d.o.Secure {
-		d.login, d.passcode = secureUser, securePassword
+		d.login = secureUser
+		d.passcode = securePassword
 	}
 	return nil
 }

@@ -129,7 +129,9 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 		base, slow := strings.CutPrefix(name, "slow-")
 		base, cluster := strings.CutPrefix(base, "cluster-")
 		w := all[base]
-		w.name, w.section, w.contenders = name, section, contenders
+		w.name = name
+		w.section = section
+		w.contenders = contenders
 		if section == sectionBrokers {
 			w.headline = slices.Contains(strings.Fields(headlineWorkloads), name)
 			if slow {

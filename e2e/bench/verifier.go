@@ -56,7 +56,8 @@ func (v *verifier) recordDelivery(consumer int, s stamp) bool {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	word, bit := int(s.seq/64), uint64(1)<<(s.seq%64)
+	word := int(s.seq / 64)
+	bit := uint64(1) << (s.seq % 64)
 	for len(h.seen) <= word {
 		h.seen = append(h.seen, 0)
 	}
@@ -91,7 +92,8 @@ type check struct {
 }
 
 func (v *verifier) check() check {
-	sent, received := v.totalSent.Load(), v.received.Load()
+	sent := v.totalSent.Load()
+	received := v.received.Load()
 	return check{
 		Sent: sent, Received: received, Lost: sent*int64(v.o.copies()) - received,
 		Duplicated: v.duplicated.Load(), Corrupt: v.corrupt.Load(), Reordered: v.reordered.Load(),

@@ -29,7 +29,8 @@ func (w *warmup) stable() bool {
 	if span < 2 {
 		return false
 	}
-	earlier, latest := median(w.Rates[n-2*span:n-span]), median(w.Rates[n-span:])
+	earlier := median(w.Rates[n-2*span : n-span])
+	latest := median(w.Rates[n-span:])
 	return latest <= earlier*(1+warmupTolerance) && median(w.Compiling[n-3:]) <= warmupTolerance
 }
 
@@ -37,15 +38,18 @@ func (w *warmup) stable() bool {
 // Later ones share most of their code with it, and run for at most --jvm-warmup.
 func (c *comparison) warmUp(ctx context.Context, w *workload, k *contender) (*warmup, error) {
 	server := c.running[k]
-	least, most := c.jvmWarmup, 3*c.jvmWarmup
+	least := c.jvmWarmup
+	most := 3 * c.jvmWarmup
 	if server.warm {
-		least, most = 0, c.jvmWarmup
+		least = 0
+		most = c.jvmWarmup
 	}
 	server.warm = true
 	var record warmup
 	var compiler, total time.Duration
 	compilerShare := func() float64 { // Since the previous call. It is zero where threads cannot be inspected.
-		oldCompiler, oldTotal := compiler, total
+		oldCompiler := compiler
+		oldTotal := total
 		compiler, _ = threadCPU(server.PIDs[0], "CompilerThre") // The kernel truncates "C2 CompilerThread0".
 		u, _ := readUsage(server.PIDs[0])
 		total = time.Duration(u.cpuSeconds * float64(time.Second))
@@ -57,7 +61,8 @@ func (c *comparison) warmUp(ctx context.Context, w *workload, k *contender) (*wa
 		if err != nil {
 			return nil, fmt.Errorf("warm up: %w", err)
 		}
-		elapsed, share := time.Since(start), compilerShare()
+		elapsed := time.Since(start)
+		share := compilerShare()
 		record = warmup{elapsed.Seconds(), append(record.Rates, res.PerSecond), append(record.Compiling, share)}
 		if elapsed >= most || elapsed >= least && record.stable() {
 			fmt.Fprintf(c.progress, "%s, %s, warmup (%.0f s): stable: %t, compiler: %.0f%%, rates: %.0f\n",

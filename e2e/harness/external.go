@@ -76,7 +76,8 @@ func RunScript(t *testing.T, n *Node, name string, args ...string) {
 	cmd.Env = ClientEnv(n)
 	cmd.WaitDelay = time.Second
 	var out bytes.Buffer
-	cmd.Stdout, cmd.Stderr = io.Writer(&out), io.Writer(&out)
+	cmd.Stdout = io.Writer(&out)
+	cmd.Stderr = io.Writer(&out)
 	err := cmd.Run()
 	t.Logf("%s %s\n%s", name, strings.Join(args, " "), out.Bytes())
 	if err != nil {

@@ -56,7 +56,8 @@ func NewLAN(t testing.TB, prefix string, n int) *LAN {
 	l.removeStale()
 	// Interface names are limited to 15 characters. The prefix's third number distinguishes this process's networks.
 	base := fmt.Sprintf("lq%dx%x", os.Getpid(), net.ParseIP(prefix + "0").To4()[2])
-	l.base, l.links = base, make([]nodeLink, n)
+	l.base = base
+	l.links = make([]nodeLink, n)
 	bridge := base + "b"
 	if out, err := exec.Command("ip", "link", "add", bridge, "type", "bridge").CombinedOutput(); err != nil {
 		tier.Unavailable(t, "cannot create a network bridge: %v: %s", err, out)
@@ -93,7 +94,8 @@ func (l *LAN) removeStale() {
 		l.t.Fatal(err)
 	}
 	for _, path := range append(names, links...) {
-		name, pid := filepath.Base(path), 0
+		name := filepath.Base(path)
+		pid := 0
 		if n, _ := fmt.Sscanf(name, "lq%d", &pid); n == 0 || syscall.Kill(pid, 0) == nil {
 			continue
 		}

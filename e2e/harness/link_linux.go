@@ -82,7 +82,8 @@ func (l *LAN) redirect(tc, direction, from, to string) {
 }
 
 func (l *LAN) createTunnel(i int) {
-	k, ns := &l.links[i], l.Names[i]
+	k := &l.links[i]
+	ns := l.Names[i]
 	k.current.Store(new(Link))
 	k.ends = [2]linkEnd{
 		{tc: "tc", veth: fmt.Sprint(l.base, "v", i), tap: fmt.Sprint(l.base, "t", i)},
@@ -90,7 +91,8 @@ func (l *LAN) createTunnel(i int) {
 	}
 	var running sync.WaitGroup
 	l.t.Cleanup(running.Wait)
-	host, node := l.openTAP(&k.ends[0]), l.openTAP(&k.ends[1])
+	host := l.openTAP(&k.ends[0])
+	node := l.openTAP(&k.ends[1])
 	l.IP(fmt.Sprintf("link set %s txqueuelen %d up", host.Name(), maxDelayedPackets))
 	// The node discards packets that arrive on a device with another MAC address.
 	l.IP(fmt.Sprintf("link set %s netns %s address %s txqueuelen %d up", node.Name(), ns, nodeMAC(i), maxDelayedPackets))

@@ -59,14 +59,20 @@ func ConnectMQTT(conn net.Conn, s MQTTSession) (*MQTTClient, error) {
 	p := &MQTTClient{Conn: conn, r: bufio.NewReader(conn)}
 	connect := packets.NewControlPacket(packets.CONNECT)
 	c := connect.Content.(*packets.Connect)
-	c.ClientID, c.CleanStart, c.KeepAlive = s.ID, s.CleanStart, 60
+	c.ClientID = s.ID
+	c.CleanStart = s.CleanStart
+	c.KeepAlive = 60
 	if s.NoKeepAlive {
 		c.KeepAlive = 0
 	}
 	c.Username, c.UsernameFlag, c.Password, c.PasswordFlag = s.User, s.User != "", []byte(s.Password), s.Password != ""
 	c.Properties.SessionExpiryInterval = &s.Expiry
 	if w := s.Will; w != nil {
-		c.WillFlag, c.WillTopic, c.WillMessage, c.WillQOS, c.WillRetain = true, w.Topic, []byte(w.Body), w.QoS, w.Retain
+		c.WillFlag = true
+		c.WillTopic = w.Topic
+		c.WillMessage = []byte(w.Body)
+		c.WillQOS = w.QoS
+		c.WillRetain = w.Retain
 		c.WillProperties = new(packets.Properties)
 	}
 	if s.ReceiveMax > 0 {
@@ -151,7 +157,8 @@ func (p *MQTTClient) Subscribe(t *testing.T, filter string, qos byte) {
 func (p *MQTTClient) TrySubscribe(filter string, qos byte) error {
 	c := packets.NewControlPacket(packets.SUBSCRIBE)
 	s := c.Content.(*packets.Subscribe)
-	s.PacketID, s.Subscriptions = p.NextPacketID(), []packets.SubOptions{{Topic: filter, QoS: qos}}
+	s.PacketID = p.NextPacketID()
+	s.Subscriptions = []packets.SubOptions{{Topic: filter, QoS: qos}}
 	err := p.Write(c)
 	if err == nil {
 		c, err = p.Await(packets.SUBACK)
@@ -176,7 +183,12 @@ type Publication struct {
 func (m Publication) Packet() *packets.ControlPacket {
 	c := packets.NewControlPacket(packets.PUBLISH)
 	p := c.Content.(*packets.Publish)
-	p.Topic, p.Payload, p.QoS, p.PacketID, p.Duplicate, p.Retain = m.Topic, []byte(m.Body), m.QoS, m.ID, m.Duplicate, m.Retain
+	p.Topic = m.Topic
+	p.Payload = []byte(m.Body)
+	p.QoS = m.QoS
+	p.PacketID = m.ID
+	p.Duplicate = m.Duplicate
+	p.Retain = m.Retain
 	if m.Edit != nil {
 		m.Edit(p.Properties)
 	}
@@ -241,7 +253,8 @@ func (p *MQTTClient) NextUnacked(t *testing.T) *packets.Publish {
 	t.Helper()
 	var m *packets.Publish
 	if len(p.Buffered) > 0 {
-		m, p.Buffered = p.Buffered[0], p.Buffered[1:]
+		m = p.Buffered[0]
+		p.Buffered = p.Buffered[1:]
 	} else {
 		c, err := p.Read()
 		if err != nil || c.Type != packets.PUBLISH {

@@ -124,7 +124,8 @@ func SpawnWith(t testing.TB, start func(*exec.Cmd) error, command []string) *Nod
 	t.Helper()
 	n := &Node{T: t, Log: new(LogBuffer), Exited: make(chan struct{})}
 	n.Cmd = exec.Command(command[0], command[1:]...)
-	n.Cmd.Stdout, n.Cmd.Stderr = n.Log, n.Log
+	n.Cmd.Stdout = n.Log
+	n.Cmd.Stderr = n.Log
 	if err := start(n.Cmd); err != nil {
 		t.Fatalf("start the broker: %v", err)
 	}
@@ -162,8 +163,14 @@ func (n *Node) AwaitListeners(ports string) {
 	if err != nil {
 		n.T.Fatalf("the broker did not come up: %v\n%s", err, n.Log)
 	}
-	n.SQS, n.STOMP, n.WS, n.Admin = listeners["sqs"], listeners["stomp"], listeners["stomp_ws"], listeners["admin"]
-	n.MQTT, n.MQTTWS, n.OpenWire, n.AMQP = listeners["mqtt"], listeners["mqtt_ws"], listeners["openwire"], listeners["amqp"]
+	n.SQS = listeners["sqs"]
+	n.STOMP = listeners["stomp"]
+	n.WS = listeners["stomp_ws"]
+	n.Admin = listeners["admin"]
+	n.MQTT = listeners["mqtt"]
+	n.MQTTWS = listeners["mqtt_ws"]
+	n.OpenWire = listeners["openwire"]
+	n.AMQP = listeners["amqp"]
 	n.Listeners = listeners
 }
 

@@ -235,7 +235,8 @@ func (s *Shard) newMember(letter string) *Member {
 	if c.prepare != nil {
 		c.prepare(m)
 	}
-	s.Members, c.members = append(s.Members, m), append(c.members, m)
+	s.Members = append(s.Members, m)
+	c.members = append(c.members, m)
 	return m
 }
 
@@ -367,7 +368,8 @@ func (m *Member) spawn() {
 	if m.Disk != nil {
 		start = m.Disk.Start
 	}
-	m.Node, m.paused = SpawnWith(m.t, start, slices.Concat(m.prefix, []string{os.Getenv(BrokerVariable), "serve"}, m.Args)), false
+	m.Node = SpawnWith(m.t, start, slices.Concat(m.prefix, []string{os.Getenv(BrokerVariable), "serve"}, m.Args))
+	m.paused = false
 }
 
 // Running reports whether the process exists. A paused process counts as running.

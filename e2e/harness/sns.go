@@ -80,7 +80,8 @@ func (c SNSClient) CreateTopic(name string, attributes ...string) error {
 func (c SNSClient) Subscribe(topic, endpoint string, attributes ...string) (string, error) {
 	protocol, _, isURL := strings.Cut(endpoint, "://")
 	if !isURL {
-		protocol, endpoint = "sqs", QueueARN+endpoint
+		protocol = "sqs"
+		endpoint = QueueARN + endpoint
 	}
 	out, err := c.Call("Subscribe", append(snsAttributes(attributes),
 		"TopicArn", TopicARN+topic, "Protocol", protocol, "Endpoint", endpoint, "ReturnSubscriptionArn", "true")...)

@@ -130,7 +130,8 @@ func messageModel() porcupine.Model {
 	m := porcupine.NondeterministicModel{
 		Init: func() []any { return []any{messageState{}} },
 		Step: func(state, input, _ any) []any {
-			at, in := state.(messageState), input.(step)
+			at := state.(messageState)
+			in := input.(step)
 			switch in.Kind {
 			case Send:
 				at.stored = true
@@ -175,7 +176,8 @@ func groupModel() porcupine.Model {
 	return porcupine.Model{
 		Init: func() any { return groupState{} },
 		Step: func(state, input, _ any) (bool, any) {
-			at, in := state.(groupState), input.(step)
+			at := state.(groupState)
+			in := input.(step)
 			switch in.Kind {
 			case Send:
 				legal := in.position == at.sent

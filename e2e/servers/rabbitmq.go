@@ -19,7 +19,10 @@ func RabbitMQ(ctx context.Context, dir, program string, n int, erlangFlags ...st
 	if err != nil {
 		return nil, err
 	}
-	mapperPort, stompPorts, amqpPorts, nodePorts := ports[0], ports[1:1+n], ports[1+n:1+2*n], ports[1+2*n:]
+	mapperPort := ports[0]
+	stompPorts := ports[1 : 1+n]
+	amqpPorts := ports[1+n : 1+2*n]
+	nodePorts := ports[1+2*n:]
 	bin := filepath.Dir(program)
 	env := append(os.Environ(), "PATH="+bin+string(filepath.ListSeparator)+os.Getenv("PATH"),
 		"ERL_EPMD_ADDRESS=127.0.0.1", fmt.Sprint("ERL_EPMD_PORT=", mapperPort), "ERL_CRASH_DUMP_SECONDS=0",

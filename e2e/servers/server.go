@@ -39,7 +39,9 @@ type Server struct {
 // Start starts cmd by calling the start function, which is usually cmd.Start. The caller must call Stop or Kill.
 func Start(cmd *exec.Cmd, start func() error) (*Server, error) {
 	s := &Server{cmd: cmd, exited: make(chan struct{}), Addresses: map[string]string{}}
-	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &s.log, &s.log, time.Second
+	cmd.Stdout = &s.log
+	cmd.Stderr = &s.log
+	cmd.WaitDelay = time.Second
 	if err := start(); err != nil {
 		return nil, err
 	}

@@ -84,7 +84,8 @@ func (s *Server) recordRead(r *http.Request) {
 		return
 	}
 	c.reads = false
-	e, query := c.entry(audit.Read, c.action, ""), r.URL.Query()
+	e := c.entry(audit.Read, c.action, "")
+	query := r.URL.Query()
 	if e.Resource == "" {
 		e.Resource = cmp.Or(query.Get("filter"), r.URL.Path)
 	} else if used := slices.DeleteFunc(adminapi.FilterParameters(), func(name string) bool { return !query.Has(name) }); len(used) > 0 {
@@ -122,7 +123,8 @@ func loginMethod(p core.Principal, given plugins.Credentials) string {
 // recordLogin writes the entry for a login to the "console" or the "api".
 func (s *Server) recordLogin(c *caller, target string) {
 	e := c.entry(audit.Login, "login", "")
-	e.Resource, e.Method = target, c.method
+	e.Resource = target
+	e.Method = c.method
 	s.options.Audit.Record(e)
 }
 

@@ -192,11 +192,13 @@ func (s *Server) identify(r *http.Request, c *caller) (err error) {
 		// The request came from another cluster node and needs no further authentication. Either that node sent the
 		// request on its own behalf (c.peer), or it relayed the request for a client that it has already authenticated.
 	case session != nil && s.access.roleOf(session.principal) > adminapi.RoleNone:
-		c.principal, c.login = session.principal, session
+		c.principal = session.principal
+		c.login = session
 	case cert == nil:
 		return errNoCredentials
 	case s.options.Auth == nil:
-		c.principal.Name, c.method = certPrefix+cert.Subject.CommonName, methodCertificate
+		c.principal.Name = certPrefix + cert.Subject.CommonName
+		c.method = methodCertificate
 	default:
 		c.principal, err = s.authenticate(r, plugins.Credentials{Cert: cert})
 	}
@@ -340,7 +342,8 @@ func (s *Server) SetAccess(c configs.Admin) {
 }
 
 func (a *accessControl) set(c configs.Admin) {
-	g, roles := &grants{tokens: map[digest]staticToken{}}, map[string]*adminapi.Role{}
+	g := &grants{tokens: map[digest]staticToken{}}
+	roles := map[string]*adminapi.Role{}
 	byRole := [][]string{
 		adminapi.RoleMonitor:  c.Roles.Monitor,
 		adminapi.RoleOperator: c.Roles.Operator,
@@ -400,7 +403,8 @@ func (a *accessControl) roleOf(p principal) adminapi.Role {
 	// Look up the role first, so that one granted after a revocation cannot apply.
 	highest := p.tokenRole
 	if !p.isToken() {
-		g, shared := a.grants.Load(), a.shared.Load()
+		g := a.grants.Load()
+		shared := a.shared.Load()
 		highest = max(g.roles.highest(p.Principal, a.inGroup), shared.highest(p.Principal, a.inGroup))
 	}
 	if p.Name == "" || a.isDisabled(p) || p.Valid != nil && !p.Valid() || p.Expires != 0 && a.now().UnixMilli() >= p.Expires {

@@ -125,7 +125,8 @@ func (s *Server) callCluster(w http.ResponseWriter, r *http.Request, timeout tim
 
 // extendDeadlines overrides the server's read and write timeouts for a long operation.
 func extendDeadlines(w http.ResponseWriter, timeout time.Duration) error {
-	control, end := http.NewResponseController(w), time.Now().Add(timeout+responseTimeout)
+	control := http.NewResponseController(w)
+	end := time.Now().Add(timeout + responseTimeout)
 	if err := errors.Join(control.SetReadDeadline(end), control.SetWriteDeadline(end)); err != nil {
 		return fmt.Errorf("extend request deadlines: %w", err)
 	}

@@ -148,7 +148,8 @@ func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
 		if err != nil {
 			return 0, nil, err
 		}
-		out.Consumers, out.Shard = slices.Clone(out.Consumers[:min(len(out.Consumers), maxListedSubscriptions)]), shard
+		out.Consumers = slices.Clone(out.Consumers[:min(len(out.Consumers), maxListedSubscriptions)])
+		out.Shard = shard
 		if !p.add(connectionKey(&out, p.sort), &out) {
 			break
 		}
@@ -156,7 +157,8 @@ func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
 	var others []adminapi.ConnectionList
 	others, list.MissingShards = fanOut[adminapi.ConnectionList](a, r)
 	for _, other := range others {
-		list.Total, p.more = list.Total+other.Total, p.more || other.Next != ""
+		list.Total = list.Total + other.Total
+		p.more = p.more || other.Next != ""
 		for _, c := range other.Connections {
 			p.add(connectionKey(&c, p.sort), &c)
 		}

@@ -213,7 +213,8 @@ func (d definitionsAPI) check(ops []definitions.Op) (changes []definitions.Entry
 func (d definitionsAPI) commit(r *http.Request, out *adminapi.Outcome, ops ...definitions.Op) error {
 	c := callerOf(r)
 	result, err := d.store.Apply(definitions.WithRemote(r.Context(), c.remote), c.principal.Name, ops...)
-	out.PendingShards, out.PendingNodes = result.PendingShards, result.PendingNodes
+	out.PendingShards = result.PendingShards
+	out.PendingNodes = result.PendingNodes
 	c.recorded = err == nil
 	return err
 }

@@ -77,7 +77,8 @@ func (d definitionsAPI) applyFiles(a *backend, r *http.Request, b []byte) (int, 
 	auditResource(r, fmt.Sprintf("%d changes", len(out.Changes)))
 	c := callerOf(r)
 	result, err := d.store.ApplyFiles(definitions.WithRemote(r.Context(), c.remote), c.principal.Name, plan)
-	out.PendingShards, out.PendingNodes = result.PendingShards, result.PendingNodes
+	out.PendingShards = result.PendingShards
+	out.PendingNodes = result.PendingNodes
 	return http.StatusOK, out, err
 }
 
@@ -111,7 +112,8 @@ func (d definitionsAPI) describePlan(plan definitions.FilePlan, changes []defini
 // describeChange describes the replacement of an entry, without secrets.
 func describeChange(old, next definitions.Entry) string {
 	subject := strings.ReplaceAll(string(next.Kind), "_", " ") + " " + next.Name
-	before, after := old.PublicValue(), next.PublicValue()
+	before := old.PublicValue()
+	after := next.PublicValue()
 	switch {
 	case next.Removed():
 		return "remove " + subject

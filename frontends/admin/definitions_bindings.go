@@ -65,7 +65,8 @@ func (im *queueImport) planBinding(ctx context.Context, pointer string, b admina
 		return errListedTwice
 	}
 	oldSelector, exists := q.selectors[b.Filter]
-	q.listed[b.Filter], q.selectors[b.Filter] = true, b.Selector
+	q.listed[b.Filter] = true
+	q.selectors[b.Filter] = b.Selector
 	if len(q.selectors) > core.MaxQueueBindings {
 		return fmt.Errorf("%w: %s would have more than %d bindings", definitions.ErrInvalid, b.Queue, core.MaxQueueBindings)
 	}

@@ -78,7 +78,9 @@ func (d definitionFiles) exportUsers() (users []adminapi.User) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		u := d.user(name)
-		u.Source, u.RoleSource, u.DisabledAs = nil, nil, ""
+		u.Source = nil
+		u.RoleSource = nil
+		u.DisabledAs = ""
 		users = append(users, u)
 	}
 	return users

@@ -41,7 +41,8 @@ func (d definitionFiles) importFile(a *backend, r *http.Request, b []byte) (int,
 		return 0, nil, err
 	}
 	if proceed, err := d.confirm(a, r, &im.out.Outcome, changes, im.queues.updated); !proceed {
-		im.out.Passwords, im.out.Secrets = nil, nil
+		im.out.Passwords = nil
+		im.out.Secrets = nil
 		return http.StatusOK, im.out, err
 	}
 	// A client that disconnects must not leave half an import.
@@ -118,7 +119,8 @@ func (im *definitionsImport) restrictions(changes []definitions.Entry, caller st
 	for _, e := range changes {
 		if e.Kind == definitions.KindDisabled && e.Name != caller || e.Kind == definitions.KindPermission && enforced {
 			old, _ := im.store.Get(e.Kind, e.Name)
-			ops, undo = append(ops, definitions.Op{Key: e.Key, Value: e.Value}), append(undo, definitions.Op{Key: e.Key, Value: old.Value})
+			ops = append(ops, definitions.Op{Key: e.Key, Value: e.Value})
+			undo = append(undo, definitions.Op{Key: e.Key, Value: old.Value})
 		}
 	}
 	return ops, undo
@@ -157,11 +159,14 @@ func divideWrite(ops []definitions.Op, maxBytes, authorBytes int) (batches [][]d
 	last := []definitions.Kind{definitions.KindAccessKey, definitions.KindUser, definitions.KindRole, definitions.KindPolicy}
 	ops = slices.Clone(ops)
 	slices.SortStableFunc(ops, func(a, b definitions.Op) int { return slices.Index(last, a.Kind) - slices.Index(last, b.Kind) })
-	end, total := len(ops), 0
+	end := len(ops)
+	total := 0
 	for i, op := range slices.Backward(ops) {
 		size := 2*len(op.Name) + len(op.Value) + authorBytes + recordOverhead
 		if total+size > maxBytes {
-			batches, end, total = append(batches, ops[i+1:end]), i+1, 0
+			batches = append(batches, ops[i+1:end])
+			end = i + 1
+			total = 0
 		}
 		total += size
 	}
@@ -192,7 +197,8 @@ func (im *definitionsImport) add(list string, i int, ops ...definitions.Op) {
 
 // planAccess plans the users, access keys, permissions and quotas. Existing credentials stay as they are.
 func (im *definitionsImport) planAccess() error {
-	im.out.Passwords, im.out.Secrets = map[string]string{}, map[string]string{}
+	im.out.Passwords = map[string]string{}
+	im.out.Secrets = map[string]string{}
 	for i, u := range im.file.Users {
 		if !u.HasPassword && u.Role == "" && !u.Disabled {
 			return im.text.locate(fmt.Sprint("/users/", i), fmt.Errorf("%w: user %.200q needs has_password, a role or disabled", definitions.ErrInvalid, u.Name))
@@ -202,7 +208,8 @@ func (im *definitionsImport) planAccess() error {
 			if err != nil {
 				return im.text.locate(fmt.Sprint("/users/", i), err)
 			}
-			op.Create, im.out.Passwords[u.Name] = true, password
+			op.Create = true
+			im.out.Passwords[u.Name] = password
 			im.out.NewUsers = append(im.out.NewUsers, u.Name)
 			im.add("users", i, op)
 		}
@@ -287,7 +294,8 @@ func (im *definitionsImport) importPlugins(ctx context.Context, dryRun bool) err
 				return im.text.locate(pointer, err)
 			}
 			if dryRun {
-				im.out.Changes, im.out.Warnings = append(im.out.Changes, changes...), append(im.out.Warnings, warnings...)
+				im.out.Changes = append(im.out.Changes, changes...)
+				im.out.Warnings = append(im.out.Warnings, warnings...)
 			}
 		}
 	}

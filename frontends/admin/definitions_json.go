@@ -69,7 +69,8 @@ func (f jsonFile) locate(pointer string, err error) error {
 		key := strings.ReplaceAll(strings.TrimPrefix(strings.TrimPrefix(inside, "/settings"), "/"), "/", ".")
 		quoted := token.Kind() == '"' && key != "name" && strings.Contains(err.Error(), strconv.Quote(token.String()))
 		if depth := strings.Count(inside, "/"); depth > best && (inside == "" || words[key] || quoted) {
-			offset, best = d.InputOffset(), depth
+			offset = d.InputOffset()
+			best = depth
 		}
 	}
 }

@@ -156,7 +156,8 @@ func (im *queueImport) planQueue(ctx context.Context, pointer string, q adminapi
 	im.configs[q.Name] = configChange{after: cfg}
 	authors := im.authorsOf(q.Name)
 	authors.Creator = q.Creator
-	client, created := im.engine.Importer(authors), false
+	client := im.engine.Importer(authors)
+	created := false
 	im.out.Changes = append(im.out.Changes, "create queue "+q.Name)
 	im.creations = append(im.creations, &importStep{
 		pointer: pointer,
@@ -179,7 +180,8 @@ func (im *queueImport) setAllAttributes(c *settings.QueueConfig, attributes map[
 	if im.setAttributes == nil {
 		return nil
 	}
-	public, private := map[string]string{}, map[string]string{}
+	public := map[string]string{}
+	private := map[string]string{}
 	for name, value := range attributes {
 		if strings.Contains(name, ".") {
 			private[name] = value
@@ -200,7 +202,10 @@ func queueConfig(q adminapi.QueueDefinition, setAttributes queuesettings.Attribu
 		name += ".fifo" // a policy can make any queue a FIFO queue
 	}
 	c, err := q.Settings.NewConfigWithDefaults(name, q.Defaults, setAttributes)
-	c.KindPolicy, c.AutoCreated, c.ForDeadLetters, c.DiscardIdle = q.KindPolicy, q.AutoCreated, q.ForDeadLetters, q.DiscardIdle
+	c.KindPolicy = q.KindPolicy
+	c.AutoCreated = q.AutoCreated
+	c.ForDeadLetters = q.ForDeadLetters
+	c.DiscardIdle = q.DiscardIdle
 	return c, err
 }
 

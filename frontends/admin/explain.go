@@ -42,7 +42,8 @@ func pauseQueue(pause bool) func(*backend, *http.Request) (int, any, error) {
 
 // explainQueue collects the facts of all shards. A fan-out request from another shard gets only this shard's facts.
 func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
-	ctx, name := r.Context(), r.PathValue("queue")
+	ctx := r.Context()
+	name := r.PathValue("queue")
 	hideGroups, err := queryFlag(r, "hide_groups")
 	if err != nil {
 		return 0, nil, err
@@ -138,7 +139,8 @@ func (s *Server) shardFacts(ctx context.Context, a *backend, name string) (out e
 					Connection: c.ID(), Protocol: c.Protocol(), User: info.Principal.Name, ClientID: inspect.ShortID(info.ClientID), Remote: info.Remote,
 				}
 				volatile := slices.ContainsFunc(info.Subscriptions, func(o plugins.Subscription) bool { return a.client.ReservedQueue(o.Queue) })
-				out.Subscriptions, listed = append(out.Subscriptions, explain.Subscription{Subscription: sub, Receiver: receiver, Volatile: volatile}), true
+				out.Subscriptions = append(out.Subscriptions, explain.Subscription{Subscription: sub, Receiver: receiver, Volatile: volatile})
+				listed = true
 			}
 		}
 	}
@@ -171,7 +173,8 @@ func pollers(q *explain.Queue) (list []adminapi.Poller) {
 	entry := func(r *inspect.Client) *adminapi.Poller {
 		i := slices.IndexFunc(list, func(p adminapi.Poller) bool { return p.Receiver == *r })
 		if i < 0 {
-			i, list = len(list), append(list, adminapi.Poller{Receiver: *r})
+			i = len(list)
+			list = append(list, adminapi.Poller{Receiver: *r})
 		}
 		return &list[i]
 	}
@@ -194,7 +197,10 @@ func pollers(q *explain.Queue) (list []adminapi.Poller) {
 
 // clientFor returns a client like a.client that names the sender of r as a receiver or producer.
 func (a *backend) clientFor(r *http.Request) *core.Client {
-	p, c := a.client.Principal(), callerOf(r)
-	p.Name, p.Protocol, p.Remote = c.principal.Name, protocol, c.remote
+	p := a.client.Principal()
+	c := callerOf(r)
+	p.Name = c.principal.Name
+	p.Protocol = protocol
+	p.Remote = c.remote
 	return a.engine.Client(p)
 }

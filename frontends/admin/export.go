@@ -81,7 +81,8 @@ func (s *Server) importMessages(a *backend, r *http.Request, body []byte) (int, 
 	var res adminapi.ImportResult
 	fail := func(line int, err error) {
 		_, e := mapError(err)
-		res.FailedLine, res.Error = line, &e
+		res.FailedLine = line
+		res.Error = &e
 	}
 	isAdmin := s.access.callerRole(callerOf(r)) == adminapi.RoleAdmin
 	var msgs []core.Message
@@ -98,7 +99,8 @@ func (s *Server) importMessages(a *backend, r *http.Request, body []byte) (int, 
 			fail(i+1, err)
 			break
 		}
-		msgs, lines = append(msgs, m), append(lines, i+1)
+		msgs = append(msgs, m)
+		lines = append(lines, i+1)
 	}
 	// A publish is atomic, so halving the batch after each refusal finds the line that is refused. It also splits a
 	// batch whose groups belong to different shards. Each success doubles the size again.
@@ -108,7 +110,8 @@ func (s *Server) importMessages(a *backend, r *http.Request, body []byte) (int, 
 		switch status, _ := mapError(err); {
 		case err == nil:
 			countImported(&res, published, msgs, lines, a.engine.Now())
-			msgs, lines = msgs[size:], lines[size:]
+			msgs = msgs[size:]
+			lines = lines[size:]
 			size = min(2*size, maxExportPage)
 		case status == http.StatusInternalServerError || isStop(err) || r.Context().Err() != nil:
 			return 0, nil, err
@@ -211,7 +214,8 @@ func parseExported(line []byte, queue *settings.QueueConfig) (out core.Message, 
 	case m.PriorReceives > 0 && m.DeadLetter == nil:
 		return invalid("prior_receives requires dead_letter")
 	}
-	out.ID, out.Topic = id, m.Topic
+	out.ID = id
+	out.Topic = m.Topic
 	if m.Protocol != "" {
 		out.Origin = core.Origin(origin)
 	}

@@ -58,7 +58,8 @@ func fanOutBody[T any](a *backend, r *http.Request, body []byte) (responses []T,
 // fanOutTo is like fanOutBody for the given shards. Those that map to false count as unreachable.
 func fanOutTo[T any](a *backend, r *http.Request, body []byte, peers map[int]bool) (responses []T, missing []int) {
 	shards := slices.Sorted(maps.Keys(peers))
-	statuses, bodies := make([]int, len(shards)), make([]T, len(shards))
+	statuses := make([]int, len(shards))
+	bodies := make([]T, len(shards))
 	var wg sync.WaitGroup
 	for i, shard := range shards {
 		if peers[shard] {

@@ -124,13 +124,15 @@ func (s *Server) ServeStarting(ctx context.Context, ln net.Listener, starting Ch
 // the URL, it also lists the checks that passed.
 func writeChecks(w http.ResponseWriter, r *http.Request, checks []Check) {
 	verbose := r.URL.Query().Has("verbose")
-	status, outcome := http.StatusOK, "ok"
+	status := http.StatusOK
+	outcome := "ok"
 	var b strings.Builder
 	for _, c := range checks {
 		detail, err := c.Run()
 		switch {
 		case err != nil:
-			status, outcome = http.StatusServiceUnavailable, "failed"
+			status = http.StatusServiceUnavailable
+			outcome = "failed"
 			fmt.Fprintf(&b, "[-] %s: %v\n", c.Name, err)
 		case verbose:
 			fmt.Fprintf(&b, "[+] %s: %s\n", c.Name, detail)

@@ -123,7 +123,8 @@ func (h *history) sample(ctx context.Context, e *core.Engine, r adminapi.Resourc
 	unseenAreNew := len(h.queues) < maxHistoryQueues
 	queues := make(map[string]*queueSeries, len(top))
 	for i := range top {
-		q, s := &top[i], h.queues[top[i].Name]
+		q := &top[i]
+		s := h.queues[top[i].Name]
 		// An older queue that has just been selected has no previous counters, so its first sample is skipped.
 		hasRates := s != nil || unseenAreNew
 		if !s.isOf(q.ID) {

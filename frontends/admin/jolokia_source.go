@@ -92,7 +92,9 @@ func jolokiaUsage(r adminapi.Resources) jolokia.Usage {
 	u := jolokia.Usage{Connections: r.Connections.Total, Memory: r.Memory.ResidentBytes, MemoryLimit: r.Memory.LimitBytes}
 	if d := r.Disk; d != nil {
 		available := d.StoreBytes + d.FreeBytes
-		u.Persistent, u.Store, u.StoreLimit = true, d.StoreBytes, min(cmp.Or(d.LimitBytes, available), available)
+		u.Persistent = true
+		u.Store = d.StoreBytes
+		u.StoreLimit = min(cmp.Or(d.LimitBytes, available), available)
 	}
 	return u
 }
@@ -108,7 +110,9 @@ type jolokiaSource struct {
 
 func newJolokiaSource(s *Server, r *http.Request, memory *chargedWriter) *jolokiaSource {
 	r = r.Clone(r.Context())
-	r.Method, r.URL.Path, r.URL.RawQuery = http.MethodPost, jolokia.Path, ""
+	r.Method = http.MethodPost
+	r.URL.Path = jolokia.Path
+	r.URL.RawQuery = ""
 	return &jolokiaSource{server: s, request: r, memory: memory}
 }
 

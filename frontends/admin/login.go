@@ -64,10 +64,12 @@ func (s *loginStore) add(p principal, now time.Time) (*login, string) {
 	l.active, l.end = context.WithCancel(context.Background())
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	count, oldest := 0, 0
+	count := 0
+	oldest := 0
 	for i, other := range slices.Backward(s.all) {
 		if other.principal.Name == p.Name {
-			count, oldest = count+1, i
+			count = count + 1
+			oldest = i
 		}
 	}
 	if count >= maxLoginsPerUser {

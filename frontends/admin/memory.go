@@ -61,13 +61,15 @@ func (c *chargedWriter) reserve(r *http.Request, maxBody int64) error {
 func (c *chargedWriter) reservePage(n int) error {
 	reserve := c.account.TryOverdraw
 	if !c.account.Oversized(n) {
-		reserve, n = c.account.TryReserve, bodyCopies*n
+		reserve = c.account.TryReserve
+		n = bodyCopies * n
 	}
 	if n > budget.SmallBytes {
 		if !reserve(n) {
 			return errNoMemory
 		}
-		c.bytes, c.page = c.bytes+n, c.page+n
+		c.bytes = c.bytes + n
+		c.page = c.page + n
 	}
 	return nil
 }
@@ -80,7 +82,8 @@ func (c *chargedWriter) grantMessage(n int64) bool {
 		return false
 	}
 	c.account.Add(charge)
-	c.bytes, c.page = c.bytes+charge, c.page+charge
+	c.bytes = c.bytes + charge
+	c.page = c.page + charge
 	return true
 }
 

@@ -61,7 +61,8 @@ func (s *Server) finishOIDC(w http.ResponseWriter, r *http.Request) (int, any, e
 	if err != nil {
 		return 0, nil, s.refuseOIDC(c, err)
 	}
-	c.principal.Principal, c.method = core.Principal{Name: oidcPrefix + user.Name, Groups: user.Groups}, methodOIDC
+	c.principal.Principal = core.Principal{Name: oidcPrefix + user.Name, Groups: user.Groups}
+	c.method = methodOIDC
 	return s.startSession(w, r)
 }
 

@@ -69,7 +69,9 @@ func mergeOverviews(o *adminapi.Overview, others []adminapi.Overview, limit int)
 	loads := o.Largest
 	for _, other := range others {
 		// Every shard has a copy of each queue, and shard 0 also has the internal queues.
-		o.Queues, o.Messages, o.Enqueued = max(o.Queues, other.Queues), o.Messages+other.Messages, o.Enqueued+other.Enqueued
+		o.Queues = max(o.Queues, other.Queues)
+		o.Messages = o.Messages + other.Messages
+		o.Enqueued = o.Enqueued + other.Enqueued
 		o.InternalQueues += other.InternalQueues
 		loads = append(loads, other.Largest...)
 	}
@@ -80,7 +82,8 @@ func mergeOverviews(o *adminapi.Overview, others []adminapi.Overview, limit int)
 	}
 	o.Others = o.Messages
 	for _, q := range slices.SortedFunc(maps.Values(sums), compareLoads)[:min(limit, len(sums))] {
-		names, o.Others = append(names, q.Name), o.Others-q.Stats.Messages
+		names = append(names, q.Name)
+		o.Others = o.Others - q.Stats.Messages
 	}
 	return names
 }
@@ -191,7 +194,8 @@ func topQueues(ctx context.Context, e *core.Engine, limit int, rank func(core.Ac
 		for _, r := range kept[n:] {
 			bestOmitted = max(bestOmitted, r.score)
 		}
-		kept, trimmed = kept[:n], true
+		kept = kept[:n]
+		trimmed = true
 	}
 	visit := func(a core.Activity) {
 		if r := rank(a); limit > 0 && (!trimmed || compareRanked(&r, &kept[limit-1]) < 0) {
@@ -208,7 +212,8 @@ func topQueues(ctx context.Context, e *core.Engine, limit int, rank func(core.Ac
 	// omitted queues. Otherwise, a large fleet of offline sessions would cause a read on every call.
 	if err == nil && limit > 0 && totals.MaxSkipped > 0 &&
 		(len(kept) < limit || rank(core.Activity{Messages: totals.MaxSkipped}).score > max(kept[limit-1].score, bestOmitted)) {
-		kept, trimmed = nil, false
+		kept = nil
+		trimmed = false
 		err = e.SurveyRange(ctx, "", "", visit)
 		trim()
 	}

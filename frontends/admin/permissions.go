@@ -40,7 +40,8 @@ func (d definitionsAPI) testPermission(_ *backend, r *http.Request, b []byte) (a
 		return nil, err
 	}
 	// A decision refers to rules by line, so write the client's rules as an ACL file for all users.
-	text, byLine := []string{"user *"}, map[int]adminapi.Permission{}
+	text := []string{"user *"}
+	byLine := map[int]adminapi.Permission{}
 	for _, p := range d.permissionsOf(test) {
 		for _, rule := range p.Rules {
 			text = append(text, rule)

@@ -125,7 +125,9 @@ func (a *backend) estimate(r *http.Request, req adminapi.EstimateRequest) (out a
 	r.URL = &url.URL{Path: adminapi.EstimateDiscards.Path}
 	others, missing := fanOutBody[adminapi.DiscardEstimate](a, r, body)
 	for _, other := range others {
-		losses, total, resharded = append(losses, other.Queues...), total+other.Messages, resharded || other.Partial
+		losses = append(losses, other.Queues...)
+		total = total + other.Messages
+		resharded = resharded || other.Partial
 	}
 	out = newDiscardEstimate(losses, resharded || len(missing) > 0)
 	out.Messages = total // a shard lists only the queues that lose the most

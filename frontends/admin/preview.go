@@ -23,7 +23,8 @@ const maxListedLosses = 20
 
 // newDiscardEstimate adds up losses, of which several may belong to one queue.
 func newDiscardEstimate(losses []inspect.Loss, partial bool) adminapi.DiscardEstimate {
-	out, byQueue := adminapi.DiscardEstimate{Partial: partial}, map[string]inspect.Loss{}
+	out := adminapi.DiscardEstimate{Partial: partial}
+	byQueue := map[string]inspect.Loss{}
 	for _, loss := range losses {
 		if loss.Messages > 0 {
 			out.Messages += loss.Messages
@@ -117,7 +118,8 @@ func (a *backend) previewPlan(r *http.Request, plan adminapi.ReloadPlan, req adm
 		if !q.Placement.HomeOnly() && !plan.PoliciesChanged {
 			b, encodeErr := json.Marshal(patch)
 			_, others, missing, err := a.previewPatch(r, q, b)
-			remote, partial = append(remote, others...), partial || missing || cmp.Or(encodeErr, err) != nil
+			remote = append(remote, others...)
+			partial = partial || missing || cmp.Or(encodeErr, err) != nil
 		}
 	}
 	if plan.PoliciesChanged { // they can affect any queue on any shard
@@ -138,7 +140,8 @@ func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
-	ctx, o := r.Context(), moveOptions(&req, r.PathValue("queue"))
+	ctx := r.Context()
+	o := moveOptions(&req, r.PathValue("queue"))
 	source, err := a.describeQueue(ctx, o.Source)
 	names := []string{o.Destination}
 	if err == nil && o.Destination == "" {
@@ -165,9 +168,11 @@ func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
 		if excess(source.Stats.Messages).Messages == 0 {
 			continue
 		}
-		moved, part := adminapi.TaskPreview{Matched: min(source.Stats.Ready+source.Stats.Blocked, cmp.Or(o.Limit, source.Stats.Messages))}, o
+		moved := adminapi.TaskPreview{Matched: min(source.Stats.Ready+source.Stats.Blocked, cmp.Or(o.Limit, source.Stats.Messages))}
+		part := o
 		if o.Destination == "" {
-			part.Filter.Source, part.Filter.IDs = name, nil
+			part.Filter.Source = name
+			part.Filter.IDs = nil
 			part.Limit = cmp.Or(o.Limit, int64(len(o.Filter.IDs))) // previewTask fails for the ID of another source's message
 		}
 		if !part.Filter.IsZero() {
@@ -175,7 +180,8 @@ func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
 				return 0, nil, err
 			}
 		}
-		losses, partial = append(losses, excess(moved.Matched)), moved.Partial
+		losses = append(losses, excess(moved.Matched))
+		partial = moved.Partial
 		if partial {
 			break
 		}

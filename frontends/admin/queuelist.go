@@ -76,7 +76,8 @@ func (a *backend) eachQueue(ctx context.Context, prefix, after string, size int,
 // shards' responses, it scores one range of names at a time.
 func (a *backend) rankQueues(r *http.Request, p *pager[string], each func(func(string) bool) error, listed func(string) bool) error {
 	var names []string
-	after, peers := "", maps.Clone(a.peers())
+	after := ""
+	peers := maps.Clone(a.peers())
 	r = r.Clone(r.Context())
 	flush := func() error {
 		last := names[len(names)-1]
@@ -93,7 +94,8 @@ func (a *backend) rankQueues(r *http.Request, p *pager[string], each func(func(s
 		for _, name := range names {
 			p.add(listKey{scores[name], name}, name)
 		}
-		names, after = names[:0], last
+		names = names[:0]
+		after = last
 		return nil
 	}
 	var flushErr error

@@ -271,7 +271,8 @@ func (a *backend) describeQueue(ctx context.Context, name string) (adminapi.Queu
 }
 
 func apiStats(r core.QueueReport) adminapi.Stats {
-	s, c := r.Stats, r.Counters
+	s := r.Stats
+	c := r.Counters
 	return adminapi.Stats{
 		Messages: s.Messages, Ready: s.Ready - r.Blocked, Blocked: r.Blocked, InFlight: s.InFlight, Delayed: s.Delayed,
 		Bytes: s.Bytes, Oldest: fromMillis(s.OldestAt), Waiters: s.Waiters, Enqueued: s.Enqueued,

@@ -170,7 +170,8 @@ func (s *Server) newProxy(dial func(ctx context.Context, network, address string
 		DisableCompression:    true, // pass the response through unchanged
 	}
 	slowTransport := transport.Clone()
-	slowTransport.ResponseHeaderTimeout, slowTransport.DisableKeepAlives = slowResponseWait, true
+	slowTransport.ResponseHeaderTimeout = slowResponseWait
+	slowTransport.DisableKeepAlives = true
 	return &httputil.ReverseProxy{
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(p.In.Context().Value(primaryKey{}).(*url.URL))

@@ -168,13 +168,17 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 		o.MetricQueues = defaultMetricQueues
 	}
 	s := &Server{log: o.Logger, options: o, large: make(chan struct{}, maxLargeBodies)}
-	s.jolokiaPace, s.started = rate.NewLimiter(jolokiaRate, jolokiaBurst), time.Now()
+	s.jolokiaPace = rate.NewLimiter(jolokiaRate, jolokiaBurst)
+	s.started = time.Now()
 	s.conns.all = o.Connections
 	s.monitors = requestCounts{perUser: maxMonitorRequests, max: maxConnections / 2, byUser: map[string]int{}}
 	s.traces = requestCounts{perUser: maxUserTraces, max: maxTraces, byUser: map[string]int{}}
 	s.watchers = requestCounts{perUser: maxUserWatchers, max: maxWatchers, byUser: map[string]int{}}
-	s.access.inGroup, s.access.watched = o.InGroup, map[*caller]func(){}
-	s.access.disabled, s.access.now, s.access.requireLogin = o.Disabled, o.Now, o.RequireLogin
+	s.access.inGroup = o.InGroup
+	s.access.watched = map[*caller]func(){}
+	s.access.disabled = o.Disabled
+	s.access.now = o.Now
+	s.access.requireLogin = o.RequireLogin
 	s.SetAccess(o.Access)
 	s.sso = sso.New(o.Access.OIDC, o.Now, o.Logger)
 	s.shardClient = newShardClient(o.Shards)

@@ -61,12 +61,15 @@ func belongsToSession(q core.Queue) bool {
 }
 
 func internalError(q core.Queue, action string) error {
-	owner, advice := "a session", fmt.Sprintf("to end the session, use 'broker session rm %s'", q.Name)
+	owner := "a session"
+	advice := fmt.Sprintf("to end the session, use 'broker session rm %s'", q.Name)
 	switch {
 	case q.Config.Kind == settings.KindMemory:
-		owner, advice = "a connection", "to end the connection, find it with 'broker connection ls' and use 'broker connection close'"
+		owner = "a connection"
+		advice = "to end the connection, find it with 'broker connection ls' and use 'broker connection close'"
 	case !belongsToSession(q):
-		owner, advice = "several clients", "empty it with 'broker queue purge', or end their sessions with 'broker session rm' and 'broker connection close'"
+		owner = "several clients"
+		advice = "empty it with 'broker queue purge', or end their sessions with 'broker session rm' and 'broker connection close'"
 	}
 	if action == "queue.send" || action == "queue.import" {
 		advice = "to reach subscribers, use 'broker topic pub'"

@@ -62,9 +62,11 @@ func addQueueCounts(ctx context.Context, s *adminapi.Session, client *core.Clien
 		s.Topics = append(s.Topics, bindings[i].Filter)
 	}
 	slices.Sort(s.Topics)
-	s.Subscriptions, s.Topics = len(s.Topics), slices.Clone(s.Topics[:min(len(s.Topics), maxListedSubscriptions)])
+	s.Subscriptions = len(s.Topics)
+	s.Topics = slices.Clone(s.Topics[:min(len(s.Topics), maxListedSubscriptions)])
 	stats, statsErr := client.Stats(ctx, s.ID)
-	s.Messages, s.Unacked = stats.Messages, stats.InFlight
+	s.Messages = stats.Messages
+	s.Unacked = stats.InFlight
 	return cmp.Or(bindingsErr, statsErr)
 }
 

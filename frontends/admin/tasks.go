@@ -99,7 +99,9 @@ func auditTask(r *http.Request, req *adminapi.TaskRequest) {
 	c := callerOf(r)
 	if req.DryRun {
 		// The number of matches reveals what the messages contain, as a search does.
-		c.action, c.dryRun, c.reads = "task.preview", true, req.Filter != nil
+		c.action = "task.preview"
+		c.dryRun = true
+		c.reads = req.Filter != nil
 		return
 	}
 	if req.Delete {
@@ -147,7 +149,9 @@ func (a *backend) previewTask(ctx context.Context, o *core.MoveOptions, countAll
 				return found
 			})
 		}
-		preview.Matched, search.After, more = min(preview.Matched+int64(page.Matched), limit), page.Next, page.More
+		preview.Matched = min(preview.Matched+int64(page.Matched), limit)
+		search.After = page.Next
+		more = page.More
 	}
 	if len(missing) > 0 {
 		return preview, fmt.Errorf("%w: nothing was changed, because no message in %s matches the ID %s",

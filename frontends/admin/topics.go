@@ -26,7 +26,8 @@ func (a *backend) listBindings(r *http.Request) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	queue, kind := r.URL.Query().Get("queue"), r.URL.Query().Get("kind")
+	queue := r.URL.Query().Get("queue")
+	kind := r.URL.Query().Get("kind")
 	if kind != "" && kind != "queue" && kind != "subscription" {
 		return 0, nil, fmt.Errorf("%w: invalid kind %.100q: use queue or subscription", errBadRequest, kind)
 	}
@@ -130,7 +131,8 @@ func (a *backend) listRetained(r *http.Request) (int, any, error) {
 		return 0, nil, err
 	}
 	q := r.URL.Query()
-	filter, after := q.Get("filter"), q.Get("after")
+	filter := q.Get("filter")
+	after := q.Get("after")
 	if filter == "" {
 		filter = "#"
 	}
@@ -143,7 +145,8 @@ func (a *backend) listRetained(r *http.Request) (int, any, error) {
 
 // retainedPage reads up to limit retained messages, and fewer if memory is short.
 func (a *backend) retainedPage(ctx context.Context, memory *chargedWriter, filter, after string, limit int) (list adminapi.RetainedList, err error) {
-	size, more := 0, false
+	size := 0
+	more := false
 	err = a.client.Retained().Visit(ctx, filter, after, func(topic string, m *core.Stored) bool {
 		fits := len(list.Retained) < limit && size+len(m.Body) <= maxResponseBytes && memory.grantMessage(int64(m.SizeBytes()))
 		if !fits && len(list.Retained) > 0 {
@@ -176,7 +179,8 @@ func (a *backend) deleteRetained(r *http.Request) (int, any, error) {
 			out.Next = topics[len(topics)-1]
 			return false
 		}
-		topics, size = append(topics, topic), size+len(topic)+len(m.Body)
+		topics = append(topics, topic)
+		size = size + len(topic) + len(m.Body)
 		return true
 	})
 	auditResource(r, fmt.Sprintf("%s (%d messages)", filter, len(topics)))

@@ -65,7 +65,8 @@ func (s *Server) traceConnections(w http.ResponseWriter, r *http.Request) {
 	}
 	defer s.traces.add(user, -1)
 	auditResource(r, r.URL.Query().Encode())
-	t.local, t.oneConnection = s.options.Activity.Trace(filter), filter.Connection != 0
+	t.local = s.options.Activity.Trace(filter)
+	t.oneConnection = filter.Connection != 0
 	defer t.local.Close()
 	ctx, cancel := context.WithCancel(r.Context())
 	defer t.followers.Wait()
@@ -97,7 +98,8 @@ type traceStream struct {
 }
 
 func (t *traceStream) run(duration time.Duration) (err error) {
-	end, heartbeat := time.After(duration), time.Tick(adminapi.WatchHeartbeat)
+	end := time.After(duration)
+	heartbeat := time.Tick(adminapi.WatchHeartbeat)
 	t.followNewShards() // first, so that the response means that every reachable shard is tracing
 	setStreamHeaders(t.w)
 	t.w.WriteHeader(http.StatusOK)

@@ -40,7 +40,8 @@ func (m *trafficMeter) sample(conns []Conn) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.older, m.newer = m.newer, s
+	m.older = m.newer
+	m.newer = s
 }
 
 func (m *trafficMeter) describe(c Conn) adminapi.ConnectionTraffic {
@@ -49,9 +50,12 @@ func (m *trafficMeter) describe(c Conn) adminapi.ConnectionTraffic {
 	m.mu.Unlock()
 	before, since := trafficCounts{}, time.UnixMilli(c.Since())
 	if i, ok := slices.BinarySearchFunc(older.counts, c.ID(), func(t trafficCounts, id uint64) int { return cmp.Compare(t.id, id) }); ok {
-		before, since = older.counts[i], older.at
+		before = older.counts[i]
+		since = older.at
 	}
-	t, now, seconds := c.Traffic(), countsOf(c), max(time.Since(since).Seconds(), 1)
+	t := c.Traffic()
+	now := countsOf(c)
+	seconds := max(time.Since(since).Seconds(), 1)
 	return adminapi.ConnectionTraffic{
 		Received: now.received, Delivered: now.delivered, BytesIn: now.bytesIn, BytesOut: now.bytesOut,
 		Refused: t.Load(traffic.Refused), Acknowledged: t.Load(traffic.Acknowledged), Rejected: t.Load(traffic.Rejected), Errors: t.Load(traffic.Errors),

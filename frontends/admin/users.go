@@ -99,7 +99,8 @@ func (d definitionsAPI) createUser(a *backend, r *http.Request, b []byte) (any, 
 	if len(req.Rules) > 0 {
 		ops = append(ops, permissionOp(adminapi.Permission{Name: "user:" + req.Name, Rules: req.Rules}))
 	}
-	before, hadRules := d.user(req.Name), d.has(definitions.KindPermission, "user:"+req.Name)
+	before := d.user(req.Name)
+	hadRules := d.has(definitions.KindPermission, "user:"+req.Name)
 	out, err := d.change(a, r, ops...)
 	out.Password = generated
 	if req.Role == "" && before.Role != "" {

@@ -57,7 +57,8 @@ func (s *Server) watchTopics(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer a.release()
-	c, filter := callerOf(r), r.URL.Query().Get("filter")
+	c := callerOf(r)
+	filter := r.URL.Query().Get("filter")
 	retained, err := queryFlag(r, "retained")
 	if err == nil {
 		err = checkFilter(filter)

@@ -223,7 +223,8 @@ func (c *conn) Info() plugins.ConnInfo {
 	c.Lock()
 	defer c.Unlock()
 	info := plugins.ConnInfo{Principal: c.Client.Principal(), ID: c.destinations.ID(), ClientID: c.containerID, Remote: c.Socket.RemoteAddr().String()}
-	info.Socket, info.Version = c.Socket, "1.0"
+	info.Socket = c.Socket
+	info.Version = "1.0"
 	for k := range c.consumers {
 		s := plugins.Subscription{
 			Topic: k.subscription.Filter, Queue: k.subscription.Queue, Prefetch: k.prefetch, Unacked: k.unacked, Description: k.subscription.Description,

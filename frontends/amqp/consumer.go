@@ -67,7 +67,8 @@ type encodedMessage struct {
 
 // attachConsumer subscribes to the source of a link on which the client receives.
 func (l *link) attachConsumer(theirs, ours *wire.Attach) (err error) {
-	c, node := l.session.conn, &ours.Source
+	c := l.session.conn
+	node := &ours.Source
 	if node.Address == managementAddress {
 		l.address = managementAddress
 		return nil // no request is accepted, so the link never gets a response
@@ -166,7 +167,8 @@ func encodeFilters(o destination.JMSConsumer) wire.Value {
 func parseFilters(filters wire.Value, o *destination.JMSConsumer) (err error) {
 	e := filters.Elements(wire.CodeMap)
 	for e.Left > 0 && err == nil {
-		key, filter := e.Next(), e.Next()
+		key := e.Next()
+		filter := e.Next()
 		d, v := filter.Described()
 		switch text, isText := v.Bytes(); {
 		case filter.IsNull():
@@ -237,7 +239,9 @@ func (k *consumer) checkDrainLocked() {
 // IdleLocked is called when the queue has no more messages. It completes a drain by using up the link's credit.
 func (k *consumer) IdleLocked() {
 	if m := k.session.partial; k.drain && (m == nil || m.delivery.consumer != k) {
-		k.drain, k.deliveryCount, k.credit = false, k.deliveryCount+k.credit, 0
+		k.drain = false
+		k.deliveryCount = k.deliveryCount + k.credit
+		k.credit = 0
 		k.session.writeFlowLocked(k.link, true)
 	}
 }
@@ -252,7 +256,8 @@ func (k *consumer) CreditLocked() (messages int, bytes int64) {
 
 // BeforeDeliver encodes a batch.
 func (k *consumer) BeforeDeliver(batch []core.Delivery) {
-	s, size := k.conn.server, 0
+	s := k.conn.server
+	size := 0
 	for i := range batch {
 		size += batch[i].SizeBytes() + sectionOverhead
 	}
@@ -297,13 +302,15 @@ const minPooledBytes = 4 << 10
 func (k *consumer) freeBatch() {
 	k.conn.Account.Add(-cap(k.encoded))
 	k.conn.server.buffers.Put(k.encoded)
-	k.encoded, k.messages = nil, k.messages[:0]
+	k.encoded = nil
+	k.messages = k.messages[:0]
 }
 
 // DeliverLocked writes the messages for which the link's credit and the session's window still have room. If the window
 // closes in the middle of a message, the session keeps the rest.
 func (k *consumer) DeliverLocked(batch []core.Delivery) (taken int) {
-	c, s := k.conn, k.session
+	c := k.conn
+	s := k.session
 	for start := 0; taken < len(batch) && s.window > 0 && k.creditLocked() > 0 && k.requeuing == 0; taken++ {
 		m := k.messages[taken]
 		if size := m.end - start; k.maxBytes > 0 && uint64(size) > k.maxBytes {
@@ -311,7 +318,9 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) (taken int) {
 			break
 		}
 		d := delivery{id: s.nextDelivery, consumer: k, receipt: batch[taken].Receipt, header: m.header}
-		s.nextDelivery, k.deliveryCount, k.credit = s.nextDelivery+1, k.deliveryCount+1, k.credit-1
+		s.nextDelivery = s.nextDelivery + 1
+		k.deliveryCount = k.deliveryCount + 1
+		k.credit = k.credit - 1
 		if !k.presettled {
 			s.unsettled = append(s.unsettled, d)
 			k.trackLocked(k.batchTime)
@@ -375,7 +384,8 @@ func (k *consumer) Done(err error) {
 // release requeues the messages of a stopped consumer, except those that await a transaction's commit, and closes its
 // subscription. Call it through k.close.
 func (k *consumer) release() error {
-	c, s := k.conn, k.session
+	c := k.conn
+	s := k.session
 	var returned []outcome
 	c.Lock()
 	delete(c.consumers, k)

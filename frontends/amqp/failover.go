@@ -13,7 +13,8 @@ func (c *conn) failoverServers() wire.Value {
 	if !c.server.updateClients {
 		return nil
 	}
-	audience, scheme := c.Audience(), "amqp"
+	audience := c.Audience()
+	scheme := "amqp"
 	if audience.TLS {
 		scheme = "amqps"
 	}

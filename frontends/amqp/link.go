@@ -83,7 +83,8 @@ func (s *session) attach(theirs *wire.Attach) error {
 				c.replyLinks[l] = true
 			}
 		} else if l.consumer != nil {
-			c.consumers[l.consumer], l.consumer.firstDelivery = struct{}{}, s.nextDelivery
+			c.consumers[l.consumer] = struct{}{}
+			l.consumer.firstDelivery = s.nextDelivery
 			l.consumer.source.StartLocked()
 		}
 	}
@@ -107,7 +108,8 @@ func (l *link) resolve(node *wire.Terminus) (options string, err error) {
 		l.name.Kind = destination.TempTopic
 	}
 	err = c.destinations.CreateTemporary(l.name)
-	l.address, l.dynamic = convert.Address(l.name), err == nil
+	l.address = convert.Address(l.name)
+	l.dynamic = err == nil
 	// Whatever lifetime the client asked for, the node ends with this link.
 	deleteOnClose, start := wire.BeginCompound(wire.AppendDescriptor(nil, wire.TypeDeleteOnClose), wire.CodeList)
 	node.Address, node.NodeProperties = l.address, wire.Map(wire.Symbol("lifetime-policy"), wire.EndCompound(deleteOnClose, start, 0))

@@ -110,7 +110,8 @@ func (c *conn) authenticate() (core.Principal, error) {
 	if err != nil {
 		return core.Principal{}, err
 	}
-	valid, password := slices.Contains(offered, init.Mechanism), ""
+	valid := slices.Contains(offered, init.Mechanism)
+	password := ""
 	if valid && init.Mechanism == "PLAIN" {
 		if len(init.Response) == 0 {
 			c.write(0, &wire.SASLChallenge{Challenge: []byte{}})
@@ -123,10 +124,12 @@ func (c *conn) authenticate() (core.Principal, error) {
 		// RFC 4616: the identity to act as, the user name and the password.
 		parts := strings.SplitN(string(init.Response), "\x00", 3)
 		if valid = len(parts) == 3 && (parts[0] == "" || parts[0] == parts[1]); valid {
-			c.sender, password = strings.Clone(parts[1]), parts[2]
+			c.sender = strings.Clone(parts[1])
+			password = parts[2]
 		}
 	}
-	principal, err := core.Principal{}, plugins.ErrUnauthenticated
+	principal := core.Principal{}
+	err = plugins.ErrUnauthenticated
 	if valid {
 		principal, err = c.Login(c.sender, password, "")
 	}
@@ -149,7 +152,8 @@ func (c *conn) open(theirs *wire.Open, principal core.Principal) error {
 	if frameLimit < wire.MinFrameLimit {
 		return fail(wire.InvalidField, "max-frame-size is %d; the minimum is %d", frameLimit, wire.MinFrameLimit)
 	}
-	client, id := c.server.broker.Client(principal), theirs.ContainerID
+	client := c.server.broker.Client(principal)
+	id := theirs.ContainerID
 	client.RemoteLink = slices.Contains(theirs.Desired, convert.BridgeCapability)
 	c.destinations = c.server.NewConn(c.Conn, client, destination.ConnOptions{
 		ResumeID: generatedIDPrefix + core.NewMessageID().String(), End: c.Close,
@@ -164,7 +168,8 @@ func (c *conn) open(theirs *wire.Open, principal core.Principal) error {
 	c.sender = cmp.Or(principal.Name, c.sender)
 	c.Account.Add(connBytes + len(id) + len(c.sender))
 	c.Lock()
-	c.containerID, c.frameLimit = id, frameLimit
+	c.containerID = id
+	c.frameLimit = frameLimit
 	c.bridge = client.RemoteLink
 	product, _ := theirs.Properties.Lookup("product").Bytes()
 	c.qpidJMS = string(product) == qpidJMSProduct

@@ -61,7 +61,8 @@ type incoming struct {
 
 // attachProducer authorizes a link on which the client sends, and creates its queue if necessary.
 func (l *link) attachProducer(theirs, ours *wire.Attach) error {
-	c, node := l.session.conn, &ours.Target
+	c := l.session.conn
+	node := &ours.Target
 	p := &producer{link: l, conn: c, coordinator: node.Type == wire.TypeCoordinator}
 	// Many clients list no outcomes, but understand all of them.
 	p.rejects = len(theirs.Source.Outcomes) == 0 || slices.Contains(theirs.Source.Outcomes, "amqp:rejected:list")
@@ -134,7 +135,8 @@ func (s *session) transfer(t *wire.Transfer, payload []byte) error {
 	if err != nil {
 		return err
 	}
-	p, c := l.producer, s.conn
+	p := l.producer
+	c := s.conn
 	c.Lock()
 	s.nextIncoming++
 	if p != nil && !p.receiving && l.credit == 0 {
@@ -144,7 +146,9 @@ func (s *session) transfer(t *wire.Transfer, payload []byte) error {
 	}
 	detached := l.detached
 	if p != nil && !p.receiving && !detached {
-		l.credit, l.deliveryCount, p.pending = l.credit-1, l.deliveryCount+1, p.pending+1
+		l.credit = l.credit - 1
+		l.deliveryCount = l.deliveryCount + 1
+		p.pending = p.pending + 1
 	}
 	c.Unlock()
 	switch {
@@ -209,7 +213,8 @@ func (p *producer) receive(t *wire.Transfer, payload []byte) error {
 
 // append buffers a part of the current message. If the message is too large, it is discarded up to its end and then rejected.
 func (p *producer) append(part []byte) error {
-	c, size := p.conn, len(p.buffer)+len(part)
+	c := p.conn
+	size := len(p.buffer) + len(part)
 	if limit := c.maxMessageBytes(); size > limit {
 		p.current.err = cmp.Or(p.current.err, fmt.Errorf("%w: the limits are %d bytes for the body (max_message_size) and %d for the other sections",
 			core.ErrTooLarge, c.Client.MaxBodyBytes(), core.MaxAttributeBytes))
@@ -225,7 +230,8 @@ func (p *producer) append(part []byte) error {
 			return err
 		} else {
 			old := p.buffer
-			p.buffer, c.unfinished = bulk.Append(c.server.buffers.Get(grown), old), total
+			p.buffer = bulk.Append(c.server.buffers.Get(grown), old)
+			c.unfinished = total
 			c.server.buffers.Put(old)
 		}
 	}
@@ -305,7 +311,9 @@ func (p *producer) checkOrder() error {
 
 // convert fills in the message to publish. The message points into payload, unless inTx is set.
 func (p *producer) convert(o *destination.Outgoing, payload []byte, inTx bool) (err error) {
-	c, to, options := p.conn, p.name, ""
+	c := p.conn
+	to := p.name
+	options := ""
 	if p.address == managementAddress {
 		return p.session.refuseManagement()
 	}
@@ -406,8 +414,10 @@ type acceptedRange struct {
 
 // acceptLocked accepts a delivery. If the last frame in the write buffer accepts the preceding one, it extends that frame.
 func (s *session) acceptLocked(id uint32) {
-	c, r := s.conn, &s.conn.accepted
-	b, size := c.BufferLocked(), int(r.end-r.start)
+	c := s.conn
+	r := &s.conn.accepted
+	b := c.BufferLocked()
+	size := int(r.end - r.start)
 	if r.session == s && r.frame.Last.Or(r.frame.First)+1 == id && id != 0 && r.end == c.offsetLocked() && len(b) >= size && !c.StoppedLocked() {
 		b, r.frame.Last = b[:len(b)-size], wire.Some(id)
 	} else {

@@ -57,7 +57,8 @@ func (c *conn) endSessions(sessions map[uint16]*session) {
 	abandoned := c.mayHaveSeenUnsettled()
 	c.Lock()
 	for _, s := range sessions {
-		s.abandoned, s.returning = abandoned, map[*consumer]deliveries{}
+		s.abandoned = abandoned
+		s.returning = map[*consumer]deliveries{}
 		links = slices.AppendSeq(links, maps.Values(s.links))
 	}
 	c.Unlock()
@@ -83,7 +84,8 @@ func (s *session) takeUnsettledLocked(k *consumer) deliveries {
 	for _, d := range s.unsettled {
 		s.returning[d.consumer] = append(s.returning[d.consumer], d)
 	}
-	s.unsettled, s.enlisted = nil, nil
+	s.unsettled = nil
+	s.enlisted = nil
 	defer delete(s.returning, k)
 	return s.returning[k]
 }
@@ -189,7 +191,8 @@ func (s *session) checkStall(m *partialMessage) {
 
 // writeFramesLocked writes as many frames of a message as the window allows, and reports whether it has written the last.
 func (s *session) writeFramesLocked(m *partialMessage) (finished bool) {
-	c, frameLimit := s.conn, min(s.conn.frameLimit, wire.MaxFrameBytes)
+	c := s.conn
+	frameLimit := min(s.conn.frameLimit, wire.MaxFrameBytes)
 	frames := min(int64(s.window), int64(len(m.rest)/(frameLimit/2)+1))
 	b := c.GrowLocked(int(min(int64(len(m.rest)), frames*int64(frameLimit)) + frames*transferOverhead))
 	for ; s.window > 0 && !finished; finished = len(m.rest) == 0 {

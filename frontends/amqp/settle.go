@@ -149,7 +149,8 @@ func (o *outcome) settlement() core.Settlement {
 
 // disposition handles a disposition frame. Outside a transaction, it ignores unknown delivery IDs.
 func (s *session) disposition(f *wire.Disposition) error {
-	c, state := s.conn, &f.State
+	c := s.conn
+	state := &f.State
 	if !f.Receiver || !f.Settled && (state.Outcome < wire.TypeAccepted || state.Outcome > wire.TypeModified) {
 		return nil // it is about the client's own sends, or has a state that is not an outcome
 	}
@@ -167,7 +168,8 @@ func (s *session) disposition(f *wire.Disposition) error {
 			return err
 		}
 	}
-	cause, now := "", c.server.broker.Now()
+	cause := ""
+	now := c.server.broker.Now()
 	if state.Error.Condition != "" {
 		cause = state.Error.Error()
 		cause = string([]byte(cause[:min(len(cause), maxCauseBytes)]))
@@ -184,7 +186,8 @@ func (s *session) disposition(f *wire.Disposition) error {
 	outcomes := make([]outcome, len(taken))
 	for i, d := range taken {
 		k := d.consumer
-		outcomes[i], k.activeAt = d.decide(state, cause, now), now
+		outcomes[i] = d.decide(state, cause, now)
+		k.activeAt = now
 		if outcomes[i].action == core.SettlePoison && k.counts.learn(d) {
 			outcomes[i].action = core.SettleUnseen
 		}
@@ -240,11 +243,13 @@ func (c *conn) settle(outcomes []outcome, respondLocked func()) {
 		}
 	}
 	for len(outcomes) > 0 {
-		k, requeues := outcomes[0].consumer, false
+		k := outcomes[0].consumer
+		requeues := false
 		batch := make([]core.Settlement, 0, min(len(outcomes), push.MaxBatch))
 		for ; len(outcomes) > 0 && outcomes[0].consumer == k; outcomes = outcomes[1:] {
 			if o := &outcomes[0]; k.leased {
-				batch, requeues = append(batch, o.settlement()), requeues || o.action != core.SettleDelete
+				batch = append(batch, o.settlement())
+				requeues = requeues || o.action != core.SettleDelete
 			}
 		}
 		if len(batch) > 0 {

@@ -124,7 +124,8 @@ func (p *producer) coordinate(in incoming, payload []byte) {
 	err := cmp.Or(in.err, sections.Parse(payload))
 	request, list := sections.Value().Described()
 	fields := list.Elements(wire.CodeList)
-	id, second := fields.Next(), fields.Next()
+	id := fields.Next()
+	second := fields.Next()
 	var state wire.State
 	in.tx = nil
 	switch err = cmp.Or(err, fields.Err); {
@@ -168,7 +169,8 @@ func (p *producer) declare() ([]byte, error) {
 
 // discharge commits or rolls back a transaction, and responds to the request. A commit that is refused rolls back.
 func (p *producer) discharge(in incoming, t *transaction, commit bool) {
-	c, accepted := p.conn, wire.State{Outcome: wire.TypeAccepted}
+	c := p.conn
+	accepted := wire.State{Outcome: wire.TypeAccepted}
 	var err error
 	if t.unfinished > 0 {
 		t.Fail(fail(wire.IllegalState, "one of its messages is incomplete"))
@@ -251,7 +253,8 @@ func (c *conn) rollback(t *transaction) {
 		if !o.unenlistLocked() {
 			action := core.SettleReject
 			if o.replayable {
-				action, replayed = core.SettleRelease, append(replayed, o)
+				action = core.SettleRelease
+				replayed = append(replayed, o)
 				c.replays.Store(true)
 			}
 			requeued = append(requeued, outcome{delivery: o.delivery, action: action})

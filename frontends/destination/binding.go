@@ -74,7 +74,8 @@ func (c *Conn) bindMemory(t topicBinding, owned bool) (*lateReplay, error) {
 // If a client reuses a durable subscription's name with a different topic, selector or noLocal option, the queue is
 // deleted and created again, as JMS requires. That is refused while the subscription is active on this connection.
 func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
-	ctx, durable := c.conn.Context(), strings.HasPrefix(t.queue, DurablePrefix)
+	ctx := c.conn.Context()
+	durable := strings.HasPrefix(t.queue, DurablePrefix)
 	if t.existing {
 		return c.client.ResumeBindings(ctx, t.queue)
 	}
@@ -260,7 +261,9 @@ func (c *Conn) replay(client *core.Client, t topicBinding) (*lateReplay, error) 
 // replayFilter copies the retained messages that match the filter at index i, and no filter before it. For an
 // advisory topic, it adds the advisories about what already exists.
 func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, late *lateReplay) (err error) {
-	ctx, total, reserved := c.conn.Context(), 0, 0
+	ctx := c.conn.Context()
+	total := 0
+	reserved := 0
 	var batch []core.Message
 	flush := func() {
 		if err == nil && len(batch) > 0 {
@@ -268,7 +271,8 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, late *la
 		}
 		c.conn.Account.Add(-reserved)
 		c.conn.Account.CountCopies(-reserved)
-		batch, reserved = nil, 0
+		batch = nil
+		reserved = 0
 	}
 	visit := func(topic string, m *core.Stored, retained bool) bool {
 		if slices.ContainsFunc(t.filters[:i], func(filter string) bool { return match.Matches(filter, topic) }) {
@@ -288,7 +292,9 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, late *la
 			return false
 		}
 		c.conn.Account.CountCopies(size)
-		batch, total, reserved = append(batch, copyRetained(t.queue, topic, m)), total+1, reserved+size
+		batch = append(batch, copyRetained(t.queue, topic, m))
+		total = total + 1
+		reserved = reserved + size
 		if len(batch) == replayBatch || reserved > budget.SmallBytes {
 			flush()
 		}

@@ -12,7 +12,8 @@ func (c *Conn) PrepareCarried(o *Outgoing, to Name, m *message.Carried) error {
 	if i := slices.IndexFunc(o.Targets, func(t Target) bool { return t.Topic != "" }); i >= 0 {
 		m.Readdress(o.Targets[i].Topic)
 	}
-	o.Message, o.Persistent = m.Message, m.Persistent
+	o.Message = m.Message
+	o.Persistent = m.Persistent
 	o.Retain = m.Retain && !slices.ContainsFunc(o.Targets, func(t Target) bool { return t.Topic == "" || t.Temporary })
 	return c.complete(o, to, func() string { return m.Key })
 }

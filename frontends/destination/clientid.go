@@ -51,7 +51,8 @@ func (c *Conn) ClaimClientID(id string) error {
 		err = nil
 	}
 	if err == nil {
-		c.clientID, c.clientKey = id, key.Name
+		c.clientID = id
+		c.clientKey = key.Name
 		if !c.options.SharedID {
 			c.publisher = publisherPrefix + key.Name
 		}
@@ -103,7 +104,8 @@ func (c *Conn) takeOver(wanted claim.Claim) error {
 // same client. It reports whether the connection is ending.
 func (c *Conn) yieldClientID(request string) bool {
 	c.conn.Lock()
-	stopped, loginAge := c.conn.StoppedLocked(), c.conn.LoginAge()
+	stopped := c.conn.StoppedLocked()
+	loginAge := c.conn.LoginAge()
 	c.conn.Unlock()
 	if stopped {
 		return true

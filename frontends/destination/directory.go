@@ -45,13 +45,17 @@ func (c *Conn) ID() string { return cmp.Or(c.options.ResumeID, c.session) }
 
 // describe fills in s.Description, and adds the subscription to the cluster's list of consumers.
 func (s *Subscription) describe(from Source, o SubscribeOptions) {
-	c, d := s.conn, o.Description
+	c := s.conn
+	d := o.Description
 	clip := func(text string) string {
 		return strings.Clone(printable.Truncate(text, maxListedBytes, ""))
 	}
 	d.ID = cmp.Or(d.ID, c.ID()+":-1:"+strconv.FormatUint(c.described.Add(1), 10))
 	d.Queue, d.Topic, d.Selector, d.Durable = from.Queue, clip(s.Filter), clip(d.Selector), clip(o.Durable)
-	d.Priority, d.Exclusive, d.NoLocal, d.Browser = o.Priority, o.Exclusive, o.NoLocal, o.Browse
+	d.Priority = o.Priority
+	d.Exclusive = o.Exclusive
+	d.NoLocal = o.NoLocal
+	d.Browser = o.Browse
 	s.Description = d
 	if !c.public(core.Target{Queue: d.Queue, Topic: d.Topic}) {
 		return
@@ -140,13 +144,16 @@ type topicUse struct {
 // visitTopics visits the topic filters that the client may read and that have a consumer or a stored binding. The broker
 // keeps no state for any other topic.
 func (c *Conn) visitTopics(visit func(filter string, use topicUse) error) error {
-	ctx, topics, size := c.conn.Context(), map[string]topicUse{}, 0
+	ctx := c.conn.Context()
+	topics := map[string]topicUse{}
+	size := 0
 	defer func() { c.conn.Account.Add(-size) }()
 	add := func(filter, queue string, consumers int) error {
 		if !c.sees(core.Target{Topic: filter}) {
 			return nil
 		}
-		n, use := listingOverhead+len(filter)+len(queue), topics[filter]
+		n := listingOverhead + len(filter) + len(queue)
+		use := topics[filter]
 		if err := c.conn.Account.Reserve(ctx, n); err != nil {
 			return err
 		}
@@ -154,7 +161,8 @@ func (c *Conn) visitTopics(visit func(filter string, use topicUse) error) error 
 		if use.queues == nil {
 			use.queues = map[string]bool{}
 		}
-		use.queues[queue], use.consumers = true, use.consumers+consumers
+		use.queues[queue] = true
+		use.consumers = use.consumers + consumers
 		topics[filter] = use
 		return nil
 	}
@@ -162,7 +170,8 @@ func (c *Conn) visitTopics(visit func(filter string, use topicUse) error) error 
 	for after, more := "", true; more && err == nil; {
 		var page []core.Binding
 		page, err = c.server.client.Bindings(ctx, "", after, listPage)
-		err, more = cmp.Or(err, c.pace(len(page))), len(page) == listPage
+		err = cmp.Or(err, c.pace(len(page)))
+		more = len(page) == listPage
 		for i := 0; i < len(page) && err == nil; i++ {
 			after, err = page[i].After(), add(page[i].Filter, page[i].Queue, 0)
 		}

@@ -124,7 +124,8 @@ func (k *JMSConsumer) limitPending(cfg *settings.QueueConfig) error {
 // group is new to them, and a group is new again after a message has ended it.
 func (s *Subscription) MarkNewGroups(batch []core.Delivery) {
 	for i := range batch {
-		d, later := &batch[i], batch[i+1:]
+		d := &batch[i]
+		later := batch[i+1:]
 		if s.Filter != "" || s.Options.Browse {
 			d.FirstOfGroup = false
 		} else if len(d.Group) > 0 && endsGroup(d) {
@@ -174,7 +175,8 @@ func (r *Retries) Refresh(s *Subscription, batch []core.Delivery) {
 	for i := range batch {
 		if batch[i].Redelivered && !s.Options.Browse {
 			if config, err := s.QueueConfig(); err == nil {
-				r.enabled, r.policy = config.Retries() && s.retriesPoison(), config.Redelivery
+				r.enabled = config.Retries() && s.retriesPoison()
+				r.policy = config.Redelivery
 			}
 			return
 		}

@@ -35,9 +35,11 @@ func PropertyAttribute(name string, value any) (a core.Attribute, ok bool) {
 	a.Name = name
 	switch v := value.(type) {
 	case string:
-		a.Type, a.Value = typeString, []byte(v)
+		a.Type = typeString
+		a.Value = []byte(v)
 	case bool:
-		a.Type, a.Value = message.TypeBoolean, strconv.AppendBool(nil, v)
+		a.Type = message.TypeBoolean
+		a.Value = strconv.AppendBool(nil, v)
 	case int8:
 		a.Type, a.Value = typeByte, decimal(int64(v))
 	case int16:
@@ -51,7 +53,8 @@ func PropertyAttribute(name string, value any) (a core.Attribute, ok bool) {
 	case float64:
 		a.Type, a.Value = formatFloat(v, 64, typeDouble, typeSpecialDouble)
 	case []byte:
-		a.Type, a.Value = typeBinary, v
+		a.Type = typeBinary
+		a.Value = v
 	}
 	return a, a.Type != ""
 }
@@ -75,7 +78,8 @@ func PropertyValue(a *core.Attribute) any {
 	if strings.HasPrefix(a.Type, typeBinary) {
 		return a.Value
 	}
-	text, typ := string(a.Value), a.Type
+	text := string(a.Value)
+	typ := a.Type
 	if a.Kind == core.AttributeProperty && a.Name == message.PropertyOriginalExpiration {
 		typ = typeLong
 	}

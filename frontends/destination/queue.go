@@ -251,7 +251,8 @@ func (c *Conn) prepareQueue(name string, bound bool, configure ConfigureFunc) (s
 // Any user who may read a topic can create a durable subscription to it. The user's share of the store keeps a
 // subscription without limits from filling the disk.
 func (c *Conn) configureDurable(name string, configure ConfigureFunc, cfg *settings.QueueConfig) error {
-	cfg.Charge, cfg.Overflow = settings.ChargeSubscription, settings.OverflowDropOldest
+	cfg.Charge = settings.ChargeSubscription
+	cfg.Overflow = settings.OverflowDropOldest
 	cfg.SaveDefaults()
 	if err := configure(name, cfg); err != nil {
 		return err

@@ -55,7 +55,8 @@ type registry struct {
 }
 
 func newRegistry(memory *budget.Pool, txMemory int64) *registry {
-	r, shares := &registry{servers: map[string]*Server{}, txMemory: budget.NewLimit(txMemory)}, &quota.Policy{Default: quota.Limits{quota.PublishRate: temporaryRate}}
+	r := &registry{servers: map[string]*Server{}, txMemory: budget.NewLimit(txMemory)}
+	shares := &quota.Policy{Default: quota.Limits{quota.PublishRate: temporaryRate}}
 	if memory != nil {
 		shares.Default[quota.Queues] = memory.Stats().Capacity / budgetPerTemporary
 	}

@@ -43,7 +43,9 @@ func (c *Conn) Source(n Name) (Source, error) {
 		return from, checkQueueName(c.client, first)
 	case first.Kind >= TempQueue:
 		target, err := c.ownTemporary(first)
-		from.Queue, from.Temporary, from.named = target.Queue, true, first
+		from.Queue = target.Queue
+		from.Temporary = true
+		from.named = first
 		if first.Kind == TempTopic {
 			from.Filters = []string{target.Topic}
 		}
@@ -74,7 +76,8 @@ func (c *Conn) DurableSource(name string) (Source, JMSConsumer, error) {
 	var names []string
 	for _, b := range slices.DeleteFunc(bindings, addedByOperator) {
 		from.Filters, names = append(from.Filters, b.Filter), append(names, TopicName(b.Filter).Text)
-		k.Selector, k.NoLocal = selector.StrictSource(b.Options.Selector), b.Options.NoLocal != ""
+		k.Selector = selector.StrictSource(b.Options.Selector)
+		k.NoLocal = b.Options.NoLocal != ""
 	}
 	from.Label = strings.Join(names, ",")
 	if ignoreNoQueue(err) == nil && names == nil {

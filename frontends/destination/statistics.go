@@ -90,7 +90,8 @@ func (c *Conn) ReplyStatistics(r StatisticsRequest) error {
 }
 
 func (c *Conn) publishReply(t Target, m core.Message) (err error) {
-	ctx, msgs := c.conn.Context(), []core.Message{m}
+	ctx := c.conn.Context()
+	msgs := []core.Message{m}
 	if t.Topic != "" {
 		_, err = c.client.PublishTopic(ctx, core.TopicPublish{Topic: t.Topic, Messages: msgs, Unreliable: true, Reply: t.Temporary}, nil)
 	} else if _, err = c.client.Publish(ctx, t.Queue, msgs, nil); t.Temporary && c.DropReply(t.Queue, err) {

@@ -150,7 +150,10 @@ func (c *Conn) Subscribe(from Source, o SubscribeOptions) (_ *Subscription, err 
 		return nil, err
 	}
 	if s.Type != NonDurableSubscription && !o.Browse && !o.Implicit {
-		s.Options.Shared, s.Options.Ranked, s.Options.Exclusive, s.Options.Priority = true, true, o.Exclusive, o.Priority
+		s.Options.Shared = true
+		s.Options.Ranked = true
+		s.Options.Exclusive = o.Exclusive
+		s.Options.Priority = o.Priority
 		if c.server.options.Host.Protocols.StickyGroups {
 			s.Options.Sticky = c.client.NewStickyConsumer()
 		}
@@ -175,7 +178,8 @@ func (s *Subscription) takeQuota() error {
 
 func (s *Subscription) openQueue(from Source, o SubscribeOptions) error {
 	c := s.conn
-	s.Queue, s.Options.Selector = from.Queue, o.Selector
+	s.Queue = from.Queue
+	s.Options.Selector = o.Selector
 	if !o.Implicit {
 		if err := s.takeQuota(); err != nil {
 			return err
@@ -268,7 +272,10 @@ func (s *Subscription) openNonDurable(from Source, t topicBinding, o SubscribeOp
 // chooseBoundQueue makes the subscription use the ordinary queue that the client named. That queue has its own ACL
 // rules and can get messages from elsewhere, so the consumer discards nothing and applies the selector too.
 func (s *Subscription) chooseBoundQueue(o SubscribeOptions) error {
-	s.Type, s.Queue, s.Options.DiscardDenied, s.Options.Selector = BoundSubscription, o.Queue, false, o.Selector
+	s.Type = BoundSubscription
+	s.Queue = o.Queue
+	s.Options.DiscardDenied = false
+	s.Options.Selector = o.Selector
 	if err := CheckOrdinaryQueue(s.conn.client, s.Queue); err != nil {
 		return err
 	}
@@ -290,7 +297,8 @@ func (s *Subscription) chooseDurableQueue(from Source, o SubscribeOptions) (err 
 
 // openStored creates or resumes a durable or bound subscription.
 func (s *Subscription) openStored(t topicBinding, o SubscribeOptions) error {
-	c, durable := s.conn, s.Type == DurableSubscription
+	c := s.conn
+	durable := s.Type == DurableSubscription
 	if err := o.Check(s.Queue); err != nil {
 		return err
 	}

@@ -210,7 +210,8 @@ func (t *Tx) commitWith(settle func(*core.Tx, string, core.Settlement) error, se
 		tx.Rollback()
 		return err
 	}
-	counts, source := t.conn.conn.Traffic(), t.conn.conn.Activity()
+	counts := t.conn.conn.Traffic()
+	source := t.conn.conn.Activity()
 	err = tx.CommitAsync(func(_ []core.Published, err error) {
 		if err == nil {
 			counts.Add(traffic.Commits, 1)

@@ -74,7 +74,8 @@ func WithPlugins(list ...any) func(*core.Options) {
 // The frontend runs until the test ends or stop() is called. stop() waits for it to drain.
 func Serve(t testing.TB, f plugins.Frontend, b plugins.Broker) (addresses map[string]string, stop func()) {
 	t.Helper()
-	addresses, listeners := map[string]string{}, map[string]net.Listener{}
+	addresses = map[string]string{}
+	listeners := map[string]net.Listener{}
 	for _, l := range f.Listeners() {
 		if l.Address == "" || l.TLS {
 			continue
@@ -84,7 +85,8 @@ func Serve(t testing.TB, f plugins.Frontend, b plugins.Broker) (addresses map[st
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = ln.Close() })
-		addresses[l.Name], listeners[l.Name] = ln.Addr().String(), ln
+		addresses[l.Name] = ln.Addr().String()
+		listeners[l.Name] = ln
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var serving sync.WaitGroup

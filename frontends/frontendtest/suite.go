@@ -119,7 +119,8 @@ func (r *fixture) startTerm() {
 	r.t.Helper()
 	tune := []func(*core.Options){WithPlugins(r.plugin, failingInterceptor{}), func(o *core.Options) {
 		o.BodyBytes = int64(r.MaxMessageBytes)
-		o.ConfirmLease, o.ReservedQueuePrefixes = r.confirmLease, append(o.ReservedQueuePrefixes, foreignPrefix)
+		o.ConfirmLease = r.confirmLease
+		o.ReservedQueuePrefixes = append(o.ReservedQueuePrefixes, foreignPrefix)
 	}}
 	var engine *core.Engine
 	if r.Shards != nil {
@@ -227,7 +228,8 @@ func sendReceiveAck(t *testing.T, r *fixture) {
 
 // redeliveryAfterHangUp checks that a disconnected client's unacknowledged message goes to another client.
 func redeliveryAfterHangUp(t *testing.T, r *fixture) {
-	first, second := r.dial(), r.dial()
+	first := r.dial()
+	second := r.dial()
 	r.send(second, "unfinished")
 	r.receive(first, "unfinished")
 	first.HangUp()
@@ -257,7 +259,8 @@ func tooLarge(t *testing.T, r *fixture) {
 // nodeSizeLimit checks that a body of exactly max_message_size passes, and that a larger one does not.
 func nodeSizeLimit(t *testing.T, s Suite) {
 	s.MaxMessageBytes /= 16 // well below any limit of the protocol
-	r, body := s.start(t), bytes.Repeat([]byte("x"), s.MaxMessageBytes)
+	r := s.start(t)
+	body := bytes.Repeat([]byte("x"), s.MaxMessageBytes)
 	if err := r.dial().Send(queue, append(body, 'x')); err == nil {
 		t.Error("a body above max_message_size was accepted")
 	}
@@ -307,7 +310,8 @@ func queueDefaults(t *testing.T, r *fixture) {
 // pause checks that a paused queue takes sends and acknowledgements but delivers nothing, that resuming it wakes a
 // waiting client, and that the queue can name its receivers and producers.
 func pause(t *testing.T, r *fixture) {
-	first, waiting := r.dial(), r.dial()
+	first := r.dial()
+	waiting := r.dial()
 	r.send(first, "before")
 	held := r.receive(first, "before")
 	r.configure(func(cfg *settings.QueueConfig) { cfg.PausedAt = 1 })
@@ -381,7 +385,8 @@ func garbage(t *testing.T, r *fixture) {
 // frontends.MaxDrain. A message whose send was confirmed must remain in its queue.
 func drain(t *testing.T, r *fixture) {
 	r.declare(keptQueue)
-	p, waiting := r.dial(), r.dial()
+	p := r.dial()
+	waiting := r.dial()
 	if err := p.Send(keptQueue, []byte("kept")); err != nil {
 		t.Fatalf("send before draining: %v", err)
 	}
@@ -410,7 +415,8 @@ func drain(t *testing.T, r *fixture) {
 
 // disconnectedWaiter checks that a client that disconnects during a blocking receive is not given the next message.
 func disconnectedWaiter(t *testing.T, r *fixture) {
-	gone, other := r.dial(), r.dial()
+	gone := r.dial()
+	other := r.dial()
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -469,7 +475,8 @@ func deposedPrimary(t *testing.T, r *fixture) {
 		// each write to a client connection. This suite does not simulate that behavior.
 		return
 	}
-	producer, consumer := r.dial(), r.dial()
+	producer := r.dial()
+	consumer := r.dial()
 	r.send(producer, "before")
 	r.deposed.Store(true)
 	if err := producer.Send(queue, []byte("after")); err == nil {

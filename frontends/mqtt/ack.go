@@ -30,7 +30,8 @@ func (c *conn) acknowledge(pk *wire.Packet) error {
 	if err != nil {
 		return err
 	}
-	t, action := qos2Transition{kind: pk.Type, id: a.ID}, ackNone
+	t := qos2Transition{kind: pk.Type, id: a.ID}
+	action := ackNone
 	c.Lock()
 	if pk.Type == packets.Pubrel {
 		t.ticket, action = c.pubrelLocked(a.ID)
@@ -129,10 +130,12 @@ func (c *conn) settleQoS2(one []qos2Transition) {
 func (c *conn) flushAcks() {
 	for i, s := range c.unsettled {
 		c.Settle(s.queue, s.acked)
-		s.acked, c.unsettled[i] = s.acked[:0], nil
+		s.acked = s.acked[:0]
+		c.unsettled[i] = nil
 	}
 	c.storeTransitions(c.transitions)
-	c.unsettled, c.transitions = c.unsettled[:0], nil
+	c.unsettled = c.unsettled[:0]
+	c.transitions = nil
 }
 
 // storeTransitions stores QoS 2 state changes asynchronously. The caller must not reuse the batch.

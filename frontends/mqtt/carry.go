@@ -76,7 +76,8 @@ func (c *conn) applyLabel(label, queue string, p *core.TopicPublish) error {
 		carried.Downgrade(p.Unreliable, p.Retain)
 	}
 	if m.DedupID != "" { // the queue is a FIFO queue
-		carried.Group, carried.DedupID = cmp.Or(carried.Group, m.Group), m.DedupID
+		carried.Group = cmp.Or(carried.Group, m.Group)
+		carried.DedupID = m.DedupID
 	}
 	*m = carried.Message
 	return nil

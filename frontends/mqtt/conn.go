@@ -227,7 +227,8 @@ func (c *conn) Info() plugins.ConnInfo {
 	for _, s := range c.shared {
 		add(s.shared.filter, s.queue, s.shared.sub.QoS, s.consumer)
 	}
-	qos0, reliable := c.ConsumerLocked(c.qos0Queue), c.ConsumerLocked(c.reliableQueue)
+	qos0 := c.ConsumerLocked(c.qos0Queue)
+	reliable := c.ConsumerLocked(c.reliableQueue)
 	for _, s := range c.subs.sorted() {
 		if s.QoS == 0 {
 			add(s.Filter, c.qos0Queue, 0, qos0)

@@ -51,7 +51,8 @@ func (c *conn) connect(pk *wire.Packet) error {
 		// The server overrides the client's keep-alive with a value in whole seconds. Use at least 1, because 0 would
 		// turn the keep-alive off.
 		interval = max(limit, time.Second)
-		ack.ServerKeepAliveFlag, ack.ServerKeepAlive = true, uint16(interval/time.Second)
+		ack.ServerKeepAliveFlag = true
+		ack.ServerKeepAlive = uint16(interval / time.Second)
 	}
 	ack.SessionExpiryInterval = config.capExpiry(in.SessionExpiry)
 	ack.SessionExpiryIntervalFlag = ack.SessionExpiryInterval != in.SessionExpiry
@@ -111,7 +112,8 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	}
 	id := cmp.Or(in.ClientID, ack.AssignedClientID)
 	principal.ClientID = id
-	client, store := c.server.broker.Client(principal), c.server.sessions
+	client := c.server.broker.Client(principal)
+	store := c.server.sessions
 	c.session, c.decoder = store.newSession(client, id), newPublishDecoder(principal.Name, id, c.version)
 	dropUnauthorized(client, in, ack)
 	if !c.encoder.fits(ack.Append(nil, c.version)) {
@@ -144,8 +146,10 @@ func dropUnauthorized(client *core.Client, in *wire.Connect, ack *wire.Connack) 
 		in.Will = nil
 	}
 	if client.Check(core.OnQueue(0, access.AnyResource)) != nil {
-		ack.SessionExpiryInterval, ack.SessionExpiryIntervalFlag = 0, in.SessionExpiry > 0
-		in.SessionExpiry, in.Clean = 0, true
+		ack.SessionExpiryInterval = 0
+		ack.SessionExpiryIntervalFlag = in.SessionExpiry > 0
+		in.SessionExpiry = 0
+		in.Clean = true
 	}
 }
 

@@ -64,11 +64,14 @@ func (d *publishDecoder) topic(p *wire.Publish) (string, error) {
 			d.topics = make(map[string]string)
 		} else if len(d.topics) >= maxCachedTopics {
 			clear(d.topics)
-			d.memory, d.cacheBytes = d.memory-d.cacheBytes, 0
+			d.memory = d.memory - d.cacheBytes
+			d.cacheBytes = 0
 		}
 		if topic = string(p.Topic); len(topic) <= maxCachedTopicBytes {
 			size := cachedTopicOverhead + len(topic)
-			d.topics[topic], d.memory, d.cacheBytes = topic, d.memory+size, d.cacheBytes+size
+			d.topics[topic] = topic
+			d.memory = d.memory + size
+			d.cacheBytes = d.cacheBytes + size
 		}
 	}
 	if p.Alias > 0 {

@@ -19,7 +19,9 @@ const (
 func sessionQueueConfig() settings.QueueConfig {
 	q := settings.DefaultQueueConfig(settings.KindStandard)
 	q.Retention = 0
-	q.MaxMessages, q.MaxBytes, q.Overflow = defaultSessionMessages, defaultSessionBytes, settings.OverflowDropOldest
+	q.MaxMessages = defaultSessionMessages
+	q.MaxBytes = defaultSessionBytes
+	q.Overflow = settings.OverflowDropOldest
 	return q
 }
 

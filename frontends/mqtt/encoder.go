@@ -71,7 +71,10 @@ func (p *outgoing) apply(sub *state.Sub) (qos byte) {
 // convert turns a stored message into a PUBLISH packet, using the QoS with which the message was published. It writes
 // the result to p, which must be empty. The result is valid until the next call.
 func (e *encoder) convert(p *outgoing, d *core.Delivery, from *source, now int64) {
-	p.Topic, p.Payload, p.QoS, p.Properties = d.Topic, d.Body, 1, e.properties[:0]
+	p.Topic = d.Topic
+	p.Payload = d.Body
+	p.QoS = 1
+	p.Properties = e.properties[:0]
 	if from.isNamedQueue() {
 		p.Topic = from.shared.appendTopic(from.shared.topic[:0], d.Topic)
 		if cap(p.Topic) <= maxCachedTopicBytes {
@@ -118,9 +121,11 @@ func (p *outgoing) addProperty(a *core.Attribute, v5 bool) {
 	case a.Name == propRetain && string(a.Value) == "true":
 		p.publishedRetain = true
 	case a.Name == propRetained:
-		p.Retain, p.filter = true, string(a.Value)
+		p.Retain = true
+		p.filter = string(a.Value)
 	case a.Name == propShared:
-		p.moved, p.filter = true, string(a.Value)
+		p.moved = true
+		p.filter = string(a.Value)
 	case !v5:
 	case a.Name == propResponseTopic:
 		p.Properties = wire.AppendResponseTopic(p.Properties, a.Value)
@@ -141,7 +146,8 @@ func (e *encoder) appendPublish(b []byte, o *wire.Outgoing) ([]byte, bool) {
 	}
 	tooLarge := func() bool { return e.maxPacket > 0 && uint32(o.Len(e.version)) > e.maxPacket }
 	if alias, ok := e.aliases[string(o.Topic)]; ok {
-		o.Alias, o.Topic = alias, nil
+		o.Alias = alias
+		o.Topic = nil
 	} else if len(e.aliases) < e.maxAliases && len(o.Topic) <= maxCachedTopicBytes {
 		if e.aliases == nil {
 			e.aliases = make(map[string]uint16)

@@ -18,7 +18,8 @@ func (p *Plugin) Sessions(ctx context.Context, after string, visit func(plugins.
 	if server == nil {
 		return core.ErrNotPrimary
 	}
-	store, start := server.sessions, ""
+	store := server.sessions
+	start := ""
 	if key, ok := strings.CutPrefix(after, state.Queue("")); ok {
 		start = state.Name(key)
 	} else if after > state.Queue("") {

@@ -66,7 +66,8 @@ func copyMessage(m *core.Stored, topic string, extra ...core.Attribute) core.Mes
 		ContentType: string(m.ContentType), ExpiresAt: m.ExpiresAt,
 	}
 	if m.Immediate() {
-		out.ExpiresAt, out.TTL = 0, core.TTLImmediate
+		out.ExpiresAt = 0
+		out.TTL = core.TTLImmediate
 	}
 	m.Attributes(func(a core.Attribute) bool {
 		a.Value = slices.Clone(a.Value)

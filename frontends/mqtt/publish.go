@@ -169,7 +169,8 @@ func (c *conn) flushQoS0() error {
 	}
 	err := c.publishQoS0("", b)
 	clear(b.Messages)
-	b.Messages, c.qos0 = b.Messages[:0], nil
+	b.Messages = b.Messages[:0]
+	c.qos0 = nil
 	c.server.qos0Batches.Put(b)
 	return err
 }

@@ -52,7 +52,8 @@ func (u *sessionUsage) reserve(key string, client *core.Client, n int) error {
 		<-u.loaded
 	}
 	u.mu.Lock()
-	held, sessions := u.charges[key].count, u.sessions[account]
+	held := u.charges[key].count
+	sessions := u.sessions[account]
 	u.mu.Unlock()
 	if n <= held {
 		return nil

@@ -94,7 +94,8 @@ func (w *receiveWindow) release(id uint16) (ticket uint64, held bool) {
 // those bytes are sent as the response packet.
 func (w *receiveWindow) complete(ticket uint64, reason packets.Code, raw []byte) {
 	r := w.replies.Complete(ticket)
-	r.reason, r.raw = reason.Code, raw
+	r.reason = reason.Code
+	r.raw = raw
 	if r.kind == packets.Pubrec && wire.Failed(r.reason) { // a PUBREC that reports a failure ends the QoS 2 handshake
 		r.freesSlot = true
 		delete(w.held, r.id)

@@ -43,7 +43,8 @@ func (r *registry) claim(id string, conn evictable) (*claim, error) {
 	}
 	c := r.refLocked(id)
 	c.tickets++
-	holder, ticket := c.holder, c.tickets
+	holder := c.holder
+	ticket := c.tickets
 	r.mu.Unlock()
 	if holder != nil {
 		holder.evict()

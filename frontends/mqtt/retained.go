@@ -131,7 +131,10 @@ func (p *replayer) findCutoff(ctx context.Context, filter string) replayScope {
 	if ctx.Err() != nil {
 		return replayScope{cutoff: noCutoff}
 	}
-	cutoff, last, messages, size := noRetained, "", 0, 0
+	cutoff := noRetained
+	last := ""
+	messages := 0
+	size := 0
 	err := p.session.client.Retained().Visit(ctx, filter, "", func(topic string, m *core.Stored) bool {
 		last = topic
 		cutoff, messages, size = max(cutoff, m.EnqueuedAt), messages+1, size+m.SizeBytes()
@@ -308,7 +311,8 @@ func (p *replayer) awaitSpace(ctx context.Context, queue string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.queue = append(p.queue, p.postponed...)
-	p.postponed, p.awaitingSpace = nil, false
+	p.postponed = nil
+	p.awaitingSpace = false
 	p.startWorkerLocked(ctx)
 }
 
@@ -378,12 +382,14 @@ func (l replayLimits) room() [2]push.Volume {
 // runPass copies each retained message that matches the subscription into the session's queues.
 func (p *replayer) runPass(ctx context.Context, r *replay) error {
 	marker := property(propRetained, []byte(r.sub.Filter))
-	r.noSpace, r.flushed = false, r.after
+	r.noSpace = false
+	r.flushed = r.after
 	if strings.HasPrefix(r.sub.Filter, systemPrefix) && !r.reliableOnly {
 		for topic, value := range p.system() {
 			if match.Matches(r.sub.Filter, topic) {
 				m := systemMessage(value)
-				m.Topic, m.Attributes = topic, append(m.Attributes, marker)
+				m.Topic = topic
+				m.Attributes = append(m.Attributes, marker)
 				r.qos0.messages = append(r.qos0.messages, m)
 			}
 		}
@@ -424,9 +430,11 @@ func (p *replayer) copyMessages(ctx context.Context, r *replay, limits replayLim
 		if p.subs.find(r.sub.Filter) == nil {
 			return false
 		}
-		batch, skip := &r.reliable, r.noSpace
+		batch := &r.reliable
+		skip := r.noSpace
 		if r.sub.QoS == 0 || string(findProperty(m, propQoS)) == "0" {
-			batch, skip = &r.qos0, r.reliableOnly
+			batch = &r.qos0
+			skip = r.reliableOnly
 		}
 		if skip || m.EnqueuedAt > r.scope.cutoff || p.session.skipsOwn(&r.sub, m) {
 			r.after = topic
@@ -438,7 +446,8 @@ func (p *replayer) copyMessages(ctx context.Context, r *replay, limits replayLim
 			return false
 		}
 		r.after = topic
-		batch.messages, r.bytes = append(batch.messages, copyMessage(m, topic, marker)), r.bytes+int64(size)
+		batch.messages = append(batch.messages, copyMessage(m, topic, marker))
+		r.bytes = r.bytes + int64(size)
 		if int64(len(r.reliable.messages)+len(r.qos0.messages)) >= limits.batch() || r.bytes >= min(replayBatchBytes, limits.bytes/4) {
 			err = p.flush(ctx, r)
 		}
@@ -512,7 +521,8 @@ func (p *replayer) flush(ctx context.Context, r *replay) error {
 func (p *replayer) release(r *replay) {
 	p.account.Add(-replayCopies * r.reserved)
 	p.account.CountCopies(-r.reserved)
-	r.bytes, r.reserved = 0, 0
+	r.bytes = 0
+	r.reserved = 0
 }
 
 // commitReliable uses one transaction to publish the batch of QoS 1 and 2 messages and store the replay's progress.

@@ -71,7 +71,8 @@ func (s *server) serve(ctx context.Context, listeners map[string]net.Listener) e
 
 // publishSystem periodically publishes the $SYS values that have changed.
 func (s *server) publishSystem(ctx context.Context) {
-	client, previous := s.broker.Client(core.Principal{Broker: true}), map[string]string{}
+	client := s.broker.Client(core.Principal{Broker: true})
+	previous := map[string]string{}
 	for wait.For(ctx.Done(), systemInterval) {
 		for topic, value := range s.systemValues() {
 			if previous[topic] != value {

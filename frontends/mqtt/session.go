@@ -69,9 +69,11 @@ func (s *session) open(in *wire.Connect) (resumed bool, err error) {
 	}
 	// A resumed session already has state on disk, so it counts as persistent even if this CONNECT sets the session
 	// expiry interval to 0.
-	s.persistent, s.resumed = s.record.Expiry > 0 || resumed, resumed
+	s.persistent = s.record.Expiry > 0 || resumed
+	s.resumed = resumed
 	if resumed {
-		s.record.Subs, s.record.HasQueue = old.Subs, old.HasQueue
+		s.record.Subs = old.Subs
+		s.record.HasQueue = old.HasQueue
 		if err := s.recoverUnconfirmed(ctx, old); err != nil {
 			return false, err
 		}
@@ -148,7 +150,8 @@ func (s *session) recoverUnconfirmed(ctx context.Context, old *state.Session) er
 		if ignore(err, core.ErrNoQueue) != nil {
 			return err
 		}
-		done, at = next == at, next
+		done = next == at
+		at = next
 		for i := range page {
 			queued[page[i].Seq] = true
 			done = done || page[i].Seq >= last
@@ -182,7 +185,8 @@ func (s *session) packetIDs(ctx context.Context, prefix string) (ids []uint16, e
 	order := make(map[uint16]string)
 	err = s.client.Records(ctx, prefix, "", func(name string, value []byte) bool {
 		if id, ok := state.ID(name); ok {
-			ids, order[id] = append(ids, id), string(value)
+			ids = append(ids, id)
+			order[id] = string(value)
 		}
 		return true
 	})
@@ -234,7 +238,8 @@ func (s *session) saveSubs(requests []subscribeRequest) error {
 		if r := &requests[i]; s.persistent && !wire.Failed(r.code) {
 			changed = s.removeSub(r.Filter) || changed
 			if !r.Bound {
-				s.record.Subs, changed = append(s.record.Subs, r.Sub), true
+				s.record.Subs = append(s.record.Subs, r.Sub)
+				changed = true
 			}
 		}
 	}
@@ -268,7 +273,8 @@ func (s *session) revoke(ctx context.Context, filter string) error {
 // declareQueue creates the queue of a persistent session if it does not exist.
 func (s *session) declareQueue(ctx context.Context) error {
 	cfg := sessionQueueConfig()
-	cfg.InOrder, cfg.Charge = true, settings.ChargeNone
+	cfg.InOrder = true
+	cfg.Charge = settings.ChargeNone
 	if _, _, err := s.client.Declare(ctx, state.Queue(s.key), cfg); err != nil || s.record.HasQueue {
 		return err
 	}
@@ -295,8 +301,10 @@ func (s *session) close(d *wire.Disconnect, hasQueue bool, unconfirmed []uint64)
 	if d != nil && d.Reason == packets.CodeDisconnect.Code { // only a normal disconnect cancels the will (MQTT-3.1.2-8)
 		rec.Will = nil
 	}
-	rec.Connected, rec.Deadline = false, now+int64(rec.Expiry)*1000
-	rec.HasQueue, rec.Sent = rec.HasQueue || hasQueue, unconfirmed
+	rec.Connected = false
+	rec.Deadline = now + int64(rec.Expiry)*1000
+	rec.HasQueue = rec.HasQueue || hasQueue
+	rec.Sent = unconfirmed
 	if rec.Will != nil {
 		rec.WillAt = now + int64(min(rec.Will.Delay, rec.Expiry))*1000
 	}

@@ -44,7 +44,8 @@ type sessionStore struct {
 }
 
 func newSessionStore(b plugins.Broker, config *Config, log *slog.Logger) *sessionStore {
-	client, timers := b.Client(core.Principal{Broker: true}), newTimers()
+	client := b.Client(core.Principal{Broker: true})
+	timers := newTimers()
 	s := &sessionStore{
 		config: config, broker: b, client: client, log: log, startedAt: b.Now(),
 		timers: timers, groups: newGroups(client, b.Now, timers),
@@ -85,7 +86,8 @@ func (s *sessionStore) decode(b []byte) (*state.Session, error) {
 	rec, err := state.Decode(b)
 	if err == nil && s.offlineSince(rec) > s.now() {
 		ahead := s.offlineSince(rec) - s.startedAt
-		rec.Deadline, rec.WillAt = rec.Deadline-ahead, max(rec.WillAt-ahead, 0)
+		rec.Deadline = rec.Deadline - ahead
+		rec.WillAt = max(rec.WillAt-ahead, 0)
 	}
 	return rec, err
 }
@@ -265,7 +267,8 @@ func (s *sessionStore) commitWill(ctx context.Context, rec *state.Session, will 
 // removeWill stores the session as offline and without a will, and commits tx.
 func (s *sessionStore) removeWill(ctx context.Context, tx *core.Tx, rec *state.Session) error {
 	next := *rec
-	next.Will, next.WillAt = nil, 0
+	next.Will = nil
+	next.WillAt = 0
 	next.Connected, next.Deadline = false, s.offlineSince(rec)+int64(rec.Expiry)*1000
 	if err := tx.PutRecord(state.Name(rec.Key()), next.Append(nil)); err != nil {
 		return err

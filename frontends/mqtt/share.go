@@ -114,7 +114,9 @@ func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key
 	g.lifecycle.RLock()
 	defer g.lifecycle.RUnlock()
 	cfg := settings.UnlimitedQueueConfig(settings.KindStandard)
-	cfg.MaxMessages, cfg.MaxBytes, cfg.Overflow = defaultSessionMessages, defaultSessionBytes, settings.OverflowDropOldest
+	cfg.MaxMessages = defaultSessionMessages
+	cfg.MaxBytes = defaultSessionBytes
+	cfg.Overflow = settings.OverflowDropOldest
 	cfg.SaveDefaults()
 	if _, _, err := user.Declare(ctx, q.name, cfg); err != nil {
 		return err

@@ -144,7 +144,8 @@ type sentCounts struct{ all, qos0 int }
 // makes it wait.
 func (s *source) DeliverLocked(batch []core.Delivery) (taken int) {
 	c := s.conn
-	b, now := c.BufferLocked(), c.server.broker.Now()
+	b := c.BufferLocked()
+	now := c.server.broker.Now()
 	var sent sentCounts
 	if s.kind == sourceShared {
 		for taken < len(batch) && s.appendLocked(&b, &sent, &batch[taken], now) {
@@ -171,7 +172,9 @@ func (s *source) AfterDeliver([]core.Delivery) {
 		s.moveToSession()
 	}
 	clear(s.moves)
-	s.finished, s.abandoned, s.moves = s.finished[:0], nil, s.moves[:0]
+	s.finished = s.finished[:0]
+	s.abandoned = nil
+	s.moves = s.moves[:0]
 }
 
 // IdleLocked is called when the source's queue is empty. For the session's QoS 1 and 2 queue, it frees any slots of the
@@ -354,7 +357,8 @@ func (s *source) moveToSession() {
 	reserved := 0
 	if s.kind == sourceShared {
 		c.Lock()
-		marker, reserved = append(marker, property(propShared, []byte(s.shared.sub.Filter))), len(s.moves)
+		marker = append(marker, property(propShared, []byte(s.shared.sub.Filter)))
+		reserved = len(s.moves)
 		c.Unlock()
 	}
 	err := transact(c.Context(), c.Client, func(tx *core.Tx) (err error) {

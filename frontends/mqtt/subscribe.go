@@ -52,7 +52,8 @@ func (r *subscribeRequest) leavesQoS0() bool {
 // check returns true if err is nil. Otherwise it marks the request as failed and returns false.
 func (r *subscribeRequest) check(err error) bool {
 	if err != nil {
-		r.code, r.err = subscribeReason(err).Code, err
+		r.code = subscribeReason(err).Code
+		r.err = err
 	}
 	return err == nil
 }
@@ -115,11 +116,14 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 		case shared && !q.isGroup():
 			f.Qos = min(f.Qos, 1) // $queue/NAME reads an ordinary queue, which cannot offer QoS 2
 		case !shared && c.bridge:
-			f.NoLocal, f.RetainAsPublished = true, true
+			f.NoLocal = true
+			f.RetainAsPublished = true
 		}
 		r := &requests[i]
 		r.Sub = state.Sub{Filter: f.Filter, QoS: f.Qos, NoLocal: f.NoLocal, RetainPublished: f.RetainAsPublished, ID: uint32(f.Identifier)}
-		r.retainHandling, r.shared, r.code = f.RetainHandling, shared, f.Qos
+		r.retainHandling = f.RetainHandling
+		r.shared = shared
+		r.code = f.Qos
 	}
 	if slices.ContainsFunc(requests, func(r subscribeRequest) bool { return r.wantsRetained() }) {
 		c.order.beginCopying(c.Client.LastSeq(), c.replayer.limits(c.Context(), c.reliableQueue, c.qos0Queue).room())
@@ -167,7 +171,8 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 func (c *conn) bindAll(requests []subscribeRequest) {
 	var binds errgroup.Group // Wait always returns nil; failures are stored in the requests
 	binds.SetLimit(maxConcurrentBinds)
-	reserved, seen := 0, make(map[string]bool, len(requests))
+	reserved := 0
+	seen := make(map[string]bool, len(requests))
 	for i := range requests {
 		r := &requests[i]
 		if seen[r.Filter] {

@@ -111,7 +111,9 @@ func (s *subscriptions) match(topic []byte, cache *matchCache) []*state.Sub {
 	if changes := s.changes.Load(); cache.changes != changes || cache.topic != string(topic) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		cache.topic, cache.changes, cache.subs = string(topic), changes, cache.subs[:0]
+		cache.topic = string(topic)
+		cache.changes = changes
+		cache.subs = cache.subs[:0]
 		if s.tree != nil {
 			cache.subs = s.tree.Append(cache.subs, cache.topic)
 		} else if len(s.byFilter) == 1 && match.Matches(s.byFilter[0].Filter, cache.topic) {

@@ -143,7 +143,8 @@ func (h *timerHeap) Swap(i, j int) {
 // Push implements heap.Interface.
 func (h *timerHeap) Push(x any) {
 	t := x.(timer)
-	h.index[t.name], h.all = len(h.all), append(h.all, t)
+	h.index[t.name] = len(h.all)
+	h.all = append(h.all, t)
 }
 
 // Pop implements heap.Interface.

@@ -118,13 +118,15 @@ func (w *recoveredWills) saveTermEnds(ctx context.Context, ends map[int64]int64)
 
 // add registers a stored session's will. Call finishLoading after the last one.
 func (w *recoveredWills) add(rec *state.Session) {
-	will, session := willKey(rec), rec.Key()
+	will := willKey(rec)
+	session := rec.Key()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.sessions[will] == nil {
 		w.sessions[will] = map[string]bool{}
 	}
-	w.sessions[will][session], w.willKeys[session] = true, will
+	w.sessions[will][session] = true
+	w.willKeys[session] = will
 }
 
 func (w *recoveredWills) finishLoading() {
@@ -149,7 +151,9 @@ func (w *recoveredWills) remove(session string) {
 
 func (w *recoveredWills) checkFinishedLocked() {
 	if w.loaded && len(w.willKeys) == 0 {
-		w.sessions, w.willKeys, w.published = nil, nil, nil
+		w.sessions = nil
+		w.willKeys = nil
+		w.published = nil
 		w.finished.Store(true)
 	}
 }

@@ -81,7 +81,9 @@ func (c *conn) addAck(t *transaction, k *consumer, ack *wire.MessageAck) {
 
 // settle applies an acknowledgement that is not part of a transaction, and responds to it.
 func (k *consumer) settle(ack *wire.MessageAck) {
-	c, h, queue := k.conn, ack.Header, k.subscription.Queue
+	c := k.conn
+	h := ack.Header
+	queue := k.subscription.Queue
 	now := c.server.broker.Now()
 	c.Lock()
 	k.activeAt = now

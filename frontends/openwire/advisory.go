@@ -193,7 +193,9 @@ func (c *conn) writeAdvisoriesLocked() {
 func (c *conn) appendAdvisoriesLocked(b []byte) []byte {
 	for _, a := range c.advisories {
 		if access := c.Client.AccessChanged(); access != a.access { // the client may now see more destinations
-			a.access, a.start, a.cursor = access, max(a.start, a.cursor), 0
+			a.access = access
+			a.start = max(a.start, a.cursor)
+			a.cursor = 0
 		}
 		for _, change := range c.server.temporaries.after(a.cursor) {
 			if c.advisoryBytes >= maxAdvisoryBytes {
@@ -230,7 +232,8 @@ func (c *conn) appendAdvisoryForLocked(b []byte, d wire.Destination) []byte {
 }
 
 func (c *conn) appendAdvisoryLocked(b []byte, a *advisoryConsumer, change *temporaryChange) []byte {
-	s, n := c.server, change.name
+	s := c.server
+	n := change.name
 	topic := wire.Destination{Kind: wire.Topic, Name: a.topics[n.Kind]}
 	if topic.Name == "" {
 		return b

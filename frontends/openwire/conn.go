@@ -81,7 +81,8 @@ type conn struct {
 
 func (s *server) newHandler(base *push.Conn) push.Handler {
 	c := &conn{Conn: base, server: s, consumers: make(map[localID]*consumer)}
-	c.OnFlush, c.reserve = c.flushed, c.reserveMemory
+	c.OnFlush = c.flushed
+	c.reserve = c.reserveMemory
 	c.reader = wire.NewReader(c, wire.Limits{FrameBytes: maxLoginFrame, BeforeLogin: true})
 	c.reader.OnResize(c.ResizeReadBuffer)
 	c.reader.SetPool(&s.readBuffers)
@@ -285,7 +286,8 @@ func (c *conn) Info() plugins.ConnInfo {
 	c.Lock()
 	defer c.Unlock()
 	info := plugins.ConnInfo{Principal: c.Client.Principal(), ID: string(c.id), ClientID: c.clientID, Remote: c.Socket.RemoteAddr().String()}
-	info.Socket, info.Version = c.Socket, strconv.Itoa(int(c.version))
+	info.Socket = c.Socket
+	info.Version = strconv.Itoa(int(c.version))
 	for _, k := range c.consumers {
 		s := plugins.Subscription{Topic: k.subscription.Filter, Queue: k.subscription.Queue, Prefetch: k.prefetch, Description: k.subscription.Description}
 		if k.leased {

@@ -44,12 +44,14 @@ func (l *unackedList) removeCovered(c coverage) {
 // consumes either in dispatch order or by priority, and does not tell the broker which. Dispatch order is assumed until
 // an acknowledgement contradicts that order.
 func (k *consumer) coveredLocked(ack *wire.MessageAck) coverage {
-	s, l := k.conn.server, &k.unacked
+	s := k.conn.server
+	l := &k.unacked
 	last := l.find(s.keyOf(ack.LastMessageID), ack.LastMessageID.BrokerSequenceID)
 	if last < 0 {
 		return coverage{}
 	}
-	count, first := int(ack.MessageCount), last
+	count := int(ack.MessageCount)
+	first := last
 	onlyLast := coverage{from: last, to: last + 1}
 	stale := l.all[last].sequence != ack.LastMessageID.BrokerSequenceID
 	if ack.AckType == wire.AckIndividual || count <= 1 {
@@ -88,7 +90,8 @@ func (k *consumer) coveredLocked(ack *wire.MessageAck) coverage {
 // The deduction rests on one rule: a message never overtakes an earlier message of the same or a higher priority.
 func (l *unackedList) coveredByPriority(first, last, count int) coverage {
 	precedes := func(i, j int) bool { return i < j && l.all[i].priority >= l.all[j].priority }
-	chosen, missing := make([]bool, len(l.all)), count
+	chosen := make([]bool, len(l.all))
+	missing := count
 	var candidates []int // deliveries that may or may not be among the counted ones
 	for i := range l.all {
 		switch {
@@ -106,7 +109,8 @@ func (l *unackedList) coveredByPriority(first, last, count int) coverage {
 	// A candidate was consumed if too few others could have been consumed without overtaking that candidate.
 	var later [core.MaxPriority + 1]int // number of candidates from the current one onward, by priority
 	for _, i := range slices.Backward(candidates) {
-		priority, others := l.all[i].priority, len(candidates)
+		priority := l.all[i].priority
+		others := len(candidates)
 		later[priority]++
 		for _, n := range later[:priority+1] {
 			others -= n

@@ -45,7 +45,8 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 	if k.prefetch == 0 && k.pull == nil || k.conn.topology.moving() {
 		return 0
 	}
-	c, s := k.conn, k.conn.server
+	c := k.conn
+	s := k.conn.server
 	size := 0
 	for i := range batch {
 		size += len(batch[i].Body) + typicalHeaderBytes
@@ -53,7 +54,8 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 	if len(k.unacked.all) == 0 {
 		k.activeAt = k.batchTime
 	}
-	b, sent := c.GrowLocked(size), 0
+	b := c.GrowLocked(size)
+	sent := 0
 	sequence := s.sequence.Add(int64(len(batch))) - int64(len(batch))
 	var m wire.Message
 	dispatch := wire.MessageDispatch{ConsumerID: k.id, Destination: k.destination, Message: &m}
@@ -64,7 +66,8 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 		if d.DeadLetter.Source != "" {
 			c.nameSource(&m, d.DeadLetter.Source)
 		}
-		m.MessageID.BrokerSequenceID, dispatch.RedeliveryCounter = sequence, m.RedeliveryCounter
+		m.MessageID.BrokerSequenceID = sequence
+		dispatch.RedeliveryCounter = m.RedeliveryCounter
 		if m.ReplyTo.IsTemporary() {
 			b = c.appendAdvisoryForLocked(b, m.ReplyTo)
 		}
@@ -126,7 +129,8 @@ func (k *consumer) fill(m *wire.Message, d *core.Delivery) {
 
 // AfterDeliver settles the messages that the broker cannot keep. It also releases the groups that the batch has closed.
 func (k *consumer) AfterDeliver(batch []core.Delivery) {
-	options, settled := &k.subscription.Options, k.unsendable
+	options := &k.subscription.Options
+	settled := k.unsendable
 	k.unsendable = nil
 	k.subscription.CloseEndedGroups(batch)
 	if options.Browse {

@@ -60,7 +60,8 @@ func (s *server) exceptionOf(err error) wire.Exception {
 	class := classJMS
 	switch {
 	case errors.As(err, &e):
-		class, err = e.Class, e
+		class = e.Class
+		err = e
 	case errors.Is(err, core.ErrRejected): // must come first, because an interceptor's rejection can wrap any other error
 	case errors.Is(err, core.ErrForbidden), plugins.CredentialsEnded(err):
 		class = classSecurity

@@ -68,7 +68,8 @@ func (k *consumer) takeKeptLocked(batch []core.Settlement, from, to int, s core.
 
 // trimKeptLocked gives up the oldest messages that exceed the list's limits, and appends their deletions to batch.
 func (k *consumer) trimKeptLocked(batch []core.Settlement) []core.Settlement {
-	l, n := &k.kept, 0
+	l := &k.kept
+	n := 0
 	for bytes := k.conn.keptBytes; n < len(l.all) && (len(l.all)-n > l.maxMessages || bytes > l.maxBytes); n++ {
 		bytes -= l.all[n].bytes
 	}
@@ -96,7 +97,9 @@ func (l *keptList) covered(s *server, ack *wire.MessageAck) (from, to int) {
 
 // settleKept applies an acknowledgement outside a transaction to a non-durable topic subscription, and responds to it.
 func (k *consumer) settleKept(ack *wire.MessageAck) {
-	c, h, s := k.conn, ack.Header, core.Settlement{Action: core.SettleDelete}
+	c := k.conn
+	h := ack.Header
+	s := core.Settlement{Action: core.SettleDelete}
 	var batch []core.Settlement
 	c.Lock()
 	prefetched := len(k.takeLocked(ack))

@@ -36,7 +36,8 @@ func (c *conn) negotiate() error {
 	}
 	// Offer no frame limit. Clients would apply it to deliveries, and a message from another protocol can be larger.
 	ours := wire.Offer(c.server.host.Protocols.IdleTimeout, 0)
-	ours.ProviderName, ours.ProviderVersion = "LeaseMQ", c.server.host.Version
+	ours.ProviderName = "LeaseMQ"
+	ours.ProviderVersion = c.server.host.Version
 	format, err := wire.Negotiate(ours, theirs)
 	c.Lock()
 	defer c.Unlock()
@@ -93,8 +94,12 @@ func (c *conn) login(info *wire.ConnectionInfo) error {
 	c.usesXA = false
 	c.replay = replayDetector{possible: info.FailoverReconnect && !c.loggedOut}
 	c.Lock()
-	c.session, c.loggedOut = &session{c}, false
-	c.id, c.clientID, c.loginName, c.faultTolerant = info.ConnectionID, info.ClientID, info.UserName, info.FaultTolerant
+	c.session = &session{c}
+	c.loggedOut = false
+	c.id = info.ConnectionID
+	c.clientID = info.ClientID
+	c.loginName = info.UserName
+	c.faultTolerant = info.FaultTolerant
 	if info.FaultTolerant {
 		// The connection could move to another broker as it joins an XA branch, and the commit would then omit its work.
 		// With an ID of its own it joins none. Such a transaction prepares instead, which is refused.
@@ -129,7 +134,8 @@ func (c *conn) logout() {
 	c.destinations.Release()
 	c.Lock()
 	defer c.Unlock()
-	c.loggedOut, c.topology = true, clientTopology{}
+	c.loggedOut = true
+	c.topology = clientTopology{}
 }
 
 // session identifies one login of a connection, so that a late callback cannot end the next one.

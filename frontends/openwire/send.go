@@ -112,7 +112,8 @@ func (c *conn) convert(m *wire.Message, skipped error) (o destination.Outgoing, 
 		}
 	}
 	if inTx { // the transaction outlives the read buffer
-		m.Content, m.Properties = bulk.Clone(m.Content), bytes.Clone(m.Properties)
+		m.Content = bulk.Clone(m.Content)
+		m.Properties = bytes.Clone(m.Properties)
 	}
 	options := jms.Options{MaxBodyBytes: c.Client.MaxBodyBytes(), Now: c.Client.SenderTime(), Reserve: c.reserve}
 	if m.Compressed {
@@ -187,7 +188,8 @@ func (c *conn) send(m *wire.Message, skipped error) {
 		// Keep no record for a non-persistent asynchronous send, which must stay cheap and which the client does not replay
 		// for lack of a response.
 		if c.faultTolerant && (m.Persistent || m.ResponseRequired) && id.ProducerID.ConnectionID != "" {
-			o.Producer, o.Sequence = id.ProducerID.String(), id.ProducerSequenceID
+			o.Producer = id.ProducerID.String()
+			o.Sequence = id.ProducerSequenceID
 		}
 		c.destinations.Publish(&o, done)
 	}

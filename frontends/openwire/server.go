@@ -59,7 +59,8 @@ func newServer(p *Plugin, b plugins.Broker) *server {
 type messageKey uint64
 
 func (s *server) keyOf(id wire.MessageID) messageKey {
-	id.BrokerSequenceID, id.TextView = 0, ""
+	id.BrokerSequenceID = 0
+	id.TextView = ""
 	return messageKey(maphash.Comparable(s.seed, id))
 }
 

@@ -38,7 +38,8 @@ type brokerList struct {
 }
 
 func (s *server) listBrokers(a push.Audience) *brokerList {
-	l, scheme := new(brokerList), "tcp://"
+	l := new(brokerList)
+	scheme := "tcp://"
 	if a.TLS {
 		scheme = "ssl://"
 	}
@@ -76,7 +77,8 @@ func (t *clientTopology) observe(primaries []string) {
 	if len(primaries) < 2 {
 		t.due = false
 	} else if slices.ContainsFunc(primaries, func(url string) bool { return !slices.Contains(t.primaries, url) }) {
-		t.due, t.unacked = true, math.MaxInt
+		t.due = true
+		t.unacked = math.MaxInt
 	}
 	t.primaries = primaries
 }
@@ -169,7 +171,9 @@ func (c *conn) rebalanceLocked(l *brokerList) bool {
 	if c.pinned.Load() {
 		return false
 	}
-	t, unacked, allBusy := &c.topology, 0, true
+	t := &c.topology
+	unacked := 0
+	allBusy := true
 	for _, k := range c.consumers {
 		if !k.leased {
 			return false
@@ -187,7 +191,8 @@ func (c *conn) rebalanceLocked(l *brokerList) bool {
 	case !allBusy || unacked >= t.unacked:
 		return false
 	}
-	t.unacked, t.resumeAt = unacked, time.Now().Add(deliveryMovePause)
+	t.unacked = unacked
+	t.resumeAt = time.Now().Add(deliveryMovePause)
 	return true
 }
 

@@ -74,7 +74,8 @@ func (l *unackedList) remove(from, to int) {
 
 // removeIf removes the deliveries for which selected returns true.
 func (l *unackedList) removeIf(selected func(*delivery) bool) {
-	kept, credited := 0, 0
+	kept := 0
+	credited := 0
 	for i := range l.all {
 		if selected(&l.all[i]) {
 			continue
@@ -103,7 +104,8 @@ func (l *unackedList) receiptsOf(t *transaction) (receipts []core.Receipt) {
 func (l *unackedList) reopen(t *transaction) {
 	for i := range l.all[:l.credited] {
 		if l.all[i].tx == t {
-			l.all[i].tx, l.all[i].rolledBack = nil, true
+			l.all[i].tx = nil
+			l.all[i].rolledBack = true
 		}
 	}
 }

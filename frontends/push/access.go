@@ -61,7 +61,8 @@ func (k *Consumer) currentSelector() *selector.Selector {
 		return k.options.Selector
 	}
 	if changed := k.conn.Client.AccessChanged(); changed != k.readableUntil {
-		k.readable, k.readableUntil = k.conn.Client.ReadableSelector(k.options.GroupFilter), changed
+		k.readable = k.conn.Client.ReadableSelector(k.options.GroupFilter)
+		k.readableUntil = changed
 	}
 	return k.readable
 }

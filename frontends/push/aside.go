@@ -58,7 +58,9 @@ func (k *Consumer) RecallLocked() bool {
 	if a == nil || len(a.waiting) == 0 {
 		return false
 	}
-	a.recall, a.all, a.leased = true, Volume{}, Volume{}
+	a.recall = true
+	a.all = Volume{}
+	a.leased = Volume{}
 	k.PollLocked()
 	return true
 }
@@ -71,7 +73,9 @@ func (k *Consumer) takeRecalledLocked() {
 	if a.recall {
 		k.conn.Account.Add(totalBytes(k.held))
 		a.recalled = slices.Concat(a.waiting, k.held, a.recalled)
-		a.recall, a.waiting, k.held = false, nil, nil
+		a.recall = false
+		a.waiting = nil
+		k.held = nil
 	}
 	if len(k.held) == 0 {
 		var batch Volume

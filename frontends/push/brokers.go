@@ -26,7 +26,8 @@ func (c *Conn) Audience() Audience {
 // Available brokers come first. Among them, this shard precedes the others, and primaries precede standbys. Unavailable
 // brokers cost a client a connection timeout, so they are listed only if it would otherwise have no second address.
 func (s *Server) Brokers(a Audience) []plugins.BrokerAddress {
-	host, listener := &s.options.Host, s.options.Name
+	host := &s.options.Host
+	listener := s.options.Name
 	if a.TLS {
 		listener += "_tls"
 	}
@@ -38,7 +39,8 @@ func (s *Server) Brokers(a Audience) []plugins.BrokerAddress {
 	seen := map[string]bool{} // several brokers may advertise one load balancer
 	for _, b := range list {
 		if !seen[b.Address] && (a.Local || !isLoopback(b.Address)) {
-			usable, seen[b.Address] = append(usable, b), true
+			usable = append(usable, b)
+			seen[b.Address] = true
 		}
 	}
 	if available := slices.IndexFunc(usable, func(b plugins.BrokerAddress) bool { return !b.Available }); available >= 2 {

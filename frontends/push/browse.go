@@ -49,7 +49,8 @@ func (h laneHead) before(o laneHead) bool {
 }
 
 func (h laneHead) sameLane(o laneHead) bool {
-	a, b := h.pos.Place, o.pos.Place
+	a := h.pos.Place
+	b := o.pos.Place
 	return h.pos.Shard == o.pos.Shard && a.Kind == b.Kind && (a.N == b.N || a.Kind == core.PlaceDelayed)
 }
 
@@ -62,7 +63,8 @@ func (h laneHeads) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
 func (h *laneHeads) Push(x any)        { *h = append(*h, x.(laneHead)) }
 
 func (h *laneHeads) Pop() (last any) {
-	last, *h = (*h)[len(*h)-1], (*h)[:len(*h)-1]
+	last = (*h)[len(*h)-1]
+	*h = (*h)[:len(*h)-1]
 	return last
 }
 
@@ -106,7 +108,9 @@ func (k *Consumer) browse(limit int) (end bool, err error) {
 	}
 	k.offer(batch)
 	if errors.Is(err, core.ErrNoQueue) {
-		b.heads, b.complete, err = b.heads[:0], true, nil
+		b.heads = b.heads[:0]
+		b.complete = true
+		err = nil
 	}
 	return err == nil && b.complete && len(b.heads) == 0 && len(k.held) == 0, err
 }
@@ -116,13 +120,16 @@ func (k *Consumer) findLane() error {
 	b := k.cursor
 	page, _, err := k.conn.Client.Peek(k.conn.ctx, k.queue, b.nextLane, 1)
 	if len(page) == 0 {
-		b.merging, b.complete = true, true
+		b.merging = true
+		b.complete = true
 		return err
 	}
-	head, charged := headOf(&page[0]), b.memoryBytes()
+	head := headOf(&page[0])
+	charged := b.memoryBytes()
 	heap.Push(&b.heads, head)
 	k.conn.Account.Add(b.memoryBytes() - charged)
-	b.nextLane, b.merging = core.PeekPos{Shard: head.pos.Shard, Place: head.pos.Place, Seq: math.MaxInt64}, len(b.heads) == maxBrowsedLanes
+	b.nextLane = core.PeekPos{Shard: head.pos.Shard, Place: head.pos.Place, Seq: math.MaxInt64}
+	b.merging = len(b.heads) == maxBrowsedLanes
 	if head.pos.Place.Kind == core.PlaceDelayed { // the last lane of its partition
 		b.nextLane = core.PeekPos{Shard: head.pos.Shard + 1}
 	}

@@ -131,7 +131,8 @@ func (c *Conn) unlist() {
 	if c.presence != nil {
 		c.presence.Close()
 	}
-	c.untrack, c.presence = nil, nil
+	c.untrack = nil
+	c.presence = nil
 }
 
 func (c *Conn) runHandler() (err error) {
@@ -161,7 +162,8 @@ func (s *Server) closeSocket(socket net.Conn) {
 	s.mu.Lock()
 	s.conns[socket] = nil
 	s.mu.Unlock()
-	bytes, abort := connBytes, func() { _ = frontends.Unwrap(socket).Close() }
+	bytes := connBytes
+	abort := func() { _ = frontends.Unwrap(socket).Close() }
 	if _, ws := socket.(*webSocket); ws || frontends.IsTLS(socket) {
 		bytes = lingerBytes
 	}

@@ -255,7 +255,8 @@ func (k *Consumer) DescribeLocked(s *plugins.Subscription) {
 		return
 	}
 	messages, bytes := k.sink.CreditLocked()
-	s.AckedAt, s.AtLimit = k.ackedAt.Load(), messages <= 0 || bytes <= 0
+	s.AckedAt = k.ackedAt.Load()
+	s.AtLimit = messages <= 0 || bytes <= 0
 	s.Stalled = !s.AtLimit && k.conn.out.free() <= 0
 }
 
@@ -459,10 +460,12 @@ func (k *Consumer) reserve(bytes int64) bool {
 // are requeued. Otherwise they are kept for the next attempt.
 func (k *Consumer) offer(batch []core.Delivery) {
 	if k.options.DiscardDenied {
-		batch, k.held = k.discardDenied(batch), nil
+		batch = k.discardDenied(batch)
+		k.held = nil
 	}
 	if k.options.Superseded != nil {
-		batch, k.held = k.discardSuperseded(batch), nil
+		batch = k.discardSuperseded(batch)
+		k.held = nil
 	}
 	if len(batch) == 0 && k.reserved == 0 {
 		return

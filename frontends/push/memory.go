@@ -103,7 +103,8 @@ func (m *batchMemory) reserveWanted(account *budget.Account) {
 
 func (m *batchMemory) release(account *budget.Account) {
 	account.AddOutput(-m.reserved)
-	m.size, m.reserved = 0, 0
+	m.size = 0
+	m.reserved = 0
 }
 
 // admit reports whether there is room for a message that is about to be leased.
@@ -133,7 +134,8 @@ func (k *Consumer) admitLease(held int) bool {
 // blockForMemory blocks the consumer until it is woken, or until it is time to retry. The caller must then stop using the
 // consumer. The result is false if the consumer has been signaled, and must keep running.
 func (k *Consumer) blockForMemory() bool {
-	c, m := k.conn, &k.memory
+	c := k.conn
+	m := &k.memory
 	m.refused = false
 	k.watch.Cancel()
 	k.attachment.Pause()

@@ -50,5 +50,6 @@ func (p *PendingRequests) Responded(size int64) { p.newResponses += size }
 // Flushed must be called after each socket write, with the number of bytes that are still in the write buffer. The
 // write has sent the old responses, so the new responses become the old ones.
 func (p *PendingRequests) Flushed(buffered int64) {
-	p.oldResponses, p.newResponses = min(p.newResponses, buffered), 0
+	p.oldResponses = min(p.newResponses, buffered)
+	p.newResponses = 0
 }

@@ -103,7 +103,8 @@ func (p *workerPool) work() {
 // close waits for the workers to exit. All connections must have ended, so that no more tasks are submitted.
 func (p *workerPool) close() {
 	p.mu.Lock()
-	p.closed, p.idle = true, 0
+	p.closed = true
+	p.idle = 0
 	p.wake.Broadcast()
 	p.mu.Unlock()
 	p.workers.Wait()

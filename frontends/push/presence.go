@@ -50,14 +50,16 @@ func (c *Conn) AnnounceSubscription(s plugins.Subscription) (withdraw func()) {
 // appendConsumers appends the consumers that observers see for s.
 func (c *Conn) appendConsumers(consumers []event.Consumer, s plugins.Subscription) []event.Consumer {
 	k := s.Description
-	k.Queue, k.Topic = "", s.Topic
+	k.Queue = ""
+	k.Topic = s.Topic
 	if s.Topic != "" {
 		consumers = append(consumers, k)
 	}
 	// Report the client as a consumer of the queue if it subscribed to a queue. Do the same for a topic
 	// subscription that reads from an ordinary queue rather than an internal one.
 	if s.Topic == "" || s.Queue != "" && !c.Client.ReservedQueue(s.Queue) {
-		k.Queue, k.Topic = s.Queue, ""
+		k.Queue = s.Queue
+		k.Topic = ""
 		consumers = append(consumers, k)
 	}
 	return consumers

@@ -46,7 +46,8 @@ func (r *Replies[T]) Pop() (reply T, ok bool) {
 		return reply, false
 	}
 	s := r.slot(r.head)
-	reply, *s = s.reply, replySlot[T]{}
+	reply = s.reply
+	*s = replySlot[T]{}
 	r.head++
 	return reply, true
 }

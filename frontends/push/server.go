@@ -113,7 +113,8 @@ func (s *Server) Serve(ctx context.Context, listeners map[string]net.Listener) e
 		}
 		accept := s.acceptTCP
 		if strings.HasPrefix(name, o.Name+"_ws") {
-			accept, limits.ConnBytes = s.acceptWebSocket, webSocketBytes
+			accept = s.acceptWebSocket
+			limits.ConnBytes = webSocketBytes
 		}
 		l := frontends.NewListener(ln, limits, o.Host.Logger)
 		s.mu.Lock()

@@ -155,7 +155,8 @@ func (w *writer) run() {
 				c.Activity().SetCause(errors.New("the client stopped reading"))
 			}
 			c.Activity().SetCause(err)
-			c.out.buf, c.out.aborted = nil, true
+			c.out.buf = nil
+			c.out.aborted = true
 			c.StopLocked()
 			c.Unlock()
 			c.server.options.Host.Logger.Debug("connection lost", "frontend", c.server.options.Name, "peer", c.Socket.RemoteAddr(), "error", err)

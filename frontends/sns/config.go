@@ -63,7 +63,8 @@ func (c *Config) Validate() error {
 	if !c.Enabled && len(c.Topics) > 0 {
 		report(errors.New("topics cannot be declared while sns.enabled is false"), "topics")
 	}
-	aws, seen := &awswire.Endpoint{Lenient: true}, make(map[string]bool)
+	aws := &awswire.Endpoint{Lenient: true}
+	seen := make(map[string]bool)
 	for i, declared := range c.Topics {
 		record, err := declared.record(topicRecord{Name: declared.Name})
 		if err == nil && seen[declared.Name] {
@@ -119,7 +120,8 @@ func (s *Subscription) record(aws *awswire.Endpoint, topic string) (subscription
 		if err != nil || u.Hostname() == "" || u.Scheme != protocolHTTP && u.Scheme != protocolHTTPS {
 			return r, errors.New("invalid url: use a URL such as https://example.com/events")
 		}
-		r.Protocol, r.Endpoint = u.Scheme, string(s.URL)
+		r.Protocol = u.Scheme
+		r.Endpoint = string(s.URL)
 	}
 	attributes := map[string]string{
 		attrRaw: fmt.Sprint(s.Raw), attrFilterPolicy: s.FilterPolicy, attrFilterScope: cmp.Or(s.FilterPolicyScope, scopeAttributes),

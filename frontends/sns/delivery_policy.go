@@ -79,9 +79,12 @@ func decodePolicy(text string, into any) error {
 
 // delay returns the wait before a retry. The first retry has the number 0.
 func (p *retryPolicy) delay(retry int) time.Duration {
-	step, steps := retry-p.NoDelayRetries-p.MinDelayRetries, p.Retries-p.NoDelayRetries-p.MinDelayRetries-p.MaxDelayRetries
-	low, high := float64(p.MinDelay), float64(p.MaxDelay)
-	seconds, x := high, float64(step)/float64(max(steps-1, 1))
+	step := retry - p.NoDelayRetries - p.MinDelayRetries
+	steps := p.Retries - p.NoDelayRetries - p.MinDelayRetries - p.MaxDelayRetries
+	low := float64(p.MinDelay)
+	high := float64(p.MaxDelay)
+	seconds := high
+	x := float64(step) / float64(max(steps-1, 1))
 	switch backoff := strings.ToLower(p.Backoff); {
 	case retry < p.NoDelayRetries:
 		seconds = 0
@@ -194,6 +197,7 @@ func (t topicDeliveryPolicy) apply(own deliveryPolicy) deliveryPolicy {
 // effective returns the topic's EffectiveDeliveryPolicy.
 func (t topicDeliveryPolicy) effective() string {
 	p := t.apply(deliveryPolicy{})
-	t.Retry, t.Request = p.Retry, p.Request
+	t.Retry = p.Retry
+	t.Request = p.Request
 	return toJSON(map[string]any{"http": t})
 }

@@ -37,10 +37,13 @@ type allowRule struct {
 func parseAllowList(entries []string, dev bool) (*allowList, error) {
 	list := &allowList{dev: dev}
 	for _, entry := range entries {
-		r, valid := allowRule{name: strings.ToLower(entry)}, true
+		r := allowRule{name: strings.ToLower(entry)}
+		valid := true
 		if host, port, err := net.SplitHostPort(r.name); err == nil {
 			n, _ := strconv.ParseUint(port, 10, 32)
-			r.name, r.port, valid = host, uint16(n), n > 0 && n < 1<<16
+			r.name = host
+			r.port = uint16(n)
+			valid = n > 0 && n < 1<<16
 		}
 		if ip, err := netip.ParseAddr(r.name); err == nil {
 			r.name, r.network = "", netip.PrefixFrom(ip.Unmap(), ip.Unmap().BitLen())

@@ -140,7 +140,8 @@ func (im *topicImport) run(ctx context.Context, e exportedTopic, dryRun bool) er
 }
 
 func (im *topicImport) add(change string, step func() error) {
-	im.changes, im.steps = append(im.changes, change), append(im.steps, step)
+	im.changes = append(im.changes, change)
+	im.steps = append(im.steps, step)
 }
 
 func (im *topicImport) planTopic(ctx context.Context, e exportedTopic) error {

@@ -134,7 +134,8 @@ func (s *service) copyFor(sub *subscription, o *core.Offer) core.Copy {
 func (n *notification) document(sub *subscription, v *variant) *filter.Document {
 	if sub.Attributes[attrFilterScope] == scopeBody {
 		if !v.parsed && n.Reserve(filter.ParsedBytes(v.text)) {
-			v.document, v.parsed = filter.ParseBody(v.text), true
+			v.document = filter.ParseBody(v.text)
+			v.parsed = true
 		}
 		return v.document
 	}
@@ -172,7 +173,8 @@ func (n *notification) bare(v *variant) *core.Message {
 // envelope returns the copy whose body is the JSON envelope for a subscription. The envelopes of a FIFO topic have no
 // signature fields, regardless of sign.
 func (n *notification) envelope(sub *subscription, v *variant, key *signer, sign bool) (c core.Copy) {
-	standard, e := !isFIFO(sub.Topic), &v.unsigned
+	standard := !isFIFO(sub.Topic)
+	e := &v.unsigned
 	if sign && standard {
 		e = &v.signed
 		if e.message == nil {
@@ -190,13 +192,16 @@ func (n *notification) envelope(sub *subscription, v *variant, key *signer, sign
 		unsubscribeURL += "&Token=" + key.unsubscribeToken(sub.ID)
 	}
 	urls = appendField(urls, "UnsubscribeURL", unsubscribeURL)
-	c.Message, c.SequenceAt, c.Insertion = e.message, e.sequenceAt, message.Insertion{At: e.urlsAt, Text: urls}
+	c.Message = e.message
+	c.SequenceAt = e.sequenceAt
+	c.Insertion = message.Insertion{At: e.urlsAt, Text: urls}
 	return c
 }
 
 // prepare makes the parts of the envelope that are the same for all subscriptions. It signs them unless key is nil.
 func (n *notification) prepare(v *variant, t *topicSettings, key *signer) (e sharedEnvelope) {
-	text, attributes := string(v.text), n.attributes
+	text := string(v.text)
+	attributes := n.attributes
 	if !utf8.Valid(v.text) || awswire.HasNonCharacter(v.text) {
 		text = base64.StdEncoding.EncodeToString(v.text)
 		attributes = append(slices.Clip(attributes), core.Attribute{Name: message.AttributeBodyEncoding, Value: []byte(message.EncodingBase64)})
@@ -234,7 +239,8 @@ func appendAttributes(b []byte, attributes []core.Attribute) []byte {
 		if slices.ContainsFunc(attributes[i+1:], func(later core.Attribute) bool { return later.Name == a.Name }) {
 			continue // other protocols allow repeated names; the last one wins
 		}
-		kind, value := cmp.Or(a.Type, "String"), string(a.Value)
+		kind := cmp.Or(a.Type, "String")
+		value := string(a.Value)
 		if !strings.HasPrefix(kind, "Binary") && !awswire.ValidText(a.Value) {
 			kind = "Binary"
 		}
@@ -289,7 +295,8 @@ func (s *service) notice(sub *subscription, t *topicSettings, kind string) core.
 	if kind == typeUnsubscribe {
 		text = "You have chosen to deactivate subscription " + sub.arn(topicARN) + ".\nTo cancel this operation and restore the subscription"
 	}
-	id, key := core.NewMessageID(), s.signer.Load()
+	id := core.NewMessageID()
+	key := s.signer.Load()
 	body := key.signed([][2]string{
 		{"Type", kind},
 		{"MessageId", id.String()},
@@ -366,9 +373,11 @@ func (s *service) createKey() error {
 
 // signed starts a JSON object with the given fields and their signature, which is noSignature if s is nil.
 func (s *signer) signed(fields [][2]string, t *topicSettings) []byte {
-	version, algorithm := "1", crypto.SHA1
+	version := "1"
+	algorithm := crypto.SHA1
 	if t.Attributes[attrSignatureVersion] == "2" {
-		version, algorithm = "2", crypto.SHA256
+		version = "2"
+		algorithm = crypto.SHA256
 	}
 	if s == nil {
 		return appendFields(append(fields, [2]string{"SignatureVersion", version}, [2]string{"Signature", noSignature}))

@@ -66,7 +66,8 @@ type outboxRunner struct {
 // attempts.
 func declareOutbox(ctx context.Context, c *core.Client, name string) error {
 	cfg := settings.UnlimitedQueueConfig(settings.KindStandard)
-	cfg.Overflow, cfg.Charge = settings.OverflowDropOldest, settings.ChargeNone
+	cfg.Overflow = settings.OverflowDropOldest
+	cfg.Charge = settings.ChargeNone
 	_, _, err := c.Declare(ctx, name, cfg)
 	return err
 }
@@ -180,7 +181,8 @@ func (r *outboxRunner) deliver(ctx context.Context, sub *subscription, policy *d
 	if u := sub.User; u != nil {
 		client = r.clients.Client(core.Principal{Name: u.Name, Groups: u.Groups, Listed: u.Listed, Protocol: pluginName})
 	}
-	settlement, isNotice := core.Settlement{Receipt: d.Receipt}, len(d.Topic) == 0
+	settlement := core.Settlement{Receipt: d.Receipt}
+	isNotice := len(d.Topic) == 0
 	switch {
 	case !isNotice && sub.State != stateConfirmed:
 		client.Discards().Add(discard.SubscriptionEnded, sub.queue, 1)
@@ -190,7 +192,8 @@ func (r *outboxRunner) deliver(ctx context.Context, sub *subscription, policy *d
 		settlement.Action = core.SettleUnseen
 	case !client.AdmitDelivery(d):
 	case client.ConfirmPrimary() != nil:
-		settlement.Action, settlement.Delay = core.SettleUnseen, time.Second
+		settlement.Action = core.SettleUnseen
+		settlement.Delay = time.Second
 	default:
 		settlement = r.attempt(ctx, client, sub, policy, d, p)
 	}
@@ -200,7 +203,8 @@ func (r *outboxRunner) deliver(ctx context.Context, sub *subscription, policy *d
 // attempt posts a message unless its attempts are used up, and returns its settlement. Only an attempt that has failed
 // counts, not one that a shutdown or crash has interrupted.
 func (r *outboxRunner) attempt(ctx context.Context, c *core.Client, sub *subscription, policy *deliveryPolicy, d *core.Delivery, p *payload) core.Settlement {
-	retry, failures := true, int(d.State.Failures)
+	retry := true
+	failures := int(d.State.Failures)
 	if failures <= policy.Retry.Retries {
 		var err error
 		retry, err = r.post(ctx, sub, policy, d, p)

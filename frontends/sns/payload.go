@@ -57,7 +57,8 @@ func (p *payload) drop() {
 func (p *payload) close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.message, p.closed = nil, true
+	p.message = nil
+	p.closed = true
 	if p.idle != nil {
 		p.idle.Stop()
 	}

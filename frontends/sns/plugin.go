@@ -95,7 +95,9 @@ func (p *Plugin) Init(host plugins.Host) error {
 		return err
 	}
 	p.host, p.aws, p.dialer.ownAddrs = host, awswire.SharedEndpoint(host), host.Addrs
-	p.aws.SNS, p.aws.SNSTraffic, p.roots = true, host.Traffic, roots
+	p.aws.SNS = true
+	p.aws.SNSTraffic = host.Traffic
+	p.roots = roots
 	p.generateKey = sync.OnceValues(func() (*rsa.PrivateKey, error) { return rsa.GenerateKey(rand.Reader, 2048) })
 	p.attempts = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "http_attempts_total",

@@ -125,7 +125,8 @@ func publishBatch(r *request) (err error) {
 		if err != nil {
 			return err
 		}
-		entries, size = append(entries, &e), size+e.size
+		entries = append(entries, &e)
+		size = size + e.size
 	}
 	if size > s.maxBytes {
 		return fail(http.StatusBadRequest, "BatchRequestTooLong", "The length of all the messages put together is more than the limit.")
@@ -221,7 +222,8 @@ func (r *request) send(t *topicSettings, entries []*entry) error {
 		}
 		for i, result := range results {
 			if result.Ordered.Seq != 0 {
-				entries[i].message.ID, entries[i].sequence = result.Ordered.ID, result.Ordered.Seq
+				entries[i].message.ID = result.Ordered.ID
+				entries[i].sequence = result.Ordered.Seq
 			}
 		}
 		return err
@@ -289,7 +291,8 @@ func setGroup(m *core.Message, t *topicSettings, p params) error {
 			return invalid("%s Reason: %[1]s can only include alphanumeric and punctuation characters. 1 to %d in length.", name, awswire.MaxGroupBytes)
 		}
 	}
-	m.Group, m.DedupID = p["MessageGroupId"], p["MessageDeduplicationId"]
+	m.Group = p["MessageGroupId"]
+	m.DedupID = p["MessageDeduplicationId"]
 	switch fifo := isFIFO(t.Name); {
 	case !fifo && m.DedupID != "":
 		return invalid("MessageDeduplicationId Reason: The request includes MessageDeduplicationId parameter that is not valid for this topic type")
@@ -335,7 +338,8 @@ func invalidAttribute(format string, args ...any) error {
 }
 
 func parseAttribute(p params, path string) (a core.Attribute, err error) {
-	a.Name, a.Type = p["Name"], p["Value.DataType"]
+	a.Name = p["Name"]
+	a.Type = p["Value.DataType"]
 	if _, ok := p["Value.DataType"]; !ok {
 		return a, errNull(path + "messageAttributes." + a.Name + ".member.dataType")
 	}
@@ -343,7 +347,9 @@ func parseAttribute(p params, path string) (a core.Attribute, err error) {
 		return a, err
 	}
 	base, custom, extended := strings.Cut(a.Type, ".")
-	value, other, field := p["Value.StringValue"], p["Value.BinaryValue"], "String"
+	value := p["Value.StringValue"]
+	other := p["Value.BinaryValue"]
+	field := "String"
 	if base == "Binary" {
 		value, other, field = other, value, base
 	}

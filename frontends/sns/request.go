@@ -84,9 +84,12 @@ func (s *service) ServeCall(ctx context.Context, c *core.Client, fields [][]byte
 	}
 	r := &request{service: s, Request: in, ctx: ctx, caller: c}
 	out := &r.response
-	out.Status, out.ContentType = http.StatusOK, "text/xml"
+	out.Status = http.StatusOK
+	out.ContentType = "text/xml"
 	if key := s.signer.Load(); key != nil && string(in.Path) == key.path {
-		out.Action, out.ContentType, out.Body = "GetCertificate", "text/plain", key.certificate
+		out.Action = "GetCertificate"
+		out.ContentType = "text/plain"
+		out.Body = key.certificate
 		return out.Fields(), nil
 	}
 	if out.Action, err = r.serve(); err == nil {

@@ -213,14 +213,16 @@ func (s *service) declareFIFOQueue(ctx context.Context, r *topicRecord) error {
 		return nil
 	}
 	want := settings.DefaultQueueConfig(settings.KindFIFO)
-	want.ContentDedup, want.Charge = r.Attributes[attrContentDedup] == "true", settings.ChargeNone
+	want.ContentDedup = r.Attributes[attrContentDedup] == "true"
+	want.Charge = settings.ChargeNone
 	if r.Attributes[attrThroughputScope] == "MessageGroup" {
 		want.DedupScope = settings.DedupGroup
 	}
 	q, _, err := s.broker.Declare(ctx, fifoQueues+r.Name, want)
 	if err == nil && (q.Config.ContentDedup != want.ContentDedup || q.Config.DedupScope != want.DedupScope) {
 		_, err = s.broker.Configure(ctx, q.Name, func(c *settings.QueueConfig) error {
-			c.ContentDedup, c.DedupScope = want.ContentDedup, want.DedupScope
+			c.ContentDedup = want.ContentDedup
+			c.DedupScope = want.DedupScope
 			return nil
 		})
 	}
@@ -238,7 +240,8 @@ func (s *service) activateTopic(c *core.Client, r topicRecord, tx *core.Tx) erro
 		MemoryBytes: objectBytes + 4*len(r.Name) + textBytes(r.Attributes, r.Tags) + len(r.DataProtectionPolicy),
 	}
 	if isFIFO(r.Name) {
-		next.Queue, next.MemoryBytes = fifoQueues+r.Name, next.MemoryBytes+4*objectBytes
+		next.Queue = fifoQueues + r.Name
+		next.MemoryBytes = next.MemoryBytes + 4*objectBytes
 	}
 	t := cmp.Or(s.topic(r.Name), new(topic))
 	if err := s.replace(c, &t.active, next, tx); err != nil {
@@ -254,7 +257,8 @@ func (s *service) activateTopic(c *core.Client, r topicRecord, tx *core.Tx) erro
 
 // deleteTopic deletes a topic and its subscriptions.
 func (s *service) deleteTopic(ctx context.Context, c *core.Client, name string) error {
-	tx, subscriptions := c.Begin(), slices.Clone(s.topic(name).subscriptions)
+	tx := c.Begin()
+	subscriptions := slices.Clone(s.topic(name).subscriptions)
 	err := tx.DropRecord(topicRecords + name)
 	for _, sub := range subscriptions {
 		err = cmp.Or(err, tx.DropRecord(subscriptionRecords+sub.ID))
@@ -341,7 +345,8 @@ func (s *service) activateSubscription(c *core.Client, r subscriptionRecord, tx 
 	old := s.subscriptions[r.ID]
 	active := &sub.active
 	if old != nil {
-		active, sub.outbox = &old.active, old.outbox
+		active = &old.active
+		sub.outbox = old.outbox
 	}
 	if sub.isHTTP() {
 		sub.outbox = cmp.Or(sub.outbox, new(outbox))
@@ -497,7 +502,9 @@ func (s *service) applySubscription(ctx context.Context, topic string, declared 
 	// An endpoint that has not confirmed is asked again at each start and reload, but not at each retry after an error.
 	if old != nil && (old.State == stateConfirmed || s.tried == s.declared.Load()) {
 		r := old.subscriptionRecord
-		r.Attributes, r.User, r.Declared = want.Attributes, nil, true
+		r.Attributes = want.Attributes
+		r.User = nil
+		r.Declared = true
 		if reflect.DeepEqual(r, old.subscriptionRecord) {
 			return r.ID, nil
 		}
@@ -514,9 +521,11 @@ func (s *service) applySubscription(ctx context.Context, topic string, declared 
 // ownURL returns the start of the URLs in the messages of a declared subscription.
 func (s *service) ownURL() string {
 	addrs := s.host.Addrs()
-	scheme, addr := "http://", addrs["sqs"]
+	scheme := "http://"
+	addr := addrs["sqs"]
 	if addr == "" {
-		scheme, addr = "https://", addrs["sqs_tls"]
+		scheme = "https://"
+		addr = addrs["sqs_tls"]
 	}
 	return cmp.Or(s.aws.URLBase, scheme+strings.NewReplacer("[::]", "localhost", "0.0.0.0", "localhost").Replace(cmp.Or(addr, "localhost")))
 }

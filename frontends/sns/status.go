@@ -128,9 +128,12 @@ func (s *service) status(ctx context.Context, sub *subscription) SubscriptionSta
 	}
 	if o := sub.outbox; o != nil {
 		stats, _ := s.broker.Stats(ctx, sub.queue) // the subscription may just have ended
-		status.Backlog, status.Delivered, status.Failed = stats.Messages, o.delivered.Load(), o.failed.Load()
+		status.Backlog = stats.Messages
+		status.Delivered = o.delivered.Load()
+		status.Failed = o.failed.Load()
 		if last := o.lastError.Load(); last != nil {
-			status.LastError, status.LastErrorAt = last.text, last.at
+			status.LastError = last.text
+			status.LastErrorAt = last.at
 		}
 	} else if sub.Protocol == protocolSQS {
 		_, err := s.broker.Queue(ctx, sub.queue)

@@ -304,7 +304,8 @@ func (s *service) subscribe(ctx context.Context, c *core.Client, r *subscription
 	}
 	r.SecretID = old == nil || old.SecretID
 	if r.Protocol == protocolSQS || r.Protocol == protocolSMS {
-		r.State, r.Authenticated = stateConfirmed, true
+		r.State = stateConfirmed
+		r.Authenticated = true
 		return s.saveSubscription(ctx, c, *r, "")
 	}
 	if old != nil && old.State == statePending {
@@ -323,7 +324,8 @@ func (s *service) subscribe(ctx context.Context, c *core.Client, r *subscription
 // awaitConfirmation sets the state to statePending or stateDeleted, and gives r a token for ConfirmSubscription unless it has
 // one. The token is valid for tokenLifetime from now. It starts with the subscription's ID, by which the request finds r.
 func (r *subscriptionRecord) awaitConfirmation(state string, now time.Time) {
-	r.State, r.TokenExpires = state, now.Add(tokenLifetime).UnixMilli()
+	r.State = state
+	r.TokenExpires = now.Add(tokenLifetime).UnixMilli()
 	r.Token = cmp.Or(r.Token, hex.EncodeToString([]byte(r.ID+rand.Text())))
 }
 
@@ -365,7 +367,8 @@ func subscribe(r *request) error {
 	if err != nil {
 		return err
 	}
-	given, old := r.attributes(), r.topic(record.Topic).find(&record)
+	given := r.attributes()
+	old := r.topic(record.Topic).find(&record)
 	if old != nil {
 		record.ID = old.ID
 	}
@@ -435,7 +438,8 @@ func confirmSubscription(r *request) error {
 		return nil
 	}
 	record := sub.subscriptionRecord
-	record.State, record.Authenticated = stateConfirmed, authenticate
+	record.State = stateConfirmed
+	record.Authenticated = authenticate
 	return overLimit("SubscriptionLimitExceeded", r.saveSubscription(r.ctx, r.caller, record, ""))
 }
 
@@ -573,7 +577,8 @@ func (r *request) writeSubscriptions(topics []string) error {
 	after, err := r.after()
 	afterTopic, afterID, _ := strings.Cut(after, ":")
 	start, _ := slices.BinarySearch(topics, afterTopic)
-	n, last := 0, ""
+	n := 0
+	last := ""
 	r.result.Open("Subscriptions")
 	for _, name := range topics[start:] {
 		t := r.topic(name)

@@ -154,7 +154,8 @@ func checkDocument(name, text string) error {
 // regions of ARNs do not count.
 func (r *request) includes(have, want, given map[string]string) bool {
 	for name := range given {
-		a, b := jsontext.Value(r.aws.InRegion(r.Region, have[name])), jsontext.Value(r.aws.InRegion(r.Region, want[name]))
+		a := jsontext.Value(r.aws.InRegion(r.Region, have[name]))
+		b := jsontext.Value(r.aws.InRegion(r.Region, want[name]))
 		if have[name] != want[name] && (a.Canonicalize() != nil || b.Canonicalize() != nil || string(a) != string(b)) {
 			return false
 		}
@@ -265,7 +266,9 @@ func deleteTopic(r *request) error {
 func listTopics(r *request) error {
 	after, err := r.after()
 	start, _ := slices.BinarySearch(r.names, after+"\x00")
-	n, last, next := 0, "", ""
+	n := 0
+	last := ""
+	next := ""
 	r.result.Open("Topics")
 	for _, name := range r.names[start:] {
 		if !r.mayUse(name) {
@@ -322,7 +325,8 @@ func (r *request) addTags(t *topicRecord) error {
 		if seen[tag["Key"]] {
 			return invalid("Duplicated keys are not allowed.")
 		}
-		t.Tags[tag["Key"]], seen[tag["Key"]] = tag["Value"], true
+		t.Tags[tag["Key"]] = tag["Value"]
+		seen[tag["Key"]] = true
 	}
 	return checkTags(t.Tags)
 }
@@ -407,7 +411,8 @@ func (r *request) editStatements(edit func(t *topicRecord, others []any, labeled
 
 func addPermission(r *request) error {
 	return r.editStatements(func(t *topicRecord, others []any, labeled bool) ([]any, error) {
-		accounts, actions := r.values("AWSAccountId"), r.values("ActionName")
+		accounts := r.values("AWSAccountId")
+		actions := r.values("ActionName")
 		switch {
 		case labeled:
 			return nil, invalid("Statement already exists")

@@ -87,7 +87,8 @@ func (w *window) admit(ctx context.Context, r *reservation) (ok bool) {
 			return false
 		}
 	}
-	w.requests, w.hasFirst = w.requests+1, true
+	w.requests = w.requests + 1
+	w.hasFirst = true
 	return true
 }
 
@@ -101,7 +102,8 @@ func (w *window) release(r *reservation) {
 	r.request.release()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.requests, w.hasFirst = w.requests-1, w.hasFirst && !r.first
+	w.requests = w.requests - 1
+	w.hasFirst = w.hasFirst && !r.first
 }
 
 // observe adapts the window to the outcome of a notification whose request has not been released yet.

@@ -108,7 +108,8 @@ func (req *request) reportSNS(out *awswire.Response) {
 		req.activity.Report(e)
 	}
 	for reason := range strings.Lines(out.Reason) {
-		e.Kind, e.Reason = activity.Refused, strings.TrimSpace(reason)
+		e.Kind = activity.Refused
+		e.Reason = strings.TrimSpace(reason)
 		req.activity.Report(e)
 	}
 }

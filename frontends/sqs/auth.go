@@ -37,7 +37,8 @@ func (req *request) authenticate() (action string, err error) {
 	if keys == nil {
 		return "", req.admitAnonymous()
 	}
-	uri, h := req.http.URI(), &req.http.Request.Header
+	uri := req.http.URI()
+	h := &req.http.Request.Header
 	// The verifier keeps the parsed query parameters while the body arrives.
 	queryBytes := parameterBytes * bytes.Count(uri.QueryString(), []byte{'&'})
 	req.reservation.Account.Add(queryBytes)
@@ -99,7 +100,8 @@ func (req *request) checkSameSite() error {
 	}
 	h := &req.http.Request.Header
 	// Browsers send Sec-Fetch-Site only over TLS and to loopback addresses. Elsewhere, only Origin reveals the site.
-	site, origin := string(h.Peek("Sec-Fetch-Site")), h.Peek("Origin")
+	site := string(h.Peek("Sec-Fetch-Site"))
+	origin := h.Peek("Origin")
 	_, originHost, isURL := bytes.Cut(origin, []byte("://"))
 	foreign := isURL && !bytes.EqualFold(originHost, h.Host()) || string(origin) == "null"
 	if site == "cross-site" || site == "same-site" || site == "" && foreign {

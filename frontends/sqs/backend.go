@@ -49,12 +49,14 @@ func (req *request) identify() {
 			p.Name = cert.Subject.CommonName
 		}
 		p.Protocol, p.Remote = "sqs", c.RemoteAddr()
-		own.Client, own.user = req.server.broker.Client(p), p.Name
+		own.Client = req.server.broker.Client(p)
+		own.user = p.Name
 		own.Activity = c.Activity()
 		if own.messages == req.client.Client {
 			own.messages = own.Client
 		}
-		c.shared, c.own = req.client, &own
+		c.shared = req.client
+		c.own = &own
 	}
 	req.client = c.own
 }

@@ -55,7 +55,8 @@ func (req *request) addCarried(q *core.Queue, e *entry) (d digests, err error) {
 		return d, failTooLarge(faultInvalidParameter, "One or more parameters are invalid. Reason: Message must be shorter than %d bytes.", limit)
 	}
 	if q.Config.Kind == settings.KindFIFO {
-		m.Group, m.DedupID = cmp.Or(m.Group, e.group.view()), m.Key
+		m.Group = cmp.Or(m.Group, e.group.view())
+		m.DedupID = m.Key
 	}
 	if err := req.checkBodySize(&m.Message); err != nil {
 		return d, err

@@ -55,7 +55,8 @@ func (c Config) resolve(host plugins.Host) Config {
 	if host.Dev {
 		validation = "relaxed"
 	}
-	c.Validation, c.AutoCreate = cmp.Or(c.Validation, validation), cmp.Or(c.AutoCreate, host.Protocols.AutoCreate, "never")
+	c.Validation = cmp.Or(c.Validation, validation)
+	c.AutoCreate = cmp.Or(c.AutoCreate, host.Protocols.AutoCreate, "never")
 	c.URLBase = strings.TrimRight(c.URLBase, "/")
 	return c
 }

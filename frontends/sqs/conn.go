@@ -283,7 +283,8 @@ func (req *request) releaseIfUnsent(queue string) {
 	if len(req.deliveries) == 0 || !req.waited && req.granted <= maxPooledBufferBytes {
 		return
 	}
-	client, queue := req.client, strings.Clone(queue)
+	client := req.client
+	queue = strings.Clone(queue)
 	held := settlementsOf(req.deliveries, core.SettleRelease)
 	release := func() {
 		// Ignore errors. If the release fails, the messages still reappear after their visibility timeout.

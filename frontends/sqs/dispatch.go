@@ -167,7 +167,8 @@ func (req *request) dispatchQuery() (string, error) {
 // run runs an action. The decoded parameters can be much larger than the body, and a long poll keeps them for up to 20
 // seconds, so the connection pays for them in the meantime.
 func (req *request) run(a action) error {
-	p, account := &req.params, req.reservation.Account
+	p := &req.params
+	account := req.reservation.Account
 	items := len(p.entries) + len(p.attributes) + len(p.tags) + len(p.one.attributes) + len(p.one.system)
 	for i := range p.entries {
 		items += len(p.entries[i].attributes) + len(p.entries[i].system)
@@ -216,7 +217,8 @@ func (req *request) noAction() error {
 	if req.http.IsPost() {
 		return fail(faultMissingAction, "The request is missing an action or a required parameter.")
 	}
-	req.response.xml, req.response.wrapped = true, false
+	req.response.xml = true
+	req.response.wrapped = false
 	return &failure{fault: faultUnknownPath, message: "The request does not specify an action."}
 }
 

@@ -90,7 +90,9 @@ func (g *gate) handle(rc *fasthttp.RequestCtx) {
 	}
 	if c, ok := rc.Conn().(*conn); ok && c.server != current.server {
 		c.untrack()
-		c.server, c.shared, c.own = current.server, nil, nil
+		c.server = current.server
+		c.shared = nil
+		c.own = nil
 	}
 	current.server.handle(current.ctx, rc)
 	current.leave()

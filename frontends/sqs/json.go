@@ -45,7 +45,8 @@ func (s *scanner) params(p *params) error {
 			p.attributes = p.attributes[:0]
 			return s.pairs(&p.attributes, nil)
 		case "tags", "Tags":
-			p.tags, p.tagCount = p.tags[:0], 0
+			p.tags = p.tags[:0]
+			p.tagCount = 0
 			return s.pairs(&p.tags, &p.tagCount)
 		case "TagKeys":
 			p.tagKeys = []text{}
@@ -121,10 +122,12 @@ func (s *scanner) entryMember(key string, e *entry) (known bool, err error) {
 	case "VisibilityTimeout":
 		e.visibility, err = s.integer()
 	case "MessageAttributes":
-		e.attributes, e.attributeCount = e.attributes[:0], 0
+		e.attributes = e.attributes[:0]
+		e.attributeCount = 0
 		err = s.attributes(&e.attributes, &e.attributeCount)
 	case "MessageSystemAttributes":
-		e.system, e.systemCount = e.system[:0], 0
+		e.system = e.system[:0]
+		e.systemCount = 0
 		err = s.attributes(&e.system, &e.systemCount)
 	default:
 		return false, nil
@@ -133,7 +136,8 @@ func (s *scanner) entryMember(key string, e *entry) (known bool, err error) {
 }
 
 func (s *scanner) entries(p *params) error {
-	p.entries, p.entryCount = p.entries[:0], 0
+	p.entries = p.entries[:0]
+	p.entryCount = 0
 	return s.array(func() error {
 		p.entryCount++
 		if p.entryCount > maxBatchEntries {

@@ -156,9 +156,13 @@ func (req *request) attributeValue(a *attribute) ([]byte, error) {
 	if len(a.dataType) > maxAttributeType || !awswire.ValidText(a.dataType) {
 		return nil, fail(faultInvalidParameter, "Message (user) attribute type must be shorter than 256 bytes.")
 	}
-	value, other, field := a.str, a.binary, "String"
+	value := a.str
+	other := a.binary
+	field := "String"
 	if base == "Binary" {
-		value, other, field = a.binary, a.str, base
+		value = a.binary
+		other = a.str
+		field = base
 	}
 	switch {
 	case len(other) > 0:

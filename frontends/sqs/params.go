@@ -90,7 +90,8 @@ type params struct {
 // reset clears p for reuse. Its slices keep their capacity, but their elements are zeroed so that old request buffers
 // can be garbage collected.
 func (p *params) reset() {
-	one, entries := p.one, p.entries
+	one := p.one
+	entries := p.entries
 	one.reset()
 	for i := range entries {
 		entries[i].reset()

@@ -63,7 +63,8 @@ func peekMessages(req *request) error {
 	req.params.messageNames = append(req.params.messageNames[:0], text("All"))
 	w := &req.response
 	w.open(peekedAction)
-	shown, size := 0, 0
+	shown := 0
+	size := 0
 	var pos core.PeekPos
 	var hiddenGroup []byte // a FIFO queue lists the messages of a group together
 	for read := 0; read < maxPeekRead; read += maxPeekPage {

@@ -69,9 +69,12 @@ func (p *Plugin) Listeners() []plugins.Listener {
 
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(host plugins.Host) error {
-	p.host, p.gateSet.L = host, &p.mu
-	c, e := p.config.resolve(host), awswire.SharedEndpoint(host)
-	e.FixedRegion, e.SigningRegion = c.Region, c.SigningRegion
+	p.host = host
+	p.gateSet.L = &p.mu
+	c := p.config.resolve(host)
+	e := awswire.SharedEndpoint(host)
+	e.FixedRegion = c.Region
+	e.SigningRegion = c.SigningRegion
 	e.Account, e.URLBase, e.Lenient = c.Account, c.URLBase, c.lenient()
 	p.tlsWarning.init(&p.config, host.Logger)
 	p.latency = prometheus.NewHistogramVec(prometheus.HistogramOpts{
@@ -217,15 +220,19 @@ func (p *Plugin) hasKeys() bool {
 
 // Banner returns AWS CLI commands for the startup banner.
 func (p *Plugin) Banner(addrs map[string]string) []string {
-	c, endpoint := &p.config, "http://"+addrs["sqs"]
+	c := &p.config
+	endpoint := "http://" + addrs["sqs"]
 	if addrs["sqs"] == "" {
 		endpoint = "https://" + addrs["sqs_tls"]
 	}
-	id, secret := "x", "x"
+	id := "x"
+	secret := "x"
 	if len(c.AccessKeys) > 0 {
-		id, secret = c.AccessKeys[0].ID, "..."
+		id = c.AccessKeys[0].ID
+		secret = "..."
 	}
-	aws, queue := "aws --endpoint-url "+endpoint+" sqs ", endpoint+"/"+c.Account+"/orders"
+	aws := "aws --endpoint-url " + endpoint + " sqs "
+	queue := endpoint + "/" + c.Account + "/orders"
 	return []string{
 		fmt.Sprintf("export AWS_ACCESS_KEY_ID=%s AWS_SECRET_ACCESS_KEY=%s AWS_DEFAULT_REGION=%s", id, secret, cmp.Or(c.SigningRegion, c.Region, awswire.DefaultRegion)),
 		aws + "create-queue --queue-name orders",

@@ -259,7 +259,8 @@ func (p *params) sortQuery() {
 	slices.SortStableFunc(p.attributes, func(a, b pair) int { return cmp.Compare(a.index, b.index) })
 	slices.SortStableFunc(p.tags, func(a, b pair) int { return cmp.Compare(a.index, b.index) })
 	slices.SortStableFunc(p.entries, func(a, b entry) int { return cmp.Compare(a.index, b.index) })
-	p.tagCount, p.entryCount = len(p.tags), len(p.entries)
+	p.tagCount = len(p.tags)
+	p.entryCount = len(p.entries)
 	p.one.sortQuery()
 	for i := range p.entries {
 		p.entries[i].sortQuery()
@@ -269,5 +270,6 @@ func (p *params) sortQuery() {
 func (e *entry) sortQuery() {
 	slices.SortStableFunc(e.attributes, func(a, b attribute) int { return cmp.Compare(a.index, b.index) })
 	slices.SortStableFunc(e.system, func(a, b attribute) int { return cmp.Compare(a.index, b.index) })
-	e.attributeCount, e.systemCount = len(e.attributes), len(e.system)
+	e.attributeCount = len(e.attributes)
+	e.systemCount = len(e.system)
 }

@@ -235,7 +235,8 @@ func (req *request) compareConfig(present *core.Queue, wanted settings.QueueConf
 
 // sameDocument reports whether two JSON objects, such as policies, are equivalent.
 func sameDocument(a, b string) bool {
-	v, w := documentOf(a), documentOf(b)
+	v := documentOf(a)
+	w := documentOf(b)
 	return v != nil && reflect.DeepEqual(v, w)
 }
 
@@ -356,7 +357,8 @@ func (req *request) attributeNames() ([]string, error) {
 		known := false
 		for i, name := range all {
 			if n.view() == "All" || n.view() == name {
-				wanted[i], known = true, true
+				wanted[i] = true
+				known = true
 			}
 		}
 		if !known && !req.server.config.lenient() {

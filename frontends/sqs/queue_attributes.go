@@ -294,9 +294,13 @@ func reconcile(cfg *settings.QueueConfig, asked encryption) error {
 }
 
 func (req *request) setAttribute(cfg *settings.QueueConfig, name, value string, create bool) error {
-	longestDelay, shortestRetention, longestRetention := int64(maxDelay), int64(60), int64(1_209_600)
+	longestDelay := int64(maxDelay)
+	shortestRetention := int64(60)
+	longestRetention := int64(1_209_600)
 	if year := int64(settings.MaxDelay / time.Second); req.server.config.lenient() {
-		longestDelay, shortestRetention, longestRetention = year, 0, 100*year
+		longestDelay = year
+		shortestRetention = 0
+		longestRetention = 100 * year
 	}
 	switch name {
 	case attrDelay:

@@ -197,7 +197,8 @@ func (req *request) writeMessage(d *core.Delivery, wanted systemName) {
 	req.attributes = req.attributes[:0]
 	var body []byte
 	if req.trust == message.Trusted {
-		body, wanted = req.carriedBody(d), 0
+		body = req.carriedBody(d)
+		wanted = 0
 	} else {
 		body = req.loadMessage(d)
 	}

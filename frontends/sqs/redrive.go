@@ -41,7 +41,8 @@ const (
 // maxReceiveCount may also be a JSON string. An empty value removes the policy.
 func (req *request) setRedrivePolicy(cfg *settings.QueueConfig, value string) error {
 	if value == "" {
-		cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives = "", 0
+		cfg.Redelivery.DeadLetterQueue = ""
+		cfg.Redelivery.MaxReceives = 0
 		cfg.Redelivery.ClientTarget = ""
 		return nil
 	}
@@ -58,7 +59,8 @@ func (req *request) setRedrivePolicy(cfg *settings.QueueConfig, value string) er
 	if len(p) > 2 && !req.server.config.lenient() {
 		return wrong("Only following attributes are supported: [" + keyMaxReceives + ", " + keyTarget + "].")
 	}
-	count, target := unquoted(p[keyMaxReceives]), unquoted(p[keyTarget])
+	count := unquoted(p[keyMaxReceives])
+	target := unquoted(p[keyTarget])
 	n, err := strconv.Atoi(count)
 	if err != nil || n < minReceiveCount || n > maxReceiveCount {
 		return wrong("Invalid value for maxReceiveCount: " + count + ", valid values are from 1 to 1000 both inclusive.")
@@ -70,7 +72,8 @@ func (req *request) setRedrivePolicy(cfg *settings.QueueConfig, value string) er
 	case !ok || !req.usable(name):
 		return wrong("Dead letter target does not exist." + req.server.endpoint.Mismatch(target))
 	}
-	cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives = name, n
+	cfg.Redelivery.DeadLetterQueue = name
+	cfg.Redelivery.MaxReceives = n
 	cfg.Redelivery.ClientTarget = name
 	return nil
 }

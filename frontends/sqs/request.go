@@ -73,14 +73,19 @@ type result struct {
 
 func newRequest(s *server) *request {
 	req := &request{server: s, reservation: plugins.Reservation{Budget: s.host.Budget}}
-	req.alive, req.grant = req.peerAlive, req.grantBytes
+	req.alive = req.peerAlive
+	req.grant = req.grantBytes
 	return req
 }
 
 // reset clears the request for reuse, keeping buffers that are not too large.
 func (req *request) reset() {
 	req.releaseHeld()
-	req.ctx, req.http, req.client, req.waited, req.serviceCode = nil, nil, nil, false, ""
+	req.ctx = nil
+	req.http = nil
+	req.client = nil
+	req.waited = false
+	req.serviceCode = ""
 	if req.server.keys.Load() != nil {
 		req.claim.Close()
 	}
@@ -93,7 +98,9 @@ func (req *request) reset() {
 		req.body = nil
 	}
 	_ = req.reservation.Resize(context.Background(), 0) // shrinking never fails
-	req.reservation.Account, req.traffic, req.activity = nil, nil, nil
+	req.reservation.Account = nil
+	req.traffic = nil
+	req.activity = nil
 	if cap(req.scratch) > maxPooledBufferBytes {
 		req.scratch = nil
 	}
@@ -111,7 +118,10 @@ func (req *request) reset() {
 // handle serves one request.
 func (s *server) handle(ctx context.Context, rc *fasthttp.RequestCtx) {
 	req := s.requests.Get().(*request)
-	req.server, req.ctx, req.http, req.client = s, ctx, rc, s.anonymous
+	req.server = s
+	req.ctx = ctx
+	req.http = rc
+	req.client = s.anonymous
 	if c, ok := rc.Conn().(*conn); ok {
 		req.reservation.Account, req.traffic, req.activity = c.Account(), c.Traffic(), c.Activity()
 	}

@@ -42,7 +42,8 @@ func (req *request) acceptStateCall() (action string, err error) {
 	}
 	call := stateCall{"Reset", host.Resetter.Reset, req.client.Principal(), req.activity}
 	if string(req.http.Path()) == baselinePath {
-		call.action, call.method = "SaveBaseline", host.Resetter.SaveBaseline
+		call.action = "SaveBaseline"
+		call.method = host.Resetter.SaveBaseline
 	}
 	if req.mayBeFromPage() {
 		return call.action, fail(faultAccessDenied,

@@ -471,7 +471,8 @@ const maxBufferedBytes = 128 << 20
 // grantBytes must not block, because the core calls it with the queue locked.
 func (req *request) grantBytes(n int64) bool {
 	account := req.reservation.Account
-	size, first := req.granted+n, req.granted == 0
+	size := req.granted + n
+	first := req.granted == 0
 	if size <= maxPooledBufferBytes {
 		req.granted = size // small responses are exempt from the limit
 		return true
@@ -524,7 +525,8 @@ func (l *largeResponse) Close() error {
 	l.account.AddOutput(-int(l.held))
 	l.Reset(nil)
 	l.server.buffers.Put(l.buf)
-	l.buf, l.held = nil, 0
+	l.buf = nil
+	l.held = 0
 	return nil
 }
 

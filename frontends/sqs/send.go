@@ -152,9 +152,11 @@ func (req *request) publishBatch(queue string) (err error) {
 // addEntry validates the batch entry at index i and appends its message to req.messages.
 func (req *request) addEntry(q *core.Queue, i int) (digests, error) {
 	e := &req.params.entries[i]
-	what, empty := "cannot be validated", faultEmptyValue
+	what := "cannot be validated"
+	empty := faultEmptyValue
 	if q.Config.Kind == settings.KindFIFO {
-		what, empty = "are invalid", faultInvalidParameter
+		what = "are invalid"
+		empty = faultInvalidParameter
 	}
 	if len(e.body) == 0 && !e.marksEncoding() {
 		return digests{}, fail(empty, "No Value Found for SendMessageBatchRequestEntry.%d.MessageBody.", i+1)

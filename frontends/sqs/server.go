@@ -272,7 +272,8 @@ func (req *request) cors() bool {
 	if len(req.server.host.Protocols.AllowedOrigins) == 0 {
 		return false
 	}
-	in, out := &req.http.Request.Header, &req.http.Response.Header
+	in := &req.http.Request.Header
+	out := &req.http.Response.Header
 	out.Set("Vary", "Origin")
 	origin := req.allowedOrigin()
 	if origin == nil {

@@ -84,7 +84,8 @@ func (req *request) isPublicURL() bool {
 // callSNS passes the request to the SNS plugin, and returns the action's name for metrics.
 func (req *request) callSNS(public bool) (name string, err error) {
 	req.traffic = cmp.Or(req.server.endpoint.SNSTraffic, req.traffic)
-	req.response.xml, req.response.wrapped = true, false
+	req.response.xml = true
+	req.response.wrapped = false
 	switch {
 	case !req.http.IsPost() && !req.http.IsGet():
 		return "", req.noAction()
@@ -112,14 +113,16 @@ func (req *request) callSNS(public bool) (name string, err error) {
 	req.reportSNS(&out)
 	req.http.SetStatusCode(out.Status)
 	req.http.Response.Header.SetContentType(out.ContentType)
-	req.response.b, req.serviceCode = append(req.response.b, out.Body...), out.Code
+	req.response.b = append(req.response.b, out.Body...)
+	req.serviceCode = out.Code
 	return serviceSNS + ":" + cmp.Or(out.Action, "Unknown"), nil
 }
 
 // callSTS serves GetCallerIdentity, which tools such as Terraform call to learn the account.
 func (req *request) callSTS() (name string, err error) {
 	const action = "GetCallerIdentity"
-	req.response.xml, req.response.wrapped = true, false
+	req.response.xml = true
+	req.response.wrapped = false
 	if asked := req.queryValue("Action"); string(asked) != action {
 		return "", fail(faultUnknownAction, textUnserved, asked)
 	}

@@ -70,7 +70,8 @@ func (req *request) status() any {
 	case target == "/_localstack/init":
 		return s.initStatus()
 	case path.Dir(target) == "/_localstack/init":
-		stage, status := strings.ToUpper(path.Base(target)), s.initStatus()
+		stage := strings.ToUpper(path.Base(target))
+		status := s.initStatus()
 		if completed, known := status.Completed[stage]; known {
 			scripts := slices.DeleteFunc(status.Scripts, func(script initScript) bool { return script.Stage != stage })
 			return map[string]any{"completed": completed, "scripts": scripts}

@@ -52,7 +52,8 @@ func (a *arena) reset() {
 	if cap(a.b) > maxPooledArenaBytes {
 		a.b = nil
 	}
-	a.b, a.allocated = a.b[:0], 0
+	a.b = a.b[:0]
+	a.allocated = 0
 }
 
 // firstInvalidChar returns the first character that awswire.ValidText rejects, formatted like "#x1F".

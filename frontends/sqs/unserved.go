@@ -20,7 +20,8 @@ const (
 
 // signedService returns the service in the scope of the request's signature, or "". It does not verify the signature.
 func (req *request) signedService() string {
-	authorization, query := string(req.http.Request.Header.Peek("Authorization")), req.http.QueryArgs()
+	authorization := string(req.http.Request.Header.Peek("Authorization"))
+	query := req.http.QueryArgs()
 	if strings.HasPrefix(authorization, "AWS ") || query.Has("AWSAccessKeyId") && !query.Has("SignatureVersion") {
 		return "s3" // its own signature scheme, which boto3 uses for presigned URLs
 	}
@@ -34,7 +35,8 @@ func (req *request) signedService() string {
 // unservedService returns the name of the other AWS service that a failed request was meant for, or "".
 func (req *request) unservedService() string {
 	const maxNameBytes = 64
-	target, version := string(req.http.Request.Header.Peek("X-Amz-Target")), string(req.queryValue("Version"))
+	target := string(req.http.Request.Header.Peek("X-Amz-Target"))
+	version := string(req.queryValue("Version"))
 	service := req.signedService()
 	if api, _, ok := strings.Cut(target, "."); ok && service == "" {
 		service = api
@@ -57,10 +59,12 @@ func (req *request) unservedService() string {
 func (req *request) refuseService(service string, cause *failure) {
 	message := fmt.Sprintf(textUnserved, service)
 	req.activity.Report(activity.Event{Kind: activity.Refused, Detail: req.namedAction(), Reason: codeUnserved + ": " + message})
-	in, out := &req.http.Request.Header, &req.http.Response.Header
+	in := &req.http.Request.Header
+	out := &req.http.Response.Header
 	var element awswire.XML
 	element.Group("Error", "Type", "Sender", "Code", codeUnserved, "Message", message)
-	contentType, body := contentXML, req.response.b[:0]
+	contentType := contentXML
+	body := req.response.b[:0]
 	switch {
 	case strings.HasPrefix(service, "s3") && service != "s3tables" && service != "s3vectors":
 		body = append(body, element...)

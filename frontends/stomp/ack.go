@@ -87,7 +87,8 @@ func (c *conn) findDelivery(id core.MessageID, subscriptionID string) (found ack
 				rank = math.MaxInt64
 			}
 			if rank <= best {
-				best, found = rank, ackID{c.session[:sessionBytes], s.number, d.seq}
+				best = rank
+				found = ackID{c.session[:sessionBytes], s.number, d.seq}
 			}
 			return d.state != deliveryOpen
 		})
@@ -137,7 +138,8 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 	if id.session != c.session[:sessionBytes] {
 		return c.acknowledgeStale(f, name)
 	}
-	number, seq := id.number, id.seq
+	number := id.number
+	seq := id.seq
 	c.Lock()
 	var tx *transaction
 	if name != "" {
@@ -241,7 +243,8 @@ func (s *subscription) takeLocked(seq uint64, action core.SettleAction) (batch [
 	if s == nil {
 		return nil, settled
 	}
-	used, bytes := s.usedMessages, s.usedBytes
+	used := s.usedMessages
+	bytes := s.usedBytes
 	s.coveredLocked(seq, func(d *delivery) {
 		batch = append(batch, d.settlement(action))
 		s.settleLocked(d)

@@ -90,14 +90,16 @@ func (a *queueArguments) set(name, value string) {
 	case "x-max-length-bytes":
 		a.bytes = a.limit(name, value)
 	case "x-overflow":
-		a.rejects, a.dropsOldest = value == "reject-publish", value == "drop-head"
+		a.rejects = value == "reject-publish"
+		a.dropsOldest = value == "drop-head"
 		if !a.rejects && !a.dropsOldest {
 			a.refuse(invalidHeader(name, value, "drop-head or reject-publish"))
 		}
 	case "x-max-priority":
 		a.priorities = a.number(name, value) > 0
 	case "x-dead-letter-exchange":
-		a.exchange, a.deadLettered = value, true
+		a.exchange = value
+		a.deadLettered = true
 	case "x-dead-letter-routing-key":
 		a.deadLetterKey = value
 	case "x-delivery-limit":
@@ -197,7 +199,8 @@ func (a *queueArguments) apply(client *core.Client, queue string, cfg *settings.
 		cfg.OrphanExpiry = a.orphanExpiry
 	}
 	if a.expires > 0 {
-		cfg.IdleExpiry, cfg.DiscardIdle = a.expires, true
+		cfg.IdleExpiry = a.expires
+		cfg.DiscardIdle = true
 		cfg.SetExplicit("idle_expiry")
 	}
 	cfg.SetExplicit(a.explicit...)
@@ -205,14 +208,17 @@ func (a *queueArguments) apply(client *core.Client, queue string, cfg *settings.
 		cfg.Retention = a.retention
 	}
 	if a.messages > 0 || a.bytes > 0 || a.dropsOldest {
-		cfg.MaxMessages, cfg.MaxBytes = cmp.Or(a.messages, cfg.MaxMessages), cmp.Or(a.bytes, cfg.MaxBytes)
+		cfg.MaxMessages = cmp.Or(a.messages, cfg.MaxMessages)
+		cfg.MaxBytes = cmp.Or(a.bytes, cfg.MaxBytes)
 		cfg.Overflow = settings.OverflowDropOldest
 	}
 	if a.rejects {
 		cfg.Overflow = settings.OverflowReject
 	}
 	if a.deadLettered {
-		cfg.Redelivery.DeadLetterQueue, cfg.Redelivery.MaxReceives, cfg.ExpiredToDLQ = a.deadLetterKey, maxDeliveries, true
+		cfg.Redelivery.DeadLetterQueue = a.deadLetterKey
+		cfg.Redelivery.MaxReceives = maxDeliveries
+		cfg.ExpiredToDLQ = true
 		cfg.Redelivery.ClientTarget = a.deadLetterKey
 		if a.deliveries > 0 {
 			cfg.Redelivery.MaxReceives = a.deliveries

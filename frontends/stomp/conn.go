@@ -199,7 +199,9 @@ func (c *conn) release() {
 		}
 	}
 	all := c.byNumber
-	c.subs, c.byNumber, c.txs = nil, nil, nil
+	c.subs = nil
+	c.byNumber = nil
+	c.txs = nil
 	c.Unlock()
 	if err := c.Owner.Release(func(k core.MessageKey) bool { return failed[k] }); err != nil {
 		c.server.LogError("releasing a session failed", err)

@@ -61,10 +61,12 @@ func (c *conn) resolve(text string) (destination, *fault) {
 	}
 	if c.destinations == nil || len(c.destinations) >= maxCachedDestinations {
 		c.Account.Add(-c.cacheBytes)
-		c.destinations, c.cacheBytes = make(map[string]destination), 0
+		c.destinations = make(map[string]destination)
+		c.cacheBytes = 0
 	}
 	size := cachedOverhead + 2*len(text)
-	c.destinations[d.text], c.cacheBytes = d, c.cacheBytes+size
+	c.destinations[d.text] = d
+	c.cacheBytes = c.cacheBytes + size
 	c.Account.Add(size)
 	return d, nil
 }
@@ -91,7 +93,8 @@ func parseDestination(client *core.Client, text string) (destination, *fault) {
 	for rest := strings.ReplaceAll(list, ", /", ",/"); rest != "" || d.parts == nil; {
 		one := rest
 		if i := strings.Index(rest, ",/"); i >= 0 {
-			one, rest = rest[:i], rest[i+1:]
+			one = rest[:i]
+			rest = rest[i+1:]
 		} else {
 			rest = ""
 		}

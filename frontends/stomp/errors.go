@@ -62,7 +62,8 @@ func coreFault(err error, destination string) *fault {
 	if errors.As(err, &f) {
 		return f
 	}
-	message, detail := "Server error", "The request failed because of an internal error."
+	message := "Server error"
+	detail := "The request failed because of an internal error."
 	switch {
 	// Test for ErrRejected first. An interceptor's rejection can wrap any other error, so it could also match a later
 	// case.
@@ -71,19 +72,24 @@ func coreFault(err error, destination string) *fault {
 	case plugins.CredentialsEnded(err):
 		message, detail = "Access refused", err.Error()
 	case errors.Is(err, core.ErrNoQueue):
-		message, detail = "not_found", "the queue does not exist"
+		message = "not_found"
+		detail = "the queue does not exist"
 	case errors.Is(err, dest.ErrCannotCreate):
 		message, detail = "Access refused", dest.ErrCannotCreate.Error()
 	case errors.Is(err, core.ErrForbidden):
-		message, detail = "Access refused", "the user lacks permission for this operation"
+		message = "Access refused"
+		detail = "the user lacks permission for this operation"
 	case errors.Is(err, core.ErrQuota), errors.Is(err, budget.ErrExhausted):
 		message, detail = "Quota exceeded", err.Error()
 	case errors.Is(err, core.ErrQueueFull):
-		message, detail = "Queue is full", "the queue has reached its size limit"
+		message = "Queue is full"
+		detail = "the queue has reached its size limit"
 	case errors.Is(err, core.ErrStoreFull):
-		message, detail = "Store is full", "the store has reached storage.max_size; messages are refused until consumers free space"
+		message = "Store is full"
+		detail = "the store has reached storage.max_size; messages are refused until consumers free space"
 	case errors.Is(err, core.ErrDiskFull):
-		message, detail = "Disk is nearly full", "messages are refused until disk space is freed"
+		message = "Disk is nearly full"
+		detail = "messages are refused until disk space is freed"
 	case errors.Is(err, core.ErrTooLarge):
 		message, detail = "Message is too large", "the message exceeds a size limit: "+textAfter(err, core.ErrTooLarge)
 	case errors.Is(err, dest.ErrUnsupported):
@@ -93,25 +99,35 @@ func coreFault(err error, destination string) *fault {
 	case errors.Is(err, dest.ErrLimit):
 		message, detail = "Quota exceeded", err.Error()
 	case errors.Is(err, core.ErrFIFODelay):
-		message, detail = "Unsupported header", "a FIFO queue cannot delay individual messages; set the queue's delay instead"
+		message = "Unsupported header"
+		detail = "a FIFO queue cannot delay individual messages; set the queue's delay instead"
 	case errors.Is(err, core.ErrMissingGroup):
-		message, detail = "Missing header", "a FIFO queue needs 'JMSXGroupID' on every message"
+		message = "Missing header"
+		detail = "a FIFO queue needs 'JMSXGroupID' on every message"
 	case errors.Is(err, core.ErrMissingDedupID):
-		message, detail = "Missing header", "the queue needs '_AMQ_DUPL_ID' on every message"
+		message = "Missing header"
+		detail = "the queue needs '_AMQ_DUPL_ID' on every message"
 	case errors.Is(err, core.ErrInvalidName):
-		message, detail = "Invalid destination", "the queue name is not valid"
+		message = "Invalid destination"
+		detail = "the queue name is not valid"
 	case errors.Is(err, core.ErrInvalidTopic):
-		message, detail = "Invalid destination", "the topic name is not valid"
+		message = "Invalid destination"
+		detail = "the topic name is not valid"
 	case errors.Is(err, core.ErrForward):
-		message, detail = "Missing header", "the queue forwards to a topic, and a required routing header is missing or invalid"
+		message = "Missing header"
+		detail = "the queue forwards to a topic, and a required routing header is missing or invalid"
 	case errors.Is(err, core.ErrTooManyBindings):
-		message, detail = "Too many subscriptions", "the queue is bound to too many filters"
+		message = "Too many subscriptions"
+		detail = "the queue is bound to too many filters"
 	case errors.Is(err, core.ErrOverLimit):
-		message, detail = "Too many selectors", "the queue's consumers use too many distinct selectors"
+		message = "Too many selectors"
+		detail = "the queue's consumers use too many distinct selectors"
 	case errors.Is(err, core.ErrInvalidArgument):
-		message, detail = "Invalid header", "a header value is out of range"
+		message = "Invalid header"
+		detail = "a header value is out of range"
 	case errmatch.Any(err, core.ErrReceiptExpired, core.ErrNoMessage, core.ErrNotInFlight, core.ErrNotHeld, core.ErrBadReceipt, core.ErrForeignReceipt):
-		message, detail = "Message not found", "an acknowledged message is no longer leased to this connection"
+		message = "Message not found"
+		detail = "an acknowledged message is no longer leased to this connection"
 	case errors.Is(err, core.ErrDraining), errors.Is(err, core.ErrStopped), errors.Is(err, context.Canceled):
 		return shuttingDown()
 	case errors.Is(err, core.ErrCrossShard):
@@ -121,7 +137,8 @@ func coreFault(err error, destination string) *fault {
 	case errors.Is(err, core.ErrShardUnavailable):
 		message, detail = "Shard unavailable", textAfter(err, core.ErrShardUnavailable)+"; try again later"
 	case errors.Is(err, core.ErrNotPrimary):
-		message, detail = "Not primary", "this node is no longer the primary"
+		message = "Not primary"
+		detail = "this node is no longer the primary"
 	}
 	if destination != "" {
 		detail = fmt.Sprintf("%s (%s)", detail, destination)

@@ -55,7 +55,8 @@ func (c *conn) login(f *frame.Frame) error {
 		return err
 	}
 	minimum := c.server.config.MinHeartBeat
-	ours, theirs := negotiateInterval(wants, minimum), negotiateInterval(sends, minimum)
+	ours := negotiateInterval(wants, minimum)
+	theirs := negotiateInterval(sends, minimum)
 
 	client := c.server.broker.Client(principal)
 	client.Chain = new(core.PublishChain)
@@ -120,7 +121,8 @@ func negotiate(f *frame.Frame) (frame.Version, bool) {
 	for one := range strings.SplitSeq(accepted, ",") {
 		for _, v := range []frame.Version{frame.V10, frame.V11, frame.V12} {
 			if strings.TrimSpace(one) == v.String() {
-				best, found = max(best, v), true
+				best = max(best, v)
+				found = true
 			}
 		}
 	}

@@ -145,8 +145,10 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 	if len(m.ContentType) > 0 {
 		b = frame.AppendHeader(b, v, "content-type", validUTF8(m.ContentType))
 	}
-	stamped, grouped := false, len(m.Group) == 0
-	hasPriority, hasExpiry := false, false
+	stamped := false
+	grouped := len(m.Group) == 0
+	hasPriority := false
+	hasExpiry := false
 	m.Headers(core.OriginSTOMP, func(a core.Attribute) bool {
 		if m.Internal(&a) {
 			return true

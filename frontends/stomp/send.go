@@ -105,7 +105,8 @@ type outgoing struct {
 
 // convert fills in o from a SEND frame. The result points into the frame's buffer and the connection's scratch space.
 func (c *conn) convert(o *outgoing, f *frame.Frame, d *destination) *fault {
-	o.Targets, o.Persistent = c.targets(d), true
+	o.Targets = c.targets(d)
+	o.Persistent = true
 	o.Message = core.Message{Body: f.Body, Origin: core.OriginSTOMP, StickyGroup: true}
 	o.delay = 0
 	c.attrs = appendSentDestination(c.attrs[:0], d)
@@ -230,7 +231,8 @@ func (o *outgoing) setRetain(h *frame.Header) *fault {
 	case "true", "set":
 		o.Retain = true
 	case "remove":
-		o.Retain, o.Message.Body = true, nil
+		o.Retain = true
+		o.Message.Body = nil
 	case "false":
 	default:
 		return invalidHeader(h.Name, h.Value, "true, false, set or remove")

@@ -13,7 +13,8 @@ import (
 
 // replyStatistics handles a SEND to one of ActiveMQ's statistics destinations.
 func (c *conn) replyStatistics(f *frame.Frame, to dest.Name) *fault {
-	h, correlation := frame.Header{Name: message.HeaderReplyTo, Value: f.Get(message.HeaderReplyTo)}, ""
+	h := frame.Header{Name: message.HeaderReplyTo, Value: f.Get(message.HeaderReplyTo)}
+	correlation := ""
 	h.Bytes = []byte(h.Value)
 	bad := setShort(&correlation, &frame.Header{Name: message.HeaderCorrelationID, Value: f.Get(message.HeaderCorrelationID)})
 	if bad == nil {

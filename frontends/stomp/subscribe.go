@@ -113,7 +113,8 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 		return bad
 	}
 	s.request.Check = s.checkQueue
-	s.request.Configure, s.request.ConfigureBuffer = s.args.forQueue(c.Client), s.args.applyToMemory
+	s.request.Configure = s.args.forQueue(c.Client)
+	s.request.ConfigureBuffer = s.args.applyToMemory
 	return c.addSubscription(s, from, f.Get("receipt"))
 }
 
@@ -127,23 +128,28 @@ func (s *subscription) source(f *frame.Frame, d destination) (from dest.Source, 
 	case d.kind != toTopic && subscriptionName(f) != "":
 		bad = fail("Invalid destination", "A durable subscription requires a topic, but the destination is '%.200s'.", d.text)
 	case d.kind == toQueue:
-		from.Queue, from.MustExist = d.queue, !d.create
+		from.Queue = d.queue
+		from.MustExist = !d.create
 		if s.request.Private {
 			s.makePrivate()
 		}
 	case d.kind == toTopic:
-		from.Filters, from.Pattern = d.filters(), d.pattern
+		from.Filters = d.filters()
+		from.Pattern = d.pattern
 		bad = s.parseTopicOptions(f)
 	case d.kind == toTemp && s.args.configuresQueue():
 		bad = fail("Unsupported header", "A temporary queue cannot have queue arguments.")
 	case d.kind == toTemp:
-		s.destination, from.Temporary = d.text, true
+		s.destination = d.text
+		from.Temporary = true
 		if from.Queue, bad = s.conn.temporaryQueue(d.text); bad == nil {
 			s.conn.dropImplicit(from.Queue)
 		}
 	case d.kind == toTempTopic:
 		d, bad = s.conn.sendTarget(d)
-		s.destination, from.Filters, from.Temporary = d.text, []string{d.topic}, true
+		s.destination = d.text
+		from.Filters = []string{d.topic}
+		from.Temporary = true
 	case d.kind == toMany:
 		bad = fail("Invalid destination", "SUBSCRIBE requires a single destination or a list of topics in which # comes only last, but got '%.200s'.", d.text)
 	default:
@@ -230,7 +236,8 @@ func (c *conn) addSubscription(s *subscription, from dest.Source, receipt string
 	c.Account.Add(s.frameBytes)
 	c.subCount++
 	s.number = c.subCount
-	c.subs[s.key], c.byNumber[s.number] = s, s
+	c.subs[s.key] = s
+	c.byNumber[s.number] = s
 	c.Unlock()
 	s.consumer.SetPrefetch(s.maxMessages)
 	c.Lock()
@@ -242,7 +249,8 @@ func (c *conn) addSubscription(s *subscription, from dest.Source, receipt string
 // parseOptions parses the headers of SUBSCRIBE.
 func (s *subscription) parseOptions(f *frame.Frame) *fault {
 	config := s.conn.server.config
-	s.maxBytes, s.ackTimeout = config.PrefetchSize, s.conn.server.host.Protocols.AckTimeout.Milliseconds()
+	s.maxBytes = config.PrefetchSize
+	s.ackTimeout = s.conn.server.host.Protocols.AckTimeout.Milliseconds()
 	switch mode, ok := f.Lookup("ack"); {
 	case !ok || mode == "auto":
 	case mode == "client":
@@ -275,7 +283,8 @@ func (s *subscription) parseOptions(f *frame.Frame) *fault {
 	}
 	if s.mode == ackAuto {
 		// Ignore prefetch limits for an ack:auto subscription. Other brokers do the same.
-		s.maxMessages, s.maxBytes = core.MaxInFlight, 1<<62
+		s.maxMessages = core.MaxInFlight
+		s.maxBytes = 1 << 62
 	}
 	return nil
 }
@@ -424,7 +433,8 @@ func (s *subscription) awaitAutoAcksLocked() {
 	if s.mode != ackAuto {
 		return
 	}
-	c, expired := s.conn, false
+	c := s.conn
+	expired := false
 	timer := time.AfterFunc(maxAutoAckWait, func() {
 		c.Lock()
 		defer c.Unlock()

@@ -55,14 +55,16 @@ func (c *conn) sendTarget(d destination) (destination, *fault) {
 		}
 	case toTemp:
 		queue, bad := c.temporaryQueue(d.text)
-		d.kind, d.queue = toReply, queue
+		d.kind = toReply
+		d.queue = queue
 		return d, bad
 	case toTempTopic:
 		token, created, bad := c.token(d.text)
 		if created {
 			bad = coreFault(c.dest.RegisterTopic(token), d.text)
 		}
-		d.kind, d.topic = toTopic, dest.TemporaryTopicPrefix+token
+		d.kind = toTopic
+		d.topic = dest.TemporaryTopicPrefix + token
 		return d, bad
 	case toNamed:
 		return c.namedTarget(d)
@@ -90,9 +92,11 @@ func (c *conn) namedTarget(d destination) (destination, *fault) {
 		return d, coreFault(err, d.text)
 	}
 	if d.named.Kind == dest.TempQueue {
-		d.kind, d.queue = toReply, targets[0].Queue
+		d.kind = toReply
+		d.queue = targets[0].Queue
 	} else {
-		d.kind, d.topic = toTopic, targets[0].Topic
+		d.kind = toTopic
+		d.topic = targets[0].Topic
 	}
 	return d, nil
 }

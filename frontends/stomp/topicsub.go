@@ -36,7 +36,8 @@ func (s *subscription) parseTopicOptions(f *frame.Frame) *fault {
 			s.makePrivate()
 		}
 	case name != "":
-		o.Durable, o.Shared = name, true
+		o.Durable = name
+		o.Shared = true
 	case o.Queue != "":
 		if !wantsDurable(f) && !isFalse(f.Get("auto-delete")) {
 			// As in RabbitMQ, the x-queue-name header alone does not make the subscription durable. Have the queue
@@ -48,7 +49,8 @@ func (s *subscription) parseTopicOptions(f *frame.Frame) *fault {
 		if s.id == "" {
 			return missingHeader(frame.Subscribe, "id")
 		}
-		o.Durable, o.Global = s.id, true
+		o.Durable = s.id
+		o.Global = true
 	}
 	return nil
 }

@@ -121,7 +121,8 @@ func cloneMessage(m core.Message) (core.Message, int) {
 	m.Body = bulk.Clone(m.Body)
 	attrs := make([]core.Attribute, len(m.Attributes))
 	for i, a := range m.Attributes {
-		a.Name, a.Value = strings.Clone(a.Name), bytes.Clone(a.Value)
+		a.Name = strings.Clone(a.Name)
+		a.Value = bytes.Clone(a.Value)
 		attrs[i] = a
 	}
 	m.Attributes = attrs
@@ -156,7 +157,8 @@ func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.Se
 		return txLimitFault(err)
 	}
 	s.coveredLocked(seq, func(d *delivery) {
-		d.state, d.txIndex = deliveryReserved, uint32(len(tx.acks))
+		d.state = deliveryReserved
+		d.txIndex = uint32(len(tx.acks))
 		s.usedMessages--
 		s.usedBytes -= d.size
 		if action == core.SettleReject && d.ordered {

@@ -124,9 +124,11 @@ func (l *unackedList) compact() {
 	rest := len(l.list) - l.head
 	switch {
 	case rest == 0 && cap(l.list) > maxIdleCapacity:
-		l.list, l.head = nil, 0
+		l.list = nil
+		l.head = 0
 	case rest == 0:
-		l.list, l.head = l.list[:0], 0
+		l.list = l.list[:0]
+		l.head = 0
 	case l.head+l.settled >= minCompact && l.head+l.settled > len(l.list)/2:
 		kept := l.list[:0]
 		for _, d := range l.list[l.head:] {
@@ -134,6 +136,8 @@ func (l *unackedList) compact() {
 				kept = append(kept, d)
 			}
 		}
-		l.list, l.head, l.settled = kept, 0, 0
+		l.list = kept
+		l.head = 0
+		l.settled = 0
 	}
 }

@@ -115,9 +115,13 @@ const (
 // ValidNumber reports whether b is a valid SQS number: up to 38 significant digits, with a decimal exponent
 // from -128 to 126.
 func ValidNumber(b []byte) bool {
-	mantissa, exponentText, hasExponent := b, []byte(nil), false
+	mantissa := b
+	exponentText := []byte(nil)
+	hasExponent := false
 	if i := bytes.IndexAny(b, "eE"); i >= 0 {
-		mantissa, exponentText, hasExponent = b[:i], b[i+1:], true
+		mantissa = b[:i]
+		exponentText = b[i+1:]
+		hasExponent = true
 	}
 	exponent := 0
 	if hasExponent {
@@ -131,7 +135,8 @@ func ValidNumber(b []byte) bool {
 	}
 	whole, fraction, _ := bytes.Cut(mantissa, []byte{'.'})
 	// Count the number's leading zeros in leading, and all digits after them in significant.
-	leading, significant := 0, 0
+	leading := 0
+	significant := 0
 	for _, part := range [2][]byte{whole, fraction} {
 		for _, c := range part {
 			switch {

@@ -98,7 +98,10 @@ func (t *Table) admit(s *Slot, ip netip.Addr, conn Evicter) (victim *Slot, err e
 	if t.addresses == nil {
 		t.addresses = make(map[netip.Addr]*address)
 	}
-	t.addresses[ip], s.address, s.conn, s.weight = a, a, conn, 1
+	t.addresses[ip] = a
+	s.address = a
+	s.conn = conn
+	s.weight = 1
 	t.open++
 	a.open++
 	t.setEvictableLocked(s, true)
@@ -136,7 +139,8 @@ func (t *Table) setEvictableLocked(s *Slot, evictable bool) {
 	}
 	if evictable {
 		t.sequence++
-		s.element, s.since = a.evictable.PushBack(s), t.sequence
+		s.element = a.evictable.PushBack(s)
+		s.since = t.sequence
 		a.weight += s.weight
 	} else {
 		a.evictable.Remove(s.element)

@@ -21,7 +21,9 @@ func (s *Store) Apply(ctx context.Context, user string, ops ...Op) (result Resul
 		var batch []*record
 		version, now := s.nextVersion()
 		for _, e := range changed {
-			e.Source, e.Version, e.Time = Source{User: user}, version, now
+			e.Source = Source{User: user}
+			e.Version = version
+			e.Time = now
 			batch = append(batch, &record{Entry: e, Overrides: s.record(e.Key).file()})
 			result.Changed = append(result.Changed, e.Key)
 		}

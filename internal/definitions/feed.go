@@ -37,7 +37,9 @@ func (f *feed) reset(digest uint64) {
 		if len(f.writes) > 0 {
 			first.number += f.writes[len(f.writes)-1].number
 		}
-		f.writes, f.followers, f.contacts = []write{first}, map[string]progress{}, map[int]uint64{}
+		f.writes = []write{first}
+		f.followers = map[string]progress{}
+		f.contacts = map[int]uint64{}
 	})
 }
 
@@ -93,7 +95,8 @@ func (f *feed) confirm(from copyState) {
 			return
 		}
 		p := f.followers[from.Node]
-		p.shard, p.applied = from.Shard, max(p.applied, f.writes[i].number)
+		p.shard = from.Shard
+		p.applied = max(p.applied, f.writes[i].number)
 		if from.Stored {
 			p.stored = max(p.stored, f.writes[i].number)
 			if from.Origin != "" {

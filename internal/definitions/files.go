@@ -51,7 +51,8 @@ func (s *Store) PreviewSetFiles(f Files) (changed []Entry) {
 	if s.clustered {
 		return nil
 	}
-	old, next := s.ownFiles(), f.index()
+	old := s.ownFiles()
+	next := f.index()
 	for _, kind := range Kinds() {
 		for name, e := range next[kind] {
 			if !bytes.Equal(e.Value, old[kind][name].Value) {
@@ -81,7 +82,8 @@ func (s *Store) seed(ctx context.Context) error {
 				continue // it comes from the API of a standalone broker whose data this cluster has taken
 			}
 			e.Source.Node = s.opts.Cluster.Node
-			e.Version, e.Time = seedVersion, now
+			e.Version = seedVersion
+			e.Time = now
 			batch = append(batch, &record{Entry: e})
 		}
 	}
@@ -174,7 +176,8 @@ func (s *Store) ApplyFiles(ctx context.Context, user string, plan FilePlan) (res
 		}
 		for _, op := range plan.adoptions {
 			r := op.replaces.rewrite()
-			r.Source, r.Overrides = Source{File: op.file, User: user}, ""
+			r.Source = Source{File: op.file, User: user}
+			r.Overrides = ""
 			batch = append(batch, r)
 		}
 		for _, kind := range plan.Enforces {

@@ -16,7 +16,8 @@ type PolicyOrder struct {
 // Policies returns the policies that the given changes would leave, by precedence. A lower order comes first. Among equal
 // orders, the policies that no file lists come first, by name, and the others follow in the order of their file.
 func (s *Store) Policies(changed ...Entry) []Entry {
-	policies, neighbors := map[string]Entry{}, map[string]PolicyOrder{}
+	policies := map[string]Entry{}
+	neighbors := map[string]PolicyOrder{}
 	for _, e := range slices.Concat(s.List(KindPolicy), s.List(KindPolicyOrder), changed) {
 		switch e.Kind {
 		case KindPolicy:
@@ -45,13 +46,15 @@ func (s *Store) Policies(changed ...Entry) []Entry {
 // rankByNeighbors numbers the names from 1 by a topological sort. If stored entries contradict each other, the
 // result is arbitrary, but the same on every node.
 func rankByNeighbors(neighbors map[string]PolicyOrder) map[string]int {
-	names, earlier := slices.Sorted(maps.Keys(neighbors)), map[string][]string{}
+	names := slices.Sorted(maps.Keys(neighbors))
+	earlier := map[string][]string{}
 	for _, name := range names {
 		n := neighbors[name]
 		earlier[name] = append(earlier[name], n.After)
 		earlier[n.Before] = append(earlier[n.Before], name)
 	}
-	rank, visited := map[string]int{}, map[string]bool{"": true}
+	rank := map[string]int{}
+	visited := map[string]bool{"": true}
 	var visit func(names []string)
 	visit = func(names []string) {
 		for _, name := range names {

@@ -111,13 +111,15 @@ func (s *Store) CheckOrigin() error {
 // forkIfRenamed gives a backup that was restored under another cluster name a new origin, in both set and stored. The copy's
 // later changes then cannot be merged into the original. All shards of the copy derive the same ID.
 func (s *Store) forkIfRenamed(set recordSet, stored []*record) error {
-	origin, name := originOf(stored), s.opts.Cluster.Name
+	origin := originOf(stored)
+	name := s.opts.Cluster.Name
 	if origin == nil || origin.Cluster == "" || origin.Cluster == name {
 		return nil
 	}
 	id := sha256.Sum256(slices.Concat([]byte(origin.Value), []byte(name)))
 	fork := origin.rewrite()
-	fork.Value, fork.Cluster = Encode(fmt.Sprintf("%X", id[:16])), name
+	fork.Value = Encode(fmt.Sprintf("%X", id[:16]))
+	fork.Cluster = name
 	fork.setEncoded(Encode(fork))
 	stored[slices.Index(stored, origin)] = fork
 	return writeAll(set, []*record{fork})
@@ -139,7 +141,8 @@ func (s *Store) proveOrigin(ctx context.Context) (err error) {
 		return nil
 	}
 	r = r.rewrite()
-	r.Version, r.Cluster = seedVersion, s.opts.Cluster.Name
+	r.Version = seedVersion
+	r.Cluster = s.opts.Cluster.Name
 	if !s.opts.Keys.shared {
 		if r.Proof, err = s.opts.Keys.seal(r.storedName(), r.Value); err != nil {
 			return err
@@ -254,7 +257,8 @@ func (s *Store) replace(ctx context.Context, from int, complete []*record) error
 		return err
 	}
 	s.opts.Logger.Warn("replaced this shard's definitions with those of another shard", "from", from, "entries", len(complete))
-	s.setPrefix, s.trusted = set.prefix, false
+	s.setPrefix = set.prefix
+	s.trusted = false
 	clear(s.unstored)
 	s.merge(complete)
 	if !s.onHomeShard() {

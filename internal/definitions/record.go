@@ -74,7 +74,8 @@ func (r *record) encode(keys *Keyring) (err error) {
 		if stored.Sealed, err = keys.seal(r.Name, r.Value); err != nil {
 			return err
 		}
-		stored.Value, r.oldKey = nil, false
+		stored.Value = nil
+		r.oldKey = false
 		stored.KeyUser = Decode[AccessKey](r.Entry).User
 	}
 	r.setEncoded(marshal(&stored))
@@ -83,7 +84,8 @@ func (r *record) encode(keys *Keyring) (err error) {
 
 func (r *record) setEncoded(b []byte) {
 	sum := sha256.Sum256(b)
-	r.encoded, r.sum = b, binary.BigEndian.Uint64(sum[:])
+	r.encoded = b
+	r.sum = binary.BigEndian.Uint64(sum[:])
 }
 
 // decodeRecord keeps b.

@@ -116,7 +116,8 @@ func (s *Store) respond(ctx context.Context, in request) (out response, err erro
 	if originsDiffer(in.From.Origin, s.Origin()) {
 		out.Refused, out.PrimaryContact = true, s.feed.contact(in.From.Shard)
 		if in.Replace {
-			out.Records, out.Complete = encodings(s.allRecords()), true
+			out.Records = encodings(s.allRecords())
+			out.Complete = true
 		}
 		return out, nil
 	}
@@ -255,7 +256,8 @@ func (s *Store) reconcile(ctx context.Context, refusal response) (out response, 
 	var in request
 	err = s.writing.do(ctx, func() error {
 		// Only a contact between two refusals counts, because an earlier one may have come from the shard's former volumes.
-		contact, first := refusal.PrimaryContact, s.lastContact == nil
+		contact := refusal.PrimaryContact
+		first := s.lastContact == nil
 		shardFollows := s.onHomeShard() || !first && contact != 0 && contact != *s.lastContact
 		s.lastContact = &contact
 		switch {
@@ -276,7 +278,8 @@ func (s *Store) reconcile(ctx context.Context, refusal response) (out response, 
 
 // exchange calls the writer and applies the records in its response. It also returns the records that the writer lacks.
 func (s *Store) exchange(ctx context.Context, in request) (out response, lost []*record, err error) {
-	terms, origin := s.terms.Load(), s.Origin()
+	terms := s.terms.Load()
+	origin := s.Origin()
 	if out, err = s.call(ctx, in); err != nil {
 		return out, nil, err
 	}

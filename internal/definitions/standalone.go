@@ -11,11 +11,14 @@ const kindConfigured Kind = "configured"
 // dropFileRecords deletes the entries of a cluster's files from a store that was restored standalone, and returns the other
 // records. It warns about each kind of access rule that came from files before, and no longer does.
 func (s *Store) dropFileRecords(storage Storage, stored []*record) (kept []*record, err error) {
-	edits, before, marked := map[string][]byte{}, map[Kind]string{}, map[Kind]bool{}
+	edits := map[string][]byte{}
+	before := map[Kind]string{}
+	marked := map[Kind]bool{}
 	for _, r := range stored {
 		switch {
 		case r.Kind == kindConfigured:
-			before[Kind(r.Name)], marked[Kind(r.Name)] = r.Source.File, true
+			before[Kind(r.Name)] = r.Source.File
+			marked[Kind(r.Name)] = true
 		case r.Kind == kindSeeded || r.Source.File != "":
 			before[r.Kind], edits[r.storedName()] = r.Source.File, nil
 		default:

@@ -72,7 +72,9 @@ func New(o Options) *Store {
 		o.Now = time.Now
 	}
 	s := &Store{opts: o, writing: make(lock, 1)}
-	s.clustered, s.records, s.entries = o.Cluster != nil, map[Kind]map[string]*record{}, map[Kind]map[string]*Entry{}
+	s.clustered = o.Cluster != nil
+	s.records = map[Kind]map[string]*record{}
+	s.entries = map[Kind]map[string]*Entry{}
 	s.feed.reset(0)
 	if !s.clustered {
 		s.Attach(noStorage{})
@@ -112,7 +114,8 @@ func (s *Store) Open(ctx context.Context, storage Storage) error {
 			return err
 		}
 		s.terms.Add(1)
-		s.setPrefix, s.lastContact = set.prefix, nil
+		s.setPrefix = set.prefix
+		s.lastContact = nil
 		// The store decides to which cluster its messages belong. An empty one takes no origin that the writer has given up.
 		if originsDiffer(originID(stored), s.Origin()) || len(stored) == 0 && s.CheckOrigin() != nil {
 			s.trusted = false
@@ -281,7 +284,8 @@ func (s *Store) publish(batch []*record, atomically bool) (err error) {
 var errTooLarge = fmt.Errorf("%w: too many changes", ErrInvalid)
 
 func writeAll(storage Storage, batch []*record) error {
-	records, size := make(map[string][]byte, len(batch)), 0
+	records := make(map[string][]byte, len(batch))
+	size := 0
 	for _, r := range batch {
 		records[r.storedName()] = r.encoded
 		size += len(r.Name) + len(r.encoded)

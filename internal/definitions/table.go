@@ -177,14 +177,16 @@ func (t *table) install(batch []*record, replace bool) {
 	t.update(func() (changed []Entry) {
 		if replace {
 			clear(t.records)
-			t.version, t.digest = 0, 0
+			t.version = 0
+			t.digest = 0
 		}
 		for _, r := range batch {
 			if old := t.records[r.Kind][r.Name]; old != nil {
 				t.digest -= old.sum
 			}
 			put(t.records, r.Key, r)
-			t.version, t.digest = max(t.version, r.Version), t.digest+r.sum
+			t.version = max(t.version, r.Version)
+			t.digest = t.digest + r.sum
 			if t.affectsProblemsLocked(r) {
 				t.problems = nil
 			}
@@ -257,7 +259,8 @@ func (t *table) resolveLocked(changed []Entry, k Key) []Entry {
 	if !slices.Contains(Kinds(), k.Kind) {
 		return changed
 	}
-	old, r := t.entries[k.Kind][k.Name], t.records[k.Kind][k.Name]
+	old := t.entries[k.Kind][k.Name]
+	r := t.records[k.Kind][k.Name]
 	var next *Entry
 	switch own, inFile := t.files[k.Kind][k.Name]; {
 	case inFile && !t.clustered:

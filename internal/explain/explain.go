@@ -117,7 +117,8 @@ func (x *explainer) add(code, advice, command, format string, args ...any) {
 // condition holds.
 func (x *explainer) normalIf(condition bool, from int) {
 	for i := from; x.busy && condition && i < len(x.findings); i++ {
-		x.findings[i].Advice, x.findings[i].Command = "", ""
+		x.findings[i].Advice = ""
+		x.findings[i].Command = ""
 		x.normal++
 	}
 }
@@ -132,7 +133,8 @@ func (x *explainer) eachShard(explain func(*Shard)) {
 func (q *Queue) LastPoll() (at int64, by *inspect.Client) {
 	for i := range q.Shards {
 		if s := &q.Shards[i]; s.PolledAt > at {
-			at, by = s.PolledAt, s.Poller
+			at = s.PolledAt
+			by = s.Poller
 		}
 	}
 	return at, by
@@ -175,13 +177,16 @@ func (x *explainer) fullConsumers() {
 	full := slices.DeleteFunc(slices.Clone(x.subscriptions), func(s Subscription) bool { return !s.AtLimit && !s.Stalled })
 	slices.SortStableFunc(full, func(a, b Subscription) int { return cmp.Compare(a.AckedAt, b.AckedAt) })
 	for _, s := range full[:min(len(full), inspect.MaxExamples)] {
-		from, acked := len(x.findings), "It has not acknowledged any message."
+		from := len(x.findings)
+		acked := "It has not acknowledged any message."
 		if s.AckedAt != 0 {
 			acked = fmt.Sprintf("Its last acknowledgement was %s.", x.ago(s.AckedAt))
 		}
-		advice, command := "If the application is stuck, close its connection, which returns its messages to the queue.", "close"
+		advice := "If the application is stuck, close its connection, which returns its messages to the queue."
+		command := "close"
 		if s.Volatile {
-			advice, command = "Check the application.", "show"
+			advice = "Check the application."
+			command = "show"
 		}
 		if x.Now-s.AckedAt < recent && !x.failing {
 			advice = "Messages move only as fast as it acknowledges them, so more consumers may help. " + advice
@@ -264,7 +269,8 @@ func (x *explainer) groups(s *Shard) {
 		if g.Message == "" && g.Reason != inspect.GroupConsumer {
 			continue // the message has just been deleted
 		}
-		from, group := len(x.findings), "A group"
+		from := len(x.findings)
+		group := "A group"
 		if g.Name != "" {
 			group = fmt.Sprintf("Group %q", g.Name)
 		}

@@ -101,9 +101,11 @@ func (x *explainer) growth() {
 	if !p.Grows() {
 		return
 	}
-	f, position := Finding{Code: CodeGrowing, Text: growthText(&p) + " At these rates, it will not drain."}, len(x.findings)
+	f := Finding{Code: CodeGrowing, Text: growthText(&p) + " At these rates, it will not drain."}
+	position := len(x.findings)
 	if len(x.findings) == x.normal {
-		f.Advice, position = "Add consumers, or slow the producers down.", 0
+		f.Advice = "Add consumers, or slow the producers down."
+		position = 0
 	}
 	if len(p.Producers) > 0 {
 		top := p.Producers[0]

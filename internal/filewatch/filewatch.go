@@ -72,7 +72,8 @@ func Run(ctx context.Context, log *slog.Logger, paths func() []string, report fu
 	var open writers
 	defer open.close()
 	var previous map[string]Sum
-	timer, settling := time.NewTimer(0), true
+	timer := time.NewTimer(0)
+	settling := true
 	defer timer.Stop()
 	for {
 		select {
@@ -82,13 +83,15 @@ func Run(ctx context.Context, log *slog.Logger, paths func() []string, report fu
 			list := paths()
 			w.watch(list)
 			current := Read(list)
-			settled, unfinished := maps.Clone(current), open.unfinished(list)
+			settled := maps.Clone(current)
+			unfinished := open.unfinished(list)
 			maps.DeleteFunc(settled, func(path string, s Sum) bool {
 				old, ok := previous[path]
 				return !ok || old != s || unfinished[path] && !s.Empty
 			})
 			report(settled)
-			previous, settling = current, len(settled) < len(current)
+			previous = current
+			settling = len(settled) < len(current)
 			if settling {
 				timer.Reset(settleTime)
 			} else {

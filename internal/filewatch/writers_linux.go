@@ -27,7 +27,8 @@ func (w *writers) unfinished(paths []string) map[string]bool {
 		if err != nil {
 			return nil // only settleTime applies
 		}
-		w.inotify, w.changed = fd, map[int]time.Time{}
+		w.inotify = fd
+		w.changed = map[int]time.Time{}
 	}
 	w.readEvents()
 	maps.DeleteFunc(w.changed, func(_ int, at time.Time) bool { return time.Since(at) > maxWritePause })

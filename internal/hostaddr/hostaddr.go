@@ -98,13 +98,15 @@ func (f Finder) Advertise(ctx context.Context, host string, bind netip.AddrPort)
 // It chooses a loopback address only if all the hosts have loopback addresses.
 func (f Finder) Detect(ctx context.Context, hosts []string) (netip.Addr, error) {
 	return f.retry(ctx, func() (netip.Addr, error) {
-		found, errs := make([][]netip.Addr, len(hosts)), make([]error, len(hosts))
+		found := make([][]netip.Addr, len(hosts))
+		errs := make([]error, len(hosts))
 		var lookups sync.WaitGroup
 		for i, host := range hosts {
 			lookups.Go(func() { found[i], errs[i] = f.resolve(ctx, host) })
 		}
 		lookups.Wait()
-		ips, err := slices.Concat(found...), cmp.Or(errs...)
+		ips := slices.Concat(found...)
+		err := cmp.Or(errs...)
 		if err != nil || slices.ContainsFunc(ips, netip.Addr.IsGlobalUnicast) {
 			ips = slices.DeleteFunc(ips, netip.Addr.IsLoopback)
 		}

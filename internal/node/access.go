@@ -132,7 +132,8 @@ func (a *accessState) setDisabled(entries []definitions.Entry, due *recheck) {
 	}
 	updateMap(&a.disabled, changes)
 	a.closeRevoked(entries)
-	due.stored, due.stopped = true, true
+	due.stored = true
+	due.stopped = true
 }
 
 // revokeCredentials applies the removals, replaces the secrets of existing users, and closes the affected connections.

@@ -32,7 +32,8 @@ func (n *Node) effectsOfFiles(files definitions.Files, admin configs.Admin) []st
 
 func (n *Node) planFiles(files definitions.Files, admin configs.Admin) *accessPlan {
 	plan := n.access.plan(n.definitions.PreviewSetFiles(files))
-	plan.admin, plan.reloadsAdmin = admin, true
+	plan.admin = admin
+	plan.reloadsAdmin = true
 	return plan
 }
 
@@ -270,7 +271,8 @@ func (p *accessPlan) hasMember(subject string) bool {
 func (p *accessPlan) canLogIn(subject string) bool {
 	method, name, prefixed := strings.Cut(subject, ":")
 	if !prefixed {
-		method, name = "user", subject
+		method = "user"
+		name = subject
 	}
 	if p.has(definitions.KindDisabled, subject) || p.has(definitions.KindDisabled, name) {
 		return false

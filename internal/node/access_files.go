@@ -120,7 +120,8 @@ func readCredentials(c configs.Config, s *pluginhost.Set, kind definitions.Kind,
 	if err != nil || credentials == nil {
 		return nil, err
 	}
-	entries, source := make([]definitions.Entry, 0, len(credentials)), settingSource(c, setting)
+	entries := make([]definitions.Entry, 0, len(credentials))
+	source := settingSource(c, setting)
 	for name, credential := range credentials {
 		var value any = definitions.User{Hash: credential.Secret}
 		if kind == definitions.KindAccessKey {

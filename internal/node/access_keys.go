@@ -36,7 +36,8 @@ func (k *keyOwners) begin(changed []definitions.Entry) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.users == nil {
-		k.users, k.counts = map[string]string{}, map[string]int{}
+		k.users = map[string]string{}
+		k.counts = map[string]int{}
 	}
 	for _, e := range changed {
 		if !e.Removed() {

@@ -52,7 +52,8 @@ func (f auditFile) append(b []byte) error {
 // with a count of zero. Prometheus detects an increase by comparing two samples, so it would otherwise miss the first
 // event.
 func collectAudit(ch chan<- prometheus.Metric, log *audit.Log, frontends []string) {
-	counts, protocols := log.Counts(), map[string]bool{"admin": true}
+	counts := log.Counts()
+	protocols := map[string]bool{"admin": true}
 	for _, name := range frontends {
 		protocols[name] = true
 	}

@@ -27,7 +27,8 @@ const logRateVariable = "LEASEMQ_TEST_LOG_RATE"
 
 // openReplica prepares the node to join its cluster. It does not wait for peers.
 func (n *Node) openReplica() error {
-	c, dir := n.config.Cluster, n.config.Storage.Dir
+	c := n.config.Cluster
+	dir := n.config.Storage.Dir
 	if err := offline.CheckFormat(dir); err != nil {
 		return err
 	}

@@ -216,7 +216,9 @@ func (e *connEntry) remove() {
 	r.open--
 	r.shares.Release(cmp.Or(e.user, r.anonymousShare))
 	r.quotas.Add(e.user, quota.Connections, -1)
-	e.prev, e.next, e.removed = nil, nil, true
+	e.prev = nil
+	e.next = nil
+	e.removed = true
 	r.counts[e.plugin.Name()]--
 	if r.counts[e.plugin.Name()] == 0 {
 		delete(r.counts, e.plugin.Name())

@@ -303,7 +303,8 @@ func (p *provisioner) update(ctx context.Context, name string, except ...string)
 		return err
 	}
 	after, err := p.client.Configure(ctx, name, func(c *settings.QueueConfig) error {
-		old, wanted := c.Clone(), declared.For(*c)
+		old := c.Clone()
+		wanted := declared.For(*c)
 		maps.DeleteFunc(wanted, func(key string, _ any) bool {
 			return queuesettings.Fixed(key, c.Kind == settings.KindFIFO) || slices.ContainsFunc(except, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
 		})

@@ -98,9 +98,13 @@ func (m *memory) fitStore(o *storage.Options) {
 }
 
 func (m *memory) fitEngine(o *core.Options) {
-	o.Memory, o.WindowBytes, o.BindingBytes = m.clients, min(core.DefaultWindowBytes, m.limit/16), m.limit/2
+	o.Memory = m.clients
+	o.WindowBytes = min(core.DefaultWindowBytes, m.limit/16)
+	o.BindingBytes = m.limit / 2
 	// Loading a queue can take groups and leases beyond their capacity, so they must not borrow all that is free.
-	o.GroupBytes, o.LeaseBytes, o.CopyBytes = m.limit/4, m.limit/8, m.limit/8
+	o.GroupBytes = m.limit / 4
+	o.LeaseBytes = m.limit / 8
+	o.CopyBytes = m.limit / 8
 	o.CommitBytes = max(minCommitBytes, m.limit/16)
 }
 
@@ -155,7 +159,8 @@ func (m *memory) watchHeap(ctx context.Context, blockProducers func(error)) {
 }
 
 func (m *memory) collect(ch chan<- prometheus.Metric) {
-	s, alarm := m.clients.Stats(), 0
+	s := m.clients.Stats()
+	alarm := 0
 	if m.alarm.Load() {
 		alarm = 1
 	}

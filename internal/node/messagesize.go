@@ -57,7 +57,8 @@ func maxBodyBytes(c configs.Config) int64 {
 // checkMessageSizes rejects each max_message_size that a lower limit of the node would override. The default of the
 // top-level key adapts to the memory limit instead.
 func checkMessageSizes(c configs.Config) error {
-	limit, remedy := maxBodyBytes(c), "the top-level max_message_size"
+	limit := maxBodyBytes(c)
+	remedy := "the top-level max_message_size"
 	if limit < c.MaxMessageSize {
 		remedy = "node.memory_limit to 512MiB"
 	}

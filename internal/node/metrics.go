@@ -71,7 +71,8 @@ func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 }
 
 func collectStore(ch chan<- prometheus.Metric, m storage.Metrics) {
-	full, damaged := 0, 0
+	full := 0
+	damaged := 0
 	if m.Damaged {
 		damaged = 1
 	}

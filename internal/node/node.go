@@ -84,7 +84,8 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 		opts: o, log: cmp.Or(o.Logger, slog.Default()), done: make(chan struct{}),
 		clientSockets: sockets{}, adminSockets: sockets{}, addrs: map[string]string{}, dropped: newDroppedConnections(),
 	}
-	n.resetter.node, n.resetter.calls = n, make(chan func() error)
+	n.resetter.node = n
+	n.resetter.calls = make(chan func() error)
 	config, err := o.config()
 	if err != nil {
 		return nil, err
@@ -120,7 +121,9 @@ func (n *Node) setConfig(c configs.Config) error {
 	if err != nil {
 		return err
 	}
-	n.config, n.plugins, n.queues.log = c, set, n.log
+	n.config = c
+	n.plugins = set
+	n.queues.log = n.log
 	n.queues.set(c, set.Policy())
 	n.reloads.start(c, set)
 	return nil
@@ -187,7 +190,8 @@ func (n *Node) open() (err error) {
 	if err = n.openDefinitions(); err != nil {
 		return err
 	}
-	n.access.node, n.conns.now = n, n.now
+	n.access.node = n
+	n.conns.now = n.now
 	n.conns.quotas.Source = n.access.quotas.policy.Load
 	n.conns.disabled = n.access.Disabled
 	n.limitConnections()
@@ -252,7 +256,8 @@ func (n *Node) serve() {
 	defer close(n.done)
 	defer n.memory.start(n.store.setMemoryFull)()
 	defer n.watchHealth()()
-	stopAdmin, stopWatching := n.serveAdmin(), n.watchFiles()
+	stopAdmin := n.serveAdmin()
+	stopWatching := n.watchFiles()
 	var cause error
 	switch {
 	case n.replica != nil:

@@ -43,7 +43,8 @@ func targetsFirst(queues []configs.Queue) (groups [][]configs.Queue) {
 		if ready == nil {
 			return append(groups, later)
 		}
-		groups, queues = append(groups, ready), later
+		groups = append(groups, ready)
+		queues = later
 	}
 	return groups
 }
@@ -73,7 +74,8 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 	for _, q := range c.Queues {
 		// Clear fifo and priority. Package configs validates these two settings, so their errors would be reported
 		// twice.
-		q.FIFO, q.Priority = nil, nil
+		q.FIFO = nil
+		q.Priority = nil
 		cfg, err := queuesettings.Declared(q).NewConfig(q.Name, policy.SetAttributes)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("queues.%s.sqs_attributes: %w", q.Name, err))

@@ -42,7 +42,8 @@ type userQuotas struct {
 // apply puts changed quotas into effect. Calls must not overlap.
 func (q *userQuotas) apply(entries []definitions.Entry, hasACL bool) {
 	old := q.policy.Load()
-	changes, counted := map[string]*statedLimits{}, map[string]bool{}
+	changes := map[string]*statedLimits{}
+	counted := map[string]bool{}
 	for _, e := range entries {
 		changes[e.Name], counted[e.Name] = limitsOf(e), old.Limit(e.Name, quota.RetainedBytes) > 0
 	}

@@ -169,7 +169,8 @@ func (n *Node) ReloadFrom(load func() (*configs.Loaded, error)) (result adminapi
 }
 
 func (n *Node) checkReloaded(c configs.Config) error {
-	s, running := n.plugins, n.config
+	s := n.plugins
+	running := n.config
 	running.Queues, running.Policies = c.Queues, c.Policies // the node's size limit changes only at a restart
 	return errors.Join(c.Check(s.Frontends()), checkQueues(c, s.Policy()), checkPolicies(c, s), checkReservedNames(c, s),
 		checkMessageSizes(running), checkLargeMessages(c))
@@ -280,7 +281,9 @@ func (n *Node) applyFiles(sums map[string]filewatch.Sum) {
 		n.log.Warn("configuration changes need a restart", "keys", strings.Join(keys, ", "))
 	}
 	outcomes := map[int]error{} // by index in files
-	files, definitionsLoaded, othersLoaded := r.files, false, false
+	files := r.files
+	definitionsLoaded := false
+	othersLoaded := false
 	for i, f := range files {
 		sum, settled := sums[f.Path]
 		_, isChanged := changed[f.Path]

@@ -25,7 +25,8 @@ func (n *Node) PlanReload(load func() (*configs.Loaded, error)) (plan adminapi.R
 	if err != nil {
 		return plan, err
 	}
-	c, policy := loaded.Config.With(), n.plugins.Policy()
+	c := loaded.Config.With()
+	policy := n.plugins.Policy()
 	if err := n.checkReloaded(c); err != nil {
 		return plan, loaded.Locate(err)
 	}

@@ -129,7 +129,8 @@ func (r *resetter) apiPolicies() []definitions.Entry {
 
 // restorePolicies restores the only definitions that a reset changes. It must not bring back a revoked user or permission.
 func (r *resetter) restorePolicies(p core.Principal) error {
-	store, ops := r.node.definitions, map[definitions.Key]definitions.Op{}
+	store := r.node.definitions
+	ops := map[definitions.Key]definitions.Op{}
 	for _, e := range r.apiPolicies() {
 		ops[e.Key] = definitions.Remove(e.Kind, e.Name)
 	}
@@ -151,7 +152,8 @@ func (r *resetter) replaceTerm() error {
 	err = cmp.Or(t.Stop(err, true), n.ctx.Err())
 	if err == nil {
 		// See "Named records" in storage/FORMAT.md. With a new receipt key, old handles do not match restored messages either.
-		keep, drop := []string{"private/", "clock"}, []string{"receipt-key"}
+		keep := []string{"private/", "clock"}
+		drop := []string{"receipt-key"}
 		err = n.store.db.Load().Revert(r.stored, keep, drop)
 	}
 	if err == nil {

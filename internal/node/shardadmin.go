@@ -48,7 +48,8 @@ func (a shardAdmin) List(ctx context.Context) (adminapi.ShardList, error) {
 			Suspended: s.Suspended, FailuresTolerated: s.FailuresTolerated, Problems: s.Problems,
 		}
 		if c := s.Contents; c != nil {
-			out.Partitions, out.Messages = &c.Partitions, &c.Messages
+			out.Partitions = &c.Partitions
+			out.Messages = &c.Messages
 			for _, b := range c.Largest {
 				out.Largest = append(out.Largest, adminapi.ShardBacklog(b))
 			}
@@ -59,12 +60,14 @@ func (a shardAdmin) List(ctx context.Context) (adminapi.ShardList, error) {
 		s := shards[found.Shard]
 		for _, n := range found.Nodes {
 			if n.Alive {
-				s.Shard, s.State = found.Shard, cmp.Or(s.State, adminapi.ShardStarting)
+				s.Shard = found.Shard
+				s.State = cmp.Or(s.State, adminapi.ShardStarting)
 			}
 			// Gossip keeps announcing a dead primary for a while, so name only the primary of a shard that responds.
 			// A starting shard is an exception, because no shard calls it yet.
 			if n.Node == found.Primary && (s.Reachable || s.State == adminapi.ShardStarting) {
-				s.Primary, s.Admin = n.Node, n.Addresses["admin"]
+				s.Primary = n.Node
+				s.Admin = n.Addresses["admin"]
 			}
 		}
 		if s.State != "" {
@@ -192,7 +195,8 @@ func collectShards(ch chan<- prometheus.Metric, r *router.Router, shard int) {
 	}
 	metric.Gauge(ch, "broker_shard_suspended", "1 while this shard has returned empty or older and waits for an operator.", suspended)
 	for _, l := range r.Links() {
-		peer, up := strconv.Itoa(l.Shard), 0.0
+		peer := strconv.Itoa(l.Shard)
+		up := 0.0
 		if l.Reachable {
 			up = 1
 		}

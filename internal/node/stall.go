@@ -52,7 +52,8 @@ func (n *Node) watchHealth() (stop func()) {
 	running.Go(func() { n.watchWarnings(ctx, interval) })
 	running.Go(func() {
 		for stalled := false; wait.For(ctx.Done(), interval); {
-			stall, was := n.diskStall(), stalled
+			stall := n.diskStall()
+			was := stalled
 			stalled = stall > maxCommitWait
 			if stalled && !was {
 				n.log.Error("disk is stalled", "waiting", stall.Round(time.Second), "dir", n.config.Storage.Dir)
@@ -87,7 +88,8 @@ func (s *storeMetrics) get(read func() storage.Metrics) storage.Metrics {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			close(s.reading)
-			s.latest, s.reading = m, nil
+			s.latest = m
+			s.reading = nil
 		}()
 	}
 	reading := s.reading

@@ -59,7 +59,8 @@ func (n *Node) lockSharedDir() error {
 	if err != nil {
 		return err
 	}
-	n.dirLock, n.store.options.SharedDir = dir, dir
+	n.dirLock = dir
+	n.store.options.SharedDir = dir
 	var standby *Standby
 	if err = dir.TryLock(dirlock.Write); errors.Is(err, dirlock.ErrLocked) {
 		standby = &Standby{node: n, config: n.config}

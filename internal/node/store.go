@@ -85,7 +85,8 @@ func (s *store) openStandalone() (core.Boot, error) {
 
 func (s *store) OpenReplicated(dir string) error {
 	o := s.options
-	o.Dir, o.Replicated = dir, true
+	o.Dir = dir
+	o.Replicated = true
 	// A replicated store can fsync less often than a standalone store, because the replication log can restore unsynced
 	// writes. Ignore the configured fsync interval: with an interval of zero, package storage uses its longer default
 	// for replicated stores.

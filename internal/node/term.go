@@ -43,7 +43,8 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Logger = n.log
 	o.Users = &n.access
 	o.ExpiryGrace = cmp.Or(n.config.Node.ExpiryGrace, -1)
-	o.Audit, o.Shard = n.audit, n.config.Cluster.Shard
+	o.Audit = n.audit
+	o.Shard = n.config.Cluster.Shard
 	if err := n.loadDefinitions(ctx, o); err != nil {
 		return nil, err
 	}

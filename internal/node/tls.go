@@ -55,7 +55,8 @@ func (lc *listenerCertificates) server(l plugins.Listener, now func() time.Time)
 		MinVersion: tls.VersionTLS12,
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 			config := cs.config.Load().Clone()
-			config.Time, config.SessionTicketsDisabled = now, l.NoTLSResumption
+			config.Time = now
+			config.SessionTicketsDisabled = l.NoTLSResumption
 			return config, nil
 		},
 	}

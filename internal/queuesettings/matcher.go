@@ -30,7 +30,8 @@ func parseMatch(p configs.Policy) (m matcher, err error) {
 	if m.Pattern, err = match.ParsePattern(m.text); err != nil || m.text == ">" {
 		return m, err
 	}
-	topic, slashed := p.Match, strings.Contains(p.Match, "/")
+	topic := p.Match
+	slashed := strings.Contains(p.Match, "/")
 	if !slashed {
 		topic = strings.ReplaceAll(topic, ".", "/")
 	}

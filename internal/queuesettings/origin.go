@@ -68,7 +68,8 @@ func (f field) isExplicit(c, defaults *settings.QueueConfig) bool {
 	if f.key == "shards" {
 		return !c.Shards.Equal(defaults.Shards)
 	}
-	a, b := f.in(c), f.in(defaults)
+	a := f.in(c)
+	b := f.in(defaults)
 	if a.Type().Comparable() {
 		return !a.Equal(b)
 	}
@@ -114,7 +115,8 @@ func Origins(c settings.QueueConfig) map[string]string {
 // Own returns the settings that were set on the queue itself. Applying them to the queue changes nothing, and leaves
 // the other settings to policies and defaults.
 func Own(c settings.QueueConfig) Settings {
-	s, origins := Of(c), Origins(c)
+	s := Of(c)
+	origins := Origins(c)
 	maps.DeleteFunc(s, func(key string, _ any) bool { return origins[key] != "explicit" })
 	if c.InheritedFrom("sqs_attributes") != "" {
 		own := maps.Clone(c.Attributes)
@@ -154,7 +156,8 @@ func (s Settings) Defaults(origins map[string]string) Settings {
 
 // SpecialDefaults returns the defaults of c that differ from those of a queue that an operator creates.
 func SpecialDefaults(c settings.QueueConfig) Settings {
-	all, special := Of(*defaultsOf(&c)), Settings{}
+	all := Of(*defaultsOf(&c))
+	special := Settings{}
 	for _, change := range changes(Of(settings.UnlimitedQueueConfig(c.Kind)), all) {
 		if !Fixed(change.Key, false) {
 			special[change.Key] = all[change.Key]
@@ -165,7 +168,8 @@ func SpecialDefaults(c settings.QueueConfig) Settings {
 
 // NotOwnedBy returns the settings of s that c inherits, or for which it has another value.
 func (s Settings) NotOwnedBy(c settings.QueueConfig) Settings {
-	own, rest := Own(c), Settings{}
+	own := Own(c)
+	rest := Settings{}
 	own["fifo"], own["priority"] = c.Kind == settings.KindFIFO, c.Kind == settings.KindPriority
 	for _, f := range queueFields() {
 		if value := s[f.Key]; value != nil && (own[f.Key] == nil || f.Format(own[f.Key]) != f.Format(value)) {

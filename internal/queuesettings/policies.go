@@ -51,7 +51,8 @@ func CompilePolicies(list []configs.Policy, setAttributes AttributeSetter) (sett
 		// p.values holds the policy's values in the form of a queue configuration. Use the configuration of a FIFO
 		// queue, because only that kind of queue accepts every SQS attribute.
 		p := &policy{Policy: declared, pattern: pattern, values: settings.DefaultQueueConfig(settings.KindFIFO)}
-		declared.FIFO, declared.Priority = nil, nil
+		declared.FIFO = nil
+		declared.Priority = nil
 		settings := Declared(declared.Queue)
 		p.fields = slices.DeleteFunc(locateFields(), func(f field) bool { return settings[f.key] == nil })
 		check(i, ".sqs_attributes", settings.Apply(&p.values, setAttributes))
@@ -133,10 +134,12 @@ func (s *policySet) checkDeadLetter(p *policy) error {
 	if len(name) > settings.MaxQueueNameBytes || strings.ContainsAny(strings.Replace(name, settings.QueuePlaceholder, "", 1), "{}") {
 		return fmt.Errorf("invalid queue %.100q: use at most %d bytes and no placeholder other than one %s", name, settings.MaxQueueNameBytes, settings.QueuePlaceholder)
 	}
-	hasQueue, hasLimit := false, false
+	hasQueue := false
+	hasLimit := false
 	for _, other := range s.list {
 		if other.pattern.Overlaps(p.pattern.Pattern) {
-			hasQueue, hasLimit = hasQueue || other.DeadLetter.Queue != "", hasLimit || other.values.Redelivery.MaxReceives > 0
+			hasQueue = hasQueue || other.DeadLetter.Queue != ""
+			hasLimit = hasLimit || other.values.Redelivery.MaxReceives > 0
 		}
 	}
 	if p.DeadLetter.Queue != "" && !hasLimit || p.values.Redelivery.MaxReceives > 0 && !hasQueue {
@@ -179,15 +182,19 @@ func (s *policySet) ChooseKind(q settings.PolicyTarget, c *settings.QueueConfig)
 		switch {
 		case c.Kind != settings.KindStandard || !p.matches(&q, c):
 		case !fifoDecided && p.FIFO != nil && *p.FIFO:
-			c.Kind, c.KindPolicy, c.DeliveryRecords = settings.KindFIFO, p.Match, settings.DeliveryRecordsSync
+			c.Kind = settings.KindFIFO
+			c.KindPolicy = p.Match
+			c.DeliveryRecords = settings.DeliveryRecordsSync
 			if c.Defaults != nil {
 				c.Defaults = new(*c.Defaults)
 				c.Defaults.DeliveryRecords = c.DeliveryRecords
 			}
 		case !priorityDecided && p.Priority != nil && *p.Priority:
-			c.Kind, c.KindPolicy = settings.KindPriority, p.Match
+			c.Kind = settings.KindPriority
+			c.KindPolicy = p.Match
 		default:
-			fifoDecided, priorityDecided = fifoDecided || p.FIFO != nil, priorityDecided || p.Priority != nil
+			fifoDecided = fifoDecided || p.FIFO != nil
+			priorityDecided = priorityDecided || p.Priority != nil
 		}
 	}
 }
@@ -246,7 +253,8 @@ func isDeadLetterKey(key string) bool { return strings.HasPrefix(key, "dead_lett
 // supply copies the policy's value for one setting to c. If the setting does not apply to the queue, such as
 // content_dedup on a standard queue, it returns false and leaves c unchanged.
 func (p *policy) supply(f field, q *settings.PolicyTarget, c *settings.QueueConfig) (suits bool) {
-	value, stored := f.in(&p.values), c.Kind != settings.KindMemory
+	value := f.in(&p.values)
+	stored := c.Kind != settings.KindMemory
 	switch f.key {
 	case "content_dedup", "dedup_scope":
 		suits = c.Kind == settings.KindFIFO

@@ -50,7 +50,8 @@ func checkAMQP(m *core.Message, e *message.Envelope) error {
 	if form == FormString && !utf8.Valid(m.Body) {
 		return errors.New("the string in the body is not UTF-8")
 	}
-	entries, fields := annotations.Elements(amqp.CodeMap), properties.Elements(amqp.CodeList)
+	entries := annotations.Elements(amqp.CodeMap)
+	fields := properties.Elements(amqp.CodeList)
 	err := footer.Check()
 	for entries.Left > 0 && err == nil {
 		err = entries.Next().Check()

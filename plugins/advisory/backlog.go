@@ -116,9 +116,11 @@ func (b *backlog) take() (e *event.Event) {
 	var taken counts
 	switch {
 	case len(b.prompt) > 0:
-		e, taken.prompt = <-b.prompt, 1
+		e = <-b.prompt
+		taken.prompt = 1
 	case len(b.bulk) > 0:
-		e, taken.bulk = <-b.bulk, 1
+		e = <-b.bulk
+		taken.bulk = 1
 	default:
 		return nil
 	}

@@ -196,9 +196,11 @@ func escape(name string) string {
 func (n *notice) encode() (p core.TopicPublish, err error) {
 	p = core.TopicPublish{Topic: n.topic, SkipFull: true, Unreliable: n.name != "presence", About: n.about}
 	m := core.Message{Origin: core.OriginPlugin, Internal: true, ContentType: "application/json"}
-	body, headers := n.fields, fields{"type": "Advisory", "originBrokerName": BrokerName}
+	body := n.fields
+	headers := fields{"type": "Advisory", "originBrokerName": BrokerName}
 	if n.command != "" {
-		body, headers["command"] = fields{n.command: n.fields}, n.command
+		body = fields{n.command: n.fields}
+		headers["command"] = n.command
 	}
 	if p.Unreliable {
 		m.Attributes = []core.Attribute{{Kind: core.AttributeProperty, Name: "persistent", Value: []byte("false")}}

@@ -55,7 +55,8 @@ func (l *link) setAside(ctx context.Context, batch []driver.Incoming, store func
 			m.Message.ID = cmp.Or(m.Message.ID, core.NewMessageID())
 			state.agreed, known = l.session.resolveAside(pair, state, &m)
 			if complete(&m) && !state.agreed.equal(states[pair].agreed) {
-				states[pair], changes[pair] = state, state.agreed
+				states[pair] = state
+				changes[pair] = state.agreed
 			}
 		}
 		if !known {

@@ -36,7 +36,8 @@ func (l *link) unpack(m *driver.Incoming) error {
 	if err != nil {
 		return err
 	}
-	m.Message, m.ID = carried.Message, carried.Key
+	m.Message = carried.Message
+	m.ID = carried.Key
 	return nil
 }
 
@@ -63,7 +64,8 @@ func (l *link) pathOf(m *core.Stored) string {
 
 // hiddenPathSince returns the time in hiddenPathRecord. If there is none, it stores the current time.
 func hiddenPathSince(ctx context.Context, b plugins.Broker) int64 {
-	client, now := b.Client(core.Principal{Broker: true}), b.Now()
+	client := b.Client(core.Principal{Broker: true})
+	now := b.Now()
 	value, err := client.Record(ctx, hiddenPathRecord)
 	if err != nil {
 		return now

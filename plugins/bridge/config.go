@@ -167,7 +167,8 @@ func (k *checker) remote(key string, r *Remote) {
 
 func (k *checker) link(key string, l *Link, protocol string) {
 	k.name(key+".name", l.Name, false)
-	queue, placeholders := l.Queue != "", strings.Count(l.Address, placeholder)
+	queue := l.Queue != ""
+	placeholders := strings.Count(l.Address, placeholder)
 	switch {
 	case queue == (l.Topic != ""):
 		k.refuse(true, key, "set either queue or topic")

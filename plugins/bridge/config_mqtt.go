@@ -27,9 +27,12 @@ func (l Link) resolved(protocol string) *Link {
 	if prefix, ok := strings.CutSuffix(l.Address, placeholder); ok {
 		l.RemotePrefix = prefix
 	} else if l.Address != "" { // one topic with two names
-		l.LocalPrefix, l.Topic, l.RemotePrefix = l.Topic, "", l.Address
+		l.LocalPrefix = l.Topic
+		l.Topic = ""
+		l.RemotePrefix = l.Address
 	}
-	l.Topic, l.Address = l.LocalPrefix+l.Topic, ""
+	l.Topic = l.LocalPrefix + l.Topic
+	l.Address = ""
 	return &l
 }
 

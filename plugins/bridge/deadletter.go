@@ -50,7 +50,9 @@ func (in *inbox) deadLetter(ctx context.Context, m *driver.Incoming) error {
 	if err := in.declare(ctx, deadLetterQueue); err != nil {
 		return err
 	}
-	cause, letter, source := in.cause(m.Err), m.Message, in.queue
+	cause := in.cause(m.Err)
+	letter := m.Message
+	source := in.queue
 	if in.Topic != "" {
 		letter, source = topicMessage(m), in.parkingQueue()
 		if err := in.declare(ctx, source); err != nil {
@@ -83,7 +85,11 @@ func (in *inbox) deadLetter(ctx context.Context, m *driver.Incoming) error {
 func (l *link) storeLetter(ctx context.Context, letter core.Message, source, cause string) error {
 	note := core.Attribute{Name: message.HeaderFailureCause, Type: "String", Value: []byte(printable.Truncate(cause, maxCauseBytes, ""))}
 	letter.Attributes = append([]core.Attribute{note}, letter.Attributes...)
-	letter.Internal, letter.DedupID, letter.TTL, letter.ExpiresAt, letter.Delay = true, "", 0, 0, core.Immediately
+	letter.Internal = true
+	letter.DedupID = ""
+	letter.TTL = 0
+	letter.ExpiresAt = 0
+	letter.Delay = core.Immediately
 	if source != "" {
 		letter.Imported = &message.ImportedDeadLetter{DeadLetter: core.DeadLetter{Source: source, Reason: core.DeadLetterRejected, FirstAt: l.broker.Now()}}
 	}

@@ -151,10 +151,14 @@ func (h *heldTopics) restart() {
 	}
 	switch {
 	case h.empty():
-		h.topics, h.branches, h.others, h.began = nil, nil, nil, time.Time{}
+		h.topics = nil
+		h.branches = nil
+		h.others = nil
+		h.began = time.Time{}
 	case h.began.IsZero() && !time.Now().Before(h.nextAt):
 		h.changeLocked(topicWaiting, topicDue)
-		h.due, h.began = len(h.topics), time.Now()
+		h.due = len(h.topics)
+		h.began = time.Now()
 	case !h.began.IsZero() && h.due == 0:
 		h.schedule(time.Since(h.began))
 		h.began = time.Time{}
@@ -162,7 +166,8 @@ func (h *heldTopics) restart() {
 	if !h.empty() && (h.outdated || len(h.topics) < before) {
 		h.selectOthersLocked()
 	}
-	h.outdated, h.probes = false, nil
+	h.outdated = false
+	h.probes = nil
 	if h.due > 0 {
 		h.selectLocked(&h.probes, func(state topicState, _ bool) bool { return state == topicDue })
 	}

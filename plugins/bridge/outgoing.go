@@ -126,7 +126,8 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 		o.committing.Wait()              // on another shard, the release could overtake a deletion
 		_ = o.options.Owner.Release(nil) // fails only if the engine has stopped, which ends the leases too
 		f.conn.account.Add(-o.bytes)
-		f.held.kept, f.held.outdated = nil, true
+		f.held.kept = nil
+		f.held.outdated = true
 		f.held.restart()
 	}()
 	o.stall = time.AfterFunc(stallTimeout, func() {
@@ -265,7 +266,8 @@ func (o *outbox) lease(ctx context.Context) (more bool, err error) {
 // leaseProbes receives the oldest messages of the held topics that are due. It leaves half of the room to other topics.
 func (o *outbox) leaseProbes(ctx context.Context) (more bool, err error) {
 	options := o.options
-	options.Selector, options.Watch = o.held.probes, nil
+	options.Selector = o.held.probes
+	options.Watch = nil
 	_, finished, err := o.take(ctx, options, min(o.held.due, (o.room()+1)/2))
 	if finished && len(o.next) == 0 {
 		o.held.acceptRest()
@@ -353,7 +355,8 @@ func (o *outbox) flush(ctx context.Context) error {
 		o.stall.Stop()
 		o.timeout.Stop()
 	} else {
-		age, scale := now.Sub(o.sent[0].sentAt), time.Duration(core.ScaleLimit(1, o.bytes))
+		age := now.Sub(o.sent[0].sentAt)
+		scale := time.Duration(core.ScaleLimit(1, o.bytes))
 		o.oldest.Store(o.sent[0])
 		o.stall.Reset(scale*stallTimeout - age)
 		o.timeout.Reset(scale*confirmTimeout - min(age, o.conn.sinceUpload()))
@@ -476,7 +479,9 @@ func (o *outbox) decide(p *pending, n *Counts) core.Settlement {
 		o.status.deadLettered(fmt.Errorf("message %s: %w", p.ID, err))
 	default:
 		if o.refusal == nil {
-			o.refusal, o.forbidden, o.singledOut = err, 0, false
+			o.refusal = err
+			o.forbidden = 0
+			o.singledOut = false
 			if forbidden {
 				o.forbidden = p.Seq
 			}
@@ -500,7 +505,8 @@ func (o *outbox) free(c commit) error {
 		o.messages, o.bytes = o.messages-1, o.bytes-p.SizeBytes()
 		o.conn.account.Add(-p.SizeBytes())
 		if behind := o.groups[string(p.Group)]; len(behind) > 0 && o.refusal == nil {
-			o.groups[string(p.Group)], o.next = behind[1:], append(o.next, behind[0])
+			o.groups[string(p.Group)] = behind[1:]
+			o.next = append(o.next, behind[0])
 		} else {
 			delete(o.groups, string(p.Group))
 		}

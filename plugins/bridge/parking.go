@@ -123,7 +123,8 @@ func (t localTarget) Send(batch []*driver.Outgoing) error {
 	}
 	refused := map[string]error{}
 	for _, m := range batch {
-		topic, done := string(m.Topic), m.Done
+		topic := string(m.Topic)
+		done := m.Done
 		err := refused[topic]
 		if err == nil && t.retains(m) {
 			err = t.retain(m)

@@ -120,7 +120,8 @@ func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 			running.Go(func() { l.tend(ctx) })
 		}
 		// With a connection per link, a remote that blocks one link does not block the others. MQTT has only one session.
-		perConnection, shared := 1, links[0].session
+		perConnection := 1
+		shared := links[0].session
 		if shared != nil {
 			perConnection = len(links)
 		}

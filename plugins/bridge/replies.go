@@ -240,6 +240,8 @@ func (r *replies) connect() (*connection, context.Context, error) {
 			c.account.Close()
 		})
 	}
-	r.conn, r.connCtx, r.dialedAt = c, ctx, time.Now()
+	r.conn = c
+	r.connCtx = ctx
+	r.dialedAt = time.Now()
 	return c, ctx, err
 }

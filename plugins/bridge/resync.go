@@ -58,7 +58,10 @@ func (r *replay) begin(account *budget.Account) {
 	defer r.mu.Unlock()
 	r.account = account
 	r.topics = map[uint64]replayState{}
-	r.arrived, r.unstored, r.reliable, r.doubtful = 0, 0, 0, false
+	r.arrived = 0
+	r.unstored = 0
+	r.reliable = 0
+	r.doubtful = false
 }
 
 // repeat makes the next retained message of each topic count as replayed again.
@@ -94,7 +97,8 @@ func (r *replay) note(m *driver.Incoming) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	key := xxh3.HashString(m.Topic)
-	state, received := r.topics[key], replayReceived
+	state := r.topics[key]
+	received := replayReceived
 	if m.Unreliable {
 		received = replayReceivedQoS0
 	}
@@ -108,7 +112,8 @@ func (r *replay) note(m *driver.Incoming) {
 		}
 		m.Replayed = true
 		if state == replayReplaced {
-			m.Outdated, r.doubtful = true, true
+			m.Outdated = true
+			r.doubtful = true
 		}
 	}
 }
@@ -154,7 +159,9 @@ func (s *subscriber) awaitReplay(ctx context.Context, r *replay) error {
 		topics, unstored, _ := r.progress()
 		overdue := time.Since(began) > replayPatience+time.Duration(topics)*replayPace
 		if !overdue && (topics != last || unstored > 0) {
-			last, since, ended = topics, time.Now(), false
+			last = topics
+			since = time.Now()
+			ended = false
 		}
 		switch {
 		case unstored == 0 && ended:
@@ -165,7 +172,8 @@ func (s *subscriber) awaitReplay(ctx context.Context, r *replay) error {
 				return err
 			}
 			// Live messages can keep a window full indefinitely, so only a LeaseMQ remote can extend an overdue replay.
-			since, ended = time.Now(), !replaying || overdue && !s.conn.recognized.Load()
+			since = time.Now()
+			ended = !replaying || overdue && !s.conn.recognized.Load()
 		}
 		if !wait.For(ctx.Done(), pollInterval) {
 			return context.Cause(ctx)

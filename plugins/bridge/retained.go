@@ -266,7 +266,8 @@ func (a *agreements) flushLocked(ctx context.Context) error {
 // storeLocked stores agreements, and removes them from the map.
 func (a *agreements) storeLocked(ctx context.Context, changes map[topicPair]*agreement) (err error) {
 	for len(changes) > 0 && err == nil {
-		tx, n := a.session.client.Begin(), 0
+		tx := a.session.client.Begin()
+		n := 0
 		for topics, agreed := range changes {
 			err = errors.Join(err, a.put(tx, topics, agreed))
 			delete(changes, topics)
@@ -331,7 +332,8 @@ func (a *agreements) pages(ctx context.Context, visit func([]*agreement) error) 
 		err := a.session.client.Records(ctx, a.prefix(), after, func(name string, value []byte) bool {
 			var agreed *agreement
 			agreed, damage = decodeAgreement(value)
-			page, after = append(page, agreed), name
+			page = append(page, agreed)
+			after = name
 			more = len(page) == retainedPage
 			return !more && damage == nil
 		})
@@ -406,7 +408,8 @@ func topicPublish(m *driver.Incoming) core.TopicPublish {
 // tryPublish fails with core.ErrSuperseded if a local client changes a retained message that a decision depends on.
 func (a *agreements) tryPublish(ctx context.Context, l *link, batch []driver.Incoming) (skipped int, _ error) {
 	s := a.session
-	publishes, pairs := make([]core.TopicPublish, len(batch)), make([]topicPair, len(batch))
+	publishes := make([]core.TopicPublish, len(batch))
+	pairs := make([]topicPair, len(batch))
 	var contested []topicPair
 	for i := range batch {
 		m := &batch[i]
@@ -477,7 +480,8 @@ func (s *session) remoteValue(in *driver.Incoming) agreedValue {
 
 // resolve returns the verdict on a retained message from the remote, and the state of its topic after that verdict.
 func (s *session) resolve(topics topicPair, state retainedState, m *driver.Incoming) (verdict, retainedState) {
-	remote, clears := s.remoteValue(m), len(m.Message.Body) == 0
+	remote := s.remoteValue(m)
+	clears := len(m.Message.Body) == 0
 	if m.Replayed && !clears && state.local == nil {
 		// This site's own value must not undo the clear that followed it.
 		state.agreed = cmp.Or(s.agreements.findUnconfirmed(topics, remote.Hash), state.agreed)
@@ -489,11 +493,13 @@ func (s *session) resolve(topics topicPair, state retainedState, m *driver.Incom
 	}
 	switch {
 	case verdict == verdictRetain && clears:
-		state.local, agreed.agreedValue = nil, agreedValue{}
+		state.local = nil
+		agreed.agreedValue = agreedValue{}
 	case verdict == verdictRetain:
 		state.local = &localValue{id: remote.ID, hash: remote.Hash, expiresAt: remote.ExpiresAt}
 	case verdict == verdictAgree:
-		agreed.ID, agreed.ExpiresAt = state.local.id, state.local.expiresAt
+		agreed.ID = state.local.id
+		agreed.ExpiresAt = state.local.expiresAt
 		if state.local.forwarded { // the other agreements need no write at each connect
 			agreed.Epoch = s.epoch.Load()
 		}

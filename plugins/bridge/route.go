@@ -307,7 +307,10 @@ func (t *route) pull(ctx context.Context, c *connection, fail func(error)) (err 
 func (t *route) publish(ctx context.Context, m *driver.Incoming) {
 	path, err := t.extendReply(m.Message.Path())
 	err = cmp.Or(m.Err, err, m.Message.SetPath(path))
-	m.Message.Topic, m.Message.Imported, m.Message.DedupID, m.Message.StickyGroup = "", nil, "", false
+	m.Message.Topic = ""
+	m.Message.Imported = nil
+	m.Message.DedupID = ""
+	m.Message.StickyGroup = false
 	messages := []core.Message{m.Message}
 	switch {
 	case err != nil:

@@ -109,7 +109,8 @@ func (s *status) recordLocked(event string, err error) problem {
 func (s *status) connect(url string, subscribing bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.url, s.subscribing = url, subscribing
+	s.url = url
+	s.subscribing = subscribing
 	s.log.Info("bridge link connected", "url", url)
 }
 
@@ -204,7 +205,8 @@ func (s *status) count(n Counts) {
 func (s *status) snapshot() Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	state, last := StateIdle, s.last
+	state := StateIdle
+	last := s.last
 	switch {
 	case s.url == "":
 		state = StateDisconnected
@@ -213,7 +215,8 @@ func (s *status) snapshot() Status {
 	case time.Since(s.confirmedAt) < recent:
 		state = StateForwarding
 	case s.subscribing:
-		state, last = StateDisconnected, problem{"the remote has not yet accepted the subscription", time.Now()}
+		state = StateDisconnected
+		last = problem{"the remote has not yet accepted the subscription", time.Now()}
 	}
 	return Status{
 		State: state, URL: s.url, Counts: s.counts, LastConfirmedAt: s.confirmedAt,
@@ -228,7 +231,12 @@ func (p *Plugin) statuses(ctx context.Context) []Status {
 	all := []Status{}
 	for _, l := range p.runningLinks() {
 		s := l.status.snapshot()
-		s.Remote, s.Name, s.Direction, s.Queue, s.Topic, s.OnDemand = l.remote.Name, l.Name, l.Direction, l.Queue, l.Topic, l.OnDemand
+		s.Remote = l.remote.Name
+		s.Name = l.Name
+		s.Direction = l.Direction
+		s.Queue = l.Queue
+		s.Topic = l.Topic
+		s.OnDemand = l.OnDemand
 		if !l.incoming() {
 			s.Backlog = l.backlog(ctx)
 		} else if l.Topic != "" {
@@ -267,9 +275,11 @@ func (p *Plugin) ExplainQueue(queue string) (findings []plugins.Finding) {
 	for _, l := range p.runningLinks() {
 		s := &l.status
 		s.mu.Lock()
-		state, reason := StateBlocked, s.blocked[queue].text
+		state := StateBlocked
+		reason := s.blocked[queue].text
 		if s.url == "" {
-			state, reason = StateDisconnected, cmp.Or(s.last.text, "it is connecting")
+			state = StateDisconnected
+			reason = cmp.Or(s.last.text, "it is connecting")
 		}
 		s.mu.Unlock()
 		if reason != "" && l.serves(queue) {

@@ -161,7 +161,8 @@ func (s *subscriber) tidy(ctx context.Context) error {
 // expect removes the subscriptions that no link has, and records that the session may get the extra ones. The caller holds
 // s.changing.
 func (s *subscriber) expect(ctx context.Context, extra []string) error {
-	filters, stored := s.filters(), s.stored().Subscriptions
+	filters := s.filters()
+	stored := s.stored().Subscriptions
 	stale := slices.DeleteFunc(slices.Clone(stored), func(filter string) bool { return slices.Contains(filters, filter) })
 	if _, err := s.peer.Unsubscribe(ctx, stale...); err != nil {
 		return err

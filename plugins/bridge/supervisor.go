@@ -79,7 +79,8 @@ func (s *supervisor) run(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	for _, l := range s.links {
-		l.replies.ctx, l.replies.dial = ctx, s.dial
+		l.replies.ctx = ctx
+		l.replies.dial = s.dial
 		running.Go(l.replies.run)
 	}
 	var retry backoff
@@ -91,7 +92,8 @@ func (s *supervisor) run(ctx context.Context) {
 		if s.session != nil {
 			err = s.session.prepare(ctx)
 		}
-		began, confirmed := time.Now(), s.confirmed()
+		began := time.Now()
+		confirmed := s.confirmed()
 		if err == nil {
 			err = s.connect(ctx)
 		}
@@ -172,7 +174,8 @@ func (s *supervisor) serve(ctx context.Context, address string) error {
 }
 
 func (s *supervisor) dial(ctx context.Context, address string, c *connection) (_ driver.Conn, err error) {
-	r, client := s.remote, s.links[0].client
+	r := s.remote
+	client := s.links[0].client
 	o := driver.Options{
 		User: r.User, Password: string(r.Password), ClientID: cmp.Or(r.ClientID, s.plugin.config.Site+"."+r.Name), Window: s.links[0].window(),
 		Account: c.account, MaxBodyBytes: client.MaxBodyBytes(), Now: s.broker.Now, Fail: c.fail,

@@ -28,7 +28,8 @@ type turns struct {
 
 // begin returns the value of connection.turns.
 func (t *turns) begin() map[*link]chan struct{} {
-	t.started, t.startedAt = 0, time.Now()
+	t.started = 0
+	t.startedAt = time.Now()
 	if t.short < turnsAfter {
 		return nil
 	}
@@ -49,7 +50,8 @@ func (t *turns) run(ctx context.Context, c *connection) {
 			return
 		}
 		c.awaitSubscriptions(ctx, l)
-		t.started, t.startedAt = t.started+1, time.Now()
+		t.started = t.started + 1
+		t.startedAt = time.Now()
 		close(c.turns[l])
 	}
 }

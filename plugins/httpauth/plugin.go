@@ -87,7 +87,8 @@ func (p *Plugin) Enabled() bool { return p.config.URL != "" }
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(host plugins.Host) error {
 	p.now = host.Now
-	p.transport.TLSClientConfig, p.transport.ForceAttemptHTTP2 = &tls.Config{Time: host.Now}, true
+	p.transport.TLSClientConfig = &tls.Config{Time: host.Now}
+	p.transport.ForceAttemptHTTP2 = true
 	return p.Reload(&p.config)
 }
 
@@ -243,7 +244,8 @@ func (s *service) store(body []byte, p core.Principal) {
 	defer s.mu.Unlock()
 	if len(s.cache) == maxCached {
 		// Prefer one of the user's own entries. A user with many client IDs could otherwise empty the cache for everyone.
-		victim, sampled := "", 0
+		victim := ""
+		sampled := 0
 		for other, entry := range s.cache {
 			if victim, sampled = other, sampled+1; entry.principal.Name == p.Name || sampled == 256 {
 				break

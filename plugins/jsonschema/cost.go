@@ -66,7 +66,8 @@ func (s *schema) prepare(sub *jsonschema.Schema) {
 	}
 	s.same[sub] = s.sameValue(sub)
 	if sub.UniqueItems {
-		sub.UniqueItems, sub.Extensions = false, append(sub.Extensions, uniqueItems{})
+		sub.UniqueItems = false
+		sub.Extensions = append(sub.Extensions, uniqueItems{})
 	}
 	for _, pattern := range append(slices.Collect(maps.Keys(sub.PatternProperties)), sub.Pattern) {
 		if pattern != nil {
@@ -94,7 +95,8 @@ func asSchema(v any) *jsonschema.Schema {
 // sameValue returns the subschemas that may apply to the same value as sub, except for if, then and else. It assumes
 // that a dynamic reference leads to the root if it can, and otherwise to its static target.
 func (s *schema) sameValue(sub *jsonschema.Schema) []*jsonschema.Schema {
-	recursive, dynamic := sub.RecursiveRef, (*jsonschema.Schema)(nil)
+	recursive := sub.RecursiveRef
+	dynamic := (*jsonschema.Schema)(nil)
 	if recursive != nil && recursive.RecursiveAnchor && s.root.RecursiveAnchor {
 		recursive = s.root
 	}

@@ -150,7 +150,9 @@ func fingerprintOf(key jwt.VerificationKey) fingerprint {
 func loadKeys(c *Config, now func() time.Time) (set *keySet, err error) {
 	setting, source, read := "jwt.jwks_url", c.JWKSURL, func(url string) ([]byte, error) { return fetch(url, now) }
 	if c.JWKSFile != "" {
-		setting, source, read = "jwt.jwks_file", c.JWKSFile, os.ReadFile
+		setting = "jwt.jwks_file"
+		source = c.JWKSFile
+		read = os.ReadFile
 	}
 	text, err := read(source)
 	if err == nil {
@@ -175,7 +177,8 @@ func parseKeys(text []byte) (*keySet, error) {
 	for _, raw := range all.Keys {
 		var key struct{ Kid, Use string }
 		if _, err := keyfunc.NewJWKJSON(raw); err == nil && json.Unmarshal(raw, &key) == nil && key.Use != "enc" {
-			usable.Keys, ids[key.Kid] = append(usable.Keys, raw), true
+			usable.Keys = append(usable.Keys, raw)
+			ids[key.Kid] = true
 		}
 	}
 	text, _ = json.Marshal(usable) // cannot fail, because every key is valid JSON

@@ -74,7 +74,8 @@ func (p *Plugin) Enabled() bool { return p.config.enabled() }
 
 // Init loads the issuer's public keys. The broker starts even if jwks_url is unreachable.
 func (p *Plugin) Init(host plugins.Host) error {
-	p.log, p.now = host.Logger, host.Now
+	p.log = host.Logger
+	p.now = host.Now
 	return p.Reload(&p.config)
 }
 
@@ -124,7 +125,8 @@ func (p *Plugin) Reload(config any) error {
 // Authenticate implements [plugins.Authenticator]. It returns [plugins.ErrSkip] if the password is not a token. The
 // identity comes from the token alone; the user name that the client sent is ignored.
 func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.Principal, error) {
-	from, payload := p.issuer.Load(), jwt.MapClaims{}
+	from := p.issuer.Load()
+	payload := jwt.MapClaims{}
 	var signer fingerprint
 	token, err := from.parser.ParseWithClaims(c.Password, payload, func(t *jwt.Token) (any, error) {
 		key, err := from.key(ctx, t)

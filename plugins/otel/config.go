@@ -137,7 +137,8 @@ func (c *Config) tlsConfig() (*tls.Config, error) {
 			return nil, fmt.Errorf("otel.ca_file: %s contains no PEM certificate", file)
 		}
 	}
-	cert, key := cmp.Or(c.CertFile, exporterEnv("CLIENT_CERTIFICATE")), cmp.Or(c.KeyFile, exporterEnv("CLIENT_KEY"))
+	cert := cmp.Or(c.CertFile, exporterEnv("CLIENT_CERTIFICATE"))
+	key := cmp.Or(c.KeyFile, exporterEnv("CLIENT_KEY"))
 	if cert != "" || key != "" {
 		pair, err := tls.LoadX509KeyPair(cert, key)
 		if err != nil {

@@ -123,7 +123,8 @@ func (p *Plugin) ReadCredentials(config any) (map[string]plugins.Credential, err
 				return nil, fmt.Errorf("users: user %q: %w", u.Name, err)
 			}
 		}
-		listed[u.Name], credentials[u.Name] = a, plugins.Credential{Secret: a.text}
+		listed[u.Name] = a
+		credentials[u.Name] = plugins.Credential{Secret: a.text}
 	}
 	p.listed.Store(new(Users).with(listed))
 	return credentials, nil
@@ -148,7 +149,8 @@ func (*Plugin) HashPassword(password string) (_, hash string, err error) {
 // SetCredentials implements [plugins.CredentialStore]. The existing logins of a user become invalid if the user is removed or
 // gets another hash.
 func (p *Plugin) SetCredentials(hashes map[string]plugins.Credential) {
-	users, changed := p.users.Load(), make(map[string]*account, len(hashes))
+	users := p.users.Load()
+	changed := make(map[string]*account, len(hashes))
 	for name, c := range hashes {
 		text := c.Secret
 		if old := users.accounts.Get(name); old != nil && old.text == text {
@@ -220,7 +222,8 @@ func (p *Plugin) verify(ctx context.Context, c plugins.Credentials) (core.Princi
 		return core.Principal{}, err
 	}
 	defer release()
-	users, name := p.users.Load(), c.User
+	users := p.users.Load()
+	name := c.User
 	if size := min(users.hashMemory(name), p.maxMemory); size > 0 {
 		if err := p.memory.Acquire(ctx, size); err != nil {
 			return core.Principal{}, fmt.Errorf("%w: %w", plugins.ErrBusy, err)

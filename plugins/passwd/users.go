@@ -86,7 +86,8 @@ func parseAccounts(r io.Reader) (map[string]*account, error) {
 	accounts := map[string]*account{}
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxLineBytes)
-	n, blank := 1, true
+	n := 1
+	blank := true
 	for ; lines.Scan(); n++ {
 		line := strings.TrimSpace(lines.Text())
 		blank = blank && line == ""
@@ -132,10 +133,12 @@ func newAccount(text string) (*account, error) {
 
 // with returns a copy of u with the given accounts. A nil account removes its user.
 func (u *Users) with(accounts map[string]*account) *Users {
-	next, last := &Users{accounts: u.accounts.With(accounts), decoy: u.decoy}, ""
+	next := &Users{accounts: u.accounts.With(accounts), decoy: u.decoy}
+	last := ""
 	for name, a := range accounts {
 		if a.hasSlowHash() && name > last {
-			next.decoy, last = a.hash, name
+			next.decoy = a.hash
+			last = name
 		}
 	}
 	return next
@@ -402,7 +405,8 @@ func parseMosquitto(s string) (hash, error) {
 		if n > maxMosquittoIterations {
 			return nil, fmt.Errorf("the mosquitto_passwd hash has %d iterations, above the limit of %d", n, maxMosquittoIterations)
 		}
-		h.iterations, rest = n, after
+		h.iterations = n
+		rest = after
 	}
 	salt, key, _ := strings.Cut(rest, "$")
 	var err error

@@ -55,8 +55,11 @@ func Init(t testing.TB, p plugins.Plugin, chain ...plugins.Authenticator) (http.
 			t.Fatalf("invalid settings: %v", err)
 		}
 	}
-	host, admin, metrics := NewHost(chain...), http.NewServeMux(), prometheus.NewRegistry()
-	host.Admin, host.Metrics = admin.Handle, metrics
+	host := NewHost(chain...)
+	admin := http.NewServeMux()
+	metrics := prometheus.NewRegistry()
+	host.Admin = admin.Handle
+	host.Metrics = metrics
 	if err := p.Init(host); err != nil {
 		t.Fatalf("initialize %s: %v", p.Name(), err)
 	}

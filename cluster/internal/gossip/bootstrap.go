@@ -80,7 +80,8 @@ func (g *Gossip) negotiate(found []Member, n int, waited time.Duration) (decided
 // candidates found so far. If the preferred list is not nil, the node proposes that list. Otherwise, the node can only
 // accept another node's proposal.
 func (n *Node) vote(found []Member, preferred []string) {
-	accepted, offered := 0, ""
+	accepted := 0
+	offered := ""
 	for _, m := range found {
 		if slices.Contains(n.Proposal, m.Node.Name) && m.Node.Ballot == n.Ballot {
 			accepted++
@@ -94,11 +95,15 @@ func (n *Node) vote(found []Member, preferred []string) {
 	}
 	switch {
 	case preferred == nil:
-		n.Ballot, n.Proposal = offered, nil
+		n.Ballot = offered
+		n.Proposal = nil
 	case !slices.Equal(preferred, n.Proposal):
-		n.Ballot, n.Proposal = rand.Text()[:ballotBytes], preferred
+		n.Ballot = rand.Text()[:ballotBytes]
+		n.Proposal = preferred
 	case accepted == len(preferred):
-		n.Ballot, n.Proposal, n.LogMembers = "", nil, preferred
+		n.Ballot = ""
+		n.Proposal = nil
+		n.LogMembers = preferred
 	}
 }
 
@@ -169,12 +174,14 @@ func (e NotMemberError) Error() string {
 // Each live node may publish its own list of log members. If the lists differ, the one that the most nodes publish is
 // returned. The result is nil if no list has been published.
 func publishedLogMembers(members []Member) (names []string) {
-	votes, most := map[string]int{}, 0
+	votes := map[string]int{}
+	most := 0
 	for _, m := range members {
 		if key := strings.Join(m.Node.LogMembers, ","); key != "" && m.State == Alive {
 			votes[key]++
 			if votes[key] > most {
-				names, most = m.Node.LogMembers, votes[key]
+				names = m.Node.LogMembers
+				most = votes[key]
 			}
 		}
 	}

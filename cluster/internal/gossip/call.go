@@ -33,7 +33,8 @@ func (g *Gossip) Serve(handle func(request []byte) (response []byte)) {
 // nor a quorum. A lost request or response is not retried, so ctx should have a deadline.
 func (g *Gossip) Call(ctx context.Context, to netip.AddrPort, request []byte) ([]byte, error) {
 	m := callMessage{ID: rand.Text(), ReplyTo: g.Self().Address, Body: request}
-	response, failed := make(chan []byte, 1), make(chan error, 1)
+	response := make(chan []byte, 1)
+	failed := make(chan error, 1)
 	g.mu.Lock()
 	g.calls[m.ID] = response
 	if g.ctx.Err() == nil {

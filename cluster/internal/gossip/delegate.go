@@ -86,7 +86,8 @@ func (g *Gossip) markGone(id string) (Member, bool) {
 	if !ok {
 		return m, false
 	}
-	m.State, m.Since = Dead, time.Now()
+	m.State = Dead
+	m.Since = time.Now()
 	if m.Node.Leaving {
 		m.State = Left
 	}
@@ -112,7 +113,8 @@ func (g *Gossip) notifyLocked() {
 
 // pruneLocked forgets the member that has been gone longest, if more than maxGone members have failed or left.
 func (g *Gossip) pruneLocked() {
-	gone, oldest := 0, Member{}
+	gone := 0
+	oldest := Member{}
 	for _, m := range g.members {
 		if m.State == Alive {
 			continue

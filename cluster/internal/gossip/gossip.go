@@ -90,7 +90,9 @@ func Start(o Options) (*Gossip, error) {
 	}
 	c := o.config(log.New(logWriter{loglimit.New(o.Logger)}, "", 0), ring)
 	d := &delegate{g}
-	c.Delegate, c.Events, c.Conflict = d, d, d
+	c.Delegate = d
+	c.Events = d
+	c.Conflict = d
 	if c.Transport, err = newTransport(c); err == nil {
 		g.list, err = memberlist.Create(c)
 	}
@@ -144,8 +146,11 @@ func (g *Gossip) WatchAll() ([]Member, <-chan struct{}) {
 
 // clone returns a deep copy of n.
 func clone(n Node) Node {
-	n.Clients, n.Roles, n.LogMembers = maps.Clone(n.Clients), slices.Clone(n.Roles), slices.Clone(n.LogMembers)
-	n.Proposal, n.Advertised = slices.Clone(n.Proposal), maps.Clone(n.Advertised)
+	n.Clients = maps.Clone(n.Clients)
+	n.Roles = slices.Clone(n.Roles)
+	n.LogMembers = slices.Clone(n.LogMembers)
+	n.Proposal = slices.Clone(n.Proposal)
+	n.Advertised = maps.Clone(n.Advertised)
 	return n
 }
 
@@ -167,7 +172,8 @@ func (g *Gossip) Update(edit func(*Node)) error {
 	if n.PrimaryEpoch != 0 && n.PrimaryEpoch != g.node.PrimaryEpoch {
 		signal = g.urgent
 	}
-	g.node, g.encoded = clone(n), encoded
+	g.node = clone(n)
+	g.encoded = encoded
 	wait.Signal(signal)
 	return nil
 }
@@ -282,7 +288,8 @@ func (g *Gossip) publishLoop() {
 		// Choosing the log members takes several rounds of metadata updates (see Bootstrap). Skip the pause until they
 		// are chosen, so that the cluster forms quickly.
 		if n := g.Self().Node; n.Expect == 0 || n.LogMembers != nil {
-			updated, pause = nil, time.After(g.timing.publish)
+			updated = nil
+			pause = time.After(g.timing.publish)
 		}
 	}
 }
@@ -320,13 +327,15 @@ func (g *Gossip) join() {
 		case g.ctx.Err() != nil:
 			return
 		case reached == 0: // retry soon: the seeds or their DNS records may appear at any moment
-			delay, pause = min(pause, g.timing.retryAlone), min(2*pause, g.timing.retryMax)
+			delay = min(pause, g.timing.retryAlone)
+			pause = min(2*pause, g.timing.retryMax)
 			if err != nil && time.Now().After(warnAt) {
 				g.log.Warn("cannot reach any gossip seed", "error", err, "retry_in", delay)
 				warnAt = time.Now().Add(g.timing.retryMax)
 			}
 		case err != nil:
-			delay, pause = pause, min(2*pause, g.timing.retryMax)
+			delay = pause
+			pause = min(2*pause, g.timing.retryMax)
 		default:
 			pause = g.timing.retryMin
 		}

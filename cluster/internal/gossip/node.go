@@ -69,7 +69,8 @@ func (n Node) encode() ([]byte, error) {
 		b, err = n.marshal()
 	}
 	if len(b) > MaxNodeBytes {
-		n.Advertised, n.AdvertisedHost = nil, ""
+		n.Advertised = nil
+		n.AdvertisedHost = ""
 		b, err = json.Marshal(n)
 	}
 	if err != nil {

@@ -114,7 +114,8 @@ func splitSeed(seed string) (string, uint16, error) {
 	}
 	host, port, err := net.SplitHostPort(seed)
 	if err != nil {
-		host, port = strings.Trim(seed, "[]"), strconv.Itoa(DefaultPort)
+		host = strings.Trim(seed, "[]")
+		port = strconv.Itoa(DefaultPort)
 	}
 	n, err := strconv.ParseUint(port, 10, 16)
 	if err != nil || n == 0 {
@@ -132,9 +133,11 @@ func splitSeed(seed string) (string, uint16, error) {
 // config converts o to a memberlist configuration.
 func (o Options) config(logger *log.Logger, ring *memberlist.Keyring) *memberlist.Config {
 	c := memberlist.DefaultLANConfig()
-	c.Name, c.Label = o.ID, o.Cluster
+	c.Name = o.ID
+	c.Label = o.Cluster
 	c.BindAddr, c.BindPort = o.Bind.Addr().String(), int(o.Bind.Port())
-	c.AdvertiseAddr, c.AdvertisePort = c.BindAddr, c.BindPort
+	c.AdvertiseAddr = c.BindAddr
+	c.AdvertisePort = c.BindPort
 	if o.Advertise.IsValid() {
 		c.AdvertiseAddr = o.Advertise.Addr().String()
 		if p := int(o.Advertise.Port()); p != 0 {
@@ -147,10 +150,14 @@ func (o Options) config(logger *log.Logger, ring *memberlist.Keyring) *memberlis
 	// Once a node has been dead for this long, it may rejoin with the same ID from a new address.
 	c.DeadNodeReclaimTime = 5 * time.Second
 	if o.Fast {
-		c.ProbeInterval, c.ProbeTimeout = 200*time.Millisecond, 100*time.Millisecond
-		c.SuspicionMult, c.SuspicionMaxTimeoutMult = 3, 2
-		c.GossipInterval, c.PushPullInterval = 50*time.Millisecond, 500*time.Millisecond
-		c.TCPTimeout, c.DeadNodeReclaimTime = 500*time.Millisecond, time.Second
+		c.ProbeInterval = 200 * time.Millisecond
+		c.ProbeTimeout = 100 * time.Millisecond
+		c.SuspicionMult = 3
+		c.SuspicionMaxTimeoutMult = 2
+		c.GossipInterval = 50 * time.Millisecond
+		c.PushPullInterval = 500 * time.Millisecond
+		c.TCPTimeout = 500 * time.Millisecond
+		c.DeadNodeReclaimTime = time.Second
 		c.AwarenessMaxMultiplier = 2
 	}
 	return c

@@ -60,7 +60,8 @@ func (l *Log) Append(prev uint64, data []byte, done func(seq uint64, err error))
 		return
 	}
 	l.last++
-	r.reply, r.sent = l.last, l.last
+	r.reply = l.last
+	r.sent = l.last
 	r.m.Reply = l.inbox + strconv.FormatUint(r.reply, 36)
 	r.timer = time.AfterFunc(l.o.AckTimeout/probeDivisor, l.wakeResendLoop)
 	l.appends = append(l.appends, r)
@@ -179,7 +180,9 @@ func (l *Log) resendLoop() {
 // out. It reports whether any record is overdue.
 func (l *Log) checkPending() (overdue bool) {
 	l.mu.Lock()
-	all, silence, patience := slices.Clone(l.appends), l.silenceLocked(time.Now()), l.o.AckTimeout/probeDivisor
+	all := slices.Clone(l.appends)
+	silence := l.silenceLocked(time.Now())
+	patience := l.o.AckTimeout / probeDivisor
 	doubtful := silence >= patience+min(2*l.latency, l.o.AckTimeout)
 	conflicts := make([]error, len(all))
 	for i, r := range all {

@@ -376,7 +376,8 @@ func (l *Log) checkConfig(got *jetstream.StreamConfig) error {
 // checkPeers verifies that enough servers hold the stream. If possible, it also checks their NATS versions and whether
 // they fsync every write.
 func (l *Log) checkPeers(ctx context.Context, info *jetstream.StreamInfo) error {
-	peers, online := []string{info.Cluster.Leader}, []string{info.Cluster.Leader}
+	peers := []string{info.Cluster.Leader}
+	online := []string{info.Cluster.Leader}
 	for _, p := range info.Cluster.Replicas {
 		peers = append(peers, p.Name)
 		if !p.Offline && p.Active < peersWait {

@@ -42,7 +42,8 @@ func (l *Log) stalled(now time.Time) bool {
 func (l *Log) stallTime(now time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	silence, explained := l.silenceLocked(now), time.Duration(0)
+	silence := l.silenceLocked(now)
+	explained := time.Duration(0)
 	for _, w := range l.batches {
 		silence = max(silence, now.Sub(w.since))
 	}

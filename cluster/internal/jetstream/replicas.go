@@ -50,26 +50,35 @@ func (t *replicaTracker) observe(now time.Time, last uint64, info *jetstream.Clu
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if age := now.Sub(t.windowStart); age > replicaExpiry {
-		t.windowStart, t.previous, t.current = now, last, last
+		t.windowStart = now
+		t.previous = last
+		t.current = last
 	} else if age >= lagWindow {
-		t.windowStart, t.previous, t.current = now, t.current, last
+		t.windowStart = now
+		t.previous = t.current
+		t.current = last
 	}
-	states, caughtUp := map[string]string{info.Leader: ReplicaCurrent}, map[string]time.Time{info.Leader: now}
+	states := map[string]string{info.Leader: ReplicaCurrent}
+	caughtUp := map[string]time.Time{info.Leader: now}
 	for _, p := range info.Replicas {
 		switch {
 		case p.Offline || p.Active > replicaGrace:
 			states[p.Name] = ReplicaOffline
 		case responds(p) && p.Lag <= last-min(last, t.previous):
-			states[p.Name], caughtUp[p.Name] = ReplicaCurrent, now
+			states[p.Name] = ReplicaCurrent
+			caughtUp[p.Name] = now
 		case now.Sub(t.caughtUp[p.Name]) < replicaGrace:
-			states[p.Name], caughtUp[p.Name] = ReplicaCurrent, t.caughtUp[p.Name]
+			states[p.Name] = ReplicaCurrent
+			caughtUp[p.Name] = t.caughtUp[p.Name]
 		case responds(p):
 			states[p.Name] = ReplicaBehind
 		default: // this leader has never had a response from the replica
 			states[p.Name] = ReplicaOffline
 		}
 	}
-	t.states, t.caughtUp, t.observed = states, caughtUp, now
+	t.states = states
+	t.caughtUp = caughtUp
+	t.observed = now
 }
 
 func (t *replicaTracker) get(now time.Time) map[string]string {

@@ -51,7 +51,8 @@ func (r *reader) readThrough(ctx context.Context, to uint64) error {
 // get requests the next records from one replica, visits them, and reports whether there were any. It stops waiting for
 // a response that has not begun when interrupt signals. A failure that another request may overcome is not an error.
 func (r *reader) get(ctx context.Context, to uint64, interrupt <-chan struct{}) (found bool, err error) {
-	nc, limit := r.log.nc, min(to-r.next, maxReadRecords-1)+1
+	nc := r.log.nc
+	limit := min(to-r.next, maxReadRecords-1) + 1
 	replies := make(chan *nats.Msg, limit+1)
 	sub, err := nc.ChanSubscribe(nc.NewInbox(), replies)
 	if err == nil {
@@ -83,7 +84,9 @@ func (r *reader) get(ctx context.Context, to uint64, interrupt <-chan struct{}) 
 		if err := r.deliver(m); err != nil {
 			return found, err
 		}
-		found, interrupt, bytes = true, nil, bytes+len(m.Data)
+		found = true
+		interrupt = nil
+		bytes = bytes + len(m.Data)
 	}
 	return found, nil
 }

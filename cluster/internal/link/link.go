@@ -84,7 +84,9 @@ type call struct {
 // failure. The context applies only to the handshake, which takes at most 5 s.
 func Dial(ctx context.Context, conn net.Conn, o DialOptions) (*Link, error) {
 	l := &Link{stream: newStream(context.Background()), done: make(chan struct{}), pending: map[uint64]call{}}
-	l.pinger, l.onEnd, l.usesReserve = newPinger(l.stream), o.OnEnd, o.UsesReserve
+	l.pinger = newPinger(l.stream)
+	l.onEnd = o.OnEnd
+	l.usesReserve = o.UsesReserve
 	l.stream.maxExempt = o.BacklogBytes
 	h := hello{From: o.From, Shard: o.Shard, ID: rand.Uint64(), KeepAlive: true}
 
@@ -282,7 +284,8 @@ func (l *Link) Call(op Op, in, out any, done func(error)) error {
 		c.reserved = max(len(b), reserveBytes/maxPendingCalls) // also limits the number of calls
 		l.reserved += c.reserved
 	}
-	l.calls, l.pending[id] = id, c
+	l.calls = id
+	l.pending[id] = c
 	l.stream.write(b)
 	return nil
 }

@@ -66,7 +66,8 @@ func (p *pinger) tick(busy bool) time.Duration {
 		return busyPingInterval
 	}
 	if elapsed := now - p.lastPing; elapsed >= idlePingInterval || busy && elapsed >= busyPingInterval {
-		p.lastPing, p.outstanding = now, append(p.outstanding, now)
+		p.lastPing = now
+		p.outstanding = append(p.outstanding, now)
 		p.stream.sendPing(uint64(now))
 	}
 	p.updateHealth(now)
@@ -91,7 +92,8 @@ func (p *pinger) receive(ping uint64) error {
 	p.lastFrame = now
 	for len(p.outstanding) > 0 && uint64(p.outstanding[0]) <= ping {
 		p.roundTrip = now - p.outstanding[0]
-		p.deadline, p.outstanding = max(p.deadline, p.outstanding[0]+pingTimeout), p.outstanding[1:]
+		p.deadline = max(p.deadline, p.outstanding[0]+pingTimeout)
+		p.outstanding = p.outstanding[1:]
 	}
 	p.updateHealth(now)
 	return nil
@@ -123,7 +125,8 @@ func (p *pinger) updateHealth(now time.Duration) {
 func (p *pinger) setStalled(stalled bool) {
 	if stalled != p.stalled {
 		close(p.changed)
-		p.stalled, p.changed = stalled, make(chan struct{})
+		p.stalled = stalled
+		p.changed = make(chan struct{})
 	}
 }
 

@@ -116,7 +116,9 @@ func (d *decoder) next() (r record, err error) {
 	if err != nil {
 		return r, fmt.Errorf("read call ID: %w", err)
 	}
-	d.op, d.undecoded, d.valueSize = Op(op), true, 0
+	d.op = Op(op)
+	d.undecoded = true
+	d.valueSize = 0
 	return record{d.op, id}, nil
 }
 

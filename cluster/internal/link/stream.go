@@ -66,7 +66,9 @@ func (s *stream) end(reason error) {
 	s.cancel(reason)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.unsent, s.payloads, s.consumed = byteQueue{}, nil, s.received
+	s.unsent = byteQueue{}
+	s.payloads = nil
+	s.consumed = s.received
 	s.sendable.Broadcast()
 	s.readable.Broadcast()
 	s.drained.Broadcast()
@@ -136,7 +138,8 @@ func (s *stream) awaitDrain() {
 // send publishes frames until the link ends. The subject names the link and the direction. It fixes the content of all
 // frames that are due, and then calls confirm once for them, because that can take a round trip to the log.
 func (s *stream) send(subject string, confirm func() error, publish func(subject string, frame []byte) error) {
-	dataSubject, controlSubject := subject+dataContent, subject+controlContent
+	dataSubject := subject + dataContent
+	controlSubject := subject + controlContent
 	var frames [maxWindowBytes/maxFrameBytes + 1][]byte
 	for {
 		n := 0
@@ -189,7 +192,8 @@ func (s *stream) nextFrame(b []byte, wait bool) []byte {
 				s.flight = flight{time.Now(), window, s.sent}
 			}
 		}
-		s.sentPing, s.reported = s.ping, s.consumed
+		s.sentPing = s.ping
+		s.reported = s.consumed
 		b = frame{number: s.sentFrames, consumed: s.consumed, ping: s.ping}.appendTo(b)
 		return s.unsent.pop(b, size)
 	}
@@ -238,7 +242,8 @@ func (s *stream) receive(f frame) error {
 	if f.consumed > s.acked && s.unsent.size > 0 {
 		s.sendable.Signal()
 	}
-	s.acked, s.receivedFrames = f.consumed, f.number
+	s.acked = f.consumed
+	s.receivedFrames = f.number
 	if s.flight.bytes > 0 && s.acked+reportBytes > s.flight.end { // a smaller rest is not reported at once
 		s.window.Observe(s.flight.bytes, time.Since(s.flight.began))
 		s.flight = flight{}
@@ -259,7 +264,8 @@ func (s *stream) nextPayload() error {
 		return err
 	}
 	s.consumed += uint64(s.payloadSize)
-	s.unread, s.payloadSize = nil, 0
+	s.unread = nil
+	s.payloadSize = 0
 	if s.reportDue() {
 		s.sendable.Signal()
 	}
@@ -269,7 +275,8 @@ func (s *stream) nextPayload() error {
 			return err
 		}
 	}
-	s.unread, s.payloadSize = s.payloads[0], len(s.payloads[0])
+	s.unread = s.payloads[0]
+	s.payloadSize = len(s.payloads[0])
 	s.payloads = dropFirst(s.payloads)
 	return nil
 }
@@ -330,7 +337,9 @@ func (q *byteQueue) pop(b []byte, n int) []byte {
 	for n > 0 {
 		first := q.segments[0]
 		part := first[q.offset:min(len(first), q.offset+n)]
-		b, n, q.offset = append(b, part...), n-len(part), q.offset+len(part)
+		b = append(b, part...)
+		n = n - len(part)
+		q.offset = q.offset + len(part)
 		if q.offset < len(first) {
 			break
 		}

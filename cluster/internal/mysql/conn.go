@@ -118,7 +118,8 @@ func decodeGroups(data []byte) (records [][]byte, err error) {
 			return nil, errDamaged
 		}
 		end := n + int(size)
-		records, data = append(records, data[n:end:end]), data[end:]
+		records = append(records, data[n:end:end])
+		data = data[end:]
 	}
 	return records, nil
 }
@@ -131,7 +132,9 @@ func (s *session) Read(ctx context.Context, from, to, known uint64) (p sqllog.Pa
 		return p, err
 	}
 	if p.Last != s.last {
-		s.last, s.unlocked, s.waited = p.Last, false, 0
+		s.last = p.Last
+		s.unlocked = false
+		s.waited = 0
 	}
 	records, err := decodeGroups(groups)
 	for i, record := range records {

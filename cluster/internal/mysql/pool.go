@@ -52,7 +52,8 @@ func (Driver) NewPool(o sqllog.Options, size int32) (_ sqllog.Pool, err error) {
 // even if another host has refused the login.
 func (p *pool) connect(ctx context.Context) (*session, error) {
 	hosts, err := parseURL(p.o.URL) // picks up renewed certificates
-	first, unreachable := int(p.first.Load()), false
+	first := int(p.first.Load())
+	unreachable := false
 	for i := range hosts {
 		i = (first + i) % len(hosts)
 		s, failure := dial(ctx, hosts[i], &p.o)

@@ -121,7 +121,9 @@ func (s *session) checkServer(ctx context.Context) error {
 		return err
 	}
 	packet, err := strconv.Atoi(v["max_allowed_packet"])
-	s.checked, s.mariaDB, s.partBytes = time.Now(), strings.Contains(v["version"], "MariaDB"), min(packet-packetOverhead, maxPartBytes)
+	s.checked = time.Now()
+	s.mariaDB = strings.Contains(v["version"], "MariaDB")
+	s.partBytes = min(packet-packetOverhead, maxPartBytes)
 	return err
 }
 
@@ -132,7 +134,8 @@ func checkSettings(v map[string]string) error {
 			return fmt.Errorf("%w: %s", errReadOnly, setting(name))
 		}
 	}
-	version, oldest := make([]int, 2), []int{8, 0}
+	version := make([]int, 2)
+	oldest := []int{8, 0}
 	_, _ = fmt.Sscanf(v["version"], "%d.%d", &version[0], &version[1]) // an unknown form counts as too old
 	if strings.Contains(v["version"], "MariaDB") {
 		oldest = []int{10, 11}

@@ -65,8 +65,11 @@ func parseURL(text string) (configs []*mysql.Config, err error) {
 			return nil, invalid
 		}
 		c := mysql.NewConfig()
-		c.Addr, c.DBName, c.Timeout = net.JoinHostPort(h.Hostname(), cmp.Or(h.Port(), "3306")), u.Path[1:], timeout
-		c.User, c.Logger = u.User.Username(), &mysql.NopLogger{}
+		c.Addr = net.JoinHostPort(h.Hostname(), cmp.Or(h.Port(), "3306"))
+		c.DBName = u.Path[1:]
+		c.Timeout = timeout
+		c.User = u.User.Username()
+		c.Logger = &mysql.NopLogger{}
 		c.Passwd, _ = u.User.Password()
 		if c.TLS, err = tlsConfig(h.Hostname(), params); err != nil {
 			return nil, err
@@ -78,8 +81,10 @@ func parseURL(text string) (configs []*mysql.Config, err error) {
 
 // tlsConfig returns nil if connections to the host are not encrypted.
 func tlsConfig(host string, params url.Values) (*tls.Config, error) {
-	mode, config := strings.ToUpper(params.Get("ssl-mode")), &tls.Config{ServerName: host}
-	hasCA, hasCert := params.Has("ssl-ca"), params.Has("ssl-cert") || params.Has("ssl-key")
+	mode := strings.ToUpper(params.Get("ssl-mode"))
+	config := &tls.Config{ServerName: host}
+	hasCA := params.Has("ssl-ca")
+	hasCert := params.Has("ssl-cert") || params.Has("ssl-key")
 	loopback := host == "localhost" || net.ParseIP(host).IsLoopback()
 	switch {
 	case (mode == "DISABLED" || mode == "" && loopback) && !hasCA && !hasCert:

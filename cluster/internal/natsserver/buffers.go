@@ -32,7 +32,8 @@ func (o *Options) bufferBytes() int64 {
 // limitBuffers bounds the buffers for which NATS has no setting. What they cannot hold is lost as if on the network, and
 // Raft sends it again later.
 func (v *supervisor) limitBuffers(groups map[string]server.RaftzGroup) {
-	limit, inboxes := v.s.o.bufferBytes(), map[server.RaftNode]*inbox{}
+	limit := v.s.o.bufferBytes()
+	inboxes := map[server.RaftNode]*inbox{}
 	for name, g := range groups {
 		node := v.s.raftNode(name)
 		if node == nil || name == metaGroup {
@@ -133,7 +134,8 @@ func entryBytes(entries []*server.Entry) uint64 {
 func (in *inbox) accept(term, size uint64) bool {
 	// A new leader serves no copy until it has committed an entry, for which it may need this replica.
 	if term > in.term || !in.copying {
-		in.term, in.held = max(term, in.term), 0
+		in.term = max(term, in.term)
+		in.held = 0
 	}
 	in.held += size
 	return in.held <= 3*in.limit && in.committed.queuedBytes() <= in.limit
@@ -191,7 +193,8 @@ func (t *routeTraffic) countAsPongs(s *Server, now time.Time) {
 			swapPings(route, 0)
 		}
 	}
-	t.checkedAt, t.received = now, received
+	t.checkedAt = now
+	t.received = received
 }
 
 // swapPings sets a route's number of outstanding pings, and returns the previous number.
@@ -200,7 +203,8 @@ func swapPings(route any, n int) (previous int) {
 	mu.Lock()
 	defer mu.Unlock()
 	pings := field[int](exposed(reflect.ValueOf(route).Elem().FieldByName("ping").Addr()), "out")
-	previous, *pings = *pings, n
+	previous = *pings
+	*pings = n
 	return previous
 }
 

@@ -86,7 +86,8 @@ func inspect(dir string, p progress) *inspection {
 	}
 	groups = slices.AppendSeq(groups, maps.Keys(p.Groups))
 	slices.Sort(groups)
-	unchecked, hasEntries := in.list(streamsDir), false
+	unchecked := in.list(streamsDir)
+	hasEntries := false
 	for _, group := range slices.Compact(groups) {
 		log := in.checkGroup(group, p.Groups[group])
 		if group == metaGroup {
@@ -182,11 +183,13 @@ func (in *inspection) checkGroup(group string, known groupProgress) raftLog {
 // checkSnapshot verifies and reads a Raft group's newest snapshot. NATS writes snapshots atomically, so a wrong
 // checksum always means damage.
 func (in *inspection) checkSnapshot(group string) (log raftLog) {
-	dir, newest := filepath.Join(groupsDir, group, "snapshots"), ""
+	dir := filepath.Join(groupsDir, group, "snapshots")
+	newest := ""
 	for _, name := range in.list(dir) {
 		var at position
 		if _, err := fmt.Sscanf(name+"\n", "snap.%d.%d\n", &at.PTerm, &at.PIndex); err == nil && log.before(at) {
-			log.position, newest = at, name
+			log.position = at
+			newest = name
 		}
 	}
 	if newest == "" {
@@ -206,7 +209,8 @@ func (in *inspection) checkSnapshot(group string) (log raftLog) {
 //
 // An entry is a list of items. Each item starts with a length, a type and an opcode.
 func (log *raftLog) addItems(entry []byte) {
-	le, rest := binary.LittleEndian, entry[entryHeader:]
+	le := binary.LittleEndian
+	rest := entry[entryHeader:]
 	for range le.Uint16(entry[entryHeader-2:]) {
 		if len(rest) < 4 || uint64(le.Uint32(rest)) > uint64(len(rest)-4) {
 			return
@@ -233,7 +237,8 @@ func (log *raftLog) addItems(entry []byte) {
 // missing checksum file is not damage, because a crash can prevent its creation.
 func (in *inspection) checkConfig(dir string) (stream string) {
 	var config struct{ Metadata struct{ Stream string } }
-	b, sum := in.read(dir, server.JetStreamMetaFile), in.read(dir, server.JetStreamMetaFileSum)
+	b := in.read(dir, server.JetStreamMetaFile)
+	sum := in.read(dir, server.JetStreamMetaFileSum)
 	if json.Unmarshal(b, &config) != nil || sum != nil && string(sum) != hex.EncodeToString(checksummer(filepath.Base(dir))(b)) {
 		in.damaged(dir, "%s is missing or has a wrong checksum", server.JetStreamMetaFile)
 	}
@@ -252,7 +257,8 @@ func (in *inspection) checkStream(stream string, log raftLog) {
 	if err != nil {
 		state = &server.StreamReplicatedState{} // there is no snapshot
 	}
-	next, last := max(state.FirstSeq, log.purgedBelow, 1), uint64(0)
+	next := max(state.FirstSeq, log.purgedBelow, 1)
+	last := uint64(0)
 	in.scan(dir, func(seq uint64, _ []byte) {
 		if seq&tombstone != 0 {
 			return
@@ -311,11 +317,13 @@ func (in *inspection) scan(dir string, visit func(seq uint64, data []byte)) (int
 func scanRecords(b []byte, key string, visit func(seq uint64, data []byte)) bool {
 	le, checksum := binary.LittleEndian, checksummer(key)
 	for len(b) >= recordHeader {
-		size, start := int(le.Uint32(b)&^hasHeaders), recordHeader+int(le.Uint16(b[20:]))
+		size := int(le.Uint32(b) &^ hasHeaders)
+		start := recordHeader + int(le.Uint16(b[20:]))
 		if size > len(b) || size < start+checksumSize {
 			return false
 		}
-		data, headers := b[start:size-checksumSize], 0
+		data := b[start : size-checksumSize]
+		headers := 0
 		if le.Uint32(b)&hasHeaders != 0 {
 			if len(data) < 4 {
 				return false

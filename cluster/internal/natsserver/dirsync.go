@@ -43,7 +43,8 @@ func (d *dirSyncer) observe(format string, args []any) {
 	case format == "Starting metadata monitor":
 		d.watchGroup(metaGroup)
 	case strings.HasPrefix(format, "Starting stream monitor"): // the monitor is the goroutine that writes to the stream
-		stream, group := args[1].(string), args[2].(string)
+		stream := args[1].(string)
+		group := args[2].(string)
 		d.watchGroup(group)
 		d.watchStream(stream, group)
 	case strings.HasSuffix(format, "] Switching to candidate"), strings.HasSuffix(format, "] AppendEntry updating leader to %q"):

@@ -37,9 +37,12 @@ const (
 //   - elected is called when a lost leader has been replaced.
 func (s *Server) Elect(done <-chan struct{}, group string, isStalled func(now time.Time) bool, leading, elected func()) {
 	groups := map[string]*election{group: {}, metaGroup: {}}
-	lastPoll, quiet, rest := time.Now(), time.Time{}, time.Time{}
+	lastPoll := time.Now()
+	quiet := time.Time{}
+	rest := time.Time{}
 	var peers []string // cached for peersInterval, or until the number of peer connections changes
-	routes, peersAt := 0, time.Time{}
+	routes := 0
+	peersAt := time.Time{}
 	names := map[string]string{} // server names by Raft ID
 	for wait.For(done, s.untilPoll()) {
 		now := time.Now()
@@ -200,9 +203,12 @@ func (e *election) shouldCampaign(now time.Time, o groupView) (campaign bool) {
 	case e.led:
 		// This server has stepped down, perhaps because it is slow. It then hears of its successor late, and must not
 		// depose it.
-		e.led, e.since, e.next = false, now, now.Add(electRetry)
+		e.led = false
+		e.since = now
+		e.next = now.Add(electRetry)
 	case !e.leaderLost():
-		e.since, e.next = now, now.Add(electGrace)
+		e.since = now
+		e.next = now.Add(electGrace)
 	}
 	if now.Before(e.next) {
 		return false

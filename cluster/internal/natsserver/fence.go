@@ -124,7 +124,9 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 	}
 	caughtUp = true
 	for name := range groups {
-		best, allKnown, hasLeader := position{}, all, false
+		best := position{}
+		allKnown := all
+		hasLeader := false
 		for _, p := range peers {
 			g, loaded := p.groups[name]
 			allKnown = allKnown && (loaded || p.groups[metaGroup].PIndex == 0 || p.fenced && now.Sub(f.complete) > groupLoadWait)
@@ -135,7 +137,9 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 		}
 		target, ok := f.targets[name]
 		if (allKnown || hasLeader) && (!ok || best.before(target)) {
-			target, ok, f.targets[name] = best, true, best
+			target = best
+			ok = true
+			f.targets[name] = best
 		}
 		caughtUp = caughtUp && ok && !own[name].before(target)
 		if allKnown && !slices.ContainsFunc(peers, func(p peerState) bool { return !p.fenced && p.groups[name].before(best) }) {

@@ -53,7 +53,8 @@ func parseStored(b []byte) (seq uint64, record []byte, size uint64) {
 		return 0, nil, 0
 	}
 	word := binary.LittleEndian.Uint32(b)
-	size, start := uint64(word&^hasHeaders), recordHeader+uint64(binary.LittleEndian.Uint16(b[20:]))
+	size = uint64(word &^ hasHeaders)
+	start := recordHeader + uint64(binary.LittleEndian.Uint16(b[20:]))
 	if word&hasHeaders != 0 && start+4 <= uint64(len(b)) {
 		start += 4 + uint64(binary.LittleEndian.Uint32(b[start:]))
 	}

@@ -79,7 +79,8 @@ func readProgress(dir string) (progress, error) {
 	}
 	err = json.Unmarshal(b[4:], &p)
 	if p.Created.Differs(birthtime.Of(filepath.Join(dir, progressName))) {
-		p.Fence, p.OnlyPeer = cmp.Or(p.Fence, "is a copy and may be outdated"), ""
+		p.Fence = cmp.Or(p.Fence, "is a copy and may be outdated")
+		p.OnlyPeer = ""
 	}
 	return p, cmp.Or(cluster.CheckFormat("the log in "+dir, p.Format, dirFormat), err)
 }

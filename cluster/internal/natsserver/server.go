@@ -118,7 +118,8 @@ func Start(o Options) (*Server, error) {
 			"run 'go mod edit -replace %[3]s=%[3]s@v%[2]s' and 'go mod tidy' in the program's module, and build it again",
 			version, testedVersion, "github.com/nats-io/nats-server/v2")
 	}
-	o.Logger, o.stuckWait = cmp.Or(o.Logger, slog.Default()), cmp.Or(o.stuckWait, stuckWait)
+	o.Logger = cmp.Or(o.Logger, slog.Default())
+	o.stuckWait = cmp.Or(o.stuckWait, stuckWait)
 	if o.syncDir == nil {
 		o.syncDir = fsync.Dir
 	}
@@ -130,7 +131,8 @@ func Start(o Options) (*Server, error) {
 	}
 	ats.Register() // NATS would start this ticker later, at a time that untilPoll does not know
 	s.tickerStart = time.Now()
-	v, done := &supervisor{s: s}, make(chan struct{})
+	v := &supervisor{s: s}
+	done := make(chan struct{})
 	s.running.Go(func() { v.watchForDeadlock(done) })
 	if err := v.start(""); err != nil {
 		v.stop()
@@ -282,7 +284,9 @@ func (s *Server) SystemClient() nats.Option { return s.connectAs(userSystem) }
 
 func (s *Server) connectAs(user string) nats.Option {
 	return func(o *nats.Options) error {
-		o.InProcessServer, o.User, o.Password = s, user, s.secret
+		o.InProcessServer = s
+		o.User = user
+		o.Password = s.secret
 		return nil
 	}
 }

@@ -109,7 +109,9 @@ func (v *supervisor) start(damage string) error {
 	}
 	v.s.o.Logger.Error("disk is full; the log replica is stopped until there is room", "dir", v.s.o.Dir)
 	v.s.problem.Store(fullProblem)
-	v.s.suspended, v.suspendedAt, v.restarts = true, time.Now(), 0
+	v.s.suspended = true
+	v.suspendedAt = time.Now()
+	v.restarts = 0
 	return v.s.start(false)
 }
 

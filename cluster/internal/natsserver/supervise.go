@@ -73,7 +73,9 @@ func (v *supervisor) startLog(damage string) (err error) {
 	if err := v.prepare(damage); err != nil {
 		return fmt.Errorf("check the log in %s: %w", v.s.o.Dir, err)
 	}
-	v.fence, v.failures, v.liftedAt = newFence(), 0, time.Time{}
+	v.fence = newFence()
+	v.failures = 0
+	v.liftedAt = time.Time{}
 	v.fence.onlyPeer = v.progress.OnlyPeer
 	v.s.problem.Store("")
 	if v.progress.Fence != "" {
@@ -388,7 +390,8 @@ func (v *supervisor) stuck(groups map[string]server.RaftzGroup) bool {
 	// while a peer is connected, because NATS does not start the stream's group until a peer connects.
 	stopped := len(groups) < len(v.progress.Groups) && v.progress.Fence == "" && v.s.nats().NumRoutes() > 0
 	if !stopped && v.s.nats().Healthz(nil).Error == "" {
-		v.failures, v.restarts = 0, 0
+		v.failures = 0
+		v.restarts = 0
 		return false
 	}
 	var activity uint64
@@ -400,7 +403,8 @@ func (v *supervisor) stuck(groups map[string]server.RaftzGroup) bool {
 	}
 	v.failures++
 	if activity != v.activity || !stopped && !v.peersHaveLog(1) {
-		v.activity, v.failures = activity, 0
+		v.activity = activity
+		v.failures = 0
 	}
 	// If restarts have not helped, the disk may just be slow. From the second restart on, double the wait each time, up
 	// to 16 times stuckWait.

@@ -22,6 +22,8 @@ var HeartbeatInterval time.Duration
 
 // Main runs the tests with short elections and exits. It fails if the tests leak a goroutine.
 func Main(m *testing.M) {
-	MinElectionTimeout, MaxElectionTimeout, HeartbeatInterval = 500*time.Millisecond, time.Second, 100*time.Millisecond
+	MinElectionTimeout = 500 * time.Millisecond
+	MaxElectionTimeout = time.Second
+	HeartbeatInterval = 100 * time.Millisecond
 	goleak.VerifyTestMain(m)
 }

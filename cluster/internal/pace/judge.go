@@ -103,7 +103,8 @@ func (j *Judge) Step(samples map[string]Sample) map[string]Verdict {
 	}
 	j.round++
 	maps.DeleteFunc(j.nodes, func(_ string, h *history) bool { return j.round-h.seen > forgetRounds })
-	usual, verdicts := majority(samples), map[string]Verdict{}
+	usual := majority(samples)
+	verdicts := map[string]Verdict{}
 	for name, s := range samples {
 		if j.nodes[name] == nil {
 			j.nodes[name] = &history{}
@@ -135,7 +136,9 @@ func (j *Judge) assess(h *history, v Verdict, usual Sample) Verdict {
 	}
 	v.Busy = h.busyAt > 0 && j.round-h.busyAt <= memory
 	networkNow := distant || v.Loss > outlierFactor*usual.Loss+maxLoss
-	disk, network, idleNetwork := h.disk.Step(diskNow), h.network.Step(networkNow), h.idleNetwork.Step(networkNow && !v.Busy)
+	disk := h.disk.Step(diskNow)
+	network := h.network.Step(networkNow)
+	idleNetwork := h.idleNetwork.Step(networkNow && !v.Busy)
 	v.SlowDisk = h.diskLimit.Step(v.Fsync > j.Limit) || disk
 	v.SlowNetwork = h.networkLimit.Step(v.RoundTrip > j.Limit || v.Loss > maxLoss) || network
 	v.SlowCommit = h.commitLimit.Step(v.Commit > j.Limit && !v.Busy)
@@ -152,7 +155,8 @@ func (j *Judge) assess(h *history, v Verdict, usual Sample) Verdict {
 			h.loaded = !disk && !idleNetwork
 		}
 	}
-	h.slow, h.seen = disk || network, j.round
+	h.slow = disk || network
+	h.seen = j.round
 	switch {
 	case disk && diskNow, idleNetwork && networkNow && !v.Busy:
 		v.Fitness = cluster.Slow
@@ -191,7 +195,8 @@ func (j *Judge) ignoreMovingDiskLoad(verdicts map[string]Verdict) {
 		j.nodes[name].overloadedAt = j.round
 		for other, h := range j.nodes {
 			if other != name && h.overloadedAt > 0 && j.round-h.overloadedAt < 2*minHold {
-				h.overloadedAt, v.Fitness = j.round, cluster.Congested
+				h.overloadedAt = j.round
+				v.Fitness = cluster.Congested
 			}
 		}
 		verdicts[name] = v
@@ -206,7 +211,8 @@ func majority(samples map[string]Sample) Sample {
 	var losses []float64
 	for _, s := range samples {
 		if s.RoundTrip > 0 {
-			trips, losses = append(trips, s.RoundTrip), append(losses, s.Loss)
+			trips = append(trips, s.RoundTrip)
+			losses = append(losses, s.Loss)
 		}
 		if s.Fsync > 0 {
 			fsyncs = append(fsyncs, s.Fsync)

@@ -61,11 +61,15 @@ func (s *Series) Lossy() bool {
 // Loss returns the share of lost probes. It counts only bursts that were partly answered, and only if there were several,
 // so that a restart or a partition does not look like a bad link.
 func (s *Series) Loss() float64 {
-	sent, lost, affected := 0, 0, 0
+	sent := 0
+	lost := 0
+	affected := 0
 	for _, r := range s.rounds[replyRounds:] {
 		if r.sent > 1 && r.replies > 0 {
 			missing := max(r.sent-r.replies, 0)
-			sent, lost, affected = sent+r.sent, lost+missing, affected+min(missing, 1)
+			sent = sent + r.sent
+			lost = lost + missing
+			affected = affected + min(missing, 1)
 		}
 	}
 	if lost < minLost || affected <= 2 {

@@ -50,7 +50,8 @@ type ClientOptions struct {
 
 // New returns a client that uses nc. The caller remains responsible for closing nc.
 func New(nc *nats.Conn, o ClientOptions) (*Peers, error) {
-	o.Wait, o.Quiet = cmp.Or(o.Wait, defaultWait), cmp.Or(o.Quiet, defaultQuiet)
+	o.Wait = cmp.Or(o.Wait, defaultWait)
+	o.Quiet = cmp.Or(o.Quiet, defaultQuiet)
 	if o.Cluster == "" || !isWord(o.Cluster, maxClusterBytes) {
 		return nil, fmt.Errorf("invalid cluster name %q: use 1 to %d letters, digits, - or _", o.Cluster, maxClusterBytes)
 	}

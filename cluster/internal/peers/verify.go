@@ -65,9 +65,11 @@ func (p *Peers) targetPosition(ctx context.Context, nodes []string, ahead uint64
 	if err != nil {
 		return 0, err
 	}
-	last, aligned := uint64(0), true
+	last := uint64(0)
+	aligned := true
 	for _, s := range all {
-		last, aligned = max(last, s.Applied), aligned && s.Hash == all[0].Hash && s.Generation == all[0].Generation
+		last = max(last, s.Applied)
+		aligned = aligned && s.Hash == all[0].Hash && s.Generation == all[0].Generation
 	}
 	if aligned && ahead == verifyAhead {
 		return 0, nil
@@ -90,7 +92,8 @@ func samePosition(digests []Digest) bool {
 
 // each calls a function for all nodes concurrently and collects the results.
 func each[T any](nodes []string, ask func(node string) (T, error)) ([]T, error) {
-	got, errs := make([]T, len(nodes)), make([]error, len(nodes))
+	got := make([]T, len(nodes))
+	errs := make([]error, len(nodes))
 	var asking sync.WaitGroup
 	for i, node := range nodes {
 		asking.Go(func() { got[i], errs[i] = ask(node) })

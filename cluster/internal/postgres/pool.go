@@ -67,8 +67,11 @@ func (Driver) NewPool(o sqllog.Options, size int32) (sqllog.Pool, error) {
 	if err != nil {
 		return nil, err
 	}
-	config.MaxConns, config.MinConns, config.MinIdleConns = size, 0, 0
-	config.MaxConnLifetime, config.MaxConnIdleTime = connLifetime, connLifetime
+	config.MaxConns = size
+	config.MinConns = 0
+	config.MinIdleConns = 0
+	config.MaxConnLifetime = connLifetime
+	config.MaxConnIdleTime = connLifetime
 	config.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false }
 	config.BeforeConnect = new(hostOrder).apply
 	config.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error { return prepareSession(ctx, conn, &o) }
@@ -94,9 +97,13 @@ type hostOrder struct{ first atomic.Int64 }
 // apply rotates the hosts for one connection. If that connection still meets a timeout, later ones begin at the next host.
 func (o *hostOrder) apply(_ context.Context, c *pgx.ConnConfig) error {
 	hosts := append([]*pgconn.FallbackConfig{{Host: c.Host, Port: c.Port, TLSConfig: c.TLSConfig}}, c.Fallbacks...)
-	first, began := o.first.Load(), time.Now()
+	first := o.first.Load()
+	began := time.Now()
 	hosts = slices.Concat(hosts[first:], hosts[:first])
-	c.Host, c.Port, c.TLSConfig, c.Fallbacks = hosts[0].Host, hosts[0].Port, hosts[0].TLSConfig, hosts[1:]
+	c.Host = hosts[0].Host
+	c.Port = hosts[0].Port
+	c.TLSConfig = hosts[0].TLSConfig
+	c.Fallbacks = hosts[1:]
 	c.AfterConnect = func(context.Context, *pgconn.PgConn) error {
 		// A host has two entries if TLS is optional. They must keep their order.
 		next := slices.IndexFunc(hosts, func(h *pgconn.FallbackConfig) bool { return h.Host != c.Host || h.Port != c.Port })

@@ -43,7 +43,8 @@ func NewView(self LogMember, clusterID string, saved []LogMember, reports []Repo
 	for _, r := range reports {
 		// A new cluster's first node has put this node on its list. That replaces any list that came with copied data.
 		if !recorded && r.ClusterID != v.ClusterID && FindMember(r.Log, self.Node).ID == self.ID {
-			v.ClusterID, v.Log = r.ClusterID, r.Log
+			v.ClusterID = r.ClusterID
+			v.Log = r.Log
 		}
 	}
 	for _, r := range reports {
@@ -96,7 +97,8 @@ func (a Admission) Save(clusterID string, saved []LogMember) (string, []LogMembe
 // Admit decides whether a node may start its log server. The position is that of its store, or zero if it has none.
 // See ADR 21.
 func Admit(self Report, at change.LogPosition, v View) Admission {
-	name, members := self.Self.Node, v.members
+	name := self.Self.Node
+	members := v.members
 	held := FindMember(v.Log, name)
 	// The recorded directory has been admitted before, unless its claim is still in progress.
 	known := held.ID == self.Self.ID && (self.RecordedIn(self.Log) || held.Version == 0)
@@ -118,9 +120,11 @@ func Admit(self Report, at change.LogPosition, v View) Admission {
 	}
 
 	claim := self.Self
-	claim.Version, claim.Moves = held.Version, held.Moves
+	claim.Version = held.Version
+	claim.Moves = held.Moves
 	if held.ID != claim.ID {
-		claim.Version, claim.Moves = held.Version+1, 0
+		claim.Version = held.Version + 1
+		claim.Moves = 0
 	} else if held.Address != claim.Address && known {
 		claim.Moves++
 	} else if held.Address != claim.Address {

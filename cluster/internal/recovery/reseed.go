@@ -88,7 +88,8 @@ func reseed(self State, log LogView, all []Peer, generation uint32) Step {
 	case log.Err != nil:
 		return Step{Action: Wait, Reason: fmt.Errorf("%w: cannot determine the end of the log; try again when it has a quorum: %w", ErrState, log.Err)}
 	}
-	step.LogEnd, step.SealEnd = log.Last, log.Last+cluster.MinSealRecords
+	step.LogEnd = log.Last
+	step.SealEnd = log.Last + cluster.MinSealRecords
 	// A store can be ahead of a log that has lost records. If the seal ended exactly there, its broker would not read it.
 	for slices.ContainsFunc(all, func(p Peer) bool { return p.At.Seq == step.SealEnd }) {
 		step.SealEnd++

@@ -177,7 +177,8 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte, moved fu
 			err = errNoResponse
 		}
 		if err == nil {
-			l.confirmed, l.respondedAt = last, time.Now()
+			l.confirmed = last
+			l.respondedAt = time.Now()
 			if last == prev {
 				l.confirmed += uint64(len(records))
 			}
@@ -215,7 +216,8 @@ func contains(ctx context.Context, conn Conn, from uint64, records [][]byte) (bo
 		if err != nil || n == 0 || !slices.EqualFunc(p.Records, records[:n], bytes.Equal) {
 			return false, err
 		}
-		from, records = from+uint64(n), records[n:]
+		from = from + uint64(n)
+		records = records[n:]
 	}
 	return true, nil
 }

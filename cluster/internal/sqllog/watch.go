@@ -13,7 +13,8 @@ import (
 func (l *Log) watch(ctx context.Context, conn Conn, silence time.Duration, moved func()) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	id, socket := conn.Session()
-	aliveAt, interval := time.Now(), silence/4
+	aliveAt := time.Now()
+	interval := silence / 4
 	l.writer.Add(1)
 	timer := time.AfterFunc(interval, func() {
 		defer l.writer.Done()

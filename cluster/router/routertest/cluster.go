@@ -104,7 +104,8 @@ func (c *Cluster) Start(shard int) {
 		Dir: "data", FS: s.disk, Logger: log, Profile: storage.Profile{MemTableBytes: 1 << 20, CacheBytes: 4 << 20},
 	})
 	c.check(err)
-	s.db, s.Epoch = db, s.Epoch+1
+	s.db = db
+	s.Epoch = s.Epoch + 1
 	o := core.Options{Store: db, Committer: db, Boot: boot, Logger: log, Shard: shard, HoldDiscards: true}
 	for _, f := range c.tune {
 		f(&o)
@@ -130,7 +131,8 @@ func (c *Cluster) Stop(shard int) {
 	s.Router.Close()
 	c.check(s.Engine.Close())
 	c.check(s.db.Close())
-	s.Engine, s.Router = nil, nil
+	s.Engine = nil
+	s.Router = nil
 }
 
 // Handover replaces a shard's primary in the same steps as a planned handover.

@@ -17,7 +17,8 @@ type Filter struct {
 
 // bits calls visit with the position of each bit that represents key k in the scope. It stops if visit returns false.
 func bits(scope uint64, k [16]byte, visit func(word, bit uint32) bool) bool {
-	h1, h2 := uint32(scope), uint32(scope>>32)
+	h1 := uint32(scope)
+	h2 := uint32(scope >> 32)
 	for i := 0; i < 16; i += 8 {
 		h1 = (h1 ^ (uint32(k[i]) | uint32(k[i+1])<<8 | uint32(k[i+2])<<16 | uint32(k[i+3])<<24)) * 0x9e3779b1
 		h2 = (h2 ^ (uint32(k[i+4]) | uint32(k[i+5])<<8 | uint32(k[i+6])<<16 | uint32(k[i+7])<<24)) * 0x85ebca6b
@@ -36,7 +37,8 @@ func bits(scope uint64, k [16]byte, visit func(word, bit uint32) bool) bool {
 // Add adds a key to the filter.
 func (f *Filter) Add(scope uint64, k [16]byte) {
 	if len(f.blocks) == 0 || f.n == blockKeys {
-		f.blocks, f.n = append(f.blocks, new([blockWords]uint64)), 0
+		f.blocks = append(f.blocks, new([blockWords]uint64))
+		f.n = 0
 	}
 	block := f.blocks[len(f.blocks)-1]
 	f.n++

@@ -149,7 +149,8 @@ func (batch *Batch) seal(now int64) {
 		if l.state.Count > 0 {
 			from := len(arena)
 			arena = l.state.Append(arena)
-			edit.Kind, edit.Value = change.EditPutLane, arena[from:len(arena):len(arena)]
+			edit.Kind = change.EditPutLane
+			edit.Value = arena[from:len(arena):len(arena)]
 		}
 		batch.change.Edits = append(batch.change.Edits, edit)
 	}

@@ -83,10 +83,12 @@ func (s *SharedBody) Record(rec []byte) []byte {
 //
 // The first call also stores the shared body.
 func (s *SharedBody) Place(batch *Batch, t *BodyStore, rec []byte) []byte {
-	stored, value := rec, s.detached
+	stored := rec
+	value := s.detached
 	if value == nil {
 		at := len(rec) - s.length - 1
-		stored, value = rec[:at], rec[at:]
+		stored = rec[:at]
+		value = rec[at:]
 	}
 	if !s.placed {
 		s.placed = true
@@ -202,7 +204,8 @@ func (t *BodyStore) addRefs(batch *Batch, id change.QID, n int64) {
 func (batch *Batch) touchSegment(e *bodySegment, n int64) {
 	e.live += n
 	if e.deltaBatch != batch.n {
-		e.deltaBatch, e.deltaIndex = batch.n, len(batch.segments)
+		e.deltaBatch = batch.n
+		e.deltaIndex = len(batch.segments)
 		batch.segments = append(batch.segments, segmentDelta{e: e})
 	}
 	batch.segments[e.deltaIndex].live = e.live

@@ -123,7 +123,8 @@ func (c *bodyCollection) sweep(seg *bodySegment) error {
 		}
 	}
 	c.bodies.resize(seg, seg.marks.bytes)
-	seg.collected, seg.marks = true, nil
+	seg.collected = true
+	seg.marks = nil
 	return nil
 }
 
@@ -142,7 +143,8 @@ func (t *BodyStore) beginMarking() (chosen []*bodySegment) {
 	bytes := 0
 	for _, seg := range t.order {
 		if seg.collectable && seg.live > 0 && seg != t.open {
-			chosen, bytes = append(chosen, seg), bytes+seg.bytes
+			chosen = append(chosen, seg)
+			bytes = bytes + seg.bytes
 		}
 		seg.collectable = seg.collectable || seg.released
 	}
@@ -151,7 +153,9 @@ func (t *BodyStore) beginMarking() (chosen []*bodySegment) {
 	}
 	t.marked = 0
 	for _, seg := range chosen {
-		seg.released, seg.collectable, seg.marks = false, false, &segmentMarks{bodies: make(map[change.Seq]struct{})}
+		seg.released = false
+		seg.collectable = false
+		seg.marks = &segmentMarks{bodies: make(map[change.Seq]struct{})}
 	}
 	return chosen
 }
@@ -182,6 +186,7 @@ func (t *BodyStore) mark(ref *message.BodyRef) {
 	t.marked++
 	if dense := m.bytes >= seg.bytes/4*3; dense || t.marked > maxMarks {
 		t.marked -= len(m.bodies)
-		seg.marks, seg.collectable = nil, !dense
+		seg.marks = nil
+		seg.collectable = !dense
 	}
 }

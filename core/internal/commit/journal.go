@@ -140,7 +140,8 @@ type deferredRecord struct {
 func (j *Journal) delta(batch *Batch) *QueueDelta {
 	if j.deltaBatch != batch.n {
 		j.listener.OnJoin()
-		j.deltaBatch, j.deltaIndex = batch.n, len(batch.queues)
+		j.deltaBatch = batch.n
+		j.deltaIndex = len(batch.queues)
 		if len(batch.queues) < cap(batch.queues) {
 			batch.queues = batch.queues[:len(batch.queues)+1]
 		} else {
@@ -261,11 +262,15 @@ func (j *Journal) PutDrop(batch *Batch, le *lanes.Lease) {
 // Snapshot copies the queue's current counters and cursors into the batch.
 func (j *Journal) Snapshot(batch *Batch) {
 	delta := j.delta(batch)
-	j.State.DueCursor, j.State.DueSeq, j.State.Delayed = j.lanes.Due.Cursor.Due, j.lanes.Due.Cursor.Seq, j.lanes.Due.Count
+	j.State.DueCursor = j.lanes.Due.Cursor.Due
+	j.State.DueSeq = j.lanes.Due.Cursor.Seq
+	j.State.Delayed = j.lanes.Due.Count
 	j.State.Cursor, j.State.IndexFrom = j.lanes.Tail.StoredCursor(), j.lanes.IndexFrom()
 	j.advanceOldState()
 	if j.State.Messages == 0 {
-		j.State.OldestAt, j.State.IndexFrom, j.State.Publishers = 0, 0, ""
+		j.State.OldestAt = 0
+		j.State.IndexFrom = 0
+		j.State.Publishers = ""
 	}
 	delta.state = j.State
 	j.countSpace(j.State.StoredBytes(), j.State.SharedBytes)
@@ -299,7 +304,8 @@ func (j *Journal) countSpace(total, shared int64) {
 	if j.space != nil {
 		j.space.Shared.Add(shared - j.sharedSpaceBytes)
 		j.space.Total.Add(total - j.spaceBytes)
-		j.spaceBytes, j.sharedSpaceBytes = total, shared
+		j.spaceBytes = total
+		j.sharedSpaceBytes = shared
 	}
 }
 
@@ -384,7 +390,8 @@ func (j *Journal) FlushDeferred(now int64) {
 // messages below the watermark are flagged as redelivered, even if they have no delivery record.
 func (j *Journal) Cover(batch *Batch, s change.Seq) {
 	if s >= j.State.Watermark && j.stored() {
-		j.State.Watermark, j.watermarkBatch = s+watermarkStep, batch.n
+		j.State.Watermark = s + watermarkStep
+		j.watermarkBatch = batch.n
 	}
 }
 

@@ -91,7 +91,8 @@ func (rp *Reaper) next() (r ReapTask, found bool) {
 	rp.mu.Lock()
 	defer rp.mu.Unlock()
 	if found = len(rp.pending) > 0; found {
-		r, rp.pending = rp.pending[0], rp.pending[1:]
+		r = rp.pending[0]
+		rp.pending = rp.pending[1:]
 	}
 	return r, found
 }
@@ -155,14 +156,16 @@ func (rp *Reaper) reapOne(r ReapTask) error {
 		rp.addShared(r)
 		return nil
 	}
-	edits, ranged := []change.Edit{{Kind: change.EditReapQueue, Ref: change.Ref{QID: r.qid}}}, true
+	edits := []change.Edit{{Kind: change.EditReapQueue, Ref: change.Ref{QID: r.qid}}}
+	ranged := true
 	if r.small {
 		few, err := rp.keysOf(r.qid)
 		if err != nil {
 			return err
 		}
 		if few != nil {
-			edits, ranged = few, false
+			edits = few
+			ranged = false
 		}
 	}
 	_, err := rp.seq.Write(append(edits, change.Edit{Kind: change.EditDropReap, Ref: change.Ref{QID: r.qid}})...)

@@ -174,7 +174,8 @@ func (s *Sequencer) BeginAs(user string) (*Batch, error) {
 // End finishes the operation that Begin started, and unlocks the sequencer. The batch must not be used afterward.
 func (s *Sequencer) End() {
 	if batch := s.open; len(batch.change.Edits) > batch.countedEdits {
-		batch.writes, batch.countedEdits = batch.writes+1, len(batch.change.Edits)
+		batch.writes = batch.writes + 1
+		batch.countedEdits = len(batch.change.Edits)
 	}
 	s.hurryLocked()
 	s.mu.Unlock()

@@ -30,7 +30,8 @@ func NewProducer(seed maphash.Seed, p inspect.Producer) *Producer {
 // hostOf removes what distinguishes the connections of one user and host. Counting them together reveals a producer that
 // has a pool of connections, or opens one for each message.
 func hostOf(p inspect.Producer) inspect.Producer {
-	p.Client.Connection, p.Client.ClientID = 0, ""
+	p.Client.Connection = 0
+	p.Client.ClientID = ""
 	if host, _, err := net.SplitHostPort(p.Client.Remote); err == nil {
 		p.Client.Remote = host
 	}
@@ -48,7 +49,8 @@ type ranked struct {
 }
 
 func (r *ranking) add(key uint64, p *Producer, n uint32) {
-	all, lightest := *r, 0
+	all := *r
+	lightest := 0
 	for i := range all {
 		e := &all[i]
 		if e.key == key {
@@ -74,7 +76,8 @@ func (r *ranking) shift() {
 	for i := range *r {
 		e := &(*r)[i]
 		copy(e.counts[1:], e.counts[:])
-		e.counts[0], e.weight = 0, e.weight/2
+		e.counts[0] = 0
+		e.weight = e.weight / 2
 	}
 	*r = slices.DeleteFunc(*r, func(e ranked) bool { return e.sum(maxBuckets) == 0 })
 }

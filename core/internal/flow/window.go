@@ -61,7 +61,8 @@ type bucket struct {
 func merge(buckets []bucket) bucket {
 	sum := buckets[0]
 	for _, b := range buckets[1:] {
-		sum.first, sum.lowest = b.first, min(sum.lowest, b.lowest)
+		sum.first = b.first
+		sum.lowest = min(sum.lowest, b.lowest)
 		sum.published += b.published
 		sum.acknowledged += b.acknowledged
 		sum.rounds += b.rounds
@@ -91,7 +92,8 @@ func NewWindow(now, messages int64) *Window {
 
 // Advance sets the time, and the number of messages that the queue has before the next event.
 func (w *Window) Advance(now, messages int64) {
-	w.now, w.messages = max(w.now, now), messages
+	w.now = max(w.now, now)
+	w.messages = messages
 	w.buckets[0].lowest = min(w.buckets[0].lowest, messages)
 	if now-w.bucketAt < bucketMS {
 		return
@@ -123,7 +125,8 @@ func (w *Window) Acknowledge() {
 // Fail counts a failed delivery to the given receiver.
 func (w *Window) Fail(kind Failure, receiver *inspect.Client) {
 	if w.streak == (failures{}) || w.now-w.roundAt > maxStreakPauseMS {
-		w.streak, w.streakAt = failures{}, w.now
+		w.streak = failures{}
+		w.streakAt = w.now
 	}
 	b := &w.buckets[0]
 	if w.now-w.roundAt >= roundMS {
@@ -141,7 +144,8 @@ func (w *Window) Fail(kind Failure, receiver *inspect.Client) {
 // Flow returns the measurements without the producers.
 func (w *Window) Flow() inspect.Flow {
 	n, rising := w.span()
-	sum, seconds := merge(w.buckets[:n]), w.seconds(n)
+	sum := merge(w.buckets[:n])
+	seconds := w.seconds(n)
 	f := inspect.Flow{
 		Seconds: seconds, Published: float64(sum.published) / seconds, Acknowledged: float64(sum.acknowledged) / seconds,
 		Growth: w.decline(n), Failures: w.failed(n),
@@ -188,7 +192,8 @@ func (w *Window) decline(n int) float64 {
 			peak = i
 		}
 	}
-	since, seconds := merge(w.buckets[:peak+1]), w.seconds(peak+1)
+	since := merge(w.buckets[:peak+1])
+	seconds := w.seconds(peak + 1)
 	fall := float64(since.first - w.messages)
 	if since.acknowledged == 0 || seconds*1000 < minDrainMS || fall <= noiseShare*float64(since.acknowledged) {
 		return 0
@@ -199,7 +204,8 @@ func (w *Window) decline(n int) float64 {
 // failed reports on the n newest buckets if many of their deliveries have failed. Otherwise it considers the failures since
 // the last acknowledgement, which a long visibility timeout spreads too thinly for the buckets.
 func (w *Window) failed(n int) inspect.Failed {
-	sum, seconds := merge(w.buckets[:n]), w.seconds(n)
+	sum := merge(w.buckets[:n])
+	seconds := w.seconds(n)
 	frequent := sum.rounds >= minMixedRounds && sum.definite() >= max(minFailures, minFailedShare*(sum.definite()+float64(sum.acknowledged)))
 	if !frequent {
 		current := sum.rounds > 0 || w.messages > 0 && w.now-w.roundAt <= maxStreakPauseMS
@@ -207,7 +213,8 @@ func (w *Window) failed(n int) inspect.Failed {
 		if !current || !repeated {
 			return inspect.Failed{}
 		}
-		sum, seconds = bucket{failures: w.streak}, float64(w.now-w.streakAt)/1000
+		sum = bucket{failures: w.streak}
+		seconds = float64(w.now-w.streakAt) / 1000
 	}
 	return inspect.Failed{
 		Seconds: seconds, Acknowledged: int64(sum.acknowledged), Last: w.lastFailed,

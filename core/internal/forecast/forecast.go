@@ -56,9 +56,11 @@ type Commit struct {
 // because a longer wait would cost the queued clients more time than it saves the others. In total, a batch waits for at
 // most twice that duration, or once with Local, and never longer than maxWait.
 func (f *Writes) Update(c Commit, maxWait time.Duration) {
-	f.Expected, f.ended = c.Writes, time.Now()
+	f.Expected = c.Writes
+	f.ended = time.Now()
 	took := f.ended.Sub(c.SealedAt)
-	f.step, f.maxWait = min(took/2, maxWait), min(2*took, maxWait)
+	f.step = min(took/2, maxWait)
+	f.maxWait = min(2*took, maxWait)
 	if !f.Local {
 		return
 	}
@@ -79,7 +81,8 @@ func (f *Writes) Wait(writes int, onlyIfBusy bool) time.Duration {
 	if writes >= f.Expected {
 		return 0
 	}
-	f.began, f.seen = time.Now(), writes
+	f.began = time.Now()
+	f.seen = writes
 	left := f.step - f.began.Sub(f.ended)
 	switch {
 	case f.Local && f.skip > 0:
@@ -104,7 +107,8 @@ func (f *Writes) Wait(writes int, onlyIfBusy bool) time.Duration {
 func (f *Writes) Extend(writes int) time.Duration {
 	switch {
 	case writes < f.Expected && f.Expected < minBusyWrites, f.Local && time.Since(f.began) >= f.maxWait:
-		f.skip, f.backoff = f.backoff, min(2*f.backoff+2, maxSkippedWaits)
+		f.skip = f.backoff
+		f.backoff = min(2*f.backoff+2, maxSkippedWaits)
 	case writes >= f.Expected:
 		f.backoff = f.backoff * 3 / 4
 	case writes > f.seen:

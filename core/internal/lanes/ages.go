@@ -46,7 +46,9 @@ func (a *AgeTracker) add(at, delay int64) {
 		a.spans = slices.Insert(a.spans, i, ageSpan{first: at})
 	}
 	s := &a.spans[i]
-	s.first, s.last, s.n = min(s.first, at), max(s.last, at), s.n+1
+	s.first = min(s.first, at)
+	s.last = max(s.last, at)
+	s.n = s.n + 1
 	a.Count++
 }
 
@@ -99,7 +101,8 @@ func (a *AgeTracker) Track(seq change.Seq, at, delay int64, now func() int64) {
 // countStep continues Pager.CountDelayed with one page of the scan.
 func (a *AgeTracker) countStep(pg *Pager) (n int64, done bool, err error) {
 	ls := pg.Lanes
-	delay, now := ls.Config.Delay.Milliseconds(), pg.Dispatch.clock.Now()
+	delay := ls.Config.Delay.Milliseconds()
+	now := pg.Dispatch.clock.Now()
 	if a.scan == nil {
 		a.scan = &ageScan{end: ls.DurableTail + 1, since: now}
 	}
@@ -173,10 +176,12 @@ func (r *agePage) read() error {
 		if head := st.Head; st.Count > 1 || !head.Current() {
 			bad = r.readLane(p)
 		} else if head.Seq >= r.next.Seq && head.Seq < r.end && head.EnqueuedAt > r.after {
-			r.found, r.next.Seq = append(r.found, agedMessage{head.Seq, head.EnqueuedAt}), head.Seq+1
+			r.found = append(r.found, agedMessage{head.Seq, head.EnqueuedAt})
+			r.next.Seq = head.Seq + 1
 		}
 		if len(r.found) < pageEntries {
-			r.finished, r.next.Seq = p, r.end
+			r.finished = p
+			r.next.Seq = r.end
 		}
 		groups++
 		r.done = bad == nil && max(groups, len(r.found)) < pageEntries

@@ -38,7 +38,8 @@ type Cache struct {
 }
 
 func (c *Cache) init(limit int64) {
-	c.limit, c.pressure = limit, make(chan struct{}, 1)
+	c.limit = limit
+	c.pressure = make(chan struct{}, 1)
 	c.reads = semaphore.NewWeighted(c.maxReadBytes())
 }
 
@@ -156,7 +157,8 @@ func (it *cacheItem) charge(n int) {
 	if it == nil || n == 0 {
 		return
 	}
-	qc, listed := it.queue, it.bytes > 0
+	qc := it.queue
+	listed := it.bytes > 0
 	it.bytes += n
 	qc.bytes += n
 	qc.shared.add(n)
@@ -192,7 +194,8 @@ func (qc *queueCache) unlink(it *cacheItem) {
 	} else {
 		qc.newest = it.older
 	}
-	it.older, it.newer = nil, nil
+	it.older = nil
+	it.newer = nil
 	qc.items--
 }
 
@@ -304,7 +307,8 @@ func (p *page) add(at Position, rec []byte) bool {
 		p.maxBytes = min(p.maxBytes, minPageBytes)
 		var m message.Stored
 		if len(rec) > maxOverdraftRecord && message.Decode(rec, &m) == nil && len(m.Body) > 0 {
-			e.wholeSize, rec = int32(message.CountedBytes(rec)), rec[:len(rec)-len(m.Body)]
+			e.wholeSize = int32(message.CountedBytes(rec))
+			rec = rec[:len(rec)-len(m.Body)]
 		}
 		p.cache.add(heldBytes(rec))
 	}

@@ -33,12 +33,16 @@ type Search struct {
 
 // Begin prepares a search for the matches of cursor v, which may be nil. The limit comes from FairShare.
 func (dp *Dispatcher) Begin(s *Search, v *SelectorCursor, limit int) {
-	s.cursor, s.rest = v, limit
+	s.cursor = v
+	s.rest = limit
 	dp.lanes.cache.receivedAt = s.Now
 	sub := s.Subscriber
 	if sub != nil {
-		s.strict, s.Ordered = sub.Exclusive || sub.InOrder, s.Ordered || sub.Exclusive
-		sub.cursor, sub.holder, sub.seen = v, s.Holder, true
+		s.strict = sub.Exclusive || sub.InOrder
+		s.Ordered = s.Ordered || sub.Exclusive
+		sub.cursor = v
+		sub.holder = s.Holder
+		sub.seen = true
 	}
 	// A batch blocks each FIFO group that it has a message of. If it followed the send order across groups, one consumer
 	// could block them all.
@@ -191,7 +195,8 @@ func (dp *Dispatcher) Admit(s *Search, c *Candidate) FindResult {
 func (dp *Dispatcher) Taken(s *Search, c *Candidate, delivered bool) (first bool) {
 	if delivered {
 		left, claims := dp.share(s, c)
-		s.last, first = c.Lane, claims
+		s.last = c.Lane
+		first = claims
 		if left != nil {
 			*left--
 		}

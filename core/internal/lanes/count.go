@@ -84,14 +84,16 @@ func (d *delayedLane) countStep(pg *Pager) (n int64, done bool, err error) {
 	}
 	done, err = d.extend(pg, d.upcoming, MaxDueTime+1)
 	if done && d.overdue.to.before(d.upcoming.from) {
-		d.overdue.to, d.overdue.n = d.upcoming.from, d.Count-d.upcoming.n
+		d.overdue.to = d.upcoming.from
+		d.overdue.n = d.Count - d.upcoming.n
 	}
 	return 0, false, err
 }
 
 // extend adds a page of the messages that are due before end to t, and reports whether it was the last.
 func (d *delayedLane) extend(pg *Pager, t *tally, end uint64) (last bool, err error) {
-	qid, from := pg.QID, t.to
+	qid := pg.QID
+	from := t.to
 	if from.before(d.Cursor) {
 		from = d.Cursor
 	}

@@ -59,7 +59,8 @@ func (g *stickyGroups) assigned(yield func(uint64) bool) {
 // CountAssigned returns the number of ready messages in the priority and delayed lanes whose group has a consumer.
 // Dispatcher.BlockedGroups covers the group lanes. CountAssigned releases the lock and calls check like CountDelayed.
 func (pg *Pager) CountAssigned(check func() error) (n int64, err error) {
-	ls, dp := pg.Lanes, pg.Dispatch
+	ls := pg.Lanes
+	dp := pg.Dispatch
 	ends := pg.mixedLaneEnds()
 	if len(ends) == 0 || !dp.prepareTally() {
 		return 0, nil
@@ -102,7 +103,8 @@ func (pg *Pager) CountAssigned(check func() error) (n int64, err error) {
 
 // mixedLaneEnds returns, for each stored lane that mixes groups, the position before which all messages are durable and due.
 func (pg *Pager) mixedLaneEnds() map[change.Place]Position {
-	ls, ends := pg.Lanes, make(map[change.Place]Position)
+	ls := pg.Lanes
+	ends := make(map[change.Place]Position)
 	if ls.Config.Kind == settings.KindPriority {
 		for _, l := range ls.All() {
 			ends[l.Place] = Position{Seq: ls.DurableTail + 1}
@@ -143,7 +145,8 @@ func (pg *Pager) extendTally(lane change.Place, end Position) error {
 		return len(page) < pageEntries
 	}
 	t := pg.Lanes.tally
-	qid, from := pg.QID, t.to[lane]
+	qid := pg.QID
+	from := t.to[lane]
 	gone, err := pg.readForCount(func() error {
 		if lane.Kind == change.PlaceDelayed {
 			return pg.Store.Delayed(qid, from.Due, from.Seq, end.Due, visit)

@@ -72,7 +72,8 @@ func (dp *Dispatcher) Add(p change.Place, s change.Seq, rec []byte) *Lane {
 			}
 		}
 		if l.Count == 0 && dp.lanes.paged != nil {
-			l.Head, l.Pos = record.HeadOf(s, rec), cmp.Or(l.Pos, s)
+			l.Head = record.HeadOf(s, rec)
+			l.Pos = cmp.Or(l.Pos, s)
 		}
 		l.Count++
 	}
@@ -145,8 +146,12 @@ func (dp *Dispatcher) adopt(r *message.Receipt, l *Lane, rec []byte, st change.M
 	le.join(r.Ref.Place, l)
 	dp.lanes.Leases.describe(le, &entry{Record: rec})
 	if recorded {
-		le.FirstReceived, le.Receives, le.Failures, le.Nonce = st.FirstReceived, st.Receives, st.Failures, st.Nonce
-		le.Sets, le.Recorded = SetsMany, true
+		le.FirstReceived = st.FirstReceived
+		le.Receives = st.Receives
+		le.Failures = st.Failures
+		le.Nonce = st.Nonce
+		le.Sets = SetsMany
+		le.Recorded = true
 	} else {
 		// With no delivery record, the message still looks new. Remove it from the caches of never-received messages so
 		// that it is not delivered twice.
@@ -194,13 +199,15 @@ func dueOf(p change.Place) uint64 {
 func (dp *Dispatcher) Take(c *Candidate) {
 	dp.lanes.lastWasDelayed = c.Lane == nil
 	if g := dp.lanes.paged; g != nil && c.Lane != nil {
-		c.Lane.round, c.Lane.awaitsTurn = g.round, false
+		c.Lane.round = g.round
+		c.Lane.awaitsTurn = false
 	}
 	if c.cl != nil {
 		c.cl.setPinned(false)
 	}
 	if dp.stalled {
-		dp.stalled, dp.Waiters.Wakeups.Skipped = false, true
+		dp.stalled = false
+		dp.Waiters.Wakeups.Skipped = true
 		for _, v := range dp.Selectors.Cursors {
 			v.Waiters.Skipped = true
 		}
@@ -346,7 +353,8 @@ func (dp *Dispatcher) removeLane(l *Lane) {
 // leaveRing removes the first lane from the ring. An empty lane is also freed.
 func (dp *Dispatcher) leaveRing() {
 	l := dp.lanes.Ring[0]
-	l.InRing, l.awaitsTurn = false, false
+	l.InRing = false
+	l.awaitsTurn = false
 	dp.lanes.Ring = popFirst(dp.lanes.Ring)
 	dp.dropIfEmpty(l)
 }
@@ -397,7 +405,10 @@ func (dp *Dispatcher) NextDueAt() int64 {
 func (dp *Dispatcher) Advance(now int64) bool {
 	found := false
 	if d := dp.lanes.Due; d.Next != 0 && int64(d.Next) <= now {
-		d.Unread, d.Next, d.dueDuringRead, found = true, 0, true, true
+		d.Unread = true
+		d.Next = 0
+		d.dueDuringRead = true
+		found = true
 		dp.Selectors.onDue()
 	}
 	return dp.resume(now) > 0 || found
@@ -432,7 +443,8 @@ func (ls *Set) Expired(e *entry, now int64) bool {
 	if !ls.Expiry().Expired(e.times(), now) {
 		return false
 	}
-	sent, expires := message.EnqueuedAt(e.Record), message.ExpiresAt(e.Record)
+	sent := message.EnqueuedAt(e.Record)
+	expires := message.ExpiresAt(e.Record)
 	immediate := expires == sent || ls.Config.Retention == settings.RetentionImmediate && (expires == 0 || expires > now)
 	return !immediate || e.Seq <= ls.unattended || now >= max(sent, int64(e.Due))+maxImmediateWait.Milliseconds()
 }

@@ -104,7 +104,8 @@ func (h *uncachedHead) forget(s change.Seq) {
 // The result is FoundOne if the message has expired, or if its lease lacks the times (see Lease.Described). It is NeedPage
 // if the message must be read first. With FoundNone, t holds the message's times, or is zero if there is no message.
 func (ls *Set) NextExpired(l *Lane, now int64) (c Candidate, t Times, f FindResult) {
-	head, next := ls.Due.uncached, ls.Due.Seq
+	head := ls.Due.uncached
+	next := ls.Due.Seq
 	switch {
 	case l == nil:
 		c, f = ls.NextDue()
@@ -114,7 +115,8 @@ func (ls *Set) NextExpired(l *Lane, now int64) (c Candidate, t Times, f FindResu
 		c, f = ls.NextInLane(l)
 	}
 	if l != nil {
-		head, next = l.uncached, l.Next
+		head = l.uncached
+		next = l.Next
 	}
 	expired := true
 	switch {

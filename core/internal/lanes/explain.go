@@ -20,7 +20,8 @@ const examineBatch = 4096
 // is purged or closed meanwhile.
 func inBatches[T any](ls *Set, mu sync.Locker, all iter.Seq[T]) iter.Seq[T] {
 	return func(yield func(T) bool) {
-		n, tail := 0, ls.Tail
+		n := 0
+		tail := ls.Tail
 		for v := range all {
 			if !yield(v) {
 				return
@@ -175,18 +176,21 @@ func (dp *Dispatcher) explainGroups(mu sync.Locker, f *inspect.Facts) (refs []ch
 		g := inspect.Group{Reason: inspect.GroupNoMatch, Waiting: waiting[l]}
 		next, _ := ls.head(l)
 		if le := ls.Blocker(l, ls.DurableTail+1); le != nil {
-			g.Reason, next = inspect.GroupInFlight, le.Seq
+			g.Reason = inspect.GroupInFlight
+			next = le.Seq
 			g.Holder = inspect.Holder{Receiver: le.Receiver, Since: le.ReceivedAt, Until: le.Deadline}
 			if le.Status == LeaseHidden {
 				g.Reason = inspect.GroupBackoff
 			}
 		} else if c := l.Holder; c != nil {
-			g.Reason, g.Holder.Receiver = inspect.GroupConsumer, c.Receiver
+			g.Reason = inspect.GroupConsumer
+			g.Holder.Receiver = c.Receiver
 			if w := c.Waiter; w != nil && w.Demand.Selector != nil && w.List != &dp.Waiters.Standby {
 				g.Reason, g.Selector = inspect.GroupSelector, w.Demand.Selector.Text()
 			}
 		}
-		f.Groups, refs = append(f.Groups, g), append(refs, change.Ref{Place: l.Place, Seq: next})
+		f.Groups = append(f.Groups, g)
+		refs = append(refs, change.Ref{Place: l.Place, Seq: next})
 	}
 	f.MoreGroups = len(waiting) - len(f.Groups)
 	return refs

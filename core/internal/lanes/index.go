@@ -38,7 +38,8 @@ func (x *laneIndex) add(s *slot, seq change.Seq) bool {
 		s.setKey(min(s.key, seq))
 		return false
 	}
-	s.key, s.heap = seq, &x.free
+	s.key = seq
+	s.heap = &x.free
 	if c := s.lane.Holder; c != nil {
 		if x.held == nil {
 			x.held = make(map[*GroupHolder]*slotHeap)

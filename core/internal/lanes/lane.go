@@ -109,7 +109,8 @@ func (l *Lane) StoredCursor() change.Seq {
 // assigns the position next.
 func (l *Lane) IndexInBatch(n uint64, next int) int {
 	if l.batch != n {
-		l.batch, l.batchIndex = n, next
+		l.batch = n
+		l.batchIndex = next
 	}
 	return l.batchIndex
 }
@@ -183,7 +184,8 @@ func (w *window) push(e entry) {
 	if w.Head > 64 && w.Head*2 > len(w.Buf) {
 		n := copy(w.Buf, w.Buf[w.Head:])
 		clear(w.Buf[n:])
-		w.Buf, w.Head = w.Buf[:n], 0
+		w.Buf = w.Buf[:n]
+		w.Head = 0
 	}
 	w.setBuf(append(w.Buf, e))
 	w.count(&e, 1)
@@ -198,7 +200,8 @@ func (w *window) pop() entry {
 		w.Holes--
 	}
 	if w.Head == len(w.Buf) {
-		w.Buf, w.Head = w.Buf[:0], 0
+		w.Buf = w.Buf[:0]
+		w.Head = 0
 		if cap(w.Buf) > maxWindowEntries/4 {
 			w.setBuf(nil)
 		}
@@ -229,7 +232,8 @@ func (w *window) countUpTo(s change.Seq) int {
 func (w *window) remove(p Position) {
 	if e := w.at(p); e != nil {
 		w.count(e, -1)
-		e.Record, e.wholeSize = nil, 0
+		e.Record = nil
+		e.wholeSize = 0
 		w.Holes++
 	}
 }
@@ -238,7 +242,8 @@ func (w *window) remove(p Position) {
 func (w *window) compact() {
 	if w.Holes > pageEntries {
 		w.Buf = slices.DeleteFunc(w.Buf, func(e entry) bool { return e.Record == nil })
-		w.Head, w.Holes = 0, 0
+		w.Head = 0
+		w.Holes = 0
 	}
 }
 
@@ -269,7 +274,9 @@ func (l *Lane) add(s change.Seq, rec []byte, keep bool) {
 			l.Window.push(entry{Seq: s, Record: rec})
 			return
 		}
-		l.AtTail, l.Next, l.gapEnd = false, s, prior
+		l.AtTail = false
+		l.Next = s
+		l.gapEnd = prior
 		l.uncached = uncachedHead{s, TimesOf(rec, l.Place)}
 	}
 	if !keep {

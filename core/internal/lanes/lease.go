@@ -88,7 +88,8 @@ func NewSessionLeases(account *budget.Account) *SessionLeases {
 // JoinSession gives le to session s.
 func (t *LeaseTable) JoinSession(le *Lease, s *SessionLeases) {
 	t.InSessions++
-	le.Session, s.seqs[le.Seq] = s, struct{}{}
+	le.Session = s
+	s.seqs[le.Seq] = struct{}{}
 	s.account.AddLeases(leaseBytes)
 }
 
@@ -275,7 +276,9 @@ func (t *LeaseTable) Schedule(i int32, deadline int64) {
 		t.last = b
 	}
 	l := &t.Slab[i]
-	l.Bucket, l.prev, l.next = b, -1, b.head
+	l.Bucket = b
+	l.prev = -1
+	l.next = b.head
 	if b.head >= 0 {
 		t.Slab[b.head].prev = i
 	}
@@ -299,7 +302,10 @@ func (t *LeaseTable) Unschedule(i int32) {
 		t.Slab[l.next].prev = l.prev
 	}
 	b.Len--
-	l.Bucket, l.prev, l.next, l.Deadline = nil, -1, -1, 0
+	l.Bucket = nil
+	l.prev = -1
+	l.next = -1
+	l.Deadline = 0
 }
 
 // Due returns the time at which the next bucket of leases expires, or 0 if no lease has a deadline.
@@ -337,14 +343,20 @@ func (t *LeaseTable) Expire(now int64) int32 {
 func (t *LeaseTable) restore(r change.Ref, l *Lane, st change.MessageState) (int32, *Lease) {
 	i, le := t.Add(r.Seq)
 	le.join(r.Place, l)
-	le.Size, le.Sets, le.Recorded = -1, SetsMany, true
-	le.FirstReceived, le.Receives, le.Failures, le.Nonce = st.FirstReceived, st.Receives, st.Failures, st.Nonce
+	le.Size = -1
+	le.Sets = SetsMany
+	le.Recorded = true
+	le.FirstReceived = st.FirstReceived
+	le.Receives = st.Receives
+	le.Failures = st.Failures
+	le.Nonce = st.Nonce
 	return i, le
 }
 
 // join records the place and the lane of a new lease. A nil lane means the delayed lane.
 func (l *Lease) join(p change.Place, lane *Lane) {
-	l.Place, l.Lane = p, lane
+	l.Place = p
+	l.Lane = lane
 	if lane != nil {
 		lane.users++
 		lane.awaitsTurn = false
@@ -470,7 +482,8 @@ func (x *leaseIndex) run(s change.Seq) *[leaseRun]int32 {
 		if !ok {
 			return nil
 		}
-		x.last, x.lastI = s/leaseRun, i
+		x.last = s / leaseRun
+		x.lastI = i
 	}
 	return &x.all[x.lastI]
 }
@@ -489,7 +502,8 @@ func (x *leaseIndex) put(s change.Seq, i int32) {
 	if r == nil {
 		at := int32(len(x.all))
 		if k := len(x.free); k > 0 {
-			at, x.free = x.free[k-1], x.free[:k-1]
+			at = x.free[k-1]
+			x.free = x.free[:k-1]
 		} else {
 			x.all = append(x.all, [leaseRun]int32{})
 		}
@@ -497,7 +511,8 @@ func (x *leaseIndex) put(s change.Seq, i int32) {
 			x.runs = make(map[change.Seq]int32)
 		}
 		x.runs[s/leaseRun] = at
-		x.last, x.lastI = s/leaseRun, at
+		x.last = s / leaseRun
+		x.lastI = at
 		r = &x.all[at]
 	}
 	r[s%leaseRun] = i + 1

@@ -37,7 +37,8 @@ func (t *LeaseTable) Deliver(le *Lease, to *inspect.Client, now int64, zeroTimeo
 		le.FirstReceived = now
 	}
 	le.Receives++
-	le.ReceivedAt, le.Receiver = now, to
+	le.ReceivedAt = now
+	le.Receiver = to
 	le.InvalidateReceipts()
 	if zeroTimeout {
 		le.ZeroTimeouts = max(le.ZeroTimeouts, le.ZeroTimeouts+1) // does not wrap around
@@ -152,7 +153,8 @@ func (l *Lease) HoldCursor() {
 
 // RecordWritten is called when commit batch n stores the lease's delivery record.
 func (t *LeaseTable) RecordWritten(le *Lease, n uint64) {
-	le.Sets, le.Batch = min(le.Sets+1, SetsMany), n
+	le.Sets = min(le.Sets+1, SetsMany)
+	le.Batch = n
 	if !le.Recorded {
 		le.Recorded = true
 		t.releaseCursor(le)
@@ -176,7 +178,9 @@ func (ls *Set) DeletionWritten(le *Lease, n uint64) {
 	}
 	if l.Count == 0 {
 		// Nothing is left to read from storage, so the lane can be freed without waiting for a receive to find that out.
-		l.AtTail, l.Spill, l.Head = true, 0, record.Head{}
+		l.AtTail = true
+		l.Spill = 0
+		l.Head = record.Head{}
 		l.Recent.reset()
 	}
 }

@@ -76,7 +76,8 @@ func (dp *Dispatcher) nextOrdered(s *Search) (Candidate, FindResult) {
 	found := FoundNone
 	consider := func(c Candidate, f FindResult) {
 		if (f == FoundOne || f == NeedPage) && (found == FoundNone || dp.lanes.keyOf(&c, f).before(dp.lanes.keyOf(&best, found))) {
-			best, found = c, f
+			best = c
+			found = f
 		}
 	}
 	consider(dp.head(s, dp.lanes.Tail))
@@ -93,7 +94,8 @@ func (dp *Dispatcher) nextOrdered(s *Search) (Candidate, FindResult) {
 
 // firstLane returns the first message of the group and priority lanes that the receive may take.
 func (dp *Dispatcher) firstLane(s *Search) (Candidate, FindResult) {
-	x, v := &dp.order, s.cursor
+	x := &dp.order
+	v := s.cursor
 	if v != nil {
 		x = &v.order
 	}
@@ -121,7 +123,8 @@ func (dp *Dispatcher) firstLane(s *Search) (Candidate, FindResult) {
 		c, f := dp.head(s, top.lane)
 		if v != nil && f == NeedPage && dp.lanes.IsPlaceholder(top.lane) && v.pinnedLanes > DefaultMaxLanes {
 			// An older match may be in any group, but the cursor must deliver some before it can hold more.
-			f, postponed = foundHeld, top.lane
+			f = foundHeld
+			postponed = top.lane
 		}
 		switch {
 		case f == foundHeld:
@@ -141,7 +144,8 @@ func (dp *Dispatcher) firstLane(s *Search) (Candidate, FindResult) {
 
 // head returns the first message of lane l that the receive may take. A nil l means the delayed lane.
 func (dp *Dispatcher) head(s *Search, l *Lane) (c Candidate, f FindResult) {
-	ls, kind := dp.lanes, dp.lanes.Config.Kind
+	ls := dp.lanes
+	kind := dp.lanes.Config.Kind
 	byRank := l == nil && kind == settings.KindPriority
 	mixed := byRank || l == nil && s.fresh || s.Holder != nil && (l == nil || kind != settings.KindStandard)
 	switch {
@@ -151,7 +155,8 @@ func (dp *Dispatcher) head(s *Search, l *Lane) (c Candidate, f FindResult) {
 		if c, f = ls.NextDue(); f == FoundOne && c.Index >= 0 {
 			// The requeued message may have been taken ahead of others.
 			if fresh, found := ls.nextDueFresh(); found == NeedPage || found == FoundOne && ls.positionOf(&fresh).before(ls.positionOf(&c)) {
-				c, f = fresh, found
+				c = fresh
+				f = found
 			}
 		}
 	default:
@@ -169,7 +174,8 @@ func (dp *Dispatcher) head(s *Search, l *Lane) (c Candidate, f FindResult) {
 			c, f = dp.scanMatches(s, c.cl)
 		}
 	case f == FoundOne && !ls.readTag(&c):
-		c.inner, f = true, NeedPage
+		c.inner = true
+		f = NeedPage
 	case f == FoundOne && (byRank || !dp.accepts(s, &c)):
 		c, f = dp.scanLane(s, l)
 	}
@@ -217,11 +223,15 @@ func (dp *Dispatcher) accepts(s *Search, c *Candidate) bool {
 func (dp *Dispatcher) scanLane(s *Search, l *Lane) (Candidate, FindResult) {
 	ls := dp.lanes
 	// If storage holds further messages, they start at the position next.
-	returned, w, stored, next := &ls.Due.Returned, &ls.Due.Window, ls.Due.Unread, Position{ls.Due.Due, ls.Due.Seq}
+	returned := &ls.Due.Returned
+	w := &ls.Due.Window
+	stored := ls.Due.Unread
+	next := Position{ls.Due.Due, ls.Due.Seq}
 	if l != nil {
 		returned, w, stored, next = &l.Returned, &l.Window, l.unread(ls.DurableTail), Position{Seq: l.Next}
 		if l.Spill != 0 {
-			stored, next.Seq = true, l.Spill
+			stored = true
+			next.Seq = l.Spill
 		}
 	}
 	w.compact()
@@ -240,7 +250,9 @@ func (dp *Dispatcher) scanLane(s *Search, l *Lane) (Candidate, FindResult) {
 		}
 		// An older message of the same group may be among those that are not cached.
 		if better && (!stored || byRank || at.before(next)) && dp.accepts(s, &c) {
-			best, bestAt, found = c, at, FoundOne
+			best = c
+			bestAt = at
+			found = FoundOne
 		}
 	}
 	slices.Sort(*returned) // a sorted slice is also a heap
@@ -285,10 +297,12 @@ func (dp *Dispatcher) scanMatches(s *Search, cl *cursorLane) (Candidate, FindRes
 		return more, NeedPage
 	}
 	if !s.fresh {
-		cl.Ready, cl.Poison = append(cl.Ready, cl.Poison...), nil
+		cl.Ready = append(cl.Ready, cl.Poison...)
+		cl.Poison = nil
 	}
 	slices.SortFunc(cl.Ready, func(a, b match) int { return a.compare(b.Position) }) // a sorted slice is also a heap
-	best, found := Candidate{}, foundHeld
+	best := Candidate{}
+	found := foundHeld
 	for i := 0; i < min(len(cl.Ready), lookahead) && (found == foundHeld || byRank); i++ {
 		m := cl.Ready[i]
 		if cl.Behind && !m.before(cl.pos) {
@@ -302,7 +316,8 @@ func (dp *Dispatcher) scanMatches(s *Search, cl *cursorLane) (Candidate, FindRes
 			cl.remove(i)
 			i--
 		} else if dp.accepts(s, &c) {
-			best, found = c, f
+			best = c
+			found = f
 		}
 	}
 	if found == foundHeld && (unread || cl.Behind && len(cl.Ready) < lookahead) {

@@ -104,14 +104,16 @@ func (pg *Pager) ReadMore(r *Reader, c *Candidate, cancel <-chan struct{}) error
 
 // readTags reads a page of the lane's requeued messages whose leases have no tag. A nil l means the delayed lane.
 func (pg *Pager) readTags(l *Lane) {
-	returned, room := pg.Lanes.Due.Returned, pageBytes
+	returned := pg.Lanes.Due.Returned
+	room := pageBytes
 	if l != nil {
 		returned = l.Returned
 	}
 	for i := 0; i < len(returned) && room > 0; i++ {
 		if _, le := pg.Lanes.Leases.Find(returned[i]); le != nil && le.Status == LeaseReturned && !le.tagged {
 			rec, _ := pg.Read(le) // a message that cannot be read is reported when it is delivered
-			le.tagged, room = true, room-max(len(rec), pageBytes/pageEntries)
+			le.tagged = true
+			room = room - max(len(rec), pageBytes/pageEntries)
 		}
 	}
 	pg.Paged.L.Unlock() // let other goroutines have the queue between two pages
@@ -175,7 +177,8 @@ func (pg *Pager) fetch(l *Lane) error {
 		return pg.Store.Messages(qid, l.Place, from, readEnd, func(s change.Seq, rec []byte) bool { return page.add(Position{Seq: s}, rec) })
 	})
 	deleted := l.Deleted
-	l.Paging, l.Deleted = false, nil
+	l.Paging = false
+	l.Deleted = nil
 	pg.Paged.Broadcast()
 	if err != nil {
 		return err
@@ -200,7 +203,9 @@ func (pg *Pager) fetch(l *Lane) error {
 // It rebuilds the leases from the stored delivery records.
 func (pg *Pager) fetchReturned(l *Lane) error {
 	l.Paging = true
-	qid, from, end := pg.QID, l.Spill, l.Pos
+	qid := pg.QID
+	from := l.Spill
+	end := l.Pos
 	type found struct {
 		r  change.Ref
 		st change.MessageState
@@ -216,7 +221,8 @@ func (pg *Pager) fetchReturned(l *Lane) error {
 	})
 	pg.Paged.L.Lock()
 	deleted := l.Deleted
-	l.Paging, l.Deleted = false, nil
+	l.Paging = false
+	l.Deleted = nil
 	pg.Paged.Broadcast()
 	if err != nil || !pg.Lanes.Contains(l) || l.Spill != from {
 		return err
@@ -252,9 +258,11 @@ func (pg *Pager) fetchDue() error {
 		pg.Paged.Wait()
 		return nil
 	}
-	d.Paging, d.dueDuringRead = true, false
+	d.Paging = true
+	d.dueDuringRead = false
 	qid, due, seq, end := pg.QID, d.Due, d.Seq, d.End(pg.Dispatch.clock.Now())
-	page, ahead := pg.Dispatch.newPage(nil), uint64(0)
+	page := pg.Dispatch.newPage(nil)
+	ahead := uint64(0)
 	err := pg.fill(&page, func() error {
 		return pg.Store.Delayed(qid, due, seq, MaxDueTime, func(due uint64, s change.Seq, rec []byte) bool {
 			if due >= end {
@@ -265,13 +273,15 @@ func (pg *Pager) fetchDue() error {
 		})
 	})
 	deleted := d.deleted
-	d.Paging, d.deleted = false, nil
+	d.Paging = false
+	d.deleted = nil
 	pg.Paged.Broadcast()
 	if evicted := d.Due != due || d.Seq != seq; err != nil || evicted || pg.Lanes.Due != d {
 		return err
 	}
 	for _, e := range page.entries {
-		d.Due, d.Seq = e.Due, e.Seq+1
+		d.Due = e.Due
+		d.Seq = e.Seq + 1
 		if !pg.Lanes.Leases.Has(e.Seq) && !slices.Contains(deleted, e.Seq) {
 			d.Window.push(e)
 		}
@@ -281,7 +291,8 @@ func (pg *Pager) fetchDue() error {
 		if d.Next != 0 && d.Next < end {
 			// A message is known to be due within the range just read (d.Next). The read may have missed that message
 			// if it was not durable yet, so read again.
-			d.Next, d.Unread = 0, true
+			d.Next = 0
+			d.Unread = true
 			pg.Dispatch.Selectors.onDue()
 		}
 		d.Next = clock.Earliest(d.Next, ahead)
@@ -323,7 +334,8 @@ func (pg *Pager) LeaseOf(r *message.Receipt, needsLease bool) (int32, error) {
 	if l == nil && r.Ref.Place.Kind != change.PlaceDelayed {
 		return -1, err
 	}
-	st, recorded := change.MessageState{}, false
+	st := change.MessageState{}
+	recorded := false
 	if l != nil && l.Spill != 0 && r.Ref.Seq >= l.Spill {
 		if st, recorded, err = pg.Store.State(r.Ref); err != nil {
 			return -1, err

@@ -55,7 +55,11 @@ func (ls *Set) resetPaged(st *record.QueueState) {
 	ls.paged = nil
 	if st.IndexFrom != 0 {
 		g := newPagedGroups()
-		g.indexFrom, g.placeholder.Next, g.maxHead, g.expiresFrom, g.backlog = st.IndexFrom, st.IndexFrom, ls.DurableTail, 0, true
+		g.indexFrom = st.IndexFrom
+		g.placeholder.Next = st.IndexFrom
+		g.maxHead = ls.DurableTail
+		g.expiresFrom = 0
+		g.backlog = true
 		ls.paged = g
 	}
 }
@@ -132,8 +136,10 @@ func (dp *Dispatcher) mayPageOut(l *Lane) bool {
 // pageOut drops a lane for which mayPageOut is true. The caller removes it from the ring and from the sleeping lanes, and then
 // calls schedulePlaceholder.
 func (dp *Dispatcher) pageOut(l *Lane) {
-	g, head := dp.lanes.paged, l.Head
-	g.placeholder.Next, g.maxHead = min(g.placeholder.Next, head.Seq), max(g.maxHead, head.Seq)
+	g := dp.lanes.paged
+	head := l.Head
+	g.placeholder.Next = min(g.placeholder.Next, head.Seq)
+	g.maxHead = max(g.maxHead, head.Seq)
 	if head.ExpiresAt != 0 {
 		g.expiresFrom = min(g.expiresFrom, head.ExpiresAt)
 	}
@@ -153,7 +159,8 @@ func delayEnd(cfg *settings.QueueConfig, head record.Head) int64 {
 
 // holdBackIfDelayed keeps receives from paging in a group whose delay has not ended, and the newer groups.
 func (dp *Dispatcher) holdBackIfDelayed(head record.Head) {
-	ls, g := dp.lanes, dp.lanes.paged
+	ls := dp.lanes
+	g := dp.lanes.paged
 	if at := delayEnd(ls.Config, head); at != 0 && head.Seq < g.delayedFrom && at > dp.clock.Now() {
 		g.delayedFrom = head.Seq
 		ls.sleeping.push(delayedHead{at: at, seq: head.Seq, l: &g.placeholder}, delayedHead.before)
@@ -184,7 +191,8 @@ func (dp *Dispatcher) schedulePlaceholder() {
 
 // pageOutIdle pages out every group that can be. The index must be complete.
 func (dp *Dispatcher) pageOutIdle() {
-	ls, g := dp.lanes, dp.lanes.paged
+	ls := dp.lanes
+	g := dp.lanes.paged
 	dp.removeEmptyLanes()
 	for _, l := range ls.ByPlace {
 		if dp.mayPageOut(l) {
@@ -196,7 +204,8 @@ func (dp *Dispatcher) pageOutIdle() {
 	// A map keeps the memory of its largest size.
 	kept := make(map[change.Place]*Lane, len(ls.ByPlace))
 	maps.Copy(kept, ls.ByPlace)
-	ls.ByPlace, g.kept = kept, len(kept)
+	ls.ByPlace = kept
+	g.kept = len(kept)
 	ls.advanceIndexFrom()
 	dp.schedulePlaceholder()
 }
@@ -226,7 +235,8 @@ func (dp *Dispatcher) removeFromSchedule(gone func(*Lane) bool) {
 // advanceIndexFrom moves the start of the index past the entries that have been deleted, which are slow to skip.
 func (ls *Set) advanceIndexFrom() {
 	g := ls.paged
-	g.indexFrom, g.pagedIn = min(g.placeholder.Next, ls.DurableTail), 0
+	g.indexFrom = min(g.placeholder.Next, ls.DurableTail)
+	g.pagedIn = 0
 	for _, l := range ls.ByPlace {
 		if l.Head.Seq != 0 {
 			g.indexFrom = min(g.indexFrom, l.Head.Seq)
@@ -258,7 +268,8 @@ func (dp *Dispatcher) Published(l *Lane, old change.Seq) {
 
 // StopIndexingIfSmall stops indexing new groups once the queue has few, and all of them are in memory.
 func (dp *Dispatcher) StopIndexingIfSmall() {
-	ls, g := dp.lanes, dp.lanes.paged
+	ls := dp.lanes
+	g := dp.lanes.paged
 	if g == nil || g.indexing || g.removedDuringRead != nil || ls.PagedFrom() != change.MaxSeq || len(ls.ByPlace) > ls.Budget.laneLimit()/2 {
 		return
 	}
@@ -295,7 +306,8 @@ func (v *SelectorCursor) rewindPaged(from change.Seq) {
 func (v *SelectorCursor) examine(l *Lane) {
 	cl := v.laneOf(l)
 	if !v.set.lanes.FIFO() {
-		cl.Behind, cl.pos.Seq = true, l.Head.Seq
+		cl.Behind = true
+		cl.pos.Seq = l.Head.Seq
 	}
 	v.enqueue(cl, l.Head.Seq)
 	cl.setPinned(true)

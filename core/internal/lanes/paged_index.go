@@ -35,14 +35,16 @@ func (ls *Set) requestPageOut() {
 		ls.paged.requested = true
 		return
 	}
-	ls.paged.indexing, ls.paged.requested = true, false
+	ls.paged.indexing = true
+	ls.paged.requested = false
 	ls.Timer.PageOutLocked()
 }
 
 // PageOutTask returns the work that Timer.PageOutLocked requests. That function brings the lane index up to date and pages out the
 // idle groups. It must be called with the queue's lock, which it releases for reads and commits.
 func (pg *Pager) PageOutTask(w LaneWriter) func() error {
-	ls, g := pg.Lanes, pg.Lanes.paged
+	ls := pg.Lanes
+	g := pg.Lanes.paged
 	return func() error {
 		err := pg.updateIndex(g, w)
 		g.indexing = false
@@ -110,7 +112,9 @@ func (pg *Pager) updateHeads(batch []*Lane) (changed []*Lane, err error) {
 		idle  bool
 		batch uint64
 	}
-	ls, qid, tail := pg.Lanes, pg.QID, pg.Lanes.DurableTail
+	ls := pg.Lanes
+	qid := pg.QID
+	tail := pg.Lanes.DurableTail
 	searches := make([]search, len(batch))
 	for i, l := range batch {
 		searches[i] = search{lane: l, from: l.Head.Seq, idle: ls.idle(l), batch: l.batch}

@@ -95,7 +95,8 @@ type storedGroup struct {
 
 func (p *groupPage) read(store change.Store, qid change.QID) error {
 	var bad error
-	examined, previous := 0, uint64(0)
+	examined := 0
+	previous := uint64(0)
 	p.next = record.LaneKey{Order: p.from.Order, N: max(p.end, p.from.N)}
 	err := record.WalkLaneIndex(store, qid, p.from, p.end, func(k record.LaneKey, round uint32) bool {
 		examined++
@@ -112,7 +113,8 @@ func (p *groupPage) read(store change.Store, qid change.QID) error {
 		var st record.Lane
 		st, bad = record.ReadLane(store, qid, k.Place())
 		if st.Head.Current() && st.Head.Key(k.Order) == k.N && p.stop(st.Head) {
-			p.next, p.stoppedAt = k, st.Head
+			p.next = k
+			p.stoppedAt = st.Head
 			return false
 		}
 		p.groups = append(p.groups, storedGroup{k.Place(), st})
@@ -138,7 +140,9 @@ func (pg *Pager) beginGroupPage() bool {
 
 // readGroupPage reads p without the queue lock, and pages in its groups. It returns false if the queue was reset meanwhile.
 func (pg *Pager) readGroupPage(p *groupPage) (ok bool, _ error) {
-	ls, g, qid := pg.Lanes, pg.Lanes.paged, pg.QID
+	ls := pg.Lanes
+	g := pg.Lanes.paged
+	qid := pg.QID
 	removedDuringRead := make(map[uint64]record.Head)
 	g.removedDuringRead = removedDuringRead
 	pg.Paged.L.Unlock()
@@ -178,7 +182,8 @@ func (pg *Pager) readGroupPage(p *groupPage) (ok bool, _ error) {
 
 // advance raises the bounds on the groups that are paged out, after those of p have been paged in.
 func (g *pagedGroups) advance(p *groupPage) {
-	l, next := &g.placeholder, cmp.Or(p.skipped, p.next.N)
+	l := &g.placeholder
+	next := cmp.Or(p.skipped, p.next.N)
 	switch {
 	case p.from.Order == record.ByExpiry:
 		// A page that starts at a group may have left out others with the same time.
@@ -187,7 +192,8 @@ func (g *pagedGroups) advance(p *groupPage) {
 		}
 	case change.Seq(p.from.N) > l.Next: // older groups are still paged out
 	case change.Seq(next) > g.maxHead:
-		l.Next, g.backlog = change.MaxSeq, false
+		l.Next = change.MaxSeq
+		g.backlog = false
 	default:
 		l.Next = max(l.Next, change.Seq(next))
 	}
@@ -198,7 +204,8 @@ func (pg *Pager) readGroups(c *Candidate) error {
 	if !pg.beginGroupPage() {
 		return nil
 	}
-	ls, g := pg.Lanes, pg.Lanes.paged
+	ls := pg.Lanes
+	g := pg.Lanes.paged
 	cfg, now, from, last := ls.Config, ls.clock.Now(), g.placeholder.Next, g.maxHead
 	p := groupPage{
 		end: uint64(min(last+1, g.delayedFrom)), size: min(groupsPerPage, ls.Budget.laneLimit()),
@@ -229,7 +236,8 @@ func (pg *Pager) readGroups(c *Candidate) error {
 			for _, l := range p.lanes {
 				v.examine(l)
 			}
-			cl.Behind, cl.pos.Seq = next <= g.maxHead, next
+			cl.Behind = next <= g.maxHead
+			cl.pos.Seq = next
 		}
 		return nil
 	}
@@ -251,9 +259,11 @@ func (ls *Set) continueRound(p *groupPage) change.Seq {
 	g := ls.paged
 	if max(g.roundNext, g.placeholder.Next) >= min(g.roundEnd, change.Seq(p.end)) {
 		g.round++
-		g.roundNext, g.roundEnd = 0, g.maxHead+1
+		g.roundNext = 0
+		g.roundEnd = g.maxHead + 1
 	}
-	p.end, p.skipRound = min(p.end, uint64(g.roundEnd)), g.round
+	p.end = min(p.end, uint64(g.roundEnd))
+	p.skipRound = g.round
 	// The lanes in the ring get a turn for every page, so a page that is as large keeps their advantage small.
 	p.size = max(p.size, len(ls.Ring))
 	return max(g.roundNext, g.placeholder.Next)
@@ -283,18 +293,22 @@ func (pg *Pager) ReadExpired(x *ExpiredGroups) (expired []*Lane, later Times, _ 
 	if !pg.beginGroupPage() {
 		return nil, later, nil
 	}
-	ls, g := pg.Lanes, pg.Lanes.paged
-	expiry, now := ls.Expiry(), ls.clock.Now()
+	ls := pg.Lanes
+	g := pg.Lanes.paged
+	expiry := ls.Expiry()
+	now := ls.clock.Now()
 	p := groupPage{
 		from: x.next, end: uint64(g.maxHead + 1), size: min(groupsPerPage, ls.Budget.laneLimit()),
 		stop: func(head record.Head) bool { return !expiry.Expired(TimesOfHead(head), now) },
 	}
 	first := uint64(g.placeholder.Next)
 	if p.from.Order == record.ByExpiry {
-		first, p.end = uint64(g.expiresFrom), math.MaxInt64
+		first = uint64(g.expiresFrom)
+		p.end = math.MaxInt64
 	}
 	if p.from.N < first {
-		p.from.N, p.from.Group = first, 0
+		p.from.N = first
+		p.from.Group = 0
 	}
 	if ok, err := pg.readGroupPage(&p); !ok {
 		return nil, later, err

@@ -81,7 +81,8 @@ func (dp *Dispatcher) Detach(s *Subscriber) (last bool) {
 // Resume is called at the start of a subscriber's receive, whose waiter w may be nil. It returns false if another
 // subscriber has exclusive access.
 func (dp *Dispatcher) Resume(s *Subscriber, w *Waiter) bool {
-	s.paused, s.waiter = false, w
+	s.paused = false
+	s.waiter = w
 	return dp.Ranking.exclusive == nil || dp.Ranking.exclusive == s
 }
 
@@ -210,7 +211,8 @@ func (dp *Dispatcher) findHigher(s *Search) {
 			}
 		}
 		if s.higher == nil || wants.before(s.higherWants) {
-			s.higher, s.higherWants = o, wants
+			s.higher = o
+			s.higherWants = wants
 		}
 	}
 }

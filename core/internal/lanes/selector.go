@@ -199,7 +199,9 @@ func (v *SelectorCursor) dropLane(cl *cursorLane) {
 // fallBehind makes the cursor's receiver read and test the messages of lane l, starting at the given one.
 func (v *SelectorCursor) fallBehind(l *Lane, from change.Seq) {
 	cl := v.laneOf(l)
-	cl.Behind, cl.pos.Seq, v.evaluating = true, from, false
+	cl.Behind = true
+	cl.pos.Seq = from
+	v.evaluating = false
 	v.enqueue(cl, from)
 	v.set.waiters.signal(1, &v.Waiters, nil)
 }
@@ -243,7 +245,13 @@ func (v *SelectorCursor) release() {
 	}
 	v.charge(-v.bytes)
 	v.pinnedLanes = 0
-	v.Started, v.full, v.matched, v.Lanes, v.order, v.heads, v.Due = false, false, false, nil, laneIndex{}, nil, nil
+	v.Started = false
+	v.full = false
+	v.matched = false
+	v.Lanes = nil
+	v.order = laneIndex{}
+	v.heads = nil
+	v.Due = nil
 }
 
 // enqueue notes that a lane may have a match with the sequence number seq or a higher one, and wakes the consumer that
@@ -349,7 +357,8 @@ func (x *selectorIndex) evaluate(ss *selectorSet, cursors []*SelectorCursor, l *
 // ErrOverLimit if the user has too many selectors, and an error that wraps quota.ErrQuota if the cursor has needed too
 // much memory.
 func (ss *selectorSet) CursorFor(sel *selector.Selector, user string) (*SelectorCursor, error) {
-	v, payer := ss.Cursors[sel.Text()], budget.Payer{User: user}
+	v := ss.Cursors[sel.Text()]
+	payer := budget.Payer{User: user}
 	if v == nil {
 		if ss.countOf(payer) >= maxSelectors && !ss.dropOldest(payer, nil) {
 			return nil, ErrOverLimit
@@ -375,7 +384,8 @@ func (ss *selectorSet) CursorFor(sel *selector.Selector, user string) (*Selector
 		ss.waiters.signal(1, &v.Waiters, nil)
 		return nil, ss.lanes.Budget.groups.Refuse(payer)
 	}
-	v.usedAt, ss.steps = ss.clock.Now(), max(ss.steps, lockedReceiveSteps)
+	v.usedAt = ss.clock.Now()
+	ss.steps = max(ss.steps, lockedReceiveSteps)
 	return v, nil
 }
 
@@ -392,7 +402,8 @@ func (ss *selectorSet) countOf(payer budget.Payer) (n int) {
 // start positions the cursor at the beginning of the queue, so that it will test every message. It does nothing if the
 // cursor's payer lacks the memory for that.
 func (ss *selectorSet) start(v *SelectorCursor) {
-	bytes, forLanes := cursorBytes+v.Selector.MemoryBytes(), cursorLaneBytes*(1+len(ss.lanes.ByPlace))
+	bytes := cursorBytes + v.Selector.MemoryBytes()
+	forLanes := cursorLaneBytes * (1 + len(ss.lanes.ByPlace))
 	if ss.lanes.FIFO() {
 		forLanes = headBytes * len(ss.lanes.Ring)
 	}
@@ -405,7 +416,8 @@ func (ss *selectorSet) start(v *SelectorCursor) {
 	v.charge(bytes)
 	v.Lanes = make(map[*Lane]*cursorLane)
 	v.Due = v.newLane(nil)
-	v.Due.Behind, v.Due.pos = !ss.lanes.FIFO(), ss.lanes.Due.Cursor
+	v.Due.Behind = !ss.lanes.FIFO()
+	v.Due.pos = ss.lanes.Due.Cursor
 	v.rewindPaged(ss.lanes.PagedFrom())
 	if ss.lanes.FIFO() {
 		for _, l := range ss.lanes.Ring {
@@ -417,7 +429,8 @@ func (ss *selectorSet) start(v *SelectorCursor) {
 	}
 	for _, l := range ss.lanes.All() {
 		cl := v.laneOf(l)
-		cl.Behind, cl.pos.Seq = true, l.Pos
+		cl.Behind = true
+		cl.pos.Seq = l.Pos
 		if l.Spill != 0 {
 			cl.pos.Seq = min(l.Spill, l.Pos)
 		}
@@ -451,7 +464,8 @@ func (ss *selectorSet) addMatch(cl *cursorLane, p match, le *Lease) {
 	if slices.Contains(known, cl.cursor) {
 		return
 	}
-	ss.Matches[p.Seq], cl.cursor.matched = append(known, cl.cursor), true
+	ss.Matches[p.Seq] = append(known, cl.cursor)
+	cl.cursor.matched = true
 	cl.cursor.charge(matchBytes)
 	if le == nil || le.Status == LeaseReturned {
 		ss.pushMatch(cl, p, le)
@@ -496,7 +510,8 @@ func (ss *selectorSet) onSpilled(le *Lease) {
 	for _, v := range ss.Matches[le.Seq] {
 		cl := v.laneOf(le.Lane)
 		if p := PositionOf(le); !cl.Behind || p.before(cl.pos) {
-			cl.Behind, cl.pos = true, p
+			cl.Behind = true
+			cl.pos = p
 		}
 		v.enqueue(cl, le.Seq)
 		ss.waiters.signal(1, &v.Waiters, nil)
@@ -525,7 +540,8 @@ func (ss *selectorSet) onLaneDurable(l *Lane, old change.Seq) (reserved int) {
 		// There are no new messages, or the queue is FIFO. On a FIFO queue, onNewHead notifies the cursors instead.
 		return 0
 	}
-	now, some := ss.clock.Now(), false
+	now := ss.clock.Now()
+	some := false
 	for _, v := range ss.Cursors {
 		v.evaluating = false
 		if !v.Started || v.full {
@@ -541,7 +557,8 @@ func (ss *selectorSet) onLaneDurable(l *Lane, old change.Seq) (reserved int) {
 			cl != nil && (len(cl.Ready) > maxCursorMatches || len(cl.Ready) > minEagerMatches && !v.hasRoom(eagerHeadroom)):
 			v.fallBehind(l, from)
 		default:
-			v.evaluating, some = true, true
+			v.evaluating = true
+			some = true
 		}
 	}
 	if some {
@@ -607,7 +624,8 @@ func (ss *selectorSet) evaluateNew(l *Lane, fresh []entry) (reserved int) {
 func (ss *selectorSet) onDue() {
 	for _, v := range ss.Cursors {
 		if v.Started {
-			v.Due.Behind, v.Due.dueDuringRead = true, true
+			v.Due.Behind = true
+			v.Due.dueDuringRead = true
 		}
 		ss.waiters.signal(1, &v.Waiters, nil)
 	}
@@ -709,7 +727,8 @@ func (ss *selectorSet) drop(v *SelectorCursor) {
 	delete(ss.Cursors, v.Selector.Text())
 	ss.index = nil
 	if len(ss.Cursors) == 0 {
-		ss.Cursors, ss.Matches = nil, nil
+		ss.Cursors = nil
+		ss.Matches = nil
 	}
 }
 

@@ -134,7 +134,8 @@ func (ss *selectorSet) groupHead(cl *cursorLane, now int64) (Candidate, FindResu
 		if !known {
 			return c, NeedPage
 		}
-		cl.headSeq, cl.headMatches = c.Entry.Seq, matches
+		cl.headSeq = c.Entry.Seq
+		cl.headMatches = matches
 	}
 	// Treat an expired message as matching every selector, so that the receive drops it.
 	if cl.headMatches || c.Index < 0 && ss.lanes.Expired(&c.Entry, now) {
@@ -206,14 +207,17 @@ func (pg *Pager) readHead(cl *cursorLane, ref change.Ref) error {
 // evaluateHead tests the selector on c, the message at the front of a FIFO group. It reads a requeued message from
 // storage.
 func (pg *Pager) evaluateHead(c *Candidate, cancel <-chan struct{}) (err error) {
-	cl, s, rec := c.cl, c.Entry.Seq, c.Entry.Record
+	cl := c.cl
+	s := c.Entry.Seq
+	rec := c.Entry.Record
 	var times Times
 	if c.Index >= 0 {
 		le := &pg.Lanes.Leases.Slab[c.Index]
 		if rec, err = pg.Read(le); err != nil {
 			return err
 		}
-		s, times = le.Seq, le.Times
+		s = le.Seq
+		times = le.Times
 	} else {
 		times = c.Entry.times()
 	}
@@ -230,7 +234,8 @@ func (pg *Pager) evaluateHead(c *Candidate, cancel <-chan struct{}) (err error) 
 
 // inMemory returns the first page of a memory queue's messages that the cursor has not seen yet.
 func (pg *Pager) inMemory(cl *cursorLane) []entry {
-	page, unleased := []entry{}, 0
+	page := []entry{}
+	unleased := 0
 	pg.Memory.Peek(&cl.Lane.Window, cl.pos.Seq, pg.Lanes.DurableTail, func(s change.Seq, rec []byte) bool {
 		page = append(page, entry{Seq: s, Record: rec})
 		if !pg.Lanes.Leases.Has(s) {
@@ -248,7 +253,9 @@ func (pg *Pager) evaluatePage(cl *cursorLane, cancel <-chan struct{}) error {
 		pg.Paged.Wait()
 		return nil
 	}
-	v, qid, from := cl.cursor, pg.QID, cl.pos
+	v := cl.cursor
+	qid := pg.QID
+	from := cl.pos
 	// A delay can end shortly before the queue's timer fires. This scan would then find a due message that other
 	// receivers cannot see yet. To prevent that, mark all due messages as ready now.
 	if cl.Lane == nil && pg.Dispatch.Advance(pg.Dispatch.clock.Now()) {
@@ -265,7 +272,8 @@ func (pg *Pager) evaluatePage(cl *cursorLane, cancel <-chan struct{}) error {
 	if pg.Memory != nil && cl.Lane != nil {
 		page.cached = pg.inMemory(cl)
 	}
-	cl.Paging, cl.dueDuringRead = true, false
+	cl.Paging = true
+	cl.dueDuringRead = false
 	pg.Dispatch.Selectors.BeginScan()
 	pg.Paged.L.Unlock()
 	err := page.read(pg.Store, qid)
@@ -387,11 +395,13 @@ type selectorPage struct {
 
 func (p *selectorPage) read(store change.Store, qid change.QID) error {
 	defer p.test.end()
-	n, size := 0, 0
+	n := 0
+	size := 0
 	visit := func(at Position, rec []byte) bool {
 		ok, known, err := p.test.match(rec)
 		if !known {
-			p.bad, p.more = err, true
+			p.bad = err
+			p.more = true
 			return false
 		}
 		if ok {

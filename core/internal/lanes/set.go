@@ -61,7 +61,10 @@ func (ls *Set) Reset(st *record.QueueState) {
 	if ls.Config.Kind != settings.KindMemory {
 		ls.Due = ls.newDelayedLane(st)
 	}
-	ls.ByPlace, ls.Ring, ls.sleeping, ls.tally = nil, nil, nil, nil
+	ls.ByPlace = nil
+	ls.Ring = nil
+	ls.sleeping = nil
+	ls.tally = nil
 	ls.resetPaged(st)
 }
 
@@ -80,7 +83,8 @@ func (ls *Set) StartEmpty() { ls.Tail.AtTail, ls.Tail.Newest = true, ls.DurableT
 
 // MarkDurable is called when batch n is durable. It makes the messages up to s visible to receives.
 func (ls *Set) MarkDurable(n uint64, s change.Seq) {
-	ls.durableBatch, ls.DurableTail = n, max(ls.DurableTail, s)
+	ls.durableBatch = n
+	ls.DurableTail = max(ls.DurableTail, s)
 }
 
 // Close marks the queue as deleted or evicted.
@@ -341,7 +345,8 @@ func (ls *Set) BlockGroup(le *Lease) {
 // sleep suspends l until its first message becomes ready at the given time.
 func (ls *Set) sleep(l *Lane, head change.Seq, at int64) {
 	if !l.Asleep {
-		l.Asleep, l.awaitsTurn = true, false
+		l.Asleep = true
+		l.awaitsTurn = false
 		ls.sleeping.push(delayedHead{at: at, seq: head, l: l}, delayedHead.before)
 	}
 }

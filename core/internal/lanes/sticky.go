@@ -86,22 +86,26 @@ func (dp *Dispatcher) LeaveGroups(c *GroupHolder) {
 	}
 	dp.offerGroups(n)
 	if len(g.Consumers) == 0 {
-		dp.Sticky, dp.lanes.tally = nil, nil
+		dp.Sticky = nil
+		dp.lanes.tally = nil
 	}
 }
 
 // handOver is called when exclusive access passes to a subscriber, or ends. It unassigns the other consumers' groups. To
 // keep a group in order, that waits until its consumer has settled the messages that it holds; see settled.
 func (dp *Dispatcher) handOver() {
-	g, to := dp.Sticky, dp.Ranking.exclusive
+	g := dp.Sticky
+	to := dp.Ranking.exclusive
 	if g == nil {
 		return
 	}
-	g.unsettled, g.waitsFor = nil, nil
+	g.unsettled = nil
+	g.waitsFor = nil
 	if to == nil {
 		return
 	}
-	g.unsettled, g.waitsFor = make(map[change.Seq]uint64), make(map[uint64]int)
+	g.unsettled = make(map[change.Seq]uint64)
+	g.waitsFor = make(map[uint64]int)
 	for s, i := range dp.lanes.Leases.BySeq.Each() {
 		le := &dp.lanes.Leases.Slab[i]
 		group := le.group

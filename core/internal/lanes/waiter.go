@@ -63,7 +63,8 @@ func (w *Waiter) Renew(want int, d Demand) {
 	if w.Parked {
 		w.List.Remove(w)
 	}
-	w.Want, w.Demand = want, d
+	w.Want = want
+	w.Demand = d
 }
 
 // TimeOut keeps the waiter's next receive from waiting again.
@@ -100,7 +101,9 @@ func (w *waiterList) Remove(x *Waiter) {
 	} else {
 		w.last = x.prev
 	}
-	x.prev, x.Next, x.Parked = nil, nil, false
+	x.prev = nil
+	x.Next = nil
+	x.Parked = false
 	x.setConsumerWaiter(nil)
 	w.Len--
 }
@@ -116,7 +119,11 @@ func (w *Waiter) setConsumerWaiter(parked *Waiter) {
 func (wq *waitQueue) Park(w *waiterList, x *Waiter) {
 	wq.Wakeups.parkedAt++
 	x.parkedAt = wq.Wakeups.parkedAt
-	x.List, x.prev, x.Next, x.Parked, x.Woken = w, w.last, nil, true, false
+	x.List = w
+	x.prev = w.last
+	x.Next = nil
+	x.Parked = true
+	x.Woken = false
 	x.setConsumerWaiter(x)
 	if w.last != nil {
 		w.last.Next = x
@@ -134,7 +141,11 @@ func (wq *waitQueue) ParkAgain(w *waiterList, x *Waiter) {
 		wq.Park(w, x)
 		return
 	}
-	x.List, x.prev, x.Next, x.Parked, x.Woken = w, nil, w.First, true, false
+	x.List = w
+	x.prev = nil
+	x.Next = w.First
+	x.Parked = true
+	x.Woken = false
 	x.setConsumerWaiter(x)
 	if w.First != nil {
 		w.First.prev = x
@@ -176,7 +187,8 @@ func (wq *waitQueue) signal(n int, a, b *waiterList) {
 // signalOne wakes x and reserves n messages for it.
 func (wq *waitQueue) signalOne(x *Waiter, n int) {
 	x.List.Remove(x)
-	x.Woken, x.reserved = true, n
+	x.Woken = true
+	x.reserved = n
 	wq.Wakeups.Waiters++
 	wq.Wakeups.Reserved += n
 	if x.Demand.Selector != nil {
@@ -231,7 +243,9 @@ func (wq *waitQueue) assign(cursors []*SelectorCursor, l *Lane) *SelectorCursor 
 	}
 	for _, v := range cursors {
 		if v.Waiters.Len > 0 && (list == nil || v.Waiters.virtualTime < list.virtualTime) {
-			chosen, list, n = v, &v.Waiters, v.Waiters.Len
+			chosen = v
+			list = &v.Waiters
+			n = v.Waiters.Len
 		}
 	}
 	if list != nil {
@@ -279,7 +293,8 @@ func (v *SelectorCursor) Wanted() bool { return firstActive(&v.Waiters) != nil }
 // Starve records that a receive that is not passive has found no message for the selector.
 func (ss *selectorSet) Starve(sel *selector.Selector, user string, now int64) {
 	if v := ss.Cursors[sel.Text()]; v != nil {
-		v.StarvedAt, v.StarvedUser = now, user
+		v.StarvedAt = now
+		v.StarvedUser = user
 	}
 }
 
@@ -449,8 +464,10 @@ func (dp *Dispatcher) consumeWakeup(x *Waiter) (reserved int) {
 	}
 	c.WithSelector--
 	if c.WithSelector == 0 {
-		n, turns := c.Deferred, c.DeferredGroups
-		c.Deferred, c.DeferredGroups = 0, 0
+		n := c.Deferred
+		turns := c.DeferredGroups
+		c.Deferred = 0
+		c.DeferredGroups = 0
 		if n > 0 {
 			dp.Wake(n)
 		}

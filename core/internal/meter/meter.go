@@ -223,7 +223,8 @@ func (t *Table) Load(name string, id change.QID, memory bool, b Backlog, isNew b
 			t.rest.MaxSkipped = min(t.rest.MaxSkipped, t.rest.Messages)
 		}
 	}
-	m.id, m.memory = id, memory
+	m.id = id
+	m.memory = memory
 	m.SetBacklog(b)
 	return m
 }
@@ -389,7 +390,8 @@ func (t *Table) Survey(now int64, visit func(Activity)) Totals {
 	defer t.mu.Unlock()
 	decay := float32(math.Exp(-float64(max(0, now-t.surveyedAt)) / float64(recentWindow.Milliseconds())))
 	t.surveyedAt = max(t.surveyedAt, now)
-	totals, period := t.rest, now-t.ratedAt
+	totals := t.rest
+	period := now - t.ratedAt
 	if period >= minRateMS {
 		t.ratedAt = now
 	}

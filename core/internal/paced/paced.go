@@ -49,11 +49,13 @@ type Filter func(name string) (wanted bool, next string, more bool)
 func (x *Index) Search(prefix, after string, filter Filter, visit func(name string, value []byte) bool) error {
 	for from := after + "\x00"; x.ctx.Err() == nil; {
 		var page []record
-		examined, full := 0, false
+		examined := 0
+		full := false
 		err := x.read(func() error {
 			return x.store.SeekRecords(prefix, from, func(name string, value []byte) (string, bool) {
 				if examined == recordPage || x.held >= recordPageBytes {
-					from, full = name, true
+					from = name
+					full = true
 					return "", false
 				}
 				examined++

@@ -65,6 +65,7 @@ func DecodeBinding(name string, v []byte) (Binding, error) {
 	if r.Failed || version != bindingVersion || err != nil || n >= uint64(len(rest)) || rest[n] != '/' {
 		return Binding{}, fmt.Errorf("decode binding record %q: %w", name, change.ErrCorrupt)
 	}
-	b.Queue, b.Filter = rest[:n], rest[n+1:]
+	b.Queue = rest[:n]
+	b.Filter = rest[n+1:]
 	return b, nil
 }

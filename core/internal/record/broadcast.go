@@ -63,7 +63,8 @@ func (b *Broadcast) Encode() []byte {
 	v = append(binary.AppendUvarint(v, uint64(len(b.Message))), b.Message...)
 	var previous change.QID
 	for _, id := range b.Targets {
-		v, previous = binary.AppendUvarint(v, uint64(id-previous)), id
+		v = binary.AppendUvarint(v, uint64(id-previous))
+		previous = id
 	}
 	return v
 }
@@ -100,7 +101,8 @@ func (b *Broadcast) decode(v []byte) bool {
 		if next <= id {
 			return false
 		}
-		b.Targets, id = append(b.Targets, next), next
+		b.Targets = append(b.Targets, next)
+		id = next
 	}
 	return !r.Failed && len(b.Targets) > 0
 }

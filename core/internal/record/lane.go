@@ -136,7 +136,8 @@ func MoveHead(lane change.Ref, from, to Head, round uint32, put func(change.Edit
 func WalkLaneIndex(store change.Store, qid change.QID, from LaneKey, end uint64, visit func(k LaneKey, round uint32) bool) error {
 	var bad error
 	err := store.LaneEntries(qid, from.encode(), LaneKey{Order: from.Order, N: end}.encode(), func(key, value []byte) bool {
-		k, v := change.Reader{Rest: key}, change.Reader{Rest: value}
+		k := change.Reader{Rest: key}
+		v := change.Reader{Rest: value}
 		at, version, round := LaneKey{LaneOrder(k.Byte()), k.Uint64(), k.Uint64()}, v.Byte(), v.Uvarint32()
 		if k.Failed || v.Failed || version != laneEntryVersion {
 			bad = fmt.Errorf("decode lane index: %w", change.ErrCorrupt)

@@ -105,7 +105,8 @@ func (d *DelayedAges) join(qid change.QID) (s *ageSearch, isNew bool) {
 	}
 	s = &ageSearch{started: time.Now(), done: make(chan struct{})}
 	if previous != nil {
-		s.ranges, s.newest = slices.Clone(previous.ranges), previous.newest
+		s.ranges = slices.Clone(previous.ranges)
+		s.newest = previous.newest
 	}
 	d.latest[qid] = s
 	return s, true
@@ -168,7 +169,8 @@ func (d *DelayedAges) scan(qid change.QID, within ageRange, newest change.Seq, s
 		r := &ranges[len(ranges)-1]
 		r.last = p
 		if at := message.EnqueuedAt(rec); at <= r.at { // among equals, the last is deleted last
-			r.oldest, r.at = p, at
+			r.oldest = p
+			r.at = at
 		}
 		return true
 	})

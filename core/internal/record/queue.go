@@ -166,7 +166,8 @@ func removeDefaultLimits(c *settings.QueueConfig) {
 	if c.MaxBytes == c.Defaults.MaxBytes && !slices.Contains(c.Explicit, "max_size") {
 		c.MaxBytes = 0
 	}
-	c.Defaults.MaxMessages, c.Defaults.MaxBytes = 0, 0
+	c.Defaults.MaxMessages = 0
+	c.Defaults.MaxBytes = 0
 }
 
 // removeDefaultRetention gives c the defaults of settings.UnlimitedQueueConfig, and keeps what someone has chosen.
@@ -254,7 +255,8 @@ func decodeSeqDelta(v uint64, base change.Seq) change.Seq {
 // Append encodes the version, a bitmap of the non-zero fields, those fields as uvarints, and Publishers. The format is
 // compact because this is the most frequently written record.
 func (s *QueueState) Append(b []byte) []byte {
-	fields, nonZero := s.fields(), uint64(0)
+	fields := s.fields()
+	nonZero := uint64(0)
 	for i, v := range fields {
 		if v != 0 {
 			nonZero |= 1 << i
@@ -272,7 +274,8 @@ func (s *QueueState) Append(b []byte) []byte {
 // DecodeQueueState decodes the result of QueueState.Append. The error wraps change.ErrCorrupt.
 func DecodeQueueState(b []byte) (QueueState, error) {
 	r := change.Reader{Rest: b}
-	version, nonZero := r.Byte(), r.Uvarint()
+	version := r.Byte()
+	nonZero := r.Uvarint()
 	var f [queueStateFields]uint64
 	for i := range f {
 		if nonZero&(1<<i) != 0 {

@@ -92,7 +92,8 @@ func (s *laneSample) share(from, to uint64, size int64) float64 {
 		s.unread[slices.Index(s.unread, r)].to = middle
 		s.probe(middle, r.to, probeMessages)
 	}
-	all, matched := s.seen, s.matched
+	all := s.seen
+	matched := s.matched
 	for _, r := range s.unread {
 		all += r.messages()
 		if r.matches {

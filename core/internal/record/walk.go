@@ -24,7 +24,9 @@ func WalkNames(store change.Index, after, last string, visit func(string, change
 			if last != "" && name > last {
 				return false
 			}
-			page, names, after = append(page, qid), append(names, name), name
+			page = append(page, qid)
+			names = append(names, name)
+			after = name
 			return len(page) < pageNames
 		})
 		for i := 0; err == nil && i < len(page); i++ {
@@ -50,7 +52,8 @@ func WalkMessages(store change.Store, qid change.QID, visit func(change.Ref, []b
 		readErr := store.Messages(qid, lane, 0, math.MaxUint64, func(s change.Seq, rec []byte) bool { return check(lane, s, rec) })
 		more = false
 		err = cmp.Or(readErr, store.Lanes(qid, lane, func(next change.Place, _ []byte) bool {
-			lane, more = next, true
+			lane = next
+			more = true
 			return false
 		}))
 	}

@@ -119,7 +119,8 @@ func (s *Store) startCount() *count {
 		return n
 	}
 	s.mu.Lock()
-	n, policy := u.count.Load(), u.ledger.Policy()
+	n := u.count.Load()
+	policy := u.ledger.Policy()
 	if n.covers(policy) {
 		s.mu.Unlock()
 		return n
@@ -170,7 +171,8 @@ type publisher struct {
 
 // readPublishers returns a page of publisher records, starting after the given topic.
 func readPublishers(store change.Index, policy *quota.Policy, after string) ([]publisher, error) {
-	page, user := make([]publisher, 0, pageSize), ""
+	page := make([]publisher, 0, pageSize)
+	user := ""
 	err := store.Records(publisherPrefix, publisherPrefix+after, func(name string, v []byte) bool {
 		if len(v) >= publisherHeader && v[0] == publisherVersion {
 			if user != string(v[publisherHeader:]) { // consecutive charges share one copy of the name

@@ -30,7 +30,8 @@ func ParseAddress(address string, topic bool) (n destination.Name, options strin
 	if rest, ok := strings.CutPrefix(address, "/"); ok {
 		switch prefix, text, _ := strings.Cut(rest, "/"); prefix {
 		case "queue", "topic":
-			n.Text, topic = text, prefix == "topic"
+			n.Text = text
+			topic = prefix == "topic"
 		case "queues", "exchanges", "exchange":
 			if topic = prefix != "queues"; topic {
 				if text, ok = strings.CutPrefix(text, "amq.topic/"); !ok {

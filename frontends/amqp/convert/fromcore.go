@@ -45,7 +45,8 @@ func (e *Encoder) Append(b []byte, d *core.Delivery, now int64) (_ []byte, expir
 
 // AppendForJMS is like Append, and adds the properties that describe the delivery to a JMS application.
 func (e *Encoder) AppendForJMS(b []byte, d *core.Delivery, now int64, view JMSView) (_ []byte, expiresAt int64) {
-	e.jms, e.view = true, view
+	e.jms = true
+	e.view = view
 	return e.Append(b, d, now)
 }
 
@@ -81,7 +82,9 @@ func DeliveryCount(d *core.Delivery) uint32 {
 // append implements Append and, if hop is not nil, Forward.
 func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []byte, expiresAt int64, err error) {
 	defer e.reset()
-	count, jms, view := DeliveryCount(d), e.jms, e.view
+	count := DeliveryCount(d)
+	jms := e.jms
+	view := e.view
 	envelope, enveloped := d.Envelope()
 	native := enveloped && d.Origin == core.OriginAMQP
 	if native {
@@ -168,12 +171,14 @@ func (e *Encoder) reset() {
 // fill sets a field unless it has a value. The argument is e.values with the value appended.
 func (e *Encoder) fill(field int, values []byte) {
 	if e.fields[field].IsNull() {
-		e.fields[field], e.values = values[len(e.values):], values
+		e.fields[field] = values[len(e.values):]
+		e.values = values
 	}
 }
 
 func (e *Encoder) annotate(name string, v wire.Value) {
-	e.added, e.numAdded = append(wire.AppendBytes(e.added, wire.CodeSymbol, name), v...), e.numAdded+1
+	e.added = append(wire.AppendBytes(e.added, wire.CodeSymbol, name), v...)
+	e.numAdded = e.numAdded + 1
 }
 
 // annotateJMS adds one of the annotations of the AMQP JMS Mapping, which are bytes.
@@ -248,7 +253,8 @@ func (e *Encoder) translator() transcode.ToAMQP {
 }
 
 func (e *Encoder) setTopic(address string) {
-	e.fields[fieldTo], e.topicSet = nil, true
+	e.fields[fieldTo] = nil
+	e.topicSet = true
 	e.fill(fieldTo, wire.AppendBytes(e.values, wire.CodeString, address))
 	e.annotateJMS(annotationTo, uint8(destination.Topic))
 }
@@ -315,7 +321,8 @@ func (e *Encoder) addName(name string) bool {
 		return false
 	}
 	e.reserveName(name)
-	e.application, e.numApplication = wire.AppendBytes(e.application, wire.CodeString, name), e.numApplication+1
+	e.application = wire.AppendBytes(e.application, wire.CodeString, name)
+	e.numApplication = e.numApplication + 1
 	return true
 }
 
@@ -350,11 +357,13 @@ func (e *Encoder) appendAnnotations(b []byte, hop *Hop) []byte {
 	b, start := wire.BeginCompound(wire.AppendDescriptor(b, wire.TypeMessageAnnotations), wire.CodeMap)
 	count := e.numAdded
 	for sent := e.annotations.Elements(wire.CodeMap); sent.Left > 0; {
-		key, v := sent.Next(), sent.Next()
+		key := sent.Next()
+		v := sent.Next()
 		name := string(key.Content())
 		replaced := e.numAdded > 0 && name == annotationSource || e.topicSet && name == annotationTo || hop.replaces(name)
 		if sent.Err == nil && !replaced {
-			b, count = append(append(b, key...), v...), count+1
+			b = append(append(b, key...), v...)
+			count = count + 1
 		}
 	}
 	return wire.EndCompound(append(b, e.added...), start, 2*count)

@@ -166,7 +166,8 @@ func (s *Sections) unwrapSTOMPReplyTo() {
 // out RabbitMQ's own annotations.
 func (s *Sections) appendRabbitHeaders(attributes []core.Attribute) []core.Attribute {
 	for e := s.annotations.Elements(wire.CodeMap); e.Left > 0 && e.Err == nil && len(attributes) <= core.MaxAttributes; {
-		name, v := string(e.Next().Content()), e.Next()
+		name := string(e.Next().Content())
+		v := e.Next()
 		own := name == annotationRabbitType || name == "x-exchange" || name == "x-routing-key" || strings.HasPrefix(name, "x-opt-")
 		if !own && strings.HasPrefix(name, "x-") && v.Type() == wire.CodeString && s.applicationProperties.Lookup(name).IsNull() {
 			if a, ok := destination.PropertyAttribute(name, string(v.Content())); ok {
@@ -187,7 +188,8 @@ func (s *Sections) setField(field int, v wire.Value) {
 func withKind(annotations wire.Value, kind transcode.Kind) wire.Value {
 	elements := []wire.Value{wire.Symbol(transcode.KindAnnotation), {byte(wire.CodeByte), byte(kind)}}
 	for e := annotations.Elements(wire.CodeMap); e.Left > 0; {
-		key, v := e.Next(), e.Next()
+		key := e.Next()
+		v := e.Next()
 		if e.Err == nil && string(key.Content()) != transcode.KindAnnotation {
 			elements = append(elements, key, v)
 		}

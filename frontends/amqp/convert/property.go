@@ -71,7 +71,8 @@ func (s *Sections) addProperties(out *core.Message, now int64) error {
 	var applied []string
 	e := properties.Elements(wire.CodeMap)
 	for e.Left > 0 {
-		key, v := e.Next(), e.Next()
+		key := e.Next()
+		v := e.Next()
 		if e.Err != nil {
 			break
 		}
@@ -81,7 +82,8 @@ func (s *Sections) addProperties(out *core.Message, now int64) error {
 		if err := v.Check(); err != nil {
 			return fmt.Errorf("application property %.100q: %w", key.Content(), err)
 		}
-		name, value := string(key.Content()), javaValue(v)
+		name := string(key.Content())
+		value := javaValue(v)
 		if s.peer == ActiveMQ && v.Type() == wire.CodeString {
 			if text, ok := transcode.UTF8(v.Content()); ok {
 				value = string(text)

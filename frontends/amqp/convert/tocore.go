@@ -30,7 +30,8 @@ func (s *Sections) Parse(payload []byte) (err error) {
 	*s = Sections{}
 	var header, bodyValue wire.Value
 	var last wire.Descriptor
-	bodyStart, bodySections := 0, 0
+	bodyStart := 0
+	bodySections := 0
 	for rest := payload; len(rest) > 0; {
 		start := len(payload) - len(rest)
 		var section wire.Value
@@ -49,7 +50,8 @@ func (s *Sections) Parse(payload []byte) (err error) {
 			if bodySections == 1 {
 				bodyStart = start
 			}
-			s.body, bodyValue = payload[bodyStart:len(payload)-len(rest)], v
+			s.body = payload[bodyStart : len(payload)-len(rest)]
+			bodyValue = v
 		case d == wire.TypeHeader:
 			header = v
 		case d == wire.TypeDeliveryAnnotations:
@@ -194,7 +196,8 @@ func (s *Sections) ToCore(o Options) (core.Message, error) {
 	}
 	count := s.applicationProperties.Elements(wire.CodeMap).Left / 2
 	out.Attributes = s.appendHeaders(append(make([]core.Attribute, 0, 2+count), e.Attribute(out.ID)), o.UserID)
-	sentTTL, sentExpiry := out.TTL, out.ExpiresAt
+	sentTTL := out.TTL
+	sentExpiry := out.ExpiresAt
 	if err := cmp.Or(s.schedule(&out, o.Now), s.addProperties(&out, o.Now)); err != nil {
 		return core.Message{}, err
 	}
@@ -213,7 +216,8 @@ func (s *Sections) ToCore(o Options) (core.Message, error) {
 
 // withExpiry returns the sections that are stored for AMQP consumers, with another absolute-expiry-time.
 func (s *Sections) withExpiry(at int64) *private {
-	p, list := s.private, s.fields
+	p := s.private
+	list := s.fields
 	list[fieldExpiry] = wire.AppendNumber(nil, wire.CodeTimestamp, uint64(at))
 	section := appendList(nil, wire.TypeProperties, list[:])
 	p.properties = bytes.TrimPrefix(section, wire.AppendDescriptor(nil, wire.TypeProperties))

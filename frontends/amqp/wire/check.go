@@ -87,7 +87,8 @@ func (c *checker) content(code Code, b []byte, depth int) (rest []byte, err erro
 	if len(content) < n {
 		return nil, malformed("a list, map or array has no count")
 	}
-	count, elements := unsigned(content[:n]), content[n:]
+	count := unsigned(content[:n])
+	elements := content[n:]
 	switch {
 	case code >= codeArray8:
 		elements, err = c.array(elements, count, depth+1)

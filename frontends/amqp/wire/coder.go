@@ -55,7 +55,8 @@ func (c *coder) must() *coder {
 
 func (c *coder) fail(err error) {
 	if err != nil {
-		c.in.Err, c.in.Left = cmp.Or(c.in.Err, err), 0
+		c.in.Err = cmp.Or(c.in.Err, err)
+		c.in.Left = 0
 	}
 }
 
@@ -70,7 +71,8 @@ func (c *coder) next(zero bool) (write, read bool) {
 		}
 		return false, !c.last.IsNull()
 	case zero && !mandatory:
-		c.out, c.written = AppendNull(c.out), c.written+1
+		c.out = AppendNull(c.out)
+		c.written = c.written + 1
 		return false, false
 	}
 	return true, false

@@ -43,7 +43,8 @@ func (e *Encoder) Append(b []byte, f Frame) []byte {
 	b = binary.BigEndian.AppendUint16(append(b, 0, 0, 0, 0, 2, frameType(f.Body.Type())), f.Channel)
 	e.coder = encoder(b, f.Body.Type())
 	f.Body.fields(&e.coder)
-	b, e.coder = append(e.coder.finish(), f.Payload...), coder{}
+	b = append(e.coder.finish(), f.Payload...)
+	e.coder = coder{}
 	binary.BigEndian.PutUint32(b[start:], uint32(len(b)-start))
 	return b
 }
@@ -58,7 +59,9 @@ func (e *Encoder) AppendTransfer(b []byte, channel uint16, t *Transfer, message 
 	n := min(len(message), frameLimit-maxTransferBytes)
 	t.More = n < len(message)
 	b = e.Append(b, Frame{channel, t, message[:n]})
-	t.ID, t.Tag, t.Format = Optional{}, nil, Optional{}
+	t.ID = Optional{}
+	t.Tag = nil
+	t.Format = Optional{}
 	return b, message[n:]
 }
 
@@ -118,7 +121,9 @@ func (r *Reader) Read() (f Frame, err error) {
 	if err != nil {
 		return f, err
 	}
-	size, offset, kind := binary.BigEndian.Uint32(b), 4*uint32(b[4]), b[5]
+	size := binary.BigEndian.Uint32(b)
+	offset := 4 * uint32(b[4])
+	kind := b[5]
 	if size > MaxFrameBytes || offset > size || int(offset) < frameHeaderBytes || kind > 1 {
 		return f, fmt.Errorf("%w: size %d (the limit is %d), data offset %d, type %d", ErrFraming, size, MaxFrameBytes, offset, kind)
 	}
@@ -144,7 +149,8 @@ func (r *Reader) Read() (f Frame, err error) {
 	if err, r.coder = r.coder.in.Err, (coder{}); err != nil {
 		return f, fmt.Errorf("frame with the descriptor %#x: %w", uint64(d), err)
 	}
-	f.Body, f.Payload = body, payload
+	f.Body = body
+	f.Payload = payload
 	return f, nil
 }
 
@@ -208,7 +214,8 @@ func (r *Reader) peek(n int) ([]byte, error) {
 // makeSpace moves the unconsumed input to the front of the buffer. The buffer grows only when the peer has filled it, so
 // a peer cannot claim memory by announcing a large frame.
 func (r *Reader) makeSpace() error {
-	size, buf := len(r.buf), r.buf
+	size := len(r.buf)
+	buf := r.buf
 	switch {
 	case r.end == size:
 		size = min(max(2*size, minBuffer), MaxFrameBytes)

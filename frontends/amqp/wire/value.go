@@ -73,7 +73,9 @@ func Cut(b []byte) (v Value, rest []byte, err error) {
 		case c == CodeDescribed && descriptors == maxDescriptors:
 			return nil, nil, malformed("a value has more than %d descriptors", maxDescriptors)
 		case c == CodeDescribed: // a descriptor and a value follow
-			rest, pending, descriptors = rest[1:], pending+2, descriptors+1
+			rest = rest[1:]
+			pending = pending + 2
+			descriptors = descriptors + 1
 		case !c.valid():
 			return nil, nil, malformed("unknown format code %#02x", byte(c))
 		default:
@@ -91,7 +93,8 @@ func cutContent(c Code, b []byte) (content, rest []byte, err error) {
 	n, fixed := c.width()
 	size := uint64(n)
 	if !fixed && n <= len(b) {
-		size, b = unsigned(b[:n]), b[n:]
+		size = unsigned(b[:n])
+		b = b[n:]
 	}
 	if size > uint64(len(b)) {
 		return nil, nil, malformed("a value of %d bytes exceeds the remaining %d bytes", size, len(b))
@@ -268,7 +271,8 @@ func (v Value) symbols() (all []string, err error) {
 	if e.Left == 0 {
 		return nil, e.Err
 	}
-	code, rest := Code(e.rest[0]), e.rest[1:]
+	code := Code(e.rest[0])
+	rest := e.rest[1:]
 	if code != CodeSymbol && code != codeSymbol8 {
 		return nil, malformed("got an array with the format code %#02x, want symbols", byte(code))
 	}

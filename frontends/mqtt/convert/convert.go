@@ -54,7 +54,8 @@ func Sanitize(b []byte) []byte {
 // A value that is not safe text is sent as [message.Attribute.AsBase64] describes. Properties sanitizes a name that is not
 // safe text, and leaves out whatever else MQTT cannot hold. It then returns an error that describes one such loss.
 func Properties(m *message.Stored, visit func(a message.Attribute)) (loss error) {
-	hasReply, hasCorrelation := false, false
+	hasReply := false
+	hasCorrelation := false
 	m.Properties(message.OriginMQTT, func(a message.Attribute) bool {
 		switch {
 		case a.Kind == message.AttributeUser:

@@ -305,7 +305,9 @@ type reader struct {
 func (r *reader) will() *Will {
 	w := &Will{QoS: r.byte()}
 	f := r.byte()
-	w.Retain, w.Format, w.Zeros = f&flagRetain != 0, f&flagFormat != 0, f>>zerosShift
+	w.Retain = f&flagRetain != 0
+	w.Format = f&flagFormat != 0
+	w.Zeros = f >> zerosShift
 	w.Topic, w.Payload = r.string(), []byte(r.string())
 	w.Delay, w.Expiry = uint32(r.uvarint()), uint32(r.uvarint())
 	w.ContentType, w.ResponseTopic = r.string(), r.string()
@@ -327,7 +329,8 @@ func (r *reader) sub() Sub {
 	}
 	s := Sub{QoS: r.byte()}
 	f := r.byte()
-	s.NoLocal, s.RetainPublished = f&flagNoLocal != 0, f&flagRetainPublished != 0
+	s.NoLocal = f&flagNoLocal != 0
+	s.RetainPublished = f&flagRetainPublished != 0
 	s.ID = uint32(r.uvarint())
 	if s.QoS > 2 {
 		r.bad = true

@@ -77,10 +77,15 @@ func ParseConnect(pk *Packet) (*Connect, error) {
 		return c, Errorf(packets.ErrMalformedPacket, "%v", err)
 	}
 	// The strings that mochi-mqtt returns point into the read buffer, so they must be copied.
-	c.ClientID, c.Clean, c.KeepAlive = strings.Clone(in.Connect.ClientIdentifier), in.Connect.Clean, in.Connect.Keepalive
-	c.User, c.Password = string(in.Connect.Username), string(in.Connect.Password)
+	c.ClientID = strings.Clone(in.Connect.ClientIdentifier)
+	c.Clean = in.Connect.Clean
+	c.KeepAlive = in.Connect.Keepalive
+	c.User = string(in.Connect.Username)
+	c.Password = string(in.Connect.Password)
 	p := &in.Properties
-	c.SessionExpiry, c.ReceiveMax, c.AliasMax = p.SessionExpiryInterval, cmp.Or(p.ReceiveMaximum, 65535), p.TopicAliasMaximum
+	c.SessionExpiry = p.SessionExpiryInterval
+	c.ReceiveMax = cmp.Or(p.ReceiveMaximum, 65535)
+	c.AliasMax = p.TopicAliasMaximum
 	c.ProblemInfo = !p.RequestProblemInfoFlag || p.RequestProblemInfo == 1
 	if c.Will != nil {
 		c.Will.copyFrom(&in.Connect)
@@ -89,10 +94,16 @@ func ParseConnect(pk *Packet) (*Connect, error) {
 }
 
 func (w *Will) copyFrom(in *packets.ConnectParams) {
-	w.Topic, w.Payload, w.QoS, w.Retain = strings.Clone(in.WillTopic), bytes.Clone(in.WillPayload), in.WillQos, in.WillRetain
+	w.Topic = strings.Clone(in.WillTopic)
+	w.Payload = bytes.Clone(in.WillPayload)
+	w.QoS = in.WillQos
+	w.Retain = in.WillRetain
 	p := &in.WillProperties
-	w.Format, w.Delay, w.Expiry = p.PayloadFormat == 1, p.WillDelayInterval, p.MessageExpiryInterval
-	w.ContentType, w.ResponseTopic = strings.Clone(p.ContentType), strings.Clone(p.ResponseTopic)
+	w.Format = p.PayloadFormat == 1
+	w.Delay = p.WillDelayInterval
+	w.Expiry = p.MessageExpiryInterval
+	w.ContentType = strings.Clone(p.ContentType)
+	w.ResponseTopic = strings.Clone(p.ResponseTopic)
 	w.Correlation = bytes.Clone(p.CorrelationData)
 	for _, u := range p.User {
 		w.Users = append(w.Users, [2]string{strings.Clone(u.Key), strings.Clone(u.Val)})
@@ -109,11 +120,13 @@ func (c *Connect) check(body []byte) error {
 	case string(name) != "MQTT" && string(name) != "MQIsdp":
 		return Errorf(packets.ErrMalformedPacket, "the protocol is not MQTT")
 	}
-	c.Version, c.Bridge = Version(b[0]&^flagBridge), b[0]&flagBridge != 0
+	c.Version = Version(b[0] &^ flagBridge)
+	c.Bridge = b[0]&flagBridge != 0
 	if v := c.Version; v < V31 || v > V5 || (v == V31) != (string(name) == "MQIsdp") || v == V5 && c.Bridge {
 		return Errorf(packets.ErrUnsupportedProtocolVersion, "unsupported MQTT version %d", b[0])
 	}
-	flags, b := &b[1], b[4:]
+	flags := &b[1]
+	b = b[4:]
 	if err = checkFlags(c.Version, *flags); err == nil && c.Version == V5 {
 		b, err = c.checkProperties(b)
 	}

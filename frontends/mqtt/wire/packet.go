@@ -120,7 +120,8 @@ func (p *Publish) parseProperties(b []byte) ([]byte, error) {
 		case packets.PropPayloadFormat:
 			p.Format = s.number == 1
 		case packets.PropMessageExpiryInterval:
-			p.Expiry, p.HasExpiry = s.number, true
+			p.Expiry = s.number
+			p.HasExpiry = true
 		case packets.PropContentType:
 			p.ContentType = s.value
 		case packets.PropResponseTopic:

@@ -179,7 +179,8 @@ func (s *scanner) read(f dataType) (err error) {
 		if err != nil {
 			return err
 		}
-		s.number, rest = uint32(n), b[size:]
+		s.number = uint32(n)
+		rest = b[size:]
 	case typeString:
 		s.value, rest, err = cutText(b)
 	case typeBinary:

@@ -73,7 +73,8 @@ func (r *Reader) Next() (pk Packet, ok bool, err error) {
 	if len(b) == 0 {
 		return pk, false, nil
 	}
-	pk.Type, pk.Flags = b[0]>>4, b[0]&15
+	pk.Type = b[0] >> 4
+	pk.Flags = b[0] & 15
 	if r.version == 0 && b[0] != packets.Connect<<4 {
 		return pk, false, Errorf(packets.ErrProtocolViolation, "the first packet is not CONNECT")
 	}

@@ -8,7 +8,8 @@ import (
 
 // appendPacket appends a response that mochi-mqtt encodes. Its encoders for these packet types never return an error.
 func appendPacket(b []byte, v Version, t byte, pk *packets.Packet) []byte {
-	pk.ProtocolVersion, pk.FixedHeader.Type = byte(v), t
+	pk.ProtocolVersion = byte(v)
+	pk.FixedHeader.Type = t
 	buf := bytes.NewBuffer(b)
 	switch t {
 	case packets.Connack:

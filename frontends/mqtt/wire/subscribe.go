@@ -50,11 +50,16 @@ func ParseSubscribe(pk *Packet, v Version) (*Subscribe, error) {
 	for i := range in.Filters {
 		f := &in.Filters[i]
 		filter, rest, _ := cutBytes(b) // validated above
-		f.Filter, b = string(filter), rest
+		f.Filter = string(filter)
+		b = rest
 		if pk.Type == packets.Subscribe {
 			o := b[0]
-			f.Qos, f.NoLocal, f.RetainAsPublished, f.RetainHandling = o&3, o&4 != 0, o&8 != 0, o>>4
-			f.Identifier, b = identifier, b[1:]
+			f.Qos = o & 3
+			f.NoLocal = o&4 != 0
+			f.RetainAsPublished = o&8 != 0
+			f.RetainHandling = o >> 4
+			f.Identifier = identifier
+			b = b[1:]
 		}
 	}
 	return in, nil
@@ -126,7 +131,8 @@ func ParseDisconnect(pk *Packet, v Version) (*Disconnect, error) {
 	}
 	for s, _, _ := properties(b[1:], packets.Disconnect); s.next(); { // validated above
 		if s.id == packets.PropSessionExpiryInterval {
-			d.HasExpiry, d.SessionExpiry = true, s.number
+			d.HasExpiry = true
+			d.SessionExpiry = s.number
 		}
 	}
 	return d, nil

@@ -58,6 +58,7 @@ func setAdvisory(d *core.Delivery, m *wire.Message) {
 			properties[i].Value = original.MessageID.String()
 		}
 	}
-	m.Kind, m.Content = wire.TypeMessage, nil
+	m.Kind = wire.TypeMessage
+	m.Content = nil
 	m.Properties, _ = wire.AppendMap(nil, properties)
 }

@@ -31,7 +31,8 @@ func opaqueContentType(kind wire.Type) string {
 
 // decodeBody returns the body to store, which is at most limit bytes long. It returns nil for a null body.
 func decodeBody(m *wire.Message, limit int, o Options) (body []byte, err error) {
-	body, decodeText := m.Content, wire.DecodeText
+	body = m.Content
+	decodeText := wire.DecodeText
 	if m.Compressed && len(body) > 0 {
 		if body, err = inflateContent(m, limit, o); err != nil {
 			return nil, err

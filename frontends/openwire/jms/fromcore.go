@@ -21,7 +21,8 @@ const maxForeignBytes = wire.MaxStringBytes / 3
 // overwrites every other field. The result may point into d. The added properties replace those of the same names.
 func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 	e, enveloped := d.Envelope()
-	native, shownID := enveloped && d.Origin == core.OriginOpenWire, ""
+	native := enveloped && d.Origin == core.OriginOpenWire
+	shownID := ""
 	var p private
 	if native {
 		p, native = decodePrivate(e.Private)
@@ -30,10 +31,12 @@ func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 		shownID = string(e.MessageID)
 	}
 	if e.MessageID == nil || !native {
-		e.MessageID, e.Transaction = d.ID.AppendJMS(nil), 0
+		e.MessageID = d.ID.AppendJMS(nil)
+		e.Transaction = 0
 	}
 	id := parseMessageID(string(e.MessageID))
-	id.BrokerSequenceID, id.TextView = m.MessageID.BrokerSequenceID, shownID
+	id.BrokerSequenceID = m.MessageID.BrokerSequenceID
+	id.TextView = shownID
 	*m = wire.Message{
 		Kind: p.kind, Destination: m.Destination, MessageID: id, ProducerID: id.ProducerID, ReplyTo: p.replyTo,
 		Timestamp: e.Timestamp, Expiration: destination.Expiration(d, p.expiration), BrokerInTime: d.EnqueuedAt,

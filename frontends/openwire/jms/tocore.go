@@ -83,7 +83,8 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 	}
 	out.Attributes = append(make([]core.Attribute, 0, 2+len(properties)), e.Attribute(out.ID))
 	out.Attributes = appendHeaders(out.Attributes, m, o.UserID)
-	sentTTL, sentExpiry := out.TTL, out.ExpiresAt
+	sentTTL := out.TTL
+	sentExpiry := out.ExpiresAt
 	for _, property := range properties {
 		if err := addProperty(&out, property, properties, o.Now); err != nil {
 			return core.Message{}, err

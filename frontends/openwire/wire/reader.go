@@ -70,7 +70,9 @@ func (r *Reader) SetLimits(l Limits) { r.limits = l }
 // Close frees the buffer. The Reader must not be used afterwards.
 func (r *Reader) Close() {
 	_ = r.resize(0) // shrinking never fails
-	r.buf, r.start, r.end = nil, 0, 0
+	r.buf = nil
+	r.start = 0
+	r.end = 0
 }
 
 // buffered returns the number of unconsumed bytes.
@@ -92,7 +94,8 @@ func (r *Reader) Read() (Command, error) {
 	for {
 		if r.skip > 0 {
 			n := min(r.skip, r.buffered())
-			r.start, r.skip = r.start+n, r.skip-n
+			r.start = r.start + n
+			r.skip = r.skip - n
 		}
 		size, err := r.nextSize()
 		needed := size
@@ -104,7 +107,9 @@ func (r *Reader) Read() (Command, error) {
 		}
 		if needed > 0 && needed <= r.buffered() {
 			frame := r.buf[r.start+prefixBytes : r.start+needed]
-			r.start, r.skip, r.frameBytes = r.start+needed, size-needed, size
+			r.start = r.start + needed
+			r.skip = size - needed
+			r.frameBytes = size
 			var cmd Command
 			if err == nil {
 				cmd, err = decode(frame, r.version, &r.cache)
@@ -171,14 +176,16 @@ func (r *Reader) fill(frameSize int) error {
 // ensureSpace makes space at the end of the buffer. The buffer grows only when full, so a peer cannot claim memory by
 // announcing a large frame.
 func (r *Reader) ensureSpace(frameSize int) error {
-	used, size := r.buffered(), len(r.buf)
+	used := r.buffered()
+	size := len(r.buf)
 	switch {
 	case size == 0:
 		size = minBuffer
 	case used == size:
 		size = min(bufpool.NextSize(size), bufpool.Size(frameSize))
 	case used == 0 && (size > busyBuffer || r.smallReads >= shrinkAfter):
-		size, r.smallReads = minBuffer, 0
+		size = minBuffer
+		r.smallReads = 0
 	case r.end == size && size < busyBuffer:
 		size = min(2*size, busyBuffer)
 	}
@@ -193,6 +200,7 @@ func (r *Reader) ensureSpace(frameSize int) error {
 	case r.start > 0:
 		copy(r.buf, r.buf[r.start:r.end])
 	}
-	r.start, r.end = 0, used
+	r.start = 0
+	r.end = used
 	return nil
 }

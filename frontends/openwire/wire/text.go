@@ -65,7 +65,8 @@ func plainPrefix[T string | []byte](s T) int {
 func appendModifiedUTF8[T string | []byte](dst []byte, s T) []byte {
 	for {
 		n := plainPrefix(s)
-		dst, s = append(dst, s[:n]...), s[n:]
+		dst = append(dst, s[:n]...)
+		s = s[n:]
 		if len(s) == 0 {
 			return dst
 		}
@@ -105,7 +106,8 @@ func fromModifiedUTF8(text, b []byte) ([]byte, bool) {
 	text = slices.Grow(text, len(b))
 	for {
 		n := plainPrefix(b)
-		text, b = append(text, b[:n]...), b[n:]
+		text = append(text, b[:n]...)
+		b = b[n:]
 		if len(b) == 0 {
 			return text, true
 		}
@@ -113,7 +115,8 @@ func fromModifiedUTF8(text, b []byte) ([]byte, bool) {
 		switch {
 		case size == 2 || size == 3:
 		case len(b) >= 2 && b[0] == 0xc0 && b[1] == 0x80:
-			r, size = 0, 2
+			r = 0
+			size = 2
 		case surrogate(b) != 0:
 			if r, size = utf16.DecodeRune(surrogate(b), surrogate(b[3:])), 6; r == utf8.RuneError {
 				size = 3
@@ -121,7 +124,8 @@ func fromModifiedUTF8(text, b []byte) ([]byte, bool) {
 		default:
 			return nil, false
 		}
-		text, b = utf8.AppendRune(text, r), b[size:]
+		text = utf8.AppendRune(text, r)
+		b = b[size:]
 	}
 }
 

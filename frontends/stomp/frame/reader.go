@@ -77,7 +77,10 @@ func (r *Reader) SetPool(p *bufpool.Pool) { r.pool = p }
 // Close frees the buffer. The Reader must not be used afterwards.
 func (r *Reader) Close() {
 	_ = r.resize(0) // shrinking never fails
-	r.buf, r.start, r.end, r.frame = nil, 0, 0, Frame{}
+	r.buf = nil
+	r.start = 0
+	r.end = 0
+	r.frame = Frame{}
 }
 
 // SetVersion sets the protocol version for subsequent frames.
@@ -356,15 +359,20 @@ func (r *Reader) complete(b []byte, end int) {
 	for _, s := range r.spans {
 		h := Header{Bytes: b[s.value:s.valueEnd:s.valueEnd]}
 		if block != "" {
-			h.Name, h.Value = block[s.name:s.nameEnd], block[s.value:s.valueEnd]
+			h.Name = block[s.name:s.nameEnd]
+			h.Value = block[s.value:s.valueEnd]
 		} else {
-			h.Name, h.Value = string(b[s.name:s.nameEnd]), string(h.Bytes)
+			h.Name = string(b[s.name:s.nameEnd])
+			h.Value = string(h.Bytes)
 		}
 		f.Headers = append(f.Headers, h)
 	}
 	f.Body = b[r.bodyStart:end:end]
 	r.start += end + 1
-	r.line, r.scanned, r.bodyStart, r.lines = 0, 0, 0, 0
+	r.line = 0
+	r.scanned = 0
+	r.bodyStart = 0
+	r.lines = 0
 }
 
 // fill reads more from the source.
@@ -439,6 +447,7 @@ func (r *Reader) ensureSpace() error {
 	default:
 		return nil
 	}
-	r.start, r.end = 0, used
+	r.start = 0
+	r.end = used
 	return nil
 }

@@ -79,7 +79,8 @@ func (r *Restore) FromDirectory(ctx context.Context, from string) error {
 
 // FromArchive restores the output of "broker backup download".
 func (r *Restore) FromArchive(ctx context.Context, in io.Reader) (err error) {
-	lockPath, staging := filepath.Join(r.Dir, lockFile), filepath.Join(r.Dir, restoreStaging)
+	lockPath := filepath.Join(r.Dir, lockFile)
+	staging := filepath.Join(r.Dir, restoreStaging)
 	var created []string // deepest first
 	for path := lockPath; !exists(path) && path != filepath.Dir(path); path = filepath.Dir(path) {
 		created = append(created, path)
@@ -177,7 +178,8 @@ func (r *Restore) install(staging string, old []fs.DirEntry) (err error) {
 	}()
 	move := func(entries []fs.DirEntry, from, to string) error {
 		for _, e := range entries {
-			source, target := filepath.Join(from, e.Name()), filepath.Join(to, e.Name())
+			source := filepath.Join(from, e.Name())
+			target := filepath.Join(to, e.Name())
 			if err := os.Rename(source, target); err != nil {
 				return err
 			}

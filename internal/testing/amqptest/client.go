@@ -64,7 +64,8 @@ func Connect(conn net.Conn, o Options) (*Client, error) {
 			return c, &wire.Error{Condition: wire.UnauthorizedAccess, Description: fmt.Sprint("SASL outcome ", outcome.Code)}
 		}
 	}
-	o.Open.ContainerID, c.Window = cmp.Or(o.Open.ContainerID, rand.Text()), cmp.Or(o.Window, math.MaxInt32)
+	o.Open.ContainerID = cmp.Or(o.Open.ContainerID, rand.Text())
+	c.Window = cmp.Or(o.Window, math.MaxInt32)
 	err := cmp.Or(c.Greet(wire.Header), c.Write(&o.Open))
 	if err == nil {
 		c.Remote, err = Await[*wire.Open](c, nil)
@@ -196,7 +197,8 @@ func (c *Client) Detach(link uint32, closed bool) error {
 
 // Transfer sends an encoded message without waiting, and returns its delivery ID. It ignores the link's credit.
 func (c *Client) Transfer(t wire.Transfer, message []byte) (id uint32, err error) {
-	id, c.sent = c.sent, c.sent+1
+	id = c.sent
+	c.sent = c.sent + 1
 	t.ID, t.Tag, t.Format = wire.Some(id), fmt.Append(nil, id), wire.Some(t.Format.N)
 	var b []byte
 	for t.More = true; t.More; c.frames++ {

@@ -50,7 +50,8 @@ func (c *client) key() string { return "k" + strconv.Itoa(c.world.intN(keys)) }
 // does before it responds. Only if Confirm succeeds does the read count as a response to a client. Such a read must
 // reflect every write that was acknowledged before the lookup.
 func (c *client) read() {
-	w, began := c.world, time.Now()
+	w := c.world
+	began := time.Now()
 	_, _, at := c.store.Read(c.key())
 	i := w.recordEvent(event{read: true, node: c.node.name, epoch: c.lease.Epoch(), seq: at.Seq})
 	c.pending.Go(func() {

@@ -66,7 +66,8 @@ func (c *conformance) stored(got <-chan appendResult, data string) {
 	if s.err != nil || s.seq != c.last+1 {
 		c.Fatalf("append %s: got sequence %d, error %v, want sequence %d", data, s.seq, s.err, c.last+1)
 	}
-	c.last, c.all = s.seq, append(c.all, data)
+	c.last = s.seq
+	c.all = append(c.all, data)
 }
 
 func (c *conformance) refused(err error) {
@@ -105,7 +106,8 @@ func (c *conformance) competition() {
 		if results[winner].err != nil || results[winner].seq != c.last+1 {
 			c.Fatalf("round %d: append results are %+v, want one writer to win the next sequence number", i, results)
 		}
-		c.last, c.all = c.last+1, append(c.all, data[winner])
+		c.last = c.last + 1
+		c.all = append(c.all, data[winner])
 		c.refused(results[1-winner].err)
 	}
 }
@@ -192,7 +194,8 @@ func (c *conformance) tail() {
 	if err != nil || next != c.last+1 {
 		c.Fatalf("Read stopped after record %d with error %v, want all records", next-1, err)
 	}
-	from, more := c.last/2, 50
+	from := c.last / 2
+	more := 50
 	c.all = append(c.all, make([]string, more)...)
 	for i := range more {
 		c.all[int(c.last)+i] = fmt.Sprint("tail ", i)

@@ -19,7 +19,8 @@ type Gate struct {
 func (g *Gate) Pass() error {
 	for {
 		g.mu.Lock()
-		paused, dead := g.paused, g.dead
+		paused := g.paused
+		dead := g.dead
 		g.mu.Unlock()
 		switch {
 		case dead:

@@ -130,7 +130,10 @@ func (s *Server) Heal() {
 	defer s.mu.Unlock()
 	s.electing = time.Time{}
 	for _, c := range s.conns {
-		c.partitionedUntil, c.holding, c.held, c.faults = time.Time{}, false, nil, Faults{}
+		c.partitionedUntil = time.Time{}
+		c.holding = false
+		c.held = nil
+		c.faults = Faults{}
 	}
 	s.announceLocked()
 }
@@ -226,7 +229,8 @@ func (s *Server) releaseLocked(promoted *Conn) {
 			continue
 		}
 		held := c.held
-		c.held, c.holding = nil, false
+		c.held = nil
+		c.holding = false
 		for _, r := range held {
 			first, err := s.storeLocked(c, r)
 			if err != nil {
@@ -400,7 +404,8 @@ func (c *Conn) roundTrip(ctx context.Context) error {
 	}
 	s := c.server
 	s.mu.Lock()
-	delay, lost := s.delay(), c.partitionedUntil.After(time.Now()) || s.electing.After(time.Now())
+	delay := s.delay()
+	lost := c.partitionedUntil.After(time.Now()) || s.electing.After(time.Now())
 	s.mu.Unlock()
 	if lost {
 		delay = s.Timeout

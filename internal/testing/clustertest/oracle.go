@@ -54,7 +54,8 @@ func replay(records [][]byte) *oracle {
 		case err != nil:
 			o.broken = fmt.Sprint(seq, ": ", err)
 		case r.Epoch < epoch:
-			o.stale, skipping = append(o.stale, seq), true
+			o.stale = append(o.stale, seq)
+			skipping = true
 		case skipping && r.Epoch == epoch && r.Prev != last:
 			// Skip this record, because it links to a predecessor that was never stored. A late write from a former
 			// primary took the predecessor's sequence number.
@@ -64,7 +65,8 @@ func replay(records [][]byte) *oracle {
 			epoch, last, parts, skipping = r.Epoch, cluster.HashOf(data), nil, false
 			o.firstOf[epoch] = seq
 		case r.Kind == cluster.KindBatch:
-			last, skipping = cluster.HashOf(data), false
+			last = cluster.HashOf(data)
+			skipping = false
 			parts = append(parts, r.Body[1:]...)
 			if r.Body[0]&2 != 0 {
 				o.change(seq, epoch, parts)
@@ -89,7 +91,8 @@ func (o *oracle) change(seq uint64, epoch uint32, batch []byte) {
 		o.broken = fmt.Sprint(seq, ": ", err)
 		return
 	}
-	o.ownerAt[seq], o.hasOwner[seq] = o.state.Records[string(c.Edits[0].Key)], false
+	o.ownerAt[seq] = o.state.Records[string(c.Edits[0].Key)]
+	o.hasOwner[seq] = false
 	if _, ok := o.state.Records[string(c.Edits[0].Key)]; ok {
 		o.hasOwner[seq] = true
 	}

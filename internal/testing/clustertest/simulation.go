@@ -121,7 +121,8 @@ func Simulate(sim Sim) []string {
 		sim.FaultCount = 3
 	}
 	if sim.Vary {
-		sim.SmallLog, sim.SyncAll = sim.Seed%3 == 0, sim.Seed%4 == 0
+		sim.SmallLog = sim.Seed%3 == 0
+		sim.SyncAll = sim.Seed%4 == 0
 	}
 	w := &simulation{
 		sim: sim, rng: rand.New(rand.NewPCG(sim.Seed, 77)), began: time.Now(),
@@ -165,7 +166,8 @@ func Simulate(sim Sim) []string {
 // to apply that change.
 func (w *simulation) awaitRecovery() {
 	w.mu.Lock()
-	from, began := len(w.events), time.Now()
+	from := len(w.events)
+	began := time.Now()
 	w.mu.Unlock()
 	for time.Since(began) < recoveryTimeout {
 		time.Sleep(lease / 8)
@@ -224,7 +226,8 @@ func (w *simulation) between(least, most time.Duration) time.Duration {
 
 // start launches a simulated process for node i. It calls disk to get the store that the process starts with.
 func (w *simulation) start(i int, disk func(g *Gate) *Store) {
-	n, p := w.nodes[i], process{gate: &Gate{}}
+	n := w.nodes[i]
+	p := process{gate: &Gate{}}
 	p.store = disk(p.gate)
 	p.conn = w.server.Connect(p.gate, w.faults())
 	w.mu.Lock()
@@ -251,7 +254,8 @@ func (w *simulation) start(i int, disk func(g *Gate) *Store) {
 	}
 	binary.BigEndian.PutUint64(o.Instance[:], w.sim.Seed)
 	binary.BigEndian.PutUint64(o.Instance[8:], uint64(w.intN(1<<30))<<2|uint64(i))
-	gate, store := n.gate, n.store
+	gate := n.gate
+	store := n.store
 	o.Lead = func(ctx context.Context, l *cluster.Lease) error {
 		c := &client{world: w, node: n, gate: gate, store: store, lease: l, busy: map[string]bool{}}
 		return c.run(ctx)
@@ -261,7 +265,8 @@ func (w *simulation) start(i int, disk func(g *Gate) *Store) {
 	}
 	exited := make(chan error, 1)
 	ctx, stop := context.WithCancel(context.Background())
-	n.stop, n.exited = stop, exited
+	n.stop = stop
+	n.exited = exited
 	go func() { exited <- w.runProcess(ctx, n, p, o) }()
 }
 

@@ -97,7 +97,8 @@ func (s *Store) Apply(at change.LogPosition, changes []*change.Change) error {
 		clone := *c
 		clone.Edits = slices.Clone(c.Edits)
 		for i, e := range c.Edits {
-			clone.Edits[i].Key, clone.Edits[i].Value = slices.Clone(e.Key), slices.Clone(e.Value)
+			clone.Edits[i].Key = slices.Clone(e.Key)
+			clone.Edits[i].Value = slices.Clone(e.Value)
 		}
 		s.state.apply(&clone)
 		kept = append(kept, &clone)
@@ -178,7 +179,8 @@ func (s *Store) lineage() (h change.History, passed map[cluster.Hash]bool) {
 		if b.at.Epoch != h.At.Epoch {
 			h.Transitions = append(h.Transitions, change.Transition{From: h.At, To: b.at})
 		}
-		h.At, passed[b.at.Hash] = b.at, true
+		h.At = b.at
+		passed[b.at.Hash] = true
 	}
 	return h, passed
 }

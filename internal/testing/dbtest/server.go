@@ -38,7 +38,8 @@ func (s *Server) Check(err error) {
 // Command returns a command that runs in the server's directory, as the server's user.
 func (s *Server) Command(name string, args ...string) *exec.Cmd {
 	cmd := exec.Command(name, args...)
-	cmd.Dir, cmd.SysProcAttr = s.Dir, s.Attr
+	cmd.Dir = s.Dir
+	cmd.SysProcAttr = s.Attr
 	return cmd
 }
 

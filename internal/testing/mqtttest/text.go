@@ -192,7 +192,9 @@ func (o packetOptions) connect(pk *packets.Packet, version byte) {
 	c.Password, c.PasswordFlag = []byte(o.text("pass")), o.text("pass") != ""
 	if will := o.text("will"); will != "" {
 		topic, payload, _ := strings.Cut(will, ":")
-		c.WillFlag, c.WillTopic, c.WillPayload = true, topic, []byte(payload)
+		c.WillFlag = true
+		c.WillTopic = topic
+		c.WillPayload = []byte(payload)
 		c.WillQos, c.WillRetain = byte(o.number("willqos", 0)), o.has("willretain")
 		c.WillProperties = packets.Properties{
 			WillDelayInterval: uint32(o.number("willdelay", 0)), User: o.users("willuser"), MessageExpiryInterval: uint32(o.number("willexpiry", 0)),

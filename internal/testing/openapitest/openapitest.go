@@ -86,7 +86,8 @@ func (v *Validator) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	r = r.Clone(r.Context())
-	r.Body, r.GetBody = sent.replay(), nil
+	r.Body = sent.replay()
+	r.GetBody = nil
 	if err := v.Check(r, res); err != nil {
 		return nil, err
 	}

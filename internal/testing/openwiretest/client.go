@@ -125,7 +125,8 @@ func (c *Client) Read(deadline time.Time) (wire.Command, error) {
 		return nil, (*Error)(&cmd.Exception)
 	case *wire.MessageDispatch:
 		if m := cmd.Message; m != nil { // the next read overwrites the reader's buffer
-			m.Content, m.Properties = bytes.Clone(m.Content), bytes.Clone(m.Properties)
+			m.Content = bytes.Clone(m.Content)
+			m.Properties = bytes.Clone(m.Properties)
 		}
 	}
 	return cmd, err

@@ -66,7 +66,9 @@ func nextCommand(b []byte) (size int, isData bool) {
 
 // closeReader discards the unread bytes and makes reads and writes fail.
 func (p *pipe) closeReader() {
-	p.readerClosed, p.incomplete, p.readable = true, bytes.Buffer{}, bytes.Buffer{}
+	p.readerClosed = true
+	p.incomplete = bytes.Buffer{}
+	p.readable = bytes.Buffer{}
 	p.setDeadline(time.Time{})
 }
 

@@ -142,7 +142,8 @@ func (ln *listener) Close() error {
 	for _, c := range ln.backlog {
 		c.closePipes()
 	}
-	ln.closed, ln.backlog = true, nil
+	ln.closed = true
+	ln.backlog = nil
 	ln.changed.Broadcast()
 	return nil
 }

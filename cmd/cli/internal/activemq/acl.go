@@ -35,7 +35,8 @@ func (g grant) rules() []string {
 	if g.topic {
 		return []string{"topic " + g.verb + " " + g.filter()}
 	}
-	start, name := "queue "+g.verb+" ", strings.ReplaceAll(g.name, "*", "+")
+	start := "queue " + g.verb + " "
+	name := strings.ReplaceAll(g.name, "*", "+")
 	if parent, ok := strings.CutSuffix(name, ".>"); ok {
 		return []string{start + parent, start + parent + ".*"}
 	}

@@ -143,7 +143,8 @@ func with(m yaml.MapSlice, key string, value any) yaml.MapSlice {
 	first, rest, nested := strings.Cut(key, ".")
 	i := slices.IndexFunc(m, func(item yaml.MapItem) bool { return item.Key == first })
 	if i < 0 {
-		i, m = len(m), append(m, yaml.MapItem{Key: first})
+		i = len(m)
+		m = append(m, yaml.MapItem{Key: first})
 	}
 	if nested {
 		inner, _ := m[i].Value.(yaml.MapSlice)

@@ -44,7 +44,8 @@ func parseConnector(e *element) *connector {
 	case "amqp", "stomp", "mqtt":
 		k.protocol = parts[0]
 	case "ws", "wss":
-		k.protocol, k.prefix = "stomp", "ws_"
+		k.protocol = "stomp"
+		k.prefix = "ws_"
 		e.note(Changed, "%s: the port serves only STOMP; see mqtt.ws_listen for MQTT, and allowed_origins for pages from other hosts", e.label())
 	default:
 		e.omit(NotSupported, "LeaseMQ has no "+scheme+" transport")
@@ -193,7 +194,8 @@ func (c *converter) connectionLimits(list []*connector) {
 
 // messageSize converts maxFrameSize. It never exceeds the default, because the broker would then start only with much memory.
 func (c *converter) messageSize(list []*connector) {
-	standard, limit := configs.DefaultProtocols().MaxMessageSize, int64(1<<10)
+	standard := configs.DefaultProtocols().MaxMessageSize
+	limit := int64(1 << 10)
 	for _, k := range list {
 		size := max(k.options.integer("maxFrameSize", 0), 0)
 		limit = max(limit, min(cmp.Or(size, standard), standard))

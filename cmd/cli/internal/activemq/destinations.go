@@ -145,7 +145,8 @@ func (r *routing) compositeQueue(e *element) {
 	case len(topics) == 1:
 		settings = object("publish_topic", topics[0])
 	case !keep && len(copies) > 0:
-		settings, copies = object("forward_to", copies[0]), copies[1:]
+		settings = object("forward_to", copies[0])
+		copies = copies[1:]
 	}
 	if len(copies) > 0 {
 		settings = with(settings, "copy_to", copies)
@@ -154,7 +155,8 @@ func (r *routing) compositeQueue(e *element) {
 }
 
 func (r *routing) compositeTopic(e *element) {
-	filter, forward := pattern{true, e.get("name", "")}.selector(), e.child("forwardTo")
+	filter := pattern{true, e.get("name", "")}.selector()
+	forward := e.child("forwardTo")
 	if filter == "" {
 		e.omit(NotSupported, "a binding cannot express this name")
 		return
@@ -174,7 +176,8 @@ func (r *routing) compositeTopic(e *element) {
 				binding = with(binding, "selector", condition)
 			}
 			r.declare(p.name)
-			r.bindings, bound = append(r.bindings, binding), append(bound, p)
+			r.bindings = append(r.bindings, binding)
+			bound = append(bound, p)
 		}
 	}
 	bind(forward, forward.listed(), "")

@@ -50,7 +50,8 @@ func (d *document) parse(file string, data []byte) (*element, error) {
 	open := []*element{top}
 	for {
 		line, _ := decoder.InputPos()
-		start, parent := decoder.InputOffset(), open[len(open)-1]
+		start := decoder.InputOffset()
+		parent := open[len(open)-1]
 		token, err := decoder.Token()
 		if errors.Is(err, io.EOF) {
 			if len(top.children) == 1 && top.text == "" {
@@ -63,7 +64,8 @@ func (d *document) parse(file string, data []byte) (*element, error) {
 			e := &element{position: position{d, file, line}, name: t.Name.Local}
 			tag := data[start:decoder.InputOffset()]
 			err = e.addAttributes(t.Attr, tag, attributeSyntax.FindAllIndex(tag, -1))
-			parent.children, open = append(parent.children, e), append(open, e)
+			parent.children = append(parent.children, e)
+			open = append(open, e)
 			if len(open) > maxDepth {
 				err = errors.New("elements are nested too deeply")
 			}
@@ -251,9 +253,11 @@ func (e *element) options(uri, query string) *element {
 // flattenProperties replaces the simple <property> children of a Spring bean with attributes.
 func (e *element) flattenProperties() {
 	e.children = slices.DeleteFunc(e.children, func(p *element) bool {
-		value, simple := p.raw("value"), p.has("value")
+		value := p.raw("value")
+		simple := p.has("value")
 		if len(p.children) == 1 && p.children[0].name == "value" {
-			value, simple = p.children[0].text, true
+			value = p.children[0].text
+			simple = true
 		}
 		if p.name != "property" || !simple {
 			return false

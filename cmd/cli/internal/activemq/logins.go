@@ -74,7 +74,8 @@ func (l *logins) admitAnonymous(group string) {
 func (l *logins) readSimple() {
 	for _, e := range l.plugin.child("users").all("authenticationUser") {
 		errs := len(e.doc.errs)
-		name, u := e.get("username", ""), &user{e.position, e.get("password", ""), splitList(e.get("groups", ""))}
+		name := e.get("username", "")
+		u := &user{e.position, e.get("password", ""), splitList(e.get("groups", ""))}
 		if len(u.groups) > 0 {
 			u.groups = append(u.groups, anyGroup)
 		}
@@ -141,7 +142,8 @@ func parseRealm(at position, text, realm string) (modules []*element) {
 		switch {
 		case strings.TrimSpace(token) == "", token == "=", strings.HasPrefix(token, "/*"), strings.HasPrefix(token, "//"):
 		case token == "{":
-			inRealm, words = slices.Equal(words, []string{realm}), nil
+			inRealm = slices.Equal(words, []string{realm})
+			words = nil
 		case token == "}" && inRealm && len(words) == 0:
 			return modules
 		case token == ";" && inRealm && len(words) > 0 && len(words)%2 == 0:
@@ -149,7 +151,8 @@ func parseRealm(at position, text, realm string) (modules []*element) {
 			for option := range slices.Chunk(words[2:], 2) {
 				m.attributes = append(m.attributes, &attribute{position: start, name: option[0], value: option[1]})
 			}
-			modules, words = append(modules, m), nil
+			modules = append(modules, m)
+			words = nil
 		case token == ";", token == "}":
 			if inRealm {
 				return nil

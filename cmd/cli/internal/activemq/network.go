@@ -51,7 +51,8 @@ func (c *converter) network() {
 		for _, r := range parseRemotes(e) {
 			i := slices.IndexFunc(remotes, func(o *remote) bool { return slices.Equal(o.addresses, r.addresses) && o.user == r.user })
 			if i < 0 {
-				i, remotes = len(remotes), append(remotes, r)
+				i = len(remotes)
+				remotes = append(remotes, r)
 			}
 			remotes[i].addLinks(e, c.consumerQueues())
 			c.linkUsers = appendNew(c.linkUsers, r.user, e.get("userName", ""))
@@ -173,7 +174,9 @@ func (r *remote) addLinks(e *element, consumerQueues []pattern) {
 		}
 		return patterns
 	}
-	excluded, static, dynamic := list("excludedDestinations"), list("staticallyIncludedDestinations"), list("dynamicallyIncludedDestinations")
+	excluded := list("excludedDestinations")
+	static := list("staticallyIncludedDestinations")
+	dynamic := list("dynamicallyIncludedDestinations")
 	if holder := e.child("dynamicallyIncludedDestinations"); e.flag("staticBridge", false) {
 		dynamic = nil
 	} else if holder == nil || len(holder.children) == 0 {

@@ -95,7 +95,8 @@ func (p pattern) overlaps(o pattern) bool {
 
 // intersection returns the pattern for the names that two overlapping patterns both match.
 func (p pattern) intersection(o pattern) pattern {
-	a, b := p.levels(), o.levels()
+	a := p.levels()
+	b := o.levels()
 	var levels []string
 	for i := range min(len(a), len(b)) {
 		if b[i] == ">" || b[i] == "*" && a[i] != ">" {

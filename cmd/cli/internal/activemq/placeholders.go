@@ -197,7 +197,8 @@ func (p *placeholders) decrypt(text string) (string, error) {
 		return "", failure
 	}
 	const iterations = 1000
-	salt, data := data[:des.BlockSize], data[des.BlockSize:]
+	salt := data[:des.BlockSize]
+	data = data[des.BlockSize:]
 	key := md5.Sum(append([]byte(password), salt...))
 	for range iterations - 1 {
 		key = md5.Sum(key[:])

@@ -208,7 +208,8 @@ func (b *policyBuilder) offlineTimeout() int64 {
 
 // deadLetters returns the settings for an entry's dead-letter strategy, or for ActiveMQ's default.
 func (b *policyBuilder) deadLetters(e entry) map[string]any {
-	holder, name := e.source.child("deadLetterStrategy"), defaultDeadLetterQueue
+	holder := e.source.child("deadLetterStrategy")
+	name := defaultDeadLetterQueue
 	strategy := holder.child("sharedDeadLetterStrategy")
 	for _, target := range strategy.child("deadLetterQueue").listed() {
 		name = target.name
@@ -303,7 +304,8 @@ func redeliveryValues(e *element) map[string]any {
 		retries = maxReceives - 1
 		e.note(Changed, "maximumRedeliveries: a message is dead-lettered after %d deliveries", maxReceives)
 	}
-	delay, later := e.bounded("initialRedeliveryDelay", 1000, maxBackoff), e.bounded("redeliveryDelay", 1000, maxBackoff)
+	delay := e.bounded("initialRedeliveryDelay", 1000, maxBackoff)
+	later := e.bounded("redeliveryDelay", 1000, maxBackoff)
 	longest := e.bounded("maximumRedeliveryDelay", -1, maxBackoff)
 	multiplier, err := strconv.ParseFloat(e.get("backOffMultiplier", "5"), 64)
 	if err != nil {
@@ -313,7 +315,9 @@ func redeliveryValues(e *element) map[string]any {
 		if delay != later {
 			e.note(Changed, "initialRedeliveryDelay: the first redelivery also waits for redeliveryDelay, %s", milliseconds(later))
 		}
-		delay, multiplier, longest = later, 1, -1
+		delay = later
+		multiplier = 1
+		longest = -1
 	} else if delay == 0 && later != 0 {
 		e.note(Changed, "initialRedeliveryDelay: the backoff starts at redeliveryDelay, %s, without an immediate redelivery", milliseconds(later))
 	}

@@ -14,7 +14,8 @@ func (c *converter) store() {
 	c.broker.child("shutdownHooks") // each hook is reported separately
 	c.storeLimit(c.broker.child("systemUsage", "systemUsage", "storeUsage", "storeUsage"))
 	adapter := func(name string) *element { return c.broker.child("persistenceAdapter", name) }
-	kaha, jdbc := cmp.Or(adapter("kahaDB"), adapter("mKahaDB")), adapter("jdbcPersistenceAdapter")
+	kaha := cmp.Or(adapter("kahaDB"), adapter("mKahaDB"))
+	jdbc := adapter("jdbcPersistenceAdapter")
 	persistent := c.broker.flag("persistent", true)
 	if !persistent && cmp.Or(kaha, jdbc) != nil {
 		c.broker.note(Changed, `persistent="false": messages are stored, because the broker has a persistenceAdapter`)

@@ -259,7 +259,8 @@ func (p *parser) path(end string) ([]string, error) {
 			name.WriteString(space)
 		}
 		name.WriteString(s)
-		space, named = "", true
+		space = ""
+		named = true
 	}
 	for p.at < len(p.text) {
 		switch c := p.peek(); {
@@ -280,7 +281,8 @@ func (p *parser) path(end string) ([]string, error) {
 				return names, nil
 			}
 			name.Reset()
-			space, named = "", false
+			space = ""
+			named = false
 			p.next()
 		case isReserved(c):
 			return nil, p.unexpected("a key")
@@ -479,7 +481,8 @@ func (p *parser) escape(b *strings.Builder) error {
 	if r, ok := codeUnit(rest); ok {
 		p.at += 6
 		if utf16.IsSurrogate(r) {
-			low, ok := rune(0), false
+			low := rune(0)
+			ok := false
 			if p.peek() == '\\' {
 				low, ok = codeUnit(p.text[p.at+1:])
 			}

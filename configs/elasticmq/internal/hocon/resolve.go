@@ -130,13 +130,15 @@ func (r *resolver) add(before *Value, n *node) (*Value, error) {
 	list := &Value{kind: Array, pos: n.pos, size: 1}
 	switch before.Kind() {
 	case Array:
-		list.items, list.size = slices.Clone(before.items), before.size
+		list.items = slices.Clone(before.items)
+		list.size = before.size
 	case Null:
 	default:
 		return nil, &Error{Pos: n.pos, Message: "+= requires a list, but the key holds " + before.kind.String()}
 	}
 	if item != nil {
-		list.items, list.size = append(list.items, item), list.size+item.size
+		list.items = append(list.items, item)
+		list.size = list.size + item.size
 	}
 	return list, r.spend(list.size, n.pos)
 }
@@ -177,7 +179,8 @@ func (r *resolver) node(n *node) (*Value, error) {
 				return nil, err
 			}
 			if item != nil {
-				v.items, v.size = append(v.items, item), v.size+item.size
+				v.items = append(v.items, item)
+				v.size = v.size + item.size
 			}
 		}
 		return v, nil
@@ -260,7 +263,8 @@ func (r *resolver) concat(n *node) (*Value, error) {
 			continue
 		}
 		if v.kind == Null {
-			v.kind, v.text = Text, "null"
+			v.kind = Text
+			v.text = "null"
 		}
 		switch {
 		case part.kind == nodeSpace && (out == nil || out.kind != Text):

@@ -95,8 +95,10 @@ func (r *request) respond(e *encoder, m *mbeans) error {
 			return err
 		}
 	}
-	start, flushes := e.buf.Len(), e.flushes
-	e.options, e.objects = r.options, 0
+	start := e.buf.Len()
+	flushes := e.flushes
+	e.options = r.options
+	e.objects = 0
 	e.buf.WriteByte('{')
 	if r.includeRequest {
 		e.plain(`"request":`, r.echo())
@@ -180,7 +182,8 @@ func (r *request) readPattern(m *mbeans) object {
 		detail = noDestinations
 	}
 	return func(yield func(string, any) error) error {
-		matched, read := false, false
+		matched := false
+		read := false
 		err := m.each(r.name, detail, func(b mbean) error {
 			matched = true
 			if !slices.ContainsFunc(b.attributes, func(a attribute) bool { return r.wants(a.name) }) {

@@ -65,7 +65,8 @@ func destinationName(broker objectName, kind, encoded string) objectName {
 
 // each visits the MBeans that match a name or pattern.
 func (m *mbeans) each(pattern objectName, d detail, visit func(mbean) error) (err error) {
-	broker, names := brokerName(pattern), pattern.patternFor("destinationName")
+	broker := brokerName(pattern)
+	names := pattern.patternFor("destinationName")
 	if pattern.matches(broker) {
 		err = visit(mbean{broker, m.brokerAttributes(broker)})
 	}

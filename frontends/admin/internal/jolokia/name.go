@@ -134,18 +134,24 @@ func glob(pattern, text string) bool {
 	if pattern == "*" || pattern == text {
 		return true
 	}
-	p, t := []rune(pattern), []rune(text)
-	i, afterStar, resume := 0, 0, 0
+	p := []rune(pattern)
+	t := []rune(text)
+	i := 0
+	afterStar := 0
+	resume := 0
 	for j := 0; j < len(t); {
 		switch {
 		case i < len(p) && p[i] == '*':
 			i++
-			afterStar, resume = i, j
+			afterStar = i
+			resume = j
 		case i < len(p) && (p[i] == '?' || p[i] == t[j]):
-			i, j = i+1, j+1
+			i = i + 1
+			j = j + 1
 		case afterStar > 0:
 			resume++
-			i, j = afterStar, resume
+			i = afterStar
+			j = resume
 		default:
 			return false
 		}

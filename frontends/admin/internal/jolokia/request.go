@@ -169,7 +169,8 @@ func (r *request) setAttributes(given any) error {
 	case []any:
 		for _, element := range given {
 			name, ok := element.(string)
-			r.attributes, valid = append(r.attributes, name), valid && ok
+			r.attributes = append(r.attributes, name)
+			valid = valid && ok
 		}
 	default:
 		valid = false

@@ -59,7 +59,8 @@ func readTopics(source Source) (topicTable, error) {
 		for i, c := range counts {
 			t := owners[queues[i]]
 			t.counts.Add(c)
-			t.counts.Exists, t.published = t.counts.Exists || c.Exists, max(t.published, c.Enqueued)
+			t.counts.Exists = t.counts.Exists || c.Exists
+			t.published = max(t.published, c.Enqueued)
 		}
 	}
 	return table, nil

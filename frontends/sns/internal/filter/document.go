@@ -218,10 +218,12 @@ func (r *reader) appendElements(list elements) elements {
 }
 
 func (r *reader) text() string {
-	end, escaped := 1, false
+	end := 1
+	escaped := false
 	for ; r.rest[end] != '"'; end++ {
 		if r.rest[end] == '\\' {
-			end, escaped = end+1, true
+			end = end + 1
+			escaped = true
 		}
 	}
 	token := r.take(end + 1)

@@ -72,7 +72,8 @@ func (f *field) matchNested(views []view, steps *int) bool {
 			_, objects := value.split()
 			element := make([]view, 1)
 			for i := 0; i < len(objects) && *steps >= 0; i++ {
-				element[0].members, inArray = objects[i].(members), true
+				element[0].members = objects[i].(members)
+				inArray = true
 				if f.nested.match(element, steps) {
 					return true
 				}

@@ -104,9 +104,11 @@ func (p *parser) object(m map[string]any, path string, level, depth int) (_ *obj
 	if depth > maxDepth || len(m) > maxCombinations {
 		return nil, 0, invalid("Filter policy is too complex")
 	}
-	o, combinations := new(object), 1
+	o := new(object)
+	combinations = 1
 	for _, name := range slices.Sorted(maps.Keys(m)) {
-		f, n := field{name: name}, 0
+		f := field{name: name}
+		n := 0
 		switch v := m[name].(type) {
 		case map[string]any:
 			if f.nested, n, err = p.object(v, path+name+".", level+1, depth+1); err == nil && !p.body {
@@ -117,7 +119,8 @@ func (p *parser) object(m map[string]any, path string, level, depth int) (_ *obj
 				n, err = p.alternatives(o, v, path, level, depth)
 				break
 			}
-			p.keys[path+name], n = true, len(v)*level
+			p.keys[path+name] = true
+			n = len(v) * level
 			if err = p.list(&f, v); err == nil && len(p.keys) > maxKeys { // checked at once, because each path can be long
 				err = invalid("Filter policy can not have more than %d keys", maxKeys)
 			}
@@ -261,16 +264,20 @@ func (p *parser) stringOperator(name string, argument any) (c condition, err err
 	var test func(s, pattern string) bool
 	switch name {
 	case "prefix":
-		test, c.bytesPerStep = strings.HasPrefix, compareBytesPerStep
+		test = strings.HasPrefix
+		c.bytesPerStep = compareBytesPerStep
 	case "suffix":
-		test, c.bytesPerStep = strings.HasSuffix, compareBytesPerStep
+		test = strings.HasSuffix
+		c.bytesPerStep = compareBytesPerStep
 	case "equals-ignore-case":
-		test, c.bytesPerStep = strings.EqualFold, searchBytesPerStep
+		test = strings.EqualFold
+		c.bytesPerStep = searchBytesPerStep
 	case "wildcard":
 		if strings.Count(pattern, "*") > maxWildcards || strings.Contains(pattern, "**") {
 			return c, invalid("A wildcard pattern can have at most %d asterisks, which must not be adjacent", maxWildcards)
 		}
-		test, c.bytesPerStep = matchWildcard, searchBytesPerStep
+		test = matchWildcard
+		c.bytesPerStep = searchBytesPerStep
 	case "cidr":
 		test, err = cidr(pattern)
 	}

@@ -65,9 +65,13 @@ func view(b []byte) string { return unsafe.String(unsafe.SliceData(b), len(b)) }
 
 // reset prepares the claim for a new request, reusing the claim's buffers unless they are too large.
 func (c *Claim) reset(r Request) {
-	text, buf, query := c.text[:0], c.buf[:0], c.query
+	text := c.text[:0]
+	buf := c.buf[:0]
+	query := c.query
 	if cap(text)+cap(buf)+cap(query)*int(unsafe.Sizeof(pair{})) > maxPooledBufferBytes {
-		text, buf, query = nil, nil, nil
+		text = nil
+		buf = nil
+		query = nil
 	}
 	clear(query)
 	*c = Claim{request: r, text: text, buf: buf, query: query[:0]}

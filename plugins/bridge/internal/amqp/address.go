@@ -60,7 +60,8 @@ func checkTopicTemplate(template string) error {
 // changesMeaning reports whether some broker would take a name for more than a name if it stood between two texts: for a
 // list, options, a wildcard, another kind of destination, or a name without its surrounding spaces.
 func changesMeaning(before, name, after string) bool {
-	address, neutral := before+name+after, before+"x"+after
+	address := before + name + after
+	neutral := before + "x" + after
 	for _, special := range []string{",", "?", "*", ">", "#", "://", "::", destination.StatisticsPrefix} {
 		if strings.Count(address, special) > strings.Count(neutral, special) {
 			return true
@@ -78,7 +79,8 @@ func literalAddress(before, name, after string) (string, bool) {
 	if err != nil || n.Kind >= destination.TempQueue || !strings.Contains(n.Text, mark) || strings.HasPrefix(n.Text, "/") || strings.Contains(n.Text, ",") {
 		return "", false
 	}
-	n.Text, n.Literal = strings.Replace(n.Text, mark, name, 1), true
+	n.Text = strings.Replace(n.Text, mark, name, 1)
+	n.Literal = true
 	if options != "" {
 		options = "?" + options
 	}

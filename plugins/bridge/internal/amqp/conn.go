@@ -210,7 +210,8 @@ func (c *conn) read() error {
 		c.mu.Lock()
 		if begin, ok := f.Body.(*wire.Begin); ok && begin.RemoteChannel.Set && c.remote[f.Channel] == nil {
 			if l := c.links[uint16(begin.RemoteChannel.N)]; l != nil && !l.begun {
-				c.remote[f.Channel], l.begun = l, true
+				c.remote[f.Channel] = l
+				l.begun = true
 			}
 		}
 		l := c.remote[f.Channel]

@@ -47,7 +47,8 @@ type link struct {
 // attach begins the session, attaches the link and waits for the remote's response.
 func (l *link) attach(a *wire.Attach) error {
 	c := l.conn
-	a.Name, l.changed = c.o.ClientID+"."+core.NewMessageID().String(), make(chan struct{}, 1)
+	a.Name = c.o.ClientID + "." + core.NewMessageID().String()
+	l.changed = make(chan struct{}, 1)
 	full := false
 	err := c.write(func(b []byte) []byte {
 		for c.links[l.channel] != nil {
@@ -108,12 +109,14 @@ func (l *link) handle(f wire.Frame) error {
 		}
 		return nil
 	}
-	c, sends := l.conn, l.onTransfer == nil
+	c := l.conn
+	sends := l.onTransfer == nil
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch body := f.Body.(type) {
 	case *wire.Begin:
-		l.nextIncoming, l.window = body.NextOutgoingID, body.Incoming
+		l.nextIncoming = body.NextOutgoingID
+		l.window = body.Incoming
 	case *wire.Attach:
 		// A remote refuses a link with a null terminus, and then sends the reason in a detach frame.
 		l.maxMessageBytes = body.MaxMessageSize
@@ -123,7 +126,8 @@ func (l *link) handle(f wire.Frame) error {
 			l.demand = slices.Clone(body.Properties.Lookup(convert.DemandProperty))
 			l.owner = string(body.Properties.Lookup(convert.OwnerProperty).Content())
 		} else {
-			l.attached, l.deliveryCount = body.Source.Type != 0, body.InitialDeliveryCount.N
+			l.attached = body.Source.Type != 0
+			l.deliveryCount = body.InitialDeliveryCount.N
 			l.filtered = body.Source.Filter.Elements(wire.CodeMap).Left > 0
 		}
 	case *wire.Flow:

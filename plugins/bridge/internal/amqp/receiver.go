@@ -38,7 +38,8 @@ func (c *conn) Receiver(ctx context.Context, o driver.ReceiverOptions, fail func
 	a := &wire.Attach{
 		Receiver: true, SenderMode: wire.Some(wire.ModeUnsettled), Source: terminus(wire.TypeSource, o.Address), Target: wire.Terminus{Type: wire.TypeTarget},
 	}
-	a.Source.Outcomes, a.Source.DefaultOutcome = outcomes(), wire.State{Outcome: wire.TypeReleased}
+	a.Source.Outcomes = outcomes()
+	a.Source.DefaultOutcome = wire.State{Outcome: wire.TypeReleased}
 	if o.Selector != "" {
 		a.Source.Filter = wire.Map(wire.Symbol("jms-selector"), wire.AppendBytes(wire.AppendDescriptor(nil, wire.TypeSelectorFilter), wire.CodeString, o.Selector))
 	}
@@ -85,7 +86,8 @@ func (r *receiver) Grant(n int) error {
 func (r *receiver) transfer(t *wire.Transfer, payload []byte) error {
 	c := r.conn
 	if !r.receiving {
-		r.id, r.tooLarge = t.ID.N, false
+		r.id = t.ID.N
+		r.tooLarge = false
 		if !t.ID.Set {
 			return fmt.Errorf("%w: a delivery has no ID", wire.ErrMalformed)
 		}
@@ -99,12 +101,14 @@ func (r *receiver) transfer(t *wire.Transfer, payload []byte) error {
 	r.nextIncoming++
 	r.message = append(r.message, payload...)
 	r.tooLarge = r.tooLarge || len(r.message) > c.o.MaxBodyBytes+core.MaxAttributeBytes
-	message, deliver := r.message, !r.receiving && !t.Aborted && !r.ended
+	message := r.message
+	deliver := !r.receiving && !t.Aborted && !r.ended
 	if !r.receiving || r.tooLarge || r.ended {
 		r.discardLocked()
 	}
 	if !r.receiving {
-		r.deliveryCount, r.credit = r.deliveryCount+1, max(r.credit, 1)-1
+		r.deliveryCount = r.deliveryCount + 1
+		r.credit = max(r.credit, 1) - 1
 	}
 	if deliver {
 		r.unsettled++
@@ -155,7 +159,8 @@ func (r *receiver) Accept(batch []driver.Incoming) error {
 	return r.conn.write(func(b []byte) []byte {
 		r.unsettled -= len(batch)
 		for len(batch) > 0 {
-			first, n := batch[0].Token.(uint32), uint32(1)
+			first := batch[0].Token.(uint32)
+			n := uint32(1)
 			for int(n) < len(batch) && batch[n].Token.(uint32) == first+n && first+n != 0 {
 				n++
 			}

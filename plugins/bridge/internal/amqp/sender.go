@@ -94,11 +94,15 @@ func (s *sender) Send(batch []*driver.Outgoing) error {
 						continue
 					}
 					id := s.deliveryCount // the session has no other link
-					s.unsettled[id], s.deliveryCount, s.credit = m, id+1, s.credit-1
-					t, rest = wire.Transfer{ID: wire.Some(id), Tag: binary.BigEndian.AppendUint32(nil, id), Format: wire.Some(0)}, message
+					s.unsettled[id] = m
+					s.deliveryCount = id + 1
+					s.credit = s.credit - 1
+					t = wire.Transfer{ID: wire.Some(id), Tag: binary.BigEndian.AppendUint32(nil, id), Format: wire.Some(0)}
+					rest = message
 				}
 				b, rest = c.encoder.AppendTransfer(b, s.channel, &t, rest, c.frameLimit)
-				s.window, s.nextOutgoing = s.window-1, s.nextOutgoing+1
+				s.window = s.window - 1
+				s.nextOutgoing = s.nextOutgoing + 1
 				if !t.More {
 					batch = batch[1:]
 				}
@@ -146,7 +150,8 @@ func (s *sender) disposition(d *wire.Disposition) {
 	if d.State.Outcome < wire.TypeAccepted && !d.Settled {
 		return
 	}
-	err, span := s.result(&d.State), d.Last.Or(d.First)-d.First
+	err := s.result(&d.State)
+	span := d.Last.Or(d.First) - d.First
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
 	settle := func(id uint32) {

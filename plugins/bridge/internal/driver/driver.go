@@ -80,9 +80,11 @@ type Options struct {
 // Connect opens a socket to the URL's host. The ports are the defaults without and with TLS. Until the returned function
 // is called, the end of ctx closes the socket.
 func (o *Options) Connect(ctx context.Context, plainPort, tlsPort string) (_ net.Conn, keep func() bool, err error) {
-	dial, port := new(net.Dialer).DialContext, plainPort
+	dial := new(net.Dialer).DialContext
+	port := plainPort
 	if o.URL.Scheme[len(o.URL.Scheme)-1] == 's' {
-		dial, port = (&tls.Dialer{Config: o.TLS}).DialContext, tlsPort
+		dial = (&tls.Dialer{Config: o.TLS}).DialContext
+		port = tlsPort
 	}
 	if o.URL.Port() != "" {
 		port = o.URL.Port()

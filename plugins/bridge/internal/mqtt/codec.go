@@ -94,7 +94,8 @@ func (r *reader) next(ctx context.Context) (*packets.ControlPacket, error) {
 			return nil, err
 		}
 		remaining, width := binary.Uvarint(header[1:])
-		kind, size := header[0]>>4, n+int(remaining)
+		kind := header[0] >> 4
+		size := n + int(remaining)
 		switch {
 		case width == 0:
 		case kind == packets.PUBLISH:
@@ -197,7 +198,8 @@ func (r *reader) parseHead(head []byte, offset, size int) (p *packets.Publish, p
 // release frees the memory that was reserved for the latest packet.
 func (r *reader) release() {
 	r.account.Add(-r.reserved)
-	r.reserved, r.raw = 0, rawPublish{}
+	r.reserved = 0
+	r.raw = rawPublish{}
 }
 
 // decode311 reads a packet of MQTT 3.1.1 other than PUBLISH, and returns its equivalent in MQTT 5.

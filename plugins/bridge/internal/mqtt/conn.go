@@ -179,7 +179,8 @@ func (c *conn) login(ctx context.Context) error {
 	case ack.ReasonCode != packets.ConnackSuccess:
 		return fmt.Errorf("the remote refused the login of user %q: %s", c.o.User, reason(ack.ReasonCode, ack.Properties.ReasonString))
 	}
-	c.limits, c.resumed = ack.Properties, ack.SessionPresent
+	c.limits = ack.Properties
+	c.resumed = ack.SessionPresent
 	c.recognize(ack.Properties)
 	window := math.MaxUint16 / 2 // leaves packet IDs for subscriptions
 	if limit := c.limits.ReceiveMaximum; limit != nil {
@@ -191,7 +192,8 @@ func (c *conn) login(ctx context.Context) error {
 
 // connectPacket announces no maximum packet size, because the remote would then drop larger messages without a trace.
 func (c *conn) connectPacket() *packets.Connect {
-	d, o := c.dialer, &c.o
+	d := c.dialer
+	o := &c.o
 	p := &packets.Connect{
 		ProtocolName: "MQTT", ProtocolVersion: c.level, ClientID: o.ClientID, CleanStart: d.CleanSession,
 		KeepAlive: uint16(driver.KeepAlive / time.Second),
@@ -202,8 +204,12 @@ func (c *conn) connectPacket() *packets.Connect {
 		p.Properties.SessionExpiryInterval = new(uint32(math.MaxUint32))
 	}
 	if d.StateTopic != "" {
-		p.WillFlag, p.WillRetain, p.WillQOS = true, true, 1
-		p.WillTopic, p.WillMessage, p.WillProperties = d.StateTopic, []byte("0"), &packets.Properties{}
+		p.WillFlag = true
+		p.WillRetain = true
+		p.WillQOS = 1
+		p.WillTopic = d.StateTopic
+		p.WillMessage = []byte("0")
+		p.WillProperties = &packets.Properties{}
 	}
 	return p
 }

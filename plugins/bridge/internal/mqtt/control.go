@@ -88,7 +88,8 @@ func (c *conn) pong() {
 	var waiting []func()
 	c.mu.Lock()
 	if len(c.pings) > 0 {
-		waiting, c.pings = c.pings[0], c.pings[1:]
+		waiting = c.pings[0]
+		c.pings = c.pings[1:]
 	}
 	c.mu.Unlock()
 	for _, done := range waiting {

@@ -48,9 +48,11 @@ func prefixHashes(topic string) (hashes [echoLevels]uint32) {
 // split separates the longest topic prefix that has more than half of the entries from the rest. A stored message does
 // not name its user, but an ACL confines users to prefixes.
 func (t echoTable) split() (majority, rest echoTable) {
-	rest, half := echoTable{}, len(t)/2
+	rest = echoTable{}
+	half := len(t) / 2
 	for level := range echoLevels {
-		counts, found := map[uint32]int{}, false
+		counts := map[uint32]int{}
+		found := false
 		for _, echo := range t {
 			counts[echo.prefixes[level]]++
 			found = found || counts[echo.prefixes[level]] > half
@@ -104,7 +106,9 @@ func (e *echoes) take(p *packets.Publish, now time.Time) bool {
 
 func (e *echoes) rotateLocked(now time.Time) {
 	if now.Sub(e.rotatedAt) >= echoInterval {
-		e.older, e.newer, e.rotatedAt = e.newer, echoTable{}, now
+		e.older = e.newer
+		e.newer = echoTable{}
+		e.rotatedAt = now
 	}
 	if len(e.newer) >= maxEchoes {
 		e.excess, e.newer = e.newer.split()

@@ -89,7 +89,8 @@ func (c *conn) deliverParts(filter string, p *packets.Publish, raw rawPublish, t
 // returns the message's ID, which is zero unless the remote has carried it.
 func (c *conn) fingerprint(raw rawPublish) (uint64, core.MessageID) {
 	const sampleBytes = 32 << 10
-	sample, size := raw.payloadStart, raw.payloadBytes
+	sample := raw.payloadStart
+	size := raw.payloadBytes
 	if c.trust == message.Trusted { // the head of the carried form differs in each delivery
 		if carried, err := message.DecodeCarried(sample); err == nil {
 			return xxh3.Hash(carried.ID[:]), carried.ID

@@ -76,7 +76,8 @@ func (s *sender) sendAtMostOnce(m *driver.Outgoing, p *packets.Publish) error {
 }
 
 func (s *sender) sendAtLeastOnce(m *driver.Outgoing, p *packets.Publish) error {
-	c, suspects := s.conn, &s.conn.dialer.suspects
+	c := s.conn
+	suspects := &s.conn.dialer.suspects
 	if qos := c.limits.MaximumQOS; qos != nil && *qos == 0 {
 		return errors.New("the remote does not support QoS 1, so it cannot confirm messages; set qos: 0 on the link")
 	}

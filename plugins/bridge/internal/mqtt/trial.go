@@ -25,7 +25,9 @@ func (c *conn) refusesOnTrial(ctx context.Context, p packets.Publish) bool {
 	defer end(nil)
 	o := c.o
 	o.ClientID += "-" + rand.Text()[:8]
-	o.Filters, o.Fail, o.Recognized = nil, end, func(message.Trust) {}
+	o.Filters = nil
+	o.Fail = end
+	o.Recognized = func(message.Trust) {}
 	opened, err := (&Dialer{CleanSession: true}).connect(ctx, o, c.level)
 	if err != nil {
 		return false

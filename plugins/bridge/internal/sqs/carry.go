@@ -68,7 +68,8 @@ func (s *sender) encode(m *driver.Outgoing) (e entry, err error) {
 		label = message.CarriedLabel
 		e.done = m.Done
 		e.MessageBody = aws.String(base64.StdEncoding.EncodeToString(m.Carry(s.conn.now())))
-		e.MessageGroupId, e.MessageDeduplicationId = aws.String(fallbackGroup), &m.Key
+		e.MessageGroupId = aws.String(fallbackGroup)
+		e.MessageDeduplicationId = &m.Key
 	} else if e, err = s.convert(m); err != nil {
 		return e, err
 	}

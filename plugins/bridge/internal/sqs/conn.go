@@ -70,7 +70,8 @@ func Dial(ctx context.Context, o driver.Options) (driver.Conn, error) {
 		return nil, err
 	}
 	c := &conn{transport: awshttp.NewBuildableClient().GetTransport(), account: o.Account, maxBodyBytes: o.MaxBodyBytes, now: o.Now, recognized: o.Recognized}
-	c.transport.TLSClientConfig, c.transport.DisableCompression = o.TLS, true
+	c.transport.TLSClientConfig = o.TLS
+	c.transport.DisableCompression = true
 	c.client = sqs.NewFromConfig(settings, func(s *sqs.Options) {
 		// Turn off the SDK's retries. The bridge has its own, and shows each failure in the link's status.
 		s.Retryer = aws.NopRetryer{}

@@ -69,7 +69,8 @@ func (r *receiver) update(change func()) {
 	r.settling = r.settling && r.taken > 0
 	for r.ctx.Err() == nil && !r.settling && r.taken < r.limit && (r.polls == 0 || r.backlog && r.polls < maxPolls) {
 		n := min(r.limit-r.taken, maxBatch)
-		r.taken, r.polls = r.taken+n, r.polls+1
+		r.taken = r.taken + n
+		r.polls = r.polls + 1
 		r.requests.Go(func() {
 			got, err := r.poll(n)
 			if err != nil {
@@ -82,7 +83,8 @@ func (r *receiver) update(change func()) {
 
 // poll receives and delivers up to n messages.
 func (r *receiver) poll(n int) (got int, err error) {
-	began, patience := time.Now(), pollWait
+	began := time.Now()
+	patience := pollWait
 	if !r.working.Load() { // learn soon whether the remote works
 		patience = minEmptyPoll
 	}
@@ -108,10 +110,12 @@ func (r *receiver) poll(n int) (got int, err error) {
 	if len(out.Messages) == 0 {
 		wait.For(r.ctx.Done(), minEmptyPoll-time.Since(began))
 	}
-	batch, size := make([]driver.Incoming, 0, len(out.Messages)), 0
+	batch := make([]driver.Incoming, 0, len(out.Messages))
+	size := 0
 	for i := range out.Messages {
 		if in := decode(&out.Messages[i], isFromLeaseMQ(out.ResultMetadata)); !r.skipLarge(&in) {
-			batch, size = append(batch, in), size+in.Bytes
+			batch = append(batch, in)
+			size = size + in.Bytes
 		}
 	}
 	r.conn.account.Add(size) // Deliver may block for a long time

@@ -89,7 +89,8 @@ func (s *sender) convert(m *driver.Outgoing) (e entry, err error) {
 	}
 	e.done, e.MessageBody, e.MessageAttributes = m.Done, aws.String(string(body)), map[string]types.MessageAttributeValue{}
 	if s.fifo {
-		e.MessageGroupId, e.MessageDeduplicationId = aws.String(string(m.Group)), &m.Key
+		e.MessageGroupId = aws.String(string(m.Group))
+		e.MessageDeduplicationId = &m.Key
 	}
 	for a := range m.Attributes {
 		if a.Kind == core.AttributeSystem && a.Name == traceHeader {
