@@ -60,7 +60,8 @@ func (h *headerCounter) count(p []byte) bool {
 // refuseHeader responds to a request that has too many headers, and closes the connection.
 func (c *Conn) refuseHeader() error {
 	_ = c.SetWriteDeadline(time.Now().Add(refusalTimeout))
-	_, _ = io.WriteString(c, "HTTP/1.1 431 Request Header Fields Too Large\r\nConnection: close\r\n\r\nThe request has too many headers.\n")
+	_, _ = io.WriteString(c, "HTTP/1.1 431 Request Header Fields Too Large\r\nConnection: close\r\n\r\n"+
+		"The request has too many headers.\n")
 	c.SetLinger(refusalTimeout)
 	return errors.Join(net.ErrClosed, c.Close())
 }

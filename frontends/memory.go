@@ -95,7 +95,8 @@ func (c *Conn) LogIn(user string, onEvict func()) error {
 		c.onEvict.Store(&onEvict)
 	}
 	if !c.listener.assign(c, user) {
-		return fmt.Errorf("%w: user %.100q has used its share of the listener's %d connections", quota.ErrQuota, user, c.listener.limits.Connections)
+		return fmt.Errorf("%w: user %.100q has used its share of the listener's %d connections",
+			quota.ErrQuota, user, c.listener.limits.Connections)
 	}
 	return nil
 }

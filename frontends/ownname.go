@@ -20,7 +20,9 @@ func IsOwnName(host string, allowed []string) bool {
 	if IsListedName(host, allowed) {
 		return true
 	}
-	for _, domain := range []string{".localhost", ".localdomain", ".internal", ".default", ".svc", ".cluster.local", ".localhost.localstack.cloud"} {
+	for _, domain := range []string{
+		".localhost", ".localdomain", ".internal", ".default", ".svc", ".cluster.local", ".localhost.localstack.cloud",
+	} {
 		if strings.HasSuffix("."+host, domain) {
 			return true
 		}
@@ -64,8 +66,10 @@ func isAmazonEndpoint(host string) bool {
 	for _, domain := range []string{".amazonaws.com", ".amazonaws.com.cn", ".api.aws"} {
 		if name, ok := strings.CutSuffix(host, domain); ok {
 			first, rest, _ := strings.Cut(name, ".")
-			isRegion := strings.IndexByte(rest, '-') == 2 && !strings.HasPrefix(rest, "s3") && !strings.Contains(rest, ".")
-			return (first == "sqs" || first == "sqs-fips" || first == "sns") && isRegion || rest == "queue" || name == "queue"
+			isRegion := strings.IndexByte(rest, '-') == 2 && !strings.HasPrefix(rest, "s3") &&
+				!strings.Contains(rest, ".")
+			regional := (first == "sqs" || first == "sqs-fips" || first == "sns") && isRegion
+			return regional || rest == "queue" || name == "queue"
 		}
 	}
 	return false

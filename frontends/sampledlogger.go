@@ -39,7 +39,8 @@ func (r *SampledLogger) Warn(peer net.Addr, key, name string, more ...any) {
 	if !r.limit.Allow() {
 		return
 	}
-	attrs := []any{"frontend", r.frontend, "peer", fmt.Sprint(peer), key, printable.Truncate(name, maxLoggedNameBytes, "?")}
+	shortName := printable.Truncate(name, maxLoggedNameBytes, "?")
+	attrs := []any{"frontend", r.frontend, "peer", fmt.Sprint(peer), key, shortName}
 	attrs = append(attrs, more...)
 	r.log.Warn(r.message, append(attrs, r.limit.TakeSuppressed())...)
 }

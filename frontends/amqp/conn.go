@@ -222,12 +222,21 @@ func (c *conn) releaseLeases() {
 func (c *conn) Info() plugins.ConnInfo {
 	c.Lock()
 	defer c.Unlock()
-	info := plugins.ConnInfo{Principal: c.Client.Principal(), ID: c.destinations.ID(), ClientID: c.containerID, Remote: c.Socket.RemoteAddr().String()}
+	info := plugins.ConnInfo{
+		Principal: c.Client.Principal(),
+		ID:        c.destinations.ID(),
+		ClientID:  c.containerID,
+		Remote:    c.Socket.RemoteAddr().String(),
+	}
 	info.Socket = c.Socket
 	info.Version = "1.0"
 	for k := range c.consumers {
 		s := plugins.Subscription{
-			Topic: k.subscription.Filter, Queue: k.subscription.Queue, Prefetch: k.prefetch, Unacked: k.unacked, Description: k.subscription.Description,
+			Topic:       k.subscription.Filter,
+			Queue:       k.subscription.Queue,
+			Prefetch:    k.prefetch,
+			Unacked:     k.unacked,
+			Description: k.subscription.Description,
 		}
 		k.source.DescribeLocked(&s)
 		info.Subscriptions = append(info.Subscriptions, s)
@@ -238,7 +247,8 @@ func (c *conn) Info() plugins.ConnInfo {
 
 // Close implements [plugins.Conn].
 func (c *conn) Close(reason error) {
-	if !plugins.CredentialsEnded(reason) && !errmatch.Any(reason, budget.ErrExhausted, destination.ErrDeleted, destination.ErrSlowConsumer) {
+	if !plugins.CredentialsEnded(reason) &&
+		!errmatch.Any(reason, budget.ErrExhausted, destination.ErrDeleted, destination.ErrSlowConsumer) {
 		reason = fail(wire.ConnectionForced, "the broker closed the connection: %v", reason)
 	}
 	c.Lock()
@@ -358,7 +368,8 @@ func (c *conn) checkAckTimeout(now int64) {
 		if timeout > 0 && k.unacked > 0 && now-k.activeAt > timeout.Milliseconds() && !c.StoppedLocked() {
 			c.WarnAckTimeout(k.subscription.Queue, timeout)
 			c.HurryLocked()
-			c.endLocked(fail(wire.ResourceLimitExceeded, "the receiver of %.200q settled no message for %v (ack_timeout)", k.address, timeout))
+			c.endLocked(fail(wire.ResourceLimitExceeded,
+				"the receiver of %.200q settled no message for %v (ack_timeout)", k.address, timeout))
 		}
 	}
 }

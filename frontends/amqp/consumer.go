@@ -90,7 +90,9 @@ func (l *link) attachConsumer(theirs, ours *wire.Attach) (err error) {
 	}
 	k := &consumer{
 		link: l, conn: c, subscription: subscription,
-		leased: !o.Browse, presettled: theirs.SenderMode == wire.Some(wire.ModeSettled), maxBytes: theirs.MaxMessageSize,
+		leased:     !o.Browse,
+		presettled: theirs.SenderMode == wire.Some(wire.ModeSettled),
+		maxBytes:   theirs.MaxMessageSize,
 	}
 	if err == nil && subscription == nil {
 		if o.Browse {
@@ -107,7 +109,10 @@ func (l *link) attachConsumer(theirs, ours *wire.Attach) (err error) {
 		return fmt.Errorf("receive from %.200q: %w", cmp.Or(node.Address, theirs.Name), err)
 	}
 	c.serial++
-	k.serial, k.limit, k.close, l.consumer = c.serial, k.source.Prefetch(), sync.OnceValue(k.release), k
+	k.serial = c.serial
+	k.limit = k.source.Prefetch()
+	k.close = sync.OnceValue(k.release)
+	l.consumer = k
 	if o.Prefetch > 0 {
 		k.limit = min(o.Prefetch, cmp.Or(k.limit, math.MaxInt))
 	}
@@ -135,7 +140,9 @@ func (l *link) subscribeOptions(theirs *wire.Attach, node *wire.Terminus) (o des
 		}
 	}
 	topic := l.name.Kind == destination.Topic || l.name.Kind == destination.TempTopic
-	o.Browse = o.Browse || node.DistributionMode == "copy" && !topic
+	if node.DistributionMode == "copy" && !topic {
+		o.Browse = true
+	}
 	if topic && node.Durable > 0 {
 		if o.Durable = theirs.Name; o.Durable == "" {
 			return o, fail(wire.InvalidField, "the link of a durable subscription needs a name")
@@ -262,7 +269,8 @@ func (k *consumer) BeforeDeliver(batch []core.Delivery) {
 		size += batch[i].SizeBytes() + sectionOverhead
 	}
 	k.freeBatch() // AfterDeliver is not called for a consumer that has stopped
-	k.batchTime, k.encoded = s.broker.Now(), s.buffers.Get(max(size, minPooledBytes))
+	k.batchTime = s.broker.Now()
+	k.encoded = s.buffers.Get(max(size, minPooledBytes))
 	if k.conn.qpidJMS {
 		k.retries.Refresh(k.subscription, batch)
 		k.subscription.MarkNewGroups(batch)
@@ -314,7 +322,8 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) (taken int) {
 	for start := 0; taken < len(batch) && s.window > 0 && k.creditLocked() > 0 && k.requeuing == 0; taken++ {
 		m := k.messages[taken]
 		if size := m.end - start; k.maxBytes > 0 && uint64(size) > k.maxBytes {
-			k.failLocked(fail(wire.MessageSizeExceeded, "the next message has %d bytes, but the link's max-message-size is %d", size, k.maxBytes))
+			k.failLocked(fail(wire.MessageSizeExceeded,
+				"the next message has %d bytes, but the link's max-message-size is %d", size, k.maxBytes))
 			break
 		}
 		d := delivery{id: s.nextDelivery, consumer: k, receipt: batch[taken].Receipt, header: m.header}

@@ -32,7 +32,8 @@ func (c *conn) reportDemand(theirs, ours *wire.Attach) error {
 	list, start := wire.BeginCompound(nil, wire.CodeList)
 	count := 0
 	for _, d := range all {
-		if d.Selector != "" && !c.Client.IsBridge() || len(d.Queue)+len(d.Selector) > (maxDemandBytes-len(list))/2 {
+		hidden := d.Selector != "" && !c.Client.IsBridge()
+		if hidden || len(d.Queue)+len(d.Selector) > (maxDemandBytes-len(list))/2 {
 			continue // no entry takes more than half of the remaining room
 		}
 		for _, text := range []string{d.Queue, d.Selector, strconv.FormatInt(d.At, 10)} {

@@ -37,13 +37,17 @@ func (e relayError) Unwrap() error { return e.error }
 
 // unknownOutcome reports whether a request that failed with err may have taken effect.
 func unknownOutcome(err error) bool {
-	return destination.Unavailable(err) || errors.Is(err, core.ErrOutcomeUnknown) && !errors.Is(err, core.ErrRejected)
+	if destination.Unavailable(err) {
+		return true
+	}
+	return errors.Is(err, core.ErrOutcomeUnknown) && !errors.Is(err, core.ErrRejected)
 }
 
 // conditionOf returns the condition that reports err to the client, or "" if the error is unexpected.
 func conditionOf(err error) string {
 	switch {
-	case errors.Is(err, core.ErrRejected): // must come first, because an interceptor's rejection can wrap any other error
+	// This case must come first, because an interceptor's rejection can wrap any other error.
+	case errors.Is(err, core.ErrRejected):
 		return wire.NotAllowed
 	case errors.Is(err, core.ErrForbidden), plugins.CredentialsEnded(err):
 		return wire.UnauthorizedAccess
@@ -55,7 +59,8 @@ func conditionOf(err error) string {
 		return wire.ResourceDeleted
 	case errmatch.Any(err, destination.ErrInUse, destination.ErrClientIDInUse):
 		return wire.ResourceLocked
-	case errmatch.Any(err, core.ErrQuota, core.ErrQueueFull, core.ErrDiskFull, core.ErrOverLimit, core.ErrTooManyBindings,
+	case errmatch.Any(err, core.ErrQuota, core.ErrQueueFull, core.ErrDiskFull, core.ErrOverLimit,
+		core.ErrTooManyBindings,
 		destination.ErrLimit, destination.ErrSlowConsumer, budget.ErrExhausted, plugins.ErrBudgetExhausted):
 		return wire.ResourceLimitExceeded
 	case errors.Is(err, core.ErrTooLarge):
@@ -66,10 +71,12 @@ func conditionOf(err error) string {
 		return wire.DecodeError
 	case errors.Is(err, destination.ErrUnsupported):
 		return wire.NotImplemented
-	case errmatch.Any(err, destination.ErrInvalid, destination.ErrClientID, core.ErrInvalidName, core.ErrInvalidTopic, selector.ErrSyntax,
+	case errmatch.Any(err, destination.ErrInvalid, destination.ErrClientID, core.ErrInvalidName,
+		core.ErrInvalidTopic, selector.ErrSyntax,
 		core.ErrMissingGroup, core.ErrMissingDedupID, core.ErrInvalidArgument):
 		return wire.InvalidField
-	case errmatch.Any(err, core.ErrForward, core.ErrNotHeld, core.ErrInvalidConfig, core.ErrDeadLetterQueue, core.ErrCrossShard):
+	case errmatch.Any(err, core.ErrForward, core.ErrNotHeld, core.ErrInvalidConfig, core.ErrDeadLetterQueue,
+		core.ErrCrossShard):
 		return wire.PreconditionFailed
 	case errmatch.Any(err, core.ErrShardUnavailable, core.ErrOutcomeUnknown):
 		return wire.InternalError

@@ -45,12 +45,17 @@ func (s *session) attach(theirs *wire.Attach) error {
 	s.links[l.handle] = l
 	c.links++
 	ours := wire.Attach{
-		Name: theirs.Name, Handle: l.handle, Receiver: !theirs.Receiver, SenderMode: theirs.SenderMode, ReceiverMode: wire.Some(0),
-		Source: theirs.Source, Target: theirs.Target,
+		Name:         theirs.Name,
+		Handle:       l.handle,
+		Receiver:     !theirs.Receiver,
+		SenderMode:   theirs.SenderMode,
+		ReceiverMode: wire.Some(0),
+		Source:       theirs.Source, Target: theirs.Target,
 	}
 	node := &ours.Target
 	if theirs.Receiver {
-		node, ours.InitialDeliveryCount = &ours.Source, wire.Some(0)
+		node = &ours.Source
+		ours.InitialDeliveryCount = wire.Some(0)
 	}
 	var err error
 	switch {
@@ -64,7 +69,9 @@ func (s *session) attach(theirs *wire.Attach) error {
 		err = l.attachProducer(theirs, &ours)
 	}
 	if err != nil && !l.dynamic { // removeLinks needs the name of a dynamic link
-		l.address, l.name = "", destination.Name{} // a refused link needs only its handle, and the address can be large
+		// A refused link needs only its handle, and the address can be large.
+		l.address = ""
+		l.name = destination.Name{}
 	}
 	c.Account.Add(linkBytes + len(l.address))
 	c.Lock()
@@ -103,7 +110,10 @@ func (l *link) resolve(node *wire.Terminus) (options string, err error) {
 		return options, err
 	}
 	c.serial++
-	l.name = destination.Name{Kind: destination.TempQueue, Text: c.destinations.ID() + ":" + strconv.FormatUint(c.serial, 10)}
+	l.name = destination.Name{
+		Kind: destination.TempQueue,
+		Text: c.destinations.ID() + ":" + strconv.FormatUint(c.serial, 10),
+	}
 	if topic {
 		l.name.Kind = destination.TempTopic
 	}
@@ -112,7 +122,8 @@ func (l *link) resolve(node *wire.Terminus) (options string, err error) {
 	l.dynamic = err == nil
 	// Whatever lifetime the client asked for, the node ends with this link.
 	deleteOnClose, start := wire.BeginCompound(wire.AppendDescriptor(nil, wire.TypeDeleteOnClose), wire.CodeList)
-	node.Address, node.NodeProperties = l.address, wire.Map(wire.Symbol("lifetime-policy"), wire.EndCompound(deleteOnClose, start, 0))
+	node.Address = l.address
+	node.NodeProperties = wire.Map(wire.Symbol("lifetime-policy"), wire.EndCompound(deleteOnClose, start, 0))
 	return "", err
 }
 

@@ -59,7 +59,8 @@ func (c *conn) handshake() error {
 		c.writeHeader(wire.Header)
 	default:
 		if strings.HasPrefix(header, "AMQP") {
-			c.server.oldClients.Warn(c.Socket.RemoteAddr(), "hint", "use an AMQP 1.0 client, and the TLS port for TLS; AMQP 0-9-1 is not supported")
+			c.server.oldClients.Warn(c.Socket.RemoteAddr(),
+				"hint", "use an AMQP 1.0 client, and the TLS port for TLS; AMQP 0-9-1 is not supported")
 		}
 		c.writeHeader(wire.SASLHeader)
 		return errRefused
@@ -82,7 +83,8 @@ func expect[T wire.Body](r *wire.Reader) (body T, err error) {
 	}
 	body, ok := f.Body.(T)
 	if err == nil && !ok {
-		err = fail(wire.IllegalState, "a frame with the descriptor %#x came before the connection was open", f.Body.Type())
+		err = fail(wire.IllegalState, "a frame with the descriptor %#x came before the connection was open",
+			f.Body.Type())
 	} else if err == nil && f.Channel != 0 && body.Type() == wire.TypeOpen {
 		err = fail(wire.FramingError, "the open frame must be on channel 0, not %d", f.Channel)
 	}
@@ -157,9 +159,11 @@ func (c *conn) open(theirs *wire.Open, principal core.Principal) error {
 	client.RemoteLink = slices.Contains(theirs.Desired, convert.BridgeCapability)
 	c.destinations = c.server.NewConn(c.Conn, client, destination.ConnOptions{
 		ResumeID: generatedIDPrefix + core.NewMessageID().String(), End: c.Close,
-		GeneratedID: strings.HasPrefix(id, generatedIDPrefix), SharedID: !slices.Contains(theirs.Desired, soleConnection),
+		GeneratedID: strings.HasPrefix(id, generatedIDPrefix),
+		SharedID:    !slices.Contains(theirs.Desired, soleConnection),
 	})
-	if err := c.destinations.ClaimClientID(id); errors.Is(err, destination.ErrClientID) || errors.Is(err, destination.ErrClientIDInUse) {
+	if err := c.destinations.ClaimClientID(id); errors.Is(err, destination.ErrClientID) ||
+		errors.Is(err, destination.ErrClientIDInUse) {
 		info := wire.Map(wire.Symbol("invalid-field"), wire.Symbol("container-id"))
 		return &wire.Error{Condition: wire.InvalidField, Description: err.Error(), Info: info}
 	} else if err != nil {
@@ -195,9 +199,13 @@ func (c *conn) open(theirs *wire.Open, principal core.Principal) error {
 // writeOpenLocked writes the broker's open frame. If failed is set, it tells the client that a close frame follows.
 func (c *conn) writeOpenLocked(failed bool) {
 	text := func(s string) wire.Value { return wire.AppendBytes(nil, wire.CodeString, s) }
-	properties := []wire.Value{wire.Symbol("product"), text("LeaseMQ"), wire.Symbol("version"), text(c.server.host.Version)}
+	properties := []wire.Value{
+		wire.Symbol("product"), text("LeaseMQ"),
+		wire.Symbol("version"), text(c.server.host.Version),
+	}
 	// The policy is "weak": only the connections that ask for sole use of a container ID exclude each other.
-	properties = append(properties, wire.Symbol("sole-connection-detection-policy"), wire.AppendNumber(nil, wire.CodeUint, 1))
+	properties = append(properties,
+		wire.Symbol("sole-connection-detection-policy"), wire.AppendNumber(nil, wire.CodeUint, 1))
 	if c.Trust != message.Foreign {
 		properties = append(properties, wire.Symbol(convert.CarryCapability), text(string(c.Trust)))
 		properties = append(properties, wire.Symbol(convert.SiteProperty), text(c.Client.Site()))
@@ -210,8 +218,10 @@ func (c *conn) writeOpenLocked(failed bool) {
 	c.state = stateOpen
 	c.writeLocked(0, &wire.Open{
 		ContainerID: c.server.id, MaxFrameSize: wire.Some(wire.MaxFrameBytes), ChannelMax: wire.Some(maxSessions - 1),
-		IdleTimeout: uint32(c.server.host.Protocols.IdleTimeout.Milliseconds() / 2), // half, as section 2.4.5 recommends
-		Offered:     []string{"ANONYMOUS-RELAY", "DELAYED_DELIVERY", soleConnection}, Properties: wire.Map(properties...),
+		// Announce half of the timeout, as section 2.4.5 recommends.
+		IdleTimeout: uint32(c.server.host.Protocols.IdleTimeout.Milliseconds() / 2),
+		Offered:     []string{"ANONYMOUS-RELAY", "DELAYED_DELIVERY", soleConnection},
+		Properties:  wire.Map(properties...),
 	})
 }
 

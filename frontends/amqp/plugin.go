@@ -82,10 +82,21 @@ type server struct {
 
 // Serve implements [plugins.Frontend].
 func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[string]net.Listener) error {
-	s := &server{host: p.host, updateClients: p.config.UpdateClusterClients, broker: b, id: "leasemq-" + core.NewMessageID().String()}
+	s := &server{
+		host:          p.host,
+		updateClients: p.config.UpdateClusterClients,
+		broker:        b,
+		id:            "leasemq-" + core.NewMessageID().String(),
+	}
 	s.oldClients = frontends.NewSampledLogger(p.Name(), "client uses another version of AMQP", p.host.Logger)
 	s.Server = destination.NewServer(destination.Options{
-		Options:  push.Options{Name: p.Name(), Host: p.host, Config: p.config.listeners(), Broker: b, NewHandler: s.newHandler},
+		Options: push.Options{
+			Name:       p.Name(),
+			Host:       p.host,
+			Config:     p.config.listeners(),
+			Broker:     b,
+			NewHandler: s.newHandler,
+		},
 		Frontend: &p.Frontend, Origin: core.OriginAMQP,
 		Sweep: func(h push.Handler, now int64) {
 			h.(*conn).checkAckTimeout(now)

@@ -66,7 +66,8 @@ func (l *link) attachProducer(theirs, ours *wire.Attach) error {
 	p := &producer{link: l, conn: c, coordinator: node.Type == wire.TypeCoordinator}
 	// Many clients list no outcomes, but understand all of them.
 	p.rejects = len(theirs.Source.Outcomes) == 0 || slices.Contains(theirs.Source.Outcomes, "amqp:rejected:list")
-	l.deliveryCount, ours.MaxMessageSize = theirs.InitialDeliveryCount.N, uint64(c.maxMessageBytes())
+	l.deliveryCount = theirs.InitialDeliveryCount.N
+	ours.MaxMessageSize = uint64(c.maxMessageBytes())
 	switch {
 	case node.Type == 0:
 		return fail(wire.InvalidField, "a sending link needs a target")
@@ -97,7 +98,8 @@ func (l *link) attachProducer(theirs, ours *wire.Attach) error {
 		if len(targets) == 1 && !targets[0].Temporary {
 			p.targets = targets
 			queue := targets[0].Queue
-			p.ordered = queue != "" && slices.Contains(theirs.Desired, convert.OrderedCapability) && c.Client.RefusesAtOnce(queue)
+			p.ordered = queue != "" && slices.Contains(theirs.Desired, convert.OrderedCapability) &&
+				c.Client.RefusesAtOnce(queue)
 		}
 		if p.ordered {
 			ours.Offered = append(ours.Offered, convert.OrderedCapability)
@@ -112,7 +114,8 @@ func (c *conn) targets(n destination.Name, options string) ([]destination.Target
 	if n.IsStatistics() {
 		return nil, unsupported("statistics destinations over AMQP; use the admin API")
 	}
-	if _, err := destination.ParseConsumerOptions(options); err != nil { // a JMS application may use one destination to send and to receive
+	// A JMS application may use one destination to send and to receive.
+	if _, err := destination.ParseConsumerOptions(options); err != nil {
 		return nil, err
 	}
 	return c.destinations.Targets(n)
@@ -142,7 +145,8 @@ func (s *session) transfer(t *wire.Transfer, payload []byte) error {
 	if p != nil && !p.receiving && l.credit == 0 {
 		l.detachLocked(fail(wire.TransferLimitExceeded, "the link has no credit"))
 	} else if p != nil && p.receiving && t.ID.Or(p.current.id) != p.current.id {
-		l.detachLocked(fail(wire.InvalidField, "delivery %d starts before delivery %d of the same link is complete", t.ID.N, p.current.id))
+		l.detachLocked(fail(wire.InvalidField, "delivery %d starts before delivery %d of the same link is complete",
+			t.ID.N, p.current.id))
 	}
 	detached := l.detached
 	if p != nil && !p.receiving && !detached {
@@ -179,7 +183,8 @@ func (p *producer) receive(t *wire.Transfer, payload []byte) error {
 	in := &p.current
 	in.settled = in.settled || t.Settled
 	if t.State.Transaction != nil {
-		in.tx = bytes.Clone(t.State.Transaction[:min(len(t.State.Transaction), 2*txIDBytes)]) // a longer ID is unknown anyway
+		// A longer ID is unknown anyway.
+		in.tx = bytes.Clone(t.State.Transaction[:min(len(t.State.Transaction), 2*txIDBytes)])
 	}
 	if p.receiving = t.More && !t.Aborted; p.receiving && p.unfinishedIn == nil && in.tx != nil {
 		if p.unfinishedIn, _ = p.conn.findTx(in.tx); p.unfinishedIn != nil {
@@ -216,7 +221,8 @@ func (p *producer) append(part []byte) error {
 	c := p.conn
 	size := len(p.buffer) + len(part)
 	if limit := c.maxMessageBytes(); size > limit {
-		p.current.err = cmp.Or(p.current.err, fmt.Errorf("%w: the limits are %d bytes for the body (max_message_size) and %d for the other sections",
+		p.current.err = cmp.Or(p.current.err, fmt.Errorf(
+			"%w: the limits are %d bytes for the body (max_message_size) and %d for the other sections",
 			core.ErrTooLarge, c.Client.MaxBodyBytes(), core.MaxAttributeBytes))
 	} else if size > cap(p.buffer) && p.current.err == nil {
 		grown := bufpool.Size(min(max(size, 2*cap(p.buffer)), limit))
@@ -225,7 +231,8 @@ func (p *producer) append(part []byte) error {
 		}
 		total := c.unfinished - cap(p.buffer) + grown
 		if total > maxUnfinishedMessages*limit {
-			p.current.err = fail(wire.ResourceLimitExceeded, "the connection's unfinished messages exceed %d bytes", maxUnfinishedMessages*limit)
+			p.current.err = fail(wire.ResourceLimitExceeded, "the connection's unfinished messages exceed %d bytes",
+				maxUnfinishedMessages*limit)
 		} else if err := c.ResizeReadBuffer(c.readerBytes + total); err != nil {
 			return err
 		} else {
@@ -342,7 +349,8 @@ func (p *producer) convert(o *destination.Outgoing, payload []byte, inTx bool) (
 	settings := convert.Options{MaxBodyBytes: c.Client.MaxBodyBytes(), Now: c.Client.SenderTime()}
 	claimed := s.UserID()
 	if len(claimed) > 0 && string(claimed) != c.sender {
-		return fail(wire.UnauthorizedAccess, "the message's user-id %.100q is not the name of the connection's user", claimed)
+		return fail(wire.UnauthorizedAccess, "the message's user-id %.100q is not the name of the connection's user",
+			claimed)
 	}
 	if len(claimed) > 0 || c.server.host.Protocols.PopulateUserID {
 		settings.UserID = c.Client.Principal().Name
@@ -356,7 +364,9 @@ func (p *producer) convert(o *destination.Outgoing, payload []byte, inTx bool) (
 		}
 	}
 	o.Persistent = s.Durable()
-	return c.destinations.Prepare(o, to, func() string { return cmp.Or(string(s.Key()), string(s.MessageID()), o.Message.ID.String()) })
+	return c.destinations.Prepare(o, to, func() string {
+		return cmp.Or(string(s.Key()), string(s.MessageID()), o.Message.ID.String())
+	})
 }
 
 // refuseManagement returns the error for a management request. It also detaches the link on which the client waits for the
@@ -390,12 +400,15 @@ func (p *producer) finish(in incoming, size int, state wire.State, err error) {
 	case err != nil && (in.settled || !p.rejects):
 		p.detachLocked(err)
 	case in.settled:
-	case err == nil && state.Outcome == wire.TypeAccepted && in.tx == nil && !in.several: // merging pays only for small messages
+		// Merging pays only for small messages.
+	case err == nil && state.Outcome == wire.TypeAccepted && in.tx == nil && !in.several:
 		p.session.acceptLocked(in.id)
 	default:
 		if err != nil {
 			state = wire.State{Outcome: wire.TypeRejected, Error: c.errorOf(err)}
-			p.refused = p.refused || p.ordered && !convert.Permanent(state.Error.Condition)
+			if p.ordered && !convert.Permanent(state.Error.Condition) {
+				p.refused = true
+			}
 		}
 		if in.tx != nil {
 			state.Transaction = in.tx
@@ -418,11 +431,18 @@ func (s *session) acceptLocked(id uint32) {
 	r := &s.conn.accepted
 	b := c.BufferLocked()
 	size := int(r.end - r.start)
-	if r.session == s && r.frame.Last.Or(r.frame.First)+1 == id && id != 0 && r.end == c.offsetLocked() && len(b) >= size && !c.StoppedLocked() {
-		b, r.frame.Last = b[:len(b)-size], wire.Some(id)
+	consecutive := r.session == s && r.frame.Last.Or(r.frame.First)+1 == id && id != 0
+	if consecutive && r.end == c.offsetLocked() && len(b) >= size && !c.StoppedLocked() {
+		b = b[:len(b)-size]
+		r.frame.Last = wire.Some(id)
 	} else {
 		*r = acceptedRange{session: s, start: c.offsetLocked()}
-		r.frame = wire.Disposition{Receiver: true, First: id, Settled: true, State: wire.State{Outcome: wire.TypeAccepted}}
+		r.frame = wire.Disposition{
+			Receiver: true,
+			First:    id,
+			Settled:  true,
+			State:    wire.State{Outcome: wire.TypeAccepted},
+		}
 		size = 0
 	}
 	c.WriteLocked(c.encoder.Append(b, wire.Frame{Channel: s.channel, Body: &r.frame}))

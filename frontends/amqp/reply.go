@@ -41,7 +41,8 @@ func (c *conn) checkReplyLinks() {
 	defer cancel()
 	for l := range links {
 		t, err := destination.FindTemporary(ctx, c.Client, l.name)
-		if errors.Is(err, destination.ErrNotFound) || err == nil && t != *l.repliesTo {
+		replaced := err == nil && t != *l.repliesTo
+		if errors.Is(err, destination.ErrNotFound) || replaced {
 			c.Lock()
 			if c.replyLinks[l] {
 				l.detachLocked(fail(wire.ResourceDeleted, "%.300s was deleted", l.address))

@@ -30,11 +30,12 @@ type session struct {
 	window                     uint32 // how many more the client accepts
 	nextDelivery               int64  // the low 32 bits are the next delivery ID
 	unsettled                  deliveries
-	enlisted                   deliveries               // have an outcome in an open transaction, but the client has not settled them
-	partial                    *partialMessage          // nil unless the window closed in the middle of a message
-	abandoned                  bool                     // the session is ending, and its unsettled deliveries count
-	returning                  map[*consumer]deliveries // nil until the session begins to end; see takeUnsettledLocked
-	ended                      bool
+	// The enlisted deliveries have an outcome in an open transaction, but the client has not settled them.
+	enlisted  deliveries
+	partial   *partialMessage          // nil unless the window closed in the middle of a message
+	abandoned bool                     // the session is ending, and its unsettled deliveries count
+	returning map[*consumer]deliveries // nil until the session begins to end; see takeUnsettledLocked
+	ended     bool
 }
 
 // begin handles a begin frame.
@@ -43,11 +44,19 @@ func (c *conn) begin(channel uint16, b *wire.Begin) error {
 	case channel >= maxSessions:
 		return fail(wire.FramingError, "channel %d exceeds channel-max %d", channel, maxSessions-1)
 	case c.sessions[channel] != nil, b.RemoteChannel.Set:
-		return fail(wire.IllegalState, "channel %d already has a session, or responds to one that the broker did not begin", channel)
+		return fail(wire.IllegalState,
+			"channel %d already has a session, or responds to one that the broker did not begin", channel)
 	}
 	c.Account.Add(sessionBytes)
-	c.sessions[channel] = &session{conn: c, channel: channel, links: map[uint32]*link{}, nextIncoming: b.NextOutgoingID, window: b.Incoming}
-	c.write(channel, &wire.Begin{RemoteChannel: wire.Some(uint32(channel)), Window: wire.Window{Incoming: openWindow, Outgoing: openWindow}})
+	c.sessions[channel] = &session{
+		conn:         c,
+		channel:      channel,
+		links:        map[uint32]*link{},
+		nextIncoming: b.NextOutgoingID,
+		window:       b.Incoming,
+	}
+	window := wire.Window{Incoming: openWindow, Outgoing: openWindow}
+	c.write(channel, &wire.Begin{RemoteChannel: wire.Some(uint32(channel)), Window: window})
 	return nil
 }
 
@@ -121,10 +130,14 @@ func (s *session) flow(f *wire.Flow) (err error) {
 // writeFlowLocked writes the flow state of the session and, unless it is nil, of a link.
 func (s *session) writeFlowLocked(l *link, drain bool) {
 	f := wire.Flow{
-		NextIncomingID: wire.Some(s.nextIncoming), Window: wire.Window{NextOutgoingID: s.nextOutgoing, Incoming: openWindow, Outgoing: openWindow},
+		NextIncomingID: wire.Some(s.nextIncoming),
+		Window:         wire.Window{NextOutgoingID: s.nextOutgoing, Incoming: openWindow, Outgoing: openWindow},
 	}
 	if l != nil && !l.detached {
-		f.Handle, f.DeliveryCount, f.Credit, f.Drain = wire.Some(l.handle), wire.Some(l.deliveryCount), wire.Some(l.credit), drain
+		f.Handle = wire.Some(l.handle)
+		f.DeliveryCount = wire.Some(l.deliveryCount)
+		f.Credit = wire.Some(l.credit)
+		f.Drain = drain
 	}
 	s.conn.writeLocked(s.channel, &f)
 }
@@ -135,7 +148,11 @@ func (s *session) link(handle uint32) (*link, error) {
 	if l := s.links[handle]; l != nil {
 		return l, nil
 	}
-	c, err := s.conn, &wire.Error{Condition: wire.UnattachedHandle, Description: fmt.Sprintf("channel %d has no link with the handle %d", s.channel, handle)}
+	c := s.conn
+	err := &wire.Error{
+		Condition:   wire.UnattachedHandle,
+		Description: fmt.Sprintf("channel %d has no link with the handle %d", s.channel, handle),
+	}
 	c.Lock()
 	defer c.Unlock()
 	c.writeLocked(s.channel, &wire.End{Error: *err})

@@ -49,7 +49,9 @@ func (l deliveries) index(id int64) int {
 
 // takeRange removes and returns the deliveries from first to last. It never loops over the range itself.
 func (l *deliveries) takeRange(first, last int64) deliveries {
-	all, i, j := *l, l.index(first), l.index(last+1)
+	all := *l
+	i := l.index(first)
+	j := l.index(last + 1)
 	taken := slices.Clone(all[i:j])
 	if i < len(all)-j { // move the shorter side
 		copy(all[j-i:], all[:i])
@@ -69,7 +71,8 @@ func (l *deliveries) merge(added deliveries) {
 	for i, d := range slices.Backward(added) {
 		at := (*l)[:old].index(d.id)
 		copy((*l)[at+i+1:], (*l)[at:old])
-		(*l)[at+i], old = d, at
+		(*l)[at+i] = d
+		old = at
 	}
 }
 
@@ -151,7 +154,8 @@ func (o *outcome) settlement() core.Settlement {
 func (s *session) disposition(f *wire.Disposition) error {
 	c := s.conn
 	state := &f.State
-	if !f.Receiver || !f.Settled && (state.Outcome < wire.TypeAccepted || state.Outcome > wire.TypeModified) {
+	undecided := !f.Settled && (state.Outcome < wire.TypeAccepted || state.Outcome > wire.TypeModified)
+	if !f.Receiver || undecided {
 		return nil // it is about the client's own sends, or has a state that is not an outcome
 	}
 	span := f.Last.Or(f.First) - f.First
@@ -208,7 +212,11 @@ func (s *session) disposition(f *wire.Disposition) error {
 	c.Unlock()
 	var respond func()
 	if !f.Settled && len(taken) > 0 {
-		response := &wire.Disposition{First: uint32(taken[0].id), Last: wire.Some(uint32(taken[len(taken)-1].id)), Settled: true}
+		response := &wire.Disposition{
+			First:   uint32(taken[0].id),
+			Last:    wire.Some(uint32(taken[len(taken)-1].id)),
+			Settled: true,
+		}
 		response.State = wire.State{Outcome: state.Outcome, Failed: state.Failed, Undeliverable: state.Undeliverable}
 		respond = func() { c.writeLocked(s.channel, response) }
 		if tx != nil {

@@ -78,8 +78,10 @@ func (t *transaction) checkRepeated(s *session, first, last int64, state *wire.S
 			return destination.ErrTxTooLarge
 		}
 		i, ok := t.positions[deliveryKey{s, id}]
-		if !ok || state.Outcome != 0 && t.acks[i].decide(state, "", now).action != t.acks[i].action {
-			return fail(wire.IllegalState, "delivery %d already has an outcome, or its link has been detached", uint32(id))
+		consistent := ok && (state.Outcome == 0 || t.acks[i].decide(state, "", now).action == t.acks[i].action)
+		if !consistent {
+			return fail(wire.IllegalState, "delivery %d already has an outcome, or its link has been detached",
+				uint32(id))
 		}
 	}
 	return nil
@@ -247,7 +249,8 @@ func (d delivery) unenlistLocked() bool {
 func (c *conn) rollback(t *transaction) {
 	slices.SortFunc(t.acks, func(a, b outcome) int { return cmp.Compare(a.id, b.id) })
 	var requeued, kept, replayed []outcome
-	restored, now := map[*session]deliveries{}, c.server.broker.Now()
+	restored := map[*session]deliveries{}
+	now := c.server.broker.Now()
 	c.Lock()
 	for _, o := range t.acks {
 		if !o.unenlistLocked() {

@@ -35,7 +35,8 @@ const (
 func (c *Conn) bindings(t topicBinding, data []byte) (all []core.Binding) {
 	for _, filter := range t.filters {
 		b := core.Binding{Filter: filter, Queue: t.queue, Origin: c.server.options.Origin}
-		b.Options.Data, b.Options.Selector = data, t.selector.Text()
+		b.Options.Data = data
+		b.Options.Selector = t.selector.Text()
 		if t.noLocal {
 			b.Options.NoLocal = c.publisher
 		}
@@ -105,7 +106,11 @@ func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 	if durable && !sameFilters(bindings, t.filters) {
 		i = -1
 	}
-	changed := i >= 0 && own && (!sameSelector(bindings[i].Options.Selector, t.selector.Text()) || t.noLocal != (bindings[i].Options.NoLocal != ""))
+	var changed bool
+	if i >= 0 && own {
+		old := &bindings[i].Options
+		changed = !sameSelector(old.Selector, t.selector.Text()) || t.noLocal != (old.NoLocal != "")
+	}
 	switch {
 	case i >= 0 && !durable && !selector.SameTopicPattern(bindings[i].Options.Selector, t.selector.Text()):
 		return ErrPatternConflict
@@ -114,7 +119,9 @@ func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 	case i >= 0 && !changed:
 		return c.bind(c.client, t, bindings[i].Options.Data)
 	case len(bindings) > 0 && own && c.subscribesTo(t.queue):
-		return fmt.Errorf("%w: the durable subscription has an active consumer with another topic, selector or noLocal option", ErrInUse)
+		return fmt.Errorf(
+			"%w: the durable subscription has an active consumer with another topic, selector or noLocal option",
+			ErrInUse)
 	case len(bindings) > 0 && durable:
 		if err := ignoreNoQueue(c.client.Delete(ctx, t.queue)); err != nil {
 			return err
@@ -134,7 +141,8 @@ func addedByOperator(b core.Binding) bool {
 
 // sameFilters reports whether the bindings have exactly the given filters, in any order.
 func sameFilters(bindings []core.Binding, filters []string) bool {
-	return len(bindings) == len(filters) && !slices.ContainsFunc(bindings, func(b core.Binding) bool { return !slices.Contains(filters, b.Filter) })
+	unlisted := func(b core.Binding) bool { return !slices.Contains(filters, b.Filter) }
+	return len(bindings) == len(filters) && !slices.ContainsFunc(bindings, unlisted)
 }
 
 // sameSelector reports whether two selector texts differ at most in their use of strict mode. A client can then resume
@@ -318,11 +326,16 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, late *la
 // required message group and deduplication ID if they are missing.
 func copyRetained(queue, topic string, m *core.Stored) core.Message {
 	out := core.Message{
-		Body: bulk.Clone(m.Body), Topic: topic, Priority: message.PriorityOf(m.Priority), Origin: m.Origin, Internal: true,
-		Group: string(m.Group), ContentType: string(m.ContentType), ExpiresAt: m.ExpiresAt,
+		Body:     bulk.Clone(m.Body),
+		Topic:    topic,
+		Priority: message.PriorityOf(m.Priority),
+		Origin:   m.Origin,
+		Internal: true,
+		Group:    string(m.Group), ContentType: string(m.ContentType), ExpiresAt: m.ExpiresAt,
 	}
 	if out.Group != "" || strings.HasSuffix(queue, ".fifo") {
-		out.Group, out.DedupID = cmp.Or(out.Group, topic[:min(len(topic), 128)]), core.NewMessageID().String()
+		out.Group = cmp.Or(out.Group, topic[:min(len(topic), 128)])
+		out.DedupID = core.NewMessageID().String()
 	}
 	m.Attributes(func(a core.Attribute) bool {
 		a.Value = slices.Clone(a.Value)

@@ -94,7 +94,9 @@ func (c *Conn) takeOver(wanted claim.Claim) error {
 		if err != nil {
 			return err
 		}
-		if waited := time.Since(began); waited >= claimTimeout || waited >= claimGrace && !ending {
+		waited := time.Since(began)
+		holderStays := waited >= claimGrace && !ending
+		if waited >= claimTimeout || holderStays {
 			return fmt.Errorf("%w: another connection has the client ID %.200q", ErrClientIDInUse, wanted.Value)
 		}
 	}

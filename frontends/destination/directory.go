@@ -51,7 +51,10 @@ func (s *Subscription) describe(from Source, o SubscribeOptions) {
 		return strings.Clone(printable.Truncate(text, maxListedBytes, ""))
 	}
 	d.ID = cmp.Or(d.ID, c.ID()+":-1:"+strconv.FormatUint(c.described.Add(1), 10))
-	d.Queue, d.Topic, d.Selector, d.Durable = from.Queue, clip(s.Filter), clip(d.Selector), clip(o.Durable)
+	d.Queue = from.Queue
+	d.Topic = clip(s.Filter)
+	d.Selector = clip(d.Selector)
+	d.Durable = clip(o.Durable)
 	d.Priority = o.Priority
 	d.Exclusive = o.Exclusive
 	d.NoLocal = o.NoLocal
@@ -60,10 +63,16 @@ func (s *Subscription) describe(from Source, o SubscribeOptions) {
 	if !c.public(core.Target{Queue: d.Queue, Topic: d.Topic}) {
 		return
 	}
-	peer := event.Peer{ID: c.ID(), Protocol: c.server.options.Name, ClientID: c.clientID, Remote: c.conn.Socket.RemoteAddr().String()}
+	peer := event.Peer{
+		ID:       c.ID(),
+		Protocol: c.server.options.Name,
+		ClientID: c.clientID,
+		Remote:   c.conn.Socket.RemoteAddr().String(),
+	}
 	name, _ := json.Marshal(listing{c.session, c.user, s.Queue, peer, d}) // never fails
 	// A consumer must work while the home shard is down. It is then missing from the list.
-	if key := (claim.Key{Space: consumerSpace, Name: string(name)}); c.claims.Acquire(c.conn.Context(), claim.Claim{Key: key, Optional: true}) == nil {
+	key := (claim.Key{Space: consumerSpace, Name: string(name)})
+	if c.claims.Acquire(c.conn.Context(), claim.Claim{Key: key, Optional: true}) == nil {
 		s.listed = key
 		c.conn.Account.Add(listingOverhead + 2*len(name))
 	}
@@ -128,7 +137,8 @@ func (c *Conn) visitConsumers(visit func(*listing) error) error {
 	err = cmp.Or(err, c.pace(size/listingOverhead))
 	for i := 0; i < len(names) && err == nil; i++ {
 		var l listing
-		if err = json.Unmarshal([]byte(names[i]), &l); err == nil && c.sees(core.Target{Queue: l.Consumer.Queue, Topic: l.Consumer.Topic}) {
+		err = json.Unmarshal([]byte(names[i]), &l)
+		if err == nil && c.sees(core.Target{Queue: l.Consumer.Queue, Topic: l.Consumer.Topic}) {
 			err = visit(&l)
 		}
 	}
@@ -173,7 +183,8 @@ func (c *Conn) visitTopics(visit func(filter string, use topicUse) error) error 
 		err = cmp.Or(err, c.pace(len(page)))
 		more = len(page) == listPage
 		for i := 0; i < len(page) && err == nil; i++ {
-			after, err = page[i].After(), add(page[i].Filter, page[i].Queue, 0)
+			after = page[i].After()
+			err = add(page[i].Filter, page[i].Queue, 0)
 		}
 	}
 	for _, filter := range slices.Sorted(maps.Keys(topics)) {
@@ -206,18 +217,22 @@ func (c *Conn) visitExisting(queue, filter string, visit func(topic string, m *c
 		}
 		left--
 		if left < 0 {
-			return fmt.Errorf("%w: the existing destinations or consumers exceed the subscription's max_messages", ErrLimit)
+			return fmt.Errorf("%w: the existing destinations or consumers exceed the subscription's max_messages",
+				ErrLimit)
 		}
 		var s core.Stored
 		m := &p.Messages[0]
-		if err := message.Decode(message.AppendRecord(nil, m, m.ID, m.CountedBytes(), c.server.options.Broker.Now(), 0), &s); err != nil {
+		record := message.AppendRecord(nil, m, m.ID, m.CountedBytes(), c.server.options.Broker.Now(), 0)
+		if err := message.Decode(record, &s); err != nil {
 			return err
 		}
 		return visit(p.Topic, &s)
 	}
 	switch {
 	case name == "Queue":
-		return c.visitQueues("", func(name string) error { return report(event.Event{Kind: event.QueueCreated, Queue: name}) })
+		return c.visitQueues("", func(name string) error {
+			return report(event.Event{Kind: event.QueueCreated, Queue: name})
+		})
 	case name == "Topic":
 		return c.visitTopics(func(filter string, _ topicUse) error {
 			return report(event.Event{Kind: event.QueueCreated, Topic: filter})

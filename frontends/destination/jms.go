@@ -79,9 +79,19 @@ func (c *Conn) SubscribeJMS(from Source, k JMSConsumer) (*Subscription, error) {
 		return nil, err
 	}
 	o := SubscribeOptions{
-		Selector: sel, Durable: k.Durable, NoLocal: k.NoLocal, Browse: k.Browse, Exclusive: k.Exclusive, Priority: k.Priority,
+		Selector:        sel,
+		Durable:         k.Durable,
+		NoLocal:         k.NoLocal,
+		Browse:          k.Browse,
+		Exclusive:       k.Exclusive,
+		Priority:        k.Priority,
 		ConfigureBuffer: k.limitPending,
-		Description:     event.Consumer{ID: k.ID, Selector: k.Selector, Prefetch: k.Prefetch, PendingLimit: k.PendingLimit},
+		Description: event.Consumer{
+			ID:           k.ID,
+			Selector:     k.Selector,
+			Prefetch:     k.Prefetch,
+			PendingLimit: k.PendingLimit,
+		},
 	}
 	s, err := c.Subscribe(from, o)
 	if err != nil {
@@ -129,7 +139,8 @@ func (s *Subscription) MarkNewGroups(batch []core.Delivery) {
 		if s.Filter != "" || s.Options.Browse {
 			d.FirstOfGroup = false
 		} else if len(d.Group) > 0 && endsGroup(d) {
-			if next := slices.IndexFunc(later, func(l core.Delivery) bool { return bytes.Equal(l.Group, d.Group) }); next >= 0 {
+			sameGroup := func(l core.Delivery) bool { return bytes.Equal(l.Group, d.Group) }
+			if next := slices.IndexFunc(later, sameGroup); next >= 0 {
 				later[next].FirstOfGroup = true
 			}
 		}

@@ -109,7 +109,12 @@ func (n Name) ReplyTo() string {
 // have been announced to all clients, and the announcement would reveal the token.
 func ParseReplyTo(header string) (Name, bool) {
 	if strings.Contains(header, ",") {
-		header = strings.NewReplacer(",/queue/", ",queue://", ", /queue/", ",queue://", ",/topic/", ",topic://", ", /topic/", ",topic://").Replace(header)
+		header = strings.NewReplacer(
+			",/queue/", ",queue://",
+			", /queue/", ",queue://",
+			",/topic/", ",topic://",
+			", /topic/", ",topic://",
+		).Replace(header)
 	}
 	if !strings.HasPrefix(header, "/") {
 		return Name{Kind: Queue, Text: header}, header != ""
@@ -213,9 +218,11 @@ func checkQueueName(client *core.Client, n Name) error {
 func CheckOrdinaryQueue(client *core.Client, name string) error {
 	switch root, _, _ := strings.Cut(name, "/"); {
 	case !settings.ValidQueueName(name):
-		return fmt.Errorf("%w: the queue name %.300q must have 1-%d bytes of UTF-8 without control characters", ErrInvalid, name, settings.MaxQueueNameBytes)
+		return fmt.Errorf("%w: the queue name %.300q must have 1-%d bytes of UTF-8 without control characters",
+			ErrInvalid, name, settings.MaxQueueNameBytes)
 	case client.ReservedQueue(name):
-		return fmt.Errorf("%w: the queue name %.300q starts with %s/, which is reserved for internal queues", ErrInvalid, name, root)
+		return fmt.Errorf("%w: the queue name %.300q starts with %s/, which is reserved for internal queues",
+			ErrInvalid, name, root)
 	}
 	return nil
 }
@@ -224,7 +231,9 @@ func CheckOrdinaryQueue(client *core.Client, name string) error {
 func parseTopic(name string) (filter string, wild bool, err error) {
 	filter, wild, ok := match.ParseDotted(name)
 	if !ok || strings.HasPrefix(filter, "$") {
-		return "", false, fmt.Errorf("%w: the topic name %.300q is empty, is too long, names a system topic or continues after the wildcard >", ErrInvalid, name)
+		return "", false, fmt.Errorf(
+			"%w: the topic name %.300q is empty, is too long, names a system topic or continues after the wildcard >",
+			ErrInvalid, name)
 	}
 	return filter, wild, nil
 }

@@ -41,13 +41,17 @@ func PropertyAttribute(name string, value any) (a core.Attribute, ok bool) {
 		a.Type = message.TypeBoolean
 		a.Value = strconv.AppendBool(nil, v)
 	case int8:
-		a.Type, a.Value = typeByte, decimal(int64(v))
+		a.Type = typeByte
+		a.Value = decimal(int64(v))
 	case int16:
-		a.Type, a.Value = typeShort, decimal(int64(v))
+		a.Type = typeShort
+		a.Value = decimal(int64(v))
 	case int32:
-		a.Type, a.Value = typeInt, decimal(int64(v))
+		a.Type = typeInt
+		a.Value = decimal(int64(v))
 	case int64:
-		a.Type, a.Value = typeLong, decimal(v)
+		a.Type = typeLong
+		a.Value = decimal(v)
 	case float32:
 		a.Type, a.Value = formatFloat(float64(v), 32, typeFloat, typeSpecialFloat)
 	case float64:
@@ -123,7 +127,9 @@ func number(typ, text string) any {
 // property must also be stored. The lookup function returns the message's other properties. See [SetDelay] for now.
 //
 // As in ActiveMQ, scheduling properties are not stored, so a consumer that forwards the message does not delay it again.
-func ApplyProperty(out *core.Message, name string, value any, lookup func(name string) any, now int64) (store bool, err error) {
+func ApplyProperty(
+	out *core.Message, name string, value any, lookup func(name string) any, now int64,
+) (store bool, err error) {
 	switch name {
 	case message.HeaderJMSUserID:
 		return false, nil
@@ -138,11 +144,13 @@ func ApplyProperty(out *core.Message, name string, value any, lookup func(name s
 	case "AMQ_SCHEDULER_ACTION":
 		return false, fmt.Errorf("%s is %w: clients cannot manage scheduled messages", name, ErrUnsupported)
 	case "_AMQ_LVQ_NAME":
-		return false, fmt.Errorf("%s is %w: there are no last-value queues; use ActiveMQ.Retain with a topic", name, ErrUnsupported)
+		return false, fmt.Errorf("%s is %w: there are no last-value queues; use ActiveMQ.Retain with a topic",
+			name, ErrUnsupported)
 	case "_AMQ_DUPL_ID", "_AMQ_GROUP_ID": // Artemis's properties, which STOMP senders can use too
 		switch a, _ := PropertyAttribute(name, value); {
 		case len(a.Value) > core.MaxGroupBytes:
-			return false, fmt.Errorf("%w: %s is longer than %d bytes", core.ErrInvalidArgument, name, core.MaxGroupBytes)
+			return false, fmt.Errorf("%w: %s is longer than %d bytes",
+				core.ErrInvalidArgument, name, core.MaxGroupBytes)
 		case name == "_AMQ_DUPL_ID":
 			out.DedupID = string(a.Value)
 		case out.Group == "":

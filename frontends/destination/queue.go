@@ -121,7 +121,8 @@ func (c *Conn) CheckSend(o *Outgoing) error {
 // so that a FIFO queue never takes one user's message for a duplicate of another user's. An anonymous client's ID is
 // unchanged, unless it looks like a scoped one.
 func (c *Conn) DedupID(id string) string {
-	if id == "" || c.user == "" && !strings.HasPrefix(id, dedup.ScopedPrefix) {
+	unscoped := c.user == "" && !strings.HasPrefix(id, dedup.ScopedPrefix)
+	if id == "" || unscoped {
 		return id
 	}
 	key := dedup.MakeKey(c.user, id)
@@ -207,7 +208,8 @@ func (c *Conn) checkUnsubscribed(topic string) error {
 	defer c.conn.Account.TakeTurn(c.conn.Context())() // the search reads all stored bindings
 	for after := ""; ; {
 		page, err := c.server.client.Bindings(c.conn.Context(), "", after, pageSize)
-		if slices.ContainsFunc(page, func(b core.Binding) bool { return c.client.ReservedQueue(b.Queue) && match.Matches(b.Filter, topic) }) {
+		subscribed := func(b core.Binding) bool { return c.client.ReservedQueue(b.Queue) && match.Matches(b.Filter, topic) }
+		if slices.ContainsFunc(page, subscribed) {
 			return fmt.Errorf("%w: the topic %.300q still has an active subscription", ErrInUse, TopicName(topic).Text)
 		}
 		if err != nil || len(page) < pageSize {

@@ -65,7 +65,8 @@ func (c *Conn) complete(o *Outgoing, to Name, messageID func() string) error {
 	if err := c.CheckSend(o); err != nil {
 		return err
 	}
-	if m.DedupID == "" && (m.Group != "" && to.Kind == Queue || strings.Contains(to.Text, ".fifo")) {
+	grouped := m.Group != "" && to.Kind == Queue
+	if m.DedupID == "" && (grouped || strings.Contains(to.Text, ".fifo")) {
 		// Without an ID, a FIFO queue would reject the message, or discard it if an earlier one had the same body. A
 		// policy can make a queue of any name FIFO, but such a queue accepts only messages with a group.
 		if m.DedupID = messageID(); len(m.DedupID) > maxDedupIDBytes {
@@ -121,9 +122,13 @@ func (c *Conn) tryPublish(o *Outgoing, done func(bool, error)) error {
 	deduplicate := o.Producer != "" && slices.ContainsFunc(o.Targets, func(t Target) bool { return !t.Temporary })
 	if t := o.Targets[0]; !deduplicate && len(o.Targets) == 1 {
 		if t.Topic != "" {
-			return c.client.PublishTopicAsync(c.topicPublish(t, o), func(_ []core.TopicResult, err error) { done(false, err) })
+			return c.client.PublishTopicAsync(c.topicPublish(t, o), func(_ []core.TopicResult, err error) {
+				done(false, err)
+			})
 		}
-		return c.client.PublishAsync(t.Queue, []core.Message{o.Message}, func(_ []core.Published, err error) { done(false, err) })
+		return c.client.PublishAsync(t.Queue, []core.Message{o.Message}, func(_ []core.Published, err error) {
+			done(false, err)
+		})
 	}
 	tx := c.client.Begin()
 	if err := c.stage(tx, o); err != nil {
@@ -171,7 +176,8 @@ func (c *Conn) topicPublish(t Target, o *Outgoing) core.TopicPublish {
 // Unavailable reports whether err means that this node has stopped serving. The request may have taken effect, so the
 // frontend must close the connection without a response.
 func Unavailable(err error) bool {
-	return errmatch.Any(err, core.ErrNotPrimary, core.ErrStopped, core.ErrDraining, context.Canceled) && !errors.Is(err, core.ErrRejected)
+	return errmatch.Any(err, core.ErrNotPrimary, core.ErrStopped, core.ErrDraining, context.Canceled) &&
+		!errors.Is(err, core.ErrRejected)
 }
 
 // SettleError takes the core's results of settling deliveries, for each one and for the whole call. It returns an error
@@ -180,7 +186,8 @@ func SettleError(errs []error, err error) error {
 	err = ignoreNoQueue(err) // the messages were deleted with the queue
 	for _, e := range errs {
 		// These errors mean that the message is no longer leased, for example after a purge.
-		if err == nil && e != nil && !errmatch.Any(e, core.ErrNoMessage, core.ErrNotInFlight, core.ErrReceiptExpired, core.ErrForeignReceipt) {
+		if err == nil && e != nil &&
+			!errmatch.Any(e, core.ErrNoMessage, core.ErrNotInFlight, core.ErrReceiptExpired, core.ErrForeignReceipt) {
 			err = e
 		}
 	}

@@ -46,7 +46,8 @@ type Options struct {
 
 // registry lists the node's running servers.
 type registry struct {
-	temporaries quota.Ledger  // counts each user's temporary destinations as quota.Queues, and their creation as publishes
+	// temporaries counts each user's temporary destinations as quota.Queues, and their creation as publishes.
+	temporaries quota.Ledger
 	surveys     quota.Ledger  // counts the entries that are listed for each user as publishes; see surveyRate
 	txMemory    *budget.Limit // shared by all open transactions
 

@@ -75,7 +75,8 @@ func (c *Conn) DurableSource(name string) (Source, JMSConsumer, error) {
 	from := Source{existing: true}
 	var names []string
 	for _, b := range slices.DeleteFunc(bindings, addedByOperator) {
-		from.Filters, names = append(from.Filters, b.Filter), append(names, TopicName(b.Filter).Text)
+		from.Filters = append(from.Filters, b.Filter)
+		names = append(names, TopicName(b.Filter).Text)
 		k.Selector = selector.StrictSource(b.Options.Selector)
 		k.NoLocal = b.Options.NoLocal != ""
 	}

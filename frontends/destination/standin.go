@@ -72,7 +72,8 @@ func FindTemporary(ctx context.Context, client *core.Client, n Name) (Temporary,
 // the temporary topics that it creates without [Conn.CreateTemporary].
 func (c *Conn) RegisterTopic(token string) error {
 	topic := TemporaryTopicPrefix + token
-	return c.claims.Acquire(c.conn.Context(), claim.Claim{Key: TopicName(topic).claimKey(), Value: topic, Announced: true})
+	key := TopicName(topic).claimKey()
+	return c.claims.Acquire(c.conn.Context(), claim.Claim{Key: key, Value: topic, Announced: true})
 }
 
 // A StandIn takes the place of another site's temporary destination. Clients see it, and are authorized to send to it, as if
@@ -102,7 +103,8 @@ func OpenStandIn(ctx context.Context, b plugins.Broker, o StandInOptions) (*Stan
 	if !o.Name.Replyable() {
 		return nil, fmt.Errorf("%w: %.300q is not the name of a temporary destination", ErrInvalid, o.Name.Text)
 	}
-	s := &StandIn{client: b.Client(core.Principal{Name: o.Owner, Broker: true, OwnedPrefixes: []string{TemporaryPrefix}})}
+	principal := core.Principal{Name: o.Owner, Broker: true, OwnedPrefixes: []string{TemporaryPrefix}}
+	s := &StandIn{client: b.Client(principal)}
 	s.holder = s.client.NewOwner()
 	s.holder.Account = o.Account
 	s.claims = s.client.Claims().NewSession(claim.Holder{Lost: o.End, Challenged: func(_ claim.Key, user string) bool {
@@ -115,7 +117,8 @@ func OpenStandIn(ctx context.Context, b plugins.Broker, o StandInOptions) (*Stan
 	err := s.declare(ctx, o.Name)
 	if errors.Is(err, claim.ErrClaimed) || errors.Is(err, core.ErrQueueExists) {
 		err = fmt.Errorf("%w: the temporary destination %.300q exists", ErrInUse, o.Name.Text)
-		if t, missing := FindTemporary(ctx, s.client, o.Name); missing == nil && o.Name.Kind != Queue && t.Owner != o.Owner {
+		t, missing := FindTemporary(ctx, s.client, o.Name)
+		if missing == nil && o.Name.Kind != Queue && t.Owner != o.Owner {
 			err = fmt.Errorf("%w: %.300q", ErrOtherOwner, o.Name.Text)
 		}
 	}
@@ -192,7 +195,8 @@ func (c *Conn) SubscribeStandIn(n Name, owner string) (*Subscription, error) {
 	if err := c.authorizeBridge(); err != nil {
 		return nil, err
 	}
-	standIn, err := OpenStandIn(c.conn.Context(), c.server.options.Broker, StandInOptions{Name: n, Owner: owner, Account: c.conn.Account, End: c.options.End})
+	options := StandInOptions{Name: n, Owner: owner, Account: c.conn.Account, End: c.options.End}
+	standIn, err := OpenStandIn(c.conn.Context(), c.server.options.Broker, options)
 	if err != nil {
 		return nil, err
 	}

@@ -63,7 +63,8 @@ func (c *Conn) ReplyStatistics(r StatisticsRequest) error {
 	}
 	reply := func(values ...Statistic) error {
 		if len(values) > 0 {
-			values = append(values, Statistic{"brokerName", advisory.BrokerName}, Statistic{"brokerId", advisory.BrokerName})
+			values = append(values,
+				Statistic{"brokerName", advisory.BrokerName}, Statistic{"brokerId", advisory.BrokerName})
 		}
 		m, err := r.Encode(values)
 		for i := 0; i < len(targets) && err == nil; i++ {
@@ -74,7 +75,8 @@ func (c *Conn) ReplyStatistics(r StatisticsRequest) error {
 	switch subject := strings.TrimPrefix(r.To.Text, StatisticsPrefix); {
 	case strings.HasPrefix(subject, "Destination"):
 		names, ends := strings.CutSuffix(strings.TrimPrefix(subject[len("Destination"):], "."), endListOption)
-		err = c.destinationStatistics(Name{Kind: r.To.Kind, Text: strings.TrimSuffix(names, ".")}, r.Has(timestampOption), reply)
+		subject := Name{Kind: r.To.Kind, Text: strings.TrimSuffix(names, ".")}
+		err = c.destinationStatistics(subject, r.Has(timestampOption), reply)
 		if err == nil && (ends || r.Has(endListOption)) {
 			err = reply()
 		}
@@ -82,7 +84,8 @@ func (c *Conn) ReplyStatistics(r StatisticsRequest) error {
 	case strings.HasPrefix(subject, "Subscription"):
 		return c.subscriptionStatistics(reply)
 	case !strings.HasPrefix(subject, "Broker"):
-		return fmt.Errorf("%w: %.300q must continue with Destination, Broker or Subscription", ErrInvalid, StatisticsPrefix)
+		return fmt.Errorf("%w: %.300q must continue with Destination, Broker or Subscription",
+			ErrInvalid, StatisticsPrefix)
 	case r.Has(resetOption):
 		return fmt.Errorf("%w: %s, because statistics cannot be reset", ErrUnsupported, resetOption)
 	}
@@ -93,7 +96,8 @@ func (c *Conn) publishReply(t Target, m core.Message) (err error) {
 	ctx := c.conn.Context()
 	msgs := []core.Message{m}
 	if t.Topic != "" {
-		_, err = c.client.PublishTopic(ctx, core.TopicPublish{Topic: t.Topic, Messages: msgs, Unreliable: true, Reply: t.Temporary}, nil)
+		publish := core.TopicPublish{Topic: t.Topic, Messages: msgs, Unreliable: true, Reply: t.Temporary}
+		_, err = c.client.PublishTopic(ctx, publish, nil)
 	} else if _, err = c.client.Publish(ctx, t.Queue, msgs, nil); t.Temporary && c.DropReply(t.Queue, err) {
 		return nil
 	}
@@ -203,8 +207,10 @@ func (c *Conn) brokerStatistics(reply func(...Statistic) error) error {
 // also read the advisories about them.
 func (c *Conn) subscriptionStatistics(reply func(...Statistic) error) error {
 	return c.visitConsumers(func(l *listing) error {
-		d, e := &l.Consumer, l.started(1)
-		if p, _ := advisory.Existing(c.client, &e, "#"); l.User != c.user && c.client.Check(core.OnTopic(access.Read, p.Topic)) != nil {
+		d := &l.Consumer
+		e := l.started(1)
+		p, _ := advisory.Existing(c.client, &e, "#")
+		if l.User != c.user && c.client.Check(core.OnTopic(access.Read, p.Topic)) != nil {
 			return nil
 		}
 		var s core.QueueStats

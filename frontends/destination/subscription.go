@@ -63,11 +63,13 @@ type SubscriptionType uint8
 
 // The types of subscription.
 const (
-	QueueSubscription      SubscriptionType = iota // reads a stored queue
-	TempQueueSubscription                          // reads a temporary queue, which is deleted with the connection
-	NonDurableSubscription                         // reads topics through a memory queue, which is deleted with the subscription
-	DurableSubscription                            // reads a topic through an internal queue, which is kept until the client deletes it
-	BoundSubscription                              // reads a topic through the ordinary queue in SubscribeOptions.Queue
+	QueueSubscription     SubscriptionType = iota // reads a stored queue
+	TempQueueSubscription                         // reads a temporary queue, which is deleted with the connection
+	// NonDurableSubscription reads topics through a memory queue, which is deleted with the subscription.
+	NonDurableSubscription
+	// DurableSubscription reads a topic through an internal queue, which is kept until the client deletes it.
+	DurableSubscription
+	BoundSubscription // reads a topic through the ordinary queue in SubscribeOptions.Queue
 )
 
 // Subscription gives a client access to the messages of one destination. Its methods are not safe for concurrent use.
@@ -137,7 +139,8 @@ func (c *Conn) Subscribe(from Source, o SubscribeOptions) (_ *Subscription, err 
 	case stored && (from.Queue != "" || from.Temporary):
 		err = fmt.Errorf("%w: a durable subscription requires a topic that is not temporary", ErrInvalid)
 	case o.NoLocal && (o.Queue != "" || o.Global):
-		err = fmt.Errorf("%w: noLocal, because a shared subscription delivers a client's own messages too", ErrUnsupported)
+		err = fmt.Errorf("%w: noLocal, because a shared subscription delivers a client's own messages too",
+			ErrUnsupported)
 	case from.Queue != "":
 		err = s.openQueue(from, o)
 	case o.Browse:
@@ -255,7 +258,8 @@ func (s *Subscription) openNonDurable(from Source, t topicBinding, o SubscribeOp
 	if err := s.takeQuota(); err != nil {
 		return err
 	}
-	s.Type, s.Queue = NonDurableSubscription, c.newMemoryQueueName()
+	s.Type = NonDurableSubscription
+	s.Queue = c.newMemoryQueueName()
 	if err := c.DeclareMemory(s.Queue, from.Label, o.ConfigureBuffer); err != nil {
 		return err
 	}
@@ -342,13 +346,15 @@ func (s *Subscription) Consume(sink push.Sink) (_ *push.Consumer, err error) {
 	s.consumer, err = s.conn.conn.Consume(s.Queue, s.Options, sink)
 	if err == nil {
 		s.report(activity.Subscribe)
-		s.withdraw = s.conn.conn.AnnounceSubscription(plugins.Subscription{Topic: s.Filter, Queue: s.Queue, Description: s.Description})
+		info := plugins.Subscription{Topic: s.Filter, Queue: s.Queue, Description: s.Description}
+		s.withdraw = s.conn.conn.AnnounceSubscription(info)
 	}
 	return s.consumer, err
 }
 
 func (s *Subscription) report(kind activity.Kind) {
-	s.conn.conn.Activity().Report(activity.Event{Kind: kind, Queue: s.Queue, Topic: s.Filter, Detail: s.Description.Selector})
+	e := activity.Event{Kind: kind, Queue: s.Queue, Topic: s.Filter, Detail: s.Description.Selector}
+	s.conn.conn.Activity().Report(e)
 }
 
 // Close ends the subscription and lets other consumers take over its message groups and its exclusive access. Stop the
@@ -422,7 +428,8 @@ func (s *Subscription) CloseEndedGroups(batch []core.Delivery) {
 		if len(d.Group) == 0 || !endsGroup(d) {
 			continue
 		}
-		reopened := slices.ContainsFunc(batch[i+1:], func(later core.Delivery) bool { return bytes.Equal(later.Group, d.Group) })
+		sameGroup := func(later core.Delivery) bool { return bytes.Equal(later.Group, d.Group) }
+		reopened := slices.ContainsFunc(batch[i+1:], sameGroup)
 		if !reopened {
 			s.Options.Sticky.CloseGroup(d.Receipt, string(d.Group))
 		}

@@ -39,7 +39,8 @@ const temporaryRate = 2000
 func (c *Conn) CountTemporary() error {
 	shares := &c.server.shared.temporaries
 	if shares.Take(c.user, quota.Queues) != nil {
-		return fmt.Errorf("%w: user %.100q has %d temporary destinations, the most that node.memory_limit allows one user",
+		return fmt.Errorf(
+			"%w: user %.100q has %d temporary destinations, the most that node.memory_limit allows one user",
 			core.ErrQuota, c.user, shares.Policy().Limit(c.user, quota.Queues))
 	}
 	err := c.client.TakeQuota(quota.Queues)
@@ -79,7 +80,8 @@ func ValidTemporaryName(text string) bool {
 // for the connection's user. CreateTemporary returns core.ErrForbidden if another user has reserved that ID.
 func (c *Conn) CreateTemporary(n Name) error {
 	if n.Kind < TempQueue || !ValidTemporaryName(n.Text) {
-		return fmt.Errorf("%w: the temporary destination %.300q must have a name of the form CONNECTION:NUMBER", ErrInvalid, n.Text)
+		return fmt.Errorf("%w: the temporary destination %.300q must have a name of the form CONNECTION:NUMBER",
+			ErrInvalid, n.Text)
 	}
 	// Compare everything before the last colon. A prefix check would let the ID "a" use the names of the ID "a:1".
 	if id := c.options.ResumeID; id == "" || n.Text[:strings.LastIndexByte(n.Text, ':')] != id {
@@ -105,7 +107,8 @@ func (c *Conn) CreateTemporary(n Name) error {
 	if err := c.CountTemporary(); err != nil {
 		return err
 	}
-	for c.server.shared.temporaries.Publish(c.user, 1) != nil && wait.For(c.conn.Context().Done(), 10*time.Millisecond) {
+	for c.server.shared.temporaries.Publish(c.user, 1) != nil &&
+		wait.For(c.conn.Context().Done(), 10*time.Millisecond) {
 		// The user has exceeded temporaryRate.
 	}
 	c.awaitStandIn(n)
@@ -222,7 +225,8 @@ func (c *Conn) ownTemporaryLocked(n Name) (Target, error) {
 	if _, err := c.findTemporary(n); err != nil {
 		return Target{}, err
 	}
-	return Target{}, fmt.Errorf("%w: the temporary destination %.300q belongs to another connection", core.ErrForbidden, n.Text)
+	return Target{}, fmt.Errorf("%w: the temporary destination %.300q belongs to another connection",
+		core.ErrForbidden, n.Text)
 }
 
 // temporaryTarget returns the queue or topic behind a temporary destination, if the client may send to it.

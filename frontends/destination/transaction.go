@@ -72,7 +72,8 @@ func (t *Tx) Join(c *Conn) { t.joined = append(t.joined, c) }
 
 // interrupted reports whether one of the transaction's connections may have lost its leases.
 func (t *Tx) interrupted() bool {
-	return t.conn.client.Connection().Interrupted() || slices.ContainsFunc(t.joined, func(c *Conn) bool { return c.client.Connection().Interrupted() })
+	interrupted := func(c *Conn) bool { return c.client.Connection().Interrupted() }
+	return t.conn.client.Connection().Interrupted() || slices.ContainsFunc(t.joined, interrupted)
 }
 
 // Bytes returns the total size of the transaction's sends.
@@ -119,7 +120,8 @@ func (t *Tx) SendFrom(from *Conn, o Outgoing, size, encodedSize int) error {
 	}
 	memory := size + encodedSize + int(unsafe.Sizeof(o)) + len(o.Targets)*int(unsafe.Sizeof(Target{})) +
 		attributes*int(unsafe.Sizeof(core.Attribute{}))
-	if account := t.conn.conn.Account; !t.conn.server.shared.txMemory.TryResize(&t.share, account, int64(t.memory+memory)) {
+	account := t.conn.conn.Account
+	if !t.conn.server.shared.txMemory.TryResize(&t.share, account, int64(t.memory+memory)) {
 		account.CountRefusal()
 		return fmt.Errorf("%w: open transactions have reached the memory limit of this user or node", ErrLimit)
 	}
@@ -192,7 +194,9 @@ func (t *Tx) tryCommit(settlements Settlements, done func(error)) error {
 	return err
 }
 
-func (t *Tx) commitWith(settle func(*core.Tx, string, core.Settlement) error, settlements Settlements, done func(error)) (err error) {
+func (t *Tx) commitWith(
+	settle func(*core.Tx, string, core.Settlement) error, settlements Settlements, done func(error),
+) (err error) {
 	tx := t.conn.client.Begin()
 	for i := 0; i < len(t.sends) && err == nil; i++ {
 		err = t.sends[i].from.stage(tx, &t.sends[i].Outgoing)

@@ -72,7 +72,9 @@ const (
 // Run runs each check as a subtest, with a new plugin and engine.
 func (s Suite) Run(t *testing.T) {
 	t.Run("SendReceiveAck", func(t *testing.T) { sendReceiveAck(t, s.start(t)) })
-	t.Run("RedeliveryAfterHangUp", func(t *testing.T) { redeliveryAfterHangUp(t, s.startWithVisibility(t, time.Second)) })
+	t.Run("RedeliveryAfterHangUp", func(t *testing.T) {
+		redeliveryAfterHangUp(t, s.startWithVisibility(t, time.Second))
+	})
 	t.Run("TooLarge", func(t *testing.T) { tooLarge(t, s.start(t)) })
 	t.Run("NodeSizeLimit", func(t *testing.T) { nodeSizeLimit(t, s) })
 	t.Run("QueueSizeLimit", func(t *testing.T) { queueSizeLimit(t, s.start(t)) })
@@ -131,7 +133,9 @@ func (r *fixture) startTerm() {
 	}
 	r.declare(queue)
 	addresses, stop := Serve(r.t, r.plugin, engine)
-	r.entry, r.address, r.stop = engine, addresses[r.plugin.Listeners()[0].Name], stop
+	r.entry = engine
+	r.address = addresses[r.plugin.Listeners()[0].Name]
+	r.stop = stop
 }
 
 func (r *fixture) declare(name string) {
@@ -303,7 +307,8 @@ func queueDefaults(t *testing.T, r *fixture) {
 		t.Fatalf("Peek returned %d messages and error %v, want one message", len(got), err)
 	}
 	if delayed := got[0].Place.Kind == core.PlaceDelayed; !delayed || got[0].Priority != message.DefaultPriority {
-		t.Errorf("the message has priority %d and delayed=%v, want %d and true", got[0].Priority, delayed, message.DefaultPriority)
+		t.Errorf("the message has priority %d and delayed=%v, want %d and true",
+			got[0].Priority, delayed, message.DefaultPriority)
 	}
 }
 
@@ -317,8 +322,10 @@ func pause(t *testing.T, r *fixture) {
 	r.configure(func(cfg *settings.QueueConfig) { cfg.PausedAt = 1 })
 	r.send(waiting, "during")
 	got, _, err := r.entry.Client(core.Principal{}).Peek(t.Context(), queue, core.PeekPos{}, 10)
-	if err != nil || len(got) != 2 || got[0].Status.Receiver == nil || got[0].Status.Receiver.Remote == "" || got[1].Status.State != inspect.Paused {
-		t.Fatalf("Peek returned %+v and error %v, want a message with its receiver's address and a paused one", got, err)
+	if err != nil || len(got) != 2 || got[0].Status.Receiver == nil || got[0].Status.Receiver.Remote == "" ||
+		got[1].Status.State != inspect.Paused {
+		t.Fatalf("Peek returned %+v and error %v, want a message with its receiver's address and a paused one",
+			got, err)
 	}
 	facts, err := r.owner.Explain(queue)
 	if p := facts.Flow.Producers; err != nil || len(p) == 0 || p[0].Client.Remote == "" {
@@ -352,7 +359,8 @@ func reservedQueue(t *testing.T, r *fixture) {
 	if _, _, err := owner.Declare(t.Context(), name, settings.QueueConfig{}); err != nil {
 		t.Fatalf("declare queue: %v", err)
 	}
-	_ = r.dial().Send(name, []byte("intruder")) // a protocol may take the name for that of a topic, and accept the message
+	// A protocol may take the name for that of a topic, and accept the message.
+	_ = r.dial().Send(name, []byte("intruder"))
 	if st, err := owner.Stats(t.Context(), name); err != nil || st.Messages != 0 {
 		t.Errorf("the internal queue has %d messages (error %v), want none", st.Messages, err)
 	}
@@ -362,7 +370,14 @@ func reservedQueue(t *testing.T, r *fixture) {
 func garbage(t *testing.T, r *fixture) {
 	p := r.dial()
 	r.send(p, "before")
-	for _, b := range [][]byte{{0}, bytes.Repeat([]byte{0xFF}, 100), []byte("\r\n\r\n\r\n"), bytes.Repeat([]byte("A"), 1<<20), []byte("\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03")} {
+	inputs := [][]byte{
+		{0},
+		bytes.Repeat([]byte{0xFF}, 100),
+		[]byte("\r\n\r\n\r\n"),
+		bytes.Repeat([]byte("A"), 1<<20),
+		[]byte("\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"),
+	}
+	for _, b := range inputs {
 		c, err := net.Dial("tcp", r.address)
 		if err != nil {
 			t.Fatal(err)
@@ -392,7 +407,8 @@ func drain(t *testing.T, r *fixture) {
 	}
 	done := make(chan bool, 1)
 	go func() {
-		_, ok, _ := waiting.Receive(queue, waitTimeout) // at shutdown, the receive may return either no message or an error
+		// At shutdown, the receive may return either no message or an error.
+		_, ok, _ := waiting.Receive(queue, waitTimeout)
 		done <- ok
 	}()
 	r.eventually("the receive is blocked", func() bool { return r.stats(queue).Waiters > 0 })

@@ -50,7 +50,8 @@ func (c *conn) acknowledge(pk *wire.Packet) error {
 	if s := t.delivery.source; s != nil && !wire.Failed(a.Reason) {
 		s.consumer.Acknowledged()
 	}
-	if action == ackSettle || action == ackCommit && t.kind == packets.Pubrec {
+	receivedQoS2 := action == ackCommit && t.kind == packets.Pubrec
+	if action == ackSettle || receivedQoS2 {
 		c.Traffic().Settled(!wire.Failed(a.Reason), 1)
 	}
 	switch {
@@ -97,7 +98,8 @@ func deletion(r core.Receipt) core.Settlement {
 // An MQTT 5 acknowledgement can carry a reason code that reports a failure. If the message came from a $queue/NAME
 // subscription, such an acknowledgement acts as a NACK: the message is rejected instead of deleted.
 func (c *conn) settleLater(d inFlight, reason byte) {
-	s, settlement := d.source, deletion(d.receipt)
+	s := d.source
+	settlement := deletion(d.receipt)
 	if wire.Failed(reason) && s.isNamedQueue() {
 		settlement.Action = core.SettleReject
 	} else if wire.Failed(reason) {

@@ -41,8 +41,12 @@ func (c *conn) sessionDrops() bool {
 		return false
 	}
 	stats, err := c.Client.Stats(c.Context(), name)
-	return err == nil && (q.Config.MaxMessages > 0 && stats.Messages >= q.Config.MaxMessages ||
-		q.Config.MaxBytes > 0 && stats.Bytes >= q.Config.MaxBytes-q.Config.MaxBytes/10)
+	if err != nil {
+		return false
+	}
+	atMessageLimit := q.Config.MaxMessages > 0 && stats.Messages >= q.Config.MaxMessages
+	nearByteLimit := q.Config.MaxBytes > 0 && stats.Bytes >= q.Config.MaxBytes-q.Config.MaxBytes/10
+	return atMessageLimit || nearByteLimit
 }
 
 // reportReplay responds to a bridge's UNSUBSCRIBE for wire.ReplayFilter. It returns false for any other UNSUBSCRIBE.

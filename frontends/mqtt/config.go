@@ -32,7 +32,8 @@ func defaultConfig() Config {
 func (c *Config) Validate() error {
 	var errs []error
 	if c.SessionExpiry > 0 && c.SessionExpiry < time.Second {
-		errs = append(errs, fmt.Errorf("mqtt.session_expiry: %v is too short: use at least 1s, or 0 for no limit", c.SessionExpiry))
+		errs = append(errs, fmt.Errorf("mqtt.session_expiry: %v is too short: use at least 1s, or 0 for no limit",
+			c.SessionExpiry))
 	}
 	for _, filter := range c.DenySubscribe {
 		if err := match.CheckFilterSyntax(filter); err != nil {

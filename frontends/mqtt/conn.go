@@ -205,8 +205,13 @@ func (c *conn) unconfirmed() []uint64 {
 func (c *conn) Info() plugins.ConnInfo {
 	c.Lock()
 	defer c.Unlock()
-	info := plugins.ConnInfo{Principal: c.Client.Principal(), ClientID: c.session.id, Remote: c.Socket.RemoteAddr().String()}
-	info.Socket, info.Version = c.Socket, versionName(c.version)
+	info := plugins.ConnInfo{
+		Principal: c.Client.Principal(),
+		ClientID:  c.session.id,
+		Remote:    c.Socket.RemoteAddr().String(),
+		Socket:    c.Socket,
+		Version:   versionName(c.version),
+	}
 	if !c.loggedIn {
 		return info
 	}
@@ -350,6 +355,7 @@ func (c *conn) closeSession(drained bool) {
 	// Take the session offline, unless the connection ended because the node is shutting down. In a shutdown, the
 	// stored session stays marked as connected. The next primary then treats the client as having lost its connection.
 	if !drained {
-		logError(c.server.log, "closing session failed", c.session.close(c.disconnect, c.reliableQueue != "", c.unconfirmed()))
+		err := c.session.close(c.disconnect, c.reliableQueue != "", c.unconfirmed())
+		logError(c.server.log, "closing session failed", err)
 	}
 }

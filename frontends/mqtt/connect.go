@@ -33,7 +33,9 @@ func (c *conn) connect(pk *wire.Packet) error {
 	// The session keeps copies of the client ID and the will from this packet. Charge that memory to the connection.
 	c.Account.Add(2 * pk.Size)
 	in, err := wire.ParseConnect(pk)
-	c.version, c.bridge, c.encoder = min(in.Version, wire.V5), in.Bridge, newEncoder(in)
+	c.version = min(in.Version, wire.V5)
+	c.bridge = in.Bridge
+	c.encoder = newEncoder(in)
 	if err != nil {
 		var fault *wire.Error
 		if errors.As(err, &fault) && c.version < wire.V5 && fault.Reason != packets.ErrUnsupportedProtocolVersion {
@@ -44,7 +46,9 @@ func (c *conn) connect(pk *wire.Packet) error {
 	config := c.server.config
 	maxPacket := c.server.sessions.client.MaxBodyBytes() + maxPacketOverhead
 	ack := wire.Connack{Properties: packets.Properties{
-		ReceiveMaximum: uint16(config.ReceiveMaximum), MaximumPacketSize: uint32(maxPacket), TopicAliasMaximum: maxAliases,
+		ReceiveMaximum:    uint16(config.ReceiveMaximum),
+		MaximumPacketSize: uint32(maxPacket),
+		TopicAliasMaximum: maxAliases,
 	}}
 	interval := time.Duration(in.KeepAlive) * time.Second
 	if limit := config.MaxKeepAlive; limit > 0 && (interval == 0 || interval > limit) && c.version == wire.V5 {
@@ -66,7 +70,13 @@ func (c *conn) connect(pk *wire.Packet) error {
 		c.inbound.limit = config.ReceiveMaximum
 	}
 	c.inbound.account = c.Account
-	c.replayer = replayer{session: c.session, subs: &c.subs, order: &c.order, account: c.Account, system: c.server.systemValues}
+	c.replayer = replayer{
+		session: c.session,
+		subs:    &c.subs,
+		order:   &c.order,
+		account: c.Account,
+		system:  c.server.systemValues,
+	}
 	c.reader.Connected(c.version, maxPacket)
 	c.server.connects.Add(1)
 	c.Lock()
@@ -105,7 +115,8 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 		return err
 	}
 	if in.ClientID == "" {
-		if c.version == wire.V31 || c.version == wire.V311 && !in.Clean {
+		persistentV311 := c.version == wire.V311 && !in.Clean
+		if c.version == wire.V31 || persistentV311 {
 			return wire.Errorf(packets.ErrClientIdentifierNotValid, "a client identifier is required")
 		}
 		ack.AssignedClientID = "auto-" + core.NewMessageID().String()
@@ -114,7 +125,8 @@ func (c *conn) login(in *wire.Connect, ack *wire.Connack) error {
 	principal.ClientID = id
 	client := c.server.broker.Client(principal)
 	store := c.server.sessions
-	c.session, c.decoder = store.newSession(client, id), newPublishDecoder(principal.Name, id, c.version)
+	c.session = store.newSession(client, id)
+	c.decoder = newPublishDecoder(principal.Name, id, c.version)
 	dropUnauthorized(client, in, ack)
 	if !c.encoder.fits(ack.Append(nil, c.version)) {
 		return wire.Errorf(packets.ErrPacketTooLarge, "CONNACK exceeds the client's maximum packet size")
@@ -196,7 +208,8 @@ func checkWill(w *wire.Will, maxBodyBytes int) error {
 	case match.CheckTopic(w.Topic) != nil:
 		return wire.Errorf(packets.ErrTopicNameInvalid, "will topic has too many levels")
 	case len(w.Payload) > maxBodyBytes:
-		return wire.Errorf(packets.ErrPacketTooLarge, "will exceeds the limit of %d bytes (max_message_size)", maxBodyBytes)
+		return wire.Errorf(packets.ErrPacketTooLarge, "will exceeds the limit of %d bytes (max_message_size)",
+			maxBodyBytes)
 	case len(w.Users) > maxWillUserProperties, len(w.ContentType) > core.MaxGroupBytes:
 		return wire.Errorf(packets.ErrQuotaExceeded, "will has too many user properties or too long a content type")
 	}
@@ -244,7 +257,8 @@ func (c *conn) resumeSubscriptions() error {
 		} else if shared {
 			err = c.joinShared(sub)
 			if err == nil && sub.QoS == 2 && !hasQueue {
-				hasQueue, err = true, c.preferReliable(state.Queue(c.session.key))
+				hasQueue = true
+				err = c.preferReliable(state.Queue(c.session.key))
 			}
 			// A stored subscription may no longer be usable: its queue was deleted or has a reserved name, or
 			// mqtt.deny_subscribe now forbids its filter. Skip that subscription and resume the others.

@@ -35,7 +35,12 @@ type publishDecoder struct {
 }
 
 func newPublishDecoder(user, clientID string, v wire.Version) publishDecoder {
-	return publishDecoder{clientID: clientID, idType: clientIDType(user), from: publisherName(state.SessionKey(user, clientID)), version: v}
+	return publishDecoder{
+		clientID: clientID,
+		idType:   clientIDType(user),
+		from:     publisherName(state.SessionKey(user, clientID)),
+		version:  v,
+	}
 }
 
 // publisherName returns the name that identifies a client as a publisher. The core uses it for No Local subscriptions,
@@ -47,7 +52,8 @@ func publisherName(sessionKey string) string { return "mqtt:" + sessionKey }
 //   - If it has both a name and an alias, the alias is remembered for later packets.
 func (d *publishDecoder) topic(p *wire.Publish) (string, error) {
 	if p.Alias > maxAliases {
-		return "", wire.Errorf(packets.ErrTopicAliasInvalid, "topic alias %d exceeds the maximum of %d", p.Alias, maxAliases)
+		return "", wire.Errorf(packets.ErrTopicAliasInvalid, "topic alias %d exceeds the maximum of %d",
+			p.Alias, maxAliases)
 	}
 	if p.Alias > 0 && d.aliases == nil {
 		d.aliases = make([]string, maxAliases+1)
@@ -88,7 +94,8 @@ func (d *publishDecoder) message(topic string, p *wire.Publish) core.TopicPublis
 	if p.Retain {
 		a = append(a, property(propRetain, []byte("true")))
 	}
-	a = append(a, core.Attribute{Kind: core.AttributeProperty, Name: propClientID, Type: d.idType, Value: []byte(d.clientID)})
+	a = append(a,
+		core.Attribute{Kind: core.AttributeProperty, Name: propClientID, Type: d.idType, Value: []byte(d.clientID)})
 	if len(p.ResponseTopic) > 0 {
 		a = append(a, property(propResponseTopic, p.ResponseTopic))
 	}
@@ -115,7 +122,12 @@ func (d *publishDecoder) message(topic string, p *wire.Publish) core.TopicPublis
 	if d.msgs == nil {
 		d.msgs = new([1]core.Message)
 	}
-	d.msgs[0] = core.Message{Body: p.Payload, Attributes: a, ContentType: string(p.ContentType), Origin: core.OriginMQTT}
+	d.msgs[0] = core.Message{
+		Body:        p.Payload,
+		Attributes:  a,
+		ContentType: string(p.ContentType),
+		Origin:      core.OriginMQTT,
+	}
 	if p.HasExpiry {
 		d.msgs[0].TTL = max(time.Duration(p.Expiry)*time.Second, core.TTLImmediate)
 	}

@@ -41,7 +41,8 @@ func (*Plugin) QueueDefaults(q *core.Queue) {
 	if !strings.HasPrefix(q.Name, state.Queue("")) {
 		return
 	}
-	cfg, defaults := &q.Config, sessionQueueConfig()
+	cfg := &q.Config
+	defaults := sessionQueueConfig()
 	if !slices.Contains(cfg.Explicit, "max_messages") {
 		defaults.MaxMessages = max(defaults.MaxMessages, cfg.MaxMessages)
 		cfg.MaxMessages = defaults.MaxMessages

@@ -61,7 +61,9 @@ type outgoing struct {
 
 // apply applies a matching subscription's options to the packet and returns the subscription's QoS.
 func (p *outgoing) apply(sub *state.Sub) (qos byte) {
-	p.Retain = p.Retain || sub.RetainPublished && p.publishedRetain
+	if sub.RetainPublished && p.publishedRetain {
+		p.Retain = true
+	}
 	if sub.ID > 0 {
 		p.Properties = wire.AppendSubscriptionID(p.Properties, sub.ID)
 	}
@@ -95,7 +97,8 @@ func (e *encoder) convert(p *outgoing, d *core.Delivery, from *source, now int64
 		p.Properties = wire.AppendExpiry(p.Properties, uint32(min(max(0, d.ExpiresAt-now+999)/1000, math.MaxUint32)))
 	}
 	if v5 {
-		_ = convert.Properties(&d.Stored, func(a core.Attribute) { p.addProperty(&a, true) }) // the subscriber gets the rest
+		// If a property cannot be converted, the subscriber gets the rest.
+		_ = convert.Properties(&d.Stored, func(a core.Attribute) { p.addProperty(&a, true) })
 	} else {
 		d.Properties(core.OriginMQTT, func(a core.Attribute) bool {
 			p.addProperty(&a, false)

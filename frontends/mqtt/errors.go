@@ -51,12 +51,14 @@ func subscribeReason(err error) packets.Code {
 func reasonOf(err error) packets.Code {
 	switch {
 	case errmatch.Any(err, core.ErrRejected, core.ErrCrossShard):
-		return packets.ErrImplementationSpecificError // MQTT 5 uses this code for a valid packet that the server declines
+		// MQTT 5 uses this code for a valid packet that the server declines.
+		return packets.ErrImplementationSpecificError
 	case plugins.CredentialsEnded(err):
 		return packets.ErrNotAuthorized
 	case errmatch.Any(err, core.ErrInvalidTopic):
 		return packets.ErrTopicNameInvalid
-	case errmatch.Any(err, core.ErrQuota, core.ErrQueueFull, core.ErrDiskFull, core.ErrTooLarge, core.ErrInvalidArgument):
+	case errmatch.Any(err, core.ErrQuota, core.ErrQueueFull, core.ErrDiskFull, core.ErrTooLarge,
+		core.ErrInvalidArgument):
 		return packets.ErrQuotaExceeded
 	case errmatch.Any(err, core.ErrStopped, core.ErrDraining, context.Canceled):
 		return packets.ErrServerShuttingDown
@@ -76,7 +78,8 @@ func unavailable(r packets.Code) bool {
 // coreError converts an error from the core into one that can be sent to the client. The text names the failed action
 // but hides internal details.
 func coreError(action string, err error) *wire.Error {
-	if errmatch.Any(err, core.ErrQuota, core.ErrTooLarge, core.ErrNoQueue, core.ErrCrossShard, core.ErrShardUnavailable, core.ErrOutcomeUnknown) {
+	if errmatch.Any(err, core.ErrQuota, core.ErrTooLarge, core.ErrNoQueue, core.ErrCrossShard,
+		core.ErrShardUnavailable, core.ErrOutcomeUnknown) {
 		return wire.Errorf(reasonOf(err), "cannot %s: %v", action, err)
 	}
 	return wire.Errorf(reasonOf(err), "cannot %s", action)

@@ -16,7 +16,10 @@ type keepAlive struct {
 
 // restart resets the timeout. The new timeout starts at the next read, so that the broker's processing time
 // does not count against the client.
-func (k *keepAlive) restart() { k.due, k.received = time.Time{}, 0 }
+func (k *keepAlive) restart() {
+	k.due = time.Time{}
+	k.received = 0
+}
 
 // progress records that n bytes were read.
 func (k *keepAlive) progress(n int) {

@@ -34,7 +34,9 @@ func (p *Plugin) Sessions(ctx context.Context, after string, visit func(plugins.
 		if rec.Expiry == 0 && !rec.HasQueue {
 			return true // skip a non-persistent session, which has a record only to store its will
 		}
-		out.User, out.ClientID, out.Connected = rec.Principal, rec.ClientID, store.registry.holder(rec.Key()) != nil
+		out.User = rec.Principal
+		out.ClientID = rec.ClientID
+		out.Connected = store.registry.holder(rec.Key()) != nil
 		if !out.Connected && store.expiry(rec) != neverExpires {
 			out.Expires = store.deadline(rec)
 		}

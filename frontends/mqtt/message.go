@@ -62,7 +62,12 @@ func findProperty(m *core.Stored, name string) (value []byte) {
 // copyMessage returns a deep copy of m, with optional extra attributes, for publishing to a session's queue.
 func copyMessage(m *core.Stored, topic string, extra ...core.Attribute) core.Message {
 	out := core.Message{
-		ID: m.ID, Body: bulk.Clone(m.Body), Topic: topic, Priority: message.PriorityOf(m.Priority), Origin: m.Origin, Internal: true,
+		ID:          m.ID,
+		Body:        bulk.Clone(m.Body),
+		Topic:       topic,
+		Priority:    message.PriorityOf(m.Priority),
+		Origin:      m.Origin,
+		Internal:    true,
 		ContentType: string(m.ContentType), ExpiresAt: m.ExpiresAt,
 	}
 	if m.Immediate() {

@@ -60,7 +60,8 @@ func (o *sendOrder) addLocked(s *source) {
 // takeLocked passes the messages at the start of a batch to send, as far as the order allows. It returns how many were
 // sent or set aside. The send function returns false if a message must wait.
 func (o *sendOrder) takeLocked(s *source, batch []core.Delivery, send func(*core.Delivery) bool) (taken int) {
-	q, limit := &o.queues[s.kind], o.limitLocked(s.kind)
+	q := &o.queues[s.kind]
+	limit := o.limitLocked(s.kind)
 	for ; taken < len(batch); taken++ {
 		d := &batch[taken]
 		q.next = d.Seq
@@ -126,7 +127,9 @@ func (o *sendOrder) holdingLocked() bool { return o.hold != nil && !o.hold.yield
 // setAsideLocked reports whether it has set a live message aside.
 func (o *sendOrder) setAsideLocked(s *source, d *core.Delivery) bool {
 	h := o.hold
-	if aside, _ := s.consumer.AsideLocked(); h.yielded || d.Redelivered && aside.Messages == 0 {
+	aside, _ := s.consumer.AsideLocked()
+	resend := d.Redelivered && aside.Messages == 0
+	if h.yielded || resend {
 		return false // unacknowledged messages are resent first
 	}
 	s.consumer.SetAsideLocked(d)
@@ -143,7 +146,8 @@ func (o *sendOrder) setAsideLocked(s *source, d *core.Delivery) bool {
 func (o *sendOrder) overflowsLocked(s *source) bool {
 	aside, _ := s.consumer.AsideLocked()
 	room := o.hold.room[s.kind]
-	return aside.Messages > 1 && (aside.Messages > room.Messages || aside.Bytes > room.Bytes || o.conn.Account.OverShare())
+	return aside.Messages > 1 &&
+		(aside.Messages > room.Messages || aside.Bytes > room.Bytes || o.conn.Account.OverShare())
 }
 
 // postponeLocked reports whether a QoS 2 copy needs a new sequence number, which the caller must then give it.

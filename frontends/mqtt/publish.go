@@ -30,7 +30,10 @@ var errReservedTopic = fmt.Errorf("%w: the name is reserved", core.ErrInvalidTop
 // report their connection state. A PUBLISH to $queue/NAME does not reach a topic; see conn.targetQueue.
 func reservedTopic(topic string) bool {
 	first, _, _ := strings.Cut(topic, "/")
-	return first == "$share" || first == "$queue" || first == "$SYS" && !match.Matches("$SYS/broker/connection/+/state", topic)
+	if first == "$SYS" {
+		return !match.Matches("$SYS/broker/connection/+/state", topic)
+	}
+	return first == "$share" || first == "$queue"
 }
 
 // publish handles a PUBLISH without waiting for its commit.
@@ -127,7 +130,8 @@ func (c *conn) publishQoS0(queue string, m *core.TopicPublish) error {
 // dropQoS0 counts a refused QoS 0 message.
 func (c *conn) dropQoS0(topic string, reason error) {
 	if c.Activity().Observed() {
-		c.Activity().Report(activity.Event{Kind: activity.Refused, Topic: topic, Detail: "QoS 0", Reason: reason.Error()})
+		e := activity.Event{Kind: activity.Refused, Topic: topic, Detail: "QoS 0", Reason: reason.Error()}
+		c.Activity().Report(e)
 	}
 	c.server.dropped.Add(1)
 	c.Traffic().Add(traffic.Refused, 1)
@@ -136,8 +140,9 @@ func (c *conn) dropQoS0(topic string, reason error) {
 
 // batchable reports whether p is a QoS 0 message that differs from others of its topic only in its payload.
 func batchable(topic string, p *wire.Publish) bool {
-	return p.QoS == 0 && !p.Retain && !p.Format && !p.HasExpiry && p.Zeros == 0 && p.Users == 0 && p.Correlation == nil &&
-		len(p.ResponseTopic)+len(p.ContentType) == 0 && !strings.HasPrefix(topic, "$")
+	hasProperties := p.Format || p.HasExpiry || p.Zeros != 0 || p.Users != 0 || p.Correlation != nil ||
+		len(p.ResponseTopic)+len(p.ContentType) > 0
+	return p.QoS == 0 && !p.Retain && !hasProperties && !strings.HasPrefix(topic, "$")
 }
 
 // batchQoS0 collects consecutive batchable messages of one topic, which flushQoS0 publishes in one pass.
@@ -156,7 +161,8 @@ func (c *conn) batchQoS0(topic string, p *wire.Publish) error {
 	}
 	first := c.decoder.message(topic, p)
 	first.Messages = append(b.Messages, first.Messages[0])
-	*b, c.qos0 = first, b
+	*b = first
+	c.qos0 = b
 	return nil
 }
 
@@ -185,13 +191,16 @@ func (c *conn) publishReliable(queue string, m *core.TopicPublish, ticket uint64
 	}
 	if qos == 1 || !c.session.persistent {
 		if queue != "" {
-			return c.Client.PublishAsync(queue, m.Messages, func(_ []core.Published, err error) { c.published(ticket, qos, id, nil, err) })
+			return c.Client.PublishAsync(queue, m.Messages, func(_ []core.Published, err error) {
+				c.published(ticket, qos, id, nil, err)
+			})
 		}
 		return c.Client.PublishTopicAsync(*m, func(results []core.TopicResult, err error) {
 			c.published(ticket, qos, id, results, err)
 		})
 	}
-	if slices.ContainsFunc(c.transitions, func(t qos2Transition) bool { return t.kind == packets.Pubrel && t.id == id }) {
+	releasesID := func(t qos2Transition) bool { return t.kind == packets.Pubrel && t.id == id }
+	if slices.ContainsFunc(c.transitions, releasesID) {
 		// The client is reusing a packet ID that it has just released with PUBREL. Submit the deletion of the ID's old
 		// record before storing the new record.
 		c.flushAcks()
@@ -223,7 +232,8 @@ func (c *conn) published(ticket uint64, qos byte, id uint16, results []core.Topi
 		// The message was too large for some of its queues. Report this to an MQTT 5 publisher. MQTT 3 cannot report a
 		// partial failure, so an MQTT 3 publisher gets a normal acknowledgement. Without an acknowledgement, that
 		// publisher would resend the message forever.
-		raw := c.refusal(qos, id, fmt.Errorf("%w: it exceeds the max_message_size of a subscribed queue", core.ErrTooLarge))
+		tooLarge := fmt.Errorf("%w: it exceeds the max_message_size of a subscribed queue", core.ErrTooLarge)
+		raw := c.refusal(qos, id, tooLarge)
 		if qos == 1 || !c.session.persistent {
 			c.finishPublish(ticket, packets.ErrQuotaExceeded, raw, nil)
 			return
@@ -265,7 +275,8 @@ func (c *conn) finishPublish(ticket uint64, reason packets.Code, raw []byte, err
 func (c *conn) refusal(qos byte, id uint16, err error) []byte {
 	if errors.Is(err, core.ErrTooLarge) {
 		c.LogTooLarge(err)
-	} else if !errmatch.Any(err, core.ErrRejected, core.ErrQuota, core.ErrInvalidArgument, core.ErrInterceptorPanic, core.ErrCrossShard) {
+	} else if !errmatch.Any(err, core.ErrRejected, core.ErrQuota, core.ErrInvalidArgument,
+		core.ErrInterceptorPanic, core.ErrCrossShard) {
 		return nil
 	}
 	return c.encoder.failure(responseType(qos), id, wire.Errorf(reasonOf(err), "%v", err))

@@ -32,7 +32,8 @@ func (c *conn) targetQueue(topic string) string {
 func (c *conn) addressToQueue(queue string, m *core.Message) {
 	if strings.HasSuffix(queue, ".fifo") {
 		id := c.decoder.clientID
-		m.Group, m.DedupID = printable.Truncate(id, maxFIFOGroupBytes, ""), core.NewMessageID().String()
+		m.Group = printable.Truncate(id, maxFIFOGroupBytes, "")
+		m.DedupID = core.NewMessageID().String()
 	}
 }
 
@@ -46,7 +47,9 @@ func (c *conn) sendQoS0(queue string, m *core.TopicPublish) error {
 	}
 	err := queueError(c.Client.PublishAsync(queue, m.Messages, countDrop))
 	countDrop(nil, err)
-	if r := reasonOf(err); unavailable(r) || r == packets.ErrTopicNameInvalid && c.version != wire.V5 {
+	r := reasonOf(err)
+	invalidBeforeV5 := r == packets.ErrTopicNameInvalid && c.version != wire.V5
+	if unavailable(r) || invalidBeforeV5 {
 		return coreError("publish", err)
 	}
 	return nil

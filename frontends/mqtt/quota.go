@@ -14,8 +14,9 @@ import (
 //
 // Lock a session's client ID in the registry before calling reserve or set.
 type sessionUsage struct {
-	loaded      chan struct{} // closed once the stored sessions have been counted
-	maxSessions int           // each user's share of sessions that are persistent or have subscriptions; 0 means unlimited
+	loaded chan struct{} // closed once the stored sessions have been counted
+	// maxSessions is each user's share of sessions that are persistent or have subscriptions; 0 means unlimited.
+	maxSessions int
 
 	mu       sync.Mutex
 	charges  map[string]sessionCharge // by session key
@@ -117,7 +118,8 @@ func (u *sessionUsage) finishLoading() {
 // reserveSubscription counts a filter toward the user's quota, unless the session already subscribes to it.
 func (c *conn) reserveSubscription(filter string) error {
 	c.Lock()
-	exists, n := c.shared[filter] != nil || c.subs.find(filter) != nil, c.subs.len()+len(c.shared)
+	exists := c.shared[filter] != nil || c.subs.find(filter) != nil
+	n := c.subs.len() + len(c.shared)
 	c.Unlock()
 	if exists {
 		return nil

@@ -105,10 +105,11 @@ type replay struct {
 	after          string // last topic whose retained message was read; the replay continues after it
 	scope          replayScope
 	reliable, qos0 replayBatch
-	bytes          int64            // memory of both batches
-	reserved       int              // size up to which they may grow; see replayer.reserve
-	passes         int              // how many more times to send the retained messages; each SUBSCRIBE adds one (MQTT-3.8.4-3)
-	pending        *pendingRetained // nil if progress is not stored
+	bytes          int64 // memory of both batches
+	reserved       int   // size up to which they may grow; see replayer.reserve
+	// passes is how many more times to send the retained messages. Each SUBSCRIBE adds one (MQTT-3.8.4-3).
+	passes  int
+	pending *pendingRetained // nil if progress is not stored
 
 	// If a full disk refuses a persistent session's copies, the pass goes on with the QoS 0 messages. The others are
 	// postponed.
@@ -137,7 +138,9 @@ func (p *replayer) findCutoff(ctx context.Context, filter string) replayScope {
 	size := 0
 	err := p.session.client.Retained().Visit(ctx, filter, "", func(topic string, m *core.Stored) bool {
 		last = topic
-		cutoff, messages, size = max(cutoff, m.EnqueuedAt), messages+1, size+m.SizeBytes()
+		cutoff = max(cutoff, m.EnqueuedAt)
+		messages++
+		size += m.SizeBytes()
 		if messages > cutoffMessages || size > cutoffBytes {
 			cutoff = noCutoff
 		}
@@ -246,7 +249,9 @@ func (p *replayer) dropPendingLocked(ctx context.Context, filter string) error {
 // set the after argument to the last topic that was copied. Otherwise, leave the argument empty.
 //
 // Call it between sendOrder.beginCopying and endCopying.
-func (p *replayer) start(ctx context.Context, sub state.Sub, after string, scope replayScope, reliableQueue, qos0Queue string) {
+func (p *replayer) start(
+	ctx context.Context, sub state.Sub, after string, scope replayScope, reliableQueue, qos0Queue string,
+) {
 	if scope.cutoff == noRetained && !strings.HasPrefix(sub.Filter, systemPrefix) {
 		return
 	}
@@ -258,7 +263,10 @@ func (p *replayer) start(ctx context.Context, sub state.Sub, after string, scope
 		p.queue = append(p.queue, &replay{after: after, scope: scope})
 	}
 	r := p.queue[i]
-	r.sub, r.pending, r.reliable.queue, r.qos0.queue = sub, p.pending[sub.Filter], reliableQueue, qos0Queue
+	r.sub = sub
+	r.pending = p.pending[sub.Filter]
+	r.reliable.queue = reliableQueue
+	r.qos0.queue = qos0Queue
 	r.scope = r.scope.union(scope)
 	r.passes++
 	p.startWorkerLocked(ctx)
@@ -355,7 +363,8 @@ type replayLimits struct{ messages, bytes int64 }
 // limits returns the lowest limits of the given queues, and at most the defaults of a memory queue. It skips a queue
 // that does not exist yet.
 func (p *replayer) limits(ctx context.Context, queues ...string) replayLimits {
-	l := replayLimits{core.DefaultMemoryMessages, core.ScaleLimit(core.DefaultMemoryBytes, int64(p.session.client.MaxBodyBytes()))}
+	maxBytes := core.ScaleLimit(core.DefaultMemoryBytes, int64(p.session.client.MaxBodyBytes()))
+	l := replayLimits{core.DefaultMemoryMessages, maxBytes}
 	for _, name := range queues {
 		if name == "" {
 			continue
@@ -376,7 +385,10 @@ func (l replayLimits) batch() int64 { return max(1, min(replayBatchMessages, l.m
 // aside, so they must also leave room for those that follow.
 func (l replayLimits) room() [2]push.Volume {
 	messages := l.messages - 3*l.batch()
-	return [2]push.Volume{sourceQoS0: {Messages: messages, Bytes: l.bytes / 2}, sourceReliable: {Messages: messages / 2, Bytes: l.bytes / 4}}
+	return [2]push.Volume{
+		sourceQoS0:     {Messages: messages, Bytes: l.bytes / 2},
+		sourceReliable: {Messages: messages / 2, Bytes: l.bytes / 4},
+	}
 }
 
 // runPass copies each retained message that matches the subscription into the session's queues.
@@ -425,8 +437,11 @@ func (p *replayer) runPass(ctx context.Context, r *replay) error {
 
 // copyMessages copies the retained messages that follow r.after. If there is no memory for one, it stops and returns that
 // message's size, so that the caller can wait without holding it.
-func (p *replayer) copyMessages(ctx context.Context, r *replay, limits replayLimits, marker core.Attribute) (wanted int, err error) {
-	readErr := p.session.client.Retained().Visit(ctx, cmp.Or(r.scope.sole, r.sub.Filter), r.after, func(topic string, m *core.Stored) bool {
+func (p *replayer) copyMessages(
+	ctx context.Context, r *replay, limits replayLimits, marker core.Attribute,
+) (wanted int, err error) {
+	filter := cmp.Or(r.scope.sole, r.sub.Filter)
+	readErr := p.session.client.Retained().Visit(ctx, filter, r.after, func(topic string, m *core.Stored) bool {
 		if p.subs.find(r.sub.Filter) == nil {
 			return false
 		}
@@ -448,7 +463,8 @@ func (p *replayer) copyMessages(ctx context.Context, r *replay, limits replayLim
 		r.after = topic
 		batch.messages = append(batch.messages, copyMessage(m, topic, marker))
 		r.bytes = r.bytes + int64(size)
-		if int64(len(r.reliable.messages)+len(r.qos0.messages)) >= limits.batch() || r.bytes >= min(replayBatchBytes, limits.bytes/4) {
+		count := int64(len(r.reliable.messages) + len(r.qos0.messages))
+		if count >= limits.batch() || r.bytes >= min(replayBatchBytes, limits.bytes/4) {
 			err = p.flush(ctx, r)
 		}
 		return err == nil
@@ -545,8 +561,13 @@ func (p *replayer) waitForCapacity(ctx context.Context, kind sourceKind, queue s
 	for ; ctx.Err() == nil; wait.For(ctx.Done(), replayPollInterval) {
 		st, err := p.session.client.Stats(ctx, queue)
 		aside := p.order.leasedAside(kind)
-		if err != nil || st.Messages-aside.Messages < min(2*limits.batch(), limits.messages) && st.Bytes-aside.Bytes < min(replayBacklogBytes, limits.bytes/2) {
+		if err != nil {
 			return err
+		}
+		messagesFit := st.Messages-aside.Messages < min(2*limits.batch(), limits.messages)
+		bytesFit := st.Bytes-aside.Bytes < min(replayBacklogBytes, limits.bytes/2)
+		if messagesFit && bytesFit {
+			return nil
 		}
 	}
 	return ctx.Err()
@@ -571,7 +592,9 @@ func (p *replayer) expireStale(batch []core.Delivery) {
 	for i := range batch {
 		d := &batch[i]
 		inherited := p.session.resumed && d.EnqueuedAt <= p.session.openedAt // from an earlier connection
-		if !inherited && !p.copied.Load() || bytes.HasPrefix(d.Topic, []byte(systemPrefix)) || findProperty(&d.Stored, propRetained) == nil {
+		mayBeCopy := inherited || p.copied.Load()
+		if !mayBeCopy || bytes.HasPrefix(d.Topic, []byte(systemPrefix)) ||
+			findProperty(&d.Stored, propRetained) == nil {
 			continue
 		}
 		if !inherited && d.Seq > p.order.heldAfter() {

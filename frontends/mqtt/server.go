@@ -42,7 +42,13 @@ type server struct {
 }
 
 func newServer(config *Config, host plugins.Host, b plugins.Broker) *server {
-	s := &server{config: config, version: host.Version, broker: b, traffic: host.Traffic, log: host.Logger.With("frontend", "mqtt")}
+	s := &server{
+		config:  config,
+		version: host.Version,
+		broker:  b,
+		traffic: host.Traffic,
+		log:     host.Logger.With("frontend", "mqtt"),
+	}
 	s.disconnects = frontends.NewSampledLogger("mqtt", "client disconnected", host.Logger)
 	s.refusals = frontends.NewSampledLogger("mqtt", "subscription refused", host.Logger)
 	s.oversized = frontends.NewSampledLogger("mqtt", "message too large for subscriber", host.Logger)
@@ -77,7 +83,12 @@ func (s *server) publishSystem(ctx context.Context) {
 		for topic, value := range s.systemValues() {
 			if previous[topic] != value {
 				previous[topic] = value
-				p := core.TopicPublish{Topic: topic, Unreliable: true, SkipFull: true, Messages: []core.Message{systemMessage(value)}}
+				p := core.TopicPublish{
+					Topic:      topic,
+					Unreliable: true,
+					SkipFull:   true,
+					Messages:   []core.Message{systemMessage(value)},
+				}
 				_ = client.PublishTopicAsync(p, nil) // statistics are best effort
 			}
 		}

@@ -58,10 +58,16 @@ func (s *session) open(in *wire.Connect) (resumed bool, err error) {
 			return false, err
 		}
 	}
-	s.record = state.Session{ClientID: s.id, Principal: s.client.Principal().Name, Connected: true, Will: (*state.Will)(in.Will)}
+	s.record = state.Session{
+		ClientID:  s.id,
+		Principal: s.client.Principal().Name,
+		Connected: true,
+		Will:      (*state.Will)(in.Will),
+	}
 	if in.Will != nil {
 		s.record.WillAt = s.store.startedAt
-		s.record.Groups, s.record.Listed = s.client.Principal().Groups, s.client.Principal().Listed
+		s.record.Groups = s.client.Principal().Groups
+		s.record.Listed = s.client.Principal().Listed
 	}
 	s.setExpiry(in.SessionExpiry)
 	if in.Version != wire.V5 && !in.Clean {
@@ -104,7 +110,8 @@ func (s *session) hasRecord() bool { return s.persistent || s.record.Will != nil
 func (s *session) skipsOwn(sub *state.Sub, m *core.Stored) (own bool) {
 	if sub.NoLocal && m.Path() == "" {
 		m.Attributes(func(a core.Attribute) bool {
-			own = a.Kind == core.AttributeProperty && a.Name == propClientID && string(a.Value) == s.id && a.Type == clientIDType(s.client.Principal().Name)
+			own = a.Kind == core.AttributeProperty && a.Name == propClientID && string(a.Value) == s.id &&
+				a.Type == clientIDType(s.client.Principal().Name)
 			return !own
 		})
 	}
@@ -294,7 +301,8 @@ func (s *session) close(d *wire.Disconnect, hasQueue bool, unconfirmed []uint64)
 	if !s.hasRecord() {
 		return nil
 	}
-	rec, now := &s.record, s.store.now()
+	rec := &s.record
+	now := s.store.now()
 	if d != nil && d.HasExpiry {
 		s.setExpiry(d.SessionExpiry)
 	}

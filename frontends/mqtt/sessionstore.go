@@ -49,7 +49,11 @@ func newSessionStore(b plugins.Broker, config *Config, log *slog.Logger) *sessio
 	s := &sessionStore{
 		config: config, broker: b, client: client, log: log, startedAt: b.Now(),
 		timers: timers, groups: newGroups(client, b.Now, timers),
-		usage: sessionUsage{loaded: make(chan struct{}), charges: make(map[string]sessionCharge), sessions: make(map[quota.Account]int)},
+		usage: sessionUsage{
+			loaded:   make(chan struct{}),
+			charges:  make(map[string]sessionCharge),
+			sessions: make(map[quota.Account]int),
+		},
 	}
 	s.recovered = newRecoveredWills(s)
 	return s
@@ -163,7 +167,8 @@ func (s *sessionStore) resumeOrErase(ctx context.Context, rec *state.Session, cl
 			return false, err
 		}
 	}
-	if !resume || !rec.Connected && rec.WillAt <= s.now() {
+	willDue := !rec.Connected && rec.WillAt <= s.now()
+	if !resume || willDue {
 		if err := s.publishWill(ctx, rec); reasonOf(err) == packets.ErrQuotaExceeded {
 			// There is no space to store the overdue will message. Drop the will and let the login proceed. Refusing
 			// the login would keep the client from consuming its backlog.
@@ -197,7 +202,8 @@ func (s *sessionStore) keepsQueues(ctx context.Context, rec *state.Session) (boo
 // saveOffline stores a disconnected session, or deletes its record if the expiry interval is 0. If the client's will is
 // due, the same transaction publishes it.
 func (s *sessionStore) saveOffline(ctx context.Context, rec *state.Session) error {
-	next, name := *rec, state.Name(rec.Key())
+	next := *rec
+	name := state.Name(rec.Key())
 	err := transact(ctx, s.client, func(tx *core.Tx) (err error) {
 		if rec.Will != nil && rec.WillAt <= s.now() {
 			next.Will, err = nil, s.addWill(tx, rec, willPublish(rec))
@@ -216,8 +222,15 @@ func (s *sessionStore) saveOffline(ctx context.Context, rec *state.Session) erro
 // addWill publishes the session's will as part of tx. It discards the will if the user may no longer publish to the
 // will's topic, or if an interceptor rejects the message or panics.
 func (s *sessionStore) addWill(tx *core.Tx, rec *state.Session, will core.TopicPublish) error {
-	user := s.broker.Client(core.Principal{Name: rec.Principal, ClientID: rec.ClientID, Protocol: "mqtt", Groups: rec.Groups, Listed: rec.Listed})
-	will.SkipFull, will.Messages[0].ID = true, s.recovered.messageID(rec)
+	user := s.broker.Client(core.Principal{
+		Name:     rec.Principal,
+		ClientID: rec.ClientID,
+		Protocol: "mqtt",
+		Groups:   rec.Groups,
+		Listed:   rec.Listed,
+	})
+	will.SkipFull = true
+	will.Messages[0].ID = s.recovered.messageID(rec)
 	err := tx.PublishTopicAs(user, will)
 	if !errmatch.Any(err, core.ErrForbidden, core.ErrRejected, core.ErrInterceptorPanic) {
 		return err
@@ -269,7 +282,8 @@ func (s *sessionStore) removeWill(ctx context.Context, tx *core.Tx, rec *state.S
 	next := *rec
 	next.Will = nil
 	next.WillAt = 0
-	next.Connected, next.Deadline = false, s.offlineSince(rec)+int64(rec.Expiry)*1000
+	next.Connected = false
+	next.Deadline = s.offlineSince(rec) + int64(rec.Expiry)*1000
 	if err := tx.PutRecord(state.Name(rec.Key()), next.Append(nil)); err != nil {
 		return err
 	}
@@ -381,8 +395,11 @@ func (s *sessionStore) scan(ctx context.Context) error {
 			account := s.broker.Client(core.Principal{Name: rec.Principal}).Account()
 			s.usage.restore(key, sessionCharge{account, max(1, len(rec.Subs)+bindings[state.Queue(key)])})
 		}
-		if at := s.deadline(rec); !rec.Connected && s.expiry(rec) != neverExpires && at > max(s.offlineSince(rec)+int64(s.expiry(rec))*1000, s.startedAt) {
-			spared, sparedUntil = spared+1, clock.Earliest(sparedUntil, at)
+		at := s.deadline(rec)
+		expiring := !rec.Connected && s.expiry(rec) != neverExpires
+		if expiring && at > max(s.offlineSince(rec)+int64(s.expiry(rec))*1000, s.startedAt) {
+			spared++
+			sparedUntil = clock.Earliest(sparedUntil, at)
 		}
 		if s.recovered.covers(rec) {
 			s.recovered.add(rec)
@@ -398,7 +415,8 @@ func (s *sessionStore) scan(ctx context.Context) error {
 	}
 	if spared > 0 {
 		s.log.Warn("session expiry postponed after a restore or a gap in time", "sessions", spared,
-			"until", time.UnixMilli(sparedUntil).UTC().Format(time.RFC3339), "remedy", "check the system clock; a client keeps its session by reconnecting")
+			"until", time.UnixMilli(sparedUntil).UTC().Format(time.RFC3339),
+			"remedy", "check the system clock; a client keeps its session by reconnecting")
 	}
 	return cmp.Or(s.recovered.saveTermEnds(ctx, termEnds), s.groups.scan(ctx))
 }

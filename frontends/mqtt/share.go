@@ -101,7 +101,13 @@ type groups struct {
 }
 
 func newGroups(client *core.Client, now func() int64, t *timers) *groups {
-	return &groups{client: client, now: now, timers: t, members: map[string]map[string]uint32{}, abandoned: map[string]int64{}}
+	return &groups{
+		client:    client,
+		now:       now,
+		timers:    t,
+		members:   map[string]map[string]uint32{},
+		abandoned: map[string]int64{},
+	}
 }
 
 // join adds a session to a $share group, creating the group's queue if needed. A subscription to $queue/NAME has no

@@ -28,7 +28,7 @@ type sourceKind uint8
 const (
 	sourceReliable sourceKind = iota // the session's queue for QoS 1 and 2
 	sourceQoS0                       // the session's queue for QoS 0
-	sourceShared                     // the queue of a $share or $queue subscription, which other clients may also consume
+	sourceShared                     // the queue of a $share or $queue subscription, which others may also consume
 )
 
 // source is the [push.Sink] that turns the messages of one queue into PUBLISH packets.
@@ -41,7 +41,8 @@ type source struct {
 	shared   *sharedSub        // nil unless kind is sourceShared
 	acked    []core.Settlement // acknowledgements not yet passed to the core; only the reader goroutine uses it
 	matches  matchCache
-	other    atomic.Pointer[push.Consumer] // of the session's other queue; nil if there is none, or if kind is sourceShared
+	// other consumes the session's other queue. It is nil if there is none, or if kind is sourceShared.
+	other atomic.Pointer[push.Consumer]
 
 	// Work that DeliverLocked leaves for AfterDeliver.
 	finished []core.Settlement // messages that were sent with QoS 0, discarded or left to other consumers
@@ -216,10 +217,14 @@ func (s *source) appendLocked(b *[]byte, sent *sentCounts, d *core.Delivery, now
 	s.applySubscriptionsLocked(&p, d)
 	send := s.admit(d)
 	if send && s.needsOtherConsumer(&p) {
-		c.server.oversized.Warn(c.Socket.RemoteAddr(), "client", c.session.id, "queue", s.queue, "maximum_packet_size", c.encoder.maxPacket)
+		c.server.oversized.Warn(c.Socket.RemoteAddr(),
+			"client", c.session.id, "queue", s.queue, "maximum_packet_size", c.encoder.maxPacket)
 		delay := min(time.Duration(max(d.Receipt.Receives, 1))*time.Second, maxOversizedDelay)
 		s.finished = append(s.finished, core.Settlement{
-			Receipt: d.Receipt, Action: core.SettleReject, Delay: delay, Cause: "the message exceeds an MQTT subscriber's maximum packet size",
+			Receipt: d.Receipt,
+			Action:  core.SettleReject,
+			Delay:   delay,
+			Cause:   "the message exceeds an MQTT subscriber's maximum packet size",
 		})
 		return true
 	}
@@ -242,8 +247,11 @@ func (s *source) appendLocked(b *[]byte, sent *sentCounts, d *core.Delivery, now
 	// If this QoS 2 message was sent before, the client may still consider the packet ID to be in use. Only a PUBREL
 	// frees the ID, so a PUBREL is needed even if the message is discarded below.
 	needsPubrel := p.QoS == 2 && d.Redelivered && flow.persistent
-	if send && p.QoS > 0 || needsPubrel {
-		if p.ID, p.Dup = c.outbound.assignID(d.Seq, s.kind == sourceShared), d.Redelivered; p.ID == 0 {
+	needsAck := send && p.QoS > 0
+	if needsAck || needsPubrel {
+		p.ID = c.outbound.assignID(d.Seq, s.kind == sourceShared)
+		p.Dup = d.Redelivered
+		if p.ID == 0 {
 			return false
 		}
 	}
@@ -286,7 +294,8 @@ func (s *source) needsOtherConsumer(p *outgoing) bool {
 		return false
 	}
 	size := uint32(p.Len(c.version))
-	return size > c.encoder.maxPacket && (s.isNamedQueue() || c.server.sessions.groups.accepts(s.queue, c.session.key, size))
+	return size > c.encoder.maxPacket &&
+		(s.isNamedQueue() || c.server.sessions.groups.accepts(s.queue, c.session.key, size))
 }
 
 // applySubscriptionsLocked sets the QoS, RETAIN flag and subscription identifiers of packet p. The values come from the

@@ -41,7 +41,8 @@ type subscribeRequest struct {
 }
 
 func (r *subscribeRequest) wantsRetained() bool {
-	return !wire.Failed(r.code) && !r.shared && (r.retainHandling == 0 || r.retainHandling == 1 && r.previous == nil)
+	wantedAsNew := r.retainHandling == 1 && r.previous == nil
+	return !wire.Failed(r.code) && !r.shared && (r.retainHandling == 0 || wantedAsNew)
 }
 
 // leavesQoS0 reports whether the request changes an existing QoS 0 subscription to QoS 1 or 2.
@@ -62,7 +63,9 @@ func (r *subscribeRequest) check(err error) bool {
 func (r *subscribeRequest) event() activity.Event {
 	e := activity.Event{Kind: activity.Subscribe, Topic: r.Filter, Detail: fmt.Sprint("QoS ", r.code)}
 	if wire.Failed(r.code) {
-		e.Kind, e.Detail, e.Reason = activity.Refused, "SUBSCRIBE", fmt.Sprintf("reason code %#x", r.code)
+		e.Kind = activity.Refused
+		e.Detail = "SUBSCRIBE"
+		e.Reason = fmt.Sprintf("reason code %#x", r.code)
 	}
 	if r.err != nil {
 		e.Reason = r.err.Error()
@@ -120,7 +123,13 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 			f.RetainAsPublished = true
 		}
 		r := &requests[i]
-		r.Sub = state.Sub{Filter: f.Filter, QoS: f.Qos, NoLocal: f.NoLocal, RetainPublished: f.RetainAsPublished, ID: uint32(f.Identifier)}
+		r.Sub = state.Sub{
+			Filter:          f.Filter,
+			QoS:             f.Qos,
+			NoLocal:         f.NoLocal,
+			RetainPublished: f.RetainAsPublished,
+			ID:              uint32(f.Identifier),
+		}
 		r.retainHandling = f.RetainHandling
 		r.shared = shared
 		r.code = f.Qos
@@ -196,8 +205,8 @@ func (c *conn) bindAll(requests []subscribeRequest) {
 		// subscriptions normally go into the session record. A subscription that is downgraded to QoS 0 remains a
 		// binding, because moving it to the record would take two writes that are not atomic.
 		r.previous = c.subs.find(r.Filter)
-		r.Bound = r.QoS > 0 || r.previous != nil && r.previous.Bound ||
-			!c.session.reserveSub(r.Filter, &reserved, maxRecordQoS0Bytes)
+		wasBound := r.previous != nil && r.previous.Bound
+		r.Bound = r.QoS > 0 || wasBound || !c.session.reserveSub(r.Filter, &reserved, maxRecordQoS0Bytes)
 		if !r.check(c.addSubscription(r)) || !r.Bound {
 			continue
 		}
@@ -289,7 +298,12 @@ func (c *conn) bindQoS0(sub *state.Sub) error {
 }
 
 func (c *conn) bind(sub *state.Sub, queue string, accept core.Accept) error {
-	b := core.Binding{Filter: sub.Filter, Queue: queue, Origin: core.OriginMQTT, Options: core.BindingOptions{Accept: accept}}
+	b := core.Binding{
+		Filter:  sub.Filter,
+		Queue:   queue,
+		Origin:  core.OriginMQTT,
+		Options: core.BindingOptions{Accept: accept},
+	}
 	if sub.NoLocal {
 		b.Options.NoLocal = publisherName(c.session.key)
 	}
@@ -297,7 +311,8 @@ func (c *conn) bind(sub *state.Sub, queue string, accept core.Accept) error {
 	case core.AcceptAll:
 		b.Options.FallbackFor = c.reliableID
 	case core.AcceptReliable:
-		b.Options.QoS, b.Options.Data = sub.QoS, sub.Append(nil)
+		b.Options.QoS = sub.QoS
+		b.Options.Data = sub.Append(nil)
 		if sub.QoS == 0 {
 			b.Options.Selector = core.SelectNothing
 		}

@@ -48,7 +48,9 @@ func (s *subscriptions) put(sub state.Sub) {
 // searchLocked returns the position of a filter in s.byFilter and the filter's subscription. If there is no such
 // subscription, it returns the position at which to insert one, and nil.
 func (s *subscriptions) searchLocked(filter string) (int, *state.Sub) {
-	i, ok := slices.BinarySearchFunc(s.byFilter, filter, func(sub *state.Sub, f string) int { return cmp.Compare(sub.Filter, f) })
+	i, ok := slices.BinarySearchFunc(s.byFilter, filter, func(sub *state.Sub, f string) int {
+		return cmp.Compare(sub.Filter, f)
+	})
 	if !ok {
 		return i, nil
 	}

@@ -137,7 +137,8 @@ func (h *timerHeap) Less(i, j int) bool { return h.all[i].at < h.all[j].at }
 // Swap implements heap.Interface.
 func (h *timerHeap) Swap(i, j int) {
 	h.all[i], h.all[j] = h.all[j], h.all[i]
-	h.index[h.all[i].name], h.index[h.all[j].name] = i, j
+	h.index[h.all[i].name] = i
+	h.index[h.all[j].name] = j
 }
 
 // Push implements heap.Interface.

@@ -51,7 +51,10 @@ type recoveredWills struct {
 
 func newRecoveredWills(s *sessionStore) *recoveredWills {
 	return &recoveredWills{
-		store: s, sessions: map[string]map[string]bool{}, willKeys: map[string]string{}, published: map[core.MessageID]bool{},
+		store:     s,
+		sessions:  map[string]map[string]bool{},
+		willKeys:  map[string]string{},
+		published: map[core.MessageID]bool{},
 	}
 }
 
@@ -206,7 +209,8 @@ func (w *recoveredWills) flush(publisher *session, topic, will string) {
 
 // resolve publishes a session's recovered will now, or cancels it if it has a delay.
 func (w *recoveredWills) resolve(session string) error {
-	s, ctx := w.store, context.Background()
+	s := w.store
+	ctx := context.Background()
 	claim := s.registry.tryClaim(session)
 	for ; claim == nil; claim = s.registry.tryClaim(session) {
 		if s.registry.holder(session) != nil {

@@ -170,7 +170,8 @@ func (k *consumer) takeLocked(ack *wire.MessageAck) []core.Settlement {
 // apply, unless the client has refused the message as a duplicate, which it would only do again.
 func (k *consumer) poisonSettlement(ack *wire.MessageAck) core.Settlement {
 	s := k.subscription.GiveUp(ack.PoisonCause.String())
-	if text := ack.PoisonCause.Message; strings.HasPrefix(text, "Suppressing duplicate ") || strings.HasPrefix(text, "Duplicate ") {
+	text := ack.PoisonCause.Message
+	if strings.HasPrefix(text, "Suppressing duplicate ") || strings.HasPrefix(text, "Duplicate ") {
 		s.Action = core.SettlePoison
 	}
 	return s
@@ -201,7 +202,8 @@ func (c *conn) checkAckTimeout(now int64) {
 		if k.leased && len(k.unacked.all) > 0 && now-k.activeAt > timeout.Milliseconds() && !c.StoppedLocked() {
 			c.WarnAckTimeout(k.subscription.Queue, timeout)
 			c.HurryLocked()
-			c.endLocked(throw(classJMS, "the consumer of %.300s acknowledged no message for %v (ack_timeout)", k.destination, timeout))
+			c.endLocked(throw(classJMS, "the consumer of %.300s acknowledged no message for %v (ack_timeout)",
+				k.destination, timeout))
 		}
 	}
 }

@@ -158,10 +158,12 @@ func advisedKinds(n destination.Name) map[destination.Kind]string {
 // announcement must reach the client before any request that names the destination for its reply.
 func (c *conn) addAdvisoryConsumer(info *wire.ConsumerInfo, topics map[destination.Kind]string) error {
 	if info.Selector != "" || info.SubscriptionName != "" || info.Browser {
-		return unsupported("selectors, durable subscriptions and browsers for the advisories about temporary destinations")
+		return unsupported(
+			"selectors, durable subscriptions and browsers for the advisories about temporary destinations")
 	}
 	if len(c.advisories) >= maxAdvisoryConsumers {
-		return throw(classResourceAllocation, "a connection can have at most %d consumers of temporary destination advisories", maxAdvisoryConsumers)
+		return throw(classResourceAllocation,
+			"a connection can have at most %d consumers of temporary destination advisories", maxAdvisoryConsumers)
 	}
 	c.Lock()
 	defer c.Unlock()
@@ -169,7 +171,12 @@ func (c *conn) addAdvisoryConsumer(info *wire.ConsumerInfo, topics map[destinati
 		c.advisories = make(map[localID]*advisoryConsumer)
 	}
 	id := info.ConsumerID
-	a := &advisoryConsumer{id: id, topics: topics, start: c.server.temporaries.last.Load(), access: c.Client.AccessChanged()}
+	a := &advisoryConsumer{
+		id:     id,
+		topics: topics,
+		start:  c.server.temporaries.last.Load(),
+		access: c.Client.AccessChanged(),
+	}
 	c.advisories[localID{id.SessionID, id.Value}] = a
 	c.writeAdvisoriesLocked()
 	c.WaitLocked(func() bool { return a.cursor >= a.start || a.sent >= loginAdvisories || c.StoppedLocked() })
@@ -202,7 +209,11 @@ func (c *conn) appendAdvisoriesLocked(b []byte) []byte {
 				return b
 			}
 			a.cursor = change.number
-			if !change.isHistory(a.start) && (!change.exists && change.revealed.Load() || c.destinations.SeesTemporary(change.name, change.creator)) {
+			if change.isHistory(a.start) {
+				continue
+			}
+			revealedRemoval := !change.exists && change.revealed.Load()
+			if revealedRemoval || c.destinations.SeesTemporary(change.name, change.creator) {
 				b = c.appendAdvisoryLocked(b, a, change)
 			}
 		}
@@ -239,18 +250,25 @@ func (c *conn) appendAdvisoryLocked(b []byte, a *advisoryConsumer, change *tempo
 		return b
 	}
 	info := &wire.DestinationInfo{
-		ConnectionID: wire.ConnectionID(n.Text[:strings.LastIndexByte(n.Text, ':')]), // see destination.Conn.CreateTemporary
+		// See destination.Conn.CreateTemporary.
+		ConnectionID: wire.ConnectionID(n.Text[:strings.LastIndexByte(n.Text, ':')]),
 		Destination:  wire.Destination{Kind: wire.Queue + wire.DestinationKind(n.Kind), Name: n.Text},
 	}
 	if !change.exists {
 		info.Operation = wire.DestinationRemove
 	}
-	producer, sequence := wire.ProducerID{ConnectionID: wire.ConnectionID(s.id)}, s.sequence.Add(1)
+	producer := wire.ProducerID{ConnectionID: wire.ConnectionID(s.id)}
+	sequence := s.sequence.Add(1)
 	m := &wire.Message{
 		ProducerID: producer, Destination: topic, JMSType: "Advisory", DataStructure: info,
-		MessageID: wire.MessageID{ProducerID: producer, ProducerSequenceID: s.advisories.Add(1), BrokerSequenceID: sequence},
+		MessageID: wire.MessageID{
+			ProducerID:         producer,
+			ProducerSequenceID: s.advisories.Add(1),
+			BrokerSequenceID:   sequence,
+		},
 	}
-	out, _ := wire.Append(b, &wire.MessageDispatch{ConsumerID: a.id, Destination: topic, Message: m}, c.version) // the strings are short
+	dispatch := &wire.MessageDispatch{ConsumerID: a.id, Destination: topic, Message: m}
+	out, _ := wire.Append(b, dispatch, c.version) // the strings are short
 	a.sent++
 	c.advisoryBytes += len(out) - len(b)
 	return out

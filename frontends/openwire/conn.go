@@ -235,7 +235,8 @@ func (c *conn) Finish(err error) {
 	}
 	c.Unlock()
 	c.awaitCommits()
-	if !errmatch.Any(err, wire.ErrMalformed, wire.ErrTooLarge, budget.ErrExhausted, plugins.ErrBudgetExhausted) && !errors.As(err, new(*exception)) {
+	if !errmatch.Any(err, wire.ErrMalformed, wire.ErrTooLarge, budget.ErrExhausted, plugins.ErrBudgetExhausted) &&
+		!errors.As(err, new(*exception)) {
 		err = nil // the socket failed, so there is nobody to tell
 	}
 	c.Lock()
@@ -285,11 +286,21 @@ func (c *conn) releaseLeases() {
 func (c *conn) Info() plugins.ConnInfo {
 	c.Lock()
 	defer c.Unlock()
-	info := plugins.ConnInfo{Principal: c.Client.Principal(), ID: string(c.id), ClientID: c.clientID, Remote: c.Socket.RemoteAddr().String()}
+	info := plugins.ConnInfo{
+		Principal: c.Client.Principal(),
+		ID:        string(c.id),
+		ClientID:  c.clientID,
+		Remote:    c.Socket.RemoteAddr().String(),
+	}
 	info.Socket = c.Socket
 	info.Version = strconv.Itoa(int(c.version))
 	for _, k := range c.consumers {
-		s := plugins.Subscription{Topic: k.subscription.Filter, Queue: k.subscription.Queue, Prefetch: k.prefetch, Description: k.subscription.Description}
+		s := plugins.Subscription{
+			Topic:       k.subscription.Filter,
+			Queue:       k.subscription.Queue,
+			Prefetch:    k.prefetch,
+			Description: k.subscription.Description,
+		}
 		if k.leased {
 			s.Unacked = len(k.unacked.all)
 		}

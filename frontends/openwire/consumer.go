@@ -92,8 +92,15 @@ func (k *consumer) subscribe(name destination.Name, info *wire.ConsumerInfo) err
 		return err
 	}
 	k.subscription, err = k.conn.destinations.SubscribeJMS(from, destination.JMSConsumer{
-		ID: k.id.String(), Selector: info.Selector, Prefetch: int(info.PrefetchSize), PendingLimit: int(info.MaximumPendingMessageLimit),
-		Durable: info.SubscriptionName, NoLocal: info.NoLocal, Browse: info.Browser, Exclusive: info.Exclusive, Priority: int(info.Priority),
+		ID:           k.id.String(),
+		Selector:     info.Selector,
+		Prefetch:     int(info.PrefetchSize),
+		PendingLimit: int(info.MaximumPendingMessageLimit),
+		Durable:      info.SubscriptionName,
+		NoLocal:      info.NoLocal,
+		Browse:       info.Browser,
+		Exclusive:    info.Exclusive,
+		Priority:     int(info.Priority),
 	})
 	if err != nil {
 		return err

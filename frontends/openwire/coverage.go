@@ -64,11 +64,12 @@ func (k *consumer) coveredLocked(ack *wire.MessageAck) coverage {
 		overtook := first > 0 && l.all[first-1].priority < l.all[first].priority && l.all[first-1].tx == nil
 		l.reordered = l.reordered || overtook || !contiguous
 	}
+	miscounted := first >= 0 && !contiguous
 	switch {
 	case count == 1:
 		onlyLast.held = true
 		return onlyLast
-	case stale && (ack.TransactionID.IsZero() || first >= 0 && !contiguous):
+	case stale && (ack.TransactionID.IsZero() || miscounted):
 		// The client counted the deliveries of an earlier connection. It may not have seen the messages that now precede
 		// the last one. In a transaction, the client itself checks that the same messages were delivered again.
 		return onlyLast

@@ -42,7 +42,8 @@ func (k *consumer) BeforeDeliver(batch []core.Delivery) {
 // out, because the client might never pull again and no other consumer could receive the message.
 // It also refuses the batch if the client is being rebalanced.
 func (k *consumer) DeliverLocked(batch []core.Delivery) int {
-	if k.prefetch == 0 && k.pull == nil || k.conn.topology.moving() {
+	awaitsPull := k.prefetch == 0 && k.pull == nil
+	if awaitsPull || k.conn.topology.moving() {
 		return 0
 	}
 	c := k.conn
@@ -75,12 +76,20 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 		start := len(b)
 		if b, err = wire.Append(b, &dispatch, c.version); err != nil {
 			k.unsendable = append(k.unsendable, core.Settlement{
-				Receipt: d.Receipt, Action: core.SettlePoison, Fallback: destination.DeadLetterQueue, Cause: err.Error(),
+				Receipt:  d.Receipt,
+				Action:   core.SettlePoison,
+				Fallback: destination.DeadLetterQueue,
+				Cause:    err.Error(),
 			})
 			continue
 		}
 		sent++
-		dispatched := delivery{sequence: sequence, key: s.keyOf(m.MessageID), receipt: d.Receipt, priority: min(d.Priority, core.MaxPriority)}
+		dispatched := delivery{
+			sequence: sequence,
+			key:      s.keyOf(m.MessageID),
+			receipt:  d.Receipt,
+			priority: min(d.Priority, core.MaxPriority),
+		}
 		k.unacked.add(dispatched)
 		if k.nonDurable() {
 			k.keepLocked(dispatched, int64(len(b)-start))
@@ -149,7 +158,8 @@ func (k *consumer) AfterDeliver(batch []core.Delivery) {
 // IdleLocked is called when the queue has no more messages. It ends a browse, or a pull that must not wait.
 func (k *consumer) IdleLocked() {
 	k.browsed = k.subscription.Options.Browse
-	if k.browsed || k.pull != nil && k.pull.noWait {
+	immediatePull := k.pull != nil && k.pull.noWait
+	if k.browsed || immediatePull {
 		k.writeEndLocked()
 	}
 }

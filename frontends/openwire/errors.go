@@ -62,14 +62,17 @@ func (s *server) exceptionOf(err error) wire.Exception {
 	case errors.As(err, &e):
 		class = e.Class
 		err = e
-	case errors.Is(err, core.ErrRejected): // must come first, because an interceptor's rejection can wrap any other error
+		// This case must come first, because an interceptor's rejection can wrap any other error.
+	case errors.Is(err, core.ErrRejected):
 	case errors.Is(err, core.ErrForbidden), plugins.CredentialsEnded(err):
 		class = classSecurity
 	case errmatch.Any(err, destination.ErrClientID, destination.ErrClientIDInUse):
 		class = classInvalidClientID
-	case errmatch.Any(err, destination.ErrInvalid, destination.ErrNotFound, core.ErrNoQueue, core.ErrInvalidName, core.ErrInvalidTopic):
+	case errmatch.Any(err, destination.ErrInvalid, destination.ErrNotFound, core.ErrNoQueue,
+		core.ErrInvalidName, core.ErrInvalidTopic):
 		class = classInvalidDestination
-	case errmatch.Any(err, core.ErrQuota, core.ErrQueueFull, core.ErrDiskFull, core.ErrOverLimit, core.ErrTooManyBindings,
+	case errmatch.Any(err, core.ErrQuota, core.ErrQueueFull, core.ErrDiskFull, core.ErrOverLimit,
+		core.ErrTooManyBindings,
 		destination.ErrLimit, destination.ErrSlowConsumer, budget.ErrExhausted, plugins.ErrBudgetExhausted):
 		class = classResourceAllocation
 	case errors.Is(err, selector.ErrSyntax):
@@ -78,7 +81,8 @@ func (s *server) exceptionOf(err error) wire.Exception {
 		return wire.Exception{Class: classMessageFormat, Message: "a FIFO queue needs JMSXGroupID on every message"}
 	case errmatch.Any(err, core.ErrTooLarge, core.ErrMissingDedupID, core.ErrForward, core.ErrInvalidArgument):
 		class = classMessageFormat
-	case errmatch.Any(err, destination.ErrInUse, destination.ErrDeleted, core.ErrNotHeld, core.ErrInvalidConfig, core.ErrDeadLetterQueue,
+	case errmatch.Any(err, destination.ErrInUse, destination.ErrDeleted, core.ErrNotHeld,
+		core.ErrInvalidConfig, core.ErrDeadLetterQueue,
 		destination.ErrUnsupported, wire.ErrMalformed, wire.ErrTooLarge):
 	case errmatch.Any(err, core.ErrCrossShard, core.ErrShardUnavailable, core.ErrOutcomeUnknown):
 	default:

@@ -79,7 +79,9 @@ func (k *consumer) trimKeptLocked(batch []core.Settlement) []core.Settlement {
 // find returns the index of a message, or -1. The sequence in the ID only speeds up the search.
 func (l *keptList) find(s *server, id wire.MessageID) int {
 	key := s.keyOf(id)
-	i, ok := slices.BinarySearchFunc(l.all, id.BrokerSequenceID, func(m keptMessage, n int64) int { return cmp.Compare(m.sequence, n) })
+	i, ok := slices.BinarySearchFunc(l.all, id.BrokerSequenceID, func(m keptMessage, n int64) int {
+		return cmp.Compare(m.sequence, n)
+	})
 	if ok && l.all[i].key == key {
 		return i
 	}
@@ -113,7 +115,8 @@ func (k *consumer) settleKept(ack *wire.MessageAck) {
 	}
 	c.Unlock()
 	c.countSettled(ack, max(prefetched, len(batch))) // either list may have dropped the messages already
-	if lost := min(max(int(ack.MessageCount), 1), core.MaxInFlight) - len(batch); ack.AckType == wire.AckPoison && lost > 0 {
+	lost := min(max(int(ack.MessageCount), 1), core.MaxInFlight) - len(batch)
+	if ack.AckType == wire.AckPoison && lost > 0 {
 		c.Client.Discards().Add(discard.Rejected, k.destination.Name, int64(lost))
 	}
 	if len(batch) == 0 {

@@ -59,7 +59,8 @@ func (c *conn) negotiate() error {
 
 // writeBrokerInfoLocked introduces the broker. A client joins the XA work of connections with equal IDs in one branch.
 func (c *conn) writeBrokerInfoLocked(id string) {
-	c.writeLocked(&wire.BrokerInfo{BrokerID: id, BrokerName: "LeaseMQ", BrokerURL: "tcp://" + c.Socket.LocalAddr().String()})
+	brokerURL := "tcp://" + c.Socket.LocalAddr().String()
+	c.writeLocked(&wire.BrokerInfo{BrokerID: id, BrokerName: "LeaseMQ", BrokerURL: brokerURL})
 }
 
 // login handles ConnectionInfo.
@@ -148,7 +149,8 @@ func (s *session) Close(reason error) {
 	c.Lock()
 	defer c.Unlock()
 	released := c.loggedOut &&
-		(push.ShardLost(reason) || errmatch.Any(reason, destination.ErrReplaced, destination.ErrDeleted, destination.ErrSlowConsumer))
+		(push.ShardLost(reason) ||
+			errmatch.Any(reason, destination.ErrReplaced, destination.ErrDeleted, destination.ErrSlowConsumer))
 	if c.session == s && !released {
 		c.closeLocked(reason)
 	}

@@ -92,7 +92,8 @@ func (c *conn) targets(d wire.Destination) ([]destination.Target, error) {
 func (c *conn) convert(m *wire.Message, skipped error) (o destination.Outgoing, err error) {
 	switch {
 	case errors.Is(skipped, wire.ErrTooLarge):
-		return o, fmt.Errorf("%w: it has %d bytes; the limits are %d bytes for the body (max_message_size) and %d for the properties",
+		return o, fmt.Errorf(
+			"%w: it has %d bytes; the limits are %d bytes for the body (max_message_size) and %d for the properties",
 			core.ErrTooLarge, c.reader.FrameBytes(), c.Client.MaxBodyBytes(), core.MaxAttributeBytes)
 	case skipped != nil:
 		return o, skipped
@@ -145,7 +146,10 @@ func (c *conn) send(m *wire.Message, skipped error) {
 	c.Traffic().Add(traffic.Received, 1)
 	var windowAck *wire.ProducerAck
 	if _, ok := c.producers[localID{m.ProducerID.SessionID, m.ProducerID.Value}]; ok && !m.ResponseRequired {
-		windowAck = &wire.ProducerAck{ProducerID: m.ProducerID, Size: int32(windowOverhead + len(m.Content) + len(m.Properties))}
+		windowAck = &wire.ProducerAck{
+			ProducerID: m.ProducerID,
+			Size:       int32(windowOverhead + len(m.Content) + len(m.Properties)),
+		}
 		if skipped != nil { // the exact size is unknown, and too low a size would shrink the window permanently
 			windowAck.Size = int32(min(windowOverhead+c.reader.FrameBytes(), math.MaxInt32))
 		}
@@ -165,7 +169,9 @@ func (c *conn) send(m *wire.Message, skipped error) {
 		c.Account.Add(-c.reserved)
 		c.reserved = 0
 	}()
-	h, to, size := m.Header, m.Destination, max(c.reader.FrameBytes(), len(o.Message.Body))*max(len(o.Targets), 1)
+	h := m.Header
+	to := m.Destination
+	size := max(c.reader.FrameBytes(), len(o.Message.Body)) * max(len(o.Targets), 1)
 	c.beginCommit(size)
 	done := func(_ bool, err error) {
 		if err != nil {

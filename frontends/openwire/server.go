@@ -39,15 +39,23 @@ type server struct {
 func newServer(p *Plugin, b plugins.Broker) *server {
 	s := &server{
 		config: p.config, host: p.host, broker: b, id: "ID:leasemq-" + core.NewMessageID().String(),
-		seed:        maphash.MakeSeed(),
-		branches:    newBranchTable(),
-		refusedXA:   frontends.NewSampledLogger(p.Name(), "XA transaction refused", p.host.Logger),
-		strayAcks:   frontends.NewSampledLogger(p.Name(), "acknowledgement outside a transaction ignored", p.host.Logger),
+		seed:      maphash.MakeSeed(),
+		branches:  newBranchTable(),
+		refusedXA: frontends.NewSampledLogger(p.Name(), "XA transaction refused", p.host.Logger),
+		strayAcks: frontends.NewSampledLogger(
+			p.Name(), "acknowledgement outside a transaction ignored", p.host.Logger,
+		),
 		temporaries: temporaryLog{changed: make(chan struct{}, 1), live: map[destination.Name]*temporaryChange{}},
 	}
 	s.sequence.Store(b.Now() << 20)
 	s.Server = destination.NewServer(destination.Options{
-		Options:  push.Options{Name: p.Name(), Host: p.host, Config: p.config.listeners(), Broker: b, NewHandler: s.newHandler},
+		Options: push.Options{
+			Name:       p.Name(),
+			Host:       p.host,
+			Config:     p.config.listeners(),
+			Broker:     b,
+			NewHandler: s.newHandler,
+		},
 		Frontend: &p.Frontend, Origin: core.OriginOpenWire,
 		Sweep: func(h push.Handler, now int64) { h.(*conn).checkAckTimeout(now) },
 	})

@@ -17,7 +17,9 @@ func isStatistics(d wire.Destination) bool {
 // the replies.
 func (c *conn) replyStatistics(request *wire.Message) error {
 	if len(request.Properties) > smallFrameBytes || len(request.CorrelationID) > smallFrameBytes {
-		return throw(classMessageFormat, "the properties and the correlation ID of a request for statistics are limited to %d bytes", smallFrameBytes)
+		return throw(classMessageFormat,
+			"the properties and the correlation ID of a request for statistics are limited to %d bytes",
+			smallFrameBytes)
 	}
 	properties, err := wire.DecodeMap(request.Properties)
 	if err != nil {
@@ -35,8 +37,15 @@ func (c *conn) replyStatistics(request *wire.Message) error {
 			}
 			s := c.server
 			m := wire.Message{
-				Kind: wire.TypeMapMessage, JMSType: "Advisory", CorrelationID: request.CorrelationID, Priority: 4, Timestamp: s.broker.Now(),
-				MessageID: wire.MessageID{ProducerID: wire.ProducerID{ConnectionID: wire.ConnectionID(s.id)}, ProducerSequenceID: s.advisories.Add(1)},
+				Kind:          wire.TypeMapMessage,
+				JMSType:       "Advisory",
+				CorrelationID: request.CorrelationID,
+				Priority:      4,
+				Timestamp:     s.broker.Now(),
+				MessageID: wire.MessageID{
+					ProducerID:         wire.ProducerID{ConnectionID: wire.ConnectionID(s.id)},
+					ProducerSequenceID: s.advisories.Add(1),
+				},
 			}
 			m.Content, _ = wire.AppendMap(nil, body) // the names and types are valid
 			return jms.ToCore(&m, jms.Options{})

@@ -160,8 +160,10 @@ func (c *conn) updateTopologyLocked(l *brokerList, mayMove bool) bool {
 
 // writeBrokersLocked sends the given URLs, which are from l.
 func (c *conn) writeBrokersLocked(l *brokerList, urls []string, rebalance bool) {
-	c.writeLocked(&wire.ConnectionControl{ConnectedBrokers: strings.Join(urls, ","), RebalanceConnection: rebalance, FaultTolerant: true})
-	c.topology.sent, c.topology.sentUpTo = l.text, c.FlushedLocked()+c.BufferedLocked()
+	brokers := strings.Join(urls, ",")
+	c.writeLocked(&wire.ConnectionControl{ConnectedBrokers: brokers, RebalanceConnection: rebalance, FaultTolerant: true})
+	c.topology.sent = l.text
+	c.topology.sentUpTo = c.FlushedLocked() + c.BufferedLocked()
 }
 
 // rebalanceLocked asks the client to move if it can do so without losing a message or receiving one twice. A client with

@@ -204,7 +204,8 @@ func (c *conn) ackInTxLocked(t *transaction, k *consumer, ack *wire.MessageAck) 
 		}
 	}
 	if !cover.held {
-		return throw(classRolledBack, "message %.200s is not delivered to this consumer; the connection may have failed over", ack.LastMessageID)
+		return throw(classRolledBack,
+			"message %.200s is not delivered to this consumer; the connection may have failed over", ack.LastMessageID)
 	}
 	if err := t.CountAcks(count); err != nil {
 		return err

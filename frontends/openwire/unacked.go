@@ -46,7 +46,9 @@ func (l *unackedList) credit(n int) { l.credited = max(l.credited, n) }
 // find returns the index of a message's delivery, or -1. The sequence only speeds up the search. After a failover, a
 // client can acknowledge a redelivered message with the sequence of its earlier delivery.
 func (l *unackedList) find(key messageKey, sequence int64) int {
-	i, ok := slices.BinarySearchFunc(l.all, sequence, func(d delivery, s int64) int { return cmp.Compare(d.sequence, s) })
+	i, ok := slices.BinarySearchFunc(l.all, sequence, func(d delivery, s int64) int {
+		return cmp.Compare(d.sequence, s)
+	})
 	if ok && l.all[i].key == key {
 		return i
 	}

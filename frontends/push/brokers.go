@@ -33,7 +33,11 @@ func (s *Server) Brokers(a Audience) []plugins.BrokerAddress {
 	}
 	list := host.Brokers(listener)
 	slices.SortStableFunc(list, func(x, y plugins.BrokerAddress) int {
-		return cmp.Or(trueFirst(x.Available, y.Available), trueFirst(x.Shard == host.Shard, y.Shard == host.Shard), trueFirst(x.Preferred, y.Preferred))
+		return cmp.Or(
+			trueFirst(x.Available, y.Available),
+			trueFirst(x.Shard == host.Shard, y.Shard == host.Shard),
+			trueFirst(x.Preferred, y.Preferred),
+		)
 	})
 	var usable []plugins.BrokerAddress
 	seen := map[string]bool{} // several brokers may advertise one load balancer
@@ -43,7 +47,8 @@ func (s *Server) Brokers(a Audience) []plugins.BrokerAddress {
 			seen[b.Address] = true
 		}
 	}
-	if available := slices.IndexFunc(usable, func(b plugins.BrokerAddress) bool { return !b.Available }); available >= 2 {
+	unavailable := func(b plugins.BrokerAddress) bool { return !b.Available }
+	if available := slices.IndexFunc(usable, unavailable); available >= 2 {
 		return usable[:available]
 	}
 	return usable

@@ -139,7 +139,8 @@ func (k *Consumer) findLane() error {
 // browseLane reads up to limit messages of the earliest lane, and returns those that precede all other lanes. It omits
 // the messages that have expired, are not due or do not match the selector.
 func (k *Consumer) browseLane(limit int) (batch []core.Delivery, err error) {
-	b, now := k.cursor, k.conn.server.options.Broker.Now()
+	b := k.cursor
+	now := k.conn.server.options.Broker.Now()
 	lane := heap.Pop(&b.heads).(laneHead)
 	// The message after the last one shown becomes the lane's head.
 	page, _, err := k.conn.Client.Peek(k.conn.ctx, k.queue, lane.pos, limit+1)
@@ -149,11 +150,15 @@ func (k *Consumer) browseLane(limit int) (batch []core.Delivery, err error) {
 	}
 	size := 0
 	for i := 0; i < len(page) && err == nil && k.conn.ctx.Err() == nil; i++ {
-		p, head := &page[i], headOf(&page[i])
-		if !head.sameLane(lane) || p.Place.Kind == core.PlaceDelayed && int64(p.Place.N) > now {
+		p := &page[i]
+		head := headOf(&page[i])
+		notDue := p.Place.Kind == core.PlaceDelayed && int64(p.Place.N) > now
+		if !head.sameLane(lane) || notDue {
 			break
 		}
-		if i == limit || i > 0 && size >= HighWater || len(b.heads) > 0 && b.heads[0].before(head) && head != lane {
+		batchFull := i > 0 && size >= HighWater
+		otherLaneFirst := len(b.heads) > 0 && b.heads[0].before(head) && head != lane
+		if i == limit || batchFull || otherLaneFirst {
 			heap.Push(&b.heads, head)
 			b.pageSize = min(max(2*i, 1), MaxBatch)
 			break

@@ -82,7 +82,13 @@ type Conn struct {
 }
 
 func (s *Server) newConn(socket net.Conn, accepted *frontends.Conn) *Conn {
-	c := &Conn{Socket: socket, Account: accepted.Account(), server: s, accepted: accepted, readBuffer: plugins.Reservation{Budget: s.options.Host.Budget}}
+	c := &Conn{
+		Socket:     socket,
+		Account:    accepted.Account(),
+		server:     s,
+		accepted:   accepted,
+		readBuffer: plugins.Reservation{Budget: s.options.Host.Budget},
+	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.changed.L = &c.Mutex
 	c.readBuffer.Account = c.Account
@@ -223,7 +229,9 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	c.Activity().Claim(user, clientID)
 	principal, err := o.Host.Auth.Authenticate(ctx, plugins.Credentials{
 		Protocol: o.Name, User: user, Password: password, ClientID: clientID,
-		Cert: frontends.PeerCertificate(c.Socket), Remote: c.Socket.RemoteAddr(), AllowAnonymous: c.accepted.AllowsAnonymous(),
+		Cert:           frontends.PeerCertificate(c.Socket),
+		Remote:         c.Socket.RemoteAddr(),
+		AllowAnonymous: c.accepted.AllowsAnonymous(),
 	})
 	if err != nil {
 		c.Activity().Report(activity.Event{Kind: activity.LoginFailed, Reason: err.Error()})
@@ -250,7 +258,9 @@ func (c *Conn) BeginSessionAs(client *core.Client, session plugins.Conn) (err er
 	c.unlist()
 	client.Connection().OnInterrupt(session.Close)
 	c.Lock()
-	c.Client, c.Owner, client.Done = client, client.NewOwner(), c.ctx.Done()
+	c.Client = client
+	c.Owner = client.NewOwner()
+	client.Done = c.ctx.Done()
 	client.Activity = c.Activity()
 	c.settled = func(errs []error, err error) { checkSettled(client, errs, err) }
 	c.bucket = c.server.workers.bucket(client.Principal().Name)
@@ -385,7 +395,9 @@ func (c *Conn) SettleAsync(queue string, batch []core.Settlement, lazy bool, don
 			return err
 		}
 	}
-	return c.Client.SettleAsync(queue, batch, core.CommitNow, func(last []error, err error) { done(append(results, last...), err) })
+	return c.Client.SettleAsync(queue, batch, core.CommitNow, func(last []error, err error) {
+		done(append(results, last...), err)
+	})
 }
 
 // CommitAcks starts the commit of the acknowledgements that got no response. Call it, without the connection's lock, if

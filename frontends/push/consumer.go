@@ -448,7 +448,9 @@ func (k *Consumer) reserve(bytes int64) bool {
 	c := k.conn
 	c.Lock()
 	defer c.Unlock()
-	if free := c.out.free(); k.stopped || free <= 0 || k.reserved > 0 && bytes > free {
+	free := c.out.free()
+	exceedsFree := k.reserved > 0 && bytes > free
+	if k.stopped || free <= 0 || exceedsFree {
 		return false
 	}
 	k.reserved += bytes
@@ -504,7 +506,8 @@ func (k *Consumer) discardSuperseded(batch []core.Delivery) []core.Delivery {
 // Either way, deliver frees the write buffer space that was reserved for the batch.
 func (k *Consumer) deliver(batch []core.Delivery) (taken int, offered bool) {
 	// One publish makes all of a user's subscriptions copy the message at the same time.
-	if slices.ContainsFunc(batch, func(d core.Delivery) bool { return len(d.Body) > largeBodyBytes && len(d.Topic) > 0 }) {
+	largeFromTopic := func(d core.Delivery) bool { return len(d.Body) > largeBodyBytes && len(d.Topic) > 0 }
+	if slices.ContainsFunc(batch, largeFromTopic) {
 		defer k.conn.Account.TakeTurn(k.conn.ctx)()
 	}
 	if mu := k.options.Serialize; mu != nil {
@@ -536,7 +539,8 @@ func (k *Consumer) finish(err error) {
 	c := k.conn
 	k.watch.Cancel()
 	c.Lock()
-	stopped, aside := k.stopped, k.dropAsideLocked()
+	stopped := k.stopped
+	aside := k.dropAsideLocked()
 	c.Unlock()
 	k.held = k.dropDeleted(k.held)
 	k.Release(k.dropDeleted(aside)) // otherwise they would count as delivered
@@ -559,7 +563,8 @@ func (k *Consumer) finish(err error) {
 	switch {
 	case err == errStopped, stopped && errors.Is(err, core.ErrNoQueue):
 		err = nil
-	case err == ErrPanic, errors.Is(err, core.ErrNoQueue), errors.Is(err, core.ErrForbidden), errors.Is(err, core.ErrOverLimit):
+	case err == ErrPanic, errors.Is(err, core.ErrNoQueue), errors.Is(err, core.ErrForbidden),
+		errors.Is(err, core.ErrOverLimit):
 	case ShardLost(err), errors.Is(err, core.ErrCrossShard), errors.Is(err, core.ErrQuota):
 	default:
 		c.server.LogError("receive failed", err)
@@ -582,9 +587,10 @@ func (k *Consumer) dropDeleted(unsent []core.Delivery) []core.Delivery {
 	})
 }
 
-// WarnAckTimeout counts and logs that the connection is being closed because a consumer of the queue has exceeded its acknowledgement
-// timeout. The warning is rate-limited. The caller may hold the connection's lock.
+// WarnAckTimeout counts and logs that the connection is being closed because a consumer of the queue has exceeded its
+// acknowledgement timeout. The warning is rate-limited. The caller may hold the connection's lock.
 func (c *Conn) WarnAckTimeout(queue string, timeout time.Duration) {
 	c.Traffic().Add(traffic.AckTimeouts, 1)
-	c.server.ackTimeouts.Warn(c.Socket.RemoteAddr(), "user", c.Client.Principal().Name, "queue", queue, "timeout", timeout)
+	c.server.ackTimeouts.Warn(c.Socket.RemoteAddr(),
+		"user", c.Client.Principal().Name, "queue", queue, "timeout", timeout)
 }

@@ -36,5 +36,6 @@ func (c *Conn) recoverPanic(err *error) {
 	c.Unlock()
 	*err = ErrPanic
 	o := &c.server.options
-	o.Host.Logger.Error("connection handler panicked", "frontend", o.Name, "peer", c.Socket.RemoteAddr(), "panic", value, "stack", stack)
+	o.Host.Logger.Error("connection handler panicked",
+		"frontend", o.Name, "peer", c.Socket.RemoteAddr(), "panic", value, "stack", stack)
 }

@@ -26,7 +26,8 @@ type PendingRequests struct {
 
 // HasCapacity reports whether the handler may read another request. Pass it to [Conn.Wait].
 func (p *PendingRequests) HasCapacity() bool {
-	return p.requests < maxPendingRequests && p.bytes <= maxPendingBytes && p.oldResponses+p.newResponses < MaxResponseBytes
+	responseBytes := p.oldResponses + p.newResponses
+	return p.requests < maxPendingRequests && p.bytes <= maxPendingBytes && responseBytes < MaxResponseBytes
 }
 
 // Idle reports whether no request is pending.

@@ -16,7 +16,8 @@ func (c *Conn) Announce() {
 	c.presenceMu.Lock()
 	defer c.presenceMu.Unlock()
 	if c.presence == nil {
-		c.presence = c.Client.Connected(event.Peer{ID: info.ID, Protocol: c.server.options.Name, ClientID: info.ClientID, Remote: info.Remote})
+		peer := event.Peer{ID: info.ID, Protocol: c.server.options.Name, ClientID: info.ClientID, Remote: info.Remote}
+		c.presence = c.Client.Connected(peer)
 	}
 	consumers := make([]event.Consumer, 0, len(info.Subscriptions))
 	for _, s := range info.Subscriptions {
@@ -57,7 +58,8 @@ func (c *Conn) appendConsumers(consumers []event.Consumer, s plugins.Subscriptio
 	}
 	// Report the client as a consumer of the queue if it subscribed to a queue. Do the same for a topic
 	// subscription that reads from an ordinary queue rather than an internal one.
-	if s.Topic == "" || s.Queue != "" && !c.Client.ReservedQueue(s.Queue) {
+	ordinaryQueue := s.Queue != "" && !c.Client.ReservedQueue(s.Queue)
+	if s.Topic == "" || ordinaryQueue {
 		k.Queue = s.Queue
 		k.Topic = ""
 		consumers = append(consumers, k)

@@ -86,12 +86,17 @@ func NewServer(o Options) *Server {
 		conns:   make(map[net.Conn]*Conn),
 
 		refusedOrigins: frontends.NewSampledLogger(o.Name, "WebSocket origin refused", o.Host.Logger),
-		ackTimeouts:    frontends.NewSampledLogger(o.Name, "acknowledgement timeout; closing the connection", o.Host.Logger),
+		ackTimeouts: frontends.NewSampledLogger(
+			o.Name, "acknowledgement timeout; closing the connection", o.Host.Logger,
+		),
 		ignoredOptions: frontends.NewSampledLogger(o.Name, "consumer option has no effect", o.Host.Logger),
-		foreignFilters: frontends.NewSampledLogger(o.Name, "subscription uses the wildcards of another protocol", o.Host.Logger),
-		tooLarge:       frontends.NewSampledLogger(o.Name, frontends.LogTooLarge, o.Host.Logger),
+		foreignFilters: frontends.NewSampledLogger(
+			o.Name, "subscription uses the wildcards of another protocol", o.Host.Logger,
+		),
+		tooLarge: frontends.NewSampledLogger(o.Name, frontends.LogTooLarge, o.Host.Logger),
 	}
-	s.workers.wake.L, s.workers.seed = &s.workers.mu, maphash.MakeSeed()
+	s.workers.wake.L = &s.workers.mu
+	s.workers.seed = maphash.MakeSeed()
 	return s
 }
 
@@ -109,7 +114,12 @@ func (s *Server) Serve(ctx context.Context, listeners map[string]net.Listener) e
 	}
 	for name, ln := range listeners {
 		limits := frontends.Limits{
-			Connections: o.Config.MaxConnections, Evict: true, Refusal: o.Refusal, Memory: o.Host.Memory, ConnBytes: connBytes, Traffic: o.Host.Traffic,
+			Connections: o.Config.MaxConnections,
+			Evict:       true,
+			Refusal:     o.Refusal,
+			Memory:      o.Host.Memory,
+			ConnBytes:   connBytes,
+			Traffic:     o.Host.Traffic,
 		}
 		accept := s.acceptTCP
 		if strings.HasPrefix(name, o.Name+"_ws") {
@@ -164,7 +174,8 @@ func (s *Server) drain() {
 	for _, l := range s.listeners {
 		if l.Wait(ctx) != nil {
 			open, _, _ := l.Counts()
-			s.options.Host.Logger.Warn("closing connections that did not drain", "frontend", s.options.Name, "connections", open)
+			s.options.Host.Logger.Warn("closing connections that did not drain",
+				"frontend", s.options.Name, "connections", open)
 			l.CloseConns()
 		}
 	}

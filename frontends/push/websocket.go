@@ -33,9 +33,11 @@ func (s *Server) acceptWebSocket(l *frontends.Listener) error {
 		WriteTimeout:   timeout,
 		IdleTimeout:    timeout,
 		MaxHeaderBytes: maxUpgradeHeaderBytes,
-		ConnContext:    func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
-		ConnState:      frontends.HTTPConnState,
-		ErrorLog:       slog.NewLogLogger(s.options.Host.Logger.Handler(), slog.LevelDebug),
+		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
+			return context.WithValue(ctx, connKey{}, c)
+		},
+		ConnState: frontends.HTTPConnState,
+		ErrorLog:  slog.NewLogLogger(s.options.Host.Logger.Handler(), slog.LevelDebug),
 	}
 	// Closing the HTTP server does not close the connections that were upgraded to WebSocket. They stay open until
 	// Server.drain ends them.
@@ -66,13 +68,15 @@ func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) {
 		s.refusedOrigins.Warn(peer, "origin", r.Header.Get("Origin"), "setting", "allowed_origins")
 		http.Error(w, "This origin is not allowed. Add it to allowed_origins.", http.StatusForbidden)
 	case len(offered) > 0 && !o.supportsAny(offered):
-		http.Error(w, "The supported subprotocols are "+strings.Join(o.Subprotocols, " and ")+".", http.StatusBadRequest)
+		supported := strings.Join(o.Subprotocols, " and ")
+		http.Error(w, "The supported subprotocols are "+supported+".", http.StatusBadRequest)
 	case !s.addHandler():
 		http.Error(w, "The server is shutting down.", http.StatusServiceUnavailable)
 	default:
 		defer s.handlers.Done()
 		// InsecureSkipVerify disables the library's origin check, which allowsOrigin replaces.
-		ws, err := websocket.Accept(w, r, &websocket.AcceptOptions{Subprotocols: o.Subprotocols, InsecureSkipVerify: true})
+		accept := &websocket.AcceptOptions{Subprotocols: o.Subprotocols, InsecureSkipVerify: true}
+		ws, err := websocket.Accept(w, r, accept)
 		if err != nil {
 			return // Accept has written the response
 		}
@@ -90,7 +94,8 @@ func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) {
 func (o *Options) supportsAny(offered []string) bool {
 	for _, list := range offered {
 		for one := range strings.SplitSeq(list, ",") {
-			if slices.ContainsFunc(o.Subprotocols, func(known string) bool { return strings.EqualFold(known, strings.TrimSpace(one)) }) {
+			matches := func(known string) bool { return strings.EqualFold(known, strings.TrimSpace(one)) }
+			if slices.ContainsFunc(o.Subprotocols, matches) {
 				return true
 			}
 		}

@@ -159,7 +159,8 @@ func (w *writer) run() {
 			c.out.aborted = true
 			c.StopLocked()
 			c.Unlock()
-			c.server.options.Host.Logger.Debug("connection lost", "frontend", c.server.options.Name, "peer", c.Socket.RemoteAddr(), "error", err)
+			c.server.options.Host.Logger.Debug("connection lost",
+				"frontend", c.server.options.Name, "peer", c.Socket.RemoteAddr(), "error", err)
 			c.Lock()
 		} else if c.OnFlush != nil {
 			c.Unlock()

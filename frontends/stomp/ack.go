@@ -117,7 +117,8 @@ func (c *conn) deliveryOf(f *frame.Frame) (delivery ackID, bad *fault) {
 		if c.version == frame.V12 {
 			wants = "the 'ack' header of a MESSAGE"
 		}
-		return delivery, fail("Message not found", "'%s' of %s is '%.200s', but must be %s.", name, f.Command, value, wants)
+		return delivery, fail("Message not found", "'%s' of %s is '%.200s', but must be %s.",
+			name, f.Command, value, wants)
 	}
 	return delivery, nil
 }
@@ -149,7 +150,8 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 		}
 	}
 	s := c.byNumber[number]
-	if number == 0 || number > c.subCount || s != nil && (seq == 0 || seq > s.lastSeq) {
+	unknownSeq := s != nil && (seq == 0 || seq > s.lastSeq)
+	if number == 0 || number > c.subCount || unknownSeq {
 		c.Unlock()
 		return fail("Message not found", "%s names a message that was never delivered on this connection.", f.Command)
 	}
@@ -188,7 +190,8 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 // Inside a transaction, the frame is an error, because COMMIT must apply every operation or none.
 func (c *conn) acknowledgeStale(f *frame.Frame, transaction string) *fault {
 	if transaction != "" {
-		return fail("Message not found", "%s in a transaction refers to a message delivered on another connection.", f.Command)
+		return fail("Message not found", "%s in a transaction refers to a message delivered on another connection.",
+			f.Command)
 	}
 	c.sendReceipt(f)
 	return nil

@@ -47,7 +47,8 @@ type queueArguments struct {
 // isArgument reports whether a header is one of RabbitMQ's settings for a new queue.
 func isArgument(name string) bool {
 	switch name {
-	case "x-message-ttl", "x-max-length", "x-max-length-bytes", "x-overflow", "x-max-priority", "x-expires", "x-queue-type",
+	case "x-message-ttl", "x-max-length", "x-max-length-bytes", "x-overflow", "x-max-priority", "x-expires",
+		"x-queue-type",
 		"x-dead-letter-exchange", "x-dead-letter-routing-key", "x-delivery-limit", "auto-delete", "x-max-age":
 		return true
 	}
@@ -153,7 +154,8 @@ func (a *queueArguments) applyToMemory(cfg *settings.QueueConfig) error {
 	case a.bad != nil:
 		return a.bad
 	case a.needsStoredQueue():
-		return fail("Unsupported header", "Priorities, dead-lettering and 'reject-publish' need a queue or a durable subscription.")
+		return fail("Unsupported header",
+			"Priorities, dead-lettering and 'reject-publish' need a queue or a durable subscription.")
 	}
 	if cfg.Exceeded(a.messages, a.bytes) {
 		cfg.Defaults = new(*cfg)
@@ -187,8 +189,10 @@ func (a *queueArguments) apply(client *core.Client, queue string, cfg *settings.
 	switch target := settings.DeadLetterName(a.deadLetterKey, queue); {
 	case a.bad != nil:
 		return a.bad
-	case a.deadLettered && (a.exchange != "" || !settings.ValidQueueName(target) || client.ReservedQueue(target) || target == queue):
-		return fail("Unsupported header", "'x-dead-letter-exchange' must be empty, and 'x-dead-letter-routing-key' must name another queue.")
+	case a.deadLettered &&
+		(a.exchange != "" || !settings.ValidQueueName(target) || client.ReservedQueue(target) || target == queue):
+		return fail("Unsupported header",
+			"'x-dead-letter-exchange' must be empty, and 'x-dead-letter-routing-key' must name another queue.")
 	case a.priorities && cfg.Kind == settings.KindFIFO:
 		return fail("Unsupported header", "FIFO queues do not support priorities.")
 	case a.priorities:

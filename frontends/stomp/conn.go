@@ -77,7 +77,9 @@ type conn struct {
 func (s *server) newHandler(base *push.Conn) push.Handler {
 	c := &conn{
 		Conn: base, server: s,
-		subs: make(map[string]*subscription), byNumber: make(map[uint64]*subscription), txs: make(map[string]*transaction),
+		subs:     make(map[string]*subscription),
+		byNumber: make(map[uint64]*subscription),
+		txs:      make(map[string]*transaction),
 	}
 	c.OnFlush = c.flushed
 	c.reader = frame.NewReader(c, frameLimits(maxLoginBody))
@@ -143,7 +145,8 @@ func (c *conn) Finish(err error) {
 	c.Lock()
 	last := reply{fault: readFault(err), last: true}
 	if c.Draining() {
-		c.clean, last.fault = true, shuttingDown()
+		c.clean = true
+		last.fault = shuttingDown()
 	}
 	c.replyLocked(last)
 	c.WaitLocked(c.StoppedLocked)
@@ -173,7 +176,8 @@ func (c *conn) endFor(reason error) {
 	}
 	var f *fault
 	if slow, ok := errors.AsType[*dest.SlowConsumerError](reason); ok {
-		f = fail("Slow consumer", "Messages for '%.200s' arrived faster than the client consumed them.", slow.Destination)
+		f = fail("Slow consumer", "Messages for '%.200s' arrived faster than the client consumed them.",
+			slow.Destination)
 	} else if errors.Is(reason, dest.ErrDeleted) {
 		f = fail("Queue was deleted", "An operator deleted the durable subscription.")
 	}
@@ -234,10 +238,21 @@ func (c *conn) flushed() {
 func (c *conn) Info() plugins.ConnInfo {
 	c.Lock()
 	defer c.Unlock()
-	info := plugins.ConnInfo{Principal: c.Client.Principal(), ID: c.dest.ID(), ClientID: c.clientID, Remote: c.Socket.RemoteAddr().String()}
-	info.Socket, info.Version = c.Socket, c.version.String()
+	info := plugins.ConnInfo{
+		Principal: c.Client.Principal(),
+		ID:        c.dest.ID(),
+		ClientID:  c.clientID,
+		Remote:    c.Socket.RemoteAddr().String(),
+		Socket:    c.Socket,
+		Version:   c.version.String(),
+	}
 	for _, s := range c.subs {
-		sub := plugins.Subscription{Topic: s.Filter, Queue: s.Queue, Unacked: s.unacked.len(), Description: s.Description}
+		sub := plugins.Subscription{
+			Topic:       s.Filter,
+			Queue:       s.Queue,
+			Unacked:     s.unacked.len(),
+			Description: s.Description,
+		}
 		if s.mode != ackAuto {
 			sub.Prefetch = s.maxMessages
 		}

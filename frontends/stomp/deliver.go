@@ -40,9 +40,16 @@ func (s *subscription) DeliverLocked(batch []core.Delivery) int {
 		s.usedMessages++
 		s.usedBytes += size
 		s.hasGroups = s.hasGroups || d.FirstOfGroup
+		grouped := s.hasGroups && len(d.Group) > 0
 		s.unacked.add(delivery{
-			seq: s.lastSeq, id: d.ID, receipt: d.Receipt, size: size, at: s.batchTime, failed: d.State.Failures, end: offset + int64(len(b)),
-			ordered: s.Options.Exclusive || s.hasGroups && len(d.Group) > 0,
+			seq:     s.lastSeq,
+			id:      d.ID,
+			receipt: d.Receipt,
+			size:    size,
+			at:      s.batchTime,
+			failed:  d.State.Failures,
+			end:     offset + int64(len(b)),
+			ordered: s.Options.Exclusive || grouped,
 		})
 		if s.mode == ackAuto {
 			c.autoPending++
@@ -170,7 +177,8 @@ func (c *conn) checkAckTimeout(now int64) {
 		case s.ackTimeout > 0 && now-d.at > s.ackTimeout && !c.StoppedLocked():
 			timeout := milliseconds(s.ackTimeout)
 			c.WarnAckTimeout(s.Queue, timeout)
-			c.endLocked(fail("Acknowledgement timeout", "A message of subscription '%.200s' was neither acknowledged nor rejected in %v.",
+			c.endLocked(fail("Acknowledgement timeout",
+				"A message of subscription '%.200s' was neither acknowledged nor rejected in %v.",
 				s.id, timeout), "")
 			return
 		case s.unsubscribed && now-s.graceStart > unsubscribeGrace.Milliseconds():
@@ -196,7 +204,8 @@ func (s *subscription) releaseUnackedLocked() {
 	s.unacked.each(func(d *delivery) bool {
 		if d.state == deliveryOpen {
 			d.state = deliveryReserved
-			seqs, batch = append(seqs, d.seq), append(batch, d.settlement(core.SettleRelease))
+			seqs = append(seqs, d.seq)
+			batch = append(batch, d.settlement(core.SettleRelease))
 		}
 		return true
 	})

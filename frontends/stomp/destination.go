@@ -119,7 +119,8 @@ func (d *destination) addParts(client *core.Client, text string) *fault {
 		}
 		texts = texts[:0]
 		for _, name := range names {
-			texts = append(texts, [...]string{queuePrefix, topicPrefix, "/remote-temp-queue/", replyTopicPrefix}[name.Kind]+name.Text)
+			prefixes := [...]string{queuePrefix, topicPrefix, "/remote-temp-queue/", replyTopicPrefix}
+			texts = append(texts, prefixes[name.Kind]+name.Text)
 		}
 	}
 	for _, one := range texts {
@@ -222,7 +223,8 @@ func parseOne(client *core.Client, text string) (destination, *fault) {
 }
 
 func unknownDestination(text string) *fault {
-	return fail("Unknown destination", "'%.200s' is not a valid destination. Use the prefix /queue/, /topic/, /exchange/, /amq/queue/, /dsub/, /temp-queue/, /temp-topic/ or /reply-queue/.", text)
+	return fail("Unknown destination", "'%.200s' is not a valid destination. Use the prefix /queue/, /topic/, "+
+		"/exchange/, /amq/queue/, /dsub/, /temp-queue/, /temp-topic/ or /reply-queue/.", text)
 }
 
 func invalidDestination(name, kind string) *fault {
@@ -249,7 +251,8 @@ func topicDestination(text, name string) (destination, *fault) {
 	if !ok || strings.HasPrefix(d.topic, "$") {
 		bad := invalidDestination(name, "topic")
 		if name != "" {
-			bad.detail += ". The wildcard > must come last. A topic must be UTF-8 text within the length limits and must not be a system topic."
+			bad.detail += ". The wildcard > must come last. " +
+				"A topic must be UTF-8 text within the length limits and must not be a system topic."
 		}
 		return d, bad
 	}
@@ -268,7 +271,8 @@ func exchangeDestination(text, rest string) (destination, *fault) {
 		d.topic = exchangeTopic + exchange
 	case "amq.direct":
 		key = match.Unescape(key)
-		d.topic = exchangeTopic + exchange + "/" + strings.NewReplacer("%", "%25", "/", "%2F", "+", "%2B", "#", "%23").Replace(key)
+		escaped := strings.NewReplacer("%", "%25", "/", "%2F", "+", "%2B", "#", "%23").Replace(key)
+		d.topic = exchangeTopic + exchange + "/" + escaped
 		if match.CheckTopic(d.topic) != nil {
 			return d, invalidDestination(rest, "exchange")
 		}

@@ -73,7 +73,8 @@ func checkRoutingType(h *frame.Header, d *destination) *fault {
 		want = "MULTICAST"
 	}
 	if h.Value != want {
-		return invalidHeader(h.Name, h.Value, want+" for this destination. Use the prefix /queue/ or /topic/ to choose the type")
+		return invalidHeader(h.Name, h.Value,
+			want+" for this destination. Use the prefix /queue/ or /topic/ to choose the type")
 	}
 	return nil
 }
@@ -88,7 +89,8 @@ func (c *conn) checkTarget(o *outgoing, d *destination) *fault {
 	switch args := o.args; {
 	case d.kind == toMany:
 	case args != nil && (args.configuresQueue() || args.expires > 0) && !slices.ContainsFunc(o.Targets, isStoredQueue):
-		return fail("Unsupported header", "A SEND to a topic or temporary queue cannot have queue arguments. To make a message expire, use 'expiration'.")
+		return fail("Unsupported header", "A SEND to a topic or temporary queue cannot have queue arguments. "+
+			"To make a message expire, use 'expiration'.")
 	case d.kind == toQueue:
 		return c.checkArguments(d.queue, args)
 	}
@@ -113,13 +115,15 @@ func (a *queueArguments) needsStoredQueue() bool {
 // Arguments never change an existing queue. As in RabbitMQ, an argument that contradicts an existing queue's settings
 // is an error.
 func (c *conn) checkArguments(queue string, a *queueArguments) *fault {
+	hasSettings := a != nil && (a.configuresQueue() || a.expires != 0 || a.dropsOldest)
 	switch {
-	case a == nil || !a.configuresQueue() && a.expires == 0 && !a.dropsOldest:
+	case !hasSettings:
 		return nil
 	case a.bad != nil:
 		return a.bad
 	case !a.deadLettered && (a.deadLetterKey != "" || a.deliveries > 0):
-		return fail("Missing header", "'x-dead-letter-routing-key' and 'x-delivery-limit' need an empty 'x-dead-letter-exchange'.")
+		return fail("Missing header",
+			"'x-dead-letter-routing-key' and 'x-delivery-limit' need an empty 'x-dead-letter-exchange'.")
 	}
 	q, err := c.Client.Queue(c.Context(), queue)
 	if err != nil {
@@ -151,7 +155,9 @@ func (c *conn) checkArguments(queue string, a *queueArguments) *fault {
 	default:
 		return nil
 	}
-	return fail("precondition_failed", "'%s' differs from the setting of the existing queue '%.200s'. Omit the header or change the queue.", name, queue)
+	return fail("precondition_failed",
+		"'%s' differs from the setting of the existing queue '%.200s'. Omit the header or change the queue.",
+		name, queue)
 }
 
 // checkSubscribeHeader rejects a SUBSCRIBE header that the broker cannot honor for the destination d. A header that
@@ -179,7 +185,8 @@ func (c *conn) checkSubscribeHeader(h *frame.Header, d *destination) *fault {
 			c.WarnIgnoredOption(h.Name)
 			h.Value = "0" // or it would limit the queue's length
 		}
-	case "activemq.prefetchSize", "activemq.noLocal", "activemq.exclusive", "activemq.priority", "activemq.subscriptionName":
+	case "activemq.prefetchSize", "activemq.noLocal", "activemq.exclusive", "activemq.priority",
+		"activemq.subscriptionName":
 	default:
 		if strings.HasPrefix(h.Name, "x-stream-") {
 			return unsupportedHeader(h.Name, "there are no streams")
@@ -222,7 +229,8 @@ func addDestinationOptions(f *frame.Frame, text string) {
 	for _, option := range strings.SplitN(options, "&", maxOptions) {
 		if option, ok := strings.CutPrefix(option, consumerOption); ok {
 			name, value, _ := strings.Cut(option, "=")
-			f.Headers = append(f.Headers, frame.Header{Name: "activemq." + name, Value: match.Unescape(strings.ReplaceAll(value, "+", " "))})
+			unescaped := match.Unescape(strings.ReplaceAll(value, "+", " "))
+			f.Headers = append(f.Headers, frame.Header{Name: "activemq." + name, Value: unescaped})
 		}
 	}
 }
@@ -234,7 +242,8 @@ func rejectForeignSyntax(client *core.Client, text, name string) *fault {
 	case strings.HasPrefix(name, dest.StatisticsPrefix):
 		return fail("Invalid destination", "'%.300s' only accepts requests for statistics.", text)
 	case dest.HasQueueWildcards(client, name):
-		return fail("Invalid destination", "'%.300s' contains wildcards, which are allowed only for topics. For an existing queue of that name, use /amq/queue/NAME.", text)
+		return fail("Invalid destination", "'%.300s' contains wildcards, which are allowed only for topics. "+
+			"For an existing queue of that name, use /amq/queue/NAME.", text)
 	}
 	return nil
 }

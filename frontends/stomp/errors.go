@@ -68,19 +68,23 @@ func coreFault(err error, destination string) *fault {
 	// Test for ErrRejected first. An interceptor's rejection can wrap any other error, so it could also match a later
 	// case.
 	case errors.Is(err, core.ErrRejected):
-		message, detail = "Message rejected", err.Error()
+		message = "Message rejected"
+		detail = err.Error()
 	case plugins.CredentialsEnded(err):
-		message, detail = "Access refused", err.Error()
+		message = "Access refused"
+		detail = err.Error()
 	case errors.Is(err, core.ErrNoQueue):
 		message = "not_found"
 		detail = "the queue does not exist"
 	case errors.Is(err, dest.ErrCannotCreate):
-		message, detail = "Access refused", dest.ErrCannotCreate.Error()
+		message = "Access refused"
+		detail = dest.ErrCannotCreate.Error()
 	case errors.Is(err, core.ErrForbidden):
 		message = "Access refused"
 		detail = "the user lacks permission for this operation"
 	case errors.Is(err, core.ErrQuota), errors.Is(err, budget.ErrExhausted):
-		message, detail = "Quota exceeded", err.Error()
+		message = "Quota exceeded"
+		detail = err.Error()
 	case errors.Is(err, core.ErrQueueFull):
 		message = "Queue is full"
 		detail = "the queue has reached its size limit"
@@ -91,13 +95,17 @@ func coreFault(err error, destination string) *fault {
 		message = "Disk is nearly full"
 		detail = "messages are refused until disk space is freed"
 	case errors.Is(err, core.ErrTooLarge):
-		message, detail = "Message is too large", "the message exceeds a size limit: "+textAfter(err, core.ErrTooLarge)
+		message = "Message is too large"
+		detail = "the message exceeds a size limit: " + textAfter(err, core.ErrTooLarge)
 	case errors.Is(err, dest.ErrUnsupported):
-		message, detail = "Unsupported header", err.Error()
+		message = "Unsupported header"
+		detail = err.Error()
 	case errors.Is(err, dest.ErrInUse):
-		message, detail = "Durable consumer is in use", err.Error()
+		message = "Durable consumer is in use"
+		detail = err.Error()
 	case errors.Is(err, dest.ErrLimit):
-		message, detail = "Quota exceeded", err.Error()
+		message = "Quota exceeded"
+		detail = err.Error()
 	case errors.Is(err, core.ErrFIFODelay):
 		message = "Unsupported header"
 		detail = "a FIFO queue cannot delay individual messages; set the queue's delay instead"
@@ -125,17 +133,21 @@ func coreFault(err error, destination string) *fault {
 	case errors.Is(err, core.ErrInvalidArgument):
 		message = "Invalid header"
 		detail = "a header value is out of range"
-	case errmatch.Any(err, core.ErrReceiptExpired, core.ErrNoMessage, core.ErrNotInFlight, core.ErrNotHeld, core.ErrBadReceipt, core.ErrForeignReceipt):
+	case errmatch.Any(err, core.ErrReceiptExpired, core.ErrNoMessage, core.ErrNotInFlight, core.ErrNotHeld,
+		core.ErrBadReceipt, core.ErrForeignReceipt):
 		message = "Message not found"
 		detail = "an acknowledged message is no longer leased to this connection"
 	case errors.Is(err, core.ErrDraining), errors.Is(err, core.ErrStopped), errors.Is(err, context.Canceled):
 		return shuttingDown()
 	case errors.Is(err, core.ErrCrossShard):
-		message, detail = "Not supported across shards", textAfter(err, core.ErrCrossShard)
+		message = "Not supported across shards"
+		detail = textAfter(err, core.ErrCrossShard)
 	case errors.Is(err, core.ErrOutcomeUnknown):
-		message, detail = "Outcome unknown", textAfter(err, core.ErrOutcomeUnknown)+"; connect again and repeat the frames that have no receipt"
+		message = "Outcome unknown"
+		detail = textAfter(err, core.ErrOutcomeUnknown) + "; connect again and repeat the frames that have no receipt"
 	case errors.Is(err, core.ErrShardUnavailable):
-		message, detail = "Shard unavailable", textAfter(err, core.ErrShardUnavailable)+"; try again later"
+		message = "Shard unavailable"
+		detail = textAfter(err, core.ErrShardUnavailable) + "; try again later"
 	case errors.Is(err, core.ErrNotPrimary):
 		message = "Not primary"
 		detail = "this node is no longer the primary"
@@ -145,7 +157,8 @@ func coreFault(err error, destination string) *fault {
 	}
 	return &fault{
 		message: message, detail: detail, stateless: errors.Is(err, core.ErrNotPrimary),
-		blameless: push.ShardLost(err) || errors.Is(err, core.ErrCrossShard), tooLarge: errors.Is(err, core.ErrTooLarge),
+		blameless: push.ShardLost(err) || errors.Is(err, core.ErrCrossShard),
+		tooLarge:  errors.Is(err, core.ErrTooLarge),
 	}
 }
 

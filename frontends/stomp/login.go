@@ -49,7 +49,8 @@ func (c *conn) login(f *frame.Frame) error {
 	}
 	// Clear the client ID, because ACL rules that refer to a client ID do not apply to STOMP clients.
 	principal.ClientID = ""
-	c.user, c.sender = principal.Name, cmp.Or(principal.Name, get("login"))
+	c.user = principal.Name
+	c.sender = cmp.Or(principal.Name, get("login"))
 	sends, wants, err := parseHeartBeat(get("heart-beat"))
 	if err != nil {
 		return err

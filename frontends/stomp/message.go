@@ -175,7 +175,8 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 			if len(m.ContentType) > 0 {
 				return true
 			}
-		case "destination", frame.ContentLength, "message-id", "ack", "subscription", "redelivered", deliveryCountName, jmsCountName, groupFirstName:
+		case "destination", frame.ContentLength, "message-id", "ack", "subscription", "redelivered",
+			deliveryCountName, jmsCountName, groupFirstName:
 			// The broker sets these headers itself. Skip any attribute of the same name that an SQS or MQTT producer
 			// has sent.
 			return true

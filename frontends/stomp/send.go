@@ -77,7 +77,13 @@ func (d *destination) isReplyTopic() bool {
 
 // target converts a single destination that sendTarget has returned.
 func (d *destination) target() dest.Target {
-	return dest.Target{Queue: d.queue, Topic: d.topic, Temporary: d.kind == toReply || d.isReplyTopic(), MustExist: !d.create, Label: d.text}
+	return dest.Target{
+		Queue:     d.queue,
+		Topic:     d.topic,
+		Temporary: d.kind == toReply || d.isReplyTopic(),
+		MustExist: !d.create,
+		Label:     d.text,
+	}
 }
 
 // targets converts a destination that sendTarget has returned. The result may use the connection's scratch space.
@@ -183,8 +189,9 @@ const destinationName = "destination"
 func (c *conn) applyHeader(o *outgoing, h *frame.Header) (headerKind, *fault) {
 	m := &o.Message
 	switch h.Name {
-	case "destination", frame.ContentLength, "receipt", "transaction", "message-id", "ack", "subscription", "redelivered",
-		deliveryCountName, jmsCountName, originalName, deathQueueName, deathReasonName, groupFirstName, message.HeaderJMSUserID:
+	case "destination", frame.ContentLength, "receipt", "transaction", "message-id", "ack", "subscription",
+		"redelivered", deliveryCountName, jmsCountName, originalName, deathQueueName, deathReasonName, groupFirstName,
+		message.HeaderJMSUserID:
 		return headerConsumed, nil
 	case "content-type":
 		return headerConsumed, setShort(&m.ContentType, h)
@@ -245,7 +252,8 @@ func setPriority(m *core.Message, h *frame.Header) *fault {
 	if err != nil || n < 0 {
 		return invalidHeader(h.Name, h.Value, "a number from 0 to 9")
 	}
-	m.Priority = message.PriorityOf(uint8(min(n, core.MaxPriority))) // cap instead of failing: RabbitMQ clients may send up to 255
+	// Cap instead of failing: RabbitMQ clients may send up to 255.
+	m.Priority = message.PriorityOf(uint8(min(n, core.MaxPriority)))
 	return nil
 }
 

@@ -19,7 +19,8 @@ func wrongProtocol(first []byte) *fault {
 	}
 	switch first[0] {
 	case 0x16: // a TLS handshake record
-		return fail("TLS on a plain port", "This port serves STOMP without TLS. Disable TLS or connect to stomp.tls_listen.")
+		return fail("TLS on a plain port",
+			"This port serves STOMP without TLS. Disable TLS or connect to stomp.tls_listen.")
 	case 0x10: // an MQTT CONNECT packet
 		return fail("MQTT on a STOMP port", "This port speaks STOMP, not MQTT.")
 	}
@@ -27,7 +28,8 @@ func wrongProtocol(first []byte) *fault {
 	case bytes.HasPrefix(first, []byte("AMQP")):
 		return fail("AMQP on a STOMP port", "This port speaks STOMP, not AMQP.")
 	case isHTTP(first):
-		f := fail("HTTP on a STOMP port", "This port speaks STOMP over TCP. STOMP over WebSocket is at stomp.ws_listen, SQS at sqs.listen.")
+		f := fail("HTTP on a STOMP port",
+			"This port speaks STOMP over TCP. STOMP over WebSocket is at stomp.ws_listen, SQS at sqs.listen.")
 		f.http = true
 		return f
 	}
@@ -75,5 +77,7 @@ func plaintextError(err error) []byte {
 // appendHTTP appends f as an HTTP 400 response.
 func (f *fault) appendHTTP(b []byte) []byte {
 	text := f.message + ": " + f.detail + "\n"
-	return fmt.Appendf(b, "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", len(text), text)
+	return fmt.Appendf(b,
+		"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s",
+		len(text), text)
 }

@@ -16,7 +16,8 @@ func (c *conn) replyStatistics(f *frame.Frame, to dest.Name) *fault {
 	h := frame.Header{Name: message.HeaderReplyTo, Value: f.Get(message.HeaderReplyTo)}
 	correlation := ""
 	h.Bytes = []byte(h.Value)
-	bad := setShort(&correlation, &frame.Header{Name: message.HeaderCorrelationID, Value: f.Get(message.HeaderCorrelationID)})
+	header := &frame.Header{Name: message.HeaderCorrelationID, Value: f.Get(message.HeaderCorrelationID)}
+	bad := setShort(&correlation, header)
 	if bad == nil {
 		bad = c.replyTo(&h)
 	}
@@ -56,7 +57,8 @@ func statisticsMessage(values []dest.Statistic, correlation string) core.Message
 		case float64:
 			tag = "double"
 		}
-		body = fmt.Appendf(body, "  <entry>\n    <string>%s</string>\n    <%s>%s</%[2]s>\n  </entry>\n", v.Name, tag, html.EscapeString(fmt.Sprint(v.Value)))
+		body = fmt.Appendf(body, "  <entry>\n    <string>%s</string>\n    <%s>%s</%[2]s>\n  </entry>\n",
+			v.Name, tag, html.EscapeString(fmt.Sprint(v.Value)))
 	}
 	m := core.Message{Body: append(body, "</map>"...), Origin: core.OriginSTOMP, Attributes: []core.Attribute{
 		{Name: message.HeaderType, Value: []byte("Advisory")},
@@ -64,7 +66,8 @@ func statisticsMessage(values []dest.Statistic, correlation string) core.Message
 		{Kind: core.AttributeProperty, Name: message.HeaderPersistent, Value: []byte("false")},
 	}}
 	if correlation != "" {
-		m.Attributes = append(m.Attributes, core.Attribute{Name: message.HeaderCorrelationID, Value: []byte(correlation)})
+		attribute := core.Attribute{Name: message.HeaderCorrelationID, Value: []byte(correlation)}
+		m.Attributes = append(m.Attributes, attribute)
 	}
 	return m
 }

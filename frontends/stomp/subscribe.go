@@ -80,8 +80,10 @@ func (c *conn) subscribe(f *frame.Frame) *fault {
 		return bad
 	}
 	s := &subscription{conn: c, subscribed: messageDestination(text)}
-	if d.kind == toMany && !slices.ContainsFunc(d.parts, func(p destination) bool { return p.dotted == "" || p.pattern != "" }) {
-		d.kind, s.subscribed = toTopic, messageDestination(d.parts[0].text) // a list of topics
+	notPlainTopic := func(p destination) bool { return p.dotted == "" || p.pattern != "" }
+	if d.kind == toMany && !slices.ContainsFunc(d.parts, notPlainTopic) {
+		d.kind = toTopic // a list of topics
+		s.subscribed = messageDestination(d.parts[0].text)
 	}
 	addDestinationOptions(f, text)
 	normalizeConsumerHeaders(f)
@@ -126,7 +128,8 @@ func (s *subscription) source(f *frame.Frame, d destination) (from dest.Source, 
 	case s.request.Browse && d.kind != toQueue:
 		bad = fail("Unsupported header", "'browser' is supported only for queues.")
 	case d.kind != toTopic && subscriptionName(f) != "":
-		bad = fail("Invalid destination", "A durable subscription requires a topic, but the destination is '%.200s'.", d.text)
+		bad = fail("Invalid destination", "A durable subscription requires a topic, but the destination is '%.200s'.",
+			d.text)
 	case d.kind == toQueue:
 		from.Queue = d.queue
 		from.MustExist = !d.create
@@ -151,7 +154,9 @@ func (s *subscription) source(f *frame.Frame, d destination) (from dest.Source, 
 		from.Filters = []string{d.topic}
 		from.Temporary = true
 	case d.kind == toMany:
-		bad = fail("Invalid destination", "SUBSCRIBE requires a single destination or a list of topics in which # comes only last, but got '%.200s'.", d.text)
+		bad = fail("Invalid destination",
+			"SUBSCRIBE requires a single destination or a list of topics in which # comes only last, but got '%.200s'.",
+			d.text)
 	default:
 		bad = fail("Access refused", "'%.200s' is a send-only destination.", d.text)
 	}
@@ -161,7 +166,8 @@ func (s *subscription) source(f *frame.Frame, d destination) (from dest.Source, 
 // checkQueue fails if the subscription cannot use the named stored queue.
 func (s *subscription) checkQueue(queue string) error {
 	if len(queue) > settings.MaxQueueNameBytes {
-		return fail("Invalid destination", "The durable subscription's queue name exceeds %d bytes.", settings.MaxQueueNameBytes)
+		return fail("Invalid destination", "The durable subscription's queue name exceeds %d bytes.",
+			settings.MaxQueueNameBytes)
 	}
 	if bad := s.conn.checkArguments(queue, s.args); bad != nil {
 		return bad
@@ -180,9 +186,12 @@ func (s *subscription) subscribeFault(err error, destination string) *fault {
 	case errors.Is(err, dest.ErrClientID):
 		return missingClientID()
 	case errors.Is(err, dest.ErrPatternConflict):
-		return fail("Invalid destination", "The queue '%.200s' already has a pattern that differs only after the first #. Use another queue.", s.request.Queue)
+		return fail("Invalid destination",
+			"The queue '%.200s' already has a pattern that differs only after the first #. Use another queue.",
+			s.request.Queue)
 	case errors.Is(err, dest.ErrComposite):
-		return fail("Invalid destination", "'durable' and 'x-queue-name' require a single topic, but got '%.200s'.", destination)
+		return fail("Invalid destination", "'durable' and 'x-queue-name' require a single topic, but got '%.200s'.",
+			destination)
 	case errors.Is(err, dest.ErrInvalid) && s.request.Queue != "":
 		return invalidHeader("x-queue-name", s.request.Queue, "a valid queue name")
 	case errors.Is(err, dest.ErrInvalid): // the durable subscription's name is not valid text
@@ -207,7 +216,8 @@ func (c *conn) checkNewSubscription(s *subscription) *fault {
 	c.Lock()
 	defer c.Unlock()
 	if _, exists := c.subs[s.key]; exists {
-		return fail("Duplicated subscription identifier", "A subscription identified by '%.200s' already exists.", s.key)
+		return fail("Duplicated subscription identifier", "A subscription identified by '%.200s' already exists.",
+			s.key)
 	}
 	if len(c.subs) >= maxSubscriptions {
 		return fail("Too many subscriptions", "The limit is %d per connection.", maxSubscriptions)
@@ -265,7 +275,8 @@ func (s *subscription) parseOptions(f *frame.Frame) *fault {
 		if err != nil {
 			return fail("Invalid selector", "%v.", err)
 		}
-		s.request.Selector, s.request.Description.Selector = sel, text
+		s.request.Selector = sel
+		s.request.Description.Selector = text
 	}
 	for i, h := range f.Headers {
 		if f.Repeats(i) {
@@ -409,7 +420,8 @@ func (c *conn) unsubscribe(f *frame.Frame) *fault {
 	// active. The exception is a frame that also has RabbitMQ's durable:true header.
 	if f.Get("activemq.subscriptionName") != "" && !isTrue(f.Get("durable")) {
 		c.Unlock()
-		return fail("Durable consumer is in use", "To delete '%.200s', first send UNSUBSCRIBE without 'activemq.subscriptionName'.", name)
+		return fail("Durable consumer is in use",
+			"To delete '%.200s', first send UNSUBSCRIBE without 'activemq.subscriptionName'.", name)
 	}
 	s.stopLocked()
 	s.awaitAutoAcksLocked()
@@ -442,13 +454,17 @@ func (s *subscription) awaitAutoAcksLocked() {
 		c.NotifyLocked()
 	})
 	defer timer.Stop()
-	c.WaitLocked(func() bool { return expired || s.unacked.len() == 0 && !c.autoAcking.Load() })
+	c.WaitLocked(func() bool {
+		settled := s.unacked.len() == 0 && !c.autoAcking.Load()
+		return expired || settled
+	})
 }
 
 // stopLocked ends delivery. Call s.Detach afterward, without the lock. Messages already delivered can still be
 // acknowledged for a short time; see unsubscribeGrace.
 func (s *subscription) stopLocked() {
 	delete(s.conn.subs, s.key)
-	s.unsubscribed, s.graceStart = true, s.conn.server.broker.Now()
+	s.unsubscribed = true
+	s.graceStart = s.conn.server.broker.Now()
 	s.consumer.StopLocked()
 }

@@ -18,7 +18,8 @@ func (c *conn) token(text string) (token string, created bool, bad *fault) {
 		return t, false, nil
 	}
 	if len(c.temps) >= dest.MaxTemporaries {
-		return "", false, fail("Too many destinations", "A connection can have at most %d temporary destinations.", dest.MaxTemporaries)
+		return "", false, fail("Too many destinations", "A connection can have at most %d temporary destinations.",
+			dest.MaxTemporaries)
 	}
 	if err := c.dest.CountTemporary(); err != nil {
 		return "", false, coreFault(err, text)
@@ -51,7 +52,8 @@ func (c *conn) sendTarget(d destination) (destination, *fault) {
 			d.topic, d.wild, _ = match.ParseDotted(d.dotted)
 		}
 		if d.wild {
-			return d, fail("Invalid destination", "'%.300s' contains wildcards, which are allowed only in subscriptions.", d.text)
+			return d, fail("Invalid destination",
+				"'%.300s' contains wildcards, which are allowed only in subscriptions.", d.text)
 		}
 	case toTemp:
 		queue, bad := c.temporaryQueue(d.text)

@@ -26,7 +26,8 @@ func wantsDurable(f *frame.Frame) bool {
 // parseTopicOptions parses the headers that choose the queue behind a topic subscription. Without such headers, the
 // subscription is not durable.
 func (s *subscription) parseTopicOptions(f *frame.Frame) *fault {
-	o, name := &s.request, subscriptionName(f)
+	o := &s.request
+	name := subscriptionName(f)
 	o.Queue = f.Get("x-queue-name")
 	switch {
 	case o.Private && name != "":

@@ -149,7 +149,8 @@ func (tx *transaction) reserveLocked(s *subscription, seq uint64, action core.Se
 		return nil
 	case named == nil, named.state != deliveryOpen && !tx.hasAt(named.txIndex, txAck{s, seq, action}):
 		// COMMIT must apply every operation or none, and another consumer may have the message by now.
-		return fail("Message not found", "The transaction refers to a message that has already been acknowledged, rejected or requeued.")
+		return fail("Message not found",
+			"The transaction refers to a message that has already been acknowledged, rejected or requeued.")
 	}
 	n := 0
 	s.coveredLocked(seq, func(*delivery) { n++ })

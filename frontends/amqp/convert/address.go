@@ -35,12 +35,17 @@ func ParseAddress(address string, topic bool) (n destination.Name, options strin
 		case "queues", "exchanges", "exchange":
 			if topic = prefix != "queues"; topic {
 				if text, ok = strings.CutPrefix(text, "amq.topic/"); !ok {
-					return n, "", fmt.Errorf("%w: the address %.300q; the only exchange is amq.topic, with a routing key", destination.ErrUnsupported, address)
+					return n, "", fmt.Errorf(
+						"%w: the address %.300q; the only exchange is amq.topic, with a routing key",
+						destination.ErrUnsupported, address)
 				}
 			}
 			n.Literal = true
-			if n.Text, err = url.PathUnescape(text); err != nil || topic && strings.Contains(n.Text, "?") {
-				return n, "", fmt.Errorf("%w: the address %.300q has an invalid percent-encoding or a question mark", destination.ErrInvalid, address)
+			n.Text, err = url.PathUnescape(text)
+			hasOptions := topic && strings.Contains(n.Text, "?")
+			if err != nil || hasOptions {
+				return n, "", fmt.Errorf("%w: the address %.300q has an invalid percent-encoding or a question mark",
+					destination.ErrInvalid, address)
 			}
 		}
 	}

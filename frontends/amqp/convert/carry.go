@@ -44,14 +44,17 @@ func AppendCarried(b []byte, m *core.Stored, path, topic string, now int64) []by
 }
 
 // AppendForBridge is like Append for a consumer that is a recognized bridge.
-func (e *Encoder) AppendForBridge(b []byte, d *core.Delivery, now int64, trust message.Trust) (_ []byte, expiresAt int64) {
+func (e *Encoder) AppendForBridge(
+	b []byte, d *core.Delivery, now int64, trust message.Trust,
+) (_ []byte, expiresAt int64) {
 	if trust == message.Trusted {
 		return AppendCarried(b, &d.Stored, d.Path(), "", now), 0
 	}
 	start := len(b)
 	b, expiresAt = e.Append(b, d, now)
 	header, _, _ := wire.Cut(b[start:]) // Append always starts with one
-	return slices.Insert(b, start+len(header), appendDeliveryAnnotations(nil, "", message.PathLabel(d.Path()))...), expiresAt
+	annotations := appendDeliveryAnnotations(nil, "", message.PathLabel(d.Path()))
+	return slices.Insert(b, start+len(header), annotations...), expiresAt
 }
 
 // appendDeliveryAnnotations appends the section with a Hop.Key and a label, unless both are empty.

@@ -73,7 +73,8 @@ func (p *private) append(b []byte) []byte {
 
 func decodePrivate(b []byte) (p private, ok bool) {
 	r := change.Reader{Rest: b}
-	p.form, p.priority = transcode.Form(r.Byte()), r.Byte()
+	p.form = transcode.Form(r.Byte())
+	p.priority = r.Byte()
 	for _, v := range [...]*wire.Value{&p.annotations, &p.properties, &p.footer} {
 		*v, _, _ = wire.Cut(r.Bytes()) // null if the section is missing or, in an imported message, invalid
 	}

@@ -136,7 +136,8 @@ func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []b
 
 	b = e.appendHeader(b, d, count, expiresAt, now)
 	if hop != nil {
-		b, e.fields[fieldUserID] = hop.appendKey(b), nil // the next broker would compare it with the bridge's user
+		b = hop.appendKey(b)
+		e.fields[fieldUserID] = nil // the next broker would compare it with the bridge's user
 	}
 	b = e.appendAnnotations(b, hop)
 	b = appendList(b, wire.TypeProperties, e.fields[:])
@@ -317,7 +318,8 @@ func (e *Encoder) addName(name string) bool {
 		e.fail(fmt.Errorf("the name of the property %.100q is not UTF-8", name))
 		return false
 	}
-	if bare := strings.TrimSpace(name); e.names[name] || bare == message.HeaderJMSUserID || bare == message.PropertyClientID {
+	bare := strings.TrimSpace(name)
+	if e.names[name] || bare == message.HeaderJMSUserID || bare == message.PropertyClientID {
 		return false
 	}
 	e.reserveName(name)
@@ -360,7 +362,9 @@ func (e *Encoder) appendAnnotations(b []byte, hop *Hop) []byte {
 		key := sent.Next()
 		v := sent.Next()
 		name := string(key.Content())
-		replaced := e.numAdded > 0 && name == annotationSource || e.topicSet && name == annotationTo || hop.replaces(name)
+		newSource := e.numAdded > 0 && name == annotationSource
+		newTo := e.topicSet && name == annotationTo
+		replaced := newSource || newTo || hop.replaces(name)
 		if sent.Err == nil && !replaced {
 			b = append(append(b, key...), v...)
 			count = count + 1

@@ -51,7 +51,9 @@ func (e *Encoder) adapt(d *core.Delivery, envelope *message.Envelope, native boo
 	if !typed || body.Kind == transcode.Message || body.Kind == transcode.Text || body.Kind == transcode.Bytes {
 		// An OpenWire sender has set the content type as a property, which its consumers expect to find. ActiveMQ also keeps the
 		// content type of a STOMP message there.
-		property := d.Origin == core.OriginOpenWire && e.peer.servesJMS() || d.Origin == core.OriginSTOMP && e.peer == ActiveMQ
+		openWireToJMS := d.Origin == core.OriginOpenWire && e.peer.servesJMS()
+		stompToActiveMQ := d.Origin == core.OriginSTOMP && e.peer == ActiveMQ
+		property := openWireToJMS || stompToActiveMQ
 		omitted := !native && e.fields[fieldContentType].IsNull()
 		if len(d.ContentType) > 0 && (property || omitted || suggestsObject(d.ContentType)) {
 			e.moveContentType(d.ContentType)
@@ -97,7 +99,8 @@ func (e *Encoder) adaptToRabbitMQ() {
 		e.annotate(annotationRabbitType, subject)
 	}
 	address, _ := e.fields[fieldReplyTo].Bytes()
-	if n, options, err := ParseAddress(string(address), false); len(address) > 0 && options == "" && err == nil && n.Kind <= destination.Topic {
+	n, options, err := ParseAddress(string(address), false)
+	if len(address) > 0 && options == "" && err == nil && n.Kind <= destination.Topic {
 		e.fields[fieldReplyTo] = nil
 		e.fill(fieldReplyTo, wire.AppendBytes(e.values, wire.CodeString, n.ReplyTo()))
 	}
@@ -112,7 +115,8 @@ func suggestsObject(contentType []byte) bool {
 func (e *Encoder) moveContentType(contentType []byte) {
 	e.fields[fieldContentType] = nil
 	if !utf8.Valid(contentType) || !e.addName(message.HeaderContentType) {
-		e.fail(fmt.Errorf("the content type %.100q cannot be sent as the property %s", contentType, message.HeaderContentType))
+		e.fail(fmt.Errorf("the content type %.100q cannot be sent as the property %s",
+			contentType, message.HeaderContentType))
 		return
 	}
 	e.application = wire.AppendBytes(e.application, wire.CodeString, contentType)
@@ -134,7 +138,8 @@ func (s *Sections) AdaptFrom(peer Peer) {
 	s.peer = peer
 	if peer == RabbitMQ {
 		s.unwrapSTOMPReplyTo()
-		if v := s.annotations.Lookup(annotationRabbitType); v.Type() == wire.CodeString && s.fields[fieldSubject].IsNull() {
+		v := s.annotations.Lookup(annotationRabbitType)
+		if v.Type() == wire.CodeString && s.fields[fieldSubject].IsNull() {
 			s.setField(fieldSubject, v)
 		}
 	}
@@ -146,7 +151,8 @@ func (s *Sections) AdaptFrom(peer Peer) {
 		// ActiveMQ has converted a JMS message. Qpid JMS would take a map or stream for an object.
 		s.annotations = withKind(s.annotations, body.Kind)
 	case body.Kind == transcode.Object && peer != LeaseMQ && !peer.servesJMS():
-		s.annotations = withKind(s.annotations, transcode.Bytes) // a STOMP or MQTT client may have chosen the content type
+		// A STOMP or MQTT client may have chosen the content type.
+		s.annotations = withKind(s.annotations, transcode.Bytes)
 	}
 }
 
@@ -165,11 +171,14 @@ func (s *Sections) unwrapSTOMPReplyTo() {
 // appendRabbitHeaders appends the headers whose names start with "x-", which RabbitMQ sends as message annotations. It leaves
 // out RabbitMQ's own annotations.
 func (s *Sections) appendRabbitHeaders(attributes []core.Attribute) []core.Attribute {
-	for e := s.annotations.Elements(wire.CodeMap); e.Left > 0 && e.Err == nil && len(attributes) <= core.MaxAttributes; {
+	e := s.annotations.Elements(wire.CodeMap)
+	for e.Left > 0 && e.Err == nil && len(attributes) <= core.MaxAttributes {
 		name := string(e.Next().Content())
 		v := e.Next()
-		own := name == annotationRabbitType || name == "x-exchange" || name == "x-routing-key" || strings.HasPrefix(name, "x-opt-")
-		if !own && strings.HasPrefix(name, "x-") && v.Type() == wire.CodeString && s.applicationProperties.Lookup(name).IsNull() {
+		own := name == annotationRabbitType || name == "x-exchange" || name == "x-routing-key" ||
+			strings.HasPrefix(name, "x-opt-")
+		custom := !own && strings.HasPrefix(name, "x-")
+		if custom && v.Type() == wire.CodeString && s.applicationProperties.Lookup(name).IsNull() {
 			if a, ok := destination.PropertyAttribute(name, string(v.Content())); ok {
 				attributes = append(attributes, a)
 			}

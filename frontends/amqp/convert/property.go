@@ -104,8 +104,14 @@ func (s *Sections) addProperties(out *core.Message, now int64) error {
 			}
 		}
 		// Other protocols get a null, char, decimal or compound value at most through package transcode.
-		if !ok || name == "" || name == message.HeaderUserID { // other protocols must not take the last for the sender's name
-			a = core.Attribute{Kind: core.AttributeSystem, Name: message.EncodedProperty, Type: transcode.TypeAMQPProperty, Value: append(key, v...)}
+		// Other protocols must not take HeaderUserID for the sender's name.
+		if !ok || name == "" || name == message.HeaderUserID {
+			a = core.Attribute{
+				Kind:  core.AttributeSystem,
+				Name:  message.EncodedProperty,
+				Type:  transcode.TypeAMQPProperty,
+				Value: append(key, v...),
+			}
 		}
 		out.Attributes = append(out.Attributes, a)
 	}

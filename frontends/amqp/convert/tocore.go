@@ -44,7 +44,8 @@ func (s *Sections) Parse(payload []byte) (err error) {
 		case d < wire.TypeHeader || d > wire.TypeFooter:
 			return fmt.Errorf("%w: a message has a section with the descriptor %#x", wire.ErrMalformed, uint64(d))
 		case d < last, d == last && !repeats, isBody && bodySections > 0 && d != last:
-			return fmt.Errorf("%w: the section with the descriptor %#x is repeated or out of order", wire.ErrMalformed, uint64(d))
+			return fmt.Errorf("%w: the section with the descriptor %#x is repeated or out of order",
+				wire.ErrMalformed, uint64(d))
 		case isBody:
 			bodySections++
 			if bodySections == 1 {
@@ -71,7 +72,8 @@ func (s *Sections) Parse(payload []byte) (err error) {
 		}
 	}
 	if size := len(payload) - len(s.body); size > core.MaxAttributeBytes {
-		return fmt.Errorf("%w: the properties and annotations have %d bytes; the limit is %d", core.ErrTooLarge, size, core.MaxAttributeBytes)
+		return fmt.Errorf("%w: the properties and annotations have %d bytes; the limit is %d",
+			core.ErrTooLarge, size, core.MaxAttributeBytes)
 	}
 	if bodySections > 1 {
 		s.form = formSections
@@ -82,7 +84,8 @@ func (s *Sections) Parse(payload []byte) (err error) {
 	for i := 0; i < len(s.fields) && err == nil; i++ {
 		err = s.fields[i].CheckText()
 	}
-	if _, ok := s.fields[fieldUserID].Bytes(); !ok && !s.fields[fieldUserID].IsNull() { // a client might unwrap a described value
+	// A client might unwrap a described value.
+	if _, ok := s.fields[fieldUserID].Bytes(); !ok && !s.fields[fieldUserID].IsNull() {
 		return fmt.Errorf("%w: user-id is not binary", wire.ErrMalformed)
 	}
 	return err
@@ -130,7 +133,8 @@ func (s *Sections) To() (n destination.Name, options string, err error) {
 func (s *Sections) address(field int, annotation string) (n destination.Name, options string, err error) {
 	address, _ := s.fields[field].Bytes()
 	if len(address) == 0 {
-		return n, "", fmt.Errorf("%w: the link has no target address, so the message needs a \"to\" address", destination.ErrInvalid)
+		return n, "", fmt.Errorf("%w: the link has no target address, so the message needs a \"to\" address",
+			destination.ErrInvalid)
 	}
 	kind, _ := s.annotations.Lookup(annotation).Int()
 	return ParseAddress(string(address), kind == int64(destination.Topic))
@@ -161,12 +165,14 @@ type Options struct {
 // Errors wrap wire.ErrMalformed, destination.ErrUnsupported, core.ErrTooLarge or core.ErrInvalidArgument.
 func (s *Sections) ToCore(o Options) (core.Message, error) {
 	if len(s.body) > o.MaxBodyBytes {
-		return core.Message{}, fmt.Errorf("%w: the body has %d bytes; the limit is %d", core.ErrTooLarge, len(s.body), o.MaxBodyBytes)
+		return core.Message{}, fmt.Errorf("%w: the body has %d bytes; the limit is %d",
+			core.ErrTooLarge, len(s.body), o.MaxBodyBytes)
 	}
 	group, _ := s.fields[fieldGroup].Bytes()
 	contentType, _ := s.fields[fieldContentType].Bytes()
 	if max(len(group), len(contentType)) > core.MaxGroupBytes {
-		return core.Message{}, fmt.Errorf("%w: group-id and content-type are limited to %d bytes", core.ErrInvalidArgument, core.MaxGroupBytes)
+		return core.Message{}, fmt.Errorf("%w: group-id and content-type are limited to %d bytes",
+			core.ErrInvalidArgument, core.MaxGroupBytes)
 	}
 	s.priority = message.DefaultPriority
 	if !s.header[1].IsNull() {
@@ -190,7 +196,12 @@ func (s *Sections) ToCore(o Options) (core.Message, error) {
 	}
 	created, _ := s.fields[fieldCreated].Int()
 	var buffer [256]byte
-	e := message.Envelope{MessageID: s.MessageID(), Timestamp: cmp.Or(max(created, 0), o.Now), Text: s.isText(), Private: s.append(buffer[:0])}
+	e := message.Envelope{
+		MessageID: s.MessageID(),
+		Timestamp: cmp.Or(max(created, 0), o.Now),
+		Text:      s.isText(),
+		Private:   s.append(buffer[:0]),
+	}
 	if len(e.MessageID) > 0 && !bytes.HasPrefix(e.MessageID, []byte(idPrefix)) {
 		e.MessageID = append([]byte(barePrefix), e.MessageID...)
 	}
@@ -209,7 +220,8 @@ func (s *Sections) ToCore(o Options) (core.Message, error) {
 		out.Attributes = s.appendRabbitHeaders(out.Attributes)
 	}
 	if len(out.Attributes) > core.MaxAttributes {
-		return core.Message{}, fmt.Errorf("%w: more than %d properties and headers", core.ErrTooLarge, core.MaxAttributes)
+		return core.Message{}, fmt.Errorf("%w: more than %d properties and headers",
+			core.ErrTooLarge, core.MaxAttributes)
 	}
 	return out, nil
 }
@@ -233,17 +245,22 @@ func (s *Sections) isText() bool {
 		return kind == int64(transcode.Text) && s.form != formSections
 	}
 	contentType, _ := s.fields[fieldContentType].Bytes()
-	return s.form == formData && (bytes.HasPrefix(contentType, []byte("text/")) || bytes.HasPrefix(contentType, []byte("application/json")))
+	return s.form == formData &&
+		(bytes.HasPrefix(contentType, []byte("text/")) || bytes.HasPrefix(contentType, []byte("application/json")))
 }
 
 // schedule applies the annotations that delay a message.
 func (s *Sections) schedule(out *core.Message, now int64) (err error) {
 	for e := s.annotations.Elements(wire.CodeMap); e.Left > 0 && err == nil; {
-		switch name, v := e.Next().Content(), e.Next(); string(name) {
+		name := e.Next().Content()
+		v := e.Next()
+		switch string(name) {
 		case "x-opt-delivery-time", "x-opt-delivery-delay":
 			err = destination.SetDelay(out, string(name), javaValue(v), string(name) == "x-opt-delivery-time", now)
 		case "x-opt-delivery-repeat", "x-opt-delivery-cron":
-			if n, isNumber := v.Int(); n != 0 || !isNumber && len(v.Content()) > 0 {
+			n, isNumber := v.Int()
+			hasText := !isNumber && len(v.Content()) > 0
+			if n != 0 || hasText {
 				err = fmt.Errorf("%s is %w: messages cannot be scheduled to repeat", name, destination.ErrUnsupported)
 			}
 		}
@@ -261,14 +278,16 @@ func (s *Sections) appendHeaders(attributes []core.Attribute, user string) []cor
 	add(core.AttributeProperty, message.HeaderPersistent, strconv.AppendBool(nil, s.Durable()))
 	add(core.AttributeUser, message.HeaderCorrelationID, idText(s.fields[fieldCorrelationID]))
 	if !s.fields[fieldReplyTo].IsNull() {
-		if n, _, err := s.address(fieldReplyTo, annotationReplyTo); err == nil { // only AMQP consumers get any other address
+		// Only AMQP consumers get any other address.
+		if n, _, err := s.address(fieldReplyTo, annotationReplyTo); err == nil {
 			add(core.AttributeUser, message.HeaderReplyTo, []byte(n.ReplyTo()))
 		}
 	}
 	subject, _ := s.fields[fieldSubject].Bytes()
 	add(core.AttributeUser, message.HeaderType, subject)
 	add(core.AttributeUser, message.HeaderJMSUserID, []byte(user))
-	if n, _ := s.fields[fieldGroupSequence].Uint(); n != 0 { // JMS clients send a negative number as its two's complement
+	// JMS clients send a negative number as its two's complement.
+	if n, _ := s.fields[fieldGroupSequence].Uint(); n != 0 {
 		add(core.AttributeUser, message.HeaderGroupSeq, strconv.AppendInt(nil, int64(int32(n)), 10))
 	}
 	return attributes

@@ -16,7 +16,8 @@ const (
 // Check returns an error if the contents of a list, map, array or described value are malformed or nested too deeply.
 // Clients decode recursively, so such a value could overflow their stacks.
 func (v Value) Check() error {
-	if len(v) == 0 || Code(v[0]) != CodeDescribed && Code(v[0]) < codeList8 {
+	nested := len(v) > 0 && (Code(v[0]) == CodeDescribed || Code(v[0]) >= codeList8)
+	if !nested {
 		return nil
 	}
 	var c checker

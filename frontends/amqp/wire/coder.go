@@ -80,7 +80,10 @@ func (c *coder) next(zero bool) (write, read bool) {
 
 // wrote takes c.out with one more field.
 func (c *coder) wrote(out []byte) {
-	c.out, c.written, c.end, c.count = out, c.written+1, len(out), c.written+1
+	c.out = out
+	c.written++
+	c.end = len(out)
+	c.count = c.written
 }
 
 // check fails unless the field that was read has the right type.

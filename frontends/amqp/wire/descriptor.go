@@ -83,12 +83,14 @@ func descriptorNamed(name []byte) Descriptor {
 	name, ok := bytes.CutPrefix(name, []byte("amqp:"))
 	name, _, _ = bytes.Cut(name, []byte(":")) // the rest names the encoding, as in amqp:open:list
 	for d, known := range [...]string{
-		TypeOpen: "open", "begin", "attach", "flow", "transfer", "disposition", "detach", "end", "close", TypeError: "error",
-		TypeReceived: "received", "accepted", "rejected", "released", "modified", "source", "target", TypeDeleteOnClose: "delete-on-close",
-		TypeCoordinator: "coordinator", "declare", "discharge", "declared", "transactional-state",
+		TypeOpen: "open", "begin", "attach", "flow", "transfer", "disposition", "detach", "end", "close",
+		TypeError:    "error",
+		TypeReceived: "received", "accepted", "rejected", "released", "modified", "source", "target",
+		TypeDeleteOnClose: "delete-on-close",
+		TypeCoordinator:   "coordinator", "declare", "discharge", "declared", "transactional-state",
 		TypeSASLMechanisms: "sasl-mechanisms", "sasl-init", "sasl-challenge", "sasl-response", "sasl-outcome",
-		TypeHeader: "header", "delivery-annotations", "message-annotations", "properties", "application-properties", "data",
-		"amqp-sequence", "amqp-value", "footer",
+		TypeHeader: "header", "delivery-annotations", "message-annotations", "properties", "application-properties",
+		"data", "amqp-sequence", "amqp-value", "footer",
 	} {
 		if ok && known != "" && known == string(name) {
 			return Descriptor(d)

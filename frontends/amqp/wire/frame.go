@@ -55,7 +55,9 @@ const maxTransferBytes = 80
 
 // AppendTransfer appends one frame with as much of a message as fits in frameLimit bytes, and returns the rest of the
 // message. It sets t.More, and then clears the fields of t that only a message's first frame needs. The state must be null.
-func (e *Encoder) AppendTransfer(b []byte, channel uint16, t *Transfer, message []byte, frameLimit int) (_, rest []byte) {
+func (e *Encoder) AppendTransfer(
+	b []byte, channel uint16, t *Transfer, message []byte, frameLimit int,
+) (_, rest []byte) {
 	n := min(len(message), frameLimit-maxTransferBytes)
 	t.More = n < len(message)
 	b = e.Append(b, Frame{channel, t, message[:n]})
@@ -107,7 +109,8 @@ func (r *Reader) Buffered() int { return r.end - r.start }
 func (r *Reader) ReadHeader() (string, error) {
 	for n := 1; ; n++ {
 		b, err := r.peek(n)
-		if err != nil || n == len(Header) || n <= 4 && b[n-1] != Header[n-1] {
+		otherProtocol := err == nil && n <= 4 && b[n-1] != Header[n-1]
+		if err != nil || n == len(Header) || otherProtocol {
 			r.start += len(b)
 			return string(b), err
 		}
@@ -125,7 +128,8 @@ func (r *Reader) Read() (f Frame, err error) {
 	offset := 4 * uint32(b[4])
 	kind := b[5]
 	if size > MaxFrameBytes || offset > size || int(offset) < frameHeaderBytes || kind > 1 {
-		return f, fmt.Errorf("%w: size %d (the limit is %d), data offset %d, type %d", ErrFraming, size, MaxFrameBytes, offset, kind)
+		return f, fmt.Errorf("%w: size %d (the limit is %d), data offset %d, type %d",
+			ErrFraming, size, MaxFrameBytes, offset, kind)
 	}
 	if b, err = r.peek(int(size)); err != nil {
 		return f, err
@@ -146,7 +150,9 @@ func (r *Reader) Read() (f Frame, err error) {
 	}
 	r.coder = decoder(list)
 	body.fields(&r.coder)
-	if err, r.coder = r.coder.in.Err, (coder{}); err != nil {
+	err = r.coder.in.Err
+	r.coder = coder{}
+	if err != nil {
 		return f, fmt.Errorf("frame with the descriptor %#x: %w", uint64(d), err)
 	}
 	f.Body = body
@@ -231,7 +237,9 @@ func (r *Reader) makeSpace() error {
 		buf = make([]byte, size)
 	}
 	if r.start > 0 || size != len(r.buf) {
-		r.buf, r.start, r.end = buf, 0, copy(buf, r.buf[r.start:r.end])
+		r.end = copy(buf, r.buf[r.start:r.end])
+		r.start = 0
+		r.buf = buf
 	}
 	return nil
 }

@@ -55,7 +55,8 @@ func (c Code) width() (n int, fixed bool) {
 
 // valid reports whether the specification defines c.
 func (c Code) valid() bool {
-	defined := [16]uint16{4: 0x3f, 0x7f, 0x03, 0x1f, 0x1f, 0x110, 0x0b, 0x0b, 0x03, 0x03, 0x01, 0x01} // a bit for each low digit
+	// Each entry has a bit for each low digit.
+	defined := [16]uint16{4: 0x3f, 0x7f, 0x03, 0x1f, 0x1f, 0x110, 0x0b, 0x0b, 0x03, 0x03, 0x01, 0x01}
 	return defined[c>>4]>>(c&15)&1 == 1
 }
 
@@ -157,7 +158,8 @@ func (v Value) Bytes() ([]byte, bool) {
 // Bool returns a boolean value.
 func (v Value) Bool() (value, ok bool) {
 	ok = v.Type() == CodeBool
-	return ok && (Code(v[0]) == codeTrue || len(v) == 2 && v[1] != 0), ok
+	nonzero := len(v) == 2 && v[1] != 0
+	return ok && (Code(v[0]) == codeTrue || nonzero), ok
 }
 
 // Uint returns a ubyte, ushort, uint or ulong value.
@@ -219,7 +221,10 @@ func (v Value) Elements(want Code) Elements { return v.elements(want, MaxElement
 func (v Value) AllElements(want Code) Elements { return v.elements(want, math.MaxUint32) }
 
 func (v Value) elements(want Code, limit uint64) Elements {
-	if v.IsNull() || want == CodeList && Code(v[0]) == codeList0 {
+	if v.IsNull() {
+		return Elements{}
+	}
+	if want == CodeList && Code(v[0]) == codeList0 {
 		return Elements{}
 	}
 	if v.Type() != want {
@@ -230,7 +235,9 @@ func (v Value) elements(want Code, limit uint64) Elements {
 	if len(content) < n {
 		return Elements{Err: malformed("a list, map or array has no count")}
 	}
-	switch count, rest := unsigned(content[:n]), content[n:]; {
+	count := unsigned(content[:n])
+	rest := content[n:]
+	switch {
 	case count > limit:
 		return Elements{Err: malformed("a list, map or array has %d elements; the limit is %d", count, limit)}
 	case count > uint64(len(rest)), want == CodeMap && count%2 == 1:

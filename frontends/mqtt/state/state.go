@@ -68,7 +68,8 @@ func recordPrefix(kind, key string) string {
 }
 
 func verbatim(c byte) bool {
-	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '-' || c == '_' || c == '.'
+	alphanumeric := (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9')
+	return alphanumeric || c == '-' || c == '_' || c == '.'
 }
 
 // Queue returns the name of a persistent session's queue.
@@ -246,8 +247,11 @@ func Decode(b []byte) (*Session, error) {
 	}
 	f := r.byte()
 	s := &Session{Connected: f&flagConnected != 0, HasQueue: f&flagQueue != 0, Listed: f&flagListed != 0}
-	s.ClientID, s.Principal = r.string(), r.string()
-	s.Expiry, s.Deadline, s.WillAt = uint32(r.uvarint()), int64(r.uvarint()), int64(r.uvarint())
+	s.ClientID = r.string()
+	s.Principal = r.string()
+	s.Expiry = uint32(r.uvarint())
+	s.Deadline = int64(r.uvarint())
+	s.WillAt = int64(r.uvarint())
 	if f&flagWill != 0 {
 		s.Will = r.will()
 		for n := r.count(); n > 0; n-- {
@@ -308,9 +312,12 @@ func (r *reader) will() *Will {
 	w.Retain = f&flagRetain != 0
 	w.Format = f&flagFormat != 0
 	w.Zeros = f >> zerosShift
-	w.Topic, w.Payload = r.string(), []byte(r.string())
-	w.Delay, w.Expiry = uint32(r.uvarint()), uint32(r.uvarint())
-	w.ContentType, w.ResponseTopic = r.string(), r.string()
+	w.Topic = r.string()
+	w.Payload = []byte(r.string())
+	w.Delay = uint32(r.uvarint())
+	w.Expiry = uint32(r.uvarint())
+	w.ContentType = r.string()
+	w.ResponseTopic = r.string()
 	if c := r.string(); f&flagCorrelation != 0 {
 		w.Correlation = []byte(c)
 	}

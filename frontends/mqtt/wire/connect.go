@@ -122,7 +122,10 @@ func (c *Connect) check(body []byte) error {
 	}
 	c.Version = Version(b[0] &^ flagBridge)
 	c.Bridge = b[0]&flagBridge != 0
-	if v := c.Version; v < V31 || v > V5 || (v == V31) != (string(name) == "MQIsdp") || v == V5 && c.Bridge {
+	v := c.Version
+	wrongName := (v == V31) != (string(name) == "MQIsdp")
+	bridgeV5 := v == V5 && c.Bridge
+	if v < V31 || v > V5 || wrongName || bridgeV5 {
 		return Errorf(packets.ErrUnsupportedProtocolVersion, "unsupported MQTT version %d", b[0])
 	}
 	flags := &b[1]

@@ -134,7 +134,8 @@ func (p *Publish) parseProperties(b []byte) ([]byte, error) {
 			}
 			p.Alias = uint16(s.number)
 		case packets.PropSubscriptionIdentifier:
-			return nil, Errorf(packets.ErrProtocolViolation, "clients must not send a subscription identifier in PUBLISH")
+			return nil, Errorf(packets.ErrProtocolViolation,
+				"clients must not send a subscription identifier in PUBLISH")
 		case packets.PropUser:
 			if p.Users == 0 {
 				p.users = s.all[s.at:]

@@ -57,7 +57,8 @@ func propertyType(id byte) (dataType, uint32) {
 	case packets.PropTopicAlias:
 		return typeUint16, 1 << packets.Publish
 	case packets.PropUser:
-		return typeStringPair, publishes | acks | 1<<packets.Connect | 1<<packets.Subscribe | 1<<packets.Unsubscribe | 1<<packets.Disconnect | 1<<packets.Auth
+		return typeStringPair, publishes | acks | 1<<packets.Connect | 1<<packets.Subscribe | 1<<packets.Unsubscribe |
+			1<<packets.Disconnect | 1<<packets.Auth
 	case packets.PropMaximumPacketSize:
 		return typeUint32, 1 << packets.Connect
 	}
@@ -132,7 +133,9 @@ func (s *scanner) next() bool {
 		s.err = Errorf(packets.ErrMalformedPacket, "property %d is not allowed in this packet", s.id)
 		return false
 	}
-	if s.has(s.id) && s.id != packets.PropUser && (s.id != packets.PropSubscriptionIdentifier || s.packetType != packets.Publish) {
+	repeatable := s.id == packets.PropUser ||
+		(s.id == packets.PropSubscriptionIdentifier && s.packetType == packets.Publish)
+	if s.has(s.id) && !repeatable {
 		s.err = Errorf(packets.ErrProtocolViolation, "duplicate property %d", s.id)
 		return false
 	}

@@ -61,11 +61,16 @@ func (r *Reader) grow() error {
 // Close frees the buffer. The Reader must not be used afterward.
 func (r *Reader) Close() {
 	_ = r.resize(0) // shrinking cannot fail
-	r.buf, r.r, r.w = nil, 0, 0
+	r.buf = nil
+	r.r = 0
+	r.w = 0
 }
 
 // Connected sets the protocol version and size limit for the packets that follow CONNECT.
-func (r *Reader) Connected(v Version, maxBytes int) { r.version, r.max = v, maxBytes }
+func (r *Reader) Connected(v Version, maxBytes int) {
+	r.version = v
+	r.max = maxBytes
+}
 
 // Next returns the next buffered packet. If it is incomplete, ok is false and the caller should call Fill.
 func (r *Reader) Next() (pk Packet, ok bool, err error) {
@@ -86,7 +91,8 @@ func (r *Reader) Next() (pk Packet, ok bool, err error) {
 		return pk, false, err
 	}
 	if pk.Size = 1 + size + n; pk.Size > r.max {
-		return pk, false, Errorf(packets.ErrPacketTooLarge, "packet size %d exceeds the limit of %d bytes", pk.Size, r.max)
+		return pk, false, Errorf(packets.ErrPacketTooLarge, "packet size %d exceeds the limit of %d bytes",
+			pk.Size, r.max)
 	}
 	if len(b) < pk.Size {
 		r.awaited = pk.Size
@@ -146,7 +152,8 @@ func (r *Reader) Fill() error {
 	default:
 		copy(r.buf, have)
 	}
-	r.r, r.w = 0, len(have)
+	r.r = 0
+	r.w = len(have)
 	if len(r.buf) == 0 {
 		r.buf = make([]byte, initialBufferBytes)
 	}

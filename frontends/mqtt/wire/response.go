@@ -79,5 +79,6 @@ func AppendFailure(b []byte, v Version, t byte, id uint16, r packets.Code, text 
 	if v != V5 {
 		return b
 	}
-	return appendPacket(b, v, t, &packets.Packet{PacketID: id, ReasonCode: r.Code, Properties: packets.Properties{ReasonString: text}})
+	properties := packets.Properties{ReasonString: text}
+	return appendPacket(b, v, t, &packets.Packet{PacketID: id, ReasonCode: r.Code, Properties: properties})
 }

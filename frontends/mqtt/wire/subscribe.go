@@ -72,7 +72,8 @@ func checkFilter(b []byte, v Version, t byte) ([]byte, error) {
 	case err != nil:
 		return nil, err
 	case !validFilter(filter):
-		return nil, Errorf(packets.ErrMalformedPacket, "topic filter %.100q is empty or has a misplaced wildcard", filter)
+		return nil, Errorf(packets.ErrMalformedPacket, "topic filter %.100q is empty or has a misplaced wildcard",
+			filter)
 	case t == packets.Unsubscribe:
 		return b, nil
 	case len(b) == 0:
@@ -81,8 +82,13 @@ func checkFilter(b []byte, v Version, t byte) ([]byte, error) {
 	if v == V31 {
 		b[0] &= 3 // keep only the QoS; MQTT 3.1 ignores the other bits
 	}
-	switch o := b[0]; {
-	case o&3 == 3 || o>>6 != 0 || v != V5 && o>>2 != 0:
+	o := b[0]
+	reservedBits := o >> 2
+	if v == V5 {
+		reservedBits = o >> 6
+	}
+	switch {
+	case o&3 == 3 || reservedBits != 0:
 		return nil, Errorf(packets.ErrMalformedPacket, "invalid subscription options 0x%02X", o)
 	case o>>4 == 3:
 		return nil, Errorf(packets.ErrProtocolViolation, "invalid retain handling option 3")
@@ -141,9 +147,19 @@ func ParseDisconnect(pk *Packet, v Version) (*Disconnect, error) {
 // validReason reports whether a client may send this reason code.
 func (d *Disconnect) validReason() bool {
 	return slices.ContainsFunc([]packets.Code{
-		packets.CodeDisconnect, packets.CodeDisconnectWillMessage, packets.ErrUnspecifiedError, packets.ErrMalformedPacket,
-		packets.ErrProtocolViolation, packets.ErrImplementationSpecificError, packets.ErrTopicNameInvalid,
-		packets.ErrReceiveMaximum, packets.ErrTopicAliasInvalid, packets.ErrPacketTooLarge, packets.ErrMessageRateTooHigh,
-		packets.ErrQuotaExceeded, packets.ErrAdministrativeAction, packets.ErrPayloadFormatInvalid,
+		packets.CodeDisconnect,
+		packets.CodeDisconnectWillMessage,
+		packets.ErrUnspecifiedError,
+		packets.ErrMalformedPacket,
+		packets.ErrProtocolViolation,
+		packets.ErrImplementationSpecificError,
+		packets.ErrTopicNameInvalid,
+		packets.ErrReceiveMaximum,
+		packets.ErrTopicAliasInvalid,
+		packets.ErrPacketTooLarge,
+		packets.ErrMessageRateTooHigh,
+		packets.ErrQuotaExceeded,
+		packets.ErrAdministrativeAction,
+		packets.ErrPayloadFormatInvalid,
 	}, func(c packets.Code) bool { return c.Code == d.Reason })
 }

@@ -31,30 +31,51 @@ func setAdvisory(d *core.Delivery, m *wire.Message) {
 	consumer := wire.ConsumerID(parseMessageID(text("consumerId") + ":0").ProducerID)
 	switch command := text("command"); {
 	case command == "ConnectionInfo":
-		m.DataStructure = &wire.ConnectionInfo{ConnectionID: connection, ClientID: text("clientId"), UserName: text("userName"), ClientIP: "tcp://" + text("clientIp")}
+		m.DataStructure = &wire.ConnectionInfo{
+			ConnectionID: connection,
+			ClientID:     text("clientId"),
+			UserName:     text("userName"),
+			ClientIP:     "tcp://" + text("clientIp"),
+		}
 	case command == "ConsumerInfo":
 		m.DataStructure = &wire.ConsumerInfo{
-			ConsumerID: consumer, Destination: about, ClientID: text("clientId"), Selector: text("selector"), SubscriptionName: text("subscriptionName"),
-			PrefetchSize: number("prefetchSize"), MaximumPendingMessageLimit: number("maximumPendingMessageLimit"),
-			Priority: int8(number("consumerPriority")), Exclusive: flag("exclusive"), NoLocal: flag("noLocal"), Browser: flag("isBrowser"),
+			ConsumerID:                 consumer,
+			Destination:                about,
+			ClientID:                   text("clientId"),
+			Selector:                   text("selector"),
+			SubscriptionName:           text("subscriptionName"),
+			PrefetchSize:               number("prefetchSize"),
+			MaximumPendingMessageLimit: number("maximumPendingMessageLimit"),
+			Priority:                   int8(number("consumerPriority")),
+			Exclusive:                  flag("exclusive"),
+			NoLocal:                    flag("noLocal"),
+			Browser:                    flag("isBrowser"),
 		}
 	case command == "DestinationInfo":
-		m.DataStructure = &wire.DestinationInfo{Destination: about, Operation: wire.DestinationOperation(number("operationType"))}
+		m.DataStructure = &wire.DestinationInfo{
+			Destination: about,
+			Operation:   wire.DestinationOperation(number("operationType")),
+		}
 	case command == "RemoveInfo" && text("consumerId") != "":
 		m.DataStructure = &wire.RemoveInfo{ObjectID: consumer}
 	case command == "RemoveInfo":
 		m.DataStructure = &wire.RemoveInfo{ObjectID: connection}
 	}
-	properties = slices.DeleteFunc(properties, func(p wire.Property) bool { return p.Name == message.HeaderContentType })
+	properties = slices.DeleteFunc(properties, func(p wire.Property) bool {
+		return p.Name == message.HeaderContentType
+	})
 	for a := range d.Attributes {
 		var subject core.Delivery
-		if a.Kind != core.AttributeSystem || a.Name != message.SubjectAttribute || message.Decode(a.Value, &subject.Stored) != nil {
+		if a.Kind != core.AttributeSystem || a.Name != message.SubjectAttribute ||
+			message.Decode(a.Value, &subject.Stored) != nil {
 			continue
 		}
 		original := &wire.Message{Destination: about}
 		FromCore(&subject, original)
-		original.Content, m.DataStructure = nil, original
-		if i := slices.IndexFunc(properties, func(p wire.Property) bool { return p.Name == "orignalMessageId" }); i >= 0 {
+		original.Content = nil
+		m.DataStructure = original
+		i := slices.IndexFunc(properties, func(p wire.Property) bool { return p.Name == "orignalMessageId" })
+		if i >= 0 {
 			properties[i].Value = original.MessageID.String()
 		}
 	}

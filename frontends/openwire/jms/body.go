@@ -78,7 +78,8 @@ func inflateContent(m *wire.Message, limit int, o Options) ([]byte, error) {
 	// Java clients compress their whole buffer, including its unused end. Only the stated length is the body.
 	content, err := inflate(m.Content[lengthBytes:], int(length), o.TakeTurn, o.Reserve)
 	if err == nil && len(content) < int(length) {
-		return nil, fmt.Errorf("%w: the compressed body has %d bytes instead of %d", core.ErrInvalidArgument, len(content), length)
+		return nil, fmt.Errorf("%w: the compressed body has %d bytes instead of %d",
+			core.ErrInvalidArgument, len(content), length)
 	}
 	return content, err
 }

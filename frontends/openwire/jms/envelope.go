@@ -29,7 +29,9 @@ func (p *private) append(b []byte) []byte {
 
 func decodePrivate(b []byte) (p private, ok bool) {
 	r := change.Reader{Rest: b}
-	p.kind, p.nullBody, p.expiration = wire.Type(r.Byte()), r.Byte() == 1, int64(r.Uvarint())
+	p.kind = wire.Type(r.Byte())
+	p.nullBody = r.Byte() == 1
+	p.expiration = int64(r.Uvarint())
 	p.replyTo = wire.Destination{Kind: wire.DestinationKind(r.Byte()), Name: string(r.Bytes())}
 	if r.Failed {
 		return private{}, false

@@ -40,8 +40,11 @@ func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 	*m = wire.Message{
 		Kind: p.kind, Destination: m.Destination, MessageID: id, ProducerID: id.ProducerID, ReplyTo: p.replyTo,
 		Timestamp: e.Timestamp, Expiration: destination.Expiration(d, p.expiration), BrokerInTime: d.EnqueuedAt,
-		Persistent: d.QoS() > 0, Priority: int8(d.Priority), GroupID: string(d.Group), GroupFirstForConsumer: d.FirstOfGroup,
-		RedeliveryCounter: int32(min(max(d.State.Receives, 1)-1, math.MaxInt32)),
+		Persistent:            d.QoS() > 0,
+		Priority:              int8(d.Priority),
+		GroupID:               string(d.Group),
+		GroupFirstForConsumer: d.FirstOfGroup,
+		RedeliveryCounter:     int32(min(max(d.State.Receives, 1)-1, math.MaxInt32)),
 	}
 	if e.Transaction != 0 { // clients derive JMSXProducerTXID from it
 		m.TransactionID = wire.TransactionID{ConnectionID: id.ProducerID.ConnectionID, Value: e.Transaction}
@@ -128,7 +131,8 @@ func setAttributes(d *core.Delivery, m *wire.Message, native bool, properties wi
 			properties = append(properties, wire.Property{Name: name, Value: value})
 		}
 	}
-	if len(d.ContentType) > 0 && opaqueContentType(m.Kind) == "" { // the content type of such a body only names its encoding
+	// The content type of an opaque body only names its encoding.
+	if len(d.ContentType) > 0 && opaqueContentType(m.Kind) == "" {
 		add(message.HeaderContentType, string(d.ContentType))
 	}
 	d.Headers(core.OriginOpenWire, func(a core.Attribute) bool {
@@ -138,7 +142,8 @@ func setAttributes(d *core.Delivery, m *wire.Message, native bool, properties wi
 				add(one[0].Name, one[0].Value)
 			}
 		case d.Origin == core.OriginAMQP && a.Kind == core.AttributeSystem && a.Type == transcode.TypeAMQPProperty:
-			if p, err := transcode.OpenWireProperty(a.Value); err == nil && p.Name != "" && !d.UnverifiedIdentity(p.Name) {
+			p, err := transcode.OpenWireProperty(a.Value)
+			if err == nil && p.Name != "" && !d.UnverifiedIdentity(p.Name) {
 				add(p.Name, p.Value)
 			}
 		case role == message.JMSProperty:

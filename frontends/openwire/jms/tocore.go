@@ -42,13 +42,15 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 		return core.Message{}, fmt.Errorf("BlobMessage is %w: use a BytesMessage", destination.ErrUnsupported)
 	}
 	if len(m.GroupID) > core.MaxGroupBytes {
-		return core.Message{}, fmt.Errorf("%w: JMSXGroupID is longer than %d bytes", core.ErrInvalidArgument, core.MaxGroupBytes)
+		return core.Message{}, fmt.Errorf("%w: JMSXGroupID is longer than %d bytes",
+			core.ErrInvalidArgument, core.MaxGroupBytes)
 	}
 	if o.Reserve == nil {
 		o.Reserve = func(int) error { return nil }
 	}
 	if n := len(m.Properties); n > maxPropertyBytes {
-		return core.Message{}, fmt.Errorf("%w: the properties exceed %d bytes", core.ErrTooLarge, core.MaxAttributeBytes)
+		return core.Message{}, fmt.Errorf("%w: the properties exceed %d bytes",
+			core.ErrTooLarge, core.MaxAttributeBytes)
 	} else if n > smallProperties {
 		// A value can take a single byte on the wire. Text is copied when it is decoded and again when it is converted.
 		if err := o.Reserve(valueBytes*min(n, wire.MaxMapValues) + 2*n); err != nil {
@@ -65,21 +67,31 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 	}
 	out := core.Message{
 		ID: core.NewMessageID(), Body: body, Origin: core.OriginOpenWire, Group: m.GroupID, StickyGroup: true,
-		Priority: message.PriorityOf(uint8(min(max(m.Priority, 0), core.MaxPriority))), ContentType: opaqueContentType(m.Kind),
+		Priority:    message.PriorityOf(uint8(min(max(m.Priority, 0), core.MaxPriority))),
+		ContentType: opaqueContentType(m.Kind),
 	}
 	if m.Timestamp > 0 && m.Expiration > m.Timestamp {
-		out.TTL = destination.Milliseconds(m.Expiration - m.Timestamp) // independent of the difference between the two clocks
+		// A TTL is independent of the difference between the two clocks.
+		out.TTL = destination.Milliseconds(m.Expiration - m.Timestamp)
 	} else {
 		out.ExpiresAt = max(m.Expiration, 0)
 	}
-	p := private{kind: cmp.Or(m.Kind, wire.TypeMessage), nullBody: body == nil, expiration: m.Expiration, replyTo: m.ReplyTo}
+	p := private{
+		kind:       cmp.Or(m.Kind, wire.TypeMessage),
+		nullBody:   body == nil,
+		expiration: m.Expiration,
+		replyTo:    m.ReplyTo,
+	}
 	var idBuffer, privateBuffer [96]byte
 	e := message.Envelope{
-		MessageID: appendMessageID(idBuffer[:0], &m.MessageID), Timestamp: m.Timestamp, Transaction: m.TransactionID.Value,
-		Text: m.Kind == wire.TypeTextMessage, Private: p.append(privateBuffer[:0]),
+		MessageID:   appendMessageID(idBuffer[:0], &m.MessageID),
+		Timestamp:   m.Timestamp,
+		Transaction: m.TransactionID.Value,
+		Text:        m.Kind == wire.TypeTextMessage, Private: p.append(privateBuffer[:0]),
 	}
 	if len(properties) > 2*core.MaxAttributes { // checked early, because a scheduling property searches all the others
-		return core.Message{}, fmt.Errorf("%w: more than %d properties and headers", core.ErrTooLarge, core.MaxAttributes)
+		return core.Message{}, fmt.Errorf("%w: more than %d properties and headers",
+			core.ErrTooLarge, core.MaxAttributes)
 	}
 	out.Attributes = append(make([]core.Attribute, 0, 2+len(properties)), e.Attribute(out.ID))
 	out.Attributes = appendHeaders(out.Attributes, m, o.UserID)
@@ -90,7 +102,8 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 			return core.Message{}, err
 		}
 		if len(out.Attributes) > core.MaxAttributes {
-			return core.Message{}, fmt.Errorf("%w: more than %d properties and headers", core.ErrTooLarge, core.MaxAttributes)
+			return core.Message{}, fmt.Errorf("%w: more than %d properties and headers",
+				core.ErrTooLarge, core.MaxAttributes)
 		}
 	}
 	if out.Delay > 0 && p.expiration != 0 { // the delay may have postponed the expiry
@@ -121,7 +134,8 @@ func appendHeaders(attributes []core.Attribute, m *wire.Message, user string) []
 
 // addProperty adds p, which is one of all, to the message.
 func addProperty(out *core.Message, p wire.Property, all wire.Map, now int64) error {
-	if text, _ := p.Value.(string); p.Name == message.HeaderContentType && text != "" && len(text) <= core.MaxGroupBytes && out.ContentType == "" {
+	text, _ := p.Value.(string)
+	if p.Name == message.HeaderContentType && text != "" && len(text) <= core.MaxGroupBytes && out.ContentType == "" {
 		out.ContentType = text
 		return nil
 	}
@@ -132,7 +146,11 @@ func addProperty(out *core.Message, p wire.Property, all wire.Map, now int64) er
 	a, ok := destination.PropertyAttribute(p.Name, p.Value)
 	if !ok {
 		// Other protocols get a null, char, map or list value at most through package transcode.
-		a = core.Attribute{Kind: core.AttributeSystem, Name: message.EncodedProperty, Type: transcode.TypeOpenWireProperty}
+		a = core.Attribute{
+			Kind: core.AttributeSystem,
+			Name: message.EncodedProperty,
+			Type: transcode.TypeOpenWireProperty,
+		}
 		if a.Value, err = wire.AppendMap(nil, wire.Map{p}); err != nil {
 			return fmt.Errorf("%w: property %.100q: %w", core.ErrInvalidArgument, p.Name, err)
 		}

@@ -325,9 +325,12 @@ func (c *codec) dataStructure(v *Command) {
 	if *v != nil {
 		t = (*v).Type()
 	}
-	switch t = c.objectIn(t, TypeConnectionInfo, TypeBlobMessage); {
+	t = c.objectIn(t, TypeConnectionInfo, TypeBlobMessage)
+	isInfo := t == TypeConnectionInfo || t == TypeConsumerInfo || t == TypeDestinationInfo || t == TypeRemoveInfo
+	expected := isInfo || isMessage(t)
+	switch {
 	case t == 0:
-	case c.inSubject || !isMessage(t) && t != TypeConnectionInfo && t != TypeConsumerInfo && t != TypeDestinationInfo && t != TypeRemoveInfo:
+	case c.inSubject || !expected:
 		c.fail(ErrMalformed, "a message contains an object of the unexpected type %d", t)
 	default:
 		if c.decoding {

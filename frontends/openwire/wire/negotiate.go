@@ -41,11 +41,15 @@ func Offer(maxInactivity time.Duration, maxFrameBytes int) *WireFormatInfo {
 func Negotiate(local, remote *WireFormatInfo) (Format, error) {
 	version := int(min(local.Version, remote.Version))
 	if version < MinVersion || version > MaxVersion {
-		return Format{}, fmt.Errorf("unsupported OpenWire version %d: use version %d to %d (ActiveMQ client 5.8 or later)",
+		return Format{}, fmt.Errorf(
+			"unsupported OpenWire version %d: use version %d to %d (ActiveMQ client 5.8 or later)",
 			version, MinVersion, MaxVersion)
 	}
-	if local.TightEncoding && remote.TightEncoding || local.Cache && remote.Cache ||
-		local.StackTrace && remote.StackTrace || local.SizePrefixDisabled && remote.SizePrefixDisabled {
+	tight := local.TightEncoding && remote.TightEncoding
+	cache := local.Cache && remote.Cache
+	stackTrace := local.StackTrace && remote.StackTrace
+	noSizePrefix := local.SizePrefixDisabled && remote.SizePrefixDisabled
+	if tight || cache || stackTrace || noSizePrefix {
 		return Format{}, errors.New("both peers offered an unsupported OpenWire encoding option")
 	}
 	ms := max(0, min(local.MaxInactivity, remote.MaxInactivity, math.MaxInt32))

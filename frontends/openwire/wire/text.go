@@ -88,7 +88,10 @@ func appendModifiedUTF8[T string | []byte](dst []byte, s T) []byte {
 // Fits reports whether the encoding of s has at most MaxStringBytes.
 func Fits(s string) bool {
 	const growth = 3 // an invalid byte becomes U+FFFD
-	return len(s) <= MaxStringBytes/growth || len(s) <= MaxStringBytes && len(appendModifiedUTF8(nil, s)) <= MaxStringBytes
+	if len(s) <= MaxStringBytes/growth {
+		return true
+	}
+	return len(s) <= MaxStringBytes && len(appendModifiedUTF8(nil, s)) <= MaxStringBytes
 }
 
 // FromModifiedUTF8 converts Java's modified UTF-8 to UTF-8, and reports whether b is valid. The result may be b itself.
@@ -118,7 +121,9 @@ func fromModifiedUTF8(text, b []byte) ([]byte, bool) {
 			r = 0
 			size = 2
 		case surrogate(b) != 0:
-			if r, size = utf16.DecodeRune(surrogate(b), surrogate(b[3:])), 6; r == utf8.RuneError {
+			r = utf16.DecodeRune(surrogate(b), surrogate(b[3:]))
+			size = 6
+			if r == utf8.RuneError {
 				size = 3
 			}
 		default:

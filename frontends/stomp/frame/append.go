@@ -30,7 +30,7 @@ func AppendValue[T string | []byte](b []byte, v Version, s T) []byte {
 		switch c := s[i]; {
 		case c == 0:
 			with = " "
-		case c > '\\' || c != '\n' && c != ':' && c != '\\' && c != '\r':
+		case c > '\\', c != '\n' && c != ':' && c != '\\' && c != '\r':
 			continue
 		case v == V10:
 			if c == ':' || c == '\\' {

@@ -421,6 +421,7 @@ func (r *Reader) frameBytes() int {
 func (r *Reader) ensureSpace() error {
 	used := r.end - r.start
 	size := len(r.buf)
+	underused := size > minBuffer && r.smallReads >= shrinkAfter
 	switch {
 	case size == 0:
 		size = minBuffer
@@ -430,7 +431,7 @@ func (r *Reader) ensureSpace() error {
 		size = bufpool.NextSize(size)
 	case used == size, r.end == size && size < busyBuffer:
 		size *= 2
-	case used == 0 && (size > busyBuffer || size > minBuffer && r.smallReads >= shrinkAfter):
+	case used == 0 && (size > busyBuffer || underused):
 		size = minBuffer
 		r.smallReads = 0
 	}
@@ -441,7 +442,10 @@ func (r *Reader) ensureSpace() error {
 		}
 		buf := bulk.Append(r.pool.Get(size), r.buf[r.start:r.end])[:size]
 		r.pool.Put(r.buf)
-		r.buf, r.frame.Headers, r.frame.Body = buf, nil, nil // clear the previous frame, which points into the old buffer
+		r.buf = buf
+		// Clear the previous frame, which points into the old buffer.
+		r.frame.Headers = nil
+		r.frame.Body = nil
 	case r.start > 0 && (used == 0 || r.end == size || r.start+r.frameBytes() > size):
 		copy(r.buf, r.buf[r.start:r.end])
 	default:
