@@ -123,7 +123,8 @@ func (c *conn) mayHaveDeclared(id []byte) bool {
 func (p *producer) coordinate(in incoming, payload []byte) {
 	c := p.conn
 	var sections convert.Sections
-	err := cmp.Or(in.err, sections.Parse(payload))
+	parseErr := sections.Parse(payload)
+	err := cmp.Or(in.err, parseErr)
 	request, list := sections.Value().Described()
 	fields := list.Elements(wire.CodeList)
 	id := fields.Next()

@@ -109,7 +109,8 @@ func (c *Conn) pace(n int) error {
 func (c *Conn) visitQueues(prefix string, visit func(name string) error) error {
 	for after := ""; ; {
 		names, err := c.server.client.Queues(c.conn.Context(), prefix, after, listPage)
-		err = cmp.Or(err, c.pace(1+len(names)))
+		paceErr := c.pace(1 + len(names)) // a failed request counts too
+		err = cmp.Or(err, paceErr)
 		for _, after = range names {
 			if err == nil && c.sees(core.Target{Queue: after}) {
 				err = visit(after)
@@ -124,7 +125,10 @@ func (c *Conn) visitQueues(prefix string, visit func(name string) error) error {
 // visitConsumers visits the STOMP, OpenWire and AMQP consumers of the destinations that the client may read.
 func (c *Conn) visitConsumers(visit func(*listing) error) error {
 	// Take the user's turn first, so that concurrent requests cannot all get a long list before any has paid for it.
-	if err := cmp.Or(c.pace(listPage), c.conn.Account.Throttle(c.conn.Context())); err != nil {
+	if err := c.pace(listPage); err != nil {
+		return err
+	}
+	if err := c.conn.Account.Throttle(c.conn.Context()); err != nil {
 		return err
 	}
 	names, err := c.client.Claims().List(c.conn.Context(), consumerSpace)
@@ -134,7 +138,8 @@ func (c *Conn) visitConsumers(visit func(*listing) error) error {
 	}
 	c.conn.Account.Add(size)
 	defer c.conn.Account.Add(-size)
-	err = cmp.Or(err, c.pace(size/listingOverhead))
+	paceErr := c.pace(size / listingOverhead)
+	err = cmp.Or(err, paceErr)
 	for i := 0; i < len(names) && err == nil; i++ {
 		var l listing
 		err = json.Unmarshal([]byte(names[i]), &l)
@@ -180,7 +185,8 @@ func (c *Conn) visitTopics(visit func(filter string, use topicUse) error) error 
 	for after, more := "", true; more && err == nil; {
 		var page []core.Binding
 		page, err = c.server.client.Bindings(ctx, "", after, listPage)
-		err = cmp.Or(err, c.pace(len(page)))
+		paceErr := c.pace(len(page))
+		err = cmp.Or(err, paceErr)
 		more = len(page) == listPage
 		for i := 0; i < len(page) && err == nil; i++ {
 			after = page[i].After()

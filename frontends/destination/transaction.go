@@ -203,7 +203,9 @@ func (t *Tx) commitWith(
 	}
 	var settled struct{ acknowledged, rejected int }
 	settlements(func(queue string, s core.Settlement) {
-		err = cmp.Or(err, settle(tx, queue, s))
+		if err == nil {
+			err = settle(tx, queue, s)
+		}
 		if s.Action == core.SettleDelete {
 			settled.acknowledged++
 		} else {

@@ -243,7 +243,8 @@ func (c *conn) resumeSubscriptions() error {
 	var unfinished []state.Replay
 	if hasQueue {
 		unfinished, err = c.replayer.loadUnfinished(ctx)
-		err = cmp.Or(err, c.preferReliable(state.Queue(c.session.key)))
+		bindErr := c.preferReliable(state.Queue(c.session.key))
+		err = cmp.Or(err, bindErr)
 	}
 	if len(unfinished) > 0 {
 		c.order.beginCopying(0, c.replayer.limits(ctx, state.Queue(c.session.key)).room())

@@ -1,7 +1,6 @@
 package mqtt
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -214,7 +213,10 @@ func (c *conn) publishReliable(queue string, m *core.TopicPublish, ticket uint64
 	} else {
 		err = tx.PublishTopic(*m)
 	}
-	if err := cmp.Or(err, tx.PutRecord(state.WithID(state.In(c.session.key), id), nil)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := tx.PutRecord(state.WithID(state.In(c.session.key), id), nil); err != nil {
 		return err
 	}
 	return tx.CommitAsync(func(_ []core.Published, err error) { c.published(ticket, qos, id, tx.Topics(), err) })

@@ -177,7 +177,8 @@ func (p *replayer) register(ctx context.Context, requests []subscribeRequest) er
 	return transact(ctx, p.session.client, func(tx *core.Tx) (err error) {
 		for _, filter := range filters {
 			p.addPendingLocked(filter)
-			err = cmp.Or(err, p.saveProgressLocked(tx, filter, ""))
+			saveErr := p.saveProgressLocked(tx, filter, "")
+			err = cmp.Or(err, saveErr)
 		}
 		return err
 	})
@@ -204,7 +205,8 @@ func (p *replayer) resume(ctx context.Context, unfinished []state.Replay, reliab
 		if sub := p.subs.find(r.Filter); sub != nil && sub.QoS > 0 {
 			p.start(ctx, *sub, r.After, replayScope{cutoff: noCutoff}, reliableQueue, qos0Queue)
 		} else {
-			err = cmp.Or(err, p.cancel(ctx, r.Filter))
+			cancelErr := p.cancel(ctx, r.Filter)
+			err = cmp.Or(err, cancelErr)
 		}
 	}
 	return err
@@ -547,9 +549,11 @@ func (p *replayer) commitReliable(ctx context.Context, r *replay) error {
 	defer p.mu.Unlock()
 	return transact(ctx, p.session.client, func(tx *core.Tx) (err error) {
 		for _, m := range r.reliable.messages {
-			err = cmp.Or(err, tx.Publish(r.reliable.queue, m))
+			if err := tx.Publish(r.reliable.queue, m); err != nil {
+				return err
+			}
 		}
-		if err == nil && p.isPendingLocked(r) {
+		if p.isPendingLocked(r) {
 			err = p.saveProgressLocked(tx, r.sub.Filter, r.after)
 		}
 		return err

@@ -172,7 +172,8 @@ func (s *session) recoverUnconfirmed(ctx context.Context, old *state.Session) er
 				// The message is no longer in the queue, so schedule a PUBREL to free its packet ID. This is done only
 				// if the previous connection closed its session, which saves an accurate list of unconfirmed messages
 				// in old.Sent. If the session is still marked as connected, that list may be out of date.
-				err = cmp.Or(err, s.putReleased(tx, packetID(seq), seq))
+				putErr := s.putReleased(tx, packetID(seq), seq)
+				err = cmp.Or(err, putErr)
 			}
 		}
 		return err

@@ -204,14 +204,17 @@ func (s *sessionStore) keepsQueues(ctx context.Context, rec *state.Session) (boo
 func (s *sessionStore) saveOffline(ctx context.Context, rec *state.Session) error {
 	next := *rec
 	name := state.Name(rec.Key())
-	err := transact(ctx, s.client, func(tx *core.Tx) (err error) {
+	err := transact(ctx, s.client, func(tx *core.Tx) error {
 		if rec.Will != nil && rec.WillAt <= s.now() {
-			next.Will, err = nil, s.addWill(tx, rec, willPublish(rec))
+			next.Will = nil
+			if err := s.addWill(tx, rec, willPublish(rec)); err != nil {
+				return err
+			}
 		}
 		if rec.Expiry == 0 {
-			return cmp.Or(err, tx.DropRecord(name))
+			return tx.DropRecord(name)
 		}
-		return cmp.Or(err, tx.PutRecord(name, next.Append(nil)))
+		return tx.PutRecord(name, next.Append(nil))
 	})
 	if err == nil && rec.Expiry > 0 {
 		s.schedule(&next)
@@ -418,7 +421,9 @@ func (s *sessionStore) scan(ctx context.Context) error {
 			"until", time.UnixMilli(sparedUntil).UTC().Format(time.RFC3339),
 			"remedy", "check the system clock; a client keeps its session by reconnecting")
 	}
-	return cmp.Or(s.recovered.saveTermEnds(ctx, termEnds), s.groups.scan(ctx))
+	saveErr := s.recovered.saveTermEnds(ctx, termEnds)
+	scanErr := s.groups.scan(ctx)
+	return cmp.Or(saveErr, scanErr)
 }
 
 // check publishes an offline session's will if the will is due, and deletes the session if it has expired.

@@ -1,7 +1,6 @@
 package mqtt
 
 import (
-	"cmp"
 	"math"
 	"sync/atomic"
 	"time"
@@ -370,13 +369,18 @@ func (s *source) moveToSession() {
 		reserved = len(s.moves)
 		c.Unlock()
 	}
-	err := transact(c.Context(), c.Client, func(tx *core.Tx) (err error) {
+	err := transact(c.Context(), c.Client, func(tx *core.Tx) error {
 		for i := range s.moves {
 			d := &s.moves[i]
 			m := copyMessage(&d.Stored, string(d.Topic), marker...)
-			err = cmp.Or(err, tx.Settle(s.queue, deletion(d.Receipt)), tx.Publish(state.Queue(c.session.key), m))
+			if err := tx.Settle(s.queue, deletion(d.Receipt)); err != nil {
+				return err
+			}
+			if err := tx.Publish(state.Queue(c.session.key), m); err != nil {
+				return err
+			}
 		}
-		return err
+		return nil
 	})
 	if err != nil {
 		c.Lock()

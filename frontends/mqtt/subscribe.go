@@ -356,7 +356,8 @@ func (c *conn) preferReliable(queue string) error {
 	c.reliableID = q.ID
 	for _, sub := range c.subs.sorted() {
 		// Ignore ErrForbidden. If the ACL forbids a filter, the filter gets no messages, so it cannot cause duplicates.
-		err = cmp.Or(err, ignore(c.bindQoS0(sub), core.ErrForbidden))
+		bindErr := ignore(c.bindQoS0(sub), core.ErrForbidden)
+		err = cmp.Or(err, bindErr)
 	}
 	return err
 }
@@ -428,7 +429,8 @@ func (c *conn) unsubscribe(in *wire.Subscribe, codes []byte) (err error) {
 			unbinds.Go(func() error { return c.unbind(filter, c.reliableQueue) })
 		}
 	}
-	if err = cmp.Or(err, unbinds.Wait()); err == nil && changed {
+	unbindErr := unbinds.Wait()
+	if err = cmp.Or(err, unbindErr); err == nil && changed {
 		err = c.session.save()
 	}
 	return err
@@ -441,5 +443,6 @@ func (c *conn) removeSubscription(sub *state.Sub) error {
 	if err == nil && sub.QoS == 2 {
 		err = c.session.saveUnconfirmed(c.unconfirmed())
 	}
-	return cmp.Or(err, c.unbind(sub.Filter, c.qos0Queue))
+	unbindErr := c.unbind(sub.Filter, c.qos0Queue)
+	return cmp.Or(err, unbindErr)
 }

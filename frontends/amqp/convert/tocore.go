@@ -80,7 +80,11 @@ func (s *Sections) Parse(payload []byte) (err error) {
 	} else if s.form != formSections {
 		s.body = bodyValue.Content()
 	}
-	err = cmp.Or(fields(header, s.header[:]), fields(s.properties, s.fields[:]), checkMap(s.annotations), checkMap(s.footer), s.footer.CheckText())
+	err = fields(header, s.header[:])
+	if err == nil {
+		err = fields(s.properties, s.fields[:])
+	}
+	err = cmp.Or(err, checkMap(s.annotations), checkMap(s.footer), s.footer.CheckText())
 	for i := 0; i < len(s.fields) && err == nil; i++ {
 		err = s.fields[i].CheckText()
 	}
@@ -209,7 +213,10 @@ func (s *Sections) ToCore(o Options) (core.Message, error) {
 	out.Attributes = s.appendHeaders(append(make([]core.Attribute, 0, 2+count), e.Attribute(out.ID)), o.UserID)
 	sentTTL := out.TTL
 	sentExpiry := out.ExpiresAt
-	if err := cmp.Or(s.schedule(&out, o.Now), s.addProperties(&out, o.Now)); err != nil {
+	if err := s.schedule(&out, o.Now); err != nil {
+		return core.Message{}, err
+	}
+	if err := s.addProperties(&out, o.Now); err != nil {
 		return core.Message{}, err
 	}
 	if postponed := (out.TTL - sentTTL).Milliseconds() + out.ExpiresAt - sentExpiry; postponed > 0 && at > 0 {
