@@ -89,10 +89,12 @@ func (l *link) attachConsumer(theirs, ours *wire.Attach) (err error) {
 		from, err = c.destinations.Source(l.name)
 	}
 	k := &consumer{
-		link: l, conn: c, subscription: subscription,
-		leased:     !o.Browse,
-		presettled: theirs.SenderMode == wire.Some(wire.ModeSettled),
-		maxBytes:   theirs.MaxMessageSize,
+		link:         l,
+		conn:         c,
+		subscription: subscription,
+		leased:       !o.Browse,
+		presettled:   theirs.SenderMode == wire.Some(wire.ModeSettled),
+		maxBytes:     theirs.MaxMessageSize,
 	}
 	if err == nil && subscription == nil {
 		if o.Browse {

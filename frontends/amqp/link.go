@@ -50,7 +50,8 @@ func (s *session) attach(theirs *wire.Attach) error {
 		Receiver:     !theirs.Receiver,
 		SenderMode:   theirs.SenderMode,
 		ReceiverMode: wire.Some(0),
-		Source:       theirs.Source, Target: theirs.Target,
+		Source:       theirs.Source,
+		Target:       theirs.Target,
 	}
 	node := &ours.Target
 	if theirs.Receiver {

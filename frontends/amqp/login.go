@@ -158,7 +158,8 @@ func (c *conn) open(theirs *wire.Open, principal core.Principal) error {
 	id := theirs.ContainerID
 	client.RemoteLink = slices.Contains(theirs.Desired, convert.BridgeCapability)
 	c.destinations = c.server.NewConn(c.Conn, client, destination.ConnOptions{
-		ResumeID: generatedIDPrefix + core.NewMessageID().String(), End: c.Close,
+		ResumeID:    generatedIDPrefix + core.NewMessageID().String(),
+		End:         c.Close,
 		GeneratedID: strings.HasPrefix(id, generatedIDPrefix),
 		SharedID:    !slices.Contains(theirs.Desired, soleConnection),
 	})
@@ -217,7 +218,9 @@ func (c *conn) writeOpenLocked(failed bool) {
 	}
 	c.state = stateOpen
 	c.writeLocked(0, &wire.Open{
-		ContainerID: c.server.id, MaxFrameSize: wire.Some(wire.MaxFrameBytes), ChannelMax: wire.Some(maxSessions - 1),
+		ContainerID:  c.server.id,
+		MaxFrameSize: wire.Some(wire.MaxFrameBytes),
+		ChannelMax:   wire.Some(maxSessions - 1),
 		// Announce half of the timeout, as section 2.4.5 recommends.
 		IdleTimeout: uint32(c.server.host.Protocols.IdleTimeout.Milliseconds() / 2),
 		Offered:     []string{"ANONYMOUS-RELAY", "DELAYED_DELIVERY", soleConnection},

@@ -97,7 +97,8 @@ func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[stri
 			Broker:     b,
 			NewHandler: s.newHandler,
 		},
-		Frontend: &p.Frontend, Origin: core.OriginAMQP,
+		Frontend: &p.Frontend,
+		Origin:   core.OriginAMQP,
 		Sweep: func(h push.Handler, now int64) {
 			h.(*conn).checkAckTimeout(now)
 			h.(*conn).checkReplyLinks()

@@ -326,12 +326,14 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, late *la
 // required message group and deduplication ID if they are missing.
 func copyRetained(queue, topic string, m *core.Stored) core.Message {
 	out := core.Message{
-		Body:     bulk.Clone(m.Body),
-		Topic:    topic,
-		Priority: message.PriorityOf(m.Priority),
-		Origin:   m.Origin,
-		Internal: true,
-		Group:    string(m.Group), ContentType: string(m.ContentType), ExpiresAt: m.ExpiresAt,
+		Body:        bulk.Clone(m.Body),
+		Topic:       topic,
+		Priority:    message.PriorityOf(m.Priority),
+		Origin:      m.Origin,
+		Internal:    true,
+		Group:       string(m.Group),
+		ContentType: string(m.ContentType),
+		ExpiresAt:   m.ExpiresAt,
 	}
 	if out.Group != "" || strings.HasSuffix(queue, ".fifo") {
 		out.Group = cmp.Or(out.Group, topic[:min(len(topic), 128)])

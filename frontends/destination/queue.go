@@ -208,7 +208,9 @@ func (c *Conn) checkUnsubscribed(topic string) error {
 	defer c.conn.Account.TakeTurn(c.conn.Context())() // the search reads all stored bindings
 	for after := ""; ; {
 		page, err := c.server.client.Bindings(c.conn.Context(), "", after, pageSize)
-		subscribed := func(b core.Binding) bool { return c.client.ReservedQueue(b.Queue) && match.Matches(b.Filter, topic) }
+		subscribed := func(b core.Binding) bool {
+			return c.client.ReservedQueue(b.Queue) && match.Matches(b.Filter, topic)
+		}
 		if slices.ContainsFunc(page, subscribed) {
 			return fmt.Errorf("%w: the topic %.300q still has an active subscription", ErrInUse, TopicName(topic).Text)
 		}

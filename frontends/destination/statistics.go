@@ -75,8 +75,8 @@ func (c *Conn) ReplyStatistics(r StatisticsRequest) error {
 	switch subject := strings.TrimPrefix(r.To.Text, StatisticsPrefix); {
 	case strings.HasPrefix(subject, "Destination"):
 		names, ends := strings.CutSuffix(strings.TrimPrefix(subject[len("Destination"):], "."), endListOption)
-		subject := Name{Kind: r.To.Kind, Text: strings.TrimSuffix(names, ".")}
-		err = c.destinationStatistics(subject, r.Has(timestampOption), reply)
+		name := Name{Kind: r.To.Kind, Text: strings.TrimSuffix(names, ".")}
+		err = c.destinationStatistics(name, r.Has(timestampOption), reply)
 		if err == nil && (ends || r.Has(endListOption)) {
 			err = reply()
 		}

@@ -68,7 +68,8 @@ func copyMessage(m *core.Stored, topic string, extra ...core.Attribute) core.Mes
 		Priority:    message.PriorityOf(m.Priority),
 		Origin:      m.Origin,
 		Internal:    true,
-		ContentType: string(m.ContentType), ExpiresAt: m.ExpiresAt,
+		ContentType: string(m.ContentType),
+		ExpiresAt:   m.ExpiresAt,
 	}
 	if m.Immediate() {
 		out.ExpiresAt = 0

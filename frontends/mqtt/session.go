@@ -269,8 +269,11 @@ func (s *session) revoke(ctx context.Context, filter string) error {
 	s.store.log.Warn("removing unauthorized subscription", "client", s.id, "filter", filter)
 	if q, shared := parseShared(filter); shared {
 		s.store.groups.leave(q, s.key)
-	} else if err := s.client.Unbind(ctx, filter, state.Queue(s.key)); ignore(err, core.ErrNoBinding, core.ErrNoQueue) != nil {
-		return err
+	} else {
+		err := s.client.Unbind(ctx, filter, state.Queue(s.key))
+		if ignore(err, core.ErrNoBinding, core.ErrNoQueue) != nil {
+			return err
+		}
 	}
 	if !s.removeSub(filter) {
 		return nil

@@ -47,8 +47,13 @@ func newSessionStore(b plugins.Broker, config *Config, log *slog.Logger) *sessio
 	client := b.Client(core.Principal{Broker: true})
 	timers := newTimers()
 	s := &sessionStore{
-		config: config, broker: b, client: client, log: log, startedAt: b.Now(),
-		timers: timers, groups: newGroups(client, b.Now, timers),
+		config:    config,
+		broker:    b,
+		client:    client,
+		log:       log,
+		startedAt: b.Now(),
+		timers:    timers,
+		groups:    newGroups(client, b.Now, timers),
 		usage: sessionUsage{
 			loaded:   make(chan struct{}),
 			charges:  make(map[string]sessionCharge),

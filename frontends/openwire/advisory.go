@@ -260,7 +260,10 @@ func (c *conn) appendAdvisoryLocked(b []byte, a *advisoryConsumer, change *tempo
 	producer := wire.ProducerID{ConnectionID: wire.ConnectionID(s.id)}
 	sequence := s.sequence.Add(1)
 	m := &wire.Message{
-		ProducerID: producer, Destination: topic, JMSType: "Advisory", DataStructure: info,
+		ProducerID:    producer,
+		Destination:   topic,
+		JMSType:       "Advisory",
+		DataStructure: info,
 		MessageID: wire.MessageID{
 			ProducerID:         producer,
 			ProducerSequenceID: s.advisories.Add(1),

@@ -38,7 +38,10 @@ type server struct {
 
 func newServer(p *Plugin, b plugins.Broker) *server {
 	s := &server{
-		config: p.config, host: p.host, broker: b, id: "ID:leasemq-" + core.NewMessageID().String(),
+		config:    p.config,
+		host:      p.host,
+		broker:    b,
+		id:        "ID:leasemq-" + core.NewMessageID().String(),
 		seed:      maphash.MakeSeed(),
 		branches:  newBranchTable(),
 		refusedXA: frontends.NewSampledLogger(p.Name(), "XA transaction refused", p.host.Logger),
@@ -56,8 +59,9 @@ func newServer(p *Plugin, b plugins.Broker) *server {
 			Broker:     b,
 			NewHandler: s.newHandler,
 		},
-		Frontend: &p.Frontend, Origin: core.OriginOpenWire,
-		Sweep: func(h push.Handler, now int64) { h.(*conn).checkAckTimeout(now) },
+		Frontend: &p.Frontend,
+		Origin:   core.OriginOpenWire,
+		Sweep:    func(h push.Handler, now int64) { h.(*conn).checkAckTimeout(now) },
 	})
 	return s
 }

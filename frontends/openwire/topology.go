@@ -160,8 +160,11 @@ func (c *conn) updateTopologyLocked(l *brokerList, mayMove bool) bool {
 
 // writeBrokersLocked sends the given URLs, which are from l.
 func (c *conn) writeBrokersLocked(l *brokerList, urls []string, rebalance bool) {
-	brokers := strings.Join(urls, ",")
-	c.writeLocked(&wire.ConnectionControl{ConnectedBrokers: brokers, RebalanceConnection: rebalance, FaultTolerant: true})
+	c.writeLocked(&wire.ConnectionControl{
+		ConnectedBrokers:    strings.Join(urls, ","),
+		RebalanceConnection: rebalance,
+		FaultTolerant:       true,
+	})
 	c.topology.sent = l.text
 	c.topology.sentUpTo = c.FlushedLocked() + c.BufferedLocked()
 }

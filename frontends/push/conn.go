@@ -228,7 +228,10 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 	}
 	c.Activity().Claim(user, clientID)
 	principal, err := o.Host.Auth.Authenticate(ctx, plugins.Credentials{
-		Protocol: o.Name, User: user, Password: password, ClientID: clientID,
+		Protocol:       o.Name,
+		User:           user,
+		Password:       password,
+		ClientID:       clientID,
 		Cert:           frontends.PeerCertificate(c.Socket),
 		Remote:         c.Socket.RemoteAddr(),
 		AllowAnonymous: c.accepted.AllowsAnonymous(),

@@ -76,7 +76,8 @@ type conn struct {
 
 func (s *server) newHandler(base *push.Conn) push.Handler {
 	c := &conn{
-		Conn: base, server: s,
+		Conn:     base,
+		server:   s,
 		subs:     make(map[string]*subscription),
 		byNumber: make(map[uint64]*subscription),
 		txs:      make(map[string]*transaction),

@@ -156,7 +156,9 @@ func coreFault(err error, destination string) *fault {
 		detail = fmt.Sprintf("%s (%s)", detail, destination)
 	}
 	return &fault{
-		message: message, detail: detail, stateless: errors.Is(err, core.ErrNotPrimary),
+		message:   message,
+		detail:    detail,
+		stateless: errors.Is(err, core.ErrNotPrimary),
 		blameless: push.ShardLost(err) || errors.Is(err, core.ErrCrossShard),
 		tooLarge:  errors.Is(err, core.ErrTooLarge),
 	}

@@ -38,8 +38,14 @@ func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 	id.BrokerSequenceID = m.MessageID.BrokerSequenceID
 	id.TextView = shownID
 	*m = wire.Message{
-		Kind: p.kind, Destination: m.Destination, MessageID: id, ProducerID: id.ProducerID, ReplyTo: p.replyTo,
-		Timestamp: e.Timestamp, Expiration: destination.Expiration(d, p.expiration), BrokerInTime: d.EnqueuedAt,
+		Kind:                  p.kind,
+		Destination:           m.Destination,
+		MessageID:             id,
+		ProducerID:            id.ProducerID,
+		ReplyTo:               p.replyTo,
+		Timestamp:             e.Timestamp,
+		Expiration:            destination.Expiration(d, p.expiration),
+		BrokerInTime:          d.EnqueuedAt,
 		Persistent:            d.QoS() > 0,
 		Priority:              int8(d.Priority),
 		GroupID:               string(d.Group),

@@ -66,7 +66,11 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 		return core.Message{}, fmt.Errorf("%w: properties: %w", core.ErrInvalidArgument, err)
 	}
 	out := core.Message{
-		ID: core.NewMessageID(), Body: body, Origin: core.OriginOpenWire, Group: m.GroupID, StickyGroup: true,
+		ID:          core.NewMessageID(),
+		Body:        body,
+		Origin:      core.OriginOpenWire,
+		Group:       m.GroupID,
+		StickyGroup: true,
 		Priority:    message.PriorityOf(uint8(min(max(m.Priority, 0), core.MaxPriority))),
 		ContentType: opaqueContentType(m.Kind),
 	}
@@ -87,7 +91,8 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 		MessageID:   appendMessageID(idBuffer[:0], &m.MessageID),
 		Timestamp:   m.Timestamp,
 		Transaction: m.TransactionID.Value,
-		Text:        m.Kind == wire.TypeTextMessage, Private: p.append(privateBuffer[:0]),
+		Text:        m.Kind == wire.TypeTextMessage,
+		Private:     p.append(privateBuffer[:0]),
 	}
 	if len(properties) > 2*core.MaxAttributes { // checked early, because a scheduling property searches all the others
 		return core.Message{}, fmt.Errorf("%w: more than %d properties and headers",
