@@ -87,7 +87,7 @@ func (c *conn) Serve() error {
 }
 
 // handleBuffered handles all complete packets in the read buffer. If too many responses or bytes are then waiting to be
-// sent, it blocks until that backlog shrinks.
+// sent, it blocks until enough of them have been sent.
 //
 // It returns [push.ErrIdle] if the last packet is one after which clients often stay silent.
 func (c *conn) handleBuffered() error {

@@ -13,9 +13,9 @@ const (
 )
 
 // PendingRequests counts the work that a client's requests have left unfinished: requests that await their result, and
-// responses that have not been sent. A [Handler] stops reading requests while the backlog has no capacity.
+// responses that have not been sent. A [Handler] stops reading requests while too much is pending.
 //
-// The zero value is an empty backlog. The connection's lock guards it.
+// The zero value has nothing pending. The connection's lock guards it.
 type PendingRequests struct {
 	requests, bytes int
 	// These two fields together count the bytes of responses that have not been sent yet.
