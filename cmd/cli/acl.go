@@ -34,7 +34,8 @@ func newACLCommand(std streams, list []plugins.Plugin) *cobra.Command {
 			[]string{"NAME", "SOURCE", "MEMBERS", "RULES"},
 			func(p *adminapi.PermissionList) ([]adminapi.Permission, string) { return p.Permissions, p.Next },
 			func(p adminapi.Permission) []string {
-				return []string{p.Name, sourceText(p.Source), cmp.Or(strings.Join(p.Members, ","), "-"), strings.Join(p.Rules, "; ")}
+				members := cmp.Or(strings.Join(p.Members, ","), "-")
+				return []string{p.Name, sourceText(p.Source), members, strings.Join(p.Rules, "; ")}
 			}),
 		newACLEditCommand(std, c, "add", "Add rules to a user or group, or members to a group"),
 		newACLEditCommand(std, c, "set", "Replace all rules and members of a user or group"),
@@ -53,7 +54,8 @@ func newACLEditCommand(std streams, c *client, verb, short string) *cobra.Comman
 			return failf(exitUsage, "give a rule, such as 'queue read orders', or --member")
 		}
 		save := func(condition url.Values, p adminapi.Permission) error {
-			p.Rules, p.Members = appendMissing(p.Rules, args[1:]), appendMissing(p.Members, *members)
+			p.Rules = appendMissing(p.Rules, args[1:])
+			p.Members = appendMissing(p.Members, *members)
 			put := withQuery(at(adminapi.PutPermission, args[0]), condition)
 			return changeDefinition(cmd, std, c, put, p, "saved the permissions of "+args[0])
 		}

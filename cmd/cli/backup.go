@@ -29,7 +29,12 @@ func newBackupCommand(std streams) *cobra.Command {
 		RunE: action(needSubcommand),
 	}
 	c := addClient(cmd)
-	cmd.AddCommand(newBackupDownloadCommand(std, c), newBackupCreateCommand(std, c), newBackupListCommand(std, c), newBackupRemoveCommand(std, c))
+	cmd.AddCommand(
+		newBackupDownloadCommand(std, c),
+		newBackupCreateCommand(std, c),
+		newBackupListCommand(std, c),
+		newBackupRemoveCommand(std, c),
+	)
 	return cmd
 }
 
@@ -179,7 +184,8 @@ func newBackupListCommand(std streams, c *client) *cobra.Command {
 }
 
 func newBackupRemoveCommand(std streams, c *client) *cobra.Command {
-	return newDestructiveCommand(std, "rm NAME...", "Remove backups", "remove the backup", nil, func(cmd *cobra.Command, name string) error {
+	remove := func(cmd *cobra.Command, name string) error {
 		return call(cmd.Context(), c, at(adminapi.DeleteBackup, name), nil, nil)
-	})
+	}
+	return newDestructiveCommand(std, "rm NAME...", "Remove backups", "remove the backup", nil, remove)
 }

@@ -100,7 +100,8 @@ func findCertificateCopies(dir string, cert *x509.Certificate) ([]string, error)
 		if err != nil {
 			return nil, err
 		}
-		if bytes.Equal(old.RawSubjectPublicKeyInfo, cert.RawSubjectPublicKeyInfo) && bytes.Equal(old.RawIssuer, cert.RawIssuer) {
+		sameKey := bytes.Equal(old.RawSubjectPublicKeyInfo, cert.RawSubjectPublicKeyInfo)
+		if sameKey && bytes.Equal(old.RawIssuer, cert.RawIssuer) {
 			paths = append(paths, path)
 		}
 	}

@@ -70,7 +70,9 @@ func (c *client) endpoint(path string) (string, error) {
 	if !strings.Contains(base, "://") {
 		base = "http://" + base
 	}
-	if u, err := url.Parse(base); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
+	u, err := url.Parse(base)
+	isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
+	if !isHTTP || u.Host == "" {
 		return "", failf(exitUsage, "--admin %q is not a URL such as %s", c.redacted(), adminDefault)
 	}
 	return strings.TrimSuffix(base, "/") + path, nil

@@ -52,7 +52,8 @@ func newClockStatusCommand(std streams, c *client) *cobra.Command {
 		}
 		t := table{header: []string{"TIME", "WALL", "OFFSET", "AGREED", "GRACE UNTIL"}}
 		t.add(st.Time.Format(time.RFC3339), st.Wall.Format(time.RFC3339), offset.String(), yesNo(st.Agreed), grace)
-		if err := out.show(st, t, st.Time.Format(time.RFC3339)); err != nil || offset.Abs().Milliseconds() <= clock.Tolerance {
+		inSync := offset.Abs().Milliseconds() <= clock.Tolerance
+		if err := out.show(st, t, st.Time.Format(time.RFC3339)); err != nil || inSync {
 			return err
 		}
 		return failf(exitError, "the broker time differs from the wall clock; if the wall clock is correct, run 'broker clock reset'")

@@ -76,8 +76,10 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 			if st.Shard != 0 || st.Shards > 1 {
 				role += " in shard " + strconv.Itoa(st.Shard)
 			}
-			printEscaped(std.out, "%s is %s; primary %s, epoch %d; log generation %d, led by %s, %s, records %d to %d, %s of %s\n", st.Node, role,
-				dash(st.Primary), st.Epoch, st.Generation, dash(l.Leader), dash(l.Durability), l.First, l.Last, bytesText(l.Bytes), bytesText(l.MaxBytes))
+			printEscaped(std.out,
+				"%s is %s; primary %s, epoch %d; log generation %d, led by %s, %s, records %d to %d, %s of %s\n",
+				st.Node, role, dash(st.Primary), st.Epoch, st.Generation, dash(l.Leader), dash(l.Durability),
+				l.First, l.Last, bytesText(l.Bytes), bytesText(l.MaxBytes))
 			var replicas []string
 			for _, r := range l.Replicas {
 				replicas = append(replicas, r.Name+" "+r.State)
@@ -214,7 +216,8 @@ func newClusterRemoveCommand(std streams, c *client) *cobra.Command {
 		Args: cobra.ExactArgs(1),
 	}
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		if err := call(cmd.Context(), c, adminapi.RemoveBroker, adminapi.RemoveRequest{Node: args[0]}, nil); err != nil {
+		req := adminapi.RemoveRequest{Node: args[0]}
+		if err := call(cmd.Context(), c, adminapi.RemoveBroker, req, nil); err != nil {
 			return err
 		}
 		printEscaped(std.err, "removed %s from the cluster\n", args[0])
@@ -303,7 +306,8 @@ func newClusterReseedCommand(std streams, c *client) *cobra.Command {
 		}
 		req := adminapi.ReseedRequest{Confirm: args[0]}
 		if len(*without) > 0 {
-			req.Confirm += " without " + strings.Join(slices.Compact(slices.Sorted(slices.Values(*without))), " without ")
+			brokers := slices.Compact(slices.Sorted(slices.Values(*without)))
+			req.Confirm += " without " + strings.Join(brokers, " without ")
 		}
 		if err := call(cmd.Context(), c, adminapi.ReseedCluster, req, nil); err != nil {
 			return err

@@ -231,7 +231,8 @@ func (d *demo) args(n *demoNode) []string {
 		"--join", strings.Join(join, ","), "--cluster-relay-listen", ":0", "--set", "cluster.log_size=" + demoLogSize,
 	}
 	if d.shards > 1 {
-		args = append(args, "--shard", strconv.Itoa(n.shard), "--cluster-shard-count", strconv.Itoa(d.shards), "--config", d.configFile())
+		args = append(args, "--shard", strconv.Itoa(n.shard),
+			"--cluster-shard-count", strconv.Itoa(d.shards), "--config", d.configFile())
 	}
 	if len(d.frontends) > 0 {
 		args = append(args, "--frontends", strings.Join(d.frontends, ","))
@@ -341,7 +342,8 @@ func (d *demo) pollLinks(ctx context.Context, primary *demoNode) error {
 		if s.State == adminapi.ShardRetired && s.Shard == primary.shard {
 			return nil
 		}
-		ready[s.Shard] = s.State == adminapi.ShardRetired || s.Reachable && (s.State == adminapi.ShardActive || s.State == adminapi.ShardDraining)
+		serving := s.Reachable && (s.State == adminapi.ShardActive || s.State == adminapi.ShardDraining)
+		ready[s.Shard] = serving || s.State == adminapi.ShardRetired
 	}
 	for shard := range d.shards {
 		if !ready[shard] {
@@ -368,14 +370,18 @@ func (d *demo) announce() error {
 	var entries []map[string]any
 	var primary, standby *demoNode
 	for _, n := range d.nodes {
-		entry, row := map[string]any{}, []string{"  " + n.name, n.role, strconv.Itoa(n.child.pid())}
+		entry := map[string]any{}
+		row := []string{"  " + n.name, n.role, strconv.Itoa(n.child.pid())}
 		if d.shards > 1 {
 			row = append(row, strconv.Itoa(n.shard))
 		}
 		for name, addr := range n.addrs {
 			entry[name] = addr
 		}
-		entry["node"], entry["shard"], entry["role"], entry["pid"] = n.name, n.shard, n.role, n.child.pid()
+		entry["node"] = n.name
+		entry["shard"] = n.shard
+		entry["role"] = n.role
+		entry["pid"] = n.child.pid()
 		entries = append(entries, entry)
 		for _, l := range columns {
 			row = append(row, dash(n.addrs[l.name]))

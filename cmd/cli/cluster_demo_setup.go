@@ -84,7 +84,8 @@ func (l demoListener) value(port int) string {
 func demoListeners(list []plugins.Plugin, names []string) (listeners []demoListener, err error) {
 	for _, p := range list {
 		frontend, ok := p.(plugins.Frontend)
-		if !ok || len(names) > 0 && !slices.Contains(names, p.Name()) {
+		selected := len(names) == 0 || slices.Contains(names, p.Name())
+		if !ok || !selected {
 			continue
 		}
 		for _, f := range configs.Default(p).Fields() {
@@ -106,7 +107,12 @@ func demoListeners(list []plugins.Plugin, names []string) (listeners []demoListe
 			}
 		}
 	}
-	return append(listeners, demoListener{flag: "admin-listen", name: "admin"}, demoListener{flag: "cluster-listen"}, demoListener{flag: "gossip-listen"}), nil
+	return append(
+		listeners,
+		demoListener{flag: "admin-listen", name: "admin"},
+		demoListener{flag: "cluster-listen"},
+		demoListener{flag: "gossip-listen"},
+	), nil
 }
 
 // findAddressFlag finds the flag that sets the port of the named listener.

@@ -20,7 +20,12 @@ func newConnectionCommand(std streams) *cobra.Command {
 		Args: onlyCommands, RunE: action(needSubcommand),
 	}
 	c := addClient(cmd)
-	cmd.AddCommand(newConnectionListCommand(std, c), newConnectionShowCommand(std, c), newConnectionTraceCommand(std, c), newConnectionCloseCommand(std, c))
+	cmd.AddCommand(
+		newConnectionListCommand(std, c),
+		newConnectionShowCommand(std, c),
+		newConnectionTraceCommand(std, c),
+		newConnectionCloseCommand(std, c),
+	)
 	return cmd
 }
 
@@ -112,7 +117,8 @@ func listConnections(ctx context.Context, c *client, out *output,
 	if err := out.show(all, t, ids...); err != nil || len(missing) == 0 {
 		return err
 	}
-	return failf(exitError, "the list is incomplete: no response from shards %v", slices.Compact(slices.Sorted(slices.Values(missing))))
+	shards := slices.Compact(slices.Sorted(slices.Values(missing)))
+	return failf(exitError, "the list is incomplete: no response from shards %v", shards)
 }
 
 func newConnectionShowCommand(std streams, c *client) *cobra.Command {
@@ -210,7 +216,8 @@ func newSessionListCommand(std streams, c *client) *cobra.Command {
 	list := addListFlags(cmd, "ID, user or client ID", "id, or with the highest first: messages or unacked")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		all, err := fetchList(cmd.Context(), c, withQuery(adminapi.ListSessions, query), list,
-			func(p *adminapi.SessionList) ([]adminapi.Session, string) { return p.Sessions, p.Next }, func(s adminapi.Session) string { return s.ID })
+			func(p *adminapi.SessionList) ([]adminapi.Session, string) { return p.Sessions, p.Next },
+			func(s adminapi.Session) string { return s.ID })
 		if err != nil {
 			return err
 		}

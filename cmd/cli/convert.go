@@ -121,7 +121,9 @@ func (a *activeMQConversion) convert(file string) (*activemq.Result, error) {
 	if err != nil {
 		return nil, fmt.Errorf("generate the TLS certificate: %w", err)
 	}
-	result.Files[caFile], result.Files[activemq.CertificateFile], result.Files[activemq.KeyFile] = certs.ca, certs.server, certs.serverKey
+	result.Files[caFile] = certs.ca
+	result.Files[activemq.CertificateFile] = certs.server
+	result.Files[activemq.KeyFile] = certs.serverKey
 	return result, nil
 }
 

@@ -38,7 +38,8 @@ func newQueueExplainCommand(std streams, c *client) *cobra.Command {
 			paragraphs = append(paragraphs, text)
 		}
 		if !x.ExpiresAt.IsZero() {
-			paragraphs = append(paragraphs, "A message at the front of the queue expires at "+x.ExpiresAt.Format(time.RFC3339)+".\n")
+			expiry := x.ExpiresAt.Format(time.RFC3339)
+			paragraphs = append(paragraphs, "A message at the front of the queue expires at "+expiry+".\n")
 		}
 		if x.Traffic.Published+x.Traffic.Acknowledged > 0 {
 			paragraphs = append(paragraphs, ratesParagraph(&x))
@@ -59,7 +60,9 @@ func ratesParagraph(x *adminapi.Explanation) string {
 		lines[0] += " Largest producers:"
 	}
 	for _, p := range x.Producers {
-		lines = append(lines, fmt.Sprintf("%10s %4.0f%%  %s", explain.Rate(p.Rate), 100*p.Rate/t.Published, printable.Escape(explain.ProducerName(p), "")))
+		producer := printable.Escape(explain.ProducerName(p), "")
+		share := 100 * p.Rate / t.Published
+		lines = append(lines, fmt.Sprintf("%10s %4.0f%%  %s", explain.Rate(p.Rate), share, producer))
 	}
 	return strings.Join(lines, "\n") + "\n"
 }
@@ -143,7 +146,8 @@ func limitCells(consumers ...adminapi.Consumer) (prefetch, acked string) {
 		} else if s.Stalled {
 			limit += " (not reading)"
 		}
-		limits, ages = append(limits, limit), append(ages, ago(s.AckedAt, "never"))
+		limits = append(limits, limit)
+		ages = append(ages, ago(s.AckedAt, "never"))
 	}
 	return strings.Join(limits, ", "), strings.Join(ages, ", ")
 }

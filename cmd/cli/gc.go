@@ -34,7 +34,11 @@ const (
 // system after a burst of traffic. The runtime would keep that memory until its next collection, which can be two
 // minutes away under light traffic.
 func tuneGC(ctx context.Context, clustered bool) {
-	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/heap/allocs:objects"}}
+	samples := []metrics.Sample{
+		{Name: "/gc/heap/live:bytes"},
+		{Name: "/gc/heap/allocs:bytes"},
+		{Name: "/gc/heap/allocs:objects"},
+	}
 	var bursts burstDetector
 	metrics.Read(samples)
 	percent := 0
@@ -42,10 +46,12 @@ func tuneGC(ctx context.Context, clustered bool) {
 	objects := samples[2].Value.Uint64()
 	for tick := time.Tick(gcTuneInterval); ; {
 		metrics.Read(samples)
-		recentBytes, recentObjects := samples[1].Value.Uint64()-bytes, samples[2].Value.Uint64()-objects
-		bytes = bytes + recentBytes
-		objects = objects + recentObjects
-		if p := gcPercentFor(samples[0].Value.Uint64(), gcHeadroom(clustered, recentBytes, recentObjects)); p != percent {
+		recentBytes := samples[1].Value.Uint64() - bytes
+		recentObjects := samples[2].Value.Uint64() - objects
+		bytes += recentBytes
+		objects += recentObjects
+		headroom := gcHeadroom(clustered, recentBytes, recentObjects)
+		if p := gcPercentFor(samples[0].Value.Uint64(), headroom); p != percent {
 			percent = p
 			debug.SetGCPercent(p)
 		}

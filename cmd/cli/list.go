@@ -63,7 +63,8 @@ func fetchList[P, T any](ctx context.Context, c *client, op adminapi.Operation[a
 				seen[key] = true
 			}
 		}
-		if next == "" || l.count > 0 && len(all) >= l.count {
+		enough := l.count > 0 && len(all) >= l.count
+		if next == "" || enough {
 			return all, nil
 		}
 		query.Set("after", next)

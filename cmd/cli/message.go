@@ -108,7 +108,8 @@ func (p *pubFlags) prepare(cmd *cobra.Command) error {
 		return err
 	}
 	for _, name := range sortedKeys(pairs) {
-		p.message.Attributes = append(p.message.Attributes, adminapi.Attribute{Name: name, Type: "String", Value: pairs[name]})
+		attribute := adminapi.Attribute{Name: name, Type: "String", Value: pairs[name]}
+		p.message.Attributes = append(p.message.Attributes, attribute)
 	}
 	if cmd.Flags().Changed("priority") {
 		p.message.Priority = &p.priority
@@ -158,7 +159,8 @@ func (p *pubFlags) sendLines(r io.Reader, send func([]adminapi.NewMessage) error
 
 func publish(ctx context.Context, c *client, out *output, queue string, batch []adminapi.NewMessage) error {
 	var res adminapi.PublishResponse
-	if err := call(ctx, c, at(adminapi.SendMessages, queue), adminapi.PublishRequest{Messages: batch}, &res); err != nil {
+	req := adminapi.PublishRequest{Messages: batch}
+	if err := call(ctx, c, at(adminapi.SendMessages, queue), req, &res); err != nil {
 		return err
 	}
 	t := table{header: []string{"ID", "SEQUENCE", "DUPLICATE"}}
@@ -234,7 +236,8 @@ func newReceiveCommand(std streams) *cobra.Command {
 		if s.keep && s.count > maxKeep {
 			return failf(exitUsage, "--keep holds at most %d messages", maxKeep)
 		}
-		s.source, s.interrupted = &adminSource{client: c, queue: args[0]}, cmd.Context().Done()
+		s.source = &adminSource{client: c, queue: args[0]}
+		s.interrupted = cmd.Context().Done()
 		if isSTOMP(c.base) {
 			if strings.HasPrefix(args[0], "/topic/") {
 				return failf(exitUsage, "%s", watchHint)

@@ -21,7 +21,8 @@ const peekPage = 100
 
 // addFilter adds the flags that select messages.
 func addFilter(cmd *cobra.Command) *adminapi.MessageFilter {
-	f, flags := &adminapi.MessageFilter{}, cmd.Flags()
+	f := &adminapi.MessageFilter{}
+	flags := cmd.Flags()
 	flags.StringSliceVar(&f.IDs, "id", nil, "match the message with this `ID` (repeatable)")
 	flags.StringVar(&f.Text, "text", "", "match bodies that contain `TEXT`, including its case")
 	flags.StringVar(&f.Selector, "selector", "", "match a JMS `SELECTOR`, such as \"region = 'eu'\"")
@@ -139,7 +140,8 @@ func (s *search) print(ctx context.Context, queue string, out *output, all strin
 					row[i] = fmt.Sprintf("%-*s", len(title), row[i])
 				}
 			}
-			header, err = nil, t.write(out.w)
+			header = nil
+			err = t.write(out.w)
 		}
 		return step{len(page.Messages), page.Examined, page.Damaged, page.Next}, err
 	})

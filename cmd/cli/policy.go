@@ -38,7 +38,8 @@ func policyRow(p adminapi.Policy) []string {
 			settings = append(settings, f.Key+"="+f.Format(value))
 		}
 	}
-	return []string{p.Name, strconv.Itoa(p.Order), p.Match, cmp.Or(strings.Join(p.ApplyTo, ","), "all"), sourceText(p.Source), strings.Join(settings, " ")}
+	applyTo := cmp.Or(strings.Join(p.ApplyTo, ","), "all")
+	return []string{p.Name, strconv.Itoa(p.Order), p.Match, applyTo, sourceText(p.Source), strings.Join(settings, " ")}
 }
 
 func newPolicySetCommand(std streams, c *client) *cobra.Command {
@@ -73,7 +74,8 @@ func newPolicySetCommand(std streams, c *client) *cobra.Command {
 			p.Settings = adminapi.Settings{}
 		}
 		maps.Copy(p.Settings, settings)
-		return changeDefinition(cmd, std, c, withQuery(at(adminapi.PutPolicy, name), condition), p, "saved policy "+name)
+		put := withQuery(at(adminapi.PutPolicy, name), condition)
+		return changeDefinition(cmd, std, c, put, p, "saved policy "+name)
 	}
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		return editDefinition(cmd.Context(), c, at(adminapi.GetPolicy, args[0]), save)

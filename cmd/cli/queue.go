@@ -61,7 +61,8 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 			query.Set("prefix", args[0])
 		}
 		all, err := fetchList(cmd.Context(), c, withQuery(adminapi.ListQueues, query), list,
-			func(p *adminapi.QueueList) ([]adminapi.Queue, string) { return p.Queues, p.Next }, func(q adminapi.Queue) string { return q.Name })
+			func(p *adminapi.QueueList) ([]adminapi.Queue, string) { return p.Queues, p.Next },
+			func(q adminapi.Queue) string { return q.Name })
 		if err != nil {
 			return err
 		}
@@ -234,7 +235,8 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 		}
 		var q adminapi.Queue
 		if !*yes {
-			if err := confirmDiscards(cmd.Context(), std, c, at(adminapi.PreviewQueueUpdate, args[0]), settings); err != nil {
+			preview := at(adminapi.PreviewQueueUpdate, args[0])
+			if err := confirmDiscards(cmd.Context(), std, c, preview, settings); err != nil {
 				return err
 			}
 		}
@@ -260,9 +262,11 @@ func parsePairs(flag string, list []string) (map[string]string, error) {
 }
 
 func newQueueRemoveCommand(std streams, c *client) *cobra.Command {
-	cmd := newDestructiveCommand(std, "rm NAME...", "Delete queues and their messages", "delete", announceBacklog(std, c), func(cmd *cobra.Command, name string) error {
+	remove := func(cmd *cobra.Command, name string) error {
 		return call(cmd.Context(), c, at(adminapi.DeleteQueue, name), nil, nil)
-	})
+	}
+	announce := announceBacklog(std, c)
+	cmd := newDestructiveCommand(std, "rm NAME...", "Delete queues and their messages", "delete", announce, remove)
 	cmd.Long = "--if-empty needs no confirmation. It keeps each queue that has a message, even one that is in flight or\n" +
 		"delayed, and then exits with 6. It is refused for a queue with a partition outside shard 0."
 	ifEmpty := cmd.Flags().Bool("if-empty", false, "delete a queue only if it has no messages")
@@ -272,7 +276,8 @@ func newQueueRemoveCommand(std streams, c *client) *cobra.Command {
 			return removeAll(cmd, args)
 		}
 		for _, name := range args {
-			err = errors.Join(err, call(cmd.Context(), c, with(at(adminapi.DeleteQueue, name), "if_empty", "true"), nil, nil))
+			deleteIfEmpty := with(at(adminapi.DeleteQueue, name), "if_empty", "true")
+			err = errors.Join(err, call(cmd.Context(), c, deleteIfEmpty, nil, nil))
 		}
 		return err
 	})
@@ -280,9 +285,11 @@ func newQueueRemoveCommand(std streams, c *client) *cobra.Command {
 }
 
 func newQueuePurgeCommand(std streams, c *client) *cobra.Command {
-	return newDestructiveCommand(std, "purge NAME...", "Delete all messages in queues", "empty", announceBacklog(std, c), func(cmd *cobra.Command, name string) error {
+	purge := func(cmd *cobra.Command, name string) error {
 		return call(cmd.Context(), c, at(adminapi.PurgeQueue, name), nil, nil)
-	})
+	}
+	announce := announceBacklog(std, c)
+	return newDestructiveCommand(std, "purge NAME...", "Delete all messages in queues", "empty", announce, purge)
 }
 
 // newDestructiveCommand returns a command that requires confirmation, at a terminal prompt or with --yes.

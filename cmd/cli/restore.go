@@ -63,7 +63,8 @@ func newRestoreCommand(std streams) *cobra.Command {
 }
 
 func restore(ctx context.Context, r *offline.Restore, source string, std streams) error {
-	in, meter := std.in, newProgress(std.err, "read", 0)
+	in := std.in
+	meter := newProgress(std.err, "read", 0)
 	if source != "-" {
 		f, err := os.Open(source)
 		if err != nil {
@@ -76,7 +77,8 @@ func restore(ctx context.Context, r *offline.Restore, source string, std streams
 		} else if info.IsDir() {
 			return r.FromDirectory(ctx, source)
 		}
-		in, meter.total = f, info.Size()
+		in = f
+		meter.total = info.Size()
 	} else if isTerminal(in) {
 		return failf(exitUsage, "standard input is a terminal; redirect it from an archive")
 	}

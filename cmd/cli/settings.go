@@ -160,7 +160,8 @@ func (s *settingFlags) load(cmd *cobra.Command) (*configs.Loaded, error) {
 		name, _, _ := strings.Cut(kv, "=")
 		return slices.Contains(ownVariables(), name)
 	})
-	return configs.Load(configs.Sources{Import: elasticmq.Importer(s.importFile, os.Environ()), File: s.file, Environ: environ, Set: s.set, Flags: flags}, s.defaults.Sections()...)
+	sources := configs.Sources{Import: elasticmq.Importer(s.importFile, os.Environ()), File: s.file, Environ: environ, Set: s.set, Flags: flags}
+	return configs.Load(sources, s.defaults.Sections()...)
 }
 
 // loadAndCheck loads and validates the settings. It returns all problems joined into one error. To print any warnings,

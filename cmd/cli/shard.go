@@ -28,7 +28,12 @@ func newShardCommand(std streams) *cobra.Command {
 		RunE:  action(needSubcommand),
 	}
 	c := addClient(cmd)
-	cmd.AddCommand(newShardListCommand(std, c), newShardAddCommand(std, c), newShardDrainCommand(std, c), newShardResumeCommand(std, c))
+	cmd.AddCommand(
+		newShardListCommand(std, c),
+		newShardAddCommand(std, c),
+		newShardDrainCommand(std, c),
+		newShardResumeCommand(std, c),
+	)
 	return cmd
 }
 

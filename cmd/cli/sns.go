@@ -89,7 +89,9 @@ func showSNSSubscriptions(out *output, topic sns.TopicStatus) error {
 			format = "raw"
 		}
 		if strings.HasPrefix(s.Protocol, "http") {
-			backlog, delivered, failed = count(s.Backlog), count(s.Delivered), count(s.Failed)
+			backlog = count(s.Backlog)
+			delivered = count(s.Delivered)
+			failed = count(s.Failed)
 		}
 		if filter != "" && s.FilterPolicyScope != "" {
 			filter = "body: " + filter

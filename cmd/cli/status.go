@@ -228,7 +228,8 @@ func (s *brokerStatus) table() (t table) {
 		t.add("messages", fmt.Sprintf("%d (%d in dead-letter queues)", all.Messages, all.DeadLetters))
 	}
 	if r := s.Resources; r != nil {
-		t.add("connections"+owner, strings.TrimSpace(fmt.Sprint(r.Connections.Total, " ", clientsText(r.Connections.ByProtocol))))
+		connections := fmt.Sprint(r.Connections.Total, " ", clientsText(r.Connections.ByProtocol))
+		t.add("connections"+owner, strings.TrimSpace(connections))
 		t.add("disk"+owner, diskText(r.Disk))
 		t.add("memory"+owner, usageText(r.Memory.ResidentBytes, r.Memory.LimitBytes))
 	}

@@ -135,7 +135,10 @@ func topicDestination(topic string) string {
 // isProtocolHeader reports whether a STOMP header has a special meaning to the broker. Only the other headers represent
 // message attributes.
 func isProtocolHeader(name string) bool {
-	return strings.HasPrefix(name, "AMQ_SCHEDULED_") || strings.HasPrefix(name, "x-first-death-") || slices.Contains([]string{
+	if strings.HasPrefix(name, "AMQ_SCHEDULED_") || strings.HasPrefix(name, "x-first-death-") {
+		return true
+	}
+	return slices.Contains([]string{
 		"destination", "content-length", "content-type", "receipt", "transaction", "message-id", "ack", "subscription",
 		"redelivered", "timestamp", "priority", "persistent", "retain", "expires", "expiration", "ttl", "x-delay",
 		"x-delivery-count", "original-destination", "message_group", "_AMQ_DUPL_ID",

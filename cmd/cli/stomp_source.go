@@ -95,7 +95,9 @@ func (s *stompSource) read(ctx context.Context, limit int, wait time.Duration) (
 	// minimum wait, so that a message or an error has time to get here.
 	const minWait = 500 * time.Millisecond
 	timeout := time.After(max(wait, minWait))
-	for s.batch = nil; len(messages) == 0 || len(messages) < limit && len(s.incoming) > 0; {
+	canTakeMore := func() bool { return len(messages) < limit && len(s.incoming) > 0 }
+	s.batch = nil
+	for len(messages) == 0 || canTakeMore() {
 		select {
 		case m, ok := <-s.incoming:
 			if !ok {
@@ -104,7 +106,8 @@ func (s *stompSource) read(ctx context.Context, limit int, wait time.Duration) (
 			if m.Err != nil {
 				return nil, s.conn.withExitCode(m.Err)
 			}
-			s.batch, messages = append(s.batch, m), append(messages, fromSTOMP(m))
+			s.batch = append(s.batch, m)
+			messages = append(messages, fromSTOMP(m))
 		case <-timeout:
 			return messages, nil
 		case <-ctx.Done():

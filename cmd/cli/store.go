@@ -40,7 +40,8 @@ func newStoreSalvageCommand(std streams) *cobra.Command {
 	}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
-		report, err := offline.Salvage(cmd.Context(), args[0], args[1], slog.New(slog.NewTextHandler(std.err, &slog.HandlerOptions{Level: slog.LevelWarn})))
+		logger := slog.New(slog.NewTextHandler(std.err, &slog.HandlerOptions{Level: slog.LevelWarn}))
+		report, err := offline.Salvage(cmd.Context(), args[0], args[1], logger)
 		if err != nil {
 			return err
 		}
@@ -53,7 +54,8 @@ func newStoreSalvageCommand(std streams) *cobra.Command {
 			expected := "-"
 			missing := "-"
 			if q.Expected != nil {
-				expected, missing = fmt.Sprint(*q.Expected), fmt.Sprint(max(*q.Expected-q.Messages, 0))
+				expected = fmt.Sprint(*q.Expected)
+				missing = fmt.Sprint(max(*q.Expected-q.Messages, 0))
 			}
 			if len(report.Damage) > 0 && (missing == "0" || missing == "-") {
 				// Do not claim that no messages are missing. The expected count was itself read from the damaged store,

@@ -48,7 +48,9 @@ func (m *taskStarter) checkFlags(cmd *cobra.Command) error {
 	for name, empty := range map[string]bool{
 		"id": len(f.IDs) == 0, "text": f.Text == "", "selector": strings.TrimSpace(f.Selector) == "", "state": len(f.States) == 0,
 		"group": f.Group == "", "older-than": f.OlderThan == 0, "newer-than": f.NewerThan == 0, "source": f.Source == "",
-		"cause": f.Cause == "", "count": m.req.Count == 0, "to": m.req.Destination == "",
+		"cause": f.Cause == "",
+		"count": m.req.Count == 0,
+		"to":    m.req.Destination == "",
 	} {
 		if empty && cmd.Flags().Changed(name) {
 			return failf(exitUsage, "--%s must not be empty or zero", name)
@@ -62,11 +64,14 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 		return err
 	}
 	if !m.filter.IsZero() {
-		m.req.Filter, m.wait = m.filter, m.wait || !cmd.Flags().Changed("wait")
+		m.req.Filter = m.filter
+		m.wait = m.wait || !cmd.Flags().Changed("wait")
 	}
 	ctx := cmd.Context()
 	// A script needs no --yes for a move, unless the destination would drop messages.
-	if m.req.DryRun || !m.yes && (m.req.Delete || m.req.Filter != nil && isTerminal(m.std.in)) {
+	filteredByHand := m.req.Filter != nil && isTerminal(m.std.in)
+	mustConfirm := !m.yes && (m.req.Delete || filteredByHand)
+	if m.req.DryRun || mustConfirm {
 		var preview adminapi.TaskPreview
 		dryRun := m.req
 		dryRun.DryRun = true
@@ -284,7 +289,8 @@ func newTaskListCommand(std streams, c *client) *cobra.Command {
 
 func listAllTasks(ctx context.Context, c *client) (all []adminapi.Task, _ error) {
 	queues, err := fetchList(ctx, c, adminapi.ListQueues, &listFlags{},
-		func(p *adminapi.QueueList) ([]adminapi.Queue, string) { return p.Queues, p.Next }, func(q adminapi.Queue) string { return q.Name })
+		func(p *adminapi.QueueList) ([]adminapi.Queue, string) { return p.Queues, p.Next },
+		func(q adminapi.Queue) string { return q.Name })
 	if err != nil {
 		return nil, err
 	}

@@ -64,7 +64,8 @@ func (t *connectionTracer) run(ctx context.Context, remaining time.Duration) (er
 			return nil
 		}
 		// A node that cannot be reached at the start is a mistake. Later, it may be restarting.
-		lost := hasExitCode(err, exitNotPrimary) || hasExitCode(err, exitCannotConnect) && !t.lostAt.IsZero()
+		restarting := hasExitCode(err, exitCannotConnect) && !t.lostAt.IsZero()
+		lost := hasExitCode(err, exitNotPrimary) || restarting
 		if !lost {
 			return err
 		}

@@ -31,7 +31,14 @@ func newUserCommand(std streams, settings *settingFlags) *cobra.Command {
 		[]string{"NAME", "STATE", "PASSWORD", "ROLE", "SOURCE"},
 		func(p *adminapi.UserList) ([]adminapi.User, string) { return p.Users, p.Next }, userRow)
 	f.addFlags(std, list, func([]string) error { return f.list(&output{format: list.Flag("output").Value.String(), w: std.out}) }, "search", "count")
-	cmd.AddCommand(newUserAddCommand(std, c, f), newUserSetCommand(std, c), remove, list, newAccessKeyCommand(std, c), newQuotaCommand(std, c))
+	cmd.AddCommand(
+		newUserAddCommand(std, c, f),
+		newUserSetCommand(std, c),
+		remove,
+		list,
+		newAccessKeyCommand(std, c),
+		newQuotaCommand(std, c),
+	)
 	enable := &cobra.Command{Use: "enable NAME", Short: "Let a disabled user log in again", Args: cobra.ExactArgs(1)}
 	addDiscardFlag(enable)
 	enable.RunE = action(func(cmd *cobra.Command, args []string) error {

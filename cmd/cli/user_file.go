@@ -73,7 +73,8 @@ func (f *usersFile) find(std streams) error {
 		f.listed = c.Users
 	}
 	if f.path == "" {
-		return fail(exitUsage, cmp.Or(err, errors.New("no users_file is configured; use --users-file, or omit --config to manage a running broker")))
+		const noFile = "no users_file is configured; use --users-file, or omit --config to manage a running broker"
+		return fail(exitUsage, cmp.Or(err, errors.New(noFile)))
 	}
 	if err != nil {
 		printEscaped(std.err, "warning: %s\n", err)

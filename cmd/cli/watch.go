@@ -85,7 +85,8 @@ func (w *topicWatcher) run(parent context.Context) error {
 			giveUp = w.lostAt.Add(failoverTimeout)
 		}
 		// A node that cannot be reached at the start is a mistake. Later, it may be restarting.
-		lost := hasExitCode(err, exitNotPrimary) || hasExitCode(err, exitCannotConnect) && !w.lostAt.IsZero()
+		restarting := hasExitCode(err, exitCannotConnect) && !w.lostAt.IsZero()
+		lost := hasExitCode(err, exitNotPrimary) || restarting
 		switch {
 		case parent.Err() != nil:
 			return nil

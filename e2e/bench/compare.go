@@ -52,7 +52,8 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 			"\"make compare\" installs the other brokers and runs this command with --update.",
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			c.progress, c.runsGiven = cmd.ErrOrStderr(), cmd.Flags().Changed("runs")
+			c.progress = cmd.ErrOrStderr()
+			c.runsGiven = cmd.Flags().Changed("runs")
 			list, err := c.selectWorkloads()
 			if err != nil {
 				return err
@@ -70,7 +71,8 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 			outcomes, err := c.run(ctx, list)
 			printOutcomes(cmd.OutOrStdout(), outcomes)
 			if c.update {
-				err = errors.Join(err, updateDocumentation(".", slices.Concat(c.brokersSuite(), c.productionSuite()), outcomes))
+				documented := slices.Concat(c.brokersSuite(), c.productionSuite())
+				err = errors.Join(err, updateDocumentation(".", documented, outcomes))
 			}
 			return err
 		},
@@ -125,11 +127,13 @@ func (c *comparison) run(ctx context.Context, list []workload) (outcomes []outco
 		if ctx.Err() == nil {
 			result, runErr := c.runAlternating(ctx, &w)
 			if ctx.Err() == nil {
-				outcomes, err = append(outcomes, result), errors.Join(err, runErr)
+				outcomes = append(outcomes, result)
+				err = errors.Join(err, runErr)
 			}
 		}
 		for k := range c.running {
-			if !slices.ContainsFunc(list[i+1:], func(later workload) bool { return slices.Contains(later.contenders, k) }) {
+			needsContender := func(later workload) bool { return slices.Contains(later.contenders, k) }
+			if !slices.ContainsFunc(list[i+1:], needsContender) {
 				err = errors.Join(err, c.stop(k))
 			}
 		}
@@ -168,7 +172,9 @@ func (c *comparison) runAlternating(ctx context.Context, w *workload) (out outco
 			e.Warmup = cmp.Or(e.Warmup, m.warmup)
 			if err != nil {
 				err = fmt.Errorf("%s, %s, run %d failed: %w", w.name, k.name, round+1, err)
-				e.Failed, e.Samples, failures = true, nil, errors.Join(failures, err)
+				e.Failed = true
+				e.Samples = nil
+				failures = errors.Join(failures, err)
 				fmt.Fprintln(c.progress, err)
 				continue
 			}

@@ -57,7 +57,9 @@ func (d *coreDriver) setup(ctx context.Context) error {
 	if err != nil {
 		return errors.Join(err, db.Close())
 	}
-	d.db, d.engine, d.client = db, engine, engine.Client(core.Principal{Broker: true})
+	d.db = db
+	d.engine = engine
+	d.client = engine.Client(core.Principal{Broker: true})
 	kind := settings.KindStandard
 	if d.o.FIFO {
 		kind = settings.KindFIFO

@@ -38,12 +38,14 @@ func (b *limitedBroker) load(ctx context.Context, line string, duration time.Dur
 	login := map[string]string{
 		"sqs": "--access-key %s --secret-key %s", "stomp": "--login %s --passcode %s", "mqtt": "--username %s --password %s",
 	}
-	return (&instance{Server: b.server}).run(ctx, line, &contender{args: fmt.Sprintf(login[protocol], secureUser, b.password)}, duration)
+	credentials := fmt.Sprintf(login[protocol], secureUser, b.password)
+	return (&instance{Server: b.server}).run(ctx, line, &contender{args: credentials}, duration)
 }
 
 // messages returns the number of messages in a queue, according to the admin API.
 func (b *limitedBroker) messages(ctx context.Context, queue string) (int, error) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+b.server.Addresses["admin"]+"/api/v1/queues/"+queue, nil)
+	queueURL := "http://" + b.server.Addresses["admin"] + "/api/v1/queues/" + queue
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, queueURL, nil)
 	if err != nil {
 		return 0, err
 	}
@@ -137,7 +139,8 @@ func (a awsClient) consume(ctx context.Context, queue string, n int, text string
 	c := a.queue(ctx, queue)
 	defer c.close()
 	for n > 0 {
-		if err := c.call("ReceiveMessage", sqsRequest{MaxNumberOfMessages: min(n, 10), WaitTimeSeconds: 20}); err != nil {
+		receive := sqsRequest{MaxNumberOfMessages: min(n, 10), WaitTimeSeconds: 20}
+		if err := c.call("ReceiveMessage", receive); err != nil {
 			return err
 		}
 		if len(c.result.Messages) == 0 {
@@ -168,7 +171,8 @@ func (a awsClient) sns(ctx context.Context, action string, form url.Values) erro
 	}
 	request.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	sum := sha256.Sum256(body)
-	if err := a.signer.SignHTTP(ctx, a.key, request, hex.EncodeToString(sum[:]), "sns", a.region, time.Now()); err != nil {
+	bodyHash := hex.EncodeToString(sum[:])
+	if err := a.signer.SignHTTP(ctx, a.key, request, bodyHash, "sns", a.region, time.Now()); err != nil {
 		return err
 	}
 	if _, err := fetch(request); err != nil {

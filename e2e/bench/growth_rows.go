@@ -293,7 +293,8 @@ func (t *trial) tlsDevices(ctx context.Context) (float64, error) {
 // compaction in the background does not count.
 func (t *trial) retainedLookup(ctx context.Context) (float64, error) {
 	const rounds, lookups = 9, 10
-	b, bodies := t.broker, newBodyPool(1, growthBodyBytes, false)
+	b := t.broker
+	bodies := newBodyPool(1, growthBodyBytes, false)
 	state := func(device int) []byte { return bodies.append(nil, stamp{seq: int64(device)}) }
 	err := inBatches(ctx, t.size, 500, func(client, from, to int) error {
 		var batch []wire.Outgoing
@@ -358,7 +359,8 @@ func (t *trial) firstLogin(ctx context.Context) (_ float64, err error) {
 // snsFanout publishes before and after a restart. Every queue must deliver both messages.
 func (t *trial) snsFanout(ctx context.Context) (float64, error) {
 	const topic = "fanout"
-	b, body := t.broker, string(randomText(16<<10))
+	b := t.broker
+	body := string(randomText(16 << 10))
 	if err := b.aws().createTopic(ctx, topic, t.size, false); err != nil {
 		return 0, err
 	}
@@ -375,7 +377,9 @@ func (t *trial) snsFanout(ctx context.Context) (float64, error) {
 
 // snsEnvelope publishes batches of 10 to a subscription with raw delivery, and then to one without.
 func (t *trial) snsEnvelope(ctx context.Context) (float64, error) {
-	b, client, bodies := t.broker, t.broker.aws(), newBodyPool(1, growthBodyBytes, true)
+	b := t.broker
+	client := t.broker.aws()
+	bodies := newBodyPool(1, growthBodyBytes, true)
 	measure := func(topic string, raw bool) (float64, error) {
 		if err := client.createTopic(ctx, topic, 1, raw); err != nil {
 			return 0, err

@@ -167,7 +167,8 @@ func (b *limitedBroker) start(ctx context.Context) error {
 	portsFile := filepath.Join(b.dir, "ports.json")
 	defer os.Remove(portsFile)
 	var ports map[string]any
-	server, err := startBroker(ctx, b.o, append([]string{"serve", "--ports-file", portsFile}, b.args...), portsFile, &ports)
+	args := append([]string{"serve", "--ports-file", portsFile}, b.args...)
+	server, err := startBroker(ctx, b.o, args, portsFile, &ports)
 	if err != nil {
 		return err
 	}

@@ -49,7 +49,10 @@ type loadCommand struct {
 // loadCommands returns a new command for each driver, by name.
 func loadCommands() map[string]loadCommand {
 	commands := map[string]loadCommand{}
-	for _, protocol := range []func(*options) (*cobra.Command, driver){coreCommand, sqsCommand, stompCommand, mqttCommand, openWireCommand} {
+	protocols := []func(*options) (*cobra.Command, driver){
+		coreCommand, sqsCommand, stompCommand, mqttCommand, openWireCommand,
+	}
+	for _, protocol := range protocols {
 		o := &options{Batch: 1, Window: 1, Ahead: 1000}
 		cmd, d := protocol(o)
 		o.addCommonFlags(cmd)

@@ -62,7 +62,8 @@ func mqttCommand(o *options) (*cobra.Command, driver) {
 }
 
 func (d *mqttDriver) configure() error {
-	d.o.Fanout, d.o.ordered = !d.Share, !d.Share // Shared subscriptions do not guarantee order.
+	d.o.Fanout = !d.Share
+	d.o.ordered = !d.Share // Shared subscriptions do not guarantee order.
 	d.Persistent = d.Persistent && (d.o.Idle == 0 || d.o.given("persistent"))
 	if d.o.Secure {
 		d.username = secureUser

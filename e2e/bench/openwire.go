@@ -87,7 +87,8 @@ func (d *openWireDriver) dial(ctx context.Context, role string, index int) (*ope
 	}
 	c.version = format.Version
 	c.reader.SetVersion(c.version)
-	if err := c.request(&wire.ConnectionInfo{ConnectionID: c.id, ClientID: string(c.id), UserName: d.username, Password: d.password}); err != nil {
+	login := &wire.ConnectionInfo{ConnectionID: c.id, ClientID: string(c.id), UserName: d.username, Password: d.password}
+	if err := c.request(login); err != nil {
 		return nil, fmt.Errorf("log in: %w", err)
 	}
 	return c, cmp.Or(
@@ -133,7 +134,8 @@ func (d *openWireDriver) subscribe(ctx context.Context, to *consumer) (func(), e
 	}
 	if d.o.Subscribed {
 		id := wire.ConsumerID{ConnectionID: c.id, SessionID: 1, Value: 1}
-		if err := c.request(&wire.ConsumerInfo{ConsumerID: id, Destination: c.queue, PrefetchSize: d.Prefetch, DispatchAsync: true}); err != nil {
+		info := &wire.ConsumerInfo{ConsumerID: id, Destination: c.queue, PrefetchSize: d.Prefetch, DispatchAsync: true}
+		if err := c.request(info); err != nil {
 			return nil, fmt.Errorf("create consumer: %w", err)
 		}
 	}

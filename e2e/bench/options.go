@@ -169,9 +169,11 @@ func (o *options) validate() error {
 	require(o.Duration > 0 && o.drain > 0, "--duration and --drain must be positive")
 	require(o.Rate >= 0 && o.Count >= 0 && o.Ahead >= 0 && o.Idle >= 0, "--rate, --count, --ahead and --idle must not be negative")
 	require(o.FsyncDelay >= 0, "--fsync-delay must not be negative")
-	require(!o.Backlog || o.Count > 0 && o.Consumers > 0, "--backlog requires --count and consumers")
+	canDrain := o.Count > 0 && o.Consumers > 0
+	require(!o.Backlog || canDrain, "--backlog requires --count and consumers")
 	require(o.Idle == 0 || o.spawn || len(o.pids) > 0, "--idle requires --spawn or --pid")
-	require(o.Idle == 0 || o.HeartBeat >= time.Second && o.HeartBeat <= time.Hour, "invalid --heart-beat %v: use 1s to 1h", o.HeartBeat)
+	validHeartBeat := o.HeartBeat >= time.Second && o.HeartBeat <= time.Hour
+	require(o.Idle == 0 || validHeartBeat, "invalid --heart-beat %v: use 1s to 1h", o.HeartBeat)
 	require(slices.Contains([]string{"commit", "interval", "never"}, o.Sync), "invalid --sync %q: use commit, interval or never", o.Sync)
 	require(o.output == "table" || o.output == "json", "invalid --output %q: use table or json", o.output)
 
@@ -189,7 +191,8 @@ func (o *options) validate() error {
 		o.Subscribed = true
 	}
 	if o.caFile != "" {
-		o.TLS, o.tlsConfig = true, &tls.Config{RootCAs: x509.NewCertPool()}
+		o.TLS = true
+		o.tlsConfig = &tls.Config{RootCAs: x509.NewCertPool()}
 		pem, err := os.ReadFile(o.caFile)
 		require(err == nil, "read --tls-ca: %w", err)
 		require(err != nil || o.tlsConfig.RootCAs.AppendCertsFromPEM(pem), "no PEM certificate in %s", o.caFile)

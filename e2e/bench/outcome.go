@@ -48,7 +48,9 @@ func (m measurement) values() map[metric]float64 {
 		case "send":
 			v[metricSendP50] = l.P50
 		case "end-to-end":
-			v[metricP50], v[metricP99], v[metricP999] = l.P50, l.P99, l.P999
+			v[metricP50] = l.P50
+			v[metricP99] = l.P99
+			v[metricP999] = l.P999
 		}
 	}
 	if m.Options.Protocol == "mqtt" && m.Driver.(*mqttDriver).QoS == 0 {

@@ -110,9 +110,13 @@ func (p *producer) produce(ctx context.Context, begin time.Duration) error {
 // It returns a free index in p.slots, or false if ctx ends first.
 func (p *producer) acquire(ctx context.Context, n int, due time.Duration) (slot int, ok bool) {
 	r := p.run
-	credit, weight := r.credit[p.index%len(r.credit)], int64(n*r.o.copies())
+	credit := r.credit[p.index%len(r.credit)]
+	weight := int64(n * r.o.copies())
 	early := due > 0 && due > r.now()
-	hasCredit := credit == nil || !early && credit.TryAcquire(weight)
+	hasCredit := credit == nil
+	if !hasCredit && !early {
+		hasCredit = credit.TryAcquire(weight)
+	}
 	if !early && hasCredit && len(p.free) > 0 {
 		return <-p.free, true
 	}
@@ -122,7 +126,10 @@ func (p *producer) acquire(ctx context.Context, n int, due time.Duration) (slot 
 		r.fail(fmt.Errorf("send: %w", err))
 		return 0, false
 	}
-	if early && wait.Sleep(ctx, due-r.now()) != nil || !hasCredit && credit.Acquire(ctx, weight) != nil {
+	if early && wait.Sleep(ctx, due-r.now()) != nil {
+		return 0, false
+	}
+	if !hasCredit && credit.Acquire(ctx, weight) != nil {
 		return 0, false
 	}
 	select {

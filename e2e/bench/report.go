@@ -52,7 +52,8 @@ func updateDocumentation(root string, known []workload, outcomes []outcome) erro
 		sections[o.Section] = append(sections[o.Section], o)
 		lines = append(lines, string(line))
 	}
-	errs := []error{os.WriteFile(filepath.Join(root, resultsFile), []byte("[\n"+strings.Join(lines, ",\n")+"\n]\n"), 0o644)}
+	array := "[\n" + strings.Join(lines, ",\n") + "\n]\n"
+	errs := []error{os.WriteFile(filepath.Join(root, resultsFile), []byte(array), 0o644)}
 	for name, list := range sections {
 		page := metricsTable(list)
 		if name == sectionBrokers {
@@ -111,7 +112,8 @@ func brokersTable(list []outcome, full bool) string {
 				return formatNumber(e.median(m)) + "/s"
 			}
 		}
-		lease, others := o.Entries[0], o.others()
+		lease := o.Entries[0]
+		others := o.others()
 		var named []string
 		for _, e := range others {
 			named = append(named, e.Name+": "+result(e))
@@ -129,7 +131,10 @@ func brokersTable(list []outcome, full bool) string {
 func describeLosses(list []outcome) string {
 	losses := 0
 	for _, o := range list {
-		if best := o.others()[0]; o.Entries[0].Failed || !best.Failed && o.advantage(best) < 1 {
+		best := o.others()[0]
+		failed := o.Entries[0].Failed
+		behind := !failed && !best.Failed && o.advantage(best) < 1
+		if failed || behind {
 			losses++
 		}
 	}
@@ -235,7 +240,8 @@ func chart(list []outcome) string {
 		}
 	}
 	x := func(ratio float64) float64 { return left + (right-left)*(math.Log2(ratio)-low)/(high-low) }
-	height, center := top+rowHeight*len(ratios)+8, x(1)
+	height := top + rowHeight*len(ratios) + 8
+	center := x(1)
 	var b strings.Builder
 	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" width="830" height="%d" viewBox="0 0 830 %[1]d" role="img" `+
 		`font-family="Helvetica, Arial, sans-serif" font-size="13" fill="%s">`+"\n", height, gray)

@@ -103,7 +103,8 @@ func runWorkload(ctx context.Context, o *options, d driver) (res *result, err er
 			fail(fmt.Errorf("clean up: %w", err))
 		}
 	}
-	res.Check, res.Latency = r.verifier.check(), r.latencies.summarize()
+	res.Check = r.verifier.check()
+	res.Latency = r.latencies.summarize()
 	return res, context.Cause(ctx)
 }
 
@@ -252,7 +253,8 @@ func (r *runner) drain(ctx context.Context, copies int) error {
 		case caughtUp && finished:
 			return nil
 		case caughtUp || acked+settled > progress:
-			progress, progressAt = acked+settled, r.now()
+			progress = acked + settled
+			progressAt = r.now()
 		case r.now()-progressAt < r.o.drain:
 		case acked < sent:
 			return fmt.Errorf("%d sends were not acknowledged within %v", sent-acked, r.o.drain)

@@ -48,7 +48,8 @@ func secureBroker(o *options, dir string) (flags []string, err error) {
 		}
 		flags = append(flags, "--"+flag, file)
 	}
-	o.TLS, o.tlsConfig = true, &tls.Config{RootCAs: x509.NewCertPool()}
+	o.TLS = true
+	o.tlsConfig = &tls.Config{RootCAs: x509.NewCertPool()}
 	o.tlsConfig.RootCAs.AppendCertsFromPEM(cert)
 	return append(flags, "--"+o.Protocol+"-tls-listen", freePort), nil
 }

@@ -110,7 +110,8 @@ func (c *shardCluster) prepare(ctx context.Context, w shardLoad, duration time.D
 			if o.FIFO {
 				settings += `,"fifo":true,"dedup_scope":"group"`
 			}
-			if _, err := n.request(ctx, http.MethodPost, "/api/v1/queues", fmt.Sprintf(`{"name":%q,"settings":{%s}}`, o.destination(i), settings)); err != nil {
+			body := fmt.Sprintf(`{"name":%q,"settings":{%s}}`, o.destination(i), settings)
+			if _, err := n.request(ctx, http.MethodPost, "/api/v1/queues", body); err != nil {
 				return nil, d, err
 			}
 		}

@@ -8,7 +8,6 @@ import (
 	"io"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -74,7 +73,9 @@ func shardsCommand(ctx context.Context, exitCode *int) *cobra.Command {
 			if len(args) == 0 {
 				args = names
 			}
-			*exitCode, b.out, b.progress = exitError, cmd.OutOrStdout(), cmd.ErrOrStderr()
+			*exitCode = exitError
+			b.out = cmd.OutOrStdout()
+			b.progress = cmd.ErrOrStderr()
 			for _, name := range args {
 				fmt.Fprintf(b.out, "\n%s, on %s:\n\n", name, describeMachine())
 				if err := parts[name](ctx); err != nil {
@@ -161,7 +162,8 @@ func (b *shardBenchmark) scale(ctx context.Context, s scaling) error {
 				oneShard[k.title] = k.shardResult
 				k.load.name = "-"
 			}
-			rows[k.title] += tableRow(append([]string{k.title, strconv.Itoa(shards), k.load.name}, s.cells(k.shardResult, oneShard[k.title])...)...)
+			labels := []string{k.title, strconv.Itoa(shards), k.load.name}
+			rows[k.title] += tableRow(append(labels, s.cells(k.shardResult, oneShard[k.title])...)...)
 		}
 	}
 	fmt.Fprint(b.out, tableHeader(append([]string{"Queues", "Shards", "Clients"}, s.header...)...))
@@ -241,7 +243,8 @@ func (b *shardBenchmark) stall(ctx context.Context) error {
 		}
 		defer func() { err = errors.Join(err, c.setPaused(1, false)) }()
 		fmt.Fprint(b.out, tableHeader("Until (s)", "Shard 1", "Highest RSS of the entry node (MiB)"))
-		for period, state := range strings.Fields("Running Suspended Suspended Suspended Suspended Suspended Suspended Suspended Suspended") {
+		states := append([]string{"Running"}, slices.Repeat([]string{"Suspended"}, 8)...)
+		for period, state := range states {
 			if err := c.setPaused(1, state == "Suspended"); err != nil {
 				return err
 			}
@@ -253,7 +256,8 @@ func (b *shardBenchmark) stall(ctx context.Context) error {
 				}
 				highest = max(highest, u.RSS)
 			}
-			fmt.Fprint(b.out, tableRow(fmt.Sprint(float64(period+1)*b.duration.Seconds()), state, strconv.FormatInt(highest>>20, 10)))
+			seconds := float64(period+1) * b.duration.Seconds()
+			fmt.Fprint(b.out, tableRow(fmt.Sprint(seconds), state, strconv.FormatInt(highest>>20, 10)))
 			fmt.Fprintf(b.progress, "%d sends attempted on connections that have ended\n", sent.Load())
 		}
 		return nil

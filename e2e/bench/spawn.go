@@ -94,7 +94,8 @@ func spawnCluster(ctx context.Context, o *options, portsFile string) (*servers.S
 		Role, SQS, STOMP, MQTT, OpenWire string
 		PID                              int
 	}
-	s, err := startBroker(ctx, o, []string{"cluster", "demo", "--data", o.data, "--ports-file", portsFile}, portsFile, &nodes)
+	args := []string{"cluster", "demo", "--data", o.data, "--ports-file", portsFile}
+	s, err := startBroker(ctx, o, args, portsFile, &nodes)
 	if err != nil {
 		return nil, err
 	}

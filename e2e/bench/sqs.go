@@ -62,7 +62,8 @@ func (d *sqsDriver) configure() error {
 	o := d.o
 	key := &d.key
 	u, err := url.Parse(o.address)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" {
+	isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
+	if !isHTTP {
 		return fmt.Errorf("invalid --target %q: use http://HOST:PORT or https://HOST:PORT", o.address)
 	}
 	o.address = u.Host
@@ -133,7 +134,8 @@ func (d *sqsDriver) subscribe(ctx context.Context, to *consumer) (func(), error)
 	c := &sqsConn{ctx: ctx, d: d, queueURL: d.queueURLs[to.index%len(d.queueURLs)]}
 	var body []byte
 	receive := func() (int, error) {
-		if err := c.call("ReceiveMessage", sqsRequest{MaxNumberOfMessages: d.o.Batch, WaitTimeSeconds: d.Wait}); err != nil {
+		request := sqsRequest{MaxNumberOfMessages: d.o.Batch, WaitTimeSeconds: d.Wait}
+		if err := c.call("ReceiveMessage", request); err != nil {
 			return 0, err
 		}
 		for _, m := range c.result.Messages {
@@ -189,7 +191,10 @@ func (c *sqsConn) ensureConnected() (err error) {
 		return c.conn.SetDeadline(time.Now().Add(requestTimeout))
 	}
 	if c.conn, err = dial(c.ctx, c.d.o); err == nil {
-		c.buffered = bufio.NewReadWriter(bufio.NewReaderSize(c.conn, bufferBytes), bufio.NewWriterSize(c.conn, bufferBytes))
+		c.buffered = bufio.NewReadWriter(
+			bufio.NewReaderSize(c.conn, bufferBytes),
+			bufio.NewWriterSize(c.conn, bufferBytes),
+		)
 	}
 	return err
 }
@@ -266,7 +271,8 @@ func (c *sqsConn) roundTrip(action string, request *sqsRequest) error {
 			Header: http.Header{"Content-Type": {contentType}, "X-Amz-Target": {target}},
 		}
 		sum := sha256.Sum256(c.request.Body())
-		if err := d.signer.SignHTTP(c.ctx, d.key, signed, hex.EncodeToString(sum[:]), "sqs", d.region, time.Now()); err != nil {
+		bodyHash := hex.EncodeToString(sum[:])
+		if err := d.signer.SignHTTP(c.ctx, d.key, signed, bodyHash, "sqs", d.region, time.Now()); err != nil {
 			return err
 		}
 		for name, values := range signed.Header {

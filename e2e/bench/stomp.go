@@ -97,7 +97,8 @@ func (d *stompDriver) connect(ctx context.Context, p *producer) (sender, error) 
 	if err != nil {
 		return nil, err
 	}
-	c.sendPrefix = frame.AppendHeader(frame.AppendCommand(nil, frame.Send), c.version, "destination", d.destination(p.index))
+	c.sendPrefix = frame.AppendHeader(frame.AppendCommand(nil, frame.Send), c.version,
+		"destination", d.destination(p.index))
 	if d.Persistent {
 		c.sendPrefix = frame.AppendHeader(c.sendPrefix, c.version, "persistent", "true")
 	}
@@ -136,7 +137,8 @@ func (d *stompDriver) subscribe(ctx context.Context, to *consumer) (func(), erro
 		c.disconnectFrames = append(c.appendFrame(nil, frame.Unsubscribe, headers...), c.disconnectFrames...)
 	}
 	if d.o.Subscribed {
-		headers = append(headers, "destination", d.destination(to.index), "ack", "client-individual", "receipt", "subscribe")
+		headers = append(headers,
+			"destination", d.destination(to.index), "ack", "client-individual", "receipt", "subscribe")
 		if n := fmt.Sprint(d.Prefetch); d.Prefetch > 0 {
 			headers = append(headers, "prefetch-count", n, "activemq.prefetchSize", n)
 		}
@@ -199,7 +201,8 @@ func (c *stompConn) receive() error {
 	}
 	c.consumer.deliver(f.Body)
 	if c.version == frame.V11 {
-		c.replies = c.appendFrame(c.replies, frame.Ack, "subscription", f.Get("subscription"), "message-id", f.Get("message-id"))
+		c.replies = c.appendFrame(c.replies, frame.Ack,
+			"subscription", f.Get("subscription"), "message-id", f.Get("message-id"))
 	} else {
 		c.replies = c.appendFrame(c.replies, frame.Ack, "id", f.Get("ack"))
 	}

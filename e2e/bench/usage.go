@@ -79,7 +79,8 @@ type sample struct {
 func (r *runner) sample() (sample, error) {
 	self, selfErr := readUsage(os.Getpid())
 	server, serverErr := readUsage(r.o.pids...)
-	s, err := sample{r.now(), r.acked.Load(), r.settled.Load(), self, server}, errors.Join(selfErr, serverErr)
+	s := sample{r.now(), r.acked.Load(), r.settled.Load(), self, server}
+	err := errors.Join(selfErr, serverErr)
 	if r.o.onSample != nil && err == nil {
 		err = r.o.onSample()
 	}

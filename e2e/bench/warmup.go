@@ -64,7 +64,8 @@ func (c *comparison) warmUp(ctx context.Context, w *workload, k *contender) (*wa
 		elapsed := time.Since(start)
 		share := compilerShare()
 		record = warmup{elapsed.Seconds(), append(record.Rates, res.PerSecond), append(record.Compiling, share)}
-		if elapsed >= most || elapsed >= least && record.stable() {
+		warm := elapsed >= least && record.stable()
+		if warm || elapsed >= most {
 			fmt.Fprintf(c.progress, "%s, %s, warmup (%.0f s): stable: %t, compiler: %.0f%%, rates: %.0f\n",
 				w.name, k.name, record.Seconds, record.stable(), 100*share, record.Rates)
 			return &record, nil

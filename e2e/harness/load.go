@@ -26,7 +26,10 @@ const (
 // IsDisconnect reports whether err indicates a closed or broken connection. Timeouts do not count.
 func IsDisconnect(err error) bool {
 	var op *net.OpError
-	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, &op) && !errors.Is(err, os.ErrDeadlineExceeded)
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return true
+	}
+	return errors.As(err, &op) && !errors.Is(err, os.ErrDeadlineExceeded)
 }
 
 // Spin busy-waits for the given duration. Busy-waiting is more precise than a timer.

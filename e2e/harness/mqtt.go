@@ -65,7 +65,10 @@ func ConnectMQTT(conn net.Conn, s MQTTSession) (*MQTTClient, error) {
 	if s.NoKeepAlive {
 		c.KeepAlive = 0
 	}
-	c.Username, c.UsernameFlag, c.Password, c.PasswordFlag = s.User, s.User != "", []byte(s.Password), s.Password != ""
+	c.Username = s.User
+	c.UsernameFlag = s.User != ""
+	c.Password = []byte(s.Password)
+	c.PasswordFlag = s.Password != ""
 	c.Properties.SessionExpiryInterval = &s.Expiry
 	if w := s.Will; w != nil {
 		c.WillFlag = true
@@ -228,7 +231,8 @@ func (p *MQTTClient) MustPublish(t *testing.T, m Publication) {
 
 // Publish is like MustPublish, but returns an error instead of failing the test.
 func (p *MQTTClient) Publish(m Publication) error {
-	m.QoS, m.ID = 1, p.NextPacketID()
+	m.QoS = 1
+	m.ID = p.NextPacketID()
 	err := p.Write(m.Packet())
 	var c *packets.ControlPacket
 	if err == nil {

@@ -29,7 +29,10 @@ func StartPrometheus(t *testing.T, rules []byte, targets map[string][]string) st
 	}
 	dir := t.TempDir()
 	file := filepath.Join(dir, "prometheus.yaml")
-	err = errors.Join(os.WriteFile(file, []byte(config), 0o600), os.WriteFile(filepath.Join(dir, "alerts.yaml"), rules, 0o600))
+	err = errors.Join(
+		os.WriteFile(file, []byte(config), 0o600),
+		os.WriteFile(filepath.Join(dir, "alerts.yaml"), rules, 0o600),
+	)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -198,7 +198,8 @@ func (c *Cluster) Isolate(members ...*Member) (heal func()) {
 func (c *Cluster) saveLogs() {
 	for _, m := range c.members {
 		if m.Node != nil {
-			if err := os.WriteFile(filepath.Join(c.t.ArtifactDir(), m.Name+".log"), []byte(m.earlier+m.Log.String()), 0o600); err != nil {
+			logFile := filepath.Join(c.t.ArtifactDir(), m.Name+".log")
+			if err := os.WriteFile(logFile, []byte(m.earlier+m.Log.String()), 0o600); err != nil {
 				c.t.Log(err)
 			}
 		}
@@ -206,7 +207,8 @@ func (c *Cluster) saveLogs() {
 }
 
 func (s *Shard) newMember(letter string) *Member {
-	c, dir := s.cluster, s.cluster.t.TempDir()
+	c := s.cluster
+	dir := s.cluster.t.TempDir()
 	m := &Member{
 		Name: letter + strconv.Itoa(s.Number), Witness: letter == "w", Dir: filepath.Join(dir, "data"),
 		t: c.t, index: len(c.members), addrs: map[string]string{}, ports: filepath.Join(dir, "ports.json"),

@@ -61,7 +61,8 @@ func (e *SNSEndpoint) Subscribe(t *testing.T, c SNSClient, topic string, attribu
 	t.Helper()
 	arn, err := c.Subscribe(topic, e.URL, attributes...)
 	if err == nil {
-		_, err = c.Call("ConfirmSubscription", "TopicArn", TopicARN+topic, "Token", e.Next(t, "SubscriptionConfirmation").Token)
+		token := e.Next(t, "SubscriptionConfirmation").Token
+		_, err = c.Call("ConfirmSubscription", "TopicArn", TopicARN+topic, "Token", token)
 	}
 	if err != nil {
 		t.Fatalf("subscribe %s to the topic %s: %v", e.URL, topic, err)

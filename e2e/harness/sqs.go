@@ -175,7 +175,8 @@ func (r *SQSClient) SetVisibility(queue, handle string, seconds int) error {
 func (r *SQSClient) Attributes(t *testing.T, queue string) map[string]string {
 	t.Helper()
 	var out struct{ Attributes map[string]string }
-	if err := r.Call("GetQueueAttributes", map[string]any{"QueueUrl": queue, "AttributeNames": []string{"All"}}, &out); err != nil {
+	in := map[string]any{"QueueUrl": queue, "AttributeNames": []string{"All"}}
+	if err := r.Call("GetQueueAttributes", in, &out); err != nil {
 		t.Fatalf("get the attributes of queue %s: %v", queue, err)
 	}
 	return out.Attributes

@@ -265,7 +265,8 @@ func (s *history) mustHaveDeleted(d *Op) bool {
 		if f.Return < r.Call || f.Call > d.Return {
 			continue
 		}
-		if slices.ContainsFunc(s.lostReceives[d.Queue], func(u *Op) bool { return u.Call < d.Return && u.Return > f.Call }) {
+		overlaps := func(u *Op) bool { return u.Call < d.Return && u.Return > f.Call }
+		if slices.ContainsFunc(s.lostReceives[d.Queue], overlaps) {
 			return false
 		}
 	}

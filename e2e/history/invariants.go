@@ -56,7 +56,10 @@ func (s *history) mayHaveDeleted(d *Op) bool {
 	if d.Outcome == Failed || r == nil {
 		return false
 	}
-	return s.supersedes(r, d) == nil || !d.FIFO() && s.lastFaultEnd(d.latestEffect()) >= r.Call
+	if s.supersedes(r, d) == nil {
+		return true
+	}
+	return !d.FIFO() && s.lastFaultEnd(d.latestEffect()) >= r.Call
 }
 
 // checkDeletes verifies that no receive returns a message that was definitely deleted before the receive

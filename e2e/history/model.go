@@ -38,8 +38,8 @@ type step struct {
 //     everything else, which is equivalent to it never happening.
 func (s *history) steps(ops []*Op) []porcupine.Operation {
 	ops = slices.DeleteFunc(slices.Clone(ops), func(o *Op) bool {
-		return o.Outcome == Failed ||
-			o.Kind == Send && o.Outcome == Unknown && len(s.deliveries[o.ID]) == 0
+		unobservedSend := o.Kind == Send && o.Outcome == Unknown && len(s.deliveries[o.ID]) == 0
+		return o.Outcome == Failed || unobservedSend
 	})
 	byID := positions(ops)
 	var out []porcupine.Operation
@@ -58,7 +58,8 @@ func positions(ops []*Op) map[string]int {
 		sequences[o.ID] = max(sequences[o.ID], o.Sequence)
 	}
 	byID := make(map[string]int, len(sequences))
-	for i, id := range slices.SortedFunc(maps.Keys(sequences), func(a, b string) int { return cmp.Compare(sequences[a], sequences[b]) }) {
+	bySequence := func(a, b string) int { return cmp.Compare(sequences[a], sequences[b]) }
+	for i, id := range slices.SortedFunc(maps.Keys(sequences), bySequence) {
 		byID[id] = i
 	}
 	return byID
@@ -137,11 +138,14 @@ func messageModel() porcupine.Model {
 				at.stored = true
 				return []any{at}
 			case Receive:
-				leased := at.receipt != "" && in.wallReturn() < at.until-int64(harness.LeaseSlack) && in.faultEnd < at.since
+				leased := at.receipt != "" && in.wallReturn() < at.until-int64(harness.LeaseSlack) &&
+					in.faultEnd < at.since
 				if !at.stored || at.gone || leased {
 					return nil
 				}
-				at.receipt, at.since, at.until = in.Receipt, in.Call, in.leaseExpiry()
+				at.receipt = in.Receipt
+				at.since = in.Call
+				at.until = in.leaseExpiry()
 				return []any{at}
 			case Delete:
 				after := at
@@ -186,7 +190,8 @@ func groupModel() porcupine.Model {
 			case Receive:
 				leased := at.receipt != "" && in.wallReturn() < at.until-int64(harness.LeaseSlack)
 				legal := in.position == at.deleted && at.deleted < at.sent && !leased
-				at.receipt, at.until = in.Receipt, in.leaseExpiry()
+				at.receipt = in.Receipt
+				at.until = in.leaseExpiry()
 				return legal, at
 			case Delete:
 				if in.position == at.deleted && at.receipt == in.Receipt {

@@ -94,7 +94,8 @@ func Artemis(ctx context.Context, dir, home string, flags ...string) (*Server, e
 	if err != nil {
 		return nil, err
 	}
-	s.Addresses["openwire"], s.Addresses["amqp"] = s.Addresses["stomp"], s.Addresses["stomp"]
+	s.Addresses["openwire"] = s.Addresses["stomp"]
+	s.Addresses["amqp"] = s.Addresses["stomp"]
 	return s, nil
 }
 

@@ -65,7 +65,9 @@ func RabbitMQ(ctx context.Context, dir, program string, n int, erlangFlags ...st
 		if err != nil {
 			return nil, err
 		}
-		node.helper, last, pids = last, node, append(pids, node.PIDs...)
+		node.helper = last
+		last = node
+		pids = append(pids, node.PIDs...)
 	}
 	if n > 1 { // A node that fails to join runs on its own, which would leave the queues without replicas.
 		check := exec.CommandContext(ctx, filepath.Join(bin, "rabbitmqctl"), "--node", firstNode, "--timeout", "30", "await_online_nodes", fmt.Sprint(n))
@@ -74,7 +76,8 @@ func RabbitMQ(ctx context.Context, dir, program string, n int, erlangFlags ...st
 			return nil, fmt.Errorf("the nodes did not form a cluster: %w: %s", err, output)
 		}
 	}
-	last.PIDs, last.Addresses["stomp"] = pids, fmt.Sprint("127.0.0.1:", stompPorts[0])
+	last.PIDs = pids
+	last.Addresses["stomp"] = fmt.Sprint("127.0.0.1:", stompPorts[0])
 	last.Addresses["amqp"] = fmt.Sprint("127.0.0.1:", amqpPorts[0])
 	return last, last.AwaitListener(ctx, "amqp")
 }

@@ -150,7 +150,8 @@ func (p pattern) expressible() bool {
 	case p.topic:
 		return match.CheckFilterSyntax(p.filter()) == nil
 	}
-	return !strings.Contains(p.name, "%u") && !strings.Contains(p.name, "%c") && match.CheckGlobSyntax(strings.TrimSuffix(p.name, ">")) == nil
+	hasPlaceholder := strings.Contains(p.name, "%u") || strings.Contains(p.name, "%c")
+	return !hasPlaceholder && match.CheckGlobSyntax(strings.TrimSuffix(p.name, ">")) == nil
 }
 
 // publishRules returns a user's rules for a grant to publish. ActiveMQ also requires that the topic exists or that the user
@@ -235,7 +236,8 @@ func granted(grants []grant, verb string, p pattern) bool {
 // temporaryRule returns the rule for sending to temporary destinations. Without an entry, ActiveMQ does not restrict them.
 func temporaryRule(entry *element, name string, groups []string) string {
 	allows := func(verb string) bool {
-		return entry == nil || slices.ContainsFunc(splitList(entry.get(verb, "")), func(g string) bool { return slices.Contains(groups, g) })
+		isMember := func(g string) bool { return slices.Contains(groups, g) }
+		return entry == nil || slices.ContainsFunc(splitList(entry.get(verb, "")), isMember)
 	}
 	if !allows("admin") || !allows("read") || !allows("write") {
 		entry.fail("tempDestinationAuthorizationEntry: LeaseMQ cannot keep %s from using its own temporary destinations; "+

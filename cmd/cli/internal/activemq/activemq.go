@@ -103,7 +103,8 @@ func Convert(path string, o Options) (*Result, error) {
 func markOptional(broker *element) {
 	broker.optional = true
 	broker.walk(func(e *element) {
-		if slices.Contains([]string{"destinationPolicy", "destinations", "systemUsage", "kahaDB", "locker", "redeliveryPlugin"}, e.name) {
+		switch e.name {
+		case "destinationPolicy", "destinations", "systemUsage", "kahaDB", "locker", "redeliveryPlugin":
 			e.walk(func(inner *element) { inner.optional = true })
 		}
 	})

@@ -59,7 +59,8 @@ func parseConnector(e *element) *connector {
 		e.omit(NotSupported, "it is LEFT OUT: its uri must have the form SCHEME://HOST:PORT")
 		return nil
 	}
-	k.host, k.port = u.Hostname(), u.Port()
+	k.host = u.Hostname()
+	k.port = u.Port()
 	if k.host == "" || k.host == "localhost" {
 		k.host = "127.0.0.1"
 	}
@@ -88,7 +89,8 @@ func (c *converter) connectors(l *logins) {
 			e.omit(NotSupported, k.key()+" takes one address; move the clients of port "+k.port+" to port "+first.port)
 			continue
 		}
-		byKey[k.key()], list = k, append(list, k)
+		byKey[k.key()] = k
+		list = append(list, k)
 		c.frontends = appendNew(c.frontends, k.protocol)
 	}
 	if len(list) == 0 {

@@ -110,7 +110,8 @@ func (r *routing) virtualTopic(e *element) {
 
 // compositeQueue converts what it can. If a target is left out, the messages also stay in the queue, so that none is lost.
 func (r *routing) compositeQueue(e *element) {
-	source, forward := pattern{name: e.get("name", "")}, e.child("forwardTo")
+	source := pattern{name: e.get("name", "")}
+	forward := e.child("forwardTo")
 	if source.wild() || source.selector() == "" || forward == nil {
 		e.omit(NotSupported, "only a single queue with forwardTo is converted")
 		return
@@ -118,10 +119,11 @@ func (r *routing) compositeQueue(e *element) {
 	var copies, topics []string
 	keep := !e.flag("forwardOnly", true)
 	for _, p := range forward.listed() {
+		tooMany := !p.topic && len(copies) == maxCopies
 		switch {
 		case p == source:
 			keep = true
-		case p.selector() == "" || p.wild() || !p.topic && len(copies) == maxCopies:
+		case p.selector() == "" || p.wild() || tooMany:
 			keep = true
 			forward.note(NotSupported, "forwardTo %s: name at most %d queues, without wildcards; messages stay in %s", p.name, maxCopies, source.name)
 		case p.topic:

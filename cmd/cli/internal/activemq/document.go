@@ -44,7 +44,8 @@ func (d *document) add(path string, data []byte) error {
 	if err != nil {
 		return err
 	}
-	root.used, d.roots = true, append(d.roots, root)
+	root.used = true
+	d.roots = append(d.roots, root)
 	for _, e := range root.children {
 		if id := e.raw("id"); id != "" {
 			d.beans[id] = e

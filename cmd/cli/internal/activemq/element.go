@@ -80,7 +80,8 @@ func (d *document) parse(file string, data []byte) (*element, error) {
 		}
 		if syntax, ok := errors.AsType[*xml.SyntaxError](err); ok {
 			message, _, _ := strings.Cut(syntax.Msg, " &") // the rest could be part of a password
-			line, err = syntax.Line, errors.New(message)
+			line = syntax.Line
+			err = errors.New(message)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%s:%d: malformed XML: %w", file, line, err)
@@ -121,7 +122,8 @@ func (e *element) all(names ...string) (found []*element) {
 	}
 	for _, c := range e.children {
 		if slices.Contains(names, c.name) {
-			c.used, found = true, append(found, c)
+			c.used = true
+			found = append(found, c)
 		}
 	}
 	return found
@@ -139,8 +141,10 @@ func (e *element) child(path ...string) *element {
 			return c.child(path[1:]...)
 		}
 	}
-	if bean := e.doc.beans[strings.TrimPrefix(e.raw(path[0]), "#")]; bean != nil && len(path) > 1 && bean.name == path[1] {
-		e.attribute(path[0]).used, bean.used = true, true
+	bean := e.doc.beans[strings.TrimPrefix(e.raw(path[0]), "#")]
+	if bean != nil && len(path) > 1 && bean.name == path[1] {
+		e.attribute(path[0]).used = true
+		bean.used = true
 		return bean.child(path[2:]...)
 	}
 	return nil

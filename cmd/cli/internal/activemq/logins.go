@@ -92,7 +92,8 @@ func (l *logins) readSimple() {
 const jaasPackage = "org.apache.activemq.jaas."
 
 func (l *logins) readJAAS() {
-	doc, realm := l.plugin.doc, l.plugin.get("configuration", "activemq-domain")
+	doc := l.plugin.doc
+	realm := l.plugin.get("configuration", "activemq-domain")
 	l.plugin.ignore("discoverLoginConfig")
 	l.plugin.ignore("sslConfiguration") // of dualPlugin, which is refused if there are TLS connectors
 	path, data, err := doc.open(doc.dir, "${java.security.auth.login.config}")
@@ -111,7 +112,9 @@ func (l *logins) readJAAS() {
 		}
 		last := i == len(modules)-1
 		// Only alternatives can be converted. The last module decides alone, whatever its flag is.
-		if !last && !strings.EqualFold(m.text, "sufficient") || slices.ContainsFunc(modules[:i], func(o *element) bool { return o.name == m.name }) {
+		alternative := last || strings.EqualFold(m.text, "sufficient")
+		repeated := slices.ContainsFunc(modules[:i], func(o *element) bool { return o.name == m.name })
+		if !alternative || repeated {
 			m.fail("%s: login modules can be combined only if they differ and are marked as sufficient", m.name)
 		}
 		switch m.name {
@@ -137,7 +140,8 @@ func parseRealm(at position, text, realm string) (modules []*element) {
 	var words []string
 	var start position
 	inRealm := false
-	for _, token := range regexp.MustCompile(`(?s)\s+|/\*.*?\*/|//[^\n]*|"[^"]*"|[{};=]|[^\s{};="]+`).FindAllString(text, -1) {
+	tokenPattern := regexp.MustCompile(`(?s)\s+|/\*.*?\*/|//[^\n]*|"[^"]*"|[{};=]|[^\s{};="]+`)
+	for _, token := range tokenPattern.FindAllString(text, -1) {
 		at.line += strings.Count(token, "\n")
 		switch {
 		case strings.TrimSpace(token) == "", token == "=", strings.HasPrefix(token, "/*"), strings.HasPrefix(token, "//"):
@@ -172,7 +176,8 @@ func (l *logins) readPropertiesModule(m *element) {
 	decrypts := m.flag("decrypt", false)
 	m.ignore("algorithm")
 	read := func(kind string) map[string]string {
-		values, err := m.doc.readProperties(m.get("baseDir", filepath.Dir(m.file)), m.get(jaasPackage+"properties."+kind, kind))
+		baseDir := m.get("baseDir", filepath.Dir(m.file))
+		values, err := m.doc.readProperties(baseDir, m.get(jaasPackage+"properties."+kind, kind))
 		if err != nil {
 			m.fail("PropertiesLoginModule: %v", err)
 		}

@@ -121,7 +121,8 @@ func parseRemotes(e *element) (remotes []*remote) {
 	for _, group := range groups {
 		r := &remote{user: e.get("userName", ""), password: e.get("password", "")}
 		if e.has("remoteUserName") {
-			r.user, r.password = e.get("remoteUserName", ""), e.get("remotePassword", "")
+			r.user = e.get("remoteUserName", "")
+			r.password = e.get("remotePassword", "")
 		}
 		for _, text := range regexp.MustCompile(address).FindAllString(group, -1) {
 			u, err := url.Parse(text)
@@ -136,7 +137,8 @@ func parseRemotes(e *element) (remotes []*remote) {
 			if r.name == "" {
 				r.name = identifier(u.Hostname())
 			}
-			r.addresses, r.urls = append(r.addresses, text), appendNew(r.urls, target)
+			r.addresses = append(r.addresses, text)
+			r.urls = appendNew(r.urls, target)
 			e.note(Changed, "%s: the bridge connects to %s instead of %s; that broker needs an AMQP listener there, "+
 				"another bridge.site and, if it has users, the ACL rule bridge (docs/permissions.md#bridges)", e.label(), target, u.Host)
 		}

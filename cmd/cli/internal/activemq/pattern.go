@@ -17,7 +17,8 @@ type pattern struct {
 func parsePatterns(text string, topic bool) (list []pattern) {
 	for _, name := range splitList(text) {
 		p := pattern{topic, name}
-		if kind, rest, ok := strings.Cut(name, "://"); ok && strings.Contains(text, ",") && (kind == "queue" || kind == "topic") {
+		kind, rest, ok := strings.Cut(name, "://")
+		if ok && strings.Contains(text, ",") && (kind == "queue" || kind == "topic") {
 			p = pattern{kind == "topic", rest}
 		}
 		for strings.HasSuffix("."+p.name, ".>.>") {
@@ -79,7 +80,8 @@ func (p pattern) selector() string {
 	if p.topic {
 		return p.filter()
 	}
-	if _, err := match.ParsePattern(p.name); err != nil || p.wild() && strings.Contains(p.name, "/") {
+	wildWithSlash := p.wild() && strings.Contains(p.name, "/")
+	if _, err := match.ParsePattern(p.name); err != nil || wildWithSlash {
 		return ""
 	}
 	return p.name
@@ -99,7 +101,8 @@ func (p pattern) intersection(o pattern) pattern {
 	b := o.levels()
 	var levels []string
 	for i := range min(len(a), len(b)) {
-		if b[i] == ">" || b[i] == "*" && a[i] != ">" {
+		starCoversA := b[i] == "*" && a[i] != ">"
+		if b[i] == ">" || starCoversA {
 			a, b = b, a // b is the more specific at this level
 		}
 		if a[i] == ">" {

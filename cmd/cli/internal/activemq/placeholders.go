@@ -53,8 +53,8 @@ func (p *placeholders) configure(bean *element) {
 	bean.flattenProperties()
 	bean.skip()
 	mode := bean.raw("systemPropertiesModeName") + bean.raw("system-properties-mode")
-	p.environmentFirst = strings.HasSuffix(mode, "OVERRIDE") || mode == "ENVIRONMENT" ||
-		mode == "" && !strings.HasSuffix(bean.raw("class"), "PropertyPlaceholderConfigurer")
+	firstByDefault := mode == "" && !strings.HasSuffix(bean.raw("class"), "PropertyPlaceholderConfigurer")
+	p.environmentFirst = strings.HasSuffix(mode, "OVERRIDE") || mode == "ENVIRONMENT" || firstByDefault
 	for _, name := range []string{"placeholderPrefix", "placeholderSuffix", "valueSeparator"} {
 		if bean.has(name) { // an unexpanded placeholder would become a password
 			bean.fail("%s is not supported: write placeholders as ${NAME:DEFAULT}", name)

@@ -71,7 +71,8 @@ func orderEntries(elements []*element, fallback *element) (ordered []entry) {
 	slices.SortStableFunc(rest, func(a, b entry) int { return cmp.Compare(a.name, b.name) })
 	for len(rest) > 0 {
 		i := slices.IndexFunc(rest, func(e entry) bool {
-			return !e.wild() || !slices.ContainsFunc(rest, func(o entry) bool { return e.covers(o.pattern) && !o.covers(e.pattern) })
+			narrower := func(o entry) bool { return e.covers(o.pattern) && !o.covers(e.pattern) }
+			return !e.wild() || !slices.ContainsFunc(rest, narrower)
 		})
 		ordered = append(ordered, rest[i])
 		rest = slices.Delete(rest, i, i+1)
@@ -88,10 +89,12 @@ func orderEntries(elements []*element, fallback *element) (ordered []entry) {
 func (c *converter) policies(redelivery *element) {
 	m := c.broker.child("destinationPolicy", "policyMap")
 	b := policyBuilder{broker: c.broker}
-	for _, e := range orderEntries(m.child("policyEntries").all("policyEntry"), m.child("defaultEntry", "policyEntry")) {
+	listed := m.child("policyEntries").all("policyEntry")
+	for _, e := range orderEntries(listed, m.child("defaultEntry", "policyEntry")) {
 		b.add(e)
 		if e.source.flag("sendAdvisoryIfNoConsumers", false) {
-			c.set("advisory.events", strings.Fields("connection consumer destination slow-consumer no-consumer queue-full expired dead-letter"))
+			const events = "connection consumer destination slow-consumer no-consumer queue-full expired dead-letter"
+			c.set("advisory.events", strings.Fields(events))
 			e.source.note(Changed, "sendAdvisoryIfNoConsumers: it applies to all destinations, and also to persistent messages")
 		}
 	}
@@ -135,11 +138,13 @@ func (t deadLetterTarget) pattern() (p pattern, exact bool) {
 	if !individual {
 		return pattern{name: t.name}, true
 	}
-	return pattern{name: prefix[:strings.LastIndexByte(prefix, '.')+1] + "*.>"}, suffix == "" && strings.HasSuffix(prefix, ".")
+	parent := prefix[:strings.LastIndexByte(prefix, '.')+1]
+	return pattern{name: parent + "*.>"}, suffix == "" && strings.HasSuffix(prefix, ".")
 }
 
 func (b *policyBuilder) add(e entry) {
-	source, stored := e.source, b.deadLetters(e)
+	source := e.source
+	stored := b.deadLetters(e)
 	b.list = append(b.list, policy{e.pattern, e.storedScope(), stored})
 	prefetch := func(values map[string]any, name string) {
 		if source.has(name) {
@@ -158,7 +163,8 @@ func (b *policyBuilder) add(e entry) {
 		source.child(name) // what these contain decides how they are reported
 	}
 	collect := source.flag("gcInactiveDestinations", false)
-	idle := source.bounded("inactiveTimeoutBeforeGC", source.bounded("inactiveTimoutBeforeGC", 60_000, maxPeriod), maxPeriod)
+	misspelled := source.bounded("inactiveTimoutBeforeGC", 60_000, maxPeriod)
+	idle := source.bounded("inactiveTimeoutBeforeGC", misspelled, maxPeriod)
 	switch {
 	case !collect:
 	case e.topic:
@@ -182,8 +188,10 @@ func (b *policyBuilder) add(e entry) {
 	buffer := map[string]any{}
 	b.list = append(b.list, policy{e.pattern, nonDurable, buffer})
 	prefetch(buffer, "topicPrefetch")
-	if limit := source.child("pendingMessageLimitStrategy", "constantPendingMessageLimitStrategy").integer("limit", -1); limit > 0 {
-		buffer["max_messages"], buffer["overflow"] = limit, "drop-oldest"
+	limitStrategy := source.child("pendingMessageLimitStrategy", "constantPendingMessageLimitStrategy")
+	if limit := limitStrategy.integer("limit", -1); limit > 0 {
+		buffer["max_messages"] = limit
+		buffer["overflow"] = "drop-oldest"
 	} else if limit == 0 {
 		source.note(NotSupported, "constantPendingMessageLimitStrategy: with limit 0, ActiveMQ keeps nothing beyond the prefetch; "+
 			"the default limit applies instead")
@@ -289,7 +297,8 @@ func redeliveryPolicies(plugin *element) (list []policy) {
 	plugin.note(Changed, "redeliveryPlugin: a consumer's lost connection also counts toward dead_letter.max_receives, "+
 		"and a topic's message returns only to the durable subscription that failed")
 	m := plugin.child("redeliveryPolicyMap", "redeliveryPolicyMap")
-	for _, e := range orderEntries(m.child("redeliveryPolicyEntries").all("redeliveryPolicy"), m.child("defaultEntry", "redeliveryPolicy")) {
+	listed := m.child("redeliveryPolicyEntries").all("redeliveryPolicy")
+	for _, e := range orderEntries(listed, m.child("defaultEntry", "redeliveryPolicy")) {
 		list = append(list, policy{e.pattern, e.storedScope(), redeliveryValues(e.source)})
 	}
 	return list

@@ -94,7 +94,9 @@ func (e *element) reportUnused() {
 		if a.used {
 			continue
 		}
-		if r, known := explain(a.name, e.name+"."+a.name, a.name+"="+a.value); e.guarded || !known && concernsSecurity(a.name) {
+		r, known := explain(a.name, e.name+"."+a.name, a.name+"="+a.value)
+		mayRestrict := !known && concernsSecurity(a.name)
+		if e.guarded || mayRestrict {
 			a.fail(mayRestrictAccess, a.name+" of "+e.name)
 		} else {
 			a.note(r.kind, "%s of %s: %s", a.name, e.name, r.reason)
@@ -110,7 +112,8 @@ func (e *element) reportUnused() {
 		suspect := c.name == "property" && concernsSecurity(c.raw("name"))
 		c.walk(func(inner *element) { suspect = suspect || concernsSecurity(inner.name) })
 		// A definition outside the broker has no effect unless the broker refers to it.
-		if c.guarded || !known && suspect && e.name != "beans" {
+		mayRestrict := !known && suspect && e.name != "beans"
+		if c.guarded || mayRestrict {
 			c.fail(mayRestrictAccess, c.label())
 		} else {
 			c.omit(r.kind, r.reason)

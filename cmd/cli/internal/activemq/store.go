@@ -109,9 +109,11 @@ func databaseURL(bean *element) string {
 	text := bean.get(key, "")
 	if text == "" && strings.HasPrefix(bean.raw("class"), "org.postgresql.") {
 		port := cmp.Or(strings.TrimPrefix(bean.get("portNumber", ""), "0"), "5432")
-		text = "jdbc:postgresql://" + bean.get("serverName", "localhost") + ":" + port + "/" + bean.get("databaseName", "")
+		host := bean.get("serverName", "localhost")
+		text = "jdbc:postgresql://" + host + ":" + port + "/" + bean.get("databaseName", "")
 	}
-	m := regexp.MustCompile(`^jdbc:(mysql|mariadb|postgresql):(?:\w+:)?//([^/?@]+)/([^?]+)\??(.*)$`).FindStringSubmatch(strings.TrimSpace(text))
+	jdbcURL := regexp.MustCompile(`^jdbc:(mysql|mariadb|postgresql):(?:\w+:)?//([^/?@]+)/([^?]+)\??(.*)$`)
+	m := jdbcURL.FindStringSubmatch(strings.TrimSpace(text))
 	if m == nil {
 		bean.omit(NotSupported, "it has no URL of a MySQL, MariaDB or PostgreSQL database")
 		return ""
@@ -134,7 +136,7 @@ func databaseURL(bean *element) string {
 		if file := setting("sslrootcert"); file != "" {
 			query.Set("sslrootcert", file)
 		}
-	} else if mode := setting("sslMode"); setting("useSSL") == "false" && mode == "" || mode == "DISABLED" {
+	} else if mysqlTLSDisabled(setting("sslMode"), setting("useSSL")) {
 		query.Set("ssl-mode", "DISABLED")
 	} else {
 		bean.note(Changed, "%s: a remote MySQL server needs TLS and a valid certificate, unless the file database-url sets ssl-mode", bean.label())
@@ -153,4 +155,12 @@ func databaseURL(bean *element) string {
 func identifier(text string) string {
 	text = regexp.MustCompile(`[^A-Za-z0-9_]+`).ReplaceAllString(text, "-")
 	return cmp.Or(strings.Trim(text[:min(len(text), 56)], "-_"), "broker")
+}
+
+// mysqlTLSDisabled reports whether the options of MySQL's JDBC driver turn TLS off. sslMode overrides useSSL.
+func mysqlTLSDisabled(sslMode, useSSL string) bool {
+	if sslMode == "" {
+		return useSSL == "false"
+	}
+	return sslMode == "DISABLED"
 }
