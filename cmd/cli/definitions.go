@@ -230,7 +230,10 @@ func editDefinition[T any](ctx context.Context, c *client, get adminapi.Operatio
 		var entry struct {
 			Source adminapi.Source `json:"source"`
 		}
-		if err := cmp.Or(json.Unmarshal(text, &current), json.Unmarshal(text, &entry)); err != nil {
+		if err := json.Unmarshal(text, &current); err != nil {
+			return err
+		}
+		if err := json.Unmarshal(text, &entry); err != nil {
 			return err
 		}
 		if conflict != nil && entry.Source.Version == tried {

@@ -140,10 +140,15 @@ func (s *stompSource) ack(ctx context.Context, n int) error {
 			}
 		}
 		tx, err := conn.BeginWithError()
-		for _, m := range batch {
-			err = cmp.Or(err, tx.Ack(m))
+		if err != nil {
+			return err
 		}
-		return cmp.Or(err, tx.CommitWithReceipt())
+		for _, m := range batch {
+			if err := tx.Ack(m); err != nil {
+				return err
+			}
+		}
+		return tx.CommitWithReceipt()
 	})
 	if !hasExitCode(err, exitCannotConnect) && !hasExitCode(err, exitNotPrimary) {
 		return err

@@ -121,7 +121,9 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 		}
 		task = tasks[i]
 	}
-	return cmp.Or(showTasks(m.out, task), m.outcome(task))
+	showErr := showTasks(m.out, task)
+	taskErr := m.outcome(task) // may print a warning, even if the output failed
+	return cmp.Or(showErr, taskErr)
 }
 
 // describe says what the task would do.

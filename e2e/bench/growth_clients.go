@@ -276,7 +276,10 @@ func (c *mqttConn) receive(n int, payload []byte) error {
 
 // expect sends the buffered packets and reads the next one, which must have the given type.
 func (c *mqttConn) expect(want byte) error {
-	if err := cmp.Or(c.conn.SetDeadline(time.Now().Add(requestTimeout)), c.readPacket()); err != nil {
+	if err := c.conn.SetDeadline(time.Now().Add(requestTimeout)); err != nil {
+		return err
+	}
+	if err := c.readPacket(); err != nil {
 		return err
 	}
 	if c.packet.Type != want {

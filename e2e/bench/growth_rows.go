@@ -166,7 +166,10 @@ func (t *trial) awaitDiskSpace(ctx context.Context, liveBytes int) (float64, err
 			}
 			tables, err = b.tableBytes()
 			waited = time.Since(start)
-			return tables <= int64(2*liveBytes+64<<20), cmp.Or(err, client.consume(ctx, "other", 1, "tick"))
+			if err != nil {
+				return false, err
+			}
+			return tables <= int64(2*liveBytes+64<<20), client.consume(ctx, "other", 1, "tick")
 		})
 	})
 	t.note = fmt.Sprintf("after %.0f s", waited.Seconds())
@@ -221,13 +224,19 @@ func (t *trial) fifoBacklog(ctx context.Context) (float64, error) {
 	if err := b.aws().sendGroups(ctx, queue, t.size, sample); err != nil {
 		return cost, err
 	}
-	return cost, cmp.Or(b.aws().consume(ctx, queue, sample, ""), b.expectMessages(ctx, queue, t.size))
+	if err := b.aws().consume(ctx, queue, sample, ""); err != nil {
+		return cost, err
+	}
+	return cost, b.expectMessages(ctx, queue, t.size)
 }
 
 // offlineSessions broadcasts twice before and twice after a restart. Every hundredth session then collects its copies.
 func (t *trial) offlineSessions(ctx context.Context) (float64, error) {
 	b := t.broker
-	if err := cmp.Or(b.aws().createQueue(ctx, "other"), b.mqtt("mqtt").createSessions(ctx, t.size, "all")); err != nil {
+	if err := b.aws().createQueue(ctx, "other"); err != nil {
+		return 0, err
+	}
+	if err := b.mqtt("mqtt").createSessions(ctx, t.size, "all"); err != nil {
 		return 0, err
 	}
 	m := wire.Outgoing{Topic: []byte("all"), Payload: randomText(growthBodyBytes)}
@@ -235,7 +244,12 @@ func (t *trial) offlineSessions(ctx context.Context) (float64, error) {
 	broadcast := func() error {
 		published := make(chan error, 1)
 		go func() {
-			published <- b.mqtt("mqtt").visit(ctx, 0, false, func(c *mqttConn) error { return cmp.Or(c.publish(m), c.publish(m)) })
+			published <- b.mqtt("mqtt").visit(ctx, 0, false, func(c *mqttConn) error {
+				if err := c.publish(m); err != nil {
+					return err
+				}
+				return c.publish(m)
+			})
 		}()
 		for client := b.aws(); ; {
 			start := time.Now()
@@ -396,7 +410,10 @@ func (t *trial) snsEnvelope(ctx context.Context) (float64, error) {
 			}
 			return err
 		})
-		return cost, cmp.Or(err, b.expectMessages(ctx, topic+"0", t.size))
+		if err != nil {
+			return cost, err
+		}
+		return cost, b.expectMessages(ctx, topic+"0", t.size)
 	}
 	raw, rawErr := measure("raw", true)
 	envelope, err := measure("envelope", false)

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -91,11 +90,15 @@ func (d *openWireDriver) dial(ctx context.Context, role string, index int) (*ope
 	if err := c.request(login); err != nil {
 		return nil, fmt.Errorf("log in: %w", err)
 	}
-	return c, cmp.Or(
-		c.append(&c.replies, &wire.SessionInfo{SessionID: wire.SessionID{ConnectionID: c.id, Value: 1}}),
-		c.append(&c.heartbeat, &wire.KeepAliveInfo{}),
-		c.append(&c.disconnectFrames, &wire.RemoveInfo{Header: wire.Header{CommandID: disconnectCommandID, ResponseRequired: true}, ObjectID: c.id}),
-	)
+	session := &wire.SessionInfo{SessionID: wire.SessionID{ConnectionID: c.id, Value: 1}}
+	if err := c.append(&c.replies, session); err != nil {
+		return c, err
+	}
+	if err := c.append(&c.heartbeat, &wire.KeepAliveInfo{}); err != nil {
+		return c, err
+	}
+	header := wire.Header{CommandID: disconnectCommandID, ResponseRequired: true}
+	return c, c.append(&c.disconnectFrames, &wire.RemoveInfo{Header: header, ObjectID: c.id})
 }
 
 func (d *openWireDriver) connect(ctx context.Context, p *producer) (sender, error) {
@@ -212,7 +215,10 @@ func (c *openWireConn) send(slot int, batch []message) error {
 	c.pending[slot].Store(m.CommandID)
 	err := c.append(&c.out, m)
 	m.Content = nil
-	return cmp.Or(err, c.flushIfFull())
+	if err != nil {
+		return err
+	}
+	return c.flushIfFull()
 }
 
 func (c *openWireConn) receive() error {

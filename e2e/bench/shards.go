@@ -251,7 +251,10 @@ func (b *shardBenchmark) stall(ctx context.Context) error {
 			var highest int64
 			for began := time.Now(); time.Since(began) < b.duration; {
 				u, err := readUsage(c.primaries[0].PID)
-				if err := cmp.Or(err, wait.Sleep(ctx, stallInterval)); err != nil {
+				if err != nil {
+					return err
+				}
+				if err := wait.Sleep(ctx, stallInterval); err != nil {
 					return err
 				}
 				highest = max(highest, u.RSS)

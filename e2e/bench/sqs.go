@@ -282,7 +282,10 @@ func (c *sqsConn) roundTrip(action string, request *sqsRequest) error {
 	if err := c.ensureConnected(); err != nil {
 		return err
 	}
-	if err := cmp.Or(c.request.Write(c.buffered.Writer), c.buffered.Flush()); err != nil {
+	if err := c.request.Write(c.buffered.Writer); err != nil {
+		return err
+	}
+	if err := c.buffered.Flush(); err != nil {
 		return err
 	}
 	err := c.response.ReadLimitBody(c.buffered.Reader, 16*maxBodyBytes)

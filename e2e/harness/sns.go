@@ -48,16 +48,22 @@ func (c SNSClient) Request(action string, params ...string) ([]byte, error) {
 	if c.Key.AccessKeyID != "" {
 		hash := fmt.Sprintf("%x", sha256.Sum256([]byte(body)))
 		err = v4.NewSigner().SignHTTP(context.Background(), c.Key, req, hash, "sns", "us-east-1", time.Now())
+		if err != nil {
+			return nil, err
+		}
 	}
 	var encoded bytes.Buffer
-	err = cmp.Or(err, req.Write(&encoded))
+	err = req.Write(&encoded)
 	return encoded.Bytes(), err
 }
 
 // Call sends a request and returns the response. The error is a *StatusError if the status is not 200.
 func (c SNSClient) Call(action string, params ...string) (XML, error) {
 	request, err := c.Request(action, params...)
-	if err = cmp.Or(err, c.Conn.Write(request)); err != nil {
+	if err != nil {
+		return "", err
+	}
+	if err := c.Conn.Write(request); err != nil {
 		return "", err
 	}
 	r, err := c.Conn.Read()
