@@ -97,7 +97,8 @@ func newACLTestCommand(std streams, c *client, list []plugins.Plugin) *cobra.Com
 	config := cmd.Flags().StringP("config", "c", "", "test the acl_file of this configuration `FILE`")
 	cmd.Flags().StringVar(&test.User, "user", "", "user `NAME` (default: an anonymous client)")
 	cmd.Flags().StringVar(&test.ClientID, "client-id", "", "client `ID`, for rules with %c")
-	cmd.Flags().StringArrayVar(&test.Groups, "group", nil, "`GROUP` that an authenticator assigns to the user; repeatable")
+	cmd.Flags().StringArrayVar(&test.Groups, "group", nil,
+		"`GROUP` that an authenticator assigns to the user; repeatable")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) (err error) {
 		test.Permission = args[0]
 		operation := "act as a bridge"
@@ -127,7 +128,9 @@ func newACLTestCommand(std streams, c *client, list []plugins.Plugin) *cobra.Com
 }
 
 // testACLFile tests the file at path or, if that is empty, the acl_file of the configuration.
-func testACLFile(test adminapi.AccessTest, path, config string, list []plugins.Plugin) (d adminapi.AccessDecision, err error) {
+func testACLFile(
+	test adminapi.AccessTest, path, config string, list []plugins.Plugin,
+) (d adminapi.AccessDecision, err error) {
 	if path == "" {
 		loaded, err := configs.Load(configs.Sources{File: config, Environ: os.Environ()}, pluginhost.Sections(list)...)
 		if err != nil {

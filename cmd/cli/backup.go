@@ -54,7 +54,8 @@ func newBackupDownloadCommand(std streams, c *client) *cobra.Command {
 		case *keep == 0, *keep > 1 && path == "-":
 			return failf(exitUsage, "--keep needs a file name and a number from 1 to 255")
 		case path == "-" && isTerminal(std.out):
-			return failf(exitUsage, "standard output is a terminal; redirect it, or turn off the terminal of docker or kubectl")
+			return failf(exitUsage,
+				"standard output is a terminal; redirect it, or turn off the terminal of docker or kubectl")
 		case path == "-":
 			return download(cmd.Context(), c, std.out, std.err)
 		case err == nil && !info.Mode().IsRegular():
@@ -158,7 +159,9 @@ func newBackupCreateCommand(std streams, c *client) *cobra.Command {
 		if b.Shard != 0 {
 			t.add("shard", strconv.Itoa(b.Shard))
 		}
-		printEscaped(std.err, "the backup shares files with the broker: copy it to another disk, then run 'broker backup rm %s'\n", b.Name)
+		printEscaped(std.err,
+			"the backup shares files with the broker: copy it to another disk, then run 'broker backup rm %s'\n",
+			b.Name)
 		return out.show(b, t, b.Name)
 	})
 	return cmd

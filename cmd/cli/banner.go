@@ -81,7 +81,8 @@ func storageText(cfg configs.Config) string {
 	case cfg.Storage.InMemory:
 		return "in memory"
 	case cfg.Storage.Sync != "commit":
-		return fmt.Sprintf("in %s; writes are acknowledged before fsync (storage.sync is %s)", cfg.Storage.Dir, cfg.Storage.Sync)
+		return fmt.Sprintf("in %s; writes are acknowledged before fsync (storage.sync is %s)",
+			cfg.Storage.Dir, cfg.Storage.Sync)
 	}
 	return "in " + cfg.Storage.Dir
 }

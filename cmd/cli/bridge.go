@@ -33,11 +33,15 @@ func newBridgeListCommand(std streams, c *client) *cobra.Command {
 		var list linkList
 		err := call(cmd.Context(), c, adminapi.PluginStatus[linkList]("bridge", "links"), nil, &list)
 		if f, ok := errors.AsType[*failure](err); ok && f.code == exitNotFound {
-			return failf(exitNotFound, "no bridge is configured; set bridge.site and bridge.remotes in the configuration file, and restart the broker")
+			return failf(exitNotFound, "no bridge is configured; "+
+				"set bridge.site and bridge.remotes in the configuration file, and restart the broker")
 		} else if err != nil {
 			return err
 		}
-		t := table{header: []string{"LINK", "DIRECTION", "MOVES", "STATE", "BACKLOG", "FORWARDED", "SKIPPED", "POISON", "GAPS", "LAST-CONFIRMED", "LAST-ERROR"}}
+		t := table{header: []string{
+			"LINK", "DIRECTION", "MOVES", "STATE", "BACKLOG", "FORWARDED", "SKIPPED",
+			"POISON", "GAPS", "LAST-CONFIRMED", "LAST-ERROR",
+		}}
 		names := make([]string, len(list.Links))
 		for i, l := range list.Links {
 			direction := l.Direction
@@ -60,7 +64,8 @@ func newBridgeListCommand(std streams, c *client) *cobra.Command {
 				lastError += "; last gap " + age(l.LastGapAt) + " ago: " + l.LastGap
 			}
 			names[i] = l.Remote + "/" + l.Name
-			t.add(names[i], direction, moves, l.State, backlog, count(l.Forwarded), count(l.Skipped), count(l.Poison), count(l.Gaps),
+			t.add(names[i], direction, moves, l.State, backlog, count(l.Forwarded),
+				count(l.Skipped), count(l.Poison), count(l.Gaps),
 				age(l.LastConfirmedAt), lastError)
 		}
 		for i, l := range list.Links {

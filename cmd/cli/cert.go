@@ -21,7 +21,12 @@ import (
 )
 
 func newCertCommand(std streams) *cobra.Command {
-	cmd := &cobra.Command{Use: "cert", Short: "Renew the generated TLS certificate", Args: onlyCommands, RunE: needSubcommand}
+	cmd := &cobra.Command{
+		Use:   "cert",
+		Short: "Renew the generated TLS certificate",
+		Args:  onlyCommands,
+		RunE:  needSubcommand,
+	}
 	cmd.AddCommand(newCertRenewCommand(std))
 	return cmd
 }
@@ -55,7 +60,9 @@ func newCertRenewCommand(std streams) *cobra.Command {
 			return err
 		}
 		for _, path := range paths {
-			err := atomicfile.Edit(cmd.Context(), path, func([]byte) ([]byte, error) { return []byte(encodeCertificate(cert)), nil })
+			err := atomicfile.Edit(cmd.Context(), path, func([]byte) ([]byte, error) {
+				return []byte(encodeCertificate(cert)), nil
+			})
 			if err != nil {
 				return fmt.Errorf("replace %s: %w", path, err)
 			}
@@ -74,7 +81,8 @@ func newCertRenewCommand(std streams) *cobra.Command {
 func renewCertificate(dir, caKeyPath string, extraHosts []string) (*x509.Certificate, error) {
 	ca, err := tls.LoadX509KeyPair(filepath.Join(dir, caFile), caKeyPath)
 	if err != nil {
-		return nil, fmt.Errorf("load the CA: %w; name the directory that you gave to 'broker init', or use --ca-key", err)
+		return nil, fmt.Errorf("load the CA: %w; name the directory that you gave to 'broker init', or use --ca-key",
+			err)
 	}
 	path := filepath.Join(dir, serverFile)
 	old, err := readCertificate(path)

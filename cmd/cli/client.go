@@ -27,7 +27,8 @@ const adminDefault = "http://127.0.0.1:9325"
 // maxResponseBytes limits the size of a response body. It has room for the largest message with JSON's escapes.
 const maxResponseBytes = 2 * adminapi.MaxImportBytes
 
-var errStandby = errors.New("this broker is a standby that waits for the lock of the shared data directory; point --admin to the primary")
+var errStandby = errors.New("this broker is a standby that waits for the lock of the shared data directory; " +
+	"point --admin to the primary")
 
 // client calls the admin API of a running broker.
 type client struct {
@@ -55,7 +56,8 @@ func addClient(cmd *cobra.Command) *client {
 	if base == "" {
 		base = adminDefault
 	}
-	cmd.PersistentFlags().StringVar(&c.base, "admin", base, "`URL` of the broker's admin listener (environment: BROKER_ADMIN)")
+	cmd.PersistentFlags().StringVar(&c.base, "admin", base,
+		"`URL` of the broker's admin listener (environment: BROKER_ADMIN)")
 	cmd.Flag("admin").DefValue = c.redacted() // keep credentials out of the default shown by --help
 	c.credentials.addFlags(cmd.PersistentFlags())
 	return c
@@ -64,7 +66,8 @@ func addClient(cmd *cobra.Command) *client {
 // endpoint returns the URL of a path on the admin listener. Returned errors carry an exit code.
 func (c *client) endpoint(path string) (string, error) {
 	if isSTOMP(c.base) {
-		return "", failf(exitUsage, "only pub, receive and topic pub accept a stomp:// address; set --admin to a URL such as %s", adminDefault)
+		return "", failf(exitUsage,
+			"only pub, receive and topic pub accept a stomp:// address; set --admin to a URL such as %s", adminDefault)
 	}
 	base := c.base
 	if !strings.Contains(base, "://") {
@@ -103,7 +106,9 @@ func withQuery[In, Out any](op adminapi.Operation[In, Out], query url.Values) ad
 }
 
 // openStream starts an operation, and returns a successful response with its body unread.
-func openStream[Out any](ctx context.Context, c *client, op adminapi.Operation[adminapi.None, Out]) (*http.Response, error) {
+func openStream[Out any](
+	ctx context.Context, c *client, op adminapi.Operation[adminapi.None, Out],
+) (*http.Response, error) {
 	return c.open(ctx, adminapi.Spec(op), nil)
 }
 
@@ -191,16 +196,20 @@ func (c *client) unreachable(ctx context.Context, err error) error {
 		err = inner.Err
 	}
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return failf(exitCannotConnect, "cannot verify the certificate of %s: %w; check the host name and --ca", c.redacted(), err)
+		return failf(exitCannotConnect, "cannot verify the certificate of %s: %w; check the host name and --ca",
+			c.redacted(), err)
 	}
 	// crypto/tls does not export the error type for a TLS alert from the server, so match the error's text.
 	if _, alert, _ := strings.Cut(err.Error(), "remote error: tls: "); strings.Contains(alert, "certificate") {
-		return failf(exitUnauthorized, "authentication failed at %s: %s; use --cert and --key with a certificate that the broker trusts", c.redacted(), alert)
+		return failf(exitUnauthorized,
+			"authentication failed at %s: %s; use --cert and --key with a certificate that the broker trusts",
+			c.redacted(), alert)
 	}
 	// A TLS listener closes the connection when it receives plain text.
 	closed := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
 	if closed && !isSTOMP(c.base) && !strings.HasPrefix(c.base, "https://") {
-		return failf(exitCannotConnect, "%s closed the connection; if it is a TLS listener, use https:// in --admin", c.redacted())
+		return failf(exitCannotConnect,
+			"%s closed the connection; if it is a TLS listener, use https:// in --admin", c.redacted())
 	}
 	return failf(exitCannotConnect, "no broker at %s: %w", c.redacted(), err)
 }

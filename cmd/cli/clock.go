@@ -36,8 +36,9 @@ func newClockStatusCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "Compare the broker time with the wall clock",
-		Long:  "Exits with 1 if they differ by more than 5 seconds. 'broker cluster status' compares the nodes' clocks.",
-		Args:  cobra.NoArgs,
+		Long: "Exits with 1 if they differ by more than 5 seconds. " +
+			"'broker cluster status' compares the nodes' clocks.",
+		Args: cobra.NoArgs,
 	}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
@@ -56,7 +57,8 @@ func newClockStatusCommand(std streams, c *client) *cobra.Command {
 		if err := out.show(st, t, st.Time.Format(time.RFC3339)); err != nil || inSync {
 			return err
 		}
-		return failf(exitError, "the broker time differs from the wall clock; if the wall clock is correct, run 'broker clock reset'")
+		return failf(exitError,
+			"the broker time differs from the wall clock; if the wall clock is correct, run 'broker clock reset'")
 	})
 	return cmd
 }
@@ -79,7 +81,8 @@ func newClockResetCommand(std streams, c *client) *cobra.Command {
 			printEscaped(std.err, "the broker time already matches the wall clock\n")
 			return nil
 		}
-		change := fmt.Sprintf("set the broker time from %s to %s", st.Time.Format(time.RFC3339), st.Wall.Format(time.RFC3339))
+		change := fmt.Sprintf("set the broker time from %s to %s",
+			st.Time.Format(time.RFC3339), st.Wall.Format(time.RFC3339))
 		if !*yes {
 			if err := confirm(std, "disconnect all clients and "+change); err != nil {
 				return err
@@ -104,9 +107,11 @@ func resetClock(ctx context.Context, c *client) error {
 		if !wait.For(ctx.Done(), clockResetPoll) {
 			return ctx.Err()
 		}
-		if call(ctx, c, adminapi.GetClock, nil, &st) == nil && st.Time.Equal(st.Wall) { // requests fail during the reset
+		// Requests fail during the reset.
+		if call(ctx, c, adminapi.GetClock, nil, &st) == nil && st.Time.Equal(st.Wall) {
 			return nil
 		}
 	}
-	return failf(exitTimeout, "the reset did not finish within %v; see the broker's log and 'broker clock status'", clockResetTimeout)
+	return failf(exitTimeout, "the reset did not finish within %v; see the broker's log and 'broker clock status'",
+		clockResetTimeout)
 }

@@ -27,9 +27,10 @@ func newClusterCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cluster",
 		Short: "Inspect and manage a cluster",
-		Long:  "--admin may point to any node of the cluster. In a sharded cluster, a command acts on that node's shard.",
-		Args:  onlyCommands,
-		RunE:  action(needSubcommand),
+		Long: "--admin may point to any node of the cluster. " +
+			"In a sharded cluster, a command acts on that node's shard.",
+		Args: onlyCommands,
+		RunE: action(needSubcommand),
 	}
 	c := addClient(cmd)
 	cmd.AddCommand(
@@ -61,14 +62,16 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 			return err
 		}
 		t := table{header: []string{
-			"NODE", "ROLE", "EPOCH", "APPLIED", "DURABLE", "LAG", "RTT", "FSYNC", "REACHABLE", "LOG", "STORE", "RELAY", "VERSION", "CLIENTS", "ADMIN", "WARNING",
+			"NODE", "ROLE", "EPOCH", "APPLIED", "DURABLE", "LAG", "RTT", "FSYNC", "REACHABLE",
+			"LOG", "STORE", "RELAY", "VERSION", "CLIENTS", "ADMIN", "WARNING",
 		}}
 		var names []string
 		for _, n := range st.Nodes {
 			names = append(names, n.Node)
 			t.add(n.Node, n.Role, decimal(n.Epoch), decimal(n.Applied), decimal(n.Durable), decimal(n.Lag),
 				millisecondsText(n.RoundTrip), millisecondsText(n.Fsync), yesNo(n.Reachable), yesNo(n.LogMember),
-				dash(n.Store), dash(n.Relay), dash(n.Version), dash(clientsText(n.Clients)), dash(n.Addresses["admin"]), dash(n.Warning))
+				dash(n.Store), dash(n.Relay), dash(n.Version), dash(clientsText(n.Clients)),
+				dash(n.Addresses["admin"]), dash(n.Warning))
 		}
 		if out.format == "table" {
 			l := st.Log
@@ -84,7 +87,8 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 			for _, r := range l.Replicas {
 				replicas = append(replicas, r.Name+" "+r.State)
 			}
-			printEscaped(std.out, "node failures tolerated: %d; log replicas: %s\n", st.FailuresTolerated, dash(strings.Join(replicas, ", ")))
+			printEscaped(std.out, "node failures tolerated: %d; log replicas: %s\n",
+				st.FailuresTolerated, dash(strings.Join(replicas, ", ")))
 			if l.Commit > 0 {
 				printEscaped(std.out, "database commit time: %s\n", millisecondsText(l.Commit))
 			}
@@ -195,12 +199,18 @@ func handOver(ctx context.Context, c *client, st status.Cluster, to string) (han
 		// different primary or epoch than it did before the handover.
 		if now.Primary != "" && (now.Primary != st.Primary || now.Epoch != st.Epoch) {
 			took := time.Since(start).Round(time.Millisecond)
-			return handoverResult{Primary: now.Primary, Previous: st.Primary, Epoch: now.Epoch, Duration: adminapi.Duration(took)}, nil
+			return handoverResult{
+				Primary:  now.Primary,
+				Previous: st.Primary,
+				Epoch:    now.Epoch,
+				Duration: adminapi.Duration(took),
+			}, nil
 		}
 		select {
 		case <-time.After(failoverPoll):
 		case <-timeout.C:
-			return none, failf(exitTimeout, "%s stepped down, but no node became primary within %v", st.Primary, failoverTimeout)
+			return none, failf(exitTimeout, "%s stepped down, but no node became primary within %v",
+				st.Primary, failoverTimeout)
 		case <-ctx.Done():
 			return none, ctx.Err()
 		}
@@ -244,7 +254,8 @@ func newClusterReplaceCommand(std streams, c *client) *cobra.Command {
 		if err := call(cmd.Context(), c, adminapi.ReplaceLogMember, req, nil); err != nil {
 			return err
 		}
-		printEscaped(std.err, "%s will join; service resumes once every other lost log member has returned or is replaced and confirmed\n", args[0])
+		printEscaped(std.err, "%s will join; "+
+			"service resumes once every other lost log member has returned or is replaced and confirmed\n", args[0])
 		return nil
 	})
 	return cmd
@@ -299,10 +310,12 @@ func newClusterReseedCommand(std streams, c *client) *cobra.Command {
 		Args:    cobra.ExactArgs(1),
 	}
 	yes := addAcceptFlag(cmd)
-	without := cmd.Flags().StringSlice("without", nil, "proceed although this `BROKER` is unreachable, and give up its data (repeatable)")
+	without := cmd.Flags().StringSlice("without", nil,
+		"proceed although this `BROKER` is unreachable, and give up its data (repeatable)")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		if !*yes {
-			return failf(exitUsage, "this would replace the data of all other nodes with that of %s, and lose what only they have; pass --yes to confirm", args[0])
+			return failf(exitUsage, "this would replace the data of all other nodes with that of %s, "+
+				"and lose what only they have; pass --yes to confirm", args[0])
 		}
 		req := adminapi.ReseedRequest{Confirm: args[0]}
 		if len(*without) > 0 {

@@ -79,9 +79,12 @@ func newClusterDemoCommand(std streams, list []plugins.Plugin) *cobra.Command {
 			"except FIFO queues over all shards.",
 		Args: cobra.NoArgs,
 	}
-	cmd.Flags().StringVar(&d.dir, "data", "cluster-demo", "`DIR` for the nodes' data, logs and ports; created if missing")
-	cmd.Flags().StringVar(&d.portsFile, "ports-file", "", "write each node's name, shard, role, PID and addresses to `FILE` as JSON once all are up")
-	cmd.Flags().IntVar(&d.brokers, "brokers", minDemoBrokers, "run `N` brokers in each shard; only the first two hold a log replica")
+	cmd.Flags().StringVar(&d.dir, "data", "cluster-demo",
+		"`DIR` for the nodes' data, logs and ports; created if missing")
+	cmd.Flags().StringVar(&d.portsFile, "ports-file", "",
+		"write each node's name, shard, role, PID and addresses to `FILE` as JSON once all are up")
+	cmd.Flags().IntVar(&d.brokers, "brokers", minDemoBrokers,
+		"run `N` brokers in each shard; only the first two hold a log replica")
 	cmd.Flags().IntVar(&d.shards, "shards", 1, "run `N` shards; without this flag, a resumed demo keeps its shards")
 	cmd.Flags().StringSliceVar(&d.frontends, "frontends", nil, "serve only these `PROTOCOLS`; by default, all of them")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) (err error) {
@@ -121,8 +124,10 @@ func (d *demo) existingShards() int {
 // warnOfMissingShards prints a warning if the demo runs fewer shards than its directory holds.
 func (d *demo) warnOfMissingShards() {
 	if existing := d.existingShards(); existing > d.shards {
-		fmt.Fprintf(d.out, "Warning: the directory holds %d shards, but --shards is %d. Unless the other shards have retired,\n"+
-			"their messages are unavailable and queue counts fail. Omit --shards to run them all.\n\n", existing, d.shards)
+		fmt.Fprintf(d.out,
+			"Warning: the directory holds %d shards, but --shards is %d. Unless the other shards have retired,\n"+
+				"their messages are unavailable and queue counts fail. Omit --shards to run them all.\n\n",
+			existing, d.shards)
 	}
 }
 
@@ -269,7 +274,8 @@ func (d *demo) awaitReady(ctx context.Context, ended <-chan *demoNode) error {
 			d.reportExit(n)
 			return fmt.Errorf("node %s did not come up", n.name)
 		case <-timeout.C:
-			return failf(exitTimeout, "the cluster did not come up within %v: %v; the logs are %s", demoStartTimeout, missing, filepath.Join(d.dir, "*.log"))
+			return failf(exitTimeout, "the cluster did not come up within %v: %v; the logs are %s",
+				demoStartTimeout, missing, filepath.Join(d.dir, "*.log"))
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -359,7 +365,9 @@ func (n *demoNode) client() *client { return &client{base: "http://" + n.addrs["
 func (d *demo) announce() error {
 	// A frontend can have several listeners. Give the table one column for each frontend's first listener, and one for
 	// the admin listener.
-	columns := slices.CompactFunc(slices.Clone(d.listeners), func(a, b demoListener) bool { return a.plugin == b.plugin })
+	columns := slices.CompactFunc(slices.Clone(d.listeners), func(a, b demoListener) bool {
+		return a.plugin == b.plugin
+	})
 	t := table{header: []string{"  NODE", "ROLE", "PID"}}
 	if d.shards > 1 {
 		t.header = append(t.header, "SHARD")

@@ -103,7 +103,8 @@ func demoListeners(list []plugins.Plugin, names []string) (listeners []demoListe
 			if l, ok := findAddressFlag(p, frontend, ln.Name); ok {
 				listeners = append(listeners, l)
 			} else if !strings.HasSuffix(ln.Address, ":0") {
-				return nil, fmt.Errorf("plugin %s: no setting changes the port of listener %s, so two nodes cannot share a machine", p.Name(), ln.Name)
+				return nil, fmt.Errorf("plugin %s: no setting changes the port of listener %s, "+
+					"so two nodes cannot share a machine", p.Name(), ln.Name)
 			}
 		}
 	}

@@ -57,8 +57,9 @@ func newConnectionListCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{Use: "ls", Short: "List client connections", Args: cobra.NoArgs}
 	out := addOutput(cmd, std.out, "table")
 	query := addClientFilter(cmd, true)
-	list := addListFlags(cmd, "user, client ID, address or subscription", "id, user, client-id, protocol, tls, or with the highest first: "+
-		"received, delivered, refused, errors, bytes-in, bytes-out, received-rate, delivered-rate, unacked or age")
+	list := addListFlags(cmd, "user, client ID, address or subscription",
+		"id, user, client-id, protocol, tls, or with the highest first: "+
+			"received, delivered, refused, errors, bytes-in, bytes-out, received-rate, delivered-rate, unacked or age")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		return listConnections(cmd.Context(), c, out, withQuery(adminapi.ListConnections, query), list)
 	})
@@ -66,7 +67,11 @@ func newConnectionListCommand(std streams, c *client) *cobra.Command {
 }
 
 func newQueueConsumersCommand(std streams, c *client) *cobra.Command {
-	cmd := &cobra.Command{Use: "consumers NAME", Short: "List the connections that consume a queue", Args: cobra.ExactArgs(1)}
+	cmd := &cobra.Command{
+		Use:   "consumers NAME",
+		Short: "List the connections that consume a queue",
+		Args:  cobra.ExactArgs(1),
+	}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		err := listConnections(cmd.Context(), c, out, at(adminapi.ListConsumers, args[0]), new(listFlags))
@@ -111,7 +116,8 @@ func listConnections(ctx context.Context, c *client, out *output,
 				tls = strings.TrimPrefix(conn.TLS.Version, "TLS ")
 			}
 			t.rows[i] = append(t.rows[i], dash(conn.Version), tls,
-				count(n.Received), fmt.Sprintf("%.1f", n.ReceivedRate), count(n.Delivered), fmt.Sprintf("%.1f", n.DeliveredRate))
+				count(n.Received), fmt.Sprintf("%.1f", n.ReceivedRate),
+				count(n.Delivered), fmt.Sprintf("%.1f", n.DeliveredRate))
 		}
 	}
 	if err := out.show(all, t, ids...); err != nil || len(missing) == 0 {
@@ -148,7 +154,8 @@ func newConnectionShowCommand(std streams, c *client) *cobra.Command {
 		}
 		n := conn.Traffic
 		t.add("received", fmt.Sprintf("%d (%.1f/s), %d refused", n.Received, n.ReceivedRate, n.Refused))
-		t.add("delivered", fmt.Sprintf("%d (%.1f/s), %d acknowledged, %d rejected", n.Delivered, n.DeliveredRate, n.Acknowledged, n.Rejected))
+		t.add("delivered", fmt.Sprintf("%d (%.1f/s), %d acknowledged, %d rejected",
+			n.Delivered, n.DeliveredRate, n.Acknowledged, n.Rejected))
 		t.add("bytes in", fmt.Sprintf("%s (%s/s)", bytesText(n.BytesIn), bytesText(int64(n.BytesInRate))))
 		t.add("bytes out", fmt.Sprintf("%s (%s/s)", bytesText(n.BytesOut), bytesText(int64(n.BytesOutRate))))
 		t.add("errors", count(n.Errors))
@@ -160,7 +167,8 @@ func newConnectionShowCommand(std streams, c *client) *cobra.Command {
 				name = s.Topic
 			}
 			prefetch, acked := limitCells(s)
-			t.add(kind, fmt.Sprintf("%s (%d unacknowledged), prefetch %s, last acknowledgement %s", name, s.Unacked, prefetch, acked))
+			t.add(kind, fmt.Sprintf("%s (%d unacknowledged), prefetch %s, last acknowledgement %s",
+				name, s.Unacked, prefetch, acked))
 		}
 		return out.show(conn, t, args[0])
 	})
@@ -170,7 +178,8 @@ func newConnectionShowCommand(std streams, c *client) *cobra.Command {
 func newConnectionCloseCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "close [ID...]", Short: "Disconnect clients by connection ID or by filter",
-		Long:    "Unacknowledged STOMP, MQTT, OpenWire and AMQP messages return to their queues. The clients may connect again.",
+		Long: "Unacknowledged STOMP, MQTT, OpenWire and AMQP messages return to their queues. " +
+			"The clients may connect again.",
 		Example: "  broker connection close --user ann",
 	}
 	query := addClientFilter(cmd, true)
@@ -205,7 +214,9 @@ func newSessionCommand(std streams) *cobra.Command {
 		return call(cmd.Context(), c, at(adminapi.DeleteSession, id), nil, nil)
 	}
 	cmd.AddCommand(newSessionListCommand(std, c),
-		newDestructiveCommand(std, "rm ID...", "Delete sessions and their messages, and disconnect their clients", "delete", announceBacklog(std, c), remove))
+		newDestructiveCommand(std, "rm ID...",
+			"Delete sessions and their messages, and disconnect their clients",
+			"delete", announceBacklog(std, c), remove))
 	return cmd
 }
 
@@ -232,7 +243,8 @@ func newSessionListCommand(std streams, c *client) *cobra.Command {
 				expires = s.ExpiresAt.Format(time.RFC3339)
 			}
 			ids[i] = s.ID
-			t.add(s.ID, s.Protocol, dash(s.User), state, count(s.Messages), count(s.Unacked), expires, dash(strings.Join(s.Topics, " ")))
+			t.add(s.ID, s.Protocol, dash(s.User), state, count(s.Messages),
+				count(s.Unacked), expires, dash(strings.Join(s.Topics, " ")))
 		}
 		return out.show(all, t, ids...)
 	})

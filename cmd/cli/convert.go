@@ -34,15 +34,18 @@ func newConfigConvertCommand(std streams, list []plugins.Plugin) *cobra.Command 
 	flags := cmd.Flags()
 	flags.StringVar(&from, "from", "elasticmq", "`SERVER` that the file was written for: elasticmq or activemq")
 	flags.StringVar(&a.dir, "out", defaultInitDir, "ActiveMQ: `DIR` to write the files to")
-	flags.StringArrayVarP(&a.properties, "property", "D", nil, "ActiveMQ: value of a placeholder, as `NAME=VALUE`; repeatable")
-	flags.StringVar(&a.clientCA, "client-ca", "", "ActiveMQ: PEM `FILE` that replaces the trust store for needClientAuth")
+	flags.StringArrayVarP(&a.properties, "property", "D", nil,
+		"ActiveMQ: value of a placeholder, as `NAME=VALUE`; repeatable")
+	flags.StringVar(&a.clientCA, "client-ca", "",
+		"ActiveMQ: PEM `FILE` that replaces the trust store for needClientAuth")
 	cmd.RunE = action(func(_ *cobra.Command, args []string) error {
 		switch {
 		case from == "activemq":
 			return a.run(std, args[0], list)
 		case from != "elasticmq":
 			return failf(exitUsage, "unsupported --from value %q: use elasticmq or activemq", from)
-		case filepath.Ext(args[0]) == ".xml", slices.ContainsFunc([]string{"out", "property", "client-ca"}, flags.Changed):
+		case filepath.Ext(args[0]) == ".xml",
+			slices.ContainsFunc([]string{"out", "property", "client-ca"}, flags.Changed):
 			return failf(exitUsage, "XML files, --out, --property and --client-ca need --from activemq")
 		}
 		return convertElasticMQ(std, args[0], list)
@@ -54,7 +57,8 @@ func convertElasticMQ(std streams, file string, list []plugins.Plugin) error {
 	// The ElasticMQ file may refer to environment variables as ${NAME}, so pass the environment to the importer.
 	// Leave out BROKER_* variables, so that this machine's settings do not appear in the output.
 	environ := slices.DeleteFunc(os.Environ(), func(kv string) bool { return strings.HasPrefix(kv, configs.EnvPrefix) })
-	loaded, err := configs.Load(configs.Sources{Import: elasticmq.Importer(file, environ)}, pluginhost.Sections(list)...)
+	loaded, err := configs.Load(configs.Sources{Import: elasticmq.Importer(file, environ)},
+		pluginhost.Sections(list)...)
 	printWarnings(std.err, loaded)
 	if err != nil {
 		return fail(exitUsage, err)
@@ -91,8 +95,10 @@ func (a *activeMQConversion) run(std streams, file string, list []plugins.Plugin
 		return err
 	}
 	fmt.Fprint(std.err, report.String())
-	_, err = fmt.Fprintf(std.out, "Review %s (%d not supported, %d changed, %d not needed), and then run:\n  broker --config %s\n",
-		filepath.Join(a.dir, "report.txt"), counts[activemq.NotSupported], counts[activemq.Changed], counts[activemq.NotNeeded],
+	_, err = fmt.Fprintf(std.out,
+		"Review %s (%d not supported, %d changed, %d not needed), and then run:\n  broker --config %s\n",
+		filepath.Join(a.dir, "report.txt"), counts[activemq.NotSupported],
+		counts[activemq.Changed], counts[activemq.NotNeeded],
 		quoteForShell(filepath.Join(a.dir, activemq.ConfigFile)))
 	return err
 }
@@ -138,13 +144,17 @@ func checkConverted(files map[string]string, list []plugins.Plugin) error {
 		return err
 	}
 	// The data directory may be on another machine, so its file system is not checked.
-	sources := configs.Sources{File: filepath.Join(dir, activemq.ConfigFile), Set: []string{"storage.shared=false", "storage.dir=" + filepath.Join(dir, "data")}}
+	sources := configs.Sources{
+		File: filepath.Join(dir, activemq.ConfigFile),
+		Set:  []string{"storage.shared=false", "storage.dir=" + filepath.Join(dir, "data")},
+	}
 	loaded, err := configs.Load(sources, pluginhost.Sections(list)...)
 	if err = errors.Join(err, node.Check(loaded, list)); err == nil {
 		_, err = node.CheckFiles(loaded.Config, list)
 	}
 	if err != nil {
-		return fmt.Errorf("the converted configuration would be invalid:\n%s", strings.ReplaceAll(err.Error(), dir+string(filepath.Separator), ""))
+		return fmt.Errorf("the converted configuration would be invalid:\n%s",
+			strings.ReplaceAll(err.Error(), dir+string(filepath.Separator), ""))
 	}
 	return nil
 }

@@ -95,7 +95,8 @@ func (c credentials) load() (*http.Client, http.Header, error) {
 			return nil, nil, fmt.Errorf("--password-file: %w", err)
 		}
 		if c.user == "" || password == "" {
-			return nil, nil, errors.New("a password login needs --admin-user, and either --password-file or " + passwordVariable)
+			return nil, nil, errors.New("a password login needs --admin-user, " +
+				"and either --password-file or " + passwordVariable)
 		}
 		req.SetBasicAuth(c.user, password)
 	}
@@ -111,7 +112,8 @@ func refuseRedirect(next *http.Request, via []*http.Request) error {
 	if first := via[0].URL; next.URL.Scheme == first.Scheme && next.URL.Host == first.Host && len(via) < maxRedirects {
 		return nil
 	}
-	return fmt.Errorf("refused a redirect to %s://%s; if that is the broker, use it as the admin address", next.URL.Scheme, next.URL.Host)
+	return fmt.Errorf("refused a redirect to %s://%s; if that is the broker, use it as the admin address",
+		next.URL.Scheme, next.URL.Host)
 }
 
 // readCredential returns the contents of a file or, if the path is empty, the value of an environment variable.

@@ -42,7 +42,11 @@ func newDefinitionsCommand(std streams, settings *settingFlags) *cobra.Command {
 		RunE: action(needSubcommand),
 	}
 	c := addClient(cmd)
-	export := &cobra.Command{Use: "export [FILE]", Short: "Write the definitions to a file or to standard output", Args: cobra.MaximumNArgs(1)}
+	export := &cobra.Command{
+		Use:   "export [FILE]",
+		Short: "Write the definitions to a file or to standard output",
+		Args:  cobra.MaximumNArgs(1),
+	}
 	export.RunE = action(func(cmd *cobra.Command, args []string) error {
 		var file jsontext.Value
 		if err := call(cmd.Context(), c, undecoded(adminapi.ExportDefinitions), nil, &file); err != nil {
@@ -97,7 +101,9 @@ func newDefinitionsImportCommand(std streams, c *client) *cobra.Command {
 
 // applyImport imports a file whose dry run has returned plan. A failed request may still have stored credentials that nobody
 // has seen, so applyImport then says how to replace them.
-func applyImport(ctx context.Context, std streams, c *client, file jsonText, plan adminapi.Imported, yes bool) (res adminapi.Imported, err error) {
+func applyImport(
+	ctx context.Context, std streams, c *client, file jsonText, plan adminapi.Imported, yes bool,
+) (res adminapi.Imported, err error) {
 	what := announceOutcome(std.err, plan.Outcome)
 	if what != "" && !yes {
 		if err := confirm(std, what); err != nil {
@@ -115,7 +121,8 @@ func applyImport(ctx context.Context, std streams, c *client, file jsonText, pla
 	for _, id := range plan.NewAccessKeys {
 		printEscaped(std.err, "  access key %s\n", id)
 	}
-	printEscaped(std.err, "repeat the import, and replace any that it does not print with 'broker user set NAME --generate' or 'broker user key add ID --replace'\n")
+	printEscaped(std.err, "repeat the import, and replace any that it does not print with "+
+		"'broker user set NAME --generate' or 'broker user key add ID --replace'\n")
 	return res, err
 }
 
@@ -210,7 +217,8 @@ func warnPending(std streams, res adminapi.Outcome) {
 		pending = append(pending, "node "+node)
 	}
 	if len(pending) > 0 {
-		printEscaped(std.err, "warning: the change is stored, but not yet in effect on %s\n", strings.Join(pending, ", "))
+		printEscaped(std.err, "warning: the change is stored, but not yet in effect on %s\n",
+			strings.Join(pending, ", "))
 	}
 }
 

@@ -41,7 +41,8 @@ func newDefinitionsApplyCommand(std streams, c *client, settings *settingFlags) 
 	flags.BoolVar(&a.dryRun, "dry-run", false, "only show the differences and their effects")
 	flags.BoolVarP(&a.yes, "yes", "y", false, "do not ask, even if messages would be discarded or clients stopped")
 	flags.BoolVar(&a.force, "force", false, "also replace the entries that were changed or removed through the API")
-	flags.BoolVar(&a.ifSafe, "if-safe", false, "do not ask, but change nothing if there is a conflict or an effect that needs confirmation")
+	flags.BoolVar(&a.ifSafe, "if-safe", false,
+		"do not ask, but change nothing if there is a conflict or an effect that needs confirmation")
 	cmd.MarkFlagsMutuallyExclusive("if-safe", "yes")
 	cmd.MarkFlagsMutuallyExclusive("if-safe", "force")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
@@ -132,7 +133,8 @@ func (a *applyCommand) approve(plan adminapi.ApplyResult, effects string) error 
 	case a.ifSafe && len(plan.Conflicts) > 0:
 		return fmt.Errorf("nothing was changed: %w", a.conflictError(plan))
 	case a.ifSafe && effects != "":
-		return failf(exitConflict, "nothing was changed, because this would %s; to confirm that, run '%s'", effects, a.commandLine())
+		return failf(exitConflict, "nothing was changed, because this would %s; to confirm that, run '%s'",
+			effects, a.commandLine())
 	case a.ifSafe, a.yes, a.dryRun, len(plan.Changes) == 0:
 		return nil
 	}
@@ -144,7 +146,8 @@ func (a *applyCommand) conflictError(res adminapi.ApplyResult) error {
 	if a.force || len(res.Conflicts) == 0 {
 		return nil
 	}
-	return failf(exitConflict, "kept the API's version of %s; make the same change in the files, or use the files' version with '%s --force'",
+	return failf(exitConflict,
+		"kept the API's version of %s; make the same change in the files, or use the files' version with '%s --force'",
 		strings.Join(res.Conflicts, ", "), a.commandLine())
 }
 

@@ -18,7 +18,8 @@ func (e unconfirmedError) Error() string { return string(e) }
 
 // addDiscardFlag adds --yes to a command that asks only if it would discard messages or stop clients.
 func addDiscardFlag(cmd *cobra.Command) *bool {
-	return cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation if messages would be discarded or clients stopped")
+	return cmd.Flags().BoolP("yes", "y", false,
+		"do not ask for confirmation if messages would be discarded or clients stopped")
 }
 
 // addAcceptFlag adds --yes to a command that can lose the data of a whole node or shard. Such a command has no prompt.

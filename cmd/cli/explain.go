@@ -55,7 +55,8 @@ func newQueueExplainCommand(std streams, c *client) *cobra.Command {
 // ratesParagraph gives a queue's recent rates and its largest producers.
 func ratesParagraph(x *adminapi.Explanation) string {
 	t := x.Traffic
-	lines := []string{fmt.Sprintf("In the last %.0fs: %s published, %s acknowledged.", t.Seconds, explain.Rate(t.Published), explain.Rate(t.Acknowledged))}
+	lines := []string{fmt.Sprintf("In the last %.0fs: %s published, %s acknowledged.",
+		t.Seconds, explain.Rate(t.Published), explain.Rate(t.Acknowledged))}
 	if len(x.Producers) > 0 {
 		lines[0] += " Largest producers:"
 	}

@@ -63,7 +63,8 @@ func newQueueImportCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "import NAME [FILE]",
 		Short: "Add the messages that export printed to a queue",
-		Long: "Reads standard input if FILE is absent or \"-\". Lines are imported in order, and the import stops at the first\n" +
+		Long: "Reads standard input if FILE is absent or \"-\". " +
+			"Lines are imported in order, and the import stops at the first\n" +
 			"line that is invalid or refused. If a FIFO queue's deduplication keeps a line out, the exit code is 6.",
 		Example: "  broker queue import dead dead.jsonl",
 		Args:    cobra.RangeArgs(1, 2),
@@ -86,7 +87,9 @@ func newQueueImportCommand(std streams, c *client) *cobra.Command {
 		err := im.run(cmd.Context(), in, *from)
 		fmt.Fprintf(std.out, "imported %d messages\n", im.imported)
 		if err == nil && im.duplicates > 0 {
-			return failf(exitConflict, "%d duplicates were not imported; to add them anyway, change their dedup_id and import those lines", im.duplicates)
+			return failf(exitConflict,
+				"%d duplicates were not imported; to add them anyway, change their dedup_id and import those lines",
+				im.duplicates)
 		}
 		return err
 	})
@@ -145,7 +148,8 @@ func (im *importer) send(ctx context.Context, body adminapi.Lines, lines int) er
 	if hasExitCode(err, exitUsage) || hasExitCode(err, exitNotFound) || hasExitCode(err, exitUnauthorized) {
 		return im.stopped(err)
 	} else if err != nil {
-		return fmt.Errorf("%w\nlines %d to %d may or may not have been imported, and later lines were not; search the queue for their IDs, then continue with --from-line",
+		return fmt.Errorf("%w\nlines %d to %d may or may not have been imported, and later lines were not; "+
+			"search the queue for their IDs, then continue with --from-line",
 			err, im.line, im.line+lines-1)
 	}
 	im.imported = im.imported + res.Imported
@@ -177,7 +181,8 @@ func (im *importer) warn(lines []int, what string) {
 
 // stopped returns the error of an import that ends before im.line.
 func (im *importer) stopped(err error) error {
-	return fmt.Errorf("line %d: %w\nline %[1]d and later lines were not imported; correct the problem, then continue with --from-line %[1]d", im.line, err)
+	return fmt.Errorf("line %d: %w\nline %[1]d and later lines were not imported; "+
+		"correct the problem, then continue with --from-line %[1]d", im.line, err)
 }
 
 // scanLongLines returns a function like [bufio.ScanLines] that does not search the whole line again after each read. For a

@@ -26,8 +26,9 @@ func newHealthCommand(std streams, settings *settingFlags) *cobra.Command {
 		Short: "Check whether a node is ready, for container health checks",
 		Long: "Exits with 0 if the node is ready and with 1 if it is not. No login is needed. Without --admin, the command\n" +
 			"finds the node's admin listener through the configuration file and the BROKER_* environment variables.",
-		Example: "  broker health\n  broker health --live --config broker.yaml\n  broker health --admin https://mq.example.org:9335 --ca ca.pem",
-		Args:    cobra.NoArgs,
+		Example: "  broker health\n  broker health --live --config broker.yaml\n" +
+			"  broker health --admin https://mq.example.org:9335 --ca ca.pem",
+		Args: cobra.NoArgs,
 	}
 	c := addClient(cmd)
 	cmd.Flags().AddFlag(settings.flags.Lookup("config"))

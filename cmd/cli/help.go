@@ -153,7 +153,10 @@ func serveFlags(cmd *cobra.Command) []briefGroup {
 			{"import", "FILE", "ElasticMQ configuration file to import"},
 			{"set", "KEY=VALUE", "override any setting; repeatable"},
 		}...)},
-		{"Addresses", append(addresses, briefFlag{"admin-listen", "ADDR", "address of the admin API, console and metrics"})},
+		{
+			"Addresses",
+			append(addresses, briefFlag{"admin-listen", "ADDR", "address of the admin API, console and metrics"}),
+		},
 		{"Security", []briefFlag{
 			{"tls-cert", "FILE", "PEM certificate chain for listeners such as --admin-tls-listen"},
 			{"tls-key", "FILE", "PEM private key of the certificate"},

@@ -28,7 +28,8 @@ func newInitCommand(std streams, list []plugins.Plugin) *cobra.Command {
 		Use:   "init [DIR]",
 		Short: "Write a secured configuration for a broker or a cluster",
 		Long: "Writes broker.yaml, users, an ACL, an SQS access key, a CA and a TLS certificate to DIR, by default\n" +
-			"./" + defaultInitDir + ". Only the owner can read the files. If any of them already exists, nothing is changed.\n\n" +
+			"./" + defaultInitDir + ". Only the owner can read the files. " +
+			"If any of them already exists, nothing is changed.\n\n" +
 			"With --cluster, writes a directory for each of three nodes: the brokers a and b, and the witness c.\n" +
 			"Prints the commands that start them, and the ports to open.",
 		Example: "  broker init /etc/leasemq --host mq.example.org\n" +
@@ -36,9 +37,11 @@ func newInitCommand(std streams, list []plugins.Plugin) *cobra.Command {
 			"  broker init --cluster --nodes 10.0.0.1,10.0.0.2,10.0.0.3 --host mq.example.org",
 		Args: cobra.MaximumNArgs(1),
 	}
-	hosts := cmd.Flags().StringSlice("host", nil, "additional DNS `NAME` or IP address for the certificate, such as a load balancer's")
+	hosts := cmd.Flags().StringSlice("host", nil,
+		"additional DNS `NAME` or IP address for the certificate, such as a load balancer's")
 	cluster := cmd.Flags().Bool("cluster", false, "configure a cluster of three nodes")
-	machines := cmd.Flags().StringSlice("nodes", nil, "DNS names or IP addresses of the cluster's three `HOSTS`, separated by commas (default: this machine)")
+	machines := cmd.Flags().StringSlice("nodes", nil,
+		"DNS names or IP addresses of the cluster's three `HOSTS`, separated by commas (default: this machine)")
 	noWitness := cmd.Flags().Bool("no-witness", false, "make the cluster's third node a broker")
 	cmd.RunE = action(func(_ *cobra.Command, args []string) error {
 		if err := checkHosts("--host", *hosts); err != nil {
@@ -116,9 +119,12 @@ type initValues struct {
 
 // generateSetup returns the files that "broker init" writes, as a map from relative paths to contents. It also returns
 // the instructions to print for the user. Without nodes, it configures a standalone broker.
-func generateSetup(dir string, hosts []string, nodes []initNode, list []plugins.Plugin) (files map[string]string, instructions string, err error) {
+func generateSetup(
+	dir string, hosts []string, nodes []initNode, list []plugins.Plugin,
+) (files map[string]string, instructions string, err error) {
 	if !hasPlugin(list, passwd.New().Name()) {
-		return nil, "", errors.New("this binary was built without the passwd plugin, which the generated configuration needs")
+		return nil, "", errors.New("this binary was built without the passwd plugin, " +
+			"which the generated configuration needs")
 	}
 	certs, err := generateCertificates(hosts)
 	if err != nil {

@@ -102,7 +102,12 @@ func generateCertificates(hosts []string) (initCertificates, error) {
 	if err != nil {
 		return initCertificates{}, err
 	}
-	return initCertificates{ca: encodeCertificate(ca), caKey: caKeyPEM, server: encodeCertificate(server), serverKey: keyPEM}, nil
+	return initCertificates{
+		ca:        encodeCertificate(ca),
+		caKey:     caKeyPEM,
+		server:    encodeCertificate(server),
+		serverKey: keyPEM,
+	}, nil
 }
 
 // generateKey returns a new private key and its PEM encoding.
@@ -123,7 +128,8 @@ type certificateAuthority struct {
 // issue returns a server certificate that expires no later than the CA.
 func (ca certificateAuthority) issue(hosts []string, key crypto.PublicKey) (*x509.Certificate, error) {
 	if time.Now().After(ca.cert.NotAfter) {
-		return nil, fmt.Errorf("the CA expired on %s; create another with 'broker init' in a new directory", ca.cert.NotAfter.Format(time.DateOnly))
+		return nil, fmt.Errorf("the CA expired on %s; create another with 'broker init' in a new directory",
+			ca.cert.NotAfter.Format(time.DateOnly))
 	}
 	start := time.Now().Add(-certificateBackdating)
 	server := &x509.Certificate{

@@ -24,7 +24,8 @@ func planCluster(hosts []string, witness bool) ([]initNode, error) {
 		hosts = []string{"localhost", "localhost", "localhost"}
 	}
 	if len(hosts) != len(nodes) {
-		return nil, failf(exitUsage, "--nodes needs three hosts, not %d; more brokers can join the cluster later", len(hosts))
+		return nil, failf(exitUsage,
+			"--nodes needs three hosts, not %d; more brokers can join the cluster later", len(hosts))
 	}
 	if err := checkHosts("--nodes", hosts); err != nil {
 		return nil, err
@@ -37,7 +38,9 @@ func planCluster(hosts []string, witness bool) ([]initNode, error) {
 		}
 		for _, earlier := range nodes[:i] {
 			if n.Local() != earlier.Local() {
-				return nil, failf(exitUsage, "--nodes: %s and %s cannot reach each other; use loopback addresses for all nodes or for none", earlier.Host, n.Host)
+				return nil, failf(exitUsage,
+					"--nodes: %s and %s cannot reach each other; use loopback addresses for all nodes or for none",
+					earlier.Host, n.Host)
 			}
 			if n.Local() || n.Host == earlier.Host {
 				n.PortOffset += initPortStep

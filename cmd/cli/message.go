@@ -62,7 +62,10 @@ func newPubCommand(std streams) *cobra.Command {
 //
 // When the command runs, it calls send with each batch of messages. The "to" argument of send is the destination queue
 // or topic, taken from the command's first argument.
-func addPub(cmd *cobra.Command, std streams, c *client, send func(ctx context.Context, to string, batch []adminapi.NewMessage) error) {
+func addPub(
+	cmd *cobra.Command, std streams, c *client,
+	send func(ctx context.Context, to string, batch []adminapi.NewMessage) error,
+) {
 	var p pubFlags
 	f := cmd.Flags()
 	f.BoolVar(&p.lines, "lines", false, "send each line of standard input as a message")
@@ -84,7 +87,8 @@ func addPub(cmd *cobra.Command, std streams, c *client, send func(ctx context.Co
 		case p.lines && !fromInput:
 			return failf(exitUsage, "--lines reads standard input and cannot be combined with a BODY argument")
 		case p.lines && p.message.DedupID != "":
-			return failf(exitUsage, "--lines cannot be combined with --dedup-id: every line after the first would be a duplicate")
+			return failf(exitUsage,
+				"--lines cannot be combined with --dedup-id: every line after the first would be a duplicate")
 		case p.lines:
 			return p.sendLines(std.in, send)
 		case fromInput:
@@ -217,7 +221,8 @@ func newReceiveCommand(std streams) *cobra.Command {
 	f.IntVar(&s.count, "count", 1, "exit after this many messages")
 	all := f.Bool("all", false, "receive until interrupted, or until --timeout is reached")
 	addDuration(cmd, &s.wait, "timeout", "exit when no message has arrived for this long")
-	f.BoolVar(&s.keep, "keep", false, "release the messages on exit instead of deleting them; their receive counts increase")
+	f.BoolVar(&s.keep, "keep", false,
+		"release the messages on exit instead of deleting them; their receive counts increase")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		switch {
 		case *all && f.Changed("count"):
@@ -230,7 +235,8 @@ func newReceiveCommand(std streams) *cobra.Command {
 			s.count = 0
 		}
 		if s.pipe = asPipe(std.out); s.pipe != nil {
-			s.batch = 1                    // a message that is leased but never read would come closer to being dead-lettered
+			// A message that is leased but never read would come closer to being dead-lettered.
+			s.batch = 1
 			signal.Ignore(syscall.SIGPIPE) // the command must live to release its messages
 		}
 		if s.keep && s.count > maxKeep {

@@ -109,7 +109,8 @@ func lines(list []string) string {
 
 // printEscaped prints a human-readable message with control characters escaped.
 func printEscaped(w io.Writer, format string, args ...any) {
-	_, _ = io.WriteString(w, printable.Escape(fmt.Sprintf(format, args...), "\n\t")) // there is nowhere to report a failure
+	// There is nowhere to report a failure.
+	_, _ = io.WriteString(w, printable.Escape(fmt.Sprintf(format, args...), "\n\t"))
 }
 
 // table is text in columns.

@@ -26,12 +26,14 @@ func addFilter(cmd *cobra.Command) *adminapi.MessageFilter {
 	flags.StringSliceVar(&f.IDs, "id", nil, "match the message with this `ID` (repeatable)")
 	flags.StringVar(&f.Text, "text", "", "match bodies that contain `TEXT`, including its case")
 	flags.StringVar(&f.Selector, "selector", "", "match a JMS `SELECTOR`, such as \"region = 'eu'\"")
-	flags.StringSliceVar(&f.States, "state", nil, "match this `STATE`: ready, in_flight, delayed, backoff, blocked, paused or expired (repeatable)")
+	flags.StringSliceVar(&f.States, "state", nil,
+		"match this `STATE`: ready, in_flight, delayed, backoff, blocked, paused or expired (repeatable)")
 	flags.StringVar(&f.Group, "group", "", "match this message `GROUP`")
 	addDuration(cmd, (*time.Duration)(&f.OlderThan), "older-than", "match messages of at least this age")
 	addDuration(cmd, (*time.Duration)(&f.NewerThan), "newer-than", "match messages of at most this age")
 	flags.StringVar(&f.Source, "source", "", "match dead letters from this `QUEUE`")
-	flags.StringVar(&f.Cause, "cause", "", "match dead letters with this `CAUSE`: max_receives, expired, rejected, or part of the consumer's explanation")
+	flags.StringVar(&f.Cause, "cause", "",
+		"match dead letters with this `CAUSE`: max_receives, expired, rejected, or part of the consumer's explanation")
 	return f
 }
 
@@ -84,7 +86,8 @@ func (s *search) run(ctx context.Context, queue string, fetch func(query url.Val
 		got, err := fetch(query)
 		if err != nil && !first && s.pageSize > 0 {
 			s.clearProgress()
-			printEscaped(s.std.err, "the result is incomplete after %d messages; to continue, use --after %s\n", s.examined, s.after)
+			printEscaped(s.std.err, "the result is incomplete after %d messages; to continue, use --after %s\n",
+				s.examined, s.after)
 		}
 		if err != nil {
 			return err
@@ -100,7 +103,8 @@ func (s *search) run(ctx context.Context, queue string, fetch func(query url.Val
 			if first { // without the total, the progress is still useful
 				_ = call(ctx, s.client, at(adminapi.GetQueue, queue), nil, &q)
 			}
-			fmt.Fprintf(s.std.err, "\r%d found, %d of %d examined", s.found, s.examined, max(q.Stats.Messages, int64(s.examined)))
+			fmt.Fprintf(s.std.err, "\r%d found, %d of %d examined",
+				s.found, s.examined, max(q.Stats.Messages, int64(s.examined)))
 			s.progressShown = true
 		}
 	}
@@ -196,8 +200,9 @@ func newQueueSearchCommand(std streams, c *client) *cobra.Command {
 		Short: "Find messages by content, state or failure, without receiving them",
 		Long: "Prints the messages that meet all conditions, as it finds them. TEXT is short for --text.\n" +
 			"Press Ctrl-C to stop. Expired messages match only --state expired.",
-		Example: "  broker queue search dead order-4711\n  broker queue search orders --state in_flight --older-than 1h",
-		Args:    cobra.RangeArgs(1, 2),
+		Example: "  broker queue search dead order-4711\n" +
+			"  broker queue search orders --state in_flight --older-than 1h",
+		Args: cobra.RangeArgs(1, 2),
 	}
 	out := addOutput(cmd, std.out, "table")
 	s := addSearch(cmd, std, c)

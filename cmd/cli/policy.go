@@ -43,14 +43,21 @@ func policyRow(p adminapi.Policy) []string {
 }
 
 func newPolicySetCommand(std streams, c *client) *cobra.Command {
-	cmd := &cobra.Command{Use: "set NAME", Short: "Add a policy, or change some of its settings", Args: cobra.ExactArgs(1)}
+	cmd := &cobra.Command{
+		Use:   "set NAME",
+		Short: "Add a policy, or change some of its settings",
+		Args:  cobra.ExactArgs(1),
+	}
 	settings := addQueueFlags(cmd)
 	flags := cmd.Flags()
 	addDiscardFlag(cmd)
 	match := flags.String("match", "", "`PATTERN` of the queues or topics; required for a new policy")
-	applyTo := flags.StringSlice("apply-to", nil, "restrict the policy to a `LIST` of: queues, standard, auto-created, topics, durable, non-durable, temporary")
-	order := flags.Int("order", 0, "precedence: of the policies that have a setting, the one with the lowest `NUMBER` wins")
-	unset := flags.StringSlice("unset", nil, "remove a `LIST` of settings from the policy, such as retention,dead_letter")
+	applyTo := flags.StringSlice("apply-to", nil,
+		"restrict the policy to a `LIST` of: queues, standard, auto-created, topics, durable, non-durable, temporary")
+	order := flags.Int("order", 0,
+		"precedence: of the policies that have a setting, the one with the lowest `NUMBER` wins")
+	unset := flags.StringSlice("unset", nil,
+		"remove a `LIST` of settings from the policy, such as retention,dead_letter")
 	save := func(condition url.Values, p adminapi.Policy) error {
 		name := flags.Arg(0)
 		p.Match = cmp.Or(*match, p.Match)

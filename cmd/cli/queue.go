@@ -50,7 +50,11 @@ func newQueueCommand(std streams) *cobra.Command {
 }
 
 func newQueueListCommand(std streams, c *client) *cobra.Command {
-	cmd := &cobra.Command{Use: "ls [PREFIX]", Short: "List queues with their message counts", Args: cobra.MaximumNArgs(1)}
+	cmd := &cobra.Command{
+		Use:   "ls [PREFIX]",
+		Short: "List queues with their message counts",
+		Args:  cobra.MaximumNArgs(1),
+	}
 	out := addOutput(cmd, std.out, "table")
 	internal := cmd.Flags().Bool("internal", false, "include the internal queues of sessions and subscriptions")
 	list := addListFlags(cmd, "name", "name, or with the highest first: messages, in-flight, age, in-rate or out-rate")
@@ -66,7 +70,10 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		t := table{header: []string{"NAME", "KIND", "MESSAGES", "READY", "IN-FLIGHT", "DELAYED", "BYTES", "OLDEST", "CONSUMERS", "IN/S", "OUT/S"}}
+		t := table{header: []string{
+			"NAME", "KIND", "MESSAGES", "READY", "IN-FLIGHT", "DELAYED",
+			"BYTES", "OLDEST", "CONSUMERS", "IN/S", "OUT/S",
+		}}
 		var names []string
 		for _, q := range all {
 			names = append(names, q.Name)
@@ -75,7 +82,8 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 				more = "+"
 			}
 			t.add(q.Name, q.Kind, count(q.Stats.Messages)+more, count(q.Stats.Ready)+more, count(q.Stats.InFlight)+more,
-				count(q.Stats.Delayed)+more, bytesText(q.Stats.Bytes)+more, age(q.Stats.Oldest), strconv.Itoa(q.Consumers),
+				count(q.Stats.Delayed)+more, bytesText(q.Stats.Bytes)+more,
+				age(q.Stats.Oldest), strconv.Itoa(q.Consumers),
 				rate(q.Stats.InRate), rate(q.Stats.OutRate))
 		}
 		if slices.ContainsFunc(all, func(q adminapi.Queue) bool { return q.Stats.Partial }) {
@@ -133,7 +141,8 @@ func showQueue(std streams, out *output, q adminapi.Queue) error {
 	t.add("kept for", retentionText(q))
 	t.add("published", fmt.Sprint(q.Stats.Published))
 	t.add("delivered", fmt.Sprintf("%d (%d redelivered)", q.Stats.Delivered, q.Stats.Redelivered))
-	t.add("removed", fmt.Sprintf("%d acknowledged, %d dead-lettered, %d expired", q.Stats.Acknowledged, q.Stats.DeadLettered, q.Stats.Expired))
+	t.add("removed", fmt.Sprintf("%d acknowledged, %d dead-lettered, %d expired",
+		q.Stats.Acknowledged, q.Stats.DeadLettered, q.Stats.Expired))
 	for _, f := range configs.QueueFields() {
 		if entries, ok := q.Effective[f.Key].(map[string]string); ok {
 			for _, name := range sortedKeys(entries) {
@@ -225,7 +234,8 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "table")
 	settings := adminapi.SettingsUpdate(addQueueFlags(cmd))
 	yes := addDiscardFlag(cmd)
-	unset := cmd.Flags().StringSlice("unset", nil, "Remove the explicit value of a `SETTING`, so that a policy or the default applies. Repeatable or comma-separated.")
+	unset := cmd.Flags().StringSlice("unset", nil, "Remove the explicit value of a `SETTING`, "+
+		"so that a policy or the default applies. Repeatable or comma-separated.")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		if len(*unset) > 0 {
 			settings[queuesettings.UnsetKey] = *unset
@@ -267,7 +277,8 @@ func newQueueRemoveCommand(std streams, c *client) *cobra.Command {
 	}
 	announce := announceBacklog(std, c)
 	cmd := newDestructiveCommand(std, "rm NAME...", "Delete queues and their messages", "delete", announce, remove)
-	cmd.Long = "--if-empty needs no confirmation. It keeps each queue that has a message, even one that is in flight or\n" +
+	cmd.Long = "--if-empty needs no confirmation. " +
+		"It keeps each queue that has a message, even one that is in flight or\n" +
 		"delayed, and then exits with 6. It is refused for a queue with a partition outside shard 0."
 	ifEmpty := cmd.Flags().Bool("if-empty", false, "delete a queue only if it has no messages")
 	removeAll := cmd.RunE
@@ -294,7 +305,9 @@ func newQueuePurgeCommand(std streams, c *client) *cobra.Command {
 
 // newDestructiveCommand returns a command that requires confirmation, at a terminal prompt or with --yes.
 // Before it asks, it calls announce, which may be nil, for each argument.
-func newDestructiveCommand(std streams, use, short, verb string, announce, do func(*cobra.Command, string) error) *cobra.Command {
+func newDestructiveCommand(
+	std streams, use, short, verb string, announce, do func(*cobra.Command, string) error,
+) *cobra.Command {
 	var yes bool
 	cmd := &cobra.Command{Use: use, Short: short, Args: cobra.MinimumNArgs(1)}
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "skip the confirmation prompt")

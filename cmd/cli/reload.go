@@ -15,7 +15,8 @@ func newReloadCommand(std streams) *cobra.Command {
 		Use:   "reload",
 		Short: "Make a running node reload its configuration",
 		Long: "The effect is that of SIGHUP. Prints what changed, or the errors with their file and line. In a cluster,\n" +
-			"reload each node; users, keys, roles, permissions, quotas and policies need 'broker definitions apply' instead.",
+			"reload each node; " +
+			"users, keys, roles, permissions, quotas and policies need 'broker definitions apply' instead.",
 		Args: cobra.NoArgs,
 	}
 	c := addClient(cmd)
@@ -99,6 +100,7 @@ func warnOverridden(std streams, q adminapi.Queue) {
 		if queuesettings.Fixed(key, q.Kind == "fifo") {
 			outlook = "cannot be applied to an existing queue"
 		}
-		printEscaped(std.err, "warning: the configuration file declares %s: %s, which %s\n", key, q.Overridden[key], outlook)
+		printEscaped(std.err, "warning: the configuration file declares %s: %s, which %s\n",
+			key, q.Overridden[key], outlook)
 	}
 }

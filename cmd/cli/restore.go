@@ -20,14 +20,17 @@ func newRestoreCommand(std streams) *cobra.Command {
 			"a backup, a salvaged store or the data of a stopped standalone broker. Nothing changes unless the whole\n" +
 			"backup is intact. For a cluster or a shard, restore one broker with --node, and start the other nodes\n" +
 			"with empty data directories.",
-		Example: "  broker restore monday.tar --data /var/lib/leasemq\n  broker restore - --data /data --node a < monday.tar",
-		Args:    cobra.ExactArgs(1),
+		Example: "  broker restore monday.tar --data /var/lib/leasemq\n" +
+			"  broker restore - --data /data --node a < monday.tar",
+		Args: cobra.ExactArgs(1),
 	}
 	var yes bool
 	r := offline.Restore{Logger: slog.New(slog.NewTextHandler(std.err, &slog.HandlerOptions{Level: slog.LevelError}))}
 	cmd.Flags().StringVar(&r.Dir, "data", "", "the data directory `DIR` to restore into")
-	cmd.Flags().StringVar(&r.Node, "node", "", "prepare DIR for the broker `NAME`, as the first node of a new cluster or shard")
-	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "if DIR is not empty, move its contents to DIR/replaced-TIME without asking")
+	cmd.Flags().StringVar(&r.Node, "node", "",
+		"prepare DIR for the broker `NAME`, as the first node of a new cluster or shard")
+	cmd.Flags().BoolVarP(&yes, "yes", "y", false,
+		"if DIR is not empty, move its contents to DIR/replaced-TIME without asking")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		if r.Dir == "" {
 			return failf(exitUsage, "--data is required: pass the data directory to restore into")
@@ -48,14 +51,19 @@ func newRestoreCommand(std streams) *cobra.Command {
 			printEscaped(std.err, "moved the previous data to %s; delete it once you no longer need it\n", r.Replaced)
 		}
 		printEscaped(std.err, "restored the backup to %s\n", r.Dir)
-		printEscaped(std.err, "this also restores access rights: users, access keys, permissions, quotas and policies are as in the backup; repeat any later revocation\n")
+		printEscaped(std.err, "this also restores access rights: "+
+			"users, access keys, permissions, quotas and policies are as in the backup; repeat any later revocation\n")
 		if r.Expiring > 0 {
 			printEscaped(std.err, "warning: %d messages are past their queue's retention, or will be within an hour\n"+
-				"the broker keeps them for node.expiry_grace (default 1h) after it starts; to keep them longer, run 'broker queue set NAME --retention 0s'\n", r.Expiring)
+				"the broker keeps them for node.expiry_grace (default 1h) after it starts; "+
+				"to keep them longer, run 'broker queue set NAME --retention 0s'\n", r.Expiring)
 		}
 		if r.Node != "" {
-			printEscaped(std.err, "start node %s on it, and the other nodes with empty data directories (in a sharded cluster, only those of shard %d)\n", r.Node, r.Shard)
-			printEscaped(std.err, "then log in with the nodes' admin token, and run 'broker definitions apply -c CONFIG'; until then, the credentials in their files have no effect\n")
+			printEscaped(std.err, "start node %s on it, and the other nodes with empty data directories "+
+				"(in a sharded cluster, only those of shard %d)\n", r.Node, r.Shard)
+			printEscaped(std.err,
+				"then log in with the nodes' admin token, and run 'broker definitions apply -c CONFIG'; "+
+					"until then, the credentials in their files have no effect\n")
 		}
 		return nil
 	})

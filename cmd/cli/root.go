@@ -37,10 +37,14 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	}
 	group("Server commands", newInitCommand(std, list), newCertCommand(std), newStatusCommand(std),
 		newServeCommand(std, "serve", settings), newConfigCommand(std, settings), newReloadCommand(std),
-		newUserCommand(std, settings), newACLCommand(std, list), newDefinitionsCommand(std, settings), newBackupCommand(std), newRestoreCommand(std),
-		newStoreCommand(std), newClusterCommand(std, list), newShardCommand(std), newClockCommand(std), newHealthCommand(std, settings))
-	group("Messaging commands", newQueueCommand(std), newTopicCommand(std), newPolicyCommand(std), newPubCommand(std), newReceiveCommand(std),
-		newTaskCommand(std), newSNSCommand(std), newConnectionCommand(std), newSessionCommand(std), newBridgeCommand(std))
+		newUserCommand(std, settings), newACLCommand(std, list), newDefinitionsCommand(std, settings),
+		newBackupCommand(std), newRestoreCommand(std),
+		newStoreCommand(std), newClusterCommand(std, list), newShardCommand(std),
+		newClockCommand(std), newHealthCommand(std, settings))
+	group("Messaging commands", newQueueCommand(std), newTopicCommand(std),
+		newPolicyCommand(std), newPubCommand(std), newReceiveCommand(std),
+		newTaskCommand(std), newSNSCommand(std), newConnectionCommand(std),
+		newSessionCommand(std), newBridgeCommand(std))
 	group(otherCommands, newVersionCommand(std))
 	root.SetCompletionCommandGroupID(otherCommands)
 	addAliases(root)
@@ -109,7 +113,8 @@ func suggestFlag(cmd *cobra.Command, err error) error {
 	})
 	if slices.Contains([]string{"port", "host", "bind", "address"}, found[1]) {
 		if slices.Contains(names, "sqs-listen") {
-			return fmt.Errorf("%w; each protocol has its own address: use, for example, --sqs-listen 127.0.0.1:9000", err)
+			return fmt.Errorf("%w; each protocol has its own address: use, for example, --sqs-listen 127.0.0.1:9000",
+				err)
 		}
 		if slices.Contains(names, "admin") {
 			return fmt.Errorf("%w; use --admin with the broker's address, such as http://127.0.0.1:9325", err)

@@ -41,7 +41,8 @@ func newServeCommand(std streams, name string, settings *settingFlags) *cobra.Co
 		Args:    cobra.NoArgs,
 	}
 	settings.addTo(cmd)
-	cmd.Flags().StringVar(&portsFile, "ports-file", "", "write the listener addresses to `FILE` as JSON once all are bound")
+	cmd.Flags().StringVar(&portsFile, "ports-file", "",
+		"write the listener addresses to `FILE` as JSON once all are bound")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		loaded, err := settings.loadAndCheck(cmd, std.err, logWarnings)
 		if err != nil {
@@ -75,7 +76,10 @@ var spareThreads = sync.OnceFunc(func() {
 })
 
 // serve runs a node until ctx is canceled or the node fails. On SIGHUP, it calls load to reload the configuration.
-func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load func() (*configs.Loaded, error), portsFile string, stderr io.Writer) error {
+func serve(
+	ctx context.Context, cfg configs.Config, list []plugins.Plugin, load func() (*configs.Loaded, error),
+	portsFile string, stderr io.Writer,
+) error {
 	log, level := newLogger(cfg.Log, stderr)
 	if os.Getenv("GOGC") == "" {
 		tuning, stop := context.WithCancel(ctx)
@@ -129,7 +133,8 @@ func serve(ctx context.Context, cfg configs.Config, list []plugins.Plugin, load 
 			return err
 		}
 	}
-	_ = level.UnmarshalText([]byte(running.Config().Log.Level)) // valid, and may have changed while the node was a standby
+	// The level is valid, and may have changed while the node was a standby.
+	_ = level.UnmarshalText([]byte(running.Config().Log.Level))
 	printBanner(stderr, cfg, list, running.Addrs())
 	log.Info("ready", append([]any{"version", b.Version, "storage", storageText(cfg)}, listenerAttrs(running)...)...)
 	systemd.ready()

@@ -119,8 +119,10 @@ func newSettingFlags(list []plugins.Plugin) *settingFlags {
 	flags := pflag.NewFlagSet("settings", pflag.ContinueOnError)
 	s := &settingFlags{flags: flags, plugins: list, defaults: configs.Default(pluginhost.Sections(list)...)}
 	flags.SortFlags = false
-	flags.StringVarP(&s.file, "config", "c", os.Getenv("BROKER_CONFIG"), "YAML configuration `FILE` (environment: BROKER_CONFIG)")
-	flags.StringVar(&s.importFile, "import", os.Getenv("BROKER_IMPORT"), "ElasticMQ configuration `FILE` to import (environment: BROKER_IMPORT)")
+	flags.StringVarP(&s.file, "config", "c", os.Getenv("BROKER_CONFIG"),
+		"YAML configuration `FILE` (environment: BROKER_CONFIG)")
+	flags.StringVar(&s.importFile, "import", os.Getenv("BROKER_IMPORT"),
+		"ElasticMQ configuration `FILE` to import (environment: BROKER_IMPORT)")
 	flags.StringArrayVar(&s.set, "set", nil, "override a setting with `KEY=VALUE`; repeatable")
 	for _, f := range s.defaults.Fields() {
 		if f.Flag == "" {
@@ -160,7 +162,13 @@ func (s *settingFlags) load(cmd *cobra.Command) (*configs.Loaded, error) {
 		name, _, _ := strings.Cut(kv, "=")
 		return slices.Contains(ownVariables(), name)
 	})
-	sources := configs.Sources{Import: elasticmq.Importer(s.importFile, os.Environ()), File: s.file, Environ: environ, Set: s.set, Flags: flags}
+	sources := configs.Sources{
+		Import:  elasticmq.Importer(s.importFile, os.Environ()),
+		File:    s.file,
+		Environ: environ,
+		Set:     s.set,
+		Flags:   flags,
+	}
 	return configs.Load(sources, s.defaults.Sections()...)
 }
 
@@ -168,14 +176,17 @@ func (s *settingFlags) load(cmd *cobra.Command) (*configs.Loaded, error) {
 // it calls the warn function with the writer w.
 //
 // Do not call it while a node is running, because it overwrites the settings that the plugins hold.
-func (s *settingFlags) loadAndCheck(cmd *cobra.Command, w io.Writer, warn func(io.Writer, *configs.Loaded)) (*configs.Loaded, error) {
+func (s *settingFlags) loadAndCheck(
+	cmd *cobra.Command, w io.Writer, warn func(io.Writer, *configs.Loaded),
+) (*configs.Loaded, error) {
 	if cmd.Flags().Changed("data") && cmd.Flags().Changed("memory") {
 		return nil, failf(exitUsage, "--data and --memory are mutually exclusive")
 	}
 	loaded, err := s.load(cmd)
 	for _, v := range s.values {
 		if v.uses > 1 && v.field.Kind == "list" {
-			loaded.Warnings = append(loaded.Warnings, "only the last --"+v.field.Flag+" is used; separate several values with commas")
+			loaded.Warnings = append(loaded.Warnings,
+				"only the last --"+v.field.Flag+" is used; separate several values with commas")
 		}
 	}
 	loaded.Warnings = append(loaded.Warnings, s.unusedAddresses(loaded)...)
@@ -200,7 +211,8 @@ func (s *settingFlags) unusedAddresses(loaded *configs.Loaded) (warnings []strin
 		}
 		// A file may repeat the defaults, as the output of "config show" does.
 		if f.Text(c) != f.Default || s.flags.Changed(f.Flag) {
-			warnings = append(warnings, fmt.Sprintf("%s (%s) is not used, because frontends does not list %s", f.Key, loaded.Origin(f.Key), f.Section))
+			warnings = append(warnings, fmt.Sprintf("%s (%s) is not used, because frontends does not list %s",
+				f.Key, loaded.Origin(f.Key), f.Section))
 		}
 	}
 	return warnings

@@ -52,14 +52,17 @@ func newShardListCommand(std streams, c *client) *cobra.Command {
 		if err := call(cmd.Context(), c, adminapi.ListShards, nil, &list); err != nil {
 			return err
 		}
-		t := table{header: []string{"SHARD", "STATE", "PRIMARY", "REACHABLE", "PARTITIONS", "MESSAGES", "TOLERATES", "ADMIN"}}
+		t := table{header: []string{
+			"SHARD", "STATE", "PRIMARY", "REACHABLE", "PARTITIONS", "MESSAGES", "TOLERATES", "ADMIN",
+		}}
 		var names []string
 		for _, s := range list.Shards {
 			names = append(names, strconv.Itoa(s.Shard))
 			if s.Suspended {
 				s.State = "suspended"
 			}
-			t.add(strconv.Itoa(s.Shard), s.State, dash(s.Primary), yesNo(s.Reachable), ifKnown(s.Partitions), ifKnown(s.Messages),
+			t.add(strconv.Itoa(s.Shard), s.State, dash(s.Primary), yesNo(s.Reachable),
+				ifKnown(s.Partitions), ifKnown(s.Messages),
 				ifKnown(s.FailuresTolerated), dash(s.Admin))
 		}
 		if err := out.show(list, t, names...); err != nil {
@@ -140,7 +143,8 @@ func newShardDrainCommand(std streams, c *client) *cobra.Command {
 			return err
 		}
 		if _, err = w.await(ctx, drainProgress); errors.Is(err, context.Canceled) {
-			return failf(exitError, "interrupted; shard %d continues to drain; repeat the command to follow its progress", w.shard)
+			return failf(exitError,
+				"interrupted; shard %d continues to drain; repeat the command to follow its progress", w.shard)
 		}
 		if err == nil {
 			printEscaped(std.out, "shard %d is retired; you can stop its nodes\n", w.shard)
@@ -157,7 +161,8 @@ func newShardResumeCommand(std streams, c *client) *cobra.Command {
 			"start it with its latest volumes. If those are lost, this command makes it resume with the data that it has.\n" +
 			"Without --yes, the command only says what would be lost, and exits with 2. It is safe to repeat.\n" +
 			"If two shards report the data of different clusters, run it on the one that is to take the other's users and policies.\n" +
-			"In that case, or if it discards the messages of deleted queues, also pass --preview with the ID that it prints.",
+			"In that case, or if it discards the messages of deleted queues, " +
+			"also pass --preview with the ID that it prints.",
 		Args: cobra.ExactArgs(1),
 	}
 	yes := addAcceptFlag(cmd)
@@ -233,7 +238,9 @@ type shardWaiter struct {
 }
 
 // addShardChange adds the argument and flags that "shard add" and "shard drain" share, and makes cmd call run.
-func addShardChange(cmd *cobra.Command, std streams, c *client, run func(context.Context, shardWaiter) error) *cobra.Command {
+func addShardChange(
+	cmd *cobra.Command, std streams, c *client, run func(context.Context, shardWaiter) error,
+) *cobra.Command {
 	noWait := cmd.Flags().Bool("no-wait", false, "only send the request; follow the progress with 'broker shard ls'")
 	timeout := cmd.Flags().Duration("timeout", 0, "stop waiting after this long and exit with 7; 0: no limit")
 	cmd.Args = cobra.ExactArgs(1)

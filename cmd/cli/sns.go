@@ -14,7 +14,12 @@ import (
 )
 
 func newSNSCommand(std streams) *cobra.Command {
-	cmd := &cobra.Command{Use: "sns", Short: "List SNS topics and their subscriptions", Args: onlyCommands, RunE: action(needSubcommand)}
+	cmd := &cobra.Command{
+		Use:   "sns",
+		Short: "List SNS topics and their subscriptions",
+		Args:  onlyCommands,
+		RunE:  action(needSubcommand),
+	}
 	cmd.AddCommand(newSNSListCommand(std, addClient(cmd)))
 	return cmd
 }
@@ -73,7 +78,10 @@ func showSNSTopics(out *output, topics []sns.TopicStatus) error {
 }
 
 func showSNSSubscriptions(out *output, topic sns.TopicStatus) error {
-	t := table{header: []string{"PROTOCOL", "ENDPOINT", "STATE", "FORMAT", "DEAD-LETTER-QUEUE", "BACKLOG", "DELIVERED", "FAILED", "FILTER", "LAST-ERROR"}}
+	t := table{header: []string{
+		"PROTOCOL", "ENDPOINT", "STATE", "FORMAT", "DEAD-LETTER-QUEUE", "BACKLOG",
+		"DELIVERED", "FAILED", "FILTER", "LAST-ERROR",
+	}}
 	var endpoints []string
 	for _, s := range topic.Subscriptions {
 		format := "envelope"
@@ -100,7 +108,8 @@ func showSNSSubscriptions(out *output, topic sns.TopicStatus) error {
 			lastError = age(s.LastErrorAt) + " ago: " + s.LastError
 		}
 		endpoints = append(endpoints, s.Endpoint)
-		t.add(s.Protocol, s.Endpoint, s.State, format, dash(s.DeadLetterQueue), backlog, delivered, failed, dash(filter), lastError)
+		t.add(s.Protocol, s.Endpoint, s.State, format, dash(s.DeadLetterQueue),
+			backlog, delivered, failed, dash(filter), lastError)
 	}
 	return out.show(topic, t, endpoints...)
 }

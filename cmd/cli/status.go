@@ -40,7 +40,8 @@ type brokerStatus struct {
 	Problems  []string            `json:"problems"`
 	Warnings  []string            `json:"warnings"` // these do not affect Health
 
-	Attention     []adminapi.Attention `json:"attention"` // queues that need attention; these do not affect Health either
+	// Queues that need attention; these do not affect Health either.
+	Attention     []adminapi.Attention `json:"attention"`
 	MoreAttention bool                 `json:"more_attention,omitzero"`
 	Stopped       []string             `json:"stopped,omitempty"` // see adminapi.Overview
 }
@@ -99,7 +100,13 @@ func readStatus(ctx context.Context, c *client) (*brokerStatus, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	s := &brokerStatus{Version: node.Version, Node: node.Name, Role: "unknown", Listeners: node.Listeners, Warnings: node.Warnings}
+	s := &brokerStatus{
+		Version:   node.Version,
+		Node:      node.Name,
+		Role:      "unknown",
+		Listeners: node.Listeners,
+		Warnings:  node.Warnings,
+	}
 	s.check("not ready", c.checkHealth(ctx, adminapi.CheckReadiness, io.Discard))
 	if node.SharedStorage {
 		s.Role = "primary"
@@ -177,7 +184,12 @@ func (s *brokerStatus) readTotals(ctx context.Context, c *client) error {
 	if err := call(ctx, c, with(adminapi.GetOverview, "limit", "1"), nil, &o); err != nil {
 		return err
 	}
-	s.Totals = &statusTotals{Queues: o.Queues, InternalQueues: o.InternalQueues, Messages: o.Messages, Partial: o.Partial}
+	s.Totals = &statusTotals{
+		Queues:         o.Queues,
+		InternalQueues: o.InternalQueues,
+		Messages:       o.Messages,
+		Partial:        o.Partial,
+	}
 	s.Attention = o.Attention
 	s.MoreAttention = o.MoreAttention
 	s.Stopped = o.Stopped
@@ -205,7 +217,8 @@ func (s *brokerStatus) table() (t table) {
 	owner := ""
 	if c := s.Cluster; c != nil {
 		owner = " on " + c.Primary
-		t.add("cluster", fmt.Sprintf("primary %s, epoch %d; node failures tolerated: %d", dash(c.Primary), c.Epoch, c.FailuresTolerated))
+		t.add("cluster", fmt.Sprintf("primary %s, epoch %d; node failures tolerated: %d",
+			dash(c.Primary), c.Epoch, c.FailuresTolerated))
 		for _, n := range c.Nodes {
 			if !n.Reachable {
 				n.Role = "unreachable"

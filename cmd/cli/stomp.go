@@ -25,7 +25,8 @@ const (
 	stompHeartBeat   = 10 * time.Second // heartbeat interval requested from the broker, to detect a dead connection
 )
 
-const stompHelp = "\n\nWith --admin stomp://[USER:PASSWORD@]HOST[:PORT], uses STOMP instead of the admin API. QUEUE must\n" +
+const stompHelp = "\n\nWith --admin stomp://[USER:PASSWORD@]HOST[:PORT], " +
+	"uses STOMP instead of the admin API. QUEUE must\n" +
 	"exist, or be a STOMP destination such as /queue/orders (created on first use)."
 
 // stompConn wraps a go-stomp connection to add cancellation and timeouts.
@@ -38,7 +39,8 @@ type stompConn struct {
 func dialSTOMP(ctx context.Context, address string) (*stompConn, error) {
 	u, err := url.Parse(address) // do not print this error: it would include the password
 	if err != nil || u.Hostname() == "" || strings.Trim(u.Path, "/")+u.RawQuery+u.Fragment != "" {
-		return nil, failf(exitUsage, "--admin is not of the form stomp://[USER:PASSWORD@]HOST[:PORT]; percent-encode special characters")
+		return nil, failf(exitUsage,
+			"--admin is not of the form stomp://[USER:PASSWORD@]HOST[:PORT]; percent-encode special characters")
 	}
 	c := &stompConn{host: net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), stompDefaultPort))}
 	if c.socket, err = (&net.Dialer{Timeout: stompTimeout}).DialContext(ctx, "tcp", c.host); err != nil {
@@ -47,7 +49,8 @@ func dialSTOMP(ctx context.Context, address string) (*stompConn, error) {
 	password, _ := u.User.Password()
 	err = c.call(ctx, func() (err error) {
 		c.Conn, err = stomp.Connect(c.socket, stomp.ConnOpt.Login(u.User.Username(), password),
-			stomp.ConnOpt.HeartBeat(0, stompHeartBeat), stomp.ConnOpt.UnsubscribeReceiptTimeout(0), stomp.ConnOpt.Logger(silentLogger{}))
+			stomp.ConnOpt.HeartBeat(0, stompHeartBeat), stomp.ConnOpt.UnsubscribeReceiptTimeout(0),
+			stomp.ConnOpt.Logger(silentLogger{}))
 		return err
 	})
 	if err != nil {
@@ -110,7 +113,8 @@ func (c *stompConn) withExitCode(err error) error {
 		code = exitUnauthorized
 	case "Not primary", "Server is shutting down":
 		code = exitNotPrimary
-	case "Invalid destination", "Unknown destination", "Invalid header", "Missing header", "Message is too large", "Message rejected":
+	case "Invalid destination", "Unknown destination", "Invalid header",
+		"Missing header", "Message is too large", "Message rejected":
 		code = exitUsage
 	}
 	return failf(code, "%s: %s", e.Message, strings.TrimSpace(string(e.Frame.Body)))
@@ -151,7 +155,8 @@ func sendHeaders(m adminapi.NewMessage, retain bool) (*frame.Header, error) {
 	h := frame.NewHeader()
 	for _, a := range m.Attributes {
 		if isProtocolHeader(a.Name) || a.Name == "JMSXUserID" {
-			return nil, failf(exitUsage, "--attribute %s cannot be sent over STOMP, where this header has a special meaning", a.Name)
+			return nil, failf(exitUsage,
+				"--attribute %s cannot be sent over STOMP, where this header has a special meaning", a.Name)
 		}
 		h.Add(a.Name, a.Value)
 	}
@@ -190,7 +195,9 @@ type stompSent struct {
 }
 
 // publishSTOMP sends the messages in order and waits for a RECEIPT frame for each.
-func (c *client) publishSTOMP(ctx context.Context, out *output, destination string, batch []adminapi.NewMessage, retain bool) error {
+func (c *client) publishSTOMP(
+	ctx context.Context, out *output, destination string, batch []adminapi.NewMessage, retain bool,
+) error {
 	var sent []stompSent
 	t := table{header: []string{"DESTINATION", "BYTES"}}
 	for _, m := range batch {

@@ -85,7 +85,9 @@ func (s *stompSource) receive(ctx context.Context, limit int, wait time.Duration
 	return nil, err
 }
 
-func (s *stompSource) read(ctx context.Context, limit int, wait time.Duration) (messages []adminapi.Message, err error) {
+func (s *stompSource) read(
+	ctx context.Context, limit int, wait time.Duration,
+) (messages []adminapi.Message, err error) {
 	if s.conn == nil {
 		if err := s.subscribe(ctx); err != nil {
 			return nil, err

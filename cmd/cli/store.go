@@ -9,11 +9,17 @@ import (
 	"github.com/leasemq/broker/internal/node/offline"
 )
 
-const storeDirHelp = "DIR is the data directory of a stopped broker (standalone or in a cluster), a backup or a quarantined\n" +
+const storeDirHelp = "DIR is the data directory of a stopped broker (standalone or in a cluster), " +
+	"a backup or a quarantined\n" +
 	"store. It is not modified."
 
 func newStoreCommand(std streams) *cobra.Command {
-	cmd := &cobra.Command{Use: "store", Short: "Check or recover the data of a stopped broker", Args: onlyCommands, RunE: action(needSubcommand)}
+	cmd := &cobra.Command{
+		Use:   "store",
+		Short: "Check or recover the data of a stopped broker",
+		Args:  onlyCommands,
+		RunE:  action(needSubcommand),
+	}
 	cmd.AddCommand(newStoreSalvageCommand(std), &cobra.Command{
 		Use:   "verify DIR",
 		Short: "Check a store for damage",
@@ -66,7 +72,9 @@ func newStoreSalvageCommand(std streams) *cobra.Command {
 			names = append(names, q.Name)
 		}
 		err = out.show(report, t, names...)
-		printEscaped(std.err, "%sTo use the copy, run 'broker --data %s' or 'broker restore %[2]s --data NEW --node NAME'.\n", lines(report.Notes), args[1])
+		printEscaped(std.err,
+			"%sTo use the copy, run 'broker --data %s' or 'broker restore %[2]s --data NEW --node NAME'.\n",
+			lines(report.Notes), args[1])
 		return err
 	})
 	return cmd

@@ -37,7 +37,8 @@ func addTaskStarter(cmd *cobra.Command, std streams, c *client) *taskStarter {
 	cmd.Flags().IntVar(&m.req.Rate, "rate", 0, "messages per second, up to 500; 0: no limit")
 	cmd.Flags().Int64Var(&m.req.Count, "count", 0, "take at most this many messages")
 	cmd.Flags().BoolVar(&m.req.DryRun, "dry-run", false, "only count the messages")
-	cmd.Flags().BoolVar(&m.wait, "wait", false, "wait for the task to finish, and exit with 1 if it fails; the default with a filter")
+	cmd.Flags().BoolVar(&m.wait, "wait", false,
+		"wait for the task to finish, and exit with 1 if it fails; the default with a filter")
 	cmd.Flags().BoolVarP(&m.yes, "yes", "y", false, "skip the confirmation prompt")
 	return m
 }
@@ -46,11 +47,17 @@ func addTaskStarter(cmd *cobra.Command, std streams, c *client) *taskStarter {
 func (m *taskStarter) checkFlags(cmd *cobra.Command) error {
 	f := m.filter
 	for name, empty := range map[string]bool{
-		"id": len(f.IDs) == 0, "text": f.Text == "", "selector": strings.TrimSpace(f.Selector) == "", "state": len(f.States) == 0,
-		"group": f.Group == "", "older-than": f.OlderThan == 0, "newer-than": f.NewerThan == 0, "source": f.Source == "",
-		"cause": f.Cause == "",
-		"count": m.req.Count == 0,
-		"to":    m.req.Destination == "",
+		"id":         len(f.IDs) == 0,
+		"text":       f.Text == "",
+		"selector":   strings.TrimSpace(f.Selector) == "",
+		"state":      len(f.States) == 0,
+		"group":      f.Group == "",
+		"older-than": f.OlderThan == 0,
+		"newer-than": f.NewerThan == 0,
+		"source":     f.Source == "",
+		"cause":      f.Cause == "",
+		"count":      m.req.Count == 0,
+		"to":         m.req.Destination == "",
 	} {
 		if empty && cmd.Flags().Changed(name) {
 			return failf(exitUsage, "--%s must not be empty or zero", name)
@@ -108,7 +115,9 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 	for poll := time.Millisecond; m.wait && isActive(task); poll = min(2*poll, maxTaskPoll) {
 		if time.Now().After(reportAt) {
 			reportAt = time.Now().Add(taskReportInterval)
-			printEscaped(m.std.err, "the task has taken %d messages so far; if it stalls, run 'broker queue explain %s'\n", taken(task), source)
+			printEscaped(m.std.err,
+				"the task has taken %d messages so far; if it stalls, run 'broker queue explain %s'\n",
+				taken(task), source)
 		}
 		wait.For(ctx.Done(), poll)
 		tasks, err := listTasks(ctx, m.c, source)
@@ -140,11 +149,13 @@ func (m *taskStarter) describe(source string, preview adminapi.TaskPreview) stri
 
 // outcome returns an error if a finished task has failed, or has left messages that the user selected.
 func (m *taskStarter) outcome(task adminapi.Task) error {
-	const skipped = "messages left: %d; they are not dead letters, or their source queue no longer exists. Use --to to choose a queue"
+	const skipped = "messages left: %d; they are not dead letters, or their source queue no longer exists. " +
+		"Use --to to choose a queue"
 	ids := int64(len(slices.Compact(slices.Sorted(slices.Values(m.filter.IDs)))))
 	switch {
 	case task.State == "failed":
-		return failf(exitError, "the task failed: %s; the remaining messages are still in %s", task.Failure, task.Source)
+		return failf(exitError, "the task failed: %s; the remaining messages are still in %s",
+			task.Failure, task.Source)
 	case task.State != "completed":
 	case task.Skipped > 0 && task.Filtered:
 		return failf(exitError, skipped, task.Skipped)
@@ -198,7 +209,8 @@ func showTasks(out *output, tasks ...adminapi.Task) error {
 }
 
 // selectionHelp describes the filter flags of the commands that move messages.
-const selectionHelp = "Without a filter, the task takes the ready messages. A filter, such as --id or --text, selects messages\n" +
+const selectionHelp = "Without a filter, the task takes the ready messages. " +
+	"A filter, such as --id or --text, selects messages\n" +
 	"in any state, even in flight. They arrive as new messages."
 
 func newQueueRedriveCommand(std streams, c *client) *cobra.Command {
@@ -246,7 +258,8 @@ func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
 		m.req.Delete = true
 		m.filter.IDs = append(m.filter.IDs, args[1:]...)
 		if m.filter.IsZero() {
-			return failf(exitUsage, "give message IDs or a filter, such as --text; 'broker queue peek %s' shows the messages", args[0])
+			return failf(exitUsage,
+				"give message IDs or a filter, such as --text; 'broker queue peek %s' shows the messages", args[0])
 		}
 		return m.run(cmd, args[0])
 	})
@@ -257,9 +270,10 @@ func newTaskCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "task",
 		Short: "List and cancel the tasks that move or delete messages",
-		Long:  "'queue move', 'queue redrive' and 'queue rm-message' start tasks, and so does SQS's StartMessageMoveTask.",
-		Args:  onlyCommands,
-		RunE:  action(needSubcommand),
+		Long: "'queue move', 'queue redrive' and 'queue rm-message' start tasks, " +
+			"and so does SQS's StartMessageMoveTask.",
+		Args: onlyCommands,
+		RunE: action(needSubcommand),
 	}
 	c := addClient(cmd)
 	cmd.AddCommand(newTaskListCommand(std, c), newTaskCancelCommand(std, c))

@@ -37,11 +37,16 @@ func newTopicCommand(std streams) *cobra.Command {
 }
 
 func newTopicBindingsCommand(std streams, c *client) *cobra.Command {
-	cmd := &cobra.Command{Use: "bindings [QUEUE]", Short: "List the bindings of one queue or of all queues", Args: cobra.MaximumNArgs(1)}
+	cmd := &cobra.Command{
+		Use:   "bindings [QUEUE]",
+		Short: "List the bindings of one queue or of all queues",
+		Args:  cobra.MaximumNArgs(1),
+	}
 	cmd.Long = "SNS subscriptions are not bindings; list them with 'broker sns ls'."
 	out := addOutput(cmd, std.out, "table")
 	list := addListFlags(cmd, "filter or queue", "filter or queue")
-	kind := cmd.Flags().String("kind", "", "list one `KIND`: queue (bindings of ordinary queues) or subscription (those of sessions)")
+	kind := cmd.Flags().String("kind", "",
+		"list one `KIND`: queue (bindings of ordinary queues) or subscription (those of sessions)")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		query := url.Values{}
 		if *kind != "" {

@@ -35,9 +35,11 @@ func newConnectionTraceCommand(std streams, c *client) *cobra.Command {
 		Short: "Follow what one client, user or connection does",
 		Long: "Prints logins, subscriptions, publishes, deliveries, acknowledgements, refusals and disconnects on all shards,\n" +
 			"without credentials or message bodies. With --user or --client-id, the trace continues across reconnects and\n" +
-			"failovers. If the output is too slow, the command skips events and reports how many. Requires the operator role.",
-		Example: "  broker connection trace --client-id lamp-7\n  broker connection trace --user ann --duration 10m -o json",
-		Args:    cobra.MaximumNArgs(1),
+			"failovers. If the output is too slow, the command skips events and reports how many. " +
+			"Requires the operator role.",
+		Example: "  broker connection trace --client-id lamp-7\n" +
+			"  broker connection trace --user ann --duration 10m -o json",
+		Args: cobra.MaximumNArgs(1),
 	}
 	t.out = addOutput(cmd, std.out, "table")
 	addQueryFlag(cmd, t.query, "user", "user", "follow the clients that log in as `USER`")
@@ -92,7 +94,8 @@ func (t *connectionTracer) read(parent context.Context, duration time.Duration) 
 	if t.lostAt.IsZero() {
 		printEscaped(t.err, "tracing for %v\n", duration)
 	} else {
-		printEscaped(t.err, "tracing again; the events of the last %v or more were missed\n", time.Since(t.lostAt).Round(time.Millisecond))
+		printEscaped(t.err, "tracing again; the events of the last %v or more were missed\n",
+			time.Since(t.lostAt).Round(time.Millisecond))
 	}
 	for lines := bufio.NewReader(res.Body); ; {
 		var line adminapi.TraceLine

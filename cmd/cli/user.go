@@ -17,7 +17,8 @@ func newUserCommand(std streams, settings *settingFlags) *cobra.Command {
 		Short: "Manage users, their access keys and their quotas",
 		Long: "A change through any node applies to the whole cluster. With --users-file or --config, the commands\n" +
 			"add, rm and ls work on a password file instead, and need no running broker.",
-		Example: "  broker user add lamp-7 --generate --rule 'topic readwrite lamps/7/#'\n  broker user disable lamp-7\n" +
+		Example: "  broker user add lamp-7 --generate --rule 'topic readwrite lamps/7/#'\n" +
+			"  broker user disable lamp-7\n" +
 			"  broker user add ann --users-file users",
 		Args: onlyCommands,
 		RunE: action(needSubcommand),
@@ -30,7 +31,9 @@ func newUserCommand(std streams, settings *settingFlags) *cobra.Command {
 	list := newDefinitionListCommand(std, c, adminapi.ListUsers,
 		[]string{"NAME", "STATE", "PASSWORD", "ROLE", "SOURCE"},
 		func(p *adminapi.UserList) ([]adminapi.User, string) { return p.Users, p.Next }, userRow)
-	f.addFlags(std, list, func([]string) error { return f.list(&output{format: list.Flag("output").Value.String(), w: std.out}) }, "search", "count")
+	f.addFlags(std, list, func([]string) error {
+		return f.list(&output{format: list.Flag("output").Value.String(), w: std.out})
+	}, "search", "count")
 	cmd.AddCommand(
 		newUserAddCommand(std, c, f),
 		newUserSetCommand(std, c),
@@ -54,8 +57,9 @@ func newUserDisableCommand(std streams, c *client) *cobra.Command {
 		Short: "Disconnect a user, and refuse every password, key, JWT and certificate with that name",
 		Args:  cobra.ExactArgs(1),
 	}
-	exact := cmd.Flags().Bool("exact", false, "accept a name such as jwt:ann, which does not block the messaging clients of ann, "+
-		"or a user name that an admin token also has")
+	exact := cmd.Flags().Bool("exact", false,
+		"accept a name such as jwt:ann, which does not block the messaging clients of ann, "+
+			"or a user name that an admin token also has")
 	addDiscardFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		op := at(adminapi.DisableUser, args[0])
@@ -96,9 +100,11 @@ func newUserAddCommand(std streams, c *client, f *usersFile) *cobra.Command {
 	}
 	var user adminapi.NewUser
 	generate := cmd.Flags().Bool("generate", false, "generate and print a password without asking for one")
-	replace := cmd.Flags().Bool("replace", false, "change the password if the user exists, which closes the user's connections")
+	replace := cmd.Flags().Bool("replace", false,
+		"change the password if the user exists, which closes the user's connections")
 	cmd.Flags().StringVar(&user.Role, "role", "", roleFlagHelp)
-	cmd.Flags().StringArrayVar(&user.Rules, "rule", nil, "ACL `RULE` for the user, such as 'queue read orders'; repeatable")
+	cmd.Flags().StringArrayVar(&user.Rules, "rule", nil,
+		"ACL `RULE` for the user, such as 'queue read orders'; repeatable")
 	cmd.MarkFlagsMutuallyExclusive("replace", "rule")
 	addDiscardFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) (err error) {
@@ -110,7 +116,11 @@ func newUserAddCommand(std streams, c *client, f *usersFile) *cobra.Command {
 			}
 		}
 		if *replace {
-			update := adminapi.UserUpdate{Password: user.Password, GeneratePassword: user.Password == "", Role: user.Role}
+			update := adminapi.UserUpdate{
+				Password:         user.Password,
+				GeneratePassword: user.Password == "",
+				Role:             user.Role,
+			}
 			err := changeDefinition(cmd, std, c, at(adminapi.UpdateUser, user.Name), update, "saved user "+user.Name)
 			if !hasExitCode(err, exitNotFound) {
 				return err
@@ -118,7 +128,9 @@ func newUserAddCommand(std streams, c *client, f *usersFile) *cobra.Command {
 		}
 		return changeDefinition(cmd, std, c, adminapi.CreateUser, user, "added user "+user.Name)
 	})
-	f.addFlags(std, cmd, func(args []string) error { return f.add(cmd.Context(), std, args[0], *generate, *replace) }, "role", "rule")
+	f.addFlags(std, cmd, func(args []string) error {
+		return f.add(cmd.Context(), std, args[0], *generate, *replace)
+	}, "role", "rule")
 	return cmd
 }
 
@@ -126,8 +138,9 @@ func newUserSetCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set NAME",
 		Short: "Change a user's password or admin role",
-		Long:  "A new password closes the user's connections. A role can also go to cert:NAME, jwt:NAME,\noidc:NAME or group:NAME.",
-		Args:  cobra.ExactArgs(1),
+		Long: "A new password closes the user's connections. A role can also go to cert:NAME, jwt:NAME,\n" +
+			"oidc:NAME or group:NAME.",
+		Args: cobra.ExactArgs(1),
 	}
 	var update adminapi.UserUpdate
 	ask := cmd.Flags().Bool("password", false, "prompt for a new password, or read it from standard input")
@@ -157,9 +170,14 @@ func newAccessKeyCommand(std streams, c *client) *cobra.Command {
 		RunE:  action(needSubcommand),
 	}
 	var key adminapi.NewAccessKey
-	add := &cobra.Command{Use: "add NAME", Short: "Add an access key with that ID, and print its generated secret", Args: cobra.ExactArgs(1)}
+	add := &cobra.Command{
+		Use:   "add NAME",
+		Short: "Add an access key with that ID, and print its generated secret",
+		Args:  cobra.ExactArgs(1),
+	}
 	file := add.Flags().String("secret-file", "", "`FILE` with the secret to use instead")
-	add.Flags().StringVar(&key.User, "user", "", "`NAME` of the key's user (default: that of the replaced key, or the ID)")
+	add.Flags().StringVar(&key.User, "user", "",
+		"`NAME` of the key's user (default: that of the replaced key, or the ID)")
 	add.Flags().BoolVar(&key.Replace, "replace", false, "change the secret if the key exists")
 	addDiscardFlag(add)
 	add.RunE = action(func(cmd *cobra.Command, args []string) (err error) {

@@ -26,7 +26,8 @@ const maxPasswordBytes = 1 << 10
 const noUsersComment = "# One NAME:HASH line per user. Without such a line, this file admits nobody.\n"
 
 // clusterFileNote explains the effect of editing a password file.
-const clusterFileNote = "a standalone broker applies the edit at once; in a cluster, it has no effect until you run 'broker definitions apply -c CONFIG'"
+const clusterFileNote = "a standalone broker applies the edit at once; " +
+	"in a cluster, it has no effect until you run 'broker definitions apply -c CONFIG'"
 
 // usersFile is the password file that the "user" commands work on instead of a running broker.
 type usersFile struct {
@@ -54,7 +55,8 @@ func (f *usersFile) addFlags(std streams, cmd *cobra.Command, offline func(args 
 		}
 		for _, name := range append(needBroker, "admin") {
 			if cmd.Flags().Changed(name) {
-				return failf(exitUsage, "--%s needs a running broker, and cannot be combined with --users-file or --config", name)
+				return failf(exitUsage,
+					"--%s needs a running broker, and cannot be combined with --users-file or --config", name)
 			}
 		}
 		if err := f.find(std); err != nil {
@@ -159,7 +161,8 @@ func (f *usersFile) remove(ctx context.Context, std streams, name string) error 
 		case exists:
 			return nil
 		case f.isListed(name):
-			return failf(exitConflict, "user %q is defined by the users setting; remove it there and run 'broker reload' or, in a cluster, 'broker definitions apply'", name)
+			return failf(exitConflict, "user %q is defined by the users setting; "+
+				"remove it there and run 'broker reload' or, in a cluster, 'broker definitions apply'", name)
 		}
 		return failf(exitNotFound, "user %q is not in %s; see 'broker user ls'", name, f.path)
 	})
@@ -167,7 +170,8 @@ func (f *usersFile) remove(ctx context.Context, std streams, name string) error 
 		return err
 	}
 	printEscaped(std.err, "removed user %s from %s\n%s\n", name, f.path, clusterFileNote)
-	fmt.Fprintln(std.err, "this does not revoke an SQS access key, a JWT or a client certificate that the user may have; 'broker user disable' does")
+	fmt.Fprintln(std.err, "this does not revoke an SQS access key, "+
+		"a JWT or a client certificate that the user may have; 'broker user disable' does")
 	return nil
 }
 

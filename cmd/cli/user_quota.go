@@ -19,7 +19,9 @@ func newQuotaCommand(std streams, c *client) *cobra.Command {
 		Args:    onlyCommands,
 		RunE:    action(needSubcommand),
 	}
-	header := []string{"NAME", "CONNECTIONS", "QUEUES", "SUBSCRIPTIONS", "RETAINED-SIZE", "PUBLISH-RATE", "FANOUT", "SOURCE"}
+	header := []string{
+		"NAME", "CONNECTIONS", "QUEUES", "SUBSCRIPTIONS", "RETAINED-SIZE", "PUBLISH-RATE", "FANOUT", "SOURCE",
+	}
 	cmd.AddCommand(
 		newDefinitionListCommand(std, c, adminapi.ListQuotas,
 			header, func(p *adminapi.QuotaList) ([]adminapi.Quota, string) { return p.Quotas, p.Next }, quotaRow),
@@ -42,7 +44,8 @@ func quotaRow(q adminapi.Quota) []string {
 	count := func(n int64) string { return strconv.FormatInt(n, 10) }
 	return []string{
 		q.Name, text(q.Connections, count), text(q.Queues, count), text(q.Subscriptions, count),
-		text((*int64)(q.RetainedSize), configs.SizeText), text(q.PublishRate, count), text(q.Fanout, count), sourceText(q.Source),
+		text((*int64)(q.RetainedSize), configs.SizeText), text(q.PublishRate, count),
+		text(q.Fanout, count), sourceText(q.Source),
 	}
 }
 

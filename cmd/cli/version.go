@@ -24,7 +24,12 @@ type build struct {
 
 // thisBuild returns the version set by the linker, falling back to Go's embedded build information.
 func thisBuild() build {
-	b := build{Version: version, Revision: revision, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
+	b := build{
+		Version:  version,
+		Revision: revision,
+		Go:       runtime.Version(),
+		Platform: runtime.GOOS + "/" + runtime.GOARCH,
+	}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return b.withDefaultVersion()

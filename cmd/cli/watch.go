@@ -119,7 +119,8 @@ func (w *topicWatcher) watch(parent context.Context) error {
 		printEscaped(w.err, "watching %s\n", w.filter)
 		w.restartWait()
 	} else {
-		printEscaped(w.err, "watching again; messages published in the last %v or more were missed\n", time.Since(w.lostAt).Round(time.Millisecond))
+		printEscaped(w.err, "watching again; messages published in the last %v or more were missed\n",
+			time.Since(w.lostAt).Round(time.Millisecond))
 	}
 	for lines := bufio.NewReader(res.Body); w.count == 0 || w.got < w.count; {
 		var e adminapi.WatchEvent

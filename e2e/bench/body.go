@@ -9,7 +9,8 @@ import (
 )
 
 const (
-	stampBytes   = 32 // Length of an encoded stamp: 4 hex digits for the producer, 12 for the sequence number, 16 for the time.
+	// Length of an encoded stamp: 4 hex digits for the producer, 12 for the sequence number, 16 for the time.
+	stampBytes   = 32
 	seqBits      = 48
 	maxProducers = 1 << (64 - seqBits)
 	maxBodyBytes = 16 << 20

@@ -78,16 +78,22 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&c.suite, "suite", "brokers", "brokers (other brokers) or production (slow disk, TLS, tail latency and cluster)")
+	f.StringVar(&c.suite, "suite", "brokers",
+		"brokers (other brokers) or production (slow disk, TLS, tail latency and cluster)")
 	f.StringVar(&c.baseline, "baseline", "", "compare with this LeaseMQ `BINARY` instead of running a --suite")
-	f.StringVar(&c.broker, "broker", "", "LeaseMQ `BINARY` to measure (default: broker, next to this program or in PATH)")
+	f.StringVar(&c.broker, "broker", "",
+		"LeaseMQ `BINARY` to measure (default: broker, next to this program or in PATH)")
 	f.StringVar(&c.pattern, "workloads", ".*", "run only the workloads whose whole name matches this `REGEXP`")
 	f.BoolVar(&c.list, "list", false, "print the workloads instead of running them")
-	f.IntVar(&c.runs, "runs", 3, "runs per workload and broker; the backlog and cluster-memory workloads run once unless this flag is given")
-	f.DurationVar(&c.duration, "duration", 2*time.Second, "time to measure in each run, after a warmup of one eighth of that time")
-	f.DurationVar(&c.jvmWarmup, "jvm-warmup", time.Minute, "minimum time to warm up a JVM; the warmup continues until its rate is stable")
+	f.IntVar(&c.runs, "runs", 3,
+		"runs per workload and broker; the backlog and cluster-memory workloads run once unless this flag is given")
+	f.DurationVar(&c.duration, "duration", 2*time.Second,
+		"time to measure in each run, after a warmup of one eighth of that time")
+	f.DurationVar(&c.jvmWarmup, "jvm-warmup", time.Minute,
+		"minimum time to warm up a JVM; the warmup continues until its rate is stable")
 	f.StringVar(&c.installed, "installed", ".cache", "`DIR` in which .ci/compare installed the other brokers")
-	f.BoolVar(&c.update, "update", false, "replace the rows of the completed workloads in the documentation; run this in the root of the repository")
+	f.BoolVar(&c.update, "update", false,
+		"replace the rows of the completed workloads in the documentation; run this in the root of the repository")
 	cmd.MarkFlagsMutuallyExclusive("baseline", "suite")
 	cmd.MarkFlagsMutuallyExclusive("baseline", "update")
 	return cmd
@@ -146,11 +152,20 @@ func (c *comparison) run(ctx context.Context, list []workload) (outcomes []outco
 // the workload, and sits out the remaining rounds.
 func (c *comparison) runAlternating(ctx context.Context, w *workload) (out outcome, failures error) {
 	out = outcome{
-		Name: w.name, Title: w.title, Section: w.section, Metrics: w.metrics, Runs: c.runs, Seconds: w.duration(c.duration).Seconds(),
+		Name:    w.name,
+		Title:   w.title,
+		Section: w.section,
+		Metrics: w.metrics,
+		Runs:    c.runs,
+		Seconds: w.duration(c.duration).Seconds(),
 		Machine: describeMachine(), Date: today(), Headline: w.headline,
 	}
 	for _, k := range w.contenders {
-		out.Entries = append(out.Entries, entry{Name: k.name, Durability: k.durability, Samples: map[metric][]float64{}})
+		out.Entries = append(out.Entries, entry{
+			Name:       k.name,
+			Durability: k.durability,
+			Samples:    map[metric][]float64{},
+		})
 	}
 	if w.slow && !c.runsGiven {
 		out.Runs = 1
@@ -190,7 +205,9 @@ func (c *comparison) runAlternating(ctx context.Context, w *workload) (out outco
 }
 
 // runOnce runs a workload against a contender, whose server it starts if necessary.
-func (c *comparison) runOnce(ctx context.Context, w *workload, k *contender, firstRound bool) (m measurement, err error) {
+func (c *comparison) runOnce(
+	ctx context.Context, w *workload, k *contender, firstRound bool,
+) (m measurement, err error) {
 	duration := w.duration(c.duration)
 	main, err := parseLoad(w.args, k, duration)
 	if err != nil {

@@ -38,7 +38,9 @@ func (c *consumer) settle() {
 //   - receive fetches messages, passes each body to c.deliver and returns the number of messages.
 //   - remove deletes the messages that were just received.
 //   - cancel must end ctx and unblock the other two callbacks.
-func (c *consumer) poll(ctx context.Context, cancel func(), receive func() (int, error), remove func() error) (stop func()) {
+func (c *consumer) poll(
+	ctx context.Context, cancel func(), receive func() (int, error), remove func() error,
+) (stop func()) {
 	r := c.run
 	cycle := func() error {
 		start := r.now()

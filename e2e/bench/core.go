@@ -42,7 +42,12 @@ func (d *coreDriver) configure() error {
 }
 
 func (d *coreDriver) setup(ctx context.Context) error {
-	o := storage.Options{Dir: d.o.data, Memory: d.o.Memory, Sync: storage.SyncCommit, Logger: slog.New(slog.DiscardHandler)}
+	o := storage.Options{
+		Dir:    d.o.data,
+		Memory: d.o.Memory,
+		Sync:   storage.SyncCommit,
+		Logger: slog.New(slog.DiscardHandler),
+	}
 	switch d.o.Sync {
 	case "interval":
 		o.Sync = storage.SyncInterval
@@ -97,7 +102,10 @@ func (d *coreDriver) subscribe(ctx context.Context, to *consumer) (func(), error
 		settlements = settlements[:0]
 		for i := range deliveries {
 			to.deliver(deliveries[i].Body)
-			settlements = append(settlements, core.Settlement{Receipt: deliveries[i].Receipt, Action: core.SettleDelete})
+			settlements = append(settlements, core.Settlement{
+				Receipt: deliveries[i].Receipt,
+				Action:  core.SettleDelete,
+			})
 		}
 		return len(deliveries), err
 	}

@@ -79,12 +79,16 @@ func growthCommand(ctx context.Context, exitCode *int) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&g.broker, "broker", "", "LeaseMQ `BINARY` to measure (default: broker, next to this program or in PATH)")
-	f.StringVar(&g.baseline, "baseline", "", "LeaseMQ `BINARY` with which the fsync rows compare; their targets assume revision c8b35460")
+	f.StringVar(&g.broker, "broker", "",
+		"LeaseMQ `BINARY` to measure (default: broker, next to this program or in PATH)")
+	f.StringVar(&g.baseline, "baseline", "",
+		"LeaseMQ `BINARY` with which the fsync rows compare; their targets assume revision c8b35460")
 	f.StringVar(&g.pattern, "rows", ".*", "run only the rows whose whole name matches this `REGEXP`")
 	f.Float64Var(&g.scale, "scale", 1, "multiply all sizes by this `FACTOR`")
-	f.DurationVar(&g.patience, "wait", 5*time.Minute, "maximum time to wait for background work, such as expiry or the release of disk space")
-	f.BoolVar(&g.update, "update", false, "replace the capacity table in the documentation; run this in the root of the repository")
+	f.DurationVar(&g.patience, "wait", 5*time.Minute,
+		"maximum time to wait for background work, such as expiry or the release of disk space")
+	f.BoolVar(&g.update, "update", false,
+		"replace the capacity table in the documentation; run this in the root of the repository")
 	for _, name := range []string{"rows", "scale", "wait"} {
 		cmd.MarkFlagsMutuallyExclusive(name, "update")
 	}
@@ -133,7 +137,8 @@ func (g *growth) run(ctx context.Context, rows []growthRow, progress io.Writer) 
 				defer g.busy.Unlock()
 				start := time.Now()
 				t.err = t.run(ctx, row)
-				logger.Printf("%s, trial %d (%.1f s): %s: %s %s", row.name, j+1, time.Since(start).Seconds(), row.unit, formatNumber(t.figure), t.failure())
+				logger.Printf("%s, trial %d (%.1f s): %s: %s %s",
+					row.name, j+1, time.Since(start).Seconds(), row.unit, formatNumber(t.figure), t.failure())
 			})
 		}
 	}
@@ -144,7 +149,8 @@ func (g *growth) run(ctx context.Context, rows []growthRow, progress io.Writer) 
 // describe returns a paragraph that says what was measured.
 func (g *growth) describe(ctx context.Context) string {
 	ctx = context.WithoutCancel(ctx)
-	text := fmt.Sprintf("\nOne run on %s, LeaseMQ %s, %s.", describeMachine(), brokerVersion(ctx, &options{broker: g.broker}), today())
+	text := fmt.Sprintf("\nOne run on %s, LeaseMQ %s, %s.",
+		describeMachine(), brokerVersion(ctx, &options{broker: g.broker}), today())
 	if g.baseline != "" {
 		text += fmt.Sprintf(" The baseline is LeaseMQ %s.", brokerVersion(ctx, &options{broker: g.baseline}))
 	}

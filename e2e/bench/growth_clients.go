@@ -36,7 +36,9 @@ func arn(service, name string) string {
 func (b *limitedBroker) load(ctx context.Context, line string, duration time.Duration) (*result, error) {
 	protocol, _, _ := strings.Cut(line, " ")
 	login := map[string]string{
-		"sqs": "--access-key %s --secret-key %s", "stomp": "--login %s --passcode %s", "mqtt": "--username %s --password %s",
+		"sqs":   "--access-key %s --secret-key %s",
+		"stomp": "--login %s --passcode %s",
+		"mqtt":  "--username %s --password %s",
 	}
 	credentials := fmt.Sprintf(login[protocol], secureUser, b.password)
 	return (&instance{Server: b.server}).run(ctx, line, &contender{args: credentials}, duration)
@@ -85,8 +87,11 @@ type awsClient struct{ *sqsDriver }
 
 func (b *limitedBroker) aws() awsClient {
 	return awsClient{&sqsDriver{
-		o: &options{address: b.server.Addresses["sqs"], Batch: 10}, Signed: true, signer: sigv4.NewSigner(), region: awsRegion,
-		key: aws.Credentials{AccessKeyID: secureUser, SecretAccessKey: b.password},
+		o:      &options{address: b.server.Addresses["sqs"], Batch: 10},
+		Signed: true,
+		signer: sigv4.NewSigner(),
+		region: awsRegion,
+		key:    aws.Credentials{AccessKeyID: secureUser, SecretAccessKey: b.password},
 	}}
 }
 
@@ -124,7 +129,10 @@ func (a awsClient) sendGroups(ctx context.Context, queue string, first, n int) e
 	return inBatches(ctx, n, 10, func(client, from, to int) error {
 		c := conns[client]
 		for i := first + from; i < first+to; i++ {
-			m := sqsRequest{MessageBody: string(bodies.append(nil, stamp{seq: int64(i)})), Group: "order-" + strconv.Itoa(i)}
+			m := sqsRequest{
+				MessageBody: string(bodies.append(nil, stamp{seq: int64(i)})),
+				Group:       "order-" + strconv.Itoa(i),
+			}
 			if strings.HasSuffix(queue, ".fifo") {
 				m.DedupID = m.Group
 			}
@@ -200,7 +208,13 @@ func (a awsClient) createTopic(ctx context.Context, topic string, n int, raw boo
 
 // mqtt returns a driver that connects to the listener "mqtt" or "mqtt_tls".
 func (b *limitedBroker) mqtt(listener string) *mqttDriver {
-	o := &options{address: b.server.Addresses[listener], TLS: listener == "mqtt_tls", tlsConfig: b.o.tlsConfig, prefix: "growth", Destinations: 1}
+	o := &options{
+		address:      b.server.Addresses[listener],
+		TLS:          listener == "mqtt_tls",
+		tlsConfig:    b.o.tlsConfig,
+		prefix:       "growth",
+		Destinations: 1,
+	}
 	return &mqttDriver{Version: "5", QoS: 1, o: o, username: secureUser, password: b.password}
 }
 

@@ -43,20 +43,32 @@ func growthRows() []growthRow {
 			measure: (*trial).fifoBacklog, unit: "CPU per send (µs)", target: "All stored",
 		},
 		{
-			name: "sessions", title: "Offline MQTT sessions on one topic, with broadcasts", sizes: [2]int{1000, 100_000},
-			measure: (*trial).offlineSessions, unit: "CPU per copy (µs)", target: "All stored; other queues respond within 1 s",
+			name:    "sessions",
+			title:   "Offline MQTT sessions on one topic, with broadcasts",
+			sizes:   [2]int{1000, 100_000},
+			measure: (*trial).offlineSessions,
+			unit:    "CPU per copy (µs)",
+			target:  "All stored; other queues respond within 1 s",
 		},
 		{
 			name: "tls", title: "Devices connected with TLS", sizes: [2]int{1200, 12_000},
 			measure: (*trial).tlsDevices, unit: "CPU per device (µs)", target: "All stay connected",
 		},
 		{
-			name: "retained", title: "Retained messages, searched for `site/+/DEVICE/state`", sizes: [2]int{2000, 200_000},
-			measure: (*trial).retainedLookup, unit: "CPU per subscription (µs)", target: "Ratio at most 3", met: atMostTriples,
+			name:    "retained",
+			title:   "Retained messages, searched for `site/+/DEVICE/state`",
+			sizes:   [2]int{2000, 200_000},
+			measure: (*trial).retainedLookup,
+			unit:    "CPU per subscription (µs)",
+			target:  "Ratio at most 3",
+			met:     atMostTriples,
 		},
 		{
 			name: "login", title: "Devices with their own generated passwords", sizes: [2]int{50, 200},
-			measure: (*trial).firstLogin, unit: "CPU, first login ÷ cached login", target: "Both at most 2", met: bothAtMostTwo,
+			measure: (*trial).firstLogin,
+			unit:    "CPU, first login ÷ cached login",
+			target:  "Both at most 2",
+			met:     bothAtMostTwo,
 		},
 		{
 			name: "sns-fanout", title: "Queues that get a 16 KiB SNS message", sizes: [2]int{500, 5000},
@@ -64,7 +76,10 @@ func growthRows() []growthRow {
 		},
 		{
 			name: "sns-envelope", title: "SNS messages to one queue", sizes: [2]int{1000, 10_000},
-			measure: (*trial).snsEnvelope, unit: "CPU, envelope ÷ raw delivery", target: "Both at most 2", met: bothAtMostTwo,
+			measure: (*trial).snsEnvelope,
+			unit:    "CPU, envelope ÷ raw delivery",
+			target:  "Both at most 2",
+			met:     bothAtMostTwo,
 		},
 		fsyncRow("fsync-sqs-1", "one SQS sender", singleSQS, 1.7),
 		fsyncRow("fsync-sqs-12", "12 SQS senders", "sqs --senders 12 --receivers 12", 1.3),
@@ -313,7 +328,11 @@ func (t *trial) retainedLookup(ctx context.Context) (float64, error) {
 	err := inBatches(ctx, t.size, 500, func(client, from, to int) error {
 		var batch []wire.Outgoing
 		for i := from; i < to; i++ {
-			batch = append(batch, wire.Outgoing{Topic: fmt.Appendf(nil, "site/%d/device-%d/state", i%10, i), Payload: state(i), Retain: true})
+			batch = append(batch, wire.Outgoing{
+				Topic:   fmt.Appendf(nil, "site/%d/device-%d/state", i%10, i),
+				Payload: state(i),
+				Retain:  true,
+			})
 		}
 		return b.mqtt("mqtt").visit(ctx, client, false, func(c *mqttConn) error { return c.publish(batch...) })
 	})
@@ -386,7 +405,9 @@ func (t *trial) snsFanout(ctx context.Context) (float64, error) {
 		return 0, err
 	}
 	client := b.aws()
-	return cost, inBatches(ctx, t.size, 1, func(_, i, _ int) error { return client.consume(ctx, topic+strconv.Itoa(i), 2, body) })
+	return cost, inBatches(ctx, t.size, 1, func(_, i, _ int) error {
+		return client.consume(ctx, topic+strconv.Itoa(i), 2, body)
+	})
 }
 
 // snsEnvelope publishes batches of 10 to a subscription with raw delivery, and then to one without.

@@ -43,7 +43,11 @@ func (t *trial) run(ctx context.Context, row growthRow) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	b := &limitedBroker{dir: dir, maxRSS: t.growth.maxRSS, o: &options{Protocol: "mqtt", broker: t.binary, FsyncDelay: row.fsyncDelay}}
+	b := &limitedBroker{
+		dir:    dir,
+		maxRSS: t.growth.maxRSS,
+		o:      &options{Protocol: "mqtt", broker: t.binary, FsyncDelay: row.fsyncDelay},
+	}
 	if err := b.configure(ctx); err != nil {
 		return err
 	}
@@ -77,7 +81,9 @@ func (t *trial) failure() string {
 }
 
 // await polls until done returns true or an error, or the deadline passes. Other trials run in the meantime.
-func (t *trial) await(ctx context.Context, deadline time.Time, interval time.Duration, done func() (bool, error)) error {
+func (t *trial) await(
+	ctx context.Context, deadline time.Time, interval time.Duration, done func() (bool, error),
+) error {
 	t.growth.busy.Unlock()
 	defer t.growth.busy.Lock()
 	for {

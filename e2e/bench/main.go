@@ -89,7 +89,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		}
 		root.AddCommand(cmd)
 	}
-	root.AddCommand(reconnectCommand(ctx, &code), compareCommand(ctx, &code), shardsCommand(ctx, &code), growthCommand(ctx, &code),
+	root.AddCommand(reconnectCommand(ctx, &code), compareCommand(ctx, &code),
+		shardsCommand(ctx, &code), growthCommand(ctx, &code),
 		startupCommand(ctx, &code))
 	root.SetArgs(args)
 	root.SetOut(stdout)

@@ -53,7 +53,8 @@ func mqttCommand(o *options) (*cobra.Command, driver) {
 	f.IntVar(&o.Destinations, "topics", 4, "number of topics")
 	f.StringVar(&d.Version, "mqtt-version", "5", "protocol version: 3.1.1 or 5")
 	f.Uint8Var(&d.QoS, "qos", 1, "quality of service: 0, 1 or 2")
-	f.BoolVar(&d.Persistent, "persistent", true, "give subscribers persistent sessions; with --idle, the default is false")
+	f.BoolVar(&d.Persistent, "persistent", true,
+		"give subscribers persistent sessions; with --idle, the default is false")
 	f.BoolVar(&d.Share, "share", false, "use one shared subscription per topic")
 	f.Uint16Var(&d.ReceiveMax, "receive-max", 100, "maximum unacknowledged messages per subscriber (MQTT 5)")
 	f.StringVar(&d.username, "username", "", "user name")
@@ -104,7 +105,11 @@ func (d *mqttDriver) dial(ctx context.Context, role string, index int, persisten
 		return nil, err
 	}
 	c := &mqttConn{
-		stream:  stream{conn: conn, heartbeat: []byte{packets.Pingreq << 4, 0}, disconnectFrames: []byte{packets.Disconnect << 4, 0}},
+		stream: stream{
+			conn:             conn,
+			heartbeat:        []byte{packets.Pingreq << 4, 0},
+			disconnectFrames: []byte{packets.Disconnect << 4, 0},
+		},
 		version: wire.V5, qos: d.QoS, topic: []byte(d.o.destination(index)),
 	}
 	if d.Version != "5" {
@@ -193,13 +198,19 @@ func (c *mqttConn) readPacket() error {
 	if size > 2*maxBodyBytes {
 		return fmt.Errorf("packet of %d bytes is too large", size)
 	}
-	c.packet = wire.Packet{Type: header >> 4, Flags: header & 15, Body: slices.Grow(c.packet.Body[:0], int(size))[:size]}
+	c.packet = wire.Packet{
+		Type:  header >> 4,
+		Flags: header & 15,
+		Body:  slices.Grow(c.packet.Body[:0], int(size))[:size],
+	}
 	_, err = io.ReadFull(c.reader, c.packet.Body)
 	return err
 }
 
 // request sends a handshake packet and decodes the response, which must have the expected packet type.
-func (c *mqttConn) request(encode func(*bytes.Buffer) error, want byte, decode func(*packets.Packet, []byte) error) (*packets.Packet, error) {
+func (c *mqttConn) request(
+	encode func(*bytes.Buffer) error, want byte, decode func(*packets.Packet, []byte) error,
+) (*packets.Packet, error) {
 	var b bytes.Buffer
 	if err := encode(&b); err != nil {
 		return nil, err

@@ -86,7 +86,12 @@ func (d *openWireDriver) dial(ctx context.Context, role string, index int) (*ope
 	}
 	c.version = format.Version
 	c.reader.SetVersion(c.version)
-	login := &wire.ConnectionInfo{ConnectionID: c.id, ClientID: string(c.id), UserName: d.username, Password: d.password}
+	login := &wire.ConnectionInfo{
+		ConnectionID: c.id,
+		ClientID:     string(c.id),
+		UserName:     d.username,
+		Password:     d.password,
+	}
 	if err := c.request(login); err != nil {
 		return nil, fmt.Errorf("log in: %w", err)
 	}

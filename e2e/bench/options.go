@@ -74,14 +74,17 @@ func (o *options) addCommonFlags(cmd *cobra.Command) {
 	o.Protocol = cmd.Name()
 	o.given = f.Changed
 	f.IntVar(&o.Size, "size", 200, "body size in bytes")
-	f.Float64Var(&o.Rate, "rate", 0, "total messages per second, sent on a fixed schedule (default: as fast as possible)")
+	f.Float64Var(&o.Rate, "rate", 0,
+		"total messages per second, sent on a fixed schedule (default: as fast as possible)")
 	f.Int64Var(&o.Count, "count", 0, "send this many messages in total instead of running for --duration")
 	f.IntVar(&o.Ahead, "ahead", o.Ahead, "maximum unconsumed messages per queue or topic; 0 for no limit")
 	f.DurationVar(&o.Warmup, "warmup", time.Second, "time to run before measuring")
 	f.DurationVar(&o.Duration, "duration", 10*time.Second, "time to measure")
-	f.DurationVar(&o.drain, "drain", time.Minute, "report outstanding messages as lost after this long without progress")
+	f.DurationVar(&o.drain, "drain", time.Minute,
+		"report outstanding messages as lost after this long without progress")
 	f.Uint64Var(&o.Seed, "seed", 1, "random seed for message bodies")
-	f.StringVar(&o.prefix, "prefix", fmt.Sprintf("bench-%x", time.Now().UnixMicro()), "prefix of queue, topic and client names")
+	f.StringVar(&o.prefix, "prefix", fmt.Sprintf("bench-%x", time.Now().UnixMicro()),
+		"prefix of queue, topic and client names")
 	f.StringVar(&o.data, "data", "", "data `DIR` of the broker (default: a temporary directory)")
 	f.BoolVar(&o.Memory, "memory", false, "run the broker without a data directory")
 	f.StringVar(&o.Sync, "sync", "commit", "fsync policy of the broker: commit, interval or never")
@@ -98,13 +101,17 @@ func (o *options) addCommonFlags(cmd *cobra.Command) {
 func (o *options) addServerFlags(cmd *cobra.Command, defaultTarget string) {
 	f := cmd.Flags()
 	f.StringVar(&o.address, "target", defaultTarget, "`ADDRESS` of a running server")
-	f.IntSliceVar(&o.pids, "pid", nil, "process IDs of the target, whose CPU time, memory and disk writes are summed (Linux)")
+	f.IntSliceVar(&o.pids, "pid", nil,
+		"process IDs of the target, whose CPU time, memory and disk writes are summed (Linux)")
 	f.BoolVar(&o.TLS, "tls", false, "connect to the target with TLS")
 	f.StringVar(&o.caFile, "tls-ca", "", "trust the CA certificates in this PEM `FILE`; implies --tls")
 	f.BoolVar(&o.spawn, "spawn", false, "start a broker for this run instead of using --target")
-	f.StringVar(&o.broker, "broker", "", "`BINARY` to start; implies --spawn (default: broker, next to this program or in PATH)")
-	f.BoolVar(&o.Restricted, "restricted", false, "give the spawned broker an ACL and quotas; compare with a run without them to measure their cost")
-	f.BoolVar(&o.Secure, "secure", false, "make the spawned broker require TLS and authentication, with generated credentials")
+	f.StringVar(&o.broker, "broker", "",
+		"`BINARY` to start; implies --spawn (default: broker, next to this program or in PATH)")
+	f.BoolVar(&o.Restricted, "restricted", false,
+		"give the spawned broker an ACL and quotas; compare with a run without them to measure their cost")
+	f.BoolVar(&o.Secure, "secure", false,
+		"make the spawned broker require TLS and authentication, with generated credentials")
 	f.BoolVar(&o.Cluster, "cluster", false, "spawn two brokers and a witness, and connect to the primary")
 	f.DurationVar(&o.FsyncDelay, "fsync-delay", 0, "add this delay to every fsync of the spawned broker (Linux)")
 	f.StringArrayVar(&o.brokerArgs, "broker-arg", nil, "extra `ARGUMENT` for the spawned broker; may be repeated")
@@ -146,9 +153,12 @@ func (o *options) validate() error {
 	}
 	o.spawn = o.spawn || o.broker != ""
 	external := !o.spawn && o.Protocol != "core"
-	reject(external, "requires --spawn", "data", "memory", "sync", "broker-arg", "restricted", "secure", "cluster", "fsync-delay")
-	reject(o.Cluster, "cannot be used with --cluster", "memory", "sync", "broker-arg", "restricted", "secure", "access-key")
-	reject(o.Secure, "cannot be used with --secure", "access-key", "secret-key", "login", "passcode", "username", "password")
+	reject(external, "requires --spawn", "data", "memory", "sync", "broker-arg",
+		"restricted", "secure", "cluster", "fsync-delay")
+	reject(o.Cluster, "cannot be used with --cluster", "memory", "sync",
+		"broker-arg", "restricted", "secure", "access-key")
+	reject(o.Secure, "cannot be used with --secure", "access-key", "secret-key",
+		"login", "passcode", "username", "password")
 	reject(o.spawn, "cannot be used with --spawn", "target", "pid", "tls", "tls-ca")
 	reject(!o.FIFO, "requires --fifo", "groups")
 	reject(o.Idle == 0, "requires --idle", "heart-beat", "subscribed")
@@ -161,20 +171,24 @@ func (o *options) validate() error {
 		"invalid number of producers %d: use %d (one per queue or topic) to %d", o.Producers, n, maxProducers)
 	require(o.Consumers == 0 || o.Consumers >= n,
 		"invalid number of consumers %d: use 0, or at least %d (one per queue or topic)", o.Consumers, n)
-	require(!o.Fanout || o.Consumers%max(n, 1) == 0, "%d consumers cannot be spread evenly over %d topics", o.Consumers, n)
-	require(o.Size >= stampBytes && o.Size <= maxBodyBytes, "invalid --size %d: use %d to %d", o.Size, stampBytes, maxBodyBytes)
+	require(!o.Fanout || o.Consumers%max(n, 1) == 0, "%d consumers cannot be spread evenly over %d topics",
+		o.Consumers, n)
+	require(o.Size >= stampBytes && o.Size <= maxBodyBytes, "invalid --size %d: use %d to %d",
+		o.Size, stampBytes, maxBodyBytes)
 	require(o.Window > 0 && o.Window <= maxWindow, "invalid --window %d: use 1 to %d", o.Window, maxWindow)
 	require(o.Batch > 0, "invalid --batch %d: use at least 1", o.Batch)
 	require(!o.FIFO || o.Groups > 0, "invalid --groups %d: use at least 1", o.Groups)
 	require(o.Duration > 0 && o.drain > 0, "--duration and --drain must be positive")
-	require(o.Rate >= 0 && o.Count >= 0 && o.Ahead >= 0 && o.Idle >= 0, "--rate, --count, --ahead and --idle must not be negative")
+	require(o.Rate >= 0 && o.Count >= 0 && o.Ahead >= 0 && o.Idle >= 0,
+		"--rate, --count, --ahead and --idle must not be negative")
 	require(o.FsyncDelay >= 0, "--fsync-delay must not be negative")
 	canDrain := o.Count > 0 && o.Consumers > 0
 	require(!o.Backlog || canDrain, "--backlog requires --count and consumers")
 	require(o.Idle == 0 || o.spawn || len(o.pids) > 0, "--idle requires --spawn or --pid")
 	validHeartBeat := o.HeartBeat >= time.Second && o.HeartBeat <= time.Hour
 	require(o.Idle == 0 || validHeartBeat, "invalid --heart-beat %v: use 1s to 1h", o.HeartBeat)
-	require(slices.Contains([]string{"commit", "interval", "never"}, o.Sync), "invalid --sync %q: use commit, interval or never", o.Sync)
+	require(slices.Contains([]string{"commit", "interval", "never"}, o.Sync),
+		"invalid --sync %q: use commit, interval or never", o.Sync)
 	require(o.output == "table" || o.output == "json", "invalid --output %q: use table or json", o.output)
 
 	if external {

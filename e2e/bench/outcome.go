@@ -120,7 +120,9 @@ func (o outcome) others() []entry {
 			return e.median(m)
 		}
 	}
-	return slices.SortedStableFunc(slices.Values(o.Entries[1:]), func(a, b entry) int { return cmp.Compare(rank(a), rank(b)) })
+	return slices.SortedStableFunc(slices.Values(o.Entries[1:]), func(a, b entry) int {
+		return cmp.Compare(rank(a), rank(b))
+	})
 }
 
 func today() string { return time.Now().UTC().Format(time.DateOnly) }
@@ -165,7 +167,8 @@ func printOutcomes(out io.Writer, outcomes []outcome) {
 			for _, m := range o.Metrics {
 				x := a.median(m)
 				y := b.median(m)
-				fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", o.Name, m, a.Name, formatNumber(x), b.Name, formatNumber(y), formatNumber(x/y))
+				fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
+					o.Name, m, a.Name, formatNumber(x), b.Name, formatNumber(y), formatNumber(x/y))
 			}
 		}
 	}

@@ -43,7 +43,8 @@ func reconnectCommand(ctx context.Context, exitCode *int) *cobra.Command {
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if s.devices < 1 || s.devices > passwd.MaxUsers || s.timeout <= 0 || s.retry <= 0 {
-				return fmt.Errorf("--devices must be 1 to %d, and --timeout and --retry must be positive", passwd.MaxUsers)
+				return fmt.Errorf("--devices must be 1 to %d, and --timeout and --retry must be positive",
+					passwd.MaxUsers)
 			}
 			*exitCode = exitError
 			return s.run(ctx, cmd.OutOrStdout())
@@ -101,8 +102,10 @@ func (s *reconnectStorm) run(ctx context.Context, out io.Writer) (err error) {
 	// Keep watching for one more retry interval. A device that timed out may have logged in again on a new connection.
 	// If the broker then completes the device's old login, it closes the new connection, which s.displaced counts.
 	err = wait.Sleep(ctx, s.retry)
-	fmt.Fprintf(out, "devices    %d\nattempts   %d\nhashing    %.2f s\nreconnect  %.2f s\nratio      %.2f\ndisplaced  %d\n",
-		s.devices, s.attempts.Load(), hashing.Seconds(), elapsed.Seconds(), elapsed.Seconds()/hashing.Seconds(), s.displaced.Load())
+	fmt.Fprintf(out,
+		"devices    %d\nattempts   %d\nhashing    %.2f s\nreconnect  %.2f s\nratio      %.2f\ndisplaced  %d\n",
+		s.devices, s.attempts.Load(), hashing.Seconds(), elapsed.Seconds(),
+		elapsed.Seconds()/hashing.Seconds(), s.displaced.Load())
 	if s.displaced.Load() > 0 {
 		return errors.New("the broker disconnected devices that had already logged in")
 	}

@@ -120,7 +120,8 @@ func brokersTable(list []outcome, full bool) string {
 		}
 		cells := []string{
 			o.Title, result(lease), named[0], formatNumber(o.advantage(others[0])),
-			formatNumber(lease.median(metricCPU)) + " and " + formatNumber(others[0].median(metricCPU)), strings.Join(named[1:], "; "),
+			formatNumber(lease.median(metricCPU)) + " and " + formatNumber(others[0].median(metricCPU)),
+			strings.Join(named[1:], "; "),
 		}
 		text += tableRow(cells[:len(header)]...)
 	}
@@ -138,7 +139,8 @@ func describeLosses(list []outcome) string {
 			losses++
 		}
 	}
-	return fmt.Sprintf("In the [full comparison](%s#comparison-with-other-brokers), another broker is ahead in %d of %d workloads.\n",
+	return fmt.Sprintf("In the [full comparison](%s#comparison-with-other-brokers), "+
+		"another broker is ahead in %d of %d workloads.\n",
 		performancePage, losses, len(list))
 }
 
@@ -243,11 +245,13 @@ func chart(list []outcome) string {
 	height := top + rowHeight*len(ratios) + 8
 	center := x(1)
 	var b strings.Builder
-	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" width="830" height="%d" viewBox="0 0 830 %[1]d" role="img" `+
-		`font-family="Helvetica, Arial, sans-serif" font-size="13" fill="%s">`+"\n", height, gray)
+	fmt.Fprintf(&b,
+		`<svg xmlns="http://www.w3.org/2000/svg" width="830" height="%d" viewBox="0 0 830 %[1]d" role="img" `+
+			`font-family="Helvetica, Arial, sans-serif" font-size="13" fill="%s">`+"\n", height, gray)
 	b.WriteString("<title>LeaseMQ relative to other brokers, on a logarithmic scale</title>\n")
 	text := func(x float64, y int, anchor, color, s string) {
-		fmt.Fprintf(&b, `<text x="%.1f" y="%d" text-anchor="%s" fill="%s">%s</text>`+"\n", x, y, anchor, color, html.EscapeString(s))
+		fmt.Fprintf(&b, `<text x="%.1f" y="%d" text-anchor="%s" fill="%s">%s</text>`+"\n",
+			x, y, anchor, color, html.EscapeString(s))
 	}
 	text(0, 22, "start", gray, "Ratio to the best other broker (logarithmic scale)")
 	text(center-8, 22, "end", orange, "LeaseMQ is worse")
@@ -263,7 +267,8 @@ func chart(list []outcome) string {
 			gap = -6
 		}
 		text(0, y+13, "start", gray, labels[i])
-		fmt.Fprintf(&b, `<rect x="%.1f" y="%d" width="%.1f" height="16" fill="%s"/>`+"\n", min(center, x(r)), y, math.Abs(x(r)-center), color)
+		fmt.Fprintf(&b, `<rect x="%.1f" y="%d" width="%.1f" height="16" fill="%s"/>`+"\n",
+			min(center, x(r)), y, math.Abs(x(r)-center), color)
 		text(x(r)+gap, y+13, anchor, gray, formatNumber(r)+"×")
 	}
 	fmt.Fprintf(&b, `<path d="M%.1f 8V%d" stroke="%s"/>`+"\n</svg>\n", center, height-8, gray)

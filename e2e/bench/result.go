@@ -56,10 +56,11 @@ func (r *result) setInterval(from, to sample) {
 	r.PerSecond = ratio(float64(r.Messages), r.Seconds)
 	r.ServerMemory = to.server.memory
 	r.Cost = cost{
-		ProcessCPU:         ratio(1e6*(to.self.cpuSeconds-from.self.cpuSeconds), float64(r.Messages)),
-		ServerCPU:          ratio(1e6*serverCPU, float64(r.Messages)),
-		ServerCores:        ratio(serverCPU, r.Seconds),
-		WriteAmplification: ratio(float64(to.server.diskBytes-from.server.diskBytes), float64(sent)*float64(r.Options.Size)),
+		ProcessCPU:  ratio(1e6*(to.self.cpuSeconds-from.self.cpuSeconds), float64(r.Messages)),
+		ServerCPU:   ratio(1e6*serverCPU, float64(r.Messages)),
+		ServerCores: ratio(serverCPU, r.Seconds),
+		WriteAmplification: ratio(float64(to.server.diskBytes-from.server.diskBytes),
+			float64(sent)*float64(r.Options.Size)),
 	}
 }
 
@@ -89,7 +90,8 @@ func (r *result) table() []byte {
 		fmt.Fprintf(w, "%d messages in %.1f s: %.0f/s\n\n", r.Messages, r.Seconds, r.PerSecond)
 		fmt.Fprintln(w, "STEP\tCOUNT\tP50 ms\tP90 ms\tP99 ms\tP99.9 ms\tMAX ms")
 		for _, l := range r.Latency {
-			fmt.Fprintf(w, "%s\t%d\t%.2f\t%.2f\t%.2f\t%.2f\t%.2f\n", l.Step, l.Count, l.P50, l.P90, l.P99, l.P999, l.Max)
+			fmt.Fprintf(w, "%s\t%d\t%.2f\t%.2f\t%.2f\t%.2f\t%.2f\n",
+				l.Step, l.Count, l.P50, l.P90, l.P99, l.P999, l.Max)
 		}
 		fmt.Fprintf(w, "\nVerification\t%v\n", r.Check)
 	}

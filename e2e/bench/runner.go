@@ -210,7 +210,10 @@ func (r *runner) measureIdle(ctx context.Context, res *result) error {
 		return err
 	}
 	err = r.measure(res, func() error { return wait.Sleep(ctx, r.o.Duration) })
-	res.Idle = idleCost{RSSBefore: before.RSS, PerConnection: (res.ServerMemory.anonymous - before.anonymous) / int64(r.o.Idle)}
+	res.Idle = idleCost{
+		RSSBefore:     before.RSS,
+		PerConnection: (res.ServerMemory.anonymous - before.anonymous) / int64(r.o.Idle),
+	}
 	return err
 }
 

@@ -93,7 +93,9 @@ func (d placedDriver) subscribe(ctx context.Context, c *consumer) (func(), error
 }
 
 // prepare creates new queues for a workload, and returns the arguments for runWorkload.
-func (c *shardCluster) prepare(ctx context.Context, w shardLoad, duration time.Duration) (o *options, d placedDriver, err error) {
+func (c *shardCluster) prepare(
+	ctx context.Context, w shardLoad, duration time.Duration,
+) (o *options, d placedDriver, err error) {
 	d.placement = w.placement
 	args := fmt.Sprintf("%s --prefix bench-%x", w.args, time.Now().UnixMicro())
 	for shard, n := range c.primaries {
@@ -222,9 +224,12 @@ func (c *shardCluster) run(ctx context.Context, w shardLoad, duration time.Durat
 	cpu, _ := increase(before.cpuSeconds, after.cpuSeconds)
 	machine := (after.machineSeconds - before.machineSeconds) / res.Seconds
 	return shardResult{
-		rate: res.PerSecond, leastShare: 100 * slices.Min(messages) / total, greatestShare: 100 * slices.Max(messages) / total,
-		logBytes: allLogBytes / total, homeLogBytes: logBytes[0] / total,
-		allCPU: res.Cost.ServerCPU, busiestCPU: 1e6 * slices.Max(cpu) / float64(res.Messages),
+		rate:          res.PerSecond,
+		leastShare:    100 * slices.Min(messages) / total,
+		greatestShare: 100 * slices.Max(messages) / total,
+		logBytes:      allLogBytes / total,
+		homeLogBytes:  logBytes[0] / total,
+		allCPU:        res.Cost.ServerCPU, busiestCPU: 1e6 * slices.Max(cpu) / float64(res.Messages),
 		machineCores: machine, foreignCores: max(0, machine-res.Cost.ServerCores-res.Cost.ProcessCPU*res.PerSecond/1e6),
 	}, nil
 }

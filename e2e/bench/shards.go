@@ -86,9 +86,11 @@ func shardsCommand(ctx context.Context, exitCode *int) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&b.broker, "broker", "", "LeaseMQ `BINARY` to measure (default: broker, next to this program or in PATH)")
+	f.StringVar(&b.broker, "broker", "",
+		"LeaseMQ `BINARY` to measure (default: broker, next to this program or in PATH)")
 	f.IntVar(&b.runs, "runs", 3, "runs per workload; the tables show the median run")
-	f.DurationVar(&b.duration, "duration", 3*time.Second, "time to measure in each run, after a warmup of one third of that time")
+	f.DurationVar(&b.duration, "duration", 3*time.Second,
+		"time to measure in each run, after a warmup of one third of that time")
 	f.IntVar(&b.rate, "rate", 200, "messages per second and shard in the runs with a fixed rate")
 	f.IntVar(&b.logRate, "log-rate", 150_000, "bytes per second that each log takes in the capped runs")
 	return cmd
@@ -102,7 +104,9 @@ type shardCase struct {
 }
 
 // measure runs the cases in turn, and gives each the result of its median run according to key.
-func (b *shardBenchmark) measure(ctx context.Context, shards, logRate int, cases []shardCase, key func(shardResult) float64) error {
+func (b *shardBenchmark) measure(
+	ctx context.Context, shards, logRate int, cases []shardCase, key func(shardResult) float64,
+) error {
 	results := make([][]shardResult, len(cases))
 	return withShards(ctx, b.broker, shards, logRate, func(c *shardCluster) error {
 		for run := range b.runs {
@@ -112,7 +116,8 @@ func (b *shardBenchmark) measure(ctx context.Context, shards, logRate int, cases
 				if err != nil {
 					return fmt.Errorf("%s: %w", name, err)
 				}
-				fmt.Fprintf(b.progress, "%s: %.0f/s, %.1f µs per message; other programs used %.2f cores\n", name, r.rate, r.allCPU, r.foreignCores)
+				fmt.Fprintf(b.progress, "%s: %.0f/s, %.1f µs per message; other programs used %.2f cores\n",
+					name, r.rate, r.allCPU, r.foreignCores)
 				results[i] = append(results[i], r)
 				slices.SortFunc(results[i], func(x, y shardResult) int { return cmp.Compare(key(x), key(y)) })
 				cases[i].shardResult = results[i][run/2]
@@ -138,8 +143,12 @@ func (b *shardBenchmark) scale(ctx context.Context, s scaling) error {
 	for _, shards := range []int{1, 2, 4} {
 		var cases []shardCase
 		add := func(title, args string, placements []placement) {
-			for _, p := range placements[:min(len(placements), 2*shards-1)] { // With one shard, all placements are the same.
-				cases = append(cases, shardCase{title: title, load: shardLoad{fmt.Sprint(args, " --rate ", s.rate*shards), everyShard, p}})
+			// With one shard, all placements are the same.
+			for _, p := range placements[:min(len(placements), 2*shards-1)] {
+				cases = append(cases, shardCase{
+					title: title,
+					load:  shardLoad{fmt.Sprint(args, " --rate ", s.rate*shards), everyShard, p},
+				})
 			}
 		}
 		clients := ""
@@ -177,11 +186,15 @@ func (b *shardBenchmark) fixed(ctx context.Context) error {
 	return b.scale(ctx, scaling{
 		rate: b.rate, key: func(r shardResult) float64 { return r.busiestCPU },
 		header: []string{
-			"Messages/s", "Share of a shard (%)", "Log bytes per message", "Busiest primary's CPU per message (µs)", "Projected gain",
+			"Messages/s", "Share of a shard (%)", "Log bytes per message",
+			"Busiest primary's CPU per message (µs)", "Projected gain",
 		},
 		cells: func(r, one shardResult) []string {
 			share := fmt.Sprintf("%.1f to %.1f", r.leastShare, r.greatestShare)
-			return []string{formatNumber(r.rate), share, formatNumber(r.logBytes), formatNumber(r.busiestCPU), formatNumber(one.busiestCPU / r.busiestCPU)}
+			return []string{
+				formatNumber(r.rate), share, formatNumber(r.logBytes), formatNumber(r.busiestCPU),
+				formatNumber(one.busiestCPU / r.busiestCPU),
+			}
 		},
 	})
 }
@@ -194,7 +207,10 @@ func (b *shardBenchmark) throughput(ctx context.Context, logRate int) error {
 		logRate: logRate, key: func(r shardResult) float64 { return r.rate },
 		header: []string{"Messages/s", "Gain", "CPU per message (µs)", "Busy cores"},
 		cells: func(r, one shardResult) []string {
-			return []string{formatNumber(r.rate), formatNumber(r.rate / one.rate), formatNumber(r.allCPU), formatNumber(r.machineCores)}
+			return []string{
+				formatNumber(r.rate), formatNumber(r.rate / one.rate),
+				formatNumber(r.allCPU), formatNumber(r.machineCores),
+			}
 		},
 	})
 }
@@ -212,7 +228,8 @@ func (b *shardBenchmark) remote(ctx context.Context) error {
 	if err := b.measure(ctx, 2, 0, cases, func(r shardResult) float64 { return r.allCPU }); err != nil {
 		return err
 	}
-	fmt.Fprint(b.out, tableHeader("Load", "Clients", "Messages/s", "CPU per message (µs)", "Relative to local", "Shard 0's log bytes per message"))
+	fmt.Fprint(b.out, tableHeader("Load", "Clients", "Messages/s", "CPU per message (µs)",
+		"Relative to local", "Shard 0's log bytes per message"))
 	for i, k := range cases {
 		local := cases[i-i%2]
 		fmt.Fprint(b.out, tableRow(k.title, k.load.name, formatNumber(k.rate), formatNumber(k.allCPU),
@@ -236,7 +253,8 @@ func (b *shardBenchmark) stall(ctx context.Context) error {
 			}
 			clients.Go(func() {
 				for wait.Sleep(ctx, stallInterval) == nil {
-					res, _ := runWorkload(ctx, o, d) // The first failed send ends the run, and all clients then reconnect.
+					// The first failed send ends the run, and all clients then reconnect.
+					res, _ := runWorkload(ctx, o, d)
 					sent.Add(res.Check.Sent)
 				}
 			})

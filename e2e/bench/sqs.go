@@ -53,7 +53,8 @@ func sqsCommand(o *options) (*cobra.Command, driver) {
 	f.UintVar(&d.Wait, "wait", 1, "long polling time in seconds")
 	f.BoolVar(&d.keep, "keep", false, "do not delete the queues after the run")
 	f.StringVar(&d.key.AccessKeyID, "access-key", "", "access key `ID` (default with --target: $AWS_ACCESS_KEY_ID)")
-	f.StringVar(&d.key.SecretAccessKey, "secret-key", "", "secret access `KEY` (default with --target: $AWS_SECRET_ACCESS_KEY)")
+	f.StringVar(&d.key.SecretAccessKey, "secret-key", "",
+		"secret access `KEY` (default with --target: $AWS_SECRET_ACCESS_KEY)")
 	f.StringVar(&d.region, "region", awsRegion, "region to sign requests for")
 	return cmd, d
 }

@@ -58,8 +58,10 @@ func startupCommand(ctx context.Context, exitCode *int) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&b.broker, "broker", "", "LeaseMQ `BINARY` to measure (default: broker, next to this program or in PATH)")
-	f.StringVar(&b.entrypoint, "entrypoint", "deploy/dev/docker-entrypoint.sh", "entry `SCRIPT` of the development image")
+	f.StringVar(&b.broker, "broker", "",
+		"LeaseMQ `BINARY` to measure (default: broker, next to this program or in PATH)")
+	f.StringVar(&b.entrypoint, "entrypoint", "deploy/dev/docker-entrypoint.sh",
+		"entry `SCRIPT` of the development image")
 	f.StringVar(&b.installed, "installed", ".cache", "`DIR` in which .ci/jars installed ElasticMQ")
 	f.IntVar(&b.runs, "runs", 5, "starts per server")
 	f.DurationVar(&b.idle, "idle", 5*time.Second, "time between the first request and the memory measurement")
@@ -129,7 +131,9 @@ func (b *startupBenchmark) startEntrypoint(dir string) (*servers.Server, error) 
 }
 
 // measure starts and stops a server once, and records the result.
-func (samples *startupSamples) measure(ctx context.Context, start func() (*servers.Server, error), idle time.Duration) error {
+func (samples *startupSamples) measure(
+	ctx context.Context, start func() (*servers.Server, error), idle time.Duration,
+) error {
 	began := time.Now()
 	s, err := start()
 	if err != nil {
@@ -156,7 +160,10 @@ func (samples *startupSamples) measure(ctx context.Context, start func() (*serve
 // createsQueue reports whether a CreateQueue request succeeds.
 func createsQueue(address string) bool {
 	client := http.Client{Timeout: time.Minute}
-	response, err := client.PostForm("http://"+address, map[string][]string{"Action": {"CreateQueue"}, "QueueName": {"first"}})
+	response, err := client.PostForm("http://"+address, map[string][]string{
+		"Action":    {"CreateQueue"},
+		"QueueName": {"first"},
+	})
 	if err != nil {
 		return false
 	}

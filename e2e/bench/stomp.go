@@ -72,7 +72,12 @@ func (d *stompDriver) dial(ctx context.Context, headers ...string) (*stompConn, 
 		return nil, err
 	}
 	c := &stompConn{stream: stream{conn: conn, heartbeat: []byte("\n")}}
-	c.reader = frame.NewReader(c, frame.Limits{CommandBytes: 32, Headers: 256, HeaderBytes: 64 << 10, BodyBytes: maxBodyBytes})
+	c.reader = frame.NewReader(c, frame.Limits{
+		CommandBytes: 32,
+		Headers:      256,
+		HeaderBytes:  64 << 10,
+		BodyBytes:    maxBodyBytes,
+	})
 	ms := d.o.HeartBeat.Milliseconds()
 	headers = append(headers, "accept-version", "1.1,1.2", "host", d.host, "heart-beat", fmt.Sprintf("%d,%d", ms, ms))
 	if d.login != "" {

@@ -87,30 +87,53 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 		"sqs-single": {title: "SQS, one sender", args: singleSQS},
 		"sqs-deep":   {title: "SQS, 64 senders, batches of 10", args: "sqs --batch 10 --senders 64 --receivers 64"},
 
-		"stomp":        {title: "STOMP, 4 producers", args: "stomp"},
-		"stomp-64k":    {title: "STOMP, 64 KiB", args: largeSTOMP},
-		"stomp-single": {title: "STOMP, one send at a time", args: "stomp --producers 1 --consumers 1 --queues 1 --window 1"},
-		"stomp-deep":   {title: "STOMP, 4,000 in flight", args: "stomp --window 1000"},
-		"stomp-sync":   {title: "STOMP, 32 synchronous producers", args: synchronousSTOMP},
-		"stomp-32":     {title: "STOMP, 32 producers with 2 in flight", args: "stomp --producers 32 --window 2"},
+		"stomp":     {title: "STOMP, 4 producers", args: "stomp"},
+		"stomp-64k": {title: "STOMP, 64 KiB", args: largeSTOMP},
+		"stomp-single": {
+			title: "STOMP, one send at a time",
+			args:  "stomp --producers 1 --consumers 1 --queues 1 --window 1",
+		},
+		"stomp-deep": {title: "STOMP, 4,000 in flight", args: "stomp --window 1000"},
+		"stomp-sync": {title: "STOMP, 32 synchronous producers", args: synchronousSTOMP},
+		"stomp-32":   {title: "STOMP, 32 producers with 2 in flight", args: "stomp --producers 32 --window 2"},
 		// The fixed prefix keeps a server that is not restarted from accumulating another 1,000 queues in each run.
 		"stomp-queues": {
 			title: "STOMP, 1,000 queues",
-			args:  "stomp --producers 1000 --consumers 1000 --queues 1000 --window 2 --ahead 10 --prefix many --warmup 2s",
+			args: "stomp --producers 1000 --consumers 1000 --queues 1000 --window 2 --ahead 10 " +
+				"--prefix many --warmup 2s",
 		},
 
 		"openwire": {title: "OpenWire, 16 synchronous producers", args: "openwire --producers 16 --window 1"},
 
-		"mqtt-qos0":   {title: "MQTT QoS 0, 4 pairs", args: "mqtt --qos 0 --persistent=false"},
-		"mqtt-qos1":   {title: "MQTT QoS 1, 4 pairs", args: "mqtt"},
-		"mqtt-qos2":   {title: "MQTT QoS 2, 4 pairs", args: "mqtt --qos 2"},
-		"mqtt-200":    {title: "MQTT QoS 1, 200 pairs", args: "mqtt --publishers 200 --subscribers 200 --topics 200 --window 2"},
-		"mqtt-2000":   {title: "MQTT QoS 1, 2,000 pairs", args: "mqtt --publishers 2000 --subscribers 2000 --topics 2000 --window 2"},
-		"mqtt-single": {title: "MQTT QoS 1, one send at a time", args: "mqtt --publishers 1 --subscribers 1 --topics 1 --window 1"},
-		"mqtt-deep":   {title: "MQTT QoS 1, 4,000 in flight", args: "mqtt --window 1000"},
-		"mqtt-fanin":  {title: "MQTT QoS 1, 500 publishers to one subscriber", args: "mqtt --publishers 500 --subscribers 1 --topics 1 --window 2"},
-		"mqtt-fanout": {title: "MQTT QoS 1, one publisher to 500 subscribers", args: "mqtt --publishers 1 --subscribers 500 --topics 1 --window 1"},
-		"mqtt-idle":   {title: "MQTT, memory per idle connection", args: "mqtt --idle 5000 --subscribed", metrics: []metric{metricIdle}},
+		"mqtt-qos0": {title: "MQTT QoS 0, 4 pairs", args: "mqtt --qos 0 --persistent=false"},
+		"mqtt-qos1": {title: "MQTT QoS 1, 4 pairs", args: "mqtt"},
+		"mqtt-qos2": {title: "MQTT QoS 2, 4 pairs", args: "mqtt --qos 2"},
+		"mqtt-200": {
+			title: "MQTT QoS 1, 200 pairs",
+			args:  "mqtt --publishers 200 --subscribers 200 --topics 200 --window 2",
+		},
+		"mqtt-2000": {
+			title: "MQTT QoS 1, 2,000 pairs",
+			args:  "mqtt --publishers 2000 --subscribers 2000 --topics 2000 --window 2",
+		},
+		"mqtt-single": {
+			title: "MQTT QoS 1, one send at a time",
+			args:  "mqtt --publishers 1 --subscribers 1 --topics 1 --window 1",
+		},
+		"mqtt-deep": {title: "MQTT QoS 1, 4,000 in flight", args: "mqtt --window 1000"},
+		"mqtt-fanin": {
+			title: "MQTT QoS 1, 500 publishers to one subscriber",
+			args:  "mqtt --publishers 500 --subscribers 1 --topics 1 --window 2",
+		},
+		"mqtt-fanout": {
+			title: "MQTT QoS 1, one publisher to 500 subscribers",
+			args:  "mqtt --publishers 1 --subscribers 500 --topics 1 --window 1",
+		},
+		"mqtt-idle": {
+			title:   "MQTT, memory per idle connection",
+			args:    "mqtt --idle 5000 --subscribed",
+			metrics: []metric{metricIdle},
+		},
 
 		"backlog": {
 			title: "3 GB backlog of 64 KiB bodies", args: backlogSTOMP + " --count 46000", slow: true,
@@ -121,7 +144,9 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 			metrics: []metric{metricRSSBefore, metricRSS},
 		},
 		"quiet": {
-			title: "STOMP, 1,000 messages/s", args: "stomp --producers 1 --consumers 1 --queues 1 --window 1000 --rate 1000", stretch: 3,
+			title:   "STOMP, 1,000 messages/s",
+			args:    "stomp --producers 1 --consumers 1 --queues 1 --window 1000 --rate 1000",
+			stretch: 3,
 			metrics: []metric{metricP50, metricP99, metricP999, metricBacklogRate},
 		},
 	}
@@ -151,8 +176,13 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 
 // brokersSuite compares LeaseMQ with other brokers.
 func (c *comparison) brokersSuite() []workload {
-	lease := &contender{name: "LeaseMQ", binary: c.broker, durability: "Default: fsync before each acknowledgement (MQTT QoS 0 has none)"}
-	javaFlags := []string{"-Xms2g", "-Xmx2g", "-XX:-UseG1GC", "-XX:+UseParallelGC"} // A fixed heap and the throughput collector.
+	lease := &contender{
+		name:       "LeaseMQ",
+		binary:     c.broker,
+		durability: "Default: fsync before each acknowledgement (MQTT QoS 0 has none)",
+	}
+	// A fixed heap and the throughput collector.
+	javaFlags := []string{"-Xms2g", "-Xmx2g", "-XX:-UseG1GC", "-XX:+UseParallelGC"}
 	elastic := &contender{
 		name: "ElasticMQ", durability: "Default: in memory only", reuse: true, jit: true,
 		start: func(ctx context.Context, _ *options) (*servers.Server, error) {
@@ -160,26 +190,38 @@ func (c *comparison) brokersSuite() []workload {
 		},
 	}
 	active := &contender{
-		name: "ActiveMQ", durability: "Persistent messages in KahaDB, with fdatasync before each acknowledgement, unless a consumer acknowledges first", reuse: true, jit: true,
+		name: "ActiveMQ",
+		durability: "Persistent messages in KahaDB, with fdatasync before each acknowledgement, " +
+			"unless a consumer acknowledges first",
+		reuse: true,
+		jit:   true,
 		start: func(ctx context.Context, o *options) (*servers.Server, error) {
-			return servers.ActiveMQ(ctx, o.data, append(javaFlags, "-Dorg.apache.activemq.kahaDB.files.skipMetadataUpdate=true")...)
+			return servers.ActiveMQ(ctx, o.data,
+				append(javaFlags, "-Dorg.apache.activemq.kahaDB.files.skipMetadataUpdate=true")...)
 		},
 	}
 	artemis := &contender{
-		name: "Artemis", durability: "Persistent messages in the default journal, with fsync before each acknowledgement", reuse: true, jit: true,
-		stompArgs: "--prefetch 0", // Artemis would take the number of messages for a number of bytes.
+		name:       "Artemis",
+		durability: "Persistent messages in the default journal, with fsync before each acknowledgement",
+		reuse:      true,
+		jit:        true,
+		stompArgs:  "--prefetch 0", // Artemis would take the number of messages for a number of bytes.
 		start: func(ctx context.Context, o *options) (*servers.Server, error) {
-			return servers.Artemis(ctx, o.data, filepath.Join(c.installed, "artemis"), "--java-options="+strings.Join(javaFlags, " "))
+			return servers.Artemis(ctx, o.data, filepath.Join(c.installed, "artemis"),
+				"--java-options="+strings.Join(javaFlags, " "))
 		},
 	}
 	rabbit := c.rabbitMQ("RabbitMQ", "Persistent messages in durable classic queues", 1, "")
 	nats := &contender{
-		name: "nats-server", durability: "Default: JetStream files with fsync every two minutes (QoS 0 is not stored)", args: "--mqtt-version 3.1.1",
+		name:       "nats-server",
+		durability: "Default: JetStream files with fsync every two minutes (QoS 0 is not stored)",
+		args:       "--mqtt-version 3.1.1",
 		start: func(ctx context.Context, o *options) (*servers.Server, error) {
 			return servers.NATS(ctx, o.data, filepath.Join(c.installed, "nats-server"))
 		},
 	}
-	quorum := c.rabbitMQ("RabbitMQ (quorum)", "One node with quorum queues: fsync before each acknowledgement", 1, "--queue-type quorum")
+	quorum := c.rabbitMQ("RabbitMQ (quorum)",
+		"One node with quorum queues: fsync before each acknowledgement", 1, "--queue-type quorum")
 	natsSync := &contender{
 		name: "nats-server (sync)", durability: "JetStream files with `sync_interval: always`", args: nats.args,
 		start: func(ctx context.Context, o *options) (*servers.Server, error) {
@@ -193,22 +235,26 @@ func (c *comparison) brokersSuite() []workload {
 			if err != nil {
 				program = servers.DebianMosquitto
 			}
-			return servers.Mosquitto(ctx, o.data, program, "max_inflight_messages 0", "max_queued_messages 0", "connection_messages false")
+			return servers.Mosquitto(ctx, o.data, program, "max_inflight_messages 0",
+				"max_queued_messages 0", "connection_messages false")
 		},
 	}
 	leaseCluster := &contender{
 		name: "LeaseMQ cluster", binary: c.broker, args: "--cluster", reuse: true,
 		durability: "Two brokers and a witness. Default: fsync on a majority before each acknowledgement",
 	}
-	rabbitCluster := c.rabbitMQ("RabbitMQ cluster", "Three nodes with quorum queues: fsync on a majority before each acknowledgement", 3, "--queue-type quorum")
+	rabbitCluster := c.rabbitMQ("RabbitMQ cluster",
+		"Three nodes with quorum queues: fsync on a majority before each acknowledgement", 3, "--queue-type quorum")
 	// A server runs until its last workload has ended, so the order keeps few idle servers running. A JVM starts
 	// with a single sender, which leaves the most CPU time to its compiler.
 	return slices.Concat(
 		workloads("sqs-single sqs sqs-batch sqs-64k", sectionBrokers, lease, elastic),
 		workloads("stomp-single stomp stomp-64k", sectionBrokers, lease, rabbit, active, artemis),
 		workloads("openwire", sectionBrokers, lease, active, artemis),
-		workloads("stomp-queues", sectionBrokers, lease, artemis), // Artemis's last workload, because the queues remain.
-		workloads("slow-stomp-sync slow-stomp slow-stomp-single", sectionBrokers, onSlowDisk(lease, quorum, active, artemis)...),
+		// Artemis's last workload, because the queues remain.
+		workloads("stomp-queues", sectionBrokers, lease, artemis),
+		workloads("slow-stomp-sync slow-stomp slow-stomp-single", sectionBrokers,
+			onSlowDisk(lease, quorum, active, artemis)...),
 		workloads("slow-mqtt-qos1 slow-mqtt-single", sectionBrokers, onSlowDisk(lease, natsSync)...),
 		workloads("slow-cluster-stomp-32", sectionBrokers, onSlowDisk(leaseCluster, rabbitCluster)...),
 		workloads("mqtt-qos0 mqtt-qos1 mqtt-fanin", sectionBrokers, lease, mosquitto, nats),
@@ -241,7 +287,8 @@ func (c *comparison) baselineSuite() []workload {
 	}
 	const standalone = "sqs sqs-batch sqs-64k sqs-single stomp stomp-64k stomp-single stomp-queues openwire " +
 		"mqtt-qos0 mqtt-qos1 mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single mqtt-fanin mqtt-fanout mqtt-idle"
-	const cluster = "cluster-sqs-single cluster-sqs-deep cluster-stomp-deep cluster-mqtt-deep cluster-stomp-32 cluster-stomp-64k cluster-memory"
+	const cluster = "cluster-sqs-single cluster-sqs-deep cluster-stomp-deep cluster-mqtt-deep cluster-stomp-32 " +
+		"cluster-stomp-64k cluster-memory"
 	list := workloads(standalone, "", pair("", false)...)
 	list = append(list, workloads(cluster, "", pair("--cluster", true)...)...)
 	return append(list, workloads("backlog", "", pair("", false)...)...)
@@ -255,10 +302,13 @@ func (c *comparison) productionSuite() []workload {
 	standalone := lease("Standalone", "", "")
 	cluster := &contender{name: "Cluster", binary: c.broker, args: "--cluster", reuse: true}
 	list := workloads("sqs stomp mqtt-qos1", "conditions",
-		lease("Default", "", ""), lease("5 ms fsync", "--fsync-delay 5ms", ""), lease("TLS and authentication", "--secure", ""))
+		lease("Default", "", ""), lease("5 ms fsync", "--fsync-delay 5ms", ""),
+		lease("TLS and authentication", "--secure", ""))
 	list = append(list, workloads("quiet", "latency", lease("Alone", "", ""),
-		lease("Backlog at 50 MB/s", "", backlogSTOMP+" --rate 763"), lease("Backlog at full speed", "", backlogSTOMP))...)
-	list = append(list, workloads("cluster-sqs-single cluster-sqs-deep cluster-stomp-deep cluster-mqtt-deep", "cluster", standalone, cluster)...)
+		lease("Backlog at 50 MB/s", "", backlogSTOMP+" --rate 763"),
+		lease("Backlog at full speed", "", backlogSTOMP))...)
+	list = append(list, workloads("cluster-sqs-single cluster-sqs-deep cluster-stomp-deep cluster-mqtt-deep",
+		"cluster", standalone, cluster)...)
 	return append(list, workloads("backlog", "backlog", standalone)...)
 }
 

@@ -22,7 +22,7 @@ type warmup struct {
 }
 
 // stable reports whether the rate has stopped rising and the JIT compiler is nearly idle. The rate alone is not enough:
-// on few cores, it stays low and level for as long as the compiler has a backlog.
+// on few cores, it stays low and level for as long as the compiler has work left.
 func (w *warmup) stable() bool {
 	n := len(w.Rates)
 	span := min(n/2, 5)

@@ -56,7 +56,8 @@ func Program(t *testing.T, variable, path string) string {
 func ClientEnv(n *Node) []string {
 	env := []string{
 		"AWS_ACCESS_KEY_ID=test", "AWS_SECRET_ACCESS_KEY=test", "AWS_REGION=us-east-1", "AWS_DEFAULT_REGION=us-east-1",
-		"AWS_EC2_METADATA_DISABLED=true", "AWS_CONFIG_FILE=/dev/null", "AWS_SHARED_CREDENTIALS_FILE=/dev/null", "AWS_PAGER=",
+		"AWS_EC2_METADATA_DISABLED=true", "AWS_CONFIG_FILE=/dev/null",
+		"AWS_SHARED_CREDENTIALS_FILE=/dev/null", "AWS_PAGER=",
 		"AWS_ENDPOINT_URL=" + n.URL(), "SQS_ENDPOINT=" + n.URL(), "PYTHONDONTWRITEBYTECODE=1",
 	}
 	for _, e := range os.Environ() {
@@ -70,7 +71,8 @@ func ClientEnv(n *Node) []string {
 // RunScript runs an external client against n, logs its output and fails the test if the client fails.
 func RunScript(t *testing.T, n *Node, name string, args ...string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute) // Generous, because other tests compete for the CPU.
+	// Generous, because other tests compete for the CPU.
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Env = ClientEnv(n)

@@ -61,7 +61,8 @@ func (l *LAN) SetLink(i int, to Link) {
 		}
 		for _, device := range []string{e.veth, e.tap} {
 			if to.Mbits > 0 {
-				l.run(fmt.Sprintf("%s qdisc replace dev %s root tbf rate %dmbit burst 128k latency 50ms", e.tc, device, to.Mbits))
+				l.run(fmt.Sprintf("%s qdisc replace dev %s root tbf rate %dmbit burst 128k latency 50ms",
+					e.tc, device, to.Mbits))
 			} else if from.Mbits > 0 {
 				l.run(fmt.Sprintf("%s qdisc del dev %s root", e.tc, device))
 			}
@@ -78,7 +79,8 @@ func (l *LAN) SetLink(i int, to Link) {
 // redirect moves all IP packets of one direction, "ingress" or "egress", to another device.
 func (l *LAN) redirect(tc, direction, from, to string) {
 	l.run(fmt.Sprintf("%s qdisc add dev %s clsact", tc, from))
-	l.run(fmt.Sprintf("%s filter add dev %s %s protocol ip u32 match u32 0 0 action mirred %[3]s redirect dev %s", tc, from, direction, to))
+	l.run(fmt.Sprintf("%s filter add dev %s %s protocol ip u32 match u32 0 0 action mirred %[3]s redirect dev %s",
+		tc, from, direction, to))
 }
 
 func (l *LAN) createTunnel(i int) {
@@ -95,7 +97,8 @@ func (l *LAN) createTunnel(i int) {
 	node := l.openTAP(&k.ends[1])
 	l.IP(fmt.Sprintf("link set %s txqueuelen %d up", host.Name(), maxDelayedPackets))
 	// The node discards packets that arrive on a device with another MAC address.
-	l.IP(fmt.Sprintf("link set %s netns %s address %s txqueuelen %d up", node.Name(), ns, nodeMAC(i), maxDelayedPackets))
+	l.IP(fmt.Sprintf("link set %s netns %s address %s txqueuelen %d up",
+		node.Name(), ns, nodeMAC(i), maxDelayedPackets))
 	for _, e := range k.ends {
 		l.redirect(e.tc, "ingress", e.tap, e.veth)
 	}

@@ -119,7 +119,8 @@ func (p *MQTTClient) Read() (*packets.ControlPacket, error) {
 	}
 	c, err := packets.ReadPacket(p.r)
 	if err == nil && c.Type == packets.DISCONNECT {
-		err = fmt.Errorf("received %w with reason code 0x%02x", ErrMQTTDisconnect, c.Content.(*packets.Disconnect).ReasonCode)
+		err = fmt.Errorf("received %w with reason code 0x%02x",
+			ErrMQTTDisconnect, c.Content.(*packets.Disconnect).ReasonCode)
 	}
 	return c, err
 }

@@ -85,19 +85,24 @@ func StartNode(t *testing.T, args ...string) *Node {
 	ports := filepath.Join(t.TempDir(), "ports.json")
 	n := spawn(t, append([]string{
 		"--frontends", "sqs,stomp,mqtt", "--sqs-listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0",
-		"--stomp-listen", "127.0.0.1:0", "--stomp-ws-listen", "127.0.0.1:0", "--mqtt-listen", "127.0.0.1:0", "--mqtt-ws-listen", "127.0.0.1:0",
+		"--stomp-listen", "127.0.0.1:0", "--stomp-ws-listen", "127.0.0.1:0",
+		"--mqtt-listen", "127.0.0.1:0", "--mqtt-ws-listen", "127.0.0.1:0",
 		"--log-level", "warn", "--ports-file", ports,
 	}, args...)...)
 	n.AwaitListeners(ports)
 	if n.SQS == "" || n.STOMP == "" || n.WS == "" || n.MQTT == "" || n.MQTTWS == "" || n.Admin == "" {
-		t.Fatalf("the broker did not list every listener address in its --ports-file: SQS=%q STOMP=%q WS=%q MQTT=%q MQTTWS=%q Admin=%q", n.SQS, n.STOMP, n.WS, n.MQTT, n.MQTTWS, n.Admin)
+		t.Fatalf("the broker did not list every listener address in its --ports-file: "+
+			"SQS=%q STOMP=%q WS=%q MQTT=%q MQTTWS=%q Admin=%q", n.SQS, n.STOMP, n.WS, n.MQTT, n.MQTTWS, n.Admin)
 	}
 	return n
 }
 
 // WithAllProtocols adds the arguments that make [StartNode] serve OpenWire and AMQP as well, on free ports.
 func WithAllProtocols(args ...string) []string {
-	return append([]string{"--frontends", "sqs,stomp,mqtt,openwire,amqp", "--openwire-listen", "127.0.0.1:0", "--amqp-listen", "127.0.0.1:0"}, args...)
+	return append([]string{
+		"--frontends", "sqs,stomp,mqtt,openwire,amqp", "--openwire-listen", "127.0.0.1:0",
+		"--amqp-listen", "127.0.0.1:0",
+	}, args...)
 }
 
 // spawn starts a node and does not wait for it.

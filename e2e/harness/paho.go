@@ -97,7 +97,9 @@ func (a *Collector) Check(t *testing.T, topics []string, n int) {
 
 // DialPaho connects a Paho MQTT client to the first available host. The client has a persistent session and reconnects
 // automatically.
-func DialPaho(ctx context.Context, t *testing.T, id string, hosts []string, received func(topic, body string)) *autopaho.ConnectionManager {
+func DialPaho(
+	ctx context.Context, t *testing.T, id string, hosts []string, received func(topic, body string),
+) *autopaho.ConnectionManager {
 	t.Helper()
 	var urls []*url.URL
 	for _, host := range hosts {

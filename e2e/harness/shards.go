@@ -109,7 +109,8 @@ func (c *Cluster) start(shards int, args []string) *Cluster {
 		t.Fatal(err)
 	}
 	c.args = append([]string{
-		"--cluster-secret-file", secret, "--cluster-shard-count", strconv.Itoa(shards), "--cluster-log-size", "256MiB", "--log-level", "info",
+		"--cluster-secret-file", secret, "--cluster-shard-count", strconv.Itoa(shards),
+		"--cluster-log-size", "256MiB", "--log-level", "info",
 	}, args...)
 	t.Cleanup(c.saveLogs)
 	for range shards {
@@ -220,7 +221,9 @@ func (s *Shard) newMember(letter string) *Member {
 	if c.network != nil {
 		host, m.prefix = c.network.host(m.index)
 	}
-	m.Args = []string{"--node", m.Name, "--shard", strconv.Itoa(s.Number), "--listen", host, "--data", m.Dir, "--ports-file", m.ports}
+	m.Args = []string{
+		"--node", m.Name, "--shard", strconv.Itoa(s.Number), "--listen", host, "--data", m.Dir, "--ports-file", m.ports,
+	}
 	m.Args = append(m.Args, "--cluster-relay-listen=:0")
 	listeners := []string{"cluster", "gossip", "admin"}
 	if m.Witness {
@@ -325,7 +328,9 @@ func (s *Shard) AwaitHealthy() {
 			m.RequireAlive()
 			st, err := m.Status()
 			if m.ExpectedProblem != "" {
-				st.Problems = slices.DeleteFunc(st.Problems, func(p string) bool { return strings.HasPrefix(p, m.ExpectedProblem) })
+				st.Problems = slices.DeleteFunc(st.Problems, func(p string) bool {
+					return strings.HasPrefix(p, m.ExpectedProblem)
+				})
 			}
 			if err != nil || len(st.Nodes) != len(s.Members) || len(st.Problems) > 0 {
 				return fmt.Errorf("status %+v, error %v", st, err)

@@ -53,9 +53,15 @@ func TryDialSTOMP(t *testing.T, addr string, pairs ...string) (*STOMPClient, err
 // ConnectSTOMP logs in on an open connection.
 func ConnectSTOMP(conn net.Conn, pairs ...string) (*STOMPClient, error) {
 	p := &STOMPClient{Conn: conn}
-	p.reader = frame.NewReader(conn, frame.Limits{CommandBytes: 32, HeaderBytes: 256 << 10, Headers: 1024, BodyBytes: 100 << 20})
+	p.reader = frame.NewReader(conn, frame.Limits{
+		CommandBytes: 32,
+		HeaderBytes:  256 << 10,
+		Headers:      1024,
+		BodyBytes:    100 << 20,
+	})
 	p.reader.SetVersion(frame.V12)
-	defaults := []string{"accept-version", "1.2", "host", "localhost"} // last, because the first value of a header counts
+	// The defaults go last, because the first value of a header counts.
+	defaults := []string{"accept-version", "1.2", "host", "localhost"}
 	if err := p.Write(EncodeSTOMP("CONNECT", "", slices.Concat(pairs, defaults)...)); err != nil {
 		return nil, err
 	}

@@ -152,7 +152,8 @@ func messageModel() porcupine.Model {
 				after.gone = true
 				switch {
 				case at.gone || at.receipt != in.Receipt:
-					return []any{at} // the message is gone or the receipt handle is stale, so the delete changes nothing
+					// The message is gone or the receipt handle is stale, so the delete changes nothing.
+					return []any{at}
 				case in.definite:
 					return []any{after}
 				}

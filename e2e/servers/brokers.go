@@ -25,7 +25,8 @@ const (
 func ElasticMQ(ctx context.Context, jars string, javaFlags ...string) (*Server, error) {
 	found, _ := filepath.Glob(filepath.Join(jars, "elasticmq-server_*.jar"))
 	if len(found) != 1 {
-		return nil, fmt.Errorf("want one ElasticMQ server JAR in %s, found %d: run .ci/compare to install it", jars, len(found))
+		return nil, fmt.Errorf("want one ElasticMQ server JAR in %s, found %d: run .ci/compare to install it",
+			jars, len(found))
 	}
 	ports, err := freePorts(1)
 	if err != nil {
@@ -33,7 +34,8 @@ func ElasticMQ(ctx context.Context, jars string, javaFlags ...string) (*Server, 
 	}
 	cmd := exec.Command("java", javaFlags...)
 	cmd.Args = append(cmd.Args, "-Xmx2g", "-cp", filepath.Join(jars, "*"),
-		"-Drest-sqs.bind-hostname=127.0.0.1", fmt.Sprint("-Drest-sqs.bind-port=", ports[0]), "-Drest-stats.enabled=false",
+		"-Drest-sqs.bind-hostname=127.0.0.1", fmt.Sprint("-Drest-sqs.bind-port=", ports[0]),
+		"-Drest-stats.enabled=false",
 		"-Dnode-address.host=127.0.0.1", fmt.Sprint("-Dnode-address.port=", ports[0]), "org.elasticmq.server.Main")
 	s, err := startListening(ctx, cmd, "sqs", ports[0])
 	if err != nil {
@@ -52,9 +54,11 @@ func ActiveMQ(ctx context.Context, dir string, javaFlags ...string) (*Server, er
 	cmd := exec.Command("java", javaFlags...)
 	cmd.Args = append(cmd.Args, "-Dactivemq.home="+debianActiveMQHome, "-Dactivemq.base="+dir,
 		"-jar", debianActiveMQHome+"/bin/activemq.jar", "start",
-		fmt.Sprintf("broker:(tcp://127.0.0.1:%d,stomp://127.0.0.1:%d?transport.tcpNoDelay=true)?useJmx=false&schedulerSupport=true", ports[1], ports[0]))
+		fmt.Sprintf("broker:(tcp://127.0.0.1:%d,stomp://127.0.0.1:%d?transport.tcpNoDelay=true)"+
+			"?useJmx=false&schedulerSupport=true", ports[1], ports[0]))
 	cmd.Dir = dir
-	s, err := startSTOMP(ctx, cmd, ports[0]) // ActiveMQ starts its listeners in order, so OpenWire is ready before STOMP.
+	// ActiveMQ starts its listeners in order, so OpenWire is ready before STOMP.
+	s, err := startSTOMP(ctx, cmd, ports[0])
 	if err != nil {
 		return nil, err
 	}
@@ -71,7 +75,8 @@ func Artemis(ctx context.Context, dir, home string, flags ...string) (*Server, e
 		return nil, err
 	}
 	create := exec.CommandContext(ctx, filepath.Join(home, "bin/artemis"), "create", dir, "--silent",
-		"--host", "127.0.0.1", "--default-port", fmt.Sprint(ports[0]), "--user", "guest", "--password", "guest", "--allow-anonymous",
+		"--host", "127.0.0.1", "--default-port", fmt.Sprint(ports[0]), "--user", "guest",
+		"--password", "guest", "--allow-anonymous",
 		"--no-web", "--no-amqp-acceptor", "--no-hornetq-acceptor", "--no-mqtt-acceptor", "--no-stomp-acceptor")
 	create.Args = append(create.Args, flags...)
 	if output, err := create.CombinedOutput(); err != nil {
@@ -107,7 +112,8 @@ func NATS(ctx context.Context, dir, program string, settings ...string) (*Server
 		return nil, err
 	}
 	file := filepath.Join(dir, "nats.conf")
-	config := fmt.Appendf(nil, "server_name: temporary\nlisten: 127.0.0.1:%d\njetstream {\nstore_dir: %q\n%s\n}\nmqtt { listen: 127.0.0.1:%d }\n",
+	config := fmt.Appendf(nil, "server_name: temporary\nlisten: 127.0.0.1:%d\njetstream {\nstore_dir: %q\n%s\n}\n"+
+		"mqtt { listen: 127.0.0.1:%d }\n",
 		ports[1], dir, strings.Join(settings, "\n"), ports[0])
 	if err := os.WriteFile(file, config, 0o600); err != nil {
 		return nil, err
@@ -151,7 +157,8 @@ func Mosquitto(ctx context.Context, dir, program string, settings ...string) (*S
 		return nil, err
 	}
 	file := filepath.Join(dir, "mosquitto.conf")
-	config := fmt.Appendf(nil, "listener %d 127.0.0.1\nallow_anonymous true\nset_tcp_nodelay true\n%s\n", ports[0], strings.Join(settings, "\n"))
+	config := fmt.Appendf(nil, "listener %d 127.0.0.1\nallow_anonymous true\nset_tcp_nodelay true\n%s\n",
+		ports[0], strings.Join(settings, "\n"))
 	if err := os.WriteFile(file, config, 0o600); err != nil {
 		return nil, err
 	}

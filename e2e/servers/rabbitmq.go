@@ -28,8 +28,10 @@ func RabbitMQ(ctx context.Context, dir, program string, n int, erlangFlags ...st
 		"ERL_EPMD_ADDRESS=127.0.0.1", fmt.Sprint("ERL_EPMD_PORT=", mapperPort), "ERL_CRASH_DUMP_SECONDS=0",
 		"HOME="+dir, "RABBITMQ_MNESIA_BASE="+dir, "RABBITMQ_LOG_BASE="+dir, "RABBITMQ_CONF_ENV_FILE="+dir+"/none",
 		"RABBITMQ_CONFIG_FILE="+dir+"/rabbitmq.conf", "RABBITMQ_ENABLED_PLUGINS_FILE="+dir+"/plugins",
-		"RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS=-kernel inet_dist_use_interface {127,0,0,1} "+strings.Join(erlangFlags, " "),
-		"RUNNING_UNDER_SYSTEMD=true", // Makes the script exec Erlang instead of forking it, so that Kill reaches Erlang.
+		"RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS=-kernel inet_dist_use_interface {127,0,0,1} "+
+			strings.Join(erlangFlags, " "),
+		// Makes the script exec Erlang instead of forking it, so that Kill reaches Erlang.
+		"RUNNING_UNDER_SYSTEMD=true",
 	)
 	// RabbitMQ needs epmd, the Erlang port mapper. Start epmd explicitly, because otherwise Erlang would start an epmd
 	// process that keeps running after the server exits.
@@ -48,10 +50,12 @@ func RabbitMQ(ctx context.Context, dir, program string, n int, erlangFlags ...st
 	const firstNode = "node0@localhost"
 	var pids []int
 	for i := range n {
-		config := fmt.Appendf(nil, "listeners.tcp.1 = 127.0.0.1:%d\nstomp.listeners.tcp.1 = 127.0.0.1:%d\n", amqpPorts[i], stompPorts[i])
+		config := fmt.Appendf(nil, "listeners.tcp.1 = 127.0.0.1:%d\nstomp.listeners.tcp.1 = 127.0.0.1:%d\n",
+			amqpPorts[i], stompPorts[i])
 		if i > 0 {
 			config = fmt.Appendf(config, "cluster_formation.peer_discovery_backend = classic_config\n"+
-				"cluster_formation.classic_config.nodes.1 = %s\ncluster_formation.classic_config.nodes.2 = node%d@localhost\n", firstNode, i)
+				"cluster_formation.classic_config.nodes.1 = %s\n"+
+				"cluster_formation.classic_config.nodes.2 = node%d@localhost\n", firstNode, i)
 		}
 		if err := errors.Join(
 			os.WriteFile(filepath.Join(dir, "plugins"), []byte("[rabbitmq_stomp].\n"), 0o600),
@@ -60,7 +64,8 @@ func RabbitMQ(ctx context.Context, dir, program string, n int, erlangFlags ...st
 			return nil, err
 		}
 		cmd := exec.Command(program)
-		cmd.Env = append(slices.Clip(env), fmt.Sprintf("RABBITMQ_NODENAME=node%d@localhost", i), fmt.Sprint("RABBITMQ_DIST_PORT=", nodePorts[i]))
+		cmd.Env = append(slices.Clip(env), fmt.Sprintf("RABBITMQ_NODENAME=node%d@localhost", i),
+			fmt.Sprint("RABBITMQ_DIST_PORT=", nodePorts[i]))
 		node, err := startSTOMP(ctx, cmd, stompPorts[i])
 		if err != nil {
 			return nil, err
@@ -70,7 +75,8 @@ func RabbitMQ(ctx context.Context, dir, program string, n int, erlangFlags ...st
 		pids = append(pids, node.PIDs...)
 	}
 	if n > 1 { // A node that fails to join runs on its own, which would leave the queues without replicas.
-		check := exec.CommandContext(ctx, filepath.Join(bin, "rabbitmqctl"), "--node", firstNode, "--timeout", "30", "await_online_nodes", fmt.Sprint(n))
+		check := exec.CommandContext(ctx, filepath.Join(bin, "rabbitmqctl"), "--node", firstNode,
+			"--timeout", "30", "await_online_nodes", fmt.Sprint(n))
 		check.Env = env
 		if output, err := check.CombinedOutput(); err != nil {
 			return nil, fmt.Errorf("the nodes did not form a cluster: %w: %s", err, output)

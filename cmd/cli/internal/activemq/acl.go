@@ -46,6 +46,7 @@ func (g grant) rules() []string {
 // convertACL returns the text of an ACL file that gives no access to messages which the plugin withholds.
 func convertACL(plugin *element, users map[string]*user, declared []pattern, virtual []virtualTopic) string {
 	plugin.guarded = true
+	// Both lookups run, and mark what they find as used.
 	m := cmp.Or(plugin.child("map", "authorizationMap"), plugin.child("map", "defaultAuthorizationMap"))
 	if m == nil {
 		plugin.fail("authorizationPlugin: only an authorizationMap with authorizationEntry elements can be converted")
@@ -80,7 +81,8 @@ func convertACL(plugin *element, users map[string]*user, declared []pattern, vir
 			switch {
 			case g.needsAdmin(grants):
 				rules = appendNew(rules, publishRules(g, own, declared, name)...)
-			case name == anonymous || namesGroup || strings.ContainsFunc(name+g.group, unicode.IsSpace): // no member line can say this
+			// No member line can say this.
+			case name == anonymous || namesGroup || strings.ContainsFunc(name+g.group, unicode.IsSpace):
 				rules = appendNew(rules, g.rules()...)
 			default:
 				members[g.group] = appendNew(members[g.group], "member "+name)
@@ -95,7 +97,8 @@ func convertACL(plugin *element, users map[string]*user, declared []pattern, vir
 		lines = append(append(lines, rules...), temporaryRule(temporary, name, groups))
 	}
 	lines = append(lines, groupSections(grants, members)...)
-	lines = append(lines, "", "# Queue wildcards must not reach the durable subscriptions of other users.", "user *", "queue deny dsub/*")
+	lines = append(lines, "",
+		"# Queue wildcards must not reach the durable subscriptions of other users.", "user *", "queue deny dsub/*")
 	return strings.Join(lines, "\n") + "\n"
 }
 
@@ -122,14 +125,17 @@ func checkGroupClass(e *element) {
 func readGrants(e *element, patterns []pattern) (grants []grant) {
 	checkGroupClass(e)
 	groups := map[string][]string{
-		"read": splitList(e.get("read", "")), "write": splitList(e.get("write", "")), "manage": splitList(e.get("admin", "")),
+		"read":   splitList(e.get("read", "")),
+		"write":  splitList(e.get("write", "")),
+		"manage": splitList(e.get("admin", "")),
 	}
 	if len(patterns) == 0 {
 		e.fail("authorizationEntry needs a queue or topic")
 	}
 	for _, p := range patterns {
 		if !p.expressible() {
-			e.fail("authorizationEntry: the ACL cannot express the name %q; use * and a final > only as whole levels, and no other special characters", p.name)
+			e.fail("authorizationEntry: the ACL cannot express the name %q; "+
+				"use * and a final > only as whole levels, and no other special characters", p.name)
 			continue
 		}
 		for _, verb := range []string{"read", "write", "manage"} {
@@ -145,7 +151,8 @@ func readGrants(e *element, patterns []pattern) (grants []grant) {
 func (p pattern) expressible() bool {
 	parent := strings.TrimSuffix(p.name, ".>")
 	switch {
-	case !p.plain(), parent == "", parent != strings.TrimSpace(parent), strings.ContainsFunc(p.name, unicode.IsControl), strings.Contains(p.name, "?"):
+	case !p.plain(), parent == "", parent != strings.TrimSpace(parent),
+		strings.ContainsFunc(p.name, unicode.IsControl), strings.Contains(p.name, "?"):
 		return false
 	case p.topic:
 		return match.CheckFilterSyntax(p.filter()) == nil
@@ -171,7 +178,8 @@ func publishRules(g grant, own []grant, declared []pattern, name string) (rules 
 			rules = append(rules, "topic write "+p.intersection(g.pattern).filter())
 		}
 	}
-	g.at.note(Changed, "authorizationEntry %s: %s CANNOT PUBLISH to these topics unless it has admin on them or <destinations> lists them; "+
+	g.at.note(Changed, "authorizationEntry %s: "+
+		"%s CANNOT PUBLISH to these topics unless it has admin on them or <destinations> lists them; "+
 		"to allow all, including new ones, uncomment the rule in the file acl", g.name, describeUser(name))
 	return append(rules, "# topic write "+g.filter())
 }
@@ -192,11 +200,13 @@ func consumerRules(v virtualTopic, own []grant, name string) (rules []string) {
 			}
 			if !subscribes {
 				rules = append(rules, "topic read "+fed.filter())
-				readable.at.note(Changed, "authorizationEntry: the users who may create and read %s may also subscribe to %s",
+				readable.at.note(Changed,
+					"authorizationEntry: the users who may create and read %s may also subscribe to %s",
 					creatable.name, fed.name)
 				if fed.overlaps(pattern{true, "ActiveMQ.Advisory.>"}) {
-					readable.at.note(Changed, "authorizationEntry: %s includes advisories, which ActiveMQ's consumer queues do not get; "+
-						`to withhold them, add "topic deny ActiveMQ/Advisory/#" to the file acl`, fed.name)
+					readable.at.note(Changed,
+						"authorizationEntry: %s includes advisories, which ActiveMQ's consumer queues do not get; "+
+							`to withhold them, add "topic deny ActiveMQ/Advisory/#" to the file acl`, fed.name)
 				}
 			}
 			if !granted(own, "write", creatable.pattern) {
@@ -204,8 +214,10 @@ func consumerRules(v virtualTopic, own []grant, name string) (rules []string) {
 				for _, rule := range creatable.rules() {
 					rules = append(rules, "# "+rule)
 				}
-				readable.at.note(Changed, "authorizationEntry: %s CANNOT CREATE the consumer queues %s without write on them; "+
-					"list them under queues, or uncomment the rules in the file acl", describeUser(name), creatable.name)
+				readable.at.note(Changed,
+					"authorizationEntry: %s CANNOT CREATE the consumer queues %s without write on them; "+
+						"list them under queues, or uncomment the rules in the file acl",
+					describeUser(name), creatable.name)
 			}
 		}
 		if !subscribes && !granted(own, "manage", readable.pattern) {
@@ -240,7 +252,8 @@ func temporaryRule(entry *element, name string, groups []string) string {
 		return entry == nil || slices.ContainsFunc(splitList(entry.get(verb, "")), isMember)
 	}
 	if !allows("admin") || !allows("read") || !allows("write") {
-		entry.fail("tempDestinationAuthorizationEntry: LeaseMQ cannot keep %s from using its own temporary destinations; "+
+		entry.fail("tempDestinationAuthorizationEntry: "+
+			"LeaseMQ cannot keep %s from using its own temporary destinations; "+
 			"to accept that, list one of its groups in admin, read and write", describeUser(name))
 	}
 	return "queue write " + temporaries

@@ -112,10 +112,12 @@ func markOptional(broker *element) {
 
 // reportDefaults reports the differences that need no attribute.
 func (c *converter) reportDefaults() {
-	c.broker.note(Changed, "producers are never blocked: a send to a full store fails, and a slow non-durable subscriber loses "+
-		"its oldest messages, by default beyond 100,000 or the client's maximumPendingMessageLimit")
-	c.broker.note(Changed, "a message is dead-lettered after at most %d failed deliveries; for the other differences that "+
-		`apply to every file, see "Differences" in docs/migrating-from-activemq.md`, maxReceives)
+	c.broker.note(Changed,
+		"producers are never blocked: a send to a full store fails, and a slow non-durable subscriber loses "+
+			"its oldest messages, by default beyond 100,000 or the client's maximumPendingMessageLimit")
+	c.broker.note(Changed,
+		"a message is dead-lettered after at most %d failed deliveries; for the other differences that "+
+			`apply to every file, see "Differences" in docs/migrating-from-activemq.md`, maxReceives)
 	if c.broker.has("advisorySupport") && c.broker.flag("advisorySupport", true) {
 		c.broker.note(Changed, "advisorySupport: there are no advisories about producers or networks")
 	}
@@ -124,9 +126,11 @@ func (c *converter) reportDefaults() {
 // scheduler reports how delays differ, with or without schedulerSupport.
 func (c *converter) scheduler() {
 	if c.broker.flag("schedulerSupport", false) {
-		c.broker.attribute("schedulerSupport").note(NotNeeded, "schedulerSupport of broker: delayed messages always work; repeating schedules do not")
+		c.broker.attribute("schedulerSupport").note(NotNeeded,
+			"schedulerSupport of broker: delayed messages always work; repeating schedules do not")
 	} else {
-		c.broker.note(Changed, "schedulerSupport is off, so ActiveMQ ignores AMQ_SCHEDULED_DELAY; LeaseMQ delays such messages")
+		c.broker.note(Changed,
+			"schedulerSupport is off, so ActiveMQ ignores AMQ_SCHEDULED_DELAY; LeaseMQ delays such messages")
 	}
 }
 

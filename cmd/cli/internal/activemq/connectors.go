@@ -46,7 +46,8 @@ func parseConnector(e *element) *connector {
 	case "ws", "wss":
 		k.protocol = "stomp"
 		k.prefix = "ws_"
-		e.note(Changed, "%s: the port serves only STOMP; see mqtt.ws_listen for MQTT, and allowed_origins for pages from other hosts", e.label())
+		e.note(Changed, "%s: the port serves only STOMP; "+
+			"see mqtt.ws_listen for MQTT, and allowed_origins for pages from other hosts", e.label())
 	default:
 		e.omit(NotSupported, "LeaseMQ has no "+scheme+" transport")
 		return nil
@@ -118,7 +119,8 @@ func (c *converter) listener(k *connector, l *logins) {
 	switch {
 	case mutualTLS:
 	case l == nil && !net.ParseIP(k.host).IsLoopback():
-		k.note(Changed, "%s: allow_anonymous is set, so anyone who can reach port %s has full access, as on ActiveMQ", k.label(), k.port)
+		k.note(Changed, "%s: allow_anonymous is set, so anyone who can reach port %s has full access, as on ActiveMQ",
+			k.label(), k.port)
 		c.set(k.setting("allow_anonymous"), true)
 	case l != nil && l.admitsAnonymous():
 		c.set(k.setting("allow_anonymous"), true)
@@ -127,7 +129,8 @@ func (c *converter) listener(k *connector, l *logins) {
 		k.note(Changed, "%s: a STOMP message without a persistent header is persistent", k.label())
 	}
 	if k.protocol == "amqp" && k.options.get("transformer", "") != "jms" {
-		k.note(Changed, "%s: AMQP messages are always converted for other protocols, as with transformer=jms", k.label())
+		k.note(Changed,
+			"%s: AMQP messages are always converted for other protocols, as with transformer=jms", k.label())
 	}
 	if k.protocol == "openwire" && k.flag("updateClusterClients", false) {
 		c.set("openwire.update_cluster_clients", true)
@@ -144,12 +147,14 @@ func (c *converter) tls(k *connector, l *logins) (mutual bool) {
 		return false
 	}
 	if l != nil && l.plugin.name == dualPlugin {
-		l.plugin.fail("%s: logins by certificate cannot be converted; remove the TLS connectors, and set up mutual TLS by hand", dualPlugin)
+		l.plugin.fail("%s: logins by certificate cannot be converted; "+
+			"remove the TLS connectors, and set up mutual TLS by hand", dualPlugin)
 	}
 	c.NeedsCertificate = true
 	c.set("tls.cert_file", configDir+CertificateFile)
 	c.set("tls.key_file", configDir+KeyFile)
-	k.note(Changed, "%s: it has a new certificate for localhost; replace %s and %s with those from your key store", k.label(), CertificateFile, KeyFile)
+	k.note(Changed, "%s: it has a new certificate for localhost; replace %s and %s with those from your key store",
+		k.label(), CertificateFile, KeyFile)
 	switch versions := splitList(k.options.get("enabledProtocols", "")); {
 	case slices.Equal(versions, []string{"TLSv1.3"}):
 		k.options.fail("enabledProtocols: LeaseMQ cannot refuse TLS 1.2; remove the option to accept that")
@@ -163,11 +168,14 @@ func (c *converter) tls(k *connector, l *logins) (mutual bool) {
 	c.broker.walk(func(e *element) { revocations = revocations || e.has("crlPath") })
 	switch {
 	case l != nil:
-		k.options.fail("needClientAuth with an authentication plugin: LeaseMQ cannot require both a certificate and a login; remove one of them")
+		k.options.fail("needClientAuth with an authentication plugin: " +
+			"LeaseMQ cannot require both a certificate and a login; remove one of them")
 	case revocations || k.options.flag("verifyHostName", false):
-		k.options.fail("needClientAuth with crlPath or verifyHostName: LeaseMQ cannot make these checks on client certificates")
+		k.options.fail("needClientAuth with crlPath or verifyHostName: " +
+			"LeaseMQ cannot make these checks on client certificates")
 	case c.clientCA == "":
-		k.options.fail("needClientAuth: Java trust stores cannot be read; export yours with keytool -list -rfc, and pass the file with --client-ca")
+		k.options.fail("needClientAuth: Java trust stores cannot be read; " +
+			"export yours with keytool -list -rfc, and pass the file with --client-ca")
 	}
 	c.set(k.setting("client_ca_file"), c.addFile("client-ca.pem", c.clientCA))
 	c.set(k.setting("client_cert"), "required")
@@ -184,7 +192,8 @@ func (c *converter) connectionLimits(list []*connector) {
 		if limit := limits[k.protocol]; k.options.integer("maximumConnections", 0) < limit && limit > 0 {
 			k.note(Changed, "%s: maximumConnections is %d, as for the protocol's other listeners", k.label(), limit)
 		} else if limit == 0 && k.element != nil {
-			k.note(Changed, "%s: without maximumConnections, the default of %s.max_connections applies", k.label(), k.protocol)
+			k.note(Changed, "%s: without maximumConnections, the default of %s.max_connections applies",
+				k.label(), k.protocol)
 		}
 	}
 	for _, protocol := range slices.Sorted(maps.Keys(limits)) {
@@ -207,7 +216,8 @@ func (c *converter) messageSize(list []*connector) {
 	}
 	for _, k := range list {
 		if size := k.options.integer("maxFrameSize", 0); k.element != nil && size != limit {
-			k.note(Changed, "maxFrameSize of %s: messages are limited to %d bytes; max_message_size allows up to 100MiB with a large node.memory_limit", k.label(), limit)
+			k.note(Changed, "maxFrameSize of %s: messages are limited to %d bytes; "+
+				"max_message_size allows up to 100MiB with a large node.memory_limit", k.label(), limit)
 		}
 	}
 }

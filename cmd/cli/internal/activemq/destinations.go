@@ -64,8 +64,9 @@ func (c *converter) destinations() {
 		for _, e := range list.all("compositeTopic") {
 			r.compositeTopic(e)
 			if len(c.networkConnectors()) > 0 {
-				e.note(Changed, "%s: every site that has this rule stores a copy, so consumers can get a message TWICE; "+
-					"exclude the topic from the links", e.label())
+				e.note(Changed,
+					"%s: every site that has this rule stores a copy, so consumers can get a message TWICE; "+
+						"exclude the topic from the links", e.label())
 			}
 		}
 	}
@@ -79,7 +80,8 @@ func (c *converter) destinations() {
 	if len(r.virtual) > 0 {
 		c.set("topics.virtual", r.virtual)
 	} else if interceptors != nil {
-		interceptors.note(Changed, "destinationInterceptors: the default rule for Consumer.*.VirtualTopic.> stays in effect")
+		interceptors.note(Changed,
+			"destinationInterceptors: the default rule for Consumer.*.VirtualTopic.> stays in effect")
 	} else if c.broker.flag("useVirtualTopics", true) {
 		c.virtual = defaultVirtualTopics()
 	} else {
@@ -125,7 +127,8 @@ func (r *routing) compositeQueue(e *element) {
 			keep = true
 		case p.selector() == "" || p.wild() || tooMany:
 			keep = true
-			forward.note(NotSupported, "forwardTo %s: name at most %d queues, without wildcards; messages stay in %s", p.name, maxCopies, source.name)
+			forward.note(NotSupported, "forwardTo %s: name at most %d queues, without wildcards; messages stay in %s",
+				p.name, maxCopies, source.name)
 		case p.topic:
 			topics = append(topics, p.filter())
 		default:
@@ -142,7 +145,8 @@ func (r *routing) compositeQueue(e *element) {
 	settings := yaml.MapSlice{}
 	switch {
 	case len(topics) > 1, len(topics) == 1 && keep:
-		forward.note(NotSupported, "forwardTo the topics %s: a queue can publish only to one topic, and only instead of storing; messages stay in %s",
+		forward.note(NotSupported, "forwardTo the topics %s: "+
+			"a queue can publish only to one topic, and only instead of storing; messages stay in %s",
 			strings.Join(topics, ", "), source.name)
 	case len(topics) == 1:
 		settings = object("publish_topic", topics[0])

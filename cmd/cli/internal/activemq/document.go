@@ -61,7 +61,8 @@ func (d *document) add(path string, data []byte) error {
 		e.skip()
 		resource := e.raw("resource")
 		if strings.HasPrefix(filepath.Base(resource), "jetty") {
-			e.note(NotNeeded, "import %s: the admin listener (127.0.0.1:9325) serves the console and Jolokia; Jetty's address and users are not converted", resource)
+			e.note(NotNeeded, "import %s: the admin listener (127.0.0.1:9325) serves the console and Jolokia; "+
+				"Jetty's address and users are not converted", resource)
 			continue
 		}
 		file, data, err := d.open(filepath.Dir(path), resource)
@@ -128,9 +129,11 @@ func (d *document) broker() (*element, error) {
 	}
 	switch {
 	case len(found) == 0:
-		return nil, fmt.Errorf("%v: no <broker> element: expected the activemq.xml of ActiveMQ Classic, not of Artemis", d.roots[0].position)
+		return nil, fmt.Errorf("%v: no <broker> element: expected the activemq.xml of ActiveMQ Classic, not of Artemis",
+			d.roots[0].position)
 	case len(found) > 1 && profiles:
-		return nil, fmt.Errorf("%v: a second <broker> element, and Spring profiles decide whose security settings apply: keep only one", found[1].position)
+		return nil, fmt.Errorf("%v: a second <broker> element, "+
+			"and Spring profiles decide whose security settings apply: keep only one", found[1].position)
 	}
 	for _, other := range found[1:] {
 		other.omit(NotSupported, "only the first broker is converted; put each of the others in a file of its own")

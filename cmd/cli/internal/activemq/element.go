@@ -247,7 +247,11 @@ func (e *element) options(uri, query string) *element {
 			option = decoded
 		}
 		if name, value, _ := strings.Cut(strings.TrimSpace(option), "="); name != "" {
-			o.attributes = append(o.attributes, &attribute{position: o.position, name: prefix.ReplaceAllString(name, ""), value: value})
+			o.attributes = append(o.attributes, &attribute{
+				position: o.position,
+				name:     prefix.ReplaceAllString(name, ""),
+				value:    value,
+			})
 		}
 	}
 	e.children = append(e.children, o)

@@ -68,7 +68,8 @@ func (l *logins) add(name string, u *user) {
 
 func (l *logins) admitAnonymous(group string) {
 	l.users[anonymous] = &user{position: l.plugin.position, groups: []string{group, anyGroup}}
-	l.plugin.note(Changed, "anonymous clients have the permissions of the group %s but no user name, and must send no credentials", group)
+	l.plugin.note(Changed,
+		"anonymous clients have the permissions of the group %s but no user name, and must send no credentials", group)
 }
 
 func (l *logins) readSimple() {
@@ -98,7 +99,8 @@ func (l *logins) readJAAS() {
 	l.plugin.ignore("sslConfiguration") // of dualPlugin, which is refused if there are TLS connectors
 	path, data, err := doc.open(doc.dir, "${java.security.auth.login.config}")
 	if err != nil {
-		l.plugin.fail("jaasAuthenticationPlugin: %v; copy the file there, or pass --property java.security.auth.login.config=FILE", err)
+		l.plugin.fail("jaasAuthenticationPlugin: %v; "+
+			"copy the file there, or pass --property java.security.auth.login.config=FILE", err)
 		return
 	}
 	modules := parseRealm(position{doc, path, 1}, string(data), realm)
@@ -108,7 +110,8 @@ func (l *logins) readJAAS() {
 	for i, m := range modules {
 		m.ignore("debug")
 		if m.flag("reload", false) {
-			m.note(Changed, `reload: the users and groups are copied once; change the new files, and run "broker reload"`)
+			m.note(Changed,
+				`reload: the users and groups are copied once; change the new files, and run "broker reload"`)
 		}
 		last := i == len(modules)-1
 		// Only alternatives can be converted. The last module decides alone, whatever its flag is.
@@ -127,7 +130,8 @@ func (l *logins) readJAAS() {
 			m.ignore(jaasPackage + "guest.user")
 			l.admitAnonymous(m.get(jaasPackage+"guest.group", "guests"))
 		default:
-			m.fail("%s, which jaasAuthenticationPlugin uses at %v, is not supported: see the plugins httpauth and jwt", m.name, l.plugin.position)
+			m.fail("%s, which jaasAuthenticationPlugin uses at %v, is not supported: see the plugins httpauth and jwt",
+				m.name, l.plugin.position)
 			m.skip()
 		}
 		m.reportUnused()
@@ -144,7 +148,8 @@ func parseRealm(at position, text, realm string) (modules []*element) {
 	for _, token := range tokenPattern.FindAllString(text, -1) {
 		at.line += strings.Count(token, "\n")
 		switch {
-		case strings.TrimSpace(token) == "", token == "=", strings.HasPrefix(token, "/*"), strings.HasPrefix(token, "//"):
+		case strings.TrimSpace(token) == "", token == "=",
+			strings.HasPrefix(token, "/*"), strings.HasPrefix(token, "//"):
 		case token == "{":
 			inRealm = slices.Equal(words, []string{realm})
 			words = nil
@@ -209,7 +214,8 @@ func (l *logins) readPropertiesModule(m *element) {
 func (c *converter) security(l *logins, authorization *element) {
 	if l == nil {
 		if authorization != nil {
-			authorization.fail("authorizationPlugin needs the users of a simpleAuthenticationPlugin or jaasAuthenticationPlugin")
+			authorization.fail("authorizationPlugin needs the users of a simpleAuthenticationPlugin or " +
+				"jaasAuthenticationPlugin")
 			authorization.skip()
 		}
 		return
@@ -242,7 +248,8 @@ func (c *converter) security(l *logins, authorization *element) {
 	// Without a token, every local user could bypass the login through the admin API.
 	tokenFile := c.addFile("admin-token", rand.Text()+"\n")
 	c.set("admin.tokens", []any{object("name", "admin-token", "role", "admin", "secret_file", tokenFile)})
-	l.plugin.note(Changed, "the console, the CLI and Jolokia need the token in the file admin-token; to admit users, list them in admin.roles")
+	l.plugin.note(Changed, "the console, the CLI and Jolokia need the token in the file admin-token; "+
+		"to admit users, list them in admin.roles")
 }
 
 // openACL starts the ACL of a broker that needs one only for the rule "bridge".
@@ -260,9 +267,11 @@ func (c *converter) bridgeRules(l *logins) (text string) {
 	if len(c.linkUsers) == 0 {
 		return ""
 	}
-	l.plugin.note(Changed, `in the file acl, uncomment "# bridge" for the users with which other sites log in, or add the rule; `+
-		"without it, REPLIES FAIL across sites, and virtual topics repeat messages")
-	text = "\n# The users with which other sites log in need the rule bridge, and all rights on the queues that their links pull.\n"
+	l.plugin.note(Changed,
+		`in the file acl, uncomment "# bridge" for the users with which other sites log in, or add the rule; `+
+			"without it, REPLIES FAIL across sites, and virtual topics repeat messages")
+	text = "\n# The users with which other sites log in need the rule bridge, " +
+		"and all rights on the queues that their links pull.\n"
 	for _, name := range c.linkUsers {
 		if name != anonymous && l.users[name] != nil {
 			text += "user " + name + "\n# bridge\n"

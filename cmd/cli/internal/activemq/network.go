@@ -49,7 +49,9 @@ func (c *converter) network() {
 	var remotes []*remote
 	for _, e := range c.networkConnectors() {
 		for _, r := range parseRemotes(e) {
-			i := slices.IndexFunc(remotes, func(o *remote) bool { return slices.Equal(o.addresses, r.addresses) && o.user == r.user })
+			i := slices.IndexFunc(remotes, func(o *remote) bool {
+				return slices.Equal(o.addresses, r.addresses) && o.user == r.user
+			})
 			if i < 0 {
 				i = len(remotes)
 				remotes = append(remotes, r)
@@ -140,7 +142,8 @@ func parseRemotes(e *element) (remotes []*remote) {
 			r.addresses = append(r.addresses, text)
 			r.urls = appendNew(r.urls, target)
 			e.note(Changed, "%s: the bridge connects to %s instead of %s; that broker needs an AMQP listener there, "+
-				"another bridge.site and, if it has users, the ACL rule bridge (docs/permissions.md#bridges)", e.label(), target, u.Host)
+				"another bridge.site and, if it has users, "+
+				"the ACL rule bridge (docs/permissions.md#bridges)", e.label(), target, u.Host)
 		}
 		if len(r.urls) > 0 {
 			remotes = append(remotes, r)
@@ -156,7 +159,8 @@ func parseRemotes(e *element) (remotes []*remote) {
 // sites share the consumer queues of virtual topics.
 func (r *remote) addLinks(e *element, consumerQueues []pattern) {
 	if e.has("destinationFilter") {
-		e.fail("destinationFilter of %s limits what leaves the broker, and cannot be converted: use dynamicallyIncludedDestinations", e.label())
+		e.fail("destinationFilter of %s limits what leaves the broker, and cannot be converted: "+
+			"use dynamicallyIncludedDestinations", e.label())
 	}
 	list := func(name string) []pattern {
 		holder := e.child(name)
@@ -187,7 +191,8 @@ func (r *remote) addLinks(e *element, consumerQueues []pattern) {
 	duplex := e.flag("duplex", false)
 	if duplex {
 		e.note(Changed, "duplex of %s: give the other broker a connector back to this one, with the same lists and "+
-			"without duplex; until then, topics and statically included queues flow only outward, and the consumer queue "+
+			"without duplex; "+
+			"until then, topics and statically included queues flow only outward, and the consumer queue "+
 			"of a virtual topic can get a message TWICE", e.label())
 	}
 	for _, p := range static {
@@ -206,9 +211,10 @@ func (r *remote) addLinks(e *element, consumerQueues []pattern) {
 		if duplex {
 			r.add(link{pattern: p, at: e, onDemand: true}, slices.Concat(excluded, consumerQueues))
 		} else {
-			e.note(Changed, "%s: the links with direction: in PULL queues from the other broker, while the connector sent "+
-				"them there; unless that broker has a connector to this one with the same lists, MOVE these links to its "+
-				"bridge.remotes, with this broker as the remote", e.label())
+			e.note(Changed,
+				"%s: the links with direction: in PULL queues from the other broker, while the connector sent "+
+					"them there; unless that broker has a connector to this one with the same lists, "+
+					"MOVE these links to its bridge.remotes, with this broker as the remote", e.label())
 		}
 	}
 }
@@ -227,7 +233,8 @@ func (r *remote) add(l link, excluded []pattern) {
 	}
 	for _, p := range excluded {
 		if p.covers(l.pattern) {
-			l.at.note(NotNeeded, "%s: no link for the %s %s, which is excluded or part of another link", l.at.label(), l.kind(), l.name)
+			l.at.note(NotNeeded, "%s: no link for the %s %s, which is excluded or part of another link",
+				l.at.label(), l.kind(), l.name)
 			return
 		}
 		if p.overlaps(l.pattern) {
@@ -235,8 +242,9 @@ func (r *remote) add(l link, excluded []pattern) {
 		}
 	}
 	if l.onDemand && !l.incoming {
-		l.at.note(Changed, "%s: queue links follow the other broker's consumers only if it is LeaseMQ; ActiveMQ gets all messages "+
-			"that no local consumer takes at once", l.at.label())
+		l.at.note(Changed,
+			"%s: queue links follow the other broker's consumers only if it is LeaseMQ; ActiveMQ gets all messages "+
+				"that no local consumer takes at once", l.at.label())
 	} else if l.topic {
 		l.at.note(Changed, "%s: topic links forward messages even if the other broker has no subscribers", l.at.label())
 	}

@@ -29,7 +29,8 @@ type placeholders struct {
 }
 
 func newPlaceholders(dir string, o Options) *placeholders {
-	if home, ok := strings.CutSuffix(dir, filepath.FromSlash("/examples/conf")); ok { // the examples use the main directory's files
+	// The examples use the main directory's files.
+	if home, ok := strings.CutSuffix(dir, filepath.FromSlash("/examples/conf")); ok {
 		dir = filepath.Join(home, "conf")
 	}
 	p := &placeholders{
@@ -156,7 +157,8 @@ func (p *placeholders) substitute(text string, budget *int) (string, error) {
 			return "", fmt.Errorf("${%s} has no value: pass --property %[1]s=VALUE, or set it in the environment", name)
 		}
 		if p.missingFile != "" {
-			return "", fmt.Errorf("${%s} may be set in %s, which cannot be read: supply the file, or pass --property %[1]s=VALUE", name, p.missingFile)
+			return "", fmt.Errorf("${%s} may be set in %s, which cannot be read: "+
+				"supply the file, or pass --property %[1]s=VALUE", name, p.missingFile)
 		}
 		value = fallback
 	}
@@ -189,7 +191,8 @@ func (p *placeholders) decrypt(text string) (string, error) {
 	if !ok || !strings.HasSuffix(encoded, ")") {
 		return text, nil
 	}
-	failure := fmt.Errorf("cannot decrypt ENC(...): set %s to the password, or give the plain value if the algorithm is not PBEWithMD5AndDES", p.passwordVariable)
+	failure := fmt.Errorf("cannot decrypt ENC(...): "+
+		"set %s to the password, or give the plain value if the algorithm is not PBEWithMD5AndDES", p.passwordVariable)
 	password, _ := p.lookup(p.passwordVariable)
 	password = cmp.Or(password, p.password)
 	data, err := base64.StdEncoding.DecodeString(strings.TrimSuffix(encoded, ")"))

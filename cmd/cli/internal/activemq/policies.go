@@ -60,7 +60,8 @@ func orderEntries(elements []*element, fallback *element) (ordered []entry) {
 		for _, p := range patterns {
 			switch {
 			case p.selector() == "":
-				e.omit(NotSupported, "a policy cannot express "+strconv.Quote(p.name)+"; in ActiveMQ, * and > are wildcards only as whole levels")
+				e.omit(NotSupported, "a policy cannot express "+strconv.Quote(p.name)+
+					"; in ActiveMQ, * and > are wildcards only as whole levels")
 			case slices.ContainsFunc(rest, func(o entry) bool { return o.pattern == p }):
 				e.omit(NotSupported, "only one entry applies to "+p.name+", and the first is converted")
 			default:
@@ -95,7 +96,8 @@ func (c *converter) policies(redelivery *element) {
 		if e.source.flag("sendAdvisoryIfNoConsumers", false) {
 			const events = "connection consumer destination slow-consumer no-consumer queue-full expired dead-letter"
 			c.set("advisory.events", strings.Fields(events))
-			e.source.note(Changed, "sendAdvisoryIfNoConsumers: it applies to all destinations, and also to persistent messages")
+			e.source.note(Changed,
+				"sendAdvisoryIfNoConsumers: it applies to all destinations, and also to persistent messages")
 		}
 	}
 	b.stopInheritance()
@@ -149,14 +151,17 @@ func (b *policyBuilder) add(e entry) {
 	prefetch := func(values map[string]any, name string) {
 		if source.has(name) {
 			values["prefetch"] = source.bounded(name, 0, maxPrefetch)
-			source.attribute(name).note(Changed, "%s: for JMS and AMQP clients, it is an upper limit, and so is the default in "+
-				"the policies before it; in ActiveMQ, it replaces only the client's default, and a client's own value wins", name)
+			source.attribute(name).note(Changed,
+				"%s: for JMS and AMQP clients, it is an upper limit, and so is the default in "+
+					"the policies before it; "+
+					"in ActiveMQ, it replaces only the client's default, and a client's own value wins", name)
 		}
 	}
 	if source.flag("prioritizedMessages", false) {
 		stored["priority"] = true
 		if e.topic {
-			source.note(Changed, "prioritizedMessages: non-durable subscribers and MQTT sessions get messages in the order of arrival")
+			source.note(Changed,
+				"prioritizedMessages: non-durable subscribers and MQTT sessions get messages in the order of arrival")
 		}
 	}
 	for _, name := range []string{"dispatchPolicy", "messageEvictionStrategy", "subscriptionRecoveryPolicy"} {
@@ -175,7 +180,8 @@ func (b *policyBuilder) add(e entry) {
 		source.note(NotNeeded, "gcInactiveDestinations: it has no effect unless inactiveTimeoutBeforeGC is positive")
 	default:
 		stored["idle_expiry"] = milliseconds(max(idle, 1000))
-		source.note(Changed, "gcInactiveDestinations: an idle producer does not keep a queue, and the queues in broker.yaml are never removed")
+		source.note(Changed, "gcInactiveDestinations: "+
+			"an idle producer does not keep a queue, and the queues in broker.yaml are never removed")
 	}
 	if !e.topic {
 		prefetch(stored, "queuePrefetch")
@@ -193,8 +199,9 @@ func (b *policyBuilder) add(e entry) {
 		buffer["max_messages"] = limit
 		buffer["overflow"] = "drop-oldest"
 	} else if limit == 0 {
-		source.note(NotSupported, "constantPendingMessageLimitStrategy: with limit 0, ActiveMQ keeps nothing beyond the prefetch; "+
-			"the default limit applies instead")
+		source.note(NotSupported,
+			"constantPendingMessageLimitStrategy: with limit 0, ActiveMQ keeps nothing beyond the prefetch; "+
+				"the default limit applies instead")
 	}
 }
 
@@ -208,7 +215,8 @@ func (b *policyBuilder) offlineTimeout() int64 {
 	case timeout <= 0:
 		b.broker.note(NotSupported, "%s: it is not positive, so offline subscriptions are kept", name)
 	default:
-		b.broker.note(Changed, "%s: a subscription is deleted when the time is up, without waiting for %s", name, schedule)
+		b.broker.note(Changed, "%s: a subscription is deleted when the time is up, without waiting for %s",
+			name, schedule)
 		return timeout
 	}
 	return 0
@@ -229,7 +237,8 @@ func (b *policyBuilder) deadLetters(e entry) map[string]any {
 		strategy = individual
 		if e.topic {
 			name = strategy.get("topicPrefix", "ActiveMQ.DLQ.Topic.") + "{queue}" + strategy.get("topicSuffix", "")
-			strategy.note(Changed, "individualDeadLetterStrategy: the queues are named after the durable subscriptions instead of their topics")
+			strategy.note(Changed, "individualDeadLetterStrategy: "+
+				"the queues are named after the durable subscriptions instead of their topics")
 		} else {
 			name = strategy.get("queuePrefix", "ActiveMQ.DLQ.Queue.") + "{queue}" + strategy.get("queueSuffix", "")
 		}
@@ -260,10 +269,12 @@ func (b *policyBuilder) retention() (list []policy) {
 			return o.strategy != nil && p.overlaps(other) && (o.expiration <= 0 || o.expiration > t.expiration)
 		})
 		if conflict || !exact || p.selector() == "" {
-			t.strategy.note(NotSupported, "expiration: a retention for %s could discard other messages too; set it by hand", t.name)
+			t.strategy.note(NotSupported,
+				"expiration: a retention for %s could discard other messages too; set it by hand", t.name)
 			continue
 		}
-		t.strategy.note(Changed, "expiration: it applies to every message in %s, whichever destination it comes from", t.name)
+		t.strategy.note(Changed,
+			"expiration: it applies to every message in %s, whichever destination it comes from", t.name)
 		if !slices.ContainsFunc(list, func(o policy) bool { return o.pattern == p }) {
 			list = append(list, policy{p, queues, map[string]any{"retention": milliseconds(t.expiration)}})
 		}
@@ -276,7 +287,12 @@ func (b *policyBuilder) retention() (list []policy) {
 func (b *policyBuilder) stopInheritance() {
 	prefetch := map[string]int{queues: 1000, durable: 100, nonDurable: 32767}
 	for i, p := range b.list {
-		defaults := map[string]any{"priority": false, "idle_expiry": "unlimited", "max_messages": 100_000, "prefetch": prefetch[p.scope]}
+		defaults := map[string]any{
+			"priority":     false,
+			"idle_expiry":  "unlimited",
+			"max_messages": 100_000,
+			"prefetch":     prefetch[p.scope],
+		}
 		for _, later := range b.list[i+1:] {
 			if later.scope != p.scope || !later.overlaps(p.pattern) {
 				continue
@@ -322,17 +338,22 @@ func redeliveryValues(e *element) map[string]any {
 	}
 	if !e.flag("useExponentialBackOff", false) || multiplier <= 1 {
 		if delay != later {
-			e.note(Changed, "initialRedeliveryDelay: the first redelivery also waits for redeliveryDelay, %s", milliseconds(later))
+			e.note(Changed, "initialRedeliveryDelay: the first redelivery also waits for redeliveryDelay, %s",
+				milliseconds(later))
 		}
 		delay = later
 		multiplier = 1
 		longest = -1
 	} else if delay == 0 && later != 0 {
-		e.note(Changed, "initialRedeliveryDelay: the backoff starts at redeliveryDelay, %s, without an immediate redelivery", milliseconds(later))
+		e.note(Changed,
+			"initialRedeliveryDelay: the backoff starts at redeliveryDelay, %s, without an immediate redelivery",
+			milliseconds(later))
 	}
 	values := map[string]any{
 		"dead_letter.max_receives": max(retries, 0) + 1,
-		"redelivery.delay":         milliseconds(cmp.Or(delay, later)), "redelivery.multiplier": multiplier, "redelivery.max_delay": "unlimited",
+		"redelivery.delay":         milliseconds(cmp.Or(delay, later)),
+		"redelivery.multiplier":    multiplier,
+		"redelivery.max_delay":     "unlimited",
 	}
 	if longest != -1 && max(longest, later) > 0 {
 		if delay > max(longest, later) {

@@ -52,11 +52,14 @@ func (p position) fail(format string, args ...any) {
 }
 
 func (d *document) sortedNotes() []Note {
-	slices.SortStableFunc(d.notes, func(a, b Note) int { return cmp.Or(cmp.Compare(a.File, b.File), cmp.Compare(a.Line, b.Line)) })
+	slices.SortStableFunc(d.notes, func(a, b Note) int {
+		return cmp.Or(cmp.Compare(a.File, b.File), cmp.Compare(a.Line, b.Line))
+	})
 	return d.notes
 }
 
-const mayRestrictAccess = "%s cannot be converted, and may restrict access: remove it from a copy of the file, and set up its replacement by hand"
+const mayRestrictAccess = "%s cannot be converted, and may restrict access: " +
+	"remove it from a copy of the file, and set up its replacement by hand"
 
 // label names the element, and its class or ID.
 func (e *element) label() string {
@@ -169,7 +172,11 @@ func explanations() []explanation {
 		{NotSupported, "a topic link also forwards for durable subscribers that are offline", "dynamicOnly=true"},
 		{NotSupported, "a browser sees the whole queue", "maxBrowsePageSize"},
 		{NotSupported, "damaged data is never skipped; see docs/data-recovery.md", "ignoreMissingJournalfiles=true"},
-		{NotSupported, "it neither blocks producers nor limits a backlog; see the queue setting max_size", "memoryLimit"},
+		{
+			NotSupported,
+			"it neither blocks producers nor limits a backlog; see the queue setting max_size",
+			"memoryLimit",
+		},
 		{NotNeeded, "LeaseMQ always behaves like this", `producerFlowControl=false sendFailIfNoSpace=true useConsumerPriority=true
 			deleteAllMessagesOnStartup=false selectorAware=false useVirtualTopics=true useAuthenticatedPrincipalForJMSXUserID
 			useQueueForQueueMessages=true useQueueForTopicMessages=true sendToDlqIfMaxRetriesExceeded=true fallbackToDeadLetter=true
@@ -181,9 +188,17 @@ func explanations() []explanation {
 			destroyApplicationContextOnStop org.apache.activemq.hooks.SpringContextHook systemExitOnShutdown taskRunnerFactory
 			dedicatedTaskRunner networkConnectorStartAsync ioExceptionHandler io.fabric8.insight.log.log4j.Log4jLogQuery
 			org.fusesource.insight.log.log4j.Log4jLogQuery`},
-		{NotNeeded, "use the console, the REST API, metrics or Jolokia reads instead of JMX", "useJmx managementContext"},
+		{
+			NotNeeded,
+			"use the console, the REST API, metrics or Jolokia reads instead of JMX",
+			"useJmx managementContext",
+		},
 		{NotNeeded, "delayed messages always work; repeating schedules do not", "schedulerDirectory jobSchedulerUsage"},
-		{NotNeeded, "LeaseMQ keeps its own data in storage.dir; drain ActiveMQ's messages with a bridge", "dataDirectory directory tmpDataDirectory"},
+		{
+			NotNeeded,
+			"LeaseMQ keeps its own data in storage.dir; drain ActiveMQ's messages with a bridge",
+			"dataDirectory directory tmpDataDirectory",
+		},
 		{NotNeeded, "it limits a cache of ActiveMQ; LeaseMQ derives its caches from node.memory_limit", `memoryUsage tempUsage
 			cursorMemoryHighWaterMark splitSystemUsageForProducersConsumers`},
 		{NotNeeded, "it tunes ActiveMQ's dispatching", `pendingQueuePolicy pendingSubscriberPolicy pendingDurableSubscriberPolicy useCache
@@ -194,22 +209,42 @@ func explanations() []explanation {
 			enableIndexWriteAsync checkpointInterval cleanupInterval cleanupPeriod preallocationStrategy preallocationScope
 			concurrentStoreAndDispatchQueues concurrentStoreAndDispatchTopics checksumJournalFiles checkForCorruptJournalFiles
 			ignoreMissingJournalfiles filteredPersistenceAdapters createTablesOnStartup statements adapter createTransactionStore`},
-		{NotNeeded, "LeaseMQ has its own timing for a failover", "lockKeepAlivePeriod lockAcquireSleepInterval failIfLocked=false"},
+		{
+			NotNeeded,
+			"LeaseMQ has its own timing for a failover",
+			"lockKeepAlivePeriod lockAcquireSleepInterval failIfLocked=false",
+		},
 		{NotNeeded, "it tunes ActiveMQ's connections", `closeAsync socketBufferSize ioBufferSize tcpNoDelay keepAlive useKeepAlive soTimeout
 			soWriteTimeout tightEncodingEnabled cacheEnabled maxInactivityDurationInitalDelay enableStatusMonitor daemon
 			initialReconnectDelay maxReconnectDelay useExponentialBackOff monitorConnectionSplits`},
 		{NotNeeded, "messages are always converted between protocols", "transformer"},
 		{NotNeeded, "bridges prefer local consumers, honor selectors and can move messages back", `decreaseNetworkConsumerPriority
 			conduitSubscriptions dynamicOnly networkBridgeFilterFactory suppressDuplicateQueueSubscriptions suppressDuplicateTopicSubscriptions`},
-		{NotNeeded, "advisory.enabled publishes this for all destinations", "advisoryForSlowConsumers advisoryWhenFull"},
+		{
+			NotNeeded,
+			"advisory.enabled publishes this for all destinations",
+			"advisoryForSlowConsumers advisoryWhenFull",
+		},
 		{NotNeeded, `run "broker reload" after a change`, "plugins.runtimeConfigurationPlugin"},
-		{NotSupported, "a send to a full queue or store fails at once instead of blocking", "producerFlowControl sendFailIfNoSpace sendFailIfNoSpaceAfterTimeout"},
+		{
+			NotSupported,
+			"a send to a full queue or store fails at once instead of blocking",
+			"producerFlowControl sendFailIfNoSpace sendFailIfNoSpaceAfterTimeout",
+		},
 		{NotSupported, "Java key stores cannot be read; export them to PEM files for the tls settings", "sslContext"},
 		{NotSupported, "TLS listeners always use Go's default cipher suites", "enabledCipherSuites"},
-		{NotSupported, "see client_cert under listeners, with which a certificate replaces the password", "wantClientAuth"},
+		{
+			NotSupported,
+			"see client_cert under listeners, with which a certificate replaces the password",
+			"wantClientAuth",
+		},
 		{NotSupported, "there is no multicast discovery; list the brokers in the clients' URLs", "discoveryUri"},
 		{NotSupported, "demand travels one hop, so connect every pair of brokers", "networkTTL messageTTL consumerTTL"},
-		{NotSupported, "a consumer queue gets all messages of its topic; see selector in topics.bindings", "selectorAware plugins.virtualSelectorCacheBrokerPlugin"},
+		{
+			NotSupported,
+			"a consumer queue gets all messages of its topic; see selector in topics.bindings",
+			"selectorAware plugins.virtualSelectorCacheBrokerPlugin",
+		},
 		{NotSupported, "see ack_timeout, which applies to all destinations", "slowConsumerStrategy"},
 		{NotSupported, "failed messages are kept in a dead-letter queue; give it a retention to discard them", `sendToDlqIfMaxRetriesExceeded
 			fallbackToDeadLetter plugins.discardingDLQBrokerPlugin`},
@@ -219,8 +254,16 @@ func explanations() []explanation {
 		{NotSupported, "a new subscriber receives only the topic's retained message", `alwaysRetroactive lastImageSubscriptionRecoveryPolicy
 			timedSubscriptionRecoveryPolicy fixedSizedSubscriptionRecoveryPolicy fixedCountSubscriptionRecoveryPolicy`},
 		{NotSupported, "dead letters always go to a queue", "useQueueForQueueMessages useQueueForTopicMessages"},
-		{NotSupported, "LeaseMQ runs no Java code; run routes and beans in a client application", "bean camelContext jmsBridgeConnectors"},
-		{NotSupported, "messages keep the sender's timestamp and expiry; see the queue setting retention", "plugins.timeStampingBrokerPlugin"},
+		{
+			NotSupported,
+			"LeaseMQ runs no Java code; run routes and beans in a client application",
+			"bean camelContext jmsBridgeConnectors",
+		},
+		{
+			NotSupported,
+			"messages keep the sender's timestamp and expiry; see the queue setting retention",
+			"plugins.timeStampingBrokerPlugin",
+		},
 		{NotSupported, "LeaseMQ has no such plugin", `plugins.loggingBrokerPlugin plugins.traceBrokerPathPlugin plugins.connectionDotFilePlugin
 			plugins.destinationDotFilePlugin plugins.multicastTraceBrokerPlugin plugins.udpTraceBrokerPlugin plugins.forcePersistencyModeBrokerPlugin`},
 	}

@@ -14,6 +14,7 @@ func (c *converter) store() {
 	c.broker.child("shutdownHooks") // each hook is reported separately
 	c.storeLimit(c.broker.child("systemUsage", "systemUsage", "storeUsage", "storeUsage"))
 	adapter := func(name string) *element { return c.broker.child("persistenceAdapter", name) }
+	// Both lookups run, and mark what they find as used.
 	kaha := cmp.Or(adapter("kahaDB"), adapter("mKahaDB"))
 	jdbc := adapter("jdbcPersistenceAdapter")
 	persistent := c.broker.flag("persistent", true)
@@ -62,35 +63,43 @@ func (c *converter) kahaDB(e *element) {
 	locker := e.child("locker", "shared-file-locker")
 	if locker == nil {
 		e.ignore("directory")
-		e.note(Changed, "%s: LeaseMQ starts empty, in storage.dir; if a second broker shares the directory, set storage.shared", e.name)
+		e.note(Changed,
+			"%s: LeaseMQ starts empty, in storage.dir; if a second broker shares the directory, set storage.shared",
+			e.name)
 		return
 	}
 	c.set("storage.shared", true)
 	if dir := e.get("directory", ""); filepath.IsAbs(dir) && !strings.HasPrefix(e.raw("directory"), "${activemq.") {
 		c.set("storage.dir", filepath.Join(dir, "leasemq"))
 	}
-	locker.note(Changed, "shared-file-locker: give both brokers the same storage.dir, on a local file system or GFS2; instead of NFS, use a replicated pair")
+	locker.note(Changed, "shared-file-locker: "+
+		"give both brokers the same storage.dir, on a local file system or GFS2; instead of NFS, use a replicated pair")
 }
 
 // jdbc converts a store with a lease locker to one broker of a pair on the same database.
 func (c *converter) jdbc(e *element) {
+	// Both lookups run, and mark what they find as used.
 	locker := cmp.Or(e.child("locker", "lease-database-locker"), e.child("databaseLocker", "lease-database-locker"))
 	if locker == nil {
-		e.omit(Changed, "without a lease-database-locker, it becomes a single broker that stores its messages in storage.dir; for a pair, see cluster.database_url")
+		e.omit(Changed, "without a lease-database-locker, "+
+			"it becomes a single broker that stores its messages in storage.dir; for a pair, see cluster.database_url")
 		return
 	}
 	source := cmp.Or(e.child("dataSource", "bean"), c.doc.beans[strings.TrimPrefix(e.get("dataSource", ""), "#")])
 	address := databaseURL(source)
 	if address == "" {
-		e.omit(NotSupported, "a pair needs a data source with a MySQL, MariaDB or PostgreSQL URL; the result is a single broker WITHOUT a standby")
+		e.omit(NotSupported, "a pair needs a data source with a MySQL, MariaDB or PostgreSQL URL; "+
+			"the result is a single broker WITHOUT a standby")
 		return
 	}
 	c.set("node.name", identifier(locker.get("leaseHolderId", c.broker.get("brokerName", "localhost"))))
 	c.set("cluster.database_url_file", c.addFile("database-url", address+"\n"))
 	c.set("cluster.secret_file", c.addFile("cluster-secret", rand.Text()+rand.Text()+"\n"))
 	c.set("cluster.join", []string{"127.0.0.1:7946", "127.0.0.2:7946"})
-	locker.note(Changed, "lease-database-locker: this is one broker of a pair, which first serves when both run; copy the directory for the other, "+
-		"give each its own node.name, cluster.listen, cluster.relay_listen and cluster.gossip_listen, and list both in cluster.join")
+	locker.note(Changed, "lease-database-locker: this is one broker of a pair, which first serves when both run; "+
+		"copy the directory for the other, "+
+		"give each its own node.name, cluster.listen, cluster.relay_listen and cluster.gossip_listen, "+
+		"and list both in cluster.join")
 }
 
 // databaseURL returns the connection URL of a data source bean, or "" if LeaseMQ cannot use the database.
@@ -122,8 +131,14 @@ func databaseURL(bean *element) string {
 	if bean.has(key) {
 		options = bean.options(key, m[4])
 	}
+	// Reading a setting marks it as used, so every spelling is read.
 	setting := func(name string) string { return options.get(name, bean.get(name, "")) }
-	u := url.URL{Scheme: "mysql", Host: m[2], Path: "/" + m[3], User: url.UserPassword(cmp.Or(setting("username"), setting("user")), setting("password"))}
+	u := url.URL{
+		Scheme: "mysql",
+		Host:   m[2],
+		Path:   "/" + m[3],
+		User:   url.UserPassword(cmp.Or(setting("username"), setting("user")), setting("password")),
+	}
 	query := url.Values{}
 	if m[1] == "postgresql" {
 		u.Scheme = "postgres"
@@ -139,7 +154,9 @@ func databaseURL(bean *element) string {
 	} else if mysqlTLSDisabled(setting("sslMode"), setting("useSSL")) {
 		query.Set("ssl-mode", "DISABLED")
 	} else {
-		bean.note(Changed, "%s: a remote MySQL server needs TLS and a valid certificate, unless the file database-url sets ssl-mode", bean.label())
+		bean.note(Changed,
+			"%s: a remote MySQL server needs TLS and a valid certificate, unless the file database-url sets ssl-mode",
+			bean.label())
 	}
 	u.RawQuery = query.Encode()
 	for _, a := range bean.attributes {
