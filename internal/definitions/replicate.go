@@ -298,7 +298,10 @@ func (s *Store) exchange(ctx context.Context, in request) (out response, lost []
 			// Open or another exchange may have overtaken the decision to replace the records.
 			if !in.Replace || !out.Complete || s.lastContact == nil || s.leading.Load() || s.terms.Load() != terms {
 				// A primary offers only records that it has stored.
-				return cmp.Or(s.storeCopy(nil), foreignError(s.opts.Cluster.Shard))
+				if err := s.storeCopy(nil); err != nil {
+					return err
+				}
+				return foreignError(s.opts.Cluster.Shard)
 			}
 			s.trusted = false
 			clear(s.unstored)

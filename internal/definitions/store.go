@@ -149,7 +149,10 @@ func (s *Store) startWriting(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return cmp.Or(s.proveOrigin(ctx), s.reseal(ctx))
+	if err := s.proveOrigin(ctx); err != nil {
+		return err
+	}
+	return s.reseal(ctx)
 }
 
 // Attach makes the store write to the storage of a running term, until Detach is called.

@@ -46,7 +46,10 @@ func (n *Node) openReplica() error {
 	if c.Witness {
 		name = ""
 	}
-	if err := cmp.Or(offline.CheckShardFile(dir, c.Shard), offline.CheckRestored(dir, name)); err != nil {
+	if err := offline.CheckShardFile(dir, c.Shard); err != nil {
+		return err
+	}
+	if err := offline.CheckRestored(dir, name); err != nil {
 		return err
 	}
 	if offline.HasStore(dir) && replica.CheckStandalone(dir) == nil {

@@ -208,7 +208,10 @@ func (t *term) serveDefinitions(ctx context.Context, ln net.Listener) {
 				message, err = t.node.definitions.Handle(r.Context(), message)
 			}
 			// A former primary must not tell a shard that its policies are current.
-			if err = cmp.Or(err, self.ConfirmPrimary()); err != nil {
+			if err == nil {
+				err = self.ConfirmPrimary()
+			}
+			if err != nil {
 				http.Error(w, err.Error(), http.StatusServiceUnavailable)
 				return
 			}

@@ -65,7 +65,8 @@ func (lc *listenerCertificates) server(l plugins.Listener, now func() time.Time)
 // reload rereads all files and returns the first error.
 func (lc *listenerCertificates) reload() (err error) {
 	for _, cs := range lc.loaded {
-		err = cmp.Or(err, cs.reload())
+		reloadErr := cs.reload() // one failure must not keep the other certificates from reloading
+		err = cmp.Or(err, reloadErr)
 	}
 	return err
 }

@@ -57,7 +57,8 @@ func checkAMQP(m *core.Message, e *message.Envelope) error {
 		err = entries.Next().Check()
 	}
 	for range amqpFields {
-		err = cmp.Or(err, fields.Next().Check())
+		field := fields.Next()
+		err = cmp.Or(err, field.Check())
 	}
 	for _, a := range m.Attributes {
 		if a.Kind == core.AttributeSystem && a.Type == TypeAMQPProperty {

@@ -103,7 +103,10 @@ func weight(m *driver.Incoming) int64 { return int64(min(incomingBytes+m.Bytes, 
 func (in *inbox) add(ctx context.Context, m driver.Incoming) error {
 	in.replay.note(&m)
 	// After an error, the flow ends, so only the connection's account needs to stay exact.
-	if err := cmp.Or(in.slots.Acquire(ctx, 1), in.room.Acquire(ctx, weight(&m))); err != nil {
+	if err := in.slots.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	if err := in.room.Acquire(ctx, weight(&m)); err != nil {
 		return err
 	}
 	if err := in.conn.account.Reserve(ctx, incomingBytes+m.Bytes); err != nil {

@@ -186,7 +186,8 @@ func (o *outbox) run(ctx context.Context, ready <-chan struct{}) error {
 			continue
 		}
 		more, err := o.lease(ctx)
-		if err = cmp.Or(err, o.flush(ctx)); err != nil {
+		flushErr := o.flush(ctx) // also sends the messages that were leased before an error
+		if err = cmp.Or(err, flushErr); err != nil {
 			return err
 		}
 		if more && len(o.results)+len(o.commits) == 0 {

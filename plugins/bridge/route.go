@@ -306,7 +306,10 @@ func (t *route) pull(ctx context.Context, c *connection, fail func(error)) (err 
 // publish delivers a reply to the local destination, or counts it as discarded.
 func (t *route) publish(ctx context.Context, m *driver.Incoming) {
 	path, err := t.extendReply(m.Message.Path())
-	err = cmp.Or(m.Err, err, m.Message.SetPath(path))
+	err = cmp.Or(m.Err, err)
+	if err == nil {
+		err = m.Message.SetPath(path)
+	}
 	m.Message.Topic = ""
 	m.Message.Imported = nil
 	m.Message.DedupID = ""

@@ -1,7 +1,6 @@
 package jsonschema
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -43,9 +42,11 @@ func newSchema(compiler *jsonschema.Compiler, file string) (s *schema, err error
 		if c := (counter{schema: s, left: maxValueSteps, allBranches: true}); !c.add(sub, nil, 0) {
 			return nil, fmt.Errorf("%s takes more than %d steps for one value; use fewer nested or circular references", sub.Location, maxValueSteps)
 		}
-		err = cmp.Or(err, s.negate(compiler, sub.If))
+		if err := s.negate(compiler, sub.If); err != nil {
+			return nil, err
+		}
 	}
-	return s, cmp.Or(err, s.negate(compiler, s.root))
+	return s, s.negate(compiler, s.root)
 }
 
 func (s *schema) negate(compiler *jsonschema.Compiler, sub *jsonschema.Schema) (err error) {

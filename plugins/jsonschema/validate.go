@@ -2,7 +2,6 @@ package jsonschema
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -42,7 +41,11 @@ func (p *Plugin) reserve(ctx context.Context, user string, size int) (release fu
 	release = func() { p.slots.TryResize(slot, account, 0); account.Close() }
 	for ctx.Err() == nil && !p.slots.Resize(ctx, slot, account, 1) {
 	}
-	if err = cmp.Or(ctx.Err(), account.Reserve(ctx, 3*size+min(size/2, maxValues)*valueBytes)); err != nil {
+	err = ctx.Err()
+	if err == nil {
+		err = account.Reserve(ctx, 3*size+min(size/2, maxValues)*valueBytes)
+	}
+	if err != nil {
 		release()
 	}
 	return release, err

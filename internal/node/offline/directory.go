@@ -3,7 +3,6 @@
 package offline
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -31,14 +30,27 @@ func CheckFormat(dir string) error {
 		return fmt.Errorf("a restore into %s was interrupted; run 'broker restore' again", dir)
 	}
 	store, _ := replica.Paths(dir)
-	return cmp.Or(storage.CheckFormat(dir), storage.CheckFormat(store), replica.CheckFormat(dir))
+	if err := storage.CheckFormat(dir); err != nil {
+		return err
+	}
+	if err := storage.CheckFormat(store); err != nil {
+		return err
+	}
+	return replica.CheckFormat(dir)
 }
 
 // CheckStandalone returns an error if a standalone broker must not start on dir.
 func CheckStandalone(dir string) error {
-	return cmp.Or(
-		CheckFormat(dir), replica.CheckStandalone(dir), CheckShardFile(dir, core.HomeShard), CheckRestored(dir, ""),
-	)
+	if err := CheckFormat(dir); err != nil {
+		return err
+	}
+	if err := replica.CheckStandalone(dir); err != nil {
+		return err
+	}
+	if err := CheckShardFile(dir, core.HomeShard); err != nil {
+		return err
+	}
+	return CheckRestored(dir, "")
 }
 
 // HasStore reports whether dir directly contains a store.

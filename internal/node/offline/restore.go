@@ -1,7 +1,6 @@
 package offline
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -51,7 +50,10 @@ type Restore struct {
 // FromDirectory restores a backup directory, a salvaged store or the data of a stopped standalone broker. It does not
 // modify the source.
 func (r *Restore) FromDirectory(ctx context.Context, from string) error {
-	if err := cmp.Or(CheckFormat(from), replica.CheckStandalone(from)); err != nil {
+	if err := CheckFormat(from); err != nil {
+		return err
+	}
+	if err := replica.CheckStandalone(from); err != nil {
 		return err
 	}
 	if !HasStore(from) {
@@ -128,7 +130,10 @@ func (r *Restore) stage(ctx context.Context, in io.Reader, dir string) (err erro
 	if r.Node != "" {
 		store, _ = replica.Paths(dir)
 	}
-	if err := cmp.Or(os.RemoveAll(dir), os.MkdirAll(store, 0o700)); err != nil {
+	if err := os.RemoveAll(dir); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(store, 0o700); err != nil {
 		return err
 	}
 	if err := archive.Extract(in, store); err != nil {
@@ -197,7 +202,13 @@ func (r *Restore) install(staging string, old []fs.DirEntry) (err error) {
 		})
 	}
 	staged, err := os.ReadDir(staging)
-	if err := cmp.Or(err, os.MkdirAll(mark, 0o700), fsync.Dir(r.Dir)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(mark, 0o700); err != nil {
+		return err
+	}
+	if err := fsync.Dir(r.Dir); err != nil {
 		return err
 	}
 	if len(old) > 0 {
@@ -213,7 +224,10 @@ func (r *Restore) install(staging string, old []fs.DirEntry) (err error) {
 		return err
 	}
 	undo = nil // the new contents are complete
-	return cmp.Or(os.Remove(mark), fsync.Dir(r.Dir))
+	if err := os.Remove(mark); err != nil {
+		return err
+	}
+	return fsync.Dir(r.Dir)
 }
 
 // CheckRestored returns an error if a restore prepared dir for another node than the given one, which is empty for a

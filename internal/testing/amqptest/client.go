@@ -55,7 +55,10 @@ func New(conn net.Conn) *Client {
 func Connect(conn net.Conn, o Options) (*Client, error) {
 	c := New(conn)
 	if o.SASL != nil {
-		if err := cmp.Or(c.Greet(wire.SASLHeader), c.Write(o.SASL)); err != nil {
+		if err := c.Greet(wire.SASLHeader); err != nil {
+			return c, err
+		}
+		if err := c.Write(o.SASL); err != nil {
 			return c, err
 		}
 		if outcome, err := Await[*wire.SASLOutcome](c, nil); err != nil {
@@ -66,7 +69,10 @@ func Connect(conn net.Conn, o Options) (*Client, error) {
 	}
 	o.Open.ContainerID = cmp.Or(o.Open.ContainerID, rand.Text())
 	c.Window = cmp.Or(o.Window, math.MaxInt32)
-	err := cmp.Or(c.Greet(wire.Header), c.Write(&o.Open))
+	if err := c.Greet(wire.Header); err != nil {
+		return c, err
+	}
+	err := c.Write(&o.Open)
 	if err == nil {
 		c.Remote, err = Await[*wire.Open](c, nil)
 	}
@@ -80,7 +86,10 @@ func Connect(conn net.Conn, o Options) (*Client, error) {
 
 // Greet sends a protocol header, and fails unless the broker responds with the same one.
 func (c *Client) Greet(header string) error {
-	if err := cmp.Or(c.WriteBytes([]byte(header)), c.conn.SetReadDeadline(time.Now().Add(Timeout))); err != nil {
+	if err := c.WriteBytes([]byte(header)); err != nil {
+		return err
+	}
+	if err := c.conn.SetReadDeadline(time.Now().Add(Timeout)); err != nil {
 		return err
 	}
 	got, err := c.reader.ReadHeader()
