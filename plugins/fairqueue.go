@@ -84,12 +84,13 @@ func (q *FairQueue) wait(ctx context.Context, key string) (turn time.Time, err e
 		q.free--
 		q.mu.Unlock()
 		return time.Now(), nil
-	case q.waiting == maxWaiters || l != nil && l.waiters.Len() == maxWaitersPerKey:
+	case q.waiting == maxWaiters, l != nil && l.waiters.Len() == maxWaitersPerKey:
 		q.mu.Unlock()
 		return turn, ErrBusy
 	case l == nil:
 		l = &lane{key: key}
-		q.lanes[key], l.position = l, q.rotation.PushBack(l)
+		q.lanes[key] = l
+		l.position = q.rotation.PushBack(l)
 	}
 	granted := make(chan time.Time, 1)
 	waiter := l.waiters.PushBack(granted)

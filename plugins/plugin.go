@@ -3,9 +3,9 @@
 // A plugin implements [Plugin] and at least one role: [Frontend], [Authenticator], [Runner], [QueuePolicy],
 // [core.Interceptor], [event.Observer], [core.Tracer] or [core.TopicService].
 //
-// It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [QueueDefaulter], [QueueGuarder],
-// [QueueExplainer], [FileChecker], [Describer], [TopicReserver], [SessionManager], [UserDirectory], [AccessSource], [BannerProvider],
-// [CredentialStore], [Warner], [Preparer], [Pauser] and [io.Closer].
+// It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [QueueDefaulter],
+// [QueueGuarder], [QueueExplainer], [FileChecker], [Describer], [TopicReserver], [SessionManager], [UserDirectory],
+// [AccessSource], [BannerProvider], [CredentialStore], [Warner], [Preparer], [Pauser] and [io.Closer].
 package plugins
 
 import (

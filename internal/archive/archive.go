@@ -68,7 +68,13 @@ func (s *Source) Write(w io.Writer) error {
 	sum := sha256.New()
 	tw := tar.NewWriter(io.MultiWriter(w, sum))
 	begin := func(name string, size int64) error {
-		return tw.WriteHeader(&tar.Header{Name: name, Size: size, Mode: 0o600, ModTime: time.Now().Truncate(time.Second), Format: tar.FormatUSTAR})
+		return tw.WriteHeader(&tar.Header{
+			Name:    name,
+			Size:    size,
+			Mode:    0o600,
+			ModTime: time.Now().Truncate(time.Second),
+			Format:  tar.FormatUSTAR,
+		})
 	}
 	for _, info := range s.files {
 		if err := begin(info.Name(), info.Size()); err != nil {
@@ -118,15 +124,20 @@ func Extract(r io.Reader, dir string) error {
 }
 
 func read(r io.Reader, visit func(name string, contents io.Reader) error) error {
-	sum, seen, storeFile := sha256.New(), map[string]bool{}, regexp.MustCompile(storeFiles)
+	sum := sha256.New()
+	seen := map[string]bool{}
+	storeFile := regexp.MustCompile(storeFiles)
+	expected := func(name string) bool {
+		known := name == sumName || storeFile.MatchString(name)
+		return known && !seen[name]
+	}
 	tr := tar.NewReader(io.TeeReader(r, sum))
 	for {
 		h, err := tr.Next()
 		switch {
 		case err != nil:
-		// The other tar formats have sparse files, with which a small archive could fill the disk.
-		case h.Format != tar.FormatUSTAR || h.Typeflag != tar.TypeReg || seen[h.Name] || len(seen) == maxFiles ||
-			h.Name != sumName && !storeFile.MatchString(h.Name):
+			// The other tar formats have sparse files, with which a small archive could fill the disk.
+		case h.Format != tar.FormatUSTAR || h.Typeflag != tar.TypeReg || len(seen) == maxFiles || !expected(h.Name):
 			return fmt.Errorf("%w: unexpected entry %.100q", ErrInvalid, h.Name)
 		case h.Name == sumName:
 			rest, err := io.ReadAll(io.LimitReader(r, trailerBytes+1))

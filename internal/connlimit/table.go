@@ -235,6 +235,7 @@ func (r *ranking) Push(x any) {
 func (r *ranking) Pop() any {
 	last := len(*r) - 1
 	a := (*r)[last]
-	(*r)[last], *r = nil, (*r)[:last]
+	(*r)[last] = nil
+	*r = (*r)[:last]
 	return a
 }

@@ -32,7 +32,9 @@ const (
 
 // Kinds returns all kinds.
 func Kinds() []Kind {
-	return []Kind{KindUser, KindDisabled, KindAccessKey, KindPermission, KindRole, KindQuota, KindPolicy, KindPolicyOrder}
+	return []Kind{
+		KindUser, KindDisabled, KindAccessKey, KindPermission, KindRole, KindQuota, KindPolicy, KindPolicyOrder,
+	}
 }
 
 // needsFile reports whether a setting names a file for entries of this kind. Even without entries, such a file turns on
@@ -175,7 +177,8 @@ func Encode(value any) jsontext.Value {
 }
 
 func marshal(value any) jsontext.Value {
-	b, err := json.Marshal(value, json.Deterministic(true), jsontext.AllowInvalidUTF8(true), jsontext.ReorderRawObjects(true))
+	b, err := json.Marshal(value, json.Deterministic(true), jsontext.AllowInvalidUTF8(true),
+		jsontext.ReorderRawObjects(true))
 	if err != nil {
 		panic(fmt.Sprintf("definitions: encode %T: %v", value, err))
 	}
@@ -198,7 +201,7 @@ type Op struct {
 	Value     jsontext.Value `json:"value,omitzero"`      // nil removes the entry
 	Create    bool           `json:"create,omitzero"`     // fail with ErrExists if the entry exists
 	MustExist bool           `json:"must_exist,omitzero"` // fail with ErrNotFound unless it exists
-	IfVersion uint64         `json:"if_version,omitzero"` // if not zero, fail with ErrChanged unless it has this version
+	IfVersion uint64         `json:"if_version,omitzero"` // if set, fail with ErrChanged unless it has this version
 
 	// Only Store.PlanFiles sets these fields.
 	file     string

@@ -108,7 +108,8 @@ type FilePlan struct {
 // On a standalone broker, the error wraps ErrInvalid.
 func (s *Store) PlanFiles(f Files, force bool) (FilePlan, error) {
 	if !s.clustered {
-		return FilePlan{}, fmt.Errorf("%w: a standalone broker applies its own files; edit them, and run 'broker reload'", ErrInvalid)
+		return FilePlan{}, fmt.Errorf("%w: a standalone broker applies its own files; "+
+			"edit them, and run 'broker reload'", ErrInvalid)
 	}
 	files := f.index()
 	s.mu.RLock()
@@ -170,7 +171,13 @@ func (s *Store) ApplyFiles(ctx context.Context, user string, plan FilePlan) (res
 		var batch []*record
 		version, now := s.nextVersion()
 		for _, op := range plan.Ops {
-			e := Entry{Key: op.Key, Value: op.Value, Source: Source{File: op.file, User: user}, Version: version, Time: now}
+			e := Entry{
+				Key:     op.Key,
+				Value:   op.Value,
+				Source:  Source{File: op.file, User: user},
+				Version: version,
+				Time:    now,
+			}
 			batch = append(batch, &record{Entry: e})
 			result.Changed = append(result.Changed, op.Key)
 		}

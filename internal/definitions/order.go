@@ -30,7 +30,8 @@ func (s *Store) Policies(changed ...Entry) []Entry {
 		}
 	}
 	list := slices.DeleteFunc(slices.Collect(maps.Values(policies)), Entry.Removed)
-	order, rank := map[string]int{}, rankByNeighbors(neighbors)
+	order := map[string]int{}
+	rank := rankByNeighbors(neighbors)
 	for _, e := range list {
 		order[e.Name] = Decode[Policy](e).Order
 		if _, listed := neighbors[e.Name]; !listed {
@@ -38,7 +39,11 @@ func (s *Store) Policies(changed ...Entry) []Entry {
 		}
 	}
 	slices.SortFunc(list, func(a, b Entry) int {
-		return cmp.Or(cmp.Compare(order[a.Name], order[b.Name]), cmp.Compare(rank[a.Name], rank[b.Name]), cmp.Compare(a.Name, b.Name))
+		return cmp.Or(
+			cmp.Compare(order[a.Name], order[b.Name]),
+			cmp.Compare(rank[a.Name], rank[b.Name]),
+			cmp.Compare(a.Name, b.Name),
+		)
 	})
 	return list
 }

@@ -22,7 +22,8 @@ var errForeign = errors.New("the two shards hold the data of different clusters"
 func foreignError(shard int) error {
 	return fmt.Errorf("shards 0 and %d do not call each other: %w, or one of them has lost its data; "+
 		"start the affected shard from its own volumes or backup, "+
-		"or run 'broker shard resume' on its primary to give it the other shard's users and policies", shard, errForeign)
+		"or run 'broker shard resume' on its primary to give it the other shard's users and policies",
+		shard, errForeign)
 }
 
 // MarkRestored records that storage is a restored backup of a shard other than 0, and may therefore list revoked users.
@@ -137,7 +138,9 @@ func (s *Store) proveOrigin(ctx context.Context) (err error) {
 		r = &record{Entry: Entry{Key: originKey(), Value: Encode(rand.Text()), Time: now}}
 	}
 	proven, oldKey := s.opts.Keys.open(r.storedName(), r.Proof)
-	if r.Version == seedVersion && r.Cluster == s.opts.Cluster.Name && (s.opts.Keys.shared || proven != nil && !oldKey) {
+	keyMatches := proven != nil && !oldKey
+	sameKeys := s.opts.Keys.shared || keyMatches
+	if r.Version == seedVersion && r.Cluster == s.opts.Cluster.Name && sameKeys {
 		return nil
 	}
 	r = r.rewrite()
@@ -194,8 +197,9 @@ func (s *Store) PlanReplacement(ctx context.Context) (effects []string, apply fu
 
 // describeReplacement returns the effects of PlanReplacement.
 func (s *Store) describeReplacement(ctx context.Context, from offer) []string {
-	effects := []string{fmt.Sprintf("shard %d takes the users, permissions and policies of shard %d (cluster ID %s) in place of its own; "+
-		"they then decide who can read its messages and how long these are kept", s.opts.Cluster.Shard, from.shard, originID(from.records))}
+	effects := []string{fmt.Sprintf("shard %d takes the users, permissions and policies of shard %d (cluster ID %s) "+
+		"in place of its own; they then decide who can read its messages and how long these are kept",
+		s.opts.Cluster.Shard, from.shard, originID(from.records))}
 	effects = append(effects, s.differences(from.records)...)
 	next := New(Options{Cluster: s.opts.Cluster})
 	next.install(from.records, true)
@@ -210,10 +214,12 @@ func (s *Store) describeReplacement(ctx context.Context, from offer) []string {
 		}
 	}
 	if len(readmitted) > 0 {
-		effects = append(effects, "these removed or disabled users and access keys can log in again: "+quoteNames(readmitted))
+		effects = append(effects,
+			"these removed or disabled users and access keys can log in again: "+quoteNames(readmitted))
 	}
 	if queues, err := s.opts.Cluster.Discards(ctx, next.Policies()); err != nil {
-		effects = append(effects, fmt.Sprintf("the new policies may discard messages of any queue, because checking them failed: %v", err))
+		effects = append(effects,
+			fmt.Sprintf("the new policies may discard messages of any queue, because checking them failed: %v", err))
 	} else if len(queues) > 0 {
 		effects = append(effects, "the new policies discard messages of these queues: "+quoteNames(queues))
 	}
@@ -256,7 +262,8 @@ func (s *Store) replace(ctx context.Context, from int, complete []*record) error
 	if err != nil {
 		return err
 	}
-	s.opts.Logger.Warn("replaced this shard's definitions with those of another shard", "from", from, "entries", len(complete))
+	s.opts.Logger.Warn("replaced this shard's definitions with those of another shard",
+		"from", from, "entries", len(complete))
 	s.setPrefix = set.prefix
 	s.trusted = false
 	clear(s.unstored)

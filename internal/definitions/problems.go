@@ -22,10 +22,12 @@ type Problem struct {
 func (p Problem) String() string {
 	names := quoteNames(p.Names)
 	if p.Unreadable {
-		return fmt.Sprintf("cannot decrypt access key %s: provide the %s or cluster secret that it was stored with, or create it again", names, KeyFile)
+		return fmt.Sprintf("cannot decrypt access key %s: "+
+			"provide the %s or cluster secret that it was stored with, or create it again", names, KeyFile)
 	}
 	return fmt.Sprintf("this node's files differ from the cluster in %s %s: the cluster's version is in effect; "+
-		"run 'broker definitions apply' to apply the files, or update them if they are outdated; then run 'broker reload'",
+		"run 'broker definitions apply' to apply the files, or update them if they are outdated; "+
+		"then run 'broker reload'",
 		p.Kind, cmp.Or(names, "checks"))
 }
 

@@ -55,8 +55,16 @@ func (r *record) rewrite() *record {
 // supersedes reports whether r replaces old, which may be nil. The order is total, so copies that exchange their records
 // become equal. Of two seeds, the earlier one wins.
 func (r *record) supersedes(old *record) bool {
-	return old == nil ||
-		cmp.Or(cmp.Compare(r.Version, old.Version), old.Time.Compare(r.Time), cmp.Compare(r.Rewrites, old.Rewrites), cmp.Compare(r.sum, old.sum)) > 0
+	if old == nil {
+		return true
+	}
+	order := cmp.Or(
+		cmp.Compare(r.Version, old.Version),
+		old.Time.Compare(r.Time),
+		cmp.Compare(r.Rewrites, old.Rewrites),
+		cmp.Compare(r.sum, old.sum),
+	)
+	return order > 0
 }
 
 // unreadable reports whether r, which may be nil, is an access key that this node cannot decrypt.

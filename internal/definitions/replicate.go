@@ -95,7 +95,8 @@ func (s *Store) Handle(ctx context.Context, message []byte) ([]byte, error) {
 	var out response
 	err := s.asWriter(ctx, func() (err error) {
 		out, err = s.respond(ctx, in)
-		out.Origin, out.Keys = s.Origin(), s.opts.Keys.offer(true)
+		out.Origin = s.Origin()
+		out.Keys = s.opts.Keys.offer(true)
 		return err
 	})
 	if err != nil {
@@ -114,7 +115,8 @@ func (s *Store) respond(ctx context.Context, in request) (out response, err erro
 		}
 	}
 	if originsDiffer(in.From.Origin, s.Origin()) {
-		out.Refused, out.PrimaryContact = true, s.feed.contact(in.From.Shard)
+		out.Refused = true
+		out.PrimaryContact = s.feed.contact(in.From.Shard)
 		if in.Replace {
 			out.Records = encodings(s.allRecords())
 			out.Complete = true
@@ -132,7 +134,8 @@ func (s *Store) respond(ctx context.Context, in request) (out response, err erro
 		if err := s.publish(returned, false); err != nil {
 			return out, err
 		}
-		s.opts.Logger.Warn("took newer definitions back from another node", "from", in.From.Node, "entries", len(returned))
+		s.opts.Logger.Warn("took newer definitions back from another node",
+			"from", in.From.Node, "entries", len(returned))
 	}
 	records, known := s.feed.since(in.From.Digest)
 	complete := in.Complete || !known
@@ -225,7 +228,9 @@ func (s *Store) followOnce(ctx context.Context) error {
 // which may list removed users or those of another cluster.
 func (s *Store) SyncIfNew(ctx context.Context) (err error) {
 	version, _ := s.state()
-	if origin := s.record(originKey()); version == 0 || origin != nil && origin.Version == restoredVersion {
+	origin := s.record(originKey())
+	restored := origin != nil && origin.Version == restoredVersion
+	if version == 0 || restored {
 		err = s.Sync(ctx)
 	}
 	return err
@@ -258,7 +263,8 @@ func (s *Store) reconcile(ctx context.Context, refusal response) (out response, 
 		// Only a contact between two refusals counts, because an earlier one may have come from the shard's former volumes.
 		contact := refusal.PrimaryContact
 		first := s.lastContact == nil
-		shardFollows := s.onHomeShard() || !first && contact != 0 && contact != *s.lastContact
+		newContact := !first && contact != 0 && contact != *s.lastContact
+		shardFollows := s.onHomeShard() || newContact
 		s.lastContact = &contact
 		switch {
 		case refusal.WantsOffer:
@@ -345,7 +351,8 @@ func (s *Store) call(ctx context.Context, in request) (out response, err error) 
 			Node: self.Node, Shard: self.Shard, Digest: digest, Origin: cmp.Or(in.From.Origin, s.Origin()),
 			Stored: s.storage.Load() != nil && len(s.unstored) == 0,
 		}
-		in.Complete, in.Keys = !s.trusted, s.opts.Keys.offer(false)
+		in.Complete = !s.trusted
+		in.Keys = s.opts.Keys.offer(false)
 		return nil
 	})
 	if err != nil {

@@ -20,7 +20,8 @@ func (s *Store) dropFileRecords(storage Storage, stored []*record) (kept []*reco
 			before[Kind(r.Name)] = r.Source.File
 			marked[Kind(r.Name)] = true
 		case r.Kind == kindSeeded || r.Source.File != "":
-			before[r.Kind], edits[r.storedName()] = r.Source.File, nil
+			before[r.Kind] = r.Source.File
+			edits[r.storedName()] = nil
 		default:
 			kept = append(kept, r)
 		}
@@ -30,7 +31,8 @@ func (s *Store) dropFileRecords(storage Storage, stored []*record) (kept []*reco
 		if mark.Source.File != "" && (!marked[kind] || before[kind] != mark.Source.File) {
 			edits[mark.storedName()] = Encode(mark)
 		} else if mark.Source.File == "" && before[kind] != "" {
-			s.opts.Logger.Warn("access rules that came from a file are no longer configured, and do not apply", "kind", kind, "file", before[kind])
+			s.opts.Logger.Warn("access rules that came from a file are no longer configured, and do not apply",
+				"kind", kind, "file", before[kind])
 			edits[mark.storedName()] = nil
 		}
 	}

@@ -67,7 +67,8 @@ type Store struct {
 
 // New returns an empty store.
 func New(o Options) *Store {
-	o.Keys, o.Logger = cmp.Or(o.Keys, new(Keyring)), cmp.Or(o.Logger, slog.Default())
+	o.Keys = cmp.Or(o.Keys, new(Keyring))
+	o.Logger = cmp.Or(o.Logger, slog.Default())
 	if o.Now == nil {
 		o.Now = time.Now
 	}
@@ -117,7 +118,9 @@ func (s *Store) Open(ctx context.Context, storage Storage) error {
 		s.setPrefix = set.prefix
 		s.lastContact = nil
 		// The store decides to which cluster its messages belong. An empty one takes no origin that the writer has given up.
-		if originsDiffer(originID(stored), s.Origin()) || len(stored) == 0 && s.CheckOrigin() != nil {
+		if originsDiffer(originID(stored), s.Origin()) {
+			s.trusted = false
+		} else if len(stored) == 0 && s.CheckOrigin() != nil {
 			s.trusted = false
 		}
 		s.merge(stored)
@@ -294,7 +297,8 @@ func writeAll(storage Storage, batch []*record) error {
 		size += len(r.Name) + len(r.encoded)
 	}
 	if size > MaxWriteBytes {
-		return fmt.Errorf("%w: they take %d bytes, but one request may store at most %d; divide them", errTooLarge, size, MaxWriteBytes)
+		return fmt.Errorf("%w: they take %d bytes, but one request may store at most %d; divide them",
+			errTooLarge, size, MaxWriteBytes)
 	}
 	return storage.Write(records)
 }

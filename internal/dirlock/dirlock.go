@@ -74,7 +74,8 @@ func (d *Dir) TryLock(mode Mode) error { return tryLock(d.file, mode) }
 // protects the files under that path.
 func (d *Dir) CheckPath() error {
 	current, err := os.Stat(d.file.Name())
-	if errors.Is(err, fs.ErrNotExist) || err == nil && !os.SameFile(d.info, current) {
+	replaced := err == nil && !os.SameFile(d.info, current)
+	if replaced || errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%s: %w", d.file.Name(), ErrReplaced)
 	}
 	return err

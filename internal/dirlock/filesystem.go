@@ -31,7 +31,8 @@ func CheckFileSystem(path string) error {
 	} else if err = m.check(); err == nil {
 		return nil
 	}
-	return fmt.Errorf("%w at %s: %w; use a local file system such as ext4 or XFS, GFS2 with lock_dlm, or a replicated pair, "+
+	return fmt.Errorf("%w at %s: %w; "+
+		"use a local file system such as ext4 or XFS, GFS2 with lock_dlm, or a replicated pair, "+
 		"which needs no shared storage ('broker init --cluster', docs/high-availability.md)", ErrFileSystem, path, err)
 }
 
@@ -50,11 +51,14 @@ func (m mount) check() error {
 		// The kernel lists lockproto only if the mount command gave it. However, it adds localflocks to every mount that uses
 		// lock_nolock, and lock_dlm is the only other protocol (gfs2_lm_mount and gfs2_show_options).
 		if slices.Contains(m.options, "localflocks") || slices.Contains(m.options, "lockproto=lock_nolock") {
-			return errors.New("gfs2 with localflocks or lock_nolock has no cluster-wide locks, so brokers on two hosts could both write")
+			return errors.New("gfs2 with localflocks or lock_nolock has no cluster-wide locks, " +
+				"so brokers on two hosts could both write")
 		}
 		return nil
 	case "overlay":
-		return errors.New("a lock on overlay does not cover the underlying directory, so two brokers could both write (in a container, mount a volume)")
+		return errors.New("a lock on overlay does not cover the underlying directory, " +
+			"so two brokers could both write (in a container, mount a volume)")
 	}
-	return fmt.Errorf("on %s, a broker that loses its lock may still be able to write, which would corrupt the store", m.kind)
+	return fmt.Errorf("on %s, a broker that loses its lock may still be able to write, which would corrupt the store",
+		m.kind)
 }

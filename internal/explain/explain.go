@@ -76,14 +76,17 @@ func Explain(q *Queue) []Finding {
 	}
 	if q.Config.Paused() {
 		x.add("paused", "Resume the queue to deliver them.", x.command("resume"),
-			"Delivery was paused %s. Consumers get no messages, and the queue has %s waiting.", x.ago(q.Config.PausedAt), messages(q.Ready+q.Blocked))
+			"Delivery was paused %s. Consumers get no messages, and the queue has %s waiting.",
+			x.ago(q.Config.PausedAt), messages(q.Ready+q.Blocked))
 	}
 	for _, shard := range q.Unreachable {
 		x.add("shard_unreachable", "Bring the shard's nodes back.", "broker shard ls",
-			"Shard %d has a partition of this queue, but is unreachable or suspended. Its messages are neither delivered nor counted here.", shard)
+			"Shard %d has a partition of this queue, but is unreachable or suspended. "+
+				"Its messages are neither delivered nor counted here.", shard)
 	}
 	for _, target := range q.MissingTargets {
-		x.add("forward_target_missing", "Create that queue, or correct the forward_to or copy_to setting.", x.command("show"),
+		x.add("forward_target_missing",
+			"Create that queue, or correct the forward_to or copy_to setting.", x.command("show"),
 			"Messages are not forwarded to the queue %q, because it does not exist.", target)
 	}
 	waiting := q.Ready+q.Blocked > 0 && !q.Config.Paused()
@@ -108,7 +111,8 @@ func Explain(q *Queue) []Finding {
 
 // add appends a finding, unless another shard has had the same one.
 func (x *explainer) add(code, advice, command, format string, args ...any) {
-	if f := (Finding{Code: code, Text: fmt.Sprintf(format, args...), Advice: advice, Command: command}); !slices.Contains(x.findings, f) {
+	f := Finding{Code: code, Text: fmt.Sprintf(format, args...), Advice: advice, Command: command}
+	if !slices.Contains(x.findings, f) {
 		x.findings = append(x.findings, f)
 	}
 }
@@ -146,10 +150,12 @@ func (x *explainer) noConsumer() {
 		if s := x.Shards[i].Offline; s != nil {
 			advice := "They are delivered when the client connects again. The session never expires."
 			if s.Expires != 0 {
-				advice = fmt.Sprintf("They are delivered if the client connects again before the session expires %s.", x.until(s.Expires))
+				advice = fmt.Sprintf("They are delivered if the client connects again before the session expires %s.",
+					x.until(s.Expires))
 			}
 			x.add("session_offline", advice, "broker session ls --client-id="+printable.ShellWord(s.ClientID),
-				"The queue belongs to the persistent session of client %q, which is offline. It has %s waiting.", s.ClientID, waiting)
+				"The queue belongs to the persistent session of client %q, which is offline. It has %s waiting.",
+				s.ClientID, waiting)
 			return
 		}
 	}
@@ -161,20 +167,26 @@ func (x *explainer) noConsumer() {
 		}
 	}
 	switch at, by := x.LastPoll(); {
-	case x.Consumers > browsers, x.Now-at < recent, slices.ContainsFunc(x.findings, func(f Finding) bool { return f.Consumer }):
+	case x.Consumers > browsers, x.Now-at < recent,
+		slices.ContainsFunc(x.findings, func(f Finding) bool { return f.Consumer }):
 	case x.DeadLetters:
-		x.add("dead_letters", "Fix the cause of the failures, and then return the messages with 'broker queue redrive'.", x.command("failures"),
+		x.add("dead_letters", "Fix the cause of the failures, "+
+			"and then return the messages with 'broker queue redrive'.", x.command("failures"),
 			"This is a dead-letter queue without a consumer. It has %s waiting for an operator.", waiting)
 	case at == 0:
-		x.add("no_consumer", advice, "", "The queue has %s waiting, but no consumer: no client is subscribed, and none has polled recently.", waiting)
+		x.add("no_consumer", advice, "", "The queue has %s waiting, but no consumer: "+
+			"no client is subscribed, and none has polled recently.", waiting)
 	default:
-		x.add("no_consumer", advice, "", "The queue has %s waiting, but no consumer: no client is subscribed, and the last receive was %s, by %v.", waiting, x.ago(at), by)
+		x.add("no_consumer", advice, "", "The queue has %s waiting, but no consumer: "+
+			"no client is subscribed, and the last receive was %s, by %v.", waiting, x.ago(at), by)
 	}
 }
 
 // fullConsumers names the consumers that take no more messages, starting with those that have been silent longest.
 func (x *explainer) fullConsumers() {
-	full := slices.DeleteFunc(slices.Clone(x.subscriptions), func(s Subscription) bool { return !s.AtLimit && !s.Stalled })
+	full := slices.DeleteFunc(slices.Clone(x.subscriptions), func(s Subscription) bool {
+		return !s.AtLimit && !s.Stalled
+	})
 	slices.SortStableFunc(full, func(a, b Subscription) int { return cmp.Compare(a.AckedAt, b.AckedAt) })
 	for _, s := range full[:min(len(full), inspect.MaxExamples)] {
 		from := len(x.findings)
@@ -194,11 +206,14 @@ func (x *explainer) fullConsumers() {
 		command = fmt.Sprint("broker connection ", command, " ", s.Receiver.Connection)
 		switch {
 		case s.Stalled:
-			x.add("consumer_not_reading", advice, command, "The consumer on %v is not reading what the broker has sent to it.", &s.Receiver)
+			x.add("consumer_not_reading", advice, command,
+				"The consumer on %v is not reading what the broker has sent to it.", &s.Receiver)
 		case s.Prefetch == 0:
-			x.add("prefetch_limit", advice, command, "The consumer on %v has no prefetch, and is not asking for a message. %s", &s.Receiver, acked)
+			x.add("prefetch_limit", advice, command,
+				"The consumer on %v has no prefetch, and is not asking for a message. %s", &s.Receiver, acked)
 		default:
-			x.add("prefetch_limit", advice, command, "The consumer on %v is at its prefetch limit, with %s unacknowledged and a limit of %d. %s",
+			x.add("prefetch_limit", advice, command,
+				"The consumer on %v is at its prefetch limit, with %s unacknowledged and a limit of %d. %s",
 				&s.Receiver, messages(int64(s.Unacked)), s.Prefetch, acked)
 		}
 		x.normalIf(x.Now-s.AckedAt < brief, from)
@@ -211,7 +226,9 @@ func (x *explainer) fullConsumers() {
 
 // precedence reports a consumer that keeps messages from others that have room for them.
 func (x *explainer) precedence() {
-	free := slices.DeleteFunc(slices.Clone(x.subscriptions), func(s Subscription) bool { return s.AtLimit || s.Stalled || s.Description.Browser })
+	free := slices.DeleteFunc(slices.Clone(x.subscriptions), func(s Subscription) bool {
+		return s.AtLimit || s.Stalled || s.Description.Browser
+	})
 	for i := range x.Shards {
 		if r := x.Shards[i].Exclusive; r != nil {
 			if len(x.subscriptions) > 1 {
@@ -226,28 +243,36 @@ func (x *explainer) precedence() {
 		return
 	}
 	if top := slices.MaxFunc(free, byPriority); byPriority(slices.MinFunc(free, byPriority), top) < 0 {
-		x.add("consumer_priority", "Give the consumers the same priority to share the messages.", x.command("consumers"),
-			"The consumer on %v has priority %d. Consumers with a lower priority get only the messages that it cannot take.", &top.Receiver, top.Description.Priority)
+		x.add("consumer_priority",
+			"Give the consumers the same priority to share the messages.", x.command("consumers"),
+			"The consumer on %v has priority %d. Consumers with a lower priority get only the messages "+
+				"that it cannot take.", &top.Receiver, top.Description.Priority)
 	}
 }
 
 func (x *explainer) deliveryLimits(s *Shard) {
 	const settle = "Make sure that consumers delete or acknowledge the messages that they have processed."
 	if s.InFlightLimit > 0 {
-		x.add("in_flight_limit", settle, "", "The queue has reached the limit of %d messages in flight%s, so receives get no more.", s.InFlightLimit, x.on(s))
+		x.add("in_flight_limit", settle, "", "The queue has reached the limit of %d messages in flight%s, "+
+			"so receives get no more.", s.InFlightLimit, x.on(s))
 	} else if s.NoLeaseMemory && s.Backoff > 0 {
-		advice := "Delivery continues when the retries are due. To avoid this, shorten the redelivery delay or raise node.memory_limit."
+		advice := "Delivery continues when the retries are due. " +
+			"To avoid this, shorten the redelivery delay or raise node.memory_limit."
 		if len(s.Holders) > 0 {
 			advice += " " + settle
 		}
 		x.add("in_flight_limit", advice, "",
-			"The messages that wait for a retry or are in flight%s have used their share of node.memory_limit, so receives get no more.", x.on(s))
+			"The messages that wait for a retry or are in flight%s have used their share of node.memory_limit, "+
+				"so receives get no more.", x.on(s))
 	} else if s.NoLeaseMemory {
-		x.add("in_flight_limit", settle, "", "The messages in flight%s have used their share of node.memory_limit, so receives get no more.", x.on(s))
+		x.add("in_flight_limit", settle, "",
+			"The messages in flight%s have used their share of node.memory_limit, so receives get no more.", x.on(s))
 	}
 	if s.Lookahead > 0 {
-		x.add("lookahead_exhausted", "Delivery continues when the consumers of those groups take their messages.", x.command("consumers"),
-			"The next %d messages%s belong to groups of other consumers. A consumer with room searches no further, so later messages wait too.", s.Lookahead, x.on(s))
+		x.add("lookahead_exhausted",
+			"Delivery continues when the consumers of those groups take their messages.", x.command("consumers"),
+			"The next %d messages%s belong to groups of other consumers. "+
+				"A consumer with room searches no further, so later messages wait too.", s.Lookahead, x.on(s))
 	}
 	if x.Ready == 0 {
 		return
@@ -258,10 +283,12 @@ func (x *explainer) deliveryLimits(s *Shard) {
 		if x.Config.Kind == settings.KindFIFO {
 			which = "the first message of any ready group"
 		}
-		x.add("selector_no_match", "Compare the selector with the messages' attributes, or add a consumer without a selector.", x.command("peek -o json"),
+		x.add("selector_no_match", "Compare the selector with the messages' attributes, "+
+			"or add a consumer without a selector.", x.command("peek -o json"),
 			"A consumer is waiting with the selector %.200q, which does not match %s%s.", text, which, x.on(s))
 	}
-	x.normalIf(slices.ContainsFunc(x.subscriptions, func(s Subscription) bool { return s.Description.Selector == "" }), from)
+	takesAll := func(s Subscription) bool { return s.Description.Selector == "" }
+	x.normalIf(slices.ContainsFunc(x.subscriptions, takesAll), from)
 }
 
 func (x *explainer) groups(s *Shard) {
@@ -281,44 +308,55 @@ func (x *explainer) groups(s *Shard) {
 		case inspect.GroupInFlight:
 			advice := "The group continues when that message is acknowledged or its receiver disconnects."
 			if h.Until != 0 {
-				advice = fmt.Sprintf("The group continues when that message is deleted, or when its visibility timeout ends %s.", x.until(h.Until))
+				advice = fmt.Sprintf("The group continues when that message is deleted, "+
+					"or when its visibility timeout ends %s.", x.until(h.Until))
 			}
-			x.add("group_blocked", advice+skip, remove, "%s behind message %v, which is held by %v%s.", group, g.Message, h.Receiver, x.since(h.Since))
+			x.add("group_blocked", advice+skip, remove,
+				"%s behind message %v, which is held by %v%s.", group, g.Message, h.Receiver, x.since(h.Since))
 		case inspect.GroupBackoff:
 			x.add("group_blocked", "The group continues with that message."+skip, remove,
-				"%s behind message %v, which was released with a delay and is retried %s.", group, g.Message, x.until(h.Until))
+				"%s behind message %v, which was released with a delay and is retried %s.",
+				group, g.Message, x.until(h.Until))
 		case inspect.GroupConsumer:
 			if !x.Config.Paused() {
-				x.add("group_assigned", "The group continues when that consumer acknowledges messages or disconnects.", x.command("consumers"),
+				x.add("group_assigned", "The group continues when that consumer acknowledges messages or disconnects.",
+					x.command("consumers"),
 					"%s for the consumer on %v, to which the group is assigned.", group, h.Receiver)
 			}
 		case inspect.GroupSelector:
-			x.add("group_selector_mismatch", "Other subscribers cannot take the group until that consumer leaves. Correct its selector."+skip, remove,
-				"%s, starting with message %v. The group is assigned to the consumer on %v, whose selector %.200q does not match.", group, g.Message, h.Receiver, g.Selector)
+			x.add("group_selector_mismatch", "Other subscribers cannot take the group until that consumer leaves. "+
+				"Correct its selector."+skip, remove,
+				"%s, starting with message %v. The group is assigned to the consumer on %v, "+
+					"whose selector %.200q does not match.", group, g.Message, h.Receiver, g.Selector)
 		case inspect.GroupNoMatch:
 			x.add("group_selector_mismatch", "Add a consumer that accepts it."+skip, remove,
 				"%s, because no waiting consumer's selector matches its first message, %v.", group, g.Message)
 		}
 		// If a group's consumer is stuck, fullConsumers says so.
-		x.normalIf(g.Reason == inspect.GroupConsumer || g.Reason == inspect.GroupInFlight && x.Now-g.Holder.Since < brief, from)
+		heldBriefly := g.Reason == inspect.GroupInFlight && x.Now-g.Holder.Since < brief
+		x.normalIf(g.Reason == inspect.GroupConsumer || heldBriefly, from)
 	}
 	if s.MoreGroups > 0 {
-		x.add("more_groups", "", x.command("peek --state blocked"), "Other groups that are waiting%s: %d.", x.on(s), s.MoreGroups)
+		x.add("more_groups", "", x.command("peek --state blocked"),
+			"Other groups that are waiting%s: %d.", x.on(s), s.MoreGroups)
 		x.normalIf(true, len(x.findings)-1)
 	}
 }
 
 func (x *explainer) delays(s *Shard) {
 	if s.Backoff > 0 {
-		x.add("backoff", "If they keep failing, check the consumer's log and the queue's redelivery settings.", x.command("peek --state backoff"),
-			"Consumers have released %s with a delay%s. The next retry is %s.", messages(int64(s.Backoff)), x.on(s), x.until(s.BackoffUntil))
+		x.add("backoff", "If they keep failing, check the consumer's log and the queue's redelivery settings.",
+			x.command("peek --state backoff"),
+			"Consumers have released %s with a delay%s. The next retry is %s.",
+			messages(int64(s.Backoff)), x.on(s), x.until(s.BackoffUntil))
 	}
 	if s.NextDue != 0 && x.Delayed > 0 {
 		advice := "The senders chose these delays."
 		if d := x.Config.Delay; d > 0 {
 			advice = fmt.Sprintf("The queue's delay setting is %v.", d)
 		}
-		x.add("delayed", advice, "", "The queue has %s with a delay. The next one%s is due %s.", messages(x.Delayed), x.on(s), x.until(s.NextDue))
+		x.add("delayed", advice, "", "The queue has %s with a delay. The next one%s is due %s.",
+			messages(x.Delayed), x.on(s), x.until(s.NextDue))
 	}
 }
 
@@ -328,39 +366,50 @@ func (x *explainer) refusals(s *Shard) {
 		if x.Config.Overflow == settings.OverflowDropOldest {
 			effect = "drops its oldest messages to make room for new ones"
 		}
-		x.add("queue_full", "Consume its messages, or raise its max_messages or max_size setting.", x.command("show"), "The queue is full%s, and %s.", x.on(s), effect)
+		x.add("queue_full", "Consume its messages, or raise its max_messages or max_size setting.", x.command("show"),
+			"The queue is full%s, and %s.", x.on(s), effect)
 	}
 	if s.Refusal != "" {
-		x.add("producers_blocked", "Consumers are not affected. Sends succeed again once the shortage has ended.", "broker health",
+		x.add("producers_blocked",
+			"Consumers are not affected. Sends succeed again once the shortage has ended.", "broker health",
 			"Sends%s are refused: %s.", x.on(s), s.Refusal)
 	}
 }
 
 // conclude says that nothing is wrong if that is so, and names who holds the messages in flight.
 func (x *explainer) conclude() {
-	slow := slices.ContainsFunc(x.Shards, func(s Shard) bool { return len(s.Holders) > 0 && x.Now-s.Holders[0].Since >= recent })
+	slow := slices.ContainsFunc(x.Shards, func(s Shard) bool {
+		return len(s.Holders) > 0 && x.Now-s.Holders[0].Since >= recent
+	})
 	switch at, by := x.LastPoll(); {
 	case len(x.findings) > x.normal || slow:
 	case !x.busy && slices.ContainsFunc(x.Shards, func(s Shard) bool { return s.Stalled }):
-		x.add("stalled", "Check that the consumers delete or acknowledge their messages.", x.command("consumers"), "%s", stalledText(x.Ready+x.Blocked, x.InFlight))
+		x.add("stalled", "Check that the consumers delete or acknowledge their messages.",
+			x.command("consumers"), "%s", stalledText(x.Ready+x.Blocked, x.InFlight))
 	case x.mayBeGrowing():
 		f := x.Flow()
 		x.findings = slices.Insert(x.findings, 0, Finding{
 			Code: "ok", Advice: "Check again in a minute.",
-			Text: fmt.Sprintf("Messages are moving, with %s published but only %s acknowledged in the last %s. That may be a burst, or the start of a growing backlog.",
+			Text: fmt.Sprintf("Messages are moving, with %s published but only %s acknowledged in the last %s. "+
+				"That may be a burst, or the start of a growing backlog.",
 				Rate(f.Published), Rate(f.Acknowledged), seconds(f.Seconds)),
 		})
 	case x.normal > 0:
-		x.findings = slices.Insert(x.findings, 0, Finding{Code: "ok", Text: "Nothing is wrong: messages are moving. What follows is normal in a busy queue."})
+		x.findings = slices.Insert(x.findings, 0, Finding{
+			Code: "ok",
+			Text: "Nothing is wrong: messages are moving. What follows is normal in a busy queue.",
+		})
 	case x.Ready+x.Blocked+x.InFlight+x.Delayed == 0:
 		x.add("ok", "", "", "Nothing is wrong: the queue is empty.")
 	case x.Ready+x.Blocked == 0:
 		x.add("ok", "", "", "Nothing is wrong: no message is waiting for a consumer.")
 	case x.Consumers == 0:
 		x.add("ok", "If the backlog grows, poll more often or add consumers.", "",
-			"Nothing is wrong: the queue has %s ready, and the last receive was %s, by %v.", messages(x.Ready), x.ago(at), by)
+			"Nothing is wrong: the queue has %s ready, and the last receive was %s, by %v.",
+			messages(x.Ready), x.ago(at), by)
 	default:
-		x.add("ok", "If the backlog grows, add consumers.", "", "Nothing is wrong: the queue has %s ready, and consumers that are taking them.", messages(x.Ready))
+		x.add("ok", "If the backlog grows, add consumers.", "",
+			"Nothing is wrong: the queue has %s ready, and consumers that are taking them.", messages(x.Ready))
 	}
 	x.draining()
 	x.eachShard(func(s *Shard) {
@@ -369,10 +418,12 @@ func (x *explainer) conclude() {
 			if h.Until != 0 {
 				advice = fmt.Sprintf("Unless it is deleted, the first returns to the queue %s.", x.until(h.Until))
 			}
-			x.add("in_flight", advice, "", "In flight%s: %s, held by %v%s.", x.on(s), messages(int64(h.Messages)), h.Receiver, x.since(h.Since))
+			x.add("in_flight", advice, "",
+				"In flight%s: %s, held by %v%s.", x.on(s), messages(int64(h.Messages)), h.Receiver, x.since(h.Since))
 		}
 		if s.MoreHolders > 0 {
-			x.add("in_flight", "", x.command("peek --state in_flight"), "Other receivers with messages in flight%s: %d.", x.on(s), s.MoreHolders)
+			x.add("in_flight", "", x.command("peek --state in_flight"),
+				"Other receivers with messages in flight%s: %d.", x.on(s), s.MoreHolders)
 		}
 	})
 }

@@ -63,7 +63,8 @@ func Summary(p *inspect.Progress) (code, text string) {
 }
 
 func stalledText(waiting, inFlight int64) string {
-	return fmt.Sprintf("Nothing has been acknowledged for over a minute, with %s waiting and %d in flight.", messages(waiting), inFlight)
+	return fmt.Sprintf("Nothing has been acknowledged for over a minute, with %s waiting and %d in flight.",
+		messages(waiting), inFlight)
 }
 
 func (x *explainer) failures(s *Shard) {
@@ -74,12 +75,14 @@ func (x *explainer) failures(s *Shard) {
 	x.failing = true
 	advice := "Look for errors in the consumer's log."
 	if f.TimedOut > f.Total()/2 {
-		advice = "Check that the consumer deletes each message, and that the visibility timeout is longer than its work takes."
+		advice = "Check that the consumer deletes each message, " +
+			"and that the visibility timeout is longer than its work takes."
 	}
 	if x.Config.Redelivery.DeadLetterQueue == "" {
 		advice += " A dead-letter queue can take the messages that always fail."
 	}
-	x.add(CodeFailing, advice, x.command("consumers"), "Deliveries%s keep failing: %s The latest failure was that of %v.", x.on(s), failureCounts(f), f.Last)
+	x.add(CodeFailing, advice, x.command("consumers"),
+		"Deliveries%s keep failing: %s The latest failure was that of %v.", x.on(s), failureCounts(f), f.Last)
 }
 
 func failureCounts(f inspect.Failed) string {
@@ -92,7 +95,8 @@ func failureCounts(f inspect.Failed) string {
 	add(f.TimedOut, "timed out")
 	add(f.Rejected, "rejected")
 	add(f.Returned, "returned by a release or disconnect")
-	return fmt.Sprintf("%s and %d acknowledged in the last %s.", strings.Join(parts, ", "), f.Acknowledged, seconds(f.Seconds))
+	return fmt.Sprintf("%s and %d acknowledged in the last %s.",
+		strings.Join(parts, ", "), f.Acknowledged, seconds(f.Seconds))
 }
 
 // growth reports a growing backlog. That finding comes first, unless an earlier one gives a cause.
@@ -122,7 +126,8 @@ func (x *explainer) growth() {
 func (x *explainer) mayBeGrowing() bool {
 	const minSeconds, minWaiting = 5, 10
 	f := x.Flow()
-	return x.busy && f.Growth == 0 && f.Seconds >= minSeconds && x.Ready+x.Blocked >= minWaiting && f.Published > 2*f.Acknowledged
+	enoughData := f.Seconds >= minSeconds && x.Ready+x.Blocked >= minWaiting
+	return x.busy && f.Growth == 0 && enoughData && f.Published > 2*f.Acknowledged
 }
 
 func growthText(p *inspect.Progress) string {
@@ -132,7 +137,8 @@ func growthText(p *inspect.Progress) string {
 
 func (x *explainer) draining() {
 	if left := x.DrainSeconds(); left > 0 {
-		x.add("backlog_draining", "", "", "The backlog is shrinking by %s. At that rate, it will drain in about %s.", Rate(-x.Flow().Growth), seconds(left))
+		x.add("backlog_draining", "", "", "The backlog is shrinking by %s. At that rate, it will drain in about %s.",
+			Rate(-x.Flow().Growth), seconds(left))
 	}
 }
 

@@ -60,7 +60,11 @@ func sum(path string) Sum {
 	}
 	var last [1]byte
 	n, _ := f.ReadAt(last[:], size-1) // fails if the file is empty
-	return Sum{hash: [sha256.Size]byte(hash.Sum(nil)), Empty: size == 0, CutShort: n == 1 && last[0] != '\n' && size%blockSize == 0}
+	return Sum{
+		hash:     [sha256.Size]byte(hash.Sum(nil)),
+		Empty:    size == 0,
+		CutShort: n == 1 && last[0] != '\n' && size%blockSize == 0,
+	}
 }
 
 // Run watches the files that the paths function currently lists, until ctx is canceled. Whenever they may have changed,
@@ -87,7 +91,8 @@ func Run(ctx context.Context, log *slog.Logger, paths func() []string, report fu
 			unfinished := open.unfinished(list)
 			maps.DeleteFunc(settled, func(path string, s Sum) bool {
 				old, ok := previous[path]
-				return !ok || old != s || unfinished[path] && !s.Empty
+				partlyWritten := unfinished[path] && !s.Empty
+				return !ok || old != s || partlyWritten
 			})
 			report(settled)
 			previous = current
@@ -131,7 +136,9 @@ func (w *watcher) watch(paths []string) {
 			w.log.Warn("cannot watch files for changes; polling them instead", "interval", pollInterval, "error", err)
 			return
 		}
-		w.notify, w.events, w.errors = notify, notify.Events, notify.Errors
+		w.notify = notify
+		w.events = notify.Events
+		w.errors = notify.Errors
 	}
 	if w.notify == nil {
 		return

@@ -122,7 +122,8 @@ func (f Finder) Detect(ctx context.Context, hosts []string) (netip.Addr, error) 
 		if len(own) == 1 {
 			return own[0], nil
 		}
-		return netip.Addr{}, fmt.Errorf("cannot choose among this machine's addresses %v; check cluster.join or set cluster.advertise: %w",
+		return netip.Addr{}, fmt.Errorf("cannot choose among this machine's addresses %v; "+
+			"check cluster.join or set cluster.advertise: %w",
 			own, cmp.Or(err, errors.New("no route to the other nodes")))
 	})
 }

@@ -10,5 +10,6 @@ func Gauge[T int | int64 | uint64](ch chan<- prometheus.Metric, name, help strin
 
 // Counter sends the current value of a counter to ch. It panics if name is not a valid metric name.
 func Counter[T int64 | uint64](ch chan<- prometheus.Metric, name, help string, value T) {
-	ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.CounterValue, float64(value))
+	desc := prometheus.NewDesc(name, help, nil, nil)
+	ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(value))
 }

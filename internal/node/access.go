@@ -38,7 +38,9 @@ type recheck struct {
 
 // switchedKinds returns the kinds whose first entry turns on a check. Nothing turns it off while the node runs.
 func switchedKinds() []definitions.Kind {
-	return []definitions.Kind{definitions.KindUser, definitions.KindAccessKey, definitions.KindPermission, definitions.KindRole}
+	return []definitions.Kind{
+		definitions.KindUser, definitions.KindAccessKey, definitions.KindPermission, definitions.KindRole,
+	}
 }
 
 // enforces reports whether the node checks passwords, signatures, permissions or admin roles, depending on the kind.
@@ -138,7 +140,9 @@ func (a *accessState) setDisabled(entries []definitions.Entry, due *recheck) {
 
 // revokeCredentials applies the removals, replaces the secrets of existing users, and closes the affected connections.
 // With suspend, the new secrets do not work until putCredentials is called.
-func (a *accessState) revokeCredentials(kind definitions.Kind, entries []definitions.Entry, suspend bool, due *recheck) {
+func (a *accessState) revokeCredentials(
+	kind definitions.Kind, entries []definitions.Entry, suspend bool, due *recheck,
+) {
 	// The first credentials revoke the clients that were admitted without any. Without an ACL, those have no access to gain.
 	first := suspend && entries != nil && !a.enforces(kind) && a.acl.Load() != nil
 	secrets := map[string]plugins.Credential{}
@@ -269,7 +273,8 @@ func (a *accessState) adminSettings() configs.Admin {
 
 // Authenticates reports whether any client can log in as a user.
 func (a *accessState) Authenticates() bool {
-	return a.enforces(definitions.KindUser) || a.enforces(definitions.KindAccessKey) || a.node.files.identifiesUsers(a.node.plugins)
+	return a.enforces(definitions.KindUser) || a.enforces(definitions.KindAccessKey) ||
+		a.node.files.identifiesUsers(a.node.plugins)
 }
 
 // valueOf returns an entry's value, or nil if it was removed.

@@ -51,8 +51,10 @@ func (a *accessState) check(ops ...definitions.Op) (warnings []string, err error
 	if added[definitions.KindAccessKey] && !slices.Contains(a.node.plugins.Enabled(), sqs) {
 		warnings = append(warnings, "access keys have no effect while the SQS frontend is turned off")
 	}
-	if added[definitions.KindPermission] && !added[definitions.KindUser] && !added[definitions.KindAccessKey] && !a.Authenticates() && acl.Named() {
-		warnings = append(warnings, "permissions for users have no effect yet: all clients are anonymous until you add a user or an access key")
+	addsCredentials := added[definitions.KindUser] || added[definitions.KindAccessKey]
+	if added[definitions.KindPermission] && !addsCredentials && !a.Authenticates() && acl.Named() {
+		warnings = append(warnings, "permissions for users have no effect yet: "+
+			"all clients are anonymous until you add a user or an access key")
 	}
 	return warnings, nil
 }
@@ -64,7 +66,8 @@ func (a *accessState) checkRoles(ops []definitions.Op, plan *accessPlan) error {
 	if first < 0 || !plan.locksOut() {
 		return nil
 	}
-	reason := "the first role makes the admin API require a login, so first add an administrator with 'broker user add NAME --role admin'"
+	reason := "the first role makes the admin API require a login, " +
+		"so first add an administrator with 'broker user add NAME --role admin'"
 	if a.enforces(definitions.KindRole) {
 		reason = "no administrator would remain; first give another user the admin role"
 	}
@@ -86,11 +89,13 @@ func (a *accessState) checkEntry(e definitions.Entry) error {
 	case definitions.KindPermission:
 		return sectionOf(e).Check(e.Name)
 	case definitions.KindRole:
-		if role := definitions.Decode[definitions.Role](e).Role; !slices.Contains([]string{"monitor", "operator", "admin"}, role) {
+		role := definitions.Decode[definitions.Role](e).Role
+		if !slices.Contains([]string{"monitor", "operator", "admin"}, role) {
 			return fmt.Errorf("invalid role %.100q: use monitor, operator or admin", role)
 		}
 		if !configs.ValidRoleSubject(e.Name) {
-			return errors.New("use a user name, cert:NAME, jwt:NAME, oidc:NAME or group:NAME; the role of a token is set in admin.tokens")
+			return errors.New("use a user name, cert:NAME, jwt:NAME, oidc:NAME or group:NAME; " +
+				"the role of a token is set in admin.tokens")
 		}
 	case definitions.KindQuota:
 		return checkQuota(limitsOf(e))

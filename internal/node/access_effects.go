@@ -103,7 +103,8 @@ func (p *accessPlan) has(kind definitions.Kind, name string) bool {
 func (p *accessPlan) effects(ctx context.Context) []string {
 	effects := p.switchedOn()
 	if p.locksOut() {
-		effects = append(effects, "no administrator can log in afterward; to regain access, add a token to admin.tokens and send SIGHUP")
+		effects = append(effects,
+			"no administrator can log in afterward; to regain access, add a token to admin.tokens and send SIGHUP")
 	}
 	shared, restricts := p.restrictedSections()
 	if len(shared) > 0 {
@@ -124,7 +125,8 @@ func (p *accessPlan) effects(ctx context.Context) []string {
 	stopped, err := t.engine.FindStopped(ctx, change)
 	effects = append(effects, stopped.Lines("the change stops ")...)
 	if err != nil && !onlyKeys {
-		effects = append(effects, fmt.Sprintf("not all subscriptions and rules were checked (%v); 'broker status' names those that stop", err))
+		effects = append(effects, fmt.Sprintf("not all subscriptions and rules were checked (%v); "+
+			"'broker status' names those that stop", err))
 	}
 	return effects
 }
@@ -138,13 +140,15 @@ func (p *accessPlan) switchedOn() (effects []string) {
 	}
 	a := p.current
 	add(definitions.KindUser, a.node.plugins.AuthRequired(),
-		"the first user turns on authentication: STOMP, MQTT, OpenWire and AMQP clients without a valid password are disconnected")
+		"the first user turns on authentication: "+
+			"STOMP, MQTT, OpenWire and AMQP clients without a valid password are disconnected")
 	add(definitions.KindAccessKey, a.enforces(definitions.KindAccessKey),
 		"the first access key turns on signature checks: SQS and SNS requests without a valid key are refused")
 	add(definitions.KindPermission, a.enforces(definitions.KindPermission),
 		"the first permission turns on the ACL: every client is denied whatever no permission grants")
 	if p.requiresAdminLogin() && !a.enforces(definitions.KindRole) {
-		effects = append(effects, "the first role or token turns on admin authentication: the admin API and the console require a login")
+		effects = append(effects,
+			"the first role or token turns on admin authentication: the admin API and the console require a login")
 	}
 	return effects
 }
@@ -242,7 +246,8 @@ func (p *accessPlan) hasAdmin() bool {
 	if hasToken || !p.requiresAdminLogin() {
 		return true
 	}
-	for _, e := range slices.Concat(p.byKind[definitions.KindRole], p.current.node.definitions.List(definitions.KindRole)) {
+	currentRoles := p.current.node.definitions.List(definitions.KindRole)
+	for _, e := range slices.Concat(p.byKind[definitions.KindRole], currentRoles) {
 		if definitions.Decode[definitions.Role](p.get(e.Kind, e.Name)).Role != "admin" {
 			continue
 		}

@@ -75,7 +75,8 @@ func (d definedFiles) read(c configs.Config, s *pluginhost.Set, kind definitions
 	case definitions.KindAccessKey:
 		entries, err := readCredentials(c, s, kind, "sqs.access_keys")
 		if err == nil && entries == nil && inEffect {
-			err = errors.New("sqs.access_keys: cannot remove the last key without a restart; to revoke it now, change its secret")
+			err = errors.New("sqs.access_keys: cannot remove the last key without a restart; " +
+				"to revoke it now, change its secret")
 		}
 		return entries, err
 	case definitions.KindPermission:
@@ -93,7 +94,11 @@ func (d definedFiles) read(c configs.Config, s *pluginhost.Set, kind definitions
 }
 
 func fileEntry(kind definitions.Kind, name, file string, value any) definitions.Entry {
-	return definitions.Entry{Key: definitions.Key{Kind: kind, Name: name}, Value: definitions.Encode(value), Source: definitions.Source{File: file}}
+	return definitions.Entry{
+		Key:    definitions.Key{Kind: kind, Name: name},
+		Value:  definitions.Encode(value),
+		Source: definitions.Source{File: file},
+	}
 }
 
 // settingSource names the place where a setting, or the settings of a section, can be edited.
@@ -107,7 +112,9 @@ func settingSource(c configs.Config, key string) string {
 }
 
 // readCredentials also asks a disabled frontend, so that turning it off removes no credentials.
-func readCredentials(c configs.Config, s *pluginhost.Set, kind definitions.Kind, setting string) ([]definitions.Entry, error) {
+func readCredentials(
+	c configs.Config, s *pluginhost.Set, kind definitions.Kind, setting string,
+) ([]definitions.Entry, error) {
 	p, store := s.CredentialStore(kind)
 	if p == nil {
 		return nil, nil
@@ -153,14 +160,16 @@ func readPermissions(path string, hadRules bool) ([]definitions.Entry, error) {
 	}
 	entries := make([]definitions.Entry, 0, len(sections))
 	for name, s := range sections {
-		entries = append(entries, fileEntry(definitions.KindPermission, name, path, definitions.Permission{Rules: s.Rules, Members: s.Members}))
+		permission := definitions.Permission{Rules: s.Rules, Members: s.Members}
+		entries = append(entries, fileEntry(definitions.KindPermission, name, path, permission))
 	}
 	return entries, nil
 }
 
 // roleEntries gives a subject that is listed more than once its highest role.
 func roleEntries(c configs.Config) []definitions.Entry {
-	entries, source := map[string]definitions.Entry{}, settingSource(c, "admin.roles")
+	entries := map[string]definitions.Entry{}
+	source := settingSource(c, "admin.roles")
 	grant := func(role string, subjects []string) {
 		for _, name := range subjects {
 			entries[name] = fileEntry(definitions.KindRole, name, source, definitions.Role{Role: role})
@@ -179,7 +188,8 @@ func quotaEntries(c configs.Config) (entries []definitions.Entry) {
 		}
 		return &limit
 	}
-	q, source := c.Quotas, settingSource(c, "quotas")
+	q := c.Quotas
+	source := settingSource(c, "quotas")
 	general := definitions.Quota{
 		Connections: limited(q.Connections), Queues: limited(q.Queues), Subscriptions: limited(q.Subscriptions),
 		RetainedSize: limited(q.RetainedSize), PublishRate: limited(q.PublishRate), Fanout: q.Fanout,
@@ -199,7 +209,8 @@ func quotaEntries(c configs.Config) (entries []definitions.Entry) {
 func policyEntries(c configs.Config) (entries []definitions.Entry) {
 	for i, name := range configs.PolicyNames(c.Policies) {
 		p := c.Policies[i]
-		entries = append(entries, fileEntry(definitions.KindPolicy, name, settingSource(c, "policies"), definitions.Policy{
+		source := settingSource(c, "policies")
+		entries = append(entries, fileEntry(definitions.KindPolicy, name, source, definitions.Policy{
 			Match: p.Match, ApplyTo: p.ApplyTo, Settings: definitions.Encode(queuesettings.Declared(p.Queue)),
 		}))
 	}
@@ -208,9 +219,10 @@ func policyEntries(c configs.Config) (entries []definitions.Entry) {
 
 func policyOrderEntries(c configs.Config) (entries []definitions.Entry) {
 	names := slices.Concat([]string{""}, configs.PolicyNames(c.Policies), []string{""})
+	source := settingSource(c, "policies")
 	for i := 1; i < len(names)-1; i++ {
 		neighbors := definitions.PolicyOrder{After: names[i-1], Before: names[i+1]}
-		entries = append(entries, fileEntry(definitions.KindPolicyOrder, names[i], settingSource(c, "policies"), neighbors))
+		entries = append(entries, fileEntry(definitions.KindPolicyOrder, names[i], source, neighbors))
 	}
 	return entries
 }

@@ -72,7 +72,8 @@ func (b *addressBook) exchange(ctx context.Context, primary bool) {
 func (b *addressBook) renew() error {
 	data, _ := json.Marshal(b.own) // never fails
 	path := filepath.Join(b.dir, fmt.Sprintf("%.8x.json", sha256.Sum256(data)))
-	if info, err := os.Stat(path); err == nil && info.Size() == int64(len(data)) && time.Since(info.ModTime()).Abs() < addressRenewInterval {
+	info, err := os.Stat(path)
+	if err == nil && info.Size() == int64(len(data)) && time.Since(info.ModTime()).Abs() < addressRenewInterval {
 		return nil
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)

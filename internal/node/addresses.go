@@ -32,7 +32,8 @@ func (n *Node) findClusterAddresses(o *replica.Options) (err error) {
 	defer cancel()
 	probes.Go(func() { n.serveEarlyProbes(ctx) })
 
-	c, finder := n.config.Cluster, n.addressFinder()
+	c := n.config.Cluster
+	finder := n.addressFinder()
 	resolve := func(defaultHost, addr string) (netip.AddrPort, error) {
 		addr, err := configs.Config{Listen: defaultHost}.Resolve(addr)
 		if err != nil {

@@ -25,13 +25,15 @@ import (
 func (n *Node) openAdmin() (err error) {
 	c := n.config
 	o := admin.Options{
-		Now:           n.now,
-		Logger:        n.log,
-		Audit:         n.audit,
-		Memory:        n.memory.clients,
-		MaxBodyBytes:  maxBodyBytes(n.config),
-		MetricQueues:  cmp.Or(c.Admin.MetricQueues, -1),
-		Collectors:    []prometheus.Collector{n.store.fsync, newBuildInfo(n.opts.Version, n.opts.Revision), nodeCollector{n}},
+		Now:          n.now,
+		Logger:       n.log,
+		Audit:        n.audit,
+		Memory:       n.memory.clients,
+		MaxBodyBytes: maxBodyBytes(n.config),
+		MetricQueues: cmp.Or(c.Admin.MetricQueues, -1),
+		Collectors: []prometheus.Collector{
+			n.store.fsync, newBuildInfo(n.opts.Version, n.opts.Revision), nodeCollector{n},
+		},
 		Gatherers:     n.plugins.Admin().Metrics,
 		Plugins:       n.plugins.Admin().Routes,
 		StatusRoutes:  n.plugins.Admin().StatusRoutes,
@@ -66,8 +68,13 @@ func (n *Node) openAdmin() (err error) {
 	}
 	if !c.Storage.InMemory && !c.Cluster.Witness {
 		o.Backups = &backups{
-			store: n.store, dir: filepath.Join(c.Storage.Dir, offline.BackupsDir), replicated: c.Clustered(), shard: c.Cluster.Shard, log: n.log,
-			status: func(ctx context.Context) status.Cluster { return n.replica.Status(ctx) }, downloading: make(chan struct{}, 1),
+			store:       n.store,
+			dir:         filepath.Join(c.Storage.Dir, offline.BackupsDir),
+			replicated:  c.Clustered(),
+			shard:       c.Cluster.Shard,
+			log:         n.log,
+			status:      func(ctx context.Context) status.Cluster { return n.replica.Status(ctx) },
+			downloading: make(chan struct{}, 1),
 			definitions: n.definitions,
 		}
 	}
@@ -75,7 +82,9 @@ func (n *Node) openAdmin() (err error) {
 	// the admin API serves its first request.
 	if c.Clustered() {
 		o.RequireLogin = n.admission.requiresAdminLogin
-		o.Cluster, o.Shards, o.Shard = clusterAdmin{n}, shardAdmin{n}, c.Cluster.Shard
+		o.Cluster = clusterAdmin{n}
+		o.Shards = shardAdmin{n}
+		o.Shard = c.Cluster.Shard
 		o.Primary = func() (string, bool) {
 			name, ok := n.replica.RemotePrimary()
 			// The HTTP client pools connections by host. Use the primary's name as the host, so that the client does
@@ -109,7 +118,8 @@ func adminWarnings(c configs.Config) (warnings []string) {
 		case l.TLS && c.ClientAuth(l.Name).Required:
 			warnings = append(warnings, "admin.roles is empty, so the admin API refuses every client certificate")
 		case public:
-			warnings = append(warnings, "the admin API has no authentication: anyone who can reach "+addr+" has full access; set admin.roles")
+			warnings = append(warnings,
+				"the admin API has no authentication: anyone who can reach "+addr+" has full access; set admin.roles")
 		}
 	}
 	hasAdminToken := slices.ContainsFunc(c.Admin.Tokens, func(t configs.AdminToken) bool { return t.Role == "admin" })
@@ -149,7 +159,12 @@ func (n *Node) serveAdmin() (stop func() error) {
 }
 
 func (n *Node) describe() (d adminapi.Node, err error) {
-	d = adminapi.Node{Version: n.opts.Version, Name: n.config.Node.Name, Listeners: n.addrs, Users: n.plugins.AuthRequired()}
+	d = adminapi.Node{
+		Version:   n.opts.Version,
+		Name:      n.config.Node.Name,
+		Listeners: n.addrs,
+		Users:     n.plugins.AuthRequired(),
+	}
 	d.Warnings = append(n.clockWarnings(), n.warnings()...)
 	if n.config.Clustered() {
 		d.Ack = n.config.Cluster.Ack

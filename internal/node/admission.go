@@ -20,7 +20,8 @@ const securedFile = "secured"
 
 var (
 	errNoDefinitions = errors.New("this node has not received the users and permissions from shard 0 yet")
-	errNoCredentials = errors.New("the cluster has no credentials for this listener, so it admits only local clients; " +
+	errNoCredentials = errors.New("the cluster has no credentials for this listener, " +
+		"so it admits only local clients; " +
 		"add users or access keys with 'broker definitions apply' or 'broker user'")
 )
 
@@ -34,7 +35,11 @@ type admission struct {
 func newAdmission(n *Node) *admission {
 	inFiles := func(kind definitions.Kind) bool { return n.files.defined[kind] != nil }
 	kinds := []definitions.Kind{definitions.KindUser, definitions.KindAccessKey, definitions.KindPermission}
-	return &admission{node: n, securesAdmin: n.config.Admin.AuthRequired(), securesAccess: slices.ContainsFunc(kinds, inFiles)}
+	return &admission{
+		node:          n,
+		securesAdmin:  n.config.Admin.AuthRequired(),
+		securesAccess: slices.ContainsFunc(kinds, inFiles),
+	}
 }
 
 // openDir reads the securedFile, and creates it once the cluster has roles. Call it before the node serves requests.

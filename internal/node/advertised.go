@@ -21,9 +21,12 @@ import (
 // checkAdvertisedPorts refuses an advertise_port that no client would receive.
 func checkAdvertisedPorts(c configs.Config, s *pluginhost.Set) (err error) {
 	for _, name := range slices.Sorted(maps.Keys(c.Listeners)) {
-		advertised := slices.ContainsFunc(s.Listeners(), func(l plugins.Listener) bool { return l.Name == name && l.Advertise })
+		advertised := slices.ContainsFunc(s.Listeners(), func(l plugins.Listener) bool {
+			return l.Name == name && l.Advertise
+		})
 		if c.Listeners[name].AdvertisePort != nil && !advertised {
-			err = errors.Join(err, fmt.Errorf("listeners.%s.advertise_port: has no effect, because clients are not sent this listener's address; "+
+			err = errors.Join(err, fmt.Errorf("listeners.%s.advertise_port: "+
+				"has no effect, because clients are not sent this listener's address; "+
 				"set update_cluster_clients if the protocol has it", name))
 		}
 	}
@@ -56,7 +59,8 @@ func (n *Node) advertisedAddresses(machine string) map[string]string {
 		addresses[l.Name] = net.JoinHostPort(host, port)
 		n.log.Info("advertising a listener to clients", "listener", l.Name, "address", addresses[l.Name])
 		if l.TLS && n.files.certs != nil && n.files.certs.leaf().VerifyHostname(host) != nil {
-			n.log.Warn("the certificate is not valid for the advertised host; add the host to it, or set node.advertise_host", "listener", l.Name, "host", host)
+			n.log.Warn("the certificate is not valid for the advertised host; "+
+				"add the host to it, or set node.advertise_host", "listener", l.Name, "host", host)
 		}
 	}
 	return addresses
@@ -98,7 +102,12 @@ func (n *Node) brokerAddresses(listener string) (list []plugins.BrokerAddress) {
 		}
 		// The cluster may refuse a shard that has no state yet.
 		if state != "" && state != router.Retired {
-			list = append(list, plugins.BrokerAddress{Address: b.Address, Shard: b.Shard, Available: b.Alive, Preferred: b.Primary && state == router.Active})
+			list = append(list, plugins.BrokerAddress{
+				Address:   b.Address,
+				Shard:     b.Shard,
+				Available: b.Alive,
+				Preferred: b.Primary && state == router.Active,
+			})
 		}
 	}
 	return list

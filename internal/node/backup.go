@@ -82,7 +82,8 @@ func warnOfNestedStore(data string, log *slog.Logger) {
 	found, _ := os.ReadDir(data) // there may be no directory yet
 	for _, e := range found {
 		if below := filepath.Join(data, e.Name()); e.IsDir() && offline.HasStore(below) {
-			log.Warn("data directory has no store, but a subdirectory does; to use that store, move its files into the data directory", "data", data, "folder", below)
+			log.Warn("data directory has no store, but a subdirectory does; "+
+				"to use that store, move its files into the data directory", "data", data, "folder", below)
 		}
 	}
 }
@@ -94,7 +95,8 @@ func (b *backups) Create(name string) (adminapi.Backup, error) {
 	}
 	b.creating.Lock()
 	defer b.creating.Unlock()
-	dir, partial := filepath.Join(b.dir, name), filepath.Join(b.dir, backupPartial)
+	dir := filepath.Join(b.dir, name)
+	partial := filepath.Join(b.dir, backupPartial)
 	if _, err := os.Lstat(dir); !errors.Is(err, fs.ErrNotExist) {
 		return adminapi.Backup{}, errors.Join(err, fmt.Errorf("%w: %s", admin.ErrBackupExists, name))
 	}
@@ -143,18 +145,22 @@ func (b *backups) catchUp(ctx context.Context) (warning string, err error) {
 		return "", nil
 	}
 	st := b.status(ctx)
-	i := slices.IndexFunc(st.Nodes, func(n status.Node) bool { return n.Node == st.Primary && n.Reachable && !n.Delayed })
+	i := slices.IndexFunc(st.Nodes, func(n status.Node) bool {
+		return n.Node == st.Primary && n.Reachable && !n.Delayed
+	})
 	if i < 0 {
 		return "this node cannot reach a primary, so the backup may lack acknowledged writes", nil
 	}
-	for deadline := time.Now().Add(downloadWait); time.Now().Before(deadline) && wait.For(ctx.Done(), 10*time.Millisecond); {
+	deadline := time.Now().Add(downloadWait)
+	for time.Now().Before(deadline) && wait.For(ctx.Done(), 10*time.Millisecond) {
 		if db := b.store.db.Load(); db != nil {
 			if at := db.Applied(); at.Generation > 0 && uint64(at.Epoch) >= st.Epoch && at.Seq >= st.Nodes[i].Applied {
 				return "", nil
 			}
 		}
 	}
-	return "", fmt.Errorf("%w: this node is behind the primary; download the backup from %s", admin.ErrClusterState, st.Primary)
+	return "", fmt.Errorf("%w: this node is behind the primary; download the backup from %s",
+		admin.ErrClusterState, st.Primary)
 }
 
 // checkpoint writes a verified backup to dir, in place of any leftovers from an earlier failure.
@@ -167,7 +173,8 @@ func (b *backups) checkpoint(dir string) error {
 		return fmt.Errorf("%w: this node has no data yet; back up another broker", admin.ErrClusterState)
 	}
 	if b.shard != core.HomeShard && b.definitions.IsForeign(core.PrivateRecordsOf(core.Options{Store: db})) {
-		return fmt.Errorf("%w: this node's users and its store belong to different clusters; back up the shard's primary", admin.ErrClusterState)
+		return fmt.Errorf("%w: this node's users and its store belong to different clusters; "+
+			"back up the shard's primary", admin.ErrClusterState)
 	}
 	if err := os.RemoveAll(dir); err != nil {
 		return err
@@ -212,7 +219,8 @@ func (b *backups) Delete(name string) error {
 	}
 	b.removing.Lock()
 	defer b.removing.Unlock()
-	dir, removed := filepath.Join(b.dir, name), filepath.Join(b.dir, backupRemoved)
+	dir := filepath.Join(b.dir, name)
+	removed := filepath.Join(b.dir, backupRemoved)
 	// Rename first, so that an interrupted deletion leaves nothing that looks like a backup.
 	err := errors.Join(os.RemoveAll(removed), os.Rename(dir, removed))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -252,7 +260,8 @@ func (b *backups) stat(name string) (adminapi.Backup, error) {
 // that could clash with a temporary directory, such as ".partial".
 func checkBackupName(name string) error {
 	if name == "" || len(name) > maxBackupName || name[0] == '.' || strings.Trim(name, backupNameChars) != "" {
-		return fmt.Errorf(`%w: invalid backup name %q: use 1-%d letters, digits, ".", "-" or "_", not starting with "."`, core.ErrInvalidArgument, name, maxBackupName)
+		return fmt.Errorf(`%w: invalid backup name %q: use 1-%d letters, digits, ".", "-" or "_", not starting with "."`,
+			core.ErrInvalidArgument, name, maxBackupName)
 	}
 	return nil
 }

@@ -52,12 +52,18 @@ func checkListeners(l *configs.Loaded, s *pluginhost.Set) error {
 	}
 	// Always include these two admin listeners, because the configuration may refer to them even while they are
 	// disabled.
-	usesTLS[adminTLSListener], usesTLS[metricsListener] = true, false
+	usesTLS[adminTLSListener] = true
+	usesTLS[metricsListener] = false
 	errs := append(l.CheckListeners(usesTLS), l.Locate(checkAdvertisedPorts(l.Config, s)))
-	owners := map[string]string{adminListener: "the admin API", adminTLSListener: "the admin API", metricsListener: "the admin API"}
+	owners := map[string]string{
+		adminListener:    "the admin API",
+		adminTLSListener: "the admin API",
+		metricsListener:  "the admin API",
+	}
 	for name := range owners {
 		if l.Config.Listeners[name].AllowAnonymous != nil {
-			errs = append(errs, l.Locate(fmt.Errorf("listeners.%s.allow_anonymous: not available for the admin API; use admin.roles", name)))
+			errs = append(errs, l.Locate(fmt.Errorf("listeners.%s.allow_anonymous: "+
+				"not available for the admin API; use admin.roles", name)))
 		}
 	}
 	fields := l.Config.Fields()
@@ -83,9 +89,11 @@ func checkListeners(l *configs.Loaded, s *pluginhost.Set) error {
 					source = strings.TrimPrefix(origin, "file ") + ": " + source
 				}
 			}
-			if allow := l.Config.Listeners[ln.Name].AllowAnonymous; allow != nil && !*allow && !authenticates(l.Config, s, ln) {
-				errs = append(errs, l.Locate(fmt.Errorf("listeners.%s.allow_anonymous: false requires authentication; set %s",
-					ln.Name, cmp.Or(ln.AuthKey, "users_file"))))
+			allow := l.Config.Listeners[ln.Name].AllowAnonymous
+			if allow != nil && !*allow && !authenticates(l.Config, s, ln) {
+				errs = append(errs,
+					l.Locate(fmt.Errorf("listeners.%s.allow_anonymous: false requires authentication; set %s",
+						ln.Name, cmp.Or(ln.AuthKey, "users_file"))))
 			}
 			securedCluster := l.Config.Clustered() && l.Config.Admin.AuthRequired()
 			usesDefinitions := ln.UsesAuth || p.Credentials() != ""
@@ -102,7 +110,11 @@ func checkListeners(l *configs.Loaded, s *pluginhost.Set) error {
 
 // authenticates reports whether the listener checks who its clients are.
 func authenticates(c configs.Config, s *pluginhost.Set, ln plugins.Listener) bool {
-	return ln.OwnAuth || ln.UsesAuth && s.AuthRequired() || ln.TLS && c.ClientAuth(ln.Name).Required
+	if ln.UsesAuth && s.AuthRequired() {
+		return true
+	}
+	requiresCertificate := ln.TLS && c.ClientAuth(ln.Name).Required
+	return ln.OwnAuth || requiresCertificate
 }
 
 // checkExposure fails if other machines could use the listener without authenticating, unless the configuration
@@ -124,7 +136,8 @@ func checkExposure(c configs.Config, s *pluginhost.Set, ln plugins.Listener) err
 	}
 	fields := c.Fields()
 	for p := range pluginhost.Implementing[plugins.Authenticator](s.All()) {
-		if i := slices.IndexFunc(fields, func(f configs.Field) bool { return f.Section == p.Name() }); i >= 0 && ln.UsesAuth {
+		i := slices.IndexFunc(fields, func(f configs.Field) bool { return f.Section == p.Name() })
+		if i >= 0 && ln.UsesAuth {
 			keys = append(keys, fields[i].Key)
 		}
 	}

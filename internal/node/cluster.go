@@ -53,21 +53,46 @@ func (n *Node) openReplica() error {
 		return err
 	}
 	if offline.HasStore(dir) && replica.CheckStandalone(dir) == nil {
-		return fmt.Errorf("data directory %s belongs to a standalone broker; use another directory, or copy the data with 'broker restore --node'", dir)
+		return fmt.Errorf("data directory %s belongs to a standalone broker; "+
+			"use another directory, or copy the data with 'broker restore --node'", dir)
 	}
 	n.queues.openVersion(dir)
 	n.admission.openDir(dir)
 	o := replica.Options{
-		Cluster: c.Name, Node: n.config.Node.Name, Shard: c.Shard, Version: n.opts.Version, Witness: c.Witness, Dir: dir, Secret: n.files.secret,
-		Join: c.Join, DatabaseURL: string(c.DatabaseURL),
-		NATS: c.NATS, NATSUser: n.files.natsUser, NATSSystemUser: n.files.natsSystemUser,
-		AllowUnsyncedLog: c.AllowUnsyncedLog, LogSize: c.LogSize, Sync: c.Ack, Lease: c.Lease, TrimAfter: c.TrimAfter,
-		Connections: n.conns.countByProtocol, TimeOffset: n.timeOffset, Warnings: n.warnings,
-		Addrs: n.addrs, Sockets: n.clientSockets, Host: replicaHost{n}, Storage: n.store, Logger: n.log,
-		Digests: n.accessDigests, ExtraSecret: n.files.extraSecret, Memory: n.memory.clients, MemoryLimit: n.memory.limit, HomeListeners: n.homeListeners,
+		Cluster:          c.Name,
+		Node:             n.config.Node.Name,
+		Shard:            c.Shard,
+		Version:          n.opts.Version,
+		Witness:          c.Witness,
+		Dir:              dir,
+		Secret:           n.files.secret,
+		Join:             c.Join,
+		DatabaseURL:      string(c.DatabaseURL),
+		NATS:             c.NATS,
+		NATSUser:         n.files.natsUser,
+		NATSSystemUser:   n.files.natsSystemUser,
+		AllowUnsyncedLog: c.AllowUnsyncedLog,
+		LogSize:          c.LogSize,
+		Sync:             c.Ack,
+		Lease:            c.Lease,
+		TrimAfter:        c.TrimAfter,
+		Connections:      n.conns.countByProtocol,
+		TimeOffset:       n.timeOffset,
+		Warnings:         n.warnings,
+		Addrs:            n.addrs,
+		Sockets:          n.clientSockets,
+		Host:             replicaHost{n},
+		Storage:          n.store,
+		Logger:           n.log,
+		Digests:          n.accessDigests,
+		ExtraSecret:      n.files.extraSecret,
+		Memory:           n.memory.clients,
+		MemoryLimit:      n.memory.limit,
+		HomeListeners:    n.homeListeners,
 	}
 	if o.ThrottleBytes, _ = strconv.Atoi(os.Getenv(logRateVariable)); o.ThrottleBytes > 0 {
-		n.log.Warn("the replication log is throttled for a benchmark", "variable", logRateVariable, "bytes_per_second", o.ThrottleBytes)
+		n.log.Warn("the replication log is throttled for a benchmark",
+			"variable", logRateVariable, "bytes_per_second", o.ThrottleBytes)
 	}
 	if err := n.findClusterAddresses(&o); err != nil {
 		return err
@@ -124,7 +149,11 @@ func (a clusterAdmin) Verify(ctx context.Context) (adminapi.ClusterVerify, error
 	out := adminapi.ClusterVerify{Equal: equal}
 	for _, d := range digests {
 		out.Sequence = max(out.Sequence, d.At.Seq)
-		out.Nodes = append(out.Nodes, adminapi.ClusterDigest{Node: d.Node, Sequence: d.At.Seq, SHA256: hex.EncodeToString(d.Sum[:])})
+		out.Nodes = append(out.Nodes, adminapi.ClusterDigest{
+			Node:     d.Node,
+			Sequence: d.At.Seq,
+			SHA256:   hex.EncodeToString(d.Sum[:]),
+		})
 	}
 	return out, adminError(err)
 }

@@ -68,14 +68,16 @@ func (r *connRegistry) track(p *pluginhost.Plugin, c plugins.Conn) (untrack func
 	if err != nil {
 		return nil, err
 	}
-	e.user, e.socket = info.Principal.Name, frontends.Accepted(info.Socket)
+	e.user = info.Principal.Name
+	e.socket = frontends.Accepted(info.Socket)
 	if err := r.quotas.Take(e.user, quota.Connections); err != nil {
 		return nil, err
 	}
 	if !r.add(e, info.Principal.Expires) {
 		r.quotas.Add(e.user, quota.Connections, -1)
 		r.onFull(p.Name(), info)
-		return nil, fmt.Errorf("%w: max_connections or the limit on open files allows %d connections, and user %.100q has used its share",
+		return nil, fmt.Errorf("%w: max_connections or the limit on open files allows %d connections, "+
+			"and user %.100q has used its share",
 			core.ErrQuota, r.shares.Max, e.user)
 	}
 	// Check the credentials only after adding the entry, because a concurrent configuration reload may be revoking
@@ -110,7 +112,8 @@ func loginDetail(info plugins.ConnInfo) string {
 func (r *connRegistry) add(e *connEntry, expires int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.shares.Max > 0 && r.open >= r.shares.Max || !r.shares.Take(cmp.Or(e.user, r.anonymousShare)) {
+	full := r.shares.Max > 0 && r.open >= r.shares.Max
+	if full || !r.shares.Take(cmp.Or(e.user, r.anonymousShare)) {
 		return false
 	}
 	r.open++
@@ -127,7 +130,9 @@ func (r *connRegistry) add(e *connEntry, expires int64) bool {
 	r.linkLocked(r.tail, e)
 	r.tail = e
 	if expires != 0 {
-		e.expiry = time.AfterFunc(time.UnixMilli(expires).Sub(r.now()), func() { e.revoke(plugins.ErrCredentialsExpired) })
+		e.expiry = time.AfterFunc(time.UnixMilli(expires).Sub(r.now()), func() {
+			e.revoke(plugins.ErrCredentialsExpired)
+		})
 	}
 	return true
 }

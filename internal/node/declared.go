@@ -58,7 +58,11 @@ type declaredQueues struct {
 
 // newDeclarations returns the declarations of c, which must be valid.
 func newDeclarations(c configs.Config, policy plugins.QueuePolicy) *declarations {
-	next := &declarations{groups: targetsFirst(c.Queues), byName: map[string]*queuesettings.Declaration{}, bindings: c.Topics.Bindings}
+	next := &declarations{
+		groups:   targetsFirst(c.Queues),
+		byName:   map[string]*queuesettings.Declaration{},
+		bindings: c.Topics.Bindings,
+	}
 	var entries []string
 	for _, q := range c.Queues {
 		next.byName[q.Name], _ = queuesettings.Declare(q, policy.SetAttributes) // checkQueues has reported any error
@@ -144,14 +148,16 @@ func (d *declaredQueues) review(q core.Queue) {
 	for _, c := range changes {
 		text := "differs from the configuration, which applies again at the next start, failover or reload"
 		if queuesettings.Fixed(c.Key, q.Config.Kind == settings.KindFIFO) {
-			text = fmt.Sprintf("is %s and cannot be changed to %s: correct the configuration, or delete the queue and reload", c.Old, c.New)
+			text = fmt.Sprintf("is %s and cannot be changed to %s: "+
+				"correct the configuration, or delete the queue and reload", c.Old, c.New)
 		}
 		texts = append(texts, fmt.Sprintf("queue %s: %s %s", q.Name, c.Key, text))
 		keys = append(keys, "queues.*."+c.Key)
 	}
 	if d.problems.set("queue "+q.Name, strings.Join(texts, "; "), keys...) {
 		for _, c := range changes {
-			d.log.Warn("queue setting differs from the configuration", "queue", q.Name, "setting", c.Key, "value", c.Old, "declared", c.New)
+			d.log.Warn("queue setting differs from the configuration",
+				"queue", q.Name, "setting", c.Key, "value", c.Old, "declared", c.New)
 		}
 	}
 }
@@ -179,11 +185,13 @@ func (p *provisioner) claimLatest(ctx context.Context, edited bool) (bool, error
 	_ = json.Unmarshal(b, &stored) // a missing record counts as the oldest version
 	own := p.declared.version
 	switch {
-	case stored.Digest == own.Digest && stored.LoadedAt >= own.LoadedAt, stored.Digest == "" && len(p.declared.byName) == 0:
+	case stored.Digest == own.Digest && stored.LoadedAt >= own.LoadedAt,
+		stored.Digest == "" && len(p.declared.byName) == 0:
 		return true, nil
 	case stored.LoadedAt > own.LoadedAt && !edited:
 		p.queues.log.Warn("declared queues not applied, because another node has applied a newer configuration")
-		p.queues.problems.set("version", "another node has applied newer queues and bindings: update this node's configuration and reload", "queues")
+		p.queues.problems.set("version", "another node has applied newer queues and bindings: "+
+			"update this node's configuration and reload", "queues")
 		return false, nil
 	}
 	own.LoadedAt = max(own.LoadedAt, stored.LoadedAt+1)
@@ -213,7 +221,10 @@ func (p *provisioner) run(ctx context.Context) error {
 		old, exists := selectors[[2]string{b.Queue, b.Filter}]
 		subject := fmt.Sprintf("binding of queue %s to %s", b.Queue, b.Filter)
 		err := p.client.Bind(ctx, core.Binding{
-			Filter: b.Filter, Queue: b.Queue, Origin: core.OriginCore, Options: core.BindingOptions{Selector: b.Selector},
+			Filter:  b.Filter,
+			Queue:   b.Queue,
+			Origin:  core.OriginCore,
+			Options: core.BindingOptions{Selector: b.Selector},
 		})
 		if err == nil && !exists {
 			p.changed(subject+": created", "binding created", "queue", b.Queue, "filter", b.Filter)
@@ -274,7 +285,8 @@ func (p *provisioner) attempt(ctx context.Context, q configs.Queue) error {
 	if !isRefusal(err) {
 		return p.report(err, "queue "+q.Name)
 	}
-	_ = p.update(ctx, q.Name, "dead_letter.", "shards", "copy_to", "forward_to", "publish_topic") // the second attempt reports errors
+	// The second attempt reports errors.
+	_ = p.update(ctx, q.Name, "dead_letter.", "shards", "copy_to", "forward_to", "publish_topic")
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.refused = append(p.refused, q)
@@ -306,10 +318,12 @@ func (p *provisioner) update(ctx context.Context, name string, except ...string)
 		old := c.Clone()
 		wanted := declared.For(*c)
 		maps.DeleteFunc(wanted, func(key string, _ any) bool {
-			return queuesettings.Fixed(key, c.Kind == settings.KindFIFO) || slices.ContainsFunc(except, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
+			excepted := slices.ContainsFunc(except, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
+			return excepted || queuesettings.Fixed(key, c.Kind == settings.KindFIFO)
 		})
 		// A value that is already right must still become explicit, so that no policy overrides it.
-		if err := wanted.Apply(c, nil); err != nil || !slices.Equal(old.Explicit, c.Explicit) || wanted.Differences(old, *c) != nil {
+		err := wanted.Apply(c, nil)
+		if err != nil || !slices.Equal(old.Explicit, c.Explicit) || wanted.Differences(old, *c) != nil {
 			return err
 		}
 		return errUnchanged

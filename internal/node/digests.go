@@ -21,7 +21,8 @@ func (n *Node) updateDigests(admin configs.Admin) {
 	// A witness serves no clients, so it uses the access settings only to authenticate admin requests. If its admin API
 	// requires no authentication, the witness has no settings worth comparing.
 	witness := n.config.Cluster.Witness
-	if !n.config.Clustered() || witness && !admin.AuthRequired() {
+	nothingToCompare := witness && !admin.AuthRequired()
+	if !n.config.Clustered() || nothingToCompare {
 		return
 	}
 	digests := map[string]string{}
@@ -31,7 +32,8 @@ func (n *Node) updateDigests(admin configs.Admin) {
 		tokens = append(tokens, t.Name+":"+t.Role+":"+string(t.Secret))
 	}
 	add("admin.tokens", tokens)
-	if declared := n.queues.current.Load(); len(declared.byName) > 0 && !witness && n.config.Cluster.Shard == core.HomeShard {
+	declared := n.queues.current.Load()
+	if len(declared.byName) > 0 && !witness && n.config.Cluster.Shard == core.HomeShard {
 		add("queues", []string{declared.version.Digest})
 	}
 	if names := anonymousListeners(n.config); len(names) > 0 && !witness {

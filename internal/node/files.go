@@ -80,7 +80,8 @@ func openFiles(c configs.Config, s *pluginhost.Set) (f *files, err error) {
 		check("cluster.extra_secret_file: ", err)
 	}
 	if c.Cluster.DatabaseURL != "" {
-		_, err = replica.DatabaseAddress(string(c.Cluster.DatabaseURL)) // also reads the certificates that the URL names
+		// This also reads the certificates that the URL names.
+		_, err = replica.DatabaseAddress(string(c.Cluster.DatabaseURL))
 		check("cluster.database_url: ", err)
 	}
 	if c.Clustered() && c.Cluster.NATS != "" {
@@ -125,7 +126,8 @@ func readNATSUser(path string) (replica.NATSUser, error) {
 func (f *files) identifiesUsers(s *pluginhost.Set) bool {
 	for _, p := range s.Enabled() {
 		for _, l := range p.Listeners() {
-			if l.OwnAuth || l.TLS && f.certs != nil && f.certs.clientAuth(l.Name).CAFile != "" {
+			checksCertificates := l.TLS && f.certs != nil && f.certs.clientAuth(l.Name).CAFile != ""
+			if l.OwnAuth || checksCertificates {
 				return true
 			}
 		}
@@ -144,7 +146,8 @@ func (f *files) warnings(s *pluginhost.Set) (warnings []string) {
 		return warnings
 	}
 	if acl, _, _ := new(access.Policy).With(sectionsOf(f.defined[definitions.KindPermission])); acl.Named() {
-		return append(warnings, "acl_file has rules for users, but no authentication is configured: all clients are anonymous")
+		return append(warnings,
+			"acl_file has rules for users, but no authentication is configured: all clients are anonymous")
 	}
 	return warnings
 }

@@ -54,17 +54,25 @@ func plainTextWarnings(c configs.Config, s *pluginhost.Set) []string {
 	if names == nil {
 		return nil
 	}
-	return []string{"listeners without TLS can be reached from other machines, so passwords and messages travel in plain text: " + strings.Join(names, ", ")}
+	return []string{
+		"listeners without TLS can be reached from other machines, " +
+			"so passwords and messages travel in plain text: " + strings.Join(names, ", "),
+	}
 }
 
 // anonymousListeners returns the sorted names of the listeners that have allow_anonymous set.
 func anonymousListeners(c configs.Config) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.Listeners)), func(name string) bool { return !c.AllowsAnonymous(name) })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.Listeners)), func(name string) bool {
+		return !c.AllowsAnonymous(name)
+	})
 }
 
 func anonymousWarnings(c configs.Config) []string {
 	if names := anonymousListeners(c); len(names) > 0 && c.ACLFile == "" {
-		return []string{"anonymous clients can use every queue and topic through " + strings.Join(names, ", ") + "; set acl_file to limit them"}
+		return []string{
+			"anonymous clients can use every queue and topic through " + strings.Join(names, ", ") +
+				"; set acl_file to limit them",
+		}
 	}
 	return nil
 }
@@ -102,13 +110,15 @@ func (n *Node) bind(ctx context.Context, list []plugins.Listener, into sockets) 
 			ln, err = listen(ctx, "tcp", addr)
 		}
 		if errors.Is(err, syscall.EADDRINUSE) {
-			err = fmt.Errorf("%w: choose another port, or move all listeners whose setting has no host to another address with --listen", err)
+			err = fmt.Errorf("%w: choose another port, "+
+				"or move all listeners whose setting has no host to another address with --listen", err)
 		}
 		if err != nil {
 			return fmt.Errorf("listen for %s: %w", l.Name, err)
 		}
 		ln = relay.TrustProxies(ln, n.config.Listeners[l.Name].TrustedProxies, n.memory.clients, n.log)
-		n.addrs[l.Name], into[l.Name] = ln.Addr().String(), relay.NewSocket(ln)
+		n.addrs[l.Name] = ln.Addr().String()
+		into[l.Name] = relay.NewSocket(ln)
 	}
 	return nil
 }

@@ -133,7 +133,9 @@ func (m *memory) watchHeap(ctx context.Context, blockProducers func(error)) {
 		metrics.Read(sample)
 		return int64(sample[0].Value.Uint64()) > m.limit/4*3-heapAlarmMargin
 	}
-	for tick, streak := time.Tick(heapCheckInterval), 0; ; {
+	tick := time.Tick(heapCheckInterval)
+	var streak int
+	for {
 		select {
 		case <-ctx.Done():
 			return
@@ -168,6 +170,7 @@ func (m *memory) collect(ch chan<- prometheus.Metric) {
 	metric.Gauge(ch, "broker_memory_client_budget_bytes", "Memory that all connections together may hold.", s.Limit)
 	metric.Gauge(ch, "broker_memory_client_bytes", "Estimated memory that connections hold.", s.Used)
 	metric.Gauge(ch, "broker_memory_full", "1 while producers are refused because memory is low.", alarm)
-	metric.Counter(ch, "broker_memory_refusals_total", "Requests refused and buffered messages dropped for lack of memory.", s.Refused)
+	metric.Counter(ch, "broker_memory_refusals_total",
+		"Requests refused and buffered messages dropped for lack of memory.", s.Refused)
 	metric.Counter(ch, "broker_memory_evictions_total", "Connections closed for holding too much memory.", s.Evicted)
 }

@@ -36,7 +36,8 @@ func checkLargeMessages(c configs.Config) error {
 	need := func(key string, has, bodies int64) {
 		const mib = 1 << 20
 		if needs := bodies * c.MaxMessageSize; has < needs {
-			errs = append(errs, fmt.Errorf("max_message_size: %.4gMiB needs a %s of at least %dMiB, but the node has %dMiB: raise that, or lower max_message_size",
+			errs = append(errs, fmt.Errorf("max_message_size: "+
+				"%.4gMiB needs a %s of at least %dMiB, but the node has %dMiB: raise that, or lower max_message_size",
 				float64(c.MaxMessageSize)/mib, key, (needs+mib-1)/mib, has/mib))
 		}
 	}
@@ -65,7 +66,8 @@ func checkMessageSizes(c configs.Config) error {
 	var errs []error
 	check := func(parent string, size *int64) {
 		if size != nil && *size > limit {
-			errs = append(errs, fmt.Errorf("%smax_message_size: %d bytes exceeds the node's limit of %d: lower it, or raise %s", parent, *size, limit, remedy))
+			errs = append(errs, fmt.Errorf("%smax_message_size: %d bytes exceeds the node's limit of %d: "+
+				"lower it, or raise %s", parent, *size, limit, remedy))
 		}
 	}
 	if c.MaxMessageSize < configs.DefaultProtocols().MaxMessageSize {

@@ -47,23 +47,27 @@ func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	if db := c.node.store.db.Load(); db != nil {
 		collectStore(ch, c.node.store.metrics.get(db.Metrics))
 	}
-	stall := prometheus.NewDesc("broker_disk_stall_seconds", "Age of the oldest write or fsync that has not returned.", nil, nil)
+	stall := prometheus.NewDesc("broker_disk_stall_seconds",
+		"Age of the oldest write or fsync that has not returned.", nil, nil)
 	ch <- prometheus.MustNewConstMetric(stall, prometheus.GaugeValue, c.node.diskStall().Seconds())
 	if t := c.node.term.Load(); t != nil {
 		collectQuotas(ch, t.engine, &c.node.conns.quotas)
 		collectDiscards(ch, t.engine)
 		collectShards(ch, t.router, t.engine.Shard())
 		s := t.engine.HookStats()
-		metric.Counter(ch, "broker_plugin_events_dropped_total", "Events dropped because an observer fell behind.", s.DroppedEvents)
+		metric.Counter(ch, "broker_plugin_events_dropped_total",
+			"Events dropped because an observer fell behind.", s.DroppedEvents)
 		metric.Counter(ch, "broker_plugin_observer_panics_total", "Panics in observers.", s.ObserverPanics)
 		metric.Counter(ch, "broker_plugin_interceptor_panics_total", "Panics in interceptors.", s.InterceptorPanics)
 	}
-	metric.Gauge(ch, "broker_config_unapplied", "1 if a part of the configuration is not in effect, and 0 otherwise.", int64(min(len(c.node.unapplied()), 1)))
+	metric.Gauge(ch, "broker_config_unapplied",
+		"1 if a part of the configuration is not in effect, and 0 otherwise.", int64(min(len(c.node.unapplied()), 1)))
 	collectAudit(ch, c.node.audit, c.node.plugins.Frontends())
 	collectClients(ch, c.node.plugins.Enabled(), &c.node.conns)
 	c.node.dropped.Collect(ch)
 	if certs := c.node.files.certs; certs != nil {
-		metric.Gauge(ch, "broker_tls_certificate_expiry_timestamp_seconds", "Unix time at which the TLS server certificate expires.", certs.expiry().Unix())
+		metric.Gauge(ch, "broker_tls_certificate_expiry_timestamp_seconds",
+			"Unix time at which the TLS server certificate expires.", certs.expiry().Unix())
 	}
 	if r := c.node.replica; r != nil {
 		r.Collect(ch)
@@ -79,26 +83,33 @@ func collectStore(ch chan<- prometheus.Metric, m storage.Metrics) {
 	if m.DiskFull {
 		full = 1
 	}
-	metric.Gauge(ch, "broker_store_disk_bytes", "Disk space used by the store, including recycled log files.", m.DiskBytes)
+	metric.Gauge(ch, "broker_store_disk_bytes",
+		"Disk space used by the store, including recycled log files.", m.DiskBytes)
 	metric.Gauge(ch, "broker_store_wal_bytes", "Bytes of write-ahead log that a restart would replay.", m.LiveLogBytes)
 	metric.Gauge(ch, "broker_store_memtable_bytes", "Size of the memtables.", m.MemTableBytes)
 	metric.Gauge(ch, "broker_store_cache_bytes", "Size of the block cache.", m.CacheBytes)
 	metric.Gauge(ch, "broker_store_tombstones", "Estimated number of tombstones awaiting compaction.", m.TombstoneCount)
-	metric.Gauge(ch, "broker_store_compaction_debt_bytes", "Estimated bytes awaiting compaction.", m.CompactionDebtBytes)
-	metric.Gauge(ch, "broker_store_read_amplification", "Number of tables that a read may have to search.", m.ReadAmplification)
+	metric.Gauge(ch, "broker_store_compaction_debt_bytes",
+		"Estimated bytes awaiting compaction.", m.CompactionDebtBytes)
+	metric.Gauge(ch, "broker_store_read_amplification",
+		"Number of tables that a read may have to search.", m.ReadAmplification)
 	metric.Counter(ch, "broker_store_commits_total", "Committed changes.", m.Commits)
 	metric.Counter(ch, "broker_store_committed_bytes_total", "Bytes of committed changes.", m.CommittedBytes)
-	metric.Counter(ch, "broker_store_wal_written_bytes_total", "Bytes written to the write-ahead log.", m.LogBytesWritten)
-	metric.Counter(ch, "broker_store_wal_discarded_bytes_total", "Bytes of incomplete write-ahead log tail discarded when the store was opened.", m.DiscardedLogBytes)
+	metric.Counter(ch, "broker_store_wal_written_bytes_total",
+		"Bytes written to the write-ahead log.", m.LogBytesWritten)
+	metric.Counter(ch, "broker_store_wal_discarded_bytes_total",
+		"Bytes of incomplete write-ahead log tail discarded when the store was opened.", m.DiscardedLogBytes)
 	metric.Counter(ch, "broker_store_flushed_bytes_total", "Bytes written by flushes.", m.FlushBytesWritten)
 	metric.Counter(ch, "broker_store_compacted_bytes_total", "Bytes written by compactions.", m.CompactionBytesWritten)
 	metric.Counter(ch, "broker_store_flushes_total", "Memtable flushes.", m.Flushes)
 	metric.Counter(ch, "broker_store_compactions_total", "Compactions.", m.Compactions)
 	metric.Counter(ch, "broker_store_cache_hits_total", "Block cache hits.", m.CacheHits)
 	metric.Counter(ch, "broker_store_cache_misses_total", "Block cache misses.", m.CacheMisses)
-	metric.Counter(ch, "broker_store_write_stalls_total", "Write stalls caused by pending flushes or compactions.", m.WriteStalls)
+	metric.Counter(ch, "broker_store_write_stalls_total",
+		"Write stalls caused by pending flushes or compactions.", m.WriteStalls)
 	metric.Counter(ch, "broker_store_space_waits_total", "Writes that had to wait for disk space.", m.SpaceWaits)
-	metric.Counter(ch, "broker_store_background_errors_total", "Flushes and compactions that failed and were retried.", m.BackgroundErrors)
+	metric.Counter(ch, "broker_store_background_errors_total",
+		"Flushes and compactions that failed and were retried.", m.BackgroundErrors)
 	metric.Counter(ch, "broker_store_corruptions_total", "Corrupt blocks or records detected.", m.Corruptions)
 	metric.Gauge(ch, "broker_store_damaged", "1 once damage has been found in the open store.", damaged)
 	metric.Counter(ch, "broker_store_scrub_bytes_total", "Bytes verified by the background scrub.", m.ScrubbedBytes)

@@ -96,7 +96,13 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	if n.files, err = openFiles(n.config, n.plugins); err != nil {
 		return nil, err
 	}
-	for _, warning := range slices.Concat(n.files.warnings(n.plugins), adminWarnings(n.config), anonymousWarnings(n.config), plainTextWarnings(n.config, n.plugins)) {
+	warnings := slices.Concat(
+		n.files.warnings(n.plugins),
+		adminWarnings(n.config),
+		anonymousWarnings(n.config),
+		plainTextWarnings(n.config, n.plugins),
+	)
+	for _, warning := range warnings {
 		n.log.Warn(warning)
 	}
 	n.activity = activity.NewHub(n.log)
@@ -229,7 +235,8 @@ func (n *Node) open() (err error) {
 	}
 	err = n.startStandalone(boot, nil)
 	if errors.Is(err, change.ErrCorrupt) {
-		err = fmt.Errorf("%w; restore a backup, or copy the readable data with 'broker store salvage %s NEW_DIR'", err, n.config.Storage.Dir)
+		err = fmt.Errorf("%w; restore a backup, or copy the readable data with 'broker store salvage %s NEW_DIR'",
+			err, n.config.Storage.Dir)
 	}
 	return err
 }
@@ -244,10 +251,19 @@ func (n *Node) openPlugins() error {
 		}
 	}
 	return n.plugins.Init(plugins.Host{
-		Protocols: n.config.Protocols, Now: n.now,
-		Logger: n.log, Version: n.opts.Version, Dev: n.config.Dev, Shard: n.config.Cluster.Shard, Audit: n.audit, AllowedHosts: n.config.AllowedHosts,
-		Budget: plugins.NewReceiveBudget(receiveBufferBytes(n.config)), Memory: n.memory.clients, Addrs: n.allAddrs,
-		Brokers: n.brokerAddresses, Resetter: &n.resetter,
+		Protocols:    n.config.Protocols,
+		Now:          n.now,
+		Logger:       n.log,
+		Version:      n.opts.Version,
+		Dev:          n.config.Dev,
+		Shard:        n.config.Cluster.Shard,
+		Audit:        n.audit,
+		AllowedHosts: n.config.AllowedHosts,
+		Budget:       plugins.NewReceiveBudget(receiveBufferBytes(n.config)),
+		Memory:       n.memory.clients,
+		Addrs:        n.allAddrs,
+		Brokers:      n.brokerAddresses,
+		Resetter:     &n.resetter,
 	}, pluginhost.Clients{Track: n.conns.track, Disabled: n.access.Disabled, PrepareAdminLogin: n.prepareAdminLogin})
 }
 

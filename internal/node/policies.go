@@ -34,7 +34,8 @@ func checkPolicies(c configs.Config, s *pluginhost.Set) error {
 		cfg, _ := queuesettings.Declared(q).NewConfig(q.Name, nil) // checkQueues reports any error
 		policies.Apply(settings.PolicyTarget{Name: q.Name}, &cfg)
 		if target := cfg.Redelivery.DeadLetterQueue; target == "" || target == q.Name {
-			err = errors.Join(err, fmt.Errorf("queues.%s.dead_letter.%s: requires dead_letter.queue, here or in a policy", q.Name, setting))
+			err = errors.Join(err, fmt.Errorf("queues.%s.dead_letter.%s: "+
+				"requires dead_letter.queue, here or in a policy", q.Name, setting))
 		}
 	}
 	return err
@@ -46,7 +47,8 @@ func decodePolicies(entries []definitions.Entry) (list []configs.Policy, errs er
 		p := definitions.Decode[definitions.Policy](e)
 		var s queuesettings.Settings
 		if err := s.UnmarshalJSON(p.Settings); p.Settings != nil && err != nil {
-			s, errs = nil, errors.Join(errs, fmt.Errorf("%s: %w", e.Key, err))
+			s = nil
+			errs = errors.Join(errs, fmt.Errorf("%s: %w", e.Key, err))
 		}
 		list = append(list, configs.Policy{PolicyName: e.Name, Match: p.Match, ApplyTo: p.ApplyTo, Queue: s.Queue()})
 	}

@@ -87,7 +87,8 @@ func checkQueues(c configs.Config, policy plugins.QueuePolicy) error {
 	}
 	for _, q := range c.Queues {
 		if d := byName[q.DeadLetter.Queue]; d != nil && !policy.AllowDeadLetter(d, q.Name) {
-			errs = append(errs, fmt.Errorf("queues.%s.dead_letter.queue: not allowed by the policy of queue %s", q.Name, q.DeadLetter.Queue))
+			errs = append(errs, fmt.Errorf("queues.%s.dead_letter.queue: not allowed by the policy of queue %s",
+				q.Name, q.DeadLetter.Queue))
 		}
 	}
 	for _, b := range c.Topics.Bindings {

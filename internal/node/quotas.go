@@ -45,7 +45,8 @@ func (q *userQuotas) apply(entries []definitions.Entry, hasACL bool) {
 	changes := map[string]*statedLimits{}
 	counted := map[string]bool{}
 	for _, e := range entries {
-		changes[e.Name], counted[e.Name] = limitsOf(e), old.Limit(e.Name, quota.RetainedBytes) > 0
+		changes[e.Name] = limitsOf(e)
+		counted[e.Name] = old.Limit(e.Name, quota.RetainedBytes) > 0
 	}
 	updateMap(&q.stated, changes)
 
@@ -53,7 +54,8 @@ func (q *userQuotas) apply(entries []definitions.Entry, hasACL bool) {
 	if hasACL {
 		// The core counts a user's retained messages only if they have a limit, and needs the count for the user's share
 		// of the store.
-		unstated[quota.Fanout], unstated[quota.RetainedBytes] = quota.AutoFanout, math.MaxInt64
+		unstated[quota.Fanout] = quota.AutoFanout
+		unstated[quota.RetainedBytes] = math.MaxInt64
 	}
 	next := &quota.Policy{Override: func(user string, r quota.Resource) *int64 {
 		switch limits := q.stated.Load().Get(user); {
@@ -80,17 +82,21 @@ func (q *userQuotas) apply(entries []definitions.Entry, hasACL bool) {
 }
 
 func collectQuotas(ch chan<- prometheus.Metric, e *core.Engine, conns *quota.Ledger) {
-	desc := prometheus.NewDesc("broker_quota_refusals_total", "Requests refused because a user reached a quota.", []string{"quota"}, nil)
+	desc := prometheus.NewDesc("broker_quota_refusals_total",
+		"Requests refused because a user reached a quota.", []string{"quota"}, nil)
 	for r := range quota.NumResources {
-		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(e.Quotas().Refused(r)+conns.Refused(r)), r.String())
+		refusals := e.Quotas().Refused(r) + conns.Refused(r)
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(refusals), r.String())
 	}
 }
 
 func collectDiscards(ch chan<- prometheus.Metric, e *core.Engine) {
-	desc := prometheus.NewDesc("broker_messages_discarded_total", "Messages that the broker discarded, by reason.", []string{"reason"}, nil)
+	desc := prometheus.NewDesc("broker_messages_discarded_total",
+		"Messages that the broker discarded, by reason.", []string{"reason"}, nil)
 	for r := range discard.NumReasons {
 		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(e.Discarded(r)), r.String())
 	}
-	desc = prometheus.NewDesc("broker_messages_deduplicated_total", "Messages that were dropped because they repeat an earlier one.", nil, nil)
+	desc = prometheus.NewDesc("broker_messages_deduplicated_total",
+		"Messages that were dropped because they repeat an earlier one.", nil, nil)
 	ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(e.Duplicates()))
 }

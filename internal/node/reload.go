@@ -90,7 +90,9 @@ func isClusterFile(f configs.File) bool { return strings.HasPrefix(f.Setting.Key
 
 // merge returns the settings that are in effect after a reload of c in which the given sections failed. It also returns
 // the keys that change, and those that need a restart.
-func (r *reloadState) merge(c configs.Config, failed map[string]bool) (applied configs.Config, changed, needRestart []string) {
+func (r *reloadState) merge(
+	c configs.Config, failed map[string]bool,
+) (applied configs.Config, changed, needRestart []string) {
 	applied = r.applied.With()
 	for _, f := range applied.Fields() {
 		switch differs := f.Differs(applied, c); {
@@ -171,15 +173,24 @@ func (n *Node) ReloadFrom(load func() (*configs.Loaded, error)) (result adminapi
 func (n *Node) checkReloaded(c configs.Config) error {
 	s := n.plugins
 	running := n.config
-	running.Queues, running.Policies = c.Queues, c.Policies // the node's size limit changes only at a restart
-	return errors.Join(c.Check(s.Frontends()), checkQueues(c, s.Policy()), checkPolicies(c, s), checkReservedNames(c, s),
-		checkMessageSizes(running), checkLargeMessages(c))
+	// The node's size limit changes only at a restart.
+	running.Queues = c.Queues
+	running.Policies = c.Policies
+	return errors.Join(
+		c.Check(s.Frontends()),
+		checkQueues(c, s.Policy()),
+		checkPolicies(c, s),
+		checkReservedNames(c, s),
+		checkMessageSizes(running),
+		checkLargeMessages(c),
+	)
 }
 
 func (n *Node) reload(c configs.Config) (result adminapi.Reloaded, err error) {
 	for _, p := range n.plugins.All() {
 		if n.config.Section(p.Name()) != nil && c.Section(p.Name()) == nil {
-			return result, fmt.Errorf("the configuration has no section for plugin %s; start from Node.Config", p.Name())
+			return result, fmt.Errorf("the configuration has no section for plugin %s; start from Node.Config",
+				p.Name())
 		}
 	}
 	if err := n.checkReloaded(c); err != nil {
@@ -232,7 +243,10 @@ func (n *Node) provisionedElsewhere(c configs.Config) []string {
 	if len(c.Queues) == 0 || n.config.Cluster.Witness {
 		return nil
 	}
-	return []string{fmt.Sprintf("queues and bindings change when the primary of shard %d reloads; reload that node too", core.HomeShard)}
+	return []string{
+		fmt.Sprintf("queues and bindings change when the primary of shard %d reloads; reload that node too",
+			core.HomeShard),
+	}
 }
 
 // accessChanged applies the admin tokens and the settings of reloaded plugins to the clients that are already connected.
@@ -252,7 +266,8 @@ func (n *Node) watchFiles() (stop func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		if n.opts.listen == nil { // a node without real sockets runs on fake time, which a wait for notifications would stop
+		if n.opts.listen == nil {
+			// A node without real sockets runs on fake time, which a wait for notifications would stop.
 			filewatch.Run(ctx, n.log, n.reloads.watched, n.applyFiles)
 		}
 	}()
@@ -272,7 +287,10 @@ func (n *Node) applyFiles(sums map[string]filewatch.Sum) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	changed := maps.Clone(sums)
-	maps.DeleteFunc(changed, func(path string, sum filewatch.Sum) bool { old, ok := r.sums[path]; return ok && old == sum })
+	maps.DeleteFunc(changed, func(path string, sum filewatch.Sum) bool {
+		old, ok := r.sums[path]
+		return ok && old == sum
+	})
 	if len(changed) == 0 {
 		return
 	}
@@ -287,7 +305,10 @@ func (n *Node) applyFiles(sums map[string]filewatch.Sum) {
 	for i, f := range files {
 		sum, settled := sums[f.Path]
 		_, isChanged := changed[f.Path]
-		if isClusterFile(f) || !settled || !isChanged && !r.problems.has("file "+f.Path) {
+		if isClusterFile(f) || !settled {
+			continue
+		}
+		if !isChanged && !r.problems.has("file "+f.Path) {
 			continue
 		}
 		err := n.loadIfComplete(f, sum)
@@ -321,10 +342,12 @@ var errStillChanging = errors.New("the file changed while it was read")
 // loadIfComplete is like loadFile for a file that has settled with the given sum, but refuses one that seems half-written.
 func (n *Node) loadIfComplete(f configs.File, sum filewatch.Sum) error {
 	switch {
-	case sum.Empty: // many programs truncate a file before they write it, and a plugin or a list of tokens might accept the result
+	case sum.Empty:
+		// Many programs truncate a file before they write it, and a plugin or a list of tokens might accept the result.
 		return errors.New("the file is empty")
 	case f.Setting.Key == "acl_file" && sum.CutShort: // it may be valid, but lack its deny rules
-		return errors.New("the file ends in the middle of a line; if it is complete, add a newline or run 'broker reload'")
+		return errors.New("the file ends in the middle of a line; " +
+			"if it is complete, add a newline or run 'broker reload'")
 	}
 	before := maps.Clone(n.files.defined)
 	if err := n.loadFile(f); err != nil {
@@ -361,9 +384,11 @@ func (n *Node) loadFile(f configs.File) error {
 
 func (n *Node) reportFile(f configs.File, err error) {
 	if err != nil {
-		problem := fmt.Sprintf("%s: %s is missing or invalid, so its previous version is in effect: see the log", f.Setting.Key, f.Path)
+		problem := fmt.Sprintf("%s: %s is missing or invalid, so its previous version is in effect: see the log",
+			f.Setting.Key, f.Path)
 		n.reloads.problems.set("file "+f.Path, problem, f.Setting.Key)
-		n.log.Error("file reload failed; keeping the previous version", "setting", f.Setting.Key, "file", f.Path, "error", err)
+		n.log.Error("file reload failed; keeping the previous version",
+			"setting", f.Setting.Key, "file", f.Path, "error", err)
 		return
 	}
 	n.reloads.problems.set("file "+f.Path, "")

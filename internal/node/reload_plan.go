@@ -104,9 +104,11 @@ func (d *declarations) plan(ctx context.Context, client *core.Client) (changes, 
 		}
 		for _, c := range declared.Changes(q.Config) {
 			if queuesettings.Fixed(c.Key, q.Config.Kind == settings.KindFIFO) {
-				warnings = append(warnings, fmt.Sprintf("queue %s: %s is %s and cannot be changed to %s", name, c.Key, c.Old, c.New))
+				warnings = append(warnings,
+					fmt.Sprintf("queue %s: %s is %s and cannot be changed to %s", name, c.Key, c.Old, c.New))
 			} else {
-				changes = append(changes, fmt.Sprintf("queue %s: %s would change from %s to %s", name, c.Key, c.Old, c.New))
+				changes = append(changes,
+					fmt.Sprintf("queue %s: %s would change from %s to %s", name, c.Key, c.Old, c.New))
 			}
 		}
 	}

@@ -51,7 +51,14 @@ func (n *Node) openDefinitions() (err error) {
 }
 
 func (n *Node) auditDefinition(e definitions.Entry, remote net.Addr) {
-	entry := audit.Entry{Kind: audit.Changed, Protocol: "admin", User: e.Source.User, Remote: remote, Action: string(e.Kind) + ".set", Resource: e.Name}
+	entry := audit.Entry{
+		Kind:     audit.Changed,
+		Protocol: "admin",
+		User:     e.Source.User,
+		Remote:   remote,
+		Action:   string(e.Kind) + ".set",
+		Resource: e.Name,
+	}
 	switch {
 	case e.Kind == definitions.KindPolicyOrder:
 		entry.Action = "policy.reorder"
@@ -156,8 +163,11 @@ func (n *Node) definitionProblems() (texts []string) {
 // settingOf returns the setting that supplies entries of a kind.
 func settingOf(kind definitions.Kind) string {
 	return cmp.Or(map[definitions.Kind]string{
-		definitions.KindUser: "users_file", definitions.KindAccessKey: "sqs.access_keys", definitions.KindPermission: "acl_file",
-		definitions.KindRole: "admin.roles", definitions.KindQuota: "quotas",
+		definitions.KindUser:       "users_file",
+		definitions.KindAccessKey:  "sqs.access_keys",
+		definitions.KindPermission: "acl_file",
+		definitions.KindRole:       "admin.roles",
+		definitions.KindQuota:      "quotas",
 	}[kind], "policies")
 }
 

@@ -57,7 +57,8 @@ func (r *resetter) SaveBaseline(ctx context.Context, p core.Principal) error {
 	return r.call(ctx, p, "state.baseline", func() (fatal bool, err error) {
 		stored, err := r.node.store.db.Load().Snapshot(maxBaselineBytes)
 		if err == nil {
-			r.stored, r.policies = stored, r.apiPolicies()
+			r.stored = stored
+			r.policies = r.apiPolicies()
 		}
 		return false, err
 	})
@@ -67,7 +68,14 @@ func (r *resetter) SaveBaseline(ctx context.Context, p core.Principal) error {
 // names it in the audit log.
 func (r *resetter) call(ctx context.Context, p core.Principal, action string, f func() (fatal bool, err error)) error {
 	record := func(kind audit.Kind) {
-		r.node.audit.Record(audit.Entry{Kind: kind, Protocol: cmp.Or(p.Protocol, "admin"), User: p.Name, Remote: p.Remote, Action: action, Resource: "broker"})
+		r.node.audit.Record(audit.Entry{
+			Kind:     kind,
+			Protocol: cmp.Or(p.Protocol, "admin"),
+			User:     p.Name,
+			Remote:   p.Remote,
+			Action:   action,
+			Resource: "broker",
+		})
 	}
 	if err := cmp.Or(ctx.Err(), r.authorize(p)); err != nil {
 		if errors.Is(err, core.ErrForbidden) {
@@ -113,7 +121,8 @@ func (r *resetter) authorize(p core.Principal) error {
 	case p.Broker:
 		return nil
 	case p.Name == "" && (needsRole || n.access.Authenticates()):
-		return fmt.Errorf("%w: the broker has authentication, so sign the request with a key from sqs.access_keys", core.ErrForbidden)
+		return fmt.Errorf("%w: the broker has authentication, so sign the request with a key from sqs.access_keys",
+			core.ErrForbidden)
 	case needsRole && (!hasRole || definitions.Decode[definitions.Role](role).Role != "admin"):
 		return fmt.Errorf("%w: the user %q needs the admin role", core.ErrForbidden, p.Name)
 	}

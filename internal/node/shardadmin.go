@@ -75,8 +75,10 @@ func (a shardAdmin) List(ctx context.Context) (adminapi.ShardList, error) {
 		}
 	}
 	return adminapi.ShardList{
-		Shard:    status.Shard,
-		Shards:   slices.SortedFunc(maps.Values(shards), func(a, b adminapi.Shard) int { return cmp.Compare(a.Shard, b.Shard) }),
+		Shard: status.Shard,
+		Shards: slices.SortedFunc(maps.Values(shards), func(a, b adminapi.Shard) int {
+			return cmp.Compare(a.Shard, b.Shard)
+		}),
 		Problems: append(status.Problems, digestMismatches(r.Digests(ctx))...),
 		Warnings: status.Warnings,
 	}, nil
@@ -121,7 +123,9 @@ func (a shardAdmin) Drain(ctx context.Context, shard int) error {
 	return a.change(ctx, shard, (*router.Router).Drain)
 }
 
-func (a shardAdmin) Confirm(ctx context.Context, shard int, apply bool, preview string) (out adminapi.ShardConfirmation, err error) {
+func (a shardAdmin) Confirm(
+	ctx context.Context, shard int, apply bool, preview string,
+) (out adminapi.ShardConfirmation, err error) {
 	err = a.change(ctx, shard, func(r *router.Router, ctx context.Context, shard int) (err error) {
 		out.Effects, err = r.Confirm(ctx, shard, apply, preview)
 		return err
@@ -141,7 +145,8 @@ func (a shardAdmin) change(ctx context.Context, shard int, f func(*router.Router
 		err = f(r, ctx, shard)
 	}
 	if errors.Is(err, router.ErrState) {
-		return fmt.Errorf("%w: %s", admin.ErrClusterState, strings.TrimPrefix(err.Error(), router.ErrState.Error()+": "))
+		return fmt.Errorf("%w: %s", admin.ErrClusterState,
+			strings.TrimPrefix(err.Error(), router.ErrState.Error()+": "))
 	}
 	return err
 }
@@ -187,23 +192,29 @@ func collectShards(ch chan<- prometheus.Metric, r *router.Router, shard int) {
 	emit := func(name, help string, kind prometheus.ValueType, value float64, labels prometheus.Labels) {
 		ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, labels), kind, value)
 	}
-	emit("broker_shard_info", "Always 1; the labels give the number and state of this primary's shard.", prometheus.GaugeValue, 1,
+	emit("broker_shard_info",
+		"Always 1; the labels give the number and state of this primary's shard.", prometheus.GaugeValue, 1,
 		prometheus.Labels{"number": strconv.Itoa(shard), "state": string(r.State())})
 	suspended := 0
 	if r.Suspended() != nil {
 		suspended = 1
 	}
-	metric.Gauge(ch, "broker_shard_suspended", "1 while this shard has returned empty or older and waits for an operator.", suspended)
+	metric.Gauge(ch, "broker_shard_suspended",
+		"1 while this shard has returned empty or older and waits for an operator.", suspended)
 	for _, l := range r.Links() {
 		peer := strconv.Itoa(l.Shard)
 		up := 0.0
 		if l.Reachable {
 			up = 1
 		}
-		emit("broker_shard_link_up", "1 if the link to another shard works.", prometheus.GaugeValue, up, prometheus.Labels{"peer": peer})
-		emit("broker_shard_link_calls_total", "Requests made to another shard.", prometheus.CounterValue, float64(l.Calls), prometheus.Labels{"peer": peer})
-		for direction, bytes := range map[string]float64{"sent": float64(l.BytesSent), "received": float64(l.BytesReceived)} {
-			emit("broker_shard_link_bytes_total", "Bytes of the requests to another shard and of its responses.", prometheus.CounterValue, bytes,
+		emit("broker_shard_link_up",
+			"1 if the link to another shard works.", prometheus.GaugeValue, up, prometheus.Labels{"peer": peer})
+		emit("broker_shard_link_calls_total", "Requests made to another shard.",
+			prometheus.CounterValue, float64(l.Calls), prometheus.Labels{"peer": peer})
+		transferred := map[string]float64{"sent": float64(l.BytesSent), "received": float64(l.BytesReceived)}
+		for direction, bytes := range transferred {
+			emit("broker_shard_link_bytes_total",
+				"Bytes of the requests to another shard and of its responses.", prometheus.CounterValue, bytes,
 				prometheus.Labels{"peer": peer, "direction": direction})
 		}
 	}

@@ -21,9 +21,18 @@ func (t *term) openRouter(ctx context.Context) (err error) {
 		}
 	}
 	t.router, err = router.Open(ctx, router.Options{
-		Engine: t.engine, Generation: generation, Epoch: epoch, Dial: n.dialShard, Shards: n.config.Cluster.ShardCount,
-		Patience: max(2*n.config.Cluster.Lease, router.DefaultPatience), Memory: n.memory.clients, Logger: n.log,
-		Digests: n.shardDigests, Running: running, Continues: n.replica.Continues(), AwaitStore: n.store.db.Load().AwaitCompaction,
+		Engine:     t.engine,
+		Generation: generation,
+		Epoch:      epoch,
+		Dial:       n.dialShard,
+		Shards:     n.config.Cluster.ShardCount,
+		Patience:   max(2*n.config.Cluster.Lease, router.DefaultPatience),
+		Memory:     n.memory.clients,
+		Logger:     n.log,
+		Digests:    n.shardDigests,
+		Running:    running,
+		Continues:  n.replica.Continues(),
+		AwaitStore: n.store.db.Load().AwaitCompaction,
 		Health: func(ctx context.Context) (int, []string, []string) {
 			status := n.replica.Status(ctx)
 			return status.FailuresTolerated, status.Problems, status.Warnings

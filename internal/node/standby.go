@@ -114,7 +114,12 @@ func (s *Standby) wait(dir *dirlock.Dir) error {
 // start serves the admin listeners and watches the files until ctx is canceled.
 func (s *Standby) start(ctx context.Context, running *sync.WaitGroup) error {
 	n := s.node
-	server, err := admin.New(nil, admin.Options{Logger: n.log, Memory: n.memory.clients, Access: n.config.Admin, AllowedHosts: n.config.AllowedHosts})
+	server, err := admin.New(nil, admin.Options{
+		Logger:       n.log,
+		Memory:       n.memory.clients,
+		Access:       n.config.Admin,
+		AllowedHosts: n.config.AllowedHosts,
+	})
 	if err != nil {
 		return err
 	}
@@ -123,7 +128,8 @@ func (s *Standby) start(ctx context.Context, running *sync.WaitGroup) error {
 	attrs := []any{"role", "standby", "dir", n.config.Storage.Dir}
 	for _, l := range adminListeners(n.config.Admin) {
 		if err := n.bind(ctx, []plugins.Listener{l}, n.adminSockets); errors.Is(err, syscall.EADDRINUSE) {
-			n.log.Warn("port is in use; give each broker its own port to monitor the standby", "listener", l.Name, "address", l.Address)
+			n.log.Warn("port is in use; give each broker its own port to monitor the standby",
+				"listener", l.Name, "address", l.Address)
 			continue
 		} else if err != nil {
 			return err
@@ -147,7 +153,8 @@ func (s *Standby) start(ctx context.Context, running *sync.WaitGroup) error {
 }
 
 func collectStandby(ch chan<- prometheus.Metric, value int) {
-	metric.Gauge(ch, "broker_storage_standby", "1 while this broker waits for a shared data directory, and 0 while it holds the lock.", value)
+	metric.Gauge(ch, "broker_storage_standby",
+		"1 while this broker waits for a shared data directory, and 0 while it holds the lock.", value)
 }
 
 func (s *Standby) watchFiles(ctx context.Context) {

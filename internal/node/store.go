@@ -78,7 +78,8 @@ func (s *store) openStandalone() (core.Boot, error) {
 	}
 	boot, err := s.open(o)
 	if errors.Is(err, storage.ErrReplicated) {
-		err = fmt.Errorf("%w: to run a cluster node's data standalone, start from a backup ('broker backup download') or a copy ('broker store salvage')", err)
+		err = fmt.Errorf("%w: to run a cluster node's data standalone, "+
+			"start from a backup ('broker backup download') or a copy ('broker store salvage')", err)
 	}
 	return boot, err
 }
@@ -219,7 +220,8 @@ func (s *store) checkCommits() (string, error) {
 		return "", fmt.Errorf("the store is damaged: %w", err)
 	}
 	if stalled := db.Stalled(); stalled > maxCommitWait {
-		return "", fmt.Errorf("a commit has been waiting for %v: the disk is stalled or full", stalled.Round(time.Second))
+		return "", fmt.Errorf("a commit has been waiting for %v: the disk is stalled or full",
+			stalled.Round(time.Second))
 	}
 	return "accepting commits", nil
 }

@@ -25,7 +25,8 @@ const blockedTimeout = 10 * time.Second
 // prepareTimeout is how long a plugin may delay the start of a term; see plugins.Preparer.
 const prepareTimeout = 10 * time.Second
 
-var errBlocked = errors.New("a plugin is still blocked after the end of the term; hooks must return when their context is canceled")
+var errBlocked = errors.New("a plugin is still blocked after the end of the term; " +
+	"hooks must return when their context is canceled")
 
 // term represents one period in which the node serves clients. It holds the engine for that period, and tracks the
 // frontends and Runner plugins that use it. It implements replica.Term.
@@ -52,7 +53,8 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	// A policy's idle_expiry must not delete a declared queue, which would stay missing until the next reload.
 	o.PermanentQueue = func(name string) bool { return n.queues.LookUp(name) != nil }
 	o.Configured = n.queues.review
-	o.VirtualTopics, _ = virtualTopics(&configs.Loaded{Config: n.config}) // cannot fail: the setting was validated at startup
+	// This cannot fail: the setting was validated at startup.
+	o.VirtualTopics, _ = virtualTopics(&configs.Loaded{Config: n.config})
 	db := n.store.db.Load()
 	o.Space = db.Space
 	o.AwaitStore = db.AwaitCompaction

@@ -50,7 +50,8 @@ func (n *Node) clockWarnings() []string {
 	if n.config.Clustered() || offset.Milliseconds() <= clock.Tolerance {
 		return nil
 	}
-	const text = "the broker time differs from the wall clock by %v; if the wall clock is correct, run 'broker clock reset'"
+	const text = "the broker time differs from the wall clock by %v; " +
+		"if the wall clock is correct, run 'broker clock reset'"
 	return []string{fmt.Sprintf(text, offset.Round(time.Second))}
 }
 

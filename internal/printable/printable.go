@@ -13,7 +13,10 @@ import (
 // IsControl reports whether r can change how the text around it is displayed. That is true of the C0 and C1 controls,
 // DEL, the line and paragraph separators, and the bidirectional controls.
 func IsControl(r rune) bool {
-	return unicode.IsControl(r) || r > unicode.MaxLatin1 && unicode.In(r, unicode.Zl, unicode.Zp, unicode.Bidi_Control)
+	if r <= unicode.MaxLatin1 {
+		return unicode.IsControl(r)
+	}
+	return unicode.In(r, unicode.Zl, unicode.Zp, unicode.Bidi_Control)
 }
 
 // Escape escapes invalid UTF-8 and unprintable characters in s, as in a Go string literal. The second argument lists
@@ -60,7 +63,8 @@ func (w JSONWriter) Write(p []byte) (int, error) {
 // ShellWord quotes a word for a POSIX shell, if that is necessary.
 func ShellWord(w string) string {
 	special := func(r rune) bool {
-		return !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("/._-=:,+@%", r))
+		alphanumeric := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9')
+		return !alphanumeric && !strings.ContainsRune("/._-=:,+@%", r)
 	}
 	if w != "" && !strings.ContainsFunc(w, special) {
 		return w

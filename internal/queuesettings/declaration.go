@@ -48,5 +48,8 @@ func (d *Declaration) Changes(c settings.QueueConfig) []Change { return changes(
 
 // Fixed reports whether a setting cannot be changed after a queue of the given kind has been created.
 func Fixed(key string, fifo bool) bool {
-	return key == "fifo" || key == "priority" || key == "shards" && fifo
+	if key == "shards" {
+		return fifo
+	}
+	return key == "fifo" || key == "priority"
 }

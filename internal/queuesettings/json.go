@@ -76,7 +76,8 @@ func ParseRequest(b []byte) (Settings, error) {
 	}
 	// A limit that outlived its dead-letter queue would discard messages.
 	unsetKeys, _ := s[UnsetKey].([]string)
-	if limit := "dead_letter.max_receives"; s["dead_letter.queue"] == "" && s[limit] == nil && !slices.Contains(unsetKeys, limit) {
+	limit := "dead_letter.max_receives"
+	if s["dead_letter.queue"] == "" && s[limit] == nil && !slices.Contains(unsetKeys, limit) {
 		s[limit] = 0
 	}
 	return s, s.check()

@@ -46,7 +46,8 @@ func parseMatch(p configs.Policy) (m matcher, err error) {
 		return scope != "topics" && scope != "durable" && scope != "non-durable"
 	})
 	if filter != topic && (slashed || onlyTopics) {
-		err = fmt.Errorf("topics and names with slashes use the wildcards + and #: write %.300q instead of %.300q", filter, p.Match)
+		err = fmt.Errorf("topics and names with slashes use the wildcards + and #: write %.300q instead of %.300q",
+			filter, p.Match)
 	}
 	return m, err
 }
@@ -65,11 +66,17 @@ func replaceLevels(name string, replacements map[string]string) string {
 // matchesQueue reports whether m matches the name of an ordinary queue. A topic filter matches only names with
 // slashes, so that a rule for the topics "orders/#" leaves the queue "orders" alone.
 func (m matcher) matchesQueue(name string) bool {
-	return (!m.filter || strings.Contains(name, "/") && m.text != "*") && m.MatchesName(name)
+	if !m.filter {
+		return m.MatchesName(name)
+	}
+	return strings.Contains(name, "/") && m.text != "*" && m.MatchesName(name)
 }
 
 // matchesInternal reports whether m matches the name of an internal queue, such as mqtt/laptop. A general pattern such
 // as "*" would do so by accident, so m must either match everything, or have a slash and start with literal text.
 func (m matcher) matchesInternal(name string) bool {
-	return m.text == ">" || !strings.HasPrefix(m.text, "*") && strings.Contains(m.text, "/") && m.MatchesName(name)
+	if m.text == ">" {
+		return true
+	}
+	return !strings.HasPrefix(m.text, "*") && strings.Contains(m.text, "/") && m.MatchesName(name)
 }

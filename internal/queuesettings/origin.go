@@ -33,7 +33,8 @@ func locateFields() (fields []field) {
 	var walk func(v reflect.Value, index []int)
 	walk = func(v reflect.Value, index []int) {
 		for sf, value := range v.Fields() {
-			if at := slices.Concat(index, sf.Index); value.Kind() == reflect.Struct && sf.Type != reflect.TypeFor[settings.ShardSet]() {
+			at := slices.Concat(index, sf.Index)
+			if value.Kind() == reflect.Struct && sf.Type != reflect.TypeFor[settings.ShardSet]() {
 				walk(value, at)
 			} else if key, ok := keys[value.Addr().Pointer()]; ok {
 				fields = append(fields, field{key, at})
@@ -88,7 +89,8 @@ func defaultsOf(c *settings.QueueConfig) *settings.QueueConfig {
 
 // Origins tells where each of a queue's settings comes from: "explicit", "default" or "policy PATTERN".
 func Origins(c settings.QueueConfig) map[string]string {
-	origins, defaults := map[string]string{}, defaultsOf(&c)
+	origins := map[string]string{}
+	defaults := defaultsOf(&c)
 	add := func(key, policy string, explicit bool) {
 		switch {
 		case policy != "":
@@ -140,7 +142,10 @@ func Effective(c settings.QueueConfig) Settings {
 		case map[string]string:
 			return len(value) == 0
 		}
-		return key == "prefetch" && c.PrefetchLimit() == 0 || key == "shards" && c.Shards.IsZero()
+		if key == "prefetch" {
+			return c.PrefetchLimit() == 0
+		}
+		return key == "shards" && c.Shards.IsZero()
 	})
 	return s
 }
@@ -170,7 +175,8 @@ func SpecialDefaults(c settings.QueueConfig) Settings {
 func (s Settings) NotOwnedBy(c settings.QueueConfig) Settings {
 	own := Own(c)
 	rest := Settings{}
-	own["fifo"], own["priority"] = c.Kind == settings.KindFIFO, c.Kind == settings.KindPriority
+	own["fifo"] = c.Kind == settings.KindFIFO
+	own["priority"] = c.Kind == settings.KindPriority
 	for _, f := range queueFields() {
 		if value := s[f.Key]; value != nil && (own[f.Key] == nil || f.Format(own[f.Key]) != f.Format(value)) {
 			rest[f.Key] = value
@@ -183,7 +189,8 @@ func (s Settings) NotOwnedBy(c settings.QueueConfig) Settings {
 func unset(c *settings.QueueConfig, key string) error {
 	fields := slices.DeleteFunc(locateFields(), func(f field) bool { return !strings.HasPrefix(f.key+".", key+".") })
 	if len(fields) == 0 {
-		return invalid("cannot unset %.100q: name a queue setting other than fifo and priority, such as max_messages", key)
+		return invalid("cannot unset %.100q: name a queue setting other than fifo and priority, such as max_messages",
+			key)
 	}
 	for _, f := range fields {
 		f.in(c).Set(f.in(defaultsOf(c)))

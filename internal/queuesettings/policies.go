@@ -131,8 +131,10 @@ func (p *policy) checkScope() error {
 
 func (s *policySet) checkDeadLetter(p *policy) error {
 	name := p.DeadLetter.Queue
-	if len(name) > settings.MaxQueueNameBytes || strings.ContainsAny(strings.Replace(name, settings.QueuePlaceholder, "", 1), "{}") {
-		return fmt.Errorf("invalid queue %.100q: use at most %d bytes and no placeholder other than one %s", name, settings.MaxQueueNameBytes, settings.QueuePlaceholder)
+	literal := strings.Replace(name, settings.QueuePlaceholder, "", 1)
+	if len(name) > settings.MaxQueueNameBytes || strings.ContainsAny(literal, "{}") {
+		return fmt.Errorf("invalid queue %.100q: use at most %d bytes and no placeholder other than one %s",
+			name, settings.MaxQueueNameBytes, settings.QueuePlaceholder)
 	}
 	hasQueue := false
 	hasLimit := false
@@ -142,20 +144,27 @@ func (s *policySet) checkDeadLetter(p *policy) error {
 			hasLimit = hasLimit || other.values.Redelivery.MaxReceives > 0
 		}
 	}
-	if p.DeadLetter.Queue != "" && !hasLimit || p.values.Redelivery.MaxReceives > 0 && !hasQueue {
+	lacksLimit := p.DeadLetter.Queue != "" && !hasLimit
+	lacksQueue := p.values.Redelivery.MaxReceives > 0 && !hasQueue
+	if lacksLimit || lacksQueue {
 		return errors.New("set both queue and max_receives, here or in another policy for the same destinations")
 	}
 	return nil
 }
 
 func (p *policy) appliesTo(scopes ...string) bool {
-	return len(p.ApplyTo) == 0 || slices.ContainsFunc(p.ApplyTo, func(s string) bool { return slices.Contains(scopes, s) })
+	return len(p.ApplyTo) == 0 ||
+		slices.ContainsFunc(p.ApplyTo, func(s string) bool { return slices.Contains(scopes, s) })
 }
 
 func (p *policy) matches(q *settings.PolicyTarget, c *settings.QueueConfig) bool {
 	if !q.Internal {
-		return p.pattern.matchesQueue(q.Name) &&
-			(p.appliesTo("queues") || c.Kind != settings.KindFIFO && p.appliesTo("standard") || c.AutoCreated && p.appliesTo("auto-created"))
+		if !p.pattern.matchesQueue(q.Name) {
+			return false
+		}
+		asStandard := c.Kind != settings.KindFIFO && p.appliesTo("standard")
+		asAutoCreated := c.AutoCreated && p.appliesTo("auto-created")
+		return p.appliesTo("queues") || asStandard || asAutoCreated
 	}
 	switch {
 	case !p.pattern.matchesInternal(q.Name) && !slices.ContainsFunc(q.Filters, p.pattern.CoversFilter):
@@ -206,13 +215,15 @@ func (s *policySet) Apply(q settings.PolicyTarget, c *settings.QueueConfig) {
 	if c.Defaults != nil || c.Kind != settings.KindStandard {
 		defaults = defaultsOf(c)
 	}
-	supplied := settings.Provenance{Inherited: make([]settings.InheritedSetting, 0, 16)} // preallocated on the stack to avoid a heap allocation
+	// Preallocated on the stack to avoid a heap allocation.
+	supplied := settings.Provenance{Inherited: make([]settings.InheritedSetting, 0, 16)}
 	for _, p := range s.candidates(&q) {
 		if !p.matches(&q, c) {
 			continue
 		}
 		for _, f := range p.fields {
-			if supplied.InheritedFrom(f.key) == "" && (f.key == "sqs_attributes" || !f.isExplicit(c, defaults)) && p.supply(f, &q, c) {
+			if supplied.InheritedFrom(f.key) == "" && (f.key == "sqs_attributes" || !f.isExplicit(c, defaults)) &&
+				p.supply(f, &q, c) {
 				supplied.Inherited = append(supplied.Inherited, settings.InheritedSetting{Key: f.key, Policy: p.Match})
 			}
 		}
@@ -227,14 +238,17 @@ func (s *policySet) Apply(q settings.PolicyTarget, c *settings.QueueConfig) {
 	// policies again, this time ignoring their dead-letter settings.
 	if r := &c.Redelivery; (r.DeadLetterQueue == "" || r.MaxReceives == 0) &&
 		slices.ContainsFunc(c.Inherited, func(s settings.InheritedSetting) bool { return isDeadLetterKey(s.Key) }) {
-		*c, q.NoDeadLetter = own, true
+		*c = own
+		q.NoDeadLetter = true
 		s.Apply(q, c)
 	}
 }
 
 // capBuffer lowers a limit of a memory queue to that of the first matching policy that sets it. A subscriber can
 // therefore ask for a smaller buffer than the operator allows, but not for a larger one.
-func (s *policySet) capBuffer(q *settings.PolicyTarget, c *settings.QueueConfig, key string, limit func(*settings.QueueConfig) *int64) {
+func (s *policySet) capBuffer(
+	q *settings.PolicyTarget, c *settings.QueueConfig, key string, limit func(*settings.QueueConfig) *int64,
+) {
 	for _, p := range s.list {
 		allowed := *limit(&p.values)
 		if allowed == 0 || !p.matches(q, c) {
@@ -272,7 +286,8 @@ func (p *policy) supply(f field, q *settings.PolicyTarget, c *settings.QueueConf
 	case "copy_to", "forward_to", "publish_topic":
 		before := c.Forwarding
 		f.in(c).Set(value)
-		c.Forwarding.CopyTo = slices.DeleteFunc(slices.Clone(c.Forwarding.CopyTo), func(to string) bool { return to == q.Name })
+		c.Forwarding.CopyTo = slices.DeleteFunc(slices.Clone(c.Forwarding.CopyTo),
+			func(to string) bool { return to == q.Name })
 		if suits = !q.Internal && c.Forwarding.Check(q.Name) == nil; !suits {
 			c.Forwarding = before
 		}
@@ -290,7 +305,8 @@ func (p *policy) supply(f field, q *settings.PolicyTarget, c *settings.QueueConf
 		}
 		return suits
 	default:
-		suits = !isDeadLetterKey(f.key) || stored && !q.NoDeadLetter
+		canDeadLetter := stored && !q.NoDeadLetter
+		suits = !isDeadLetterKey(f.key) || canDeadLetter
 	}
 	if suits {
 		f.in(c).Set(value)

@@ -24,7 +24,8 @@ func ResponseSchema() Schema {
 func RequestSchema() Schema {
 	root := Schema{
 		"type": "object", "additionalProperties": false, "nullable": true,
-		"description": "Queue settings to change. A null value counts as omitted. Lists and maps are replaced, not merged.",
+		"description": "Queue settings to change. A null value counts as omitted. " +
+			"Lists and maps are replaced, not merged.",
 	}
 	add := func(key string, s Schema) {
 		addProperty(root, key, s, Schema{"additionalProperties": false, "nullable": true})
@@ -89,11 +90,15 @@ func fieldSchema(f configs.Field) Schema {
 			maps.Copy(s, number)
 		}
 	case "number":
-		s["type"], s["format"], s["minimum"] = "number", "double", 0
+		s["type"] = "number"
+		s["format"] = "double"
+		s["minimum"] = 0
 	case "list":
-		s["type"], s["items"] = "array", Schema{"type": "string"}
+		s["type"] = "array"
+		s["items"] = Schema{"type": "string"}
 	case "map":
-		s["type"], s["additionalProperties"] = "object", Schema{"type": "string"}
+		s["type"] = "object"
+		s["additionalProperties"] = Schema{"type": "string"}
 	case "shards":
 		delete(s, "type")
 		s["oneOf"] = []Schema{
@@ -103,7 +108,8 @@ func fieldSchema(f configs.Field) Schema {
 	case "duration":
 		s["example"] = "10s"
 	case "size":
-		s["description"], s["example"] = f.Help()+" The unit is bytes, unless the value has a suffix such as KiB.", "1MiB"
+		s["description"] = f.Help() + " The unit is bytes, unless the value has a suffix such as KiB."
+		s["example"] = "1MiB"
 	}
 	if len(f.OneOf) > 0 {
 		s["enum"] = f.OneOf

@@ -124,7 +124,9 @@ func (s Settings) NewConfig(name string, setAttributes AttributeSetter) (setting
 }
 
 // NewConfigWithDefaults is like NewConfig, but first replaces some of the defaults. Policies can override those values.
-func (s Settings) NewConfigWithDefaults(name string, defaults Settings, setAttributes AttributeSetter) (settings.QueueConfig, error) {
+func (s Settings) NewConfigWithDefaults(
+	name string, defaults Settings, setAttributes AttributeSetter,
+) (settings.QueueConfig, error) {
 	c := settings.UnlimitedQueueConfig(settings.KindStandard)
 	switch isFIFO := (configs.Queue{Name: name}).IsFIFO(); {
 	case !isFIFO && s["fifo"] == true:
@@ -151,7 +153,8 @@ func (s Settings) NewConfigWithDefaults(name string, defaults Settings, setAttri
 //
 // Apply does not check that values are within their limits. The engine does that when it stores c.
 func (s Settings) Apply(c *settings.QueueConfig, setAttributes AttributeSetter) error {
-	old, fields := *c, engineFields(c)
+	old := *c
+	fields := engineFields(c)
 	unsetKeys, _ := s[UnsetKey].([]string)
 	for _, key := range unsetKeys {
 		if err := unset(c, key); err != nil {

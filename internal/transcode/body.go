@@ -113,7 +113,7 @@ func DescribeAMQP(form Form, annotations amqp.Value, contentType, body []byte) (
 		return Body{Kind: Kind(declared), Null: true}, true
 	case missing && form == FormNull:
 		return Body{Kind: Text, Null: true}, true
-	case serialized && (annotation.IsNull() || isNumber && declared == int64(Object)):
+	case serialized && annotation.IsNull(), serialized && isNumber && declared == int64(Object):
 		return Body{Kind: Object, Null: len(body) == 0 || string(body) == NullObject}, true
 	}
 	return Body{Kind: Message, Null: true}, missing

@@ -83,7 +83,9 @@ func checkOpenWire(m *core.Message, e *message.Envelope) error {
 	for k := Message; k <= Text; k++ {
 		known = known || k.OpenWire() == kind
 	}
-	if !known || replyKind != 0 && (replyKind < openwire.Queue || replyKind > openwire.TempTopic) {
+	isDestination := replyKind >= openwire.Queue && replyKind <= openwire.TempTopic
+	knownReply := replyKind == 0 || isDestination
+	if !known || !knownReply {
 		return fmt.Errorf("unknown message type %d or destination type %d", kind, replyKind)
 	}
 	err := cmp.Or(checkString(string(r.Bytes())), checkString(string(e.MessageID)))

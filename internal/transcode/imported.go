@@ -13,8 +13,11 @@ import (
 func IsObject(s *message.Stored) bool {
 	e, _ := s.Envelope()
 	body, typed := Describe(s, &e)
+	if typed && body.Kind == Object {
+		return true
+	}
 	// An AMQP consumer gets the content type from the envelope, which need not agree with the message's.
-	return typed && body.Kind == Object || s.Origin == core.OriginAMQP && bytes.Contains(e.Private, []byte(ObjectContentType))
+	return s.Origin == core.OriginAMQP && bytes.Contains(e.Private, []byte(ObjectContentType))
 }
 
 // EncodesSender reports whether the parts that the OpenWire and AMQP frontends deliver as they are stored might name a sender.
@@ -37,5 +40,6 @@ func EncodesSender(s *message.Stored) bool {
 	fields.Next() // the message ID
 	user := fields.Next()
 	content, isBytes := user.Bytes()
-	return len(content) > 0 || !isBytes && !user.IsNull()
+	wrongType := !isBytes && !user.IsNull()
+	return len(content) > 0 || wrongType
 }

@@ -85,7 +85,13 @@ func noticesFor(client *core.Client, e *event.Event) []notice {
 
 func peerFields(e *event.Event) fields {
 	p := e.Peer
-	return fields{"connectionId": p.ID, "clientId": p.ClientID, "userName": e.User, "clientIp": p.Remote, "protocol": p.Protocol}
+	return fields{
+		"connectionId": p.ID,
+		"clientId":     p.ClientID,
+		"userName":     e.User,
+		"clientIp":     p.Remote,
+		"protocol":     p.Protocol,
+	}
 }
 
 func connectionNotices(e *event.Event) []notice {
@@ -99,21 +105,43 @@ func connectionNotices(e *event.Event) []notice {
 	// Presence messages use the same topic and field names as the EMQX broker.
 	address, _, _ := net.SplitHostPort(e.Peer.Remote) // empty if the client's address is not an IP address and port
 	return []notice{n, {
-		name:   "presence",
-		topic:  presencePrefix + BrokerName + "/clients/" + escape(e.Peer.ClientID) + "/" + e.Kind,
-		fields: fields{"clientid": e.Peer.ClientID, "username": e.User, "ipaddress": address, "ts": e.At, e.Kind + "_at": e.At},
+		name:  "presence",
+		topic: presencePrefix + BrokerName + "/clients/" + escape(e.Peer.ClientID) + "/" + e.Kind,
+		fields: fields{
+			"clientid":     e.Peer.ClientID,
+			"username":     e.User,
+			"ipaddress":    address,
+			"ts":           e.At,
+			e.Kind + "_at": e.At,
+		},
 	}}
 }
 
 func consumerNotices(e *event.Event, d destination) []notice {
-	n := notice{name: "consumer", topic: d.topic("Consumer"), command: "RemoveInfo", fields: peerFields(e), about: d.target}
-	maps.Copy(n.fields, fields{"consumerId": e.Consumer.ID, "consumerCount": e.Consumers, "orignalDestination": d.uri()})
+	n := notice{
+		name:    "consumer",
+		topic:   d.topic("Consumer"),
+		command: "RemoveInfo",
+		fields:  peerFields(e),
+		about:   d.target,
+	}
+	maps.Copy(n.fields, fields{
+		"consumerId":         e.Consumer.ID,
+		"consumerCount":      e.Consumers,
+		"orignalDestination": d.uri(),
+	})
 	started := e.Kind == event.ConsumerStarted
 	if k := e.Consumer; started {
 		n.command = "ConsumerInfo"
 		options := fields{
-			"selector": k.Selector, "subscriptionName": k.Durable, "prefetchSize": k.Prefetch, "maximumPendingMessageLimit": k.PendingLimit,
-			"consumerPriority": k.Priority, "exclusive": k.Exclusive, "noLocal": k.NoLocal, "isBrowser": k.Browser,
+			"selector":                   k.Selector,
+			"subscriptionName":           k.Durable,
+			"prefetchSize":               k.Prefetch,
+			"maximumPendingMessageLimit": k.PendingLimit,
+			"consumerPriority":           k.Priority,
+			"exclusive":                  k.Exclusive,
+			"noLocal":                    k.NoLocal,
+			"isBrowser":                  k.Browser,
 		}
 		maps.DeleteFunc(options, func(_ string, v any) bool { return v == "" || v == 0 || v == false })
 		maps.Copy(n.fields, options)
@@ -121,7 +149,9 @@ func consumerNotices(e *event.Event, d destination) []notice {
 	// ActiveMQ reports when a topic is created or deleted. This broker never creates or deletes topics, so it
 	// approximates those events. It reports a topic as created when the topic gets its first subscriber, and as deleted
 	// when the last subscriber leaves.
-	if e.Topic != "" && (e.Consumers == 0 || started && e.Consumers == 1) {
+	first := started && e.Consumers == 1
+	firstOrLast := first || e.Consumers == 0
+	if e.Topic != "" && firstOrLast {
 		return []notice{d.notice(started), n}
 	}
 	return []notice{n}
@@ -207,12 +237,21 @@ func (n *notice) encode() (p core.TopicPublish, err error) {
 		maps.Copy(headers, n.fields)
 		for _, name := range slices.Sorted(maps.Keys(headers)) {
 			if value := fmt.Append(nil, headers[name]); len(value) > 0 {
-				m.Attributes = append(m.Attributes, core.Attribute{Name: name, Type: attributeType(headers[name]), Value: value})
+				m.Attributes = append(m.Attributes, core.Attribute{
+					Name:  name,
+					Type:  attributeType(headers[name]),
+					Value: value,
+				})
 			}
 		}
 	}
 	if n.subject != nil {
-		m.Attributes = append(m.Attributes, core.Attribute{Kind: core.AttributeSystem, Name: message.SubjectAttribute, Type: "Binary", Value: n.subject})
+		m.Attributes = append(m.Attributes, core.Attribute{
+			Kind:  core.AttributeSystem,
+			Name:  message.SubjectAttribute,
+			Type:  "Binary",
+			Value: n.subject,
+		})
 	}
 	m.Body, err = json.Marshal(body)
 	p.Messages = []core.Message{m}

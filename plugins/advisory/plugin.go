@@ -73,7 +73,9 @@ type Plugin struct {
 
 // New returns the plugin, which is disabled by default.
 func New() *Plugin {
-	events := []string{"connection", "presence", "consumer", "destination", "slow-consumer", "queue-full", "expired", "dead-letter"}
+	events := []string{
+		"connection", "presence", "consumer", "destination", "slow-consumer", "queue-full", "expired", "dead-letter",
+	}
 	return &Plugin{config: Config{Events: events, MaxRate: 1000}, warnings: rate.Sometimes{Interval: time.Minute}}
 }
 
@@ -99,9 +101,13 @@ func (p *Plugin) EventKinds() (kinds []string) {
 
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(host plugins.Host) error {
-	p.host, p.pending = host, newBacklog(p.config.MaxRate)
+	p.host = host
+	p.pending = newBacklog(p.config.MaxRate)
 	p.published = prometheus.NewCounter(prometheus.CounterOpts{Name: "published_total", Help: "Advisories published."})
-	p.dropped = prometheus.NewCounter(prometheus.CounterOpts{Name: "dropped_total", Help: "Advisories that could not be published."})
+	p.dropped = prometheus.NewCounter(prometheus.CounterOpts{
+		Name: "dropped_total",
+		Help: "Advisories that could not be published.",
+	})
 	return errors.Join(host.Metrics.Register(p.published), host.Metrics.Register(p.dropped))
 }
 

@@ -22,7 +22,9 @@ func (a *agreement) hasAside() bool { return a != nil && a.aside != asideValue{}
 
 // setAside calls store to park or dead-letter messages, and notes the retained ones in their agreements. It leaves out the
 // replayed messages that this broker already has, and returns their number.
-func (l *link) setAside(ctx context.Context, batch []driver.Incoming, store func(context.Context, []driver.Incoming) error) (skipped int64, _ error) {
+func (l *link) setAside(
+	ctx context.Context, batch []driver.Incoming, store func(context.Context, []driver.Incoming) error,
+) (skipped int64, _ error) {
 	tracked := func(m driver.Incoming) bool {
 		return l.session != nil && m.Retain && !m.Outdated && match.CheckTopic(m.Topic) == nil
 	}
@@ -86,7 +88,8 @@ func (s *session) resolveAside(topics topicPair, state retainedState, m *driver.
 	agreed := *cmp.Or(state.agreed, &agreement{topics: topics})
 	agreed.Epoch = s.epoch.Load() // a copy must not replace the remote's newer message
 	// A message that the remote delivers again looks like a new one. Only a carried ID tells them apart.
-	repeated := m.Replayed || m.Err != nil && agreed.aside.ID == remote.ID
+	sameID := m.Err != nil && agreed.aside.ID == remote.ID
+	repeated := m.Replayed || sameID
 	known = repeated && agreed.aside.Hash == remote.Hash && !expiresBefore(agreed.aside.ExpiresAt, remote.ExpiresAt)
 	if !known {
 		agreed.aside = asideValue{remote.ID, remote.Hash, remote.ExpiresAt}

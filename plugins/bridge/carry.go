@@ -19,7 +19,8 @@ func (s *supervisor) recognized(c *connection, trust message.Trust) {
 	c.recognized.Store(trust != message.Foreign)
 	warning := ""
 	if trust == message.Untrusted {
-		warning = fmt.Sprintf("the remote does not accept the link's user as a bridge, so messages can lose their type, sender and topic; "+
+		warning = fmt.Sprintf("the remote does not accept the link's user as a bridge, "+
+			"so messages can lose their type, sender and topic; "+
 			"in the remote's acl_file, add the line \"bridge\" below \"user %s\"", cmp.Or(s.remote.User, "NAME"))
 	}
 	for _, l := range s.links {

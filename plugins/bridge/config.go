@@ -122,8 +122,10 @@ func (c *Config) Validate() error {
 	k.name("bridge.site", c.Site, false)
 	k.refuse(c.Site == "" && len(c.Remotes) > 0, "bridge.remotes", "set bridge.site to a name for this broker")
 	for i := range c.Remotes {
-		r, key := &c.Remotes[i], fmt.Sprintf("bridge.remotes[%d]", i)
-		k.name(key+".name", r.Name, slices.ContainsFunc(c.Remotes[:i], func(other Remote) bool { return other.Name == r.Name }))
+		r := &c.Remotes[i]
+		key := fmt.Sprintf("bridge.remotes[%d]", i)
+		duplicate := slices.ContainsFunc(c.Remotes[:i], func(other Remote) bool { return other.Name == r.Name })
+		k.name(key+".name", r.Name, duplicate)
 		k.remote(key, r)
 		k.mqttRemote(key, r)
 		for j := 0; j < len(r.Links) && len(r.URLs) > 0; j++ {
@@ -156,8 +158,10 @@ func (k *checker) remote(key string, r *Remote) {
 			k.refuse(strings.Contains(text, "@"), key, "put the credentials in user and password_file, not in the URL")
 			k.refuse(protocol != r.protocol(), key, "all URLs of a remote must use the same protocol")
 			k.refuse(len(query) > 0, key, "the only query parameter is endpoint, for SQS")
-			k.refuse(len(u.Path) > 1 && protocol != protocolAMQP, key, "only an AMQP URL can have a path, which is RabbitMQ's virtual host")
-			k.refuse(u.Scheme == protocol && protocol != protocolSQS && r.CAFile+r.CertFile != "", key, "ca_file and cert_file need %ss://", protocol)
+			k.refuse(len(u.Path) > 1 && protocol != protocolAMQP, key,
+				"only an AMQP URL can have a path, which is RabbitMQ's virtual host")
+			k.refuse(u.Scheme == protocol && protocol != protocolSQS && r.CAFile+r.CertFile != "", key,
+				"ca_file and cert_file need %ss://", protocol)
 		}
 	}
 	k.refuse(len(r.URLs) > 1 && r.protocol() == protocolSQS, key+".urls", "an SQS remote has only one URL")
@@ -178,14 +182,18 @@ func (k *checker) link(key string, l *Link, protocol string) {
 		k.refuse(err != nil && l.isPattern(), key+".queue", "%v", err)
 		k.refuse(!settings.ValidQueueName(l.Queue), key+".queue", "invalid queue name %q", l.Queue)
 		k.refuse(protocol == protocolMQTT, key+".queue", "an MQTT remote has only topics")
-		k.refuse(l.incoming() && l.isPattern() && l.Address != "" && placeholders == 0, key+".address", "the address of an incoming pattern needs %s", placeholder)
+		k.refuse(l.incoming() && l.isPattern() && l.Address != "" && placeholders == 0, key+".address",
+			"the address of an incoming pattern needs %s", placeholder)
 	default:
 		err := cmp.Or(match.CheckFilter(l.Topic), match.CheckFilterSyntax(l.Topic))
 		k.refuse(err != nil, key+".topic", "%v", err)
-		k.refuse(systemTopic(l.LocalPrefix+l.Topic) || protocol != protocolMQTT && strings.HasPrefix(l.Topic, "$"), key+".topic",
+		reserved := protocol != protocolMQTT && strings.HasPrefix(l.Topic, "$")
+		k.refuse(systemTopic(l.LocalPrefix+l.Topic) || reserved, key+".topic",
 			"system topics cannot cross a bridge; an incoming MQTT link can copy them below a local_prefix")
-		k.refuse(protocol == protocolSQS, key+".topic", "an SQS remote has only queues; bind a queue to the topic, and move that queue")
-		k.refuse(protocol == protocolAMQP && l.incoming(), key+".direction", "topics cross AMQP only outward; give the remote an outgoing link, or use MQTT")
+		k.refuse(protocol == protocolSQS, key+".topic",
+			"an SQS remote has only queues; bind a queue to the topic, and move that queue")
+		k.refuse(protocol == protocolAMQP && l.incoming(), key+".direction",
+			"topics cross AMQP only outward; give the remote an outgoing link, or use MQTT")
 	}
 	k.mqttLink(key, l, protocol)
 	k.exclude(key, l)
@@ -198,7 +206,8 @@ func (k *checker) link(key string, l *Link, protocol string) {
 	k.refuse(l.OnDemand && !queue, key+".on_demand", "only a queue link can be on demand")
 	k.refuse(l.pushesOnDemand() && (protocol != protocolAMQP || l.Address != "" || l.Selector != ""), key+".on_demand",
 		"an outgoing link can be on demand only over AMQP, and without an address or a selector")
-	k.refuse(l.OnDemand && strings.HasSuffix(l.Queue, ".fifo"), key+".on_demand", "a FIFO queue cannot be on demand, because order does not hold across sites")
+	k.refuse(l.OnDemand && strings.HasSuffix(l.Queue, ".fifo"), key+".on_demand",
+		"a FIFO queue cannot be on demand, because order does not hold across sites")
 	k.refuse(l.Relay && (queue || l.incoming()), key+".relay", "only an outgoing topic link can relay")
 }
 
@@ -207,11 +216,15 @@ func (k *checker) pair(key string, l, other *Link, protocol string) {
 	k.refuse(l.Name == other.Name && l.Name != "", key+".name", "the name %q is used twice", l.Name)
 	a, errA := match.ParsePattern(l.Queue)
 	b, errB := match.ParsePattern(other.Queue)
-	k.refuse(l.Queue != "" && other.Queue != "" && l.Direction != other.Direction && !l.OnDemand && !other.OnDemand &&
-		!l.excludesLink(other) && !other.excludesLink(l) &&
-		(l.Queue == other.Queue || errA == nil && errB == nil && a.Overlaps(b)),
-		key, "messages would circle, because link %q moves the same queue the other way; give each site an incoming link with on_demand instead", other.Name)
-	k.refuse(l.Topic != "" && other.Topic != "" && l.incoming() && other.incoming() && match.Overlap(l.resolved(protocol).remoteFilter(), other.resolved(protocol).remoteFilter()),
+	opposed := l.Queue != "" && other.Queue != "" && l.Direction != other.Direction && !l.OnDemand && !other.OnDemand
+	if opposed && !l.excludesLink(other) && !other.excludesLink(l) {
+		overlap := errA == nil && errB == nil && a.Overlaps(b)
+		k.refuse(l.Queue == other.Queue || overlap, key,
+			"messages would circle, because link %q moves the same queue the other way; "+
+				"give each site an incoming link with on_demand instead", other.Name)
+	}
+	subscribers := l.Topic != "" && other.Topic != "" && l.incoming() && other.incoming()
+	k.refuse(subscribers && match.Overlap(l.resolved(protocol).remoteFilter(), other.resolved(protocol).remoteFilter()),
 		key+".topic", "messages would arrive twice, because the filter overlaps that of link %q", other.Name)
 }
 

@@ -71,14 +71,18 @@ func (k *checker) mqttRemote(key string, r *Remote) {
 		k.refuse(r.MQTTVersion != "", key+".mqtt_version", problem)
 		k.refuse(r.StateTopic != "", key+".state_topic", problem)
 	}
-	k.refuse(len(r.ClientID) > math.MaxUint16 || strings.ContainsFunc(r.ClientID, printable.IsControl), key+".client_id",
+	k.refuse(len(r.ClientID) > math.MaxUint16 || strings.ContainsFunc(r.ClientID, printable.IsControl),
+		key+".client_id",
 		"use at most 65,535 bytes, without control characters")
-	k.refuse(r.MQTTVersion != "" && r.MQTTVersion != mqtt.Version5 && r.MQTTVersion != mqtt.Version311, key+".mqtt_version",
+	k.refuse(r.MQTTVersion != "" && r.MQTTVersion != mqtt.Version5 && r.MQTTVersion != mqtt.Version311,
+		key+".mqtt_version",
 		"unsupported version %q: use 5 or 3.1.1", r.MQTTVersion)
 	k.refuse(r.StateLocalOnly && r.StateTopic == "", key+".state_local_only", "set state_topic too")
 	if r.StateTopic != "" {
-		k.refuse(match.CheckTopic(r.StateTopic) != nil, key+".state_topic", "invalid topic %q: use a name without wildcards", r.StateTopic)
-		k.refuse(systemTopic(r.StateTopic) && !match.Matches("$SYS/broker/connection/+/state", r.StateTopic), key+".state_topic",
+		k.refuse(match.CheckTopic(r.StateTopic) != nil, key+".state_topic",
+			"invalid topic %q: use a name without wildcards", r.StateTopic)
+		k.refuse(systemTopic(r.StateTopic) && !match.Matches("$SYS/broker/connection/+/state", r.StateTopic),
+			key+".state_topic",
 			"the only system topic that a bridge can publish to is $SYS/broker/connection/NAME/state")
 	}
 }
@@ -102,15 +106,19 @@ func (k *checker) mqttLink(key string, l *Link, protocol string) {
 	if isPrefix {
 		isPrefix = !strings.ContainsAny(prefix, "+#") && (prefix == "" || strings.HasSuffix(prefix, "/"))
 	}
-	isTopic := match.CheckTopic(l.Address) == nil && match.CheckTopic(l.Topic) == nil && !strings.Contains(l.Address, placeholder)
+	isTopic := match.CheckTopic(l.Address) == nil && match.CheckTopic(l.Topic) == nil &&
+		!strings.Contains(l.Address, placeholder)
 	k.refuse(!isPrefix && !isTopic, key+".address",
-		"an MQTT address must be a prefix followed by %s, such as site/eu/%[1]s, or one topic if the link's has no wildcard", placeholder)
-	k.refuse(l.Address != "" && l.LocalPrefix+l.RemotePrefix != "", key+".address", "set either address, or local_prefix and remote_prefix")
+		"an MQTT address must be a prefix followed by %s, such as site/eu/%[1]s, "+
+			"or one topic if the link's has no wildcard", placeholder)
+	k.refuse(l.Address != "" && l.LocalPrefix+l.RemotePrefix != "", key+".address",
+		"set either address, or local_prefix and remote_prefix")
 	k.prefix(key+".local_prefix", l.LocalPrefix, l.Topic)
 	k.prefix(key+".remote_prefix", l.RemotePrefix, l.Topic)
 	if len(k.errs) == before {
 		remote := l.resolved(protocol).remoteFilter()
-		k.refuse(l.incoming() && (strings.HasPrefix(remote, "$share/") || strings.HasPrefix(remote, "$queue/")), key+".topic",
+		k.refuse(l.incoming() && (strings.HasPrefix(remote, "$share/") || strings.HasPrefix(remote, "$queue/")),
+			key+".topic",
 			"a link cannot use the shared subscription %q", remote)
 	}
 }

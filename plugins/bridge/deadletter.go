@@ -54,7 +54,8 @@ func (in *inbox) deadLetter(ctx context.Context, m *driver.Incoming) error {
 	letter := m.Message
 	source := in.queue
 	if in.Topic != "" {
-		letter, source = topicMessage(m), in.parkingQueue()
+		letter = topicMessage(m)
+		source = in.parkingQueue()
 		if err := in.declare(ctx, source); err != nil {
 			return err
 		}
@@ -63,8 +64,13 @@ func (in *inbox) deadLetter(ctx context.Context, m *driver.Incoming) error {
 	// A redrive must not deliver a part as a message. A parking queue returns it, because it has no topic, and a part from a
 	// queue link has no source.
 	storePart := func(part driver.Part, body []byte) error {
-		label := core.Attribute{Name: partAttribute, Type: "String", Value: fmt.Appendf(nil, "%s %d/%d", part.Of, part.Number, part.Count)}
-		return in.storeLetter(ctx, core.Message{Body: body, Attributes: []core.Attribute{label}}, in.parkingQueue(), cause)
+		label := core.Attribute{
+			Name:  partAttribute,
+			Type:  "String",
+			Value: fmt.Appendf(nil, "%s %d/%d", part.Of, part.Number, part.Count),
+		}
+		return in.storeLetter(ctx, core.Message{Body: body, Attributes: []core.Attribute{label}},
+			in.parkingQueue(), cause)
 	}
 	if m.Part != nil {
 		return storePart(*m.Part, letter.Body)
@@ -73,7 +79,8 @@ func (in *inbox) deadLetter(ctx context.Context, m *driver.Incoming) error {
 		return err
 	}
 	packed := packProperties(m) // the properties themselves are invalid
-	if err := in.storeLetter(ctx, core.Message{Body: letter.Body, Attributes: []core.Attribute{packed}}, source, cause); !permanent(err) {
+	err := in.storeLetter(ctx, core.Message{Body: letter.Body, Attributes: []core.Attribute{packed}}, source, cause)
+	if !permanent(err) {
 		return err
 	}
 	cause += "; the parts hold a line with the properties, and then the body"
@@ -83,7 +90,11 @@ func (in *inbox) deadLetter(ctx context.Context, m *driver.Incoming) error {
 
 // storeLetter publishes one message to the dead-letter queue. A redrive moves it to the source, which may be empty.
 func (l *link) storeLetter(ctx context.Context, letter core.Message, source, cause string) error {
-	note := core.Attribute{Name: message.HeaderFailureCause, Type: "String", Value: []byte(printable.Truncate(cause, maxCauseBytes, ""))}
+	note := core.Attribute{
+		Name:  message.HeaderFailureCause,
+		Type:  "String",
+		Value: []byte(printable.Truncate(cause, maxCauseBytes, "")),
+	}
 	letter.Attributes = append([]core.Attribute{note}, letter.Attributes...)
 	letter.Internal = true
 	letter.DedupID = ""
@@ -91,7 +102,9 @@ func (l *link) storeLetter(ctx context.Context, letter core.Message, source, cau
 	letter.ExpiresAt = 0
 	letter.Delay = core.Immediately
 	if source != "" {
-		letter.Imported = &message.ImportedDeadLetter{DeadLetter: core.DeadLetter{Source: source, Reason: core.DeadLetterRejected, FirstAt: l.broker.Now()}}
+		letter.Imported = &message.ImportedDeadLetter{
+			DeadLetter: core.DeadLetter{Source: source, Reason: core.DeadLetterRejected, FirstAt: l.broker.Now()},
+		}
 	}
 	_, err := l.client.Publish(ctx, deadLetterQueue, []core.Message{letter}, nil)
 	return err

@@ -66,15 +66,18 @@ func (l *link) runOnDemand(ctx context.Context, c *connection) {
 			if d.Selector == "" {
 				l.status.block(d.Queue, tooManyQueues(len(served)))
 			} else if d.Waiting {
-				l.status.block(d.Queue, fmt.Errorf("a link can serve at most %d selectors at a time", maxSelectorDemand))
+				l.status.block(d.Queue,
+					fmt.Errorf("a link can serve at most %d selectors at a time", maxSelectorDemand))
 			}
 		}
 		for _, d := range served {
 			queues = append(queues, d.Queue)
 			key := demandKey{d.Queue, d.Selector}
 			f := flows[key]
+			selectorsFull := d.Selector != "" && len(flows) >= maxSelectorFlows
+			full := len(flows) >= maxFlows || selectorsFull
 			switch {
-			case f == nil && (len(flows) >= maxFlows || d.Selector != "" && len(flows) >= maxSelectorFlows):
+			case f == nil && full:
 				continue // until the flows that are no longer served have ended
 			case f == nil:
 				ctx, stop := context.WithCancel(ctx)
@@ -98,7 +101,8 @@ func (l *link) runOnDemand(ctx context.Context, c *connection) {
 				f.demand.starvedAt = 0
 				f.demand.allow(0)
 			}
-			if idle >= linger || idle >= demandInterval && len(flows) > maxSelectorDemand {
+			evictable := idle >= demandInterval && len(flows) > maxSelectorDemand
+			if idle >= linger || evictable {
 				f.stop()
 				delete(flows, key)
 			}
@@ -119,7 +123,10 @@ func (l *link) demand(ctx context.Context, c *connection) ([]core.Demand, error)
 	}
 	all, err := l.client.Demand(ctx, prefix)
 	return slices.DeleteFunc(all, func(d core.Demand) bool {
-		return !l.serves(d.Queue) || d.Selector != "" && l.remote.protocol() != protocolAMQP
+		if !l.serves(d.Queue) {
+			return true
+		}
+		return d.Selector != "" && l.remote.protocol() != protocolAMQP
 	}), err
 }
 
@@ -139,7 +146,8 @@ func shareFlows(all []core.Demand) (served, refused []core.Demand) {
 	fairshare.Interleave(all, func(d core.Demand) string { return d.User })
 	limit := maxFlows
 	for _, d := range all {
-		if len(served) >= limit || d.Selector != "" && len(served) >= maxSelectorDemand {
+		selectorsFull := d.Selector != "" && len(served) >= maxSelectorDemand
+		if len(served) >= limit || selectorsFull {
 			refused = append(refused, d)
 			continue
 		}

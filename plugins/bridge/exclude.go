@@ -29,7 +29,10 @@ func (l *Link) excludesTopic(topic string) bool {
 
 // excludesLink reports whether a queue link is known to leave out all queues of another.
 func (l *Link) excludesLink(other *Link) bool {
-	return slices.Contains(l.Exclude, other.Queue) || !other.isPattern() && matchesAny(l.excludedQueues(), other.Queue)
+	if slices.Contains(l.Exclude, other.Queue) {
+		return true
+	}
+	return !other.isPattern() && matchesAny(l.excludedQueues(), other.Queue)
 }
 
 // exclude checks the setting exclude of a link that has either a queue or a topic.

@@ -84,7 +84,8 @@ func (h *heldTopics) hold(topic []byte) {
 	if h.empty() {
 		h.mu.Lock()
 		h.seed = maphash.MakeSeed()
-		h.topics, h.branches = map[uint64]topicState{}, newBranches()
+		h.topics = map[uint64]topicState{}
+		h.branches = newBranches()
 		h.selectOthersLocked()
 		h.mu.Unlock()
 		h.schedule(0)

@@ -45,7 +45,12 @@ type inbox struct {
 
 // receive stores the remote's messages until something fails.
 func (f *flow) receive(ctx context.Context, fail func(error)) (err error) {
-	in := &inbox{flow: f, room: semaphore.NewWeighted(maxWindowBytes), slots: semaphore.NewWeighted(int64(f.window())), arrived: make(chan struct{}, 1)}
+	in := &inbox{
+		flow:    f,
+		room:    semaphore.NewWeighted(maxWindowBytes),
+		slots:   semaphore.NewWeighted(int64(f.window())),
+		arrived: make(chan struct{}, 1),
+	}
 	in.parking = f.Topic != ""
 	address, err := f.remoteAddress(cmp.Or(f.queue, f.Topic))
 	if err != nil {
@@ -204,7 +209,8 @@ func (in *inbox) describe(m *driver.Incoming) {
 	if in.fifo {
 		// The link's name keeps it from suppressing the messages of others.
 		key := dedup.MakeKey(in.qualifiedName(), cmp.Or(id, core.NewMessageID().String()))
-		out.Group, out.DedupID = cmp.Or(out.Group, in.Name), dedup.ScopedPrefix+hex.EncodeToString(key[:])
+		out.Group = cmp.Or(out.Group, in.Name)
+		out.DedupID = dedup.ScopedPrefix + hex.EncodeToString(key[:])
 	}
 	path, err := in.extend(out.Path())
 	if m.Replayed && errors.Is(err, errSkipped) {
@@ -234,7 +240,8 @@ func (in *inbox) store(ctx context.Context, batch []driver.Incoming) error {
 		var err error
 		stopWatching := in.watchStall("stored")
 		// A publish that has begun must finish, or its messages would be repeated.
-		switch m, ctx := &batch[0], context.WithoutCancel(ctx); {
+		m := &batch[0]
+		switch ctx := context.WithoutCancel(ctx); {
 		case m.Err == nil && in.parking:
 			counts.Skipped, err = in.setAside(ctx, batch[:n], in.park)
 		case m.Err == nil:
@@ -259,9 +266,12 @@ func (in *inbox) store(ctx context.Context, batch []driver.Incoming) error {
 		case n > 1:
 			most = 1
 		case batch[0].Err == nil && permanent(err):
-			batch[0].Err, refused = err, &batch[0]
+			batch[0].Err = err
+			refused = &batch[0]
 		case in.Topic != "" && !in.parking && (batch[0].Err == nil || refused == &batch[0]):
-			in.parking, batch[0].Err, most = true, nil, len(batch) // even if it is bridge.DLQ that is full
+			in.parking = true // even if it is bridge.DLQ that is full
+			batch[0].Err = nil
+			most = len(batch)
 		default:
 			_ = in.receiver.Grant(0) // a failure ends the context
 			in.status.block(in.queue, fmt.Errorf("store a message: %w", err))
@@ -275,7 +285,8 @@ func (in *inbox) store(ctx context.Context, batch []driver.Incoming) error {
 
 // permanent reports whether the core has refused a message for what it is.
 func permanent(err error) bool {
-	return errmatch.Any(err, core.ErrRejected, core.ErrTooLarge, core.ErrInvalidArgument, core.ErrInvalidTopic, core.ErrForbidden,
+	return errmatch.Any(err, core.ErrRejected, core.ErrTooLarge, core.ErrInvalidArgument,
+		core.ErrInvalidTopic, core.ErrForbidden,
 		core.ErrMissingGroup, core.ErrMissingDedupID)
 }
 

@@ -72,12 +72,25 @@ type link struct {
 }
 
 func newLink(p *Plugin, b plugins.Broker, r *Remote, config *Link) *link {
-	l := &link{Link: config.resolved(r.protocol()), remote: r, host: &p.host, broker: b, hop: p.config.Site + "/" + r.Name}
-	l.client = b.Client(core.Principal{Name: r.principal(), Broker: true, Link: true, Protocol: p.Name(), OwnedPrefixes: p.ReservedQueuePrefixes()})
+	l := &link{
+		Link:   config.resolved(r.protocol()),
+		remote: r,
+		host:   &p.host,
+		broker: b,
+		hop:    p.config.Site + "/" + r.Name,
+	}
+	l.client = b.Client(core.Principal{
+		Name:          r.principal(),
+		Broker:        true,
+		Link:          true,
+		Protocol:      p.Name(),
+		OwnedPrefixes: p.ReservedQueuePrefixes(),
+	})
 	l.pattern, _ = match.ParsePattern(config.Queue) // Validate has accepted a pattern
 	l.parkedSome = make(chan struct{}, 1)
 	l.hiddenPathSince = p.hiddenPathSince
-	l.plugin, l.excluded = p, config.excludedQueues()
+	l.plugin = p
+	l.excluded = config.excludedQueues()
 	l.replies = &replies{link: l, routes: map[routeKey]*route{}}
 	l.status.log = p.host.Logger.With("remote", r.Name, "link", config.Name)
 	return l
@@ -105,7 +118,8 @@ func (l *link) qualifiedName() string { return l.remote.principal() + "." + l.Na
 func isTopicQueue(name string) bool {
 	rest, ok := strings.CutPrefix(name, queuePrefix)
 	remote, link, _ := strings.Cut(rest, ".")
-	return ok && name != deadLetterQueue+".fifo" && validName(remote) && validName(strings.TrimSuffix(link, incomingSuffix))
+	return ok && name != deadLetterQueue+".fifo" && validName(remote) &&
+		validName(strings.TrimSuffix(link, incomingSuffix))
 }
 
 // serves reports whether the link moves messages into or out of a queue.
@@ -114,7 +128,8 @@ func (l *link) serves(queue string) bool {
 		return false // CheckVirtualTopics cannot foresee the consumer queues whose names contain wildcards
 	}
 	if l.isPattern() {
-		return l.pattern.MatchesName(queue) && !matchesAny(l.excluded, queue) && !strings.HasPrefix(queue, queuePrefix) && !l.client.ReservedQueue(queue)
+		return l.pattern.MatchesName(queue) && !matchesAny(l.excluded, queue) &&
+			!strings.HasPrefix(queue, queuePrefix) && !l.client.ReservedQueue(queue)
 	}
 	return queue == l.Queue || queue == l.topicQueue() || queue == l.parkingQueue()
 }
@@ -135,7 +150,8 @@ func (l *link) prepare(ctx context.Context) error {
 	collecting := slices.ContainsFunc(bindings, func(b core.Binding) bool { return b.Filter == l.Topic })
 	if l.bound && !collecting && (err == nil || errors.Is(err, core.ErrNoQueue)) {
 		l.bound = false
-		l.status.miss(fmt.Errorf("the queue %s or its binding was deleted or could not be created, so the link has collected no messages for a moment", queue))
+		l.status.miss(fmt.Errorf("the queue %s or its binding was deleted or could not be created, "+
+			"so the link has collected no messages for a moment", queue))
 	}
 	if err := l.declare(ctx, queue, wanted); err != nil {
 		return err
@@ -229,7 +245,8 @@ func (l *link) declare(ctx context.Context, name string, bindings ...core.Bindin
 	queue, err := l.client.Queue(ctx, name)
 	if errors.Is(err, core.ErrNoQueue) {
 		_, _, err = l.client.Declare(ctx, name, cfg, bindings...)
-	} else if old := queue.Config.Defaults; bindings != nil && old != nil && old.Overflow == settings.OverflowDropOldest && old.Overflow != cfg.Overflow {
+	} else if old := queue.Config.Defaults; bindings != nil && old != nil &&
+		old.Overflow == settings.OverflowDropOldest && old.Overflow != cfg.Overflow {
 		_, err = l.client.Configure(ctx, name, func(stored *settings.QueueConfig) error {
 			replaceDefaultLimits(stored, &cfg)
 			return nil
@@ -316,7 +333,14 @@ func (l *link) run(ctx context.Context, c *connection) {
 	l.current.Store(c)
 	defer l.current.Store(nil)
 	running.Go(func() { l.joinMesh(ctx, c) })
-	if remote, ok := c.Conn.(driver.MeshConn); l.OnDemand && (l.incoming() || ok && remote.ReportsDemand()) {
+	knowsDemand := func() bool {
+		if l.incoming() {
+			return true
+		}
+		remote, ok := c.Conn.(driver.MeshConn)
+		return ok && remote.ReportsDemand()
+	}
+	if l.OnDemand && knowsDemand() {
 		l.runOnDemand(ctx, c)
 		return
 	}
@@ -337,7 +361,8 @@ func (l *link) run(ctx context.Context, c *connection) {
 		now := time.Now()
 		for i, name := range names {
 			f := flows[name]
-			if i >= maxFlows || f == nil && len(flows) == maxFlows {
+			noRoom := f == nil && len(flows) == maxFlows
+			if i >= maxFlows || noRoom {
 				l.status.block(name, tooManyQueues(maxFlows))
 				continue
 			} else if f == nil {
@@ -435,7 +460,9 @@ func (l *link) extend(path string) (string, error) {
 		return path, nil
 	case path == "":
 		return l.hop, nil
-	case l.Topic != "" && (!l.incoming() && !l.Relay || slices.Contains(strings.Split(path, ","), l.hop)):
+	case l.Topic != "" && !l.incoming() && !l.Relay:
+		return "", errSkipped
+	case l.Topic != "" && slices.Contains(strings.Split(path, ","), l.hop):
 		return "", errSkipped
 	case l.Topic == "" && hops >= maxHops, len(path)+len(l.hop) >= message.MaxPathBytes:
 		return "", driver.Poison("the message has crossed %d links, which may form a loop: %.500s", hops, path)

@@ -58,7 +58,8 @@ func (l *Link) pulls(queue string) bool {
 		return queue == l.Queue
 	}
 	pattern, _ := match.ParsePattern(l.Queue) // Validate has accepted it
-	return pattern.MatchesName(queue) && !matchesAny(l.excludedQueues(), queue) && !strings.HasPrefix(queue, queuePrefix)
+	return pattern.MatchesName(queue) && !matchesAny(l.excludedQueues(), queue) &&
+		!strings.HasPrefix(queue, queuePrefix)
 }
 
 // CheckVirtualTopics refuses an outgoing on-demand link that includes consumer queues under the rules of topics.virtual.

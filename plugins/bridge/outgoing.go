@@ -87,8 +87,12 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 	}
 	fifoTarget := strings.HasSuffix(address, ".fifo")
 	o := &outbox{
-		flow: f, fifoTarget: fifoTarget, ordered: fifoTarget || queue.Config.Kind == settings.KindFIFO,
-		groups: map[string][]*pending{}, results: make(chan *pending, f.window()), commits: make(chan commit, f.window()),
+		flow:       f,
+		fifoTarget: fifoTarget,
+		ordered:    fifoTarget || queue.Config.Kind == settings.KindFIFO,
+		groups:     map[string][]*pending{},
+		results:    make(chan *pending, f.window()),
+		commits:    make(chan commit, f.window()),
 	}
 	if err := o.open(ctx, address, fail); err != nil {
 		return err
@@ -103,7 +107,12 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 
 	// The negative priority keeps the bridge from counting as demand.
 	ownQueue := f.Topic != ""
-	if o.options.Attachment, err = f.client.Attach(f.queue, core.AttachOptions{Priority: -1, Ranked: ownQueue || f.OnDemand, InOrder: ownQueue}); err != nil {
+	o.options.Attachment, err = f.client.Attach(f.queue, core.AttachOptions{
+		Priority: -1,
+		Ranked:   ownQueue || f.OnDemand,
+		InOrder:  ownQueue,
+	})
+	if err != nil {
 		return err
 	}
 	defer o.options.Attachment.Close()
@@ -119,7 +128,8 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 			}
 		}
 	}
-	o.options.Watch, o.options.Owner = core.NewWatch(func() { wait.Signal(ready) }), f.client.NewOwner()
+	o.options.Watch = core.NewWatch(func() { wait.Signal(ready) })
+	o.options.Owner = f.client.NewOwner()
 	o.options.Owner.Account = f.conn.account
 	defer func() {
 		o.options.Watch.Cancel()
@@ -294,7 +304,8 @@ func (o *outbox) releaseKept(ctx context.Context) error {
 
 // take receives up to limit messages into the window. It reports their number, and whether the queue has none to give.
 func (o *outbox) take(ctx context.Context, options core.ReceiveOptions, limit int) (n int, finished bool, err error) {
-	options.Max, options.MaxBytes = max(limit, 1), int64(maxWindowBytes-o.bytes) // demand can end at any time
+	options.Max = max(limit, 1) // demand can end at any time
+	options.MaxBytes = int64(maxWindowBytes - o.bytes)
 	if o.singly {
 		options.Max = 1
 	}
@@ -314,7 +325,8 @@ func (o *outbox) take(ctx context.Context, options core.ReceiveOptions, limit in
 	}
 	for i := range batch {
 		p := &pending{Outgoing: driver.Outgoing{Delivery: batch[i]}, byProbes: options.Watch == nil}
-		o.messages, o.bytes = o.messages+1, o.bytes+p.SizeBytes()
+		o.messages++
+		o.bytes += p.SizeBytes()
 		o.conn.account.Add(p.SizeBytes())
 		if o.fifoTarget && len(p.Group) == 0 {
 			p.Group = []byte(o.Name) // the remote would refuse the message
@@ -336,7 +348,8 @@ func (o *outbox) flush(ctx context.Context) error {
 	var batch []*driver.Outgoing
 	now := time.Now()
 	for _, p := range o.next {
-		p.sentAt, p.Done = now, func(err error) {
+		p.sentAt = now
+		p.Done = func(err error) {
 			p.result = err
 			o.results <- p
 		}
@@ -373,7 +386,8 @@ func (o *outbox) flush(ctx context.Context) error {
 
 // describe fills in what the remote needs besides the message.
 func (o *outbox) describe(m *driver.Outgoing) (err error) {
-	if err := o.checkTopic(string(m.Topic)); err != nil || o.incoming() { // a parked message has already crossed the link
+	if err := o.checkTopic(string(m.Topic)); err != nil || o.incoming() {
+		// A parked message has already crossed the link.
 		return err
 	}
 	if o.Topic != "" {
@@ -470,13 +484,17 @@ func (o *outbox) decide(p *pending, n *Counts) core.Settlement {
 	switch err := p.result; {
 	case err == nil:
 		n.Forwarded++
-		o.singledOut = o.singledOut || o.refusal != nil && o.forbidden != 0 && p.Seq > o.forbidden
+		if o.refusal != nil && o.forbidden != 0 && p.Seq > o.forbidden {
+			o.singledOut = true
+		}
 	case errors.Is(err, errSkipped), errors.Is(err, driver.ErrUnrouted):
 		n.Skipped++
 	// A forbidden message is itself at fault only if the remote has accepted a later one, and still forbids this one.
 	case errors.Is(err, driver.ErrPoison), forbidden && p.Seq == o.forbidden && o.singledOut:
 		n.Poison++
-		s.Action, s.Fallback, s.Cause = core.SettlePoison, deadLetterQueue, o.cause(err)
+		s.Action = core.SettlePoison
+		s.Fallback = deadLetterQueue
+		s.Cause = o.cause(err)
 		o.status.deadLettered(fmt.Errorf("message %s: %w", p.ID, err))
 	default:
 		if o.refusal == nil {
@@ -503,7 +521,8 @@ func (o *outbox) decide(p *pending, n *Counts) core.Settlement {
 // than one window.
 func (o *outbox) free(c commit) error {
 	for _, p := range c.messages {
-		o.messages, o.bytes = o.messages-1, o.bytes-p.SizeBytes()
+		o.messages--
+		o.bytes -= p.SizeBytes()
 		o.conn.account.Add(-p.SizeBytes())
 		if behind := o.groups[string(p.Group)]; len(behind) > 0 && o.refusal == nil {
 			o.groups[string(p.Group)] = behind[1:]

@@ -68,7 +68,8 @@ func topicMessage(in *driver.Incoming) core.Message {
 
 // asksToRetain reports whether an attribute is the property with which an MQTT or STOMP client retains a message.
 func asksToRetain(a core.Attribute) bool {
-	return a.Kind == core.AttributeProperty && (a.Name == message.PropertyRetain || a.Name == "retain") && string(a.Value) == "true"
+	named := a.Name == message.PropertyRetain || a.Name == "retain"
+	return a.Kind == core.AttributeProperty && named && string(a.Value) == "true"
 }
 
 // publishParked publishes the messages of the parking queue until ctx ends, whether or not the remote is connected.
@@ -129,7 +130,8 @@ func (t localTarget) Send(batch []*driver.Outgoing) error {
 		if err == nil && t.retains(m) {
 			err = t.retain(m)
 		} else if err == nil {
-			err = t.link.client.PublishTopicAsync(topicPublish(t.unpark(m)), func(_ []core.TopicResult, err error) { done(err) })
+			err = t.link.client.PublishTopicAsync(topicPublish(t.unpark(m)),
+				func(_ []core.TopicResult, err error) { done(err) })
 		}
 		switch {
 		case err == nil:
@@ -170,15 +172,27 @@ func (t localTarget) retains(m *driver.Outgoing) bool {
 
 // isCause reports whether an attribute is the one that this link adds to its dead letters.
 func (l *link) isCause(a core.Attribute) bool {
-	return a.Name == message.HeaderFailureCause && bytes.HasPrefix(a.Value, []byte(causePrefix+l.remote.Name+"/"+l.Name+":"))
+	return a.Name == message.HeaderFailureCause &&
+		bytes.HasPrefix(a.Value, []byte(causePrefix+l.remote.Name+"/"+l.Name+":"))
 }
 
 // unpark is the inverse of topicMessage.
 func (t localTarget) unpark(s *driver.Outgoing) *driver.Incoming {
-	in := &driver.Incoming{Topic: string(s.Topic), Retain: t.retains(s), Unreliable: s.QoS() == 0, Replayed: isCopy(s), ParkedAt: s.EnqueuedAt}
+	in := &driver.Incoming{
+		Topic:      string(s.Topic),
+		Retain:     t.retains(s),
+		Unreliable: s.QoS() == 0,
+		Replayed:   isCopy(s),
+		ParkedAt:   s.EnqueuedAt,
+	}
 	in.Message = core.Message{
-		ID: s.ID, Body: s.Body, Group: string(s.Group), ContentType: string(s.ContentType), Priority: message.PriorityOf(s.Priority),
-		ExpiresAt: s.ExpiresAt, Origin: s.Origin,
+		ID:          s.ID,
+		Body:        s.Body,
+		Group:       string(s.Group),
+		ContentType: string(s.ContentType),
+		Priority:    message.PriorityOf(s.Priority),
+		ExpiresAt:   s.ExpiresAt,
+		Origin:      s.Origin,
 	}
 	for a := range s.Attributes {
 		if !t.link.isCause(a) {

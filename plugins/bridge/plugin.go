@@ -126,7 +126,9 @@ func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 			perConnection = len(links)
 		}
 		for group := range slices.Chunk(links, perConnection) {
-			running.Go(func() { (&supervisor{plugin: p, broker: b, remote: r, links: group, session: shared}).run(ctx) })
+			running.Go(func() {
+				(&supervisor{plugin: p, broker: b, remote: r, links: group, session: shared}).run(ctx)
+			})
 		}
 	}
 	p.warnAboutLeftovers(ctx, b.Client(core.Principal{Broker: true}), all)
@@ -152,7 +154,8 @@ func (p *Plugin) runningLinks() []*link {
 func (p *Plugin) warnAboutLeftovers(ctx context.Context, client *core.Client, links []*link) {
 	names, _ := client.Queues(ctx, queuePrefix, "", maxFlows) // the warning is not worth a retry
 	for _, name := range names {
-		if isTopicQueue(name) && !slices.ContainsFunc(links, func(l *link) bool { return l.topicQueue() == name || l.parkingQueue() == name }) {
+		usesQueue := func(l *link) bool { return l.topicQueue() == name || l.parkingQueue() == name }
+		if isTopicQueue(name) && !slices.ContainsFunc(links, usesQueue) {
 			p.host.Logger.Warn("bridge queue has no link; delete it unless the link will return", "queue", name)
 		}
 	}

@@ -84,7 +84,8 @@ func (r *replies) sweep() {
 	r.mu.Unlock()
 	for _, t := range local {
 		found, err := destination.FindTemporary(r.ctx, r.client, t.name)
-		if errors.Is(err, destination.ErrNotFound) || err == nil && found != t.target {
+		replaced := err == nil && found != t.target
+		if replaced || errors.Is(err, destination.ErrNotFound) {
 			t.end(driver.ErrGone)
 		}
 	}
@@ -200,12 +201,14 @@ func (r *replies) evictLocked() {
 	}
 	var victim *route
 	for _, t := range r.routes {
-		if victim == nil || cmp.Or(cmp.Compare(counts[t.owner], counts[victim.owner]), victim.usedAt.Compare(t.usedAt)) > 0 {
+		if victim == nil ||
+			cmp.Or(cmp.Compare(counts[t.owner], counts[victim.owner]), victim.usedAt.Compare(t.usedAt)) > 0 {
 			victim = t
 		}
 	}
 	r.endLocked(victim, errRouteEnded)
-	victim.note(fmt.Errorf("the link serves %d temporary destinations, so replies to %.200q no longer cross", maxRoutes, victim.name.Text))
+	victim.note(fmt.Errorf("the link serves %d temporary destinations, so replies to %.200q no longer cross",
+		maxRoutes, victim.name.Text))
 }
 
 func (r *replies) endLocked(t *route, reason error) {

@@ -103,7 +103,9 @@ func (r *replay) note(m *driver.Incoming) {
 		received = replayReceivedQoS0
 	}
 	if state >= replayReceived {
-		r.doubtful = r.doubtful || state == replayReceivedQoS0 && !m.Unreliable
+		if state == replayReceivedQoS0 && !m.Unreliable {
+			r.doubtful = true
+		}
 	} else if r.setLocked(key, received) {
 		r.arrived++
 		r.unstored++
@@ -155,7 +157,10 @@ func (r *replay) progress() (topics, unstored int, doubtful bool) {
 // awaitReplay waits until the replayed messages are stored, and no more arrive.
 func (s *subscriber) awaitReplay(ctx context.Context, r *replay) error {
 	began := time.Now()
-	for last, since, ended := -1, began, false; ; {
+	last := -1
+	since := began
+	var ended bool
+	for {
 		topics, unstored, _ := r.progress()
 		overdue := time.Since(began) > replayPatience+time.Duration(topics)*replayPace
 		if !overdue && (topics != last || unstored > 0) {
@@ -173,7 +178,8 @@ func (s *subscriber) awaitReplay(ctx context.Context, r *replay) error {
 			}
 			// Live messages can keep a window full indefinitely, so only a LeaseMQ remote can extend an overdue replay.
 			since = time.Now()
-			ended = !replaying || overdue && !s.conn.recognized.Load()
+			timedOut := overdue && !s.conn.recognized.Load()
+			ended = !replaying || timedOut
 		}
 		if !wait.For(ctx.Done(), pollInterval) {
 			return context.Cause(ctx)
@@ -201,7 +207,8 @@ func (s *subscriber) repeatReplay(ctx context.Context, l *link, truncated bool) 
 	l.replay.repeat()
 	prefix, hasTwin := strings.CutSuffix(l.remoteFilter(), "#")
 	if truncated && !hasTwin {
-		l.status.miss(errors.New("the remote may have dropped retained messages; for Mosquitto, raise max_queued_messages"))
+		l.status.miss(errors.New("the remote may have dropped retained messages; " +
+			"for Mosquitto, raise max_queued_messages"))
 	}
 	if !truncated || !hasTwin {
 		_, err := s.peer.Subscribe(ctx, l.subscription())

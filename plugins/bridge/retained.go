@@ -49,7 +49,12 @@ type agreement struct {
 }
 
 // equal compares two agreements, which may be nil.
-func (a *agreement) equal(b *agreement) bool { return a == b || a != nil && b != nil && *a == *b }
+func (a *agreement) equal(b *agreement) bool {
+	if a == nil || b == nil {
+		return a == b
+	}
+	return *a == *b
+}
 
 // agreedValue is the part of an agreement that has a fixed size.
 type agreedValue struct {
@@ -124,7 +129,10 @@ func (t retainedState) equals(remote agreedValue) bool {
 	if t.local == nil || expiresBefore(t.local.expiresAt, remote.ExpiresAt) {
 		return false
 	}
-	return t.local.hash == remote.Hash || t.agreed != nil && t.agreed.ID == t.local.id && t.agreed.Hash == remote.Hash
+	if t.local.hash == remote.Hash {
+		return true
+	}
+	return t.agreed != nil && t.agreed.ID == t.local.id && t.agreed.Hash == remote.Hash
 }
 
 // verdict says what to do with a retained message from the remote.
@@ -141,9 +149,11 @@ const (
 // event, which subscribers must get.
 func (t retainedState) judge(m *driver.Incoming, remote agreedValue, twoWay bool, now int64) verdict {
 	replayed := m.Replayed && len(m.Message.Body) > 0
+	sentSinceParking := m.ParkedAt != 0 && t.local != nil && t.local.forwarded && t.local.enqueuedAt >= m.ParkedAt
 	// The local message has reached the remote after this one left, or will.
-	localWins := t.unsent() || m.ParkedAt != 0 && t.local != nil && t.local.forwarded && t.local.enqueuedAt >= m.ParkedAt
-	withdrawn := m.ParkedAt != 0 && !t.agreed.hasAside() // the topic was cleared or replaced while the message was parked
+	localWins := t.unsent() || sentSinceParking
+	// The topic was cleared or replaced while the message was parked.
+	withdrawn := m.ParkedAt != 0 && !t.agreed.hasAside()
 	switch {
 	case !replayed && (localWins || withdrawn):
 		return verdictDeliver
@@ -153,7 +163,8 @@ func (t retainedState) judge(m *driver.Incoming, remote agreedValue, twoWay bool
 		return verdictAgree
 	case localWins, t.local != nil && t.agreed != nil && t.agreed.Refused:
 		return verdictIgnore
-	case t.local == nil && twoWay && t.agreed != nil && t.agreed.Hash == remote.Hash && !t.agreed.expired(now): // it was cleared here
+	case t.local == nil && twoWay && t.agreed != nil && t.agreed.Hash == remote.Hash && !t.agreed.expired(now):
+		// It was cleared here.
 		return verdictIgnore
 	case withdrawn:
 		return verdictDeliver
@@ -316,7 +327,11 @@ func (a *agreements) readOne(ctx context.Context, topics topicPair) (state retai
 	}
 	err = s.client.Retained().Visit(ctx, topics.local, "", func(_ string, m *core.Stored) bool {
 		state.local = &localValue{
-			id: m.ID, hash: xxh3.Hash(m.Body), enqueuedAt: m.EnqueuedAt, expiresAt: m.ExpiresAt, forwarded: s.forwarder(topics, m) != nil,
+			id:         m.ID,
+			hash:       xxh3.Hash(m.Body),
+			enqueuedAt: m.EnqueuedAt,
+			expiresAt:  m.ExpiresAt,
+			forwarded:  s.forwarder(topics, m) != nil,
 		}
 		return false
 	})
@@ -402,7 +417,13 @@ func (a *agreements) publish(ctx context.Context, l *link, batch []driver.Incomi
 
 // topicPublish returns the publish of an incoming message. As from a client, one with QoS 0 does not wait for a full queue.
 func topicPublish(m *driver.Incoming) core.TopicPublish {
-	return core.TopicPublish{Topic: m.Topic, Messages: []core.Message{m.Message}, Retain: m.Retain, Unreliable: m.Unreliable, SkipFull: m.Unreliable}
+	return core.TopicPublish{
+		Topic:      m.Topic,
+		Messages:   []core.Message{m.Message},
+		Retain:     m.Retain,
+		Unreliable: m.Unreliable,
+		SkipFull:   m.Unreliable,
+	}
 }
 
 // tryPublish fails with core.ErrSuperseded if a local client changes a retained message that a decision depends on.
@@ -452,7 +473,9 @@ func (a *agreements) tryPublish(ctx context.Context, l *link, batch []driver.Inc
 }
 
 // apply applies the verdict on a retained message to p, tx and states. It reports whether p must be published.
-func (a *agreements) apply(tx *core.Tx, p *core.TopicPublish, topics topicPair, m *driver.Incoming, states map[topicPair]retainedState) (_ bool, err error) {
+func (a *agreements) apply(
+	tx *core.Tx, p *core.TopicPublish, topics topicPair, m *driver.Incoming, states map[topicPair]retainedState,
+) (_ bool, err error) {
 	verdict, next := a.session.resolve(topics, states[topics], m)
 	if verdict == verdictDeliver {
 		p.Retain = false
@@ -488,7 +511,8 @@ func (s *session) resolve(topics topicPair, state retainedState, m *driver.Incom
 	}
 	verdict := state.judge(m, remote, s.forwarder(topics, nil) != nil, s.broker.Now())
 	agreed := agreement{topics: topics, agreedValue: remote}
-	if m.ParkedAt != 0 && state.agreed.hasAside() && state.agreed.aside.ID != remote.ID { // a later message is still set aside
+	if m.ParkedAt != 0 && state.agreed.hasAside() && state.agreed.aside.ID != remote.ID {
+		// A later message is still set aside.
 		agreed.aside = state.agreed.aside
 	}
 	switch {
@@ -568,8 +592,13 @@ func (s *session) replaced(topics topicPair) {
 // review prepares a retained message, and reports whether it must be sent. The states are those of the topics for which
 // the batch has a message other than the current retained one.
 func (r retainingSender) review(m *driver.Outgoing, states map[topicPair]retainedState) bool {
-	s, topics, hash := r.agreements.session, topicPair{string(m.Topic), m.To}, xxh3.Hash(m.Body)
-	agreed := &agreement{topics: topics, agreedValue: agreedValue{ID: m.ID, Hash: hash, Epoch: s.epoch.Load(), ExpiresAt: m.ExpiresAt}}
+	s := r.agreements.session
+	topics := topicPair{string(m.Topic), m.To}
+	hash := xxh3.Hash(m.Body)
+	agreed := &agreement{
+		topics:      topics,
+		agreedValue: agreedValue{ID: m.ID, Hash: hash, Epoch: s.epoch.Load(), ExpiresAt: m.ExpiresAt},
+	}
 	if state, doubtful := states[topics]; doubtful {
 		local := state.local
 		switch {

@@ -161,7 +161,12 @@ func (t *route) push(ctx context.Context, c *connection, fail func(error)) (err 
 		return err
 	}
 	t.attempt.finish(nil)
-	options := core.ReceiveOptions{Max: routeWindow, MaxBytes: routeWindowBytes, Wait: recheckInterval, Owner: t.client.NewOwner()}
+	options := core.ReceiveOptions{
+		Max:      routeWindow,
+		MaxBytes: routeWindowBytes,
+		Wait:     recheckInterval,
+		Owner:    t.client.NewOwner(),
+	}
 	options.Owner.Account = t.account
 	defer func() { _ = options.Owner.Release(nil) }() // fails only if the engine has stopped
 	for began := time.Now(); c.trusted.Load() || time.Since(began) < recheckInterval; {
@@ -188,7 +193,11 @@ func (t *route) standInFor(ctx context.Context, owner string) (err error) {
 	switch {
 	case t.standIn == nil:
 		t.standIn, err = destination.OpenStandIn(ctx, t.broker, destination.StandInOptions{
-			Name: t.name, Owner: owner, Account: t.account, End: t.end, Stale: func() bool { return !t.attached.Load() },
+			Name:    t.name,
+			Owner:   owner,
+			Account: t.account,
+			End:     t.end,
+			Stale:   func() bool { return !t.attached.Load() },
 		})
 	case owner != previous:
 		err = driver.ErrGone
@@ -205,7 +214,11 @@ func (t *route) send(ctx context.Context, c *connection, sender driver.Sender, b
 	results := make(chan result, len(batch))
 	var messages []*driver.Outgoing
 	for _, d := range batch {
-		m := &driver.Outgoing{Delivery: d, Key: d.BridgeKey(), Done: func(err error) { results <- result{d.Receipt, err} }}
+		m := &driver.Outgoing{
+			Delivery: d,
+			Key:      d.BridgeKey(),
+			Done:     func(err error) { results <- result{d.Receipt, err} },
+		}
 		var err error
 		if m.Path, err = t.extendReply(d.Path()); err != nil {
 			m.Done(err)
@@ -240,7 +253,8 @@ func (t *route) send(ctx context.Context, c *connection, sender driver.Sender, b
 		return refusal
 	}
 	t.moved()
-	return cmp.Or(destination.SettleError(t.client.Settle(context.WithoutCancel(ctx), t.standIn.Queue, done, nil)), refusal)
+	settleErr := destination.SettleError(t.client.Settle(context.WithoutCancel(ctx), t.standIn.Queue, done, nil))
+	return cmp.Or(settleErr, refusal)
 }
 
 // extendReply returns a reply's path with the link's entry. After an outage, two stand-ins can lead to each other.
@@ -318,7 +332,12 @@ func (t *route) publish(ctx context.Context, m *driver.Incoming) {
 	switch {
 	case err != nil:
 	case t.target.Topic != "":
-		_, err = t.client.PublishTopic(ctx, core.TopicPublish{Topic: t.target.Topic, Messages: messages, Reply: true, Unreliable: m.Unreliable}, nil)
+		_, err = t.client.PublishTopic(ctx, core.TopicPublish{
+			Topic:      t.target.Topic,
+			Messages:   messages,
+			Reply:      true,
+			Unreliable: m.Unreliable,
+		}, nil)
 	default:
 		_, err = t.client.Publish(ctx, t.target.Queue, messages, nil)
 	}

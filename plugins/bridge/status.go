@@ -211,7 +211,10 @@ func (s *status) snapshot() Status {
 	case s.url == "":
 		state = StateDisconnected
 	case len(s.blocked) > 0:
-		state, last = StateBlocked, slices.MaxFunc(slices.Collect(maps.Values(s.blocked)), func(a, b problem) int { return a.at.Compare(b.at) })
+		state = StateBlocked
+		last = slices.MaxFunc(slices.Collect(maps.Values(s.blocked)), func(a, b problem) int {
+			return a.at.Compare(b.at)
+		})
 	case time.Since(s.confirmedAt) < recent:
 		state = StateForwarding
 	case s.subscribing:
@@ -267,7 +270,8 @@ func (l *link) backlog(ctx context.Context) *int64 {
 
 func (p *Plugin) serveLinks(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(map[string]any{"site": p.config.Site, "links": p.statuses(r.Context())}) // fails only if the client has left
+	// This fails only if the client has left.
+	_ = json.NewEncoder(w).Encode(map[string]any{"site": p.config.Site, "links": p.statuses(r.Context())})
 }
 
 // ExplainQueue implements [plugins.QueueExplainer].
@@ -299,23 +303,32 @@ func (p *Plugin) collect(ch chan<- prometheus.Metric) {
 	for _, s := range p.statuses(context.Background()) {
 		report := func(kind prometheus.ValueType, name, help string, v int64, state ...string) {
 			labels := []string{"remote", "link", "state"}[:2+len(state)]
-			ch <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, labels, nil), kind, float64(v), append([]string{s.Remote, s.Name}, state...)...)
+			desc := prometheus.NewDesc(name, help, labels, nil)
+			ch <- prometheus.MustNewConstMetric(desc, kind, float64(v), append([]string{s.Remote, s.Name}, state...)...)
 		}
 		for _, state := range []string{StateIdle, StateForwarding, StateBlocked, StateDisconnected} {
 			var current int64
 			if state == s.State {
 				current = 1
 			}
-			report(prometheus.GaugeValue, "link_state", "1 for the state that a bridge link is in, and 0 for the others.", current, state)
+			report(prometheus.GaugeValue, "link_state",
+				"1 for the state that a bridge link is in, and 0 for the others.", current, state)
 		}
 		if s.Backlog != nil {
-			report(prometheus.GaugeValue, "backlog_messages", "Local messages that a bridge link has yet to move.", *s.Backlog)
+			report(prometheus.GaugeValue, "backlog_messages",
+				"Local messages that a bridge link has yet to move.", *s.Backlog)
 		}
-		report(prometheus.GaugeValue, "last_confirmed_timestamp_seconds", "When a message last crossed a bridge link; 0 if none has.", max(s.LastConfirmedAt.Unix(), 0))
-		report(prometheus.CounterValue, "forwarded_messages_total", "Messages that have crossed a bridge link.", s.Forwarded)
-		report(prometheus.CounterValue, "skipped_messages_total", "Topic messages that would have looped, or that RabbitMQ could not route.", s.Skipped)
-		report(prometheus.CounterValue, "poison_messages_total", "Messages that a bridge link has dead-lettered.", s.Poison)
-		report(prometheus.CounterValue, "gaps_total", "Occasions on which a bridge link missed messages, or may have.", s.Gaps)
-		report(prometheus.GaugeValue, "last_gap_timestamp_seconds", "When a bridge link last missed messages, or may have; 0 if it has not.", max(s.LastGapAt.Unix(), 0))
+		report(prometheus.GaugeValue, "last_confirmed_timestamp_seconds",
+			"When a message last crossed a bridge link; 0 if none has.", max(s.LastConfirmedAt.Unix(), 0))
+		report(prometheus.CounterValue, "forwarded_messages_total",
+			"Messages that have crossed a bridge link.", s.Forwarded)
+		report(prometheus.CounterValue, "skipped_messages_total",
+			"Topic messages that would have looped, or that RabbitMQ could not route.", s.Skipped)
+		report(prometheus.CounterValue, "poison_messages_total",
+			"Messages that a bridge link has dead-lettered.", s.Poison)
+		report(prometheus.CounterValue, "gaps_total",
+			"Occasions on which a bridge link missed messages, or may have.", s.Gaps)
+		report(prometheus.GaugeValue, "last_gap_timestamp_seconds",
+			"When a bridge link last missed messages, or may have; 0 if it has not.", max(s.LastGapAt.Unix(), 0))
 	}
 }

@@ -163,7 +163,9 @@ func (s *subscriber) tidy(ctx context.Context) error {
 func (s *subscriber) expect(ctx context.Context, extra []string) error {
 	filters := s.filters()
 	stored := s.stored().Subscriptions
-	stale := slices.DeleteFunc(slices.Clone(stored), func(filter string) bool { return slices.Contains(filters, filter) })
+	stale := slices.DeleteFunc(slices.Clone(stored), func(filter string) bool {
+		return slices.Contains(filters, filter)
+	})
 	if _, err := s.peer.Unsubscribe(ctx, stale...); err != nil {
 		return err
 	}

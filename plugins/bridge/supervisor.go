@@ -126,7 +126,8 @@ var errLost = errors.New("connection lost")
 // connect tries the remote's URLs in turn, and runs the links on the first connection until that fails.
 func (s *supervisor) connect(ctx context.Context) (err error) {
 	for range s.remote.URLs {
-		address, confirmed := s.remote.URLs[s.first], s.confirmed()
+		address := s.remote.URLs[s.first]
+		confirmed := s.confirmed()
 		failure := s.serve(ctx, address)
 		if s.confirmed() == confirmed { // a node can accept connections and still confirm nothing
 			s.first = (s.first + 1) % len(s.remote.URLs)
@@ -177,11 +178,17 @@ func (s *supervisor) dial(ctx context.Context, address string, c *connection) (_
 	r := s.remote
 	client := s.links[0].client
 	o := driver.Options{
-		User: r.User, Password: string(r.Password), ClientID: cmp.Or(r.ClientID, s.plugin.config.Site+"."+r.Name), Window: s.links[0].window(),
-		Account: c.account, MaxBodyBytes: client.MaxBodyBytes(), Now: s.broker.Now, Fail: c.fail,
-		Missed:     s.missed,
-		Uploading:  func() { c.uploadedAt.Store(time.Now().UnixNano()) },
-		Recognized: func(trust message.Trust) { s.recognized(c, trust) },
+		User:         r.User,
+		Password:     string(r.Password),
+		ClientID:     cmp.Or(r.ClientID, s.plugin.config.Site+"."+r.Name),
+		Window:       s.links[0].window(),
+		Account:      c.account,
+		MaxBodyBytes: client.MaxBodyBytes(),
+		Now:          s.broker.Now,
+		Fail:         c.fail,
+		Missed:       s.missed,
+		Uploading:    func() { c.uploadedAt.Store(time.Now().UnixNano()) },
+		Recognized:   func(trust message.Trust) { s.recognized(c, trust) },
 		Dropped: func(filter string, counted discard.Reason, reason error) {
 			client.Discards().Add(counted, r.principal(), 1)
 			s.missed(filter, reason)

@@ -12,7 +12,8 @@ const gapNotice = time.Hour
 func (p *Plugin) Warnings() (warnings []string) {
 	for _, l := range p.runningLinks() {
 		warn := func(what string) {
-			warnings = append(warnings, fmt.Sprintf("bridge link %s/%s %s; see 'broker bridge ls'", l.remote.Name, l.Name, what))
+			warnings = append(warnings,
+				fmt.Sprintf("bridge link %s/%s %s; see 'broker bridge ls'", l.remote.Name, l.Name, what))
 		}
 		s := l.status.snapshot()
 		down := s.State == StateBlocked || s.State == StateDisconnected

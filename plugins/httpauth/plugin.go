@@ -69,9 +69,14 @@ type Plugin struct {
 // New returns the plugin. It is disabled until httpauth.url is set.
 func New() *Plugin {
 	return &Plugin{
-		config:    Config{Timeout: 3 * time.Second, CacheTTL: time.Minute},
-		transport: http.Transport{MaxConnsPerHost: maxRequests, MaxIdleConnsPerHost: maxRequests, IdleConnTimeout: time.Minute, TLSHandshakeTimeout: 10 * time.Second},
-		queue:     plugins.NewFairQueue(maxRequests),
+		config: Config{Timeout: 3 * time.Second, CacheTTL: time.Minute},
+		transport: http.Transport{
+			MaxConnsPerHost:     maxRequests,
+			MaxIdleConnsPerHost: maxRequests,
+			IdleConnTimeout:     time.Minute,
+			TLSHandshakeTimeout: 10 * time.Second,
+		},
+		queue: plugins.NewFairQueue(maxRequests),
 	}
 }
 
@@ -103,7 +108,12 @@ func (p *Plugin) Reload(config any) error {
 	if c.URL == "" {
 		return errors.New("httpauth.url: disabling authentication requires a restart")
 	}
-	p.service.Store(&service{Config: c, transport: &p.transport, key: []byte(rand.Text()), cache: make(map[string]cached)})
+	p.service.Store(&service{
+		Config:    c,
+		transport: &p.transport,
+		key:       []byte(rand.Text()),
+		cache:     make(map[string]cached),
+	})
 	return nil
 }
 
@@ -143,8 +153,13 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	if err != nil {
 		return core.Principal{}, fmt.Errorf("%w: httpauth.url: %w", plugins.ErrUnavailable, err)
 	}
-	principal := core.Principal{Name: cmp.Or(r.User, c.User), Groups: r.Groups, Expires: int64(math.Ceil(r.ExpiresAt * 1000))}
-	if name := principal.Name; !r.Allow || expired(principal, p.now()) || name == "" || len(name) > maxNameBytes || strings.ContainsRune(name, 0) {
+	principal := core.Principal{
+		Name:    cmp.Or(r.User, c.User),
+		Groups:  r.Groups,
+		Expires: int64(math.Ceil(r.ExpiresAt * 1000)),
+	}
+	validName := principal.Name != "" && len(principal.Name) <= maxNameBytes && !strings.ContainsRune(principal.Name, 0)
+	if !r.Allow || expired(principal, p.now()) || !validName {
 		return core.Principal{}, plugins.ErrUnauthenticated
 	}
 	s.store(body, principal)
@@ -247,7 +262,9 @@ func (s *service) store(body []byte, p core.Principal) {
 		victim := ""
 		sampled := 0
 		for other, entry := range s.cache {
-			if victim, sampled = other, sampled+1; entry.principal.Name == p.Name || sampled == 256 {
+			victim = other
+			sampled++
+			if entry.principal.Name == p.Name || sampled == 256 {
 				break
 			}
 		}

@@ -32,7 +32,9 @@ type schema struct {
 
 func newSchema(compiler *jsonschema.Compiler, file string) (s *schema, err error) {
 	s = &schema{
-		same: map[*jsonschema.Schema][]*jsonschema.Schema{}, patterns: map[jsonschema.Regexp]int{}, negations: map[*jsonschema.Schema]*jsonschema.Schema{},
+		same:      map[*jsonschema.Schema][]*jsonschema.Schema{},
+		patterns:  map[jsonschema.Regexp]int{},
+		negations: map[*jsonschema.Schema]*jsonschema.Schema{},
 	}
 	if s.root, err = compiler.Compile(file); err != nil {
 		return nil, err
@@ -40,7 +42,8 @@ func newSchema(compiler *jsonschema.Compiler, file string) (s *schema, err error
 	s.prepare(s.root)
 	for sub := range s.same {
 		if c := (counter{schema: s, left: maxValueSteps, allBranches: true}); !c.add(sub, nil, 0) {
-			return nil, fmt.Errorf("%s takes more than %d steps for one value; use fewer nested or circular references", sub.Location, maxValueSteps)
+			return nil, fmt.Errorf("%s takes more than %d steps for one value; use fewer nested or circular references",
+				sub.Location, maxValueSteps)
 		}
 		if err := s.negate(compiler, sub.If); err != nil {
 			return nil, err
@@ -81,7 +84,8 @@ func (s *schema) prepare(sub *jsonschema.Schema) {
 	for _, next := range slices.Concat(s.same[sub], tuple, sub.PrefixItems,
 		slices.Collect(maps.Values(sub.Properties)), slices.Collect(maps.Values(sub.PatternProperties)),
 		[]*jsonschema.Schema{
-			sub.If, sub.Then, sub.Else, sub.PropertyNames, asSchema(sub.AdditionalProperties), sub.UnevaluatedProperties,
+			sub.If, sub.Then, sub.Else, sub.PropertyNames, asSchema(sub.AdditionalProperties),
+			sub.UnevaluatedProperties,
 			sub.Contains, asSchema(sub.Items), asSchema(sub.AdditionalItems), sub.Items2020, sub.UnevaluatedItems,
 		}) {
 		s.prepare(next)
@@ -204,7 +208,10 @@ func (c *counter) addValue(sub *jsonschema.Schema, v any) bool {
 				c.add(tuple[i], item, 0)
 				continue
 			}
-			for _, next := range [...]*jsonschema.Schema{asSchema(sub.Items), asSchema(sub.AdditionalItems), sub.Items2020, sub.UnevaluatedItems} {
+			itemSchemas := [...]*jsonschema.Schema{
+				asSchema(sub.Items), asSchema(sub.AdditionalItems), sub.Items2020, sub.UnevaluatedItems,
+			}
+			for _, next := range itemSchemas {
 				c.add(next, item, 0)
 			}
 		}
@@ -220,7 +227,10 @@ func allows(sub *jsonschema.Schema, typeName string) bool {
 
 // numberSteps returns the cost of expanding a number to full precision.
 func numberSteps(n json.Number) int {
-	if f, err := n.Float64(); err != nil || len(n) > 24 || f > 1e24 || f < -1e24 || len(n) > 4 && f < 1e-24 && f > -1e-24 {
+	f, err := n.Float64()
+	huge := f > 1e24 || f < -1e24
+	tiny := len(n) > 4 && f < 1e-24 && f > -1e-24
+	if err != nil || len(n) > 24 || huge || tiny {
 		return 32
 	}
 	return 1

@@ -111,7 +111,8 @@ func (p *Plugin) CheckFiles() error {
 
 // Init compiles the schemas and registers the metric and the admin route.
 func (p *Plugin) Init(host plugins.Host) error {
-	p.memory, p.slots = host.Memory, budget.NewLimit(int64(max(4, runtime.GOMAXPROCS(0))))
+	p.memory = host.Memory
+	p.slots = budget.NewLimit(int64(max(4, runtime.GOMAXPROCS(0))))
 	p.rejected = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "rejected_total", Help: "Messages rejected by JSON Schema validation, by schema file.",
 	}, []string{"schema"})
@@ -156,7 +157,9 @@ func (p *Plugin) BeforePublish(ctx context.Context, by core.Principal, to *core.
 func (p *Plugin) Stricter(queue string, source core.Target) bool {
 	rules := *p.rules.Load()
 	for _, r := range rules {
-		coversSource := func(other compiledRule) bool { return other.SchemaFile == r.SchemaFile && other.matches(&source) }
+		coversSource := func(other compiledRule) bool {
+			return other.SchemaFile == r.SchemaFile && other.matches(&source)
+		}
 		if r.matches(&core.Target{Queue: queue}) && !slices.ContainsFunc(rules, coversSource) {
 			return true
 		}

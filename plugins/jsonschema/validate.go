@@ -36,9 +36,13 @@ const (
 
 // reserve waits until the user may run an expensive validation of a body with the given size.
 func (p *Plugin) reserve(ctx context.Context, user string, size int) (release func(), err error) {
-	account, slot := p.memory.Open(0, func() {}), new(budget.Share) // a validation ends soon without being evicted
+	slot := new(budget.Share)
+	account := p.memory.Open(0, func() {}) // a validation ends soon without being evicted
 	account.SetUser(user)
-	release = func() { p.slots.TryResize(slot, account, 0); account.Close() }
+	release = func() {
+		p.slots.TryResize(slot, account, 0)
+		account.Close()
+	}
 	for ctx.Err() == nil && !p.slots.Resize(ctx, slot, account, 1) {
 	}
 	err = ctx.Err()

@@ -52,7 +52,11 @@ func newIssuer(c Config, now func() time.Time, log *slog.Logger) *issuer {
 	// anyone who can read the key set could forge tokens.
 	algorithms := []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
 	i := &issuer{
-		Config: c, now: now, log: log, loads: rate.NewLimiter(rate.Every(loadInterval), loadBurst), loading: make(chan struct{}, 1),
+		Config:  c,
+		now:     now,
+		log:     log,
+		loads:   rate.NewLimiter(rate.Every(loadInterval), loadBurst),
+		loading: make(chan struct{}, 1),
 		parser: jwt.NewParser(jwt.WithValidMethods(algorithms), jwt.WithIssuer(c.Issuer), jwt.WithAudience(c.Audience),
 			jwt.WithExpirationRequired(), jwt.WithLeeway(clockSkew), jwt.WithTimeFunc(now)),
 	}
@@ -71,7 +75,8 @@ func (i *issuer) key(ctx context.Context, token *jwt.Token) (any, error) {
 	// Reload the keys if the token's key is missing or the cached keys are too old to trust. If the keys are merely due
 	// for a refresh, reload them only if no other login is already doing so. This login can then use the cached keys
 	// without waiting.
-	if missing() || age > maxKeyAge || age > refreshAge && len(i.loading) == 0 {
+	shouldRefresh := age > refreshAge && len(i.loading) == 0
+	if missing() || age > maxKeyAge || shouldRefresh {
 		select {
 		case i.loading <- struct{}{}:
 		case <-ctx.Done():
@@ -87,7 +92,8 @@ func (i *issuer) key(ctx context.Context, token *jwt.Token) (any, error) {
 	// Report the issuer as unavailable, instead of rejecting the token, in two cases. In the first, the cached keys are
 	// too old to trust. In the second, the token's key is unknown and the last reload failed, so the key may be a valid
 	// one that the issuer has just introduced.
-	if time.Since(set.loaded) > maxKeyAge || missing() && i.failing.Load() {
+	mayBeNewKey := missing() && i.failing.Load()
+	if time.Since(set.loaded) > maxKeyAge || mayBeNewKey {
 		return nil, fmt.Errorf("%w: the signing keys could not be loaded", plugins.ErrUnavailable)
 	}
 	if key == nil {
@@ -148,7 +154,9 @@ func fingerprintOf(key jwt.VerificationKey) fingerprint {
 }
 
 func loadKeys(c *Config, now func() time.Time) (set *keySet, err error) {
-	setting, source, read := "jwt.jwks_url", c.JWKSURL, func(url string) ([]byte, error) { return fetch(url, now) }
+	setting := "jwt.jwks_url"
+	source := c.JWKSURL
+	read := func(url string) ([]byte, error) { return fetch(url, now) }
 	if c.JWKSFile != "" {
 		setting = "jwt.jwks_file"
 		source = c.JWKSFile

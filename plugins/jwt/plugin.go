@@ -115,7 +115,9 @@ func (p *Plugin) Reload(config any) error {
 	//   - A reload has changed the settings. Failing keeps the previous settings in effect.
 	//
 	// Otherwise, a failure to fetch jwks_url is only logged.
-	if err := next.loadLocked(); err != nil && (c.JWKSFile != "" || old != nil && next != old) {
+	issuerChanged := old != nil && next != old
+	mustLoad := c.JWKSFile != "" || issuerChanged
+	if err := next.loadLocked(); err != nil && mustLoad {
 		return err
 	}
 	p.issuer.Store(next)
@@ -149,12 +151,16 @@ func (p *Plugin) Authenticate(ctx context.Context, c plugins.Credentials) (core.
 	case !expires.After(p.now()):
 		return core.Principal{}, fmt.Errorf("%w: %w", plugins.ErrUnauthenticated, jwt.ErrTokenExpired)
 	case token.Header["crit"] != nil:
-		return core.Principal{}, fmt.Errorf("%w: the token requires an unsupported extension", plugins.ErrUnauthenticated)
+		return core.Principal{}, fmt.Errorf("%w: the token requires an unsupported extension",
+			plugins.ErrUnauthenticated)
 	case err != nil:
 		return core.Principal{}, fmt.Errorf("%w: %w", plugins.ErrUnauthenticated, err)
 	}
 	return core.Principal{
-		Name: name, FromJWT: true, Groups: claims.Names(claims.Lookup(payload, from.GroupsClaim)), Expires: expires.UnixMilli(),
-		Valid: func() bool { return p.issuer.Load() == from && from.keys.Load().fingerprints[signer] },
+		Name:    name,
+		FromJWT: true,
+		Groups:  claims.Names(claims.Lookup(payload, from.GroupsClaim)),
+		Expires: expires.UnixMilli(),
+		Valid:   func() bool { return p.issuer.Load() == from && from.keys.Load().fingerprints[signer] },
 	}, nil
 }

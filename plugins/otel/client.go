@@ -41,7 +41,10 @@ func newClient(c *Config) (*client, error) {
 	headers.Set("Content-Type", "application/x-protobuf")
 	return &client{url: url, headers: headers, timeout: timeout, http: http.Client{
 		Transport: &http.Transport{
-			Proxy: http.ProxyFromEnvironment, TLSClientConfig: tlsConfig, TLSHandshakeTimeout: timeout, IdleConnTimeout: time.Minute,
+			Proxy:               http.ProxyFromEnvironment,
+			TLSClientConfig:     tlsConfig,
+			TLSHandshakeTimeout: timeout,
+			IdleConnTimeout:     time.Minute,
 		},
 		// Following a redirect could send the headers, which may contain credentials, to another host.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -103,7 +106,8 @@ func (c *client) post(ctx context.Context, body []byte) (retry bool, after time.
 		retry = true
 	}
 	seconds, _ := strconv.ParseUint(res.Header.Get("Retry-After"), 10, 16) // 0 if the header is missing
-	return retry, time.Duration(seconds) * time.Second, fmt.Errorf("the collector responded with status %d", res.StatusCode)
+	return retry, time.Duration(seconds) * time.Second, fmt.Errorf("the collector responded with status %d",
+		res.StatusCode)
 }
 
 // rejectedError is the number of spans that the collector rejected from a batch that it otherwise accepted.

@@ -104,7 +104,8 @@ func parseHeaders(setting, text string) (http.Header, error) {
 		name, encoded, ok := strings.Cut(pair, "=")
 		name = strings.TrimSpace(name)
 		value, err := url.PathUnescape(strings.TrimSpace(encoded))
-		if !ok || err != nil || !regexp.MustCompile(`^[\w.-]+$`).MatchString(name) || strings.ContainsFunc(value, unicode.IsControl) {
+		if !ok || err != nil || !regexp.MustCompile(`^[\w.-]+$`).MatchString(name) ||
+			strings.ContainsFunc(value, unicode.IsControl) {
 			return nil, fmt.Errorf("%s: use comma-separated NAME=VALUE pairs with percent-encoded values", setting)
 		}
 		headers.Add(name, value)
@@ -120,7 +121,8 @@ func exportTimeout() (time.Duration, error) {
 	}
 	ms, err := strconv.ParseInt(text, 10, 32)
 	if err != nil || ms <= 0 {
-		return 0, fmt.Errorf("OTEL_EXPORTER_OTLP_TIMEOUT: invalid value %q: use a positive number of milliseconds", text)
+		return 0, fmt.Errorf("OTEL_EXPORTER_OTLP_TIMEOUT: invalid value %q: use a positive number of milliseconds",
+			text)
 	}
 	return time.Duration(ms) * time.Millisecond, nil
 }

@@ -50,9 +50,13 @@ type pipeline struct {
 func newPipeline(c *client, log *slog.Logger, metrics prometheus.Registerer) (*pipeline, error) {
 	p := &pipeline{
 		log: log, warnings: rate.Sometimes{Interval: time.Minute},
-		exported: prometheus.NewCounter(prometheus.CounterOpts{Name: "spans_exported_total", Help: "Spans that the collector accepted."}),
+		exported: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "spans_exported_total",
+			Help: "Spans that the collector accepted.",
+		}),
 		dropped: prometheus.NewCounterVec(
-			prometheus.CounterOpts{Name: "spans_dropped_total", Help: "Spans that were not exported."}, []string{"reason"}),
+			prometheus.CounterOpts{Name: "spans_dropped_total", Help: "Spans that were not exported."},
+			[]string{"reason"}),
 	}
 	p.dropped.WithLabelValues(reasonQueueFull)
 	p.dropped.WithLabelValues(reasonExportFailed)

@@ -65,7 +65,9 @@ func (p *Plugin) Init(host plugins.Host) error {
 	if err != nil {
 		return err
 	}
-	options := []sdk.TracerProviderOption{sdk.WithResource(service), sdk.WithSpanProcessor(p.spans), sdk.WithIDGenerator(idGenerator{})}
+	options := []sdk.TracerProviderOption{
+		sdk.WithResource(service), sdk.WithSpanProcessor(p.spans), sdk.WithIDGenerator(idGenerator{}),
+	}
 	if ratio := p.config.SampleRatio; ratio != nil {
 		options = append(options, sdk.WithSampler(sdk.ParentBased(sdk.TraceIDRatioBased(*ratio))))
 	}

@@ -53,7 +53,8 @@ func (p *Plugin) TraceDelivery(to core.Principal, queue string, d *core.Delivery
 		return
 	}
 	describe(span, "receive", cmp.Or(queue, match.HideToken(string(d.Topic))), &to, d.ID, len(d.Body))
-	span.SetAttributes(attribute.Int64("messaging.leasemq.delivery.count", int64(d.PriorReceives)+int64(d.State.Receives)))
+	deliveries := int64(d.PriorReceives) + int64(d.State.Receives)
+	span.SetAttributes(attribute.Int64("messaging.leasemq.delivery.count", deliveries))
 	p.spans.end(span, to.Name)
 }
 
@@ -81,7 +82,9 @@ func (p *Plugin) start(operation string, kind trace.SpanKind, id core.MessageID,
 }
 
 // describe sets the name and attributes of a span. The destination is empty for a temporary queue.
-func describe(span trace.Span, operation, destination string, client *core.Principal, id core.MessageID, bodyBytes int) {
+func describe(
+	span trace.Span, operation, destination string, client *core.Principal, id core.MessageID, bodyBytes int,
+) {
 	attributes := append(make([]attribute.KeyValue, 0, 10),
 		semconv.MessagingSystemNameKey.String(system),
 		attribute.String("messaging.system", system), // the name in earlier versions of the conventions

@@ -99,7 +99,8 @@ func (p *Plugin) ReadCredentials(config any) (map[string]plugins.Credential, err
 		return nil, nil
 	}
 	if len(c.Users) > maxConfiguredUsers {
-		return nil, fmt.Errorf("users: %d users exceed the limit of %d; use users_file", len(c.Users), maxConfiguredUsers)
+		return nil, fmt.Errorf("users: %d users exceed the limit of %d; use users_file",
+			len(c.Users), maxConfiguredUsers)
 	}
 	if err := c.Validate(); err != nil {
 		return nil, err

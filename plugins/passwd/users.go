@@ -99,7 +99,8 @@ func parseAccounts(r io.Reader) (map[string]*account, error) {
 			return nil, fmt.Errorf("line %d: expected NAME:HASH, with a name of 1-%d bytes", n, maxNameBytes)
 		}
 		if accounts[name] != nil {
-			return nil, fmt.Errorf("line %d: user %q is defined twice; keep only the line with the current password", n, name)
+			return nil, fmt.Errorf("line %d: user %q is defined twice; keep only the line with the current password",
+				n, name)
 		}
 		if len(accounts) == MaxUsers {
 			return nil, fmt.Errorf("line %d: more than %d users", n, MaxUsers)
@@ -197,8 +198,10 @@ func checkPassword(password string) error {
 
 // checkName returns an error if a password file cannot hold the user name. The error does not quote the name.
 func checkName(name string) error {
-	if name == "" || len(name) > maxNameBytes || strings.TrimSpace(name) != name || name[0] == '#' || strings.ContainsAny(name, ":\r\n") {
-		return fmt.Errorf("invalid user name: use 1-%d bytes without colons, line breaks, surrounding spaces or a leading #", maxNameBytes)
+	if name == "" || len(name) > maxNameBytes || strings.TrimSpace(name) != name ||
+		name[0] == '#' || strings.ContainsAny(name, ":\r\n") {
+		return fmt.Errorf("invalid user name: "+
+			"use 1-%d bytes without colons, line breaks, surrounding spaces or a leading #", maxNameBytes)
 	}
 	return nil
 }
@@ -330,7 +333,8 @@ func (h generatedHash) matches(password string) bool {
 		return false
 	}
 	sum := sha256.Sum256([]byte(password))
-	return subtle.ConstantTimeCompare(sum[:], h[:]) == 1 && strings.Trim(password, "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567") == ""
+	return subtle.ConstantTimeCompare(sum[:], h[:]) == 1 &&
+		strings.Trim(password, "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567") == ""
 }
 
 type bcryptHash []byte
@@ -366,14 +370,18 @@ func parseArgon(s string) (hash, error) {
 	if n, err := fmt.Sscanf(parts[3], "m=%d,t=%d,p=%d", &h.memory, &h.time, &h.threads); n != 3 || err != nil {
 		return nil, malformed
 	}
-	if h.memory < 8 || h.memory > maxArgonMemory || h.time < 1 || h.time > maxArgonTime || h.threads < 1 || h.threads > maxArgonThreads {
-		return nil, fmt.Errorf("argon2id parameters out of range: use 8-%d KiB, 1-%d passes and 1-%d threads", maxArgonMemory, maxArgonTime, maxArgonThreads)
+	tooLow := h.memory < 8 || h.time < 1 || h.threads < 1
+	tooHigh := h.memory > maxArgonMemory || h.time > maxArgonTime || h.threads > maxArgonThreads
+	if tooLow || tooHigh {
+		return nil, fmt.Errorf("argon2id parameters out of range: use 8-%d KiB, 1-%d passes and 1-%d threads",
+			maxArgonMemory, maxArgonTime, maxArgonThreads)
 	}
 	var err error
 	if h.salt, err = base64.RawStdEncoding.DecodeString(parts[4]); err != nil || len(h.salt) < 8 {
 		return nil, malformed
 	}
-	if h.key, err = base64.RawStdEncoding.DecodeString(parts[5]); err != nil || len(h.key) < minArgonKey || len(h.key) > maxArgonKey {
+	h.key, err = base64.RawStdEncoding.DecodeString(parts[5])
+	if err != nil || len(h.key) < minArgonKey || len(h.key) > maxArgonKey {
 		return nil, malformed
 	}
 	return h, nil
@@ -403,7 +411,8 @@ func parseMosquitto(s string) (hash, error) {
 			return nil, malformed
 		}
 		if n > maxMosquittoIterations {
-			return nil, fmt.Errorf("the mosquitto_passwd hash has %d iterations, above the limit of %d", n, maxMosquittoIterations)
+			return nil, fmt.Errorf("the mosquitto_passwd hash has %d iterations, above the limit of %d",
+				n, maxMosquittoIterations)
 		}
 		h.iterations = n
 		rest = after

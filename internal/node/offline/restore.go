@@ -108,7 +108,8 @@ func (r *Restore) FromArchive(ctx context.Context, in io.Reader) (err error) {
 		return err
 	}
 	old = slices.DeleteFunc(old, func(e fs.DirEntry) bool {
-		return slices.Contains([]string{lockFile, restoreStaging, restoreInstall, BackupsDir, AddressBookDir, "lost+found"}, e.Name()) ||
+		kept := []string{lockFile, restoreStaging, restoreInstall, BackupsDir, AddressBookDir, "lost+found"}
+		return slices.Contains(kept, e.Name()) ||
 			strings.HasPrefix(e.Name(), replacedPrefix) || strings.HasPrefix(e.Name(), definitions.KeyFile)
 	})
 	if len(old) > 0 {
@@ -143,7 +144,8 @@ func (r *Restore) stage(ctx context.Context, in io.Reader, dir string) (err erro
 		return fmt.Errorf("verify the store in the backup: %w", err)
 	}
 	if err := storage.CheckStandalone(store); errors.Is(err, storage.ErrReplicated) {
-		return fmt.Errorf("%w: restore a backup ('broker backup download') or a copy ('broker store salvage') instead", err)
+		return fmt.Errorf("%w: restore a backup ('broker backup download') or a copy ('broker store salvage') instead",
+			err)
 	} else if err != nil {
 		return err
 	}
@@ -151,7 +153,8 @@ func (r *Restore) stage(ctx context.Context, in io.Reader, dir string) (err erro
 		return err
 	}
 	if r.Node == "" && r.Shard != core.HomeShard {
-		return fmt.Errorf("this is a backup of shard %d, which a standalone broker cannot use; name a node of that shard with --node", r.Shard)
+		return fmt.Errorf("this is a backup of shard %d, which a standalone broker cannot use; "+
+			"name a node of that shard with --node", r.Shard)
 	}
 	db, boot, err := storage.Open(storage.Options{Dir: store, Profile: copyProfile(), Logger: r.Logger})
 	if err != nil {
@@ -163,9 +166,11 @@ func (r *Restore) stage(ctx context.Context, in io.Reader, dir string) (err erro
 		err = definitions.MarkRestored(core.PrivateRecordsOf(o))
 	}
 	if err != nil || r.Node == "" {
-		return errors.Join(err, db.Close(), os.Remove(filepath.Join(store, lockFile))) // it must not replace the lock on r.Dir
+		// The staged lock file must not replace the lock on r.Dir.
+		return errors.Join(err, db.Close(), os.Remove(filepath.Join(store, lockFile)))
 	}
-	return errors.Join(db.Adopt(replica.RestoredEpoch(time.Now())), db.Close(), os.RemoveAll(filepath.Join(store, shardFile)),
+	return errors.Join(db.Adopt(replica.RestoredEpoch(time.Now())), db.Close(),
+		os.RemoveAll(filepath.Join(store, shardFile)),
 		fsync.Dir(store), WriteShardFile(dir, r.Shard), writeLine(dir, restoredNode, r.Node))
 }
 
@@ -212,7 +217,8 @@ func (r *Restore) install(staging string, old []fs.DirEntry) (err error) {
 		return err
 	}
 	if len(old) > 0 {
-		if r.Replaced, err = os.MkdirTemp(r.Dir, replacedPrefix+time.Now().UTC().Format("20060102T150405Z-")); err != nil {
+		r.Replaced, err = os.MkdirTemp(r.Dir, replacedPrefix+time.Now().UTC().Format("20060102T150405Z-"))
+		if err != nil {
 			return err
 		}
 		undo = append(undo, func() error { return os.Remove(r.Replaced) })
@@ -238,7 +244,8 @@ func CheckRestored(dir, node string) error {
 		return nil
 	}
 	if want := strings.TrimSpace(string(b)); err == nil && want != node {
-		return fmt.Errorf("data directory %s was restored for the cluster broker %q; set node.name (--node) to that name, without cluster.witness", dir, want)
+		return fmt.Errorf("data directory %s was restored for the cluster broker %q; "+
+			"set node.name (--node) to that name, without cluster.witness", dir, want)
 	}
 	return err
 }

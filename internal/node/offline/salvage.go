@@ -51,7 +51,8 @@ func withStoppedStore(dir string, use func(store, log string) error) error {
 	}
 	store, log := replica.Paths(dir)
 	if _, err := os.Stat(store); err != nil {
-		return fmt.Errorf("%s contains no store; specify a broker's data directory, a backup or a quarantined store", dir)
+		return fmt.Errorf("%s contains no store; specify a broker's data directory, a backup or a quarantined store",
+			dir)
 	}
 	return use(store, log)
 }
@@ -68,7 +69,8 @@ func VerifyStore(ctx context.Context, dir string) error {
 		if log != "" {
 			remedy = "Start this node so that it restores its store from an intact broker"
 		}
-		return fmt.Errorf("the store is damaged: %w\n%s, or copy the readable data with 'broker store salvage %s OUT'", err, remedy, dir)
+		return fmt.Errorf("the store is damaged: %w\n%s, or copy the readable data with 'broker store salvage %s OUT'",
+			err, remedy, dir)
 	})
 }
 
@@ -89,9 +91,13 @@ func Salvage(ctx context.Context, dir, out string, logger *slog.Logger) (report 
 		defer os.RemoveAll(partial)
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
-		db, _, err := storage.Open(storage.Options{Dir: partial, Sync: storage.SyncNever, Logger: logger, OnDisk: func(bool, uint64) {
-			cancel(fmt.Errorf("%w: choose an output directory on a disk with more free space", core.ErrDiskFull))
-		}})
+		db, _, err := storage.Open(storage.Options{
+			Dir: partial, Sync: storage.SyncNever,
+			Logger: logger,
+			OnDisk: func(bool, uint64) {
+				cancel(fmt.Errorf("%w: choose an output directory on a disk with more free space", core.ErrDiskFull))
+			},
+		})
 		if err != nil {
 			return err
 		}
@@ -160,17 +166,22 @@ func (r *SalvageReport) salvage(ctx context.Context, s *storage.Salvage, store, 
 			return err
 		}
 		for _, seq := range replayed.Gaps {
-			r.Damage = append(r.Damage, fmt.Sprintf("replication log: records before record %d are missing or unreadable", seq))
+			r.Damage = append(r.Damage,
+				fmt.Sprintf("replication log: records before record %d are missing or unreadable", seq))
 		}
-		r.Notes = append(r.Notes, fmt.Sprintf("The store ended at log record %d; with this node's replication log, the copy reaches record %d. "+
-			"Later acknowledged writes may exist on other nodes or in this node's Raft log, and are not included.", at.Seq, replayed.Last))
+		r.Notes = append(r.Notes, fmt.Sprintf("The store ended at log record %d; "+
+			"with this node's replication log, the copy reaches record %d. "+
+			"Later acknowledged writes may exist on other nodes or in this node's Raft log, and are not included.",
+			at.Seq, replayed.Last))
 	} else if at.Generation > 0 {
 		r.Notes = append(r.Notes, fmt.Sprintf("This cluster store ends at log record %d. "+
 			"Later acknowledged writes may exist in the replication log, and are not included.", at.Seq))
 	}
 	if len(r.Damage) > 0 {
-		r.Notes = append(r.Notes, "Data in the damaged parts may be lost, and deleted messages may reappear. The expected counts "+
-			"may be outdated too, so more messages may be missing than shown. Check queue settings and topic bindings.")
+		r.Notes = append(r.Notes,
+			"Data in the damaged parts may be lost, and deleted messages may reappear. The expected counts "+
+				"may be outdated too, so more messages may be missing than shown. "+
+				"Check queue settings and topic bindings.")
 	}
 	if err := s.Finish(); err != nil {
 		return err

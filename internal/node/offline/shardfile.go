@@ -32,7 +32,8 @@ func ReadShardFile(dir string) (shard int, found bool, err error) {
 	}
 	n, err := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 16)
 	if err != nil {
-		return 0, false, fmt.Errorf("%s is damaged: it must contain the number of the shard that the data came from", path)
+		return 0, false, fmt.Errorf("%s is damaged: it must contain the number of the shard that the data came from",
+			path)
 	}
 	return int(n), true, nil
 }
@@ -57,7 +58,8 @@ func writeLine(dir, name string, value any) error {
 func CheckShardFile(dir string, shard int) error {
 	recorded, found, err := ReadShardFile(dir)
 	if found && recorded != shard {
-		return fmt.Errorf("data directory %s holds data of shard %d, so only a cluster node with cluster.shard (--shard) %[2]d "+
+		return fmt.Errorf("data directory %s holds data of shard %d, "+
+			"so only a cluster node with cluster.shard (--shard) %[2]d "+
 			"can use it; see 'broker restore --help'", dir, recorded)
 	}
 	return err

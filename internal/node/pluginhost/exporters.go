@@ -29,7 +29,9 @@ func (g guardedExporter) Export(ctx context.Context) (objects [][]byte, err erro
 	return objects, err
 }
 
-func (g guardedExporter) Import(ctx context.Context, object []byte, dryRun bool) (changes, warnings []string, err error) {
+func (g guardedExporter) Import(
+	ctx context.Context, object []byte, dryRun bool,
+) (changes, warnings []string, err error) {
 	err = g.plugin.Call("Import", func() (err error) {
 		changes, warnings, err = g.inner.Import(ctx, object, dryRun)
 		return err

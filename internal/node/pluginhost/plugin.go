@@ -28,7 +28,7 @@ type Plugin struct {
 	traffic   traffic.Counters   // see plugins.Host.Traffic
 
 	credentials definitions.Kind // set for a plugins.CredentialStore
-	dormant     atomic.Bool      // the plugin is an authenticator that is not in use until the cluster has credentials for it
+	dormant     atomic.Bool      // an authenticator that is not in use until the cluster has credentials for it
 }
 
 // Name returns the name under which the plugin is registered.
@@ -106,7 +106,9 @@ type guardedAuthenticator struct {
 	inner  plugins.Authenticator
 }
 
-func (g guardedAuthenticator) Authenticate(ctx context.Context, c plugins.Credentials) (principal core.Principal, err error) {
+func (g guardedAuthenticator) Authenticate(
+	ctx context.Context, c plugins.Credentials,
+) (principal core.Principal, err error) {
 	err = g.plugin.Call("Authenticate", func() (err error) {
 		principal, err = g.inner.Authenticate(ctx, c)
 		return err

@@ -80,7 +80,8 @@ func (s *Set) add(p *Plugin, c configs.Config) error {
 	}
 	if store, ok := p.impl.(plugins.CredentialStore); ok {
 		kind := definitions.Kind(store.CredentialKind())
-		if other, _ := s.CredentialStore(kind); other != nil || kind != definitions.KindUser && kind != definitions.KindAccessKey {
+		known := kind == definitions.KindUser || kind == definitions.KindAccessKey
+		if other, _ := s.CredentialStore(kind); other != nil || !known {
 			return fmt.Errorf("credential kind %q is unknown or belongs to another plugin", kind)
 		}
 		p.credentials = kind
@@ -201,7 +202,8 @@ func (s *Set) Init(host plugins.Host, clients Clients) error {
 // ExplainQueue collects the plugins' findings about a queue.
 func (s *Set) ExplainQueue(queue string) (findings []plugins.Finding) {
 	for p, explainer := range Implementing[plugins.QueueExplainer](s.enabled) {
-		_ = p.Do("ExplainQueue", func() { findings = append(findings, explainer.ExplainQueue(queue)...) }) // a panic is already logged
+		// A panic is already logged.
+		_ = p.Do("ExplainQueue", func() { findings = append(findings, explainer.ExplainQueue(queue)...) })
 	}
 	return findings
 }
@@ -214,7 +216,8 @@ func (s *Set) AddHooks(o *core.Options) {
 	for p, defaulter := range Implementing[plugins.QueueDefaulter](s.all) {
 		others := o.QueueDefaults
 		o.QueueDefaults = func(q *core.Queue) {
-			_ = p.Do("QueueDefaults", func() { defaulter.QueueDefaults(q) }) // fails only after a panic, which p.Do logs
+			// This fails only after a panic, which p.Do logs.
+			_ = p.Do("QueueDefaults", func() { defaulter.QueueDefaults(q) })
 			if others != nil {
 				others(q)
 			}

@@ -33,7 +33,9 @@ func Validate(list []plugins.Plugin) error {
 	var errs []error
 	seen := map[string]bool{}
 	for i, p := range list {
-		if v := reflect.ValueOf(p); p == nil || v.Kind() == reflect.Pointer && v.IsNil() {
+		v := reflect.ValueOf(p)
+		nilPointer := v.Kind() == reflect.Pointer && v.IsNil()
+		if p == nil || nilPointer {
 			errs = append(errs, fmt.Errorf("plugin at index %d is nil", i))
 			continue
 		}
@@ -79,16 +81,30 @@ func checkPluginName(name string) error {
 // were an authenticator, the node would admit every client.
 func checkPluginMethods(p plugins.Plugin) error {
 	roles := []reflect.Type{
-		reflect.TypeFor[plugins.Frontend](), reflect.TypeFor[plugins.Authenticator](), reflect.TypeFor[plugins.Runner](),
-		reflect.TypeFor[plugins.QueuePolicy](), reflect.TypeFor[core.Interceptor](), reflect.TypeFor[event.Observer](),
-		reflect.TypeFor[core.Tracer](), reflect.TypeFor[core.TopicService](),
+		reflect.TypeFor[plugins.Frontend](),
+		reflect.TypeFor[plugins.Authenticator](),
+		reflect.TypeFor[plugins.Runner](),
+		reflect.TypeFor[plugins.QueuePolicy](),
+		reflect.TypeFor[core.Interceptor](),
+		reflect.TypeFor[event.Observer](),
+		reflect.TypeFor[core.Tracer](),
+		reflect.TypeFor[core.TopicService](),
 	}
 	extras := []reflect.Type{
-		reflect.TypeFor[plugins.QueueDefaulter](), reflect.TypeFor[plugins.QueueGuarder](),
-		reflect.TypeFor[plugins.Reloader](), reflect.TypeFor[plugins.Enabler](), reflect.TypeFor[plugins.QueueReserver](),
-		reflect.TypeFor[plugins.FileChecker](), reflect.TypeFor[plugins.BannerProvider](), reflect.TypeFor[io.Closer](),
-		reflect.TypeFor[plugins.AccessSource](), reflect.TypeFor[plugins.TopicReserver](), reflect.TypeFor[plugins.CredentialStore](),
-		reflect.TypeFor[plugins.SessionManager](), reflect.TypeFor[plugins.QueueExplainer](), reflect.TypeFor[plugins.Preparer](),
+		reflect.TypeFor[plugins.QueueDefaulter](),
+		reflect.TypeFor[plugins.QueueGuarder](),
+		reflect.TypeFor[plugins.Reloader](),
+		reflect.TypeFor[plugins.Enabler](),
+		reflect.TypeFor[plugins.QueueReserver](),
+		reflect.TypeFor[plugins.FileChecker](),
+		reflect.TypeFor[plugins.BannerProvider](),
+		reflect.TypeFor[io.Closer](),
+		reflect.TypeFor[plugins.AccessSource](),
+		reflect.TypeFor[plugins.TopicReserver](),
+		reflect.TypeFor[plugins.CredentialStore](),
+		reflect.TypeFor[plugins.SessionManager](),
+		reflect.TypeFor[plugins.QueueExplainer](),
+		reflect.TypeFor[plugins.Preparer](),
 		reflect.TypeFor[plugins.Pauser](),
 	}
 	// Both plugins.Describer and prometheus.Collector have a method named Describe, with different signatures. Skip the
@@ -126,7 +142,8 @@ func checkComplete(t, iface reflect.Type) error {
 		want = append(want, m.Name+strings.TrimPrefix(m.Type.String(), "func"))
 	}
 	if partial {
-		return fmt.Errorf("incomplete plugin: a method of %v is missing or has the wrong signature; want %s", iface, strings.Join(want, " and "))
+		return fmt.Errorf("incomplete plugin: a method of %v is missing or has the wrong signature; want %s",
+			iface, strings.Join(want, " and "))
 	}
 	return nil
 }

@@ -64,7 +64,10 @@ func Connect(conn net.Conn, o Options) (*Client, error) {
 		if outcome, err := Await[*wire.SASLOutcome](c, nil); err != nil {
 			return c, err
 		} else if outcome.Code != wire.SASLOK {
-			return c, &wire.Error{Condition: wire.UnauthorizedAccess, Description: fmt.Sprint("SASL outcome ", outcome.Code)}
+			return c, &wire.Error{
+				Condition:   wire.UnauthorizedAccess,
+				Description: fmt.Sprint("SASL outcome ", outcome.Code),
+			}
 		}
 	}
 	o.Open.ContainerID = cmp.Or(o.Open.ContainerID, rand.Text())
@@ -77,7 +80,8 @@ func Connect(conn net.Conn, o Options) (*Client, error) {
 		c.Remote, err = Await[*wire.Open](c, nil)
 	}
 	if err == nil {
-		_ = c.Write(&wire.Begin{Window: wire.Window{Incoming: c.Window, Outgoing: math.MaxInt32}}) // a refusal says more
+		// A refusal says more.
+		_ = c.Write(&wire.Begin{Window: wire.Window{Incoming: c.Window, Outgoing: math.MaxInt32}})
 		_, err = Await[*wire.Begin](c, nil)
 	}
 	c.kept = nil
@@ -94,7 +98,10 @@ func (c *Client) Greet(header string) error {
 	}
 	got, err := c.reader.ReadHeader()
 	if err == nil && got != header {
-		return &wire.Error{Condition: wire.UnauthorizedAccess, Description: fmt.Sprintf("the broker responded with the header %q", got)}
+		return &wire.Error{
+			Condition:   wire.UnauthorizedAccess,
+			Description: fmt.Sprintf("the broker responded with the header %q", got),
+		}
 	}
 	return err
 }
@@ -170,10 +177,18 @@ func failure(e wire.Error) error {
 // Attach chooses a handle and, unless it is set, a name for a link. It returns the broker's frame, which has that handle.
 func (c *Client) Attach(a wire.Attach) (*wire.Attach, error) {
 	c.handles++
-	a.Handle, a.Name = c.handles, cmp.Or(a.Name, rand.Text())
+	a.Handle = c.handles
+	a.Name = cmp.Or(a.Name, rand.Text())
 	_ = c.Write(&a) // the broker's close frame says more
 	got, err := Await(c, func(b *wire.Attach) bool { return b.Handle == a.Handle })
-	if err == nil && (a.Receiver && got.Source.Type == 0 || !a.Receiver && got.Target.Type == 0) {
+	if err != nil {
+		return got, err
+	}
+	terminus := got.Target
+	if a.Receiver {
+		terminus = got.Source
+	}
+	if terminus.Type == 0 {
 		err = c.Detach(a.Handle, true)
 	}
 	return got, err
@@ -181,7 +196,10 @@ func (c *Client) Attach(a wire.Attach) (*wire.Attach, error) {
 
 // Sender describes a link that sends to an address. The empty address is the anonymous relay.
 func Sender(address string) wire.Attach {
-	return wire.Attach{Target: wire.Terminus{Type: wire.TypeTarget, Address: address}, InitialDeliveryCount: wire.Some(0)}
+	return wire.Attach{
+		Target:               wire.Terminus{Type: wire.TypeTarget, Address: address},
+		InitialDeliveryCount: wire.Some(0),
+	}
 }
 
 // Receiver describes a link that receives from an address.
@@ -208,7 +226,9 @@ func (c *Client) Detach(link uint32, closed bool) error {
 func (c *Client) Transfer(t wire.Transfer, message []byte) (id uint32, err error) {
 	id = c.sent
 	c.sent = c.sent + 1
-	t.ID, t.Tag, t.Format = wire.Some(id), fmt.Append(nil, id), wire.Some(t.Format.N)
+	t.ID = wire.Some(id)
+	t.Tag = fmt.Append(nil, id)
+	t.Format = wire.Some(t.Format.N)
 	var b []byte
 	for t.More = true; t.More; c.frames++ {
 		b, message = new(wire.Encoder).AppendTransfer(b, 0, &t, message, wire.MaxFrameBytes)
@@ -218,10 +238,12 @@ func (c *Client) Transfer(t wire.Transfer, message []byte) (id uint32, err error
 
 // Send sends an encoded message, in the transaction tx unless that is nil, and waits for the outcome.
 func (c *Client) Send(link uint32, tx, message []byte) (state wire.State, err error) {
-	id, _ := c.Transfer(wire.Transfer{Handle: link, State: wire.State{Transaction: tx}}, message) // the next read fails too
+	// The next read fails too.
+	id, _ := c.Transfer(wire.Transfer{Handle: link, State: wire.State{Transaction: tx}}, message)
 	f, err := c.Next(Timeout, func(f wire.Frame) bool {
 		d, ok := f.Body.(*wire.Disposition)
-		return ok && d.Receiver && id-d.First <= d.Last.Or(d.First)-d.First || detaches(f, link)
+		settles := ok && d.Receiver && id-d.First <= d.Last.Or(d.First)-d.First
+		return settles || detaches(f, link)
 	})
 	switch body := f.Body.(type) {
 	case *wire.Disposition:
@@ -240,8 +262,12 @@ func detaches(f wire.Frame, link uint32) bool {
 // Flow sets a link's credit, counted from the messages that have been read, and renews the session's window.
 func (c *Client) Flow(link, credit uint32, drain bool) error {
 	return c.Write(&wire.Flow{
-		NextIncomingID: wire.Some(c.framesIn), Window: wire.Window{NextOutgoingID: c.frames, Incoming: c.Window, Outgoing: math.MaxInt32},
-		Handle: wire.Some(link), DeliveryCount: wire.Some(c.counts[link]), Credit: wire.Some(credit), Drain: drain,
+		NextIncomingID: wire.Some(c.framesIn),
+		Window:         wire.Window{NextOutgoingID: c.frames, Incoming: c.Window, Outgoing: math.MaxInt32},
+		Handle:         wire.Some(link),
+		DeliveryCount:  wire.Some(c.counts[link]),
+		Credit:         wire.Some(credit),
+		Drain:          drain,
 	})
 }
 
@@ -250,7 +276,8 @@ func (c *Client) Receive(link uint32, wait time.Duration) (*Delivery, error) {
 	for {
 		f, err := c.Next(wait, func(f wire.Frame) bool {
 			t, ok := f.Body.(*wire.Transfer)
-			return ok && t.Handle == link || detaches(f, link)
+			delivers := ok && t.Handle == link
+			return delivers || detaches(f, link)
 		})
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			return nil, nil
@@ -261,7 +288,8 @@ func (c *Client) Receive(link uint32, wait time.Duration) (*Delivery, error) {
 		}
 		t := f.Body.(*wire.Transfer)
 		d := cmp.Or(c.partial, &Delivery{ID: t.ID.N, Settled: t.Settled})
-		d.Payload, c.partial = append(d.Payload, f.Payload...), d
+		d.Payload = append(d.Payload, f.Payload...)
+		c.partial = d
 		if !t.More {
 			c.partial = nil
 			return d, nil

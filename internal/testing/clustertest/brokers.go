@@ -81,7 +81,8 @@ func (w *simulation) isPrefix(local, other *Store) bool {
 			w.report("history: comparing %v with %v gave %d, want %d", ours, theirs, got, want)
 		}
 		forget := func(change.Transition) bool { return w.intN(2) == 0 }
-		ours.Transitions, theirs.Transitions = slices.DeleteFunc(ours.Transitions, forget), slices.DeleteFunc(theirs.Transitions, forget)
+		ours.Transitions = slices.DeleteFunc(ours.Transitions, forget)
+		theirs.Transitions = slices.DeleteFunc(theirs.Transitions, forget)
 	}
 	return want == cluster.Prefix
 }

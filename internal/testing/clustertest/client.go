@@ -94,7 +94,13 @@ func (c *client) submit() {
 		delete(c.busy, key)
 		c.mu.Unlock()
 		if err == nil && c.gate.Pass() == nil {
-			c.world.recordEvent(event{node: c.node.name, epoch: c.lease.Epoch(), seq: uint64(pos), leaseValid: c.lease.Valid(), op: o})
+			c.world.recordEvent(event{
+				node:       c.node.name,
+				epoch:      c.lease.Epoch(),
+				seq:        uint64(pos),
+				leaseValid: c.lease.Valid(),
+				op:         o,
+			})
 			c.world.checkSyncAll(c.store, uint64(pos))
 		}
 	})

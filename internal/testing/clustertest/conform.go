@@ -150,7 +150,8 @@ func (c *conformance) stalePipeline() {
 		c.Fatal(took.err)
 	}
 	if errs := inFlight(); errs[0] == nil || errs[1] != nil {
-		c.Fatalf("without pad records, the old primary's appends returned %v; want the first rejected and the second stored", errs)
+		c.Fatalf("without pad records, the old primary's appends returned %v; "+
+			"want the first rejected and the second stored", errs)
 	}
 	c.last += 4
 	c.all = append(c.all, "epoch", "stale 1", "stale 2", "stale 3")

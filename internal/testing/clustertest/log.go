@@ -252,7 +252,12 @@ func (c *Conn) Info(ctx context.Context) (cluster.LogInfo, error) {
 	s := c.server
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return cluster.LogInfo{First: s.trimmed + 1, Last: uint64(len(s.entries)), Bytes: s.bytes, MaxBytes: s.maxBytes}, nil
+	return cluster.LogInfo{
+		First:    s.trimmed + 1,
+		Last:     uint64(len(s.entries)),
+		Bytes:    s.bytes,
+		MaxBytes: s.maxBytes,
+	}, nil
 }
 
 // Append implements cluster.Log.

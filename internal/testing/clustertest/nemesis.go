@@ -155,7 +155,13 @@ func (w *simulation) forge() {
 		return
 	}
 	forged := op{id: 1 << 40, key: "k0", claim: true}
-	r = cluster.Record{Kind: cluster.KindBatch, Epoch: r.Epoch - 1, Time: r.Time, Prev: r.Prev, Body: batchOf(forged.change(w.began, 0))}
+	r = cluster.Record{
+		Kind:  cluster.KindBatch,
+		Epoch: r.Epoch - 1,
+		Time:  r.Time,
+		Prev:  r.Prev,
+		Body:  batchOf(forged.change(w.began, 0)),
+	}
 	seq := w.server.Forge(r.Append(nil))
 	w.log.Info("fault: a stale record is forged", "seq", seq)
 	w.mu.Lock()

@@ -62,7 +62,10 @@ func replay(records [][]byte) *oracle {
 		case r.Prev != last || (r.Kind == cluster.KindEpoch) != (r.Epoch > epoch):
 			o.broken = fmt.Sprint(seq, ": record does not continue the chain")
 		case r.Kind == cluster.KindEpoch:
-			epoch, last, parts, skipping = r.Epoch, cluster.HashOf(data), nil, false
+			epoch = r.Epoch
+			last = cluster.HashOf(data)
+			parts = nil
+			skipping = false
 			o.firstOf[epoch] = seq
 		case r.Kind == cluster.KindBatch:
 			last = cluster.HashOf(data)
@@ -104,7 +107,9 @@ func (o *oracle) change(seq uint64, epoch uint32, batch []byte) {
 func (w *simulation) check() {
 	for i, n := range w.nodes {
 		next := w.nodes[(i+1)%nodes]
-		if behind, ahead := w.isPrefix(n.store, next.store), w.isPrefix(next.store, n.store); !behind && !ahead && !w.sim.Regress {
+		behind := w.isPrefix(n.store, next.store)
+		ahead := w.isPrefix(next.store, n.store)
+		if !behind && !ahead && !w.sim.Regress {
 			w.report("convergence: the histories of %s and %s have forked", n.name, next.name)
 		}
 	}
@@ -150,7 +155,8 @@ func (w *simulation) checkRegress(last uint64) {
 			w.report("convergence: %s is still running at %d, past the end of the log at %d", n.name, at.Seq, last)
 		}
 		for _, other := range alive {
-			if theirs := other.store.Applied(); at.Seq == theirs.Seq && (at != theirs || n.store.state.Sum != other.store.state.Sum) {
+			theirs := other.store.Applied()
+			if at.Seq == theirs.Seq && (at != theirs || n.store.state.Sum != other.store.state.Sum) {
 				w.report("convergence: states of %s and %s at %d differ", n.name, other.name, at.Seq)
 			}
 		}
@@ -171,14 +177,16 @@ func (w *simulation) checkEvents(o *oracle) {
 		if e.read {
 			w.count("reads")
 			if e.leaseValid && e.seq < newest {
-				w.report("stale read: %s read the state at record %d in epoch %d after record %d was acknowledged", e.node, e.seq, e.epoch, newest)
+				w.report("stale read: %s read the state at record %d in epoch %d after record %d was acknowledged",
+					e.node, e.seq, e.epoch, newest)
 			}
 			continue
 		}
 		w.count("acknowledgements")
 		w.checkAck(o, e)
 		if e.seq <= last[e.epoch] {
-			w.report("single writer: record %d was acknowledged after record %d in epoch %d", e.seq, last[e.epoch], e.epoch)
+			w.report("single writer: record %d was acknowledged after record %d in epoch %d",
+				e.seq, last[e.epoch], e.epoch)
 		}
 		last[e.epoch] = e.seq
 		if e.leaseValid {
@@ -188,7 +196,8 @@ func (w *simulation) checkEvents(o *oracle) {
 	for epoch, seq := range last {
 		for other, first := range o.firstOf {
 			if other > epoch && first < seq {
-				w.report("single writer: the primary of epoch %d acknowledged record %d after epoch %d began at record %d", epoch, seq, other, first)
+				w.report("single writer: the primary of epoch %d acknowledged record %d after epoch %d "+
+					"began at record %d", epoch, seq, other, first)
 			}
 		}
 	}

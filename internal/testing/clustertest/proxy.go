@@ -98,7 +98,10 @@ func (p *Proxy) forward(from, to net.Conn, responses bool) {
 	p.mu.Unlock()
 	for buf := make([]byte, 32<<10); p.current() != cut; {
 		n, err := from.Read(buf)
-		if f := p.current(); err == nil && (f == healthy || f == droppingResponses && !responses) {
+		f := p.current()
+		requestPasses := f == droppingResponses && !responses
+		passes := f == healthy || requestPasses
+		if err == nil && passes {
 			_, err = to.Write(buf[:n])
 		}
 		if err != nil {

@@ -156,7 +156,9 @@ func (s *Store) Replace(from *Store) change.LogPosition {
 	from.mu.Unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.history, s.durable, s.state = history, len(history), newState()
+	s.history = history
+	s.durable = len(history)
+	s.state = newState()
 	for _, b := range history {
 		for _, c := range b.changes {
 			s.state.apply(c)

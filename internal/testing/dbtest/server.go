@@ -18,7 +18,7 @@ const timeout = 2 * time.Minute
 // Server is a database server. Its methods fail the test on errors, and must not be called concurrently.
 type Server struct {
 	T                       testing.TB
-	Dir                     string               // working directory; the database's files are in its subdirectory "data"
+	Dir                     string               // working directory; the database's files are in "data" below it
 	Attr                    *syscall.SysProcAttr // of the server and all other commands
 	Driver, DataSource      string               // arguments of sql.Open
 	Launch                  func() *exec.Cmd     // starts the server's process

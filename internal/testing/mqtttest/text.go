@@ -57,8 +57,14 @@ func encodePacket(out *bytes.Buffer, words []string, version *byte) error {
 		o.connect(&pk, *version)
 		return pk.ConnectEncode(out)
 	case "PUBLISH":
-		pk.FixedHeader = packets.FixedHeader{Type: packets.Publish, Qos: byte(o.number("qos", 0)), Dup: o.has("dup"), Retain: o.has("retain")}
-		pk.PacketID, pk.Payload = uint16(o.number("id", 0)), []byte(o.text("p"))
+		pk.FixedHeader = packets.FixedHeader{
+			Type:   packets.Publish,
+			Qos:    byte(o.number("qos", 0)),
+			Dup:    o.has("dup"),
+			Retain: o.has("retain"),
+		}
+		pk.PacketID = uint16(o.number("id", 0))
+		pk.Payload = []byte(o.text("p"))
 		if pk.TopicName = words[1]; pk.TopicName == "-" {
 			pk.TopicName = ""
 		}
@@ -172,11 +178,22 @@ func (o packetOptions) users(name string) (all []packets.UserProperty) {
 
 func (o packetOptions) properties() packets.Properties {
 	return packets.Properties{
-		ContentType: o.text("ct"), ResponseTopic: o.text("rt"), CorrelationData: []byte(o.text("cd")), User: o.users("user"),
-		MessageExpiryInterval: uint32(o.number("expiry", 0)), SessionExpiryInterval: uint32(o.number("expiry", 0)),
-		SessionExpiryIntervalFlag: o.text("expiry") != "", ReceiveMaximum: uint16(o.number("rm", 0)), MaximumPacketSize: uint32(o.number("max", 0)),
-		TopicAliasMaximum: uint16(o.number("alias", 0)), TopicAlias: uint16(o.number("alias", 0)), TopicAliasFlag: o.text("alias") != "",
-		PayloadFormat: 1, PayloadFormatFlag: o.has("fmt"), RequestProblemInfoFlag: o.has("noinfo"), AuthenticationMethod: o.text("auth"),
+		ContentType:               o.text("ct"),
+		ResponseTopic:             o.text("rt"),
+		CorrelationData:           []byte(o.text("cd")),
+		User:                      o.users("user"),
+		MessageExpiryInterval:     uint32(o.number("expiry", 0)),
+		SessionExpiryInterval:     uint32(o.number("expiry", 0)),
+		SessionExpiryIntervalFlag: o.text("expiry") != "",
+		ReceiveMaximum:            uint16(o.number("rm", 0)),
+		MaximumPacketSize:         uint32(o.number("max", 0)),
+		TopicAliasMaximum:         uint16(o.number("alias", 0)),
+		TopicAlias:                uint16(o.number("alias", 0)),
+		TopicAliasFlag:            o.text("alias") != "",
+		PayloadFormat:             1,
+		PayloadFormatFlag:         o.has("fmt"),
+		RequestProblemInfoFlag:    o.has("noinfo"),
+		AuthenticationMethod:      o.text("auth"),
 	}
 }
 
@@ -187,18 +204,26 @@ func (o packetOptions) connect(pk *packets.Packet, version byte) {
 	if version == 3 {
 		c.ProtocolName = []byte("MQIsdp")
 	}
-	c.ClientIdentifier, c.Clean, c.Keepalive = o.text("id"), o.has("clean"), uint16(o.number("keepalive", 0))
-	c.Username, c.UsernameFlag = []byte(o.text("user")), o.text("user") != ""
-	c.Password, c.PasswordFlag = []byte(o.text("pass")), o.text("pass") != ""
+	c.ClientIdentifier = o.text("id")
+	c.Clean = o.has("clean")
+	c.Keepalive = uint16(o.number("keepalive", 0))
+	c.Username = []byte(o.text("user"))
+	c.UsernameFlag = o.text("user") != ""
+	c.Password = []byte(o.text("pass"))
+	c.PasswordFlag = o.text("pass") != ""
 	if will := o.text("will"); will != "" {
 		topic, payload, _ := strings.Cut(will, ":")
 		c.WillFlag = true
 		c.WillTopic = topic
 		c.WillPayload = []byte(payload)
-		c.WillQos, c.WillRetain = byte(o.number("willqos", 0)), o.has("willretain")
+		c.WillQos = byte(o.number("willqos", 0))
+		c.WillRetain = o.has("willretain")
 		c.WillProperties = packets.Properties{
-			WillDelayInterval: uint32(o.number("willdelay", 0)), User: o.users("willuser"), MessageExpiryInterval: uint32(o.number("willexpiry", 0)),
-			ContentType: o.text("willct"), ResponseTopic: o.text("willrt"),
+			WillDelayInterval:     uint32(o.number("willdelay", 0)),
+			User:                  o.users("willuser"),
+			MessageExpiryInterval: uint32(o.number("willexpiry", 0)),
+			ContentType:           o.text("willct"),
+			ResponseTopic:         o.text("willrt"),
 		}
 	}
 	if c.UsernameFlag {

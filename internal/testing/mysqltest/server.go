@@ -41,8 +41,9 @@ type Server struct {
 func Start(t testing.TB, settings ...string) *Server {
 	t.Helper()
 	s := newServer(t, settings)
-	s.write("init.sql", "FLUSH PRIVILEGES;\nCREATE DATABASE leasemq;\nCREATE USER leasemq IDENTIFIED BY '"+Password+"';\n"+
-		"GRANT ALL ON *.* TO leasemq WITH GRANT OPTION;\n")
+	s.write("init.sql",
+		"FLUSH PRIVILEGES;\nCREATE DATABASE leasemq;\nCREATE USER leasemq IDENTIFIED BY '"+Password+"';\n"+
+			"GRANT ALL ON *.* TO leasemq WITH GRANT OPTION;\n")
 	if s.MariaDB {
 		// mariadb-install-db needs the client package, and spends seconds on tables that the tests do not use.
 		s.Run("sh", "-c", `mkdir data && { echo 'CREATE DATABASE mysql;'; echo 'USE mysql;'
@@ -90,8 +91,10 @@ func newServer(t testing.TB, settings []string) *Server {
 func (s *Server) options() string {
 	host, port, _ := net.SplitHostPort(s.Addr)
 	lines := []string{
-		"[mysqld]", "datadir=" + filepath.Join(s.Dir, "data"), "tmpdir=" + s.Dir, "log_error=" + filepath.Join(s.Dir, "server.log"),
-		"bind_address=" + host, "port=" + port, "server_id=" + port, "socket=socket", "skip_name_resolve", "secure_file_priv=" + s.Dir,
+		"[mysqld]", "datadir=" + filepath.Join(s.Dir, "data"), "tmpdir=" + s.Dir,
+		"log_error=" + filepath.Join(s.Dir, "server.log"),
+		"bind_address=" + host, "port=" + port, "server_id=" + port, "socket=socket",
+		"skip_name_resolve", "secure_file_priv=" + s.Dir,
 		"sync_binlog=1", "relay_log=relay", "performance_schema=OFF", "innodb_use_native_aio=OFF", "loose_mysqlx=OFF",
 		"innodb_log_file_size=32M",
 	}
@@ -113,16 +116,20 @@ func (s *Server) StartReplica() (*Server, *clustertest.Proxy) {
 	s.Check(os.RemoveAll(filepath.Join(replica.Dir, "data", "auto.cnf"))) // MySQL's server UUID
 	link := s.Proxy()
 	host, port, _ := net.SplitHostPort(link.Addr)
-	change := fmt.Sprintf("CHANGE MASTER TO MASTER_HOST='%s', MASTER_PORT=%s, MASTER_USER='leasemq', MASTER_PASSWORD='%s', "+
+	change := fmt.Sprintf("CHANGE MASTER TO MASTER_HOST='%s', MASTER_PORT=%s, MASTER_USER='leasemq', "+
+		"MASTER_PASSWORD='%s', "+
 		"MASTER_CONNECT_RETRY=1, ", host, port, Password)
 	if s.MariaDB {
 		s.settings = append(s.settings, "rpl_semi_sync_master_enabled=ON", "rpl_semi_sync_master_timeout=86400000")
 		replica.settings = append(replica.settings, "rpl_semi_sync_slave_enabled=ON")
 		change += "MASTER_USE_GTID=no"
 	} else {
-		s.settings = append(s.settings, "plugin_load_add=semisync_source.so", "rpl_semi_sync_source_enabled=ON", "rpl_semi_sync_source_timeout=86400000")
-		replica.settings = append(replica.settings, "plugin_load_add=semisync_replica.so", "rpl_semi_sync_replica_enabled=ON", "replica_parallel_workers=0")
-		change = strings.NewReplacer("MASTER ", "REPLICATION SOURCE ", "MASTER", "SOURCE").Replace(change) + "SOURCE_RETRY_COUNT=0, GET_SOURCE_PUBLIC_KEY=1"
+		s.settings = append(s.settings, "plugin_load_add=semisync_source.so",
+			"rpl_semi_sync_source_enabled=ON", "rpl_semi_sync_source_timeout=86400000")
+		replica.settings = append(replica.settings, "plugin_load_add=semisync_replica.so",
+			"rpl_semi_sync_replica_enabled=ON", "replica_parallel_workers=0")
+		change = strings.NewReplacer("MASTER ", "REPLICATION SOURCE ", "MASTER", "SOURCE").Replace(change) +
+			"SOURCE_RETRY_COUNT=0, GET_SOURCE_PUBLIC_KEY=1"
 	}
 	s.Start()
 	replica.Start()

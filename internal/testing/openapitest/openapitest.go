@@ -52,7 +52,9 @@ func New() (*Validator, error) {
 			v.untested[op.OperationID] = true
 			route := &routers.Route{Spec: doc, Path: path, PathItem: item, Method: method, Operation: op}
 			pattern := strings.Replace(path, "{session}", "{session...}", 1) // a session ID may have unescaped slashes
-			v.mux.HandleFunc(method+" "+pattern, func(w http.ResponseWriter, _ *http.Request) { w.(*match).route = route })
+			v.mux.HandleFunc(method+" "+pattern, func(w http.ResponseWriter, _ *http.Request) {
+				w.(*match).route = route
+			})
 		}
 	}
 	return v, nil
@@ -77,7 +79,8 @@ func forbidUnknownFields(s *openapi3.Schema) {
 
 // RoundTrip sends a request. It returns an error if the exchange violates the document.
 func (v *Validator) RoundTrip(r *http.Request) (*http.Response, error) {
-	sent, out := &recordedBody{ReadCloser: r.Body}, r.Clone(r.Context())
+	sent := &recordedBody{ReadCloser: r.Body}
+	out := r.Clone(r.Context())
 	if r.Body != nil && r.Body != http.NoBody {
 		out.Body = sent
 	}
@@ -99,8 +102,9 @@ func (v *Validator) RoundTrip(r *http.Request) (*http.Response, error) {
 func (v *Validator) Check(r *http.Request, res *http.Response) error {
 	found := &match{ResponseWriter: httptest.NewRecorder()}
 	v.mux.ServeHTTP(found, r)
-	if r.Method == http.MethodHead || strings.HasPrefix(r.URL.Path, "/api/v1/plugins/") || strings.HasPrefix(r.URL.Path, "/api/jolokia") ||
-		found.route == nil && !strings.HasPrefix(r.URL.Path, "/api/") {
+	undocumented := strings.HasPrefix(r.URL.Path, "/api/v1/plugins/") || strings.HasPrefix(r.URL.Path, "/api/jolokia")
+	outsideAPI := found.route == nil && !strings.HasPrefix(r.URL.Path, "/api/")
+	if r.Method == http.MethodHead || undocumented || outsideAPI {
 		return nil
 	}
 	body, err := io.ReadAll(res.Body)
@@ -113,7 +117,8 @@ func (v *Validator) Check(r *http.Request, res *http.Response) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if err != nil {
-		err = fmt.Errorf("%s %s with status %d violates openapi.yaml: %.600s", r.Method, r.URL.RequestURI(), res.StatusCode, err)
+		err = fmt.Errorf("%s %s with status %d violates openapi.yaml: %.600s",
+			r.Method, r.URL.RequestURI(), res.StatusCode, err)
 		v.violations = append(v.violations, err)
 	} else if res.StatusCode < http.StatusMultipleChoices {
 		delete(v.untested, found.route.Operation.OperationID)
@@ -131,9 +136,16 @@ func validate(route *routers.Route, r *http.Request, res *http.Response, body []
 		return nil
 	}
 	options := &openapi3filter.Options{
-		IncludeResponseStatus: true, SkipSettingDefaults: true, AuthenticationFunc: openapi3filter.NoopAuthenticationFunc,
+		IncludeResponseStatus: true,
+		SkipSettingDefaults:   true,
+		AuthenticationFunc:    openapi3filter.NoopAuthenticationFunc,
 	}
-	request := &openapi3filter.RequestValidationInput{Request: r, Route: route, Options: options, PathParams: map[string]string{}}
+	request := &openapi3filter.RequestValidationInput{
+		Request:    r,
+		Route:      route,
+		Options:    options,
+		PathParams: map[string]string{},
+	}
 	for _, p := range route.PathItem.Parameters {
 		request.PathParams[p.Value.Name] = r.PathValue(p.Value.Name)
 	}
@@ -147,7 +159,12 @@ func validate(route *routers.Route, r *http.Request, res *http.Response, body []
 			return err
 		}
 	}
-	response := &openapi3filter.ResponseValidationInput{RequestValidationInput: request, Status: res.StatusCode, Header: res.Header, Options: options}
+	response := &openapi3filter.ResponseValidationInput{
+		RequestValidationInput: request,
+		Status:                 res.StatusCode,
+		Header:                 res.Header,
+		Options:                options,
+	}
 	return openapi3filter.ValidateResponse(r.Context(), response.SetBodyBytes(body))
 }
 
@@ -193,7 +210,9 @@ func (b *recordedBody) replay() io.ReadCloser {
 
 // decodeLines decodes a body of JSON lines. The document describes such a body as a string, or by the schema of one line,
 // in which case only the first line is checked.
-func decodeLines(body io.Reader, header http.Header, schema *openapi3.SchemaRef, encoding openapi3filter.EncodingFn) (any, error) {
+func decodeLines(
+	body io.Reader, header http.Header, schema *openapi3.SchemaRef, encoding openapi3filter.EncodingFn,
+) (any, error) {
 	if schema.Value.Type.Is("string") {
 		return openapi3filter.PlainBodyDecoder(body, header, schema, encoding)
 	}

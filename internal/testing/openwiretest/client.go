@@ -56,7 +56,11 @@ func Connect(conn net.Conn, info wire.ConnectionInfo) (*Client, error) {
 
 // Negotiate exchanges WireFormatInfo commands on conn, without logging in. It turns keep-alives off.
 func Negotiate(conn net.Conn) (*Client, error) {
-	c := &Client{conn: conn, reader: wire.NewReader(conn, wire.Limits{FrameBytes: maxFrameBytes}), version: wire.MaxVersion}
+	c := &Client{
+		conn:    conn,
+		reader:  wire.NewReader(conn, wire.Limits{FrameBytes: maxFrameBytes}),
+		version: wire.MaxVersion,
+	}
 	offer := wire.Offer(0, maxFrameBytes)
 	if err := c.Write(offer); err != nil {
 		return nil, err
@@ -175,7 +179,11 @@ func (c *Client) Send(to wire.Destination, text string) error { return c.Request
 // Subscribe creates a consumer in the first session, and returns the ID that it chose for the consumer.
 func (c *Client) Subscribe(info wire.ConsumerInfo) (wire.ConsumerID, error) {
 	c.sequence++
-	info.ConsumerID = wire.ConsumerID{ConnectionID: c.Producer.ConnectionID, SessionID: c.Producer.SessionID, Value: c.sequence}
+	info.ConsumerID = wire.ConsumerID{
+		ConnectionID: c.Producer.ConnectionID,
+		SessionID:    c.Producer.SessionID,
+		Value:        c.sequence,
+	}
 	return info.ConsumerID, c.Request(&info)
 }
 
@@ -201,7 +209,12 @@ func (c *Client) Receive(wait time.Duration) (*wire.MessageDispatch, error) {
 func NewAck(d *wire.MessageDispatch, kind wire.AckType) *wire.MessageAck {
 	id := d.Message.MessageID
 	return &wire.MessageAck{
-		Destination: d.Destination, ConsumerID: d.ConsumerID, AckType: kind, FirstMessageID: id, LastMessageID: id, MessageCount: 1,
+		Destination:    d.Destination,
+		ConsumerID:     d.ConsumerID,
+		AckType:        kind,
+		FirstMessageID: id,
+		LastMessageID:  id,
+		MessageCount:   1,
 	}
 }
 

@@ -65,7 +65,8 @@ func (s *Server) Follow(primary *Server) *clustertest.Proxy {
 	s.T.Helper()
 	link := primary.Proxy()
 	s.Check(os.RemoveAll(filepath.Join(s.Dir, "data")))
-	s.Run(filepath.Join(s.bin, "pg_basebackup"), "-D", "data", "-d", link.URL(), "--write-recovery-conf", "--checkpoint=fast", "--no-sync")
+	s.Run(filepath.Join(s.bin, "pg_basebackup"), "-D", "data", "-d", link.URL(),
+		"--write-recovery-conf", "--checkpoint=fast", "--no-sync")
 	s.Start()
 	primary.Set("synchronous_standby_names", "*")
 	// The checkpointer process activates the setting. The commit then waits until the replica has caught up.
@@ -83,7 +84,14 @@ func (s *Server) Promote() {
 func newServer(t testing.TB, host string) *Server {
 	t.Helper()
 	s := &Server{bin: findBinaries(t), Addr: strings.Replace(clustertest.FreeAddresses(t, 1)[0], loopback, host, 1)}
-	s.Server = dbtest.Server{T: t, Driver: "pgx", DataSource: s.URL(), Launch: s.launch, StopSignal: syscall.SIGINT, CrashSignal: syscall.SIGQUIT}
+	s.Server = dbtest.Server{
+		T:           t,
+		Driver:      "pgx",
+		DataSource:  s.URL(),
+		Launch:      s.launch,
+		StopSignal:  syscall.SIGINT,
+		CrashSignal: syscall.SIGQUIT,
+	}
 	s.createDir()
 	t.Cleanup(func() {
 		s.Crash()

@@ -42,16 +42,20 @@ func (c *conn) Address(template, name string, topic bool) (string, error) {
 	if !changesMeaning(before, name, after) {
 		return before + name + after, nil
 	}
-	if address, ok := literalAddress(before, name, after); ok && (c.peer == convert.LeaseMQ || c.peer == convert.RabbitMQ && !topic) {
+	rabbitQueue := c.peer == convert.RabbitMQ && !topic
+	acceptsLiteral := c.peer == convert.LeaseMQ || rabbitQueue
+	if address, ok := literalAddress(before, name, after); ok && acceptsLiteral {
 		return address, nil
 	}
-	return "", driver.Poison("the remote's addresses cannot express the name %.300q, because some of its characters have a special meaning there", name)
+	return "", driver.Poison("the remote's addresses cannot express the name %.300q, "+
+		"because some of its characters have a special meaning there", name)
 }
 
 // checkTopicTemplate returns an error if LeaseMQ accepts no message at the addresses of a template.
 func checkTopicTemplate(template string) error {
 	n, _, err := convert.ParseAddress(strings.Replace(template, driver.Placeholder, "x", 1), true)
-	if err == nil && slices.ContainsFunc(strings.Split(n.Text, "."), func(level string) bool { return level == "*" || level == ">" || level == "#" }) {
+	isWildcard := func(level string) bool { return level == "*" || level == ">" || level == "#" }
+	if err == nil && slices.ContainsFunc(strings.Split(n.Text, "."), isWildcard) {
 		return fmt.Errorf("%.300q has a wildcard", template)
 	}
 	return err
@@ -68,15 +72,20 @@ func changesMeaning(before, name, after string) bool {
 		}
 	}
 	startsName := before == "" || strings.HasSuffix(before, "/")
-	return name != strings.TrimSpace(name) || strings.HasPrefix(before, "/") && strings.ContainsAny(name, "/%") ||
-		startsName && (strings.HasPrefix(name, "/") || strings.HasPrefix(name, "ID:"))
+	specialPrefix := strings.HasPrefix(name, "/") || strings.HasPrefix(name, "ID:")
+	if startsName && specialPrefix {
+		return true
+	}
+	altersPath := strings.HasPrefix(before, "/") && strings.ContainsAny(name, "/%")
+	return altersPath || name != strings.TrimSpace(name)
 }
 
 // literalAddress returns the percent-encoded form of an address that names one queue or topic.
 func literalAddress(before, name, after string) (string, bool) {
 	const mark = "\x00" // no name contains it
 	n, options, err := convert.ParseAddress(before+mark+after, false)
-	if err != nil || n.Kind >= destination.TempQueue || !strings.Contains(n.Text, mark) || strings.HasPrefix(n.Text, "/") || strings.Contains(n.Text, ",") {
+	if err != nil || n.Kind >= destination.TempQueue || !strings.Contains(n.Text, mark) ||
+		strings.HasPrefix(n.Text, "/") || strings.Contains(n.Text, ",") {
 		return "", false
 	}
 	n.Text = strings.Replace(n.Text, mark, name, 1)

@@ -85,16 +85,20 @@ func (c *conn) handshake() (*wire.Open, error) {
 	}
 	// Qpid's brokers close a connection after the announced time, and others after twice that time.
 	open := &wire.Open{
-		ContainerID: c.o.ClientID + "." + core.NewMessageID().String(), MaxFrameSize: wire.Some(wire.MaxFrameBytes),
-		ChannelMax: wire.Some(maxSessions - 1), IdleTimeout: uint32(driver.KeepAlive.Milliseconds()), Hostname: c.o.URL.Hostname(),
-		Desired: []string{"ANONYMOUS-RELAY", convert.BridgeCapability, convert.CarryCapability},
+		ContainerID:  c.o.ClientID + "." + core.NewMessageID().String(),
+		MaxFrameSize: wire.Some(wire.MaxFrameBytes),
+		ChannelMax:   wire.Some(maxSessions - 1),
+		IdleTimeout:  uint32(driver.KeepAlive.Milliseconds()),
+		Hostname:     c.o.URL.Hostname(),
+		Desired:      []string{"ANONYMOUS-RELAY", convert.BridgeCapability, convert.CarryCapability},
 	}
 	if vhost := strings.TrimPrefix(c.o.URL.Path, "/"); vhost != "" {
 		open.Hostname = "vhost:" + vhost // RabbitMQ's convention
 	}
 	theirs, err := exchange[*wire.Open](c, wire.Header, open)
 	if err != nil { // RabbitMQ gives no reason
-		return nil, fmt.Errorf("the remote accepted the login but not the connection; check the user's access to the virtual host: %w", err)
+		return nil, fmt.Errorf("the remote accepted the login but not the connection; "+
+			"check the user's access to the virtual host: %w", err)
 	}
 	if failed, _ := theirs.Properties.Lookup("amqp:connection-establishment-failed").Bool(); failed {
 		_, err := exchange[*wire.Open](c, "", nil) // fails with the reason in the close frame
@@ -102,7 +106,8 @@ func (c *conn) handshake() (*wire.Open, error) {
 	}
 	c.site = string(theirs.Properties.Lookup(convert.SiteProperty).Content())
 	product, _ := theirs.Properties.Lookup("product").Bytes()
-	c.peer, c.channelMax = convert.PeerOf(string(product)), int(min(theirs.ChannelMax.Or(math.MaxUint16), maxSessions-1))
+	c.peer = convert.PeerOf(string(product))
+	c.channelMax = int(min(theirs.ChannelMax.Or(math.MaxUint16), maxSessions-1))
 	c.frameLimit = int(min(max(theirs.MaxFrameSize.Or(math.MaxUint32), wire.MinFrameLimit), wire.MaxFrameBytes))
 	trust, _ := theirs.Properties.Lookup(convert.CarryCapability).Bytes()
 	c.trust = message.ParseTrust(string(trust))
@@ -122,7 +127,8 @@ func (c *conn) authenticate() error {
 		init.Mechanism = "EXTERNAL"
 	}
 	if !slices.Contains(offer.Mechanisms, init.Mechanism) {
-		return fmt.Errorf("the remote offers the SASL mechanisms %.20q, but not %s; check the remote's user setting", offer.Mechanisms, init.Mechanism)
+		return fmt.Errorf("the remote offers the SASL mechanisms %.20q, but not %s; check the remote's user setting",
+			offer.Mechanisms, init.Mechanism)
 	}
 	outcome, err := exchange[*wire.SASLOutcome](c, "", init)
 	if err == nil && outcome.Code != wire.SASLOK {
@@ -140,7 +146,8 @@ func exchange[T wire.Body](c *conn, header string, body wire.Body) (response T, 
 	if _, err = c.socket.Write(b); err == nil && header != "" {
 		var theirs string
 		if theirs, err = c.reader.ReadHeader(); err == nil && theirs != header {
-			err = fmt.Errorf("the remote responded with %q instead of the AMQP 1.0 header %q; check the URL's scheme and port", theirs, header)
+			err = fmt.Errorf("the remote responded with %q instead of the AMQP 1.0 header %q; "+
+				"check the URL's scheme and port", theirs, header)
 		}
 	}
 	var f wire.Frame

@@ -64,7 +64,9 @@ func (l *link) attach(a *wire.Attach) error {
 		return fmt.Errorf("the remote allows only %d sessions per connection, and each queue needs one", c.channelMax+1)
 	}
 	if err == nil {
-		timeout := time.AfterFunc(2*driver.KeepAlive, func() { c.o.Fail(errors.New("the remote did not respond to an attach frame")) })
+		timeout := time.AfterFunc(2*driver.KeepAlive, func() {
+			c.o.Fail(errors.New("the remote did not respond to an attach frame"))
+		})
 		defer timeout.Stop()
 		err = l.await(func() bool { return l.attached })
 	}

@@ -25,8 +25,11 @@ func (c *conn) Demand(ctx context.Context, prefix string) (all []core.Demand, er
 	defer fail(nil)
 	l := &link{conn: c, ctx: ctx, fail: fail}
 	err = l.attach(&wire.Attach{
-		Source: wire.Terminus{Type: wire.TypeSource}, Target: wire.Terminus{Type: wire.TypeTarget}, InitialDeliveryCount: wire.Some(0),
-		Properties: wire.Map(wire.Symbol(convert.DemandProperty), wire.AppendBytes(nil, wire.CodeString, prefix)),
+		Source:               wire.Terminus{Type: wire.TypeSource},
+		Target:               wire.Terminus{Type: wire.TypeTarget},
+		InitialDeliveryCount: wire.Some(0),
+		Properties: wire.Map(wire.Symbol(convert.DemandProperty),
+			wire.AppendBytes(nil, wire.CodeString, prefix)),
 	})
 	if err != nil {
 		return nil, err
@@ -66,7 +69,9 @@ func (c *conn) ReplySender(ctx context.Context, to destination.Name, fail func(e
 }
 
 // ReplyReceiver implements [driver.MeshConn].
-func (c *conn) ReplyReceiver(ctx context.Context, from destination.Name, owner string, o driver.ReceiverOptions, fail func(error)) (driver.Receiver, error) {
+func (c *conn) ReplyReceiver(
+	ctx context.Context, from destination.Name, owner string, o driver.ReceiverOptions, fail func(error),
+) (driver.Receiver, error) {
 	address := convert.Address(from)
 	r := &receiver{link: link{conn: c, ctx: ctx, fail: func(err error) { fail(replyError(err, address)) }}, o: o}
 	r.onTransfer = r.transfer

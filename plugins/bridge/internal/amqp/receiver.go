@@ -36,12 +36,16 @@ func (c *conn) Receiver(ctx context.Context, o driver.ReceiverOptions, fail func
 	r := &receiver{link: link{conn: c, ctx: ctx, fail: fail}, o: o}
 	r.onTransfer = r.transfer
 	a := &wire.Attach{
-		Receiver: true, SenderMode: wire.Some(wire.ModeUnsettled), Source: terminus(wire.TypeSource, o.Address), Target: wire.Terminus{Type: wire.TypeTarget},
+		Receiver:   true,
+		SenderMode: wire.Some(wire.ModeUnsettled),
+		Source:     terminus(wire.TypeSource, o.Address),
+		Target:     wire.Terminus{Type: wire.TypeTarget},
 	}
 	a.Source.Outcomes = outcomes()
 	a.Source.DefaultOutcome = wire.State{Outcome: wire.TypeReleased}
 	if o.Selector != "" {
-		a.Source.Filter = wire.Map(wire.Symbol("jms-selector"), wire.AppendBytes(wire.AppendDescriptor(nil, wire.TypeSelectorFilter), wire.CodeString, o.Selector))
+		selector := wire.AppendBytes(wire.AppendDescriptor(nil, wire.TypeSelectorFilter), wire.CodeString, o.Selector)
+		a.Source.Filter = wire.Map(wire.Symbol("jms-selector"), selector)
 	}
 	if o.Background {
 		lowest := wire.AppendNumber(nil, wire.CodeInt, math.MaxUint32) // -1
@@ -68,7 +72,8 @@ func (c *conn) Receiver(ctx context.Context, o driver.ReceiverOptions, fail func
 func (r *receiver) Grant(n int) error {
 	return r.conn.write(func(b []byte) []byte {
 		credit := uint32(max(n-r.unsettled, 0))
-		if credit > 0 && r.conn.peer == convert.LeaseMQ { // it limits the unsettled messages to the highest credit so far
+		if credit > 0 && r.conn.peer == convert.LeaseMQ {
+			// LeaseMQ limits the unsettled messages to the highest credit so far.
 			credit += uint32(r.skipped)
 		}
 		if credit == r.credit {
@@ -133,7 +138,8 @@ func (r *receiver) deliver(message []byte) {
 	if in.Err = s.Parse(message); in.Err == nil && !r.tooLarge {
 		in.Err = c.decode(&s, &in)
 	}
-	if r.tooLarge || in.Err != nil && len(message) > c.o.MaxBodyBytes {
+	tooLargeToDeadLetter := in.Err != nil && len(message) > c.o.MaxBodyBytes
+	if r.tooLarge || tooLargeToDeadLetter {
 		// Every outcome makes some broker discard the message, so it gets none.
 		c.mu.Lock()
 		r.unsettled--
@@ -164,9 +170,14 @@ func (r *receiver) Accept(batch []driver.Incoming) error {
 			for int(n) < len(batch) && batch[n].Token.(uint32) == first+n && first+n != 0 {
 				n++
 			}
-			b, batch = r.append(b, &wire.Disposition{
-				Receiver: true, First: first, Last: wire.Some(first + n - 1), Settled: true, State: wire.State{Outcome: wire.TypeAccepted},
-			}), batch[n:]
+			b = r.append(b, &wire.Disposition{
+				Receiver: true,
+				First:    first,
+				Last:     wire.Some(first + n - 1),
+				Settled:  true,
+				State:    wire.State{Outcome: wire.TypeAccepted},
+			})
+			batch = batch[n:]
 		}
 		return b
 	})

@@ -43,12 +43,19 @@ func (c *conn) OrderedSender(ctx context.Context, address string, fail func(erro
 }
 
 func (c *conn) attachSender(ctx context.Context, address string, desired []string, fail func(error)) (*sender, error) {
-	s := &sender{link: link{conn: c, ctx: ctx, fail: fail}, relay: address == "", unsettled: map[uint32]*driver.Outgoing{}}
+	s := &sender{
+		link:      link{conn: c, ctx: ctx, fail: fail},
+		relay:     address == "",
+		unsettled: map[uint32]*driver.Outgoing{},
+	}
 	s.onDisposition = s.disposition
 	source := wire.Terminus{Type: wire.TypeSource, Outcomes: outcomes()}
 	a := &wire.Attach{
-		SenderMode: wire.Some(wire.ModeUnsettled), Source: source, Target: terminus(wire.TypeTarget, address), InitialDeliveryCount: wire.Some(0),
-		Desired: desired,
+		SenderMode:           wire.Some(wire.ModeUnsettled),
+		Source:               source,
+		Target:               terminus(wire.TypeTarget, address),
+		InitialDeliveryCount: wire.Some(0),
+		Desired:              desired,
 	}
 	if c.peer == convert.RabbitMQ && s.relay {
 		s.onEnd = s.blameTopicLocked
@@ -97,7 +104,11 @@ func (s *sender) Send(batch []*driver.Outgoing) error {
 					s.unsettled[id] = m
 					s.deliveryCount = id + 1
 					s.credit = s.credit - 1
-					t = wire.Transfer{ID: wire.Some(id), Tag: binary.BigEndian.AppendUint32(nil, id), Format: wire.Some(0)}
+					t = wire.Transfer{
+						ID:     wire.Some(id),
+						Tag:    binary.BigEndian.AppendUint32(nil, id),
+						Format: wire.Some(0),
+					}
 					rest = message
 				}
 				b, rest = c.encoder.AppendTransfer(b, s.channel, &t, rest, c.frameLimit)
@@ -175,7 +186,8 @@ func (s *sender) result(state *wire.State) error {
 	switch e := &state.Error; {
 	case state.Outcome == wire.TypeAccepted:
 		return nil
-	case state.Outcome == wire.TypeReleased && s.relay && s.conn.peer == convert.RabbitMQ: // to others, it means "not processed"
+	case state.Outcome == wire.TypeReleased && s.relay && s.conn.peer == convert.RabbitMQ:
+		// To others, it means "not processed".
 		return driver.ErrUnrouted
 	case state.Outcome != wire.TypeRejected:
 		return driver.Refused("the remote returned the message without accepting it; check that its queue exists")

@@ -27,5 +27,6 @@ type MeshConn interface {
 	ReplySender(ctx context.Context, to destination.Name, fail func(error)) (_ Sender, owner string, _ error)
 	// ReplyReceiver makes a LeaseMQ remote keep a destination.StandIn for a local destination until the receiver is closed. It
 	// ignores the options Address, Selector and Background. The error may wrap destination.ErrInUse or destination.ErrOtherOwner.
-	ReplyReceiver(ctx context.Context, from destination.Name, owner string, o ReceiverOptions, fail func(error)) (Receiver, error)
+	ReplyReceiver(ctx context.Context, from destination.Name, owner string,
+		o ReceiverOptions, fail func(error)) (Receiver, error)
 }

@@ -27,7 +27,8 @@ func (c *conn) recognize(ack *packets.Properties) {
 	}
 	c.o.Recognized(c.trust)
 	if slices.ContainsFunc(ack.User, func(u packets.User) bool { return u.Key == wire.SessionFullProperty }) {
-		c.o.Missed("", errors.New("the bridge's session at the remote is full, so it may have dropped its oldest messages"))
+		c.o.Missed("",
+			errors.New("the bridge's session at the remote is full, so it may have dropped its oldest messages"))
 	}
 }
 
@@ -36,9 +37,14 @@ func (c *conn) label(p *packets.Publish, m *driver.Outgoing) {
 	switch c.trust {
 	case message.Trusted:
 		p.Payload = m.Carry(c.o.Now())
-		p.Properties = &packets.Properties{User: []packets.User{{Key: wire.BridgeProperty, Value: message.CarriedLabel}}}
+		p.Properties = &packets.Properties{
+			User: []packets.User{{Key: wire.BridgeProperty, Value: message.CarriedLabel}},
+		}
 	case message.Untrusted:
-		p.Properties.User = slices.Insert(p.Properties.User, 0, packets.User{Key: wire.BridgeProperty, Value: message.PathLabel(m.Path)})
+		p.Properties.User = slices.Insert(p.Properties.User, 0, packets.User{
+			Key:   wire.BridgeProperty,
+			Value: message.PathLabel(m.Path),
+		})
 	}
 }
 

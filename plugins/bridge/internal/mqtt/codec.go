@@ -101,7 +101,8 @@ func (r *reader) next(ctx context.Context) (*packets.ControlPacket, error) {
 		case kind == packets.PUBLISH:
 			return r.publish(ctx, n, size)
 		case size > maxHeadBytes:
-		case !r.version5, kind == packets.CONNACK && size == oldConnackBytes: // that is how an older remote refuses MQTT 5
+		case !r.version5, kind == packets.CONNACK && size == oldConnackBytes:
+			// An older remote refuses MQTT 5 with a CONNACK in its own format.
 			return decode311(r.buffer)
 		case kind == packets.DISCONNECT && remaining == 0:
 			return nil, errClosed
@@ -131,7 +132,8 @@ func (r *reader) publish(ctx context.Context, offset, size int) (*packets.Contro
 	case body > r.maxBodyBytes:
 		r.raw.err = fmt.Errorf("%w: it has %d bytes, but the size limit is %d", core.ErrTooLarge, body, r.maxBodyBytes)
 	case properties > maxPropertyBytes:
-		r.raw.err = fmt.Errorf("%w: its properties have %d bytes, but the size limit is %d", core.ErrTooLarge, properties, maxPropertyBytes)
+		r.raw.err = fmt.Errorf("%w: its properties have %d bytes, but the size limit is %d",
+			core.ErrTooLarge, properties, maxPropertyBytes)
 	default:
 		return p.ToControlPacket(), r.readContent(ctx, p, properties)
 	}
@@ -176,7 +178,12 @@ func (r *reader) parseHead(head []byte, offset, size int) (p *packets.Publish, p
 	if end > len(head) {
 		return nil, 0, 0, malformed
 	}
-	p = &packets.Publish{Topic: string(head[offset+2 : end]), QoS: head[0] >> 1 & 3, Retain: head[0]&1 != 0, Properties: &packets.Properties{}}
+	p = &packets.Publish{
+		Topic:      string(head[offset+2 : end]),
+		QoS:        head[0] >> 1 & 3,
+		Retain:     head[0]&1 != 0,
+		Properties: &packets.Properties{},
+	}
 	if p.QoS > 0 {
 		if p.QoS > 1 || end+2 > len(head) || binary.BigEndian.Uint16(head[end:]) == 0 {
 			return nil, 0, 0, errors.New("the remote sent a message with a QoS above 1, or without a packet ID")
@@ -214,7 +221,11 @@ func decode311(input io.Reader) (*packets.ControlPacket, error) {
 	}
 	switch p := old.(type) {
 	case *packets311.ConnackPacket:
-		return packet(packets.CONNACK, &packets.Connack{ReasonCode: connackReason(p.ReturnCode), SessionPresent: p.SessionPresent, Properties: none})
+		return packet(packets.CONNACK, &packets.Connack{
+			ReasonCode:     connackReason(p.ReturnCode),
+			SessionPresent: p.SessionPresent,
+			Properties:     none,
+		})
 	case *packets311.PubackPacket:
 		return packet(packets.PUBACK, &packets.Puback{PacketID: p.MessageID, Properties: none})
 	case *packets311.SubackPacket:
@@ -237,18 +248,37 @@ func encode(w io.Writer, level byte, packet packets.Packet) error {
 	switch p := packet.(type) {
 	case *packets.Connect:
 		old := &packets311.ConnectPacket{
-			FixedHeader: packets311.FixedHeader{MessageType: packets311.Connect}, ProtocolName: p.ProtocolName, ProtocolVersion: level,
-			ClientIdentifier: p.ClientID, CleanSession: p.CleanStart, Keepalive: p.KeepAlive,
-			UsernameFlag: p.UsernameFlag, Username: p.Username, PasswordFlag: p.PasswordFlag, Password: p.Password,
-			WillFlag: p.WillFlag, WillQos: p.WillQOS, WillRetain: p.WillRetain, WillTopic: p.WillTopic, WillMessage: p.WillMessage,
+			FixedHeader:      packets311.FixedHeader{MessageType: packets311.Connect},
+			ProtocolName:     p.ProtocolName,
+			ProtocolVersion:  level,
+			ClientIdentifier: p.ClientID,
+			CleanSession:     p.CleanStart,
+			Keepalive:        p.KeepAlive,
+			UsernameFlag:     p.UsernameFlag,
+			Username:         p.Username,
+			PasswordFlag:     p.PasswordFlag,
+			Password:         p.Password,
+			WillFlag:         p.WillFlag,
+			WillQos:          p.WillQOS,
+			WillRetain:       p.WillRetain,
+			WillTopic:        p.WillTopic,
+			WillMessage:      p.WillMessage,
 		}
 		return old.Write(w)
 	case *packets.Publish:
 		header := packets311.FixedHeader{MessageType: packets311.Publish, Qos: p.QoS, Retain: p.Retain}
-		old := &packets311.PublishPacket{FixedHeader: header, TopicName: p.Topic, MessageID: p.PacketID, Payload: p.Payload}
+		old := &packets311.PublishPacket{
+			FixedHeader: header,
+			TopicName:   p.Topic,
+			MessageID:   p.PacketID,
+			Payload:     p.Payload,
+		}
 		return old.Write(w)
 	case *packets.Subscribe:
-		old := &packets311.SubscribePacket{FixedHeader: packets311.FixedHeader{MessageType: packets311.Subscribe, Qos: 1}, MessageID: p.PacketID}
+		old := &packets311.SubscribePacket{
+			FixedHeader: packets311.FixedHeader{MessageType: packets311.Subscribe, Qos: 1},
+			MessageID:   p.PacketID,
+		}
 		for _, s := range p.Subscriptions {
 			old.Topics = append(old.Topics, s.Topic)
 			old.Qoss = append(old.Qoss, s.QoS)

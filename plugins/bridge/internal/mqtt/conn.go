@@ -150,7 +150,12 @@ func (d *Dialer) connect(ctx context.Context, o driver.Options, level byte) (dri
 	c.running.Go(func() { c.fail(c.read()) })
 	c.running.Go(func() { c.control(keepAlive) })
 	if d.StateTopic != "" {
-		state := &packets.Publish{Topic: d.StateTopic, Payload: []byte("1"), Retain: c.retainAvailable(), Properties: &packets.Properties{}}
+		state := &packets.Publish{
+			Topic:      d.StateTopic,
+			Payload:    []byte("1"),
+			Retain:     c.retainAvailable(),
+			Properties: &packets.Properties{},
+		}
 		_ = c.write(state) // write reports a failure
 	}
 	return c, nil
@@ -177,7 +182,8 @@ func (c *conn) login(ctx context.Context) error {
 	case ack.ReasonCode == packets.ConnackInvalidClientID:
 		return fmt.Errorf("%w than %q", errClientID, c.o.ClientID)
 	case ack.ReasonCode != packets.ConnackSuccess:
-		return fmt.Errorf("the remote refused the login of user %q: %s", c.o.User, reason(ack.ReasonCode, ack.Properties.ReasonString))
+		return fmt.Errorf("the remote refused the login of user %q: %s",
+			c.o.User, reason(ack.ReasonCode, ack.Properties.ReasonString))
 	}
 	c.limits = ack.Properties
 	c.resumed = ack.SessionPresent

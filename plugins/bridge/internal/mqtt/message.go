@@ -30,7 +30,13 @@ func (c *conn) packet(m *driver.Outgoing) (*packets.Publish, error) {
 	if c.dialer.likeNATS && c.level == level311 && strings.Contains(m.To, " ") { // it would close the connection
 		return nil, driver.Poison("nats-server does not allow the space in the topic %.200q", m.To)
 	}
-	p := &packets.Publish{Topic: m.To, Payload: m.Body, QoS: 1, Retain: m.Retain() && c.retainAvailable(), Properties: new(packets.Properties)}
+	p := &packets.Publish{
+		Topic:      m.To,
+		Payload:    m.Body,
+		QoS:        1,
+		Retain:     m.Retain() && c.retainAvailable(),
+		Properties: new(packets.Properties),
+	}
 	if c.trust != message.Trusted {
 		if err := c.setProperties(p.Properties, m); err != nil {
 			return nil, err
@@ -73,7 +79,13 @@ func (c *conn) setProperties(properties *packets.Properties, m *driver.Outgoing)
 }
 
 func convert(p *paho.Publish) driver.Incoming {
-	in := driver.Incoming{Topic: p.Topic, Retain: p.Retain, Unreliable: p.QoS == 0, Bytes: len(p.Payload) + len(p.Topic), Token: p}
+	in := driver.Incoming{
+		Topic:      p.Topic,
+		Retain:     p.Retain,
+		Unreliable: p.QoS == 0,
+		Bytes:      len(p.Payload) + len(p.Topic),
+		Token:      p,
+	}
 	m := core.Message{Body: p.Payload, Origin: core.OriginMQTT, ContentType: p.Properties.ContentType}
 	add := func(kind core.AttributeKind, name, typ string, value []byte) {
 		m.Attributes = append(m.Attributes, core.Attribute{Kind: kind, Name: name, Type: typ, Value: value})

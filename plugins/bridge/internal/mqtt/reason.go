@@ -18,14 +18,41 @@ const firstFailure = 0x80
 // reason describes a reason code, and the text that the remote may have sent with it.
 func reason(code byte, text string) string {
 	names := []string{ // from firstFailure on
-		"unspecified error", "malformed packet", "protocol error", "implementation specific error", "unsupported protocol version",
-		"client identifier not valid", "bad user name or password", "not authorized", "server unavailable", "server busy", "banned",
-		"server shutting down", "bad authentication method", "keep alive timeout", "session taken over", "topic filter invalid",
-		"topic name invalid", "packet identifier in use", "packet identifier not found", "receive maximum exceeded",
-		"topic alias invalid", "packet too large", "message rate too high", "quota exceeded", "administrative action",
-		"payload format invalid", "retain not supported", "QoS not supported", "use another server", "server moved",
-		"shared subscriptions not supported", "connection rate exceeded", "maximum connect time",
-		"subscription identifiers not supported", "wildcard subscriptions not supported",
+		"unspecified error",
+		"malformed packet",
+		"protocol error",
+		"implementation specific error",
+		"unsupported protocol version",
+		"client identifier not valid",
+		"bad user name or password",
+		"not authorized",
+		"server unavailable",
+		"server busy",
+		"banned",
+		"server shutting down",
+		"bad authentication method",
+		"keep alive timeout",
+		"session taken over",
+		"topic filter invalid",
+		"topic name invalid",
+		"packet identifier in use",
+		"packet identifier not found",
+		"receive maximum exceeded",
+		"topic alias invalid",
+		"packet too large",
+		"message rate too high",
+		"quota exceeded",
+		"administrative action",
+		"payload format invalid",
+		"retain not supported",
+		"QoS not supported",
+		"use another server",
+		"server moved",
+		"shared subscriptions not supported",
+		"connection rate exceeded",
+		"maximum connect time",
+		"subscription identifiers not supported",
+		"wildcard subscriptions not supported",
 	}
 	description := fmt.Sprintf("reason code %#x", code)
 	if i := int(code) - firstFailure; i >= 0 && i < len(names) {
@@ -64,7 +91,8 @@ func result(response *packets.ControlPacket) error {
 	if ack.ReasonCode < firstFailure {
 		return nil
 	}
-	code, text := ack.ReasonCode, reason(ack.ReasonCode, ack.Properties.ReasonString)
+	code := ack.ReasonCode
+	text := reason(ack.ReasonCode, ack.Properties.ReasonString)
 	// LeaseMQ uses this code for all limits, including permanent ones such as the message size.
 	if code == packets.PubackQuotaExceeded &&
 		(strings.Contains(text, core.ErrTooLarge.Error()) || strings.Contains(text, core.ErrInvalidArgument.Error())) {

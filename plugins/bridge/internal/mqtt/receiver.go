@@ -53,7 +53,8 @@ func (c *conn) receive(p *packets.Publish, raw rawPublish) error {
 	i := slices.IndexFunc(c.o.Filters, func(filter string) bool { return match.Matches(filter, p.Topic) })
 	switch {
 	case i < 0: // the session has a subscription from an earlier configuration
-		c.o.Dropped("", discard.NoQueue, fmt.Errorf("a message on the topic %.200q matched no link, and was dropped", p.Topic))
+		c.o.Dropped("", discard.NoQueue,
+			fmt.Errorf("a message on the topic %.200q matched no link, and was dropped", p.Topic))
 	case raw.err != nil:
 		return c.deliverParts(c.o.Filters[i], p, raw, token)
 	case c.level == level311 && c.dialer.echoes.take(p, time.Now()):
@@ -70,7 +71,8 @@ func (c *conn) receive(p *packets.Publish, raw rawPublish) error {
 // deliverParts passes on a packet that cannot become a message, because MQTT cannot leave it at the remote and continue.
 // Accepting the last part acknowledges it.
 func (c *conn) deliverParts(filter string, p *packets.Publish, raw rawPublish, token *receipt) error {
-	cause := fmt.Errorf("%w; the parts hold an MQTT packet whose last %d bytes are the payload", raw.err, raw.payloadBytes)
+	cause := fmt.Errorf("%w; the parts hold an MQTT packet whose last %d bytes are the payload",
+		raw.err, raw.payloadBytes)
 	fingerprint, id := c.fingerprint(raw)
 	return driver.Split(raw.content, raw.size, c.o.MaxBodyBytes, func(part driver.Part, body []byte) error {
 		part.Fingerprint = fingerprint

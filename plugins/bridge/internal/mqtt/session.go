@@ -58,7 +58,8 @@ func subscribeResult(response *packets.ControlPacket) error {
 	case !ok || len(ack.Reasons) != 1:
 		return errors.New("the remote sent an invalid response to the subscription")
 	case ack.Reasons[0] >= firstFailure:
-		return fmt.Errorf("the remote refused the subscription: %s", reason(ack.Reasons[0], ack.Properties.ReasonString))
+		return fmt.Errorf("the remote refused the subscription: %s",
+			reason(ack.Reasons[0], ack.Properties.ReasonString))
 	}
 	return nil
 }
@@ -77,7 +78,9 @@ func (c *conn) Unsubscribe(ctx context.Context, filters ...string) (missing bool
 		select {
 		case p := <-response:
 			ack, ok := p.Content.(*packets.Unsuback)
-			missing = missing || ok && slices.Contains(ack.Reasons, packets.UnsubackNoSubscriptionFound)
+			if ok && slices.Contains(ack.Reasons, packets.UnsubackNoSubscriptionFound) {
+				missing = true
+			}
 		case <-ctx.Done():
 			return false, context.Cause(ctx)
 		}
@@ -148,7 +151,8 @@ func (c *conn) checkBacklogSize() {
 	n := c.received
 	c.mu.Unlock()
 	if c.trust == message.Foreign && n >= commonLimit && n <= commonLimit+c.o.Window+latecomers {
-		c.o.Missed("", fmt.Errorf("the remote had kept %d messages, which is about Mosquitto's default max_queued_messages; "+
-			"unless its limit is higher, it has dropped the rest", n))
+		c.o.Missed("",
+			fmt.Errorf("the remote had kept %d messages, which is about Mosquitto's default max_queued_messages; "+
+				"unless its limit is higher, it has dropped the rest", n))
 	}
 }

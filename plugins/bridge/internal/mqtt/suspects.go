@@ -52,7 +52,8 @@ func (s *suspects) needsTrial(key suspectKey, now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	known := s.known[key]
-	return known.failures >= pauseAfter && !now.Before(known.pausedUntil) && !known.noTrials && known.failures%sharedEvery != 0
+	return known.failures >= pauseAfter && !now.Before(known.pausedUntil) &&
+		!known.noTrials && known.failures%sharedEvery != 0
 }
 
 // trialEnded records the result of [conn.refusesOnTrial].
@@ -74,7 +75,8 @@ func (s *suspects) check(key suspectKey, now time.Time) (alone bool, _ error) {
 	defer s.mu.Unlock()
 	known := s.known[key]
 	if now.Before(known.pausedUntil) {
-		return false, driver.Refused("the connection ended %d times when message %s was sent; the topic may be forbidden or invalid, "+
+		return false, driver.Refused("the connection ended %d times when message %s was sent; "+
+			"the topic may be forbidden or invalid, "+
 			"or the message too large", known.failures, key.id)
 	}
 	return known.failures >= aloneAfter, nil

@@ -38,8 +38,9 @@ func (c *conn) refusesOnTrial(ctx context.Context, p packets.Publish) bool {
 		return false
 	}
 	deadline, _ := ctx.Deadline()
-	_ = trial.socket.SetWriteDeadline(deadline)                               // fails only if the write does too
-	p.Retain = false                                                          // the incoming links would mistake it for another client's value
+	_ = trial.socket.SetWriteDeadline(deadline) // fails only if the write does too
+	// The incoming links would mistake a retained message for another client's value.
+	p.Retain = false
 	p.PacketID, _ = trial.register(func(*packets.ControlPacket) { end(nil) }) // all IDs are free
 	_ = trial.write(&p)                                                       // a failure ends the context
 	<-ctx.Done()

@@ -37,7 +37,8 @@ func announce(r *http.Request) {
 // recognize learns the remote's trust from a response. It returns errTrustChanged if the request assumed a different one.
 func (c *conn) recognize(ctx context.Context, response *http.Response) error {
 	value := response.Header.Get(awswire.BridgeHeader)
-	if value == awswire.BridgeUnknown || value == "" && response.StatusCode > http.StatusBadRequest { // it may come from a proxy
+	mayBeFromProxy := value == "" && response.StatusCode > http.StatusBadRequest
+	if value == awswire.BridgeUnknown || mayBeFromProxy {
 		return nil
 	}
 	trust := message.ParseTrust(value)
@@ -79,7 +80,10 @@ func (s *sender) encode(m *driver.Outgoing) (e entry, err error) {
 	if e.MessageSystemAttributes == nil {
 		e.MessageSystemAttributes = map[string]types.MessageSystemAttributeValue{}
 	}
-	e.MessageSystemAttributes[awswire.LabelAttribute] = types.MessageSystemAttributeValue{DataType: aws.String("String"), StringValue: &label}
+	e.MessageSystemAttributes[awswire.LabelAttribute] = types.MessageSystemAttributeValue{
+		DataType:    aws.String("String"),
+		StringValue: &label,
+	}
 	return e, nil
 }
 

@@ -69,7 +69,13 @@ func Dial(ctx context.Context, o driver.Options) (driver.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &conn{transport: awshttp.NewBuildableClient().GetTransport(), account: o.Account, maxBodyBytes: o.MaxBodyBytes, now: o.Now, recognized: o.Recognized}
+	c := &conn{
+		transport:    awshttp.NewBuildableClient().GetTransport(),
+		account:      o.Account,
+		maxBodyBytes: o.MaxBodyBytes,
+		now:          o.Now,
+		recognized:   o.Recognized,
+	}
 	c.transport.TLSClientConfig = o.TLS
 	c.transport.DisableCompression = true
 	c.client = sqs.NewFromConfig(settings, func(s *sqs.Options) {
@@ -112,7 +118,11 @@ func (c *conn) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, errors.Join(err, response.Body.Close())
 	}
 	limit := core.ScaleLimit(maxResponseBytes, int64(c.maxBodyBytes))
-	response.Body = &chargedBody{ReadCloser: http.MaxBytesReader(nil, response.Body, limit), ctx: r.Context(), account: c.account}
+	response.Body = &chargedBody{
+		ReadCloser: http.MaxBytesReader(nil, response.Body, limit),
+		ctx:        r.Context(),
+		account:    c.account,
+	}
 	return response, nil
 }
 

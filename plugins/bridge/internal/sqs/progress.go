@@ -19,7 +19,9 @@ const (
 // roundTripWhileProgressing makes a request that may take any time, as long as it makes progress.
 func roundTripWhileProgressing(transport http.RoundTripper, r *http.Request) (*http.Response, error) {
 	ctx, cancel := context.WithCancelCause(r.Context())
-	timer := time.AfterFunc(progressTimeout, func() { cancel(fmt.Errorf("the request has made no progress for %v", progressTimeout)) })
+	timer := time.AfterFunc(progressTimeout, func() {
+		cancel(fmt.Errorf("the request has made no progress for %v", progressTimeout))
+	})
 	finish := func() {
 		timer.Stop()
 		cancel(nil)

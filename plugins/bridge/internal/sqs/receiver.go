@@ -67,16 +67,24 @@ func (r *receiver) update(change func()) {
 	defer r.mu.Unlock()
 	change()
 	r.settling = r.settling && r.taken > 0
-	for r.ctx.Err() == nil && !r.settling && r.taken < r.limit && (r.polls == 0 || r.backlog && r.polls < maxPolls) {
+	pollLimit := 1
+	if r.backlog {
+		pollLimit = maxPolls
+	}
+	for r.ctx.Err() == nil && !r.settling && r.taken < r.limit && r.polls < pollLimit {
 		n := min(r.limit-r.taken, maxBatch)
-		r.taken = r.taken + n
+		r.taken += n
 		r.polls = r.polls + 1
 		r.requests.Go(func() {
 			got, err := r.poll(n)
 			if err != nil {
 				r.fail(err)
 			}
-			r.update(func() { r.taken, r.polls, r.backlog = r.taken-n+got, r.polls-1, got == n })
+			r.update(func() {
+				r.taken -= n - got
+				r.polls--
+				r.backlog = got == n
+			})
 		})
 	}
 }
@@ -89,7 +97,10 @@ func (r *receiver) poll(n int) (got int, err error) {
 		patience = minEmptyPoll
 	}
 	out, err := r.conn.client.ReceiveMessage(r.ctx, &sqs.ReceiveMessageInput{
-		QueueUrl: r.queue, MaxNumberOfMessages: int32(n), WaitTimeSeconds: int32(patience / time.Second), MessageAttributeNames: []string{"All"},
+		QueueUrl:                    r.queue,
+		MaxNumberOfMessages:         int32(n),
+		WaitTimeSeconds:             int32(patience / time.Second),
+		MessageAttributeNames:       []string{"All"},
 		MessageSystemAttributeNames: []types.MessageSystemAttributeName{types.MessageSystemAttributeNameAll},
 		VisibilityTimeout:           r.conn.visibility.Load(),
 	})
@@ -140,16 +151,29 @@ func (r *receiver) skipLarge(in *driver.Incoming) bool {
 
 func convert(from *types.Message) driver.Incoming {
 	const attributeBytes = 96 // estimated memory, not counting the name and the value
-	m := core.Message{Body: []byte(aws.ToString(from.Body)), Origin: core.OriginSQS, Group: from.Attributes["MessageGroupId"]}
+	m := core.Message{
+		Body:   []byte(aws.ToString(from.Body)),
+		Origin: core.OriginSQS,
+		Group:  from.Attributes["MessageGroupId"],
+	}
 	for _, name := range slices.Sorted(maps.Keys(from.MessageAttributes)) {
 		v := from.MessageAttributes[name]
 		if v.StringValue != nil {
 			v.BinaryValue = []byte(*v.StringValue)
 		}
-		m.Attributes = append(m.Attributes, core.Attribute{Name: name, Type: aws.ToString(v.DataType), Value: v.BinaryValue})
+		m.Attributes = append(m.Attributes, core.Attribute{
+			Name:  name,
+			Type:  aws.ToString(v.DataType),
+			Value: v.BinaryValue,
+		})
 	}
 	if trace := from.Attributes[traceHeader]; trace != "" {
-		m.Attributes = append(m.Attributes, core.Attribute{Kind: core.AttributeSystem, Name: traceHeader, Type: "String", Value: []byte(trace)})
+		m.Attributes = append(m.Attributes, core.Attribute{
+			Kind:  core.AttributeSystem,
+			Name:  traceHeader,
+			Type:  "String",
+			Value: []byte(trace),
+		})
 	}
 	err := m.ApplyAttributes()
 	in := driver.Incoming{Message: m, Err: err, ID: aws.ToString(from.MessageId), Token: from.ReceiptHandle}
@@ -165,7 +189,10 @@ func (r *receiver) Accept(batch []driver.Incoming) error {
 	for part := range slices.Chunk(batch, maxBatch) {
 		in := &sqs.DeleteMessageBatchInput{QueueUrl: r.queue}
 		for i, m := range part {
-			in.Entries = append(in.Entries, types.DeleteMessageBatchRequestEntry{Id: aws.String(strconv.Itoa(i)), ReceiptHandle: m.Token.(*string)})
+			in.Entries = append(in.Entries, types.DeleteMessageBatchRequestEntry{
+				Id:            aws.String(strconv.Itoa(i)),
+				ReceiptHandle: m.Token.(*string),
+			})
 		}
 		r.requests.Go(func() {
 			if err := r.delete(in); err != nil {
@@ -183,7 +210,8 @@ func (r *receiver) delete(in *sqs.DeleteMessageBatchInput) error {
 	defer context.AfterFunc(r.ctx, func() { time.AfterFunc(deleteGrace, cancel) })()
 	out, err := r.conn.client.DeleteMessageBatch(ctx, in)
 	if err == nil && len(out.Failed) > 0 {
-		err = fmt.Errorf("the remote did not delete a message, which will arrive again: %.100s", aws.ToString(out.Failed[0].Code))
+		err = fmt.Errorf("the remote did not delete a message, which will arrive again: %.100s",
+			aws.ToString(out.Failed[0].Code))
 	}
 	return err
 }

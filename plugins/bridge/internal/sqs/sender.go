@@ -51,7 +51,13 @@ func (c *conn) Sender(ctx context.Context, address string, _ func(error)) (drive
 		_, _ = c.queueURL(ctx, path.Base(address))
 	}
 	queue, err := c.queueURL(ctx, address)
-	s := &sender{conn: c, ctx: ctx, queue: queue, fifo: strings.HasSuffix(address, ".fifo"), slots: make(chan struct{}, maxRequests)}
+	s := &sender{
+		conn:  c,
+		ctx:   ctx,
+		queue: queue,
+		fifo:  strings.HasSuffix(address, ".fifo"),
+		slots: make(chan struct{}, maxRequests),
+	}
 	s.assumeTrust()
 	return s, err
 }
@@ -87,21 +93,28 @@ func (s *sender) convert(m *driver.Outgoing) (e entry, err error) {
 	if len(body) == 0 {
 		body = []byte("\n") // SQS refuses an empty body, and base64 decoders skip line breaks
 	}
-	e.done, e.MessageBody, e.MessageAttributes = m.Done, aws.String(string(body)), map[string]types.MessageAttributeValue{}
+	e.done = m.Done
+	e.MessageBody = aws.String(string(body))
+	e.MessageAttributes = map[string]types.MessageAttributeValue{}
 	if s.fifo {
 		e.MessageGroupId = aws.String(string(m.Group))
 		e.MessageDeduplicationId = &m.Key
 	}
 	for a := range m.Attributes {
 		if a.Kind == core.AttributeSystem && a.Name == traceHeader {
-			e.MessageSystemAttributes = map[string]types.MessageSystemAttributeValue{traceHeader: {DataType: &a.Type, StringValue: aws.String(string(a.Value))}}
+			e.MessageSystemAttributes = map[string]types.MessageSystemAttributeValue{
+				traceHeader: {DataType: &a.Type, StringValue: aws.String(string(a.Value))},
+			}
 		}
 	}
 	for _, a := range awswire.AppendAttributes(nil, &m.Stored, encoded) {
 		if a.IsBinary() {
 			e.MessageAttributes[a.Name] = types.MessageAttributeValue{DataType: &a.Type, BinaryValue: a.Value}
 		} else {
-			e.MessageAttributes[a.Name] = types.MessageAttributeValue{DataType: &a.Type, StringValue: aws.String(string(a.Value))}
+			e.MessageAttributes[a.Name] = types.MessageAttributeValue{
+				DataType:    &a.Type,
+				StringValue: aws.String(string(a.Value)),
+			}
 		}
 	}
 	// What the broker adds must not make a valid message poison.
@@ -148,7 +161,8 @@ func (s *sender) send(entries []entry) {
 }
 
 func entryResult(out *sqs.SendMessageBatchOutput, id string) error {
-	if slices.ContainsFunc(out.Successful, func(e types.SendMessageBatchResultEntry) bool { return aws.ToString(e.Id) == id }) {
+	hasID := func(e types.SendMessageBatchResultEntry) bool { return aws.ToString(e.Id) == id }
+	if slices.ContainsFunc(out.Successful, hasID) {
 		return nil
 	}
 	for _, e := range out.Failed {
@@ -164,7 +178,8 @@ func entryResult(out *sqs.SendMessageBatchOutput, id string) error {
 // invalid reports whether an error code blames a message's content.
 func invalid(code string) bool {
 	switch strings.TrimPrefix(code, "AWS.SimpleQueueService.") {
-	case "InvalidParameterValue", "InvalidParameterValueException", "InvalidMessageContents", "InvalidAttributeValue", "BatchRequestTooLong", "EmptyValue":
+	case "InvalidParameterValue", "InvalidParameterValueException", "InvalidMessageContents",
+		"InvalidAttributeValue", "BatchRequestTooLong", "EmptyValue":
 		return true
 	}
 	return false
