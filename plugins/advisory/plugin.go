@@ -66,7 +66,7 @@ func (c *Config) Validate() error {
 type Plugin struct {
 	config             Config
 	host               plugins.Host
-	pending            *backlog
+	pending            *eventBuffer
 	published, dropped prometheus.Counter
 	warnings           rate.Sometimes
 }
@@ -102,7 +102,7 @@ func (p *Plugin) EventKinds() (kinds []string) {
 // Init implements [plugins.Plugin].
 func (p *Plugin) Init(host plugins.Host) error {
 	p.host = host
-	p.pending = newBacklog(p.config.MaxRate)
+	p.pending = newEventBuffer(p.config.MaxRate)
 	p.published = prometheus.NewCounter(prometheus.CounterOpts{Name: "published_total", Help: "Advisories published."})
 	p.dropped = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "dropped_total",

@@ -16,18 +16,18 @@ import (
 )
 
 const (
-	maxPending = 16 << 10 // capacity of each of the backlog's two queues
+	maxPending = 16 << 10 // capacity of each of the buffer's two queues
 	maxPrompt  = 64       // events that one user may have in the queue that is served first
 )
 
 var (
-	errRate    = errors.New("advisory.max_rate exceeded")
-	errBacklog = errors.New("too many of this user's events are waiting")
+	errRate       = errors.New("advisory.max_rate exceeded")
+	errBufferFull = errors.New("too many of this user's events are waiting")
 )
 
-// backlog holds the events that wait to be published. It keeps one user's events from suppressing or delaying those of
+// eventBuffer holds the events that wait to be published. It keeps one user's events from suppressing or delaying those of
 // other users. Each user's events stay in order. The events that have no user, such as expiries, count as one user's.
-type backlog struct {
+type eventBuffer struct {
 	maxRate      int
 	prompt, bulk chan *event.Event
 	added        chan struct{} // wakes next; capacity 1
@@ -54,15 +54,15 @@ type rateKey struct {
 	kind, destination string
 }
 
-func newBacklog(maxRate int) *backlog {
-	return &backlog{
+func newEventBuffer(maxRate int) *eventBuffer {
+	return &eventBuffer{
 		maxRate: maxRate, prompt: make(chan *event.Event, maxPending), bulk: make(chan *event.Event, maxPending),
 		added: make(chan struct{}, 1), waiting: map[owner]counts{}, limits: map[rateKey]*rate.Limiter{},
 	}
 }
 
 // add queues an event, or returns the reason for dropping it.
-func (b *backlog) add(e *event.Event) error {
+func (b *eventBuffer) add(e *event.Event) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	who := ownerOf(e)
@@ -76,13 +76,13 @@ func (b *backlog) add(e *event.Event) error {
 		b.waiting[who] = counts{n.prompt, n.bulk + 1}
 		b.bulk <- e
 	default:
-		return errBacklog
+		return errBufferFull
 	}
 	wait.Signal(b.added)
 	return nil
 }
 
-func (b *backlog) limitLocked(e *event.Event) *rate.Limiter {
+func (b *eventBuffer) limitLocked(e *event.Event) *rate.Limiter {
 	if time.Since(b.prunedAt) > time.Second {
 		b.prunedAt = time.Now()
 		maps.DeleteFunc(b.limits, func(_ rateKey, l *rate.Limiter) bool { return l.Tokens() >= float64(l.Burst()) })
@@ -98,7 +98,7 @@ func (b *backlog) limitLocked(e *event.Event) *rate.Limiter {
 }
 
 // next waits for an event. It returns nil when ctx ends. Only one goroutine may call it.
-func (b *backlog) next(ctx context.Context) (e *event.Event) {
+func (b *eventBuffer) next(ctx context.Context) (e *event.Event) {
 	for e == nil && ctx.Err() == nil {
 		if e = b.take(); e == nil {
 			select {
@@ -110,7 +110,7 @@ func (b *backlog) next(ctx context.Context) (e *event.Event) {
 	return e
 }
 
-func (b *backlog) take() (e *event.Event) {
+func (b *eventBuffer) take() (e *event.Event) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	var taken counts

@@ -14,12 +14,12 @@ func TestFloodNeitherSuppressesNorDelaysOthers(t *testing.T) {
 		flood, other event.Event
 	}{
 		"rate":      {10, event.Event{User: "eve", Peer: peer}, event.Event{User: "bob", Peer: peer}},
-		"backlog":   {1e6, event.Event{User: "eve", Peer: peer}, event.Event{User: "bob", Peer: peer}},
+		"buffer":    {1e6, event.Event{User: "eve", Peer: peer}, event.Event{User: "bob", Peer: peer}},
 		"anonymous": {1e6, event.Event{Peer: peer}, event.Event{Queue: "b"}},
 		"expiries":  {1, event.Event{Queue: "a"}, event.Event{Queue: "b"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b, flooded := newBacklog(c.maxRate), 0
+			b, flooded := newEventBuffer(c.maxRate), 0
 			for e := c.flood; b.add(new(e)) == nil; e.Consumers++ {
 				flooded++
 			}
