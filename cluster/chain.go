@@ -130,7 +130,10 @@ func (c *Chain) evaluate(seq uint64, r *Record, hash func() Hash) (Step, error) 
 			return Step{}, fmt.Errorf("record %d: %w", seq, err)
 		}
 		c.at.Epoch = r.Epoch
-		c.parts, c.ownParts, c.partial = nil, nil, false // a new epoch discards an incomplete batch
+		// A new epoch discards an incomplete batch.
+		c.parts = nil
+		c.ownParts = nil
+		c.partial = false
 	case KindBatch:
 		if err = c.checkPart(r.Body); err != nil {
 			return Step{}, fmt.Errorf("record %d: %w", seq, err)
@@ -144,8 +147,8 @@ func (c *Chain) evaluate(seq uint64, r *Record, hash func() Hash) (Step, error) 
 
 // stale reports whether r must be skipped.
 func (c *Chain) stale(r *Record) bool {
-	return r.Epoch < c.at.Epoch ||
-		c.skipped && r.Epoch == c.at.Epoch && r.Kind != KindEpoch && r.Prev != c.at.Hash
+	followsSkipped := c.skipped && r.Epoch == c.at.Epoch && r.Kind != KindEpoch && r.Prev != c.at.Hash
+	return r.Epoch < c.at.Epoch || followsSkipped
 }
 
 // checkLink verifies that r follows the last valid record. The caller has already ruled out an outdated epoch.

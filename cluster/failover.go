@@ -78,7 +78,9 @@ func (t *failoverTimer) set(normal, suspected time.Duration) {
 	normalAt := int64(now + normal)
 	suspectedAt := int64(now + suspected)
 	// Wake t.wait only if a deadline has moved earlier. t.wait notices a later deadline by itself when its timer fires.
-	if a, b := t.normalAt.Swap(normalAt), t.suspectedAt.Swap(suspectedAt); normalAt < a || suspectedAt < b {
+	oldNormalAt := t.normalAt.Swap(normalAt)
+	oldSuspectedAt := t.suspectedAt.Swap(suspectedAt)
+	if normalAt < oldNormalAt || suspectedAt < oldSuspectedAt {
 		t.notify()
 	}
 }

@@ -36,12 +36,15 @@ func CompareHistories(local, other change.History) Relation {
 	if at == (change.LogPosition{}) {
 		return Prefix
 	}
-	end, skipped := other.At, compareEpochs(other.At, at) < 0
+	end := other.At
+	skipped := compareEpochs(other.At, at) < 0
 	for _, t := range other.Transitions {
 		if compareEpochs(t.From, at) == 0 {
 			end = t.From
 		}
-		skipped = skipped || compareEpochs(t.From, at) < 0 && compareEpochs(at, t.To) < 0
+		if compareEpochs(t.From, at) < 0 && compareEpochs(at, t.To) < 0 {
+			skipped = true
+		}
 	}
 	ours, oursKnown := transitionInto(local, at)
 	theirs, theirsKnown := transitionInto(other, at)

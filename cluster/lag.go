@@ -46,7 +46,9 @@ func (t *lagTracker) measure(applied uint64, limit time.Duration) (lag time.Dura
 	if n := len(t.marks); n > 0 {
 		lag = t.marks[n-1].at - t.asOf
 	}
-	t.caughtUp = t.reached && lag <= limit/2 || t.caughtUp && lag <= limit
+	catchesUp := t.reached && lag <= limit/2
+	keepsUp := t.caughtUp && lag <= limit
+	t.caughtUp = catchesUp || keepsUp
 	return lag, !t.caughtUp
 }
 

@@ -35,7 +35,8 @@ func (m *Member) lead(ctx context.Context, l *Lease) error {
 	defer cancel()
 	defer cancelTrim()
 	var h handover
-	asked, stopping := m.handover, ctx.Done()
+	asked := m.handover
+	stopping := ctx.Done()
 	t := time.NewTimer(0)
 	defer t.Stop()
 	for {

@@ -139,7 +139,9 @@ func (l *Lease) Valid() bool { return int64(l.member.clock()) < l.validUntil.Loa
 // that record was sent.
 func (l *Lease) extendLocked(seq uint64, sent time.Duration) {
 	l.ackedAt = l.member.clock()
-	switch held, valid := l.ackedAt+l.member.grace(), sent+l.member.validity(); {
+	held := l.ackedAt + l.member.grace()
+	valid := sent + l.member.validity()
+	switch {
 	case l.err != nil || l.leaving:
 	case l.storeBehind(l.ackedAt):
 		l.setExpiryLocked(held, valid, 0)
@@ -231,7 +233,10 @@ func (l *Lease) send(kind Kind, body []byte, p *pending) bool {
 	}
 	p.data = p.record.seal(body)
 	l.mu.Lock()
-	over := func() bool { return l.err != nil || l.leaving && kind != KindEpoch }
+	over := func() bool {
+		refused := l.leaving && kind != KindEpoch
+		return l.err != nil || refused
+	}
 	for (len(l.inFlight) >= l.member.o.Depth || l.inFlightBytes >= l.window.limit(l.member.clock())) && !over() {
 		l.spaceFreed.Wait()
 	}
@@ -240,7 +245,8 @@ func (l *Lease) send(kind Kind, body []byte, p *pending) bool {
 		return false
 	}
 	l.seq++
-	p.seq, p.sentAt = l.seq, l.member.clock()
+	p.seq = l.seq
+	p.sentAt = l.member.clock()
 	l.sentAt = p.sentAt
 	l.queue = append(l.queue, p)
 	p.alone = len(l.inFlight) == 0

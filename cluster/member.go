@@ -211,7 +211,10 @@ func New(o Options) (*Member, error) {
 	}
 	m.failover = &failoverTimer{
 		clock: m.clock, rank: o.Rank, lease: o.Lease, silence: m.leaseShare(o.failoverPerMille), changed: make(chan struct{}, 1),
-		rand: mathrand.New(mathrand.NewPCG(binary.BigEndian.Uint64(o.Instance[:]), binary.BigEndian.Uint64(o.Instance[8:]))),
+		rand: mathrand.New(mathrand.NewPCG(
+			binary.BigEndian.Uint64(o.Instance[:]),
+			binary.BigEndian.Uint64(o.Instance[8:]),
+		)),
 	}
 	at := o.Store.Applied()
 	if err := checkGeneration(at, o.Log.Generation()); err != nil {

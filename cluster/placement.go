@@ -137,9 +137,12 @@ func (m *Member) relocateLogLeader(ctx context.Context, l *Lease) {
 			leading = nil
 			continue
 		}
-		next, leading, backoff = moveLeaderInterval, mover.Leading(), 0
+		next = moveLeaderInterval
+		leading = mover.Leading()
+		backoff = 0
 		if move {
-			placement.leader, next = "", m.o.Lease/2 // learn the new leader soon, in case it stalls
+			placement.leader = ""
+			next = m.o.Lease / 2 // learn the new leader soon, in case it stalls
 		}
 		if move && unfit[at] >= Congested {
 			m.log.Warn("moved the log leader away from a slow node", "from", at)

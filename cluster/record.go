@@ -92,7 +92,8 @@ func (r *Record) Append(b []byte) []byte {
 // seal completes the encoding of r. On entry, b must hold blank space for the header, followed by the body. seal fills
 // in the header and appends the checksum.
 func (r *Record) seal(b []byte) []byte {
-	b[0], b[1] = recordVersion, byte(r.Kind)
+	b[0] = recordVersion
+	b[1] = byte(r.Kind)
 	binary.BigEndian.PutUint32(b[2:], r.Epoch)
 	binary.BigEndian.PutUint64(b[6:], uint64(r.Time))
 	copy(b[14:], r.Prev[:])

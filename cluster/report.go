@@ -51,7 +51,8 @@ const (
 
 // HandleReport records another node's report. It is safe for concurrent use.
 func (m *Member) HandleReport(r Report) {
-	if r.Node == m.o.Node || r.Node == "" || len(r.Node) > maxNodeNameBytes || r.Durable > r.Applied || m.removed(r.Node) {
+	validName := r.Node != "" && len(r.Node) <= maxNodeNameBytes
+	if r.Node == m.o.Node || !validName || r.Durable > r.Applied || m.removed(r.Node) {
 		return
 	}
 	l := m.lease.Load()
@@ -73,8 +74,11 @@ func (m *Member) HandleReport(r Report) {
 	}
 	if known || len(m.reports) < maxNodes {
 		steady := known && h.at-before.at <= m.o.Lease
-		h.inSync = !r.Stopping && r.Generation == m.o.Log.Generation() &&
-			(steady && (before.inSync || r.Applied >= before.target) || !steady && l == nil)
+		caughtUp := l == nil
+		if steady {
+			caughtUp = before.inSync || r.Applied >= before.target
+		}
+		h.inSync = !r.Stopping && r.Generation == m.o.Log.Generation() && caughtUp
 		m.reports[r.Node] = h
 	}
 	m.reportsMu.Unlock()
@@ -168,7 +172,9 @@ func (m *Member) report(stopping bool) {
 		r.Pinned = m.o.Pinned()
 	}
 	l := m.lease.Load()
-	r.Degraded, r.Primary, r.AwaitsLog = m.degraded(), l != nil, l != nil && l.awaitsLog()
+	r.Degraded = m.degraded()
+	r.Primary = l != nil
+	r.AwaitsLog = l != nil && l.awaitsLog()
 	m.trackLag(r)
 	_, r.Behind = m.Lag()
 	m.o.Broadcast(r)

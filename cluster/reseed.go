@@ -36,7 +36,9 @@ func Newest(all []NodePosition) (NodePosition, error) {
 	var best NodePosition
 	for _, s := range all {
 		order := comparePositions(s.At, best.At)
-		if s.At != (change.LogPosition{}) && (best.Node == "" || order > 0 || order == 0 && s.Node < best.Node) {
+		winsTie := order == 0 && s.Node < best.Node
+		better := best.Node == "" || order > 0 || winsTie
+		if s.At != (change.LogPosition{}) && better {
 			best = s
 		}
 	}
@@ -78,7 +80,8 @@ func Seal(ctx context.Context, log Log, last, end uint64) error {
 		// No error identifies a full log on every backend. A stored record takes much less space than this.
 		const maxStoredBytes = 1 << 10
 		info, infoErr := log.Info(ctx)
-		if infoErr == nil && info.Last == last && info.MaxBytes > 0 && info.Bytes+(end-last)*maxStoredBytes > info.MaxBytes {
+		noRoom := info.MaxBytes > 0 && info.Bytes+(end-last)*maxStoredBytes > info.MaxBytes
+		if infoErr == nil && info.Last == last && noRoom {
 			return nil
 		}
 	}

@@ -119,7 +119,8 @@ func (t *trimmer) round(ctx context.Context) (urgent bool, err error) {
 	// Just after this node becomes the primary, some brokers may not have reported which records they still need.
 	// During that time, trim only if the log is running out of space.
 	early := t.m.clock()-t.began < trimLeases*t.m.o.Lease
-	if p.to <= t.trimmed || early && !p.urgent {
+	postpone := early && !p.urgent
+	if p.to <= t.trimmed || postpone {
 		return p.urgent, nil
 	}
 	if err := t.l.Confirm(); err != nil {

@@ -126,7 +126,8 @@ func (l *Lease) awaitCapacity(bytes uint64) error {
 // measure queries the log's size and updates the estimate.
 func (l *Lease) measure(ctx context.Context) (LogInfo, error) {
 	l.mu.Lock()
-	acked, last := l.usage.acked, l.firstUnackedLocked()
+	acked := l.usage.acked
+	last := l.firstUnackedLocked()
 	l.usage.sentAtQuery = l.usage.sent
 	l.mu.Unlock()
 	info, err := l.member.o.Log.Info(ctx)

@@ -116,7 +116,8 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 	f := &Forwarder{o: o, tls: config, log: o.Logger, term: newTerm(Primary{}), slots: connlimit.Table{Max: o.Connections}}
 	f.shares.Max = o.Connections
 	f.sockets = make(chan struct{}, cmp.Or(o.Connections, math.MaxInt32/2)+maxClosing)
-	f.warn.Interval, f.seed = warnInterval, maphash.MakeSeed()
+	f.warn.Interval = warnInterval
+	f.seed = maphash.MakeSeed()
 	for i := range f.dials {
 		f.dials[i] = make(chan struct{}, maxDials)
 	}

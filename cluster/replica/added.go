@@ -109,8 +109,11 @@ func (r *Replica) offerLog(ctx context.Context) {
 		wanted := map[target]bool{}
 		var recheck <-chan time.Time
 		for _, peer := range members {
-			n, entry := peer.Node, r.meta.get().Brokers.Find(peer.Node.Name)
-			expected := peer.State == gossip.Alive || peer.State == gossip.Dead && entry.ID == peer.OriginalID() && !entry.Removed
+			n := peer.Node
+			entry := r.meta.get().Brokers.Find(peer.Node.Name)
+			listed := entry.ID == peer.OriginalID() && !entry.Removed
+			mayReturn := peer.State == gossip.Dead && listed
+			expected := peer.State == gossip.Alive || mayReturn
 			if expected && n.LogMembers != nil && !slices.Contains(n.LogMembers, n.Name) {
 				wanted[target{n.Name, n.Route}] = !server.Isolated()
 				recheck = time.After(monitorInterval)

@@ -285,7 +285,8 @@ func (a *admission) follow(ctx context.Context) (err error) {
 // Replace lets a waiting node take over a log member's name although acknowledged writes may be lost. It may be called
 // on any node. Unless confirm equals name, it changes nothing and returns an error that describes the possible loss.
 func (r *Replica) Replace(ctx context.Context, name, confirm string) error {
-	a, list := r.admission, r.meta.get().Log
+	a := r.admission
+	list := r.meta.get().Log
 	if recovery.FindMember(list, name).Node == "" {
 		return fmt.Errorf("%w: no log member is named %.100q", core.ErrInvalidArgument, name)
 	}

@@ -26,7 +26,8 @@ type AdvertisedBroker struct {
 func (r *Replica) AdvertisedBrokers(listener string) (list []AdvertisedBroker) {
 	members, _ := r.members.gossip.WatchAll()
 	members = slices.DeleteFunc(members, func(m gossip.Member) bool {
-		return m.Node.Shard == r.opts.Shard || m.State != gossip.Alive && time.Since(m.Since) > absenceLimit
+		gone := m.State != gossip.Alive && time.Since(m.Since) > absenceLimit
+		return m.Node.Shard == r.opts.Shard || gone
 	})
 	members = append(members, r.members.nodes()...)
 	slices.SortStableFunc(members, func(a, b gossip.Member) int { return strings.Compare(a.Node.Name, b.Node.Name) })
@@ -36,7 +37,8 @@ func (r *Replica) AdvertisedBrokers(listener string) (list []AdvertisedBroker) {
 		primaries[r.opts.Shard] = self.Node // gossip may not have published the promotion yet
 	}
 	for _, m := range members {
-		if n, address := m.Node, advertisedAddress(m, listener, self.Address.Addr()); address != "" {
+		if address := advertisedAddress(m, listener, self.Address.Addr()); address != "" {
+			n := m.Node
 			alive := m.State == gossip.Alive
 			list = append(list, AdvertisedBroker{address, n.Shard, alive, alive && primaries[n.Shard].Name == n.Name})
 		}

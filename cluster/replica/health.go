@@ -142,7 +142,9 @@ func (r *Replica) Ready() (string, error) {
 	for _, l := range st.Log.Replicas {
 		detail += fmt.Sprintf("; log replica %s is %s", l.Name, l.State)
 	}
-	if role != peers.RolePrimary && r.opts.embeddedLog() && !r.meta.get().added() && !slices.Contains(st.Log.Replicas, status.LogReplica{Name: r.opts.Node, State: jetstream.ReplicaCurrent}) {
+	currentReplica := status.LogReplica{Name: r.opts.Node, State: jetstream.ReplicaCurrent}
+	needsReplica := role != peers.RolePrimary && r.opts.embeddedLog() && !r.meta.get().added()
+	if needsReplica && !slices.Contains(st.Log.Replicas, currentReplica) {
 		return "", fmt.Errorf("this node's log replica is not current (%s)", detail)
 	}
 	return fmt.Sprintf("%s; node failures tolerated: %d", detail, st.FailuresTolerated), nil
@@ -180,7 +182,8 @@ func (r *Replica) fault(role peers.Role) string {
 	if err := r.members.gossip.SecretMismatch(); err != nil && role != peers.RolePrimary {
 		return err.Error()
 	}
-	if activity, log := r.activity.Load().(string), r.logWarning(); activity != "" || log != "" {
+	activity := r.activity.Load().(string)
+	if log := r.logWarning(); activity != "" || log != "" {
 		return strings.Trim(activity+"; "+log, "; ")
 	}
 	switch {

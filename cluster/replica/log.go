@@ -62,7 +62,8 @@ func (l *logClient) startServer(ctx context.Context, id *identity.Identity) erro
 		Quarantine:  func() (string, error) { return quarantine(l.opts.Dir, logDir) },
 	}
 	if l.database != nil {
-		o.NoLog, o.TLS = true, id.Peers()
+		o.NoLog = true
+		o.TLS = id.Peers()
 	} else {
 		o.ID = l.meta.get().ID
 		if l.opts.Secret != nil {

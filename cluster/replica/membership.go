@@ -57,7 +57,8 @@ func startMembership(o *Options, id *identity.Identity, meta *metadataFile, rela
 		self.Roles = append(self.Roles, gossip.RoleLog)
 	}
 	if driver, _ := o.database(); driver != nil {
-		self.Route, self.Roles = o.advertised(o.LogAddr).String(), append(self.Roles, driver.Name())
+		self.Route = o.advertised(o.LogAddr).String()
+		self.Roles = append(self.Roles, driver.Name())
 	}
 	meta.get().announce(&self)
 	options := gossip.Options{Cluster: o.Cluster, Bind: o.GossipAddr, Seeds: o.Join, Logger: o.Logger, Node: self}
@@ -101,7 +102,8 @@ func (m *membership) bootstrap(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := m.meta.update(func(md *metadata) { md.Log = withAddresses(namedMembers(names), m.gossip.Members()) }); err != nil {
+	record := func(md *metadata) { md.Log = withAddresses(namedMembers(names), m.gossip.Members()) }
+	if err := m.meta.update(record); err != nil {
 		return err
 	}
 	return m.gossip.Update(m.meta.get().announce)
@@ -158,7 +160,8 @@ func withAddresses(list []recovery.LogMember, members []gossip.Member) []recover
 	for i := range list {
 		for _, peer := range members {
 			if n := peer.Node; peer.State == gossip.Alive && n.Name == list[i].Node && heldBy(list[i], peer) && n.Route != "" {
-				list[i].Route, list[i].Witness = n.Route, !isBroker(peer)
+				list[i].Route = n.Route
+				list[i].Witness = !isBroker(peer)
 			}
 		}
 	}
@@ -179,7 +182,11 @@ func (m *membership) saveRoutes(members []gossip.Member) {
 // longer the primary.
 func (m *membership) setLeading(epoch uint32) {
 	m.leading.Store(epoch)
-	if err := m.gossip.Update(func(n *gossip.Node) { n.PrimaryEpoch, n.Generation = epoch, m.meta.get().Generation }); err != nil {
+	err := m.gossip.Update(func(n *gossip.Node) {
+		n.PrimaryEpoch = epoch
+		n.Generation = m.meta.get().Generation
+	})
+	if err != nil {
 		m.opts.Logger.Warn("announcing the role change failed", "error", err)
 	}
 }

@@ -66,7 +66,10 @@ type metadata struct {
 
 // heldBy reports whether peer holds the name of l, as far as is known.
 func heldBy(l recovery.LogMember, peer gossip.Member) bool {
-	return l.ID == "" || l.ID == peer.OriginalID() && l.Address == peer.Address
+	if l.ID == "" {
+		return true
+	}
+	return l.ID == peer.OriginalID() && l.Address == peer.Address
 }
 
 func namedMembers(names []string) (list []recovery.LogMember) {
@@ -163,7 +166,10 @@ func openMetadata(dir, clusterName, node string, shard int, logger *slog.Logger)
 		// The original may be running, or may have acknowledged more writes. So the copy must not vote in its place
 		// until it has been admitted like any replacement.
 		logger.Warn("the data directory is a copy; the other log members must accept it as a replacement")
-		md.ID, md.Created, md.Address, md.Moves = rand.Text(), birthtime.Of(dir), "", 0
+		md.ID = rand.Text()
+		md.Created = birthtime.Of(dir)
+		md.Address = ""
+		md.Moves = 0
 		err = f.write(md)
 	default:
 		// Rewrite both files, in case one is damaged or outdated. A failure, as on a full disk, only causes a warning:

@@ -72,7 +72,8 @@ func (l *logClient) probe(ctx context.Context) (v recovery.LogView) {
 		}
 		v.Newest = slices.Max(append(found, 0))
 		v.Last, v.Err = cluster.LastSeq(ctx, log)
-		v.Missing = v.Err != nil && !slices.Contains(found, log.Generation()) || errors.Is(v.Err, sqllog.ErrMissing)
+		unlisted := v.Err != nil && !slices.Contains(found, log.Generation())
+		v.Missing = unlisted || errors.Is(v.Err, sqllog.ErrMissing)
 		if v.Err == nil || v.Missing || !wait.For(ctx.Done(), retryInterval) {
 			return v
 		}

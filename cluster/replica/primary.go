@@ -109,7 +109,8 @@ func (r *Replica) mustReadClocks(lastTime int64) bool {
 	}
 	// The term steps forward to the agreed time, which only an operator can undo. If that time is surprising, the clocks may
 	// have been corrected since they were read. That is likely right after "broker clock reset".
-	return distance(wall, byNode[r.opts.Node]) > clock.Tolerance || lastTime != 0 && wall-lastTime >= clock.LongGap
+	longGap := lastTime != 0 && wall-lastTime >= clock.LongGap
+	return distance(wall, byNode[r.opts.Node]) > clock.Tolerance || longGap
 }
 
 // Handover promotes the named standby, or any standby if the name is empty. It may be called on any node.
@@ -127,7 +128,10 @@ func (r *Replica) Handover(ctx context.Context, to string) error {
 		if s.Role == peers.RolePrimary {
 			primary = s.Node
 		}
-		reachable = reachable || s.Role == peers.RoleStandby && (to == "" || s.Node == to)
+		wanted := to == "" || s.Node == to
+		if s.Role == peers.RoleStandby && wanted {
+			reachable = true
+		}
 	}
 	switch {
 	case primary == "":

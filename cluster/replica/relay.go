@@ -66,7 +66,8 @@ func newClientRelay(ctx context.Context, o *Options, id *identity.Identity) (*cl
 		if err != nil {
 			return nil, fmt.Errorf("cluster.relay_listen: %w; nodes that share an IP address each need their own --cluster-relay-listen, such as :0 for a free port", err)
 		}
-		c.inbound, c.addr = relay.NewSocket(ln), ln.Addr().(*net.TCPAddr).AddrPort()
+		c.inbound = relay.NewSocket(ln)
+		c.addr = ln.Addr().(*net.TCPAddr).AddrPort()
 	}
 	return c, nil
 }

@@ -313,7 +313,9 @@ func (r *Replica) prepareStore(ctx context.Context) error {
 
 // follow runs the replication protocol until ctx is canceled, or the protocol or the store fails.
 func (r *Replica) follow(ctx context.Context) error {
-	o, store, mode := r.opts, r.store(), cluster.SyncQuorum
+	o := r.opts
+	store := r.store()
+	mode := cluster.SyncQuorum
 	if o.Sync == "all" {
 		mode = cluster.SyncAll
 	} else if o.async() {
@@ -399,7 +401,8 @@ func (r *Replica) peerStatuses(ctx context.Context) ([]peers.Status, error) {
 func (r *Replica) announceHalted() {
 	report := cluster.Report{Node: r.opts.Node, Generation: r.meta.get().Generation, Stopping: true}
 	if store := r.store(); store != nil {
-		durable, at := store.Durable().Seq, store.Applied()
+		durable := store.Durable().Seq
+		at := store.Applied()
 		report.Generation = at.Generation
 		report.Epoch = at.Epoch
 		report.Applied = at.Seq

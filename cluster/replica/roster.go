@@ -38,7 +38,9 @@ func (m *membership) syncRoster(all []peers.Status) {
 	for _, s := range all {
 		merged = merged.Merge(s.Roster...)
 	}
-	if own := merged.Find(md.Node); own.ID != md.ID && !m.opts.Witness && !slices.Contains(md.logMembers(), md.Node) && m.gossip.Conflict() == nil {
+	own := merged.Find(md.Node)
+	addedBroker := !m.opts.Witness && !slices.Contains(md.logMembers(), md.Node)
+	if own.ID != md.ID && addedBroker && m.gossip.Conflict() == nil {
 		merged = merged.Merge(peers.RosterEntry{Node: md.Node, ID: md.ID, Version: own.Version + 1})
 	}
 	if !slices.Equal(merged, md.Brokers) {
@@ -100,7 +102,8 @@ func (m *membership) removal(name string) peers.RosterEntry {
 	// The entry needs the ID of the broker's data directory. A broker that has not connected to the log yet is not in
 	// the roster, so look for its ID in gossip.
 	for _, peer := range m.nodes() {
-		if peer.Node.Name == name && (e.ID == "" || peer.State == gossip.Alive && peer.OriginalID() != e.ID) {
+		runsWithOtherID := peer.State == gossip.Alive && peer.OriginalID() != e.ID
+		if peer.Node.Name == name && (e.ID == "" || runsWithOtherID) {
 			e.ID = peer.OriginalID()
 			break
 		}

@@ -20,7 +20,9 @@ func assessSpeed(st *status.Cluster, verdicts map[string]pace.Verdict, log strin
 	for i := range st.Nodes {
 		n := &st.Nodes[i]
 		v := verdicts[n.Node]
-		n.RoundTrip, n.Fsync, n.Loss = milliseconds(v.RoundTrip), milliseconds(v.Fsync), v.Loss
+		n.RoundTrip = milliseconds(v.RoundTrip)
+		n.Fsync = milliseconds(v.Fsync)
+		n.Loss = v.Loss
 		if v.SlowDisk {
 			n.Slow = append(n.Slow, slowDisk)
 			st.Problems = append(st.Problems, fmt.Sprintf("the disk of %s is slow: fsync takes %.0f ms", n.Node, n.Fsync))

@@ -139,7 +139,8 @@ func (m *speedMonitor) step(nodes []gossip.Member, traffic int64) (p ping, targe
 		s.Begin(1)
 	}
 	m.round++
-	m.links, m.verdicts = links, m.judge.Step(samples)
+	m.links = links
+	m.verdicts = m.judge.Step(samples)
 	return ping{From: m.opts.Node, Round: m.round, Sample: &own}, slices.Repeat(targets, copies)
 }
 
@@ -159,7 +160,8 @@ func (m *speedMonitor) sampleLocked() pace.Sample {
 		}
 		losses = append(losses, l.trips.Loss())
 		if recovery.FindMember(m.members.meta.get().Log, name).Node != "" {
-			s.Links[name], s.RoundTrip = trip, pace.Shorter(s.RoundTrip, trip)
+			s.Links[name] = trip
+			s.RoundTrip = pace.Shorter(s.RoundTrip, trip)
 		}
 	}
 	if losses != nil {
@@ -226,7 +228,8 @@ func (m *speedMonitor) delayed(name string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	l := m.links[name]
-	return l != nil && time.Since(l.heard) < 2*pace.Round && l.trips.Min() > 0 && (l.trips.Impaired() || l.sample.Fsync > m.judge.Limit)
+	measured := l != nil && time.Since(l.heard) < 2*pace.Round && l.trips.Min() > 0
+	return measured && (l.trips.Impaired() || l.sample.Fsync > m.judge.Limit)
 }
 
 // diskStall returns the age of the oldest write or fsync that has not returned.

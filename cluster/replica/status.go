@@ -36,7 +36,8 @@ func followsLog(s peers.Status) bool {
 func (r *Replica) Status(ctx context.Context) status.Cluster {
 	self := r.localStatus()
 	st := status.Cluster{Node: self.Node, Role: string(self.Role), Epoch: uint64(self.Epoch), Generation: uint64(self.Generation)}
-	st.Shard, st.Shards = r.opts.Shard, len(r.Shards())
+	st.Shard = r.opts.Shard
+	st.Shards = len(r.Shards())
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -88,7 +89,8 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 		// arriving from the last known primary, that node is still serving. Show it as the primary.
 		n := byName[r.members.primary().Node]
 		member := r.member.Load()
-		if n.Node != "" && !n.Reachable && member != nil && member.SinceLastRecord() < min(r.opts.Lease/2, statusTimeout) {
+		unreachable := n.Node != "" && !n.Reachable
+		if unreachable && member != nil && member.SinceLastRecord() < min(r.opts.Lease/2, statusTimeout) {
 			n.Role = string(peers.RolePrimary)
 			st.Primary = n.Node
 			byName[n.Node] = n
@@ -112,7 +114,9 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 		st.Nodes = append(st.Nodes, n)
 	}
 	assess(&st, r.log.database != nil)
-	if i, member := slices.Index(st.Problems, noLogLeader), r.member.Load(); i >= 0 && member != nil && st.Primary != "" && member.SinceLastRecord() < r.opts.Lease/2 {
+	i := slices.Index(st.Problems, noLogLeader)
+	member := r.member.Load()
+	if i >= 0 && member != nil && st.Primary != "" && member.SinceLastRecord() < r.opts.Lease/2 {
 		st.Problems[i] = fmt.Sprintf(lateLogLeader, st.Node)
 	}
 	external := ""
@@ -166,7 +170,8 @@ func (r *Replica) includeSlowNodes(st *status.Cluster, byName map[string]status.
 // confirmedPrimary returns st.Primary, or "" if that node is paused or has not responded in time. Such a node may have been
 // replaced, so no decision to give up data may rely on it.
 func confirmedPrimary(st *status.Cluster) string {
-	if slices.ContainsFunc(st.Nodes, func(n status.Node) bool { return n.Node == st.Primary && (n.Delayed || n.Role == rolePaused) }) {
+	delayedPrimary := func(n status.Node) bool { return n.Node == st.Primary && (n.Delayed || n.Role == rolePaused) }
+	if slices.ContainsFunc(st.Nodes, delayedPrimary) {
 		return ""
 	}
 	return st.Primary
@@ -242,9 +247,12 @@ func (r *Replica) localStatus() peers.Status {
 	}
 	s.RelayState, _ = r.relayState()
 	lag, behind := r.lag(s.Role)
-	s.LagMS, s.Behind, s.Paused = lag.Milliseconds(), behind, r.paused(s.Role)
+	s.LagMS = lag.Milliseconds()
+	s.Behind = behind
+	s.Paused = r.paused(s.Role)
 	s.Degraded = r.fault(s.Role)
-	s.Faulty, s.StoreState = s.Degraded != "", r.storeState()
+	s.Faulty = s.Degraded != ""
+	s.StoreState = r.storeState()
 	s.LogFaulty = r.opts.embeddedLog() && r.logWarning() != ""
 	if err := r.members.gossip.Conflict(); err != nil && s.Degraded == "" {
 		s.Degraded = err.Error()

@@ -50,7 +50,8 @@ func (r *Replica) restoreSnapshot(ctx context.Context) error {
 		<-ctx.Done()
 		return ctx.Err()
 	}
-	for backoff, logged := minTransferBackoff, ""; ; backoff = min(2*backoff, maxTransferBackoff) {
+	var logged string
+	for backoff := minTransferBackoff; ; backoff = min(2*backoff, maxTransferBackoff) {
 		s, err := r.fetchSnapshot(ctx)
 		switch {
 		case ctx.Err() != nil:

@@ -102,7 +102,9 @@ func (v backlogRouter) Purge(ctx context.Context, c *core.Client, name string) e
 			failed = append(failed, shards[i])
 		}
 	}
-	if err = cmp.Or(errs...); err == nil || len(failed) == len(shards) && errmatch.Any(err, core.ErrNoQueue, core.ErrForbidden) {
+	err = cmp.Or(errs...)
+	allRefused := len(failed) == len(shards) && errmatch.Any(err, core.ErrNoQueue, core.ErrForbidden)
+	if err == nil || allRefused {
 		return err
 	}
 	r.sleep(ctx, time.Until(expiry)) // a shard that has not responded may still receive its call
@@ -192,9 +194,13 @@ func (v backlogRouter) Search(ctx context.Context, c *core.Client, name string, 
 		out.Next = page.Next
 		out.More = page.More
 		for i, p := range page.Messages {
-			out.Messages, size = append(out.Messages, p), size+p.SizeBytes()
+			out.Messages = append(out.Messages, p)
+			size += p.SizeBytes()
 			if rest := len(page.Messages) - 1 - i; size >= core.MaxPeekBytes {
-				out.Examined, out.Matched, out.Next, out.More = out.Examined-rest, out.Matched-rest, p.Next(), true
+				out.Examined -= rest
+				out.Matched -= rest
+				out.Next = p.Next()
+				out.More = true
 				break
 			}
 		}

@@ -236,7 +236,8 @@ func (c *catalog) isStranded(d core.CatalogEntry, messages int64) bool {
 	if c.router.shards.state(c.router.shard) == Retired {
 		return false // the home shard would refuse the partition
 	}
-	return d.UID == 0 || messages > 0 && !slices.Contains(d.Placement.Partitions, c.router.shard)
+	unlisted := messages > 0 && !slices.Contains(d.Placement.Partitions, c.router.shard)
+	return d.UID == 0 || unlisted
 }
 
 func (c *catalog) checkStranded(name string) error {
@@ -272,7 +273,8 @@ func (c *catalog) placeStranded() (failed error) {
 }
 
 func serveAdopt(_ context.Context, s *inbound, _ *core.Client, in adoptCall) (none, error) {
-	r, shard := s.router, s.peer.Remote().Shard
+	r := s.router
+	shard := s.peer.Remote().Shard
 	if state := r.shards.state(shard); !state.inUse() {
 		return none{}, fmt.Errorf("%w: shard %d is %s", ErrState, shard, state)
 	}

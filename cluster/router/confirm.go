@@ -59,7 +59,10 @@ func (r *Router) Confirm(ctx context.Context, shard int, apply bool, preview str
 		effects, err = confirmMethod.callOn(ctx, k, r.broker, apply)
 	}
 	// Wait for the next link, so that the caller's next request finds the shard in use.
-	for began := time.Now(); apply && err == nil && !r.Reaches(shard) && time.Since(began) < r.options.Patience && r.sleep(ctx, minRedialPause); {
+	for began := time.Now(); apply && err == nil && !r.Reaches(shard); {
+		if time.Since(began) >= r.options.Patience || !r.sleep(ctx, minRedialPause) {
+			break
+		}
 	}
 	return effects, err
 }
@@ -110,7 +113,8 @@ func (r *Router) confirm(ctx context.Context, apply bool, preview string) (effec
 	if !apply {
 		return effects, nil
 	}
-	if preview != "" || names != nil && !r.isHome() {
+	discards := names != nil && !r.isHome()
+	if preview != "" || discards {
 		if err := r.checkPreview(preview, effects, "discard messages"); err != nil {
 			return nil, err
 		}
@@ -127,7 +131,10 @@ func (r *Router) confirm(ctx context.Context, apply bool, preview string) (effec
 		return effects, nil
 	}
 	for name, q := range deleted {
-		if _, err := r.entries.Remove(name, func(own core.QID, messages int64) bool { return own == q.uid && (q.hasMessages || messages == 0) }); err != nil {
+		asPreviewed := func(own core.QID, messages int64) bool {
+			return own == q.uid && (q.hasMessages || messages == 0)
+		}
+		if _, err := r.entries.Remove(name, asPreviewed); err != nil {
 			return nil, err
 		}
 	}
@@ -159,7 +166,8 @@ func (c *catalog) deletedSince(ctx context.Context) (deleted map[string]deletedQ
 	deleted = map[string]deletedQueue{}
 	for shard, p := range r.peers.all() {
 		k := p.usable.Load()
-		if k == nil || !r.isHome() && shard != core.HomeShard {
+		involvesHome := r.isHome() || shard == core.HomeShard
+		if k == nil || !involvesHome {
 			continue
 		}
 		theirs, h, err := fetchInventory(ctx, k, func() {})
@@ -169,9 +177,12 @@ func (c *catalog) deletedSince(ctx context.Context) (deleted map[string]deletedQ
 				// An entry without a UID is damaged. The home shard takes a replaced queue back, so its own does not return.
 				e, found := theirs[name]
 				replaced := !r.isHome() && e.ID.UID != 0 && e.ID != idOf(d)
-				// If the home shard has lost the copy's history, it never knew the queue. The same holds for a copy without a stamp,
-				// which comes from an earlier origin.
-				known := r.isHome() || d.Copied != [2]uint64{} && h.includes(d.Copied)
+				// If the home shard has lost the copy's history, it never knew the queue. The same holds for a copy
+				// without a stamp, which comes from an earlier origin.
+				known := r.isHome()
+				if !known && d.Copied != [2]uint64{} {
+					known = h.includes(d.Copied)
+				}
 				if err == nil && d.UID != 0 && (!found || replaced) && known {
 					deleted[name] = deletedQueue{d.UID, messages > 0}
 				}

@@ -163,7 +163,8 @@ func (x *copier) await(ctx context.Context, required bool, condition func() bool
 			deadline = time.Now().Add(r.options.Patience)
 		}
 		wait := min(time.Until(deadline), r.peers.patienceLeft(x.peer.shard))
-		if wait <= 0 || !required && x.peer.usable.Load() == nil {
+		skip := !required && x.peer.usable.Load() == nil
+		if wait <= 0 || skip {
 			return r.peers.unavailable(x.peer.shard)
 		}
 		select {
@@ -208,7 +209,8 @@ func (x *copier) run(k *conn) {
 	again := time.NewTicker(problemRetryInterval)
 	defer again.Stop()
 	r := x.catalog.router
-	for open, announced := true, false; open; {
+	var announced bool
+	for open := true; open; {
 		x.mu.Lock()
 		compared := x.compared
 		x.mu.Unlock()
@@ -402,7 +404,8 @@ func (x *copier) inOrder(pending map[string]uint64, compared bool) (names []stri
 	seen := make(map[string]bool, len(pending))
 	var visit func(name string)
 	visit = func(name string) {
-		if seen[name] || compared && pending[name] == 0 {
+		upToDate := compared && pending[name] == 0
+		if seen[name] || upToDate {
 			return
 		}
 		seen[name] = true
@@ -512,7 +515,8 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 		return "", err
 	}
 	// If the home shard's history includes the copy, the catalog is at least as new as the copy.
-	lost, deleted := !home.includes(own.Copied), idOf(own) == change.Deleted
+	lost := !home.includes(own.Copied)
+	deleted := idOf(own) == change.Deleted
 	if lost && !deleted && own.ModifiedAt > next.ModifiedAt {
 		out.Newer = append(out.Newer, own)
 		return "shard 0 has lost its definition, and cannot take it back while it has another queue of this name; delete that queue", nil
@@ -550,7 +554,11 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 		if lost {
 			return sameSettings
 		}
-		return own.UID == 0 || idOf(own) == idOf(next) || orphan && (change.Named || !discardsMore && (sameSettings || draining))
+		if own.UID == 0 || idOf(own) == idOf(next) {
+			return true
+		}
+		compatible := !discardsMore && (sameSettings || draining)
+		return orphan && (change.Named || compatible)
 	})
 	switch {
 	case err != core.ErrQueueExists:

@@ -124,8 +124,10 @@ func (d *drainer) checkDependents(ctx context.Context, shard int) error {
 
 // checkCandidate refuses a placement that would make a queue dependent on the candidate for a drain, which may be nil.
 func (d *drainer) checkCandidate(candidate *int, q, before *core.Queue) error {
-	if candidate == nil || !d.dependsOn(q.Config.Kind, q.Placement, *candidate) ||
-		before != nil && d.dependsOn(before.Config.Kind, before.Placement, *candidate) {
+	if candidate == nil || !d.dependsOn(q.Config.Kind, q.Placement, *candidate) {
+		return nil
+	}
+	if before != nil && d.dependsOn(before.Config.Kind, before.Placement, *candidate) {
 		return nil
 	}
 	return fmt.Errorf("%w: shard %d is about to be drained", core.ErrShardUnavailable, *candidate)
@@ -153,7 +155,9 @@ func (d *drainer) run() {
 		var retry <-chan time.Time
 		// Use the state that the home shard has sent. If the home shard is restored from a backup, this shard then
 		// reports its retirement again.
-		if listed := r.shards.current()[r.shard]; listed == Draining || listed != Retired && r.shards.sealed.Load() {
+		listed := r.shards.current()[r.shard]
+		unreported := listed != Retired && r.shards.sealed.Load()
+		if listed == Draining || unreported {
 			if err := d.retire(&stored); err != nil {
 				r.log.Debug("retiring this shard failed; retrying", "error", err)
 			}
@@ -248,7 +252,8 @@ func handleDrain(h handlers) {
 		return none{}, s.router.Drain(ctx, shard)
 	})
 	retireMethod.handleBlocking(h, func(ctx context.Context, s *inbound, _ *core.Client, _ none) (none, error) {
-		r, shard := s.router, s.peer.Remote().Shard
+		r := s.router
+		shard := s.peer.Remote().Shard
 		if err := r.producers.importRetiring(ctx, shard); err != nil {
 			return none{}, err
 		}

@@ -37,7 +37,8 @@ func (h history) with(s stamp) history {
 
 // includes reports whether the store has every write up to the point. Every history includes the zero point.
 func (h history) includes(point [2]uint64) bool {
-	return h.lists(point) || len(h) == maxHistory && point[1] < h[0].Count
+	predatesList := len(h) == maxHistory && point[1] < h[0].Count
+	return h.lists(point) || predatesList
 }
 
 // lists is like includes, but returns false for a point whose term the history no longer remembers.
@@ -49,5 +50,8 @@ func (h history) lists(point [2]uint64) bool {
 
 // succeeds reports whether the store has every write up to s, or an operator has confirmed their loss.
 func (h history) succeeds(s stamp) bool {
-	return s.Confirmed < h.last().Confirmed || s.Confirmed == h.last().Confirmed && h.includes(s.point())
+	if confirmed := h.last().Confirmed; s.Confirmed != confirmed {
+		return s.Confirmed < confirmed
+	}
+	return h.includes(s.point())
 }

@@ -27,7 +27,14 @@ func (h *discardHold) edit(f func()) {
 	defer h.mu.Unlock()
 	f()
 	was := h.released
-	h.released = h.started && r.Suspended() == nil && (h.source != nil || r.isHome() && h.catalogChecked())
+	switch {
+	case !h.started || r.Suspended() != nil:
+		h.released = false
+	case h.source != nil:
+		h.released = true
+	default:
+		h.released = r.isHome() && h.catalogChecked()
+	}
 	if h.released == was {
 		return
 	}

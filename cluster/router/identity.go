@@ -120,7 +120,9 @@ func (id *identity) start(ctx context.Context) {
 	continues := false
 	defer r.work.Go(id.run)
 	id.edit(func() {
-		s, o, states := &id.state, &r.options, r.shards.current()
+		s := &id.state
+		o := &r.options
+		states := r.shards.current()
 		reseeded := s.reseededBefore(o)
 		continues = s.continuedBy(o)
 		for shard, state := range states {
@@ -410,7 +412,9 @@ func (id *identity) save(confirm bool) error {
 	id.saving <- struct{}{}
 	defer func() { <-id.saving }()
 	id.mu.Lock()
-	id.state.Recovering = id.state.Recovering || confirm && r.isHome()
+	if confirm && r.isHome() {
+		id.state.Recovering = true
+	}
 	s := id.state
 	unsaved := id.unsaved
 	s.Seen = maps.Clone(s.Seen)
@@ -420,7 +424,10 @@ func (id *identity) save(confirm bool) error {
 	s.SameOrigin = maps.Clone(s.SameOrigin)
 	id.mu.Unlock()
 	next := s.History.last()
-	stamped := confirm || len(s.Missing) == 0 && id.written.Swap(false)
+	stamped := confirm
+	if !confirm && len(s.Missing) == 0 {
+		stamped = id.written.Swap(false)
+	}
 	if confirm {
 		s.override(next)
 		for _, missing := range s.Missing {
@@ -432,7 +439,9 @@ func (id *identity) save(confirm bool) error {
 		clear(s.Missing)
 	}
 	if stamped {
-		next.Term, next.Count, next.Time = id.term, next.Count+1, id.router.wallTime()
+		next.Term = id.term
+		next.Count++
+		next.Time = id.router.wallTime()
 		s.History = s.History.with(next)
 	} else if !unsaved {
 		return nil

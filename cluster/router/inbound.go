@@ -86,7 +86,8 @@ func serveHello(ctx context.Context, s *inbound, _ *core.Client, in hello) (out 
 	if s.refused {
 		return out, core.ErrDraining
 	}
-	r, shard := s.router, s.peer.Remote().Shard
+	r := s.router
+	shard := s.peer.Remote().Shard
 	r.identity.check(shard, in)
 	s.caller.Store(&in)
 	// A suspension takes effect only on a shard that knows of another one.
@@ -204,7 +205,9 @@ func (r *Router) servedRoute(q queueRef) (core.Route, error) {
 		return r.homeRoute, nil
 	}
 	route, err := r.entries.Route(q.Name)
-	if err == core.ErrNoQueue && (!r.isHome() || q.UID == 0) || err == nil && route.UID != q.UID {
+	missing := err == core.ErrNoQueue && (!r.isHome() || q.UID == 0)
+	replaced := err == nil && route.UID != q.UID
+	if missing || replaced {
 		err = fmt.Errorf("%w: shard %d has another definition of queue %q", core.ErrShardUnavailable, r.shard, q.Name)
 	}
 	return route, err

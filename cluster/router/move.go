@@ -142,7 +142,8 @@ func (v *mover) StartMove(ctx context.Context, c *core.Client, o core.MoveOption
 	defer v.added.broadcast()
 	// Start the shares now, so that the result has the number of messages to move. After an error, mover.run retries.
 	if started, err := v.advance(ctx, m.key()); err == nil && started != nil {
-		task.ToMove, task.ToExamine = started.task().ToMove, started.task().ToExamine
+		task.ToMove = started.task().ToMove
+		task.ToExamine = started.task().ToExamine
 	}
 	return task, nil
 }
@@ -338,7 +339,10 @@ func (v *mover) review(ctx context.Context, prefix string) error {
 
 func (v *mover) sourceDeleted(m *moveRecord) bool {
 	d, _, err := v.router.entries.Get(m.Options.Source)
-	return err == core.ErrNoQueue || err == nil && d.UID != m.UID
+	if err != nil {
+		return err == core.ErrNoQueue
+	}
+	return d.UID != m.UID
 }
 
 // run advances the unfinished tasks until the router is closed. Only the home shard calls it.
@@ -380,8 +384,10 @@ func (v *mover) advance(ctx context.Context, key string) (*moveRecord, error) {
 	return v.update(ctx, key, func(m *moveRecord) (changed bool) {
 		for n, i := range due {
 			// A concurrent call may already have stored a later state.
-			if old, s := m.Shares[i], shares[n]; errs[n] == nil && s != old && old.State.Active() &&
-				s.Progress.Moved+s.Progress.Expired >= old.Progress.Moved+old.Progress.Expired {
+			old := m.Shares[i]
+			s := shares[n]
+			stale := s.Progress.Moved+s.Progress.Expired < old.Progress.Moved+old.Progress.Expired
+			if errs[n] == nil && s != old && old.State.Active() && !stale {
 				m.Shares[i] = s
 				changed = true
 			}
@@ -393,7 +399,8 @@ func (v *mover) advance(ctx context.Context, key string) (*moveRecord, error) {
 // runShare asks a shard to run the share with the given index, and returns its progress.
 func (v *mover) runShare(ctx context.Context, m *moveRecord, i int) (share moveShare, err error) {
 	r := v.router
-	share, task := m.Shares[i], m.task()
+	share = m.Shares[i]
+	task := m.task()
 	task.Rate = m.rateOf(i)
 	if task.Limit > 0 && !share.Started {
 		task.Limit -= task.Moved + task.Expired
@@ -410,7 +417,8 @@ func (v *mover) runShare(ctx context.Context, m *moveRecord, i int) (share moveS
 	case r.Reaches(shard) && (share.Started || r.peers.all()[shard].copier.has(task.Destination)):
 		ctx, cancel := context.WithTimeout(ctx, moveCallTimeout)
 		defer cancel()
-		task, err = runMoveMethod.call(ctx, r, shard, r.broker, runMoveCall{queueRef{task.Source, m.UID}, task, r.options.Engine.Now() - m.StartedAt})
+		call := runMoveCall{queueRef{task.Source, m.UID}, task, r.options.Engine.Now() - m.StartedAt}
+		task, err = runMoveMethod.call(ctx, r, shard, r.broker, call)
 	case r.shards.state(shard) == Retired: // the shard is empty, so nothing is left to move
 		share.State = core.MoveCompleted
 		return share, nil

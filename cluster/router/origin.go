@@ -36,7 +36,8 @@ func (unknownOrigin) PlanReplacement(context.Context) ([]string, func(context.Co
 	return nil, nil
 }
 
-// foreign reports whether a shard with the given origin holds another cluster's data. It returns false if either origin is unknown.
+// foreign reports whether a shard with the given origin holds another cluster's data. It returns false if either
+// origin is unknown.
 func (r *Router) foreign(origin string) bool {
 	own := r.options.Origin.Origin()
 	return own != "" && origin != "" && origin != own
@@ -89,7 +90,10 @@ func (r *Router) changeOrigin(ctx context.Context, effects []string, replace fun
 	r.log.Warn("loss of shard data confirmed", "shard", r.shard, "effects", strings.Join(effects, "; "))
 	if r.isHome() {
 		// As after any other loss, take the queue definitions back before clients can change them.
-		for began := time.Now(); !r.reachesAnother() && time.Since(began) < r.options.Patience && r.sleep(ctx, minRedialPause); {
+		for began := time.Now(); !r.reachesAnother(); {
+			if time.Since(began) >= r.options.Patience || !r.sleep(ctx, minRedialPause) {
+				break
+			}
 		}
 		_ = r.catalog.confirmAll(ctx, core.HomeShard)
 	}
@@ -112,7 +116,8 @@ func (r *Router) forgetCluster(ctx context.Context) error {
 	err := r.shards.update(ctx, func(states map[int]State) error {
 		for shard, state := range states {
 			// The home shard keeps the shards that its queues are placed on.
-			if shard == core.HomeShard || r.isHome() && state.inUse() {
+			keep := r.isHome() && state.inUse()
+			if shard == core.HomeShard || keep {
 				states[shard] = Active
 			} else if !r.isHome() || state == Retired {
 				delete(states, shard)

@@ -115,7 +115,8 @@ func (r *Router) wallTime() int64 {
 func (c *catalog) chooseSends(q, before *core.Queue) ([]int, error) {
 	cfg := &q.Config
 	shards := &c.router.shards
-	setting, explicit := cfg.Shards, !cfg.Shards.IsZero() && cfg.InheritedFrom("shards") == ""
+	setting := cfg.Shards
+	explicit := !cfg.Shards.IsZero() && cfg.InheritedFrom("shards") == ""
 	switch {
 	case before != nil && cfg.Kind == settings.KindFIFO:
 		return before.Placement.Sends, nil
@@ -164,7 +165,8 @@ func checkSettings(q, before *core.Queue) error {
 			core.ErrCrossShard)
 	case cfg.Forwarding.PublishTopic != "" && !sendsHome:
 		return fmt.Errorf("%w: a queue with publish_topic must be on shard 0 only, because topics are there; set shards to [0]", core.ErrCrossShard)
-	case expires(cfg) && (!sendsHome || !p.HomeOnly() && !expires(&before.Config)):
+	case expires(cfg) && !sendsHome,
+		expires(cfg) && !p.HomeOnly() && !expires(&before.Config):
 		return fmt.Errorf("%w: a queue that expires when idle must be on shard 0 only", core.ErrCrossShard)
 	}
 	return nil
@@ -173,7 +175,8 @@ func checkSettings(q, before *core.Queue) error {
 // targets returns the queues to which a queue passes messages: its dead-letter queue and its forwarding targets.
 func targets(q *core.Queue) []string {
 	cfg := &q.Config
-	all := append([]string{settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, q.Name), cfg.Forwarding.ForwardTo}, cfg.Forwarding.CopyTo...)
+	deadLetters := settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, q.Name)
+	all := append([]string{deadLetters, cfg.Forwarding.ForwardTo}, cfg.Forwarding.CopyTo...)
 	return slices.DeleteFunc(all, func(name string) bool { return name == "" || name == q.Name })
 }
 

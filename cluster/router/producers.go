@@ -140,7 +140,8 @@ func (p *producers) importHistory(ctx context.Context, q movedQueue) error {
 	// Read the states before asking the home shard, which has the history of every shard that has retired by now.
 	states := r.shards.current()
 	for shard, state := range states {
-		if shard != r.shard && state != Retired && (shard == core.HomeShard || slices.Contains(route.Partitions, shard)) {
+		mayHaveHistory := shard == core.HomeShard || slices.Contains(route.Partitions, shard)
+		if shard != r.shard && state != Retired && mayHaveHistory {
 			if err := p.importFrom(ctx, shard, q); err != nil {
 				return err
 			}
@@ -178,7 +179,8 @@ func (p *producers) importFrom(ctx context.Context, shard int, q movedQueue) err
 func (p *producers) route(q movedQueue) (core.Route, error) {
 	r := p.router
 	route, err := r.entries.Route(q.Queue.Name)
-	if err == core.ErrNoQueue || err == nil && (route.UID != q.Queue.UID || route.ChangedAt != q.ChangedAt) {
+	differs := err == nil && (route.UID != q.Queue.UID || route.ChangedAt != q.ChangedAt)
+	if err == core.ErrNoQueue || differs {
 		err = fmt.Errorf("%w: shard %d has another placement of queue %q", core.ErrShardUnavailable, r.shard, q.Queue.Name)
 	}
 	return route, err

@@ -197,7 +197,8 @@ func (s send) offerToEach(ctx context.Context, shards []int) error {
 		if err = peers.withConn(ctx, k.shard, func(k *conn) error { return s.offer(k, s.done) }); !divertible(err) {
 			return err
 		}
-		shards, s.refusal = without(shards, k.shard), preferredRefusal(s.refusal, err)
+		shards = without(shards, k.shard)
+		s.refusal = preferredRefusal(s.refusal, err)
 	}
 	return s.refusal
 }

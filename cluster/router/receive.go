@@ -106,7 +106,8 @@ func (v *receiver) Receive(ctx context.Context, c *core.Client, name string, o c
 		}
 		out, err := p.run(ctx, route, v.rotation(name))
 		// A subscriber stays connected while its partitions are down. Its watch fires when one of them returns.
-		if err != nil || len(out) > 0 || p.reached || o.Owner != nil && o.Watch != nil {
+		subscribed := o.Owner != nil && o.Watch != nil
+		if err != nil || len(out) > 0 || p.reached || subscribed {
 			return out, err
 		}
 		if _, err := r.peers.await(ctx, route.Partitions...); err != nil {
@@ -276,7 +277,8 @@ type pendingReceive struct {
 func (p *pendingReceive) wait(ctx context.Context, partitioned bool) ([]delivery, error) {
 	for {
 		stalled, changed := p.conn.link.Health()
-		if stalled && partitioned || ctx.Err() != nil {
+		tryOthers := stalled && partitioned
+		if tryOthers || ctx.Err() != nil {
 			if !p.decided.Swap(true) {
 				return nil, cmp.Or(ctx.Err(), core.ErrShardUnavailable)
 			}

@@ -26,7 +26,8 @@ func (v backlogRouter) searchReverse(ctx context.Context, c *core.Client, shards
 			break // this partition may have the next match, but has not found it yet
 		}
 		size += page.Messages[0].SizeBytes()
-		out.Messages, page.Messages = append(out.Messages, page.Messages[0]), page.Messages[1:]
+		out.Messages = append(out.Messages, page.Messages[0])
+		page.Messages = page.Messages[1:]
 	}
 	out.Matched = len(out.Messages)
 	for i, page := range pages {

@@ -130,12 +130,17 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 		homeRoute: core.Route{Placement: settings.Placement{Sends: home, Partitions: home}, Config: new(settings.QueueConfig)},
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
-	r.shards.router, r.peers.router, r.catalog, r.handlers = r, r, newCatalog(r), newHandlers()
+	r.shards.router = r
+	r.peers.router = r
+	r.catalog = newCatalog(r)
+	r.handlers = newHandlers()
 	r.subscribers = subscriberRouter{router: r, all: map[*core.Attachment]*subscriber{}}
 	r.producers = newProducers(r)
 	r.callers.links = map[*link.Peer]struct{}{}
-	r.drainer.router, r.mover = r, mover{router: r, active: map[string]struct{}{}}
-	r.identity, r.hold.router = newIdentity(r), r
+	r.drainer.router = r
+	r.mover = mover{router: r, active: map[string]struct{}{}}
+	r.identity = newIdentity(r)
+	r.hold.router = r
 	err := cmp.Or(r.identity.load(ctx), r.catalog.loadTombstones(ctx))
 	if err == nil {
 		err = r.shards.load(ctx)

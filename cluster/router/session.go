@@ -260,7 +260,8 @@ func (k *conn) received(s *session, rw *remoteWatch, dropsWatch bool, received [
 	for i := range received {
 		seq := received[i].Receipt.Ref.Seq
 		k.forgetLeaseLocked(seq)
-		s.leases[seq], k.holders[seq] = struct{}{}, s
+		s.leases[seq] = struct{}{}
+		k.holders[seq] = s
 	}
 }
 
@@ -330,7 +331,8 @@ func (v sessionRouter) ReleaseOwner(o *core.Owner, failed func(core.MessageKey) 
 		in := releaseCall{Owner: s.id}
 		for seq := range s.leases {
 			delete(k.holders, seq)
-			if failed != nil && !s.client.Connection().Interrupted() && failed(core.MessageKey{Shard: uint16(k.shard), Seq: seq}) {
+			key := core.MessageKey{Shard: uint16(k.shard), Seq: seq}
+			if failed != nil && !s.client.Connection().Interrupted() && failed(key) {
 				in.Failed = append(in.Failed, seq)
 			}
 		}
@@ -384,7 +386,8 @@ func (v sessionRouter) DeclareMemory(c *core.Client, name string, cfg settings.Q
 			return declareMemoryMethod.start(k, c, declareMemoryCall{name, cfg, s.id}, func(q core.Queue, err error) {
 				k.mu.Lock()
 				if err == nil && s.queues != nil {
-					s.queues[q.Name], k.memory[q.Name] = struct{}{}, memoryQueue{s, closed}
+					s.queues[q.Name] = struct{}{}
+					k.memory[q.Name] = memoryQueue{s, closed}
 				}
 				k.mu.Unlock()
 				done(q, err)

@@ -193,7 +193,8 @@ func asksFor(cfg *settings.QueueConfig, shard int) bool {
 
 // asksForAll reports whether a standard queue's settings ask for a partition on every shard.
 func asksForAll(cfg *settings.QueueConfig) bool {
-	return cfg.Shards.All || cfg.Shards.IsZero() && cfg.ForDeadLetters
+	byDefault := cfg.Shards.IsZero() && cfg.ForDeadLetters
+	return cfg.Shards.All || byDefault
 }
 
 // producerShard chooses a producer's shard by rendezvous hashing, so that few producers move when the list changes. All

@@ -100,7 +100,8 @@ func (r *Router) Status(ctx context.Context) (Status, error) {
 	for i := range shards {
 		s := &shards[i]
 		own, responded := byShard[s.Shard]
-		s.Reachable = responded || s.Reachable && !s.State.inUse()
+		reachableButUnused := s.Reachable && !s.State.inUse()
+		s.Reachable = responded || reachableButUnused
 		suspension := r.suspension(s.Shard)
 		if len(own.FailuresTolerated) > 0 {
 			s.FailuresTolerated = &own.FailuresTolerated[0]
@@ -164,7 +165,8 @@ func (r *Router) report(ctx context.Context) (out report, err error) {
 	}
 	out.Problems = r.drainer.problems(&out.Contents)
 	if r.isHome() {
-		out.Shards, out.Problems = r.shardStatuses(), r.catalog.problems()
+		out.Shards = r.shardStatuses()
+		out.Problems = r.catalog.problems()
 	}
 	if health := r.options.Health; health != nil {
 		tolerated, problems, warnings := health(ctx)
@@ -296,7 +298,8 @@ func (r *Router) Links() (links []LinkStatus) {
 		}
 		s := LinkStatus{Shard: shard, Reachable: p.usable.Load() != nil}
 		if k := p.current.Load(); k != nil {
-			s.Pending, s.Stats = k.link.Pending(), k.link.Stats()
+			s.Pending = k.link.Pending()
+			s.Stats = k.link.Stats()
 		}
 		links = append(links, s)
 	}

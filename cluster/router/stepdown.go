@@ -94,7 +94,10 @@ func (m method[In, Out]) hold(p *peer, c *core.Client, err error, done func(Out,
 
 // repeat writes a held call to a new link, unless the call must no longer take effect.
 func (m method[In, Out]) repeat(k *conn, c *core.Client, req *request[In], done func(Out, error)) error {
-	if p := c.Principal(); p.Valid != nil && !p.Valid() || p.Expires != 0 && k.peer.router.wallTime() >= p.Expires {
+	p := c.Principal()
+	revoked := p.Valid != nil && !p.Valid()
+	expired := p.Expires != 0 && k.peer.router.wallTime() >= p.Expires
+	if revoked || expired {
 		return fmt.Errorf("%w: the credential was revoked or expired while shard %d was unavailable", core.ErrForbidden, k.shard)
 	}
 	if req.Chain.ID != 0 { // the new primary may already have refused an earlier held call; see startChained
@@ -110,7 +113,8 @@ func (m method[In, Out]) repeat(k *conn, c *core.Client, req *request[In], done 
 func (p *peer) takeHeld() (held []heldCall) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	held, p.held = p.held, nil
+	held = p.held
+	p.held = nil
 	return held
 }
 

@@ -240,7 +240,8 @@ type servedAttachment struct {
 // attachment returns the attachment that a call describes, and creates it if necessary. It returns nil for ID 0.
 func (s *inbound) attachment(c *core.Client, q queueRef, ref attachmentRef) (*core.Attachment, error) {
 	old, exists := s.attachments[ref.ID]
-	if ref.ID == 0 || exists && old.uid == q.UID {
+	current := exists && old.uid == q.UID
+	if ref.ID == 0 || current {
 		return old.Attachment, nil
 	}
 	s.detach(ref.ID) // the queue may have been deleted and created again

@@ -28,7 +28,8 @@ func (v committer) Commit(ctx context.Context, c *core.Client, tx *core.StagedTx
 	//     long time. After an immediate failure, the client would reconnect and send again in a busy loop.
 	for began := time.Now(); ; {
 		err := v.try(ctx, c, tx, done)
-		repeat := errors.Is(err, core.ErrShardUnavailable) && (tx.Producer != (core.ProducerSeq{}) || asStopping(err) != nil)
+		idempotent := tx.Producer != (core.ProducerSeq{})
+		repeat := errors.Is(err, core.ErrShardUnavailable) && (idempotent || asStopping(err) != nil)
 		if !repeat || c.Connection().Interrupted() || time.Since(began) > r.options.Patience || !r.sleep(ctx, minRedialPause) {
 			return err
 		}
@@ -75,7 +76,8 @@ func (v committer) try(ctx context.Context, c *core.Client, tx *core.StagedTx, d
 		if !divertible(err) {
 			return err
 		}
-		shards, refusal = without(shards, shard), preferredRefusal(refusal, err)
+		shards = without(shards, shard)
+		refusal = preferredRefusal(refusal, err)
 	}
 	return refusal
 }
@@ -141,7 +143,9 @@ func (v committer) commitHere(c *core.Client, in *commitCall, done func(core.TxR
 		return fmt.Errorf("%w: shard %d has other definitions of the transaction's queues; try again", core.ErrShardUnavailable, r.shard)
 	}
 	// A consumer must be able to finish its work on a draining shard, even if that work produces new messages.
-	if state := r.shards.state(r.shard); state == Retired || state == Draining && !p.settles || !slices.Contains(p.shards, r.shard) {
+	state := r.shards.state(r.shard)
+	refusedByDrain := state == Draining && !p.settles
+	if state == Retired || refusedByDrain || !slices.Contains(p.shards, r.shard) {
 		return fmt.Errorf("%w: shard %d does not take the transaction's messages", core.ErrShardUnavailable, r.shard)
 	}
 	for _, q := range r.movedQueues(&in.Tx, routes) {
@@ -234,7 +238,8 @@ func (rc *remoteCommit) restoreLeases(k *conn) {
 	defer k.mu.Unlock()
 	for seq, s := range rc.leases {
 		if s.leases != nil && k.holders[seq] == nil {
-			s.leases[seq], k.holders[seq] = struct{}{}, s
+			s.leases[seq] = struct{}{}
+			k.holders[seq] = s
 		}
 	}
 }

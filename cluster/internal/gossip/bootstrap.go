@@ -39,7 +39,10 @@ func (g *Gossip) Bootstrap(ctx context.Context, n int) ([]string, error) {
 	for tooFewAt := time.Now(); ; {
 		members, changed := g.Watch()
 		if names := publishedLogMembers(members); names != nil {
-			return names, g.Update(func(node *Node) { node.Ballot, node.Proposal = "", nil })
+			return names, g.Update(func(node *Node) {
+				node.Ballot = ""
+				node.Proposal = nil
+			})
 		}
 		found, err := candidates(members, g.Self(), n)
 		if err != nil {
@@ -124,7 +127,8 @@ func (g *Gossip) choose(found []Member, n int) []string {
 		}
 		return 2
 	}
-	return sortedNames(slices.SortedStableFunc(slices.Values(found), func(a, b Member) int { return rank(a) - rank(b) })[:n])
+	ranked := slices.SortedStableFunc(slices.Values(found), func(a, b Member) int { return rank(a) - rank(b) })
+	return sortedNames(ranked[:n])
 }
 
 func sortedNames(members []Member) (names []string) {

@@ -15,5 +15,6 @@ func (g *Gossip) OnDatagram(handle func(body []byte)) { g.onDatagram.Store(&hand
 // SendDatagram sends up to 1 KiB over UDP to the node at the given gossip address. The datagram may be lost, but it does
 // not wait behind other messages in a TCP connection.
 func (g *Gossip) SendDatagram(to netip.AddrPort, body []byte) {
-	_ = g.list.SendBestEffort(&memberlist.Node{Addr: to.Addr().AsSlice(), Port: to.Port()}, append([]byte{datagramMark}, body...))
+	node := &memberlist.Node{Addr: to.Addr().AsSlice(), Port: to.Port()}
+	_ = g.list.SendBestEffort(node, append([]byte{datagramMark}, body...))
 }

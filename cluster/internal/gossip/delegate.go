@@ -101,7 +101,8 @@ func (g *Gossip) markGone(id string) (Member, bool) {
 func (g *Gossip) recordConflict(address string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.conflict, g.conflictUntil = address, time.Now().Add(g.timing.conflict)
+	g.conflict = address
+	g.conflictUntil = time.Now().Add(g.timing.conflict)
 	g.notifyLocked()
 }
 

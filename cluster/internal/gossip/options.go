@@ -135,7 +135,8 @@ func (o Options) config(logger *log.Logger, ring *memberlist.Keyring) *memberlis
 	c := memberlist.DefaultLANConfig()
 	c.Name = o.ID
 	c.Label = o.Cluster
-	c.BindAddr, c.BindPort = o.Bind.Addr().String(), int(o.Bind.Port())
+	c.BindAddr = o.Bind.Addr().String()
+	c.BindPort = int(o.Bind.Port())
 	c.AdvertiseAddr = c.BindAddr
 	c.AdvertisePort = c.BindPort
 	if o.Advertise.IsValid() {

@@ -45,7 +45,8 @@ func newTransport(c *memberlist.Config) (*transport, error) {
 		return nil, err
 	}
 	if c.BindPort == 0 {
-		c.BindPort, c.AdvertisePort = inner.GetAutoBindPort(), inner.GetAutoBindPort()
+		c.BindPort = inner.GetAutoBindPort()
+		c.AdvertisePort = inner.GetAutoBindPort()
 	}
 	t := &transport{
 		NetTransport: inner, memory: budget.NewPool(streamMemory, slog.New(slog.DiscardHandler)),

@@ -187,7 +187,8 @@ func (l *Log) checkPending() (overdue bool) {
 	conflicts := make([]error, len(all))
 	for i, r := range all {
 		doubtful = doubtful || r.doubtful
-		r.conflict, conflicts[i] = nil, r.conflict
+		conflicts[i] = r.conflict
+		r.conflict = nil
 	}
 	l.last++
 	reply := l.inbox + probeMark + strconv.FormatUint(l.last, 36)
@@ -210,7 +211,8 @@ func (l *Log) checkPending() (overdue bool) {
 			break
 		}
 	}
-	return doubtful || len(all) > 0 && time.Since(all[0].since) >= patience
+	overdue := len(all) > 0 && time.Since(all[0].since) >= patience
+	return doubtful || overdue
 }
 
 // handleProbe processes a response to probe number n. It resends the earlier records that the leader lacks. The leader may
@@ -229,7 +231,9 @@ func (l *Log) handleProbe(n uint64, err error) {
 			r.conflict = wrong
 		case wrong.Last < l.acked.last, l.acked.inDoubt(): // see ackedAppend
 		case r.sent < n || lost != nil: // the leader also rejects the records that follow a lost one
-			r.sent, r.doubtful, lost = l.last, false, append(lost, r)
+			r.sent = l.last
+			r.doubtful = false
+			lost = append(lost, r)
 		}
 	}
 	l.mu.Unlock()

@@ -177,7 +177,11 @@ func (l *Log) publish(m *nats.Msg, done func(a *ack, err error)) {
 	}
 	l.last++
 	n := l.last
-	l.batches[n] = &pendingBatch{since: time.Now(), done: done, timer: time.AfterFunc(l.o.AckTimeout, func() { l.completeBatch(n, nil, cluster.ErrUnknown) })}
+	l.batches[n] = &pendingBatch{
+		since: time.Now(),
+		done:  done,
+		timer: time.AfterFunc(l.o.AckTimeout, func() { l.completeBatch(n, nil, cluster.ErrUnknown) }),
+	}
 	l.mu.Unlock()
 	m.Reply = l.inbox + strconv.FormatUint(n, 36)
 	if err := l.nc.PublishMsg(m); err != nil {

@@ -176,7 +176,8 @@ func checkVersion(version string) error {
 	minorText, _, _ := strings.Cut(rest, ".")
 	major, err := strconv.Atoi(majorText)
 	minor, minorErr := strconv.Atoi(minorText)
-	if err = errors.Join(err, minorErr); err != nil || major < versionMajor || major == versionMajor && minor < versionMinor {
+	olderMinor := major == versionMajor && minor < versionMinor
+	if err != nil || minorErr != nil || major < versionMajor || olderMinor {
 		return fmt.Errorf("%w: version %q, want %d.%d or newer", ErrOldServer, version, versionMajor, versionMinor)
 	}
 	return nil
@@ -531,8 +532,10 @@ func (l *Log) NextLeader(ctx context.Context, from string, avoid []string) (to s
 	l.group.Store(info.Cluster.RaftGroup)
 	for _, p := range info.Cluster.Replicas {
 		online := !p.Offline && p.Active <= replicaGrace && (l.o.Server == nil || l.o.Server.Reaches(p.Name))
-		current := p.Current || p.Lag > 0 && p.Lag <= maxCandidateLag && p.Active > 0 && p.Active < lagWindow/2
-		if current && online && !slices.Contains(avoid, p.Name) && (to == "" || to == l.nc.ConnectedServerName() || p.Name == l.o.Prefer) {
+		closeBehind := p.Lag > 0 && p.Lag <= maxCandidateLag && p.Active > 0 && p.Active < lagWindow/2
+		current := p.Current || closeBehind
+		eligible := current && online && !slices.Contains(avoid, p.Name)
+		if eligible && (to == "" || to == l.nc.ConnectedServerName() || p.Name == l.o.Prefer) {
 			to = p.Name
 		}
 	}
@@ -579,7 +582,8 @@ func (l *Log) leaderMoved(ctx context.Context, from string, timeout time.Duratio
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	info, err := l.stream.Info(ctx)
-	return err == nil && info.Cluster != nil && info.Cluster.Leader != "" && info.Cluster.Leader != from && l.leaderReachable(ctx)
+	moved := err == nil && info.Cluster != nil && info.Cluster.Leader != "" && info.Cluster.Leader != from
+	return moved && l.leaderReachable(ctx)
 }
 
 // probeSeq is a sequence number past the end of any log.

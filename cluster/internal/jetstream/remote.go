@@ -54,8 +54,8 @@ func (l *Log) stallTime(now time.Time) time.Duration {
 }
 
 // reportStalls asks the other nodes to start an election when the log leader stops responding. A broker with a NATS
-// server first gives that server time to do so, but the server may be the leader, or have a stalled disk. reportStalls returns when
-// the Log is closed.
+// server first gives that server time to do so, but the server may be the leader, or have a stalled disk.
+// reportStalls returns when the Log is closed.
 func (l *Log) reportStalls() {
 	for poll := time.Tick(stallPollInterval); ; {
 		select {
@@ -63,7 +63,10 @@ func (l *Log) reportStalls() {
 			l.mu.Lock()
 			primary := len(l.appends) > 0 // a standby's claims also stall when only that standby is cut off
 			l.mu.Unlock()
-			if stall := l.stallTime(now); stall > 0 && l.o.Server == nil || primary && stall > l.o.AckTimeout/2 {
+			stall := l.stallTime(now)
+			stalledWithoutServer := stall > 0 && l.o.Server == nil
+			electionOverdue := primary && stall > l.o.AckTimeout/2
+			if stalledWithoutServer || electionOverdue {
 				_ = l.nc.Publish(l.tail+stallSuffix, nil) // on failure, the next poll reports the stall again
 			}
 		case <-l.ended:

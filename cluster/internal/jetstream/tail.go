@@ -63,7 +63,8 @@ func (r *reader) get(ctx context.Context, to uint64, interrupt <-chan struct{}) 
 	if err != nil {
 		return false, ctx.Err()
 	}
-	bytes, waited := 0, time.Duration(0) // the time excludes visits
+	var bytes int
+	var waited time.Duration // excludes visits
 	defer func() { r.window.Observe(bytes, waited) }()
 	for range limit {
 		began := time.Now()

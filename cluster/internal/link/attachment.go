@@ -62,7 +62,10 @@ func (d *decoder) readAttachments(target any) error {
 		}
 		attachments = append(attachments, a)
 	}
-	if s, ok := target.(Splitter); target == nil || ok && s.Join(attachments) {
+	if target == nil {
+		return nil
+	}
+	if s, ok := target.(Splitter); ok && s.Join(attachments) {
 		return nil
 	}
 	return fmt.Errorf("malformed record: %d unexpected attachments", count)

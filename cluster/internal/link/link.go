@@ -264,7 +264,8 @@ func (l *Link) Call(op Op, in, out any, done func(error)) error {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
 	l.mu.Lock()
-	id, err := l.calls+1, l.checkCredit()
+	id := l.calls + 1
+	err := l.checkCredit()
 	fromReserve := err == ErrNoCredit && l.reserved < reserveBytes && slices.Contains(l.usesReserve, op)
 	l.mu.Unlock()
 	if err != nil && !fromReserve {

@@ -65,7 +65,9 @@ func (p *pinger) tick(busy bool) time.Duration {
 		p.stream.end(errPingTimeout)
 		return busyPingInterval
 	}
-	if elapsed := now - p.lastPing; elapsed >= idlePingInterval || busy && elapsed >= busyPingInterval {
+	elapsed := now - p.lastPing
+	busyPingDue := busy && elapsed >= busyPingInterval
+	if busyPingDue || elapsed >= idlePingInterval {
 		p.lastPing = now
 		p.outstanding = append(p.outstanding, now)
 		p.stream.sendPing(uint64(now))
@@ -118,7 +120,8 @@ func (p *pinger) stallsAt() time.Duration {
 
 // updateHealth recomputes p.stalled. The caller must hold p.mu.
 func (p *pinger) updateHealth(now time.Duration) {
-	p.setStalled(p.stream.err() != nil || len(p.outstanding) > 0 && now >= p.stallsAt())
+	overdue := len(p.outstanding) > 0 && now >= p.stallsAt()
+	p.setStalled(p.stream.err() != nil || overdue)
 }
 
 // setStalled sets p.stalled and announces a change. The caller must hold p.mu.

@@ -57,7 +57,9 @@ type flight struct {
 func newStream(ctx context.Context) *stream {
 	s := &stream{window: transfer.Window{Min: minWindowBytes, Max: maxWindowBytes}}
 	s.ctx, s.cancel = context.WithCancelCause(ctx)
-	s.sendable.L, s.readable.L, s.drained.L = &s.mu, &s.mu, &s.mu
+	s.sendable.L = &s.mu
+	s.readable.L = &s.mu
+	s.drained.L = &s.mu
 	return s
 }
 

@@ -61,7 +61,8 @@ func (s *session) Create(ctx context.Context) error {
 
 func (s *session) Generations(ctx context.Context) (found []uint32, err error) {
 	var generation uint32
-	err = s.query(ctx, "SELECT generation FROM PREFIX_head").each(func() { found = append(found, generation) }, &generation)
+	collect := func() { found = append(found, generation) }
+	err = s.query(ctx, "SELECT generation FROM PREFIX_head").each(collect, &generation)
 	return found, err
 }
 
@@ -94,7 +95,8 @@ func (s *session) Append(ctx context.Context, prev uint64, records [][]byte, kno
 			return 0, err
 		}
 	}
-	err = s.call(ctx, "_append", s.o.MaxBytes, prev, known, len(records), len(group)+groupOverhead, len(parts), parts[0]).scan(&last)
+	size := len(group) + groupOverhead
+	err = s.call(ctx, "_append", s.o.MaxBytes, prev, known, len(records), size, len(parts), parts[0]).scan(&last)
 	return last, err
 }
 
@@ -128,7 +130,8 @@ func (s *session) Read(ctx context.Context, from, to, known uint64) (p sqllog.Pa
 	var start uint64
 	var part sql.RawBytes
 	var groups []byte
-	if err := s.call(ctx, "_read", from, to, known).each(func() { groups = append(groups, part...) }, &start, &p.Confirmed, &p.Last, &part); err != nil {
+	collect := func() { groups = append(groups, part...) }
+	if err := s.call(ctx, "_read", from, to, known).each(collect, &start, &p.Confirmed, &p.Last, &part); err != nil {
 		return p, err
 	}
 	if p.Last != s.last {

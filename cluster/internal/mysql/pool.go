@@ -65,7 +65,9 @@ func (p *pool) connect(ctx context.Context) (*session, error) {
 			failure = fmt.Errorf("%w; enable TLS on the server, or add ssl-mode=DISABLED to the URL", failure)
 		}
 		err = errors.Join(err, fmt.Errorf("%s: %w", hosts[i].Addr, failure))
-		unreachable = unreachable || !(Driver{}).Permanent(failure) && !errors.Is(failure, errReadOnly)
+		if !(Driver{}).Permanent(failure) && !errors.Is(failure, errReadOnly) {
+			unreachable = true
+		}
 	}
 	if unreachable {
 		err = errors.New(err.Error())

@@ -79,11 +79,17 @@ func dial(ctx context.Context, config *mysql.Config, o *sqllog.Options) (*sessio
 	return s, nil
 }
 
-func (s *session) close() { _, _ = s.conn.Close(), s.db.Close() }
+func (s *session) close() {
+	_ = s.conn.Close()
+	_ = s.db.Close()
+}
 
 func (s *session) prepare(ctx context.Context) error {
 	// With "read committed", a procedure sees the commits made while it waited for a lock, and takes no gap locks.
-	for _, statement := range []string{fmt.Sprintf(sessionSettings, s.o.LockSeconds()), "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED"} {
+	for _, statement := range []string{
+		fmt.Sprintf(sessionSettings, s.o.LockSeconds()),
+		"SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
+	} {
 		if _, err := s.conn.ExecContext(ctx, s.expand(statement)); err != nil {
 			return err
 		}
@@ -165,7 +171,8 @@ func (s *session) call(ctx context.Context, procedure string, args ...any) resul
 	statement := s.statements[procedure]
 	if statement == nil {
 		var err error
-		if statement, err = s.conn.PrepareContext(ctx, "CALL "+s.prefix+procedure+"(?"+strings.Repeat(", ?", len(args))+")"); err != nil {
+		text := "CALL " + s.prefix + procedure + "(?" + strings.Repeat(", ?", len(args)) + ")"
+		if statement, err = s.conn.PrepareContext(ctx, text); err != nil {
 			return result{err: err}
 		}
 		s.statements[procedure] = statement

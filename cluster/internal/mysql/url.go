@@ -55,7 +55,8 @@ func parseURL(text string) (configs []*mysql.Config, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("invalid parameter in the MySQL URL: use %s, each with one value", strings.Join(known, ", "))
 	}
-	timeout, err := time.ParseDuration(cmp.Or(params.Get("connect-timeout"), fmt.Sprint(sqllog.ConnectTimeout.Seconds())) + "s")
+	seconds := cmp.Or(params.Get("connect-timeout"), fmt.Sprint(sqllog.ConnectTimeout.Seconds()))
+	timeout, err := time.ParseDuration(seconds + "s")
 	if err != nil || timeout < time.Second {
 		return nil, errors.New("invalid connect-timeout: use a number of seconds, at least 1")
 	}
@@ -86,8 +87,10 @@ func tlsConfig(host string, params url.Values) (*tls.Config, error) {
 	hasCA := params.Has("ssl-ca")
 	hasCert := params.Has("ssl-cert") || params.Has("ssl-key")
 	loopback := host == "localhost" || net.ParseIP(host).IsLoopback()
+	disabledByDefault := mode == "" && loopback
+	disabled := mode == "DISABLED" || disabledByDefault
 	switch {
-	case (mode == "DISABLED" || mode == "" && loopback) && !hasCA && !hasCert:
+	case disabled && !hasCA && !hasCert:
 		return nil, nil
 	case mode == "" || mode == "VERIFY_IDENTITY":
 	case mode == "REQUIRED" && !hasCA:

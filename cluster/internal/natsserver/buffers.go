@@ -79,7 +79,8 @@ func exposed(v reflect.Value) any {
 func (q queue) measure(limit uint64, size func(unsafe.Pointer) uint64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	*q.limit, *q.size = limit, size
+	*q.limit = limit
+	*q.size = size
 }
 
 func (q queue) queuedBytes() uint64 {
@@ -163,7 +164,8 @@ func (s *Server) closeSlowRoutes(limit int64) {
 	for _, route := range s.routeClients() {
 		mu := field[sync.RWMutex](route, "mu")
 		mu.Lock()
-		conn, pending := *field[net.Conn](route, "nc"), reflect.ValueOf(route).Elem().FieldByName("out").FieldByName("pb").Int()
+		conn := *field[net.Conn](route, "nc")
+		pending := reflect.ValueOf(route).Elem().FieldByName("out").FieldByName("pb").Int()
 		mu.Unlock()
 		if secure, ok := conn.(*tls.Conn); ok {
 			conn = secure.NetConn() // closing TLS would wait for the peer

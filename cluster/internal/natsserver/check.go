@@ -138,7 +138,8 @@ func (in *inspection) list(dir string) (names []string) {
 }
 
 func (in *inspection) checkGroup(group string, known groupProgress) raftLog {
-	le, dir := binary.LittleEndian, filepath.Join(groupsDir, group)
+	le := binary.LittleEndian
+	dir := filepath.Join(groupsDir, group)
 	log := in.checkSnapshot(group)
 	log.newSnapshot = log.PIndex > known.PIndex
 	snapshotIndex := log.PIndex
@@ -167,9 +168,11 @@ func (in *inspection) checkGroup(group string, known groupProgress) raftLog {
 	if log.PIndex == 0 {
 		return log
 	}
-	if b := in.read(dir, termFile); len(b) != 8 && len(b) != 16 || le.Uint64(b) > max(known.Term, log.PTerm)+maxTermJump {
+	termBytes := in.read(dir, termFile)
+	validSize := len(termBytes) == 8 || len(termBytes) == 16
+	if !validSize || le.Uint64(termBytes) > max(known.Term, log.PTerm)+maxTermJump {
 		in.damaged(dir, "the term file is missing or invalid")
-	} else if le.Uint64(b) < known.Term {
+	} else if le.Uint64(termBytes) < known.Term {
 		in.suspect = true
 	}
 	// Check only the structure of peers.idx. A wrong peer ID in it is harmless, because the IDs in the Raft snapshot
@@ -239,7 +242,8 @@ func (in *inspection) checkConfig(dir string) (stream string) {
 	var config struct{ Metadata struct{ Stream string } }
 	b := in.read(dir, server.JetStreamMetaFile)
 	sum := in.read(dir, server.JetStreamMetaFileSum)
-	if json.Unmarshal(b, &config) != nil || sum != nil && string(sum) != hex.EncodeToString(checksummer(filepath.Base(dir))(b)) {
+	wrongSum := sum != nil && string(sum) != hex.EncodeToString(checksummer(filepath.Base(dir))(b))
+	if json.Unmarshal(b, &config) != nil || wrongSum {
 		in.damaged(dir, "%s is missing or has a wrong checksum", server.JetStreamMetaFile)
 	}
 	return config.Metadata.Stream
@@ -315,7 +319,8 @@ func (in *inspection) scan(dir string, visit func(seq uint64, data []byte)) (int
 // scanRecords calls visit for each record in b, the contents of a NATS block file. It returns false as soon as a record
 // is unreadable, and true at the end of the file.
 func scanRecords(b []byte, key string, visit func(seq uint64, data []byte)) bool {
-	le, checksum := binary.LittleEndian, checksummer(key)
+	le := binary.LittleEndian
+	checksum := checksummer(key)
 	for len(b) >= recordHeader {
 		size := int(le.Uint32(b) &^ hasHeaders)
 		start := recordHeader + int(le.Uint16(b[20:]))
@@ -330,7 +335,9 @@ func scanRecords(b []byte, key string, visit func(seq uint64, data []byte)) bool
 			}
 			// The record's checksum does not cover the field that holds the length of the headers. Verify that length
 			// separately: the empty line that ends the headers must be exactly where the length says.
-			if data, headers = data[4:], int(le.Uint32(data)); headers < 4 || bytes.Index(data, []byte("\r\n\r\n")) != headers-4 {
+			headers = int(le.Uint32(data))
+			data = data[4:]
+			if headers < 4 || bytes.Index(data, []byte("\r\n\r\n")) != headers-4 {
 				return false
 			}
 		}

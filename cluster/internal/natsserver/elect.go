@@ -53,7 +53,9 @@ func (s *Server) Elect(done <-chan struct{}, group string, isStalled func(now ti
 		}
 		lastPoll = now
 		if n := s.nats().NumRoutes(); n != routes || now.Sub(peersAt) > peersInterval {
-			routes, peersAt, peers = n, now, s.peers()
+			routes = n
+			peersAt = now
+			peers = s.peers()
 		}
 		stalled := now.After(rest) && isStalled(now)
 		for name, e := range groups {
@@ -191,8 +193,9 @@ func (e *election) leaderLost() bool { return !e.since.IsZero() }
 // state. It returns false for a server that is cut off from the majority or has just rejoined. Such a server may lack
 // records, and its election would disrupt the current leader.
 func (e *election) shouldCampaign(now time.Time, o groupView) (campaign bool) {
+	leaderResponds := !o.stalled && slices.Contains(o.peers, o.leader)
 	switch {
-	case o.leader != "" && (o.leader == o.self || !o.stalled && slices.Contains(o.peers, o.leader)):
+	case o.leader != "" && (o.leader == o.self || leaderResponds):
 		*e = election{known: true, led: o.leader == o.self}
 		return false
 	case !e.known:

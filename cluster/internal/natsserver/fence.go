@@ -100,7 +100,8 @@ func newFence() *fence {
 // therefore vote in a group if every unfenced replica has that group's newest entries. The vote is safe, because only
 // an unfenced replica can win, so the winner lacks no entries.
 func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerState) (caughtUp bool, vote []string) {
-	all := len(peers) >= replicas-1 || len(peers) == 1 && peers[0].name == f.onlyPeer
+	hasOnlyPeer := len(peers) == 1 && peers[0].name == f.onlyPeer
+	all := len(peers) >= replicas-1 || hasOnlyPeer
 	if all {
 		vote = append(vote, metaGroup)
 	}
@@ -119,7 +120,8 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 		// that has entries is itself fenced.
 		return all && !slices.ContainsFunc(peers, func(p peerState) bool {
 			meta := p.groups[metaGroup]
-			return own[metaGroup].before(meta.position) || meta.PIndex > 0 && !p.fenced
+			established := meta.PIndex > 0 && !p.fenced
+			return own[metaGroup].before(meta.position) || established
 		}), vote
 	}
 	caughtUp = true
@@ -129,8 +131,12 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 		hasLeader := false
 		for _, p := range peers {
 			g, loaded := p.groups[name]
-			allKnown = allKnown && (loaded || p.groups[metaGroup].PIndex == 0 || p.fenced && now.Sub(f.complete) > groupLoadWait)
-			hasLeader = hasLeader || g.leads() && g.Term >= own[name].Term
+			loadOverdue := p.fenced && now.Sub(f.complete) > groupLoadWait
+			known := loaded || p.groups[metaGroup].PIndex == 0 || loadOverdue
+			allKnown = allKnown && known
+			if g.leads() && g.Term >= own[name].Term {
+				hasLeader = true
+			}
 			if best.before(g.position) {
 				best = g.position
 			}
@@ -142,7 +148,8 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 			f.targets[name] = best
 		}
 		caughtUp = caughtUp && ok && !own[name].before(target)
-		if allKnown && !slices.ContainsFunc(peers, func(p peerState) bool { return !p.fenced && p.groups[name].before(best) }) {
+		unfencedAndBehind := func(p peerState) bool { return !p.fenced && p.groups[name].before(best) }
+		if allKnown && !slices.ContainsFunc(peers, unfencedAndBehind) {
 			vote = append(vote, name)
 		}
 	}

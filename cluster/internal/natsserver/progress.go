@@ -35,7 +35,10 @@ type position struct {
 
 // before reports whether a log that ends at p is less up to date than one that ends at q.
 func (p position) before(q position) bool {
-	return p.PTerm < q.PTerm || p.PTerm == q.PTerm && p.PIndex < q.PIndex
+	if p.PTerm != q.PTerm {
+		return p.PTerm < q.PTerm
+	}
+	return p.PIndex < q.PIndex
 }
 
 // progress is the content of the progress file, which is used to detect lost data. For each Raft log, it holds a
@@ -92,7 +95,10 @@ const fenceIncompleteTail = "may have lost its last records"
 // or a copy. An incomplete last write, which any power failure can leave, does not count.
 func Rebuilding(dir string) bool {
 	p, err := readProgress(dir)
-	return err != nil || len(p.Groups) == 0 || p.Fence != "" && p.Fence != fenceIncompleteTail
+	if err != nil || len(p.Groups) == 0 {
+		return true
+	}
+	return p.Fence != "" && p.Fence != fenceIncompleteTail
 }
 
 // CheckFormat returns an error that wraps cluster.ErrFormat if dir holds a log replica of another format. It writes
@@ -111,7 +117,8 @@ func (p progress) write(dir string, sync bool) error {
 	if err != nil {
 		return err
 	}
-	p.Format, p.Created = dirFormat, birthtime.Of(f.Name())
+	p.Format = dirFormat
+	p.Created = birthtime.Of(f.Name())
 	text, _ := json.Marshal(p) // cannot fail for this type
 	info, err := f.Stat()
 	if err == nil {

@@ -33,7 +33,8 @@ func (a routeAuth) Check(c server.ClientAuthentication) bool {
 }
 
 func (a routeAuth) allows(c server.ClientAuthentication) bool {
-	o, sent := &a.s.o, c.GetOpts()
+	o := &a.s.o
+	sent := c.GetOpts()
 	secret, expected, _ := strings.Cut(sent.Password, " ")
 	if o.ID != "" && (expected != o.ID || !slices.Contains(a.s.accepted.Load().ids, sent.Username)) {
 		return false
@@ -91,7 +92,10 @@ func (s *Server) routeUser() string {
 
 // SetRoutes replaces Options.Routes. It does not change Raft membership.
 func (s *Server) SetRoutes(routes []string) {
-	s.reload(func(o *server.Options) { s.o.Routes, o.Routes = routes, s.routeURLs(routes) })
+	s.reload(func(o *server.Options) {
+		o.Routes = s.routeURLs(routes)
+		s.o.Routes = routes
+	})
 	if ids := routeIDs(routes); !slices.Equal(ids, s.accepted.Load().ids) {
 		s.accepted.Store(&acceptedIDs{ids, time.Now()})
 	}

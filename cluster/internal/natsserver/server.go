@@ -216,7 +216,8 @@ func (s *Server) start(fenced bool) error {
 	if fenced {
 		so.Cluster.Permissions = denyVotes()
 	}
-	s.options, so.Routes = so, s.routeURLs(o.Routes)
+	so.Routes = s.routeURLs(o.Routes)
+	s.options = so
 	ns, err := server.NewServer(so)
 	if err != nil {
 		return fmt.Errorf("create log server: %w", err)

@@ -36,7 +36,10 @@ func isNoSpace(v any) bool {
 // outOfSpace reports whether the log must not run, because it has run out of space or the disk has no room. See
 // Options.HasRoom for the argument.
 func (s *Server) outOfSpace(resuming bool) bool {
-	return s.ranOut.Load() || s.o.HasRoom != nil && !s.o.HasRoom(resuming)
+	if s.ranOut.Load() {
+		return true
+	}
+	return s.o.HasRoom != nil && !s.o.HasRoom(resuming)
 }
 
 // guardSpace keeps NATS from deleting its Raft log after a write has failed for lack of space. NATS calls it through
@@ -62,7 +65,8 @@ func (s *Server) guardSpace(format string, args []any) {
 
 // compactionDeadlock matches the stack of a goroutine that will never continue. If a write fails partway while NATS
 // compacts a Raft log or a stream, the file store locks a mutex that it already holds, and logs nothing.
-const compactionDeadlock = `\.rebuildState\+.*\n.*\.flushPendingMsgs\+.*\n.*\(\*fileStore\)\.(compactLocked|purgeLocked|PurgeEx)\+`
+const compactionDeadlock = `\.rebuildState\+.*\n.*\.flushPendingMsgs\+.*\n` +
+	`.*\(\*fileStore\)\.(compactLocked|purgeLocked|PurgeEx)\+`
 
 // stopRaft stops the Raft groups. It keeps a subsequent shutdown from compacting their logs, which is unsafe on a full
 // disk; see compactionDeadlock.
@@ -100,7 +104,8 @@ func (v *supervisor) start(damage string) error {
 	if !v.s.outOfSpace(wasSuspended) {
 		v.s.suspended = false
 		err := v.startLog(damage)
-		if err == nil || !isNoSpace(err) && !v.s.outOfSpace(true) {
+		diskFull := err != nil && (isNoSpace(err) || v.s.outOfSpace(true))
+		if !diskFull {
 			v.s.suspended = wasSuspended && err != nil
 			return err
 		}

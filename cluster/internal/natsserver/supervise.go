@@ -152,7 +152,8 @@ func (v *supervisor) prepare(damage string) error {
 // Without the restored term, it could accept entries from a leader that has already been deposed.
 func restoreTerm(dir string, term uint64) error {
 	b, err := readOptional(dir, termFile)
-	if err != nil || term == 0 || len(b) >= 8 && binary.LittleEndian.Uint64(b) >= term {
+	upToDate := len(b) >= 8 && binary.LittleEndian.Uint64(b) >= term
+	if err != nil || term == 0 || upToDate {
 		return err
 	}
 	if err := fsync.MkdirAll(dir); err != nil {
@@ -289,9 +290,10 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 		if g.PIndex < old.Committed {
 			return fmt.Sprintf("Raft group %s has discarded committed entries", name), nil
 		}
+		stillInstalling := old.Installing && g.Applied+1 < g.WAL.FirstSeq
 		next.Groups[name] = groupProgress{
 			position: position{g.PTerm, g.PIndex}, Term: g.Term, Committed: max(old.Committed, min(g.Committed, g.PIndex)),
-			Installing: name != metaGroup && (g.Paused || g.CatchingUp || old.Installing && g.Applied+1 < g.WAL.FirstSeq),
+			Installing: name != metaGroup && (g.Paused || g.CatchingUp || stillInstalling),
 		}
 		sync = sync || g.Term != old.Term
 	}
@@ -302,7 +304,8 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 		}
 	}
 	if sync || !maps.Equal(next.Groups, v.progress.Groups) {
-		v.progress, err = next, next.write(v.s.o.Dir, sync)
+		err = next.write(v.s.o.Dir, sync)
+		v.progress = next
 	}
 	return "", err
 }
@@ -314,7 +317,10 @@ func (v *supervisor) deleted(name string, g groupProgress, replaced bool) bool {
 	_, err := os.Stat(filepath.Join(v.s.o.Dir, groupsDir, name))
 	// Ignore the error: NATS removes the streams directory once it is empty, so a missing directory means no streams.
 	streams, _ := os.ReadDir(filepath.Join(v.s.o.Dir, streamsDir))
-	return replaced && g.PIndex == 0 || errors.Is(err, fs.ErrNotExist) && (replaced || len(streams) == 0)
+	if replaced && g.PIndex == 0 {
+		return true
+	}
+	return errors.Is(err, fs.ErrNotExist) && (replaced || len(streams) == 0)
 }
 
 // updateFence lifts the fence once the replica has caught up. Until then, the replica cannot run for leader, and it
@@ -326,9 +332,11 @@ func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 		// handshake.
 		//
 		// If a connection may have been skipped, set and clear the permissions once more.
-		if time.Since(v.liftedAt) < 2*startWait && slices.ContainsFunc(v.s.systemRoutes(), func(r *server.RouteInfo) bool {
-			return r.Start.Before(v.liftedAt) && !slices.ContainsFunc(v.liftedRoutes, func(l *server.RouteInfo) bool { return l.Rid == r.Rid })
-		}) {
+		skipped := func(r *server.RouteInfo) bool {
+			sameRoute := func(l *server.RouteInfo) bool { return l.Rid == r.Rid }
+			return r.Start.Before(v.liftedAt) && !slices.ContainsFunc(v.liftedRoutes, sameRoute)
+		}
+		if time.Since(v.liftedAt) < 2*startWait && slices.ContainsFunc(v.s.systemRoutes(), skipped) {
 			v.s.reload(func(o *server.Options) { o.Cluster.Permissions = denyVotes() })
 			v.openRoutes()
 		}
@@ -402,7 +410,8 @@ func (v *supervisor) stuck(groups map[string]server.RaftzGroup) bool {
 		activity += g.Applied
 	}
 	v.failures++
-	if activity != v.activity || !stopped && !v.peersHaveLog(1) {
+	stalled := activity == v.activity && (stopped || v.peersHaveLog(1))
+	if !stalled {
 		v.activity = activity
 		v.failures = 0
 	}
@@ -418,7 +427,8 @@ func (v *supervisor) peersHaveLog(n int) bool {
 	for _, leader := range peers {
 		for name, g := range leader.groups {
 			if name != metaGroup && g.leads() {
-				return len(slices.DeleteFunc(peers, func(p peerState) bool { return p.fenced || p.groups[name].PTerm != g.Term })) >= n
+				lacksLog := func(p peerState) bool { return p.fenced || p.groups[name].PTerm != g.Term }
+				return len(slices.DeleteFunc(peers, lacksLog)) >= n
 			}
 		}
 	}

@@ -60,7 +60,8 @@ func (c *Condition) Step(observed bool) bool {
 	} else {
 		c.score = max(c.score-1, 0)
 	}
-	c.holds = c.score == persistRounds || c.holds && c.score > 0
+	stillHolds := c.holds && c.score > 0
+	c.holds = c.score == persistRounds || stillHolds
 	return c.holds
 }
 

@@ -60,7 +60,8 @@ func (p *Peers) Fetch(ctx context.Context, node, dir string, progress func(done,
 		err = move(part, dir)
 	}
 	if err != nil {
-		return change.LogPosition{}, errors.Join(fmt.Errorf("fetch checkpoint of node %s: %w", node, err), os.RemoveAll(part), os.RemoveAll(dir))
+		err = fmt.Errorf("fetch checkpoint of node %s: %w", node, err)
+		return change.LogPosition{}, errors.Join(err, os.RemoveAll(part), os.RemoveAll(dir))
 	}
 	return at, nil
 }
@@ -198,7 +199,8 @@ func (f *fetch) retry(ctx context.Context, r *request, timeout time.Duration) ([
 	for n := 1; ; n++ {
 		ask := *r
 		data, err := f.peers.call(ctx, f.node, &ask, timeout)
-		if err == nil || n == fetchTries || !errors.Is(err, ErrNoNode) && !errors.Is(err, ErrBusy) {
+		transient := errors.Is(err, ErrNoNode) || errors.Is(err, ErrBusy)
+		if !transient || n == fetchTries {
 			return data, err
 		}
 		if err := wait.Sleep(ctx, fetchRetry<<n); err != nil {

@@ -32,7 +32,8 @@ func FinishReplace(dir string) error {
 // replace moves a fetched directory into the place of dir, and deletes the old contents. It runs the callback between
 // operations, so that tests can simulate a crash.
 func replace(dir, with string, step func(name string) error) error {
-	dir, with = filepath.Clean(dir), filepath.Clean(with)
+	dir = filepath.Clean(dir)
+	with = filepath.Clean(with)
 	info, err := os.Stat(with)
 	if err == nil && (!info.IsDir() || with == dir || with == dir+nextSuffix || with == dir+oldSuffix) {
 		err = errors.New("the replacement must be a separate directory")

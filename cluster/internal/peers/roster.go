@@ -47,7 +47,12 @@ func (r Roster) Merge(entries ...RosterEntry) Roster {
 		return 0
 	}
 	byName := func(a, b RosterEntry) int {
-		return cmp.Or(strings.Compare(a.Node, b.Node), cmp.Compare(b.Version, a.Version), removed(b)-removed(a), strings.Compare(a.ID, b.ID))
+		return cmp.Or(
+			strings.Compare(a.Node, b.Node),
+			cmp.Compare(b.Version, a.Version),
+			removed(b)-removed(a),
+			strings.Compare(a.ID, b.ID),
+		)
 	}
 	all := slices.Concat(r, entries)
 	slices.SortFunc(all, byName)

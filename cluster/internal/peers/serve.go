@@ -245,7 +245,8 @@ func (s *Server) handle(r *request) (data []byte, err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			s.o.Logger.Error("peer request panicked", "request", r.Op, "panic", fmt.Sprint(p))
-			data, err = nil, fmt.Errorf("%w: panic in %q", errInternal, r.Op)
+			data = nil
+			err = fmt.Errorf("%w: panic in %q", errInternal, r.Op)
 		}
 	}()
 	ctx, cancel := context.WithTimeout(s.ctx, r.wait())
@@ -277,10 +278,12 @@ func (s *Server) handle(r *request) (data []byte, err error) {
 
 func (s *Server) status() ([]byte, error) {
 	st := s.o.Status()
-	st.Node, st.Features = s.o.Node, features()
+	st.Node = s.o.Node
+	st.Features = features()
 	// The Degraded field can hold any error text. Sanitize that text, because an unprintable character would fail
 	// validation and peers would then get no status at all.
-	st.Version, st.Degraded = printable(st.Version, maxVersionBytes), printable(st.Degraded, maxDegradedBytes)
+	st.Version = printable(st.Version, maxVersionBytes)
+	st.Degraded = printable(st.Degraded, maxDegradedBytes)
 	st.Warnings = fitWarnings(st.Warnings)
 	if err := st.check(); err != nil {
 		return nil, fmt.Errorf("status of this node: %w", err)

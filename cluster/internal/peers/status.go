@@ -101,7 +101,10 @@ func fitWarnings(warnings []string) (fitted []string) {
 
 // SetApplied copies the given log position into the Generation, Epoch, Applied and Hash fields of s.
 func (s *Status) SetApplied(at change.LogPosition) {
-	s.Generation, s.Epoch, s.Applied, s.Hash = at.Generation, at.Epoch, at.Seq, hex.EncodeToString(at.Hash[:])
+	s.Generation = at.Generation
+	s.Epoch = at.Epoch
+	s.Applied = at.Seq
+	s.Hash = hex.EncodeToString(at.Hash[:])
 }
 
 // Position returns the node's applied position, with a zero Time.
@@ -183,7 +186,7 @@ func subjectOf(cluster, node string) string {
 }
 
 func isWordByte(c byte) bool {
-	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '-' || c == '_'
+	return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '-' || c == '_'
 }
 
 // isWord reports whether s is at most limit bytes of letters, digits, - and _.

@@ -130,7 +130,8 @@ func prepareSession(ctx context.Context, conn *pgx.Conn, o *sqllog.Options) erro
 	defer cancel()
 	var pid, version int64
 	var fsync, commit string
-	const query = `SELECT pg_backend_pid(), current_setting('server_version_num')::int, current_setting('fsync'), current_setting('synchronous_commit')`
+	const query = `SELECT pg_backend_pid(), current_setting('server_version_num')::int, ` +
+		`current_setting('fsync'), current_setting('synchronous_commit')`
 	switch err := conn.QueryRow(ctx, query).Scan(&pid, &version, &fsync, &commit); {
 	case err != nil:
 		return err

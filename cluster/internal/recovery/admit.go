@@ -49,7 +49,8 @@ func NewView(self LogMember, clusterID string, saved []LogMember, reports []Repo
 	}
 	for _, r := range reports {
 		if r.ClusterID != "" && r.RecordedIn(r.Log) && r.ClusterID == cmp.Or(v.ClusterID, r.ClusterID) {
-			v.ClusterID, v.Log = r.ClusterID, MergeMembers(v.Log, r.Log)
+			v.ClusterID = r.ClusterID
+			v.Log = MergeMembers(v.Log, r.Log)
 		}
 	}
 	for _, r := range reports {
@@ -200,7 +201,8 @@ func needsConfirmation(node string) string {
 // otherNodes returns at most one report for each log member other than self. It prefers the reports in members.
 // Otherwise it takes a node that is itself waiting to be recorded.
 func otherNodes(list []LogMember, self string, members, reports []Report) (others []Report) {
-	candidates := slices.Concat(members, slices.DeleteFunc(slices.Clone(reports), func(r Report) bool { return r.RecordedIn(r.Log) }))
+	unrecorded := slices.DeleteFunc(slices.Clone(reports), func(r Report) bool { return r.RecordedIn(r.Log) })
+	candidates := slices.Concat(members, unrecorded)
 	for _, l := range list {
 		if i := slices.IndexFunc(candidates, func(r Report) bool { return r.Self.Node == l.Node }); l.Node != self && i >= 0 {
 			others = append(others, candidates[i])

@@ -25,7 +25,12 @@ type LogMember struct {
 
 // Newer reports whether l supersedes old. The order is total, so all nodes that merge the same entries agree.
 func (l LogMember) Newer(old LogMember) bool {
-	return cmp.Or(cmp.Compare(l.Version, old.Version), cmp.Compare(l.ID, old.ID), cmp.Compare(l.Moves, old.Moves), l.Address.Compare(old.Address)) > 0
+	return cmp.Or(
+		cmp.Compare(l.Version, old.Version),
+		cmp.Compare(l.ID, old.ID),
+		cmp.Compare(l.Moves, old.Moves),
+		l.Address.Compare(old.Address),
+	) > 0
 }
 
 // FindMember returns the entry with the given name, or the zero value.

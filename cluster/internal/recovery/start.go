@@ -96,8 +96,9 @@ func CheckCommits(self Peer, generation uint32, last uint64, all []Peer) error {
 		all = nil // a primary is already serving, so only this node's store matters
 	}
 	for _, p := range append(slices.Clone(all), self) {
-		if p.At.Generation > generation && p.At.Seq > 0 ||
-			p.At.Generation == generation && p.At.Epoch >= self.At.Epoch && p.At.Seq > last {
+		laterGeneration := p.At.Generation > generation && p.At.Seq > 0
+		beyondEnd := p.At.Generation == generation && p.At.Epoch >= self.At.Epoch && p.At.Seq > last
+		if laterGeneration || beyondEnd {
 			return fmt.Errorf("the database has lost commits: its log ends at record %d of generation %d, but node %s has applied record %d of generation %d: %w",
 				last, generation, p.Node, p.At.Seq, p.At.Generation, cluster.ErrDiverged)
 		}

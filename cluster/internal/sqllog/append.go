@@ -161,7 +161,9 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte, moved fu
 			defer stop()
 			moved = func() {}
 			last, err = conn.Append(ctx, prev, records, l.confirmed)
-			uncertain = uncertain || err != nil && !l.o.Driver.Permanent(err)
+			if err != nil && !l.o.Driver.Permanent(err) {
+				uncertain = true
+			}
 			if err == nil && uncertain && last >= prev+uint64(len(records)) {
 				var stored bool
 				if stored, err = contains(ctx, conn, prev+1, records); stored {

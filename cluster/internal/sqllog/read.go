@@ -59,7 +59,8 @@ func (l *Log) Read(ctx context.Context, from, to uint64, visit func(cluster.Entr
 	for window := newPageWindow(); from <= to; {
 		var p Page
 		err := l.run(ctx, func(ctx context.Context, conn Conn) (err error) {
-			for known, delay := uint64(0), time.Duration(0); ; delay = l.nextDelay(delay) {
+			var known uint64
+			for delay := time.Duration(0); ; delay = l.nextDelay(delay) {
 				if p, err = readPage(ctx, conn, window, from, to, known); err != nil || from <= p.Confirmed || from > p.Last {
 					return err
 				}
@@ -91,7 +92,9 @@ func (l *Log) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) e
 
 func (l *Log) follow(ctx context.Context, conn Conn, from uint64, visit func(cluster.Entry) error) error {
 	window := newPageWindow()
-	for known, delay := uint64(0), time.Duration(0); ; {
+	var known uint64
+	var delay time.Duration
+	for {
 		p, err := readPage(ctx, conn, window, from, math.MaxUint64, known)
 		if err != nil {
 			return fmt.Errorf("read record %d: %w", from, err)

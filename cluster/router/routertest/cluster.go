@@ -99,7 +99,8 @@ func (c *Cluster) Start(shard int) {
 	if c.shards[shard] == nil {
 		c.shards[shard] = &Shard{disk: vfs.NewMem()}
 	}
-	s, log := c.shards[shard], slog.New(slog.DiscardHandler)
+	s := c.shards[shard]
+	log := slog.New(slog.DiscardHandler)
 	db, boot, err := storage.Open(storage.Options{
 		Dir: "data", FS: s.disk, Logger: log, Profile: storage.Profile{MemTableBytes: 1 << 20, CacheBytes: 4 << 20},
 	})
@@ -150,7 +151,8 @@ func (c *Cluster) Handover(shard int) {
 // stopped both times.
 func (c *Cluster) Backup(shard int) (restore func()) {
 	c.t.Helper()
-	s, saved := c.shards[shard], vfs.NewMem()
+	s := c.shards[shard]
+	saved := vfs.NewMem()
 	_, err := vfs.Clone(s.disk, saved, "data", "data")
 	c.check(err)
 	return func() { s.disk = saved }

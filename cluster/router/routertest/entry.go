@@ -24,7 +24,8 @@ func (c *Cluster) Fill(queue string, shards []int, bodies ...string) {
 	cfg.Shards.List = shards
 	_, _, err := c.Client(core.HomeShard).Declare(c.t.Context(), queue, cfg)
 	for i, body := range bodies {
-		_, sendErr := c.Client(shards[i%len(shards)]).Publish(c.t.Context(), queue, []core.Message{{Body: []byte(body)}}, nil)
+		client := c.Client(shards[i%len(shards)])
+		_, sendErr := client.Publish(c.t.Context(), queue, []core.Message{{Body: []byte(body)}}, nil)
 		err = errors.Join(err, sendErr)
 	}
 	c.check(err)

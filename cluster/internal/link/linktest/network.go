@@ -51,7 +51,8 @@ func (n *Network) Dial(ctx context.Context, from, to int) (net.Conn, error) {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	ln, r := n.listeners[to], n.route(from, to)
+	ln := n.listeners[to]
+	r := n.route(from, to)
 	if ln == nil || ln.closed || r.cut {
 		return nil, fmt.Errorf("dial from shard %d to shard %d: connection refused", from, to)
 	}
