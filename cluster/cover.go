@@ -91,7 +91,8 @@ func (m *Member) loadCover() error {
 	if err != nil {
 		return fmt.Errorf("read the primary's cover: %w", err)
 	}
-	if at := m.chain.At(); len(b) == 16 && binary.BigEndian.Uint32(b) == at.Generation && binary.BigEndian.Uint32(b[4:]) == at.Epoch {
+	at := m.chain.At()
+	if len(b) == 16 && binary.BigEndian.Uint32(b) == at.Generation && binary.BigEndian.Uint32(b[4:]) == at.Epoch {
 		m.failover.setCover(at.Epoch, time.Duration(binary.BigEndian.Uint64(b[8:])))
 	}
 	return nil

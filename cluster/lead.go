@@ -160,7 +160,8 @@ func (m *Member) ackReplicated(l *Lease) (next time.Duration) {
 		if first := l.waiting[0]; h.Applied < first.seq && now-first.appliedAt >= m.o.Lease {
 			h.inSync = false
 			m.reports[name] = h
-			m.log.Warn("standby is lagging: commits will not wait for it until it catches up", "node", name, "position", h.Applied)
+			m.log.Warn("standby is lagging: commits will not wait for it until it catches up",
+				"node", name, "position", h.Applied)
 			continue
 		}
 		replicated = min(replicated, h.Applied)

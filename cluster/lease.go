@@ -103,11 +103,19 @@ func newLease(m *Member, sent time.Duration, clean bool) (*Lease, error) {
 	}
 	at := m.chain.At()
 	l := &Lease{
-		member: m, epoch: at.Epoch,
-		boot: change.Boot{LastTime: m.time.now(), Clean: clean},
-		prev: at.Hash, seq: at.Seq, sentAt: sent, window: sendWindow{lease: m.o.Lease, at: sent},
-		renewNeeded: make(chan struct{}, 1), done: make(chan struct{}),
-		sendMu: make(chanMutex, 1), wake: make(chan struct{}, 1), trimNeeded: make(chan struct{}, 1), ended: make(chan struct{}),
+		member:      m,
+		epoch:       at.Epoch,
+		boot:        change.Boot{LastTime: m.time.now(), Clean: clean},
+		prev:        at.Hash,
+		seq:         at.Seq,
+		sentAt:      sent,
+		window:      sendWindow{lease: m.o.Lease, at: sent},
+		renewNeeded: make(chan struct{}, 1),
+		done:        make(chan struct{}),
+		sendMu:      make(chanMutex, 1),
+		wake:        make(chan struct{}, 1),
+		trimNeeded:  make(chan struct{}, 1),
+		ended:       make(chan struct{}),
 	}
 	l.trimSet.Store(&set)
 	l.committed.Store(at.Seq)

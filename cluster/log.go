@@ -135,11 +135,13 @@ var ErrFormat = errors.New("unsupported cluster data format")
 func CheckFormat(name string, found, supported int) error {
 	switch {
 	case found > supported:
-		return fmt.Errorf("%w: a newer version of the broker wrote %s in format %d, and this version reads only format %d; run the newer version",
+		return fmt.Errorf("%w: a newer version of the broker wrote %s in format %d, "+
+			"and this version reads only format %d; run the newer version",
 			ErrFormat, name, found, supported)
 	case found < supported:
-		return fmt.Errorf("%w: an earlier version of the broker wrote %s, and this version reads only format %d; start a new cluster with "+
-			"empty data directories and an empty log, and run the earlier version to consume any messages that you still need", ErrFormat, name, supported)
+		return fmt.Errorf("%w: an earlier version of the broker wrote %s, and this version reads only format %d; "+
+			"start a new cluster with empty data directories and an empty log, "+
+			"and run the earlier version to consume any messages that you still need", ErrFormat, name, supported)
 	}
 	return nil
 }

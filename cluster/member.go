@@ -210,7 +210,11 @@ func New(o Options) (*Member, error) {
 		m.clock = newBootClock()
 	}
 	m.failover = &failoverTimer{
-		clock: m.clock, rank: o.Rank, lease: o.Lease, silence: m.leaseShare(o.failoverPerMille), changed: make(chan struct{}, 1),
+		clock:   m.clock,
+		rank:    o.Rank,
+		lease:   o.Lease,
+		silence: m.leaseShare(o.failoverPerMille),
+		changed: make(chan struct{}, 1),
 		rand: mathrand.New(mathrand.NewPCG(
 			binary.BigEndian.Uint64(o.Instance[:]),
 			binary.BigEndian.Uint64(o.Instance[8:]),
@@ -264,7 +268,8 @@ func (m *Member) Run(ctx context.Context) error {
 		m.lag.mark(m.clock(), info.Last)
 		m.maxUnsyncedBytes = max(maxUnsynced, int(info.MaxBytes/maxSamples))
 		if info.Last == 0 && m.chain.At().Seq == 0 {
-			m.failover.expireIn(m.failover.jitter) // the log is new, so there is no earlier primary whose lease must expire
+			// The log is new, so there is no earlier primary whose lease must expire.
+			m.failover.expireIn(m.failover.jitter)
 		}
 	}
 	running, cancel := context.WithCancelCause(ctx)

@@ -88,7 +88,9 @@ type leaderPlacement struct {
 }
 
 // decide is called with the current leader, and the nodes that are unfit or shutting down.
-func (p *leaderPlacement) decide(now time.Duration, leader string, unfit map[string]Fitness, stopping []string) (move bool, avoid []string) {
+func (p *leaderPlacement) decide(
+	now time.Duration, leader string, unfit map[string]Fitness, stopping []string,
+) (move bool, avoid []string) {
 	if leader == "" {
 		return false, nil
 	}
@@ -125,7 +127,9 @@ func (m *Member) relocateLogLeader(ctx context.Context, l *Lease) {
 		at, err := mover.Leader(asking)
 		cancel()
 		unfit := m.unfit()
-		stopping := slices.DeleteFunc(slices.Collect(maps.Keys(m.peerReports())), func(node string) bool { return !m.isStopping(node) })
+		stopping := slices.DeleteFunc(slices.Collect(maps.Keys(m.peerReports())), func(node string) bool {
+			return !m.isStopping(node)
+		})
 		move, avoid := placement.decide(m.clock(), at, unfit, stopping)
 		if move {
 			err = m.moveLeader(ctx, l, mover, at, avoid)

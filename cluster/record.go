@@ -104,7 +104,8 @@ func (r *Record) seal(b []byte) []byte {
 // DecodeRecord decodes the output of Append. The returned Body aliases b.
 func DecodeRecord(b []byte) (Record, error) {
 	if len(b) > 0 && b[0] > recordVersion {
-		return Record{}, fmt.Errorf("%w: format version is %d, but this binary supports %d", ErrNewer, b[0], recordVersion)
+		return Record{}, fmt.Errorf("%w: format version is %d, but this binary supports %d",
+			ErrNewer, b[0], recordVersion)
 	}
 	if len(b) < recordHeaderBytes+recordSumBytes {
 		return Record{}, ErrMalformed
@@ -114,7 +115,8 @@ func DecodeRecord(b []byte) (Record, error) {
 		return Record{}, fmt.Errorf("checksum mismatch: %w", ErrMalformed)
 	}
 	if b[0] < recordVersion {
-		return Record{}, fmt.Errorf("%w: format version is %d, but this binary supports %d", ErrOlder, b[0], recordVersion)
+		return Record{}, fmt.Errorf("%w: format version is %d, but this binary supports %d",
+			ErrOlder, b[0], recordVersion)
 	}
 	r := Record{
 		Kind:  Kind(b[1]),

@@ -162,7 +162,13 @@ func (m *Member) report(stopping bool) {
 	if m.o.Broadcast == nil {
 		return
 	}
-	r := Report{Node: m.o.Node, Generation: m.o.Log.Generation(), Epoch: m.o.Store.Applied().Epoch, Durable: m.durable.Load(), Stopping: stopping}
+	r := Report{
+		Node:       m.o.Node,
+		Generation: m.o.Log.Generation(),
+		Epoch:      m.o.Store.Applied().Epoch,
+		Durable:    m.durable.Load(),
+		Stopping:   stopping,
+	}
 	// r.Durable must be read before Pinned is called, or the primary could trim records that a peer needs to catch up
 	// from a snapshot. The risk comes from a snapshot that is created just after the call to Pinned, and is therefore
 	// missing from this report. Because r.Durable was read earlier, that snapshot's position is at least r.Durable. The

@@ -43,11 +43,13 @@ func Newest(all []NodePosition) (NodePosition, error) {
 		}
 	}
 	if best.Node == "" {
-		return NodePosition{}, fmt.Errorf("cannot choose a node to reseed from: every node's store is empty: %w", change.ErrInvalidArgument)
+		return NodePosition{}, fmt.Errorf("cannot choose a node to reseed from: every node's store is empty: %w",
+			change.ErrInvalidArgument)
 	}
 	for _, s := range all {
 		if comparePositions(s.At, best.At) == 0 && s.At.Hash != best.At.Hash {
-			return NodePosition{}, fmt.Errorf("nodes %s and %s are both at record %d of epoch %d but have different histories: %w",
+			return NodePosition{}, fmt.Errorf("nodes %s and %s are both at record %d of epoch %d but have different "+
+				"histories: %w",
 				best.Node, s.Node, s.At.Seq, s.At.Epoch, ErrDiverged)
 		}
 	}
@@ -105,7 +107,8 @@ func Reseed(store Store, generation uint32) (change.LogPosition, error) {
 	case at.Generation == generation && at.Seq == 0:
 		return store.SyncApplied() // already reseeded
 	case at.Generation >= generation:
-		return at, fmt.Errorf("reseed: the store is at generation %d, so the new generation must be higher, but it is %d: %w", at.Generation, generation, change.ErrInvalidArgument)
+		return at, fmt.Errorf("reseed: the store is at generation %d, so the new generation must be higher, "+
+			"but it is %d: %w", at.Generation, generation, change.ErrInvalidArgument)
 	}
 	base := change.LogPosition{Generation: generation, Epoch: at.Epoch, Hash: seedHash(at, generation), Time: at.Time}
 	if err := store.Apply(base, nil); err != nil {
@@ -132,7 +135,8 @@ func checkGeneration(at change.LogPosition, generation uint32) error {
 	case at == change.LogPosition{} && generation > 1:
 		return fmt.Errorf("this node has no state, but the log is at generation %d: %w", generation, ErrGeneration)
 	case at != change.LogPosition{} && at.Generation != generation:
-		return fmt.Errorf("this node is at generation %d, but the log is at %d: %w", at.Generation, generation, ErrGeneration)
+		return fmt.Errorf("this node is at generation %d, but the log is at %d: %w",
+			at.Generation, generation, ErrGeneration)
 	}
 	return nil
 }

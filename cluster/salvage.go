@@ -25,7 +25,9 @@ type Salvaged struct {
 // function must therefore tolerate changes that the store already contains.
 //
 // If the log conflicts with the store's history, nothing is applied and the error wraps ErrDiverged.
-func Salvage(records iter.Seq2[uint64, []byte], at change.LogPosition, apply func(*change.Change) error) (Salvaged, error) {
+func Salvage(
+	records iter.Seq2[uint64, []byte], at change.LogPosition, apply func(*change.Change) error,
+) (Salvaged, error) {
 	result := Salvaged{Last: at.Seq}
 	from := at.Seq + 1
 	unbrokenFrom := uint64(0)
@@ -68,7 +70,11 @@ func Salvage(records iter.Seq2[uint64, []byte], at change.LogPosition, apply fun
 //
 // The at argument is the store's position in the log. The record that directly follows that position must link to the
 // last record that the store applied. Otherwise the log conflicts with the store, and walkDamaged fails.
-func walkDamaged(records iter.Seq2[uint64, []byte], at change.LogPosition, visit func(now change.LogPosition, step Step, resumed bool) error) error {
+func walkDamaged(
+	records iter.Seq2[uint64, []byte],
+	at change.LogPosition,
+	visit func(now change.LogPosition, step Step, resumed bool) error,
+) error {
 	chain := NewChain(at)
 	seal := SealRecord()
 	for seq, data := range records {

@@ -182,7 +182,8 @@ func (t *trimmer) plan() (trimPlan, error) {
 		if name != m.o.Node {
 			if why := t.evictionReason(name, &h, now); why != "" {
 				if slices.Contains(t.set, name) {
-					m.log.Warn("log is no longer retained for a broker, which may need a snapshot to catch up", "node", name, "position", h.Durable, "reason", why)
+					m.log.Warn("log is no longer retained for a broker, which may need a snapshot to catch up",
+						"node", name, "position", h.Durable, "reason", why)
 				}
 				continue
 			}

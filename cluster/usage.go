@@ -169,7 +169,8 @@ func (l *Lease) notifyBackpressure() {
 	}
 	l.notifiedFull = rejecting
 	if rejecting {
-		l.member.log.Warn("replication log is nearly full, rejecting producers", "epoch", l.epoch, "percent", rejectPercent)
+		l.member.log.Warn("replication log is nearly full, rejecting producers",
+			"epoch", l.epoch, "percent", rejectPercent)
 	} else {
 		l.member.log.Info("replication log has space again, accepting producers", "epoch", l.epoch)
 	}

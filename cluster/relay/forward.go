@@ -113,7 +113,13 @@ func NewForwarder(o ForwarderOptions) (*Forwarder, error) {
 	if o.Connections < 0 || o.PrimaryWait < 0 || o.HandshakeTimeout < 0 || o.StallTimeout < 0 {
 		return nil, errors.New("relay limits and timeouts must not be negative")
 	}
-	f := &Forwarder{o: o, tls: config, log: o.Logger, term: newTerm(Primary{}), slots: connlimit.Table{Max: o.Connections}}
+	f := &Forwarder{
+		o:     o,
+		tls:   config,
+		log:   o.Logger,
+		term:  newTerm(Primary{}),
+		slots: connlimit.Table{Max: o.Connections},
+	}
 	f.shares.Max = o.Connections
 	f.sockets = make(chan struct{}, cmp.Or(o.Connections, math.MaxInt32/2)+maxClosing)
 	f.warn.Interval = warnInterval
@@ -250,7 +256,8 @@ func (f *Forwarder) handle(ctx context.Context, listener string, p *pair) {
 		}
 		f.unserved.Add(1)
 		if f.warn.Allow() {
-			f.log.Warn("cannot reach the primary, closing client connection", "listener", listener, "client", client.RemoteAddr(), "error", err)
+			f.log.Warn("cannot reach the primary, closing client connection",
+				"listener", listener, "client", client.RemoteAddr(), "error", err)
 		}
 		return
 	}
@@ -348,7 +355,9 @@ func (f *Forwarder) connect(ctx context.Context, client netip.Addr, proxyHeader 
 //
 // The waiting context limits only the wait for a turn. In a long queue, every turn comes just before that limit, so no
 // handshake would finish within it.
-func (f *Forwarder) dial(ctx, waiting context.Context, e *term, client netip.Addr, proxyHeader []byte) (*tls.Conn, error) {
+func (f *Forwarder) dial(
+	ctx, waiting context.Context, e *term, client netip.Addr, proxyHeader []byte,
+) (*tls.Conn, error) {
 	if client.IsValid() {
 		turns := f.dials[maphash.Comparable(f.seed, client)%uint64(len(f.dials))]
 		select {

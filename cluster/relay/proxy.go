@@ -84,7 +84,8 @@ func (l *proxyListener) handle(ctx context.Context, socket net.Conn) {
 	_ = socket.Close()
 	// A TCP health check disconnects without sending anything, which needs no warning.
 	if ctx.Err() == nil && !errors.Is(err, io.EOF) && l.warn.Allow() {
-		l.log.Warn("connection from a trusted proxy rejected", "peer", socket.RemoteAddr(), "address", l.Addr(), "error", err)
+		l.log.Warn("connection from a trusted proxy rejected",
+			"peer", socket.RemoteAddr(), "address", l.Addr(), "error", err)
 	}
 }
 

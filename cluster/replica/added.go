@@ -46,10 +46,12 @@ func (m *membership) joinObstacle() string {
 		return "waiting for the other nodes to notice that the previous node with this name and address has stopped"
 	}
 	if len(alive) < logMemberCount {
-		return fmt.Sprintf("waiting for all %d nodes, which a node's first start requires; found %s", logMemberCount, strings.Join(alive, ", "))
+		return fmt.Sprintf("waiting for all %d nodes, which a node's first start requires; found %s",
+			logMemberCount, strings.Join(alive, ", "))
 	}
 	if missing := m.gossip.MissingSeeds(); missing != nil {
-		return "a new cluster needs every node in cluster.join, because a missing one may have data; start or remove " + strings.Join(missing, ", ")
+		return "a new cluster needs every node in cluster.join, because a missing one may have data; " +
+			"start or remove " + strings.Join(missing, ", ")
 	}
 	return "choosing the nodes that will store the log; found " + strings.Join(alive, ", ")
 }
@@ -64,7 +66,10 @@ func (l *logClient) connectAdded(ctx context.Context, id *identity.Identity) err
 		return fmt.Errorf("cluster.listen: %w", err)
 	}
 	tunnels := &relay.Tunnels{
-		TLS: id.Server(), Peers: l.meta.get().logMembers(), Silence: max(l.opts.Lease/silenceDivisor, minSilence), Logger: l.opts.Logger,
+		TLS:     id.Server(),
+		Peers:   l.meta.get().logMembers(),
+		Silence: max(l.opts.Lease/silenceDivisor, minSilence),
+		Logger:  l.opts.Logger,
 	}
 	l.opts.Logger.Info("joining as a broker without a log replica", "log_members", strings.Join(tunnels.Peers, ", "))
 	l.runTunnels(func(ctx context.Context) {

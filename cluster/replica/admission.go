@@ -65,9 +65,18 @@ func (a *admission) report() recovery.Report {
 	md := a.meta.get()
 	self := a.members.gossip.Self()
 	return recovery.Report{
-		Self:      recovery.LogMember{Node: md.Node, Route: self.Node.Route, Witness: a.opts.Witness, ID: md.ID, Address: self.Address},
-		ClusterID: md.ClusterID, Log: md.Log,
-		Confirmed: a.confirmed.Load(), HasLog: hasLog(a.opts.Dir), Primary: confirmedPrimary(a.latest.Load()),
+		Self: recovery.LogMember{
+			Node:    md.Node,
+			Route:   self.Node.Route,
+			Witness: a.opts.Witness,
+			ID:      md.ID,
+			Address: self.Address,
+		},
+		ClusterID: md.ClusterID,
+		Log:       md.Log,
+		Confirmed: a.confirmed.Load(),
+		HasLog:    hasLog(a.opts.Dir),
+		Primary:   confirmedPrimary(a.latest.Load()),
 		// Read Checked first: the check records any damage before the server starts.
 		Checked: a.log.server.Load() != nil, Rebuilding: natsserver.Rebuilding(filepath.Join(a.opts.Dir, logDir)),
 	}
@@ -94,7 +103,8 @@ func (a *admission) serve(encoded []byte) []byte {
 // directory, the log server can no longer talk to the old one. Otherwise it returns the reason.
 func (a *admission) record(claim recovery.LogMember) (refusal string) {
 	server := a.log.server.Load()
-	if refusal := recovery.Record(a.meta.get().Log, claim, server != nil && server.Connected(claim.Node)); refusal != "" {
+	connected := server != nil && server.Connected(claim.Node)
+	if refusal := recovery.Record(a.meta.get().Log, claim, connected); refusal != "" {
 		return refusal
 	}
 	// A move need not be durable, so a full disk does not stop another node from starting at a new address.
@@ -123,7 +133,8 @@ func (a *admission) merge(entries []recovery.LogMember) error {
 		recorded := md.recorded()
 		md.Log = recovery.MergeMembers(md.Log, entries)
 		if recorded && !md.recorded() {
-			md.Refused = fmt.Sprintf("node %s has been replaced by the node at %s", md.Node, recovery.FindMember(md.Log, md.Node).Address)
+			md.Refused = fmt.Sprintf("node %s has been replaced by the node at %s",
+				md.Node, recovery.FindMember(md.Log, md.Node).Address)
 		}
 	})
 }
@@ -158,7 +169,8 @@ func (a *admission) survey(ctx context.Context, list []recovery.LogMember) (repo
 	for address := range addresses {
 		calls.Go(func() {
 			// Another node may have taken over the address.
-			if r, err := a.call(ctx, address, admissionRequest{}); err == nil && r.Self.Address != own && recovery.FindMember(list, r.Self.Node).Node != "" {
+			r, err := a.call(ctx, address, admissionRequest{})
+			if err == nil && r.Self.Address != own && recovery.FindMember(list, r.Self.Node).Node != "" {
 				mu.Lock()
 				defer mu.Unlock()
 				reports = append(reports, r.Report)
@@ -172,12 +184,14 @@ func (a *admission) survey(ctx context.Context, list []recovery.LogMember) (repo
 // duplicateError refuses this node because another process runs under its name.
 func (a *admission) duplicateError(other recovery.LogMember) error {
 	if other.ID != a.meta.get().ID {
-		return fmt.Errorf("node %s is already running at %s; stop that node first, or use another name (--node)", other.Node, other.Address)
+		return fmt.Errorf("node %s is already running at %s; stop that node first, or use another name (--node)",
+			other.Node, other.Address)
 	}
 	// Both processes use snapshots of one disk. This one must never vote, not even after the other has stopped,
 	// because it will have missed what the other acknowledged.
 	err := a.meta.update(func(md *metadata) {
-		md.Refused = fmt.Sprintf("node %s was already running at %s, on a copy of this data directory", md.Node, other.Address)
+		md.Refused = fmt.Sprintf("node %s was already running at %s, on a copy of this data directory",
+			md.Node, other.Address)
 	})
 	return errors.Join(a.meta.get().refusal(), err)
 }
@@ -186,7 +200,8 @@ func (a *admission) duplicateError(other recovery.LogMember) error {
 // no admission, because the log itself rejects conflicting writes.
 func (a *admission) checkName(ctx context.Context) error {
 	for _, address := range a.members.gossip.Namesakes() {
-		if r, err := a.call(ctx, address, admissionRequest{}); err == nil && r.Self.Node == a.opts.Node && r.Uptime > time.Since(a.started) {
+		r, err := a.call(ctx, address, admissionRequest{})
+		if err == nil && r.Self.Node == a.opts.Node && r.Uptime > time.Since(a.started) {
 			return a.duplicateError(r.Self)
 		}
 	}
@@ -258,7 +273,8 @@ func (a *admission) attempt(ctx context.Context) (obstacle string, err error) {
 		return obstacle, nil
 	}
 	if step.Action == recovery.Replace {
-		a.opts.Logger.Warn("this node replaces a log member", "previous_address", recovery.FindMember(v.Log, self.Self.Node).Address, "confirmed", self.Confirmed)
+		a.opts.Logger.Warn("this node replaces a log member",
+			"previous_address", recovery.FindMember(v.Log, self.Self.Node).Address, "confirmed", self.Confirmed)
 	}
 	err = a.meta.update(func(md *metadata) { md.ClusterID, md.Log = step.Save(md.ClusterID, md.Log) })
 	if self.RecordedIn(self.Log) {
@@ -311,9 +327,11 @@ func (r *Replica) Replace(ctx context.Context, name, confirm string) error {
 	}
 	slices.Sort(kept)
 	if confirm != name {
-		return fmt.Errorf("%w: replacing %s gives up its previous data directory permanently. Any write that had not reached a "+
-			"running node with its log (%s) is lost, and deleted messages can return. The log holds only recent writes: %s. "+
-			"If the previous directory still exists, start %[2]s with it instead. Otherwise, make sure that the previous "+
+		return fmt.Errorf("%w: replacing %s gives up its previous data directory permanently. "+
+			"Any write that had not reached a running node with its log (%s) is lost, "+
+			"and deleted messages can return. The log holds only recent writes: %s. "+
+			"If the previous directory still exists, start %[2]s with it instead. "+
+			"Otherwise, make sure that the previous "+
 			"machine never starts again, and run 'broker cluster replace %[2]s --yes'",
 			core.ErrInvalidArgument, name, cmp.Or(strings.Join(kept, ", "), "none"), stores)
 	}

@@ -61,8 +61,10 @@ func checkBackend(o *Options, md *metadata) error {
 	if used == "" || used == o.backendName() {
 		return nil
 	}
-	return fmt.Errorf("data directory %s belongs to a cluster whose log is in %s, but this node is configured for %s: correct cluster.database_url, "+
-		"or move the data to a new cluster with 'broker backup download' and 'broker restore'", o.Dir, used, o.backendName())
+	return fmt.Errorf("data directory %s belongs to a cluster whose log is in %s, "+
+		"but this node is configured for %s: correct cluster.database_url, "+
+		"or move the data to a new cluster with 'broker backup download' and 'broker restore'",
+		o.Dir, used, o.backendName())
 }
 
 // checkPeerBackends fails if this node is new and has found a working cluster that uses another log backend.
@@ -73,7 +75,8 @@ func checkPeerBackends(o *Options, md *metadata, members []gossip.Member) error 
 	for _, m := range members {
 		established := m.Node.PrimaryEpoch > 0 || m.Node.LogMembers != nil
 		if m.State == gossip.Alive && established && backendOf(m) != o.backendName() {
-			return fmt.Errorf("this node is configured for a log in %s, but node %s uses %s: give all nodes the same cluster.database_url",
+			return fmt.Errorf("this node is configured for a log in %s, but node %s uses %s: "+
+				"give all nodes the same cluster.database_url",
 				o.backendName(), m.Node.Name, backendOf(m))
 		}
 	}

@@ -46,7 +46,8 @@ func (r *Replica) awaitBootstrap(ctx context.Context) error {
 			return step.Reason
 		}
 		if pending := strings.Join(step.Nodes, ", "); pending != logged {
-			r.logger.Info("log may be empty; waiting for brokers that may have data", "nodes", pending, "error", errors.Join(err, step.Reason))
+			r.logger.Info("log may be empty; waiting for brokers that may have data",
+				"nodes", pending, "error", errors.Join(err, step.Reason))
 			r.activity.Store("the log may be empty: waiting for " + pending + " to report any existing data")
 			logged = pending
 		}

@@ -136,11 +136,13 @@ func (w *wallClocks) assess(st *status.Cluster) {
 			n.ClockOffset = at - wall
 		}
 		if distance(n.ClockOffset, 0) > clock.Tolerance {
-			st.Problems = append(st.Problems, fmt.Sprintf("the clock of %s is %s that of %s", n.Node, offsetText(n.ClockOffset), reference))
+			st.Problems = append(st.Problems, fmt.Sprintf("the clock of %s is %s that of %s",
+				n.Node, offsetText(n.ClockOffset), reference))
 		}
 	}
 	if agreed && distance(st.TimeOffset, 0) > clock.Tolerance {
-		st.Problems = append(st.Problems, fmt.Sprintf("the broker time is %s the nodes' clocks; if those are correct, run 'broker clock reset'", offsetText(st.TimeOffset)))
+		st.Problems = append(st.Problems, fmt.Sprintf("the broker time is %s the nodes' clocks; "+
+			"if those are correct, run 'broker clock reset'", offsetText(st.TimeOffset)))
 	}
 }
 

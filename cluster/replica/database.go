@@ -65,7 +65,15 @@ type databaseBackend struct {
 func (b *databaseBackend) options() sqllog.Options {
 	o := b.opts
 	driver, url := o.database()
-	return sqllog.Options{Driver: driver, URL: url, Name: o.logName(), MaxBytes: o.LogSize, AckTimeout: o.Lease, Eager: o.Sync == "all", Logger: o.Logger}
+	return sqllog.Options{
+		Driver:     driver,
+		URL:        url,
+		Name:       o.logName(),
+		MaxBytes:   o.LogSize,
+		AckTimeout: o.Lease,
+		Eager:      o.Sync == "all",
+		Logger:     o.Logger,
+	}
 }
 
 func (b *databaseBackend) generations(ctx context.Context) ([]uint32, error) {
@@ -109,7 +117,8 @@ func (b *databaseBackend) problem() string {
 		return "connecting to " + b.opts.backendName() + " at " + b.address
 	}
 	if problem := log.Problem(); problem != "" {
-		return "cannot write to " + b.opts.backendName() + " at " + b.address + ": " + strings.Join(strings.Fields(problem), " ")
+		return "cannot write to " + b.opts.backendName() + " at " + b.address + ": " +
+			strings.Join(strings.Fields(problem), " ")
 	}
 	return ""
 }
@@ -172,7 +181,13 @@ func (l *databaseLog) State(ctx context.Context) (jetstream.State, error) {
 	if !errors.Is(ctx.Err(), context.Canceled) {
 		l.offline.Store(err != nil)
 	}
-	return jetstream.State{Leader: l.name, First: info.First, Last: info.Last, Bytes: int64(info.Bytes), MaxBytes: int64(info.MaxBytes)}, err
+	return jetstream.State{
+		Leader:   l.name,
+		First:    info.First,
+		Last:     info.Last,
+		Bytes:    int64(info.Bytes),
+		MaxBytes: int64(info.MaxBytes),
+	}, err
 }
 
 func (l *databaseLog) Replicas() map[string]string {
@@ -222,7 +237,8 @@ func (r *Replica) checkLostCommits(ctx context.Context) error {
 	log := r.log.current.Load()
 	own := r.localStatus()
 	if known := r.meta.get().Generation; log.Generation() < known {
-		return fmt.Errorf("the database holds log generation %d, but this node has reached %d: %w", log.Generation(), known, cluster.ErrDiverged)
+		return fmt.Errorf("the database holds log generation %d, but this node has reached %d: %w",
+			log.Generation(), known, cluster.ErrDiverged)
 	}
 	all := r.contactBrokers(ctx)
 	// Query the database after the brokers, so that the result covers every record that the brokers reported as

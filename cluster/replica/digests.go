@@ -50,7 +50,8 @@ func secretMismatches(st *status.Cluster) (problems []string) {
 	for _, n := range st.Nodes {
 		for _, peer := range st.Nodes {
 			if len(n.Secrets) > 0 && len(peer.Secrets) > 0 && !slices.Contains(n.Secrets, peer.Secrets[0]) {
-				problems = append(problems, fmt.Sprintf("%s does not accept cluster secret %s, which %s uses", n.Node, peer.Secrets[0], peer.Node))
+				problems = append(problems, fmt.Sprintf("%s does not accept cluster secret %s, which %s uses",
+					n.Node, peer.Secrets[0], peer.Node))
 			}
 		}
 	}

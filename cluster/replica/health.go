@@ -25,7 +25,8 @@ const monitorInterval = time.Second
 // The problems for a log whose leader does not report its state.
 const (
 	noLogLeader   = "this node cannot reach a log leader that has a quorum"
-	lateLogLeader = "the log stores records, but its leader responds late: the network between it and %s may be saturated"
+	lateLogLeader = "the log stores records, but its leader responds late: " +
+		"the network between it and %s may be saturated"
 )
 
 // maxDiskWait is how long a write or fsync may take before the node counts as faulty.
@@ -259,9 +260,11 @@ func assess(st *status.Cluster, database bool) {
 		}
 		switch role := peers.Role(n.Role); {
 		case n.Discovered && len(st.Nodes) < logMemberCount:
-			st.Problems = append(st.Problems, n.Node+" has been found, but a third node is missing; start it and check its cluster.join")
+			st.Problems = append(st.Problems,
+				n.Node+" has been found, but a third node is missing; start it and check its cluster.join")
 		case n.Discovered:
-			st.Problems = append(st.Problems, n.Node+" has been found, but cannot be queried until this node has joined")
+			st.Problems = append(st.Problems,
+				n.Node+" has been found, but cannot be queried until this node has joined")
 		case n.Delayed:
 			st.Problems = append(st.Problems, n.Node+" is running, but responds slowly")
 		case !n.Reachable && n.Faulty:
@@ -306,6 +309,7 @@ func assess(st *status.Cluster, database bool) {
 		st.FailuresTolerated = max(0, min(brokers-1, spareReplicas))
 	}
 	if brokers == 1 && len(st.Problems) == 0 {
-		st.Warnings = append(st.Warnings, st.Primary+" is the only broker, so the cluster would not survive its failure")
+		st.Warnings = append(st.Warnings,
+			st.Primary+" is the only broker, so the cluster would not survive its failure")
 	}
 }

@@ -55,8 +55,14 @@ type logClient struct {
 func (l *logClient) startServer(ctx context.Context, id *identity.Identity) error {
 	l.routes = l.wantedRoutes()
 	o := natsserver.Options{
-		Name: l.opts.Node, Cluster: l.opts.logName(), Dir: filepath.Join(l.opts.Dir, logDir), Listen: l.opts.LogAddr.String(),
-		Routes: l.routes, Secret: id.Password(), MaxBytes: maxLogSize, Logger: l.opts.Logger,
+		Name:        l.opts.Node,
+		Cluster:     l.opts.logName(),
+		Dir:         filepath.Join(l.opts.Dir, logDir),
+		Listen:      l.opts.LogAddr.String(),
+		Routes:      l.routes,
+		Secret:      id.Password(),
+		MaxBytes:    maxLogSize,
+		Logger:      l.opts.Logger,
 		MemoryLimit: l.opts.MemoryLimit,
 		HasRoom:     l.opts.Storage.HasRoom,
 		Quarantine:  func() (string, error) { return quarantine(l.opts.Dir, logDir) },
@@ -215,7 +221,14 @@ func (l *logClient) status(ctx context.Context) status.Log {
 		l.opts.Logger.Debug("log status query failed", "error", err)
 		return status.Log{Durability: durability}
 	}
-	return status.Log{Leader: s.Leader, Durability: durability, First: s.First, Last: s.Last, Bytes: s.Bytes, MaxBytes: s.MaxBytes}
+	return status.Log{
+		Leader:     s.Leader,
+		Durability: durability,
+		First:      s.First,
+		Last:       s.Last,
+		Bytes:      s.Bytes,
+		MaxBytes:   s.MaxBytes,
+	}
 }
 
 // ping makes one round trip to the database or the NATS server.

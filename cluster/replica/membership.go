@@ -40,7 +40,9 @@ type leaseHolder struct {
 	node              string // the primary's name; empty if there is none or it is unknown
 }
 
-func startMembership(o *Options, id *identity.Identity, meta *metadataFile, relayAddr netip.AddrPort) (*membership, error) {
+func startMembership(
+	o *Options, id *identity.Identity, meta *metadataFile, relayAddr netip.AddrPort,
+) (*membership, error) {
 	self := gossip.Node{Name: o.Node, Shard: o.Shard, Version: o.Version, Clients: map[string]string{}}
 	for name, addr := range o.Addrs {
 		if a, err := netip.ParseAddrPort(addr); err == nil {
@@ -85,7 +87,8 @@ func (m *membership) bootstrap(ctx context.Context) error {
 	if len(m.meta.get().Log) > 0 {
 		return nil
 	}
-	m.opts.Logger.Info("waiting for the initial cluster members", "nodes", logMemberCount, "join", strings.Join(m.opts.Join, ", "))
+	m.opts.Logger.Info("waiting for the initial cluster members",
+		"nodes", logMemberCount, "join", strings.Join(m.opts.Join, ", "))
 	names, err := m.gossip.Bootstrap(ctx, logMemberCount)
 	if err != nil {
 		return err
@@ -123,7 +126,8 @@ func (md *metadata) announce(n *gossip.Node) {
 func (m *membership) nodes() []gossip.Member {
 	names := m.meta.get().logMembers()
 	return slices.DeleteFunc(m.gossip.Members(), func(p gossip.Member) bool {
-		if e := m.meta.get().Brokers.Find(p.Node.Name); e.Removed && (e.ID == p.OriginalID() || p.State != gossip.Alive) {
+		e := m.meta.get().Brokers.Find(p.Node.Name)
+		if e.Removed && (e.ID == p.OriginalID() || p.State != gossip.Alive) {
 			return true
 		}
 		return names != nil && slices.Contains(p.Node.Roles, gossip.RoleLog) && !slices.Contains(names, p.Node.Name)
@@ -159,7 +163,8 @@ func withAddresses(list []recovery.LogMember, members []gossip.Member) []recover
 	list = slices.Clone(list)
 	for i := range list {
 		for _, peer := range members {
-			if n := peer.Node; peer.State == gossip.Alive && n.Name == list[i].Node && heldBy(list[i], peer) && n.Route != "" {
+			n := peer.Node
+			if peer.State == gossip.Alive && n.Name == list[i].Node && heldBy(list[i], peer) && n.Route != "" {
 				list[i].Route = n.Route
 				list[i].Witness = !isBroker(peer)
 			}
@@ -252,7 +257,8 @@ func (m *membership) sharedNames() (problems []string) {
 		}
 		// An earlier process at the same address has stopped, although gossip may not have noticed yet.
 		if other, ok := seen[peer.Node.Name]; ok && other != peer.Address {
-			problems = append(problems, fmt.Sprintf("two nodes are named %s, at %s and %s; stop one of them", peer.Node.Name, other, peer.Address))
+			problems = append(problems, fmt.Sprintf("two nodes are named %s, at %s and %s; stop one of them",
+				peer.Node.Name, other, peer.Address))
 		}
 		seen[peer.Node.Name] = peer.Address
 	}
@@ -298,7 +304,13 @@ func (m *membership) fallbackStatuses() map[string]status.Node {
 	}
 	for _, peer := range m.nodes() {
 		n := peer.Node
-		s := status.Node{Node: n.Name, Role: role(!isBroker(peer)), Version: n.Version, Addresses: n.Clients, Warning: "not responding"}
+		s := status.Node{
+			Node:      n.Name,
+			Role:      role(!isBroker(peer)),
+			Version:   n.Version,
+			Addresses: n.Clients,
+			Warning:   "not responding",
+		}
 		if peer.State == gossip.Dead {
 			s.Warning = "unreachable"
 		} else if n.Fault != "" {

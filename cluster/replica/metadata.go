@@ -45,18 +45,21 @@ const metadataVersion = 4
 
 // metadata is the node's persistent identity and its record of the cluster.
 type metadata struct {
-	Version    int                  `json:"version"`
-	Cluster    string               `json:"cluster"`
-	Node       string               `json:"node"`
-	Shard      int                  `json:"shard,omitzero"`
-	Backend    string               `json:"backend,omitempty"` // where the log is stored; empty until the log is first opened
-	ID         string               `json:"id"`                // random identifier of the data directory
-	Generation uint32               `json:"generation"`
-	Log        []recovery.LogMember `json:"log,omitempty"` // nodes that store the log; empty before discovery, or if NATS is external
+	Version int    `json:"version"`
+	Cluster string `json:"cluster"`
+	Node    string `json:"node"`
+	Shard   int    `json:"shard,omitzero"`
+	// Where the log is stored; empty until the log is first opened.
+	Backend    string `json:"backend,omitempty"`
+	ID         string `json:"id"` // random identifier of the data directory
+	Generation uint32 `json:"generation"`
+	// Nodes that store the log; empty before discovery, or if NATS is external.
+	Log []recovery.LogMember `json:"log,omitempty"`
 
-	Created   birthtime.Time `json:"created,omitzero"`     // distinguishes the data directory from a copy of it
-	ClusterID string         `json:"cluster_id,omitempty"` // random; lists of log members are merged only if it is the same
-	Refused   string         `json:"refused,omitempty"`    // why the data directory must never be used again
+	Created birthtime.Time `json:"created,omitzero"` // distinguishes the data directory from a copy of it
+	// Random; lists of log members are merged only if it is the same.
+	ClusterID string `json:"cluster_id,omitempty"`
+	Refused   string `json:"refused,omitempty"` // why the data directory must never be used again
 
 	Address string `json:"address,omitempty"` // gossip address that the node announced at its latest start
 	Moves   uint32 `json:"moves,omitzero"`    // number of times that Address has changed
@@ -88,7 +91,8 @@ func (md *metadata) refusal() error {
 		return nil
 	}
 	return fmt.Errorf("%s, so this data directory can no longer join the cluster; "+
-		"keep it until 'broker cluster status' shows a primary, and use an empty one to add this machine again", md.Refused)
+		"keep it until 'broker cluster status' shows a primary, and use an empty one to add this machine again",
+		md.Refused)
 }
 
 // rank returns this node's place in the failover order. A node with a lower rank tries to become the primary sooner.
@@ -154,13 +158,22 @@ func openMetadata(dir, clusterName, node string, shard int, logger *slog.Logger)
 		if hasLog(dir) {
 			logger.Warn("cluster metadata is missing; rebuilding it from the other nodes", "file", metadataName)
 		}
-		md = &metadata{Version: metadataVersion, Cluster: clusterName, Node: node, Shard: shard, ID: rand.Text(), Generation: 1, Created: birthtime.Of(dir)}
+		md = &metadata{
+			Version:    metadataVersion,
+			Cluster:    clusterName,
+			Node:       node,
+			Shard:      shard,
+			ID:         rand.Text(),
+			Generation: 1,
+			Created:    birthtime.Of(dir),
+		}
 		err = f.write(md)
 	case md.Cluster != clusterName || md.Node != node:
 		return nil, fmt.Errorf("data directory %s belongs to node %s of cluster %s, not node %s of cluster %s; "+
 			"correct the names or use an empty data directory", dir, md.Node, md.Cluster, node, clusterName)
 	case md.Shard != shard:
-		return nil, fmt.Errorf("data directory %s belongs to shard %d, not shard %d; correct cluster.shard (--shard) or use an empty data directory",
+		return nil, fmt.Errorf("data directory %s belongs to shard %d, not shard %d; "+
+			"correct cluster.shard (--shard) or use an empty data directory",
 			dir, md.Shard, shard)
 	case md.ClusterID != "" && md.Created.Differs(birthtime.Of(dir)):
 		// The original may be running, or may have acknowledged more writes. So the copy must not vote in its place
@@ -206,7 +219,8 @@ func readMetadata(dir string, logger *slog.Logger) (*metadata, error) {
 	case missing && errors.Is(spareErr, fs.ErrNotExist):
 		return nil, nil
 	}
-	return nil, fmt.Errorf("%w; %w; to rebuild these files from the other nodes, remove them and restart under the same node name, "+
+	return nil, fmt.Errorf("%w; %w; to rebuild these files from the other nodes, "+
+		"remove them and restart under the same node name, "+
 		"or replace the node by starting it with an empty data directory", err, spareErr)
 }
 
@@ -287,7 +301,8 @@ func CheckStandalone(dir string) error {
 	}
 	if md != nil {
 		return fmt.Errorf("data directory %s belongs to node %s of cluster %s; set node.name (--node), "+
-			"restore a backup ('broker backup download'), or copy the data with 'broker store salvage'", dir, md.Node, md.Cluster)
+			"restore a backup ('broker backup download'), or copy the data with 'broker store salvage'",
+			dir, md.Node, md.Cluster)
 	}
 	return err
 }

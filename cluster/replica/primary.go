@@ -169,7 +169,8 @@ func (r *Replica) awaitSuccessor(ctx context.Context, to string) ([]peers.Status
 			return all, err
 		}
 		if time.Now().After(deadline) || !wait.For(ctx.Done(), retryInterval) {
-			return nil, fmt.Errorf("%w: %s is still catching up with the log; try again when it is ready", ErrState, behind)
+			return nil, fmt.Errorf("%w: %s is still catching up with the log; try again when it is ready",
+				ErrState, behind)
 		}
 	}
 }

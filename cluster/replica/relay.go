@@ -64,7 +64,9 @@ func newClientRelay(ctx context.Context, o *Options, id *identity.Identity) (*cl
 	if !o.Witness {
 		ln, err := new(net.ListenConfig).Listen(ctx, "tcp", o.RelayAddr.String())
 		if err != nil {
-			return nil, fmt.Errorf("cluster.relay_listen: %w; nodes that share an IP address each need their own --cluster-relay-listen, such as :0 for a free port", err)
+			return nil, fmt.Errorf("cluster.relay_listen: %w; "+
+				"nodes that share an IP address each need their own --cluster-relay-listen, such as :0 for a free port",
+				err)
 		}
 		c.inbound = relay.NewSocket(ln)
 		c.addr = ln.Addr().(*net.TCPAddr).AddrPort()
@@ -87,7 +89,8 @@ func (c *clientRelay) start() {
 
 // forward relays the connections of the named client socket until ctx is canceled. A failure shuts the node down.
 func (c *clientRelay) forward(ctx context.Context, to *relay.Forwarder, name string) {
-	if err := to.Serve(ctx, name, c.opts.Sockets[name].Listener(nil)); err != nil && ctx.Err() == nil && !errors.Is(err, net.ErrClosed) {
+	err := to.Serve(ctx, name, c.opts.Sockets[name].Listener(nil))
+	if err != nil && ctx.Err() == nil && !errors.Is(err, net.ErrClosed) {
 		c.opts.Logger.Error("client relay failed", "listener", name, "error", err)
 		c.opts.Host.Shutdown()
 	}
@@ -170,7 +173,8 @@ func (r *Replica) relayState() (state, reason string) {
 	case last == nil || last.primary != r.members.primary() || r.members.leading.Load() != 0:
 		return "", ""
 	case last.err != nil:
-		return relayFailing, fmt.Sprintf("the relay cannot reach primary %s; check the network and its cluster.relay_listen port (%v)", last.primary.Node, last.err)
+		return relayFailing, fmt.Sprintf("the relay cannot reach primary %s; "+
+			"check the network and its cluster.relay_listen port (%v)", last.primary.Node, last.err)
 	}
 	return relayOK, ""
 }

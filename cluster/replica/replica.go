@@ -116,7 +116,14 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 	}
 	r.speed = newSpeedMonitor(&o, r.members)
 	r.log = &logClient{opts: &o, meta: r.meta}
-	r.admission = &admission{opts: &o, members: r.members, meta: r.meta, log: r.log, started: time.Now(), latest: &r.latest}
+	r.admission = &admission{
+		opts:    &o,
+		members: r.members,
+		meta:    r.meta,
+		log:     r.log,
+		started: time.Now(),
+		latest:  &r.latest,
+	}
 	if o.embeddedLog() {
 		r.log.checkDiskSpace()
 	} else if driver, url := o.database(); driver != nil {
@@ -129,7 +136,11 @@ func New(ctx context.Context, o Options) (_ *Replica, err error) {
 
 // Addrs returns the HOST:PORT of each of the node's cluster listeners, by name.
 func (r *Replica) Addrs() map[string]string {
-	addrs := map[string]string{"gossip": r.opts.GossipAddr.String(), "cluster": r.opts.LogAddr.String(), "cluster_relay": r.relay.addr.String()}
+	addrs := map[string]string{
+		"gossip":        r.opts.GossipAddr.String(),
+		"cluster":       r.opts.LogAddr.String(),
+		"cluster_relay": r.relay.addr.String(),
+	}
 	if server := r.log.server.Load(); server != nil {
 		addrs["cluster_log"] = server.ClientAddr()
 	}
@@ -203,12 +214,22 @@ func (r *Replica) join(ctx context.Context) error {
 	if err := r.openLogAt(ctx, 0); err != nil {
 		return err
 	}
-	client, err := peers.New(r.log.conn, peers.ClientOptions{Cluster: r.opts.logName(), Nodes: r.members.alive, OnStatus: r.clocks.observe})
+	client, err := peers.New(r.log.conn, peers.ClientOptions{
+		Cluster:  r.opts.logName(),
+		Nodes:    r.members.alive,
+		OnStatus: r.clocks.observe,
+	})
 	if err != nil {
 		return err
 	}
 	r.members.syncRoster(nil)
-	o := peers.Options{Cluster: r.opts.logName(), Node: r.opts.Node, Status: r.localStatus, Remove: r.recordRemoval, Logger: r.logger}
+	o := peers.Options{
+		Cluster: r.opts.logName(),
+		Node:    r.opts.Node,
+		Status:  r.localStatus,
+		Remove:  r.recordRemoval,
+		Logger:  r.logger,
+	}
 	if !r.opts.Witness {
 		o.Handover = r.handover
 		o.Digest = r.digest
@@ -238,7 +259,8 @@ func (r *Replica) openLog(ctx context.Context) error {
 // store, a new log is created; see logClient.open.
 func (r *Replica) openLogAt(ctx context.Context, stored uint32) error {
 	for {
-		if err := r.log.open(ctx, stored); !errors.Is(err, jetstream.ErrSuperseded) && !errors.Is(err, sqllog.ErrSuperseded) {
+		err := r.log.open(ctx, stored)
+		if !errors.Is(err, jetstream.ErrSuperseded) && !errors.Is(err, sqllog.ErrSuperseded) {
 			return err
 		}
 	}
@@ -278,7 +300,8 @@ func (r *Replica) runBroker(ctx context.Context) error {
 			err = errors.New("replication stopped unexpectedly")
 		}
 		if errors.Is(err, cluster.ErrDiverged) {
-			r.logger.Error("log and store have diverged; halted until 'broker cluster reseed'", "error", err, "remedy", divergenceRemedy)
+			r.logger.Error("log and store have diverged; halted until 'broker cluster reseed'",
+				"error", err, "remedy", divergenceRemedy)
 			r.diverged.Store(true)
 			err = r.awaitReseed(ctx, fmt.Errorf("%w; %s", err, divergenceRemedy))
 			r.diverged.Store(false)

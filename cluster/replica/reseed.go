@@ -39,7 +39,8 @@ func (r *Replica) Reseed(ctx context.Context, confirm string) error {
 			return fmt.Errorf("%w: this node is %s", ErrState, waiting)
 		}
 		return fmt.Errorf("%w: nothing to reseed: this node is consistent with the log or has no data; "+
-			"if the log has just lost records, retry when 'broker cluster status' shows the store as diverged", ErrState)
+			"if the log has just lost records, retry when 'broker cluster status' shows the store as diverged",
+			ErrState)
 	}
 	select {
 	case err := <-req.done:
@@ -98,7 +99,9 @@ func (r *Replica) reseed(ctx context.Context, confirm string) error {
 	if err := r.storeDamage(); err != nil {
 		return fmt.Errorf("%w: %w", ErrState, err)
 	}
-	step := r.planReseed(ctx, &recovery.LogView{}, func(self recovery.State, log recovery.LogView, all []recovery.Peer) recovery.Step {
+	step := r.planReseed(ctx, &recovery.LogView{}, func(
+		self recovery.State, log recovery.LogView, all []recovery.Peer,
+	) recovery.Step {
 		return recovery.ConfirmReseed(self, log, all, confirm)
 	})
 	if step.Action != recovery.Reseed {
@@ -112,7 +115,11 @@ func (r *Replica) reseed(ctx context.Context, confirm string) error {
 
 // planReseed gathers the reports for a decision about a reseed. If the decision asks about the log, planReseed updates
 // the view and repeats the decision with new reports.
-func (r *Replica) planReseed(ctx context.Context, log *recovery.LogView, decide func(recovery.State, recovery.LogView, []recovery.Peer) recovery.Step) recovery.Step {
+func (r *Replica) planReseed(
+	ctx context.Context,
+	log *recovery.LogView,
+	decide func(recovery.State, recovery.LogView, []recovery.Peer) recovery.Step,
+) recovery.Step {
 	for {
 		all, err := r.peerStatuses(ctx) // an error means that no broker responded
 		step := decide(r.recoveryState(), *log, recoveryPeers(all))
@@ -134,15 +141,18 @@ func (r *Replica) beginReseed(ctx context.Context, step recovery.Step, confirm s
 	}
 	if step.SealEnd > 0 {
 		// A log that is missing from its database looks empty, but takes no promotion either.
-		if err := cluster.Seal(ctx, r.log.current.Load(), step.LogEnd, step.SealEnd); err != nil && !errors.Is(err, sqllog.ErrMissing) {
-			return fmt.Errorf("%w: another broker may have become the primary; check 'broker cluster status' and try again: %w", ErrState, err)
+		err := cluster.Seal(ctx, r.log.current.Load(), step.LogEnd, step.SealEnd)
+		if err != nil && !errors.Is(err, sqllog.ErrMissing) {
+			return fmt.Errorf("%w: another broker may have become the primary; "+
+				"check 'broker cluster status' and try again: %w", ErrState, err)
 		}
 	}
 	at, err := cluster.Reseed(r.store(), step.Generation)
 	if err != nil {
 		return err
 	}
-	r.logger.Warn("reseeding the log from this node's store", "generation", step.Generation, "epoch", at.Epoch, "confirmed", confirm)
+	r.logger.Warn("reseeding the log from this node's store",
+		"generation", step.Generation, "epoch", at.Epoch, "confirmed", confirm)
 	return nil
 }
 
@@ -166,7 +176,8 @@ func (r *Replica) resumeReseed(ctx context.Context) error {
 				return r.openLog(ctx)
 			}
 		}
-		r.activity.Store(fmt.Sprintf("a reseed was interrupted; start every broker, or run 'broker cluster reseed' again: %v", err))
+		r.activity.Store(fmt.Sprintf("a reseed was interrupted; "+
+			"start every broker, or run 'broker cluster reseed' again: %v", err))
 		if resume, err := r.halt(ctx, time.After(retryInterval)); resume || err != nil {
 			return err
 		}

@@ -53,7 +53,8 @@ func (r *Replica) reseedRestored(ctx context.Context) error {
 		if err.Error() != logged {
 			logged = err.Error()
 			r.logger.Info("cannot start the log from the restored backup yet", "reason", err)
-			r.activity.Store("this node holds a restored backup, and waits until all other nodes run with empty data directories: " + logged)
+			r.activity.Store("this node holds a restored backup, " +
+				"and waits until all other nodes run with empty data directories: " + logged)
 		}
 		if resume, err := r.halt(ctx, time.After(retryInterval)); resume || err != nil {
 			return err

@@ -14,7 +14,8 @@ import (
 	"github.com/leasemq/broker/internal/wait"
 )
 
-var errRemoved = errors.New("this node was removed with 'broker cluster remove'; to add it again, start it with an empty data directory")
+var errRemoved = errors.New("this node was removed with 'broker cluster remove'; " +
+	"to add it again, start it with an empty data directory")
 
 // removed reports whether this node was removed from the cluster. A removal applies to one data directory. If the node
 // starts again under the same name with a new data directory, it counts as a new node and removed returns false.
@@ -128,9 +129,11 @@ func checkRemove(st *status.Cluster, name string) (successor string, err error) 
 	case target.Node == "":
 		return "", fmt.Errorf("%w: the cluster has no node named %.100q", core.ErrInvalidArgument, name)
 	case target.LogMember:
-		return "", fmt.Errorf("%w: %s holds one of the %d log replicas, so removing it would endanger the quorum", ErrState, name, logMemberCount)
+		return "", fmt.Errorf("%w: %s holds one of the %d log replicas, so removing it would endanger the quorum",
+			ErrState, name, logMemberCount)
 	case confirmedPrimary(st) == "":
-		return "", fmt.Errorf("%w: there is no primary, so %s may have the only current copy of the data", ErrState, name)
+		return "", fmt.Errorf("%w: there is no primary, so %s may have the only current copy of the data",
+			ErrState, name)
 	case best.Node == "":
 		return "", fmt.Errorf("%w: no healthy broker other than %s is reachable; start one first", ErrState, name)
 	}

@@ -85,7 +85,9 @@ func (r *Replica) Shards() (list []ShardNodes) {
 	byShard := map[int][]ShardNode{}
 	for _, m := range members {
 		if n := m.Node; n.Name != "" {
-			byShard[n.Shard] = append(byShard[n.Shard], ShardNode{n.Name, m.State == gossip.Alive, !isBroker(m), n.Clients})
+			byShard[n.Shard] = append(byShard[n.Shard], ShardNode{
+				n.Name, m.State == gossip.Alive, !isBroker(m), n.Clients,
+			})
 		}
 	}
 	primaries := announcedPrimaries(members)
@@ -99,8 +101,10 @@ func (r *Replica) Shards() (list []ShardNodes) {
 func (r *Replica) checkOwnShard(name string) error {
 	members, _ := r.members.gossip.WatchAll()
 	for _, m := range members {
-		if n := m.Node; name != "" && n.Name == name && n.Shard != r.opts.Shard && !slices.Contains(r.members.brokers(), name) {
-			return fmt.Errorf("%w: %s belongs to shard %d, but this node belongs to shard %d; send the request to a node of shard %[3]d",
+		n := m.Node
+		if name != "" && n.Name == name && n.Shard != r.opts.Shard && !slices.Contains(r.members.brokers(), name) {
+			return fmt.Errorf("%w: %s belongs to shard %d, but this node belongs to shard %d; "+
+				"send the request to a node of shard %[3]d",
 				core.ErrInvalidArgument, name, n.Shard, r.opts.Shard)
 		}
 	}
@@ -134,7 +138,13 @@ type shardDialer struct {
 }
 
 func newShardDialer(id *identity.Identity, memory *budget.Pool, logger *slog.Logger) (d *shardDialer, err error) {
-	d = &shardDialer{id: id, memory: memory, logger: logger, forwarders: map[int]*relay.Forwarder{}, announced: map[int]gossip.Node{}}
+	d = &shardDialer{
+		id:         id,
+		memory:     memory,
+		logger:     logger,
+		forwarders: map[int]*relay.Forwarder{},
+		announced:  map[int]gossip.Node{},
+	}
 	d.home, err = d.forwarder(0)
 	return d, err
 }
@@ -145,7 +155,11 @@ func (d *shardDialer) forwarder(shard int) (*relay.Forwarder, error) {
 	if f := d.forwarders[shard]; f != nil {
 		return f, nil
 	}
-	f, err := relay.NewForwarder(relay.ForwarderOptions{TLS: d.id.Client(), Memory: d.memory, Logger: d.logger.With("to_shard", shard)})
+	f, err := relay.NewForwarder(relay.ForwarderOptions{
+		TLS:    d.id.Client(),
+		Memory: d.memory,
+		Logger: d.logger.With("to_shard", shard),
+	})
 	if err == nil {
 		d.forwarders[shard] = f
 	}

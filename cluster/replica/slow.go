@@ -25,7 +25,8 @@ func assessSpeed(st *status.Cluster, verdicts map[string]pace.Verdict, log strin
 		n.Loss = v.Loss
 		if v.SlowDisk {
 			n.Slow = append(n.Slow, slowDisk)
-			st.Problems = append(st.Problems, fmt.Sprintf("the disk of %s is slow: fsync takes %.0f ms", n.Node, n.Fsync))
+			st.Problems = append(st.Problems, fmt.Sprintf("the disk of %s is slow: fsync takes %.0f ms",
+				n.Node, n.Fsync))
 		}
 		if v.SlowNetwork {
 			n.Slow = append(n.Slow, slowNetwork)
@@ -34,7 +35,8 @@ func assessSpeed(st *status.Cluster, verdicts map[string]pace.Verdict, log strin
 		if n.Node == st.Primary {
 			st.Log.Commit = milliseconds(v.Commit)
 			if v.SlowCommit {
-				st.Problems = append(st.Problems, fmt.Sprintf("the database is slow: a commit from %s to %s takes %.0f ms", n.Node, log, st.Log.Commit))
+				st.Problems = append(st.Problems, fmt.Sprintf("the database is slow: "+
+					"a commit from %s to %s takes %.0f ms", n.Node, log, st.Log.Commit))
 			}
 		}
 	}

@@ -211,7 +211,8 @@ func (m *speedMonitor) unfit() map[string]cluster.Fitness {
 	defer m.mu.Unlock()
 	nodes := map[string]cluster.Fitness{}
 	for name, l := range m.links {
-		if !l.heard.IsZero() && time.Since(l.heard) >= sampleLifetime { // if it was never heard, a firewall may block UDP
+		if !l.heard.IsZero() && time.Since(l.heard) >= sampleLifetime {
+			// If it was never heard, a firewall may block UDP.
 			nodes[name] = cluster.Doubtful
 		}
 	}
@@ -245,7 +246,8 @@ func logChanges(log *slog.Logger, before, after map[string]pace.Verdict) {
 			log.Warn("disk is slow", "member", name, "fsync", v.Fsync)
 		}
 		if v.SlowNetwork && !old.SlowNetwork {
-			log.Warn("network is slow", "member", name, "round_trip", v.RoundTrip, "loss", v.Loss, "bytes_per_second", v.Traffic)
+			log.Warn("network is slow",
+				"member", name, "round_trip", v.RoundTrip, "loss", v.Loss, "bytes_per_second", v.Traffic)
 		}
 		if (old.SlowDisk || old.SlowNetwork) && !v.SlowDisk && !v.SlowNetwork {
 			log.Info("node is no longer slow", "member", name)

@@ -26,7 +26,8 @@ const statusTimeout = time.Second
 // rolePaused is the role that the status shows for a primary that is waiting for the log.
 const rolePaused = "paused"
 
-const asyncWarning = "replication is asynchronous (cluster.ack async): acknowledged writes may be lost if the primary fails"
+const asyncWarning = "replication is asynchronous (cluster.ack async): " +
+	"acknowledged writes may be lost if the primary fails"
 
 func followsLog(s peers.Status) bool {
 	return s.Role == peers.RolePrimary || s.Role == peers.RoleStandby
@@ -35,7 +36,12 @@ func followsLog(s peers.Status) bool {
 // Status queries all nodes and the log. Nodes that do not respond are listed as unreachable.
 func (r *Replica) Status(ctx context.Context) status.Cluster {
 	self := r.localStatus()
-	st := status.Cluster{Node: self.Node, Role: string(self.Role), Epoch: uint64(self.Epoch), Generation: uint64(self.Generation)}
+	st := status.Cluster{
+		Node:       self.Node,
+		Role:       string(self.Role),
+		Epoch:      uint64(self.Epoch),
+		Generation: uint64(self.Generation),
+	}
 	st.Shard = r.opts.Shard
 	st.Shards = len(r.Shards())
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
@@ -61,10 +67,23 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 	var primaryApplied uint64
 	for _, s := range responses {
 		n := status.Node{
-			Node: s.Node, Role: string(s.Role), Epoch: uint64(s.Epoch), Applied: s.Applied, Durable: s.Durable,
-			Reachable: true, Version: s.Version, Addresses: s.Clients, Clients: s.Connections, Warning: s.Degraded,
-			Relay: s.RelayState, Store: s.StoreState, Faulty: s.Faulty, DiskFull: s.DiskFull, Digests: s.Digests, Secrets: s.Secrets,
-			Warnings: s.Warnings,
+			Node:      s.Node,
+			Role:      string(s.Role),
+			Epoch:     uint64(s.Epoch),
+			Applied:   s.Applied,
+			Durable:   s.Durable,
+			Reachable: true,
+			Version:   s.Version,
+			Addresses: s.Clients,
+			Clients:   s.Connections,
+			Warning:   s.Degraded,
+			Relay:     s.RelayState,
+			Store:     s.StoreState,
+			Faulty:    s.Faulty,
+			DiskFull:  s.DiskFull,
+			Digests:   s.Digests,
+			Secrets:   s.Secrets,
+			Warnings:  s.Warnings,
 		}
 		if s.Node == self.Node {
 			n.Warnings = self.Warnings // a response may omit some
@@ -74,7 +93,8 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 			n.Slow = []string{slowLag}
 		}
 		byName[s.Node] = n
-		if i := slices.Index(st.Log.Replicas, status.LogReplica{Name: s.Node, State: jetstream.ReplicaCurrent}); i >= 0 && s.LogFaulty {
+		i := slices.Index(st.Log.Replicas, status.LogReplica{Name: s.Node, State: jetstream.ReplicaCurrent})
+		if i >= 0 && s.LogFaulty {
 			st.Log.Replicas[i].State = jetstream.ReplicaBehind
 		}
 		if s.Role == peers.RolePrimary && uint64(s.Epoch) >= st.Epoch {
@@ -261,7 +281,8 @@ func (r *Replica) localStatus() peers.Status {
 		s.Degraded = r.durabilityWarning(s.Role)
 	}
 	if !s.Faulty && r.quarantined() > 0 {
-		warning := "damaged or replaced data is kept in " + filepath.Join(r.opts.Dir, quarantineDir) + "; delete it when it is no longer needed"
+		warning := "damaged or replaced data is kept in " + filepath.Join(r.opts.Dir, quarantineDir) +
+			"; delete it when it is no longer needed"
 		s.Degraded = cmp.Or(s.Degraded, warning)
 		s.Warnings = append(s.Warnings, warning)
 	}

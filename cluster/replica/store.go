@@ -16,7 +16,8 @@ import (
 const (
 	damageRemedy = "start a broker that has an intact store, and this node will copy that store automatically; " +
 		"if no such broker exists, stop this node and run 'broker store salvage' on its data directory"
-	divergenceRemedy = "this node's store is kept: to make the cluster use it, stop any broker that is serving and run 'broker cluster reseed'; " +
+	divergenceRemedy = "this node's store is kept: " +
+		"to make the cluster use it, stop any broker that is serving and run 'broker cluster reseed'; " +
 		"to discard it, stop this node, move its data aside and start the node with an empty data directory"
 )
 
@@ -81,7 +82,8 @@ func (r *Replica) closeIfDamaged() error {
 }
 
 func (r *Replica) markDamaged(cause error) {
-	r.logger.Error("the store is damaged; waiting for a snapshot from another broker", "error", cause, "remedy", damageRemedy)
+	r.logger.Error("the store is damaged; waiting for a snapshot from another broker",
+		"error", cause, "remedy", damageRemedy)
 	err := fmt.Errorf("%w (%s): %w", errStoreDamaged, damageRemedy, cause)
 	r.damage.Store(&err)
 	r.activity.Store(err.Error())
@@ -100,7 +102,8 @@ func (r *Replica) checkFork(ctx context.Context, name string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	if s, err := r.peers.Load().Status(ctx, name); err == nil && s.Role == peers.RolePrimary && s.Generation == local.At.Generation {
+	s, err := r.peers.Load().Status(ctx, name)
+	if err == nil && s.Role == peers.RolePrimary && s.Generation == local.At.Generation {
 		if theirs, err := r.peers.Load().History(ctx, name); err == nil && cluster.Forked(local, theirs) {
 			return recovery.DivergedFrom(name, local.At)
 		}

@@ -43,7 +43,8 @@ func (r *Replica) restoreSnapshot(ctx context.Context) error {
 	if r.storeDamage() == nil {
 		r.activity.Store("fetching a snapshot")
 	} else if r.repairs >= maxRepairs {
-		err := fmt.Errorf("%w again after %d restores; replace the disk and start this node with an empty data directory, "+
+		err := fmt.Errorf("%w again after %d restores; "+
+			"replace the disk and start this node with an empty data directory, "+
 			"or restart it to try again", errStoreDamaged, r.repairs)
 		r.logger.Error("giving up on restoring the store", "error", err)
 		r.activity.Store(err.Error())
@@ -64,7 +65,8 @@ func (r *Replica) restoreSnapshot(ctx context.Context) error {
 			backoff = minTransferBackoff // retry soon: nothing was downloaded, and looking for a peer is cheap
 		case errors.Is(err, peers.ErrNoRoom):
 			err = fmt.Errorf("%w; free some space, for example by moving the %s directory to another disk; "+
-				"if this node's disk cannot hold two stores, stop it and move its %s directory too", err, quarantineDir, storeDir)
+				"if this node's disk cannot hold two stores, stop it and move its %s directory too",
+				err, quarantineDir, storeDir)
 		case errors.Is(err, change.ErrDiskFull):
 			err = fmt.Errorf("%w; free some space on that node, or let consumers drain its queues", err)
 		}
@@ -185,7 +187,8 @@ func (r *Replica) installSnapshot(s snapshot) error {
 		if err != nil {
 			return err
 		}
-		r.logger.Warn("moved the previous store to quarantine; delete it once you no longer need it", "path", path, "reason", s.step.Reason)
+		r.logger.Warn("moved the previous store to quarantine; delete it once you no longer need it",
+			"path", path, "reason", s.step.Reason)
 	}
 	store := storePath(r.opts.Dir)
 	if err := peers.Replace(store, store+stagingSuffix); err != nil {

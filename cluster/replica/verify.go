@@ -22,11 +22,13 @@ func (r *Replica) Verify(ctx context.Context) (digests []peers.Digest, equal boo
 		if followsLog(s) {
 			nodes = append(nodes, s.Node)
 		} else if s.Role == peers.RoleStarting {
-			return nil, false, fmt.Errorf("%w: %s cannot be verified because it is not replicating: %s", ErrState, s.Node, s.Degraded)
+			return nil, false, fmt.Errorf("%w: %s cannot be verified because it is not replicating: %s",
+				ErrState, s.Node, s.Degraded)
 		}
 	}
 	if len(nodes) < 2 {
-		return nil, false, fmt.Errorf("%w: verification needs at least 2 reachable brokers, found %d", ErrState, len(nodes))
+		return nil, false, fmt.Errorf("%w: verification needs at least 2 reachable brokers, found %d",
+			ErrState, len(nodes))
 	}
 	digests, err = r.peers.Load().Verify(ctx, nodes)
 	if errors.Is(err, peers.ErrStateMismatch) {

@@ -24,7 +24,9 @@ type backlogRouter struct{ router *Router }
 func (v backlogRouter) locate(ctx context.Context, c *core.Client, name string) (queueRef, []int, error) {
 	r := v.router
 	route, err := r.route(ctx, c, name)
-	shards := slices.DeleteFunc(slices.Clone(route.Partitions), func(shard int) bool { return r.shards.state(shard) == Retired })
+	shards := slices.DeleteFunc(slices.Clone(route.Partitions), func(shard int) bool {
+		return r.shards.state(shard) == Retired
+	})
 	if err == nil && slices.Contains(shards, r.shard) {
 		err = r.Suspended()
 	}
@@ -108,7 +110,8 @@ func (v backlogRouter) Purge(ctx context.Context, c *core.Client, name string) e
 		return err
 	}
 	r.sleep(ctx, time.Until(expiry)) // a shard that has not responded may still receive its call
-	return fmt.Errorf("%w: queue %q may not have been purged on shards %v (%s); purge it again", core.ErrOutcomeUnknown, name, failed, err.Error())
+	return fmt.Errorf("%w: queue %q may not have been purged on shards %v (%s); purge it again",
+		core.ErrOutcomeUnknown, name, failed, err.Error())
 }
 
 func (r *Router) preparePurge(ctx context.Context, c *core.Client, queue queueRef) (purgeCall, error) {
@@ -149,7 +152,9 @@ type peeked struct {
 // Search implements core.Router. It searches one partition after another, in the order of their shards. It fails rather
 // than skip a partition that cannot be reached. A filtered search returns each partition's matches before it asks the
 // next, so that such a failure does not withhold them.
-func (v backlogRouter) Search(ctx context.Context, c *core.Client, name string, o core.SearchOptions) (core.SearchPage, error) {
+func (v backlogRouter) Search(
+	ctx context.Context, c *core.Client, name string, o core.SearchOptions,
+) (core.SearchPage, error) {
 	out := core.SearchPage{Next: o.After}
 	queue, shards, err := v.locate(ctx, c, name)
 	if err != nil {
@@ -211,18 +216,34 @@ func (v backlogRouter) Search(ctx context.Context, c *core.Client, name string, 
 	return out, nil
 }
 
-func (v backlogRouter) searchOn(ctx context.Context, c *core.Client, shard int, in searchCall) (core.SearchPage, error) {
+func (v backlogRouter) searchOn(
+	ctx context.Context, c *core.Client, shard int, in searchCall,
+) (core.SearchPage, error) {
 	if shard == v.router.shard {
 		return c.Local().Search(ctx, in.Queue.Name, in.Options)
 	}
 	r, err := searchMethod.query(ctx, v.router, shard, c, in)
-	page := core.SearchPage{Examined: r.Examined, Matched: r.Matched, Damaged: r.Damaged, Failures: inspect.Failures{}, Next: r.Next, More: r.More}
+	page := core.SearchPage{
+		Examined: r.Examined,
+		Matched:  r.Matched,
+		Damaged:  r.Damaged,
+		Failures: inspect.Failures{},
+		Next:     r.Next,
+		More:     r.More,
+	}
 	page.ReachedAt = r.ReachedAt
 	for _, g := range r.Failures {
 		page.Failures.Add(g)
 	}
 	for _, m := range r.Messages {
-		p := core.Peeked{State: m.State, Status: m.Status, Place: m.Place, Receipt: m.Receipt, InFlight: m.InFlight, Expired: m.Expired}
+		p := core.Peeked{
+			State:    m.State,
+			Status:   m.Status,
+			Place:    m.Place,
+			Receipt:  m.Receipt,
+			InFlight: m.InFlight,
+			Expired:  m.Expired,
+		}
 		if err := message.Decode(m.Record, &p.Stored); err != nil {
 			return page, fmt.Errorf("message from shard %d: %w", shard, err)
 		}
@@ -237,16 +258,28 @@ func serveSearch(ctx context.Context, s *inbound, c *core.Client, in searchCall)
 		return searchResult{}, err
 	}
 	page, err := c.Search(ctx, in.Queue.Name, in.Options)
-	out := searchResult{Examined: page.Examined, Matched: page.Matched, Damaged: page.Damaged, Failures: page.Failures.Sorted(), Next: page.Next, More: page.More, ReachedAt: page.ReachedAt}
+	out := searchResult{
+		Examined:  page.Examined,
+		Matched:   page.Matched,
+		Damaged:   page.Damaged,
+		Failures:  page.Failures.Sorted(),
+		Next:      page.Next,
+		More:      page.More,
+		ReachedAt: page.ReachedAt,
+	}
 	for _, p := range page.Messages {
-		out.Messages = append(out.Messages, peeked{message.EncodeWithBody(p.Stored), p.Seq, p.State, p.Status, p.Place, p.Receipt, p.InFlight, p.Expired})
+		out.Messages = append(out.Messages, peeked{
+			message.EncodeWithBody(p.Stored), p.Seq, p.State, p.Status, p.Place, p.Receipt, p.InFlight, p.Expired,
+		})
 	}
 	return out, err
 }
 
 func handleBacklog(h handlers) {
 	searchMethod.handlePaged(h, serveSearch)
-	preparePurgeMethod.handleBlocking(h, func(ctx context.Context, s *inbound, c *core.Client, queue queueRef) (purgeCall, error) {
+	preparePurgeMethod.handleBlocking(h, func(
+		ctx context.Context, s *inbound, c *core.Client, queue queueRef,
+	) (purgeCall, error) {
 		if _, err := s.route(queue); err != nil {
 			return purgeCall{}, err
 		}
@@ -255,7 +288,9 @@ func handleBacklog(h handlers) {
 	purgeMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, in purgeCall) (none, error) {
 		return none{}, core.PartitionOf(c, in.Queue.Name).Purge(ctx, in.QID, in.Deadline)
 	})
-	statsMethod.handleBlocking(h, func(ctx context.Context, s *inbound, c *core.Client, queue queueRef) (core.QueueStats, error) {
+	statsMethod.handleBlocking(h, func(
+		ctx context.Context, s *inbound, c *core.Client, queue queueRef,
+	) (core.QueueStats, error) {
 		if _, err := s.route(queue); err != nil {
 			return core.QueueStats{}, err
 		}

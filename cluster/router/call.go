@@ -83,9 +83,18 @@ func splitNames(joined string) []string {
 func principalOf(c *core.Client) principal {
 	p := c.Principal()
 	w := principal{
-		Name: p.Name, ClientID: p.ClientID, Protocol: p.Protocol, Expires: p.Expires, Broker: p.Broker, FromJWT: p.FromJWT,
-		Operator: p.Operator, Revocable: p.Valid != nil, Groups: joinNames(p.Groups), OwnedPrefixes: joinNames(p.OwnedPrefixes),
-		Connection: c.Connection().ID(), Label: c.Connection().Label(),
+		Name:          p.Name,
+		ClientID:      p.ClientID,
+		Protocol:      p.Protocol,
+		Expires:       p.Expires,
+		Broker:        p.Broker,
+		FromJWT:       p.FromJWT,
+		Operator:      p.Operator,
+		Revocable:     p.Valid != nil,
+		Groups:        joinNames(p.Groups),
+		OwnedPrefixes: joinNames(p.OwnedPrefixes),
+		Connection:    c.Connection().ID(),
+		Label:         c.Connection().Label(),
 	}
 	if p.Remote != nil {
 		w.Remote = p.Remote.String()
@@ -95,8 +104,15 @@ func principalOf(c *core.Client) principal {
 
 func (w principal) decode() core.Principal {
 	p := core.Principal{
-		Name: w.Name, ClientID: w.ClientID, Protocol: w.Protocol, Expires: w.Expires, Broker: w.Broker, FromJWT: w.FromJWT,
-		Operator: w.Operator, Groups: splitNames(w.Groups), OwnedPrefixes: splitNames(w.OwnedPrefixes),
+		Name:          w.Name,
+		ClientID:      w.ClientID,
+		Protocol:      w.Protocol,
+		Expires:       w.Expires,
+		Broker:        w.Broker,
+		FromJWT:       w.FromJWT,
+		Operator:      w.Operator,
+		Groups:        splitNames(w.Groups),
+		OwnedPrefixes: splitNames(w.OwnedPrefixes),
 	}
 	if w.Remote != "" {
 		p.Remote = clientAddress(w.Remote)
@@ -148,7 +164,8 @@ func (m method[In, Out]) write(k *conn, req *request[In], done func(Out, error))
 
 // notify writes a call that gets no response. It does nothing if the link has ended.
 func (m method[In, Out]) notify(k *conn, c *core.Client, in In) {
-	_ = k.link.Notify(link.Op(m), &request[In]{As: principalOf(c), Body: in}) // the shard discards a link's state when it ends
+	// The shard discards a link's state when it ends.
+	_ = k.link.Notify(link.Op(m), &request[In]{As: principalOf(c), Body: in})
 }
 
 // call waits until the shard is reachable and its link has credit, sends a call, and waits for the result. If the link
@@ -213,11 +230,14 @@ func (m method[In, Out]) handle(h handlers, f func(s *inbound, c *core.Client, i
 // servedWhileSuspended reports whether a suspended shard serves a method. Those that only release a caller's state are
 // refused too, because the link is about to end.
 func servedWhileSuspended(op link.Op) bool {
-	return op == link.Op(helloMethod) || op == link.Op(confirmMethod) || op == link.Op(confirmPreviewMethod) || op == link.Op(barrierMethod)
+	return op == link.Op(helloMethod) || op == link.Op(confirmMethod) || op == link.Op(confirmPreviewMethod) ||
+		op == link.Op(barrierMethod)
 }
 
 // handleBlocking serves a method whose function may wait. Each call gets its own goroutine.
-func (m method[In, Out]) handleBlocking(h handlers, f func(ctx context.Context, s *inbound, c *core.Client, in In) (Out, error)) {
+func (m method[In, Out]) handleBlocking(
+	h handlers, f func(ctx context.Context, s *inbound, c *core.Client, in In) (Out, error),
+) {
 	m.handle(h, func(s *inbound, c *core.Client, in In, respond func(Out, error)) error {
 		s.running.Go(func() { respond(f(s.peer.Context(), s, c, in)) })
 		return nil
@@ -226,7 +246,9 @@ func (m method[In, Out]) handleBlocking(h handlers, f func(ctx context.Context, 
 
 // handlePaged is like handleBlocking, for a method whose response can hold megabytes. Only a few calls of each user run at
 // a time, and none starts while the link has no room for its response.
-func (m method[In, Out]) handlePaged(h handlers, f func(ctx context.Context, s *inbound, c *core.Client, in In) (Out, error)) {
+func (m method[In, Out]) handlePaged(
+	h handlers, f func(ctx context.Context, s *inbound, c *core.Client, in In) (Out, error),
+) {
 	m.handle(h, func(s *inbound, c *core.Client, in In, respond func(Out, error)) error {
 		s.running.Go(func() {
 			defer s.pages.admit(c.Principal().Name).release()

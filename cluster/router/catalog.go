@@ -54,9 +54,10 @@ type adoptCall struct {
 
 // catalog keeps the placement of queues current. It implements the catalog methods of core.Router.
 type catalog struct {
-	router   *Router
-	wake     chan struct{} // wakes maintain; capacity 1
-	progress signal        // a copier has confirmed catalog entries, a tombstone has been removed, or a review has ended
+	router *Router
+	wake   chan struct{} // wakes maintain; capacity 1
+	// A copier has confirmed catalog entries, a tombstone has been removed, or a review has ended.
+	progress signal
 
 	requests atomic.Uint64                // number of the latest request to review every queue
 	outdated signal                       // requests has risen
@@ -221,7 +222,8 @@ func (c *catalog) review(ctx context.Context) error {
 		return err
 	}
 	for name, err := range misplaced {
-		r.log.Warn("queues cannot be placed as their settings ask; keeping their placement", "count", len(misplaced), "queue", name, "error", err)
+		r.log.Warn("queues cannot be placed as their settings ask; keeping their placement",
+			"count", len(misplaced), "queue", name, "error", err)
 		break
 	}
 	c.mu.Lock()
@@ -297,7 +299,8 @@ func (c *catalog) confirm(ctx context.Context, name string, required []int) erro
 			if !need {
 				continue
 			}
-			err = fmt.Errorf("%w; the change to queue %q is recorded, and is completed when the shard returns", err, name)
+			err = fmt.Errorf("%w; the change to queue %q is recorded, and is completed when the shard returns",
+				err, name)
 		}
 		if err != nil {
 			return err
@@ -459,7 +462,8 @@ func (c *catalog) removeTombstones() error {
 			continue
 		}
 		if skipped != nil {
-			r.log.Warn("too many deleted queues wait for unreachable shards; leaving partitions there", "queue", name, "shards", skipped)
+			r.log.Warn("too many deleted queues wait for unreachable shards; leaving partitions there",
+				"queue", name, "shards", skipped)
 		}
 		if err := r.mover.review(r.ctx, movesOf(t.UID)); err != nil {
 			return err

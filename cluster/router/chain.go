@@ -44,7 +44,8 @@ func (m method[In, Out]) startChained(k *conn, c *core.Client, in In, final bool
 		chain.ID = r.lastID.Add(1)
 	}
 	ref := chainRef{ID: chain.ID, Breaks: final, OnlyUnavailable: chain.OnlyUnavailable}
-	return m.writeOrdered(k, c, &request[In]{As: principalOf(c), Body: in, Chain: ref, Repeat: final}, func(out Out, err error) {
+	req := &request[In]{As: principalOf(c), Body: in, Chain: ref, Repeat: final}
+	return m.writeOrdered(k, c, req, func(out Out, err error) {
 		if ref.brokenBy(err) {
 			if ref.OnlyUnavailable {
 				// Interrupt before breaking the chain. The client must not see errChainBroken, which it would not retry.

@@ -45,7 +45,11 @@ func (v claimRouter) ListClaims(ctx context.Context, space string) ([]string, er
 
 // Challenge implements core.Router.
 func (v claimRouter) Challenge(ctx context.Context, key claim.Key, request string, wait time.Duration) (bool, error) {
-	return challengeMethod.query(ctx, v.router, core.HomeShard, v.router.broker, challenge{Key: key, Request: request, Wait: wait})
+	return challengeMethod.query(ctx, v.router, core.HomeShard, v.router.broker, challenge{
+		Key:     key,
+		Request: request,
+		Wait:    wait,
+	})
 }
 
 // claimSession is the calling side of a claim.Session on the home shard. Its claims belong to the current link.
@@ -69,7 +73,9 @@ type heldClaims struct {
 }
 
 // call sends a call that is safe to repeat on a new link. If the call succeeds, "record" runs with linkClaims.mu held.
-func (s *claimSession) call(ctx context.Context, m method[claimCall, none], c claim.Claim, record func(*heldClaims)) error {
+func (s *claimSession) call(
+	ctx context.Context, m method[claimCall, none], c claim.Claim, record func(*heldClaims),
+) error {
 	peers := &s.router.peers
 	for range 2 {
 		if c.Optional && peers.leastBusy(core.HomeShard) == nil {
@@ -216,7 +222,9 @@ func (s *inbound) claimSession(c *core.Client, id uint64) *servedClaims {
 }
 
 // serveClaimCall returns a handler that finds the session in the order of the calls, and then lets f wait.
-func serveClaimCall(f func(claim.Session, context.Context, claim.Claim) error) func(*inbound, *core.Client, claimCall, func(none, error)) error {
+func serveClaimCall(
+	f func(claim.Session, context.Context, claim.Claim) error,
+) func(*inbound, *core.Client, claimCall, func(none, error)) error {
 	return func(s *inbound, c *core.Client, in claimCall, respond func(none, error)) error {
 		session := s.claimSession(c, in.Session)
 		s.running.Go(func() { respond(none{}, f(session, s.peer.Context(), in.Claim)) })
@@ -249,10 +257,14 @@ func handleClaims(h handlers) {
 		}
 		return nil
 	})
-	listClaimsMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, space string) ([]string, error) {
+	listClaimsMethod.handleBlocking(h, func(
+		ctx context.Context, _ *inbound, c *core.Client, space string,
+	) ([]string, error) {
 		return c.Claims().List(ctx, space)
 	})
-	challengeMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, in challenge) (bool, error) {
+	challengeMethod.handleBlocking(h, func(
+		ctx context.Context, _ *inbound, c *core.Client, in challenge,
+	) (bool, error) {
 		return c.Claims().Challenge(ctx, in.Key, in.Request, in.Wait)
 	})
 	handleDirectory(h)

@@ -16,8 +16,10 @@ import (
 
 // Consequences that several kinds of confirmation share.
 const (
-	effectLoss     = "the messages that it lacks are lost, and messages that were deleted or purged after its data was copied are delivered again"
-	effectTakeBack = "it takes newer queue definitions back from the other shards, but not bindings, retained messages or sessions"
+	effectLoss = "the messages that it lacks are lost, " +
+		"and messages that were deleted or purged after its data was copied are delivered again"
+	effectTakeBack = "it takes newer queue definitions back from the other shards, but not bindings, " +
+		"retained messages or sessions"
 )
 
 // PreviewID identifies the consequences that [Router.Confirm] has returned. It is empty if there are none.
@@ -48,7 +50,8 @@ func (r *Router) Confirm(ctx context.Context, shard int, apply bool, preview str
 	var err error
 	if k == nil {
 		if k, err = r.peers.await(ctx, shard); errors.Is(err, errForeignShard) {
-			return nil, fmt.Errorf("%w: %v; if shard %d has the wrong data, run 'broker shard resume %[3]d' on the primary of shard %[3]d", ErrState, errForeignShard, shard)
+			return nil, fmt.Errorf("%w: %v; if shard %d has the wrong data, "+
+				"run 'broker shard resume %[3]d' on the primary of shard %[3]d", ErrState, errForeignShard, shard)
 		} else if err != nil {
 			return nil, err
 		}
@@ -101,14 +104,16 @@ func (r *Router) confirm(ctx context.Context, apply bool, preview string) (effec
 	if r.isHome() {
 		effects = append(effects, effectTakeBack)
 		if names != nil {
-			effects = append(effects, "the other shards no longer have these queues, which return with their messages on shard 0: "+
+			effects = append(effects, "the other shards no longer have these queues, "+
+				"which return with their messages on shard 0: "+
 				strings.Join(abridge(names, "queues"), ", "))
 		}
 	} else if !asked {
 		effects = append(effects, "shard 0 is unavailable, so the queues to discard are unknown: "+
 			"this shard keeps its messages of the queues that shard 0 no longer has, and reports them")
 	} else if names != nil {
-		effects = append(effects, "shard 0 no longer has these queues, so their messages on this shard are discarded: "+strings.Join(names, ", "))
+		effects = append(effects, "shard 0 no longer has these queues, "+
+			"so their messages on this shard are discarded: "+strings.Join(names, ", "))
 	}
 	if !apply {
 		return effects, nil
@@ -147,9 +152,11 @@ func (r *Router) checkPreview(preview string, effects []string, action string) e
 	case PreviewID(effects):
 		return nil
 	case "":
-		return fmt.Errorf("%w: the confirmation would %s, so it needs the ID of a preview; run 'broker shard resume %d' without --yes", ErrState, action, r.shard)
+		return fmt.Errorf("%w: the confirmation would %s, so it needs the ID of a preview; "+
+			"run 'broker shard resume %d' without --yes", ErrState, action, r.shard)
 	}
-	return fmt.Errorf("%w: the effects of the confirmation differ from preview %.40q; run 'broker shard resume %d' without --yes to see them", ErrState, preview, r.shard)
+	return fmt.Errorf("%w: the effects of the confirmation differ from preview %.40q; "+
+		"run 'broker shard resume %d' without --yes to see them", ErrState, preview, r.shard)
 }
 
 // deletedQueue describes a suspended shard's copy of a queue that has been deleted.

@@ -91,7 +91,13 @@ type copier struct {
 }
 
 func newCopier(c *catalog, p *peer) *copier {
-	x := &copier{catalog: c, peer: p, wake: make(chan struct{}, 1), pending: map[string]uint64{}, problems: map[string]string{}}
+	x := &copier{
+		catalog:  c,
+		peer:     p,
+		wake:     make(chan struct{}, 1),
+		pending:  map[string]uint64{},
+		problems: map[string]string{},
+	}
 	x.mark(c.deletedNames()...)
 	return x
 }
@@ -183,7 +189,9 @@ func (x *copier) await(ctx context.Context, required bool, condition func() bool
 func (x *copier) awaitSynced(ctx context.Context, names ...string) error {
 	if len(names) > 0 {
 		x.mark(names...)
-		return x.await(ctx, true, func() bool { return !slices.ContainsFunc(names, func(name string) bool { return !x.confirmed(name) }) })
+		return x.await(ctx, true, func() bool {
+			return !slices.ContainsFunc(names, func(name string) bool { return !x.confirmed(name) })
+		})
 	}
 	var through uint64
 	return x.await(ctx, true, func() bool {
@@ -261,7 +269,9 @@ var errUnconfirmed = errors.New("the home shard is suspended")
 
 // fetchInventory returns a shard's catalog entries by name, and a history that they are no older than. It calls progress
 // after each page.
-func fetchInventory(ctx context.Context, k *conn, progress func()) (entries map[string]inventoryEntry, h history, err error) {
+func fetchInventory(
+	ctx context.Context, k *conn, progress func(),
+) (entries map[string]inventoryEntry, h history, err error) {
 	entries = map[string]inventoryEntry{}
 	for after := ""; ; progress() {
 		page, err := inventoryMethod.callOn(ctx, k, k.peer.router.broker, after)
@@ -347,7 +357,8 @@ func (x *copier) copyPending(k *conn) error {
 		x.mu.Lock()
 		for _, name := range names[:n] {
 			if problem := out.Problems[name]; problem != "" && problem != x.problems[name] {
-				r.log.Warn("partition differs from the catalog; keeping it", "shard", k.shard, "queue", name, "reason", problem)
+				r.log.Warn("partition differs from the catalog; keeping it",
+					"shard", k.shard, "queue", name, "reason", problem)
 			}
 			delete(x.problems, name)
 			if x.pending[name] == pending[name] { // otherwise the catalog entry has changed again
@@ -386,7 +397,8 @@ func (x *copier) takeBack(k *conn, out copyResult, pending map[string]uint64) er
 			continue
 		}
 		d.Copied = [2]uint64{}
-		if err := c.store(d, func(_, _ bool) bool { return true }); errmatch.Any(err, core.ErrQueueExists, core.ErrCorrupt) {
+		err := c.store(d, func(_, _ bool) bool { return true })
+		if errmatch.Any(err, core.ErrQueueExists, core.ErrCorrupt) {
 			continue
 		} else if err != nil {
 			return err
@@ -462,7 +474,8 @@ func handleCatalog(h handlers) {
 }
 
 func serveInventory(ctx context.Context, s *inbound, _ *core.Client, after string) (out inventory, err error) {
-	if after == "" { // the home shard ends its hold after this comparison, so it must get back any policy that it has lost
+	if after == "" {
+		// The home shard ends its hold after this comparison, so it must get back any policy that it has lost.
 		if err := s.syncPolicies(ctx); err != nil {
 			return out, err
 		}
@@ -519,7 +532,8 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 	deleted := idOf(own) == change.Deleted
 	if lost && !deleted && own.ModifiedAt > next.ModifiedAt {
 		out.Newer = append(out.Newer, own)
-		return "shard 0 has lost its definition, and cannot take it back while it has another queue of this name; delete that queue", nil
+		return "shard 0 has lost its definition, and cannot take it back while it has another queue of this name; " +
+			"delete that queue", nil
 	}
 	c.mu.Lock()
 	orphan := c.orphans[change.Name]
@@ -536,14 +550,17 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 			return "", nil // the queue does not exist, or is waiting to be adopted
 		}
 		// Only a tombstone deletes messages, because a salvaged catalog can lack a queue that nobody has deleted.
-		removed, err := r.entries.Remove(change.Name, func(uid core.QID, messages int64) bool { return uid == own.UID && (deleted || messages == 0) })
+		removed, err := r.entries.Remove(change.Name, func(uid core.QID, messages int64) bool {
+			return uid == own.UID && (deleted || messages == 0)
+		})
 		if err != nil || removed {
 			return "", err
 		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.orphans[change.Name] = true
-		return fmt.Sprintf("the catalog has no such queue; run 'broker queue create NAME --shards %d' to receive its messages, "+
+		return fmt.Sprintf("the catalog has no such queue; "+
+			"run 'broker queue create NAME --shards %d' to receive its messages, "+
 			"and then 'broker queue rm NAME' if the queue is no longer needed", r.shard), nil
 	}
 	next.Copied = home.last().point()
@@ -563,19 +580,24 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 	switch {
 	case err != core.ErrQueueExists:
 		if err == nil && lost && own.ModifiedAt != next.ModifiedAt {
-			r.log.Warn("queue was changed both before and after shard 0 lost data; using the later settings", "queue", change.Name)
+			r.log.Warn("queue was changed both before and after shard 0 lost data; using the later settings",
+				"queue", change.Name)
 		}
 		return "", err
 	case own.Kind != next.Kind:
 		return "the catalog has a queue of another kind with this name; empty and delete that queue first", nil
 	case lost:
 		return "it keeps settings that shard 0 has lost, because the catalog's might discard its messages; " +
-			"give the queue the settings that 'broker queue show' prints on that shard and unset those that it marks as default, or consume the messages there", nil
+			"give the queue the settings that 'broker queue show' prints on that shard and unset those that it marks " +
+			"as default, or consume the messages there", nil
 	case orphan && draining:
-		return "its messages belong to an earlier queue of this name, and the new queue's settings might discard them; consume them through that shard's nodes, " +
-			"or give the queue the retention, limits and dead-letter settings that 'broker queue show' prints on that shard", nil
+		return "its messages belong to an earlier queue of this name, " +
+			"and the new queue's settings might discard them; consume them through that shard's nodes, " +
+			"or give the queue the retention, limits and dead-letter settings that 'broker queue show' prints " +
+			"on that shard", nil
 	}
-	return "its messages belong to an earlier queue of this name; consume them through that shard's nodes, or empty and delete the new queue first", nil
+	return "its messages belong to an earlier queue of this name; " +
+		"consume them through that shard's nodes, or empty and delete the new queue first", nil
 }
 
 // store is like core.Catalog.Copy, but also replaces an empty queue of another kind.

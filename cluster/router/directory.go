@@ -22,7 +22,9 @@ type announcement struct {
 // current until stop is called.
 func (k *conn) copyDirectory() (stop func()) {
 	broker := k.peer.router.broker
-	stop = broker.Claims().Watch(func(c claim.Claim, held bool) { announceMethod.notify(k, broker, announcement{c, held}) })
+	stop = broker.Claims().Watch(func(c claim.Claim, held bool) {
+		announceMethod.notify(k, broker, announcement{c, held})
+	})
 	directoryCompleteMethod.notify(k, broker, none{})
 	return stop
 }

@@ -32,7 +32,8 @@ const sealedRecord = "shards/sealed"
 // groups of a FIFO queue, and for a shard that is the only one to take a queue's sends.
 func (r *Router) Drain(ctx context.Context, shard int) error {
 	if shard == core.HomeShard {
-		return fmt.Errorf("%w: shard 0 cannot be drained, because it holds the queue catalog, topics and sessions", ErrState)
+		return fmt.Errorf("%w: shard 0 cannot be drained, because it holds the queue catalog, topics and sessions",
+			ErrState)
 	}
 	if !r.isHome() {
 		_, err := drainMethod.query(ctx, r, core.HomeShard, r.broker, shard)
@@ -75,7 +76,9 @@ type drainer struct {
 // dependsOn reports whether a queue could not take all of its sends without the shard.
 func (d *drainer) dependsOn(kind settings.QueueKind, p settings.Placement, shard int) bool {
 	return slices.Contains(p.Sends, shard) && (kind == settings.KindFIFO ||
-		!slices.ContainsFunc(p.Sends, func(other int) bool { return other != shard && d.router.shards.state(other) == Active }))
+		!slices.ContainsFunc(p.Sends, func(other int) bool {
+			return other != shard && d.router.shards.state(other) == Active
+		}))
 }
 
 // checkDependents returns an error that names the queues that depend on the shard, if there are any.
@@ -105,15 +108,18 @@ func (d *drainer) checkDependents(ctx context.Context, shard int) error {
 		return err
 	})
 	if fifo != nil {
-		reasons = append(reasons, fmt.Sprintf("it has a partition of the FIFO queues %s (replace them with queues on other shards, and delete them)",
+		reasons = append(reasons, fmt.Sprintf("it has a partition of the FIFO queues %s (replace them with queues on "+
+			"other shards, and delete them)",
 			strings.Join(abridge(fifo, "queues"), ", ")))
 	}
 	if standard != nil {
-		reasons = append(reasons, fmt.Sprintf("it is the only shard that takes sends for the queues %s (add another shard to their shards setting)",
+		reasons = append(reasons, fmt.Sprintf("it is the only shard that takes sends for the queues %s (add another "+
+			"shard to their shards setting)",
 			strings.Join(abridge(standard, "queues"), ", ")))
 	}
 	if damaged != nil {
-		reasons = append(reasons, fmt.Sprintf("the queues %s are damaged on shard 0, and their copies on shard %d cannot be read",
+		reasons = append(reasons, fmt.Sprintf("the queues %s are damaged on shard 0, "+
+			"and their copies on shard %d cannot be read",
 			strings.Join(abridge(damaged, "queues"), ", "), shard))
 	}
 	if err != nil || reasons == nil {
@@ -234,13 +240,15 @@ func (d *drainer) problems(c *Contents) (problems []string) {
 	shard := d.router.shard
 	switch state := d.router.shards.state(shard); {
 	case state == Retired && c.Messages > 0:
-		return []string{fmt.Sprintf("shard %d is retired but holds %d messages, probably from a backup; receive them through its own nodes", shard, c.Messages)}
+		return []string{fmt.Sprintf("shard %d is retired but holds %d messages, probably from a backup; "+
+			"receive them through its own nodes", shard, c.Messages)}
 	case state != Draining:
 		return nil
 	}
 	for _, b := range c.Largest {
 		if b.DeadLetters {
-			problems = append(problems, fmt.Sprintf("shard %d cannot retire while the dead-letter queue %q has messages there (%d); redrive, consume or purge them",
+			problems = append(problems, fmt.Sprintf("shard %d cannot retire while the dead-letter queue %q has "+
+				"messages there (%d); redrive, consume or purge them",
 				shard, b.Queue, b.Messages))
 		}
 	}

@@ -102,7 +102,8 @@ func encodeError(shard int, err, ifStopping error) *wireError {
 	if err == nil {
 		return nil
 	}
-	if errmatch.Any(err, core.ErrStopped, core.ErrNotPrimary, core.ErrDraining, context.Canceled, context.DeadlineExceeded) {
+	if errmatch.Any(err, core.ErrStopped, core.ErrNotPrimary, core.ErrDraining, context.Canceled,
+		context.DeadlineExceeded) {
 		err = fmt.Errorf("%w: the primary of shard %d is stopping", ifStopping, shard)
 	}
 	w := &wireError{Text: err.Error()}

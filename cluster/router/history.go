@@ -8,7 +8,8 @@ const maxHistory = 64
 // A stamp names a point in the history of one shard's store. The shard makes a stamp durable before another shard
 // learns of it, so a store that lacks a stamp has lost writes. See ADR 23.
 type stamp struct {
-	Term      uint64 `json:"term"`               // random, because a restored store may repeat any number that it counts
+	// Random, because a restored store may repeat any number that it counts.
+	Term      uint64 `json:"term"`
 	Count     uint64 `json:"count"`              // rises with each stamp of the store
 	Confirmed uint64 `json:"confirmed,omitzero"` // rises each time an operator confirms a loss
 	Time      int64  `json:"time"`               // Unix milliseconds; only used to describe a loss to operators

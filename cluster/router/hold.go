@@ -89,7 +89,8 @@ func (h *discardHold) linkClosed(s *inbound) {
 // note returns a clause to add to the report that a shard does not respond, or "" if that does not cause a hold here.
 func (h *discardHold) note(shard int) string {
 	if r := h.router; h.active() && (r.isHome() || shard == core.HomeShard) {
-		return fmt.Sprintf("; it may have newer queue settings, so retention and drop-oldest limits are paused on shard %d", r.shard)
+		return fmt.Sprintf("; it may have newer queue settings, "+
+			"so retention and drop-oldest limits are paused on shard %d", r.shard)
 	}
 	return ""
 }

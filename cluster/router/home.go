@@ -60,7 +60,9 @@ func (v homeRouter) Unbind(ctx context.Context, c *core.Client, filter, name str
 }
 
 // Bindings implements core.Router.
-func (v homeRouter) Bindings(ctx context.Context, c *core.Client, name, after string, limit int) ([]core.Binding, error) {
+func (v homeRouter) Bindings(
+	ctx context.Context, c *core.Client, name, after string, limit int,
+) ([]core.Binding, error) {
 	return bindingsMethod.query(ctx, v.router, core.HomeShard, c, pageCall{name, after, limit})
 }
 
@@ -76,7 +78,9 @@ func (v homeRouter) IsRetained(c *core.Client, topic string, id core.MessageID) 
 }
 
 // RetainedAfter implements core.Router.
-func (v homeRouter) RetainedAfter(ctx context.Context, c *core.Client, filter, after string, visit func(string, *core.Stored) bool) error {
+func (v homeRouter) RetainedAfter(
+	ctx context.Context, c *core.Client, filter, after string, visit func(string, *core.Stored) bool,
+) error {
 	var bad error
 	err := v.walk(ctx, retainedMethod, c, pageCall{Key: filter, After: after}, func(topic string, record []byte) bool {
 		var m core.Stored
@@ -99,7 +103,9 @@ func (v homeRouter) Record(ctx context.Context, c *core.Client, name string) ([]
 }
 
 // Records implements core.Router.
-func (v homeRouter) Records(ctx context.Context, c *core.Client, prefix, after string, visit func(string, []byte) bool) error {
+func (v homeRouter) Records(
+	ctx context.Context, c *core.Client, prefix, after string, visit func(string, []byte) bool,
+) error {
 	return v.walk(ctx, recordsMethod, c, pageCall{Key: prefix, After: after}, visit)
 }
 
@@ -110,7 +116,9 @@ func (v homeRouter) Call(ctx context.Context, c *core.Client, service string, re
 }
 
 // walk fetches pages until the list ends or visit returns false.
-func (v homeRouter) walk(ctx context.Context, m method[pageCall, page], c *core.Client, in pageCall, visit func(string, []byte) bool) error {
+func (v homeRouter) walk(
+	ctx context.Context, m method[pageCall, page], c *core.Client, in pageCall, visit func(string, []byte) bool,
+) error {
 	for {
 		p, err := m.query(ctx, v.router, core.HomeShard, c, in)
 		for _, e := range p.Entries {
@@ -126,10 +134,14 @@ func (v homeRouter) walk(ctx context.Context, m method[pageCall, page], c *core.
 }
 
 func handleHome(h handlers) {
-	publishTopicMethod.handle(h, func(_ *inbound, c *core.Client, in core.TopicPublish, respond func([]core.TopicResult, error)) error {
+	publishTopicMethod.handle(h, func(
+		_ *inbound, c *core.Client, in core.TopicPublish, respond func([]core.TopicResult, error),
+	) error {
 		return c.PublishTopicAsync(in, respond)
 	})
-	serviceMethod.handleBlocking(h, func(ctx context.Context, s *inbound, c *core.Client, in serviceCall) ([][]byte, error) {
+	serviceMethod.handleBlocking(h, func(
+		ctx context.Context, s *inbound, c *core.Client, in serviceCall,
+	) ([][]byte, error) {
 		c, err := s.router.options.Engine.WithPermissions(c, in.Permissions)
 		if err != nil {
 			return nil, err
@@ -142,17 +154,27 @@ func handleHome(h handlers) {
 	unbindMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, b core.Binding) (none, error) {
 		return none{}, c.Unbind(ctx, b.Filter, b.Queue)
 	})
-	bindingsMethod.handlePaged(h, func(ctx context.Context, _ *inbound, c *core.Client, in pageCall) ([]core.Binding, error) {
+	bindingsMethod.handlePaged(h, func(
+		ctx context.Context, _ *inbound, c *core.Client, in pageCall,
+	) ([]core.Binding, error) {
 		return c.Bindings(ctx, in.Key, in.After, in.Limit)
 	})
-	resumeBindingsMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, name string) (none, error) {
+	resumeBindingsMethod.handleBlocking(h, func(
+		ctx context.Context, _ *inbound, c *core.Client, name string,
+	) (none, error) {
 		return none{}, c.ResumeBindings(ctx, name)
 	})
-	isRetainedMethod.handleBlocking(h, func(_ context.Context, _ *inbound, c *core.Client, in isRetainedCall) (bool, error) {
+	isRetainedMethod.handleBlocking(h, func(
+		_ context.Context, _ *inbound, c *core.Client, in isRetainedCall,
+	) (bool, error) {
 		return c.Retained().Holds(in.Topic, in.ID)
 	})
-	retainedMethod.handlePaged(h, func(ctx context.Context, _ *inbound, c *core.Client, in pageCall) (p page, err error) {
-		err = c.Retained().Visit(ctx, in.Key, in.After, func(topic string, m *core.Stored) bool { return p.add(topic, message.EncodeWithBody(*m)) })
+	retainedMethod.handlePaged(h, func(
+		ctx context.Context, _ *inbound, c *core.Client, in pageCall,
+	) (p page, err error) {
+		err = c.Retained().Visit(ctx, in.Key, in.After, func(topic string, m *core.Stored) bool {
+			return p.add(topic, message.EncodeWithBody(*m))
+		})
 		return p, err
 	})
 	recordMethod.handlePaged(h, func(ctx context.Context, _ *inbound, c *core.Client, name string) (p page, err error) {
@@ -162,7 +184,9 @@ func handleHome(h handlers) {
 		}
 		return p, err
 	})
-	recordsMethod.handlePaged(h, func(ctx context.Context, _ *inbound, c *core.Client, in pageCall) (p page, err error) {
+	recordsMethod.handlePaged(h, func(
+		ctx context.Context, _ *inbound, c *core.Client, in pageCall,
+	) (p page, err error) {
 		err = c.Records(ctx, in.Key, in.After, p.add)
 		return p, err
 	})

@@ -81,7 +81,12 @@ type identity struct {
 
 func newIdentity(r *Router) *identity {
 	id := &identity{router: r, term: rand.Uint64(), wake: make(chan struct{}, 1), saving: make(chan struct{}, 1)}
-	id.state = identityState{Seen: map[int]stamp{}, Missing: map[int]stamp{}, OtherOrigin: map[int]bool{}, SameOrigin: map[int]bool{}}
+	id.state = identityState{
+		Seen:        map[int]stamp{},
+		Missing:     map[int]stamp{},
+		OtherOrigin: map[int]bool{},
+		SameOrigin:  map[int]bool{},
+	}
 	id.written.Store(true) // the previous term may have ended before it stamped its last writes
 	return id
 }
@@ -93,7 +98,8 @@ func (id *identity) load(ctx context.Context) error {
 	}
 	id.edit(func() {
 		if id.state.reseededBefore(&id.router.options) {
-			id.state.Origin = "" // a restore under another cluster name changes the origin of all shards, whose stamps stay valid
+			// A restore under another cluster name changes the origin of all shards, whose stamps stay valid.
+			id.state.Origin = ""
 		}
 		if !id.state.continuedBy(&id.router.options) {
 			clear(id.state.SameOrigin)
@@ -227,21 +233,26 @@ func (id *identity) reasonLocked() string {
 	case latest.Count == 0:
 		what = "was restored or reseeded, and no other shard has checked its data yet"
 	case foreign >= 0:
-		return fmt.Sprintf("shard %d has returned empty or with other data, unless shard %d holds another cluster's data; "+
-			"start the affected shard with its latest volumes, or run 'broker shard resume' on its primary", self, foreign)
+		return fmt.Sprintf("shard %d has returned empty or with other data, "+
+			"unless shard %d holds another cluster's data; "+
+			"start the affected shard with its latest volumes, or run 'broker shard resume' on its primary",
+			self, foreign)
 	case latest.Confirmed > own.Confirmed && own.Count > 0:
-		what = "has returned with data whose loss an operator has confirmed, and lacks what it has stored since, until " + format(latest)
+		what = "has returned with data whose loss an operator has confirmed, " +
+			"and lacks what it has stored since, until " + format(latest)
 	case own.Count == 0:
 		what = "has returned empty, and lacks what it stored until " + format(latest)
 	default:
 		what = "has returned with other data, and lacks writes that it made until " + format(latest)
 		for _, earlier := range s.History { // skip the stamps that it has made since it returned
 			if earlier.Time <= latest.Time {
-				what = fmt.Sprintf("has returned with data from %s, and lacks writes that it made until %s", format(earlier), format(latest))
+				what = fmt.Sprintf("has returned with data from %s, and lacks writes that it made until %s",
+					format(earlier), format(latest))
 			}
 		}
 	}
-	return fmt.Sprintf("shard %d %s; start it with its latest volumes, or accept the loss with 'broker shard resume %[1]d'", self, what)
+	return fmt.Sprintf("shard %d %s; start it with its latest volumes, "+
+		"or accept the loss with 'broker shard resume %[1]d'", self, what)
 }
 
 // reason says why this shard is suspended, or returns "".
@@ -466,7 +477,9 @@ func (id *identity) save(confirm bool) error {
 	}
 	if confirm {
 		id.edit(func() {
-			maps.DeleteFunc(id.state.Missing, func(shard int, missing stamp) bool { return shard == r.shard || s.History.succeeds(missing) })
+			maps.DeleteFunc(id.state.Missing, func(shard int, missing stamp) bool {
+				return shard == r.shard || s.History.succeeds(missing)
+			})
 			id.resuming = true
 		})
 	}

@@ -43,10 +43,19 @@ type inbound struct {
 
 func newInbound(r *Router, p *link.Peer) *inbound {
 	return &inbound{
-		router: r, shard: r.shard, peer: p, refused: !r.callers.add(p), watches: servedWatches{byID: map[uint64]*servedWatch{}},
-		clients: map[principal]*core.Client{}, selectors: map[string]*selector.Selector{},
-		owners: map[uint64]*core.Owner{}, consumers: map[uint64]*core.StickyConsumer{}, attachments: map[uint64]servedAttachment{},
-		brokenChains: map[uint64]bool{}, receives: newReceiveBudget(p), pages: newReceiveBudget(p),
+		router:       r,
+		shard:        r.shard,
+		peer:         p,
+		refused:      !r.callers.add(p),
+		watches:      servedWatches{byID: map[uint64]*servedWatch{}},
+		clients:      map[principal]*core.Client{},
+		selectors:    map[string]*selector.Selector{},
+		owners:       map[uint64]*core.Owner{},
+		consumers:    map[uint64]*core.StickyConsumer{},
+		attachments:  map[uint64]servedAttachment{},
+		brokenChains: map[uint64]bool{},
+		receives:     newReceiveBudget(p),
+		pages:        newReceiveBudget(p),
 	}
 }
 
@@ -56,10 +65,14 @@ func newHandlers() handlers {
 	addShardMethod.handleBlocking(h, func(ctx context.Context, s *inbound, _ *core.Client, shard int) (none, error) {
 		return none{}, s.router.Add(ctx, shard)
 	})
-	confirmMethod.handleBlocking(h, func(ctx context.Context, s *inbound, _ *core.Client, apply bool) ([]string, error) {
+	confirmMethod.handleBlocking(h, func(
+		ctx context.Context, s *inbound, _ *core.Client, apply bool,
+	) ([]string, error) {
 		return s.router.confirm(ctx, apply, "")
 	})
-	confirmPreviewMethod.handleBlocking(h, func(ctx context.Context, s *inbound, _ *core.Client, preview string) ([]string, error) {
+	confirmPreviewMethod.handleBlocking(h, func(
+		ctx context.Context, s *inbound, _ *core.Client, preview string,
+	) ([]string, error) {
 		return s.router.confirm(ctx, true, preview)
 	})
 	publishMethod.handle(h, servePublish)
@@ -117,7 +130,8 @@ func (s *inbound) Handle(r *link.Request) error {
 	if err := r.Decode(new(struct{ As principal })); err != nil {
 		return err
 	}
-	err := fmt.Errorf("%w: shard %d runs a version that does not support this operation", core.ErrShardUnavailable, s.shard)
+	err := fmt.Errorf("%w: shard %d runs a version that does not support this operation",
+		core.ErrShardUnavailable, s.shard)
 	r.Respond(&struct{ Err *wireError }{encodeError(s.shard, err, nil)})
 	return nil
 }

@@ -29,7 +29,9 @@ type sendLoad struct {
 }
 
 // track runs start, which begins one send, and measures the time until that send completes.
-func (l *sendLoad) track(done func([]core.Published, error), start func(done func([]core.Published, error)) error) error {
+func (l *sendLoad) track(
+	done func([]core.Published, error), start func(done func([]core.Published, error)) error,
+) error {
 	began := time.Now()
 	queued := l.pending.Add(1)
 	err := start(func(out []core.Published, err error) {

@@ -10,16 +10,17 @@ import (
 
 // Methods for messages and transactions. Any shard serves them.
 const (
-	helloMethod           method[hello, hello]                  = 1 // the first call on a link
-	publishMethod         method[publishCall, []core.Published] = 2
-	receiveMethod         method[receiveCall, []delivery]       = 3
-	settleMethod          method[settleCall, []settlementError] = 4
-	commitMethod          method[commitCall, core.TxResult]     = 24
-	barrierMethod         method[none, none]                    = 25 // its response shows that earlier calls have been dispatched
-	importProducersMethod method[movedQueue, none]              = 26
-	exportProducersMethod method[exportCall, page]              = 27
-	awaitStoreMethod      method[int, none]                     = 28  // see Options.AwaitStore
-	forgetChainMethod     method[uint64, none]                  = 165 // no more calls of a broken chain will arrive
+	helloMethod   method[hello, hello]                  = 1 // the first call on a link
+	publishMethod method[publishCall, []core.Published] = 2
+	receiveMethod method[receiveCall, []delivery]       = 3
+	settleMethod  method[settleCall, []settlementError] = 4
+	commitMethod  method[commitCall, core.TxResult]     = 24
+	// Its response shows that earlier calls have been dispatched.
+	barrierMethod         method[none, none]       = 25
+	importProducersMethod method[movedQueue, none] = 26
+	exportProducersMethod method[exportCall, page] = 27
+	awaitStoreMethod      method[int, none]        = 28  // see Options.AwaitStore
+	forgetChainMethod     method[uint64, none]     = 165 // no more calls of a broken chain will arrive
 )
 
 // Methods for the state of consumers. Any shard serves them.
@@ -37,17 +38,18 @@ const (
 
 // Methods for monitoring, and for operations on a whole partition. Any shard serves them.
 const (
-	reportMethod         method[none, report]                 = 176
-	statsMethod          method[queueRef, core.QueueStats]    = 179
-	preparePurgeMethod   method[queueRef, purgeCall]          = 180
-	purgeMethod          method[purgeCall, none]              = 181
-	searchMethod         method[searchCall, searchResult]     = 182
-	runMoveMethod        method[runMoveCall, core.MoveTask]   = 186
-	queueReportsMethod   method[[]string, []core.QueueReport] = 200
-	digestsMethod        method[none, map[string]string]      = 201
-	confirmMethod        method[bool, []string]               = 202 // see Router.Confirm
-	confirmPreviewMethod method[string, []string]             = 204 // like confirmMethod, for a confirmation with a preview ID
-	demandMethod         method[string, []core.Demand]        = 203
+	reportMethod       method[none, report]                 = 176
+	statsMethod        method[queueRef, core.QueueStats]    = 179
+	preparePurgeMethod method[queueRef, purgeCall]          = 180
+	purgeMethod        method[purgeCall, none]              = 181
+	searchMethod       method[searchCall, searchResult]     = 182
+	runMoveMethod      method[runMoveCall, core.MoveTask]   = 186
+	queueReportsMethod method[[]string, []core.QueueReport] = 200
+	digestsMethod      method[none, map[string]string]      = 201
+	confirmMethod      method[bool, []string]               = 202 // see Router.Confirm
+	// Like confirmMethod, for a confirmation with a preview ID.
+	confirmPreviewMethod method[string, []string]      = 204
+	demandMethod         method[string, []core.Demand] = 203
 )
 
 // Methods that the home shard calls to copy the catalog and the announced claims to another shard.
@@ -106,10 +108,11 @@ const (
 
 // Events that a shard sends to the routers that call it. Their numbers are independent of those of methods.
 const (
-	wakeEvent      event[uint64]    = 1   // a watch has fired; carries the watch's ID
-	overflowEvent  event[string]    = 2   // a memory queue has overflowed; carries the queue's name
-	evictedEvent   event[uint64]    = 3   // a session has used too much memory; carries the session's ID
-	leaveEvent     event[none]      = 4   // the caller must open a new link; see Router.Leave and identity.edit
-	stampEvent     event[stamp]     = 5   // the shard has a new stamp
-	challengeEvent event[challenge] = 112 // carries a challenge for a claim's holder; the reply is challengeResponseMethod
+	wakeEvent     event[uint64] = 1 // a watch has fired; carries the watch's ID
+	overflowEvent event[string] = 2 // a memory queue has overflowed; carries the queue's name
+	evictedEvent  event[uint64] = 3 // a session has used too much memory; carries the session's ID
+	leaveEvent    event[none]   = 4 // the caller must open a new link; see Router.Leave and identity.edit
+	stampEvent    event[stamp]  = 5 // the shard has a new stamp
+	// Carries a challenge for a claim's holder; the reply is challengeResponseMethod.
+	challengeEvent event[challenge] = 112
 )

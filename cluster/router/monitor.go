@@ -66,7 +66,9 @@ func askReachable[In, Out any](ctx context.Context, r *Router, m method[In, Out]
 	return results
 }
 
-func serveQueueReports(ctx context.Context, s *inbound, _ *core.Client, names []string) (reports []core.QueueReport, err error) {
+func serveQueueReports(
+	ctx context.Context, s *inbound, _ *core.Client, names []string,
+) (reports []core.QueueReport, err error) {
 	reports = make([]core.QueueReport, len(names))
 	for i, name := range names {
 		if reports[i], err = s.router.entries.Report(ctx, name); err != nil {
@@ -78,10 +80,14 @@ func serveQueueReports(ctx context.Context, s *inbound, _ *core.Client, names []
 
 func handleMonitoring(h handlers) {
 	queueReportsMethod.handleBlocking(h, serveQueueReports)
-	demandMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, prefix string) ([]core.Demand, error) {
+	demandMethod.handleBlocking(h, func(
+		ctx context.Context, _ *inbound, c *core.Client, prefix string,
+	) ([]core.Demand, error) {
 		return c.Local().Demand(ctx, prefix)
 	})
-	digestsMethod.handleBlocking(h, func(_ context.Context, s *inbound, _ *core.Client, _ none) (map[string]string, error) {
+	digestsMethod.handleBlocking(h, func(
+		_ context.Context, s *inbound, _ *core.Client, _ none,
+	) (map[string]string, error) {
 		return s.router.ownDigests(), nil
 	})
 }

@@ -150,7 +150,9 @@ func (v *mover) StartMove(ctx context.Context, c *core.Client, o core.MoveOption
 
 // create stores a new task. The record is nil with o.CheckOnly, or if the source is only on the home shard, whose engine
 // then runs the task.
-func (v *mover) create(ctx context.Context, c *core.Client, o core.MoveOptions) (task core.MoveTask, m *moveRecord, err error) {
+func (v *mover) create(
+	ctx context.Context, c *core.Client, o core.MoveOptions,
+) (task core.MoveTask, m *moveRecord, err error) {
 	r := v.router
 	if err := r.Suspended(); err != nil {
 		return task, nil, err
@@ -429,16 +431,24 @@ func (v *mover) runShare(ctx context.Context, m *moveRecord, i int) (share moveS
 }
 
 func handleMoves(h handlers) {
-	startMoveMethod.handleBlocking(h, func(ctx context.Context, s *inbound, c *core.Client, o core.MoveOptions) (core.MoveTask, error) {
+	startMoveMethod.handleBlocking(h, func(
+		ctx context.Context, s *inbound, c *core.Client, o core.MoveOptions,
+	) (core.MoveTask, error) {
 		return s.router.mover.StartMove(ctx, c, o)
 	})
-	cancelMoveMethod.handleBlocking(h, func(ctx context.Context, s *inbound, c *core.Client, in cancelMoveCall) (int64, error) {
+	cancelMoveMethod.handleBlocking(h, func(
+		ctx context.Context, s *inbound, c *core.Client, in cancelMoveCall,
+	) (int64, error) {
 		return s.router.mover.CancelMove(ctx, c, in.Source, in.ID)
 	})
-	moveTasksMethod.handleBlocking(h, func(ctx context.Context, s *inbound, c *core.Client, in pageCall) ([]core.MoveTask, error) {
+	moveTasksMethod.handleBlocking(h, func(
+		ctx context.Context, s *inbound, c *core.Client, in pageCall,
+	) ([]core.MoveTask, error) {
 		return s.router.mover.MoveTasks(ctx, c, in.Key, in.Limit)
 	})
-	runMoveMethod.handleBlocking(h, func(ctx context.Context, s *inbound, c *core.Client, in runMoveCall) (core.MoveTask, error) {
+	runMoveMethod.handleBlocking(h, func(
+		ctx context.Context, s *inbound, c *core.Client, in runMoveCall,
+	) (core.MoveTask, error) {
 		if _, err := s.route(in.Source); err != nil {
 			return core.MoveTask{}, err
 		}

@@ -57,10 +57,12 @@ func (r *Router) originChangeEffects(replacement []string) (effects []string) {
 	}
 	effects = append(append(effects, replacement...), effectLoss)
 	if !r.isHome() {
-		return append(effects, "it takes the queues of shard 0, drops its own empty queues, and keeps and reports those that have messages")
+		return append(effects, "it takes the queues of shard 0, drops its own empty queues, "+
+			"and keeps and reports those that have messages")
 	}
 	if active := r.shards.active(); len(active) > 1 {
-		effects = append(effects, fmt.Sprintf("it still uses shards %v, and retention stays paused until all of them have responded", active))
+		effects = append(effects, fmt.Sprintf("it still uses shards %v, "+
+			"and retention stays paused until all of them have responded", active))
 	}
 	return append(effects, effectTakeBack)
 }
@@ -69,7 +71,8 @@ func (r *Router) originChangeEffects(replacement []string) (effects []string) {
 // The confirmation comes last, so that a failure ends no suspension.
 func (r *Router) changeOrigin(ctx context.Context, effects []string, replace func(context.Context) error) error {
 	if r.shards.sealed.Load() {
-		return fmt.Errorf("%w: shard %d holds the data of a retired shard, which has no messages; start it empty", ErrState, r.shard)
+		return fmt.Errorf("%w: shard %d holds the data of a retired shard, which has no messages; start it empty",
+			ErrState, r.shard)
 	}
 	id := r.identity
 	id.edit(func() { id.resuming = true })

@@ -249,15 +249,26 @@ func (p *peer) connect() (*conn, error) {
 	}
 	k := newConn(p)
 	k.link, err = link.Dial(ctx, socket, link.DialOptions{
-		From: r.endpoint(), Shard: p.shard, OnEvent: k.onEvent, OnEnd: k.interruptSessions, BacklogBytes: r.options.backlogBytes(), Logger: r.log,
-		UsesReserve: []link.Op{link.Op(receiveMethod)}, // a receive does not wait for credit, so producers could lock it out
+		From:         r.endpoint(),
+		Shard:        p.shard,
+		OnEvent:      k.onEvent,
+		OnEnd:        k.interruptSessions,
+		BacklogBytes: r.options.backlogBytes(),
+		Logger:       r.log,
+		// A receive does not wait for credit, so producers could lock it out.
+		UsesReserve: []link.Op{link.Op(receiveMethod)},
 	})
 	if err != nil {
 		return nil, err
 	}
 	own := r.identity.greeting(p.shard)
 	k.origin = own.Origin
-	greeting := hello{Yours: own.Yours, Origin: own.Origin, MayBeForeign: own.MayBeForeign, SyncsPolicies: r.options.SyncPolicies != nil}
+	greeting := hello{
+		Yours:         own.Yours,
+		Origin:        own.Origin,
+		MayBeForeign:  own.MayBeForeign,
+		SyncsPolicies: r.options.SyncPolicies != nil,
+	}
 	if k.hello, err = helloMethod.callOn(ctx, k, r.broker, greeting); err != nil {
 		k.link.Close()
 		return nil, err
@@ -353,7 +364,8 @@ func (p *peer) setUsable(k *conn) {
 func (p *peer) awaitCopy(ctx context.Context, queues ...queueRef) {
 	for _, q := range queues {
 		if x := p.copier; x != nil && !x.confirmed(q.Name) {
-			_ = x.await(ctx, true, func() bool { return x.confirmed(q.Name) }) // the shard refuses a call that it cannot serve
+			// The shard refuses a call that it cannot serve.
+			_ = x.await(ctx, true, func() bool { return x.confirmed(q.Name) })
 		}
 	}
 }

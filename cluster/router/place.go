@@ -15,7 +15,8 @@ func (c *catalog) Place(q core.Queue, before *core.Queue) (settings.Placement, e
 		if before != nil {
 			return before.Placement, nil
 		}
-		return settings.Placement{}, fmt.Errorf("%w: an earlier queue %q is still being deleted from a shard", core.ErrShardUnavailable, q.Name)
+		return settings.Placement{}, fmt.Errorf("%w: an earlier queue %q is still being deleted from a shard",
+			core.ErrShardUnavailable, q.Name)
 	}
 	p, err := c.place(q, before)
 	if err != nil && before == nil && q.Config.ForDeadLetters {
@@ -160,11 +161,12 @@ func checkSettings(q, before *core.Queue) error {
 	sendsHome := slices.Equal(p.Sends, []int{core.HomeShard})
 	switch {
 	case cfg.Kind == settings.KindFIFO && len(p.Sends) > 1 && cfg.DedupScope != settings.DedupGroup:
-		return fmt.Errorf("%w: a FIFO queue on several shards must deduplicate by message group; set dedup_scope to group "+
-			"(in SQS, DeduplicationScope to messageGroup)",
+		return fmt.Errorf("%w: a FIFO queue on several shards must deduplicate by message group; "+
+			"set dedup_scope to group (in SQS, DeduplicationScope to messageGroup)",
 			core.ErrCrossShard)
 	case cfg.Forwarding.PublishTopic != "" && !sendsHome:
-		return fmt.Errorf("%w: a queue with publish_topic must be on shard 0 only, because topics are there; set shards to [0]", core.ErrCrossShard)
+		return fmt.Errorf("%w: a queue with publish_topic must be on shard 0 only, because topics are there; "+
+			"set shards to [0]", core.ErrCrossShard)
 	case expires(cfg) && !sendsHome,
 		expires(cfg) && !p.HomeOnly() && !expires(&before.Config):
 		return fmt.Errorf("%w: a queue that expires when idle must be on shard 0 only", core.ErrCrossShard)
@@ -212,12 +214,14 @@ func (c *catalog) checkTargets(q, before *core.Queue) error {
 func checkTarget(source *core.Queue, shards []int, target *core.Queue) error {
 	if sends := target.Placement.Sends; target.Config.Kind == settings.KindFIFO && len(sends) > 1 &&
 		(source.Config.Kind != settings.KindFIFO || !slices.Equal(source.Placement.Sends, sends)) {
-		return fmt.Errorf("%w: the FIFO queue %q is on shards %v, so only a FIFO queue on the same shards can pass messages to it",
+		return fmt.Errorf("%w: the FIFO queue %q is on shards %v, "+
+			"so only a FIFO queue on the same shards can pass messages to it",
 			core.ErrCrossShard, target.Name, sends)
 	}
 	for _, shard := range shards {
 		if !slices.Contains(target.Placement.Partitions, shard) {
-			return fmt.Errorf("%w: queue %q is on shards %v, but %q has no partition on shard %d; first give %[4]q the same shards",
+			return fmt.Errorf("%w: queue %q is on shards %v, but %q has no partition on shard %d; "+
+				"first give %[4]q the same shards",
 				core.ErrCrossShard, source.Name, shards, target.Name, shard)
 		}
 	}

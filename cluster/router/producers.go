@@ -181,7 +181,8 @@ func (p *producers) route(q movedQueue) (core.Route, error) {
 	route, err := r.entries.Route(q.Queue.Name)
 	differs := err == nil && (route.UID != q.Queue.UID || route.ChangedAt != q.ChangedAt)
 	if err == core.ErrNoQueue || differs {
-		err = fmt.Errorf("%w: shard %d has another placement of queue %q", core.ErrShardUnavailable, r.shard, q.Queue.Name)
+		err = fmt.Errorf("%w: shard %d has another placement of queue %q",
+			core.ErrShardUnavailable, r.shard, q.Queue.Name)
 	}
 	return route, err
 }

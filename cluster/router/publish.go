@@ -24,7 +24,9 @@ type publishCall struct {
 type publisher struct{ router *Router }
 
 // Publish implements core.Router.
-func (p publisher) Publish(ctx context.Context, c *core.Client, name string, msgs []core.Message, done func([]core.Published, error)) error {
+func (p publisher) Publish(
+	ctx context.Context, c *core.Client, name string, msgs []core.Message, done func([]core.Published, error),
+) error {
 	r := p.router
 	route, err := r.route(ctx, c, name)
 	if err != nil {
@@ -52,10 +54,12 @@ func sendShards(name string, route core.Route, msgs []core.Message) ([]int, erro
 	for i := range msgs {
 		switch m := &msgs[i]; {
 		case fifo && len(route.Sends) > 1 && m.Group != msgs[0].Group:
-			return nil, fmt.Errorf("%w: the FIFO queue %q is partitioned by message group, so an atomic batch can have only one group",
+			return nil, fmt.Errorf("%w: the FIFO queue %q is partitioned by message group, "+
+				"so an atomic batch can have only one group",
 				core.ErrCrossShard, name)
 		case !fifo && route.Partitioned() && m.Group != "" && m.StickyGroup:
-			return nil, fmt.Errorf("%w: queue %q is partitioned, so it cannot keep a JMSXGroupID with one consumer; use a FIFO queue or one shard",
+			return nil, fmt.Errorf("%w: queue %q is partitioned, so it cannot keep a JMSXGroupID with one consumer; "+
+				"use a FIFO queue or one shard",
 				core.ErrCrossShard, name)
 		}
 	}
@@ -89,7 +93,8 @@ func without(shards []int, shard int) []int {
 func (r *Router) acceptSend(route core.Route, publish func() error) error {
 	r.gate.RLock()
 	defer r.gate.RUnlock()
-	if state := r.shards.state(r.shard); state == Draining || state == Retired || !slices.Contains(route.Partitions, r.shard) {
+	state := r.shards.state(r.shard)
+	if state == Draining || state == Retired || !slices.Contains(route.Partitions, r.shard) {
 		return fmt.Errorf("%w: shard %d takes no new messages for the queue", core.ErrShardUnavailable, r.shard)
 	}
 	return publish()
@@ -111,7 +116,9 @@ func (s send) startLocal(ctx context.Context, route core.Route, shards []int) er
 	r := s.router
 	if slices.Contains(shards, r.shard) {
 		publish := func(done func([]core.Published, error)) error {
-			return r.acceptSend(route, func() error { return s.client.Local().PublishAsync(s.call.Queue.Name, s.call.Messages, done) })
+			return r.acceptSend(route, func() error {
+				return s.client.Local().PublishAsync(s.call.Queue.Name, s.call.Messages, done)
+			})
 		}
 		if len(shards) == 1 {
 			return publish(s.done)
@@ -157,7 +164,9 @@ func (s send) offload(k *conn, route core.Route, shards []int) error {
 	// The call is not ordered with the client's later sends, most of which stay on this shard. Losing the call is
 	// therefore no reason to interrupt the client.
 	return load.track(finish, func(done func([]core.Published, error)) error {
-		return k.inTurn(s.client, largest(s.call.Messages), func() error { return publishMethod.start(k, s.client, s.call, done) })
+		return k.inTurn(s.client, largest(s.call.Messages), func() error {
+			return publishMethod.start(k, s.client, s.call, done)
+		})
 	})
 }
 
@@ -218,7 +227,9 @@ func (s *send) start(ctx context.Context, shards []int) error {
 		final := len(others) == 0 && !s.client.ReservedQueue(s.call.Queue.Name)
 		write := func(k *conn) error {
 			return k.inTurn(s.client, largest(s.call.Messages), func() error {
-				return publishMethod.startChained(k, s.client, s.call, final, func(out []core.Published, err error) { s.finish(out, err, others) })
+				return publishMethod.startChained(k, s.client, s.call, final, func(out []core.Published, err error) {
+					s.finish(out, err, others)
+				})
 			})
 		}
 		if peers.leastBusy(others...) == nil {
@@ -336,11 +347,15 @@ func servePublish(s *inbound, c *core.Client, in publishCall, respond func([]cor
 }
 
 // PublishTopic implements core.Router.
-func (p publisher) PublishTopic(ctx context.Context, c *core.Client, in core.TopicPublish, done func([]core.TopicResult, error)) error {
+func (p publisher) PublishTopic(
+	ctx context.Context, c *core.Client, in core.TopicPublish, done func([]core.TopicResult, error),
+) error {
 	if done == nil {
 		done = func([]core.TopicResult, error) {}
 	}
 	return p.router.peers.withConn(ctx, core.HomeShard, func(k *conn) error {
-		return k.inTurn(c, largest(in.Messages), func() error { return publishTopicMethod.startChained(k, c, in, true, done) })
+		return k.inTurn(c, largest(in.Messages), func() error {
+			return publishTopicMethod.startChained(k, c, in, true, done)
+		})
 	})
 }

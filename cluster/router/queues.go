@@ -76,7 +76,8 @@ func (r *Router) route(ctx context.Context, c *core.Client, name string) (core.R
 		return route, nil
 	}
 	if route, err = r.entries.Route(name); err == core.ErrNoQueue {
-		err = fmt.Errorf("%w: shard %d has not received the definition of queue %q yet", core.ErrShardUnavailable, r.shard, name)
+		err = fmt.Errorf("%w: shard %d has not received the definition of queue %q yet",
+			core.ErrShardUnavailable, r.shard, name)
 	}
 	return route, err
 }
@@ -98,7 +99,9 @@ func serveLookUp(ctx context.Context, s *inbound, _ *core.Client, name string) (
 type queueRouter struct{ router *Router }
 
 // Declare implements core.Router.
-func (v queueRouter) Declare(ctx context.Context, c *core.Client, name string, cfg settings.QueueConfig, bindings []core.Binding) (core.Queue, bool, error) {
+func (v queueRouter) Declare(
+	ctx context.Context, c *core.Client, name string, cfg settings.QueueConfig, bindings []core.Binding,
+) (core.Queue, bool, error) {
 	r := v.router
 	if r.isHome() {
 		if err := r.Suspended(); err != nil {
@@ -110,7 +113,8 @@ func (v queueRouter) Declare(ctx context.Context, c *core.Client, name string, c
 		}
 		for _, shard := range q.Placement.Partitions {
 			if p := r.peers.all()[shard]; p != nil && !created {
-				p.copier.markIfNeverCompared(name) // the client may be repeating a creation that a failover has interrupted
+				// The client may be repeating a creation that a failover has interrupted.
+				p.copier.markIfNeverCompared(name)
 			}
 		}
 		return q, created, r.catalog.confirm(ctx, name, q.Placement.Partitions)
@@ -126,7 +130,9 @@ func (v queueRouter) Declare(ctx context.Context, c *core.Client, name string, c
 }
 
 // Configure implements core.Router.
-func (v queueRouter) Configure(ctx context.Context, c *core.Client, name string, edit func(*settings.QueueConfig) error) (core.Queue, error) {
+func (v queueRouter) Configure(
+	ctx context.Context, c *core.Client, name string, edit func(*settings.QueueConfig) error,
+) (core.Queue, error) {
 	r := v.router
 	if r.isHome() {
 		if err := r.Suspended(); err != nil {
@@ -158,7 +164,8 @@ func (v queueRouter) Configure(ctx context.Context, c *core.Client, name string,
 			return out.Queue, err
 		}
 	}
-	return core.Queue{}, fmt.Errorf("%w: other clients keep changing the settings of queue %q", core.ErrShardUnavailable, name)
+	return core.Queue{}, fmt.Errorf("%w: other clients keep changing the settings of queue %q",
+		core.ErrShardUnavailable, name)
 }
 
 // errUnchanged makes Client.Configure return without storing anything.
@@ -258,20 +265,26 @@ func handleQueues(h handlers) {
 	lookUpMethod.handleBlocking(h, serveLookUp)
 	settingsMethod.handleBlocking(h, serveSettings)
 	configureMethod.handleBlocking(h, serveConfigure)
-	declareMethod.handleBlocking(h, func(ctx context.Context, s *inbound, c *core.Client, in declareCall) (out declareResult, err error) {
+	declareMethod.handleBlocking(h, func(
+		ctx context.Context, s *inbound, c *core.Client, in declareCall,
+	) (out declareResult, err error) {
 		out.Queue, out.Created, err = queueRouter{s.router}.Declare(ctx, c, in.Name, in.Config, in.Bindings)
 		return out, err
 	})
 	deleteMethod.handleBlocking(h, func(ctx context.Context, s *inbound, c *core.Client, name string) (none, error) {
 		return none{}, s.router.catalog.delete(ctx, c, name)
 	})
-	describeMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, in describeCall) (core.Queue, error) {
+	describeMethod.handleBlocking(h, func(
+		ctx context.Context, _ *inbound, c *core.Client, in describeCall,
+	) (core.Queue, error) {
 		if in.Touch {
 			return c.Touch(ctx, in.Name)
 		}
 		return c.Queue(ctx, in.Name)
 	})
-	queuesMethod.handleBlocking(h, func(ctx context.Context, _ *inbound, c *core.Client, in pageCall) ([]string, error) {
+	queuesMethod.handleBlocking(h, func(
+		ctx context.Context, _ *inbound, c *core.Client, in pageCall,
+	) ([]string, error) {
 		return c.Queues(ctx, in.Key, in.After, in.Limit)
 	})
 }

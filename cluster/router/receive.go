@@ -93,7 +93,9 @@ func (t *rotation) order(dst []int, self int, partitions []int) []int {
 }
 
 // Receive implements core.Router.
-func (v *receiver) Receive(ctx context.Context, c *core.Client, name string, o core.ReceiveOptions) ([]core.Delivery, error) {
+func (v *receiver) Receive(
+	ctx context.Context, c *core.Client, name string, o core.ReceiveOptions,
+) ([]core.Delivery, error) {
 	r := v.router
 	for began := time.Now(); ; {
 		route, err := r.route(ctx, c, name)
@@ -101,7 +103,8 @@ func (v *receiver) Receive(ctx context.Context, c *core.Client, name string, o c
 			return nil, err
 		}
 		p := poll{router: r, client: c, queue: queueRef{name, route.UID}, options: o}
-		if p.subscriber = r.subscribers.register(c, name, route, o.Attachment); p.subscriber == nil && o.Attachment != nil {
+		p.subscriber = r.subscribers.register(c, name, route, o.Attachment)
+		if p.subscriber == nil && o.Attachment != nil {
 			return nil, context.Canceled // the subscriber has left
 		}
 		out, err := p.run(ctx, route, v.rotation(name))
@@ -156,7 +159,9 @@ func (p *poll) run(ctx context.Context, route core.Route, t *rotation) ([]core.D
 	return p.try(ctx, route, order, t)
 }
 
-func (p *poll) try(ctx context.Context, route core.Route, order []int, t *rotation) (out []core.Delivery, refusal error) {
+func (p *poll) try(
+	ctx context.Context, route core.Route, order []int, t *rotation,
+) (out []core.Delivery, refusal error) {
 	r := p.router
 	for _, shard := range order {
 		var err error
@@ -213,7 +218,14 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 		}
 	}
 	queue := queueRef{strings.Clone(p.queue.Name), p.queue.UID} // the response may arrive after the caller has returned
-	pending := &pendingReceive{conn: k, client: p.client, queue: queue, watch: o.Watch, subscriber: p.subscriber, finished: make(chan struct{})}
+	pending := &pendingReceive{
+		conn:       k,
+		client:     p.client,
+		queue:      queue,
+		watch:      o.Watch,
+		subscriber: p.subscriber,
+		finished:   make(chan struct{}),
+	}
 	pending.replayable = o.AttemptID != "" && route.Config.Kind == settings.KindFIFO
 	if err := k.startReceive(pending, o); err != nil {
 		return nil, err
@@ -234,7 +246,12 @@ func (p *poll) accept(pending *pendingReceive, received []delivery) ([]core.Deli
 	out := make([]core.Delivery, len(received))
 	for i, in := range received {
 		d := &out[i]
-		*d = core.Delivery{State: in.State, Receipt: in.Receipt, Redelivered: in.Redelivered, FirstOfGroup: in.FirstOfGroup}
+		*d = core.Delivery{
+			State:        in.State,
+			Receipt:      in.Receipt,
+			Redelivered:  in.Redelivered,
+			FirstOfGroup: in.FirstOfGroup,
+		}
 		if err := message.Decode(in.Record, &d.Stored); err != nil {
 			pending.release(received)
 			return nil, fmt.Errorf("message from shard %d: %w", pending.conn.shard, err)
@@ -338,8 +355,15 @@ func serveReceive(s *inbound, c *core.Client, in receiveCall, respond func([]del
 		return err
 	}
 	o := core.ReceiveOptions{
-		Max: in.Max, MaxBytes: in.MaxBytes, Visibility: in.Visibility, AttemptID: in.AttemptID, Selector: parsed,
-		MoreCredit: in.MoreCredit, ReplayOnly: in.ReplayOnly, Owner: s.owner(c, in.Owner), Consumer: s.consumer(c, in.Consumer),
+		Max:        in.Max,
+		MaxBytes:   in.MaxBytes,
+		Visibility: in.Visibility,
+		AttemptID:  in.AttemptID,
+		Selector:   parsed,
+		MoreCredit: in.MoreCredit,
+		ReplayOnly: in.ReplayOnly,
+		Owner:      s.owner(c, in.Owner),
+		Consumer:   s.consumer(c, in.Consumer),
 	}
 	if o.Attachment, err = s.attachment(c, in.Queue, in.Attachment); err != nil {
 		return err

@@ -11,7 +11,9 @@ import (
 
 // searchReverse runs one step of a reverse search on every partition, and merges the results by their time of arrival.
 // What does not fit is read again in the next step, so a damaged message may be counted more than once.
-func (v backlogRouter) searchReverse(ctx context.Context, c *core.Client, shards []int, in searchCall) (out core.SearchPage, _ error) {
+func (v backlogRouter) searchReverse(
+	ctx context.Context, c *core.Client, shards []int, in searchCall,
+) (out core.SearchPage, _ error) {
 	pages := make([]*core.SearchPage, len(shards))
 	for i, shard := range shards {
 		page, err := v.searchOn(ctx, c, shard, in)
@@ -21,7 +23,9 @@ func (v backlogRouter) searchReverse(ctx context.Context, c *core.Client, shards
 		pages[i] = &page
 	}
 	for size := 0; len(pages) > 0 && len(out.Messages) < max(in.Options.Limit, 1) && size < core.MaxPeekBytes; {
-		page := slices.MaxFunc(pages, func(a, b *core.SearchPage) int { return cmp.Compare(nextArrival(a), nextArrival(b)) })
+		page := slices.MaxFunc(pages, func(a, b *core.SearchPage) int {
+			return cmp.Compare(nextArrival(a), nextArrival(b))
+		})
 		if len(page.Messages) == 0 {
 			break // this partition may have the next match, but has not found it yet
 		}

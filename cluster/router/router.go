@@ -125,9 +125,15 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 	o.Origin = cmp.Or[DefinitionStore](o.Origin, unknownOrigin{})
 	home := []int{core.HomeShard}
 	r := &Router{
-		options: o, shard: o.Engine.Shard(), log: cmp.Or(o.Logger, slog.Default()), entries: o.Engine.Catalog(),
-		broker:    o.Engine.Client(core.Principal{Broker: true, OwnedPrefixes: []string{""}}).Local(),
-		homeRoute: core.Route{Placement: settings.Placement{Sends: home, Partitions: home}, Config: new(settings.QueueConfig)},
+		options: o,
+		shard:   o.Engine.Shard(),
+		log:     cmp.Or(o.Logger, slog.Default()),
+		entries: o.Engine.Catalog(),
+		broker:  o.Engine.Client(core.Principal{Broker: true, OwnedPrefixes: []string{""}}).Local(),
+		homeRoute: core.Route{
+			Placement: settings.Placement{Sends: home, Partitions: home},
+			Config:    new(settings.QueueConfig),
+		},
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.shards.router = r

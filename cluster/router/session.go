@@ -145,7 +145,12 @@ func (k *conn) sessionLocked(c *core.Client, o *core.Owner) *session {
 	}
 	s := k.sessions[o]
 	if s == nil {
-		s = &session{id: k.peer.router.lastID.Add(1), client: c, leases: map[core.Seq]struct{}{}, queues: map[string]struct{}{}}
+		s = &session{
+			id:     k.peer.router.lastID.Add(1),
+			client: c,
+			leases: map[core.Seq]struct{}{},
+			queues: map[string]struct{}{},
+		}
 		k.sessions[o] = s
 	}
 	return s
@@ -373,7 +378,9 @@ func (v sessionRouter) CloseGroup(consumer *core.StickyConsumer, r core.Receipt,
 }
 
 // DeclareMemory implements core.Router.
-func (v sessionRouter) DeclareMemory(c *core.Client, name string, cfg settings.QueueConfig, o *core.Owner, closed func()) (core.Queue, error) {
+func (v sessionRouter) DeclareMemory(
+	c *core.Client, name string, cfg settings.QueueConfig, o *core.Owner, closed func(),
+) (core.Queue, error) {
 	r := v.router
 	return core.Await(r.ctx, func(done func(core.Queue, error)) error {
 		return r.peers.withConn(r.ctx, core.HomeShard, func(k *conn) error {
@@ -446,8 +453,12 @@ func handleSessions(h handlers) {
 		}
 		return nil
 	})
-	declareMemoryMethod.handle(h, func(s *inbound, c *core.Client, in declareMemoryCall, respond func(core.Queue, error)) error {
-		q, err := c.DeclareMemory(in.Name, in.Config, s.owner(c, in.Owner), func() { overflowEvent.send(s.peer, in.Name) })
+	declareMemoryMethod.handle(h, func(
+		s *inbound, c *core.Client, in declareMemoryCall, respond func(core.Queue, error),
+	) error {
+		q, err := c.DeclareMemory(in.Name, in.Config, s.owner(c, in.Owner), func() {
+			overflowEvent.send(s.peer, in.Name)
+		})
 		if err == nil {
 			respond(q, nil)
 		}

@@ -42,7 +42,9 @@ func shardOf(s *core.Settlement) int {
 }
 
 // Settle implements core.Router.
-func (v settler) Settle(ctx context.Context, c *core.Client, name string, all []core.Settlement, done func([]error, error)) error {
+func (v settler) Settle(
+	ctx context.Context, c *core.Client, name string, all []core.Settlement, done func([]error, error),
+) error {
 	if _, err := v.router.route(ctx, c, name); err != nil {
 		return err
 	}
@@ -86,7 +88,9 @@ func (v settler) delay(shard int) int {
 }
 
 // settleOn applies settlements that all name one shard.
-func (v settler) settleOn(ctx context.Context, c *core.Client, shard int, in settleCall, done func([]error, error)) error {
+func (v settler) settleOn(
+	ctx context.Context, c *core.Client, shard int, in settleCall, done func([]error, error),
+) error {
 	r := v.router
 	if shard == r.shard {
 		if err := r.Suspended(); err != nil {
@@ -111,7 +115,9 @@ func (v settler) settleOn(ctx context.Context, c *core.Client, shard int, in set
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		// A session's leases end with the link, so the next primary must not get their settlements.
-		repeat := !slices.ContainsFunc(in.Settlements, func(s core.Settlement) bool { return k.holders[s.Receipt.Ref.Seq] != nil })
+		repeat := !slices.ContainsFunc(in.Settlements, func(s core.Settlement) bool {
+			return k.holders[s.Receipt.Ref.Seq] != nil
+		})
 		err := settleMethod.startOrdered(k, c, in, repeat, func(failures []settlementError, err error) {
 			if err != nil {
 				done(nil, err)

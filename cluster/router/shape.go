@@ -116,10 +116,12 @@ func (s *shape) addAnchor(a anchor) error {
 	case first.sameShard(&a):
 		return nil
 	case first.candidates != nil && a.candidates != nil && !first.isSend && !a.isSend:
-		return fmt.Errorf("%w: a transaction can acknowledge only one message of a partitioned queue such as %q; commit after each message, or put the queue on one shard",
+		return fmt.Errorf("%w: a transaction can acknowledge only one message of a partitioned queue such as %q; "+
+			"commit after each message, or put the queue on one shard",
 			core.ErrCrossShard, a.queue)
 	case first.candidates != nil && a.candidates != nil && first.isSend && a.isSend && first.group != a.group:
-		return fmt.Errorf("%w: a transaction can send only one message group to a partitioned FIFO queue such as %q; commit after each group, or put the queue on one shard",
+		return fmt.Errorf("%w: a transaction can send only one message group to a partitioned FIFO queue such as %q; "+
+			"commit after each group, or put the queue on one shard",
 			core.ErrCrossShard, a.queue)
 	case first.queue == "" || a.queue == "":
 		advice = "put the queue on shard 0 only, or use separate transactions"
@@ -136,8 +138,10 @@ func (s *shape) shards(routes map[string]core.Route) (shards []int, err error) {
 			needed = []int{a.shard}
 		}
 		for _, name := range s.spread {
-			if route := routes[name]; slices.ContainsFunc(needed, func(shard int) bool { return !belongsOn(route, shard) }) {
-				return nil, fmt.Errorf("%w: a transaction or composite send runs on one shard, so it cannot combine %v with sending to queue %q (shards %v); set that queue's shards to all",
+			route := routes[name]
+			if slices.ContainsFunc(needed, func(shard int) bool { return !belongsOn(route, shard) }) {
+				return nil, fmt.Errorf("%w: a transaction or composite send runs on one shard, "+
+					"so it cannot combine %v with sending to queue %q (shards %v); set that queue's shards to all",
 					core.ErrCrossShard, a, name, route.Partitions)
 			}
 		}
@@ -150,7 +154,8 @@ func (s *shape) shards(routes map[string]core.Route) (shards []int, err error) {
 		shards = s.commonShards(routes, true)
 	}
 	if len(shards) == 0 {
-		return nil, fmt.Errorf("%w: a transaction or composite send runs on one shard, but the queues %q have no shard in common; give them the same shards setting",
+		return nil, fmt.Errorf("%w: a transaction or composite send runs on one shard, "+
+			"but the queues %q have no shard in common; give them the same shards setting",
 			core.ErrCrossShard, s.spread)
 	}
 	return shards, nil
@@ -174,7 +179,9 @@ func (s *shape) commonShards(routes map[string]core.Route, bySetting bool) (shar
 // spreads reports whether a standard queue has, or may be about to have, more than one partition.
 func spreads(route core.Route) bool {
 	return route.Partitioned() || asksForAll(route.Config) ||
-		slices.ContainsFunc(route.Config.Shards.List, func(shard int) bool { return !slices.Contains(route.Partitions, shard) })
+		slices.ContainsFunc(route.Config.Shards.List, func(shard int) bool {
+			return !slices.Contains(route.Partitions, shard)
+		})
 }
 
 // belongsOn reports whether a transaction whose anchor is on the shard may also send to a standard queue.

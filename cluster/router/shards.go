@@ -199,7 +199,8 @@ func (r *Router) Add(ctx context.Context, shard int) error {
 	}
 	activate := func(states map[int]State) error {
 		if state := states[shard]; state == Draining || state == Retired {
-			return fmt.Errorf("%w: shard %d is %s, and its number cannot be used again; start a shard with a new number", ErrState, shard, state)
+			return fmt.Errorf("%w: shard %d is %s, and its number cannot be used again; "+
+				"start a shard with a new number", ErrState, shard, state)
 		}
 		states[shard] = Active
 		return nil

@@ -115,9 +115,11 @@ func (r *Router) Status(ctx context.Context) (Status, error) {
 			s.Contents = &own.Contents
 			s.Problems = own.Problems
 		case r.refuses(s.Shard) && s.State != Retired:
-			s.Problems = []string{fmt.Sprintf("shard %d does not call shard %d: %v%s", r.shard, s.Shard, errForeignShard, r.hold.note(s.Shard))}
+			s.Problems = []string{fmt.Sprintf("shard %d does not call shard %d: %v%s",
+				r.shard, s.Shard, errForeignShard, r.hold.note(s.Shard))}
 		case s.State == Draining:
-			s.Problems = []string{fmt.Sprintf("shard %d does not respond, and cannot finish draining until it returns%s", s.Shard, r.hold.note(s.Shard))}
+			s.Problems = []string{fmt.Sprintf("shard %d does not respond, "+
+				"and cannot finish draining until it returns%s", s.Shard, r.hold.note(s.Shard))}
 		case s.State == Active:
 			s.Problems = []string{fmt.Sprintf("shard %d does not respond%s", s.Shard, r.hold.note(s.Shard))}
 		}
@@ -265,11 +267,13 @@ func (c *catalog) problems() []string {
 		}
 		p.copier.mu.Lock()
 		for name, problem := range p.copier.problems {
-			differing = append(differing, fmt.Sprintf("shard %d has a partition of queue %q, but %s", shard, name, problem))
+			differing = append(differing, fmt.Sprintf("shard %d has a partition of queue %q, but %s",
+				shard, name, problem))
 		}
 		p.copier.mu.Unlock()
 	}
-	return append(abridge(misplaced, "misplaced queues"), abridge(differing, "partitions that differ from the catalog")...)
+	return append(abridge(misplaced, "misplaced queues"),
+		abridge(differing, "partitions that differ from the catalog")...)
 }
 
 // abridge sorts a list, and replaces the entries after the first few with their number.

@@ -98,7 +98,8 @@ func (m method[In, Out]) repeat(k *conn, c *core.Client, req *request[In], done 
 	revoked := p.Valid != nil && !p.Valid()
 	expired := p.Expires != 0 && k.peer.router.wallTime() >= p.Expires
 	if revoked || expired {
-		return fmt.Errorf("%w: the credential was revoked or expired while shard %d was unavailable", core.ErrForbidden, k.shard)
+		return fmt.Errorf("%w: the credential was revoked or expired while shard %d was unavailable",
+			core.ErrForbidden, k.shard)
 	}
 	if req.Chain.ID != 0 { // the new primary may already have refused an earlier held call; see startChained
 		c.Chain.Lock()

@@ -287,7 +287,9 @@ func handleSubscribers(h handlers) {
 		respond(s.detach(id), nil)
 		return nil
 	})
-	subscribersMethod.handle(h, func(s *inbound, _ *core.Client, name string, respond func(core.SubscriberCount, error)) error {
+	subscribersMethod.handle(h, func(
+		s *inbound, _ *core.Client, name string, respond func(core.SubscriberCount, error),
+	) error {
 		respond(s.router.options.Engine.Subscribers(name), nil)
 		return nil
 	})

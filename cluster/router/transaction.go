@@ -20,7 +20,9 @@ type commitCall struct {
 type committer struct{ router *Router }
 
 // Commit implements core.Router.
-func (v committer) Commit(ctx context.Context, c *core.Client, tx *core.StagedTx, done func(core.TxResult, error)) error {
+func (v committer) Commit(
+	ctx context.Context, c *core.Client, tx *core.StagedTx, done func(core.TxResult, error),
+) error {
 	r := v.router
 	// Retry for a limited time in two cases:
 	//   - A stopping primary has refused the transaction, and the next primary may accept it.
@@ -30,7 +32,8 @@ func (v committer) Commit(ctx context.Context, c *core.Client, tx *core.StagedTx
 		err := v.try(ctx, c, tx, done)
 		idempotent := tx.Producer != (core.ProducerSeq{})
 		repeat := errors.Is(err, core.ErrShardUnavailable) && (idempotent || asStopping(err) != nil)
-		if !repeat || c.Connection().Interrupted() || time.Since(began) > r.options.Patience || !r.sleep(ctx, minRedialPause) {
+		if !repeat || c.Connection().Interrupted() || time.Since(began) > r.options.Patience ||
+			!r.sleep(ctx, minRedialPause) {
 			return err
 		}
 	}
@@ -140,7 +143,8 @@ func (v committer) commitHere(c *core.Client, in *commitCall, done func(core.TxR
 	if err != nil {
 		// The caller's catalog entries allow the transaction, so one side is out of date. A retry succeeds, or reports
 		// the real error, once both sides have the same catalog entries.
-		return fmt.Errorf("%w: shard %d has other definitions of the transaction's queues; try again", core.ErrShardUnavailable, r.shard)
+		return fmt.Errorf("%w: shard %d has other definitions of the transaction's queues; try again",
+			core.ErrShardUnavailable, r.shard)
 	}
 	// A consumer must be able to finish its work on a draining shard, even if that work produces new messages.
 	state := r.shards.state(r.shard)
@@ -150,7 +154,8 @@ func (v committer) commitHere(c *core.Client, in *commitCall, done func(core.TxR
 	}
 	for _, q := range r.movedQueues(&in.Tx, routes) {
 		if !r.producers.isReady(r.endpoint(), q) {
-			return fmt.Errorf("%w: shard %d has not imported the producer history of queue %q yet", core.ErrShardUnavailable, r.shard, q.Queue.Name)
+			return fmt.Errorf("%w: shard %d has not imported the producer history of queue %q yet",
+				core.ErrShardUnavailable, r.shard, q.Queue.Name)
 		}
 	}
 	return in.Tx.Commit(c, done)
@@ -200,7 +205,9 @@ func (rc *remoteCommit) start(ctx context.Context, shard int, in *commitCall) er
 func (rc *remoteCommit) write(k *conn, in *commitCall) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	err := commitMethod.startChained(k, rc.client, *in, rc.verdict == nil, func(out core.TxResult, err error) { rc.finish(k, out, err) })
+	err := commitMethod.startChained(k, rc.client, *in, rc.verdict == nil, func(out core.TxResult, err error) {
+		rc.finish(k, out, err)
+	})
 	if err != nil {
 		return err
 	}
@@ -257,7 +264,9 @@ func handleTransactions(h handlers) {
 		respond(none{}, nil)
 		return nil
 	})
-	importProducersMethod.handleBlocking(h, func(ctx context.Context, s *inbound, _ *core.Client, q movedQueue) (none, error) {
+	importProducersMethod.handleBlocking(h, func(
+		ctx context.Context, s *inbound, _ *core.Client, q movedQueue,
+	) (none, error) {
 		return none{}, s.router.producers.importHistory(ctx, q)
 	})
 	exportProducersMethod.handleBlocking(h, serveExportProducers)

@@ -162,7 +162,9 @@ type servedWatch struct {
 }
 
 // receive receives with the watch, which may be nil.
-func (w *servedWatch) receive(ctx context.Context, c *core.Client, name string, o core.ReceiveOptions) ([]core.Delivery, error) {
+func (w *servedWatch) receive(
+	ctx context.Context, c *core.Client, name string, o core.ReceiveOptions,
+) ([]core.Delivery, error) {
 	if w == nil {
 		out, _, err := receiveWithinBudget(ctx, c, name, o, time.Time{})
 		return out, err

@@ -170,8 +170,10 @@ type NotMemberError struct {
 
 // Error describes the problem and its remedy.
 func (e NotMemberError) Error() string {
-	return fmt.Sprintf("node %s is not a member of this cluster's log, which is stored on %s: to replace a lost node, use its name (--node) "+
-		"and an empty data directory; to add a broker, use an empty data directory and omit --witness", e.Node, strings.Join(e.LogMembers, ", "))
+	return fmt.Sprintf("node %s is not a member of this cluster's log, which is stored on %s: "+
+		"to replace a lost node, use its name (--node) and an empty data directory; "+
+		"to add a broker, use an empty data directory and omit --witness",
+		e.Node, strings.Join(e.LogMembers, ", "))
 }
 
 // publishedLogMembers returns the names of the nodes that store the log, according to the gossip metadata in members.

@@ -47,7 +47,8 @@ func (d *delegate) NotifyConflict(existing, other *memberlist.Node) {
 	if existing.Name == d.g.o.ID {
 		d.g.recordConflict(other.Address())
 	}
-	d.g.log.Warn("duplicate node ID", "id", existing.Name, "address", existing.Address(), "other_address", other.Address())
+	d.g.log.Warn("duplicate node ID",
+		"id", existing.Name, "address", existing.Address(), "other_address", other.Address())
 }
 
 // updateMember records a live member's address and metadata.

@@ -24,8 +24,9 @@ import (
 
 // Errors returned by a Gossip.
 var (
-	ErrConflict = errors.New("another node has the same id or name (if it has just stopped, try again in a few seconds)")
-	ErrClosed   = errors.New("gossip is closed")
+	ErrConflict = errors.New("another node has the same id or name (if it has just stopped, " +
+		"try again in a few seconds)")
+	ErrClosed = errors.New("gossip is closed")
 )
 
 // maxGone is the number of departed members to remember.
@@ -166,7 +167,9 @@ func (g *Gossip) Update(edit func(*Node)) error {
 		return err
 	}
 	if sent, _ := decode(encoded); len(sent.Advertised) < len(n.Advertised) && n.Proposal == nil {
-		g.log.Warn("clients cannot learn this node's addresses, which exceed the size limit of gossip; shorten node.advertise_host")
+		g.log.Warn(
+			"clients cannot learn this node's addresses, which exceed the size limit of gossip; " +
+				"shorten node.advertise_host")
 	}
 	signal := g.updated
 	if n.PrimaryEpoch != 0 && n.PrimaryEpoch != g.node.PrimaryEpoch {
@@ -300,7 +303,8 @@ func (g *Gossip) pushToOtherShards() {
 	members, _ := g.WatchAll()
 	for _, m := range members {
 		if g.inOtherShard(m) && m.State == Alive && m.Node.Relay != "" {
-			g.loops.Go(func() { _, _ = g.list.Join([]string{m.Address.String()}) }) // on failure, gossip delivers the update
+			// On failure, gossip delivers the update.
+			g.loops.Go(func() { _, _ = g.list.Join([]string{m.Address.String()}) })
 		}
 	}
 }

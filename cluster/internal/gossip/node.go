@@ -26,18 +26,22 @@ const RoleLog = "log"
 
 // Node is the metadata that a member publishes about itself. Peers treat it only as a hint.
 type Node struct {
-	Name         string            `json:"n,omitempty"` // 1 to 64 letters, digits and . _ -; unique in the cluster
-	Route        string            `json:"r,omitempty"` // host:port on which this node's log server accepts its peers
-	Clients      map[string]string `json:"c,omitempty"` // addresses that clients connect to, by listener name, such as "stomp"
-	Relay        string            `json:"y,omitempty"` // host:port on which this node accepts clients relayed by a standby
-	Roles        []string          `json:"o,omitempty"`
-	Version      string            `json:"v,omitempty"`
-	PrimaryEpoch uint32            `json:"e,omitempty"` // epoch in which the node believes it is the primary, or 0
-	Applied      uint64            `json:"a,omitempty"` // last log record that the node has applied; may be out of date
-	Expect       int               `json:"x,omitempty"` // expected number of log members; see Gossip.Bootstrap
-	Leaving      bool              `json:"l,omitempty"` // set by Gossip.Leave
-	LogMembers   []string          `json:"m,omitempty"` // sorted names of the log members; empty until the node knows them
-	Fault        string            `json:"w,omitempty"` // why the node is not working; may be truncated to fit MaxNodeBytes
+	Name  string `json:"n,omitempty"` // 1 to 64 letters, digits and . _ -; unique in the cluster
+	Route string `json:"r,omitempty"` // host:port on which this node's log server accepts its peers
+	// Addresses that clients connect to, by listener name, such as "stomp".
+	Clients map[string]string `json:"c,omitempty"`
+	// The host:port on which this node accepts clients relayed by a standby.
+	Relay        string   `json:"y,omitempty"`
+	Roles        []string `json:"o,omitempty"`
+	Version      string   `json:"v,omitempty"`
+	PrimaryEpoch uint32   `json:"e,omitempty"` // epoch in which the node believes it is the primary, or 0
+	Applied      uint64   `json:"a,omitempty"` // last log record that the node has applied; may be out of date
+	Expect       int      `json:"x,omitempty"` // expected number of log members; see Gossip.Bootstrap
+	Leaving      bool     `json:"l,omitempty"` // set by Gossip.Leave
+	// Sorted names of the log members; empty until the node knows them.
+	LogMembers []string `json:"m,omitempty"`
+	// Why the node is not working; may be truncated to fit MaxNodeBytes.
+	Fault string `json:"w,omitempty"`
 
 	// Ballot identifies the proposed list of log members that the node supports while the cluster is forming. The node
 	// either proposed that list itself or accepted it from a peer. See Gossip.Bootstrap.

@@ -57,13 +57,25 @@ type timing struct {
 func (o Options) timing() timing {
 	if o.Fast {
 		return timing{
-			retryMin: 20 * time.Millisecond, retryMax: 200 * time.Millisecond, retryAlone: 200 * time.Millisecond, rejoin: time.Second,
-			publish: 20 * time.Millisecond, resolve: time.Second, leave: time.Second, conflict: 2 * time.Second,
+			retryMin:   20 * time.Millisecond,
+			retryMax:   200 * time.Millisecond,
+			retryAlone: 200 * time.Millisecond,
+			rejoin:     time.Second,
+			publish:    20 * time.Millisecond,
+			resolve:    time.Second,
+			leave:      time.Second,
+			conflict:   2 * time.Second,
 		}
 	}
 	return timing{
-		retryMin: 200 * time.Millisecond, retryMax: 10 * time.Second, retryAlone: 2 * time.Second, rejoin: 10 * time.Second,
-		publish: time.Second, resolve: 5 * time.Second, leave: 2 * time.Second, conflict: time.Minute,
+		retryMin:   200 * time.Millisecond,
+		retryMax:   10 * time.Second,
+		retryAlone: 2 * time.Second,
+		rejoin:     10 * time.Second,
+		publish:    time.Second,
+		resolve:    5 * time.Second,
+		leave:      2 * time.Second,
+		conflict:   time.Minute,
 	}
 }
 

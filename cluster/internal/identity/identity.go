@@ -113,7 +113,8 @@ func deriveKeys(secret []byte, cluster string) (k keys, err error) {
 	}
 	derived := map[string][]byte{}
 	for _, purpose := range []string{"authority", "gossip", "log", "fingerprint"} {
-		if derived[purpose], err = hkdf.Key(sha256.New, secret, []byte("leasemq"), cluster+"\x00"+purpose, 32); err != nil {
+		derived[purpose], err = hkdf.Key(sha256.New, secret, []byte("leasemq"), cluster+"\x00"+purpose, 32)
+		if err != nil {
 			return k, err
 		}
 	}
@@ -152,8 +153,12 @@ func (id *Identity) issue(node string) error {
 		return err
 	}
 	leaf, err := x509.CreateCertificate(rand.Reader, withValidity(x509.Certificate{
-		SerialNumber: serial, Subject: pkix.Name{CommonName: node}, DNSNames: []string{node}, BasicConstraintsValid: true,
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+		SerialNumber:          serial,
+		Subject:               pkix.Name{CommonName: node},
+		DNSNames:              []string{node},
+		BasicConstraintsValid: true,
+		KeyUsage:              x509.KeyUsageDigitalSignature,
+		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}), id.keys[0].root, key.Public(), id.keys[0].signer)
 	if err != nil {
 		return err

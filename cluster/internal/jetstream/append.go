@@ -50,8 +50,15 @@ type pendingAppend struct {
 // fail after the log has acknowledged nothing for cluster.GraceLeases times AckTimeout.
 func (l *Log) Append(prev uint64, data []byte, done func(seq uint64, err error)) {
 	r := &pendingAppend{
-		prev: prev, done: done, since: time.Now(), sum: crc32.ChecksumIEEE(data),
-		m: &nats.Msg{Subject: l.subject, Data: data, Header: nats.Header{headerExpectedLast: {strconv.FormatUint(prev, 10)}}},
+		prev:  prev,
+		done:  done,
+		since: time.Now(),
+		sum:   crc32.ChecksumIEEE(data),
+		m: &nats.Msg{
+			Subject: l.subject,
+			Data:    data,
+			Header:  nats.Header{headerExpectedLast: {strconv.FormatUint(prev, 10)}},
+		},
 	}
 	l.mu.Lock()
 	if l.closed {
@@ -203,7 +210,11 @@ func (l *Log) checkPending() (overdue bool) {
 		l.verifyAcked(all[0])
 	}
 	if doubtful {
-		probe := &nats.Msg{Subject: l.subject, Reply: reply, Header: nats.Header{headerExpectedLast: {strconv.FormatUint(probeSeq, 10)}}}
+		probe := &nats.Msg{
+			Subject: l.subject,
+			Reply:   reply,
+			Header:  nats.Header{headerExpectedLast: {strconv.FormatUint(probeSeq, 10)}},
+		}
 		_ = l.nc.PublishMsg(probe) // another one follows
 	}
 	for i, r := range all {
@@ -211,8 +222,10 @@ func (l *Log) checkPending() (overdue bool) {
 			break
 		}
 	}
-	overdue := len(all) > 0 && time.Since(all[0].since) >= patience
-	return doubtful || overdue
+	if doubtful {
+		return true
+	}
+	return len(all) > 0 && time.Since(all[0].since) >= patience
 }
 
 // handleProbe processes a response to probe number n. It resends the earlier records that the leader lacks. The leader may

@@ -186,7 +186,8 @@ func (l *Log) publish(m *nats.Msg, done func(a *ack, err error)) {
 	m.Reply = l.inbox + strconv.FormatUint(n, 36)
 	if err := l.nc.PublishMsg(m); err != nil {
 		kind := cluster.ErrUnknown
-		if errors.Is(err, nats.ErrReconnectBufExceeded) || errors.Is(err, nats.ErrConnectionClosed) || errors.Is(err, nats.ErrMaxPayload) {
+		if errors.Is(err, nats.ErrReconnectBufExceeded) || errors.Is(err, nats.ErrConnectionClosed) ||
+			errors.Is(err, nats.ErrMaxPayload) {
 			kind = cluster.ErrRefused // the message was never sent
 		}
 		l.completeBatch(n, nil, fmt.Errorf("%w: %w", kind, err))
@@ -301,7 +302,12 @@ func (l *Log) State(ctx context.Context) (State, error) {
 	if err != nil {
 		return State{}, err
 	}
-	s := State{First: info.State.FirstSeq, Last: info.State.LastSeq, Bytes: int64(info.State.Bytes), MaxBytes: l.capacity(info)}
+	s := State{
+		First:    info.State.FirstSeq,
+		Last:     info.State.LastSeq,
+		Bytes:    int64(info.State.Bytes),
+		MaxBytes: l.capacity(info),
+	}
 	if info.Cluster == nil {
 		return s, nil
 	}

@@ -49,11 +49,17 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 		return nil, err
 	}
 	l := &Log{
-		o: o, nc: o.Conn, batches: map[uint64]*pendingBatch{}, inbox: o.Conn.NewInbox() + ".",
-		resend: make(chan struct{}, 1), leading: make(chan struct{}), leaderElected: make(chan struct{}, 1), ended: make(chan struct{}),
-		name:    streamName(o.Name, o.Generation),
-		subject: appendSubject(o.Name, o.Generation),
-		tail:    fmt.Sprintf("lease.rep.%s.g%d", o.Name, o.Generation),
+		o:             o,
+		nc:            o.Conn,
+		batches:       map[uint64]*pendingBatch{},
+		inbox:         o.Conn.NewInbox() + ".",
+		resend:        make(chan struct{}, 1),
+		leading:       make(chan struct{}),
+		leaderElected: make(chan struct{}, 1),
+		ended:         make(chan struct{}),
+		name:          streamName(o.Name, o.Generation),
+		subject:       appendSubject(o.Name, o.Generation),
+		tail:          fmt.Sprintf("lease.rep.%s.g%d", o.Name, o.Generation),
 	}
 	if err := l.whileConnected(ctx, l.nc, l.checkServer); err != nil {
 		return nil, err
@@ -73,7 +79,9 @@ func Open(ctx context.Context, o Options) (*Log, error) {
 	}
 	l.background.Go(l.resendLoop)
 	if o.Server != nil {
-		l.background.Go(func() { o.Server.Elect(l.ended, info.Cluster.RaftGroup, l.stalled, l.signalLeading, l.resendNow) })
+		l.background.Go(func() {
+			o.Server.Elect(l.ended, info.Cluster.RaftGroup, l.stalled, l.signalLeading, l.resendNow)
+		})
 		l.background.Go(l.receiveStalls)
 	}
 	if o.Server != nil || o.Remote {
@@ -213,7 +221,8 @@ func (l *Log) openStream(ctx context.Context) (*jetstream.StreamInfo, error) {
 		if isPermanent(err) {
 			return nil, err
 		}
-		if reason == nil || !errors.Is(err, context.DeadlineExceeded) { // a timeout must not replace a more specific error
+		if reason == nil || !errors.Is(err, context.DeadlineExceeded) {
+			// A timeout must not replace a more specific error.
 			reason = cmp.Or(err, errNoLeader)
 		}
 		if time.Now().After(nextWarning) {
@@ -316,7 +325,8 @@ func (l *Log) sealEmpty(ctx context.Context, generation uint32) error {
 	case info.Cluster == nil || info.Cluster.Leader == "":
 		return errNoLeader
 	case info.State.LastSeq == 0:
-		_, err := l.js.Publish(ctx, appendSubject(l.o.Name, generation), cluster.SealRecord(), jetstream.WithExpectLastSequence(0))
+		subject := appendSubject(l.o.Name, generation)
+		_, err := l.js.Publish(ctx, subject, cluster.SealRecord(), jetstream.WithExpectLastSequence(0))
 		if err != nil {
 			// Do not wrap the error. A conflict is not permanent, because another node may have sealed the stream.
 			return fmt.Errorf("seal generation %d: %s", generation, err.Error())
@@ -327,7 +337,8 @@ func (l *Log) sealEmpty(ctx context.Context, generation uint32) error {
 			return err
 		}
 	}
-	return fmt.Errorf("the log servers are at generation %d, but this node's data is at generation %d: check whether the data belongs to another cluster",
+	return fmt.Errorf("the log servers are at generation %d, but this node's data is at generation %d: "+
+		"check whether the data belongs to another cluster",
 		generation, l.o.Generation)
 }
 
@@ -409,7 +420,8 @@ func (l *Log) checkPeers(ctx context.Context, info *jetstream.StreamInfo) error 
 	for _, name := range peers {
 		s, ok := servers[name]
 		switch {
-		case !ok, s.Data.Config.StoreDir == "": // a server whose JetStream is stopped, as on a full disk, sends no settings
+		case !ok, s.Data.Config.StoreDir == "":
+			// A server whose JetStream is stopped, as on a full disk, sends no settings.
 			if synced == Synced {
 				synced = Unverified
 			}
@@ -421,7 +433,8 @@ func (l *Log) checkPeers(ctx context.Context, info *jetstream.StreamInfo) error 
 			synced = Unsynced
 			return fmt.Errorf("%s: %w", name, ErrUnsynced)
 		case !s.Data.Config.SyncAlways:
-			l.o.Logger.Warn("log server does not fsync every write: a power failure can lose acknowledged messages", "server", name)
+			l.o.Logger.Warn("log server does not fsync every write: a power failure can lose acknowledged messages",
+				"server", name)
 			synced = Unsynced
 		}
 		if err := checkVersion(s.Server.Version); err != nil {

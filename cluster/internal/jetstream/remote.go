@@ -24,7 +24,8 @@ const (
 // dead server is detected. The client pings often enough that a working connection is never silent for that long.
 func ConnectRemote(dialer nats.CustomDialer, silence time.Duration) (*nats.Conn, error) {
 	return Connect("", nats.SetCustomDialer(dialer), nats.IgnoreDiscoveredServers(),
-		nats.PingInterval(silence/3), nats.MaxPingsOutstanding(100), // a ping's reply can be delayed by a snapshot download
+		// A ping's reply can be delayed by a snapshot download.
+		nats.PingInterval(silence/3), nats.MaxPingsOutstanding(100),
 		nats.CustomReconnectDelay(func(int) time.Duration { return remoteReconnectWait }))
 }
 

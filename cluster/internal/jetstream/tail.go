@@ -26,7 +26,13 @@ type reader struct {
 }
 
 func (l *Log) newReader(from uint64, visit func(cluster.Entry) error) *reader {
-	return &reader{log: l, next: from, visit: visit, window: transfer.Window{Min: minReadBytes, Max: maxReadBytes}, timeout: readWait}
+	return &reader{
+		log:     l,
+		next:    from,
+		visit:   visit,
+		window:  transfer.Window{Min: minReadBytes, Max: maxReadBytes},
+		timeout: readWait,
+	}
 }
 
 // Read implements cluster.Log. It retries against any replica until it has read all records or ctx ends.
@@ -153,7 +159,11 @@ func (r *reader) follow(ctx context.Context) error {
 		return err
 	}
 	defer func() { _ = sub.Unsubscribe() }()
-	if err := sub.SetPendingLimits(tailBacklog, tailBacklogBytes); err != nil && !errors.Is(err, nats.ErrBadSubscription) {
+	err = sub.SetPendingLimits(tailBacklog, tailBacklogBytes)
+	if errors.Is(err, nats.ErrBadSubscription) {
+		err = nil
+	}
+	if err != nil {
 		return err
 	}
 	poll := time.NewTimer(0)

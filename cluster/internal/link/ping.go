@@ -28,7 +28,12 @@ type pinger struct {
 }
 
 func newPinger(s *stream) *pinger {
-	return &pinger{stream: s, origin: time.Now(), deadline: handshakeTimeout + pingTimeout, changed: make(chan struct{})}
+	return &pinger{
+		stream:   s,
+		origin:   time.Now(),
+		deadline: handshakeTimeout + pingTimeout,
+		changed:  make(chan struct{}),
+	}
 }
 
 // start treats the end of the handshake as the first successful ping. That is safe because every request is sent later,

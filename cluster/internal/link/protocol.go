@@ -113,11 +113,12 @@ func connect(provider nats.InProcessConnProvider, closed func(error)) (*nats.Con
 // endian). Later versions may add flags and append fields, which this version ignores.
 type frame struct {
 	goodbye   bool
-	keepAlive bool   // the frame is unconfirmed, and only ping is set
-	number    uint64 // data frames sent so far, including this frame; lets a ping reveal the loss of the last data frame
-	consumed  uint64 // bytes of the opposite stream that the sender has decoded
-	ping      uint64 // the latest ping that the dialing side has sent or the server has received
-	payload   []byte
+	keepAlive bool // the frame is unconfirmed, and only ping is set
+	// Data frames sent so far, including this frame; lets a ping reveal the loss of the last data frame.
+	number   uint64
+	consumed uint64 // bytes of the opposite stream that the sender has decoded
+	ping     uint64 // the latest ping that the dialing side has sent or the server has received
+	payload  []byte
 }
 
 const (

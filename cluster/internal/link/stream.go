@@ -238,7 +238,8 @@ func (s *stream) receive(f frame) error {
 		return fmt.Errorf("frame lost: got frame number %d, expected %d", f.number, expected)
 	case f.consumed < s.acked || f.consumed > s.sent:
 		return fmt.Errorf("malformed frame: it acknowledges %d bytes, expected %d to %d", f.consumed, s.acked, s.sent)
-	case s.received-s.consumed > creditBytes: // more lenient than maxWindowBytes, so that later versions can raise the window
+	case s.received-s.consumed > creditBytes:
+		// More lenient than maxWindowBytes, so that later versions can raise the window.
 		return errors.New("remote shard ignores flow control")
 	}
 	if f.consumed > s.acked && s.unsent.size > 0 {

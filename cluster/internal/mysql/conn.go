@@ -41,7 +41,8 @@ func (s *session) Create(ctx context.Context) error {
 		return err
 	}
 	// IF NOT EXISTS would not do. It writes to the binary log, so each attempt could leave a session waiting for a replica.
-	existing, err := s.pairs(ctx, "SELECT routine_name, '' FROM information_schema.routines WHERE routine_schema = DATABASE()")
+	const listRoutines = "SELECT routine_name, '' FROM information_schema.routines WHERE routine_schema = DATABASE()"
+	existing, err := s.pairs(ctx, listRoutines)
 	if err != nil {
 		return err
 	}
@@ -75,7 +76,8 @@ func (s *session) Now(ctx context.Context) (now int64, err error) {
 func (s *session) Session() (id int64, socket net.Conn) { return s.id, s.socket }
 
 func (s *session) Running(ctx context.Context, session int64) (running bool, err error) {
-	const query = "SELECT COUNT(*) > 0 FROM information_schema.processlist WHERE id = %d AND id <> CONNECTION_ID() AND command <> 'Sleep'"
+	const query = "SELECT COUNT(*) > 0 FROM information_schema.processlist WHERE id = %d AND id <> CONNECTION_ID() " +
+		"AND command <> 'Sleep'"
 	err = s.query(ctx, fmt.Sprintf(query, session)).scan(&running)
 	return running, err
 }
@@ -185,7 +187,8 @@ func (s *session) awaitAppend(ctx context.Context, limit time.Duration) error {
 	if !s.mariaDB {
 		seconds = math.Ceil(seconds) // MySQL takes whole seconds, so the optimizer hint ends the wait
 	}
-	const query = "SELECT /*+ MAX_EXECUTION_TIME(%d) */ (GET_LOCK(CONCAT(@log, %d), %f) AND RELEASE_LOCK(CONCAT(@log, %[2]d))) IS TRUE"
+	const query = "SELECT /*+ MAX_EXECUTION_TIME(%d) */ " +
+		"(GET_LOCK(CONCAT(@log, %d), %f) AND RELEASE_LOCK(CONCAT(@log, %[2]d))) IS TRUE"
 	err := s.query(ctx, fmt.Sprintf(query, max(limit.Milliseconds(), 1), s.last, seconds)).scan(&s.unlocked)
 	if number, _ := code(err); number == queryTimedOut {
 		return nil

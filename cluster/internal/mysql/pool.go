@@ -44,7 +44,11 @@ func (Driver) NewPool(o sqllog.Options, size int32) (_ sqllog.Pool, err error) {
 		return nil, err
 	}
 	p := &pool{o: o}
-	p.Pool, err = puddle.NewPool(&puddle.Config[*session]{Constructor: p.connect, Destructor: (*session).close, MaxSize: size})
+	p.Pool, err = puddle.NewPool(&puddle.Config[*session]{
+		Constructor: p.connect,
+		Destructor:  (*session).close,
+		MaxSize:     size,
+	})
 	return p, err
 }
 

@@ -153,7 +153,8 @@ func checkSettings(v map[string]string) error {
 	case v["wsrep_on"] == "ON":
 		return fmt.Errorf("%w: %s; %s, so use a server without Galera", errUnsupported, setting("wsrep_on"), fence)
 	case v["group_replication_single_primary_mode"] == "OFF":
-		return fmt.Errorf("%w: %s; %s, so set it to ON", errUnsupported, setting("group_replication_single_primary_mode"), fence)
+		return fmt.Errorf("%w: %s; %s, so set it to ON",
+			errUnsupported, setting("group_replication_single_primary_mode"), fence)
 	case v["innodb_flush_log_at_trx_commit"] != "1":
 		return fmt.Errorf("%w: %s", errUnsynced, setting("innodb_flush_log_at_trx_commit"))
 	case binlog && v["sync_binlog"] != "1":

@@ -35,7 +35,8 @@ func (Driver) Address(url string) (string, error) {
 // parseURL returns a configuration for each host in a URL, and reads the certificates that the URL names. Its errors
 // quote no part of the URL, because a typing mistake can put the password anywhere.
 func parseURL(text string) (configs []*mysql.Config, err error) {
-	invalid := errors.New("invalid MySQL URL: use mysql://USER:PASSWORD@HOST:PORT/DATABASE, and percent-encode special characters")
+	invalid := errors.New("invalid MySQL URL: use mysql://USER:PASSWORD@HOST:PORT/DATABASE, " +
+		"and percent-encode special characters")
 	// Package url accepts only one host, so it parses the URL without the list of hosts.
 	parts := regexp.MustCompile(`^(mysql://[^@/?#]+@)([^@/?#]+)(/[^@/?#&=]+(?:\?[^@#]*)?)$`).FindStringSubmatch(text)
 	if parts == nil {
@@ -53,7 +54,8 @@ func parseURL(text string) (configs []*mysql.Config, err error) {
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("invalid parameter in the MySQL URL: use %s, each with one value", strings.Join(known, ", "))
+		return nil, fmt.Errorf("invalid parameter in the MySQL URL: use %s, each with one value",
+			strings.Join(known, ", "))
 	}
 	seconds := cmp.Or(params.Get("connect-timeout"), fmt.Sprint(sqllog.ConnectTimeout.Seconds()))
 	timeout, err := time.ParseDuration(seconds + "s")
@@ -108,7 +110,8 @@ func tlsConfig(host string, params url.Values) (*tls.Config, error) {
 			return nil
 		}
 	default:
-		return nil, errors.New("invalid ssl-mode: use VERIFY_IDENTITY, VERIFY_CA with ssl-ca, REQUIRED without ssl-ca, or DISABLED without certificates")
+		return nil, errors.New("invalid ssl-mode: use VERIFY_IDENTITY, VERIFY_CA with ssl-ca, " +
+			"REQUIRED without ssl-ca, or DISABLED without certificates")
 	}
 	if hasCA {
 		config.RootCAs = x509.NewCertPool()

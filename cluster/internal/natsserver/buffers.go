@@ -171,7 +171,8 @@ func (s *Server) closeSlowRoutes(limit int64) {
 			conn = secure.NetConn() // closing TLS would wait for the peer
 		}
 		if conn != nil && pending > limit && conn.Close() == nil {
-			s.o.Logger.Warn("log replica cannot keep up; reconnecting", "remote", conn.RemoteAddr(), "pending_bytes", pending)
+			s.o.Logger.Warn("log replica cannot keep up; reconnecting",
+				"remote", conn.RemoteAddr(), "pending_bytes", pending)
 		}
 	}
 }

@@ -27,13 +27,14 @@ const (
 	streamsDir = "jetstream/$G/streams"
 	termFile   = "tav.idx" // holds the Raft term (8 bytes) and an optional vote (8), without a checksum
 
-	checksumSize   = 8
-	recordHeader   = 22      // size in bytes: length (4), sequence number (8), time (8), subject length (2)
-	hasHeaders     = 1 << 31 // bit of a record's length field that is set if the record has headers
-	erased         = 1 << 63 // bit of a record's sequence number that is set if the record has been overwritten
-	tombstone      = 1 << 62 // bit of a record's sequence number that is set if the record deletes an earlier one
-	entryHeader    = 42      // size in bytes: leader, term, commit index, previous term and index (8 each), item count (2)
-	snapshotHeader = 20      // size in bytes: term (8), index (8), length of the peer list (4)
+	checksumSize = 8
+	recordHeader = 22      // size in bytes: length (4), sequence number (8), time (8), subject length (2)
+	hasHeaders   = 1 << 31 // bit of a record's length field that is set if the record has headers
+	erased       = 1 << 63 // bit of a record's sequence number that is set if the record has been overwritten
+	tombstone    = 1 << 62 // bit of a record's sequence number that is set if the record deletes an earlier one
+	// Size in bytes: leader, term, commit index, previous term and index (8 each), item count (2).
+	entryHeader    = 42
+	snapshotHeader = 20 // size in bytes: term (8), index (8), length of the peer list (4)
 
 	opMessage, opPurge, opCompressed, opBatch, opBatchCommit = 4, 5, 14, 16, 17
 
@@ -177,7 +178,8 @@ func (in *inspection) checkGroup(group string, known groupProgress) raftLog {
 	}
 	// Check only the structure of peers.idx. A wrong peer ID in it is harmless, because the IDs in the Raft snapshot
 	// and log take precedence.
-	if b := in.read(dir, "peers.idx"); len(b) < 10 || le.Uint32(b) < 2 || int64(len(b)) != 10+8*int64(le.Uint32(b[4:])) {
+	b := in.read(dir, "peers.idx")
+	if len(b) < 10 || le.Uint32(b) < 2 || int64(len(b)) != 10+8*int64(le.Uint32(b[4:])) {
 		in.damaged(dir, "the peer file is missing or invalid")
 	}
 	return log

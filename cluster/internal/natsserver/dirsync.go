@@ -47,7 +47,8 @@ func (d *dirSyncer) observe(format string, args []any) {
 		group := args[2].(string)
 		d.watchGroup(group)
 		d.watchStream(stream, group)
-	case strings.HasSuffix(format, "] Switching to candidate"), strings.HasSuffix(format, "] AppendEntry updating leader to %q"):
+	case strings.HasSuffix(format, "] Switching to candidate"),
+		strings.HasSuffix(format, "] AppendEntry updating leader to %q"):
 		// A group runs before its monitor does, but stores no entry until it has logged one of these messages. They
 		// start with "RAFT [ID - GROUP]", and are logged with the node's lock held.
 		_, rest, _ := strings.Cut(format, " - ")
@@ -117,7 +118,8 @@ func (d *dirSyncer) watchStream(name, group string) {
 		onUpdate := field[server.StorageUpdateHandler](store, "scb")
 		next := *onUpdate
 		*onUpdate = func(records, bytes int64, seq uint64, subject string) {
-			if records > 0 && blocks.sync() != nil { // NATS stores one record at a time, and reports it without holding mu
+			if records > 0 && blocks.sync() != nil {
+				// NATS stores one record at a time, and reports it without holding mu.
 				node.Stop()
 			}
 			if next != nil {

@@ -35,7 +35,9 @@ const (
 //   - isStalled reports whether the leader has stopped responding.
 //   - leading is called repeatedly while this server is the leader.
 //   - elected is called when a lost leader has been replaced.
-func (s *Server) Elect(done <-chan struct{}, group string, isStalled func(now time.Time) bool, leading, elected func()) {
+func (s *Server) Elect(
+	done <-chan struct{}, group string, isStalled func(now time.Time) bool, leading, elected func(),
+) {
 	groups := map[string]*election{group: {}, metaGroup: {}}
 	lastPoll := time.Now()
 	quiet := time.Time{}
@@ -73,7 +75,13 @@ func (s *Server) Elect(done <-chan struct{}, group string, isStalled func(now ti
 				}
 			}
 			wasLost := e.leaderLost()
-			view := groupView{self: s.Name(), leader: names[leader], peers: peers, quorum: node.QuorumNeeded(), stalled: stalled && name == group}
+			view := groupView{
+				self:    s.Name(),
+				leader:  names[leader],
+				peers:   peers,
+				quorum:  node.QuorumNeeded(),
+				stalled: stalled && name == group,
+			}
 			view.deposed = e.led && view.leader == "" && s.groups()[name].Vote == ""
 			campaign := e.shouldCampaign(now, view)
 			if delay, ok := view.campaignDelay(); ok && !wasLost && e.leaderLost() {
@@ -141,7 +149,9 @@ func (s *Server) nameOf(g server.RaftzGroup, id string) string {
 // Reaches reports whether the named server is s itself or has a connection to s. This detects a crash sooner than
 // JetStream's replica status, which lists a crashed server as current for a few more seconds.
 func (s *Server) Reaches(name string) bool {
-	return name == s.Name() || slices.ContainsFunc(s.systemRoutes(), func(r *server.RouteInfo) bool { return r.RemoteName == name })
+	return name == s.Name() || slices.ContainsFunc(s.systemRoutes(), func(r *server.RouteInfo) bool {
+		return r.RemoteName == name
+	})
 }
 
 // Electing reports whether this server is known to be waiting for the Raft group to replace the named leader.

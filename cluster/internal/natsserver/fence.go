@@ -44,7 +44,9 @@ func (s *Server) systemRoutes() []*server.RouteInfo {
 	if err != nil {
 		return nil
 	}
-	return slices.DeleteFunc(all.Routes, func(r *server.RouteInfo) bool { return r.Account != server.DEFAULT_SYSTEM_ACCOUNT })
+	return slices.DeleteFunc(all.Routes, func(r *server.RouteInfo) bool {
+		return r.Account != server.DEFAULT_SYSTEM_ACCOUNT
+	})
 }
 
 // queryPeers returns the Raft state of each peer that responds. Each NATS server answers for itself, so the query needs

@@ -77,7 +77,9 @@ func streamStore(stream unsafe.Pointer) server.StreamStore
 // connection. NATS has no option to pass a listener or to limit handshakes: 3,000 unfinished ones take over 200 MiB.
 //
 //go:linkname createRoute github.com/nats-io/nats-server/v2/server.(*Server).createRoute
-func createRoute(s *server.Server, conn net.Conn, solicited *url.URL, kind server.RouteType, gossip byte, account string) unsafe.Pointer
+func createRoute(
+	s *server.Server, conn net.Conn, solicited *url.URL, kind server.RouteType, gossip byte, account string,
+) unsafe.Pointer
 
 // field returns the address of an unexported field of the struct that p points to. The field must have type T.
 func field[T any](p any, name string) *T {

@@ -77,7 +77,11 @@ func (s *Server) routeURLs(routes []string) []*url.URL {
 	var urls []*url.URL
 	for _, route := range routes {
 		id, address := splitRoute(route)
-		urls = append(urls, &url.URL{Scheme: "nats-route", Host: address, User: url.UserPassword(s.routeUser(), s.o.Secret+" "+id)})
+		urls = append(urls, &url.URL{
+			Scheme: "nats-route",
+			Host:   address,
+			User:   url.UserPassword(s.routeUser(), s.o.Secret+" "+id),
+		})
 	}
 	slices.SortFunc(urls, func(a, b *url.URL) int { return strings.Compare(a.String(), b.String()) })
 	return urls

@@ -114,8 +114,10 @@ func Start(o Options) (*Server, error) {
 		return nil, errors.New("log server needs Name, Cluster, Dir and Secret")
 	}
 	if version := cmp.Or(o.version, server.VERSION); version != testedVersion {
-		return nil, fmt.Errorf("this program was built with nats-server v%s, but a cluster node is safe only with v%s; "+
-			"run 'go mod edit -replace %[3]s=%[3]s@v%[2]s' and 'go mod tidy' in the program's module, and build it again",
+		return nil, fmt.Errorf("this program was built with nats-server v%s, "+
+			"but a cluster node is safe only with v%s; "+
+			"run 'go mod edit -replace %[3]s=%[3]s@v%[2]s' and 'go mod tidy' in the program's module, "+
+			"and build it again",
 			version, testedVersion, "github.com/nats-io/nats-server/v2")
 	}
 	o.Logger = cmp.Or(o.Logger, slog.Default())
@@ -193,9 +195,20 @@ func (s *Server) start(fenced bool) error {
 	}
 	system := server.NewAccount("$SYS")
 	so := &server.Options{
-		ServerName: o.Name, Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true, MaxPayload: 8 << 20,
-		JetStream: !o.NoLog && !s.suspended, StoreDir: o.Dir, JetStreamMaxMemory: 1 << 20, JetStreamMaxStore: DiskBytes(o.MaxBytes), SyncAlways: true,
-		JetStreamMaxCatchup: catchUpBytes, StreamMaxBufferedSize: 2 * o.bufferBytes(), MaxPending: 3 * o.bufferBytes(),
+		ServerName:            o.Name,
+		Host:                  "127.0.0.1",
+		Port:                  server.RANDOM_PORT,
+		NoSigs:                true,
+		NoLog:                 true,
+		MaxPayload:            8 << 20,
+		JetStream:             !o.NoLog && !s.suspended,
+		StoreDir:              o.Dir,
+		JetStreamMaxMemory:    1 << 20,
+		JetStreamMaxStore:     DiskBytes(o.MaxBytes),
+		SyncAlways:            true,
+		JetStreamMaxCatchup:   catchUpBytes,
+		StreamMaxBufferedSize: 2 * o.bufferBytes(),
+		MaxPending:            3 * o.bufferBytes(),
 		Cluster: server.ClusterOpts{
 			Name: o.Cluster, Host: host, Port: port, Username: userLog, Password: o.Secret, TLSConfig: o.TLS,
 			TLSTimeout: handshakeTimeout.Seconds(), PingInterval: routePingInterval,
@@ -205,7 +218,10 @@ func (s *Server) start(fenced bool) error {
 		Users: []*server.User{
 			{Username: userLog, Password: s.secret},
 			{Username: userSystem, Password: s.secret, Account: system},
-			{Username: userAnonymous, Password: s.secret, AllowedConnectionTypes: map[string]struct{}{"IN_PROCESS": {}}},
+			{
+				Username: userAnonymous, Password: s.secret,
+				AllowedConnectionTypes: map[string]struct{}{"IN_PROCESS": {}},
+			},
 		},
 		NoAuthUser: userAnonymous, // otherwise NATS adds an anonymous user with full access to the log
 	}
@@ -230,7 +246,8 @@ func (s *Server) start(fenced bool) error {
 		return fmt.Errorf("start log server: %w", syscall.ENOSPC)
 	}
 	if limit := cmp.Or(o.startWait, startWait); !ns.ReadyForConnections(limit) {
-		return fmt.Errorf("log server is not accepting connections after %v; if it has logged damage, move %s aside to rebuild the log from the other nodes", limit, o.Dir)
+		return fmt.Errorf("log server is not accepting connections after %v; "+
+			"if it has logged damage, move %s aside to rebuild the log from the other nodes", limit, o.Dir)
 	}
 	if err := s.acceptor.start(ns); err != nil {
 		o.Logger.Warn("cannot limit handshakes on the replication port", "error", err)
@@ -324,8 +341,10 @@ func (s serverLog) Noticef(format string, v ...any) { s.write(slog.LevelDebug, f
 // of a normal start or stop at debug level. The cluster reports a lasting lack of peers or of a leader separately.
 func (s serverLog) Warnf(format string, v ...any) {
 	switch text := fmt.Sprintf(format, v...); {
-	case strings.HasPrefix(text, "Plaintext passwords"): // harmless: the passwords are generated and never written to a file
-	case strings.HasPrefix(text, "TLS certificate chain and hostname of solicited routes"): // harmless: VerifyConnection checks the certificate
+	case strings.HasPrefix(text, "Plaintext passwords"):
+	// Harmless: the passwords are generated and never written to a file.
+	case strings.HasPrefix(text, "TLS certificate chain and hostname of solicited routes"):
+	// Harmless: VerifyConnection checks the certificate.
 	case strings.HasPrefix(text, "Waiting for routing to be established"),
 		strings.HasPrefix(text, "JetStream has not established contact with a meta leader"),
 		strings.HasPrefix(text, "JetStream is not current with the meta leader"),

@@ -30,7 +30,9 @@ func isNoSpace(v any) bool {
 	if runtime.GOOS == "windows" {
 		codes = append(codes, 39, 112, 1295) // ERROR_HANDLE_DISK_FULL, ERROR_DISK_FULL, ERROR_DISK_QUOTA_EXCEEDED
 	}
-	return ok && slices.ContainsFunc(codes, func(code syscall.Errno) bool { return strings.Contains(err.Error(), code.Error()) })
+	return ok && slices.ContainsFunc(codes, func(code syscall.Errno) bool {
+		return strings.Contains(err.Error(), code.Error())
+	})
 }
 
 // outOfSpace reports whether the log must not run, because it has run out of space or the disk has no room. See
@@ -91,7 +93,8 @@ func (v *supervisor) watchForDeadlock(done <-chan struct{}) {
 		var stacks strings.Builder
 		_ = pprof.Lookup("goroutine").WriteTo(&stacks, 1) // writing to memory cannot fail
 		if regexp.MustCompile(compactionDeadlock).MatchString(stacks.String()) {
-			panic("the log server cannot continue after a failed write to " + v.s.o.Dir + "; free some space and restart the node")
+			panic("the log server cannot continue after a failed write to " + v.s.o.Dir +
+				"; free some space and restart the node")
 		}
 	}
 }

@@ -79,11 +79,13 @@ func (v *supervisor) startLog(damage string) (err error) {
 	v.fence.onlyPeer = v.progress.OnlyPeer
 	v.s.problem.Store("")
 	if v.progress.Fence != "" {
-		v.s.problem.Store("this node's log " + v.progress.Fence + ", so it does not vote until it has caught up; start the other nodes with their data")
+		v.s.problem.Store("this node's log " + v.progress.Fence + ", so it does not vote until it has caught up; " +
+			"start the other nodes with their data")
 		v.s.o.Logger.Info("log replica cannot vote", "reason", v.s.Problem())
 	}
 	if err = v.s.start(v.progress.Fence != ""); err == nil {
-		v.system, err = nats.Connect("", v.s.SystemClient(), nats.MaxReconnects(-1), nats.ReconnectWait(pollInterval), nats.ReconnectBufSize(-1),
+		v.system, err = nats.Connect("", v.s.SystemClient(),
+			nats.MaxReconnects(-1), nats.ReconnectWait(pollInterval), nats.ReconnectBufSize(-1),
 			nats.RetryOnFailedConnect(true), // the handshake times out if the process stalls
 			nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
 				v.s.o.Logger.Debug("log supervisor connection error", "error", err)
@@ -110,11 +112,13 @@ func (v *supervisor) prepare(damage string) error {
 	in := inspect(o.Dir, p)
 	switch damage = cmp.Or(in.damage, damage); {
 	case err != nil || in.err != nil:
-		return fmt.Errorf("%w; check the disk, or move the directory aside to rebuild the log from the other nodes", errors.Join(err, in.err))
+		return fmt.Errorf("%w; check the disk, or move the directory aside to rebuild the log from the other nodes",
+			errors.Join(err, in.err))
 	case damage != "" && o.Quarantine == nil:
 		return fmt.Errorf("%s; move the directory aside to rebuild the log from the other nodes", damage)
 	case damage != "" && v.rebuilds == maxRebuilds:
-		return fmt.Errorf("%s; the log was already rebuilt %d times: replace the disk and restart the node", damage, maxRebuilds)
+		return fmt.Errorf("%s; the log was already rebuilt %d times: replace the disk and restart the node",
+			damage, maxRebuilds)
 	case damage != "":
 		path, err := o.Quarantine()
 		if err != nil {
@@ -292,7 +296,9 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 		}
 		stillInstalling := old.Installing && g.Applied+1 < g.WAL.FirstSeq
 		next.Groups[name] = groupProgress{
-			position: position{g.PTerm, g.PIndex}, Term: g.Term, Committed: max(old.Committed, min(g.Committed, g.PIndex)),
+			position:   position{g.PTerm, g.PIndex},
+			Term:       g.Term,
+			Committed:  max(old.Committed, min(g.Committed, g.PIndex)),
 			Installing: name != metaGroup && (g.Paused || g.CatchingUp || stillInstalling),
 		}
 		sync = sync || g.Term != old.Term
@@ -446,7 +452,8 @@ func (v *supervisor) restart(ctx context.Context, damage string) {
 		damage = cmp.Or(damage, "the replica did not catch up after a restart")
 	}
 	v.s.problem.Store("this node's log server has stopped replicating and is being restarted")
-	v.s.o.Logger.Error("log server has stopped replicating; restarting it", "reason", cmp.Or(damage, v.s.nats().Healthz(nil).Error))
+	v.s.o.Logger.Error("log server has stopped replicating; restarting it",
+		"reason", cmp.Or(damage, v.s.nats().Healthz(nil).Error))
 	v.relaunch(ctx, damage)
 }
 

@@ -299,7 +299,8 @@ func (s *checkpointStore) chunk(r *request) ([]byte, error) {
 	}
 	defer f.Close()
 	if r.Bytes < 1 || r.Bytes > maxChunkBytes || r.Offset < 0 || r.Offset > size-int64(r.Bytes) {
-		return nil, fmt.Errorf("%w: cannot read %d bytes at offset %d from a file of %d bytes", errRequest, r.Bytes, r.Offset, size)
+		return nil, fmt.Errorf("%w: cannot read %d bytes at offset %d from a file of %d bytes",
+			errRequest, r.Bytes, r.Offset, size)
 	}
 	b := make([]byte, r.Bytes)
 	if _, err := f.ReadAt(b, r.Offset); err != nil {

@@ -40,7 +40,9 @@ const (
 //
 // The error wraps ErrNoNode if the node does not respond, ErrBusy if it is serving too many checkpoints,
 // change.ErrDiskFull if it has no space to create one, and ErrNoRoom if the checkpoint does not fit on the local disk.
-func (p *Peers) Fetch(ctx context.Context, node, dir string, progress func(done, total int64)) (at change.LogPosition, err error) {
+func (p *Peers) Fetch(
+	ctx context.Context, node, dir string, progress func(done, total int64),
+) (at change.LogPosition, err error) {
 	dir = filepath.Clean(dir)
 	if _, err := os.Lstat(dir); !errors.Is(err, os.ErrNotExist) {
 		return at, errors.Join(err, fmt.Errorf("fetch checkpoint into %s: %w", dir, os.ErrExist))
@@ -52,7 +54,13 @@ func (p *Peers) Fetch(ctx context.Context, node, dir string, progress func(done,
 	if err != nil {
 		return at, fmt.Errorf("fetch checkpoint: %w", err)
 	}
-	f := &fetch{peers: p, node: node, dir: part, progress: progress, chunk: transfer.Window{Min: minChunkBytes, Max: maxChunkBytes}}
+	f := &fetch{
+		peers:    p,
+		node:     node,
+		dir:      part,
+		progress: progress,
+		chunk:    transfer.Window{Min: minChunkBytes, Max: maxChunkBytes},
+	}
 	if at, err = f.run(ctx); err == nil {
 		err = fsync.Dir(part)
 	}
@@ -137,7 +145,8 @@ func (f *fetch) begin(ctx context.Context) (at change.LogPosition, err error) {
 		f.id = a.ID
 	}
 	if f.id == "" || a.Files < 1 || a.Files > maxFiles || a.Bytes < 0 {
-		return at, fmt.Errorf("%w: invalid checkpoint description (ID %.50q, %d files, %d bytes)", ErrMalformed, a.ID, a.Files, a.Bytes)
+		return at, fmt.Errorf("%w: invalid checkpoint description (ID %.50q, %d files, %d bytes)",
+			ErrMalformed, a.ID, a.Files, a.Bytes)
 	}
 	f.total = a.Bytes
 	if free, err := f.peers.free(f.dir); err == nil && free < uint64(a.Bytes)+diskReserve {
@@ -155,7 +164,8 @@ func (f *fetch) begin(ctx context.Context) (at change.LogPosition, err error) {
 		}
 		for _, file := range page {
 			if !isFile(file.Name) || names[file.Name] || file.Bytes < 0 || file.Bytes > left {
-				return at, fmt.Errorf("%w: invalid or duplicate file list entry %.100q (%d bytes)", ErrMalformed, file.Name, file.Bytes)
+				return at, fmt.Errorf("%w: invalid or duplicate file list entry %.100q (%d bytes)",
+					ErrMalformed, file.Name, file.Bytes)
 			}
 			names[file.Name] = true
 			left -= file.Bytes
@@ -163,7 +173,8 @@ func (f *fetch) begin(ctx context.Context) (at change.LogPosition, err error) {
 		f.list = append(f.list, page...)
 	}
 	if len(f.list) > a.Files || left != 0 {
-		return at, fmt.Errorf("%w: the file list does not match the checkpoint's description (%d files listed, %d bytes unaccounted for)",
+		return at, fmt.Errorf("%w: the file list does not match the checkpoint's description (%d files listed, "+
+			"%d bytes unaccounted for)",
 			ErrMalformed, len(f.list), left)
 	}
 	return at, nil
@@ -278,7 +289,8 @@ func (f *fetch) write(ctx context.Context, file *fileInfo, chunks <-chan *chunkR
 			return w.Sync()
 		}
 		if len(a.data) != p.bytes {
-			return fmt.Errorf("%w: received %d bytes at offset %d, want %d bytes", ErrMalformed, len(a.data), p.offset, p.bytes)
+			return fmt.Errorf("%w: received %d bytes at offset %d, want %d bytes",
+				ErrMalformed, len(a.data), p.offset, p.bytes)
 		}
 		if _, err := w.Write(a.data); err != nil {
 			return err

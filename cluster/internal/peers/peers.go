@@ -22,7 +22,8 @@ const (
 	maxNodes     = 64                     // maximum number of responses that Peers.All collects
 	defaultWait  = 2 * time.Second        // request timeout
 	defaultQuiet = 200 * time.Millisecond // see ClientOptions.Quiet
-	waitGrace    = time.Second            // added to a request's timeout, so that the peer's own timeout error can arrive
+	// Added to a request's timeout, so that the peer's own timeout error can arrive.
+	waitGrace = time.Second
 )
 
 // Peers is a client for requests to the nodes of a cluster.
@@ -53,7 +54,8 @@ func New(nc *nats.Conn, o ClientOptions) (*Peers, error) {
 	o.Wait = cmp.Or(o.Wait, defaultWait)
 	o.Quiet = cmp.Or(o.Quiet, defaultQuiet)
 	if o.Cluster == "" || !isWord(o.Cluster, maxClusterBytes) {
-		return nil, fmt.Errorf("invalid cluster name %q: use 1 to %d letters, digits, - or _", o.Cluster, maxClusterBytes)
+		return nil, fmt.Errorf("invalid cluster name %q: use 1 to %d letters, digits, - or _",
+			o.Cluster, maxClusterBytes)
 	}
 	if o.Wait <= 0 || o.Quiet <= 0 {
 		return nil, fmt.Errorf("ClientOptions.Wait (%v) and ClientOptions.Quiet (%v) must be positive", o.Wait, o.Quiet)
@@ -235,7 +237,9 @@ func (p *Peers) call(ctx context.Context, node string, r *request, wait time.Dur
 	switch {
 	case ctx.Err() != nil:
 		err = ctx.Err()
-	case errors.Is(err, nats.ErrNoResponders), errors.Is(err, context.DeadlineExceeded), errors.Is(err, nats.ErrTimeout):
+	case errors.Is(err, nats.ErrNoResponders),
+		errors.Is(err, context.DeadlineExceeded),
+		errors.Is(err, nats.ErrTimeout):
 		err = fmt.Errorf("%w: %w", ErrNoNode, err)
 	case err == nil:
 		data, err = decodeResponse(m)

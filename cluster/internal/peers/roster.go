@@ -58,7 +58,9 @@ func (r Roster) Merge(entries ...RosterEntry) Roster {
 	slices.SortFunc(all, byName)
 	all = slices.CompactFunc(all, func(a, b RosterEntry) bool { return a.Node == b.Node })
 	if len(all) > maxRoster {
-		slices.SortStableFunc(all, func(a, b RosterEntry) int { return cmp.Or(removed(a)-removed(b), cmp.Compare(b.Version, a.Version)) })
+		slices.SortStableFunc(all, func(a, b RosterEntry) int {
+			return cmp.Or(removed(a)-removed(b), cmp.Compare(b.Version, a.Version))
+		})
 		all = all[:maxRoster]
 		slices.SortFunc(all, byName)
 	}

@@ -55,7 +55,8 @@ type Status struct {
 	Behind bool  `json:"behind,omitempty"` // the node is a standby that could not take over promptly
 	Paused bool  `json:"paused,omitempty"` // the node has not given up the primary role, but its lease is not valid
 
-	Digests map[string]string `json:"digests,omitempty"` // a hash of each setting that is not replicated, by configuration key
+	// A hash of each setting that is not replicated, by configuration key.
+	Digests map[string]string `json:"digests,omitempty"`
 
 	// Warnings describes what needs an operator's attention, although the node works.
 	Warnings []string `json:"warnings,omitempty"`
@@ -92,7 +93,8 @@ func fitWarnings(warnings []string) (fitted []string) {
 		warning = printable(warning, maxDegradedBytes)
 		size += len(warning) + 1
 		if size > maxWarningsBytes {
-			return append(fitted, fmt.Sprintf("%d more warnings; run 'broker status' against that node", len(warnings)-i))
+			return append(fitted, fmt.Sprintf("%d more warnings; run 'broker status' against that node",
+				len(warnings)-i))
 		}
 		fitted = append(fitted, warning)
 	}

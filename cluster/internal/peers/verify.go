@@ -39,7 +39,8 @@ func (p *Peers) Verify(ctx context.Context, nodes []string) ([]Digest, error) {
 		if err != nil {
 			return nil, err
 		}
-		if digests, err = each(nodes, func(node string) (Digest, error) { return p.Digest(ctx, node, at, p.catchUpWait) }); err != nil {
+		digests, err = each(nodes, func(node string) (Digest, error) { return p.Digest(ctx, node, at, p.catchUpWait) })
+		if err != nil {
 			return nil, err
 		}
 		if !samePosition(digests) {

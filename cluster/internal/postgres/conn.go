@@ -72,7 +72,8 @@ func (s session) Append(ctx context.Context, prev uint64, records [][]byte, know
 
 func (s session) Read(ctx context.Context, from, to, known uint64) (p sqllog.Page, err error) {
 	delete(s.conn.PgConn().CustomData(), notifiedKey)
-	err = s.call(ctx, "_read($1, $2, $3, $4, NULL, NULL, NULL)", from, to, known).Scan(&p.Records, &p.Confirmed, &p.Last)
+	row := s.call(ctx, "_read($1, $2, $3, $4, NULL, NULL, NULL)", from, to, known)
+	err = row.Scan(&p.Records, &p.Confirmed, &p.Last)
 	return p, err
 }
 

@@ -106,7 +106,9 @@ func (o *hostOrder) apply(_ context.Context, c *pgx.ConnConfig) error {
 	c.Fallbacks = hosts[1:]
 	c.AfterConnect = func(context.Context, *pgconn.PgConn) error {
 		// A host has two entries if TLS is optional. They must keep their order.
-		next := slices.IndexFunc(hosts, func(h *pgconn.FallbackConfig) bool { return h.Host != c.Host || h.Port != c.Port })
+		next := slices.IndexFunc(hosts, func(h *pgconn.FallbackConfig) bool {
+			return h.Host != c.Host || h.Port != c.Port
+		})
 		if next > 0 && time.Since(began) >= c.ConnectTimeout {
 			o.first.Store((first + int64(next)) % int64(len(hosts)))
 		}

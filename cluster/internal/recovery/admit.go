@@ -108,10 +108,13 @@ func Admit(self Report, at change.LogPosition, v View) Admission {
 	case known && len(members) == 0:
 		return Admission{Obstacle: "waiting for the log; " + v.describeAbsent(name)}
 	case !known && len(members) > 0 && restored(at):
-		return Admission{Obstacle: "this node holds a restored backup, but log members of the previous cluster are running; " +
+		return Admission{Obstacle: "this node holds a restored backup, " +
+			"but log members of the previous cluster are running; " +
 			"start them with empty data directories"}
 	case !known && len(others) < LogMemberCount-1:
-		return Admission{Obstacle: "waiting for all 3 nodes, which a new data directory requires; " + v.describeAbsent(name)}
+		return Admission{
+			Obstacle: "waiting for all 3 nodes, which a new data directory requires; " + v.describeAbsent(name),
+		}
 	case !known && len(members) == 0:
 		return found(self, others)
 	case !known && !self.Confirmed:
@@ -195,7 +198,8 @@ func found(self Report, others []Report) Admission {
 }
 
 func needsConfirmation(node string) string {
-	return fmt.Sprintf("more than one log member has lost its data; start them with their data, or run 'broker cluster replace %s'", node)
+	return fmt.Sprintf("more than one log member has lost its data; "+
+		"start them with their data, or run 'broker cluster replace %s'", node)
 }
 
 // otherNodes returns at most one report for each log member other than self. It prefers the reports in members.
@@ -204,7 +208,8 @@ func otherNodes(list []LogMember, self string, members, reports []Report) (other
 	unrecorded := slices.DeleteFunc(slices.Clone(reports), func(r Report) bool { return r.RecordedIn(r.Log) })
 	candidates := slices.Concat(members, unrecorded)
 	for _, l := range list {
-		if i := slices.IndexFunc(candidates, func(r Report) bool { return r.Self.Node == l.Node }); l.Node != self && i >= 0 {
+		i := slices.IndexFunc(candidates, func(r Report) bool { return r.Self.Node == l.Node })
+		if l.Node != self && i >= 0 {
 			others = append(others, candidates[i])
 		}
 	}

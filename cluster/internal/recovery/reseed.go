@@ -25,7 +25,9 @@ func ConfirmReseed(self State, log LogView, all []Peer, confirm string) Step {
 	if log.Asked != 0 {
 		// The operator starts the brokers that the confirmation has given up if the log needs them for its quorum.
 		without := strings.Split(confirm, " without ")[1:]
-		counted = slices.DeleteFunc(slices.Clone(all), func(p Peer) bool { return p.Role != Primary && slices.Contains(without, p.Node) })
+		counted = slices.DeleteFunc(slices.Clone(all), func(p Peer) bool {
+			return p.Role != Primary && slices.Contains(without, p.Node)
+		})
 	}
 	if err := checkReseed(self.Node, confirm, self.Brokers, counted); err != nil {
 		return Step{Action: Wait, Reason: err}
@@ -59,8 +61,11 @@ func Restore(self State, log LogView, all []Peer) Step {
 func Resume(self State, log LogView, all []Peer) Step {
 	for _, p := range all {
 		if p.At.Generation < self.At.Generation && p.At.Epoch > self.At.Epoch {
-			return Step{Action: Fetch, Reason: fmt.Errorf("node %s kept using log generation %d and has reached epoch %d: %w",
-				p.Node, p.At.Generation, p.At.Epoch, cluster.ErrGeneration)}
+			return Step{
+				Action: Fetch,
+				Reason: fmt.Errorf("node %s kept using log generation %d and has reached epoch %d: %w",
+					p.Node, p.At.Generation, p.At.Epoch, cluster.ErrGeneration),
+			}
 		}
 	}
 	if self.At.Seq > 0 || log.Newest >= self.At.Generation { // the new log has already been created
@@ -82,11 +87,18 @@ func reseed(self State, log LogView, all []Peer, generation uint32) Step {
 	step := Step{Action: Reseed, Store: self.At, Generation: generation}
 	switch {
 	case log.Newest > self.Generation:
-		return Step{Action: Wait, Reason: fmt.Errorf("%w: another reseed has started log generation %d", ErrState, log.Newest)}
+		return Step{
+			Action: Wait,
+			Reason: fmt.Errorf("%w: another reseed has started log generation %d", ErrState, log.Newest),
+		}
 	case log.Missing:
 		return step
 	case log.Err != nil:
-		return Step{Action: Wait, Reason: fmt.Errorf("%w: cannot determine the end of the log; try again when it has a quorum: %w", ErrState, log.Err)}
+		return Step{
+			Action: Wait,
+			Reason: fmt.Errorf("%w: cannot determine the end of the log; try again when it has a quorum: %w",
+				ErrState, log.Err),
+		}
 	}
 	step.LogEnd = log.Last
 	step.SealEnd = log.Last + cluster.MinSealRecords
@@ -107,7 +119,8 @@ func checkReseed(self, confirm string, brokers []string, all []Peer) error {
 	for _, p := range all {
 		responded[p.Node] = p.Opened
 		if p.Role == Primary || p.Role == Standby {
-			return fmt.Errorf("%w: %s is following log generation %d; to reseed from this node and discard newer writes on %[2]s, "+
+			return fmt.Errorf("%w: %s is following log generation %d; "+
+				"to reseed from this node and discard newer writes on %[2]s, "+
 				"stop %[2]s, run 'broker cluster reseed %[4]s --without %[2]s --yes' on %[4]s, "+
 				"and start %[2]s again while that command is waiting", ErrState, p.Node, p.At.Generation, self)
 		}
@@ -125,9 +138,11 @@ func checkReseed(self, confirm string, brokers []string, all []Peer) error {
 	case err != nil:
 		return fmt.Errorf("%w: %w", ErrState, err)
 	case newest.Node != self:
-		return fmt.Errorf("%w: %s has a newer state than this node (%s); run the reseed there", ErrState, newest.Node, self)
+		return fmt.Errorf("%w: %s has a newer state than this node (%s); run the reseed there",
+			ErrState, newest.Node, self)
 	case confirm != want:
-		return fmt.Errorf("%w: reseeding discards data that exists only on other brokers, so first start any that is unreachable; "+
+		return fmt.Errorf("%w: reseeding discards data that exists only on other brokers, "+
+			"so first start any that is unreachable; "+
 			"to accept the loss, run 'broker cluster reseed %s --yes', or in the API, confirm with %q",
 			change.ErrInvalidArgument, strings.ReplaceAll(want, " without ", " --without "), want)
 	}

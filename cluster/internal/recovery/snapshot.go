@@ -33,7 +33,9 @@ func Sources(all []Peer, generation uint32, first uint64) []Peer {
 // Install decides whether the source's snapshot may replace an undamaged store, by comparing their histories. The action
 // is Delete, Quarantine, Wait or Halt. See ADR 15.
 func Install(local, theirs change.History, source Peer) Step {
-	quarantine := func(reason string) Step { return Step{Action: Quarantine, Store: local.At, Reason: errors.New(reason)} }
+	quarantine := func(reason string) Step {
+		return Step{Action: Quarantine, Store: local.At, Reason: errors.New(reason)}
+	}
 	switch relation := cluster.CompareHistories(local, theirs); {
 	case relation == cluster.Prefix:
 		return Step{Action: Delete, Store: local.At}
@@ -51,5 +53,6 @@ func Install(local, theirs change.History, source Peer) Step {
 
 // DivergedFrom returns the reason to halt a store whose history conflicts with that of the named node.
 func DivergedFrom(node string, at change.LogPosition) error {
-	return fmt.Errorf("%w: this store, at record %d of epoch %d, has writes that are missing on node %s", cluster.ErrDiverged, at.Seq, at.Epoch, node)
+	return fmt.Errorf("%w: this store, at record %d of epoch %d, has writes that are missing on node %s",
+		cluster.ErrDiverged, at.Seq, at.Epoch, node)
 }

@@ -31,7 +31,8 @@ func Start(self State) (Phase, error) {
 		return Restored, nil
 	case self.Generation > 1:
 		// The log was reseeded from some node's store. That data is not in the log.
-		return Empty, fmt.Errorf("the store is empty, but the log is at generation %d: %w", self.Generation, cluster.ErrGeneration)
+		return Empty, fmt.Errorf("the store is empty, but the log is at generation %d: %w",
+			self.Generation, cluster.ErrGeneration)
 	}
 	return Empty, nil
 }
@@ -68,10 +69,17 @@ func Bootstrap(self State, log LogView, all []Peer) Step {
 	for _, p := range all {
 		switch {
 		case p.At.Generation > self.Generation:
-			return Step{Action: Fetch, Reason: fmt.Errorf("node %s is at log generation %d: %w", p.Node, p.At.Generation, cluster.ErrGeneration)}
+			return Step{
+				Action: Fetch,
+				Reason: fmt.Errorf("node %s is at log generation %d: %w",
+					p.Node, p.At.Generation, cluster.ErrGeneration),
+			}
 		case p.hasState() && log.Err == nil:
-			return Step{Action: Halt, Reason: fmt.Errorf("the log is empty, but node %s has applied generation %d up to record %d: %w",
-				p.Node, p.At.Generation, p.At.Seq, cluster.ErrDiverged)}
+			return Step{
+				Action: Halt,
+				Reason: fmt.Errorf("the log is empty, but node %s has applied generation %d up to record %d: %w",
+					p.Node, p.At.Generation, p.At.Seq, cluster.ErrDiverged),
+			}
 		case self.Database && p.Node < self.Node:
 			// With a database, only the broker whose name sorts first may write the first log record. Without this rule,
 			// brokers that were mistakenly given different databases would each start a log and become a primary.
@@ -99,7 +107,8 @@ func CheckCommits(self Peer, generation uint32, last uint64, all []Peer) error {
 		laterGeneration := p.At.Generation > generation && p.At.Seq > 0
 		beyondEnd := p.At.Generation == generation && p.At.Epoch >= self.At.Epoch && p.At.Seq > last
 		if laterGeneration || beyondEnd {
-			return fmt.Errorf("the database has lost commits: its log ends at record %d of generation %d, but node %s has applied record %d of generation %d: %w",
+			return fmt.Errorf("the database has lost commits: "+
+				"its log ends at record %d of generation %d, but node %s has applied record %d of generation %d: %w",
 				last, generation, p.Node, p.At.Seq, p.At.Generation, cluster.ErrDiverged)
 		}
 	}

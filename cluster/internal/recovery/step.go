@@ -53,7 +53,8 @@ type Step struct {
 // CheckStore fails unless the store is at the position that the step assumes.
 func (s Step) CheckStore(at change.LogPosition) error {
 	if at != s.Store {
-		return fmt.Errorf("%w: the store has changed since it was checked at record %d of generation %d", ErrState, s.Store.Seq, s.Store.Generation)
+		return fmt.Errorf("%w: the store has changed since it was checked at record %d of generation %d",
+			ErrState, s.Store.Seq, s.Store.Generation)
 	}
 	return nil
 }

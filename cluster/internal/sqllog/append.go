@@ -41,7 +41,12 @@ func (l *Log) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (
 	if limit, ok := ctx.Deadline(); ok && limit.Before(deadline) {
 		deadline = limit
 	}
-	l.enqueue(request{prev: prev, records: records, deadline: deadline, done: func(_ uint64, err error) { result <- err }})
+	l.enqueue(request{
+		prev:     prev,
+		records:  records,
+		deadline: deadline,
+		done:     func(_ uint64, err error) { result <- err },
+	})
 	select {
 	case err := <-result:
 		if err != nil {

@@ -159,7 +159,9 @@ func (l *Log) Trim(ctx context.Context, seq uint64) error {
 	})
 	if blocked {
 		l.trimWarning.Do(func() {
-			l.o.Logger.Warn("cannot reclaim log space while another database session, such as a backup or a stalled commit, holds a lock",
+			l.o.Logger.Warn(
+				"cannot reclaim log space while another database session, such as a backup or a stalled commit, "+
+					"holds a lock",
 				"tables", l.o.Prefix()+"_log_*")
 		})
 	}

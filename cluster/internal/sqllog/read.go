@@ -61,7 +61,8 @@ func (l *Log) Read(ctx context.Context, from, to uint64, visit func(cluster.Entr
 		err := l.run(ctx, func(ctx context.Context, conn Conn) (err error) {
 			var known uint64
 			for delay := time.Duration(0); ; delay = l.nextDelay(delay) {
-				if p, err = readPage(ctx, conn, window, from, to, known); err != nil || from <= p.Confirmed || from > p.Last {
+				p, err = readPage(ctx, conn, window, from, to, known)
+				if err != nil || from <= p.Confirmed || from > p.Last {
 					return err
 				}
 				if known, err = conn.Confirm(ctx, delay); err != nil {

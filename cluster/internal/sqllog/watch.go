@@ -10,7 +10,9 @@ import (
 // watch tells a slow write from a dead connection. A connection is alive while bytes cross it, or while the server says on
 // another connection that the session is running a statement. The returned context ends once neither has been true for the
 // duration of silence. The function moved is called after bytes have crossed. The caller must call stop.
-func (l *Log) watch(ctx context.Context, conn Conn, silence time.Duration, moved func()) (_ context.Context, stop func()) {
+func (l *Log) watch(
+	ctx context.Context, conn Conn, silence time.Duration, moved func(),
+) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	id, socket := conn.Session()
 	aliveAt := time.Now()

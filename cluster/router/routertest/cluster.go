@@ -114,9 +114,16 @@ func (c *Cluster) Start(shard int) {
 	s.Engine, err = core.Open(o)
 	c.check(err)
 	s.Router, err = router.Open(c.t.Context(), router.Options{
-		Engine: s.Engine, Generation: s.Generation, Epoch: s.Epoch, Patience: Patience, Memory: o.Memory, Logger: o.Logger,
-		Continues: s.Continues, Origin: s.Origin, AwaitStore: o.AwaitStore,
-		Dial: func(ctx context.Context, to int) (net.Conn, error) { return c.Network.Dial(ctx, shard, to) },
+		Engine:     s.Engine,
+		Generation: s.Generation,
+		Epoch:      s.Epoch,
+		Patience:   Patience,
+		Memory:     o.Memory,
+		Logger:     o.Logger,
+		Continues:  s.Continues,
+		Origin:     s.Origin,
+		AwaitStore: o.AwaitStore,
+		Dial:       func(ctx context.Context, to int) (net.Conn, error) { return c.Network.Dial(ctx, shard, to) },
 	})
 	c.check(err)
 	s.Router.Serve(c.Network.Listen(shard))
