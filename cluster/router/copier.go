@@ -2,7 +2,6 @@ package router
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -340,7 +339,13 @@ func (x *copier) copyPending(k *conn) error {
 			return err
 		}
 		// Send only what is durable and stamped, and only while this node is the primary.
-		if err := cmp.Or(r.entries.Sync(r.ctx), r.identity.save(false), r.broker.ConfirmPrimary()); err != nil {
+		if err := r.entries.Sync(r.ctx); err != nil {
+			return err
+		}
+		if err := r.identity.save(false); err != nil {
+			return err
+		}
+		if err := r.broker.ConfirmPrimary(); err != nil {
 			return err
 		}
 		var complete bool
@@ -515,7 +520,10 @@ func serveCopy(ctx context.Context, s *inbound, _ *core.Client, in copyCall) (ou
 			out.Problems[change.Name] = problem
 		}
 	}
-	return out, cmp.Or(r.identity.save(false), r.entries.Sync(ctx))
+	if err := r.identity.save(false); err != nil {
+		return out, err
+	}
+	return out, r.entries.Sync(ctx)
 }
 
 // apply changes this shard's copy of a queue. If it has to leave the queue unchanged, it returns the reason. If the copy

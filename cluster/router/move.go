@@ -315,7 +315,10 @@ func (v *mover) update(ctx context.Context, key string, edit func(*moveRecord) b
 func (v *mover) drop(records []*moveRecord) error {
 	for _, m := range records {
 		tx := v.router.broker.Begin()
-		if err := cmp.Or(tx.DropRecord(m.key()), tx.CommitAsync(func([]core.Published, error) {})); err != nil {
+		if err := tx.DropRecord(m.key()); err != nil {
+			return err
+		}
+		if err := tx.CommitAsync(func([]core.Published, error) {}); err != nil {
 			return err
 		}
 		delete(v.active, m.key())
@@ -336,7 +339,8 @@ func (v *mover) review(ctx context.Context, prefix string) error {
 			v.active[m.key()] = struct{}{}
 		}
 	}
-	return cmp.Or(err, v.drop(obsolete))
+	dropErr := v.drop(obsolete) // even if the list is incomplete
+	return cmp.Or(err, dropErr)
 }
 
 func (v *mover) sourceDeleted(m *moveRecord) bool {

@@ -139,5 +139,6 @@ func (r *Router) forgetCluster(ctx context.Context) error {
 		d.Copied = [2]uint64{}
 		return r.entries.Copy(d, func(_, _ bool) bool { return true })
 	})
-	return cmp.Or(err, r.entries.Sync(ctx))
+	syncErr := r.entries.Sync(ctx) // even if only some entries have changed
+	return cmp.Or(err, syncErr)
 }

@@ -147,7 +147,10 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 	r.mover = mover{router: r, active: map[string]struct{}{}}
 	r.identity = newIdentity(r)
 	r.hold.router = r
-	err := cmp.Or(r.identity.load(ctx), r.catalog.loadTombstones(ctx))
+	err := r.identity.load(ctx)
+	if err == nil {
+		err = r.catalog.loadTombstones(ctx)
+	}
 	if err == nil {
 		err = r.shards.load(ctx)
 	}

@@ -251,7 +251,7 @@ func (s *server) serveLink(p *Peer, slot *shardSlot, h hello, m *nats.Msg) error
 	case <-time.After(silenceTimeout):
 		return errors.New("the previous link from the same shard is still closing")
 	}
-	if err := cmp.Or(s.o.Confirm(), p.stream.err()); err != nil {
+	if err := s.confirm(p); err != nil {
 		return err
 	}
 	sub, err := s.client.Subscribe(h.subject()+requestDirection+anyContent, func(m *nats.Msg) { p.receive(m.Data) })
@@ -289,8 +289,16 @@ func (s *server) keepAlive(p *Peer, subject string) {
 	}
 }
 
+// confirm checks that this node is still the primary, and then that p's link has not ended.
+func (s *server) confirm(p *Peer) error {
+	if err := s.o.Confirm(); err != nil {
+		return err
+	}
+	return p.stream.err()
+}
+
 // send publishes a link's frames until the link ends, and then tells the dialing side the reason.
 func (s *server) send(p *Peer, subject string) {
-	p.stream.send(subject, func() error { return cmp.Or(s.o.Confirm(), p.stream.err()) }, s.client.Publish)
+	p.stream.send(subject, func() error { return s.confirm(p) }, s.client.Publish)
 	_ = s.client.Publish(subject+controlContent, p.stream.goodbye()) // if the goodbye is lost, the pings time out
 }
