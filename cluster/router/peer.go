@@ -249,12 +249,12 @@ func (p *peer) connect() (*conn, error) {
 	}
 	k := newConn(p)
 	k.link, err = link.Dial(ctx, socket, link.DialOptions{
-		From:         r.endpoint(),
-		Shard:        p.shard,
-		OnEvent:      k.onEvent,
-		OnEnd:        k.interruptSessions,
-		BacklogBytes: r.options.backlogBytes(),
-		Logger:       r.log,
+		From:           r.endpoint(),
+		Shard:          p.shard,
+		OnEvent:        k.onEvent,
+		OnEnd:          k.interruptSessions,
+		MaxUnsentBytes: r.options.maxUnsentBytes(),
+		Logger:         r.log,
 		// A receive does not wait for credit, so producers could lock it out.
 		UsesReserve: []link.Op{link.Op(receiveMethod)},
 	})

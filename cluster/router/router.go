@@ -167,8 +167,11 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 func (r *Router) Serve(ln net.Listener) {
 	r.work.Go(func() {
 		err := link.Serve(r.ctx, ln, link.ServerOptions{
-			Self: r.endpoint(), Confirm: r.broker.ConfirmPrimary, BacklogBytes: r.options.backlogBytes(), Logger: r.log,
-			Accept: func(p *link.Peer) link.Handler { return newInbound(r, p) },
+			Self:           r.endpoint(),
+			Confirm:        r.broker.ConfirmPrimary,
+			MaxUnsentBytes: r.options.maxUnsentBytes(),
+			Logger:         r.log,
+			Accept:         func(p *link.Peer) link.Handler { return newInbound(r, p) },
 		})
 		if err != nil && r.ctx.Err() == nil {
 			r.log.Error("accepting links from other shards failed", "error", err)
@@ -262,9 +265,9 @@ func (s *signal) broadcast() {
 // Reaches reports whether a shard is responding to calls.
 func (r *Router) Reaches(shard int) bool { return shard == r.shard || r.peers.leastBusy(shard) != nil }
 
-// backlogBytes returns the limit on a link's unsent notifications or events, or 0 for the default. Their number grows with
+// maxUnsentBytes returns the limit on a link's unsent notifications or events, or 0 for the default. Their number grows with
 // the number of sessions, and so with the client budget.
-func (o *Options) backlogBytes() int64 {
+func (o *Options) maxUnsentBytes() int64 {
 	if o.Memory == nil {
 		return 0
 	}

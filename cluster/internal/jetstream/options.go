@@ -49,8 +49,8 @@ const (
 	readWait         = time.Second
 	maxReadWait      = 4 * time.Second
 	readRetry        = 20 * time.Millisecond
-	tailBacklog      = 4096 // size of Tail's buffer, in records; if it overflows, Tail rereads the stream
-	tailBacklogBytes = 8 << 20
+	tailBuffer       = 4096 // size of Tail's buffer, in records; if it overflows, Tail rereads the stream
+	tailBufferBytes  = 8 << 20
 	tailPoll         = time.Second // poll the log after this long without a record
 	peersWait        = 2 * time.Second
 	movePoll         = 5 * time.Millisecond

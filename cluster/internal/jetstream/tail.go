@@ -153,13 +153,13 @@ func (l *Log) Tail(ctx context.Context, from uint64, visit func(cluster.Entry) e
 
 // follow visits the records of the broadcast and those that it has missed. It returns nil after the buffer has overflowed.
 func (r *reader) follow(ctx context.Context) error {
-	b := &broadcast{records: make(chan *nats.Msg, tailBacklog), arrived: make(chan struct{}, 1)}
+	b := &broadcast{records: make(chan *nats.Msg, tailBuffer), arrived: make(chan struct{}, 1)}
 	sub, err := r.log.nc.Subscribe(r.log.tail, b.add)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = sub.Unsubscribe() }()
-	err = sub.SetPendingLimits(tailBacklog, tailBacklogBytes)
+	err = sub.SetPendingLimits(tailBuffer, tailBufferBytes)
 	if errors.Is(err, nats.ErrBadSubscription) {
 		err = nil
 	}
@@ -204,7 +204,7 @@ type broadcast struct {
 func (b *broadcast) add(m *nats.Msg) {
 	switch {
 	case b.overflowed:
-	case len(b.records) == cap(b.records) || b.bytes.Add(int64(len(m.Data))) > tailBacklogBytes:
+	case len(b.records) == cap(b.records) || b.bytes.Add(int64(len(m.Data))) > tailBufferBytes:
 		b.overflowed = true
 		_ = m.Sub.Unsubscribe()
 		close(b.records)

@@ -18,7 +18,7 @@ func TestBlockedTailLeavesTheBroadcastAndMissesNothing(t *testing.T) {
 	s := startServers(t)
 	s.ackTimeout = time.Minute
 	writer, l := s.open(0), s.open(1)
-	const recordBytes, last = 256 << 10, 3 * tailBacklogBytes / (256 << 10)
+	const recordBytes, last = 256 << 10, 3 * tailBufferBytes / (256 << 10)
 	write := func(seq uint64) {
 		result := make(chan error, 1)
 		writer.Append(seq-1, make([]byte, recordBytes), func(_ uint64, err error) { result <- err })
@@ -37,7 +37,7 @@ func TestBlockedTailLeavesTheBroadcastAndMissesNothing(t *testing.T) {
 			for seq := uint64(2); seq <= last; seq++ {
 				write(seq)
 			}
-			if received := l.nc.Stats().InBytes; received > 2*tailBacklogBytes {
+			if received := l.nc.Stats().InBytes; received > 2*tailBufferBytes {
 				t.Errorf("the blocked reader received %d bytes", received)
 			}
 		case e.Seq == last:

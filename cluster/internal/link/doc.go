@@ -19,7 +19,7 @@
 // [Link.Call] refuses calls while 8 MiB of requests are unconsumed or 4,096 calls are pending. The operations in
 // DialOptions.UsesReserve then have another 1 MiB. The server stops handling requests while 8 MiB of
 // responses and events are unsent. Notifications and events are never refused, but they end the link if more than
-// DialOptions.BacklogBytes of them are unsent.
+// DialOptions.MaxUnsentBytes of them are unsent.
 //
 // # Liveness
 //

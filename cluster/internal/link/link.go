@@ -34,9 +34,9 @@ type DialOptions struct {
 	UsesReserve []Op
 	// OnEnd, if set, is the link's last callback. It runs before the server is told that the link has ended, so it can
 	// stop the users of any state that the server then discards.
-	OnEnd        func()
-	BacklogBytes int64        // limit on unsent notifications, beyond which the link ends; defaults to 64 MiB
-	Logger       *slog.Logger // defaults to slog.Default()
+	OnEnd          func()
+	MaxUnsentBytes int64        // limit on unsent notifications, beyond which the link ends; defaults to 64 MiB
+	Logger         *slog.Logger // defaults to slog.Default()
 }
 
 // Stats holds the counters of a Link.
@@ -87,7 +87,7 @@ func Dial(ctx context.Context, conn net.Conn, o DialOptions) (*Link, error) {
 	l.pinger = newPinger(l.stream)
 	l.onEnd = o.OnEnd
 	l.usesReserve = o.UsesReserve
-	l.stream.maxExempt = o.BacklogBytes
+	l.stream.maxExempt = o.MaxUnsentBytes
 	h := hello{From: o.From, Shard: o.Shard, ID: rand.Uint64(), KeepAlive: true}
 
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)

@@ -36,15 +36,15 @@ var (
 
 // Size limits. The package comment explains how they work together.
 const (
-	maxFrameBytes       = 256 << 10 // including the header
-	minWindowBytes      = 64 << 10  // bytes that may be sent but not yet consumed, on a new or slow link
-	maxWindowBytes      = 1 << 20
-	reportBytes         = minWindowBytes / 4
-	creditBytes         = 8 << 20
-	reserveBytes        = 1 << 20 // see DialOptions.UsesReserve
-	maxPendingCalls     = 4096
-	defaultBacklogBytes = 64 << 20
-	maxValueBytes       = 1 << 30
+	maxFrameBytes         = 256 << 10 // including the header
+	minWindowBytes        = 64 << 10  // bytes that may be sent but not yet consumed, on a new or slow link
+	maxWindowBytes        = 1 << 20
+	reportBytes           = minWindowBytes / 4
+	creditBytes           = 8 << 20
+	reserveBytes          = 1 << 20 // see DialOptions.UsesReserve
+	maxPendingCalls       = 4096
+	defaultMaxUnsentBytes = 64 << 20
+	maxValueBytes         = 1 << 30
 )
 
 const (

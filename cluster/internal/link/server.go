@@ -33,9 +33,9 @@ type ServerOptions struct {
 	Confirm func() error
 	// Accept returns the handler for a new link. It is called after the Close of the previous link from the same shard
 	// has returned.
-	Accept       func(*Peer) Handler
-	BacklogBytes int64        // like DialOptions.BacklogBytes, for the events of each link
-	Logger       *slog.Logger // defaults to slog.Default()
+	Accept         func(*Peer) Handler
+	MaxUnsentBytes int64        // like DialOptions.MaxUnsentBytes, for the events of each link
+	Logger         *slog.Logger // defaults to slog.Default()
 }
 
 // Handler handles the requests of one link.
@@ -224,7 +224,7 @@ func (s *server) admit(h hello, m *nats.Msg) error {
 		previous.release(errFenced)
 	}
 	p := newPeer(s.ctx, h.From)
-	p.stream.maxExempt = s.o.BacklogBytes
+	p.stream.maxExempt = s.o.MaxUnsentBytes
 	slot.latest = p
 	s.running.Go(func() {
 		if err := s.serveLink(p, slot, h, m); err != nil {

@@ -19,7 +19,7 @@ import (
 type stream struct {
 	ctx       context.Context // canceled when the link ends; its cause is the reason
 	cancel    context.CancelCauseFunc
-	maxExempt int64 // see DialOptions.BacklogBytes; set before the first write
+	maxExempt int64 // see DialOptions.MaxUnsentBytes; set before the first write
 
 	// Only the reading goroutine uses these fields.
 	unread      []byte // the rest of the current incoming payload
@@ -123,7 +123,7 @@ func (s *stream) writeExempt(write func()) {
 	s.exempt += int(s.sent + uint64(s.unsent.size) - start)
 	size := s.exempt
 	s.mu.Unlock()
-	if int64(size) > cmp.Or(s.maxExempt, defaultBacklogBytes) {
+	if int64(size) > cmp.Or(s.maxExempt, defaultMaxUnsentBytes) {
 		s.end(fmt.Errorf("remote shard is too slow: %d bytes are waiting to be sent", size))
 	}
 }
@@ -313,7 +313,7 @@ func (s *stream) stats() Stats {
 	}
 }
 
-// byteQueue is a FIFO queue of bytes. It consists of segments, so that the memory of a backlog is freed as the backlog
+// byteQueue is a FIFO queue of bytes. It consists of segments, so that memory is freed as the data
 // is sent.
 type byteQueue struct {
 	segments [][]byte

@@ -25,8 +25,8 @@ const (
 	maxDigests         = 1
 	maxHandovers       = 1
 	maxCheckpoints     = 2 // checkpoints that may exist at once
-	maxBacklog         = 1024
-	maxBacklogBytes    = 8 << 20
+	maxPending         = 1024
+	maxPendingBytes    = 8 << 20
 	DefaultIdleTimeout = 2 * time.Minute
 	pinAfterRelease    = time.Minute // how long log records are kept for a peer after it finishes a download; see pin
 	maxDrain           = 300 * time.Millisecond
@@ -123,7 +123,7 @@ func Serve(nc *nats.Conn, o Options) (*Server, error) {
 		sub, err := nc.Subscribe(subject, s.dispatcher(subject == all))
 		if err == nil {
 			s.subs = append(s.subs, sub)
-			err = sub.SetPendingLimits(maxBacklog, maxBacklogBytes)
+			err = sub.SetPendingLimits(maxPending, maxPendingBytes)
 		}
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("subscribe to peer requests: %w", err), s.Close())

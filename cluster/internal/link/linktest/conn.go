@@ -109,7 +109,7 @@ func (c *conn) Read(b []byte) (int, error) {
 		case p.readable.Len() > 0:
 			n, _ := p.readable.Read(b)
 			if p.readable.Len() == 0 {
-				p.readable = bytes.Buffer{} // frees the backlog, which would distort the memory measurements of tests
+				p.readable = bytes.Buffer{} // frees unread data, which would distort the memory measurements of tests
 			}
 			return n, nil
 		case p.writerClosed:

@@ -59,7 +59,7 @@ func (n *Network) Dial(ctx context.Context, from, to int) (net.Conn, error) {
 	requests := &pipe{route: r, drop: &r.dropRequests, changed: sync.NewCond(&n.mu)}
 	responses := &pipe{route: r, drop: &r.dropResponses, changed: sync.NewCond(&n.mu)}
 	r.pipes = append(slices.DeleteFunc(r.pipes, func(p *pipe) bool { return p.readerClosed }), requests, responses)
-	ln.backlog = append(ln.backlog, &conn{mu: &n.mu, in: requests, out: responses, local: to, remote: from})
+	ln.pending = append(ln.pending, &conn{mu: &n.mu, in: requests, out: responses, local: to, remote: from})
 	ln.changed.Broadcast()
 	return &conn{mu: &n.mu, in: responses, out: requests, local: from, remote: to}, nil
 }
@@ -117,7 +117,7 @@ func (n *Network) route(from, to int) *route {
 type listener struct {
 	shard   int
 	changed *sync.Cond // uses Network.mu
-	backlog []*conn
+	pending []*conn
 	closed  bool
 }
 
@@ -125,14 +125,14 @@ type listener struct {
 func (ln *listener) Accept() (net.Conn, error) {
 	ln.changed.L.Lock()
 	defer ln.changed.L.Unlock()
-	for !ln.closed && len(ln.backlog) == 0 {
+	for !ln.closed && len(ln.pending) == 0 {
 		ln.changed.Wait()
 	}
 	if ln.closed {
 		return nil, net.ErrClosed
 	}
-	c := ln.backlog[0]
-	ln.backlog = ln.backlog[1:]
+	c := ln.pending[0]
+	ln.pending = ln.pending[1:]
 	return c, nil
 }
 
@@ -140,11 +140,11 @@ func (ln *listener) Accept() (net.Conn, error) {
 func (ln *listener) Close() error {
 	ln.changed.L.Lock()
 	defer ln.changed.L.Unlock()
-	for _, c := range ln.backlog {
+	for _, c := range ln.pending {
 		c.closePipes()
 	}
 	ln.closed = true
-	ln.backlog = nil
+	ln.pending = nil
 	ln.changed.Broadcast()
 	return nil
 }
