@@ -30,8 +30,8 @@ func (v committer) Commit(
 	//     long time. After an immediate failure, the client would reconnect and send again in a busy loop.
 	for began := time.Now(); ; {
 		err := v.try(ctx, c, tx, done)
-		idempotent := tx.Producer != (core.ProducerSeq{})
-		repeat := errors.Is(err, core.ErrShardUnavailable) && (idempotent || asStopping(err) != nil)
+		unavailable := errors.Is(err, core.ErrShardUnavailable)
+		repeat := unavailable && (tx.Producer != (core.ProducerSeq{}) || asStopping(err) != nil)
 		if !repeat || c.Connection().Interrupted() || time.Since(began) > r.options.Patience ||
 			!r.sleep(ctx, minRedialPause) {
 			return err
