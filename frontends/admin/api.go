@@ -207,7 +207,9 @@ func writeError(w http.ResponseWriter, status int, e adminapi.Error) {
 // It requires a JSON content type, as a defense against cross-site requests. A browser sends such a type to another
 // site only if the site allows it in a CORS preflight.
 func readBody(r *http.Request, limit int64) ([]byte, error) {
-	if t, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || t != "application/json" && t != adminapi.LinesContentType {
+	mediaType, _, err := mime.ParseMediaType(r.Header.Get("Content-Type"))
+	isJSON := mediaType == "application/json" || mediaType == adminapi.LinesContentType
+	if err != nil || !isJSON {
 		return nil, fmt.Errorf("%w: Content-Type must be application/json", errBadRequest)
 	}
 	b := bytes.NewBuffer(make([]byte, 0, min(r.ContentLength, limit)+bytes.MinRead))
@@ -223,7 +225,8 @@ func readBody(r *http.Request, limit int64) ([]byte, error) {
 
 // decode unmarshals b into v. Fields that are absent from b keep their values.
 func decode(b []byte, v any) error {
-	if err := json.Unmarshal(b, v, json.RejectUnknownMembers(true), json.WithUnmarshalers(json.UnmarshalFromFunc(rejectNullMessage))); err != nil {
+	rejectNull := json.WithUnmarshalers(json.UnmarshalFromFunc(rejectNullMessage))
+	if err := json.Unmarshal(b, v, json.RejectUnknownMembers(true), rejectNull); err != nil {
 		return badJSON(err)
 	}
 	return nil

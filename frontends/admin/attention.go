@@ -38,7 +38,8 @@ func (o *oldBacklogs) visit(q *core.Activity) {
 		return
 	}
 	entry := adminapi.Attention{Name: q.Name, Messages: q.Messages}
-	if len(o.largest) == maxExamined && compareAttention(entry, o.largest[maxExamined-1]) > 0 || o.client.ReservedQueue(q.Name) {
+	outranked := len(o.largest) == maxExamined && compareAttention(entry, o.largest[maxExamined-1]) > 0
+	if outranked || o.client.ReservedQueue(q.Name) {
 		return
 	}
 	if i, known := slices.BinarySearchFunc(o.largest, entry, compareAttention); !known {

@@ -86,9 +86,10 @@ func (s *Server) recordRead(r *http.Request) {
 	c.reads = false
 	e := c.entry(audit.Read, c.action, "")
 	query := r.URL.Query()
+	absent := func(name string) bool { return !query.Has(name) }
 	if e.Resource == "" {
 		e.Resource = cmp.Or(query.Get("filter"), r.URL.Path)
-	} else if used := slices.DeleteFunc(adminapi.FilterParameters(), func(name string) bool { return !query.Has(name) }); len(used) > 0 {
+	} else if used := slices.DeleteFunc(adminapi.FilterParameters(), absent); len(used) > 0 {
 		slices.Sort(used)
 		e.Reason = "search by " + strings.Join(used, ", ") // without the values, which are message content
 	}
@@ -102,7 +103,9 @@ func (s *Server) recordChange(c *caller, status int) {
 		// Record nothing. If this node relayed the request, the primary writes the audit log entry.
 	case status < http.StatusBadRequest:
 		s.options.Audit.Record(c.entry(audit.Changed, c.action, ""))
-	case status >= http.StatusInternalServerError && status != http.StatusInsufficientStorage, status == http.StatusUnauthorized, c.incomplete:
+	case status >= http.StatusInternalServerError && status != http.StatusInsufficientStorage,
+		status == http.StatusUnauthorized,
+		c.incomplete:
 		// An interrupted request can still take effect, so record it too. If it were not recorded, a client could hide
 		// a change by disconnecting early.
 		s.options.Audit.Record(c.entry(audit.Changed, c.action, fmt.Sprintf("outcome unknown (status %d)", status)))

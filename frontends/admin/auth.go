@@ -136,7 +136,8 @@ func (s *Server) guard(rt route) http.Handler {
 			r = r.WithContext(ctx)
 		}
 		if r.ContentLength != 0 {
-			r.Body = &revocableBody{ReadCloser: r.Body, allowed: func() bool { return s.access.callerRole(c) >= rt.Role }}
+			allowed := func() bool { return s.access.callerRole(c) >= rt.Role }
+			r.Body = &revocableBody{ReadCloser: r.Body, allowed: allowed}
 		}
 		s.serveAudited(w, r, rt)
 	})
@@ -208,7 +209,8 @@ func (s *Server) identify(r *http.Request, c *caller) (err error) {
 // authenticate verifies credentials and returns the client's identity. The name in the result has the form that the
 // admin.roles setting uses, which may include a prefix such as "jwt:".
 func (s *Server) authenticate(r *http.Request, given plugins.Credentials) (principal, error) {
-	given.Protocol, given.Remote = protocol, callerOf(r).remote
+	given.Protocol = protocol
+	given.Remote = callerOf(r).remote
 	// A client may send a static token as the password or as the user name. Check both fields for a token before trying
 	// an ordinary login, which would leak the token to the audit log or to an external authenticator.
 	for _, secret := range []string{given.Password, given.User} {
@@ -363,7 +365,8 @@ func (a *accessControl) set(c configs.Admin) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	before := a.grants.Load()
-	g.required = c.AuthRequired() || before != nil && before.required
+	wasRequired := before != nil && before.required
+	g.required = c.AuthRequired() || wasRequired
 	a.grants.Store(g)
 	for _, check := range a.watched {
 		check()
@@ -407,7 +410,12 @@ func (a *accessControl) roleOf(p principal) adminapi.Role {
 		shared := a.shared.Load()
 		highest = max(g.roles.highest(p.Principal, a.inGroup), shared.highest(p.Principal, a.inGroup))
 	}
-	if p.Name == "" || a.isDisabled(p) || p.Valid != nil && !p.Valid() || p.Expires != 0 && a.now().UnixMilli() >= p.Expires {
+	if p.Name == "" || a.isDisabled(p) {
+		return adminapi.RoleNone
+	}
+	revoked := p.Valid != nil && !p.Valid()
+	expired := p.Expires != 0 && a.now().UnixMilli() >= p.Expires
+	if revoked || expired {
 		return adminapi.RoleNone
 	}
 	return highest
@@ -467,7 +475,10 @@ func (s *Server) checkHost(next http.Handler) http.Handler {
 		}
 		from := r.Context().Value(sourceKey{}).(source)
 		local, _ := from.conn.LocalAddr().(*net.TCPAddr)
-		exposed := local != nil && local.IP.IsLoopback() || !frontends.IsTLS(from.conn) && (from.metrics || !s.access.required())
+		loopback := local != nil && local.IP.IsLoopback()
+		anonymous := from.metrics || !s.access.required()
+		unprotected := anonymous && !frontends.IsTLS(from.conn)
+		exposed := loopback || unprotected
 		ownName := frontends.IsOwnName(r.Host, s.options.AllowedHosts) || frontends.IsLANName(r.Host, from.conn.LocalAddr())
 		if exposed && !ownName {
 			writeError(w, http.StatusForbidden, adminapi.Error{

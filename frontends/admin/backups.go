@@ -113,7 +113,8 @@ type streamWriter struct {
 }
 
 func (s streamWriter) Write(b []byte) (int, error) {
-	if err := errors.Join(context.Cause(s.ctx), http.NewResponseController(s.w).SetWriteDeadline(time.Now().Add(writeWait))); err != nil {
+	controller := http.NewResponseController(s.w)
+	if err := errors.Join(context.Cause(s.ctx), controller.SetWriteDeadline(time.Now().Add(writeWait))); err != nil {
 		return 0, err
 	}
 	return s.w.Write(b)

@@ -65,10 +65,15 @@ func (f clientFilter) excludes(c Conn) bool {
 		return false
 	}
 	info, err := c.Info()
+	if err != nil || !f.matchesClient(c.Protocol(), info.Principal.Name, info.ClientID) {
+		return true
+	}
 	host := strings.Trim(info.Remote[:max(0, strings.LastIndexByte(info.Remote, ':'))], "[]")
-	return err != nil || !f.matchesClient(c.Protocol(), info.Principal.Name, info.ClientID) ||
-		f.remote != "" && f.remote != info.Remote && f.remote != host ||
-		f.queue != "" && !slices.ContainsFunc(info.Subscriptions, func(s plugins.Subscription) bool { return s.Queue == f.queue })
+	if f.remote != "" && f.remote != info.Remote && f.remote != host {
+		return true
+	}
+	onQueue := func(s plugins.Subscription) bool { return s.Queue == f.queue }
+	return f.queue != "" && !slices.ContainsFunc(info.Subscriptions, onQueue)
 }
 
 // describe converts a connection to its API representation. If a queue is given, the result includes only the
@@ -139,7 +144,8 @@ func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
 	matching := slices.DeleteFunc(cs.matching(filter), func(c Conn) bool {
 		return p.search != "" && p.search != strconv.FormatUint(c.ID(), 10) && !p.matches(searchTexts(c)...)
 	})
-	list, shard := adminapi.ConnectionList{Total: len(matching)}, a.ownShard()
+	list := adminapi.ConnectionList{Total: len(matching)}
+	shard := a.ownShard()
 	for _, c := range matching {
 		if p.defaultOrder && connectionKey(&adminapi.Connection{ID: c.ID()}, p.sort).text <= p.after.text {
 			continue

@@ -46,7 +46,8 @@ func (s *Server) definitionRoutes() []route {
 			if d.store == nil {
 				return 0, nil, errNoRoute
 			}
-			// Check the role again, because the request may have waited. A revoked administrator must not restore their own access.
+			// Check the role again, because the request may have waited. A revoked administrator must not restore
+			// their own access.
 			if !readOnly(r) && s.access.callerRole(callerOf(r)) < adminapi.RoleAdmin {
 				return 0, nil, errRevoked
 			}
@@ -229,7 +230,8 @@ func (d definitionsAPI) change(a *backend, r *http.Request, ops ...definitions.O
 	for _, e := range changes {
 		if old, _ := d.store.Get(e.Kind, e.Name); old.Source.File != "" {
 			out.Warnings = append(out.Warnings, fmt.Sprintf(
-				"%s came from %s; make the same change there, or 'broker definitions apply' will report a conflict", e.Key, old.Source.File))
+				"%s came from %s; make the same change there, or 'broker definitions apply' will report a conflict",
+				e.Key, old.Source.File))
 		}
 	}
 	proceed, err := d.confirm(a, r, &out.Outcome, changes, nil)

@@ -117,7 +117,9 @@ func (im *definitionsImport) begin(r *http.Request, changes []definitions.Entry)
 func (im *definitionsImport) restrictions(changes []definitions.Entry, caller string) (ops, undo []definitions.Op) {
 	enforced := im.store.Enforced(definitions.KindPermission)
 	for _, e := range changes {
-		if e.Kind == definitions.KindDisabled && e.Name != caller || e.Kind == definitions.KindPermission && enforced {
+		disablesOther := e.Kind == definitions.KindDisabled && e.Name != caller
+		enforcedPermission := e.Kind == definitions.KindPermission && enforced
+		if disablesOther || enforcedPermission {
 			old, _ := im.store.Get(e.Kind, e.Name)
 			ops = append(ops, definitions.Op{Key: e.Key, Value: e.Value})
 			undo = append(undo, definitions.Op{Key: e.Key, Value: old.Value})
@@ -191,7 +193,8 @@ func (im *definitionsImport) describe(e definitions.Entry) string {
 // add plans ops for entry i of one of the file's lists.
 func (im *definitionsImport) add(list string, i int, ops ...definitions.Op) {
 	for _, op := range ops {
-		im.ops, im.pointers = append(im.ops, op), append(im.pointers, fmt.Sprintf("/%s/%d", list, i))
+		im.ops = append(im.ops, op)
+		im.pointers = append(im.pointers, fmt.Sprintf("/%s/%d", list, i))
 	}
 }
 
@@ -288,7 +291,8 @@ func (im *definitionsImport) importPlugins(ctx context.Context, dryRun bool) err
 			pointer := fmt.Sprintf("/plugins/%s/%d", name, i)
 			changes, warnings, err := im.exporters[name].Import(ctx, object, dryRun)
 			if semantic, ok := errors.AsType[*json.SemanticError](err); ok {
-				pointer, err = pointer+string(semantic.JSONPointer), badJSON(err)
+				pointer += string(semantic.JSONPointer)
+				err = badJSON(err)
 			}
 			if err != nil {
 				return im.text.locate(pointer, err)

@@ -17,13 +17,14 @@ import (
 
 // unmarshalDefinitions rejects unknown fields, also in queue settings.
 func unmarshalDefinitions(b []byte, v any) error {
-	return json.Unmarshal(b, v, json.RejectUnknownMembers(true), json.WithUnmarshalers(json.UnmarshalFunc(func(b []byte, s *adminapi.Settings) (err error) {
+	parseSettings := json.UnmarshalFunc(func(b []byte, s *adminapi.Settings) (err error) {
 		*s, err = queuesettings.ParseRequest(b)
 		if (*s)[queuesettings.UnsetKey] != nil {
 			return errors.New("unset applies only to the PATCH of a queue")
 		}
 		return err
-	})))
+	})
+	return json.Unmarshal(b, v, json.RejectUnknownMembers(true), json.WithUnmarshalers(parseSettings))
 }
 
 // jsonFile is a JSON document whose errors are reported with their line.

@@ -103,7 +103,9 @@ func (im *queueImport) planRuleUsers(q adminapi.QueueDefinition) error {
 		if !slices.Contains(c.after.Destinations(q.Name), to) {
 			return fmt.Errorf("%w: rule_users[%d] matches no forwarding rule or dead-letter queue of %s", definitions.ErrInvalid, i, q.Name)
 		}
-		if old := existing.Rules[to]; slices.Contains(c.before.Destinations(q.Name), to) && (old == nil || !old.Equal(rule.User)) {
+		old := existing.Rules[to]
+		sameUser := old != nil && old.Equal(rule.User)
+		if slices.Contains(c.before.Destinations(q.Name), to) && !sameUser {
 			im.out.Warnings = append(im.out.Warnings, fmt.Sprintf("the rule from %s to %s keeps its user, which differs from the file's", q.Name, to.Queue+to.Filter))
 		}
 		im.authorsOf(q.Name).Rules[to] = &rule.User
@@ -246,7 +248,8 @@ func (im *queueImport) planUpdate(pointer string, q adminapi.QueueDefinition, cu
 	if err := patch.Apply(&after, im.setAttributes); err != nil {
 		return err
 	}
-	im.configs[q.Name], im.resharded[q.Name] = configChange{current, after}, !after.Shards.Equal(current.Shards)
+	im.configs[q.Name] = configChange{current, after}
+	im.resharded[q.Name] = !after.Shards.Equal(current.Shards)
 	im.warnOfMissingDeadLetterQueue(q.Name, current, after)
 	if im.declared != nil && im.declared.LookUp(q.Name) != nil {
 		im.out.Warnings = append(im.out.Warnings, "queue "+q.Name+" is declared in a configuration file, whose settings apply again at the next start, failover or reload")

@@ -85,7 +85,8 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 		Ready: st.Ready, Blocked: st.Blocked, InFlight: st.InFlight, Delayed: st.Delayed, Consumers: described.Consumers, Shards: shards,
 	}
 	for _, shard := range q.Placement.Partitions {
-		if slices.Contains(missing, shard) || shard == own.Number && a.suspended() {
+		suspended := shard == own.Number && a.suspended()
+		if slices.Contains(missing, shard) || suspended {
 			in.Unreachable = append(in.Unreachable, shard)
 		}
 	}
@@ -134,7 +135,8 @@ func (s *Server) shardFacts(ctx context.Context, a *backend, name string) (out e
 		// An MQTT session lists its queue once for each topic filter, with the counts in the first.
 		listed := false
 		for _, sub := range info.Subscriptions {
-			if sub.Queue == name && !(listed && sub.Description.ID == "") && len(out.Subscriptions) < maxExplainedSubscriptions {
+			duplicate := listed && sub.Description.ID == ""
+			if sub.Queue == name && !duplicate && len(out.Subscriptions) < maxExplainedSubscriptions {
 				receiver := inspect.Client{
 					Connection: c.ID(), Protocol: c.Protocol(), User: info.Principal.Name, ClientID: inspect.ShortID(info.ClientID), Remote: info.Remote,
 				}

@@ -156,7 +156,8 @@ func (a *backend) checkImported(m *core.Message, isAdmin bool) error {
 // checkClaims refuses a message that names its sender, or whose body a consumer would deserialize.
 func checkClaims(m *core.Message, stored *core.Stored) error {
 	namesSender := func(x core.Attribute) bool {
-		return (x.Name == message.HeaderJMSUserID || x.Name == message.HeaderUserID) && !stored.UnverifiedIdentity(x.Name)
+		namesSender := x.Name == message.HeaderJMSUserID || x.Name == message.HeaderUserID
+		return namesSender && !stored.UnverifiedIdentity(x.Name)
 	}
 	switch {
 	case slices.ContainsFunc(m.Attributes, namesSender), transcode.EncodesSender(stored):
@@ -249,7 +250,7 @@ func importedAttribute(x adminapi.ExportedAttribute, isNew bool) (core.Attribute
 	switch {
 	case err != nil:
 		return core.Attribute{}, fmt.Errorf("%w: attribute %.100q has invalid kind %.100q: use system or property, or omit it", core.ErrInvalidArgument, x.Name, x.Kind)
-	case isNew && kind == core.AttributeUser || x.Value != "" && x.ValueBase64 != nil:
+	case isNew && kind == core.AttributeUser, x.Value != "" && x.ValueBase64 != nil:
 		return coreAttribute(adminapi.Attribute{
 			Name: string(x.Name), Type: string(x.Type), Value: x.Value, ValueBase64: x.ValueBase64,
 		})

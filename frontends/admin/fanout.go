@@ -101,7 +101,8 @@ func (a *backend) repeat(r *http.Request, body []byte, shard int, out any) (stat
 
 // repeatedRequest returns the copy of r for another shard.
 func repeatedRequest(r *http.Request, body []byte, shard int) (*http.Request, error) {
-	req, err := http.NewRequestWithContext(r.Context(), r.Method, fmt.Sprint("http://", shard, r.URL.RequestURI()), bytes.NewReader(body))
+	target := fmt.Sprint("http://", shard, r.URL.RequestURI())
+	req, err := http.NewRequestWithContext(r.Context(), r.Method, target, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}

@@ -130,7 +130,8 @@ func (h *history) sample(ctx context.Context, e *core.Engine, r adminapi.Resourc
 		if !s.isOf(q.ID) {
 			s = new(queueSeries)
 		}
-		s.id, queues[q.Name] = q.ID, s
+		s.id = q.ID
+		queues[q.Name] = s
 		gauges[i].Sample = s.rates(now, seconds, q.Messages, q.Counters)
 		if hasRates {
 			s.add(gauges[i])

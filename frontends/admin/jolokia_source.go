@@ -117,7 +117,8 @@ func newJolokiaSource(s *Server, r *http.Request, memory *chargedWriter) *joloki
 }
 
 func (j *jolokiaSource) withEngine(f func(*backend) error) error {
-	_, _, err := j.server.call(func(a *backend, _ *http.Request, _ []byte) (int, any, error) { return 0, nil, f(a) }, j.request, nil)
+	run := func(a *backend, _ *http.Request, _ []byte) (int, any, error) { return 0, nil, f(a) }
+	_, _, err := j.server.call(run, j.request, nil)
 	return err
 }
 
@@ -179,7 +180,8 @@ func (j *jolokiaSource) Counts(names []string) ([]jolokia.Counts, error) {
 			if errors.Is(err, core.ErrNoQueue) {
 				continue
 			}
-			if slices.ContainsFunc(q.Placement.Partitions, func(shard int) bool { return slices.Contains(j.missing, shard) }) {
+			isMissing := func(shard int) bool { return slices.Contains(j.missing, shard) }
+			if slices.ContainsFunc(q.Placement.Partitions, isMissing) {
 				err = errMissingShards(j.missing)
 			}
 			counts[i] = jolokia.Counts{Exists: true, Internal: a.client.ReservedQueue(name), Paused: q.Config.Paused()}

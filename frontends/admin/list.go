@@ -93,7 +93,8 @@ func (p *pager[T]) add(key listKey, item T) (more bool) {
 	}
 	i, _ := slices.BinarySearchFunc(p.keys, key, p.compare)
 	if n := min(len(p.keys), p.limit); i <= p.limit {
-		p.keys, p.items = slices.Insert(p.keys[:n], i, key), slices.Insert(p.items[:n], i, item)
+		p.keys = slices.Insert(p.keys[:n], i, key)
+		p.items = slices.Insert(p.items[:n], i, item)
 	}
 	return !p.defaultOrder || i < p.limit
 }
@@ -101,7 +102,8 @@ func (p *pager[T]) add(key listKey, item T) (more bool) {
 // page returns the items, and the cursor of the next page if there is one.
 func (p *pager[T]) page() (items []T, next string) {
 	n := min(len(p.items), p.limit)
-	if n == 0 || n == len(p.items) && !p.more {
+	lastPage := n == len(p.items) && !p.more
+	if n == 0 || lastPage {
 		return p.items, ""
 	}
 	next = p.keys[n-1].text

@@ -165,7 +165,7 @@ func coreAttribute(a adminapi.Attribute) (core.Attribute, error) {
 		return invalid("must not start or end with a dot, or contain consecutive dots")
 	case strings.HasPrefix(lower, "aws.") || strings.HasPrefix(lower, "amazon."):
 		return invalid("has a reserved name prefix (AWS. or Amazon.)")
-	case base != "String" && base != "Number" && base != "Binary" || !isText(out.Type):
+	case base != "String" && base != "Number" && base != "Binary", !isText(out.Type):
 		return invalid("has invalid type %.100q: use String, Number or Binary", out.Type)
 	case a.Value != "" && a.ValueBase64 != nil:
 		return invalid("must not have both value and value_base64")
@@ -182,7 +182,8 @@ func coreAttribute(a adminapi.Attribute) (core.Attribute, error) {
 // isText reports whether s is valid UTF-8 with only characters that XML allows.
 func isText(s string) bool {
 	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool {
-		return r < ' ' && r != '\t' && r != '\n' && r != '\r' || r == 0xFFFE || r == 0xFFFF
+		control := r < ' ' && r != '\t' && r != '\n' && r != '\r'
+		return control || r == 0xFFFE || r == 0xFFFF
 	})
 }
 
@@ -296,9 +297,11 @@ func (a *backend) peekedMessage(p *core.Peeked) adminapi.Message {
 	if p.Receipt != (core.Receipt{}) {
 		m.Receipt = string(a.client.AppendHandle(nil, p.Receipt))
 	}
-	m.State, m.VisibleAt = string(p.Status.State), fromMillis(p.Status.DueAt)
+	m.State = string(p.Status.State)
+	m.VisibleAt = fromMillis(p.Status.DueAt)
 	m.ExpiresAt = fromMillis(p.Status.ExpiresAt)
-	m.Receiver, m.ReceivedAt = p.Status.Receiver, fromMillis(p.Status.ReceivedAt)
+	m.Receiver = p.Status.Receiver
+	m.ReceivedAt = fromMillis(p.Status.ReceivedAt)
 	if id := p.Status.BlockedBy; id != (core.MessageID{}) {
 		m.BlockedBy = id.String()
 	}
@@ -327,7 +330,8 @@ func parseCursor(s string) (core.PeekPos, error) {
 	b, err := base64.RawURLEncoding.DecodeString(s)
 	var shard uint16
 	if len(b) == cursorBytes+2 {
-		b, shard = b[:cursorBytes], binary.BigEndian.Uint16(b[cursorBytes:])
+		shard = binary.BigEndian.Uint16(b[cursorBytes:])
+		b = b[:cursorBytes]
 	}
 	if err != nil || len(b) != cursorBytes {
 		return core.PeekPos{}, errInvalid

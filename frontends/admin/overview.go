@@ -174,7 +174,8 @@ type ranked struct {
 }
 
 func compareRanked(x, y *ranked) int {
-	if c := cmp.Or(cmp.Compare(y.class, x.class), cmp.Compare(y.score, x.score), cmp.Compare(y.tiebreak, x.tiebreak)); c != 0 {
+	c := cmp.Or(cmp.Compare(y.class, x.class), cmp.Compare(y.score, x.score), cmp.Compare(y.tiebreak, x.tiebreak))
+	if c != 0 {
 		return c
 	}
 	return strings.Compare(x.Name, y.Name)
@@ -210,8 +211,10 @@ func topQueues(ctx context.Context, e *core.Engine, limit int, rank func(core.Ac
 	trim()
 	// Read storage only if a queue that the survey skipped can have a higher score than one of the result, and than all
 	// omitted queues. Otherwise, a large fleet of offline sessions would cause a read on every call.
-	if err == nil && limit > 0 && totals.MaxSkipped > 0 &&
-		(len(kept) < limit || rank(core.Activity{Messages: totals.MaxSkipped}).score > max(kept[limit-1].score, bestOmitted)) {
+	mayRank := func(skipped core.Activity) bool {
+		return len(kept) < limit || rank(skipped).score > max(kept[limit-1].score, bestOmitted)
+	}
+	if err == nil && limit > 0 && totals.MaxSkipped > 0 && mayRank(core.Activity{Messages: totals.MaxSkipped}) {
 		kept = nil
 		trimmed = false
 		err = e.SurveyRange(ctx, "", "", visit)

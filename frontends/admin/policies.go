@@ -107,7 +107,9 @@ func (a *backend) estimate(r *http.Request, req adminapi.EstimateRequest) (out a
 		edits[q.Name] = func(c *settings.QueueConfig) error {
 			before := c.Shards
 			err := q.Settings.Apply(c, a.setAttributes)
-			resharded = resharded || c.DropsOldest() && !c.Shards.Equal(before)
+			if c.DropsOldest() && !c.Shards.Equal(before) {
+				resharded = true
+			}
 			return err
 		}
 	}

@@ -62,7 +62,9 @@ func (a *backend) previewPatch(r *http.Request, q core.Queue, b []byte) (own ins
 	own, err = a.engine.PreviewConfigure(q.Name, func(c *settings.QueueConfig) error { return patch.Apply(c, a.setAttributes) })
 	resharded := q.Config.DropsOldest() && !cfg.Shards.Equal(q.Config.Shards) // only the home shard knows its new share of the limits
 	elsewhere := errors.Is(err, core.ErrNoQueue)                              // only the home shard has the internal queues
-	if !elsewhere && (err != nil || own.Setting == "" && !resharded) {
+	harmless := own.Setting == "" && !resharded
+	decided := err != nil || harmless
+	if decided && !elsewhere {
 		return own, nil, false, err
 	}
 	r = r.Clone(r.Context())
@@ -74,7 +76,8 @@ func (a *backend) previewPatch(r *http.Request, q core.Queue, b []byte) (own ins
 		others = append(others, response.Queues...)
 	}
 	partial = slices.ContainsFunc(missing, func(shard int) bool { return slices.Contains(q.Placement.Partitions, shard) })
-	return own, others, partial || resharded && !q.Placement.HomeOnly(), nil
+	sharesUnknown := resharded && !q.Placement.HomeOnly()
+	return own, others, partial || sharesUnknown, nil
 }
 
 // previewReload describes what reloading this node would do.
@@ -154,7 +157,8 @@ func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
 	partial := false
 	for _, name := range names {
 		q, err := a.client.Queue(ctx, name)
-		if err != nil || !q.Config.DropsOldest() || o.Destination == "" && cmp.Or(o.Filter.Source, name) != name {
+		filteredOut := o.Destination == "" && cmp.Or(o.Filter.Source, name) != name
+		if err != nil || !q.Config.DropsOldest() || filteredOut {
 			continue // startTask reports a missing destination
 		}
 		st, err := a.client.Stats(ctx, name)
@@ -162,7 +166,8 @@ func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
 			return 0, nil, err
 		}
 		excess := func(added int64) inspect.Loss {
-			setting, n := q.Config.Excess(st.Messages+added, st.InFlight, st.Bytes+added*(source.Stats.Bytes/max(source.Stats.Messages, 1)))
+			averageBytes := source.Stats.Bytes / max(source.Stats.Messages, 1)
+			setting, n := q.Config.Excess(st.Messages+added, st.InFlight, st.Bytes+added*averageBytes)
 			return inspect.Loss{Queue: name, Setting: setting, Messages: n}
 		}
 		if excess(source.Stats.Messages).Messages == 0 {

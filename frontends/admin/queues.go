@@ -41,7 +41,11 @@ func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
 	}
 	cfg, err := requested.NewConfigWithDefaults(req.Name, req.Effective.Defaults(req.Origins), a.setAttributes)
 	if err == nil {
-		err = cmp.Or(checkKind(cfg), a.checkDeadLetterQueue(req.Name, cfg), a.requireDeadLetterQueue(req.Name, settings.QueueConfig{}, cfg))
+		err = cmp.Or(
+			checkKind(cfg),
+			a.checkDeadLetterQueue(req.Name, cfg),
+			a.requireDeadLetterQueue(req.Name, settings.QueueConfig{}, cfg),
+		)
 	}
 	if err != nil {
 		return 0, nil, err
@@ -141,7 +145,10 @@ func (a *backend) requireDeadLetterQueue(name string, before, after settings.Que
 	if setting == "" || after.Redelivery.DeadLetterQueue != "" || a.engine.WithPolicies(name, after).Redelivery.DeadLetterQueue != "" {
 		return nil
 	}
-	return cmp.Or(after.Validate(name), fmt.Errorf("%w: dead_letter.%s requires dead_letter.queue, on the queue or in a policy", core.ErrInvalidConfig, setting))
+	if err := after.Validate(name); err != nil {
+		return err
+	}
+	return fmt.Errorf("%w: dead_letter.%s requires dead_letter.queue, on the queue or in a policy", core.ErrInvalidConfig, setting)
 }
 
 // deleteQueue deletes a queue. If the queue is the internal queue of a persistent session or durable subscription,
@@ -239,7 +246,8 @@ func (a *backend) describeQueues(ctx context.Context, names ...string) ([]admina
 		if a.declared != nil {
 			markDeclared(&out, a.declared.LookUp(name), q.Config)
 		}
-		out.Consumers, out.Stats = sum.Consumers, apiStats(sum)
+		out.Consumers = sum.Consumers
+		out.Stats = apiStats(sum)
 		out.Internal = a.client.ReservedQueue(name)
 		var counts []adminapi.PartitionCounts
 		for _, shard := range q.Placement.Partitions {

@@ -104,7 +104,8 @@ func (c *caller) relayedIdentity() string {
 func readRelayedCaller(r *http.Request, c *caller) {
 	header := r.Header.Get(relayedHeader)
 	client, _ := url.ParseQuery(header) // a malformed header leaves the client anonymous
-	c.peer, c.principal.Principal = header == "", core.Principal{Name: client.Get("user"), Groups: client["group"]}
+	c.peer = header == ""
+	c.principal.Principal = core.Principal{Name: client.Get("user"), Groups: client["group"]}
 	c.origin = client.Get("origin")
 	if client.Has("max_role") {
 		c.maxRole = parseRole(client.Get("max_role"))

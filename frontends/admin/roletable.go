@@ -19,7 +19,8 @@ type roleTable struct {
 
 // with returns a copy of t with the given roles, by subject as in admin.roles. A nil role is removed.
 func (t *roleTable) with(roles map[string]*adminapi.Role) roleTable {
-	users, groups := map[string]*adminapi.Role{}, maps.Collect(maps.All(t.groups))
+	users := map[string]*adminapi.Role{}
+	groups := maps.Collect(maps.All(t.groups))
 	for name, r := range roles {
 		switch group, isGroup := strings.CutPrefix(name, "group:"); {
 		case !isGroup:
@@ -43,7 +44,11 @@ func (t *roleTable) highest(p core.Principal, inGroup func(user, group string) b
 		highest = *r
 	}
 	for group, r := range t.groups {
-		if slices.Contains(p.Groups, group) || inGroup != nil && inGroup(p.Name, group) {
+		member := slices.Contains(p.Groups, group)
+		if !member && inGroup != nil {
+			member = inGroup(p.Name, group)
+		}
+		if member {
 			highest = max(highest, r)
 		}
 	}
@@ -83,5 +88,8 @@ func (a *accessControl) isDisabled(p principal) bool {
 		return false
 	}
 	_, user, prefixed := strings.Cut(p.Name, ":")
-	return a.disabled(p.Name) || prefixed && a.disabled(user)
+	if prefixed && a.disabled(user) {
+		return true
+	}
+	return a.disabled(p.Name)
 }

@@ -200,7 +200,8 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 // returns nil.
 func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	addr, ok := ln.Addr().(*net.TCPAddr)
-	return s.serve(ctx, ln, s.handler, source{open: s.options.AllowPublic || ok && addr.IP.IsLoopback()})
+	loopback := ok && addr.IP.IsLoopback()
+	return s.serve(ctx, ln, s.handler, source{open: s.options.AllowPublic || loopback})
 }
 
 // ServeRelay serves the admin requests that other nodes relay to this one. It trusts the user names that those nodes
@@ -243,7 +244,8 @@ func (s *Server) serve(ctx context.Context, ln net.Listener, h http.Handler, fro
 		},
 	}
 	// After a login, only requests and responses are charged. The few connections themselves need little memory.
-	limited := frontends.NewListener(ln, frontends.Limits{Connections: maxConnections, Evict: true, Memory: s.options.Memory}, s.log)
+	limits := frontends.Limits{Connections: maxConnections, Evict: true, Memory: s.options.Memory}
+	limited := frontends.NewListener(ln, limits, s.log)
 	served := make(chan error, 1)
 	go func() { served <- srv.Serve(limited) }()
 

@@ -42,8 +42,12 @@ func (a *backend) checkInternal(ctx context.Context, action, name string) error 
 		if q.Config.Kind != settings.KindMemory && belongsToSession(q) {
 			return nil // deleteQueue ends the whole session
 		}
-		if bindings, err := a.client.Bindings(ctx, name, "", 1); err != nil || len(bindings) == 0 && !belongsToSession(q) {
+		bindings, err := a.client.Bindings(ctx, name, "", 1)
+		if err != nil {
 			return err
+		}
+		if len(bindings) == 0 && !belongsToSession(q) {
+			return nil
 		}
 	case "queue.send", "queue.import", "binding.create", "binding.delete":
 	default:
@@ -105,7 +109,8 @@ func (a *backend) checkBinding(ctx context.Context, action, filter, queue string
 	if err != nil || i < 0 {
 		return nil // the operation itself reports a missing queue or binding
 	}
-	if o := bindings[i].Origin; (o == core.OriginAdmin || o == core.OriginCore) && !slices.ContainsFunc(a.client.VirtualBindings(queue), hasFilter) {
+	byOperator := bindings[i].Origin == core.OriginAdmin || bindings[i].Origin == core.OriginCore
+	if byOperator && !slices.ContainsFunc(a.client.VirtualBindings(queue), hasFilter) {
 		return nil
 	}
 	stats, err := a.client.Stats(ctx, queue)

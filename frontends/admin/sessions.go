@@ -24,7 +24,8 @@ func (ss sessions) list(a *backend, r *http.Request) (int, any, error) {
 	}
 	var scores queueScores
 	if p.sort != "id" {
-		if scores, err = a.scoreQueues(r.Context(), strings.Replace(p.sort, "unacked", "in_flight", 1), "", "", a.client.ReservedQueue); err != nil {
+		order := strings.Replace(p.sort, "unacked", "in_flight", 1)
+		if scores, err = a.scoreQueues(r.Context(), order, "", "", a.client.ReservedQueue); err != nil {
 			return 0, nil, err
 		}
 	}

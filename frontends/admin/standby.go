@@ -20,8 +20,8 @@ var errStandby = errors.New("this broker is a standby that waits for the lock of
 
 // ServeStandby handles HTTP requests on ln while the node waits for a shared data directory.
 //
-// Users and roles are stored in that directory, so the node cannot authenticate anyone. It serves its role, the health checks and the
-// given metrics, which must be public, and refuses everything else.
+// Users and roles are stored in that directory, so the node cannot authenticate anyone. It serves its role, the health
+// checks and the given metrics, which must be public, and refuses everything else.
 func (s *Server) ServeStandby(ctx context.Context, ln net.Listener, metrics prometheus.Gatherer) error {
 	waiting := []Check{{Name: "standby", Run: func() (string, error) { return "", errStandby }}}
 	mux := http.NewServeMux()

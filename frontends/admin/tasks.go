@@ -81,7 +81,9 @@ func checkSelection(body []byte, req *adminapi.TaskRequest) error {
 	givenFilter, _ := given["filter"].(map[string]any)
 	effectiveFilter, _ := effective["filter"].(map[string]any)
 	for name := range givenFilter {
-		if text, ok := effectiveFilter[name].(string); effectiveFilter[name] == nil || ok && name == "selector" && strings.TrimSpace(text) == "" {
+		text, isString := effectiveFilter[name].(string)
+		blankSelector := isString && name == "selector" && strings.TrimSpace(text) == ""
+		if effectiveFilter[name] == nil || blankSelector {
 			return fmt.Errorf("%w: the filter's %s must not be empty or zero", core.ErrInvalidArgument, name)
 		}
 	}
@@ -135,7 +137,12 @@ func (a *backend) previewTask(ctx context.Context, o *core.MoveOptions, countAll
 		missing[id], _ = (&inspect.Filter{IDs: []string{id}}).Compile(0) // StartMove has validated the IDs
 	}
 	limit := cmp.Or(o.Limit, math.MaxInt64)
-	for began, more := time.Now(), true; more && (countAll && preview.Matched < limit || len(missing) > 0); {
+	began := time.Now()
+	for more := true; more; {
+		counting := countAll && preview.Matched < limit
+		if !counting && len(missing) == 0 {
+			break
+		}
 		if preview.Partial = time.Since(began) > maxPreviewTime; preview.Partial {
 			return preview, nil
 		}

@@ -49,7 +49,8 @@ func (a *backend) listBindings(r *http.Request) (int, any, error) {
 			if a.client.ReservedQueue(b.Queue) {
 				b.Filter = match.HideToken(b.Filter)
 			}
-			if (kind == "" || a.client.ReservedQueue(b.Queue) == (kind == "subscription")) && p.matches(b.Filter, b.Queue) {
+			ofKind := kind == "" || a.client.ReservedQueue(b.Queue) == (kind == "subscription")
+			if ofKind && p.matches(b.Filter, b.Queue) {
 				more = p.add(bindingKey(b, p.sort, after), apiBinding(b))
 			}
 		}
@@ -114,7 +115,8 @@ func (a *backend) publishTopic(r *http.Request, b []byte) (int, any, error) {
 	for i := range msgs {
 		msgs[i].ID = core.NewMessageID()
 	}
-	out, err := a.clientFor(r).PublishTopic(r.Context(), core.TopicPublish{Topic: req.Topic, Messages: msgs, Retain: req.Retain}, nil)
+	publish := core.TopicPublish{Topic: req.Topic, Messages: msgs, Retain: req.Retain}
+	out, err := a.clientFor(r).PublishTopic(r.Context(), publish, nil)
 	if err != nil {
 		return 0, nil, withTopicName(err, req.Topic)
 	}
@@ -174,7 +176,8 @@ func (a *backend) deleteRetained(r *http.Request) (int, any, error) {
 	var out adminapi.RetainedDeleted
 	var topics []string
 	size := 0
-	err = a.client.Retained().Visit(r.Context(), filter, r.URL.Query().Get("after"), func(topic string, m *core.Stored) bool {
+	after := r.URL.Query().Get("after")
+	err = a.client.Retained().Visit(r.Context(), filter, after, func(topic string, m *core.Stored) bool {
 		if len(topics) == maxDeletedRetained || size >= maxDeletedBytes {
 			out.Next = topics[len(topics)-1]
 			return false

@@ -26,13 +26,16 @@ const (
 )
 
 func parseTraceQuery(q url.Values) (f activity.Filter, duration time.Duration, err error) {
-	f.User, f.ClientID = q.Get("user"), q.Get("client_id")
+	f.User = q.Get("user")
+	f.ClientID = q.Get("client_id")
 	if q.Has("connection") {
 		if f.Connection, err = strconv.ParseUint(q.Get("connection"), 10, 64); err != nil || f.Connection == 0 {
 			return f, 0, fmt.Errorf("%w: %.100q is not a connection ID", errBadRequest, q.Get("connection"))
 		}
 	}
-	if f == (activity.Filter{}) || q.Has("user") && f.User == "" || q.Has("client_id") && f.ClientID == "" {
+	emptyUser := q.Has("user") && f.User == ""
+	emptyClientID := q.Has("client_id") && f.ClientID == ""
+	if f == (activity.Filter{}) || emptyUser || emptyClientID {
 		return f, 0, fmt.Errorf("%w: select the clients to trace with a non-empty user, client_id or connection", errBadRequest)
 	}
 	duration, err = time.ParseDuration(cmp.Or(q.Get("duration"), adminapi.DefaultTraceDuration.String()))

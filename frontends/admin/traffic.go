@@ -48,8 +48,10 @@ func (m *trafficMeter) describe(c Conn) adminapi.ConnectionTraffic {
 	m.mu.Lock()
 	older := m.older
 	m.mu.Unlock()
-	before, since := trafficCounts{}, time.UnixMilli(c.Since())
-	if i, ok := slices.BinarySearchFunc(older.counts, c.ID(), func(t trafficCounts, id uint64) int { return cmp.Compare(t.id, id) }); ok {
+	var before trafficCounts
+	since := time.UnixMilli(c.Since())
+	byID := func(t trafficCounts, id uint64) int { return cmp.Compare(t.id, id) }
+	if i, ok := slices.BinarySearchFunc(older.counts, c.ID(), byID); ok {
 		before = older.counts[i]
 		since = older.at
 	}

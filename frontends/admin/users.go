@@ -21,13 +21,17 @@ func userKinds() []definitions.Kind {
 func (d definitionsAPI) user(name string) adminapi.User {
 	u := adminapi.User{Name: name}
 	if e, ok := d.store.Get(definitions.KindDisabled, name); ok {
-		u.Disabled, u.Source = true, apiSource(e)
+		u.Disabled = true
+		u.Source = apiSource(e)
 	}
 	if e, ok := d.store.Get(definitions.KindRole, name); ok {
-		u.Role, u.Source, u.RoleSource = definitions.Decode[definitions.Role](e).Role, apiSource(e), apiSource(e)
+		u.Role = definitions.Decode[definitions.Role](e).Role
+		u.Source = apiSource(e)
+		u.RoleSource = apiSource(e)
 	}
 	if e, ok := d.store.Get(definitions.KindUser, name); ok {
-		u.HasPassword, u.Source = true, apiSource(e)
+		u.HasPassword = true
+		u.Source = apiSource(e)
 	}
 	if _, plain, ok := strings.Cut(name, ":"); ok && !strings.HasPrefix(name, "group:") && d.has(definitions.KindDisabled, plain) {
 		u.DisabledAs = plain
@@ -46,7 +50,8 @@ func clientName(subject string) (string, bool) {
 }
 
 func (d definitionsAPI) listUsers(r *http.Request) (any, error) {
-	users, next, err := listDefinitions(d, r, func(e definitions.Entry) adminapi.User { return d.user(e.Name) }, userKinds()...)
+	convert := func(e definitions.Entry) adminapi.User { return d.user(e.Name) }
+	users, next, err := listDefinitions(d, r, convert, userKinds()...)
 	return adminapi.UserList{Users: users, Next: next}, err
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"net/url"
+	"slices"
 	"strings"
 
 	"github.com/leasemq/broker/configs"
@@ -47,7 +48,10 @@ type Subscription struct {
 func (c *Config) Validate() error {
 	var errs []error
 	// The errors are those of the API, which uses AWS's names and words.
-	plain := strings.NewReplacer(textInvalid, "", "Endpoint Reason: ", "", attrFilterPolicy+":", "filter_policy:", attrRedrivePolicy+":", "dead_letter_queue:",
+	plain := strings.NewReplacer(textInvalid, "",
+		"Endpoint Reason: ", "",
+		attrFilterPolicy+":", "filter_policy:",
+		attrRedrivePolicy+":", "dead_letter_queue:",
 		attrDeliveryPolicy+":", "delivery_policy:",
 		"Filter policy scope MessageAttributes does not support nested filter policy", "a nested filter_policy needs filter_policy_scope: MessageBody")
 	report := func(err error, key string, args ...any) {
@@ -111,13 +115,15 @@ func (s *Subscription) record(aws *awswire.Endpoint, topic string) (subscription
 		return r, errors.New("set either queue or url")
 	}
 	for _, name := range []string{s.Queue, s.DeadLetterQueue} {
-		if name != "" && (!settings.ValidQueueName(name) || strings.HasPrefix(name, "arn:aws") || strings.Contains(name, "://")) {
+		isAddress := strings.HasPrefix(name, "arn:aws") || strings.Contains(name, "://")
+		valid := settings.ValidQueueName(name) && !isAddress
+		if name != "" && !valid {
 			return r, fmt.Errorf("invalid queue %q: use the queue's name, not its ARN or URL", name)
 		}
 	}
 	if s.URL != "" {
 		u, err := url.Parse(string(s.URL))
-		if err != nil || u.Hostname() == "" || u.Scheme != protocolHTTP && u.Scheme != protocolHTTPS {
+		if err != nil || u.Hostname() == "" || !slices.Contains([]string{protocolHTTP, protocolHTTPS}, u.Scheme) {
 			return r, errors.New("invalid url: use a URL such as https://example.com/events")
 		}
 		r.Protocol = u.Scheme

@@ -109,7 +109,8 @@ func (p *deliveryPolicy) check() error {
 		return refuse("maxReceivesPerSecond must be at least 1")
 	}
 	if r := p.Request; r != nil {
-		if _, _, err := mime.ParseMediaType(r.ContentType); err != nil || strings.ContainsFunc(r.ContentType, func(r rune) bool { return r < ' ' || r > '~' }) {
+		unprintable := strings.ContainsFunc(r.ContentType, func(r rune) bool { return r < ' ' || r > '~' })
+		if _, _, err := mime.ParseMediaType(r.ContentType); err != nil || unprintable {
 			return refuse("headerContentType must be a media type, such as application/json")
 		}
 	}

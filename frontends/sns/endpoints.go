@@ -46,7 +46,8 @@ func parseAllowList(entries []string, dev bool) (*allowList, error) {
 			valid = n > 0 && n < 1<<16
 		}
 		if ip, err := netip.ParseAddr(r.name); err == nil {
-			r.name, r.network = "", netip.PrefixFrom(ip.Unmap(), ip.Unmap().BitLen())
+			r.name = ""
+			r.network = netip.PrefixFrom(ip.Unmap(), ip.Unmap().BitLen())
 		} else if r.network, err = netip.ParsePrefix(r.name); err == nil {
 			r.name = ""
 		} else if r.name != "*" {
@@ -64,7 +65,10 @@ func parseAllowList(entries []string, dev bool) (*allowList, error) {
 // address, so the less of the name a rule spells out, the fewer addresses it allows.
 func (l *allowList) allows(host string, to netip.AddrPort) bool {
 	ip := to.Addr()
-	return l.dev && !isPublic(ip) || slices.ContainsFunc(l.rules, func(r allowRule) bool {
+	if l.dev && !isPublic(ip) {
+		return true
+	}
+	return slices.ContainsFunc(l.rules, func(r allowRule) bool {
 		switch {
 		case r.port != 0 && r.port != to.Port():
 			return false
@@ -94,7 +98,8 @@ func isPublic(ip netip.Addr) bool {
 // isForbidden reports whether no setting can allow an address. Clouds serve credentials at link-local addresses and at a
 // few others. The IPv6 networks in the list embed an IPv4 address, which could be one of those.
 func isForbidden(ip netip.Addr) bool {
-	return !ip.IsLoopback() && (!ip.IsGlobalUnicast() || inAny(ip, "0.0.0.0/8", "100.100.100.200/32", "168.63.129.16/32", "192.0.0.0/24",
+	return !ip.IsLoopback() && (!ip.IsGlobalUnicast() || inAny(ip,
+		"0.0.0.0/8", "100.100.100.200/32", "168.63.129.16/32", "192.0.0.0/24",
 		"fd00:ec2::/32", "fd20:ce::254/128", "::/96", "64:ff9b::/32", "2002::/16"))
 }
 
@@ -163,7 +168,8 @@ func (d *endpointDialer) dial(ctx context.Context, network, addr string) (net.Co
 
 // hostPort returns the address in a URL.
 func hostPort(u *url.URL) string {
-	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), map[string]string{protocolHTTP: "80", protocolHTTPS: "443"}[u.Scheme]))
+	defaultPorts := map[string]string{protocolHTTP: "80", protocolHTTPS: "443"}
+	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), defaultPorts[u.Scheme]))
 }
 
 // check reports early what dial would refuse for a valid URL. It accepts a name that does not resolve yet, such as that

@@ -145,7 +145,8 @@ func (im *topicImport) add(change string, step func() error) {
 }
 
 func (im *topicImport) planTopic(ctx context.Context, e exportedTopic) error {
-	old, t := topicRecord{Name: e.Name}, im.topic(e.Name)
+	old := topicRecord{Name: e.Name}
+	t := im.topic(e.Name)
 	if t != nil {
 		old = t.settings.Load().topicRecord
 	}
@@ -205,7 +206,8 @@ func (im *topicImport) skipMasked(t *topic, sub *subscription) {
 func (im *topicImport) planSubscription(ctx context.Context, old, sub *subscription) error {
 	subject := fmt.Sprintf("subscription of %s to SNS topic %s", sub.loggedEndpoint(), sub.Topic)
 	switch {
-	case sub.Protocol == protocolSQS && im.broker.ReservedQueue(sub.queue), im.broker.ReservedQueue(sub.deadLetterQueue):
+	case sub.Protocol == protocolSQS && im.broker.ReservedQueue(sub.queue),
+		im.broker.ReservedQueue(sub.deadLetterQueue):
 		return errors.New("the name of the queue is reserved for internal queues")
 	case old == nil && sub.Protocol == protocolSMS && !im.host.Dev:
 		return errors.New("sms is accepted only in development mode")

@@ -178,7 +178,8 @@ func (n *notification) envelope(sub *subscription, v *variant, key *signer, sign
 	if sign && standard {
 		e = &v.signed
 		if e.message == nil {
-			*e, c.Work = n.prepare(v, sub.topic.settings.Load(), key), signatureWork
+			*e = n.prepare(v, sub.topic.settings.Load(), key)
+			c.Work = signatureWork
 		}
 	} else if e.message == nil {
 		*e = n.prepare(v, sub.topic.settings.Load(), nil)
@@ -227,7 +228,8 @@ func (n *notification) prepare(v *variant, t *topicSettings, key *signer) (e sha
 		Body: append(body, '}'), Origin: core.OriginSQS, Topic: m.Topic, Group: m.Group, DedupID: m.DedupID,
 		Priority: m.Priority, Delay: m.Delay, TTL: m.TTL, ExpiresAt: m.ExpiresAt,
 	}
-	if i := slices.IndexFunc(m.Attributes, func(a core.Attribute) bool { return a.Kind == core.AttributeSystem && a.Name == traceAttribute }); i >= 0 {
+	isTrace := func(a core.Attribute) bool { return a.Kind == core.AttributeSystem && a.Name == traceAttribute }
+	if i := slices.IndexFunc(m.Attributes, isTrace); i >= 0 {
 		e.message.Attributes = m.Attributes[i : i+1 : i+1]
 	}
 	return e
@@ -357,7 +359,8 @@ func (s *service) createKey() error {
 		Subject: pkix.Name{CommonName: "LeaseMQ SNS"}, KeyUsage: x509.KeyUsageDigitalSignature,
 		NotBefore: s.host.Now().AddDate(0, 0, -1), NotAfter: s.host.Now().AddDate(50, 0, 0),
 	}
-	pair, tx := keyPair{Key: x509.MarshalPKCS1PrivateKey(key)}, s.broker.Begin()
+	pair := keyPair{Key: x509.MarshalPKCS1PrivateKey(key)}
+	tx := s.broker.Begin()
 	if pair.Certificate, err = x509.CreateCertificate(rand.Reader, template, template, key.Public(), key); err != nil {
 		return err
 	}
@@ -383,9 +386,11 @@ func (s *signer) signed(fields [][2]string, t *topicSettings) []byte {
 		return appendFields(append(fields, [2]string{"SignatureVersion", version}, [2]string{"Signature", noSignature}))
 	}
 	h := algorithm.New()
-	for _, f := range slices.SortedFunc(slices.Values(fields), func(a, b [2]string) int { return strings.Compare(a[0], b[0]) }) {
+	byName := func(a, b [2]string) int { return strings.Compare(a[0], b[0]) }
+	for _, f := range slices.SortedFunc(slices.Values(fields), byName) {
 		h.Write([]byte(f[0] + "\n" + f[1] + "\n"))
 	}
 	signature, _ := rsa.SignPKCS1v15(nil, s.key, algorithm, h.Sum(nil)) // cannot fail for a key that has been parsed
-	return appendFields(append(fields, [2]string{"SignatureVersion", version}, [2]string{"Signature", base64.StdEncoding.EncodeToString(signature)}))
+	encoded := base64.StdEncoding.EncodeToString(signature)
+	return appendFields(append(fields, [2]string{"SignatureVersion", version}, [2]string{"Signature", encoded}))
 }

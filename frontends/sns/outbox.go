@@ -240,7 +240,10 @@ func (r *outboxRunner) attempt(ctx context.Context, c *core.Client, sub *subscri
 // settle keeps trying while the node may still renew its primary lease. Any other error means that the message is gone or
 // that the engine has stopped.
 func (r *outboxRunner) settle(ctx context.Context, queue string, s core.Settlement) {
-	for errors.Is(r.broker.SettleAsync(queue, []core.Settlement{s}, core.CommitNow, func([]error, error) {}), core.ErrNotPrimary) && wait.For(ctx.Done(), time.Second) {
+	settle := func() error {
+		return r.broker.SettleAsync(queue, []core.Settlement{s}, core.CommitNow, func([]error, error) {})
+	}
+	for errors.Is(settle(), core.ErrNotPrimary) && wait.For(ctx.Done(), time.Second) {
 	}
 }
 
@@ -302,7 +305,8 @@ func (r *outboxRunner) post(ctx context.Context, sub *subscription, policy *deli
 	if resp.StatusCode/100 == 2 {
 		return false, nil
 	}
-	return resp.StatusCode >= 500 || resp.StatusCode == http.StatusTooManyRequests, fmt.Errorf("the endpoint responded with status %d", resp.StatusCode)
+	retry = resp.StatusCode >= 500 || resp.StatusCode == http.StatusTooManyRequests
+	return retry, fmt.Errorf("the endpoint responded with status %d", resp.StatusCode)
 }
 
 // giveUp moves a message to the subscription's dead-letter queue, or counts it as discarded. It returns false if the message

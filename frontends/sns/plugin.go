@@ -94,7 +94,9 @@ func (p *Plugin) Init(host plugins.Host) error {
 	if err != nil {
 		return err
 	}
-	p.host, p.aws, p.dialer.ownAddrs = host, awswire.SharedEndpoint(host), host.Addrs
+	p.host = host
+	p.aws = awswire.SharedEndpoint(host)
+	p.dialer.ownAddrs = host.Addrs
 	p.aws.SNS = true
 	p.aws.SNSTraffic = host.Traffic
 	p.roots = roots

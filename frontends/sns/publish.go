@@ -216,7 +216,9 @@ func (r *request) send(t *topicSettings, entries []*entry) error {
 			continue
 		case errors.Is(err, core.ErrNoQueue) && !repaired:
 			// The topic has just been deleted, or an operator has deleted its internal queue.
-			if repaired, err = true, r.locked(func(r *request) error { return r.repairTopic(r.ctx, t.Name) }); err == nil {
+			repaired = true
+			err = r.locked(func(r *request) error { return r.repairTopic(r.ctx, t.Name) })
+			if err == nil {
 				continue
 			}
 		}
@@ -248,7 +250,8 @@ func (r *request) parseEntry(t *topicSettings, p params, path string) (e entry, 
 	}
 	for _, item := range items {
 		a, err := parseAttribute(item, path)
-		if err == nil && slices.ContainsFunc(m.Attributes, func(other core.Attribute) bool { return other.Name == a.Name }) {
+		sameName := func(other core.Attribute) bool { return other.Name == a.Name }
+		if err == nil && slices.ContainsFunc(m.Attributes, sameName) {
 			err = invalidAttribute("The message attribute name '%s' is repeated.", a.Name)
 		}
 		if err != nil {
@@ -256,7 +259,8 @@ func (r *request) parseEntry(t *topicSettings, p params, path string) (e entry, 
 		}
 		m.Attributes = append(m.Attributes, a)
 	}
-	e.id, e.size = p["Id"], len(text)+m.CountedBytes()
+	e.id = p["Id"]
+	e.size = len(text) + m.CountedBytes()
 	if subject, ok := p["Subject"]; ok {
 		if subject == "" || utf8.RuneCountInString(subject) > maxSubject || strings.ContainsFunc(subject, unicode.IsControl) {
 			return e, invalid("Subject")
@@ -351,10 +355,13 @@ func parseAttribute(p params, path string) (a core.Attribute, err error) {
 	other := p["Value.BinaryValue"]
 	field := "String"
 	if base == "Binary" {
-		value, other, field = other, value, base
+		value, other = other, value
+		field = base
 	}
 	switch a.Value = []byte(value); {
-	case base != "String" && base != "Number" && base != "Binary", extended && custom == "", len(a.Type) > maxAttributeName:
+	case base != "String" && base != "Number" && base != "Binary",
+		extended && custom == "",
+		len(a.Type) > maxAttributeName:
 		err = invalidAttribute("The message attribute '%s' has an invalid message attribute type, the set of supported type prefixes is Binary, Number, and String.", a.Name)
 	case other != "":
 		err = invalidAttribute("The message attribute '%s' with type '%s' must use field '%s'.", a.Name, a.Type, field)
@@ -367,7 +374,9 @@ func parseAttribute(p params, path string) (a core.Attribute, err error) {
 	case base == "Number" && !awswire.ValidNumber(a.Value):
 		err = invalidAttribute("Could not cast message attribute '%s' value to number.", a.Name)
 	}
-	if err == nil && (!awswire.ValidText([]byte(a.Type)) || base != "Binary" && !awswire.ValidText(a.Value)) {
+	validValue := base == "Binary" || awswire.ValidText(a.Value)
+	valid := validValue && awswire.ValidText([]byte(a.Type))
+	if err == nil && !valid {
 		err = invalidAttribute("The message attribute '%s' contains a character that is not allowed.", a.Name)
 	}
 	return a, err

@@ -104,7 +104,10 @@ func (s *service) ServeCall(ctx context.Context, c *core.Client, fields [][]byte
 	x.Group("Error", "Type", "Sender", "Code", f.code, "Message", f.message)
 	x.Text("RequestId", string(in.ID))
 	x.Close("ErrorResponse")
-	out.Status, out.Code, out.Body, out.Reason = f.status, f.code, x, f.withoutSecrets()+r.logHint
+	out.Status = f.status
+	out.Code = f.code
+	out.Body = x
+	out.Reason = f.withoutSecrets() + r.logHint
 	return out.Fields(), nil
 }
 

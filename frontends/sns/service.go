@@ -88,7 +88,12 @@ func (t *topic) search(id string) (int, bool) {
 func (t *topic) find(r *subscriptionRecord) *subscription {
 	queue := queueName(&awswire.Endpoint{Lenient: true}, r.Endpoint)
 	for _, s := range t.subscriptions {
-		if s.Protocol == r.Protocol && (s.Protocol == protocolSQS && s.queue == queue || s.Endpoint == r.Endpoint && s.userName() == r.userName()) {
+		if s.Protocol != r.Protocol {
+			continue
+		}
+		sameQueue := s.Protocol == protocolSQS && s.queue == queue
+		sameEndpointAndUser := s.Endpoint == r.Endpoint && s.userName() == r.userName()
+		if sameQueue || sameEndpointAndUser {
 			return s
 		}
 	}
@@ -298,7 +303,11 @@ func (s *service) deleteQueue(ctx context.Context, name string) {
 // the endpoint.
 func (s *service) saveSubscription(ctx context.Context, c *core.Client, r subscriptionRecord, notice string) error {
 	sub, err := parseSubscription(s.aws, r)
-	if err == nil && (sub.isHTTP() || !sub.raw && !isFIFO(r.Topic)) {
+	if err != nil {
+		return err
+	}
+	signedEnvelope := !sub.raw && !isFIFO(r.Topic)
+	if sub.isHTTP() || signedEnvelope {
 		err = s.createKey()
 	}
 	tx := c.Begin()
@@ -358,7 +367,8 @@ func (s *service) activateSubscription(c *core.Client, r subscriptionRecord, tx 
 		}
 		return err
 	}
-	sub.active, s.subscriptions[r.ID] = *active, sub
+	sub.active = *active
+	s.subscriptions[r.ID] = sub
 	if i, found := sub.topic.search(r.ID); found {
 		sub.topic.subscriptions[i] = sub
 	} else {
@@ -472,7 +482,8 @@ func (s *service) applyDeclared(ctx context.Context) {
 
 // applyTopic applies one declared topic, and adds the IDs of its declared subscriptions to keep.
 func (s *service) applyTopic(ctx context.Context, declared *Topic, keep map[string]bool) error {
-	old, t := topicRecord{Name: declared.Name}, s.topic(declared.Name)
+	old := topicRecord{Name: declared.Name}
+	t := s.topic(declared.Name)
 	if t != nil {
 		old = t.settings.Load().topicRecord
 	}
@@ -485,7 +496,8 @@ func (s *service) applyTopic(ctx context.Context, declared *Topic, keep map[stri
 	}
 	for _, sub := range declared.Subscriptions {
 		id, failed := s.applySubscription(ctx, declared.Name, &sub)
-		keep[id], err = true, errors.Join(err, failed)
+		keep[id] = true
+		err = errors.Join(err, failed)
 	}
 	return err
 }
@@ -527,5 +539,6 @@ func (s *service) ownURL() string {
 		scheme = "https://"
 		addr = addrs["sqs_tls"]
 	}
-	return cmp.Or(s.aws.URLBase, scheme+strings.NewReplacer("[::]", "localhost", "0.0.0.0", "localhost").Replace(cmp.Or(addr, "localhost")))
+	toLocalhost := strings.NewReplacer("[::]", "localhost", "0.0.0.0", "localhost")
+	return cmp.Or(s.aws.URLBase, scheme+toLocalhost.Replace(cmp.Or(addr, "localhost")))
 }

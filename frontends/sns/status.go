@@ -116,7 +116,8 @@ func (s *service) page(only, after string) (list TopicList, subscriptions [][]*s
 		}
 		t := s.topic(name)
 		list.Topics = append(list.Topics, TopicStatus{name, t.settings.Load().arn, prefix + name, isFIFO(name), []SubscriptionStatus{}})
-		subscriptions, listed = append(subscriptions, slices.Clone(t.subscriptions)), listed+len(t.subscriptions)
+		subscriptions = append(subscriptions, slices.Clone(t.subscriptions))
+		listed += len(t.subscriptions)
 	}
 	return list, subscriptions
 }

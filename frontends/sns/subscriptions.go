@@ -170,7 +170,11 @@ type redrivePolicy struct {
 // queueName returns the name in the ARN of one of this broker's queues, or "".
 func queueName(aws *awswire.Endpoint, arn string) string {
 	p := awswire.SplitARN(arn)
-	if len(p) < 6 || p[0] != "arn" || p[2] != "sqs" || !settings.ValidQueueName(p[5]) || !aws.Lenient && (!awswire.ValidRegion(p[3]) || aws.Mismatch(arn) != "") {
+	if len(p) < 6 || p[0] != "arn" || p[2] != "sqs" || !settings.ValidQueueName(p[5]) {
+		return ""
+	}
+	foreign := !awswire.ValidRegion(p[3]) || aws.Mismatch(arn) != ""
+	if foreign && !aws.Lenient {
 		return ""
 	}
 	return p[5]
@@ -196,7 +200,8 @@ func (r *subscriptionRecord) resolveQueue(aws *awswire.Endpoint) (queue string, 
 			err = invalid("Email address")
 		}
 	case protocolSMS:
-		if ok, _ := regexp.MatchString(`^\+?[0-9]+([-./]?[0-9]+)*$`, r.Endpoint[:min(len(r.Endpoint), maxEndpointBytes)]); !ok {
+		number := r.Endpoint[:min(len(r.Endpoint), maxEndpointBytes)]
+		if ok, _ := regexp.MatchString(`^\+?[0-9]+([-./]?[0-9]+)*$`, number); !ok {
 			err = fail(http.StatusBadRequest, "InvalidParameter", "Invalid SMS endpoint: %s", r.Endpoint)
 		}
 		queue = smsQueue
@@ -336,7 +341,9 @@ func (r *request) newRecord() (subscriptionRecord, error) {
 	if err != nil {
 		return record, err
 	}
-	record.Topic, record.User, record.Region = t.settings.Load().Name, r.caller.User(), r.Region
+	record.Topic = t.settings.Load().Name
+	record.User = r.caller.User()
+	record.Region = r.Region
 	if r.aws.Lenient && record.Protocol == protocolSQS && queueName(r.aws, record.Endpoint) == "" {
 		// Scripts for LocalStack 1 and earlier pass a queue's URL or name, or an ARN with the wrong service.
 		name := record.Endpoint[strings.LastIndexAny(record.Endpoint, ":/")+1:]
@@ -380,7 +387,8 @@ func subscribe(r *request) error {
 		return inAttributes(err)
 	case old != nil && old.State != stateDeleted && !r.includes(old.Attributes, record.Attributes, given):
 		return invalid("Attributes Reason: Subscription already exists with different attributes")
-	case old != nil && (old.State == statePending || old.Protocol == protocolSQS && old.User != nil && r.lapsed(old)):
+	case old != nil && old.State == statePending,
+		old != nil && old.Protocol == protocolSQS && old.User != nil && r.lapsed(old):
 		user := record.User
 		record = old.subscriptionRecord
 		record.User = user
@@ -409,7 +417,8 @@ func subscribe(r *request) error {
 // lapsed reports whether the user of a queue's subscription has lost the permissions for it. Whoever subscribes the queue
 // again then takes that user's place.
 func (s *service) lapsed(sub *subscription) bool {
-	return errors.Is(core.Subscription{Topic: prefix + sub.Topic, Queue: sub.queue, User: sub.User}.Authorize(s.broker), core.ErrForbidden)
+	err := core.Subscription{Topic: prefix + sub.Topic, Queue: sub.queue, User: sub.User}.Authorize(s.broker)
+	return errors.Is(err, core.ErrForbidden)
 }
 
 // confirmSubscription needs no permission, because only the endpoint knows the token. As on AWS, the token alone
@@ -446,8 +455,16 @@ func confirmSubscription(r *request) error {
 // owns reports whether the caller may see and change a subscription. Its ID is a secret, because the ID is all that an
 // UnsubscribeURL needs. A queue's subscription also belongs to the users who could have created it.
 func (r *request) owns(sub *subscription) bool {
-	return !r.Public && (sub.User != nil && sub.User.Name == r.caller.Principal().Name || r.mayManage(sub.Topic) ||
-		sub.Protocol == protocolSQS && r.caller.Check(core.OnQueue(access.Manage|access.Write, sub.queue)) == nil && r.caller.Check(core.OnTopic(access.Read, prefix+sub.Topic)) == nil)
+	if r.Public {
+		return false
+	}
+	isSubscriber := sub.User != nil && sub.User.Name == r.caller.Principal().Name
+	if isSubscriber || r.mayManage(sub.Topic) {
+		return true
+	}
+	return sub.Protocol == protocolSQS &&
+		r.caller.Check(core.OnQueue(access.Manage|access.Write, sub.queue)) == nil &&
+		r.caller.Check(core.OnTopic(access.Read, prefix+sub.Topic)) == nil
 }
 
 // findSubscription returns the subscription in the parameter SubscriptionArn, or nil if there is none.
@@ -484,16 +501,19 @@ func (r *request) hasUnsubscribeURL(sub *subscription) bool {
 
 func unsubscribe(r *request) error {
 	sub, err := r.findSubscription()
-	switch {
-	case sub == nil:
+	if sub == nil {
 		return err
-	case sub.isHTTP() && sub.State == stateConfirmed && !sub.Authenticated && (!r.Signed || !r.owns(sub)) && r.hasUnsubscribeURL(sub):
+	}
+	allowedByURL := sub.isHTTP() && !sub.Authenticated && r.hasUnsubscribeURL(sub)
+	signedByOwner := r.Signed && r.owns(sub)
+	switch {
+	case allowedByURL && sub.State == stateConfirmed && !signedByOwner:
 		// Anyone who has seen a message can do this, so the endpoint is told how to undo it.
 		record := sub.subscriptionRecord
 		record.Token = ""
 		record.awaitConfirmation(stateDeleted, r.host.Now())
 		err = r.saveSubscription(r.ctx, r.caller, record, typeUnsubscribe)
-	case r.Public || !r.Signed && sub.isHTTP() && (sub.Authenticated || !r.hasUnsubscribeURL(sub)):
+	case r.Public, !r.Signed && sub.isHTTP() && !allowedByURL:
 		return errUnsigned()
 	case !r.owns(sub):
 		return r.caller.Authorize(core.OnTopic(access.Manage, prefix+sub.Topic))
@@ -583,7 +603,8 @@ func (r *request) writeSubscriptions(topics []string) error {
 	for _, name := range topics[start:] {
 		t := r.topic(name)
 		for _, sub := range t.subscriptions {
-			if name == afterTopic && sub.ID <= afterID || !r.owns(sub) {
+			onEarlierPage := name == afterTopic && sub.ID <= afterID
+			if onEarlierPage || !r.owns(sub) {
 				continue
 			}
 			n++

@@ -75,7 +75,8 @@ func validTopicName(name string, fifo bool) bool {
 
 // clone returns a copy of r with maps of its own.
 func (r topicRecord) clone() topicRecord {
-	r.Attributes, r.Tags = maps.Collect(maps.All(r.Attributes)), maps.Collect(maps.All(r.Tags))
+	r.Attributes = maps.Collect(maps.All(r.Attributes))
+	r.Tags = maps.Collect(maps.All(r.Tags))
 	return r
 }
 
@@ -223,7 +224,8 @@ func (r *request) storeTopic(record topicRecord, auditAction string) error {
 }
 
 func createTopic(r *request) error {
-	name, given := r.params["Name"], r.attributes()
+	name := r.params["Name"]
+	given := r.attributes()
 	if !validTopicName(name, strings.EqualFold(given[attrFIFO], "true")) {
 		return invalid("Topic Name")
 	}
@@ -302,7 +304,8 @@ func getTopicAttributes(r *request) error {
 		"SubscriptionsPending": strconv.Itoa(counts[statePending]), "SubscriptionsDeleted": strconv.Itoa(counts[stateDeleted]),
 	}
 	if isFIFO(s.Name) {
-		all[attrFIFO], all[attrContentDedup] = "true", "false"
+		all[attrFIFO] = "true"
+		all[attrContentDedup] = "false"
 	}
 	maps.Copy(all, s.Attributes)
 	r.writeAttributes(all)
@@ -381,8 +384,9 @@ func policyActions() []string {
 }
 
 func (r *request) defaultPolicy(topic string) string {
-	return `{"Version":"2008-10-17","Id":"__default_policy_ID","Statement":[{"Sid":"__default_statement_ID","Effect":"Allow",` +
-		`"Principal":{"AWS":"*"},"Action":["SNS:` + strings.Join(policyActions()[:8], `","SNS:`) + `"],"Resource":"` + r.arn(topic) +
+	return `{"Version":"2008-10-17","Id":"__default_policy_ID",` +
+		`"Statement":[{"Sid":"__default_statement_ID","Effect":"Allow","Principal":{"AWS":"*"},` +
+		`"Action":["SNS:` + strings.Join(policyActions()[:8], `","SNS:`) + `"],"Resource":"` + r.arn(topic) +
 		`","Condition":{"StringEquals":{"AWS:SourceOwner":"` + r.aws.Account + `"}}}]}`
 }
 
@@ -391,7 +395,8 @@ func (r *request) defaultPolicy(topic string) string {
 func (r *request) editStatements(edit func(t *topicRecord, others []any, labeled bool) ([]any, error)) error {
 	return r.editTopic("TopicArn", func(t *topicRecord) (err error) {
 		var policy map[string]any
-		if err := json.Unmarshal([]byte(cmp.Or(t.Attributes[attrPolicy], r.defaultPolicy(t.Name))), &policy); err != nil {
+		current := cmp.Or(t.Attributes[attrPolicy], r.defaultPolicy(t.Name))
+		if err := json.Unmarshal([]byte(current), &policy); err != nil {
 			return invalid("%s: %v", attrPolicy, err)
 		}
 		statements, isList := policy["Statement"].([]any)

@@ -21,7 +21,8 @@ func (req *request) reportRefusal(action string, f *failure) {
 	if _, decoded := req.server.actions[action]; !decoded {
 		e.Detail = cmp.Or(req.namedAction(), action)
 		if req.response.query() && req.queryService() == serviceSNS {
-			e.Protocol, e.Topic = serviceSNS, req.namedTopic()
+			e.Protocol = serviceSNS
+			e.Topic = req.namedTopic()
 		}
 	}
 	req.activity.Report(e)
@@ -98,7 +99,8 @@ func (req *request) reportSNS(out *awswire.Response) {
 	case "Publish":
 		e.Kind = activity.Publish
 	case "PublishBatch":
-		e.Kind, e.Detail = activity.Publish, fmt.Sprintf("PublishBatch: %d of %d accepted", out.Received-out.Refused, out.Received)
+		e.Kind = activity.Publish
+		e.Detail = fmt.Sprintf("PublishBatch: %d of %d accepted", out.Received-out.Refused, out.Received)
 	case "Subscribe":
 		e.Kind = activity.Subscribe
 	case "Unsubscribe":

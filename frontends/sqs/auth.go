@@ -103,8 +103,10 @@ func (req *request) checkSameSite() error {
 	site := string(h.Peek("Sec-Fetch-Site"))
 	origin := h.Peek("Origin")
 	_, originHost, isURL := bytes.Cut(origin, []byte("://"))
-	foreign := isURL && !bytes.EqualFold(originHost, h.Host()) || string(origin) == "null"
-	if site == "cross-site" || site == "same-site" || site == "" && foreign {
+	otherHost := isURL && !bytes.EqualFold(originHost, h.Host())
+	foreign := otherHost || string(origin) == "null"
+	foreignByOrigin := site == "" && foreign
+	if site == "cross-site" || site == "same-site" || foreignByOrigin {
 		return fail(faultAccessDenied, textCrossSite)
 	}
 	if !req.isOwnHost(h.Host()) && !req.isFromSDK() {
@@ -122,7 +124,10 @@ const textCrossSite = "Cross-site browser requests must be signed."
 // POST. Some old browsers submit forms without Origin, but a form cannot set headers. A GET proves nothing.
 func (req *request) isFromSDK() bool {
 	h := &req.http.Request.Header
-	return h.IsPost() && h.Peek("Origin") == nil && (h.Peek("Authorization") != nil || h.Peek("Amz-Sdk-Invocation-Id") != nil)
+	if !h.IsPost() || h.Peek("Origin") != nil {
+		return false
+	}
+	return h.Peek("Authorization") != nil || h.Peek("Amz-Sdk-Invocation-Id") != nil
 }
 
 // mayBeEmbedded reports whether an unsigned GET may come from an image or link on another website. Over plain HTTP,

@@ -18,7 +18,9 @@ type backend struct {
 // messageOps is the part of core.Client that publishes, receives and settles messages.
 type messageOps interface {
 	Publish(ctx context.Context, name string, msgs []core.Message, out []core.Published) ([]core.Published, error)
-	PublishEach(ctx context.Context, name string, msgs []core.Message, out []core.Published, errs []error) ([]core.Published, []error, error)
+	PublishEach(
+		ctx context.Context, name string, msgs []core.Message, out []core.Published, errs []error,
+	) ([]core.Published, []error, error)
 	Receive(ctx context.Context, name string, o core.ReceiveOptions, out []core.Delivery) ([]core.Delivery, error)
 	Settle(ctx context.Context, name string, s []core.Settlement, errs []error) ([]error, error)
 }
@@ -37,9 +39,11 @@ func (req *request) identify() {
 	if !ok {
 		return
 	}
-	revoked := c.tracked != nil && c.tracked.client == c.own && c.tracked.ctx.Err() != nil // its permissions stay limited
+	// The permissions of a revoked client stay limited.
+	revoked := c.tracked != nil && c.tracked.client == c.own && c.tracked.ctx.Err() != nil
 	if c.shared != req.client || revoked {
-		own, p := *req.client, req.client.Principal()
+		own := *req.client
+		p := req.client.Principal()
 		if p.Name != "" {
 			// A signed request is a login, so the core must note whether its user is listed. The key itself is checked
 			// through trackedConn.Info: its removal must not look like that of its user.
@@ -48,7 +52,8 @@ func (req *request) identify() {
 		if cert := frontends.PeerCertificate(c); cert != nil && p.Name == "" {
 			p.Name = cert.Subject.CommonName
 		}
-		p.Protocol, p.Remote = "sqs", c.RemoteAddr()
+		p.Protocol = "sqs"
+		p.Remote = c.RemoteAddr()
 		own.Client = req.server.broker.Client(p)
 		own.user = p.Name
 		own.Activity = c.Activity()

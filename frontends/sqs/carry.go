@@ -30,7 +30,8 @@ func (req *request) recognizeBridge(assumed []byte) error {
 
 // takeLabel sets e.label, and reports whether the entry has a message.
 func (e *entry) takeLabel() bool {
-	if i := slices.IndexFunc(e.system, func(a attribute) bool { return a.name.view() == awswire.LabelAttribute }); i >= 0 {
+	isLabel := func(a attribute) bool { return a.name.view() == awswire.LabelAttribute }
+	if i := slices.IndexFunc(e.system, isLabel); i >= 0 {
 		e.label = e.system[i].str
 		e.system = slices.Delete(e.system, i, i+1)
 	}
@@ -71,7 +72,8 @@ func (req *request) addCarried(q *core.Queue, e *entry) (d digests, err error) {
 
 // carriedBody returns the body in which a trusted bridge receives a message.
 func (req *request) carriedBody(d *core.Delivery) []byte {
-	return base64.StdEncoding.AppendEncode(nil, append(d.AppendCarried(nil, d.Path(), req.server.broker.Now()), d.Body...))
+	carried := d.AppendCarried(nil, d.Path(), req.server.broker.Now())
+	return base64.StdEncoding.AppendEncode(nil, append(carried, d.Body...))
 }
 
 // writeLabel writes the system attribute with the label of a message, if the client is a recognized bridge.

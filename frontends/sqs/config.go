@@ -76,7 +76,8 @@ func (c *Config) Validate() error {
 		}
 	}
 	const badRegion = "invalid region %q: use a name such as us-east-1"
-	check(isAccount(c.Account) || c.lenient() && validKeyID(c.Account), "account", "invalid account ID %q: use 12 digits", c.Account)
+	tolerated := c.lenient() && validKeyID(c.Account)
+	check(isAccount(c.Account) || tolerated, "account", "invalid account ID %q: use 12 digits", c.Account)
 	check(c.Region == "" || awswire.ValidRegion(c.Region), "region", badRegion, c.Region)
 	check(c.SigningRegion == "" || awswire.ValidRegion(c.SigningRegion), "signing_region", badRegion, c.SigningRegion)
 	check(c.URLBase == "" || awswire.ValidURLBase(c.URLBase), "url_base", "invalid URL %q: use a URL such as http://broker:9324", c.URLBase)

@@ -109,7 +109,8 @@ func (req *request) track(key signingKey) (err error) {
 	}
 	c.untrack()
 	// The previous client may be limited to the permissions of a revoked key, so create another.
-	c.shared, req.client = nil, shared
+	c.shared = nil
+	req.client = shared
 	req.identify()
 	c.Activity().Claim(req.client.user, "")
 	t := &trackedConn{conn: c, server: req.server, client: req.client, key: key, version: "Query"}
@@ -280,7 +281,8 @@ func (req *request) peerAlive() bool {
 // It covers only the responses that are most likely to be lost: large responses, and responses to long polls that had
 // to wait. In other cases, the messages reappear after their visibility timeout.
 func (req *request) releaseIfUnsent(queue string) {
-	if len(req.deliveries) == 0 || !req.waited && req.granted <= maxPooledBufferBytes {
+	promptAndSmall := !req.waited && req.granted <= maxPooledBufferBytes
+	if len(req.deliveries) == 0 || promptAndSmall {
 		return
 	}
 	client := req.client

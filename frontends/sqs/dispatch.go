@@ -107,7 +107,8 @@ func (req *request) dispatchJSON(target, assumedTrust []byte) (string, error) {
 	if isPeekPath(req.http.Path()) {
 		a = peekAction(a)
 		query := req.http.QueryArgs()
-		req.params.showInvisible, req.params.showDelayed = query.Peek("ShowInvisible"), query.Peek("ShowDelayed")
+		req.params.showInvisible = query.Peek("ShowInvisible")
+		req.params.showDelayed = query.Peek("ShowDelayed")
 	}
 	if err := decodeJSON(req.body, &req.arena, &req.params); err != nil {
 		return a.name, err
@@ -146,7 +147,8 @@ func (req *request) dispatchQuery() (string, error) {
 	}
 	reads := strings.HasPrefix(a.name, "Get") || strings.HasPrefix(a.name, "List")
 	if isPeekPath(path) {
-		a, reads = peekAction(a), reads || a.name == peekedAction
+		reads = reads || a.name == peekedAction
+		a = peekAction(a)
 		path = path[len(peekPath):]
 	}
 	if original := req.http.URI().PathOriginal(); bytes.ContainsAny(original, "%.") {

@@ -299,7 +299,8 @@ func asFailure(err error) *failure {
 			continue
 		}
 		message := c.message
-		if message == "" || c.err == core.ErrTooLarge && err != c.err { // a wrapped ErrTooLarge names the limit
+		namesLimit := c.err == core.ErrTooLarge && err != c.err // only a wrapped ErrTooLarge does
+		if message == "" || namesLimit {
 			message = err.Error()
 		}
 		return &failure{fault: c.fault, message: message, retryAfter: c.retryAfter, cause: err}

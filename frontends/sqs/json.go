@@ -480,7 +480,9 @@ func (s *scanner) number() (whole bool, err error) {
 		s.i++
 	}
 	first := s.i
-	if !s.digits() || s.b[first] == '0' && s.i > first+1 {
+	hasDigits := s.digits()
+	leadingZero := s.i > first+1 && s.b[first] == '0'
+	if !hasDigits || leadingZero {
 		return false, s.fail("invalid number")
 	}
 	whole = true
@@ -541,7 +543,7 @@ func (s *scanner) skip() error {
 	case c == '"':
 		_, err := s.quoted()
 		return err
-	case c == '-' || '0' <= c && c <= '9':
+	case c == '-', '0' <= c && c <= '9':
 		_, err := s.number()
 		return err
 	case s.literal("null") || s.literal("true") || s.literal("false"):

@@ -64,7 +64,9 @@ func (p *moveParams) set(name string, value text) bool {
 // moveQueue looks up the source or destination queue of a move task by its ARN. Errors name the given request
 // parameter, such as SourceArn.
 func (req *request) moveQueue(arn text, parameter string) (core.Queue, error) {
-	if parts := awswire.SplitARN(arn.view()); (len(parts) != 6 || parts[0] != "arn" || parts[2] != "sqs") && !req.server.config.lenient() {
+	parts := awswire.SplitARN(arn.view())
+	wellFormed := len(parts) == 6 && parts[0] == "arn" && parts[2] == "sqs"
+	if !wellFormed && !req.server.config.lenient() {
 		return core.Queue{}, fail(faultInvalidParameter, "You must use this format to specify the %s: arn:<partition>:<service>:<region>:<account-id>:<resource-id>", parameter)
 	}
 	name, ok := req.server.config.parseARN(string(arn))

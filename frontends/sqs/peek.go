@@ -85,7 +85,8 @@ func peekMessages(req *request) error {
 			if p.InFlight && q.Config.Kind == settings.KindFIFO && states&stateInFlight == 0 {
 				hiddenGroup = append(hiddenGroup[:0], p.Group...)
 			}
-			hidden := state&states == 0 || state == stateReady && len(p.Group) > 0 && bytes.Equal(p.Group, hiddenGroup)
+			inHiddenGroup := state == stateReady && len(p.Group) > 0 && bytes.Equal(p.Group, hiddenGroup)
+			hidden := state&states == 0 || inHiddenGroup
 			if hidden || shown == maxPeekMessages || size > maxReceiveBytes {
 				continue
 			}
@@ -94,7 +95,8 @@ func peekMessages(req *request) error {
 			}
 			d := core.Delivery{Stored: p.Stored, State: p.State}
 			req.writeMessage(&d, wanted|state)
-			shown, size = shown+1, size+p.SizeBytes()
+			shown++
+			size += p.SizeBytes()
 		}
 		req.hold(int64(cap(w.b)) - req.held)
 		req.reservation.Account.Add(-pageBytes)

@@ -60,7 +60,8 @@ func (p *Plugin) Listeners() []plugins.Listener {
 		if port := strconv.Itoa(number); !seen[port] {
 			seen[port] = true
 			extra := listeners[0]
-			extra.Name, extra.Address = "sqs_"+port, net.JoinHostPort(host, port)
+			extra.Name = "sqs_" + port
+			extra.Address = net.JoinHostPort(host, port)
 			listeners = append(listeners, extra)
 		}
 	}
@@ -75,7 +76,9 @@ func (p *Plugin) Init(host plugins.Host) error {
 	e := awswire.SharedEndpoint(host)
 	e.FixedRegion = c.Region
 	e.SigningRegion = c.SigningRegion
-	e.Account, e.URLBase, e.Lenient = c.Account, c.URLBase, c.lenient()
+	e.Account = c.Account
+	e.URLBase = c.URLBase
+	e.Lenient = c.lenient()
 	p.tlsWarning.init(&p.config, host.Logger)
 	p.latency = prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "request_seconds",

@@ -198,7 +198,10 @@ func (req *request) existsOutsideRules(name string) bool {
 		return false
 	}
 	q, err := req.client.Queue(uncancelable(), name)
-	return err == nil && (!validQueueName(name) || (q.Config.Kind == settings.KindFIFO) != strings.HasSuffix(name, fifoSuffix))
+	if err != nil {
+		return false
+	}
+	return !validQueueName(name) || (q.Config.Kind == settings.KindFIFO) != strings.HasSuffix(name, fifoSuffix)
 }
 
 // compareConfig handles a CreateQueue request for a queue that already exists. It returns QueueAlreadyExists if any
@@ -650,7 +653,8 @@ func listQueueTags(req *request) error {
 func (req *request) addTags(cfg *settings.QueueConfig, name string) error {
 	tooMany := req.params.tagCount > maxTags
 	for _, t := range req.params.tags {
-		if err := checkTag(t); err != nil && (!req.server.config.lenient() || !awswire.ValidText(t.name) || !awswire.ValidText(t.value)) {
+		tolerated := req.server.config.lenient() && awswire.ValidText(t.name) && awswire.ValidText(t.value)
+		if err := checkTag(t); err != nil && !tolerated {
 			return err
 		}
 		if cfg.Tags == nil {

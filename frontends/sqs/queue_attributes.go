@@ -183,8 +183,9 @@ func (req *request) dropUnchanged(q *core.Queue) {
 		name := a.name.view()
 		value, ok := req.attribute(q, nil, name)
 		// These are validated in any case: a read-only attribute, and a dead-letter queue that must exist.
-		validate := name == attrARN || name == attrCreated || name == attrModified || name == attrRedrive && !q.Config.Redelivery.OnDemand()
-		if !ok || validate || value != a.value.view() {
+		readOnly := name == attrARN || name == attrCreated || name == attrModified
+		needsQueue := name == attrRedrive && !q.Config.Redelivery.OnDemand()
+		if !ok || readOnly || needsQueue || value != a.value.view() {
 			changed[attributeGroup(name)] = true
 		}
 	}
@@ -245,7 +246,10 @@ func (req *request) setAttributes(cfg *settings.QueueConfig, create bool) error 
 // a standard queue, or an unknown attribute of a new queue.
 func ignoredByElasticMQ(cfg *settings.QueueConfig, name string, create bool) bool {
 	_, isFIFO, fifoOnly := fifoAttribute(cfg, name)
-	return fifoOnly && !isFIFO || create && !slices.Contains(attributeList(), name)
+	if fifoOnly && !isFIFO {
+		return true
+	}
+	return create && !slices.Contains(attributeList(), name)
 }
 
 // settingKeys returns the configuration keys that correspond to an SQS queue attribute. For example, DelaySeconds
@@ -268,8 +272,12 @@ func settingKeys(attribute string) []string {
 type encryption struct{ kms, managed bool }
 
 func (e *encryption) record(name, value string) {
-	e.kms = e.kms || name == attrKMSKey && value != ""
-	e.managed = e.managed || name == attrManagedEncryption && strings.EqualFold(value, "true")
+	switch {
+	case name == attrKMSKey && value != "":
+		e.kms = true
+	case name == attrManagedEncryption && strings.EqualFold(value, "true"):
+		e.managed = true
+	}
 }
 
 // reconcile checks and adjusts attributes that depend on each other, such as the two types of encryption. Call it after

@@ -69,6 +69,7 @@ func (req *request) inRegion(value string) string {
 // LocalStack does not, so scripts that were written for it can mix regions.
 func (req *request) isForeignRegion(arn string) bool {
 	c := &req.server.config
-	checked := c.Validation == "aws" || c.Region != "" && !c.lenient()
+	fixedRegion := c.Region != "" && !c.lenient()
+	checked := c.Validation == "aws" || fixedRegion
 	return checked && isQueueARN(arn) && awswire.SplitARN(arn)[3] != req.region()
 }

@@ -123,7 +123,9 @@ func (s *server) handle(ctx context.Context, rc *fasthttp.RequestCtx) {
 	req.http = rc
 	req.client = s.anonymous
 	if c, ok := rc.Conn().(*conn); ok {
-		req.reservation.Account, req.traffic, req.activity = c.Account(), c.Traffic(), c.Activity()
+		req.reservation.Account = c.Account()
+		req.traffic = c.Traffic()
+		req.activity = c.Activity()
 	}
 	req.beginResponse()
 	start := time.Now()

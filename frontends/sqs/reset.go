@@ -59,8 +59,11 @@ func (req *request) acceptStateCall() (action string, err error) {
 // Browsers add Origin to every POST, except for the forms of some old ones. A form can neither change User-Agent nor send JSON.
 func (req *request) mayBeFromPage() bool {
 	h := &req.http.Request.Header
-	return h.Peek("Origin") != nil || h.Peek("Referer") != nil || h.Peek("Sec-Fetch-Site") != nil ||
-		bytes.HasPrefix(h.UserAgent(), []byte("Mozilla/")) && !bytes.HasPrefix(h.ContentType(), []byte(contentWrapped))
+	if h.Peek("Origin") != nil || h.Peek("Referer") != nil || h.Peek("Sec-Fetch-Site") != nil {
+		return true
+	}
+	isBrowser := bytes.HasPrefix(h.UserAgent(), []byte("Mozilla/"))
+	return isBrowser && !bytes.HasPrefix(h.ContentType(), []byte(contentWrapped))
 }
 
 // run makes the call. If it fails, run replaces the successful response.

@@ -188,7 +188,8 @@ const (
 func (s *server) refuseLarge(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
 	var mark string
 	if bytes.Count(h.RawHeaders(), []byte{'\n'}) > frontends.MaxHeaders+1 {
-		*h, mark = fasthttp.RequestHeader{}, tooManyHeadersMark // fasthttp would keep the parsed headers' memory for reuse
+		*h = fasthttp.RequestHeader{} // fasthttp would keep the parsed headers' memory for reuse
+		mark = tooManyHeadersMark
 	} else if h.ContentLength() > s.config.maxBodyBytes {
 		mark = tooLargeMark
 	}
@@ -244,8 +245,11 @@ func (s *server) badHTTP(rc *fasthttp.RequestCtx, err error) {
 }
 
 func isTimeout(err error) bool {
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return true
+	}
 	var t net.Error
-	return errors.Is(err, os.ErrDeadlineExceeded) || errors.As(err, &t) && t.Timeout()
+	return errors.As(err, &t) && t.Timeout()
 }
 
 // refusal returns the raw HTTP response that a new client gets when the server has reached its connection limit.
@@ -253,7 +257,8 @@ func refusal() []byte {
 	w := responseWriter{xml: true}
 	f := fail(faultUnavailable, "The server has reached its connection limit.")
 	w.fail(f, "-")
-	return fmt.Appendf(nil, "HTTP/1.1 503 Service Unavailable\r\nContent-Type: %s\r\nContent-Length: %d\r\nRetry-After: %d\r\nConnection: close\r\n\r\n%s",
+	return fmt.Appendf(nil, "HTTP/1.1 503 Service Unavailable\r\nContent-Type: %s\r\nContent-Length: %d\r\n"+
+		"Retry-After: %d\r\nConnection: close\r\n\r\n%s",
 		contentXML, len(w.b), retrySeconds, w.b)
 }
 

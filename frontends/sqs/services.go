@@ -76,9 +76,14 @@ func (req *request) isPublicURL() bool {
 	if !req.http.IsGet() || req.isSigned() {
 		return false
 	}
+	if bytes.HasPrefix(req.http.Path(), []byte(awswire.CertificatePrefix)) {
+		return true
+	}
 	action := string(req.http.QueryArgs().Peek("Action"))
-	return bytes.HasPrefix(req.http.Path(), []byte(awswire.CertificatePrefix)) || (action == "ConfirmSubscription" || action == "Unsubscribe") &&
-		(req.server.keys.Load() != nil || req.checkSameSite() != nil || req.mayBeEmbedded())
+	if action != "ConfirmSubscription" && action != "Unsubscribe" {
+		return false
+	}
+	return req.server.keys.Load() != nil || req.checkSameSite() != nil || req.mayBeEmbedded()
 }
 
 // callSNS passes the request to the SNS plugin, and returns the action's name for metrics.

@@ -22,7 +22,8 @@ const (
 // health serves the status paths of ElasticMQ and LocalStack, which need no login. It reports whether it handled the
 // request.
 func (req *request) health() bool {
-	if !req.http.IsGet() && !req.http.IsHead() || req.http.QueryArgs().Has("Action") {
+	reads := req.http.IsGet() || req.http.IsHead()
+	if !reads || req.http.QueryArgs().Has("Action") {
 		return false
 	}
 	switch status := req.status().(type) {
@@ -44,7 +45,8 @@ func (req *request) health() bool {
 
 // status returns the text or JSON value for a status path, and nil for any other path.
 func (req *request) status() any {
-	s, target := req.server, strings.TrimSuffix(string(req.http.Path()), "/")
+	s := req.server
+	target := strings.TrimSuffix(string(req.http.Path()), "/")
 	switch {
 	case target == "/health":
 		// ElasticMQ responds with text here, and older versions of LocalStack with JSON.

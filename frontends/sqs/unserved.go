@@ -22,7 +22,8 @@ const (
 func (req *request) signedService() string {
 	authorization := string(req.http.Request.Header.Peek("Authorization"))
 	query := req.http.QueryArgs()
-	if strings.HasPrefix(authorization, "AWS ") || query.Has("AWSAccessKeyId") && !query.Has("SignatureVersion") {
+	presigned := query.Has("AWSAccessKeyId") && !query.Has("SignatureVersion")
+	if strings.HasPrefix(authorization, "AWS ") || presigned {
 		return "s3" // its own signature scheme, which boto3 uses for presigned URLs
 	}
 	scope, _, ok := strings.Cut(authorization+string(query.Peek("X-Amz-Credential")), "/aws4_request")
@@ -70,14 +71,17 @@ func (req *request) refuseService(service string, cause *failure) {
 		body = append(body, element...)
 	case service == "ec2":
 		body = fmt.Appendf(body, "<Response><Errors>%s</Errors><RequestID>%s</RequestID></Response>", element, req.id())
-	case service == "route53", service == "cloudfront", req.queryValue("Action") != nil && req.queryValue("Version") != nil:
+	case service == "route53", service == "cloudfront",
+		req.queryValue("Action") != nil && req.queryValue("Version") != nil:
 		body = fmt.Appendf(body, "<ErrorResponse>%s<RequestId>%s</RequestId></ErrorResponse>", element, req.id())
 	case in.Peek("Smithy-Protocol") != nil, bytes.Contains(in.ContentType(), []byte("cbor")):
 		out.Set("Smithy-Protocol", "rpc-v2-cbor")
-		contentType, body = "application/cbor", appendCBORMap(body, "__type", codeUnserved, "message", message)
+		contentType = "application/cbor"
+		body = appendCBORMap(body, "__type", codeUnserved, "message", message)
 	default:
 		out.Set("X-Amzn-ErrorType", codeUnserved)
-		contentType, body = contentJSON, fmt.Appendf(body, `{"__type":%q,"message":%q}`, codeUnserved, message)
+		contentType = contentJSON
+		body = fmt.Appendf(body, `{"__type":%q,"message":%q}`, codeUnserved, message)
 	}
 	out.SetStatusCode(fasthttp.StatusBadRequest)
 	out.SetContentType(contentType)

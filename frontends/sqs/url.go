@@ -27,7 +27,10 @@ func validQueueName(name string) bool {
 // usable reports whether name can be the name of an ordinary queue. SQS clients can use all of those, whichever protocol
 // created them.
 func (req *request) usable(name string) bool {
-	return validQueueName(name) || settings.ValidQueueName(name) && !req.client.ReservedQueue(name)
+	if validQueueName(name) {
+		return true
+	}
+	return settings.ValidQueueName(name) && !req.client.ReservedQueue(name)
 }
 
 // isAccount reports whether s is a 12-digit account ID.
@@ -154,7 +157,8 @@ func trustedHost(header, local string, listed []string, open bool) string {
 		return header
 	}
 	localIP, port, _ := net.SplitHostPort(local)
-	if frontends.IsListedName(name, listed) || name == "localhost" && net.ParseIP(localIP).IsLoopback() {
+	loopback := name == "localhost" && net.ParseIP(localIP).IsLoopback()
+	if frontends.IsListedName(name, listed) || loopback {
 		return net.JoinHostPort(name, port)
 	}
 	return local

@@ -98,7 +98,8 @@ func ParseResponse(f [][]byte) (Response, error) {
 	status, err := strconv.Atoi(string(f[0]))
 	received, receivedErr := strconv.Atoi(string(f[5]))
 	refused, refusedErr := strconv.Atoi(string(f[6]))
-	return Response{status, string(f[1]), string(f[2]), string(f[3]), f[4], received, refused, string(f[7])}, cmp.Or(err, receivedErr, refusedErr)
+	err = cmp.Or(err, receivedErr, refusedErr)
+	return Response{status, string(f[1]), string(f[2]), string(f[3]), f[4], received, refused, string(f[7])}, err
 }
 
 // XML builds the body of a Query response.

@@ -58,7 +58,7 @@ func appendValid(dst, b []byte) []byte {
 func AppendXML(dst, b []byte) []byte {
 	for len(b) > 0 {
 		n, ascii := plainXML(b)
-		if ascii || utf8.Valid(b[:n]) && !HasNonCharacter(b[:n]) {
+		if ascii || validUnicode(b[:n]) {
 			dst = append(dst, b[:n]...)
 		} else {
 			dst = appendValidXML(dst, b[:n])

@@ -27,7 +27,8 @@ const TopicPrefix = "sns/"
 // Body returns a message's body as an SQS consumer gets it, and whether that is in base64. It is if the body is empty or
 // not valid text, if an SQS client sent it in base64, or if the message is from MQTT and encodeMQTT is set.
 func Body(m *message.Stored, encodeMQTT bool) (body []byte, encoded bool) {
-	if len(m.Body) == 0 || !ValidText(m.Body) || m.SentEncoded() || encodeMQTT && m.Style() == message.StyleProperties {
+	alwaysEncoded := encodeMQTT && m.Style() == message.StyleProperties
+	if len(m.Body) == 0 || !ValidText(m.Body) || m.SentEncoded() || alwaysEncoded {
 		return message.EncodeBody(m.Body, m.AttributeViews), true
 	}
 	return m.Body, false
@@ -48,8 +49,11 @@ func AppendAttributes(dst []message.Attribute, m *message.Stored, encoded bool) 
 	default:
 		l.addAsSent(m)
 	}
-	if len(m.ContentType) > 0 && (m.Style() == message.StyleHeaders || !l.has(message.HeaderContentType) && !l.has(message.AttributeContentType)) {
-		l.add(message.HeaderContentType, "", m.ContentType)
+	if len(m.ContentType) > 0 {
+		listed := l.has(message.HeaderContentType) || l.has(message.AttributeContentType)
+		if m.Style() == message.StyleHeaders || !listed {
+			l.add(message.HeaderContentType, "", m.ContentType)
+		}
 	}
 	if encoded && !m.SentEncoded() {
 		l.add(message.AttributeBodyEncoding, "", []byte(message.EncodingBase64))
@@ -115,7 +119,8 @@ func (l *attributeList) addHeaders(m *message.Stored) {
 	m.Headers(message.OriginSQS, func(a message.Attribute) bool {
 		switch {
 		case a.Kind != message.AttributeUser:
-		case separable(&a) && len(l.all)-l.start < maxSeparate, a.Name == message.PropertyQoS, a.Name == message.PropertyRetain: // these mean the same in SQS
+		case separable(&a) && len(l.all)-l.start < maxSeparate,
+			a.Name == message.PropertyQoS, a.Name == message.PropertyRetain: // these mean the same in SQS
 			l.add(a.Name, a.Type, a.Value)
 		default:
 			list = append(list, a)
@@ -145,7 +150,7 @@ func (l *attributeList) addProperties(m *message.Stored, encoded bool) {
 			l.add(a.Name, "Number", a.Value)
 		case a.Name == message.PropertyCorrelationID:
 			l.add(a.Name, message.TypeBinary, a.Value)
-		case a.Name == message.PropertyRetain || a.Name == message.PropertyClientID || a.Name == message.PropertyReplyTo:
+		case a.Name == message.PropertyRetain, a.Name == message.PropertyClientID, a.Name == message.PropertyReplyTo:
 			l.add(a.Name, "", a.Value)
 		}
 	}

@@ -85,8 +85,11 @@ func ValidText(b []byte) bool {
 			return false
 		}
 	}
-	return seen&highs == 0 || utf8.Valid(b) && !HasNonCharacter(b)
+	return seen&highs == 0 || validUnicode(b)
 }
+
+// validUnicode reports whether b is valid UTF-8 without U+FFFE and U+FFFF.
+func validUnicode(b []byte) bool { return utf8.Valid(b) && !HasNonCharacter(b) }
 
 func forbiddenControl(c byte) bool { return c < 0x20 && c != '\t' && c != '\n' && c != '\r' }
 

@@ -140,7 +140,10 @@ func (m *mbeans) brokerAttributes(broker objectName) attributes {
 			return t.published
 		})},
 		{"TotalDequeueCount", m.total((*Counts).dequeued, func(t *topic) int64 { return t.counts.dequeued() })},
-		{"TotalConsumerCount", m.total(func(c *Counts) int64 { return c.Consumers }, func(t *topic) int64 { return t.consumers })},
+		{"TotalConsumerCount", m.total(
+			func(c *Counts) int64 { return c.Consumers },
+			func(t *topic) int64 { return t.consumers },
+		)},
 		{"TotalQueuesCount", derive(m.totals, func(t queueTotals) any { return t.queues })},
 		{"TotalTopicsCount", derive(m.topics, func(t topicTable) any { return len(t.names) })},
 		{"CurrentConnectionsCount", derive(m.usage, countConnections)},
@@ -174,7 +177,8 @@ func (m *mbeans) total(ofQueues func(*Counts) int64, ofTopic func(*topic) int64)
 		table, err := m.topics()
 		n := ofQueues(&queues.Counts)
 		for _, t := range table.byName {
-			n, err = n+ofTopic(t), cmp.Or(err, t.counts.err())
+			n += ofTopic(t)
+			err = cmp.Or(err, t.counts.err())
 		}
 		return n, cmp.Or(queueErr, queues.err(), err, m.source.Pace(min(len(table.byName), PageSize)))
 	}

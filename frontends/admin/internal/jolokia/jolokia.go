@@ -56,8 +56,11 @@ func (b Batch) Local() bool {
 		if _, isService := r.name.lookUp("service"); isService {
 			return false
 		}
-		return r.kind == "search" || r.kind == "read" &&
-			(!r.name.matches(brokerName(r.name)) || len(r.attributes) == 0 || slices.ContainsFunc(r.attributes, needsCounts))
+		if r.kind != "read" {
+			return r.kind == "search"
+		}
+		onBroker := r.name.matches(brokerName(r.name))
+		return !onBroker || len(r.attributes) == 0 || slices.ContainsFunc(r.attributes, needsCounts)
 	})
 }
 
@@ -71,7 +74,8 @@ func (b Batch) ReadsOnlyRole() bool {
 // Respond writes the responses. A request that fails has the error in its response, unless part of its value has
 // already been written. Respond then returns the error, and the caller must abort the HTTP response.
 func (b Batch) Respond(w io.Writer, node Node, source Source) error {
-	e, m := &encoder{w: w}, newMBeans(node, source)
+	e := &encoder{w: w}
+	m := newMBeans(node, source)
 	if b.bulk {
 		e.buf.WriteByte('[')
 	}

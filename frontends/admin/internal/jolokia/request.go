@@ -57,7 +57,9 @@ func (o *options) set(name, value string) (err error) {
 	case "maxObjects":
 		o.maxObjects, err = strconv.ParseUint(value, 10, 64)
 	case "maxDepth":
-		if depth, err := strconv.Atoi(value); err != nil || depth != 0 && depth < valueDepth {
+		depth, err := strconv.Atoi(value)
+		deepEnough := depth == 0 || depth >= valueDepth
+		if err != nil || !deepEnough {
 			return fmt.Errorf("maxDepth must be 0 or at least %d", valueDepth)
 		}
 	case "callback":

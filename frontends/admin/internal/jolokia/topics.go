@@ -41,10 +41,13 @@ func readTopics(source Source) (topicTable, error) {
 			continue
 		}
 		t := table.add(s.Filter)
-		if s.Connected || s.Internal && !connected[[2]string{s.Filter, s.Queue}] {
+		offline := s.Internal && !connected[[2]string{s.Filter, s.Queue}]
+		if s.Connected || offline {
 			t.consumers++
 		}
-		if owner, known := owners[s.Queue]; known && owner != t || s.Mixed || !s.Internal {
+		owner, known := owners[s.Queue]
+		hasOtherTopic := known && owner != t
+		if hasOtherTopic || s.Mixed || !s.Internal {
 			t = nil
 		}
 		owners[s.Queue] = t

@@ -178,7 +178,8 @@ func (c *Client) discover(ctx context.Context) (*oidc.Provider, error) {
 		return nil, err
 	}
 	scheme, _, _ := strings.Cut(c.config.Issuer, "://")
-	for _, address := range []string{endpoints.AuthURL, endpoints.TokenURL, endpoints.JWKSURL, cmp.Or(endpoints.UserInfoURL, c.config.Issuer)} {
+	userInfoURL := cmp.Or(endpoints.UserInfoURL, c.config.Issuer)
+	for _, address := range []string{endpoints.AuthURL, endpoints.TokenURL, endpoints.JWKSURL, userInfoURL} {
 		if !strings.HasPrefix(address, "https://") && !strings.HasPrefix(address, scheme+"://") {
 			return nil, fmt.Errorf("its endpoint %q is not an https URL", address)
 		}
@@ -227,7 +228,8 @@ func (c *Client) verify(ctx context.Context, p *oidc.Provider, a Attempt, token 
 	switch {
 	case err != nil:
 		// Missing claims never raise a role, and the ID token may be enough for one.
-		c.log.Warn("OpenID Connect UserInfo request failed", "error", fmt.Sprintf("%.200s", strings.ReplaceAll(err.Error(), token.AccessToken, "(token)")))
+		redacted := strings.ReplaceAll(err.Error(), token.AccessToken, "(token)")
+		c.log.Warn("OpenID Connect UserInfo request failed", "error", fmt.Sprintf("%.200s", redacted))
 		return all, nil
 	case info.Subject == "" || info.Subject != id.Subject:
 		return nil, errors.New("the UserInfo response describes another subject")

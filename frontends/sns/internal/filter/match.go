@@ -51,7 +51,10 @@ func (o *object) match(views []view, steps *int) bool {
 	for i := range o.fields {
 		f := &o.fields[i]
 		*steps -= max(len(views), 1) * f.lookupSteps()
-		if *steps < 0 || f.nested != nil && !f.matchNested(views, steps) || f.nested == nil && !f.matchValues(views, steps) {
+		switch {
+		case *steps < 0,
+			f.nested != nil && !f.matchNested(views, steps),
+			f.nested == nil && !f.matchValues(views, steps):
 			return false
 		}
 	}

@@ -172,7 +172,9 @@ func (p *parser) alternatives(o *object, list []any, path string, level, depth i
 		if err != nil {
 			return 0, err
 		}
-		if o.alternatives, combinations = append(o.alternatives, alternative), combinations+n; combinations > maxCombinations {
+		o.alternatives = append(o.alternatives, alternative)
+		combinations += n
+		if combinations > maxCombinations {
 			break // Parse refuses the policy
 		}
 	}
@@ -210,7 +212,9 @@ func (p *parser) list(f *field, list []any) error {
 			if err != nil {
 				return err
 			}
-			f.missing = f.missing || name == "exists" && argument == false
+			if name == "exists" && argument == false {
+				f.missing = true
+			}
 			f.conditions = append(f.conditions, c)
 			p.cost++
 		default:

@@ -170,7 +170,7 @@ func appendFolded(b, value []byte) []byte {
 	start := len(b)
 	gap := false
 	for _, c := range value {
-		if c == ' ' || '\t' <= c && c <= '\r' {
+		if c == ' ' || ('\t' <= c && c <= '\r') {
 			gap = true
 			continue
 		}
@@ -220,7 +220,8 @@ func unescape(b []byte) (c byte, n int) {
 
 // appendEscaped appends c, percent-encoded unless it is an ASCII letter, a digit or one of "-._~" (RFC 3986).
 func appendEscaped(b []byte, c byte) []byte {
-	if 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '.' || c == '_' || c == '~' {
+	alphanumeric := ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9')
+	if alphanumeric || c == '-' || c == '.' || c == '_' || c == '~' {
 		return append(b, c)
 	}
 	const digits = "0123456789ABCDEF"

@@ -92,7 +92,7 @@ func (c *Claim) read() error {
 	}
 	header := c.request.Header.PeekAll("authorization")
 	switch {
-	case len(header) > 1 || len(header) == 1 && presigned:
+	case len(header) > 1, len(header) == 1 && presigned:
 		return refuse(Incomplete, "The request is signed more than once.")
 	case len(header) == 1:
 		return c.readHeader(header[0])
@@ -241,7 +241,8 @@ func (c *Claim) hashBody(body []byte) error {
 	}
 	sum := sha256.Sum256(body)
 	hex.Encode(c.hash[:], sum[:])
-	if len(sent) > 1 || len(sent) == 1 && !bytes.EqualFold(sent[0], c.hash[:]) {
+	differs := len(sent) == 1 && !bytes.EqualFold(sent[0], c.hash[:])
+	if len(sent) > 1 || differs {
 		return refuse(Mismatch, "The body hash does not match "+headerHash+".")
 	}
 	return nil

@@ -152,7 +152,8 @@ func (v *Verifier) Open(c *Claim, r Request, now time.Time) error {
 		return refuse(Incomplete, "Streaming and chunked signatures are not supported: "+headerHash+" is '%s'. Send the hash of the whole body.", sent[0])
 	}
 	key := v.keys.Get(view(c.id))
-	if key == nil || v.options.RefuseTokens && c.token {
+	refusedToken := v.options.RefuseTokens && c.token
+	if key == nil || refusedToken {
 		return refuse(UnknownKey, textUnknownKey)
 	}
 	c.key = *key
