@@ -77,7 +77,10 @@ func (im *queueImport) planBinding(ctx context.Context, pointer string, b admina
 		return nil
 	}
 	binding, err := coreBinding(b)
-	if err = cmp.Or(err, im.checkBinding(ctx, "binding.create", b.Filter, b.Queue)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := im.checkBinding(ctx, "binding.create", b.Filter, b.Queue); err != nil {
 		return err
 	}
 	if len(b.Users) > 0 {

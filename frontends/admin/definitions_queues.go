@@ -68,7 +68,11 @@ func (im *queueImport) plan(ctx context.Context, f *adminapi.DefinitionsFile) er
 		}
 	}
 	for i, q := range f.Queues {
-		if err := cmp.Or(im.planRuleUsers(q), im.checkDeadLetterSource(ctx, q.Name)); err != nil {
+		err := im.planRuleUsers(q)
+		if err == nil {
+			err = im.checkDeadLetterSource(ctx, q.Name)
+		}
+		if err != nil {
 			return im.text.locate(fmt.Sprint("/queues/", i), err)
 		}
 	}
@@ -151,7 +155,10 @@ func (im *queueImport) planQueue(ctx context.Context, pointer string, q adminapi
 		return err
 	}
 	cfg, err := queueConfig(q, im.setAllAttributes)
-	if err = cmp.Or(err, im.checkConfig(q.Name, cfg)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := im.checkConfig(q.Name, cfg); err != nil {
 		return err
 	}
 	im.warnOfMissingDeadLetterQueue(q.Name, settings.QueueConfig{}, cfg)
@@ -239,7 +246,10 @@ func (im *queueImport) planUpdate(pointer string, q adminapi.QueueDefinition, cu
 		return nil
 	}
 	edit := func(c *settings.QueueConfig) error {
-		return cmp.Or(patch.Apply(c, im.setAttributes), im.checkConfig(q.Name, *c))
+		if err := patch.Apply(c, im.setAttributes); err != nil {
+			return err
+		}
+		return im.checkConfig(q.Name, *c)
 	}
 	if _, err := im.engine.PreviewConfigure(q.Name, edit); err != nil {
 		return err

@@ -161,7 +161,8 @@ func (j *jolokiaSource) Queues(prefix, after string) (names []string, next strin
 	if len(names) == jolokia.PageSize {
 		next = names[len(names)-1]
 	}
-	return names, next, cmp.Or(err, j.Pace(len(names)))
+	paceErr := j.Pace(len(names)) // failed work counts too
+	return names, next, cmp.Or(err, paceErr)
 }
 
 func (j *jolokiaSource) Counts(names []string) ([]jolokia.Counts, error) {
@@ -222,7 +223,9 @@ func (j *jolokiaSource) Subscriptions() (all []jolokia.Subscription, _ error) {
 					})
 				}
 			}
-			return cmp.Or(err, add(page), j.Pace(len(bindings)))
+			addErr := add(page)
+			paceErr := j.Pace(len(bindings)) // failed work counts too
+			return cmp.Or(err, addErr, paceErr)
 		})
 	}
 	return all, err

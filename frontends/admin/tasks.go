@@ -75,7 +75,7 @@ func moveOptions(req *adminapi.TaskRequest, source string) core.MoveOptions {
 func checkSelection(body []byte, req *adminapi.TaskRequest) error {
 	var given, effective map[string]any
 	encoded, _ := json.Marshal(req) // omits the empty members
-	if err := cmp.Or(json.Unmarshal(body, &given), json.Unmarshal(encoded, &effective)); err != nil {
+	if json.Unmarshal(body, &given) != nil || json.Unmarshal(encoded, &effective) != nil {
 		return nil // the body is empty
 	}
 	givenFilter, _ := given["filter"].(map[string]any)

@@ -166,7 +166,11 @@ func normalizeDelivery(text string) (string, error) {
 
 func parseTopicDelivery(text string) (topicDeliveryPolicy, error) {
 	var p struct{ HTTP topicDeliveryPolicy }
-	if err := cmp.Or(checkDocument(attrDeliveryPolicy, text), decodePolicy(text, &p)); err != nil {
+	err := checkDocument(attrDeliveryPolicy, text)
+	if err == nil {
+		err = decodePolicy(text, &p)
+	}
+	if err != nil {
 		return p.HTTP, invalid("%s: failed to parse JSON. %v", attrDeliveryPolicy, strings.TrimPrefix(err.Error(), textInvalid))
 	}
 	return p.HTTP, new(p.HTTP.apply(deliveryPolicy{})).check()

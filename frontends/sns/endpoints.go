@@ -161,7 +161,10 @@ func (d *endpointDialer) dial(ctx context.Context, network, addr string) (net.Co
 	}
 	dialer := net.Dialer{Timeout: requestTimeout, Control: func(_, resolved string, _ syscall.RawConn) error {
 		to, err := netip.ParseAddrPort(resolved)
-		return cmp.Or(err, d.checkAddress(host, to))
+		if err != nil {
+			return err
+		}
+		return d.checkAddress(host, to)
 	}}
 	return dialer.DialContext(ctx, network, addr)
 }

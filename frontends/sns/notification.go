@@ -365,7 +365,10 @@ func (s *service) createKey() error {
 		return err
 	}
 	created, err := pair.signer(s.config.CertificateURLBase)
-	if err = cmp.Or(err, put(tx, keyRecord, pair)); err == nil {
+	if err == nil {
+		err = put(tx, keyRecord, pair)
+	}
+	if err == nil {
 		err = commit(tx)
 	}
 	if err == nil {

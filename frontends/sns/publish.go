@@ -284,7 +284,11 @@ func (r *request) parseEntry(t *topicSettings, p params, path string) (e entry, 
 	default:
 		err = invalid("MessageStructure Reason: The only valid value is json")
 	}
-	return e, cmp.Or(err, setGroup(m, t, p))
+	if err != nil {
+		return e, err
+	}
+	err = setGroup(m, t, p)
+	return e, err
 }
 
 // setGroup sets the group and the deduplication ID of m.

@@ -158,7 +158,10 @@ func put(tx *core.Tx, name string, record any) error {
 	if len(value) > core.MaxRecordValueBytes {
 		return invalid("Attributes Reason: The attributes are larger than %d bytes in total", core.MaxRecordValueBytes)
 	}
-	return cmp.Or(err, tx.PutRecord(name, value))
+	if err != nil {
+		return err
+	}
+	return tx.PutRecord(name, value)
 }
 
 // commit hands a transaction to the core without waiting for it. A nil transaction has nothing to commit.
@@ -264,12 +267,13 @@ func (s *service) activateTopic(c *core.Client, r topicRecord, tx *core.Tx) erro
 func (s *service) deleteTopic(ctx context.Context, c *core.Client, name string) error {
 	tx := c.Begin()
 	subscriptions := slices.Clone(s.topic(name).subscriptions)
-	err := tx.DropRecord(topicRecords + name)
-	for _, sub := range subscriptions {
-		err = cmp.Or(err, tx.DropRecord(subscriptionRecords+sub.ID))
-	}
-	if err != nil {
+	if err := tx.DropRecord(topicRecords + name); err != nil {
 		return err
+	}
+	for _, sub := range subscriptions {
+		if err := tx.DropRecord(subscriptionRecords + sub.ID); err != nil {
+			return err
+		}
 	}
 	if err := commit(tx); err != nil {
 		return err
@@ -308,10 +312,12 @@ func (s *service) saveSubscription(ctx context.Context, c *core.Client, r subscr
 	}
 	signedEnvelope := !sub.raw && !isFIFO(r.Topic)
 	if sub.isHTTP() || signedEnvelope {
-		err = s.createKey()
+		if err := s.createKey(); err != nil {
+			return err
+		}
 	}
 	tx := c.Begin()
-	if err = cmp.Or(err, put(tx, subscriptionRecords+r.ID, r)); err != nil {
+	if err := put(tx, subscriptionRecords+r.ID, r); err != nil {
 		return err
 	}
 	if sub.isHTTP() && s.subscriptions[r.ID] == nil {

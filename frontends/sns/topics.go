@@ -237,7 +237,13 @@ func createTopic(r *request) error {
 		}
 	}
 	record := topicRecord{Name: name, Region: r.Region, DataProtectionPolicy: r.params["DataProtectionPolicy"]}.clone()
-	err := cmp.Or(inAttributes(setEach(given, record.set)), r.addTags(&record), checkDocument("DataProtectionPolicy", record.DataProtectionPolicy))
+	if err := setEach(given, record.set); err != nil {
+		return inAttributes(err)
+	}
+	if err := r.addTags(&record); err != nil {
+		return err
+	}
+	err := checkDocument("DataProtectionPolicy", record.DataProtectionPolicy)
 	switch {
 	case err != nil:
 	case t == nil:

@@ -180,7 +180,8 @@ func (m *mbeans) total(ofQueues func(*Counts) int64, ofTopic func(*topic) int64)
 			n += ofTopic(t)
 			err = cmp.Or(err, t.counts.err())
 		}
-		return n, cmp.Or(queueErr, queues.err(), err, m.source.Pace(min(len(table.byName), PageSize)))
+		paceErr := m.source.Pace(min(len(table.byName), PageSize)) // failed work counts too
+		return n, cmp.Or(queueErr, queues.err(), err, paceErr)
 	}
 }
 

@@ -74,7 +74,8 @@ func (o *options) set(name, value string) (err error) {
 func parseOptions(query url.Values) (o options, err error) {
 	o = options{canonical: true, includeRequest: true}
 	for name := range query {
-		err = cmp.Or(err, o.set(name, query.Get(name)))
+		setErr := o.set(name, query.Get(name))
+		err = cmp.Or(err, setErr)
 	}
 	return o, err
 }
@@ -135,7 +136,8 @@ type rawRequest struct {
 func (raw rawRequest) parse(o options) (r request, err error) {
 	r = request{kind: strings.ToLower(raw.Type), options: o}
 	for name, value := range raw.Config {
-		err = cmp.Or(err, r.set(name, fmt.Sprint(value)))
+		setErr := r.set(name, fmt.Sprint(value))
+		err = cmp.Or(err, setErr)
 	}
 	switch {
 	case err != nil:
@@ -149,7 +151,8 @@ func (raw rawRequest) parse(o options) (r request, err error) {
 	case "read":
 		r.path = raw.Path
 		r.name, err = parseName(raw.MBean)
-		err = cmp.Or(err, r.setAttributes(raw.Attribute))
+		attributesErr := r.setAttributes(raw.Attribute)
+		err = cmp.Or(err, attributesErr)
 	case "search":
 		r.name, err = parseName(raw.MBean)
 	case "version", "list", "exec", "write", "notification":
