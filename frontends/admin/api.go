@@ -190,7 +190,8 @@ func writeJSON(w http.ResponseWriter, status int, body any) {
 func jsonLine(body any) []byte {
 	// Do not fail on invalid UTF-8. A response can contain names chosen by STOMP 1.0 clients, which may send arbitrary
 	// bytes.
-	b, err := json.Marshal(body, json.Deterministic(true), json.FormatNilSliceAsNull(false), jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
+	b, err := json.Marshal(body, json.Deterministic(true),
+		json.FormatNilSliceAsNull(false), jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
 	if err != nil {
 		panic(fmt.Sprintf("admin: cannot encode response of type %T: %v", body, err))
 	}
@@ -213,7 +214,7 @@ func readBody(r *http.Request, limit int64) ([]byte, error) {
 		return nil, fmt.Errorf("%w: Content-Type must be application/json", errBadRequest)
 	}
 	b := bytes.NewBuffer(make([]byte, 0, min(r.ContentLength, limit)+bytes.MinRead))
-	_, err := b.ReadFrom(http.MaxBytesReader(nil, r.Body, limit))
+	_, err = b.ReadFrom(http.MaxBytesReader(nil, r.Body, limit))
 	if tooLarge := (*http.MaxBytesError)(nil); errors.As(err, &tooLarge) {
 		return nil, fmt.Errorf("%w: the request body exceeds %d bytes", core.ErrTooLarge, limit)
 	}
@@ -357,7 +358,10 @@ func mapError(err error) (int, adminapi.Error) {
 			return e.status, adminapi.Error{Code: e.code, Message: err.Error()}
 		}
 	}
-	return http.StatusInternalServerError, adminapi.Error{Code: "internal", Message: "internal error; see the broker's log"}
+	return http.StatusInternalServerError, adminapi.Error{
+		Code:    "internal",
+		Message: "internal error; see the broker's log",
+	}
 }
 
 // setContentHeaders sets the type of a response, and forbids browsers to cache it or to guess another type.

@@ -39,7 +39,8 @@ const (
 )
 
 var (
-	errNoCredentials  = fmt.Errorf("%w: a password, token or client certificate is required", plugins.ErrUnauthenticated)
+	errNoCredentials = fmt.Errorf("%w: a password, token or client certificate is required",
+		plugins.ErrUnauthenticated)
 	errBadCredentials = fmt.Errorf("%w: invalid user name, password or token", plugins.ErrUnauthenticated)
 	errRevoked        = fmt.Errorf("%w: the credentials have expired or been revoked", plugins.ErrUnauthenticated)
 )
@@ -57,7 +58,8 @@ type source struct {
 // principal is an authenticated client of the admin API.
 type principal struct {
 	core.Principal
-	tokenRole adminapi.Role // the role of a static token of this node or of the relaying node; zero for other credentials
+	// The role of a static token of this node or of the relaying node; zero for other credentials.
+	tokenRole adminapi.Role
 }
 
 func (p principal) isToken() bool { return p.tokenRole != 0 }
@@ -239,7 +241,8 @@ func (s *Server) authenticate(r *http.Request, given plugins.Credentials) (princ
 		p.Name = qualifiedName(p, given)
 		return principal{Principal: p}, nil
 	case errors.Is(err, plugins.ErrUnavailable) || ctx.Err() != nil:
-		return principal{}, fmt.Errorf("%w; try again, or use an admin token, which needs no quorum", plugins.ErrUnavailable)
+		return principal{}, fmt.Errorf("%w; try again, or use an admin token, which needs no quorum",
+			plugins.ErrUnavailable)
 	}
 	return principal{}, errBadCredentials // hide the original error, which might reveal whether the user exists
 }
@@ -470,20 +473,25 @@ func (a *accessControl) watch(ctx context.Context, c *caller, needed adminapi.Ro
 func (s *Server) checkHost(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get(awswire.DeliveryHeader) != "" {
-			writeError(w, http.StatusForbidden, adminapi.Error{Code: "forbidden", Message: "the admin API is not an endpoint for SNS subscriptions"})
+			writeError(w, http.StatusForbidden, adminapi.Error{
+				Code:    "forbidden",
+				Message: "the admin API is not an endpoint for SNS subscriptions",
+			})
 			return
 		}
 		from := r.Context().Value(sourceKey{}).(source)
 		local, _ := from.conn.LocalAddr().(*net.TCPAddr)
-		loopback := local != nil && local.IP.IsLoopback()
-		anonymous := from.metrics || !s.access.required()
-		unprotected := anonymous && !frontends.IsTLS(from.conn)
-		exposed := loopback || unprotected
-		ownName := frontends.IsOwnName(r.Host, s.options.AllowedHosts) || frontends.IsLANName(r.Host, from.conn.LocalAddr())
+		exposed := local != nil && local.IP.IsLoopback()
+		if !exposed && !frontends.IsTLS(from.conn) {
+			exposed = from.metrics || !s.access.required()
+		}
+		ownName := frontends.IsOwnName(r.Host, s.options.AllowedHosts) ||
+			frontends.IsLANName(r.Host, from.conn.LocalAddr())
 		if exposed && !ownName {
 			writeError(w, http.StatusForbidden, adminapi.Error{
-				Code:    "foreign_host",
-				Message: "Host " + r.Host + " is not allowed: use an IP address or localhost, or add the name to allowed_hosts",
+				Code: "foreign_host",
+				Message: "Host " + r.Host +
+					" is not allowed: use an IP address or localhost, or add the name to allowed_hosts",
 			})
 			return
 		}

@@ -9,7 +9,12 @@ import (
 func (a *backend) getClock(*http.Request) (int, any, error) {
 	s := a.engine.ClockStatus()
 	now := fromMillis(s.Now)
-	return http.StatusOK, adminapi.Clock{Time: now, Wall: now.Add(-s.Offset), Agreed: s.Agreed, GraceUntil: fromMillis(s.GraceEnd)}, nil
+	return http.StatusOK, adminapi.Clock{
+		Time:       now,
+		Wall:       now.Add(-s.Offset),
+		Agreed:     s.Agreed,
+		GraceUntil: fromMillis(s.GraceEnd),
+	}, nil
 }
 
 // resetClock responds before the reset is complete, because the engine cannot close while a request is using it.

@@ -58,26 +58,29 @@ func (s *Server) clusterStatus(w http.ResponseWriter, r *http.Request) (int, any
 
 func (s *Server) clusterHandover(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	var req adminapi.HandoverRequest
-	return http.StatusNoContent, nil, s.callCluster(w, r, handoverTimeout, &req, func(ctx context.Context, c Cluster) error {
+	err := s.callCluster(w, r, handoverTimeout, &req, func(ctx context.Context, c Cluster) error {
 		auditResource(r, req.To)
 		return c.Handover(ctx, req.To)
 	})
+	return http.StatusNoContent, nil, err
 }
 
 func (s *Server) clusterRemove(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	var req adminapi.RemoveRequest
-	return http.StatusNoContent, nil, s.callCluster(w, r, handoverTimeout, &req, func(ctx context.Context, c Cluster) error {
+	err := s.callCluster(w, r, handoverTimeout, &req, func(ctx context.Context, c Cluster) error {
 		auditResource(r, req.Node)
 		return c.Remove(ctx, req.Node)
 	})
+	return http.StatusNoContent, nil, err
 }
 
 func (s *Server) clusterReplace(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	var req adminapi.ReplaceRequest
-	return http.StatusNoContent, nil, s.callCluster(w, r, statusTimeout, &req, func(ctx context.Context, c Cluster) error {
+	err := s.callCluster(w, r, statusTimeout, &req, func(ctx context.Context, c Cluster) error {
 		auditResource(r, req.Node)
 		return c.Replace(ctx, req.Node, req.Confirm)
 	})
+	return http.StatusNoContent, nil, err
 }
 
 func (s *Server) clusterVerify(w http.ResponseWriter, r *http.Request) (int, any, error) {
@@ -91,18 +94,21 @@ func (s *Server) clusterVerify(w http.ResponseWriter, r *http.Request) (int, any
 
 func (s *Server) clusterReseed(w http.ResponseWriter, r *http.Request) (int, any, error) {
 	var req adminapi.ReseedRequest
-	return http.StatusNoContent, nil, s.callCluster(w, r, reseedTimeout, &req, func(ctx context.Context, c Cluster) error {
+	err := s.callCluster(w, r, reseedTimeout, &req, func(ctx context.Context, c Cluster) error {
 		if req.Confirm == "" {
 			return fmt.Errorf("%w: confirm must be the node's name", core.ErrInvalidArgument)
 		}
 		auditResource(r, req.Confirm)
 		return c.Reseed(ctx, req.Confirm)
 	})
+	return http.StatusNoContent, nil, err
 }
 
 // callCluster runs a cluster operation with a timeout. If req is not nil, it first decodes the JSON request body into
 // req.
-func (s *Server) callCluster(w http.ResponseWriter, r *http.Request, timeout time.Duration, req any, op func(context.Context, Cluster) error) error {
+func (s *Server) callCluster(
+	w http.ResponseWriter, r *http.Request, timeout time.Duration, req any, op func(context.Context, Cluster) error,
+) error {
 	if s.options.Cluster == nil {
 		return errNoCluster
 	}

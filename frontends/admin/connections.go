@@ -42,7 +42,10 @@ func describeTLS(socket net.Conn) *adminapi.ConnectionTLS {
 	if state == nil {
 		return nil
 	}
-	out := &adminapi.ConnectionTLS{Version: tls.VersionName(state.Version), Cipher: tls.CipherSuiteName(state.CipherSuite)}
+	out := &adminapi.ConnectionTLS{
+		Version: tls.VersionName(state.Version),
+		Cipher:  tls.CipherSuiteName(state.CipherSuite),
+	}
 	if len(state.VerifiedChains) > 0 {
 		out.Subject = state.VerifiedChains[0][0].Subject.String()
 	}
@@ -57,7 +60,9 @@ func parseClientFilter(q url.Values) clientFilter {
 }
 
 func (f clientFilter) matchesClient(protocol, user, clientID string) bool {
-	return cmp.Or(f.protocol, protocol) == protocol && cmp.Or(f.user, user) == user && cmp.Or(f.clientID, clientID) == clientID
+	return cmp.Or(f.protocol, protocol) == protocol &&
+		cmp.Or(f.user, user) == user &&
+		cmp.Or(f.clientID, clientID) == clientID
 }
 
 func (f clientFilter) excludes(c Conn) bool {
@@ -88,8 +93,14 @@ func (cs *connections) describe(c Conn, queue string) (adminapi.Connection, erro
 	for _, s := range info.Subscriptions {
 		if queue == "" || s.Queue == queue {
 			out.Consumers = append(out.Consumers, adminapi.Consumer{
-				Topic: match.HideToken(s.Topic), Queue: s.Queue, Prefetch: s.Prefetch, Unacked: s.Unacked,
-				AtLimit: s.AtLimit, Stalled: s.Stalled, AckedAt: fromMillis(s.AckedAt), Selector: s.Description.Selector,
+				Topic:    match.HideToken(s.Topic),
+				Queue:    s.Queue,
+				Prefetch: s.Prefetch,
+				Unacked:  s.Unacked,
+				AtLimit:  s.AtLimit,
+				Stalled:  s.Stalled,
+				AckedAt:  fromMillis(s.AckedAt),
+				Selector: s.Description.Selector,
 			})
 			out.Subscriptions++
 			out.Unacked += s.Unacked
@@ -122,7 +133,8 @@ func (cs *connections) matching(f clientFilter) []Conn {
 // list returns a page of connections. If the URL path names a queue, it includes only the connections that consume from
 // that queue.
 func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
-	p, err := newPager[*adminapi.Connection](r, maxClientPage, "id", "user", "client_id", "unacked", "age", "protocol", "tls",
+	p, err := newPager[*adminapi.Connection](r, maxClientPage,
+		"id", "user", "client_id", "unacked", "age", "protocol", "tls",
 		"received", "delivered", "refused", "errors", "bytes_in", "bytes_out", "received_rate", "delivered_rate")
 	if err != nil {
 		return 0, nil, err
@@ -290,7 +302,9 @@ func (cs *connections) closeMatching(a *backend, r *http.Request) (int, any, err
 		valid = valid && len(values) == 1 && parseClientFilter(url.Values{name: values}) != clientFilter{}
 	}
 	if !valid {
-		return 0, nil, fmt.Errorf("%w: select the connections to close with a non-empty user, protocol, client_id, remote or queue", errBadRequest)
+		return 0, nil, fmt.Errorf(
+			"%w: select the connections to close with a non-empty user, protocol, client_id, remote or queue",
+			errBadRequest)
 	}
 	auditResource(r, query.Encode())
 	matched := cs.matching(parseClientFilter(query))

@@ -130,7 +130,9 @@ func (d definitionsAPI) has(kind definitions.Kind, name string) bool {
 }
 
 // listDefinitions returns the requested page of the names that have an entry of one of the kinds.
-func listDefinitions[T any](d definitionsAPI, r *http.Request, convert func(definitions.Entry) T, kinds ...definitions.Kind) (items []T, next string, err error) {
+func listDefinitions[T any](
+	d definitionsAPI, r *http.Request, convert func(definitions.Entry) T, kinds ...definitions.Kind,
+) (items []T, next string, err error) {
 	p, err := newPager[definitions.Entry](r, maxDefinitions, "name")
 	if err != nil {
 		return nil, "", err
@@ -155,7 +157,9 @@ func listDefinitions[T any](d definitionsAPI, r *http.Request, convert func(defi
 }
 
 // getter returns the handler that responds with the entry in the request's path.
-func getter[T any](d definitionsAPI, kind definitions.Kind, convert func(definitions.Entry) T) func(*http.Request) (any, error) {
+func getter[T any](
+	d definitionsAPI, kind definitions.Kind, convert func(definitions.Entry) T,
+) func(*http.Request) (any, error) {
 	return func(r *http.Request) (any, error) {
 		e, ok := d.store.Get(kind, r.PathValue("name"))
 		if !ok {

@@ -63,7 +63,8 @@ func (d definitionsAPI) applyFiles(a *backend, r *http.Request, b []byte) (int, 
 			continue
 		}
 		if err := a.checkTargets(r.Context(), apiPolicy(e), nil); err != nil {
-			return 0, nil, fmt.Errorf("%s: %w; if the files declare it, run 'broker reload' on the primary first", e.Key, err)
+			return 0, nil, fmt.Errorf("%s: %w; if the files declare it, run 'broker reload' on the primary first",
+				e.Key, err)
 		}
 	}
 	out := d.describePlan(plan, changes)
@@ -82,7 +83,9 @@ func (d definitionsAPI) applyFiles(a *backend, r *http.Request, b []byte) (int, 
 	return http.StatusOK, out, err
 }
 
-func (d definitionsAPI) describePlan(plan definitions.FilePlan, changes []definitions.Entry) (out adminapi.ApplyResult) {
+func (d definitionsAPI) describePlan(
+	plan definitions.FilePlan, changes []definitions.Entry,
+) (out adminapi.ApplyResult) {
 	reordered := false
 	for _, e := range changes {
 		if e.Kind == definitions.KindPolicyOrder {
@@ -101,7 +104,8 @@ func (d definitionsAPI) describePlan(plan definitions.FilePlan, changes []defini
 	}
 	for _, kind := range plan.Enforces {
 		out.Changes = append(out.Changes, fmt.Sprintf("turn on the check of %ss", kind))
-		out.Effects = append(out.Effects, fmt.Sprintf("the file of %ss has no entries, so every client that needs one is refused", kind))
+		out.Effects = append(out.Effects,
+			fmt.Sprintf("the file of %ss has no entries, so every client that needs one is refused", kind))
 	}
 	for _, key := range plan.Conflicts {
 		out.Conflicts = append(out.Conflicts, key.String())

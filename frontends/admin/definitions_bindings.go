@@ -60,7 +60,9 @@ func (im *queueImport) readBindings(ctx context.Context, name string) (*boundQue
 	return q, err
 }
 
-func (im *queueImport) planBinding(ctx context.Context, pointer string, b adminapi.BindingDefinition, q *boundQueue) error {
+func (im *queueImport) planBinding(
+	ctx context.Context, pointer string, b adminapi.BindingDefinition, q *boundQueue,
+) error {
 	if q.listed[b.Filter] {
 		return errListedTwice
 	}
@@ -68,11 +70,13 @@ func (im *queueImport) planBinding(ctx context.Context, pointer string, b admina
 	q.listed[b.Filter] = true
 	q.selectors[b.Filter] = b.Selector
 	if len(q.selectors) > core.MaxQueueBindings {
-		return fmt.Errorf("%w: %s would have more than %d bindings", definitions.ErrInvalid, b.Queue, core.MaxQueueBindings)
+		return fmt.Errorf("%w: %s would have more than %d bindings",
+			definitions.ErrInvalid, b.Queue, core.MaxQueueBindings)
 	}
 	if exists && oldSelector == b.Selector {
 		if !slices.EqualFunc(q.users[b.Filter], b.Users, access.User.Equal) {
-			im.out.Warnings = append(im.out.Warnings, fmt.Sprintf("the binding of %s to %s keeps its users, which differ from the file's", b.Queue, b.Filter))
+			im.out.Warnings = append(im.out.Warnings,
+				fmt.Sprintf("the binding of %s to %s keeps its users, which differ from the file's", b.Queue, b.Filter))
 		}
 		return nil
 	}
@@ -118,5 +122,10 @@ func coreBinding(b adminapi.BindingDefinition) (out core.Binding, _ error) {
 	if _, err := selector.Parse(b.Selector); err != nil {
 		return out, fmt.Errorf("%w: selector: %w", definitions.ErrInvalid, err)
 	}
-	return core.Binding{Filter: b.Filter, Queue: b.Queue, Origin: core.Origin(origin), Options: core.BindingOptions{Selector: b.Selector}}, nil
+	return core.Binding{
+		Filter:  b.Filter,
+		Queue:   b.Queue,
+		Origin:  core.Origin(origin),
+		Options: core.BindingOptions{Selector: b.Selector},
+	}, nil
 }

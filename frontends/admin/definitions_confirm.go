@@ -24,7 +24,9 @@ const (
 
 // confirm adds to out what changed entries and queues would discard, and their other effects. It reports whether the
 // request's parameters dry_run and discard allow the change. Every change of definitions must pass it.
-func (d definitionsAPI) confirm(a *backend, r *http.Request, out *adminapi.Outcome, changes []definitions.Entry, queues []adminapi.QueueDefinition) (bool, error) {
+func (d definitionsAPI) confirm(
+	a *backend, r *http.Request, out *adminapi.Outcome, changes []definitions.Entry, queues []adminapi.QueueDefinition,
+) (bool, error) {
 	dryRun, badDryRun := queryFlag(r, "dry_run")
 	accepted, badDiscard := queryFlag(r, "discard")
 	if err := cmp.Or(badDryRun, badDiscard); err != nil {

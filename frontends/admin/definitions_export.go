@@ -30,7 +30,12 @@ type definitionFiles struct {
 }
 
 func (d definitionFiles) export(a *backend, r *http.Request, _ []byte) (int, any, error) {
-	f := adminapi.DefinitionsFile{Version: definitionsVersion, Users: d.exportUsers(), Policies: d.exportPolicies(), Plugins: map[string][]jsontext.Value{}}
+	f := adminapi.DefinitionsFile{
+		Version:  definitionsVersion,
+		Users:    d.exportUsers(),
+		Policies: d.exportPolicies(),
+		Plugins:  map[string][]jsontext.Value{},
+	}
 	f.KeyUsers = map[string]string{}
 	for _, e := range d.store.List(definitions.KindAccessKey) {
 		f.AccessKeys = append(f.AccessKeys, e.Name)
@@ -145,11 +150,21 @@ func exportQueue(ctx context.Context, f *adminapi.DefinitionsFile, a *backend, n
 		own[enumName(c.Kind, kindNames())] = true
 	}
 	f.Queues = append(f.Queues, adminapi.QueueDefinition{
-		Name: name, Settings: own, RuleUsers: ruleUsers, Creator: authors.Creator, Defaults: queuesettings.SpecialDefaults(c),
-		KindPolicy: c.KindPolicy, AutoCreated: c.AutoCreated, ForDeadLetters: c.ForDeadLetters, DiscardIdle: c.DiscardIdle,
+		Name:           name,
+		Settings:       own,
+		RuleUsers:      ruleUsers,
+		Creator:        authors.Creator,
+		Defaults:       queuesettings.SpecialDefaults(c),
+		KindPolicy:     c.KindPolicy,
+		AutoCreated:    c.AutoCreated,
+		ForDeadLetters: c.ForDeadLetters,
+		DiscardIdle:    c.DiscardIdle,
 	})
 	for _, b := range bindings {
-		out := adminapi.BindingDefinition{BindRequest: adminapi.BindRequest{Filter: b.Filter, Queue: name, Selector: b.Options.Selector}, Users: authors.Bindings[b.Filter]}
+		out := adminapi.BindingDefinition{
+			BindRequest: adminapi.BindRequest{Filter: b.Filter, Queue: name, Selector: b.Options.Selector},
+			Users:       authors.Bindings[b.Filter],
+		}
 		if b.Origin != core.OriginCore && b.Origin != core.OriginAdmin {
 			out.Origin = enumName(b.Origin, originNames())
 		}

@@ -69,7 +69,9 @@ func (im *definitionsImport) plan(ctx context.Context) ([]definitions.Entry, err
 		return nil, err
 	}
 	if im.file.Version != definitionsVersion {
-		return nil, im.text.locate("/version", fmt.Errorf(`%w: expected "version": %d, as in a file from 'broker definitions export'`, errBadRequest, definitionsVersion))
+		return nil, im.text.locate("/version", fmt.Errorf(
+			`%w: expected "version": %d, as in a file from 'broker definitions export'`,
+			errBadRequest, definitionsVersion))
 	}
 	if err := im.queues.plan(ctx, &im.file); err != nil {
 		return nil, err
@@ -158,9 +160,13 @@ const recordOverhead = 200
 // The last batch is the fullest. It gets the policies, which depend on each other, and the credentials and roles, which
 // must not take effect before their restrictions.
 func divideWrite(ops []definitions.Op, maxBytes, authorBytes int) (batches [][]definitions.Op) {
-	last := []definitions.Kind{definitions.KindAccessKey, definitions.KindUser, definitions.KindRole, definitions.KindPolicy}
+	last := []definitions.Kind{
+		definitions.KindAccessKey, definitions.KindUser, definitions.KindRole, definitions.KindPolicy,
+	}
 	ops = slices.Clone(ops)
-	slices.SortStableFunc(ops, func(a, b definitions.Op) int { return slices.Index(last, a.Kind) - slices.Index(last, b.Kind) })
+	slices.SortStableFunc(ops, func(a, b definitions.Op) int {
+		return slices.Index(last, a.Kind) - slices.Index(last, b.Kind)
+	})
 	end := len(ops)
 	total := 0
 	for i, op := range slices.Backward(ops) {
@@ -204,7 +210,8 @@ func (im *definitionsImport) planAccess() error {
 	im.out.Secrets = map[string]string{}
 	for i, u := range im.file.Users {
 		if !u.HasPassword && u.Role == "" && !u.Disabled {
-			return im.text.locate(fmt.Sprint("/users/", i), fmt.Errorf("%w: user %.200q needs has_password, a role or disabled", definitions.ErrInvalid, u.Name))
+			return im.text.locate(fmt.Sprint("/users/", i),
+				fmt.Errorf("%w: user %.200q needs has_password, a role or disabled", definitions.ErrInvalid, u.Name))
 		}
 		if u.HasPassword && !im.has(definitions.KindUser, u.Name) {
 			op, password, err := im.passwordOp(u.Name, "")
@@ -219,7 +226,8 @@ func (im *definitionsImport) planAccess() error {
 		im.add("users", i, roleOps(u.Name, u.Role)...)
 		if u.Disabled {
 			if name, ok := clientName(u.Name); ok && !im.has(definitions.KindDisabled, u.Name) {
-				im.out.Warnings = append(im.out.Warnings, "disabling "+u.Name+" blocks only the admin API; to block messaging clients too, disable "+name)
+				im.out.Warnings = append(im.out.Warnings,
+					"disabling "+u.Name+" blocks only the admin API; to block messaging clients too, disable "+name)
 			}
 			im.add("users", i, definitions.Put(definitions.KindDisabled, u.Name, definitions.Disabled{}))
 		} else if im.has(definitions.KindDisabled, u.Name) {
@@ -254,7 +262,8 @@ func (im *definitionsImport) planAccessKeys() error {
 		}
 	}
 	if ids := slices.Sorted(maps.Keys(unused)); len(ids) > 0 {
-		return im.text.locate("/key_users", fmt.Errorf("%w: %.200q is not in access_keys", definitions.ErrInvalid, ids[0]))
+		return im.text.locate("/key_users", fmt.Errorf("%w: %.200q is not in access_keys",
+			definitions.ErrInvalid, ids[0]))
 	}
 	return nil
 }
@@ -285,7 +294,8 @@ func (im *definitionsImport) planPolicies(ctx context.Context) error {
 func (im *definitionsImport) importPlugins(ctx context.Context, dryRun bool) error {
 	for _, name := range slices.Sorted(maps.Keys(im.file.Plugins)) {
 		if im.exporters[name] == nil {
-			return im.text.locate("/plugins/"+name, fmt.Errorf("%w: the plugin %.100q is not enabled, or has no definitions", errBadRequest, name))
+			return im.text.locate("/plugins/"+name,
+				fmt.Errorf("%w: the plugin %.100q is not enabled, or has no definitions", errBadRequest, name))
 		}
 		for i, object := range im.file.Plugins[name] {
 			pointer := fmt.Sprintf("/plugins/%s/%d", name, i)

@@ -82,7 +82,10 @@ func (im *queueImport) plan(ctx context.Context, f *adminapi.DefinitionsFile) er
 // authorsOf returns the authors that the file gives a queue. Planning fills their maps.
 func (im *queueImport) authorsOf(queue string) core.Authors {
 	if _, ok := im.authors[queue]; !ok {
-		im.authors[queue] = core.Authors{Rules: map[settings.Destination]*access.User{}, Bindings: map[string][]access.User{}}
+		im.authors[queue] = core.Authors{
+			Rules:    map[settings.Destination]*access.User{},
+			Bindings: map[string][]access.User{},
+		}
 	}
 	return im.authors[queue]
 }
@@ -105,12 +108,14 @@ func (im *queueImport) planRuleUsers(q adminapi.QueueDefinition) error {
 	for i, rule := range q.RuleUsers {
 		to := settings.Destination{Queue: rule.Queue, Filter: rule.Filter}
 		if !slices.Contains(c.after.Destinations(q.Name), to) {
-			return fmt.Errorf("%w: rule_users[%d] matches no forwarding rule or dead-letter queue of %s", definitions.ErrInvalid, i, q.Name)
+			return fmt.Errorf("%w: rule_users[%d] matches no forwarding rule or dead-letter queue of %s",
+				definitions.ErrInvalid, i, q.Name)
 		}
 		old := existing.Rules[to]
 		sameUser := old != nil && old.Equal(rule.User)
 		if slices.Contains(c.before.Destinations(q.Name), to) && !sameUser {
-			im.out.Warnings = append(im.out.Warnings, fmt.Sprintf("the rule from %s to %s keeps its user, which differs from the file's", q.Name, to.Queue+to.Filter))
+			im.out.Warnings = append(im.out.Warnings, fmt.Sprintf(
+				"the rule from %s to %s keeps its user, which differs from the file's", q.Name, to.Queue+to.Filter))
 		}
 		im.authorsOf(q.Name).Rules[to] = &rule.User
 	}
@@ -205,7 +210,9 @@ func (im *queueImport) setAllAttributes(c *settings.QueueConfig, attributes map[
 }
 
 // queueConfig returns the configuration with which the queue is created.
-func queueConfig(q adminapi.QueueDefinition, setAttributes queuesettings.AttributeSetter) (settings.QueueConfig, error) {
+func queueConfig(
+	q adminapi.QueueDefinition, setAttributes queuesettings.AttributeSetter,
+) (settings.QueueConfig, error) {
 	name := q.Name
 	if q.KindPolicy != "" && q.Settings["fifo"] == true {
 		name += ".fifo" // a policy can make any queue a FIFO queue
@@ -234,7 +241,8 @@ func (im *queueImport) warnOfMissingDeadLetterQueue(name string, before, after s
 		im.policies.Apply(settings.PolicyTarget{Name: name}, &after)
 	}
 	if im.requireDeadLetterQueue(name, before, after) != nil {
-		im.out.Warnings = append(im.out.Warnings, "queue "+name+" has dead_letter settings but no dead-letter queue, so it discards what it would dead-letter")
+		im.out.Warnings = append(im.out.Warnings, "queue "+name+
+			" has dead_letter settings but no dead-letter queue, so it discards what it would dead-letter")
 	}
 }
 
@@ -262,9 +270,11 @@ func (im *queueImport) planUpdate(pointer string, q adminapi.QueueDefinition, cu
 	im.resharded[q.Name] = !after.Shards.Equal(current.Shards)
 	im.warnOfMissingDeadLetterQueue(q.Name, current, after)
 	if im.declared != nil && im.declared.LookUp(q.Name) != nil {
-		im.out.Warnings = append(im.out.Warnings, "queue "+q.Name+" is declared in a configuration file, whose settings apply again at the next start, failover or reload")
+		im.out.Warnings = append(im.out.Warnings, "queue "+q.Name+
+			" is declared in a configuration file, whose settings apply again at the next start, failover or reload")
 	}
-	im.out.Changes = append(im.out.Changes, "update queue "+q.Name+": "+strings.Join(slices.Sorted(maps.Keys(patch)), ", "))
+	im.out.Changes = append(im.out.Changes,
+		"update queue "+q.Name+": "+strings.Join(slices.Sorted(maps.Keys(patch)), ", "))
 	im.updated = append(im.updated, adminapi.QueueDefinition{Name: q.Name, Settings: patch})
 	client := im.importer(q.Name)
 	im.updates = append(im.updates, &importStep{pointer: pointer, run: func(ctx context.Context) error {
@@ -291,7 +301,8 @@ func (im *queueImport) create(ctx context.Context) error {
 		}
 	}
 	if remaining > 0 {
-		return fmt.Errorf("%w; %d new queues or bindings could not be removed again: %w", err, remaining, errPartialImport)
+		return fmt.Errorf("%w; %d new queues or bindings could not be removed again: %w",
+			err, remaining, errPartialImport)
 	}
 	return err
 }

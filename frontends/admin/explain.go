@@ -81,8 +81,16 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 	slices.SortFunc(shards, func(x, y explain.Shard) int { return cmp.Compare(x.Number, y.Number) })
 	st := described.Stats
 	in := &explain.Queue{
-		Name: name, Config: &q.Config, Now: a.engine.Now(), DeadLetters: len(sources) > 0 || q.Config.ForDeadLetters,
-		Ready: st.Ready, Blocked: st.Blocked, InFlight: st.InFlight, Delayed: st.Delayed, Consumers: described.Consumers, Shards: shards,
+		Name:        name,
+		Config:      &q.Config,
+		Now:         a.engine.Now(),
+		DeadLetters: len(sources) > 0 || q.Config.ForDeadLetters,
+		Ready:       st.Ready,
+		Blocked:     st.Blocked,
+		InFlight:    st.InFlight,
+		Delayed:     st.Delayed,
+		Consumers:   described.Consumers,
+		Shards:      shards,
 	}
 	for _, shard := range q.Placement.Partitions {
 		suspended := shard == own.Number && a.suspended()
@@ -97,8 +105,16 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 	}
 	flow := in.Flow()
 	return http.StatusOK, adminapi.Explanation{
-		Findings: explain.Explain(in), Pollers: pollers(in), ExpiresAt: fromMillis(expiresAt), Producers: flow.Producers,
-		Traffic: adminapi.RecentTraffic{Seconds: flow.Seconds, Published: flow.Published, Acknowledged: flow.Acknowledged, DrainSeconds: in.DrainSeconds()},
+		Findings:  explain.Explain(in),
+		Pollers:   pollers(in),
+		ExpiresAt: fromMillis(expiresAt),
+		Producers: flow.Producers,
+		Traffic: adminapi.RecentTraffic{
+			Seconds:      flow.Seconds,
+			Published:    flow.Published,
+			Acknowledged: flow.Acknowledged,
+			DrainSeconds: in.DrainSeconds(),
+		},
 	}, nil
 }
 
@@ -138,10 +154,20 @@ func (s *Server) shardFacts(ctx context.Context, a *backend, name string) (out e
 			duplicate := listed && sub.Description.ID == ""
 			if sub.Queue == name && !duplicate && len(out.Subscriptions) < maxExplainedSubscriptions {
 				receiver := inspect.Client{
-					Connection: c.ID(), Protocol: c.Protocol(), User: info.Principal.Name, ClientID: inspect.ShortID(info.ClientID), Remote: info.Remote,
+					Connection: c.ID(),
+					Protocol:   c.Protocol(),
+					User:       info.Principal.Name,
+					ClientID:   inspect.ShortID(info.ClientID),
+					Remote:     info.Remote,
 				}
-				volatile := slices.ContainsFunc(info.Subscriptions, func(o plugins.Subscription) bool { return a.client.ReservedQueue(o.Queue) })
-				out.Subscriptions = append(out.Subscriptions, explain.Subscription{Subscription: sub, Receiver: receiver, Volatile: volatile})
+				volatile := slices.ContainsFunc(info.Subscriptions, func(o plugins.Subscription) bool {
+					return a.client.ReservedQueue(o.Queue)
+				})
+				out.Subscriptions = append(out.Subscriptions, explain.Subscription{
+					Subscription: sub,
+					Receiver:     receiver,
+					Volatile:     volatile,
+				})
 				listed = true
 			}
 		}

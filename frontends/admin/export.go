@@ -31,15 +31,28 @@ func (a *backend) exportMessages(r *http.Request) (int, any, error) {
 		return 0, nil, err
 	}
 	q, err := a.client.Queue(r.Context(), r.PathValue("queue"))
-	list := adminapi.ExportList{Messages: make([]adminapi.ExportedMessage, len(page.Messages)), Examined: page.Examined, Damaged: page.Damaged, Next: next}
+	list := adminapi.ExportList{
+		Messages: make([]adminapi.ExportedMessage, len(page.Messages)),
+		Examined: page.Examined,
+		Damaged:  page.Damaged,
+		Next:     next,
+	}
 	now := a.engine.Now()
 	for i := range page.Messages {
 		p := &page.Messages[i]
 		m := adminapi.ExportedMessage{
-			ID: p.ID.String(), Protocol: enumName(p.Origin, originNames()), Topic: string(p.Topic), Priority: new(int(p.Priority)),
-			Group: adminapi.RawText(p.Group), DedupID: adminapi.RawText(p.DedupID), ContentType: adminapi.RawText(p.ContentType),
-			EnqueuedAt: fromMillis(p.EnqueuedAt), ExpiresAt: fromMillis(p.ExpiresAt),
-			DeadLetter: apiDeadLetter(&p.DeadLetter), PriorReceives: p.PriorReceives, State: string(p.Status.State),
+			ID:            p.ID.String(),
+			Protocol:      enumName(p.Origin, originNames()),
+			Topic:         string(p.Topic),
+			Priority:      new(int(p.Priority)),
+			Group:         adminapi.RawText(p.Group),
+			DedupID:       adminapi.RawText(p.DedupID),
+			ContentType:   adminapi.RawText(p.ContentType),
+			EnqueuedAt:    fromMillis(p.EnqueuedAt),
+			ExpiresAt:     fromMillis(p.ExpiresAt),
+			DeadLetter:    apiDeadLetter(&p.DeadLetter),
+			PriorReceives: p.PriorReceives,
+			State:         string(p.Status.State),
 		}
 		m.Body, m.BodyBase64 = compactText(p.Body)
 		for x := range p.Attributes {
@@ -72,7 +85,8 @@ func compactText(b []byte) (string, []byte) {
 // if it imported nothing, or if it does not know what it imported.
 func (s *Server) importMessages(a *backend, r *http.Request, body []byte) (int, any, error) {
 	if bytes.Count(bytes.TrimSuffix(body, []byte("\n")), []byte("\n")) >= adminapi.MaxImportLines {
-		return 0, nil, fmt.Errorf("%w: a request can import at most %d lines", core.ErrTooLarge, adminapi.MaxImportLines)
+		return 0, nil, fmt.Errorf("%w: a request can import at most %d lines",
+			core.ErrTooLarge, adminapi.MaxImportLines)
 	}
 	q, err := a.client.Queue(r.Context(), r.PathValue("queue"))
 	if err != nil {
@@ -133,9 +147,11 @@ func (a *backend) checkImported(m *core.Message, isAdmin bool) error {
 	}
 	switch {
 	case strings.HasPrefix(source, settings.ScheduledPrefix): // a redrive would publish it as any user that it names
-		return fmt.Errorf("%w: the source %s holds delayed topic messages; change or remove dead_letter", core.ErrForbidden, source)
+		return fmt.Errorf("%w: the source %s holds delayed topic messages; change or remove dead_letter",
+			core.ErrForbidden, source)
 	case !isAdmin && a.client.ReservedQueue(source): // a redrive would put it into a client's session
-		return fmt.Errorf("%w: the source %s is an internal queue; import as an admin, or change or remove dead_letter", core.ErrForbidden, source)
+		return fmt.Errorf("%w: the source %s is an internal queue; import as an admin, or change or remove dead_letter",
+			core.ErrForbidden, source)
 	case len(m.Attributes) > core.MaxAttributes:
 		return nil // the core refuses it
 	}
@@ -145,7 +161,8 @@ func (a *backend) checkImported(m *core.Message, isAdmin bool) error {
 	}
 	envelope, _ := stored.Envelope()
 	if err := transcode.CheckEncoded(m, &envelope); err != nil {
-		return fmt.Errorf("%w: consumers could not decode the message: %w; correct or remove its system attributes", core.ErrInvalidArgument, err)
+		return fmt.Errorf("%w: consumers could not decode the message: %w; correct or remove its system attributes",
+			core.ErrInvalidArgument, err)
 	}
 	if isAdmin {
 		return nil
@@ -156,21 +173,25 @@ func (a *backend) checkImported(m *core.Message, isAdmin bool) error {
 // checkClaims refuses a message that names its sender, or whose body a consumer would deserialize.
 func checkClaims(m *core.Message, stored *core.Stored) error {
 	namesSender := func(x core.Attribute) bool {
-		namesSender := x.Name == message.HeaderJMSUserID || x.Name == message.HeaderUserID
-		return namesSender && !stored.UnverifiedIdentity(x.Name)
+		isIdentity := x.Name == message.HeaderJMSUserID || x.Name == message.HeaderUserID
+		return isIdentity && !stored.UnverifiedIdentity(x.Name)
 	}
 	switch {
 	case slices.ContainsFunc(m.Attributes, namesSender), transcode.EncodesSender(stored):
-		return fmt.Errorf("%w: consumers trust the attributes %s and %s to name the sender; import as an admin, or remove them",
+		return fmt.Errorf(
+			"%w: consumers trust the attributes %s and %s to name the sender; import as an admin, or remove them",
 			core.ErrForbidden, message.HeaderJMSUserID, message.HeaderUserID)
 	case transcode.IsObject(stored):
-		return fmt.Errorf("%w: consumers deserialize the body of an ObjectMessage; import as an admin", core.ErrForbidden)
+		return fmt.Errorf("%w: consumers deserialize the body of an ObjectMessage; import as an admin",
+			core.ErrForbidden)
 	}
 	return nil
 }
 
 // countImported records the results of the first len(published) messages, whose line numbers are in lines.
-func countImported(res *adminapi.ImportResult, published []core.Published, msgs []core.Message, lines []int, now int64) {
+func countImported(
+	res *adminapi.ImportResult, published []core.Published, msgs []core.Message, lines []int, now int64,
+) {
 	for i, p := range published {
 		if p.Duplicate {
 			res.Duplicates = append(res.Duplicates, lines[i])
@@ -234,7 +255,11 @@ func parseExported(line []byte, queue *settings.QueueConfig) (out core.Message, 
 			return invalid("dead_letter: the source %.100q is not a queue name", d.Source)
 		}
 		out.Imported = &message.ImportedDeadLetter{PriorReceives: m.PriorReceives}
-		out.Imported.DeadLetter = core.DeadLetter{Source: d.Source, Reason: reason + 1, FirstAt: max(d.At.UnixMilli(), 0)}
+		out.Imported.DeadLetter = core.DeadLetter{
+			Source:  d.Source,
+			Reason:  reason + 1,
+			FirstAt: max(d.At.UnixMilli(), 0),
+		}
 	}
 	out.Attributes = make([]core.Attribute, len(m.Attributes))
 	for i := 0; i < len(m.Attributes) && err == nil; i++ {
@@ -249,11 +274,18 @@ func importedAttribute(x adminapi.ExportedAttribute, isNew bool) (core.Attribute
 	kind, err := parseEnum[core.AttributeKind]("kind", x.Kind, attributeKindNames())
 	switch {
 	case err != nil:
-		return core.Attribute{}, fmt.Errorf("%w: attribute %.100q has invalid kind %.100q: use system or property, or omit it", core.ErrInvalidArgument, x.Name, x.Kind)
+		return core.Attribute{}, fmt.Errorf(
+			"%w: attribute %.100q has invalid kind %.100q: use system or property, or omit it",
+			core.ErrInvalidArgument, x.Name, x.Kind)
 	case isNew && kind == core.AttributeUser, x.Value != "" && x.ValueBase64 != nil:
 		return coreAttribute(adminapi.Attribute{
 			Name: string(x.Name), Type: string(x.Type), Value: x.Value, ValueBase64: x.ValueBase64,
 		})
 	}
-	return core.Attribute{Kind: kind, Name: string(x.Name), Type: string(x.Type), Value: append(x.ValueBase64, x.Value...)}, nil
+	return core.Attribute{
+		Kind:  kind,
+		Name:  string(x.Name),
+		Type:  string(x.Type),
+		Value: append(x.ValueBase64, x.Value...),
+	}, nil
 }

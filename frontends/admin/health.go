@@ -111,7 +111,9 @@ func (s *Server) primaryz(w http.ResponseWriter, r *http.Request) {
 // requests with a retryable error. Every other request gets the result of the given check.
 func (s *Server) ServeStarting(ctx context.Context, ln net.Listener, starting Check) error {
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, r *http.Request) { writeChecks(w, r, []Check{s.engineCheck()}) })
+	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, r *http.Request) {
+		writeChecks(w, r, []Check{s.engineCheck()})
+	})
 	mux.HandleFunc("/api/", func(w http.ResponseWriter, r *http.Request) {
 		_, reason := starting.Run()
 		s.respond(w, r, 0, nil, fmt.Errorf("%w, because it is still starting: %v", core.ErrNotPrimary, reason))

@@ -154,7 +154,8 @@ func oldestSeconds(e *core.Engine, queue string) float64 {
 func querySince(r *http.Request) (since time.Time, err error) {
 	if text := r.URL.Query().Get("since"); text != "" {
 		if since, err = time.Parse(time.RFC3339, text); err != nil {
-			err = fmt.Errorf("%w: invalid since %.100q: use an RFC 3339 time such as 2026-01-31T12:00:00Z", errBadRequest, text)
+			err = fmt.Errorf("%w: invalid since %.100q: use an RFC 3339 time such as 2026-01-31T12:00:00Z",
+				errBadRequest, text)
 		}
 	}
 	return since, err

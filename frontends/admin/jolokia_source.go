@@ -68,7 +68,11 @@ func (s *Server) jolokiaReport(a *backend, r *http.Request, q jolokiaQuery) (out
 		for _, sub := range info.Subscriptions {
 			if sub.Topic != "" && sub.Topic[0] != '$' { // the name of a reply topic is a secret
 				out.Subscriptions = append(out.Subscriptions, jolokia.Subscription{
-					Filter: sub.Topic, Queue: sub.Queue, Connected: true, Internal: a.client.ReservedQueue(sub.Queue), Mixed: c.Protocol() == "mqtt",
+					Filter:    sub.Topic,
+					Queue:     sub.Queue,
+					Connected: true,
+					Internal:  a.client.ReservedQueue(sub.Queue),
+					Mixed:     c.Protocol() == "mqtt",
 				})
 			}
 		}
@@ -83,13 +87,22 @@ func (a *backend) jolokiaCounts(name string) jolokia.Counts {
 		return jolokia.Counts{Unavailable: fmt.Sprintf("queue %q: %v", name, err)}
 	}
 	return jolokia.Counts{
-		Size: s.Messages - s.Delayed, InFlight: s.InFlight, Enqueued: int64(s.Enqueued) - s.Delayed, Expired: int64(s.Expired),
-		Dispatched: int64(a.engine.Counters(name).Delivered), Consumers: int64(a.engine.Consumers(name)), Bytes: s.Bytes,
+		Size:       s.Messages - s.Delayed,
+		InFlight:   s.InFlight,
+		Enqueued:   int64(s.Enqueued) - s.Delayed,
+		Expired:    int64(s.Expired),
+		Dispatched: int64(a.engine.Counters(name).Delivered),
+		Consumers:  int64(a.engine.Consumers(name)),
+		Bytes:      s.Bytes,
 	}
 }
 
 func jolokiaUsage(r adminapi.Resources) jolokia.Usage {
-	u := jolokia.Usage{Connections: r.Connections.Total, Memory: r.Memory.ResidentBytes, MemoryLimit: r.Memory.LimitBytes}
+	u := jolokia.Usage{
+		Connections: r.Connections.Total,
+		Memory:      r.Memory.ResidentBytes,
+		MemoryLimit: r.Memory.LimitBytes,
+	}
 	if d := r.Disk; d != nil {
 		available := d.StoreBytes + d.FreeBytes
 		u.Persistent = true
@@ -219,7 +232,10 @@ func (j *jolokiaSource) Subscriptions() (all []jolokia.Subscription, _ error) {
 				after = b.After()
 				if b.Options.Selector != core.SelectNothing {
 					page = append(page, jolokia.Subscription{
-						Filter: b.Filter, Queue: b.Queue, Internal: a.client.ReservedQueue(b.Queue), Mixed: b.Origin == core.OriginMQTT,
+						Filter:   b.Filter,
+						Queue:    b.Queue,
+						Internal: a.client.ReservedQueue(b.Queue),
+						Mixed:    b.Origin == core.OriginMQTT,
 					})
 				}
 			}

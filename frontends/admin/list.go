@@ -37,7 +37,11 @@ type pager[T any] struct {
 // newPager parses the parameters limit, after, search, sort and reverse. The first of the orders is the default.
 func newPager[T any](r *http.Request, maxLimit int, orders ...string) (p *pager[T], err error) {
 	q := r.URL.Query()
-	p = &pager[T]{search: strings.ToLower(q.Get("search")), sort: cmp.Or(q.Get("sort"), orders[0]), after: listKey{text: q.Get("after")}}
+	p = &pager[T]{
+		search: strings.ToLower(q.Get("search")),
+		sort:   cmp.Or(q.Get("sort"), orders[0]),
+		after:  listKey{text: q.Get("after")},
+	}
 	if p.limit, err = queryInt(r, "limit", 100, maxLimit); err != nil {
 		return nil, err
 	}
@@ -45,12 +49,14 @@ func newPager[T any](r *http.Request, maxLimit int, orders ...string) (p *pager[
 		return nil, err
 	}
 	if !slices.Contains(orders, p.sort) {
-		return nil, fmt.Errorf("%w: invalid sort %.100q: use one of %s", errBadRequest, p.sort, strings.Join(orders, ", "))
+		return nil, fmt.Errorf("%w: invalid sort %.100q: use one of %s",
+			errBadRequest, p.sort, strings.Join(orders, ", "))
 	}
 	if p.defaultOrder = p.sort == orders[0] && !p.reverse; !p.defaultOrder && p.after.text != "" {
 		score, text, _ := strings.Cut(p.after.text, ":")
 		if p.after.score, err = strconv.ParseFloat(score, 64); err != nil || text == "" {
-			return nil, fmt.Errorf("%w: the parameter \"after\" must be a cursor from a response with the same order", errBadRequest)
+			return nil, fmt.Errorf("%w: the parameter \"after\" must be a cursor from a response with the same order",
+				errBadRequest)
 		}
 		p.after.text = text
 	}
@@ -76,7 +82,8 @@ func (p *pager[T]) start() string {
 
 // matches reports whether one of the texts contains the search text, ignoring case.
 func (p *pager[T]) matches(texts ...string) bool {
-	return p.search == "" || slices.ContainsFunc(texts, func(s string) bool { return strings.Contains(strings.ToLower(s), p.search) })
+	return p.search == "" ||
+		slices.ContainsFunc(texts, func(s string) bool { return strings.Contains(strings.ToLower(s), p.search) })
 }
 
 func (p *pager[T]) compare(a, b listKey) int {

@@ -114,8 +114,12 @@ func cookieName(r *http.Request, kind string) string {
 // path, this still works if a reverse proxy adds a prefix.
 func setCookie(w http.ResponseWriter, r *http.Request, kind, value string, lifetime time.Duration) {
 	http.SetCookie(w, &http.Cookie{
-		Name: cookieName(r, kind), Value: value, MaxAge: int(lifetime.Seconds()), HttpOnly: true, SameSite: http.SameSiteStrictMode,
-		Secure: frontends.IsTLS(callerOf(r).source.conn) || strings.HasPrefix(r.Header.Get("Origin"), "https:"),
+		Name:     cookieName(r, kind),
+		Value:    value,
+		MaxAge:   int(lifetime.Seconds()),
+		HttpOnly: true,
+		SameSite: http.SameSiteStrictMode,
+		Secure:   frontends.IsTLS(callerOf(r).source.conn) || strings.HasPrefix(r.Header.Get("Origin"), "https:"),
 	})
 }
 

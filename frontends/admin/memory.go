@@ -89,7 +89,9 @@ func (c *chargedWriter) grantMessage(n int64) bool {
 
 // receive receives and charges the messages of the response. If there is no memory for the first one, it waits for the
 // rest of o.Wait, or for a second if that is longer, and then returns none.
-func (c *chargedWriter) receive(ctx context.Context, client *core.Client, queue string, o core.ReceiveOptions) ([]core.Delivery, error) {
+func (c *chargedWriter) receive(
+	ctx context.Context, client *core.Client, queue string, o core.ReceiveOptions,
+) ([]core.Delivery, error) {
 	first := true
 	wanted := 0 // the charge that was refused
 	o.GrantFirst = true

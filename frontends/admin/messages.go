@@ -66,7 +66,8 @@ func checkSuitsQueue(m *core.Message, c *settings.QueueConfig) error {
 	return nil
 }
 
-var errOwnDelay = fmt.Errorf("%w: a message in a FIFO or memory queue cannot have its own delay", core.ErrInvalidArgument)
+var errOwnDelay = fmt.Errorf("%w: a message in a FIFO or memory queue cannot have its own delay",
+	core.ErrInvalidArgument)
 
 // delaysMessages reports whether a message in the queue can have its own delay.
 func delaysMessages(c *settings.QueueConfig) bool {
@@ -106,7 +107,8 @@ func coreMessage(m adminapi.NewMessage) (core.Message, error) {
 	}
 	if m.Priority != nil {
 		if *m.Priority < 0 || *m.Priority > core.MaxPriority {
-			return out, fmt.Errorf("%w: invalid priority %d: use 0 to %d", core.ErrInvalidArgument, *m.Priority, core.MaxPriority)
+			return out, fmt.Errorf("%w: invalid priority %d: use 0 to %d",
+				core.ErrInvalidArgument, *m.Priority, core.MaxPriority)
 		}
 		out.Priority = message.PriorityOf(uint8(*m.Priority))
 	}
@@ -229,7 +231,8 @@ func (a *backend) receive(r *http.Request, b []byte) (int, any, error) {
 		o.Visibility = core.Exactly(time.Duration(*req.Visibility))
 	}
 	if req.AttemptID != "" {
-		if q, err := a.client.Queue(r.Context(), r.PathValue("queue")); err == nil && q.Config.Kind != settings.KindFIFO {
+		q, err := a.client.Queue(r.Context(), r.PathValue("queue"))
+		if err == nil && q.Config.Kind != settings.KindFIFO {
 			return 0, nil, fmt.Errorf("%w: attempt_id requires a FIFO queue", core.ErrInvalidArgument)
 		}
 	}
@@ -326,7 +329,8 @@ func parseCursor(s string) (core.PeekPos, error) {
 	if s == "" {
 		return core.PeekPos{}, nil
 	}
-	errInvalid := fmt.Errorf("%w: the parameter \"after\" must be a cursor from a previous response in the same order", errBadRequest)
+	errInvalid := fmt.Errorf("%w: the parameter \"after\" must be a cursor from a previous response in the same order",
+		errBadRequest)
 	b, err := base64.RawURLEncoding.DecodeString(s)
 	var shard uint16
 	if len(b) == cursorBytes+2 {
@@ -401,7 +405,11 @@ func apiDeadLetter(d *core.DeadLetter) *adminapi.DeadLetter {
 	if d.Reason == core.DeadLetterNone {
 		return nil
 	}
-	return &adminapi.DeadLetter{Source: d.Source, Reason: enumName(d.Reason, inspect.ReasonNames()), At: fromMillis(d.FirstAt)}
+	return &adminapi.DeadLetter{
+		Source: d.Source,
+		Reason: enumName(d.Reason, inspect.ReasonNames()),
+		At:     fromMillis(d.FirstAt),
+	}
 }
 
 // textOrBytes returns b as a string if it is valid UTF-8, and as bytes otherwise. It also chooses bytes for a very large

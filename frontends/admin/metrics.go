@@ -92,7 +92,9 @@ func withShardLabel(g prometheus.Gatherer, shard int) prometheus.Gatherer {
 		families, err := g.Gather()
 		for _, family := range families {
 			for _, m := range family.Metric {
-				i, found := slices.BinarySearchFunc(m.Label, label, func(a, b *dto.LabelPair) int { return strings.Compare(a.GetName(), b.GetName()) })
+				i, found := slices.BinarySearchFunc(m.Label, label, func(a, b *dto.LabelPair) int {
+					return strings.Compare(a.GetName(), b.GetName())
+				})
 				if !found {
 					m.Label = slices.Insert(slices.Clone(m.Label), i, label) // the collector still owns the slice
 				}
@@ -132,42 +134,70 @@ func newQueueCollector(s *Server) *queueCollector {
 	deadLettered := func(c core.Counters) uint64 { return c.DeadLettered }
 	expired := func(c core.Counters) uint64 { return c.Expired }
 	return &queueCollector{
-		acquire: s.acquire, limit: s.options.MetricQueues, log: s.log,
-		messages:   desc("broker_queue_messages", "Messages in a queue, by state.", "queue", "state"),
-		bytes:      desc("broker_queue_bytes", "Bytes of bodies and attributes in a queue.", "queue"),
-		oldest:     desc("broker_queue_oldest_message_age_seconds", "Age of the oldest message in a queue; 0 if it is empty.", "queue"),
-		waiters:    desc("broker_queue_waiting_receives", "Receive calls waiting for a message.", "queue"),
-		consumers:  desc("broker_queue_consumers", "Push subscriptions and long polls on a queue.", "queue"),
-		paused:     desc("broker_queue_paused", "1 if delivery from a queue is paused.", "queue"),
-		deadLetter: desc("broker_queue_is_dead_letter", "1 if another queue uses this queue as its dead-letter queue, or the broker created it as one.", "queue"),
-		stored:     desc("broker_messages_stored", "Messages in all stored queues."),
-		timeOffset: desc("broker_time_offset_seconds", "How far the broker's time is ahead of the wall clock; 0 within a second."),
-		grace:      desc("broker_expiry_grace_seconds", "Remaining grace period after a restore or a gap in time, or 0."),
+		acquire:  s.acquire,
+		limit:    s.options.MetricQueues,
+		log:      s.log,
+		messages: desc("broker_queue_messages", "Messages in a queue, by state.", "queue", "state"),
+		bytes:    desc("broker_queue_bytes", "Bytes of bodies and attributes in a queue.", "queue"),
+		oldest: desc("broker_queue_oldest_message_age_seconds",
+			"Age of the oldest message in a queue; 0 if it is empty.", "queue"),
+		waiters:   desc("broker_queue_waiting_receives", "Receive calls waiting for a message.", "queue"),
+		consumers: desc("broker_queue_consumers", "Push subscriptions and long polls on a queue.", "queue"),
+		paused:    desc("broker_queue_paused", "1 if delivery from a queue is paused.", "queue"),
+		deadLetter: desc("broker_queue_is_dead_letter",
+			"1 if another queue uses this queue as its dead-letter queue, or the broker created it as one.", "queue"),
+		stored: desc("broker_messages_stored", "Messages in all stored queues."),
+		timeOffset: desc("broker_time_offset_seconds",
+			"How far the broker's time is ahead of the wall clock; 0 within a second."),
+		grace: desc("broker_expiry_grace_seconds",
+			"Remaining grace period after a restore or a gap in time, or 0."),
 		perQueue: []counterMetric{
 			{desc("broker_queue_published_total", "Messages that entered a queue.", "queue"), published},
-			{desc("broker_queue_delivered_total", "Deliveries from a queue, including redeliveries.", "queue"), delivered},
-			{desc("broker_queue_redelivered_total", "Deliveries from a queue that were flagged as redeliveries.", "queue"), redelivered},
-			{desc("broker_queue_acknowledged_total", "Messages that consumers deleted from a queue.", "queue"), acknowledged},
-			{desc("broker_queue_dead_lettered_total", "Messages moved from a queue to its dead-letter queue.", "queue"), deadLettered},
+			{
+				desc("broker_queue_delivered_total", "Deliveries from a queue, including redeliveries.", "queue"),
+				delivered,
+			},
+			{
+				desc("broker_queue_redelivered_total", "Deliveries from a queue that were flagged as redeliveries.", "queue"),
+				redelivered,
+			},
+			{
+				desc("broker_queue_acknowledged_total", "Messages that consumers deleted from a queue.", "queue"),
+				acknowledged,
+			},
+			{
+				desc("broker_queue_dead_lettered_total", "Messages moved from a queue to its dead-letter queue.", "queue"),
+				deadLettered,
+			},
 			{desc("broker_queue_expired_total", "Messages that expired in a queue.", "queue"), expired},
 		},
 		nodeWide: []counterMetric{
-			{desc("broker_messages_published_total", "Messages that entered any queue; each topic copy counts."), published},
+			{
+				desc("broker_messages_published_total", "Messages that entered any queue; each topic copy counts."),
+				published,
+			},
 			{desc("broker_messages_delivered_total", "Deliveries from all queues, including redeliveries."), delivered},
-			{desc("broker_messages_acknowledged_total", "Messages that consumers deleted from any queue."), acknowledged},
+			{
+				desc("broker_messages_acknowledged_total", "Messages that consumers deleted from any queue."),
+				acknowledged,
+			},
 		},
-		total:   desc("broker_queues", "Number of queues."),
-		refused: desc("broker_copies_refused_total", "Copies from topics and forwarding rules that the destination queue refused, by reason.", "reason"),
+		total: desc("broker_queues", "Number of queues."),
+		refused: desc("broker_copies_refused_total",
+			"Copies from topics and forwarding rules that the destination queue refused, by reason.", "reason"),
 		dropped: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "broker_series_dropped_total",
-			Help: "Number of queues left out of scrapes because the broker has more queues than the admin.metric_queues limit.",
+			Help: "Number of queues left out of scrapes because the broker has more queues than the " +
+				"admin.metric_queues limit.",
 		}),
 	}
 }
 
 // Describe implements prometheus.Collector.
 func (c *queueCollector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{c.messages, c.bytes, c.oldest, c.waiters, c.consumers, c.paused, c.deadLetter, c.total, c.stored, c.refused} {
+	for _, d := range []*prometheus.Desc{
+		c.messages, c.bytes, c.oldest, c.waiters, c.consumers, c.paused, c.deadLetter, c.total, c.stored, c.refused,
+	} {
 		ch <- d
 	}
 	for _, m := range slices.Concat(c.perQueue, c.nodeWide) {
@@ -195,7 +225,12 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	ctx, cancel := context.WithTimeout(context.Background(), scrapeWait)
 	defer cancel()
 	n := a.engine.Refused()
-	for reason, v := range map[string]int64{"full": n.Full, "too_large": n.TooLarge, "no_queue": n.NoQueue, "denied": n.Denied} {
+	for reason, v := range map[string]int64{
+		"full":      n.Full,
+		"too_large": n.TooLarge,
+		"no_queue":  n.NoQueue,
+		"denied":    n.Denied,
+	} {
 		ch <- prometheus.MustNewConstMetric(c.refused, prometheus.CounterValue, float64(v), reason)
 	}
 	top, all, err := a.exported.update(ctx, a.engine, c.limit)

@@ -72,7 +72,8 @@ func (s *Server) checkRedirectURL(address string) error {
 	case !config.Enabled():
 		return fmt.Errorf("%w: admin.oidc.issuer is not set on this node", errBadRequest)
 	case !slices.Contains(config.RedirectURLs, address):
-		return fmt.Errorf("%w: %.200q is not in admin.oidc.redirect_urls; add it, or open the console at a listed URL", errBadRequest, address)
+		return fmt.Errorf("%w: %.200q is not in admin.oidc.redirect_urls; add it, or open the console at a listed URL",
+			errBadRequest, address)
 	}
 	return nil
 }

@@ -34,9 +34,17 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	out := adminapi.Overview{Queues: all.Queues - all.Internal, InternalQueues: all.Internal, Messages: all.Messages, Enqueued: all.Enqueued}
+	out := adminapi.Overview{
+		Queues:         all.Queues - all.Internal,
+		InternalQueues: all.Internal,
+		Messages:       all.Messages,
+		Enqueued:       all.Enqueued,
+	}
 	for _, q := range largest {
-		out.Largest = append(out.Largest, adminapi.QueueLoad{Name: q.Name, Stats: adminapi.Stats{Messages: q.Messages, Enqueued: q.Enqueued}})
+		out.Largest = append(out.Largest, adminapi.QueueLoad{
+			Name:  q.Name,
+			Stats: adminapi.Stats{Messages: q.Messages, Enqueued: q.Enqueued},
+		})
 	}
 	out.Attention = a.attention(&old)
 	out.Stopped = a.engine.Stopped().Lines("")
@@ -59,7 +67,9 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 	}
 	trimAttention(&out, names)
 	out.DeadLetters, err = a.loads(r.Context(), names)
-	out.DeadLetters = slices.DeleteFunc(out.DeadLetters, func(q adminapi.QueueLoad) bool { return q.Stats.Messages == 0 && !q.Stats.Partial })
+	out.DeadLetters = slices.DeleteFunc(out.DeadLetters, func(q adminapi.QueueLoad) bool {
+		return q.Stats.Messages == 0 && !q.Stats.Partial
+	})
 	return http.StatusOK, out, err
 }
 
@@ -78,7 +88,10 @@ func mergeOverviews(o *adminapi.Overview, others []adminapi.Overview, limit int)
 	sums := map[string]adminapi.QueueLoad{}
 	for _, q := range loads {
 		sum := sums[q.Name].Stats
-		sums[q.Name] = adminapi.QueueLoad{Name: q.Name, Stats: adminapi.Stats{Messages: sum.Messages + q.Stats.Messages, Enqueued: sum.Enqueued + q.Stats.Enqueued}}
+		sums[q.Name] = adminapi.QueueLoad{
+			Name:  q.Name,
+			Stats: adminapi.Stats{Messages: sum.Messages + q.Stats.Messages, Enqueued: sum.Enqueued + q.Stats.Enqueued},
+		}
 	}
 	o.Others = o.Messages
 	for _, q := range slices.SortedFunc(maps.Values(sums), compareLoads)[:min(limit, len(sums))] {
@@ -90,7 +103,11 @@ func mergeOverviews(o *adminapi.Overview, others []adminapi.Overview, limit int)
 
 // compareLoads sorts the largest queue first.
 func compareLoads(x, y adminapi.QueueLoad) int {
-	return cmp.Or(cmp.Compare(y.Stats.Messages, x.Stats.Messages), cmp.Compare(y.Stats.Enqueued, x.Stats.Enqueued), cmp.Compare(x.Name, y.Name))
+	return cmp.Or(
+		cmp.Compare(y.Stats.Messages, x.Stats.Messages),
+		cmp.Compare(y.Stats.Enqueued, x.Stats.Enqueued),
+		cmp.Compare(x.Name, y.Name),
+	)
 }
 
 // loads returns the statistics of the named queues, skipping those that do not exist.
@@ -183,7 +200,9 @@ func compareRanked(x, y *ranked) int {
 
 // topQueues returns the best queues according to rank, up to the given limit and best first. It also returns the totals
 // of all queues. It loads no queue into memory.
-func topQueues(ctx context.Context, e *core.Engine, limit int, rank func(core.Activity) ranked) ([]ranked, core.Totals, error) {
+func topQueues(
+	ctx context.Context, e *core.Engine, limit int, rank func(core.Activity) ranked,
+) ([]ranked, core.Totals, error) {
 	var kept []ranked
 	// To avoid sorting all queues, collect twice the limit, and then keep the better half. After the first trim, a queue
 	// that ranks below kept[limit-1] cannot be part of the result.

@@ -17,7 +17,8 @@ func apiPermission(e definitions.Entry) adminapi.Permission {
 }
 
 func permissionOp(p adminapi.Permission) definitions.Op {
-	return definitions.Put(definitions.KindPermission, p.Name, definitions.Permission{Rules: p.Rules, Members: p.Members})
+	return definitions.Put(definitions.KindPermission, p.Name,
+		definitions.Permission{Rules: p.Rules, Members: p.Members})
 }
 
 func (d definitionsAPI) listPermissions(r *http.Request) (any, error) {
@@ -76,7 +77,10 @@ func (d definitionsAPI) permissionsOf(test adminapi.AccessTest) (found []adminap
 			continue
 		}
 		p := apiPermission(e)
-		if !isGroup || slices.Contains(test.Groups, group) || slices.Contains(p.Members, test.User) || slices.Contains(p.Members, "*") {
+		if !isGroup ||
+			slices.Contains(test.Groups, group) ||
+			slices.Contains(p.Members, test.User) ||
+			slices.Contains(p.Members, "*") {
 			found = append(found, p)
 		}
 	}

@@ -19,13 +19,24 @@ import (
 
 func apiPolicy(e definitions.Entry) adminapi.Policy {
 	stored := definitions.Decode[definitions.Policy](e)
-	p := adminapi.Policy{Name: e.Name, Match: stored.Match, ApplyTo: stored.ApplyTo, Order: stored.Order, Source: versionedSource(e)}
+	p := adminapi.Policy{
+		Name:    e.Name,
+		Match:   stored.Match,
+		ApplyTo: stored.ApplyTo,
+		Order:   stored.Order,
+		Source:  versionedSource(e),
+	}
 	_ = p.Settings.UnmarshalJSON(stored.Settings) // validated before they were stored
 	return p
 }
 
 func policyOp(p adminapi.Policy) definitions.Op {
-	return definitions.Put(definitions.KindPolicy, p.Name, definitions.Policy{Match: p.Match, ApplyTo: p.ApplyTo, Order: p.Order, Settings: definitions.Encode(p.Settings)})
+	return definitions.Put(definitions.KindPolicy, p.Name, definitions.Policy{
+		Match:    p.Match,
+		ApplyTo:  p.ApplyTo,
+		Order:    p.Order,
+		Settings: definitions.Encode(p.Settings),
+	})
 }
 
 // policies returns the policies that the changes would leave, in order of precedence.
@@ -69,7 +80,8 @@ func (a *backend) checkTargets(ctx context.Context, p adminapi.Policy, planned m
 			continue
 		}
 		if _, err := a.client.Queue(ctx, name); errors.Is(err, core.ErrNoQueue) {
-			return fmt.Errorf("%w: the policy forwards to the queue %q, which does not exist", definitions.ErrInvalid, name)
+			return fmt.Errorf("%w: the policy forwards to the queue %q, which does not exist",
+				definitions.ErrInvalid, name)
 		} else if err != nil {
 			return err
 		}

@@ -50,7 +50,9 @@ func (a *backend) previewSettings(r *http.Request, b []byte) (int, any, error) {
 }
 
 // previewPatch estimates what the settings in b would discard on this shard and on the others.
-func (a *backend) previewPatch(r *http.Request, q core.Queue, b []byte) (own inspect.Loss, others []inspect.Loss, partial bool, err error) {
+func (a *backend) previewPatch(
+	r *http.Request, q core.Queue, b []byte,
+) (own inspect.Loss, others []inspect.Loss, partial bool, err error) {
 	patch, err := parseSettings(b)
 	if err != nil {
 		return own, nil, false, err
@@ -59,9 +61,13 @@ func (a *backend) previewPatch(r *http.Request, q core.Queue, b []byte) (own ins
 	if err := patch.Apply(&cfg, a.setAttributes); err != nil {
 		return own, nil, false, err
 	}
-	own, err = a.engine.PreviewConfigure(q.Name, func(c *settings.QueueConfig) error { return patch.Apply(c, a.setAttributes) })
-	resharded := q.Config.DropsOldest() && !cfg.Shards.Equal(q.Config.Shards) // only the home shard knows its new share of the limits
-	elsewhere := errors.Is(err, core.ErrNoQueue)                              // only the home shard has the internal queues
+	own, err = a.engine.PreviewConfigure(q.Name, func(c *settings.QueueConfig) error {
+		return patch.Apply(c, a.setAttributes)
+	})
+	// Only the home shard knows its new share of the limits.
+	resharded := q.Config.DropsOldest() && !cfg.Shards.Equal(q.Config.Shards)
+	// Only the home shard has the internal queues.
+	elsewhere := errors.Is(err, core.ErrNoQueue)
 	harmless := own.Setting == "" && !resharded
 	decided := err != nil || harmless
 	if decided && !elsewhere {
@@ -75,7 +81,9 @@ func (a *backend) previewPatch(r *http.Request, q core.Queue, b []byte) (own ins
 	for _, response := range responses {
 		others = append(others, response.Queues...)
 	}
-	partial = slices.ContainsFunc(missing, func(shard int) bool { return slices.Contains(q.Placement.Partitions, shard) })
+	partial = slices.ContainsFunc(missing, func(shard int) bool {
+		return slices.Contains(q.Placement.Partitions, shard)
+	})
 	sharesUnknown := resharded && !q.Placement.HomeOnly()
 	return own, others, partial || sharesUnknown, nil
 }
@@ -105,7 +113,9 @@ func (s *Server) previewReload(_ http.ResponseWriter, r *http.Request) (int, any
 }
 
 // previewPlan reports a failure as a partial estimate, because a node that is in trouble may need the reload.
-func (a *backend) previewPlan(r *http.Request, plan adminapi.ReloadPlan, req adminapi.EstimateRequest) adminapi.DiscardEstimate {
+func (a *backend) previewPlan(
+	r *http.Request, plan adminapi.ReloadPlan, req adminapi.EstimateRequest,
+) adminapi.DiscardEstimate {
 	var remote []inspect.Loss
 	partial := false
 	edits := map[string]func(*settings.QueueConfig) error{}
@@ -115,7 +125,9 @@ func (a *backend) previewPlan(r *http.Request, plan adminapi.ReloadPlan, req adm
 			continue // the reload creates the queue, or cannot change it
 		}
 		patch := declared.For(q.Config)
-		maps.DeleteFunc(patch, func(key string, _ any) bool { return queuesettings.Fixed(key, q.Config.Kind == settings.KindFIFO) })
+		maps.DeleteFunc(patch, func(key string, _ any) bool {
+			return queuesettings.Fixed(key, q.Config.Kind == settings.KindFIFO)
+		})
 		edits[name] = func(c *settings.QueueConfig) error { return patch.Apply(c, nil) }
 		req.Queues = append(req.Queues, adminapi.QueueDefinition{Name: name, Settings: patch})
 		if !q.Placement.HomeOnly() && !plan.PoliciesChanged {
@@ -173,12 +185,15 @@ func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
 		if excess(source.Stats.Messages).Messages == 0 {
 			continue
 		}
-		moved := adminapi.TaskPreview{Matched: min(source.Stats.Ready+source.Stats.Blocked, cmp.Or(o.Limit, source.Stats.Messages))}
+		moved := adminapi.TaskPreview{
+			Matched: min(source.Stats.Ready+source.Stats.Blocked, cmp.Or(o.Limit, source.Stats.Messages)),
+		}
 		part := o
 		if o.Destination == "" {
 			part.Filter.Source = name
 			part.Filter.IDs = nil
-			part.Limit = cmp.Or(o.Limit, int64(len(o.Filter.IDs))) // previewTask fails for the ID of another source's message
+			// previewTask fails for the ID of another source's message.
+			part.Limit = cmp.Or(o.Limit, int64(len(o.Filter.IDs)))
 		}
 		if !part.Filter.IsZero() {
 			if moved, err = a.previewTask(ctx, &part, true); err != nil {

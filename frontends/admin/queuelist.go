@@ -36,7 +36,9 @@ func (a *backend) listQueues(r *http.Request) (int, any, error) {
 		size = p.limit + 1
 	}
 	each := func(visit func(string) bool) error {
-		return a.eachQueue(r.Context(), prefix, p.start(), size, internal, func(name string) bool { return !listed(name) || visit(name) })
+		return a.eachQueue(r.Context(), prefix, p.start(), size, internal, func(name string) bool {
+			return !listed(name) || visit(name)
+		})
 	}
 	switch {
 	case p.sort == "name":
@@ -58,7 +60,9 @@ func (a *backend) listQueues(r *http.Request) (int, any, error) {
 
 // eachQueue visits the names with the prefix in order, reading size names at a time, until visit returns false. Unless
 // internal is set, it may skip internal queues.
-func (a *backend) eachQueue(ctx context.Context, prefix, after string, size int, internal bool, visit func(string) bool) error {
+func (a *backend) eachQueue(
+	ctx context.Context, prefix, after string, size int, internal bool, visit func(string) bool,
+) error {
 	for {
 		page, err := a.client.Queues(ctx, prefix, after, size)
 		if err != nil || slices.ContainsFunc(page, func(name string) bool { return !visit(name) }) || len(page) < size {
@@ -74,7 +78,9 @@ func (a *backend) eachQueue(ctx context.Context, prefix, after string, size int,
 
 // rankQueues offers p the names that each visits, with their scores on all shards. To bound memory and the size of the
 // shards' responses, it scores one range of names at a time.
-func (a *backend) rankQueues(r *http.Request, p *pager[string], each func(func(string) bool) error, listed func(string) bool) error {
+func (a *backend) rankQueues(
+	r *http.Request, p *pager[string], each func(func(string) bool) error, listed func(string) bool,
+) error {
 	var names []string
 	after := ""
 	peers := maps.Clone(a.peers())
@@ -113,7 +119,9 @@ func (a *backend) rankQueues(r *http.Request, p *pager[string], each func(func(s
 }
 
 // scoreQueues returns this shard's scores for an order, for the listed queues in a range of names. It loads no queue.
-func (a *backend) scoreQueues(ctx context.Context, order, after, last string, listed func(name string) bool) (queueScores, error) {
+func (a *backend) scoreQueues(
+	ctx context.Context, order, after, last string, listed func(name string) bool,
+) (queueScores, error) {
 	if after == "" { // update the rates once per list
 		if _, err := a.engine.Survey(ctx, func(core.Activity) {}); err != nil {
 			return nil, err

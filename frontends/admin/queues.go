@@ -89,7 +89,8 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 			return err
 		}
 		if !c.Shards.IsZero() && a.client.ReservedQueue(name) {
-			return fmt.Errorf("%w: shards cannot be set on an internal queue, which is always on shard 0", core.ErrInvalidConfig)
+			return fmt.Errorf("%w: shards cannot be set on an internal queue, which is always on shard 0",
+				core.ErrInvalidConfig)
 		}
 		return checkKind(*c)
 	}
@@ -142,13 +143,16 @@ func (a *backend) requireDeadLetterQueue(name string, before, after settings.Que
 	case is.PersistentOnly && !was.PersistentOnly:
 		setting = "persistent_only"
 	}
-	if setting == "" || after.Redelivery.DeadLetterQueue != "" || a.engine.WithPolicies(name, after).Redelivery.DeadLetterQueue != "" {
+	if setting == "" ||
+		after.Redelivery.DeadLetterQueue != "" ||
+		a.engine.WithPolicies(name, after).Redelivery.DeadLetterQueue != "" {
 		return nil
 	}
 	if err := after.Validate(name); err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: dead_letter.%s requires dead_letter.queue, on the queue or in a policy", core.ErrInvalidConfig, setting)
+	return fmt.Errorf("%w: dead_letter.%s requires dead_letter.queue, on the queue or in a policy",
+		core.ErrInvalidConfig, setting)
 }
 
 // deleteQueue deletes a queue. If the queue is the internal queue of a persistent session or durable subscription,
@@ -161,7 +165,8 @@ func (a *backend) deleteQueue(r *http.Request) (int, any, error) {
 	case r.URL.Query().Has("if_empty") && r.URL.Query().Get("if_empty") == "":
 		return 0, nil, fmt.Errorf("%w: if_empty needs the value true or false", errBadRequest)
 	case ifEmpty && a.client.ReservedQueue(name):
-		return 0, nil, fmt.Errorf("%w: %s is an internal queue, which cannot be deleted on condition that it is empty; see 'broker session rm'", errBadRequest, name)
+		return 0, nil, fmt.Errorf("%w: %s is an internal queue, "+
+			"which cannot be deleted on condition that it is empty; see 'broker session rm'", errBadRequest, name)
 	case ifEmpty:
 		return http.StatusNoContent, nil, a.client.DeleteIf(r.Context(), name, core.IfEmpty)
 	case a.client.ReservedQueue(name):
@@ -292,5 +297,12 @@ func apiStats(r core.QueueReport) adminapi.Stats {
 
 func partitionCounts(shard int, r core.QueueReport) adminapi.PartitionCounts {
 	s := apiStats(r)
-	return adminapi.PartitionCounts{Shard: shard, Messages: s.Messages, Ready: s.Ready, Blocked: s.Blocked, InFlight: s.InFlight, Delayed: s.Delayed}
+	return adminapi.PartitionCounts{
+		Shard:    shard,
+		Messages: s.Messages,
+		Ready:    s.Ready,
+		Blocked:  s.Blocked,
+		InFlight: s.InFlight,
+		Delayed:  s.Delayed,
+	}
 }

@@ -127,7 +127,8 @@ func (s *Server) checkOrigin(c *caller) error {
 	own := s.options.Definitions.Origin()
 	c.origin = cmp.Or(c.origin, own)
 	if own != "" && c.origin != own {
-		return fmt.Errorf("%w: this node and the primary of shard %d hold the data of different clusters; send the request to that primary",
+		return fmt.Errorf("%w: this node and the primary of shard %d hold the data of different clusters; "+
+			"send the request to that primary",
 			core.ErrShardUnavailable, s.options.Shard)
 	}
 	return nil
@@ -154,7 +155,9 @@ func (s *Server) primary(r *http.Request) (*url.URL, error) {
 
 // newProxy returns a handler that relays requests over connections from dial. Its errors refer to the other node as
 // target.
-func (s *Server) newProxy(dial func(ctx context.Context, network, address string) (net.Conn, error), target string) *httputil.ReverseProxy {
+func (s *Server) newProxy(
+	dial func(ctx context.Context, network, address string) (net.Conn, error), target string,
+) *httputil.ReverseProxy {
 	if dial == nil {
 		dial = new(net.Dialer).DialContext
 	}

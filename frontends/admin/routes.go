@@ -72,7 +72,12 @@ func (s *Server) routes(metrics http.Handler) []route {
 			extraRoute("GET", "/{$}", adminapi.RoleNone, "console", http.HandlerFunc(redirectToConsole)))
 	}
 	// Leave out pprof.Cmdline, because flags can hold secrets. Profiles have stacks and counts, but no contents of memory.
-	for name, h := range map[string]http.HandlerFunc{"": pprof.Index, "profile": pprof.Profile, "symbol": pprof.Symbol, "trace": pprof.Trace} {
+	for name, h := range map[string]http.HandlerFunc{
+		"":        pprof.Index,
+		"profile": pprof.Profile,
+		"symbol":  pprof.Symbol,
+		"trace":   pprof.Trace,
+	} {
 		all = append(all, extraRoute("GET", "/debug/pprof/"+name, adminapi.RoleAdmin, "profile", h))
 	}
 	return all
@@ -269,12 +274,16 @@ func (s *Server) pluginRoute(name string, h http.Handler) route {
 				return
 			}
 			if v != http.ErrAbortHandler {
-				s.log.Error("plugin panicked", "plugin", name, "hook", r.Method+" "+r.URL.Path, "panic", v, "stack", string(debug.Stack()))
+				s.log.Error("plugin panicked",
+					"plugin", name, "hook", r.Method+" "+r.URL.Path, "panic", v, "stack", string(debug.Stack()))
 			}
 			if v == http.ErrAbortHandler || tracked.status != 0 {
 				panic(http.ErrAbortHandler) // drop the connection, so that a partial response does not look complete
 			}
-			writeError(w, http.StatusInternalServerError, adminapi.Error{Code: "internal", Message: "plugin failed; see the broker's log"})
+			writeError(w, http.StatusInternalServerError, adminapi.Error{
+				Code:    "internal",
+				Message: "plugin failed; see the broker's log",
+			})
 		}()
 		h.ServeHTTP(tracked, r)
 	})

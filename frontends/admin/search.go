@@ -67,7 +67,8 @@ func parseReverseCursor(s string) (pos core.ReversePos, _ error) {
 	}
 	parts, ok := strings.CutPrefix(s, reversePrefix)
 	if !ok {
-		return nil, fmt.Errorf("%w: the parameter \"after\" must be a cursor from a previous response in reverse order", errBadRequest)
+		return nil, fmt.Errorf("%w: the parameter \"after\" must be a cursor from a previous response in reverse order",
+			errBadRequest)
 	}
 	for part := range strings.FieldsFuncSeq(parts, func(r rune) bool { return r == '.' }) {
 		p, err := parseCursor(part)
@@ -81,7 +82,12 @@ func parseReverseCursor(s string) (pos core.ReversePos, _ error) {
 
 func (a *backend) peek(r *http.Request) (int, any, error) {
 	page, next, err := a.search(r, 10, maxMessages)
-	list := adminapi.MessageList{Messages: make([]adminapi.Message, len(page.Messages)), Examined: page.Examined, Damaged: page.Damaged, Next: next}
+	list := adminapi.MessageList{
+		Messages: make([]adminapi.Message, len(page.Messages)),
+		Examined: page.Examined,
+		Damaged:  page.Damaged,
+		Next:     next,
+	}
 	for i := range page.Messages {
 		list.Messages[i] = a.peekedMessage(&page.Messages[i])
 	}
@@ -95,7 +101,12 @@ func (s *Server) listFailures(a *backend, r *http.Request) (int, any, error) {
 		return 0, nil, err
 	}
 	page, err := a.client.Search(r.Context(), r.PathValue("queue"), core.SearchOptions{After: after, Count: true})
-	list := adminapi.FailureList{Messages: page.Matched, Examined: page.Examined, Damaged: page.Damaged, Next: nextCursor(&page)}
+	list := adminapi.FailureList{
+		Messages: page.Matched,
+		Examined: page.Examined,
+		Damaged:  page.Damaged,
+		Next:     nextCursor(&page),
+	}
 	isMonitor := !s.revealContent(r)
 	groups := inspect.Failures{}
 	for _, g := range page.Failures {

@@ -22,7 +22,8 @@ import (
 // because the queue is internal. It refuses every action that it does not list, so a new route is safe by default.
 func (a *backend) checkInternal(ctx context.Context, action, name string) error {
 	if a.client.Guard(name).Reserved && (action == "queue.send" || action == "binding.create") {
-		return fmt.Errorf("%w: the queue %s is reserved for a plugin, which chooses its messages", core.ErrForbidden, name)
+		return fmt.Errorf("%w: the queue %s is reserved for a plugin, which chooses its messages",
+			core.ErrForbidden, name)
 	}
 	if !a.client.ReservedQueue(name) {
 		return nil
@@ -73,12 +74,14 @@ func internalError(q core.Queue, action string) error {
 		advice = "to end the connection, find it with 'broker connection ls' and use 'broker connection close'"
 	case !belongsToSession(q):
 		owner = "several clients"
-		advice = "empty it with 'broker queue purge', or end their sessions with 'broker session rm' and 'broker connection close'"
+		advice = "empty it with 'broker queue purge', " +
+			"or end their sessions with 'broker session rm' and 'broker connection close'"
 	}
 	if action == "queue.send" || action == "queue.import" {
 		advice = "to reach subscribers, use 'broker topic pub'"
 	}
-	return fmt.Errorf("%w: %s is the internal queue of %s, which would not be told about this change; %s", core.ErrForbidden, q.Name, owner, advice)
+	return fmt.Errorf("%w: %s is the internal queue of %s, which would not be told about this change; %s",
+		core.ErrForbidden, q.Name, owner, advice)
 }
 
 // checkInternalSettings refuses the new settings of an internal queue if they would divert or reorder the client's
@@ -90,7 +93,8 @@ func (a *backend) checkInternalSettings(old core.Queue, cfg *settings.QueueConfi
 		return internalError(old, "")
 	case !cfg.Forwarding.Empty() && !reflect.DeepEqual(cfg.Forwarding, was.Forwarding), cfg.Delay != was.Delay,
 		cfg.IdleExpiry != was.IdleExpiry, !maps.Equal(cfg.Attributes, was.Attributes):
-		return fmt.Errorf("%w; 'broker queue set' can change its limits and its redelivery settings", internalError(old, ""))
+		return fmt.Errorf("%w; 'broker queue set' can change its limits and its redelivery settings",
+			internalError(old, ""))
 	}
 	return nil
 }
@@ -115,7 +119,8 @@ func (a *backend) checkBinding(ctx context.Context, action, filter, queue string
 	}
 	stats, err := a.client.Stats(ctx, queue)
 	if err == nil && stats.Consumers > 0 {
-		err = fmt.Errorf("%w: a connected client has subscribed to %s through this binding, and would not be told about this change; "+
+		err = fmt.Errorf("%w: a connected client has subscribed to %s through this binding, "+
+			"and would not be told about this change; "+
 			"stop the client, or use 'broker connection close --queue %s'", core.ErrForbidden, filter, queue)
 	}
 	return err

@@ -75,11 +75,14 @@ func (a *backend) resumeShard(r *http.Request) (int, any, error) {
 // suspended reports whether this shard's own counts must not be trusted.
 func (a *backend) suspended() bool { return a.shards != nil && a.shards.Suspended() }
 
-func (a *backend) changeShard(r *http.Request, number string, change func(Shards, context.Context, int) error) (int, any, error) {
+func (a *backend) changeShard(
+	r *http.Request, number string, change func(Shards, context.Context, int) error,
+) (int, any, error) {
 	shard, err := strconv.Atoi(number)
 	switch {
 	case err != nil || shard < 0 || shard > core.MaxShard:
-		return 0, nil, fmt.Errorf("%w: invalid shard %.40q: use a number from 0 to %d", errBadRequest, number, core.MaxShard)
+		return 0, nil, fmt.Errorf("%w: invalid shard %.40q: use a number from 0 to %d",
+			errBadRequest, number, core.MaxShard)
 	case a.shards == nil:
 		return 0, nil, errNoCluster
 	}

@@ -16,7 +16,8 @@ import (
 // maxStandbyBodyBytes is small, because the clients of a standby are anonymous.
 const maxStandbyBodyBytes = 4 << 10
 
-var errStandby = errors.New("this broker is a standby that waits for the lock of the shared data directory; use the primary")
+var errStandby = errors.New(
+	"this broker is a standby that waits for the lock of the shared data directory; use the primary")
 
 // ServeStandby handles HTTP requests on ln while the node waits for a shared data directory.
 //
@@ -50,7 +51,10 @@ func serveStandbyJolokia(w http.ResponseWriter, r *http.Request) {
 
 func refuseAsStandby(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Retry-After", "1")
-	writeError(w, http.StatusServiceUnavailable, adminapi.Error{Code: adminapi.CodeStandby, Message: errStandby.Error()})
+	writeError(w, http.StatusServiceUnavailable, adminapi.Error{
+		Code:    adminapi.CodeStandby,
+		Message: errStandby.Error(),
+	})
 }
 
 // standbySource is the jolokia.Source of a node that has no store.

@@ -62,7 +62,12 @@ func (a *backend) startTask(r *http.Request, b []byte) (int, any, error) {
 
 func moveOptions(req *adminapi.TaskRequest, source string) core.MoveOptions {
 	o := core.MoveOptions{
-		Source: source, Destination: req.Destination, Rate: req.Rate, SkipUnroutable: true, Limit: req.Count, Delete: req.Delete,
+		Source:         source,
+		Destination:    req.Destination,
+		Rate:           req.Rate,
+		SkipUnroutable: true,
+		Limit:          req.Count,
+		Delete:         req.Delete,
 	}
 	if req.Filter != nil {
 		o.Filter = req.Filter.Core()
@@ -120,7 +125,9 @@ func auditTask(r *http.Request, req *adminapi.TaskRequest) {
 
 // previewTask counts the messages that a task would take. It fails if one of the filter's IDs matches no message.
 // Unless countAll is set, it stops once it has found every ID.
-func (a *backend) previewTask(ctx context.Context, o *core.MoveOptions, countAll bool) (preview adminapi.TaskPreview, _ error) {
+func (a *backend) previewTask(
+	ctx context.Context, o *core.MoveOptions, countAll bool,
+) (preview adminapi.TaskPreview, _ error) {
 	search := core.SearchOptions{Filter: o.Filter, Limit: maxMessages, Count: len(o.Filter.IDs) == 0}
 	if o.Filter.IsZero() {
 		q, err := a.client.Queue(ctx, o.Source)
@@ -175,7 +182,8 @@ func (a *backend) checkDeadLetters(r *http.Request, name string) error {
 	}
 	sources, err := a.client.Sources(r.Context(), name, "", 1)
 	if err == nil && len(sources) == 0 {
-		err = fmt.Errorf("%w: %s is not a dead-letter queue, so a destination is required", core.ErrInvalidArgument, name)
+		err = fmt.Errorf("%w: %s is not a dead-letter queue, so a destination is required",
+			core.ErrInvalidArgument, name)
 	}
 	return err
 }

@@ -122,7 +122,12 @@ func (a *backend) publishTopic(r *http.Request, b []byte) (int, any, error) {
 	}
 	res := adminapi.TopicResponse{Messages: make([]adminapi.TopicPublished, len(out))}
 	for i, p := range out {
-		res.Messages[i] = adminapi.TopicPublished{ID: msgs[i].ID.String(), Queues: p.Matched, Full: p.Full, TooLarge: p.TooLarge}
+		res.Messages[i] = adminapi.TopicPublished{
+			ID:       msgs[i].ID.String(),
+			Queues:   p.Matched,
+			Full:     p.Full,
+			TooLarge: p.TooLarge,
+		}
 	}
 	return http.StatusOK, res, nil
 }
@@ -146,17 +151,24 @@ func (a *backend) listRetained(r *http.Request) (int, any, error) {
 }
 
 // retainedPage reads up to limit retained messages, and fewer if memory is short.
-func (a *backend) retainedPage(ctx context.Context, memory *chargedWriter, filter, after string, limit int) (list adminapi.RetainedList, err error) {
+func (a *backend) retainedPage(
+	ctx context.Context, memory *chargedWriter, filter, after string, limit int,
+) (list adminapi.RetainedList, err error) {
 	size := 0
 	more := false
 	err = a.client.Retained().Visit(ctx, filter, after, func(topic string, m *core.Stored) bool {
-		fits := len(list.Retained) < limit && size+len(m.Body) <= maxResponseBytes && memory.grantMessage(int64(m.SizeBytes()))
+		fits := len(list.Retained) < limit &&
+			size+len(m.Body) <= maxResponseBytes &&
+			memory.grantMessage(int64(m.SizeBytes()))
 		if !fits && len(list.Retained) > 0 {
 			more = true
 			return false
 		}
 		size += len(m.Body)
-		list.Retained = append(list.Retained, adminapi.Retained{Topic: topic, Message: apiMessage(m, core.MessageState{})})
+		list.Retained = append(list.Retained, adminapi.Retained{
+			Topic:   topic,
+			Message: apiMessage(m, core.MessageState{}),
+		})
 		return true
 	})
 	if more {

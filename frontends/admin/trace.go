@@ -36,7 +36,8 @@ func parseTraceQuery(q url.Values) (f activity.Filter, duration time.Duration, e
 	emptyUser := q.Has("user") && f.User == ""
 	emptyClientID := q.Has("client_id") && f.ClientID == ""
 	if f == (activity.Filter{}) || emptyUser || emptyClientID {
-		return f, 0, fmt.Errorf("%w: select the clients to trace with a non-empty user, client_id or connection", errBadRequest)
+		return f, 0, fmt.Errorf("%w: select the clients to trace with a non-empty user, client_id or connection",
+			errBadRequest)
 	}
 	duration, err = time.ParseDuration(cmp.Or(q.Get("duration"), adminapi.DefaultTraceDuration.String()))
 	if err != nil || duration <= 0 || duration > adminapi.MaxTraceDuration {
@@ -52,7 +53,13 @@ func (s *Server) traceConnections(w http.ResponseWriter, r *http.Request) {
 		s.relay(w, r)
 		return
 	}
-	t := &traceStream{backend: a, shard: a.ownShard(), w: w, remote: make(chan adminapi.TraceLine), followed: map[int]bool{}}
+	t := &traceStream{
+		backend:  a,
+		shard:    a.ownShard(),
+		w:        w,
+		remote:   make(chan adminapi.TraceLine),
+		followed: map[int]bool{},
+	}
 	a.release() // a trace does not use the engine, and must not delay a handover
 	user := callerOf(r).principal.Name
 	filter, duration, err := parseTraceQuery(r.URL.Query())
@@ -60,7 +67,8 @@ func (s *Server) traceConnections(w http.ResponseWriter, r *http.Request) {
 		err = s.conns.checkExists(a, r, filter.Connection)
 	}
 	if err == nil && !s.traces.add(user, 1) {
-		err = fmt.Errorf("%w: at most %d traces per user and %d in all can run; stop one first", core.ErrQuota, maxUserTraces, maxTraces)
+		err = fmt.Errorf("%w: at most %d traces per user and %d in all can run; stop one first",
+			core.ErrQuota, maxUserTraces, maxTraces)
 	}
 	if err != nil {
 		s.respond(w, r, 0, nil, err)
@@ -75,7 +83,8 @@ func (s *Server) traceConnections(w http.ResponseWriter, r *http.Request) {
 	defer t.followers.Wait()
 	defer cancel()
 	t.r = r.WithContext(ctx)
-	defer time.AfterFunc(duration+adminapi.WatchHeartbeat, func() { expireWrites(r) }).Stop() // in case the client stops reading
+	// In case the client stops reading.
+	defer time.AfterFunc(duration+adminapi.WatchHeartbeat, func() { expireWrites(r) }).Stop()
 	last := adminapi.TraceLine{Done: true}
 	if err := t.run(duration); err != nil {
 		_, e := mapError(err)
@@ -182,7 +191,9 @@ func (t *traceStream) follow(shard int, attempted func()) {
 		attempted()
 		if !done && !missing {
 			missing = true
-			t.forward(adminapi.TraceLine{Notice: fmt.Sprintf("shard %d is unavailable, so the events of its clients are being missed", shard)})
+			t.forward(adminapi.TraceLine{
+				Notice: fmt.Sprintf("shard %d is unavailable, so the events of its clients are being missed", shard),
+			})
 		}
 		if done || !wait.For(t.r.Context().Done(), traceRetryPause) {
 			return

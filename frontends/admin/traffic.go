@@ -18,7 +18,13 @@ type trafficCounts struct {
 
 func countsOf(c Conn) trafficCounts {
 	t := c.Traffic()
-	return trafficCounts{c.ID(), t.Load(traffic.Received), t.Load(traffic.Delivered), t.Load(traffic.BytesIn), t.Load(traffic.BytesOut)}
+	return trafficCounts{
+		c.ID(),
+		t.Load(traffic.Received),
+		t.Load(traffic.Delivered),
+		t.Load(traffic.BytesIn),
+		t.Load(traffic.BytesOut),
+	}
 }
 
 type trafficSample struct {
@@ -59,8 +65,14 @@ func (m *trafficMeter) describe(c Conn) adminapi.ConnectionTraffic {
 	now := countsOf(c)
 	seconds := max(time.Since(since).Seconds(), 1)
 	return adminapi.ConnectionTraffic{
-		Received: now.received, Delivered: now.delivered, BytesIn: now.bytesIn, BytesOut: now.bytesOut,
-		Refused: t.Load(traffic.Refused), Acknowledged: t.Load(traffic.Acknowledged), Rejected: t.Load(traffic.Rejected), Errors: t.Load(traffic.Errors),
+		Received:      now.received,
+		Delivered:     now.delivered,
+		BytesIn:       now.bytesIn,
+		BytesOut:      now.bytesOut,
+		Refused:       t.Load(traffic.Refused),
+		Acknowledged:  t.Load(traffic.Acknowledged),
+		Rejected:      t.Load(traffic.Rejected),
+		Errors:        t.Load(traffic.Errors),
 		ReceivedRate:  float64(now.received-before.received) / seconds,
 		DeliveredRate: float64(now.delivered-before.delivered) / seconds,
 		BytesInRate:   float64(now.bytesIn-before.bytesIn) / seconds,

@@ -33,7 +33,8 @@ func (d definitionsAPI) user(name string) adminapi.User {
 		u.HasPassword = true
 		u.Source = apiSource(e)
 	}
-	if _, plain, ok := strings.Cut(name, ":"); ok && !strings.HasPrefix(name, "group:") && d.has(definitions.KindDisabled, plain) {
+	_, plain, ok := strings.Cut(name, ":")
+	if ok && !strings.HasPrefix(name, "group:") && d.has(definitions.KindDisabled, plain) {
 		u.DisabledAs = plain
 	}
 	return u
@@ -123,7 +124,9 @@ func (d definitionsAPI) warnOfNoAccess(out *adminapi.Applied, name string) {
 	switch {
 	case d.has(definitions.KindDisabled, name):
 		out.Warnings = append(out.Warnings, "this name is disabled; see 'broker user enable'")
-	case d.enforcer.Enforces(definitions.KindPermission) && !d.has(definitions.KindPermission, "user:"+name) && !d.has(definitions.KindRole, name):
+	case d.enforcer.Enforces(definitions.KindPermission) &&
+		!d.has(definitions.KindPermission, "user:"+name) &&
+		!d.has(definitions.KindRole, name):
 		out.Warnings = append(out.Warnings, "this name has no permissions of its own; see 'broker acl add'")
 	}
 }
@@ -194,21 +197,26 @@ func (d definitionsAPI) disableUser(a *backend, r *http.Request, _ []byte) (any,
 		return nil, err
 	}
 	if plain, ok := clientName(name); ok && !exact {
-		return nil, fmt.Errorf("%w: disabling %.200q would not block the user's messaging clients; disable %.200q, which covers every login method, "+
-			"or use --exact (exact=true) if you mean only the name with the prefix", definitions.ErrInvalid, name, plain)
+		return nil, fmt.Errorf("%w: disabling %.200q would not block the user's messaging clients; disable %.200q, "+
+			"which covers every login method, "+
+			"or use --exact (exact=true) if you mean only the name with the prefix",
+			definitions.ErrInvalid, name, plain)
 	}
 	known := d.has(definitions.KindUser, name) || d.has(definitions.KindRole, name) || len(d.keysOf(name)) > 0
 	if key, isKey := d.store.Get(definitions.KindAccessKey, name); isKey && !known && !exact {
-		return nil, fmt.Errorf("%w: %q is an access key of user %q; remove it with 'broker user key rm', disable that user, "+
-			"or use --exact (exact=true) if you mean a user with the key's name", definitions.ErrInvalid, name, definitions.KeyUser(key))
+		return nil, fmt.Errorf(
+			"%w: %q is an access key of user %q; remove it with 'broker user key rm', disable that user, "+
+				"or use --exact (exact=true) if you mean a user with the key's name",
+			definitions.ErrInvalid, name, definitions.KeyUser(key))
 	}
 	out, err := d.change(a, r, definitions.Put(definitions.KindDisabled, name, definitions.Disabled{}))
 	switch {
 	case name == "*" || strings.HasPrefix(name, "group:"):
 		out.Warnings = append(out.Warnings, "only a user with exactly this name is disabled, not a group of users")
 	case !known:
-		out.Warnings = append(out.Warnings, "this name has no password or access key; unless it is that of a JWT, a certificate "+
-			"or an external user, check its spelling (admin tokens cannot be disabled)")
+		out.Warnings = append(out.Warnings,
+			"this name has no password or access key; unless it is that of a JWT, a certificate "+
+				"or an external user, check its spelling (admin tokens cannot be disabled)")
 	}
 	return out, err
 }
@@ -225,7 +233,8 @@ func (s *Server) refuseTokenName(disable http.Handler) http.Handler {
 			return
 		}
 		s.respond(w, r, 0, nil, fmt.Errorf("%w: %.200q is an admin token, which cannot be disabled; "+
-			"remove it from admin.tokens on each node and reload, or use --exact (exact=true) if you mean a user with that name",
+			"remove it from admin.tokens on each node and reload, "+
+			"or use --exact (exact=true) if you mean a user with that name",
 			definitions.ErrInvalid, name))
 	})
 }
@@ -234,7 +243,8 @@ func (d definitionsAPI) enableUser(a *backend, r *http.Request, _ []byte) (any, 
 	name := r.PathValue("name")
 	u := d.user(name)
 	if u.DisabledAs != "" && !u.Disabled {
-		return nil, fmt.Errorf("%w: %.200q is blocked because %.200q is disabled; enable that name", definitions.ErrInvalid, name, u.DisabledAs)
+		return nil, fmt.Errorf("%w: %.200q is blocked because %.200q is disabled; enable that name",
+			definitions.ErrInvalid, name, u.DisabledAs)
 	}
 	if u.Source == nil && len(d.keysOf(name)) == 0 {
 		return nil, fmt.Errorf("user %.200q: %w", name, definitions.ErrNotFound)
@@ -274,7 +284,12 @@ func (d definitionsAPI) keyNameWarnings(changes []definitions.Entry) (warnings [
 func (d definitionsAPI) listAccessKeys(r *http.Request) (any, error) {
 	keys, next, err := listDefinitions(d, r, func(e definitions.Entry) adminapi.AccessKey {
 		user := definitions.KeyUser(e)
-		return adminapi.AccessKey{ID: e.Name, User: user, Disabled: d.has(definitions.KindDisabled, user), Source: apiSource(e)}
+		return adminapi.AccessKey{
+			ID:       e.Name,
+			User:     user,
+			Disabled: d.has(definitions.KindDisabled, user),
+			Source:   apiSource(e),
+		}
 	}, definitions.KindAccessKey)
 	return adminapi.AccessKeyList{AccessKeys: keys, Next: next}, err
 }
@@ -314,8 +329,14 @@ func (d definitionsAPI) createAccessKey(a *backend, r *http.Request, b []byte) (
 func apiQuota(e definitions.Entry) adminapi.Quota {
 	q := definitions.Decode[definitions.Quota](e)
 	return adminapi.Quota{
-		Name: e.Name, Connections: q.Connections, Queues: q.Queues, Subscriptions: q.Subscriptions,
-		RetainedSize: (*adminapi.ByteSize)(q.RetainedSize), PublishRate: q.PublishRate, Fanout: q.Fanout, Source: versionedSource(e),
+		Name:          e.Name,
+		Connections:   q.Connections,
+		Queues:        q.Queues,
+		Subscriptions: q.Subscriptions,
+		RetainedSize:  (*adminapi.ByteSize)(q.RetainedSize),
+		PublishRate:   q.PublishRate,
+		Fanout:        q.Fanout,
+		Source:        versionedSource(e),
 	}
 }
 

@@ -64,7 +64,8 @@ func (s *Server) watchTopics(w http.ResponseWriter, r *http.Request) {
 		err = checkFilter(filter)
 	}
 	if err == nil && !s.watchers.add(c.principal.Name, 1) {
-		err = fmt.Errorf("%w: at most %d topic watchers per user and %d in all can run; stop one first", core.ErrQuota, maxUserWatchers, maxWatchers)
+		err = fmt.Errorf("%w: at most %d topic watchers per user and %d in all can run; stop one first",
+			core.ErrQuota, maxUserWatchers, maxWatchers)
 	}
 	if err != nil {
 		s.respond(w, r, 0, nil, err)

@@ -53,7 +53,8 @@ func (c *Config) Validate() error {
 		attrFilterPolicy+":", "filter_policy:",
 		attrRedrivePolicy+":", "dead_letter_queue:",
 		attrDeliveryPolicy+":", "delivery_policy:",
-		"Filter policy scope MessageAttributes does not support nested filter policy", "a nested filter_policy needs filter_policy_scope: MessageBody")
+		"Filter policy scope MessageAttributes does not support nested filter policy",
+		"a nested filter_policy needs filter_policy_scope: MessageBody")
 	report := func(err error, key string, args ...any) {
 		if err != nil {
 			errs = append(errs, fmt.Errorf("sns.%s: %s", fmt.Sprintf(key, args...), plain.Replace(err.Error())))
@@ -62,7 +63,8 @@ func (c *Config) Validate() error {
 	_, err := parseAllowList(c.AllowedEndpoints, false)
 	report(err, "allowed_endpoints")
 	if c.CertificateURLBase != "" && !awswire.ValidURLBase(c.CertificateURLBase) {
-		report(fmt.Errorf("invalid URL %q: use a URL such as https://sns.us-east-1.amazonaws.com", c.CertificateURLBase), "certificate_url_base")
+		report(fmt.Errorf("invalid URL %q: use a URL such as https://sns.us-east-1.amazonaws.com",
+			c.CertificateURLBase), "certificate_url_base")
 	}
 	if !c.Enabled && len(c.Topics) > 0 {
 		report(errors.New("topics cannot be declared while sns.enabled is false"), "topics")
@@ -92,16 +94,19 @@ func (c *Config) Validate() error {
 // record returns a topic's stored record with the declared attributes and tags added.
 func (t *Topic) record(r topicRecord) (_ topicRecord, err error) {
 	if !validTopicName(t.Name, isFIFO(t.Name)) {
-		return r, fmt.Errorf(`invalid name %q: use 1-%d letters, digits, "-" or "_", optionally ending in .fifo`, t.Name, maxTopicName)
+		return r, fmt.Errorf(`invalid name %q: use 1-%d letters, digits, "-" or "_", optionally ending in .fifo`,
+			t.Name, maxTopicName)
 	}
 	r = r.clone()
 	maps.Copy(r.Tags, t.Tags)
 	err = setEach(t.Attributes, func(name, value string) error {
 		err := r.set(name, value)
 		if err != nil && name == attrFIFO {
-			return fmt.Errorf("attribute %s contradicts the name: a topic is a FIFO topic if its name ends in .fifo", name)
+			return fmt.Errorf("attribute %s contradicts the name: a topic is a FIFO topic if its name ends in .fifo",
+				name)
 		} else if err != nil && err.Error() == textInvalid+"AttributeName" {
-			return fmt.Errorf("unknown attribute %q: use a name from the SNS API, such as %s", name, attrSignatureVersion)
+			return fmt.Errorf("unknown attribute %q: use a name from the SNS API, such as %s",
+				name, attrSignatureVersion)
 		}
 		return err
 	})
@@ -110,7 +115,13 @@ func (t *Topic) record(r topicRecord) (_ topicRecord, err error) {
 
 // record returns the record of a declared subscription, without the fields that the broker chooses.
 func (s *Subscription) record(aws *awswire.Endpoint, topic string) (subscriptionRecord, error) {
-	r := subscriptionRecord{Topic: topic, Protocol: protocolSQS, Endpoint: aws.ARN("", "sqs", s.Queue), Declared: true, Attributes: map[string]string{}}
+	r := subscriptionRecord{
+		Topic:      topic,
+		Protocol:   protocolSQS,
+		Endpoint:   aws.ARN("", "sqs", s.Queue),
+		Declared:   true,
+		Attributes: map[string]string{},
+	}
 	if (s.Queue == "") == (s.URL == "") {
 		return r, errors.New("set either queue or url")
 	}
@@ -130,7 +141,9 @@ func (s *Subscription) record(aws *awswire.Endpoint, topic string) (subscription
 		r.Endpoint = string(s.URL)
 	}
 	attributes := map[string]string{
-		attrRaw: fmt.Sprint(s.Raw), attrFilterPolicy: s.FilterPolicy, attrFilterScope: cmp.Or(s.FilterPolicyScope, scopeAttributes),
+		attrRaw:            fmt.Sprint(s.Raw),
+		attrFilterPolicy:   s.FilterPolicy,
+		attrFilterScope:    cmp.Or(s.FilterPolicyScope, scopeAttributes),
 		attrDeliveryPolicy: s.DeliveryPolicy,
 	}
 	if s.DeadLetterQueue != "" {

@@ -171,7 +171,8 @@ func parseTopicDelivery(text string) (topicDeliveryPolicy, error) {
 		err = decodePolicy(text, &p)
 	}
 	if err != nil {
-		return p.HTTP, invalid("%s: failed to parse JSON. %v", attrDeliveryPolicy, strings.TrimPrefix(err.Error(), textInvalid))
+		return p.HTTP, invalid("%s: failed to parse JSON. %v",
+			attrDeliveryPolicy, strings.TrimPrefix(err.Error(), textInvalid))
 	}
 	return p.HTTP, new(p.HTTP.apply(deliveryPolicy{})).check()
 }

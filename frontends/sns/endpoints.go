@@ -54,7 +54,8 @@ func parseAllowList(entries []string, dev bool) (*allowList, error) {
 			valid = valid && awswire.ValidName(strings.ReplaceAll(strings.TrimPrefix(r.name, "*."), ".", ""))
 		}
 		if !valid {
-			return nil, fmt.Errorf("invalid entry %q: use HOST[:PORT], *.DOMAIN[:PORT], a network such as 10.0.0.0/8, or *", entry)
+			return nil, fmt.Errorf(
+				"invalid entry %q: use HOST[:PORT], *.DOMAIN[:PORT], a network such as 10.0.0.0/8, or *", entry)
 		}
 		list.rules = append(list.rules, r)
 	}
@@ -92,15 +93,20 @@ func inAny(ip netip.Addr, networks ...string) bool {
 }
 
 func isPublic(ip netip.Addr) bool {
-	return !ip.IsLoopback() && !ip.IsPrivate() && !inAny(ip, "100.64.0.0/10", "198.18.0.0/15", "240.0.0.0/4", "fec0::/10")
+	return !ip.IsLoopback() &&
+		!ip.IsPrivate() &&
+		!inAny(ip, "100.64.0.0/10", "198.18.0.0/15", "240.0.0.0/4", "fec0::/10")
 }
 
 // isForbidden reports whether no setting can allow an address. Clouds serve credentials at link-local addresses and at a
 // few others. The IPv6 networks in the list embed an IPv4 address, which could be one of those.
 func isForbidden(ip netip.Addr) bool {
-	return !ip.IsLoopback() && (!ip.IsGlobalUnicast() || inAny(ip,
+	if ip.IsLoopback() {
+		return false
+	}
+	return !ip.IsGlobalUnicast() || inAny(ip,
 		"0.0.0.0/8", "100.100.100.200/32", "168.63.129.16/32", "192.0.0.0/24",
-		"fd00:ec2::/32", "fd20:ce::254/128", "::/96", "64:ff9b::/32", "2002::/16"))
+		"fd00:ec2::/32", "fd20:ce::254/128", "::/96", "64:ff9b::/32", "2002::/16")
 }
 
 // endpointDialer connects only to the endpoints that the broker may call.

@@ -57,7 +57,13 @@ func (e exportedSubscription) sameSettings(o exportedSubscription) bool {
 }
 
 func (e exportedSubscription) parse(aws *awswire.Endpoint, topic string) (*subscription, error) {
-	r := subscriptionRecord{Topic: topic, Protocol: e.Protocol, Endpoint: e.Endpoint, Attributes: map[string]string{}, User: e.User}
+	r := subscriptionRecord{
+		Topic:      topic,
+		Protocol:   e.Protocol,
+		Endpoint:   e.Endpoint,
+		Attributes: map[string]string{},
+		User:       e.User,
+	}
 	if e.Protocol == protocolSQS {
 		r.Endpoint = aws.ARN("", "sqs", e.Endpoint)
 	}
@@ -82,7 +88,12 @@ func (p *Plugin) Export(ctx context.Context) (objects [][]byte, err error) {
 	for _, name := range s.names {
 		t := s.topic(name)
 		r := t.settings.Load()
-		e := exportedTopic{Name: name, Attributes: r.Attributes, Tags: r.Tags, DataProtectionPolicy: r.DataProtectionPolicy}
+		e := exportedTopic{
+			Name:                 name,
+			Attributes:           r.Attributes,
+			Tags:                 r.Tags,
+			DataProtectionPolicy: r.DataProtectionPolicy,
+		}
 		for _, sub := range t.subscriptions {
 			if sub.State != stateDeleted {
 				e.Subscriptions = append(e.Subscriptions, sub.exported())
@@ -159,7 +170,9 @@ func (im *topicImport) planTopic(ctx context.Context, e exportedTopic) error {
 	if t == nil {
 		t = new(topic)
 		im.add("create SNS topic "+e.Name, save)
-	} else if !maps.Equal(r.Attributes, old.Attributes) || !maps.Equal(r.Tags, old.Tags) || r.DataProtectionPolicy != old.DataProtectionPolicy {
+	} else if !maps.Equal(r.Attributes, old.Attributes) ||
+		!maps.Equal(r.Tags, old.Tags) ||
+		r.DataProtectionPolicy != old.DataProtectionPolicy {
 		im.add("update SNS topic "+e.Name, save)
 	}
 	if len(e.Subscriptions) > maxSubscriptions {
@@ -198,7 +211,9 @@ func (im *topicImport) skipMasked(t *topic, sub *subscription) {
 		have := other.exported()
 		return have.Endpoint == want.Endpoint && have.sameSettings(want)
 	}) {
-		im.warnings = append(im.warnings, fmt.Sprintf("skipped the subscription of %s to SNS topic %s: replace %s in its URL with the secret", sub.loggedEndpoint(), sub.Topic, mask))
+		im.warnings = append(im.warnings, fmt.Sprintf(
+			"skipped the subscription of %s to SNS topic %s: replace %s in its URL with the secret",
+			sub.loggedEndpoint(), sub.Topic, mask))
 	}
 }
 
@@ -218,7 +233,8 @@ func (im *topicImport) planSubscription(ctx context.Context, old, sub *subscript
 			r.ID = old.ID
 		}
 		if sub.isHTTP() {
-			im.warnings = append(im.warnings, "the "+subject+" gets messages only once the endpoint confirms it; its host must be in sns.allowed_endpoints")
+			im.warnings = append(im.warnings, "the "+subject+
+				" gets messages only once the endpoint confirms it; its host must be in sns.allowed_endpoints")
 		}
 		im.add("create "+subject, func() error { return im.subscribe(ctx, im.broker, &r) })
 	case old.exported().sameSettings(sub.exported()):

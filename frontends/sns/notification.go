@@ -117,7 +117,9 @@ func (s *service) copyFor(sub *subscription, o *core.Offer) core.Copy {
 	var c core.Copy
 	if sub.raw || sub.Protocol == protocolSMS {
 		c.Message = n.bare(v)
-		c.Undeliverable = sub.Protocol == protocolSQS && o.Message.Origin == core.OriginSQS && len(n.attributes) > maxRawAttributes
+		c.Undeliverable = sub.Protocol == protocolSQS &&
+			o.Message.Origin == core.OriginSQS &&
+			len(n.attributes) > maxRawAttributes
 	} else {
 		c = n.envelope(sub, v, s.signer.Load(), sub.isHTTP() || s.signForQueues.Load())
 	}
@@ -205,7 +207,10 @@ func (n *notification) prepare(v *variant, t *topicSettings, key *signer) (e sha
 	attributes := n.attributes
 	if !utf8.Valid(v.text) || awswire.HasNonCharacter(v.text) {
 		text = base64.StdEncoding.EncodeToString(v.text)
-		attributes = append(slices.Clip(attributes), core.Attribute{Name: message.AttributeBodyEncoding, Value: []byte(message.EncodingBase64)})
+		attributes = append(slices.Clip(attributes), core.Attribute{
+			Name:  message.AttributeBodyEncoding,
+			Value: []byte(message.EncodingBase64),
+		})
 	}
 	fields := [][2]string{{"Type", typeNotification}, {"MessageId", n.Message.ID.String()}, {"TopicArn", n.topicARN}}
 	if n.subject != "" {
@@ -278,7 +283,11 @@ func timestamp(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.
 // withHeaders returns m with the attributes from which an outbox makes the HTTP headers.
 func withHeaders(m core.Message, kind, topicARN string, id core.MessageID, raw bool) core.Message {
 	add := func(name, value string) {
-		m.Attributes = append(slices.Clip(m.Attributes), core.Attribute{Kind: core.AttributeSystem, Name: headerAttribute + name, Value: []byte(value)})
+		m.Attributes = append(slices.Clip(m.Attributes), core.Attribute{
+			Kind:  core.AttributeSystem,
+			Name:  headerAttribute + name,
+			Value: []byte(value),
+		})
 	}
 	add("message-type", kind)
 	add("message-id", id.String())
@@ -295,7 +304,8 @@ func (s *service) notice(sub *subscription, t *topicSettings, kind string) core.
 	topicARN := s.aws.ARN(cmp.Or(sub.Region, t.Region), pluginName, t.Name)
 	text := "You have chosen to subscribe to the topic " + topicARN + ".\nTo confirm the subscription"
 	if kind == typeUnsubscribe {
-		text = "You have chosen to deactivate subscription " + sub.arn(topicARN) + ".\nTo cancel this operation and restore the subscription"
+		text = "You have chosen to deactivate subscription " + sub.arn(topicARN) +
+			".\nTo cancel this operation and restore the subscription"
 	}
 	id := core.NewMessageID()
 	key := s.signer.Load()
@@ -330,8 +340,10 @@ func (k *keyPair) signer(urlBase string) (*signer, error) {
 	key, err := x509.ParsePKCS1PrivateKey(k.Key)
 	sum := sha256.Sum256(k.Certificate)
 	return &signer{
-		key: key, certificate: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: k.Certificate}),
-		path: awswire.CertificatePrefix + hex.EncodeToString(sum[:16]) + ".pem", urlBase: strings.TrimRight(urlBase, "/"),
+		key:         key,
+		certificate: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: k.Certificate}),
+		path:        awswire.CertificatePrefix + hex.EncodeToString(sum[:16]) + ".pem",
+		urlBase:     strings.TrimRight(urlBase, "/"),
 	}, err
 }
 

@@ -132,7 +132,9 @@ func (r *outboxRunner) run(ctx context.Context, o *outbox) {
 
 // receive leases the next message. It reserves the memory before the message is read, because many outboxes can be reading
 // at the same time. The caller must release the reservation, even after an error.
-func (r *outboxRunner) receive(ctx context.Context, o *outbox, owner *core.Owner) (got []core.Delivery, held *reservation, err error) {
+func (r *outboxRunner) receive(
+	ctx context.Context, o *outbox, owner *core.Owner,
+) (got []core.Delivery, held *reservation, err error) {
 	var size int
 	reserve := func(block bool) bool {
 		if held == nil || held.size < size {
@@ -176,10 +178,17 @@ func (r *outboxRunner) pause(ctx context.Context, o *outbox, err error) {
 }
 
 // deliver makes one attempt, and settles the message according to its outcome.
-func (r *outboxRunner) deliver(ctx context.Context, sub *subscription, policy *deliveryPolicy, d *core.Delivery, p *payload) {
+func (r *outboxRunner) deliver(
+	ctx context.Context, sub *subscription, policy *deliveryPolicy, d *core.Delivery, p *payload,
+) {
 	client := r.broker
 	if u := sub.User; u != nil {
-		client = r.clients.Client(core.Principal{Name: u.Name, Groups: u.Groups, Listed: u.Listed, Protocol: pluginName})
+		client = r.clients.Client(core.Principal{
+			Name:     u.Name,
+			Groups:   u.Groups,
+			Listed:   u.Listed,
+			Protocol: pluginName,
+		})
 	}
 	settlement := core.Settlement{Receipt: d.Receipt}
 	isNotice := len(d.Topic) == 0
@@ -202,7 +211,9 @@ func (r *outboxRunner) deliver(ctx context.Context, sub *subscription, policy *d
 
 // attempt posts a message unless its attempts are used up, and returns its settlement. Only an attempt that has failed
 // counts, not one that a shutdown or crash has interrupted.
-func (r *outboxRunner) attempt(ctx context.Context, c *core.Client, sub *subscription, policy *deliveryPolicy, d *core.Delivery, p *payload) core.Settlement {
+func (r *outboxRunner) attempt(
+	ctx context.Context, c *core.Client, sub *subscription, policy *deliveryPolicy, d *core.Delivery, p *payload,
+) core.Settlement {
 	retry := true
 	failures := int(d.State.Failures)
 	if failures <= policy.Retry.Retries {
@@ -254,12 +265,15 @@ func (r *outboxRunner) report(sub *subscription, outcome string, err error) {
 	}
 	sub.outbox.lastError.Store(&deliveryError{fmt.Sprintf("%.300v", err), time.Now()})
 	if r.deliveryWarning.Allow() {
-		r.host.Logger.Warn("SNS delivery failed", "topic", sub.Topic, "endpoint", sub.loggedEndpoint(), "outcome", outcome, "error", err)
+		r.host.Logger.Warn("SNS delivery failed",
+			"topic", sub.Topic, "endpoint", sub.loggedEndpoint(), "outcome", outcome, "error", err)
 	}
 }
 
 // post sends a message to the endpoint. After an error, it reports whether another attempt could succeed.
-func (r *outboxRunner) post(ctx context.Context, sub *subscription, policy *deliveryPolicy, d *core.Delivery, p *payload) (retry bool, _ error) {
+func (r *outboxRunner) post(
+	ctx context.Context, sub *subscription, policy *deliveryPolicy, d *core.Delivery, p *payload,
+) (retry bool, _ error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, sub.Endpoint, nil)
 	if err != nil {
 		return false, errors.New("invalid URL")
@@ -276,7 +290,9 @@ func (r *outboxRunner) post(ctx context.Context, sub *subscription, policy *deli
 		for a := range m.Attributes {
 			if a.Kind == core.AttributeSystem && strings.HasPrefix(a.Name, headerAttribute) {
 				h.Set(a.Name, string(a.Value))
-			} else if a.Kind == core.AttributeSystem && a.Name == traceAttribute && !bytes.ContainsAny(a.Value, "\r\n") {
+			} else if a.Kind == core.AttributeSystem &&
+				a.Name == traceAttribute &&
+				!bytes.ContainsAny(a.Value, "\r\n") {
 				h.Set("X-Amzn-Trace-Id", string(a.Value))
 			}
 		}
@@ -311,14 +327,17 @@ func (r *outboxRunner) post(ctx context.Context, sub *subscription, policy *deli
 
 // giveUp moves a message to the subscription's dead-letter queue, or counts it as discarded. It returns false if the message
 // must stay, because that queue cannot take it now.
-func (r *outboxRunner) giveUp(ctx context.Context, c *core.Client, sub *subscription, d *core.Delivery, p *payload, exhausted bool) bool {
+func (r *outboxRunner) giveUp(
+	ctx context.Context, c *core.Client, sub *subscription, d *core.Delivery, p *payload, exhausted bool,
+) bool {
 	reason := discard.Rejected
 	if exhausted {
 		reason = discard.MaxReceives
 	}
 	if sub.deadLetterQueue != "" {
 		var err error
-		if unread := p.use(ctx, func(m *core.Stored) { err = moveToDeadLetterQueue(ctx, c, sub, m, d.Receipt) }); unread != nil {
+		unread := p.use(ctx, func(m *core.Stored) { err = moveToDeadLetterQueue(ctx, c, sub, m, d.Receipt) })
+		if unread != nil {
 			sub.outbox.lastError.Store(&deliveryError{fmt.Sprintf("%.300v", unread), time.Now()})
 			return false
 		}
@@ -338,8 +357,17 @@ func (r *outboxRunner) giveUp(ctx context.Context, c *core.Client, sub *subscrip
 	return true
 }
 
-func moveToDeadLetterQueue(ctx context.Context, c *core.Client, sub *subscription, d *core.Stored, receipt core.Receipt) error {
-	m := core.Message{Body: d.Body, Group: string(d.Group), ContentType: string(d.ContentType), Topic: string(d.Topic), Origin: d.Origin, Internal: true}
+func moveToDeadLetterQueue(
+	ctx context.Context, c *core.Client, sub *subscription, d *core.Stored, receipt core.Receipt,
+) error {
+	m := core.Message{
+		Body:        d.Body,
+		Group:       string(d.Group),
+		ContentType: string(d.ContentType),
+		Topic:       string(d.Topic),
+		Origin:      d.Origin,
+		Internal:    true,
+	}
 	for a := range d.Attributes {
 		if a.Kind != core.AttributeSystem || !strings.HasPrefix(a.Name, headerAttribute) {
 			m.Attributes = append(m.Attributes, a)

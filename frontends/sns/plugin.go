@@ -137,9 +137,14 @@ func (p *Plugin) newClient() *http.Client {
 	return &http.Client{
 		// The transport uses no proxy, because the address that it dials must be the one that was checked.
 		Transport: &http.Transport{
-			DialContext: p.dialer.dial, TLSClientConfig: &tls.Config{RootCAs: p.roots, Time: p.host.Now}, DisableCompression: true,
-			MaxIdleConns: 2 * maxWindow, MaxIdleConnsPerHost: maxWindow, IdleConnTimeout: 30 * time.Second, MaxResponseHeaderBytes: 16 << 10,
-			TLSHandshakeTimeout: requestTimeout, // a handshake continues after its request has timed out
+			DialContext:            p.dialer.dial,
+			TLSClientConfig:        &tls.Config{RootCAs: p.roots, Time: p.host.Now},
+			DisableCompression:     true,
+			MaxIdleConns:           2 * maxWindow,
+			MaxIdleConnsPerHost:    maxWindow,
+			IdleConnTimeout:        30 * time.Second,
+			MaxResponseHeaderBytes: 16 << 10,
+			TLSHandshakeTimeout:    requestTimeout, // a handshake continues after its request has timed out
 		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Timeout:       requestTimeout,

@@ -129,7 +129,8 @@ func publishBatch(r *request) (err error) {
 		size = size + e.size
 	}
 	if size > s.maxBytes {
-		return fail(http.StatusBadRequest, "BatchRequestTooLong", "The length of all the messages put together is more than the limit.")
+		return fail(http.StatusBadRequest, "BatchRequestTooLong",
+			"The length of all the messages put together is more than the limit.")
 	}
 	if err := r.sendBatch(s, entries); err != nil {
 		return err
@@ -142,7 +143,8 @@ func publishBatch(r *request) (err error) {
 			r.host.Traffic.Add(traffic.Errors, 1)
 			r.response.Refused++
 			r.response.Reason += e.failure.withoutSecrets() + "\n"
-			failed.Group("member", "Id", e.id, "Code", e.failure.code, "Message", e.failure.message, "SenderFault", fmt.Sprint(e.failure.status < 500))
+			failed.Group("member", "Id", e.id,
+				"Code", e.failure.code, "Message", e.failure.message, "SenderFault", fmt.Sprint(e.failure.status < 500))
 			continue
 		}
 		r.result.Open("member")
@@ -172,7 +174,8 @@ func checkBatch(items []params) error {
 		case len(id) > maxEntryID:
 			return refuse("InvalidBatchEntryId", "The Id of a batch entry in the batch request is too long: %s", id)
 		case !awswire.ValidName(id):
-			return refuse("InvalidBatchEntryId", "The Id of a batch entry in the batch request contains an impermissible character: %s", id)
+			return refuse("InvalidBatchEntryId",
+				"The Id of a batch entry in the batch request contains an impermissible character: %s", id)
 		case slices.ContainsFunc(items[:i], func(other params) bool { return other["Id"] == id }):
 			return refuse("BatchEntryIdsNotDistinct", "Two or more batch entries in the request have the same Id.")
 		}
@@ -195,7 +198,9 @@ func (r *request) sendBatch(t *topicSettings, entries []*entry) error {
 		if err != nil && i == 0 {
 			return err
 		} else if err != nil && e.failure == nil {
-			e.failure = cmp.Or(asFailure(err), &failure{http.StatusServiceUnavailable, "ServiceUnavailable", err.Error()})
+			e.failure = cmp.Or(asFailure(err), &failure{
+				http.StatusServiceUnavailable, "ServiceUnavailable", err.Error(),
+			})
 		}
 	}
 	return nil
@@ -246,7 +251,8 @@ func (r *request) parseEntry(t *topicSettings, p params, path string) (e entry, 
 	*m = core.Message{ID: core.NewMessageID(), Origin: core.OriginSQS}
 	items := p.list("MessageAttributes.entry.")
 	if len(items) > maxAttributes {
-		return e, invalidAttribute("Number of message attributes [%d] exceeds the allowed maximum [%d].", len(items), maxAttributes)
+		return e, invalidAttribute("Number of message attributes [%d] exceeds the allowed maximum [%d].",
+			len(items), maxAttributes)
 	}
 	for _, item := range items {
 		a, err := parseAttribute(item, path)
@@ -262,16 +268,32 @@ func (r *request) parseEntry(t *topicSettings, p params, path string) (e entry, 
 	e.id = p["Id"]
 	e.size = len(text) + m.CountedBytes()
 	if subject, ok := p["Subject"]; ok {
-		if subject == "" || utf8.RuneCountInString(subject) > maxSubject || strings.ContainsFunc(subject, unicode.IsControl) {
+		if subject == "" ||
+			utf8.RuneCountInString(subject) > maxSubject ||
+			strings.ContainsFunc(subject, unicode.IsControl) {
 			return e, invalid("Subject")
 		}
-		m.Attributes = append(m.Attributes, core.Attribute{Name: subjectAttribute, Type: "String", Value: []byte(subject)})
+		m.Attributes = append(m.Attributes, core.Attribute{
+			Name:  subjectAttribute,
+			Type:  "String",
+			Value: []byte(subject),
+		})
 	}
 	if len(r.Trace) > 0 {
-		m.Attributes = append(m.Attributes, core.Attribute{Kind: core.AttributeSystem, Name: traceAttribute, Type: "String", Value: r.Trace})
+		m.Attributes = append(m.Attributes, core.Attribute{
+			Kind:  core.AttributeSystem,
+			Name:  traceAttribute,
+			Type:  "String",
+			Value: r.Trace,
+		})
 	}
 	if region := r.aws.Region(r.Region); region != r.aws.Region(t.Region) {
-		m.Attributes = append(m.Attributes, core.Attribute{Kind: core.AttributeSystem, Name: regionAttribute, Type: "String", Value: []byte(region)})
+		m.Attributes = append(m.Attributes, core.Attribute{
+			Kind:  core.AttributeSystem,
+			Name:  regionAttribute,
+			Type:  "String",
+			Value: []byte(region),
+		})
 	}
 	m.Body = []byte(text)
 	switch p["MessageStructure"] {
@@ -296,18 +318,22 @@ func setGroup(m *core.Message, t *topicSettings, p params) error {
 	for _, name := range []string{"MessageGroupId", "MessageDeduplicationId"} {
 		id, ok := p[name]
 		if ok && !awswire.ValidGroup(id) {
-			return invalid("%s Reason: %[1]s can only include alphanumeric and punctuation characters. 1 to %d in length.", name, awswire.MaxGroupBytes)
+			return invalid(
+				"%s Reason: %[1]s can only include alphanumeric and punctuation characters. 1 to %d in length.",
+				name, awswire.MaxGroupBytes)
 		}
 	}
 	m.Group = p["MessageGroupId"]
 	m.DedupID = p["MessageDeduplicationId"]
 	switch fifo := isFIFO(t.Name); {
 	case !fifo && m.DedupID != "":
-		return invalid("MessageDeduplicationId Reason: The request includes MessageDeduplicationId parameter that is not valid for this topic type")
+		return invalid("MessageDeduplicationId Reason: " +
+			"The request includes MessageDeduplicationId parameter that is not valid for this topic type")
 	case fifo && m.Group == "":
 		return invalid("The MessageGroupId parameter is required for FIFO topics")
 	case fifo && m.DedupID == "" && t.Attributes[attrContentDedup] == "":
-		return invalid("The topic should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided explicitly")
+		return invalid("The topic should either have ContentBasedDeduplication enabled or MessageDeduplicationId " +
+			"provided explicitly")
 	case fifo && m.DedupID == "" && string(m.Body) != p["Message"]:
 		sum := sha256.Sum256([]byte(p["Message"])) // the core would hash only the default text, or the decoded body
 		m.DedupID = hex.EncodeToString(sum[:])
@@ -335,7 +361,11 @@ func splitStructure(m *core.Message) error {
 	for i, member := range []jsontext.Value{members.SQS, members.HTTP, members.HTTPS} {
 		if protocol := []string{protocolSQS, protocolHTTP, protocolHTTPS}[i]; member.Kind() == '"' {
 			text, _ := jsontext.AppendUnquote([]byte(nil), member)
-			m.Attributes = append(m.Attributes, core.Attribute{Kind: core.AttributeSystem, Name: textAttribute + protocol, Value: text})
+			m.Attributes = append(m.Attributes, core.Attribute{
+				Kind:  core.AttributeSystem,
+				Name:  textAttribute + protocol,
+				Value: text,
+			})
 		}
 	}
 	return nil
@@ -366,11 +396,13 @@ func parseAttribute(p params, path string) (a core.Attribute, err error) {
 	case base != "String" && base != "Number" && base != "Binary",
 		extended && custom == "",
 		len(a.Type) > maxAttributeName:
-		err = invalidAttribute("The message attribute '%s' has an invalid message attribute type, the set of supported type prefixes is Binary, Number, and String.", a.Name)
+		err = invalidAttribute("The message attribute '%s' has an invalid message attribute type, "+
+			"the set of supported type prefixes is Binary, Number, and String.", a.Name)
 	case other != "":
 		err = invalidAttribute("The message attribute '%s' with type '%s' must use field '%s'.", a.Name, a.Type, field)
 	case value == "":
-		err = invalidAttribute("The message attribute '%s' must contain non-empty message attribute value for message attribute type '%s'.", a.Name, a.Type)
+		err = invalidAttribute("The message attribute '%s' must contain non-empty message attribute value for "+
+			"message attribute type '%s'.", a.Name, a.Type)
 	case base == "Binary":
 		if a.Value, err = base64.StdEncoding.DecodeString(value); err != nil {
 			err = invalidAttribute("The value of the message attribute '%s' is not valid base64.", a.Name)
@@ -403,8 +435,9 @@ func checkAttributeName(name string) error {
 	}
 	for _, r := range name {
 		if !unicode.IsLetter(r) && !unicode.IsDigit(r) && r != '.' && r != '-' && r != '_' {
-			return invalidAttribute("Invalid non-alphanumeric character '#x%X' was found in the message attribute name. "+
-				"Can only include alphanumeric characters, hyphens, underscores, or dots.", r)
+			return invalidAttribute(
+				"Invalid non-alphanumeric character '#x%X' was found in the message attribute name. "+
+					"Can only include alphanumeric characters, hyphens, underscores, or dots.", r)
 		}
 	}
 	return nil

@@ -123,7 +123,8 @@ func (r *request) serve() (name string, err error) {
 	a := findAction(name)
 	switch {
 	case a.run == nil:
-		return "", fail(http.StatusBadRequest, "InvalidAction", "The action %s is not valid for this endpoint. Mobile push and SMS are not supported.", name)
+		return "", fail(http.StatusBadRequest, "InvalidAction",
+			"The action %s is not valid for this endpoint. Mobile push and SMS are not supported.", name)
 	case r.Public && !a.public:
 		return name, errUnsigned()
 	case a.publishes:
@@ -345,7 +346,9 @@ func (r *request) resource(parameter string) (resource string, own bool, err err
 	case r.aws.Region(parts[3]) != parts[3] || !awswire.ValidRegion(parts[3]):
 		return "", false, invalid("%s%s", parameter, r.aws.Mismatch(arn))
 	case parameter != "SubscriptionArn" && !r.reaches(parts[3], parts[5]):
-		r.logHint = fmt.Sprintf(" (the ARN is for %s, but the request is for %s: change the client's region, or set sqs.region)", parts[3], r.Region)
+		r.logHint = fmt.Sprintf(
+			" (the ARN is for %s, but the request is for %s: change the client's region, or set sqs.region)",
+			parts[3], r.Region)
 		return "", false, invalid("%s", parameter)
 	}
 	if awswire.ValidRegion(parts[3]) {

@@ -54,7 +54,8 @@ type service struct {
 	topics   sync.Map // name to *topic; Publish reads it without the lock
 	signer   atomic.Pointer[signer]
 	inFlight requestMemory
-	turns    budget.Turns // lets one request of each user wait for mu, so that a user cannot queue up ahead of the others
+	// Lets one request of each user wait for mu, so that a user cannot queue up ahead of the others.
+	turns budget.Turns
 
 	mu            sync.Mutex
 	names         []string                 // of all topics, sorted
@@ -80,7 +81,9 @@ func (s *service) topic(name string) *topic {
 
 // search returns the position of a subscription ID in t.subscriptions, and whether it is there.
 func (t *topic) search(id string) (int, bool) {
-	return slices.BinarySearchFunc(t.subscriptions, id, func(s *subscription, id string) int { return strings.Compare(s.ID, id) })
+	return slices.BinarySearchFunc(t.subscriptions, id, func(s *subscription, id string) int {
+		return strings.Compare(s.ID, id)
+	})
 }
 
 // find returns the topic's subscription for the same queue as r, or nil. Any other endpoint can have one subscription for
@@ -124,7 +127,9 @@ func openService(p *Plugin, broker *core.Client) (*service, error) {
 		err = load(broker, topicRecords, func(r topicRecord) error { return s.activateTopic(broker, r, nil) })
 	}
 	if err == nil {
-		err = load(broker, subscriptionRecords, func(r subscriptionRecord) error { return s.activateSubscription(broker, r, nil) })
+		err = load(broker, subscriptionRecords, func(r subscriptionRecord) error {
+			return s.activateSubscription(broker, r, nil)
+		})
 	}
 	if err != nil {
 		for _, name := range slices.Clone(s.names) {
@@ -347,9 +352,13 @@ func (s *service) activateSubscription(c *core.Client, r subscriptionRecord, tx 
 		return errNoTopic()
 	}
 	next := core.Subscription{
-		Topic: prefix + r.Topic, DeadLetterQueue: sub.deadLetterQueue, User: r.User, Cost: sub.filter.Cost(),
-		Copy:        func(o *core.Offer) core.Copy { return s.copyFor(sub, o) },
-		MemoryBytes: objectBytes + 4*len(r.Topic) + 2*len(r.Endpoint) + len(r.URLBase) + textBytes(r.Attributes) + sub.filterBytes(),
+		Topic:           prefix + r.Topic,
+		DeadLetterQueue: sub.deadLetterQueue,
+		User:            r.User,
+		Cost:            sub.filter.Cost(),
+		Copy:            func(o *core.Offer) core.Copy { return s.copyFor(sub, o) },
+		MemoryBytes: objectBytes + 4*len(r.Topic) + 2*len(r.Endpoint) + len(r.URLBase) + textBytes(r.Attributes) +
+			sub.filterBytes(),
 	}
 	if r.State == stateConfirmed {
 		next.Queue = sub.queue

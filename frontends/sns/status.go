@@ -93,7 +93,9 @@ func (p *Plugin) serveTopics(w http.ResponseWriter, r *http.Request) {
 		for _, sub := range subscriptions[i] {
 			list.Topics[i].Subscriptions = append(list.Topics[i].Subscriptions, s.status(r.Context(), sub))
 		}
-		slices.SortFunc(list.Topics[i].Subscriptions, func(a, b SubscriptionStatus) int { return strings.Compare(a.Endpoint, b.Endpoint) })
+		slices.SortFunc(list.Topics[i].Subscriptions, func(a, b SubscriptionStatus) int {
+			return strings.Compare(a.Endpoint, b.Endpoint)
+		})
 	}
 	w.Header().Set("Content-Type", "application/json")
 	_ = json.NewEncoder(w).Encode(list) // fails only if the client has left
@@ -115,7 +117,9 @@ func (s *service) page(only, after string) (list TopicList, subscriptions [][]*s
 			break
 		}
 		t := s.topic(name)
-		list.Topics = append(list.Topics, TopicStatus{name, t.settings.Load().arn, prefix + name, isFIFO(name), []SubscriptionStatus{}})
+		list.Topics = append(list.Topics, TopicStatus{
+			name, t.settings.Load().arn, prefix + name, isFIFO(name), []SubscriptionStatus{},
+		})
 		subscriptions = append(subscriptions, slices.Clone(t.subscriptions))
 		listed += len(t.subscriptions)
 	}
@@ -124,8 +128,15 @@ func (s *service) page(only, after string) (list TopicList, subscriptions [][]*s
 
 func (s *service) status(ctx context.Context, sub *subscription) SubscriptionStatus {
 	status := SubscriptionStatus{
-		Protocol: sub.Protocol, Endpoint: sub.loggedEndpoint(), State: sub.State, User: sub.userName(), Declared: sub.Declared, Raw: sub.raw,
-		FilterPolicy: sub.Attributes[attrFilterPolicy], FilterPolicyScope: sub.Attributes[attrFilterScope], DeadLetterQueue: sub.deadLetterQueue,
+		Protocol:          sub.Protocol,
+		Endpoint:          sub.loggedEndpoint(),
+		State:             sub.State,
+		User:              sub.userName(),
+		Declared:          sub.Declared,
+		Raw:               sub.raw,
+		FilterPolicy:      sub.Attributes[attrFilterPolicy],
+		FilterPolicyScope: sub.Attributes[attrFilterScope],
+		DeadLetterQueue:   sub.deadLetterQueue,
 	}
 	if o := sub.outbox; o != nil {
 		stats, _ := s.broker.Stats(ctx, sub.queue) // the subscription may just have ended

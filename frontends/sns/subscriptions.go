@@ -187,7 +187,8 @@ func (r *subscriptionRecord) resolveQueue(aws *awswire.Endpoint) (queue string, 
 		if queue = queueName(aws, r.Endpoint); queue == "" {
 			return "", invalid("SQS endpoint ARN%s", aws.Mismatch(r.Endpoint))
 		} else if isFIFO(queue) && !isFIFO(r.Topic) {
-			return "", invalid("Invalid parameter: Endpoint Reason: FIFO SQS Queues can not be subscribed to standard SNS topics")
+			return "", invalid(
+				"Invalid parameter: Endpoint Reason: FIFO SQS Queues can not be subscribed to standard SNS topics")
 		}
 		return queue, nil
 	case protocolHTTP, protocolHTTPS:
@@ -206,7 +207,9 @@ func (r *subscriptionRecord) resolveQueue(aws *awswire.Endpoint) (queue string, 
 		}
 		queue = smsQueue
 	case "lambda", "firehose", "application":
-		err = invalid("Protocol Reason: %s is not supported, because the broker has no such service. Use sqs, http or https.", r.Protocol)
+		err = invalid(
+			"Protocol Reason: %s is not supported, because the broker has no such service. Use sqs, http or https.",
+			r.Protocol)
 	default:
 		err = invalid("Amazon SNS does not support this protocol string: %s", r.Protocol)
 	}
@@ -239,11 +242,14 @@ func parseSubscription(aws *awswire.Endpoint, r subscriptionRecord) (s *subscrip
 		}
 		switch s.deadLetterQueue = queueName(aws, policy.Target); {
 		case s.deadLetterQueue == "":
-			return nil, invalid("%s: deadLetterTargetArn is an invalid arn%s", attrRedrivePolicy, aws.Mismatch(policy.Target))
+			return nil, invalid("%s: deadLetterTargetArn is an invalid arn%s",
+				attrRedrivePolicy, aws.Mismatch(policy.Target))
 		case isFIFO(s.queue) && !isFIFO(s.deadLetterQueue):
-			return nil, invalid("%s: must use a FIFO queue as DLQ for a FIFO Subscription to a FIFO Topic.", attrRedrivePolicy)
+			return nil, invalid("%s: must use a FIFO queue as DLQ for a FIFO Subscription to a FIFO Topic.",
+				attrRedrivePolicy)
 		case isFIFO(s.deadLetterQueue) && !isFIFO(r.Topic):
-			return nil, invalid("%s: must use a standard queue as DLQ for a subscription to a standard topic.", attrRedrivePolicy)
+			return nil, invalid("%s: must use a standard queue as DLQ for a subscription to a standard topic.",
+				attrRedrivePolicy)
 		}
 	}
 	s.delivery, err = parseDelivery(r.Attributes[attrDeliveryPolicy])
@@ -274,7 +280,8 @@ func (s *service) authorize(c *core.Client, r *subscriptionRecord) error {
 		}
 	}
 	if sub.filter != nil && policies >= maxFilterPolicies {
-		return fail(http.StatusForbidden, "FilterPolicyLimitExceeded", "A user can have at most %d filter policies on a topic", maxFilterPolicies)
+		return fail(http.StatusForbidden, "FilterPolicyLimitExceeded",
+			"A user can have at most %d filter policies on a topic", maxFilterPolicies)
 	}
 	return nil
 }
@@ -284,7 +291,8 @@ func (s *service) authorize(c *core.Client, r *subscriptionRecord) error {
 func (t *topic) admit(user *access.User) error {
 	free := maxSubscriptions - len(t.subscriptions)
 	if free <= 0 {
-		return fail(http.StatusForbidden, "SubscriptionLimitExceeded", "A topic can have at most %d subscriptions", maxSubscriptions)
+		return fail(http.StatusForbidden, "SubscriptionLimitExceeded", "A topic can have at most %d subscriptions",
+			maxSubscriptions)
 	}
 	own := 0
 	for _, sub := range t.subscriptions {
@@ -293,7 +301,8 @@ func (t *topic) admit(user *access.User) error {
 		}
 	}
 	if int64(own) >= fairshare.OfRemainder(free) {
-		return fail(http.StatusForbidden, "SubscriptionLimitExceeded", "The user %.100q has used its share of the topic's %d subscriptions", user.Name, maxSubscriptions)
+		return fail(http.StatusForbidden, "SubscriptionLimitExceeded",
+			"The user %.100q has used its share of the topic's %d subscriptions", user.Name, maxSubscriptions)
 	}
 	return nil
 }
@@ -336,7 +345,12 @@ func (r *subscriptionRecord) awaitConfirmation(state string, now time.Time) {
 
 // newRecord returns the record for the parameters of Subscribe.
 func (r *request) newRecord() (subscriptionRecord, error) {
-	record := subscriptionRecord{Protocol: r.params["Protocol"], Endpoint: r.params["Endpoint"], URLBase: string(r.URLBase), Attributes: map[string]string{}}
+	record := subscriptionRecord{
+		Protocol:   r.params["Protocol"],
+		Endpoint:   r.params["Endpoint"],
+		URLBase:    string(r.URLBase),
+		Attributes: map[string]string{},
+	}
 	t, err := r.findTopic("TopicArn", access.Read)
 	if err != nil {
 		return record, err
@@ -359,7 +373,8 @@ func checkEndpoint(r *request) error {
 	case err != nil:
 		return err
 	case record.Protocol == protocolSMS && !r.host.Dev:
-		return invalid("Protocol Reason: sms is accepted only in development mode, because the broker cannot send text messages")
+		return invalid(
+			"Protocol Reason: sms is accepted only in development mode, because the broker cannot send text messages")
 	case record.isHTTP():
 		if err := r.dialer.check(r.ctx, record.Endpoint); err != nil {
 			r.caller.Audit(audit.Denied, "subscription.endpoint", prefix+record.Topic)
@@ -402,7 +417,8 @@ func subscribe(r *request) error {
 		}
 		r.caller.Audit(audit.Changed, "subscription.create", prefix+record.Topic)
 		if record.Protocol != protocolSQS && !record.isHTTP() && r.placeholderWarning.Allow() {
-			r.host.Logger.Warn("subscription will get no messages: the broker sends no email or SMS", "topic", record.Topic, "protocol", record.Protocol)
+			r.host.Logger.Warn("subscription will get no messages: the broker sends no email or SMS",
+				"topic", record.Topic, "protocol", record.Protocol)
 		}
 	}
 	sub := r.subscriptions[record.ID]
@@ -432,7 +448,9 @@ func confirmSubscription(r *request) error {
 		return fail(http.StatusBadRequest, "InvalidParameter", "Invalid token")
 	}
 	sub := r.subscriptions[string(token[:min(len(token), idBytes)])]
-	if sub == nil || subtle.ConstantTimeCompare([]byte(sub.Token), []byte(r.params["Token"])) != 1 || r.host.Now().UnixMilli() >= sub.TokenExpires {
+	if sub == nil ||
+		subtle.ConstantTimeCompare([]byte(sub.Token), []byte(r.params["Token"])) != 1 ||
+		r.host.Now().UnixMilli() >= sub.TokenExpires {
 		return invalid("Token")
 	}
 	if !r.Signed && sub.Region != "" && r.aws.Region(sub.Region) != r.aws.Region(r.Region) {
@@ -487,7 +505,8 @@ func (r *request) ownSubscription() (*subscription, error) {
 	case err != nil:
 		return nil, err
 	case sub == nil:
-		return nil, fail(http.StatusNotFound, "NotFound", "Subscription does not exist%s", r.aws.Mismatch(r.params["SubscriptionArn"]))
+		return nil, fail(http.StatusNotFound, "NotFound", "Subscription does not exist%s",
+			r.aws.Mismatch(r.params["SubscriptionArn"]))
 	case !r.owns(sub):
 		return sub, r.caller.Authorize(core.OnTopic(access.Manage, prefix+sub.Topic))
 	}
@@ -496,7 +515,8 @@ func (r *request) ownSubscription() (*subscription, error) {
 
 // hasUnsubscribeURL reports whether a request with the ID of an HTTP subscription has all secrets of its UnsubscribeURL.
 func (r *request) hasUnsubscribeURL(sub *subscription) bool {
-	return sub.SecretID || subtle.ConstantTimeCompare([]byte(r.signer.Load().unsubscribeToken(sub.ID)), []byte(r.params["Token"])) == 1
+	return sub.SecretID ||
+		subtle.ConstantTimeCompare([]byte(r.signer.Load().unsubscribeToken(sub.ID)), []byte(r.params["Token"])) == 1
 }
 
 func unsubscribe(r *request) error {
@@ -542,10 +562,16 @@ func getSubscriptionAttributes(r *request) error {
 	}
 	t := sub.topic.settings.Load()
 	all := map[string]string{
-		"SubscriptionArn": sub.arn(r.arn(sub.Topic)), "TopicArn": r.arn(sub.Topic), "Owner": r.aws.Account, "Protocol": sub.Protocol,
-		"Endpoint": r.shownARNs(sub, sub.shownEndpoint()), "SubscriptionPrincipal": r.aws.UserARN(r.Region, sub.userName()),
+		"SubscriptionArn":              sub.arn(r.arn(sub.Topic)),
+		"TopicArn":                     r.arn(sub.Topic),
+		"Owner":                        r.aws.Account,
+		"Protocol":                     sub.Protocol,
+		"Endpoint":                     r.shownARNs(sub, sub.shownEndpoint()),
+		"SubscriptionPrincipal":        r.aws.UserARN(r.Region, sub.userName()),
 		"PendingConfirmation":          strconv.FormatBool(sub.State == statePending),
-		"ConfirmationWasAuthenticated": strconv.FormatBool(sub.Authenticated), attrRaw: "false", attrFilterScope: scopeAttributes,
+		"ConfirmationWasAuthenticated": strconv.FormatBool(sub.Authenticated),
+		attrRaw:                        "false",
+		attrFilterScope:                scopeAttributes,
 	}
 	maps.Copy(all, sub.Attributes)
 	if policy, ok := all[attrRedrivePolicy]; ok {
@@ -612,7 +638,8 @@ func (r *request) writeSubscriptions(topics []string) error {
 				r.endList("Subscriptions", last)
 				return err
 			}
-			arn := sub.arn(r.arn(sub.Topic)) // unlike AWS, also for an HTTP endpoint that has not confirmed, so that its owner can remove it
+			// Unlike AWS, also for an HTTP endpoint that has not confirmed, so that its owner can remove it.
+			arn := sub.arn(r.arn(sub.Topic))
 			if sub.State == stateDeleted {
 				arn = "Deleted"
 			} else if sub.State == statePending && !sub.isHTTP() {

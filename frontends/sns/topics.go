@@ -41,8 +41,9 @@ const (
 
 // topicRecord is the stored form of a topic.
 type topicRecord struct {
-	Name                 string            `json:"name"`
-	User                 *access.User      `json:"user,omitzero"`        // pays for the topic's memory; nil for the operator
+	Name string `json:"name"`
+	// Pays for the topic's memory; nil for the operator.
+	User                 *access.User      `json:"user,omitzero"`
 	Attributes           map[string]string `json:"attributes,omitempty"` // only those that have been set
 	Tags                 map[string]string `json:"tags,omitempty"`
 	DataProtectionPolicy string            `json:"data_protection_policy,omitzero"`
@@ -305,9 +306,14 @@ func getTopicAttributes(r *request) error {
 	}
 	s := t.settings.Load()
 	all := map[string]string{
-		"TopicArn": r.arn(s.Name), "Owner": r.aws.Account, "DisplayName": "", attrPolicy: r.defaultPolicy(s.Name),
-		"EffectiveDeliveryPolicy": s.delivery.effective(), "SubscriptionsConfirmed": strconv.Itoa(counts[stateConfirmed]),
-		"SubscriptionsPending": strconv.Itoa(counts[statePending]), "SubscriptionsDeleted": strconv.Itoa(counts[stateDeleted]),
+		"TopicArn":                r.arn(s.Name),
+		"Owner":                   r.aws.Account,
+		"DisplayName":             "",
+		attrPolicy:                r.defaultPolicy(s.Name),
+		"EffectiveDeliveryPolicy": s.delivery.effective(),
+		"SubscriptionsConfirmed":  strconv.Itoa(counts[stateConfirmed]),
+		"SubscriptionsPending":    strconv.Itoa(counts[statePending]),
+		"SubscriptionsDeleted":    strconv.Itoa(counts[stateDeleted]),
 	}
 	if isFIFO(s.Name) {
 		all[attrFIFO] = "true"
@@ -342,7 +348,8 @@ func (r *request) addTags(t *topicRecord) error {
 
 func checkTags(tags map[string]string) error {
 	if len(tags) > maxTags {
-		return fail(http.StatusBadRequest, "TagLimitExceeded", "Could not complete request: tag quota of per resource exceeded")
+		return fail(http.StatusBadRequest, "TagLimitExceeded",
+			"Could not complete request: tag quota of per resource exceeded")
 	}
 	for key, value := range tags {
 		if key == "" || utf8.RuneCountInString(key) > 128 || utf8.RuneCountInString(value) > 256 {
@@ -385,7 +392,8 @@ func listTags(r *request) error {
 func policyActions() []string {
 	return []string{
 		"GetTopicAttributes", "SetTopicAttributes", "AddPermission", "RemovePermission", "DeleteTopic", "Subscribe",
-		"ListSubscriptionsByTopic", "Publish", "Receive", "GetDataProtectionPolicy", "PutDataProtectionPolicy", "ListTagsForResource",
+		"ListSubscriptionsByTopic", "Publish", "Receive",
+		"GetDataProtectionPolicy", "PutDataProtectionPolicy", "ListTagsForResource",
 	}
 }
 

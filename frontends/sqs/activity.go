@@ -52,7 +52,9 @@ func (req *request) namedTopic() string {
 
 // reportSuccess reports a request, unless its messages or the SNS response have been reported instead.
 func (req *request) reportSuccess(action string) {
-	if req.activity.Traced() && len(req.published)+len(req.deliveries)+len(req.settlements) == 0 && !strings.HasPrefix(action, serviceSNS) {
+	if req.activity.Traced() &&
+		len(req.published)+len(req.deliveries)+len(req.settlements) == 0 &&
+		!strings.HasPrefix(action, serviceSNS) {
 		req.activity.Report(activity.Event{Kind: activity.Request, Queue: req.namedQueue(), Detail: action})
 	}
 }
@@ -94,7 +96,12 @@ func (req *request) reportSNS(out *awswire.Response) {
 	if !req.activity.Observed() {
 		return
 	}
-	e := activity.Event{Kind: activity.Request, Protocol: serviceSNS, Topic: req.namedTopic(), Detail: cmp.Or(out.Action, req.namedAction())}
+	e := activity.Event{
+		Kind:     activity.Request,
+		Protocol: serviceSNS,
+		Topic:    req.namedTopic(),
+		Detail:   cmp.Or(out.Action, req.namedAction()),
+	}
 	switch out.Action {
 	case "Publish":
 		e.Kind = activity.Publish

@@ -52,7 +52,8 @@ func (req *request) authenticate() (action string, err error) {
 	}
 	if err := keys.Open(&req.claim, signed, req.server.host.Now()); err != nil {
 		c, _ := req.http.Conn().(*conn)
-		if e, ok := errors.AsType[*sigv4.Error](err); ok && e.Kind == sigv4.NoCredentials && c != nil && c.AllowsAnonymous() {
+		e, ok := errors.AsType[*sigv4.Error](err)
+		if ok && e.Kind == sigv4.NoCredentials && c != nil && c.AllowsAnonymous() {
 			return "", req.admitAnonymous()
 		}
 		req.skipBody()
@@ -110,7 +111,9 @@ func (req *request) checkSameSite() error {
 		return fail(faultAccessDenied, textCrossSite)
 	}
 	if !req.isOwnHost(h.Host()) && !req.isFromSDK() {
-		return fail(faultAccessDenied, "The host %s is not allowed. Use localhost or an IP address, or set allowed_hosts or sqs.access_keys.", h.Host())
+		return fail(faultAccessDenied,
+			"The host %s is not allowed. Use localhost or an IP address, or set allowed_hosts or sqs.access_keys.",
+			h.Host())
 	}
 	return nil
 }
@@ -148,7 +151,8 @@ func (req *request) isOwnHost(header []byte) bool {
 		return true
 	}
 	host := string(header)
-	ownName := frontends.IsOwnName(host, req.server.host.AllowedHosts) || frontends.IsLANName(host, req.http.LocalAddr())
+	ownName := frontends.IsOwnName(host, req.server.host.AllowedHosts) ||
+		frontends.IsLANName(host, req.http.LocalAddr())
 	if !ownName && !frontends.IsTLS(c) {
 		base, err := url.Parse(req.server.config.URLBase)
 		if err != nil || !strings.EqualFold(base.Hostname(), (&url.URL{Host: host}).Hostname()) {
@@ -197,7 +201,8 @@ func (req *request) authFailure(err error) error {
 	req.activity.Report(activity.Event{Kind: activity.LoginFailed, Reason: reason})
 	switch e.Kind {
 	case sigv4.NoCredentials:
-		return fail(faultAccessDenied, "Access to the resource %s is denied.", req.urlBase()+string(req.http.URI().PathOriginal()))
+		return fail(faultAccessDenied, "Access to the resource %s is denied.",
+			req.urlBase()+string(req.http.URI().PathOriginal()))
 	case sigv4.UnknownKey:
 		return fail(faultUnknownKey, "%s", e.Text)
 	case sigv4.Incomplete:

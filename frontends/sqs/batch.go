@@ -14,12 +14,14 @@ func (req *request) checkBatch(action string) error {
 	case p.entryCount == 0:
 		return fail(faultEmptyBatch, "There should be at least one %sRequestEntry in the request.", action)
 	case p.entryCount > maxBatchEntries:
-		return fail(faultTooManyEntries, "Maximum number of entries per request are %d. You have sent %d.", maxBatchEntries, p.entryCount)
+		return fail(faultTooManyEntries, "Maximum number of entries per request are %d. You have sent %d.",
+			maxBatchEntries, p.entryCount)
 	}
 	for i := range p.entries {
 		id := p.entries[i].id
 		if !validEntryID(id) && !req.lenientName(id) {
-			return fail(faultInvalidEntryID, "A batch entry id can only contain alphanumeric characters, hyphens and underscores. It can be at most 80 letters long.")
+			return fail(faultInvalidEntryID, "A batch entry id can only contain alphanumeric characters, "+
+				"hyphens and underscores. It can be at most 80 letters long.")
 		}
 		for j := range p.entries[:i] {
 			if p.entries[j].id.view() == id.view() {

@@ -53,7 +53,8 @@ func (req *request) addCarried(q *core.Queue, e *entry) (d digests, err error) {
 		return d, err
 	}
 	if limit := messageLimit(q); m.SizeBytes() > limit {
-		return d, failTooLarge(faultInvalidParameter, "One or more parameters are invalid. Reason: Message must be shorter than %d bytes.", limit)
+		return d, failTooLarge(faultInvalidParameter,
+			"One or more parameters are invalid. Reason: Message must be shorter than %d bytes.", limit)
 	}
 	if q.Config.Kind == settings.KindFIFO {
 		m.Group = cmp.Or(m.Group, e.group.view())

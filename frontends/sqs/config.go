@@ -80,22 +80,26 @@ func (c *Config) Validate() error {
 	check(isAccount(c.Account) || tolerated, "account", "invalid account ID %q: use 12 digits", c.Account)
 	check(c.Region == "" || awswire.ValidRegion(c.Region), "region", badRegion, c.Region)
 	check(c.SigningRegion == "" || awswire.ValidRegion(c.SigningRegion), "signing_region", badRegion, c.SigningRegion)
-	check(c.URLBase == "" || awswire.ValidURLBase(c.URLBase), "url_base", "invalid URL %q: use a URL such as http://broker:9324", c.URLBase)
+	check(c.URLBase == "" || awswire.ValidURLBase(c.URLBase), "url_base",
+		"invalid URL %q: use a URL such as http://broker:9324", c.URLBase)
 	check(len(c.ExtraPorts) == 0 || c.Listen != "", "extra_ports", "requires sqs.listen")
 
 	const keys = "access_keys"
-	check(len(c.AccessKeys) <= maxAccessKeys, keys, "%d access keys exceed the limit of %d", len(c.AccessKeys), maxAccessKeys)
+	check(len(c.AccessKeys) <= maxAccessKeys, keys, "%d access keys exceed the limit of %d",
+		len(c.AccessKeys), maxAccessKeys)
 	seen := map[string]bool{}
 	for i, k := range c.AccessKeys[:min(len(c.AccessKeys), maxAccessKeys)] {
 		name := cmp.Or(k.ID, fmt.Sprintf("number %d", i+1))
-		check(validKeyID(k.ID), keys, `invalid ID %q: use 1-%d letters, digits, ".", "-" or "_"`, k.ID, maxAccessKeyBytes)
+		check(validKeyID(k.ID), keys, `invalid ID %q: use 1-%d letters, digits, ".", "-" or "_"`,
+			k.ID, maxAccessKeyBytes)
 		check(!seen[name], keys, "duplicate ID %q", k.ID)
 		seen[name] = true
 		err := checkKeyUser(k.User)
 		check(err == nil, keys, "key %s: %v", name, err)
 		check(k.Secret != "" || k.SecretFile != "", keys, "key %s has no secret: set secret or secret_file", name)
 		check(validSecret(string(k.Secret)), keys,
-			"key %s has an invalid secret: use up to %d printable ASCII characters without spaces", name, maxAccessKeyBytes)
+			"key %s has an invalid secret: use up to %d printable ASCII characters without spaces",
+			name, maxAccessKeyBytes)
 	}
 	return errors.Join(errs...)
 }

@@ -174,7 +174,9 @@ func (req *request) receive(queue string, o core.ReceiveOptions) ([]core.Deliver
 
 // receiveWithinBudget receives messages. If there is no memory for the first one, it waits for the rest of the request's
 // wait time, or for a second if that is longer, and then returns none.
-func (req *request) receiveWithinBudget(ctx context.Context, queue string, o core.ReceiveOptions) ([]core.Delivery, error) {
+func (req *request) receiveWithinBudget(
+	ctx context.Context, queue string, o core.ReceiveOptions,
+) ([]core.Delivery, error) {
 	began := time.Now()
 	patience := o.Wait
 	for {
@@ -238,7 +240,12 @@ func (t *trackedConn) setPolling(queue string) {
 
 // Info describes the connection. Unacked is always 0, because SQS receipt handles do not belong to a connection.
 func (t *trackedConn) Info() plugins.ConnInfo {
-	info := plugins.ConnInfo{Principal: t.client.Principal(), Remote: t.conn.RemoteAddr().String(), Socket: t.conn.Conn, Version: t.version}
+	info := plugins.ConnInfo{
+		Principal: t.client.Principal(),
+		Remote:    t.conn.RemoteAddr().String(),
+		Socket:    t.conn.Conn,
+		Version:   t.version,
+	}
 	info.Principal.Valid = func() bool {
 		keys := t.server.keys.Load()
 		staysAnonymous := t.client.user == "" && t.conn.AllowsAnonymous()

@@ -176,7 +176,8 @@ func (req *request) run(a action) error {
 		items += len(p.entries[i].attributes) + len(p.entries[i].system)
 	}
 	names := len(p.names) + len(p.messageNames) + len(p.tagKeys) + len(p.accounts) + len(p.grants)
-	if size := req.arena.allocated + items*int(unsafe.Sizeof(entry{})) + names*int(unsafe.Sizeof(text{})); size > connBytes {
+	size := req.arena.allocated + items*int(unsafe.Sizeof(entry{})) + names*int(unsafe.Sizeof(text{}))
+	if size > connBytes {
 		account.Add(size)
 		defer account.Add(-size)
 	}

@@ -75,7 +75,13 @@ const (
 func (f fault) info() faultInfo {
 	switch f {
 	case faultUnavailable:
-		return faultInfo{code: "ServiceUnavailable", shape: "ServiceUnavailableException", status: 503, general: true, receiver: true}
+		return faultInfo{
+			code:     "ServiceUnavailable",
+			shape:    "ServiceUnavailableException",
+			status:   503,
+			general:  true,
+			receiver: true,
+		}
 	case faultNoQueue:
 		return faultInfo{code: legacyPrefix + "NonExistentQueue", shape: "QueueDoesNotExist", status: 400}
 	case faultQueueExists:
@@ -83,9 +89,19 @@ func (f fault) info() faultInfo {
 	case faultQueueDeletedRecently:
 		return faultInfo{code: legacyPrefix + "QueueDeletedRecently", shape: "QueueDeletedRecently", status: 400}
 	case faultInvalidParameter:
-		return faultInfo{code: "InvalidParameterValue", shape: "InvalidParameterValueException", status: 400, general: true}
+		return faultInfo{
+			code:    "InvalidParameterValue",
+			shape:   "InvalidParameterValueException",
+			status:  400,
+			general: true,
+		}
 	case faultMissingParameter:
-		return faultInfo{code: "MissingParameter", shape: "MissingRequiredParameterException", status: 400, general: true}
+		return faultInfo{
+			code:    "MissingParameter",
+			shape:   "MissingRequiredParameterException",
+			status:  400,
+			general: true,
+		}
 	case faultInvalidAttributeName:
 		return faultInfo{code: "InvalidAttributeName", shape: "InvalidAttributeName", status: 400}
 	case faultInvalidAttributeValue:
@@ -114,9 +130,17 @@ func (f fault) requestInfo() faultInfo {
 	case faultEmptyBatch:
 		return faultInfo{code: legacyPrefix + "EmptyBatchRequest", shape: "EmptyBatchRequest", status: 400}
 	case faultTooManyEntries:
-		return faultInfo{code: legacyPrefix + "TooManyEntriesInBatchRequest", shape: "TooManyEntriesInBatchRequest", status: 400}
+		return faultInfo{
+			code:   legacyPrefix + "TooManyEntriesInBatchRequest",
+			shape:  "TooManyEntriesInBatchRequest",
+			status: 400,
+		}
 	case faultIDsNotDistinct:
-		return faultInfo{code: legacyPrefix + "BatchEntryIdsNotDistinct", shape: "BatchEntryIdsNotDistinct", status: 400}
+		return faultInfo{
+			code:   legacyPrefix + "BatchEntryIdsNotDistinct",
+			shape:  "BatchEntryIdsNotDistinct",
+			status: 400,
+		}
 	case faultInvalidEntryID:
 		return faultInfo{code: legacyPrefix + "InvalidBatchEntryId", shape: "InvalidBatchEntryId", status: 400}
 	case faultBatchTooLong:
@@ -130,19 +154,44 @@ func (f fault) requestInfo() faultInfo {
 	case faultMissingAction:
 		return faultInfo{code: "MissingAction", shape: "MissingActionException", status: 400, general: true}
 	case faultUnknownPath:
-		return faultInfo{code: "UnknownOperationException", shape: "UnknownOperationException", status: 404, general: true}
+		return faultInfo{
+			code:    "UnknownOperationException",
+			shape:   "UnknownOperationException",
+			status:  404,
+			general: true,
+		}
 	case faultMalformed:
 		return faultInfo{code: "MalformedInput", shape: "SerializationException", status: 400, general: true}
 	case faultMalformedQuery:
-		return faultInfo{code: "MalformedQueryString", shape: "MalformedQueryStringException", status: 400, general: true}
+		return faultInfo{
+			code:    "MalformedQueryString",
+			shape:   "MalformedQueryStringException",
+			status:  400,
+			general: true,
+		}
 	case faultTooLarge:
-		return faultInfo{code: "RequestEntityTooLarge", shape: "RequestEntityTooLargeException", status: 413, general: true}
+		return faultInfo{
+			code:    "RequestEntityTooLarge",
+			shape:   "RequestEntityTooLargeException",
+			status:  413,
+			general: true,
+		}
 	case faultTimeout:
 		return faultInfo{code: "RequestTimeout", shape: "RequestTimeoutException", status: 408, general: true}
 	case faultHeadersTooLarge:
-		return faultInfo{code: "RequestHeadersTooLarge", shape: "RequestHeadersTooLargeException", status: 431, general: true}
+		return faultInfo{
+			code:    "RequestHeadersTooLarge",
+			shape:   "RequestHeadersTooLargeException",
+			status:  431,
+			general: true,
+		}
 	case faultBadHTTP:
-		return faultInfo{code: "MalformedHttpRequest", shape: "MalformedHttpRequestException", status: 400, general: true}
+		return faultInfo{
+			code:    "MalformedHttpRequest",
+			shape:   "MalformedHttpRequestException",
+			status:  400,
+			general: true,
+		}
 	case faultAccessDenied:
 		return faultInfo{code: "AccessDenied", shape: "AccessDeniedException", status: 403, general: true}
 	case faultUnknownKey:
@@ -236,10 +285,26 @@ const retrySeconds = 5
 func coreFaults() []coreFault {
 	return []coreFault{
 		{err: core.ErrNoQueue, fault: faultNoQueue, message: noQueueJSON},
-		{err: core.ErrQueueExists, fault: faultQueueExists, message: "A queue already exists with the same name and different attributes."},
-		{err: core.ErrForbidden, fault: faultAccessDenied, message: "You do not have permission to perform this action on the queue."},
-		{err: core.ErrNoMessage, fault: faultInvalidParameter, message: "Message does not exist or is not available for visibility timeout change."},
-		{err: core.ErrForeignReceipt, fault: faultReceiptHandle, message: "The receipt handle is not valid for this queue."},
+		{
+			err:     core.ErrQueueExists,
+			fault:   faultQueueExists,
+			message: "A queue already exists with the same name and different attributes.",
+		},
+		{
+			err:     core.ErrForbidden,
+			fault:   faultAccessDenied,
+			message: "You do not have permission to perform this action on the queue.",
+		},
+		{
+			err:     core.ErrNoMessage,
+			fault:   faultInvalidParameter,
+			message: "Message does not exist or is not available for visibility timeout change.",
+		},
+		{
+			err:     core.ErrForeignReceipt,
+			fault:   faultReceiptHandle,
+			message: "The receipt handle is not valid for this queue.",
+		},
 		{err: core.ErrBadReceipt, fault: faultReceiptHandle, message: "The input receipt handle is invalid."},
 		{err: core.ErrReceiptExpired, fault: faultInvalidParameter, message: "The receipt handle has expired."},
 		{err: core.ErrNotInFlight, fault: faultNotInFlight, message: "The message is not in flight."},
@@ -250,23 +315,58 @@ func coreFaults() []coreFault {
 		{err: core.ErrQueueFull, fault: faultUnavailable, message: "The queue is full.", retryAfter: retrySeconds},
 		{err: core.ErrMissingGroup, fault: faultMissingParameter, message: textNoGroup},
 		{err: core.ErrMissingDedupID, fault: faultInvalidParameter, message: textNoDedupID},
-		{err: core.ErrStoreFull, fault: faultUnavailable, message: "The store has reached storage.max_size. Sends are rejected, but messages can still be received and deleted.", retryAfter: retrySeconds},
-		{err: core.ErrDiskFull, fault: faultUnavailable, message: "The node is low on disk space. Sends are rejected, but messages can still be received and deleted.", retryAfter: retrySeconds},
+		{
+			err:   core.ErrStoreFull,
+			fault: faultUnavailable,
+			message: "The store has reached storage.max_size. Sends are rejected, " +
+				"but messages can still be received and deleted.",
+			retryAfter: retrySeconds,
+		},
+		{
+			err:   core.ErrDiskFull,
+			fault: faultUnavailable,
+			message: "The node is low on disk space. Sends are rejected, " +
+				"but messages can still be received and deleted.",
+			retryAfter: retrySeconds,
+		},
 		{err: core.ErrStopped, fault: faultUnavailable, message: "The node has stopped.", retryAfter: retrySeconds},
-		{err: core.ErrDraining, fault: faultUnavailable, message: "The node is shutting down.", retryAfter: retrySeconds},
-		{err: core.ErrNotPrimary, fault: faultUnavailable, message: "The node is not the primary of its cluster.", retryAfter: 1},
+		{
+			err:        core.ErrDraining,
+			fault:      faultUnavailable,
+			message:    "The node is shutting down.",
+			retryAfter: retrySeconds,
+		},
+		{
+			err:        core.ErrNotPrimary,
+			fault:      faultUnavailable,
+			message:    "The node is not the primary of its cluster.",
+			retryAfter: 1,
+		},
 		{err: core.ErrShardUnavailable, fault: faultUnavailable, retryAfter: 1},
 		{err: core.ErrOutcomeUnknown, fault: faultInternal},
 		{err: core.ErrCrossShard, fault: faultInvalidParameter},
 		{err: core.ErrCorrupt, fault: faultInternal, message: "The stored queue data is corrupt."},
-		{err: core.ErrTooLarge, fault: faultInvalidParameter, message: "One or more parameters are invalid. Reason: Message is too large."},
+		{
+			err:     core.ErrTooLarge,
+			fault:   faultInvalidParameter,
+			message: "One or more parameters are invalid. Reason: Message is too large.",
+		},
 		{err: core.ErrInvalidName, fault: faultInvalidParameter, message: textQueueName},
 		{err: core.ErrInvalidConfig, fault: faultInvalidAttributeValue},
 		{err: core.ErrInvalidArgument, fault: faultInvalidParameter},
-		{err: core.ErrMoveActive, fault: faultInvalidParameter, message: "There is already a task running. Only one active task is allowed for a source queue arn at a given time."},
+		{
+			err:   core.ErrMoveActive,
+			fault: faultInvalidParameter,
+			message: "There is already a task running. " +
+				"Only one active task is allowed for a source queue arn at a given time.",
+		},
 		{err: core.ErrTooManyMoves, fault: faultOverLimit, message: "Too many message move tasks are active."},
 		{err: core.ErrNoMove, fault: faultNotFound, message: "Task does not exist."},
-		{err: core.ErrMoveTarget, fault: faultNotFound, message: "The resource that you specified for the DestinationArn parameter doesn't exist."},
+		{
+			err:     core.ErrMoveTarget,
+			fault:   faultNotFound,
+			message: "The resource that you specified for the DestinationArn parameter doesn't exist.",
+		},
 		{err: core.ErrDeadLetterQueue, fault: faultInvalidParameter},
 		{err: core.ErrForward, fault: faultInvalidAttributeValue},
 		{err: core.ErrRejected, fault: faultInvalidParameter},
@@ -277,8 +377,18 @@ func coreFaults() []coreFault {
 		{err: core.ErrNoBinding, fault: faultNotFound},
 		{err: core.ErrTooManyBindings, fault: faultOverLimit},
 		// The request was interrupted by shutdown.
-		{err: context.Canceled, fault: faultUnavailable, message: "The node is shutting down.", retryAfter: retrySeconds},
-		{err: context.DeadlineExceeded, fault: faultUnavailable, message: "The request took too long.", retryAfter: retrySeconds},
+		{
+			err:        context.Canceled,
+			fault:      faultUnavailable,
+			message:    "The node is shutting down.",
+			retryAfter: retrySeconds,
+		},
+		{
+			err:        context.DeadlineExceeded,
+			fault:      faultUnavailable,
+			message:    "The request took too long.",
+			retryAfter: retrySeconds,
+		},
 	}
 }
 
@@ -319,12 +429,14 @@ func settleFailure(err error, e *entry) *failure {
 	case errors.Is(err, core.ErrReceiptExpired):
 		return invalid(handle, "ReceiptHandle", "The receipt handle has expired.")
 	case errors.Is(err, core.ErrNoMessage):
-		return invalid(handle, "ReceiptHandle", "Message does not exist or is not available for visibility timeout change.")
+		return invalid(handle, "ReceiptHandle",
+			"Message does not exist or is not available for visibility timeout change.")
 	case errors.Is(err, core.ErrInvalidArgument) && e.visibility.isSet():
 		// The core returns this error in two cases: the visibility timeout is out of range, or the message would be in
 		// flight for more than 12 hours in total. The frontend has already checked the range, so report the 12-hour
 		// limit.
-		return invalid(e.visibility.raw, "VisibilityTimeout", "Total VisibilityTimeout for the message is beyond the limit [43200 seconds].")
+		return invalid(e.visibility.raw, "VisibilityTimeout",
+			"Total VisibilityTimeout for the message is beyond the limit [43200 seconds].")
 	}
 	return asFailure(err)
 }

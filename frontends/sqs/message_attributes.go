@@ -22,7 +22,8 @@ const (
 // MD5 digest.
 func (req *request) addAttributes(e *entry) (d digest, err error) {
 	if e.attributeCount > maxMessageAttributes && e.attributeCount > e.attributeLimit() {
-		return d, fail(faultInvalidParameter, "Number of message attributes [%d] exceeds the allowed maximum [%d].", e.attributeCount, maxMessageAttributes)
+		return d, fail(faultInvalidParameter, "Number of message attributes [%d] exceeds the allowed maximum [%d].",
+			e.attributeCount, maxMessageAttributes)
 	}
 	req.order = req.order[:0]
 	for i := range e.attributes {
@@ -88,11 +89,14 @@ func (req *request) addSystemAttributes(e *entry) (d digest, err error) {
 		case a.dataType.view() != "String":
 			return d, nil // like AWS, accept the message but ignore a trace header whose type is not String
 		case len(a.str) == 0:
-			return d, fail(faultInvalidParameter, "Message system attribute '%s' must contain a non-empty value of type 'String'.", a.name)
+			return d, fail(faultInvalidParameter,
+				"Message system attribute '%s' must contain a non-empty value of type 'String'.", a.name)
 		case len(a.str) > maxTraceHeader:
-			return d, fail(faultInvalidParameter, "Message system attribute '%s' must be shorter than %d bytes.", a.name, maxTraceHeader)
+			return d, fail(faultInvalidParameter, "Message system attribute '%s' must be shorter than %d bytes.",
+				a.name, maxTraceHeader)
 		case !awswire.ValidText(a.str):
-			return d, fail(faultInvalidParameter, textCharacter, firstInvalidChar(a.str), "message system attribute '"+traceHeader+"'")
+			return d, fail(faultInvalidParameter, textCharacter, firstInvalidChar(a.str),
+				"message system attribute '"+traceHeader+"'")
 		}
 		req.order = append(req.order, len(req.attributes))
 		req.attributes = append(req.attributes, core.Attribute{
@@ -126,12 +130,14 @@ func checkAttributeName(name text) error {
 	case strings.Contains(name.view(), ".."):
 		return wrong("must not have successive '.' characters.")
 	case hasPrefixFold(name, "aws.") || hasPrefixFold(name, "amazon."):
-		return fail(faultInvalidParameter, "You can't use message attribute names beginning with 'AWS.' or 'Amazon'. These strings are reserved for internal use.")
+		return fail(faultInvalidParameter, "You can't use message attribute names beginning with 'AWS.' or 'Amazon'. "+
+			"These strings are reserved for internal use.")
 	}
 	for _, r := range name.view() {
 		// Any Unicode letter is allowed, although the error message below suggests that only ASCII letters are.
 		if !unicode.IsLetter(r) && !unicode.IsDigit(r) && r != '.' && r != '-' && r != '_' {
-			return wrong("contains invalid non-alphanumeric character '#x%X'. You can use only alphanumeric characters, hyphens (-), underscores (_), or periods (.).", r)
+			return wrong("contains invalid non-alphanumeric character '#x%X'. "+
+				"You can use only alphanumeric characters, hyphens (-), underscores (_), or periods (.).", r)
 		}
 	}
 	return nil
@@ -147,11 +153,13 @@ func (req *request) attributeValue(a *attribute) ([]byte, error) {
 		return nil, fail(faultUnsupported, "Message attribute list values in SendMessage operation are not supported.")
 	}
 	if len(a.dataType) == 0 {
-		return nil, fail(faultInvalidParameter, "Message (user) attribute '%s' must contain a non-empty attribute type.", a.name)
+		return nil, fail(faultInvalidParameter,
+			"Message (user) attribute '%s' must contain a non-empty attribute type.", a.name)
 	}
 	base, _, _ := strings.Cut(a.dataType.view(), ".")
 	if base != "String" && base != "Number" && base != "Binary" {
-		return nil, fail(faultInvalidParameter, "The type of message (user) attribute '%s' is invalid. You must use only the following supported type prefixes: Binary, Number, String.", a.name)
+		return nil, fail(faultInvalidParameter, "The type of message (user) attribute '%s' is invalid. "+
+			"You must use only the following supported type prefixes: Binary, Number, String.", a.name)
 	}
 	if len(a.dataType) > maxAttributeType || !awswire.ValidText(a.dataType) {
 		return nil, fail(faultInvalidParameter, "Message (user) attribute type must be shorter than 256 bytes.")
@@ -166,15 +174,19 @@ func (req *request) attributeValue(a *attribute) ([]byte, error) {
 	}
 	switch {
 	case len(other) > 0:
-		return nil, fail(faultInvalidParameter, "Message (user) attribute '%s' with type '%s' must use field '%s'.", a.name, base, field)
+		return nil, fail(faultInvalidParameter, "Message (user) attribute '%s' with type '%s' must use field '%s'.",
+			a.name, base, field)
 	case len(value) == 0:
-		return nil, fail(faultInvalidParameter, "Message (user) attribute '%s' must contain a non-empty value of type '%s'.", a.name, a.dataType)
+		return nil, fail(faultInvalidParameter,
+			"Message (user) attribute '%s' must contain a non-empty value of type '%s'.", a.name, a.dataType)
 	case base == "Binary":
 		return req.decodeBinary(a)
 	case !awswire.ValidText(value):
-		return nil, fail(faultInvalidParameter, textCharacter, firstInvalidChar(value), "message (user) attribute '"+a.name.view()+"'")
+		return nil, fail(faultInvalidParameter, textCharacter, firstInvalidChar(value),
+			"message (user) attribute '"+a.name.view()+"'")
 	case base == "Number" && !awswire.ValidNumber(value):
-		return nil, fail(faultInvalidParameter, "Can't cast the value of message (user) attribute '%s' to a number.", a.name)
+		return nil, fail(faultInvalidParameter,
+			"Can't cast the value of message (user) attribute '%s' to a number.", a.name)
 	}
 	return value, nil
 }
@@ -183,7 +195,8 @@ func (req *request) decodeBinary(a *attribute) ([]byte, error) {
 	buf := req.arena.reserve(base64.StdEncoding.DecodedLen(len(a.binary)))
 	value, err := base64.StdEncoding.AppendDecode(buf, a.binary)
 	if err != nil && req.response.query() {
-		return nil, fail(faultInvalidParameter, "The value of message (user) attribute '%s' is not valid base64.", a.name)
+		return nil, fail(faultInvalidParameter,
+			"The value of message (user) attribute '%s' is not valid base64.", a.name)
 	}
 	if err != nil {
 		return nil, fail(faultMalformed, "The value of message attribute '%s' is not valid base64.", a.name)

@@ -67,7 +67,9 @@ func (req *request) moveQueue(arn text, parameter string) (core.Queue, error) {
 	parts := awswire.SplitARN(arn.view())
 	wellFormed := len(parts) == 6 && parts[0] == "arn" && parts[2] == "sqs"
 	if !wellFormed && !req.server.config.lenient() {
-		return core.Queue{}, fail(faultInvalidParameter, "You must use this format to specify the %s: arn:<partition>:<service>:<region>:<account-id>:<resource-id>", parameter)
+		return core.Queue{}, fail(faultInvalidParameter,
+			"You must use this format to specify the %s: arn:<partition>:<service>:<region>:<account-id>:<resource-id>",
+			parameter)
 	}
 	name, ok := req.server.config.parseARN(string(arn))
 	if !ok || !req.usable(name) || req.isForeignRegion(arn.view()) {
@@ -140,7 +142,8 @@ func (req *request) checkMove(source, destination *core.Queue) error {
 	switch {
 	case source.Name == destination.Name:
 		return fail(faultInvalidParameter, "Source queue arn and destination queue arn cannot be the same.")
-	case (source.Config.Kind == settings.KindFIFO) != (destination.Config.Kind == settings.KindFIFO) && !req.server.config.lenient():
+	case (source.Config.Kind == settings.KindFIFO) != (destination.Config.Kind == settings.KindFIFO) &&
+		!req.server.config.lenient():
 		return fail(faultInvalidParameter, "The source queue and destination queue must be of the same queue type.")
 	}
 	return nil

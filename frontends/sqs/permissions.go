@@ -44,7 +44,8 @@ func checkPolicy(document string) error {
 		return invalidAttribute(attrPolicy)
 	}
 	if n := len(p.statements); n > maxPolicyStatements {
-		return fail(faultOverLimit, "%d statements were found in the submitted policy, max allowed is %d", n, maxPolicyStatements)
+		return fail(faultOverLimit, "%d statements were found in the submitted policy, max allowed is %d",
+			n, maxPolicyStatements)
 	}
 	for _, statement := range p.statements {
 		if err := checkStatement(statement); err != nil {
@@ -82,7 +83,8 @@ func checkStatement(statement jsontext.Value) error {
 		return fail(faultOverLimit, tooMany, conditions, "conditions", maxConditions)
 	// AWS reports too many principals as an invalid attribute value, not as OverLimit like the cases above.
 	case len(principals["AWS"]) > maxPrincipals:
-		return fail(faultInvalidAttributeValue, "Invalid value for the parameter "+tooMany+".", len(principals["AWS"]), "principals", maxPrincipals)
+		return fail(faultInvalidAttributeValue,
+			"Invalid value for the parameter "+tooMany+".", len(principals["AWS"]), "principals", maxPrincipals)
 	}
 	return nil
 }
@@ -121,7 +123,8 @@ func addPermission(req *request) error {
 		document := p.encode()
 		switch {
 		case len(p.statements) > maxPolicyStatements:
-			return fail(faultOverLimit, "%d Statements were found, maximum allowed is %d. ", len(p.statements), maxPolicyStatements)
+			return fail(faultOverLimit, "%d Statements were found, maximum allowed is %d. ",
+				len(p.statements), maxPolicyStatements)
 		case len(document) > maxPolicyBytes:
 			return fail(faultOverLimit, textPolicyBytes)
 		}
@@ -212,7 +215,9 @@ func (req *request) checkGrant(action string) error {
 // statement builds the policy statement for an AddPermission request.
 func (req *request) statement(queue string) jsontext.Value {
 	region := req.region()
-	accounts := mapUnique(req.params.accounts, func(id string) string { return req.server.endpoint.AccountARN(region, id) })
+	accounts := mapUnique(req.params.accounts, func(id string) string {
+		return req.server.endpoint.AccountARN(region, id)
+	})
 	grants := mapUnique(req.params.grants, func(action string) string { return "SQS:" + action })
 	b := append([]byte(nil), `{"Sid":`...)
 	b = awswire.AppendQuoted(b, req.params.label)

@@ -49,7 +49,14 @@ func (p *Plugin) Listeners() []plugins.Listener {
 	signed := len(p.config.AccessKeys) > 0
 	listeners := []plugins.Listener{
 		{Name: "sqs", Address: p.config.Listen, OwnAuth: signed, AuthKey: "sqs.access_keys", ConfirmsPrimary: true},
-		{Name: "sqs_tls", Address: p.config.TLSListen, OwnAuth: signed, AuthKey: "sqs.access_keys", ConfirmsPrimary: true, TLS: true},
+		{
+			Name:            "sqs_tls",
+			Address:         p.config.TLSListen,
+			OwnAuth:         signed,
+			AuthKey:         "sqs.access_keys",
+			ConfirmsPrimary: true,
+			TLS:             true,
+		},
 	}
 	host, mainPort, err := net.SplitHostPort(p.config.Listen)
 	if err != nil {
@@ -237,7 +244,8 @@ func (p *Plugin) Banner(addrs map[string]string) []string {
 	aws := "aws --endpoint-url " + endpoint + " sqs "
 	queue := endpoint + "/" + c.Account + "/orders"
 	return []string{
-		fmt.Sprintf("export AWS_ACCESS_KEY_ID=%s AWS_SECRET_ACCESS_KEY=%s AWS_DEFAULT_REGION=%s", id, secret, cmp.Or(c.SigningRegion, c.Region, awswire.DefaultRegion)),
+		fmt.Sprintf("export AWS_ACCESS_KEY_ID=%s AWS_SECRET_ACCESS_KEY=%s AWS_DEFAULT_REGION=%s",
+			id, secret, cmp.Or(c.SigningRegion, c.Region, awswire.DefaultRegion)),
 		aws + "create-queue --queue-name orders",
 		aws + "send-message --queue-url " + queue + " --message-body hello",
 		aws + "receive-message --queue-url " + queue,

@@ -84,7 +84,8 @@ func (p *params) set(key, value text) error {
 		switch name {
 		case "Attribute", "Tag", "TagKey", "AttributeName", "MessageAttribute", "MessageAttributeName",
 			"MessageSystemAttribute", "MessageSystemAttributeName", "AWSAccountId", "ActionName",
-			"SendMessageBatchRequestEntry", "DeleteMessageBatchRequestEntry", "ChangeMessageVisibilityBatchRequestEntry":
+			"SendMessageBatchRequestEntry", "DeleteMessageBatchRequestEntry",
+			"ChangeMessageVisibilityBatchRequestEntry":
 			return errQueryIndex
 		}
 		return nil

@@ -102,7 +102,8 @@ func createQueue(req *request) error {
 	switch {
 	case errors.Is(err, core.ErrNoQueue):
 		if req.server.config.hasCooldowns() && req.server.deleted.active(name, req.server.broker.Now()) {
-			return fail(faultQueueDeletedRecently, "You must wait 60 seconds after deleting a queue before you can create another with the same name.")
+			return fail(faultQueueDeletedRecently,
+				"You must wait 60 seconds after deleting a queue before you can create another with the same name.")
 		}
 		var created bool
 		if q, created, err = req.client.Declare(uncancelable(), name, cfg); err == nil && !created {
@@ -181,7 +182,8 @@ func (req *request) requestedKind(name string) (settings.QueueKind, error) {
 	switch {
 	case req.existsOutsideRules(name):
 	case isFIFO && (!validQueueName(name) || !strings.HasSuffix(name, fifoSuffix)):
-		return 0, fail(faultInvalidParameter, "The name of a FIFO queue can only include alphanumeric characters, hyphens, or underscores, must end with .fifo suffix and be 1 to 80 in length.")
+		return 0, fail(faultInvalidParameter, "The name of a FIFO queue can only include alphanumeric characters, "+
+			"hyphens, or underscores, must end with .fifo suffix and be 1 to 80 in length.")
 	case !isFIFO && (!validQueueName(name) || strings.HasSuffix(name, fifoSuffix)):
 		return 0, fail(faultInvalidParameter, textQueueName)
 	}
@@ -211,20 +213,27 @@ func (req *request) existsOutsideRules(name string) bool {
 // imply the same type, because a queue created outside SQS need not follow the ".fifo" naming rule.
 func (req *request) compareConfig(present *core.Queue, wanted settings.QueueConfig) error {
 	const different = "A queue already exists with the same name and a different value for %s"
-	if (present.Config.Kind == settings.KindFIFO) != (wanted.Kind == settings.KindFIFO) && present.Config.KindPolicy == "" {
+	if (present.Config.Kind == settings.KindFIFO) != (wanted.Kind == settings.KindFIFO) &&
+		present.Config.KindPolicy == "" {
 		return fail(faultQueueExists, different, "attribute "+attrFIFOQueue)
 	}
 	w := core.Queue{Name: present.Name, Config: wanted}
 	for _, a := range req.params.attributes {
 		name := a.name.view()
-		if req.server.config.lenient() && !slices.Contains([]string{attrVisibility, attrDelay, attrWait, attrRedrive, attrContentDedup}, name) {
+		if req.server.config.lenient() &&
+			!slices.Contains([]string{attrVisibility, attrDelay, attrWait, attrRedrive, attrContentDedup}, name) {
 			continue // ElasticMQ does not compare the others, so the imported file cannot declare them
 		}
-		if name == attrRetention && wanted.Retention == settings.DefaultRetention && present.Config.Retention == 0 && !slices.Contains(present.Config.Explicit, "retention") {
-			continue // many clients spell out the default, which is no reason to fail on an operator's queue or to limit it
+		if name == attrRetention &&
+			wanted.Retention == settings.DefaultRetention &&
+			present.Config.Retention == 0 &&
+			!slices.Contains(present.Config.Explicit, "retention") {
+			// Many clients spell out the default, which is no reason to fail on an operator's queue or to limit it.
+			continue
 		}
 		asked, _ := req.attribute(&w, nil, name)
-		if is, _ := req.attribute(present, nil, name); is != asked && !sameDocument(req.inRegion(is), req.inRegion(asked)) {
+		is, _ := req.attribute(present, nil, name)
+		if is != asked && !sameDocument(req.inRegion(is), req.inRegion(asked)) {
 			return fail(faultQueueExists, different, "attribute "+name)
 		}
 	}
@@ -550,7 +559,9 @@ func (req *request) page() (limit int, after string, err error) {
 
 // listNames returns queue names in order, up to the given limit. It skips internal queues. The callback fetches the
 // names one page at a time.
-func (req *request) listNames(after string, limit int, names func(ctx context.Context, after string) ([]string, error)) ([]string, error) {
+func (req *request) listNames(
+	after string, limit int, names func(ctx context.Context, after string) ([]string, error),
+) ([]string, error) {
 	var found []string
 	for {
 		page, err := names(uncancelable(), after)
@@ -676,7 +687,8 @@ func checkTag(t pair) error {
 	case utf8.RuneCount(t.value) > maxTagValue:
 		return fail(faultInvalidParameter, "Tag values must be between 0 and 256 characters in length.")
 	case !validTagText(t.value):
-		return fail(faultInvalidParameter, "Tag values can only include letters, digits, white space, and the characters _ . : / = + - @.")
+		return fail(faultInvalidParameter,
+			"Tag values can only include letters, digits, white space, and the characters _ . : / = + - @.")
 	}
 	return nil
 }
@@ -686,7 +698,8 @@ func checkTagKey(key text) error {
 	case n == 0 || n > maxTagKey:
 		return fail(faultInvalidParameter, "Tag keys must be between 1 and 128 characters in length.")
 	case !validTagText(key):
-		return fail(faultInvalidParameter, "Tag keys can only include letters, digits, white space, and the characters _ . : / = + - @.")
+		return fail(faultInvalidParameter,
+			"Tag keys can only include letters, digits, white space, and the characters _ . : / = + - @.")
 	case hasPrefixFold(key, reservedTag):
 		return fail(faultInvalidParameter, "Caller is an end user and not allowed to mutate system tags")
 	}

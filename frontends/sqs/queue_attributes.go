@@ -285,7 +285,8 @@ func (e *encryption) record(name, value string) {
 func reconcile(cfg *settings.QueueConfig, asked encryption) error {
 	switch {
 	case asked.kms && asked.managed:
-		return fail(faultInvalidAttributeName, "You can use one type of server-side encryption (SSE) at one time. You can either enable KMS SSE or SQS SSE.")
+		return fail(faultInvalidAttributeName, "You can use one type of server-side encryption (SSE) at one time. "+
+			"You can either enable KMS SSE or SQS SSE.")
 	case asked.kms:
 		// This request sets a KMS key, so turn SQS-managed encryption off. Store "false" explicitly, because the
 		// default is "true" for a queue without a key. Otherwise, removing the key later would turn SQS-managed
@@ -296,7 +297,8 @@ func reconcile(cfg *settings.QueueConfig, asked encryption) error {
 		delete(cfg.Attributes, attrKMSReuse)
 	}
 	if cfg.Attributes[attrThroughput] == perGroup && cfg.DedupScope != settings.DedupGroup {
-		return invalidAttributeFor(attrThroughput, perGroup+" is allowed only when "+attrDedupScope+" is set to "+scopeGroup+".")
+		return invalidAttributeFor(attrThroughput,
+			perGroup+" is allowed only when "+attrDedupScope+" is set to "+scopeGroup+".")
 	}
 	return nil
 }
@@ -476,7 +478,8 @@ func (p *Plugin) SetAttributes(cfg *settings.QueueConfig, attributes map[string]
 		default:
 			err = unknownAttribute(name)
 			if slices.Contains(attributeList(), name) {
-				err = fmt.Errorf("the attribute %s is read-only or must be set through its dedicated queue setting", name)
+				err = fmt.Errorf("the attribute %s is read-only or must be set through its dedicated queue setting",
+					name)
 			}
 		}
 		if err != nil {

@@ -94,7 +94,14 @@ func (req *request) growResponse() {
 
 func (req *request) receiveOptions() (core.ReceiveOptions, error) {
 	p := &req.params
-	o := core.ReceiveOptions{Max: 1, MaxBytes: maxReceiveBytes, Wait: -1, Alive: req.alive, Grant: req.grant, GrantFirst: true}
+	o := core.ReceiveOptions{
+		Max:        1,
+		MaxBytes:   maxReceiveBytes,
+		Wait:       -1,
+		Alive:      req.alive,
+		Grant:      req.grant,
+		GrantFirst: true,
+	}
 	if req.server.config.lenient() { // ElasticMQ has no upper limits with sqs-limits = relaxed
 		p.max.n = min(p.max.n, maxReceive)
 		p.wait.n = min(p.wait.n, maxWaitSeconds)
@@ -289,7 +296,9 @@ func (req *request) writeAttributes() {
 	}
 	// Other protocols allow several attributes with the same name, but SQS does not. Keep the last attribute of each
 	// name.
-	slices.SortStableFunc(req.order, func(i, j int) int { return strings.Compare(req.attributes[i].Name, req.attributes[j].Name) })
+	slices.SortStableFunc(req.order, func(i, j int) int {
+		return strings.Compare(req.attributes[i].Name, req.attributes[j].Name)
+	})
 	req.order = dropRepeated(req.order, req.attributes)
 	if len(req.order) == 0 {
 		return

@@ -63,7 +63,8 @@ func (req *request) setRedrivePolicy(cfg *settings.QueueConfig, value string) er
 	target := unquoted(p[keyTarget])
 	n, err := strconv.Atoi(count)
 	if err != nil || n < minReceiveCount || n > maxReceiveCount {
-		return wrong("Invalid value for maxReceiveCount: " + count + ", valid values are from 1 to 1000 both inclusive.")
+		return wrong("Invalid value for maxReceiveCount: " + count +
+			", valid values are from 1 to 1000 both inclusive.")
 	}
 	name, ok := req.server.config.parseARN(target)
 	switch {
@@ -102,8 +103,10 @@ func (req *request) checkDeadLetterQueue(cfg *settings.QueueConfig, name string,
 		return invalid(value, attrRedrive, "Dead-letter queue must be same type of queue as the source.")
 	}
 	if !req.server.config.allowsDeadLetter(&dlq.Config, name) {
-		policy := fmt.Sprintf("RedrivePolicy(maxReceiveCount=%d, deadLetterTargetArn=%s)", cfg.Redelivery.MaxReceives, req.arn(dlq.Name))
-		return invalid(text(policy), attrRedrive, "The value for the dead-letter queue's RedriveAllowPolicy attribute prevents you from completing this request.")
+		policy := fmt.Sprintf("RedrivePolicy(maxReceiveCount=%d, deadLetterTargetArn=%s)",
+			cfg.Redelivery.MaxReceives, req.arn(dlq.Name))
+		return invalid(text(policy), attrRedrive, "The value for the dead-letter queue's RedriveAllowPolicy "+
+			"attribute prevents you from completing this request.")
 	}
 	return nil
 }
@@ -161,7 +164,8 @@ func setRedriveAllow(cfg *settings.QueueConfig, value string) error {
 func (req *request) checkSourceRegions(value string) error {
 	p, err := parseRedriveAllow(value)
 	if i := slices.IndexFunc(p.Sources, req.isForeignRegion); i >= 0 {
-		const reason = textNoRedriveAllow + ". All source queue ARNs must be in the same region as the current SQS queue."
+		const reason = textNoRedriveAllow +
+			". All source queue ARNs must be in the same region as the current SQS queue."
 		return invalid(text(value), attrRedriveAllow, reason+req.server.endpoint.Mismatch(p.Sources[i]))
 	}
 	return err
@@ -187,7 +191,8 @@ func parseRedriveAllow(value string) (redriveAllow, error) {
 		}
 	case allowByQueue:
 		if len(p.Sources) == 0 {
-			return p, wrong("When you specify the byQueue permission type, you must also specify one or more sourceQueueArns values.")
+			return p, wrong("When you specify the byQueue permission type, " +
+				"you must also specify one or more sourceQueueArns values.")
 		}
 		if len(p.Sources) > maxAllowSources {
 			return p, wrong("The maximum number of source queue ARNs you can specify is 10.")
@@ -221,5 +226,9 @@ func (p redriveAllow) canonical() string {
 // isQueueARN reports whether arn is a well-formed queue ARN in any account.
 func isQueueARN(arn string) bool {
 	parts := awswire.SplitARN(arn)
-	return len(parts) == 6 && parts[0] == "arn" && parts[2] == "sqs" && isAccount(parts[4]) && settings.ValidQueueName(parts[5])
+	return len(parts) == 6 &&
+		parts[0] == "arn" &&
+		parts[2] == "sqs" &&
+		isAccount(parts[4]) &&
+		settings.ValidQueueName(parts[5])
 }

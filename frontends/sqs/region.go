@@ -52,7 +52,9 @@ func urlRegion(u text) string {
 
 // isAmazonRegion reports whether s has the form of eu-west-1, unlike the Kubernetes namespace in sqs.prod.svc.
 func isAmazonRegion(s string) bool {
-	return awswire.ValidRegion(s) && strings.Count(s, "-") >= 2 && strings.HasSuffix(strings.TrimRight(s, "0123456789"), "-")
+	return awswire.ValidRegion(s) &&
+		strings.Count(s, "-") >= 2 &&
+		strings.HasSuffix(strings.TrimRight(s, "0123456789"), "-")
 }
 
 // arn returns the ARN of a queue in the request's region.

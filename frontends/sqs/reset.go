@@ -47,7 +47,8 @@ func (req *request) acceptStateCall() (action string, err error) {
 	}
 	if req.mayBeFromPage() {
 		return call.action, fail(faultAccessDenied,
-			"A web page cannot reset the broker. From another client, send Content-Type: application/json, and neither Origin nor Referer.")
+			"A web page cannot reset the broker. From another client, send Content-Type: application/json, "+
+				"and neither Origin nor Referer.")
 	}
 	req.http.SetUserValue(stateCallKey{}, call)
 	req.http.SetContentType("text/plain; charset=utf-8")

@@ -543,7 +543,13 @@ func (req *request) largeBody() *largeResponse {
 	if size := int64(cap(req.response.b)); size > req.held {
 		req.hold(size - req.held)
 	}
-	l := &largeResponse{buf: req.response.b, conn: req.http.Conn(), server: req.server, held: req.held, account: req.reservation.Account}
+	l := &largeResponse{
+		buf:     req.response.b,
+		conn:    req.http.Conn(),
+		server:  req.server,
+		held:    req.held,
+		account: req.reservation.Account,
+	}
 	l.Reset(req.response.b)
 	req.held = 0 // largeResponse.Close will release these bytes
 	return l

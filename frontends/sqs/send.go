@@ -23,9 +23,11 @@ const traceHeader = "AWSTraceHeader"
 
 // AWS error messages, verbatim.
 const (
-	textNoDedupID = "The queue should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided explicitly"
+	textNoDedupID = "The queue should either have ContentBasedDeduplication enabled or MessageDeduplicationId " +
+		"provided explicitly"
 	textNoGroup   = "The request must contain the parameter MessageGroupId."
-	textCharacter = "Invalid binary character '%s' was found in %s, the set of allowed characters is #x9 | #xA | #xD | [#x20-#xD7FF] | [#xE000-#xFFFD] | [#x10000-#x10FFFF]."
+	textCharacter = "Invalid binary character '%s' was found in %s, " +
+		"the set of allowed characters is #x9 | #xA | #xD | [#x20-#xD7FF] | [#xE000-#xFFFD] | [#x10000-#x10FFFF]."
 	textQueueType = "The request include parameter that is not valid for this queue type."
 )
 
@@ -123,7 +125,8 @@ func sendMessageBatch(req *request) (err error) {
 // interceptor plugin rejects one message. publishBatch then marks the rejected entry as failed and retries the rest.
 func (req *request) publishBatch(queue string) (err error) {
 	for len(req.messages) > 0 {
-		req.published, req.errs, err = req.client.messages.PublishEach(uncancelable(), queue, req.messages, req.published[:0], req.errs[:0])
+		req.published, req.errs, err = req.client.messages.PublishEach(uncancelable(),
+			queue, req.messages, req.published[:0], req.errs[:0])
 		if err == nil {
 			break
 		}
@@ -162,7 +165,8 @@ func (req *request) addEntry(q *core.Queue, i int) (digests, error) {
 		return digests{}, fail(empty, "No Value Found for SendMessageBatchRequestEntry.%d.MessageBody.", i+1)
 	}
 	if limit := messageLimit(q); messageBytes(e) > limit {
-		return digests{}, failTooLarge(faultInvalidParameter, "One or more parameters %s. Reason: Message must be shorter than %d bytes.", what, limit)
+		return digests{}, failTooLarge(faultInvalidParameter,
+			"One or more parameters %s. Reason: Message must be shorter than %d bytes.", what, limit)
 	}
 	return req.addMessage(q, e)
 }
@@ -181,7 +185,8 @@ func (req *request) checkSendBatch(q *core.Queue) error {
 		total += messageBytes(e)
 	}
 	if total > maxMessageBytes {
-		return failTooLarge(faultBatchTooLong, "Batch requests cannot be longer than %d bytes. You have sent %d bytes.", maxMessageBytes, total)
+		return failTooLarge(faultBatchTooLong, "Batch requests cannot be longer than %d bytes. You have sent %d bytes.",
+			maxMessageBytes, total)
 	}
 	return nil
 }
@@ -272,7 +277,8 @@ func (req *request) addMessage(q *core.Queue, e *entry) (d digests, err error) {
 }
 
 func messageTooLarge(limit int) error {
-	return failTooLarge(faultInvalidParameter, "One or more parameters are invalid. Reason: Message must be shorter than %d bytes.", limit)
+	return failTooLarge(faultInvalidParameter,
+		"One or more parameters are invalid. Reason: Message must be shorter than %d bytes.", limit)
 }
 
 // checkBodySize applies the node's max_message_size to one entry. The core would fail the whole batch.
@@ -333,5 +339,6 @@ func checkGroup(q *core.Queue, e *entry) error {
 }
 
 func invalidGroup(id text, parameter string) error {
-	return invalid(id, parameter, parameter+" can only include alphanumeric and punctuation characters. 1 to 128 in length.")
+	return invalid(id, parameter,
+		parameter+" can only include alphanumeric and punctuation characters. 1 to 128 in length.")
 }

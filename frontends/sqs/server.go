@@ -76,10 +76,17 @@ type server struct {
 
 func (p *Plugin) newServer(b plugins.Broker) *server {
 	s := &server{
-		config: p.config.resolve(p.host), host: p.host, broker: b, latency: p.latency, endpoint: awswire.SharedEndpoint(p.host),
-		actions: make(map[string]action), keysSet: make(chan struct{}), anonymous: newBackend(b, ""),
-		bodyDigests: newDigestCache(), tooLarge: frontends.NewSampledLogger("sqs", frontends.LogTooLarge, p.host.Logger),
-		tlsWarning: &p.tlsWarning,
+		config:      p.config.resolve(p.host),
+		host:        p.host,
+		broker:      b,
+		latency:     p.latency,
+		endpoint:    awswire.SharedEndpoint(p.host),
+		actions:     make(map[string]action),
+		keysSet:     make(chan struct{}),
+		anonymous:   newBackend(b, ""),
+		bodyDigests: newDigestCache(),
+		tooLarge:    frontends.NewSampledLogger("sqs", frontends.LogTooLarge, p.host.Logger),
+		tlsWarning:  &p.tlsWarning,
 	}
 	for _, a := range actions() {
 		s.actions[a.name] = a
@@ -131,7 +138,8 @@ func (s *server) drain(http *fasthttp.Server, l *frontends.Listener) {
 	l.CloseIdle()
 	if err := <-stopped; err != nil {
 		open, _, _ := l.Counts()
-		s.host.Logger.Warn("closing connections that did not drain", "frontend", "sqs", "connections", open, "error", err)
+		s.host.Logger.Warn("closing connections that did not drain",
+			"frontend", "sqs", "connections", open, "error", err)
 	}
 	l.CloseConns()
 }

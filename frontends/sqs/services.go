@@ -59,7 +59,8 @@ func (req *request) queryService() string {
 
 // isSigned reports whether the request has a signature, valid or not.
 func (req *request) isSigned() bool {
-	return req.http.Request.Header.Peek("Authorization") != nil || bytes.Contains(req.http.URI().QueryString(), []byte("X-Amz-Signature="))
+	return req.http.Request.Header.Peek("Authorization") != nil ||
+		bytes.Contains(req.http.URI().QueryString(), []byte("X-Amz-Signature="))
 }
 
 // checkScope refuses a request that is signed for another service.
@@ -98,8 +99,14 @@ func (req *request) callSNS(public bool) (name string, err error) {
 		return "", fail(faultAccessDenied, textCrossSite)
 	}
 	call := awswire.Request{
-		ID: req.requestID[:], Path: req.http.Path(), Query: req.http.URI().QueryString(), URLBase: bytesOf(req.trustedURLBase()),
-		Trace: req.traceHeader(), Signed: req.isSigned(), Public: public, Region: req.requestedRegion(),
+		ID:      req.requestID[:],
+		Path:    req.http.Path(),
+		Query:   req.http.URI().QueryString(),
+		URLBase: bytesOf(req.trustedURLBase()),
+		Trace:   req.traceHeader(),
+		Signed:  req.isSigned(),
+		Public:  public,
+		Region:  req.requestedRegion(),
 	}
 	if !public {
 		call.Body = req.body
@@ -135,13 +142,15 @@ func (req *request) callSTS() (name string, err error) {
 	result.Text("Arn", req.server.endpoint.UserARN(req.region(), req.client.user))
 	result.Text("UserId", cmp.Or(req.client.user, "anonymous"))
 	result.Text("Account", req.server.config.Account)
-	req.response.b = append(req.response.b, awswire.Result("https://sts.amazonaws.com/doc/2011-06-15/", action, result, req.requestID[:])...)
+	req.response.b = append(req.response.b, awswire.Result("https://sts.amazonaws.com/doc/2011-06-15/",
+		action, result, req.requestID[:])...)
 	return serviceSTS + ":" + action, nil
 }
 
 // traceHeader returns the header X-Amzn-Trace-Id, or nil if it is missing or cannot be stored.
 func (req *request) traceHeader() []byte {
-	if trace := req.http.Request.Header.Peek("X-Amzn-Trace-Id"); len(trace) > 0 && len(trace) <= maxTraceHeader && awswire.ValidText(trace) {
+	trace := req.http.Request.Header.Peek("X-Amzn-Trace-Id")
+	if len(trace) > 0 && len(trace) <= maxTraceHeader && awswire.ValidText(trace) {
 		return trace
 	}
 	return nil

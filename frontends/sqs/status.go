@@ -98,7 +98,12 @@ func (s *server) localStackHealth() map[string]any {
 	for name := range services {
 		features[name] = "available"
 	}
-	return map[string]any{"services": services, "features": features, "edition": localStackEdition, "version": s.host.Version}
+	return map[string]any{
+		"services": services,
+		"features": features,
+		"edition":  localStackEdition,
+		"version":  s.host.Version,
+	}
 }
 
 // initStatus is the progress of the development image's init scripts, in LocalStack's format.
@@ -138,7 +143,8 @@ func parseInitLog(log string) initStatus {
 			status.Completed[line] = true
 		case len(fields) == 3:
 			script := initScript{Stage: fields[0], State: fields[1], Name: path.Base(fields[2]), path: fields[2]}
-			if i := slices.IndexFunc(status.Scripts, func(old initScript) bool { return old.path == script.path }); i >= 0 {
+			i := slices.IndexFunc(status.Scripts, func(old initScript) bool { return old.path == script.path })
+			if i >= 0 {
 				status.Scripts[i] = script
 			} else {
 				status.Scripts = append(status.Scripts, script)

@@ -59,7 +59,11 @@ func (req *request) unservedService() string {
 // service's own protocol.
 func (req *request) refuseService(service string, cause *failure) {
 	message := fmt.Sprintf(textUnserved, service)
-	req.activity.Report(activity.Event{Kind: activity.Refused, Detail: req.namedAction(), Reason: codeUnserved + ": " + message})
+	req.activity.Report(activity.Event{
+		Kind:   activity.Refused,
+		Detail: req.namedAction(),
+		Reason: codeUnserved + ": " + message,
+	})
 	in := &req.http.Request.Header
 	out := &req.http.Response.Header
 	var element awswire.XML

@@ -65,7 +65,8 @@ func (req *request) checkAccount(account text) error {
 		return nil
 	}
 	req.server.accountWarning.Do(func() {
-		req.server.host.Logger.Warn("queue not found: requested account differs from sqs.account", "account", string(account[:min(len(account), 12)]), "sqs.account", o.Account)
+		req.server.host.Logger.Warn("queue not found: requested account differs from sqs.account",
+			"account", string(account[:min(len(account), 12)]), "sqs.account", o.Account)
 	})
 	return fail(faultNoQueue, "%s%s", noQueueJSON, req.server.endpoint.AccountMismatch())
 }
@@ -139,7 +140,8 @@ func (req *request) trustedURLBase() string {
 	if s.config.URLBase != "" {
 		return s.config.URLBase
 	}
-	return req.scheme() + trustedHost(string(req.http.Host()), req.http.LocalAddr().String(), s.host.AllowedHosts, s.keys.Load() == nil)
+	return req.scheme() + trustedHost(string(req.http.Host()),
+		req.http.LocalAddr().String(), s.host.AllowedHosts, s.keys.Load() == nil)
 }
 
 // trustedHost returns the local address of a connection, with the name in the Host header if the operator has listed that.

@@ -59,7 +59,8 @@ func AppendAttributes(dst []message.Attribute, m *message.Stored, encoded bool) 
 		l.add(message.AttributeBodyEncoding, "", []byte(message.EncodingBase64))
 	}
 	// SNS delivers as AWS does, and the name of a temporary topic is a secret.
-	if topic := m.Topic; len(topic) > 0 && !strings.HasPrefix(string(topic), TopicPrefix) && !strings.HasPrefix(string(topic), "$temp/") {
+	topic := m.Topic
+	if len(topic) > 0 && !strings.HasPrefix(string(topic), TopicPrefix) && !strings.HasPrefix(string(topic), "$temp/") {
 		l.add(message.AttributeTopic, "", topic)
 	}
 	if l.exceedsLimit() && !l.has(message.AttributePropertyList) {
@@ -162,7 +163,10 @@ func (l *attributeList) addProperties(m *message.Stored, encoded bool) {
 	}
 	l.add(message.AttributePropertyList, "", list.Text())
 	parent, state := m.TraceContext()
-	for _, a := range [...]message.Attribute{{Name: message.AttributeTraceParent, Value: parent}, {Name: message.AttributeTraceState, Value: state}} {
+	for _, a := range [...]message.Attribute{
+		{Name: message.AttributeTraceParent, Value: parent},
+		{Name: message.AttributeTraceState, Value: state},
+	} {
 		if ValidText(a.Value) {
 			l.add(a.Name, "", a.Value)
 		}
@@ -171,7 +175,10 @@ func (l *attributeList) addProperties(m *message.Stored, encoded bool) {
 		if len(l.all)-l.start >= MaxAttributes {
 			return
 		}
-		if separable(&a) && (a.IsBinary() || ValidText(a.Value)) && !strings.HasPrefix(a.Name, "mqtt.") && !l.has(a.Name) {
+		if separable(&a) &&
+			(a.IsBinary() || ValidText(a.Value)) &&
+			!strings.HasPrefix(a.Name, "mqtt.") &&
+			!l.has(a.Name) {
 			l.add(a.Name, a.Type, a.Value)
 		}
 	}

@@ -20,7 +20,9 @@ func ValidName(s string) bool {
 
 // ValidGroup reports whether id consists of 1 to MaxGroupBytes ASCII letters, digits and punctuation characters.
 func ValidGroup(id string) bool {
-	return id != "" && len(id) <= MaxGroupBytes && !strings.ContainsFunc(id, func(r rune) bool { return r <= ' ' || r >= 0x7F })
+	return id != "" &&
+		len(id) <= MaxGroupBytes &&
+		!strings.ContainsFunc(id, func(r rune) bool { return r <= ' ' || r >= 0x7F })
 }
 
 // ValidURLBase reports whether s is an HTTP or HTTPS URL to which a path can be appended.

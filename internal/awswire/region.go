@@ -65,7 +65,12 @@ func (e *Endpoint) InRegion(region, text string) string {
 	var out strings.Builder
 	for s := range strings.SplitAfterSeq(text, `"`) {
 		if strings.HasPrefix(s, "arn:") {
-			if p := SplitARN(s); len(p) == 6 && (p[2] == "sqs" || p[2] == "sns") && ValidRegion(p[3]) && p[3] != region && p[4] == e.Account {
+			p := SplitARN(s)
+			if len(p) == 6 &&
+				(p[2] == "sqs" || p[2] == "sns") &&
+				ValidRegion(p[3]) &&
+				p[3] != region &&
+				p[4] == e.Account {
 				s = e.ARN(region, p[2], p[5])
 			}
 		}

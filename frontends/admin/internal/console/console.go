@@ -69,7 +69,11 @@ func readFiles() map[string]file {
 			panic(fmt.Sprintf("console: %v", err))
 		}
 		sum := sha256.Sum256(body)
-		files[e.Name()] = file{body: body, contentType: contentTypeOf(e.Name()), etag: `"` + hex.EncodeToString(sum[:16]) + `"`}
+		files[e.Name()] = file{
+			body:        body,
+			contentType: contentTypeOf(e.Name()),
+			etag:        `"` + hex.EncodeToString(sum[:16]) + `"`,
+		}
 	}
 	return files
 }

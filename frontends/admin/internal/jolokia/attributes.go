@@ -53,7 +53,8 @@ func (all attributes) read(name string) (any, error) {
 func unmeasured(name string) bool {
 	switch name {
 	case "ProducerCount", "TotalProducerCount", "TotalConnectionsCount", "ForwardCount",
-		"AverageEnqueueTime", "MinEnqueueTime", "MaxEnqueueTime", "AverageMessageSize", "MinMessageSize", "MaxMessageSize",
+		"AverageEnqueueTime", "MinEnqueueTime", "MaxEnqueueTime",
+		"AverageMessageSize", "MinMessageSize", "MaxMessageSize",
 		"BlockedSends", "AverageBlockedTime", "TotalBlockedTime", "CursorMemoryUsage", "CursorPercentUsage",
 		"MemoryLimit", "MemoryPercentUsage", "MemoryUsageByteCount", "MemoryUsagePortion",
 		"JobSchedulerStoreLimit", "JobSchedulerStorePercentUsage", "StoreMessageSize",
@@ -149,9 +150,13 @@ func (m *mbeans) brokerAttributes(broker objectName) attributes {
 		{"CurrentConnectionsCount", derive(m.usage, countConnections)},
 		{"Persistent", derive(m.usage, func(all []Usage) any { return all[0].Persistent })},
 		{"MemoryLimit", derive(m.usage, func(all []Usage) any { return fullest(all, memoryPercent).MemoryLimit })},
-		{"MemoryPercentUsage", derive(m.usage, func(all []Usage) any { return memoryPercent(fullest(all, memoryPercent)) })},
+		{"MemoryPercentUsage", derive(m.usage, func(all []Usage) any {
+			return memoryPercent(fullest(all, memoryPercent))
+		})},
 		{"StoreLimit", derive(m.usage, func(all []Usage) any { return fullest(all, storePercent).StoreLimit })},
-		{"StorePercentUsage", derive(m.usage, func(all []Usage) any { return storePercent(fullest(all, storePercent)) })},
+		{"StorePercentUsage", derive(m.usage, func(all []Usage) any {
+			return storePercent(fullest(all, storePercent))
+		})},
 		{"TempLimit", int64(0)}, // the broker has no temporary store
 		{"TempPercentUsage", 0},
 		{"Queues", m.references(destinationName(broker, "Queue", "*"))},
@@ -189,7 +194,9 @@ func (m *mbeans) total(ofQueues func(*Counts) int64, ofTopic func(*topic) int64)
 func (m *mbeans) references(pattern objectName) list {
 	return func(yield func(any) error) error {
 		return m.each(pattern, namesOnly, func(b mbean) error {
-			return yield(object(func(field func(string, any) error) error { return field("objectName", b.name.format(true)) }))
+			return yield(object(func(field func(string, any) error) error {
+				return field("objectName", b.name.format(true))
+			}))
 		})
 	}
 }

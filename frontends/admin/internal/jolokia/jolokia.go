@@ -146,7 +146,11 @@ func (r *request) evaluate(m *mbeans) (any, error) {
 			return m.each(r.name, namesOnly, func(b mbean) error { return yield(b.name.format(r.canonical)) })
 		}), nil
 	case r.kind != "read":
-		return nil, &failure{http.StatusForbidden, "java.lang.SecurityException", r.kind + " is not supported: use read, search or version, or the REST API"}
+		return nil, &failure{
+			http.StatusForbidden,
+			"java.lang.SecurityException",
+			r.kind + " is not supported: use read, search or version, or the REST API",
+		}
 	case r.name.isPattern():
 		return r.readPattern(m), nil
 	}

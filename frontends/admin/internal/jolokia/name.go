@@ -99,7 +99,9 @@ func (n objectName) with(key, value string) objectName {
 }
 
 func (n objectName) isPattern() bool {
-	return n.open || hasWildcard(n.domain) || slices.ContainsFunc(n.properties, func(p property) bool { return hasWildcard(p.value) })
+	return n.open ||
+		hasWildcard(n.domain) ||
+		slices.ContainsFunc(n.properties, func(p property) bool { return hasWildcard(p.value) })
 }
 
 func (n objectName) matches(name objectName) bool {
@@ -161,7 +163,9 @@ func glob(pattern, text string) bool {
 
 // encodeName returns a destination's name as ActiveMQ writes it in an object name. Different names can have the same result.
 func encodeName(name string) string {
-	for _, r := range [...][2]string{{":", "_"}, {",", "_"}, {"'", "_"}, {`"`, "_"}, {"?", "&qe;"}, {"=", "&amp;"}, {"*", "&ast;"}} {
+	for _, r := range [...][2]string{
+		{":", "_"}, {",", "_"}, {"'", "_"}, {`"`, "_"}, {"?", "&qe;"}, {"=", "&amp;"}, {"*", "&ast;"},
+	} {
 		name = strings.ReplaceAll(name, r[0], r[1])
 	}
 	return name

@@ -114,7 +114,8 @@ func ParsePost(body []byte, query url.Values) (Batch, error) {
 		}
 		var raw rawRequest
 		if d.Decode(&raw) != nil {
-			return Batch{}, errors.New("a request must be an object in which type, mbean and path are strings, and config is an object")
+			return Batch{}, errors.New(
+				"a request must be an object in which type, mbean and path are strings, and config is an object")
 		}
 		r, err := raw.parse(o)
 		if err != nil {

@@ -103,7 +103,9 @@ func New(config configs.AdminOIDC, now func() time.Time, log *slog.Logger) *Clie
 
 // Start begins a login for the browser at remote. It returns the secret that the browser must keep, and the provider's
 // URL that it must open.
-func (c *Client) Start(ctx context.Context, remote net.Addr, redirectURL string) (a Attempt, loginURL string, err error) {
+func (c *Client) Start(
+	ctx context.Context, remote net.Addr, redirectURL string,
+) (a Attempt, loginURL string, err error) {
 	a = Attempt(rand.Text())
 	err = c.withProvider(ctx, remote, func(_ context.Context, p *oidc.Provider) error {
 		loginURL = c.oauth(p, redirectURL).AuthCodeURL(a.derive("state"),
@@ -146,11 +148,14 @@ func exchangeError(err error) error {
 	case refused.Response.StatusCode >= http.StatusInternalServerError:
 		return fmt.Errorf("%w: status %d", ErrUnavailable, refused.Response.StatusCode)
 	}
-	return fmt.Errorf("the provider refused the code: status %d, error %q", refused.Response.StatusCode, refused.ErrorCode)
+	return fmt.Errorf("the provider refused the code: status %d, error %q",
+		refused.Response.StatusCode, refused.ErrorCode)
 }
 
 // withProvider calls f when it is the turn of the remote address.
-func (c *Client) withProvider(ctx context.Context, remote net.Addr, f func(context.Context, *oidc.Provider) error) error {
+func (c *Client) withProvider(
+	ctx context.Context, remote net.Addr, f func(context.Context, *oidc.Provider) error,
+) error {
 	ctx, cancel := context.WithTimeout(oidc.ClientContext(ctx, c.http), providerWait)
 	defer cancel()
 	release, err := c.turns.Acquire(ctx, plugins.Credentials{Remote: remote})
@@ -203,7 +208,9 @@ func (c *Client) oauth(p *oidc.Provider, redirectURL string) *oauth2.Config {
 }
 
 // verify checks the ID token (OpenID Connect Core, section 3.1.3.7) and returns the user's claims.
-func (c *Client) verify(ctx context.Context, p *oidc.Provider, a Attempt, token *oauth2.Token) (all map[string]any, _ error) {
+func (c *Client) verify(
+	ctx context.Context, p *oidc.Provider, a Attempt, token *oauth2.Token,
+) (all map[string]any, _ error) {
 	raw, _ := token.Extra("id_token").(string)
 	id, err := p.Verifier(&oidc.Config{ClientID: c.config.ClientID, Now: c.now}).Verify(ctx, raw)
 	if err == nil {

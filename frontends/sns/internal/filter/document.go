@@ -34,7 +34,9 @@ type elements []any
 // search returns the position of the first member whose name, without the first skip bytes, is not less than name. It also
 // reports whether the two are equal.
 func (m members) search(skip int, name string) (int, bool) {
-	return slices.BinarySearchFunc(m, name, func(m member, name string) int { return strings.Compare(m.name[skip:], name) })
+	return slices.BinarySearchFunc(m, name, func(m member, name string) int {
+		return strings.Compare(m.name[skip:], name)
+	})
 }
 
 // compareValues orders strings and numbers by value, and otherwise by type. All objects are equal, and come last.

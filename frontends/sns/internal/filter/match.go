@@ -58,7 +58,8 @@ func (o *object) match(views []view, steps *int) bool {
 			return false
 		}
 	}
-	return o.alternatives == nil || slices.ContainsFunc(o.alternatives, func(a *object) bool { return a.match(views, steps) })
+	return o.alternatives == nil ||
+		slices.ContainsFunc(o.alternatives, func(a *object) bool { return a.match(views, steps) })
 }
 
 func (f *field) lookupSteps() int { return lookupSteps + len(f.name)/searchBytesPerStep }

@@ -121,7 +121,8 @@ func (p *parser) object(m map[string]any, path string, level, depth int) (_ *obj
 			}
 			p.keys[path+name] = true
 			n = len(v) * level
-			if err = p.list(&f, v); err == nil && len(p.keys) > maxKeys { // checked at once, because each path can be long
+			// Checked at once, because each path can be long.
+			if err = p.list(&f, v); err == nil && len(p.keys) > maxKeys {
 				err = invalid("Filter policy can not have more than %d keys", maxKeys)
 			}
 		default:
@@ -163,7 +164,9 @@ func isAlternatives(list []any) bool {
 }
 
 func isOperator(name string) bool {
-	return slices.Contains([]string{"prefix", "suffix", "equals-ignore-case", "wildcard", "anything-but", "numeric", "exists", "cidr"}, name)
+	return slices.Contains([]string{
+		"prefix", "suffix", "equals-ignore-case", "wildcard", "anything-but", "numeric", "exists", "cidr",
+	}, name)
 }
 
 func (p *parser) alternatives(o *object, list []any, path string, level, depth int) (combinations int, _ error) {
@@ -278,7 +281,8 @@ func (p *parser) stringOperator(name string, argument any) (c condition, err err
 		c.bytesPerStep = searchBytesPerStep
 	case "wildcard":
 		if strings.Count(pattern, "*") > maxWildcards || strings.Contains(pattern, "**") {
-			return c, invalid("A wildcard pattern can have at most %d asterisks, which must not be adjacent", maxWildcards)
+			return c, invalid("A wildcard pattern can have at most %d asterisks, which must not be adjacent",
+				maxWildcards)
 		}
 		test = matchWildcard
 		c.bytesPerStep = searchBytesPerStep

@@ -18,7 +18,8 @@ type authorization struct {
 func parseAuthorization(header []byte) (a authorization, err error) {
 	scheme, rest, _ := bytes.Cut(bytes.TrimSpace(header), []byte{' '})
 	if string(scheme) != Algorithm {
-		return a, refuse(Incomplete, "Authorization header must begin with '"+Algorithm+"': no other signature is supported.")
+		return a, refuse(Incomplete,
+			"Authorization header must begin with '"+Algorithm+"': no other signature is supported.")
 	}
 	for len(rest) > 0 {
 		var part []byte
@@ -26,7 +27,8 @@ func parseAuthorization(header []byte) (a authorization, err error) {
 		name, value, _ := bytes.Cut(bytes.TrimSpace(part), []byte{'='})
 		field := a.field(name)
 		if field == nil || *field != nil || len(value) == 0 {
-			return authorization{}, refuse(Incomplete, "'%s' is not a valid key=value pair in Authorization header.", name)
+			return authorization{}, refuse(Incomplete,
+				"'%s' is not a valid key=value pair in Authorization header.", name)
 		}
 		*field = value
 	}

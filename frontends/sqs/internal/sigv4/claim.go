@@ -127,7 +127,9 @@ func (c *Claim) readHeader(header []byte) error {
 func (c *Claim) readPresigned() error {
 	c.presigned = true
 	var values [5][]byte
-	for i, name := range [...]string{"X-Amz-Algorithm", "X-Amz-Credential", "X-Amz-SignedHeaders", parameterSignature, "X-Amz-Date"} {
+	for i, name := range [...]string{
+		"X-Amz-Algorithm", "X-Amz-Credential", "X-Amz-SignedHeaders", parameterSignature, "X-Amz-Date",
+	} {
 		value, times := c.parameter(name)
 		if len(value) == 0 || times > 1 {
 			return refuse(Incomplete, "AWS query-string parameters must include '%s' once.", name)
@@ -180,7 +182,9 @@ func (c *Claim) setCredential(credential []byte) error {
 		c.service, c.terminator, _ = bytes.Cut(rest, slash)
 	}
 	if len(c.id) == 0 || len(c.date) != dateBytes || len(c.region) == 0 || len(c.region) > maxRegionBytes {
-		return refuse(Incomplete, "Credential must have exactly 5 slash-delimited elements, e.g. keyid/date/region/service/term, got '%s'", credential)
+		return refuse(Incomplete,
+			"Credential must have exactly 5 slash-delimited elements, e.g. keyid/date/region/service/term, got '%s'",
+			credential)
 	}
 	return nil
 }
@@ -190,7 +194,8 @@ func (c *Claim) setStamp(b []byte) error {
 	b = bytes.TrimSpace(b)
 	at, err := time.Parse(stampLayout, view(b))
 	if err != nil || len(b) != len(c.stamp) {
-		return refuse(Incomplete, "Date must be in ISO-8601 'basic format'. Got '%s'. See http://en.wikipedia.org/wiki/ISO_8601", b)
+		return refuse(Incomplete,
+			"Date must be in ISO-8601 'basic format'. Got '%s'. See http://en.wikipedia.org/wiki/ISO_8601", b)
 	}
 	c.at = at
 	copy(c.stamp[:], b)
@@ -234,7 +239,8 @@ func (c *Claim) hashBody(body []byte) error {
 	c.unsigned = false
 	if len(sent) == 1 && string(sent[0]) == unsignedPayload {
 		if len(body) > 0 && !c.request.TLS {
-			return refuse(Mismatch, "A body must be signed on a connection that is not encrypted; "+headerHash+" is "+unsignedPayload+".")
+			return refuse(Mismatch,
+				"A body must be signed on a connection that is not encrypted; "+headerHash+" is "+unsignedPayload+".")
 		}
 		c.unsigned = true
 		return nil

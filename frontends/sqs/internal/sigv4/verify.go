@@ -55,7 +55,8 @@ const (
 	textNoCredentials = "The request is not signed."
 	textSignedHeaders = "SignedHeaders must be lowercase header names separated by semicolons."
 	textUnknownKey    = "The security token included in the request is invalid."
-	textMismatch      = "The request signature we calculated does not match the signature you provided. Check your AWS Secret Access Key and signing method. Consult the service documentation for details."
+	textMismatch      = "The request signature we calculated does not match the signature you provided. " +
+		"Check your AWS Secret Access Key and signing method. Consult the service documentation for details."
 )
 
 // Header gives access to request headers. It is implemented by *fasthttp.RequestHeader.
@@ -149,7 +150,9 @@ func (v *Verifier) Open(c *Claim, r Request, now time.Time) error {
 		return err
 	}
 	if sent := r.Header.PeekAll(headerHash); len(sent) > 0 && bytes.HasPrefix(sent[0], []byte(streamingPrefix)) {
-		return refuse(Incomplete, "Streaming and chunked signatures are not supported: "+headerHash+" is '%s'. Send the hash of the whole body.", sent[0])
+		return refuse(Incomplete,
+			"Streaming and chunked signatures are not supported: "+headerHash+
+				" is '%s'. Send the hash of the whole body.", sent[0])
 	}
 	key := v.keys.Get(view(c.id))
 	refusedToken := v.options.RefuseTokens && c.token
@@ -184,10 +187,12 @@ func (v *Verifier) checkScope(c *Claim) error {
 		return refuse(Mismatch, "Credential should be scoped to a valid region, not '%s'.", c.region)
 	}
 	if string(c.terminator) != scopeEnd {
-		return refuse(Mismatch, "Credential should be scoped with a valid terminator: '"+scopeEnd+"', not '%s'.", c.terminator)
+		return refuse(Mismatch,
+			"Credential should be scoped with a valid terminator: '"+scopeEnd+"', not '%s'.", c.terminator)
 	}
 	if string(c.date) != string(c.stamp[:len(c.date)]) {
-		return refuse(Mismatch, "Date in Credential scope does not match YYYYMMDD from ISO-8601 version of date from HTTP: '%s' != '%s', from '%s'.",
+		return refuse(Mismatch, "Date in Credential scope does not match YYYYMMDD from ISO-8601 version of date from "+
+			"HTTP: '%s' != '%s', from '%s'.",
 			c.date, c.stamp[:dateBytes], c.stamp)
 	}
 	return nil
@@ -221,7 +226,8 @@ func (c *Claim) checkTime(now time.Time) error {
 		return nil
 	}
 	if late := c.at.Add(c.expires); now.After(late) {
-		return refuse(Mismatch, "Signature expired: %s is now earlier than %s", late.UTC().Format(form), now.UTC().Format(form))
+		return refuse(Mismatch, "Signature expired: %s is now earlier than %s",
+			late.UTC().Format(form), now.UTC().Format(form))
 	}
 	return nil
 }
