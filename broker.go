@@ -105,7 +105,10 @@ func Memory() Option { return Edit(func(c *configs.Config) { c.Storage.InMemory 
 
 // Data stores the node's state in dir, creating it if necessary.
 func Data(dir string) Option {
-	return Edit(func(c *configs.Config) { c.Storage.Dir, c.Storage.InMemory = dir, false })
+	return Edit(func(c *configs.Config) {
+		c.Storage.Dir = dir
+		c.Storage.InMemory = false
+	})
 }
 
 // WithFrontends starts only the named frontends.
@@ -145,5 +148,8 @@ func WithLogger(log *slog.Logger) Option { return func(o *node.Options) { o.Logg
 
 // WithBuild sets the version and revision that the node reports, for example in broker_build_info.
 func WithBuild(version, revision string) Option {
-	return func(o *node.Options) { o.Version, o.Revision = version, revision }
+	return func(o *node.Options) {
+		o.Version = version
+		o.Revision = revision
+	}
 }

@@ -54,11 +54,13 @@ func (k *checker) admin(a Admin) {
 	seen := map[Secret]bool{}
 	for _, t := range a.Tokens {
 		if !slices.Contains([]string{"monitor", "operator", "admin"}, t.Role) {
-			k.fail("admin.tokens", "token %q needs a role: monitor, operator or admin; admin.roles does not apply to tokens", t.Name)
+			k.fail("admin.tokens", "token %q needs a role: monitor, operator or admin; "+
+				"admin.roles does not apply to tokens", t.Name)
 		}
 		unprintable := strings.ContainsFunc(string(t.Secret), func(r rune) bool { return r <= ' ' || r > '~' })
 		if len(t.Secret) < minTokenBytes || unprintable {
-			k.fail("admin.tokens", "token %q needs a secret of at least %d printable ASCII characters without spaces", t.Name, minTokenBytes)
+			k.fail("admin.tokens", "token %q needs a secret of at least %d printable ASCII characters without spaces",
+				t.Name, minTokenBytes)
 		} else if seen[t.Secret] {
 			k.fail("admin.tokens", "token %q has the same secret as another token", t.Name)
 		}
@@ -71,7 +73,8 @@ func (k *checker) adminExposure(c Config, key, addr string) {
 	// Work out whether the listener can admit clients without credentials. A TLS listener that requires client
 	// certificates cannot, even if no admin roles are configured. Such a listener admits only certificates that have a
 	// role, so without roles it refuses everyone.
-	anonymous := key == "admin.listen" || key == "admin.tls_listen" && !c.ClientAuth("admin_tls").Required
+	tlsWithoutCert := key == "admin.tls_listen" && !c.ClientAuth("admin_tls").Required
+	anonymous := key == "admin.listen" || tlsWithoutCert
 	if !anonymous || c.Admin.AuthRequired() || c.CheckExposure(addr) == nil {
 		return
 	}

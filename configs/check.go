@@ -46,7 +46,8 @@ func (l *Loaded) Check(frontends []string) error {
 		k.fail("storage.shared", "brokers can share only a data directory; turn off storage.in_memory")
 	}
 	if c.Storage.Shared && c.Clustered() {
-		k.fail("storage.shared", "each cluster node needs its own data directory; remove either this setting, or node.name and the cluster settings")
+		k.fail("storage.shared", "each cluster node needs its own data directory; "+
+			"remove either this setting, or node.name and the cluster settings")
 	}
 	c.walk(walker{visit: k.tags})
 	for _, s := range c.sections {
@@ -193,7 +194,8 @@ func (c Config) CheckExposure(addr string) error {
 	if c.Dev || loopback(host) {
 		return nil
 	}
-	return fmt.Errorf("%s can be reached from other machines without authentication; listen on 127.0.0.1, or allow open access with dev (--dev)", addr)
+	return fmt.Errorf("%s can be reached from other machines without authentication; "+
+		"listen on 127.0.0.1, or allow open access with dev (--dev)", addr)
 }
 
 // originPrefix formats a value's origin as an error prefix: "file a.yaml:7" becomes "a.yaml:7".
@@ -206,7 +208,8 @@ func (k *checker) frontends(c Config, frontends []string) {
 		case name == "sns" && !slices.Contains(frontends, name):
 			k.fail("frontends", "sqs includes SNS, which shares its listener: list sqs and leave out sns")
 		case !slices.Contains(frontends, name):
-			k.fail("frontends", "%q is not one of %s%s", name, strings.Join(frontends, ", "), didYouMean(name, frontends))
+			k.fail("frontends", "%q is not one of %s%s",
+				name, strings.Join(frontends, ", "), didYouMean(name, frontends))
 		case seen[name]:
 			k.fail("frontends", "%s is listed twice", name)
 		}

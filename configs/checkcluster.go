@@ -33,7 +33,8 @@ func (k *checker) cluster(c Config) {
 		return
 	}
 	if !ValidNodeName(c.Node.Name) {
-		k.fail("node.name", "invalid name %q: use 1-64 letters, digits, dots, hyphens or underscores, starting and ending with a letter or digit", c.Node.Name)
+		k.fail("node.name", "invalid name %q: use 1-64 letters, digits, dots, hyphens or underscores, "+
+			"starting and ending with a letter or digit", c.Node.Name)
 	}
 	if s.Secret != "" && s.SecretFile != "" {
 		k.fail("cluster.secret", "set either secret or secret_file, not both")
@@ -47,8 +48,10 @@ func (k *checker) cluster(c Config) {
 	if c.Storage.Sync != "commit" {
 		k.fail("storage.sync", "%q is only for standalone nodes; use cluster.ack in a cluster", c.Storage.Sync)
 	}
-	if host := strings.Trim(s.Advertise, "[]"); s.Advertise != "" && (checkHost(host) != nil || net.ParseIP(host).IsUnspecified()) {
-		k.fail("cluster.advertise", "other nodes cannot connect to %q: use this node's host name or IP address, without a port", s.Advertise)
+	host := strings.Trim(s.Advertise, "[]")
+	if s.Advertise != "" && (checkHost(host) != nil || net.ParseIP(host).IsUnspecified()) {
+		k.fail("cluster.advertise", "other nodes cannot connect to %q: "+
+			"use this node's host name or IP address, without a port", s.Advertise)
 	}
 	if s.Witness && s.NATS != "" {
 		k.fail("cluster.witness", "a witness is not needed when an external NATS cluster stores the log")
@@ -75,7 +78,8 @@ func (k *checker) database(s Cluster) {
 		// The user name or password seems to contain a special character that is not percent-encoded. The URL parser
 		// would mistake part of the password for the host or database name, and those names appear in error messages.
 		// Reject the URL to avoid leaking the password.
-		k.fail(key, "percent-encode special characters in the user name, password and parameters, such as %%2F for / and %%40 for @")
+		k.fail(key, "percent-encode special characters in the user name, password and parameters, "+
+			"such as %%2F for / and %%40 for @")
 	}
 	if s.NATS != "" {
 		k.fail(key, "set either %s or cluster.nats, not both", key)
@@ -95,7 +99,7 @@ func (k *checker) natsServers(urls string) {
 	for text := range strings.SplitSeq(urls, ",") {
 		u, err := url.Parse(strings.TrimSpace(text))
 		switch {
-		case err != nil || u.Host == "" || u.Scheme != "nats" && u.Scheme != "tls":
+		case err != nil, u.Host == "", u.Scheme != "nats" && u.Scheme != "tls":
 			k.fail("cluster.nats", "one of the servers is not a URL such as nats://a:4222")
 		case u.User != nil:
 			k.fail("cluster.nats", "URLs must not contain credentials; use cluster.nats_user_file")

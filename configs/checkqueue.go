@@ -68,7 +68,8 @@ func (k *checker) kind(key string, q Queue) {
 		k.fail(key+".dedup_scope", "only FIFO queues deduplicate")
 	}
 	if q.Overflow == "close" {
-		k.fail(key+".overflow", "close applies only to non-durable subscriptions and temporary queues: use reject or drop-oldest")
+		k.fail(key+".overflow",
+			"close applies only to non-durable subscriptions and temporary queues: use reject or drop-oldest")
 	}
 	if isFIFO && q.DeliveryRecords == "async" {
 		k.fail(key+".delivery_records", "must be sync for a FIFO queue")
@@ -161,7 +162,8 @@ func CheckDeadLetterName(name, source string) error {
 	case name == source || name == queuePlaceholder:
 		return errors.New("a queue cannot be its own dead-letter queue")
 	case len(name) > maxQueueNameBytes || strings.ContainsAny(strings.ReplaceAll(name, queuePlaceholder, ""), "{}"):
-		return fmt.Errorf("invalid name %.300q: use at most %d bytes and no placeholder other than %s", name, maxQueueNameBytes, queuePlaceholder)
+		return fmt.Errorf("invalid name %.300q: use at most %d bytes and no placeholder other than %s",
+			name, maxQueueNameBytes, queuePlaceholder)
 	}
 	return nil
 }

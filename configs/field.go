@@ -36,12 +36,12 @@ type Field struct {
 	Section   string   // name of the plugin that declares the key; empty for the node's own keys
 	Env       string   // environment variable, such as "BROKER_STORAGE_SYNC"; empty for the fields of a kindObject
 	Flag      string   // flag name without the leading dashes; empty if there is no flag
-	Kind      string   // "string", "bool", "integer", "number", "duration", "size", "list", "map", "shards", "object" or "queues"
+	Kind      string   // string, bool, integer, number, duration, size, list, map, shards, object or queues
 	OneOf     []string // allowed values; the default is always allowed; empty allows any value
 	Address   string   // "plain" or "tls" if the value is a listener address; otherwise empty
-	OptIn     string   // address to use if the "frontends" setting names the plugin and no address is set; usually empty
+	OptIn     string   // address to use if "frontends" names the plugin and no address is set; usually empty
 	Reload    bool     // whether a change takes effect on SIGHUP
-	Unlimited bool     // whether the value is a limit that 0 turns off, which is written "unlimited"; the tag is zero:"unlimited"
+	Unlimited bool     // whether this is a limit that 0 turns off, written "unlimited"; the tag is zero:"unlimited"
 	Doc       string
 	Default   string // default value, in environment variable syntax
 
@@ -80,7 +80,10 @@ func (f Field) name() string { return f.Key[strings.LastIndexByte(f.Key, '.')+1:
 func (f Field) isScalar() bool { return f.elem == nil && f.Kind != kindObject }
 
 // isFlat reports whether the value can be written without YAML, as a scalar or a comma-separated list.
-func (f Field) isFlat() bool { return f.isScalar() || f.Kind == kindList && f.elem.isScalar() }
+func (f Field) isFlat() bool {
+	scalarList := f.Kind == kindList && f.elem.isScalar()
+	return f.isScalar() || scalarList
+}
 
 func findField(fields []Field, key string) (Field, bool) {
 	if i := slices.IndexFunc(fields, func(f Field) bool { return f.Key == key }); i >= 0 {
@@ -117,7 +120,8 @@ func describe(section string, defaults reflect.Value) ([]Field, error) {
 	fields := d.fields(defaults.Type(), strings.TrimPrefix(section+".", "."), nil)
 	for i := range fields {
 		f := &fields[i]
-		f.Env, f.Default = envName(f.Key), f.text(defaults.FieldByIndex(f.index))
+		f.Env = envName(f.Key)
+		f.Default = f.text(defaults.FieldByIndex(f.index))
 		if f.Flag == "" && f.isFlat() && !f.secret {
 			f.Flag = flagName(f.Key)
 		}
@@ -159,7 +163,8 @@ func (d *describer) fields(t reflect.Type, prefix string, index []int) (out []Fi
 	for i, f := range out {
 		// The tag loadfile:"false" marks a secret whose file is read by its consumer instead of by Load.
 		if f.secret && f.isScalar() && t.FieldByIndex(f.index[len(index):]).Tag.Get("loadfile") != "false" {
-			if file, ok := findField(out, f.Key+"_file"); ok && t.FieldByIndex(file.index[len(index):]).Type.Kind() == reflect.String {
+			file, ok := findField(out, f.Key+"_file")
+			if ok && t.FieldByIndex(file.index[len(index):]).Type.Kind() == reflect.String {
 				out[i].fileIndex = file.index
 			}
 		}
@@ -177,7 +182,7 @@ func (d *describer) field(sf reflect.StructField, prefix string, index []int) ([
 	switch {
 	case isStruct && strings.Contains(options, "inline") && (sf.IsExported() || sf.Anonymous):
 		return d.fields(sf.Type, prefix, index), nil
-	case name == "-" || name == "" && !sf.IsExported():
+	case name == "-", name == "" && !sf.IsExported():
 		return nil, nil
 	case !sf.IsExported():
 		return nil, errors.New("a field with a yaml tag must be exported")
@@ -190,16 +195,22 @@ func (d *describer) field(sf reflect.StructField, prefix string, index []int) ([
 	if err != nil {
 		return nil, err
 	}
-	f.Key, f.index, f.Flag, f.Doc = prefix+name, index, sf.Tag.Get("flag"), sf.Tag.Get("doc")
-	f.required, f.Reload = sf.Tag.Get("required") == "true", sf.Tag.Get("reload") == "true"
+	f.Key = prefix + name
+	f.index = index
+	f.Flag = sf.Tag.Get("flag")
+	f.Doc = sf.Tag.Get("doc")
+	f.required = sf.Tag.Get("required") == "true"
+	f.Reload = sf.Tag.Get("reload") == "true"
 	if f.OptIn = sf.Tag.Get("optin"); f.OptIn != "" && f.Address == "" {
 		return nil, errors.New("the optin tag requires an address tag")
 	}
 	// Validate the flag. A plugin must not declare a flag for a secret, because other users of the machine can see
 	// command lines. The node's own secrets may have flags, because the database URL is treated as a secret but often
 	// contains no password.
-	if f.Flag != "" && (f.secret && d.section != "" || !f.isFlat() || !validName(f.Flag, "-")) {
-		return nil, fmt.Errorf("invalid flag %q: use lowercase letters, digits and hyphens; secrets and structured values have no flags", f.Flag)
+	pluginSecret := f.secret && d.section != ""
+	if f.Flag != "" && (pluginSecret || !f.isFlat() || !validName(f.Flag, "-")) {
+		return nil, fmt.Errorf("invalid flag %q: use lowercase letters, digits and hyphens; "+
+			"secrets and structured values have no flags", f.Flag)
 	}
 	return []Field{f}, nil
 }
@@ -224,7 +235,8 @@ func (d *describer) value(t reflect.Type, tag reflect.StructTag) (Field, error) 
 			f.Kind = kindQueues
 		}
 		elem, err := d.value(t.Elem(), tag)
-		f.elem, f.secret = &elem, elem.secret
+		f.elem = &elem
+		f.secret = elem.secret
 		return f, err
 	case kindObject:
 		f.fields = d.fields(t, "", nil)

@@ -112,7 +112,8 @@ func (d decoder) setting(f Field, n ast.Node) {
 	d.redact = f.secret
 	d.value(f, f.Key, f.in(&d.out.Config), n)
 	if d.mode&0o077 != 0 && f.secret && f.holdsSecret(&d.out.Config) {
-		d.fail("%s contains secrets and is readable by other users (mode %04o): chmod 600 it, or move the secrets to files of their own", d.source, d.mode)
+		d.fail("%s contains secrets and is readable by other users (mode %04o): "+
+			"chmod 600 it, or move the secrets to files of their own", d.source, d.mode)
 	}
 }
 
@@ -149,7 +150,8 @@ func (d decoder) mapping(fields []Field, parent, prefix string, n ast.Node, deco
 func (d decoder) unknownKey(fields []Field, parent, key string, n ast.Node) {
 	names := fieldKeys(fields)
 	if d.redact {
-		d.failAt(n, "%s: unknown key, expected one of %s%s", strings.TrimSuffix(parent, "."), strings.Join(names, ", "), didYouMean(key, names))
+		d.failAt(n, "%s: unknown key, expected one of %s%s",
+			strings.TrimSuffix(parent, "."), strings.Join(names, ", "), didYouMean(key, names))
 		return
 	}
 	for _, f := range fields {
@@ -159,7 +161,9 @@ func (d decoder) unknownKey(fields []Field, parent, key string, n ast.Node) {
 		}
 		// If the unknown key is in a section that has a secret setting, the key may be a misspelling of that setting.
 		// Its value could then be a secret, so do not quote the value in the error.
-		d.redact = d.redact || f.secret && f.isScalar() && strings.HasPrefix(key, section)
+		if f.secret && f.isScalar() && strings.HasPrefix(key, section) {
+			d.redact = true
+		}
 	}
 	d.failAt(n, "unknown key %s%s%s", parent, key, didYouMean(key, names))
 }
@@ -222,7 +226,8 @@ func (d decoder) entries(f Field, key string, v reflect.Value, n ast.Node) {
 		v.Set(reflect.MakeMap(f.typ))
 	}
 	for it := m.MapRange(); it.Next(); {
-		name, item := it.Key().GetToken().Value, reflect.New(f.typ.Elem()).Elem()
+		name := it.Key().GetToken().Value
+		item := reflect.New(f.typ.Elem()).Elem()
 		d.value(*f.elem, key+"."+name, item, it.Value())
 		d.recordOrigin(key+"."+name, it.Key())
 		if f.Kind == kindMap {

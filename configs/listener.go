@@ -50,14 +50,19 @@ func (c Config) AddressLimit(listener string) int {
 // CheckListeners validates node.advertise_host, allowed_hosts and the "listeners" section, and returns every error. The usesTLS
 // map says, for each listener name, whether that listener uses TLS. It must include disabled listeners.
 func (l *Loaded) CheckListeners(usesTLS map[string]bool) []error {
-	k, known := checker{origins: l.origins}, slices.Sorted(maps.Keys(usesTLS))
+	k := checker{origins: l.origins}
+	known := slices.Sorted(maps.Keys(usesTLS))
 	// Java cannot parse a URL whose host has an underscore.
-	if host := l.Config.Node.AdvertiseHost; host != "" && (checkHost(host) != nil || net.ParseIP(host).IsUnspecified() || strings.Contains(host, "_")) {
-		k.fail("node.advertise_host", "clients cannot connect to %q: use this broker's host name or IP address, without a port, brackets or underscores", host)
+	advertised := l.Config.Node.AdvertiseHost
+	if advertised != "" &&
+		(checkHost(advertised) != nil || net.ParseIP(advertised).IsUnspecified() || strings.Contains(advertised, "_")) {
+		k.fail("node.advertise_host", "clients cannot connect to %q: "+
+			"use this broker's host name or IP address, without a port, brackets or underscores", advertised)
 	}
 	for _, host := range l.Config.AllowedHosts {
 		if _, err := path.Match(host, ""); err != nil || host == "" || strings.ContainsAny(host, "/: ") {
-			k.fail("allowed_hosts", "invalid host %q: use a name without a scheme or port, such as mq.example.org or *.example.org", host)
+			k.fail("allowed_hosts", "invalid host %q: use a name without a scheme or port, "+
+				"such as mq.example.org or *.example.org", host)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(l.Config.Listeners)) {
@@ -74,8 +79,11 @@ func (l *Loaded) CheckListeners(usesTLS map[string]bool) []error {
 		case s.ClientCert == "none" && s.ClientCAFile != "":
 			k.fail(key+".client_ca_file", "has no effect, because client_cert is none")
 		case isTLS && l.Config.AllowsAnonymous(name) && l.Config.ClientAuth(name).Required:
-			k.fail(key+".allow_anonymous", "has no effect, because the listener requires a client certificate; set client_cert to optional")
-		case slices.ContainsFunc(s.TrustedProxies, func(p netip.Prefix) bool { return !p.IsValid() || p.Addr().Is4In6() }):
+			k.fail(key+".allow_anonymous",
+				"has no effect, because the listener requires a client certificate; set client_cert to optional")
+		case slices.ContainsFunc(s.TrustedProxies, func(p netip.Prefix) bool {
+			return !p.IsValid() || p.Addr().Is4In6()
+		}):
 			k.fail(key+".trusted_proxies", "each entry must be a network such as 10.0.0.0/24 or 2001:db8::/64")
 		}
 	}

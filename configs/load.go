@@ -245,7 +245,8 @@ func isServiceLink(name string, vars map[string]string) bool {
 		if !ok {
 			continue
 		}
-		if name == host || strings.HasPrefix(name, service+"_SERVICE_PORT") || strings.HasPrefix(name, service+"_PORT") {
+		isPort := strings.HasPrefix(name, service+"_SERVICE_PORT") || strings.HasPrefix(name, service+"_PORT")
+		if name == host || isPort {
 			return true
 		}
 	}

@@ -32,11 +32,14 @@ func (k *checker) oidc(a Admin) {
 			o.RedirectURLs = nil
 		}
 		if !reflect.DeepEqual(o, defaultOIDC()) && !reflect.ValueOf(o).IsZero() {
-			k.fail("admin.oidc.issuer", "the other settings of admin.oidc have no effect without it; set it to the provider's URL")
+			k.fail("admin.oidc.issuer",
+				"the other settings of admin.oidc have no effect without it; set it to the provider's URL")
 		}
 		return
 	}
-	if u, ok := plainURL(o.Issuer); !ok || u.Scheme != "https" && !loopback(u.Hostname()) {
+	issuer, ok := plainURL(o.Issuer)
+	secure := ok && (issuer.Scheme == "https" || loopback(issuer.Hostname()))
+	if !secure {
 		k.fail("admin.oidc.issuer", "use an https URL without credentials or a query; http is allowed only on loopback")
 	}
 	if !a.Console {
@@ -53,7 +56,8 @@ func (k *checker) oidc(a Admin) {
 	}
 	for _, address := range o.RedirectURLs {
 		if u, ok := plainURL(address); !ok || !strings.HasSuffix(u.Path, "/console/") {
-			k.fail("admin.oidc.redirect_urls", "invalid entry %q: use an http or https URL that ends in /console/", address)
+			k.fail("admin.oidc.redirect_urls",
+				"invalid entry %q: use an http or https URL that ends in /console/", address)
 		}
 	}
 }
@@ -61,5 +65,6 @@ func (k *checker) oidc(a Admin) {
 // plainURL parses an absolute HTTP or HTTPS URL that has no credentials, query or fragment.
 func plainURL(address string) (*url.URL, bool) {
 	u, err := url.Parse(address)
-	return u, err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != "" && u.User == nil && !strings.ContainsAny(address, "?#")
+	isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
+	return u, isHTTP && u.Host != "" && u.User == nil && !strings.ContainsAny(address, "?#")
 }

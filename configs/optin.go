@@ -7,7 +7,10 @@ import "slices"
 func (c Config) optInAddresses() []Field {
 	fields := c.Fields()
 	return slices.DeleteFunc(slices.Clone(fields), func(f Field) bool {
-		return f.OptIn == "" || !slices.Contains(c.Frontends, f.Section) || slices.ContainsFunc(fields, func(other Field) bool {
+		if f.OptIn == "" || !slices.Contains(c.Frontends, f.Section) {
+			return true
+		}
+		return slices.ContainsFunc(fields, func(other Field) bool {
 			return other.Section == f.Section && other.Address != "" && other.Text(c) != ""
 		})
 	})

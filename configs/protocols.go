@@ -29,7 +29,8 @@ func (p Protocols) AllowsOrigin(header string) bool {
 	got, valid := parseOrigin(header)
 	return header != "" && slices.ContainsFunc(p.AllowedOrigins, func(pattern string) bool {
 		allowed, ok := parseOrigin(pattern)
-		return pattern == "*" || ok && valid && allowed.covers(got)
+		covered := ok && valid && allowed.covers(got)
+		return pattern == "*" || covered
 	})
 }
 
@@ -40,13 +41,17 @@ type webOrigin struct{ scheme, host, port string }
 func parseOrigin(text string) (o webOrigin, ok bool) {
 	text, anyPort := strings.CutSuffix(strings.ToLower(text), ":*")
 	u, err := url.Parse(text)
-	if err != nil || text != u.Scheme+"://"+u.Host || anyPort && u.Port() != "" {
+	if err != nil || text != u.Scheme+"://"+u.Host {
+		return o, false
+	}
+	if anyPort && u.Port() != "" {
 		return o, false
 	}
 	o = webOrigin{u.Scheme, u.Hostname(), u.Port()}
-	if anyPort {
+	switch {
+	case anyPort:
 		o.port = "*"
-	} else if o.scheme == "http" && o.port == "80" || o.scheme == "https" && o.port == "443" {
+	case o.scheme == "http" && o.port == "80", o.scheme == "https" && o.port == "443":
 		o.port = ""
 	}
 	domain := strings.TrimPrefix(o.host, "*.")
@@ -55,7 +60,8 @@ func parseOrigin(text string) (o webOrigin, ok bool) {
 
 func (o webOrigin) covers(other webOrigin) bool {
 	suffix, wildcard := strings.CutPrefix(o.host, "*")
-	sameHost := o.host == other.host || wildcard && strings.HasSuffix(other.host, suffix)
+	subdomain := wildcard && strings.HasSuffix(other.host, suffix)
+	sameHost := o.host == other.host || subdomain
 	return o.scheme == other.scheme && sameHost && (o.port == "*" || o.port == other.port)
 }
 

@@ -51,7 +51,9 @@ func (c Config) Reread(file File) (Config, error) {
 		b.setFromFile(file.Setting, file.Path)
 	}
 	b.out.Config.walk(walker{writes: true, visit: func(f Field, key string, v, owner reflect.Value) {
-		if path := f.secretFile(owner); path == file.Path || whole && path != "" && v.IsZero() {
+		path := f.secretFile(owner)
+		unread := whole && path != "" && v.IsZero()
+		if path == file.Path || unread {
 			b.readSecretFile(key, path, v)
 		}
 	}})
@@ -69,6 +71,7 @@ func (c *Config) setValueFile(key, path string) {
 	if c.valueFiles[key] != path {
 		files := map[string]string{}
 		maps.Copy(files, c.valueFiles)
-		files[key], c.valueFiles = path, files
+		files[key] = path
+		c.valueFiles = files
 	}
 }

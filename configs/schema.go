@@ -30,7 +30,8 @@ func Schema(sections ...Section) ([]byte, error) {
 		return nil, err
 	}
 	s := objectSchema(c.Fields())
-	s["$schema"], s["title"] = "http://json-schema.org/draft-07/schema#", "Settings of a LeaseMQ broker"
+	s["$schema"] = "http://json-schema.org/draft-07/schema#"
+	s["title"] = "Settings of a LeaseMQ broker"
 	s["definitions"] = schema{"queue": objectSchema(QueueFields())}
 	return json.MarshalIndent(s, "", "  ")
 }
@@ -52,7 +53,8 @@ func objectSchema(fields []Field) schema {
 		// required key whose value can come from an environment variable or a secret file.
 		if f.required && f.Env == "" && f.fileIndex == nil {
 			required = append(required, f.Key)
-			s["type"], s["required"] = "object", required
+			s["type"] = "object"
+			s["required"] = required
 		}
 	}
 	for name, fields := range sections {
@@ -70,7 +72,9 @@ func (f Field) schema() schema {
 	case kindString:
 		if len(f.OneOf) > 0 {
 			values := []any{nil}
-			for _, value := range slices.Compact(slices.Sorted(slices.Values(append(slices.Clone(f.OneOf), f.Default)))) {
+			choices := append(slices.Clone(f.OneOf), f.Default)
+			slices.Sort(choices)
+			for _, value := range slices.Compact(choices) {
 				values = append(values, value)
 			}
 			s = schema{"enum": values}
@@ -80,19 +84,27 @@ func (f Field) schema() schema {
 	case kindInteger, kindNumber:
 		s["type"] = []string{f.Kind, "null"}
 	case kindDuration:
-		s["type"], s["pattern"], s["minimum"], s["maximum"] = []string{"string", "integer", "null"}, durationPattern, 0, 0
+		s["type"] = []string{"string", "integer", "null"}
+		s["pattern"] = durationPattern
+		s["minimum"] = 0
+		s["maximum"] = 0
 	case kindSize:
-		s["type"], s["pattern"] = []string{"string", "integer", "null"}, sizePattern
+		s["type"] = []string{"string", "integer", "null"}
+		s["pattern"] = sizePattern
 	case kindShards:
-		s["type"], s["pattern"] = []string{"string", "array", "null"}, `^(all|\d+(, *\d+)*)?$`
-		s["items"], s["uniqueItems"] = schema{"type": "integer", "minimum": 0, "maximum": math.MaxUint16}, true
+		s["type"] = []string{"string", "array", "null"}
+		s["pattern"] = `^(all|\d+(, *\d+)*)?$`
+		s["items"] = schema{"type": "integer", "minimum": 0, "maximum": math.MaxUint16}
+		s["uniqueItems"] = true
 	case kindList:
-		s["type"], s["items"] = []string{"array", "null"}, f.elem.schema()
+		s["type"] = []string{"array", "null"}
+		s["items"] = f.elem.schema()
 		if f.isFlat() {
 			s["type"] = append(text, "array", "null")
 		}
 	case kindMap, kindQueues:
-		s["type"], s["additionalProperties"] = []string{"object", "null"}, f.elem.schema()
+		s["type"] = []string{"object", "null"}
+		s["additionalProperties"] = f.elem.schema()
 	case kindObject:
 		if f.typ == reflect.TypeFor[Queue]() {
 			s = schema{"allOf": []schema{{"$ref": queueSchema}}}
@@ -105,7 +117,8 @@ func (f Field) schema() schema {
 		if withUnit, ok := s["pattern"].(string); ok {
 			pattern += "|" + withUnit
 		}
-		s["type"], s["pattern"] = []string{"string", "integer", "null"}, pattern
+		s["type"] = []string{"string", "integer", "null"}
+		s["pattern"] = pattern
 	}
 	for keyword, bound := range map[string]reflect.Value{"minimum": f.min, "maximum": f.max} {
 		if bound.IsValid() && f.Kind != kindDuration {

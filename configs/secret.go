@@ -81,7 +81,8 @@ func (b *builder) readSecretFiles() {
 			return
 		}
 		if !v.IsZero() {
-			b.errs = append(b.errs, b.out.Locate(fmt.Errorf("%s: set either %[2]s or %[2]s_file, not both", key, f.name())))
+			b.errs = append(b.errs,
+				b.out.Locate(fmt.Errorf("%s: set either %[2]s or %[2]s_file, not both", key, f.name())))
 			return
 		}
 		b.readSecretFile(key, path, v)
@@ -114,7 +115,10 @@ func (f Field) secretFile(owner reflect.Value) string {
 // holdsSecret reports whether a secret is set anywhere within the setting f in the configuration c.
 func (f Field) holdsSecret(c *Config) (found bool) {
 	walker{visit: func(f Field, _ string, v, _ reflect.Value) {
-		found = found || (f.secret && f.isScalar() || f.isSecretURL()) && !v.IsZero()
+		scalarSecret := f.secret && f.isScalar()
+		if (scalarSecret || f.isSecretURL()) && !v.IsZero() {
+			found = true
+		}
 	}}.field(f, "", f.owner(c))
 	return found
 }
@@ -128,7 +132,8 @@ func mayHoldSecret(source string, fields []Field) bool {
 			return true
 		}
 	}
-	return strings.Contains(source, "secret") || strings.Contains(source, "://") && strings.ContainsAny(source, "@?")
+	sensitiveURL := strings.Contains(source, "://") && strings.ContainsAny(source, "@?")
+	return strings.Contains(source, "secret") || sensitiveURL
 }
 
 // readSecret returns the contents of a file without trailing newlines.

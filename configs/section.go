@@ -82,10 +82,16 @@ func (c Config) With(sections ...Section) Config {
 func newSection(name string, defaults any) section {
 	v := reflect.ValueOf(defaults)
 	if v.Kind() != reflect.Pointer || v.Elem().Kind() != reflect.Struct {
-		return section{name: name, err: fmt.Errorf("the Config method must return a non-nil pointer to a struct, not %T", defaults)}
+		return section{
+			name: name,
+			err:  fmt.Errorf("the Config method must return a non-nil pointer to a struct, not %T", defaults),
+		}
 	}
 	if !validName(name, "_") {
-		return section{name: name, err: errors.New("the name must consist of lowercase letters, digits and underscores")}
+		return section{
+			name: name,
+			err:  errors.New("the name must consist of lowercase letters, digits and underscores"),
+		}
 	}
 	fields, err := describe(name, v.Elem())
 	return section{name, defaults, fields, err}
@@ -133,7 +139,8 @@ func (c Config) mergeFields() ([]Field, error) {
 	seen := map[string]bool{}
 	for _, s := range c.sections {
 		if seen[s.name] || hasSection(fields, s.name) {
-			s.fields, s.err = nil, errors.New("duplicate name: the configuration already has a section with this name")
+			s.fields = nil
+			s.err = errors.New("duplicate name: the configuration already has a section with this name")
 		}
 		seen[s.name] = true
 		for _, f := range s.fields {

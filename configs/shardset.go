@@ -43,7 +43,8 @@ func (s *ShardSet) UnmarshalText(text []byte) error {
 	for item := range strings.SplitSeq(items, ",") {
 		shard, err := strconv.ParseUint(strings.TrimSpace(item), 10, 16)
 		if err != nil {
-			return fmt.Errorf(`%.40q is not a shard number: use "all" or a list of numbers from 0 to %d`, item, math.MaxUint16)
+			return fmt.Errorf(`%.40q is not a shard number: use "all" or a list of numbers from 0 to %d`,
+				item, math.MaxUint16)
 		}
 		list = append(list, int(shard))
 	}
@@ -72,6 +73,7 @@ func (s ShardSet) Value() any {
 // shards rejects a queue that needs a shard other than 0 on a broker that can never have one.
 func (k *checker) shards(c Config, key string, q Queue) {
 	if s := q.Shards; s != nil && !c.Clustered() && len(s.List) > 0 && slices.Max(s.List) > 0 {
-		k.fail(key+".shards", "a standalone broker has no shard %d: use all, or remove this setting", slices.Max(s.List))
+		k.fail(key+".shards", "a standalone broker has no shard %d: use all, or remove this setting",
+			slices.Max(s.List))
 	}
 }

@@ -51,7 +51,16 @@ type sizeUnit struct {
 
 // sizeUnits lists the units in the order they are tried. "B" must be last, or it would match the end of "KiB".
 func sizeUnits() []sizeUnit {
-	return []sizeUnit{{"TiB", 1 << 40}, {"GiB", 1 << 30}, {"MiB", 1 << 20}, {"KiB", 1 << 10}, {"GB", 1e9}, {"MB", 1e6}, {"kB", 1e3}, {"B", 1}}
+	return []sizeUnit{
+		{"TiB", 1 << 40},
+		{"GiB", 1 << 30},
+		{"MiB", 1 << 20},
+		{"KiB", 1 << 10},
+		{"GB", 1e9},
+		{"MB", 1e6},
+		{"kB", 1e3},
+		{"B", 1},
+	}
 }
 
 // SizeText formats a number of bytes exactly, in a form that [ParseSize] accepts, such as 4GiB.

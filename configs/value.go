@@ -31,7 +31,10 @@ func (f Field) Text(c Config) string { return f.text(f.in(&c)) }
 // Differs reports whether the setting has different values in a and b. Comparing the results of [Field.Text] would miss
 // a changed secret, because Text hides secrets.
 func (f Field) Differs(a, b Config) bool {
-	return f.Text(a) != f.Text(b) || f.holdsSecret(&a) && !reflect.DeepEqual(f.in(&a).Interface(), f.in(&b).Interface())
+	if f.Text(a) != f.Text(b) {
+		return true
+	}
+	return f.holdsSecret(&a) && !reflect.DeepEqual(f.in(&a).Interface(), f.in(&b).Interface())
 }
 
 // Value returns the value that c has for this setting. The result is nil, a scalar, a []any or a [yaml.MapSlice].
@@ -75,7 +78,7 @@ func (f Field) Format(value any) string { return f.Readable(f.text(reflect.Value
 
 func (f Field) text(v reflect.Value) string {
 	switch v = reflect.Indirect(v); {
-	case !v.IsValid() || f.elem != nil && v.Len() == 0:
+	case !v.IsValid(), f.elem != nil && v.Len() == 0:
 		return ""
 	case f.isScalar():
 		return fmt.Sprint(f.exportScalar(v))
@@ -212,7 +215,7 @@ func (f Field) parseScalar(v reflect.Value, text string) error {
 	if err != nil {
 		return fmt.Errorf("%q is not %s", text, expected)
 	}
-	if n, ok := parsed.(int64); ok && (v.CanInt() && v.OverflowInt(n) || v.CanUint() && (n < 0 || v.OverflowUint(uint64(n)))) {
+	if n, ok := parsed.(int64); ok && overflows(v, n) {
 		return fmt.Errorf("%s is out of range for %s", text, f.typ.Kind())
 	}
 	v.Set(reflect.ValueOf(parsed).Convert(f.typ))
@@ -230,7 +233,9 @@ func (f Field) checkBounds(v reflect.Value) error {
 	if f.Unlimited && v.IsZero() {
 		return nil
 	}
-	if f.min.IsValid() && !lessOrEqual(f.min, v) || f.max.IsValid() && !lessOrEqual(v, f.max) {
+	tooLow := f.min.IsValid() && !lessOrEqual(f.min, v)
+	tooHigh := f.max.IsValid() && !lessOrEqual(v, f.max)
+	if tooLow || tooHigh {
 		return fmt.Errorf("%s is not %s", f.Readable(f.text(v)), f.bounds())
 	}
 	return nil
@@ -238,7 +243,21 @@ func (f Field) checkBounds(v reflect.Value) error {
 
 // lessOrEqual compares two numbers of the same type. It returns false for NaN.
 func lessOrEqual(a, b reflect.Value) bool {
-	return a.CanInt() && a.Int() <= b.Int() || a.CanUint() && a.Uint() <= b.Uint() || a.CanFloat() && a.Float() <= b.Float()
+	switch {
+	case a.CanInt():
+		return a.Int() <= b.Int()
+	case a.CanUint():
+		return a.Uint() <= b.Uint()
+	}
+	return a.CanFloat() && a.Float() <= b.Float()
+}
+
+// overflows reports whether v has an integer type that cannot hold n.
+func overflows(v reflect.Value, n int64) bool {
+	if v.CanUint() {
+		return n < 0 || v.OverflowUint(uint64(n))
+	}
+	return v.CanInt() && v.OverflowInt(n)
 }
 
 // bounds describes the allowed range, or returns "" if the value is unbounded.

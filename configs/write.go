@@ -108,7 +108,8 @@ func scalar(s string) string {
 	words := []string{"true", "false", "null", "yes", "no", "on", "off", "y", "n", ".inf", "-.inf", ".nan"}
 	_, isFloat := strconv.ParseFloat(s, 64)
 	_, isInt := strconv.ParseInt(s, 0, 64)
-	if strings.ContainsAny(s, letters) && strings.Trim(s, letters+"0123456789./-") == "" && !strings.HasPrefix(s, "-") &&
+	if strings.ContainsAny(s, letters) &&
+		strings.Trim(s, letters+"0123456789./-") == "" && !strings.HasPrefix(s, "-") &&
 		isFloat != nil && isInt != nil && !slices.Contains(words, strings.ToLower(s)) {
 		return s
 	}

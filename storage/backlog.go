@@ -188,7 +188,8 @@ func isCheapToMove(levels [][]pebble.SSTableInfo, first, last []byte) bool {
 	for _, tables := range levels {
 		overlaps := 0
 		for i := range tables {
-			if t := &tables[i]; bytes.Compare(t.Smallest.UserKey, last) <= 0 && bytes.Compare(t.Largest.UserKey, first) >= 0 {
+			t := &tables[i]
+			if bytes.Compare(t.Smallest.UserKey, last) <= 0 && bytes.Compare(t.Largest.UserKey, first) >= 0 {
 				overlaps++
 			}
 		}

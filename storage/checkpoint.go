@@ -78,13 +78,15 @@ func (d *DB) verifiedCheckpoint(dir string) (change.LogPosition, error) {
 		if err == nil {
 			return at, nil
 		}
-		suspect, err = errors.Is(err, change.ErrCorrupt), errors.Join(err, d.opts.FS.RemoveAll(dir))
+		suspect = errors.Is(err, change.ErrCorrupt)
+		err = errors.Join(err, d.opts.FS.RemoveAll(dir))
 	}
 	// A table in the copy is unreadable. That does not prove that the store is damaged: the copy could be on a faulty
 	// disk, or someone could be deleting it. Check the store's own tables to find out.
 	if suspect && d.Damage() == nil {
 		err = cmp.Or(d.readError(verifyTables(d.pebble, d.opts.FS, d.opts.Dir, untilClosed)),
-			fmt.Errorf("the copy in %s is unusable, but the store's tables are intact; check that disk and try again: %v", dir, err))
+			fmt.Errorf("the copy in %s is unusable, but the store's tables are intact; "+
+				"check that disk and try again: %v", dir, err))
 	}
 	return change.LogPosition{}, cmp.Or(d.Damage(), err)
 }

@@ -79,7 +79,8 @@ func (d *DB) AwaitCompaction(cancel <-chan struct{}, valueBytes int) {
 		m := d.pebble.Metrics()
 		d.endRead()
 		flushing := m.Flush.NumInProgress > 0 && valueBytes >= p.CompactionBytes/32
-		if int(m.Levels[0].Sublevels) <= limit && !flushing || !wait.For(cancel, compactionPollInterval) {
+		caughtUp := int(m.Levels[0].Sublevels) <= limit && !flushing
+		if caughtUp || !wait.For(cancel, compactionPollInterval) {
 			return
 		}
 	}
@@ -117,7 +118,8 @@ type pipeline struct {
 
 func (p *pipeline) init(d *DB) {
 	p.db = d
-	p.notFull.L, p.submit.L = &p.mu, &p.mu
+	p.notFull.L = &p.mu
+	p.submit.L = &p.mu
 }
 
 // start starts the goroutines that commit changes. Each takes a change through all steps, which saves handing it over.
@@ -226,7 +228,9 @@ func (p *pipeline) applyNext() (item pending, n uint64, ok bool) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.applied, p.applying = n+1, false; p.applied < p.submitted {
+	p.applied = n + 1
+	p.applying = false
+	if p.applied < p.submitted {
 		p.submit.Signal()
 	}
 	return item, n, true
@@ -292,7 +296,9 @@ func (d *DB) waitsForSync() bool { return !d.opts.Memory && d.opts.Sync == SyncC
 // apply writes b to the WAL and makes it visible to readers. Pass ranges=true if b deletes a range of keys, so that a
 // flush is scheduled to free their disk space.
 func (d *DB) apply(b *pebble.Batch, ranges bool) error {
-	n, encoded := b.Len(), b.Repr() // read these first, because Apply takes ownership of a large batch's data
+	// Read these first, because Apply takes ownership of a large batch's data.
+	n := b.Len()
+	encoded := b.Repr()
 	if err := d.pauseWrites(); err != nil {
 		return err
 	}

@@ -61,8 +61,10 @@ func (d *DB) markDamaged(err error) {
 		if !errors.Is(err, change.ErrCorrupt) {
 			err = corruptf("%w", err)
 		}
-		if !d.opts.Replicated { // only a standalone node needs manual repair; a cluster node restores itself from a peer
-			err = fmt.Errorf("%w; stop the broker, then restore a backup or run 'broker store salvage %s OUT'", err, d.opts.Dir)
+		// Only a standalone node needs manual repair. A cluster node restores itself from a peer.
+		if !d.opts.Replicated {
+			err = fmt.Errorf("%w; stop the broker, then restore a backup or run 'broker store salvage %s OUT'",
+				err, d.opts.Dir)
 		}
 		d.log.Error("store is damaged", "error", err.Error())
 		d.events.corruptions.CompareAndSwap(0, 1)
@@ -85,7 +87,8 @@ func (d *DB) scrub() {
 		unpaced = 0
 		return d.pause(context.Background(), pause, nil)
 	}
-	for wait := scrubStartDelay; d.pause(context.Background(), wait, nil) == nil && d.Damage() == nil && d.beginRead(); {
+	wait := scrubStartDelay
+	for d.pause(context.Background(), wait, nil) == nil && d.Damage() == nil && d.beginRead() {
 		began := time.Now()
 		err := d.readError(verifyTables(d.pebble, d.opts.FS, d.opts.Dir, pace))
 		d.endRead()

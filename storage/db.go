@@ -127,7 +127,8 @@ func Open(o Options) (*DB, change.Boot, error) {
 		r.err = d.cause
 	}
 	if errors.Is(r.err, change.ErrCorrupt) {
-		r.err = fmt.Errorf("%w; restore a backup, or copy the readable data with 'broker store salvage %s NEW_DIR'", r.err, o.Dir)
+		r.err = fmt.Errorf("%w; restore a backup, or copy the readable data with 'broker store salvage %s NEW_DIR'",
+			r.err, o.Dir)
 	}
 	if r.err != nil {
 		return nil, change.Boot{}, fmt.Errorf("open storage in %s: %w", o.Dir, r.err)
@@ -212,7 +213,8 @@ func (d *DB) open() (change.Boot, error) {
 		return change.Boot{}, openError(err)
 	}
 	if d.discardedBytes > 0 {
-		d.log.Warn("discarded the incomplete tail of the write-ahead log (WAL)", "dir", d.opts.Dir, "bytes", d.discardedBytes)
+		d.log.Warn("discarded the incomplete tail of the write-ahead log (WAL)",
+			"dir", d.opts.Dir, "bytes", d.discardedBytes)
 	}
 	boot, err := d.boot()
 	if err == nil && !d.opts.Memory {

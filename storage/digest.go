@@ -50,7 +50,9 @@ func (d *DB) Digest(ctx context.Context) (change.LogPosition, [sha256.Size]byte,
 // Callers must check the returned position, which can differ from seq for two reasons:
 //   - Log records are applied in batches. The hash is taken after the first batch that reaches or passes seq.
 //   - If that batch was already applied, or the wait times out, DigestAt hashes the current state.
-func (d *DB) DigestAt(ctx context.Context, seq uint64, wait time.Duration) (change.LogPosition, [sha256.Size]byte, error) {
+func (d *DB) DigestAt(
+	ctx context.Context, seq uint64, wait time.Duration,
+) (change.LogPosition, [sha256.Size]byte, error) {
 	at, sum, err := d.digest(ctx, seq, wait)
 	if err != nil {
 		return change.LogPosition{}, sum, fmt.Errorf("digest: %w", err)
@@ -58,7 +60,9 @@ func (d *DB) DigestAt(ctx context.Context, seq uint64, wait time.Duration) (chan
 	return at, sum, nil
 }
 
-func (d *DB) digest(ctx context.Context, seq uint64, wait time.Duration) (at change.LogPosition, sum [sha256.Size]byte, err error) {
+func (d *DB) digest(ctx context.Context, seq uint64, wait time.Duration) (
+	at change.LogPosition, sum [sha256.Size]byte, err error,
+) {
 	if !d.beginRead() {
 		return at, sum, change.ErrStopped
 	}

@@ -35,7 +35,10 @@ type encoder struct {
 }
 
 // begin directs subsequent writes to b.
-func (e *encoder) begin(b Batch) { e.batch, e.ranges = b, false }
+func (e *encoder) begin(b Batch) {
+	e.batch = b
+	e.ranges = false
+}
 
 func (e *encoder) change(c *change.Change) error {
 	for i := range c.Edits {
@@ -61,7 +64,8 @@ func (e *encoder) edit(edit *change.Edit) error {
 	case change.EditPutMessage, change.EditDropMessage, change.EditPutState, change.EditDropState:
 		return e.messageEdit(edit)
 	case change.EditPutQueue, change.EditDropQueue, change.EditPutName, change.EditDropName,
-		change.EditPutQueueState, change.EditPutLane, change.EditDropLane, change.EditPutLaneEntry, change.EditDropLaneEntry:
+		change.EditPutQueueState, change.EditPutLane, change.EditDropLane,
+		change.EditPutLaneEntry, change.EditDropLaneEntry:
 		return e.queueEdit(edit)
 	case change.EditPutDedup, change.EditDropDedup, change.EditPutReap, change.EditDropReap,
 		change.EditReapQueue, change.EditPutRecord, change.EditDropRecord:

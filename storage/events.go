@@ -68,7 +68,8 @@ func (d *DB) listener() *pebble.EventListener {
 			// once. This can be a false alarm, because Pebble also calls the handler if a range deletion had already
 			// removed the key.
 			d.events.misusedDeletes.Add(1)
-			d.log.Warn("storage delete did not match exactly one record", "kind", info.Kind, "key", fmt.Sprintf("%x", info.UserKey))
+			d.log.Warn("storage delete did not match exactly one record",
+				"kind", info.Kind, "key", fmt.Sprintf("%x", info.UserKey))
 		},
 		FlushBegin: func(pebble.FlushInfo) { d.events.flushing.Store(true) },
 		FlushEnd: func(info pebble.FlushInfo) {

@@ -51,11 +51,14 @@ func checkDirFormat(fs vfs.FS, dir string) error {
 func checkVersion(version uint32) error {
 	switch {
 	case version > FormatVersion:
-		return fmt.Errorf("%w: a newer version of the broker wrote this data in format %d, and this version reads only format %d; "+
+		return fmt.Errorf("%w: a newer version of the broker wrote this data in format %d, "+
+			"and this version reads only format %d; "+
 			"run the newer version, or use another data directory", ErrFormat, version, FormatVersion)
 	case version != 0 && version < FormatVersion:
-		return fmt.Errorf("%w: an earlier version of the broker wrote this data, and this version reads only format %d; "+
-			"use an empty data directory, and run the earlier version to consume any messages that you still need", ErrFormat, FormatVersion)
+		return fmt.Errorf("%w: an earlier version of the broker wrote this data, "+
+			"and this version reads only format %d; "+
+			"use an empty data directory, and run the earlier version to consume any messages that you still need",
+			ErrFormat, FormatVersion)
 	}
 	return nil
 }

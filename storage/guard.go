@@ -45,7 +45,7 @@ type guardFS struct {
 	once      sync.Once     // ensures that g.blocked is closed only once
 
 	tracker   syncTracker
-	zeros     []byte                    // a buffer of logAheadBytes zeros, used to extend WAL files; nil if they are not extended
+	zeros     []byte                    // logAheadBytes zeros to extend WAL files; nil if they are not extended
 	syncBegan atomic.Pointer[time.Time] // nil unless a WAL fsync is running
 	logSyncs  atomic.Uint64
 	waits     atomic.Uint64 // writes that ran out of space
@@ -132,7 +132,8 @@ func (g *guardFS) failed(kind fileKind, op, name string, err error) error {
 	switch {
 	case kind == fileOther:
 		return err
-	case isExhausted(err) && (kind == fileCompaction || kind.isTable() && g.armed.Load()):
+	case isExhausted(err) && kind == fileCompaction,
+		isExhausted(err) && kind.isTable() && g.armed.Load():
 		g.waits.Add(1)
 		g.onExhausted(err)
 		return err
@@ -218,7 +219,8 @@ func (g *guardFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteC
 	if err == nil {
 		w := &guardedFile{File: f, guard: g, kind: kind, name: newname, num: fileNumber(g.PathBase(newname))}
 		if info, err := f.Stat(); err == nil {
-			w.size, w.recycled = info.Size(), info.Size()
+			w.size = info.Size()
+			w.recycled = info.Size()
 		}
 		return w, nil
 	}

@@ -140,7 +140,9 @@ func (in *inspection) readVersionEdit(b []byte) {
 		return v
 	}
 	for {
-		switch tag, v := next(), next(); tag {
+		tag := next()
+		v := next()
+		switch tag {
 		case 1: // skip the name of the key comparison function, which is v bytes long
 			b = b[min(v, uint64(len(b))):]
 		case 2:

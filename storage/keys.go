@@ -67,7 +67,8 @@ func placeNumberBytes(k change.PlaceKind) int {
 // checkPlace returns an error if p cannot be encoded in a key.
 func checkPlace(p change.Place) error {
 	n := placeNumberBytes(p.Kind)
-	if n < 0 || n < 8 && p.N>>(8*n) != 0 {
+	fits := n >= 0 && (n >= 8 || p.N>>(8*n) == 0)
+	if !fits {
 		return fmt.Errorf("invalid place %d.%x", p.Kind, p.N)
 	}
 	return nil

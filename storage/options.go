@@ -242,7 +242,8 @@ func (o Options) withDefaults() Options {
 		o.SyncInterval = cmp.Or(o.SyncInterval, DefaultReplicatedSyncInterval)
 	}
 	o.SyncInterval = cmp.Or(o.SyncInterval, DefaultSyncInterval)
-	p, d := &o.Profile, DefaultProfile()
+	p := &o.Profile
+	d := DefaultProfile()
 	p.MemTableBytes = cmp.Or(p.MemTableBytes, d.MemTableBytes)
 	p.MaxMemTables = cmp.Or(p.MaxMemTables, d.MaxMemTables)
 	p.CacheBytes = cmp.Or(p.CacheBytes, d.CacheBytes)

@@ -80,7 +80,9 @@ func (r *reclaimer) recordAll() {
 	// do.
 	levels, _ := r.db.pebble.SSTables()
 	tables := slices.Concat(levels...)
-	slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int { return bytes.Compare(a.Largest.UserKey, b.Largest.UserKey) })
+	slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int {
+		return bytes.Compare(a.Largest.UserKey, b.Largest.UserKey)
+	})
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	first := []byte{0}

@@ -64,7 +64,8 @@ func (rs *regions) record(batch []byte) (deleted bool) {
 				rs.list[i].ranges++
 			}
 			deleted = true
-		case kind != pebble.InternalKeyKindSet || len(key) > 0 && key[0] == spaceRecord: // a record may replace a much larger one
+		case kind != pebble.InternalKeyKindSet,
+			len(key) > 0 && key[0] == spaceRecord: // a record may replace a much larger one
 			rs.list[rs.indexLocked(key)].points++
 			deleted = true
 		}
@@ -110,7 +111,9 @@ func (rs *regions) resize(levels [][]pebble.SSTableInfo, target int64) {
 			tables = append(tables, &level[i])
 		}
 	}
-	slices.SortFunc(tables, func(a, b *pebble.SSTableInfo) int { return bytes.Compare(a.Largest.UserKey, b.Largest.UserKey) })
+	slices.SortFunc(tables, func(a, b *pebble.SSTableInfo) int {
+		return bytes.Compare(a.Largest.UserKey, b.Largest.UserKey)
+	})
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	var list []region
@@ -157,7 +160,8 @@ func (r *region) split(tables []*pebble.SSTableInfo, target int64) (parts []regi
 		if size < target {
 			continue
 		}
-		if end := append(bytes.Clone(t.Largest.UserKey), 0); bytes.Compare(start, end) < 0 && bytes.Compare(end, r.end) < 0 {
+		end := append(bytes.Clone(t.Largest.UserKey), 0)
+		if bytes.Compare(start, end) < 0 && bytes.Compare(end, r.end) < 0 {
 			parts = append(parts, region{start: start, end: end, ranges: 1})
 			start = end
 			size = 0

@@ -34,7 +34,8 @@ func (d *DB) checkMode(last position) error {
 	case last.log == nil && d.opts.Replicated && last.pos > 0:
 		return ErrStandalone
 	case last.log != nil:
-		d.applied.at, d.applied.durable = *last.log, *last.log
+		d.applied.at = *last.log
+		d.applied.durable = *last.log
 	}
 	return nil
 }
@@ -53,8 +54,10 @@ func (d *DB) Apply(at change.LogPosition, changes []*change.Change) error {
 		return err
 	}
 	last := d.Applied()
-	if at.Generation < last.Generation || at.Generation == last.Generation && at.Seq <= last.Seq {
-		return fmt.Errorf("apply log record %d.%d: database is already at position %d.%d: %w", at.Generation, at.Seq, last.Generation, last.Seq, change.ErrInvalidArgument)
+	repeated := at.Generation == last.Generation && at.Seq <= last.Seq
+	if at.Generation < last.Generation || repeated {
+		return fmt.Errorf("apply log record %d.%d: database is already at position %d.%d: %w",
+			at.Generation, at.Seq, last.Generation, last.Seq, change.ErrInvalidArgument)
 	}
 	b, err := d.encodeAt(at, changes)
 	if err == nil && (at.Epoch != last.Epoch || at.Generation != last.Generation) {

@@ -78,8 +78,14 @@ func (r *Reserve) HasRoom(resuming bool) bool {
 	defer r.mu.Unlock()
 	usage, err := r.o.FS.GetDiskUsage(r.o.Dir)
 	_, _, floor := r.sizes(usage.TotalBytes)
-	if err != nil || !resuming || usage.AvailBytes < 2*floor {
-		return err != nil || !resuming && usage.AvailBytes >= floor
+	if err != nil {
+		return true
+	}
+	if !resuming {
+		return usage.AvailBytes >= floor
+	}
+	if usage.AvailBytes < 2*floor {
+		return false
 	}
 	if isNoSpace(errors.Join(r.allocate(probeName, floor), r.o.FS.Remove(r.path(probeName)))) {
 		r.release(runReserveName)
@@ -116,7 +122,8 @@ func (r *Reserve) adjust(ranOut bool) (missing bool) {
 			return true
 		}
 		if !r.held[name] {
-			if time.Now().Before(r.retryAt) || usage.AvailBytes < size+max(uint64(fullClearFactor*float64(mark)), 4*floor) {
+			needed := size + max(uint64(fullClearFactor*float64(mark)), 4*floor)
+			if time.Now().Before(r.retryAt) || usage.AvailBytes < needed {
 				return true
 			}
 			// Writing the file can take seconds, and must not delay the other callers. They may release it meanwhile.
@@ -129,7 +136,8 @@ func (r *Reserve) adjust(ranOut bool) (missing bool) {
 			if err != nil {
 				r.held[name] = false
 				r.retryAt = time.Now().Add(reserveRetryDelay)
-				r.o.Logger.Warn("failed to reserve disk space", "error", errors.Join(err, r.o.FS.Remove(r.path(name))).Error())
+				r.o.Logger.Warn("failed to reserve disk space",
+					"error", errors.Join(err, r.o.FS.Remove(r.path(name))).Error())
 				return true
 			}
 			if !r.held[name] {

@@ -113,12 +113,11 @@ func (s *Salvage) merge(kind pebble.InternalKeyKind, seq pebble.SeqNum, key, val
 		s.ranges = append(s.ranges, keySpan{slices.Clone(key), slices.Clone(value)})
 		return nil
 	}
-	if len(key) == 0 || key[0] == spaceSalvage || key[0] == spaceLane || key[0] == spaceSegment ||
-		key[0] == spaceMetadata && !slices.Contains([]string{keyFormat, keyPosition}, string(key)) {
-		// Do not copy this key. It is one of two kinds. Lane records and the reference counts of body segments are
-		// rebuilt by the core. Metadata keys other than the format version and position would not be valid in the
-		// new database.
-		return nil
+	if len(key) == 0 || key[0] == spaceSalvage || key[0] == spaceLane || key[0] == spaceSegment {
+		return nil // the core rebuilds lane records and the reference counts of body segments
+	}
+	if key[0] == spaceMetadata && !slices.Contains([]string{keyFormat, keyPosition}, string(key)) {
+		return nil // other metadata would not be valid in the new database
 	}
 	index := append([]byte{spaceSalvage}, key...)
 	seen := false
@@ -219,7 +218,8 @@ func (s *Salvage) Scan(kind change.EditKind, visit func(r change.Ref, value []by
 
 // skipped adds an entry to s.Damage for a part of a file that could not be read.
 func (s *Salvage) skipped(path string, reason error) {
-	if text := fmt.Sprintf("%s: %v", filepath.Base(path), reason); len(s.Damage) == 0 || !strings.HasSuffix(s.Damage[0], text) {
+	text := fmt.Sprintf("%s: %v", filepath.Base(path), reason)
+	if len(s.Damage) == 0 || !strings.HasSuffix(s.Damage[0], text) {
 		s.Damage = append(s.Damage, text)
 	}
 }
@@ -314,7 +314,8 @@ func (s *Salvage) readTable(path string) error {
 	defer f.Close()
 	r, layout, err := readLayout(f)
 	if err != nil {
-		s.skipped(path, fmt.Errorf("the table's index is unreadable, so its blocks were located by scanning the file: %w", err))
+		s.skipped(path,
+			fmt.Errorf("the table's index is unreadable, so its blocks were located by scanning the file: %w", err))
 		layout = findBlocks(f)
 	}
 	for _, h := range layout.Data {
@@ -336,7 +337,8 @@ func (s *Salvage) readTable(path string) error {
 		defer deletions.Close()
 		var span *sstable.Span
 		for span, err = deletions.First(); span != nil; span, err = deletions.Next() {
-			_ = s.merge(pebble.InternalKeyKindRangeDelete, 0, span.Start, span.End) // merge never fails for a range deletion
+			// A range deletion cannot fail.
+			_ = s.merge(pebble.InternalKeyKindRangeDelete, 0, span.Start, span.End)
 		}
 	}
 	if err != nil {
@@ -384,7 +386,8 @@ func (s *Salvage) mergeBlock(data []byte) error {
 	if len(data) < dataBlockHeaderOffset+int(colblk.HeaderSize(dataBlockColumns, 0)) {
 		return nil
 	}
-	if h := colblk.DecodeHeader(data[dataBlockHeaderOffset:]); h.Version != colblk.Version1 || h.Columns != dataBlockColumns {
+	header := colblk.DecodeHeader(data[dataBlockHeaderOffset:])
+	if header.Version != colblk.Version1 || header.Columns != dataBlockColumns {
 		return nil
 	}
 	schema := colblk.DefaultKeySchema(pebble.DefaultComparer, keyBundleSize)

@@ -139,7 +139,8 @@ func (s *shrinker) shrink(ctx context.Context, r region, size uint64) bool {
 	}
 	if measured.excess(size) > s.slack/minExcessShare {
 		// A compaction would keep the deleted data that a snapshot can still read.
-		if d.pebble.Metrics().Snapshots.Count > 0 || !d.awaitRotation(ctx) || d.pebble.Compact(ctx, r.start, r.end, false) != nil {
+		if d.pebble.Metrics().Snapshots.Count > 0 || !d.awaitRotation(ctx) ||
+			d.pebble.Compact(ctx, r.start, r.end, false) != nil {
 			return false
 		}
 	}

@@ -71,7 +71,8 @@ func (d *DB) Revert(s Snapshot, keep, drop []string) error {
 		return errors.Join(err, b.Close())
 	}
 	done := make(chan error, 1)
-	d.pipe.push(pending{batch: b, ranges: true, pos: d.pos, at: time.Now(), done: func(_ change.Pos, err error) { done <- err }})
+	report := func(_ change.Pos, err error) { done <- err }
+	d.pipe.push(pending{batch: b, ranges: true, pos: d.pos, at: time.Now(), done: report})
 	if err := <-done; err != nil {
 		return err
 	}

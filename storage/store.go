@@ -171,7 +171,9 @@ func (d *DB) Record(name string) ([]byte, error) {
 }
 
 // Messages implements change.Store.
-func (d *DB) Messages(q change.QID, lane change.Place, from, to change.Seq, visit func(s change.Seq, record []byte) bool) error {
+func (d *DB) Messages(
+	q change.QID, lane change.Place, from, to change.Seq, visit func(s change.Seq, record []byte) bool,
+) error {
 	if err := checkPlace(lane); err != nil {
 		return err
 	}
@@ -204,13 +206,16 @@ func (d *DB) Messages(q change.QID, lane change.Place, from, to change.Seq, visi
 }
 
 // Delayed implements change.Store.
-func (d *DB) Delayed(q change.QID, due uint64, seq change.Seq, dueEnd uint64, visit func(due uint64, s change.Seq, record []byte) bool) error {
+func (d *DB) Delayed(
+	q change.QID, due uint64, seq change.Seq, dueEnd uint64, visit func(due uint64, s change.Seq, record []byte) bool,
+) error {
 	if due >= dueEnd || due > maxDue {
 		return nil
 	}
 	s := d.scan()
 	defer s.release()
-	s.lower = appendMessageKey(s.lower, change.Ref{QID: q, Place: change.Place{Kind: change.PlaceDelayed, N: due}, Seq: seq})
+	place := change.Place{Kind: change.PlaceDelayed, N: due}
+	s.lower = appendMessageKey(s.lower, change.Ref{QID: q, Place: place, Seq: seq})
 	if dueEnd <= maxDue {
 		s.upper = appendLanePrefix(s.upper, q, change.Place{Kind: change.PlaceDelayed, N: dueEnd})
 	} else {
@@ -283,7 +288,8 @@ func (d *DB) Lane(q change.QID, p change.Place) ([]byte, error) {
 func (d *DB) LaneEntries(q change.QID, from, to []byte, visit func(key, value []byte) bool) error {
 	s := d.scan()
 	defer s.release()
-	s.lower, s.upper = appendLaneEntryKey(s.lower, q, from), appendLaneEntryKey(s.upper, q, to)
+	s.lower = appendLaneEntryKey(s.lower, q, from)
+	s.upper = appendLaneEntryKey(s.upper, q, to)
 	prefix := len(s.lower) - len(from)
 	return s.walk("lane index", func(key, v []byte) (bool, error) { return visit(key[prefix:], v), nil })
 }

@@ -133,7 +133,8 @@ func (t *syncTracker) open(fs vfs.FS, dir string) error {
 	}
 	f, err := fs.OpenReadWrite(fs.PathJoin(dir, syncedName), vfs.WriteCategoryUnspecified)
 	if err == nil {
-		t.file, t.mapped = f, mapFile(f, syncedBytes)
+		t.file = f
+		t.mapped = mapFile(f, syncedBytes)
 	}
 	return err
 }

@@ -48,7 +48,8 @@ func decodeState(v []byte) (change.MessageState, error) {
 		s.Failures = 1
 		version = stateVersion
 	} else {
-		s.Receives, s.Failures = f.uvarint32(), f.uvarint32()
+		s.Receives = f.uvarint32()
+		s.Failures = f.uvarint32()
 	}
 	s.Nonce = f.uint32()
 	if err := f.end("state record", version, stateVersion); err != nil {

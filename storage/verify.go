@@ -70,7 +70,9 @@ func openReadOnly(fs vfs.FS, dir string) (*pebble.DB, error) {
 	}
 	o := Options{Profile: Profile{MemTableBytes: 4 << 20, MaxMemTables: 2, CacheBytes: 1 << 20}}
 	p := o.pebbleOptions()
-	p.ReadOnly, p.FS, p.Logger = true, unlockedFS{fs}, pebbleLogger{log: slog.New(slog.DiscardHandler)}
+	p.ReadOnly = true
+	p.FS = unlockedFS{fs}
+	p.Logger = pebbleLogger{log: slog.New(slog.DiscardHandler)}
 	// By default, Pebble treats a damaged block as fatal. With a handler, only the read fails.
 	p.EventListener = &pebble.EventListener{DataCorruption: func(pebble.DataCorruptionInfo) {}}
 	db, err := pebble.Open(dir, p)
@@ -122,7 +124,8 @@ func verifyTables(db *pebble.DB, fs vfs.FS, dir string, pace func(bytes int) err
 
 // isCorruption reports whether an error from Pebble means that a file is corrupt or truncated.
 func isCorruption(err error) bool {
-	return pebble.IsCorruptionError(err) || record.IsInvalidRecord(err) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+	return pebble.IsCorruptionError(err) || record.IsInvalidRecord(err) ||
+		errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }
 
 // isUnreadable reports whether an error from reading a required file means that its data is lost.
@@ -186,7 +189,8 @@ func readBlock(f vfs.File, h block.Handle, buf []byte) ([]byte, error) {
 		return nil, fmt.Errorf("block at offset %d: %w", h.Offset, err)
 	}
 	if maskedCRC(buf[:n-4]) != binary.LittleEndian.Uint32(buf[n-4:]) {
-		return nil, fmt.Errorf("checksum mismatch in the block of %d bytes at offset %d: %w", n, h.Offset, change.ErrCorrupt)
+		return nil, fmt.Errorf("checksum mismatch in the block of %d bytes at offset %d: %w",
+			n, h.Offset, change.ErrCorrupt)
 	}
 	return buf[:n-4], nil
 }

@@ -114,7 +114,9 @@ func (w *watcher) checkSize(left int64) {
 func (d *DB) Space() (used, free int64) {
 	w := d.watch
 	// Compactions free space without a write that would trigger a check. That matters only once space is short.
-	if used, free = w.used.Load(), w.room.Load(); used > free {
+	used = w.used.Load()
+	free = w.room.Load()
+	if used > free {
 		w.wrote(0)
 	}
 	return used, free
@@ -157,7 +159,8 @@ func (w *watcher) allowCompaction() bool {
 	}
 	now := int64(time.Since(w.db.openedAt))
 	last := w.compactedAt.Load()
-	if usage.AvailBytes < w.db.opts.watermark(usage.TotalBytes)/compactionDiskShare && now-last < int64(compactionProbeDelay) {
+	if usage.AvailBytes < w.db.opts.watermark(usage.TotalBytes)/compactionDiskShare &&
+		now-last < int64(compactionProbeDelay) {
 		return false
 	}
 	w.compactedAt.Store(now)
@@ -211,7 +214,8 @@ func (w *watcher) checkDisk() int64 {
 	switch {
 	case !full && (usage.AvailBytes < mark || ranOut):
 		full = true
-		w.db.log.Warn("disk is nearly full; rejecting publishes", "free_bytes", usage.AvailBytes, "watermark_bytes", mark)
+		w.db.log.Warn("disk is nearly full; rejecting publishes",
+			"free_bytes", usage.AvailBytes, "watermark_bytes", mark)
 	case full && !ranOut && float64(usage.AvailBytes) >= float64(mark)*fullClearFactor:
 		full = false
 		w.db.log.Info("disk has space again", "free_bytes", usage.AvailBytes)

@@ -71,8 +71,10 @@ func (m *importer) run(environ []string) error {
 		m.section(key, root.Get(key))
 	}
 	m.nodeAddress(root)
-	if port := root.Get("rest-sqs").Get("bind-port"); port.Text() == statsPort && root.Get("rest-stats").Get("bind-port") == nil {
-		m.warn(port, "rest-sqs.bind-port: %s is the admin listener's default port; that listener moves to a free port", statsPort)
+	port := root.Get("rest-sqs").Get("bind-port")
+	if port.Text() == statsPort && root.Get("rest-stats").Get("bind-port") == nil {
+		m.warn(port, "rest-sqs.bind-port: %s is the admin listener's default port; "+
+			"that listener moves to a free port", statsPort)
 		m.put("admin.listen", ":0", port)
 	}
 	m.finishQueues()
@@ -87,8 +89,11 @@ func (m *importer) fail(format string, args ...any) {
 // settings, which then has its default value, or an environment variable.
 func lookup(environ []string) func(string) (string, bool) {
 	defaults := map[string]string{
-		"node-address.protocol": "http", "node-address.host": "localhost", "node-address.port": defaultPort, "node-address.context-path": "",
-		"rest-sqs.bind-hostname": "0.0.0.0", "rest-sqs.bind-port": defaultPort,
+		"node-address.protocol":     "http",
+		"node-address.host":         "localhost",
+		"node-address.port":         defaultPort,
+		"node-address.context-path": "",
+		"rest-sqs.bind-hostname":    "0.0.0.0", "rest-sqs.bind-port": defaultPort,
 		"aws.region": defaultRegion, "aws.accountId": "000000000000",
 	}
 	return func(name string) (string, bool) {
@@ -138,7 +143,9 @@ func (m *importer) include(inc hocon.Include) ([]byte, string, error) {
 	switch inc.Kind {
 	case "classpath":
 		if inc.Path != "application.conf" && inc.Path != "reference.conf" {
-			m.out.Warnings = append(m.out.Warnings, fmt.Sprintf("%s: include classpath(%q): classpath includes are not supported; ignored", inc.Pos, inc.Path))
+			m.out.Warnings = append(m.out.Warnings,
+				fmt.Sprintf("%s: include classpath(%q): classpath includes are not supported; ignored",
+					inc.Pos, inc.Path))
 		}
 		return nil, "", nil
 	case "url":
@@ -172,7 +179,8 @@ func (m *importer) section(key string, v *hocon.Value) {
 			case "region":
 				m.put("sqs.region", m.text(v), v)
 			case "accountId":
-				m.put("sqs.account", cmp.Or(m.text(v), "queue"), v) // without an account, ElasticMQ's URLs end in /queue/NAME
+				// Without an account, ElasticMQ's URLs end in /queue/NAME.
+				m.put("sqs.account", cmp.Or(m.text(v), "queue"), v)
 			default:
 				return false
 			}
@@ -181,7 +189,8 @@ func (m *importer) section(key string, v *hocon.Value) {
 	case "auto-create-queues":
 		m.autoCreate(v)
 	case "queues-storage":
-		m.storage(v, key, "path", "the file%s is not read, but can be imported separately; all queues are stored in storage.dir")
+		m.storage(v, key, "path",
+			"the file%s is not read, but can be imported separately; all queues are stored in storage.dir")
 	case "messages-storage":
 		m.storage(v, key, "uri", "the database%s is not read; messages are kept in storage.dir")
 	default:
@@ -195,7 +204,9 @@ func (m *importer) section(key string, v *hocon.Value) {
 // locationKey.
 func (m *importer) storage(v *hocon.Value, key, locationKey, warning string) {
 	m.each(v, key, func(name string, _ *hocon.Value) bool {
-		return slices.Contains([]string{"enabled", locationKey, "driver-class", "username", "password", "prune-data-on-init"}, name)
+		return slices.Contains(
+			[]string{"enabled", locationKey, "driver-class", "username", "password", "prune-data-on-init"}, name,
+		)
 	})
 	if !m.enabled(v) {
 		return
@@ -233,8 +244,10 @@ func (m *importer) each(v *hocon.Value, parent string, read func(name string, v 
 // suggests that one.
 func (m *importer) ignore(v *hocon.Value, prefix, name string) {
 	near := configs.Nearest(name, []string{
-		"queues", "node-address", "rest-sqs", "rest-stats", "auto-create-queues", "bind-port", "bind-hostname", "sqs-limits",
-		"defaultVisibilityTimeout", "receiveMessageWait", "contentBasedDeduplication", "deadLettersQueue", "maxReceiveCount",
+		"queues", "node-address", "rest-sqs", "rest-stats", "auto-create-queues",
+		"bind-port", "bind-hostname", "sqs-limits",
+		"defaultVisibilityTimeout", "receiveMessageWait", "contentBasedDeduplication",
+		"deadLettersQueue", "maxReceiveCount",
 	})
 	if near == "" || near == name {
 		m.warn(v, "%s%s: no equivalent setting; ignored", prefix, name)
@@ -373,13 +386,15 @@ func (m *importer) restStats(v *hocon.Value) {
 
 func (m *importer) autoCreate(v *hocon.Value) {
 	enabled := m.enabled(v)
-	q := configs.Queue{ContentDedup: new(false)} // ElasticMQ, unlike LeaseMQ, auto-creates queues without content deduplication
+	// ElasticMQ, unlike LeaseMQ, auto-creates queues without content deduplication.
+	q := configs.Queue{ContentDedup: new(false)}
 	m.each(v, "auto-create-queues", func(name string, v *hocon.Value) bool {
 		switch {
 		case name == "template" && enabled:
 			m.queue(&q, "auto-create-queues.template", v)
 			if q.FIFO != nil && *q.FIFO {
-				m.warn(v, "auto-create-queues.template.fifo: ignored; a queue is FIFO only if its name ends in %s", fifoSuffix)
+				m.warn(v, "auto-create-queues.template.fifo: ignored; a queue is FIFO only if its name ends in %s",
+					fifoSuffix)
 			}
 			q.FIFO = nil
 			m.template = v
@@ -417,7 +432,8 @@ func (m *importer) queue(q *configs.Queue, parent string, v *hocon.Value) {
 		key := parent + "." + name
 		switch name {
 		case "defaultVisibilityTimeout":
-			if q.VisibilityTimeout = m.seconds(key, v); q.VisibilityTimeout != nil && *q.VisibilityTimeout > maxVisibility {
+			q.VisibilityTimeout = m.seconds(key, v)
+			if q.VisibilityTimeout != nil && *q.VisibilityTimeout > maxVisibility {
 				m.warn(v, "%s: changed to the maximum of %s", key, configs.DurationText(maxVisibility))
 				*q.VisibilityTimeout = maxVisibility
 			}

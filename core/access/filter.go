@@ -88,14 +88,19 @@ func (r *Rights) ExplainTopic(v Verb, filter string) Decision {
 	if all {
 		allow = slices.DeleteFunc(allow, func(u rule) bool { return !match.Covers(u.pattern, filter) })
 	}
-	return Decision{Allowed: len(allow) > 0, Filtered: len(allow) > 0 && !all, Lines: lineNumbers(append(deny, allow...))}
+	return Decision{
+		Allowed:  len(allow) > 0,
+		Filtered: len(allow) > 0 && !all,
+		Lines:    lineNumbers(append(deny, allow...)),
+	}
 }
 
 // ExplainQueue explains whether the client has permission v on the named queue. v must be a single permission.
 func (r *Rights) ExplainQueue(v Verb, name string) Decision {
 	allowed := r.Queue(v, name)
 	deciding := slices.DeleteFunc(slices.Concat(r.rules...), func(u rule) bool {
-		decides := u.deny || allowed && u.verbs&v != 0
+		grants := allowed && u.verbs&v != 0
+		decides := u.deny || grants
 		return !decides || !u.queue || !u.matchesQueue(name)
 	})
 	return Decision{Allowed: allowed, Lines: lineNumbers(deciding)}

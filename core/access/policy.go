@@ -48,7 +48,8 @@ type rule struct {
 }
 
 func (u *rule) set(pattern string) {
-	u.pattern, u.prefix = pattern, pattern
+	u.pattern = pattern
+	u.prefix = pattern
 	if i := strings.IndexAny(pattern, "+#"); !u.queue && i >= 0 {
 		u.prefix = strings.TrimSuffix(pattern[:i], "/") // drop the slash, because "a/#" also matches the topic "a"
 	} else if u.queue {
@@ -113,7 +114,8 @@ func Parse(r io.Reader) (*Policy, error) {
 func parseRule(kind, rest string) (rule, error) {
 	u := rule{queue: kind == "queue", verbs: Read | Write, pattern: rest}
 	if kind != "queue" && kind != "topic" && kind != "pattern" {
-		return u, errors.New("expected user NAME, group NAME, member NAME (inside a group), topic, pattern, queue or bridge")
+		return u, errors.New("expected user NAME, group NAME, member NAME (inside a group), " +
+			"topic, pattern, queue or bridge")
 	}
 	word, name, two := strings.Cut(rest, " ")
 	known := true
@@ -155,8 +157,10 @@ func parseRule(kind, rest string) (rule, error) {
 
 // checkLevels checks a queue pattern that has the level +.
 func checkLevels(pattern string) error {
-	if strings.Contains(strings.TrimSuffix(pattern, ".*"), "*") || strings.Contains(pattern, "%u") || strings.Contains(pattern, "%c") {
-		return fmt.Errorf("%.100q is not a valid queue pattern: with the level +, use no %%u or %%c, and * only as the last level", pattern)
+	hasPlaceholder := strings.Contains(pattern, "%u") || strings.Contains(pattern, "%c")
+	if strings.Contains(strings.TrimSuffix(pattern, ".*"), "*") || hasPlaceholder {
+		return fmt.Errorf("%.100q is not a valid queue pattern: "+
+			"with the level +, use no %%u or %%c, and * only as the last level", pattern)
 	}
 	others := slices.DeleteFunc(strings.Split(pattern, "."), func(level string) bool { return level == "+" })
 	return match.CheckGlobSyntax(strings.Join(others, "."))
@@ -197,7 +201,8 @@ func (p *Policy) groups(member string) []string {
 // Named reports whether the policy has rules for any user other than the anonymous user.
 func (p *Policy) Named() bool {
 	for name, r := range p.sections.All() {
-		if strings.HasPrefix(name, userPrefix) && name != everyoneSection || slices.ContainsFunc(r.members, func(m string) bool { return m != anyone }) {
+		namesUser := strings.HasPrefix(name, userPrefix) && name != everyoneSection
+		if namesUser || slices.ContainsFunc(r.members, func(m string) bool { return m != anyone }) {
 			return true
 		}
 	}

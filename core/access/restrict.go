@@ -15,7 +15,9 @@ func (p *Policy) Restricts(next *Policy, section string) bool {
 	none := new(rules)
 	before := cmp.Or(p.sections.Get(section), none)
 	after := cmp.Or(next.sections.Get(section), none)
-	left := slices.ContainsFunc(before.members, func(m string) bool { return !after.hasMember(m) && !after.hasMember(anyone) })
+	left := slices.ContainsFunc(before.members, func(m string) bool {
+		return !after.hasMember(m) && !after.hasMember(anyone)
+	})
 	joined := slices.ContainsFunc(after.members, func(m string) bool { return !before.hasMember(m) })
 	switch {
 	case left && !none.keeps(before), joined && !after.keeps(none):

@@ -40,7 +40,8 @@ func (p *Policy) With(sections map[string]*Section) (*Policy, Effect, error) {
 		compiled[name] = next
 		u.replace(name, cmp.Or(u.policy.sections.Get(name), new(rules)), cmp.Or(next, new(rules)))
 	}
-	u.policy.sections, u.policy.groupsOf = u.policy.sections.With(compiled), u.policy.groupsOf.With(u.groupsOf)
+	u.policy.sections = u.policy.sections.With(compiled)
+	u.policy.groupsOf = u.policy.groupsOf.With(u.groupsOf)
 	return new(u.policy), u.effect, errors.Join(errs...)
 }
 

@@ -60,7 +60,12 @@ func (h *Hub) logEvent(e *Event) {
 		attrs = append(attrs, "connection", e.Connection)
 	}
 	for _, field := range [][2]string{
-		{"user", e.User}, {"client_id", e.ClientID}, {"queue", e.Queue}, {"topic", e.Topic}, {"detail", e.Detail}, {"reason", e.Reason},
+		{"user", e.User},
+		{"client_id", e.ClientID},
+		{"queue", e.Queue},
+		{"topic", e.Topic},
+		{"detail", e.Detail},
+		{"reason", e.Reason},
 	} {
 		if field[1] != "" {
 			attrs = append(attrs, field[0], field[1])
@@ -91,7 +96,8 @@ func (f Filter) selects(c *identity) bool {
 // Trace starts to follow the current and future connections that f selects. The caller must limit the number of traces,
 // and close each one.
 func (h *Hub) Trace(f Filter) *Trace {
-	f.User, f.ClientID = clip(f.User), clip(f.ClientID)
+	f.User = clip(f.User)
+	f.ClientID = clip(f.ClientID)
 	t := &Trace{hub: h, filter: f, ready: make(chan struct{}, 1)}
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -72,8 +72,13 @@ func (s *Source) Report(e Event) {
 	if !logged && !s.Traced() {
 		return
 	}
-	e.At, e.Protocol, e.Remote = time.Now().UTC(), cmp.Or(e.Protocol, s.protocol), s.remote.String()
-	e.Queue, e.Topic, e.Detail, e.Reason = clip(e.Queue), clip(e.Topic), clip(e.Detail), clipReason(e.Reason)
+	e.At = time.Now().UTC()
+	e.Protocol = cmp.Or(e.Protocol, s.protocol)
+	e.Remote = s.remote.String()
+	e.Queue = clip(e.Queue)
+	e.Topic = clip(e.Topic)
+	e.Detail = clip(e.Detail)
+	e.Reason = clipReason(e.Reason)
 	client := s.client.Load()
 	if client != nil {
 		e.Connection = client.connection

@@ -75,7 +75,10 @@ func (l *Log) Record(e Entry) {
 		e.User = "(token)" // never log a JWT; clients written for other brokers may send one as the user name
 	}
 	if e.Kind.limited() {
-		e.User, e.Action, e.Resource, e.Reason = clip(e.User), clip(e.Action), clip(e.Resource), clip(e.Reason)
+		e.User = clip(e.User)
+		e.Action = clip(e.Action)
+		e.Resource = clip(e.Resource)
+		e.Reason = clip(e.Reason)
 	}
 	now := time.Now()
 	allowed := true

@@ -57,14 +57,16 @@ func (l *limiter) allow(now time.Time, e *Entry) (ok bool, suppressed int) {
 	key := event{from, e.User, e.Action, e.Resource}
 	total := l.kinds[e.Kind]
 	written := l.sources[from]
-	if l.events[key] >= maxRepeats || written >= maxPerSource || total >= softLimit && written > 0 || total >= hardLimit {
+	overSoftLimit := total >= softLimit && written > 0
+	if l.events[key] >= maxRepeats || written >= maxPerSource || overSoftLimit || total >= hardLimit {
 		l.suppressed++
 		return false, 0
 	}
 	l.kinds[e.Kind]++
 	l.sources[from]++
 	l.events[key]++
-	suppressed, l.suppressed = l.suppressed, 0
+	suppressed = l.suppressed
+	l.suppressed = 0
 	return true, suppressed
 }
 

@@ -74,7 +74,11 @@ func (a *Account) SetUser(name string) {
 	if a == nil {
 		return
 	}
-	if u := a.user.Load(); u == nil || u.name == name && !a.Pending() {
+	current := a.user.Load()
+	if current == nil {
+		return
+	}
+	if current.name == name && !a.Pending() {
 		return
 	}
 	a.pool.mu.Lock()
@@ -230,7 +234,11 @@ func (a *Account) TakeTurn(ctx context.Context) (end func()) {
 //
 // Stable: part of the plugin API.
 func (a *Account) TryReserve(n int) bool {
-	if a != nil && (a.evicted.Load() || a.paused() && a.used.Load()+int64(n) > SmallBytes || n > SmallBytes && a.OverShare()) {
+	switch {
+	case a == nil: // has no limit
+	case a.evicted.Load(),
+		a.paused() && a.used.Load()+int64(n) > SmallBytes,
+		n > SmallBytes && a.OverShare():
 		return false
 	}
 	a.Add(n)

@@ -17,7 +17,11 @@ func (a *Account) LogIn(name string, fixed int) error {
 	defer p.mu.Unlock()
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if u := a.user.Load(); u == nil || u.name == name && a.fixed > 0 {
+	current := a.user.Load()
+	if current == nil {
+		return nil
+	}
+	if current.name == name && a.fixed > 0 {
 		return nil
 	}
 	a.leaveLocked()
@@ -68,7 +72,8 @@ func (a *Account) setFixedLocked(name string, bytes int) {
 // crowdedByLocked reports whether the pool is nearly full, and the user holds much of it in many small accounts. Unlike
 // a shortage that large messages cause, this one will not pass, so a further connection would only be evicted.
 func (p *Pool) crowdedByLocked(name string) bool {
-	u, capacity := p.users[name], p.capacity()
+	u := p.users[name]
+	capacity := p.capacity()
 	if u == nil || p.used.Load() <= capacity-capacity/8 {
 		return false
 	}

@@ -129,7 +129,8 @@ func (c *Counter) Room(p Payer) int {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	used, capacity := c.payers[p].bytes, c.capacityLocked()
+	used := c.payers[p].bytes
+	capacity := c.capacityLocked()
 	room := fairshare.RoomInRemainder(used, int64(capacity-c.total))
 	if c.borrows() {
 		l := c.Pool.lender
@@ -181,7 +182,8 @@ func (c *Counter) Add(p Payer, n int) {
 	if c.payers == nil {
 		c.payers = make(map[Payer]usage)
 	}
-	u, capacity := c.payers[p], c.capacityLocked()
+	u := c.payers[p]
+	capacity := c.capacityLocked()
 	bytes := u.bytes + n
 	counted := min(bytes, max(u.counted, fairshare.OfTotal(capacity)))
 	c.chargeLenderLocked(p, u.bytes, bytes)

@@ -29,7 +29,11 @@ type lender struct {
 }
 
 func newLender(total int64, accounts *atomic.Int64) *lender {
-	l := &lender{counterMinimum: total / counterMinimumParts, accountMinimum: total / accountMinimumParts, accounts: accounts}
+	l := &lender{
+		counterMinimum: total / counterMinimumParts,
+		accountMinimum: total / accountMinimumParts,
+		accounts:       accounts,
+	}
 	l.borrowed = make(map[Payer]int)
 	l.users = make(map[Payer]*user)
 	l.unlent.Store(total - sharingCounters*l.counterMinimum - l.accountMinimum)

@@ -60,7 +60,10 @@ func (l *Limit) Resize(ctx context.Context, s *Share, a *Account, size int64) bo
 
 func (l *Limit) resize(s *Share, a *Account, size int64, acquire func(*semaphore.Weighted, int64) bool) bool {
 	more := size - s.bytes
-	if more == 0 || s.bytes == 0 && a.Pending() {
+	if more == 0 {
+		return true
+	}
+	if s.bytes == 0 && a.Pending() {
 		return true
 	}
 	if s.bytes == 0 && a != nil {

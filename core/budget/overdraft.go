@@ -18,7 +18,8 @@ func (a *Account) Oversized(n int) bool {
 // can have this overdraft.
 func (a *Account) TryOverdraw(n int) bool {
 	a.mu.Lock()
-	granted := a.user.Load() != nil && !a.evicted.Load() && (a.overdraft.Load() > 0 || a.pool.overdrawn.CompareAndSwap(false, true))
+	active := a.user.Load() != nil && !a.evicted.Load()
+	granted := active && (a.overdraft.Load() > 0 || a.pool.overdrawn.CompareAndSwap(false, true))
 	if granted {
 		a.overdraft.Store(max(a.overdraft.Load(), deliveryCopies*int64(n)))
 		a.used.Add(int64(n))

@@ -165,9 +165,12 @@ func (p *Pool) Refuse() error {
 func (p *Pool) add(n int64) {
 	used := p.used.Add(n)
 	capacity := p.capacity()
-	if short, wasShort := used > capacity, used-n > capacity; short && !wasShort || n > 0 && p.tooManyPending() {
+	short := used > capacity
+	wasShort := used-n > capacity
+	switch {
+	case short && !wasShort, n > 0 && p.tooManyPending():
 		p.signal()
-	} else if wasShort && !short {
+	case wasShort && !short:
 		p.recovered.Store(true)
 	}
 }
@@ -204,7 +207,8 @@ func (p *Pool) Run(ctx context.Context) {
 		if used > p.capacity() {
 			poll = time.After(pollInterval)
 		}
-		reclaim := used > p.ceiling() || used > p.capacity() && time.Since(shortSince) >= evictAfter
+		shortTooLong := used > p.capacity() && time.Since(shortSince) >= evictAfter
+		reclaim := used > p.ceiling() || shortTooLong
 		if shrink := p.shrink.Load(); reclaim && shrink != nil {
 			(*shrink)()
 		}
@@ -221,7 +225,8 @@ func (p *Pool) Run(ctx context.Context) {
 		if time.Since(warnedAt) >= warnInterval {
 			warnedAt = time.Now()
 			p.log.Warn("clients have reached the memory limit", "largest_user", p.largestUser(),
-				"used_bytes", used, "capacity_bytes", p.capacity(), "evictions", p.evicted.Load(), "refusals", p.refused.Load())
+				"used_bytes", used, "capacity_bytes", p.capacity(),
+				"evictions", p.evicted.Load(), "refusals", p.refused.Load())
 		}
 	}
 }
@@ -266,9 +271,13 @@ func (p *Pool) reclaimLocked() {
 				total += size
 			}
 		}
-		own, lent := all[from:], p.lentTo(u)
+		own := all[from:]
+		lent := p.lentTo(u)
 		slices.SortFunc(own, func(a, b candidate) int {
-			return cmp.Or(cmp.Compare(sizeClass(b.size), sizeClass(a.size)), cmp.Compare(b.account.number, a.account.number))
+			return cmp.Or(
+				cmp.Compare(sizeClass(b.size), sizeClass(a.size)),
+				cmp.Compare(b.account.number, a.account.number),
+			)
 		})
 		for i := range own {
 			own[i].rank = weight(total, lent)

@@ -51,5 +51,6 @@ func (s *Space) Check(p Payer, bytes int64) error {
 	if used, free := s.Measure(); used <= free || bytes <= fairshare.OfRemainder(free) || bytes <= minShare {
 		return nil
 	}
-	return fmt.Errorf("%w: the messages of %v have used their share of the disk or of storage.max_size", quota.ErrQuota, p)
+	return fmt.Errorf("%w: the messages of %v have used their share of the disk or of storage.max_size",
+		quota.ErrQuota, p)
 }

@@ -280,7 +280,8 @@ func (s *MessageState) decodeBinary(r *Reader, now int64) {
 	s.Flags = StateFlags(r.Byte())
 	s.VisibleAt = now + r.Varint()
 	s.FirstReceived = now - r.Varint()
-	s.Receives, s.Failures = r.Uvarint32(), r.Uvarint32()
+	s.Receives = r.Uvarint32()
+	s.Failures = r.Uvarint32()
 	if b := r.Take(4); b != nil {
 		s.Nonce = binary.BigEndian.Uint32(b)
 	}

@@ -142,7 +142,8 @@ func (all *reservations) loadLocked(ctx context.Context) error {
 // addLocked adds an idle reservation.
 func (all *reservations) addLocked(id, user string) *reservation {
 	r := &reservation{id: id, user: user, idleSince: time.Now()}
-	all.byID[id], r.idle = r, all.idle.PushBack(r)
+	all.byID[id] = r
+	r.idle = all.idle.PushBack(r)
 	all.perUser[user]++
 	return r
 }

@@ -78,8 +78,10 @@ func (s *sample) time(elapsed int64) int64 { return max(s.floor, s.base+elapsed)
 // New returns a clock that continues from o.LastTime. It steps forward as soon as the nodes agree on a later time.
 func New(o Options) *Clock {
 	c := &Clock{
-		log: cmp.Or(o.Logger, slog.Default()), wall: o.Wall, gracePeriod: max(cmp.Or(o.GracePeriod, DefaultGracePeriod).Milliseconds(), 0),
-		suspended: Suspended(),
+		log:         cmp.Or(o.Logger, slog.Default()),
+		wall:        o.Wall,
+		gracePeriod: max(cmp.Or(o.GracePeriod, DefaultGracePeriod).Milliseconds(), 0),
+		suspended:   Suspended(),
 	}
 	if c.wall == nil {
 		c.wall = SystemWall
@@ -175,10 +177,13 @@ func (c *Clock) follow(s *sample, elapsed, wall int64) {
 
 // step moves s forward by the given distance. The skipped part of it does not add to the age of stored data.
 func (c *Clock) step(s *sample, now, distance, skipped int64) {
-	s.base, s.state, c.behindSince = s.base+distance, new(*s.state), 0
+	s.base += distance
+	s.state = new(*s.state)
+	c.behindSince = 0
 	if steps := s.state.Steps; skipped > precision {
 		s.state.Steps = slices.Concat(steps[max(len(steps)+1-maxSteps, 0):], []Step{{At: now, Skipped: skipped}})
-		c.log.Warn("broker time stepped forward; the age of stored messages is unchanged", "by", (time.Duration(skipped) * time.Millisecond).String())
+		c.log.Warn("broker time stepped forward; the age of stored messages is unchanged",
+			"by", (time.Duration(skipped) * time.Millisecond).String())
 	}
 	if distance-skipped >= LongGap {
 		s.state.GapStart = now
@@ -249,7 +254,10 @@ func abs(n int64) int64 { return max(n, -n) }
 
 // Earliest returns the earlier of two times, where 0 means never.
 func Earliest[T int64 | uint64](a, b T) T {
-	if a == 0 || b != 0 && b < a {
+	if a == 0 {
+		return b
+	}
+	if b != 0 && b < a {
 		return b
 	}
 	return a

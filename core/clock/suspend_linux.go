@@ -13,7 +13,8 @@ func Suspended() time.Duration {
 	var longest time.Duration
 	for range 3 {
 		var boot, mono unix.Timespec
-		if unix.ClockGettime(unix.CLOCK_BOOTTIME, &boot) != nil || unix.ClockGettime(unix.CLOCK_MONOTONIC, &mono) != nil {
+		if unix.ClockGettime(unix.CLOCK_BOOTTIME, &boot) != nil ||
+			unix.ClockGettime(unix.CLOCK_MONOTONIC, &mono) != nil {
 			return 0
 		}
 		longest = max(longest, time.Duration(boot.Nano()-mono.Nano()))

@@ -188,7 +188,8 @@ func (s *Store) insertLocked(p *producer) {
 		recent = list.New()
 		s.users[p.key.user()] = recent
 	}
-	s.producers[p.key], p.element = p, recent.PushBack(p)
+	s.producers[p.key] = p
+	p.element = recent.PushBack(p)
 }
 
 // unpinLocked undoes pinLocked, and removes the producers that have no stored record.

@@ -78,7 +78,8 @@ func decode(b []byte) (w window, minute int64, ok bool) {
 	for end := uint64(0); len(r.Rest) > 0 && !r.Failed; {
 		first := end + r.Uvarint()
 		last := first + r.Uvarint()
-		if len(w) == maxRuns || last < first || len(w) > 0 && (first <= end || first == end+1) {
+		touchesPrevious := len(w) > 0 && (first <= end || first == end+1)
+		if len(w) == maxRuns || last < first || touchesPrevious {
 			return nil, 0, false
 		}
 		w = append(w, run{first, last})

@@ -88,7 +88,8 @@ func (c *Counter) Add(reason Reason, destination string, n int64) {
 	case !c.warnings[reason].Allow():
 		c.unlogged[reason].Add(n)
 	default:
-		c.log.Warn("messages discarded", "reason", reason.String(), "destination", match.HideToken(destination[:min(len(destination), 256)]),
+		c.log.Warn("messages discarded", "reason", reason.String(),
+			"destination", match.HideToken(destination[:min(len(destination), 256)]),
 			"count", n, "total", total)
 	}
 }
@@ -97,7 +98,8 @@ func (c *Counter) Add(reason Reason, destination string, n int64) {
 func (c *Counter) LogSuppressed() {
 	for reason := range NumReasons {
 		if n := c.unlogged[reason].Swap(0); n > 0 {
-			c.log.Warn("further discards were not logged", "reason", reason.String(), "count", n, "total", c.Total(reason))
+			c.log.Warn("further discards were not logged",
+				"reason", reason.String(), "count", n, "total", c.Total(reason))
 		}
 	}
 }

@@ -52,6 +52,11 @@ func (f Failures) Add(g FailureGroup) {
 // Sorted returns the groups, largest first.
 func (f Failures) Sorted() []FailureGroup {
 	return slices.SortedFunc(maps.Values(f), func(x, y FailureGroup) int {
-		return cmp.Or(y.Messages-x.Messages, cmp.Compare(x.Source, y.Source), cmp.Compare(x.Reason, y.Reason), cmp.Compare(x.Explanation, y.Explanation))
+		return cmp.Or(
+			y.Messages-x.Messages,
+			cmp.Compare(x.Source, y.Source),
+			cmp.Compare(x.Reason, y.Reason),
+			cmp.Compare(x.Explanation, y.Explanation),
+		)
 	})
 }

@@ -73,7 +73,8 @@ func (f *Filter) Compile(now int64) (*Matcher, error) {
 	}
 	switch {
 	case len(f.IDs) > MaxIDs || len(strings.Join(f.IDs, "")) > maxIDBytes:
-		return invalid("got %d message IDs, want at most %d, with at most %d bytes in all", len(f.IDs), MaxIDs, maxIDBytes)
+		return invalid("got %d message IDs, want at most %d, with at most %d bytes in all",
+			len(f.IDs), MaxIDs, maxIDBytes)
 	case max(len(f.Text), len(f.Group), len(f.Source), len(f.Cause)) > maxTextBytes:
 		return invalid("a filter's text, group, source and cause are each limited to %d bytes", maxTextBytes)
 	case f.MinAge < 0 || f.MaxAge < 0:
@@ -100,7 +101,8 @@ func (f *Filter) Compile(now int64) (*Matcher, error) {
 		return invalid("%v", err)
 	}
 	if strings.Contains(f.Selector, "JMSXDeliveryCount") || strings.Contains(f.Selector, "JMSRedelivered") {
-		m.selector, m.lateSelector = nil, m.selector
+		m.lateSelector = m.selector
+		m.selector = nil
 	}
 	if f.Text != "" {
 		m.texts = slices.CompactFunc([][]byte{[]byte(f.Text), modifiedUTF8(f.Text)}, bytes.Equal)
@@ -179,7 +181,8 @@ func (m *Matcher) hasCause(s *message.Stored) bool {
 func selected(s *message.Stored, sel *selector.Selector, receives uint32) (bool, error) {
 	ok, err := s.Selected(sel, receives)
 	if err != nil {
-		err = fmt.Errorf("%w: the selector needs too much work for message %v; use fewer LIKE conditions", change.ErrInvalidArgument, s.ID)
+		err = fmt.Errorf("%w: the selector needs too much work for message %v; use fewer LIKE conditions",
+			change.ErrInvalidArgument, s.ID)
 	}
 	return ok, err
 }
@@ -196,7 +199,11 @@ func (m *Matcher) Body(body []byte) bool {
 // can pause a queue and then move its ready messages.
 func (m *Matcher) State(state State) bool {
 	states := m.filter.States
-	return len(states) == 0 && state != Expired || slices.Contains(states, state) || state == Paused && slices.Contains(states, Ready)
+	if len(states) == 0 {
+		return state != Expired
+	}
+	countsAsReady := state == Paused && slices.Contains(states, Ready)
+	return countsAsReady || slices.Contains(states, state)
 }
 
 // Delivery tests the conditions on the state of a message, which has been received the given number of times.

@@ -28,7 +28,8 @@ func (s Stopped) Lines(prefix string) (lines []string) {
 		lines = append(lines, prefix+description)
 	}
 	if more := s.Total - len(s.First); more > 0 {
-		lines = append(lines, fmt.Sprintf("%s%d more subscriptions, forwarding rules or redrive policies", prefix, more))
+		lines = append(lines,
+			fmt.Sprintf("%s%d more subscriptions, forwarding rules or redrive policies", prefix, more))
 	}
 	return lines
 }

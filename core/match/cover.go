@@ -8,7 +8,8 @@ func Covers(filter, other string) bool {
 	if strings.HasPrefix(other, "$") && isWild(filter) {
 		return false
 	}
-	filter, other = normalize(filter), normalize(other)
+	filter = normalize(filter)
+	other = normalize(other)
 	for {
 		have, filterRest, filterMore := strings.Cut(filter, "/")
 		if have == "#" {
@@ -30,7 +31,10 @@ func Covers(filter, other string) bool {
 
 // Overlap reports whether some topic matches both filters, which must be valid.
 func Overlap(a, b string) bool {
-	if isWild(a) && strings.HasPrefix(b, "$") || isWild(b) && strings.HasPrefix(a, "$") {
+	if isWild(a) && strings.HasPrefix(b, "$") {
+		return false
+	}
+	if isWild(b) && strings.HasPrefix(a, "$") {
 		return false
 	}
 	a, b = normalize(a), normalize(b)

@@ -59,7 +59,8 @@ func parseDotted(name string, hashIsWild bool) (filter, pattern string, wild, ok
 	filter = string(b[:len(b)-1])
 	ok = CheckFilter(strings.ReplaceAll(filter, "#", "+")) == nil
 	if i := strings.Index(filter, "#/"); i >= 0 {
-		filter, pattern = filter[:i+1], filter
+		pattern = filter
+		filter = filter[:i+1]
 	}
 	return filter, pattern, wild, ok
 }
@@ -92,7 +93,9 @@ func appendLevel(b []byte, level, escape, unescape string) []byte {
 	}
 	for level != "" {
 		c, n := encodedChar(level)
-		switch more, less := strings.IndexByte(escape, c) >= 0, strings.IndexByte(unescape, c) >= 0; {
+		more := strings.IndexByte(escape, c) >= 0
+		less := strings.IndexByte(unescape, c) >= 0
+		switch {
 		case more && n == 1:
 			b = append(b, '%', hex[c>>4], hex[c&15])
 		case more:
@@ -139,7 +142,8 @@ func isWildcardText(level string) bool {
 func swapDollar(name, separator string) string {
 	for _, swap := range [...][2]string{{"$", "%24"}, {"%24", "$"}} {
 		if rest, ok := strings.CutPrefix(name, swap[0]); ok {
-			if first, _, _ := strings.Cut(rest, separator); !slices.Contains([]string{"SYS", "share", "queue", "temp", "exchange"}, first) {
+			first, _, _ := strings.Cut(rest, separator)
+			if !slices.Contains([]string{"SYS", "share", "queue", "temp", "exchange"}, first) {
 				return swap[1] + rest
 			}
 		}

@@ -12,7 +12,8 @@ import (
 // CheckFilterSyntax returns an error if a topic filter is invalid, or has the wildcards of a dotted name or of [Glob].
 func CheckFilterSyntax(filter string) error {
 	valid := CheckFilter(filter) == nil
-	if valid && !slices.ContainsFunc(splitAny(filter), func(level string) bool { return level == ">" || strings.HasSuffix(level, "*") }) {
+	foreignWildcard := func(level string) bool { return level == ">" || strings.HasSuffix(level, "*") }
+	if valid && !slices.ContainsFunc(splitAny(filter), foreignWildcard) {
 		return nil
 	}
 	problem := "is not a valid topic filter"
@@ -23,14 +24,16 @@ func CheckFilterSyntax(filter string) error {
 	if example == filter || CheckFilter(example) != nil {
 		example = "devices/+/up or sensors/#"
 	}
-	return fmt.Errorf("%.100q %s: separate levels with / and use the wildcards + and # as whole levels, as in %.100s", filter, problem, example)
+	return fmt.Errorf("%.100q %s: separate levels with / and use the wildcards + and # as whole levels, as in %.100s",
+		filter, problem, example)
 }
 
 // CheckDottedSyntax returns an error if a dotted name has the wildcards of a topic filter or of [Glob].
 func CheckDottedSyntax(name string) error {
 	for level := range strings.SplitSeq(name, ".") {
 		if level != "*" && level != ">" && (strings.HasSuffix(level, "*") || hasLevel(level, "+", "#", "*", ">")) {
-			return fmt.Errorf("%.100q has wildcards that match only themselves: separate levels with dots and use * and > as whole levels, as in %.100s",
+			return fmt.Errorf("%.100q has wildcards that match only themselves: "+
+				"separate levels with dots and use * and > as whole levels, as in %.100s",
 				name, respell(name, ".", "*", ">"))
 		}
 	}
@@ -40,7 +43,8 @@ func CheckDottedSyntax(name string) error {
 // CheckGlobSyntax returns an error if a pattern for [Glob] has the wildcards of a topic filter or of a dotted name.
 func CheckGlobSyntax(pattern string) error {
 	if hasLevel(pattern, "+", "#", ">") {
-		return fmt.Errorf("%.100q is not a valid queue pattern: the only wildcard is *, which matches any text, as in %.100s",
+		return fmt.Errorf("%.100q is not a valid queue pattern: "+
+			"the only wildcard is *, which matches any text, as in %.100s",
 			pattern, strings.NewReplacer("+", "*", "#", "*", ">", "*").Replace(pattern))
 	}
 	return nil

@@ -47,7 +47,8 @@ func (n *node[V]) ensureChild(level string) *node[V] {
 	if c != nil {
 		return c
 	}
-	c, level = new(node[V]), strings.Clone(level) // clone the substring, or it would keep the whole filter in memory
+	c = new(node[V])
+	level = strings.Clone(level) // the substring would keep the whole filter in memory
 	switch {
 	case n.many != nil:
 		n.many[level] = c

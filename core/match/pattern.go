@@ -31,7 +31,8 @@ func ParsePattern(text string) (Pattern, error) {
 		return p, errors.New("a pattern cannot be a comma-separated list")
 	}
 	p.levels = strings.Split(text, p.separator)
-	if slices.ContainsFunc(p.levels, func(level string) bool { return len(level) > 1 && strings.Contains(level, "*") }) {
+	partialWildcard := func(level string) bool { return len(level) > 1 && strings.Contains(level, "*") }
+	if slices.ContainsFunc(p.levels, partialWildcard) {
 		p.glob = text
 	}
 	for i, level := range p.levels {
@@ -41,7 +42,8 @@ func ParsePattern(text string) (Pattern, error) {
 		case len(level) > 1 && strings.Contains(level, ">"):
 			return p, errors.New("> must be a whole level, as in orders.>; to match a prefix, write orders-*")
 		case level == ">" && p.glob != "":
-			return p, errors.New("omit >, because a * within a level already matches any text, including further levels")
+			return p, errors.New("omit >, because a * within a level already matches any text, " +
+				"including further levels")
 		case level == ">" && i < len(p.levels)-1:
 			return p, errors.New("> must be the last level")
 		case level == "" && p.separator == ".":
@@ -74,8 +76,13 @@ func (p Pattern) CoversFilter(filter string) bool {
 		glob := strings.ReplaceAll(p.glob, p.separator, "/")
 		return Glob(glob, filter) && Glob(glob, strings.TrimSuffix(filter, "/#"))
 	}
-	return p.matches(filter, "/") && (!strings.HasSuffix(filter, "#") ||
-		p.levels[len(p.levels)-1] == ">" && len(p.levels) <= strings.Count(filter, "/")+1)
+	if !p.matches(filter, "/") {
+		return false
+	}
+	if !strings.HasSuffix(filter, "#") {
+		return true
+	}
+	return p.levels[len(p.levels)-1] == ">" && len(p.levels) <= strings.Count(filter, "/")+1
 }
 
 // Overlaps reports whether some name matches both patterns. It compares only their levels and ignores their separators.
@@ -84,7 +91,9 @@ func (p Pattern) Overlaps(other Pattern) bool {
 	if p.glob != "" || other.glob != "" {
 		x, xWild := p.start()
 		y, yWild := other.start()
-		return yWild && strings.HasPrefix(x, y) || xWild && strings.HasPrefix(y, x)
+		xCovers := xWild && strings.HasPrefix(y, x)
+		yCovers := yWild && strings.HasPrefix(x, y)
+		return xCovers || yCovers
 	}
 	a := p.levels
 	b := other.levels
@@ -92,7 +101,9 @@ func (p Pattern) Overlaps(other Pattern) bool {
 		a = a[1:]
 		b = b[1:]
 	}
-	return len(a)+len(b) == 0 || len(a) > 0 && a[0] == ">" || len(b) > 0 && b[0] == ">"
+	aTakesRest := len(a) > 0 && a[0] == ">"
+	bTakesRest := len(b) > 0 && b[0] == ">"
+	return len(a)+len(b) == 0 || aTakesRest || bTakesRest
 }
 
 // start returns the text before the first wildcard, with slashes between levels, and whether there is a wildcard.
@@ -107,7 +118,8 @@ func (p Pattern) matches(rest, separator string) bool {
 		if want == ">" {
 			return true
 		}
-		if !more || want != "*" && !strings.HasPrefix(rest, want) {
+		mayMatch := want == "*" || strings.HasPrefix(rest, want)
+		if !more || !mayMatch {
 			return false
 		}
 		var level string

@@ -29,9 +29,13 @@ func ParseVirtualTopic(topics, prefix string) (VirtualTopic, error) {
 	}
 	trimmed, ok := strings.CutSuffix(prefix, ".")
 	levels := strings.Split(trimmed, ".")
-	invalid := func(level string) bool { return level == "" || level != "*" && strings.ContainsAny(level, "*>") }
+	invalid := func(level string) bool {
+		misplacedWildcard := level != "*" && strings.ContainsAny(level, "*>")
+		return level == "" || misplacedWildcard
+	}
 	if !ok || slices.ContainsFunc(levels, invalid) {
-		return VirtualTopic{}, fmt.Errorf(`invalid prefix %q: use a form such as "Consumer.*.", ending in a dot`, prefix)
+		return VirtualTopic{}, fmt.Errorf(`invalid prefix %q: use a form such as "Consumer.*.", ending in a dot`,
+			prefix)
 	}
 	return VirtualTopic{prefix: levels, topics: filter}, nil
 }
@@ -41,7 +45,8 @@ func ParseVirtualTopic(topics, prefix string) (VirtualTopic, error) {
 func (v VirtualTopic) Filter(queue string) string {
 	for _, want := range v.prefix {
 		level, rest, ok := strings.Cut(queue, ".")
-		if !ok || level == "" || want != "*" && want != level {
+		matches := want == "*" || want == level
+		if !ok || level == "" || !matches {
 			return ""
 		}
 		queue = rest

@@ -41,7 +41,8 @@ func (r *BodyRef) Set(segment change.QID, s change.Seq) {
 // Unstable: for use by the broker's own packages.
 func (s *Stored) LoadBody(value []byte) error {
 	if r := s.ref; len(value) != 1+r.Length() || value[0] != bodyVersion {
-		return fmt.Errorf("invalid body %d in segment %d (%d bytes): %w", r.Seq(), r.Segment(), len(value), change.ErrCorrupt)
+		return fmt.Errorf("invalid body %d in segment %d (%d bytes): %w",
+			r.Seq(), r.Segment(), len(value), change.ErrCorrupt)
 	}
 	s.Body = value[1:]
 	if s.insertion != nil {

@@ -183,13 +183,19 @@ func DecodeCarried(b []byte) (Carried, error) {
 	}
 	count := r.Uvarint()
 	if count > MaxAttributes {
-		return Carried{}, fmt.Errorf("%w: %d attributes exceed the limit of %d", ErrInvalidCarried, count, MaxAttributes)
+		return Carried{}, fmt.Errorf("%w: %d attributes exceed the limit of %d",
+			ErrInvalidCarried, count, MaxAttributes)
 	}
 	s.attributes = r.Rest
 	s.attributeCount = int(count)
 	m.Attributes = make([]Attribute, 0, count)
 	for range count {
-		m.Attributes = append(m.Attributes, Attribute{Kind: AttributeKind(r.Byte()), Name: string(r.Bytes()), Type: string(r.Bytes()), Value: r.Bytes()})
+		m.Attributes = append(m.Attributes, Attribute{
+			Kind:  AttributeKind(r.Byte()),
+			Name:  string(r.Bytes()),
+			Type:  string(r.Bytes()),
+			Value: r.Bytes(),
+		})
 	}
 	m.Body = r.Rest
 	if r.Failed {
@@ -220,7 +226,8 @@ func checkCarried(m *Message) error {
 			return fmt.Errorf("the attribute %.100q has the unknown kind %d", a.Name, a.Kind)
 		case !m.Origin.carries(a):
 			return fmt.Errorf("the attribute %.100q is reserved", a.Name)
-		case a.Kind == AttributeProperty && a.Name == PropertyReplyTo && (!utf8.Valid(a.Value) || bytes.IndexByte(a.Value, 0) >= 0):
+		case a.Kind == AttributeProperty && a.Name == PropertyReplyTo &&
+			(!utf8.Valid(a.Value) || bytes.IndexByte(a.Value, 0) >= 0):
 			return errors.New("the reply topic is not valid text")
 		}
 	}
@@ -232,7 +239,10 @@ func checkCarried(m *Message) error {
 func (m *Message) Readdress(topic string) {
 	if topic != m.Topic {
 		m.Attributes = slices.DeleteFunc(m.Attributes, func(a Attribute) bool {
-			return a.Kind == AttributeProperty && a.Name == propertyDestination || a.Kind == AttributeSystem && a.Name == RenamedAttribute
+			if a.Kind == AttributeProperty {
+				return a.Name == propertyDestination
+			}
+			return a.Kind == AttributeSystem && a.Name == RenamedAttribute
 		})
 		m.Attributes = append(m.Attributes, Attribute{Kind: AttributeSystem, Name: RenamedAttribute})
 	}
@@ -261,7 +271,11 @@ func (m *Message) Downgrade(unreliable, retained bool) {
 		return a.Kind == AttributeProperty && a.Name == PropertyQoS
 	}
 	if unreliable && !slices.ContainsFunc(m.Attributes, hasQoS) {
-		m.Attributes = append(slices.Clip(m.Attributes), Attribute{Kind: AttributeProperty, Name: PropertyQoS, Value: []byte("0")})
+		m.Attributes = append(slices.Clip(m.Attributes), Attribute{
+			Kind:  AttributeProperty,
+			Name:  PropertyQoS,
+			Value: []byte("0"),
+		})
 	}
 }
 

@@ -62,7 +62,8 @@ func (m *Message) ApplyAttributes() error {
 	a := m.userAttribute(AttributeContentType)
 	if a == nil {
 		a = m.userAttribute(HeaderContentType)
-		if list := m.userAttribute(AttributePropertyList); a != nil && list != nil && parsePropertyList(list.Value).repeats(a) {
+		list := m.userAttribute(AttributePropertyList)
+		if a != nil && list != nil && parsePropertyList(list.Value).repeats(a) {
 			return nil // it is an MQTT user property
 		}
 	}
@@ -97,7 +98,11 @@ func (m *Message) decodeBody() error {
 		}
 	}
 	if !bytes.Equal(base64.StdEncoding.AppendEncode(nil, body), m.Body) {
-		m.Attributes = append(slices.Clip(m.Attributes), Attribute{Kind: AttributeSystem, Name: sentBodyAttribute, Value: m.Body})
+		m.Attributes = append(slices.Clip(m.Attributes), Attribute{
+			Kind:  AttributeSystem,
+			Name:  sentBodyAttribute,
+			Value: m.Body,
+		})
 	}
 	m.Body = body
 	return nil
@@ -125,7 +130,8 @@ func EncodeBody(body []byte, attributes func(visit func(Attribute) bool)) []byte
 		if a.Kind != AttributeSystem || a.Name != sentBodyAttribute {
 			continue
 		}
-		if sent, err := base64.StdEncoding.AppendDecode(nil, a.Value); err == nil && bytes.Equal(sent, body) { // a plugin may have changed it
+		// A plugin may have changed the body.
+		if sent, err := base64.StdEncoding.AppendDecode(nil, a.Value); err == nil && bytes.Equal(sent, body) {
 			return a.Value
 		}
 	}
@@ -205,7 +211,9 @@ func (s *Stored) propertyList() PropertyList {
 
 // repeats reports whether a separate attribute is a copy of an entry.
 func (l PropertyList) repeats(a *Attribute) bool {
-	return !ReservedName(a.Name) && slices.ContainsFunc(l, func(e Attribute) bool { return e.Name == a.Name && bytes.Equal(e.Value, a.Value) })
+	return !ReservedName(a.Name) && slices.ContainsFunc(l, func(e Attribute) bool {
+		return e.Name == a.Name && bytes.Equal(e.Value, a.Value)
+	})
 }
 
 // without removes the entries that a separate attribute with the given name replaces.
@@ -251,7 +259,8 @@ func RestoreBase64(attributes []Attribute) []Attribute {
 		}
 		a := markedAttribute(attributes, i, name)
 		typ := string(attributes[i].Value)
-		if a == nil || typ != TypeString && typ != TypeBinary {
+		knownType := typ == TypeString || typ == TypeBinary
+		if a == nil || !knownType {
 			continue
 		}
 		if value, err := base64.StdEncoding.AppendDecode([]byte{}, a.Value); err == nil {

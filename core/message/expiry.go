@@ -33,7 +33,11 @@ func (s *Stored) ClearExpiry() {
 		}
 		return true
 	})
-	add(Attribute{Kind: AttributeProperty, Name: PropertyOriginalExpiration, Value: strconv.AppendInt(nil, s.ExpiresAt, 10)})
+	add(Attribute{
+		Kind:  AttributeProperty,
+		Name:  PropertyOriginalExpiration,
+		Value: strconv.AppendInt(nil, s.ExpiresAt, 10),
+	})
 	s.ExpiresAt = 0
 	s.attributes = encoded
 	s.attributeCount = count

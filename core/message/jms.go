@@ -83,8 +83,14 @@ func (s *Stored) typedJMSProperty(a *Attribute) bool {
 
 // Internal reports whether a system attribute has a meaning only for the sender's frontend or for the broker.
 func (s *Stored) Internal(a *Attribute) bool {
-	return a.Kind == AttributeSystem && (s.Origin.encoding().jms || a.Name == SubjectAttribute || a.Name == PathAttribute || a.Name == RenamedAttribute ||
-		a.Name == CopiedAttribute)
+	if a.Kind != AttributeSystem {
+		return false
+	}
+	switch a.Name {
+	case SubjectAttribute, PathAttribute, RenamedAttribute, CopiedAttribute:
+		return true
+	}
+	return s.Origin.encoding().jms
 }
 
 // An Envelope is stored in a system attribute, whose type says whether the body is text.
@@ -135,7 +141,12 @@ func (s *Stored) Envelope() (Envelope, bool) {
 		}
 		r := change.Reader{Rest: a.Value}
 		id := r.Take(envelopeIDBytes)
-		e := Envelope{Timestamp: int64(r.Uint64()), MessageID: r.Bytes(), Transaction: int64(r.Uvarint()), Text: a.Type == textEnvelopeType}
+		e := Envelope{
+			Timestamp:   int64(r.Uint64()),
+			MessageID:   r.Bytes(),
+			Transaction: int64(r.Uvarint()),
+			Text:        a.Type == textEnvelopeType,
+		}
 		e.Private = r.Rest
 		if len(e.MessageID) == 0 || !bytes.Equal(id, s.ID[:envelopeIDBytes]) {
 			e.MessageID = nil

@@ -25,7 +25,8 @@ func (s *Stored) Properties(consumer Origin, visit func(a Attribute) bool) {
 		if !listed {
 			s.Origin.toProperty(&a)
 		}
-		return a.Kind == AttributeSystem || a.Kind == AttributeUser && a.Name == AttributeTopic || visit(a)
+		isTopic := a.Kind == AttributeUser && a.Name == AttributeTopic
+		return a.Kind == AttributeSystem || isTopic || visit(a)
 	})
 }
 

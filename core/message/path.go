@@ -51,7 +51,11 @@ func (m *Message) SetPath(path string) error {
 		m.Attributes = slices.DeleteFunc(slices.Clone(m.Attributes), isPath)
 	}
 	if path != "" {
-		m.Attributes = append(slices.Clip(m.Attributes), Attribute{Kind: AttributeSystem, Name: PathAttribute, Value: []byte(path)})
+		m.Attributes = append(slices.Clip(m.Attributes), Attribute{
+			Kind:  AttributeSystem,
+			Name:  PathAttribute,
+			Value: []byte(path),
+		})
 	}
 	return nil
 }

@@ -77,7 +77,8 @@ func (k ReceiptKey) AppendHandle(dst []byte, r Receipt) []byte {
 	binary.BigEndian.PutUint32(b[38:], r.Nonce)
 	signed := b[:receiptFieldBytes]
 	if r.Shard != 0 {
-		b[0], signed = shardedReceiptVersion, binary.BigEndian.AppendUint16(signed, r.Shard)
+		b[0] = shardedReceiptVersion
+		signed = binary.BigEndian.AppendUint16(signed, r.Shard)
 	}
 	return base64.StdEncoding.AppendEncode(dst, binary.BigEndian.AppendUint64(signed, siphash.Hash(k.K0, k.K1, signed)))
 }

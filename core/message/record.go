@@ -96,7 +96,8 @@ func (m *Message) SizeBytes() int {
 	for i := range m.Attributes {
 		switch a := &m.Attributes[i]; {
 		case a.Kind == AttributeSystem && a.Name != EncodedProperty,
-			a.Kind == AttributeProperty && (a.Name == PropertyQoS || a.Name == PropertyRetain || a.Name == PropertyClientID):
+			a.Kind == AttributeProperty &&
+				(a.Name == PropertyQoS || a.Name == PropertyRetain || a.Name == PropertyClientID):
 			n -= len(a.Name) + len(a.Type) + len(a.Value)
 		}
 	}
@@ -108,7 +109,8 @@ func (m *Message) MaxRecordBytes(counted int) int {
 	if m.Imported != nil {
 		counted += 1 + 8 + 5 + 3 + len(m.Imported.Source)
 	}
-	return recordHeaderBytes + recordSizeBytes + recordTimeBytes + counted + len(m.Group) + len(m.DedupID) + len(m.ContentType) +
+	return recordHeaderBytes + recordSizeBytes + recordTimeBytes + counted +
+		len(m.Group) + len(m.DedupID) + len(m.ContentType) +
 		5*3 + 5 + 16*len(m.Attributes) + len(m.Topic) + 3
 }
 
@@ -148,7 +150,12 @@ func (h *recordHead) append(b []byte) []byte {
 // Unstable: for use by the broker's own packages.
 func AppendRecord(b []byte, m *Message, id ID, counted int, enqueuedAt, expiresAt int64) []byte {
 	h := recordHead{
-		priority: m.Priority.Level(), origin: m.Origin, enqueuedAt: enqueuedAt, expiresAt: expiresAt, id: id, counted: counted,
+		priority:   m.Priority.Level(),
+		origin:     m.Origin,
+		enqueuedAt: enqueuedAt,
+		expiresAt:  expiresAt,
+		id:         id,
+		counted:    counted,
 		flags: flagIf(len(m.Group)+len(m.DedupID)+len(m.ContentType) > 0, recordNames) |
 			flagIf(len(m.Attributes) > 0, recordAttributes) | flagIf(m.Topic != "", recordTopic) |
 			flagIf(m.Imported != nil, recordDeadLetter),
@@ -262,7 +269,8 @@ func Reencode(s *Stored, counted int) []byte {
 	if s.ref != nil {
 		body = s.ref[:]
 	}
-	b := h.append(make([]byte, 0, recordHeaderBytes+recordSizeBytes+len(body)+names+len(s.Topic)+len(s.DeadLetter.Source)+len(s.attributes)+50))
+	contentBytes := len(body) + names + len(s.Topic) + len(s.DeadLetter.Source) + len(s.attributes)
+	b := h.append(make([]byte, 0, recordHeaderBytes+recordSizeBytes+contentBytes+50))
 	if s.ref != nil {
 		b = append(b, body...)
 	}
@@ -468,7 +476,9 @@ func Decode(rec []byte, s *Stored) error {
 		s.ref = (*BodyRef)(r.Take(BodyRefBytes))
 	}
 	if rec[1]&recordNames != 0 {
-		s.Group, s.DedupID, s.ContentType = r.Bytes(), r.Bytes(), r.Bytes()
+		s.Group = r.Bytes()
+		s.DedupID = r.Bytes()
+		s.ContentType = r.Bytes()
 	}
 	if rec[1]&recordTopic != 0 {
 		s.Topic = r.Bytes()
@@ -520,7 +530,12 @@ func Decode(rec []byte, s *Stored) error {
 func (s *Stored) Attributes(visit func(a Attribute) bool) {
 	r := change.Reader{Rest: s.attributes}
 	for range s.attributeCount {
-		a := Attribute{Kind: AttributeKind(r.Byte()), Name: string(r.Bytes()), Type: string(r.Bytes()), Value: r.Bytes()}
+		a := Attribute{
+			Kind:  AttributeKind(r.Byte()),
+			Name:  string(r.Bytes()),
+			Type:  string(r.Bytes()),
+			Value: r.Bytes(),
+		}
 		if r.Failed || !visit(a) {
 			return
 		}

@@ -50,7 +50,8 @@ func NewSelectorEnv() *SelectorEnv {
 }
 
 // ErrSelectorWork reports that [Stored.Selected] needed too much work for one message.
-var ErrSelectorWork = fmt.Errorf("%w: the selector needs too much work for the headers of a message; use fewer LIKE conditions", quota.ErrQuota)
+var ErrSelectorWork = fmt.Errorf("%w: the selector needs too much work for the headers of a message; "+
+	"use fewer LIKE conditions", quota.ErrQuota)
 
 // attributesPerStep is how many attributes a lookup can pass in one step.
 const attributesPerStep = 4
@@ -153,8 +154,10 @@ func (x *SelectorEnv) find(name string) (value, typ []byte, ok bool) {
 	for range x.s.attributeCount {
 		kind := AttributeKind(r.Byte())
 		n := r.Bytes()
-		typ, value = r.Bytes(), r.Bytes()
-		if kind != AttributeSystem && string(n) == name && !x.s.Withheld(&Attribute{Kind: kind, Name: name}, OriginCore) {
+		typ = r.Bytes()
+		value = r.Bytes()
+		named := kind != AttributeSystem && string(n) == name
+		if named && !x.s.Withheld(&Attribute{Kind: kind, Name: name}, OriginCore) {
 			return value, typ, !r.Failed
 		}
 	}
@@ -212,7 +215,8 @@ func (x *SelectorEnv) jmsValue(name string) (selector.Value, bool) {
 // jmsRole converts a stored attribute as [Stored.Headers] does, and returns its role.
 func (x *SelectorEnv) jmsRole(a *Attribute) JMSRole {
 	x.Steps -= len(a.Name) / 64
-	if a.Name == PropertyCorrelationID || a.Name == PropertyReplyTo || a.Name == HeaderCorrelationID && a.IsBinary() {
+	binaryID := a.Name == HeaderCorrelationID && a.IsBinary()
+	if a.Name == PropertyCorrelationID || a.Name == PropertyReplyTo || binaryID {
 		x.Steps -= len(a.Value) / 16
 	}
 	if !x.s.resolve(a, OriginCore) {

@@ -43,7 +43,7 @@ func (x *SelectorEnv) extension(name string) (selector.Value, bool) {
 // destination that the selector belongs to, or "".
 func (x *SelectorEnv) destination(current string) (selector.Value, bool) {
 	switch topic := x.s.Topic; {
-	case len(topic) > 0 && (topic[0] != '$' || current == ""): // a temporary topic has an internal name that starts with $
+	case len(topic) > 0 && (topic[0] != '$' || current == ""): // a temporary topic's internal name starts with $
 		x.uris[0] = x.appendTopic(x.uris[0][:0], topic)
 	case x.s.DeadLetter.Reason != DeadLetterNone:
 		x.uris[0] = append(append(x.uris[0][:0], "queue://"...), x.s.DeadLetter.Source...)

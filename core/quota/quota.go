@@ -202,7 +202,8 @@ func (l *limiter) allow(limit, n int) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.limit != limit {
-		l.limit, l.bucket = limit, rate.NewLimiter(rate.Limit(limit), limit)
+		l.limit = limit
+		l.bucket = rate.NewLimiter(rate.Limit(limit), limit)
 	}
 	now := time.Now()
 	if !l.bucket.AllowN(now, min(n, limit)) {

@@ -73,8 +73,11 @@ type queueRepair struct {
 // It returns the queues sorted by name. The store must not be in use by an engine.
 func Repair(store Store) ([]Queue, error) {
 	rp := &repairer{
-		store: store, queues: map[change.QID]*queueRepair{}, current: map[string]change.QID{}, segments: map[change.QID]int64{},
-		newIDs: map[change.QID]change.QID{},
+		store:    store,
+		queues:   map[change.QID]*queueRepair{},
+		current:  map[string]change.QID{},
+		segments: map[change.QID]int64{},
+		newIDs:   map[change.QID]change.QID{},
 	}
 	err := errors.Join(
 		rp.loadQueues(),
@@ -100,7 +103,11 @@ func Repair(store Store) ([]Queue, error) {
 		}),
 	)
 	for id, references := range rp.segments {
-		rp.put(change.Edit{Kind: change.EditPutSegment, Ref: change.Ref{QID: id}, Value: record.AppendSegment(nil, references)})
+		rp.put(change.Edit{
+			Kind:  change.EditPutSegment,
+			Ref:   change.Ref{QID: id},
+			Value: record.AppendSegment(nil, references),
+		})
 	}
 	var all []Queue
 	for _, qid := range slices.Sorted(maps.Keys(rp.queues)) {
@@ -144,7 +151,8 @@ func (rp *repairer) loadQueues() error {
 			// purge.
 			rp.queue(min(other, qid)).removed = true
 		}
-		rp.queue(qid).name, rp.current[name] = name, max(qid, rp.current[name])
+		rp.queue(qid).name = name
+		rp.current[name] = max(qid, rp.current[name])
 	}
 	return errors.Join(
 		rp.store.Scan(change.EditPutQueue, func(r change.Ref, value []byte) error {
@@ -245,7 +253,13 @@ func (rp *repairer) writeQueue(qid change.QID, q *queueRepair) Queue {
 		if q.state.Messages == 0 && strings.HasSuffix(q.name, ".fifo") {
 			q.kind = settings.KindFIFO
 		}
-		q.rec = &record.Queue{Name: q.name, ID: qid, CreatedAt: q.state.OldestAt, ModifiedAt: q.state.OldestAt, Config: new(settings.DefaultQueueConfig(q.kind))}
+		q.rec = &record.Queue{
+			Name:       q.name,
+			ID:         qid,
+			CreatedAt:  q.state.OldestAt,
+			ModifiedAt: q.state.OldestAt,
+			Config:     new(settings.DefaultQueueConfig(q.kind)),
+		}
 		q.rec.Config.Retention = 0
 	}
 	var old record.QueueState
@@ -297,7 +311,8 @@ func (rp *repairer) repairBroadcasts() error {
 		}
 		slices.Sort(left)
 		b.Targets = slices.Compact(left)
-		if len(left) > 0 && message.CheckRecord(b.Message) == nil && message.Decode(b.Message, new(message.Stored)) == nil {
+		if len(left) > 0 && message.CheckRecord(b.Message) == nil &&
+			message.Decode(b.Message, new(message.Stored)) == nil {
 			rp.put(b.Put(b.Encode()))
 		}
 	}
@@ -312,7 +327,8 @@ func (rp *repairer) repairBinding(name string, value []byte) bool {
 		if q := rp.queues[rp.current[b.Queue]]; q != nil && !q.removed {
 			rp.newIDs[b.QueueID] = q.rec.ID
 			b.QueueID = q.rec.ID
-			edit.Kind, edit.Value = change.EditPutRecord, b.Append(nil)
+			edit.Kind = change.EditPutRecord
+			edit.Value = b.Append(nil)
 		}
 	}
 	rp.put(edit)

@@ -84,7 +84,8 @@ func (n *node) evalLogical(e *evaluation) Value {
 		return a
 	}
 	b := condition(n.b.eval(e))
-	if !b.unknown() && b.isTrue() == decides || a.unknown() == b.unknown() {
+	bDecides := !b.unknown() && b.isTrue() == decides
+	if bDecides || a.unknown() == b.unknown() {
 		return b
 	}
 	return Value{}

@@ -62,7 +62,8 @@ func (f *finder) after(s string) (string, bool) {
 	for len(s) > 0 {
 		r, size := utf8.DecodeRuneInString(s)
 		n, known := slices.BinarySearch(f.runes, r)
-		if !known || r == utf8.RuneError && size == 1 {
+		invalid := r == utf8.RuneError && size == 1
+		if !known || invalid {
 			// The rune is invalid UTF-8 or does not occur in the segment, so only a _ wildcard can match it. Use the
 			// extra mask at the end of f.masks.
 			n = len(f.runes)

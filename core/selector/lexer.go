@@ -90,7 +90,7 @@ func (l *lexer) next() (token, error) {
 func startsName(r rune) bool { return r == '_' || r == '$' || unicode.IsLetter(r) }
 
 func (l *lexer) inName(r rune) bool {
-	return startsName(r) || unicode.IsDigit(r) || l.hyphens && r == '-'
+	return startsName(r) || unicode.IsDigit(r) || (l.hyphens && r == '-')
 }
 
 // word reads a name or a reserved word.
@@ -127,7 +127,8 @@ func (l *lexer) quoted(t token, k tokenKind, quote byte) (token, error) {
 		b.WriteByte(quote)
 		i++
 	}
-	t.kind, t.text = k, b.String()
+	t.kind = k
+	t.text = b.String()
 	switch {
 	case !utf8.ValidString(t.text):
 		return t, syntaxError(l.at, "invalid UTF-8")
@@ -176,7 +177,8 @@ func (l *lexer) number(t token) (token, error) {
 	}
 	n, err := strconv.ParseUint(body, base, 64)
 	t.minInt = n == 1<<63 && base == 10
-	if err != nil || n > math.MaxInt64 && !t.minInt {
+	overflows := n > math.MaxInt64 && !t.minInt
+	if err != nil || overflows {
 		return t, syntaxError(t.at, "%s is not a 64-bit integer", s[:end])
 	}
 	t.value = Int(int64(n))
@@ -188,7 +190,7 @@ func isHex(s string) bool { return len(s) > 1 && s[0] == '0' && s[1]|0x20 == 'x'
 // numberEnd returns the length of the number at the start of s and whether it is an integer.
 func numberEnd(s string) (end int, whole bool) {
 	digits := func(i int, hex bool) int {
-		for i < len(s) && (s[i] >= '0' && s[i] <= '9' || hex && s[i]|0x20 >= 'a' && s[i]|0x20 <= 'f') {
+		for i < len(s) && ((s[i] >= '0' && s[i] <= '9') || (hex && s[i]|0x20 >= 'a' && s[i]|0x20 <= 'f')) {
 			i++
 		}
 		return i

@@ -172,7 +172,9 @@ func (p *parser) and() (*node, error) {
 
 // chain parses a series of left-associative operators of equal precedence, such as a + b - c. It calls part() to parse
 // each operand and want() to check the operand's type.
-func (p *parser) chain(part func() (*node, error), operators map[string]op, want func(n *node, at int) error) (*node, error) {
+func (p *parser) chain(
+	part func() (*node, error), operators map[string]op, want func(n *node, at int) error,
+) (*node, error) {
 	at := p.token.at
 	n, err := part()
 	for err == nil && (p.token.kind == tokenSymbol || p.token.kind == tokenKeyword) {
@@ -189,7 +191,8 @@ func (p *parser) chain(part func() (*node, error), operators map[string]op, want
 		at = p.token.at
 		var right *node
 		if right, err = part(); err == nil {
-			n, err = &node{op: o, a: n, b: right}, want(right, at)
+			n = &node{op: o, a: n, b: right}
+			err = want(right, at)
 		}
 	}
 	return n, err

@@ -116,7 +116,8 @@ func Parse(text string) (*Selector, error) {
 	s := &Selector{text: text, root: root, bytes: 2 * len(text)}
 	s.measure(root)
 	if s.cost > MaxCost {
-		return nil, fmt.Errorf("%w: too costly: it counts %d toward quotas.fanout, limit %d; use IN, or fewer LIKE conditions",
+		return nil, fmt.Errorf("%w: too costly: it counts %d toward quotas.fanout, limit %d; "+
+			"use IN, or fewer LIKE conditions",
 			ErrSyntax, (s.cost+fanoutSteps-1)/fanoutSteps, MaxCost/fanoutSteps)
 	}
 	return s, nil
@@ -192,5 +193,8 @@ func (s *Selector) Match(get func(name string) (Value, bool), steps *int) bool {
 		v, _ := get(TopicName)
 		return s.topic(v.text)
 	}
-	return s == nil || condition(s.root.eval(&evaluation{get, steps})).isTrue() && *steps >= 0
+	if s == nil {
+		return true
+	}
+	return condition(s.root.eval(&evaluation{get, steps})).isTrue() && *steps >= 0
 }

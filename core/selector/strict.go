@@ -60,7 +60,8 @@ func (n *node) applyJMSRules(strict bool) {
 	case !strings.HasPrefix(n.name, TopicOutside):
 		n.name = JMSName + n.name
 	}
-	n.strict, n.value.strict = strict, strict
+	n.strict = strict
+	n.value.strict = strict
 	for i := range n.list {
 		n.list[i].strict = strict
 	}

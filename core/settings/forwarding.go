@@ -55,7 +55,8 @@ type Destination struct {
 // Destinations lists the targets of the named queue's forwarding rules, and its dead-letter queue. Placeholders are
 // expanded, or replaced with wildcards in a topic.
 func (c *QueueConfig) Destinations(name string) (all []Destination) {
-	for _, to := range append(slices.Clip(c.Forwarding.CopyTo), c.Forwarding.ForwardTo, DeadLetterName(c.Redelivery.DeadLetterQueue, name)) {
+	deadLetter := DeadLetterName(c.Redelivery.DeadLetterQueue, name)
+	for _, to := range append(slices.Clip(c.Forwarding.CopyTo), c.Forwarding.ForwardTo, deadLetter) {
 		if to != "" {
 			all = append(all, Destination{Queue: to})
 		}
@@ -94,7 +95,8 @@ type TopicMessage struct {
 // wrap ErrForward.
 func (f *Forwarding) ToTopic(m *message.Message) (p TopicMessage, err error) {
 	p.Topic, err = expand(f.PublishTopic, func(name string) (string, error) { return f.placeholder(m, name) })
-	if err == nil && (match.CheckTopic(p.Topic) != nil || strings.HasPrefix(p.Topic, "$") && !strings.HasPrefix(f.PublishTopic, "$")) {
+	becameReserved := strings.HasPrefix(p.Topic, "$") && !strings.HasPrefix(f.PublishTopic, "$")
+	if err == nil && (match.CheckTopic(p.Topic) != nil || becameReserved) {
 		err = fmt.Errorf("%w: %.100q is not a topic", ErrForward, p.Topic)
 	}
 	if err != nil {
@@ -103,7 +105,8 @@ func (f *Forwarding) ToTopic(m *message.Message) (p TopicMessage, err error) {
 	out := *m
 	for i := range m.Attributes {
 		a := &m.Attributes[i]
-		if a.Kind != message.AttributeUser || a.Name != AttributeQoS && a.Name != AttributeRetain {
+		isOption := a.Name == AttributeQoS || a.Name == AttributeRetain
+		if a.Kind != message.AttributeUser || !isOption {
 			continue
 		}
 		value := string(a.Value)
@@ -121,10 +124,15 @@ func (f *Forwarding) ToTopic(m *message.Message) (p TopicMessage, err error) {
 		case a.Name == AttributeRetain && (value == "true" || value == "false"):
 			p.Retain = value == "true"
 		default:
-			return p, fmt.Errorf("%w: the attribute %q is %.100q, but must be %s", ErrForward, a.Name, a.Value, attributeValues(a.Name))
+			return p, fmt.Errorf("%w: the attribute %q is %.100q, but must be %s",
+				ErrForward, a.Name, a.Value, attributeValues(a.Name))
 		}
 		if value != "false" {
-			out.Attributes = append(slices.Clip(out.Attributes), message.Attribute{Kind: message.AttributeProperty, Name: a.Name, Value: []byte(value)})
+			out.Attributes = append(slices.Clip(out.Attributes), message.Attribute{
+				Kind:  message.AttributeProperty,
+				Name:  a.Name,
+				Value: []byte(value),
+			})
 		}
 	}
 	p.Message = out

@@ -32,8 +32,10 @@ func (s ShardSet) Equal(other ShardSet) bool {
 
 func (s ShardSet) check() error {
 	for i, shard := range s.List {
-		if s.All || shard < 0 || shard > MaxShard || i > 0 && shard <= s.List[i-1] {
-			return fmt.Errorf(`%w: shards must be "all" or distinct ascending numbers from 0 to %d, got %v`, ErrInvalidConfig, MaxShard, s.List)
+		ascending := i == 0 || shard > s.List[i-1]
+		if s.All || shard < 0 || shard > MaxShard || !ascending {
+			return fmt.Errorf(`%w: shards must be "all" or distinct ascending numbers from 0 to %d, got %v`,
+				ErrInvalidConfig, MaxShard, s.List)
 		}
 	}
 	return nil

@@ -154,8 +154,9 @@ func DefaultQueueConfig(kind QueueKind) QueueConfig {
 	return c
 }
 
-// UnlimitedQueueConfig returns the defaults for a queue that an operator creates, or a protocol without a retention period.
-// The queue keeps its messages until they are deleted. If it is given a retention period, that of a dead letter starts on arrival.
+// UnlimitedQueueConfig returns the defaults for a queue that an operator creates, or a protocol without a retention
+// period. The queue keeps its messages until they are deleted. If it is given a retention period, that of a dead letter
+// starts on arrival.
 func UnlimitedQueueConfig(kind QueueKind) QueueConfig {
 	c := DefaultQueueConfig(kind)
 	c.Retention = 0
@@ -216,7 +217,8 @@ func (c *QueueConfig) Validate(name string) error {
 	case c.ReceiveWait < 0 || c.ReceiveWait > MaxReceiveWait:
 		return within("receive_wait", c.ReceiveWait, MaxReceiveWait)
 	case c.MaxMessageBytes < 0 || c.MaxMessages < 0 || c.MaxBytes < 0:
-		return bad("max_message_size, max_messages and max_size must not be negative, got", min(c.MaxMessageBytes, c.MaxMessages, c.MaxBytes))
+		return bad("max_message_size, max_messages and max_size must not be negative, got",
+			min(c.MaxMessageBytes, c.MaxMessages, c.MaxBytes))
 	case c.Overflow == OverflowClose && c.Kind != KindMemory:
 		return bad("overflow must be reject or drop-oldest for a stored queue, got", "close")
 	case c.DeliveryRecords > DeliveryRecordsSync || c.DedupScope > DedupGroup || c.Overflow > OverflowClose:
@@ -224,9 +226,11 @@ func (c *QueueConfig) Validate(name string) error {
 	case r.MaxReceives < 0 || r.MaxReceives > maxReceivesLimit:
 		return within("dead_letter.max_receives", r.MaxReceives, maxReceivesLimit)
 	case r.MaxReceives == 0 && r.DeadLetterQueue != "":
-		return fmt.Errorf("%w: dead_letter.queue requires dead_letter.max_receives, from 1 to %d", ErrInvalidConfig, maxReceivesLimit)
+		return fmt.Errorf("%w: dead_letter.queue requires dead_letter.max_receives, from 1 to %d",
+			ErrInvalidConfig, maxReceivesLimit)
 	case r.DeadLetterQueue != "" && !ValidQueueName(r.DeadLetterQueue):
-		return bad("dead_letter.queue must be UTF-8 of at most 256 bytes without control characters, got", fmt.Sprintf("%.100q", r.DeadLetterQueue))
+		return bad("dead_letter.queue must be UTF-8 of at most 256 bytes without control characters, got",
+			fmt.Sprintf("%.100q", r.DeadLetterQueue))
 	case !(r.Multiplier >= 0 && r.Multiplier <= maxMultiplier): // also rejects NaN
 		return within("redelivery.multiplier", r.Multiplier, maxMultiplier)
 	case r.InitialDelay < 0 || r.InitialDelay > MaxVisibility:
@@ -248,7 +252,8 @@ func (c *QueueConfig) Validate(name string) error {
 		return within("total size of attributes and tags", n, MaxConfigBytes)
 	}
 	for _, m := range []map[string]string{c.Attributes, c.Tags} {
-		if slices.ContainsFunc(slices.Collect(maps.Keys(m)), func(k string) bool { return !utf8.ValidString(k) || !utf8.ValidString(m[k]) }) {
+		invalidEntry := func(k string) bool { return !utf8.ValidString(k) || !utf8.ValidString(m[k]) }
+		if slices.ContainsFunc(slices.Collect(maps.Keys(m)), invalidEntry) {
 			return fmt.Errorf("%w: attributes and tags must be valid UTF-8", ErrInvalidConfig)
 		}
 	}
@@ -300,8 +305,14 @@ func (c *QueueConfig) DeadLettersExpired() bool { return c.Kind != KindMemory &&
 // OperatorRejects reports whether an internal queue uses OverflowReject, with limits that its subscriber cannot have
 // chosen. Clients can choose these settings only for a durable subscription.
 func (c *QueueConfig) OperatorRejects() bool {
-	return c.Overflow == OverflowReject && (c.Charge != ChargeSubscription ||
-		c.InheritedFrom("overflow") != "" && !slices.Contains(c.Explicit, "max_messages") && !slices.Contains(c.Explicit, "max_size"))
+	if c.Overflow != OverflowReject {
+		return false
+	}
+	if c.Charge != ChargeSubscription {
+		return true
+	}
+	ownLimit := slices.Contains(c.Explicit, "max_messages") || slices.Contains(c.Explicit, "max_size")
+	return c.InheritedFrom("overflow") != "" && !ownLimit
 }
 
 // LimitExcludesPrefetch reports whether a subscription may hold as many messages as its subscribers can prefetch, in
@@ -312,7 +323,9 @@ func (c *QueueConfig) LimitExcludesPrefetch() bool {
 
 // Exceeded reports whether a queue with that many messages and bytes is over its limits.
 func (c *QueueConfig) Exceeded(messages, bytes int64) bool {
-	return c.MaxMessages > 0 && messages > c.MaxMessages || c.MaxBytes > 0 && bytes > c.MaxBytes
+	tooMany := c.MaxMessages > 0 && messages > c.MaxMessages
+	tooLarge := c.MaxBytes > 0 && bytes > c.MaxBytes
+	return tooMany || tooLarge
 }
 
 // DropsOldest reports whether the queue has a limit that it keeps by dropping messages.
@@ -337,7 +350,8 @@ func (c *QueueConfig) Excess(messages, inFlight, bytes int64) (setting string, n
 
 // ValidQueueName reports whether name has 1 to MaxQueueNameBytes bytes of valid UTF-8, without control characters.
 func ValidQueueName(name string) bool {
-	return name != "" && len(name) <= MaxQueueNameBytes && utf8.ValidString(name) && !strings.ContainsFunc(name, printable.IsControl)
+	return name != "" && len(name) <= MaxQueueNameBytes &&
+		utf8.ValidString(name) && !strings.ContainsFunc(name, printable.IsControl)
 }
 
 // ImplicitQueueConfig returns the default settings of a queue that is created on first use. Set subscription if the queue

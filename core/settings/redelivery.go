@@ -44,7 +44,8 @@ func DeadLetterName(configured, source string) string {
 	}
 	base := strings.TrimSuffix(source, ".fifo")
 	suffix := source[len(base):]
-	name := strings.ReplaceAll(strings.TrimSuffix(configured, ".fifo"), QueuePlaceholder, strings.ReplaceAll(base, "/", "."))
+	template := strings.TrimSuffix(configured, ".fifo")
+	name := strings.ReplaceAll(template, QueuePlaceholder, strings.ReplaceAll(base, "/", "."))
 	if len(name)+len(suffix) > MaxQueueNameBytes {
 		suffix = fmt.Sprintf("-%016x%s", GroupHash(source), suffix)
 		name = strings.ToValidUTF8(name[:MaxQueueNameBytes-len(suffix)], "")

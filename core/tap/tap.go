@@ -67,7 +67,8 @@ type Message struct {
 func (s *Set) Offer(m Message) {
 	if taps := s.taps.Load(); taps != nil {
 		for _, t := range *taps {
-			if wild := t.filter[0] == '#' || t.filter[0] == '+'; !(wild && m.Reserved) && match.Matches(t.filter, m.Topic) {
+			wild := t.filter[0] == '#' || t.filter[0] == '+'
+			if !(wild && m.Reserved) && match.Matches(t.filter, m.Topic) {
 				t.add(&m)
 			}
 		}
@@ -117,7 +118,10 @@ func (t *Tap) Take(ctx context.Context) (records [][]byte, missed int64, err err
 	records = t.records
 	missed = t.missed
 	t.account.Add(-t.taken)
-	t.records, t.missed, t.bytes, t.taken = nil, 0, 0, t.bytes
+	t.taken = t.bytes
+	t.records = nil
+	t.missed = 0
+	t.bytes = 0
 	t.mu.Unlock()
 	if err := t.set.AwaitDurable(ctx); err != nil {
 		return nil, 0, err

@@ -64,7 +64,8 @@ func (s *SharedBody) Shared() bool { return s.SharedBy(s.copies) }
 
 // SharedBy reports whether the body is stored only once if the message has the given number of copies.
 func (s *SharedBody) SharedBy(copies int) bool {
-	return s.detached != nil || copies >= MinShareCopies || copies > 1 && s.length >= largeShareBytes
+	largeCopies := copies > 1 && s.length >= largeShareBytes
+	return s.detached != nil || copies >= MinShareCopies || largeCopies
 }
 
 // Record converts the encoded message rec to a form that refers to the shared body; see message.SharedRecord.
@@ -218,7 +219,9 @@ func (batch *Batch) putSegments() {
 		from := len(arena)
 		arena = record.AppendSegment(arena, batch.segments[i].live)
 		batch.change.Edits = append(batch.change.Edits, change.Edit{
-			Kind: change.EditPutSegment, Ref: change.Ref{QID: batch.segments[i].e.id}, Value: arena[from:len(arena):len(arena)],
+			Kind:  change.EditPutSegment,
+			Ref:   change.Ref{QID: batch.segments[i].e.id},
+			Value: arena[from:len(arena):len(arena)],
 		})
 	}
 }

@@ -27,8 +27,9 @@ type segmentMarks struct {
 	added      bool  // a reference was added, and may be counted twice
 }
 
-// A bodyCollection deletes the unused bodies from segments that a few messages keep alive (ADR 5). It marks the bodies that stored
-// messages refer to, and deletes the others. A reference that is added meanwhile, as by a move, also marks its body.
+// A bodyCollection deletes the unused bodies from segments that a few messages keep alive (ADR 5). It marks the bodies
+// that stored messages refer to, and deletes the others. A reference that is added meanwhile, as by a move, also marks
+// its body.
 type bodyCollection struct {
 	*Reaper
 	segments []*bodySegment // oldest first
@@ -68,7 +69,12 @@ func (c *bodyCollection) pace() error {
 func (c *bodyCollection) markQueue(qid change.QID) error {
 	st, err := record.ReadQueueState(c.store, qid)
 	// A message gets its sequence number just before its body does, so no earlier one can refer to these segments.
-	walk := ReapTask{qid: qid, shared: st.Shared > 0, from: change.Seq(c.segments[0].id) - 1, next: change.Ref{Seq: min(st.OldState, st.Cursor)}}
+	walk := ReapTask{
+		qid:    qid,
+		shared: st.Shared > 0,
+		from:   change.Seq(c.segments[0].id) - 1,
+		next:   change.Ref{Seq: min(st.OldState, st.Cursor)},
+	}
 	var found []message.BodyRef
 	for err = cmp.Or(err, c.pace()); walk.shared && err == nil; err = cmp.Or(err, c.pace()) {
 		found = found[:0]
@@ -169,8 +175,8 @@ func (t *BodyStore) endMarking(chosen []*bodySegment) {
 	}
 }
 
-// mark records a reference to a body, if its segment is being collected. A segment leaves the collection once three quarters of it
-// are known to be in use.
+// mark records a reference to a body, if its segment is being collected. A segment leaves the collection once three
+// quarters of it are known to be in use.
 func (t *BodyStore) mark(ref *message.BodyRef) {
 	seg := t.byID[ref.Segment()]
 	if seg == nil || seg.marks == nil {

@@ -265,7 +265,8 @@ func (j *Journal) Snapshot(batch *Batch) {
 	j.State.DueCursor = j.lanes.Due.Cursor.Due
 	j.State.DueSeq = j.lanes.Due.Cursor.Seq
 	j.State.Delayed = j.lanes.Due.Count
-	j.State.Cursor, j.State.IndexFrom = j.lanes.Tail.StoredCursor(), j.lanes.IndexFrom()
+	j.State.Cursor = j.lanes.Tail.StoredCursor()
+	j.State.IndexFrom = j.lanes.IndexFrom()
 	j.advanceOldState()
 	if j.State.Messages == 0 {
 		j.State.OldestAt = 0
@@ -280,7 +281,10 @@ func (j *Journal) Snapshot(batch *Batch) {
 		//
 		// Reserving the edit now places it directly after the edits for the queue's messages. That matches the order of
 		// their storage keys, and storage inserts keys faster when they arrive in order.
-		batch.change.Edits = append(batch.change.Edits, change.Edit{Kind: change.EditPutQueueState, Ref: change.Ref{QID: j.qid}})
+		batch.change.Edits = append(batch.change.Edits, change.Edit{
+			Kind: change.EditPutQueueState,
+			Ref:  change.Ref{QID: j.qid},
+		})
 		delta.stateEdit = len(batch.change.Edits)
 	}
 	j.lastBatch = batch.n
@@ -339,7 +343,8 @@ func (j *Journal) advanceOldState() {
 // dropped from memory and rebuilt from that record. If a later write were postponed, the rebuilt lease could have an
 // outdated receive count.
 func (j *Journal) CanDefer(le *lanes.Lease) bool {
-	return j.lanes.Config.DeliveryRecords == settings.DeliveryRecordsAsync && j.stored() && le.Lane != nil && !le.Recorded
+	return j.lanes.Config.DeliveryRecords == settings.DeliveryRecordsAsync && j.stored() &&
+		le.Lane != nil && !le.Recorded
 }
 
 // DeferRecord postpones writing a lease's delivery record. Until the record is written, the lane's stored

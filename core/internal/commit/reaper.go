@@ -220,13 +220,16 @@ func (r *ReapTask) walkPage(store change.Store, visit func(r change.Ref, rec []b
 	for ; room > 0 && err == nil; room-- {
 		p := r.next.Place
 		if p.Kind == change.PlaceDelayed {
-			err = store.Delayed(r.qid, p.N, r.next.Seq, lanes.MaxDueTime, func(due uint64, s change.Seq, rec []byte) bool {
+			eachDelayed := func(due uint64, s change.Seq, rec []byte) bool {
 				return each(change.Place{Kind: change.PlaceDelayed, N: due}, s, rec)
-			})
+			}
+			err = store.Delayed(r.qid, p.N, r.next.Seq, lanes.MaxDueTime, eachDelayed)
 			r.shared = room == 0
 			break
 		}
-		err = store.Messages(r.qid, p, max(r.next.Seq, r.from), change.MaxSeq, func(s change.Seq, rec []byte) bool { return each(p, s, rec) })
+		err = store.Messages(r.qid, p, max(r.next.Seq, r.from), change.MaxSeq, func(s change.Seq, rec []byte) bool {
+			return each(p, s, rec)
+		})
 		if room > 0 {
 			r.next = change.Ref{Place: change.Place{Kind: change.PlaceDelayed}}
 			err = cmp.Or(err, store.Lanes(r.qid, p, func(next change.Place, _ []byte) bool {
@@ -281,14 +284,18 @@ func (rp *Reaper) keysOf(q change.QID) ([]change.Edit, error) {
 	err := rp.store.Lanes(q, change.Place{}, func(p change.Place, value []byte) bool {
 		places = append(places, p)
 		lane, _ := record.DecodeLane(value) // nothing reads the index entries that a damaged record leaves behind
-		record.MoveHead(change.Ref{QID: q, Place: p}, lane.Head, record.Head{}, 0, func(e change.Edit) { edits = append(edits, e) })
+		record.MoveHead(change.Ref{QID: q, Place: p}, lane.Head, record.Head{}, 0, func(e change.Edit) {
+			edits = append(edits, e)
+		})
 		return drop(change.EditDropLane, p, 0)
 	})
 	if err != nil {
 		return nil, err
 	}
 	for _, p := range places {
-		err := rp.store.Messages(q, p, 0, change.MaxSeq, func(s change.Seq, _ []byte) bool { return drop(change.EditDropMessage, p, s) })
+		err := rp.store.Messages(q, p, 0, change.MaxSeq, func(s change.Seq, _ []byte) bool {
+			return drop(change.EditDropMessage, p, s)
+		})
 		if err != nil {
 			return nil, err
 		}
@@ -299,7 +306,9 @@ func (rp *Reaper) keysOf(q change.QID) ([]change.Edit, error) {
 	if err != nil {
 		return nil, err
 	}
-	err = rp.store.States(change.Ref{QID: q}, func(r change.Ref, _ change.MessageState) bool { return drop(change.EditDropState, r.Place, r.Seq) })
+	err = rp.store.States(change.Ref{QID: q}, func(r change.Ref, _ change.MessageState) bool {
+		return drop(change.EditDropState, r.Place, r.Seq)
+	})
 	if err != nil || len(edits) >= 4*maxPointDeletes {
 		return nil, err
 	}

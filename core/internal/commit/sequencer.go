@@ -223,7 +223,8 @@ func (s *Sequencer) hurryLocked() {
 
 // signalLocked wakes Sequencer.Run if it has something to do.
 func (s *Sequencer) signalLocked() {
-	if s.sealableLocked() && !(s.gathering && s.expectsMoreLocked()) || s.hasAsyncAcksLocked() {
+	maySeal := s.sealableLocked() && !(s.gathering && s.expectsMoreLocked())
+	if maySeal || s.hasAsyncAcksLocked() {
 		s.sealable.Signal()
 	}
 }
@@ -352,8 +353,10 @@ func (s *Sequencer) Run(committer change.Committer) {
 	var limit change.Seq // the value of record.SeqLimit that this engine wrote last
 	for {
 		s.mu.Lock()
-		for s.sendAsyncAcksLocked(); !s.sealableLocked() && (!s.closed || !s.open.Empty()) && s.err == nil; s.sendAsyncAcksLocked() {
+		s.sendAsyncAcksLocked()
+		for !s.sealableLocked() && (!s.closed || !s.open.Empty()) && s.err == nil {
 			s.sealable.Wait()
+			s.sendAsyncAcksLocked()
 		}
 		if !s.awaitForecastLocked() {
 			s.coalesceLocked()
@@ -511,7 +514,9 @@ func (s *Sequencer) committed(batch *Batch, err error) {
 	if s.commitDelay > 0 {
 		s.forecast.Update(forecast.Commit{
 			SealedAt: batch.sealedAt, Stored: len(batch.change.Edits) > 0,
-			Writes: batch.writes + s.open.writes, Edits: len(batch.change.Edits) + len(s.open.change.Edits), Bytes: batch.bytes + s.open.bytes,
+			Writes: batch.writes + s.open.writes,
+			Edits:  len(batch.change.Edits) + len(s.open.change.Edits),
+			Bytes:  batch.bytes + s.open.bytes,
 		}, s.commitDelay)
 	}
 	s.completing = batch.done

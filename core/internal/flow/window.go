@@ -101,7 +101,8 @@ func (w *Window) Advance(now, messages int64) {
 	elapsed := (now - w.bucketAt) / bucketMS
 	w.bucketAt += elapsed * bucketMS
 	for range min(elapsed, maxBuckets) {
-		w.buckets = slices.Insert(w.buckets[:min(len(w.buckets), maxBuckets-1)], 0, bucket{first: messages, lowest: messages})
+		kept := w.buckets[:min(len(w.buckets), maxBuckets-1)]
+		w.buckets = slices.Insert(kept, 0, bucket{first: messages, lowest: messages})
 		w.connections.shift()
 		w.hosts.shift()
 	}
@@ -147,8 +148,10 @@ func (w *Window) Flow() inspect.Flow {
 	sum := merge(w.buckets[:n])
 	seconds := w.seconds(n)
 	f := inspect.Flow{
-		Seconds: seconds, Published: float64(sum.published) / seconds, Acknowledged: float64(sum.acknowledged) / seconds,
-		Growth: w.decline(n), Failures: w.failed(n),
+		Seconds:      seconds,
+		Published:    float64(sum.published) / seconds,
+		Acknowledged: float64(sum.acknowledged) / seconds,
+		Growth:       w.decline(n), Failures: w.failed(n),
 	}
 	if rising {
 		f.Growth = float64(w.messages-sum.first) / seconds
@@ -181,7 +184,8 @@ func (w *Window) rises(size int) bool {
 		}
 	}
 	all := merge(w.buckets[:size*periods])
-	return w.messages > period(1).first && float64(w.messages-all.first) >= max(minGrowth, noiseShare*float64(all.published))
+	growth := float64(w.messages - all.first)
+	return w.messages > period(1).first && growth >= max(minGrowth, noiseShare*float64(all.published))
 }
 
 // decline returns the negative growth since the backlog's peak in the n newest buckets, or 0 if it is not falling.
@@ -206,10 +210,13 @@ func (w *Window) decline(n int) float64 {
 func (w *Window) failed(n int) inspect.Failed {
 	sum := merge(w.buckets[:n])
 	seconds := w.seconds(n)
-	frequent := sum.rounds >= minMixedRounds && sum.definite() >= max(minFailures, minFailedShare*(sum.definite()+float64(sum.acknowledged)))
+	settled := sum.definite() + float64(sum.acknowledged)
+	frequent := sum.rounds >= minMixedRounds && sum.definite() >= max(minFailures, minFailedShare*settled)
 	if !frequent {
-		current := sum.rounds > 0 || w.messages > 0 && w.now-w.roundAt <= maxStreakPauseMS
-		repeated := w.streak.rounds >= minReturnRounds || w.streak.rounds >= minStreakRounds && w.streak.definite() >= minFailures
+		betweenRounds := w.messages > 0 && w.now-w.roundAt <= maxStreakPauseMS
+		current := sum.rounds > 0 || betweenRounds
+		keepsFailing := w.streak.rounds >= minStreakRounds && w.streak.definite() >= minFailures
+		repeated := w.streak.rounds >= minReturnRounds || keepsFailing
 		if !current || !repeated {
 			return inspect.Failed{}
 		}
@@ -218,6 +225,8 @@ func (w *Window) failed(n int) inspect.Failed {
 	}
 	return inspect.Failed{
 		Seconds: seconds, Acknowledged: int64(sum.acknowledged), Last: w.lastFailed,
-		TimedOut: int64(sum.count[TimedOut]), Rejected: int64(sum.count[Rejected]), Returned: int64(sum.count[Returned]),
+		TimedOut: int64(sum.count[TimedOut]),
+		Rejected: int64(sum.count[Rejected]),
+		Returned: int64(sum.count[Returned]),
 	}
 }

@@ -70,7 +70,8 @@ func (f *Writes) Update(c Commit, maxWait time.Duration) {
 	} else if c.Stored {
 		f.slowCommits = 0
 	}
-	if f.slowCommits < minSlowCommits || time.Duration(c.Edits)*timePerEdit+time.Duration(c.Bytes)*timePerByte > f.maxWait {
+	writeTime := time.Duration(c.Edits)*timePerEdit + time.Duration(c.Bytes)*timePerByte
+	if f.slowCommits < minSlowCommits || writeTime > f.maxWait {
 		f.Expected = 0
 	}
 }

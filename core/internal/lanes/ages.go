@@ -36,7 +36,9 @@ const maxAgeSpans = 1024
 // find returns the index of the span for an enqueue time, or the index at which to insert it.
 func (a *AgeTracker) find(at, delay int64) (int, bool) {
 	width := max(1, delay/maxAgeSpans)
-	return slices.BinarySearchFunc(a.spans, at/width, func(s ageSpan, interval int64) int { return cmp.Compare(s.first/width, interval) })
+	return slices.BinarySearchFunc(a.spans, at/width, func(s ageSpan, interval int64) int {
+		return cmp.Compare(s.first/width, interval)
+	})
 }
 
 // add counts a message as delayed.
@@ -108,7 +110,8 @@ func (a *AgeTracker) countStep(pg *Pager) (n int64, done bool, err error) {
 	}
 	scan := a.scan
 	a.Prune(now, delay)
-	if waiting := pg.State.Messages - ls.Leases.Held(); scan.done || scan.since+delay <= now || a.Count >= pg.State.Messages {
+	waiting := pg.State.Messages - ls.Leases.Held()
+	if scan.done || scan.since+delay <= now || a.Count >= pg.State.Messages {
 		return min(a.Count, waiting), true, nil
 	}
 	page := agePage{ageScan: *scan, store: pg.Store, qid: pg.QID, after: now - delay}
@@ -118,7 +121,9 @@ func (a *AgeTracker) countStep(pg *Pager) (n int64, done bool, err error) {
 	}
 	*scan = page.ageScan
 	for _, m := range page.found {
-		if _, le := ls.Leases.Find(m.seq); !gone[m.seq] && (le == nil || le.Status != LeaseDeleting && !le.receivedBefore(m.at+delay)) {
+		_, le := ls.Leases.Find(m.seq)
+		taken := le != nil && (le.Status == LeaseDeleting || le.receivedBefore(m.at+delay))
+		if !gone[m.seq] && !taken {
 			a.add(m.at, delay)
 		}
 	}

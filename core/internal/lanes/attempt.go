@@ -35,7 +35,8 @@ func (l *AttemptLease) Extend(leases *LeaseTable, i int32, deadline int64) {
 // unchanged reports whether the lease is still in flight, and has been neither renewed nor extended.
 func (l *AttemptLease) unchanged(leases *LeaseTable) bool {
 	_, le := leases.Find(l.Seq)
-	return le != nil && le.Status == LeaseInFlight && le.Receives == l.receives && le.Nonce == l.nonce && le.Deadline == l.Deadline
+	return le != nil && le.Status == LeaseInFlight &&
+		le.Receives == l.receives && le.Nonce == l.nonce && le.Deadline == l.Deadline
 }
 
 // AttemptCache holds the recent receive attempts of a FIFO queue, oldest first.
@@ -47,7 +48,8 @@ type AttemptCache []*attempt
 //   - The lease of one of its messages has changed since that receive.
 func (c AttemptCache) Find(leases *LeaseTable, id string, now int64) []AttemptLease {
 	for _, a := range c {
-		if a.id == id && now < a.expires && !slices.ContainsFunc(a.leases, func(l AttemptLease) bool { return !l.unchanged(leases) }) {
+		changed := func(l AttemptLease) bool { return !l.unchanged(leases) }
+		if a.id == id && now < a.expires && !slices.ContainsFunc(a.leases, changed) {
 			return a.leases
 		}
 	}
@@ -66,7 +68,12 @@ func (c *AttemptCache) Add(leases *LeaseTable, id string, leased []message.Recei
 		if le == nil || le.Status != LeaseInFlight || le.Nonce != r.Nonce {
 			return
 		}
-		a.leases = append(a.leases, AttemptLease{Seq: le.Seq, Deadline: le.Deadline, receives: le.Receives, nonce: le.Nonce})
+		a.leases = append(a.leases, AttemptLease{
+			Seq:      le.Seq,
+			Deadline: le.Deadline,
+			receives: le.Receives,
+			nonce:    le.Nonce,
+		})
 	}
 	kept := slices.DeleteFunc(*c, func(old *attempt) bool { return old.id == id || !old.leases[0].unchanged(leases) })
 	if len(kept) >= maxAttempts {

@@ -58,11 +58,12 @@ func (m *Budget) Init(pool *budget.Pool, windows, groups, leases int64) {
 // Numbers of lanes above which a queue pages out its idle message groups.
 const (
 	DefaultMaxLanes = record.MaxUnindexedLanes
-	minLanes        = 16 // applies to unused queues, and while the node is short of lanes; exceeds the number of priorities
+	// minLanes applies to unused queues, and while the node is short of lanes. It exceeds the number of priorities.
+	minLanes = 16
 )
 
-// overSoftLimit reports whether the lanes of all queues fill a quarter of their budget. The rest is for selectors, and for groups with
-// messages in flight.
+// overSoftLimit reports whether the lanes of all queues fill a quarter of their budget. The rest is for selectors, and
+// for groups with messages in flight.
 func (m *Budget) overSoftLimit() bool { return m.lanes.Load() > m.softLimit.Load() }
 
 func (m *Budget) updateSoftLimit() {
@@ -148,12 +149,22 @@ func (ls *Set) AdmitLease() bool {
 	if ls.Config.Kind == settings.KindMemory {
 		return true // its messages are charged to its session
 	}
-	c, bytes, held := &ls.Budget.leases, ls.CountLeases(), ls.Leases.Held()
+	c := &ls.Budget.leases
+	bytes := ls.CountLeases()
+	held := ls.Leases.Held()
+	if held == 0 {
+		return true
+	}
+	if !c.Allows(&ls.Usage.leases, ls.Usage.Payer, bytes+timedLeaseBytes) {
+		return false
+	}
 	// A session's leases are charged here only once the session has ended. Check now and then that they would not add to
 	// an excess, and likewise for the message groups that leases keep in memory.
 	const checkInterval = 32
-	return held == 0 || c.Allows(&ls.Usage.leases, ls.Usage.Payer, bytes+timedLeaseBytes) &&
-		(held%checkInterval != 0 || c.Room(ls.Usage.Payer) >= 0 && (ls.paged == nil || ls.Budget.groups.Room(ls.Usage.Payer) >= 0))
+	if held%checkInterval != 0 {
+		return true
+	}
+	return c.Room(ls.Usage.Payer) >= 0 && (ls.paged == nil || ls.Budget.groups.Room(ls.Usage.Payer) >= 0)
 }
 
 // ReleaseLeases undoes CountLeases: it removes this queue's leases from the node's memory budget.

@@ -179,7 +179,8 @@ func (qc *queueCache) link(it *cacheItem) {
 	} else {
 		qc.oldest = it
 	}
-	it.older, qc.newest = qc.newest, it
+	it.older = qc.newest
+	qc.newest = it
 	qc.items++
 }
 
@@ -246,7 +247,9 @@ func (l *Lane) evict() {
 	l.trim()
 	if l.Window.Len() > 0 {
 		e := l.Window.front()
-		l.AtTail, l.Next, l.uncached = false, e.Seq, uncachedHead{e.Seq, e.times()}
+		l.AtTail = false
+		l.Next = e.Seq
+		l.uncached = uncachedHead{e.Seq, e.times()}
 	}
 	l.gapEnd = l.Newest
 	l.Window.reset()
@@ -259,7 +262,10 @@ func (d *delayedLane) evict() {
 	d.trim()
 	if d.Window.Len() > 0 {
 		e := d.Window.front()
-		d.Due, d.Seq, d.Unread, d.uncached = e.Due, e.Seq, true, uncachedHead{e.Seq, e.times()}
+		d.Due = e.Due
+		d.Seq = e.Seq
+		d.Unread = true
+		d.uncached = uncachedHead{e.Seq, e.times()}
 	}
 	d.Window.reset()
 }

@@ -46,7 +46,8 @@ func (dp *Dispatcher) Begin(s *Search, v *SelectorCursor, limit int) {
 	}
 	// A batch blocks each FIFO group that it has a message of. If it followed the send order across groups, one consumer
 	// could block them all.
-	s.wholeGroups = dp.lanes.FIFO() && (sub == nil || !sub.Exclusive && dp.Ranking.Len() > 1)
+	competes := sub != nil && !sub.Exclusive && dp.Ranking.Len() > 1
+	s.wholeGroups = dp.lanes.FIFO() && (sub == nil || competes)
 	if s.Holder != nil {
 		x := &dp.order
 		if v != nil {
@@ -110,7 +111,9 @@ func (dp *Dispatcher) nextInOrder(s *Search) (Candidate, FindResult) {
 		return due, FoundOne
 	}
 	tail, f := dp.lanes.NextInLane(dp.lanes.Tail)
-	if f == FoundOne && tail.Index >= 0 || f == NeedPage && dp.lanes.Tail.Spill != 0 {
+	requeued := f == FoundOne && tail.Index >= 0
+	spilled := f == NeedPage && dp.lanes.Tail.Spill != 0
+	if requeued || spilled {
 		return tail, f
 	}
 	if c, f := dp.lanes.NextDue(); f != FoundNone {

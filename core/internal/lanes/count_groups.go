@@ -124,7 +124,9 @@ func (dp *Dispatcher) prepareTally() (needed bool) {
 	for group := range dp.Sticky.assigned {
 		needed = true
 		// Let the first count finish, so that frequent reports cannot keep restarting each other.
-		if t := dp.lanes.tally; t == nil || t.used && !t.knows(group) {
+		t := dp.lanes.tally
+		restart := t != nil && t.used && !t.knows(group)
+		if t == nil || restart {
 			dp.lanes.tally = &groupTally{to: make(map[change.Place]Position), counts: make(map[uint64]int64)}
 		}
 	}
@@ -151,7 +153,9 @@ func (pg *Pager) extendTally(lane change.Place, end Position) error {
 		if lane.Kind == change.PlaceDelayed {
 			return pg.Store.Delayed(qid, from.Due, from.Seq, end.Due, visit)
 		}
-		return pg.Store.Messages(qid, lane, from.Seq, end.Seq, func(s change.Seq, rec []byte) bool { return visit(0, s, rec) })
+		return pg.Store.Messages(qid, lane, from.Seq, end.Seq, func(s change.Seq, rec []byte) bool {
+			return visit(0, s, rec)
+		})
 	})
 	if err != nil || pg.Lanes.tally != t {
 		return err
@@ -159,7 +163,8 @@ func (pg *Pager) extendTally(lane change.Place, end Position) error {
 	for _, m := range page {
 		t.to[lane] = Position{m.Due, m.Seq + 1}
 		_, le := pg.Lanes.Leases.Find(m.Seq)
-		if gone[m.Seq] || le != nil && le.Status == LeaseDeleting {
+		deleting := le != nil && le.Status == LeaseDeleting
+		if gone[m.Seq] || deleting {
 			continue
 		}
 		if le != nil {

@@ -55,7 +55,12 @@ type delayedHead struct {
 	l   *Lane
 }
 
-func (s delayedHead) before(o delayedHead) bool { return s.at < o.at || s.at == o.at && s.seq < o.seq }
+func (s delayedHead) before(o delayedHead) bool {
+	if s.at != o.at {
+		return s.at < o.at
+	}
+	return s.seq < o.seq
+}
 
 // add registers a delayed message that was published in commit batch n.
 func (d *delayedLane) add(n, due uint64) {

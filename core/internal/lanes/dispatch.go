@@ -42,7 +42,9 @@ type Dispatcher struct {
 
 // Init prepares a dispatcher for the given lanes. Call Reset before using it.
 func (dp *Dispatcher) Init(lanes *Set, clk *clock.Clock) {
-	dp.lanes, dp.clock, lanes.clock = lanes, clk, clk
+	dp.lanes = lanes
+	dp.clock = clk
+	lanes.clock = clk
 	dp.Selectors = selectorSet{lanes: lanes, waiters: &dp.Waiters, clock: clk}
 }
 
@@ -114,7 +116,8 @@ func (dp *Dispatcher) Restore(r change.Ref, ms change.MessageState, now int64) {
 	//
 	// Skipping is safe only if the lane's cursor has passed the message. Otherwise the cursor would reach the message,
 	// find no lease in memory, and deliver the message as new.
-	if ready && l != nil && r.Seq < l.Pos && (l.Spill != 0 || int64(l.NumReturned) >= dp.lanes.Budget.ReturnedMax.Load()) {
+	maySkip := ready && l != nil && r.Seq < l.Pos
+	if maySkip && (l.Spill != 0 || int64(l.NumReturned) >= dp.lanes.Budget.ReturnedMax.Load()) {
 		if l.Spill == 0 {
 			l.Spill = r.Seq
 		}
@@ -155,7 +158,9 @@ func (dp *Dispatcher) adopt(r *message.Receipt, l *Lane, rec []byte, st change.M
 	} else {
 		// With no delivery record, the message still looks new. Remove it from the caches of never-received messages so
 		// that it is not delivered twice.
-		le.Receives, le.Failures, le.Nonce = r.Receives, r.Receives, r.Nonce
+		le.Receives = r.Receives
+		le.Failures = r.Receives
+		le.Nonce = r.Nonce
 		le.FirstReceived = dp.clock.Now()
 		if l != nil {
 			l.remove(r.Ref.Seq)
@@ -286,7 +291,8 @@ func (dp *Dispatcher) Schedule(l *Lane) {
 // enlist is like Schedule, but does not notify the selectors. It reports whether l is a group or priority that is ready.
 func (dp *Dispatcher) enlist(l *Lane) bool {
 	ls := dp.lanes
-	if l == ls.Tail && (!ls.MultiLane() || ls.Config.Kind != settings.KindStandard) || !ls.Ready(l) {
+	outsideRing := l == ls.Tail && (!ls.MultiLane() || ls.Config.Kind != settings.KindStandard)
+	if outsideRing || !ls.Ready(l) {
 		return false
 	}
 	if !l.InRing {
@@ -321,7 +327,8 @@ func (dp *Dispatcher) dropIfEmpty(l *Lane) {
 	if l.InRing && l.Count == 0 {
 		dp.sweepRing()
 	}
-	if l == dp.lanes.Tail || l.Count > 0 || l.InRing || l.Paging || l.Asleep || len(l.InFlight) > 0 || l.Window.Len() > 0 {
+	hasMessages := l.Count > 0 || len(l.InFlight) > 0 || l.Window.Len() > 0
+	if l == dp.lanes.Tail || hasMessages || l.InRing || l.Paging || l.Asleep {
 		return
 	}
 	// Until its deletion is durable, Pager.LoadLane would find the lane's outdated record.
@@ -445,7 +452,8 @@ func (ls *Set) Expired(e *entry, now int64) bool {
 	}
 	sent := message.EnqueuedAt(e.Record)
 	expires := message.ExpiresAt(e.Record)
-	immediate := expires == sent || ls.Config.Retention == settings.RetentionImmediate && (expires == 0 || expires > now)
+	byRetention := ls.Config.Retention == settings.RetentionImmediate && (expires == 0 || expires > now)
+	immediate := expires == sent || byRetention
 	return !immediate || e.Seq <= ls.unattended || now >= max(sent, int64(e.Due))+maxImmediateWait.Milliseconds()
 }
 

@@ -121,9 +121,11 @@ func (ls *Set) NextExpired(l *Lane, now int64) (c Candidate, t Times, f FindResu
 	expired := true
 	switch {
 	case f == NeedPage && head.seq != 0 && head.seq == next && (l == nil || l.Spill == 0):
-		t, expired = head.Times, ls.Expiry().Expired(head.Times, now)
+		t = head.Times
+		expired = ls.Expiry().Expired(head.Times, now)
 	case f == FoundOne && c.Index < 0:
-		t, expired = c.Entry.times(), ls.Expired(&c.Entry, now)
+		t = c.Entry.times()
+		expired = ls.Expired(&c.Entry, now)
 	case f == FoundOne && ls.Leases.Slab[c.Index].Described():
 		t = ls.Leases.Slab[c.Index].Times
 		expired = ls.Expiry().Expired(t, now)

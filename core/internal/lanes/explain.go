@@ -74,7 +74,8 @@ func (s *stickyGroups) heldLanes(yield func(*Lane) bool) {
 // The number may be zero. It may release mu, the queue lock.
 func (dp *Dispatcher) BlockedGroups(mu sync.Locker) map[*Lane]int64 {
 	ls := dp.lanes
-	if !ls.MultiLane() || !ls.FIFO() && dp.Sticky == nil {
+	mayBlock := ls.FIFO() || dp.Sticky != nil
+	if !ls.MultiLane() || !mayBlock {
 		return nil
 	}
 	waiting := make(map[*Lane]int64)
@@ -85,13 +86,15 @@ func (dp *Dispatcher) BlockedGroups(mu sync.Locker) map[*Lane]int64 {
 	}
 	for le := range inBatches(ls, mu, ls.Leases.slots) {
 		l := le.Lane
-		if l == nil || le.Status == LeaseDeleting || len(l.InFlight) == 0 && l.Holder == nil {
+		blocked := l != nil && (len(l.InFlight) > 0 || l.Holder != nil)
+		if !blocked || le.Status == LeaseDeleting {
 			continue // Lane.Count already excludes a message that is being deleted
 		}
 		if _, known := waiting[l]; !known {
 			waiting[l] = l.Count
 		}
-		if le.Status != LeaseReturned || l.Holder == nil && le.Seq < l.InFlight[0] {
+		waits := le.Status == LeaseReturned && (l.Holder != nil || le.Seq >= l.InFlight[0])
+		if !waits {
 			waiting[l]--
 		}
 	}
@@ -150,7 +153,8 @@ func (ls *Set) explainLeases(mu sync.Locker, f *inspect.Facts) {
 }
 
 func (dp *Dispatcher) explainGroups(mu sync.Locker, f *inspect.Facts) (refs []change.Ref) {
-	ls, waiting := dp.lanes, dp.BlockedGroups(mu)
+	ls := dp.lanes
+	waiting := dp.BlockedGroups(mu)
 	if ls.FIFO() && len(f.Unmatched) > 0 && dp.Waiters.Plain.Len == 0 {
 		for _, l := range ls.Ring[:min(len(ls.Ring), maxHeads)] {
 			if len(l.InFlight) == 0 && !l.Asleep && !ls.IsPlaceholder(l) {
@@ -186,7 +190,8 @@ func (dp *Dispatcher) explainGroups(mu sync.Locker, f *inspect.Facts) (refs []ch
 			g.Reason = inspect.GroupConsumer
 			g.Holder.Receiver = c.Receiver
 			if w := c.Waiter; w != nil && w.Demand.Selector != nil && w.List != &dp.Waiters.Standby {
-				g.Reason, g.Selector = inspect.GroupSelector, w.Demand.Selector.Text()
+				g.Reason = inspect.GroupSelector
+				g.Selector = w.Demand.Selector.Text()
 			}
 		}
 		f.Groups = append(f.Groups, g)

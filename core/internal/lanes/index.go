@@ -88,7 +88,10 @@ type slotHeap []*slot
 
 // lower returns s or the top of h, whichever has the lower key. Both h and s may be nil.
 func (h *slotHeap) lower(s *slot) *slot {
-	if h == nil || len(*h) == 0 || s != nil && s.key < (*h)[0].key {
+	if h == nil || len(*h) == 0 {
+		return s
+	}
+	if s != nil && s.key < (*h)[0].key {
 		return s
 	}
 	return (*h)[0]

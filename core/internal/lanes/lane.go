@@ -214,7 +214,9 @@ func (w *window) Full(entries, bytes int) bool { return w.Len() >= entries || w.
 // at returns the entry at p, or nil.
 func (w *window) at(p Position) *entry {
 	live := w.Buf[w.Head:]
-	i, ok := slices.BinarySearchFunc(live, p, func(e entry, p Position) int { return Position{e.Due, e.Seq}.compare(p) })
+	i, ok := slices.BinarySearchFunc(live, p, func(e entry, p Position) int {
+		return Position{e.Due, e.Seq}.compare(p)
+	})
 	if !ok || live[i].Record == nil {
 		return nil
 	}
@@ -224,7 +226,9 @@ func (w *window) at(p Position) *entry {
 // countUpTo returns the number of entries with a sequence number of at most s. It includes entries whose message has
 // already been taken.
 func (w *window) countUpTo(s change.Seq) int {
-	n, _ := slices.BinarySearchFunc(w.Buf[w.Head:], s+1, func(e entry, s change.Seq) int { return cmp.Compare(e.Seq, s) })
+	n, _ := slices.BinarySearchFunc(w.Buf[w.Head:], s+1, func(e entry, s change.Seq) int {
+		return cmp.Compare(e.Seq, s)
+	})
 	return n
 }
 
@@ -270,7 +274,9 @@ func (l *Lane) add(s change.Seq, rec []byte, keep bool) {
 	prior := l.Newest
 	l.Newest = s
 	if l.AtTail {
-		if inMemory := l.Window.item == nil; inMemory || keep && !l.Window.Full(maxWindowEntries, maxWindowBytes) {
+		inMemory := l.Window.item == nil
+		cacheable := keep && !l.Window.Full(maxWindowEntries, maxWindowBytes)
+		if inMemory || cacheable {
 			l.Window.push(entry{Seq: s, Record: rec})
 			return
 		}
@@ -325,7 +331,11 @@ func (l *Lane) mergePage(page []entry, end change.Seq, more bool, known func(cha
 
 // unread reports whether a page read would add durable messages to l.Window.
 func (l *Lane) unread(durableTail change.Seq) bool {
-	return !l.AtTail && (l.Next <= durableTail || l.Recent.Len() > 0 && l.gapEnd < l.Next)
+	if l.AtTail {
+		return false
+	}
+	reachedRecent := l.Recent.Len() > 0 && l.gapEnd < l.Next
+	return l.Next <= durableTail || reachedRecent
 }
 
 // readEnd lowers the end of a storage read if the lane is known to have no later message. A read of one key is much cheaper.
@@ -379,7 +389,8 @@ func (l *Lane) since(from change.Seq) (entries []entry, all bool) {
 // pageEntries if storage may hold more messages.
 func (l *Lane) estimateReady(durableTail change.Seq) int {
 	n := l.NumReturned + l.Window.countUpTo(durableTail)
-	if l.Spill != 0 || !l.AtTail && l.Next <= durableTail {
+	moreStored := !l.AtTail && l.Next <= durableTail
+	if l.Spill != 0 || moreStored {
 		n += pageEntries
 	}
 	return n

@@ -114,7 +114,11 @@ func (s *SessionLeases) Forget() {
 // needs a regular delete, because Pebble's cheaper SingleDelete is safe only for a key written exactly once.
 const SetsMany = 2
 
-func (l *Lease) setTag(t tag) { l.group, l.rank, l.tagged = t.group, t.rank, true }
+func (l *Lease) setTag(t tag) {
+	l.group = t.group
+	l.rank = t.rank
+	l.tagged = true
+}
 
 // Described reports whether Size, Segment, Times and DeadLetter are valid. A delivery record lacks them, so a restored
 // lease gets them only from Pager.Read.
@@ -127,9 +131,13 @@ func (t *LeaseTable) describe(le *Lease, e *entry) {
 		defer t.countDead(le, 1)
 	}
 	le.setTag(tagOf(e.Record))
-	le.Size, le.Segment, le.Times, le.DeadLetter = int32(e.size()), 0, TimesOf(e.Record, le.Place), message.RecordDeadLetterReason(e.Record)
+	le.Size = int32(e.size())
+	le.Segment = 0
+	le.Times = TimesOf(e.Record, le.Place)
+	le.DeadLetter = message.RecordDeadLetterReason(e.Record)
 	if ref := message.RecordRef(e.Record); ref != nil {
-		le.Segment, le.SharedBytes = ref.Segment(), int32(ref.Length())
+		le.Segment = ref.Segment()
+		le.SharedBytes = int32(ref.Length())
 	}
 }
 

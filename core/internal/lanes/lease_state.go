@@ -128,8 +128,9 @@ func (dp *Dispatcher) Return(i int32, durableBatch uint64) {
 	ls := dp.lanes
 	le := ls.detach(i)
 	l := le.Lane
-	if l != nil && ls.Config.Kind != settings.KindMemory && int64(l.NumReturned) >= ls.Budget.ReturnedMax.Load() && !l.Paging &&
-		le.Seq < l.Pos && le.Recorded && le.Batch <= durableBatch {
+	tooMany := l != nil && ls.Config.Kind != settings.KindMemory && int64(l.NumReturned) >= ls.Budget.ReturnedMax.Load()
+	durable := le.Recorded && le.Batch <= durableBatch
+	if tooMany && durable && !l.Paging && le.Seq < l.Pos {
 		dp.spilled(le)
 		ls.Leases.Remove(i)
 	} else {

@@ -41,7 +41,9 @@ type MemoryBuffer struct {
 
 // NewMemoryBuffer returns the buffer of a new memory queue. The arguments are described with the fields of
 // MemoryBuffer.
-func NewMemoryBuffer(pool *budget.Pool, account *budget.Account, queued *atomic.Int64, onOverflow func()) *MemoryBuffer {
+func NewMemoryBuffer(
+	pool *budget.Pool, account *budget.Account, queued *atomic.Int64, onOverflow func(),
+) *MemoryBuffer {
 	return &MemoryBuffer{pool: pool, account: account, queued: queued, onOverflow: onOverflow}
 }
 
@@ -85,7 +87,8 @@ func (m *MemoryBuffer) full(cfg *settings.QueueConfig, st *record.QueueState, n 
 
 // mustShrink reports whether the queue has to drop its oldest message because the node is short of memory.
 func (m *MemoryBuffer) mustShrink(cfg *settings.QueueConfig, tail *Lane) bool {
-	return tail.Window.Len() > 1 && tail.Window.Bytes > guaranteedMemoryBytes && cfg.Overflow == settings.OverflowDropOldest &&
+	return tail.Window.Len() > 1 && tail.Window.Bytes > guaranteedMemoryBytes &&
+		cfg.Overflow == settings.OverflowDropOldest &&
 		m.account.OverShare()
 }
 
@@ -146,8 +149,10 @@ func (m *MemoryBuffer) MakeRoom(cfg *settings.QueueConfig, st *record.QueueState
 // disconnect subscribers. It leaves room for incoming bytes.
 func (m *MemoryBuffer) DropSurplus(cfg *settings.QueueConfig, st *record.QueueState, dp *Dispatcher, incoming int64) {
 	for tail := dp.lanes.Tail; cfg.Overflow == settings.OverflowDropOldest && tail.Window.Len() > 0; {
-		large := st.Bytes+incoming > baseMemoryBytes ||
-			st.Messages > baseMemoryMessages && st.Messages > baseMemoryMessages+int64(m.Uncounted(cfg, dp))
+		large := st.Bytes+incoming > baseMemoryBytes
+		if !large && st.Messages > baseMemoryMessages {
+			large = st.Messages > baseMemoryMessages+int64(m.Uncounted(cfg, dp))
+		}
 		if !large || !m.account.NearShare() {
 			return
 		}

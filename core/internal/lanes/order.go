@@ -22,7 +22,9 @@ func (ls *Set) withinLookahead(w *window) bool {
 	if w.item != nil {
 		held = min(held, w.item.bytes) // bodies that are not cached take no memory
 	}
-	return w.Len()-w.Holes < lookahead && w.Bytes < lookaheadPages*pageBytes && held < lookaheadPages*ls.Budget.Cache.pageBytes()
+	return w.Len()-w.Holes < lookahead &&
+		w.Bytes < lookaheadPages*pageBytes &&
+		held < lookaheadPages*ls.Budget.Cache.pageBytes()
 }
 
 // tag holds the properties of a message that decide when it is delivered, and to whom.
@@ -47,7 +49,10 @@ type orderKey struct {
 }
 
 func (k orderKey) before(o orderKey) bool {
-	return k.rank < o.rank || k.rank == o.rank && k.seq < o.seq
+	if k.rank != o.rank {
+		return k.rank < o.rank
+	}
+	return k.seq < o.seq
 }
 
 // keyOf returns the key of the result of a search. For NeedPage, no message that the read can find has a lower key.
@@ -75,7 +80,10 @@ func (dp *Dispatcher) nextOrdered(s *Search) (Candidate, FindResult) {
 	var best Candidate
 	found := FoundNone
 	consider := func(c Candidate, f FindResult) {
-		if (f == FoundOne || f == NeedPage) && (found == FoundNone || dp.lanes.keyOf(&c, f).before(dp.lanes.keyOf(&best, found))) {
+		if f != FoundOne && f != NeedPage {
+			return
+		}
+		if found == FoundNone || dp.lanes.keyOf(&c, f).before(dp.lanes.keyOf(&best, found)) {
 			best = c
 			found = f
 		}
@@ -147,14 +155,18 @@ func (dp *Dispatcher) head(s *Search, l *Lane) (c Candidate, f FindResult) {
 	ls := dp.lanes
 	kind := dp.lanes.Config.Kind
 	byRank := l == nil && kind == settings.KindPriority
-	mixed := byRank || l == nil && s.fresh || s.Holder != nil && (l == nil || kind != settings.KindStandard)
+	skipsPoison := l == nil && s.fresh
+	skipsHeld := s.Holder != nil && (l == nil || kind != settings.KindStandard)
+	mixed := byRank || skipsPoison || skipsHeld
 	switch {
 	case s.cursor != nil:
 		c, f = dp.Selectors.head(s, l)
 	case l == nil:
 		if c, f = ls.NextDue(); f == FoundOne && c.Index >= 0 {
 			// The requeued message may have been taken ahead of others.
-			if fresh, found := ls.nextDueFresh(); found == NeedPage || found == FoundOne && ls.positionOf(&fresh).before(ls.positionOf(&c)) {
+			fresh, found := ls.nextDueFresh()
+			overtaken := found == FoundOne && ls.positionOf(&fresh).before(ls.positionOf(&c))
+			if found == NeedPage || overtaken {
 				c = fresh
 				f = found
 			}
@@ -170,7 +182,8 @@ func (dp *Dispatcher) head(s *Search, l *Lane) (c Candidate, f FindResult) {
 	case !mixed:
 	case s.cursor != nil:
 		// The cursor knows a match's tag even if the message has yet to be read.
-		if f != FoundNone && (byRank || c.tag.group != 0 && !dp.accepts(s, &c)) {
+		refused := f != FoundNone && !byRank && c.tag.group != 0 && !dp.accepts(s, &c)
+		if f != FoundNone && (byRank || refused) {
 			c, f = dp.scanMatches(s, c.cl)
 		}
 	case f == FoundOne && !ls.readTag(&c):
@@ -204,15 +217,24 @@ func (ls *Set) readTag(c *Candidate) bool {
 // accepts reports whether the receive may take c, a message of a mixed lane. If the message is for another consumer,
 // accepts wakes that consumer, because the message's arrival may have woken this receive instead.
 func (dp *Dispatcher) accepts(s *Search, c *Candidate) bool {
-	if c.tag.group == 0 || s.fresh {
-		return !s.fresh || c.tag.group == 0 && !dp.lanes.isPoison(c)
+	if s.fresh {
+		return c.tag.group == 0 && !dp.lanes.isPoison(c)
+	}
+	if c.tag.group == 0 {
+		return true
 	}
 	holder := dp.HolderOf(c.tag.group)
 	if s.Holder == nil || holder == nil || holder == s.Holder {
 		return true
 	}
+	w := holder.Waiter
+	if w == nil {
+		return false
+	}
 	// A consumer with another selector may not want the message. Two such consumers would wake each other forever.
-	if w := holder.Waiter; w != nil && (w.List == &dp.Waiters.Sticky || s.cursor != nil && w.List == &s.cursor.Waiters) && !dp.limited() {
+	noSelector := w.List == &dp.Waiters.Sticky
+	sameSelector := s.cursor != nil && w.List == &s.cursor.Waiters
+	if (noSelector || sameSelector) && !dp.limited() {
 		dp.Waiters.signalOne(w, 1)
 	}
 	return false
@@ -228,7 +250,10 @@ func (dp *Dispatcher) scanLane(s *Search, l *Lane) (Candidate, FindResult) {
 	stored := ls.Due.Unread
 	next := Position{ls.Due.Due, ls.Due.Seq}
 	if l != nil {
-		returned, w, stored, next = &l.Returned, &l.Window, l.unread(ls.DurableTail), Position{Seq: l.Next}
+		returned = &l.Returned
+		w = &l.Window
+		stored = l.unread(ls.DurableTail)
+		next = Position{Seq: l.Next}
 		if l.Spill != 0 {
 			stored = true
 			next.Seq = l.Spill
@@ -273,7 +298,12 @@ func (dp *Dispatcher) scanLane(s *Search, l *Lane) (Candidate, FindResult) {
 	for i, n := w.Head, 0; i < len(w.Buf) && n < lookahead; i++ {
 		e := &w.Buf[i]
 		at := Position{e.Due, e.Seq}
-		if l != nil && e.Seq > ls.DurableTail || found == FoundOne && !byRank && bestAt.before(at) || full && e.Seq > (*returned)[lookahead] {
+		notDurable := l != nil && e.Seq > ls.DurableTail
+		afterBest := found == FoundOne && !byRank && bestAt.before(at)
+		if notDurable || afterBest {
+			break
+		}
+		if full && e.Seq > (*returned)[lookahead] {
 			break
 		}
 		if e.Record != nil {
@@ -284,7 +314,9 @@ func (dp *Dispatcher) scanLane(s *Search, l *Lane) (Candidate, FindResult) {
 	if found == foundHeld && stored && room && !full {
 		return Candidate{Lane: l}, NeedPage
 	}
-	dp.stalled = dp.stalled || found == foundHeld && (stored || full || w.Len()-w.Holes > lookahead)
+	if found == foundHeld && (stored || full || w.Len()-w.Holes > lookahead) {
+		dp.stalled = true
+	}
 	return best, found
 }
 
@@ -320,9 +352,12 @@ func (dp *Dispatcher) scanMatches(s *Search, cl *cursorLane) (Candidate, FindRes
 			found = f
 		}
 	}
-	if found == foundHeld && (unread || cl.Behind && len(cl.Ready) < lookahead) {
+	mayScanMore := cl.Behind && len(cl.Ready) < lookahead
+	if found == foundHeld && (unread || mayScanMore) {
 		return more, NeedPage
 	}
-	dp.stalled = dp.stalled || found == foundHeld && len(cl.Ready) >= lookahead
+	if found == foundHeld && len(cl.Ready) >= lookahead {
+		dp.stalled = true
+	}
 	return best, found
 }

@@ -68,7 +68,8 @@ func (pg *Pager) fill(p *page, read func() error) error {
 
 // ShouldPrefetch reports whether l is running out of cached messages, and the cache has room for more.
 func (ls *Set) ShouldPrefetch(l *Lane) bool {
-	return !l.AtTail && !l.Paging && l.Spill == 0 && l.Next <= ls.DurableTail && !l.Window.Full(prefetchBelow, maxPrefetchBytes) &&
+	return !l.AtTail && !l.Paging && l.Spill == 0 && l.Next <= ls.DurableTail &&
+		!l.Window.Full(prefetchBelow, maxPrefetchBytes) &&
 		ls.Contains(l) && ls.cache.shared.allowsPrefetch()
 }
 
@@ -171,10 +172,15 @@ func (pg *Pager) fetch(l *Lane) error {
 		return nil
 	}
 	l.Paging = true
-	qid, from, end, page := pg.QID, l.Next, pg.Lanes.DurableTail+1, pg.Dispatch.newPage(l)
+	qid := pg.QID
+	from := l.Next
+	end := pg.Lanes.DurableTail + 1
+	page := pg.Dispatch.newPage(l)
 	readEnd := l.readEnd(end)
 	err := pg.fill(&page, func() error {
-		return pg.Store.Messages(qid, l.Place, from, readEnd, func(s change.Seq, rec []byte) bool { return page.add(Position{Seq: s}, rec) })
+		return pg.Store.Messages(qid, l.Place, from, readEnd, func(s change.Seq, rec []byte) bool {
+			return page.add(Position{Seq: s}, rec)
+		})
 	})
 	deleted := l.Deleted
 	l.Paging = false
@@ -212,7 +218,8 @@ func (pg *Pager) fetchReturned(l *Lane) error {
 	}
 	var page []found
 	pg.Paged.L.Unlock()
-	err := pg.Store.States(change.Ref{QID: qid, Place: l.Place, Seq: from}, func(r change.Ref, st change.MessageState) bool {
+	start := change.Ref{QID: qid, Place: l.Place, Seq: from}
+	err := pg.Store.States(start, func(r change.Ref, st change.MessageState) bool {
 		if r.Place != l.Place || r.Seq >= end {
 			return false
 		}
@@ -260,7 +267,10 @@ func (pg *Pager) fetchDue() error {
 	}
 	d.Paging = true
 	d.dueDuringRead = false
-	qid, due, seq, end := pg.QID, d.Due, d.Seq, d.End(pg.Dispatch.clock.Now())
+	qid := pg.QID
+	due := d.Due
+	seq := d.Seq
+	end := d.End(pg.Dispatch.clock.Now())
 	page := pg.Dispatch.newPage(nil)
 	ahead := uint64(0)
 	err := pg.fill(&page, func() error {
@@ -341,7 +351,12 @@ func (pg *Pager) LeaseOf(r *message.Receipt, needsLease bool) (int32, error) {
 			return -1, err
 		}
 	}
-	ahead := l != nil && r.Ref.Seq >= l.Pos || l == nil && !(Position{r.Ref.Place.N, r.Ref.Seq}).before(pg.Lanes.Due.Cursor)
+	var ahead bool
+	if l != nil {
+		ahead = r.Ref.Seq >= l.Pos
+	} else {
+		ahead = !Position{r.Ref.Place.N, r.Ref.Seq}.before(pg.Lanes.Due.Cursor)
+	}
 	if !recorded && !ahead {
 		return -1, nil
 	}

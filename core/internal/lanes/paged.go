@@ -24,7 +24,8 @@ type pagedGroups struct {
 	placeholder Lane
 	maxHead     change.Seq // upper bound on the heads of the groups that the placeholder stands for
 	expiresFrom int64      // lower bound on Head.ExpiresAt of those that have a TTL
-	delayedFrom change.Seq // the groups from here on wait for a FIFO queue's delay; change.MaxSeq if no such group is known
+	// The groups from delayedFrom on wait for a FIFO queue's delay. It is change.MaxSeq if no such group is known.
+	delayedFrom change.Seq
 	indexFrom   change.Seq // see record.QueueState.IndexFrom; 0 while the index is being built
 	// backlog is set while receives have yet to reach the end of the index. A send then does not keep its group in memory.
 	backlog bool
@@ -45,7 +46,8 @@ type pagedGroups struct {
 
 func newPagedGroups() *pagedGroups {
 	g := &pagedGroups{expiresFrom: math.MaxInt64, delayedFrom: change.MaxSeq}
-	g.placeholder = Lane{Place: groupPlace(0), Count: 1, AtTail: true, Next: change.MaxSeq} // the count keeps it from being freed
+	// The count keeps the placeholder from being freed.
+	g.placeholder = Lane{Place: groupPlace(0), Count: 1, AtTail: true, Next: change.MaxSeq}
 	g.placeholder.Slot.lane = &g.placeholder
 	return g
 }
@@ -129,8 +131,8 @@ func (ls *Set) Unpin(pinned []*Lane) {
 // mayPageOut reports whether the lane can be dropped from memory, and is not about to be used.
 func (dp *Dispatcher) mayPageOut(l *Lane) bool {
 	ls := dp.lanes
-	mayUnassign := l.Holder == nil || ls.Budget.overSoftLimit() && !ls.Leases.Has(l.lastDelayed)
-	return ls.idle(l) && l.Head.Current() && !l.awaitsTurn && mayUnassign && !dp.Selectors.needs(l)
+	keepsHolder := l.Holder != nil && (!ls.Budget.overSoftLimit() || ls.Leases.Has(l.lastDelayed))
+	return ls.idle(l) && l.Head.Current() && !l.awaitsTurn && !keepsHolder && !dp.Selectors.needs(l)
 }
 
 // pageOut drops a lane for which mayPageOut is true. The caller removes it from the ring and from the sleeping lanes, and then
@@ -270,7 +272,10 @@ func (dp *Dispatcher) Published(l *Lane, old change.Seq) {
 func (dp *Dispatcher) StopIndexingIfSmall() {
 	ls := dp.lanes
 	g := dp.lanes.paged
-	if g == nil || g.indexing || g.removedDuringRead != nil || ls.PagedFrom() != change.MaxSeq || len(ls.ByPlace) > ls.Budget.laneLimit()/2 {
+	if g == nil || g.indexing || g.removedDuringRead != nil {
+		return
+	}
+	if ls.PagedFrom() != change.MaxSeq || len(ls.ByPlace) > ls.Budget.laneLimit()/2 {
 		return
 	}
 	for _, v := range dp.Selectors.Cursors {
@@ -331,9 +336,15 @@ func (ss *selectorSet) needs(l *Lane) bool {
 		if cl == nil || !cl.Slot.Listed() {
 			continue
 		}
+		room := len(v.Lanes) <= 2*ss.lanes.Budget.laneLimit()
 		// A new match behind an old head would make the cursor read most of the index again, so it may use more memory.
-		room := len(v.Lanes) <= 2*ss.lanes.Budget.laneLimit() || l.Count > 1 && v.hasRoom(2*v.bytes+eagerHeadroom)
-		if cl.Paging || cl.pinned || room && l.Head.Seq < v.pagedFrom() {
+		if !room && l.Count > 1 {
+			room = v.hasRoom(2*v.bytes + eagerHeadroom)
+		}
+		if cl.Paging || cl.pinned {
+			return true
+		}
+		if room && l.Head.Seq < v.pagedFrom() {
 			return true
 		}
 	}
@@ -344,8 +355,9 @@ func (ss *selectorSet) needs(l *Lane) bool {
 func (ss *selectorSet) onPagedOut(l *Lane) {
 	for _, v := range ss.Cursors {
 		cl := v.Lanes[l]
-		untested := l.Asleep || len(v.heads) > 0 && v.heads[0].seq <= l.Head.Seq
-		if v.Started && l.Head.Seq < v.pagedFrom() && (untested || cl != nil && cl.Slot.Listed()) {
+		untested := len(v.heads) > 0 && v.heads[0].seq <= l.Head.Seq
+		listed := cl != nil && cl.Slot.Listed()
+		if v.Started && l.Head.Seq < v.pagedFrom() && (l.Asleep || untested || listed) {
 			v.rewindPaged(l.Head.Seq)
 		}
 		if cl != nil {

@@ -40,8 +40,8 @@ func (ls *Set) requestPageOut() {
 	ls.Timer.PageOutLocked()
 }
 
-// PageOutTask returns the work that Timer.PageOutLocked requests. That function brings the lane index up to date and pages out the
-// idle groups. It must be called with the queue's lock, which it releases for reads and commits.
+// PageOutTask returns the work that Timer.PageOutLocked requests. That function brings the lane index up to date and
+// pages out the idle groups. It must be called with the queue's lock, which it releases for reads and commits.
 func (pg *Pager) PageOutTask(w LaneWriter) func() error {
 	ls := pg.Lanes
 	g := pg.Lanes.paged
@@ -100,7 +100,13 @@ func (pg *Pager) updateIndex(g *pagedGroups, w LaneWriter) error {
 
 // needsHead reports whether a group is not indexed yet, or only a stale head keeps it in memory.
 func (ls *Set) needsHead(l *Lane) bool {
-	return l.Count > 0 && ls.Contains(l) && (l.Head.Seq == 0 || !l.Head.Current() && ls.idle(l))
+	if l.Count <= 0 || !ls.Contains(l) {
+		return false
+	}
+	if l.Head.Seq == 0 {
+		return true
+	}
+	return !l.Head.Current() && ls.idle(l)
 }
 
 // updateHeads finds the oldest message of each lane, and returns the lanes that must be written.

@@ -187,7 +187,9 @@ func (g *pagedGroups) advance(p *groupPage) {
 	switch {
 	case p.from.Order == record.ByExpiry:
 		// A page that starts at a group may have left out others with the same time.
-		if from := int64(p.from.N); from < g.expiresFrom || from == g.expiresFrom && p.from.Group == 0 {
+		from := int64(p.from.N)
+		atStart := from == g.expiresFrom && p.from.Group == 0
+		if from < g.expiresFrom || atStart {
 			g.expiresFrom = max(g.expiresFrom, int64(next))
 		}
 	case change.Seq(p.from.N) > l.Next: // older groups are still paged out
@@ -206,7 +208,10 @@ func (pg *Pager) readGroups(c *Candidate) error {
 	}
 	ls := pg.Lanes
 	g := pg.Lanes.paged
-	cfg, now, from, last := ls.Config, ls.clock.Now(), g.placeholder.Next, g.maxHead
+	cfg := ls.Config
+	now := ls.clock.Now()
+	from := g.placeholder.Next
+	last := g.maxHead
 	p := groupPage{
 		end: uint64(min(last+1, g.delayedFrom)), size: min(groupsPerPage, ls.Budget.laneLimit()),
 		stop: func(head record.Head) bool { return delayEnd(cfg, head) > now },

@@ -165,7 +165,8 @@ func (dp *Dispatcher) findRival(s *Search, c *Candidate, claims bool) bool {
 		return false
 	}
 	s.poller = nil
-	if s.Subscriber.Priority < 0 && !dp.limited() && dp.lanes.Leases.InFlight < MaxInFlight { // otherwise a poll could not take c
+	// A poll could not take c while the queue is at a limit.
+	if s.Subscriber.Priority < 0 && !dp.limited() && dp.lanes.Leases.InFlight < MaxInFlight {
 		s.poller = firstActive(&dp.Waiters.Plain)
 	}
 	if s.poller != nil || r.Len() == 1 {
@@ -196,7 +197,8 @@ func (dp *Dispatcher) findHigher(s *Search) {
 			continue
 		}
 		var wants orderKey // comes before every message if only the subscriber's own receive can tell
-		if o.seen && (o.cursor == nil || o.cursor.Started && !o.cursor.full) {
+		cursorUnusable := o.cursor != nil && (!o.cursor.Started || o.cursor.full)
+		if o.seen && !cursorUnusable {
 			other := Search{Now: s.Now, cursor: o.cursor}
 			if o.holder != nil && o.holder.Joined() {
 				other.Holder = o.holder

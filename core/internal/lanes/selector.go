@@ -221,7 +221,8 @@ func (v *SelectorCursor) laneOf(l *Lane) *cursorLane {
 
 func (v *SelectorCursor) newLane(l *Lane) *cursorLane {
 	cl := &cursorLane{cursor: v, Lane: l, Slot: slot{lane: l}}
-	cl.cached, cl.Window.item = cacheItem{queue: &v.set.lanes.cache, owner: cl}, &cl.cached
+	cl.cached = cacheItem{queue: &v.set.lanes.cache, owner: cl}
+	cl.Window.item = &cl.cached
 	return cl
 }
 
@@ -266,7 +267,10 @@ func (v *SelectorCursor) enqueue(cl *cursorLane, seq change.Seq) {
 // enqueueHead moves the first lane of v.heads to v.order, unless top, which may be nil, comes before it. It reports
 // whether it took a lane.
 func (v *SelectorCursor) enqueueHead(top *slot) bool {
-	if len(v.heads) == 0 || top != nil && top.key < v.heads[0].seq {
+	if len(v.heads) == 0 {
+		return false
+	}
+	if top != nil && top.key < v.heads[0].seq {
 		return false
 	}
 	if h := v.heads.pop(delayedHead.before); v.set.lanes.Contains(h.l) {
@@ -294,7 +298,8 @@ func (cl *cursorLane) available() bool {
 // available reports whether the cursor may have a match that consumer c can take. If c is nil, the groups of all
 // consumers count.
 func (v *SelectorCursor) available(c *GroupHolder) bool {
-	return !v.Started || v.full || len(v.heads) > 0 || v.order.first(c) != nil || v.Due.available() || v.Lanes[v.set.lanes.Tail].available()
+	return !v.Started || v.full || len(v.heads) > 0 || v.order.first(c) != nil ||
+		v.Due.available() || v.Lanes[v.set.lanes.Tail].available()
 }
 
 // PositionOf returns the position of a leased message within its lane.
@@ -367,7 +372,8 @@ func (ss *selectorSet) CursorFor(sel *selector.Selector, user string) (*Selector
 		if ss.Cursors == nil {
 			ss.Cursors = make(map[string]*SelectorCursor)
 		}
-		ss.Cursors[sel.Text()], ss.index = v, nil
+		ss.Cursors[sel.Text()] = v
+		ss.index = nil
 	}
 	if v.full && v.payer != payer {
 		v.release() // two users have the same selector, so start again at this user's expense
@@ -536,7 +542,8 @@ func (ss *selectorSet) onLaneDurable(l *Lane, old change.Seq) (reserved int) {
 	from := max(old, l.evaluated) + 1
 	l.evaluated = ss.lanes.DurableTail
 	fresh, all := l.since(from)
-	if all && len(fresh) == 0 || ss.lanes.FIFO() {
+	nothingNew := all && len(fresh) == 0
+	if nothingNew || ss.lanes.FIFO() {
 		// There are no new messages, or the queue is FIFO. On a FIFO queue, onNewHead notifies the cursors instead.
 		return 0
 	}
@@ -551,10 +558,13 @@ func (ss *selectorSet) onLaneDurable(l *Lane, old change.Seq) (reserved int) {
 		cl := v.Lanes[l]
 		switch {
 		case cl != nil && cl.Behind:
-		case cl == nil && l.Head.Seq >= v.pagedFrom(): // the new messages must not overtake older matches of their group
+		case cl == nil && l.Head.Seq >= v.pagedFrom():
+			// The new messages must not overtake older matches of their group.
 			v.fallBehind(l, l.Head.Seq)
-		case !all, ss.steps <= 0, v.Waiters.Len == 0 && v.usedAt+cursorActiveMS < now,
-			cl != nil && (len(cl.Ready) > maxCursorMatches || len(cl.Ready) > minEagerMatches && !v.hasRoom(eagerHeadroom)):
+		case !all, ss.steps <= 0,
+			v.Waiters.Len == 0 && v.usedAt+cursorActiveMS < now,
+			cl != nil && len(cl.Ready) > maxCursorMatches,
+			cl != nil && len(cl.Ready) > minEagerMatches && !v.hasRoom(eagerHeadroom):
 			v.fallBehind(l, from)
 		default:
 			v.evaluating = true
@@ -646,7 +656,8 @@ func (ss *selectorSet) onNewHead(l *Lane) {
 			continue
 		}
 		if f == FoundOne && c.Index < 0 {
-			if matches, known := ss.tryMatchRecord(v, c.Entry.Record); known && !matches && !ss.lanes.Expired(&c.Entry, ss.clock.Now()) {
+			matches, known := ss.tryMatchRecord(v, c.Entry.Record)
+			if known && !matches && !ss.lanes.Expired(&c.Entry, ss.clock.Now()) {
 				continue
 			}
 		}

@@ -47,7 +47,8 @@ func (ss *selectorSet) head(s *Search, l *Lane) (Candidate, FindResult) {
 		if !s.fresh && len(cl.Poison) > 0 && (len(*h) == 0 || matchBefore(cl.Poison[0], (*h)[0])) {
 			h = &cl.Poison
 		}
-		if len(*h) == 0 || cl.Behind && !(*h)[0].before(cl.pos) {
+		knowsFirst := len(*h) > 0 && (!cl.Behind || (*h)[0].before(cl.pos))
+		if !knowsFirst {
 			if cl.Behind {
 				return Candidate{Lane: l, Index: -1, Entry: entry{Seq: cl.pos.Seq, Due: cl.pos.Due}, cl: cl}, NeedPage
 			}
@@ -98,7 +99,8 @@ func (ss *selectorSet) entryAt(cl *cursorLane, p Position) *entry {
 // take removes a matching message from the selector's cursor and from its lane. The message may be anywhere in the
 // lane.
 func (ss *selectorSet) take(c *Candidate) {
-	cl, p := c.cl, ss.lanes.positionOf(c)
+	cl := c.cl
+	p := ss.lanes.positionOf(c)
 	cl.cursor.skipPoison = ss.lanes.isPoison(c)
 	switch {
 	case len(cl.Poison) > 0 && cl.Poison[0].Position == p:
@@ -137,8 +139,11 @@ func (ss *selectorSet) groupHead(cl *cursorLane, now int64) (Candidate, FindResu
 		cl.headSeq = c.Entry.Seq
 		cl.headMatches = matches
 	}
+	if cl.headMatches {
+		return c, FoundOne
+	}
 	// Treat an expired message as matching every selector, so that the receive drops it.
-	if cl.headMatches || c.Index < 0 && ss.lanes.Expired(&c.Entry, now) {
+	if c.Index < 0 && ss.lanes.Expired(&c.Entry, now) {
 		return c, FoundOne
 	}
 	if c.Index < 0 {
@@ -227,7 +232,8 @@ func (pg *Pager) evaluateHead(c *Candidate, cancel <-chan struct{}) (err error) 
 	test.end()
 	pg.Paged.L.Lock()
 	if known {
-		cl.headSeq, cl.headMatches = s, matches || pg.Lanes.Expiry().Expired(times, pg.Dispatch.clock.Now())
+		cl.headSeq = s
+		cl.headMatches = matches || pg.Lanes.Expiry().Expired(times, pg.Dispatch.clock.Now())
 	}
 	return err
 }
@@ -265,7 +271,8 @@ func (pg *Pager) evaluatePage(cl *cursorLane, cancel <-chan struct{}) error {
 	if cl.Lane == nil {
 		page.dueEnd = pg.Lanes.Due.End(pg.Dispatch.clock.Now())
 	} else {
-		page.place, page.readEnd = cl.Lane.Place, cl.Lane.readEnd(page.end)
+		page.place = cl.Lane.Place
+		page.readEnd = cl.Lane.readEnd(page.end)
 	}
 	page.kept = pg.Dispatch.newPage(cl.Lane)
 	page.kept.maxBytes = min(page.kept.maxBytes, cursorPageBytes)
@@ -285,14 +292,16 @@ func (pg *Pager) evaluatePage(cl *cursorLane, cancel <-chan struct{}) error {
 	if err != nil {
 		return fmt.Errorf("queue %q: %w", pg.Name, err)
 	}
-	if pg.Lanes.Closed || pg.QID != qid || !v.Started || cl != v.Lanes[cl.Lane] && cl != v.Due || cl.pos != from || !cl.Behind {
+	detached := cl != v.Lanes[cl.Lane] && cl != v.Due
+	if pg.Lanes.Closed || pg.QID != qid || !v.Started || detached || cl.pos != from || !cl.Behind {
 		return nil
 	}
 	cl.pos = page.next
 	if cl.Lane == nil {
 		now := pg.Dispatch.clock.Now()
 		// Scan again if the page was full, or if more messages became due while it was being read.
-		cl.Behind = page.more || cl.dueDuringRead || page.ahead != 0 && page.ahead < pg.Lanes.Due.End(now)
+		nextIsDue := page.ahead != 0 && page.ahead < pg.Lanes.Due.End(now)
+		cl.Behind = page.more || cl.dueDuringRead || nextIsDue
 		pg.noteDue(&page, now)
 	} else {
 		cl.Behind = page.next.Seq <= pg.Lanes.DurableTail
@@ -339,7 +348,13 @@ type selectorTest struct {
 const turnSteps = 256 << 10
 
 func (pg *Pager) newTest(v *SelectorCursor, cancel <-chan struct{}) selectorTest {
-	return selectorTest{sel: v.Selector, env: message.NewSelectorEnv(), turns: &pg.Lanes.Budget.Turns, user: v.payer.User, cancel: cancel}
+	return selectorTest{
+		sel:    v.Selector,
+		env:    message.NewSelectorEnv(),
+		turns:  &pg.Lanes.Budget.Turns,
+		user:   v.payer.User,
+		cancel: cancel,
+	}
 }
 
 // match tests an encoded message. It returns known=false after an error, or if the wait for a turn was canceled.

@@ -70,8 +70,15 @@ func (ls *Set) Reset(st *record.QueueState) {
 
 // newDelayedLane returns a delayed lane that has no cached messages and starts reading at the cursor in st.
 func (ls *Set) newDelayedLane(st *record.QueueState) *delayedLane {
-	d := &delayedLane{Cursor: Position{st.DueCursor, st.DueSeq}, Count: st.Delayed, Due: st.DueCursor, Seq: st.DueSeq, Unread: st.Delayed > 0}
-	d.cached, d.Window.item = cacheItem{queue: &ls.cache, owner: d}, &d.cached
+	d := &delayedLane{
+		Cursor: Position{st.DueCursor, st.DueSeq},
+		Count:  st.Delayed,
+		Due:    st.DueCursor,
+		Seq:    st.DueSeq,
+		Unread: st.Delayed > 0,
+	}
+	d.cached = cacheItem{queue: &ls.cache, owner: d}
+	d.Window.item = &d.cached
 	return d
 }
 
@@ -79,7 +86,10 @@ func (ls *Set) newDelayedLane(st *record.QueueState) *delayedLane {
 func (ls *Set) Configure(cfg *settings.QueueConfig) { ls.Config = cfg }
 
 // StartEmpty records that storage holds no messages, which saves the first page read. Call it after Reset.
-func (ls *Set) StartEmpty() { ls.Tail.AtTail, ls.Tail.Newest = true, ls.DurableTail }
+func (ls *Set) StartEmpty() {
+	ls.Tail.AtTail = true
+	ls.Tail.Newest = ls.DurableTail
+}
 
 // MarkDurable is called when batch n is durable. It makes the messages up to s visible to receives.
 func (ls *Set) MarkDurable(n uint64, s change.Seq) {
@@ -99,7 +109,10 @@ func (ls *Set) AddDelayed(n, due uint64) {
 }
 
 // ClearDelayed resets the cursor and the count of the delayed lane, so that a purge does not store them. Reset must follow.
-func (ls *Set) ClearDelayed() { ls.Due.Cursor, ls.Due.Count = Position{}, 0 }
+func (ls *Set) ClearDelayed() {
+	ls.Due.Cursor = Position{}
+	ls.Due.Count = 0
+}
 
 // release returns the memory of the queue's cached messages, message groups and leases to the node's budget.
 func (ls *Set) release() {
@@ -166,14 +179,24 @@ func (ls *Set) Contains(l *Lane) bool { return !ls.Closed && ls.Get(l.Place) == 
 // newLane returns a lane that has no cached messages and starts reading at st.Cursor.
 func (ls *Set) newLane(p change.Place, st record.Lane) *Lane {
 	from := max(st.Cursor, st.Head.Seq)
-	l := &Lane{Place: p, Pos: from, Next: from, Count: st.Count, Newest: ls.DurableTail, gapEnd: ls.DurableTail, Head: st.Head, writtenHead: st.Head}
+	l := &Lane{
+		Place:       p,
+		Pos:         from,
+		Next:        from,
+		Count:       st.Count,
+		Newest:      ls.DurableTail,
+		gapEnd:      ls.DurableTail,
+		Head:        st.Head,
+		writtenHead: st.Head,
+	}
 	if st.Head.Current() {
 		l.uncached = uncachedHead{st.Head.Seq, TimesOfHead(st.Head)}
 	}
 	l.Slot.lane = l
 	if ls.Config.Kind != settings.KindMemory {
 		l.cached = cacheItem{queue: &ls.cache, owner: l}
-		l.Window.item, l.Recent.item = &l.cached, &l.cached
+		l.Window.item = &l.cached
+		l.Recent.item = &l.cached
 	}
 	return l
 }
@@ -256,7 +279,9 @@ func (ls *Set) NextInLane(l *Lane) (Candidate, FindResult) {
 		return ls.NextInWindow(l)
 	case le.Seq >= l.Pos:
 		c, f := ls.NextInWindow(l)
-		if f == FoundOne && c.Entry.Seq < le.Seq || f == NeedPage && l.Next < le.Seq {
+		olderCached := f == FoundOne && c.Entry.Seq < le.Seq
+		olderStored := f == NeedPage && l.Next < le.Seq
+		if olderCached || olderStored {
 			return c, f
 		}
 	}

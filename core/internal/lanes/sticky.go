@@ -136,7 +136,8 @@ func (dp *Dispatcher) handOver() {
 // AwaitsDeletions reports whether a delivery may have to wait until the deletion of an earlier message is durable. That
 // is so in a FIFO queue, and while a group is being handed over.
 func (dp *Dispatcher) AwaitsDeletions() bool {
-	return dp.lanes.FIFO() || dp.Sticky != nil && len(dp.Sticky.unsettled) > 0
+	handingOver := dp.Sticky != nil && len(dp.Sticky.unsettled) > 0
+	return dp.lanes.FIFO() || handingOver
 }
 
 // settled is called when message s is deleted or requeued. It completes the work of handOver.

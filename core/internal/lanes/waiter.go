@@ -263,7 +263,8 @@ func (wq *waitQueue) assign(cursors []*SelectorCursor, l *Lane) *SelectorCursor 
 func (wq *waitQueue) markSkipped(cursors []*SelectorCursor, except *SelectorCursor) {
 	for _, v := range cursors {
 		if v != except && v.Waiters.Len > 0 {
-			v.Waiters.Skipped, wq.Wakeups.Skipped = true, true
+			v.Waiters.Skipped = true
+			wq.Wakeups.Skipped = true
 		}
 	}
 }
@@ -396,11 +397,13 @@ func (dp *Dispatcher) WakeNext(sel *selector.Selector, to *GroupHolder, w *Waite
 		to = new(GroupHolder) // no other waiter could take the messages of this consumer's groups
 	}
 	list, available := dp.WaitersOf(sel, to)
-	if available && list != nil && (list.Len > 0 || list == &dp.Waiters.Plain && dp.Waiters.Sticky.Len > 0) {
+	stickyWaiting := list == &dp.Waiters.Plain && dp.Waiters.Sticky.Len > 0
+	if available && list != nil && (list.Len > 0 || stickyWaiting) {
 		if dp.unreserved() > 0 {
 			dp.wakeList(list, 1)
 		} else {
-			list.Skipped, dp.Waiters.Wakeups.Skipped = true, true
+			list.Skipped = true
+			dp.Waiters.Wakeups.Skipped = true
 		}
 	}
 	dp.ForwardIfMoved(w, list)
@@ -455,7 +458,8 @@ func (dp *Dispatcher) consumeWakeup(x *Waiter) (reserved int) {
 	if x == nil || x.reserved == 0 {
 		return 0
 	}
-	reserved, x.reserved = x.reserved, 0
+	reserved = x.reserved
+	x.reserved = 0
 	c := &dp.Waiters.Wakeups
 	c.Waiters--
 	c.Reserved -= reserved

@@ -99,7 +99,8 @@ type rate struct {
 }
 
 func (r *rate) update(count uint64, millis int64) {
-	r.count, r.perSecond = uint32(count), float32(uint32(count)-r.count)*1000/float32(millis)
+	r.perSecond = float32(uint32(count)-r.count) * 1000 / float32(millis)
+	r.count = uint32(count)
 }
 
 func (m *Meter) rates() Rates { return Rates{float64(m.in.perSecond), float64(m.out.perSecond)} }
@@ -142,7 +143,12 @@ func (m *Meter) counters() Counters {
 
 func (m *Meter) activity(name string) Activity {
 	return Activity{
-		Name: name, ID: m.id, Messages: m.messages.Load(), Enqueued: m.arrived.Load(), Recent: float64(m.recent), Counters: m.counters(),
+		Name:     name,
+		ID:       m.id,
+		Messages: m.messages.Load(),
+		Enqueued: m.arrived.Load(),
+		Recent:   float64(m.recent),
+		Counters: m.counters(),
 		OldestAt: m.oldestAt.Load(), Rates: m.rates(),
 	}
 }
@@ -358,7 +364,8 @@ func (t *Table) SetOldest(name string, b Backlog, at int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if m := t.byName[name]; m != nil {
-		m.oldest, m.oldestVersion = at, b.version()
+		m.oldest = at
+		m.oldestVersion = b.version()
 	}
 }
 
@@ -409,7 +416,9 @@ func (t *Table) Survey(now int64, visit func(Activity)) Totals {
 		if m.recent = m.recent*decay + float32(operations-m.surveyed); m.recent < minRecent {
 			m.recent = 0
 		}
-		m.surveyed, a.Recent, a.Rates = operations, float64(m.recent), m.rates()
+		m.surveyed = operations
+		a.Recent = float64(m.recent)
+		a.Rates = m.rates()
 		totals.addQueue(1, t.internal(name), a.Messages, a.Enqueued)
 		visit(a)
 	}

@@ -56,7 +56,9 @@ func DecodeBinding(name string, v []byte) (Binding, error) {
 	r := change.Reader{Rest: v}
 	version := r.Byte()
 	b := Binding{QueueID: change.QID(r.Uvarint()), Origin: message.Origin(r.Byte()), QoS: r.Byte(), Accept: r.Byte()}
-	b.NoLocal, b.Data, b.Selector = string(r.Bytes()), slices.Clone(r.Bytes()), string(r.Bytes())
+	b.NoLocal = string(r.Bytes())
+	b.Data = slices.Clone(r.Bytes())
+	b.Selector = string(r.Bytes())
 	for len(r.Rest) > 0 && !r.Failed {
 		b.Users = append(b.Users, access.ReadUser(&r))
 	}

@@ -66,7 +66,8 @@ func DecodeLane(b []byte) (Lane, error) {
 	if v == indexedLaneVersion {
 		s.Head = Head{s.Cursor + change.Seq(r.Varint()), int64(r.Uvarint()), int64(r.Uvarint())}
 	}
-	if r.Failed || v != laneStateVersion && v != indexedLaneVersion {
+	knownVersion := v == laneStateVersion || v == indexedLaneVersion
+	if r.Failed || !knownVersion {
 		return Lane{}, fmt.Errorf("decode lane state: %w", change.ErrCorrupt)
 	}
 	return s, nil
@@ -121,24 +122,35 @@ func (k LaneKey) encode() []byte {
 // which the group last had a turn, or 0.
 func MoveHead(lane change.Ref, from, to Head, round uint32, put func(change.Edit)) {
 	for order := range StaleHeads + 1 {
-		before, after := LaneKey{order, from.Key(order), lane.Place.N}, LaneKey{order, to.Key(order), lane.Place.N}
+		before := LaneKey{order, from.Key(order), lane.Place.N}
+		after := LaneKey{order, to.Key(order), lane.Place.N}
 		if before != after && before.N != 0 {
 			put(change.Edit{Kind: change.EditDropLaneEntry, Ref: change.Ref{QID: lane.QID}, Key: before.encode()})
 		}
 		if before != after && after.N != 0 {
 			value := binary.AppendUvarint([]byte{laneEntryVersion}, uint64(round))
-			put(change.Edit{Kind: change.EditPutLaneEntry, Ref: change.Ref{QID: lane.QID}, Key: after.encode(), Value: value})
+			put(change.Edit{
+				Kind:  change.EditPutLaneEntry,
+				Ref:   change.Ref{QID: lane.QID},
+				Key:   after.encode(),
+				Value: value,
+			})
 		}
 	}
 }
 
 // WalkLaneIndex visits the entries of one order, starting at from and ending before the number end, until visit returns false.
-func WalkLaneIndex(store change.Store, qid change.QID, from LaneKey, end uint64, visit func(k LaneKey, round uint32) bool) error {
+func WalkLaneIndex(
+	store change.Store, qid change.QID, from LaneKey, end uint64, visit func(k LaneKey, round uint32) bool,
+) error {
 	var bad error
-	err := store.LaneEntries(qid, from.encode(), LaneKey{Order: from.Order, N: end}.encode(), func(key, value []byte) bool {
+	to := LaneKey{Order: from.Order, N: end}
+	err := store.LaneEntries(qid, from.encode(), to.encode(), func(key, value []byte) bool {
 		k := change.Reader{Rest: key}
 		v := change.Reader{Rest: value}
-		at, version, round := LaneKey{LaneOrder(k.Byte()), k.Uint64(), k.Uint64()}, v.Byte(), v.Uvarint32()
+		at := LaneKey{LaneOrder(k.Byte()), k.Uint64(), k.Uint64()}
+		version := v.Byte()
+		round := v.Uvarint32()
 		if k.Failed || v.Failed || version != laneEntryVersion {
 			bad = fmt.Errorf("decode lane index: %w", change.ErrCorrupt)
 			return false

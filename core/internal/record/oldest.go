@@ -80,7 +80,8 @@ func (d *DelayedAges) Oldest(qid change.QID, st QueueState, newest change.Seq) (
 		d.life.Background(func() {
 			defer close(s.done)
 			s.err = d.search(s, qid, &st, newest)
-			if len(s.ranges) <= 1 && st.Delayed < minRangeMessages || s.err != nil {
+			small := len(s.ranges) <= 1 && st.Delayed < minRangeMessages
+			if small || s.err != nil {
 				d.mu.Lock()
 				defer d.mu.Unlock()
 				delete(d.latest, qid)
@@ -116,7 +117,9 @@ func (d *DelayedAges) join(qid change.QID) (s *ageSearch, isNew bool) {
 func (d *DelayedAges) Sweep() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	maps.DeleteFunc(d.latest, func(_ change.QID, s *ageSearch) bool { return s.finished() && time.Since(s.started) > keepRanges })
+	maps.DeleteFunc(d.latest, func(_ change.QID, s *ageSearch) bool {
+		return s.finished() && time.Since(s.started) > keepRanges
+	})
 }
 
 // search updates s.ranges until the first one holds the lane's oldest message.
@@ -124,7 +127,8 @@ func (d *DelayedAges) search(s *ageSearch, qid change.QID, st *QueueState, newes
 	byAge := func(a, b ageRange) int { return cmp.Compare(a.at, b.at) }
 	for len(s.ranges) > 0 {
 		r := s.ranges[0]
-		rec, err := d.store.Message(change.Ref{QID: qid, Place: change.Place{Kind: change.PlaceDelayed, N: r.oldest.due}, Seq: r.oldest.seq})
+		place := change.Place{Kind: change.PlaceDelayed, N: r.oldest.due}
+		rec, err := d.store.Message(change.Ref{QID: qid, Place: place, Seq: r.oldest.seq})
 		if err != nil || rec != nil {
 			return err
 		}
@@ -152,10 +156,14 @@ func (d *DelayedAges) search(s *ageSearch, qid change.QID, st *QueueState, newes
 }
 
 // scan divides the messages within the given range into ranges of the given size. It skips the messages after newest.
-func (d *DelayedAges) scan(qid change.QID, within ageRange, newest change.Seq, size int64) (ranges []ageRange, err error) {
+func (d *DelayedAges) scan(
+	qid change.QID, within ageRange, newest change.Seq, size int64,
+) (ranges []ageRange, err error) {
 	var n int64
-	err = d.store.Delayed(qid, within.first.due, within.first.seq, within.last.due+1, func(due uint64, s change.Seq, rec []byte) bool {
-		if due == within.last.due && s > within.last.seq || d.life.Stopped() {
+	first, last := within.first, within.last
+	err = d.store.Delayed(qid, first.due, first.seq, last.due+1, func(due uint64, s change.Seq, rec []byte) bool {
+		pastEnd := due == last.due && s > last.seq
+		if pastEnd || d.life.Stopped() {
 			return false
 		}
 		if s > newest || message.CheckRecord(rec) != nil {

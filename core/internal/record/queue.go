@@ -154,8 +154,10 @@ func (r *Queue) HasDiscardingDefaults() bool {
 	if d := c.Defaults; d != nil {
 		return d.Overflow == settings.OverflowDropOldest && d.MaxMessages == 1_000_000 && d.MaxBytes == 1<<30
 	}
-	return r.Creator == nil && c.Charge == settings.ChargeQueue ||
-		c.Charge == settings.ChargeNone && c.Overflow == settings.OverflowDropOldest && c.Retention == settings.DefaultRetention
+	if c.Charge == settings.ChargeNone {
+		return c.Overflow == settings.OverflowDropOldest && c.Retention == settings.DefaultRetention
+	}
+	return r.Creator == nil && c.Charge == settings.ChargeQueue
 }
 
 // removeDefaultLimits removes the size limits of c that nobody has chosen.
@@ -287,10 +289,20 @@ func DecodeQueueState(b []byte) (QueueState, error) {
 	}
 	cursor := change.Seq(f[4])
 	return QueueState{
-		Messages: int64(f[0]), Bytes: int64(f[1]), Received: int64(f[2]), Delayed: int64(f[3]), Cursor: cursor, DueCursor: f[5],
-		Ordinal: f[6], OldestAt: int64(f[7]),
-		OldState: decodeSeqDelta(f[8], cursor), Watermark: decodeSeqDelta(f[9], cursor), DueSeq: decodeSeqDelta(f[10], cursor),
-		Shared: int64(f[11]), IndexFrom: change.Seq(f[12]), SharedBytes: int64(f[13]), Publishers: string(r.Rest[:f[14]]),
+		Messages:  int64(f[0]),
+		Bytes:     int64(f[1]),
+		Received:  int64(f[2]),
+		Delayed:   int64(f[3]),
+		Cursor:    cursor,
+		DueCursor: f[5],
+		Ordinal:   f[6], OldestAt: int64(f[7]),
+		OldState:    decodeSeqDelta(f[8], cursor),
+		Watermark:   decodeSeqDelta(f[9], cursor),
+		DueSeq:      decodeSeqDelta(f[10], cursor),
+		Shared:      int64(f[11]),
+		IndexFrom:   change.Seq(f[12]),
+		SharedBytes: int64(f[13]),
+		Publishers:  string(r.Rest[:f[14]]),
 	}, nil
 }
 

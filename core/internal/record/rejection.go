@@ -48,11 +48,17 @@ func (r *Rejection) Append(b []byte) []byte {
 func DecodeRejection(b []byte) (Rejection, error) {
 	in := change.Reader{Rest: b}
 	version := in.Byte()
-	r := Rejection{Reason: message.DeadLetterReason(in.Byte()), Queue: string(in.Bytes()), Fallback: string(in.Bytes()), Cause: string(in.Bytes())}
+	r := Rejection{
+		Reason:   message.DeadLetterReason(in.Byte()),
+		Queue:    string(in.Bytes()),
+		Fallback: string(in.Bytes()),
+		Cause:    string(in.Bytes()),
+	}
 	for len(in.Rest) > 0 && !in.Failed {
 		r.Seqs = append(r.Seqs, change.Seq(in.Uint64()))
 	}
-	if in.Failed || version != rejectionVersion || r.Reason == message.DeadLetterNone || r.Reason > message.DeadLetterRejected {
+	knownReason := r.Reason != message.DeadLetterNone && r.Reason <= message.DeadLetterRejected
+	if in.Failed || version != rejectionVersion || !knownReason {
 		return Rejection{}, fmt.Errorf("invalid rejection record: %w", change.ErrCorrupt)
 	}
 	return r, nil

@@ -18,7 +18,9 @@ const (
 
 // EstimateMessages estimates how many of a queue's messages before end match. It counts a small queue exactly. Of a
 // large one, it reads the lane records and a bounded sample of the messages.
-func EstimateMessages(store change.Store, qid change.QID, st QueueState, end change.Seq, match func(change.Place, []byte) bool) (int64, error) {
+func EstimateMessages(
+	store change.Store, qid change.QID, st QueueState, end change.Seq, match func(change.Place, []byte) bool,
+) (int64, error) {
 	defer store.HoldCache()()
 	size := min(max(sampleBytes/(1+st.Bytes/max(st.Messages, 1)), 8*probeMessages), sampleMessages)
 	step := 1 + st.Messages/size

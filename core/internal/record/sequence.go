@@ -43,7 +43,11 @@ func FirstSeq(now time.Time, limit change.Seq) (change.Seq, error) {
 
 // PutSeq returns the edit that stores a sequence number in the named record.
 func PutSeq(name string, s change.Seq) change.Edit {
-	return change.Edit{Kind: change.EditPutRecord, Key: []byte(name), Value: binary.BigEndian.AppendUint64([]byte{seqVersion}, uint64(s))}
+	return change.Edit{
+		Kind:  change.EditPutRecord,
+		Key:   []byte(name),
+		Value: binary.BigEndian.AppendUint64([]byte{seqVersion}, uint64(s)),
+	}
 }
 
 // ReadSeq returns the number that PutSeq stored, or 0 if the record does not exist.

@@ -47,5 +47,9 @@ func DeadLetterOf(key string) string {
 
 // PutSource returns the edit that stores a source record.
 func PutSource(deadLetter, source string) change.Edit {
-	return change.Edit{Kind: change.EditPutRecord, Key: []byte(SourcePrefix(deadLetter) + source), Value: []byte{sourceVersion}}
+	return change.Edit{
+		Kind:  change.EditPutRecord,
+		Key:   []byte(SourcePrefix(deadLetter) + source),
+		Value: []byte{sourceVersion},
+	}
 }

@@ -63,7 +63,9 @@ func (x *SourceIndex) load() {
 // Put records that the named queue has changed its dead-letter queue. The last two arguments name the old and the
 // new dead-letter queue. An empty name means none. Put passes its edits to write.
 func (x *SourceIndex) Put(write func(change.Edit), name, before, now string) {
-	if before, now = settings.DeadLetterName(before, name), settings.DeadLetterName(now, name); before == now {
+	before = settings.DeadLetterName(before, name)
+	now = settings.DeadLetterName(now, name)
+	if before == now {
 		return
 	}
 	if before != "" {

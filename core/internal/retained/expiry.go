@@ -71,7 +71,8 @@ type expiryPage struct {
 
 // readExpiry reads the first page of r.
 func (s *Store) readExpiry(r due.Range) (expiryPage, error) {
-	page, now := expiryPage{earliest: due.Never}, s.clock.Now()
+	page := expiryPage{earliest: due.Never}
+	now := s.clock.Now()
 	var bad error
 	err := s.index.SeekRecords(Prefix, Prefix+r.From, func(name string, rec []byte) (string, bool) {
 		topic := name[len(Prefix):]

@@ -178,7 +178,11 @@ func readPublishers(store change.Index, policy *quota.Policy, after string) ([]p
 			if user != string(v[publisherHeader:]) { // consecutive charges share one copy of the name
 				user = string(v[publisherHeader:])
 			}
-			page = append(page, publisher{topic: name[len(publisherPrefix):], user: user, id: message.ID(v[1:publisherHeader])})
+			page = append(page, publisher{
+				topic: name[len(publisherPrefix):],
+				user:  user,
+				id:    message.ID(v[1:publisherHeader]),
+			})
 		}
 		return len(page) < pageSize
 	})

@@ -59,7 +59,7 @@ func (o *object) put(key string, n *node) {
 	case n.kind == nodeObject && last.kind == nodeObject:
 		last.object.merge(n.object)
 		last.unresolved = last.unresolved || n.unresolved
-	case n.unresolved || n.kind == nodeObject && last.unresolved:
+	case n.unresolved, n.kind == nodeObject && last.unresolved:
 		f.history = append(f.history, n)
 	default:
 		f.history = []*node{n}

@@ -60,7 +60,14 @@ type session struct {
 // read parses one file. For an included file, base is the key path at which the include statement appears. For example,
 // a.b { include "x.conf" } gives the base [a b].
 func (s *session) read(text []byte, name string, base []string, depth int) (*object, error) {
-	p := &parser{session: s, text: strings.TrimPrefix(string(text), "\ufeff"), file: name, line: 1, base: base, depth: depth}
+	p := &parser{
+		session: s,
+		text:    strings.TrimPrefix(string(text), "\ufeff"),
+		file:    name,
+		line:    1,
+		base:    base,
+		depth:   depth,
+	}
 	s.bytes += len(text)
 	if s.bytes > MaxTextBytes {
 		return nil, p.fail(p.here(), "the input and its includes total more than %d bytes", MaxTextBytes)
@@ -171,7 +178,7 @@ func (p *parser) skip(lines bool) (newline bool) {
 // newline does not count as white space.
 func spaceAt(s string) int {
 	r, n := utf8.DecodeRuneInString(s)
-	if r == ' ' || r == '\t' || r == '\r' || r == '\f' || r == '\v' || r == '\u00a0' || r == '\ufeff' || r == '\u2028' || r == '\u3000' {
+	if strings.ContainsRune(" \t\r\f\v\u00a0\ufeff\u2028\u3000", r) {
 		return n
 	}
 	return 0
@@ -314,7 +321,7 @@ func (p *parser) value(path []string) (*node, error) {
 			p.at += n
 		}
 		space := p.text[spaceStart:p.at]
-		if c := p.peek(); p.at >= len(p.text) || c == '\n' || c == ',' || c == '}' || c == ']' || c == '#' || p.starts("//") {
+		if p.at >= len(p.text) || strings.IndexByte("\n,}]#", p.peek()) >= 0 || p.starts("//") {
 			break
 		}
 		if len(parts) > 0 && space != "" {
@@ -332,7 +339,8 @@ func (p *parser) value(path []string) (*node, error) {
 	case 1:
 		return parts[0], nil
 	}
-	return &node{kind: nodeConcat, pos: start, parts: parts, unresolved: slices.ContainsFunc(parts, func(n *node) bool { return n.unresolved })}, nil
+	unresolved := slices.ContainsFunc(parts, func(n *node) bool { return n.unresolved })
+	return &node{kind: nodeConcat, pos: start, parts: parts, unresolved: unresolved}, nil
 }
 
 // part parses one piece of a value, such as a string, object, list or substitution. For example, the value

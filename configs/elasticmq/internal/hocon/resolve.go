@@ -107,7 +107,8 @@ func (r *resolver) valueAt(f *field, i int) (*Value, error) {
 		return r.add(before, n)
 	}
 	v, err := r.node(n)
-	if err != nil || i == 0 || v != nil && v.kind != Object {
+	hidesEarlier := v != nil && v.kind != Object
+	if err != nil || i == 0 || hidesEarlier {
 		return v, err
 	}
 	before, err := r.valueAt(f, i-1)
@@ -148,7 +149,13 @@ func (r *resolver) merge(below, above *Value) (*Value, error) {
 	if err := r.spend(1+len(below.keys)+len(above.keys), above.pos); err != nil {
 		return nil, err
 	}
-	v := &Value{kind: Object, pos: above.pos, keys: slices.Clone(below.keys), fields: maps.Clone(below.fields), size: below.size}
+	v := &Value{
+		kind:   Object,
+		pos:    above.pos,
+		keys:   slices.Clone(below.keys),
+		fields: maps.Clone(below.fields),
+		size:   below.size,
+	}
 	for _, key := range above.keys {
 		child := above.fields[key]
 		if old := v.fields[key]; old.Kind() == Object && child.kind == Object {
@@ -221,7 +228,10 @@ func (r *resolver) substitute(n *node) (*Value, error) {
 	if n.optional {
 		return nil, nil
 	}
-	return nil, &Error{Pos: n.pos, Message: fmt.Sprintf("undefined substitution %s: not found in the file or the environment", name)}
+	return nil, &Error{
+		Pos:     n.pos,
+		Message: fmt.Sprintf("undefined substitution %s: not found in the file or the environment", name),
+	}
 }
 
 // lookup returns the value at path, or nil. It avoids resolving whole objects along the path, because that could create
