@@ -2,7 +2,6 @@ package storage
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -60,14 +59,7 @@ func (d *DB) Revert(s Snapshot, keep, drop []string) error {
 	}
 	d.pipe.drain()
 	b := d.pebble.NewBatch()
-	lower, upper := stateBounds()
-	err := cmp.Or(b.DeleteRange(lower, upper, nil), s.addTo(b, keep, drop))
-	var kept Snapshot
-	for _, prefix := range keep {
-		first := append([]byte{spaceRecord}, prefix...)
-		err = cmp.Or(err, d.copyRange(&kept, first, successor(bytes.Clone(first)), math.MaxInt))
-	}
-	if err := cmp.Or(err, kept.addTo(b)); err != nil {
+	if err := d.replaceState(b, s, keep, drop); err != nil {
 		return errors.Join(err, b.Close())
 	}
 	done := make(chan error, 1)
@@ -76,18 +68,41 @@ func (d *DB) Revert(s Snapshot, keep, drop []string) error {
 	if err := <-done; err != nil {
 		return err
 	}
+	lower, upper := stateBounds()
 	d.reclaim.freeNow(keySpan{lower, upper})
 	return nil
 }
 
+// replaceState adds to b the writes that replace the stored state by s. Named records that start with a prefix in keep
+// stay as they are, and those that start with one in drop are deleted.
+func (d *DB) replaceState(b *pebble.Batch, s Snapshot, keep, drop []string) error {
+	lower, upper := stateBounds()
+	if err := b.DeleteRange(lower, upper, nil); err != nil {
+		return err
+	}
+	if err := s.addTo(b, keep, drop); err != nil {
+		return err
+	}
+	var kept Snapshot
+	for _, prefix := range keep {
+		first := append([]byte{spaceRecord}, prefix...)
+		if err := d.copyRange(&kept, first, successor(bytes.Clone(first)), math.MaxInt); err != nil {
+			return err
+		}
+	}
+	return kept.addTo(b)
+}
+
 // addTo writes the entries to b, except for the named records that start with one of the given prefixes.
-func (s Snapshot) addTo(b *pebble.Batch, except ...[]string) (err error) {
+func (s Snapshot) addTo(b *pebble.Batch, except ...[]string) error {
 	prefixes := slices.Concat(except...)
 	for _, e := range s.entries {
 		matches := func(prefix string) bool { return bytes.HasPrefix(e.key[1:], []byte(prefix)) }
 		if e.key[0] != spaceRecord || !slices.ContainsFunc(prefixes, matches) {
-			err = cmp.Or(err, b.Set(e.key, e.value, nil))
+			if err := b.Set(e.key, e.value, nil); err != nil {
+				return err
+			}
 		}
 	}
-	return err
+	return nil
 }

@@ -129,7 +129,8 @@ func Repair(store Store) ([]Queue, error) {
 
 func (rp *repairer) put(e change.Edit) {
 	if rp.edits = append(rp.edits, e); len(rp.edits) == batchEdits {
-		rp.err = cmp.Or(rp.err, rp.store.Commit(rp.edits))
+		err := rp.store.Commit(rp.edits)
+		rp.err = cmp.Or(rp.err, err)
 		rp.edits = nil
 	}
 }

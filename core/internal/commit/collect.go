@@ -47,7 +47,9 @@ func (rp *Reaper) CollectBodies() {
 	rp.seq.Flush() // every earlier reference is now in the store
 	err := record.WalkQueues(rp.store, c.markQueue)
 	for i := 0; i < len(c.segments) && err == nil; i++ {
-		err = cmp.Or(c.sweep(c.segments[i]), c.pace())
+		if err = c.sweep(c.segments[i]); err == nil {
+			err = c.pace()
+		}
 	}
 	if err != nil {
 		rp.life.LogError("failed to remove unused shared bodies", err)
@@ -76,7 +78,12 @@ func (c *bodyCollection) markQueue(qid change.QID) error {
 		next:   change.Ref{Seq: min(st.OldState, st.Cursor)},
 	}
 	var found []message.BodyRef
-	for err = cmp.Or(err, c.pace()); walk.shared && err == nil; err = cmp.Or(err, c.pace()) {
+	for {
+		stopped := c.pace() // also after an error, because the collection continues past a damaged queue
+		err = cmp.Or(err, stopped)
+		if err != nil || !walk.shared {
+			break
+		}
 		found = found[:0]
 		err = walk.walkPage(c.store, func(_ change.Ref, rec []byte) {
 			if message.CheckRecord(rec) != nil {

@@ -232,10 +232,11 @@ func (r *ReapTask) walkPage(store change.Store, visit func(r change.Ref, rec []b
 		})
 		if room > 0 {
 			r.next = change.Ref{Place: change.Place{Kind: change.PlaceDelayed}}
-			err = cmp.Or(err, store.Lanes(r.qid, p, func(next change.Place, _ []byte) bool {
+			lanesErr := store.Lanes(r.qid, p, func(next change.Place, _ []byte) bool {
 				r.next.Place = next
 				return false
-			}))
+			})
+			err = cmp.Or(err, lanesErr)
 		}
 	}
 	return err

@@ -1,7 +1,6 @@
 package record
 
 import (
-	"cmp"
 	"math"
 
 	"github.com/leasemq/broker/core/change"
@@ -49,15 +48,18 @@ func WalkMessages(store change.Store, qid change.QID, visit func(change.Ref, []b
 		return check(change.Place{Kind: change.PlaceDelayed, N: due}, s, rec)
 	})
 	for lane, more := (change.Place{}), true; more && err == nil; {
-		readErr := store.Messages(qid, lane, 0, math.MaxUint64, func(s change.Seq, rec []byte) bool {
+		err = store.Messages(qid, lane, 0, math.MaxUint64, func(s change.Seq, rec []byte) bool {
 			return check(lane, s, rec)
 		})
+		if err != nil {
+			return err
+		}
 		more = false
-		err = cmp.Or(readErr, store.Lanes(qid, lane, func(next change.Place, _ []byte) bool {
+		err = store.Lanes(qid, lane, func(next change.Place, _ []byte) bool {
 			lane = next
 			more = true
 			return false
-		}))
+		})
 	}
 	return err
 }

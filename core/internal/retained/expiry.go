@@ -23,7 +23,8 @@ func (s *Store) Sweep() {
 	s.seq.Flush() // makes earlier publishes visible to the scan
 	var failed error
 	for _, r := range ranges {
-		failed = cmp.Or(failed, s.sweepRange(r))
+		err := s.sweepRange(r) // a failure must not hold up the other ranges
+		failed = cmp.Or(failed, err)
 	}
 	if failed != nil {
 		s.life.LogError("failed to expire retained messages", failed)
@@ -37,7 +38,8 @@ func (s *Store) sweepRange(r due.Range) error {
 		durable := s.seq.DurableBatch()
 		page, err := s.readExpiry(r)
 		for _, topic := range page.expired {
-			err = cmp.Or(err, s.drop(topic, durable))
+			dropErr := s.drop(topic, durable) // even if the page was read only in part
+			err = cmp.Or(err, dropErr)
 		}
 		if err != nil {
 			s.expiry.Schedule(r.From, 0)
