@@ -27,8 +27,9 @@ type pagedGroups struct {
 	// The groups from delayedFrom on wait for a FIFO queue's delay. It is change.MaxSeq if no such group is known.
 	delayedFrom change.Seq
 	indexFrom   change.Seq // see record.QueueState.IndexFrom; 0 while the index is being built
-	// backlog is set while receives have yet to reach the end of the index. A send then does not keep its group in memory.
-	backlog bool
+	// catchingUp is set while receives have yet to reach the end of the index. A send then does not keep its group in
+	// memory.
+	catchingUp bool
 
 	// Round-robin receives pass through the index in rounds, and skip the groups that have had their turn.
 	round               uint32
@@ -61,7 +62,7 @@ func (ls *Set) resetPaged(st *record.QueueState) {
 		g.placeholder.Next = st.IndexFrom
 		g.maxHead = ls.DurableTail
 		g.expiresFrom = 0
-		g.backlog = true
+		g.catchingUp = true
 		ls.paged = g
 	}
 }
@@ -199,7 +200,7 @@ func (dp *Dispatcher) pageOutIdle() {
 	for _, l := range ls.ByPlace {
 		if dp.mayPageOut(l) {
 			dp.pageOut(l)
-			g.backlog = true
+			g.catchingUp = true
 		}
 	}
 	dp.removeFromSchedule(func(l *Lane) bool { return !ls.Contains(l) && l != &g.placeholder })
@@ -247,10 +248,10 @@ func (ls *Set) advanceIndexFrom() {
 }
 
 // Published is called instead of Schedule when the messages after old have become durable, and the selectors have seen them. If
-// the queue has a backlog of groups in storage, an idle lane joins that backlog.
+// other groups are waiting in storage, an idle lane joins them.
 func (dp *Dispatcher) Published(l *Lane, old change.Seq) {
 	ls := dp.lanes
-	if ls.paged == nil || !ls.paged.backlog || l.InRing || l.Asleep {
+	if ls.paged == nil || !ls.paged.catchingUp || l.InRing || l.Asleep {
 		dp.Schedule(l)
 		return
 	}

@@ -195,7 +195,7 @@ func (g *pagedGroups) advance(p *groupPage) {
 	case change.Seq(p.from.N) > l.Next: // older groups are still paged out
 	case change.Seq(next) > g.maxHead:
 		l.Next = change.MaxSeq
-		g.backlog = false
+		g.catchingUp = false
 	default:
 		l.Next = max(l.Next, change.Seq(next))
 	}
@@ -250,7 +250,7 @@ func (pg *Pager) readGroups(c *Candidate) error {
 		l.awaitsTurn = ls.Ready(l)
 	}
 	if next > last && p.skipped == 0 {
-		g.backlog = false // steady sends would otherwise keep the receives from ever catching up
+		g.catchingUp = false // steady sends would otherwise keep the receives from ever catching up
 	}
 	if roundRobin {
 		g.roundNext = next
