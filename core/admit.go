@@ -139,7 +139,9 @@ func (q *queue) refusesLocked(n, size int64) bool {
 func (q *queue) wouldExceedLocked(n, size int64) bool {
 	maxMessages := q.rec.PartitionLimit(q.rec.Config.MaxMessages)
 	maxBytes := q.rec.PartitionLimit(q.rec.Config.MaxBytes)
-	return maxMessages > 0 && q.journal.State.Messages+n > maxMessages || maxBytes > 0 && q.journal.State.Bytes+size > maxBytes
+	tooMany := maxMessages > 0 && q.journal.State.Messages+n > maxMessages
+	tooLarge := maxBytes > 0 && q.journal.State.Bytes+size > maxBytes
+	return tooMany || tooLarge
 }
 
 // checkSpaceLocked returns ErrQuota if the queue's payer has no space in the store for size more bytes.
@@ -155,7 +157,8 @@ func (l *queueOpsList) start() error {
 		return e.sizes.bodyTooLarge(l.body)
 	case l.size <= maxFreeBytes:
 	case l.size > l.limits().messages:
-		return fmt.Errorf("%w: one publish or transaction can store at most %d MiB", ErrTooLarge, l.limits().messages>>20)
+		return fmt.Errorf("%w: one publish or transaction can store at most %d MiB",
+			ErrTooLarge, l.limits().messages>>20)
 	case !l.takeTurn():
 		return context.Canceled
 	case !l.publisher.Serial:

@@ -45,7 +45,8 @@ func decodePublisherShares(stored string) *publisherShares {
 
 // feedsRemote reports whether q, which gets a copy for b, is the queue of a link or the internal queue of a Subscription.
 func (b *binding) feedsRemote(q *queue) bool {
-	return b.feedsLink() || b.subscribed != nil && q.internal
+	feedsSubscription := b.subscribed != nil && q.internal
+	return b.feedsLink() || feedsSubscription
 }
 
 // publishersLocked returns the publishers' shares, without the messages that have left the queue.
@@ -57,7 +58,8 @@ func (q *queue) publishersLocked() *publisherShares {
 	st := &q.journal.State
 	s.messages.Resize(st.Messages)
 	s.bytes.Resize(st.Bytes)
-	if q.rec.Config.Overflow == settings.OverflowDropOldest { // a flood must not be credited with the messages that it pushes out
+	if q.rec.Config.Overflow == settings.OverflowDropOldest {
+		// a flood must not be credited with the messages that it pushes out
 		s.messages.Age()
 		s.bytes.Age()
 	}
@@ -84,8 +86,10 @@ func (s *publisherShares) check(rec *record.Queue, user string, n, size int64) e
 		}
 		return b.Exceeds(user, more, limit)
 	}
-	if exceeds(&s.messages, n, rec.PartitionLimit(cfg.MaxMessages)) || exceeds(&s.bytes, size, rec.PartitionLimit(cfg.MaxBytes)) {
-		return fmt.Errorf("%w: the messages of %v have used their share of the queue's max_messages or max_size", ErrQuota, budget.Payer{User: user})
+	if exceeds(&s.messages, n, rec.PartitionLimit(cfg.MaxMessages)) ||
+		exceeds(&s.bytes, size, rec.PartitionLimit(cfg.MaxBytes)) {
+		return fmt.Errorf("%w: the messages of %v have used their share of the queue's max_messages or max_size",
+			ErrQuota, budget.Payer{User: user})
 	}
 	return nil
 }

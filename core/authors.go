@@ -11,7 +11,8 @@ import (
 //
 // Unstable: for use by the broker's own packages.
 type Authors struct {
-	Creator  string                                // the user who pays for the queue; empty for the operator or an anonymous client
+	// Creator is the user who pays for the queue. It is empty for the operator or an anonymous client.
+	Creator  string
 	Rules    map[settings.Destination]*access.User // who chose each forwarding target and the dead-letter queue
 	Bindings map[string][]access.User              // 1 to MaxBindingUsers users for each topic filter
 }

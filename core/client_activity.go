@@ -16,7 +16,12 @@ func ReportDeliveries(to *activity.Source, queue string, sent []Delivery) {
 	for i := range sent {
 		d := &sent[i]
 		e := activity.Event{
-			Kind: activity.Deliver, Queue: queue, Topic: string(d.Topic), MessageID: d.ID.String(), Sequence: uint64(d.Receipt.Ref.Seq), Bytes: len(d.Body),
+			Kind:      activity.Deliver,
+			Queue:     queue,
+			Topic:     string(d.Topic),
+			MessageID: d.ID.String(),
+			Sequence:  uint64(d.Receipt.Ref.Seq),
+			Bytes:     len(d.Body),
 		}
 		if d.Redelivered {
 			e.Detail = "redelivered"
@@ -28,14 +33,19 @@ func ReportDeliveries(to *activity.Source, queue string, sent []Delivery) {
 // publishReporter returns the function that reports the outcome of publishing m.
 func (c *Client) publishReporter(to Target, m *Message) func(error) {
 	e := activity.Event{
-		Kind: activity.Publish, Queue: strings.Clone(to.Queue), Topic: strings.Clone(to.Topic), MessageID: m.ID.String(), Bytes: len(m.Body),
+		Kind:      activity.Publish,
+		Queue:     strings.Clone(to.Queue),
+		Topic:     strings.Clone(to.Topic),
+		MessageID: m.ID.String(),
+		Bytes:     len(m.Body),
 	}
 	if to.Retain {
 		e.Detail = "retained"
 	}
 	return func(err error) {
 		if err != nil {
-			e.MessageID, e.Reason = "", err.Error()
+			e.MessageID = ""
+			e.Reason = err.Error()
 		}
 		c.Activity.Report(e)
 	}
@@ -48,9 +58,15 @@ func (c *Client) reportSettlements(queue, detail string, settlements ...Settleme
 	}
 	for _, s := range settlements {
 		if s.Handle != "" {
-			s.Receipt, _ = c.engine.receipts.ParseHandle(s.Handle) // an invalid handle, or another shard's, shows no sequence
+			// An invalid handle, or another shard's, shows no sequence.
+			s.Receipt, _ = c.engine.receipts.ParseHandle(s.Handle)
 		}
-		e := activity.Event{Kind: activity.Reject, Queue: strings.Clone(queue), Sequence: uint64(s.Receipt.Ref.Seq), Detail: detail}
+		e := activity.Event{
+			Kind:     activity.Reject,
+			Queue:    strings.Clone(queue),
+			Sequence: uint64(s.Receipt.Ref.Seq),
+			Detail:   detail,
+		}
 		switch s.Action {
 		case SettleDelete:
 			e.Kind = activity.Acknowledge

@@ -167,7 +167,8 @@ func (e *Engine) WithPermissions(c *Client, key string) (*Client, error) {
 		return c, nil
 	}
 	if c.keyOf(r) != key {
-		return nil, fmt.Errorf("%w: a change to the user's permissions has not reached all shards yet; try again", ErrShardUnavailable)
+		return nil, fmt.Errorf("%w: a change to the user's permissions has not reached all shards yet; try again",
+			ErrShardUnavailable)
 	}
 	limited := &Client{Done: c.Done, engine: e, principal: c.principal, isLocal: c.isLocal}
 	limited.principal.client = limited
@@ -282,7 +283,9 @@ func (c *Client) checkTopic(v access.Verb, filter string) error {
 }
 
 func (c *Client) checkTopicWith(r *access.Rights, v access.Verb, filter string) error {
-	if !c.allows(r, func(r *access.Rights) bool { return r.Topic(v, filter) }) || v&access.Write != 0 && c.engine.names.reservedTopic(filter) {
+	allowed := c.allows(r, func(r *access.Rights) bool { return r.Topic(v, filter) })
+	writesReserved := v&access.Write != 0 && c.engine.names.reservedTopic(filter)
+	if !allowed || writesReserved {
 		return &denial{user: c.principal.Name, kind: "topic", verb: v, resource: filter}
 	}
 	return nil
@@ -304,8 +307,10 @@ func (c *Client) check(v access.Verb, name string) error {
 // checkOwner returns ErrForbidden if name is reserved and the client may not use it in the way that v says. Any Broker
 // principal may see that an internal queue exists.
 func (c *Client) checkOwner(v access.Verb, name string) error {
-	switch p := &c.principal; {
-	case hasAnyPrefix(name, p.OwnedPrefixes), p.Broker && (v == 0 || p.Operator && v&access.Write == 0), !c.ReservedQueue(name):
+	p := &c.principal
+	operatorMay := p.Operator && v&access.Write == 0
+	brokerMay := p.Broker && (v == 0 || operatorMay)
+	if hasAnyPrefix(name, p.OwnedPrefixes) || brokerMay || !c.ReservedQueue(name) {
 		return nil
 	}
 	return &denial{kind: "queue", verb: v, resource: name, reserved: true}
@@ -411,7 +416,9 @@ func (e *Engine) granted(rec *record.Queue, to settings.Destination) bool {
 // authorizeDeclare checks that the client may create the queue. Declaring a queue that already exists needs less
 // permission: the queue only has to be visible to the client. If the client may see the existing queue but may not
 // create it, authorizeDeclare returns that queue and a nil error.
-func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *settings.QueueConfig, bindings []Binding) (existing Queue, err error) {
+func (c *Client) authorizeDeclare(
+	ctx context.Context, name string, cfg *settings.QueueConfig, bindings []Binding,
+) (existing Queue, err error) {
 	if err := c.checkOwner(access.Manage|access.Write, name); err != nil {
 		return Queue{}, c.auditDenial(err)
 	}
@@ -422,9 +429,11 @@ func (c *Client) authorizeDeclare(ctx context.Context, name string, cfg *setting
 	//   - Its queue is FIFO. It stores a deduplication entry for each copy, and a message group for each topic.
 	//
 	// So does raising a limit that the operator has set in a policy.
-	if err == nil && cfg.Charge == settings.ChargeSubscription &&
-		(cfg.Overflow == settings.OverflowReject || cfg.Kind == settings.KindFIFO || c.engine.resolver.raisesLimits(name, cfg, bindings)) {
-		err = c.checkQueue(access.Manage, name)
+	if err == nil && cfg.Charge == settings.ChargeSubscription {
+		affectsPublishers := cfg.Overflow == settings.OverflowReject || cfg.Kind == settings.KindFIFO
+		if affectsPublishers || c.engine.resolver.raisesLimits(name, cfg, bindings) {
+			err = c.checkQueue(access.Manage, name)
+		}
 	}
 	for i := range bindings {
 		if err == nil {
@@ -522,7 +531,8 @@ func (c *Client) authorizePublish(p *TopicPublish) error {
 	if c.principal.Broker && countExternal(p.Messages) == 0 {
 		return nil // the broker's own messages may use reserved topics
 	}
-	if strings.HasPrefix(p.Topic, replyTopicPrefix) && !p.Retain && !slices.ContainsFunc(p.Messages, func(m Message) bool { return m.Delay > 0 }) {
+	delayed := func(m Message) bool { return m.Delay > 0 }
+	if strings.HasPrefix(p.Topic, replyTopicPrefix) && !p.Retain && !slices.ContainsFunc(p.Messages, delayed) {
 		if r := c.rights(); r != nil && !r.Topic(access.Write, p.Topic) && (p.Reply || c.isLiveReplyTopic(p.Topic)) {
 			p.ownerOnly = true
 			return nil
@@ -575,7 +585,8 @@ func (e *Engine) Reauthorize() {
 // enough if no connected client's permissions have changed.
 func (e *Engine) ReauthorizeStored() {
 	old := e.aclVersion.Load()
-	e.aclVersion.CompareAndSwap(old, newACLVersion(old.ended)) // fails only if another call has just started a new period
+	// The swap fails only if another call has just started a new period.
+	e.aclVersion.CompareAndSwap(old, newACLVersion(old.ended))
 }
 
 // Account returns the quota account of the client's user. If the client acts as the broker itself, the result is the
@@ -620,7 +631,10 @@ func (c *Client) limitRate(n int) error {
 // the broker itself, or c is anonymous and there is no ACL.
 func (c *Client) User() *access.User {
 	p := &c.principal
-	if p.Broker || p.Name == "" && c.engine.users.ACL() == nil {
+	if p.Broker {
+		return nil
+	}
+	if p.Name == "" && c.engine.users.ACL() == nil {
 		return nil
 	}
 	return &access.User{Name: p.Name, ClientID: p.ClientID, Groups: p.Groups, Listed: p.Listed}
@@ -628,7 +642,8 @@ func (c *Client) User() *access.User {
 
 // actAs returns a client with the current permissions of a result of Client.User.
 func (e *Engine) actAs(u access.User) *Client {
-	return &Client{engine: e, principal: Principal{Name: u.Name, ClientID: u.ClientID, Groups: u.Groups, Listed: u.Listed}}
+	p := Principal{Name: u.Name, ClientID: u.ClientID, Groups: u.Groups, Listed: u.Listed}
+	return &Client{engine: e, principal: p}
 }
 
 // actAfter is like actAs, with the permissions that the user would have after a change, which may be nil.

@@ -71,9 +71,10 @@ type Interceptor interface {
 	BeforePublish(context.Context, Principal, *Target, *Message) error
 }
 
-// A Validator is an [Interceptor] that changes nothing, and whose rules a client must not evade by sending through another
-// queue. Its BeforePublish is also called for each queue and topic to which a forwarding rule passes a message, on the shard
-// that applies the rule, and for each stricter queue that gets a copy from a topic, unless the subscriber may only read the topic.
+// A Validator is an [Interceptor] that changes nothing, and whose rules a client must not evade by sending through
+// another queue. Its BeforePublish is also called for each queue and topic to which a forwarding rule passes a message,
+// on the shard that applies the rule, and for each stricter queue that gets a copy from a topic, unless the subscriber
+// may only read the topic.
 type Validator interface {
 	Interceptor
 	// Stricter reports whether BeforePublish might reject a message for the queue that it accepts for the source. Dead letters
@@ -121,7 +122,8 @@ func (c *Client) checkUnvalidated(queue string, source Target) error {
 		return nil
 	}
 	if err := c.check(access.Manage, queue); err != nil {
-		return fmt.Errorf("%w: the queue validates its messages, so moving or dead-lettering to it needs the manage permission", err)
+		return fmt.Errorf("%w: the queue validates its messages, so moving or dead-lettering to it "+
+			"needs the manage permission", err)
 	}
 	return nil
 }
@@ -142,8 +144,11 @@ func (e *Engine) HookStats() HookStats {
 //
 // An interceptor may also reroute a message, that is, change its target. If any message was rerouted, the second result
 // has one txOp per message in the batch, which gives that message's final target.
-func (c *Client) intercept(ctx context.Context, queue string, p TopicPublish, batch []Message) ([]Message, []txOp, error) {
-	if len(c.engine.hooks.interceptors) == 0 || queue == "" && p.Topic == "" {
+func (c *Client) intercept(
+	ctx context.Context, queue string, p TopicPublish, batch []Message,
+) ([]Message, []txOp, error) {
+	noTarget := queue == "" && p.Topic == ""
+	if len(c.engine.hooks.interceptors) == 0 || noTarget {
 		return batch, nil, nil
 	}
 	if c.isLocal { // the interceptors have run, but on a shard that has no bindings
@@ -334,7 +339,9 @@ func (e *Engine) checkEdit(queue string, rerouted bool, original, edited *Messag
 //
 // An interceptor can also redirect a message to another queue or topic. Only a transaction can publish to several
 // destinations atomically, so interceptBatch then returns a Tx that holds all the messages. The caller must commit it.
-func (c *Client) interceptBatch(ctx context.Context, queue string, p TopicPublish, batch []Message) ([]Message, *Tx, error) {
+func (c *Client) interceptBatch(
+	ctx context.Context, queue string, p TopicPublish, batch []Message,
+) ([]Message, *Tx, error) {
 	msgs, ops, err := c.intercept(ctx, queue, p, batch)
 	if ops == nil {
 		return msgs, nil, err
@@ -349,7 +356,9 @@ func (t *Tx) addRerouted(ops []txOp) error {
 	if t.done || t.size+len(ops) > MaxTxOps {
 		return ErrInvalidArgument
 	}
-	t.ops, t.size, t.rerouted = append(t.ops, ops...), t.size+len(ops), true
+	t.ops = append(t.ops, ops...)
+	t.size += len(ops)
+	t.rerouted = true
 	for i := range ops {
 		if ops[i].topic != nil {
 			t.copies++
@@ -486,7 +495,8 @@ func (e *Engine) guardTracer(call func()) {
 
 // traced reports whether tracers or a connection trace follow the client's publishes.
 func (c *Client) traced() bool {
-	return len(c.engine.hooks.tracers) > 0 && !c.isLocal || c.Activity.Traced()
+	hasTracers := len(c.engine.hooks.tracers) > 0 && !c.isLocal
+	return hasTracers || c.Activity.Traced()
 }
 
 // emitDelivered emits an event.Delivered for each delivery. It does not wait for a commit, because a receive may write
@@ -497,7 +507,13 @@ func (c *Client) emitDelivered(queue string, deliveries []Delivery) {
 			if topic := deliveries[i].Topic; e.names.reservedTopic(unsafe.String(unsafe.SliceData(topic), len(topic))) {
 				continue
 			}
-			e.events.Emit(event.Event{Kind: event.Delivered, Queue: queue, User: c.principal.Name, ID: deliveries[i].ID, At: e.Now()})
+			e.events.Emit(event.Event{
+				Kind:  event.Delivered,
+				Queue: queue,
+				User:  c.principal.Name,
+				ID:    deliveries[i].ID,
+				At:    e.Now(),
+			})
 		}
 	}
 }
@@ -509,7 +525,8 @@ func (c *Client) PresenceObserved() bool { return c.engine.events.presence }
 // Connected emits event.Connected, and assigns a missing peer.ID. A frontend calls it after it has accepted a login,
 // and must close the returned Presence when the connection ends.
 func (c *Client) Connected(peer event.Peer) *Presence {
-	peer.ID, peer.ClientID = cmp.Or(peer.ID, NewMessageID().String()), eventName(peer.ClientID)
+	peer.ID = cmp.Or(peer.ID, NewMessageID().String())
+	peer.ClientID = eventName(peer.ClientID)
 	p := &Presence{client: c, peer: &peer}
 	p.emit(event.Event{Kind: event.Connected})
 	return p

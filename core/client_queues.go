@@ -27,7 +27,9 @@ func (c *Client) Declare(
 	return queue, created, err
 }
 
-func (c *Client) declare(ctx context.Context, name string, cfg settings.QueueConfig, bindings []Binding) (Queue, bool, error) {
+func (c *Client) declare(
+	ctx context.Context, name string, cfg settings.QueueConfig, bindings []Binding,
+) (Queue, bool, error) {
 	cfg.FillDefaults()
 	if r := c.router(); r != nil && c.engine.shard == HomeShard {
 		// The router calls back with c.Local(), which is authorized below.
@@ -64,7 +66,8 @@ func (c *Client) DeclareMemory(name string, cfg settings.QueueConfig, o *Owner, 
 	if err := c.checkOwner(access.Manage|access.Write, name); err != nil {
 		return Queue{}, c.auditDenial(err)
 	}
-	if err := c.checkUnvalidated(settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, name), Target{Queue: name}); err != nil {
+	deadLetterQueue := settings.DeadLetterName(cfg.Redelivery.DeadLetterQueue, name)
+	if err := c.checkUnvalidated(deadLetterQueue, Target{Queue: name}); err != nil {
 		return Queue{}, c.auditDenial(err)
 	}
 	if r := c.homeRouter(); r != nil {
@@ -204,7 +207,8 @@ func (c *Client) DeleteIf(ctx context.Context, name string, condition DeleteCond
 
 func (c *Client) deleteIfEmpty(ctx context.Context, name string) error {
 	if c.engine.shard != HomeShard {
-		return fmt.Errorf("%w: only shard %d can delete a queue on condition that it is empty", ErrInvalidArgument, HomeShard)
+		return fmt.Errorf("%w: only shard %d can delete a queue on condition that it is empty",
+			ErrInvalidArgument, HomeShard)
 	}
 	if r := c.router(); r != nil {
 		return r.DeleteIfEmpty(ctx, c, name)

@@ -101,15 +101,20 @@ func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, erro
 //
 // It is faster than those calls, because it publishes the messages together whenever that makes no other difference.
 func (c *Client) PublishTopicEach(p TopicPublish, refused func(error) error) error {
-	for all, n := p.Messages, c.topicBatchSize(&p); len(all) > 0; all = all[len(p.Messages):] {
-		p.Messages = all[:min(n, len(all))]
-		if err := c.PublishTopicAsync(p, nil); err != nil && n > 1 {
-			n, p.Messages = 1, nil // nothing was published; find out which messages are refused
-		} else if err != nil {
+	n := c.topicBatchSize(&p)
+	for rest := p.Messages; len(rest) > 0; {
+		p.Messages = rest[:min(n, len(rest))]
+		err := c.PublishTopicAsync(p, nil)
+		if err != nil && n > 1 {
+			n = 1 // nothing was published; find out which messages are refused
+			continue
+		}
+		if err != nil {
 			if err := refused(err); err != nil {
 				return err
 			}
 		}
+		rest = rest[len(p.Messages):]
 	}
 	return nil
 }

@@ -79,7 +79,8 @@ func (e *Engine) warnOfGrace() {
 	var examples []string
 	err := walkQueueRecords(e.store, func(qid QID, rec *record.Queue, st record.QueueState) (err error) {
 		rec = e.resolver.resolve(rec)
-		n, rule := st.Messages, e.idle.rule(rec)
+		n := st.Messages
+		rule := e.idle.rule(rec)
 		if rule.after > 0 && (rule.discard || n == 0) && rec.UsedUntil != 0 && rec.UsedUntil+ceilMS(rule.after) <= end {
 			idleQueues++
 		} else {
@@ -101,8 +102,10 @@ func (e *Engine) warnOfGrace() {
 		level = slog.LevelInfo
 	}
 	e.life.Log.Log(context.Background(), level, "expiry suspended after a restore or a gap in time",
-		"until", time.UnixMilli(end).UTC().Format(time.RFC3339), "messages", messages, "idle_queues", idleQueues, "examples", examples,
-		"remedy", "check the system clock; to keep the messages, consume them or run 'broker queue set NAME --retention 0s --idle-expiry 0s'")
+		"until", time.UnixMilli(end).UTC().Format(time.RFC3339),
+		"messages", messages, "idle_queues", idleQueues, "examples", examples,
+		"remedy", "check the system clock; to keep the messages, consume them "+
+			"or run 'broker queue set NAME --retention 0s --idle-expiry 0s'")
 }
 
 // walkQueueRecords calls visit for each stored queue. It skips a queue that is being deleted, or that is damaged and therefore
@@ -120,7 +123,9 @@ func walkQueueRecords(store Store, visit func(QID, *record.Queue, record.QueueSt
 }
 
 // countPastRetention counts the messages at the front of a queue's lanes whose retention period ends by the given time.
-func countPastRetention(store Store, qid QID, cfg *settings.QueueConfig, st record.QueueState, by int64, cancel <-chan struct{}) (n int64, err error) {
+func countPastRetention(
+	store Store, qid QID, cfg *settings.QueueConfig, st record.QueueState, by int64, cancel <-chan struct{},
+) (n int64, err error) {
 	if !cfg.PastRetention(st.OldestAt, by) {
 		return 0, nil
 	}
@@ -144,7 +149,8 @@ func MarkRestored(ctx context.Context, o Options) (expiring int64, err error) {
 		return 0, err
 	}
 	state.Restored = true
-	if err := commitNow(o.Committer, &change.Change{Time: o.Boot.LastTime, Edits: []change.Edit{state.Edit()}}); err != nil {
+	update := &change.Change{Time: o.Boot.LastTime, Edits: []change.Edit{state.Edit()}}
+	if err := commitNow(o.Committer, update); err != nil {
 		return 0, err
 	}
 	end := time.Now().Add(clock.DefaultGracePeriod).UnixMilli()

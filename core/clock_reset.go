@@ -62,7 +62,14 @@ func loadClock(o *Options, log *slog.Logger) (clock.State, error) {
 	if err = cmp.Or(stateErr, err); err != nil || distance == 0 {
 		return state, err
 	}
-	r := rewind{store: o.Store, committer: o.Committer, log: log, clock: state, from: o.Boot.LastTime, to: o.Boot.LastTime - int64(distance)}
+	r := rewind{
+		store:     o.Store,
+		committer: o.Committer,
+		log:       log,
+		clock:     state,
+		from:      o.Boot.LastTime,
+		to:        o.Boot.LastTime - int64(distance),
+	}
 	log.Warn("setting the broker time back", "from", time.UnixMilli(r.from).UTC(), "to", time.UnixMilli(r.to).UTC())
 	if err := cmp.Or(walkQueueRecords(o.Store, r.queue), r.skipDamage(r.retained()), r.skipDamage(r.broadcasts()), r.err); err != nil {
 		return state, err
@@ -97,7 +104,7 @@ func (r *rewind) add(edits ...change.Edit) bool {
 	const editOverhead = 256
 	for _, e := range edits {
 		r.edits = append(r.edits, e)
-		r.bytes = r.bytes + len(e.Value) + editOverhead
+		r.bytes += len(e.Value) + editOverhead
 	}
 	if r.err == nil && r.bytes >= commit.TargetBatchBytes {
 		r.err = commitNow(r.committer, &change.Change{Time: r.from, Edits: r.edits})
@@ -136,7 +143,8 @@ func (r *rewind) lane(ref Ref, value []byte) bool {
 	if old.EnqueuedAt <= r.to {
 		return true
 	}
-	st.Head.EnqueuedAt, st.Head.ExpiresAt = r.to, r.expiry(old.EnqueuedAt, old.ExpiresAt)
+	st.Head.EnqueuedAt = r.to
+	st.Head.ExpiresAt = r.expiry(old.EnqueuedAt, old.ExpiresAt)
 	edits := []change.Edit{{Kind: change.EditPutLane, Ref: ref, Value: st.Append(nil)}}
 	record.MoveHead(ref, old, st.Head, 0, func(e change.Edit) { edits = append(edits, e) })
 	return r.add(edits...)
@@ -182,7 +190,10 @@ func (r *rewind) message(ref Ref, rec []byte) bool {
 		}
 	}
 	// A message must not be overwritten, because its deletion removes only one version.
-	return r.add(change.Edit{Kind: change.EditDropMessage, Ref: ref}, change.Edit{Kind: change.EditPutMessage, Ref: next, Value: rec})
+	return r.add(
+		change.Edit{Kind: change.EditDropMessage, Ref: ref},
+		change.Edit{Kind: change.EditPutMessage, Ref: next, Value: rec},
+	)
 }
 
 func (r *rewind) retained() error {

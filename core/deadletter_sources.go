@@ -38,7 +38,10 @@ func (cat Catalog) DeadLetterFilter() (func(name string) bool, error) {
 	}
 	p := e.resolver.current()
 	hasSources := e.sources.Filter()
-	return func(name string) bool { return hasSources(name) || p != nil && namesDeadLetterQueue(p, name) }, nil
+	if p == nil {
+		return hasSources, nil
+	}
+	return func(name string) bool { return hasSources(name) || namesDeadLetterQueue(p, name) }, nil
 }
 
 func (e *Engine) storedSourceNames(c *Client, name, after string, max int) ([]string, error) {
@@ -138,7 +141,8 @@ func (r *resolver) inheritingSources(c *Client, name, after string, max int) (na
 		}
 		limit := len(names) + max
 		err = cmp.Or(err, c.engine.store.Names(prefix, after, func(source string, qid QID) bool {
-			if settings.DeadLetterName(configured, source) == name && c.check(0, source) == nil && r.inherits(p, source, qid, configured) {
+			matches := settings.DeadLetterName(configured, source) == name
+			if matches && c.check(0, source) == nil && r.inherits(p, source, qid, configured) {
 				names = append(names, source)
 			}
 			return len(names) < limit
@@ -177,7 +181,8 @@ func (r *resolver) addDeadLetterQueues(c *Client, names []string, after string, 
 		prefix, _, perQueue := strings.Cut(configured, settings.QueuePlaceholder)
 		err = cmp.Or(err, c.engine.store.Names(prefix, "", func(name string, _ QID) bool {
 			i, listed := slices.BinarySearchFunc(names, name, order)
-			if _, ok := settings.SourceInName(configured, name); ok && !listed && order(name, after) > 0 && c.check(0, name) == nil {
+			_, matches := settings.SourceInName(configured, name)
+			if matches && !listed && order(name, after) > 0 && c.check(0, name) == nil {
 				names = slices.Insert(names, i, name)
 				names = names[:min(len(names), max)]
 			}

@@ -25,7 +25,13 @@ type deadLetterTarget struct{ source *queue }
 // never creates the queue.
 func (t deadLetterTarget) expected() bool {
 	policy := &t.source.config().Redelivery
-	return policy.OnDemand() || policy.DeadLetterQueue != "" && (t.usable() || t.source.deadLetterRetryAt.Load() != 0)
+	switch {
+	case policy.OnDemand():
+		return true
+	case policy.DeadLetterQueue == "":
+		return false
+	}
+	return t.usable() || t.source.deadLetterRetryAt.Load() != 0
 }
 
 // usable reports whether resolve finds a queue.
@@ -43,7 +49,8 @@ func (t deadLetterTarget) takesExpired() bool { return t.source.config().Expired
 func (t deadLetterTarget) resolveFor(c *Client, s *Settlement) *queue {
 	q := t.source
 	cfg := q.config()
-	if !s.Action.mayDeadLetter() || !s.valid() || s.Action == SettleExpired && !cfg.ExpiredToDLQ {
+	discardsExpired := s.Action == SettleExpired && !cfg.ExpiredToDLQ
+	if !s.Action.mayDeadLetter() || !s.valid() || discardsExpired {
 		return nil
 	}
 	// Avoid creating a dead-letter queue before it is needed. Each receive can fail at most once, so a message has
@@ -121,7 +128,8 @@ func (t deadLetterTarget) ensure(name string, dedicated bool) *queue {
 	q := t.source
 	e := t.source.engine
 	dlq, err := e.acquire(name)
-	if errors.Is(err, ErrNoQueue) || err == nil && dlq.isDeleted() {
+	deleted := err == nil && dlq.isDeleted()
+	if errors.Is(err, ErrNoQueue) || deleted {
 		dlq.unref()
 		dlq, err = t.create(name, dedicated)
 	}
@@ -143,7 +151,8 @@ func (t deadLetterTarget) markUnusable(name string, reason error) {
 	e := t.source.engine
 	if now := e.clock.Now(); now >= q.deadLetterRetryAt.Load() {
 		q.deadLetterRetryAt.Store(now + deadLetterRetry.Milliseconds())
-		e.life.LogError("dead-letter queue is unusable; keeping messages", reason, "queue", q.name, "dead_letter_queue", name)
+		e.life.LogError("dead-letter queue is unusable; keeping messages", reason,
+			"queue", q.name, "dead_letter_queue", name)
 	}
 }
 
@@ -184,7 +193,8 @@ func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {
 	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	// The name normally decides the kind of queue. However, a policy can make the source a FIFO queue even though its
 	// name lacks ".fifo". Its dedicated dead-letter queue must then be a FIFO queue too.
-	if strings.HasSuffix(name, ".fifo") || dedicated && t.source.config().Kind == settings.KindFIFO {
+	dedicatedToFIFO := dedicated && t.source.config().Kind == settings.KindFIFO
+	if strings.HasSuffix(name, ".fifo") || dedicatedToFIFO {
 		cfg = settings.DefaultQueueConfig(settings.KindFIFO)
 	}
 	cfg.ForDeadLetters = true

@@ -49,7 +49,8 @@ func newDedupKeys(scope settings.DedupScope, m *Message) dedupKeys {
 	b = append(append(b, 0), m.DedupID...)
 	inQueue := sha256.Sum256(b[len(m.Group):])
 	inGroup := sha256.Sum256(b)
-	return dedupKeys{[2]dedupKey{settings.DedupQueue: dedupKey(inQueue[:16]), settings.DedupGroup: dedupKey(inGroup[:16])}, scope}
+	byScope := [2]dedupKey{settings.DedupQueue: dedupKey(inQueue[:16]), settings.DedupGroup: dedupKey(inGroup[:16])}
+	return dedupKeys{byScope, scope}
 }
 
 func (k *dedupKeys) current() dedupKey { return k.byScope[k.scope] }
@@ -120,7 +121,9 @@ func (e *Engine) Duplicates() int64 { return e.duplicates.Load() }
 
 // findOriginal returns the deduplication entry of the original message if d is a duplicate, and nil otherwise. For an
 // entry that is not durable yet, the second result is the number of the commit batch that will store the entry.
-func (o dedupOverlay) findOriginal(x *dedupIndex, qid QID, d *pendingMessage, now int64) (e *record.Dedup, batch uint64, err error) {
+func (o dedupOverlay) findOriginal(
+	x *dedupIndex, qid QID, d *pendingMessage, now int64,
+) (e *record.Dedup, batch uint64, err error) {
 	for _, scope := range [...]settings.DedupScope{settings.DedupGroup, settings.DedupQueue} {
 		key := d.dedup.byScope[scope]
 		p, ok := o[key]

@@ -44,7 +44,12 @@ func compareDemand(a, b Demand) int {
 	}
 	classA, atA := urgency(a)
 	classB, atB := urgency(b)
-	return cmp.Or(cmp.Compare(classA, classB), cmp.Compare(atB, atA), cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Selector, b.Selector))
+	return cmp.Or(
+		cmp.Compare(classA, classB),
+		cmp.Compare(atB, atA),
+		cmp.Compare(a.Queue, b.Queue),
+		cmp.Compare(a.Selector, b.Selector),
+	)
 }
 
 // Demand returns the demand on the readable queues with the given prefix, the most urgent first. There is demand while a

@@ -111,15 +111,22 @@ func (x lossEstimator) expiresSoon(before, after *record.Queue) bool {
 
 // pastRetention estimates the messages that have exceeded cfg.Retention and would not be dead-lettered.
 func (x lossEstimator) pastRetention(cfg *settings.QueueConfig) (int64, error) {
-	e, now := x.engine, x.engine.clock.Now()
+	e := x.engine
+	now := e.clock.Now()
 	if !cfg.PastRetention(x.state.OldestAt, now) {
 		return 0, nil
 	}
 	deadLetters := cfg.DeadLettersExpired() && cfg.Redelivery.DeadLetterQueue != ""
 	return record.EstimateMessages(e.store, x.qid, x.state, e.seq.LastSeq()+1, func(p Place, rec []byte) bool {
+		if lanes.TimesOf(rec, p).RetentionEnd(cfg) > now {
+			return false
+		}
 		var s Stored
-		return lanes.TimesOf(rec, p).RetentionEnd(cfg) <= now && (!deadLetters || message.Decode(rec, &s) != nil ||
-			s.DeadLetter.Reason == DeadLetterExpired || cfg.Redelivery.PersistentOnly && s.QoS() == 0)
+		if !deadLetters || message.Decode(rec, &s) != nil {
+			return true
+		}
+		excluded := cfg.Redelivery.PersistentOnly && s.QoS() == 0
+		return s.DeadLetter.Reason == DeadLetterExpired || excluded
 	})
 }
 
@@ -169,11 +176,15 @@ func (e *Engine) estimateCopy(rec record.Queue) inspect.Loss {
 
 // PreviewPolicies estimates what this shard would discard if p replaced the policies, and the edits were applied to the
 // queues that they name. It loads no queue, and omits those that lose nothing.
-func (e *Engine) PreviewPolicies(ctx context.Context, p settings.Policies, edits map[string]func(*settings.QueueConfig) error) ([]inspect.Loss, error) {
+func (e *Engine) PreviewPolicies(
+	ctx context.Context, p settings.Policies, edits map[string]func(*settings.QueueConfig) error,
+) ([]inspect.Loss, error) {
 	return e.resolver.losses(ctx, e.resolver.current(), p, edits)
 }
 
-func (r *resolver) losses(ctx context.Context, from, to settings.Policies, edits map[string]func(*settings.QueueConfig) error) (all []inspect.Loss, err error) {
+func (r *resolver) losses(
+	ctx context.Context, from, to settings.Policies, edits map[string]func(*settings.QueueConfig) error,
+) (all []inspect.Loss, err error) {
 	if len(edits) == 0 && reflect.DeepEqual(from, to) {
 		return nil, nil
 	}

@@ -32,9 +32,11 @@ type eventSource struct {
 func (s *eventSource) open(observers []event.Observer, log *slog.Logger) {
 	s.Start(observers, log)
 	s.consumers.totals = make(map[Target]int)
-	s.backlogs, s.unconsumed = s.Wants(event.QueueFull) || s.Wants(event.SlowConsumer), s.Wants(event.NoConsumer)
+	s.backlogs = s.Wants(event.QueueFull) || s.Wants(event.SlowConsumer)
+	s.unconsumed = s.Wants(event.NoConsumer)
 	s.presence = slices.ContainsFunc([]string{
-		event.Connected, event.Disconnected, event.ConsumerStarted, event.ConsumerStopped, event.SlowConsumer, event.NoConsumer,
+		event.Connected, event.Disconnected, event.ConsumerStarted, event.ConsumerStopped,
+		event.SlowConsumer, event.NoConsumer,
 	}, s.Wants)
 }
 
@@ -126,16 +128,18 @@ func (s *eventSource) checkBacklog(q *queue, pending []pendingMessage) {
 	var n, size int64
 	var last []byte
 	for i := range pending {
-		if d := &pending[i]; d.original == nil && d.sameAs == nil && d.skip != skipDuplicate && !q.engine.names.reservedTopic(recordTopic(d.rec)) {
-			n = n + 1
-			size = size + d.counted
+		d := &pending[i]
+		if !d.isDuplicate() && d.skip != skipDuplicate && !q.engine.names.reservedTopic(recordTopic(d.rec)) {
+			n++
+			size += d.counted
 			last = d.rec
 		}
 	}
 	if n == 0 {
 		return
 	}
-	w, now := &q.backlog, q.engine.Now()
+	w := &q.backlog
+	now := q.engine.Now()
 	since := w.unreadSince.Load()
 	if since == 0 {
 		since = now
@@ -153,8 +157,11 @@ func (s *eventSource) checkBacklog(q *queue, pending []pendingMessage) {
 		report(event.QueueFull)
 	}
 	// A queue with selectors never counts as stalled, because its ready messages may simply match no selector.
-	stalled := now-since >= stalledAfterMS && q.lanes.Available() && len(q.dispatch.Selectors.Cursors) == 0 && !q.rec.Config.Paused()
-	if full && q.engine.names.reservedQueue(q.name) || stalled && s.subscribed(q) {
+	stalled := now-since >= stalledAfterMS && q.lanes.Available() &&
+		len(q.dispatch.Selectors.Cursors) == 0 && !q.rec.Config.Paused()
+	fullSubscription := full && q.engine.names.reservedQueue(q.name)
+	stalledSubscriber := stalled && s.subscribed(q)
+	if fullSubscription || stalledSubscriber {
 		report(event.SlowConsumer)
 	}
 }
@@ -163,7 +170,8 @@ func (s *eventSource) checkBacklog(q *queue, pending []pendingMessage) {
 // the sequencer lock.
 func (s *eventSource) checkConsumers(batch *commit.Batch, q *queue, rec []byte) {
 	e := q.engine
-	if s.unconsumed && !e.names.reservedQueue(q.name) && e.Now()-q.backlog.polledAt.Load() > pollerPresentMS && !s.subscribed(q) {
+	if s.unconsumed && !e.names.reservedQueue(q.name) &&
+		e.Now()-q.backlog.polledAt.Load() > pollerPresentMS && !s.subscribed(q) {
 		e.recordEvent(batch, event.NoConsumer, q.name, rec)
 	}
 }
@@ -180,7 +188,13 @@ func (s *eventSource) reportUnrouted(f *fanout) {
 	}
 	for i := range f.msgs {
 		if m := &f.msgs[i]; !m.Internal && m.Delay <= 0 {
-			s.Emit(event.Event{Kind: event.NoConsumer, Topic: eventName(m.Topic), ID: m.ID, At: f.base[i].at, Headers: message.RecordHeaders(f.base[i].rec)})
+			s.Emit(event.Event{
+				Kind:    event.NoConsumer,
+				Topic:   eventName(m.Topic),
+				ID:      m.ID,
+				At:      f.base[i].at,
+				Headers: message.RecordHeaders(f.base[i].rec),
+			})
 		}
 	}
 }
@@ -255,7 +269,9 @@ func (p *Presence) count(kind string, t event.Consumer, id string, delta int) {
 	if e := p.client.engine; !e.names.reservedTopic(t.Topic) {
 		elsewhere := e.subscribersElsewhere(t.Queue)
 		e.events.consumers.add(Target{Queue: t.Queue, Topic: t.Topic}, delta, func(total int) {
-			t.ID, t.Queue, t.Topic = id, eventName(t.Queue), eventName(t.Topic)
+			t.ID = id
+			t.Queue = eventName(t.Queue)
+			t.Topic = eventName(t.Topic)
 			p.emit(event.Event{Kind: kind, Queue: t.Queue, Topic: t.Topic, Consumer: &t, Consumers: total + elsewhere})
 		})
 	}
@@ -263,7 +279,9 @@ func (p *Presence) count(kind string, t event.Consumer, id string, delta int) {
 
 func (p *Presence) emit(ev event.Event) {
 	e := p.client.engine
-	ev.Peer, ev.User, ev.At = p.peer, eventName(p.client.principal.Name), e.Now()
+	ev.Peer = p.peer
+	ev.User = eventName(p.client.principal.Name)
+	ev.At = e.Now()
 	e.events.Emit(ev)
 }
 

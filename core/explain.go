@@ -78,7 +78,8 @@ func (q *queue) annotateGroupLocked(v *Peeked) {
 func (e *Engine) firstAt(r Ref, end Seq) (id MessageID, group string, err error) {
 	err = e.store.Messages(r.QID, r.Place, r.Seq, end, func(_ Seq, rec []byte) bool {
 		if message.CheckRecord(rec) == nil {
-			id, group = message.RecordID(rec), strings.ToValidUTF8(string(message.RecordGroup(rec)), "\uFFFD")
+			id = message.RecordID(rec)
+			group = strings.ToValidUTF8(string(message.RecordGroup(rec)), "\uFFFD")
 		}
 		return false
 	})
@@ -121,13 +122,16 @@ func (e *Engine) Explain(name string) (f inspect.Facts, err error) {
 		f.Poller = q.backlog.poller.Load()
 		f.AckedAt = q.backlog.ackedAt
 		progress := q.progressLocked(e.Now(), n)
-		f.Flow, f.Stalled = progress.Flow, progress.Trouble() == inspect.Stalled
+		f.Flow = progress.Flow
+		f.Stalled = progress.Trouble() == inspect.Stalled
 		if q.flow != nil {
 			f.Flow.Producers = q.flow.Producers()
 		}
 		refs = q.dispatch.Explain(&q.mu, &f)
-		qid, delayed = q.journal.QID(), n > 0 && !q.lanes.FIFO()
-		st, expiry = q.journal.State, q.lanes.Expiry()
+		qid = q.journal.QID()
+		delayed = n > 0 && !q.lanes.FIFO()
+		st = q.journal.State
+		expiry = q.lanes.Expiry()
 		f.Full = q.wouldExceedLocked(1, st.Bytes/max(st.Messages, 1))
 		noSpace, refusal := e.publishRefusals()
 		if q.memory == nil {

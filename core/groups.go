@@ -58,13 +58,18 @@ func (q *queue) openLaneLocked(p Place) error {
 	return q.pagerLocked().OpenLane(p)
 }
 
-// maxLockedLookups is how many groups an operation may look up in storage without releasing the queue's lock, for which commits wait.
+// maxLockedLookups is how many groups an operation may look up in storage without releasing the queue's lock, for which
+// commits wait.
 const maxLockedLookups = 64
 
-// pinLanes opens the lanes for a large operation before it locks the queue, and keeps them in memory until lanes.Set.Unpin. It leaves
-// errors to admitLocked.
+// pinLanes opens the lanes for a large operation before it locks the queue, and keeps them in memory until
+// lanes.Set.Unpin. It leaves errors to admitLocked.
 func (q *queue) pinLanes(pending []pendingMessage) (pinned []*lanes.Lane) {
-	for i, ok := 0, len(pending) > maxLockedLookups; i < len(pending) && ok; i++ {
+	if len(pending) <= maxLockedLookups {
+		return nil
+	}
+	ok := true
+	for i := 0; i < len(pending) && ok; i++ {
 		p := pending[i].lane
 		if p.Kind != PlaceGroup {
 			continue
@@ -152,7 +157,8 @@ func (e *Engine) oldestInGroups(q *queue, qid QID, st *record.QueueState) (int64
 			break
 		}
 	}
-	walkErr := record.WalkLaneIndex(e.store, qid, record.LaneKey{N: uint64(indexFrom)}, uint64(oldest.Seq), func(k record.LaneKey, _ uint32) bool {
+	start := record.LaneKey{N: uint64(indexFrom)}
+	walkErr := record.WalkLaneIndex(e.store, qid, start, uint64(oldest.Seq), func(k record.LaneKey, _ uint32) bool {
 		return visit(k.Place(), Seq(k.N))
 	})
 	if err = cmp.Or(err, walkErr); err == nil && at != 0 {
@@ -179,8 +185,8 @@ func (e *Engine) oldestBounds(q *queue, qid QID, st *record.QueueState) (bounds 
 	return bounds, change.MaxSeq, err
 }
 
-// laneStarts returns a position at or before the first message of up to limit of a queue's groups or priorities. If the groups are
-// indexed, they are the oldest ones, plus the one whose TTL ends first.
+// laneStarts returns a position at or before the first message of up to limit of a queue's groups or priorities. If the
+// groups are indexed, they are the oldest ones, plus the one whose TTL ends first.
 func laneStarts(store Store, qid QID, st *record.QueueState, limit int) (starts []Ref, err error) {
 	if limit == 0 {
 		return nil, nil
@@ -196,11 +202,13 @@ func laneStarts(store Store, qid QID, st *record.QueueState, limit int) (starts 
 		})
 		return starts, err
 	}
-	expiryErr := record.WalkLaneIndex(store, qid, record.LaneKey{Order: record.ByExpiry}, math.MaxUint64, func(k record.LaneKey, _ uint32) bool {
+	byExpiry := record.LaneKey{Order: record.ByExpiry}
+	expiryErr := record.WalkLaneIndex(store, qid, byExpiry, math.MaxUint64, func(k record.LaneKey, _ uint32) bool {
 		starts = append(starts, Ref{Place: k.Place(), Seq: st.IndexFrom})
 		return false
 	})
-	err = record.WalkLaneIndex(store, qid, record.LaneKey{N: uint64(st.IndexFrom)}, math.MaxUint64, func(k record.LaneKey, _ uint32) bool {
+	byAge := record.LaneKey{N: uint64(st.IndexFrom)}
+	err = record.WalkLaneIndex(store, qid, byAge, math.MaxUint64, func(k record.LaneKey, _ uint32) bool {
 		starts = append(starts, Ref{Place: k.Place(), Seq: Seq(k.N)})
 		return len(starts) < limit
 	})

@@ -108,7 +108,8 @@ func (t *maintenance) trimStep() {
 
 // deadLetterStep moves the next batch of the oldest job.
 func (t *maintenance) deadLetterStep(job *deadLetterJob) {
-	q, life := t.q, t.q.engine.life
+	q := t.q
+	life := t.q.engine.life
 	err := t.moveNextDeadLetters(job)
 	if err != nil {
 		if !errors.Is(err, ErrNotPrimary) {
@@ -156,7 +157,8 @@ func (t *maintenance) expireStep() bool {
 	err := t.paced(scan.stoppedAt, func() error {
 		target := deadLetterTarget{q}
 		keep := target.takesExpired()
-		if keep && q.deadLetterRetryAt.Load() != 0 && !target.usable() || q.engine.life.CheckServing() != nil {
+		blocked := keep && q.deadLetterRetryAt.Load() != 0 && !target.usable()
+		if blocked || q.engine.life.CheckServing() != nil {
 			scan.finished = true // the next sweep tries again
 			return nil
 		}

@@ -106,7 +106,8 @@ func (f *fanout) noteCopied(bindings []*binding) {
 		return
 	}
 	for _, b := range bindings {
-		if b.stored() && b.sel == nil && !b.feedsLink() && len(f.copied) < 8*maxCopiedQueues && f.engine.names.consumesVirtualTopic(b.Queue) {
+		getsAll := b.stored() && b.sel == nil && !b.feedsLink()
+		if getsAll && len(f.copied) < 8*maxCopiedQueues && f.engine.names.consumesVirtualTopic(b.Queue) {
 			f.copied = binary.BigEndian.AppendUint64(f.copied, copyKey(mesh.Site(), f.publish.Topic, b.Queue))
 		}
 	}

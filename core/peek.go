@@ -151,7 +151,13 @@ func (e *Engine) search(ctx context.Context, name string, o SearchOptions) (_ Se
 	if o.Browse {
 		o.Filter = inspect.Filter{States: inspect.States()}
 	}
-	s := search{SearchOptions: o, engine: e, name: name, page: SearchPage{Next: o.After}, batchSize: min(max(o.Limit, 1), maxSearchBatch)}
+	s := search{
+		SearchOptions: o,
+		engine:        e,
+		name:          name,
+		page:          SearchPage{Next: o.After},
+		batchSize:     min(max(o.Limit, 1), maxSearchBatch),
+	}
 	if s.matcher, err = o.Filter.Compile(e.clock.Now()); err != nil || o.After.Shard > uint16(e.shard) {
 		return s.page, err // a position in a later partition leaves nothing to find here
 	}
@@ -189,7 +195,8 @@ func (s *search) advance(p Place, seq Seq) {
 
 // full reports whether the page has reached its limit of messages, bytes or failure groups.
 func (s *search) full() bool {
-	return s.page.Failures.Full() || !s.Count && len(s.page.Messages) >= max(s.Limit, 1) || s.bytes >= MaxPeekBytes
+	enoughMessages := !s.Count && len(s.page.Messages) >= max(s.Limit, 1)
+	return s.page.Failures.Full() || enoughMessages || s.bytes >= MaxPeekBytes
 }
 
 func (s *search) exhausted() bool { return !s.Browse && s.work >= maxSearchWork }
@@ -277,7 +284,9 @@ func (s *search) readStore(start PeekPos, first, last Seq) error {
 			if p.Kind == PlaceTail {
 				from = max(from, first)
 			}
-			err := store.Messages(s.qid, p, from, last+1, func(seq Seq, rec []byte) bool { return s.test(p, seq, rec, false) })
+			err := store.Messages(s.qid, p, from, last+1, func(seq Seq, rec []byte) bool {
+				return s.test(p, seq, rec, false)
+			})
 			if err != nil || s.page.More || !s.skip(p, max(from, last+1), 0) {
 				return err
 			}
@@ -334,7 +343,12 @@ func (s *search) test(p Place, seq Seq, rec []byte, inMemory bool) bool {
 	case s.task != nil && s.task.Filter.IsZero(): // the task cannot take all messages, as it was asked to
 		s.err = fmt.Errorf("message %d: %w", seq, err)
 	default:
-		s.batch = append(s.batch, candidate{Peeked: Peeked{Place: p, Stored: Stored{Seq: seq}}, examined: s.page.Examined, damaged: true, gone: true})
+		s.batch = append(s.batch, candidate{
+			Peeked:   Peeked{Place: p, Stored: Stored{Seq: seq}},
+			examined: s.page.Examined,
+			damaged:  true,
+			gone:     true,
+		})
 	}
 	if m.BodyRef() == nil {
 		ok = ok && s.matcher.Body(m.Body)
@@ -371,11 +385,16 @@ func (s *search) annotateLocked(q *queue) error {
 		}
 		expiry := q.lanes.Expiry()
 		times := lanes.TimesOf(c.rec, c.Place)
-		c.Expired, c.Status.ExpiresAt = expiry.Expired(times, now), s.engine.clock.ToClient(expiry.At(times))
+		c.Expired = expiry.Expired(times, now)
+		c.Status.ExpiresAt = s.engine.clock.ToClient(expiry.At(times))
 		if c.gone = q.journal.QID() != s.qid || !q.annotateLocked(&c.Peeked); c.gone || q.memory != nil {
 			continue
 		}
-		c.Receipt = Receipt{Queue: q.id, Ref: Ref{QID: s.qid, Place: c.Place, Seq: c.Seq}, Shard: uint16(s.engine.shard)}
+		c.Receipt = Receipt{
+			Queue: q.id,
+			Ref:   Ref{QID: s.qid, Place: c.Place, Seq: c.Seq},
+			Shard: uint16(s.engine.shard),
+		}
 		l := q.lanes.Get(c.Place)
 		c.spilled = l != nil && l.Spill != 0 && c.Seq >= l.Spill && c.Seq < l.Pos && !q.leases.Has(c.Seq)
 	}
@@ -438,7 +457,8 @@ func (s *search) accept(c *candidate) (err error) {
 		s.page.Failures.AddMessage(&v.Stored)
 		return nil
 	}
-	s.page.Messages, s.bytes = append(s.page.Messages, v), s.bytes+v.SizeBytes()
+	s.page.Messages = append(s.page.Messages, v)
+	s.bytes += v.SizeBytes()
 	return nil
 }
 

@@ -33,7 +33,8 @@ func PrivateRecordsOf(o Options) PrivateRecords {
 func (e *Engine) PrivateRecords() PrivateRecords {
 	return PrivateRecords{e.store, func(edits []change.Edit, bytes int) error {
 		if bytes > e.sizes.commit.fanout {
-			return fmt.Errorf("%w: the changes take %d bytes, but one commit holds %d; divide them", ErrInvalidArgument, bytes, e.sizes.commit.fanout)
+			return fmt.Errorf("%w: the changes take %d bytes, but one commit holds %d; divide them",
+				ErrInvalidArgument, bytes, e.sizes.commit.fanout)
 		}
 		e.seq.Admit(bytes)
 		done, err := e.seq.Write(edits...)
@@ -65,7 +66,8 @@ func (p PrivateRecords) Write(records map[string][]byte) error {
 	for _, name := range slices.Sorted(maps.Keys(records)) {
 		e := change.Edit{Kind: change.EditDropRecord, Key: []byte(privateRecordPrefix + name)}
 		if value := records[name]; value != nil {
-			e.Kind, e.Value = change.EditPutRecord, slices.Concat([]byte{clientRecordVersion}, value)
+			e.Kind = change.EditPutRecord
+			e.Value = slices.Concat([]byte{clientRecordVersion}, value)
 		}
 		edits = append(edits, e)
 		bytes = bytes + len(e.Key) + len(e.Value)

@@ -67,7 +67,8 @@ func (q *queue) progressLocked(now, delayed int64) inspect.Progress {
 		p.Flow = q.flowLocked(now).Flow()
 	}
 	// Dead letters and the messages of offline sessions are expected to wait.
-	if q.use.consumers > 0 || !q.internal && !q.rec.Config.ForDeadLetters {
+	expectsConsumers := !q.internal && !q.rec.Config.ForDeadLetters
+	if q.use.consumers > 0 || expectsConsumers {
 		p.Waiting = max(0, st.Messages-q.leases.Held()-delayed)
 		p.InFlight = int64(q.leases.InFlight)
 		// An old message may have just become due, so its consumer gets time from the delivery on.

@@ -217,8 +217,9 @@ func (e *Engine) withQueue(name string, f func(q *queue) error) error {
 	return f(q)
 }
 
-// withQueueToEmpty is like withQueue for a purge or deletion, which must also work if the queue is damaged or its payer has no
-// memory. The queue may therefore not be loaded, and may lack copies of broadcasts. The error is ErrInUse if the condition is false.
+// withQueueToEmpty is like withQueue for a purge or deletion, which must also work if the queue is damaged or its payer
+// has no memory. The queue may therefore not be loaded, and may lack copies of broadcasts. The error is ErrInUse if the
+// condition is false.
 func (e *Engine) withQueueToEmpty(name string, condition func(*queue) bool, f func(q *queue) error) error {
 	q, err := e.acquire(name)
 	if errors.Is(err, ErrCorrupt) || errors.Is(err, ErrQuota) {
@@ -283,8 +284,9 @@ func (q *queue) evict() {
 		q.lanes.PageOutUnused() // holds a reference, so a later pass unloads the queue
 	}
 	parked := q.dispatch.Parked() + q.dispatch.Waiters.Standby.Len
-	busy := q.memory != nil || parked > 0 || q.use.consumers > 0 || q.leases.Held() > 0 || len(q.dedup) > 0 || q.journal.Busy() ||
-		q.expiryScanAt != 0 && q.journal.State.Messages > 0
+	consumed := parked > 0 || q.use.consumers > 0 || q.leases.Held() > 0
+	awaitsExpiry := q.expiryScanAt != 0 && q.journal.State.Messages > 0
+	busy := q.memory != nil || consumed || len(q.dedup) > 0 || q.journal.Busy() || awaitsExpiry
 	if q.lanes.Closed || busy || q.idleSweeps < evictAfter || !e.queues.removeUnused(q) {
 		return
 	}

@@ -37,7 +37,8 @@ func countExternal(msgs []Message) (n int) {
 // payerOf returns the party that is charged for a queue's message groups, leases and stored messages. That is the
 // queue's creator. A queue of the operator is its own payer, and so is one of an anonymous client if there is no ACL.
 func (e *Engine) payerOf(rec *record.Queue) budget.Payer {
-	if rec.Creator == nil || *rec.Creator == "" && e.users.ACL() == nil {
+	hasUser := rec.Creator != nil && (*rec.Creator != "" || e.users.ACL() != nil)
+	if !hasUser {
 		return budget.Payer{Queue: rec.Name}
 	}
 	return budget.Payer{User: *rec.Creator}
@@ -74,7 +75,10 @@ func (u *queueUsage) startLoad() {
 
 // loadFor calls load if client c has a limit on resource r, or on the memory of its queues.
 func (u *queueUsage) loadFor(c *Client, r quota.Resource) error {
-	if u.current() || !c.Account().Limited(r) && c.rights() == nil {
+	if u.current() {
+		return nil
+	}
+	if !c.Account().Limited(r) && c.rights() == nil {
 		return nil
 	}
 	return u.load()
@@ -106,7 +110,8 @@ func (u *queueUsage) load() error {
 			if rec.Charged() {
 				of.queues[chargedResource(rec.Config)]++
 			}
-			of.memory, of.space = of.memory+int64(u.estimateMemory(rec)), of.space+st.StoredBytes()
+			of.memory += int64(u.estimateMemory(rec))
+			of.space += st.StoredBytes()
 			of.sharedSpace += st.SharedBytes
 			users[*rec.Creator] = of
 		}

@@ -47,8 +47,9 @@ func (q *queue) rejectLaterLocked(batch *commit.Batch, decisions []decision) {
 		if q.rec.Config.Redelivery.DeadLetterQueue == "" {
 			r.Fallback = decisions[0].to.name
 		}
-		for ; len(decisions) > 0 && decisions[0].dead == r.Reason && decisions[0].cause == r.Cause; decisions = decisions[1:] {
+		for len(decisions) > 0 && decisions[0].dead == r.Reason && decisions[0].cause == r.Cause {
 			i := decisions[0].index
+			decisions = decisions[1:]
 			le := &q.leases.Slab[i]
 			if le.Session != nil {
 				le.CountFailure() // matters only if the message must be kept after all
@@ -114,7 +115,9 @@ func (e *Engine) resumeRejections() error {
 	e.life.Background(func() {
 		// A load can fail for a while, for example until the node has its lease.
 		for ; len(byQueue) > 0 && !e.life.Stopped(); e.life.Sleep(maintenanceRetry, nil) {
-			maps.DeleteFunc(byQueue, func(queue string, records []string) bool { return e.resumeRejectionsOf(queue, records) == nil })
+			maps.DeleteFunc(byQueue, func(queue string, records []string) bool {
+				return e.resumeRejectionsOf(queue, records) == nil
+			})
 		}
 	})
 	return err

@@ -50,13 +50,15 @@ func newSizeLimits(o *Options) sizeLimits {
 }
 
 func (s *sizeLimits) bodyTooLarge(size int) error {
-	return fmt.Errorf("%w: a body of %d bytes exceeds this node's limit of %d (max_message_size)", ErrTooLarge, size, s.bodyBytes)
+	return fmt.Errorf("%w: a body of %d bytes exceeds this node's limit of %d (max_message_size)",
+		ErrTooLarge, size, s.bodyBytes)
 }
 
 // checkSizeSetting refuses a queue's size limit that the node's lower limit would override.
 func (s *sizeLimits) checkSizeSetting(cfg *settings.QueueConfig) error {
 	if cfg.MaxMessageBytes > int64(s.bodyBytes) {
-		return fmt.Errorf("%w: a max_message_size of %d exceeds the node's limit of %d bytes, which follows its own max_message_size and memory limit",
+		return fmt.Errorf("%w: a max_message_size of %d exceeds the node's limit of %d bytes, "+
+			"which follows its own max_message_size and memory limit",
 			ErrInvalidConfig, cfg.MaxMessageBytes, s.bodyBytes)
 	}
 	return nil
@@ -79,7 +81,11 @@ type commitLimits struct {
 func newCommitLimits(o *Options, bodyBytes int) commitLimits {
 	log := int(min(cmp.Or(o.LogBytes/16*5, maxFanoutBytes), maxFanoutBytes))
 	fanout := min(ScaleLimit(defaultFanoutBytes, bodyBytes), log)
-	return commitLimits{messages: int(min(cmp.Or(o.CommitBytes, maxFanoutBytes), int64(fanout))), fanout: fanout, log: log}
+	return commitLimits{
+		messages: int(min(cmp.Or(o.CommitBytes, maxFanoutBytes), int64(fanout))),
+		fanout:   fanout,
+		log:      log,
+	}
 }
 
 // limits returns the limits of the operation. They are the node's, unless the broker publishes a stored message again that

@@ -39,7 +39,9 @@ func (s *QueueStats) Add(p QueueStats) {
 	s.Delayed += p.Delayed
 	s.Enqueued += p.Enqueued
 	s.Expired += p.Expired
-	s.Waiters, s.Consumers = max(s.Waiters, p.Waiters), max(s.Consumers, p.Consumers) // a receiver uses all partitions at once
+	// A receiver uses all partitions at once.
+	s.Waiters = max(s.Waiters, p.Waiters)
+	s.Consumers = max(s.Consumers, p.Consumers)
 	s.OldestAt = clock.Earliest(s.OldestAt, p.OldestAt)
 }
 
@@ -76,10 +78,19 @@ func (e *Engine) Stats(name string) (QueueStats, error) {
 		return QueueStats{}, err
 	}
 	st, err := record.ReadQueueState(e.store, qid)
-	if err != nil || st.Delayed > 0 || len(e.broadcasts.owed(rec.ID)) > 0 || st.Messages > 0 && e.resolver.resolve(rec).Config.Delay > 0 {
+	if err != nil || st.Delayed > 0 || len(e.broadcasts.owed(rec.ID)) > 0 {
 		return e.stats(name)
 	}
-	s := QueueStats{Messages: st.Messages, Bytes: st.Bytes, OldestAt: st.OldestAt, Enqueued: st.Ordinal, Expired: e.Counters(name).Expired}
+	if st.Messages > 0 && e.resolver.resolve(rec).Config.Delay > 0 {
+		return e.stats(name)
+	}
+	s := QueueStats{
+		Messages: st.Messages,
+		Bytes:    st.Bytes,
+		OldestAt: st.OldestAt,
+		Enqueued: st.Ordinal,
+		Expired:  e.Counters(name).Expired,
+	}
 	if st.Received > 0 {
 		s.InFlight = e.InFlight(name)
 	}
@@ -112,8 +123,10 @@ const (
 // opened.
 func (e *Engine) Refused() Refused {
 	return Refused{
-		Full: e.refused[refusedFull].Load(), TooLarge: e.refused[refusedTooLarge].Load(), NoQueue: e.refused[refusedNoQueue].Load(),
-		Denied: e.refused[refusedDenied].Load(),
+		Full:     e.refused[refusedFull].Load(),
+		TooLarge: e.refused[refusedTooLarge].Load(),
+		NoQueue:  e.refused[refusedNoQueue].Load(),
+		Denied:   e.refused[refusedDenied].Load(),
 	}
 }
 
@@ -217,12 +230,14 @@ func (e *Engine) oldestHead(q *queue, qid QID, st record.QueueState) int64 {
 	return oldest
 }
 
-// visitHeads calls visit with the times of the first stored message of each of a queue's lanes, until visit returns false. A delayed
-// message is visited only if it is due before dueBefore.
+// visitHeads calls visit with the times of the first stored message of each of a queue's lanes, until visit returns
+// false. A delayed message is visited only if it is due before dueBefore.
 //
 // The result is true if every lane was visited. It is false after a read error, and for a queue with more than
 // limit lanes.
-func visitHeads(store Store, qid QID, st *record.QueueState, limit int, dueBefore uint64, visit func(lanes.Times) bool) (complete bool) {
+func visitHeads(
+	store Store, qid QID, st *record.QueueState, limit int, dueBefore uint64, visit func(lanes.Times) bool,
+) (complete bool) {
 	more := true
 	complete = true
 	first := func(p Place, rec []byte) bool {

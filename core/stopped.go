@@ -214,7 +214,8 @@ func (c *stoppedCache) renew() error {
 	}
 	added := slices.DeleteFunc(slices.Clone(list.First), func(s string) bool { return slices.Contains(old.First, s) })
 	if len(added) > 0 || list.Total > old.Total {
-		c.life.Log.Warn("subscriptions or rules stopped because their users lack access", "stopped", added, "total", list.Total)
+		c.life.Log.Warn("subscriptions or rules stopped because their users lack access",
+			"stopped", added, "total", list.Total)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -115,7 +115,9 @@ func (b *binding) stored() bool { return b.subscribed == nil && b.session == nil
 
 // filtered reports whether b has a selector or filter policy that a publish must evaluate.
 func (b *binding) filtered() bool {
-	return b.sel != nil && b.Options.Selector != SelectNothing || b.subscribed != nil && b.subscribed.Cost > 0
+	hasSelector := b.sel != nil && b.Options.Selector != SelectNothing
+	hasPolicy := b.subscribed != nil && b.subscribed.Cost > 0
+	return hasSelector || hasPolicy
 }
 
 // setUsers sets the users of a stored binding, or of one that is not bound yet.
@@ -153,7 +155,13 @@ func (b *binding) encode() []byte {
 
 // storedBinding returns the public form of a binding record.
 func storedBinding(s *record.Binding) Binding {
-	return Binding{s.Filter, s.Queue, s.Origin, BindingOptions{NoLocal: s.NoLocal, Accept: Accept(s.Accept), Selector: s.Selector, QoS: s.QoS, Data: s.Data}}
+	return Binding{s.Filter, s.Queue, s.Origin, BindingOptions{
+		NoLocal:  s.NoLocal,
+		Accept:   Accept(s.Accept),
+		Selector: s.Selector,
+		QoS:      s.QoS,
+		Data:     s.Data,
+	}}
 }
 
 // decodeBinding decodes a binding from its record name and value, and parses its selector.
@@ -255,7 +263,9 @@ func (t *bindingTable) put(b *binding) {
 // searchBindings looks for filter in a sorted list of bindings. It returns the index at which the filter is or would be
 // inserted, and whether the filter was found.
 func searchBindings(of []*binding, filter string) (int, bool) {
-	return slices.BinarySearchFunc(of, filter, func(b *binding, filter string) int { return strings.Compare(b.Filter, filter) })
+	return slices.BinarySearchFunc(of, filter, func(b *binding, filter string) int {
+		return strings.Compare(b.Filter, filter)
+	})
 }
 
 // remove deletes a queue's binding for filter.
@@ -391,7 +401,8 @@ func newBindings(c *Client, queue string, bindings []Binding) ([]*binding, error
 
 // put stores b for the queue with the given ID.
 func (b *binding) put(batch *commit.Batch, id QID) {
-	b.id, b.batch = id, batch.Number()
+	b.id = id
+	b.batch = batch.Number()
 	batch.Put(change.Edit{Kind: change.EditPutRecord, Key: []byte(b.recordName()), Value: b.encode()})
 }
 
@@ -688,9 +699,12 @@ func (b *binding) authorized(e *Engine, p *TopicPublish) bool {
 	}
 	// Deliveries are not checked against p.About, so every user of the binding must pass. A shared subscription with more
 	// than MaxBindingUsers users lists none.
-	if p.About != (Target{}) && (slices.ContainsFunc(b.users, func(u access.User) bool { return !p.About.ReadableBy(e.actAs(u)) }) ||
-		b.users == nil && b.session == nil && e.users.ACL() != nil && e.names.reservedQueue(b.Queue)) {
-		return false
+	if p.About != (Target{}) {
+		denied := slices.ContainsFunc(b.users, func(u access.User) bool { return !p.About.ReadableBy(e.actAs(u)) })
+		usersUnknown := b.users == nil && b.session == nil && e.users.ACL() != nil && e.names.reservedQueue(b.Queue)
+		if denied || usersUnknown {
+			return false
+		}
 	}
 	if b.users == nil {
 		return true
@@ -715,7 +729,8 @@ func (b *binding) mayBlock(e *Engine, topic string) bool {
 		return true
 	}
 	a := b.currentAccess(e)
-	return a == &a.version.unlimited || slices.ContainsFunc(a.writers, func(r *access.Rights) bool { return r.Topic(access.Write, topic) })
+	mayPublish := func(r *access.Rights) bool { return r.Topic(access.Write, topic) }
+	return a == &a.version.unlimited || slices.ContainsFunc(a.writers, mayPublish)
 }
 
 // currentAccess works out what b may do under the current ACL, and caches the result.
@@ -812,8 +827,8 @@ const (
 	storedBindingBytes = 256 // in addition, for the users, their permissions and the names
 	filterLevelBytes   = 128
 
-	// largeBindingBytes is the size above which a binding of a memory queue may be refused when memory is short. Typical bindings are
-	// smaller.
+	// largeBindingBytes is the size above which a binding of a memory queue may be refused when memory is short.
+	// Typical bindings are smaller.
 	largeBindingBytes = 2 << 10
 )
 
@@ -853,14 +868,16 @@ func (t *bindingTable) admitStored(bindings ...*binding) error {
 	var payer budget.Payer
 	size := 0
 	for _, b := range bindings {
-		payer, size = b.memoryPayer(), size+b.memoryBytes()
+		payer = b.memoryPayer()
+		size += b.memoryBytes()
 	}
 	return t.stored.Admit(payer, size)
 }
 
 // admitTransient checks that a session has enough memory to add binding b to one of its memory queues.
 func (e *Engine) admitTransient(session *budget.Account, b *binding) error {
-	if session.Evicted() || b.memoryBytes() > largeBindingBytes && session.OverShare() {
+	tooLarge := b.memoryBytes() > largeBindingBytes && session.OverShare()
+	if session.Evicted() || tooLarge {
 		return fmt.Errorf("%w: %w", ErrQuota, e.budget.Pool.Refuse())
 	}
 	return nil
@@ -886,7 +903,8 @@ func (e *Engine) admitFanout(bindings ...*binding) error {
 	for _, b := range bindings {
 		limit := b.fanoutLimit(e.quotas.Policy())
 		auto := limit == quota.AutoFanout
-		if limit == 0 || auto && !b.filtered() {
+		exempt := auto && !b.filtered()
+		if limit == 0 || exempt {
 			continue
 		}
 		if auto {

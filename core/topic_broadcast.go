@@ -80,10 +80,16 @@ func (e *Engine) newBroadcastContent(r record.Broadcast) (*broadcastContent, err
 	if r.Immediate {
 		m.Delay = Immediately
 	}
-	f := &fanout{engine: e, group: m.Topic[:min(len(m.Topic), MaxGroupBytes)], msgs: []Message{m}, base: []pendingMessage{{
-		rec: r.Message, id: s.ID, at: s.EnqueuedAt, counted: message.CountedBytes(r.Message), size: int64(m.SizeBytes()),
-		copy: true, from: fromBroadcast,
-	}}}
+	f := &fanout{engine: e, group: m.Topic[:min(len(m.Topic), MaxGroupBytes)], msgs: []Message{m}}
+	f.base = []pendingMessage{{
+		rec:     r.Message,
+		id:      s.ID,
+		at:      s.EnqueuedAt,
+		counted: message.CountedBytes(r.Message),
+		size:    int64(m.SizeBytes()),
+		copy:    true,
+		from:    fromBroadcast,
+	}}
 	f.prepareSharing()
 	return &broadcastContent{fan: f, stubs: make(map[*byte][]byte)}, nil
 }
@@ -297,7 +303,9 @@ func (t *broadcastTable) markDone(batch *commit.Batch, b *broadcast, id QID) {
 		b.AppendProgress(b.progress[:0], page)
 	default:
 		edit := b.PutProgress(page)
-		b.progress, b.progressBatch, b.progressPage = edit.Value, batch.Number(), page
+		b.progress = edit.Value
+		b.progressBatch = batch.Number()
+		b.progressPage = page
 		batch.Put(edit)
 	}
 }
@@ -340,7 +348,8 @@ func (t *broadcastTable) appendCopies(q *queue, owed []*broadcast, size int) err
 			return err
 		}
 		t.mu.Lock()
-		contents[i], p.pending[i] = content, content.fan.copyFor(0, q.rec.Config)
+		contents[i] = content
+		p.pending[i] = content.fan.copyFor(0, q.rec.Config)
 		t.mu.Unlock()
 	}
 	if err := p.checkSends(); err != nil {
@@ -486,7 +495,8 @@ func (t *broadcastTable) visit(b *broadcast, id QID) (loaded *queue, overdrawn b
 		q.mu.Lock()
 		err = q.loadLocked()
 		if errors.Is(err, ErrQuota) {
-			overdrawn, err = true, q.forceLoadLocked()
+			overdrawn = true
+			err = q.forceLoadLocked()
 		}
 		q.mu.Unlock()
 		if fresh || overdrawn {
@@ -512,8 +522,8 @@ func (t *broadcastTable) visit(b *broadcast, id QID) (loaded *queue, overdrawn b
 
 // targetName returns the name of one of the queues that b goes to, or "" if that queue no longer needs a copy.
 //
-// Removing a binding acquires its queue, so a target without bindings has unsubscribed while b was being published. But if b is from
-// an earlier run, a salvage may have lost the bindings.
+// Removing a binding acquires its queue, so a target without bindings has unsubscribed while b was being published. But
+// if b is from an earlier run, a salvage may have lost the bindings.
 func (t *broadcastTable) targetName(b *broadcast, id QID) (string, error) {
 	e := t.engine
 	if name := e.bindings.queueName(id); name != "" || b.Seq >= e.firstSeq {
@@ -597,7 +607,8 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 	isOffline := false
 	for i, b := range bindings {
 		if i == 0 || b.id != bindings[i-1].id {
-			isOffline = !l.broadcasts.direct[b.id] && !b.feedsLink() && e.offline(b) // a link's copy differs; see markCopied
+			// A link's copy differs; see markCopied.
+			isOffline = !l.broadcasts.direct[b.id] && !b.feedsLink() && e.offline(b)
 		}
 		if isOffline {
 			offline = append(offline, target{binding: b})
@@ -621,7 +632,12 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 	if err := l.chargeBroadcasts(f, offline); err != nil {
 		return nil, err
 	}
-	c := &offlineCopies{fan: f, first: f.firstResult, results: make([]TopicResult, len(f.msgs)), targets: make([][]QID, len(f.msgs))}
+	c := &offlineCopies{
+		fan:     f,
+		first:   f.firstResult,
+		results: make([]TopicResult, len(f.msgs)),
+		targets: make([][]QID, len(f.msgs)),
+	}
 	scarce := e.space.Check(budget.Payer{}, math.MaxInt64) != nil
 	for n := 0; len(offline) > 0; offline = offline[n:] {
 		for n = 1; n < len(offline) && offline[n].id == offline[0].id; n++ {
@@ -642,7 +658,8 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 func (l *queueOpsList) chargeBroadcasts(f *fanout, offline []target) error {
 	for i := range f.base {
 		size, _ := f.base[i].storedBytes()
-		l.broadcasts.copyBytes += max(int64(len(offline))*int64(max(size, minBroadcastCopyBytes)), maxBroadcastBytes/maxBroadcastsPerOp)
+		allCopies := int64(len(offline)) * int64(max(size, minBroadcastCopyBytes))
+		l.broadcasts.copyBytes += max(allCopies, maxBroadcastBytes/maxBroadcastsPerOp)
 		l.broadcasts.storedBytes += len(f.base[i].rec) + 4*len(offline)
 	}
 	fits := l.broadcasts.copyBytes <= maxBroadcastBytes && l.broadcasts.storedBytes <= l.limits().fanout
@@ -747,14 +764,19 @@ func (c *offlineCopies) encode() error {
 			continue
 		}
 		slices.Sort(ids)
-		r := record.Broadcast{Message: f.base[i].rec, Immediate: f.msgs[i].Delay == Immediately, Targets: slices.Compact(ids)}
+		r := record.Broadcast{
+			Message:   f.base[i].rec,
+			Immediate: f.msgs[i].Delay == Immediately,
+			Targets:   slices.Compact(ids),
+		}
 		content, err := f.engine.newBroadcastContent(r)
 		if err != nil {
 			return err
 		}
 		b := &broadcast{Broadcast: r, size: len(r.Message), content: content, left: len(r.Targets)}
 		b.Message = nil
-		c.broadcasts[i], c.values[i] = b, r.Encode()
+		c.broadcasts[i] = b
+		c.values[i] = r.Encode()
 	}
 	return nil
 }
@@ -780,9 +802,9 @@ func (l *queueOpsList) countResults(results []TopicResult) {
 		for i := 0; i < len(c.results) && c.first >= 0; i++ {
 			to := &results[int(c.first)+i]
 			r := &c.results[i]
-			to.Matched = to.Matched + r.Matched
-			to.Full = to.Full + r.Full
-			to.TooLarge = to.TooLarge + r.TooLarge
+			to.Matched += r.Matched
+			to.Full += r.Full
+			to.TooLarge += r.TooLarge
 		}
 	}
 }
@@ -816,8 +838,8 @@ func (p *broadcastPlan) admit() error {
 	return nil
 }
 
-// awaitRoom slows a publisher down to the speed of the worker. Publishers that are within their user's share get room in the order
-// of their arrival. The caller must call p.leaveFront.
+// awaitRoom slows a publisher down to the speed of the worker. Publishers that are within their user's share get room
+// in the order of their arrival. The caller must call p.leaveFront.
 func (p *broadcastPlan) awaitRoom(cancel <-chan struct{}) error {
 	t := p.table
 	e := t.engine

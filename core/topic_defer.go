@@ -129,7 +129,8 @@ func (t *deferredCopies) defers(b *binding) bool {
 // checkReplace returns ErrQuota if replacing a binding, which may be nil, would cut its queue off from a copy queue.
 func (t *deferredCopies) checkReplace(old, b *binding) error {
 	if t.defers(old) && (!b.deferrable() || b.payer != old.payer) {
-		return fmt.Errorf("%w: the subscription cannot change its user while that user's copies are delayed; try again later", ErrQuota)
+		return fmt.Errorf("%w: the subscription cannot change its user while that user's copies are delayed; "+
+			"try again later", ErrQuota)
 	}
 	return nil
 }
@@ -150,14 +151,17 @@ func (t *deferredCopies) await(ctx context.Context, bindings ...*binding) error 
 		awaited[b.payer] = true
 		queue := userQueueName(copyQueueBase, b.payer)
 		st, err := t.state(queue)
-		for added := st.Ordinal; err == nil && st.Messages > 0 && st.Ordinal-uint64(st.Messages) < added; st, err = t.state(queue) {
+		added := st.Ordinal
+		for err == nil && st.Messages > 0 && st.Ordinal-uint64(st.Messages) < added {
 			if time.Now().After(deadline) {
-				return fmt.Errorf("%w: copies for the queue %q are still delayed; try again later, or delete the queue", ErrQuota, b.Queue)
+				return fmt.Errorf("%w: copies for the queue %q are still delayed; try again later, or delete the queue",
+					ErrQuota, b.Queue)
 			}
 			e.life.Sleep(copyTurn, ctx.Done())
 			if err := cmp.Or(ctx.Err(), e.life.CheckServing()); err != nil {
 				return err
 			}
+			st, err = t.state(queue)
 		}
 		if err != nil {
 			return err
@@ -337,7 +341,8 @@ func (l *queueOpsList) splitDeferred(bindings []*binding, p *TopicPublish) (_ []
 	if e.deferred.count.Load() == 0 && l.deferral.costly == nil {
 		return bindings, nil
 	}
-	scarce := e.space.Check(budget.Payer{}, math.MaxInt64) != nil // otherwise no copy queue can be full, so skip the lookups
+	// Unless space is scarce, no copy queue can be full, so the lookups are skipped.
+	scarce := e.space.Check(budget.Payer{}, math.MaxInt64) != nil
 	deferred = make(map[string]bool)
 	current := make(map[string]bool)
 	return slices.DeleteFunc(bindings, func(b *binding) bool {
@@ -355,7 +360,14 @@ func (l *queueOpsList) splitDeferred(bindings []*binding, p *TopicPublish) (_ []
 			current[b.payer] = true
 			return false
 		}
-		deferred[b.payer] = deferred[b.payer] || b.session == nil && (b.mayBlock(e, p.Topic) || scarce && e.operatorRejects(b))
+		blocks := deferred[b.payer]
+		if !blocks && b.session == nil {
+			blocks = b.mayBlock(e, p.Topic)
+			if !blocks && scarce {
+				blocks = e.operatorRejects(b)
+			}
+		}
+		deferred[b.payer] = blocks
 		return true
 	}), deferred
 }
@@ -457,13 +469,20 @@ func decodeDeferred(entry *Stored) *TopicPublish {
 	// A clock reset changes the entry's time but not those in its body, so only their difference is valid.
 	m := republishedWithTTL(&s)
 	r := change.Reader{Rest: options[0].Value}
-	p := &TopicPublish{Topic: string(s.Topic), Unreliable: r.Byte() == 1, SkipFull: r.Byte() == 1, ownerOnly: r.Byte() == 1}
+	p := &TopicPublish{
+		Topic:      string(s.Topic),
+		Unreliable: r.Byte() == 1,
+		SkipFull:   r.Byte() == 1,
+		ownerOnly:  r.Byte() == 1,
+	}
 	if r.Byte() == 1 {
 		m.Delay = Immediately
 	}
 	seq, err := strconv.ParseUint(string(entry.Body[end:]), 10, 64)
-	p.Messages, p.deferred = []Message{m}, &deferredPublish{user: string(r.Bytes()), at: entry.EnqueuedAt, entry: entry.Seq, seq: Seq(seq)}
-	p.From, p.About = string(r.Bytes()), Target{Queue: string(r.Bytes()), Topic: string(r.Bytes())}
+	p.Messages = []Message{m}
+	p.deferred = &deferredPublish{user: string(r.Bytes()), at: entry.EnqueuedAt, entry: entry.Seq, seq: Seq(seq)}
+	p.From = string(r.Bytes())
+	p.About = Target{Queue: string(r.Bytes()), Topic: string(r.Bytes())}
 	if err != nil || r.Failed {
 		return nil
 	}
@@ -489,7 +508,9 @@ func (w *copyWorker) run() {
 	ctx, endPause := context.WithCancel(e.life.Hooks)
 	defer endPause()
 	defer func() { _ = w.owner.Release(nil) }() // after an error, the engine has stopped
-	for behindAt, caughtUp := time.Now(), copyCaughtUp; !e.life.Stopped() && !e.life.IsDraining(); {
+	behindAt := time.Now()
+	caughtUp := copyCaughtUp
+	for !e.life.Stopped() && !e.life.IsDraining() {
 		t.active <- struct{}{}
 		received, finished, err := w.work(ctx)
 		<-t.active

@@ -295,8 +295,9 @@ func subscriberQueue(lookup func(name string) (*queue, error), name string) (*qu
 		return nil, nil
 	}
 	q, err := lookup(name)
+	unusable := err == nil && (q.isDeleted() || q.memory != nil)
 	switch {
-	case err == ErrNoQueue || err == nil && (q.isDeleted() || q.memory != nil):
+	case err == ErrNoQueue || unusable:
 		return nil, nil
 	case err != nil:
 		return nil, err
@@ -390,7 +391,8 @@ func (b *binding) describesTopic() bool { return b.subscribed != nil && b.subscr
 // applyTopic checks the topic's size limit. For a FIFO topic, it adds the entries that deduplicate and number the
 // messages.
 func (c *subscriberCopies) applyTopic(t *Subscribed) error {
-	accepted := c.list.publisher == c.engine.broker || c.list.deferral.byWorker // a delayed message was checked when it was sent
+	// A delayed message was checked when it was sent.
+	accepted := c.list.publisher == c.engine.broker || c.list.deferral.byWorker
 	for i := range c.msgs {
 		if size := c.base[i].size; t.MaxMessageBytes > 0 && size > int64(t.MaxMessageBytes) && !accepted {
 			return fmt.Errorf("%w: %d bytes exceeds the topic's limit of %d", ErrTooLarge, size, t.MaxMessageBytes)
@@ -480,8 +482,10 @@ func (c *subscriberCopies) destination(b *binding, made *Copy) (copyDestination,
 		return copyDestination{}, misplaced
 	}
 	valid := checkMessage(made.Message, &settings.QueueConfig{}) == nil
-	fits := valid && q != nil && misplaced == nil && !made.Undeliverable &&
-		(made.Message.Internal || checkSize(int64(made.Message.SizeBytes()+len(made.Insertion.Text)), q.config()) == nil)
+	fits := valid && q != nil && misplaced == nil && !made.Undeliverable
+	if fits && !made.Message.Internal {
+		fits = checkSize(int64(made.Message.SizeBytes()+len(made.Insertion.Text)), q.config()) == nil
+	}
 	if fits && c.list.redirection.mayFit(b) {
 		return copyDestination{q: q, redirectable: s.DeadLetterQueue != ""}, nil
 	}
@@ -568,11 +572,14 @@ func (c *subscriberCopies) put(to copyDestination, b *binding, i int, made *Copy
 	m := *made.Message
 	if cfg.Kind == settings.KindFIFO {
 		if to.deadLetter {
-			m.DedupID = "" // other subscriptions may have the same dead-letter queue, and their copies are no duplicates
+			// Other subscriptions may have the same dead-letter queue, and their copies are not duplicates.
+			m.DedupID = ""
 		}
 		c.completeForFIFO(&m, false)
 	} else if c.orders != nil {
-		m.Group, m.DedupID = "", "" // as on AWS, only FIFO queues get the IDs of a FIFO topic
+		// As on AWS, only FIFO queues get the IDs of a FIFO topic.
+		m.Group = ""
+		m.DedupID = ""
 	}
 	d, size := c.encode(&m, i, made)
 	d.assignLane(&m, cfg)
@@ -605,7 +612,8 @@ func (c *subscriberCopies) encode(m *Message, i int, made *Copy) (d pendingMessa
 		body := c.common[&m.Body[0]]
 		if body == nil || body.Len() != len(m.Body) {
 			body = commit.NewDetachedBody(m.Body)
-			c.common[&m.Body[0]], size = body, body.Len()
+			c.common[&m.Body[0]] = body
+			size = body.Len()
 		}
 		d.encodeDetached(*m, body, made.Insertion, c.engine.clock)
 	} else {

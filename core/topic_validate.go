@@ -71,7 +71,8 @@ func (f *fanout) validate(l *queueOpsList, bindings []*binding, i int) error {
 		if m == nil {
 			continue
 		}
-		if err := l.publisher.runInterceptors(e.life.Hooks, e.hooks.validators, &Target{Queue: b.Queue}, new(*m)); err != nil {
+		to := &Target{Queue: b.Queue}
+		if err := l.publisher.runInterceptors(e.life.Hooks, e.hooks.validators, to, new(*m)); err != nil {
 			return err
 		}
 		if b.subscribed == nil {

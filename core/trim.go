@@ -12,7 +12,8 @@ import (
 // settings.OverflowDropOldest.
 func (q *queue) startTrimLocked() {
 	if m := q.memory; m != nil && m.UnlimitedPrefetch() &&
-		q.journal.State.Messages-int64(len(m.Leased)) > q.rec.Config.MaxMessages && m.Uncounted(q.rec.Config, &q.dispatch) > len(m.Leased) {
+		q.journal.State.Messages-int64(len(m.Leased)) > q.rec.Config.MaxMessages &&
+		m.Uncounted(q.rec.Config, &q.dispatch) > len(m.Leased) {
 		// This memory queue holds more than MaxMessages. The excess is allowed only while the subscriber keeps taking
 		// messages (see lanes.MemoryBuffer.Uncounted). Schedule another check, in case the subscriber stalls.
 		q.scheduleExpiryLocked(q.engine.clock.Now() + lanes.ReadyGraceMS)
@@ -33,7 +34,10 @@ func (q *queue) trimBatchLocked() bool {
 	now := q.engine.clock.Now()
 	var picks []pick
 	freed := int64(0)
-	for len(picks) < dropBatch && freed < commit.TargetBatchBytes && q.usableLocked() == nil && q.needsTrimLocked(-int64(len(picks)), -freed) {
+	for len(picks) < dropBatch && freed < commit.TargetBatchBytes {
+		if q.usableLocked() != nil || !q.needsTrimLocked(-int64(len(picks)), -freed) {
+			break
+		}
 		// If groups are paged out, round-robin would start with the active ones, which are often the newest.
 		c, f := q.dispatch.Next(&lanes.Search{Now: now, Ordered: q.lanes.IndexFrom() != 0})
 		if f == lanes.NeedPage && len(picks) == 0 && q.pagerLocked().ReadMore(&reader, &c, nil) == nil {
@@ -84,6 +88,8 @@ func (q *queue) needsTrimLocked(n, size int64) bool {
 	}
 	maxMessages := q.rec.PartitionLimit(c.MaxMessages)
 	maxBytes := q.rec.PartitionLimit(c.MaxBytes)
-	return maxMessages > 0 && waiting > maxMessages ||
-		maxBytes > 0 && waiting > 1 && q.leases.DeadUndescribed == 0 && q.journal.State.Bytes-q.leases.DeadBytes+size > maxBytes
+	tooMany := maxMessages > 0 && waiting > maxMessages
+	sizeKnown := q.leases.DeadUndescribed == 0
+	tooLarge := maxBytes > 0 && waiting > 1 && sizeKnown && q.journal.State.Bytes-q.leases.DeadBytes+size > maxBytes
+	return tooMany || tooLarge
 }
