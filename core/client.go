@@ -219,16 +219,17 @@ func (h claimHost) Load(ctx context.Context, prefix string, visit func(name stri
 }
 
 // Commit implements claim.Store.
-func (h claimHost) Commit(put map[string][]byte, drop []string, done func(error)) (err error) {
+func (h claimHost) Commit(put map[string][]byte, drop []string, done func(error)) error {
 	tx := h.broker.Begin()
 	for name, value := range put {
-		err = cmp.Or(err, tx.PutRecord(name, value))
+		if err := tx.PutRecord(name, value); err != nil {
+			return err
+		}
 	}
 	for _, name := range drop {
-		err = cmp.Or(err, tx.DropRecord(name))
-	}
-	if err != nil {
-		return err
+		if err := tx.DropRecord(name); err != nil {
+			return err
+		}
 	}
 	return tx.CommitAsync(func(_ []Published, err error) { done(err) })
 }

@@ -338,7 +338,10 @@ func (c *Client) authorizeMove(o *MoveOptions) error {
 	if err := c.authorize(access.Manage|access.Read, o.Source); err != nil || o.Destination == "" {
 		return err
 	}
-	return c.auditDenial(cmp.Or(c.check(access.Write, o.Destination), c.checkUnvalidated(o.Destination, Target{Queue: o.Source})))
+	if err := c.check(access.Write, o.Destination); err != nil {
+		return c.auditDenial(err)
+	}
+	return c.auditDenial(c.checkUnvalidated(o.Destination, Target{Queue: o.Source}))
 }
 
 // authorizeConfigure checks a configuration change that adds a forwarding rule or a dead-letter queue. The client needs
@@ -422,7 +425,10 @@ func (c *Client) authorizeDeclare(
 	if err := c.checkOwner(access.Manage|access.Write, name); err != nil {
 		return Queue{}, c.auditDenial(err)
 	}
-	err = cmp.Or(c.check(access.Manage, name), c.authorizeConfigure(name, new(settings.QueueConfig), cfg))
+	err = c.check(access.Manage, name)
+	if err == nil {
+		err = c.authorizeConfigure(name, new(settings.QueueConfig), cfg)
+	}
 	// Creating a subscription requires the Manage permission if the subscription could make other clients' publishes
 	// fail or slow. There are two such cases:
 	//   - Its queue uses settings.OverflowReject, so publishes fail once the queue is full.

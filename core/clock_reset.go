@@ -71,7 +71,7 @@ func loadClock(o *Options, log *slog.Logger) (clock.State, error) {
 		to:        o.Boot.LastTime - int64(distance),
 	}
 	log.Warn("setting the broker time back", "from", time.UnixMilli(r.from).UTC(), "to", time.UnixMilli(r.to).UTC())
-	if err := cmp.Or(walkQueueRecords(o.Store, r.queue), r.skipDamage(r.retained()), r.skipDamage(r.broadcasts()), r.err); err != nil {
+	if err := r.run(); err != nil {
 		return state, err
 	}
 	state = state.Rewound(r.to)
@@ -97,6 +97,20 @@ type rewind struct {
 	edits []change.Edit // not committed yet
 	bytes int
 	err   error
+}
+
+// run corrects the queues, the retained messages and the broadcasts. The last edits remain in r.edits.
+func (r *rewind) run() error {
+	if err := walkQueueRecords(r.store, r.queue); err != nil {
+		return err
+	}
+	if err := r.skipDamage(r.retained()); err != nil {
+		return err
+	}
+	if err := r.skipDamage(r.broadcasts()); err != nil {
+		return err
+	}
+	return r.err
 }
 
 // add commits the edits atomically, and reports whether the rewind can continue.
@@ -128,12 +142,17 @@ func (r *rewind) queue(qid QID, _ *record.Queue, st record.QueueState) error {
 	if st.Messages == 0 {
 		return r.err
 	}
-	return cmp.Or(
-		r.skipDamage(r.store.States(Ref{QID: qid}, r.deliveryRecord)),
-		r.skipDamage(record.WalkMessages(r.store, qid, r.message)),
-		r.skipDamage(r.store.Lanes(qid, Place{}, func(p Place, value []byte) bool { return r.lane(Ref{QID: qid, Place: p}, value) })),
-		r.err,
-	)
+	if err := r.skipDamage(r.store.States(Ref{QID: qid}, r.deliveryRecord)); err != nil {
+		return err
+	}
+	if err := r.skipDamage(record.WalkMessages(r.store, qid, r.message)); err != nil {
+		return err
+	}
+	lane := func(p Place, value []byte) bool { return r.lane(Ref{QID: qid, Place: p}, value) }
+	if err := r.skipDamage(r.store.Lanes(qid, Place{}, lane)); err != nil {
+		return err
+	}
+	return r.err
 }
 
 // lane corrects the times that the lane index has copied from a group's oldest message.
@@ -184,7 +203,9 @@ func (r *rewind) message(ref Ref, rec []byte) bool {
 	next := ref
 	if ref.Place.Kind == PlaceDelayed {
 		_, received, err := r.store.State(ref)
-		r.err = cmp.Or(r.err, r.skipDamage(err))
+		if err := r.skipDamage(err); r.err == nil {
+			r.err = err
+		}
 		if err == nil && !received { // a receipt names the due time
 			next.Place.N = uint64(r.deadline(int64(ref.Place.N)))
 		}

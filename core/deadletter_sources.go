@@ -140,13 +140,14 @@ func (r *resolver) inheritingSources(c *Client, name, after string, max int) (na
 			prefix = root
 		}
 		limit := len(names) + max
-		err = cmp.Or(err, c.engine.store.Names(prefix, after, func(source string, qid QID) bool {
+		readErr := c.engine.store.Names(prefix, after, func(source string, qid QID) bool {
 			matches := settings.DeadLetterName(configured, source) == name
 			if matches && c.check(0, source) == nil && r.inherits(p, source, qid, configured) {
 				names = append(names, source)
 			}
 			return len(names) < limit
-		}))
+		})
+		err = cmp.Or(err, readErr)
 	}
 	return names, err
 }
@@ -179,7 +180,7 @@ func (r *resolver) addDeadLetterQueues(c *Client, names []string, after string, 
 	order := func(a, b string) int { return cmp.Or(len(a)-len(b), strings.Compare(a, b)) }
 	for _, configured := range p.DeadLetterQueues() {
 		prefix, _, perQueue := strings.Cut(configured, settings.QueuePlaceholder)
-		err = cmp.Or(err, c.engine.store.Names(prefix, "", func(name string, _ QID) bool {
+		readErr := c.engine.store.Names(prefix, "", func(name string, _ QID) bool {
 			i, listed := slices.BinarySearchFunc(names, name, order)
 			_, matches := settings.SourceInName(configured, name)
 			if matches && !listed && order(name, after) > 0 && c.check(0, name) == nil {
@@ -187,7 +188,8 @@ func (r *resolver) addDeadLetterQueues(c *Client, names []string, after string, 
 				names = names[:min(len(names), max)]
 			}
 			return perQueue
-		}))
+		})
+		err = cmp.Or(err, readErr)
 	}
 	return names, err
 }

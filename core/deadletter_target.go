@@ -1,7 +1,6 @@
 package core
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -134,7 +133,10 @@ func (t deadLetterTarget) ensure(name string, dedicated bool) *queue {
 		dlq, err = t.create(name, dedicated)
 	}
 	if err == nil {
-		err = cmp.Or(t.check(name, dlq.config().Kind), t.admit(dlq))
+		err = t.check(name, dlq.config().Kind)
+	}
+	if err == nil {
+		err = t.admit(dlq)
 	}
 	if err == nil {
 		q.deadLetterRetryAt.Store(0)

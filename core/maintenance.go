@@ -168,7 +168,9 @@ func (t *maintenance) expireStep() bool {
 		}
 		seqs, err := q.expireBatch(scan, keep)
 		if keep {
-			return cmp.Or(err, q.finishDeadLetters(&deadLetterJob{seqs: seqs}, math.MaxInt))
+			// The messages that were set aside must move even after an error.
+			moveErr := q.finishDeadLetters(&deadLetterJob{seqs: seqs}, math.MaxInt)
+			return cmp.Or(err, moveErr)
 		}
 		if len(seqs) > 0 {
 			q.engine.seq.Flush()

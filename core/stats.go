@@ -169,7 +169,10 @@ func (q *queue) countDelayedLocked() (int64, error) {
 
 // checkCountLocked returns an error if a count that reads storage must stop.
 func (q *queue) checkCountLocked() error {
-	return cmp.Or(q.engine.life.CheckServing(), q.usableLocked())
+	if err := q.engine.life.CheckServing(); err != nil {
+		return err
+	}
+	return q.usableLocked()
 }
 
 // OldestAt returns the enqueue time of the named queue's oldest message in Unix milliseconds, or 0 if the queue is
@@ -362,7 +365,10 @@ func (e *Engine) Survey(ctx context.Context, visit func(Activity)) (Totals, erro
 // last means no upper bound. It loads no queue, but unlike Survey, it reads storage and skips only empty queues. The rates
 // are those of the latest Survey. The visit function may call the engine.
 func (e *Engine) SurveyRange(ctx context.Context, after, last string, visit func(Activity)) error {
-	if err := cmp.Or(e.life.CheckServing(), e.scanMeters(ctx)); err != nil {
+	if err := e.life.CheckServing(); err != nil {
+		return err
+	}
+	if err := e.scanMeters(ctx); err != nil {
 		return err
 	}
 	var largest int64

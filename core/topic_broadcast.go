@@ -422,7 +422,8 @@ func (t *broadcastTable) finishAll() (err error) {
 		t.engine.seq.Flush()
 	}
 	for _, b := range stuck {
-		err = cmp.Or(err, t.pageOut(b))
+		failed := t.pageOut(b)
+		err = cmp.Or(err, failed)
 	}
 	return err
 }
@@ -735,7 +736,13 @@ func (c *offlineCopies) checkAndAdd(l *queueOpsList, bindings []target) error {
 	defer q.mu.Unlock()
 	for i := range parts {
 		p := &parts[i]
-		if err := cmp.Or(p.usable(), p.check(), p.checkSkipped()); err != nil {
+		if err := p.usable(); err != nil {
+			return err
+		}
+		if err := p.check(); err != nil {
+			return err
+		}
+		if err := p.checkSkipped(); err != nil {
 			return err
 		}
 		for _, d := range p.pending {

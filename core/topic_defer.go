@@ -614,7 +614,10 @@ func (w *copyWorker) step(entry *Delivery) (done bool, err error) {
 // chooseDeferred sets the bindings that the next commit for a deferred publish serves. It takes them in the order of
 // their queues' names, starting after the given one. It returns the last of those names, or "" if no binding is left.
 func (e *Engine) chooseDeferred(p *TopicPublish, after string) (last string, _ error) {
-	if err := cmp.Or(e.openService(p.Topic), e.bindings.awaitLoaded()); err != nil {
+	if err := e.openService(p.Topic); err != nil {
+		return "", err
+	}
+	if err := e.bindings.awaitLoaded(); err != nil {
 		return "", err
 	}
 	d := p.deferred

@@ -184,7 +184,10 @@ func (s Subscription) Authorize(c *Client) error {
 		err = c.authorizeBind(s.Topic, s.Queue)
 	}
 	if err == nil && s.DeadLetterQueue != "" {
-		err = cmp.Or(c.checkDestination(settings.Destination{Queue: s.DeadLetterQueue}), c.checkUnvalidated(s.DeadLetterQueue, Target{Topic: s.Topic}))
+		err = c.checkDestination(settings.Destination{Queue: s.DeadLetterQueue})
+		if err == nil {
+			err = c.checkUnvalidated(s.DeadLetterQueue, Target{Topic: s.Topic})
+		}
 	}
 	l := newOpsList(c)
 	defer l.end()
@@ -239,7 +242,10 @@ func (s *Subscribed) admit(c *Client, old *Subscribed) error {
 	if old != nil && old.binding.memoryPayer() == b.memoryPayer() {
 		more -= old.binding.memoryBytes()
 	} else if s.counted() {
-		if err := cmp.Or(e.queueUsage.loadFor(c, quota.Subscriptions), e.quotas.Check(b.payer, quota.Subscriptions, 1)); err != nil {
+		if err := e.queueUsage.loadFor(c, quota.Subscriptions); err != nil {
+			return err
+		}
+		if err := e.quotas.Check(b.payer, quota.Subscriptions, 1); err != nil {
 			return err
 		}
 	}
@@ -445,7 +451,10 @@ func (c *subscriberCopies) add(b *binding) error {
 			made = s.Copy(o)
 			return o.Steps
 		})
-		if err = cmp.Or(o.err, err, c.list.spend(int64(made.Work))); err != nil {
+		if err := cmp.Or(o.err, err); err != nil {
+			return err
+		}
+		if err := c.list.spend(int64(made.Work)); err != nil {
 			return err
 		}
 		if !finished || made.Message == nil {

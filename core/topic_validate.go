@@ -1,7 +1,6 @@
 package core
 
 import (
-	"cmp"
 	"errors"
 	"slices"
 
@@ -29,7 +28,10 @@ func (l *queueOpsList) validateCopies(p TopicPublish, msgs []Message) error {
 	if len(e.hooks.validators) == 0 || countExternal(msgs) == 0 || match.CheckTopic(p.Topic) != nil {
 		return nil
 	}
-	if err := cmp.Or(e.openService(p.Topic), e.bindings.awaitLoaded()); err != nil {
+	if err := e.openService(p.Topic); err != nil {
+		return err
+	}
+	if err := e.bindings.awaitLoaded(); err != nil {
 		return err
 	}
 	p.Messages = nil // the publish itself counts the denied copies
@@ -65,7 +67,11 @@ func (f *fanout) validate(l *queueOpsList, bindings []*binding, i int) error {
 			continue
 		}
 		m, steps := f.previewCopy(b, i, &offer)
-		if err := cmp.Or(offer.err, l.spend(quota.FanoutWeight(false, steps)+int64(len(offer.Message.Body)/encodedBytesPerWork))); err != nil {
+		if offer.err != nil {
+			return offer.err
+		}
+		work := quota.FanoutWeight(false, steps) + int64(len(offer.Message.Body)/encodedBytesPerWork)
+		if err := l.spend(work); err != nil {
 			return err
 		}
 		if m == nil {
