@@ -1,5 +1,7 @@
 package settings
 
+import "slices"
+
 // A DiscardRule is a way in which a queue's settings discard acknowledged messages. The engine estimates the loss when
 // a change tightens a rule, and applies no rule while a queue's settings may be outdated.
 //
@@ -33,7 +35,7 @@ func DiscardRules() []DiscardRule {
 			Fields: []string{"Retention", "RetentionFrom", "ExpiredToDLQ"},
 			Tightened: func(old, next *QueueConfig) bool {
 				stopsDeadLettering := old.ExpiredToDLQ && !next.ExpiredToDLQ
-				return Lowered(old.Retention, next.Retention) || stopsDeadLettering
+				return Lowered(old.Retention, next.Retention) || stopsDeadLettering || startsRetentionEarlier(old, next)
 			},
 		},
 		{
@@ -82,4 +84,22 @@ func Lowered[T ~int | ~int64](old, next T) bool {
 		return false
 	}
 	return old == 0 || next < old
+}
+
+// startsRetentionEarlier reports whether dead letters that arrive under the next settings may expire earlier because of
+// RetentionFrom. Those that are already in the queue keep their enqueue time.
+func startsRetentionEarlier(old, next *QueueConfig) bool {
+	if next.Retention <= 0 || next.Kind == KindFIFO || next.RetentionFrom == RetentionFromArrival {
+		return false
+	}
+	// As a default, RetentionFromSend applies to fewer dead letters than when it is chosen.
+	newlyChosen := next.RetentionFromChosen() && !old.RetentionFromChosen()
+	return old.RetentionFrom == RetentionFromArrival || newlyChosen
+}
+
+// RetentionFromChosen reports whether RetentionFrom was set for the queue or by a policy, and is not just a default.
+//
+// Unstable: for use by the broker's own packages.
+func (c *QueueConfig) RetentionFromChosen() bool {
+	return slices.Contains(c.Explicit, "retention_from") || c.InheritedFrom("retention_from") != ""
 }

@@ -41,3 +41,30 @@ func TestEverySettingIsClassified(t *testing.T) {
 		t.Errorf("%q are listed twice, or are not fields of QueueConfig", classified)
 	}
 }
+
+func TestCountingRetentionFromTheSendTightensIt(t *testing.T) {
+	arrival := QueueConfig{Retention: DefaultRetention, RetentionFrom: RetentionFromArrival}
+	send := QueueConfig{Retention: DefaultRetention, RetentionFrom: RetentionFromSend}
+	explicit := send
+	explicit.Explicit = []string{"retention_from"}
+	fifo := send
+	fifo.Kind = KindFIFO
+	for _, c := range []struct {
+		name      string
+		old, next QueueConfig
+		want      bool
+	}{
+		{"arrival to send", arrival, send, true},
+		{"default to explicit send", send, explicit, true},
+		{"explicit to default send", explicit, send, false},
+		{"send to arrival", send, arrival, false},
+		{"unchanged", explicit, explicit, false},
+		{"unlimited retention", arrival, QueueConfig{}, false},
+		{"FIFO", arrival, fifo, false},
+	} {
+		got := slices.ContainsFunc(DiscardRules(), func(r DiscardRule) bool { return r.Tightened(&c.old, &c.next) })
+		if got != c.want {
+			t.Errorf("%s: tightened = %v, want %v", c.name, got, c.want)
+		}
+	}
+}
