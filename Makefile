@@ -40,24 +40,43 @@ run: build ## build, then run a broker on ./data (add flags with ARGS='--memory'
 	./bin/broker serve $(ARGS)
 
 .PHONY: lint
-lint: build ## go vet, staticcheck, gofumpt
+lint: build ## go vet, staticcheck, gofumpt and the rules in e2e/lint
 	$(GO) vet ./...
 	$(GO) run $(STATICCHECK) ./...
 	@found=$$($(GO) run $(GOFUMPT) -l $(SOURCES)) || exit 1; \
 	if [ -n "$$found" ]; then echo "gofumpt would change:"; echo "$$found"; exit 1; fi
+	$(GO) test -count=1 -vet=off ./e2e/lint
 
 .PHONY: vulncheck
 vulncheck: ## fail if the code can reach a known vulnerability (needs vuln.go.dev; add flags with ARGS)
 	$(GO) run $(GOVULNCHECK) $(ARGS) ./...
 
 # Each test declares which of the following targets runs it; see package internal/testing/tier.
-test integration-go race conformance: export LEASEMQ_BROKER := $(CURDIR)/bin/broker
+lint test integration-go race conformance: export LEASEMQ_BROKER := $(CURDIR)/bin/broker
 
-PACKAGES := . ./core/... ./frontends/... ./storage/... ./configs/... ./plugins/... ./cmd/... ./internal/... ./cluster/... ./docs/examples/...
+# Packages start in this order. Those whose tests wait longest come first, so that compiling fills the waits.
+PACKAGES := ./cluster/... ./plugins/... ./cmd/... ./internal/... ./frontends/... ./core/... ./storage/... ./configs/... . \
+	./docs/examples/...
+
+# Compiling and linking a package that embeds or starts the whole broker costs more than running most tests. "make test"
+# builds the two that cover every protocol and a failover, and leaves DEFERRED to "make integration".
+tested     = $(subst github.com/leasemq/broker,.,$(shell $(GO) list -e -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' $1))
+BASIC_E2E := ./e2e/cluster ./e2e/crossprotocol
+EMBEDDING := ./cmd/cli ./frontends/admin ./internal/node ./docs/examples/... .
+DEFERRED   = $(filter-out $(BASIC_E2E) ./e2e/lint,$(call tested,$(EMBEDDING) ./e2e/...))
+BASIC      = $(BASIC_E2E) $(filter-out $(DEFERRED),$(call tested,$(PACKAGES)))
+
+# These packages compile in about half the time without inlining and debug information. List none that the broker
+# imports, or it would be compiled twice.
+TEST_ONLY := ./e2e/... github.com/aws/aws-sdk-go-v2/service/sns/... github.com/Azure/go-amqp/... github.com/getkin/... \
+	go.yaml.in/yaml/v4/... pgregory.net/rapid
+# The compiler is faster with a larger heap. The tests, some of which measure memory, keep the default.
+TEST_ENV   := GOGC=400
+TEST_FLAGS := -count=1 -vet=off -parallel 4 -exec 'env -u GOGC' $(TEST_ONLY:%=-gcflags='%=-l -dwarf=false')
 
 .PHONY: test
-test: build ## run the tests that need only Go
-	LEASEMQ_TIER=basic $(GO) test -count=1 -vet=off -p 4 -parallel 4 -timeout 15m $(PACKAGES) ./e2e/...
+test: build ## run the unit and model tests, and the binary on every protocol; needs only Go
+	$(TEST_ENV) LEASEMQ_TIER=basic $(GO) test $(TEST_FLAGS) -p 6 -timeout 15m $(BASIC)
 
 .PHONY: deps
 deps: ## list and install what "make integration" needs (Debian, Ubuntu): databases, a browser, third-party clients
@@ -68,7 +87,8 @@ integration: deps build docs ## install other clients, databases and a browser, 
 	@$(MAKE) --no-print-directory -j 2 integration-go integration-race
 
 integration-go:
-	LEASEMQ_TIER=integration .ci/tier Integration -p 4 -parallel 4
+	$(TEST_ENV) LEASEMQ_TIER=basic $(GO) test $(TEST_FLAGS) -p 4 -timeout 15m $(DEFERRED)
+	$(TEST_ENV) LEASEMQ_TIER=integration .ci/tier Integration $(TEST_FLAGS) -p 4
 
 # The race detector slows tests about tenfold. "make integration" therefore uses it only on the packages that carry
 # messages concurrently, and leaves out their slowest tests. "make race" covers the rest.

@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // slowLog passes appends through a link of limited bandwidth, which can also stall.
@@ -177,6 +178,7 @@ func (s slowStore) Apply(at change.LogPosition, changes []*change.Change) error 
 }
 
 func TestLargeChangeOnASlowDiskKeepsTheLease(t *testing.T) {
+	tier.Integration(t)
 	withCluster(t, 0, func(t *testing.T, w *testCluster) {
 		const stall = (cluster.GraceLeases + 1) * testLease
 		var delay atomic.Int64

@@ -103,7 +103,7 @@ func runs(n int) int {
 func TestSimulatedHistories(t *testing.T) {
 	tier.SlowRace(t)
 	s := clustertest.Sim{Seed: firstSeed(), Tune: mixedCovers, Seen: map[string]int{}}
-	n := runs(3_000)
+	n := runs(tier.Size(t, 360, 3_000))
 	s.Vary = true
 	if os.Getenv("LEASEMQ_SOAK") != "" {
 		s.FaultCount = 8

@@ -118,6 +118,7 @@ func TestSchemaAgreesWithLoader(t *testing.T) {
 // The JSON Schema must accept every file that the loader accepts. The only exceptions are some alternative spellings of
 // values, which are listed in docs/configuration.md.
 func TestSchemaAcceptsValidFiles(t *testing.T) {
+	tier.Integration(t)
 	tier.NoRace(t)
 	validate := compileSchema(t, sections()...)
 	values := []string{

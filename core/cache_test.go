@@ -55,6 +55,7 @@ func (n *aclNode) sendGroups(queue string, groups int, m core.Message) {
 
 // LEASEMQ_SCAN_GROUPS raises the number of groups. A tenth as many queues are scanned.
 func TestExpiryScanStaysWithinTheCache(t *testing.T) {
+	tier.Integration(t)
 	tier.SlowRace(t)
 	for _, size := range []int{1 << 10, 32 << 10, 256 << 10} {
 		groups, _ := strconv.Atoi(os.Getenv("LEASEMQ_SCAN_GROUPS"))
@@ -151,6 +152,7 @@ func TestUnreadQueuesYieldTheCache(t *testing.T) {
 // Bodies that do not fit in the cache must arrive whole and in order, and a receive must ask for their memory first. That
 // includes redeliveries after a restart, whose size the queue does not know.
 func TestReceiveIsChargedForUncachedBodies(t *testing.T) {
+	tier.Integration(t)
 	tier.SlowRace(t)
 	const size, total = testCacheBytes + 1, 4
 	forEachLane(t, func(t *testing.T, cfg settings.QueueConfig, m core.Message) {

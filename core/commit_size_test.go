@@ -104,6 +104,7 @@ func TestConcurrentFanOutsAreSplitAcrossChanges(t *testing.T) {
 
 // A Change that does not fit in the log stops the primary.
 func TestRetainedMessagesCountTowardTheSizeOfACommit(t *testing.T) {
+	tier.Integration(t)
 	tier.SlowRace(t)
 	const logBytes = 64 << 20
 	withService(t, func(n *serviceNode) {

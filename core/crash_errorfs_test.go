@@ -61,6 +61,7 @@ func faultCases() []faultCase {
 // TestFailedStorageStopsTheEngine injects write and fsync errors while the engine is busy. Such errors leave storage
 // goroutines blocked forever, so the test runs in a subprocess.
 func TestFailedStorageStopsTheEngine(t *testing.T) {
+	tier.Integration(t)
 	tier.NoRace(t)
 	if os.Getenv(faultsVariable) == "" {
 		cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=5m")

@@ -24,7 +24,7 @@ func TestCrashModel(t *testing.T) {
 	if os.Getenv("LEASEMQ_SEED") != "" {
 		trace = 1 << 20
 	}
-	for seed := range crashSeeds(t) {
+	for seed := range crashSeeds(t, tier.Size(t, 80, 400)) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			if err := inBubble(t, crashOptions{seed: seed, ops: 280, trace: trace, keep: []int{0, 30, 70, 100}}); err != nil {
 				t.Errorf("%v\nrun it again with LEASEMQ_SEED=%d", err, seed)
@@ -49,7 +49,7 @@ func inBubble(t *testing.T, o crashOptions) (err error) {
 	return err
 }
 
-func crashSeeds(t *testing.T) iter.Seq[uint64] {
+func crashSeeds(t *testing.T, n int) iter.Seq[uint64] {
 	if s := os.Getenv("LEASEMQ_SEED"); s != "" {
 		seed, err := strconv.ParseUint(s, 10, 64)
 		if err != nil {
@@ -57,5 +57,5 @@ func crashSeeds(t *testing.T) iter.Seq[uint64] {
 		}
 		return slices.Values([]uint64{seed})
 	}
-	return runBudgetOf(t, 400).seeds()
+	return runBudgetOf(t, n).seeds()
 }

@@ -372,7 +372,7 @@ func TestPagedGroupsCanBeMovedAndPurged(t *testing.T) {
 
 // Consumers compete while groups are paged in and out. They only ever wait, so a missed message or wakeup stalls the test.
 func TestPagedGroupsUnderConcurrentUse(t *testing.T) {
-	seeds := max(runBudgetOf(t, 12).runs, 12)
+	seeds := max(runBudgetOf(t, 12).runs, tier.Size(t, 4, 12))
 	if raceEnabled && testing.Short() {
 		seeds = 3
 	}

@@ -105,6 +105,7 @@ func TestSurveyIncludesUnqueueTable(t *testing.T) {
 }
 
 func TestSurveyTotalsIncludeQueuesWithoutMeters(t *testing.T) {
+	tier.Integration(t)
 	tier.NoRace(t)
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		const idle = 10_050

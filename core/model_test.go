@@ -32,9 +32,10 @@ func TestModel(t *testing.T) {
 		{name: "spilling", runs: 40, steps: 400, paged: true, maxReturned: 2},
 		{name: "paged-groups", runs: 40, steps: 400, paged: true, pagedGroups: true},
 	}
+	divisor := tier.Size(t, 4, 1)
 	for _, p := range profiles {
 		t.Run(p.name, func(t *testing.T) {
-			budget := runBudgetOf(t, p.runs)
+			budget := runBudgetOf(t, p.runs/divisor)
 			setRapid(t, "rapid.checks", max(budget.runs, 1))
 			if budget.time == 0 {
 				setRapid(t, "rapid.seed", 1) // use a fixed seed unless LEASEMQ_SEEDS is a duration

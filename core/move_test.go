@@ -80,6 +80,7 @@ func count(t *testing.T, n *node, queue string, seen map[string]int) (messages i
 // This test crashes the node at different points during a move task, and varies how much unsynced data survives. Each
 // message must end up in exactly one queue. After the restart, the task must finish and report the right count.
 func TestMoveSurvivesACrashAfterEachChange(t *testing.T) {
+	tier.Integration(t)
 	tier.NoRace(t)
 	const total = 300
 	for _, rate := range []int{0, core.MaxMoveRate} {
@@ -246,6 +247,7 @@ func TestMoveCancellationSurvivesCrash(t *testing.T) {
 
 // A move task times out once it has run for MaxMoveTime. Restarting the node does not reset that timer.
 func TestMoveTaskTimesOut(t *testing.T) {
+	tier.Integration(t)
 	tier.NoRace(t)
 	onNode(t, new(node), func(t *testing.T, n *node) {
 		declareAll(t, n, "to")

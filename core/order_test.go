@@ -54,6 +54,7 @@ type orderSubscriber struct {
 // Subscribers with random selectors, priorities and exclusivity receive random messages. No delivery may break the send
 // order, a group's assignment or a subscriber's precedence, and no subscriber may keep waiting for a message.
 func TestOrderAndPrecedenceInEveryCombination(t *testing.T) {
+	tier.Integration(t)
 	tier.SlowRace(t)
 	for _, kind := range []settings.QueueKind{settings.KindStandard, settings.KindPriority, settings.KindFIFO, settings.KindMemory} {
 		for seed := range uint64(30) {

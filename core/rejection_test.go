@@ -77,6 +77,7 @@ func withDeadLetters() settings.QueueConfig {
 }
 
 func TestRejectingManyMessagesKeepsCommitsSmall(t *testing.T) {
+	tier.Integration(t)
 	tier.SlowRace(t)
 	for _, size := range []int{100 << 10, largeBytes} {
 		for _, transacted := range []bool{false, true} {

@@ -182,6 +182,7 @@ func TestSelectorWakesOnlyForMatches(t *testing.T) {
 
 // A queue limits the number of distinct selectors that have waiting receives.
 func TestSelectorsInUseAreBounded(t *testing.T) {
+	tier.Integration(t)
 	tier.NoRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		n := &node{t: t, fs: vfs.NewMem()}

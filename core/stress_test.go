@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // stress runs many goroutines on one queue and tracks the deleted messages.
@@ -45,6 +46,7 @@ func TestConcurrentUseLosesNothing(t *testing.T) { concurrentUse(t) }
 // Every receiver in this test uses a selector. An unfiltered receiver would hide bugs by picking up any message that
 // the selectors missed.
 func TestConcurrentSelectorsLoseNothing(t *testing.T) {
+	tier.Integration(t)
 	concurrentUse(t, "JMSPriority < 3", "JMSPriority BETWEEN 3 AND 6", "JMSPriority > 6", "JMSTimestamp > 0")
 }
 

@@ -244,6 +244,7 @@ func TestContentDeduplicationAppliesOnlyToTheAddressedQueue(t *testing.T) {
 }
 
 func TestDeferredReaderDoesNotFailALargeTransaction(t *testing.T) {
+	tier.Integration(t)
 	tier.SlowRace(t)
 	withService(t, func(n *serviceNode) {
 		n.setACL("user ann\nqueue all *\ntopic read svc/#")

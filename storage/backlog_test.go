@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // largeBody returns an incompressible body that depends only on seq.
@@ -23,6 +24,7 @@ func queueState(q change.QID) change.Edit {
 }
 
 func TestGrowingBacklogIsNotRewrittenAndItsSpaceIsFreed(t *testing.T) {
+	tier.Integration(t)
 	const queues, messages = 3, 3000
 	queueOf := func(seq change.Seq) change.QID { return change.QID(1 + seq%queues) }
 	for _, replicated := range []bool{false, true} {

@@ -270,6 +270,7 @@ func logOrManifest(op errorfs.Op) bool {
 // The first run fails the first operation, the second run fails the second, and so on. This covers create, write,
 // fsync, close and rotate. With -short, only every fifth operation is tested.
 func TestFailedLogNeverReportsACommit(t *testing.T) {
+	tier.Integration(t)
 	tier.NoRace(t)
 	for name, c := range map[string]struct{ together, minFailures int }{
 		"one at a time": {1, 190},

@@ -16,11 +16,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // One bit of a table file is flipped. Reading a message from the damaged block returns ErrCorrupt, but the messages in
 // other blocks remain readable.
 func TestUnreadableTableIsCorrupt(t *testing.T) {
+	tier.Integration(t)
 	dir := t.TempDir()
 	d, _ := mustOpen(t, Options{Dir: dir, Sync: SyncNever})
 	const n = 500

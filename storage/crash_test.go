@@ -25,7 +25,8 @@ var (
 // ones, with no gaps in submission order.
 func TestCommittedChangesSurviveACrash(t *testing.T) {
 	tier.NoRace(t)
-	first, n := uint64(1), *crashSeeds
+	first := uint64(1)
+	n := tier.Size(t, 8, *crashSeeds)
 	if *crashSeed != 0 {
 		first, n = *crashSeed, 1
 	} else if testing.Short() {

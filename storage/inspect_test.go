@@ -135,6 +135,7 @@ func sweepSize(n int) int {
 // The test damages each file in four ways: it flips a bit, truncates the file, writes zeros or deletes the file. It
 // does so for the store of a killed process, a cleanly closed store and a backup.
 func TestDamageIsRefusedOrHarmless(t *testing.T) {
+	tier.Integration(t)
 	tier.NoRace(t)
 	for _, isReplicated := range []bool{false, true} {
 		// The store records fsynced lengths in a file named SYNCED, which is memory-mapped in production. Use the real
@@ -349,6 +350,7 @@ func TestCommitsSurviveAnUnwritableSyncedFile(t *testing.T) {
 // The test simulates a power failure before every file system write during creation, recovery, commits, flushes and
 // Close. It runs several rounds, most of which start from a store that crashed in the previous round.
 func TestPowerFailureIsNeverMistakenForDamage(t *testing.T) {
+	tier.Integration(t)
 	tier.NoRace(t)
 	type crash struct {
 		fs        *vfs.MemFS

@@ -166,6 +166,7 @@ func (f *smallDiskFile) WriteAt(p []byte, at int64) (int, error) {
 // The process crashes while the disk is completely full. The database must reopen with all acknowledged messages, and
 // deleting those messages must free disk space.
 func TestFullDiskOpensAgain(t *testing.T) {
+	tier.Integration(t)
 	tier.NoRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		const total = 64 << 20
@@ -251,6 +252,7 @@ func sendIncompressible(t *testing.T, d *DB, n change.Seq) {
 
 // Another process fills an almost empty disk at once, and also takes the space that the running store releases.
 func TestSuddenlyFullDiskOpensAfterCrash(t *testing.T) {
+	tier.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		const total = 256 << 20
 		o := Options{FS: newSmallDisk(t, vfs.NewMem(), total), Dir: "data", Logger: quiet(), MinFreeBytes: 1 << 20}
@@ -282,6 +284,7 @@ func TestSuddenlyFullDiskOpensAfterCrash(t *testing.T) {
 
 // Deletions free space whether they are committed before or after the store notices that the disk is full.
 func TestSuddenlyFullDiskFreesDeletedMessages(t *testing.T) {
+	tier.Integration(t)
 	const messages, total = 300, 128 << 20
 	for name, fillAt := range map[string]change.Seq{"before the first deletion": 1, "before the last deletion": messages} {
 		t.Run(name, func(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // openWithTable returns a database whose only table holds n messages of 1,000 bytes, and the table's path.
@@ -36,6 +37,7 @@ func openWithTable(t *testing.T, n change.Seq) (*DB, string) {
 }
 
 func TestVerifyCoversEveryByteOfATable(t *testing.T) {
+	tier.Integration(t)
 	d, table := openWithTable(t, 1)
 	info, err := os.Stat(table)
 	if err := errors.Join(err, d.Close(), Verify(t.Context(), d.opts.Dir)); err != nil {
@@ -104,6 +106,7 @@ func TestScrubIsRateLimited(t *testing.T) {
 }
 
 func TestCompactingDeletesOverDamageDoesNotPanic(t *testing.T) {
+	tier.Integration(t)
 	for _, truncate := range []bool{false, true} {
 		d, table := openWithTable(t, 100)
 		_, err := d.Message(ref(1, 1)) // make Pebble open the table now, before the test damages it

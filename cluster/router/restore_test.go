@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // settle lets fake time pass, so that the shards connect and exchange their stamps and definitions.
@@ -152,6 +153,7 @@ func TestStampsUseTheAgreedWallClock(t *testing.T) {
 }
 
 func TestShardThatLostDataIsSuspendedUntilItsDataReturnsOrTheLossIsConfirmed(t *testing.T) {
+	tier.Integration(t)
 	for name, test := range map[string]struct {
 		shard int
 		kept  int64
@@ -303,6 +305,7 @@ func (c countingCommitter) Submit(ch *change.Change, done func(change.Pos, error
 }
 
 func TestRestartsNeedNoConfirmationAndIdleShardsWriteNothing(t *testing.T) {
+	tier.Integration(t)
 	var commits atomic.Int64
 	simulate(t, 3, func(s *simulation) {
 		s.declare("q", standard(1))
@@ -527,6 +530,7 @@ func TestPartitionsOfDeletedQueuesAreReportedIfTheHomeShardMissedTheConfirmation
 }
 
 func TestTombstonesAreBoundedAndDroppedOnesLeadToReports(t *testing.T) {
+	tier.Integration(t)
 	simulate(t, 2, func(s *simulation) {
 		names := numbered("q", router.MaxTombstones+2)
 		for _, name := range names {

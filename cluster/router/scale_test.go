@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // meteredCommitter counts the bytes that a shard would append to its log.
@@ -71,6 +72,7 @@ func runWorkload(t *testing.T, shards int, cfg settings.QueueConfig, producer fu
 }
 
 func TestShardsShareTheWorkEvenly(t *testing.T) {
+	tier.Integration(t)
 	for name, c := range map[string]struct {
 		cfg     settings.QueueConfig
 		oneNode bool
@@ -107,6 +109,7 @@ func TestShardsShareTheWorkEvenly(t *testing.T) {
 }
 
 func TestOnlyTheOwningShardCommits(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	for _, cfg := range []settings.QueueConfig{standard(2), fifo(2)} {
 		work := runWorkload(t, 3, cfg, func(batch int) int { return batch % 3 }, core.HomeShard)

@@ -109,7 +109,7 @@ func TestTreeAgreesWithLinearScan(t *testing.T) {
 		filter string
 		v      int
 	}
-	for seed := range uint64(20) {
+	for seed := range uint64(tier.Size(t, 3, 20)) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		level := func(of ...string) string { return of[rng.IntN(len(of))] }
 		name := func(of ...string) string {

@@ -145,6 +145,7 @@ func TestPahoSurvivesFailover(t *testing.T) {
 //   - A client of the primary sees errors and switches to the other node.
 //   - FIFO messages must be stored once and arrive in order, and must not return after an acknowledged delete.
 func TestAWSSDKSurvivesFailover(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	tc := startCluster(t)
 	primary, standby := tc.awaitStable()

@@ -26,7 +26,7 @@ func TestClusterSurvivesPrimaryKill(t *testing.T) {
 	t.Parallel()
 	tc := startCluster(t)
 	l := startLoad(t, tc.recorder, tc.a.sqs, tc.b.sqs)
-	for range 2 {
+	for range tier.Size(t, 1, 2) {
 		l.awaitProgress(loadStep)
 		primary, _ := tc.awaitPrimary("")
 		primary.kill()

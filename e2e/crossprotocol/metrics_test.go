@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/internal/testing/openwiretest"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // meteredClient sends to one queue and consumes from it, over one connection.
@@ -147,6 +148,7 @@ func awaitCounts(t *testing.T, n *harness.Node, protocol string, want counts) co
 }
 
 func TestSameTrafficGivesSameMetrics(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	const size = 20_000
 	for protocol, connect := range map[string]func(*testing.T, *harness.Node, string) meteredClient{

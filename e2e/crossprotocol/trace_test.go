@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 const producerSpanID = "00f067aa0ba902b7"
@@ -124,6 +125,7 @@ func traceRoutes(n *harness.Node) map[string]func(t *testing.T, queue string) in
 
 // TestTraceContextSurvivesEveryPairOfProtocols also checks the spans that the broker exports for those messages.
 func TestTraceContextSurvivesEveryPairOfProtocols(t *testing.T) {
+	tier.Integration(t)
 	endpoint, exported := startCollector(t)
 	n := harness.StartNode(t, harness.WithAllProtocols("--memory", "--set", "otel.endpoint="+endpoint)...)
 	consumers := map[string]string{} // the consumer's protocol by message body

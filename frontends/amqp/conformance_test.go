@@ -23,6 +23,7 @@ func TestConformance(t *testing.T) {
 // This test does not run in parallel. With the race detector on a busy machine, the package's CPU-bound tests can delay
 // the shards' pings until their links time out.
 func TestConformanceThroughAnotherShard(t *testing.T) {
+	tier.Integration(t)
 	tier.SlowRace(t)
 	suite := conformanceSuite()
 	suite.Shards = routertest.EntryAndOwner

@@ -24,6 +24,7 @@ import (
 	"github.com/leasemq/broker/frontends/amqp"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/internal/testing/amqptest"
+	"github.com/leasemq/broker/internal/testing/tier"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
@@ -244,6 +245,7 @@ func TestAckTimeoutCountsFromTheLatestOutcome(t *testing.T) {
 }
 
 func TestConsumerHasNoAckTimeoutByDefault(t *testing.T) {
+	tier.Integration(t)
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, func(f *fixture, _ *amqp.Config) { f.host.Protocols.IdleTimeout = 0 })
 		c := connect(t, f.servePipes().Dial(t), amqptest.Options{})

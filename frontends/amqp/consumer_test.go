@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/internal/testing/amqptest"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 func TestOutcomes(t *testing.T) {
@@ -177,6 +178,7 @@ func narrowest() amqptest.Options {
 }
 
 func TestLargestMessagePassesSmallestFramesAndWindow(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	c, size := connect(t, newFixture(t).servePipes().Dial(t), narrowest()), 16<<20 // a pipe makes the round trips cheap
 	defer c.Close()

@@ -125,6 +125,7 @@ func eachSession(t *testing.T, test func(t *testing.T, options string, qos int))
 }
 
 func TestRetainedMessagesPrecedeLiveOnes(t *testing.T) {
+	tier.Integration(t)
 	tier.SlowRace(t)
 	t.Parallel()
 	address, _ := listenAndServe(t, "mqtt")
@@ -132,6 +133,7 @@ func TestRetainedMessagesPrecedeLiveOnes(t *testing.T) {
 }
 
 func TestRetainedMessagesPrecedeLiveOnesOnAnotherShard(t *testing.T) {
+	tier.Integration(t)
 	tier.SlowRace(t)
 	t.Parallel()
 	plugin := New()

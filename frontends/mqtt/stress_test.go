@@ -11,12 +11,15 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/mochi-mqtt/server/v2/packets"
+
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // TestNothingIsLostOrRepeated injects disconnects, crashes and out-of-order acknowledgements. It checks that:
 //   - QoS 2 messages arrive exactly once, and QoS 1 messages at least once.
 //   - Apart from redeliveries, messages arrive in order and within the subscriber's Receive Maximum.
 func TestNothingIsLostOrRepeated(t *testing.T) {
+	tier.Integration(t)
 	rounds := 4
 	if testing.Short() {
 		rounds = 1

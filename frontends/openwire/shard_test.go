@@ -19,6 +19,7 @@ import (
 )
 
 func TestConformanceThroughAnotherShard(t *testing.T) {
+	tier.Integration(t)
 	tier.SlowRace(t)
 	t.Parallel()
 	suite := conformanceSuite()

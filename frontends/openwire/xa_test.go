@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/internal/testing/openwiretest"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 const (
@@ -218,6 +219,7 @@ func TestXAReplayedBranchNeverCommits(t *testing.T) {
 }
 
 func TestXASenderRecoversAfterReplayingOldBranches(t *testing.T) {
+	tier.Integration(t)
 	f := start(t)
 	receiver, sender := f.connect(), f.reconnect()
 	for n := range destination.MaxConsumers + 1 { // more than a connection can keep open

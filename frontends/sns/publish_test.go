@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 func TestEnvelope(t *testing.T) {
@@ -218,6 +219,7 @@ func jsonStrings(format string, n int) string {
 }
 
 func TestEveryValidPolicyAndMessageIsDelivered(t *testing.T) {
+	tier.Integration(t)
 	for name, tc := range map[string]struct {
 		queues       int
 		policy, body string

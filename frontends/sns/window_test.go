@@ -63,6 +63,7 @@ func startSlowEndpoints(t *testing.T, n int, latency string) (b *broker, e *slow
 }
 
 func TestSlowEndpointsDoNotDelayAnother(t *testing.T) {
+	tier.Integration(t)
 	for _, c := range []struct {
 		endpoints, size int
 		latency         string
@@ -217,6 +218,7 @@ func liveHeap() int {
 }
 
 func TestHungEndpointsDoNotDelayAnother(t *testing.T) {
+	tier.Integration(t)
 	tier.SlowRace(t)
 	for name, c := range map[string]struct {
 		endpoints, size int

@@ -381,6 +381,7 @@ func TestHandlesSurviveRestart(t *testing.T) {
 // Once a standard queue has the maximum number of messages in flight, short polls fail with OverLimit and long polls
 // return no messages.
 func TestInFlightLimit(t *testing.T) {
+	tier.Integration(t)
 	tier.NoRace(t)
 	defer ranCases.note(t)
 	const batch = 1000

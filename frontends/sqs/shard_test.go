@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/internal/queuesettings"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // newShards starts three shards, with a policy that places every queue on the given ones.
@@ -46,6 +47,7 @@ func TestSDKThroughAnotherShard(t *testing.T) {
 }
 
 func TestConformanceThroughAnotherShard(t *testing.T) {
+	tier.Integration(t)
 	suite := conformanceSuite()
 	suite.Shards = routertest.EntryAndOwner
 	suite.Run(t)

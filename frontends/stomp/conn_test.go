@@ -273,6 +273,7 @@ func TestAFullConnectionYieldsItsPriority(t *testing.T) {
 
 // The write buffer limit applies to all subscriptions of a connection together.
 func TestSubscriptionsShareWriteBufferLimit(t *testing.T) {
+	tier.Integration(t)
 	tier.NoRace(t)
 	address, client := listenAndServe(t)
 	p, err := dialPeer(address)
@@ -325,6 +326,7 @@ func TestSubscriptionsShareWriteBufferLimit(t *testing.T) {
 // A client subscribes with browser:true and then reads nothing. The broker must pause when the write buffer is full,
 // instead of copying the whole queue into memory.
 func TestBrowsersRespectWriteBufferLimit(t *testing.T) {
+	tier.Integration(t)
 	tier.NoRace(t)
 	e := newEngine(t)
 	plugin := newPlugin(t)

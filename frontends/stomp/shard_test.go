@@ -26,6 +26,7 @@ func TestConformanceThroughAnotherShard(t *testing.T) {
 }
 
 func TestTranscriptsThroughAnotherShard(t *testing.T) {
+	tier.Integration(t)
 	tier.SlowRace(t)
 	runTranscripts(t, func(t *testing.T, tune func(*core.Options)) (engine, home *core.Engine) {
 		c := routertest.New(t, 2, frontendtest.WithPlugins(New()), tune)

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/internal/testing/tier"
 	"github.com/leasemq/broker/plugins/bridge"
 )
 
@@ -77,6 +78,7 @@ func hasCondition(err error, condition goamqp.ErrCond) bool {
 }
 
 func TestReplyReachesATemporaryDestinationUntilItIsGone(t *testing.T) {
+	tier.Integration(t)
 	each(t, crossings([]string{"queue", "topic"}, false, true), func(t *testing.T, c crossing) {
 		x := newExchange(t, c)
 		mine, other := x.requester.temporary(c.kind), x.requester.temporary(c.kind)

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // journey is a way for retained messages to cross: links in the given directions, and the site at which they are published.
@@ -104,6 +105,7 @@ func TestRetainedChangesDuringACutCrossAndNothingElse(t *testing.T) {
 }
 
 func TestInterruptedFirstCopyIsCompleted(t *testing.T) {
+	tier.Integration(t)
 	each(t, journeys()[:4], func(t *testing.T, j journey) {
 		const n = 1500
 		p, source, target := j.pair(t)

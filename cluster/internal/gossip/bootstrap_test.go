@@ -8,11 +8,13 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // Five nodes vote in random order, each with a partial and outdated view of the others. No node learns of another
 // node's decision, yet all decisions must name the same log members.
 func TestNodesWithDifferentViewsDecideOnOneList(t *testing.T) {
+	tier.Integration(t)
 	const nodes = 5
 	for seed := range uint64(500) {
 		r := rand.New(rand.NewPCG(seed, 0))

@@ -6,11 +6,14 @@ import (
 	"net"
 	"sync"
 	"testing"
+
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // A node that is wrongly suspected of having failed refutes that with a higher incarnation number. A concurrent change of
 // its metadata must still be published.
 func TestUpdatesSurviveRefutedSuspicions(t *testing.T) {
+	tier.Integration(t)
 	g := start(t, options("a"))
 	conn, err := net.Dial("udp", address(g))
 	if err != nil {

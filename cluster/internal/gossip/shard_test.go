@@ -5,9 +5,12 @@ import (
 	"slices"
 	"sync"
 	"testing"
+
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 func TestShardsShareGossipButBootstrapSeparately(t *testing.T) {
+	tier.Integration(t)
 	seed := start(t, options("a"))
 	all := []*Gossip{seed}
 	for i, name := range []string{"b", "c", "d", "e", "f"} {

@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/testing/tier"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -118,6 +119,7 @@ func eventually(t *testing.T, what string, cond func() bool) {
 // The test fetches a snapshot from a node that is still applying writes. A store opened from that snapshot must be able
 // to catch up by applying the log from the position that Fetch returned.
 func TestFetchedSnapshotCanCatchUp(t *testing.T) {
+	tier.Integration(t)
 	w := newTestCluster(t)
 	origin := openState(t, t.TempDir())
 	origin.applyTo(2000) // about 2 MB, in several tables

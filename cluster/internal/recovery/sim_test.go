@@ -263,6 +263,7 @@ func replaceIf(proof func(w *world, member *process, name string) bool) func(*de
 
 // Each control takes stale or missing information as a fact.
 func TestSimulationCanFail(t *testing.T) {
+	tier.Integration(t)
 	tier.NoRace(t)
 	for _, c := range []struct {
 		name, want string

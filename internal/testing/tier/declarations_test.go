@@ -21,6 +21,10 @@ func misplaced(source string) (lines []int) {
 		if !strings.Contains(code, "tier.") {
 			continue
 		}
+		findsSize := inTest && strings.Contains(code, "tier.Size"+"(t, ")
+		if strings.Contains(code, "tier.Size") && !findsSize {
+			lines = append(lines, i+1)
+		}
 		if name := mention.FindString(code); name != "" && (!inTest || strings.TrimRight(code, " ") != "\t"+name+"(t)") {
 			lines = append(lines, i+1)
 		}
@@ -63,8 +67,9 @@ func TestMisplacedDeclarationsAreReported(t *testing.T) {
 		"	tier.Integration(t)",
 		"}",
 		"func TestB(t *testing.T) { tier.Slow(t) }",
+		"func seeds(t *testing.T) int { return tier.Size[int](t, 1, 9) }",
 	}, "\n")
-	if got, want := misplaced(source), []int{4, 8, 10}; !slices.Equal(got, want) {
+	if got, want := misplaced(source), []int{4, 8, 10, 11}; !slices.Equal(got, want) {
 		t.Errorf("got lines %v, want %v", got, want)
 	}
 }

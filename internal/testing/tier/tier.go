@@ -1,5 +1,6 @@
-// Package tier lets a test declare which target of the Makefile runs it. A test without a declaration runs in
-// "make test", and may need nothing but Go, git and a POSIX shell.
+// Package tier lets a test declare which target of the Makefile runs it. A test without a declaration is in the basic
+// tier, and may need nothing but Go, git and a POSIX shell. "make test" runs that tier, but leaves e2e/lint to
+// "make lint", and the Makefile's DEFERRED packages to "make integration".
 //
 // The environment variable LEASEMQ_TIER names the highest tier that runs:
 //
@@ -9,8 +10,8 @@
 //
 // Without the variable, the integration tier runs, but a test whose client is not installed is skipped (see [Missing]).
 //
-// Call Integration, Slow and AcrossShards directly from the test function, not from a helper or a subtest. The script
-// .ci/tier selects tests by searching for these calls.
+// Call Integration, Size, Slow and AcrossShards directly from the test function, not from a helper or a subtest. The
+// script .ci/tier selects tests by searching for these calls.
 package tier
 
 import (
@@ -47,6 +48,16 @@ func Integration(t testing.TB) {
 	}
 }
 
+// Size returns small in the basic tier, and full otherwise. A test that calls it runs in both "make test" and
+// "make integration". Use it for a number of seeds, rounds or messages.
+func Size[T any](t testing.TB, small, full T) T {
+	t.Helper()
+	if selected(t) == basic {
+		return small
+	}
+	return full
+}
+
 // Slow assigns a test to "make conformance". Use it for a test that takes too long to run on every commit.
 func Slow(t testing.TB) {
 	t.Helper()
@@ -67,7 +78,8 @@ func NoRace(t testing.TB) {
 	}
 }
 
-// SlowRace skips a test if the race detector is combined with -short, as in "make test". "make race" runs it.
+// SlowRace skips a test if the race detector is combined with -short, as in "make integration".
+// "make race" runs it.
 func SlowRace(t testing.TB) {
 	t.Helper()
 	if raceEnabled && testing.Short() {

@@ -44,3 +44,12 @@ func TestEnvironmentDecidesWhatRuns(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyTheBasicTierIsSmall(t *testing.T) {
+	for name, want := range map[string]int{"basic": 1, "": 9, "integration": 9, "slow": 9} {
+		t.Setenv("LEASEMQ_TIER", name)
+		if got := Size(t, 1, 9); got != want {
+			t.Errorf("LEASEMQ_TIER=%s: got size %d, want %d", name, got, want)
+		}
+	}
+}

@@ -9,6 +9,8 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 	"golang.org/x/crypto/bcrypt"
+
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // convert converts activemq.xml among files that are given as alternating names and contents.
@@ -116,6 +118,7 @@ func TestPlaceholdersAndImports(t *testing.T) {
 }
 
 func TestJAAS(t *testing.T) {
+	tier.Integration(t)
 	const (
 		files = jaasPackage + `PropertiesLoginModule sufficient ` + jaasPackage + `properties.user="u" /* } */ ` + jaasPackage + `properties.group=g;`
 		guest = jaasPackage + `GuestLoginModule sufficient debug=true;`
