@@ -211,8 +211,8 @@ func (m *speedMonitor) unfit() map[string]cluster.Fitness {
 	defer m.mu.Unlock()
 	nodes := map[string]cluster.Fitness{}
 	for name, l := range m.links {
+		// A node that was never heard is not doubtful, because a firewall may block UDP.
 		if !l.heard.IsZero() && time.Since(l.heard) >= sampleLifetime {
-			// If it was never heard, a firewall may block UDP.
 			nodes[name] = cluster.Doubtful
 		}
 	}

@@ -221,8 +221,8 @@ func (l *Log) openStream(ctx context.Context) (*jetstream.StreamInfo, error) {
 		if isPermanent(err) {
 			return nil, err
 		}
+		// A timeout must not replace a more specific error.
 		if reason == nil || !errors.Is(err, context.DeadlineExceeded) {
-			// A timeout must not replace a more specific error.
 			reason = cmp.Or(err, errNoLeader)
 		}
 		if time.Now().After(nextWarning) {

@@ -118,8 +118,8 @@ func (d *dirSyncer) watchStream(name, group string) {
 		onUpdate := field[server.StorageUpdateHandler](store, "scb")
 		next := *onUpdate
 		*onUpdate = func(records, bytes int64, seq uint64, subject string) {
+			// NATS stores one record at a time, and reports it without holding mu.
 			if records > 0 && blocks.sync() != nil {
-				// NATS stores one record at a time, and reports it without holding mu.
 				node.Stop()
 			}
 			if next != nil {
