@@ -128,6 +128,8 @@ func (r *resolver) inheritingSources(c *Client, name, after string, max int) (na
 	if p == nil {
 		return nil, nil
 	}
+	visible := func(queue string) bool { return c.check(0, queue) == nil }
+	// A configured name may contain a placeholder for the source's name, which tells where to search for sources.
 	for _, configured := range p.DeadLetterQueues() {
 		prefix, ok := settings.SourceInName(configured, name)
 		if !ok {
@@ -142,7 +144,7 @@ func (r *resolver) inheritingSources(c *Client, name, after string, max int) (na
 		limit := len(names) + max
 		readErr := c.engine.store.Names(prefix, after, func(source string, qid QID) bool {
 			matches := settings.DeadLetterName(configured, source) == name
-			if matches && c.check(0, source) == nil && r.inherits(p, source, qid, configured) {
+			if matches && visible(source) && r.inherits(p, source, qid, configured) {
 				names = append(names, source)
 			}
 			return len(names) < limit

@@ -79,8 +79,9 @@ func copiedKeys(m *Message) (keys []uint64) {
 	return keys
 }
 
-// withoutCopied removes the bindings of the queues that will pull p's message from the site that has sent it. A bridge
-// publishes its messages one by one, so a batch keeps all bindings.
+// withoutCopied keeps a bridged message from reaching a queue twice. It removes a queue's binding if the sending site has
+// put a copy in its own queue of that name, from which this site pulls. A bridge publishes its messages one by one, so a
+// batch keeps all bindings.
 func withoutCopied(bindings []*binding, p *TopicPublish, mesh Mesh) []*binding {
 	if len(p.Messages) != 1 {
 		return bindings
@@ -91,7 +92,8 @@ func withoutCopied(bindings []*binding, p *TopicPublish, mesh Mesh) []*binding {
 	}
 	slices.Sort(keys)
 	path := p.Messages[0].Path()
-	site, _, _ := strings.Cut(path[strings.LastIndexByte(path, ',')+1:], "/") // each entry is SITE/REMOTE
+	lastHop := path[strings.LastIndexByte(path, ',')+1:]
+	site, _, _ := strings.Cut(lastHop, "/") // each hop is SITE/REMOTE
 	return slices.DeleteFunc(bindings, func(b *binding) bool {
 		_, copied := slices.BinarySearch(keys, copyKey(site, p.Topic, b.Queue))
 		return copied && b.stored() && mesh.Pulls(site, b.Queue)

@@ -71,7 +71,7 @@ func (s *Subscription) describe(from Source, o SubscribeOptions) {
 	}
 	name, _ := json.Marshal(listing{c.session, c.user, s.Queue, peer, d}) // never fails
 	// A consumer must work while the home shard is down. It is then missing from the list.
-	key := (claim.Key{Space: consumerSpace, Name: string(name)})
+	key := claim.Key{Space: consumerSpace, Name: string(name)}
 	if c.claims.Acquire(c.conn.Context(), claim.Claim{Key: key, Optional: true}) == nil {
 		s.listed = key
 		c.conn.Account.Add(listingOverhead + 2*len(name))

@@ -216,15 +216,7 @@ func (s *source) appendLocked(b *[]byte, sent *sentCounts, d *core.Delivery, now
 	s.applySubscriptionsLocked(&p, d)
 	send := s.admit(d)
 	if send && s.needsOtherConsumer(&p) {
-		c.server.oversized.Warn(c.Socket.RemoteAddr(),
-			"client", c.session.id, "queue", s.queue, "maximum_packet_size", c.encoder.maxPacket)
-		delay := min(time.Duration(max(d.Receipt.Receives, 1))*time.Second, maxOversizedDelay)
-		s.finished = append(s.finished, core.Settlement{
-			Receipt: d.Receipt,
-			Action:  core.SettleReject,
-			Delay:   delay,
-			Cause:   "the message exceeds an MQTT subscriber's maximum packet size",
-		})
+		s.rejectOversizedLocked(d)
 		return true
 	}
 	if s.kind == sourceReliable && c.outbound.isInherited(d.Seq) {
@@ -257,20 +249,8 @@ func (s *source) appendLocked(b *[]byte, sent *sentCounts, d *core.Delivery, now
 	if s.kind == sourceReliable {
 		c.outbound.dequeued(d.Seq, p.moved)
 	}
-	if send && d.ExpiresAt > 0 && d.ExpiresAt <= now && (!d.Immediate() || d.Redelivered) {
-		send = false
-		c.Client.Discards().Add(discard.Expired, s.queue, 1)
-	}
 	if send {
-		if *b, send = c.encoder.appendPublish(*b, &p.Outgoing); send {
-			sent.all++
-			if p.QoS == 0 {
-				sent.qos0++
-			}
-		} else {
-			c.server.dropped.Add(1)
-			c.Client.Discards().Add(discard.TooLarge, s.queue, 1)
-		}
+		send = s.encodeLocked(b, sent, &p, d, now)
 	}
 	switch {
 	case send && p.QoS > 0:
@@ -281,6 +261,45 @@ func (s *source) appendLocked(b *[]byte, sent *sentCounts, d *core.Delivery, now
 		s.abandoned = append(s.abandoned, qos2Transition{kind: packets.Pubrec, id: p.ID, delivery: flow})
 	case !d.Deleted():
 		s.finished = append(s.finished, deletion(d.Receipt))
+	}
+	return true
+}
+
+// rejectOversizedLocked rejects a message that exceeds the client's maximum packet size, so that another consumer can
+// receive it after a delay.
+func (s *source) rejectOversizedLocked(d *core.Delivery) {
+	c := s.conn
+	c.server.oversized.Warn(c.Socket.RemoteAddr(),
+		"client", c.session.id, "queue", s.queue, "maximum_packet_size", c.encoder.maxPacket)
+	delay := min(time.Duration(max(d.Receipt.Receives, 1))*time.Second, maxOversizedDelay)
+	s.finished = append(s.finished, core.Settlement{
+		Receipt: d.Receipt,
+		Action:  core.SettleReject,
+		Delay:   delay,
+		Cause:   "the message exceeds an MQTT subscriber's maximum packet size",
+	})
+}
+
+// encodeLocked appends p, the packet for d, to b and counts it in sent. If the message has expired or is too large, it
+// counts a discard instead and returns false.
+func (s *source) encodeLocked(b *[]byte, sent *sentCounts, p *outgoing, d *core.Delivery, now int64) bool {
+	c := s.conn
+	expired := d.ExpiresAt > 0 && d.ExpiresAt <= now
+	exempt := d.Immediate() && !d.Redelivered // a time to live of zero allows one delivery
+	if expired && !exempt {
+		c.Client.Discards().Add(discard.Expired, s.queue, 1)
+		return false
+	}
+	var fits bool
+	*b, fits = c.encoder.appendPublish(*b, &p.Outgoing)
+	if !fits {
+		c.server.dropped.Add(1)
+		c.Client.Discards().Add(discard.TooLarge, s.queue, 1)
+		return false
+	}
+	sent.all++
+	if p.QoS == 0 {
+		sent.qos0++
 	}
 	return true
 }

@@ -173,8 +173,10 @@ func queueName(aws *awswire.Endpoint, arn string) string {
 	if len(p) < 6 || p[0] != "arn" || p[2] != "sqs" || !settings.ValidQueueName(p[5]) {
 		return ""
 	}
-	foreign := !awswire.ValidRegion(p[3]) || aws.Mismatch(arn) != ""
-	if foreign && !aws.Lenient {
+	if aws.Lenient {
+		return p[5]
+	}
+	if !awswire.ValidRegion(p[3]) || aws.Mismatch(arn) != "" {
 		return ""
 	}
 	return p[5]

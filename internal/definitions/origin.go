@@ -162,7 +162,9 @@ func (s *Store) considerOffer(in request) (wanted bool, err error) {
 		return false, err
 	}
 	if originID(records) != in.From.Origin {
-		return !s.offers.renew(in.From), nil
+		// The request lacks the primary's records. They are needed unless an earlier offer had the same ones.
+		alreadyOffered := s.offers.renew(in.From)
+		return !alreadyOffered, nil
 	}
 	s.opts.Logger.Error("refusing shard", "shard", in.From.Shard, "reason", foreignError(in.From.Shard))
 	s.offers.put(in.From, records)

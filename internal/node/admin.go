@@ -112,7 +112,8 @@ const noAdminToken = "admin.tokens has no token with the admin role: " +
 func adminWarnings(c configs.Config) (warnings []string) {
 	for _, l := range adminListeners(c.Admin) {
 		addr, err := c.Resolve(l.Address)
-		public := err == nil && configs.Config{}.CheckExposure(addr) != nil
+		var strict configs.Config // has no setting that permits a public address
+		public := err == nil && strict.CheckExposure(addr) != nil
 		switch {
 		case c.Admin.AuthRequired() || l.Name == metricsListener:
 		case l.TLS && c.ClientAuth(l.Name).Required:

@@ -88,8 +88,8 @@ func (s *session) resolveAside(topics topicPair, state retainedState, m *driver.
 	agreed := *cmp.Or(state.agreed, &agreement{topics: topics})
 	agreed.Epoch = s.epoch.Load() // a copy must not replace the remote's newer message
 	// A message that the remote delivers again looks like a new one. Only a carried ID tells them apart.
-	sameID := m.Err != nil && agreed.aside.ID == remote.ID
-	repeated := m.Replayed || sameID
+	failedAgain := m.Err != nil && agreed.aside.ID == remote.ID
+	repeated := m.Replayed || failedAgain
 	known = repeated && agreed.aside.Hash == remote.Hash && !expiresBefore(agreed.aside.ExpiresAt, remote.ExpiresAt)
 	if !known {
 		agreed.aside = asideValue{remote.ID, remote.Hash, remote.ExpiresAt}

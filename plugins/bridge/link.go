@@ -260,16 +260,17 @@ func (l *link) declare(ctx context.Context, name string, bindings ...core.Bindin
 
 // queues returns the local queues that need a flow now. An incoming topic link has one flow, whose queue is "".
 func (l *link) queues(ctx context.Context) (names []string, err error) {
-	switch {
-	case l.isPattern():
-		err = l.visitQueues(ctx, func(name string) { names = append(names, name) })
-	case l.Topic != "":
-		return []string{l.topicQueue()}, nil
-	default:
+	if !l.isPattern() {
+		if l.Topic != "" {
+			return []string{l.topicQueue()}, nil
+		}
 		return []string{l.Queue}, nil
 	}
+	err = l.visitQueues(ctx, func(name string) { names = append(names, name) })
 	names = slices.DeleteFunc(names, func(name string) bool { return !l.serves(name) })
-	if l.OnDemand && err == nil { // the remote reports no demand, and dead letters rarely have a local consumer
+	if l.OnDemand && err == nil {
+		// If the remote cannot report demand, an on-demand link moves whatever has no local consumer. That would
+		// include most dead letters.
 		return l.withoutDeadLetters(ctx, names)
 	}
 	return names, err

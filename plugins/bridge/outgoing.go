@@ -386,9 +386,11 @@ func (o *outbox) flush(ctx context.Context) error {
 
 // describe fills in what the remote needs besides the message.
 func (o *outbox) describe(m *driver.Outgoing) (err error) {
-	if err := o.checkTopic(string(m.Topic)); err != nil || o.incoming() {
-		// A parked message has already crossed the link.
+	if err := o.checkTopic(string(m.Topic)); err != nil {
 		return err
+	}
+	if o.incoming() {
+		return nil // a parked message has already crossed the link
 	}
 	if o.Topic != "" {
 		if isAdvisory(string(m.Topic)) || o.excludesTopic(string(m.Topic)) {

@@ -151,10 +151,12 @@ func (w *Window) Flow() inspect.Flow {
 		Seconds:      seconds,
 		Published:    float64(sum.published) / seconds,
 		Acknowledged: float64(sum.acknowledged) / seconds,
-		Growth:       w.decline(n), Failures: w.failed(n),
+		Failures:     w.failed(n),
 	}
 	if rising {
 		f.Growth = float64(w.messages-sum.first) / seconds
+	} else {
+		f.Growth = w.decline(n) // zero or negative
 	}
 	return f
 }

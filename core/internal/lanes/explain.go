@@ -84,6 +84,8 @@ func (dp *Dispatcher) BlockedGroups(mu sync.Locker) map[*Lane]int64 {
 			waiting[l] = l.Count
 		}
 	}
+	// Start from each blocked lane's total, and subtract its leased messages. A returned message still counts as waiting
+	// if the lane belongs to a consumer, or if it does not precede the lane's first message in flight.
 	for le := range inBatches(ls, mu, ls.Leases.slots) {
 		l := le.Lane
 		blocked := l != nil && (len(l.InFlight) > 0 || l.Holder != nil)

@@ -187,7 +187,7 @@ func (s *sender) result(state *wire.State) error {
 	case state.Outcome == wire.TypeAccepted:
 		return nil
 	case state.Outcome == wire.TypeReleased && s.relay && s.conn.peer == convert.RabbitMQ:
-		// To others, it means "not processed".
+		// To other brokers, "released" means that the message was not processed.
 		return driver.ErrUnrouted
 	case state.Outcome != wire.TypeRejected:
 		return driver.Refused("the remote returned the message without accepting it; check that its queue exists")
