@@ -121,7 +121,7 @@ func (c *Client) producer() *flow.Producer {
 func (c *Client) receiver() *inspect.Client { return &c.producer().Client }
 
 // MaxBodyBytes returns the size of the largest body that this node accepts; see Options.BodyBytes. Every publish checks
-// it. A frontend needs it only to stop decompressing a body early.
+// it. A frontend uses it to limit how much it reads or decompresses, and must allow for its own encoding and headers.
 func (c *Client) MaxBodyBytes() int { return c.engine.sizes.bodyBytes }
 
 // ConfirmPrimary keeps a node that has lost the primary role from sending stale results to clients. Call it after an

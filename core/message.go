@@ -46,9 +46,9 @@ func (d *Delivery) Deleted() bool { return d.Receipt.Queue == 0 }
 type (
 	// MessageID is the UUID of a message.
 	MessageID = message.ID
-	// Message is a message to publish.
+	// Message is a message to publish. See [message.Message] in package core/message for its fields.
 	Message = message.Message
-	// Stored is a message read from a queue.
+	// Stored is a message read from a queue. See [message.Stored] in package core/message for its fields.
 	Stored = message.Stored
 	// Attribute is a named value attached to a message.
 	Attribute = message.Attribute

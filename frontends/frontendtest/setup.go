@@ -69,7 +69,8 @@ func WithPlugins(list ...any) func(*core.Options) {
 }
 
 // Serve runs an initialized frontend as a primary node would. Each enabled non-TLS listener gets a free loopback port.
-// The returned map gives the address for each listener name.
+// The returned map gives the address for each listener name. Initialize f with plugintest.Init, and pass the result of
+// [NewEngine] as b.
 //
 // The frontend runs until the test ends or stop() is called. stop() waits for it to drain.
 func Serve(t testing.TB, f plugins.Frontend, b plugins.Broker) (addresses map[string]string, stop func()) {

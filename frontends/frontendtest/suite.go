@@ -28,13 +28,16 @@ type Plugin interface {
 	plugins.Frontend
 }
 
-// Suite is the conformance suite for one frontend.
+// Suite is the conformance suite for one frontend. It creates the queues that it uses. It does not test negative
+// acknowledgements or failed logins; test those with [NewEngine] and [Serve].
 type Suite struct {
 	// New returns a configured plugin, which the suite initializes and serves without authentication.
 	New func() Plugin
-	// Dial connects a client to the plugin's first listener.
+	// Dial connects a client to the plugin's first listener, and logs in if the protocol has a login. Any credentials
+	// are accepted.
 	Dial func(t testing.TB, address string) Peer
-	// MaxMessageBytes is the size above which a message must be rejected. The suite uses it as the node's max_message_size.
+	// MaxMessageBytes is the size above which a message must be rejected. The suite uses it as the node's
+	// max_message_size. The frontend and the Peer must be able to carry a body of half this size.
 	MaxMessageBytes int
 	// Shards, if set, starts a sharded broker whose engines all have the given options. The plugin then serves the entry
 	// engine, and the queues are on the shard of the owner engine.
