@@ -39,6 +39,14 @@ docs: ## build the documentation site into bin/docs (needs npm)
 run: build ## build, then run a broker on ./data (add flags with ARGS='--memory')
 	./bin/broker serve $(ARGS)
 
+# The OpenAPI document comes first, because e2e/lint reads it.
+.PHONY: generate
+generate: ## update the OpenAPI document, the CLI and configuration references, and the lists of stable interfaces
+	$(GO) generate ./frontends/admin
+	$(GO) test -vet=off ./cmd/cli -run Reference -update
+	$(GO) test -vet=off ./cluster/router -run TestLink -update
+	$(GO) test -vet=off ./e2e/lint -update
+
 .PHONY: lint
 lint: build ## go vet, staticcheck, gofumpt and the rules in e2e/lint
 	$(GO) vet ./...
