@@ -25,7 +25,7 @@ const (
 type limits uint8
 
 const (
-	limitSize   limits = 1 << iota // MaxMessageBytes
+	limitSize   limits = 1 << iota // the limits on each message; see messageSize
 	limitLength                    // MaxMessages and MaxBytes
 	limitShares                    // the payer's shares of the store and of the memory for groups, and publisherShares
 )
@@ -74,7 +74,7 @@ func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
 	next.messages++
 	next.bytes += d.counted
 	if exempt&limitSize == 0 {
-		if err := checkSize(d.size, q.rec.Config); err != nil {
+		if err := d.size.check(q.rec.Config); err != nil {
 			return err
 		}
 	}
@@ -109,10 +109,25 @@ func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
 	return nil
 }
 
-// checkSize returns ErrTooLarge if a message's size, as Message.SizeBytes defines it, exceeds a queue's limit.
-func checkSize(size int64, cfg *settings.QueueConfig) error {
-	if cfg.MaxMessageBytes > 0 && size > cfg.MaxMessageBytes {
-		return fmt.Errorf("%w: %d bytes exceeds the queue's limit of %d", ErrTooLarge, size, cfg.MaxMessageBytes)
+// messageSize holds what a queue's limits on each message apply to. The zero value must pass every limit, because it
+// stands for a message that needs no further check.
+type messageSize struct {
+	bytes int64 // see Message.SizeBytes
+}
+
+func sizeOfMessage(m *Message) messageSize {
+	return messageSize{bytes: int64(m.SizeBytes())}
+}
+
+// sizeOfStored measures a message as it was sent, without the attributes that dead-lettering adds.
+func sizeOfStored(s *Stored) messageSize {
+	return messageSize{bytes: int64(s.SentBytes())}
+}
+
+// check returns ErrTooLarge if the message exceeds a limit of a queue with configuration cfg.
+func (s messageSize) check(cfg *settings.QueueConfig) error {
+	if cfg.MaxMessageBytes > 0 && s.bytes > cfg.MaxMessageBytes {
+		return fmt.Errorf("%w: %d bytes exceeds the queue's limit of %d", ErrTooLarge, s.bytes, cfg.MaxMessageBytes)
 	}
 	return nil
 }

@@ -86,7 +86,7 @@ func (e *Engine) newBroadcastContent(r record.Broadcast) (*broadcastContent, err
 		id:      s.ID,
 		at:      s.EnqueuedAt,
 		counted: message.CountedBytes(r.Message),
-		size:    int64(m.SizeBytes()),
+		size:    sizeOfMessage(&m),
 		copy:    true,
 		from:    fromBroadcast,
 	}}

@@ -400,7 +400,7 @@ func (c *subscriberCopies) applyTopic(t *Subscribed) error {
 	// A delayed message was checked when it was sent.
 	accepted := c.list.publisher == c.engine.broker || c.list.deferral.byWorker
 	for i := range c.msgs {
-		if size := c.base[i].size; t.MaxMessageBytes > 0 && size > int64(t.MaxMessageBytes) && !accepted {
+		if size := c.base[i].size.bytes; t.MaxMessageBytes > 0 && size > int64(t.MaxMessageBytes) && !accepted {
 			return fmt.Errorf("%w: %d bytes exceeds the topic's limit of %d", ErrTooLarge, size, t.MaxMessageBytes)
 		}
 	}
@@ -493,7 +493,9 @@ func (c *subscriberCopies) destination(b *binding, made *Copy) (copyDestination,
 	valid := checkMessage(made.Message, &settings.QueueConfig{}) == nil
 	fits := valid && q != nil && misplaced == nil && !made.Undeliverable
 	if fits && !made.Message.Internal {
-		fits = checkSize(int64(made.Message.SizeBytes()+len(made.Insertion.Text)), q.config()) == nil
+		size := sizeOfMessage(made.Message)
+		size.bytes += int64(len(made.Insertion.Text))
+		fits = size.check(q.config()) == nil
 	}
 	if fits && c.list.redirection.mayFit(b) {
 		return copyDestination{q: q, redirectable: s.DeadLetterQueue != ""}, nil
