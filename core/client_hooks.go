@@ -154,6 +154,7 @@ func (c *Client) intercept(
 	if c.isLocal { // the interceptors have run, but on a shard that has no bindings
 		return batch, nil, c.validateCopies(p, batch)
 	}
+
 	if hooks := c.engine.life.Hooks; ctx == context.Background() {
 		// Interceptors need a context that is canceled when the caller cancels or when the engine closes. Here the
 		// caller passed context.Background, which is never canceled, so the engine's own context is sufficient. Not
@@ -165,6 +166,7 @@ func (c *Client) intercept(
 		defer cancel()
 		defer context.AfterFunc(hooks, cancel)()
 	}
+
 	msgs := slices.Clone(batch)
 	targets := make([]Target, len(batch))
 	rerouted := false
@@ -182,6 +184,16 @@ func (c *Client) intercept(
 	if !rerouted {
 		return msgs, nil, c.validateCopies(p, msgs)
 	}
+	ops, err := c.reroutedOps(queue, p, msgs, targets)
+	if err != nil {
+		return nil, nil, err
+	}
+	return msgs, ops, nil
+}
+
+// reroutedOps returns the operation that sends each message to its target, and validates the copies that topics will
+// make. The queue and p give the original target, as in intercept.
+func (c *Client) reroutedOps(queue string, p TopicPublish, msgs []Message, targets []Target) ([]txOp, error) {
 	ops := make([]txOp, len(msgs))
 	for i, to := range targets {
 		if to.Queue != "" {
@@ -201,11 +213,11 @@ func (c *Client) intercept(
 			if rejected, ok := errors.AsType[*InterceptError](err); ok {
 				err = &InterceptError{Index: i, Err: rejected.Err}
 			}
-			return nil, nil, err
+			return nil, err
 		}
 		ops[i] = txOp{topic: &one, converted: queue != ""}
 	}
-	return msgs, ops, nil
+	return ops, nil
 }
 
 // runInterceptors passes m to the interceptors, and then again with each of its alternative bodies as the body.

@@ -104,70 +104,92 @@ func (e *Engine) countBlocked(name string) (n int64) {
 
 // Explain reports what keeps the messages in this shard's partition of a queue from moving. It leases nothing, and
 // reads at most one message for each example and examined lane.
-func (e *Engine) Explain(name string) (f inspect.Facts, err error) {
-	var refs []Ref
+func (e *Engine) Explain(name string) (facts inspect.Facts, err error) {
+	var groupHeads []Ref
 	var qid QID
-	var st record.QueueState
+	var state record.QueueState
 	var expiry lanes.Expiry
-	delayed := false
+	hasDelayedLane := false
 	err = e.withQueue(name, func(q *queue) error {
-		n, err := q.countDelayedLocked()
+		delayed, err := q.countDelayedLocked()
 		if err != nil {
 			return err
 		}
-		if q.lanes.FIFO() && n > 0 {
-			f.NextDue = q.ages.NextDue(q.rec.Config.Delay.Milliseconds())
+		if q.lanes.FIFO() && delayed > 0 {
+			facts.NextDue = q.ages.NextDue(q.rec.Config.Delay.Milliseconds())
 		}
-		f.PolledAt = q.backlog.polledAt.Load()
-		f.Poller = q.backlog.poller.Load()
-		f.AckedAt = q.backlog.ackedAt
-		progress := q.progressLocked(e.Now(), n)
-		f.Flow = progress.Flow
-		f.Stalled = progress.Trouble() == inspect.Stalled
+		facts.PolledAt = q.backlog.polledAt.Load()
+		facts.Poller = q.backlog.poller.Load()
+		facts.AckedAt = q.backlog.ackedAt
+		progress := q.progressLocked(e.Now(), delayed)
+		facts.Flow = progress.Flow
+		facts.Stalled = progress.Trouble() == inspect.Stalled
 		if q.flow != nil {
-			f.Flow.Producers = q.flow.Producers()
+			facts.Flow.Producers = q.flow.Producers()
 		}
-		refs = q.dispatch.Explain(&q.mu, &f)
+		groupHeads = q.dispatch.Explain(&q.mu, &facts)
 		qid = q.journal.QID()
-		delayed = n > 0 && !q.lanes.FIFO()
-		st = q.journal.State
+		hasDelayedLane = delayed > 0 && !q.lanes.FIFO()
+		state = q.journal.State
 		expiry = q.lanes.Expiry()
-		f.Full = q.wouldExceedLocked(1, st.Bytes/max(st.Messages, 1))
-		noSpace, refusal := e.publishRefusals()
-		if q.memory == nil {
-			refusal = cmp.Or(refusal, noSpace, q.checkSpaceLocked(0))
-		}
-		if refusal == nil && st.Publishers != "" && !f.Full {
-			refusal = q.publishersLocked().checkLargest(q.rec, st.Bytes/max(st.Messages, 1))
-		}
-		if refusal != nil {
-			f.Refusal = refusal.Error()
-		}
+		q.explainRefusalLocked(&facts)
 		return nil
 	})
-	if st.Messages > 0 {
-		visitHeads(e.store, qid, &st, sweepLanes, math.MaxUint64, func(t lanes.Times) bool {
-			f.NextExpiry = clock.Earliest(f.NextExpiry, e.clock.ToClient(expiry.At(t)))
+
+	// The remaining facts come from the store, which is read without the lock.
+	if state.Messages > 0 {
+		visitHeads(e.store, qid, &state, sweepLanes, math.MaxUint64, func(t lanes.Times) bool {
+			facts.NextExpiry = clock.Earliest(facts.NextExpiry, e.clock.ToClient(expiry.At(t)))
 			return true
 		})
 	}
-	if delayed {
+	if hasDelayedLane {
 		err = e.store.Delayed(qid, uint64(e.Now())+1, 0, lanes.MaxDueTime, func(due uint64, _ Seq, _ []byte) bool {
-			f.NextDue = int64(due)
+			facts.NextDue = int64(due)
 			return false
 		})
 	}
-	for i := 0; i < len(refs) && err == nil; i++ {
-		g := &f.Groups[i]
+	if err != nil {
+		return facts, err
+	}
+	err = e.identifyGroups(&facts, qid, groupHeads)
+	return facts, err
+}
+
+// explainRefusalLocked records why the queue would refuse a message of average size, if it would.
+func (q *queue) explainRefusalLocked(facts *inspect.Facts) {
+	st := q.journal.State
+	averageBytes := st.Bytes / max(st.Messages, 1)
+	facts.Full = q.wouldExceedLocked(1, averageBytes)
+	noSpace, refusal := q.engine.publishRefusals()
+	if q.memory == nil {
+		refusal = cmp.Or(refusal, noSpace, q.checkSpaceLocked(0))
+	}
+	if refusal == nil && st.Publishers != "" && !facts.Full {
+		refusal = q.publishersLocked().checkLargest(q.rec, averageBytes)
+	}
+	if refusal != nil {
+		facts.Refusal = refusal.Error()
+	}
+}
+
+// identifyGroups reads the name and the first message's ID for each of facts.Groups, starting at its position in heads.
+func (e *Engine) identifyGroups(facts *inspect.Facts, qid QID, heads []Ref) error {
+	for i, head := range heads {
+		group := &facts.Groups[i]
+		head.QID = qid
 		end := Seq(math.MaxUint64)
-		refs[i].QID = qid
-		if g.Reason == inspect.GroupInFlight || g.Reason == inspect.GroupBackoff {
-			end = refs[i].Seq + 1 // never blame the next message if this one has just been deleted
+		if group.Reason == inspect.GroupInFlight || group.Reason == inspect.GroupBackoff {
+			end = head.Seq + 1 // never blame the next message if this one has just been deleted
 		}
-		var id MessageID
-		if id, g.Name, err = e.firstAt(refs[i], end); id != (MessageID{}) {
-			g.Message = id.String()
+		id, name, err := e.firstAt(head, end)
+		group.Name = name
+		if id != (MessageID{}) {
+			group.Message = id.String()
+		}
+		if err != nil {
+			return err
 		}
 	}
-	return f, err
+	return nil
 }

@@ -274,8 +274,27 @@ func (s *search) read() error {
 
 // readStore tests the stored messages from start on: one lane after another, and then the delayed messages.
 func (s *search) readStore(start PeekPos, first, last Seq) error {
+	if start.Place.Kind != PlaceDelayed {
+		if finished, err := s.readLanes(start, first, last); !finished {
+			return err
+		}
+		start = PeekPos{}
+	}
 	store := s.engine.store
-	for places := []Place{start.Place}; start.Place.Kind != PlaceDelayed && len(places) > 0; {
+	return store.Delayed(s.qid, start.Place.N, start.Seq, lanes.MaxDueTime, func(due uint64, seq Seq, rec []byte) bool {
+		p := Place{Kind: PlaceDelayed, N: due}
+		if seq > last {
+			return s.skip(p, seq+1, len(rec))
+		}
+		return s.test(p, seq, rec, false)
+	})
+}
+
+// readLanes tests the messages of each lane from start on. It reports whether it got past the last lane.
+func (s *search) readLanes(start PeekPos, first, last Seq) (finished bool, _ error) {
+	store := s.engine.store
+	places := []Place{start.Place}
+	for len(places) > 0 {
 		for _, p := range places {
 			from := Seq(0)
 			if p == start.Place {
@@ -288,9 +307,10 @@ func (s *search) readStore(start PeekPos, first, last Seq) error {
 				return s.test(p, seq, rec, false)
 			})
 			if err != nil || s.page.More || !s.skip(p, max(from, last+1), 0) {
-				return err
+				return false, err
 			}
 		}
+
 		after := places[len(places)-1]
 		places = places[:0]
 		err := store.Lanes(s.qid, after, func(p Place, _ []byte) bool {
@@ -298,19 +318,10 @@ func (s *search) readStore(start PeekPos, first, last Seq) error {
 			return len(places) < s.batchSize
 		})
 		if err != nil {
-			return err
+			return false, err
 		}
 	}
-	if start.Place.Kind != PlaceDelayed {
-		start = PeekPos{}
-	}
-	return store.Delayed(s.qid, start.Place.N, start.Seq, lanes.MaxDueTime, func(due uint64, seq Seq, rec []byte) bool {
-		p := Place{Kind: PlaceDelayed, N: due}
-		if seq > last {
-			return s.skip(p, seq+1, len(rec))
-		}
-		return s.test(p, seq, rec, false)
-	})
+	return true, nil
 }
 
 // skip counts the work of passing the end of a lane, or a message that arrived after the search began. If that ends the
@@ -334,12 +345,13 @@ func (s *search) test(p Place, seq Seq, rec []byte, inMemory bool) bool {
 	s.page.Examined++
 	s.advance(p, seq)
 	s.work += workPerMessage + len(rec) + workPerCost*s.matcher.Cost()
+
 	var m Stored
-	ok := false
+	matches := false
 	switch err := message.Decode(rec, &m); {
 	case err == nil:
 		s.page.ReachedAt = ArrivedAt(&m)
-		ok, s.err = s.matcher.Headers(&m)
+		matches, s.err = s.matcher.Headers(&m)
 	case s.task != nil && s.task.Filter.IsZero(): // the task cannot take all messages, as it was asked to
 		s.err = fmt.Errorf("message %d: %w", seq, err)
 	default:
@@ -351,12 +363,14 @@ func (s *search) test(p Place, seq Seq, rec []byte, inMemory bool) bool {
 		})
 	}
 	if m.BodyRef() == nil {
-		ok = ok && s.matcher.Body(m.Body)
-	} else if ok && s.matcher.NeedsBody() {
+		matches = matches && s.matcher.Body(m.Body)
+	} else if matches && s.matcher.NeedsBody() {
 		s.work += int(message.CountedBytes(rec)) // accept reads the shared body
 	}
-	if ok {
+
+	if matches {
 		if !inMemory {
+			// Copy the record. Only a task needs its body.
 			from := len(s.headers)
 			if s.task == nil {
 				rec = rec[:len(rec)-len(m.Body)]
@@ -370,6 +384,7 @@ func (s *search) test(p Place, seq Seq, rec []byte, inMemory bool) bool {
 		s.err = message.Decode(rec, &c.Stored)
 		s.engine.adjustExpiry(&c.Stored)
 	}
+
 	stop := s.err != nil || len(s.batch) >= s.batchSize || len(s.headers) >= maxBatchBytes || s.exhausted()
 	s.page.More = s.page.More || stop
 	return !stop
@@ -418,47 +433,58 @@ func (s *search) accept(c *candidate) (err error) {
 		c.gone = true
 		return err
 	}
-	v := c.Peeked
-	returned := !s.Count && s.task == nil
-	if stored && returned {
-		v.Receipt.Receives = v.State.Receives
-		v.Receipt.Nonce = v.State.Nonce
+
+	peeked := c.Peeked
+	returnsMessages := !s.Count && s.task == nil
+	if stored && returnsMessages {
+		peeked.Receipt.Receives = peeked.State.Receives
+		peeked.Receipt.Nonce = peeked.State.Nonce
 		// Reading the message again also shows that it still existed when its state was recorded.
-		rec, err := store.Message(v.Receipt.Ref)
+		rec, err := store.Message(peeked.Receipt.Ref)
 		if err != nil || rec == nil {
 			return err
 		}
-		if err := message.Decode(rec, &v.Stored); err != nil {
+		if err := message.Decode(rec, &peeked.Stored); err != nil {
 			return err
 		}
-		s.engine.adjustExpiry(&v.Stored)
+		s.engine.adjustExpiry(&peeked.Stored)
 	}
-	if v.blocker != 0 && returned {
-		if v.blocker != s.blocker {
-			ref := Ref{QID: s.qid, Place: v.Place, Seq: v.blocker}
-			if s.blockerID, _, err = s.engine.firstAt(ref, ref.Seq+1); err != nil {
-				return err
-			}
+	if peeked.blocker != 0 && returnsMessages {
+		if err := s.setBlockedBy(&peeked); err != nil {
+			return err
 		}
-		s.blocker = v.blocker
-		v.Status.BlockedBy = s.blockerID
 	}
-	if v.BodyRef() != nil && (returned || s.matcher.NeedsBody()) {
-		if found, err := s.readBody(&v); !found || !s.matcher.Body(v.Body) {
+	if peeked.BodyRef() != nil && (returnsMessages || s.matcher.NeedsBody()) {
+		if found, err := s.readBody(&peeked); !found || !s.matcher.Body(peeked.Body) {
 			c.gone = true
 			return err
 		}
 	}
+
 	if s.task != nil {
 		return nil
 	}
 	s.page.Matched++
 	if s.Count {
-		s.page.Failures.AddMessage(&v.Stored)
+		s.page.Failures.AddMessage(&peeked.Stored)
 		return nil
 	}
-	s.page.Messages = append(s.page.Messages, v)
-	s.bytes += v.SizeBytes()
+	s.page.Messages = append(s.page.Messages, peeked)
+	s.bytes += peeked.SizeBytes()
+	return nil
+}
+
+// setBlockedBy looks up the ID of the message that blocks v. Consecutive messages with the same blocker share one read.
+func (s *search) setBlockedBy(v *Peeked) (err error) {
+	if v.blocker != s.blocker {
+		ref := Ref{QID: s.qid, Place: v.Place, Seq: v.blocker}
+		s.blockerID, _, err = s.engine.firstAt(ref, ref.Seq+1)
+		if err != nil {
+			return err
+		}
+		s.blocker = v.blocker
+	}
+	v.Status.BlockedBy = s.blockerID
 	return nil
 }
 

@@ -92,6 +92,7 @@ func (u *queueUsage) load() error {
 	if err := e.life.CheckServing(); err != nil || u.current() {
 		return err
 	}
+
 	e.seq.Flush()
 	type usage struct {
 		queues                     [quota.NumResources]int64
@@ -106,32 +107,33 @@ func (u *queueUsage) load() error {
 		// reported when that queue is used.
 		if rec, err := record.DecodeQueue(b); err == nil && rec.Creator != nil {
 			st, _ := record.ReadQueueState(e.store, qid)
-			of := users[*rec.Creator]
+			used := users[*rec.Creator]
 			if rec.Charged() {
-				of.queues[chargedResource(rec.Config)]++
+				used.queues[chargedResource(rec.Config)]++
 			}
-			of.memory += int64(u.estimateMemory(rec))
-			of.space += st.StoredBytes()
-			of.sharedSpace += st.SharedBytes
-			users[*rec.Creator] = of
+			used.memory += int64(u.estimateMemory(rec))
+			used.space += st.StoredBytes()
+			used.sharedSpace += st.SharedBytes
+			users[*rec.Creator] = used
 		}
 		return readErr == nil && !e.life.Stopped()
 	})
 	if err = cmp.Or(err, readErr); err != nil {
 		return err
 	}
+
 	withACL := e.users.ACL() != nil
-	for name, of := range users {
+	for name, used := range users {
 		if !u.loaded.Load() {
-			for r, n := range of.queues {
+			for r, n := range used.queues {
 				e.quotas.Add(name, quota.Resource(r), n)
 			}
 		}
 		if withACL {
-			e.stored.Add(budget.Payer{User: name}, int(of.memory))
+			e.stored.Add(budget.Payer{User: name}, int(used.memory))
 		}
-		e.space.Of(name).Shared.Store(of.sharedSpace)
-		e.space.Of(name).Total.Store(of.space) // misses the traffic during the scan, which is small next to the store
+		e.space.Of(name).Shared.Store(used.sharedSpace)
+		e.space.Of(name).Total.Store(used.space) // misses the traffic during the scan, which is small next to the store
 	}
 	u.withACL.Store(withACL)
 	u.loaded.Store(true)

@@ -915,12 +915,17 @@ func (e *Engine) admitFanout(bindings ...*binding) error {
 		if auto {
 			limit = quota.DefaultFanout
 		}
+
 		others := e.bindings.tree.Append(nil, b.Filter)
+		// A binding may accept only reliable or only unreliable publishes, so each kind has its own total.
 		for _, p := range []*TopicPublish{{}, {Unreliable: true}} {
 			total := b.weight()
-			for _, o := range others {
-				if o.payer == b.payer && o.Options.accepts(p) && !b.sameRoute(o) && (!auto || o.filtered()) {
-					total += o.weight()
+			for _, other := range others {
+				if other.payer != b.payer || !other.Options.accepts(p) || b.sameRoute(other) {
+					continue
+				}
+				if !auto || other.filtered() {
+					total += other.weight()
 				}
 			}
 			if b.Options.accepts(p) && total > limit {

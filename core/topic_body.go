@@ -44,7 +44,7 @@ func shareBodies(parts []queueOps) {
 			}
 			for j := range parts[i].pending {
 				d := &parts[i].pending[j]
-				if d.share != nil && !d.shared && d.skip == skipNone && d.original == nil && d.sameAs == nil {
+				if d.share != nil && !d.shared && d.skip == skipNone && !d.isDuplicate() {
 					visit(d)
 				}
 			}

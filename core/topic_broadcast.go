@@ -603,6 +603,7 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 	if len(bindings) <= limit {
 		return bindings, nil
 	}
+
 	var direct []*binding
 	offline := make([]target, 0, len(bindings))
 	isOffline := false
@@ -620,6 +621,7 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 	if len(offline) <= limit {
 		return bindings, nil
 	}
+
 	if l.noSpace != nil {
 		return direct, f.refuseOffline(l, offline)
 	}
@@ -633,26 +635,30 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 	if err := l.chargeBroadcasts(f, offline); err != nil {
 		return nil, err
 	}
-	c := &offlineCopies{
+
+	copies := &offlineCopies{
 		fan:     f,
 		first:   f.firstResult,
 		results: make([]TopicResult, len(f.msgs)),
 		targets: make([][]QID, len(f.msgs)),
 	}
 	scarce := e.space.Check(budget.Payer{}, math.MaxInt64) != nil
-	for n := 0; len(offline) > 0; offline = offline[n:] {
-		for n = 1; n < len(offline) && offline[n].id == offline[0].id; n++ {
+	for len(offline) > 0 {
+		n := 1 // number of bindings of the next queue
+		for n < len(offline) && offline[n].id == offline[0].id {
+			n++
 		}
-		add := c.add
+		add := copies.add
 		if scarce || offline[0].unlimitedUnder.Load() != e.resolver.policies.Load() {
-			add = c.checkAndAdd
+			add = copies.checkAndAdd
 		}
 		if err := add(l, offline[:n]); err != nil {
 			return nil, err
 		}
+		offline = offline[n:]
 	}
-	l.broadcasts.copies = append(l.broadcasts.copies, c)
-	return direct, c.encode()
+	l.broadcasts.copies = append(l.broadcasts.copies, copies)
+	return direct, copies.encode()
 }
 
 // chargeBroadcasts is like count for the copies that f leaves to broadcasts.

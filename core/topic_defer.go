@@ -307,27 +307,29 @@ func (l *queueOpsList) deferLargest(parts []queueOps) error {
 			if d.via == nil || !d.via.deferrable() || l.owns(d.via) {
 				continue
 			}
-			n := copyBytes
+			saved := copyBytes
 			user := d.via.payer
 			if size, body := d.storedBytes(); parts[i].q.memory == nil {
-				n = max(n, size)
+				saved = max(saved, size)
 				if body != nil && !body.SharedBy(sharers[body]) {
-					n += body.Len()
+					saved += body.Len()
 				}
 			}
+			// Deferring adds one entry per message and user, so subtract it for only one of the user's queues.
 			firstQueue[user] = cmp.Or(firstQueue[user], parts[i].q)
 			if firstQueue[user] == parts[i].q {
-				n = max(n-entryBytes, 0)
+				saved = max(saved-entryBytes, 0)
 			}
-			savings[user] += n
+			savings[user] += saved
 			largest = max(largest, savings[user])
 		}
 	}
+
 	if largest == 0 {
 		return errTooManyCopies
 	}
-	for user, n := range savings {
-		if n > largest/2 {
+	for user, saved := range savings {
+		if saved > largest/2 {
 			l.deferral.deferUser(user, "size of the copies")
 		}
 	}
@@ -341,25 +343,30 @@ func (l *queueOpsList) splitDeferred(bindings []*binding, p *TopicPublish) (_ []
 	if e.deferred.count.Load() == 0 && l.deferral.costly == nil {
 		return bindings, nil
 	}
+
 	// Unless space is scarce, no copy queue can be full, so the lookups are skipped.
 	scarce := e.space.Check(budget.Payer{}, math.MaxInt64) != nil
 	deferred = make(map[string]bool)
-	current := make(map[string]bool)
-	return slices.DeleteFunc(bindings, func(b *binding) bool {
-		if !b.deferrable() || current[b.payer] {
+	notDeferred := make(map[string]bool)
+	direct := slices.DeleteFunc(bindings, func(b *binding) bool {
+		if !b.deferrable() || notDeferred[b.payer] {
 			return false
 		}
 		if b.session != nil && strings.HasPrefix(p.Topic, replyTopicPrefix) {
 			// A temporary topic needs no permission, so it must store nothing. Its subscriptions are never durable.
-			for i := 0; i < len(p.Messages) && l.deferral.costly[b.payer]; i++ {
+			if !l.deferral.costly[b.payer] {
+				return false
+			}
+			for range p.Messages {
 				l.miss(discard.Overflow, b.Queue)
 			}
-			return l.deferral.costly[b.payer]
+			return true
 		}
 		if !l.deferral.join(b.payer) {
-			current[b.payer] = true
+			notDeferred[b.payer] = true
 			return false
 		}
+
 		blocks := deferred[b.payer]
 		if !blocks && b.session == nil {
 			blocks = b.mayBlock(e, p.Topic)
@@ -369,7 +376,8 @@ func (l *queueOpsList) splitDeferred(bindings []*binding, p *TopicPublish) (_ []
 		}
 		deferred[b.payer] = blocks
 		return true
-	}), deferred
+	})
+	return direct, deferred
 }
 
 // operatorRejects reports whether the operator wants a publish to fail rather than miss b's internal queue.
@@ -620,6 +628,7 @@ func (e *Engine) chooseDeferred(p *TopicPublish, after string) (last string, _ e
 	if err := e.bindings.awaitLoaded(); err != nil {
 		return "", err
 	}
+
 	d := p.deferred
 	m := &p.Messages[0]
 	var own []*binding
@@ -632,14 +641,17 @@ func (e *Engine) chooseDeferred(p *TopicPublish, after string) (last string, _ e
 		}
 	}
 	slices.SortFunc(own, func(a, b *binding) int { return strings.Compare(a.Queue, b.Queue) })
+
 	headerBytes := m.CountedBytes() - len(m.Body) + len(p.Topic)
 	var bytes, work, offline int
 	for _, b := range own {
-		if b.Queue != last && (bytes > copyStepBytes || work > copyStepWork) {
+		stepFull := bytes > copyStepBytes || work > copyStepWork
+		if stepFull && b.Queue != last {
 			return last, nil
 		}
 		d.bindings = append(d.bindings, b)
 		last = b.Queue
+
 		size := headerBytes + minDetachBytes
 		if len(own) > maxDirectOffline && e.offline(b) {
 			// Such a copy takes little space once there are enough for a broadcast. The step must get that far unless the

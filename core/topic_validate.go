@@ -34,6 +34,7 @@ func (l *queueOpsList) validateCopies(p TopicPublish, msgs []Message) error {
 	if err := e.bindings.awaitLoaded(); err != nil {
 		return err
 	}
+
 	p.Messages = nil // the publish itself counts the denied copies
 	// A user who may only read the topic must not be able to make its publishes fail.
 	bindings := slices.DeleteFunc(e.matchingBindings(nil, &p), func(b *binding) bool {
@@ -43,18 +44,26 @@ func (l *queueOpsList) validateCopies(p TopicPublish, msgs []Message) error {
 	if len(bindings) == 0 {
 		return nil
 	}
+
 	p.Messages = msgs
 	f, err := e.topicFanout(l.publisher, &p)
-	for i := 0; i < len(msgs) && err == nil; i++ {
+	if err != nil {
+		return err
+	}
+	for i := range msgs {
 		clearsRetained := p.Retain && i == len(msgs)-1 && len(msgs[i].Body) == 0
 		if msgs[i].Internal || clearsRetained {
 			continue
 		}
-		if err = f.validate(l, bindings, i); errors.Is(err, ErrRejected) {
+		err := f.validate(l, bindings, i)
+		if errors.Is(err, ErrRejected) {
 			return &InterceptError{Index: i, Err: err}
 		}
+		if err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 // validate checks each binding's copy of message i.
