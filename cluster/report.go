@@ -55,39 +55,44 @@ func (m *Member) HandleReport(r Report) {
 	if r.Node == m.o.Node || !validName || r.Durable > r.Applied || m.removed(r.Node) {
 		return
 	}
+
 	l := m.lease.Load()
 	now := m.clock()
-	h := peerReport{Report: r, at: now, last: now}
+	latest := peerReport{Report: r, at: now, last: now}
 	if l != nil {
-		h.target = l.committed.Load()
+		latest.target = l.committed.Load()
 		if r.Generation == m.o.Log.Generation() {
 			l.observeEpoch(r.Epoch, r.Node)
 		}
 	}
+
 	m.reportsMu.Lock()
 	before, known := m.reports[r.Node]
 	if known && before.Stopping && r.Stopping {
 		// Keep the arrival time of the first shutdown report. The primary retains log records for a node until
-		// Options.TrimAfter has passed since h.at. A stopping node no longer follows the log, so its further reports
-		// must not extend that period.
-		h.at = before.at
+		// Options.TrimAfter has passed since latest.at. A stopping node no longer follows the log, so its further
+		// reports must not extend that period.
+		latest.at = before.at
 	}
 	if known || len(m.reports) < maxNodes {
-		steady := known && h.at-before.at <= m.o.Lease
+		steady := known && latest.at-before.at <= m.o.Lease
 		caughtUp := l == nil
 		if steady {
 			caughtUp = before.inSync || r.Applied >= before.target
 		}
-		h.inSync = !r.Stopping && r.Generation == m.o.Log.Generation() && caughtUp
-		m.reports[r.Node] = h
+		latest.inSync = !r.Stopping && r.Generation == m.o.Log.Generation() && caughtUp
+		m.reports[r.Node] = latest
 	}
 	m.reportsMu.Unlock()
+
 	m.trackLag(r)
 	if r.Stopping {
 		wait.Signal(m.peerStopping)
 	}
+	if l == nil {
+		return
+	}
 	switch {
-	case l == nil:
 	case !r.Stopping && !slices.Contains(*l.trimSet.Load(), r.Node):
 		l.wakeTrimmer()
 	case m.o.Sync == SyncAll:

@@ -148,6 +148,7 @@ func (t *trimmer) plan() (trimPlan, error) {
 	if err != nil {
 		return trimPlan{}, err
 	}
+
 	// Keep the log records that a peer will need to catch up after restoring a snapshot. Pinned returns the position of
 	// the oldest snapshot that is being sent.
 	//
@@ -156,15 +157,16 @@ func (t *trimmer) plan() (trimPlan, error) {
 	to := at.Seq
 	var pinned []uint64
 	if m.o.Pinned != nil {
-		if h := m.o.Pinned(); h != nil {
-			pinned = append(pinned, *h)
+		if seq := m.o.Pinned(); seq != nil {
+			pinned = append(pinned, *seq)
 		}
 	}
+
 	now := m.clock()
 	others := m.peerReports()
 	t.l.mu.Lock()
 	defer t.l.mu.Unlock()
-	log := &t.l.usage
+	usage := &t.l.usage
 	names := map[string]bool{m.o.Node: true}
 	for _, name := range t.set {
 		names[name] = true
@@ -173,31 +175,34 @@ func (t *trimmer) plan() (trimPlan, error) {
 		names[name] = true
 	}
 	maps.DeleteFunc(names, func(name string, _ bool) bool { return name != m.o.Node && m.removed(name) })
-	p := trimPlan{urgent: log.tooLargeToKeep(log.used())}
+
+	// Keep the records that the brokers in the new trim set have not made durable.
+	plan := trimPlan{urgent: usage.tooLargeToKeep(usage.used())}
 	for _, name := range slices.Sorted(maps.Keys(names)) {
-		h, known := others[name]
-		if known && h.Pinned != nil && now-h.at <= m.o.Lease {
-			pinned = append(pinned, *h.Pinned)
+		report, known := others[name]
+		if known && report.Pinned != nil && now-report.at <= m.o.Lease {
+			pinned = append(pinned, *report.Pinned)
 		}
 		if name != m.o.Node {
-			if why := t.evictionReason(name, &h, now); why != "" {
+			if why := t.evictionReason(name, &report, now); why != "" {
 				if slices.Contains(t.set, name) {
 					m.log.Warn("log is no longer retained for a broker, which may need a snapshot to catch up",
-						"node", name, "position", h.Durable, "reason", why)
+						"node", name, "position", report.Durable, "reason", why)
 				}
 				continue
 			}
-			to = min(to, h.Durable)
+			to = min(to, report.Durable)
 		}
-		p.set = append(p.set, name)
+		plan.set = append(plan.set, name)
 	}
+
 	for _, seq := range pinned {
-		if !log.tooLargeToKeep(log.bytesAfter(seq)) {
+		if !usage.tooLargeToKeep(usage.bytesAfter(seq)) {
 			to = min(to, seq)
 		}
 	}
-	p.to = to
-	return p, nil
+	plan.to = to
+	return plan, nil
 }
 
 // evictionReason decides whether the log should still keep records for the named broker. It returns "" if so.

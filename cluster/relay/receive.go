@@ -106,43 +106,48 @@ func (r *Receiver) Listen(name string) (net.Listener, error) {
 // before canceling ctx.
 func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 	defer r.CloseConns()
-	return serve(ctx, ln, r.log, func(ctx context.Context, c net.Conn) {
-		s := &socket{Conn: c, receiver: r}
-		var slot connlimit.Slot
-		if r.handshakes.Admit(&slot, c.RemoteAddr(), s) != nil {
-			_ = c.Close()
-			return
-		}
-		r.mu.Lock()
-		r.sockets[s] = struct{}{}
-		r.mu.Unlock()
-		link, h, err := r.handshake(ctx, s)
-		if err == nil && h.listener == watchListener {
-			r.handshakes.Release(&slot)
-			// This is a standby's connection for detecting crashes, not a relayed client. Remove it from the tracked
-			// client sockets.
-			r.untrack(s)
-			serveWatch(ctx, link)
-			_ = s.Close()
-			return
-		}
-		if err == nil {
-			err = r.dispatch(ctx, s, link, h)
-		}
+	return serve(ctx, ln, r.log, r.serveConn)
+}
+
+// serveConn performs the handshake with a standby, and passes the connection to the listener that it names.
+func (r *Receiver) serveConn(ctx context.Context, c net.Conn) {
+	s := &socket{Conn: c, receiver: r}
+	var slot connlimit.Slot
+	if r.handshakes.Admit(&slot, c.RemoteAddr(), s) != nil {
+		_ = c.Close()
+		return
+	}
+	r.mu.Lock()
+	r.sockets[s] = struct{}{}
+	r.mu.Unlock()
+
+	link, h, err := r.handshake(ctx, s)
+	if err == nil && h.listener == watchListener {
 		r.handshakes.Release(&slot)
-		if err == nil {
-			return
-		}
+		// This is a standby's connection for detecting crashes, not a relayed client. Remove it from the tracked
+		// client sockets.
+		r.untrack(s)
+		serveWatch(ctx, link)
 		_ = s.Close()
-		// A standby hangs up during the handshake if it stops, or if the primary changes.
-		hungUp := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
-		notServing := errors.Is(err, errNotListening) && strings.HasPrefix(h.listener, internalPrefix)
-		if hungUp || notServing {
-			r.log.Debug("relayed connection rejected", "peer", c.RemoteAddr(), "error", err)
-		} else if ctx.Err() == nil && r.warn.Allow() {
-			r.log.Warn("relayed connection rejected", "peer", c.RemoteAddr(), "error", err)
-		}
-	})
+		return
+	}
+	if err == nil {
+		err = r.dispatch(ctx, s, link, h)
+	}
+	r.handshakes.Release(&slot)
+	if err == nil {
+		return
+	}
+
+	_ = s.Close()
+	// A standby hangs up during the handshake if it stops, or if the primary changes.
+	hungUp := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+	notServing := errors.Is(err, errNotListening) && strings.HasPrefix(h.listener, internalPrefix)
+	if hungUp || notServing {
+		r.log.Debug("relayed connection rejected", "peer", c.RemoteAddr(), "error", err)
+	} else if ctx.Err() == nil && r.warn.Allow() {
+		r.log.Warn("relayed connection rejected", "peer", c.RemoteAddr(), "error", err)
+	}
 }
 
 func (r *Receiver) untrack(s *socket) {

@@ -114,16 +114,18 @@ func (r *Replica) offerLog(ctx context.Context) {
 		wanted := map[target]bool{}
 		var recheck <-chan time.Time
 		for _, peer := range members {
-			n := peer.Node
-			entry := r.meta.get().Brokers.Find(peer.Node.Name)
+			node := peer.Node
+			entry := r.meta.get().Brokers.Find(node.Name)
 			listed := entry.ID == peer.OriginalID() && !entry.Removed
 			mayReturn := peer.State == gossip.Dead && listed
 			expected := peer.State == gossip.Alive || mayReturn
-			if expected && n.LogMembers != nil && !slices.Contains(n.LogMembers, n.Name) {
-				wanted[target{n.Name, n.Route}] = !server.Isolated()
-				recheck = time.After(monitorInterval)
+			isAddedBroker := node.LogMembers != nil && !slices.Contains(node.LogMembers, node.Name)
+			if expected && isAddedBroker {
+				wanted[target{node.Name, node.Route}] = !server.Isolated()
+				recheck = time.After(monitorInterval) // gossip does not report changes of Isolated
 			}
 		}
+
 		for t, cancel := range offers {
 			if !wanted[t] {
 				cancel()
@@ -131,14 +133,16 @@ func (r *Replica) offerLog(ctx context.Context) {
 			}
 		}
 		for t, want := range wanted {
-			if want && offers[t] == nil {
-				offerCtx, cancel := context.WithCancel(ctx)
-				config := r.id.Client()
-				offers[t] = cancel
-				config.ServerName = t.name
-				running.Go(func() { relay.OfferTunnel(offerCtx, t.address, config, server.InProcessConn) })
+			if !want || offers[t] != nil {
+				continue
 			}
+			offerCtx, cancel := context.WithCancel(ctx)
+			offers[t] = cancel
+			config := r.id.Client()
+			config.ServerName = t.name
+			running.Go(func() { relay.OfferTunnel(offerCtx, t.address, config, server.InProcessConn) })
 		}
+
 		select {
 		case <-changed:
 		case <-recheck:

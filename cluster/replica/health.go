@@ -248,6 +248,7 @@ func assess(st *status.Cluster, database bool) {
 	if st.Primary == "" {
 		st.Problems = append(st.Problems, "no node is primary")
 	}
+
 	brokers := 0
 	cutOff := map[string]bool{}
 	for _, n := range st.Nodes {
@@ -281,6 +282,7 @@ func assess(st *status.Cluster, database bool) {
 			brokers++
 		}
 	}
+
 	replicas := 0
 	known := false
 	for _, l := range st.Log.Replicas {
@@ -305,6 +307,7 @@ func assess(st *status.Cluster, database bool) {
 		st.Problems = append(st.Problems, noLogLeader)
 	}
 	st.Problems = slices.Concat(st.Problems, digestMismatches(st), secretMismatches(st))
+
 	if st.Primary != "" { // to serve clients, the cluster needs one broker and a majority of the log replicas
 		st.FailuresTolerated = max(0, min(brokers-1, spareReplicas))
 	}

@@ -44,6 +44,7 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 	}
 	st.Shard = r.opts.Shard
 	st.Shards = len(r.Shards())
+
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -63,34 +64,31 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 	wg.Wait()
 	st.Log.Replicas = r.logReplicas()
 
+	r.describeNodes(&st, self, responses)
+	r.diagnose(&st)
+
+	if r.opts.Secret == nil {
+		// Without a cluster secret, the hashes of the access settings have no secret key. Hide them, because a reader
+		// could use them to test password guesses.
+		for i := range st.Nodes {
+			st.Nodes[i].Digests = nil
+		}
+	}
+	if !errors.Is(ctx.Err(), context.Canceled) { // a canceled query is incomplete, so do not cache its result
+		r.latest.Store(&st)
+	}
+	return st
+}
+
+// describeNodes fills in the nodes, the primary and the features that all nodes support. The responses must include
+// one from this node.
+func (r *Replica) describeNodes(st *status.Cluster, self peers.Status, responses []peers.Status) {
 	byName := r.members.fallbackStatuses()
 	var primaryApplied uint64
 	for _, s := range responses {
-		n := status.Node{
-			Node:      s.Node,
-			Role:      string(s.Role),
-			Epoch:     uint64(s.Epoch),
-			Applied:   s.Applied,
-			Durable:   s.Durable,
-			Reachable: true,
-			Version:   s.Version,
-			Addresses: s.Clients,
-			Clients:   s.Connections,
-			Warning:   s.Degraded,
-			Relay:     s.RelayState,
-			Store:     s.StoreState,
-			Faulty:    s.Faulty,
-			DiskFull:  s.DiskFull,
-			Digests:   s.Digests,
-			Secrets:   s.Secrets,
-			Warnings:  s.Warnings,
-		}
+		n := nodeStatus(s)
 		if s.Node == self.Node {
 			n.Warnings = self.Warnings // a response may omit some
-		}
-		n.LagTime = s.LagMS
-		if s.Behind {
-			n.Slow = []string{slowLag}
 		}
 		byName[s.Node] = n
 		i := slices.Index(st.Log.Replicas, status.LogReplica{Name: s.Node, State: jetstream.ReplicaCurrent})
@@ -104,6 +102,7 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 			primaryApplied = s.Applied
 		}
 	}
+
 	if st.Primary == "" {
 		// No node responded as the primary, but the primary may just be unreachable from here. If log records are still
 		// arriving from the last known primary, that node is still serving. Show it as the primary.
@@ -118,7 +117,8 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 	} else if self.Role == peers.RolePrimary && st.Primary != self.Node {
 		st.Role = string(peers.RoleStandby) // another node became the primary during the query
 	}
-	r.includeSlowNodes(&st, byName, responses)
+	r.includeSlowNodes(st, byName, responses)
+
 	names := slices.Sorted(maps.Keys(byName))
 	for _, f := range responses[0].Features {
 		if peers.Supported(responses, f, names...) {
@@ -133,30 +133,54 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 		n.LogMember = recovery.FindMember(r.meta.get().Log, name).Node != ""
 		st.Nodes = append(st.Nodes, n)
 	}
-	assess(&st, r.log.database != nil)
+}
+
+// nodeStatus describes a node that has responded.
+func nodeStatus(s peers.Status) status.Node {
+	n := status.Node{
+		Node:      s.Node,
+		Role:      string(s.Role),
+		Epoch:     uint64(s.Epoch),
+		Applied:   s.Applied,
+		Durable:   s.Durable,
+		Reachable: true,
+		Version:   s.Version,
+		Addresses: s.Clients,
+		Clients:   s.Connections,
+		Warning:   s.Degraded,
+		Relay:     s.RelayState,
+		Store:     s.StoreState,
+		Faulty:    s.Faulty,
+		DiskFull:  s.DiskFull,
+		Digests:   s.Digests,
+		Secrets:   s.Secrets,
+		Warnings:  s.Warnings,
+		LagTime:   s.LagMS,
+	}
+	if s.Behind {
+		n.Slow = []string{slowLag}
+	}
+	return n
+}
+
+// diagnose adds the problems and warnings to a status that already describes the nodes and the log.
+func (r *Replica) diagnose(st *status.Cluster) {
+	assess(st, r.log.database != nil)
+
+	// If records still arrive, the log has a leader, even though it did not respond in time.
 	i := slices.Index(st.Problems, noLogLeader)
 	member := r.member.Load()
 	if i >= 0 && member != nil && st.Primary != "" && member.SinceLastRecord() < r.opts.Lease/2 {
 		st.Problems[i] = fmt.Sprintf(lateLogLeader, st.Node)
 	}
+
 	external := ""
 	if !r.opts.embeddedLog() {
 		external = r.opts.backendName()
 	}
-	assessSpeed(&st, r.speed.current(), external)
-	r.clocks.assess(&st)
+	assessSpeed(st, r.speed.current(), external)
+	r.clocks.assess(st)
 	st.Problems = append(st.Problems, r.members.sharedNames()...)
-	if r.opts.Secret == nil {
-		// Without a cluster secret, the hashes of the access settings have no secret key. Hide them, because a reader
-		// could use them to test password guesses.
-		for i := range st.Nodes {
-			st.Nodes[i].Digests = nil
-		}
-	}
-	if !errors.Is(ctx.Err(), context.Canceled) { // a canceled query is incomplete, so do not cache its result
-		r.latest.Store(&st)
-	}
-	return st
 }
 
 // includeSlowNodes corrects the status for nodes that are slow rather than absent: those whose response is late, and a

@@ -170,6 +170,7 @@ func (v backlogRouter) Search(
 	if o.Reverse {
 		return v.searchReverse(ctx, c, shards, searchCall{queue, o})
 	}
+
 	size := 0
 	for _, shard := range shards {
 		if shard < int(o.After.Shard) {
@@ -180,6 +181,7 @@ func (v backlogRouter) Search(
 			out.More = true
 			break
 		}
+
 		step := o
 		step.After = out.Next
 		step.Limit = o.Limit - len(out.Messages)
@@ -192,16 +194,18 @@ func (v backlogRouter) Search(
 			out.More = true
 			break
 		}
-		out.Examined = out.Examined + page.Examined
-		out.Matched = out.Matched + page.Matched
-		out.Damaged = out.Damaged + page.Damaged
+
+		out.Examined += page.Examined
+		out.Matched += page.Matched
+		out.Damaged += page.Damaged
 		out.Failures = page.Failures
 		out.Next = page.Next
 		out.More = page.More
 		for i, p := range page.Messages {
 			out.Messages = append(out.Messages, p)
 			size += p.SizeBytes()
-			if rest := len(page.Messages) - 1 - i; size >= core.MaxPeekBytes {
+			if size >= core.MaxPeekBytes {
+				rest := len(page.Messages) - 1 - i // left for the next page, which counts them
 				out.Examined -= rest
 				out.Matched -= rest
 				out.Next = p.Next()

@@ -182,7 +182,7 @@ func (c *catalog) maintain() {
 	}
 }
 
-// eachName calls visit for every defined queue, until visit returns an error. It continues if the error says that the
+// eachName calls visit for every catalog entry, until visit returns an error. It continues if the error says that the
 // queue has been deleted or is damaged, so that one damaged queue does not affect the others.
 func (c *catalog) eachName(ctx context.Context, visit func(name string) error) error {
 	for after := ""; ; {
@@ -449,22 +449,18 @@ func (c *catalog) removeTombstones() error {
 		announced := t != nil && t.announced
 		excess := len(c.tombstones) > maxTombstones
 		c.mu.Unlock()
-		var skipped []int
-		if !announced || slices.ContainsFunc(t.Partitions, func(shard int) bool {
-			p := r.peers.all()[shard]
-			waiting := p != nil && !p.copier.confirmed(name) && r.shards.state(shard) != Retired
-			if waiting && excess && p.current.Load() == nil {
-				skipped = append(skipped, shard)
-				waiting = false
-			}
-			return waiting
-		}) {
+		if !announced {
+			continue
+		}
+		skipped, done := c.partitionsDeleted(name, t.Partitions, excess)
+		if !done {
 			continue
 		}
 		if skipped != nil {
 			r.log.Warn("too many deleted queues wait for unreachable shards; leaving partitions there",
 				"queue", name, "shards", skipped)
 		}
+
 		if err := r.mover.review(r.ctx, movesOf(t.UID)); err != nil {
 			return err
 		}
@@ -482,4 +478,22 @@ func (c *catalog) removeTombstones() error {
 		c.progress.broadcast()
 	}
 	return nil
+}
+
+// partitionsDeleted reports whether none of the shards still has to confirm the deletion of the queue. If
+// skipUnreachable is set, it disregards the shards that have no link, and returns them.
+func (c *catalog) partitionsDeleted(name string, shards []int, skipUnreachable bool) (skipped []int, done bool) {
+	r := c.router
+	for _, shard := range shards {
+		p := r.peers.all()[shard]
+		waiting := p != nil && !p.copier.confirmed(name) && r.shards.state(shard) != Retired
+		if !waiting {
+			continue
+		}
+		if !skipUnreachable || p.current.Load() != nil {
+			return nil, false
+		}
+		skipped = append(skipped, shard)
+	}
+	return skipped, true
 }

@@ -99,6 +99,7 @@ func (s *claimSession) call(
 				})
 			})
 		})
+		// An unknown outcome is retried once.
 		if !errors.Is(err, core.ErrOutcomeUnknown) {
 			return err
 		}

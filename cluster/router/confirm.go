@@ -88,6 +88,12 @@ func (r *Router) confirm(ctx context.Context, apply bool, preview string) (effec
 	if _, complete := r.identity.history(); complete {
 		return nil, nil
 	}
+	return r.confirmLoss(ctx, apply, preview)
+}
+
+// confirmLoss returns the effects of resuming without the data that this shard has lost. If apply is set, it also
+// resumes the shard, and the caller must hold r.confirming.
+func (r *Router) confirmLoss(ctx context.Context, apply bool, preview string) (effects []string, err error) {
 	reason, _, _ := strings.Cut(r.identity.reason(), ";")
 	effects = []string{reason, effectLoss}
 	deleted, asked, err := r.catalog.deletedSince(ctx)
@@ -101,23 +107,26 @@ func (r *Router) confirm(ctx context.Context, apply bool, preview string) (effec
 		}
 	}
 	slices.Sort(names)
-	if r.isHome() {
+
+	switch {
+	case r.isHome():
 		effects = append(effects, effectTakeBack)
 		if names != nil {
 			effects = append(effects, "the other shards no longer have these queues, "+
 				"which return with their messages on shard 0: "+
 				strings.Join(abridge(names, "queues"), ", "))
 		}
-	} else if !asked {
+	case !asked:
 		effects = append(effects, "shard 0 is unavailable, so the queues to discard are unknown: "+
 			"this shard keeps its messages of the queues that shard 0 no longer has, and reports them")
-	} else if names != nil {
+	case names != nil:
 		effects = append(effects, "shard 0 no longer has these queues, "+
 			"so their messages on this shard are discarded: "+strings.Join(names, ", "))
 	}
 	if !apply {
 		return effects, nil
 	}
+
 	discards := names != nil && !r.isHome()
 	if preview != "" || discards {
 		if err := r.checkPreview(preview, effects, "discard messages"); err != nil {
@@ -129,6 +138,7 @@ func (r *Router) confirm(ctx context.Context, apply bool, preview string) (effec
 	}
 	defer r.identity.edit(func() { r.identity.resuming = false })
 	r.log.Warn("loss of shard data confirmed", "shard", r.shard, "effects", strings.Join(effects, "; "))
+
 	if r.isHome() {
 		// Take the catalog entries back first, so that no client creates or changes a queue that another shard knows
 		// better. An error leaves the rest to the copiers.
@@ -177,25 +187,33 @@ func (c *catalog) deletedSince(ctx context.Context) (deleted map[string]deletedQ
 		if k == nil || !involvesHome {
 			continue
 		}
-		theirs, h, err := fetchInventory(ctx, k, func() {})
-		if err == nil {
-			err = c.eachName(ctx, func(name string) error {
-				d, messages, err := r.entries.Get(name)
-				// An entry without a UID is damaged. The home shard takes a replaced queue back, so its own does not return.
-				e, found := theirs[name]
-				replaced := !r.isHome() && e.ID.UID != 0 && e.ID != idOf(d)
-				// If the home shard has lost the copy's history, it never knew the queue. The same holds for a copy
-				// without a stamp, which comes from an earlier origin.
-				known := r.isHome()
-				if !known && d.Copied != [2]uint64{} {
-					known = h.includes(d.Copied)
-				}
-				if err == nil && d.UID != 0 && (!found || replaced) && known {
-					deleted[name] = deletedQueue{d.UID, messages > 0}
-				}
-				return err
-			})
+		theirs, theirHistory, err := fetchInventory(ctx, k, func() {})
+		if err != nil {
+			return nil, false, err
 		}
+
+		err = c.eachName(ctx, func(name string) error {
+			own, messages, err := r.entries.Get(name)
+			if err != nil || own.UID == 0 {
+				return err
+			}
+			// An entry without a UID is damaged. The home shard takes a replaced queue back, so its own does not return.
+			other, found := theirs[name]
+			replaced := !r.isHome() && other.ID.UID != 0 && other.ID != idOf(own)
+			if found && !replaced {
+				return nil
+			}
+			// If the home shard has lost the copy's history, it never knew the queue. The same holds for a copy
+			// without a stamp, which comes from an earlier origin.
+			knownToHome := r.isHome()
+			if !knownToHome && own.Copied != [2]uint64{} {
+				knownToHome = theirHistory.includes(own.Copied)
+			}
+			if knownToHome {
+				deleted[name] = deletedQueue{uid: own.UID, hasMessages: messages > 0}
+			}
+			return nil
+		})
 		if err != nil {
 			return nil, false, err
 		}

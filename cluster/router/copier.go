@@ -535,6 +535,7 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 	if err != nil && err != core.ErrNoQueue {
 		return "", err
 	}
+
 	// If the home shard's history includes the copy, the catalog is at least as new as the copy.
 	lost := !home.includes(own.Copied)
 	deleted := idOf(own) == change.Deleted
@@ -543,6 +544,7 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 		return "shard 0 has lost its definition, and cannot take it back while it has another queue of this name; " +
 			"delete that queue", nil
 	}
+
 	c.mu.Lock()
 	orphan := c.orphans[change.Name]
 	c.mu.Unlock()
@@ -554,23 +556,9 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 		}
 	}()
 	if next.Encoded == nil {
-		if own.UID == 0 {
-			return "", nil // the queue does not exist, or is waiting to be adopted
-		}
-		// Only a tombstone deletes messages, because a salvaged catalog can lack a queue that nobody has deleted.
-		removed, err := r.entries.Remove(change.Name, func(uid core.QID, messages int64) bool {
-			return uid == own.UID && (deleted || messages == 0)
-		})
-		if err != nil || removed {
-			return "", err
-		}
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.orphans[change.Name] = true
-		return fmt.Sprintf("the catalog has no such queue; "+
-			"run 'broker queue create NAME --shards %d' to receive its messages, "+
-			"and then 'broker queue rm NAME' if the queue is no longer needed", r.shard), nil
+		return c.removeCopy(change.Name, own.UID, deleted)
 	}
+
 	next.Copied = home.last().point()
 	// A client can declare a queue by chance, with settings that discard an orphan's messages. An operator names the shard.
 	// That is impossible while the shard is draining, so it then accepts any settings that keep the messages.
@@ -585,13 +573,16 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 		compatible := !discardsMore && (sameSettings || draining)
 		return orphan && (change.Named || compatible)
 	})
-	switch {
-	case err != core.ErrQueueExists:
-		if err == nil && lost && own.ModifiedAt != next.ModifiedAt {
-			r.log.Warn("queue was changed both before and after shard 0 lost data; using the later settings",
-				"queue", change.Name)
-		}
+	if err == nil && lost && own.ModifiedAt != next.ModifiedAt {
+		r.log.Warn("queue was changed both before and after shard 0 lost data; using the later settings",
+			"queue", change.Name)
+	}
+	if err != core.ErrQueueExists {
 		return "", err
+	}
+
+	// The copy was kept. Tell the operator how to resolve the conflict.
+	switch {
 	case own.Kind != next.Kind:
 		return "the catalog has a queue of another kind with this name; empty and delete that queue first", nil
 	case lost:
@@ -606,6 +597,29 @@ func (c *catalog) apply(change queueChange, home history, out *copyResult) (prob
 	}
 	return "its messages belong to an earlier queue of this name; " +
 		"consume them through that shard's nodes, or empty and delete the new queue first", nil
+}
+
+// removeCopy removes this shard's copy of a queue that the catalog lacks. If the copy has to stay, removeCopy records it
+// as an orphan and returns the reason.
+func (c *catalog) removeCopy(name string, own core.QID, hasTombstone bool) (problem string, err error) {
+	r := c.router
+	if own == 0 {
+		return "", nil // the queue does not exist, or is waiting to be adopted
+	}
+	// Only a tombstone deletes messages, because a salvaged catalog can lack a queue that nobody has deleted.
+	removed, err := r.entries.Remove(name, func(uid core.QID, messages int64) bool {
+		return uid == own && (hasTombstone || messages == 0)
+	})
+	if err != nil || removed {
+		return "", err
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.orphans[name] = true
+	return fmt.Sprintf("the catalog has no such queue; "+
+		"run 'broker queue create NAME --shards %d' to receive its messages, "+
+		"and then 'broker queue rm NAME' if the queue is no longer needed", r.shard), nil
 }
 
 // store is like core.Catalog.Copy, but also replaces an empty queue of another kind.

@@ -131,15 +131,20 @@ func (id *identity) start(ctx context.Context) {
 		states := r.shards.current()
 		reseeded := s.reseededBefore(o)
 		continues = s.continuedBy(o)
-		for shard, state := range states {
-			if reseeded && !id.checked && shard != r.shard && state.inUse() && states[r.shard].inUse() {
-				s.Missing[r.shard] = stamp{}
+		// A reseed may have lost writes, so the store is suspect until another shard in use has checked it.
+		if reseeded && !id.checked && states[r.shard].inUse() {
+			for shard, state := range states {
+				if shard != r.shard && state.inUse() {
+					s.Missing[r.shard] = stamp{}
+				}
 			}
 		}
 		s.Generation = o.Generation
 		s.Epoch = o.Epoch
 	})
-	for timeout := time.After(startupWait); ; {
+
+	timeout := time.After(startupWait)
+	for {
 		changed := r.peers.changed.wait()
 		pending := false
 		for _, p := range r.peers.all() {
@@ -422,51 +427,57 @@ func (id *identity) save(confirm bool) error {
 	r := id.router
 	id.saving <- struct{}{}
 	defer func() { <-id.saving }()
+
+	// Work on a copy, so that id.mu is not held during the write.
 	id.mu.Lock()
 	if confirm && r.isHome() {
 		id.state.Recovering = true
 	}
-	s := id.state
+	state := id.state
+	state.Seen = maps.Clone(state.Seen)
+	state.Missing = maps.Clone(state.Missing)
+	state.OtherOrigin = maps.Clone(state.OtherOrigin)
+	state.SameOrigin = maps.Clone(state.SameOrigin)
 	unsaved := id.unsaved
-	s.Seen = maps.Clone(s.Seen)
-	s.Missing = maps.Clone(s.Missing)
 	id.unsaved = false
-	s.OtherOrigin = maps.Clone(s.OtherOrigin)
-	s.SameOrigin = maps.Clone(s.SameOrigin)
 	id.mu.Unlock()
-	next := s.History.last()
+
+	next := state.History.last()
 	stamped := confirm
-	if !confirm && len(s.Missing) == 0 {
+	if !confirm && len(state.Missing) == 0 {
 		stamped = id.written.Swap(false)
 	}
+	if !stamped && !unsaved {
+		return nil
+	}
 	if confirm {
-		s.override(next)
-		for _, missing := range s.Missing {
-			s.override(missing)
+		state.override(next)
+		for _, missing := range state.Missing {
+			state.override(missing)
 			next.Confirmed = max(next.Confirmed, missing.Confirmed)
 		}
 		// The lost history may hold confirmations that no shard has reported yet. Using the current time outranks them.
 		next.Confirmed = max(next.Confirmed+1, uint64(r.wallTime()))
-		clear(s.Missing)
+		clear(state.Missing)
 	}
 	if stamped {
 		next.Term = id.term
 		next.Count++
-		next.Time = id.router.wallTime()
-		s.History = s.History.with(next)
-	} else if !unsaved {
-		return nil
+		next.Time = r.wallTime()
+		state.History = state.History.with(next)
 	}
-	err := r.putRecord(r.ctx, identityRecord, s)
+
+	err := r.putRecord(r.ctx, identityRecord, state)
 	if err == nil {
 		err = r.entries.Sync(r.ctx) // an asynchronous commit returns before it is durable
 	}
 	id.mu.Lock()
-	id.unsaved = id.unsaved || err != nil
-	if err == nil {
-		id.state.History = s.History
+	if err != nil {
+		id.unsaved = true
+	} else {
+		id.state.History = state.History
 		if confirm {
-			id.state.Overridden = s.Overridden
+			id.state.Overridden = state.Overridden
 			id.confirmed = true
 		}
 	}
@@ -475,10 +486,11 @@ func (id *identity) save(confirm bool) error {
 		id.written.Store(true)
 		return err
 	}
+
 	if confirm {
 		id.edit(func() {
 			maps.DeleteFunc(id.state.Missing, func(shard int, missing stamp) bool {
-				return shard == r.shard || s.History.succeeds(missing)
+				return shard == r.shard || state.History.succeeds(missing)
 			})
 			id.resuming = true
 		})

@@ -92,7 +92,7 @@ func (r *Router) changeOrigin(ctx context.Context, effects []string, replace fun
 	}
 	r.log.Warn("loss of shard data confirmed", "shard", r.shard, "effects", strings.Join(effects, "; "))
 	if r.isHome() {
-		// As after any other loss, take the queue definitions back before clients can change them.
+		// As after any other loss, take the catalog entries back before clients can change them.
 		for began := time.Now(); !r.reachesAnother(); {
 			if time.Since(began) >= r.options.Patience || !r.sleep(ctx, minRedialPause) {
 				break
@@ -131,13 +131,14 @@ func (r *Router) forgetCluster(ctx context.Context) error {
 	if err != nil || r.isHome() {
 		return err
 	}
+
 	err = r.catalog.eachName(ctx, func(name string) error {
-		d, _, err := r.entries.Get(name)
-		if err != nil || d.Copied == [2]uint64{} {
+		entry, _, err := r.entries.Get(name)
+		if err != nil || entry.Copied == [2]uint64{} {
 			return err
 		}
-		d.Copied = [2]uint64{}
-		return r.entries.Copy(d, func(_, _ bool) bool { return true })
+		entry.Copied = [2]uint64{}
+		return r.entries.Copy(entry, func(_, _ bool) bool { return true })
 	})
 	syncErr := r.entries.Sync(ctx) // even if only some entries have changed
 	return cmp.Or(err, syncErr)

@@ -165,6 +165,7 @@ func (k *conn) startReceive(p *pendingReceive, o *core.ReceiveOptions) error {
 	if o.Selector != nil {
 		in.Selector = o.Selector.Text()
 	}
+
 	k.mu.Lock()
 	if k.ended {
 		k.mu.Unlock()
@@ -172,12 +173,14 @@ func (k *conn) startReceive(p *pendingReceive, o *core.ReceiveOptions) error {
 		return errSkipped
 	}
 	defer k.mu.Unlock()
-	var s *session
+
+	var holder *session
 	if o.Owner != nil {
-		if s = k.sessionLocked(p.client, o.Owner); s == nil {
+		holder = k.sessionLocked(p.client, o.Owner)
+		if holder == nil {
 			return context.Canceled
 		}
-		in.Owner = s.id
+		in.Owner = holder.id
 	}
 	if o.Consumer != nil && !o.Consumer.Closed() {
 		if k.consumers[o.Consumer] == 0 {
@@ -193,29 +196,30 @@ func (k *conn) startReceive(p *pendingReceive, o *core.ReceiveOptions) error {
 		in.Attachment = sub.attachmentRef
 		l.paused = false
 	}
-	rw := new(remoteWatch)
+	remote := new(remoteWatch) // a placeholder if the receive has no watch
 	if o.Watch != nil {
-		rw = k.watchLocked(o.Watch)
-		in.Watch = rw.id
+		remote = k.watchLocked(o.Watch)
+		in.Watch = remote.id
 	}
+
 	dropsWatch := in.dropsWatch()
 	err := k.callReceiveLocked(p.client, in, func(received []delivery, err error) {
 		p.finish(received, err, func(delivered bool) {
 			if !delivered {
-				s = nil // the session holds no leases from this receive
+				holder = nil // the session holds no leases from this receive
 			}
-			k.received(s, rw, dropsWatch, received, err)
+			k.received(holder, remote, dropsWatch, received, err)
 		})
 	})
 	if err != nil {
-		if rw.watch != nil {
-			k.refuseLocked(rw)
+		if remote.watch != nil {
+			k.refuseLocked(remote)
 		}
 		return errSkipped
 	}
-	rw.state = watchReceiving
-	rw.woken = false
-	rw.served = true
+	remote.state = watchReceiving
+	remote.woken = false
+	remote.served = true
 	return nil
 }
 

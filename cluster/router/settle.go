@@ -98,6 +98,7 @@ func (v settler) settleOn(
 		}
 		return c.Local().SettleAsync(in.Queue, in.Settlements, core.CommitNow, done)
 	}
+
 	errs := make([]error, len(in.Settlements))
 	if state := r.shards.state(shard); shard != core.HomeShard && !state.inUse() {
 		for i, s := range in.Settlements {
@@ -111,6 +112,7 @@ func (v settler) settleOn(
 		done(errs, nil)
 		return nil
 	}
+
 	return r.peers.withConn(ctx, shard, func(k *conn) error {
 		k.mu.Lock()
 		defer k.mu.Unlock()

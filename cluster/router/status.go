@@ -74,28 +74,14 @@ type report struct {
 // seconds for the others, and fails only if this shard cannot read its own state.
 func (r *Router) Status(ctx context.Context) (Status, error) {
 	shards := r.shardStatuses()
-	reports, errs := inParallel(shards, func(s ShardStatus) (report, error) {
-		switch {
-		case s.Shard == r.shard:
-			return r.report(ctx)
-		case !s.Reachable:
-			return report{}, unavailable(s.Shard)
-		}
-		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
-		defer cancel()
-		return reportMethod.call(ctx, r, s.Shard, r.broker, none{})
-	})
-	byShard := map[int]report{}
-	for i, s := range shards {
-		if errs[i] == nil {
-			byShard[s.Shard] = reports[i]
-		} else if s.Shard == r.shard {
-			return Status{}, errs[i]
-		}
+	byShard, err := r.collectReports(ctx, shards)
+	if err != nil {
+		return Status{}, err
 	}
 	if home, ok := byShard[core.HomeShard]; ok {
 		shards = home.Shards
 	}
+
 	status := Status{Shard: r.shard, Shards: shards}
 	for i := range shards {
 		s := &shards[i]
@@ -129,6 +115,31 @@ func (r *Router) Status(ctx context.Context) (Status, error) {
 		}
 	}
 	return status, nil
+}
+
+// collectReports returns the reports of the shards that respond, by shard. It fails only if this shard's report fails.
+func (r *Router) collectReports(ctx context.Context, shards []ShardStatus) (map[int]report, error) {
+	reports, errs := inParallel(shards, func(s ShardStatus) (report, error) {
+		switch {
+		case s.Shard == r.shard:
+			return r.report(ctx)
+		case !s.Reachable:
+			return report{}, unavailable(s.Shard)
+		}
+		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+		defer cancel()
+		return reportMethod.call(ctx, r, s.Shard, r.broker, none{})
+	})
+
+	byShard := map[int]report{}
+	for i, s := range shards {
+		if errs[i] == nil {
+			byShard[s.Shard] = reports[i]
+		} else if s.Shard == r.shard {
+			return nil, errs[i]
+		}
+	}
+	return byShard, nil
 }
 
 // suspension says why a shard is suspended. It returns "" if the shard is not known to be.

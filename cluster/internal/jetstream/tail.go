@@ -160,15 +160,13 @@ func (r *reader) follow(ctx context.Context) error {
 	}
 	defer func() { _ = sub.Unsubscribe() }()
 	err = sub.SetPendingLimits(tailBuffer, tailBufferBytes)
-	if errors.Is(err, nats.ErrBadSubscription) {
-		err = nil
-	}
-	if err != nil {
+	if err != nil && !errors.Is(err, nats.ErrBadSubscription) {
 		return err
 	}
+
 	poll := time.NewTimer(0)
 	defer poll.Stop()
-	for err == nil {
+	for {
 		select {
 		case m, open := <-b.records:
 			if !open {
@@ -176,20 +174,29 @@ func (r *reader) follow(ctx context.Context) error {
 			}
 			b.bytes.Add(-int64(len(m.Data)))
 			if seq := sequence(m); seq >= r.next {
-				if err = r.readThrough(ctx, seq-1); err == nil {
-					err = r.deliver(m)
+				if err := r.readThrough(ctx, seq-1); err != nil {
+					return err
+				}
+				if err := r.deliver(m); err != nil {
+					return err
 				}
 			}
 		case <-poll.C:
-			for found := true; found && err == nil && b.empty(); {
-				found, err = r.get(ctx, math.MaxUint64, b.arrived)
+			// The broadcast is silent, but it may have missed the latest records.
+			for b.empty() {
+				found, err := r.get(ctx, math.MaxUint64, b.arrived)
+				if err != nil {
+					return err
+				}
+				if !found {
+					break
+				}
 			}
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 		poll.Reset(tailPoll)
 	}
-	return err
 }
 
 // broadcast buffers the records that the log leader broadcasts.

@@ -80,32 +80,39 @@ type raftLog struct {
 func inspect(dir string, p progress) *inspection {
 	in := &inspection{dir: dir}
 	groups := append(in.list(groupsDir), metaGroup)
-	if slices.ContainsFunc(groups, func(name string) bool {
-		return p.Groups[name].Term == 0 && name != metaGroup && len(in.list(filepath.Join(groupsDir, name, "msgs"))) > 0
-	}) {
+	isReplacement := func(name string) bool {
+		unrecorded := p.Groups[name].Term == 0 && name != metaGroup
+		return unrecorded && len(in.list(filepath.Join(groupsDir, name, "msgs"))) > 0
+	}
+	if slices.ContainsFunc(groups, isReplacement) {
 		maps.DeleteFunc(p.Groups, func(name string, _ groupProgress) bool { return !slices.Contains(groups, name) })
 	}
 	groups = slices.AppendSeq(groups, maps.Keys(p.Groups))
 	slices.Sort(groups)
+
 	unchecked := in.list(streamsDir)
 	hasEntries := false
 	for _, group := range slices.Compact(groups) {
 		log := in.checkGroup(group, p.Groups[group])
 		if group == metaGroup {
 			in.empty = log.PIndex == 0
-		} else if log.PIndex > 0 {
-			hasEntries = true
-			// log.newSnapshot says that the Raft snapshot is ahead of the position saved in the progress file. Clear
-			// the flag if the progress file holds no positions, because there was then nothing to compare the snapshot
-			// with.
-			log.newSnapshot = log.newSnapshot && len(p.Groups) > 0
-			stream := in.checkConfig(filepath.Join(groupsDir, group))
-			unchecked = slices.DeleteFunc(unchecked, func(name string) bool { return name == stream })
-			if !p.Groups[group].Installing {
-				in.checkStream(stream, log)
-			}
+			continue
+		}
+		if log.PIndex == 0 {
+			continue
+		}
+		hasEntries = true
+		// log.newSnapshot says that the Raft snapshot is ahead of the position saved in the progress file. Clear
+		// the flag if the progress file holds no positions, because there was then nothing to compare the snapshot
+		// with.
+		log.newSnapshot = log.newSnapshot && len(p.Groups) > 0
+		stream := in.checkConfig(filepath.Join(groupsDir, group))
+		unchecked = slices.DeleteFunc(unchecked, func(name string) bool { return name == stream })
+		if !p.Groups[group].Installing {
+			in.checkStream(stream, log)
 		}
 	}
+
 	for _, stream := range unchecked {
 		if !strings.HasPrefix(stream, ".") { // NATS adds a dot to the name of a stream that it is deleting
 			in.checkStream(stream, raftLog{})
@@ -138,6 +145,7 @@ func (in *inspection) list(dir string) (names []string) {
 	return names
 }
 
+// checkGroup checks the files of one Raft group against its saved progress, and summarizes them.
 func (in *inspection) checkGroup(group string, known groupProgress) raftLog {
 	le := binary.LittleEndian
 	dir := filepath.Join(groupsDir, group)
@@ -161,6 +169,7 @@ func (in *inspection) checkGroup(group string, known groupProgress) raftLog {
 			log.addItems(entry)
 		}
 	})
+
 	if log.PIndex < known.Committed {
 		in.damaged(dir, "the Raft log ends at entry %d, but entry %d was committed", log.PIndex, known.Committed)
 	}
@@ -169,6 +178,7 @@ func (in *inspection) checkGroup(group string, known groupProgress) raftLog {
 	if log.PIndex == 0 {
 		return log
 	}
+
 	termBytes := in.read(dir, termFile)
 	validSize := len(termBytes) == 8 || len(termBytes) == 16
 	if !validSize || le.Uint64(termBytes) > max(known.Term, log.PTerm)+maxTermJump {
@@ -176,10 +186,13 @@ func (in *inspection) checkGroup(group string, known groupProgress) raftLog {
 	} else if le.Uint64(termBytes) < known.Term {
 		in.suspect = true
 	}
+
 	// Check only the structure of peers.idx. A wrong peer ID in it is harmless, because the IDs in the Raft snapshot
 	// and log take precedence.
-	b := in.read(dir, "peers.idx")
-	if len(b) < 10 || le.Uint32(b) < 2 || int64(len(b)) != 10+8*int64(le.Uint32(b[4:])) {
+	// The file holds the cluster size (4 bytes), the number of peers (4), their IDs (8 each) and a trailer (2).
+	peerBytes := in.read(dir, "peers.idx")
+	complete := len(peerBytes) >= 10 && int64(len(peerBytes)) == 10+8*int64(le.Uint32(peerBytes[4:]))
+	if !complete || le.Uint32(peerBytes) < 2 {
 		in.damaged(dir, "the peer file is missing or invalid")
 	}
 	return log

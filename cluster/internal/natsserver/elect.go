@@ -40,18 +40,18 @@ func (s *Server) Elect(
 ) {
 	groups := map[string]*election{group: {}, metaGroup: {}}
 	lastPoll := time.Now()
-	quiet := time.Time{}
-	rest := time.Time{}
-	var peers []string // cached for peersInterval, or until the number of peer connections changes
+	var quietUntil time.Time        // no election starts before this time
+	var ignoreStallsUntil time.Time // see stallCooldown
+	var peers []string              // cached for peersInterval, or until the number of peer connections changes
+	var peersAt time.Time
 	routes := 0
-	peersAt := time.Time{}
 	names := map[string]string{} // server names by Raft ID
 	for wait.For(done, s.untilPoll()) {
 		now := time.Now()
 		if now.Sub(lastPoll) > pauseThreshold {
 			// This process was paused, so it may not know yet that a new leader was elected. Hold off on starting
 			// elections for a while.
-			quiet = now.Add(maxCampaignTime)
+			quietUntil = now.Add(maxCampaignTime)
 		}
 		lastPoll = now
 		if n := s.nats().NumRoutes(); n != routes || now.Sub(peersAt) > peersInterval {
@@ -59,40 +59,50 @@ func (s *Server) Elect(
 			peersAt = now
 			peers = s.peers()
 		}
-		stalled := now.After(rest) && isStalled(now)
+
+		stalled := now.After(ignoreStallsUntil) && isStalled(now)
 		for name, e := range groups {
 			node := s.raftNode(name)
-			if node != nil && name == group && node.Leader() {
-				leading()
-			}
-			if node == nil || now.Before(quiet) {
+			if node == nil {
 				continue
 			}
+			isStream := name == group
+			if isStream && node.Leader() {
+				leading()
+			}
+			if now.Before(quietUntil) {
+				continue
+			}
+
 			leader := node.GroupLeader()
 			if leader != "" && names[leader] == "" {
-				if names[leader] = s.nameOf(s.groups()[name], leader); names[leader] == "" {
+				names[leader] = s.nameOf(s.groups()[name], leader)
+				if names[leader] == "" {
 					continue // this server has not learned the group's members yet
 				}
 			}
-			wasLost := e.leaderLost()
 			view := groupView{
 				self:    s.Name(),
 				leader:  names[leader],
 				peers:   peers,
 				quorum:  node.QuorumNeeded(),
-				stalled: stalled && name == group,
+				stalled: stalled && isStream,
 			}
 			view.deposed = e.led && view.leader == "" && s.groups()[name].Vote == ""
-			campaign := e.shouldCampaign(now, view)
-			if delay, ok := view.campaignDelay(); ok && !wasLost && e.leaderLost() {
+
+			wasLost := e.leaderLost()
+			campaign := e.shouldCampaign(now, view) // updates e.leaderLost
+			justLost := !wasLost && e.leaderLost()
+			justReplaced := wasLost && !e.leaderLost()
+			if delay, quick := view.campaignDelay(); quick && justLost {
 				campaignAfter(node, delay)
 				e.next = now.Add(delay + electRetry)
 				s.o.Logger.Info("log leader lost, starting an election", "group", name, "delay", delay)
 			} else if campaign && node.Campaign() == nil {
 				s.o.Logger.Info("log leader lost, starting an election", "group", name)
 			}
-			if wasLost && !e.leaderLost() && name == group {
-				rest = now.Add(stallCooldown)
+			if justReplaced && isStream {
+				ignoreStallsUntil = now.Add(stallCooldown)
 				elected()
 			}
 		}

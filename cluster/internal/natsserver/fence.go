@@ -103,13 +103,14 @@ func newFence() *fence {
 // an unfenced replica can win, so the winner lacks no entries.
 func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerState) (caughtUp bool, vote []string) {
 	hasOnlyPeer := len(peers) == 1 && peers[0].name == f.onlyPeer
-	all := len(peers) >= replicas-1 || hasOnlyPeer
-	if all {
+	allResponded := len(peers) >= replicas-1 || hasOnlyPeer
+	if allResponded {
 		vote = append(vote, metaGroup)
 	}
-	if !all || f.complete.IsZero() {
+	if !allResponded || f.complete.IsZero() {
 		f.complete = now
 	}
+
 	groups := maps.Clone(own)
 	for _, p := range peers {
 		maps.Copy(groups, p.groups)
@@ -120,16 +121,18 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 		// replica has nothing to catch up on. If a peer is still loading its streams, the replica must keep waiting.
 		// The metadata group tells the cases apart: in a new cluster, no peer is ahead of this replica, and any peer
 		// that has entries is itself fenced.
-		return all && !slices.ContainsFunc(peers, func(p peerState) bool {
+		hasHistory := func(p peerState) bool {
 			meta := p.groups[metaGroup]
 			established := meta.PIndex > 0 && !p.fenced
 			return own[metaGroup].before(meta.position) || established
-		}), vote
+		}
+		return allResponded && !slices.ContainsFunc(peers, hasHistory), vote
 	}
+
 	caughtUp = true
 	for name := range groups {
-		best := position{}
-		allKnown := all
+		newest := position{}
+		allKnown := allResponded
 		hasLeader := false
 		for _, p := range peers {
 			g, loaded := p.groups[name]
@@ -139,18 +142,24 @@ func (f *fence) decide(now time.Time, own map[string]groupState, peers []peerSta
 			if g.leads() && g.Term >= own[name].Term {
 				hasLeader = true
 			}
-			if best.before(g.position) {
-				best = g.position
+			if newest.before(g.position) {
+				newest = g.position
 			}
 		}
-		target, ok := f.targets[name]
-		if (allKnown || hasLeader) && (!ok || best.before(target)) {
-			target = best
-			ok = true
-			f.targets[name] = best
+
+		// The target never moves forward, so that the replica can reach it while the log grows.
+		target, hasTarget := f.targets[name]
+		includesCommitted := allKnown || hasLeader
+		if includesCommitted && (!hasTarget || newest.before(target)) {
+			target = newest
+			hasTarget = true
+			f.targets[name] = newest
 		}
-		caughtUp = caughtUp && ok && !own[name].before(target)
-		unfencedAndBehind := func(p peerState) bool { return !p.fenced && p.groups[name].before(best) }
+		if !hasTarget || own[name].before(target) {
+			caughtUp = false
+		}
+
+		unfencedAndBehind := func(p peerState) bool { return !p.fenced && p.groups[name].before(newest) }
 		if allKnown && !slices.ContainsFunc(peers, unfencedAndBehind) {
 			vote = append(vote, name)
 		}

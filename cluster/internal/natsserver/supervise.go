@@ -179,6 +179,7 @@ func (v *supervisor) run(ctx context.Context) {
 		if !v.followSpace(ctx) {
 			continue
 		}
+
 		// Call trackPeers before reading the Raft positions. When trackPeers finds a single peer, the progress file
 		// states that only this peer can have entries newer than the saved positions (see progress.OnlyPeer). In the
 		// opposite order, that could be false: a second peer could receive newer entries and then disconnect between
@@ -196,6 +197,7 @@ func (v *supervisor) run(ctx context.Context) {
 			v.restartAfterSync(ctx, err)
 			continue
 		}
+
 		damage, err := v.record(groups)
 		if err == nil && damage == "" {
 			err = v.updateFence(groups)
@@ -211,6 +213,7 @@ func (v *supervisor) run(ctx context.Context) {
 			v.restart(ctx, damage)
 		}
 	}
+
 	if v.s.suspended {
 		v.stop()
 		return
@@ -219,11 +222,14 @@ func (v *supervisor) run(ctx context.Context) {
 	// again at the next start, and a failed write of the progress file is repeated below.
 	_, _ = v.record(v.s.groups())
 	v.stop()
+
 	// Record the exact end of each Raft log, so that any later truncation is detected.
 	in := &inspection{dir: v.s.o.Dir}
 	for _, name := range in.list(groupsDir) {
 		g := v.progress.Groups[name]
-		if log := in.checkGroup(name, g); in.damage == "" && in.err == nil && !log.before(g.position) {
+		log := in.checkGroup(name, g)
+		intact := in.damage == "" && in.err == nil
+		if intact && !log.before(g.position) {
 			g.position = log.position
 			v.progress.Groups[name] = g
 		}
@@ -278,6 +284,7 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 	if v.s.ranOut.Load() || v.s.dirs.err() != nil {
 		return "", nil // after a failed write, the positions in memory can be ahead of the files
 	}
+
 	next := v.progress
 	next.Groups = maps.Clone(next.Groups)
 	if next.Fence == "" {
@@ -289,6 +296,7 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 		}
 	}
 	sync := next.OnlyPeer != v.progress.OnlyPeer
+
 	for name, g := range groups {
 		old := next.Groups[name]
 		if g.PIndex < old.Committed {
@@ -304,11 +312,16 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 		sync = sync || g.Term != old.Term
 	}
 	for name, g := range next.Groups {
-		if _, running := groups[name]; !running && name != metaGroup && v.deleted(name, g, len(groups) > 1) {
+		if _, running := groups[name]; running || name == metaGroup {
+			continue
+		}
+		replaced := len(groups) > 1 // another group runs beside the metadata group
+		if v.deleted(name, g, replaced) {
 			delete(next.Groups, name)
 			sync = true
 		}
 	}
+
 	if sync || !maps.Equal(next.Groups, v.progress.Groups) {
 		err = next.write(v.s.o.Dir, sync)
 		v.progress = next
@@ -333,21 +346,10 @@ func (v *supervisor) deleted(name string, g groupProgress, replaced bool) bool {
 // votes only in the Raft groups that fence.decide allows.
 func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 	if v.progress.Fence == "" {
-		// The fence has been lifted, but a peer connection may still block votes. A fence works through permissions on
-		// each peer connection. When openRoutes clears the permissions, NATS skips any connection that is still in its
-		// handshake.
-		//
-		// If a connection may have been skipped, set and clear the permissions once more.
-		skipped := func(r *server.RouteInfo) bool {
-			sameRoute := func(l *server.RouteInfo) bool { return l.Rid == r.Rid }
-			return r.Start.Before(v.liftedAt) && !slices.ContainsFunc(v.liftedRoutes, sameRoute)
-		}
-		if time.Since(v.liftedAt) < 2*startWait && slices.ContainsFunc(v.s.systemRoutes(), skipped) {
-			v.s.reload(func(o *server.Options) { o.Cluster.Permissions = denyVotes() })
-			v.openRoutes()
-		}
+		v.reopenSkippedRoutes()
 		return nil
 	}
+
 	own := map[string]groupState{}
 	for name, g := range groups {
 		own[name] = groupState{position: position{g.PTerm, g.PIndex}, Term: g.Term}
@@ -363,9 +365,11 @@ func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 	if !caughtUp {
 		return v.fence.admitVotes(v.system, vote...)
 	}
+
 	admitErr := v.fence.admitVotes(v.system, "*")
 	v.openRoutes()
-	if err := errors.Join(admitErr, progress{Groups: v.progress.Groups}.write(v.s.o.Dir, true)); err != nil {
+	saveErr := progress{Groups: v.progress.Groups}.write(v.s.o.Dir, true)
+	if err := errors.Join(admitErr, saveErr); err != nil {
 		return err
 	}
 	for name := range groups {
@@ -379,6 +383,21 @@ func (v *supervisor) updateFence(groups map[string]server.RaftzGroup) error {
 	v.progress.Fence = ""
 	v.s.o.Logger.Info("log replica has caught up")
 	return nil
+}
+
+// reopenSkippedRoutes unblocks the peer connections that may still block votes after the fence has been lifted.
+//
+// A fence works through permissions on each peer connection. When openRoutes clears the permissions, NATS skips any
+// connection that is still in its handshake. If one may have been skipped, they are set and cleared once more.
+func (v *supervisor) reopenSkippedRoutes() {
+	skipped := func(r *server.RouteInfo) bool {
+		sameRoute := func(l *server.RouteInfo) bool { return l.Rid == r.Rid }
+		return r.Start.Before(v.liftedAt) && !slices.ContainsFunc(v.liftedRoutes, sameRoute)
+	}
+	if time.Since(v.liftedAt) < 2*startWait && slices.ContainsFunc(v.s.systemRoutes(), skipped) {
+		v.s.reload(func(o *server.Options) { o.Cluster.Permissions = denyVotes() })
+		v.openRoutes()
+	}
 }
 
 func (v *supervisor) openRoutes() {

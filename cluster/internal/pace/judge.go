@@ -124,6 +124,7 @@ func (j *Judge) Step(samples map[string]Sample) map[string]Verdict {
 	return verdicts
 }
 
+// assess adds this round to a node's history, and completes its verdict by comparing it with the usual sample.
 func (j *Judge) assess(h *history, v Verdict, usual Sample) Verdict {
 	diskNow := outlier(v.Fsync, usual.Fsync, diskMargin)
 	distant := outlier(v.RoundTrip, usual.RoundTrip, networkMargin)
@@ -137,31 +138,35 @@ func (j *Judge) assess(h *history, v Verdict, usual Sample) Verdict {
 	}
 	v.Busy = h.busyAt > 0 && j.round-h.busyAt <= memory
 	networkNow := distant || v.Loss > outlierFactor*usual.Loss+maxLoss
-	disk := h.disk.Step(diskNow)
-	network := h.network.Step(networkNow)
-	idleNetwork := h.idleNetwork.Step(networkNow && !v.Busy)
-	v.SlowDisk = h.diskLimit.Step(v.Fsync > j.Limit) || disk
-	v.SlowNetwork = h.networkLimit.Step(v.RoundTrip > j.Limit || v.Loss > maxLoss) || network
+
+	diskPersists := h.disk.Step(diskNow)
+	networkPersists := h.network.Step(networkNow)
+	idleNetworkNow := networkNow && !v.Busy
+	idleNetworkPersists := h.idleNetwork.Step(idleNetworkNow)
+	v.SlowDisk = h.diskLimit.Step(v.Fsync > j.Limit) || diskPersists
+	v.SlowNetwork = h.networkLimit.Step(v.RoundTrip > j.Limit || v.Loss > maxLoss) || networkPersists
 	v.SlowCommit = h.commitLimit.Step(v.Commit > j.Limit && !v.Busy)
 
 	if j.round-h.heldUntil > forgetRounds {
 		h.hold = 0
 	}
-	if disk || network {
-		if !h.slow {
+	slow := diskPersists || networkPersists
+	if slow {
+		if !h.slow { // each relapse doubles the hold
 			h.hold = min(max(2*h.hold, minHold), maxHold)
 		}
 		h.heldUntil = j.round + h.hold
 		if diskNow || networkNow {
-			h.loaded = !disk && !idleNetwork
+			h.loaded = !diskPersists && !idleNetworkPersists
 		}
 	}
-	h.slow = disk || network
+	h.slow = slow
 	h.seen = j.round
+
 	switch {
-	case disk && diskNow, idleNetwork && networkNow && !v.Busy:
+	case diskPersists && diskNow, idleNetworkPersists && idleNetworkNow:
 		v.Fitness = cluster.Slow
-	case network && networkNow:
+	case networkPersists && networkNow:
 		v.Fitness = cluster.Congested
 	case diskNow, networkNow, j.round < h.heldUntil:
 		v.Fitness = cluster.Doubtful

@@ -126,14 +126,17 @@ func Admit(self Report, at change.LogPosition, v View) Admission {
 	claim := self.Self
 	claim.Version = held.Version
 	claim.Moves = held.Moves
-	if held.ID != claim.ID {
-		claim.Version = held.Version + 1
+	moved := held.Address != claim.Address
+	switch {
+	case held.ID != claim.ID:
+		claim.Version++
 		claim.Moves = 0
-	} else if held.Address != claim.Address && known {
+	case moved && known:
 		claim.Moves++
-	} else if held.Address != claim.Address {
+	case moved:
 		claim.Version++
 	}
+
 	a := Admission{Action: Replace, Claim: claim, clusterID: v.ClusterID, log: v.Log}
 	if known {
 		a.Action = Rejoin

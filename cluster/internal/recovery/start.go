@@ -56,12 +56,14 @@ func Bootstrap(self State, log LogView, all []Peer) Step {
 	case log.Asked == 0:
 		return Step{Action: ReadLog}
 	case log.Err != nil:
+		// The peers may still decide the step. Otherwise, the broker waits for the log below.
 	case log.Last > 0:
 		return Step{Action: Follow}
 	case log.Asked == ReadLog && !self.Database && slices.ContainsFunc(all, Peer.hasState):
 		// During an election, any replica may have responded, including this node's empty one.
 		return Step{Action: ProbeLog}
 	}
+
 	absent := slices.Clone(self.Brokers)
 	if self.Database && len(absent) < min(self.Seeds, 2) {
 		absent = append(absent, "a second broker")

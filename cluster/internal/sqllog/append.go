@@ -170,8 +170,10 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte, moved fu
 				uncertain = true
 			}
 			if err == nil && uncertain && last >= prev+uint64(len(records)) {
+				// The log may have grown because an earlier attempt stored these records, which counts as success.
 				var stored bool
-				if stored, err = contains(ctx, conn, prev+1, records); stored {
+				stored, err = contains(ctx, conn, prev+1, records)
+				if stored {
 					last = prev
 				}
 			}
@@ -183,6 +185,7 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte, moved fu
 		if errors.Is(err, context.Canceled) && l.open.Err() == nil {
 			err = errNoResponse
 		}
+
 		if err == nil {
 			l.confirmed = last
 			l.respondedAt = time.Now()
@@ -190,26 +193,31 @@ func (l *Log) write(ctx context.Context, prev uint64, records [][]byte, moved fu
 				l.confirmed += uint64(len(records))
 			}
 			l.problem.Store("")
-		} else {
-			l.confirmed = 0 // the next connection may lead to another server
-			l.problem.Store(err.Error())
+			switch {
+			case last == prev:
+				return nil
+			case last < prev && uncertain:
+				return fmt.Errorf("%w: the log ends at record %d, want %d", cluster.ErrUnknown, last, prev)
+			default:
+				return &cluster.WrongLastError{Last: last}
+			}
 		}
-		switch {
-		case err == nil && last == prev:
-			return nil
-		case err == nil && last < prev && uncertain:
-			return fmt.Errorf("%w: the log ends at record %d, want %d", cluster.ErrUnknown, last, prev)
-		case err == nil, errors.Is(err, ErrMissing) && prev > 0 && !uncertain:
+
+		l.confirmed = 0 // the next connection may lead to another server
+		l.problem.Store(err.Error())
+		if errors.Is(err, ErrMissing) && prev > 0 && !uncertain {
 			return &cluster.WrongLastError{Last: last}
-		case !l.o.Driver.Permanent(err) && wait.For(ctx.Done(), delay):
-		case uncertain:
+		}
+		if !l.o.Driver.Permanent(err) && wait.For(ctx.Done(), delay) {
+			continue
+		}
+		if uncertain {
 			// Format err with %s, so that it is not wrapped. The error may be ErrTrimmed, from reading the log to see
 			// whether an earlier attempt had committed. If it were wrapped, the caller would wrongly conclude that
 			// records it still needs had been trimmed.
 			return fmt.Errorf("%w: %s", cluster.ErrUnknown, err.Error())
-		default:
-			return fmt.Errorf("%w: %w", cluster.ErrRefused, err)
 		}
+		return fmt.Errorf("%w: %w", cluster.ErrRefused, err)
 	}
 }
 
