@@ -195,19 +195,27 @@ func (d decoder) value(f Field, key string, v reflect.Value, n ast.Node) {
 	case isList && f.Kind != kindList && f.Kind != kindShards:
 		d.failAt(n, "%s: expected one value, not a list", key)
 	default:
-		text, err := nodeText(n)
-		if rest, ok := strings.CutPrefix(text, configDirPrefix); ok && d.isFile {
-			text, err = filepath.Abs(filepath.Join(filepath.Dir(d.source), rest))
-		}
-		if err == nil {
-			if err = f.parse(v, text); err != nil && d.redact {
-				err = errors.New("invalid value")
-			}
-		}
-		if err != nil {
+		if err := d.parseText(f, v, n); err != nil {
 			d.failAt(n, "%s: %s", key, err)
 		}
 	}
+}
+
+// parseText parses the text of node n into v. In a file, a leading configDirPrefix stands for the file's directory.
+func (d decoder) parseText(f Field, v reflect.Value, n ast.Node) error {
+	text, err := nodeText(n)
+	if rest, ok := strings.CutPrefix(text, configDirPrefix); ok && d.isFile {
+		text, err = filepath.Abs(filepath.Join(filepath.Dir(d.source), rest))
+	}
+	if err != nil {
+		return err
+	}
+
+	err = f.parse(v, text)
+	if err != nil && d.redact {
+		return errors.New("invalid value")
+	}
+	return err
 }
 
 // entries decodes a YAML mapping whose keys the user chooses, such as queue names or tag names.

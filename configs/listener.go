@@ -51,11 +51,11 @@ func (c Config) AddressLimit(listener string) int {
 // map says, for each listener name, whether that listener uses TLS. It must include disabled listeners.
 func (l *Loaded) CheckListeners(usesTLS map[string]bool) []error {
 	k := checker{origins: l.origins}
-	known := slices.Sorted(maps.Keys(usesTLS))
-	// Java cannot parse a URL whose host has an underscore.
 	advertised := l.Config.Node.AdvertiseHost
-	if advertised != "" &&
-		(checkHost(advertised) != nil || net.ParseIP(advertised).IsUnspecified() || strings.Contains(advertised, "_")) {
+	// Java cannot parse a URL whose host has an underscore.
+	unreachable := advertised != "" &&
+		(checkHost(advertised) != nil || net.ParseIP(advertised).IsUnspecified() || strings.Contains(advertised, "_"))
+	if unreachable {
 		k.fail("node.advertise_host", "clients cannot connect to %q: "+
 			"use this broker's host name or IP address, without a port, brackets or underscores", advertised)
 	}
@@ -65,12 +65,16 @@ func (l *Loaded) CheckListeners(usesTLS map[string]bool) []error {
 				"such as mq.example.org or *.example.org", host)
 		}
 	}
+
+	known := slices.Sorted(maps.Keys(usesTLS))
+	invalidNetwork := func(p netip.Prefix) bool { return !p.IsValid() || p.Addr().Is4In6() }
 	for _, name := range slices.Sorted(maps.Keys(l.Config.Listeners)) {
 		key := "listeners." + name
 		s := l.Config.Listeners[name]
 		wantsCert := s.ClientCert != "" && s.ClientCert != "none"
-		switch isTLS, ok := usesTLS[name]; {
-		case !ok:
+		isTLS, exists := usesTLS[name]
+		switch {
+		case !exists:
 			k.fail(key, "unknown listener; the names are %v%s", known, didYouMean(name, known))
 		case !isTLS && (wantsCert || s.ClientCAFile != ""):
 			k.fail(key, "client certificates need a TLS listener, and %s does not use TLS", name)
@@ -81,9 +85,7 @@ func (l *Loaded) CheckListeners(usesTLS map[string]bool) []error {
 		case isTLS && l.Config.AllowsAnonymous(name) && l.Config.ClientAuth(name).Required:
 			k.fail(key+".allow_anonymous",
 				"has no effect, because the listener requires a client certificate; set client_cert to optional")
-		case slices.ContainsFunc(s.TrustedProxies, func(p netip.Prefix) bool {
-			return !p.IsValid() || p.Addr().Is4In6()
-		}):
+		case slices.ContainsFunc(s.TrustedProxies, invalidNetwork):
 			k.fail(key+".trusted_proxies", "each entry must be a network such as 10.0.0.0/24 or 2001:db8::/64")
 		}
 	}

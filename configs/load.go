@@ -191,16 +191,9 @@ func (b *builder) environ(environ []string) {
 			vars[name] = value
 		}
 	}
-	var names []string
-	// byFlag supplies "did you mean" hints when a user guesses a variable's name from a flag. For example, a user who
-	// knows --memory may try BROKER_MEMORY, but the real name is BROKER_STORAGE_IN_MEMORY.
-	byFlag := map[string]string{}
+
 	for _, f := range b.fields {
 		env := f.Env
-		names = append(names, strings.TrimPrefix(env, EnvPrefix))
-		if f.Flag != "" {
-			byFlag[EnvPrefix+strings.ToUpper(strings.ReplaceAll(f.Flag, "-", "_"))] = env
-		}
 		value, plain := vars[env]
 		path, file := vars[env+"_FILE"]
 		delete(vars, env)
@@ -221,6 +214,22 @@ func (b *builder) environ(environ []string) {
 			b.setFromFile(f, path)
 		}
 	}
+	b.warnUnknownVariables(vars)
+}
+
+// warnUnknownVariables warns about the environment variables in vars, which belong to no setting.
+func (b *builder) warnUnknownVariables(vars map[string]string) {
+	var names []string
+	// byFlag supplies "did you mean" hints when a user guesses a variable's name from a flag. For example, a user who
+	// knows --memory may try BROKER_MEMORY, but the real name is BROKER_STORAGE_IN_MEMORY.
+	byFlag := map[string]string{}
+	for _, f := range b.fields {
+		names = append(names, strings.TrimPrefix(f.Env, EnvPrefix))
+		if f.Flag != "" {
+			byFlag[EnvPrefix+strings.ToUpper(strings.ReplaceAll(f.Flag, "-", "_"))] = f.Env
+		}
+	}
+
 	for _, name := range slices.Sorted(maps.Keys(vars)) {
 		if isServiceLink(name, vars) {
 			continue

@@ -63,9 +63,9 @@ func objectSchema(fields []Field) schema {
 	return s
 }
 
-// schema returns the JSON Schema for the value of f. Where a string is expected, numbers and booleans are accepted too,
-// so that an account ID needs no quotes. Null is always accepted and keeps the default.
-func (f Field) schema() schema {
+// kindSchema returns the part of f's schema that follows from its kind. Where a string is expected, numbers and booleans
+// are accepted too, so that an account ID needs no quotes. Null is always accepted and keeps the default.
+func (f Field) kindSchema() schema {
 	text := []string{"string", "number", "boolean"}
 	s := schema{"type": append(text, "null")}
 	switch f.Kind {
@@ -86,7 +86,7 @@ func (f Field) schema() schema {
 	case kindDuration:
 		s["type"] = []string{"string", "integer", "null"}
 		s["pattern"] = durationPattern
-		s["minimum"] = 0
+		s["minimum"] = 0 // only 0 needs no unit
 		s["maximum"] = 0
 	case kindSize:
 		s["type"] = []string{"string", "integer", "null"}
@@ -112,6 +112,12 @@ func (f Field) schema() schema {
 			s = objectSchema(f.fields)
 		}
 	}
+	return s
+}
+
+// schema returns the JSON Schema for the value of f.
+func (f Field) schema() schema {
+	s := f.kindSchema()
 	if f.Unlimited {
 		pattern := "^" + unlimited + "$"
 		if withUnit, ok := s["pattern"].(string); ok {

@@ -43,6 +43,7 @@ func Split(r io.Reader) (map[string]*Section, error) {
 		}
 		return sections[name]
 	}
+
 	memberLines := map[string]int{}
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxLineBytes)
@@ -77,7 +78,7 @@ func Split(r io.Reader) (map[string]*Section, error) {
 			s := section(name)
 			s.Rules = append(s.Rules, line)
 			s.lines = append(s.lines, n)
-			err = new(rules).add(kind, rest, n)
+			err = new(rules).add(kind, rest, n) // only to validate the rule
 		}
 		if err != nil {
 			return nil, fmt.Errorf("line %d: %w", n, err)
@@ -88,6 +89,7 @@ func Split(r io.Reader) (map[string]*Section, error) {
 	} else if err != nil {
 		return nil, err
 	}
+
 	for name, line := range memberLines {
 		if sections[groupPrefix+name] != nil {
 			return nil, fmt.Errorf("line %d: %s is a group; groups cannot be nested", line, name)

@@ -189,7 +189,7 @@ func (p *Pool) BeforeEviction(shrink func()) (stop func()) {
 
 // Run evicts connections as needed until ctx is canceled. It does no work while there is enough memory.
 func (p *Pool) Run(ctx context.Context) {
-	var poll <-chan time.Time
+	var poll <-chan time.Time // nil unless the last pass found a shortage
 	var shortSince, warnedAt time.Time
 	for {
 		select {
@@ -198,7 +198,9 @@ func (p *Pool) Run(ctx context.Context) {
 		case <-p.wake:
 		case <-poll:
 		}
-		if p.recovered.Swap(false) || poll == nil {
+
+		recovered := p.recovered.Swap(false)
+		if recovered || poll == nil { // any shortage is a new one
 			shortSince = time.Now()
 		}
 		p.trimPending()
@@ -207,6 +209,8 @@ func (p *Pool) Run(ctx context.Context) {
 		if used > p.capacity() {
 			poll = time.After(pollInterval)
 		}
+
+		// Tolerate a brief shortage, as long as usage stays within the ceiling.
 		shortTooLong := used > p.capacity() && time.Since(shortSince) >= evictAfter
 		reclaim := used > p.ceiling() || shortTooLong
 		if shrink := p.shrink.Load(); reclaim && shrink != nil {
@@ -222,6 +226,7 @@ func (p *Pool) Run(ctx context.Context) {
 		for _, a := range doomed {
 			a.disconnect()
 		}
+
 		if time.Since(warnedAt) >= warnInterval {
 			warnedAt = time.Now()
 			p.log.Warn("clients have reached the memory limit", "largest_user", p.largestUser(),

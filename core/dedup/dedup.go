@@ -210,15 +210,21 @@ func (s *Store) unpinLocked(pinned ...*producer) {
 
 // chooseVictimsLocked returns producers to forget, pinned and locked. The caller must pass them to forget.
 func (s *Store) chooseVictimsLocked(minute int64) (victims []*producer) {
-	take := func(recent *list.List, n int, before int64) {
-		for e := recent.Front(); e != nil && len(victims) < n && e.Value.(*producer).minute < before; e = e.Next() {
-			if p := e.Value.(*producer); p.pins == 0 {
+	// take adds the unpinned producers that were last used before the given minute, until there are limit victims.
+	take := func(recent *list.List, limit int, before int64) {
+		for e := recent.Front(); e != nil && len(victims) < limit; e = e.Next() {
+			p := e.Value.(*producer)
+			if p.minute >= before {
+				break
+			}
+			if p.pins == 0 {
 				p.pins++
 				p.mu.Lock() // cannot block, because the producer was not pinned
 				victims = append(victims, p)
 			}
 		}
 	}
+
 	switch {
 	case s.pruning:
 		return nil

@@ -96,6 +96,7 @@ func (f *Filter) Compile(now int64) (*Matcher, error) {
 			return invalid("unknown state %.100q: use one of %v", s, States())
 		}
 	}
+
 	var err error
 	if m.selector, err = selector.Parse(f.Selector); err != nil {
 		return invalid("%v", err)
@@ -107,6 +108,8 @@ func (f *Filter) Compile(now int64) (*Matcher, error) {
 	if f.Text != "" {
 		m.texts = slices.CompactFunc([][]byte{[]byte(f.Text), modifiedUTF8(f.Text)}, bytes.Equal)
 	}
+
+	// A cause is "reason", "reason: whole explanation", or just text from an explanation.
 	m.explanation = []byte(f.Cause)
 	name, explanation, whole := strings.Cut(f.Cause, ":")
 	if i := slices.Index(ReasonNames(), name); i > 0 {

@@ -189,27 +189,26 @@ func isHex(s string) bool { return len(s) > 1 && s[0] == '0' && s[1]|0x20 == 'x'
 
 // numberEnd returns the length of the number at the start of s and whether it is an integer.
 func numberEnd(s string) (end int, whole bool) {
-	digits := func(i int, hex bool) int {
-		for i < len(s) && ((s[i] >= '0' && s[i] <= '9') || (hex && s[i]|0x20 >= 'a' && s[i]|0x20 <= 'f')) {
-			i++
-		}
-		return i
-	}
+	const decimal = "0123456789"
+	skip := func(from int, digits string) int { return len(s) - len(strings.TrimLeft(s[from:], digits)) }
 	if isHex(s) {
-		return digits(2, true), true
+		return skip(len("0x"), decimal+"abcdefABCDEF"), true
 	}
-	end = digits(0, false)
+
+	end = skip(0, decimal)
 	whole = true
 	if end < len(s) && s[end] == '.' {
-		end = digits(end+1, false)
+		end = skip(end+1, decimal)
 		whole = false
 	}
-	if end < len(s) && s[end]|0x20 == 'e' {
+
+	// An exponent is part of the number only if it has digits.
+	if end < len(s) && (s[end] == 'e' || s[end] == 'E') {
 		i := end + 1
 		if i < len(s) && (s[i] == '+' || s[i] == '-') {
 			i++
 		}
-		if to := digits(i, false); to > i {
+		if to := skip(i, decimal); to > i {
 			end = to
 			whole = false
 		}

@@ -95,13 +95,15 @@ type TopicMessage struct {
 // wrap ErrForward.
 func (f *Forwarding) ToTopic(m *message.Message) (p TopicMessage, err error) {
 	p.Topic, err = expand(f.PublishTopic, func(name string) (string, error) { return f.placeholder(m, name) })
-	becameReserved := strings.HasPrefix(p.Topic, "$") && !strings.HasPrefix(f.PublishTopic, "$")
-	if err == nil && (match.CheckTopic(p.Topic) != nil || becameReserved) {
-		err = fmt.Errorf("%w: %.100q is not a topic", ErrForward, p.Topic)
-	}
 	if err != nil {
 		return p, err
 	}
+	becameReserved := strings.HasPrefix(p.Topic, "$") && !strings.HasPrefix(f.PublishTopic, "$")
+	if match.CheckTopic(p.Topic) != nil || becameReserved {
+		return p, fmt.Errorf("%w: %.100q is not a topic", ErrForward, p.Topic)
+	}
+
+	// Apply the QoS and retain options among the user's attributes, and copy them to message properties.
 	out := *m
 	for i := range m.Attributes {
 		a := &m.Attributes[i]
@@ -112,7 +114,7 @@ func (f *Forwarding) ToTopic(m *message.Message) (p TopicMessage, err error) {
 		value := string(a.Value)
 		switch {
 		case strings.HasPrefix(a.Type, "Binary"):
-			value = ""
+			value = "" // rejected below
 		case a.Name == AttributeRetain && value == "1":
 			value = "true"
 		case a.Name == AttributeRetain && value == "0":

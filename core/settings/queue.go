@@ -238,6 +238,7 @@ func (c *QueueConfig) Validate(name string) error {
 	case r.MaxDelay < 0 || r.MaxDelay > MaxVisibility:
 		return within("redelivery.max_delay", r.MaxDelay, MaxVisibility)
 	}
+
 	if err := cmp.Or(c.Forwarding.Check(name), c.Shards.check()); err != nil {
 		return err
 	}
@@ -252,9 +253,10 @@ func (c *QueueConfig) Validate(name string) error {
 		return within("total size of attributes and tags", n, MaxConfigBytes)
 	}
 	for _, m := range []map[string]string{c.Attributes, c.Tags} {
-		invalidEntry := func(k string) bool { return !utf8.ValidString(k) || !utf8.ValidString(m[k]) }
-		if slices.ContainsFunc(slices.Collect(maps.Keys(m)), invalidEntry) {
-			return fmt.Errorf("%w: attributes and tags must be valid UTF-8", ErrInvalidConfig)
+		for key, value := range m {
+			if !utf8.ValidString(key) || !utf8.ValidString(value) {
+				return fmt.Errorf("%w: attributes and tags must be valid UTF-8", ErrInvalidConfig)
+			}
 		}
 	}
 	return nil

@@ -350,30 +350,12 @@ func (s *Sequencer) StoreClockState() {
 
 // Run seals and submits batches. After Close, it submits the remaining work and returns.
 func (s *Sequencer) Run(committer change.Committer) {
-	var limit change.Seq // the value of record.SeqLimit that this engine wrote last
+	var seqLimit change.Seq // the value of record.SeqLimit that this engine wrote last
 	for {
-		s.mu.Lock()
-		s.sendAsyncAcksLocked()
-		for !s.sealableLocked() && (!s.closed || !s.open.Empty()) && s.err == nil {
-			s.sealable.Wait()
-			s.sendAsyncAcksLocked()
-		}
-		if !s.awaitForecastLocked() {
-			s.coalesceLocked()
-		}
-		if s.err != nil || s.open.Empty() {
-			if s.err == nil {
-				s.err = change.ErrStopped
-			}
-			s.mu.Unlock()
+		batch, alone := s.awaitBatch()
+		if batch == nil {
 			return
 		}
-		batch := s.takeOpenLocked()
-		batch.sealedAt = time.Now()
-		s.sealed = append(s.sealed, batch)
-		s.capacity.Broadcast()
-		alone := len(s.sealed) == 1 && s.completing == nil
-		s.mu.Unlock()
 		if s.asyncCommit {
 			s.acknowledge(batch)
 		}
@@ -384,16 +366,52 @@ func (s *Sequencer) Run(committer change.Committer) {
 			s.committed(batch, nil)
 			continue
 		}
-		if batch.nextSeq > limit && len(batch.change.Edits) > 0 {
-			limit = batch.nextSeq + reservedSeqs
-			batch.Put(record.PutSeq(record.SeqLimit, limit))
+
+		if batch.nextSeq > seqLimit && len(batch.change.Edits) > 0 {
+			seqLimit = batch.nextSeq + reservedSeqs
+			batch.Put(record.PutSeq(record.SeqLimit, seqLimit))
 		}
-		if state := s.clock.State(); !state.Equal(s.storedClock.Swap(state)) {
+		state := s.clock.State()
+		previous := s.storedClock.Swap(state)
+		if !state.Equal(previous) {
 			batch.Put(state.Edit()) // a time after a gap must never be stored without its grace period
 		}
 		s.storedTime.Store(batch.change.Time)
 		committer.Submit(&batch.change, func(pos change.Pos, err error) { s.committed(batch, err) })
 	}
+}
+
+// awaitBatch waits until the open batch may be sealed, moves it to s.sealed and returns it. It also reports whether no
+// other batch is in flight. It returns nil after a failure, or once the sequencer is closed and has no more work.
+func (s *Sequencer) awaitBatch() (batch *Batch, alone bool) {
+	s.mu.Lock()
+	for {
+		s.sendAsyncAcksLocked()
+		drained := s.closed && s.open.Empty()
+		if s.sealableLocked() || drained || s.err != nil {
+			break
+		}
+		s.sealable.Wait()
+	}
+	if !s.awaitForecastLocked() {
+		s.coalesceLocked()
+	}
+
+	if s.err == nil && s.open.Empty() {
+		s.err = change.ErrStopped
+	}
+	if s.err != nil {
+		s.mu.Unlock()
+		return nil, false
+	}
+
+	batch = s.takeOpenLocked()
+	batch.sealedAt = time.Now()
+	s.sealed = append(s.sealed, batch)
+	s.capacity.Broadcast()
+	alone = len(s.sealed) == 1 && s.completing == nil
+	s.mu.Unlock()
+	return batch, alone
 }
 
 // hasAsyncAcksLocked reports whether the open batch has callbacks that should run without waiting for the commit. It

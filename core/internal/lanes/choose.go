@@ -67,7 +67,8 @@ func (dp *Dispatcher) Begin(s *Search, v *SelectorCursor, limit int) {
 // with InOrder. In an ordered receive, a poison message is never overtaken by its own group.
 func (dp *Dispatcher) Next(s *Search) (Candidate, FindResult) {
 	if v := s.cursor; v != nil {
-		if s.fresh = v.skipPoison && !s.strict; s.fresh {
+		s.fresh = v.skipPoison && !s.strict
+		if s.fresh {
 			c, f := dp.nextOrdered(s)
 			s.fresh = false
 			if f != FoundNone {
@@ -80,7 +81,8 @@ func (dp *Dispatcher) Next(s *Search) (Candidate, FindResult) {
 	if f != FoundOne || s.strict || !dp.lanes.isPoison(&c) {
 		return c, f
 	}
-	if dp.skipPoison = !dp.skipPoison; dp.skipPoison {
+	dp.skipPoison = !dp.skipPoison
+	if dp.skipPoison {
 		if other, f := dp.nextBehind(s, c.Lane); f != FoundNone {
 			return other, f
 		}
@@ -94,29 +96,36 @@ func (dp *Dispatcher) Next(s *Search) (Candidate, FindResult) {
 // On a standard queue with message groups, a steady supply of delayed messages could starve the groups. Such a queue
 // therefore alternates between the delayed lane and the other lanes.
 func (dp *Dispatcher) nextInOrder(s *Search) (Candidate, FindResult) {
-	if ls := dp.lanes; ls.Config.Kind == settings.KindStandard && !ls.MultiLane() && !ls.Due.available() {
+	ls := dp.lanes
+	standard := ls.Config.Kind == settings.KindStandard
+	if standard && !ls.MultiLane() && !ls.Due.available() {
 		return ls.NextInLane(ls.Tail) // the common case: there is only one order
-	} else if s.Ordered || ls.Config.Kind == settings.KindPriority {
+	}
+	if s.Ordered || ls.Config.Kind == settings.KindPriority {
 		return dp.nextOrdered(s)
 	}
-	if dp.lanes.MultiLane() {
-		due, f := dp.lanes.NextDue()
-		lanesFirst := f == FoundOne && dp.lanes.lastWasDelayed && dp.lanes.Config.Kind == settings.KindStandard
-		if f != FoundNone && !lanesFirst {
-			return due, f
+
+	if ls.MultiLane() {
+		due, f := ls.NextDue()
+		if f == FoundNone {
+			return dp.nextInRing(s.Now)
 		}
-		if c, f := dp.nextInRing(s.Now); f != FoundNone || !lanesFirst {
-			return c, f
+		lanesFirst := f == FoundOne && ls.lastWasDelayed && standard
+		if lanesFirst {
+			if c, found := dp.nextInRing(s.Now); found != FoundNone {
+				return c, found
+			}
 		}
-		return due, FoundOne
+		return due, f
 	}
-	tail, f := dp.lanes.NextInLane(dp.lanes.Tail)
+
+	tail, f := ls.NextInLane(ls.Tail)
 	requeued := f == FoundOne && tail.Index >= 0
-	spilled := f == NeedPage && dp.lanes.Tail.Spill != 0
+	spilled := f == NeedPage && ls.Tail.Spill != 0
 	if requeued || spilled {
 		return tail, f
 	}
-	if c, f := dp.lanes.NextDue(); f != FoundNone {
+	if c, f := ls.NextDue(); f != FoundNone {
 		return c, f
 	}
 	return tail, f

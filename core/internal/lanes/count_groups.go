@@ -65,6 +65,8 @@ func (pg *Pager) CountAssigned(check func() error) (n int64, err error) {
 	if len(ends) == 0 || !dp.prepareTally() {
 		return 0, nil
 	}
+
+	// Extend the tally by one page per lane and step, until it covers all lanes.
 	for step, behind := 0, true; behind; step++ {
 		if step == longCount {
 			pg.Paged.L.Unlock()
@@ -73,8 +75,11 @@ func (pg *Pager) CountAssigned(check func() error) (n int64, err error) {
 		}
 		behind = false
 		for lane, end := range ends {
-			if err := check(); err != nil || ls.tally == nil { // nil after a purge, or when the last consumer has left
+			if err := check(); err != nil {
 				return 0, err
+			}
+			if ls.tally == nil { // the queue was purged, or the last consumer has left
+				return 0, nil
 			}
 			if !ls.tally.to[lane].before(end) {
 				continue
@@ -87,6 +92,8 @@ func (pg *Pager) CountAssigned(check func() error) (n int64, err error) {
 			}
 		}
 	}
+
+	// The tally counts all undeleted messages, so subtract those that are not ready.
 	t := ls.tally
 	t.used = true
 	for group := range dp.Sticky.assigned {
@@ -146,9 +153,9 @@ func (pg *Pager) extendTally(lane change.Place, end Position) error {
 		}
 		return len(page) < pageEntries
 	}
-	t := pg.Lanes.tally
+	tally := pg.Lanes.tally
 	qid := pg.QID
-	from := t.to[lane]
+	from := tally.to[lane]
 	gone, err := pg.readForCount(func() error {
 		if lane.Kind == change.PlaceDelayed {
 			return pg.Store.Delayed(qid, from.Due, from.Seq, end.Due, visit)
@@ -157,11 +164,15 @@ func (pg *Pager) extendTally(lane change.Place, end Position) error {
 			return visit(0, s, rec)
 		})
 	})
-	if err != nil || pg.Lanes.tally != t {
+	if err != nil {
 		return err
 	}
+	if pg.Lanes.tally != tally { // discarded during the read
+		return nil
+	}
+
 	for _, m := range page {
-		t.to[lane] = Position{m.Due, m.Seq + 1}
+		tally.to[lane] = Position{m.Due, m.Seq + 1}
 		_, le := pg.Lanes.Leases.Find(m.Seq)
 		deleting := le != nil && le.Status == LeaseDeleting
 		if gone[m.Seq] || deleting {
@@ -170,16 +181,18 @@ func (pg *Pager) extendTally(lane change.Place, end Position) error {
 		if le != nil {
 			le.group = m.group // a restored lease lacks it
 		}
-		t.add(m.group, 1)
+		tally.add(m.group, 1)
 	}
 	if len(page) < pageEntries {
-		t.to[lane] = end
+		tally.to[lane] = end
 	}
-	if !t.full && len(t.counts) >= MaxIdleGroups {
-		t.full = true
+
+	// A full tally accepts no new groups, so give each assigned group an entry now.
+	if !tally.full && len(tally.counts) >= MaxIdleGroups {
+		tally.full = true
 		for group := range pg.Dispatch.Sticky.assigned {
-			if !t.knows(group) {
-				t.counts[group] = 0
+			if !tally.knows(group) {
+				tally.counts[group] = 0
 			}
 		}
 	}

@@ -154,9 +154,11 @@ func (ls *Set) explainLeases(mu sync.Locker, f *inspect.Facts) {
 	f.MoreHolders = len(holders) - len(f.Holders)
 }
 
+// explainGroups adds the blocked groups with the most waiting messages to f, and returns one message of each.
 func (dp *Dispatcher) explainGroups(mu sync.Locker, f *inspect.Facts) (refs []change.Ref) {
 	ls := dp.lanes
 	waiting := dp.BlockedGroups(mu)
+	// If only receives with a selector are waiting, a FIFO group is also blocked by a first message that none matches.
 	if ls.FIFO() && len(f.Unmatched) > 0 && dp.Waiters.Plain.Len == 0 {
 		for _, l := range ls.Ring[:min(len(ls.Ring), maxHeads)] {
 			if len(l.InFlight) == 0 && !l.Asleep && !ls.IsPlaceholder(l) {
@@ -164,6 +166,7 @@ func (dp *Dispatcher) explainGroups(mu sync.Locker, f *inspect.Facts) (refs []ch
 			}
 		}
 	}
+
 	many := len(waiting) > examineBatch
 	if many {
 		mu.Unlock() // the ranking needs only each lane's place, which never changes
@@ -175,32 +178,42 @@ func (dp *Dispatcher) explainGroups(mu sync.Locker, f *inspect.Facts) (refs []ch
 	if many {
 		mu.Lock()
 	}
+
 	for _, l := range largest {
 		if !ls.Contains(l) {
 			continue
 		}
-		g := inspect.Group{Reason: inspect.GroupNoMatch, Waiting: waiting[l]}
-		next, _ := ls.head(l)
-		if le := ls.Blocker(l, ls.DurableTail+1); le != nil {
-			g.Reason = inspect.GroupInFlight
-			next = le.Seq
-			g.Holder = inspect.Holder{Receiver: le.Receiver, Since: le.ReceivedAt, Until: le.Deadline}
-			if le.Status == LeaseHidden {
-				g.Reason = inspect.GroupBackoff
-			}
-		} else if c := l.Holder; c != nil {
-			g.Reason = inspect.GroupConsumer
-			g.Holder.Receiver = c.Receiver
-			if w := c.Waiter; w != nil && w.Demand.Selector != nil && w.List != &dp.Waiters.Standby {
-				g.Reason = inspect.GroupSelector
-				g.Selector = w.Demand.Selector.Text()
-			}
-		}
-		f.Groups = append(f.Groups, g)
-		refs = append(refs, change.Ref{Place: l.Place, Seq: next})
+		group, seq := dp.explainGroup(l)
+		group.Waiting = waiting[l]
+		f.Groups = append(f.Groups, group)
+		refs = append(refs, change.Ref{Place: l.Place, Seq: seq})
 	}
 	f.MoreGroups = len(waiting) - len(f.Groups)
 	return refs
+}
+
+// explainGroup returns why the group of lane l is blocked, and the message that blocks it or else its first message.
+func (dp *Dispatcher) explainGroup(l *Lane) (inspect.Group, change.Seq) {
+	ls := dp.lanes
+	first, _ := ls.head(l)
+	if le := ls.Blocker(l, ls.DurableTail+1); le != nil {
+		reason := inspect.GroupInFlight
+		if le.Status == LeaseHidden {
+			reason = inspect.GroupBackoff
+		}
+		holder := inspect.Holder{Receiver: le.Receiver, Since: le.ReceivedAt, Until: le.Deadline}
+		return inspect.Group{Reason: reason, Holder: holder}, le.Seq
+	}
+	if l.Holder == nil {
+		return inspect.Group{Reason: inspect.GroupNoMatch}, first
+	}
+
+	group := inspect.Group{Reason: inspect.GroupConsumer, Holder: inspect.Holder{Receiver: l.Holder.Receiver}}
+	if w := l.Holder.Waiter; w != nil && w.Demand.Selector != nil && w.List != &dp.Waiters.Standby {
+		group.Reason = inspect.GroupSelector
+		group.Selector = w.Demand.Selector.Text()
+	}
+	return group, first
 }
 
 // firstExamples returns the inspect.MaxExamples smallest values in order, without sorting all values.

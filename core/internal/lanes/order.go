@@ -102,34 +102,36 @@ func (dp *Dispatcher) nextOrdered(s *Search) (Candidate, FindResult) {
 
 // firstLane returns the first message of the group and priority lanes that the receive may take.
 func (dp *Dispatcher) firstLane(s *Search) (Candidate, FindResult) {
-	x := &dp.order
-	v := s.cursor
-	if v != nil {
-		x = &v.order
+	order := &dp.order
+	cursor := s.cursor
+	if cursor != nil {
+		order = &cursor.order
 	}
 	var passed []*slot  // lanes whose ready messages this search must skip
 	var postponed *Lane // the placeholder, if it is among them
 	defer func() {
 		for _, top := range passed {
-			x.add(top, top.key)
+			order.add(top, top.key)
 		}
 	}()
-	for n := 0; ; n++ {
-		top := x.first(s.Holder)
+
+	for examined := 0; ; examined++ {
+		top := order.first(s.Holder)
 		switch {
-		case v != nil && dp.lanes.FIFO() && n == maxHeads:
+		case cursor != nil && dp.lanes.FIFO() && examined == maxHeads:
 			// Let other operations take the queue lock during a long search. Returning NeedPage without a lane makes
 			// readSelected release the lock briefly.
-			return Candidate{cl: v.Due}, NeedPage
-		case v != nil && v.enqueueHead(top):
+			return Candidate{cl: cursor.Due}, NeedPage
+		case cursor != nil && cursor.enqueueHead(top):
 			continue
 		case top == nil && postponed != nil:
 			return dp.head(s, postponed)
 		case top == nil || len(passed) == maxHeads:
 			return Candidate{}, FoundNone
 		}
+
 		c, f := dp.head(s, top.lane)
-		if v != nil && f == NeedPage && dp.lanes.IsPlaceholder(top.lane) && v.pinnedLanes > DefaultMaxLanes {
+		if cursor != nil && f == NeedPage && dp.lanes.IsPlaceholder(top.lane) && cursor.pinnedLanes > DefaultMaxLanes {
 			// An older match may be in any group, but the cursor must deliver some before it can hold more.
 			f = foundHeld
 			postponed = top.lane
@@ -138,13 +140,13 @@ func (dp *Dispatcher) firstLane(s *Search) (Candidate, FindResult) {
 		case f == foundHeld:
 			top.remove()
 			passed = append(passed, top)
-		case f == FoundNone && v != nil:
-			v.dequeue(v.Lanes[top.lane])
+		case f == FoundNone && cursor != nil:
+			cursor.dequeue(cursor.Lanes[top.lane])
 		case f == FoundNone:
 			top.remove()
 		case top.lane.Place.Kind == change.PlacePriority || dp.lanes.keyOf(&c, f).seq <= top.key:
 			return c, f
-		default:
+		default: // the lane's key was out of date, so another lane may come first
 			top.setKey(dp.lanes.keyOf(&c, f).seq)
 		}
 	}
@@ -153,54 +155,89 @@ func (dp *Dispatcher) firstLane(s *Search) (Candidate, FindResult) {
 // head returns the first message of lane l that the receive may take. A nil l means the delayed lane.
 func (dp *Dispatcher) head(s *Search, l *Lane) (c Candidate, f FindResult) {
 	ls := dp.lanes
-	kind := dp.lanes.Config.Kind
-	byRank := l == nil && kind == settings.KindPriority
 	skipsPoison := l == nil && s.fresh
-	skipsHeld := s.Holder != nil && (l == nil || kind != settings.KindStandard)
-	mixed := byRank || skipsPoison || skipsHeld
+	skipsHeld := s.Holder != nil && (l == nil || ls.Config.Kind != settings.KindStandard)
+	maySkipFront := ls.orderedByRank(l) || skipsPoison || skipsHeld
+
+	// Start with the message at the front of the lane.
 	switch {
 	case s.cursor != nil:
 		c, f = dp.Selectors.head(s, l)
 	case l == nil:
-		if c, f = ls.NextDue(); f == FoundOne && c.Index >= 0 {
-			// The requeued message may have been taken ahead of others.
-			fresh, found := ls.nextDueFresh()
-			overtaken := found == FoundOne && ls.positionOf(&fresh).before(ls.positionOf(&c))
-			if found == NeedPage || overtaken {
-				c = fresh
-				f = found
-			}
-		}
+		c, f = ls.earliestDue()
 	default:
-		if c, f = ls.NextInLane(l); f == FoundOne && ls.blocked(l, &c, s.Now) {
+		c, f = ls.NextInLane(l)
+		if f == FoundOne && ls.blocked(l, &c, s.Now) {
 			return c, FoundNone
-		} else if f == FoundOne && s.fresh && l == ls.Tail && ls.isPoison(&c) {
-			mixed = true // another requeued message comes before the new ones
+		}
+		if f == FoundOne && s.fresh && l == ls.Tail && ls.isPoison(&c) {
+			maySkipFront = true // another requeued message comes before the new ones
 		}
 	}
-	switch {
-	case !mixed:
-	case s.cursor != nil:
-		// The cursor knows a match's tag even if the message has yet to be read.
-		refused := f != FoundNone && !byRank && c.tag.group != 0 && !dp.accepts(s, &c)
-		if f != FoundNone && (byRank || refused) {
-			c, f = dp.scanMatches(s, c.cl)
-		}
-	case f == FoundOne && !ls.readTag(&c):
-		c.inner = true
-		f = NeedPage
-	case f == FoundOne && (byRank || !dp.accepts(s, &c)):
-		c, f = dp.scanLane(s, l)
+	if maySkipFront && f != FoundNone {
+		c, f = dp.acceptOrScan(s, l, c, f)
 	}
-	if l != nil && l.Place.Kind == change.PlaceGroup {
-		c.tag.group = l.Place.N
-		if f == FoundOne && s.fresh && ls.isPoison(&c) {
-			f = foundHeld
-		}
-	} else if l != nil {
+	if l == nil {
+		return c, f
+	}
+
+	// The lane's place gives either the group or the rank of all its messages.
+	if l.Place.Kind != change.PlaceGroup {
 		c.tag.rank = uint8(l.Place.N)
+		return c, f
+	}
+	c.tag.group = l.Place.N
+	if f == FoundOne && s.fresh && ls.isPoison(&c) {
+		return c, foundHeld
 	}
 	return c, f
+}
+
+// orderedByRank reports whether l is the delayed lane (nil) of a priority queue, which delivers its due messages by
+// priority instead of by position.
+func (ls *Set) orderedByRank(l *Lane) bool {
+	return l == nil && ls.Config.Kind == settings.KindPriority
+}
+
+// earliestDue is like NextDue, but does not prefer a requeued message, which may have been taken ahead of others.
+func (ls *Set) earliestDue() (Candidate, FindResult) {
+	c, f := ls.NextDue()
+	requeued := f == FoundOne && c.Index >= 0
+	if !requeued {
+		return c, f
+	}
+	fresh, found := ls.nextDueFresh()
+	overtaken := found == FoundOne && ls.positionOf(&fresh).before(ls.positionOf(&c))
+	if found == NeedPage || overtaken {
+		return fresh, found
+	}
+	return c, f
+}
+
+// acceptOrScan returns front, the first message of the mixed lane l, if the receive may take it and no other message
+// can outrank it. Otherwise it scans the lane. The lookup of front returned f, which must not be FoundNone.
+func (dp *Dispatcher) acceptOrScan(s *Search, l *Lane, front Candidate, f FindResult) (Candidate, FindResult) {
+	byRank := dp.lanes.orderedByRank(l)
+	if s.cursor != nil {
+		// The cursor knows a match's tag even if the message has yet to be read.
+		refused := !byRank && front.tag.group != 0 && !dp.accepts(s, &front)
+		if byRank || refused {
+			return dp.scanMatches(s, front.cl)
+		}
+		return front, f
+	}
+
+	if f != FoundOne {
+		return front, f
+	}
+	if !dp.lanes.readTag(&front) {
+		front.inner = true
+		return front, NeedPage
+	}
+	if byRank || !dp.accepts(s, &front) {
+		return dp.scanLane(s, l)
+	}
+	return front, FoundOne
 }
 
 // readTag sets c.tag. It returns false if the message must first be read from storage.
@@ -240,94 +277,109 @@ func (dp *Dispatcher) accepts(s *Search, c *Candidate) bool {
 	return false
 }
 
+// firstUncached reports whether storage holds further messages of lane l, and where they start. A nil l means the
+// delayed lane.
+func (ls *Set) firstUncached(l *Lane) (from Position, exists bool) {
+	switch {
+	case l == nil:
+		return Position{ls.Due.Due, ls.Due.Seq}, ls.Due.Unread
+	case l.Spill != 0:
+		return Position{Seq: l.Spill}, true
+	default:
+		return Position{Seq: l.Next}, l.unread(ls.DurableTail)
+	}
+}
+
 // scanLane searches the cached messages of a mixed lane for the first one that the receive may take. A nil l means the
 // delayed lane. The result is foundHeld if there is none.
 func (dp *Dispatcher) scanLane(s *Search, l *Lane) (Candidate, FindResult) {
 	ls := dp.lanes
-	// If storage holds further messages, they start at the position next.
 	returned := &ls.Due.Returned
-	w := &ls.Due.Window
-	stored := ls.Due.Unread
-	next := Position{ls.Due.Due, ls.Due.Seq}
+	cached := &ls.Due.Window
 	if l != nil {
 		returned = &l.Returned
-		w = &l.Window
-		stored = l.unread(ls.DurableTail)
-		next = Position{Seq: l.Next}
-		if l.Spill != 0 {
-			stored = true
-			next.Seq = l.Spill
-		}
+		cached = &l.Window
 	}
-	w.compact()
-	byRank := l == nil && ls.Config.Kind == settings.KindPriority
-	room := ls.withinLookahead(w)
-	if stored && room && byRank {
-		return Candidate{}, NeedPage
+	uncachedFrom, hasUncached := ls.firstUncached(l)
+	cached.compact()
+	byRank := ls.orderedByRank(l)
+	mayReadMore := ls.withinLookahead(cached) && hasUncached
+	if mayReadMore && byRank {
+		return Candidate{}, NeedPage // the next page may hold a higher priority
 	}
+
 	var best Candidate
 	var bestAt Position
-	found := foundHeld
+	found := false
 	consider := func(c Candidate, at Position) {
-		better := found != FoundOne || at.before(bestAt)
-		if found == FoundOne && byRank && c.tag.rank != best.tag.rank {
+		better := !found || at.before(bestAt)
+		if found && byRank && c.tag.rank != best.tag.rank {
 			better = c.tag.rank < best.tag.rank
 		}
 		// An older message of the same group may be among those that are not cached.
-		if better && (!stored || byRank || at.before(next)) && dp.accepts(s, &c) {
+		mayOvertake := hasUncached && !byRank && !at.before(uncachedFrom)
+		if better && !mayOvertake && dp.accepts(s, &c) {
 			best = c
 			bestAt = at
-			found = FoundOne
+			found = true
 		}
 	}
+
+	// Consider the requeued messages, and drop the stale entries among them.
 	slices.Sort(*returned) // a sorted slice is also a heap
-	n := 0
-	for ; n < min(len(*returned), lookahead); n++ {
-		i, le := ls.Leases.Find((*returned)[n])
+	for i := 0; i < min(len(*returned), lookahead); {
+		index, le := ls.Leases.Find((*returned)[i])
 		if le == nil || le.Status != LeaseReturned {
-			*returned = slices.Delete(*returned, n, n+1)
-			n--
-		} else if c := (Candidate{Lane: l, Index: i, inner: true}); ls.readTag(&c) {
-			consider(c, PositionOf(le))
-		} else {
+			*returned = slices.Delete(*returned, i, i+1)
+			continue
+		}
+		c := Candidate{Lane: l, Index: index, inner: true}
+		if !ls.readTag(&c) {
 			return c, NeedPage
 		}
+		consider(c, PositionOf(le))
+		i++
 	}
-	// Newer messages may be considered only if no requeued one has been left out.
-	full := n < len(*returned)
-	for i, n := w.Head, 0; i < len(w.Buf) && n < lookahead; i++ {
-		e := &w.Buf[i]
+	moreReturned := len(*returned) > lookahead
+
+	// Consider the other messages, up to the first requeued one that was left out.
+	examined := 0
+	for i := cached.Head; i < len(cached.Buf) && examined < lookahead; i++ {
+		e := &cached.Buf[i]
 		at := Position{e.Due, e.Seq}
 		notDurable := l != nil && e.Seq > ls.DurableTail
-		afterBest := found == FoundOne && !byRank && bestAt.before(at)
-		if notDurable || afterBest {
-			break
-		}
-		if full && e.Seq > (*returned)[lookahead] {
+		afterBest := found && !byRank && bestAt.before(at)
+		afterLeftOut := moreReturned && e.Seq > (*returned)[lookahead]
+		if notDurable || afterBest || afterLeftOut {
 			break
 		}
 		if e.Record != nil {
-			n++
+			examined++
 			consider(Candidate{Lane: l, Index: -1, Entry: *e, tag: tagOf(e.Record), inner: true}, at)
 		}
 	}
-	if found == foundHeld && stored && room && !full {
+
+	if found {
+		return best, FoundOne
+	}
+	if mayReadMore && !moreReturned {
 		return Candidate{Lane: l}, NeedPage
 	}
-	if found == foundHeld && (stored || full || w.Len()-w.Holes > lookahead) {
+	if hasUncached || moreReturned || cached.Len()-cached.Holes > lookahead {
 		dp.stalled = true
 	}
-	return best, found
+	return Candidate{}, foundHeld
 }
 
 // scanMatches is like scanLane, for the messages that match a selector.
 func (dp *Dispatcher) scanMatches(s *Search, cl *cursorLane) (Candidate, FindResult) {
-	byRank := cl.Lane == nil && dp.lanes.Config.Kind == settings.KindPriority
-	more := Candidate{Lane: cl.Lane, Index: -1, Entry: entry{Seq: cl.pos.Seq, Due: cl.pos.Due}, cl: cl}
+	byRank := dp.lanes.orderedByRank(cl.Lane)
+	nextPage := Candidate{Lane: cl.Lane, Index: -1, Entry: entry{Seq: cl.pos.Seq, Due: cl.pos.Due}, cl: cl}
 	unread := cl.Behind && len(cl.Ready) < lookahead
 	if unread && byRank {
-		return more, NeedPage
+		return nextPage, NeedPage // it may hold a higher priority
 	}
+
 	if !s.fresh {
 		cl.Ready = append(cl.Ready, cl.Poison...)
 		cl.Poison = nil
@@ -335,7 +387,7 @@ func (dp *Dispatcher) scanMatches(s *Search, cl *cursorLane) (Candidate, FindRes
 	slices.SortFunc(cl.Ready, func(a, b match) int { return a.compare(b.Position) }) // a sorted slice is also a heap
 	best := Candidate{}
 	found := foundHeld
-	for i := 0; i < min(len(cl.Ready), lookahead) && (found == foundHeld || byRank); i++ {
+	for i := 0; i < min(len(cl.Ready), lookahead); i++ {
 		m := cl.Ready[i]
 		if cl.Behind && !m.before(cl.pos) {
 			unread = true
@@ -344,20 +396,31 @@ func (dp *Dispatcher) scanMatches(s *Search, cl *cursorLane) (Candidate, FindRes
 		if found != foundHeld && m.rank >= best.tag.rank {
 			continue
 		}
-		if c, f := dp.Selectors.candidate(cl, m); f == FoundNone {
+		c, f := dp.Selectors.candidate(cl, m)
+		if f == FoundNone {
 			cl.remove(i)
 			i--
-		} else if dp.accepts(s, &c) {
-			best = c
-			found = f
+			continue
 		}
+		if !dp.accepts(s, &c) {
+			continue
+		}
+		if !byRank {
+			return c, f
+		}
+		best = c
+		found = f
 	}
-	mayScanMore := cl.Behind && len(cl.Ready) < lookahead
-	if found == foundHeld && (unread || mayScanMore) {
-		return more, NeedPage
+	if found != foundHeld {
+		return best, found
 	}
-	if found == foundHeld && len(cl.Ready) >= lookahead {
+
+	mayScanMore := cl.Behind && len(cl.Ready) < lookahead // the loop may have removed matches
+	if unread || mayScanMore {
+		return nextPage, NeedPage
+	}
+	if len(cl.Ready) >= lookahead {
 		dp.stalled = true
 	}
-	return best, found
+	return Candidate{}, foundHeld
 }

@@ -166,11 +166,12 @@ func (pg *Pager) fetch(l *Lane) error {
 	if l.AtTail || l.Window.Len() > maxWindowEntries/2 {
 		return nil
 	}
-	if l.Recent.Len() > 0 && l.gapEnd < l.Next {
+	if l.Recent.Len() > 0 && l.gapEnd < l.Next { // the next messages are already in memory
 		l.mergePage(nil, l.Next, false, pg.Lanes.Leases.Has)
 		pg.Dispatch.reschedule(l)
 		return nil
 	}
+
 	l.Paging = true
 	qid := pg.QID
 	from := l.Next
@@ -189,17 +190,20 @@ func (pg *Pager) fetch(l *Lane) error {
 	if err != nil {
 		return err
 	}
-	if pg.Lanes.Contains(l) && !l.AtTail && l.Next == from {
-		known := pg.Lanes.Leases.Has
-		if len(deleted) > 0 {
-			known = func(s change.Seq) bool { return pg.Lanes.Leases.Has(s) || slices.Contains(deleted, s) }
-		}
-		l.mergePage(page.entries, end, page.full(), known)
-		// The selectors have already been offered this head of a FIFO group. If every read after an eviction offered it
-		// again, they would wake each other forever.
-		if l.offered == from && l.Window.Len() > 0 && l.Window.front().Seq == from {
-			return nil
-		}
+	if !pg.Lanes.Contains(l) || l.AtTail || l.Next != from {
+		return nil // the lane changed during the read
+	}
+
+	known := pg.Lanes.Leases.Has
+	if len(deleted) > 0 {
+		known = func(s change.Seq) bool { return pg.Lanes.Leases.Has(s) || slices.Contains(deleted, s) }
+	}
+	l.mergePage(page.entries, end, page.full(), known)
+
+	// If every read after an eviction offered the same head of a FIFO group to the selectors again, they would wake
+	// each other forever.
+	alreadyOffered := l.offered == from && l.Window.Len() > 0 && l.Window.front().Seq == from
+	if !alreadyOffered {
 		pg.Dispatch.reschedule(l)
 	}
 	return nil
@@ -260,21 +264,21 @@ func (pg *Pager) fetchReturned(l *Lane) error {
 
 // fetchDue reads a page of the delayed lane.
 func (pg *Pager) fetchDue() error {
-	d := pg.Lanes.Due
-	if d.Paging {
+	lane := pg.Lanes.Due
+	if lane.Paging {
 		pg.Paged.Wait()
 		return nil
 	}
-	d.Paging = true
-	d.dueDuringRead = false
+
+	lane.Paging = true
+	lane.dueDuringRead = false
 	qid := pg.QID
-	due := d.Due
-	seq := d.Seq
-	end := d.End(pg.Dispatch.clock.Now())
+	from := Position{Due: lane.Due, Seq: lane.Seq}
+	end := lane.End(pg.Dispatch.clock.Now())
 	page := pg.Dispatch.newPage(nil)
-	ahead := uint64(0)
+	var ahead uint64 // first due time at or after end; 0 if none
 	err := pg.fill(&page, func() error {
-		return pg.Store.Delayed(qid, due, seq, MaxDueTime, func(due uint64, s change.Seq, rec []byte) bool {
+		return pg.Store.Delayed(qid, from.Due, from.Seq, MaxDueTime, func(due uint64, s change.Seq, rec []byte) bool {
 			if due >= end {
 				ahead = due
 				return false
@@ -282,32 +286,39 @@ func (pg *Pager) fetchDue() error {
 			return page.add(Position{due, s}, rec)
 		})
 	})
-	deleted := d.deleted
-	d.Paging = false
-	d.deleted = nil
+	deleted := lane.deleted
+	lane.Paging = false
+	lane.deleted = nil
 	pg.Paged.Broadcast()
-	if evicted := d.Due != due || d.Seq != seq; err != nil || evicted || pg.Lanes.Due != d {
+	if err != nil {
 		return err
 	}
+	evicted := lane.Due != from.Due || lane.Seq != from.Seq
+	if evicted || pg.Lanes.Due != lane {
+		return nil
+	}
+
 	for _, e := range page.entries {
-		d.Due = e.Due
-		d.Seq = e.Seq + 1
+		lane.Due = e.Due
+		lane.Seq = e.Seq + 1
 		if !pg.Lanes.Leases.Has(e.Seq) && !slices.Contains(deleted, e.Seq) {
-			d.Window.push(e)
+			lane.Window.push(e)
 		}
 	}
-	if !page.full() {
-		d.Unread = d.dueDuringRead
-		if d.Next != 0 && d.Next < end {
-			// A message is known to be due within the range just read (d.Next). The read may have missed that message
-			// if it was not durable yet, so read again.
-			d.Next = 0
-			d.Unread = true
-			pg.Dispatch.Selectors.onDue()
-		}
-		d.Next = clock.Earliest(d.Next, ahead)
-		pg.Lanes.Timer.ArmLocked()
+	if page.full() {
+		return nil
 	}
+
+	lane.Unread = lane.dueDuringRead
+	if lane.Next != 0 && lane.Next < end {
+		// A message is known to be due within the range just read (lane.Next). The read may have missed that message
+		// if it was not durable yet, so read again.
+		lane.Next = 0
+		lane.Unread = true
+		pg.Dispatch.Selectors.onDue()
+	}
+	lane.Next = clock.Earliest(lane.Next, ahead)
+	pg.Lanes.Timer.ArmLocked()
 	return nil
 }
 

@@ -207,53 +207,60 @@ func (pg *Pager) readGroups(c *Candidate) error {
 		return nil
 	}
 	ls := pg.Lanes
-	g := pg.Lanes.paged
+	paged := ls.paged
 	cfg := ls.Config
 	now := ls.clock.Now()
-	from := g.placeholder.Next
-	last := g.maxHead
-	p := groupPage{
-		end: uint64(min(last+1, g.delayedFrom)), size: min(groupsPerPage, ls.Budget.laneLimit()),
+	last := paged.maxHead
+	page := groupPage{
+		end:  uint64(min(last+1, paged.delayedFrom)),
+		size: min(groupsPerPage, ls.Budget.laneLimit()),
 		stop: func(head record.Head) bool { return delayEnd(cfg, head) > now },
 	}
+
+	from := paged.placeholder.Next
 	roundRobin := c.cl == nil && !c.ordered
 	switch {
 	case c.cl != nil:
 		from = c.cl.pos.Seq
-	case !roundRobin: // starts with the oldest group
+	case c.ordered: // starts with the oldest group
 	case len(ls.Ring) > DefaultMaxLanes && ls.Budget.groups.Room(ls.Usage.Payer) < 2*maxIndexEntries*groupBytes:
 		ls.passPlaceholderTurn() // requeued messages keep their groups in memory, and have used all of it
 		return nil
 	default:
-		from = ls.continueRound(&p)
+		from = ls.continueRound(&page)
 	}
-	p.from.N = uint64(from)
-	if ok, err := pg.readGroupPage(&p); !ok {
+	page.from.N = uint64(from)
+
+	if ok, err := pg.readGroupPage(&page); !ok {
 		return err
 	}
-	next := change.Seq(p.next.N)
-	if p.stoppedAt.Current() {
-		pg.Dispatch.holdBackIfDelayed(p.stoppedAt)
+	next := change.Seq(page.next.N)
+	if page.stoppedAt.Current() {
+		pg.Dispatch.holdBackIfDelayed(page.stoppedAt)
 		pg.Dispatch.schedulePlaceholder()
 	}
+
+	// A search with a selector advances its own cursor, unless that changed during the read.
 	if cl := c.cl; cl != nil {
-		if v := cl.cursor; v.Lanes[cl.Lane] == cl && cl.pos.Seq == from {
-			for _, l := range p.lanes {
-				v.examine(l)
+		cursor := cl.cursor
+		if cursor.Lanes[cl.Lane] == cl && cl.pos.Seq == from {
+			for _, l := range page.lanes {
+				cursor.examine(l)
 			}
-			cl.Behind = next <= g.maxHead
+			cl.Behind = next <= paged.maxHead
 			cl.pos.Seq = next
 		}
 		return nil
 	}
-	for _, l := range p.lanes {
+
+	for _, l := range page.lanes {
 		l.awaitsTurn = ls.Ready(l)
 	}
-	if next > last && p.skipped == 0 {
-		g.catchingUp = false // steady sends would otherwise keep the receives from ever catching up
+	if next > last && page.skipped == 0 {
+		paged.catchingUp = false // steady sends would otherwise keep the receives from ever catching up
 	}
 	if roundRobin {
-		g.roundNext = next
+		paged.roundNext = next
 		ls.passPlaceholderTurn()
 	}
 	return nil

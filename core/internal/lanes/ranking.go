@@ -70,7 +70,8 @@ func (dp *Dispatcher) Detach(s *Subscriber) (last bool) {
 			}
 		}
 		dp.handOver()
-		if s.blocks = r.exclusive == nil; !s.blocks {
+		s.blocks = r.exclusive == nil // makes EndTurn wake all subscribers on standby
+		if r.exclusive != nil {
 			dp.wakeSubscriber(r.exclusive)
 		}
 	}
@@ -161,17 +162,23 @@ func (dp *Dispatcher) findRival(s *Search, c *Candidate, claims bool) bool {
 	if s.Subscriber != nil && r.exclusive != nil {
 		s.rival = r.exclusive // may have attached while this receive was reading from storage
 		return s.rival != s.Subscriber
-	} else if s.Subscriber == nil || !s.Waits {
+	}
+	if s.Subscriber == nil || !s.Waits {
 		return false
 	}
+
 	s.poller = nil
 	// A poll could not take c while the queue is at a limit.
 	if s.Subscriber.Priority < 0 && !dp.limited() && dp.lanes.Leases.InFlight < MaxInFlight {
 		s.poller = firstActive(&dp.Waiters.Plain)
 	}
-	if s.poller != nil || r.Len() == 1 {
-		return s.poller != nil
+	if s.poller != nil {
+		return true
 	}
+	if r.Len() == 1 {
+		return false
+	}
+
 	if r.Preferential > 0 && !s.knowsHigher {
 		dp.findHigher(s)
 	}
@@ -182,50 +189,66 @@ func (dp *Dispatcher) findRival(s *Search, c *Candidate, claims bool) bool {
 			dp.findPeer(s)
 		}
 		// Tolerate a small difference, so that consumers with many groups can claim several in one receive.
-		if n := s.Holder.groups(); s.peer != nil && s.peer.holder.groups() < n-n/8 {
+		held := s.Holder.groups()
+		if s.peer != nil && s.peer.holder.groups() < held-held/8 {
 			s.rival = s.peer
 		}
 	}
 	return s.rival != nil && !dp.limited()
 }
 
+// findHigher sets s.higher and s.higherWants; see rivals.
 func (dp *Dispatcher) findHigher(s *Search) {
 	s.knowsHigher = true
-	for e := dp.Ranking.all.Front(); e != nil && (s.higher == nil || s.higherWants != orderKey{}); e = e.Next() {
-		o := e.Value.(*Subscriber)
-		if o.paused || o.Priority <= s.Subscriber.Priority {
+	for e := dp.Ranking.all.Front(); e != nil; e = e.Next() {
+		if s.higher != nil && s.higherWants == (orderKey{}) {
+			return // no key is lower
+		}
+		other := e.Value.(*Subscriber)
+		if other.paused || other.Priority <= s.Subscriber.Priority {
 			continue
 		}
-		var wants orderKey // comes before every message if only the subscriber's own receive can tell
-		cursorUnusable := o.cursor != nil && (!o.cursor.Started || o.cursor.full)
-		if o.seen && !cursorUnusable {
-			other := Search{Now: s.Now, cursor: o.cursor}
-			if o.holder != nil && o.holder.Joined() {
-				other.Holder = o.holder
-			}
-			if o.cursor != nil && !o.cursor.available(other.Holder) {
-				continue
-			}
-			c, f := dp.nextOrdered(&other)
-			wants = dp.lanes.keyOf(&c, f)
-			if f == FoundNone {
-				continue
-			}
+		wants, ok := dp.nextWanted(other, s.Now)
+		if !ok {
+			continue
 		}
 		if s.higher == nil || wants.before(s.higherWants) {
-			s.higher = o
+			s.higher = other
 			s.higherWants = wants
 		}
 	}
 }
 
+// nextWanted returns the key of the message that sub would take next, or false if there is none. If only the
+// subscriber's own receive can tell, it returns the zero key, which comes before every message.
+func (dp *Dispatcher) nextWanted(sub *Subscriber, now int64) (orderKey, bool) {
+	cursorUnusable := sub.cursor != nil && (!sub.cursor.Started || sub.cursor.full)
+	if !sub.seen || cursorUnusable {
+		return orderKey{}, true
+	}
+
+	search := Search{Now: now, cursor: sub.cursor}
+	if sub.holder != nil && sub.holder.Joined() {
+		search.Holder = sub.holder
+	}
+	if sub.cursor != nil && !sub.cursor.available(search.Holder) {
+		return orderKey{}, false
+	}
+	c, f := dp.nextOrdered(&search)
+	return dp.lanes.keyOf(&c, f), f != FoundNone
+}
+
+// findPeer sets s.peer; see rivals.
 func (dp *Dispatcher) findPeer(s *Search) {
 	s.knowsPeer = true
 	for e, n := dp.Ranking.all.Back(), 0; e != nil && n < maxPeers; e, n = e.Prev(), n+1 {
-		o := e.Value.(*Subscriber)
-		if o != s.Subscriber && !o.paused && o.Priority == s.Subscriber.Priority && o.cursor == s.cursor &&
-			o.holder != nil && o.holder.Joined() && (s.peer == nil || o.holder.groups() < s.peer.holder.groups()) {
-			s.peer = o
+		other := e.Value.(*Subscriber)
+		isPeer := other != s.Subscriber && other.Priority == s.Subscriber.Priority && other.cursor == s.cursor
+		if !isPeer || other.paused || other.holder == nil || !other.holder.Joined() {
+			continue
+		}
+		if s.peer == nil || other.holder.groups() < s.peer.holder.groups() {
+			s.peer = other
 		}
 	}
 }

@@ -587,13 +587,14 @@ func (ss *selectorSet) evaluateNew(l *Lane, fresh []entry) (reserved int) {
 	if ss.index == nil {
 		ss.index = newSelectorIndex(ss.Cursors)
 	}
-	x := ss.index
+	index := ss.index
 	for i := range fresh {
 		e := &fresh[i]
 		if e.Seq > ss.lanes.DurableTail {
 			break
 		}
 		if ss.steps <= 0 {
+			// The budget for evaluations under the queue lock is spent. The cursors will scan the rest themselves.
 			for _, v := range ss.Cursors {
 				if v.evaluating {
 					v.fallBehind(l, e.Seq)
@@ -601,26 +602,17 @@ func (ss *selectorSet) evaluateNew(l *Lane, fresh []entry) (reserved int) {
 			}
 			break
 		}
-		if x.env.Load(e.Record) != nil {
+		if index.env.Load(e.Record) != nil {
 			continue
 		}
-		ss.steps -= len(x.others) / 8
-		x.evaluate(ss, x.others, l, e)
-		for j := range x.names {
-			x.env.Steps = lockedMessageSteps
-			value, found := x.env.Value(x.names[j].name)
-			ss.steps -= 1 + lockedMessageSteps - x.env.Steps
-			if text, ok := value.Text(); ok && found && len(text) <= selector.MaxTextBytes {
-				ss.steps -= len(text) / 256
-				x.evaluate(ss, x.names[j].cursors[text], l, e)
-			}
-		}
+		index.evaluateAll(ss, l, e)
 		if v := ss.waiters.assign(ss.Matches[e.Seq], l); v != nil {
 			v.assigned++
 			reserved++
 		}
 	}
-	x.env.Reset()
+	index.env.Reset()
+
 	for _, v := range ss.Cursors {
 		if v.assigned > 0 {
 			ss.waiters.signal(v.assigned, &v.Waiters, nil)
@@ -628,6 +620,25 @@ func (ss *selectorSet) evaluateNew(l *Lane, fresh []entry) (reserved int) {
 		}
 	}
 	return reserved
+}
+
+// evaluateAll tests the message in x.env against every selector that the index cannot rule out. It charges the work to
+// ss.steps.
+func (x *selectorIndex) evaluateAll(ss *selectorSet, l *Lane, e *entry) {
+	ss.steps -= len(x.others) / 8
+	x.evaluate(ss, x.others, l, e)
+
+	for i := range x.names {
+		x.env.Steps = lockedMessageSteps
+		value, found := x.env.Value(x.names[i].name)
+		lookupSteps := lockedMessageSteps - x.env.Steps
+		ss.steps -= 1 + lookupSteps
+		text, isText := value.Text()
+		if found && isText && len(text) <= selector.MaxTextBytes {
+			ss.steps -= len(text) / 256
+			x.evaluate(ss, x.names[i].cursors[text], l, e)
+		}
+	}
 }
 
 // onDue makes every cursor scan the delayed lane for newly due messages.

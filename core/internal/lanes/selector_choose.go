@@ -42,22 +42,25 @@ func (ss *selectorSet) head(s *Search, l *Lane) (Candidate, FindResult) {
 	case ss.lanes.FIFO():
 		return ss.groupHead(cl, s.Now)
 	}
+
 	for {
-		h := &cl.Ready
-		if !s.fresh && len(cl.Poison) > 0 && (len(*h) == 0 || matchBefore(cl.Poison[0], (*h)[0])) {
-			h = &cl.Poison
+		matches := &cl.Ready
+		poisonFirst := len(cl.Poison) > 0 && (len(cl.Ready) == 0 || matchBefore(cl.Poison[0], cl.Ready[0]))
+		if poisonFirst && !s.fresh {
+			matches = &cl.Poison
 		}
-		knowsFirst := len(*h) > 0 && (!cl.Behind || (*h)[0].before(cl.pos))
+		// The part of the lane that the cursor has not scanned may hold an earlier match.
+		knowsFirst := len(*matches) > 0 && (!cl.Behind || (*matches)[0].before(cl.pos))
 		if !knowsFirst {
 			if cl.Behind {
 				return Candidate{Lane: l, Index: -1, Entry: entry{Seq: cl.pos.Seq, Due: cl.pos.Due}, cl: cl}, NeedPage
 			}
 			return Candidate{}, FoundNone
 		}
-		if c, f := ss.candidate(cl, (*h)[0]); f != FoundNone {
+		if c, f := ss.candidate(cl, (*matches)[0]); f != FoundNone {
 			return c, f
 		}
-		cl.cursor.pop(h)
+		cl.cursor.pop(matches) // the message has been taken
 	}
 }
 
@@ -259,7 +262,8 @@ func (pg *Pager) evaluatePage(cl *cursorLane, cancel <-chan struct{}) error {
 		pg.Paged.Wait()
 		return nil
 	}
-	v := cl.cursor
+
+	cursor := cl.cursor
 	qid := pg.QID
 	from := cl.pos
 	// A delay can end shortly before the queue's timer fires. This scan would then find a due message that other
@@ -267,7 +271,7 @@ func (pg *Pager) evaluatePage(cl *cursorLane, cancel <-chan struct{}) error {
 	if cl.Lane == nil && pg.Dispatch.Advance(pg.Dispatch.clock.Now()) {
 		pg.Dispatch.Wake(1)
 	}
-	page := selectorPage{test: pg.newTest(v, cancel), from: from, end: pg.Lanes.DurableTail + 1}
+	page := selectorPage{test: pg.newTest(cursor, cancel), from: from, end: pg.Lanes.DurableTail + 1}
 	if cl.Lane == nil {
 		page.dueEnd = pg.Lanes.Due.End(pg.Dispatch.clock.Now())
 	} else {
@@ -279,6 +283,7 @@ func (pg *Pager) evaluatePage(cl *cursorLane, cancel <-chan struct{}) error {
 	if pg.Memory != nil && cl.Lane != nil {
 		page.cached = pg.inMemory(cl)
 	}
+
 	cl.Paging = true
 	cl.dueDuringRead = false
 	pg.Dispatch.Selectors.BeginScan()
@@ -292,10 +297,15 @@ func (pg *Pager) evaluatePage(cl *cursorLane, cancel <-chan struct{}) error {
 	if err != nil {
 		return fmt.Errorf("queue %q: %w", pg.Name, err)
 	}
-	detached := cl != v.Lanes[cl.Lane] && cl != v.Due
-	if pg.Lanes.Closed || pg.QID != qid || !v.Started || detached || cl.pos != from || !cl.Behind {
+
+	// Discard the page if the queue or the cursor changed while the lock was released.
+	queueChanged := pg.Lanes.Closed || pg.QID != qid
+	detached := cl != cursor.Lanes[cl.Lane] && cl != cursor.Due
+	cursorChanged := !cursor.Started || detached || cl.pos != from || !cl.Behind
+	if queueChanged || cursorChanged {
 		return nil
 	}
+
 	cl.pos = page.next
 	if cl.Lane == nil {
 		now := pg.Dispatch.clock.Now()
@@ -306,6 +316,7 @@ func (pg *Pager) evaluatePage(cl *cursorLane, cancel <-chan struct{}) error {
 	} else {
 		cl.Behind = page.next.Seq <= pg.Lanes.DurableTail
 	}
+
 	cl.Window.reset()
 	for i, m := range page.found {
 		if _, ok := deleted[m.Seq]; ok {
@@ -408,9 +419,10 @@ type selectorPage struct {
 	bad     error
 }
 
+// read tests the page's messages and records the results in p.
 func (p *selectorPage) read(store change.Store, qid change.QID) error {
 	defer p.test.end()
-	n := 0
+	tested := 0
 	size := 0
 	visit := func(at Position, rec []byte) bool {
 		ok, known, err := p.test.match(rec)
@@ -425,31 +437,24 @@ func (p *selectorPage) read(store change.Store, qid change.QID) error {
 				p.kept.add(at, rec)
 			}
 		}
-		n++
+		tested++
 		size += len(rec)
 		p.next = Position{Due: at.Due, Seq: at.Seq + 1}
-		p.more = n >= pageEntries || size >= pageBytes || p.test.spent >= turnSteps
+		p.more = tested >= pageEntries || size >= pageBytes || p.test.spent >= turnSteps
 		return !p.more
 	}
+
 	p.next = p.from
 	// Even a cheap selector is costly for a whole page, and a user can have thousands of consumers that scan at once.
 	if !p.test.takeTurn() {
 		p.more = true
 		return nil
 	}
+
 	var err error
-	if p.dueEnd == 0 {
-		for i := 0; i < len(p.cached) && visit(Position{Seq: p.cached[i].Seq}, p.cached[i].Record); i++ {
-		}
-		if p.cached == nil {
-			err = store.Messages(qid, p.place, p.from.Seq, p.readEnd, func(s change.Seq, rec []byte) bool {
-				return visit(Position{Seq: s}, rec)
-			})
-		}
-		if !p.more {
-			p.next.Seq = max(p.from.Seq, p.end)
-		}
-	} else {
+	delayed := p.dueEnd != 0
+	switch {
+	case delayed:
 		err = store.Delayed(qid, p.from.Due, p.from.Seq, MaxDueTime, func(due uint64, s change.Seq, rec []byte) bool {
 			if due >= p.dueEnd {
 				p.ahead = due
@@ -457,6 +462,19 @@ func (p *selectorPage) read(store change.Store, qid change.QID) error {
 			}
 			return visit(Position{Due: due, Seq: s}, rec)
 		})
+	case p.cached != nil:
+		for _, e := range p.cached {
+			if !visit(Position{Seq: e.Seq}, e.Record) {
+				break
+			}
+		}
+	default:
+		err = store.Messages(qid, p.place, p.from.Seq, p.readEnd, func(s change.Seq, rec []byte) bool {
+			return visit(Position{Seq: s}, rec)
+		})
+	}
+	if !delayed && !p.more {
+		p.next.Seq = max(p.from.Seq, p.end) // the rest of the range is empty
 	}
 	return cmp.Or(err, p.bad)
 }

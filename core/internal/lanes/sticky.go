@@ -94,40 +94,46 @@ func (dp *Dispatcher) LeaveGroups(c *GroupHolder) {
 // handOver is called when exclusive access passes to a subscriber, or ends. It unassigns the other consumers' groups. To
 // keep a group in order, that waits until its consumer has settled the messages that it holds; see settled.
 func (dp *Dispatcher) handOver() {
-	g := dp.Sticky
-	to := dp.Ranking.exclusive
-	if g == nil {
+	sticky := dp.Sticky
+	if sticky == nil {
 		return
 	}
-	g.unsettled = nil
-	g.waitsFor = nil
-	if to == nil {
+	sticky.unsettled = nil
+	sticky.waitsFor = nil
+	exclusive := dp.Ranking.exclusive
+	if exclusive == nil {
 		return
 	}
-	g.unsettled = make(map[change.Seq]uint64)
-	g.waitsFor = make(map[uint64]int)
-	for s, i := range dp.lanes.Leases.BySeq.Each() {
+
+	// Find the messages that the other consumers have yet to settle.
+	sticky.unsettled = make(map[change.Seq]uint64)
+	sticky.waitsFor = make(map[uint64]int)
+	for seq, i := range dp.lanes.Leases.BySeq.Each() {
 		le := &dp.lanes.Leases.Slab[i]
 		group := le.group
 		if le.Place.Kind == change.PlaceGroup {
 			group = le.Place.N
 		}
-		if c := dp.HolderOf(group); le.Session != nil && le.Status == LeaseInFlight && c != nil && c != to.holder {
-			g.unsettled[s] = group
-			g.waitsFor[group]++
+		holder := dp.HolderOf(group)
+		heldByOther := holder != nil && holder != exclusive.holder
+		if heldByOther && le.Session != nil && le.Status == LeaseInFlight {
+			sticky.unsettled[seq] = group
+			sticky.waitsFor[group]++
 		}
 	}
-	for k := g.Order.Front(); k != nil; {
-		group := k.Value.(*idleGroup)
-		k = k.Next()
-		if group.by != to.holder && g.waitsFor[group.group] == 0 {
-			dp.Unassign(group.by, group.group)
+
+	// Unassign the groups that have no such message: first the idle ones, then those with a lane.
+	for e := sticky.Order.Front(); e != nil; {
+		idle := e.Value.(*idleGroup)
+		e = e.Next() // before Unassign removes the element
+		if idle.by != exclusive.holder && sticky.waitsFor[idle.group] == 0 {
+			dp.Unassign(idle.by, idle.group)
 		}
 	}
-	for c := range g.Consumers {
-		for l := range c.Held {
-			if c != to.holder && g.waitsFor[l.Place.N] == 0 {
-				dp.Unassign(c, l.Place.N)
+	for holder := range sticky.Consumers {
+		for l := range holder.Held {
+			if holder != exclusive.holder && sticky.waitsFor[l.Place.N] == 0 {
+				dp.Unassign(holder, l.Place.N)
 			}
 		}
 	}

@@ -47,7 +47,8 @@ type Filter func(name string) (wanted bool, next string, more bool)
 // Search is like Walk, but copies and visits only the records that filter wants. It returns the same errors as Record.
 // One turn examines at most a page of records, wanted or not.
 func (x *Index) Search(prefix, after string, filter Filter, visit func(name string, value []byte) bool) error {
-	for from := after + "\x00"; x.ctx.Err() == nil; {
+	from := after + "\x00" // the first possible name that follows after
+	for x.ctx.Err() == nil {
 		var page []record
 		examined := 0
 		full := false
@@ -70,6 +71,7 @@ func (x *Index) Search(prefix, after string, filter Filter, visit func(name stri
 		if err != nil {
 			return err
 		}
+
 		for _, r := range page {
 			if !visit(r.name, r.value) {
 				return nil

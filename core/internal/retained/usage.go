@@ -189,16 +189,20 @@ func readPublishers(store change.Index, policy *quota.Policy, after string) ([]p
 	if err != nil || len(page) == 0 {
 		return nil, err
 	}
+
+	// Both kinds of record are sorted by topic, so one pass finds the message of each publisher. A publisher is charged
+	// only if its message is still the retained one.
 	rest := page
 	err = store.SeekRecords(Prefix, Prefix+rest[0].topic, func(name string, rec []byte) (string, bool) {
-		for topic := name[len(Prefix):]; len(rest) > 0; rest = rest[1:] {
-			o := &rest[0]
-			if o.topic > topic {
-				return Prefix + o.topic, true
+		topic := name[len(Prefix):]
+		for ; len(rest) > 0; rest = rest[1:] {
+			pub := &rest[0]
+			if pub.topic > topic {
+				return Prefix + pub.topic, true
 			}
-			current := o.topic == topic && message.CheckRecord(rec) == nil && message.RecordID(rec) == o.id
-			if current && policy.Limit(o.user, quota.RetainedBytes) > 0 {
-				o.charge = chargeFor(o.user, topic, rec)
+			current := pub.topic == topic && message.CheckRecord(rec) == nil && message.RecordID(rec) == pub.id
+			if current && policy.Limit(pub.user, quota.RetainedBytes) > 0 {
+				pub.charge = chargeFor(pub.user, topic, rec)
 			}
 		}
 		return "", false

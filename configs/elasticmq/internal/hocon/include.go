@@ -21,7 +21,9 @@ func (p *parser) atInclude() bool {
 func (p *parser) includeInto(o *object, path []string) error {
 	inc := Include{Pos: p.here()}
 	p.advance(len("include"))
-	closing := 0
+
+	// The name may be wrapped in one kind, and that in required, as in required(file("name")).
+	openParens := 0
 	for {
 		p.skip(false)
 		word := ""
@@ -34,15 +36,18 @@ func (p *parser) includeInto(o *object, path []string) error {
 			break
 		}
 		p.advance(len(word))
-		closing++
-		if word == "required(" && !inc.Required && inc.Kind == "" {
-			inc.Required = true
-		} else if word != "required(" && inc.Kind == "" {
-			inc.Kind = strings.TrimSuffix(word, "(")
-		} else {
+		openParens++
+		required := word == "required("
+		switch {
+		case inc.Kind != "", required && inc.Required:
 			return p.fail(inc.Pos, "malformed include statement")
+		case required:
+			inc.Required = true
+		default:
+			inc.Kind = strings.TrimSuffix(word, "(")
 		}
 	}
+
 	if p.peek() != '"' {
 		return p.unexpected("a quoted name")
 	}
@@ -50,7 +55,7 @@ func (p *parser) includeInto(o *object, path []string) error {
 	if inc.Path, err = p.quoted(); err != nil {
 		return err
 	}
-	for range closing {
+	for range openParens {
 		p.skip(false)
 		if p.peek() != ')' {
 			return p.unexpected(")")

@@ -260,7 +260,7 @@ func (p *parser) path(end string) ([]string, error) {
 	var names []string
 	var name strings.Builder
 	var space string // white space just read; kept only if it turns out to be inside a name
-	named := false
+	named := false   // the current name has begun, although it may be the empty string ""
 	add := func(s string) {
 		if named {
 			name.WriteString(space)
@@ -269,6 +269,7 @@ func (p *parser) path(end string) ([]string, error) {
 		space = ""
 		named = true
 	}
+
 	for p.at < len(p.text) {
 		switch c := p.peek(); {
 		case c == '"':
@@ -281,7 +282,8 @@ func (p *parser) path(end string) ([]string, error) {
 			if !named {
 				return nil, p.unexpected("a key")
 			}
-			if names = append(names, name.String()); len(names) > maxDepth {
+			names = append(names, name.String())
+			if len(names) > maxDepth {
 				return nil, p.fail(p.here(), "key path has more than %d segments", maxDepth)
 			}
 			if c != '.' {
