@@ -117,6 +117,8 @@ func (s *Store) PlanFiles(f Files, force bool) (FilePlan, error) {
 	return s.compareLocked(files, force), nil
 }
 
+// compareLocked plans the changes that make the records match the files. With force, the files also replace entries
+// that were set through the API.
 func (t *table) compareLocked(files fileEntries, force bool) (plan FilePlan) {
 	for _, kind := range Kinds() {
 		withoutACLFile := kind == KindPermission && files[kind] == nil
@@ -126,6 +128,7 @@ func (t *table) compareLocked(files fileEntries, force bool) (plan FilePlan) {
 		for name, e := range files[kind] {
 			plan.add(Op{Key: e.Key, Value: e.Value, file: e.Source.File, replaces: t.records[kind][name]}, force)
 		}
+		// An Op without a value deletes an entry that its file no longer lists.
 		for name, r := range t.records[kind] {
 			if _, listed := files[kind][name]; !listed && r.file() != "" {
 				plan.add(Op{Key: r.Key, file: r.file(), replaces: r}, force)

@@ -173,6 +173,7 @@ func (t *table) install(batch []*record, replace bool) {
 	if len(batch) == 0 && !replace {
 		return
 	}
+
 	var seeded bool
 	t.update(func() (changed []Entry) {
 		if replace {
@@ -186,11 +187,12 @@ func (t *table) install(batch []*record, replace bool) {
 			}
 			put(t.records, r.Key, r)
 			t.version = max(t.version, r.Version)
-			t.digest = t.digest + r.sum
+			t.digest += r.sum
 			if t.affectsProblemsLocked(r) {
 				t.problems = nil
 			}
 		}
+
 		seeded = t.seededLocked()
 		if replace || slices.ContainsFunc(batch, func(r *record) bool { return r.Kind == kindSeeded }) {
 			return t.resolveAllLocked()
@@ -200,6 +202,7 @@ func (t *table) install(batch []*record, replace bool) {
 		}
 		return changed
 	})
+
 	// A new origin admits this shard to others, so it must follow the disconnection of the old origin's users.
 	var id string
 	if r := t.record(originKey()); r != nil {

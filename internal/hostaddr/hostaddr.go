@@ -98,18 +98,12 @@ func (f Finder) Advertise(ctx context.Context, host string, bind netip.AddrPort)
 // It chooses a loopback address only if all the hosts have loopback addresses.
 func (f Finder) Detect(ctx context.Context, hosts []string) (netip.Addr, error) {
 	return f.retry(ctx, func() (netip.Addr, error) {
-		found := make([][]netip.Addr, len(hosts))
-		errs := make([]error, len(hosts))
-		var lookups sync.WaitGroup
-		for i, host := range hosts {
-			lookups.Go(func() { found[i], errs[i] = f.resolve(ctx, host) })
-		}
-		lookups.Wait()
-		ips := slices.Concat(found...)
-		err := cmp.Or(errs...)
+		ips, err := f.resolveAll(ctx, hosts)
+		// A host that cannot be resolved may be another machine, which could not reach a loopback address.
 		if err != nil || slices.ContainsFunc(ips, netip.Addr.IsGlobalUnicast) {
 			ips = slices.DeleteFunc(ips, netip.Addr.IsLoopback)
 		}
+
 		if i := slices.IndexFunc(ips, isLocal); i >= 0 {
 			return ips[i], nil
 		}
@@ -126,6 +120,18 @@ func (f Finder) Detect(ctx context.Context, hosts []string) (netip.Addr, error) 
 			"check cluster.join or set cluster.advertise: %w",
 			own, cmp.Or(err, errors.New("no route to the other nodes")))
 	})
+}
+
+// resolveAll resolves the hosts concurrently. It returns the addresses that it has found, and the first error.
+func (f Finder) resolveAll(ctx context.Context, hosts []string) ([]netip.Addr, error) {
+	found := make([][]netip.Addr, len(hosts))
+	errs := make([]error, len(hosts))
+	var lookups sync.WaitGroup
+	for i, host := range hosts {
+		lookups.Go(func() { found[i], errs[i] = f.resolve(ctx, host) })
+	}
+	lookups.Wait()
+	return slices.Concat(found...), cmp.Or(errs...)
 }
 
 // retry calls find until it succeeds or ctx is canceled.

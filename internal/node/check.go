@@ -55,6 +55,7 @@ func checkListeners(l *configs.Loaded, s *pluginhost.Set) error {
 	usesTLS[adminTLSListener] = true
 	usesTLS[metricsListener] = false
 	errs := append(l.CheckListeners(usesTLS), l.Locate(checkAdvertisedPorts(l.Config, s)))
+
 	owners := map[string]string{
 		adminListener:    "the admin API",
 		adminTLSListener: "the admin API",
@@ -66,6 +67,7 @@ func checkListeners(l *configs.Loaded, s *pluginhost.Set) error {
 				"not available for the admin API; use admin.roles", name)))
 		}
 	}
+
 	fields := l.Config.Fields()
 	for _, p := range s.Enabled() {
 		for _, ln := range p.Listeners() {
@@ -77,24 +79,16 @@ func checkListeners(l *configs.Loaded, s *pluginhost.Set) error {
 			}
 			owners[ln.Name] = "plugin " + p.Name()
 
-			// Find the setting that this listener's address came from, if any, so that an error can name it.
-			source := "listener " + ln.Name
-			if i := slices.IndexFunc(fields, func(f configs.Field) bool {
-				isOwnAddress := f.Section == p.Name() && f.Address != ""
-				return isOwnAddress && ln.TLS == (f.Address == "tls") && f.Text(l.Config) == ln.Address
-			}); i >= 0 {
-				source = fields[i].Key
-				fields = slices.Delete(fields, i, i+1)
-				if origin := l.Origin(source); origin != "default" {
-					source = strings.TrimPrefix(origin, "file ") + ": " + source
-				}
-			}
+			var source string
+			source, fields = addressSource(l, fields, p.Name(), ln)
 			allow := l.Config.Listeners[ln.Name].AllowAnonymous
-			if allow != nil && !*allow && !authenticates(l.Config, s, ln) {
+			forbidsAnonymous := allow != nil && !*allow
+			if forbidsAnonymous && !authenticates(l.Config, s, ln) {
 				errs = append(errs,
 					l.Locate(fmt.Errorf("listeners.%s.allow_anonymous: false requires authentication; set %s",
 						ln.Name, cmp.Or(ln.AuthKey, "users_file"))))
 			}
+
 			securedCluster := l.Config.Clustered() && l.Config.Admin.AuthRequired()
 			usesDefinitions := ln.UsesAuth || p.Credentials() != ""
 			if securedCluster && usesDefinitions {
@@ -106,6 +100,25 @@ func checkListeners(l *configs.Loaded, s *pluginhost.Set) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// addressSource names the setting that a listener's address came from, or else the listener, for use in an error.
+// It removes that setting from fields, so that two listeners with the same address get different settings.
+func addressSource(
+	l *configs.Loaded, fields []configs.Field, plugin string, ln plugins.Listener,
+) (source string, remaining []configs.Field) {
+	i := slices.IndexFunc(fields, func(f configs.Field) bool {
+		isOwnAddress := f.Section == plugin && f.Address != ""
+		return isOwnAddress && ln.TLS == (f.Address == "tls") && f.Text(l.Config) == ln.Address
+	})
+	if i < 0 {
+		return "listener " + ln.Name, fields
+	}
+	source = fields[i].Key
+	if origin := l.Origin(source); origin != "default" {
+		source = strings.TrimPrefix(origin, "file ") + ": " + source
+	}
+	return source, slices.Delete(fields, i, i+1)
 }
 
 // authenticates reports whether the listener checks who its clients are.

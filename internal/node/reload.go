@@ -286,6 +286,7 @@ func (n *Node) applyFiles(sums map[string]filewatch.Sum) {
 	r := &n.reloads
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	changed := maps.Clone(sums)
 	maps.DeleteFunc(changed, func(path string, sum filewatch.Sum) bool {
 		old, ok := r.sums[path]
@@ -298,6 +299,7 @@ func (n *Node) applyFiles(sums map[string]filewatch.Sum) {
 	if keys, isNew := r.reportRestart(); isNew && keys != nil {
 		n.log.Warn("configuration changes need a restart", "keys", strings.Join(keys, ", "))
 	}
+
 	outcomes := map[int]error{} // by index in files
 	files := r.files
 	definitionsLoaded := false
@@ -311,20 +313,26 @@ func (n *Node) applyFiles(sums map[string]filewatch.Sum) {
 		if !isChanged && !r.problems.has("file "+f.Path) {
 			continue
 		}
+
 		err := n.loadIfComplete(f, sum)
 		if errors.Is(err, errStillChanging) {
 			delete(r.sums, f.Path) // load it when it has settled again
 			continue
 		}
-		if isChanged || err == nil {
-			outcomes[i] = err
+		if err != nil {
+			if isChanged { // otherwise, the file's rejection has already been reported
+				outcomes[i] = err
+			}
+			continue
 		}
-		if err == nil && n.plugins.KindIn(f) != "" {
+		outcomes[i] = nil
+		if n.plugins.KindIn(f) != "" {
 			definitionsLoaded = true
-		} else if err == nil {
+		} else {
 			othersLoaded = true
 		}
 	}
+
 	if definitionsLoaded {
 		n.logEffectsOfFiles(n.access.adminSettings())
 		n.syncFiles()

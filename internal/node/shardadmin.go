@@ -41,6 +41,7 @@ func (a shardAdmin) List(ctx context.Context) (adminapi.ShardList, error) {
 	if err != nil {
 		return adminapi.ShardList{}, err
 	}
+
 	shards := map[int]adminapi.Shard{}
 	for _, s := range status.Shards {
 		out := adminapi.Shard{
@@ -56,6 +57,20 @@ func (a shardAdmin) List(ctx context.Context) (adminapi.ShardList, error) {
 		}
 		shards[s.Shard] = out
 	}
+	a.addDiscovered(shards)
+
+	return adminapi.ShardList{
+		Shard: status.Shard,
+		Shards: slices.SortedFunc(maps.Values(shards), func(a, b adminapi.Shard) int {
+			return cmp.Compare(a.Shard, b.Shard)
+		}),
+		Problems: append(status.Problems, digestMismatches(r.Digests(ctx))...),
+		Warnings: status.Warnings,
+	}, nil
+}
+
+// addDiscovered adds what gossip has found to shards: their primaries, and the shards that are still starting.
+func (a shardAdmin) addDiscovered(shards map[int]adminapi.Shard) {
 	for _, found := range a.node.replica.Shards() {
 		s := shards[found.Shard]
 		for _, n := range found.Nodes {
@@ -65,7 +80,8 @@ func (a shardAdmin) List(ctx context.Context) (adminapi.ShardList, error) {
 			}
 			// Gossip keeps announcing a dead primary for a while, so name only the primary of a shard that responds.
 			// A starting shard is an exception, because no shard calls it yet.
-			if n.Node == found.Primary && (s.Reachable || s.State == adminapi.ShardStarting) {
+			showPrimary := s.Reachable || s.State == adminapi.ShardStarting
+			if n.Node == found.Primary && showPrimary {
 				s.Primary = n.Node
 				s.Admin = n.Addresses["admin"]
 			}
@@ -74,14 +90,6 @@ func (a shardAdmin) List(ctx context.Context) (adminapi.ShardList, error) {
 			shards[s.Shard] = s
 		}
 	}
-	return adminapi.ShardList{
-		Shard: status.Shard,
-		Shards: slices.SortedFunc(maps.Values(shards), func(a, b adminapi.Shard) int {
-			return cmp.Compare(a.Shard, b.Shard)
-		}),
-		Problems: append(status.Problems, digestMismatches(r.Digests(ctx))...),
-		Warnings: status.Warnings,
-	}, nil
 }
 
 // secretDigest is the key of a digest that depends only on the cluster secret.

@@ -50,24 +50,29 @@ func (n *Node) watchHealth() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { n.watchWarnings(ctx, interval) })
-	running.Go(func() {
-		for stalled := false; wait.For(ctx.Done(), interval); {
-			stall := n.diskStall()
-			was := stalled
-			stalled = stall > maxCommitWait
-			if stalled && !was {
-				n.log.Error("disk is stalled", "waiting", stall.Round(time.Second), "dir", n.config.Storage.Dir)
-			} else if was && !stalled {
-				n.log.Info("disk responds again")
-			}
-			if db := n.store.db.Load(); db != nil && !n.config.Storage.InMemory {
-				db.CheckSpace() // another process can fill the disk of an idle broker
-			}
-		}
-	})
+	running.Go(func() { n.watchDisk(ctx, interval) })
 	return func() {
 		cancel()
 		running.Wait()
+	}
+}
+
+// watchDisk checks the disk for stalls and for free space until ctx ends.
+func (n *Node) watchDisk(ctx context.Context, interval time.Duration) {
+	wasStalled := false
+	for wait.For(ctx.Done(), interval) {
+		stall := n.diskStall()
+		stalled := stall > maxCommitWait
+		if stalled && !wasStalled {
+			n.log.Error("disk is stalled", "waiting", stall.Round(time.Second), "dir", n.config.Storage.Dir)
+		} else if wasStalled && !stalled {
+			n.log.Info("disk responds again")
+		}
+		wasStalled = stalled
+
+		if db := n.store.db.Load(); db != nil && !n.config.Storage.InMemory {
+			db.CheckSpace() // another process can fill the disk of an idle broker
+		}
 	}
 }
 

@@ -102,7 +102,7 @@ func (t *term) preparePlugins(ctx context.Context) {
 // example, relayed("sqs") returns a net.Listener that accepts the relayed SQS connections.
 //
 // A standalone node passes a nil callback, and Start then cannot fail.
-func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err error) {
+func (t *term) Start(relayed func(listener string) (net.Listener, error)) error {
 	n := t.node
 	if t.router != nil {
 		ln, err := relayed(replica.ShardListener)
@@ -115,48 +115,62 @@ func (t *term) Start(relayed func(listener string) (net.Listener, error)) (err e
 		}
 		t.others.Go(func(ctx context.Context) { t.serveDefinitions(ctx, ln) })
 	}
+
 	for p, frontend := range pluginhost.Implementing[plugins.Frontend](n.plugins.Enabled()) {
-		group := t.others
-		if _, ok := frontend.(plugins.Pauser); ok {
-			group = t.pausable
+		if err := t.startFrontend(p, frontend, relayed); err != nil {
+			return err
 		}
-		if slices.Contains(group.Frontends(), p) {
-			continue // it has been serving since before a reset
-		}
-		byName := map[string]net.Listener{}
-		for _, l := range p.Listeners() {
-			var extra net.Listener
-			if relayed != nil {
-				if extra, err = relayed(l.Name); err != nil {
-					return err
-				}
-			}
-			ln := n.clientSockets[l.Name].Listener(extra)
-			if n.admission != nil {
-				ln = n.admission.guard(ln, p, l)
-			}
-			if relayed != nil && !l.ConfirmsPrimary {
-				ln = confirmingListener{ln, t.engine.Client(core.Principal{Broker: true})}
-			}
-			byName[l.Name] = frontends.NewListener(n.secure(l, ln), frontends.Limits{
-				Traffic:     p.Traffic(),
-				NewActivity: func(remote net.Addr) *activity.Source { return n.activity.NewSource(p.Name(), remote) },
-			}, n.log)
-			group.CloseOnStop(byName[l.Name])
-		}
-		if len(byName) == 0 {
-			continue
-		}
-		group.Serve(p, frontend, t.engine, byName)
 	}
 	for p, runner := range pluginhost.Implementing[plugins.Runner](n.plugins.Enabled()) {
 		t.others.Run(p, runner, t.engine)
 	}
+
 	n.term.Store(t)
 	// A concurrent ACL reload reauthorizes clients only if n.term is set. In case one ran just before the line above,
 	// reauthorize them now.
 	t.engine.Reauthorize()
 	n.admin.SetEngine(t.engine)
+	return nil
+}
+
+// startFrontend makes a frontend serve its listeners, if it has any. See Start for relayed.
+func (t *term) startFrontend(
+	p *pluginhost.Plugin, frontend plugins.Frontend, relayed func(listener string) (net.Listener, error),
+) (err error) {
+	n := t.node
+	group := t.others
+	if _, ok := frontend.(plugins.Pauser); ok {
+		group = t.pausable
+	}
+	if slices.Contains(group.Frontends(), p) {
+		return nil // it has been serving since before a reset
+	}
+
+	byName := map[string]net.Listener{}
+	for _, l := range p.Listeners() {
+		var fromStandbys net.Listener
+		if relayed != nil {
+			if fromStandbys, err = relayed(l.Name); err != nil {
+				return err
+			}
+		}
+		ln := n.clientSockets[l.Name].Listener(fromStandbys)
+		if n.admission != nil {
+			ln = n.admission.guard(ln, p, l)
+		}
+		if relayed != nil && !l.ConfirmsPrimary {
+			ln = confirmingListener{ln, t.engine.Client(core.Principal{Broker: true})}
+		}
+		byName[l.Name] = frontends.NewListener(n.secure(l, ln), frontends.Limits{
+			Traffic:     p.Traffic(),
+			NewActivity: func(remote net.Addr) *activity.Source { return n.activity.NewSource(p.Name(), remote) },
+		}, n.log)
+		group.CloseOnStop(byName[l.Name])
+	}
+	if len(byName) == 0 {
+		return nil
+	}
+	group.Serve(p, frontend, t.engine, byName)
 	return nil
 }
 

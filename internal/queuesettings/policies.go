@@ -215,6 +215,7 @@ func (s *policySet) Apply(q settings.PolicyTarget, c *settings.QueueConfig) {
 	if c.Defaults != nil || c.Kind != settings.KindStandard {
 		defaults = defaultsOf(c)
 	}
+
 	// Preallocated on the stack to avoid a heap allocation.
 	supplied := settings.Provenance{Inherited: make([]settings.InheritedSetting, 0, 16)}
 	for _, p := range s.candidates(&q) {
@@ -222,8 +223,11 @@ func (s *policySet) Apply(q settings.PolicyTarget, c *settings.QueueConfig) {
 			continue
 		}
 		for _, f := range p.fields {
-			if supplied.InheritedFrom(f.key) == "" && (f.key == "sqs_attributes" || !f.isExplicit(c, defaults)) &&
-				p.supply(f, &q, c) {
+			if supplied.InheritedFrom(f.key) != "" {
+				continue // an earlier policy takes precedence
+			}
+			inheritable := f.key == "sqs_attributes" || !f.isExplicit(c, defaults) // attributes are merged
+			if inheritable && p.supply(f, &q, c) {
 				supplied.Inherited = append(supplied.Inherited, settings.InheritedSetting{Key: f.key, Policy: p.Match})
 			}
 		}
@@ -233,10 +237,12 @@ func (s *policySet) Apply(q settings.PolicyTarget, c *settings.QueueConfig) {
 		s.capBuffer(&q, c, "max_messages", func(c *settings.QueueConfig) *int64 { return &c.MaxMessages })
 		s.capBuffer(&q, c, "max_size", func(c *settings.QueueConfig) *int64 { return &c.MaxBytes })
 	}
+
 	// Dead-lettering needs both a dead-letter queue and max_receives; max_receives alone would discard messages. If the
 	// policies supplied dead-letter settings but one of these two is still missing, undo their changes. Then apply the
 	// policies again, this time ignoring their dead-letter settings.
-	if r := &c.Redelivery; (r.DeadLetterQueue == "" || r.MaxReceives == 0) &&
+	incomplete := c.Redelivery.DeadLetterQueue == "" || c.Redelivery.MaxReceives == 0
+	if incomplete &&
 		slices.ContainsFunc(c.Inherited, func(s settings.InheritedSetting) bool { return isDeadLetterKey(s.Key) }) {
 		*c = own
 		q.NoDeadLetter = true
@@ -288,22 +294,13 @@ func (p *policy) supply(f field, q *settings.PolicyTarget, c *settings.QueueConf
 		f.in(c).Set(value)
 		c.Forwarding.CopyTo = slices.DeleteFunc(slices.Clone(c.Forwarding.CopyTo),
 			func(to string) bool { return to == q.Name })
-		if suits = !q.Internal && c.Forwarding.Check(q.Name) == nil; !suits {
+		suits = !q.Internal && c.Forwarding.Check(q.Name) == nil
+		if !suits {
 			c.Forwarding = before
 		}
 		return suits
-	case "sqs_attributes": // frontends keep their own data in this map, so merge instead of replacing it
-		merged := maps.Collect(maps.All(p.values.Attributes))
-		maps.Copy(merged, c.Attributes)
-		for _, name := range slices.Sorted(maps.Keys(merged)) {
-			if _, own := c.Attributes[name]; !own {
-				c.Inherited = append(c.Inherited, settings.InheritedSetting{Key: attributeKey(name), Policy: p.Match})
-			}
-		}
-		if suits = len(merged) > len(c.Attributes); suits {
-			c.Attributes = merged
-		}
-		return suits
+	case "sqs_attributes":
+		return p.mergeAttributes(c)
 	default:
 		canDeadLetter := stored && !q.NoDeadLetter
 		suits = !isDeadLetterKey(f.key) || canDeadLetter
@@ -312,4 +309,21 @@ func (p *policy) supply(f field, q *settings.PolicyTarget, c *settings.QueueConf
 		f.in(c).Set(value)
 	}
 	return suits
+}
+
+// mergeAttributes adds the policy's SQS attributes that c lacks, and reports whether there were any. Frontends keep
+// their own data in the same map, so the policy's map cannot replace it.
+func (p *policy) mergeAttributes(c *settings.QueueConfig) bool {
+	merged := maps.Collect(maps.All(p.values.Attributes))
+	maps.Copy(merged, c.Attributes)
+	for _, name := range slices.Sorted(maps.Keys(merged)) {
+		if _, own := c.Attributes[name]; !own {
+			c.Inherited = append(c.Inherited, settings.InheritedSetting{Key: attributeKey(name), Policy: p.Match})
+		}
+	}
+	added := len(merged) > len(c.Attributes)
+	if added {
+		c.Attributes = merged
+	}
+	return added
 }

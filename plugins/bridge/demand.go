@@ -51,13 +51,16 @@ func (l *link) runOnDemand(ctx context.Context, c *connection) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	flows := map[demandKey]*flow{}
-	for interval := time.Duration(0); wait.For(ctx.Done(), interval); {
+
+	var interval time.Duration // the first check is immediate
+	for wait.For(ctx.Done(), interval) {
 		interval = demandInterval
 		wanted, err := l.demand(ctx, c)
 		if err != nil {
 			l.status.block("", err)
 			continue
 		}
+
 		now := time.Now()
 		var queues []string
 		served, refused := shareFlows(wanted)
@@ -70,16 +73,16 @@ func (l *link) runOnDemand(ctx context.Context, c *connection) {
 					fmt.Errorf("a link can serve at most %d selectors at a time", maxSelectorDemand))
 			}
 		}
+
 		for _, d := range served {
 			queues = append(queues, d.Queue)
 			key := demandKey{d.Queue, d.Selector}
 			f := flows[key]
-			selectorsFull := d.Selector != "" && len(flows) >= maxSelectorFlows
-			full := len(flows) >= maxFlows || selectorsFull
-			switch {
-			case f == nil && full:
-				continue // until the flows that are no longer served have ended
-			case f == nil:
+			if f == nil {
+				selectorsFull := d.Selector != "" && len(flows) >= maxSelectorFlows
+				if len(flows) >= maxFlows || selectorsFull {
+					continue // until the flows that are no longer served have ended
+				}
 				ctx, stop := context.WithCancel(ctx)
 				f = &flow{link: l, conn: c, queue: d.Queue, stop: stop}
 				f.demand = &demand{selector: d.Selector, changed: make(chan struct{}, 1)}
@@ -87,27 +90,36 @@ func (l *link) runOnDemand(ctx context.Context, c *connection) {
 				running.Go(func() { f.run(ctx) })
 			}
 			f.wantedAt = now
-			if d.At != f.demand.starvedAt {
+			if d.At != f.demand.starvedAt { // a consumer has found no message since the last renewal
 				f.demand.starvedAt = d.At
 				f.demand.allow(l.window())
 			}
 		}
-		for key, f := range flows {
+
+		for key := range flows {
 			if key.selector != "" {
 				interval = selectorInterval
 			}
-			idle := now.Sub(f.wantedAt)
-			if idle > 0 {
-				f.demand.starvedAt = 0
-				f.demand.allow(0)
-			}
-			evictable := idle >= demandInterval && len(flows) > maxSelectorDemand
-			if idle >= linger || evictable {
-				f.stop()
-				delete(flows, key)
-			}
 		}
+		retireIdleFlows(flows, now)
 		l.status.keepOnly(queues)
+	}
+}
+
+// retireIdleFlows withdraws the allowance of the flows that were not wanted at now. It stops them after linger, or
+// sooner if the link is running out of flows.
+func retireIdleFlows(flows map[demandKey]*flow, now time.Time) {
+	for key, f := range flows {
+		idle := now.Sub(f.wantedAt)
+		if idle > 0 {
+			f.demand.starvedAt = 0
+			f.demand.allow(0)
+		}
+		evictable := idle >= demandInterval && len(flows) > maxSelectorDemand
+		if idle >= linger || evictable {
+			f.stop()
+			delete(flows, key)
+		}
 	}
 }
 

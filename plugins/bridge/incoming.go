@@ -230,28 +230,22 @@ func (in *inbox) store(ctx context.Context, batch []driver.Incoming) error {
 		n, err := in.parked(ctx)
 		in.parking = n > 0 || err != nil
 	}
+
 	var refused *driver.Incoming // the latest message whose Err comes from publishing it
-	for most := len(batch); len(batch) > 0; {
-		n := 1
-		for n < min(most, len(batch)) && batch[0].Err == nil && batch[n].Err == nil {
+	limit := len(batch)          // of messages per attempt
+	for len(batch) > 0 {
+		first := &batch[0]
+		n := 1 // a message with an error is handled alone
+		for n < min(limit, len(batch)) && first.Err == nil && batch[n].Err == nil {
 			n++
 		}
-		var counts Counts
-		var err error
+
 		stopWatching := in.watchStall("stored")
 		// A publish that has begun must finish, or its messages would be repeated.
-		m := &batch[0]
-		switch ctx := context.WithoutCancel(ctx); {
-		case m.Err == nil && in.parking:
-			counts.Skipped, err = in.setAside(ctx, batch[:n], in.park)
-		case m.Err == nil:
-			counts, err = in.publish(ctx, batch[:n])
-		case errors.Is(m.Err, errSkipped):
-			counts.Skipped = 1
-		default:
-			counts, err = in.reject(ctx, *m)
-		}
+		counts, err := in.tryStore(context.WithoutCancel(ctx), batch[:n])
 		stopWatching()
+
+		arrivedValid := first.Err == nil || refused == first
 		switch {
 		case err == nil:
 			in.retry = 0
@@ -261,17 +255,17 @@ func (in *inbox) store(ctx context.Context, batch []driver.Incoming) error {
 				return err
 			}
 			batch = batch[n:]
-		case errors.Is(err, core.ErrNoQueue) && batch[0].Err == nil:
+		case errors.Is(err, core.ErrNoQueue) && first.Err == nil:
 			return err
 		case n > 1:
-			most = 1
-		case batch[0].Err == nil && permanent(err):
-			batch[0].Err = err
-			refused = &batch[0]
-		case in.Topic != "" && !in.parking && (batch[0].Err == nil || refused == &batch[0]):
+			limit = 1 // find the message that fails
+		case first.Err == nil && permanent(err):
+			first.Err = err // the next attempt rejects it
+			refused = first
+		case in.Topic != "" && !in.parking && arrivedValid:
 			in.parking = true // even if it is bridge.DLQ that is full
-			batch[0].Err = nil
-			most = len(batch)
+			first.Err = nil
+			limit = len(batch)
 		default:
 			_ = in.receiver.Grant(0) // a failure ends the context
 			in.status.block(in.queue, fmt.Errorf("store a message: %w", err))
@@ -281,6 +275,22 @@ func (in *inbox) store(ctx context.Context, batch []driver.Incoming) error {
 		}
 	}
 	return nil
+}
+
+// tryStore publishes or parks a batch of messages without errors, or skips or rejects a single message that has one.
+func (in *inbox) tryStore(ctx context.Context, batch []driver.Incoming) (Counts, error) {
+	first := &batch[0]
+	switch {
+	case first.Err == nil && in.parking:
+		skipped, err := in.setAside(ctx, batch, in.park)
+		return Counts{Skipped: skipped}, err
+	case first.Err == nil:
+		return in.publish(ctx, batch)
+	case errors.Is(first.Err, errSkipped):
+		return Counts{Skipped: 1}, nil
+	default:
+		return in.reject(ctx, *first)
+	}
 }
 
 // permanent reports whether the core has refused a message for what it is.

@@ -136,42 +136,57 @@ func (l *link) serves(queue string) bool {
 
 // prepare creates the link's queue and its binding, if they are missing.
 func (l *link) prepare(ctx context.Context) error {
-	queue := l.topicQueue()
-	if queue == "" {
-		if l.Queue == "" || l.isPattern() {
-			return nil
-		}
-		return l.declare(ctx, l.Queue)
+	if queue := l.topicQueue(); queue != "" {
+		return l.prepareTopicQueue(ctx, queue)
 	}
+	if l.Queue == "" || l.isPattern() {
+		return nil
+	}
+	return l.declare(ctx, l.Queue)
+}
+
+// prepareTopicQueue makes an outgoing topic link's queue collect messages. It reports a gap if that had stopped.
+func (l *link) prepareTopicQueue(ctx context.Context, queue string) error {
 	l.preparing.Lock()
 	defer l.preparing.Unlock()
+
 	wanted := core.Binding{Filter: l.Topic, Queue: queue, Origin: core.OriginPlugin, Options: l.binding()}
 	bindings, err := l.client.Bindings(ctx, queue, "", core.MaxQueueBindings)
 	collecting := slices.ContainsFunc(bindings, func(b core.Binding) bool { return b.Filter == l.Topic })
-	if l.bound && !collecting && (err == nil || errors.Is(err, core.ErrNoQueue)) {
+	conclusive := err == nil || errors.Is(err, core.ErrNoQueue)
+	if l.bound && !collecting && conclusive {
 		l.bound = false
 		l.status.miss(fmt.Errorf("the queue %s or its binding was deleted or could not be created, "+
 			"so the link has collected no messages for a moment", queue))
 	}
+
 	if err := l.declare(ctx, queue, wanted); err != nil {
 		return err
 	}
 	bindings, err = l.client.Bindings(ctx, queue, "", core.MaxQueueBindings)
+	if err != nil {
+		return err
+	}
 	current := func(b core.Binding) bool {
 		return b.Filter == l.Topic && string(b.Options.Data) == bindingMark &&
 			b.Options.Accept == wanted.Options.Accept && b.Options.Selector == wanted.Options.Selector
 	}
-	if err == nil && !slices.ContainsFunc(bindings, current) {
-		err = l.client.Bind(ctx, wanted)
-	}
-	for _, b := range bindings {
-		if err == nil && b.Filter != l.Topic { // the link's filter has changed, or someone else has bound the queue
-			l.status.log.Warn("removing a binding that is not the link's filter", "queue", queue, "filter", b.Filter)
-			err = l.client.Unbind(ctx, b.Filter, queue)
+	if !slices.ContainsFunc(bindings, current) {
+		if err := l.client.Bind(ctx, wanted); err != nil {
+			return err
 		}
 	}
-	l.bound = l.bound || err == nil
-	return err
+
+	for _, b := range bindings {
+		if b.Filter != l.Topic { // the link's filter has changed, or someone else has bound the queue
+			l.status.log.Warn("removing a binding that is not the link's filter", "queue", queue, "filter", b.Filter)
+			if err := l.client.Unbind(ctx, b.Filter, queue); err != nil {
+				return err
+			}
+		}
+	}
+	l.bound = true
+	return nil
 }
 
 // tend looks after the link's queues until ctx ends, whether or not the remote is connected.
@@ -334,17 +349,12 @@ func (l *link) run(ctx context.Context, c *connection) {
 	l.current.Store(c)
 	defer l.current.Store(nil)
 	running.Go(func() { l.joinMesh(ctx, c) })
-	knowsDemand := func() bool {
-		if l.incoming() {
-			return true
-		}
-		remote, ok := c.Conn.(driver.MeshConn)
-		return ok && remote.ReportsDemand()
-	}
-	if l.OnDemand && knowsDemand() {
+
+	if l.OnDemand && l.knowsDemand(c) {
 		l.runOnDemand(ctx, c)
 		return
 	}
+
 	flows := map[string]*flow{}
 	var creators map[string]string
 	for more := true; more; more = wait.For(ctx.Done(), patternInterval) {
@@ -359,6 +369,7 @@ func (l *link) run(ctx context.Context, c *connection) {
 			names = runningFirst(names, flows)
 			fairshare.Interleave(names, func(name string) string { return creators[name] })
 		}
+
 		now := time.Now()
 		for i, name := range names {
 			f := flows[name]
@@ -366,7 +377,8 @@ func (l *link) run(ctx context.Context, c *connection) {
 			if i >= maxFlows || noRoom {
 				l.status.block(name, tooManyQueues(maxFlows))
 				continue
-			} else if f == nil {
+			}
+			if f == nil {
 				ctx, stop := context.WithCancel(ctx)
 				f = &flow{link: l, conn: c, queue: name, stop: stop}
 				flows[name] = f
@@ -378,6 +390,7 @@ func (l *link) run(ctx context.Context, c *connection) {
 				_, _ = l.client.Touch(ctx, name)
 			}
 		}
+
 		for name, f := range flows {
 			if now.Sub(f.wantedAt) >= linger {
 				f.stop()
@@ -386,6 +399,15 @@ func (l *link) run(ctx context.Context, c *connection) {
 		}
 		l.status.keepOnly(names)
 	}
+}
+
+// knowsDemand reports whether the link can learn what the consumers at the receiving site want.
+func (l *link) knowsDemand(c *connection) bool {
+	if l.incoming() {
+		return true
+	}
+	remote, ok := c.Conn.(driver.MeshConn)
+	return ok && remote.ReportsDemand()
 }
 
 func tooManyQueues(limit int) error {

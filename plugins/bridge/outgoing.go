@@ -85,6 +85,7 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 			return err // blocks the queue, even if it is a poison error
 		}
 	}
+
 	fifoTarget := strings.HasSuffix(address, ".fifo")
 	o := &outbox{
 		flow:       f,
@@ -116,6 +117,7 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 		return err
 	}
 	defer o.options.Attachment.Close()
+
 	if f.Selector != "" {
 		o.options.Selector, _ = selector.ParseStrict(f.Selector) // Validate has accepted it
 	}
@@ -128,6 +130,7 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 			}
 		}
 	}
+
 	o.options.Watch = core.NewWatch(func() { wait.Signal(ready) })
 	o.options.Owner = f.client.NewOwner()
 	o.options.Owner.Account = f.conn.account
@@ -140,23 +143,29 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 		f.held.outdated = true
 		f.held.restart()
 	}()
+
+	o.startTimers(ctx, fail)
+	defer o.stall.Stop()
+	defer o.timeout.Stop()
+	return o.run(ctx, ready)
+}
+
+// startTimers starts the timers for stallTimeout and confirmTimeout, which flush resets.
+func (o *outbox) startTimers(ctx context.Context, fail func(error)) {
 	o.stall = time.AfterFunc(stallTimeout, func() {
-		f.status.block(f.queue, fmt.Errorf("the remote has not confirmed a message for at least %v", stallTimeout))
+		o.status.block(o.queue, fmt.Errorf("the remote has not confirmed a message for at least %v", stallTimeout))
 	})
 	o.timeout = time.AfterFunc(confirmTimeout, func() {
 		if !o.overdue(ctx) {
 			return
 		}
 		err := fmt.Errorf("the remote has not confirmed a message for at least %v", confirmTimeout)
-		if f.isPattern() && time.Since(time.Unix(0, f.conn.confirmedAt.Load())) < confirmTimeout {
+		if o.isPattern() && time.Since(time.Unix(0, o.conn.confirmedAt.Load())) < confirmTimeout {
 			fail(err) // the connection works for other queues
 		} else {
-			f.conn.fail(err)
+			o.conn.fail(err)
 		}
 	})
-	defer o.stall.Stop()
-	defer o.timeout.Stop()
-	return o.run(ctx, ready)
 }
 
 // overdue waits until no upload can explain why the oldest message is unconfirmed, and reports whether it still is.
@@ -238,7 +247,7 @@ func (o *outbox) room() int {
 // lease receives as many messages as the window has room for, and reports whether the queue may have more.
 func (o *outbox) lease(ctx context.Context) (more bool, err error) {
 	o.nextRound = nil
-	if o.held.needsRestart() && o.messages == 0 {
+	if o.held.needsRestart() && o.messages == 0 { // a restart waits until the window is empty
 		err := o.releaseKept(ctx)
 		o.held.restart()
 		if o.held.empty() {
@@ -250,6 +259,8 @@ func (o *outbox) lease(ctx context.Context) (more bool, err error) {
 		o.options.Watch.Cancel() // let other consumers have the next message
 		return false, nil
 	}
+
+	// Probe the held topics that are due, or wake up for their next round.
 	if o.held.due > 0 {
 		if more, err = o.leaseProbes(ctx); err != nil {
 			return false, err
@@ -257,13 +268,16 @@ func (o *outbox) lease(ctx context.Context) (more bool, err error) {
 	} else if !o.held.empty() {
 		o.nextRound = time.After(time.Until(o.held.nextAt))
 	}
+
+	// Fill the rest of the window with messages that are not held.
 	if o.Topic != "" && o.options.Selector != o.held.others {
 		o.options.Watch.Cancel()
 		o.options.Selector = o.held.others
 	}
 	for len(o.held.topics) < maxHeldTopics && o.room() > 0 {
 		n, finished, err := o.take(ctx, o.options, o.room())
-		if err == nil && finished && o.messages == 0 && o.held.empty() {
+		drained := err == nil && finished && o.messages == 0 && o.held.empty()
+		if drained {
 			o.status.unblock(o.queue)
 		}
 		if err != nil || n == 0 || !o.singly {

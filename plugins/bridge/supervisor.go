@@ -83,6 +83,7 @@ func (s *supervisor) run(ctx context.Context) {
 		l.replies.dial = s.dial
 		running.Go(l.replies.run)
 	}
+
 	var retry backoff
 	for {
 		for _, l := range s.links { // topic messages must be kept while the remote is down
@@ -93,19 +94,23 @@ func (s *supervisor) run(ctx context.Context) {
 			err = s.session.prepare(ctx)
 		}
 		began := time.Now()
-		confirmed := s.confirmed()
+		confirmedBefore := s.confirmed()
 		if err == nil {
 			err = s.connect(ctx)
 		}
 		if ctx.Err() != nil {
 			return
 		}
+
 		for _, l := range s.links {
 			l.status.disconnect(err)
 		}
-		tookTurns := s.session != nil && s.session.turns.started > 0 // the other links must not wait because of one
-		if errors.Is(err, errLost) && (tookTurns || time.Since(began) > stableAfter || s.confirmed() > confirmed) {
-			retry = 0
+		if errors.Is(err, errLost) {
+			tookTurns := s.session != nil && s.session.turns.started > 0 // the other links must not wait because of one
+			madeProgress := tookTurns || time.Since(began) > stableAfter || s.confirmed() > confirmedBefore
+			if madeProgress {
+				retry = 0
+			}
 		}
 		if !retry.wait(ctx) {
 			return

@@ -173,50 +173,60 @@ func (c *counter) addValue(sub *jsonschema.Schema, v any) bool {
 			return false
 		}
 		c.left -= choices + len(v)/4
-		for name, member := range v {
-			property := sub.Properties[name]
-			evaluated := property != nil
-			c.add(property, member, 0)
-			for pattern, next := range sub.PatternProperties {
-				c.left -= 1 + len(name)*c.patterns[pattern]/64
-				if c.left >= 0 && pattern.MatchString(name) {
-					evaluated = c.add(next, member, 0)
-				}
-			}
-			if !evaluated {
-				c.add(asSchema(sub.AdditionalProperties), member, 0)
-				c.add(sub.UnevaluatedProperties, member, 0)
-			}
-			c.left -= len(name) / 256
-			if sub.PropertyNames != nil {
-				c.add(sub.PropertyNames, name, 0)
-			}
-		}
+		c.addMembers(sub, v)
 	case []any:
 		if !allows(sub, "array") {
 			return false
 		}
 		c.left -= choices + len(v)/4
-		if len(sub.Extensions) > 0 {
-			c.left -= deepSteps(v)
-		}
-		tuple, _ := sub.Items.([]*jsonschema.Schema)
-		tuple = slices.Concat(tuple, sub.PrefixItems)
-		for i, item := range v {
-			c.add(sub.Contains, item, 0)
-			if i < len(tuple) {
-				c.add(tuple[i], item, 0)
-				continue
-			}
-			itemSchemas := [...]*jsonschema.Schema{
-				asSchema(sub.Items), asSchema(sub.AdditionalItems), sub.Items2020, sub.UnevaluatedItems,
-			}
-			for _, next := range itemSchemas {
-				c.add(next, item, 0)
-			}
-		}
+		c.addItems(sub, v)
 	}
 	return true
+}
+
+// addMembers counts the steps for the names and values of an object.
+func (c *counter) addMembers(sub *jsonschema.Schema, object map[string]any) {
+	for name, member := range object {
+		property := sub.Properties[name]
+		evaluated := property != nil
+		c.add(property, member, 0)
+		for pattern, next := range sub.PatternProperties {
+			c.left -= 1 + len(name)*c.patterns[pattern]/64
+			if c.left >= 0 && pattern.MatchString(name) {
+				evaluated = c.add(next, member, 0)
+			}
+		}
+		if !evaluated {
+			c.add(asSchema(sub.AdditionalProperties), member, 0)
+			c.add(sub.UnevaluatedProperties, member, 0)
+		}
+		c.left -= len(name) / 256
+		if sub.PropertyNames != nil {
+			c.add(sub.PropertyNames, name, 0)
+		}
+	}
+}
+
+// addItems counts the steps for the items of an array.
+func (c *counter) addItems(sub *jsonschema.Schema, array []any) {
+	if len(sub.Extensions) > 0 { // uniqueItems; see prepare
+		c.left -= deepSteps(array)
+	}
+	tuple, _ := sub.Items.([]*jsonschema.Schema)
+	tuple = slices.Concat(tuple, sub.PrefixItems)
+	for i, item := range array {
+		c.add(sub.Contains, item, 0)
+		if i < len(tuple) {
+			c.add(tuple[i], item, 0)
+			continue
+		}
+		itemSchemas := [...]*jsonschema.Schema{
+			asSchema(sub.Items), asSchema(sub.AdditionalItems), sub.Items2020, sub.UnevaluatedItems,
+		}
+		for _, next := range itemSchemas {
+			c.add(next, item, 0)
+		}
+	}
 }
 
 func allows(sub *jsonschema.Schema, typeName string) bool {

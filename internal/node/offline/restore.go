@@ -179,8 +179,11 @@ func (r *Restore) stage(ctx context.Context, in io.Reader, dir string) (err erro
 func (r *Restore) install(staging string, old []fs.DirEntry) (err error) {
 	var undo []func() error
 	defer func() {
-		for i := len(undo) - 1; err != nil && i >= 0; i-- {
-			if failed := undo[i](); failed != nil {
+		if err == nil {
+			return
+		}
+		for _, step := range slices.Backward(undo) {
+			if failed := step(); failed != nil {
 				err = errors.Join(err, failed)
 				return
 			}
@@ -197,6 +200,8 @@ func (r *Restore) install(staging string, old []fs.DirEntry) (err error) {
 		}
 		return errors.Join(fsync.Dir(to), fsync.Dir(from))
 	}
+
+	// The mark must be durable for as long as the directory is incomplete.
 	mark := filepath.Join(r.Dir, restoreInstall)
 	if !exists(mark) { // the mark of an earlier, interrupted restore must stay
 		undo = append(undo, func() error {
@@ -216,6 +221,7 @@ func (r *Restore) install(staging string, old []fs.DirEntry) (err error) {
 	if err := fsync.Dir(r.Dir); err != nil {
 		return err
 	}
+
 	if len(old) > 0 {
 		r.Replaced, err = os.MkdirTemp(r.Dir, replacedPrefix+time.Now().UTC().Format("20060102T150405Z-"))
 		if err != nil {
@@ -229,6 +235,7 @@ func (r *Restore) install(staging string, old []fs.DirEntry) (err error) {
 	if err := move(staged, staging, r.Dir); err != nil {
 		return err
 	}
+
 	undo = nil // the new contents are complete
 	if err := os.Remove(mark); err != nil {
 		return err

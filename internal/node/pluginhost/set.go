@@ -58,6 +58,7 @@ func New(c configs.Config, list []plugins.Plugin, log *slog.Logger) (*Set, error
 	return s, errors.Join(errs...)
 }
 
+// add configures a plugin and records what it claims, whether or not the configuration enables it.
 func (s *Set) add(p *Plugin, c configs.Config) error {
 	s.all = append(s.all, p)
 	frontend, isFrontend := p.impl.(plugins.Frontend)
@@ -70,6 +71,7 @@ func (s *Set) add(p *Plugin, c configs.Config) error {
 	if isFrontend {
 		s.listeners = append(s.listeners, frontend.Listeners()...)
 	}
+
 	if r, ok := p.impl.(plugins.QueueReserver); ok {
 		for _, prefix := range r.ReservedQueuePrefixes() {
 			if !strings.HasSuffix(prefix, "/") {
@@ -86,6 +88,12 @@ func (s *Set) add(p *Plugin, c configs.Config) error {
 		}
 		p.credentials = kind
 	}
+	return s.enableIfConfigured(p, c)
+}
+
+// enableIfConfigured enables a plugin, unless the frontends setting leaves it out or its own settings disable it.
+func (s *Set) enableIfConfigured(p *Plugin, c configs.Config) error {
+	frontend, isFrontend := p.impl.(plugins.Frontend)
 	requested := isFrontend && slices.Contains(c.Frontends, p.name)
 	if isFrontend && len(c.Frontends) > 0 && !requested {
 		return nil
@@ -97,8 +105,9 @@ func (s *Set) add(p *Plugin, c configs.Config) error {
 		if isFrontend || p.credentials == "" {
 			return nil
 		}
-		p.dormant.Store(true)
+		p.dormant.Store(true) // the cluster may get credentials for this authenticator later
 	}
+
 	s.enabled = append(s.enabled, p)
 	if isFrontend {
 		p.listeners = WithAddress(frontend.Listeners())
@@ -213,6 +222,8 @@ func (s *Set) ExplainQueue(queue string) (findings []plugins.Finding) {
 func (s *Set) AddHooks(o *core.Options) {
 	o.AllowDeadLetter = s.Policy().AllowDeadLetter
 	o.ReservedQueuePrefixes = s.reserved
+
+	// The engine takes one function for each of these two hooks, so each plugin wraps those before it.
 	for p, defaulter := range Implementing[plugins.QueueDefaulter](s.all) {
 		others := o.QueueDefaults
 		o.QueueDefaults = func(q *core.Queue) {
@@ -233,6 +244,7 @@ func (s *Set) AddHooks(o *core.Options) {
 			return guard
 		}
 	}
+
 	for _, mesh := range Implementing[core.Mesh](s.enabled) {
 		o.Mesh = mesh
 	}

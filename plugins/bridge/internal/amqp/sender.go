@@ -85,36 +85,34 @@ func outcomes() []string {
 // Send implements [driver.Sender].
 func (s *sender) Send(batch []*driver.Outgoing) error {
 	c := s.conn
-	var t wire.Transfer
-	var message, rest []byte // of batch[0]
+	var transfer wire.Transfer // More is set while batch[0] is partly sent
+	var message, rest []byte   // batch[0] in encoded form, and its unsent part
+	canSendFrame := func() bool {
+		hasCredit := s.credit > 0 || transfer.More // only a message's first frame takes credit
+		return s.window > 0 && hasCredit
+	}
+
 	for len(batch) > 0 {
-		if err := s.await(func() bool { return s.window > 0 && (s.credit > 0 || t.More) }); err != nil {
+		if err := s.await(canSendFrame); err != nil {
 			return err
 		}
 		err := c.write(func(b []byte) []byte {
-			for len(batch) > 0 && len(b) < maxWriteBytes && s.window > 0 && (s.credit > 0 || t.More) {
-				if m := batch[0]; !t.More {
+			for len(batch) > 0 && len(b) < maxWriteBytes && canSendFrame() {
+				if !transfer.More {
+					m := batch[0]
 					var err error
 					if message, err = s.encode(message[:0], m); err != nil {
 						m.Done(err)
 						batch = batch[1:]
 						continue
 					}
-					id := s.deliveryCount // the session has no other link
-					s.unsettled[id] = m
-					s.deliveryCount = id + 1
-					s.credit = s.credit - 1
-					t = wire.Transfer{
-						ID:     wire.Some(id),
-						Tag:    binary.BigEndian.AppendUint32(nil, id),
-						Format: wire.Some(0),
-					}
+					transfer = s.beginDeliveryLocked(m)
 					rest = message
 				}
-				b, rest = c.encoder.AppendTransfer(b, s.channel, &t, rest, c.frameLimit)
-				s.window = s.window - 1
-				s.nextOutgoing = s.nextOutgoing + 1
-				if !t.More {
+				b, rest = c.encoder.AppendTransfer(b, s.channel, &transfer, rest, c.frameLimit)
+				s.window--
+				s.nextOutgoing++
+				if !transfer.More {
 					batch = batch[1:]
 				}
 			}
@@ -125,6 +123,19 @@ func (s *sender) Send(batch []*driver.Outgoing) error {
 		}
 	}
 	return nil
+}
+
+// beginDeliveryLocked records m as unsettled, takes one credit, and returns the transfer for its first frame.
+func (s *sender) beginDeliveryLocked(m *driver.Outgoing) wire.Transfer {
+	id := s.deliveryCount // the session has no other link
+	s.unsettled[id] = m
+	s.deliveryCount = id + 1
+	s.credit--
+	return wire.Transfer{
+		ID:     wire.Some(id),
+		Tag:    binary.BigEndian.AppendUint32(nil, id),
+		Format: wire.Some(0),
+	}
 }
 
 // encode encodes a message for the remote. It returns a poison error if the remote cannot take it.
