@@ -19,7 +19,8 @@ import (
 // allowed: as when they expire, the session stays what its client believes it to be.
 
 // checkInternal returns ErrForbidden if an action, as its operation names it, must not be applied to the named queue
-// because the queue is internal. It refuses every action that it does not list, so a new route is safe by default.
+// because the queue is internal. An action that it does not list is refused if the queue belongs to a session, and
+// allowed on other internal queues. A new action that adds messages or changes bindings must therefore be listed.
 func (a *backend) checkInternal(ctx context.Context, action, name string) error {
 	if a.client.Guard(name).Reserved && (action == "queue.send" || action == "binding.create") {
 		return fmt.Errorf("%w: the queue %s is reserved for a plugin, which chooses its messages",
@@ -51,7 +52,8 @@ func (a *backend) checkInternal(ctx context.Context, action, name string) error 
 			return nil
 		}
 	case "queue.send", "queue.import", "binding.create", "binding.delete":
-	default:
+		// always refused
+	default: // queue.receive and queue.settle
 		if !belongsToSession(q) {
 			return nil // a member of a shared subscription cannot know which messages the other members take
 		}
