@@ -1,8 +1,6 @@
 package cli
 
 import (
-	"errors"
-
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/internal/adminapi"
@@ -32,48 +30,56 @@ func newBridgeListCommand(std streams, c *client) *cobra.Command {
 		}
 		var list linkList
 		err := call(cmd.Context(), c, adminapi.PluginStatus[linkList]("bridge", "links"), nil, &list)
-		if f, ok := errors.AsType[*failure](err); ok && f.code == exitNotFound {
+		if hasExitCode(err, exitNotFound) {
 			return failf(exitNotFound, "no bridge is configured; "+
 				"set bridge.site and bridge.remotes in the configuration file, and restart the broker")
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
+
 		t := table{header: []string{
 			"LINK", "DIRECTION", "MOVES", "STATE", "BACKLOG", "FORWARDED", "SKIPPED",
 			"POISON", "GAPS", "LAST-CONFIRMED", "LAST-ERROR",
 		}}
 		names := make([]string, len(list.Links))
-		for i, l := range list.Links {
-			direction := l.Direction
-			moves := "queue " + l.Queue
-			backlog := "-"
-			lastError := "-"
-			if l.OnDemand {
-				direction += ", on demand"
-			}
-			if l.Topic != "" {
-				moves = "topic " + l.Topic
-			}
-			if l.Backlog != nil {
-				backlog = count(*l.Backlog)
-			}
-			if l.LastError != "" {
-				lastError = age(l.LastErrorAt) + " ago: " + l.LastError
-			}
-			if l.LastGap != "" && l.LastGap != l.LastError {
-				lastError += "; last gap " + age(l.LastGapAt) + " ago: " + l.LastGap
-			}
-			names[i] = l.Remote + "/" + l.Name
-			t.add(names[i], direction, moves, l.State, backlog, count(l.Forwarded),
-				count(l.Skipped), count(l.Poison), count(l.Gaps),
-				age(l.LastConfirmedAt), lastError)
+		for i, link := range list.Links {
+			names[i] = link.Remote + "/" + link.Name
+			t.add(linkRow(names[i], link)...)
 		}
-		for i, l := range list.Links {
-			if l.Warning != "" {
-				printEscaped(std.err, "warning: link %s: %s\n", names[i], l.Warning)
+		for i, link := range list.Links {
+			if link.Warning != "" {
+				printEscaped(std.err, "warning: link %s: %s\n", names[i], link.Warning)
 			}
 		}
 		return out.show(list.Links, t, names...)
 	})
 	return cmd
+}
+
+func linkRow(name string, link bridge.Status) []string {
+	direction := link.Direction
+	if link.OnDemand {
+		direction += ", on demand"
+	}
+	moves := "queue " + link.Queue
+	if link.Topic != "" {
+		moves = "topic " + link.Topic
+	}
+	backlog := "-"
+	if link.Backlog != nil {
+		backlog = count(*link.Backlog)
+	}
+	lastError := "-"
+	if link.LastError != "" {
+		lastError = age(link.LastErrorAt) + " ago: " + link.LastError
+	}
+	if link.LastGap != "" && link.LastGap != link.LastError {
+		lastError += "; last gap " + age(link.LastGapAt) + " ago: " + link.LastGap
+	}
+
+	return []string{
+		name, direction, moves, link.State, backlog, count(link.Forwarded), count(link.Skipped),
+		count(link.Poison), count(link.Gaps), age(link.LastConfirmedAt), lastError,
+	}
 }

@@ -71,34 +71,27 @@ func (s *search) run(ctx context.Context, queue string, fetch func(query url.Val
 			printEscaped(s.std.err, "warning: skipped %d damaged messages, which cannot be read\n", s.damaged)
 		}
 	}()
+
 	var q adminapi.Queue
 	for first := true; s.maxCount == 0 || s.found < s.maxCount; first = false {
-		query := s.filter.Query()
-		if s.maxCount > 0 {
-			query.Set("limit", strconv.Itoa(min(s.pageSize, s.maxCount-s.found)))
-		} else if s.pageSize > 0 {
-			query.Set("limit", strconv.Itoa(s.pageSize))
-		}
-		query.Set("after", s.after)
-		if s.reverse {
-			query.Set("reverse", "true")
-		}
-		got, err := fetch(query)
-		if err != nil && !first && s.pageSize > 0 {
-			s.clearProgress()
-			printEscaped(s.std.err, "the result is incomplete after %d messages; to continue, use --after %s\n",
-				s.examined, s.after)
-		}
+		got, err := fetch(s.nextQuery())
 		if err != nil {
+			if !first && s.pageSize > 0 {
+				s.clearProgress()
+				printEscaped(s.std.err, "the result is incomplete after %d messages; to continue, use --after %s\n",
+					s.examined, s.after)
+			}
 			return err
 		}
-		s.found = s.found + got.found
-		s.examined = s.examined + got.examined
-		s.damaged = s.damaged + got.damaged
+
+		s.found += got.found
+		s.examined += got.examined
+		s.damaged += got.damaged
 		s.after = got.next
 		if s.after == "" {
 			break
 		}
+
 		if isTerminal(s.std.err) {
 			if first { // without the total, the progress is still useful
 				_ = call(ctx, s.client, at(adminapi.GetQueue, queue), nil, &q)
@@ -109,6 +102,21 @@ func (s *search) run(ctx context.Context, queue string, fetch func(query url.Val
 		}
 	}
 	return nil
+}
+
+// nextQuery returns the query of the search's next step.
+func (s *search) nextQuery() url.Values {
+	query := s.filter.Query()
+	if s.maxCount > 0 {
+		query.Set("limit", strconv.Itoa(min(s.pageSize, s.maxCount-s.found)))
+	} else if s.pageSize > 0 {
+		query.Set("limit", strconv.Itoa(s.pageSize))
+	}
+	query.Set("after", s.after)
+	if s.reverse {
+		query.Set("reverse", "true")
+	}
+	return query
 }
 
 // clearProgress erases the progress line, so that other output can take its place.
@@ -126,33 +134,50 @@ func (s *search) print(ctx context.Context, queue string, out *output, all strin
 		var page adminapi.MessageList
 		err := call(ctx, s.client, withQuery(at(adminapi.PeekMessages, queue), query), nil, &page)
 		s.clearProgress()
-		t := table{header: header}
-		for i := 0; i < len(page.Messages) && err == nil; i++ {
-			if m := page.Messages[i]; out.format == "table" {
-				t.add(messageRow(m)...)
-			} else {
-				err = out.stream(m, m.ID)
-			}
+		got := step{len(page.Messages), page.Examined, page.Damaged, page.Next}
+		if err != nil {
+			return got, err
 		}
-		if err == nil && out.format == "table" && (len(t.rows) > 0 || s.filter.IsZero()) {
-			// Pad the cells to the header's widths, so that the columns of all pages line up.
-			for _, row := range t.rows {
-				if len(row) > len(t.header) && t.header != nil {
-					t.header = append(t.header, "DELIVERY")
-				}
-				for i, title := range messageColumns()[:len(row)-1] {
-					row[i] = fmt.Sprintf("%-*s", len(title), row[i])
+
+		if out.format != "table" {
+			for _, m := range page.Messages {
+				if err := out.stream(m, m.ID); err != nil {
+					return got, err
 				}
 			}
-			header = nil
-			err = t.write(out.w)
+			return got, nil
 		}
-		return step{len(page.Messages), page.Examined, page.Damaged, page.Next}, err
+
+		if len(page.Messages) == 0 && !s.filter.IsZero() {
+			return got, nil // a filtered search prints the header with its first match
+		}
+		t := pageTable(header, page.Messages)
+		header = nil
+		return got, t.write(out.w)
 	})
 	if err == nil && s.after != "" {
 		printEscaped(s.std.err, "more messages are available: use %s or --after %s\n", all, s.after)
 	}
 	return err
+}
+
+// pageTable returns the table for one page of messages. The header is nil if an earlier page has printed it.
+func pageTable(header []string, messages []adminapi.Message) table {
+	t := table{header: header}
+	for _, m := range messages {
+		t.add(messageRow(m)...)
+	}
+
+	// Pad the cells to the header's widths, so that the columns of all pages line up.
+	for _, row := range t.rows {
+		if len(row) > len(t.header) && t.header != nil {
+			t.header = append(t.header, "DELIVERY")
+		}
+		for i, title := range messageColumns()[:len(row)-1] {
+			row[i] = fmt.Sprintf("%-*s", len(title), row[i])
+		}
+	}
+	return t
 }
 
 // messageColumns returns the titles for messageRow, padded to the usual width of each column.

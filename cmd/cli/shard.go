@@ -97,6 +97,7 @@ func newShardAddCommand(std streams, c *client) *cobra.Command {
 		add := func() error {
 			return changeShard(ctx, w, adminapi.AddShard, adminapi.AddShardRequest{Shard: &w.shard})
 		}
+
 		// Wait for a shard whose nodes are still starting. For an unknown shard, the broker explains what is missing.
 		before, err := w.await(ctx, starting)
 		if err == nil {
@@ -112,16 +113,18 @@ func newShardAddCommand(std streams, c *client) *cobra.Command {
 		if err != nil || w.noWait {
 			return err
 		}
+
 		s, err := w.await(ctx, func(s adminapi.Shard) string {
 			if s.Partitions == nil {
 				return "waiting until it responds"
 			}
 			return ""
 		})
-		if err == nil {
-			printEscaped(std.out, "shard %d is %s; partitions: %d\n", w.shard, s.State, *s.Partitions)
+		if err != nil {
+			return err
 		}
-		return err
+		printEscaped(std.out, "shard %d is %s; partitions: %d\n", w.shard, s.State, *s.Partitions)
+		return nil
 	})
 }
 
@@ -278,28 +281,38 @@ func changeShard[In any](ctx context.Context, w shardWaiter, op adminapi.Operati
 
 // await polls the shard's status and prints each new result of progress, until that result is "". It outlasts
 // failovers. With --no-wait, it returns at once.
-func (w shardWaiter) await(ctx context.Context, progress func(adminapi.Shard) string) (s adminapi.Shard, _ error) {
-	for printed := ""; !w.noWait; {
+func (w shardWaiter) await(ctx context.Context, progress func(adminapi.Shard) string) (adminapi.Shard, error) {
+	var status adminapi.Shard
+	if w.noWait {
+		return status, nil
+	}
+
+	printed := ""
+	for {
 		var list adminapi.ShardList
-		text := "waiting until the node at --admin has a primary"
-		if err := call(ctx, w.c, adminapi.ListShards, nil, &list); err == nil {
+		var text string
+		err := call(ctx, w.c, adminapi.ListShards, nil, &list)
+		switch {
+		case err == nil:
 			if i := slices.IndexFunc(list.Shards, func(s adminapi.Shard) bool { return s.Shard == w.shard }); i >= 0 {
-				s = list.Shards[i]
+				status = list.Shards[i]
 			}
-			text = progress(s)
-		} else if !hasExitCode(err, exitNotPrimary) {
-			return s, err
+			text = progress(status)
+		case hasExitCode(err, exitNotPrimary):
+			text = "waiting until the node at --admin has a primary"
+		default:
+			return status, err
 		}
 		if text == "" {
-			break
+			return status, nil
 		}
+
 		if text != printed {
 			printEscaped(w.err, "shard %d: %s\n", w.shard, text)
 			printed = text
 		}
 		if !wait.For(ctx.Done(), shardPoll) {
-			return s, ctx.Err()
+			return status, ctx.Err()
 		}
 	}
-	return s, nil
 }

@@ -209,12 +209,15 @@ func (s *brokerStatus) table() (t table) {
 	}
 	t.add("role", s.Role)
 	t.add("health", s.Health)
-	var listeners, nodes, shards []string
+
+	var listeners []string
 	for _, name := range sortedKeys(s.Listeners) {
 		listeners = append(listeners, name+" "+s.Listeners[name])
 	}
 	addWrapped(&t, "listeners", listeners)
-	owner := ""
+
+	var nodes []string
+	owner := "" // in a cluster, the resources below are those of the primary
 	if c := s.Cluster; c != nil {
 		owner = " on " + c.Primary
 		t.add("cluster", fmt.Sprintf("primary %s, epoch %d; node failures tolerated: %d",
@@ -227,6 +230,8 @@ func (s *brokerStatus) table() (t table) {
 		}
 	}
 	addWrapped(&t, "nodes", nodes)
+
+	var shards []string
 	for _, shard := range s.Shards {
 		if shard.Suspended {
 			shard.State = "suspended"
@@ -236,6 +241,7 @@ func (s *brokerStatus) table() (t table) {
 		shards = append(shards, fmt.Sprint(shard.Shard, " ", shard.State))
 	}
 	addWrapped(&t, "shards", shards)
+
 	if all := s.Totals; all != nil {
 		t.add("queues", fmt.Sprintf("%d, and %d internal", all.Queues, all.InternalQueues))
 		t.add("messages", fmt.Sprintf("%d (%d in dead-letter queues)", all.Messages, all.DeadLetters))
@@ -246,6 +252,7 @@ func (s *brokerStatus) table() (t table) {
 		t.add("disk"+owner, diskText(r.Disk))
 		t.add("memory"+owner, usageText(r.Memory.ResidentBytes, r.Memory.LimitBytes))
 	}
+
 	addFirst(&t, "problem", s.Problems)
 	addFirst(&t, "warning", s.Warnings)
 	addFirst(&t, "stopped", s.Stopped)

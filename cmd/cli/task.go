@@ -74,6 +74,7 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 		m.req.Filter = m.filter
 		m.wait = m.wait || !cmd.Flags().Changed("wait")
 	}
+
 	ctx := cmd.Context()
 	// A script needs no --yes for a move, unless the destination would drop messages.
 	filteredByHand := m.req.Filter != nil && isTerminal(m.std.in)
@@ -85,7 +86,8 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 		if err := call(ctx, m.c, at(adminapi.StartTaskDryRun(), source), dryRun, &preview); err != nil {
 			return err
 		}
-		switch what := m.describe(source, preview); {
+		what := m.describe(source, preview)
+		switch {
 		case m.req.DryRun && m.out.format != "table":
 			return m.out.show(preview, table{}, fmt.Sprint(preview.Matched))
 		case m.req.DryRun:
@@ -93,13 +95,13 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 			return nil
 		case preview.Matched == 0 && !preview.Partial:
 			return failf(exitNotFound, "no message in %s matches", source)
-		default:
-			if err := confirm(m.std, what); err != nil {
-				return err
-			}
-			if !preview.Partial {
-				m.req.Count = preview.Matched // never take more than the user has confirmed
-			}
+		}
+
+		if err := confirm(m.std, what); err != nil {
+			return err
+		}
+		if !preview.Partial {
+			m.req.Count = preview.Matched // never take more than the user has confirmed
 		}
 	}
 	if !m.yes && !m.req.Delete {
@@ -107,12 +109,28 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 			return err
 		}
 	}
+
 	var task adminapi.Task
 	if err := call(ctx, m.c, at(adminapi.StartTask, source), m.req, &task); err != nil {
 		return err
 	}
+	if m.wait {
+		ended, err := m.await(ctx, source, task)
+		if err != nil {
+			return err
+		}
+		task = ended
+	}
+
+	showErr := showTasks(m.out, task)
+	taskErr := m.outcome(task) // may print a warning, even if the output failed
+	return cmp.Or(showErr, taskErr)
+}
+
+// await polls a task until it is no longer active, and returns its final state.
+func (m *taskStarter) await(ctx context.Context, source string, task adminapi.Task) (adminapi.Task, error) {
 	reportAt := time.Now().Add(taskReportInterval)
-	for poll := time.Millisecond; m.wait && isActive(task); poll = min(2*poll, maxTaskPoll) {
+	for poll := time.Millisecond; isActive(task); poll = min(2*poll, maxTaskPoll) {
 		if time.Now().After(reportAt) {
 			reportAt = time.Now().Add(taskReportInterval)
 			printEscaped(m.std.err,
@@ -120,19 +138,18 @@ func (m *taskStarter) run(cmd *cobra.Command, source string) error {
 				taken(task), source)
 		}
 		wait.For(ctx.Done(), poll)
+
 		tasks, err := listTasks(ctx, m.c, source)
 		if err != nil {
-			return fmt.Errorf("%w; the task continues, see 'broker task ls %s'", err, source)
+			return task, fmt.Errorf("%w; the task continues, see 'broker task ls %s'", err, source)
 		}
 		i := slices.IndexFunc(tasks, func(other adminapi.Task) bool { return other.ID == task.ID })
 		if i < 0 {
-			return failf(exitNotFound, "the task no longer exists")
+			return task, failf(exitNotFound, "the task no longer exists")
 		}
 		task = tasks[i]
 	}
-	showErr := showTasks(m.out, task)
-	taskErr := m.outcome(task) // may print a warning, even if the output failed
-	return cmp.Or(showErr, taskErr)
+	return task, nil
 }
 
 // describe says what the task would do.

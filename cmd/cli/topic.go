@@ -184,19 +184,23 @@ func newTopicRemoveRetainedCommand(std streams, c *client) *cobra.Command {
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		if *dryRun || !*yes {
 			n, err := c.deleteRetained(cmd.Context(), args[0], true)
-			if err == nil && *dryRun {
-				printEscaped(std.out, "Retained messages that would be deleted: %d\n", n)
-			} else if err == nil && n > 0 {
-				err = confirm(std, fmt.Sprintf("delete the retained messages that match %s (%d now)", args[0], n))
-			}
-			if err != nil || *dryRun {
+			if err != nil {
 				return err
+			}
+			if *dryRun {
+				printEscaped(std.out, "Retained messages that would be deleted: %d\n", n)
+				return nil
 			}
 			if n == 0 { // nothing was confirmed, so nothing that has arrived since may be deleted
 				printEscaped(std.out, "Retained messages deleted: 0\n")
 				return nil
 			}
+			what := fmt.Sprintf("delete the retained messages that match %s (%d now)", args[0], n)
+			if err := confirm(std, what); err != nil {
+				return err
+			}
 		}
+
 		n, err := c.deleteRetained(cmd.Context(), args[0], false)
 		if err == nil || n > 0 {
 			printEscaped(std.out, "Retained messages deleted: %d\n", n)

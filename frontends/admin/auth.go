@@ -107,6 +107,7 @@ func (s *Server) guard(rt route) http.Handler {
 			rt.handler.ServeHTTP(w, r)
 			return
 		}
+
 		err := s.identify(r, c)
 		if err == nil {
 			err = s.checkOrigin(c) // a login makes an empty node fetch the definitions
@@ -118,6 +119,7 @@ func (s *Server) guard(rt route) http.Handler {
 			s.respond(w, r, 0, nil, err)
 			return
 		}
+
 		// The share of connections does not apply here, because a full listener closes idle connections.
 		_ = from.conn.LogIn(memoryUserPrefix+c.principal.Name, nil)
 		if !c.peer && s.access.callerRole(c) == adminapi.RoleMonitor {
@@ -129,6 +131,7 @@ func (s *Server) guard(rt route) http.Handler {
 			}
 			defer s.monitors.add(c.principal.Name, -1)
 		}
+
 		// Cancel the request if its user loses access while it runs. Routes that require the admin role are never
 		// canceled this way, because they include backups and cluster operations, which must not be interrupted
 		// halfway.

@@ -208,30 +208,9 @@ func (im *definitionsImport) add(list string, i int, ops ...definitions.Op) {
 func (im *definitionsImport) planAccess() error {
 	im.out.Passwords = map[string]string{}
 	im.out.Secrets = map[string]string{}
-	for i, u := range im.file.Users {
-		if !u.HasPassword && u.Role == "" && !u.Disabled {
-			return im.text.locate(fmt.Sprint("/users/", i),
-				fmt.Errorf("%w: user %.200q needs has_password, a role or disabled", definitions.ErrInvalid, u.Name))
-		}
-		if u.HasPassword && !im.has(definitions.KindUser, u.Name) {
-			op, password, err := im.passwordOp(u.Name, "")
-			if err != nil {
-				return im.text.locate(fmt.Sprint("/users/", i), err)
-			}
-			op.Create = true
-			im.out.Passwords[u.Name] = password
-			im.out.NewUsers = append(im.out.NewUsers, u.Name)
-			im.add("users", i, op)
-		}
-		im.add("users", i, roleOps(u.Name, u.Role)...)
-		if u.Disabled {
-			if name, ok := clientName(u.Name); ok && !im.has(definitions.KindDisabled, u.Name) {
-				im.out.Warnings = append(im.out.Warnings,
-					"disabling "+u.Name+" blocks only the admin API; to block messaging clients too, disable "+name)
-			}
-			im.add("users", i, definitions.Put(definitions.KindDisabled, u.Name, definitions.Disabled{}))
-		} else if im.has(definitions.KindDisabled, u.Name) {
-			im.out.Warnings = append(im.out.Warnings, "user "+u.Name+" stays disabled; see 'broker user enable'")
+	for i := range im.file.Users {
+		if err := im.planUser(i); err != nil {
+			return im.text.locate(fmt.Sprint("/users/", i), err)
 		}
 	}
 	if err := im.planAccessKeys(); err != nil {
@@ -242,6 +221,37 @@ func (im *definitionsImport) planAccess() error {
 	}
 	for i, q := range im.file.Quotas {
 		im.add("quotas", i, quotaOp(q))
+	}
+	return nil
+}
+
+// planUser plans the password, role and disabled state of the file's user at index i.
+func (im *definitionsImport) planUser(i int) error {
+	user := im.file.Users[i]
+	if !user.HasPassword && user.Role == "" && !user.Disabled {
+		return fmt.Errorf("%w: user %.200q needs has_password, a role or disabled", definitions.ErrInvalid, user.Name)
+	}
+
+	if user.HasPassword && !im.has(definitions.KindUser, user.Name) {
+		op, password, err := im.passwordOp(user.Name, "")
+		if err != nil {
+			return err
+		}
+		op.Create = true
+		im.out.Passwords[user.Name] = password
+		im.out.NewUsers = append(im.out.NewUsers, user.Name)
+		im.add("users", i, op)
+	}
+	im.add("users", i, roleOps(user.Name, user.Role)...)
+
+	if user.Disabled {
+		if name, ok := clientName(user.Name); ok && !im.has(definitions.KindDisabled, user.Name) {
+			im.out.Warnings = append(im.out.Warnings,
+				"disabling "+user.Name+" blocks only the admin API; to block messaging clients too, disable "+name)
+		}
+		im.add("users", i, definitions.Put(definitions.KindDisabled, user.Name, definitions.Disabled{}))
+	} else if im.has(definitions.KindDisabled, user.Name) {
+		im.out.Warnings = append(im.out.Warnings, "user "+user.Name+" stays disabled; see 'broker user enable'")
 	}
 	return nil
 }

@@ -138,45 +138,54 @@ func (s *Server) shardFacts(ctx context.Context, a *backend, name string) (out e
 		out.Plugins = s.options.ExplainQueue(name)
 	}
 	if !a.suspended() {
-		if out.Facts, err = a.engine.Explain(name); err != nil && !errors.Is(err, core.ErrNoQueue) {
+		out.Facts, err = a.engine.Explain(name)
+		if err != nil && !errors.Is(err, core.ErrNoQueue) {
 			return out, err
 		}
 	}
+	queueMissing := err != nil
+
 	internal := a.client.ReservedQueue(name)
-	if err == nil && !internal && a.engine.Consumers(name) == 0 {
+	if !queueMissing && !internal && a.engine.Consumers(name) == 0 {
 		return out, nil // no connection can have a subscription
 	}
+	out.Subscriptions = s.subscriptionsTo(a, name)
+	if internal && out.Number == core.HomeShard {
+		out.Offline, err = a.sessions.findOffline(ctx, name)
+		return out, err
+	}
+	return out, nil
+}
+
+// subscriptionsTo returns up to maxExplainedSubscriptions subscriptions of this node's connections to a queue.
+func (s *Server) subscriptionsTo(a *backend, queue string) (found []explain.Subscription) {
+	isInternal := func(sub plugins.Subscription) bool { return a.client.ReservedQueue(sub.Queue) }
 	for _, c := range s.conns.matching(clientFilter{}) {
 		info, _ := c.Info() // a connection that cannot be described has no subscriptions
 		// An MQTT session lists its queue once for each topic filter, with the counts in the first.
 		listed := false
 		for _, sub := range info.Subscriptions {
 			duplicate := listed && sub.Description.ID == ""
-			if sub.Queue == name && !duplicate && len(out.Subscriptions) < maxExplainedSubscriptions {
-				receiver := inspect.Client{
-					Connection: c.ID(),
-					Protocol:   c.Protocol(),
-					User:       info.Principal.Name,
-					ClientID:   inspect.ShortID(info.ClientID),
-					Remote:     info.Remote,
-				}
-				volatile := slices.ContainsFunc(info.Subscriptions, func(o plugins.Subscription) bool {
-					return a.client.ReservedQueue(o.Queue)
-				})
-				out.Subscriptions = append(out.Subscriptions, explain.Subscription{
-					Subscription: sub,
-					Receiver:     receiver,
-					Volatile:     volatile,
-				})
-				listed = true
+			if sub.Queue != queue || duplicate || len(found) >= maxExplainedSubscriptions {
+				continue
 			}
+
+			receiver := inspect.Client{
+				Connection: c.ID(),
+				Protocol:   c.Protocol(),
+				User:       info.Principal.Name,
+				ClientID:   inspect.ShortID(info.ClientID),
+				Remote:     info.Remote,
+			}
+			found = append(found, explain.Subscription{
+				Subscription: sub,
+				Receiver:     receiver,
+				Volatile:     slices.ContainsFunc(info.Subscriptions, isInternal),
+			})
+			listed = true
 		}
 	}
-	if internal && out.Number == core.HomeShard {
-		out.Offline, err = a.sessions.findOffline(ctx, name)
-		return out, err
-	}
-	return out, nil
+	return found
 }
 
 // findOffline returns the session with the given ID, or nil unless it exists and has no connection.

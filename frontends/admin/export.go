@@ -209,21 +209,27 @@ func parseExported(line []byte, queue *settings.QueueConfig) (out core.Message, 
 	invalid := func(format string, args ...any) (core.Message, error) {
 		return out, fmt.Errorf("%w: %s", core.ErrInvalidArgument, fmt.Sprintf(format, args...))
 	}
+
 	var m *adminapi.ExportedMessage
-	if err := decode(line, &m); errors.Is(err, json.ErrUnknownName) {
+	err = decode(line, &m)
+	switch {
+	case errors.Is(err, json.ErrUnknownName):
 		return out, fmt.Errorf("%w; use the format of an export, not of a peek", err)
-	} else if err != nil {
+	case err != nil:
 		return out, err
-	} else if m == nil {
+	case m == nil:
 		return invalid("unexpected JSON null")
 	}
+
 	common := adminapi.NewMessage{
 		Body: m.Body, BodyBase64: m.BodyBase64, Priority: m.Priority, Delay: &m.Delay,
 		Group: string(m.Group), DedupID: string(m.DedupID), ContentType: string(m.ContentType),
 	}
-	if out, err = coreMessage(common); err != nil {
+	out, err = coreMessage(common)
+	if err != nil {
 		return out, err
 	}
+
 	origin := slices.Index(originNames(), m.Protocol)
 	id, validID := inspect.ParseID(m.ID)
 	switch {
@@ -236,6 +242,7 @@ func parseExported(line []byte, queue *settings.QueueConfig) (out core.Message, 
 	case m.PriorReceives > 0 && m.DeadLetter == nil:
 		return invalid("prior_receives requires dead_letter")
 	}
+
 	out.ID = id
 	out.Topic = m.Topic
 	if m.Protocol != "" {
@@ -247,25 +254,31 @@ func parseExported(line []byte, queue *settings.QueueConfig) (out core.Message, 
 	if queue.Kind == settings.KindFIFO && !queue.ContentDedup {
 		out.DedupID = cmp.Or(out.DedupID, m.ID) // as in a move
 	}
+
 	if d := m.DeadLetter; d != nil {
 		reason, err := parseEnum[core.DeadLetterReason]("reason", d.Reason, inspect.ReasonNames()[1:])
 		if err != nil {
 			return invalid("dead_letter: %v", err)
-		} else if !settings.ValidQueueName(d.Source) {
+		}
+		if !settings.ValidQueueName(d.Source) {
 			return invalid("dead_letter: the source %.100q is not a queue name", d.Source)
 		}
 		out.Imported = &message.ImportedDeadLetter{PriorReceives: m.PriorReceives}
 		out.Imported.DeadLetter = core.DeadLetter{
 			Source:  d.Source,
-			Reason:  reason + 1,
+			Reason:  reason + 1, // the first name was skipped above
 			FirstAt: max(d.At.UnixMilli(), 0),
 		}
 	}
+
 	out.Attributes = make([]core.Attribute, len(m.Attributes))
-	for i := 0; i < len(m.Attributes) && err == nil; i++ {
-		out.Attributes[i], err = importedAttribute(m.Attributes[i], m.Protocol == "")
+	for i, attribute := range m.Attributes {
+		out.Attributes[i], err = importedAttribute(attribute, m.Protocol == "")
+		if err != nil {
+			return out, err
+		}
 	}
-	return out, err
+	return out, nil
 }
 
 // importedAttribute converts x to the core's type. A user attribute of a message that no protocol has published must follow

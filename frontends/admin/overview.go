@@ -218,22 +218,28 @@ func topQueues(
 		trimmed = true
 	}
 	visit := func(a core.Activity) {
-		if r := rank(a); limit > 0 && (!trimmed || compareRanked(&r, &kept[limit-1]) < 0) {
-			if kept = append(kept, r); len(kept) == 2*limit {
-				trim()
-			}
-		} else {
+		r := rank(a)
+		mayBeKept := limit > 0 && (!trimmed || compareRanked(&r, &kept[limit-1]) < 0)
+		if !mayBeKept {
 			bestOmitted = max(bestOmitted, r.score)
+			return
+		}
+		kept = append(kept, r)
+		if len(kept) == 2*limit {
+			trim()
 		}
 	}
+
 	totals, err := e.Survey(ctx, visit)
 	trim()
+	if err != nil || limit <= 0 || totals.MaxSkipped <= 0 {
+		return kept, totals, err
+	}
+
 	// Read storage only if a queue that the survey skipped can have a higher score than one of the result, and than all
 	// omitted queues. Otherwise, a large fleet of offline sessions would cause a read on every call.
-	mayRank := func(skipped core.Activity) bool {
-		return len(kept) < limit || rank(skipped).score > max(kept[limit-1].score, bestOmitted)
-	}
-	if err == nil && limit > 0 && totals.MaxSkipped > 0 && mayRank(core.Activity{Messages: totals.MaxSkipped}) {
+	largestSkipped := core.Activity{Messages: totals.MaxSkipped}
+	if len(kept) < limit || rank(largestSkipped).score > max(kept[limit-1].score, bestOmitted) {
 		kept = nil
 		trimmed = false
 		err = e.SurveyRange(ctx, "", "", visit)

@@ -155,51 +155,58 @@ func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
 	if err := decode(b, &req); err != nil {
 		return 0, nil, err
 	}
+
 	ctx := r.Context()
-	o := moveOptions(&req, r.PathValue("queue"))
-	source, err := a.describeQueue(ctx, o.Source)
-	names := []string{o.Destination}
-	if err == nil && o.Destination == "" {
-		names, err = a.client.Sources(ctx, o.Source, "", maxListedSources)
+	move := moveOptions(&req, r.PathValue("queue"))
+	toSources := move.Destination == "" // each message returns to the queue that dead-lettered it
+	source, err := a.describeQueue(ctx, move.Source)
+	destinations := []string{move.Destination}
+	if err == nil && toSources {
+		destinations, err = a.client.Sources(ctx, move.Source, "", maxListedSources)
 	}
-	if err != nil || o.Delete {
+	if err != nil || move.Delete {
 		return http.StatusOK, adminapi.DiscardEstimate{}, err
 	}
+
 	var losses []inspect.Loss
 	partial := false
-	for _, name := range names {
+	for _, name := range destinations {
 		q, err := a.client.Queue(ctx, name)
-		filteredOut := o.Destination == "" && cmp.Or(o.Filter.Source, name) != name
+		filteredOut := toSources && move.Filter.Source != "" && move.Filter.Source != name
 		if err != nil || !q.Config.DropsOldest() || filteredOut {
 			continue // startTask reports a missing destination
 		}
-		st, err := a.client.Stats(ctx, name)
+		stats, err := a.client.Stats(ctx, name)
 		if err != nil {
 			return 0, nil, err
 		}
 		excess := func(added int64) inspect.Loss {
 			averageBytes := source.Stats.Bytes / max(source.Stats.Messages, 1)
-			setting, n := q.Config.Excess(st.Messages+added, st.InFlight, st.Bytes+added*averageBytes)
+			setting, n := q.Config.Excess(stats.Messages+added, stats.InFlight, stats.Bytes+added*averageBytes)
 			return inspect.Loss{Queue: name, Setting: setting, Messages: n}
 		}
 		if excess(source.Stats.Messages).Messages == 0 {
 			continue
 		}
+
+		// Count the messages that would reach this destination. Only a filter requires reading them.
 		moved := adminapi.TaskPreview{
-			Matched: min(source.Stats.Ready+source.Stats.Blocked, cmp.Or(o.Limit, source.Stats.Messages)),
+			Matched: min(source.Stats.Ready+source.Stats.Blocked, cmp.Or(move.Limit, source.Stats.Messages)),
 		}
-		part := o
-		if o.Destination == "" {
+		part := move
+		if toSources {
 			part.Filter.Source = name
 			part.Filter.IDs = nil
 			// previewTask fails for the ID of another source's message.
-			part.Limit = cmp.Or(o.Limit, int64(len(o.Filter.IDs)))
+			part.Limit = cmp.Or(move.Limit, int64(len(move.Filter.IDs)))
 		}
 		if !part.Filter.IsZero() {
-			if moved, err = a.previewTask(ctx, &part, true); err != nil {
+			moved, err = a.previewTask(ctx, &part, true)
+			if err != nil {
 				return 0, nil, err
 			}
 		}
+
 		losses = append(losses, excess(moved.Matched))
 		partial = moved.Partial
 		if partial {

@@ -230,6 +230,7 @@ func (a *backend) describeQueues(ctx context.Context, names ...string) ([]admina
 	if a.shards != nil && len(names) > 0 {
 		remote = a.shards.Reports(ctx, names)
 	}
+
 	queues := make([]adminapi.Queue, 0, len(names))
 	for i, name := range names {
 		q, err := a.client.Queue(ctx, name)
@@ -243,6 +244,7 @@ func (a *backend) describeQueues(ctx context.Context, names ...string) ([]admina
 		if err != nil {
 			return nil, err
 		}
+
 		sum := own
 		for _, reports := range remote {
 			sum.Add(reports[i])
@@ -254,6 +256,8 @@ func (a *backend) describeQueues(ctx context.Context, names ...string) ([]admina
 		out.Consumers = sum.Consumers
 		out.Stats = apiStats(sum)
 		out.Internal = a.client.ReservedQueue(name)
+
+		// A partition has no counts if its shard is suspended or did not respond.
 		var counts []adminapi.PartitionCounts
 		for _, shard := range q.Placement.Partitions {
 			if shard == a.engine.Shard() && !a.suspended() {

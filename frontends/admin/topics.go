@@ -31,11 +31,13 @@ func (a *backend) listBindings(r *http.Request) (int, any, error) {
 	if kind != "" && kind != "queue" && kind != "subscription" {
 		return 0, nil, fmt.Errorf("%w: invalid kind %.100q: use queue or subscription", errBadRequest, kind)
 	}
+
 	size := scanPage
 	if p.defaultOrder && p.search == "" && kind == "" {
-		size = p.limit + 1
+		size = p.limit + 1 // nothing is filtered or sorted, so one read fills the page
 	}
-	for after, more := p.start(), true; more; {
+	after := p.start()
+	for more := true; more; {
 		got, err := a.client.Bindings(r.Context(), queue, after, size)
 		if err != nil {
 			return 0, nil, withQueueName(err, queue)
@@ -46,16 +48,19 @@ func (a *backend) listBindings(r *http.Request) (int, any, error) {
 			if queue == "" {
 				after = b.After()
 			}
-			if a.client.ReservedQueue(b.Queue) {
+
+			internal := a.client.ReservedQueue(b.Queue)
+			if internal {
 				b.Filter = match.HideToken(b.Filter)
 			}
-			ofKind := kind == "" || a.client.ReservedQueue(b.Queue) == (kind == "subscription")
+			ofKind := kind == "" || internal == (kind == "subscription")
 			if ofKind && p.matches(b.Filter, b.Queue) {
 				more = p.add(bindingKey(b, p.sort, after), apiBinding(b))
 			}
 		}
 		more = more && len(got) == size
 	}
+
 	var list adminapi.BindingList
 	list.Bindings, list.Next = p.page()
 	return http.StatusOK, list, nil

@@ -280,49 +280,63 @@ func (r *outboxRunner) post(
 	}
 	req.ContentLength = int64(p.length)
 	req.GetBody = func() (io.ReadCloser, error) { return p.open(ctx) }
-	if req.Body, err = req.GetBody(); err != nil {
-		return true, err
-	}
-	const topicHeader = "X-Amz-Sns-Topic-Arn"
-	h := req.Header
-	h.Set(topicHeader, sub.topic.settings.Load().arn) // unless the message has its own
-	err = p.use(ctx, func(m *core.Stored) {
-		for a := range m.Attributes {
-			if a.Kind == core.AttributeSystem && strings.HasPrefix(a.Name, headerAttribute) {
-				h.Set(a.Name, string(a.Value))
-			} else if a.Kind == core.AttributeSystem &&
-				a.Name == traceAttribute &&
-				!bytes.ContainsAny(a.Value, "\r\n") {
-				h.Set("X-Amzn-Trace-Id", string(a.Value))
-			}
-		}
-	})
+	req.Body, err = req.GetBody()
 	if err != nil {
 		return true, err
 	}
-	if h.Get(awswire.DeliveryHeader) != typeSubscribe {
-		h.Set("X-Amz-Sns-Subscription-Arn", sub.arn(h.Get(topicHeader)))
+	contentType := policy.Request.ContentType
+	if len(d.Topic) == 0 { // a confirmation
+		contentType = defaultContentType
 	}
-	h.Set("User-Agent", "Amazon Simple Notification Service Agent") // some endpoints check it
-	h.Set("Accept-Encoding", "gzip,deflate")
-	h.Set("Connection", "Keep-Alive")
-	h.Set("Content-Type", policy.Request.ContentType)
-	if len(d.Topic) == 0 {
-		h.Set("Content-Type", defaultContentType)
+	if err := setPostHeaders(ctx, req.Header, sub, p, contentType); err != nil {
+		return true, err
 	}
+
 	resp, err := r.client.Load().Do(req)
 	if failed, ok := errors.AsType[*url.Error](err); ok {
 		return true, failed.Err // without the URL, which may hold a secret
-	} else if err != nil {
+	}
+	if err != nil {
 		return true, err
 	}
 	defer resp.Body.Close()
+
 	_, _ = io.CopyN(io.Discard, resp.Body, 4<<10) // so that the connection can be reused
 	if resp.StatusCode/100 == 2 {
 		return false, nil
 	}
 	retry = resp.StatusCode >= 500 || resp.StatusCode == http.StatusTooManyRequests
 	return retry, fmt.Errorf("the endpoint responded with status %d", resp.StatusCode)
+}
+
+// setPostHeaders sets the headers that are stored with the message, and those that SNS adds to every request.
+func setPostHeaders(ctx context.Context, h http.Header, sub *subscription, p *payload, contentType string) error {
+	const topicHeader = "X-Amz-Sns-Topic-Arn"
+	h.Set(topicHeader, sub.topic.settings.Load().arn) // unless the message has its own
+	err := p.use(ctx, func(m *core.Stored) {
+		for a := range m.Attributes {
+			if a.Kind != core.AttributeSystem {
+				continue
+			}
+			if strings.HasPrefix(a.Name, headerAttribute) {
+				h.Set(a.Name, string(a.Value))
+			} else if a.Name == traceAttribute && !bytes.ContainsAny(a.Value, "\r\n") {
+				h.Set("X-Amzn-Trace-Id", string(a.Value))
+			}
+		}
+	})
+	if err != nil {
+		return err
+	}
+
+	if h.Get(awswire.DeliveryHeader) != typeSubscribe {
+		h.Set("X-Amz-Sns-Subscription-Arn", sub.arn(h.Get(topicHeader)))
+	}
+	h.Set("User-Agent", "Amazon Simple Notification Service Agent") // some endpoints check it
+	h.Set("Accept-Encoding", "gzip,deflate")
+	h.Set("Connection", "Keep-Alive")
+	h.Set("Content-Type", contentType)
+	return nil
 }
 
 // giveUp moves a message to the subscription's dead-letter queue, or counts it as discarded. It returns false if the message

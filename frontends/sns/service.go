@@ -425,14 +425,17 @@ func (s *service) sweep(ctx context.Context) {
 	if err != nil {
 		return
 	}
-	var chores []func()
+
+	// Collect the steps first. Each may wait for a commit, so the lock is released between them to let requests run.
+	var steps []func()
 	s.mu.Lock()
 	s.applyDeclared(ctx)
 	used := make(map[string]bool) // a listed queue cannot belong to a later subscription, because IDs are not reused
 	for id, sub := range s.subscriptions {
 		used[sub.queue] = true
-		if sub.State != stateConfirmed && !sub.Declared && s.host.Now().UnixMilli() >= sub.TokenExpires {
-			chores = append(chores, func() {
+		expired := sub.State != stateConfirmed && !sub.Declared && s.host.Now().UnixMilli() >= sub.TokenExpires
+		if expired {
+			steps = append(steps, func() {
 				if s.subscriptions[id] == sub {
 					_ = s.deleteSubscription(ctx, s.broker, sub)
 				}
@@ -440,21 +443,25 @@ func (s *service) sweep(ctx context.Context) {
 		}
 	}
 	for _, name := range s.names {
-		if _, found := slices.BinarySearch(queues, fifoQueues+name); isFIFO(name) && !found {
-			chores = append(chores, func() { _ = s.repairTopic(ctx, name) })
+		_, hasQueue := slices.BinarySearch(queues, fifoQueues+name)
+		if isFIFO(name) && !hasQueue {
+			steps = append(steps, func() { _ = s.repairTopic(ctx, name) })
 		}
 	}
 	s.mu.Unlock()
+
 	for _, name := range queues {
-		chores = append(chores, func() {
-			if s.topic(strings.TrimPrefix(name, fifoQueues)) == nil && !used[name] {
+		steps = append(steps, func() {
+			leftover := s.topic(strings.TrimPrefix(name, fifoQueues)) == nil && !used[name]
+			if leftover {
 				s.deleteQueue(ctx, name)
 			}
 		})
 	}
-	for _, chore := range chores { // each may wait for a commit, so let requests run between them
+
+	for _, step := range steps {
 		s.mu.Lock()
-		chore()
+		step()
 		s.mu.Unlock()
 	}
 }

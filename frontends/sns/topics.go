@@ -83,30 +83,33 @@ func (r topicRecord) clone() topicRecord {
 
 // set validates and stores an attribute. An empty value restores the default.
 func (r *topicRecord) set(name, value string) (err error) {
-	oneOf := func(allowed ...string) {
-		if value != "" && !slices.Contains(allowed, value) {
-			err = invalid("%s: Invalid value [%s]. Must be %s.", name, value, strings.Join(allowed, " or "))
+	oneOf := func(allowed ...string) error {
+		if value == "" || slices.Contains(allowed, value) {
+			return nil
 		}
+		return invalid("%s: Invalid value [%s]. Must be %s.", name, value, strings.Join(allowed, " or "))
 	}
+
 	switch name {
 	case attrFIFO: // the name decides
 		value = strings.ToLower(value)
-		oneOf(strconv.FormatBool(isFIFO(r.Name)))
-		return err
+		return oneOf(strconv.FormatBool(isFIFO(r.Name)))
 	case attrContentDedup:
 		value = strings.ToLower(value)
-		oneOf("true", "false")
+		err = oneOf("true", "false")
 		if value == "false" {
 			value = ""
 		}
 	case attrThroughputScope:
-		oneOf("Topic", "MessageGroup")
+		err = oneOf("Topic", "MessageGroup")
 	case attrSignatureVersion:
-		oneOf("1", "2")
+		err = oneOf("1", "2")
 	case "TracingConfig":
-		oneOf("PassThrough", "Active")
+		err = oneOf("PassThrough", "Active")
 	case attrMaxBytes:
-		if n, _ := strconv.Atoi(value); value != "" && (n < minMaxBytes || n > maxMaxBytes) {
+		n, _ := strconv.Atoi(value)
+		outOfRange := n < minMaxBytes || n > maxMaxBytes
+		if value != "" && outOfRange {
 			err = invalid("%s: Invalid value [%s]. Must be from %d to %d.", name, value, minMaxBytes, maxMaxBytes)
 		}
 	case attrPolicy:
@@ -114,7 +117,8 @@ func (r *topicRecord) set(name, value string) (err error) {
 	case attrDeliveryPolicy:
 		value, err = normalizeTopicDelivery(value)
 	case "ArchivePolicy":
-		if value = strings.Trim(value, "{} \n"); value != "" {
+		value = strings.Trim(value, "{} \n")
+		if value != "" {
 			err = invalid("%s: Archiving and replay are not supported.", name)
 		}
 	default:
@@ -124,9 +128,12 @@ func (r *topicRecord) set(name, value string) (err error) {
 			err = invalid("%s", name)
 		}
 	}
-	if (name == attrContentDedup || name == attrThroughputScope) && value != "" && !isFIFO(r.Name) {
+
+	fifoOnly := name == attrContentDedup || name == attrThroughputScope
+	if fifoOnly && value != "" && !isFIFO(r.Name) {
 		err = invalid("%s: The attribute applies only to FIFO topics.", name)
 	}
+
 	r.Attributes[name] = value
 	if value == "" {
 		delete(r.Attributes, name)

@@ -134,6 +134,7 @@ func (req *request) dispatchQuery() (string, error) {
 		// ReceiveMessage would lease messages that the client never sees.
 		return "", req.noAction()
 	}
+
 	path := req.http.Path()
 	if name == nil && isPeekPath(path) {
 		name = text(peekedAction)
@@ -145,16 +146,18 @@ func (req *request) dispatchQuery() (string, error) {
 	if !known {
 		return "", notValidHere(string(name))
 	}
-	reads := strings.HasPrefix(a.name, "Get") || strings.HasPrefix(a.name, "List")
+
+	readOnly := strings.HasPrefix(a.name, "Get") || strings.HasPrefix(a.name, "List")
 	if isPeekPath(path) {
-		reads = reads || a.name == peekedAction
+		readOnly = readOnly || a.name == peekedAction
 		a = peekAction(a)
 		path = path[len(peekPath):]
 	}
 	if original := req.http.URI().PathOriginal(); bytes.ContainsAny(original, "%.") {
 		path = bytes.TrimPrefix(original, []byte(peekPath)) // queueName decodes it, after it has found the name
 	}
-	if req.mayBeEmbedded() && !reads {
+
+	if req.mayBeEmbedded() && !readOnly {
 		return a.name, fail(faultAccessDenied, textCrossSite)
 	}
 	if a.service && isQueuePath(path) {

@@ -56,6 +56,7 @@ func peekMessages(req *request) error {
 	if err != nil {
 		return err
 	}
+
 	wanted := nameAll
 	if q.Config.Kind != settings.KindFIFO {
 		wanted &^= nameSequenceNumber
@@ -63,33 +64,38 @@ func peekMessages(req *request) error {
 	req.params.messageNames = append(req.params.messageNames[:0], text("All"))
 	w := &req.response
 	w.open(peekedAction)
+
 	shown := 0
 	size := 0
+	full := func() bool { return shown == maxPeekMessages || size > maxReceiveBytes }
+	hidesGroups := q.Config.Kind == settings.KindFIFO && states&stateInFlight == 0
 	var pos core.PeekPos
 	var hiddenGroup []byte // a FIFO queue lists the messages of a group together
 	for read := 0; read < maxPeekRead; read += maxPeekPage {
 		page, next, err := req.client.Peek(uncancelable(), name, pos, maxPeekPage)
-		if err == nil {
-			err = req.checkRevoked()
-		}
 		if err != nil {
+			return err
+		}
+		if err := req.checkRevoked(); err != nil {
 			return err
 		}
 		pageBytes := core.PeekedBytes(page)
 		if !req.reservation.Account.TryReserve(pageBytes) {
 			return fail(faultUnavailable, textShortOfMemory)
 		}
+
 		for i := range page {
 			p := &page[i]
 			state := peekedState(&q, p, req.server.broker.Now())
-			if p.InFlight && q.Config.Kind == settings.KindFIFO && states&stateInFlight == 0 {
+			if p.InFlight && hidesGroups {
 				hiddenGroup = append(hiddenGroup[:0], p.Group...)
 			}
 			inHiddenGroup := state == stateReady && len(p.Group) > 0 && bytes.Equal(p.Group, hiddenGroup)
 			hidden := state&states == 0 || inHiddenGroup
-			if hidden || shown == maxPeekMessages || size > maxReceiveBytes {
+			if hidden || full() {
 				continue
 			}
+
 			if shown == 0 {
 				w.beginList("Messages")
 			}
@@ -98,13 +104,16 @@ func peekMessages(req *request) error {
 			shown++
 			size += p.SizeBytes()
 		}
+
+		// The response now holds the messages, so charge its buffer instead of the page.
 		req.hold(int64(cap(w.b)) - req.held)
 		req.reservation.Account.Add(-pageBytes)
-		if next == pos || shown == maxPeekMessages || size > maxReceiveBytes {
+		if next == pos || full() {
 			break
 		}
 		pos = next
 	}
+
 	if shown > 0 {
 		w.endList()
 	} else {

@@ -78,11 +78,11 @@ func convertACL(plugin *element, users map[string]*user, declared []pattern, vir
 		namesGroup := slices.ContainsFunc(grants, func(g grant) bool { return g.group == name })
 		var rules []string
 		for _, g := range own {
+			needsUserRules := name == anonymous || namesGroup || strings.ContainsFunc(name+g.group, unicode.IsSpace)
 			switch {
 			case g.needsAdmin(grants):
 				rules = appendNew(rules, publishRules(g, own, declared, name)...)
-			// No member line can say this.
-			case name == anonymous || namesGroup || strings.ContainsFunc(name+g.group, unicode.IsSpace):
+			case needsUserRules: // a member line cannot express this membership
 				rules = appendNew(rules, g.rules()...)
 			default:
 				members[g.group] = appendNew(members[g.group], "member "+name)
@@ -94,8 +94,10 @@ func convertACL(plugin *element, users map[string]*user, declared []pattern, vir
 		if name != anonymous {
 			lines = append(lines, "", "user "+name)
 		}
-		lines = append(append(lines, rules...), temporaryRule(temporary, name, groups))
+		lines = append(lines, rules...)
+		lines = append(lines, temporaryRule(temporary, name, groups))
 	}
+
 	lines = append(lines, groupSections(grants, members)...)
 	lines = append(lines, "",
 		"# Queue wildcards must not reach the durable subscriptions of other users.", "user *", "queue deny dsub/*")
@@ -192,13 +194,14 @@ func consumerRules(v virtualTopic, own []grant, name string) (rules []string) {
 		if !topics.expressible() {
 			continue
 		}
-		subscribes := granted(own, "read", topics)
+		maySubscribe := granted(own, "read", topics)
+
 		for _, creatable := range within(own, "manage", readable.pattern) {
 			fed := v.topics(creatable.pattern)
 			if !fed.expressible() {
 				continue
 			}
-			if !subscribes {
+			if !maySubscribe {
 				rules = append(rules, "topic read "+fed.filter())
 				readable.at.note(Changed,
 					"authorizationEntry: the users who may create and read %s may also subscribe to %s",
@@ -220,7 +223,8 @@ func consumerRules(v virtualTopic, own []grant, name string) (rules []string) {
 					describeUser(name), creatable.name)
 			}
 		}
-		if !subscribes && !granted(own, "manage", readable.pattern) {
+
+		if !maySubscribe && !granted(own, "manage", readable.pattern) {
 			rules = append(rules, "# topic read "+topics.filter())
 			readable.at.note(Changed, "authorizationEntry: %s CANNOT CONSUME from %s without read on the topics %s; "+
 				"to allow that, uncomment the rule in the file acl", describeUser(name), readable.name, topics.name)

@@ -40,15 +40,19 @@ func (c *converter) destinations() {
 	r := routing{queues: map[string]yaml.MapSlice{}}
 	declared := c.broker.child("destinations")
 	for _, p := range declared.listed() {
-		if !p.topic && p.wild() {
+		if p.topic {
+			continue
+		}
+		if p.wild() {
 			declared.note(NotSupported, "the queue %s: a queue's name cannot have wildcards", p.name)
-		} else if !p.topic {
+		} else {
 			r.declare(p.name)
 		}
 	}
 	for _, e := range declared.all("topic") {
 		e.note(NotNeeded, "topic %s: topics need no declaration", e.raw("physicalName"))
 	}
+
 	interceptors := c.broker.child("destinationInterceptors")
 	for _, e := range interceptors.all("bean", "ref") {
 		e.fail(mayRestrictAccess, e.label())
@@ -70,21 +74,24 @@ func (c *converter) destinations() {
 			}
 		}
 	}
+
 	if len(r.queues) > 0 {
 		c.set("queues", r.queues)
 	}
 	if len(r.bindings) > 0 {
 		c.set("topics.bindings", r.bindings)
 	}
+
 	c.virtual = r.virtual
-	if len(r.virtual) > 0 {
+	switch {
+	case len(r.virtual) > 0:
 		c.set("topics.virtual", r.virtual)
-	} else if interceptors != nil {
+	case interceptors != nil:
 		interceptors.note(Changed,
 			"destinationInterceptors: the default rule for Consumer.*.VirtualTopic.> stays in effect")
-	} else if c.broker.flag("useVirtualTopics", true) {
+	case c.broker.flag("useVirtualTopics", true):
 		c.virtual = defaultVirtualTopics()
-	} else {
+	default:
 		c.broker.note(Changed, "useVirtualTopics: the default rule for Consumer.*.VirtualTopic.> stays in effect")
 	}
 }

@@ -46,6 +46,26 @@ func (c *converter) consumerQueues() (list []pattern) {
 
 // network converts the network connectors to bridges.
 func (c *converter) network() {
+	remotes := c.remoteSettings(c.mergedRemotes())
+	if len(remotes) == 0 {
+		return
+	}
+
+	c.set("bridge.site", identifier(c.broker.get("brokerName", "localhost")))
+	c.set("bridge.remotes", remotes)
+	if !slices.Contains(c.frontends, "amqp") {
+		c.broker.note(Changed, `the links of other sites need an AMQP listener here: add `+
+			`<transportConnector uri="amqp://0.0.0.0:5672"/>, or amqp+ssl with port 5671, and convert the file again`)
+	}
+	if !c.broker.flag("advisorySupport", true) {
+		c.broker.note(Changed, "advisorySupport: links move messages even without advisories; "+
+			"to move only the statically included destinations, set staticBridge")
+	}
+}
+
+// mergedRemotes returns the remotes of all network connectors, with their links. Connectors with the same addresses and
+// user share one remote.
+func (c *converter) mergedRemotes() []*remote {
 	var remotes []*remote
 	for _, e := range c.networkConnectors() {
 		for _, r := range parseRemotes(e) {
@@ -60,6 +80,11 @@ func (c *converter) network() {
 			c.linkUsers = appendNew(c.linkUsers, r.user, e.get("userName", ""))
 		}
 	}
+	return remotes
+}
+
+// remoteSettings returns the value of bridge.remotes. It omits remotes without links, and makes the names unique.
+func (c *converter) remoteSettings(remotes []*remote) []yaml.MapSlice {
 	var list []yaml.MapSlice
 	var names []string
 	for i, r := range remotes {
@@ -70,6 +95,7 @@ func (c *converter) network() {
 			r.name += fmt.Sprint("-", i+1)
 		}
 		names = append(names, r.name)
+
 		out := object("name", r.name, "urls", r.urls)
 		if r.user != "" {
 			out = with(out, "user", r.user)
@@ -83,18 +109,7 @@ func (c *converter) network() {
 		}
 		list = append(list, with(out, "links", links))
 	}
-	if len(list) > 0 {
-		c.set("bridge.site", identifier(c.broker.get("brokerName", "localhost")))
-		c.set("bridge.remotes", list)
-		if !slices.Contains(c.frontends, "amqp") {
-			c.broker.note(Changed, `the links of other sites need an AMQP listener here: add `+
-				`<transportConnector uri="amqp://0.0.0.0:5672"/>, or amqp+ssl with port 5671, and convert the file again`)
-		}
-		if !c.broker.flag("advisorySupport", true) {
-			c.broker.note(Changed, "advisorySupport: links move messages even without advisories; "+
-				"to move only the statically included destinations, set staticBridge")
-		}
-	}
+	return list
 }
 
 // parseRemotes returns the brokers that a networkConnector connects to, without links.
@@ -115,6 +130,8 @@ func parseRemotes(e *element) (remotes []*remote) {
 	for _, m := range regexp.MustCompile(`\?([^,()]*)`).FindAllStringSubmatch(uri, -1) {
 		e.options("uri", m[1])
 	}
+
+	// Each group of addresses is one remote: a whole masterslave list, or one entry of a static list.
 	const address = `[\w+]+://[\w\[][^\s,()?]*`
 	groups := []string{strings.TrimLeft(uri[len(scheme):], ":/")}
 	if scheme == "static" {
@@ -127,23 +144,7 @@ func parseRemotes(e *element) (remotes []*remote) {
 			r.password = e.get("remotePassword", "")
 		}
 		for _, text := range regexp.MustCompile(address).FindAllString(group, -1) {
-			u, err := url.Parse(text)
-			if err != nil || u.Scheme == "vm" {
-				e.note(NotSupported, "%s: one of its addresses names no host", e.label())
-				continue
-			}
-			target := "amqp://" + net.JoinHostPort(u.Hostname(), "5672")
-			if strings.HasSuffix(u.Scheme, "ssl") || u.Scheme == "https" || u.Scheme == "wss" {
-				target = "amqps://" + net.JoinHostPort(u.Hostname(), "5671")
-			}
-			if r.name == "" {
-				r.name = identifier(u.Hostname())
-			}
-			r.addresses = append(r.addresses, text)
-			r.urls = appendNew(r.urls, target)
-			e.note(Changed, "%s: the bridge connects to %s instead of %s; that broker needs an AMQP listener there, "+
-				"another bridge.site and, if it has users, "+
-				"the ACL rule bridge (docs/permissions.md#bridges)", e.label(), target, u.Host)
+			r.addAddress(e, text)
 		}
 		if len(r.urls) > 0 {
 			remotes = append(remotes, r)
@@ -155,6 +156,49 @@ func parseRemotes(e *element) (remotes []*remote) {
 	return remotes
 }
 
+// addAddress adds the AMQP URL that replaces one address of the networkConnector e. The first host names the remote.
+func (r *remote) addAddress(e *element, text string) {
+	u, err := url.Parse(text)
+	if err != nil || u.Scheme == "vm" {
+		e.note(NotSupported, "%s: one of its addresses names no host", e.label())
+		return
+	}
+
+	target := "amqp://" + net.JoinHostPort(u.Hostname(), "5672")
+	if strings.HasSuffix(u.Scheme, "ssl") || u.Scheme == "https" || u.Scheme == "wss" {
+		target = "amqps://" + net.JoinHostPort(u.Hostname(), "5671")
+	}
+	if r.name == "" {
+		r.name = identifier(u.Hostname())
+	}
+	r.addresses = append(r.addresses, text)
+	r.urls = appendNew(r.urls, target)
+	e.note(Changed, "%s: the bridge connects to %s instead of %s; that broker needs an AMQP listener there, "+
+		"another bridge.site and, if it has users, "+
+		"the ACL rule bridge (docs/permissions.md#bridges)", e.label(), target, u.Host)
+}
+
+// linkPatterns returns the destinations in the named list of the networkConnector e.
+func linkPatterns(e *element, name string) []pattern {
+	holder := e.child(name)
+	if e.has(name) {
+		e.fail("%s of %s: list the destinations as <queue> and <topic> elements", name, e.label())
+	} else if holder != nil {
+		holder.guarded = true // leaving out an entry could export more messages
+		for _, temporary := range holder.all("tempQueue", "tempTopic") {
+			temporary.omit(NotSupported, "replies to temporary destinations always follow their requests")
+		}
+	}
+
+	patterns := holder.listed()
+	for _, p := range patterns {
+		if p.selector() == "" {
+			holder.fail("%s: a link cannot express %q; use * and a final > only as whole levels", name, p.name)
+		}
+	}
+	return patterns
+}
+
 // addLinks adds the links of the migration guide: queues come in on demand, and topics go out. Only an incoming link lets
 // sites share the consumer queues of virtual topics.
 func (r *remote) addLinks(e *element, consumerQueues []pattern) {
@@ -162,32 +206,17 @@ func (r *remote) addLinks(e *element, consumerQueues []pattern) {
 		e.fail("destinationFilter of %s limits what leaves the broker, and cannot be converted: "+
 			"use dynamicallyIncludedDestinations", e.label())
 	}
-	list := func(name string) []pattern {
-		holder := e.child(name)
-		if e.has(name) {
-			e.fail("%s of %s: list the destinations as <queue> and <topic> elements", name, e.label())
-		} else if holder != nil {
-			holder.guarded = true // leaving out an entry could export more messages
-			for _, temporary := range holder.all("tempQueue", "tempTopic") {
-				temporary.omit(NotSupported, "replies to temporary destinations always follow their requests")
-			}
-		}
-		patterns := holder.listed()
-		for _, p := range patterns {
-			if p.selector() == "" {
-				holder.fail("%s: a link cannot express %q; use * and a final > only as whole levels", name, p.name)
-			}
-		}
-		return patterns
-	}
-	excluded := list("excludedDestinations")
-	static := list("staticallyIncludedDestinations")
-	dynamic := list("dynamicallyIncludedDestinations")
-	if holder := e.child("dynamicallyIncludedDestinations"); e.flag("staticBridge", false) {
+
+	excluded := linkPatterns(e, "excludedDestinations")
+	static := linkPatterns(e, "staticallyIncludedDestinations")
+	dynamic := linkPatterns(e, "dynamicallyIncludedDestinations")
+	dynamicList := e.child("dynamicallyIncludedDestinations")
+	if e.flag("staticBridge", false) {
 		dynamic = nil
-	} else if holder == nil || len(holder.children) == 0 {
+	} else if dynamicList == nil || len(dynamicList.children) == 0 {
 		dynamic = everything()
 	}
+
 	duplex := e.flag("duplex", false)
 	if duplex {
 		e.note(Changed, "duplex of %s: give the other broker a connector back to this one, with the same lists and "+
@@ -195,6 +224,7 @@ func (r *remote) addLinks(e *element, consumerQueues []pattern) {
 			"until then, topics and statically included queues flow only outward, and the consumer queue "+
 			"of a virtual topic can get a message TWICE", e.label())
 	}
+
 	for _, p := range static {
 		r.add(link{pattern: p, at: e}, excluded)
 		if slices.ContainsFunc(consumerQueues, p.overlaps) {

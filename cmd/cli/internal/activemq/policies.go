@@ -51,7 +51,28 @@ type policy struct {
 // orderEntries sorts entries so that the first match is the one that ActiveMQ chooses: a pattern precedes those that cover it,
 // and otherwise the names decide. The fallback applies to all other destinations.
 func orderEntries(elements []*element, fallback *element) (ordered []entry) {
-	var rest []entry
+	rest := convertibleEntries(elements)
+	slices.SortStableFunc(rest, func(a, b entry) int { return cmp.Compare(a.name, b.name) })
+	for len(rest) > 0 {
+		// Take the first entry that covers no narrower one.
+		i := slices.IndexFunc(rest, func(e entry) bool {
+			narrower := func(o entry) bool { return e.covers(o.pattern) && !o.covers(e.pattern) }
+			return !e.wild() || !slices.ContainsFunc(rest, narrower)
+		})
+		ordered = append(ordered, rest[i])
+		rest = slices.Delete(rest, i, i+1)
+	}
+
+	for _, p := range everything() {
+		if !slices.ContainsFunc(ordered, func(e entry) bool { return e.pattern == p }) {
+			ordered = append(ordered, entry{p, fallback})
+		}
+	}
+	return ordered
+}
+
+// convertibleEntries returns an entry for each distinct pattern that a policy can express, and reports the others.
+func convertibleEntries(elements []*element) (entries []entry) {
 	for _, e := range elements {
 		patterns := e.patterns()
 		if len(patterns) == 0 {
@@ -62,28 +83,14 @@ func orderEntries(elements []*element, fallback *element) (ordered []entry) {
 			case p.selector() == "":
 				e.omit(NotSupported, "a policy cannot express "+strconv.Quote(p.name)+
 					"; in ActiveMQ, * and > are wildcards only as whole levels")
-			case slices.ContainsFunc(rest, func(o entry) bool { return o.pattern == p }):
+			case slices.ContainsFunc(entries, func(o entry) bool { return o.pattern == p }):
 				e.omit(NotSupported, "only one entry applies to "+p.name+", and the first is converted")
 			default:
-				rest = append(rest, entry{p, e})
+				entries = append(entries, entry{p, e})
 			}
 		}
 	}
-	slices.SortStableFunc(rest, func(a, b entry) int { return cmp.Compare(a.name, b.name) })
-	for len(rest) > 0 {
-		i := slices.IndexFunc(rest, func(e entry) bool {
-			narrower := func(o entry) bool { return e.covers(o.pattern) && !o.covers(e.pattern) }
-			return !e.wild() || !slices.ContainsFunc(rest, narrower)
-		})
-		ordered = append(ordered, rest[i])
-		rest = slices.Delete(rest, i, i+1)
-	}
-	for _, p := range everything() {
-		if !slices.ContainsFunc(ordered, func(e entry) bool { return e.pattern == p }) {
-			ordered = append(ordered, entry{p, fallback})
-		}
-	}
-	return ordered
+	return entries
 }
 
 // policies converts destinationPolicy and the redelivery plugin, which may be nil.

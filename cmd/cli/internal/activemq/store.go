@@ -109,6 +109,7 @@ func databaseURL(bean *element) string {
 	}
 	bean.used = true
 	bean.flattenProperties()
+
 	key := "url"
 	for _, name := range []string{"jdbcUrl", "URL"} {
 		if bean.has(name) {
@@ -122,27 +123,32 @@ func databaseURL(bean *element) string {
 		text = "jdbc:postgresql://" + host + ":" + port + "/" + bean.get("databaseName", "")
 	}
 	jdbcURL := regexp.MustCompile(`^jdbc:(mysql|mariadb|postgresql):(?:\w+:)?//([^/?@]+)/([^?]+)\??(.*)$`)
-	m := jdbcURL.FindStringSubmatch(strings.TrimSpace(text))
-	if m == nil {
+	parts := jdbcURL.FindStringSubmatch(strings.TrimSpace(text))
+	if parts == nil {
 		bean.omit(NotSupported, "it has no URL of a MySQL, MariaDB or PostgreSQL database")
 		return ""
 	}
+	driver, host, database, parameters := parts[1], parts[2], parts[3], parts[4]
+
 	var options *element
 	if bean.has(key) {
-		options = bean.options(key, m[4])
+		options = bean.options(key, parameters)
 	}
 	// Reading a setting marks it as used, so every spelling is read.
 	setting := func(name string) string { return options.get(name, bean.get(name, "")) }
 	u := url.URL{
 		Scheme: "mysql",
-		Host:   m[2],
-		Path:   "/" + m[3],
+		Host:   host,
+		Path:   "/" + database,
 		User:   url.UserPassword(cmp.Or(setting("username"), setting("user")), setting("password")),
 	}
+
 	query := url.Values{}
-	if m[1] == "postgresql" {
+	switch {
+	case driver == "postgresql":
 		u.Scheme = "postgres"
-		if (options.has("ssl") || bean.has("ssl")) && setting("ssl") != "false" {
+		hasSSL := options.has("ssl") || bean.has("ssl")
+		if hasSSL && setting("ssl") != "false" {
 			query.Set("sslmode", "verify-full")
 		}
 		if mode := cmp.Or(setting("sslmode"), setting("sslMode")); mode != "" {
@@ -151,14 +157,15 @@ func databaseURL(bean *element) string {
 		if file := setting("sslrootcert"); file != "" {
 			query.Set("sslrootcert", file)
 		}
-	} else if mysqlTLSDisabled(setting("sslMode"), setting("useSSL")) {
+	case mysqlTLSDisabled(setting("sslMode"), setting("useSSL")):
 		query.Set("ssl-mode", "DISABLED")
-	} else {
+	default:
 		bean.note(Changed,
 			"%s: a remote MySQL server needs TLS and a valid certificate, unless the file database-url sets ssl-mode",
 			bean.label())
 	}
 	u.RawQuery = query.Encode()
+
 	for _, a := range bean.attributes {
 		if !a.used {
 			a.used = true

@@ -94,7 +94,8 @@ func (m *mbeans) each(pattern objectName, d detail, visit func(mbean) error) (er
 func (m *mbeans) eachQueue(pattern string, d detail, visit func(string, Counts) error) error {
 	prefix := literalPrefix(pattern)
 	if !hasWildcard(pattern) {
-		switch counts, err := m.source.Counts([]string{pattern}); {
+		counts, err := m.source.Counts([]string{pattern})
+		switch {
 		case err != nil:
 			return err
 		case counts[0].Exists && !counts[0].Internal:
@@ -103,20 +104,32 @@ func (m *mbeans) eachQueue(pattern string, d detail, visit func(string, Counts) 
 			return nil
 		}
 	}
-	for after := ""; ; {
+
+	after := ""
+	for {
 		names, next, err := m.source.Queues(prefix, after)
+		if err != nil {
+			return err
+		}
 		names = slices.DeleteFunc(names, func(name string) bool { return !glob(pattern, encodeName(name)) })
 		counts := slices.Repeat([]Counts{{Exists: true}}, len(names))
-		if err == nil && d == withCounts && len(names) > 0 {
+		if d == withCounts && len(names) > 0 {
 			counts, err = m.source.Counts(names)
-		}
-		for i := 0; i < len(names) && err == nil; i++ {
-			if counts[i].Exists {
-				err = visit(names[i], counts[i])
+			if err != nil {
+				return err
 			}
 		}
-		if err != nil || next == "" {
-			return err
+
+		for i, name := range names {
+			if !counts[i].Exists {
+				continue
+			}
+			if err := visit(name, counts[i]); err != nil {
+				return err
+			}
+		}
+		if next == "" {
+			return nil
 		}
 		after = next
 	}

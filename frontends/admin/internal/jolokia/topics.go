@@ -23,17 +23,22 @@ type topicTable struct {
 	wildcards []*topic
 }
 
+// readTopics derives the topics from the subscriptions. A topic's counts are those of the internal queues that only its
+// filter feeds.
 func readTopics(source Source) (topicTable, error) {
 	subs, err := source.Subscriptions()
 	if err != nil {
 		return topicTable{}, err
 	}
-	connected := map[[2]string]bool{}
+
+	type binding struct{ filter, queue string }
+	connected := map[binding]bool{}
 	for _, s := range subs {
 		if s.Connected {
-			connected[[2]string{s.Filter, s.Queue}] = true
+			connected[binding{s.Filter, s.Queue}] = true
 		}
 	}
+
 	table := topicTable{byName: map[string]*topic{}}
 	owners := map[string]*topic{} // by queue; nil if the queue's counts are not those of one filter
 	for _, s := range subs {
@@ -41,18 +46,21 @@ func readTopics(source Source) (topicTable, error) {
 			continue
 		}
 		t := table.add(s.Filter)
-		offline := s.Internal && !connected[[2]string{s.Filter, s.Queue}]
+		offline := s.Internal && !connected[binding{s.Filter, s.Queue}]
 		if s.Connected || offline {
 			t.consumers++
 		}
+
 		owner, known := owners[s.Queue]
 		hasOtherTopic := known && owner != t
 		if hasOtherTopic || s.Mixed || !s.Internal {
-			t = nil
+			owners[s.Queue] = nil
+		} else {
+			owners[s.Queue] = t
 		}
-		owners[s.Queue] = t
 	}
 	slices.Sort(table.names)
+
 	maps.DeleteFunc(owners, func(_ string, t *topic) bool { return t == nil })
 	for queues := range slices.Chunk(slices.Sorted(maps.Keys(owners)), PageSize) {
 		counts, err := source.Counts(queues)

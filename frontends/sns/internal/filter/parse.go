@@ -371,33 +371,42 @@ func numeric(argument any) (c condition, err error) {
 	if len(terms) == 0 {
 		return c, invalid("Invalid member in numeric match: ]")
 	}
+
+	// The terms alternate between operators and numbers, as in [">", 0, "<=", 5].
 	low, high := math.Inf(-1), math.Inf(1) // both inclusive
 	for i := 0; i < len(terms); i += 2 {
+		isSecond := i == 2
 		operator, isString := terms[i].(string)
 		upper := operator == "<" || operator == "<="
 		switch {
 		case i > 2:
 			return c, invalid("Too many terms in numeric range expression")
-		case i == 2 && !math.IsInf(high, 1):
+		case isSecond && !math.IsInf(high, 1): // the first comparison was not a lower bound
 			return c, invalid("Too many elements in numeric expression")
-		case i == 2 && !isString:
+		case isSecond && !isString:
 			return c, invalid("Bad value in numeric range: %v", terms[i])
-		case i == 2 && !upper:
+		case isSecond && !upper:
 			return c, invalid("Bad numeric range operator: %s", operator)
 		case !isString:
 			return c, invalid("Invalid member in numeric match: %v", terms[i])
 		case !upper && operator != "=" && operator != ">" && operator != ">=":
 			return c, invalid("Unrecognized numeric range operator: %s", operator)
 		}
-		n, isNumber := terms[min(i+1, len(terms)-1)].(float64)
+
+		var operand any
+		if i+1 < len(terms) {
+			operand = terms[i+1]
+		}
+		n, isNumber := operand.(float64)
 		switch {
 		case !isNumber && operator == "=":
 			return c, invalid("Value of equals must be numeric")
 		case !isNumber:
 			return c, invalid("Value of %s must be numeric", operator)
-		case i == 2 && terms[1].(float64) >= n:
+		case isSecond && terms[1].(float64) >= n:
 			return c, invalid("Bottom must be less than top")
 		}
+
 		switch operator {
 		case "=":
 			low, high = truncate(n), truncate(n)
@@ -411,6 +420,7 @@ func numeric(argument any) (c condition, err error) {
 			high = n
 		}
 	}
+
 	equals := terms[0] == "="
 	return condition{test: func(v any) bool {
 		n, ok := v.(float64)
