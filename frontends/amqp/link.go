@@ -179,6 +179,8 @@ func (c *conn) removeLinks(links ...*link) (err error) {
 		c.WaitLocked(func() bool { return l.consumer == nil || l.consumer.done })
 	}
 	c.Unlock()
+
+	// Drop incomplete messages, and roll back the transactions that these links have declared.
 	coordinators := map[*producer]bool{}
 	for _, l := range links {
 		if p := l.producer; p != nil {
@@ -192,6 +194,7 @@ func (c *conn) removeLinks(links ...*link) (err error) {
 		c.rollbackAll(coordinators)
 	}
 	c.awaitCommits()
+
 	for _, l := range links {
 		if k := l.consumer; k != nil {
 			err = errors.Join(err, k.close())
@@ -200,6 +203,7 @@ func (c *conn) removeLinks(links ...*link) (err error) {
 		c.links--
 		c.Account.Add(-linkBytes - len(l.address))
 	}
+
 	for _, l := range links {
 		if l.dynamic {
 			err = errors.Join(err, c.deleteTemporary(l.name))

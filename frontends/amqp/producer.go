@@ -142,19 +142,12 @@ func (s *session) transfer(t *wire.Transfer, payload []byte) error {
 	c := s.conn
 	c.Lock()
 	s.nextIncoming++
-	if p != nil && !p.receiving && l.credit == 0 {
-		l.detachLocked(fail(wire.TransferLimitExceeded, "the link has no credit"))
-	} else if p != nil && p.receiving && t.ID.Or(p.current.id) != p.current.id {
-		l.detachLocked(fail(wire.InvalidField, "delivery %d starts before delivery %d of the same link is complete",
-			t.ID.N, p.current.id))
+	if p != nil {
+		p.admitTransferLocked(t)
 	}
 	detached := l.detached
-	if p != nil && !p.receiving && !detached {
-		l.credit = l.credit - 1
-		l.deliveryCount = l.deliveryCount + 1
-		p.pending = p.pending + 1
-	}
 	c.Unlock()
+
 	switch {
 	case detached:
 		// The client may commit before it learns that the link is gone.
@@ -176,6 +169,26 @@ func (s *session) transfer(t *wire.Transfer, payload []byte) error {
 		p.current.err = unsupported("resumed deliveries or message formats other than 0")
 	}
 	return p.receive(t, payload)
+}
+
+// admitTransferLocked takes one credit for a transfer that starts a delivery. It detaches the link if there is no credit,
+// or if the previous delivery is incomplete.
+func (p *producer) admitTransferLocked(t *wire.Transfer) {
+	if p.receiving {
+		if t.ID.Or(p.current.id) != p.current.id {
+			p.detachLocked(fail(wire.InvalidField, "delivery %d starts before delivery %d of the same link is complete",
+				t.ID.N, p.current.id))
+		}
+		return
+	}
+	if p.credit == 0 {
+		p.detachLocked(fail(wire.TransferLimitExceeded, "the link has no credit"))
+	}
+	if !p.detached {
+		p.credit--
+		p.deliveryCount++
+		p.pending++
+	}
 }
 
 // receive adds a frame to the current message, and handles the message if it is complete.
@@ -319,33 +332,48 @@ func (p *producer) checkOrder() error {
 // convert fills in the message to publish. The message points into payload, unless inTx is set.
 func (p *producer) convert(o *destination.Outgoing, payload []byte, inTx bool) (err error) {
 	c := p.conn
-	to := p.name
-	options := ""
 	if p.address == managementAddress {
 		return p.session.refuseManagement()
 	}
+	o.Targets = p.targets
 	s := &c.sections
 	defer func() { *s = convert.Sections{} }()
-	if err = s.Parse(payload); err == nil && p.relay {
-		to, options, err = s.To()
-	}
-	if o.Targets = p.targets; o.Targets == nil && err == nil {
-		o.Targets, err = c.targets(to, options)
-	}
-	// The core authorizes every publish. Authorize now as well if the message is costly to convert or will be buffered.
-	for i := 0; i < len(o.Targets) && err == nil && (inTx || len(payload) > budget.SmallBytes); i++ {
-		err = c.destinations.AuthorizeSend(o.Targets[i])
-	}
-	if err == nil && inTx { // the transaction outlives the read buffer
-		err = s.Parse(bulk.Clone(payload))
-	}
-	if err != nil {
+	if err := s.Parse(payload); err != nil {
 		return err
 	}
+
+	to := p.name
+	options := ""
+	if p.relay {
+		if to, options, err = s.To(); err != nil {
+			return err
+		}
+	}
+	if o.Targets == nil {
+		if o.Targets, err = c.targets(to, options); err != nil {
+			return err
+		}
+	}
+
+	// The core authorizes every publish. Authorize now as well if the message is costly to convert or will be buffered.
+	if inTx || len(payload) > budget.SmallBytes {
+		for _, target := range o.Targets {
+			if err := c.destinations.AuthorizeSend(target); err != nil {
+				return err
+			}
+		}
+	}
+	if inTx { // the transaction outlives the read buffer
+		if err := s.Parse(bulk.Clone(payload)); err != nil {
+			return err
+		}
+	}
+
 	label := c.label(s)
 	if label == message.CarriedLabel {
 		return c.unpack(o, to, s.Carried())
 	}
+
 	settings := convert.Options{MaxBodyBytes: c.Client.MaxBodyBytes(), Now: c.Client.SenderTime()}
 	claimed := s.UserID()
 	if len(claimed) > 0 && string(claimed) != c.sender {

@@ -162,6 +162,7 @@ func (s *session) disposition(f *wire.Disposition) error {
 	if span > math.MaxInt32 {
 		return fail(wire.InvalidField, "a disposition's last delivery %d precedes its first, %d", f.Last.N, f.First)
 	}
+
 	var tx *transaction
 	if state.Transaction != nil {
 		var err error
@@ -172,44 +173,32 @@ func (s *session) disposition(f *wire.Disposition) error {
 			return err
 		}
 	}
-	cause := ""
+
 	now := c.server.broker.Now()
+	cause := ""
 	if state.Error.Condition != "" {
 		cause = state.Error.Error()
 		cause = string([]byte(cause[:min(len(cause), maxCauseBytes)]))
 	}
+
 	c.Lock()
+	// The frame has only the low 32 bits of the IDs, so count back from the next ID.
 	first := s.nextDelivery - int64(uint32(s.nextDelivery)-f.First)
-	taken := s.unsettled.takeRange(first, first+int64(span))
+	last := first + int64(span)
+	taken := s.unsettled.takeRange(first, last)
 	if f.Settled {
-		s.enlisted.takeRange(first, first+int64(span))
+		s.enlisted.takeRange(first, last)
 	} else if tx != nil {
 		s.enlisted.merge(taken)
 		tx.Charge(len(taken) * deliveryBytes)
 	}
 	outcomes := make([]outcome, len(taken))
 	for i, d := range taken {
-		k := d.consumer
 		outcomes[i] = d.decide(state, cause, now)
-		k.activeAt = now
-		if outcomes[i].action == core.SettlePoison && k.counts.learn(d) {
-			outcomes[i].action = core.SettleUnseen
-		}
-		k.untrackLocked()
-		if outcomes[i].action == core.SettleDelete {
-			k.acceptedEnd = max(k.acceptedEnd, d.id+1)
-		}
-		if outcomes[i].action == core.SettleDelete && tx == nil {
-			k.source.Acknowledged()
-		}
-		if k.leased && tx == nil {
-			c.Traffic().Settled(outcomes[i].action == core.SettleDelete, 1)
-		}
-		if k.limit > 0 && (tx != nil || outcomes[i].action == core.SettleDelete) {
-			k.source.WakeLocked() // otherwise it is woken once the message has been requeued
-		}
+		d.consumer.recordOutcomeLocked(&outcomes[i], tx != nil, now)
 	}
 	c.Unlock()
+
 	var respond func()
 	if !f.Settled && len(taken) > 0 {
 		response := &wire.Disposition{
@@ -223,15 +212,41 @@ func (s *session) disposition(f *wire.Disposition) error {
 			tx.addResponse(s, response)
 		}
 	}
-	if tx != nil {
-		tx.addAcks(outcomes)
-		if int64(len(taken)) <= int64(span) {
-			tx.Fail(tx.checkRepeated(s, first, first+int64(span), state, now))
-		}
-	} else {
+
+	if tx == nil {
 		c.settle(outcomes, respond)
+		return nil
+	}
+	tx.addAcks(outcomes)
+	if int64(len(taken)) <= int64(span) { // some deliveries in the range were no longer unsettled
+		tx.Fail(tx.checkRepeated(s, first, last, state, now))
 	}
 	return nil
+}
+
+// recordOutcomeLocked accounts for the outcome of one of the consumer's deliveries. It changes the action if a refused
+// message is to be offered again with a lower delivery count. The time is in Unix milliseconds.
+func (k *consumer) recordOutcomeLocked(o *outcome, inTx bool, now int64) {
+	k.activeAt = now
+	if o.action == core.SettlePoison && k.counts.learn(o.delivery) {
+		o.action = core.SettleUnseen
+	}
+	k.untrackLocked()
+
+	accepted := o.action == core.SettleDelete
+	if accepted {
+		k.acceptedEnd = max(k.acceptedEnd, o.id+1)
+	}
+	if accepted && !inTx {
+		k.source.Acknowledged()
+	}
+	if k.leased && !inTx {
+		k.conn.Traffic().Settled(accepted, 1)
+	}
+	wakeNow := inTx || accepted // otherwise it is woken once the message has been requeued
+	if k.limit > 0 && wakeNow {
+		k.source.WakeLocked()
+	}
 }
 
 // settle applies outcomes outside a transaction. Once they are durable, it calls respondLocked unless that is nil.

@@ -71,9 +71,6 @@ func (c *Conn) bindMemory(t topicBinding, owned bool) (*lateReplay, error) {
 
 // bindStored creates and binds a subscription's stored queue, if necessary. An ordinary queue is created only with
 // auto_create.
-//
-// If a client reuses a durable subscription's name with a different topic, selector or noLocal option, the queue is
-// deleted and created again, as JMS requires. That is refused while the subscription is active on this connection.
 func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 	ctx := c.conn.Context()
 	durable := strings.HasPrefix(t.queue, DurablePrefix)
@@ -89,6 +86,7 @@ func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 			return c.initStored(t)
 		}
 	}
+
 	if durable {
 		if err := c.client.ResumeBindings(ctx, t.queue); err != nil {
 			return err
@@ -99,39 +97,59 @@ func (c *Conn) bindStored(t topicBinding, configure ConfigureFunc) error {
 		return err
 	}
 	if durable {
-		bindings = slices.DeleteFunc(bindings, addedByOperator)
+		return c.rebindDurable(t, slices.DeleteFunc(bindings, addedByOperator), configure)
 	}
-	own := durable && !strings.HasPrefix(t.queue, globalPrefix(c.user))
+
 	i := slices.IndexFunc(bindings, func(b core.Binding) bool { return b.Filter == t.filters[0] })
-	if durable && !sameFilters(bindings, t.filters) {
-		i = -1
+	if i < 0 {
+		return c.bind(c.client, t, nil)
 	}
-	var changed bool
-	if i >= 0 && own {
-		old := &bindings[i].Options
-		changed = !sameSelector(old.Selector, t.selector.Text()) || t.noLocal != (old.NoLocal != "")
-	}
-	switch {
-	case i >= 0 && !durable && !selector.SameTopicPattern(bindings[i].Options.Selector, t.selector.Text()):
+	if !selector.SameTopicPattern(bindings[i].Options.Selector, t.selector.Text()) {
 		return ErrPatternConflict
-	case i >= 0 && !changed && string(bindings[i].Options.Data) == freshMark:
-		return c.initStored(t) // a crash interrupted the creation of this subscription, so finish it
-	case i >= 0 && !changed:
-		return c.bind(c.client, t, bindings[i].Options.Data)
-	case len(bindings) > 0 && own && c.subscribesTo(t.queue):
+	}
+	return c.renewBinding(t, bindings[i].Options.Data)
+}
+
+// rebindDurable binds the existing queue of a durable subscription, which has the given bindings.
+//
+// If a client reuses a durable subscription's name with a different topic, selector or noLocal option, the queue is
+// deleted and created again, as JMS requires. That is refused while the subscription is active on this connection.
+func (c *Conn) rebindDurable(t topicBinding, bindings []core.Binding, configure ConfigureFunc) error {
+	if len(bindings) == 0 {
+		return c.bind(c.client, t, nil)
+	}
+
+	global := strings.HasPrefix(t.queue, globalPrefix(c.user))
+	i := slices.IndexFunc(bindings, func(b core.Binding) bool { return b.Filter == t.filters[0] })
+	if i >= 0 && sameFilters(bindings, t.filters) {
+		old := &bindings[i].Options
+		hadNoLocal := old.NoLocal != ""
+		keep := global || (sameSelector(old.Selector, t.selector.Text()) && t.noLocal == hadNoLocal)
+		if keep {
+			return c.renewBinding(t, old.Data)
+		}
+	}
+
+	if !global && c.subscribesTo(t.queue) {
 		return fmt.Errorf(
 			"%w: the durable subscription has an active consumer with another topic, selector or noLocal option",
 			ErrInUse)
-	case len(bindings) > 0 && durable:
-		if err := ignoreNoQueue(c.client.Delete(ctx, t.queue)); err != nil {
-			return err
-		}
-		if _, err := c.declareBound(t, configure); err != nil {
-			return err
-		}
-		return c.initStored(t)
 	}
-	return c.bind(c.client, t, nil)
+	if err := ignoreNoQueue(c.client.Delete(c.conn.Context(), t.queue)); err != nil {
+		return err
+	}
+	if _, err := c.declareBound(t, configure); err != nil {
+		return err
+	}
+	return c.initStored(t)
+}
+
+// renewBinding binds a stored queue again, given the data of its existing binding.
+func (c *Conn) renewBinding(t topicBinding, data []byte) error {
+	if string(data) == freshMark {
+		return c.initStored(t) // a crash interrupted the creation of this subscription, so finish it
+	}
+	return c.bind(c.client, t, data)
 }
 
 // addedByOperator reports whether a binding is not among those that define a durable subscription.
@@ -273,6 +291,8 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, late *la
 	total := 0
 	reserved := 0
 	var batch []core.Message
+
+	// Both functions leave their error in err. After an error, flush only releases the batch's memory.
 	flush := func() {
 		if err == nil && len(batch) > 0 {
 			_, err = c.client.Publish(ctx, t.queue, batch, nil)
@@ -287,9 +307,11 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, late *la
 			return true
 		}
 		var selected bool
-		if selected, err = m.Selected(t.selector, 0); !selected {
+		selected, err = m.Selected(t.selector, 0)
+		if !selected {
 			return err == nil
 		}
+
 		size := push.CopyBytes(m)
 		if retained && size > budget.SmallBytes && !c.conn.Account.MayCopy(size) {
 			total++
@@ -301,13 +323,14 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, late *la
 		}
 		c.conn.Account.CountCopies(size)
 		batch = append(batch, copyRetained(t.queue, topic, m))
-		total = total + 1
-		reserved = reserved + size
+		total++
+		reserved += size
 		if len(batch) == replayBatch || reserved > budget.SmallBytes {
 			flush()
 		}
 		return err == nil
 	}
+
 	readErr := client.Retained().Visit(ctx, t.filters[i], "", func(topic string, m *core.Stored) bool {
 		return visit(topic, m, true) && total < maxReplay
 	})

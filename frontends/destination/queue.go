@@ -97,6 +97,11 @@ func (c *Conn) CheckSend(o *Outgoing) error {
 	if m.DedupID == "" {
 		return nil
 	}
+	return c.checkDeduplication(o)
+}
+
+// checkDeduplication refuses a deduplication ID unless one of the targets is a FIFO queue, or all are ordinary topics.
+func (c *Conn) checkDeduplication(o *Outgoing) error {
 	var refusal error // stays nil for a topic, which may be bound to a FIFO queue
 	for _, t := range o.Targets {
 		if strings.HasSuffix(t.Queue, ".fifo") {
@@ -106,8 +111,12 @@ func (c *Conn) CheckSend(o *Outgoing) error {
 			if err := c.ensureTarget(t, o.Configure); err != nil {
 				return err
 			}
-			if q, err := c.client.Queue(c.conn.Context(), t.Queue); err != nil || q.Config.Kind == settings.KindFIFO {
+			q, err := c.client.Queue(c.conn.Context(), t.Queue)
+			if err != nil {
 				return nil // the publish reports the error
+			}
+			if q.Config.Kind == settings.KindFIFO {
+				return nil
 			}
 		}
 		if t.Queue != "" || t.Temporary {

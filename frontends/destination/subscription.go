@@ -119,9 +119,12 @@ func (c *Conn) Subscribe(from Source, o SubscribeOptions) (_ *Subscription, err 
 	if full && !o.Implicit {
 		return nil, fmt.Errorf("%w: a connection can have at most %d consumers", ErrLimit, MaxConsumers)
 	}
+
 	s := &Subscription{
-		Options: push.ConsumeOptions{Reserve: true, Browse: o.Browse},
-		conn:    c, temporary: from.named, private: o.Private,
+		Options:   push.ConsumeOptions{Reserve: true, Browse: o.Browse},
+		conn:      c,
+		temporary: from.named,
+		private:   o.Private,
 	}
 	if o.Check == nil {
 		o.Check = func(string) error { return nil }
@@ -133,22 +136,8 @@ func (c *Conn) Subscribe(from Source, o SubscribeOptions) (_ *Subscription, err 
 		c.conn.WarnIgnoredOption("noLocal")
 		o.NoLocal = false
 	}
-	switch stored := o.Durable != "" || o.Queue != ""; {
-	case (o.Global || o.Queue != "") && len(from.Filters) > 1:
-		err = from.compositeError()
-	case stored && (from.Queue != "" || from.Temporary):
-		err = fmt.Errorf("%w: a durable subscription requires a topic that is not temporary", ErrInvalid)
-	case o.NoLocal && (o.Queue != "" || o.Global):
-		err = fmt.Errorf("%w: noLocal, because a shared subscription delivers a client's own messages too",
-			ErrUnsupported)
-	case from.Queue != "":
-		err = s.openQueue(from, o)
-	case o.Browse:
-		err = fmt.Errorf("%w: only a queue can be browsed", ErrInvalid)
-	default:
-		err = s.openTopics(from, o)
-	}
-	if err != nil {
+
+	if err := s.open(from, o); err != nil {
 		_ = s.end() // the first error is the one to report
 		return nil, err
 	}
@@ -162,6 +151,7 @@ func (c *Conn) Subscribe(from Source, o SubscribeOptions) (_ *Subscription, err 
 		}
 	}
 	s.describe(from, o)
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.subscriptions == nil {
@@ -169,6 +159,28 @@ func (c *Conn) Subscribe(from Source, o SubscribeOptions) (_ *Subscription, err 
 	}
 	c.subscriptions[s] = struct{}{}
 	return s, nil
+}
+
+// open checks that the options suit the source, and finds or creates the subscription's queue.
+func (s *Subscription) open(from Source, o SubscribeOptions) error {
+	stored := o.Durable != "" || o.Queue != ""
+	shared := o.Global || o.Queue != ""
+	ordinaryTopic := from.Queue == "" && !from.Temporary
+	switch {
+	case shared && len(from.Filters) > 1:
+		return from.compositeError()
+	case stored && !ordinaryTopic:
+		return fmt.Errorf("%w: a durable subscription requires a topic that is not temporary", ErrInvalid)
+	case shared && o.NoLocal:
+		return fmt.Errorf("%w: noLocal, because a shared subscription delivers a client's own messages too",
+			ErrUnsupported)
+	case from.Queue != "":
+		return s.openQueue(from, o)
+	case o.Browse:
+		return fmt.Errorf("%w: only a queue can be browsed", ErrInvalid)
+	default:
+		return s.openTopics(from, o)
+	}
 }
 
 func (s *Subscription) takeQuota() error {

@@ -324,6 +324,7 @@ func pause(t *testing.T, r *fixture) {
 	held := r.receive(first, "before")
 	r.configure(func(cfg *settings.QueueConfig) { cfg.PausedAt = 1 })
 	r.send(waiting, "during")
+
 	got, _, err := r.entry.Client(core.Principal{}).Peek(t.Context(), queue, core.PeekPos{}, 10)
 	if err != nil || len(got) != 2 || got[0].Status.Receiver == nil || got[0].Status.Receiver.Remote == "" ||
 		got[1].Status.State != inspect.Paused {
@@ -334,12 +335,14 @@ func pause(t *testing.T, r *fixture) {
 	if p := facts.Flow.Producers; err != nil || len(p) == 0 || p[0].Client.Remote == "" {
 		t.Fatalf("Explain returned the producers %+v and error %v, want a producer with its address", p, err)
 	}
+
 	if err := first.Ack(held); err != nil {
 		t.Fatalf("acknowledge a message of a paused queue: %v", err)
 	}
 	r.eventually("the message is deleted", func() bool { return r.stats(queue).Messages == 1 })
 	first.HangUp()
 	r.eventually("the first client is gone", func() bool { st := r.stats(queue); return st.Waiters+st.Consumers == 0 })
+
 	received := make(chan string, 1)
 	go func() {
 		m, _, _ := waiting.Receive(queue, waitTimeout)
@@ -349,6 +352,7 @@ func pause(t *testing.T, r *fixture) {
 	if st := r.stats(queue); st.Ready != 1 || st.InFlight != 0 {
 		t.Errorf("a paused queue has delivered a message: %+v", st)
 	}
+
 	r.configure(func(cfg *settings.QueueConfig) { cfg.PausedAt = 0 })
 	if body := <-received; body != "during" {
 		t.Errorf("received %q after the queue was resumed, want %q", body, "during")

@@ -408,19 +408,17 @@ func (p *replayer) runPass(ctx context.Context, r *replay) error {
 			}
 		}
 	}
+
 	defer p.release(r)
 	limits := p.limits(ctx, r.reliable.queue, r.qos0.queue)
 	wanted, err := p.copyMessages(ctx, r, limits, marker)
 	for wanted > 0 && err == nil {
-		for since := time.Now(); !p.reserve(r, wanted) && p.subs.find(r.sub.Filter) != nil; {
-			if p.account.MayCopyOverdue(since) {
-				p.charge(r, wanted)
-			} else if !wait.For(ctx.Done(), budget.RetryPause(since)) {
-				return ctx.Err()
-			}
+		if err := p.awaitMemory(ctx, r, wanted); err != nil {
+			return err
 		}
 		wanted, err = p.copyMessages(ctx, r, limits, marker)
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err != nil || !p.isPendingLocked(r) {
@@ -433,6 +431,19 @@ func (p *replayer) runPass(ctx context.Context, r *replay) error {
 	r.pending.passes--
 	if r.pending.passes == 0 {
 		return p.dropPendingLocked(ctx, r.sub.Filter)
+	}
+	return nil
+}
+
+// awaitMemory waits until the batches may grow by n bytes, or the client has unsubscribed.
+func (p *replayer) awaitMemory(ctx context.Context, r *replay, n int) error {
+	since := time.Now()
+	for !p.reserve(r, n) && p.subs.find(r.sub.Filter) != nil {
+		if p.account.MayCopyOverdue(since) {
+			p.charge(r, n)
+		} else if !wait.For(ctx.Done(), budget.RetryPause(since)) {
+			return ctx.Err()
+		}
 	}
 	return nil
 }

@@ -386,6 +386,7 @@ func (s *sessionStore) scan(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	termEnds := map[int64]int64{}
 	var spared, sparedUntil int64 // sessions that only the grace period keeps
 	err = s.client.Records(ctx, state.Prefix, "", func(name string, value []byte) bool {
@@ -394,6 +395,7 @@ func (s *sessionStore) scan(ctx context.Context) error {
 			s.log.Error("skipping unreadable session", "record", name, "error", err)
 			return true
 		}
+
 		for _, sub := range rec.Subs {
 			if q, _ := parseShared(sub.Filter); q.isGroup() {
 				s.groups.addMember(q.name, rec.Key(), 0)
@@ -403,12 +405,16 @@ func (s *sessionStore) scan(ctx context.Context) error {
 			account := s.broker.Client(core.Principal{Name: rec.Principal}).Account()
 			s.usage.restore(key, sessionCharge{account, max(1, len(rec.Subs)+bindings[state.Queue(key)])})
 		}
-		at := s.deadline(rec)
-		expiring := !rec.Connected && s.expiry(rec) != neverExpires
-		if expiring && at > max(s.offlineSince(rec)+int64(s.expiry(rec))*1000, s.startedAt) {
-			spared++
-			sparedUntil = clock.Earliest(sparedUntil, at)
+
+		deadline := s.deadline(rec)
+		if !rec.Connected && s.expiry(rec) != neverExpires {
+			usualDeadline := max(s.offlineSince(rec)+int64(s.expiry(rec))*1000, s.startedAt)
+			if deadline > usualDeadline {
+				spared++
+				sparedUntil = clock.Earliest(sparedUntil, deadline)
+			}
 		}
+
 		if s.recovered.covers(rec) {
 			s.recovered.add(rec)
 			if rec.Connected && rec.WillAt != s.startedAt {
@@ -421,6 +427,7 @@ func (s *sessionStore) scan(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	if spared > 0 {
 		s.log.Warn("session expiry postponed after a restore or a gap in time", "sessions", spared,
 			"until", time.UnixMilli(sparedUntil).UTC().Format(time.RFC3339),

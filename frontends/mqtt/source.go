@@ -219,6 +219,7 @@ func (s *source) appendLocked(b *[]byte, sent *sentCounts, d *core.Delivery, now
 		s.rejectOversizedLocked(d)
 		return true
 	}
+
 	if s.kind == sourceReliable && c.outbound.isInherited(d.Seq) {
 		p.QoS = 2
 	}
@@ -231,6 +232,7 @@ func (s *source) appendLocked(b *[]byte, sent *sentCounts, d *core.Delivery, now
 		s.moves = append(s.moves, *d)
 		return true
 	}
+
 	if p.QoS == 2 && c.bridge {
 		c.outbound.shrink(bridgeWindow)
 	}
@@ -249,6 +251,7 @@ func (s *source) appendLocked(b *[]byte, sent *sentCounts, d *core.Delivery, now
 	if s.kind == sourceReliable {
 		c.outbound.dequeued(d.Seq, p.moved)
 	}
+
 	if send {
 		send = s.encodeLocked(b, sent, &p, d, now)
 	}
@@ -319,38 +322,49 @@ func (s *source) needsOtherConsumer(p *outgoing) bool {
 // applySubscriptionsLocked sets the QoS, RETAIN flag and subscription identifiers of packet p. The values come from the
 // client's subscriptions that match the message.
 func (s *source) applySubscriptionsLocked(p *outgoing, d *core.Delivery) {
-	c := s.conn
 	if s.kind == sourceShared {
 		p.Retain = false
 		p.QoS = min(p.QoS, p.apply(&s.shared.sub))
 		return
 	}
+	p.QoS = min(p.QoS, s.applyMatchingLocked(p, d))
+	if s.kind == sourceQoS0 {
+		p.QoS = 0
+	}
+}
+
+// applyMatchingLocked applies the subscriptions that match a message from the session's own queues to p, and returns
+// the highest QoS that they allow.
+func (s *source) applyMatchingLocked(p *outgoing, d *core.Delivery) (maxQoS byte) {
+	c := s.conn
 	// Retained messages, and messages moved from a $share group, are queued for one particular subscription, named by
 	// p.filter. Apply only that subscription's options.
 	if p.filter != "" {
 		if group := c.shared[p.filter]; group != nil {
-			p.QoS = min(p.QoS, p.apply(&group.shared.sub))
-		} else if sub := c.subs.find(p.filter); sub != nil {
-			p.QoS = min(p.QoS, p.apply(sub))
-		} else if !p.moved {
-			p.QoS = min(p.QoS, c.subs.leftoverQoS())
+			return p.apply(&group.shared.sub)
 		}
-	} else if subs := c.subs.match(p.Topic, &s.matches); len(subs) > 0 {
-		// Deliver a QoS 1 or 2 message with at least QoS 1, even if the client changed its subscription to QoS 0 after
-		// the message was queued.
-		granted := byte(1)
-		for _, sub := range subs {
-			if !c.session.skipsOwn(sub, &d.Stored) {
-				granted = max(granted, p.apply(sub))
-			}
+		if sub := c.subs.find(p.filter); sub != nil {
+			return p.apply(sub)
 		}
-		p.QoS = min(p.QoS, granted)
-	} else {
-		p.QoS = min(p.QoS, c.subs.leftoverQoS())
+		if p.moved {
+			return p.QoS
+		}
+		return c.subs.leftoverQoS()
 	}
-	if s.kind == sourceQoS0 {
-		p.QoS = 0
+
+	subs := c.subs.match(p.Topic, &s.matches)
+	if len(subs) == 0 {
+		return c.subs.leftoverQoS()
 	}
+	// Deliver a QoS 1 or 2 message with at least QoS 1, even if the client changed its subscription to QoS 0 after
+	// the message was queued.
+	granted := byte(1)
+	for _, sub := range subs {
+		if !c.session.skipsOwn(sub, &d.Stored) {
+			granted = max(granted, p.apply(sub))
+		}
+	}
+	return granted
 }
 
 // admit reports whether the ACL and mqtt.deny_subscribe allow a delivery.

@@ -109,13 +109,52 @@ func (c *conn) changeSubscriptions(pk *wire.Packet) error {
 	return nil
 }
 
+// subscribe adds subscriptions, sends the SUBACK with their reason codes, and starts to replay retained messages.
 func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
+	requests, err := c.subscribeRequests(in)
+	if err != nil {
+		return err
+	}
+	if slices.ContainsFunc(requests, func(r subscribeRequest) bool { return r.wantsRetained() }) {
+		c.order.beginCopying(c.Client.LastSeq(), c.replayer.limits(c.Context(), c.reliableQueue, c.qos0Queue).room())
+		defer c.order.endCopying()
+	}
+
+	c.bindAll(requests)
+	c.recountSubscriptions()
+	if err := c.session.saveSubs(requests); err != nil {
+		return coreError("subscribe", err)
+	}
+	if err := c.replayer.register(c.Context(), requests); err != nil {
+		return coreError("subscribe", err)
+	}
+
+	for i := range requests {
+		c.reportSubscribe(&requests[i])
+		codes[i] = requests[i].code
+		if c.version != wire.V5 {
+			codes[i] = min(codes[i], packets.ErrUnspecifiedError.Code) // MQTT 3 has a single failure code
+		}
+	}
+	c.Announce()
+	c.respond(wire.AppendSuback(nil, c.version, packets.Suback, in.ID, codes))
+
+	for i := range requests {
+		if r := &requests[i]; r.wantsRetained() {
+			c.replayer.start(c.Context(), r.Sub, "", r.scope, c.reliableQueue, c.qos0Queue)
+		}
+	}
+	return nil
+}
+
+// subscribeRequests returns one request for each filter of a SUBSCRIBE packet.
+func (c *conn) subscribeRequests(in *wire.Subscribe) ([]subscribeRequest, error) {
 	requests := make([]subscribeRequest, len(in.Filters))
 	for i, f := range in.Filters {
 		q, shared := parseShared(f.Filter)
 		switch {
 		case shared && f.NoLocal:
-			return wire.Errorf(packets.ErrProtocolViolation, "No Local is not allowed on a shared subscription")
+			return nil, wire.Errorf(packets.ErrProtocolViolation, "No Local is not allowed on a shared subscription")
 		case shared && !q.isGroup():
 			f.Qos = min(f.Qos, 1) // $queue/NAME reads an ordinary queue, which cannot offer QoS 2
 		case !shared && c.bridge:
@@ -134,45 +173,23 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 		r.shared = shared
 		r.code = f.Qos
 	}
-	if slices.ContainsFunc(requests, func(r subscribeRequest) bool { return r.wantsRetained() }) {
-		c.order.beginCopying(c.Client.LastSeq(), c.replayer.limits(c.Context(), c.reliableQueue, c.qos0Queue).room())
-		defer c.order.endCopying()
+	return requests, nil
+}
+
+// reportSubscribe records the result of a request in the log, the connection's activity and its metrics.
+func (c *conn) reportSubscribe(r *subscribeRequest) {
+	if r.err == nil {
+		c.WarnFilter(match.CheckFilterSyntax(r.Filter))
+	} else if c.Context().Err() == nil {
+		filter := fmt.Sprintf("%.200s", r.Filter)
+		c.server.refusals.Warn(c.Socket.RemoteAddr(), "client", c.session.id, "filter", filter, "reason", r.err)
 	}
-	c.bindAll(requests)
-	c.recountSubscriptions()
-	err := c.session.saveSubs(requests)
-	if err == nil {
-		err = c.replayer.register(c.Context(), requests)
+	if c.Activity().Observed() {
+		c.Activity().Report(r.event())
 	}
-	if err != nil {
-		return coreError("subscribe", err)
+	if wire.Failed(r.code) {
+		c.Traffic().Add(traffic.Errors, 1)
 	}
-	for i := range requests {
-		if r := &requests[i]; r.err != nil && c.Context().Err() == nil {
-			filter := fmt.Sprintf("%.200s", r.Filter)
-			c.server.refusals.Warn(c.Socket.RemoteAddr(), "client", c.session.id, "filter", filter, "reason", r.err)
-		} else if r.err == nil {
-			c.WarnFilter(match.CheckFilterSyntax(r.Filter))
-		}
-		codes[i] = requests[i].code
-		if c.Activity().Observed() {
-			c.Activity().Report(requests[i].event())
-		}
-		if wire.Failed(codes[i]) {
-			c.Traffic().Add(traffic.Errors, 1)
-		}
-		if c.version != wire.V5 {
-			codes[i] = min(codes[i], packets.ErrUnspecifiedError.Code) // MQTT 3 has a single failure code
-		}
-	}
-	c.Announce()
-	c.respond(wire.AppendSuback(nil, c.version, packets.Suback, in.ID, codes))
-	for i := range requests {
-		if r := &requests[i]; r.wantsRetained() {
-			c.replayer.start(c.Context(), r.Sub, "", r.scope, c.reliableQueue, c.qos0Queue)
-		}
-	}
-	return nil
 }
 
 // bindAll subscribes to each requested filter. The reason for a failed subscription is stored in the request's code
@@ -188,6 +205,7 @@ func (c *conn) bindAll(requests []subscribeRequest) {
 			_ = binds.Wait() // this filter is repeated in the packet, so let its earlier request finish first
 		}
 		seen[r.Filter] = true
+
 		if r.shared && !c.session.reserveSub(r.Filter, &reserved, maxRecordSubBytes) {
 			r.check(errSharedFilters)
 			continue
@@ -196,11 +214,13 @@ func (c *conn) bindAll(requests []subscribeRequest) {
 			continue
 		}
 		if r.shared {
-			if r.check(c.joinShared(&r.Sub)) && r.QoS == 2 && c.session.persistent {
+			joined := r.check(c.joinShared(&r.Sub))
+			if joined && r.QoS == 2 && c.session.persistent {
 				r.check(c.openReliable())
 			}
 			continue
 		}
+
 		// Decide where to store the subscription. QoS 1 and 2 subscriptions are stored as queue bindings, and QoS 0
 		// subscriptions normally go into the session record. A subscription that is downgraded to QoS 0 remains a
 		// binding, because moving it to the record would take two writes that are not atomic.
@@ -213,7 +233,10 @@ func (c *conn) bindAll(requests []subscribeRequest) {
 		if len(requests) == 1 {
 			r.check(c.bindReliable(r))
 		} else {
-			binds.Go(func() error { r.check(c.bindReliable(r)); return nil })
+			binds.Go(func() error {
+				r.check(c.bindReliable(r))
+				return nil
+			})
 		}
 	}
 	_ = binds.Wait()
@@ -416,24 +439,39 @@ func (c *conn) joinShared(sub *state.Sub) error {
 func (c *conn) unsubscribe(in *wire.Subscribe, codes []byte) (err error) {
 	var unbinds errgroup.Group
 	unbinds.SetLimit(maxConcurrentBinds)
-	changed := false
-	for i := 0; i < len(codes) && err == nil; i++ {
+	recordChanged := false
+	for i := range codes {
 		filter := in.Filters[i].Filter
-		changed = c.session.removeSub(filter) || changed
+		if c.session.removeSub(filter) {
+			recordChanged = true
+		}
 		if s := c.shared[filter]; s != nil {
 			s.stop()
 			c.server.sessions.groups.leave(s.shared.sharedQueue, c.session.key)
-		} else if sub := c.subs.find(filter); sub == nil {
+			continue
+		}
+
+		sub := c.subs.find(filter)
+		if sub == nil {
 			codes[i] = packets.CodeNoSubscriptionExisted.Code
-		} else if err = c.removeSubscription(sub); err == nil && sub.Bound {
+			continue
+		}
+		if err = c.removeSubscription(sub); err != nil {
+			break // the unbinds that have started must still be awaited
+		}
+		if sub.Bound {
 			unbinds.Go(func() error { return c.unbind(filter, c.reliableQueue) })
 		}
 	}
+
 	unbindErr := unbinds.Wait()
-	if err = cmp.Or(err, unbindErr); err == nil && changed {
-		err = c.session.save()
+	if err := cmp.Or(err, unbindErr); err != nil {
+		return err
 	}
-	return err
+	if recordChanged {
+		return c.session.save()
+	}
+	return nil
 }
 
 // removeSubscription undoes addSubscription and cancels the replay of retained messages.

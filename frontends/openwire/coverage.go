@@ -44,27 +44,37 @@ func (l *unackedList) removeCovered(c coverage) {
 // consumes either in dispatch order or by priority, and does not tell the broker which. Dispatch order is assumed until
 // an acknowledgement contradicts that order.
 func (k *consumer) coveredLocked(ack *wire.MessageAck) coverage {
-	s := k.conn.server
-	l := &k.unacked
-	last := l.find(s.keyOf(ack.LastMessageID), ack.LastMessageID.BrokerSequenceID)
+	server := k.conn.server
+	list := &k.unacked
+	last := list.find(server.keyOf(ack.LastMessageID), ack.LastMessageID.BrokerSequenceID)
 	if last < 0 {
 		return coverage{}
 	}
+
 	count := int(ack.MessageCount)
 	first := last
-	onlyLast := coverage{from: last, to: last + 1}
-	stale := l.all[last].sequence != ack.LastMessageID.BrokerSequenceID
+	// A stale acknowledgement names an earlier delivery of a message that has since been delivered again.
+	stale := list.all[last].sequence != ack.LastMessageID.BrokerSequenceID
 	if ack.AckType == wire.AckIndividual || count <= 1 {
 		count = 1
-	} else if first = l.find(s.keyOf(ack.FirstMessageID), ack.FirstMessageID.BrokerSequenceID); first >= 0 {
-		stale = stale || l.all[first].sequence != ack.FirstMessageID.BrokerSequenceID
+	} else {
+		first = list.find(server.keyOf(ack.FirstMessageID), ack.FirstMessageID.BrokerSequenceID)
+		if first >= 0 && list.all[first].sequence != ack.FirstMessageID.BrokerSequenceID {
+			stale = true
+		}
 	}
+	firstFound := first >= 0
 	contiguous := last+1-first == count
-	if ack.AckType == wire.AckStandard && !stale && first >= 0 {
-		overtook := first > 0 && l.all[first-1].priority < l.all[first].priority && l.all[first-1].tx == nil
-		l.reordered = l.reordered || overtook || !contiguous
+
+	// Learn whether the client consumes by priority.
+	if ack.AckType == wire.AckStandard && !stale && firstFound {
+		overtook := first > 0 && list.all[first-1].priority < list.all[first].priority && list.all[first-1].tx == nil
+		list.reordered = list.reordered || overtook || !contiguous
 	}
-	miscounted := first >= 0 && !contiguous
+
+	onlyLast := coverage{from: last, to: last + 1}
+	firstNamed := ack.FirstMessageID != wire.MessageID{}
+	miscounted := firstFound && !contiguous
 	switch {
 	case count == 1:
 		onlyLast.held = true
@@ -73,15 +83,15 @@ func (k *consumer) coveredLocked(ack *wire.MessageAck) coverage {
 		// The client counted the deliveries of an earlier connection. It may not have seen the messages that now precede
 		// the last one. In a transaction, the client itself checks that the same messages were delivered again.
 		return onlyLast
-	case first < 0 && k.leased && l.reordered && ack.FirstMessageID != wire.MessageID{}:
+	case !firstFound && firstNamed && k.leased && list.reordered:
 		return onlyLast
-	case first < 0:
+	case !firstFound:
 		from := max(last+1-count, 0)
-		return coverage{from: from, to: last + 1, held: ack.FirstMessageID == wire.MessageID{} && last+1-from == count}
-	case contiguous && (stale || !l.reordered):
+		return coverage{from: from, to: last + 1, held: !firstNamed && last+1-from == count}
+	case contiguous && (stale || !list.reordered):
 		return coverage{from: first, to: last + 1, held: true}
 	default:
-		return l.coveredByPriority(first, last, count)
+		return list.coveredByPriority(first, last, count)
 	}
 }
 

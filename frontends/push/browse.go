@@ -148,10 +148,11 @@ func (k *Consumer) browseLane(limit int) (batch []core.Delivery, err error) {
 		heap.Push(&b.heads, lane) // the page is read again once there is memory for it
 		return nil, err
 	}
+
 	size := 0
 	for i := 0; i < len(page) && err == nil && k.conn.ctx.Err() == nil; i++ {
 		p := &page[i]
-		head := headOf(&page[i])
+		head := headOf(p)
 		notDue := p.Place.Kind == core.PlaceDelayed && int64(p.Place.N) > now
 		if !head.sameLane(lane) || notDue {
 			break
@@ -163,13 +164,15 @@ func (k *Consumer) browseLane(limit int) (batch []core.Delivery, err error) {
 			b.pageSize = min(max(2*i, 1), MaxBatch)
 			break
 		}
+
 		size += p.SizeBytes()
 		// Show the count that the message's consumer sees, or that its next consumer will see.
 		if !p.InFlight || p.State.Receives == 0 {
 			p.State.Receives++
 		}
 		var selected bool
-		if selected, err = p.Selected(k.options.Selector, p.State.Receives-1); selected && !p.Expired {
+		selected, err = p.Selected(k.options.Selector, p.State.Receives-1)
+		if selected && !p.Expired {
 			batch = append(batch, core.Delivery{Stored: p.Stored, State: p.State, Redelivered: p.State.Receives > 1})
 		}
 		if i == len(page)-1 { // the page may have ended because of its size

@@ -65,6 +65,8 @@ func (c *conn) findDelivery(id core.MessageID, subscriptionID string) (found ack
 		// Some clients send a wrong value in it.
 		subscriptionID = ""
 	}
+
+	// The delivery with the lowest rank wins. Open deliveries rank in the order in which they were written, all others last.
 	best := int64(math.MaxInt64)
 	for _, s := range c.byNumber {
 		if subscriptionID != "" && s.id != "" && s.id != subscriptionID {
@@ -73,7 +75,8 @@ func (c *conn) findDelivery(id core.MessageID, subscriptionID string) (found ack
 		if s.mode == ackAuto {
 			// In ack:auto mode, an ACK is unnecessary. Tolerate it if it can only be meant for this subscription, and
 			// treat it as referring to the subscription's latest delivery.
-			if s.lastSeq > 0 && (subscriptionID != "" || len(c.byNumber) == 1) {
+			unambiguous := subscriptionID != "" || len(c.byNumber) == 1
+			if s.lastSeq > 0 && unambiguous {
 				found = cmp.Or(found, ackID{c.session[:sessionBytes], s.number, s.lastSeq})
 			}
 			continue
@@ -90,7 +93,7 @@ func (c *conn) findDelivery(id core.MessageID, subscriptionID string) (found ack
 				best = rank
 				found = ackID{c.session[:sessionBytes], s.number, d.seq}
 			}
-			return d.state != deliveryOpen
+			return d.state != deliveryOpen // stop at the subscription's oldest open delivery
 		})
 	}
 	return found
@@ -135,28 +138,31 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 			return bad
 		}
 	}
-	name := f.Get("transaction")
+	txName := f.Get("transaction")
 	if id.session != c.session[:sessionBytes] {
-		return c.acknowledgeStale(f, name)
+		return c.acknowledgeStale(f, txName)
 	}
-	number := id.number
-	seq := id.seq
+
 	c.Lock()
 	var tx *transaction
-	if name != "" {
-		if tx = c.txs[name]; tx == nil {
+	if txName != "" {
+		tx = c.txs[txName]
+		if tx == nil {
 			c.Unlock()
-			return noTransaction(name)
+			return noTransaction(txName)
 		}
 	}
-	s := c.byNumber[number]
-	unknownSeq := s != nil && (seq == 0 || seq > s.lastSeq)
-	if number == 0 || number > c.subCount || unknownSeq {
+	s := c.byNumber[id.number] // nil if the subscription has ended
+	unknownSubscription := id.number == 0 || id.number > c.subCount
+	unknownSeq := s != nil && (id.seq == 0 || id.seq > s.lastSeq)
+	if unknownSubscription || unknownSeq {
 		c.Unlock()
 		return fail("Message not found", "%s names a message that was never delivered on this connection.", f.Command)
 	}
+
 	if tx != nil {
-		if bad = tx.reserveLocked(s, seq, action); bad == nil {
+		bad = tx.reserveLocked(s, id.seq, action)
+		if bad == nil {
 			// The acknowledgement frees prefetch capacity, so more messages may be delivered. Queue the RECEIPT before
 			// unlocking, so that the client gets it before those messages.
 			c.sendReceiptLocked(f)
@@ -164,19 +170,19 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 		c.Unlock()
 		return bad
 	}
-	batch, settled := s.takeLocked(seq, action)
-	n := uint64(0)
-	if len(batch) > 0 {
-		n = c.replies.add(reply{receipt: f.Get("receipt")})
-		c.pruneLocked()
-	}
-	c.Unlock()
+
+	batch, settled := s.takeLocked(id.seq, action)
 	if len(batch) == 0 {
+		c.Unlock()
 		c.sendReceipt(f) // nothing to settle: the message is already acknowledged, or the mode is ack:auto
 		return nil
 	}
+	replyNumber := c.replies.add(reply{receipt: f.Get("receipt")})
+	c.pruneLocked()
+	c.Unlock()
+
 	c.Traffic().Settled(action == core.SettleDelete, len(batch))
-	c.settleFor(n, s.Queue, batch, f.Get("receipt") == "", settled)
+	c.settleFor(replyNumber, s.Queue, batch, f.Get("receipt") == "", settled)
 	return nil
 }
 

@@ -29,18 +29,8 @@ func (c *conn) login(f *frame.Frame) error {
 	if !ok {
 		return &fault{message: "Version mismatch", detail: "Supported versions are " + versions, version: true}
 	}
-	// A STOMP 1.0 client may pad its headers with spaces.
-	get := func(name string) string { return f.Get(name) }
-	if version == frame.V10 {
-		get = func(name string) string {
-			for _, h := range f.Headers {
-				if strings.TrimSpace(h.Name) == name {
-					return strings.TrimSpace(h.Value)
-				}
-			}
-			return ""
-		}
-	}
+	get := func(name string) string { return connectHeader(f, version, name) }
+
 	principal, err := c.Login(get("login"), get("passcode"), get("client-id"))
 	if errors.Is(err, plugins.ErrUnavailable) {
 		return fail("Server busy", "The login could not be checked. Try again later.")
@@ -51,6 +41,7 @@ func (c *conn) login(f *frame.Frame) error {
 	principal.ClientID = ""
 	c.user = principal.Name
 	c.sender = cmp.Or(principal.Name, get("login"))
+
 	sends, wants, err := parseHeartBeat(get("heart-beat"))
 	if err != nil {
 		return err
@@ -95,6 +86,19 @@ func (c *conn) login(f *frame.Frame) error {
 	}
 	c.WriteLocked(frame.AppendEnd(b))
 	return nil
+}
+
+// connectHeader returns the value of a CONNECT frame's header. A STOMP 1.0 client may pad its headers with spaces.
+func connectHeader(f *frame.Frame, version frame.Version, name string) string {
+	if version != frame.V10 {
+		return f.Get(name)
+	}
+	for _, h := range f.Headers {
+		if strings.TrimSpace(h.Name) == name {
+			return strings.TrimSpace(h.Value)
+		}
+	}
+	return ""
 }
 
 // claimClientID takes exclusive use of a client-id.

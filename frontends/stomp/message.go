@@ -145,8 +145,10 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 	if len(m.ContentType) > 0 {
 		b = frame.AppendHeader(b, v, "content-type", validUTF8(m.ContentType))
 	}
-	stamped := false
-	grouped := len(m.Group) == 0
+
+	// The broker adds these four headers at the end, unless the message has its own.
+	hasTimestamp := false
+	hasGroup := false
 	hasPriority := false
 	hasExpiry := false
 	m.Headers(core.OriginSTOMP, func(a core.Attribute) bool {
@@ -168,9 +170,9 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 		case "expiration", "ttl":
 			hasExpiry = hasExpiry || a.Kind == core.AttributeProperty
 		case "timestamp":
-			stamped = true
+			hasTimestamp = true
 		case groupName, "message_group":
-			grouped = true
+			hasGroup = true
 		case "content-type":
 			if len(m.ContentType) > 0 {
 				return true
@@ -186,10 +188,11 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 		b = appendAttribute(b, v, &a)
 		return true
 	})
-	if !grouped {
+
+	if !hasGroup && len(m.Group) > 0 {
 		b = frame.AppendHeader(b, v, groupName, validUTF8(m.Group))
 	}
-	if !stamped {
+	if !hasTimestamp {
 		e, _ := m.Envelope()
 		b = appendNumber(b, "timestamp", cmp.Or(e.Timestamp, m.EnqueuedAt))
 	}

@@ -116,6 +116,40 @@ func (c *conn) convert(o *outgoing, f *frame.Frame, d *destination) *fault {
 	o.Message = core.Message{Body: f.Body, Origin: core.OriginSTOMP, StickyGroup: true}
 	o.delay = 0
 	c.attrs = appendSentDestination(c.attrs[:0], d)
+	if bad := c.applyHeaders(o, f, d); bad != nil {
+		return bad
+	}
+
+	if o.delay > 0 {
+		dest.PostponeExpiry(&o.Message, o.delay)
+		c.attrs = slices.DeleteFunc(c.attrs, func(a core.Attribute) bool { return a.Name == "expires" })
+	}
+	c.attrs = message.RestoreBase64(c.attrs)
+	if c.server.host.Protocols.PopulateUserID && c.user != "" {
+		c.attrs = append(c.attrs, core.Attribute{Name: message.HeaderJMSUserID, Value: []byte(c.user)})
+	}
+	o.Message.Attributes = c.attrs
+	if o.args != nil {
+		o.Configure = o.args.forQueue(c.Client)
+	}
+
+	if bad := c.checkTarget(o, d); bad != nil {
+		return bad
+	}
+	if err := c.dest.CheckSend(&o.Outgoing); err != nil {
+		return coreFault(err, d.text)
+	}
+
+	groupedWithoutID := o.Message.DedupID == "" && o.Message.Group != ""
+	if groupedWithoutID && d.kind != toTopic && strings.Contains(d.text, ".fifo") {
+		// Without an ID, a FIFO queue would reject the message, or drop it if an earlier one had the same body.
+		o.Message.DedupID = core.NewMessageID().String()
+	}
+	return nil
+}
+
+// applyHeaders applies the headers of a SEND frame to o, and appends those that the message keeps to c.attrs.
+func (c *conn) applyHeaders(o *outgoing, f *frame.Frame, d *destination) *fault {
 	for i := range f.Headers {
 		h := &f.Headers[i]
 		if f.Repeats(i) {
@@ -138,28 +172,6 @@ func (c *conn) convert(o *outgoing, f *frame.Frame, d *destination) *fault {
 			}
 			c.attrs = append(c.attrs, a)
 		}
-	}
-	if o.delay > 0 {
-		dest.PostponeExpiry(&o.Message, o.delay)
-		c.attrs = slices.DeleteFunc(c.attrs, func(a core.Attribute) bool { return a.Name == "expires" })
-	}
-	c.attrs = message.RestoreBase64(c.attrs)
-	if c.server.host.Protocols.PopulateUserID && c.user != "" {
-		c.attrs = append(c.attrs, core.Attribute{Name: message.HeaderJMSUserID, Value: []byte(c.user)})
-	}
-	o.Message.Attributes = c.attrs
-	if o.args != nil {
-		o.Configure = o.args.forQueue(c.Client)
-	}
-	if bad := c.checkTarget(o, d); bad != nil {
-		return bad
-	}
-	if err := c.dest.CheckSend(&o.Outgoing); err != nil {
-		return coreFault(err, d.text)
-	}
-	if m := &o.Message; m.DedupID == "" && m.Group != "" && d.kind != toTopic && strings.Contains(d.text, ".fifo") {
-		// Without an ID, a FIFO queue would reject the message, or drop it if an earlier one had the same body.
-		m.DedupID = core.NewMessageID().String()
 	}
 	return nil
 }

@@ -26,27 +26,34 @@ func ParseAddress(address string, topic bool) (n destination.Name, options strin
 			return destination.Name{Kind: kind, Text: text}, options, nil
 		}
 	}
+
 	n.Text = address
-	if rest, ok := strings.CutPrefix(address, "/"); ok {
-		switch prefix, text, _ := strings.Cut(rest, "/"); prefix {
+	if path, ok := strings.CutPrefix(address, "/"); ok {
+		prefix, text, _ := strings.Cut(path, "/")
+		switch prefix {
 		case "queue", "topic":
 			n.Text = text
 			topic = prefix == "topic"
-		case "queues", "exchanges", "exchange":
-			if topic = prefix != "queues"; topic {
-				if text, ok = strings.CutPrefix(text, "amq.topic/"); !ok {
-					return n, "", fmt.Errorf(
-						"%w: the address %.300q; the only exchange is amq.topic, with a routing key",
-						destination.ErrUnsupported, address)
-				}
+		case "queues":
+			n = destination.Name{Text: text, Literal: true}
+			topic = false
+		case "exchanges", "exchange":
+			routingKey, ok := strings.CutPrefix(text, "amq.topic/")
+			if !ok {
+				return n, "", fmt.Errorf("%w: the address %.300q; the only exchange is amq.topic, with a routing key",
+					destination.ErrUnsupported, address)
 			}
-			n.Literal = true
-			n.Text, err = url.PathUnescape(text)
-			hasOptions := topic && strings.Contains(n.Text, "?")
-			if err != nil || hasOptions {
-				return n, "", fmt.Errorf("%w: the address %.300q has an invalid percent-encoding or a question mark",
-					destination.ErrInvalid, address)
-			}
+			n = destination.Name{Text: routingKey, Literal: true}
+			topic = true
+		}
+	}
+
+	if n.Literal {
+		n.Text, err = url.PathUnescape(n.Text)
+		hasOptions := topic && strings.Contains(n.Text, "?")
+		if err != nil || hasOptions {
+			return n, "", fmt.Errorf("%w: the address %.300q has an invalid percent-encoding or a question mark",
+				destination.ErrInvalid, address)
 		}
 	}
 	if topic {

@@ -83,16 +83,20 @@ func DeliveryCount(d *core.Delivery) uint32 {
 func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []byte, expiresAt int64, err error) {
 	defer e.reset()
 	count := DeliveryCount(d)
-	jms := e.jms
+	jms := e.jms // saved because the reset below clears it
 	view := e.view
+
+	// A message is native if it was sent over AMQP and its envelope can be decoded.
 	envelope, enveloped := d.Envelope()
 	native := enveloped && d.Origin == core.OriginAMQP
 	if native {
 		e.private, native = decodePrivate(envelope.Private)
 	}
-	if native = native && fields(e.properties, e.fields[:]) == nil; !native {
+	native = native && fields(e.properties, e.fields[:]) == nil
+	if !native {
 		e.reset()
 	}
+
 	e.body = d.Body
 	if hop != nil {
 		e.peer = hop.Peer
@@ -107,14 +111,7 @@ func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []b
 	} else if !native && len(d.Topic) > 0 && d.Topic[0] != '$' { // the name of a temporary topic is secret
 		e.setTopic(destination.TopicName(string(d.Topic)).Text)
 	}
-	sent, _ := e.fields[fieldExpiry].Int()
-	if expiresAt = destination.Expiration(d, sent); expiresAt != sent && (sent > 0 || !native) {
-		// A client would discard a dead letter that still had its old expiry time.
-		e.fields[fieldExpiry] = nil
-		if expiresAt != 0 {
-			e.fill(fieldExpiry, wire.AppendNumber(e.values, wire.CodeTimestamp, uint64(expiresAt)))
-		}
-	}
+	expiresAt = e.setExpiry(d, native)
 	if len(d.Group) > 0 && utf8.Valid(d.Group) {
 		e.fill(fieldGroup, wire.AppendBytes(e.values, wire.CodeString, d.Group))
 	}
@@ -151,6 +148,23 @@ func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []b
 		b = append(wire.AppendDescriptor(b, wire.TypeFooter), e.footer...)
 	}
 	return b, expiresAt, e.err
+}
+
+// setExpiry updates the expiry field, and returns the delivery's expiry time in Unix milliseconds, or 0.
+func (e *Encoder) setExpiry(d *core.Delivery, native bool) int64 {
+	sent, _ := e.fields[fieldExpiry].Int()
+	expiresAt := destination.Expiration(d, sent)
+	omittedBySender := native && sent <= 0
+	if expiresAt == sent || omittedBySender {
+		return expiresAt
+	}
+
+	// A client would discard a dead letter that still had its old expiry time.
+	e.fields[fieldExpiry] = nil
+	if expiresAt != 0 {
+		e.fill(fieldExpiry, wire.AppendNumber(e.values, wire.CodeTimestamp, uint64(expiresAt)))
+	}
+	return expiresAt
 }
 
 // fail notes that a part of the message cannot be converted.
@@ -266,7 +280,8 @@ func (e *Encoder) addAttribute(d *core.Delivery, a *core.Attribute, native bool)
 	case native && a.Kind == core.AttributeSystem && a.Type == transcode.TypeAMQPProperty:
 		key, rest, _ := wire.Cut(a.Value)
 		v, _, err := wire.Cut(rest)
-		if err = cmp.Or(err, v.CheckText()); err != nil {
+		err = cmp.Or(err, v.CheckText())
+		if err != nil {
 			e.fail(fmt.Errorf("the property %.100q: %w", key.Content(), err))
 		} else if e.addName(string(key.Content())) {
 			e.application = append(e.application, v...)

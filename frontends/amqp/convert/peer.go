@@ -48,22 +48,24 @@ func (p Peer) servesJMS() bool { return p == ActiveMQ || p == Artemis }
 // names the type, and decide by the section and the content type.
 func (e *Encoder) adapt(d *core.Delivery, envelope *message.Envelope, native bool) {
 	body, typed := transcode.Describe(&d.Stored, envelope)
-	if !typed || body.Kind == transcode.Message || body.Kind == transcode.Text || body.Kind == transcode.Bytes {
+	plainBody := !typed || body.Kind == transcode.Message || body.Kind == transcode.Text || body.Kind == transcode.Bytes
+	if plainBody && len(d.ContentType) > 0 {
 		// An OpenWire sender has set the content type as a property, which its consumers expect to find. ActiveMQ also keeps the
 		// content type of a STOMP message there.
 		openWireToJMS := d.Origin == core.OriginOpenWire && e.peer.servesJMS()
 		stompToActiveMQ := d.Origin == core.OriginSTOMP && e.peer == ActiveMQ
-		property := openWireToJMS || stompToActiveMQ
 		omitted := !native && e.fields[fieldContentType].IsNull()
-		if len(d.ContentType) > 0 && (property || omitted || suggestsObject(d.ContentType)) {
+		if openWireToJMS || stompToActiveMQ || omitted || suggestsObject(d.ContentType) {
 			e.moveContentType(d.ContentType)
 		}
 	}
+
 	if e.peer == ActiveMQ && !native {
 		e.adaptToActiveMQ(d)
 	} else if e.peer == RabbitMQ && !native {
 		e.adaptToRabbitMQ()
 	}
+
 	switch {
 	case e.peer == RabbitMQ && !native && e.form == formString:
 		e.form = formData // its other protocols deliver any other kind of body in its AMQP encoding

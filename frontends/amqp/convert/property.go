@@ -68,54 +68,65 @@ func javaValue(v wire.Value) any {
 func (s *Sections) addProperties(out *core.Message, now int64) error {
 	properties := s.applicationProperties
 	lookup := func(name string) any { return javaValue(properties.Lookup(name)) }
-	var applied []string
-	e := properties.Elements(wire.CodeMap)
-	for e.Left > 0 {
-		key := e.Next()
-		v := e.Next()
-		if e.Err != nil {
+	var applied []string // names of the properties that took effect and are not stored
+	elements := properties.Elements(wire.CodeMap)
+	for elements.Left > 0 {
+		key := elements.Next()
+		encoded := elements.Next()
+		if elements.Err != nil {
 			break
 		}
 		if t := key.Type(); t != wire.CodeString && t != wire.CodeSymbol {
 			return fmt.Errorf("%w: the name of an application property is not a string", wire.ErrMalformed)
 		}
-		if err := v.Check(); err != nil {
+		if err := encoded.Check(); err != nil {
 			return fmt.Errorf("application property %.100q: %w", key.Content(), err)
 		}
+
 		name := string(key.Content())
-		value := javaValue(v)
-		if s.peer == ActiveMQ && v.Type() == wire.CodeString {
-			if text, ok := transcode.UTF8(v.Content()); ok {
+		value := javaValue(encoded)
+		if s.peer == ActiveMQ && encoded.Type() == wire.CodeString {
+			if text, ok := transcode.UTF8(encoded.Content()); ok {
 				value = string(text)
 			}
 		}
+
 		if slices.Contains(applied, name) { // applying a property can search all the others
 			continue
-		} else if store, err := destination.ApplyProperty(out, name, value, lookup, now); err != nil {
+		}
+		store, err := destination.ApplyProperty(out, name, value, lookup, now)
+		if err != nil {
 			return err
-		} else if !store {
+		}
+		if store {
+			out.Attributes = append(out.Attributes, storedProperty(name, value, key, encoded))
+		} else {
 			applied = append(applied, name)
-			continue
 		}
-		a, ok := destination.PropertyAttribute(name, value)
-		for _, t := range extraTypes() {
-			if t.code == v.Type() {
-				a.Type = t.name
-			}
-		}
-		// Other protocols get a null, char, decimal or compound value at most through package transcode.
-		// Other protocols must not take HeaderUserID for the sender's name.
-		if !ok || name == "" || name == message.HeaderUserID {
-			a = core.Attribute{
-				Kind:  core.AttributeSystem,
-				Name:  message.EncodedProperty,
-				Type:  transcode.TypeAMQPProperty,
-				Value: append(key, v...),
-			}
-		}
-		out.Attributes = append(out.Attributes, a)
 	}
-	return e.Err
+	return elements.Err
+}
+
+// storedProperty returns the attribute that stores an application property. The arguments key and encoded are the AMQP
+// encodings of name and value.
+func storedProperty(name string, value any, key, encoded wire.Value) core.Attribute {
+	a, ok := destination.PropertyAttribute(name, value)
+	// Other protocols get a null, char, decimal or compound value at most through package transcode.
+	// Other protocols must not take HeaderUserID for the sender's name.
+	if !ok || name == "" || name == message.HeaderUserID {
+		return core.Attribute{
+			Kind:  core.AttributeSystem,
+			Name:  message.EncodedProperty,
+			Type:  transcode.TypeAMQPProperty,
+			Value: append(key, encoded...),
+		}
+	}
+	for _, t := range extraTypes() {
+		if t.code == encoded.Type() {
+			a.Type = t.name
+		}
+	}
+	return a
 }
 
 // appendValue appends the value of a property. A value that does not suit its type becomes a string.

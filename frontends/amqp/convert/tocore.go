@@ -38,39 +38,46 @@ func (s *Sections) Parse(payload []byte) (err error) {
 		if section, rest, err = wire.Cut(rest); err != nil {
 			return err
 		}
-		d, v := section.Described()
-		isBody := d >= wire.TypeData && d <= wire.TypeValue
-		switch repeats := d == wire.TypeData || d == wire.TypeSequence; {
-		case d < wire.TypeHeader || d > wire.TypeFooter:
-			return fmt.Errorf("%w: a message has a section with the descriptor %#x", wire.ErrMalformed, uint64(d))
-		case d < last, d == last && !repeats, isBody && bodySections > 0 && d != last:
+
+		descriptor, value := section.Described()
+		if descriptor < wire.TypeHeader || descriptor > wire.TypeFooter {
+			return fmt.Errorf("%w: a message has a section with the descriptor %#x",
+				wire.ErrMalformed, uint64(descriptor))
+		}
+		isBody := descriptor >= wire.TypeData && descriptor <= wire.TypeValue
+		mayRepeat := descriptor == wire.TypeData || descriptor == wire.TypeSequence
+		duplicate := descriptor == last && !mayRepeat
+		mixedBody := isBody && bodySections > 0 && descriptor != last
+		if descriptor < last || duplicate || mixedBody {
 			return fmt.Errorf("%w: the section with the descriptor %#x is repeated or out of order",
-				wire.ErrMalformed, uint64(d))
-		case isBody:
+				wire.ErrMalformed, uint64(descriptor))
+		}
+		last = descriptor
+
+		switch descriptor {
+		case wire.TypeHeader:
+			header = value
+		case wire.TypeDeliveryAnnotations:
+			s.deliveryAnnotations = value
+		case wire.TypeMessageAnnotations:
+			s.annotations = value
+		case wire.TypeProperties:
+			s.properties = value
+		case wire.TypeApplicationProperties:
+			s.applicationProperties = value
+		case wire.TypeData, wire.TypeSequence, wire.TypeValue:
 			bodySections++
 			if bodySections == 1 {
 				bodyStart = start
+				s.form = formOf(descriptor, value)
 			}
 			s.body = payload[bodyStart : len(payload)-len(rest)]
-			bodyValue = v
-		case d == wire.TypeHeader:
-			header = v
-		case d == wire.TypeDeliveryAnnotations:
-			s.deliveryAnnotations = v
-		case d == wire.TypeMessageAnnotations:
-			s.annotations = v
-		case d == wire.TypeProperties:
-			s.properties = v
-		case d == wire.TypeApplicationProperties:
-			s.applicationProperties = v
-		case d == wire.TypeFooter:
-			s.footer = v
-		}
-		last = d
-		if bodySections == 1 && isBody {
-			s.form = formOf(d, v)
+			bodyValue = value
+		case wire.TypeFooter:
+			s.footer = value
 		}
 	}
+
 	if size := len(payload) - len(s.body); size > core.MaxAttributeBytes {
 		return fmt.Errorf("%w: the properties and annotations have %d bytes; the limit is %d",
 			core.ErrTooLarge, size, core.MaxAttributeBytes)
@@ -80,7 +87,12 @@ func (s *Sections) Parse(payload []byte) (err error) {
 	} else if s.form != formSections {
 		s.body = bodyValue.Content()
 	}
-	err = fields(header, s.header[:])
+	return s.parseFields(header)
+}
+
+// parseFields splits the header and the properties into their fields, and validates them, the annotations and the footer.
+func (s *Sections) parseFields(header wire.Value) error {
+	err := fields(header, s.header[:])
 	if err == nil {
 		err = fields(s.properties, s.fields[:])
 	}

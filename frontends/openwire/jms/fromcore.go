@@ -37,6 +37,7 @@ func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 	id := parseMessageID(string(e.MessageID))
 	id.BrokerSequenceID = m.MessageID.BrokerSequenceID
 	id.TextView = shownID
+
 	*m = wire.Message{
 		Kind:                  p.kind,
 		Destination:           m.Destination,
@@ -55,13 +56,14 @@ func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 	if e.Transaction != 0 { // clients derive JMSXProducerTXID from it
 		m.TransactionID = wire.TransactionID{ConnectionID: id.ProducerID.ConnectionID, Value: e.Transaction}
 	}
-	if d.DeadLetter.Reason != core.DeadLetterNone {
+	dead := d.DeadLetter.Reason != core.DeadLetterNone
+	if dead {
 		distinguishCopy(d, &m.MessageID)
 	}
 	if d.Redelivered {
 		m.RedeliveryCounter = max(m.RedeliveryCounter, 1) // clients derive JMSRedelivered from the counter
 	}
-	switch dead := d.DeadLetter.Reason != core.DeadLetterNone; {
+	switch {
 	case len(d.Topic) > 0 && (dead || m.Destination.Kind == wire.Queue):
 		if topic := topicDestination(string(d.Topic)); wire.Fits(topic.Name) {
 			m.OriginalDestination = topic
@@ -69,25 +71,36 @@ func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 	case dead:
 		m.OriginalDestination = wire.Destination{Kind: wire.Queue, Name: d.DeadLetter.Source}
 	}
+
 	if !native {
 		m.Kind = wire.TypeBytesMessage
 		if d.IsText() {
 			m.Kind = wire.TypeTextMessage
 		}
 	}
-	switch {
-	case !native && translateBody(d, &e, m):
-	case p.nullBody && len(d.Body) == 0:
-	case m.Kind == wire.TypeTextMessage:
-		m.Content = wire.AppendText(make([]byte, 0, lengthBytes+len(d.Body)), d.Body)
-	case len(d.Body) == 0:
-		m.Content = []byte{}
-	default:
-		m.Content = d.Body
+	translated := !native && translateBody(d, &e, m)
+	if !translated {
+		setContent(m, d.Body, p.nullBody)
 	}
+
 	setAttributes(d, m, native, added)
 	if isAdvisory(d) {
 		setAdvisory(d, m)
+	}
+}
+
+// setContent sets the content of m to a body that needs no translation. If null is set, an empty body has no content.
+func setContent(m *wire.Message, body []byte, null bool) {
+	if null && len(body) == 0 {
+		return
+	}
+	switch {
+	case m.Kind == wire.TypeTextMessage:
+		m.Content = wire.AppendText(make([]byte, 0, lengthBytes+len(body)), body)
+	case len(body) == 0:
+		m.Content = []byte{}
+	default:
+		m.Content = body
 	}
 }
 
@@ -141,11 +154,13 @@ func setAttributes(d *core.Delivery, m *wire.Message, native bool, properties wi
 	if len(d.ContentType) > 0 && opaqueContentType(m.Kind) == "" {
 		add(message.HeaderContentType, string(d.ContentType))
 	}
+
 	d.Headers(core.OriginOpenWire, func(a core.Attribute) bool {
 		switch role := d.JMSRole(&a); {
 		case native && a.Kind == core.AttributeSystem && a.Type == transcode.TypeOpenWireProperty:
-			if one, err := wire.DecodeMap(a.Value); err == nil && len(one) == 1 && !d.UnverifiedIdentity(one[0].Name) {
-				add(one[0].Name, one[0].Value)
+			decoded, err := wire.DecodeMap(a.Value) // the property is stored as a map with one entry
+			if err == nil && len(decoded) == 1 && !d.UnverifiedIdentity(decoded[0].Name) {
+				add(decoded[0].Name, decoded[0].Value)
 			}
 		case d.Origin == core.OriginAMQP && a.Kind == core.AttributeSystem && a.Type == transcode.TypeAMQPProperty:
 			p, err := transcode.OpenWireProperty(a.Value)
