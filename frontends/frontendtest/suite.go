@@ -494,9 +494,7 @@ func secondTerm(_ *testing.T, r *fixture) {
 // frontend must not acknowledge or deliver anything.
 func deposedPrimary(t *testing.T, r *fixture) {
 	if !r.plugin.Listeners()[0].ConfirmsPrimary {
-		// Skip frontends that do not call ConfirmPrimary themselves. For those, a real node calls ConfirmPrimary before
-		// each write to a client connection. This suite does not simulate that behavior.
-		return
+		t.Skip("without ConfirmsPrimary, the node confirms before each write, which this suite does not simulate")
 	}
 	producer := r.dial()
 	consumer := r.dial()
