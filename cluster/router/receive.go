@@ -227,6 +227,10 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 		finished:   make(chan struct{}),
 	}
 	pending.replayable = o.AttemptID != "" && route.Config.Kind == settings.KindFIFO
+	pending.unleased = takesNoLease(o, route.Config)
+	if pending.unleased && o.Grant != nil {
+		o.MaxBytes = min(cmp.Or(o.MaxBytes, maxUnleasedBytes), maxUnleasedBytes)
+	}
 	if err := k.startReceive(pending, o); err != nil {
 		return nil, err
 	}
@@ -238,6 +242,17 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 		return nil, err
 	}
 	return p.accept(pending, received)
+}
+
+// maxUnleasedBytes limits a batch that the caller must accept even without room for it.
+const maxUnleasedBytes = 256 << 10
+
+// takesNoLease reports whether a receive has a visibility timeout of 0.
+func takesNoLease(o *core.ReceiveOptions, cfg *settings.QueueConfig) bool {
+	if o.Owner != nil || o.Visibility > 0 {
+		return false
+	}
+	return o.Visibility == core.Immediately || cfg.VisibilityTimeout == 0
 }
 
 // accept decodes the received messages, and releases those for which the caller has no room.
@@ -259,7 +274,7 @@ func (p *poll) accept(pending *pendingReceive, received []delivery) ([]core.Deli
 		d.Seq = in.Receipt.Ref.Seq
 		// A session (o.Owner) was granted room for the whole batch before the call, and MaxBytes limits the batch. For a
 		// session, this call of Grant only reports the size, so its result is ignored.
-		if o.Grant == nil || o.Grant(int64(len(in.Record))) || o.Owner != nil {
+		if o.Grant == nil || o.Grant(int64(len(in.Record))) || o.Owner != nil || pending.unleased {
 			continue
 		}
 		if i > 0 {
@@ -282,6 +297,7 @@ type pendingReceive struct {
 	watch      *core.Watch // may be nil
 	subscriber *subscriber // may be nil
 	replayable bool        // a retry with the same attempt ID gets the same receipts
+	unleased   bool        // the messages are ready again at once, so a release cannot undo the receive
 
 	decided  atomic.Bool // set by the response or by the caller giving up, whichever comes first
 	finished chan struct{}

@@ -249,3 +249,16 @@ func TestMessagesWithoutRoomReturnUncounted(t *testing.T) {
 		t.Errorf("got %q after %d receives, want b after 1", d.Body, d.State.Receives)
 	}
 }
+
+func TestReceiveWithoutALeaseDeliversEveryMessageThatItCounts(t *testing.T) {
+	f := newFixture(t, 2)
+	f.declare("q", standard(1))
+	f.send(1, "q", "a", "b", "c")
+	o := core.ReceiveOptions{
+		Max: 10, Wait: time.Minute, Visibility: core.Immediately,
+		GrantFirst: true, Grant: func(int64) bool { return false },
+	}
+	if got, err := f.Client(0).Receive(t.Context(), "q", o, nil); err != nil || len(got) != 3 {
+		t.Fatalf("got %d messages and error %v, want all three", len(got), err)
+	}
+}
