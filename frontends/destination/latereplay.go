@@ -2,7 +2,6 @@ package destination
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -68,10 +67,8 @@ func (r *lateReplay) start() {
 		switch err := r.run(ctx); {
 		case err == nil, ctx.Err() != nil:
 		case errmatch.Any(err, core.ErrNoQueue, core.ErrForbidden): // the consumer reports these
-		case errors.Is(err, core.ErrShardUnavailable):
-			r.conn.options.End(err)
 		default:
-			r.conn.server.LogError("replaying retained messages failed", err)
+			r.conn.options.End(err) // so that the client subscribes again
 		}
 	})
 }
@@ -104,12 +101,13 @@ func (r *lateReplay) awaitAndCopy(ctx context.Context, topic string, began time.
 	account := r.conn.conn.Account
 	late := r.copies[topic]
 	for !late.overtaken.Load() {
-		if turn := &r.conn.server.storingCopy; r.stored && turn.TryLock() {
-			err := r.copy(ctx, topic, late)
-			turn.Unlock()
-			return err
+		if r.stored {
+			if tried, err := r.copyInTurn(ctx, topic, late); tried {
+				return err
+			}
 		}
-		if account.MayCopy(late.size) || account.MayCopyOverdue(began) {
+		admitted := account.MayCopy(late.size) || account.MayCopyOverdue(began)
+		if admitted && account.TryReserve(late.size) {
 			return r.copy(ctx, topic, late)
 		}
 		if !wait.For(ctx.Done(), budget.RetryPause(began)) {
@@ -119,12 +117,28 @@ func (r *lateReplay) awaitAndCopy(ctx context.Context, topic string, began time.
 	return nil
 }
 
+// copyInTurn copies a message to a stored queue, unless another connection is doing so.
+func (r *lateReplay) copyInTurn(ctx context.Context, topic string, late *lateCopy) (tried bool, err error) {
+	account := r.conn.conn.Account
+	turn := &r.conn.server.storingCopy
+	if !turn.TryLock() {
+		return false, nil
+	}
+	if account.TryReserve(late.size) {
+		defer turn.Unlock()
+		return true, r.copy(ctx, topic, late)
+	}
+	turn.Unlock() // other connections must not wait for this one's memory
+	if err := account.Reserve(ctx, late.size); err != nil {
+		return true, err
+	}
+	return true, r.copy(ctx, topic, late)
+}
+
 // copy publishes the message to the queue, if it is still retained. A replacement arrives through the binding.
+// It frees the memory that the caller has reserved for the message.
 func (r *lateReplay) copy(ctx context.Context, topic string, late *lateCopy) error {
 	account := r.conn.conn.Account
-	if err := account.Reserve(ctx, late.size); err != nil {
-		return err
-	}
 	defer account.Add(-late.size)
 	account.CountCopies(late.size)
 	defer account.CountCopies(-late.size)
