@@ -166,14 +166,14 @@ func (w *servedWatch) receive(
 	ctx context.Context, c *core.Client, name string, o core.ReceiveOptions,
 ) ([]core.Delivery, error) {
 	if w == nil {
-		out, _, err := receiveWithinBudget(ctx, c, name, o, time.Time{})
+		out, _, err := receiveWithinBudget(ctx, c, name, o)
 		return out, err
 	}
 	w.mu.Lock()
 	defer w.unlock()
 	w.forgetWakeup()
 	o.Watch = w.watch
-	out, refused, err := receiveWithinBudget(ctx, c, name, o, w.refusedSince)
+	out, refused, err := receiveWithinBudget(ctx, c, name, o)
 	if len(out) > 0 {
 		w.refusedSince = time.Time{}
 	}
@@ -187,13 +187,13 @@ func (w *servedWatch) receive(
 }
 
 // receiveWithinBudget limits a session's leases by the memory of this shard, which holds them. If it refuses the first
-// lease, it returns no error, and o.Watch does not fire. The session has waited for memory since the given time.
+// lease, it returns no error, and o.Watch does not fire.
 func receiveWithinBudget(
-	ctx context.Context, c *core.Client, name string, o core.ReceiveOptions, since time.Time,
+	ctx context.Context, c *core.Client, name string, o core.ReceiveOptions,
 ) (out []core.Delivery, refused bool, err error) {
 	if owner := o.Owner; owner != nil {
 		o.GrantLease = func(held int) bool {
-			refused = !owner.Account.AdmitLease(held, since)
+			refused = !owner.Account.AdmitLease(held)
 			return !refused
 		}
 	}

@@ -36,6 +36,7 @@ type Account struct {
 
 	delivered        [deliveryKinds]atomic.Int64 // the parts of used that deliveries hold
 	leasesBeforeTurn atomic.Int64                // in bytes, or 0 without the turn; see ClaimLeaseTurn
+	leaseWaitBegan   atomic.Pointer[time.Time]   // nil unless AdmitLease is refusing leases
 
 	mu       sync.Mutex           // held while writing the fields below
 	reported atomic.Int64         // the part of used that the pool's and the user's totals include

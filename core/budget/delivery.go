@@ -179,17 +179,24 @@ func (a *Account) MayLease(held int) bool {
 	return d == nil || a.pool.fits(0, level) || a.hasLeaseTurn()
 }
 
-// AdmitLease is like MayLease for a consumer that has waited since the given time, which is zero if it has not. It calls
-// ClaimLeaseTurn only after a wait, so that the consumers that are already waiting get the turn before its last holder.
-func (a *Account) AdmitLease(held int, since time.Time) bool {
-	if a.MayLease(held) {
+// AdmitLease is like MayLease, but calls ClaimLeaseTurn once the account has been refused for a while. The delay lets the
+// accounts that are already waiting get the turn before its last holder.
+func (a *Account) AdmitLease(held int) bool {
+	if a == nil || held < guaranteedLeases {
 		return true
 	}
-	if since.IsZero() || time.Since(since) < MaxRetryPause {
-		return false
+	began := a.leaseWaitBegan.Load()
+	if began != nil && time.Since(*began) >= MaxRetryPause && !a.MayLease(held) {
+		a.ClaimLeaseTurn()
 	}
-	a.ClaimLeaseTurn()
-	return a.MayLease(held)
+	admitted := a.MayLease(held)
+	switch {
+	case admitted && began != nil:
+		a.leaseWaitBegan.Store(nil)
+	case !admitted && began == nil:
+		a.leaseWaitBegan.Store(new(time.Now()))
+	}
+	return admitted
 }
 
 // ClaimLeaseTurn exempts the account from MayLease, unless another one has the turn. Consumers that acknowledge only

@@ -110,3 +110,18 @@ func TestUnacknowledgedCopiesDoNotBlockOthersForever(t *testing.T) {
 		}
 	})
 }
+
+func TestConsumerThatOnlyPollsGetsTheLeaseTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, open := deliveryPool()
+		a := open("ann")
+		a.AddLeases(50 << 20)
+		if a.AdmitLease(guaranteedLeases) {
+			t.Fatal("the first poll did not have to wait")
+		}
+		time.Sleep(MaxRetryPause)
+		if !a.AdmitLease(guaranteedLeases) {
+			t.Error("a later poll did not get the turn")
+		}
+	})
+}

@@ -124,7 +124,7 @@ func (k *Consumer) releaseRefused(batch []core.Delivery) []core.Delivery {
 
 // admitLease reports whether there is memory for one more unacknowledged message.
 func (k *Consumer) admitLease(held int) bool {
-	if k.conn.Account.AdmitLease(held, k.memory.since) {
+	if k.conn.Account.AdmitLease(held) {
 		return true
 	}
 	k.memory.refuse(0)
