@@ -10,10 +10,11 @@ import (
 )
 
 // FreeAddresses picks ports from this range. The kernel uses higher (ephemeral) ports for outgoing connections, so no
-// such connection can take a node's port while the node restarts.
+// such connection can take a node's port while the node restarts. The range also ends where that of
+// "broker cluster demo" begins, because the demo knows nothing of the reservations.
 const (
 	minPort = 10000
-	maxPort = 30000
+	maxPort = 20000
 )
 
 // reservationHost is a second loopback address, used to reserve port numbers. A test's node listens on 127.0.0.1, and
