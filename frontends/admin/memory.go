@@ -96,21 +96,23 @@ func (c *chargedWriter) receive(
 	wanted := 0 // the charge that was refused
 	o.GrantFirst = true
 	o.Grant = func(n int64) bool {
-		if c.account.Oversized(int(n)) { // Write charges it
-			granted := first
-			first = false
-			return granted
-		}
-		charge := bodyCopies * base64.StdEncoding.EncodedLen(int(n))
-		if !c.account.MaySend(charge) {
+		encoded := base64.StdEncoding.EncodedLen(int(n))
+		charge := bodyCopies * encoded
+		switch {
+		case c.account.Oversized(encoded):
+			charge = encoded // Write charges the other copies
+			if !first || !c.account.TryReserveOutput(charge, true) {
+				return false
+			}
+		case !c.account.MaySend(charge):
 			wanted = charge
 			return false
-		}
-		if !first && c.pageFull(charge) {
+		case !first && c.pageFull(charge):
 			return false
+		default:
+			c.account.AddOutput(charge)
 		}
 		first = false
-		c.account.AddOutput(charge)
 		c.output += charge
 		c.bytes += charge
 		c.page += charge
