@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/errmatch"
@@ -32,6 +33,7 @@ type receiveCall struct {
 	Visibility             time.Duration
 	AttemptID, Selector    string
 	MoreCredit, ReplayOnly bool
+	OfferLarge             bool   // take no message above budget.SmallBytes; if the first is one, respond with an offer
 	Watch, Owner, Consumer uint64 // IDs within the link; 0 if the option is not set
 	Attachment             attachmentRef
 }
@@ -46,7 +48,12 @@ type delivery struct {
 	State                     core.MessageState
 	Receipt                   core.Receipt
 	Redelivered, FirstOfGroup bool
+	OfferedBytes              int64 // if set, no other field is; see isOffer
 }
+
+// isOffer reports whether a response only states the size of a message that is still in the queue. The caller can then
+// find room for it first, which matters because a release cannot undo every receive.
+func isOffer(received []delivery) bool { return len(received) == 1 && received[0].OfferedBytes > 0 }
 
 // receiver takes messages from the partitions of a queue.
 type receiver struct {
@@ -228,6 +235,8 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 	}
 	pending.replayable = o.AttemptID != "" && route.Config.Kind == settings.KindFIFO
 	pending.unleased = takesNoLease(o, route.Config)
+	irrevocable := pending.replayable || pending.unleased
+	pending.offerLarge = irrevocable && o.GrantFirst && o.Grant != nil && !p.granted
 	if pending.unleased && o.Grant != nil {
 		o.MaxBytes = min(cmp.Or(o.MaxBytes, maxUnleasedBytes), maxUnleasedBytes)
 	}
@@ -241,7 +250,24 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 	if err != nil {
 		return nil, err
 	}
+	if isOffer(received) {
+		return p.takeOffer(ctx, route, shard, received[0].OfferedBytes)
+	}
 	return p.accept(pending, received)
+}
+
+// takeOffer repeats a remote receive if the caller has room for a first message of the given size.
+func (p *poll) takeOffer(ctx context.Context, route core.Route, shard int, bytes int64) ([]core.Delivery, error) {
+	if !p.options.Grant(bytes) {
+		return nil, context.Canceled
+	}
+	p.granted = true
+	out, err := p.remote(ctx, route, shard)
+	foundNothing := err == nil && len(out) == 0
+	if foundNothing || err == errSkipped {
+		return nil, context.Canceled // the caller frees the room and tries again
+	}
+	return out, err
 }
 
 // maxUnleasedBytes limits a batch that the caller must accept even without room for it.
@@ -272,6 +298,9 @@ func (p *poll) accept(pending *pendingReceive, received []delivery) ([]core.Deli
 			return nil, fmt.Errorf("message from shard %d: %w", pending.conn.shard, err)
 		}
 		d.Seq = in.Receipt.Ref.Seq
+		if i == 0 && p.granted && o.Owner == nil { // by takeOffer
+			continue
+		}
 		// A session (o.Owner) was granted room for the whole batch before the call, and MaxBytes limits the batch. For a
 		// session, this call of Grant only reports the size, so its result is ignored.
 		if o.Grant == nil || o.Grant(int64(len(in.Record))) || o.Owner != nil || pending.unleased {
@@ -298,6 +327,7 @@ type pendingReceive struct {
 	subscriber *subscriber // may be nil
 	replayable bool        // a retry with the same attempt ID gets the same receipts
 	unleased   bool        // the messages are ready again at once, so a release cannot undo the receive
+	offerLarge bool        // see receiveCall.OfferLarge
 
 	decided  atomic.Bool // set by the response or by the caller giving up, whichever comes first
 	finished chan struct{}
@@ -349,7 +379,7 @@ func (p *pendingReceive) finish(received []delivery, err error, record func(deli
 
 // release requeues messages that no client has seen, without counting their delivery.
 func (p *pendingReceive) release(received []delivery) {
-	if len(received) == 0 {
+	if len(received) == 0 || isOffer(received) {
 		return
 	}
 	in := settleCall{Queue: p.queue.Name}
@@ -388,8 +418,22 @@ func serveReceive(s *inbound, c *core.Client, in receiveCall, respond func([]del
 	s.running.Go(func() { // a receive can wait for storage or for a commit
 		charge := s.receives.admit(c.Principal().Name)
 		defer charge.release()
-		o.Grant = charge.grant
+		var offered int64
+		o.GrantFirst = in.OfferLarge
+		o.Grant = func(bytes int64) bool {
+			charge.add(bytes) // a replay takes the message even if it is refused
+			if in.OfferLarge && bytes > budget.SmallBytes {
+				offered = bytes
+				return false
+			}
+			return true
+		}
 		out, err := w.receive(s.peer.Context(), c, in.Queue.Name, o)
+		if offered > 0 && errors.Is(err, context.Canceled) {
+			s.watches.cancel(in.Watch)
+			respond([]delivery{{OfferedBytes: offered}}, nil)
+			return
+		}
 		if len(out) > 0 && in.dropsWatch() {
 			s.watches.cancel(in.Watch)
 		}
@@ -398,7 +442,13 @@ func serveReceive(s *inbound, c *core.Client, in receiveCall, respond func([]del
 		}
 		encoded := make([]delivery, len(out))
 		for i, d := range out {
-			encoded[i] = delivery{message.EncodeWithBody(d.Stored), d.State, d.Receipt, d.Redelivered, d.FirstOfGroup}
+			encoded[i] = delivery{
+				Record:       message.EncodeWithBody(d.Stored),
+				State:        d.State,
+				Receipt:      d.Receipt,
+				Redelivered:  d.Redelivered,
+				FirstOfGroup: d.FirstOfGroup,
+			}
 		}
 		respond(encoded, err)
 	})

@@ -71,8 +71,8 @@ func (b *receiveBudget) admit(name string) *receiveCharge {
 	return &receiveCharge{budget: b, name: name, user: user}
 }
 
-// grant implements core.ReceiveOptions.Grant. It refuses nothing, because the call's own limits bound one response.
-func (c *receiveCharge) grant(bytes int64) bool {
+// add charges a message. It refuses nothing, because the call's own limits bound one response.
+func (c *receiveCharge) add(bytes int64) {
 	c.budget.mu.Lock()
 	defer c.budget.mu.Unlock()
 	if c.bytes == 0 && bytes > 0 {
@@ -80,7 +80,6 @@ func (c *receiveCharge) grant(bytes int64) bool {
 	}
 	c.bytes += bytes
 	c.budget.bytes += bytes
-	return true
 }
 
 func (c *receiveCharge) release() {

@@ -1,9 +1,11 @@
 package router_test
 
 import (
+	"context"
 	"encoding/base64"
 	"errors"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -260,5 +262,27 @@ func TestReceiveWithoutALeaseDeliversEveryMessageThatItCounts(t *testing.T) {
 	}
 	if got, err := f.Client(0).Receive(t.Context(), "q", o, nil); err != nil || len(got) != 3 {
 		t.Fatalf("got %d messages and error %v, want all three", len(got), err)
+	}
+}
+
+func TestLargeMessageStaysOnItsShardUntilThereIsRoom(t *testing.T) {
+	f := newFixture(t, 2)
+	f.declare("q", standard(1))
+	f.send(1, "q", strings.Repeat("x", 100<<10))
+	o := core.ReceiveOptions{
+		Wait: time.Minute, Visibility: core.Immediately,
+		GrantFirst: true, Grant: func(int64) bool { return false },
+	}
+	if _, err := f.Client(0).Receive(t.Context(), "q", o, nil); !errors.Is(err, context.Canceled) {
+		t.Fatalf("got error %v without room, want context.Canceled", err)
+	}
+	o.Grant = func(int64) bool {
+		if d := f.receive(1, "q", 1)[0]; d.State.Receives != 1 {
+			t.Errorf("the receive count is %d, want 1", d.State.Receives)
+		}
+		return true
+	}
+	if _, err := f.Client(0).Receive(t.Context(), "q", o, nil); !errors.Is(err, context.Canceled) {
+		t.Fatalf("got error %v after another consumer took the message, want context.Canceled", err)
 	}
 }

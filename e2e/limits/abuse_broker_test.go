@@ -148,6 +148,8 @@ type brokerOptions struct {
 	memory int // node.memory_limit in MiB
 	quotas bool
 	setup  setup
+
+	maxMessageSize string // empty for the default
 }
 
 // configure writes a configuration file into dir, and returns its path.
@@ -161,6 +163,9 @@ func (in installation) configure(tb testing.TB, dir string, o brokerOptions) str
 	if o.quotas {
 		config["quotas"] = object{"connections": 20000, "queues": 1000, "subscriptions": 1000000, "retained_size": "256MiB"}
 		config["max_connections_per_address"] = 5000
+	}
+	if o.maxMessageSize != "" {
+		config["max_message_size"] = o.maxMessageSize
 	}
 	var keys []object
 	for _, user := range []string{nobody, reader, writer, manager, victim} {

@@ -3,6 +3,7 @@ package limits
 import (
 	"bufio"
 	"bytes"
+	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -32,20 +33,44 @@ func startTwoShards(t *testing.T) (entry, store *target) {
 	return primary(1), primary(0)
 }
 
-// sendLarge sends messages of 1 MiB to the queue a-q.
-func sendLarge(t *testing.T, b *target, count int) {
+// sendLarge sends messages of the given size. In a FIFO queue, each has its own group.
+func sendLarge(t *testing.T, b *target, queue string, count, size int) {
 	c, _ := dialSlowLink(t, b.Node, "stomp", session{})
-	for range count {
-		c.send(message{to: destination{queueKind, "a-q"}, body: strings.Repeat("x", 1<<20)})
+	for i := range count {
+		var id string
+		if strings.HasSuffix(queue, ".fifo") {
+			id = fmt.Sprint(i)
+		}
+		c.send(message{to: destination{queueKind, queue}, body: strings.Repeat("x", size), group: id, dedupID: id})
 		must(t, c.sync())
 	}
 }
 
 func TestSlowRemoteSQSConsumersAreNotEvicted(t *testing.T) {
 	tier.Integration(t)
+	t.Run("leased", remoteReceives{queue: "a-q"}.run)
+	t.Run("unleased", remoteReceives{queue: "a-q", unleased: true}.run)
+	t.Run("attempt_id", remoteReceives{queue: "a-q.fifo", fifo: true}.run)
+}
+
+// remoteReceives are slow SQS consumers that each take a large message from another shard.
+type remoteReceives struct {
+	queue          string
+	unleased, fifo bool
+}
+
+func (r remoteReceives) run(t *testing.T) {
+	t.Parallel()
 	entry, store := startTwoShards(t)
+	if r.fifo {
+		c, _ := dialSlowLink(t, store.Node, "sqs", session{user: manager, password: abusePassword})
+		c.(*sqsClient).call("CreateQueue", map[string]any{
+			"QueueName": r.queue, "Attributes": map[string]string{"FifoQueue": "true"},
+		}, nil)
+		must(t, c.sync())
+	}
 	clients := make([]client, 80)
-	sendLarge(t, store, len(clients))
+	sendLarge(t, store, r.queue, len(clients), 1<<20)
 	for i := range clients {
 		c, link := dialSlowLink(t, entry.Node, "sqs", session{})
 		link.bytesPerSecond.Store(4 << 20)
@@ -54,14 +79,21 @@ func TestSlowRemoteSQSConsumersAreNotEvicted(t *testing.T) {
 	consumeWithoutEviction(t, entry, clients, func(consumer client) {
 		c := consumer.(*sqsClient)
 		var out struct{ Messages []harness.SQSMessage }
-		c.call("ReceiveMessage", map[string]any{
-			"QueueUrl": sqsURL("a-q"), "WaitTimeSeconds": 20, "AttributeNames": []string{"All"},
-		}, &out)
+		in := map[string]any{"QueueUrl": sqsURL(r.queue), "WaitTimeSeconds": 20, "AttributeNames": []string{"All"}}
+		if r.unleased {
+			in["VisibilityTimeout"] = 0
+		}
+		if r.fifo {
+			in["ReceiveRequestAttemptId"] = rand.Text()
+		}
+		c.call("ReceiveMessage", in, &out)
 		if c.err != nil {
 			return
 		}
-		if len(out.Messages) != 1 || out.Messages[0].Attributes["ApproximateReceiveCount"] != "1" {
-			t.Errorf("got %d messages, want one on its first delivery", len(out.Messages))
+		if len(out.Messages) != 1 {
+			t.Errorf("got %d messages, want one", len(out.Messages))
+		} else if count := out.Messages[0].Attributes["ApproximateReceiveCount"]; count != "1" && !r.unleased {
+			t.Errorf("the receive count is %s, want 1", count)
 		}
 	})
 }
@@ -130,11 +162,26 @@ func (c *restConsumer) receiveOne() error {
 func TestSlowRESTConsumersAreNotEvicted(t *testing.T) {
 	tier.Integration(t)
 	b := install(t).start(t, brokerOptions{memory: 256})
-	clients := make([]client, 40)
-	sendLarge(t, b, len(clients))
+	sendLarge(t, b, "a-q", 40, 1<<20)
+	receiveOverREST(t, b, 40, 4<<20)
+}
+
+// The messages were stored while the broker had more memory.
+func TestRESTConsumersOfOversizedMessagesAreNotEvicted(t *testing.T) {
+	tier.Integration(t)
+	in := install(t)
+	b := in.start(t, brokerOptions{memory: 4096, maxMessageSize: "40MiB"})
+	sendLarge(t, b, "a-q", 2, 33<<20)
+	b.Kill()
+	receiveOverREST(t, in.startIn(t, b.dir, brokerOptions{memory: 256}), 2, 64<<20)
+}
+
+// receiveOverREST has slow consumers take one message each.
+func receiveOverREST(t *testing.T, b *target, consumers int, bytesPerSecond int64) {
+	clients := make([]client, consumers)
 	for i := range clients {
 		link := newSlowLink(t, b.Admin)
-		link.bytesPerSecond.Store(4 << 20)
+		link.bytesPerSecond.Store(bytesPerSecond)
 		clients[i] = &restConsumer{link: link}
 	}
 	consumeWithoutEviction(t, b, clients, func(consumer client) {

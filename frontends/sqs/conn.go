@@ -182,9 +182,11 @@ func (req *request) receiveWithinBudget(
 	for {
 		req.wanted = 0
 		deliveries, err := req.client.messages.Receive(ctx, queue, o, req.deliveries[:0])
-		if req.wanted == 0 || !errors.Is(err, context.Canceled) {
+		sawMessage := req.wanted > 0 || req.granted > 0
+		if !sawMessage || !errors.Is(err, context.Canceled) {
 			return deliveries, err
 		}
+		req.releaseHeld() // for a message that expired or went to another consumer
 		if !req.reservation.Account.AwaitSend(ctx.Done(), req.wanted, began, patience) {
 			return deliveries, ctx.Err()
 		}
