@@ -18,10 +18,11 @@ const (
 	standaloneHeadroomBytes = 24 << 20
 	// A clustered node allocates several copies of each log record, and creates garbage even when it is idle.
 	clusterHeadroomBytes = 48 << 20
-	// Frequent collections lower a cluster's throughput of small messages. Allow more garbage while the process
-	// allocates more than busyObjects objects per gcTuneInterval.
-	busyObjects       = 100_000
-	busyHeadroomBytes = 128 << 20
+	// Frequent collections lower the throughput of small messages, above all with many connections to scan. Allow more
+	// garbage while the process allocates more than busyObjects objects per gcTuneInterval.
+	busyObjects                 = 100_000
+	busyStandaloneHeadroomBytes = 64 << 20
+	busyClusterHeadroomBytes    = 128 << 20
 
 	// A burst of traffic begins when the process allocates more than burstBytes in one gcTuneInterval. The burst is
 	// over after quietIntervals consecutive intervals with less than quietBytes each.
@@ -70,9 +71,11 @@ func tuneGC(ctx context.Context, clustered bool) {
 func gcHeadroom(clustered bool, bytes, objects uint64) uint64 {
 	switch {
 	case clustered && objects > busyObjects:
-		return busyHeadroomBytes
+		return busyClusterHeadroomBytes
 	case clustered:
 		return clusterHeadroomBytes
+	case objects > busyObjects:
+		return busyStandaloneHeadroomBytes
 	case bytes > burstBytes:
 		return standaloneHeadroomBytes
 	}

@@ -11,11 +11,14 @@ func TestGCPercentFallsAsHeapGrows(t *testing.T) {
 			t.Errorf("gcPercentFor(%d) = %d, want %d", live, got, want)
 		}
 	}
-	if got := gcPercentFor(busyHeadroomBytes, gcHeadroom(true, 0, busyObjects+1)); got != 100 {
+	if got := gcPercentFor(busyClusterHeadroomBytes, gcHeadroom(true, 0, busyObjects+1)); got != 100 {
 		t.Errorf("gcPercentFor under many small allocations = %d, want 100", got)
 	}
+	if got := gcPercentFor(busyStandaloneHeadroomBytes, gcHeadroom(false, 0, busyObjects+1)); got != 100 {
+		t.Errorf("gcPercentFor on a standalone node under many small allocations = %d, want 100", got)
+	}
 	for bytes, want := range map[uint64]int{burstBytes: gcPercent, burstBytes + 1: 100} {
-		if got := gcPercentFor(standaloneHeadroomBytes, gcHeadroom(false, bytes, busyObjects+1)); got != want {
+		if got := gcPercentFor(standaloneHeadroomBytes, gcHeadroom(false, bytes, busyObjects)); got != want {
 			t.Errorf("gcPercentFor on a standalone node that allocated %d bytes = %d, want %d", bytes, got, want)
 		}
 	}
