@@ -158,7 +158,8 @@ func (c *comparison) runAlternating(ctx context.Context, w *workload) (out outco
 		Metrics: w.metrics,
 		Runs:    c.runs,
 		Seconds: w.duration(c.duration).Seconds(),
-		Machine: describeMachine(), Date: today(), Headline: w.headline,
+		Machine: describeMachine(),
+		Date:    today(),
 	}
 	for _, k := range w.contenders {
 		out.Entries = append(out.Entries, entry{

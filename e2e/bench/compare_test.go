@@ -70,6 +70,22 @@ func TestWorkloadListsNameWorkloadsOfTheSuite(t *testing.T) {
 	}
 }
 
+func TestDurabilityIsUnequalOnlyIfMessagesAreStored(t *testing.T) {
+	for _, w := range new(comparison).brokersSuite() {
+		l, err := parseLoad(w.args, w.contenders[0], time.Second)
+		if err != nil {
+			t.Fatal(err)
+		}
+		mqtt, isMQTT := l.driver.(*mqttDriver)
+		stored := !isMQTT || mqtt.Persistent
+		for _, k := range w.contenders[1:] {
+			if want := stored && k.skipsFsync; w.onlyLeaseMQWaits() != want {
+				t.Errorf("%s against %s: onlyLeaseMQWaits() = %t", w.name, k.name, !want)
+			}
+		}
+	}
+}
+
 // A lower bound on latency holds however busy the machine is.
 func TestFsyncDelayAppliesToEverySend(t *testing.T) {
 	if runtime.GOOS != "linux" {
@@ -121,7 +137,7 @@ func TestUpdateReplacesOnlyMeasuredRows(t *testing.T) {
 		}
 	}
 	measured := func(name string, m metric, other float64, lease ...float64) outcome {
-		return outcome{Name: name, Title: name, Section: sectionBrokers, Headline: name != "minor", Metrics: []metric{m}, Entries: []entry{
+		return outcome{Name: name, Title: name, Section: sectionBrokers, Metrics: []metric{m}, Entries: []entry{
 			{Name: "LeaseMQ", Samples: map[metric][]float64{m: lease}},
 			{Name: "Broken", Failed: true},
 			{Name: "Worse", Samples: map[metric][]float64{m: {map[metric]float64{metricRate: 1, metricIdle: 99}[m]}}},
@@ -133,6 +149,9 @@ func TestUpdateReplacesOnlyMeasuredRows(t *testing.T) {
 	older := measured("minor", metricRate, 4, 3)
 	older.Date, older.Entries[0].Version, older.Entries[3].Warmup = "2001-02-03", "old", &warmup{}
 	known := append(workloads("rate idle minor", sectionBrokers), workloads("kept", "cluster")...)
+	known[0].headline = true
+	known[1].headline = true
+	known[2].contenders = []*contender{{skipsFsync: true}}
 	for _, outcomes := range [][]outcome{
 		{measured("rate", metricRate, 777, 777), measured("dropped", metricRate, 777, 777), otherSection, older},
 		{measured("rate", metricRate, 10000, 90000, 1, 25040), measured("idle", metricIdle, 2, 8)},
@@ -154,6 +173,9 @@ func TestUpdateReplacesOnlyMeasuredRows(t *testing.T) {
 	}
 	wantText(t, read(performancePage), "| A&B | 1.2 | none |", "| minor |", "| Worse: 1.00/s; Broken: failed |")
 	wantText(t, read(performancePage), `"rate" to "idle": `, `"minor": `, "LeaseMQ old, 2001-02-03.", "4.00/s (still warming up)")
+	equal, unequal, _ := strings.Cut(read(performancePage), "\n\n| Only LeaseMQ waits for the disk |")
+	wantText(t, equal, "| Equal durability |", "| rate |", "| idle |")
+	wantText(t, unequal, "| minor |")
 	wantText(t, read(readmeFile), "ahead in 2 of 3 workloads")
 	if text := read(readmeFile) + read(chartFile); strings.Contains(text, "minor") {
 		t.Errorf("the README or the chart shows a workload that is not a headline: %s", text)

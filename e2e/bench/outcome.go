@@ -67,16 +67,18 @@ func (m measurement) values() map[metric]float64 {
 
 // outcome holds all runs of one workload. It is also the schema of the saved results.
 type outcome struct {
-	Name     string   `json:"name"`
-	Title    string   `json:"title"`
-	Section  string   `json:"section"`
-	Headline bool     `json:"headline,omitempty"`
-	Machine  string   `json:"machine"`
-	Date     string   `json:"date,omitempty"`
-	Runs     int      `json:"runs"`
-	Seconds  float64  `json:"seconds"`
-	Metrics  []metric `json:"metrics"`
-	Entries  []entry  `json:"entries"` // The first entry is the one that the others are compared with.
+	Name    string   `json:"name"`
+	Title   string   `json:"title"`
+	Section string   `json:"section"`
+	Machine string   `json:"machine"`
+	Date    string   `json:"date,omitempty"`
+	Runs    int      `json:"runs"`
+	Seconds float64  `json:"seconds"`
+	Metrics []metric `json:"metrics"`
+	Entries []entry  `json:"entries"` // The first entry is the one that the others are compared with.
+
+	// These fields place the outcome in the documentation. They are not saved, but copied from the workload.
+	headline, onlyLeaseMQWaits bool
 }
 
 // entry holds one contender's runs of a workload.

@@ -45,6 +45,8 @@ func updateDocumentation(root string, known []workload, outcomes []outcome) erro
 			continue
 		}
 		o := all[i]
+		o.headline = w.headline
+		o.onlyLeaseMQWaits = w.onlyLeaseMQWaits()
 		line, err := json.Marshal(o)
 		if err != nil {
 			return err
@@ -57,10 +59,10 @@ func updateDocumentation(root string, known []workload, outcomes []outcome) erro
 	for name, list := range sections {
 		page := metricsTable(list)
 		if name == sectionBrokers {
-			page = brokersTable(list, true) + "\n" + versionsTable(list)
-			headline := slices.DeleteFunc(slices.Clone(list), func(o outcome) bool { return !o.Headline })
-			readme := "![LeaseMQ relative to other brokers; the table below has the same data](" + chartFile + ")\n\n" +
-				brokersTable(headline, false) + describeRuns(headline) + describeLosses(list)
+			page = brokersTables(list, true) + "\n" + versionsTable(list)
+			headline := slices.DeleteFunc(slices.Clone(list), func(o outcome) bool { return !o.headline })
+			readme := "![LeaseMQ relative to other brokers; the tables below have the same data](" + chartFile + ")\n\n" +
+				brokersTables(headline, false) + describeRuns(headline) + describeLosses(list)
 			errs = append(errs, os.WriteFile(filepath.Join(root, chartFile), []byte(chart(headline)), 0o644),
 				replaceSection(filepath.Join(root, readmeFile), name, readme))
 		}
@@ -91,15 +93,44 @@ func tableHeader(cells ...string) string {
 	return tableRow(cells...) + tableRow(slices.Repeat([]string{"---"}, len(cells))...)
 }
 
+// A durabilityGroup holds the outcomes that share a table.
+type durabilityGroup struct {
+	title    string
+	outcomes []outcome
+}
+
+// groupByDurability separates the outcomes with equal durability from the others. It returns no empty group.
+func groupByDurability(list []outcome) []durabilityGroup {
+	equal := durabilityGroup{title: "Equal durability"}
+	unequal := durabilityGroup{title: "Only LeaseMQ waits for the disk"}
+	for _, o := range list {
+		if o.onlyLeaseMQWaits {
+			unequal.outcomes = append(unequal.outcomes, o)
+		} else {
+			equal.outcomes = append(equal.outcomes, o)
+		}
+	}
+	return slices.DeleteFunc([]durabilityGroup{equal, unequal}, func(g durabilityGroup) bool { return g.outcomes == nil })
+}
+
+// brokersTables returns a brokersTable for each durabilityGroup.
+func brokersTables(list []outcome, full bool) string {
+	var tables []string
+	for _, group := range groupByDurability(list) {
+		tables = append(tables, brokersTable(group, full))
+	}
+	return strings.Join(tables, "\n")
+}
+
 // brokersTable has a row for each workload, which compares LeaseMQ with the best other broker. The full table adds CPU
 // times and the remaining brokers.
-func brokersTable(list []outcome, full bool) string {
-	header := []string{"Workload", "LeaseMQ", "Best other broker", "Ratio"}
+func brokersTable(group durabilityGroup, full bool) string {
+	header := []string{group.title, "LeaseMQ", "Best other broker", "Ratio"}
 	if full {
 		header = append(header, "CPU per message (µs), LeaseMQ and best other", "Remaining brokers")
 	}
 	text := tableHeader(header...)
-	for _, o := range list {
+	for _, o := range group.outcomes {
 		result := func(e entry) string {
 			switch m := o.Metrics[0]; {
 			case e.Failed:
@@ -177,7 +208,11 @@ func metricsTable(list []outcome) string {
 
 // describeRuns returns a paragraph that says how the results were measured. If they differ in revision, date or machine,
 // it has a sentence for each range of rows.
-func describeRuns(list []outcome) string {
+func describeRuns(outcomes []outcome) string {
+	var list []outcome // In the order of the rows.
+	for _, group := range groupByDurability(outcomes) {
+		list = append(list, group.outcomes...)
+	}
 	origin := func(o outcome) string { return fmt.Sprint(o.Entries[0].Version, o.Date, o.Machine, o.Runs) }
 	text := "\n"
 	for from, to := 0, 0; from < len(list); from = to {
@@ -231,14 +266,18 @@ func chart(list []outcome) string {
 		gray, blue, orange          = "#737b85", "#2f81d6", "#cf6a1d"
 	)
 	var labels []string
-	var ratios []float64
+	var ratios []float64   // Zero for the heading of a group.
 	low, high := -1.0, 1.0 // The range of the axis, as powers of two.
-	for _, o := range list {
-		best := o.others()[0]
-		if r := o.advantage(best); r > 0 && !math.IsInf(r, 0) {
-			labels = append(labels, o.Title+" vs. "+best.Name)
-			ratios = append(ratios, r)
-			low, high = min(low, math.Log2(r)), max(high, math.Log2(r))
+	for _, group := range groupByDurability(list) {
+		labels = append(labels, group.title)
+		ratios = append(ratios, 0)
+		for _, o := range group.outcomes {
+			best := o.others()[0]
+			if r := o.advantage(best); r > 0 && !math.IsInf(r, 0) {
+				labels = append(labels, o.Title+" vs. "+best.Name)
+				ratios = append(ratios, r)
+				low, high = min(low, math.Log2(r)), max(high, math.Log2(r))
+			}
 		}
 	}
 	x := func(ratio float64) float64 { return left + (right-left)*(math.Log2(ratio)-low)/(high-low) }
@@ -258,6 +297,10 @@ func chart(list []outcome) string {
 	text(center+8, 22, "start", blue, "LeaseMQ is better")
 	for i, r := range ratios {
 		y := top + rowHeight*i
+		if r == 0 {
+			fmt.Fprintf(&b, `<text y="%d" font-weight="bold">%s</text>`+"\n", y+13, labels[i])
+			continue
+		}
 		color := blue
 		anchor := "start"
 		gap := 6.0

@@ -20,6 +20,7 @@ type workload struct {
 	before      string   // A command line that runs on the same server before each run.
 	stretch     float64  // Multiplies --duration. Zero means 1.
 	slow        bool     // The workload runs only once, unless --runs is given.
+	transient   bool     // No broker stores the messages.
 
 	headline   bool   // The README and the chart show the workload.
 	section    string // The table in docs/performance.md that shows the results.
@@ -30,6 +31,7 @@ type workload struct {
 type contender struct {
 	name       string
 	durability string
+	skipsFsync bool   // The broker acknowledges persistent messages without waiting for the disk.
 	args       string // Flags that are added to the workload's command line.
 	stompArgs  string // Flags that are added to STOMP workloads only.
 	beside     string // A command line that runs on the same server during each run.
@@ -64,16 +66,16 @@ const (
 	backlogSTOMP     = largeSTOMP + " --consumers 0"
 	synchronousSTOMP = "stomp --producers 32 --window 1"
 	singleSQS        = "sqs --senders 1 --receivers 1 --queues 1"
+	cleanMQTT        = "mqtt --persistent=false --window 1"
 )
 
-// headlineWorkloads are the workloads that the README shows, whatever their results: the basic workload of each protocol,
-// and then one workload for each way in which a load can differ from those.
-const headlineWorkloads = "sqs stomp openwire mqtt-qos1 " +
-	"mqtt-qos0 " + // no persistence
-	"stomp-single mqtt-single " + // no concurrency, compared with a durable and with an in-memory broker
-	"mqtt-2000 mqtt-fanout mqtt-idle " + // many clients: active, on one topic, and idle
-	"slow-stomp-sync slow-mqtt-single " + // a slow disk, for which every broker waits
-	"cluster-stomp-64k" // replication and large bodies
+// cleanSessionWorkloads measure the path of a message that is not stored, with one message in flight per publisher.
+const cleanSessionWorkloads = "mqtt-clean-single mqtt-clean-200 mqtt-clean-2000 mqtt-clean-fanout"
+
+// headlineWorkloads are the workloads that the README shows, whatever their results.
+const headlineWorkloads = "sqs stomp openwire " + // the basic workload of each queue protocol
+	"mqtt-clean-2000 mqtt-idle " + // many devices, active and idle
+	"mqtt-single" // no concurrency, so that each message pays for a whole fsync
 
 // workloads returns the named workloads, each with the given section and contenders. The prefix "cluster-" may be added to
 // any name, to distinguish a workload whose contenders are clusters. The prefix "slow-" before it does the same for
@@ -105,7 +107,7 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 
 		"openwire": {title: "OpenWire, 16 synchronous producers", args: "openwire --producers 16 --window 1"},
 
-		"mqtt-qos0": {title: "MQTT QoS 0, 4 pairs", args: "mqtt --qos 0 --persistent=false"},
+		"mqtt-qos0": {title: "MQTT QoS 0, 4 pairs", args: "mqtt --qos 0 --persistent=false", transient: true},
 		"mqtt-qos1": {title: "MQTT QoS 1, 4 pairs", args: "mqtt"},
 		"mqtt-qos2": {title: "MQTT QoS 2, 4 pairs", args: "mqtt --qos 2"},
 		"mqtt-200": {
@@ -130,9 +132,30 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 			args:  "mqtt --publishers 1 --subscribers 500 --topics 1 --window 1",
 		},
 		"mqtt-idle": {
-			title:   "MQTT, memory per idle connection",
-			args:    "mqtt --idle 5000 --subscribed",
-			metrics: []metric{metricIdle},
+			title:     "MQTT, memory per idle connection",
+			args:      "mqtt --idle 5000 --subscribed",
+			metrics:   []metric{metricIdle},
+			transient: true,
+		},
+		"mqtt-clean-single": {
+			title:     "MQTT QoS 1, clean sessions, one pair",
+			args:      cleanMQTT + " --publishers 1 --subscribers 1 --topics 1",
+			transient: true,
+		},
+		"mqtt-clean-200": {
+			title:     "MQTT QoS 1, clean sessions, 200 pairs",
+			args:      cleanMQTT + " --publishers 200 --subscribers 200 --topics 200",
+			transient: true,
+		},
+		"mqtt-clean-2000": {
+			title:     "MQTT QoS 1, clean sessions, 2,000 pairs",
+			args:      cleanMQTT + " --publishers 2000 --subscribers 2000 --topics 2000",
+			transient: true,
+		},
+		"mqtt-clean-fanout": {
+			title:     "MQTT QoS 1, clean sessions, one publisher to 500 subscribers",
+			args:      cleanMQTT + " --publishers 1 --subscribers 500 --topics 1",
+			transient: true,
 		},
 
 		"backlog": {
@@ -184,7 +207,7 @@ func (c *comparison) brokersSuite() []workload {
 	// A fixed heap and the throughput collector.
 	javaFlags := []string{"-Xms2g", "-Xmx2g", "-XX:-UseG1GC", "-XX:+UseParallelGC"}
 	elastic := &contender{
-		name: "ElasticMQ", durability: "Default: in memory only", reuse: true, jit: true,
+		name: "ElasticMQ", durability: "Default: in memory only", skipsFsync: true, reuse: true, jit: true,
 		start: func(ctx context.Context, _ *options) (*servers.Server, error) {
 			return servers.ElasticMQ(ctx, filepath.Join(c.installed, "jars/elasticmq"), javaFlags...)
 		},
@@ -215,6 +238,7 @@ func (c *comparison) brokersSuite() []workload {
 	nats := &contender{
 		name:       "nats-server",
 		durability: "Default: JetStream files with fsync every two minutes (QoS 0 is not stored)",
+		skipsFsync: true,
 		args:       "--mqtt-version 3.1.1",
 		start: func(ctx context.Context, o *options) (*servers.Server, error) {
 			return servers.NATS(ctx, o.data, filepath.Join(c.installed, "nats-server"))
@@ -230,6 +254,7 @@ func (c *comparison) brokersSuite() []workload {
 	}
 	mosquitto := &contender{
 		name: "Mosquitto", durability: "Default: in memory only. Queue limits are off and `set_tcp_nodelay` is on",
+		skipsFsync: true,
 		start: func(ctx context.Context, o *options) (*servers.Server, error) {
 			program, err := exec.LookPath("mosquitto")
 			if err != nil {
@@ -259,6 +284,7 @@ func (c *comparison) brokersSuite() []workload {
 		workloads("slow-cluster-stomp-32", sectionBrokers, onSlowDisk(leaseCluster, rabbitCluster)...),
 		workloads("mqtt-qos0 mqtt-qos1 mqtt-fanin", sectionBrokers, lease, mosquitto, nats),
 		workloads("mqtt-fanout mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single mqtt-idle", sectionBrokers, lease, mosquitto),
+		workloads(cleanSessionWorkloads, sectionBrokers, lease, mosquitto),
 		workloads("cluster-stomp-64k cluster-stomp-32 cluster-stomp", sectionBrokers, leaseCluster, rabbitCluster),
 	)
 }
@@ -286,7 +312,8 @@ func (c *comparison) baselineSuite() []workload {
 		}
 	}
 	const standalone = "sqs sqs-batch sqs-64k sqs-single stomp stomp-64k stomp-single stomp-queues openwire " +
-		"mqtt-qos0 mqtt-qos1 mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single mqtt-fanin mqtt-fanout mqtt-idle"
+		"mqtt-qos0 mqtt-qos1 mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single mqtt-fanin mqtt-fanout mqtt-idle " +
+		cleanSessionWorkloads
 	const cluster = "cluster-sqs-single cluster-sqs-deep cluster-stomp-deep cluster-mqtt-deep cluster-stomp-32 " +
 		"cluster-stomp-64k cluster-memory"
 	list := workloads(standalone, "", pair("", false)...)
@@ -310,6 +337,11 @@ func (c *comparison) productionSuite() []workload {
 	list = append(list, workloads("cluster-sqs-single cluster-sqs-deep cluster-stomp-deep cluster-mqtt-deep",
 		"cluster", standalone, cluster)...)
 	return append(list, workloads("backlog", "backlog", standalone)...)
+}
+
+// onlyLeaseMQWaits reports whether LeaseMQ waits for the disk in this workload while the other brokers do not.
+func (w *workload) onlyLeaseMQWaits() bool {
+	return !w.transient && slices.ContainsFunc(w.contenders, func(k *contender) bool { return k.skipsFsync })
 }
 
 // duration returns how long one run of the workload is measured.
