@@ -12,7 +12,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"text/template"
 
 	"github.com/spf13/cobra"
 
@@ -105,9 +104,9 @@ func hasPlugin(list []plugins.Plugin, name string) bool {
 	return slices.ContainsFunc(list, func(p plugins.Plugin) bool { return p.Name() == name })
 }
 
-// initValues is the input of the templates.
+// initValues holds what the generated files and instructions depend on.
 type initValues struct {
-	initNode         // the node that the file is about
+	Dir              string
 	Nodes            []initNode
 	ClusterName      string
 	Protocols        []initProtocol
@@ -141,7 +140,7 @@ func generateSetup(
 		users += line + "\n"
 	}
 	values := initValues{
-		Nodes: nodes, Protocols: initProtocols(list), CertificateHosts: strings.Join(hosts, ", "),
+		Dir: dir, Nodes: nodes, Protocols: initProtocols(list), CertificateHosts: strings.Join(hosts, ", "),
 		ClusterName:   "leasemq-" + strings.ToLower(rand.Text()[:8]),
 		AdminToken:    rand.Text(),
 		AdminPassword: passwords["admin"], AppPassword: passwords["app"], SQSSecret: rand.Text(),
@@ -151,30 +150,22 @@ func generateSetup(
 			values.HostNames = append(values.HostNames, host)
 		}
 	}
-	funcs := template.FuncMap{
-		"path": func(names ...string) string { return quoteForShell(filepath.Join(dir, filepath.Join(names...))) },
-	}
-	render := func(text string, n initNode) string {
-		var b strings.Builder
-		values.initNode = n
-		err = errors.Join(err, template.Must(template.New("").Funcs(funcs).Parse(text)).Execute(&b, values))
-		return b.String()
-	}
 
-	instructions = initClusterInstructions
 	if len(nodes) == 0 {
 		nodes = []initNode{{Host: hosts[0]}}
-		instructions = initInstructions
+		instructions = values.standaloneInstructions(nodes[0])
+	} else {
+		instructions = values.clusterInstructions()
 	}
 	files = map[string]string{
 		caFile: certs.ca, caKeyFile: certs.caKey, serverFile: certs.server,
-		"admin.env": render(initAdminEnv, nodes[0]), "app.env": render(initAppEnv, nodes[0]),
+		"admin.env": values.adminEnv(nodes[0]), "app.env": values.appEnv(),
 	}
 	clusterSecret := rand.Text() + rand.Text()
 	for _, n := range nodes {
 		add := func(name, text string) { files[filepath.Join(n.Name, name)] = text }
-		add("broker.yaml", render(initConfig, n))
-		if n.Name != "" {
+		add("broker.yaml", values.config(n))
+		if n.clustered() {
 			add("cluster-secret", clusterSecret+"\n")
 			add("admin-token", values.AdminToken+"\n")
 		}
@@ -185,14 +176,13 @@ func generateSetup(
 			continue
 		}
 		add("users", users)
-		add("acl", render(initACL, n))
+		add("acl", initACL(n))
 		add("sqs-secret", values.SQSSecret+"\n")
-		if n.Name != "" {
-			add("admin.env", render(initNodeAdminEnv, n))
+		if n.clustered() {
+			add("admin.env", values.nodeAdminEnv(n))
 		}
 	}
-	instructions = render(instructions, nodes[0])
-	return files, instructions, err
+	return files, instructions, nil
 }
 
 func quoteForShell(s string) string {

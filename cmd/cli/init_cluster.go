@@ -50,6 +50,8 @@ func planCluster(hosts []string, witness bool) ([]initNode, error) {
 	return nodes, nil
 }
 
+func (n initNode) clustered() bool { return n.Name != "" }
+
 // Local reports whether the node runs on this machine's loopback interface.
 func (n initNode) Local() bool { return net.ParseIP(n.Host).IsLoopback() }
 

@@ -25,7 +25,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	root.SilenceUsage = true
 	root.Args = onlyCommands
 	root.Version = thisBuild().Version
-	root.SetHelpTemplate("{{.Short}}.{{with .Long}}\n\n{{. | trimTrailingWhitespaces}}{{end}}\n\n{{.UsageString}}")
+	root.SetHelpFunc(printHelp)
 	root.SetUsageFunc(printUsage)
 	root.SetFlagErrorFunc(suggestFlag)
 	group := func(title string, commands ...*cobra.Command) {
@@ -49,6 +49,16 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 	root.SetCompletionCommandGroupID(otherCommands)
 	addAliases(root)
 	return root
+}
+
+// printHelp prints a command's description and usage. SetHelpTemplate would link in text/template, whose use of
+// reflection keeps every exported method in the binary.
+func printHelp(cmd *cobra.Command, _ []string) {
+	text := cmd.Short + ".\n\n"
+	if cmd.Long != "" {
+		text += strings.TrimRight(cmd.Long, " \t\n") + "\n\n"
+	}
+	fmt.Fprint(cmd.OutOrStdout(), text+cmd.UsageString())
 }
 
 // addAliases gives the commands below cmd the names that other tools use for them.

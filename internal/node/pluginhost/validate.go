@@ -133,11 +133,15 @@ func checkComplete(t, iface reflect.Type) error {
 	if reflect.PointerTo(t).Implements(iface) {
 		return fmt.Errorf("incomplete plugin: %v is implemented with a pointer receiver; register a pointer", iface)
 	}
+	required := hookMethods(iface)
+	if len(required) != iface.NumMethod() {
+		return fmt.Errorf("internal error: hookMethods lacks a method of %v", iface)
+	}
+	present := hookMethods(t)
 	var want []string
 	partial := false
-	for i := range iface.NumMethod() {
-		m := iface.Method(i)
-		_, found := t.MethodByName(m.Name)
+	for _, m := range required {
+		found := slices.ContainsFunc(present, func(p reflect.Method) bool { return p.Name == m.Name })
 		partial = partial || found
 		want = append(want, m.Name+strings.TrimPrefix(m.Type.String(), "func"))
 	}
@@ -146,6 +150,52 @@ func checkComplete(t, iface reflect.Type) error {
 			iface, strings.Join(want, " and "))
 	}
 	return nil
+}
+
+// hookMethods returns the methods of t that have the name of a hook.
+//
+// Each call needs a constant name. A variable, or a call of t.Method, makes the linker keep every exported method in
+// the program, which adds 10 MB to the binary.
+func hookMethods(t reflect.Type) (methods []reflect.Method) {
+	add := func(m reflect.Method, found bool) {
+		if found {
+			methods = append(methods, m)
+		}
+	}
+	add(t.MethodByName("AccessSettings"))
+	add(t.MethodByName("AllowDeadLetter"))
+	add(t.MethodByName("Authenticate"))
+	add(t.MethodByName("Banner"))
+	add(t.MethodByName("BeforePublish"))
+	add(t.MethodByName("CheckCredential"))
+	add(t.MethodByName("CheckFiles"))
+	add(t.MethodByName("Close"))
+	add(t.MethodByName("CredentialKind"))
+	add(t.MethodByName("DeleteSession"))
+	add(t.MethodByName("Describe"))
+	add(t.MethodByName("Enabled"))
+	add(t.MethodByName("ExplainQueue"))
+	add(t.MethodByName("GuardQueue"))
+	add(t.MethodByName("Listeners"))
+	add(t.MethodByName("Observe"))
+	add(t.MethodByName("OpenTopics"))
+	add(t.MethodByName("PauseRequests"))
+	add(t.MethodByName("Prepare"))
+	add(t.MethodByName("QueueDefaults"))
+	add(t.MethodByName("ReadCredentials"))
+	add(t.MethodByName("Reload"))
+	add(t.MethodByName("ReservedQueuePrefixes"))
+	add(t.MethodByName("ReservedTopicPrefixes"))
+	add(t.MethodByName("ResumeRequests"))
+	add(t.MethodByName("Run"))
+	add(t.MethodByName("Serve"))
+	add(t.MethodByName("Sessions"))
+	add(t.MethodByName("SetAttributes"))
+	add(t.MethodByName("SetCredentials"))
+	add(t.MethodByName("TraceDelivery"))
+	add(t.MethodByName("TracePublish"))
+	add(t.MethodByName("Validate"))
+	return methods
 }
 
 func checkPluginConfig(p plugins.Plugin) error {
