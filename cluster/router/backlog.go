@@ -24,6 +24,9 @@ type backlogRouter struct{ router *Router }
 func (v backlogRouter) locate(ctx context.Context, c *core.Client, name string) (queueRef, []int, error) {
 	r := v.router
 	route, err := r.route(ctx, c, name)
+	if r.resolvesConflict(c, name) {
+		return queueRef{name, route.UID}, []int{r.shard}, err
+	}
 	shards := slices.DeleteFunc(slices.Clone(route.Partitions), func(shard int) bool {
 		return r.shards.state(shard) == Retired
 	})

@@ -231,7 +231,7 @@ func (m method[In, Out]) handle(h handlers, f func(s *inbound, c *core.Client, i
 // refused too, because the link is about to end.
 func servedWhileSuspended(op link.Op) bool {
 	return op == link.Op(helloMethod) || op == link.Op(confirmMethod) || op == link.Op(confirmPreviewMethod) ||
-		op == link.Op(barrierMethod)
+		op == link.Op(barrierMethod) || op == link.Op(conflictsMethod)
 }
 
 // handleBlocking serves a method whose function may wait. Each call gets its own goroutine.

@@ -334,6 +334,9 @@ func (c *catalog) tombstone(name string) *tombstone {
 // delete runs on the home shard. It deletes a queue, and waits until all partitions are gone.
 func (c *catalog) delete(ctx context.Context, client *core.Client, name string) error {
 	r := c.router
+	if r.resolvesConflict(client, name) {
+		return client.Local().Delete(ctx, name)
+	}
 	if err := r.Suspended(); err != nil {
 		return err
 	}

@@ -37,6 +37,7 @@ func PreviewID(effects []string) string {
 //
 // The preview is the [PreviewID] of the consequences that the operator has accepted. It may be empty unless the confirmation
 // discards messages or changes the origin. If it is missing or the consequences have changed, the error wraps [ErrState].
+// So does the error for a confirmation that would split a queue.
 func (r *Router) Confirm(ctx context.Context, shard int, apply bool, preview string) ([]string, error) {
 	if shard == r.shard {
 		return r.confirm(ctx, apply, preview)
@@ -76,6 +77,9 @@ func (r *Router) confirm(ctx context.Context, apply bool, preview string) (effec
 		defer r.confirming.Unlock()
 	}
 	if replacement, replace := r.options.Origin.PlanReplacement(ctx); replace != nil {
+		if err := r.checkConflicts(ctx, true); err != nil {
+			return nil, err
+		}
 		effects = r.originChangeEffects(replacement)
 		if !apply {
 			return effects, nil
@@ -87,6 +91,9 @@ func (r *Router) confirm(ctx context.Context, apply bool, preview string) (effec
 	}
 	if _, complete := r.identity.history(); complete {
 		return nil, nil
+	}
+	if err := r.checkConflicts(ctx, false); err != nil {
+		return nil, err
 	}
 	return r.confirmLoss(ctx, apply, preview)
 }

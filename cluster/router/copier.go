@@ -474,6 +474,8 @@ func (x *copier) nextCall(names []string) (in copyCall, n int, err error) {
 func handleCatalog(h handlers) {
 	adoptMethod.handleBlocking(h, serveAdopt)
 	inventoryMethod.handleBlocking(h, serveInventory)
+	conflictsMethod.handleBlocking(h, serveConflicts)
+	checkConflictsMethod.handleBlocking(h, serveCheckConflicts)
 	copyMethod.handleBlocking(h, serveCopy)
 	catalogCurrentMethod.handleBlocking(h, serveCatalogCurrent)
 }

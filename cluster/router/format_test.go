@@ -78,6 +78,8 @@ func operations() map[string]operation {
 		"confirm":           confirmMethod,
 		"demand":            demandMethod,
 		"stampEvent":        stampEvent,
+		"conflicts":         conflictsMethod,
+		"checkConflicts":    checkConflictsMethod,
 		"inventory":         inventoryMethod,
 		"copy":              copyMethod,
 		"announce":          announceMethod,

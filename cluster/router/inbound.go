@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/link"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/selector"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // maxCached limits each of an inbound link's caches. A full cache is emptied.
@@ -103,9 +104,11 @@ func serveHello(ctx context.Context, s *inbound, _ *core.Client, in hello) (out 
 	shard := s.peer.Remote().Shard
 	r.identity.check(shard, in)
 	s.caller.Store(&in)
+	r.conflicts.addCaller(shard)
 	// A suspension takes effect only on a shard that knows of another one.
 	if r.isHome() && (!r.foreign(in.Origin) || r.Suspended() != nil) {
 		err = r.shards.join(ctx, shard)
+		wait.Signal(r.identity.wake) // the suspension can now be stored
 	}
 	return r.identity.greeting(shard), err
 }
@@ -120,7 +123,7 @@ func (s *inbound) origin() string {
 
 // Handle implements link.Handler.
 func (s *inbound) Handle(r *link.Request) error {
-	if s.router.foreign(s.origin()) {
+	if s.router.foreign(s.origin()) && r.Op != link.Op(conflictsMethod) {
 		return errForeignShard // this shard's origin may have changed since the link opened
 	}
 	if handle := s.router.handlers[r.Op]; handle != nil {

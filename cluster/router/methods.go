@@ -59,6 +59,8 @@ const (
 	catalogCurrentMethod    method[none, none]           = 122 // the shard has every catalog entry; see discardHold
 	announceMethod          method[announcement, none]   = 120
 	directoryCompleteMethod method[none, none]           = 121
+
+	conflictsMethod method[conflictsCall, map[string]queueID] = 123 // see Router.checkConflicts
 )
 
 // Methods for queues, move tasks and shards. Only the home shard serves them, except that any shard can describe its copy
@@ -78,6 +80,8 @@ const (
 	startMoveMethod  method[core.MoveOptions, core.MoveTask] = 183
 	cancelMoveMethod method[cancelMoveCall, int64]           = 184
 	moveTasksMethod  method[pageCall, []core.MoveTask]       = 185
+
+	checkConflictsMethod method[none, none] = 124
 )
 
 // Methods for topics, memory queues and records. Only the home shard serves them.

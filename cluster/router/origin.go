@@ -77,6 +77,10 @@ func (r *Router) changeOrigin(ctx context.Context, effects []string, replace fun
 	id := r.identity
 	id.edit(func() { id.resuming = true })
 	defer id.edit(func() { id.resuming = false })
+	// Check again, because clients could create queues until now if the shard was not suspended.
+	if err := r.checkConflicts(ctx, true); err != nil {
+		return err
+	}
 	r.catalog.takingBack.Lock() // a copier would bring back what forgetCluster drops
 	err := r.forgetCluster(ctx)
 	if err == nil {

@@ -36,6 +36,8 @@ type peer struct {
 	shard  int
 	load   sendLoad
 	copier *copier // nil unless this is the home shard
+	// dialing has capacity 1, and holds a value while no other link may be opened. A new link ends the previous one.
+	dialing chan struct{}
 
 	current   atomic.Pointer[conn]      // nil while there is no link
 	usable    atomic.Pointer[conn]      // like current, but also nil while the link is stalled
@@ -48,6 +50,10 @@ type peer struct {
 	mu      sync.Mutex
 	waiting map[*core.Watch]struct{} // watches to wake when the shard becomes usable
 	held    []heldCall               // refused by a stopping primary, in order; limited by the credit of one link
+}
+
+func newPeer(r *Router, shard int) *peer {
+	return &peer{router: r, shard: shard, dialing: make(chan struct{}, 1), waiting: map[*core.Watch]struct{}{}}
 }
 
 // all returns the peers by shard. The map must not be modified.
@@ -64,7 +70,7 @@ func (ps *peerSet) add(shard int) {
 	if shard == r.shard || ps.all()[shard] != nil {
 		return
 	}
-	p := &peer{router: r, shard: shard, waiting: map[*core.Watch]struct{}{}}
+	p := newPeer(r, shard)
 	p.lostAt.Store(new(time.Now()))
 	if r.isHome() {
 		p.copier = newCopier(r.catalog, p)
@@ -241,6 +247,25 @@ func (p *peer) run() {
 
 func (p *peer) connect() (*conn, error) {
 	r := p.router
+	p.dialing <- struct{}{}
+	defer func() { <-p.dialing }()
+	k, err := p.dial()
+	if err != nil {
+		return nil, err
+	}
+	r.identity.check(p.shard, k.hello)
+	// Refuse the link only after both shards have compared their write histories. That comparison suspends a shard that has
+	// started with the wrong data, so that it accepts no messages.
+	if r.foreign(k.hello.Origin) || r.foreign(k.origin) {
+		k.link.Close()
+		return nil, errForeignShard
+	}
+	return k, nil
+}
+
+// dial opens a link and exchanges the hellos, whatever origin the shard has.
+func (p *peer) dial() (*conn, error) {
+	r := p.router
 	ctx, cancel := context.WithTimeout(r.ctx, dialTimeout)
 	defer cancel()
 	socket, err := r.options.Dial(ctx, p.shard)
@@ -272,13 +297,6 @@ func (p *peer) connect() (*conn, error) {
 	if k.hello, err = helloMethod.callOn(ctx, k, r.broker, greeting); err != nil {
 		k.link.Close()
 		return nil, err
-	}
-	r.identity.check(p.shard, k.hello)
-	// Refuse the link only after both shards have compared their write histories. That comparison suspends a shard that has
-	// started with the wrong data, so that it accepts no messages.
-	if r.foreign(k.hello.Origin) || r.foreign(k.origin) {
-		k.link.Close()
-		return nil, errForeignShard
 	}
 	return k, nil
 }

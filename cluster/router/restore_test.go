@@ -392,15 +392,14 @@ func TestChangesOfARestoredHomeShardDoNotDiscardMessagesOfAShardThatWasDown(t *t
 		s.wantError(s.Client(0).Delete(s.t.Context(), "recreated"), core.ErrShardUnavailable)
 		s.Start(1)
 		s.settle()
+		s.resolveConflict("created", "")
 		s.confirm(0, 0)
 		time.Sleep(10 * time.Second)
 		for _, name := range names {
 			s.wantRetention(1, name, time.Hour)
 		}
 		s.awaitProblem(`"changed"`, "keeps settings")
-		s.awaitProblem(`"created"`, "keeps settings")
 		s.must(s.setRetention("changed", time.Hour))
-		s.must(s.setRetention("created", time.Hour))
 		for _, name := range names {
 			s.consume(0, name, 1)
 		}

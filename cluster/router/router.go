@@ -96,6 +96,7 @@ type Router struct {
 	gate sync.RWMutex
 
 	confirming sync.Mutex // held while a confirmation is checked and applied
+	conflicts  conflicts
 	activation sync.Once
 	ctx        context.Context // canceled by Close
 	cancel     context.CancelFunc

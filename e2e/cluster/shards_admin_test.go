@@ -319,6 +319,42 @@ func TestUsedShardZeroTakesTheDefinitionsBackAfterAConfirmation(t *testing.T) {
 	requireContains(t, runOn(t, other.Primary(), "receive", "new", "--count", "1"), "accepted")
 }
 
+// resolveConflict follows the instructions of a confirmation that would split the queue. It returns the exported file.
+func resolveConflict(t *testing.T, home *harness.Member, shard, queue string) string {
+	awaitOutput(t, home, `would split .*"`+queue+`"`, "shard", "resume", shard)
+	file := filepath.Join(t.TempDir(), "export")
+	out := runOn(t, home, "queue", "export", queue) // includes standard error
+	messages := regexp.MustCompile(`(?m)^\{.*\n`).FindAllString(out, -1)
+	must(t, os.WriteFile(file, []byte(strings.Join(messages, "")), 0o600))
+	runOn(t, home, "queue", "rm", queue, "--yes")
+	return file
+}
+
+func TestQueueCreatedAgainOnAnEmptiedShardZeroKeepsItsOrder(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	c := harness.StartShards(t, 2)
+	home, other := c.Shards[0], c.Shards[1]
+	runOn(t, other.Primary(), "queue", "create", "q.fifo", "--shards", "1")
+	runOn(t, other.Primary(), "pub", "q.fifo", "first", "--group", "g", "--dedup-id", "1")
+	other.Kill()
+	swapVolumes(t, home, "lost")
+	home.Start()
+	home.AwaitHealthy()
+	runOn(t, home.Primary(), "queue", "create", "q.fifo")
+	runOn(t, home.Primary(), "pub", "q.fifo", "second", "--group", "g", "--dedup-id", "2")
+	other.Start()
+	awaitOutput(t, home.Primary(), `\n0 +suspended `, "shard", "ls")
+
+	file := resolveConflict(t, home.Primary(), "0", "q.fifo")
+	confirmReplacement(t, c, 0)
+	c.AwaitActive(c.Shards...)
+	runOn(t, home.Primary(), "queue", "import", "q.fifo", file)
+	for _, body := range []string{"first", "second"} {
+		requireContains(t, runOn(t, home.Primary(), "receive", "q.fifo", "--count", "1"), body)
+	}
+}
+
 func TestShardTakesTheDefinitionsOfShardZeroAfterAConfirmation(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
@@ -410,6 +446,8 @@ func TestShardBackupRebuildsShardZeroOnlyAfterAConfirmation(t *testing.T) {
 	confirmReplacement(t, c, 0)
 	requireContains(t, runOn(t, home.Primary(), "user", "ls"), "ann")
 	awaitOutput(t, home.Primary(), `\n1 +suspended `, "shard", "ls")
+	runOn(t, home.Primary(), "queue", "create", "pinned")
+	resolveConflict(t, home.Primary(), "1", "pinned")
 	runOn(t, home.Primary(), "shard", "resume", "1", "--yes")
 	awaitOutput(t, home.Primary(), `pinned +standard +1 `, "queue", "ls")
 	requireContains(t, runOn(t, home.Primary(), "receive", "pinned", "--count", "1"), "saved")
