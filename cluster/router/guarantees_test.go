@@ -261,6 +261,59 @@ func TestPartitionIsAskedUntilItIsEmptyAndAgainOnANewLink(t *testing.T) {
 	})
 }
 
+// attend lets a long poll on each of the shards receive from its own partition.
+func (s *simulation) attend(queue string, shards ...int) {
+	for _, shard := range shards {
+		s.send(shard, queue, "m")
+		s.consume(shard, queue, 1)
+	}
+}
+
+func TestLongPollsDoNotWatchAttendedPartitions(t *testing.T) {
+	simulate(t, 4, func(s *simulation) {
+		s.declare("q", standard())
+		s.attend("q", 1, 2, 3, 0)
+		before := s.calls(0)
+		for range 10 {
+			result := s.poll(0, "q", 0)
+			synctest.Wait()
+			s.send(0, "q", "m")
+			<-result
+		}
+		if calls := s.calls(0) - before; calls != 3 {
+			s.t.Errorf("10 long polls made %d calls, want one to each other shard", calls)
+		}
+
+		s.send(1, "q", "short")
+		if got, err := s.shortPoll(0, "q"); err != nil || len(got) != 1 {
+			s.t.Errorf("a short poll got %d messages and error %v, want the message", len(got), err)
+		}
+
+		result := s.poll(0, "q", 0)
+		synctest.Wait()
+		s.send(1, "q", "left behind")
+		time.Sleep(100 * time.Millisecond)
+		synctest.Wait()
+		if len(result) == 0 || len(<-result) != 1 {
+			s.t.Error("the long poll did not get the message of a partition whose consumers have left")
+		}
+	})
+}
+
+func TestLongPollWatchesUnlessBothPartitionsAreAttended(t *testing.T) {
+	simulate(t, 2, func(s *simulation) {
+		for attended, queue := range []string{"local", "remote"} {
+			s.declare(queue, standard())
+			s.attend(queue, attended)
+			s.poll(0, queue, 0)
+			synctest.Wait()
+			if n := s.local(1, queue).Waiters; n != 1 {
+				s.t.Errorf("with only the %s partition attended, shard 1 has %d waiters, want 1", queue, n)
+			}
+		}
+	})
+}
+
 func TestOnlyTheOwningShardVerifiesAHandle(t *testing.T) {
 	simulate(t, 3, func(s *simulation) {
 		s.declare("q", standard(2))

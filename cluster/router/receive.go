@@ -23,6 +23,13 @@ import (
 // It keeps the partitions of shards without consumers from starving.
 const remoteFirstInterval = 8
 
+// attendedInterval is how long a partition counts as attended after a long poll on its own shard has received from it.
+//
+// Shards with attended partitions do not watch each other for long polls, which would cost two calls per poll and shard,
+// and send most messages across a link. They ask each other once per interval instead, and more often only while that
+// returns messages.
+const attendedInterval = 100 * time.Millisecond
+
 // maxRotations limits receiver.rotations. A full table is emptied.
 const maxRotations = 1 << 14
 
@@ -34,6 +41,7 @@ type receiveCall struct {
 	AttemptID, Selector    string
 	MoreCredit, ReplayOnly bool
 	OfferLarge             bool   // take no message above budget.SmallBytes; if the first is one, respond with an offer
+	Attended               bool   // the caller's partition is attended; see attendedInterval
 	Watch, Owner, Consumer uint64 // IDs within the link; 0 if the option is not set
 	Attachment             attachmentRef
 }
@@ -49,11 +57,15 @@ type delivery struct {
 	Receipt                   core.Receipt
 	Redelivered, FirstOfGroup bool
 	OfferedBytes              int64 // if set, no other field is; see isOffer
+	Attended                  bool  // if set, no other field is; see isAttended
 }
 
 // isOffer reports whether a response only states the size of a message that is still in the queue. The caller can then
 // find room for it first, which matters because a release cannot undo every receive.
 func isOffer(received []delivery) bool { return len(received) == 1 && received[0].OfferedBytes > 0 }
+
+// isAttended reports whether a response only states that the partition is empty and attended, and has dropped the watch.
+func isAttended(received []delivery) bool { return len(received) == 1 && received[0].Attended }
 
 // receiver takes messages from the partitions of a queue.
 type receiver struct {
@@ -67,6 +79,21 @@ type receiver struct {
 type rotation struct {
 	turn   atomic.Uint32
 	recent atomic.Int64 // the remote shard that most recently returned messages
+
+	mu         sync.Mutex
+	attendedAt map[int]time.Time // by shard; when its partition was last known to be attended
+}
+
+func (t *rotation) markAttended(shard int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.attendedAt[shard] = time.Now()
+}
+
+func (t *rotation) attended(shard int) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return time.Since(t.attendedAt[shard]) < attendedInterval
 }
 
 func newReceiver(r *Router) *receiver { return &receiver{router: r, rotations: map[string]*rotation{}} }
@@ -80,7 +107,7 @@ func (v *receiver) rotation(name string) *rotation {
 			clear(v.rotations)
 		}
 		// Start at a random turn, so that no partition starves even if the table is emptied often.
-		t = new(rotation)
+		t = &rotation{attendedAt: map[int]time.Time{}}
 		t.turn.Store(rand.Uint32() >> 1)
 		v.rotations[strings.Clone(name)] = t
 	}
@@ -109,12 +136,12 @@ func (v *receiver) Receive(
 		if err != nil {
 			return nil, err
 		}
-		p := poll{router: r, client: c, queue: queueRef{name, route.UID}, options: o}
+		p := poll{router: r, client: c, queue: queueRef{name, route.UID}, options: o, rotation: v.rotation(name)}
 		p.subscriber = r.subscribers.register(c, name, route, o.Attachment)
 		if p.subscriber == nil && o.Attachment != nil {
 			return nil, context.Canceled // the subscriber has left
 		}
-		out, err := p.run(ctx, route, v.rotation(name))
+		out, err := p.run(ctx, route)
 		// A subscriber stays connected while its partitions are down. Its watch fires when one of them returns.
 		subscribed := o.Owner != nil && o.Watch != nil
 		if err != nil || len(out) > 0 || p.reached || subscribed {
@@ -143,7 +170,9 @@ type poll struct {
 	client     *core.Client
 	queue      queueRef
 	options    core.ReceiveOptions
+	rotation   *rotation
 	subscriber *subscriber // may be nil
+	unwatched  bool        // an attended partition will not fire the watch
 	reached    bool        // a partition has reported that it is empty
 	granted    bool        // options.Grant has been asked for room
 }
@@ -151,31 +180,35 @@ type poll struct {
 // errSkipped means that a partition cannot be asked now.
 var errSkipped = errors.New("partition skipped")
 
-func (p *poll) run(ctx context.Context, route core.Route, t *rotation) ([]core.Delivery, error) {
+// isPlainLongPoll reports whether the receive is a long poll that accepts any message.
+func (p *poll) isPlainLongPoll() bool {
+	o := &p.options
+	return o.Watch != nil && o.Owner == nil && o.Selector == nil && o.Consumer == nil && o.Attachment == nil
+}
+
+func (p *poll) run(ctx context.Context, route core.Route) ([]core.Delivery, error) {
 	var buf [8]int
-	order := t.order(buf[:0], p.router.shard, route.Partitions)
+	order := p.rotation.order(buf[:0], p.router.shard, route.Partitions)
 	if p.options.AttemptID != "" && route.Config.Kind == settings.KindFIFO && route.Partitioned() {
 		// The first attempt may have entered at another node, and may have leased messages of any partition.
 		replay := *p
 		replay.options.ReplayOnly = true
 		replay.options.Watch = nil
-		if out, err := replay.try(ctx, route, order, t); err != nil || len(out) > 0 {
+		if out, err := replay.try(ctx, route, order); err != nil || len(out) > 0 {
 			return out, err
 		}
 	}
-	return p.try(ctx, route, order, t)
+	return p.try(ctx, route, order)
 }
 
-func (p *poll) try(
-	ctx context.Context, route core.Route, order []int, t *rotation,
-) (out []core.Delivery, refusal error) {
+func (p *poll) try(ctx context.Context, route core.Route, order []int) (out []core.Delivery, refusal error) {
 	r := p.router
 	for _, shard := range order {
 		var err error
 		switch {
 		case shard != r.shard:
 			if out, err = p.remote(ctx, route, shard); len(out) > 0 {
-				t.recent.Store(int64(shard))
+				p.rotation.recent.Store(int64(shard))
 			}
 		case r.Suspended() != nil:
 			err = errSkipped
@@ -185,6 +218,9 @@ func (p *poll) try(
 		case route.Config != r.homeRoute.Config:
 			// Ask the local queue even if it is only a copy. The watch then fires if the queue is deleted or moved.
 			out, err = p.client.Local().Receive(ctx, p.queue.Name, p.options, nil)
+			if len(out) > 0 && p.isPlainLongPoll() {
+				p.rotation.markAttended(shard)
+			}
 		}
 		switch {
 		case len(out) > 0:
@@ -196,6 +232,9 @@ func (p *poll) try(
 		case err != errSkipped:
 			return nil, err
 		}
+	}
+	if p.unwatched {
+		time.AfterFunc(attendedInterval, p.options.Watch.Wake)
 	}
 	return nil, refusal
 }
@@ -218,6 +257,12 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 	case watchReceiving, watchRefused:
 		return nil, errSkipped
 	}
+	attended := p.isPlainLongPoll() && p.rotation.attended(p.router.shard)
+	// A watch that the partition has woken must receive, because messages are reserved for it.
+	if attended && p.rotation.attended(shard) && !k.serves(o.Watch) {
+		p.unwatched = true
+		return nil, nil
+	}
 	if o.Owner != nil && o.Grant != nil && !p.granted {
 		p.granted = true
 		if !o.Grant(0) {
@@ -231,6 +276,7 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 		queue:      queue,
 		watch:      o.Watch,
 		subscriber: p.subscriber,
+		attended:   attended,
 		finished:   make(chan struct{}),
 	}
 	pending.replayable = o.AttemptID != "" && route.Config.Kind == settings.KindFIFO
@@ -249,6 +295,11 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 	}
 	if err != nil {
 		return nil, err
+	}
+	if isAttended(received) {
+		p.rotation.markAttended(shard)
+		p.unwatched = true
+		return nil, nil
 	}
 	if isOffer(received) {
 		return p.takeOffer(ctx, route, shard, received[0].OfferedBytes)
@@ -328,6 +379,7 @@ type pendingReceive struct {
 	replayable bool        // a retry with the same attempt ID gets the same receipts
 	unleased   bool        // the messages are ready again at once, so a release cannot undo the receive
 	offerLarge bool        // see receiveCall.OfferLarge
+	attended   bool        // see receiveCall.Attended
 
 	decided  atomic.Bool // set by the response or by the caller giving up, whichever comes first
 	finished chan struct{}
@@ -379,7 +431,7 @@ func (p *pendingReceive) finish(received []delivery, err error, record func(deli
 
 // release requeues messages that no client has seen, without counting their delivery.
 func (p *pendingReceive) release(received []delivery) {
-	if len(received) == 0 || isOffer(received) {
+	if len(received) == 0 || isOffer(received) || isAttended(received) {
 		return
 	}
 	in := settleCall{Queue: p.queue.Name}
@@ -432,6 +484,12 @@ func serveReceive(s *inbound, c *core.Client, in receiveCall, respond func([]del
 		if offered > 0 && errors.Is(err, context.Canceled) {
 			s.watches.cancel(in.Watch)
 			respond([]delivery{{OfferedBytes: offered}}, nil)
+			return
+		}
+		empty := err == nil && len(out) == 0
+		if empty && in.Attended && s.router.receiver.rotation(in.Queue.Name).attended(s.shard) {
+			s.watches.cancel(in.Watch)
+			respond([]delivery{{Attended: true}}, nil)
 			return
 		}
 		if len(out) > 0 && in.dropsWatch() {

@@ -81,6 +81,7 @@ type Router struct {
 	mover       mover
 	subscribers subscriberRouter
 	producers   *producers
+	receiver    *receiver
 	handlers    handlers
 	load        sendLoad      // of this shard
 	turns       budget.Turns  // see conn.inTurn
@@ -147,6 +148,7 @@ func Open(ctx context.Context, o Options) (*Router, error) {
 	r.drainer.router = r
 	r.mover = mover{router: r, active: map[string]struct{}{}}
 	r.identity = newIdentity(r)
+	r.receiver = newReceiver(r)
 	r.hold.router = r
 	err := r.identity.load(ctx)
 	if err == nil {
@@ -204,7 +206,7 @@ func (r *Router) activate() {
 	r.activation.Do(func() {
 		r.options.Engine.SetRouter(coreRouter{
 			publisher{r},
-			newReceiver(r),
+			r.receiver,
 			settler{r},
 			committer{r},
 			sessionRouter{r},

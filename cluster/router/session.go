@@ -160,7 +160,7 @@ func (k *conn) sessionLocked(c *core.Client, o *core.Owner) *session {
 func (k *conn) startReceive(p *pendingReceive, o *core.ReceiveOptions) error {
 	in := receiveCall{
 		Queue: p.queue, Max: o.Max, MaxBytes: o.MaxBytes, Visibility: o.Visibility, AttemptID: o.AttemptID,
-		MoreCredit: o.MoreCredit, ReplayOnly: o.ReplayOnly, OfferLarge: p.offerLarge,
+		MoreCredit: o.MoreCredit, ReplayOnly: o.ReplayOnly, OfferLarge: p.offerLarge, Attended: p.attended,
 	}
 	if o.Selector != nil {
 		in.Selector = o.Selector.Text()

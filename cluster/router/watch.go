@@ -49,6 +49,14 @@ func (k *conn) watchState(w *core.Watch) watchState {
 	return watchReady
 }
 
+// serves reports whether the other shard has a servedWatch for w.
+func (k *conn) serves(w *core.Watch) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	rw := k.watches[w]
+	return rw != nil && rw.served
+}
+
 // watchLocked returns the state for w, and creates it if necessary.
 func (k *conn) watchLocked(w *core.Watch) *remoteWatch {
 	rw := k.watches[w]
