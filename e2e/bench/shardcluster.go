@@ -15,8 +15,10 @@ import (
 	"time"
 
 	"github.com/prometheus/procfs"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/leasemq/broker/e2e/servers"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // shardCluster is a running "broker cluster demo --shards N".
@@ -54,10 +56,22 @@ func withShards(ctx context.Context, binary string, shards, logRate int, f func(
 	return errors.Join(f(c), c.demo.Stop())
 }
 
+// withClusters is like withShards, for n separate clusters.
+func withClusters(ctx context.Context, binary string, n, shards, logRate int, f func([]*shardCluster) error) error {
+	if n == 0 {
+		return f(nil)
+	}
+	return withShards(ctx, binary, shards, logRate, func(c *shardCluster) error {
+		return withClusters(ctx, binary, n-1, shards, logRate, func(others []*shardCluster) error {
+			return f(append(others, c))
+		})
+	})
+}
+
 // shardLoad is a workload on a sharded cluster.
 type shardLoad struct {
 	args   string // A command line of the "sqs" or "stomp" command.
-	shards string // The "shards" setting of the queues, in JSON.
+	shards string // The "shards" setting of the queues, in JSON, or ownShard.
 	placement
 }
 
@@ -108,7 +122,7 @@ func (c *shardCluster) prepare(
 		o.address = map[string]string{"sqs": n.SQS, "stomp": n.STOMP}[o.Protocol]
 		o.Warmup = duration / 3
 		for i := 0; shard == 0 && i < o.Destinations; i++ {
-			settings := `"shards":` + w.shards
+			settings := `"shards":` + cmp.Or(w.shards, fmt.Sprintf("[%d]", i))
 			if o.FIFO {
 				settings += `,"fifo":true,"dedup_scope":"group"`
 			}
@@ -151,6 +165,7 @@ func (n shardNode) request(ctx context.Context, method, path, body string) (stri
 // shardCounters holds cumulative counters. The slices are indexed by shard and describe the primaries.
 type shardCounters struct {
 	messages, logBytes, cpuSeconds []float64
+	linkCalls                      float64 // Calls between all shards.
 	machineSeconds                 float64 // CPU time of the whole machine.
 }
 
@@ -161,11 +176,11 @@ func (c *shardCluster) counters(ctx context.Context) (s shardCounters, err error
 		s.machineSeconds = t.User + t.Nice + t.System + t.IRQ + t.SoftIRQ
 	}
 	for _, n := range c.primaries { // Read the CPU times first, because the requests below can be slow.
-		u, err := readUsage(n.PID)
+		cpu, err := threadCPU(n.PID, "")
 		if err != nil {
 			return s, err
 		}
-		s.cpuSeconds = append(s.cpuSeconds, u.cpuSeconds)
+		s.cpuSeconds = append(s.cpuSeconds, cpu.Seconds())
 	}
 	for _, n := range c.primaries {
 		text, err := n.request(ctx, http.MethodGet, "/metrics", "")
@@ -177,6 +192,7 @@ func (c *shardCluster) counters(ctx context.Context) (s shardCounters, err error
 			}
 			return value
 		}
+		s.linkCalls += sumSeries(text, "broker_shard_link_calls_total")
 		s.messages = append(s.messages, metric("broker_messages_published_total"))
 		s.logBytes = append(s.logBytes, metric("broker_cluster_appended_bytes_total"))
 		if err != nil {
@@ -186,13 +202,41 @@ func (c *shardCluster) counters(ctx context.Context) (s shardCounters, err error
 	return s, nil
 }
 
+// sumSeries adds up all series of a metric with labels, given in the Prometheus text format.
+func sumSeries(text, name string) (sum float64) {
+	for line := range strings.Lines(text) {
+		if strings.HasPrefix(line, name+"{") {
+			fields := strings.Fields(line)
+			value, _ := strconv.ParseFloat(fields[len(fields)-1], 64)
+			sum += value
+		}
+	}
+	return sum
+}
+
+// idleCores returns the load of shard 0's primary without clients. It first waits as long as it measures.
+func (c *shardCluster) idleCores(ctx context.Context, duration time.Duration) (_ float64, err error) {
+	var cpu [2]time.Duration
+	for i := range cpu {
+		if err := wait.Sleep(ctx, duration); err != nil {
+			return 0, err
+		}
+		if cpu[i], err = threadCPU(c.primaries[0].PID, ""); err != nil {
+			return 0, err
+		}
+	}
+	return (cpu[1] - cpu[0]).Seconds() / duration.Seconds(), nil
+}
+
 // shardResult is the outcome of one run on a sharded cluster. CPU times are in microseconds. Values per message are
 // divided by the messages of the whole cluster.
 type shardResult struct {
 	rate                       float64 // Messages per second.
-	leastShare, greatestShare  float64 // Percentage of the messages that a shard has committed.
+	greatestShare              float64 // Percentage of the messages that a shard has committed.
 	logBytes, homeLogBytes     float64 // Per message.
-	allCPU, busiestCPU         float64 // Per message.
+	allCPU, linkCalls          float64 // Per message.
+	busiestCPU                 float64 // Of one primary, divided by the messages of an average shard.
+	idleCores                  float64 // See shardCluster.idleCores.
 	machineCores, foreignCores float64 // Load of the machine, and the part that the benchmark did not cause.
 }
 
@@ -225,13 +269,35 @@ func (c *shardCluster) run(ctx context.Context, w shardLoad, duration time.Durat
 	machine := (after.machineSeconds - before.machineSeconds) / res.Seconds
 	return shardResult{
 		rate:          res.PerSecond,
-		leastShare:    100 * slices.Min(messages) / total,
+		linkCalls:     (after.linkCalls - before.linkCalls) / total,
 		greatestShare: 100 * slices.Max(messages) / total,
 		logBytes:      allLogBytes / total,
 		homeLogBytes:  logBytes[0] / total,
-		allCPU:        res.Cost.ServerCPU, busiestCPU: 1e6 * slices.Max(cpu) / float64(res.Messages),
-		machineCores: machine, foreignCores: max(0, machine-res.Cost.ServerCores-res.Cost.ProcessCPU*res.PerSecond/1e6),
+		allCPU:        res.Cost.ServerCPU,
+		busiestCPU:    1e6 * slices.Max(cpu) * float64(len(cpu)) / float64(res.Messages),
+		machineCores:  machine, foreignCores: max(0, machine-res.Cost.ServerCores-res.Cost.ProcessCPU*res.PerSecond/1e6),
 	}, nil
+}
+
+// runOnAll runs a workload on all clusters at once, and returns the result of the one with the busiest primary.
+func runOnAll(ctx context.Context, clusters []*shardCluster, w shardLoad, duration time.Duration) (shardResult, error) {
+	results := make([]shardResult, len(clusters))
+	var running errgroup.Group
+	for i, c := range clusters {
+		running.Go(func() (err error) {
+			results[i], err = c.run(ctx, w, duration)
+			return err
+		})
+	}
+	if err := running.Wait(); err != nil {
+		return shardResult{}, err
+	}
+	slices.SortFunc(results, func(x, y shardResult) int { return cmp.Compare(y.busiestCPU, x.busiestCPU) })
+	busiest := results[0]
+	for _, other := range results[1:] {
+		busiest.foreignCores = max(0, busiest.foreignCores-other.allCPU*other.rate/1e6)
+	}
+	return busiest, nil
 }
 
 // setPaused suspends or continues all processes of a shard.

@@ -19,6 +19,7 @@ import (
 
 // Workloads of the "shards" command. Client i uses queue i%shardQueues.
 const (
+	maxShards     = 4
 	shardQueues   = 4
 	standardLoad  = "sqs --batch 10 --queues 4 --senders 32 --receivers 32 --ahead 1000"
 	fifoLoad      = standardLoad + " --fifo --groups 256"
@@ -26,6 +27,7 @@ const (
 	stalledSQS    = "sqs --batch 10 --size 16384 --senders 64 --receivers 8 --ahead 0"
 	stalledSTOMP  = "stomp --size 16384 --producers 16 --window 1000 --ahead 0"
 	everyShard    = `"all"`
+	ownShard      = "" // Queue i is on shard i.
 	onlyShardOne  = "[1]"
 	stallInterval = 100 * time.Millisecond // Time between two memory samples, and before clients reconnect.
 )
@@ -44,6 +46,7 @@ func placements() []placement {
 type shardBenchmark struct {
 	broker              string
 	runs, rate, logRate int
+	batch               int
 	duration            time.Duration
 	out, progress       io.Writer
 }
@@ -52,15 +55,14 @@ type shardBenchmark struct {
 func shardsCommand(ctx context.Context, exitCode *int) *cobra.Command {
 	b := &shardBenchmark{}
 	parts := map[string]func(context.Context) error{
-		"fixed": b.fixed, "uncapped": b.uncapped, "capped": b.capped, "remote": b.remote, "stall": b.stall,
+		"paced": b.paced, "capped": b.capped, "remote": b.remote, "stall": b.stall,
 	}
-	names := []string{"fixed", "uncapped", "capped", "remote", "stall"}
+	names := []string{"paced", "capped", "remote", "stall"}
 	cmd := &cobra.Command{
 		Use:   "shards [PART...]",
 		Short: "Measure clusters of 1, 2 and 4 shards on this machine (Linux)",
 		Long: "Start sharded clusters on loopback and print a Markdown table for each part. By default, all parts run:\n\n" +
-			"  fixed     share of the messages, log bytes and CPU time at a fixed rate per shard\n" +
-			"  uncapped  throughput at full speed\n" +
+			"  paced     CPU time per message on the busiest primary, with the same load for each shard\n" +
 			"  capped    throughput when each shard's log is limited to --log-rate\n" +
 			"  remote    CPU time of a message that is sent, received and deleted through another shard\n" +
 			"  stall     memory of a node whose clients keep sending to a suspended shard",
@@ -91,7 +93,8 @@ func shardsCommand(ctx context.Context, exitCode *int) *cobra.Command {
 	f.IntVar(&b.runs, "runs", 3, "runs per workload; the tables show the median run")
 	f.DurationVar(&b.duration, "duration", 3*time.Second,
 		"time to measure in each run, after a warmup of one third of that time")
-	f.IntVar(&b.rate, "rate", 200, "messages per second and shard in the runs with a fixed rate")
+	f.IntVar(&b.rate, "rate", 60, "messages per second and shard in the runs with a fixed rate")
+	f.IntVar(&b.batch, "batch", 1, "messages per request in the paced runs")
 	f.IntVar(&b.logRate, "log-rate", 150_000, "bytes per second that each log takes in the capped runs")
 	return cmd
 }
@@ -103,21 +106,27 @@ type shardCase struct {
 	shardResult
 }
 
-// measure runs the cases in turn, and gives each the result of its median run according to key.
+// measure runs the cases in turn, and gives each the result of its median run according to key. Each case
+// runs on the given number of clusters at once.
 func (b *shardBenchmark) measure(
-	ctx context.Context, shards, logRate int, cases []shardCase, key func(shardResult) float64,
+	ctx context.Context, clusters, shards, logRate int, cases []shardCase, key func(shardResult) float64,
 ) error {
 	results := make([][]shardResult, len(cases))
-	return withShards(ctx, b.broker, shards, logRate, func(c *shardCluster) error {
+	return withClusters(ctx, b.broker, clusters, shards, logRate, func(all []*shardCluster) error {
+		idleCores, err := all[0].idleCores(ctx, b.duration/3)
+		if err != nil {
+			return err
+		}
 		for run := range b.runs {
 			for i, k := range cases {
 				name := fmt.Sprintf("%d shards, %s, %s, run %d", shards, k.title, k.load.name, run+1)
-				r, err := c.run(ctx, k.load, b.duration)
+				r, err := runOnAll(ctx, all, k.load, b.duration)
 				if err != nil {
 					return fmt.Errorf("%s: %w", name, err)
 				}
 				fmt.Fprintf(b.progress, "%s: %.0f/s, %.1f µs per message; other programs used %.2f cores\n",
 					name, r.rate, r.allCPU, r.foreignCores)
+				r.idleCores = idleCores
 				results[i] = append(results[i], r)
 				slices.SortFunc(results[i], func(x, y shardResult) int { return cmp.Compare(key(x), key(y)) })
 				cases[i].shardResult = results[i][run/2]
@@ -129,10 +138,15 @@ func (b *shardBenchmark) measure(
 
 // scaling describes a table that compares clusters of 1, 2 and 4 shards.
 type scaling struct {
-	rate, logRate int                       // Per shard. Zero means unlimited.
-	key           func(shardResult) float64 // Selects the median run.
-	header        []string
-	cells         func(r, oneShard shardResult) []string
+	// If sameTotal is set, smaller clusters run side by side, so that the machine always has maxShards shards. A busier
+	// machine spends less CPU time per message, which would otherwise favor the largest cluster.
+	sameTotal bool
+
+	logRate int // Per shard. Zero means unlimited.
+	cases   func(shards int) []shardCase
+	key     func(shardResult) float64 // Selects the median run.
+	header  []string
+	cells   func(r, oneShard shardResult) []string
 }
 
 // scale prints a row for each kind of queue, placement and number of shards.
@@ -140,29 +154,13 @@ func (b *shardBenchmark) scale(ctx context.Context, s scaling) error {
 	var titles []string
 	rows := map[string]string{}
 	oneShard := map[string]shardResult{}
-	for _, shards := range []int{1, 2, 4} {
-		var cases []shardCase
-		add := func(title, args string, placements []placement) {
-			// With one shard, all placements are the same.
-			for _, p := range placements[:min(len(placements), 2*shards-1)] {
-				cases = append(cases, shardCase{
-					title: title,
-					load:  shardLoad{fmt.Sprint(args, " --rate ", s.rate*shards), everyShard, p},
-				})
-			}
+	for _, shards := range []int{1, 2, maxShards} {
+		cases := s.cases(shards)
+		clusters := 1
+		if s.sameTotal {
+			clusters = maxShards / shards
 		}
-		clients := ""
-		if s.logRate > 0 {
-			// With more messages in flight per log, a commit would take too large a part of the run, and the backlog would
-			// still be growing after the warmup.
-			clients = fmt.Sprintf(" --senders %d --receivers %[1]d --ahead %d", 8*shards, 50*shards)
-		}
-		add("Standard", standardLoad+clients, placements())
-		add("FIFO", fifoLoad+clients, placements())
-		if s.logRate > 0 {
-			add("One FIFO group", oneGroupLoad, placements()[1:2])
-		}
-		if err := b.measure(ctx, shards, s.logRate, cases, s.key); err != nil {
+		if err := b.measure(ctx, clusters, shards, s.logRate, cases, s.key); err != nil {
 			return err
 		}
 		for _, k := range cases {
@@ -182,29 +180,68 @@ func (b *shardBenchmark) scale(ctx context.Context, s scaling) error {
 	return nil
 }
 
-func (b *shardBenchmark) fixed(ctx context.Context) error {
+// placedCases returns a case for each placement. With one shard, all placements are the same.
+func placedCases(shards int, title, args, queueShards string, placements ...placement) (cases []shardCase) {
+	if shards == 1 {
+		placements = placements[:1]
+	}
+	for _, p := range placements {
+		cases = append(cases, shardCase{title: title, load: shardLoad{args, queueShards, p}})
+	}
+	return cases
+}
+
+// pacedCases gives each shard the same message rate, four senders and four receivers.
+func (b *shardBenchmark) pacedCases(shards int) []shardCase {
+	load := func(queues int) string {
+		return fmt.Sprintf("sqs --batch %d --rate %d --queues %d --senders %d --receivers %[4]d",
+			b.batch, b.rate*shards, queues, 4*shards)
+	}
+	inTurn := func(i int) int { return i }
+	perQueue := func(i int) int { return i / shards }
+	even := placement{"Even", inTurn, inTurn}
+	return slices.Concat(
+		placedCases(shards, "Independent", load(shards), ownShard,
+			placement{"At their queue", inTurn, inTurn}, placement{"Even", perQueue, perQueue}),
+		placedCases(shards, "Partitioned", load(1), everyShard, even),
+		placedCases(shards, "FIFO groups", load(1)+" --fifo --groups 256", everyShard, even),
+	)
+}
+
+// paced compares the cost of a message below saturation. Throughput at full speed would only show that the shards share
+// this machine's cores.
+func (b *shardBenchmark) paced(ctx context.Context) error {
 	return b.scale(ctx, scaling{
-		rate: b.rate, key: func(r shardResult) float64 { return r.busiestCPU },
+		sameTotal: true, cases: b.pacedCases, key: func(r shardResult) float64 { return r.busiestCPU },
 		header: []string{
-			"Messages/s", "Share of a shard (%)", "Log bytes per message",
-			"Busiest primary's CPU per message (µs)", "Projected gain",
+			"Messages/s", "Busiest primary's CPU per message (µs)", "Relative to one shard", "Idle part (µs)",
+			"Relative without idle", "Link calls per message", "Greatest share (%)", "Busy cores",
 		},
 		cells: func(r, one shardResult) []string {
-			share := fmt.Sprintf("%.1f to %.1f", r.leastShare, r.greatestShare)
+			idle := func(r shardResult) float64 { return 1e6 * r.idleCores / float64(b.rate) }
 			return []string{
-				formatNumber(r.rate), share, formatNumber(r.logBytes), formatNumber(r.busiestCPU),
-				formatNumber(one.busiestCPU / r.busiestCPU),
+				formatNumber(r.rate), formatNumber(r.busiestCPU), formatNumber(r.busiestCPU / one.busiestCPU),
+				formatNumber(idle(r)), formatNumber((r.busiestCPU - idle(r)) / (one.busiestCPU - idle(one))),
+				formatNumber(r.linkCalls), formatNumber(r.greatestShare), formatNumber(r.machineCores),
 			}
 		},
 	})
 }
 
-func (b *shardBenchmark) uncapped(ctx context.Context) error { return b.throughput(ctx, 0) }
-func (b *shardBenchmark) capped(ctx context.Context) error   { return b.throughput(ctx, b.logRate) }
+func cappedCases(shards int) []shardCase {
+	// With more messages in flight per log, a commit would take too large a part of the run, and the backlog would
+	// still be growing after the warmup.
+	clients := fmt.Sprintf(" --senders %d --receivers %[1]d --ahead %d", 8*shards, 50*shards)
+	return slices.Concat(
+		placedCases(shards, "Standard", standardLoad+clients, everyShard, placements()...),
+		placedCases(shards, "FIFO", fifoLoad+clients, everyShard, placements()...),
+		placedCases(shards, "One FIFO group", oneGroupLoad, everyShard, placements()[1]),
+	)
+}
 
-func (b *shardBenchmark) throughput(ctx context.Context, logRate int) error {
+func (b *shardBenchmark) capped(ctx context.Context) error {
 	return b.scale(ctx, scaling{
-		logRate: logRate, key: func(r shardResult) float64 { return r.rate },
+		logRate: b.logRate, cases: cappedCases, key: func(r shardResult) float64 { return r.rate },
 		header: []string{"Messages/s", "Gain", "CPU per message (µs)", "Busy cores"},
 		cells: func(r, one shardResult) []string {
 			return []string{
@@ -225,7 +262,7 @@ func (b *shardBenchmark) remote(ctx context.Context) error {
 			cases = append(cases, shardCase{title: k.title, load: shardLoad{k.args, onlyShardOne, p}})
 		}
 	}
-	if err := b.measure(ctx, 2, 0, cases, func(r shardResult) float64 { return r.allCPU }); err != nil {
+	if err := b.measure(ctx, 1, 2, 0, cases, func(r shardResult) float64 { return r.allCPU }); err != nil {
 		return err
 	}
 	fmt.Fprint(b.out, tableHeader("Load", "Clients", "Messages/s", "CPU per message (µs)",

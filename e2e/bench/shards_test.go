@@ -19,6 +19,7 @@ func TestShardRunsReportWhereMessagesAreCommitted(t *testing.T) {
 		}{
 			{shardLoad{load, everyShard, placements()[0]}, 50, true},
 			{shardLoad{load, everyShard, placements()[1]}, 50, true},
+			{shardLoad{load + " --queues 2", ownShard, allAt("Independent", 0)}, 50, true},
 			{shardLoad{load, onlyShardOne, allAt("Remote", 0)}, 100, false},
 		} {
 			r, err := c.run(t.Context(), k.load, time.Second)
