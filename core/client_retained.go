@@ -21,6 +21,18 @@ func (c *Client) Retained() Retained { return Retained{c} }
 // A client that calls Bind and then Visit cannot miss a retained message that is published at the same time. It gets
 // the message through the binding, from Visit, or both.
 func (v Retained) Visit(ctx context.Context, filter, after string, visit func(topic string, m *Stored) bool) error {
+	return v.visit(ctx, retained.Query{Filter: filter, After: after}, visit)
+}
+
+// Revisit is like Visit, but need not wait for the disk. It may miss publishes that began after the latest Visit did.
+//
+// Unstable: for use by the broker's own packages.
+func (v Retained) Revisit(ctx context.Context, filter, after string, visit func(topic string, m *Stored) bool) error {
+	return v.visit(ctx, retained.Query{Filter: filter, After: after, Durable: true}, visit)
+}
+
+func (v Retained) visit(ctx context.Context, query retained.Query, visit func(topic string, m *Stored) bool) error {
+	filter := query.Filter
 	c := v.client
 	if match.CheckFilter(filter) != nil {
 		return ErrInvalidTopic
@@ -29,11 +41,12 @@ func (v Retained) Visit(ctx context.Context, filter, after string, visit func(to
 		return err
 	}
 	if r := c.homeRouter(); r != nil {
-		return r.RetainedAfter(ctx, c, filter, after, func(topic string, m *Stored) bool {
+		return r.RetainedAfter(ctx, c, filter, query.After, func(topic string, m *Stored) bool {
 			return !c.mayRead(topic) || visit(topic, m)
 		})
 	}
-	query := retained.Query{Filter: filter, After: after, User: c.principal.Name, Rights: c.rights}
+	query.User = c.principal.Name
+	query.Rights = c.rights
 	return c.engine.retained.Visit(ctx, query, func(topic string, m *Stored) bool {
 		c.engine.adjustExpiry(m)
 		return !c.mayRead(topic) || visit(topic, m)

@@ -97,6 +97,13 @@ type replayer struct {
 	running       bool
 	postponed     []*replay // wait for disk space, at most one per filter
 	awaitingSpace bool      // awaitSpace is running
+
+	// finished holds the filters whose replays have ended, but whose progress is still stored.
+	finished map[string]bool
+
+	// Filters with few messages share a commit; see commitReliable.
+	uncommitted push.Volume // the copies with QoS 1 or 2 since the last call to awaitCommitLocked
+	committed   chan error  // receives the result of the last of their commits; nil if there are none
 }
 
 // replay tracks the copying of retained messages for one subscription.
@@ -218,7 +225,9 @@ func (p *replayer) wait() { p.worker.Wait() }
 func (p *replayer) addPendingLocked(filter string) {
 	if p.pending == nil {
 		p.pending = make(map[string]*pendingRetained)
+		p.finished = make(map[string]bool)
 	}
+	delete(p.finished, filter)
 	if p.pending[filter] == nil {
 		p.pending[filter] = &pendingRetained{}
 	}
@@ -240,11 +249,23 @@ func (p *replayer) saveProgressLocked(tx *core.Tx, filter, after string) error {
 }
 
 func (p *replayer) dropPendingLocked(ctx context.Context, filter string) error {
-	if p.pending[filter] == nil {
+	if p.pending[filter] == nil && !p.finished[filter] {
 		return nil
 	}
 	delete(p.pending, filter)
+	delete(p.finished, filter)
 	return dropRecords(ctx, p.session.client, state.ReplayName(p.session.key, filter))
+}
+
+// dropFinishedLocked deletes the progress of all finished replays together, so that a filter does not wait for the
+// disk. A crash before then only repeats retained messages.
+func (p *replayer) dropFinishedLocked(ctx context.Context) error {
+	var names []string
+	for filter := range p.finished {
+		names = append(names, state.ReplayName(p.session.key, filter))
+	}
+	clear(p.finished)
+	return dropRecords(ctx, p.session.client, names...)
 }
 
 // start schedules the sending of retained messages to a subscription, in topic order. To resume an interrupted replay,
@@ -356,6 +377,10 @@ func (p *replayer) run(ctx context.Context) {
 		}
 		p.mu.Lock()
 	}
+	err := errors.Join(p.dropFinishedLocked(ctx), p.awaitCommitLocked(ctx))
+	if ctx.Err() == nil {
+		logError(p.session.store.log, "replaying retained messages failed", err)
+	}
 	p.running = false
 }
 
@@ -381,6 +406,11 @@ func (p *replayer) limits(ctx context.Context, queues ...string) replayLimits {
 
 // batch returns how many retained messages to copy at a time.
 func (l replayLimits) batch() int64 { return max(1, min(replayBatchMessages, l.messages/4)) }
+
+// fillsBatch reports whether that many messages or bytes make a full batch.
+func (l replayLimits) fillsBatch(messages, bytes int64) bool {
+	return messages >= l.batch() || bytes >= min(replayBatchBytes, l.bytes/4)
+}
 
 // room returns how many live messages each of the session's queues may set aside during a replay. The rest of a queue's
 // capacity is needed for up to three batches of copies. Messages with QoS 1 or 2 stay in their queue while they are set
@@ -430,7 +460,8 @@ func (p *replayer) runPass(ctx context.Context, r *replay) error {
 	}
 	r.pending.passes--
 	if r.pending.passes == 0 {
-		return p.dropPendingLocked(ctx, r.sub.Filter)
+		delete(p.pending, r.sub.Filter)
+		p.finished[r.sub.Filter] = true
 	}
 	return nil
 }
@@ -454,7 +485,11 @@ func (p *replayer) copyMessages(
 	ctx context.Context, r *replay, limits replayLimits, marker core.Attribute,
 ) (wanted int, err error) {
 	filter := cmp.Or(r.scope.sole, r.sub.Filter)
-	readErr := p.session.client.Retained().Visit(ctx, filter, r.after, func(topic string, m *core.Stored) bool {
+	visit := p.session.client.Retained().Visit
+	if r.scope.cutoff != noCutoff {
+		visit = p.session.client.Retained().Revisit // findCutoff has waited for the publishes before the subscription
+	}
+	readErr := visit(ctx, filter, r.after, func(topic string, m *core.Stored) bool {
 		if p.subs.find(r.sub.Filter) == nil {
 			return false
 		}
@@ -477,7 +512,7 @@ func (p *replayer) copyMessages(
 		batch.messages = append(batch.messages, copyMessage(m, topic, marker))
 		r.bytes = r.bytes + int64(size)
 		count := int64(len(r.reliable.messages) + len(r.qos0.messages))
-		if count >= limits.batch() || r.bytes >= min(replayBatchBytes, limits.bytes/4) {
+		if limits.fillsBatch(count, r.bytes) {
 			err = p.flush(ctx, r)
 		}
 		return err == nil
@@ -522,15 +557,16 @@ func (p *replayer) flush(ctx context.Context, r *replay) error {
 		if len(batch.messages) == 0 {
 			continue
 		}
+		limits := p.limits(ctx, r.reliable.queue, r.qos0.queue)
 		// Stop on an error, or if the client has unsubscribed. No new messages may be queued after an UNSUBSCRIBE
 		// (MQTT-3.10.4-2).
-		err := p.waitForCapacity(ctx, kind, batch.queue, p.limits(ctx, r.reliable.queue, r.qos0.queue))
+		err := p.waitForCapacity(ctx, kind, batch.queue, limits)
 		if err != nil || p.subs.find(r.sub.Filter) == nil {
 			return err
 		}
 		p.order.expectCopies(kind, len(batch.messages))
 		if kind == sourceReliable {
-			err = p.commitReliable(ctx, r)
+			err = p.commitReliable(ctx, r, limits)
 		} else {
 			_, err = p.session.client.Publish(ctx, batch.queue, batch.messages, nil)
 		}
@@ -555,20 +591,48 @@ func (p *replayer) release(r *replay) {
 }
 
 // commitReliable uses one transaction to publish the batch of QoS 1 and 2 messages and store the replay's progress.
-func (p *replayer) commitReliable(ctx context.Context, r *replay) error {
+// It waits for the disk only after a full batch, so that filters with few messages share a commit.
+func (p *replayer) commitReliable(ctx context.Context, r *replay, limits replayLimits) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return transact(ctx, p.session.client, func(tx *core.Tx) (err error) {
-		for _, m := range r.reliable.messages {
-			if err := tx.Publish(r.reliable.queue, m); err != nil {
-				return err
-			}
+	tx := p.session.client.Begin()
+	for _, m := range r.reliable.messages {
+		if err := tx.Publish(r.reliable.queue, m); err != nil {
+			return err
 		}
-		if p.isPendingLocked(r) {
-			err = p.saveProgressLocked(tx, r.sub.Filter, r.after)
+	}
+	if p.isPendingLocked(r) {
+		if err := p.saveProgressLocked(tx, r.sub.Filter, r.after); err != nil {
+			return err
 		}
+	}
+	committed := make(chan error, 1)
+	if err := tx.CommitAsync(func(_ []core.Published, err error) { committed <- err }); err != nil {
 		return err
-	})
+	}
+	p.committed = committed
+	p.uncommitted.Messages += int64(len(r.reliable.messages))
+	p.uncommitted.Bytes += r.bytes
+	if limits.fillsBatch(p.uncommitted.Messages, p.uncommitted.Bytes) {
+		return p.awaitCommitLocked(ctx)
+	}
+	return nil
+}
+
+// awaitCommitLocked waits for all transactions of commitReliable, which complete in order.
+func (p *replayer) awaitCommitLocked(ctx context.Context) error {
+	committed := p.committed
+	if committed == nil {
+		return nil
+	}
+	p.committed = nil
+	p.uncommitted = push.Volume{}
+	select {
+	case err := <-committed:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 // waitForCapacity waits until a queue has few messages, apart from those that wait for the end of the replay.

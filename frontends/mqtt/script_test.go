@@ -158,6 +158,14 @@ func (g *gate) release() {
 	}
 }
 
+// step lets the waiting commit through, and blocks the next one.
+func (g *gate) step() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	close(g.closed)
+	g.closed = make(chan struct{})
+}
+
 // storesSession reports whether e writes a session record.
 //
 // The script command "hold N" lets N such writes through and then blocks commits. Counting all commits would be

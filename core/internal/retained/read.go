@@ -19,17 +19,21 @@ type Query struct {
 	// Rights returns the reader's current rights, or nil if there are no restrictions. They let a search skip ranges of
 	// topics, because a device may subscribe to "#" and rely on the ACL. The caller must still authorize each result.
 	Rights func() *access.Rights
+	// Durable skips the wait for pending publishes.
+	Durable bool
 }
 
 // Visit calls visit for the unexpired messages that q selects, in the order of their topics, until it returns false.
-// It sees all publishes that have begun. The callback runs without locks.
+// It sees all publishes that have begun, unless q.Durable is set. The callback runs without locks.
 func (s *Store) Visit(ctx context.Context, q Query, visit func(topic string, m *message.Stored) bool) error {
 	s.fence.Wait()
 	if err := s.life.CheckServing(); err != nil {
 		return err
 	}
-	if err := s.seq.Barrier().Await(ctx); err != nil {
-		return err
+	if !q.Durable {
+		if err := s.seq.Barrier().Await(ctx); err != nil {
+			return err
+		}
 	}
 	index := paced.Open(ctx, s.index, s.readMemory, &s.readTurns, q.User)
 	defer index.Close()
