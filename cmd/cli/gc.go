@@ -5,6 +5,8 @@ import (
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
+
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // Garbage collection while the heap is small. With the usual target (gcPercent), a node under load would collect dozens
@@ -29,6 +31,10 @@ const (
 	burstBytes     = 32 << 20
 	quietBytes     = 8 << 20
 	quietIntervals = 4
+
+	// A process that allocates less than idleBytes in an interval is checked less often.
+	idleBytes        = 1 << 20
+	idleTuneInterval = time.Second
 )
 
 // tuneGC adapts the garbage collector to the heap size until ctx ends. It also returns unused memory to the operating
@@ -45,7 +51,7 @@ func tuneGC(ctx context.Context, clustered bool) {
 	percent := 0
 	bytes := samples[1].Value.Uint64()
 	objects := samples[2].Value.Uint64()
-	for tick := time.Tick(gcTuneInterval); ; {
+	for {
 		metrics.Read(samples)
 		recentBytes := samples[1].Value.Uint64() - bytes
 		recentObjects := samples[2].Value.Uint64() - objects
@@ -59,10 +65,12 @@ func tuneGC(ctx context.Context, clustered bool) {
 		if bursts.ended(bytes) {
 			debug.FreeOSMemory()
 		}
-		select {
-		case <-ctx.Done():
+		interval := gcTuneInterval
+		if recentBytes < idleBytes && bursts.remaining == 0 {
+			interval = idleTuneInterval
+		}
+		if !wait.Tick(ctx.Done(), interval) {
 			return
-		case <-tick:
 		}
 	}
 }

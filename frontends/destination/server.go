@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -120,17 +121,12 @@ func (s *Server) unregister() {
 }
 
 func (s *Server) sweep(ctx context.Context) {
-	for tick := time.Tick(sweepInterval); ; {
-		select {
-		case <-tick:
-			s.shared.temporaries.Sweep()
-			s.shared.surveys.Sweep()
-			now := s.options.Broker.Now()
-			for _, c := range s.Conns() {
-				s.options.Sweep(c.Handler, now)
-			}
-		case <-ctx.Done():
-			return
+	for wait.Tick(ctx.Done(), sweepInterval) {
+		s.shared.temporaries.Sweep()
+		s.shared.surveys.Sweep()
+		now := s.options.Broker.Now()
+		for _, c := range s.Conns() {
+			s.options.Sweep(c.Handler, now)
 		}
 	}
 }

@@ -79,7 +79,7 @@ func (s *server) serve(ctx context.Context, listeners map[string]net.Listener) e
 func (s *server) publishSystem(ctx context.Context) {
 	client := s.broker.Client(core.Principal{Broker: true})
 	previous := map[string]string{}
-	for wait.For(ctx.Done(), systemInterval) {
+	for wait.Tick(ctx.Done(), systemInterval) {
 		for topic, value := range s.systemValues() {
 			if previous[topic] != value {
 				previous[topic] = value

@@ -120,13 +120,17 @@ func (s *server) nextChoice(l *brokerList) []string {
 
 // updateClients keeps the clients' lists current until ctx is canceled.
 func (s *server) updateClients(ctx context.Context) {
-	for wait.For(ctx.Done(), topologyInterval) {
+	for wait.Tick(ctx.Done(), topologyInterval) {
+		conns := s.Conns()
+		if len(conns) == 0 {
+			continue
+		}
 		lists := map[push.Audience]*brokerList{}
 		for _, a := range []push.Audience{{}, {TLS: true}, {Local: true}, {TLS: true, Local: true}} {
 			lists[a] = s.listBrokers(a)
 		}
 		moves := 0
-		for _, base := range s.Conns() {
+		for _, base := range conns {
 			base.Lock()
 			if c := base.Handler.(*conn); c.updateTopologyLocked(lists[c.topology.audience], moves < maxMoves) {
 				moves++

@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"github.com/fsnotify/fsnotify"
+
+	"github.com/leasemq/broker/internal/wait"
 )
 
 const (
@@ -100,7 +102,7 @@ func Run(ctx context.Context, log *slog.Logger, paths func() []string, report fu
 			if settling {
 				timer.Reset(settleTime)
 			} else {
-				timer.Reset(pollInterval)
+				timer.Reset(wait.UntilTick(pollInterval))
 			}
 			continue
 		case e := <-w.events:

@@ -19,6 +19,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/internal/metric"
+	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -133,14 +134,8 @@ func (m *memory) watchHeap(ctx context.Context, blockProducers func(error)) {
 		metrics.Read(sample)
 		return int64(sample[0].Value.Uint64()) > m.limit/4*3-heapAlarmMargin
 	}
-	tick := time.Tick(heapCheckInterval)
 	var streak int
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick:
-		}
+	for wait.Tick(ctx.Done(), heapCheckInterval) {
 		if full() {
 			runtime.GC() // measure again: the live heap size is updated only by a garbage collection
 		}

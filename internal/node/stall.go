@@ -60,7 +60,7 @@ func (n *Node) watchHealth() (stop func()) {
 // watchDisk checks the disk for stalls and for free space until ctx ends.
 func (n *Node) watchDisk(ctx context.Context, interval time.Duration) {
 	wasStalled := false
-	for wait.For(ctx.Done(), interval) {
+	for wait.Tick(ctx.Done(), interval) {
 		stall := n.diskStall()
 		stalled := stall > maxCommitWait
 		if stalled && !wasStalled {

@@ -59,8 +59,6 @@ func (n *Node) clockWarnings() []string {
 func (n *Node) watchWarnings(ctx context.Context, interval time.Duration) {
 	changed := make(chan struct{}, 1)
 	n.definitions.Subscribe(func([]definitions.Entry) { wait.Signal(changed) })
-	ticker := time.NewTicker(interval)
-	defer ticker.Stop()
 	var logged []string
 	for {
 		select {
@@ -68,7 +66,7 @@ func (n *Node) watchWarnings(ctx context.Context, interval time.Duration) {
 			if len(logged) == 0 && len(n.definitions.Problems()) == 0 {
 				continue
 			}
-		case <-ticker.C:
+		case <-time.After(wait.UntilTick(interval)):
 		case <-ctx.Done():
 			return
 		}

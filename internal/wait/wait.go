@@ -23,6 +23,16 @@ func For(done <-chan struct{}, d time.Duration) bool {
 	}
 }
 
+// Tick is like For, but waits for the next multiple of interval on the wall clock. Use it for periodic work, so that an
+// idle process wakes up once for all of it.
+func Tick(done <-chan struct{}, interval time.Duration) bool { return For(done, UntilTick(interval)) }
+
+// UntilTick returns how long Tick would wait. The result is positive and at most interval, even if the clock jumps.
+func UntilTick(interval time.Duration) time.Duration {
+	now := time.Now()
+	return interval - now.Sub(now.Truncate(interval))
+}
+
 // Sleep waits for d, or until ctx ends. It returns ctx.Err().
 func Sleep(ctx context.Context, d time.Duration) error {
 	For(ctx.Done(), d)

@@ -24,3 +24,16 @@ func TestWaitEndsWithDurationOrContext(t *testing.T) {
 		}
 	})
 }
+
+func TestTicksThatBeginApartEndTogether(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for _, offset := range []time.Duration{0, time.Millisecond, 999 * time.Millisecond} {
+			began := time.Now()
+			time.Sleep(offset)
+			Tick(nil, time.Second)
+			if got := time.Since(began); got != time.Second {
+				t.Errorf("a wait that began at %v ended at %v, want 1s", offset, got)
+			}
+		}
+	})
+}
