@@ -162,7 +162,7 @@ func (m *Member) reachesEpoch(ctx context.Context, seq uint64) (reaches bool) {
 func (m *Member) claim(ctx context.Context) (l *Lease, last uint64, err error) {
 	at := m.chain.At()
 	if at.Epoch >= maxEpoch {
-		return nil, 0, stop(fmt.Errorf("all %d epochs are used up", maxEpoch))
+		return nil, 0, stop(fmt.Errorf("all %d epochs are used up", uint32(maxEpoch)))
 	}
 	vacated := m.epoch
 	body := Epoch{Node: m.o.Node, Instance: m.o.Instance}

@@ -36,6 +36,9 @@ func (l *Loaded) Check(frontends []string) error {
 	if c.Node.MemoryLimit > 0 && c.Node.MemoryLimit < MinMemoryLimit {
 		k.fail("node.memory_limit", "use at least 128MiB, or 0 to detect the limit")
 	}
+	if c.Node.MemoryLimit > MaxMemoryLimit && strconv.IntSize == 32 {
+		k.fail("node.memory_limit", "use at most 2GiB, or a 64-bit build of the broker")
+	}
 	if c.Storage.MaxSize > 0 && c.Storage.MaxSize < 1<<20 {
 		k.fail("storage.max_size", "use at least 1MiB, or 0 for no limit")
 	}

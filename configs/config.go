@@ -14,7 +14,10 @@
 // or secrets. A [Secret] never appears in errors or in printed settings.
 package configs
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
 // Config holds the settings of a node and its plugins. The zero value is not valid; start from [Default].
 type Config struct {
@@ -68,6 +71,10 @@ type VirtualTopic struct {
 
 // MinMemoryLimit is the lowest value of node.memory_limit, in bytes.
 const MinMemoryLimit = 128 << 20
+
+// MaxMemoryLimit is the highest value of node.memory_limit, in bytes. In a 32-bit build it is 2 GiB, so that the heap
+// fits the address space and every budget fits an int.
+const MaxMemoryLimit int64 = min(64<<40, math.MaxInt+1)
 
 const minReceiveBuffers = 64 << 20
 

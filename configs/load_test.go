@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -421,3 +422,12 @@ func sections() []configs.Section {
 func tryLoad(s configs.Sources) (*configs.Loaded, error) { return configs.Load(s, sections()...) }
 
 func sqsOf(c interface{ Section(string) any }) *sqs.Config { return c.Section("sqs").(*sqs.Config) }
+
+func TestMemoryLimitFitsTheAddressSpace(t *testing.T) {
+	wantCheckError(t, func(c *configs.Config) { c.Node.MemoryLimit = 2 << 30 }, "")
+	want := ""
+	if strconv.IntSize == 32 {
+		want = "use at most 2GiB"
+	}
+	wantCheckError(t, func(c *configs.Config) { c.Node.MemoryLimit = 3 << 30 }, want)
+}

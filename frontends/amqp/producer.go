@@ -292,7 +292,7 @@ func (p *producer) send(in incoming, payload []byte) {
 	if err == nil {
 		err = p.convert(&o, payload, tx != nil)
 	}
-	size := len(payload) * max(len(o.Targets), 1)
+	size := o.TotalBytes(len(payload))
 	c.beginCommit(size)
 	c.Traffic().Add(traffic.Received, 1)
 	done := func(_ bool, err error) {

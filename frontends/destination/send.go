@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 
@@ -30,6 +31,13 @@ type Outgoing struct {
 	// Producer and Sequence optionally identify a send that the client may repeat; see core.Tx.Deduplicate.
 	Producer string
 	Sequence int64
+}
+
+// TotalBytes returns the size of all copies of the message, given the size of one. The result is capped far above every
+// limit, so that callers can add to it in a 32-bit int.
+func (o *Outgoing) TotalBytes(size int) int {
+	copies := max(len(o.Targets), 1)
+	return int(min(int64(size)*int64(copies), math.MaxInt/4))
 }
 
 // PrepareTarget checks that the client may send to t, and creates a missing queue.

@@ -171,7 +171,7 @@ func (c *conn) send(m *wire.Message, skipped error) {
 	}()
 	h := m.Header
 	to := m.Destination
-	size := max(c.reader.FrameBytes(), len(o.Message.Body)) * max(len(o.Targets), 1)
+	size := o.TotalBytes(max(c.reader.FrameBytes(), len(o.Message.Body)))
 	c.beginCommit(size)
 	done := func(_ bool, err error) {
 		if err != nil {

@@ -51,7 +51,7 @@ func (c *conn) send(f *frame.Frame) *fault {
 			return coreFault(err, label)
 		}
 	}
-	n := c.reserveReply(reply{receipt: f.Get("receipt"), size: len(f.Body) * len(o.Targets)})
+	n := c.reserveReply(reply{receipt: f.Get("receipt"), size: o.TotalBytes(len(f.Body))})
 	c.dest.Publish(&o.Outgoing, func(_ bool, err error) { c.completeReply(n, c.countRefusal(coreFault(err, label))) })
 	return nil
 }

@@ -105,7 +105,7 @@ func (c *conn) sendInTx(f *frame.Frame, name string, o dest.Outgoing, label stri
 	}
 	o.Message, size = cloneMessage(o.Message)
 	o.Targets = slices.Clone(o.Targets)
-	if err := tx.Send(o, size*len(o.Targets), headerBytes); err != nil {
+	if err := tx.Send(o, o.TotalBytes(size), headerBytes); err != nil {
 		return txLimitFault(err)
 	}
 	c.sendReceipt(f)

@@ -49,7 +49,7 @@ func memoryLimit(c configs.Node) int64 {
 	if cgroup, err := memlimit.FromCgroup(); err == nil {
 		limit = min(limit, cgroup)
 	}
-	return max(int64(limit), configs.MinMemoryLimit)
+	return min(max(int64(limit), configs.MinMemoryLimit), configs.MaxMemoryLimit)
 }
 
 // RuntimeMemoryLimit returns the soft memory limit to give the Go runtime, assuming that the process runs only this

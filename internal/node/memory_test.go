@@ -24,3 +24,9 @@ func TestStoreCacheFollowsTheMemoryLimit(t *testing.T) {
 		t.Errorf("the cache has %d bytes with a detected limit, want at most 128 MiB", got)
 	}
 }
+
+func TestDetectedMemoryLimitFitsTheAddressSpace(t *testing.T) {
+	if got := memoryLimit(configs.Node{}); got > configs.MaxMemoryLimit {
+		t.Errorf("the detected limit is %d, want at most %d", got, configs.MaxMemoryLimit)
+	}
+}

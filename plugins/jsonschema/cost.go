@@ -27,13 +27,13 @@ type schema struct {
 	// no details of errors, which saves memory.
 	negations map[*jsonschema.Schema]*jsonschema.Schema
 	same      map[*jsonschema.Schema][]*jsonschema.Schema // the result of sameValue for the root and every subschema
-	patterns  map[jsonschema.Regexp]int                   // number of instructions in each regular expression
+	patterns  map[jsonschema.Regexp]int64                 // number of instructions in each regular expression
 }
 
 func newSchema(compiler *jsonschema.Compiler, file string) (s *schema, err error) {
 	s = &schema{
 		same:      map[*jsonschema.Schema][]*jsonschema.Schema{},
-		patterns:  map[jsonschema.Regexp]int{},
+		patterns:  map[jsonschema.Regexp]int64{},
 		negations: map[*jsonschema.Schema]*jsonschema.Schema{},
 	}
 	if s.root, err = compiler.Compile(file); err != nil {
@@ -77,7 +77,7 @@ func (s *schema) prepare(sub *jsonschema.Schema) {
 		if pattern != nil {
 			parsed, _ := syntax.Parse(pattern.String(), syntax.Perl) // the compiler has accepted the pattern
 			program, _ := syntax.Compile(parsed.Simplify())
-			s.patterns[pattern] = len(program.Inst)
+			s.patterns[pattern] = int64(len(program.Inst))
 		}
 	}
 	tuple, _ := sub.Items.([]*jsonschema.Schema)
@@ -121,7 +121,7 @@ func (s *schema) sameValue(sub *jsonschema.Schema) []*jsonschema.Schema {
 // counter counts the steps that a validation can take.
 type counter struct {
 	*schema
-	left        int
+	left        int64
 	allBranches bool // count both then and else, without evaluating the condition
 }
 
@@ -131,7 +131,7 @@ func (c *counter) add(sub *jsonschema.Schema, v any, hops int) bool {
 	if sub == nil || c.left < 0 {
 		return c.left >= 0
 	}
-	c.left -= 1 + hops/16 + len(sub.Required)/16
+	c.left -= int64(1 + hops/16 + len(sub.Required)/16)
 	if !c.addValue(sub, v) {
 		return c.left >= 0
 	}
@@ -160,25 +160,25 @@ func (c *counter) addValue(sub *jsonschema.Schema, v any) bool {
 	}
 	switch v := v.(type) {
 	case json.Number:
-		c.left -= (1 + choices) * numberSteps(v)
+		c.left -= int64(1+choices) * int64(numberSteps(v))
 	case string:
-		c.left -= choices/64 + len(v)/256 + len(v)*c.patterns[sub.Pattern]/128
+		c.left -= int64(choices/64+len(v)/256) + int64(len(v))*c.patterns[sub.Pattern]/128
 		if sub.Format != nil && sub.Format.Name == "regex" {
-			c.left -= 500 * len(v) // a few bytes can repeat an expression 1,000 times
+			c.left -= 500 * int64(len(v)) // a few bytes can repeat an expression 1,000 times
 		} else if sub.Format != nil {
-			c.left -= len(v) / 8
+			c.left -= int64(len(v) / 8)
 		}
 	case map[string]any:
 		if !allows(sub, "object") {
 			return false
 		}
-		c.left -= choices + len(v)/4
+		c.left -= int64(choices + len(v)/4)
 		c.addMembers(sub, v)
 	case []any:
 		if !allows(sub, "array") {
 			return false
 		}
-		c.left -= choices + len(v)/4
+		c.left -= int64(choices + len(v)/4)
 		c.addItems(sub, v)
 	}
 	return true
@@ -191,7 +191,7 @@ func (c *counter) addMembers(sub *jsonschema.Schema, object map[string]any) {
 		evaluated := property != nil
 		c.add(property, member, 0)
 		for pattern, next := range sub.PatternProperties {
-			c.left -= 1 + len(name)*c.patterns[pattern]/64
+			c.left -= 1 + int64(len(name))*c.patterns[pattern]/64
 			if c.left >= 0 && pattern.MatchString(name) {
 				evaluated = c.add(next, member, 0)
 			}
@@ -200,7 +200,7 @@ func (c *counter) addMembers(sub *jsonschema.Schema, object map[string]any) {
 			c.add(asSchema(sub.AdditionalProperties), member, 0)
 			c.add(sub.UnevaluatedProperties, member, 0)
 		}
-		c.left -= len(name) / 256
+		c.left -= int64(len(name) / 256)
 		if sub.PropertyNames != nil {
 			c.add(sub.PropertyNames, name, 0)
 		}
@@ -210,7 +210,7 @@ func (c *counter) addMembers(sub *jsonschema.Schema, object map[string]any) {
 // addItems counts the steps for the items of an array.
 func (c *counter) addItems(sub *jsonschema.Schema, array []any) {
 	if len(sub.Extensions) > 0 { // uniqueItems; see prepare
-		c.left -= deepSteps(array)
+		c.left -= int64(deepSteps(array))
 	}
 	tuple, _ := sub.Items.([]*jsonschema.Schema)
 	tuple = slices.Concat(tuple, sub.PrefixItems)

@@ -66,3 +66,12 @@ func TestExpensiveSchemasAreRefused(t *testing.T) {
 		}
 	}
 }
+
+// The product of the sizes of this pattern and string is negative in a 32-bit int.
+func TestPatternCostDoesNotOverflow(t *testing.T) {
+	p := start(t, Rule{Queue: "q", SchemaFile: schemaFile(t, `{"pattern": "^b`+strings.Repeat(".{1000}", 15)+`"}`)})
+	err := publish(t, p, core.Target{Queue: "q"}, `"`+strings.Repeat("a", 200_000)+`"`)
+	if !strings.Contains(fmt.Sprint(err), "steps") {
+		t.Errorf("got %.200v, want a refusal for too many steps", err)
+	}
+}

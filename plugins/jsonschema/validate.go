@@ -83,11 +83,11 @@ func (s *schema) validate(body []byte, steps int) error {
 	if err != nil {
 		return err
 	}
-	c := counter{schema: s, left: steps}
+	c := counter{schema: s, left: int64(steps)}
 	switch {
 	case !c.add(s.root, document, 0):
 		return errTooComplex
-	case steps-c.left <= maxDetailedSteps:
+	case int64(steps)-c.left <= maxDetailedSteps:
 	case s.negations[s.root].Validate(document) == nil:
 		return errors.New("body does not match the JSON schema")
 	default:

@@ -137,8 +137,8 @@ func (r *Reader) nextSize() (int, error) {
 	case n <= 0:
 		return 0, fmt.Errorf("%w: a frame has length %d", ErrMalformed, n)
 	case n > r.limits.FrameBytes:
-		return prefixBytes + n, fmt.Errorf("%w: a frame has %d bytes; the limit is %d",
-			ErrTooLarge, n, r.limits.FrameBytes)
+		size := prefixBytes + min(n, maxSkipBytes) // the sum must fit a 32-bit int
+		return size, fmt.Errorf("%w: a frame has %d bytes; the limit is %d", ErrTooLarge, n, r.limits.FrameBytes)
 	case r.limits.BeforeLogin && len(b) > prefixBytes:
 		switch t := Type(b[prefixBytes]); t {
 		case TypeWireFormatInfo, TypeConnectionInfo, TypeKeepAliveInfo, TypeShutdownInfo, TypeConnectionControl:

@@ -286,3 +286,10 @@ func TestAllocationsPerMessage(t *testing.T) {
 		t.Errorf("Append allocates %v times", n)
 	}
 }
+
+func TestLargestFrameLengthEndsTheStream(t *testing.T) {
+	r := NewReader(strings.NewReader("\x7f\xff\xff\xff"), Limits{FrameBytes: 1 << 20, SkipMessages: true})
+	if _, err := r.Read(); !errors.Is(err, ErrTooLarge) {
+		t.Errorf("Read: %v, want ErrTooLarge", err)
+	}
+}

@@ -302,18 +302,18 @@ func (r *Reader) endHead(b []byte) error {
 	return nil
 }
 
-// parseLength parses the value of a content-length header. To avoid integer overflow, it caps the result at 1<<40. That
+// parseLength parses the value of a content-length header. To avoid integer overflow, it caps the result at 1<<30. That
 // is larger than any body size limit, so a capped length is still rejected as too large.
 func parseLength(s string) (int, bool) {
-	const limit = 1 << 40
-	n := 0
+	const limit = 1 << 30
+	var n int64
 	for i := range len(s) {
 		if s[i] < '0' || s[i] > '9' {
 			return 0, false
 		}
-		n = min(n*10+int(s[i]-'0'), limit)
+		n = min(n*10+int64(s[i]-'0'), limit)
 	}
-	return n, s != ""
+	return int(n), s != ""
 }
 
 // parseBody reports whether the whole body is in the buffered input. If so, it fills in r.frame.
