@@ -10,7 +10,11 @@ builds:
   - main: ./cmd/broker
     binary: broker
     goos: [linux, darwin, windows]
-    goarch: [amd64, arm64]
+    goarch: [amd64, arm64, arm]
+    goarm: ["6"] # 32-bit Raspberry Pi OS also runs on the ARMv6 of the Pi 1 and Zero
+    ignore:
+      - { goos: darwin, goarch: arm }
+      - { goos: windows, goarch: arm }
     env: [CGO_ENABLED=0]
     flags: [-trimpath, -buildvcs=false]
     ldflags:

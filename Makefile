@@ -146,4 +146,5 @@ conformance: deps build ## test with third-party clients and suites, and compare
 	LEASEMQ_TIER=slow LEASEMQ_DIFFERENTIAL=1 $(GO) test -count=1 -timeout 30m ./e2e/differential
 	LEASEMQ_CONFORMANCE=1 $(GO) test -count=1 ./plugins/bridge
 	.ci/bridge
+	.ci/32-bit
 	.ci/deploy

@@ -40,6 +40,8 @@ func TestRelease(t *testing.T) {
 		}
 		t.Run("metadata/"+arch, func(t *testing.T) { checkPackageMetadata(t, r, arch) })
 	}
+	t.Run("archive/linux_arm", func(t *testing.T) { checkArchive(t, r, "linux", "arm", "tar.gz") })
+	t.Run("metadata/arm", func(t *testing.T) { checkPackageMetadata(t, r, "arm") })
 	t.Run("install/deb", func(t *testing.T) { checkPackageLifecycle(t, r, debCommands(r)) })
 	t.Run("install/rpm", func(t *testing.T) { checkPackageLifecycle(t, r, rpmCommands(r)) })
 }
@@ -61,6 +63,9 @@ func checkArchive(t *testing.T, r release, system, arch, extension string) {
 		t.Fatal(err)
 	}
 	expectText(t, info.String(), "GOOS="+system, "GOARCH="+arch, "CGO_ENABLED=0")
+	if arch == "arm" {
+		expectText(t, info.String(), "GOARM=6")
+	}
 	for _, module := range info.Deps {
 		if !strings.Contains(notice, module.Path+"@"+module.Version) {
 			t.Errorf("NOTICE lacks the license of %s", module.Path)

@@ -19,13 +19,15 @@ import (
 
 func checkPackageMetadata(t *testing.T, r release, arch string) {
 	deb, rpm := r.artifact("linux", arch, "deb"), r.artifact("linux", arch, "rpm")
+	debArch := map[string]string{"amd64": "amd64", "arm64": "arm64", "arm": "armhf"}[arch]
+	rpmArch := map[string]string{"amd64": "x86_64", "arm64": "aarch64", "arm": "armv6hl"}[arch]
 	verifyChecksum(t, r, deb)
 	verifyChecksum(t, r, rpm)
 	expectText(t, shellOutput(t, r.dir, `dpkg-deb --field "$1"; dpkg-deb --contents "$1"`, deb),
-		"Package: leasemq\n", "Architecture: "+arch+"\n", "/usr/share/zsh/vendor-completions/_broker")
+		"Package: leasemq\n", "Architecture: "+debArch+"\n", "/usr/share/zsh/vendor-completions/_broker")
 	const query = `%{NAME} %{ARCH} %{LICENSE}\n[%{FILENAMES} %{FILEFLAGS:fflags}\n]`
 	expectText(t, shellOutput(t, r.dir, `rpm --checksig "$1"; rpm -qp --queryformat "$2" "$1"`, rpm, query),
-		"digests OK", "leasemq "+map[string]string{"amd64": "x86_64", "arm64": "aarch64"}[arch]+" Apache-2.0\n",
+		"digests OK", "leasemq "+rpmArch+" Apache-2.0\n",
 		"/etc/leasemq/broker.yaml cn\n", "/usr/share/zsh/site-functions/_broker") // "cn" means %config(noreplace)
 }
 
