@@ -68,7 +68,7 @@ func encodePacket(out *bytes.Buffer, words []string, version *byte) error {
 		if pk.TopicName = words[1]; pk.TopicName == "-" {
 			pk.TopicName = ""
 		}
-		if n := o.number("big", 0); n > 0 {
+		if n := int(o.number("big", 0)); n > 0 {
 			pk.Payload = bytes.Repeat([]byte("x"), n)
 		}
 		return pk.PublishEncode(out)
@@ -95,7 +95,7 @@ func encodePacket(out *bytes.Buffer, words []string, version *byte) error {
 		pk.PacketID = uint16(id)
 		pk.Filters = filtersOf(words[2:])
 		pk.FixedHeader = packets.FixedHeader{Type: packets.Subscribe, Qos: 1}
-		if n := o.number("sub", 0); n > 0 {
+		if n := int(o.number("sub", 0)); n > 0 {
 			pk.Properties.SubscriptionIdentifier = []int{n}
 		}
 		if words[0] == "SUBSCRIBE" {
@@ -159,8 +159,8 @@ func (o packetOptions) text(name string) string {
 	return ""
 }
 
-func (o packetOptions) number(name string, or int) int {
-	if n, err := strconv.Atoi(o.text(name)); err == nil {
+func (o packetOptions) number(name string, or int64) int64 {
+	if n, err := strconv.ParseInt(o.text(name), 10, 64); err == nil {
 		return n
 	}
 	return or
