@@ -28,7 +28,7 @@ const (
 	pageSize   = 256     // messages that a background scan reads at a time
 )
 
-// Config holds what a Store shares with the rest of its engine.
+// Config holds the engine's components that a Store uses.
 type Config struct {
 	Index     change.Index
 	Sequencer *commit.Sequencer
@@ -85,7 +85,7 @@ func New(c Config) *Store {
 
 func slotOf(topic string) uint64 { return settings.GroupHash(topic) % writeSlots }
 
-// Publish is a publish in progress that may update a retained message. The zero value stands for none.
+// Publish is a publish in progress that may update a retained message. The zero value means no publish.
 type Publish struct{ entered *sync.RWMutex }
 
 // BeginPublish makes Visit wait until p ends. It does nothing if p has already begun.

@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/core/quota"
 )
 
-// The name of the user who published a retained message is stored in a record of its own, next to the message. This
+// The user name of a retained message's publisher is stored in a separate record, next to the message. This
 // publisher record holds a version byte, the message ID and the user name. A publisher that no quota applies to
 // can replace the message without updating the publisher record (see Store.putPublisher). The record is therefore valid only
 // if its ID matches the topic's current retained message.
@@ -87,7 +87,7 @@ func chargeFor(user, topic string, rec []byte) charge {
 
 // LoadUsage must precede Admit for a user who is not exempt. It starts a count if the user has a quota on retained
 // bytes and none has run since the quotas last changed. It waits for the result, but only briefly if the quota is
-// math.MaxInt64, which nobody can exceed.
+// math.MaxInt64, which cannot be exceeded.
 func (s *Store) LoadUsage(user string) error {
 	u := &s.usage
 	for u.limited(user) {
@@ -210,7 +210,7 @@ func readPublishers(store change.Index, policy *quota.Policy, after string) ([]p
 	return page, err
 }
 
-// noteWrite tells a running count that the topic's retained message has changed.
+// noteWrite notifies a running count that the topic's retained message has changed.
 func (u *usage) noteWrite(topic string) {
 	if n := u.count.Load(); n != nil && n.written != nil {
 		n.written[u.key(topic)] = true
@@ -219,7 +219,7 @@ func (u *usage) noteWrite(topic string) {
 
 func (u *usage) key(topic string) uint64 { return maphash.String(u.seed, topic) }
 
-// set records who owns a topic's retained message and how large it is, and updates the quota usage of the old and new
+// set records the owner and size of a topic's retained message, and updates the quota usage of the old and new
 // owners. It does not check the limit.
 func (u *usage) set(key uint64, next charge) {
 	if old, ok := u.topics[key]; ok {
