@@ -26,7 +26,7 @@ const (
 	busyStandaloneHeadroomBytes = 64 << 20
 	busyClusterHeadroomBytes    = 128 << 20
 
-	// A burst of traffic begins when the process allocates more than burstBytes in one gcTuneInterval. The burst is
+	// A burst of traffic begins when the process allocates more than burstBytes or busyObjects in one interval. It is
 	// over after quietIntervals consecutive intervals with less than quietBytes each.
 	burstBytes     = 32 << 20
 	quietBytes     = 8 << 20
@@ -62,6 +62,9 @@ func tuneGC(ctx context.Context, clustered bool) {
 			percent = p
 			debug.SetGCPercent(p)
 		}
+		if recentObjects > busyObjects {
+			bursts.begin()
+		}
 		if bursts.ended(bytes) {
 			debug.FreeOSMemory()
 		}
@@ -75,7 +78,7 @@ func tuneGC(ctx context.Context, clustered bool) {
 	}
 }
 
-// gcHeadroom returns the headroom of a node that allocated the given bytes and objects in the last gcTuneInterval.
+// gcHeadroom returns the headroom of a node that allocated the given bytes and objects in the last interval.
 func gcHeadroom(clustered bool, bytes, objects uint64) uint64 {
 	switch {
 	case clustered && objects > busyObjects:
@@ -101,14 +104,17 @@ type burstDetector struct {
 	remaining int    // quiet intervals until the current burst is over; 0 if there is no burst
 }
 
-// ended reports whether a burst has just ended. Call it once per gcTuneInterval with the total number of bytes that the
+// begin starts or extends a burst.
+func (d *burstDetector) begin() { d.remaining = quietIntervals }
+
+// ended reports whether a burst has just ended. Call it once per interval with the total number of bytes that the
 // process has allocated.
 func (d *burstDetector) ended(allocated uint64) bool {
 	recent := allocated - d.allocated
 	d.allocated = allocated
 	switch {
 	case recent > burstBytes, recent >= quietBytes && d.remaining > 0:
-		d.remaining = quietIntervals
+		d.begin()
 	case d.remaining > 0:
 		d.remaining--
 		return d.remaining == 0
