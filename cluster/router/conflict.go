@@ -21,7 +21,7 @@ import (
 // same name, of which the other shards still have partitions. See ADR 23.
 type conflicts struct {
 	mu      sync.Mutex
-	callers []int              // the shards that have connected in this term; one with another origin may be no peer
+	callers []int              // the shards that have connected in this term; one with another origin may be missing from the peers
 	queues  map[string]queueID // the result of the latest check
 }
 
@@ -96,7 +96,8 @@ func (r *Router) checkConflicts(ctx context.Context, foreign bool) error {
 	}
 	return fmt.Errorf("%w: the confirmation would split these queues, which shard 0 and the other shards have with "+
 		"different kinds, placements or settings: %s. %sTo resolve the conflict, stop their clients, and correct any "+
-		"declarations in configuration files. For each queue, run 'broker queue export NAME > FILE' and "+
+		"declarations in configuration files. After a restart or failover, repeat this command first. "+
+		"For each queue, run 'broker queue export NAME > FILE' and "+
 		"'broker queue rm NAME' on the primary of shard 0; the other shards keep their messages. "+
 		"Then resume the shard, and run 'broker queue import NAME FILE' (into a new queue, if the kinds differ)",
 		ErrState, strings.Join(names, ", "), warning)
