@@ -89,8 +89,8 @@ type replayer struct {
 	//   3. Queue A sends its message, so the client ends up with the old value.
 	delivering sync.Mutex
 
-	// mu guards the fields below. It stays locked while a replay's progress record is written to storage, so that the
-	// records in storage always agree with the entries in p.pending.
+	// mu guards the fields below. It stays locked while a replay's progress record is submitted, so that the
+	// records are stored in the order in which p.pending changes.
 	mu            sync.Mutex
 	pending       map[string]*pendingRetained // subscriptions that have a stored progress record, by topic filter
 	queue         []*replay

@@ -2,6 +2,7 @@ package openwire
 
 import (
 	"cmp"
+	"math"
 	"slices"
 
 	"github.com/leasemq/broker/core"
@@ -32,7 +33,7 @@ const keptBytes = deliveryBytes + 8
 
 // newKeptList returns a list that uses at most half of each buffer limit that counts messages in flight.
 func newKeptList(buffer *settings.QueueConfig) keptList {
-	l := keptList{maxMessages: max(int(buffer.MaxMessages)/2, 1), maxBytes: buffer.MaxBytes / 2}
+	l := keptList{maxMessages: max(int(min(buffer.MaxMessages/2, math.MaxInt32)), 1), maxBytes: buffer.MaxBytes / 2}
 	if buffer.LimitExcludesPrefetch() {
 		l.maxMessages = core.MaxInFlight / 2
 	}
