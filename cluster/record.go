@@ -52,7 +52,7 @@ type Hash = [16]byte
 //   - Pad and heartbeat: empty.
 //
 // Any format change must increment recordVersion, including a change to the encoding of the changes in a batch. Version 3
-// is the format of v0.1.0 and must stay readable; see docs/compatibility.md.
+// is the format of v0.1.0 and must stay readable; see docs/reference/compatibility.md.
 type Record struct {
 	Kind  Kind
 	Epoch uint32

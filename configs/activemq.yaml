@@ -1,4 +1,4 @@
-# A typical production setup of ActiveMQ Classic. docs/migrating-from-activemq.md maps activemq.xml to these settings.
+# A typical production setup of ActiveMQ Classic. docs/migrate/activemq.md maps activemq.xml to these settings.
 node:
   memory_limit: 2GiB
 storage:
@@ -24,7 +24,7 @@ topics:
     # The queue "VConsumers.billing.orders" receives the messages that are published to the topic "orders".
     - { match: ">", prefix: "VConsumers.*." }
 
-# In place of a networkConnector; see docs/bridges.md. At the remote, the user eu needs the ACL rule "bridge".
+# In place of a networkConnector; see docs/advanced/bridges.md. At the remote, the user eu needs the ACL rule "bridge".
 # bridge:
 #   site: eu
 #   remotes:

@@ -8,7 +8,7 @@
 //   - the setting's own flag, such as --sync
 //
 // Keys are declared only in the struct tags of [Config] and of each [Section]. The flags, environment variables, JSON
-// Schema, "config show" output and docs/configuration.md are all derived from those tags.
+// Schema, "config show" output and docs/reference/configuration.md are all derived from those tags.
 //
 // Loading reports all errors, each with its source. It opens only the configuration file and the files that hold values
 // or secrets. A [Secret] never appears in errors or in printed settings.

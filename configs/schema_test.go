@@ -116,7 +116,7 @@ func TestSchemaAgreesWithLoader(t *testing.T) {
 }
 
 // The JSON Schema must accept every file that the loader accepts. The only exceptions are some alternative spellings of
-// values, which are listed in docs/configuration.md.
+// values, which are listed in docs/reference/configuration.md.
 func TestSchemaAcceptsValidFiles(t *testing.T) {
 	tier.Integration(t)
 	tier.NoRace(t)

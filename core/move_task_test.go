@@ -95,7 +95,7 @@ func FuzzMoveTask(f *testing.F) {
 	})
 }
 
-// This is the record that v0.1.0 stores. Never change it; see docs/compatibility.md.
+// This is the record that v0.1.0 stores. Never change it; see docs/reference/compatibility.md.
 func TestFrozenMoveTask(t *testing.T) {
 	const name = "move/0000010000000001/0000010000000003"
 	const frozen = "010403000102838080808020818080808020828080808020f40380d095ffbc31070501020b0c09848080808020808080808080808080018580808080" +

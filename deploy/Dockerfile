@@ -1,6 +1,6 @@
 # Build from the repository root: docker build -f deploy/Dockerfile -t leasemq .
 # For the development image: docker build -f deploy/Dockerfile --target dev -t leasemq-dev .
-# docs/docker.md explains how to run the images.
+# docs/deploy/docker.md explains how to run the images.
 
 FROM --platform=$BUILDPLATFORM docker.io/library/golang:1.26 AS build
 WORKDIR /src

@@ -13,7 +13,7 @@ import (
 	"github.com/leasemq/broker/plugins"
 )
 
-// Audit is an example authenticator, interceptor and observer. docs/plugins.md quotes its methods.
+// Audit is an example authenticator, interceptor and observer. docs/advanced/plugins.md quotes its methods.
 type Audit struct {
 	token []byte
 	log   *slog.Logger

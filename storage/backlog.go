@@ -22,7 +22,7 @@ const (
 )
 
 // backlogs keeps compactions from rewriting the messages of a growing backlog, which is a queue that receives many
-// large messages and deletes none. See docs/adr/0019-move-backlog-tables-instead-of-separating-values.md.
+// large messages and deletes none. See docs/contributing/adr/0019-move-backlog-tables-instead-of-separating-values.md.
 //
 // New messages sort after all older messages in their lane. A table that holds only new messages of one lane therefore
 // overlaps no other table, and Pebble can move such a table to the next level without rewriting it. Two steps make use

@@ -10,7 +10,7 @@ import (
 )
 
 // FormatVersion is the version of the format in FORMAT.md. This package reads no other version. Version 7 is the format
-// of v0.1.0, so a change that raises this number must still read version 7; see docs/compatibility.md.
+// of v0.1.0, so a change that raises this number must still read version 7; see docs/reference/compatibility.md.
 const FormatVersion = 7
 
 // ErrFormat means that a store has an earlier or a newer format than FormatVersion. Such a store is not damaged, and

@@ -190,7 +190,7 @@ jobs:
         env:
           TOKEN: ${{ github.token }}
         run: docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
-      # The verification is the one in docs/installation.md.
+      # The verification is the one in docs/start/installation.md.
       - name: Sign and verify
         run: |
           signer=(--certificate-oidc-issuer https://token.actions.githubusercontent.com

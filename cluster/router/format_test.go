@@ -168,7 +168,7 @@ func TestLinkFormatIsStable(t *testing.T) {
 	}
 	switch d := difference(strings.Split(strings.TrimSpace(string(golden)), "\n"), lines); {
 	case strings.Contains("\n"+d, "\n-"):
-		t.Errorf("removing or changing a line (-) of %s breaks rolling upgrades; see docs/compatibility.md:\n%s", formatFile, d)
+		t.Errorf("removing or changing a line (-) of %s breaks rolling upgrades; see docs/reference/compatibility.md:\n%s", formatFile, d)
 	case *update:
 		if err := os.WriteFile(formatFile, []byte(strings.Join(lines, "\n")+"\n"), 0o644); err != nil {
 			t.Fatal(err)

@@ -475,7 +475,7 @@ func TestConfirmationKeepsQueuesThatTheHomeShardHasLostToo(t *testing.T) {
 	})
 }
 
-// The test follows the procedure in docs/sharding.md.
+// The test follows the procedure in docs/advanced/sharding.md.
 func TestPartitionsOfDeletedQueuesAreReportedIfTheHomeShardMissedTheConfirmation(t *testing.T) {
 	simulate(t, 2, func(s *simulation) {
 		queues := map[string]settings.QueueConfig{"full": standard(1), "full.fifo": fifo(1), "other kind": fifo(1), "reused": standard(1)}

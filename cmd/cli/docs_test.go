@@ -16,7 +16,7 @@ import (
 	"github.com/leasemq/broker/internal/node/pluginhost"
 )
 
-var update = flag.Bool("update", false, "regenerate docs/cli.md and docs/configuration.md")
+var update = flag.Bool("update", false, "regenerate docs/reference/cli.md and docs/reference/configuration.md")
 
 func TestCommandReference(t *testing.T) {
 	for _, name := range []string{"BROKER_ADMIN", "BROKER_CONFIG", "BROKER_IMPORT"} {
@@ -24,7 +24,7 @@ func TestCommandReference(t *testing.T) {
 	}
 	var b strings.Builder
 	describe(&b, newRootCommand(streams{}, broker.Standard()))
-	checkGenerated(t, "../../docs/cli.md", b.String())
+	checkGenerated(t, "../../docs/reference/cli.md", b.String())
 }
 
 func TestConfigurationReference(t *testing.T) {
@@ -58,7 +58,7 @@ func TestConfigurationReference(t *testing.T) {
 	for _, f := range configs.QueueFields() {
 		fmt.Fprintf(&b, "| `%s` | %s | %s |\n", f.Key, f.Kind, settingHelp(f))
 	}
-	checkGenerated(t, "../../docs/configuration.md", b.String())
+	checkGenerated(t, "../../docs/reference/configuration.md", b.String())
 }
 
 // reloads returns the Reloads column for a key, which is the setting itself or a key nested in it.
@@ -117,7 +117,7 @@ func describe(b *strings.Builder, cmd *cobra.Command) {
 		}
 		for _, o := range new(credentials).options() {
 			if f := cmd.InheritedFlags().Lookup(o.flag); f != nil {
-				f.Hidden = true // docs/cli.md already lists this flag under the parent command
+				f.Hidden = true // docs/reference/cli.md already lists this flag under the parent command
 			}
 		}
 		b.WriteString(flagHelp(cmd))

@@ -13,7 +13,7 @@ type storedRecords struct {
 
 func (s storedRecords) Record(name string) ([]byte, error) { return []byte(s.values[name]), nil }
 
-// This is the record that v0.1.0 stores. Never change it; see docs/compatibility.md.
+// This is the record that v0.1.0 stores. Never change it; see docs/reference/compatibility.md.
 func TestFrozenState(t *testing.T) {
 	const frozen = "\x01" + `{"gap_start":1,"grace_end":2,"lag":3,"steps":[{"at":4,"skipped":5}],"restored":true}`
 	want := State{GapStart: 1, GraceEnd: 2, Lag: 3, Steps: []Step{{At: 4, Skipped: 5}}, Restored: true}

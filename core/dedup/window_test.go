@@ -57,7 +57,7 @@ func TestRecordOfSteadyProducerIsSmall(t *testing.T) {
 	}
 }
 
-// This is the record that v0.1.0 stores. Never change it; see docs/compatibility.md.
+// This is the record that v0.1.0 stores. Never change it; see docs/reference/compatibility.md.
 func TestFrozenWindow(t *testing.T) {
 	frozen, want := []byte{0xac, 0x02, 1, 4, 2, 0, 3, 10}, window{{1, 5}, {7, 7}, {10, 20}}
 	if got := want.encode(300); !slices.Equal(got, frozen) {

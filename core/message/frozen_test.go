@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// This is the record that v0.1.0 stores. Never change it; see docs/compatibility.md.
+// This is the record that v0.1.0 stores. Never change it; see docs/reference/compatibility.md.
 func TestFrozenRecord(t *testing.T) {
 	const frozen = "061f76000000000001050000000000000000000000000000060000001000000000000201670164016301740300000000000000030401710300017506" +
 		"537472696e670131010173000132020170000133626f6479"

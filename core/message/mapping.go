@@ -13,7 +13,7 @@ import (
 
 // A message is stored as its sender's protocol expressed it. Consumers read it through one of two views, which hide that
 // protocol: [Stored.Properties] for those that have binary fields, and [Stored.Headers] for those that have only text.
-// See docs/adr/0036-map-messages-through-two-views.md.
+// See docs/contributing/adr/0036-map-messages-through-two-views.md.
 
 // Properties calls visit for each application property, which has the kind AttributeUser, and for each protocol property.
 // Correlation data and a reply address that MQTT can express appear as the standard properties, in which case the first of

@@ -1,6 +1,6 @@
 # A GitHub Actions workflow that uses LeaseMQ instead of ElasticMQ. Copy it to .github/workflows/ in your project.
 #
-# No LeaseMQ image is published. Build one and push it to your registry, as docs/docker.md describes. Then set the
+# No LeaseMQ image is published. Build one and push it to your registry, as docs/deploy/docker.md describes. Then set the
 # repository variable LEASEMQ_IMAGE to the image's name.
 name: test
 on: [push, pull_request]

@@ -1,4 +1,4 @@
-# A cluster of three brokers on one machine. docs/docker.md shows how to generate the passwords in .env.
+# A cluster of three brokers on one machine. docs/deploy/docker.md shows how to generate the passwords in .env.
 # The listeners do not use TLS, so they are published only on the host's loopback interface.
 x-broker: &broker
   build: { context: ../.., dockerfile: deploy/Dockerfile }
@@ -12,21 +12,21 @@ x-broker: &broker
     default: { aliases: [leasemq] }
   environment: &environment
     BROKER_USERS: >-
-      [{name: admin, password: "${LEASEMQ_ADMIN_PASSWORD:?see docs/docker.md}"},
-      {name: app, password: "${LEASEMQ_APP_PASSWORD:?see docs/docker.md}"}]
+      [{name: admin, password: "${LEASEMQ_ADMIN_PASSWORD:?see docs/deploy/docker.md}"},
+      {name: app, password: "${LEASEMQ_APP_PASSWORD:?see docs/deploy/docker.md}"}]
     BROKER_SQS_ACCESS_KEYS: >-
-      [{id: app, secret: "${LEASEMQ_SQS_SECRET_KEY:?see docs/docker.md}"}]
+      [{id: app, secret: "${LEASEMQ_SQS_SECRET_KEY:?see docs/deploy/docker.md}"}]
     BROKER_ACL_FILE: /etc/leasemq/acl
     BROKER_ADMIN_ROLES_ADMIN: admin
     BROKER_ADMIN_TOKENS: >-
-      [{name: admin-token, role: admin, secret: "${LEASEMQ_ADMIN_TOKEN:?see docs/docker.md}"}]
+      [{name: admin-token, role: admin, secret: "${LEASEMQ_ADMIN_TOKEN:?see docs/deploy/docker.md}"}]
     BROKER_OPENWIRE_LISTEN: ":61616"
     BROKER_AMQP_LISTEN: ":5672"
     BROKER_QUEUES: "{orders: {}}"
     # The login for commands that run inside the container, such as "broker queue ls".
     BROKER_ADMIN_TOKEN: ${LEASEMQ_ADMIN_TOKEN}
     BROKER_CLUSTER_JOIN: mq-a,mq-b,mq-c
-    BROKER_CLUSTER_SECRET: ${LEASEMQ_CLUSTER_SECRET:?see docs/docker.md}
+    BROKER_CLUSTER_SECRET: ${LEASEMQ_CLUSTER_SECRET:?see docs/deploy/docker.md}
 
 services:
   mq-a:

@@ -1,4 +1,4 @@
-# One broker that requires a login on every protocol. docs/docker.md shows how to generate the passwords in .env.
+# One broker that requires a login on every protocol. docs/deploy/docker.md shows how to generate the passwords in .env.
 services:
   leasemq:
     build: { context: ../.., dockerfile: deploy/Dockerfile }
@@ -9,14 +9,14 @@ services:
     stop_grace_period: 30s
     environment:
       BROKER_USERS: >-
-        [{name: admin, password: "${LEASEMQ_ADMIN_PASSWORD:?see docs/docker.md}"},
-        {name: app, password: "${LEASEMQ_APP_PASSWORD:?see docs/docker.md}"}]
+        [{name: admin, password: "${LEASEMQ_ADMIN_PASSWORD:?see docs/deploy/docker.md}"},
+        {name: app, password: "${LEASEMQ_APP_PASSWORD:?see docs/deploy/docker.md}"}]
       BROKER_SQS_ACCESS_KEYS: >-
-        [{id: app, secret: "${LEASEMQ_SQS_SECRET_KEY:?see docs/docker.md}"}]
+        [{id: app, secret: "${LEASEMQ_SQS_SECRET_KEY:?see docs/deploy/docker.md}"}]
       BROKER_ACL_FILE: /etc/leasemq/acl
       BROKER_ADMIN_ROLES_ADMIN: admin
       BROKER_ADMIN_TOKENS: >-
-        [{name: admin-token, role: admin, secret: "${LEASEMQ_ADMIN_TOKEN:?see docs/docker.md}"}]
+        [{name: admin-token, role: admin, secret: "${LEASEMQ_ADMIN_TOKEN:?see docs/deploy/docker.md}"}]
       BROKER_OPENWIRE_LISTEN: ":61616"
       BROKER_AMQP_LISTEN: ":5672"
       BROKER_QUEUES: "{orders: {}}"

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Entry point of the development image. It translates the conventions of the LocalStack and ElasticMQ images into broker
-# settings, runs the init scripts, and exits with the broker. See docs/docker.md.
+# settings, runs the init scripts, and exits with the broker. See docs/deploy/docker.md.
 #
 # Use shell builtins until the broker has started, because each further process adds to the startup time.
 shopt -s nullglob

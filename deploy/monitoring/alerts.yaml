@@ -1,4 +1,4 @@
-# Prometheus alert rules for LeaseMQ. See docs/monitoring.md#set-up-alerts.
+# Prometheus alert rules for LeaseMQ. See docs/operate/monitoring.md#set-up-alerts.
 #
 # Every target needs the label leasemq_cluster, which names its cluster or standalone broker.
 # Each runbook_url is a path in the LeaseMQ source tree.
@@ -15,7 +15,7 @@ groups:
           severity: critical
         annotations:
           summary: "No node of {{ $labels.leasemq_cluster }} responds to Prometheus."
-          runbook_url: docs/runbook.md#leasemqdown
+          runbook_url: docs/operate/runbook.md#leasemqdown
 
       - alert: LeaseMQNodeDown
         expr: up{leasemq_cluster!=""} == 0 and on (leasemq_cluster) up == 1
@@ -24,7 +24,7 @@ groups:
           severity: warning
         annotations:
           summary: "Node {{ $labels.instance }} of {{ $labels.leasemq_cluster }} does not respond to Prometheus."
-          runbook_url: docs/runbook.md#leasemqnodedown
+          runbook_url: docs/operate/runbook.md#leasemqnodedown
 
       - alert: LeaseMQNodeRestarting
         expr: changes(process_start_time_seconds{leasemq_cluster!=""}[30m]) >= 3
@@ -33,7 +33,7 @@ groups:
           severity: warning
         annotations:
           summary: "Node {{ $labels.instance }} of {{ $labels.leasemq_cluster }} has restarted {{ $value }} times in 30 minutes."
-          runbook_url: docs/runbook.md#leasemqnoderestarting
+          runbook_url: docs/operate/runbook.md#leasemqnoderestarting
 
       - alert: LeaseMQClusterLabelMissing
         expr: group by (job, instance) (broker_build_info{leasemq_cluster=""})
@@ -42,7 +42,7 @@ groups:
           severity: warning
         annotations:
           summary: "Target {{ $labels.instance }} has no leasemq_cluster label, so some alerts cannot work."
-          runbook_url: docs/runbook.md#leasemqclusterlabelmissing
+          runbook_url: docs/operate/runbook.md#leasemqclusterlabelmissing
 
   # Each shard has its own primary and log. The metrics of shard 0 and of an unsharded cluster have no shard label.
   - name: leasemq-cluster
@@ -57,7 +57,7 @@ groups:
           severity: critical
         annotations:
           summary: "Cluster {{ $labels.leasemq_cluster }}{{ with $labels.shard }} (shard {{ . }}){{ end }} has no primary and serves no clients."
-          runbook_url: docs/runbook.md#leasemqnoprimary
+          runbook_url: docs/operate/runbook.md#leasemqnoprimary
 
       # Only the primary's view counts, because an isolated standby always reports 0.
       - alert: LeaseMQNoRedundancy
@@ -67,7 +67,7 @@ groups:
           severity: warning
         annotations:
           summary: "Cluster {{ $labels.leasemq_cluster }}{{ with $labels.shard }} (shard {{ . }}){{ end }} would not survive the failure of another node."
-          runbook_url: docs/runbook.md#leasemqnoredundancy
+          runbook_url: docs/operate/runbook.md#leasemqnoredundancy
 
       - alert: LeaseMQClusterProblems
         expr: max by (leasemq_cluster, shard) (broker_cluster_problems) > 0
@@ -76,7 +76,7 @@ groups:
           severity: warning
         annotations:
           summary: "The status of cluster {{ $labels.leasemq_cluster }}{{ with $labels.shard }} (shard {{ . }}){{ end }} lists problems."
-          runbook_url: docs/runbook.md#leasemqclusterproblems
+          runbook_url: docs/operate/runbook.md#leasemqclusterproblems
 
       - alert: LeaseMQFrequentFailovers
         expr: changes((max by (leasemq_cluster, shard) (broker_cluster_epoch) > 0)[30m:1m]) >= 3
@@ -85,7 +85,7 @@ groups:
           severity: warning
         annotations:
           summary: "Cluster {{ $labels.leasemq_cluster }}{{ with $labels.shard }} (shard {{ . }}){{ end }} has changed its primary at least {{ $value }} times in 30 minutes."
-          runbook_url: docs/runbook.md#leasemqfrequentfailovers
+          runbook_url: docs/operate/runbook.md#leasemqfrequentfailovers
 
       # This alert does not depend on scraping the unreachable shard, because the other shards' primaries report it.
       - alert: LeaseMQShardUnreachable
@@ -95,7 +95,7 @@ groups:
           severity: critical
         annotations:
           summary: "Shard {{ $labels.peer }} of {{ $labels.leasemq_cluster }} cannot be reached from another shard."
-          runbook_url: docs/runbook.md#leasemqshardunreachable
+          runbook_url: docs/operate/runbook.md#leasemqshardunreachable
 
       - alert: LeaseMQStoreDiverged
         expr: broker_cluster_store_diverged == 1
@@ -104,7 +104,7 @@ groups:
           severity: critical
         annotations:
           summary: "The store of node {{ $labels.instance }} conflicts with the replication log of {{ $labels.leasemq_cluster }}."
-          runbook_url: docs/runbook.md#leasemqstorediverged
+          runbook_url: docs/operate/runbook.md#leasemqstorediverged
 
       - alert: LeaseMQDataQuarantined
         expr: broker_cluster_quarantined > 0
@@ -113,7 +113,7 @@ groups:
           severity: warning
         annotations:
           summary: "Node {{ $labels.instance }} of {{ $labels.leasemq_cluster }} has moved a store or log to quarantine."
-          runbook_url: docs/runbook.md#leasemqdataquarantined
+          runbook_url: docs/operate/runbook.md#leasemqdataquarantined
 
   - name: leasemq-resources
     rules:
@@ -123,7 +123,7 @@ groups:
           severity: critical
         annotations:
           summary: "The store of node {{ $labels.instance }} of {{ $labels.leasemq_cluster }} is damaged."
-          runbook_url: docs/runbook.md#leasemqstoredamaged
+          runbook_url: docs/operate/runbook.md#leasemqstoredamaged
 
       - alert: LeaseMQDiskFull
         expr: broker_disk_full == 1
@@ -132,7 +132,7 @@ groups:
           severity: critical
         annotations:
           summary: "Node {{ $labels.instance }} of {{ $labels.leasemq_cluster }} has too little disk space to accept messages."
-          runbook_url: docs/runbook.md#leasemqdiskfull
+          runbook_url: docs/operate/runbook.md#leasemqdiskfull
 
       - alert: LeaseMQDiskSpaceLow
         expr: broker_disk_free_bytes / broker_disk_total_bytes < 0.1
@@ -141,7 +141,7 @@ groups:
           severity: warning
         annotations:
           summary: "Node {{ $labels.instance }} of {{ $labels.leasemq_cluster }} has {{ $value | humanizePercentage }} of its disk free."
-          runbook_url: docs/runbook.md#leasemqdiskspacelow
+          runbook_url: docs/operate/runbook.md#leasemqdiskspacelow
 
       - alert: LeaseMQSlowDisk
         expr: histogram_quantile(0.99, rate(broker_fsync_seconds_bucket[5m])) > 1
@@ -150,7 +150,7 @@ groups:
           severity: warning
         annotations:
           summary: "The p99 fsync latency of node {{ $labels.instance }} of {{ $labels.leasemq_cluster }} is {{ $value | humanizeDuration }}."
-          runbook_url: docs/runbook.md#leasemqslowdisk
+          runbook_url: docs/operate/runbook.md#leasemqslowdisk
 
       - alert: LeaseMQDiskStalled
         expr: broker_disk_stall_seconds > 10
@@ -159,7 +159,7 @@ groups:
           severity: critical
         annotations:
           summary: "The disk of node {{ $labels.instance }} of {{ $labels.leasemq_cluster }} has been stalled for {{ $value | humanizeDuration }}."
-          runbook_url: docs/runbook.md#leasemqdiskstalled
+          runbook_url: docs/operate/runbook.md#leasemqdiskstalled
 
       - alert: LeaseMQSlowNode
         expr: max by (leasemq_cluster, shard, member, part) (broker_cluster_slow) == 1
@@ -168,7 +168,7 @@ groups:
           severity: warning
         annotations:
           summary: "Node {{ $labels.member }} of {{ $labels.leasemq_cluster }} is slow because of its {{ $labels.part }}."
-          runbook_url: docs/runbook.md#leasemqslownode
+          runbook_url: docs/operate/runbook.md#leasemqslownode
 
       - alert: LeaseMQMemoryFull
         expr: broker_memory_full == 1
@@ -177,7 +177,7 @@ groups:
           severity: critical
         annotations:
           summary: "Node {{ $labels.instance }} of {{ $labels.leasemq_cluster }} refuses messages because its memory is low."
-          runbook_url: docs/runbook.md#leasemqmemoryfull
+          runbook_url: docs/operate/runbook.md#leasemqmemoryfull
 
       - alert: LeaseMQConfigurationNotInEffect
         expr: broker_config_unapplied > 0
@@ -186,7 +186,7 @@ groups:
           severity: warning
         annotations:
           summary: "A part of the configuration of node {{ $labels.instance }} of {{ $labels.leasemq_cluster }} is not in effect."
-          runbook_url: docs/runbook.md#leasemqconfigurationnotineffect
+          runbook_url: docs/operate/runbook.md#leasemqconfigurationnotineffect
 
       - alert: LeaseMQCertificateExpiring
         expr: broker_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -195,7 +195,7 @@ groups:
           severity: warning
         annotations:
           summary: "The TLS certificate of node {{ $labels.instance }} of {{ $labels.leasemq_cluster }} has expired or expires within 14 days."
-          runbook_url: docs/runbook.md#leasemqcertificateexpiring
+          runbook_url: docs/operate/runbook.md#leasemqcertificateexpiring
 
   - name: leasemq-messages
     rules:
@@ -212,7 +212,7 @@ groups:
           severity: warning
         annotations:
           summary: "Queue {{ $labels.queue }} in {{ $labels.leasemq_cluster }} holds a message that is {{ $value | humanizeDuration }} old."
-          runbook_url: docs/runbook.md#leasemqoldmessages
+          runbook_url: docs/operate/runbook.md#leasemqoldmessages
 
       # An SQS client counts as a consumer only during a long poll, so recent deliveries also count as consumption.
       - alert: LeaseMQQueueNotConsumed
@@ -228,7 +228,7 @@ groups:
           severity: warning
         annotations:
           summary: "Queue {{ $labels.queue }} in {{ $labels.leasemq_cluster }} has waiting messages but no consumers."
-          runbook_url: docs/runbook.md#leasemqqueuenotconsumed
+          runbook_url: docs/operate/runbook.md#leasemqqueuenotconsumed
 
       - alert: LeaseMQDeadLetters
         expr: |
@@ -241,7 +241,7 @@ groups:
           severity: warning
         annotations:
           summary: "Dead-letter queue {{ $labels.queue }} in {{ $labels.leasemq_cluster }} holds {{ $value }} messages."
-          runbook_url: docs/runbook.md#leasemqdeadletters
+          runbook_url: docs/operate/runbook.md#leasemqdeadletters
 
       # The excluded reasons are the intended results of a setting or a request.
       - alert: LeaseMQMessagesDiscarded
@@ -253,7 +253,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.leasemq_cluster }} has discarded messages with the reason {{ $labels.reason }}."
-          runbook_url: docs/runbook.md#leasemqmessagesdiscarded
+          runbook_url: docs/operate/runbook.md#leasemqmessagesdiscarded
 
       - alert: LeaseMQClockSkew
         expr: max by (leasemq_cluster, member) (abs(broker_cluster_clock_offset_seconds)) > 5
@@ -262,7 +262,7 @@ groups:
           severity: warning
         annotations:
           summary: "The clock of {{ $labels.member }} in {{ $labels.leasemq_cluster }} is off by {{ $value }} seconds."
-          runbook_url: docs/runbook.md#leasemqclockskew
+          runbook_url: docs/operate/runbook.md#leasemqclockskew
 
       - alert: LeaseMQBrokerTimeWrong
         expr: max by (leasemq_cluster, shard) (abs(broker_time_offset_seconds)) > 5
@@ -271,7 +271,7 @@ groups:
           severity: warning
         annotations:
           summary: "The broker time of {{ $labels.leasemq_cluster }} differs from the wall clock by {{ $value }} seconds."
-          runbook_url: docs/runbook.md#leasemqbrokertimewrong
+          runbook_url: docs/operate/runbook.md#leasemqbrokertimewrong
 
       # The states are combined, so that a link that alternates between them does not restart the alert.
       - alert: LeaseMQBridgeLinkDown
@@ -281,7 +281,7 @@ groups:
           severity: warning
         annotations:
           summary: "The bridge link {{ $labels.remote }}/{{ $labels.link }} of {{ $labels.leasemq_cluster }} is blocked or disconnected."
-          runbook_url: docs/runbook.md#leasemqbridgelinkdown
+          runbook_url: docs/operate/runbook.md#leasemqbridgelinkdown
 
       # A gap often precedes the first scrape after a start or failover, so the increase of a counter would not show it.
       - alert: LeaseMQBridgeMissedMessages
@@ -290,7 +290,7 @@ groups:
           severity: warning
         annotations:
           summary: "The bridge link {{ $labels.remote }}/{{ $labels.link }} of {{ $labels.leasemq_cluster }} may have missed messages."
-          runbook_url: docs/runbook.md#leasemqbridgemissedmessages
+          runbook_url: docs/operate/runbook.md#leasemqbridgemissedmessages
 
   - name: leasemq-clients
     rules:
@@ -300,7 +300,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.leasemq_cluster }} has closed client connections to free memory."
-          runbook_url: docs/runbook.md#leasemqclientsevicted
+          runbook_url: docs/operate/runbook.md#leasemqclientsevicted
 
       - alert: LeaseMQConnectionsRefused
         expr: sum by (leasemq_cluster, listener) (rate(broker_listeners_dropped_connections_total[5m])) > 0
@@ -309,7 +309,7 @@ groups:
           severity: warning
         annotations:
           summary: "The {{ $labels.listener }} listener of {{ $labels.leasemq_cluster }} keeps reaching a connection limit."
-          runbook_url: docs/runbook.md#leasemqconnectionsrefused
+          runbook_url: docs/operate/runbook.md#leasemqconnectionsrefused
 
       - alert: LeaseMQQuotaReached
         expr: sum by (leasemq_cluster, quota) (rate(broker_quota_refusals_total[5m])) > 0
@@ -318,7 +318,7 @@ groups:
           severity: warning
         annotations:
           summary: "A user of {{ $labels.leasemq_cluster }} keeps reaching the {{ $labels.quota }} quota."
-          runbook_url: docs/runbook.md#leasemqquotareached
+          runbook_url: docs/operate/runbook.md#leasemqquotareached
 
       - alert: LeaseMQLoginFailures
         expr: sum by (leasemq_cluster, protocol) (rate(broker_audit_login_failures_total[5m])) * 60 > 10
@@ -327,7 +327,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.leasemq_cluster }} rejects {{ $value | humanize }} {{ $labels.protocol }} logins per minute."
-          runbook_url: docs/runbook.md#leasemqloginfailures
+          runbook_url: docs/operate/runbook.md#leasemqloginfailures
 
       - alert: LeaseMQSQSServerErrors
         expr: |
@@ -338,4 +338,4 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.leasemq_cluster }} fails {{ $value | humanizePercentage }} of SQS requests with a server error."
-          runbook_url: docs/runbook.md#leasemqsqsservererrors
+          runbook_url: docs/operate/runbook.md#leasemqsqsservererrors

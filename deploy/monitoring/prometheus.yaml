@@ -1,4 +1,4 @@
-# An example Prometheus configuration for LeaseMQ. See docs/monitoring.md.
+# An example Prometheus configuration for LeaseMQ. See docs/operate/monitoring.md.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -15,7 +15,7 @@ import (
 
 // Files that --update writes, relative to the root of the repository.
 const (
-	performancePage = "docs/performance.md"
+	performancePage = "docs/reference/performance.md"
 	resultsFile     = "docs/performance.json"
 	chartFile       = "docs/images/comparison.svg"
 	readmeFile      = "README.md"

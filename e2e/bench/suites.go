@@ -23,7 +23,7 @@ type workload struct {
 	transient   bool     // No broker stores the messages.
 
 	headline   bool   // The README and the chart show the workload.
-	section    string // The table in docs/performance.md that shows the results.
+	section    string // The table in docs/reference/performance.md that shows the results.
 	contenders []*contender
 }
 

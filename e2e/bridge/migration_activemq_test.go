@@ -25,7 +25,7 @@ import (
 	"github.com/leasemq/broker/plugins/bridge"
 )
 
-const activeMQGuide = "migrating-from-activemq.md"
+const activeMQGuide = "migrate/activemq.md"
 
 // The names of the sample messages in Clients.java, separated by commas.
 const (

@@ -26,7 +26,7 @@ func startMosquitto(t *testing.T, settings ...string) string {
 
 // startMosquittoBridge starts a broker with the configuration of the guide's section "Switch without downtime".
 func startMosquittoBridge(t *testing.T, old string) *site {
-	config := guideConfig(t, "migrating-from-mosquitto.md", "Switch without downtime",
+	config := guideConfig(t, "migrate/mosquitto.md", "Switch without downtime",
 		"mosquitto.example.org:1883", old, "/run/secrets/mosquitto", passwordFile(t, "secret"))
 	s := newSite(t).start("%s", config)
 	s.awaitLinks(bridge.StateIdle, bridge.StateForwarding)

@@ -24,7 +24,7 @@ import (
 func TestMigrationFromRabbitMQ(t *testing.T) {
 	conformanceOnly(t)
 	addrs := startRabbitMQWithMQTT(t)
-	config := guideConfig(t, "migrating-from-rabbitmq.md", "Switch traffic",
+	config := guideConfig(t, "migrate/rabbitmq.md", "Switch traffic",
 		"rabbitmq.example.org:5672", addrs["amqp"], "user: bridge", "user: guest", "/run/secrets/rabbitmq", passwordFile(t, "guest"))
 	replyTo := []string{"/queue/replies", "/amq/queue/replies", "/topic/replies.eu", "/exchange/amq.topic/replies.eu"}
 	prefetch := strconv.Itoa(migrationPrefetch)

@@ -32,7 +32,7 @@ func TestMigrationFromSQS(t *testing.T) {
 		t.Run("Amazon SQS guide/"+queue, func(t *testing.T) {
 			t.Setenv("AWS_ACCESS_KEY_ID", "x")
 			t.Setenv("AWS_SECRET_ACCESS_KEY", "x")
-			config := guideConfig(t, "migrating-from-sqs.md", "Switch traffic",
+			config := guideConfig(t, "migrate/sqs.md", "Switch traffic",
 				"sqs://eu-west-1", "sqs://eu-west-1?endpoint=http://"+address, "queue: orders", "queue: "+queue)
 			migrateSQS(t, address, queue, config, func(local *site) { createSQSQueue(t, local.addrs["sqs"], queue) })
 		})
@@ -40,7 +40,7 @@ func TestMigrationFromSQS(t *testing.T) {
 			imported := filepath.Join(t.TempDir(), "elasticmq.conf")
 			must(t, os.WriteFile(imported, fmt.Appendf(nil, "queues { orders { fifo = %t } }", isFIFO(queue)), 0o600))
 			t.Setenv("BROKER_IMPORT", imported)
-			config := guideConfig(t, "migrating-from-elasticmq.md", "Switch traffic",
+			config := guideConfig(t, "migrate/elasticmq.md", "Switch traffic",
 				"elasticmq.example.org:9324", address, "queue: orders", "queue: "+queue)
 			migrateSQS(t, address, queue, config, func(local *site) { local.stats(queue) })
 		})

@@ -149,7 +149,7 @@ func TestJavaScriptSDKSurvivesFailoverBehindNginx(t *testing.T) {
 func TestCeleryFromTheGuideResumes(t *testing.T) {
 	tier.Slow(t)
 	python := newCelery(t)
-	args := []string{"testdata/python/celery_restart.py", "../../docs/sqs.md"}
+	args := []string{"testdata/python/celery_restart.py", "../../docs/build/sqs.md"}
 	t.Run("restart", func(t *testing.T) { startRestartable(t).run(t, python, args...) })
 	t.Run("failover with TLS", func(t *testing.T) { startBehindNginx(t, "https").run(t, python, args...) })
 }

@@ -71,7 +71,7 @@ func TestNodeWithAnotherSecretSaysSo(t *testing.T) {
 	retry(t, "wait for a healthy cluster", tc.health)
 }
 
-// TestSecretRotation rotates the cluster secret under load, following docs/tls.md#rotate-the-cluster-secret.
+// TestSecretRotation rotates the cluster secret under load, following docs/deploy/tls.md#rotate-the-cluster-secret.
 // Clients must make progress while each node is down. This proves that the remaining nodes can work together at every
 // step of the rotation.
 func TestSecretRotation(t *testing.T) {

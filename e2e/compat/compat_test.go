@@ -1,7 +1,7 @@
 //go:build unix
 
 // Package compat tests that this build reads the data directories, backups and replication logs of every release. Never
-// change the files in testdata; see docs/compatibility.md.
+// change the files in testdata; see docs/reference/compatibility.md.
 package compat
 
 import (

@@ -14,7 +14,7 @@ import (
 	"github.com/goccy/go-yaml"
 )
 
-const kubernetesGuide = "kubernetes.md"
+const kubernetesGuide = "deploy/kubernetes.md"
 
 // chartCluster is the release "leasemq" of the chart, with TLS and backups. It emulates what Helm and Kubernetes do for
 // the commands of the guide: it renders the chart, and runs its pods and jobs as processes.

@@ -23,7 +23,7 @@ if [ -d leasemq ]; then . leasemq/admin.env; fi`
 func (g generatedCluster) install(backup string) {
 	g.dir = g.t.TempDir()
 	g.nodes = nil
-	script := documented(g.t, "high-availability.md", "Deploy on three machines", "sh")[0]
+	script := documented(g.t, "deploy/cluster.md", "Deploy on three machines", "sh")[0]
 	broker := os.Getenv(harness.BrokerVariable)
 	for i, name := range []string{"a", "b", "c"} {
 		script = strings.ReplaceAll(script, fmt.Sprint("10.0.0.", i+1), g.network.Address(i))
@@ -48,7 +48,7 @@ func (g generatedCluster) install(backup string) {
 }
 
 func (g generatedCluster) startFrom(backup string) {
-	steps := documented(g.t, "high-availability.md", "Restore a cluster", "sh")
+	steps := documented(g.t, "deploy/cluster.md", "Restore a cluster", "sh")
 	g.sh(strings.NewReplacer("monday.tar", backup, "/var/lib/leasemq", "leasemq/a/data").Replace(steps[0]))
 	g.start()
 	g.awaitReady()
@@ -73,7 +73,7 @@ func (g generatedCluster) changeFiles() {
 }
 
 func (g generatedCluster) rotatePassword() {
-	blocks := documented(g.t, "authentication.md", "Change a password", "sh")
+	blocks := documented(g.t, "deploy/authentication.md", "Change a password", "sh")
 	ann := g.sh(strings.ReplaceAll(blocks[0], "worker", "ann"))
 	g.grant("ann monitors", adminAttempt(basicAuth("ann", ann), "queues"))
 	password, _, _ := strings.Cut(g.sh(blocks[1]), "\n")
@@ -81,13 +81,13 @@ func (g generatedCluster) rotatePassword() {
 }
 
 func (g generatedCluster) rotateKey() {
-	g.useKey("app-2", g.sh(inline(g.t, "authentication.md", "broker user key add app-2 --user app")))
+	g.useKey("app-2", g.sh(inline(g.t, "deploy/authentication.md", "broker user key add app-2 --user app")))
 	g.app.awaitProgress(g.t)
 	g.sh("openssl rand -hex 20 | tee leasemq/{a,b}/sqs-secret")
-	g.sh("cd leasemq/a\n" + inline(g.t, "authentication.md", "broker definitions apply -c broker.yaml"))
+	g.sh("cd leasemq/a\n" + inline(g.t, "deploy/authentication.md", "broker definitions apply -c broker.yaml"))
 }
 
-func (g generatedCluster) renewCertificate() { g.follow("tls.md", "Renew a certificate") }
+func (g generatedCluster) renewCertificate() { g.follow("deploy/tls.md", "Renew a certificate") }
 
 // rotateClusterSecret follows the table in tls.md.
 func (g generatedCluster) rotateClusterSecret() {
@@ -118,7 +118,7 @@ func (g generatedCluster) replaceNode(i int) {
 
 // regainAdminPassword loses admin.env, which holds both of the operator's credentials.
 func (g generatedCluster) regainAdminPassword() {
-	script := documented(g.t, "admin-access.md", "Regain a lost admin password", "sh")[0]
+	script := documented(g.t, "deploy/admin-access.md", "Regain a lost admin password", "sh")[0]
 	onMachine := `unset "${!BROKER_@}"; broker() { ip netns exec ` + g.nodes[0].namespace + ` "$LEASEMQ_BROKER" "$@"; }`
 	g.useAdminPassword(g.sh(onMachine + "\n" + script))
 }

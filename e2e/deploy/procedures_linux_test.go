@@ -201,7 +201,7 @@ func adminAttempt(authorization, resource string) attempt {
 }
 
 func (d *drill) addUser() {
-	ann := lastWord(d.follow("security.md", "Add a user"))
+	ann := lastWord(d.follow("deploy/security.md", "Add a user"))
 	d.grant("ann monitors", adminAttempt(basicAuth("ann", ann), "queues"))
 	d.revoked = append(d.revoked, revocation{"ann consumes", stompAttempt("ann", ann, "SUBSCRIBE", "orders")})
 	worker := d.sh("cat worker.password")
@@ -210,12 +210,12 @@ func (d *drill) addUser() {
 }
 
 func (d *drill) restrictUser() {
-	d.follow("permissions.md", "Revoke a permission")
+	d.follow("deploy/permissions.md", "Revoke a permission")
 	d.revoke("worker sends")
 }
 
 func (d *drill) revokeUser() {
-	d.follow("operations.md", "Revoke a user", "lamp-7", "worker")
+	d.follow("operate/messages.md", "Revoke a user", "lamp-7", "worker")
 	d.revoke("worker consumes")
 }
 

@@ -9,7 +9,7 @@ import (
 func TestReleaseAssets(t *testing.T) {
 	dir := t.TempDir()
 	shellOutput(t, root, `cp -r --parents .ci/release-assets deploy/helm "$1"`, dir)
-	shellOutput(t, dir, `printf '%s\n' '## 1.2.30' newer '## 1.2.3' '### Added' '[a](docs/sqs.md) [b](https://example.org)' '## 1.2.2' older >CHANGELOG.md
+	shellOutput(t, dir, `printf '%s\n' '## 1.2.30' newer '## 1.2.3' '### Added' '[a](docs/build/sqs.md) [b](https://example.org)' '## 1.2.2' older >CHANGELOG.md
 		mkdir dist && cd dist && touch leasemq_1.2.{3,4}_linux_amd64.tar.gz{,.sbom.json} && sha256sum leasemq_* >checksums.txt`)
 	for tag, want := range map[string]string{"v1.2": "invalid tag", "v1.2.2": "no SBOM", "v1.2.4": "no entry"} {
 		expectText(t, shellOutput(t, dir, `! .ci/release-assets "$1" Owner/Repo dist 2>&1`, tag), want)
@@ -17,7 +17,7 @@ func TestReleaseAssets(t *testing.T) {
 
 	shellOutput(t, dir, ".ci/release-assets v1.2.3 Owner/Repo dist")
 	dir += "/dist/assets"
-	const wantNotes = "### Added\n[a](https://github.com/Owner/Repo/blob/v1.2.3/docs/sqs.md) [b](https://example.org)"
+	const wantNotes = "### Added\n[a](https://github.com/Owner/Repo/blob/v1.2.3/docs/build/sqs.md) [b](https://example.org)"
 	if got := strings.TrimSpace(shellOutput(t, dir, "cat notes.md")); got != wantNotes {
 		t.Errorf("the release notes are %q, want %q", got, wantNotes)
 	}

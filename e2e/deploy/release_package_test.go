@@ -81,7 +81,7 @@ func checkPackageLifecycle(t *testing.T, r release, commands packageCommands) {
 
 	// Follow the installation guide's steps for serving other machines.
 	steps := regexp.MustCompile(`(?s)sudo rm /etc/leasemq/broker.yaml.*?\n(?:sudo systemctl)`).
-		FindString(shellOutput(t, root, "cat docs/installation.md"))
+		FindString(shellOutput(t, root, "cat docs/start/installation.md"))
 	d.run(strings.TrimSuffix(strings.ReplaceAll(steps, "sudo ", ""), "systemctl"))
 	node = d.startService()
 	expectText(t, d.run(". /etc/leasemq/admin.env; broker queue peek orders"), "kept")

@@ -47,7 +47,7 @@ func TestSTOMP(t *testing.T) {
 	}
 	_ = group.Wait() // the goroutines report their own errors
 	for i, b := range brokers[1:] {
-		page := "migrating-from-" + b.name + ".md"
+		page := "migrate/" + b.name + ".md"
 		documented := documentedDifferences(t, page)
 		for name, cells := range results {
 			ours, theirs := cells[0], cells[i+1]

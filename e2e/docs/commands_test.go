@@ -33,13 +33,13 @@ echo
 func TestCommandsRun(t *testing.T) {
 	tier.Integration(t)
 	for page, wants := range map[string][]string{
-		"README.md":                       {"\nhello\n"},
-		"docs/getting-started.md":         {"\nhello\n", " 100 ", "\norder-42\norder-42\n", `"Body": "21.5"`, `"devices/7/up"`, "\nopen\n"},
-		"docs/sqs.md":                     {"\nhello\n", "/000000000000/orders", "\ncharge\nrefund\n"},
-		"docs/sns.md":                     {"\norder-42\norder-42\n", " raw ", "\norder-43\n"},
-		"docs/stomp.md":                   {"\nhello\n"},
-		"docs/mqtt.md":                    {"\non\n", "mqtt/lamp"},
-		"docs/migrating-from-rabbitmq.md": {"\nhello\n"},
+		"README.md":                     {"\nhello\n"},
+		"docs/start/getting-started.md": {"\nhello\n", " 100 ", "\norder-42\norder-42\n", `"Body": "21.5"`, `"devices/7/up"`, "\nopen\n"},
+		"docs/build/sqs.md":             {"\nhello\n", "/000000000000/orders", "\ncharge\nrefund\n"},
+		"docs/build/sns.md":             {"\norder-42\norder-42\n", " raw ", "\norder-43\n"},
+		"docs/build/stomp.md":           {"\nhello\n"},
+		"docs/build/mqtt.md":            {"\non\n", "mqtt/lamp"},
+		"docs/migrate/rabbitmq.md":      {"\nhello\n"},
 	} {
 		t.Run(page, func(t *testing.T) {
 			t.Parallel()
@@ -60,7 +60,7 @@ func TestSecurityGuideRuns(t *testing.T) {
 	tier.Integration(t)
 	t.Parallel()
 	harness.Program(t, "LEASEMQ_MOSQUITTO_PUB", "mosquitto_pub")
-	_, script, _ := strings.Cut(pageScript(t, "docs/security.md"), "broker serve --config leasemq/broker.yaml\n")
+	_, script, _ := strings.Cut(pageScript(t, "docs/deploy/security.md"), "broker serve --config leasemq/broker.yaml\n")
 	dir := t.TempDir()
 	check(t, exec.CommandContext(t.Context(), os.Getenv(harness.BrokerVariable), "init", dir+"/leasemq").Run())
 	defaultPorts := map[string]string{"sqs": "9334", "stomp": "61614", "mqtt": "8883", "admin": "9335"}
@@ -88,7 +88,7 @@ func TestSecurityGuideRuns(t *testing.T) {
 func TestBridgeGuideRuns(t *testing.T) {
 	tier.Integration(t)
 	t.Parallel()
-	const page = "docs/bridges.md"
+	const page = "docs/advanced/bridges.md"
 	dir := t.TempDir()
 	_, blocks := parsePage(t, page)
 	office := harness.StartNode(t, harness.WithAllProtocols("--memory")...)

@@ -47,7 +47,7 @@ func tableCells(page string) map[[2]string]string {
 }
 
 func TestTableOfDefaultsIsTrue(t *testing.T) {
-	page := readFile(t, "docs/defaults.md")
+	page := readFile(t, "docs/reference/defaults.md")
 	cells := tableCells(page)
 	expect := func(row, protocol, want string) {
 		t.Helper()

@@ -18,7 +18,7 @@ import (
 func TestGoExamplesCompile(t *testing.T) {
 	tier.Integration(t)
 	for _, b := range findBlocks(t, "go") {
-		if b.page == "docs/plugins.md" {
+		if b.page == "docs/advanced/plugins.md" {
 			continue // this page has incomplete excerpts, which e2e/plugins compares with their source files
 		}
 		file := writeFile(t, t.TempDir(), "example.go", b.code)

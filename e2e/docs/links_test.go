@@ -83,7 +83,7 @@ func TestListedTestsExist(t *testing.T) {
 			sources.WriteString(readFile(t, file))
 		}
 	}
-	for _, page := range []string{"cluster/router/TESTS.md", "docs/testing.md"} {
+	for _, page := range []string{"cluster/router/TESTS.md", "docs/contributing/testing.md"} {
 		names := regexp.MustCompile(`\bTest[A-Z]\w+`).FindAllString(readFile(t, page), -1)
 		for _, name := range names {
 			if !strings.Contains(sources.String(), "\nfunc "+name+"(") {

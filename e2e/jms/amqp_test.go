@@ -75,10 +75,10 @@ func TestAMQPSurvivesFailovers(t *testing.T) {
 	t.Logf("%d messages, %d duplicates", len(app.bodies["sent"]), duplicates)
 }
 
-// TestAMQPGuide runs the first example in each language from docs/amqp.md.
+// TestAMQPGuide runs the first example in each language from docs/build/amqp.md.
 func TestAMQPGuide(t *testing.T) {
 	conformanceOnly(t)
-	page, err := os.ReadFile("../../docs/amqp.md")
+	page, err := os.ReadFile("../../docs/build/amqp.md")
 	must(t, err)
 	for language, command := range map[string]func(ctx context.Context, t *testing.T, code string) *exec.Cmd{
 		"java": func(ctx context.Context, t *testing.T, code string) *exec.Cmd {

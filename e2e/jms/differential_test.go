@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-const migrationGuide = "../../docs/migrating-from-activemq.md"
+const migrationGuide = "../../docs/migrate/activemq.md"
 
 // defaultSeeds is the range of random programs that run unless LEASEMQ_JMS_SEEDS names another, such as "7-7".
 const defaultSeeds = "1-200"

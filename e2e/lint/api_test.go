@@ -34,7 +34,7 @@ func checkList(t *testing.T, name string, lines []string) {
 	removed, added := missing(listed, lines), missing(lines, listed)
 	switch {
 	case removed != "":
-		t.Errorf("these entries of %s are stable, but were removed or changed; see docs/compatibility.md:\n%s", name, removed)
+		t.Errorf("these entries of %s are stable, but were removed or changed; see docs/reference/compatibility.md:\n%s", name, removed)
 	case *update:
 		if err := os.WriteFile(name, []byte(strings.Join(lines, "\n")+"\n"), 0o644); err != nil {
 			t.Fatal(err)

@@ -14,7 +14,7 @@ import (
 
 // A test of cmd/cli checks that the reference page matches the code.
 func TestConfigurationKeys(t *testing.T) {
-	_, page, _ := strings.Cut(readText(t, "../../docs/configuration.md"), "<!-- The rest of this page is generated")
+	_, page, _ := strings.Cut(readText(t, "../../docs/reference/configuration.md"), "<!-- The rest of this page is generated")
 	node, queue, _ := strings.Cut(page, "## Keys of a queue")
 	row := regexp.MustCompile("(?m)^\\| `([^`]+)` \\| (?:`(--[^`]+)`)?")
 	var lines []string

@@ -59,7 +59,7 @@ func newGoAPI(t *testing.T, fsys fs.FS) *goAPI {
 	}
 }
 
-// moduleAPI applies the rules of docs/compatibility.md to this module.
+// moduleAPI applies the rules of docs/reference/compatibility.md to this module.
 func moduleAPI(t *testing.T) *goAPI {
 	a := newGoAPI(t, os.DirFS("../.."))
 	eachSource(t, func(folder string, _ *ast.File) { a.load(folder) })
@@ -73,7 +73,7 @@ func moduleAPI(t *testing.T) *goAPI {
 			a.promise(a.uses(f)...)
 		}
 	}
-	a.promiseMentioned(readText(t, "../../docs/embedding.md") + readText(t, "../../docs/plugins.md"))
+	a.promiseMentioned(readText(t, "../../docs/advanced/embedding.md") + readText(t, "../../docs/advanced/plugins.md"))
 	return a
 }
 
@@ -325,7 +325,7 @@ func TestStableSignaturesNameStableTypes(t *testing.T) {
 func (a *goAPI) examples() []map[string]string {
 	examples := []map[string]string{a.read("example_test.go"), a.read("plugins/example_test.go"), a.read("e2e/testdata/linefrontend/*.go")}
 	program := regexp.MustCompile("(?s)```go\n(package \\w+\\s+import .*?)```")
-	for _, pattern := range []string{"*.md", "docs/*.md"} {
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md"} {
 		for page, text := range a.read(pattern) {
 			for _, m := range program.FindAllStringSubmatch(text, -1) {
 				examples = append(examples, map[string]string{page: m[1]})

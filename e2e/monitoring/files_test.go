@@ -88,12 +88,12 @@ func selectors(expr string) [][]string {
 
 func TestEveryAlertLinksToItsRunbookEntry(t *testing.T) {
 	entries := map[string]string{}
-	for _, section := range strings.Split(string(readFile(t, "../../docs/runbook.md")), "\n### ")[1:] {
+	for _, section := range strings.Split(string(readFile(t, "../../docs/operate/runbook.md")), "\n### ")[1:] {
 		heading, text, _ := strings.Cut(section, "\n")
 		entries[heading] = text
 	}
 	for _, r := range readRules(t) {
-		if got, want := r.Annotations["runbook_url"], "docs/runbook.md#"+strings.ToLower(r.Alert); got != want {
+		if got, want := r.Annotations["runbook_url"], "docs/operate/runbook.md#"+strings.ToLower(r.Alert); got != want {
 			t.Errorf("%s links to %q, want %q", r.Alert, got, want)
 		}
 		for _, part := range []string{"**Meaning (" + r.Labels["severity"] + ").**", "**Diagnosis.**", "**Fix.**"} {

@@ -21,7 +21,7 @@ import (
 
 const (
 	exampleDir = "../testdata/linefrontend"
-	guide      = "../../docs/plugins.md"
+	guide      = "../../docs/advanced/plugins.md"
 )
 
 func check(t *testing.T, err error) {
@@ -45,14 +45,14 @@ func writeFile(t *testing.T, dir, name, text string) string {
 	return path
 }
 
-// snippets returns the code blocks of docs/plugins.md that are in the given language.
+// snippets returns the code blocks of docs/advanced/plugins.md that are in the given language.
 func snippets(t *testing.T, language string) (blocks []string) {
 	t.Helper()
 	for _, m := range regexp.MustCompile("(?s)```"+language+"\n(.*?)```").FindAllStringSubmatch(readFile(t, guide), -1) {
 		blocks = append(blocks, m[1])
 	}
 	if len(blocks) == 0 {
-		t.Fatalf("docs/plugins.md has no %s code block", language)
+		t.Fatalf("docs/advanced/plugins.md has no %s code block", language)
 	}
 	return blocks
 }
@@ -74,7 +74,7 @@ func TestGuideMatchesTheExamples(t *testing.T) {
 	for _, snippet := range snippets(t, "go") {
 		// The tests below cover the blocks that have a package clause.
 		if !strings.HasPrefix(snippet, "package ") && !strings.Contains(source, snippet) {
-			t.Errorf("this Go snippet in docs/plugins.md does not appear in the source of any example:\n%s", snippet)
+			t.Errorf("this Go snippet in docs/advanced/plugins.md does not appear in the source of any example:\n%s", snippet)
 		}
 	}
 }
@@ -121,7 +121,7 @@ func TestGuideShowsTheDeclarationsOfTheSource(t *testing.T) {
 	}
 	for name, declaration := range shown {
 		if declaration != actual[name] {
-			t.Errorf("docs/plugins.md declares %s as\n%s\nbut the source has\n%s", name, declaration, actual[name])
+			t.Errorf("docs/advanced/plugins.md declares %s as\n%s\nbut the source has\n%s", name, declaration, actual[name])
 		}
 	}
 	page := readFile(t, guide)
@@ -131,7 +131,7 @@ func TestGuideShowsTheDeclarationsOfTheSource(t *testing.T) {
 			continue
 		}
 		if pkg == "plugins" || strings.Contains(page, "`"+name+"`") {
-			t.Errorf("docs/plugins.md does not show the interface %s", name)
+			t.Errorf("docs/advanced/plugins.md does not show the interface %s", name)
 		}
 	}
 }

@@ -46,7 +46,7 @@ func (probe) BeforePublish(_ context.Context, p core.Principal, _ *core.Target, 
 }
 
 // startNode starts a node whose queue "orders" is bound to the topic "orders". The queue and the topic both
-// validate messages with the JSON schema from docs/plugins.md.
+// validate messages with the JSON schema from docs/advanced/plugins.md.
 func startNode(t *testing.T) *broker.Node {
 	t.Helper()
 	schema := writeFile(t, t.TempDir(), "order.json", snippets(t, "json")[0])

@@ -134,7 +134,7 @@ func TestRequestCases(t *testing.T) {
 	}
 }
 
-// results records which tests have passed or failed. The page docs/sqs-reference.md is generated from test results, and
+// results records which tests have passed or failed. The page docs/reference/sqs.md is generated from test results, and
 // this cache spares the generator from running each test a second time.
 type results struct {
 	mu     sync.Mutex
@@ -188,7 +188,7 @@ func (rc *rawCase) run(t *testing.T) {
 	}
 }
 
-// note records whether a top-level test passed, for the generator of docs/sqs-reference.md. Every test cited on that
+// note records whether a top-level test passed, for the generator of docs/reference/sqs.md. Every test cited on that
 // page starts with "defer ranCases.note(t)".
 func (r *results) note(t *testing.T) {
 	if t.Skipped() || strings.Contains(t.Name(), "/") {

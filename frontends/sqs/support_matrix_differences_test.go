@@ -1,6 +1,6 @@
 package sqs
 
-// docRegressions returns the rows of docs/sqs-reference.md that list known bugs in other SQS implementations. The
+// docRegressions returns the rows of docs/reference/sqs.md that list known bugs in other SQS implementations. The
 // comments in testdata/regressions.txt refer to these rows by number.
 func docRegressions() []docRow {
 	regression := func(feature, elasticMQ string, tests ...string) docRow {
@@ -63,7 +63,7 @@ func docDifferences() []docRow {
 			"setting/ApproximateNumberOfMessages", "setting/ApproximateNumberOfMessagesNotVisible", "setting/ApproximateNumberOfMessagesDelayed"),
 		differs("Queue changes are immediate", "Deletes and purges take effect before the response; on AWS a deletion can take 60 seconds. The 60-second waits between purges and before reusing a name do not survive a restart, and `sqs.validation: relaxed` disables them.",
 			"action/DeleteQueue", "feature/purge removes all messages", "limit/relaxed/*"),
-		differs("Policies are not enforced", "Policies, including AddPermission statements, are validated, stored and returned so that Terraform finds no drift, but have no effect. With access keys, a Deny statement is rejected with `InvalidAttributeValue`, unless it only requires TLS. Use [`acl_file`](permissions.md) for authorization; without it, all clients have full access.", "feature/policy is not enforced"),
+		differs("Policies are not enforced", "Policies, including AddPermission statements, are validated, stored and returned so that Terraform finds no drift, but have no effect. With access keys, a Deny statement is rejected with `InvalidAttributeValue`, unless it only requires TLS. Use [`acl_file`](../deploy/permissions.md) for authorization; without it, all clients have full access.", "feature/policy is not enforced"),
 		differs("Encryption attributes have no effect", "KmsMasterKeyId and SqsManagedSseEnabled are stored and returned, and the latter defaults to true as on AWS. Data is not encrypted at rest: use disk encryption.", "feature/encryption is echoed", "setting/SqsManagedSseEnabled"),
 		differs("UNSIGNED-PAYLOAD is accepted over TLS", "TLS already protects the body from tampering. Without TLS, the body must be signed. Streaming signatures are always rejected.", "TestUnsignedBodyIsAcceptedOverTLS", "TestSignatureVerification"),
 		differs("Session tokens are ignored", "The broker cannot verify session tokens, so it checks only the access key. Set `sqs.session_tokens: refuse` to reject requests that include one.", "TestSignatureSettings"),
@@ -88,10 +88,10 @@ const docTail = `
 ## Not supported
 
 - IAM, and enforcement of policies; KMS and encryption at rest; CloudWatch (there are Prometheus metrics on the admin port).
-- Integrations with EventBridge, S3 notifications and Lambda. [SNS](sns.md) is supported.
-- Multiple accounts, or separate queues for each [region](sqs.md#regions).
+- Integrations with EventBridge, S3 notifications and Lambda. [SNS](../build/sns.md) is supported.
+- Multiple accounts, or separate queues for each [region](../build/sqs.md#regions).
 - Preserving deduplication IDs across a purge.
 
-The migration guide lists the [deliberate differences from AWS](migrating-from-sqs.md#differences).
-See [guarantees.md](guarantees.md) for the delivery guarantees and the settings that weaken them.
+The migration guide lists the [deliberate differences from AWS](../migrate/sqs.md#differences).
+See [guarantees.md](../build/guarantees.md) for the delivery guarantees and the settings that weaken them.
 `

@@ -13,7 +13,7 @@ these sources do not say. "Bug reported" means that ElasticMQ users have reporte
 In the LeaseMQ column, "yes" means that LeaseMQ behaves as the Feature and AWS columns describe.
 `
 
-// docSections returns the tables of docs/sqs-reference.md.
+// docSections returns the tables of docs/reference/sqs.md.
 func docSections() []docSection {
 	return []docSection{
 		{"Actions", "ElasticMQ implements 21 of the 23 actions; the other two succeed without effect.", docActions()},
@@ -69,7 +69,7 @@ func docAttributes() []docRow {
 	ours := map[string]string{
 		attrPolicy: "stored and returned, **not enforced**", attrKMSKey: "stored and returned, **encrypts nothing**", attrKMSReuse: "stored and returned", attrManagedEncryption: "stored and returned, **encrypts nothing**",
 		attrMessages: "yes, exact", attrNotVisible: "yes, exact", attrDelayed: "yes, exact", attrThroughput: "stored and returned: rates are not limited",
-		attrPublishTopic: "**extension**: forwards sends to a topic, whose name [can include attribute values](configuration.md#forwarding-rules)",
+		attrPublishTopic: "**extension**: forwards sends to a topic, whose name [can include attribute values](../reference/configuration.md#forwarding-rules)",
 	}
 	more := map[string][]string{attrPolicy: {"feature/policy is not enforced", "TestPoliciesAreBounded"}, attrKMSKey: {"feature/encryption is echoed"}, attrRedriveAllow: {"feature/RedriveAllowPolicy is enforced"}, attrRetention: {"feature/retention"}, attrDelay: {"feature/delay of the queue"}, attrPublishTopic: {"transcript publish_topic"}}
 	var rows []docRow
@@ -113,7 +113,7 @@ func docMessages() []docRow {
 		{"batches: some entries fail", "200, with Successful and Failed", unknown, "", []string{"action/SendMessageBatch", "action/ChangeMessageVisibilityBatch", "transcript batch"}},
 		{"batches: some entries fail (FIFO)", "a missing group or body fails the whole batch", unknown, "", []string{"transcript fifo"}},
 		{"message size is the UTF-8 bytes of the body plus the attributes", "excludes system attributes", "no", "", []string{"limit/body with attributes/*", "limit/body with system attributes/*", "limit/body/1 MiB and 1 of UTF-8"}},
-		{"messages of other protocols", "not applicable", "not applicable", "binary bodies are base64-encoded and marked with an attribute; the STOMP `content-type` and [MQTT properties](message-mapping.md#sqs-attributes) become attributes", []string{"TestMessagesFromOtherProtocols", "transcript properties"}},
+		{"messages of other protocols", "not applicable", "not applicable", "binary bodies are base64-encoded and marked with an attribute; the STOMP `content-type` and [MQTT properties](../reference/message-mapping.md#sqs-attributes) become attributes", []string{"TestMessagesFromOtherProtocols", "transcript properties"}},
 	}
 }
 
@@ -237,8 +237,8 @@ func docSignatures() []docRow {
 		{"session tokens", unknown, "no", "ignored, or rejected with `sqs.session_tokens`", []string{"TestSignatureSettings"}},
 		{"region of the signature", "part of the credential scope", "no", "any, or `sqs.signing_region`", []string{"TestSignatureSettings"}},
 		{"UNSIGNED-PAYLOAD", unknown, "no", "only over TLS", []string{"TestUnsignedBodyIsAcceptedOverTLS", "TestSignatureVerification"}},
-		{"access control with IAM policies or a queue's Policy attribute", "enforced", "no", "**not enforced**: [`acl_file`](permissions.md) controls access", []string{"feature/policy is not enforced"}},
-		{"cross-site browser requests", unknown, unknown, "allowed from [`allowed_origins`](sqs.md#browsers-cors)", []string{"TestCORS", "TestCrossSiteRequestsAreRejected", "error/cross-site request"}},
+		{"access control with IAM policies or a queue's Policy attribute", "enforced", "no", "**not enforced**: [`acl_file`](../deploy/permissions.md) controls access", []string{"feature/policy is not enforced"}},
+		{"cross-site browser requests", unknown, unknown, "allowed from [`allowed_origins`](../build/sqs.md#browsers-cors)", []string{"TestCORS", "TestCrossSiteRequestsAreRejected", "error/cross-site request"}},
 	}
 }
 
@@ -247,7 +247,7 @@ func docOperation() []docRow {
 		{"GET /health", "none", "yes", "", []string{"TestHealthNeedsNoSignature", "transcript errors"}},
 		{"`/_localstack/health`", "none", unknown, "yes", []string{"transcript peek"}},
 		{"peek without receiving", "none", "no", "`/_aws/sqs/messages`, REST API, `broker queue peek`", []string{"transcript peek"}},
-		{"queues created on first use", "no", "with `auto-create-queues`", "with [`sqs.auto_create`](configuration.md#queues)", []string{"feature/created on first use*"}},
+		{"queues created on first use", "no", "with `auto-create-queues`", "with [`sqs.auto_create`](../reference/configuration.md#queues)", []string{"feature/created on first use*"}},
 		{"survives kill -9", "yes", "partly", "", []string{"TestRestartPreservesState", "TestHandlesSurviveRestart"}},
 	}
 }

@@ -59,7 +59,7 @@ func docMessageLimits() []docRow {
 	}
 }
 
-// docRelaxed returns the rows of docs/sqs-reference.md that describe the sqs.validation setting. That setting decides
+// docRelaxed returns the rows of docs/reference/sqs.md that describe the sqs.validation setting. That setting decides
 // whether clients must wait 60 seconds before purging a queue again or recreating a deleted queue.
 func docRelaxed() []docRow {
 	return []docRow{

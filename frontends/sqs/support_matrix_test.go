@@ -14,9 +14,9 @@ import (
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
-var update = flag.Bool("update", false, "write docs/sqs-reference.md and the list in docs/migrating-from-sqs.md")
+var update = flag.Bool("update", false, "write docs/reference/sqs.md and the list in docs/migrate/sqs.md")
 
-// docRow is a row of the support table in docs/sqs-reference.md. The feature is shown as supported only if all of the
+// docRow is a row of the support table in docs/reference/sqs.md. The feature is shown as supported only if all of the
 // row's tests pass. A test is named in one of three ways:
 //   - the name of a rawCase, where a trailing * matches any suffix
 //   - "transcript NAME"
@@ -32,7 +32,7 @@ type docSection struct {
 	rows         []docRow
 }
 
-// Text that appears in many table cells of docs/sqs-reference.md.
+// Text that appears in many table cells of docs/reference/sqs.md.
 const (
 	unknown  = "not documented"
 	reported = "bug reported"
@@ -69,15 +69,15 @@ func docTests() map[string]func(*testing.T) {
 	}
 }
 
-// TestReferencePage regenerates docs/sqs-reference.md from the test results, and fails if the checked-in file differs.
+// TestReferencePage regenerates docs/reference/sqs.md from the test results, and fails if the checked-in file differs.
 // It does the same for the list of differences in the migration guide.
 func TestReferencePage(t *testing.T) {
 	tier.NoRace(t)
 	startServerDate()
 	d := &docWriter{t: t, tests: docTests(), cases: rawCases()}
-	checkGenerated(t, "../../docs/sqs-reference.md", d.page())
+	checkGenerated(t, "../../docs/reference/sqs.md", d.page())
 
-	const guide = "../../docs/migrating-from-sqs.md"
+	const guide = "../../docs/migrate/sqs.md"
 	const begin, end = "<!-- begin generated: go test ./frontends/sqs -run Reference -update -->\n\n", "\n<!-- end generated -->"
 	text, err := os.ReadFile(guide)
 	if err != nil {
@@ -109,7 +109,7 @@ func checkGenerated(t *testing.T, path, want string) {
 	}
 }
 
-// docWriter generates docs/sqs-reference.md.
+// docWriter generates docs/reference/sqs.md.
 type docWriter struct {
 	t     *testing.T
 	tests map[string]func(*testing.T)
@@ -189,7 +189,7 @@ func (d *docWriter) run(name string) bool {
 	return found && passed
 }
 
-// docs/sqs-reference.md must have a row for every action, attribute and error. Its list of bugs in other SQS
+// docs/reference/sqs.md must have a row for every action, attribute and error. Its list of bugs in other SQS
 // implementations must be numbered consistently.
 func TestReferencePageIsComplete(t *testing.T) {
 	rows := map[string]bool{}

@@ -33,7 +33,7 @@ func CheckFileSystem(path string) error {
 	}
 	return fmt.Errorf("%w at %s: %w; "+
 		"use a local file system such as ext4 or XFS, GFS2 with lock_dlm, or a replicated pair, "+
-		"which needs no shared storage ('broker init --cluster', docs/high-availability.md)", ErrFileSystem, path, err)
+		"which needs no shared storage ('broker init --cluster', docs/deploy/cluster.md)", ErrFileSystem, path, err)
 }
 
 // mount describes a mounted file system.

@@ -1,5 +1,5 @@
 // Package otel is a plugin that exports a span for each publish and each delivery to an OpenTelemetry collector, over
-// OTLP/HTTP. It never changes messages. See docs/monitoring.md#tracing.
+// OTLP/HTTP. It never changes messages. See docs/operate/monitoring.md#tracing.
 package otel
 
 import (

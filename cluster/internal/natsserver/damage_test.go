@@ -439,7 +439,7 @@ func TestUntestedVersionIsRefused(t *testing.T) {
 		if files, _ := os.ReadDir(dir); len(files) > 0 {
 			t.Errorf("NoLog %t: the server wrote %v", noLog, files)
 		}
-		guide, readErr := os.ReadFile("../../../docs/embedding.md")
+		guide, readErr := os.ReadFile("../../../docs/advanced/embedding.md")
 		noError(t, readErr)
 		remedy := regexp.MustCompile(`go mod edit -replace \S+nats-server\S+`).Find(guide)
 		if !bytes.HasSuffix(remedy, []byte("@v"+testedVersion)) || !strings.Contains(err.Error(), string(remedy)) {

@@ -31,7 +31,7 @@ func TestNATSVersionIsTheTestedOne(t *testing.T) {
   - server.go: the log messages that serverLog filters.
   - dirsync.go: the types of the fields that it reads, and when the file store calls its update handler.
   - space.go: every path from a failed write to RaftNode.Delete, and the locks held where the listed messages are logged.
-Then update testedVersion and docs/embedding.md, and run this package's tests with the race detector and LEASEMQ_SOAK=1,
+Then update testedVersion and docs/advanced/embedding.md, and run this package's tests with the race detector and LEASEMQ_SOAK=1,
 followed by "make soak PARTS='damage kills-cluster upgrade'".`, lines, server.VERSION, testedVersion)
 	}
 }

@@ -21,7 +21,7 @@ func checkFrozen[T any](t *testing.T, want T, encode func(T, []byte) []byte, dec
 	}
 }
 
-// These are the values that v0.1.0 stores. Never change their bytes; see docs/compatibility.md.
+// These are the values that v0.1.0 stores. Never change their bytes; see docs/reference/compatibility.md.
 func TestFrozenValues(t *testing.T) {
 	checkFrozen(t, QueueState{
 		Messages: 1, Bytes: 2, Received: 3, Delayed: 4, Cursor: 500, DueCursor: 6, DueSeq: 507, OldState: 480, Ordinal: 9,

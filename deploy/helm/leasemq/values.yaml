@@ -1,4 +1,4 @@
-# docs/kubernetes.md in the LeaseMQ repository explains these values.
+# docs/deploy/kubernetes.md in the LeaseMQ repository explains these values.
 
 # Replaces the name of the StatefulSet and the Service, from which all other names are derived.
 fullnameOverride: ""

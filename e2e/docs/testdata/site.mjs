@@ -7,19 +7,19 @@ import { chromium } from "playwright-core";
 
 // Each row has a section, text that it must contain, and queries that must list it among the first three results.
 const answers = [
-  ["high-availability.html#what-happens-in-a-failover", /standby takes over/, "What happens in a failover?", "failover"],
-  ["compatibility.html#upgrade", /backup/, "How do I upgrade?", "upgrade", "upgrading", "upgarde"],
-  ["tls.html#renew-a-certificate", /reload/, "Renew a certificate?", "How do I renew a certificate?", "certificate renewal", "renew cert"],
-  ["troubleshooting.html#a-client-or-device-keeps-disconnecting", /client ID/, "Why does a device keep disconnecting?", "device disconnects"],
-  ["names.html#virtual-hosts", /no virtual hosts/, "Are there virtual hosts?", "virtual hosts", "vhost"],
-  ["limits.html#message-size", /16 MiB/, "How large can a message be?", "message size", "maximum message size", "max_message_size"],
-  ["operations.html#retention", /four days/, "How long are messages kept?", "retention", "message retention"],
-  ["operations.html#find-who-is-flooding-a-queue", /largest producers/, "Who is flooding this queue?", "flooding"],
-  ["defaults.html#ports-to-open", /7946/, "Which ports must I open?", "ports", "firewall"],
-  ["dead-letters.html#schedule-or-delay-a-message", /retention/, "Can I schedule a message for next week?", "schedule message", "delayed messages"],
-  ["admin-access.html#single-sign-on-and-ldap", /OpenID Connect/, "Can the console use LDAP or single sign-on?", "LDAP", "SSO", "OIDC"],
-  ["production.html", /backup/, "What must I check before production?", "production", "checklist"],
-  ["configuration.html#storage", /storage\.sync_interval/, "storage.sync_interval", "--storage-sync-interval", "sync_interval"],
+  ["deploy/cluster.html#what-happens-in-a-failover", /standby takes over/, "What happens in a failover?", "failover"],
+  ["reference/compatibility.html#upgrade", /backup/, "How do I upgrade?", "upgrade", "upgrading", "upgarde"],
+  ["deploy/tls.html#renew-a-certificate", /reload/, "Renew a certificate?", "How do I renew a certificate?", "certificate renewal", "renew cert"],
+  ["operate/troubleshooting.html#a-client-or-device-keeps-disconnecting", /client ID/, "Why does a device keep disconnecting?", "device disconnects"],
+  ["reference/names.html#virtual-hosts", /no virtual hosts/, "Are there virtual hosts?", "virtual hosts", "vhost"],
+  ["reference/limits.html#message-size", /16 MiB/, "How large can a message be?", "message size", "maximum message size", "max_message_size"],
+  ["operate/messages.html#retention", /four days/, "How long are messages kept?", "retention", "message retention"],
+  ["operate/messages.html#find-who-is-flooding-a-queue", /largest producers/, "Who is flooding this queue?", "flooding"],
+  ["reference/defaults.html#ports-to-open", /7946/, "Which ports must I open?", "ports", "firewall"],
+  ["build/dead-letters.html#schedule-or-delay-a-message", /retention/, "Can I schedule a message for next week?", "schedule message", "delayed messages"],
+  ["deploy/admin-access.html#single-sign-on-and-ldap", /OpenID Connect/, "Can the console use LDAP or single sign-on?", "LDAP", "SSO", "OIDC"],
+  ["deploy/checklist.html", /backup/, "What must I check before production?", "production", "checklist"],
+  ["reference/configuration.html#storage", /storage\.sync_interval/, "storage.sync_interval", "--storage-sync-interval", "sync_interval"],
 ];
 
 const [executablePath, url] = process.argv.slice(2);
@@ -77,7 +77,7 @@ for (const [section, answer, ...queries] of answers) {
 assert.deepEqual(await search("qqqqzzzz"), []);
 
 await link("Ports, sizes and defaults").click();
-await page.waitForURL("defaults.html");
+await page.waitForURL("reference/defaults.html");
 await screenshot("table");
 const [best] = await search("dead-letter queue");
 await screenshot("search");
@@ -87,20 +87,20 @@ failures.push(...violations.map((v) => `${v.help}: ${v.nodes[0].html}`));
 await page.keyboard.press("Enter");
 await page.waitForURL(url + best);
 
-await page.goto("architecture.html");
+await page.goto("contributing/architecture.html");
 await page.waitForFunction(() => !document.querySelector(".mermaid:not(:has(> svg))"));
 assert.equal(await page.getByText("Syntax error").count(), 0);
 await page.locator(".mermaid > svg").first().scrollIntoViewIfNeeded();
 await screenshot("diagram");
 
-await page.goto("plugins.html");
+await page.goto("advanced/plugins.html");
 await link("linefrontend").click();
 await link("conformance_test.go").click();
 await page.getByText("func TestConformance").waitFor();
 
 await page.setViewportSize({ width: 390, height: 800 });
 await page.emulateMedia({ colorScheme: "dark" });
-await page.goto("console.html");
+await page.goto("operate/console.html");
 assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 390);
 await screenshot("phone");
 

@@ -71,7 +71,7 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// These are the names and values that v0.1.0 stores. Never change them; see docs/compatibility.md.
+// These are the names and values that v0.1.0 stores. Never change them; see docs/reference/compatibility.md.
 func TestFrozenRecords(t *testing.T) {
 	session := fullSession()
 	session.Listed, session.Will.Zeros = true, 0b10101

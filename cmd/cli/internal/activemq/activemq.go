@@ -117,7 +117,7 @@ func (c *converter) reportDefaults() {
 			"its oldest messages, by default beyond 100,000 or the client's maximumPendingMessageLimit")
 	c.broker.note(Changed,
 		"a message is dead-lettered after at most %d failed deliveries; for the other differences that "+
-			`apply to every file, see "Differences" in docs/migrating-from-activemq.md`, maxReceives)
+			`apply to every file, see "Differences" in docs/migrate/activemq.md`, maxReceives)
 	if c.broker.has("advisorySupport") && c.broker.flag("advisorySupport", true) {
 		c.broker.note(Changed, "advisorySupport: there are no advisories about producers or networks")
 	}

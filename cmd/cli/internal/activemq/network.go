@@ -175,7 +175,7 @@ func (r *remote) addAddress(e *element, text string) {
 	r.urls = appendNew(r.urls, target)
 	e.note(Changed, "%s: the bridge connects to %s instead of %s; that broker needs an AMQP listener there, "+
 		"another bridge.site and, if it has users, "+
-		"the ACL rule bridge (docs/permissions.md#bridges)", e.label(), target, u.Host)
+		"the ACL rule bridge (docs/deploy/permissions.md#bridges)", e.label(), target, u.Host)
 }
 
 // linkPatterns returns the destinations in the named list of the networkConnector e.

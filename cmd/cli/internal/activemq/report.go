@@ -171,7 +171,7 @@ func explanations() []explanation {
 		{NotSupported, "local consumers always come first", "decreaseNetworkConsumerPriority=false"},
 		{NotSupported, "a topic link also forwards for durable subscribers that are offline", "dynamicOnly=true"},
 		{NotSupported, "a browser sees the whole queue", "maxBrowsePageSize"},
-		{NotSupported, "damaged data is never skipped; see docs/data-recovery.md", "ignoreMissingJournalfiles=true"},
+		{NotSupported, "damaged data is never skipped; see docs/operate/recovery.md", "ignoreMissingJournalfiles=true"},
 		{
 			NotSupported,
 			"it neither blocks producers nor limits a backlog; see the queue setting max_size",

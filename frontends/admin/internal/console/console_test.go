@@ -133,7 +133,7 @@ func TestNoInlineCodeOrHTMLInjection(t *testing.T) {
 
 // TestCommandsMatchCLIReference checks that the commands and flags shown in the console exist.
 func TestCommandsMatchCLIReference(t *testing.T) {
-	b, err := os.ReadFile("../../../../docs/cli.md")
+	b, err := os.ReadFile("../../../../docs/reference/cli.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -145,13 +145,13 @@ func TestCommandsMatchCLIReference(t *testing.T) {
 		for _, m := range regexp.MustCompile(`cli\('([^']+)'`).FindAllStringSubmatch(text, -1) {
 			commands++
 			if !strings.Contains(reference, "\n## broker "+m[1]+"\n") {
-				t.Errorf("%s shows the command \"broker %s\", which is not in docs/cli.md", name, m[1])
+				t.Errorf("%s shows the command \"broker %s\", which is not in docs/reference/cli.md", name, m[1])
 			}
 		}
 		for _, m := range regexp.MustCompile(` flag: '([^']+)'`).FindAllStringSubmatch(text, -1) {
 			flags++
 			if !strings.Contains(set, " --"+m[1]+" ") {
-				t.Errorf("%s shows the flag --%s, which docs/cli.md does not list for \"broker queue set\"", name, m[1])
+				t.Errorf("%s shows the flag --%s, which docs/reference/cli.md does not list for \"broker queue set\"", name, m[1])
 			}
 		}
 	}
