@@ -30,9 +30,9 @@ const (
 // Consumers can then still delete messages, which frees more space. A Reserve is safe for concurrent use. Its methods
 // may be called only while the directory is locked.
 type Reserve struct {
-	o           Options
-	nearlyFull  atomic.Bool
-	usedPercent atomic.Uint64
+	o          Options
+	nearlyFull atomic.Bool
+	usage      atomic.Pointer[vfs.DiskUsage] // the latest measurement, or nil
 
 	mu         sync.Mutex
 	held       map[string]bool // by file name; a file without an entry may be left from an earlier process
@@ -66,7 +66,21 @@ func (r *Reserve) ReleaseForStart() {
 func (r *Reserve) NearlyFull() bool { return r.nearlyFull.Load() }
 
 // UsedPercent returns how full the disk was when it was last measured, or 0 if that is unknown. It does not block.
-func (r *Reserve) UsedPercent() int { return int(r.usedPercent.Load()) }
+func (r *Reserve) UsedPercent() int {
+	free, total := r.DiskSpace()
+	if free >= total {
+		return 0
+	}
+	return int((total - free) * 100 / total)
+}
+
+// DiskSpace returns the disk's free and total bytes when it was last measured, or zeros. It does not block.
+func (r *Reserve) DiskSpace() (free, total uint64) {
+	if usage := r.usage.Load(); usage != nil {
+		return usage.AvailBytes, usage.TotalBytes
+	}
+	return 0, 0
+}
 
 // HasRoom reports whether the replication log may write to the disk. It first reserves or releases space as needed.
 //
@@ -108,9 +122,7 @@ func (r *Reserve) adjust(ranOut bool) (missing bool) {
 	o.Profile.fitDisk(usage.TotalBytes)
 	mark := o.watermark(usage.TotalBytes)
 	r.nearlyFull.Store(usage.AvailBytes < mark)
-	if usage.AvailBytes < usage.TotalBytes {
-		r.usedPercent.Store((usage.TotalBytes - usage.AvailBytes) * 100 / usage.TotalBytes)
-	}
+	r.usage.Store(&vfs.DiskUsage{AvailBytes: usage.AvailBytes, TotalBytes: usage.TotalBytes})
 	if ranOut || usage.AvailBytes < 2*floor {
 		r.release(runReserveName)
 		return true

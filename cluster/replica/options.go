@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // Options configures a [Replica]. Most fields correspond to the cluster settings of the same name.
@@ -53,6 +54,8 @@ type Options struct {
 	TimeOffset func() time.Duration
 	// Connections, if set, returns the number of client connections by protocol.
 	Connections func() map[string]int
+	// Usage, if set, returns the node's disk and memory. It must not wait for the disk.
+	Usage func() status.Usage
 
 	Addrs   map[string]string        // client and admin addresses to announce, by listener name
 	Sockets map[string]*relay.Socket // client sockets by listener name; a standby relays their connections

@@ -147,6 +147,7 @@ func nodeStatus(s peers.Status) status.Node {
 		Version:   s.Version,
 		Addresses: s.Clients,
 		Clients:   s.Connections,
+		Usage:     s.Usage,
 		Warning:   s.Degraded,
 		Relay:     s.RelayState,
 		Store:     s.StoreState,
@@ -279,6 +280,9 @@ func (r *Replica) localStatus() peers.Status {
 	}
 	if r.opts.Connections != nil {
 		s.Connections = r.opts.Connections()
+	}
+	if r.opts.Usage != nil {
+		s.Usage = r.opts.Usage()
 	}
 	if r.opts.Secret != nil {
 		s.Secrets = r.id.Fingerprints()

@@ -688,6 +688,8 @@ components:
           - diverged
           - closed
           type: string
+        usage:
+          $ref: "#/components/schemas/ClusterNodeUsage"
         version:
           type: string
         warning:
@@ -703,6 +705,31 @@ components:
       - reachable
       - log_member
       - clock_offset_ms
+      type: object
+    ClusterNodeUsage:
+      description: The disk and memory of one node. All sizes are in bytes.
+      properties:
+        disk_free_bytes:
+          description: Free space on the file system of the data directory.
+          format: int64
+          type: integer
+        disk_total_bytes:
+          description: Size of that file system, or 0 if unknown.
+          format: int64
+          type: integer
+        memory_bytes:
+          description: Resident memory of the process.
+          format: int64
+          type: integer
+        memory_limit_bytes:
+          description: Memory that the node may use.
+          format: int64
+          type: integer
+      required:
+      - disk_free_bytes
+      - disk_total_bytes
+      - memory_bytes
+      - memory_limit_bytes
       type: object
     ClusterStatus:
       description: The cluster as one node sees it.
@@ -1867,6 +1894,9 @@ components:
         ack:
           description: The cluster.ack setting.
           type: string
+        backups:
+          description: Whether the node stores messages on disk, and can therefore take backups.
+          type: boolean
         listeners:
           additionalProperties:
             type: string

@@ -22,5 +22,6 @@ func (s *Server) node(http.ResponseWriter, *http.Request) (int, any, error) {
 		return http.StatusOK, adminapi.Node{}, nil
 	}
 	n, err := s.options.Node()
+	n.Backups = s.options.Backups != nil
 	return http.StatusOK, n, err
 }

@@ -84,6 +84,8 @@ type Node struct {
 	Users     bool              `json:"users"`              // whether an authentication plugin is configured
 	// Whether the node is the primary on a shared data directory.
 	SharedStorage bool `json:"shared_storage,omitzero"`
+	// Whether the node stores messages on disk, and can therefore take backups.
+	Backups bool `json:"backups,omitzero"`
 	// Plugins holds the plugin settings that a client needs in order to connect, keyed by plugin name. In JSON, each
 	// entry becomes a field of the Node object.
 	Plugins map[string]any `json:",embed"`

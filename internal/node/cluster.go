@@ -77,6 +77,7 @@ func (n *Node) openReplica() error {
 		Lease:            c.Lease,
 		TrimAfter:        c.TrimAfter,
 		Connections:      n.conns.countByProtocol,
+		Usage:            n.usage,
 		TimeOffset:       n.timeOffset,
 		Warnings:         n.warnings,
 		Addrs:            n.addrs,

@@ -6,6 +6,7 @@ import (
 	"runtime/metrics"
 
 	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // resources reports the node's current use of disk space, memory and connections.
@@ -27,6 +28,13 @@ func (n *Node) resources() (r adminapi.Resources) {
 		r.Connections.Total += count
 	}
 	return r
+}
+
+// usage returns the disk and memory that a cluster node reports to its peers.
+func (n *Node) usage() status.Usage {
+	u := status.Usage{MemoryBytes: residentBytes(), MemoryLimitBytes: n.memory.limit}
+	u.DiskFreeBytes, u.DiskTotalBytes = n.store.options.Reserve.DiskSpace()
+	return u
 }
 
 // residentBytes returns the process's resident memory. On systems without /proc, it returns the memory that the Go

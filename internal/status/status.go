@@ -51,6 +51,14 @@ type LogReplica struct {
 	State string `json:"state" schema:"enum: [current, behind, offline, unknown]"`
 }
 
+// Usage is the disk and memory of one node. All sizes are in bytes.
+type Usage struct {
+	DiskFreeBytes    uint64 `json:"disk_free_bytes"`    // free space on the file system of the data directory
+	DiskTotalBytes   uint64 `json:"disk_total_bytes"`   // size of that file system, or 0 if unknown
+	MemoryBytes      int64  `json:"memory_bytes"`       // resident memory of the process
+	MemoryLimitBytes int64  `json:"memory_limit_bytes"` // memory that the node may use
+}
+
 // Node is the status of one node.
 type Node struct {
 	Node string `json:"node"` // name of the node
@@ -93,6 +101,8 @@ type Node struct {
 	Digests map[string]string `json:"digests,omitempty"`
 	// Fingerprints of the accepted cluster secrets. The node uses the first one.
 	Secrets []string `json:"secrets,omitempty"`
+	// Disk and memory of the node. Absent if it is unreachable.
+	Usage Usage `json:"usage,omitzero"`
 
 	// The remaining fields are inputs to Cluster.Problems and Cluster.Warnings, and are not part of the admin API.
 

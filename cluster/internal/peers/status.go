@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/status"
 )
 
 // Role is a node's current role. Later versions may add values.
@@ -64,6 +65,7 @@ type Status struct {
 	Secrets []string `json:"secrets,omitempty"`
 
 	Connections map[string]int `json:"connections,omitempty"` // number of client connections by protocol
+	Usage       status.Usage   `json:"usage,omitzero"`
 
 	Roster Roster `json:"roster,omitempty"`
 

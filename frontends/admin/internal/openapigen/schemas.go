@@ -26,6 +26,7 @@ func schemaName(t reflect.Type) string {
 		reflect.TypeFor[status.Log]():                             "ClusterLog",
 		reflect.TypeFor[status.LogReplica]():                      "ClusterLogReplica",
 		reflect.TypeFor[status.Node]():                            "ClusterNode",
+		reflect.TypeFor[status.Usage]():                           "ClusterNodeUsage",
 	}
 	return cmp.Or(renamed[t], t.Name())
 }
