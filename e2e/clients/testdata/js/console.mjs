@@ -43,6 +43,12 @@ const field = (name) => page.getByRole("dialog").getByLabel(name, { exact: true 
 const gone = () => page.getByRole("dialog").waitFor({ state: "detached" });
 const heading = (name) => page.getByRole("heading", { level: 1, name, exact: true }).waitFor();
 const metric = (name, value) => page.locator(".metrics div", { hasText: name }).getByText(value, { exact: true }).first().waitFor();
+const links = (navigation) => page.getByRole("navigation", { name: navigation, exact: true }).getByRole("link").allInnerTexts();
+
+// follow clicks the named links in turn.
+async function follow(...names) {
+  for (const name of names) await page.getByRole("link", { name, exact: true }).click();
+}
 
 // api calls the admin API directly.
 async function api(path, request) {
@@ -313,6 +319,13 @@ async function checkCluster() {
   await page.getByRole("link", { name: "Cluster", exact: true }).click();
   const removed = page.getByRole("cell", { name: "c", exact: true });
   await removed.waitFor();
+  for (const { node } of nodes) {
+    for (const what of ["Disk", "Memory"]) {
+      const share = Number(await page.getByRole("meter", { name: `${what} of ${node}` }).getAttribute("value"));
+      assert.ok(share > 0 && share < 1, `${what} of ${node}: ${share}`);
+    }
+  }
+  assert.deepEqual(await links("Tabs"), [], "a cluster with one shard has a Shards tab");
   await accessible("the cluster");
   await button("Hand over").click();
   await submit("Cancel", "handover");
@@ -335,7 +348,7 @@ async function checkNewShard() {
   await page.getByText("A standard queue on shards 0, 1, with new messages going to shard 1.").waitFor();
   await api("queues/pinned/messages", { messages: [{ body: "a" }, { body: "b" }] });
   await metric("Ready", "2");
-  await page.getByRole("link", { name: "Shards", exact: true }).click();
+  await follow("Cluster", "Shards");
   await page.getByRole("row", { name: /^1 active [ab]1 yes \d 2 2/ }).waitFor();
   await accessible("the shards");
   await page.getByRole("link", { name: "Overview", exact: true }).click();
@@ -383,6 +396,7 @@ async function checkFlood() {
   await attention.filter({ hasText: "rejected: Deliveries keep failing" }).waitFor();
   await accessible("queues that need attention");
   await growing.getByRole("link", { name: "readings" }).click();
+  await page.getByText(/^\d+ more findings?$/).click();
   await page.locator('.findings [data-code="backlog_growing"]', { hasText: "sensor-4" }).waitFor();
   await page.getByRole("link", { name: "Producers", exact: true }).click();
   await page.getByRole("row").nth(1).getByText(/^stomp connection \d+ \(client ID "<b>sensor-4"\) at 127/).waitFor();
@@ -406,6 +420,17 @@ async function checkBacklogs() {
 
   await page.goto(`${url}/console/#/queues/stuck`);
   await finding("prefetch_limit", "broker connection close");
+  await page.setViewportSize({ width: 1360, height: 850 });
+  const fifth = await button("order 4").boundingBox();
+  assert.ok(fifth.y + fifth.height < 850, "the first screen shows fewer than five messages");
+  assert.equal(await page.locator(".findings li:visible").count(), 1);
+  await page.getByText(/^\d+ more findings?$/).click();
+  const holder = page.getByRole("list", { name: "More findings" }).getByRole("link", { name: /^connection \d+$/ }).first();
+  const [, id] = (await holder.innerText()).split(" ");
+  await holder.click();
+  await button(id).waitFor();
+  assert.equal(await button("Disconnect").count(), 1, "the link leads to more than its connection");
+  await page.goBack();
   await button("order 0").click();
   await page.locator(".properties").getByText(/^stomp connection \d+ at 127/).waitFor();
   await review("a message in flight");
@@ -605,13 +630,15 @@ async function checkAllPages() {
   await page.getByRole("cell", { name: "app", exact: true }).waitFor();
   await metric("Consumers", "1");
   await accessible("the consumers of a queue");
+  await follow("Charts");
+  await chart("Consumers").getByRole("img", { name: /maximum \d/ }).waitFor();
   await page.goto(`${url}/console/#/`);
   await page.locator(".usage div", { hasText: "STOMP" }).getByText("1", { exact: true }).waitFor();
   await page.locator(".usage div", { hasText: "File system" }).getByText(/iB of .*iB/).waitFor();
   assert.equal(await page.getByRole("heading", { name: "Getting started" }).count(), 0, "a broker with queues shows the examples");
   await chart("Connections").getByRole("img", { name: /maximum \d/ }).waitFor();
   await page.goto(`${url}/console/#/connections`);
-  await heading("Connections");
+  await heading("Clients");
   await button("Disconnect").waitFor();
   await accessible("the connections");
   await button(String((await api("connections")).connections[0].id)).click();
@@ -659,8 +686,8 @@ async function checkAllPages() {
   await page.getByRole("row", { name: "tags.team billing" }).getByRole("link").click();
   await page.getByRole("row", { name: "orders.> queues" }).getByText("dead_letter.max_receives: 7").waitFor();
   await accessible("the policies");
-  assert.equal(await page.getByRole("link", { name: "Bridges", exact: true }).count(), 0, "a broker without bridges offers their page");
-  assert.equal(await page.getByRole("link", { name: "SNS", exact: true }).count(), 0, "a broker without SNS offers its page");
+  assert.deepEqual(await links("Pages"), ["Overview", "Queues", "Dead letters", "Topics", "Clients", "Admin"]);
+  assert.deepEqual(await links("Tabs"), ["Users", "Access keys", "Permissions", "Quotas", "Policies", "Backups"]);
   await create("orders.eu");
   await page.getByRole("link", { name: "DLQ.orders.eu", exact: true }).waitFor();
 
@@ -673,6 +700,7 @@ async function checkAllPages() {
   await submit("Cancel", "topic publish");
   await button("Unbind").waitFor();
   await accessible("the topics");
+  assert.deepEqual(await links("Tabs"), ["Bindings", "Subscriptions", "Retained", "Live"]);
   await button("Unbind").click();
   await submit("Unbind", "unbind");
   await checkTopics();
@@ -756,13 +784,14 @@ async function checkAllPages() {
   assert.equal(await button("Purge").count(), 0, "a monitor is offered the Purge button");
   await page.getByRole("link", { name: "Topics", exact: true }).click();
   await page.getByText("No bindings.").waitFor();
-  await page.getByRole("link", { name: "Policies", exact: true }).click();
+  await follow("Admin", "Policies");
   await page.getByText("No policies.").waitFor();
+  assert.deepEqual(await links("Tabs"), ["Quotas", "Policies", "Bridges"], "the tabs of a monitor, without a data directory");
   await accessible("the policies of a broker that has none");
   await page.getByRole("link", { name: "Bridges", exact: true }).click();
   await page.getByRole("row", { name: "us/audit out queue audit disconnected 0" }).getByText("ago: amqp://127.0.0.1:1").waitFor();
   await accessible("the bridges");
-  await page.getByRole("link", { name: "SNS", exact: true }).click();
+  await follow("Topics", "SNS");
   await page.getByRole("row", { name: "events 2 sns/events" }).waitFor();
   await accessible("the SNS topics");
   await page.getByRole("link", { name: "events", exact: true }).click();

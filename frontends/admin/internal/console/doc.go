@@ -12,6 +12,7 @@
 // # Modules
 //
 //	app.js          routing and the polling loop
+//	navigation.js   sections and their tabs
 //	api.js          admin API client
 //	dom.js          element creation; never parses text as markup
 //	chart.js        charts of the history that the broker records

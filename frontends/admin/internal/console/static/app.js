@@ -1,7 +1,7 @@
 // Routing and the polling loop.
 //
 // A page is a function that takes the URL's path segments and returns:
-//   - title: the page's heading.
+//   - title: the page's title. It is also the heading, unless the page is a tab of a section.
 //   - node: the page's DOM node.
 //   - poll(signal): fetches data and updates the node. The signal is aborted when the user leaves the page.
 
@@ -14,6 +14,7 @@ import { connectionsPage, sessionsPage } from './clientspage.js';
 import { clusterPage } from './clusterpage.js';
 import { deadLettersPage } from './deadletterspage.js';
 import { finishSingleSignOn, identify, loginPage } from './loginpage.js';
+import { navigation } from './navigation.js';
 import { overviewPage } from './overviewpage.js';
 import { policiesPage } from './policiespage.js';
 import { queuePage } from './queuepage.js';
@@ -29,26 +30,25 @@ const maxPollInterval = 20_000; // backoff limit while the broker is unreachable
 const slowPollFactor = 10;
 const renderDelay = 400; // milliseconds to keep showing the previous page while the next one loads
 
-// The navigation lists a page only if its needs function, if any, accepts the response of GET /node.
 const pages = [
-  { at: '', name: 'Overview', open: overviewPage },
-  { at: 'queues', name: 'Queues', open: ([queue, part], query, app) => (queue ? queuePage(queue, part, query, app) : queuesPage(query, app)) },
-  { at: 'dead-letters', name: 'Dead letters', open: (_, query, app) => deadLettersPage(query, app) },
-  { at: 'topics', name: 'Topics', open: topicsPage },
-  { at: 'sns', name: 'SNS', open: snsPage, needs: (n) => n.sns?.enabled },
-  { at: 'policies', name: 'Policies', open: policiesPage },
-  { at: 'connections', name: 'Connections', open: connectionsPage },
-  { at: 'sessions', name: 'Sessions', open: sessionsPage },
-  { at: 'users', name: 'Users', open: usersPage },
-  { at: 'bridges', name: 'Bridges', open: bridgesPage, needs: (n) => n.bridge?.enabled },
-  { at: 'cluster', name: 'Cluster', open: clusterPage, needs: (n) => n.name },
-  { at: 'shards', name: 'Shards', open: shardsPage, needs: (n) => n.name },
-  { at: 'backups', name: 'Backups', open: backupsPage },
+  { at: '', open: overviewPage },
+  { at: 'queues', open: ([queue, part], query, app) => (queue ? queuePage(queue, part, query, app) : queuesPage(query, app)) },
+  { at: 'dead-letters', open: (_, query, app) => deadLettersPage(query, app) },
+  { at: 'topics', open: topicsPage },
+  { at: 'sns', open: snsPage },
+  { at: 'policies', open: policiesPage },
+  { at: 'connections', open: connectionsPage },
+  { at: 'sessions', open: sessionsPage },
+  { at: 'users', open: usersPage },
+  { at: 'bridges', open: bridgesPage },
+  { at: 'cluster', open: clusterPage },
+  { at: 'shards', open: shardsPage },
+  { at: 'backups', open: backupsPage },
 ];
 
 const main = document.getElementById('main');
 const link = document.getElementById('link');
-const node = {}; // response of GET /node; empty until it has loaded
+const node = {}; // response of GET /node; empty until it has loaded. The Cluster page adds "sharded".
 let open = { end: new AbortController() };
 let loggedOut = false; // if true, the login page is shown instead of the requested page
 let due = false; // set by wake() to skip the next pause; cleared when a poll starts
@@ -74,7 +74,8 @@ function show() {
   else Object.assign(open, { title: 'Page not found', node: el('p', {}, 'This page does not exist. ', el('a', { href: '#/' }, 'Go to the overview')) });
   document.title = `${open.title} – LeaseMQ`;
   open.errorBanner = el('p', { class: 'problem', role: 'alert', hidden: true });
-  drawNav(page);
+  open.navigation = navigation(loggedOut ? '' : parts.join('/'), node);
+  open.navigation.update();
   open.node.hidden = !!open.poll; // avoid showing empty tables before the data has loaded
   if (open.poll) setTimeout(draw, renderDelay, open);
   else draw(open);
@@ -86,16 +87,10 @@ function show() {
 function draw(page) {
   if (page !== open || page.errorBanner.isConnected) return;
   const first = !main.querySelector('h1');
-  fill(main, el('h1', {}, page.title), page.errorBanner, page.node);
+  fill(main, el('h1', {}, page.navigation.heading ?? page.title), page.navigation.tabs, page.errorBanner, page.node);
   if (first) return;
   main.focus({ preventScroll: true });
   scrollTo(0, 0);
-}
-
-function drawNav(page) {
-  fill(document.getElementById('nav'), pages.filter((p) => !p.needs || p.needs(node)).map((p) => el('a', {
-    href: `#/${p.at}`, 'aria-current': p === page ? 'page' : null,
-  }, p.name)));
 }
 
 // loop polls the current page while the browser tab is visible.
@@ -140,6 +135,7 @@ async function loop() {
         console.error(err);
       }
     }
+    open.navigation.update();
     draw(page);
     link.hidden = !offlineSince;
     if (offlineSince) setText(link, `Not connected since ${offlineSince.toLocaleTimeString('sv')}.${page.node.hidden ? '' : ' The data shown may be out of date.'}`);
@@ -165,7 +161,7 @@ async function pause(wait) {
 async function describe(signal) {
   Object.assign(node, await get('node', {}, signal));
   setText(document.getElementById('node'), [node.name, node.version].filter(Boolean).join(' · '));
-  drawNav(pages.find((p) => p.at === location.hash.replace(/^#\/?/, '').split(/[/?]/)[0]));
+  open.navigation.update();
 }
 
 addEventListener('hashchange', show);

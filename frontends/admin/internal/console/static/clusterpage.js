@@ -1,11 +1,11 @@
-// The Cluster page shows node roles, replication lag and failover readiness.
+// The Cluster page shows node roles, disk and memory, replication lag and failover readiness.
 
 import { request, get } from './api.js';
 import { el, fill, setText, set, sync } from './dom.js';
 import { button, code, dialog, empty, field, metric, problem, row, table } from './components.js';
 import { bytes, cli, count } from './format.js';
 
-const columns = ['Node', 'Role', 'Log replica', 'Store', 'Relay', '#Lag', '#Applied', '#Round trip', '#Fsync', '#Clients', 'Version', 'Warning'];
+const columns = ['Node', 'Role', 'Disk', 'Memory', 'Log replica', 'Store', 'Relay', '#Lag', '#Applied', '#Round trip', '#Fsync', '#Clients', 'Version', 'Warning'];
 const milliseconds = (ms) => (ms ? `${ms.toFixed(1)} ms` : '');
 
 export function clusterPage(_, __, { node, refresh }) {
@@ -13,6 +13,7 @@ export function clusterPage(_, __, { node, refresh }) {
   const loss = el('p', { class: 'about' });
   const problems = el('div', { class: 'stack', role: 'list', 'aria-label': 'Problems' });
   const list = table('Nodes', columns);
+  list.node.classList.add('nodes');
   const compared = el('div');
   const failed = problem();
   const verify = button('Verify replicas', async () => {
@@ -40,9 +41,10 @@ export function clusterPage(_, __, { node, refresh }) {
       rest.hidden = !node.name;
       if (!node.name) return;
       const st = await get('cluster', {}, signal);
+      node.sharded = st.shard > 0 || st.shards > 1;
       const replicas = st.log.replicas ?? [];
       sync(metrics, [
-        ...(st.shard || st.shards > 1 ? [['Shard', String(st.shard)]] : []),
+        ...(node.sharded ? [['Shard', String(st.shard)]] : []),
         ['Primary', st.primary || 'none'], ['This node', `${st.node}, ${st.role}`], ['Failures tolerated', count(st.failures_tolerated)],
         ['Current log replicas', replicas.length ? `${replicas.filter((l) => l.state === 'current').length} of ${replicas.length}` : '–'], ['Epoch', count(st.epoch)],
         ['Log leader', st.log.leader || 'none'], ['Log size', st.log.max_bytes ? `${bytes(st.log.bytes)} of ${bytes(st.log.max_bytes)}` : '–'],
@@ -73,15 +75,35 @@ function failoverRisk(st, syncMode) {
   return ['about', `${kept} The log acknowledges writes before syncing them to disk, so recent writes may be lost if a majority of nodes lose power at once.`];
 }
 
+// gauge shows how much of a limit is used. It is empty while the limit is unknown.
+function gauge(label) {
+  const text = el('span');
+  const meter = el('meter', { 'aria-label': label, high: 0.9 });
+  const node = el('div', { class: 'gauge' }, text, meter);
+  return { node, update(used, limit) {
+    node.hidden = !limit;
+    if (!limit) return;
+    setText(text, `${bytes(used)} of ${bytes(limit)}`);
+    set(meter, 'value', used / limit);
+  } };
+}
+
 function nodeRow(n) {
-  const r = row([el('code', {}, n.node), ...columns.slice(1).map(() => '')], columns);
+  const disk = gauge(`Disk of ${n.node}`);
+  const memory = gauge(`Memory of ${n.node}`);
+  const first = [el('code', {}, n.node), '', disk.node, memory.node];
+  const r = row([...first, ...columns.slice(first.length).map(() => '')], columns);
   return { node: r.node, update(next) {
+    const { usage = {} } = next;
+    r.setText(1, next.role);
+    disk.update(usage.disk_total_bytes - usage.disk_free_bytes, usage.disk_total_bytes);
+    memory.update(usage.memory_bytes, usage.memory_limit_bytes);
     const clients = Object.values(next.clients ?? {}).reduce((a, b) => a + b, 0);
     const known = next.reachable && next.role !== 'witness'; // a witness stores the log but no queue state
-    [next.role, next.replica ?? 'none', next.store ?? '', next.relay ?? '',
+    [next.replica ?? 'none', next.store ?? '', next.relay ?? '',
       known ? count(next.lag) : '', known ? count(next.applied) : '', milliseconds(next.round_trip_ms), milliseconds(next.fsync_ms),
       next.clients ? count(clients) : '', next.version ?? '', next.reachable ? next.warning ?? '' : next.warning ?? 'unreachable']
-      .forEach((t, i) => r.setText(i + 1, t));
+      .forEach((t, i) => r.setText(first.length + i, t));
   } };
 }
 

@@ -2,25 +2,35 @@
 
 import { get, identity, path } from './api.js';
 import { el, setText, sync } from './dom.js';
-import { button, code, queueLink, row, table } from './components.js';
-import { age, count, rate, timestamp, until } from './format.js';
+import { button, code, link, queueLink, row, table } from './components.js';
+import { age, count, plural, rate, timestamp, until } from './format.js';
 
-// findingsPanel shows the sentences of "broker queue explain". Its poll stores the response in queue.explanation.
+// findingsPanel shows the sentences of "broker queue explain": one at once, and the others on request.
+// Its poll stores the response in queue.explanation.
 export function findingsPanel(queue) {
   const list = el('ul', { class: 'findings', 'aria-label': 'Why messages are not moving' });
+  const others = el('ul', { class: 'findings', 'aria-label': 'More findings' });
+  const summary = el('summary');
+  const folded = el('details', { hidden: true }, summary, others);
   let next = 0;
   // The audit log records each response that names a message group, so ask for the names only on request.
   let hideGroups = true;
   const reveal = el('p', { hidden: true }, button('Show group names', () => { hideGroups = false; }));
   return {
-    node: el('div', {}, list, reveal),
+    node: el('section', {}, list, folded, reveal),
     async poll(signal) {
       const began = performance.now();
       if (began < next) return;
       queue.explanation = await get(path('queues', queue.name, 'explain'), { hide_groups: hideGroups }, signal);
       reveal.hidden = !hideGroups || identity.role === 'monitor' || !queue.explanation.findings.some((f) => f.code.startsWith('group_'));
       next = began + Math.min(10 * (performance.now() - began), 10_000); // the request is slow with very many connections
-      sync(list, queue.explanation.findings.map((f, i) => ({ ...f, number: i + 1 })), (f) => `${f.code} ${f.number}`, finding);
+      // A finding without advice describes normal operation, and must not hide one that calls for action.
+      const all = queue.explanation.findings.toSorted((a, b) => !a.advice - !b.advice).map((f, i) => ({ ...f, number: i + 1 }));
+      const key = (f) => `${f.code} ${f.number}`;
+      sync(list, all.slice(0, 1), key, finding);
+      sync(others, all.slice(1), key, finding);
+      folded.hidden = all.length < 2;
+      setText(summary, plural(all.length - 1, 'more finding'));
     },
   };
 }
@@ -32,12 +42,23 @@ function finding({ code: kind, number }) {
   return {
     node: el('li', { 'data-code': kind }, el('p', {}, text, ' ', advice), command.node),
     update(f) {
-      setText(text, f.text);
+      setLinkedText(text, f.text);
       setText(advice, f.advice ?? '');
       command.setText(f.command ?? '');
       command.node.hidden = !f.command;
     },
   };
+}
+
+// setLinkedText is like setText, but links each "connection ID" to that connection. Quoted names are chosen by clients,
+// so they never become links.
+function setLinkedText(parent, text) {
+  const parts = text.split(/("(?:[^"\\]|\\.)*"|\bconnection \d+)/)
+    .map((part, position) => ({ part, position, id: part.match(/^connection (\d+)$/)?.[1] }));
+  sync(parent, parts, (p) => `${p.position} ${p.id}`, ({ id }) => {
+    const node = id ? link(`#/connections?search=${id}`) : document.createTextNode('');
+    return { node, update: (p) => setText(node, p.part) };
+  });
 }
 
 // clientText describes the client that holds or has sent a message.
@@ -100,7 +121,7 @@ export function attentionPanel() {
       more.hidden = !overview.more_attention;
       sync(list, overview.attention, (q) => q.name, ({ name }) => {
         const text = el('span');
-        return { node: el('li', {}, el('p', {}, queueLink(name), ': ', text)), update: (q) => setText(text, q.text) };
+        return { node: el('li', {}, el('p', {}, queueLink(name), ': ', text)), update: (q) => setLinkedText(text, q.text) };
       });
     },
   };

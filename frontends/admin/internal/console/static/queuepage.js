@@ -14,18 +14,14 @@ import { snippets } from './snippets.js';
 import { bindingsTab } from './topicspage.js';
 import { age, atLeast, bytes, cli, count, deadLetterQueue, shards } from './format.js';
 
-const consumerCharts = () => [
-  chart('Consumers', units.count, { consumers: '' }),
-  chart('Age of the oldest message', units.seconds, { oldest_seconds: '' }),
-];
-
 const parts = [
-  { at: '', name: 'Messages', open: (...args) => (canReadMessages() ? messagesTab(...args) : { node: empty('Viewing messages requires the operator role.') }), charts: messageCharts },
+  { at: '', name: 'Messages', open: (...args) => (canReadMessages() ? messagesTab(...args) : { node: empty('Viewing messages requires the operator role.') }) },
+  { at: 'charts', name: 'Charts', open: chartsTab },
   { at: 'settings', name: 'Settings', open: settingsTab },
-  { at: 'producers', name: 'Producers', open: producersTab, charts: messageCharts },
-  { at: 'consumers', name: 'Consumers', open: consumersTab, charts: consumerCharts },
+  { at: 'producers', name: 'Producers', open: producersTab },
+  { at: 'consumers', name: 'Consumers', open: consumersTab },
   { at: 'bindings', name: 'Bindings', open: (name, app, _, query) => bindingsTab(name, query, app) },
-  { at: 'tasks', name: 'Tasks', open: tasksTab, charts: messageCharts },
+  { at: 'tasks', name: 'Tasks', open: tasksTab },
   { at: 'connect', name: 'Connect', open: connectTab },
 ];
 
@@ -34,8 +30,6 @@ export function queuePage(name, at = '', query, app) {
   const about = el('p', { class: 'about' });
   const incomplete = partialWarning();
   const chosen = parts.find((p) => p.at === at) ?? parts[0];
-  const charts = (!query.size && chosen.charts?.()) || []; // a link to a search shows its results instead
-  const pollHistory = historyPoller(path('queues', name, 'history'), charts);
   const queue = { name, now: null }; // queue.now holds the result of the latest poll
   const findings = findingsPanel(queue);
   const pauseButton = button('Pause delivery', () => pause(queue, () => { queue.reload?.(); app.refresh(); }));
@@ -61,7 +55,7 @@ export function queuePage(name, at = '', query, app) {
       fill(about, `A ${q.kind === 'fifo' ? 'FIFO' : q.kind} ${role(q)}queue${placementText(q)}. `, roleText(q), dead && [`Messages that fail ${settings.dead_letter.max_receives === 1 ? 'once' : `${settings.dead_letter.max_receives} times`} are dead-lettered to `, queueLink(dead), '. '],
         settings.retention === 'unlimited' ? 'Retention is unlimited.' : `Messages expire after ${settings.retention}.`);
     }
-    await Promise.all([charts.length > 0 && pollHistory(signal), findings.poll(signal).finally(() => part.poll?.(signal, q))]);
+    await findings.poll(signal).finally(() => part.poll?.(signal, q));
   }
   const actions = el('div', { class: 'tools needs-operator' },
     button('Publish message', () => sendDialog(name, queue.now?.kind, () => { queue.reload?.(); app.refresh(); }), 'main'),
@@ -69,7 +63,7 @@ export function queuePage(name, at = '', query, app) {
     button('Move messages', () => moveDialog(name)),
     button('Purge', () => purge(queue, app.refresh)),
     button('Delete queue', () => deleteQueue(queue)));
-  return { title: name, poll, node: el('div', {}, about, actions, incomplete, metrics, findings.node, tabs, charts.length > 0 && el('div', { class: 'charts' }, charts.map((c) => c.node)), part.node) };
+  return { title: name, poll, node: el('div', {}, about, actions, incomplete, metrics, findings.node, tabs, part.node) };
 }
 
 const role = (q) => (q.dead_letter_sources ? 'dead-letter ' : '');
@@ -125,6 +119,15 @@ const deleteQueue = (queue, { name } = queue) => dialog({
     location.hash = '#/queues';
   },
 });
+
+function chartsTab(name) {
+  const charts = [
+    ...messageCharts(),
+    chart('Consumers', units.count, { consumers: '' }),
+    chart('Age of the oldest message', units.seconds, { oldest_seconds: '' }),
+  ];
+  return { node: el('div', { class: 'charts' }, charts.map((c) => c.node)), poll: historyPoller(path('queues', name, 'history'), charts) };
+}
 
 function connectTab(name, { node }) {
   const list = el('div');

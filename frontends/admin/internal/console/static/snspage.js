@@ -32,7 +32,7 @@ function topicPage(name) {
   const none = empty();
   return {
     title: `SNS topic ${name}`,
-    node: el('div', { class: 'stack' }, about, list.node, none, equivalent(name)),
+    node: el('div', { class: 'stack' }, el('h2', {}, `SNS topic ${name}`), about, list.node, none, equivalent(name)),
     async poll(signal) {
       const [topic] = (await get(endpoint, { name }, signal)).topics;
       // Several subscriptions can show the same endpoint, because its path is hidden.

@@ -20,11 +20,9 @@ const tabs = [
 export function topicsPage([at = ''], query, app) {
   const chosen = tabs.find((t) => t.at === at) ?? tabs[0];
   const tab = chosen.open(query, app);
-  const nav = el('nav', { class: 'tabs', 'aria-label': 'Topic tabs' },
-    tabs.map((t) => el('a', { href: `#/topics${t.at && `/${t.at}`}`, 'aria-current': t === chosen ? 'page' : null }, t.name)));
   return {
-    title: 'Topics',
-    node: el('div', {}, el('div', { class: 'tools needs-operator' }, button('Publish', () => publishDialog('', tab.refresh ?? app.refresh), 'main')), nav, tab.node),
+    title: chosen.name,
+    node: el('div', {}, el('div', { class: 'tools needs-operator' }, button('Publish', () => publishDialog('', tab.refresh ?? app.refresh), 'main')), tab.node),
     poll: (signal) => tab.poll?.(signal),
   };
 }

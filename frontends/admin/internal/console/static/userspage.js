@@ -18,9 +18,7 @@ export function usersPage([at], query, app) {
   const tab = !chosen.anyRole && ['monitor', 'operator'].includes(identity.role)
     ? { node: empty(`Viewing ${chosen.title.toLowerCase()} requires the admin role.`) }
     : definitionList({ ...chosen, ...chosen.options(app), query, refresh: app.refresh });
-  const nav = el('nav', { class: 'tabs', 'aria-label': 'User tabs' },
-    tabs.map((t) => el('a', { href: t.base, 'aria-current': t === chosen ? 'page' : null }, t.title)));
-  return { title: 'Users', node: el('div', {}, nav, tab.node), poll: (signal) => tab.poll?.(signal) };
+  return { title: chosen.title, node: el('div', {}, tab.node), poll: (signal) => tab.poll?.(signal) };
 }
 
 const rulesHelp = 'One ACL rule per line, such as "queue readwrite orders*" or "topic read sensors/#". '
@@ -102,7 +100,7 @@ function disableUser(app, given) {
     title: given ? `Disable user ${given}` : 'Disable a name', label: 'Disable', danger: true, typed: own ? given : undefined,
     about: own ? 'This is your own user. You will be logged out, and only another administrator can enable it again.'
       : 'All connections of this user will close. Every password, access key, JWT and certificate with this name is refused until you enable it again.',
-    fields: [!given && field('Name', name, 'As shown on the Connections page.')],
+    fields: [!given && field('Name', name, 'As shown on the Clients page.')],
     command: () => name.value && cli('user disable', [name.value]),
     send: () => requestConfirmed('POST', path('users', name.value, 'disable')),
     done: () => `Disabled user ${name.value}.`,
