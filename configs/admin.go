@@ -79,8 +79,8 @@ func (k *checker) adminExposure(c Config, key, addr string) {
 		return
 	}
 	_, port, _ := net.SplitHostPort(addr)
-	k.fail(key, "%s can be reached from other machines, but the admin API has no authentication; "+
+	k.fail(key, "%s %w, but the admin API has no authentication; "+
 		"give a user from users_file a role in admin.roles (--admin-roles-admin NAME), add a token to admin.tokens, "+
 		"generate a secure configuration with 'broker init DIR', or keep the API local with --%s 127.0.0.1:%s",
-		addr, strings.NewReplacer(".", "-", "_", "-").Replace(key), port)
+		addr, ErrExposed, strings.NewReplacer(".", "-", "_", "-").Replace(key), port)
 }

@@ -30,9 +30,6 @@ func (l *Loaded) Check(frontends []string) error {
 	k.frontends(c, frontends)
 	k.tls(c.TLS)
 	k.listeners(c, frontends)
-	if c.Node.ReceiveBuffers > 0 && c.Node.ReceiveBuffers < minReceiveBuffers {
-		k.fail("node.receive_buffers", "use at least 64MiB, or 0 for the default")
-	}
 	if c.Node.MemoryLimit > 0 && c.Node.MemoryLimit < MinMemoryLimit {
 		k.fail("node.memory_limit", "use at least 128MiB, or 0 to detect the limit")
 	}
@@ -186,6 +183,9 @@ func (c Config) Resolve(addr string) (string, error) {
 	return net.JoinHostPort(host, port), nil
 }
 
+// ErrExposed is wrapped by the errors about a public listener that has no authentication.
+var ErrExposed = errors.New("can be reached from other machines")
+
 // CheckExposure returns an error if it is unsafe for a listener without authentication to bind addr. Such a listener
 // may bind only a loopback address. In development mode, it may bind any address. The caller must first complete addr
 // with [Config.Resolve].
@@ -197,8 +197,8 @@ func (c Config) CheckExposure(addr string) error {
 	if c.Dev || loopback(host) {
 		return nil
 	}
-	return fmt.Errorf("%s can be reached from other machines without authentication; "+
-		"listen on 127.0.0.1, or allow open access with dev (--dev)", addr)
+	return fmt.Errorf("%s %w without authentication; "+
+		"listen on 127.0.0.1, or allow open access with dev (--dev)", addr, ErrExposed)
 }
 
 // originPrefix formats a value's origin as an error prefix: "file a.yaml:7" becomes "a.yaml:7".

@@ -76,14 +76,11 @@ const MinMemoryLimit = 128 << 20
 // fits the address space and every budget fits an int.
 const MaxMemoryLimit int64 = min(64<<40, math.MaxInt+1)
 
-const minReceiveBuffers = 64 << 20
-
 // Node configures the node's name and memory limits.
 type Node struct {
-	Name           string `yaml:"name" flag:"node" doc:"Unique, permanent name of this node in its cluster: up to 64 letters, digits, dots, hyphens or underscores. Empty: run standalone."`
-	AdvertiseHost  string `yaml:"advertise_host" doc:"Host name or IP address at which clients reach this broker, as sent by openwire.update_cluster_clients and amqp.update_cluster_clients. Empty: the listener's host or, for a wildcard listener, the one that other nodes use."`
-	MemoryLimit    int64  `yaml:"memory_limit" flag:"memory-limit" min:"0" max:"64TiB" unit:"bytes" doc:"Memory that the node may use, at least 128MiB. Caches and the budget for clients are derived from it; setting 4GiB or more also enlarges the store's caches. 0: the limit of the cgroup, or the memory of the system."`
-	ReceiveBuffers int64  `yaml:"receive_buffers" min:"0" max:"1TiB" unit:"bytes" doc:"Total memory for large messages that are still being received, at least 64MiB. When it is exhausted, senders wait up to ten seconds and are then rejected. 0 selects 512MiB, or 32 times max_message_size if that is more."`
+	Name          string `yaml:"name" flag:"node" doc:"Unique, permanent name of this node in its cluster: up to 64 letters, digits, dots, hyphens or underscores. Empty: run standalone."`
+	AdvertiseHost string `yaml:"advertise_host" doc:"Host name or IP address at which clients reach this broker, as sent by openwire.update_cluster_clients and amqp.update_cluster_clients. Empty: the listener's host or, for a wildcard listener, the one that other nodes use."`
+	MemoryLimit   int64  `yaml:"memory_limit" flag:"memory-limit" min:"0" max:"64TiB" unit:"bytes" doc:"Memory that the node may use, at least 128MiB. Caches and the budget for clients are derived from it; setting 4GiB or more also enlarges the store's caches. 0: the limit of the cgroup, or the memory of the system."`
 
 	ExpiryGrace time.Duration `yaml:"expiry_grace" min:"0s" max:"720h" doc:"How long retention and the expiry of sessions and idle queues are suspended for stored data after a restore, or after a start that finds the clock five minutes or more ahead of the stored time. 0s: no grace period."`
 }

@@ -42,6 +42,7 @@ type Field struct {
 	OptIn     string   // address to use if "frontends" names the plugin and no address is set; usually empty
 	Reload    bool     // whether a change takes effect on SIGHUP
 	Unlimited bool     // whether this is a limit that 0 turns off, written "unlimited"; the tag is zero:"unlimited"
+	Hidden    bool     // whether the key is internal, and so has no flag and is left out of the reference
 	Doc       string
 	Default   string // default value, in environment variable syntax
 
@@ -57,8 +58,15 @@ type Field struct {
 	fields    []Field // describes the struct's fields, if Kind is kindObject
 }
 
-// Help returns Doc followed by the allowed range, if there is one.
+// Help returns Doc followed by the allowed range, if there is one. It leaves out bounds that no sensible value reaches.
 func (f Field) Help() string {
+	huge, isAmount := map[string]int64{kindInteger: 1e6, kindSize: 1 << 40}[f.Kind]
+	if isAmount && f.max.CanInt() && f.max.Int() >= huge {
+		f.max = reflect.Value{}
+	}
+	if isAmount && !f.max.IsValid() && f.min.CanInt() && f.min.Int() <= 1 {
+		return f.Doc
+	}
 	if bounds := f.bounds(); bounds != "" {
 		return strings.TrimSpace(f.Doc + " Must be " + bounds + ".")
 	}
@@ -122,7 +130,7 @@ func describe(section string, defaults reflect.Value) ([]Field, error) {
 		f := &fields[i]
 		f.Env = envName(f.Key)
 		f.Default = f.text(defaults.FieldByIndex(f.index))
-		if f.Flag == "" && f.isFlat() && !f.secret {
+		if f.Flag == "" && f.isFlat() && !f.secret && !f.Hidden {
 			f.Flag = flagName(f.Key)
 		}
 	}
@@ -200,6 +208,7 @@ func (d *describer) field(sf reflect.StructField, prefix string, index []int) ([
 	f.Flag = sf.Tag.Get("flag")
 	f.Doc = sf.Tag.Get("doc")
 	f.required = sf.Tag.Get("required") == "true"
+	f.Hidden = sf.Tag.Get("hidden") == "true"
 	f.Reload = sf.Tag.Get("reload") == "true"
 	if f.OptIn = sf.Tag.Get("optin"); f.OptIn != "" && f.Address == "" {
 		return nil, errors.New("the optin tag requires an address tag")

@@ -10,7 +10,7 @@ import (
 type Policy struct {
 	PolicyName string   `yaml:"name" doc:"Identifies the policy in the cluster and in the admin API. The default is the value of match, followed by @ and apply_to if that is set."`
 	Match      string   `yaml:"match" required:"true" doc:"A name, a pattern for queues such as orders.*.eu, orders.> or orders-*, or a topic filter such as sensors/+/up or sensors/#. A lone > or # matches everything."`
-	ApplyTo    []string `yaml:"apply_to" oneof:"queues|standard|auto-created|topics|durable|non-durable|temporary" doc:"Restricts the policy to some of: queues, standard (queues that are not FIFO), auto-created (queues that were created on first use), topics (all topic subscriptions), durable or non-durable (subscriptions), temporary (queues). Empty: all of them."`
+	ApplyTo    []string `yaml:"apply_to" oneof:"all|queues|standard|auto-created|topics|durable|non-durable|temporary" doc:"Restricts the policy to some of: queues, standard (queues that are not FIFO), auto-created (queues that were created on first use), topics (all topic subscriptions), durable or non-durable (subscriptions), temporary (queues). The default is all."`
 	Queue      `yaml:",inline"`
 }
 

@@ -11,7 +11,7 @@ import (
 // Regular expressions that match the strings accepted by ParseDuration and ParseSize.
 const (
 	durationPattern = `^(\+?0|\d+d|(\d+d)?\+?((\d+\.?\d*|\.\d+)(ns|us|µs|μs|ms|s|m|h))+)$`
-	sizePattern     = `^\d+ *(KiB|MiB|GiB|TiB|kB|MB|GB|B)?$`
+	sizePattern     = `^\d+( *B?|(\.\d+)? *([KMGT]iB?|[kMG]B))$`
 )
 
 // queueSchema is the JSON Schema reference ($ref) that points to the definition of a queue's settings.

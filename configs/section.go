@@ -32,6 +32,7 @@ import (
 //	required:"true"        the zero value is an error
 //	address:"plain"        a listener address; "tls" if the listener needs the node's certificate
 //	optin:":61616"         default of an empty address, used only if "frontends" names the plugin and it has no address
+//	hidden:"true"          an internal key: it has no flag, and "config show" prints it only if it is set
 //	root:"true"            the key is at the top level instead of in the section
 //	reload:"true"          the plugin applies the key on SIGHUP; changing any other key logs a restart warning
 //

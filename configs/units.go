@@ -2,6 +2,7 @@ package configs
 
 import (
 	"fmt"
+	"math/big"
 	"strconv"
 	"strings"
 	"time"
@@ -56,6 +57,10 @@ func sizeUnits() []sizeUnit {
 		{"GiB", 1 << 30},
 		{"MiB", 1 << 20},
 		{"KiB", 1 << 10},
+		{"Ti", 1 << 40},
+		{"Gi", 1 << 30},
+		{"Mi", 1 << 20},
+		{"Ki", 1 << 10},
 		{"GB", 1e9},
 		{"MB", 1e6},
 		{"kB", 1e3},
@@ -73,7 +78,8 @@ func SizeText(n int64) string {
 	return "0"
 }
 
-// ParseSize parses a number of bytes, such as 65536, 256KiB or 1 MiB.
+// ParseSize parses a number of bytes, such as 65536, 256KiB, 1Gi or 1.5 MiB. A fraction needs a unit above bytes, and
+// is rounded down to whole bytes.
 func ParseSize(s string) (int64, error) {
 	number := s
 	scale := int64(1)
@@ -84,9 +90,21 @@ func ParseSize(s string) (int64, error) {
 			break
 		}
 	}
-	n, err := strconv.ParseInt(number, 10, 64)
-	if err == nil && n > (1<<63-1)/scale {
-		err = strconv.ErrRange
+	whole, fraction, hasPoint := strings.Cut(number, ".")
+	if hasPoint && (scale == 1 || whole == "" || fraction == "") {
+		return 0, strconv.ErrSyntax
 	}
-	return n * scale, err
+	digits, err := strconv.ParseInt(whole+fraction, 10, 64)
+	if err != nil {
+		return 0, err
+	}
+	n := new(big.Int).Mul(big.NewInt(digits), big.NewInt(scale))
+	for range fraction {
+		n.Quo(n, big.NewInt(10))
+	}
+	roundedToZero := digits != 0 && n.Sign() == 0 // 0 would turn a limit off
+	if !n.IsInt64() || roundedToZero {
+		return 0, strconv.ErrRange
+	}
+	return n.Int64(), nil
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/leasemq/broker/internal/adminapi"
 )
@@ -56,10 +57,15 @@ func addClient(cmd *cobra.Command) *client {
 	if base == "" {
 		base = adminDefault
 	}
-	cmd.PersistentFlags().StringVar(&c.base, "admin", base,
+	flags := new(pflag.FlagSet)
+	flags.StringVar(&c.base, "admin", base,
 		"`URL` of the broker's admin listener (environment: BROKER_ADMIN)")
-	cmd.Flag("admin").DefValue = c.redacted() // keep credentials out of the default shown by --help
-	c.credentials.addFlags(cmd.PersistentFlags())
+	flags.Lookup("admin").DefValue = c.redacted() // keep credentials out of the default shown by --help
+	c.credentials.addFlags(flags)
+	flags.VisitAll(func(f *pflag.Flag) {
+		f.Annotations = map[string][]string{connectionAnnotation: {}}
+		cmd.PersistentFlags().AddFlag(f)
+	})
 	return c
 }
 

@@ -99,12 +99,13 @@ func newConfigShowCommand(std streams, settings *settingFlags) *cobra.Command {
 }
 
 func showSettings(out *output, loaded *configs.Loaded, origin bool) error {
+	shown := func(f configs.Field) bool { return !f.Hidden || f.Text(loaded.Config) != f.Default }
 	if out.format == "yaml" {
 		note := func(f configs.Field) string { return loaded.Origin(f.Key) }
 		if !origin {
 			note = nil
 		}
-		return configs.Write(out.w, loaded.Config, func(configs.Field) bool { return true }, note)
+		return configs.Write(out.w, loaded.Config, shown, note)
 	}
 	t := table{header: []string{"KEY", "VALUE"}}
 	if origin {
@@ -113,6 +114,9 @@ func showSettings(out *output, loaded *configs.Loaded, origin bool) error {
 	var list []setting
 	var keys []string
 	for _, f := range loaded.Config.Fields() {
+		if !shown(f) {
+			continue
+		}
 		list = append(list, setting{f.Key, plain(f.Value(loaded.Config)), loaded.Origin(f.Key)})
 		keys = append(keys, f.Key)
 		row := []string{f.Key, f.Text(loaded.Config)}

@@ -17,6 +17,12 @@ func addDuration(cmd *cobra.Command, d *time.Duration, name, usage string) {
 	cmd.Flags().VarPF((*durationFlag)(d), name, "", usage).DefValue = "" // the usage text already states the default
 }
 
+// newDuration adds a flag whose default the help shows, and returns its value.
+func newDuration(cmd *cobra.Command, name string, d time.Duration, usage string) *time.Duration {
+	cmd.Flags().Var((*durationFlag)(&d), name, usage)
+	return &d
+}
+
 // String implements pflag.Value.
 func (d *durationFlag) String() string { return time.Duration(*d).String() }
 

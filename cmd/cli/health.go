@@ -34,7 +34,7 @@ func newHealthCommand(std streams, settings *settingFlags) *cobra.Command {
 	cmd.Flags().AddFlag(settings.flags.Lookup("config"))
 	live := cmd.Flags().Bool("live", false, "check only that the node needs no restart (/livez)")
 	primary := cmd.Flags().Bool("primary", false, "also require that the node is the primary or standalone (/primaryz)")
-	timeout := cmd.Flags().Duration("timeout", 4*time.Second, "how long to wait for the response")
+	timeout := newDuration(cmd, "timeout", 4*time.Second, "how long to wait for the response")
 	cmd.MarkFlagsMutuallyExclusive("live", "primary")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		check := adminapi.CheckReadiness

@@ -14,6 +14,22 @@ const helpWidth = 100
 // groupAnnotation is the key of a pflag annotation. Its value is the heading under which the help lists the flag.
 const groupAnnotation = "group"
 
+// connectionAnnotation marks the flags that all client commands share. Only "broker help connecting" lists them.
+const connectionAnnotation = "connection"
+
+// newConnectingTopic returns the help topic for the connection flags.
+func newConnectingTopic() *cobra.Command {
+	example := new(cobra.Command)
+	addClient(example)
+	return &cobra.Command{
+		Use:   "connecting",
+		Short: "Every command that connects to a running broker accepts these flags",
+		Long: example.PersistentFlags().FlagUsagesWrapped(helpWidth) + "\n" +
+			passwordVariable + " and " + tokenVariable + " can hold the secret itself.\n" +
+			"After 'broker init DIR', run '. DIR/admin.env' to set the variables.",
+	}
+}
+
 // printUsage prints the part of the help that follows the description.
 func printUsage(cmd *cobra.Command) error {
 	var b strings.Builder
@@ -89,10 +105,15 @@ func flagHelp(cmd *cobra.Command) string {
 			return briefFlagHelp(cmd, serveFlags(cmd)) + footer
 		}
 	}
+	connects := false
 	titles := []string{"Flags"}
 	groups := map[string]*pflag.FlagSet{"Flags": {SortFlags: true}}
 	cmd.Flags().AddFlagSet(cmd.InheritedFlags())
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		if f.Annotations[connectionAnnotation] != nil {
+			connects = true
+			return
+		}
 		title := "Flags"
 		if group := f.Annotations[groupAnnotation]; group != nil {
 			if !all {
@@ -111,6 +132,9 @@ func flagHelp(cmd *cobra.Command) string {
 		if groups[title].HasAvailableFlags() {
 			fmt.Fprintf(&b, "\n%s:\n%s", title, groups[title].FlagUsagesWrapped(helpWidth))
 		}
+	}
+	if connects {
+		b.WriteString("\nRun 'broker help connecting' for --admin URL and the login flags.\n")
 	}
 	return b.String() + footer
 }

@@ -152,9 +152,9 @@ func asPipe(stream any) *os.File {
 	return nil
 }
 
-// bytesText formats an approximate size, such as 1.5Mi.
+// bytesText formats an approximate size, such as 1.5MiB, in a form that configs.ParseSize accepts.
 func bytesText(n int64) string {
-	const units = "KMGTPE"
+	const units = "KMGT"
 	if n < 1024 {
 		return fmt.Sprint(n)
 	}
@@ -164,5 +164,5 @@ func bytesText(n int64) string {
 		v = v / 1024
 		i = i + 1
 	}
-	return fmt.Sprintf("%.1f%ci", v, units[i])
+	return fmt.Sprintf("%.1f%ciB", v, units[i])
 }

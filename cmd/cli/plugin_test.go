@@ -72,7 +72,7 @@ func TestHelpFitsOnTwoScreens(t *testing.T) {
 		}
 		wantMatches(t, text, `-c, --config FILE`, `--help-all`)
 		wantMatches(t, helpText(t, command+" --help-all", newAcme()),
-			`Storage:\n +--data`, `Plugin sqs:\n +--sqs-listen`, `Plugin acme:\n +--acme-upstream`, `\(default\s+4GiB\)`)
+			`Storage:\n +--data`, `SQS:\n +--sqs-listen`, `Plugin acme:\n +--acme-upstream`, `\(default\s+4GiB\)`)
 	}
 }
 

@@ -34,7 +34,11 @@ func newPolicyCommand(std streams) *cobra.Command {
 func policyRow(p adminapi.Policy) []string {
 	var settings []string
 	for _, f := range configs.QueueFields() {
-		if value, ok := p.Settings[f.Key]; ok {
+		if entries, ok := p.Settings[f.Key].(map[string]string); ok {
+			for _, name := range sortedKeys(entries) {
+				settings = append(settings, f.Key+"="+name+"="+entries[name])
+			}
+		} else if value, ok := p.Settings[f.Key]; ok {
 			settings = append(settings, f.Key+"="+f.Format(value))
 		}
 	}
@@ -53,7 +57,7 @@ func newPolicySetCommand(std streams, c *client) *cobra.Command {
 	addDiscardFlag(cmd)
 	match := flags.String("match", "", "`PATTERN` of the queues or topics; required for a new policy")
 	applyTo := flags.StringSlice("apply-to", nil,
-		"restrict the policy to a `LIST` of: queues, standard, auto-created, topics, durable, non-durable, temporary")
+		"all, or a `LIST` of: queues, standard, auto-created, topics, durable, non-durable, temporary")
 	order := flags.Int("order", 0,
 		"precedence: of the policies that have a setting, the one with the lowest `NUMBER` wins")
 	unset := flags.StringSlice("unset", nil,

@@ -201,7 +201,11 @@ func newQueueCreateCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "create NAME",
 		Short: "Create a queue, unless it already exists with the same settings",
-		Args:  cobra.ExactArgs(1),
+		Long:  "For each setting's details and range, see docs/reference/configuration.md#keys-of-a-queue.",
+		Example: `  broker queue create orders
+  broker queue create jobs --dead-letter-queue jobs-dead --dead-letter-max-receives 5
+  broker queue create events.fifo --content-dedup --retention 7d --max-size 1GiB`,
+		Args: cobra.ExactArgs(1),
 	}
 	out := addOutput(cmd, std.out, "name")
 	settings := adminapi.SettingsUpdate(addQueueFlags(cmd))
@@ -234,8 +238,7 @@ func newQueueSetCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "table")
 	settings := adminapi.SettingsUpdate(addQueueFlags(cmd))
 	yes := addDiscardFlag(cmd)
-	unset := cmd.Flags().StringSlice("unset", nil, "Remove the explicit value of a `SETTING`, "+
-		"so that a policy or the default applies. Repeatable or comma-separated.")
+	unset := cmd.Flags().StringSlice("unset", nil, "return a `SETTING` to its policy or default; repeatable")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		if len(*unset) > 0 {
 			settings[queuesettings.UnsetKey] = *unset

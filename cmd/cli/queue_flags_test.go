@@ -23,6 +23,9 @@ func TestEveryQueueSettingHasAFlag(t *testing.T) {
 		name := strings.NewReplacer(".", "-", "_", "-").Replace(f.Key)
 		cmd := new(cobra.Command)
 		got := addQueueFlags(cmd)
+		if cmd.Flag(name).Usage == "" {
+			t.Errorf("queueFlagHelp lacks %s", f.Key)
+		}
 		if err := cmd.ParseFlags([]string{"--" + name + "=" + text}); err != nil {
 			t.Fatal(err)
 		}

@@ -47,6 +47,7 @@ func newRootCommand(std streams, list []plugins.Plugin) *cobra.Command {
 		newSessionCommand(std), newBridgeCommand(std))
 	group(otherCommands, newVersionCommand(std))
 	root.SetCompletionCommandGroupID(otherCommands)
+	root.AddCommand(newConnectingTopic())
 	addAliases(root)
 	return root
 }
@@ -57,6 +58,10 @@ func printHelp(cmd *cobra.Command, _ []string) {
 	text := cmd.Short + ".\n\n"
 	if cmd.Long != "" {
 		text += strings.TrimRight(cmd.Long, " \t\n") + "\n\n"
+	}
+	if cmd.IsAdditionalHelpTopicCommand() {
+		fmt.Fprintln(cmd.OutOrStdout(), strings.TrimSpace(text))
+		return
 	}
 	fmt.Fprint(cmd.OutOrStdout(), text+cmd.UsageString())
 }
@@ -99,7 +104,7 @@ func needSubcommand(cmd *cobra.Command, _ []string) error {
 func commandNames(cmd *cobra.Command) []string {
 	var names []string
 	for _, c := range cmd.Commands() {
-		if !c.Hidden {
+		if !c.Hidden && !c.IsAdditionalHelpTopicCommand() {
 			names = append(names, c.Name())
 		}
 	}

@@ -1,9 +1,11 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"slices"
 	"strings"
@@ -99,16 +101,20 @@ func settingGroup(f configs.Field) string {
 		return "Logging"
 	case "queues", "policies", "topics":
 		return "Queues and topics"
+	case "amqp", "jwt", "mqtt", "sns", "sqs", "stomp":
+		return strings.ToUpper(section)
 	}
-	if f.Section != "" {
-		return "Plugin " + f.Section
+	titles := map[string]string{
+		"": "All protocols", "advisory": "Advisories", "bridge": "Bridges", "httpauth": "HTTP authentication",
+		"jsonschema": "JSON Schema", "openwire": "OpenWire", "otel": "OpenTelemetry",
 	}
-	return "All protocols"
+	return cmp.Or(titles[f.Section], "Plugin "+f.Section)
 }
 
 // settingHelp describes a key and its allowed values.
 func settingHelp(f configs.Field) string {
-	if len(f.OneOf) > 0 {
+	undescribed := func(value string) bool { return !strings.Contains(f.Doc, "'"+value+"'") }
+	if slices.ContainsFunc(f.OneOf, undescribed) {
 		return f.Help() + " One of: " + strings.Join(f.OneOf, ", ") + "."
 	}
 	return f.Help()
@@ -192,9 +198,41 @@ func (s *settingFlags) loadAndCheck(
 	loaded.Warnings = append(loaded.Warnings, s.unusedAddresses(loaded)...)
 	warn(w, loaded)
 	if err := errors.Join(err, node.Check(loaded, s.plugins)); err != nil {
-		return nil, fail(exitUsage, err)
+		return nil, fail(exitUsage, summarizeExposure(loaded, err))
 	}
 	return loaded, nil
+}
+
+// summarizeExposure replaces the refusals of several listeners with one, if the setting listen has made an unsecured
+// broker public. Someone who has begun to secure the broker still learns what each listener lacks.
+func summarizeExposure(loaded *configs.Loaded, err error) error {
+	c := loaded.Config
+	public := c.CheckExposure(net.JoinHostPort(strings.Trim(c.Listen, "[]"), "0")) != nil
+	refusals, others := splitExposure(err)
+	if !public || c.Admin.AuthRequired() || refusals < 2 {
+		return err
+	}
+	summary := fmt.Errorf("listen: %s %w without authentication; "+
+		"run 'broker init DIR' for a secure configuration, or allow open access with --dev",
+		c.Listen, configs.ErrExposed)
+	return errors.Join(others, loaded.Locate(summary))
+}
+
+// splitExposure counts the joined errors that wrap configs.ErrExposed, and returns the others.
+func splitExposure(err error) (refusals int, others error) {
+	if !errors.Is(err, configs.ErrExposed) {
+		return 0, err
+	}
+	joined, ok := err.(interface{ Unwrap() []error })
+	if !ok {
+		return 1, nil
+	}
+	for _, part := range joined.Unwrap() {
+		n, rest := splitExposure(part)
+		refusals += n
+		others = errors.Join(others, rest)
+	}
+	return refusals, others
 }
 
 // unusedAddresses returns a warning for each address that was chosen for a frontend that does not run.

@@ -245,7 +245,7 @@ func addShardChange(
 	cmd *cobra.Command, std streams, c *client, run func(context.Context, shardWaiter) error,
 ) *cobra.Command {
 	noWait := cmd.Flags().Bool("no-wait", false, "only send the request; follow the progress with 'broker shard ls'")
-	timeout := cmd.Flags().Duration("timeout", 0, "stop waiting after this long and exit with 7; 0: no limit")
+	timeout := newDuration(cmd, "timeout", 0, "stop waiting after this long and exit with 7; 0: no limit")
 	cmd.Args = cobra.ExactArgs(1)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		shard, err := parseShard(args[0])

@@ -67,7 +67,7 @@ func newStatusCommand(std streams) *cobra.Command {
 	}
 	c := addClient(cmd)
 	out := addOutput(cmd, std.out, "table")
-	timeout := cmd.Flags().Duration("timeout", 20*time.Second, "how long to wait for the responses")
+	timeout := newDuration(cmd, "timeout", 20*time.Second, "how long to wait for the responses")
 	cmd.RunE = action(func(cmd *cobra.Command, _ []string) error {
 		ctx, cancel := context.WithTimeout(cmd.Context(), *timeout)
 		defer cancel()

@@ -44,7 +44,7 @@ func newConnectionTraceCommand(std streams, c *client) *cobra.Command {
 	t.out = addOutput(cmd, std.out, "table")
 	addQueryFlag(cmd, t.query, "user", "user", "follow the clients that log in as `USER`")
 	addQueryFlag(cmd, t.query, "client-id", "client_id", "follow the clients with this client `ID`")
-	duration := cmd.Flags().Duration("duration", adminapi.DefaultTraceDuration, "how long to trace, at most 1h")
+	duration := newDuration(cmd, "duration", adminapi.DefaultTraceDuration, "how long to trace, at most 1h")
 	cmd.RunE = action(func(cmd *cobra.Command, ids []string) error {
 		switch {
 		case (len(ids) == 0) == (len(t.query) == 0):

@@ -32,19 +32,19 @@ func newQuotaCommand(std streams, c *client) *cobra.Command {
 }
 
 func quotaRow(q adminapi.Quota) []string {
-	text := func(limit *int64, format func(int64) string) string {
+	text := func(limit *adminapi.Limit, format func(int64) string) string {
 		switch {
 		case limit == nil:
 			return "default"
 		case *limit == 0:
 			return "unlimited"
 		}
-		return format(*limit)
+		return format(int64(*limit))
 	}
 	count := func(n int64) string { return strconv.FormatInt(n, 10) }
 	return []string{
 		q.Name, text(q.Connections, count), text(q.Queues, count), text(q.Subscriptions, count),
-		text((*int64)(q.RetainedSize), configs.SizeText), text(q.PublishRate, count),
+		text((*adminapi.Limit)(q.RetainedSize), configs.SizeText), text(q.PublishRate, count),
 		text(q.Fanout, count), sourceText(q.Source),
 	}
 }

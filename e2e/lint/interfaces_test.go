@@ -10,23 +10,35 @@ import (
 	"testing"
 
 	"github.com/goccy/go-yaml"
+
+	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/internal/node/pluginhost"
 )
 
-// A test of cmd/cli checks that the reference page matches the code.
 func TestConfigurationKeys(t *testing.T) {
-	_, page, _ := strings.Cut(readText(t, "../../docs/reference/configuration.md"), "<!-- The rest of this page is generated")
-	node, queue, _ := strings.Cut(page, "## Keys of a queue")
-	row := regexp.MustCompile("(?m)^\\| `([^`]+)` \\| (?:`(--[^`]+)`)?")
-	var lines []string
-	for prefix, table := range map[string]string{"": node, "queues.NAME.": queue} {
-		for _, m := range row.FindAllStringSubmatch(table, -1) {
-			lines = append(lines, prefix+m[1])
-			if m[2] != "" {
-				lines = append(lines, m[1]+" "+m[2])
-			}
+	fields := configs.Default(pluginhost.Sections(broker.Standard())...).Fields()
+	checkList(t, "configuration.txt", settingLines("", fields))
+}
+
+// settingLines lists the keys and flags of settings, and the keys of their entries.
+func settingLines(prefix string, fields []configs.Field) (lines []string) {
+	for _, f := range fields {
+		if f.Hidden {
+			continue
 		}
+		key := prefix + f.Key
+		lines = append(lines, key)
+		if f.Flag != "" {
+			lines = append(lines, key+" --"+f.Flag)
+		}
+		entry := ".NAME."
+		if f.Kind == "list" {
+			entry = "[]."
+		}
+		lines = append(lines, settingLines(key+entry, f.Children())...)
 	}
-	checkList(t, "configuration.txt", lines)
+	return lines
 }
 
 // The test of openapigen checks that the OpenAPI document is current.

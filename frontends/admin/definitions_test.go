@@ -275,7 +275,7 @@ func TestInvalidImportChangesNothingAndGivesTheLine(t *testing.T) {
 		`],"permissions":[{"name":"user:a","rules":["queue read a",|"queue raed b"|]}]`,
 		`],"quotas":[{"name":"a"},|{"name":"a"}|]`,
 		`],"quotas":[{"name":"a",|"queues":-1|}]`,
-		`],"policies":[{"name":"p","match":"a",|"apply_to":["all"]|,"settings":{"delay":"1s"}}]`,
+		`],"policies":[{"name":"p","match":"a",|"apply_to":["any"]|,"settings":{"delay":"1s"}}]`,
 		`],"policies":[{"name":"p","match":"a","settings":{|"dead_letter":{"max_receives":1}|}}]`,
 		`],"plugins":{|"other":[]|}`,
 		`],"plugins":{"sns":[{"name":"t",|"tgas":{}|}]}`,

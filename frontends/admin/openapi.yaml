@@ -2518,11 +2518,11 @@ components:
           example: 10s
           type: string
         max_message_size:
-          description: Maximum message size (default unlimited). The limit of the sender's protocol, such as 1MiB for SQS, always applies. Must be at least 1B, or unlimited. The unit is bytes, unless the value has a suffix such as KiB.
+          description: Maximum message size (default unlimited). The limit of the sender's protocol, such as 1MiB for SQS, always applies. The unit is bytes, unless the value has a suffix such as KiB.
           example: 1MiB
           type: string
         max_messages:
-          description: Maximum number of messages (default unlimited). Must be between 1 and 4611686018427387904, or unlimited.
+          description: Maximum number of messages (default unlimited).
           oneOf:
           - format: int64
             minimum: 0
@@ -2531,7 +2531,7 @@ components:
             - unlimited
             type: string
         max_size:
-          description: Maximum total size of all messages (default unlimited). Must be between 1B and 4194304TiB, or unlimited. The unit is bytes, unless the value has a suffix such as KiB.
+          description: Maximum total size of all messages (default unlimited). The unit is bytes, unless the value has a suffix such as KiB.
           example: 1MiB
           type: string
         overflow:
@@ -2687,7 +2687,7 @@ components:
           nullable: true
           type: string
         max_message_size:
-          description: Maximum message size (default unlimited). The limit of the sender's protocol, such as 1MiB for SQS, always applies. Must be at least 1B, or unlimited. The unit is bytes, unless the value has a suffix such as KiB.
+          description: Maximum message size (default unlimited). The limit of the sender's protocol, such as 1MiB for SQS, always applies. The unit is bytes, unless the value has a suffix such as KiB.
           example: 1MiB
           oneOf:
           - nullable: true
@@ -2696,7 +2696,7 @@ components:
             minimum: 0
             type: integer
         max_messages:
-          description: Maximum number of messages (default unlimited). Must be between 1 and 4611686018427387904, or unlimited.
+          description: Maximum number of messages (default unlimited).
           oneOf:
           - format: int64
             minimum: 0
@@ -2706,7 +2706,7 @@ components:
             - unlimited
             type: string
         max_size:
-          description: Maximum total size of all messages (default unlimited). Must be between 1B and 4194304TiB, or unlimited. The unit is bytes, unless the value has a suffix such as KiB.
+          description: Maximum total size of all messages (default unlimited). The unit is bytes, unless the value has a suffix such as KiB.
           example: 1MiB
           oneOf:
           - nullable: true
@@ -2815,30 +2815,50 @@ components:
           type: string
       type: object
     Quota:
-      description: A user's limits. An omitted limit is inherited, and 0 means unlimited.
+      description: A user's limits. An omitted limit is inherited, and 0 or "unlimited" turns it off.
       properties:
         connections:
-          format: int64
-          minimum: 0
           nullable: true
-          type: integer
+          oneOf:
+          - format: int64
+            minimum: 0
+            nullable: true
+            type: integer
+          - enum:
+            - unlimited
+            type: string
         fanout:
-          format: int64
-          minimum: 0
           nullable: true
-          type: integer
+          oneOf:
+          - format: int64
+            minimum: 0
+            nullable: true
+            type: integer
+          - enum:
+            - unlimited
+            type: string
         name:
           type: string
         publish_rate:
-          format: int64
-          minimum: 0
           nullable: true
-          type: integer
+          oneOf:
+          - format: int64
+            minimum: 0
+            nullable: true
+            type: integer
+          - enum:
+            - unlimited
+            type: string
         queues:
-          format: int64
-          minimum: 0
           nullable: true
-          type: integer
+          oneOf:
+          - format: int64
+            minimum: 0
+            nullable: true
+            type: integer
+          - enum:
+            - unlimited
+            type: string
         retained_size:
           description: Bytes, or a size such as 256MiB.
           nullable: true
@@ -2848,10 +2868,15 @@ components:
         source:
           $ref: "#/components/schemas/Source"
         subscriptions:
-          format: int64
-          minimum: 0
           nullable: true
-          type: integer
+          oneOf:
+          - format: int64
+            minimum: 0
+            nullable: true
+            type: integer
+          - enum:
+            - unlimited
+            type: string
       type: object
     QuotaList:
       description: A page of quotas.

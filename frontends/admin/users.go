@@ -330,20 +330,20 @@ func apiQuota(e definitions.Entry) adminapi.Quota {
 	q := definitions.Decode[definitions.Quota](e)
 	return adminapi.Quota{
 		Name:          e.Name,
-		Connections:   q.Connections,
-		Queues:        q.Queues,
-		Subscriptions: q.Subscriptions,
+		Connections:   (*adminapi.Limit)(q.Connections),
+		Queues:        (*adminapi.Limit)(q.Queues),
+		Subscriptions: (*adminapi.Limit)(q.Subscriptions),
 		RetainedSize:  (*adminapi.ByteSize)(q.RetainedSize),
-		PublishRate:   q.PublishRate,
-		Fanout:        q.Fanout,
+		PublishRate:   (*adminapi.Limit)(q.PublishRate),
+		Fanout:        (*adminapi.Limit)(q.Fanout),
 		Source:        versionedSource(e),
 	}
 }
 
 func quotaOp(q adminapi.Quota) definitions.Op {
 	return definitions.Put(definitions.KindQuota, q.Name, definitions.Quota{
-		Connections: q.Connections, Queues: q.Queues, Subscriptions: q.Subscriptions,
-		RetainedSize: (*int64)(q.RetainedSize), PublishRate: q.PublishRate, Fanout: q.Fanout,
+		Connections: (*int64)(q.Connections), Queues: (*int64)(q.Queues), Subscriptions: (*int64)(q.Subscriptions),
+		RetainedSize: (*int64)(q.RetainedSize), PublishRate: (*int64)(q.PublishRate), Fanout: (*int64)(q.Fanout),
 	})
 }
 

@@ -30,7 +30,7 @@ type Config struct {
 	MQTTPayload string `yaml:"mqtt_payload" oneof:"auto|base64" doc:"How MQTT payloads are encoded for SQS consumers. With 'auto', a payload is base64-encoded only if it is not valid SQS text. With 'base64', every payload is encoded."`
 
 	ExtraPorts []int  `yaml:"extra_ports" min:"1" max:"65535" doc:"Further ports that serve the same as sqs.listen, on the same host. Their listeners are named sqs_PORT."`
-	InitLog    string `yaml:"init_log" doc:"File in which the development image records the progress of its init scripts. In development mode, /_localstack/init reports it."`
+	InitLog    string `yaml:"init_log" hidden:"true" doc:"File in which the development image records the progress of its init scripts. In development mode, /_localstack/init reports it."`
 
 	maxBodyBytes, maxConnections int // changed only by tests
 }

@@ -1,6 +1,7 @@
 package adminapi
 
 import (
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -414,17 +415,37 @@ type AccessDecision struct {
 	Deciding []Permission `json:"deciding"`          // each has one deciding rule
 }
 
-// Quota is a user's limits. An omitted limit is inherited, and 0 means unlimited.
+// Quota is a user's limits. An omitted limit is inherited, and 0 or "unlimited" turns it off.
 type Quota struct {
 	Name          string `json:"name,omitzero"`
-	Connections   *int64 `json:"connections,omitzero" schema:"nullable: true, minimum: 0"`
-	Queues        *int64 `json:"queues,omitzero" schema:"nullable: true, minimum: 0"`
-	Subscriptions *int64 `json:"subscriptions,omitzero" schema:"nullable: true, minimum: 0"`
+	Connections   *Limit `json:"connections,omitzero" schema:"nullable: true"`
+	Queues        *Limit `json:"queues,omitzero" schema:"nullable: true"`
+	Subscriptions *Limit `json:"subscriptions,omitzero" schema:"nullable: true"`
 	// Bytes, or a size such as 256MiB.
 	RetainedSize *ByteSize `json:"retained_size,omitzero" schema:"nullable: true"`
-	PublishRate  *int64    `json:"publish_rate,omitzero" schema:"nullable: true, minimum: 0"`
-	Fanout       *int64    `json:"fanout,omitzero" schema:"nullable: true, minimum: 0"`
+	PublishRate  *Limit    `json:"publish_rate,omitzero" schema:"nullable: true"`
+	Fanout       *Limit    `json:"fanout,omitzero" schema:"nullable: true"`
 	Source       *Source   `json:"source,omitzero"`
+}
+
+// unlimitedJSON is another spelling of a limit of 0.
+const unlimitedJSON = `"unlimited"`
+
+// Limit is the maximum of a count.
+type Limit int64
+
+// UnmarshalJSON accepts a number or "unlimited".
+func (l *Limit) UnmarshalJSON(b []byte) error {
+	if string(b) == unlimitedJSON {
+		*l = 0
+		return nil
+	}
+	n, err := strconv.ParseInt(string(b), 10, 64)
+	if err != nil {
+		return errors.New("expected a whole number or " + unlimitedJSON)
+	}
+	*l = Limit(n)
+	return nil
 }
 
 // ByteSize is a number of bytes, which JSON holds as a string such as "256MiB".
@@ -435,8 +456,12 @@ func (s ByteSize) MarshalJSON() ([]byte, error) {
 	return strconv.AppendQuote(nil, configs.SizeText(int64(s))), nil
 }
 
-// UnmarshalJSON also accepts a number.
+// UnmarshalJSON also accepts a number or "unlimited".
 func (s *ByteSize) UnmarshalJSON(b []byte) error {
+	if string(b) == unlimitedJSON {
+		*s = 0
+		return nil
+	}
 	n, err := configs.ParseSize(strings.Trim(string(b), `"`))
 	*s = ByteSize(n)
 	return err

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 
@@ -16,14 +15,14 @@ const fullBodyLimit = 512 << 20
 const (
 	// memoryPerBodyByte is the ratio of the memory limit to the largest body, below fullBodyLimit and above the default size.
 	memoryPerBodyByte = 64
-	// minBufferedBodies is how many of the largest bodies the replication log and the receive buffers must hold.
-	minBufferedBodies     = 4
-	defaultReceiveBuffers = 512 << 20
+	// minBufferedBodies is how many of the largest bodies the replication log must hold.
+	minBufferedBodies = 4
+	minReceiveBuffers = 512 << 20
 )
 
-// receiveBufferBytes returns node.receive_buffers or its default.
+// receiveBufferBytes returns the total memory for large messages that are still being received.
 func receiveBufferBytes(c configs.Config) int64 {
-	return cmp.Or(c.Node.ReceiveBuffers, core.ScaleLimit(defaultReceiveBuffers, c.MaxMessageSize))
+	return core.ScaleLimit(minReceiveBuffers, c.MaxMessageSize)
 }
 
 // checkLargeMessages rejects a max_message_size above the default unless the node has the resources for it. A witness
@@ -42,7 +41,6 @@ func checkLargeMessages(c configs.Config) error {
 		}
 	}
 	need("node.memory_limit", memoryLimit(c.Node), memoryPerBodyByte)
-	need("node.receive_buffers", receiveBufferBytes(c), minBufferedBodies)
 	need("cluster.log_size", c.Cluster.LogSize, minBufferedBodies)
 	return errors.Join(errs...)
 }

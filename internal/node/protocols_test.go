@@ -47,7 +47,7 @@ func TestSettingsThatCannotTakeEffectAreRefused(t *testing.T) {
 }
 
 func TestLargeMessagesNeedResources(t *testing.T) {
-	for key, want := range map[string]string{"node.memory_limit": "6400MiB", "node.receive_buffers": "400MiB", "cluster.log_size": "400MiB"} {
+	for key, want := range map[string]string{"node.memory_limit": "6400MiB", "cluster.log_size": "400MiB"} {
 		_, err := broker.Run(t.Context(), broker.Set("max_message_size", "100MiB"), broker.Set(key, "399MiB"))
 		wantError(t, err, "100MiB needs a "+key+" of at least "+want)
 	}

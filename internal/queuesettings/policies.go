@@ -154,7 +154,7 @@ func (s *policySet) checkDeadLetter(p *policy) error {
 
 func (p *policy) appliesTo(scopes ...string) bool {
 	return len(p.ApplyTo) == 0 ||
-		slices.ContainsFunc(p.ApplyTo, func(s string) bool { return slices.Contains(scopes, s) })
+		slices.ContainsFunc(p.ApplyTo, func(s string) bool { return s == "all" || slices.Contains(scopes, s) })
 }
 
 func (p *policy) matches(q *settings.PolicyTarget, c *settings.QueueConfig) bool {

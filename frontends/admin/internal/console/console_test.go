@@ -150,7 +150,7 @@ func TestCommandsMatchCLIReference(t *testing.T) {
 		}
 		for _, m := range regexp.MustCompile(` flag: '([^']+)'`).FindAllStringSubmatch(text, -1) {
 			flags++
-			if !strings.Contains(set, " --"+m[1]+" ") {
+			if !strings.Contains(set, "`--"+m[1]+"`") {
 				t.Errorf("%s shows the flag --%s, which docs/reference/cli.md does not list for \"broker queue set\"", name, m[1])
 			}
 		}

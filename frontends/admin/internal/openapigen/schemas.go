@@ -40,6 +40,9 @@ func customSchema(t reflect.Type) *openapi3.Schema {
 		return openapi3.NewObjectSchema()
 	case reflect.TypeFor[adminapi.Duration]():
 		return openapi3.NewStringSchema().WithPattern(adminapi.DurationPattern)
+	case reflect.TypeFor[adminapi.Limit]():
+		unlimited := openapi3.NewStringSchema().WithEnum("unlimited")
+		return openapi3.NewOneOfSchema(openapi3.NewInt64Schema().WithMin(0).WithNullable(), unlimited)
 	case reflect.TypeFor[adminapi.ByteSize]():
 		return openapi3.NewOneOfSchema(openapi3.NewStringSchema(), openapi3.NewIntegerSchema())
 	case reflect.TypeFor[adminapi.RawText]():
