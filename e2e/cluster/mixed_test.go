@@ -147,9 +147,11 @@ func (m *mixedTest) run(r *rand.Rand) {
 		//   - An MQTT client reconnects before the broker notices that its old connection has closed.
 		//   - A queue is deleted while it has subscribers, or just before a client subscribes.
 		//   - The last kill has interrupted a write, which no client had been told about.
+		//   - The machine that runs the test is low on disk space.
 		expected := requested.MatchString(line) ||
 			m.kills > 0 && strings.Contains(line, "discarded the incomplete tail of the write-ahead log") ||
 			strings.Contains(line, "another connection took over the client identifier") ||
+			strings.Contains(line, "the disk is more than") ||
 			m.deletes && strings.Contains(line, "cannot receive from the subscription's queue") ||
 			m.deletes && strings.Contains(line, "filter=$queue/"+mixedTransient+" ")
 		if strings.Contains(line, "level=") && !expected {
