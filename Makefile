@@ -41,7 +41,7 @@ run: build ## build, then run a broker on ./data (add flags with ARGS='--memory'
 
 # The OpenAPI document comes first, because e2e/lint reads it.
 .PHONY: generate
-generate: ## update the OpenAPI document, the CLI and configuration references, and the lists of stable interfaces
+generate: ## update the OpenAPI document, the CLI, configuration and metrics references, and the lists of stable interfaces
 	$(GO) generate ./frontends/admin
 	$(GO) test -vet=off ./cmd/cli -run Reference -update
 	$(GO) test -vet=off ./cluster/router -run TestLink -update

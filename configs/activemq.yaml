@@ -1,4 +1,4 @@
-# A typical production setup of ActiveMQ Classic. docs/migrate/activemq.md maps activemq.xml to these settings.
+# A typical production setup of ActiveMQ Classic. docs/migrate/activemq.md shows how to convert your activemq.xml.
 node:
   memory_limit: 2GiB
 storage:

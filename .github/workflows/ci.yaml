@@ -1,5 +1,5 @@
 # Tests every push and pull request, runs the longer tests every night, and publishes a release for a version tag.
-# See "Releasing" in CONTRIBUTING.md.
+# See docs/contributing/releasing.md.
 name: ci
 on:
   push:

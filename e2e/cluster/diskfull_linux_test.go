@@ -167,7 +167,7 @@ func (tc *testCluster) sendUntilFull(l *ledger) {
 	tc.logEvent(fmt.Sprintf("the disks are full after %d messages", l.missing()))
 }
 
-// TestFullBrokersMoveToLargerDisks follows "Move to larger disks" in docs/deploy/cluster.md.
+// TestFullBrokersMoveToLargerDisks follows "Move to larger disks" in docs/operate/cluster.md.
 func TestFullBrokersMoveToLargerDisks(t *testing.T) {
 	requireSoak(t)
 	t.Parallel()

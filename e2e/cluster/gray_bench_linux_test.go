@@ -17,7 +17,7 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// Each benchmark in this file compares two measurements of one run, and ignores b.N. See CONTRIBUTING.md#benchmarks.
+// Each benchmark in this file compares two measurements of one run, and ignores b.N. See docs/contributing/benchmarks.md.
 
 const (
 	// There is no warm-up, because its sends that are still in flight would inflate the rate of a slow link.

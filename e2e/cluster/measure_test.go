@@ -20,7 +20,7 @@ import (
 	"github.com/leasemq/broker/internal/status"
 )
 
-// The tests in this file are benchmarks that need an otherwise idle machine. See CONTRIBUTING.md#benchmarks.
+// The tests in this file are benchmarks that need an otherwise idle machine. See docs/contributing/benchmarks.md.
 
 const (
 	measureClients = 64

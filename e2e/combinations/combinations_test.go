@@ -25,7 +25,7 @@ import (
 
 var update = flag.Bool("update", false, "regenerate the table of refused combinations in "+page)
 
-const page = "../../docs/build/guarantees.md"
+const page = "../../docs/reference/combinations.md"
 
 // combinations returns all sets of at most two features, all sets of the features that decide who gets a message, and
 // larger sets in which a failing message could be overtaken.

@@ -2,7 +2,7 @@
 //
 // Each scenario (scenario_test.go) sends and consumes messages through the real frontends, in one process and with fake
 // time. A reference model (model_test.go) checks every delivery. The broker must either behave as the model says, or
-// refuse the combination with a reason. The refusals are listed in docs/build/guarantees.md, which -update regenerates.
+// refuse the combination with a reason. The refusals are listed in docs/reference/combinations.md, which -update regenerates.
 //
 // To test a new protocol, write a driver and add it to the function drivers.
 package combinations

@@ -21,7 +21,7 @@ import (
 var update = flag.Bool("update", false, "rewrite the tables in "+mappingPage)
 
 const (
-	mappingPage = "../../docs/reference/message-mapping.md"
+	mappingPage = "testdata/mapping.md"
 	tablesMark  = "<!-- The rest of this page is generated: go test ./e2e/crossprotocol -run TestMapping -update -->\n"
 	binaryBody  = "\x08\x96\x01\xff"
 )

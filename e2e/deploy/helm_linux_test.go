@@ -58,6 +58,11 @@ type manifest struct {
 			Spec     podSpec
 		}
 
+		VolumeClaimTemplates []struct {
+			APIVersion string `yaml:"apiVersion"`
+			Kind       string
+		} `yaml:"volumeClaimTemplates"`
+
 		BackoffLimit int `yaml:"backoffLimit"`
 		JobTemplate  struct {
 			Spec struct{ Template struct{ Spec podSpec } }
@@ -263,6 +268,14 @@ func TestHelmChart(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// The API server adds these fields if they are missing, which Argo CD reports as drift.
+func TestHelmChartNamesTheTypeOfItsClaims(t *testing.T) {
+	claim := renderChart(t, "cluster.enabled=true")["StatefulSet/mq-leasemq"].Spec.VolumeClaimTemplates[0]
+	if claim.APIVersion != "v1" || claim.Kind != "PersistentVolumeClaim" {
+		t.Errorf("the claim template is %+v, want a v1 PersistentVolumeClaim", claim)
 	}
 }
 

@@ -48,8 +48,8 @@ func (g generatedCluster) install(backup string) {
 }
 
 func (g generatedCluster) startFrom(backup string) {
-	steps := documented(g.t, "deploy/cluster.md", "Restore a cluster", "sh")
-	g.sh(strings.NewReplacer("monday.tar", backup, "/var/lib/leasemq", "leasemq/a/data").Replace(steps[0]))
+	steps := documented(g.t, "operate/backups.md", "Restore a cluster", "sh")
+	g.sh(strings.NewReplacer("monday.tar", backup, "a/data", "leasemq/a/data").Replace(steps[0]))
 	g.start()
 	g.awaitReady()
 	g.sh(steps[1])
@@ -118,7 +118,7 @@ func (g generatedCluster) replaceNode(i int) {
 
 // regainAdminPassword loses admin.env, which holds both of the operator's credentials.
 func (g generatedCluster) regainAdminPassword() {
-	script := documented(g.t, "deploy/admin-access.md", "Regain a lost admin password", "sh")[0]
+	script := documented(g.t, "deploy/admin-access.md", "Reset the admin password", "sh")[0]
 	onMachine := `unset "${!BROKER_@}"; broker() { ip netns exec ` + g.nodes[0].namespace + ` "$LEASEMQ_BROKER" "$@"; }`
 	g.useAdminPassword(g.sh(onMachine + "\n" + script))
 }

@@ -215,7 +215,7 @@ func (d *drill) restrictUser() {
 }
 
 func (d *drill) revokeUser() {
-	d.follow("operate/messages.md", "Revoke a user", "lamp-7", "worker")
+	d.follow("deploy/authentication.md", "Revoke a user", "lamp-7", "worker")
 	d.revoke("worker consumes")
 }
 

@@ -32,17 +32,24 @@ func serveUntilCleanup(t *testing.T, listener string, server *servers.Server, er
 	return server.Addresses[listener]
 }
 
-// documentedDifferences parses the tables of a page in the docs directory whose first column is "Scenario". The result
+const differencesPage = "docs/reference/differences.md"
+
+// documentedDifferences parses the tables in a section of differencesPage whose first column is "Scenario". The result
 // maps each scenario name to the other cells of its row.
-func documentedDifferences(t *testing.T, page string) map[string][]string {
+func documentedDifferences(t *testing.T, heading string) map[string][]string {
 	t.Helper()
-	text, err := os.ReadFile("../../docs/" + page)
+	text, err := os.ReadFile("../../" + differencesPage)
 	if err != nil {
 		t.Fatal(err)
 	}
+	_, section, found := strings.Cut(string(text), "\n## "+heading+"\n")
+	if !found {
+		t.Fatalf("%s has no heading %q", differencesPage, heading)
+	}
+	section, _, _ = strings.Cut(section, "\n## ")
 	rows := map[string][]string{}
 	row := regexp.MustCompile("(?m)^\\| `([^`]+)` \\| (.+) \\|$")
-	for block := range strings.SplitSeq(string(text), "\n\n") {
+	for block := range strings.SplitSeq(section, "\n\n") {
 		if !strings.HasPrefix(block, "| Scenario |") {
 			continue
 		}

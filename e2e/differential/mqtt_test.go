@@ -34,7 +34,7 @@ func TestMosquitto(t *testing.T) {
 		return startMosquitto(t), harness.StartNode(t, "--memory").MQTT
 	}
 	listed := map[string]bool{}
-	for name, cells := range documentedDifferences(t, "migrate/mosquitto.md") {
+	for name, cells := range documentedDifferences(t, "Mosquitto") {
 		for version := range strings.SplitSeq(cells[0], ", ") {
 			listed[name+"/"+version] = true
 		}
@@ -74,7 +74,7 @@ func mqttCompare(t *testing.T, start func(*testing.T) (string, string), lines []
 		}
 	}
 	if wantDifference {
-		t.Fatal("the brokers agree: remove the scenario from docs/migrate/mosquitto.md")
+		t.Fatal("the brokers agree: remove the scenario from " + differencesPage)
 	}
 	t.Errorf("undocumented difference (-Mosquitto +LeaseMQ):\n%s", diff)
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/leasemq/broker/e2e/servers"
 )
 
-// TestSTOMP runs the scenarios in testdata/stomp.txt against three brokers and compares the results. Each migration
-// guide must list exactly the scenarios on which its broker disagrees with LeaseMQ, with both results.
+// TestSTOMP runs the scenarios in testdata/stomp.txt against three brokers and compares the results. Each section of
+// the differences page must list exactly the scenarios on which its broker disagrees with LeaseMQ, with both results.
 func TestSTOMP(t *testing.T) {
 	script, err := os.ReadFile("testdata/stomp.txt")
 	if err != nil {
@@ -46,21 +46,24 @@ func TestSTOMP(t *testing.T) {
 		}
 	}
 	_ = group.Wait() // the goroutines report their own errors
+	headings := map[string]string{"activemq": "ActiveMQ STOMP", "rabbitmq": "RabbitMQ STOMP"}
 	for i, b := range brokers[1:] {
-		page := "migrate/" + b.name + ".md"
-		documented := documentedDifferences(t, page)
+		heading := headings[b.name]
+		documented := documentedDifferences(t, heading)
 		for name, cells := range results {
 			ours, theirs := cells[0], cells[i+1]
 			if theirs == "-" || theirs == ours {
 				continue
 			}
 			if row := documented[name]; len(row) != 3 || row[0] != ours || row[1] != theirs {
-				t.Errorf("the brokers disagree; add this table row to docs/%s and fill in the reason: | `%s` | %s | %s | REASON |", page, name, ours, theirs)
+				t.Errorf("the brokers disagree; add this table row to %q in %s and fill in the reason: | `%s` | %s | %s | REASON |",
+					heading, differencesPage, name, ours, theirs)
 			}
 			delete(documented, name)
 		}
 		for name := range documented {
-			t.Errorf("docs/%s lists scenario %s as a difference between the brokers, but the test found no such difference", page, name)
+			t.Errorf("%q in %s lists scenario %s as a difference between the brokers, but the test found no such difference",
+				heading, differencesPage, name)
 		}
 	}
 }

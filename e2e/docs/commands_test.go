@@ -34,11 +34,16 @@ func TestCommandsRun(t *testing.T) {
 	tier.Integration(t)
 	for page, wants := range map[string][]string{
 		"README.md":                     {"\nhello\n"},
+		"docs/start/overview.md":        {"\n21.5\n"},
 		"docs/start/getting-started.md": {"\nhello\n", " 100 ", "\norder-42\norder-42\n", `"Body": "21.5"`, `"devices/7/up"`, "\nopen\n"},
-		"docs/build/sqs.md":             {"\nhello\n", "/000000000000/orders", "\ncharge\nrefund\n"},
+		"docs/build/sqs.md":             {"\ndone: order-1\n", "\nattempt 3 failed: bad-order\n", " bad-order ", "/000000000000/orders", "\ncharge\nrefund\n"},
 		"docs/build/sns.md":             {"\norder-42\norder-42\n", " raw ", "\norder-43\n"},
 		"docs/build/stomp.md":           {"\nhello\n"},
 		"docs/build/mqtt.md":            {"\non\n", "mqtt/lamp"},
+		"docs/build/queues.md":          {"\nhello\n", "\nurgent\nroutine\n"},
+		"docs/build/dead-letters.md":    {"\norders\n"},
+		"docs/operate/messages.md":      {"order-4711", "would move 1 message"},
+		"docs/operate/clients.md":       nil,
 		"docs/migrate/rabbitmq.md":      {"\nhello\n"},
 	} {
 		t.Run(page, func(t *testing.T) {

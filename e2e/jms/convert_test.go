@@ -53,7 +53,7 @@ func TestActiveMQExamplesConvert(t *testing.T) {
 }
 
 // TestConversionBehavesLikeActiveMQ runs JMS programs on ActiveMQ with one of its example files, and on LeaseMQ with the
-// converted file. It leaves out the programs that the migration guide lists as different, unless a setting removes the difference.
+// converted file. It leaves out the programs that the differences page lists as different, unless a setting removes the difference.
 func TestConversionBehavesLikeActiveMQ(t *testing.T) {
 	conformanceOnly(t)
 	dir, different := activeMQExamples(t), documentedPrograms(t)

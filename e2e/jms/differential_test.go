@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-const migrationGuide = "../../docs/migrate/activemq.md"
+const differencesPage = "../../docs/reference/differences.md"
 
 // defaultSeeds is the range of random programs that run unless LEASEMQ_JMS_SEEDS names another, such as "7-7".
 const defaultSeeds = "1-200"
@@ -38,7 +38,7 @@ func (o outcome) String() string {
 
 // TestSameAsActiveMQ runs the same JMS programs against ActiveMQ and LeaseMQ.
 //
-// The migration guide must list exactly those programs in testdata/programs.txt whose results differ, with both results.
+// The differences page must list exactly those programs in testdata/programs.txt whose results differ, with both results.
 // Random programs must have the same outcome at every step, apart from the differences in that list.
 func TestSameAsActiveMQ(t *testing.T) {
 	conformanceOnly(t)
@@ -48,7 +48,7 @@ func TestSameAsActiveMQ(t *testing.T) {
 	documented := documentedPrograms(t)
 	for _, d := range knownDifferences {
 		if _, ok := documented[d.name]; !ok {
-			t.Errorf("random programs may differ as in the program %q, which the migration guide does not list", d.name)
+			t.Errorf("random programs may differ as in the program %q, which the differences page does not list", d.name)
 		}
 	}
 	for _, p := range fixed {
@@ -57,12 +57,12 @@ func TestSameAsActiveMQ(t *testing.T) {
 			continue
 		}
 		if cells := fmt.Sprintf("`%s` | `%s`", ours, theirs); documented[p.name] != cells {
-			t.Errorf("the brokers disagree; fix LeaseMQ, or add this row to %s: | `%s` | %s | REASON |", migrationGuide, p.name, cells)
+			t.Errorf("the brokers disagree; fix LeaseMQ, or add this row to %s: | `%s` | %s | REASON |", differencesPage, p.name, cells)
 		}
 		delete(documented, p.name)
 	}
 	for name := range documented {
-		t.Errorf("%s lists the program %q as a difference, but the test found none", migrationGuide, name)
+		t.Errorf("%s lists the program %q as a difference, but the test found none", differencesPage, name)
 	}
 
 	compared, total, ended := 0, 0, map[string]int{}
@@ -143,9 +143,9 @@ func runProgramsWith(t *testing.T, java javaProgram, programs []*program, class 
 	}
 }
 
-// documentedPrograms returns the cells with both brokers' results, for each program in the migration guide's table.
+// documentedPrograms returns the cells with both brokers' results, for each program in the differences page's table.
 func documentedPrograms(t *testing.T) map[string]string {
-	text, err := os.ReadFile(migrationGuide)
+	text, err := os.ReadFile(differencesPage)
 	if err != nil {
 		t.Fatal(err)
 	}

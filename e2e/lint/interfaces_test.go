@@ -4,6 +4,8 @@ import (
 	"go/ast"
 	"go/token"
 	"go/types"
+	"os"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -100,15 +102,16 @@ func TestRESTRoutes(t *testing.T) {
 // are listed without their prefix. Package e2e/compat checks full names, types and labels on a running broker.
 func TestMetricNames(t *testing.T) {
 	word := regexp.MustCompile(`^[a-z][a-z0-9_]*[a-z0-9]$`)
-	var lines []string
+	var lines, rows []string
 	eachSource(t, func(folder string, f *ast.File) {
 		if !slices.ContainsFunc(f.Imports, func(i *ast.ImportSpec) bool { return strings.HasSuffix(i.Path.Value, `/prometheus"`) }) {
 			return
 		}
 		ast.Inspect(f, func(n ast.Node) bool {
-			words, declared := metricWords(n, word)
+			words, help := metricWords(n, word)
 			switch {
-			case declared:
+			case help != "":
+				rows = append(rows, metricRow(folder, words[0], words[1:], help))
 				lines = append(lines, folder+" "+words[0]+"{"+strings.Join(words[1:], ",")+"}")
 			case len(words) > 0: // passed to a helper function, or shared by several metrics
 				lines = append(lines, folder+" labels {"+strings.Join(words, ",")+"}")
@@ -117,11 +120,42 @@ func TestMetricNames(t *testing.T) {
 		})
 	})
 	checkList(t, "metrics.txt", lines)
+	checkMetricsPage(t, rows)
 }
 
-// metricWords returns the name and labels of a metric if n declares one, that is, if it is a call or a literal with a
-// name and one help sentence. If n is only a list of labels, metricWords returns them and false.
-func metricWords(n ast.Node, word *regexp.Regexp) (words []string, declared bool) {
+// metricRow returns a metric's row in the reference page, with the prefix that the broker gives to a plugin's metrics.
+func metricRow(folder, name string, labels []string, help string) string {
+	if !strings.HasPrefix(name, "broker_") {
+		name = "broker_" + path.Base(folder) + "_" + name
+	}
+	if len(labels) > 0 {
+		name += "{" + strings.Join(labels, ",") + "}"
+	}
+	return "| `" + name + "` | " + help + " |\n"
+}
+
+// checkMetricsPage compares the rows with the table that ends the reference page. With -update, it rewrites the table.
+func checkMetricsPage(t *testing.T, rows []string) {
+	const file = "../../docs/reference/metrics.md"
+	const header = "| Metric | Description |\n| --- | --- |\n"
+	page := readText(t, file)
+	introduction, _, _ := strings.Cut(page, header)
+	slices.Sort(rows)
+	want := introduction + header + strings.Join(slices.Compact(rows), "")
+	if page == want {
+		return
+	}
+	if !*update {
+		t.Fatal("docs/reference/metrics.md is out of date; run make generate")
+	}
+	if err := os.WriteFile(file, []byte(want), 0o644); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// metricWords returns the name, labels and help text of a metric if n declares one, that is, if it is a call or a
+// literal with a name and one help sentence. If n is only a list of labels, metricWords returns them without help.
+func metricWords(n ast.Node, word *regexp.Regexp) (words []string, help string) {
 	const maxLabels = 3 // longer lists of words have other purposes
 	var parts []ast.Expr
 	labels := false
@@ -153,13 +187,19 @@ func metricWords(n ast.Node, word *regexp.Regexp) (words []string, declared bool
 			text := strings.Trim(part.Value, `"`)
 			if part.Kind == token.STRING && word.MatchString(text) {
 				words = append(words, text)
-			} else if strings.HasSuffix(text, ".") {
+			} else if part.Kind == token.STRING {
+				help += text
+			}
+			if strings.HasSuffix(text, ".") {
 				sentences++
 			}
 		}
 	}
-	if declared = sentences == 1 && len(words) > 0; declared || labels && len(words) <= maxLabels {
-		return words, declared
+	if sentences == 1 && len(words) > 0 {
+		return words, help
 	}
-	return nil, false
+	if labels && len(words) <= maxLabels {
+		return words, ""
+	}
+	return nil, ""
 }

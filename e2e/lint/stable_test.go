@@ -74,7 +74,15 @@ func moduleAPI(t *testing.T) *goAPI {
 		}
 	}
 	a.promiseMentioned(readText(t, "../../docs/advanced/embedding.md") + readText(t, "../../docs/advanced/plugins.md"))
+	a.promiseListed(readText(t, "testdata/go-stable.txt"))
 	return a
+}
+
+// promiseListed keeps the names in the list stable, whether or not a guide still mentions them.
+func (a *goAPI) promiseListed(list string) {
+	for _, m := range regexp.MustCompile(`(?m)^broker/?(\S*) (\w+)\.?(\w*)`).FindAllStringSubmatch(list, -1) {
+		a.promise(symbol{path.Clean(m[1]), m[2], m[3]})
+	}
 }
 
 // promise makes the eligible symbols stable, together with the names that a caller needs in order to use them.

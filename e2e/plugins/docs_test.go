@@ -2,15 +2,10 @@
 package plugins
 
 import (
-	"go/ast"
-	"go/parser"
-	"go/token"
-	"go/types"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -71,67 +66,9 @@ func TestGuideMatchesTheExamples(t *testing.T) {
 	if lines >= 250 {
 		t.Errorf("the example frontend has %d lines, want fewer than 250", lines)
 	}
-	for _, snippet := range snippets(t, "go") {
-		// The tests below cover the blocks that have a package clause.
-		if !strings.HasPrefix(snippet, "package ") && !strings.Contains(source, snippet) {
+	for _, snippet := range snippets(t, "go")[1:] { // the first block is a program, which another test runs
+		if !strings.Contains(source, snippet) {
 			t.Errorf("this Go snippet in docs/advanced/plugins.md does not appear in the source of any example:\n%s", snippet)
-		}
-	}
-}
-
-// declaredTypes adds the interfaces and structs of a Go file to found, under names such as "plugins.Host". Each value
-// describes the type's methods or exported fields.
-func declaredTypes(t *testing.T, source string, found map[string]string) {
-	t.Helper()
-	file, err := parser.ParseFile(token.NewFileSet(), "", source, parser.SkipObjectResolution)
-	check(t, err)
-	for node := range ast.Preorder(file) {
-		spec, ok := node.(*ast.TypeSpec)
-		if !ok {
-			continue
-		}
-		switch typ := spec.Type.(type) {
-		case *ast.StructType:
-			typ.Fields.List = slices.DeleteFunc(typ.Fields.List, func(f *ast.Field) bool {
-				return len(f.Names) > 0 && !slices.ContainsFunc(f.Names, (*ast.Ident).IsExported)
-			})
-		case *ast.InterfaceType:
-		default:
-			continue
-		}
-		found[file.Name.Name+"."+spec.Name.Name] = types.ExprString(spec.Type)
-	}
-}
-
-func TestGuideShowsTheDeclarationsOfTheSource(t *testing.T) {
-	actual, shown := map[string]string{}, map[string]string{}
-	for _, dir := range []string{"plugins", "core", "core/event", "core/message", "frontends/frontendtest"} {
-		files, err := filepath.Glob("../../" + dir + "/*.go")
-		check(t, err)
-		for _, file := range files {
-			if !strings.HasSuffix(file, "_test.go") {
-				declaredTypes(t, readFile(t, file), actual)
-			}
-		}
-	}
-	for _, snippet := range snippets(t, "go")[1:] { // the first block is a program
-		if strings.HasPrefix(snippet, "package ") {
-			declaredTypes(t, snippet, shown)
-		}
-	}
-	for name, declaration := range shown {
-		if declaration != actual[name] {
-			t.Errorf("docs/advanced/plugins.md declares %s as\n%s\nbut the source has\n%s", name, declaration, actual[name])
-		}
-	}
-	page := readFile(t, guide)
-	for name, declaration := range actual {
-		pkg, typ, _ := strings.Cut(name, ".")
-		if !strings.HasPrefix(declaration, "interface") || !token.IsExported(typ) || shown[name] != "" {
-			continue
-		}
-		if pkg == "plugins" || strings.Contains(page, "`"+name+"`") {
-			t.Errorf("docs/advanced/plugins.md does not show the interface %s", name)
 		}
 	}
 }

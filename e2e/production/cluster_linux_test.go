@@ -28,7 +28,7 @@ import (
 
 const (
 	memoryLimit       = 1 << 30
-	storageCacheLimit = memoryLimit / 8 // see docs/reference/limits.md
+	storageCacheLimit = memoryLimit / 8
 	fsyncDelay        = 2 * time.Millisecond
 	roundTrip         = 2 * time.Millisecond // between two nodes
 	metricsPort       = ":9326"

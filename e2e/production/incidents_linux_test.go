@@ -48,7 +48,7 @@ func (w *week) backup() error {
 	return errors.Join(err, awaitDelivery(l, want), l.takeViolations())
 }
 
-// rollingRestart follows docs/deploy/cluster.md.
+// rollingRestart follows docs/operate/upgrades.md.
 func (w *week) rollingRestart() (err error) {
 	primary, standby := w.cluster.roles()
 	for _, n := range []*node{w.cluster.nodes[2], standby, primary} {

@@ -1,56 +1,53 @@
 package sqs
 
-// docRegressions returns the rows of docs/reference/sqs.md that list known bugs in other SQS implementations. The
+// docRegressions lists known bugs in other SQS implementations, with the tests that rule them out here. The
 // comments in testdata/regressions.txt refer to these rows by number.
 func docRegressions() []docRow {
-	regression := func(feature, elasticMQ string, tests ...string) docRow {
-		return docRow{feature, "yes", elasticMQ, "", tests}
+	regression := func(feature string, tests ...string) docRow {
+		return docRow{feature: feature, tests: tests}
 	}
-	rows := []docRow{
-		regression("1. `__type` names the error, not Sender or Receiver", reported, "error/*"),
-		regression("2. every error has `x-amzn-query-error`", reported, "error/*"),
-		regression("3. empty maps and MD5s are left out", reported, "regression/empty MessageAttributes leave no digest"),
-		regression("4. the MD5 of an attribute covers its full type name, such as String.uuid", reported, "regression/digest of a type with a label", "TestDigestsMatchAWS"),
-		regression("5. MD5OfMessageSystemAttributes is returned", reported, "action/SendMessage"),
-		regression("6. both protocols work on one port; each request selects JSON or Query", unknown, "TestProtocolsShareAConnection"),
-		regression("7. Query error codes appear in `x-amzn-query-error`", unknown, "error/unknown queue"),
-		regression("8. MD5OfMessageAttributes is returned", unknown, "action/SendMessage", "action/ReceiveMessage"),
-		regression("9. an unknown action is 400 InvalidAction", reported, "error/unknown action"),
-		regression("10. GetQueueUrl of an unknown queue is an error", reported, "regression/GetQueueUrl of a missing queue"),
-		regression("11. NextToken only if MaxResults was given", unknown, "action/ListQueues in pages"),
-		regression("12. URLs begin with the Host header, or a fixed base", reported, "url/Host header", "url/fixed base"),
-		regression("13. returned URLs are reachable, over TLS too", unknown, "url/Host header", "TestQueueURLUsesHTTPSOverTLS"),
-		regression("14. any path and host are accepted", unknown, "url/other host", "url/context path"),
-		regression("15. concurrent receives never get the same group", unknown, "TestGroupHasOneReceiverAtATime"),
-		regression("16. a FIFO group with an in-flight message stays blocked when another message is sent", unknown, "transcript regressions"),
-		regression("17. an in-flight message blocks later messages of its FIFO group", unknown, "transcript regressions"),
-		regression("18. a delayed message does not hold up its group", unknown, "transcript regressions"),
-		regression("19. deduplication can be scoped to each message group", unknown, "transcript regressions"),
-		regression("20. duplicates are detected even after the original message is deleted", reported, "feature/deduplication for 5 min"),
-		regression("21. a move to the dead-letter queue unlocks the group", unknown, "transcript regressions"),
-		regression("22. a malformed receipt handle returns ReceiptHandleIsInvalid", reported, "error/malformed handle/*"),
-		regression("23. a delete after the timeout succeeds", unknown, "feature/delete after expiry"),
-		regression("24. the queue's visibility timeout applies unless the request overrides it", unknown, "transcript regressions"),
-		regression("25. a huge timeout is rejected before it can overflow", unknown, "limit/VisibilityTimeout of a receive/*", "transcript regressions"),
-		regression("26. an expired visibility timeout wakes a long poll", unknown, "regression/expired message wakes a poll", "transcript longpoll"),
-		regression("27. a message that has reached maxReceiveCount is dead-lettered by the next receive", unknown, "transcript dead_letter", "transcript regressions"),
-		regression("28. a move task without DestinationArn returns each message to its source queue", unknown, "action/StartMessageMoveTask"),
-		regression("29. a bad RedrivePolicy is refused", unknown, "regression/unreadable RedrivePolicy", "limit/maxReceiveCount/*"),
-		regression("30. deleted dead letters stay deleted over a restart", reported, "TestRestartPreservesState"),
-		regression("31. a long poll does not block other requests", unknown, "TestLongPollsDoNotBlockOtherRequests"),
-		regression("32. idle long polls cost no CPU (measured in `e2e`)", unknown, "TestLongPollsDoNotBlockOtherRequests"),
-		regression("33. a delayed message wakes a long poll when due", reported, "regression/delayed message wakes a poll", "transcript longpoll"),
-		regression("34. a long poll returns as soon as one message is available", unknown, "transcript regressions"),
-		regression("35. retention counts from the send", unknown, "feature/retention"),
-		regression("36. CreateQueue is idempotent, Terraform finds no drift", reported, "regression/created again with equal attributes", "TestProvisioningIsIdempotent"),
-		regression("37. 1 MiB messages and fair queues", reported, "limit/body/*", "transcript regressions"),
-		regression("38. queues, messages and deletes are durable", reported, "TestRestartPreservesState"),
-		regression("39. large FIFO backlogs work with many consumers; queues can be deleted while in use", reported, "TestLargeGroupBacklogIsNotScanned", "TestQueueRecreationUnderLoad"),
-		{"40. HTTPS, peek, access keys, deduplication cleared at purge", "HTTPS and keys, no peek", reported, "yes", []string{"TestQueueURLUsesHTTPSOverTLS", "transcript peek", "TestSignatureVerification", "feature/purge clears deduplication"}},
+	return []docRow{
+		regression("1. `__type` names the error, not Sender or Receiver", "error/*"),
+		regression("2. every error has `x-amzn-query-error`", "error/*"),
+		regression("3. empty maps and MD5s are left out", "regression/empty MessageAttributes leave no digest"),
+		regression("4. the MD5 of an attribute covers its full type name, such as String.uuid", "regression/digest of a type with a label", "TestDigestsMatchAWS"),
+		regression("5. MD5OfMessageSystemAttributes is returned", "action/SendMessage"),
+		regression("6. both protocols work on one port; each request selects JSON or Query", "TestProtocolsShareAConnection"),
+		regression("7. Query error codes appear in `x-amzn-query-error`", "error/unknown queue"),
+		regression("8. MD5OfMessageAttributes is returned", "action/SendMessage", "action/ReceiveMessage"),
+		regression("9. an unknown action is 400 InvalidAction", "error/unknown action"),
+		regression("10. GetQueueUrl of an unknown queue is an error", "regression/GetQueueUrl of a missing queue"),
+		regression("11. NextToken only if MaxResults was given", "action/ListQueues in pages"),
+		regression("12. URLs begin with the Host header, or a fixed base", "url/Host header", "url/fixed base"),
+		regression("13. returned URLs are reachable, over TLS too", "url/Host header", "TestQueueURLUsesHTTPSOverTLS"),
+		regression("14. any path and host are accepted", "url/other host", "url/context path"),
+		regression("15. concurrent receives never get the same group", "TestGroupHasOneReceiverAtATime"),
+		regression("16. a FIFO group with an in-flight message stays blocked when another message is sent", "transcript regressions"),
+		regression("17. an in-flight message blocks later messages of its FIFO group", "transcript regressions"),
+		regression("18. a delayed message does not hold up its group", "transcript regressions"),
+		regression("19. deduplication can be scoped to each message group", "transcript regressions"),
+		regression("20. duplicates are detected even after the original message is deleted", "feature/deduplication for 5 min"),
+		regression("21. a move to the dead-letter queue unlocks the group", "transcript regressions"),
+		regression("22. a malformed receipt handle returns ReceiptHandleIsInvalid", "error/malformed handle/*"),
+		regression("23. a delete after the timeout succeeds", "feature/delete after expiry"),
+		regression("24. the queue's visibility timeout applies unless the request overrides it", "transcript regressions"),
+		regression("25. a huge timeout is rejected before it can overflow", "limit/VisibilityTimeout of a receive/*", "transcript regressions"),
+		regression("26. an expired visibility timeout wakes a long poll", "regression/expired message wakes a poll", "transcript longpoll"),
+		regression("27. a message that has reached maxReceiveCount is dead-lettered by the next receive", "transcript dead_letter", "transcript regressions"),
+		regression("28. a move task without DestinationArn returns each message to its source queue", "action/StartMessageMoveTask"),
+		regression("29. a bad RedrivePolicy is refused", "regression/unreadable RedrivePolicy", "limit/maxReceiveCount/*"),
+		regression("30. deleted dead letters stay deleted over a restart", "TestRestartPreservesState"),
+		regression("31. a long poll does not block other requests", "TestLongPollsDoNotBlockOtherRequests"),
+		regression("32. idle long polls cost no CPU (measured in `e2e`)", "TestLongPollsDoNotBlockOtherRequests"),
+		regression("33. a delayed message wakes a long poll when due", "regression/delayed message wakes a poll", "transcript longpoll"),
+		regression("34. a long poll returns as soon as one message is available", "transcript regressions"),
+		regression("35. retention counts from the send", "feature/retention"),
+		regression("36. CreateQueue is idempotent, Terraform finds no drift", "regression/created again with equal attributes", "TestProvisioningIsIdempotent"),
+		regression("37. 1 MiB messages and fair queues", "limit/body/*", "transcript regressions"),
+		regression("38. queues, messages and deletes are durable", "TestRestartPreservesState"),
+		regression("39. large FIFO backlogs work with many consumers; queues can be deleted while in use", "TestLargeGroupBacklogIsNotScanned", "TestQueueRecreationUnderLoad"),
+		regression("40. HTTPS, peek, access keys, deduplication cleared at purge", "TestQueueURLUsesHTTPSOverTLS", "transcript peek", "TestSignatureVerification", "feature/purge clears deduplication"),
 	}
-	rows[11].aws, rows[12].aws, rows[13].aws = "AWS hosts only", "AWS hosts only", "AWS hosts only"
-	rows[17].aws, rows[31].aws, rows[38].aws = "sources disagree", unknown, unknown
-	return rows
 }
 
 // docDifferences returns the deliberate differences from AWS, with reasons.
@@ -92,6 +89,6 @@ const docTail = `
 - Multiple accounts, or separate queues for each [region](../build/sqs.md#regions).
 - Preserving deduplication IDs across a purge.
 
-The migration guide lists the [deliberate differences from AWS](../migrate/sqs.md#differences).
+See also the [deliberate differences from AWS](differences.md#amazon-sqs).
 See [guarantees.md](../build/guarantees.md) for the delivery guarantees and the settings that weaken them.
 `

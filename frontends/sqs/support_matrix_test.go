@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
-var update = flag.Bool("update", false, "write docs/reference/sqs.md and the list in docs/migrate/sqs.md")
+var update = flag.Bool("update", false, "write docs/reference/sqs.md and the list in docs/reference/differences.md")
 
 // docRow is a row of the support table in docs/reference/sqs.md. The feature is shown as supported only if all of the
 // row's tests pass. A test is named in one of three ways:
@@ -22,9 +22,9 @@ var update = flag.Bool("update", false, "write docs/reference/sqs.md and the lis
 //   - "transcript NAME"
 //   - the name of a test function
 type docRow struct {
-	feature, aws, elasticMQ string
-	ours                    string // text of the LeaseMQ column; empty means "yes"
-	tests                   []string
+	feature, aws string
+	ours         string // what LeaseMQ does; empty means the same as AWS
+	tests        []string
 }
 
 type docSection struct {
@@ -32,11 +32,8 @@ type docSection struct {
 	rows         []docRow
 }
 
-// Text that appears in many table cells of docs/reference/sqs.md.
-const (
-	unknown  = "not documented"
-	reported = "bug reported"
-)
+// unknown marks behavior that AWS does not document.
+const unknown = "not documented"
 
 // docTests returns the test functions, by name, that a docRow can list as evidence that a feature works.
 func docTests() map[string]func(*testing.T) {
@@ -70,14 +67,19 @@ func docTests() map[string]func(*testing.T) {
 }
 
 // TestReferencePage regenerates docs/reference/sqs.md from the test results, and fails if the checked-in file differs.
-// It does the same for the list of differences in the migration guide.
+// It does the same for the list of differences in docs/reference/differences.md.
 func TestReferencePage(t *testing.T) {
 	tier.NoRace(t)
 	startServerDate()
 	d := &docWriter{t: t, tests: docTests(), cases: rawCases()}
 	checkGenerated(t, "../../docs/reference/sqs.md", d.page())
+	for _, r := range docRegressions() {
+		for _, name := range r.tests {
+			d.run(name)
+		}
+	}
 
-	const guide = "../../docs/migrate/sqs.md"
+	const guide = "../../docs/reference/differences.md"
 	const begin, end = "<!-- begin generated: go test ./frontends/sqs -run Reference -update -->\n\n", "\n<!-- end generated -->"
 	text, err := os.ReadFile(guide)
 	if err != nil {
@@ -125,9 +127,9 @@ func (d *docWriter) page() string {
 		if s.intro != "" {
 			d.b.WriteString(s.intro + "\n\n")
 		}
-		d.b.WriteString("| Feature | AWS | ElasticMQ | LeaseMQ | Tests |\n| --- | --- | --- | --- | --- |\n")
+		d.b.WriteString("| Feature | In LeaseMQ |\n| --- | --- |\n")
 		for _, r := range s.rows {
-			fmt.Fprintf(&d.b, "| %s | %s | %s | %s | %s |\n", cell(r.feature), cell(r.aws), cell(r.elasticMQ), cell(d.ours(r)), "`"+cell(strings.Join(r.tests, "`, `"))+"`")
+			fmt.Fprintf(&d.b, "| %s | %s |\n", cell(r.feature), cell(d.behavior(r)))
 		}
 	}
 	d.b.WriteString(docTail)
@@ -143,10 +145,22 @@ func (d *docWriter) differences() string {
 	return b.String()
 }
 
+// behavior runs the tests of a row and describes what LeaseMQ does, followed by what AWS does if that differs.
+func (d *docWriter) behavior(r docRow) string {
+	ours := d.ours(r)
+	switch {
+	case ours == r.aws || r.aws == unknown || r.aws == "not applicable":
+		return ours
+	case ours == "yes" && r.ours == "":
+		return r.aws
+	}
+	return ours + " (AWS: " + r.aws + ")"
+}
+
 // cell escapes s for a Markdown table.
 func cell(s string) string { return strings.ReplaceAll(s, "|", `\|`) }
 
-// ours runs the tests for one row of the SQS support table and returns the text for the row's LeaseMQ column.
+// ours runs the tests for one row of the SQS support table and returns what LeaseMQ does.
 func (d *docWriter) ours(r docRow) string {
 	passed := true
 	for _, name := range r.tests {
@@ -189,7 +203,7 @@ func (d *docWriter) run(name string) bool {
 	return found && passed
 }
 
-// docs/reference/sqs.md must have a row for every action, attribute and error. Its list of bugs in other SQS
+// docs/reference/sqs.md must have a row for every action, attribute and error. The list of bugs in other SQS
 // implementations must be numbered consistently.
 func TestReferencePageIsComplete(t *testing.T) {
 	rows := map[string]bool{}
@@ -199,8 +213,8 @@ func TestReferencePageIsComplete(t *testing.T) {
 				t.Errorf("section %s has duplicate row %s", s.title, r.feature)
 			}
 			rows[s.title+r.feature], rows[r.feature] = true, true
-			if len(r.tests) == 0 || r.aws == "" || r.elasticMQ == "" {
-				t.Errorf("row %q lacks its tests, its AWS column or its ElasticMQ column", r.feature)
+			if len(r.tests) == 0 || r.aws == "" {
+				t.Errorf("row %q lacks its tests or the behavior of AWS", r.feature)
 			}
 		}
 	}

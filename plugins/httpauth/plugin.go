@@ -1,5 +1,5 @@
 // Package httpauth authenticates clients by sending their credentials to an HTTP service. If the service fails, logins
-// are refused. See docs/deploy/authentication.md for the request and response formats.
+// are refused. See docs/deploy/authentication.md#http-service for the request and response formats.
 package httpauth
 
 import (

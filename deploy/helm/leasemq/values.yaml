@@ -1,4 +1,4 @@
-# docs/deploy/kubernetes.md in the LeaseMQ repository explains these values.
+# docs/deploy/kubernetes.md in the LeaseMQ repository shows how to install and operate the chart.
 
 # Replaces the name of the StatefulSet and the Service, from which all other names are derived.
 fullnameOverride: ""
@@ -103,6 +103,7 @@ networkPolicy:
   metricsFrom: [{ namespaceSelector: {} }]
 
 persistence:
+  # An upgrade alone cannot change the size. Follow docs/deploy/kubernetes.md#enlarge-resize-the-volumes.
   size: 20Gi
   storageClass: "" # empty selects the default class
   # For a standalone broker: a PersistentVolumeClaim to use instead of a new one.

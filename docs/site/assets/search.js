@@ -24,8 +24,14 @@ const synonyms = new Map(
   ].flatMap((group) => group.map((word) => [stemmer(word), stemmer(group[0])])),
 );
 
-// These pages are for contributors, or list tests. They rank below the guides.
-const background = /^(adr\/|source\/|(architecture|testing|mqtt-conformance)\.)/;
+// A query with one of these spellings looks up a name, such as storage.sync, max_size, --data or SendMessage.
+const namePattern = /\w[._/]\w|--\w|[a-z]{2}[A-Z][a-z]/;
+
+// pageWeight ranks the guides above the reference, unless the query looks up a name.
+function pageWeight(url, query) {
+  const isReference = /^(reference|source)\//.test(url);
+  return isReference && !namePattern.test(query) ? 0.6 : 1;
+}
 
 export const wordPattern = /([\p{L}\p{N}]+)/gu;
 
@@ -111,19 +117,19 @@ export function createSearch(pages) {
 
   // Only a word that almost no section contains is completed or corrected.
   const isRare = (term) => index.search(term, { tokenize: (t) => [t], processTerm: (t) => t }).length < 2;
-  const options = {
+  const options = (query) => ({
     boost: { heading: 2.2, page: 0.7, labels: 0.6 },
     // The section that other pages link to is usually the main one on its subject.
     boostDocument(id) {
       const { url } = sections[id];
-      return background.test(url) ? 0.4 : 1 + 0.3 * Math.log1p(links.get(url) ?? 0);
+      return pageWeight(url, query) * (1 + 0.3 * Math.log1p(links.get(url) ?? 0));
     },
     prefix: isRare,
     fuzzy: (term) => isRare(term) && 0.25,
-  };
+  });
   return (query) =>
     index
-      .search(query, options)
+      .search(query, options(query))
       .slice(0, 60)
       .map(({ id, terms, score }) => ({ ...sections[id], terms, score: score * phraseBoost(sections[id], phraseOf(query)) }))
       .sort((a, b) => b.score - a.score)

@@ -8,12 +8,12 @@ import { chromium } from "playwright-core";
 // Each row has a section, text that it must contain, and queries that must list it among the first three results.
 const answers = [
   ["deploy/cluster.html#what-happens-in-a-failover", /standby takes over/, "What happens in a failover?", "failover"],
-  ["reference/compatibility.html#upgrade", /backup/, "How do I upgrade?", "upgrade", "upgrading", "upgarde"],
+  ["operate/upgrades.html", /backup/, "How do I upgrade?", "upgrade", "upgrading", "upgarde"],
   ["deploy/tls.html#renew-a-certificate", /reload/, "Renew a certificate?", "How do I renew a certificate?", "certificate renewal", "renew cert"],
   ["operate/troubleshooting.html#a-client-or-device-keeps-disconnecting", /client ID/, "Why does a device keep disconnecting?", "device disconnects"],
   ["reference/names.html#virtual-hosts", /no virtual hosts/, "Are there virtual hosts?", "virtual hosts", "vhost"],
   ["reference/limits.html#message-size", /16 MiB/, "How large can a message be?", "message size", "maximum message size", "max_message_size"],
-  ["operate/messages.html#retention", /four days/, "How long are messages kept?", "retention", "message retention"],
+  ["build/queues.html#retention", /four days/, "How long are messages kept?", "retention", "message retention"],
   ["operate/messages.html#find-who-is-flooding-a-queue", /largest producers/, "Who is flooding this queue?", "flooding"],
   ["reference/defaults.html#ports-to-open", /7946/, "Which ports must I open?", "ports", "firewall"],
   ["build/dead-letters.html#schedule-or-delay-a-message", /retention/, "Can I schedule a message for next week?", "schedule message", "delayed messages"],

@@ -125,7 +125,9 @@ spec:
         {{- include "leasemq.volumes" . | nindent 8 }}
   {{- if not .Values.persistence.existingClaim }}
   volumeClaimTemplates:
-    - metadata: { name: data }
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata: { name: data }
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.persistence.storageClass }}
