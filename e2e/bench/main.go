@@ -6,7 +6,7 @@
 // The "growth" command (growth.go) measures capacity, and how costs grow with the stored state.
 // The "startup" command (startup.go) compares the startup time and idle memory with those of ElasticMQ.
 //
-// See docs/reference/performance.md for usage.
+// See docs/contributing/benchmarks.md and docs/reference/performance.md for usage.
 package main
 
 import (

@@ -65,7 +65,8 @@ func TestRelativeLinksResolve(t *testing.T) {
 func TestPagesMentionedInSourcesExist(t *testing.T) {
 	targets, checked := findTargets(t), 0
 	mention := regexp.MustCompile(`docs/[\w/-]+\.md(#[\w-]+)?`)
-	for _, file := range append(findFiles(t, ".go"), findFiles(t, ".yaml")...) {
+	sources := append(findFiles(t, ".go"), findFiles(t, ".yaml")...)
+	for _, file := range append(sources, "docs/site/assets/keywords.js") {
 		for _, target := range mention.FindAllString(readFile(t, file), -1) {
 			targets.verify(t, file, target)
 			checked++

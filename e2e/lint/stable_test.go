@@ -59,7 +59,7 @@ func newGoAPI(t *testing.T, fsys fs.FS) *goAPI {
 	}
 }
 
-// moduleAPI applies the rules of docs/reference/compatibility.md to this module.
+// moduleAPI finds the stable names of this module; see docs/contributing/changing-the-code.md#change-a-format.
 func moduleAPI(t *testing.T) *goAPI {
 	a := newGoAPI(t, os.DirFS("../.."))
 	eachSource(t, func(folder string, _ *ast.File) { a.load(folder) })

@@ -1,47 +1,115 @@
 // Indexes the sections of all pages, and ranks them for a query.
 import MiniSearch from "minisearch/index.js";
 import { stemmer } from "stemmer/index.js";
+import { keywords } from "./keywords.js";
 
 const stopWords = new Set(
-  `a am an and any are as at be by can could did do does for from has have how i if in into is it its me must my need of on or
-  our s should so t that the their there this to up was we what when where which who why will with would you your`.split(/\s+/),
+  `a about actually after also am an and any are as at be been being but by can could did do does doesn don each even
+  for from get gets getting give got happen happens has have how i if in into is isn it its just know like make me
+  must my need of on or our please possible really s should so some still t tell than that the their them there they
+  this though to up use using via want was we what when where which while why with won work would you your`.split(/\s+/),
 );
 
-// Each word is indexed as the first one of its group.
-const synonyms = new Map(
-  [
-    ["large", "big", "largest", "biggest"],
-    ["max", "maximum"],
-    ["keep", "kept"],
-    ["lose", "lost", "loss"],
-    ["certificate", "cert"],
-    ["configuration", "config"],
-    ["authentication", "auth"],
-    ["deploy", "setup"],
-    ["tls", "ssl"],
-    ["kubernetes", "k8s"],
-    ["postgresql", "postgres"],
-  ].flatMap((group) => group.map((word) => [stemmer(word), stemmer(group[0])])),
-);
+// Each word or phrase is indexed as the first word of its group.
+const synonymGroups = `
+  acknowledge, ack
+  address, ip
+  alert, alarm
+  all, everything
+  anonymous, unauthenticated
+  authentication, auth
+  aws, amazon
+  backlog, piling up, pile up, lag
+  backup, back up
+  body, payload
+  certificate, cert, x509
+  changelog, release notes
+  cli, command line
+  configuration, config
+  console, ui, gui, web interface
+  corrupt, damage
+  consumer, worker
+  datacenter, data center, data centers
+  deduplication, dedup, dedupe
+  delete, remove
+  depth, queue length, message count
+  disable, turn off, switch off
+  disconnect, kick
+  dlq, dead letter, dead letters
+  dotnet, csharp
+  downgrade, roll back, go back
+  duplicate, twice
+  enable, turn on
+  environment, env
+  expire, expiry, expiration
+  failover, fail over
+  fail, failure, die, dies, died
+  fanout, fan out, broadcast
+  forgotten, forgot
+  go, golang
+  ha, high availability, highly available
+  hostname, host name
+  javascript, nodejs, node.js, js, typescript
+  keep, kept
+  kubernetes, k8s, eks, gke, openshift
+  large, big, largest, biggest, larger, bigger, huge
+  login, log in, sign in
+  lose, lost, loss
+  machine, computer
+  macos, mac
+  max, maximum
+  memory, ram, oom, oomkilled
+  missing, disappear, vanish
+  openapi, swagger
+  other, another
+  peek, browse, inspect, view, look at
+  permission, acl, authorization, access control
+  postgresql, postgres
+  primary, leader, master
+  raise, increase
+  redrive, reprocess
+  retry, redeliver, redelivery, requeue
+  role, rbac
+  send, sent
+  setup, set up
+  several, multiple, multi
+  standby, slave, replica
+  subscription, subscriber
+  tenant, tenancy, multitenancy
+  tls, ssl
+  ttl, time to live
+  tutorial, quickstart, quick start, getting started, get started, hello world
+  unsupported, not supported, not implemented
+  variable, var
+  websocket, ws, wss`
+  .trim()
+  .split(/\n\s*/)
+  .map((line) => line.split(", "));
+
+const joinWords = (phrase) => phrase.replace(/[ .-]/g, "");
+const synonyms = new Map(synonymGroups.flatMap((group) => group.map((s) => [stemmer(joinWords(s)), stemmer(group[0])])));
+const phrases = synonymGroups.flat().filter((s) => s !== joinWords(s));
+const phrasePattern = phrases.join("|").replace(/[ .]/g, "[ .-]");
 
 // A query with one of these spellings looks up a name, such as storage.sync, max_size, --data or SendMessage.
 const namePattern = /\w[._/]\w|--\w|[a-z]{2}[A-Z][a-z]/;
 
 // pageWeight ranks the guides above the reference, unless the query looks up a name.
 function pageWeight(url, query) {
-  const isReference = /^(reference|source)\//.test(url);
-  return isReference && !namePattern.test(query) ? 0.6 : 1;
+  const isReference = /^(reference|source|operate\/runbook)\b/.test(url);
+  return isReference && !namePattern.test(query) ? 0.75 : 1;
 }
 
-export const wordPattern = /([\p{L}\p{N}]+)/gu;
+// A phrase that has a synonym counts as one word.
+export const wordPattern = new RegExp(`(\\b(?:${phrasePattern})\\b|\\d+|[\\p{L}\\p{N}]+)`, "giu");
 
 // tokenize returns the words of a text. It also returns each compound name as a whole, so that max_message_size,
 // --max-message-size and queues.jobs.max_message_size match each other better than they match the three words.
 function tokenize(text) {
-  text = text.replace(/\b(back up|fail over|set up|log in)\b/gi, (verb) => verb.replace(" ", ""));
+  const words = text.replace(/\B\.net\b|\bc#/gi, "dotnet").match(wordPattern) ?? [];
   const compounds = text.match(/\b[a-z0-9]+([_-][a-z0-9]+)+/gi) ?? [];
   const keys = text.match(/\b\w+(\.\w+)+/g) ?? [];
-  return [...(text.match(wordPattern) ?? []), ...compounds.map((name) => name.replaceAll("-", "_")), ...keys];
+  return [...words, ...compounds.map((name) => name.replaceAll("-", "_")), ...keys];
 }
 
 const knownTerms = new Map();
@@ -49,7 +117,7 @@ const knownTerms = new Map();
 // toTerm returns the form in which a word is indexed, or null for a stop word.
 export function toTerm(word) {
   if (!knownTerms.has(word)) {
-    const stem = stemmer(word);
+    const stem = stemmer(joinWords(word));
     knownTerms.set(word, stopWords.has(word.toLowerCase()) ? null : (synonyms.get(stem) ?? stem));
   }
   return knownTerms.get(word);
@@ -73,66 +141,80 @@ function splitPage({ url, title, html }) {
   return sections;
 }
 
-// bestPassage returns the first passage that contains the most terms.
-function bestPassage(passages, terms) {
-  const counts = passages.map((passage) => {
-    const present = new Set(tokenize(passage).map(toTerm));
-    return terms.filter((term) => present.has(term)).length;
-  });
-  return passages[counts.indexOf(Math.max(...counts))] ?? "";
+const termsOf = (text) => tokenize(text).map(toTerm).filter(Boolean);
+const keywordsOf = (url) => keywords[`docs/${url.replace(".html", ".md")}`] ?? "";
+const sum = (numbers) => numbers.reduce((a, b) => a + b, 0);
+const pairsOf = (terms) => terms.slice(1).map((term, i) => `${terms[i]} ${term}`);
+
+// share returns the fraction of the wanted items, by weight, that are present.
+function share(wanted, present, weight = () => 1) {
+  const found = wanted.filter((item) => present.includes(item));
+  return sum(found.map(weight)) / sum(wanted.map(weight)) || 0;
 }
 
-const phraseOf = (text) => ` ${tokenize(text).map(toTerm).filter(Boolean).join(" ")} `;
-
-// phraseBoost favors a section that has the query's words next to each other, most of all as its heading or as a label.
-function phraseBoost({ heading, labels, passages }, phrase) {
-  const isName = (text) => phraseOf(text) === phrase;
-  if (!phrase.trim().includes(" ")) {
-    return [heading, ...labels].some(isName) ? 1.1 : 1;
-  }
-  if ([heading, ...labels].some(isName)) {
-    return 3;
-  }
-  if (phraseOf(heading).includes(phrase)) {
-    return 2;
-  }
-  return passages.some((passage) => phraseOf(passage).includes(phrase)) ? 1.5 : 1;
+// assess finds a section's best passage. Its boost favors a section that has the query's terms in one passage, that has
+// them next to each other, and whose heading says little else.
+function assess({ url, page, heading, passages }, terms, rarity) {
+  const title = termsOf(`${page} ${heading} ${keywordsOf(url)}`);
+  const texts = passages.map(termsOf);
+  const shares = texts.map((text) => share(terms, text, rarity));
+  const together = Math.max(0, ...texts.map((text) => share(terms, [...title, ...text], rarity)));
+  const adjacent = share(pairsOf(terms), [title, ...texts].flatMap(pairsOf));
+  const onTopic = share(termsOf(heading), terms, rarity);
+  return {
+    passage: passages[shares.indexOf(Math.max(...shares))] ?? "",
+    boost: 1 + together + 0.4 * adjacent + 0.4 * onTopic,
+  };
 }
 
-// countLinks returns the number of pages that link to each URL.
-function countLinks(pages) {
-  const counts = new Map();
-  for (const url of pages.flatMap(({ html }) => [...new Set(html.match(/(?<=href="\/)[^"]+/g))])) {
-    counts.set(url, (counts.get(url) ?? 0) + 1);
+// linkTexts returns the texts of the links to each URL. They describe a section in other words than its own.
+function linkTexts(pages) {
+  const texts = new Map();
+  for (const [, url, text] of pages.flatMap(({ html }) => [...html.matchAll(/href="\/([^"]+)">([^<]+)/g)])) {
+    texts.set(url, (texts.get(url) ?? new Set()).add(text));
   }
-  return counts;
+  return texts;
 }
 
 // createSearch returns a function that finds the best sections for a query.
 export function createSearch(pages) {
   const sections = pages.flatMap(splitPage);
-  const links = countLinks(pages);
-  const index = new MiniSearch({ fields: ["heading", "page", "labels", "passages"], tokenize, processTerm: toTerm });
-  index.addAll(sections.map((section, id) => ({ id, ...section })));
+  const links = linkTexts(pages);
 
-  // Only a word that almost no section contains is completed or corrected.
-  const isRare = (term) => index.search(term, { tokenize: (t) => [t], processTerm: (t) => t }).length < 2;
-  const options = (query) => ({
-    boost: { heading: 2.2, page: 0.7, labels: 0.6 },
-    // The section that other pages link to is usually the main one on its subject.
-    boostDocument(id) {
-      const { url } = sections[id];
-      return pageWeight(url, query) * (1 + 0.3 * Math.log1p(links.get(url) ?? 0));
-    },
-    prefix: isRare,
-    fuzzy: (term) => isRare(term) && 0.25,
+  // Titles are repeated in a single field. In a field of their own, even common words would count as rare.
+  const index = new MiniSearch({ fields: ["text"], tokenize, processTerm: toTerm });
+  const sectionCounts = new Map();
+  sections.forEach(({ url, page, heading, labels, passages }, id) => {
+    const titles = `${heading}\n`.repeat(4) + `${page}\n${keywordsOf(url)}\n`.repeat(2);
+    const text = [titles, ...labels, ...passages, ...(links.get(url) ?? [])].join("\n");
+    index.add({ id, text });
+    new Set(termsOf(text)).forEach((term) => sectionCounts.set(term, (sectionCounts.get(term) ?? 0) + 1));
   });
+  const rarity = (term) => Math.log(sections.length / (sectionCounts.get(term) ?? 1));
+
+  // Only a word that no section contains is completed or corrected.
+  const isUnknown = (term) => !sectionCounts.has(term);
+  const options = {
+    bm25: { k: 1.6, b: 0.55, d: 0 },
+    prefix: isUnknown,
+    fuzzy: (term) => isUnknown(term) && term.length > 4 && 0.25,
+  };
+
+  function rank(query, { id, terms, queryTerms, score }) {
+    const section = sections[id];
+    const { passage, boost } = assess(section, [...new Set([...termsOf(query), ...terms])], rarity);
+    // MiniSearch multiplies by the number of matched terms, which lets common words outweigh the one that matters.
+    const relevance = score / queryTerms.length;
+    // The section that other pages link to is usually the main one on its subject.
+    const popularity = 1 + 0.1 * Math.log1p(links.get(section.url)?.size ?? 0);
+    return { ...section, terms, passage, score: relevance * boost * popularity * pageWeight(section.url, query) };
+  }
+
   return (query) =>
     index
-      .search(query, options(query))
-      .slice(0, 60)
-      .map(({ id, terms, score }) => ({ ...sections[id], terms, score: score * phraseBoost(sections[id], phraseOf(query)) }))
+      .search(query, options)
+      .slice(0, 80)
+      .map((match) => rank(query, match))
       .sort((a, b) => b.score - a.score)
-      .slice(0, 20)
-      .map((result) => ({ ...result, passage: bestPassage(result.passages, result.terms) }));
+      .slice(0, 20);
 }

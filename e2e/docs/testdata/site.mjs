@@ -19,6 +19,12 @@ const answers = [
   ["build/dead-letters.html#schedule-or-delay-a-message", /retention/, "Can I schedule a message for next week?", "schedule message", "delayed messages"],
   ["deploy/admin-access.html#single-sign-on-and-ldap", /OpenID Connect/, "Can the console use LDAP or single sign-on?", "LDAP", "SSO", "OIDC"],
   ["deploy/checklist.html", /backup/, "What must I check before production?", "production", "checklist"],
+  ["deploy/admin-access.html#reset-the-admin-password", /--generate/, "reset admin password", "I forgot my password"],
+  ["deploy/checklist.html#hardware-requirements", /1 GiB/, "hardware requirements"],
+  ["operate/messages.html#empty-purge-a-queue", /queue purge/, "How do I empty a queue?"],
+  ["build/queues.html#message-priorities", /--priority/, "Can I have message priorities?", "Do urgent messages jump the line?"],
+  ["operate/messages.html#redrive-dead-letters", /queue redrive/, "move messages back from the DLQ"],
+  ["start/questions.html#can-i-replay-messages-as-in-kafka", /^No/, "Can I replay old messages?"],
   ["reference/configuration.html#storage", /storage\.sync_interval/, "storage.sync_interval", "--storage-sync-interval", "sync_interval"],
 ];
 
@@ -58,7 +64,7 @@ function sectionText() {
   return text;
 }
 
-await page.goto("adr/0001-expire-messages-in-batches.html"); // search must also work from a subfolder
+await page.goto("contributing/adr/0001-expire-messages-in-batches.html"); // search must also work from a subfolder
 for (const [section, answer, ...queries] of answers) {
   let found;
   for (const query of queries) {
@@ -76,6 +82,7 @@ for (const [section, answer, ...queries] of answers) {
 }
 assert.deepEqual(await search("qqqqzzzz"), []);
 
+await page.goto("reference/limits.html"); // the sidebar expands only the current group
 await link("Ports, sizes and defaults").click();
 await page.waitForURL("reference/defaults.html");
 await screenshot("table");
@@ -87,10 +94,15 @@ failures.push(...violations.map((v) => `${v.help}: ${v.nodes[0].html}`));
 await page.keyboard.press("Enter");
 await page.waitForURL(url + best);
 
-await page.goto("contributing/architecture.html");
-await page.waitForFunction(() => !document.querySelector(".mermaid:not(:has(> svg))"));
-assert.equal(await page.getByText("Syntax error").count(), 0);
-await page.locator(".mermaid > svg").first().scrollIntoViewIfNeeded();
+await search("diagram"); // loads searchPages
+const illustrated = await page.evaluate(() => window.searchPages.filter((p) => p.html.includes('class="mermaid"')).map((p) => p.url));
+assert.ok(illustrated.includes("start/overview.html"));
+for (const path of ["contributing/architecture.html", ...illustrated]) {
+  await page.goto(path);
+  await page.waitForFunction(() => !document.querySelector(".mermaid:not(:has(> svg))"));
+  assert.equal(await page.getByText("Syntax error").count(), 0, path);
+  await page.locator(".mermaid > svg .node").first().scrollIntoViewIfNeeded();
+}
 await screenshot("diagram");
 
 await page.goto("advanced/plugins.html");
