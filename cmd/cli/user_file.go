@@ -26,7 +26,7 @@ const maxPasswordBytes = 1 << 10
 const noUsersComment = "# One NAME:HASH line per user. Without such a line, this file admits nobody.\n"
 
 // clusterFileNote explains the effect of editing a password file.
-const clusterFileNote = "a standalone broker applies the edit at once; " +
+const clusterFileNote = "a standalone broker applies the edit within seconds; " +
 	"in a cluster, it has no effect until you run 'broker definitions apply -c CONFIG'"
 
 // usersFile is the password file that the "user" commands work on instead of a running broker.

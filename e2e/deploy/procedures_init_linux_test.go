@@ -120,5 +120,5 @@ func (g generatedCluster) replaceNode(i int) {
 func (g generatedCluster) regainAdminPassword() {
 	script := documented(g.t, "deploy/admin-access.md", "Reset the admin password", "sh")[0]
 	onMachine := `unset "${!BROKER_@}"; broker() { ip netns exec ` + g.nodes[0].namespace + ` "$LEASEMQ_BROKER" "$@"; }`
-	g.useAdminPassword(g.sh(onMachine + "\n" + script))
+	g.useAdminPassword(g.sh(onMachine + "\ncd leasemq\n" + script))
 }
