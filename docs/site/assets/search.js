@@ -13,18 +13,20 @@ const stopWords = new Set(
 // Each word or phrase is indexed as the first word of its group.
 const synonymGroups = `
   acknowledge, ack
+  alias, aliases
   address, ip
   alert, alarm
   all, everything
   anonymous, unauthenticated
   authentication, auth
   aws, amazon
-  backlog, piling up, pile up, lag
-  backup, back up
+  backlog, piling up, pile up, lag, falling behind, falls behind
+  backup, back up, snapshot
   body, payload
   certificate, cert, x509
   changelog, release notes
   cli, command line
+  compare, comparison, versus, vs
   configuration, config
   console, ui, gui, web interface
   corrupt, damage
@@ -51,16 +53,19 @@ const synonymGroups = `
   hostname, host name
   javascript, nodejs, node.js, js, typescript
   keep, kept
+  keepalive, keep alive
   kubernetes, k8s, eks, gke, openshift
   large, big, largest, biggest, larger, bigger, huge
+  leak, compromised, stolen
   login, log in, sign in
   lose, lost, loss
   machine, computer
   macos, mac
-  max, maximum
+  max, maximum, longest, highest
   memory, ram, oom, oomkilled
   missing, disappear, vanish
   openapi, swagger
+  number, how many
   other, another
   peek, browse, inspect, view, look at
   permission, acl, authorization, access control
@@ -68,6 +73,7 @@ const synonymGroups = `
   primary, leader, master
   raise, increase
   redrive, reprocess
+  restart, reboot
   retry, redeliver, redelivery, requeue
   role, rbac
   send, sent
@@ -79,6 +85,7 @@ const synonymGroups = `
   tls, ssl
   ttl, time to live
   tutorial, quickstart, quick start, getting started, get started, hello world
+  unacknowledged, unacked
   unsupported, not supported, not implemented
   variable, var
   websocket, ws, wss`
@@ -100,6 +107,19 @@ function pageWeight(url, query) {
   return isReference && !namePattern.test(query) ? 0.75 : 1;
 }
 
+const subjectPattern = /\b(sqs|sns|mqtt|stomp|amqp|jms|activemq|rabbitmq|mosquitto|elasticmq|localstack|kubernetes|docker|bridge|shard|plugin)/gi;
+const subjectsOf = (text) => termsOf(text.match(subjectPattern)?.join(" ") ?? "");
+
+// subjectWeight favors a section about the protocol or product that the query names. If the query does not name it,
+// the general guides come first.
+function subjectWeight({ url, page, heading }, terms) {
+  const subjects = subjectsOf(`${page} ${heading}`);
+  if (subjects.some((subject) => terms.includes(subject))) {
+    return 1.2;
+  }
+  return /^(advanced|migrate|deploy\/kubernetes)\b/.test(url) ? 0.8 : 1;
+}
+
 // A phrase that has a synonym counts as one word.
 export const wordPattern = new RegExp(`(\\b(?:${phrasePattern})\\b|\\d+|[\\p{L}\\p{N}]+)`, "giu");
 
@@ -110,6 +130,12 @@ function tokenize(text) {
   const compounds = text.match(/\b[a-z0-9]+([_-][a-z0-9]+)+/gi) ?? [];
   const keys = text.match(/\b\w+(\.\w+)+/g) ?? [];
   return [...words, ...compounds.map((name) => name.replaceAll("-", "_")), ...keys];
+}
+
+// splitNames returns the words inside a text's names, so that "no primary" finds LeaseMQNoPrimary.
+function splitNames(text) {
+  const names = text.replace(/\b\w+MQ|LocalStack|OpenWire|WebSocket|JavaScript/g, "").match(/\b\w+[a-z][A-Z][a-z]\w*/g) ?? [];
+  return names.map((name) => name.replace(/(?=[A-Z][a-z])/g, " ")).join("\n");
 }
 
 const knownTerms = new Map();
@@ -127,6 +153,7 @@ const textOf = (element) => element.textContent.replace(/\s+/g, " ").trim();
 
 // splitPage returns a page's sections. A passage is a paragraph, a code block, a list item or a table row.
 // A label is bold text, or the first cell of a row, which is where a reference defines a key or a metric.
+// A code block is labeled with its language.
 function splitPage({ url, title, html }) {
   const sections = [{ url, page: "", heading: title, passages: [], labels: [] }];
   for (const block of new DOMParser().parseFromString(html, "text/html").body.children) {
@@ -136,6 +163,7 @@ function splitPage({ url, title, html }) {
       const passages = block.matches("table, ul, ol") ? block.querySelectorAll("tr, :scope > li") : [block];
       sections.at(-1).passages.push(...Array.from(passages, textOf));
       sections.at(-1).labels.push(...Array.from(block.querySelectorAll("strong, td:first-child"), textOf));
+      sections.at(-1).labels.push(...Array.from(block.querySelectorAll("code[data-lang]"), (code) => `${code.dataset.lang} example`));
     }
   }
   return sections;
@@ -163,7 +191,7 @@ function assess({ url, page, heading, passages }, terms, rarity) {
   const onTopic = share(termsOf(heading), terms, rarity);
   return {
     passage: passages[shares.indexOf(Math.max(...shares))] ?? "",
-    boost: 1 + together + 0.4 * adjacent + 0.4 * onTopic,
+    boost: 1 + 1.5 * together ** 2 + 0.4 * adjacent + 0.4 * onTopic,
   };
 }
 
@@ -186,7 +214,8 @@ export function createSearch(pages) {
   const sectionCounts = new Map();
   sections.forEach(({ url, page, heading, labels, passages }, id) => {
     const titles = `${heading}\n`.repeat(4) + `${page}\n${keywordsOf(url)}\n`.repeat(2);
-    const text = [titles, ...labels, ...passages, ...(links.get(url) ?? [])].join("\n");
+    const content = [titles, ...labels, ...passages, ...(links.get(url) ?? [])].join("\n");
+    const text = `${content}\n${splitNames(content)}`;
     index.add({ id, text });
     new Set(termsOf(text)).forEach((term) => sectionCounts.set(term, (sectionCounts.get(term) ?? 0) + 1));
   });
@@ -207,7 +236,8 @@ export function createSearch(pages) {
     const relevance = score / queryTerms.length;
     // The section that other pages link to is usually the main one on its subject.
     const popularity = 1 + 0.1 * Math.log1p(links.get(section.url)?.size ?? 0);
-    return { ...section, terms, passage, score: relevance * boost * popularity * pageWeight(section.url, query) };
+    const weight = pageWeight(section.url, query) * subjectWeight(section, terms);
+    return { ...section, terms, passage, score: relevance * boost * popularity * weight };
   }
 
   return (query) =>

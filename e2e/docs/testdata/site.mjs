@@ -25,6 +25,9 @@ const answers = [
   ["build/queues.html#message-priorities", /--priority/, "Can I have message priorities?", "Do urgent messages jump the line?"],
   ["operate/messages.html#redrive-dead-letters", /queue redrive/, "move messages back from the DLQ"],
   ["start/questions.html#can-i-replay-messages-as-in-kafka", /^No/, "Can I replay old messages?"],
+  ["build/queues.html#filter-messages-with-a-selector", /BETWEEN/, "jms selector syntax"],
+  ["deploy/docker.html#keep-data-when-the-container-restarts", /volume/, "queues disappear when the container restarts"],
+  ["operate/runbook.html#leasemqnoprimary", /cluster status/, "cluster has no leader"],
   ["reference/configuration.html#storage", /storage\.sync_interval/, "storage.sync_interval", "--storage-sync-interval", "sync_interval"],
 ];
 
@@ -115,6 +118,8 @@ await page.emulateMedia({ colorScheme: "dark" });
 await page.goto("operate/console.html");
 assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 390);
 await screenshot("phone");
+await page.goto("reference/configuration.html");
+assert.ok(await page.locator("table").evaluateAll((all) => all.every((t) => t.scrollWidth <= t.clientWidth)), "a table is too wide");
 
 await browser.close();
 assert.deepEqual(failures, []);
