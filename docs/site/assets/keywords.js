@@ -14,7 +14,7 @@ export const keywords = {
   "docs/build/guarantees.md#durability": "power cut, outage, persistence, lose messages, flush",
   "docs/build/mqtt.md": "IoT, sensors, Paho, ESP32, Arduino, versions",
   "docs/build/mqtt.md#client-ids-and-keep-alive": "duplicate client ID, takeover, ping timeout",
-  "docs/build/mqtt.md#keep-messages-for-offline-devices": "clean session false, persistent session",
+  "docs/build/mqtt.md#keep-messages-for-offline-devices": "clean session false, persistent session, subscriber, published",
   "docs/build/mqtt.md#quality-of-service": "QoS 0, QoS 1, QoS 2",
   "docs/build/mqtt.md#shared-subscriptions": "consumer group, round robin",
   "docs/build/mqtt.md#will-messages": "LWT, testament",
