@@ -23,11 +23,11 @@ jobs:
     # The tests use Debian's packages. They need root to mount file systems and to create network namespaces.
     # Podman needs the host's cgroups, and overlay mounts need a /tmp that is not itself on an overlay.
     container:
-      image: golang:1.26-bookworm
+      image: docker.io/library/golang:1.26-bookworm
       options: --privileged --init --cgroupns host --shm-size 1g
       volumes: ["/dev:/dev", /tmp]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
@@ -44,17 +44,17 @@ jobs:
     permissions:
       contents: read
     container:
-      image: golang:1.26-bookworm
+      image: docker.io/library/golang:1.26-bookworm
       options: --privileged --init --cgroupns host --shm-size 1g
       volumes: ["/dev:/dev", /tmp]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # RabbitMQ 4, MySQL 8 and OpenTofu come from conda-forge.
       - if: matrix.target == 'conformance'
-        uses: mamba-org/setup-micromamba@v3
+        uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         with:
           init-shell: none
       - run: make ${{ matrix.target }}
@@ -66,10 +66,10 @@ jobs:
     permissions:
       contents: read
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
         with:
           persist-credentials: false
-      - uses: actions/setup-go@v6
+      - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
         with:
           go-version-file: go.mod
           cache: false
@@ -86,31 +86,31 @@ jobs:
     outputs:
       latest: ${{ steps.version.outputs.latest }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
         with:
           persist-credentials: false
           fetch-depth: 0
+      - run: .ci/release-check-pins
       - name: Compare the tag with the other releases
         id: version
         run: |
           latest=$(.ci/release-is-latest "$GITHUB_REF_NAME")
           echo "latest=$latest" >>"$GITHUB_OUTPUT"
-      - uses: actions/setup-go@v6
+      - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
         with:
           go-version-file: go.mod
           cache: false
-      - uses: anchore/sbom-action/download-syft@v0
-        with:
-          syft-version: v1.44.0
+      # Go's checksum database verifies this version. Syft's own action runs an installer from a branch.
+      - run: go install -ldflags '-X main.version=1.44.0' github.com/anchore/syft/cmd/syft@v1.44.0
       - run: make release RELEASE_VERSION="${GITHUB_REF_NAME#v}"
       - run: .ci/release-assets "$GITHUB_REF_NAME" "$GITHUB_REPOSITORY" dist
-      - uses: actions/upload-artifact@v7
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: release
           path: dist/assets
           if-no-files-found: error
       - run: make docs
-      - uses: actions/upload-pages-artifact@v5
+      - uses: actions/upload-pages-artifact@fc324d3547104276b827a68afc52ff2a11cc49c9 # v5.0.0
         with:
           path: bin/docs
           retention-days: 30
@@ -128,16 +128,17 @@ jobs:
       dev-image: ${{ steps.images.outputs.dev-image }}
       chart: ${{ steps.chart.outputs.chart }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v8
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           name: release
           path: dist
       # The broker is cross-compiled, but the development image runs apt and pip on its own architecture.
-      - uses: docker/setup-qemu-action@v4
+      - uses: docker/setup-qemu-action@96fe6ef7f33517b61c61be40b68a1882f3264fb8 # v4.2.0
         with:
+          image: docker.io/tonistiigi/binfmt:latest
           platforms: arm64
           cache-image: false
       - name: Log in to the registry
@@ -148,16 +149,20 @@ jobs:
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
       - name: Push the images
         id: images
+        env:
+          BUILDER_IMAGE: docker.io/moby/buildkit:buildx-stable-1
+          SCANNER_IMAGE: docker.io/docker/buildkit-syft-scanner:stable-1
         run: |
           push() { # OUTPUT NAME [BUILD FLAG...]
-            docker buildx build --file deploy/Dockerfile --platform linux/amd64,linux/arm64 --sbom=true --push \
+            docker buildx build --file deploy/Dockerfile --platform linux/amd64,linux/arm64 --push \
+              --attest "type=sbom,generator=$SCANNER_IMAGE" \
               --build-arg VERSION="$GITHUB_REF_NAME" --build-arg REVISION="$(git rev-parse HEAD)" \
               --label org.opencontainers.image.source="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
               --metadata-file "$RUNNER_TEMP/$1.json" --tag "$2:${GITHUB_REF_NAME#v}" "${@:3}" .
             digest=$(jq --exit-status --raw-output '."containerimage.digest"' "$RUNNER_TEMP/$1.json")
             echo "$1=$2@$digest" >>"$GITHUB_OUTPUT"
           }
-          docker buildx create --use
+          docker buildx create --use --driver docker-container --driver-opt "image=$BUILDER_IMAGE"
           push image "ghcr.io/${GITHUB_REPOSITORY,,}"
           push dev-image "ghcr.io/${GITHUB_REPOSITORY,,}-dev" --target dev
       - name: Push the chart
@@ -181,11 +186,11 @@ jobs:
       DEV_IMAGE: ${{ needs.push.outputs.dev-image }}
       CHART: ${{ needs.push.outputs.chart }}
     steps:
-      - uses: actions/download-artifact@v8
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           name: release
-      # This action has no tag v4.
-      - uses: sigstore/cosign-installer@v4.1.2
+      # This action contains the checksum of its default version of cosign.
+      - uses: sigstore/cosign-installer@6f9f17788090df1f26f669e9d70d6ae9567deba6 # v4.1.2
       - name: Log in to the registry
         env:
           TOKEN: ${{ github.token }}
@@ -208,7 +213,7 @@ jobs:
           for artifact in "$IMAGE" "$DEV_IMAGE"; do
             docker buildx imagetools create --tag "${artifact%@*}:latest" "$artifact"
           done
-      - uses: actions/upload-artifact@v7
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: signature
           path: checksums.txt.sigstore.json
@@ -221,10 +226,10 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v8
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           name: release
-      - uses: actions/download-artifact@v8
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           name: signature
       - name: Create the release
@@ -251,5 +256,5 @@ jobs:
       name: github-pages
       url: ${{ steps.pages.outputs.page_url }}
     steps:
-      - uses: actions/deploy-pages@v5
+      - uses: actions/deploy-pages@cd2ce8fcbc39b97be8ca5fce6e763baed58fa128 # v5.0.0
         id: pages

@@ -32,6 +32,8 @@ func buildDevImage(t *testing.T) *devImage {
 	}
 	dockerfile, err := os.ReadFile(root + "/deploy/Dockerfile")
 	noError(t, err)
+	// The stand-in cannot have the real image's digest.
+	dockerfile = regexp.MustCompile(`@sha256:\w+`).ReplaceAll(dockerfile, nil)
 	from := regexp.MustCompile(`FROM (\S+) AS dev-tools`).FindSubmatch(dockerfile)
 	putFile(t, dir+"/Dockerfile", dockerfile[bytes.Index(dockerfile, from[0]):], 0o644)
 

@@ -45,3 +45,20 @@ func TestLatestRelease(t *testing.T) {
 		}
 	}
 }
+
+func TestReleaseRefusesMovableTags(t *testing.T) {
+	const workflow, dockerfile = ".github/workflows/ci.yaml", "deploy/Dockerfile"
+	for line, file := range map[string]string{
+		"      - uses: owner/action@v1":       workflow,
+		"      image: golang:1":               workflow,
+		"      BUILDER_IMAGE: moby/buildkit":  workflow,
+		"FROM --platform=arm64 debian AS new": dockerfile,
+	} {
+		dir := t.TempDir()
+		shellOutput(t, root, `cp --parents .ci/release-check-pins "$@"`, workflow, dockerfile, dir)
+		// Only the images get a digest here, so the actions must be pinned already.
+		addDigests := `s|(docker\.io/[^ @]+)\S*|\1@sha256:` + strings.Repeat("0", 64) + "|"
+		shellOutput(t, dir, `sed -i -E "$@" && .ci/release-check-pins`, addDigests, workflow, dockerfile)
+		expectText(t, shellOutput(t, dir, `echo "$1" >>"$2" && ! .ci/release-check-pins 2>&1`, line, file), line)
+	}
+}
