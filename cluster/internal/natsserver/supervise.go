@@ -44,6 +44,7 @@ type supervisor struct {
 	s        *Server
 	system   *nats.Conn
 	progress progress
+	unsaved  bool // record failed to write progress, and must try again
 	fence    *fence
 
 	inboxes map[server.RaftNode]*inbox // see limitBuffers
@@ -276,6 +277,7 @@ func (s *Server) groups() map[string]server.RaftzGroup {
 
 // record saves the position of each Raft group in the progress file. It fsyncs the file only after a change to a Raft
 // term, to the set of groups, or to progress.OnlyPeer (the peer's name, while exactly one peer is connected).
+// After a failed write, the next call writes and fsyncs the file even if nothing has changed.
 //
 // The saved positions also reveal data loss. When NATS cannot read a Raft entry, it truncates the Raft log and may
 // discard committed entries. If a committed entry is missing, record saves nothing and returns a description of the
@@ -295,7 +297,7 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 			next.OnlyPeer = v.onlyPeer
 		}
 	}
-	sync := next.OnlyPeer != v.progress.OnlyPeer
+	sync := v.unsaved || next.OnlyPeer != v.progress.OnlyPeer
 
 	for name, g := range groups {
 		old := next.Groups[name]
@@ -324,6 +326,7 @@ func (v *supervisor) record(groups map[string]server.RaftzGroup) (damage string,
 
 	if sync || !maps.Equal(next.Groups, v.progress.Groups) {
 		err = next.write(v.s.o.Dir, sync)
+		v.unsaved = err != nil
 		v.progress = next
 	}
 	return "", err
