@@ -71,7 +71,7 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 			t.add(n.Node, n.Role, decimal(n.Epoch), decimal(n.Applied), decimal(n.Durable), decimal(n.Lag),
 				millisecondsText(n.RoundTrip), millisecondsText(n.Fsync), yesNo(n.Reachable), yesNo(n.LogMember),
 				dash(n.Store), dash(n.Relay), dash(n.Version), dash(clientsText(n.Clients)),
-				dash(n.Addresses["admin"]), dash(n.Warning))
+				dash(adminapi.Address(n.Addresses)), dash(n.Warning))
 		}
 		if out.format == "table" {
 			l := st.Log

@@ -83,7 +83,7 @@ func (a shardAdmin) addDiscovered(shards map[int]adminapi.Shard) {
 			showPrimary := s.Reachable || s.State == adminapi.ShardStarting
 			if n.Node == found.Primary && showPrimary {
 				s.Primary = n.Node
-				s.Admin = n.Addresses["admin"]
+				s.Admin = adminapi.Address(n.Addresses)
 			}
 		}
 		if s.State != "" {
