@@ -688,6 +688,8 @@ async function checkAllPages() {
   await accessible("the policies");
   assert.deepEqual(await links("Pages"), ["Overview", "Queues", "Dead letters", "Topics", "Clients", "Admin"]);
   assert.deepEqual(await links("Tabs"), ["Users", "Access keys", "Permissions", "Quotas", "Policies", "Backups"]);
+  await page.evaluate(() => { location.hash = "#/bridges"; });
+  await page.getByText("No bridges are configured.").waitFor();
   await create("orders.eu");
   await page.getByRole("link", { name: "DLQ.orders.eu", exact: true }).waitFor();
 

@@ -7,13 +7,18 @@ import { age, cli, count } from './format.js';
 
 const columns = ['Link', 'Direction', 'Moves', 'State', '#Backlog', '#Forwarded', '#Skipped', '#Poison', '#Gaps', '#Last confirmed', 'Last error'];
 
-export function bridgesPage() {
+export function bridgesPage(_, __, { node }) {
   const about = el('p', { class: 'about' });
   const list = table('Bridge links', columns);
   return {
     title: 'Bridges',
     node: el('div', { class: 'stack' }, about, list.node, el('h2', {}, 'CLI equivalent'), code(cli('bridge ls')).node),
     async poll(signal) {
+      list.node.hidden = !node.bridge?.enabled;
+      if (list.node.hidden) {
+        setText(about, 'No bridges are configured.');
+        return;
+      }
       const { site, links } = await get('plugins/bridge/links', {}, signal);
       const warnings = new Set(links.filter((l) => l.warning).map((l) => ` Warning for ${l.remote}: ${l.warning}.`));
       setText(about, `This is the site ${site}. A link that is blocked or disconnected retries by itself, and its messages wait at their source. The counts start at zero after a restart or failover.${[...warnings].join('')}`);
