@@ -51,6 +51,7 @@ type cluster struct {
 	office   *harness.Node
 	tls      *tls.Config
 	watchers sync.WaitGroup
+	starts   int // how often a node has been started
 }
 
 type node struct {
@@ -104,6 +105,7 @@ func (c *cluster) start(n *node) {
 		"--memory-limit", fmt.Sprint(memoryLimit>>20, "MiB"), "--metrics-listen", n.host + metricsPort,
 	})
 	n.Node = process
+	c.starts++
 	c.watchers.Go(func() { c.enforceMemoryLimit(n, process) })
 }
 

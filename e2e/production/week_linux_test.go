@@ -100,6 +100,7 @@ func startWeek(t *testing.T) *week {
 func (w *week) phase(name string, steps ...func() error) {
 	start, result := time.Now(), "passed"
 	w.logf("%s: begins", name)
+	starts := w.cluster.starts
 	for _, l := range w.ledgers {
 		steps = append(steps, l.takeViolations)
 	}
@@ -111,6 +112,10 @@ func (w *week) phase(name string, steps ...func() error) {
 	}
 	fired, err := w.monitor.firedSince(start)
 	must(w.t, err)
+	if w.cluster.starts == starts && slices.Contains(fired, "NodeDown") {
+		w.t.Errorf("%s: FAILED: LeaseMQNodeDown fired although no node was stopped", name)
+		result = "FAILED"
+	}
 	w.logf("%s: %s after %v, with the alerts %v", name, result, time.Since(start).Round(time.Second), fired)
 }
 

@@ -29,21 +29,27 @@ const scrapeWait = 5 * time.Second
 // metrics returns the handler for /metrics. It avoids the global Prometheus registry, so that several nodes in one
 // process do not share metrics.
 func (s *Server) metrics() (http.Handler, error) {
-	registry := prometheus.NewRegistry()
-	all := append([]prometheus.Collector{
-		collectors.NewGoCollector(),
-		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
-		newQueueCollector(s),
-	}, s.options.Collectors...)
-	for _, c := range all {
-		if err := registry.Register(c); err != nil {
-			return nil, fmt.Errorf("register metrics: %w", err)
+	var gatherers []prometheus.Gatherer
+	for _, group := range [][]prometheus.Collector{
+		{collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})},
+		{newQueueCollector(s)},
+		s.options.Collectors,
+	} {
+		registry := prometheus.NewRegistry()
+		for _, c := range group {
+			if err := registry.Register(c); err != nil {
+				return nil, fmt.Errorf("register metrics: %w", err)
+			}
 		}
+		gatherers = append(gatherers, registry)
 	}
-	gatherer := withShardLabel(append(prometheus.Gatherers{registry}, s.options.Gatherers...), s.options.Shard)
-	return shareScrapes(promhttp.HandlerFor(gatherer, promhttp.HandlerOpts{
-		ErrorLog:      scrapeLog{s.log},
-		ErrorHandling: promhttp.ContinueOnError,
+	var sources []*metricSource
+	for _, g := range append(gatherers, s.options.Gatherers...) {
+		sources = append(sources, &metricSource{gatherer: withShardLabel(g, s.options.Shard)})
+	}
+	options := promhttp.HandlerOpts{ErrorLog: scrapeLog{s.log}, ErrorHandling: promhttp.ContinueOnError}
+	return shareScrapes(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		promhttp.HandlerFor(readSources(r, sources), options).ServeHTTP(w, r)
 	})), nil
 }
 

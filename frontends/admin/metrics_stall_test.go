@@ -7,6 +7,8 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/admin"
@@ -43,4 +45,62 @@ func TestScrapeIsCompleteWhileCommitsStall(t *testing.T) {
 	if body, _ := io.ReadAll(response.Body); !strings.Contains(string(body), want) {
 		t.Errorf("the scrape lacks %s", want)
 	}
+}
+
+// stallingStore blocks the reads of messages while it is locked.
+type stallingStore struct {
+	core.Store
+	disk sync.RWMutex
+}
+
+func (s *stallingStore) Messages(q core.QID, p core.Place, from, to core.Seq, visit func(core.Seq, []byte) bool) error {
+	s.disk.RLock()
+	defer s.disk.RUnlock()
+	return s.Store.Messages(q, p, from, to, visit)
+}
+
+func TestMonitoringRespondsWhileReadsStall(t *testing.T) {
+	var store stallingStore
+	engine := openEngineWith(t, core.Options{}, func(o *core.Options) { store.Store, o.Store = o.Store, &store })
+	level := prometheus.NewGauge(prometheus.GaugeOpts{Name: "level"})
+	n := serve(t, engine, func(o *admin.Options) {
+		o.MetricQueues = 10
+		o.Collectors = []prometheus.Collector{level}
+	})
+	n.create("q", "")
+	publish := func() {
+		t.Helper()
+		if _, err := engine.Client(core.Principal{}).Publish(t.Context(), "q", []core.Message{{}}, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	expect := func(path string, lines ...string) {
+		t.Helper()
+		response, err := http.Get(n.base + path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer response.Body.Close()
+		body, _ := io.ReadAll(response.Body)
+		for _, line := range lines {
+			if !strings.Contains(string(body), line+"\n") {
+				t.Fatalf("%s (%s) lacks %q", path, response.Status, line)
+			}
+		}
+	}
+	publish()
+	expect("/metrics", "broker_messages_stored 1", "level 0")
+
+	publish()
+	level.Set(1)
+	store.disk.Lock()
+	release := sync.OnceFunc(store.disk.Unlock)
+	defer release()
+	expect("/metrics", "broker_messages_stored 1", "level 1")
+	for _, path := range []string{"/livez", "/readyz", "/primaryz"} {
+		expect(path, "ok")
+	}
+
+	release()
+	expect("/metrics", "broker_messages_stored 2")
 }

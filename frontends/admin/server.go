@@ -153,7 +153,7 @@ type Server struct {
 }
 
 // New returns a Server that uses the given engine. The engine may be nil and set later with [Server.SetEngine]. New
-// fails if two Prometheus collectors register the same metric.
+// fails if two of Options.Collectors register the same metric.
 func New(engine *core.Engine, o Options) (*Server, error) {
 	if o.Logger == nil {
 		o.Logger = slog.Default()

@@ -45,7 +45,7 @@ func (c nodeCollector) Collect(ch chan<- prometheus.Metric) {
 		collectStandby(ch, 0)
 	}
 	if db := c.node.store.db.Load(); db != nil {
-		collectStore(ch, c.node.store.metrics.get(db.Metrics))
+		collectStore(ch, c.node.store.readMetrics(db))
 	}
 	stall := prometheus.NewDesc("broker_disk_stall_seconds",
 		"Age of the oldest write or fsync that has not returned.", nil, nil)

@@ -14,7 +14,7 @@ const (
 	// maxDiskStall is how long the disk may hang before the liveness check fails.
 	maxDiskStall = 30 * time.Second
 	// metricsWait is how long a scrape waits for the store's metrics before it repeats the previous ones.
-	metricsWait = time.Second
+	metricsWait = 200 * time.Millisecond
 )
 
 // diskStall returns how long the node has been waiting for its disk. Waiting for free space does not count, because a
@@ -76,31 +76,10 @@ func (n *Node) watchDisk(ctx context.Context, interval time.Duration) {
 	}
 }
 
-// storeMetrics reads the store's metrics without hanging with the disk. Pebble holds a lock that they need while it syncs
-// its manifest.
-type storeMetrics struct {
-	mu      sync.Mutex
-	latest  storage.Metrics
-	reading chan struct{} // closed when the running read ends; nil if there is none
-}
-
-func (s *storeMetrics) get(read func() storage.Metrics) storage.Metrics {
-	s.mu.Lock()
-	if s.reading == nil {
-		s.reading = make(chan struct{})
-		go func() { // closing the store waits for the read
-			m := read()
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			close(s.reading)
-			s.latest = m
-			s.reading = nil
-		}()
-	}
-	reading := s.reading
-	s.mu.Unlock()
-	wait.For(reading, metricsWait)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.latest
+// readMetrics reads the metrics of db without hanging with the disk, so that a scrape can show the stall. Pebble holds a
+// lock that they need while it syncs its manifest.
+func (s *store) readMetrics(db *storage.DB) storage.Metrics {
+	ctx, cancel := context.WithTimeout(context.Background(), metricsWait)
+	defer cancel()
+	return s.metrics.Get(ctx, db.Metrics) // closing db waits for the read
 }

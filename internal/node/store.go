@@ -15,6 +15,7 @@ import (
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/metric"
 	"github.com/leasemq/broker/internal/node/offline"
 	"github.com/leasemq/broker/storage"
 )
@@ -29,7 +30,7 @@ type store struct {
 	fsync    prometheus.Histogram
 	db       atomic.Pointer[storage.DB] // nil while closed
 	stopping atomic.Bool
-	metrics  storeMetrics
+	metrics  metric.Latest[storage.Metrics]
 
 	mu         sync.Mutex
 	engine     *core.Engine // nil while the node is not serving clients
