@@ -261,12 +261,30 @@ func TestPartitionIsAskedUntilItIsEmptyAndAgainOnANewLink(t *testing.T) {
 	})
 }
 
-// attend lets a long poll on each of the shards receive from its own partition.
+// attend lets long polls on each of the shards receive steadily from their own partition.
 func (s *simulation) attend(queue string, shards ...int) {
-	for _, shard := range shards {
-		s.send(shard, queue, "m")
-		s.consume(shard, queue, 1)
+	for range 11 {
+		time.Sleep(50 * time.Millisecond)
+		for _, shard := range shards {
+			s.send(shard, queue, "m")
+			s.consume(shard, queue, 1)
+		}
 	}
+}
+
+func TestLongPollWatchesAfterABurst(t *testing.T) {
+	simulate(t, 2, func(s *simulation) {
+		s.declare("q", standard())
+		for i := range 40 {
+			s.send(i%2, "q", "m")
+			s.consume(i%2, "q", 1)
+		}
+		s.poll(0, "q", 0)
+		synctest.Wait()
+		if n := s.local(1, "q").Waiters; n != 1 {
+			s.t.Errorf("shard 1 has %d waiters, want 1", n)
+		}
+	})
 }
 
 func TestLongPollsDoNotWatchAttendedPartitions(t *testing.T) {

@@ -23,12 +23,16 @@ import (
 // It keeps the partitions of shards without consumers from starving.
 const remoteFirstInterval = 8
 
-// attendedInterval is how long a partition counts as attended after a long poll on its own shard has received from it.
+// attendedInterval is how long a partition counts as attended after a long poll on its own shard has received from it,
+// provided that such receives have continued for minSteadyTime.
 //
 // Shards with attended partitions do not watch each other for long polls, which would cost two calls per poll and shard,
 // and send most messages across a link. They ask each other once per interval instead, and more often only while that
 // returns messages.
 const attendedInterval = 100 * time.Millisecond
+
+// minSteadyTime keeps light traffic and short bursts from being delayed by attendedInterval.
+const minSteadyTime = 500 * time.Millisecond
 
 // maxRotations limits receiver.rotations. A full table is emptied.
 const maxRotations = 1 << 14
@@ -82,6 +86,22 @@ type rotation struct {
 
 	mu         sync.Mutex
 	attendedAt map[int]time.Time // by shard; when its partition was last known to be attended
+	// Local long polls have received messages from steadySince to receivedAt, without a pause of attendedInterval.
+	steadySince, receivedAt time.Time
+}
+
+// noteLocalReceive records that a long poll on this shard has received from this shard's partition.
+func (t *rotation) noteLocalReceive(shard int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := time.Now()
+	if now.Sub(t.receivedAt) >= attendedInterval {
+		t.steadySince = now
+	}
+	t.receivedAt = now
+	if now.Sub(t.steadySince) >= minSteadyTime {
+		t.attendedAt[shard] = now
+	}
 }
 
 func (t *rotation) markAttended(shard int) {
@@ -219,7 +239,7 @@ func (p *poll) try(ctx context.Context, route core.Route, order []int) (out []co
 			// Ask the local queue even if it is only a copy. The watch then fires if the queue is deleted or moved.
 			out, err = p.client.Local().Receive(ctx, p.queue.Name, p.options, nil)
 			if len(out) > 0 && p.isPlainLongPoll() {
-				p.rotation.markAttended(shard)
+				p.rotation.noteLocalReceive(shard)
 			}
 		}
 		switch {
