@@ -577,6 +577,54 @@ func TestDelayedForwardedMessageNeedsItsSendersPermission(t *testing.T) {
 	}
 }
 
+func TestPreviewNamesTheDelayedMessagesThatAChangeDiscards(t *testing.T) {
+	const rules = "user ann; topic write a/#; queue write entry"
+	for name, c := range map[string]struct {
+		rules             string // empty if unchanged
+		removed, disabled string
+		want              int
+	}{
+		"user removed":         {removed: "ann", want: 1},
+		"another user removed": {removed: "bob"},
+		"user disabled":        {disabled: "ann"},
+		"last topic denied":    {rules: "user ann; topic write a/x; queue write entry", want: 1},
+		"forwarding denied":    {rules: "user ann; topic write a/#", want: 1},
+		"unused topics denied": {rules: "user ann; topic write a/+; queue write entry"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withUsers(t, nil, func(t *testing.T, n *aclNode) {
+				n.reload(rules)
+				n.ok(n.declare("operator", "entry", settings.QueueConfig{Forwarding: settings.Forwarding{PublishTopic: "t"}}))
+				n.ok(n.send("ann", "entry", core.Message{Delay: time.Minute}))
+				for range 300 { // more than one page
+					n.ok(n.publish("ann", "a/x", core.Message{Delay: time.Minute}))
+				}
+				n.ok(n.publish("ann", "a/y", core.Message{Delay: time.Hour}))
+				n.ok(n.publish("operator", "a/y", core.Message{Delay: time.Hour}))
+				n.restart()
+
+				change := core.AccessChange{
+					ACL:      n.policy.Load(),
+					Removed:  map[string]bool{c.removed: c.removed != ""},
+					Disabled: map[string]bool{c.disabled: c.disabled != ""},
+				}
+				if c.rules != "" {
+					n.reload(c.rules)
+					change.ACL = n.policy.Load()
+					n.reload(rules)
+				}
+				got, err := n.engine.FindStopped(t.Context(), &change)
+				n.ok(err)
+				if got.Total != c.want || strings.Count(fmt.Sprint(got.First), "$scheduled/topics/ann") != c.want {
+					t.Errorf("got %q, want %d entries for ann's delayed messages", got.First, c.want)
+				}
+				time.Sleep(2 * time.Hour)
+				n.discarded(discard.Denied, 0) // a preview changes nothing
+			})
+		})
+	}
+}
+
 func TestDemandNamesTheConsumersUser(t *testing.T) {
 	withUsers(t, nil, func(t *testing.T, n *aclNode) {
 		n.reload("user *; queue read q")

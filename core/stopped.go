@@ -3,6 +3,7 @@ package core
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -27,9 +28,11 @@ type AccessChange struct {
 }
 
 // FindStopped lists the stored subscriptions, forwarding rules and redrive policies that a change would stop, wholly or
-// for some topics. If the change is nil, it lists those that are wholly stopped now. After an error, the list is incomplete.
+// for some topics, and the users whose delayed topic messages it would discard. If the change is nil, it lists the
+// subscriptions, rules and policies that are wholly stopped now. After an error, the list is incomplete.
 //
-// The home shard has all of them, so no other shard takes part. FindStopped reads the record of every queue.
+// The home shard has all of them, so no other shard takes part. FindStopped reads the record of every queue. For a new
+// ACL, it may also read every delayed topic message, so ctx should have a deadline.
 func (e *Engine) FindStopped(ctx context.Context, change *AccessChange) (inspect.Stopped, error) {
 	s := stoppedScan{engine: e, change: change}
 	interrupted := func() error { return cmp.Or(ctx.Err(), e.life.CheckServing()) }
@@ -55,6 +58,9 @@ func (e *Engine) FindStopped(ctx context.Context, change *AccessChange) (inspect
 		}
 		return interrupted()
 	})
+	if err == nil && change != nil {
+		err = s.visitDelayed(ctx)
+	}
 	return s.found, cmp.Or(err, e.bindings.err)
 }
 
@@ -112,6 +118,57 @@ func (s *stoppedScan) visitQueue(rec *record.Queue) {
 		s.found.Add(fmt.Sprintf("the %s from queue %.200q to %s %.200q (user %.100q)",
 			rule, rec.Name, kind, cmp.Or(g.To.Filter, g.To.Queue), g.By.Name))
 	}
+}
+
+// visitDelayed adds an entry for each user who would lose a delayed topic message. A disabled user loses none.
+func (s *stoppedScan) visitDelayed(ctx context.Context) error {
+	e := s.engine
+	ofRemovedUser := make(map[string]bool) // by queue
+	for user, removed := range s.change.Removed {
+		if removed {
+			ofRemovedUser[userQueueName(scheduleQueue, user)] = true
+		}
+	}
+	var queues []string
+	err := e.store.Names(scheduleQueue, "", func(name string, _ QID) bool {
+		if ofRemovedUser[name] || s.change.ACL != e.users.ACL() {
+			queues = append(queues, name)
+		}
+		return true
+	})
+	if err != nil {
+		return err
+	}
+	defer e.store.HoldCache()()
+	for _, name := range queues {
+		if err := s.visitScheduleQueue(ctx, name); err != nil && !errors.Is(err, ErrNoQueue) {
+			return err
+		}
+	}
+	return nil
+}
+
+// visitScheduleQueue reads one user's delayed topic messages, up to the first one that the change would discard.
+func (s *stoppedScan) visitScheduleQueue(ctx context.Context, name string) (err error) {
+	for page := (SearchPage{More: true}); page.More; {
+		page, err = s.engine.search(ctx, name, SearchOptions{After: page.Next, Limit: scheduleBatch, Browse: true})
+		if err != nil {
+			return err
+		}
+		for i := range page.Messages {
+			p := s.engine.schedule.decode(&page.Messages[i].Stored)
+			if p == nil || p.by.principal.Broker || checkDue(p) != nil {
+				continue
+			}
+			p.by.assumed = s.change // decode has created this client
+			if checkDue(p) != nil {
+				s.found.Add(fmt.Sprintf("delayed topic messages in queue %.200q, and discards them when due (user %.100q)",
+					name, p.by.principal.Name))
+				return nil
+			}
+		}
+	}
+	return nil
 }
 
 // denies reports whether the user fails a check: because of the change if there is one, and otherwise now.

@@ -99,7 +99,7 @@ func (p *accessPlan) has(kind definitions.Kind, name string) bool {
 }
 
 // effects says what the changes would turn on, lock out or stop. Only a change that takes access away examines the stored
-// subscriptions and rules, until ctx ends.
+// subscriptions, rules and delayed topic messages, until ctx ends.
 func (p *accessPlan) effects(ctx context.Context) []string {
 	effects := p.switchedOn()
 	if p.locksOut() {
@@ -125,8 +125,8 @@ func (p *accessPlan) effects(ctx context.Context) []string {
 	stopped, err := t.engine.FindStopped(ctx, change)
 	effects = append(effects, stopped.Lines("the change stops ")...)
 	if err != nil && !onlyKeys {
-		effects = append(effects, fmt.Sprintf("not all subscriptions and rules were checked (%v); "+
-			"'broker status' names those that stop", err))
+		effects = append(effects, fmt.Sprintf("not all subscriptions, rules and delayed messages were checked (%v); "+
+			"'broker status' names the subscriptions and rules that stop", err))
 	}
 	return effects
 }
