@@ -89,6 +89,8 @@ func (b backend) freeze(t *testing.T, folder string) {
 	equal(t, standby.Stop(), 0)
 	fillTopics(t, primary.Node, &f)
 	fillSite(t, primary.Node)
+	fillWorker(t, primary.Node)
+	fillUserKey(t, primary.Node)
 	shard.Kill()
 
 	dir := t.TempDir()

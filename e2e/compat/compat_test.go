@@ -34,8 +34,9 @@ type facts struct {
 	Standby         string   `json:",omitempty"` // the broker that has yet to apply the end of the log
 }
 
-// currentEdition rises whenever TestFreeze stores more. Edition 1 adds the data of fillGroups and fillSite.
-const currentEdition = 1
+// currentEdition rises whenever TestFreeze stores more. Edition 1 adds the data of fillGroups and fillSite, and
+// edition 2 that of fillWorker and fillUserKey.
+const currentEdition = 2
 
 // eachVersion runs a parallel subtest for every version that has the named archive. It passes the unpacked files, and the
 // version's folder.
@@ -84,6 +85,10 @@ func verify(t *testing.T, n *harness.Node, f *facts) {
 	if f.Edition >= 1 {
 		verifyGroups(t, n)
 		verifySite(t, n)
+	}
+	if f.Edition >= 2 {
+		verifyWorker(t, n)
+		verifyUserKey(t, n)
 	}
 	metrics := scrape(t, n)
 	for _, metric := range f.Metrics {

@@ -30,6 +30,7 @@ func TestFreeze(t *testing.T) {
 	check(t, os.Mkdir(folder, 0o755))
 	t.Run("standalone", func(t *testing.T) { freezeStandalone(t, folder) })
 	t.Run("states", func(t *testing.T) { freezeStates(t, folder) })
+	t.Run("shards", func(t *testing.T) { freezeShards(t, folder) })
 	for _, b := range []backend{embedded(), postgres(), mariaDB()} {
 		t.Run(b.name, func(t *testing.T) {
 			t.Parallel()
@@ -52,12 +53,16 @@ func freezeStandalone(t *testing.T, folder string) {
 	n = start(t, data, &f)
 	fillTopics(t, n, &f)
 	fillSite(t, n)
+	fillWorker(t, n)
+	fillUserKey(t, n)
 	f.Metrics = scrape(t, n)
 	n.Kill()
 	pack(t, data, filepath.Join(folder, "data.zip"))
 
 	n = start(t, data, &f)
 	dialSession(t, n)
+	dialWatcher(t, n)
+	dialWorker(t, n)
 	harness.CLI(t, n, "backup", "download", filepath.Join(backup, "backup.tar"))
 	pack(t, backup, filepath.Join(folder, "backup.zip"))
 	var err error

@@ -113,6 +113,19 @@ func verifyDefinitions(t *testing.T, n *harness.Node) {
 	equal(t, harness.DialSQS(t, n).Attributes(t, queueURL("reports"))["VisibilityTimeout"], "77")
 }
 
+// fillUserKey stores an access key whose ID differs from the name of its user.
+func fillUserKey(t *testing.T, n *harness.Node) {
+	harness.CLI(t, n, "user", "key", "add", "laptop", "--user", "bob", "--yes", "--secret-file", secretFile(t, keySecret))
+	harness.CLI(t, n, "acl", "add", "user:bob", "topic all sns/bob")
+}
+
+func verifyUserKey(t *testing.T, n *harness.Node) {
+	sns := harness.DialSQS(t, n).SNS()
+	sns.Key = aws.Credentials{AccessKeyID: "laptop", SecretAccessKey: keySecret}
+	check(t, sns.CreateTopic("bob"))
+	contains(t, fmt.Sprint(sns.CreateTopic("other")), "AuthorizationError")
+}
+
 func dialAnn(t *testing.T, n *harness.Node) *harness.STOMPClient {
 	return harness.DialSTOMP(t, n.STOMP, "login", "ann", "passcode", password)
 }

@@ -11,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -27,17 +26,25 @@ import (
 // the other checks. The archive states.zip has one directory for each.
 type state struct {
 	create func(t *testing.T, dir string)
-	verify func(t *testing.T, n *harness.Node)
+	verify func(t *testing.T, dir string)
 }
 
 func states() map[string]state {
 	return map[string]state{
-		"broadcast":   {interrupt(`^broadcast/.*/`, startBroadcast), verifyBroadcast},
-		"rejection":   {interrupt(`^rejection/`, startRejection), verifyRejection},
-		"deferred":    {interrupt(`^client/\$scheduled/copies/`, startDeferred), verifyDeferred},
-		"clock-reset": {interrupt(`^clock-rewind$`, startClockReset), verifyClockReset},
-		"role":        {createRole, verifyRole},
+		"broadcast":      {interrupt(`^broadcast/.*/`, startBroadcast), onBroker(verifyBroadcast)},
+		"rejection":      {interrupt(`^rejection/`, startRejection), onBroker(verifyRejection)},
+		"deferred":       {interrupt(`^client/\$scheduled/copies/`, startDeferred), onBroker(verifyDeferred)},
+		"clock-reset":    {interrupt(`^clock-rewind$`, startClockReset), onBroker(verifyClockReset)},
+		"role":           {createRole, onBroker(verifyRole)},
+		"retained-quota": {createRetainedQuota, verifyRetainedQuota},
+		"outbox":         {createOutbox, verifyOutbox},
+		"mqtt-bridge":    {createMQTTBridge, verifyMQTTBridge},
 	}
+}
+
+// onBroker returns a function that runs verify on a broker with the default settings.
+func onBroker(verify func(*testing.T, *harness.Node)) func(*testing.T, string) {
+	return func(t *testing.T, dir string) { verify(t, harness.StartNode(t, "--data", dir)) }
 }
 
 func TestReleasedStatesResume(t *testing.T) {
@@ -49,7 +56,7 @@ func TestReleasedStatesResume(t *testing.T) {
 			t.Run(entry.Name(), func(t *testing.T) {
 				data := filepath.Join(dir, entry.Name())
 				runOffline(t, "store", "verify", data)
-				states()[entry.Name()].verify(t, harness.StartNode(t, "--data", data))
+				states()[entry.Name()].verify(t, data)
 			})
 		}
 	})
@@ -72,8 +79,7 @@ type interrupter struct {
 }
 
 func (i *interrupter) Submit(c *change.Change, done func(change.Pos, error)) {
-	matches := func(e change.Edit) bool { return e.Kind == change.EditPutRecord && i.record.Match(e.Key) }
-	if i.record == nil || !slices.ContainsFunc(c.Edits, matches) {
+	if i.record == nil || !i.leavesRecord(c) {
 		i.db.Submit(c, done)
 		return
 	}
@@ -88,6 +94,19 @@ func (i *interrupter) Submit(c *change.Change, done func(change.Pos, error)) {
 		_, err = i.db.Checkpoint(i.dir)
 	}
 	i.copied <- err
+}
+
+// leavesRecord reports whether a change writes a matching record, and does not drop it again.
+func (i *interrupter) leavesRecord(c *change.Change) bool {
+	written := map[string]bool{}
+	for _, e := range c.Edits {
+		if e.Kind == change.EditPutRecord && i.record.Match(e.Key) {
+			written[string(e.Key)] = true
+		} else if e.Kind == change.EditDropRecord {
+			delete(written, string(e.Key))
+		}
+	}
+	return len(written) > 0
 }
 
 // interrupt returns a function that runs work on a new store, and keeps the state in which the record first exists.
@@ -179,6 +198,7 @@ func startDeferred(t *testing.T, e *core.Engine) {
 	bind(t, ann, "z")
 	_, err := ann.Subscribe(core.Subscription{Topic: "all", Queue: "costly", User: ann.User(), Cost: 1 << 24, Copy: func(o *core.Offer) core.Copy {
 		o.Steps -= 1 << 30
+		time.Sleep(200 * time.Millisecond) // uses up the worker's turn, so that the last copy gets its own commit
 		return core.Copy{}
 	}}, nil)
 	check(t, err)

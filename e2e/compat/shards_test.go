@@ -1,0 +1,135 @@
+//go:build unix
+
+package compat
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/testing/tier"
+)
+
+const (
+	shardedGroups = 8 // enough for both partitions of a FIFO queue
+	movedMessages = 4
+)
+
+func startShards(t *testing.T, prepare func(*harness.Member)) *harness.Cluster {
+	return harness.StartShardsWith(t, 2, func(m *harness.Member) {
+		m.ExpectedProblem = "the broker time is" // if this machine's clock is behind the data
+		prepare(m)
+	},
+		"--cluster-secret-file", secretFile(t, "the secret of the stored shards"),
+		"--set", "queues={jobs: {shards: all}}",
+		"--set", "policies=[{name: jobs, match: jobs, visibility_timeout: 11m}]")
+}
+
+// freezeShards stores two killed shards with partitioned queues, an unfinished move and an unfinished deletion. They use the
+// real time, so the checks must not depend on anything that expires.
+func freezeShards(t *testing.T, folder string) {
+	c := startShards(t, func(*harness.Member) {})
+	home, other := c.Shards[0].Primary().Node, c.Shards[1].Primary().Node
+	for line := range strings.Lines(`policy set jobs --match jobs --visibility-timeout 77m
+		queue create orders.fifo --fifo --shards all --dedup-scope group
+		queue create far --shards 1
+		queue create deleted --shards 1
+		queue create source --shards 1
+		queue create target --shards 1
+		pub jobs on-0
+		pub far in-flight
+		pub deleted gone`) {
+		harness.CLI(t, home, strings.Fields(line)...)
+	}
+	harness.CLI(t, other, "pub", "jobs", "on-1")
+	sendToGroups(t, home, "old")
+	f := facts{Edition: currentEdition}
+	f.ReceiptHandle = receive(t, harness.DialSQS(t, home), "far", 1, "in-flight")[0].ReceiptHandle
+	for i := range movedMessages {
+		harness.CLI(t, home, "pub", "source", fmt.Sprint(i))
+	}
+	harness.CLI(t, home, "queue", "move", "source", "target", "--rate", "1", "--yes")
+	awaitMessages(t, home, "target", 1)
+	c.Shards[1].Kill()
+	if harness.DialSQS(t, home).Call("DeleteQueue", map[string]string{"QueueUrl": queueURL("deleted")}, nil) == nil {
+		t.Fatal("the deletion finished although the queue's shard is down")
+	}
+	c.Shards[0].Kill()
+
+	dir := t.TempDir()
+	for _, m := range c.Members() {
+		check(t, os.Rename(m.Dir, filepath.Join(dir, m.Name)))
+	}
+	writeFacts(t, dir, &f)
+	pack(t, dir, filepath.Join(folder, "shards.zip"))
+}
+
+func TestReleasedShardsAreReadable(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	eachVersion(t, "shards", func(t *testing.T, dir, _ string) {
+		c := startShards(t, func(m *harness.Member) { check(t, os.Rename(filepath.Join(dir, m.Name), m.Dir)) })
+		home, other := c.Shards[0].Primary().Node, c.Shards[1].Primary().Node
+		sqs := harness.DialSQS(t, home)
+
+		equal(t, harness.DialSQS(t, other).Attributes(t, queueURL("jobs"))["VisibilityTimeout"], "4620")
+		equal(t, receiveSorted(t, other, "jobs", 2), "on-0 on-1")
+		verifyMove(t, home)
+
+		check(t, sqs.Delete(queueURL("far"), readFacts(t, dir).ReceiptHandle))
+		equal(t, strings.Contains(harness.CLI(t, home, "queue", "peek", "far", "-o", "json"), `"body"`), false)
+
+		// A partition that had outlived the deletion would pass its message to the new queue.
+		check(t, harness.Eventually(harness.StopTimeout, func() (bool, error) {
+			return command(t, "queue", "create", "deleted", "--shards", "1", "--admin", "http://"+home.Admin).Run() == nil, nil
+		}))
+		receive(t, harness.DialSQS(t, other), "deleted", 10)
+
+		// Each group must stay on its shard, where the old message in flight blocks the new one.
+		sendToGroups(t, other, "new")
+		equal(t, receiveSorted(t, home, "orders.fifo", shardedGroups), strings.TrimSpace(strings.Repeat("old ", shardedGroups)))
+		receive(t, sqs, "orders.fifo", 10)
+	})
+}
+
+// verifyMove waits for the stored task to end, and moves what it has left. The task fails if the files are older than
+// core.MaxMoveTime.
+func verifyMove(t *testing.T, n *harness.Node) {
+	check(t, harness.Eventually(harness.StopTimeout, func() (bool, error) {
+		tasks := harness.CLI(t, n, "task", "ls", "source")
+		return strings.Contains(tasks, "completed") || strings.Contains(tasks, "failed"), nil
+	}))
+	harness.CLI(t, n, "queue", "move", "source", "target", "--yes", "--wait")
+	equal(t, receiveSorted(t, n, "target", movedMessages), "0 1 2 3")
+	receive(t, harness.DialSQS(t, n), "target", 10)
+}
+
+func sendToGroups(t *testing.T, n *harness.Node, body string) {
+	sqs := harness.DialSQS(t, n)
+	for i := range shardedGroups {
+		_, err := sqs.Send(harness.SQSSend{
+			QueueUrl: queueURL("orders.fifo"), MessageBody: body, MessageGroupId: fmt.Sprint(i), MessageDeduplicationId: body,
+		})
+		check(t, err)
+	}
+}
+
+// receiveSorted waits for count messages, and leaves them in flight. It returns their sorted bodies, separated by spaces.
+func receiveSorted(t *testing.T, n *harness.Node, queue string, count int) string {
+	t.Helper()
+	sqs := harness.DialSQS(t, n)
+	var bodies []string
+	for range count {
+		got, err := sqs.Receive(queueURL(queue), 1, 20)
+		if err != nil || len(got) != 1 {
+			t.Fatalf("queue %s: got %v, %v after the messages %q; want another one", queue, got, err, bodies)
+		}
+		bodies = append(bodies, got[0].Body)
+	}
+	slices.Sort(bodies)
+	return strings.Join(bodies, " ")
+}
