@@ -126,8 +126,10 @@ func TestWarmupNeedsALevelRateAndAnIdleCompiler(t *testing.T) {
 
 func TestUpdateReplacesOnlyMeasuredRows(t *testing.T) {
 	root := t.TempDir()
-	if err := os.MkdirAll(filepath.Join(root, filepath.Dir(chartFile)), 0o700); err != nil {
-		t.Fatal(err)
+	for _, file := range []string{chartFile, performancePage} {
+		if err := os.MkdirAll(filepath.Join(root, filepath.Dir(file)), 0o700); err != nil {
+			t.Fatal(err)
+		}
 	}
 	for _, file := range []string{readmeFile, performancePage} {
 		const page = "intro\n<!-- begin generated: brokers -->\nstale\n<!-- end generated: brokers -->\noutro\n" +
