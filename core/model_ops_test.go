@@ -302,7 +302,7 @@ func (r *modelRun) add(q *mQueue, m *core.Message, p core.Published, now int64) 
 	}
 	mm := &mMessage{
 		id: p.ID, seq: p.Seq, body: string(m.Body), group: m.Group, dedupID: m.DedupID, priority: m.Priority.Level(),
-		sentAt: now, status: mReady, size: int64(len(m.Body)),
+		sentAt: now, status: mReady, size: int64(len(m.Body)), attributes: len(m.Attributes),
 	}
 	for _, a := range m.Attributes {
 		mm.size += int64(len(a.Name) + len(a.Value))

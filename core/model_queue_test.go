@@ -52,6 +52,8 @@ type mMessage struct {
 	body string
 	size int64
 
+	attributes int // how many it was published with
+
 	group    string
 	dedupID  string
 	priority uint8

@@ -242,7 +242,7 @@ func (r *modelRun) sameContent(m *mMessage, s *core.Stored) {
 		r.failf("message %s has send time %d and expiry time %d, want %d and %d", m.body, s.EnqueuedAt, s.ExpiresAt, m.sentAt, m.expires)
 	case s.DeadLetter != m.dead || s.PriorReceives != m.prior:
 		r.failf("message %s has dead-letter metadata %+v and %d prior receives, want %+v and %d", m.body, s.DeadLetter, s.PriorReceives, m.dead, m.prior)
-	case len(sentAttributes(s)) != min(r.p.pad, 1):
+	case len(sentAttributes(s)) != m.attributes:
 		r.failf("message %s has the wrong number of attributes: %d", m.body, len(slices.Collect(s.Attributes)))
 	}
 }

@@ -57,7 +57,7 @@ func (r *modelRun) arrived(moved []*mMessage, to *mQueue, now int64) {
 		moved = slices.Delete(moved, i, i+1)
 		m := &mMessage{
 			id: p.ID, seq: p.Seq, body: was.body, size: was.size, group: was.group, dedupID: was.dedupID, priority: was.priority,
-			sentAt: now, expires: was.expires, status: mReady,
+			sentAt: now, expires: was.expires, status: mReady, attributes: was.attributes,
 		}
 		if to.fifo() {
 			m.dedupID = p.ID.String()

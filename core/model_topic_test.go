@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -121,15 +122,17 @@ func (r *modelRun) opPublish(t *rapid.T) {
 		r.failf("publish to topic %s returned %+v, want %+v", p.Topic, got, want)
 	}
 	now := r.now()
-	for _, q := range r.queues {
-		r.takeCopies(q, &p, stored[q], now)
-	}
 	if last := &p.Messages[len(p.Messages)-1]; p.Retain {
+		mark := core.Attribute{Kind: core.AttributeProperty, Name: message.PropertyRetain, Value: []byte("true")}
+		last.Attributes = append(last.Attributes, mark)
 		k := mRetained{id: last.ID}
 		if last.TTL > 0 {
 			k.expires = now + last.TTL.Milliseconds()
 		}
 		r.retained[p.Topic] = k
+	}
+	for _, q := range r.queues {
+		r.takeCopies(q, &p, stored[q], now)
 	}
 }
 

@@ -28,6 +28,44 @@ func retain(t *testing.T, n *node, topics ...string) {
 	}
 }
 
+func TestRetainedPublishMarksItsMessage(t *testing.T) {
+	property := func(name, value string) []core.Attribute {
+		return []core.Attribute{{Kind: core.AttributeProperty, Name: name, Value: []byte(value)}}
+	}
+	for name, c := range map[string]struct {
+		attributes []core.Attribute
+		delay      time.Duration
+		marked     bool
+		added      int
+	}{
+		"plain":      {marked: true, added: 1},
+		"delayed":    {delay: time.Second, marked: true, added: 1},
+		"MQTT":       {attributes: property("mqtt.retain", "true"), marked: true},
+		"STOMP true": {attributes: property("retain", "true"), marked: true},
+		"STOMP set":  {attributes: property("retain", "set"), marked: true, added: 1},
+		"most":       {attributes: slices.Repeat(property("a", "b"), core.MaxAttributes)},
+		"largest":    {attributes: property("a", strings.Repeat("b", core.MaxAttributeBytes-1))},
+	} {
+		withService(t, func(n *serviceNode) {
+			ctx := n.t.Context()
+			msgs := []core.Message{text("first"), {Body: []byte("last"), Attributes: c.attributes, Delay: c.delay}}
+			_, err := n.client.PublishTopic(ctx, core.TopicPublish{Topic: "a", Messages: msgs, Retain: true}, nil)
+			n.ok(err)
+			time.Sleep(2 * c.delay)
+			marked := false
+			added := -1
+			n.ok(n.client.Retained().Visit(ctx, "a", "", func(_ string, m *core.Stored) bool {
+				marked = m.Retain()
+				added = len(slices.Collect(m.Attributes)) - len(c.attributes)
+				return true
+			}))
+			if marked != c.marked || added != c.added {
+				t.Errorf("%s: Retain() = %t with %d new attributes, want %t with %d", name, marked, added, c.marked, c.added)
+			}
+		})
+	}
+}
+
 // Listing all retained messages page by page must read each message only once. RetainedAfter has to jump to the
 // requested topic instead of scanning from the start.
 func TestRetainedPagingSkipsEarlierTopics(t *testing.T) {

@@ -8,7 +8,31 @@ import (
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/retained"
+	"github.com/leasemq/broker/core/message"
 )
+
+// spareAttributes is the room that markRetained leaves for the attributes that the scheduler and bridges add.
+const spareAttributes = 4
+
+// markRetained makes Stored.Retain true for the copies of m, so that bridges and subscribers can tell that it was retained.
+// A message that is close to the attribute limits stays unmarked, because the mark could get it refused later.
+func markRetained(m *Message) {
+	marked := false
+	for _, a := range m.Attributes {
+		isMark := a.Name == message.PropertyRetain || a.Name == "retain"
+		if a.Kind == AttributeProperty && isMark {
+			marked = string(a.Value) == "true"
+		}
+	}
+	if marked {
+		return
+	}
+	mark := Attribute{Kind: AttributeProperty, Name: message.PropertyRetain, Value: []byte("true")}
+	size := m.CountedBytes() - len(m.Body) + len(mark.Name) + len(mark.Value)
+	if len(m.Attributes) < MaxAttributes-spareAttributes && size <= MaxAttributeBytes-message.MaxPathBytes {
+		m.Attributes = append(slices.Clip(m.Attributes), mark)
+	}
+}
 
 // retainsNow reports whether the publish sets the topic's retained message immediately. A delayed message is retained
 // only when its delay ends.

@@ -56,7 +56,9 @@ func (n *scheduleNode) expect(wait time.Duration, queue, want string) {
 	var bodies []string
 	for _, d := range got {
 		bodies = append(bodies, string(d.Body))
-		if len(slices.Collect(d.Attributes)) != 0 {
+		attributes := slices.Collect(d.Attributes)
+		onlyRetainMark := len(attributes) == 1 && d.Retain()
+		if len(attributes) != 0 && !onlyRetainMark {
 			n.t.Errorf("message %s was published without attributes but was delivered with some", d.Body)
 		}
 	}

@@ -151,8 +151,11 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 	hasGroup := false
 	hasPriority := false
 	hasExpiry := false
+
+	hasRetain := false // the sender's own header, such as retain:set, comes before the standard property
 	m.Headers(core.OriginSTOMP, func(a core.Attribute) bool {
-		if m.Internal(&a) {
+		repeatsRetain := hasRetain && a.Kind == core.AttributeProperty && a.Name == message.PropertyRetain
+		if m.Internal(&a) || repeatsRetain {
 			return true
 		}
 		if a.Kind == core.AttributeProperty && strings.HasPrefix(a.Name, "mqtt.") {
@@ -160,6 +163,8 @@ func appendStored(b []byte, v frame.Version, m *core.Stored) []byte {
 			return true
 		}
 		switch a.Name {
+		case "retain", "ActiveMQ.Retain":
+			hasRetain = true
 		case "priority":
 			hasPriority = true
 		case "expires":

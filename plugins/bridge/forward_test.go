@@ -197,8 +197,7 @@ func TestRetainedFlagCrossesMQTT(t *testing.T) {
 		p.start()
 		p.source.send(p.from, texts("first")...)
 		p.target.expect("q", "first") // the subscription is complete, and will not send the retained message again
-		flags := []core.Attribute{{Kind: core.AttributeProperty, Name: message.PropertyRetain, Value: []byte("true")}}
-		_, err := p.source.client.PublishTopic(t.Context(), core.TopicPublish{Topic: "t/kept", Retain: true, Messages: []core.Message{{Body: []byte("kept"), Attributes: flags}}}, nil)
+		_, err := p.source.client.PublishTopic(t.Context(), core.TopicPublish{Topic: "t/kept", Retain: true, Messages: texts("kept")}, nil)
 		check(t, err)
 		p.source.send("t/passing", texts("passing")...)
 		p.target.expect("q", "first", "kept", "passing")

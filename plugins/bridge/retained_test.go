@@ -419,7 +419,6 @@ func TestRefusedBacklogIsNotCopiedAgain(t *testing.T) {
 	p.far.holds("seen", n+2)
 }
 
-// A message that a plugin has retained need not have the property with which MQTT and STOMP clients ask for that.
 func TestParkedCopyIsRetainedAndIntercepted(t *testing.T) {
 	t.Parallel()
 	p := newMQTTPair(t, directed("in")...)
