@@ -266,6 +266,8 @@ func assess(st *status.Cluster, database bool) {
 		case n.Discovered:
 			st.Problems = append(st.Problems,
 				n.Node+" has been found, but cannot be queried until this node has joined")
+		case n.Delayed && n.Faulty:
+			st.Problems = append(st.Problems, n.Node+" is running; its last report was: "+n.Warning)
 		case n.Delayed:
 			st.Problems = append(st.Problems, n.Node+" is running, but responds slowly")
 		case !n.Reachable && n.Faulty:

@@ -21,6 +21,9 @@ func TestFailuresToleratedAndProblems(t *testing.T) {
 		"no primary":       {func(st *status.Cluster) { st.Primary = "" }, 0, "no node is primary"},
 		"witness down":     {func(st *status.Cluster) { st.Nodes[2].Reachable = false }, 0, "c cannot be reached"},
 		"standby delayed":  {func(st *status.Cluster) { st.Nodes[1].Delayed = true }, 0, "b is running, but responds slowly"},
+		"replacement responds to probes": {func(st *status.Cluster) {
+			st.Nodes[1].Delayed, st.Nodes[1].Faulty, st.Nodes[1].Warning = true, true, "reason"
+		}, 0, "b is running; its last report was: reason"},
 		"witness waiting": {func(st *status.Cluster) {
 			st.Nodes[2].Reachable, st.Nodes[2].Faulty, st.Nodes[2].Warning = false, true, "reason"
 		}, 0, "c cannot be reached; its last report was: reason"},

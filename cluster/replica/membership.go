@@ -287,8 +287,9 @@ func (m *membership) brokers() (names []string) {
 }
 
 // fallbackStatuses returns, for each known node, the status to show if that node does not respond. A broker that has
-// stopped stays in the result until an operator removes it from the cluster.
-func (m *membership) fallbackStatuses() map[string]status.Node {
+// stopped stays in the result until an operator removes it from the cluster. Until this node has joined, it cannot
+// query the others, so their silence says nothing about them.
+func (m *membership) fallbackStatuses(joined bool) map[string]status.Node {
 	role := func(witness bool) string {
 		if witness {
 			return string(peers.RoleWitness)
@@ -317,7 +318,7 @@ func (m *membership) fallbackStatuses() map[string]status.Node {
 			s.Warning = n.Fault
 			s.Faulty = true
 		}
-		if peer.State == gossip.Alive && slices.Contains(n.Roles, gossip.RoleLog) && m.meta.get().Log == nil {
+		if peer.State == gossip.Alive && slices.Contains(n.Roles, gossip.RoleLog) && !joined {
 			s.Warning = cmp.Or(n.Fault, "found by gossip; status unknown")
 			s.Discovered = true
 		}

@@ -83,7 +83,7 @@ func (r *Replica) Status(ctx context.Context) status.Cluster {
 // describeNodes fills in the nodes, the primary and the features that all nodes support. The responses must include
 // one from this node.
 func (r *Replica) describeNodes(st *status.Cluster, self peers.Status, responses []peers.Status) {
-	byName := r.members.fallbackStatuses()
+	byName := r.members.fallbackStatuses(r.peers.Load() != nil)
 	var primaryApplied uint64
 	for _, s := range responses {
 		n := nodeStatus(s)

@@ -141,6 +141,7 @@ func TestReplacingTwoNodesNeedsConfirmation(t *testing.T) {
 	c.restartWithout("b", "c")
 	for _, name := range []string{"b", "c"} {
 		awaitAdmin(t, c.nodes[name[0]-'a'], "/readyz", 503, "broker cluster replace "+name)
+		awaitAdmin(t, c.nodes[name[0]-'a'], "/api/v1/cluster", 200, "a has been found, but cannot be queried")
 		if code, body := c.replaceWaiting(0, name, ""); code != http.StatusBadRequest || !strings.Contains(body, "with its log (a) is lost") {
 			t.Errorf("replacing %s without confirmation returned %d %s, want a description of the loss", name, code, body)
 		}

@@ -111,7 +111,7 @@ type Node struct {
 	Faulty   bool `json:"-"` // the node cannot work as a broker or witness; Warning gives the reason
 	Delayed  bool `json:"-"` // the node responds to probes, but its status did not arrive in time
 	DiskFull bool `json:"-"` // the node's disk is full or nearly full
-	// Discovered is set if gossip has found the node but the cluster has not formed yet. Until it has, the node's
-	// status cannot be queried.
+	// Discovered is set if gossip has found the node but the reporting node has not joined yet. Until it has, the
+	// node's status cannot be queried.
 	Discovered bool `json:"-"`
 }
