@@ -177,9 +177,10 @@ func (d definitionsAPI) deleteUser(a *backend, r *http.Request, _ []byte) (any, 
 	if errors.Is(err, definitions.ErrFromFile) || errors.Is(err, definitions.ErrNotFound) {
 		return nil, fmt.Errorf("%w; to block the name for every login method, use 'broker user disable'", err)
 	}
-	if !u.HasPassword {
+	if len(keys) > 0 { // the user may have got a password only after setting them up
 		out.Warnings = append(out.Warnings,
-			"the subscriptions and rules of a user who only had access keys keep working; see 'broker user disable'")
+			"subscriptions and rules that were set up with an access key may keep working; "+
+				"to stop them, run 'broker user disable'")
 	}
 	if roleErr != nil {
 		out.Warnings = append(out.Warnings, "this name keeps its role, which comes from a file")
