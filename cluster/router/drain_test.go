@@ -91,6 +91,10 @@ func TestDrainedShardRetiresOnlyWhenEveryMessageIsGone(t *testing.T) {
 
 	f.consume(1, "dead", 1)
 	f.awaitRetired(2, "q", "dead")
+	// Released versions have stored this record, so its name and value must not change.
+	if sealed, err := f.Client(2).Local().Record(t.Context(), "shards/sealed"); string(sealed) != "true" {
+		t.Errorf("got the record %q and error %v, want true", sealed, err)
+	}
 	f.must(f.tryDrain(0, 2))
 	f.wantError(f.Shard(0).Router.Add(t.Context(), 2), router.ErrState)
 	f.declare("later", standard())
