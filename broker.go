@@ -93,6 +93,8 @@ func (n *Node) Reset(ctx context.Context) error { return (*node.Node)(n).Reset(c
 func (n *Node) Wait() error { return (*node.Node)(n).Wait() }
 
 // Close drains and stops the node, and returns the result of [Node.Wait]. It may be called more than once.
+//
+// Close waits only a few seconds for a storage compaction. A longer one keeps the data directory locked until it ends.
 func (n *Node) Close() error { return (*node.Node)(n).Close() }
 
 // An Option configures [Run]. Options that change settings apply in order.

@@ -38,7 +38,8 @@ func TestStandaloneNodeReportsAndLogsWarnings(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
 	var log logs
-	n := run(t, broker.Data(t.TempDir()), withLowDisk(), broker.WithLogger(slog.New(slog.NewTextHandler(&log, nil))),
+	dir := t.TempDir()
+	n := run(t, broker.Data(dir), withLowDisk(), broker.WithLogger(slog.New(slog.NewTextHandler(&log, nil))),
 		broker.Edit(func(c *configs.Config) { c.Storage.MaxSize = 64 << 20 }))
 	awaitAdmin(t, n, "/api/v1/node", http.StatusOK, `"warnings":["the disk is more than 90% full"]`)
 	eventually(t, "the warning is logged", func() bool { return strings.Contains(log.String(), "more than 90% full") })
@@ -54,6 +55,15 @@ func TestStandaloneNodeReportsAndLogsWarnings(t *testing.T) {
 	if count := strings.Count(log.String(), "more than 90% full"); count != 1 {
 		t.Errorf("the disk's warning was logged %d times, want once", count)
 	}
+
+	// A slow compaction of the full store outlives Close, and would create files while the directory is being removed.
+	noError(t, n.Close())
+	var db *storage.DB
+	eventually(t, "the directory is unlocked", func() bool {
+		db, _, err = storage.Open(storage.Options{Dir: dir, Logger: slog.New(slog.DiscardHandler)})
+		return err == nil
+	})
+	noError(t, db.Close())
 }
 
 func TestEveryNodeReportsTheWarningsOfAllNodes(t *testing.T) {
