@@ -103,6 +103,17 @@ func TestRevocationListsWhatItStops(t *testing.T) {
 	n.awaitStopped(len(all) - 1)
 }
 
+func TestRemovingAUserWithoutAPasswordStopsTheirSubscriptions(t *testing.T) {
+	n := startBroker(t)
+	n.do(200, `POST definitions?discard=true {"version":1,"access_keys":["ann"],"queues":[{"name":"billing"}],
+		"plugins":{"sns":[{"name":"orders","subscriptions":[
+			{"protocol":"sqs","endpoint":"billing","user":{"name":"ann"}}]}]}}`)
+	n.wantEffects("DELETE users/ann", "", `\"billing\" to topic \"sns/orders\"`)
+	n.awaitStopped(0)
+	n.do(200, "DELETE users/ann?discard=true")
+	n.awaitStopped(1)
+}
+
 func TestListOfStoppedSubscriptionsIsBounded(t *testing.T) {
 	n := startBroker(t)
 	var bindings []string

@@ -168,6 +168,11 @@ func (d definitionsAPI) deleteUser(a *backend, r *http.Request, _ []byte) (any, 
 	for _, id := range keys {
 		ops = append(ops, definitions.Remove(definitions.KindAccessKey, id))
 	}
+	// Removing keys never stops what their user has set up, and this user has no other entry whose absence would.
+	onlyKeys := !u.HasPassword && len(keys) > 0
+	if onlyKeys {
+		ops = append(ops, definitions.Put(definitions.KindDisabled, u.Name, definitions.Disabled{}))
+	}
 	role := definitions.Remove(definitions.KindRole, u.Name)
 	_, roleErr := d.store.Plan(role) // a standalone broker cannot remove a role from its file
 	if roleErr == nil {
@@ -177,10 +182,13 @@ func (d definitionsAPI) deleteUser(a *backend, r *http.Request, _ []byte) (any, 
 	if errors.Is(err, definitions.ErrFromFile) || errors.Is(err, definitions.ErrNotFound) {
 		return nil, fmt.Errorf("%w; to block the name for every login method, use 'broker user disable'", err)
 	}
-	if len(keys) > 0 { // the user may have got a password only after setting them up
+	switch {
+	case onlyKeys:
 		out.Warnings = append(out.Warnings,
-			"subscriptions and rules that were set up with an access key may keep working; "+
-				"to stop them, run 'broker user disable'")
+			"this name is now disabled, which stops its subscriptions and rules; to reuse it, run 'broker user enable'")
+	case len(keys) > 0 && !u.Disabled:
+		out.Warnings = append(out.Warnings,
+			"subscriptions and rules from before this user had a password keep working; see 'broker user disable'")
 	}
 	if roleErr != nil {
 		out.Warnings = append(out.Warnings, "this name keeps its role, which comes from a file")

@@ -57,11 +57,12 @@ var DeleteUser = Operation[None, Applied]{
 	Method: "DELETE", Path: "/api/v1/users/{name}",
 	Role: RoleAdmin, Action: "user.delete",
 	ID: "deleteUser", Tag: "definitions",
-	Summary:     "Remove a user's password, role and access keys",
-	Description: "Permissions and quotas remain, because other credentials can have the same name.",
-	Parameters:  []Parameter{subjectName, dryRun, acceptDiscards},
-	Result:      "The change is stored.",
-	Errors:      []int{404, 409},
+	Summary: "Remove a user's password, role and access keys",
+	Description: "Permissions and quotas remain, because other credentials can have the same name. " +
+		"A user without a password is also disabled, which stops the user's subscriptions and rules.",
+	Parameters: []Parameter{subjectName, dryRun, acceptDiscards},
+	Result:     "The change is stored.",
+	Errors:     []int{404, 409},
 }
 
 var DisableUser = Operation[None, Applied]{
