@@ -40,7 +40,8 @@ type conn struct {
 	server *server
 
 	// Set during negotiation and login.
-	version       int // 0 until the client has sent WireFormatInfo
+	version       int  // 0 until the client has sent WireFormatInfo
+	namedHost     bool // the client's WireFormatInfo had a host; see initialBrokerID
 	id            wire.ConnectionID
 	clientID      string
 	loginName     string // the user name that the client sent

@@ -47,7 +47,8 @@ func (c *conn) negotiate() error {
 	}
 	c.version = format.Version
 	c.reader.SetVersion(format.Version)
-	c.writeBrokerInfoLocked(c.server.id)
+	c.namedHost = theirs.Host != ""
+	c.writeBrokerInfoLocked(c.initialBrokerID())
 	if format.MaxInactivity > 0 {
 		delay := min(max(theirs.MaxInactivityInitialDelay, 0), initialInactivityDelay.Milliseconds())
 		c.keepAlive.timeout = max(format.MaxInactivity, minInactivity)
@@ -55,6 +56,18 @@ func (c *conn) negotiate() error {
 		c.keepAlive.timer = push.AfterFunc(c.keepAlive.interval(), c.sendKeepAlive)
 	}
 	return nil
+}
+
+// initialBrokerID returns the broker ID for a client that has not logged in.
+//
+// A failover connection could move to another broker as it joins an XA branch, and the commit would then omit its work.
+// With an ID of its own it joins none, so the transaction prepares, which is refused. A container compares the IDs before
+// a pooled connection logs in. Until then, only the host shows that a connection is a plain one.
+func (c *conn) initialBrokerID() string {
+	if c.namedHost {
+		return c.server.id
+	}
+	return c.server.id + "-" + core.NewMessageID().String()
 }
 
 // writeBrokerInfoLocked introduces the broker. A client joins the XA work of connections with equal IDs in one branch.
@@ -101,10 +114,8 @@ func (c *conn) login(info *wire.ConnectionInfo) error {
 	c.clientID = info.ClientID
 	c.loginName = info.UserName
 	c.faultTolerant = info.FaultTolerant
-	if info.FaultTolerant {
-		// The connection could move to another broker as it joins an XA branch, and the commit would then omit its work.
-		// With an ID of its own it joins none. Such a transaction prepares instead, which is refused.
-		c.writeBrokerInfoLocked(c.server.id + "-" + core.NewMessageID().String())
+	if !info.FaultTolerant && !c.namedHost {
+		c.writeBrokerInfoLocked(c.server.id) // see initialBrokerID
 	}
 	c.Unlock()
 	c.Account.Add(len(c.id) + len(c.clientID) + len(c.loginName))

@@ -72,6 +72,10 @@ func (c *conn) warnXA(reason string) {
 // this one, and a ConnectionError would make a resource adapter close all its sessions.
 func (c *conn) beginBranch(xid wire.XID) {
 	c.usesXA = true
+	if c.faultTolerant && c.namedHost { // it may be joining a branch of another broker; see initialBrokerID
+		c.warnXA("remove wireFormat.host from the failover: URL")
+		return
+	}
 	if err := c.server.branches.create(c, xid); err != nil {
 		c.warnXA(err.Error())
 	}

@@ -2,6 +2,7 @@ package openwire_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -80,39 +81,64 @@ func TestXABranchCommitsTheWorkOfAllConnections(t *testing.T) {
 	receiver.refused(xa(1, wire.TxCommitOnePhase), xaUnknownBranch)
 }
 
+// negotiate opens a connection whose WireFormatInfo names the given host.
+func (f *fixture) negotiate(host string) client {
+	f.t.Helper()
+	c, err := openwiretest.NegotiateHost(f.dial(), host)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	return client{c, f.t}
+}
+
+// brokerIDs logs in, and returns the broker IDs that the client has received by then.
+func (c client) brokerIDs(name wire.ConnectionID, failover bool) (ids []string) {
+	c.t.Helper()
+	info := &wire.ConnectionInfo{ConnectionID: name, ClientID: string(name), FaultTolerant: failover}
+	info.ResponseRequired = true
+	if err := c.Write(info); err != nil {
+		c.t.Fatal(err)
+	}
+	for {
+		cmd, err := c.Read(time.Now().Add(openwiretest.Timeout))
+		if err != nil {
+			c.t.Fatal(err)
+		}
+		switch cmd := cmd.(type) {
+		case *wire.BrokerInfo:
+			ids = append(ids, cmd.BrokerID)
+		case *wire.Response:
+			return ids
+		}
+	}
+}
+
+// A container compares the IDs even before a connection has logged in.
 func TestFailoverConnectionsShareNoXAResourceManager(t *testing.T) {
 	f := start(t)
-	// brokerID returns the ID that a client holds once it has logged in.
-	brokerID := func(name wire.ConnectionID, failover bool) (id string) {
-		c, err := openwiretest.Negotiate(f.dial())
-		if err != nil {
-			t.Fatal(err)
-		}
-		info := &wire.ConnectionInfo{ConnectionID: name, ClientID: string(name), FaultTolerant: failover}
-		info.ResponseRequired = true
-		if err := c.Write(info); err != nil {
-			t.Fatal(err)
-		}
-		for {
-			cmd, err := c.Read(time.Now().Add(openwiretest.Timeout))
-			if err != nil {
-				t.Fatal(err)
-			}
-			switch cmd := cmd.(type) {
-			case *wire.BrokerInfo:
-				id = cmd.BrokerID
-			case *wire.Response:
-				return id
-			}
+	plain := f.negotiate("broker").brokerIDs("a", false)
+	hostless := f.negotiate("").brokerIDs("b", false)
+	if !slices.Equal(plain, hostless[len(hostless)-1:]) {
+		t.Errorf("plain connections have the broker IDs %v and %v", plain, hostless)
+	}
+	taken := slices.Concat(hostless, f.negotiate("").brokerIDs("c", true))
+	for _, id := range f.negotiate("").brokerIDs("d", true) {
+		if slices.Contains(taken, id) {
+			t.Errorf("a failover connection shares the broker ID %s", id)
 		}
 	}
-	shared := brokerID("a", false)
-	if other := brokerID("b", false); other != shared {
-		t.Errorf("plain connections have the broker IDs %s and %s", shared, other)
+}
+
+func TestXAIsRefusedToAFailoverConnectionThatLooksPlain(t *testing.T) {
+	f := start(t)
+	c := f.negotiate("broker")
+	if err := c.Login(wire.ConnectionInfo{FaultTolerant: true}); err != nil {
+		t.Fatal(err)
 	}
-	if first, second := brokerID("c", true), brokerID("d", true); first == second || first == shared {
-		t.Errorf("failover connections have the broker IDs %s and %s, and plain ones %s", first, second, shared)
-	}
+	c.consume(openwiretest.Queue("other"), 1)
+	c.sendIn(1)
+	c.refused(xa(1, wire.TxEnd), xaUnknownBranch)
+	f.wantMessages("qout", 0, 0)
 }
 
 func TestXABranchCommitsOnAnotherShard(t *testing.T) {

@@ -107,6 +107,7 @@ type WireFormatInfo struct {
 	MaxFrameSize              int64 // bytes; 0 means no limit
 	ProviderName              string
 	ProviderVersion           string
+	Host                      string // the host in a Java client's URL; its failover transport omits it
 }
 
 // Type implements Command.

@@ -74,7 +74,7 @@ func (c *codec) wireFormatInfo(v *WireFormatInfo) {
 }
 
 func (v *WireFormatInfo) options() Map {
-	return Map{
+	m := Map{
 		{"TightEncodingEnabled", v.TightEncoding},
 		{"CacheEnabled", v.Cache},
 		{"StackTraceEnabled", v.StackTrace},
@@ -86,6 +86,10 @@ func (v *WireFormatInfo) options() Map {
 		{"ProviderName", v.ProviderName},
 		{"ProviderVersion", v.ProviderVersion},
 	}
+	if v.Host != "" {
+		m = append(m, Property{"Host", v.Host})
+	}
+	return m
 }
 
 // setOptions sets the fields of v from m. It ignores unknown options and values of the wrong type.
@@ -100,6 +104,7 @@ func (v *WireFormatInfo) setOptions(m Map) {
 	if size, _ := m.Get("MaxFrameSize").(int64); size != math.MaxInt64 {
 		v.MaxFrameSize = size
 	}
+	v.Host, _ = m.Get("Host").(string)
 	v.ProviderName, _ = m.Get("ProviderName").(string)
 	v.ProviderVersion, _ = m.Get("ProviderVersion").(string)
 }

@@ -55,13 +55,17 @@ func Connect(conn net.Conn, info wire.ConnectionInfo) (*Client, error) {
 }
 
 // Negotiate exchanges WireFormatInfo commands on conn, without logging in. It turns keep-alives off.
-func Negotiate(conn net.Conn) (*Client, error) {
+func Negotiate(conn net.Conn) (*Client, error) { return NegotiateHost(conn, "") }
+
+// NegotiateHost is like [Negotiate], but names a host, as a Java client with a plain URL does.
+func NegotiateHost(conn net.Conn, host string) (*Client, error) {
 	c := &Client{
 		conn:    conn,
 		reader:  wire.NewReader(conn, wire.Limits{FrameBytes: maxFrameBytes}),
 		version: wire.MaxVersion,
 	}
 	offer := wire.Offer(0, maxFrameBytes)
+	offer.Host = host
 	if err := c.Write(offer); err != nil {
 		return nil, err
 	}
