@@ -318,6 +318,26 @@ func TestLongPollsDoNotWatchAttendedPartitions(t *testing.T) {
 	})
 }
 
+func TestRepeatedReceivesOfALongPollShareOneTimer(t *testing.T) {
+	simulate(t, 2, func(s *simulation) {
+		s.declare("q", standard())
+		var wakeups atomic.Int32
+		watch := core.NewWatch(func() { wakeups.Add(1) })
+		for range 2 {
+			s.attend("q", 1, 0)
+			for range 10 {
+				_, err := s.Client(0).Receive(s.t.Context(), "q", core.ReceiveOptions{Max: 1, Watch: watch}, nil)
+				s.must(err)
+			}
+			time.Sleep(time.Second)
+			watch.Cancel()
+			if n := wakeups.Swap(0); n != 1 {
+				s.t.Errorf("the watch fired %d times, want once", n)
+			}
+		}
+	})
+}
+
 func TestLongPollWatchesUnlessBothPartitionsAreAttended(t *testing.T) {
 	simulate(t, 2, func(s *simulation) {
 		for attended, queue := range []string{"local", "remote"} {

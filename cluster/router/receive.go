@@ -74,6 +74,7 @@ func isAttended(received []delivery) bool { return len(received) == 1 && receive
 // receiver takes messages from the partitions of a queue.
 type receiver struct {
 	router *Router
+	waking sync.Map // the set of *core.Watch for which wakeLater has a timer
 
 	mu        sync.Mutex
 	rotations map[string]*rotation // by queue
@@ -132,6 +133,18 @@ func (v *receiver) rotation(name string) *rotation {
 		v.rotations[strings.Clone(name)] = t
 	}
 	return t
+}
+
+// wakeLater fires w within attendedInterval. A watch has at most one timer, because each wakeup leads to a receive that
+// can start the next.
+func (v *receiver) wakeLater(w *core.Watch) {
+	if _, pending := v.waking.LoadOrStore(w, nil); pending {
+		return
+	}
+	time.AfterFunc(attendedInterval, func() {
+		v.waking.Delete(w)
+		w.Wake()
+	})
 }
 
 // order appends to dst the shards that the next receive tries. It always includes this shard.
@@ -254,7 +267,7 @@ func (p *poll) try(ctx context.Context, route core.Route, order []int) (out []co
 		}
 	}
 	if p.unwatched {
-		time.AfterFunc(attendedInterval, p.options.Watch.Wake)
+		r.receiver.wakeLater(p.options.Watch)
 	}
 	return nil, refusal
 }
