@@ -119,9 +119,9 @@ func (a *applyCommand) apply(ctx context.Context, req adminapi.ApplyRequest) err
 	}
 	if len(applied.Changes) == 0 {
 		printEscaped(a.std.err, "nothing was changed\n")
-		return a.conflictError(applied)
+	} else {
+		printEscaped(a.std.err, "applied the changes\n")
 	}
-	printEscaped(a.std.err, "applied the changes\n")
 	applied.Warnings = nil // they have been shown
 	warnPending(a.std, applied.Outcome)
 	return a.conflictError(applied)

@@ -319,6 +319,35 @@ func TestUsedShardZeroTakesTheDefinitionsBackAfterAConfirmation(t *testing.T) {
 	requireContains(t, runOn(t, other.Primary(), "receive", "new", "--count", "1"), "accepted")
 }
 
+func TestRevocationReportsAnIsolatedShard(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	c := startDefinedCluster(t, 2)
+	home, other := c.Shards[0], c.Shards[1]
+	swapVolumes(t, home, "lost")
+	home.Start()
+	retry(t, "wait for the isolation", func() error {
+		if out, _ := c.run(home.Primary(), "status"); !strings.Contains(out, "shards 0 and 1 do not call each other") {
+			return errors.New(out)
+		}
+		return nil
+	})
+
+	disable := []string{"user", "disable", "spare-0", "--yes"}
+	if out, code := c.run(other.Primary(), disable...); code == 0 || !strings.Contains(out, "different clusters") {
+		t.Errorf("the isolated shard did not refuse the revocation:\n%s", out)
+	}
+	apply := []string{"definitions", "apply", "-c", c.writeFiles(home.Primary(), 1), "--yes"}
+	for _, args := range [][]string{apply, apply, disable} { // the second command changes nothing
+		out, _ := c.run(home.Primary(), args...)
+		for _, want := range []string{"not yet in effect on shard 1", "repeat it once the isolation has ended"} {
+			if !strings.Contains(out, want) {
+				t.Errorf("the output of %q does not contain %q:\n%s", args, want, out)
+			}
+		}
+	}
+}
+
 // resolveConflict follows the instructions of a confirmation that would split the queue. It returns the exported file.
 func resolveConflict(t *testing.T, home *harness.Member, shard, queue string) string {
 	awaitOutput(t, home, `would split .*"`+queue+`"`, "shard", "resume", shard)

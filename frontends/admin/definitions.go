@@ -211,6 +211,10 @@ func (d definitionsAPI) check(ops []definitions.Op) (changes []definitions.Entry
 		key := effective[one.Index].Key
 		one.Index = slices.IndexFunc(ops, func(op definitions.Op) bool { return op.Key == key })
 	}
+	if isolation := d.store.CheckOrigin(); isolation != nil {
+		warnings = append(warnings, fmt.Sprintf("this change cannot reach an isolated shard and may be lost, "+
+			"so repeat it once the isolation has ended: %v", isolation))
+	}
 	return changes, append(warnings, d.keyNameWarnings(changes)...), err
 }
 
