@@ -216,7 +216,10 @@ func (m *membership) leaseHolder() leaseHolder {
 }
 
 // primary returns the node to relay clients to. This is the primary named in the log, unless a live node announces a
-// later epoch by gossip. Just after startup the log has not been read yet, so only gossip is used.
+// later epoch by gossip.
+//
+// After a restart, this node reads no epoch record until the next promotion, so only gossip is used. An announcement then
+// also counts if its node is declared dead. That may be a mistake, and a change of primary closes the relayed clients.
 func (m *membership) primary() relay.Primary {
 	members, _ := m.gossip.Watch()
 	return m.primaryAmong(members)
@@ -224,14 +227,18 @@ func (m *membership) primary() relay.Primary {
 
 func (m *membership) primaryAmong(members []gossip.Member) (p relay.Primary) {
 	holder := m.leaseHolder()
+	md := m.meta.get()
 	for _, peer := range members {
-		switch n := peer.Node; {
-		case n.Relay == "", !heldBy(recovery.FindMember(m.meta.get().Log, n.Name), peer):
+		n := peer.Node
+		mayHoldLease := peer.State == gossip.Dead && holder.epoch == 0 && n.Generation == md.Generation
+		counts := peer.State == gossip.Alive || mayHoldLease
+		switch {
+		case n.Relay == "", !heldBy(recovery.FindMember(md.Log, n.Name), peer):
 		case holder.epoch > 0 && n.PrimaryEpoch <= holder.epoch:
 			if n.Name == holder.node && holder.epoch >= p.Epoch {
 				p = relay.Primary{Node: n.Name, Address: n.Relay, Epoch: holder.epoch}
 			}
-		case peer.State == gossip.Alive && n.PrimaryEpoch > p.Epoch:
+		case counts && n.PrimaryEpoch > p.Epoch:
 			p = relay.Primary{Node: n.Name, Address: n.Relay, Epoch: n.PrimaryEpoch}
 		}
 	}

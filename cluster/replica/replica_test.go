@@ -78,3 +78,30 @@ func TestLaterEpochFromGossipOverridesTheLeaseHolder(t *testing.T) {
 		}
 	}
 }
+
+// A node that returns from a partition spreads its belief that the others are dead.
+func TestRestartedStandbyKeepsAPrimaryThatIsDeclaredDead(t *testing.T) {
+	meta, err := openMetadata(t.TempDir(), "c", "c", 0, slog.Default())
+	if err != nil {
+		t.Fatal(err)
+	}
+	m := &membership{meta: meta}
+	member := func(name string, state gossip.State, epoch uint32) gossip.Member {
+		n := gossip.Node{Name: name, Relay: name + ":1", PrimaryEpoch: epoch, Generation: meta.get().Generation}
+		return gossip.Member{State: state, Node: n}
+	}
+	check := func(situation, want string, members ...gossip.Member) {
+		t.Helper()
+		if p := m.primaryAmong(members); p.Node != want {
+			t.Errorf("%s: the primary is %q, want %q", situation, p.Node, want)
+		}
+	}
+	dead := member("a", gossip.Dead, 7)
+	check("declared dead", "a", dead)
+	check("left", "", member("a", gossip.Left, 7))
+	check("succeeded", "b", member("b", gossip.Alive, 8), dead)
+	if err := meta.update(func(md *metadata) { md.Generation++ }); err != nil {
+		t.Fatal(err)
+	}
+	check("in the next generation", "", dead)
+}
