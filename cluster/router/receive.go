@@ -44,7 +44,7 @@ type receiveCall struct {
 	Visibility             time.Duration
 	AttemptID, Selector    string
 	MoreCredit, ReplayOnly bool
-	OfferLarge             bool   // take no message above budget.SmallBytes; if the first is one, respond with an offer
+	OfferLarge             bool   // respond with an offer instead of exceeding both MaxBytes and budget.SmallBytes
 	Attended               bool   // the caller's partition is attended; see attendedInterval
 	Watch, Owner, Consumer uint64 // IDs within the link; 0 if the option is not set
 	Attachment             attachmentRef
@@ -207,7 +207,8 @@ type poll struct {
 	subscriber *subscriber // may be nil
 	unwatched  bool        // an attended partition will not fire the watch
 	reached    bool        // a partition has reported that it is empty
-	granted    bool        // options.Grant has been asked for room
+	granted    bool        // options.Grant has been asked for room for a session
+	room       int64       // bytes of the offer that options.Grant has accepted
 }
 
 // errSkipped means that a partition cannot be asked now.
@@ -314,12 +315,14 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 	}
 	pending.replayable = o.AttemptID != "" && route.Config.Kind == settings.KindFIFO
 	pending.unleased = takesNoLease(o, route.Config)
-	irrevocable := pending.replayable || pending.unleased
-	pending.offerLarge = irrevocable && o.GrantFirst && o.Grant != nil && !p.granted
-	if pending.unleased && o.Grant != nil {
-		o.MaxBytes = min(cmp.Or(o.MaxBytes, maxUnleasedBytes), maxUnleasedBytes)
+	pending.offerLarge = pending.irrevocable() && o.GrantFirst && o.Grant != nil
+	call := *o
+	if pending.offerLarge {
+		// The caller must accept the whole batch, so take only what it has room for, or what is too small to wait for.
+		small := min(cmp.Or(o.MaxBytes, budget.SmallBytes), budget.SmallBytes)
+		call.MaxBytes = max(p.room, small)
 	}
-	if err := k.startReceive(pending, o); err != nil {
+	if err := k.startReceive(pending, &call); err != nil {
 		return nil, err
 	}
 	received, err := pending.wait(ctx, route.Partitioned())
@@ -340,12 +343,13 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 	return p.accept(pending, received)
 }
 
-// takeOffer repeats a remote receive if the caller has room for a first message of the given size.
+// takeOffer repeats a remote receive if the caller has room for the offered message or replay.
 func (p *poll) takeOffer(ctx context.Context, route core.Route, shard int, bytes int64) ([]core.Delivery, error) {
-	if !p.options.Grant(bytes) {
+	outgrown := p.room > 0 // a larger message has replaced the one that was offered
+	if outgrown || !p.options.Grant(bytes) {
 		return nil, context.Canceled
 	}
-	p.granted = true
+	p.room = bytes
 	out, err := p.remote(ctx, route, shard)
 	foundNothing := err == nil && len(out) == 0
 	if foundNothing || err == errSkipped {
@@ -353,9 +357,6 @@ func (p *poll) takeOffer(ctx context.Context, route core.Route, shard int, bytes
 	}
 	return out, err
 }
-
-// maxUnleasedBytes limits a batch that the caller must accept even without room for it.
-const maxUnleasedBytes = 256 << 10
 
 // takesNoLease reports whether a receive has a visibility timeout of 0.
 func takesNoLease(o *core.ReceiveOptions, cfg *settings.QueueConfig) bool {
@@ -382,19 +383,19 @@ func (p *poll) accept(pending *pendingReceive, received []delivery) ([]core.Deli
 			return nil, fmt.Errorf("message from shard %d: %w", pending.conn.shard, err)
 		}
 		d.Seq = in.Receipt.Ref.Seq
-		if i == 0 && p.granted && o.Owner == nil { // by takeOffer
+		if p.room > 0 { // covers the whole batch
 			continue
 		}
 		// A session (o.Owner) was granted room for the whole batch before the call, and MaxBytes limits the batch. For a
 		// session, this call of Grant only reports the size, so its result is ignored.
-		if o.Grant == nil || o.Grant(int64(len(in.Record))) || o.Owner != nil || pending.unleased {
+		if o.Grant == nil || o.Grant(int64(len(in.Record))) || o.Owner != nil || pending.irrevocable() {
 			continue
 		}
 		if i > 0 {
 			pending.release(received[i:])
 			return out[:i], nil
 		}
-		if o.GrantFirst && !pending.replayable { // the client may already have the receipts of a replay
+		if o.GrantFirst {
 			pending.release(received)
 			return nil, context.Canceled
 		}
@@ -419,6 +420,9 @@ type pendingReceive struct {
 	received []delivery
 	err      error
 }
+
+// irrevocable reports whether a release cannot undo the receive. The client may already have the receipts of a replay.
+func (p *pendingReceive) irrevocable() bool { return p.replayable || p.unleased }
 
 // wait returns the response. If the queue is partitioned, it gives up when the link stalls, so that a silent shard does
 // not delay the other partitions.
@@ -506,11 +510,11 @@ func serveReceive(s *inbound, c *core.Client, in receiveCall, respond func([]del
 		var offered int64
 		o.GrantFirst = in.OfferLarge
 		o.Grant = func(bytes int64) bool {
-			charge.add(bytes) // a replay takes the message even if it is refused
-			if in.OfferLarge && bytes > budget.SmallBytes {
+			if in.OfferLarge && bytes > max(in.MaxBytes, budget.SmallBytes) {
 				offered = bytes
 				return false
 			}
+			charge.add(bytes)
 			return true
 		}
 		out, err := w.receive(s.peer.Context(), c, in.Queue.Name, o)

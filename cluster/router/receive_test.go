@@ -286,3 +286,59 @@ func TestLargeMessageStaysOnItsShardUntilThereIsRoom(t *testing.T) {
 		t.Fatalf("got error %v after another consumer took the message, want context.Canceled", err)
 	}
 }
+
+func TestReplayNeedsRoomForAllItsMessages(t *testing.T) {
+	const size = 50 << 10
+	f := newFixture(t, 2)
+	f.declare("q", fifo())
+	for _, id := range []string{"a", "b", "c"} {
+		m := core.Message{Body: make([]byte, size), Group: f.groupOn("q", 1), DedupID: id}
+		_, err := f.Client(1).Publish(t.Context(), "q", []core.Message{m}, nil)
+		f.must(err)
+	}
+	first, err := f.Client(1).Receive(t.Context(), "q", core.ReceiveOptions{Max: 10, Wait: time.Minute, AttemptID: "x"}, nil)
+	f.must(err)
+	replay := func(via int, room int64) ([]core.Delivery, error) {
+		o := core.ReceiveOptions{Max: 10, AttemptID: "x", GrantFirst: true}
+		o.Grant = func(bytes int64) bool {
+			room -= bytes
+			return room >= 0
+		}
+		return f.Client(via).Receive(t.Context(), "q", o, nil)
+	}
+	for via := range 2 {
+		_, err := replay(via, 2*size)
+		f.wantError(err, context.Canceled)
+		again, err := replay(via, 4*size)
+		f.must(err)
+		if !slices.EqualFunc(first, again, func(a, b core.Delivery) bool { return a.Receipt == b.Receipt }) {
+			t.Errorf("the replay through shard %d returned other receipts", via)
+		}
+	}
+}
+
+func TestReceiveWithoutALeaseOrRoomStaysSmall(t *testing.T) {
+	f := newFixture(t, 2)
+	f.declare("q", standard(1))
+	f.send(1, "q", slices.Repeat([]string{strings.Repeat("x", 30<<10)}, 5)...)
+	o := core.ReceiveOptions{
+		Max: 10, Wait: time.Minute, Visibility: core.Immediately,
+		GrantFirst: true, Grant: func(int64) bool { return false },
+	}
+	if got, err := f.Client(0).Receive(t.Context(), "q", o, nil); err != nil || len(got) != 2 {
+		t.Fatalf("got %d messages and error %v, want two", len(got), err)
+	}
+}
+
+func TestRoomForAnOfferAdmitsNoLargerMessage(t *testing.T) {
+	f := newFixture(t, 2)
+	f.declare("q", standard(1))
+	f.send(1, "q", strings.Repeat("x", 100<<10), strings.Repeat("x", 200<<10))
+	o := core.ReceiveOptions{Wait: time.Minute, Visibility: core.Immediately, GrantFirst: true}
+	o.Grant = func(int64) bool {
+		f.receive(1, "q", 1) // another consumer takes the offered message
+		return true
+	}
+	_, err := f.Client(0).Receive(t.Context(), "q", o, nil)
+	f.wantError(err, context.Canceled)
+}

@@ -51,12 +51,14 @@ func TestSlowRemoteSQSConsumersAreNotEvicted(t *testing.T) {
 	t.Run("leased", remoteReceives{queue: "a-q"}.run)
 	t.Run("unleased", remoteReceives{queue: "a-q", unleased: true}.run)
 	t.Run("attempt_id", remoteReceives{queue: "a-q.fifo", fifo: true}.run)
+	t.Run("replay", remoteReceives{queue: "a-q.fifo", fifo: true, replay: true}.run)
 }
 
 // remoteReceives are slow SQS consumers that each take a large message from another shard.
 type remoteReceives struct {
 	queue          string
 	unleased, fifo bool
+	replay         bool // all consumers repeat one earlier attempt
 }
 
 func (r remoteReceives) run(t *testing.T) {
@@ -71,6 +73,14 @@ func (r remoteReceives) run(t *testing.T) {
 	}
 	clients := make([]client, 80)
 	sendLarge(t, store, r.queue, len(clients), 1<<20)
+	attemptID := rand.Text
+	if r.replay {
+		attemptID = func() string { return "repeated" }
+		c, _ := dialSlowLink(t, store.Node, "sqs", session{})
+		in := map[string]any{"QueueUrl": sqsURL(r.queue), "ReceiveRequestAttemptId": attemptID()}
+		c.(*sqsClient).call("ReceiveMessage", in, nil)
+		must(t, c.sync())
+	}
 	for i := range clients {
 		c, link := dialSlowLink(t, entry.Node, "sqs", session{})
 		link.bytesPerSecond.Store(4 << 20)
@@ -84,7 +94,7 @@ func (r remoteReceives) run(t *testing.T) {
 			in["VisibilityTimeout"] = 0
 		}
 		if r.fifo {
-			in["ReceiveRequestAttemptId"] = rand.Text()
+			in["ReceiveRequestAttemptId"] = attemptID()
 		}
 		c.call("ReceiveMessage", in, &out)
 		if c.err != nil {

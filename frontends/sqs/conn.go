@@ -188,6 +188,10 @@ func (req *request) receiveWithinBudget(
 		}
 		req.releaseHeld() // for a message that expired or went to another consumer
 		if !req.reservation.Account.AwaitSend(ctx.Done(), req.wanted, began, patience) {
+			if o.AttemptID != "" && ctx.Err() == nil {
+				// After an empty response, the client would abandon the messages of an earlier attempt.
+				return deliveries, fail(faultUnavailable, textShortOfMemory)
+			}
 			return deliveries, ctx.Err()
 		}
 		if !req.peerAlive() {
