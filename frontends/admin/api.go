@@ -179,18 +179,18 @@ func writeJSON(w http.ResponseWriter, status int, body any) {
 		w.WriteHeader(status)
 		return
 	}
-	b := jsonLine(body)
+	response := newJSONResponse(body)
 	setContentHeaders(w, "application/json")
 	w.WriteHeader(status)
 	// A write error means that the client has disconnected.
-	_, _ = w.Write(b)
+	_ = response.write(w)
 }
 
 // jsonLine encodes a response, followed by a newline.
-func jsonLine(body any) []byte {
+func jsonLine(body any, options ...json.Options) []byte {
 	// Do not fail on invalid UTF-8. A response can contain names chosen by STOMP 1.0 clients, which may send arbitrary
 	// bytes.
-	b, err := json.Marshal(body, json.Deterministic(true),
+	b, err := json.Marshal(body, json.JoinOptions(options...), json.Deterministic(true),
 		json.FormatNilSliceAsNull(false), jsontext.AllowInvalidUTF8(true), jsontext.AllowDuplicateNames(true))
 	if err != nil {
 		panic(fmt.Sprintf("admin: cannot encode response of type %T: %v", body, err))

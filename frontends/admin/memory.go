@@ -128,6 +128,9 @@ func (c *chargedWriter) receive(
 		c.releaseOutput() // of messages that were granted, but had expired
 		first = true
 		if !c.account.AwaitSend(ctx.Done(), wanted, began, patience) {
+			if o.AttemptID != "" && ctx.Err() == nil {
+				return nil, errNoMemory // after an empty response, the client would abandon an earlier attempt
+			}
 			return nil, ctx.Err()
 		}
 		o.Wait = max(0, patience-time.Since(began))
@@ -149,14 +152,19 @@ func (c *chargedWriter) pageFull(charge int) bool {
 
 // Write sends part of the response. The bytes count against the memory budget until the request ends.
 func (c *chargedWriter) Write(p []byte) (int, error) {
-	unreserved := bodyCopies*len(p) - c.page
+	c.chargeResponse(len(p))
+	return c.ResponseWriter.Write(p)
+}
+
+// chargeResponse replaces the advance charge for messages with the charge for n bytes of the response.
+func (c *chargedWriter) chargeResponse(n int) {
+	unreserved := bodyCopies*n - c.page
 	c.page = 0
 	c.bytes += unreserved
-	if c.account.Oversized(len(p)) && c.account.TryOverdraw(len(p)) {
-		unreserved -= len(p)
+	if c.account.Oversized(n) && c.account.TryOverdraw(n) {
+		unreserved -= n
 	}
 	c.account.Add(unreserved)
-	return c.ResponseWriter.Write(p)
 }
 
 // Unwrap lets an [http.ResponseController] reach the underlying writer.

@@ -127,8 +127,7 @@ func (o watcher) send(e adminapi.WatchEvent) error {
 	}
 	charged := newChargedWriter(o.w, o.r)
 	defer charged.close()
-	_, err := charged.Write(jsonLine(e))
-	return err
+	return newJSONResponse(e).write(charged)
 }
 
 func (o watcher) flush() error {
