@@ -52,6 +52,9 @@ func (s *Server) Elect(
 			// This process was paused, so it may not know yet that a new leader was elected. Hold off on starting
 			// elections for a while.
 			quietUntil = now.Add(maxCampaignTime)
+			for _, e := range groups {
+				e.postpone(quietUntil)
+			}
 		}
 		lastPoll = now
 		if n := s.nats().NumRoutes(); n != routes || now.Sub(peersAt) > peersInterval {
@@ -208,6 +211,14 @@ func (o groupView) campaignDelay() (delay time.Duration, ok bool) {
 
 // leaderLost reports whether the group had a leader and now has none.
 func (e *election) leaderLost() bool { return !e.since.IsZero() }
+
+// postpone restarts the time limit of a running election at the end of a period without checks. The limit would otherwise
+// pass unnoticed, and the server would not campaign if the leader came back and then crashed during that period.
+func (e *election) postpone(until time.Time) {
+	if e.leaderLost() {
+		e.since = until
+	}
+}
 
 // shouldCampaign reports whether this server should start an election now, and updates e with the group's current
 // state. It returns false for a server that is cut off from the majority or has just rejoined. Such a server may lack

@@ -97,3 +97,22 @@ func TestRaftLinknames(t *testing.T) {
 		}
 	}
 }
+
+func TestLeaderThatCrashesAfterAPauseIsReplaced(t *testing.T) {
+	var e election
+	now := time.Now()
+	view := groupView{self: "a", leader: "c", peers: []string{"b", "c"}, quorum: 2}
+	e.shouldCampaign(now, view)
+	view.stalled = true // all disks hang, which also pauses the checks
+	e.shouldCampaign(now, view)
+
+	resumed := now.Add(2*pauseThreshold + maxCampaignTime)
+	e.postpone(resumed)
+	view.peers = []string{"b"}
+	if !e.shouldCampaign(resumed, view) {
+		t.Error("the server starts no election")
+	}
+	if e.shouldCampaign(resumed.Add(2*maxCampaignTime), view) {
+		t.Error("the server still starts elections after the time limit")
+	}
+}
