@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -9,7 +10,10 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
+	"github.com/aws/aws-sdk-go-v2/aws"
+	v4 "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
 	"github.com/go-json-experiment/json/jsontext"
 
@@ -126,6 +130,19 @@ func TestOldSecretOfAnUnconnectedUserDoesNotGetNewPermissions(t *testing.T) {
 	}
 }
 
+// sqsAs makes a signed request and keeps its connection open, which the SDK does not always do.
+func sqsAs(t *testing.T, n *broker.Node, id, secret, query string) {
+	t.Helper()
+	req, err := http.NewRequest(http.MethodGet, "http://"+n.Addr("sqs")+"/?"+query, nil)
+	noError(t, err)
+	key := aws.Credentials{AccessKeyID: id, SecretAccessKey: secret}
+	bodyHash := fmt.Sprintf("%x", sha256.Sum256(nil))
+	noError(t, v4.NewSigner().SignHTTP(t.Context(), key, req, bodyHash, "sqs", "us-east-1", time.Now()))
+	c := dialWire(t, n.Addr("sqs"))
+	noError(t, req.Write(c))
+	c.exchange("", "200 OK")
+}
+
 func TestNewSecretDoesNotGetOldPermissions(t *testing.T) {
 	var n *broker.Node
 	var closed atomic.Int32
@@ -158,7 +175,7 @@ func TestNewSecretDoesNotGetOldPermissions(t *testing.T) {
 		userOp(t, "ann", "p"), rulesOp("user:ann", "topic read #"), roleOp("admin"),
 		userOp(t, "root", "p"), definitions.Put(definitions.KindRole, "root", definitions.Role{Role: "admin"}))
 	old := stompAs(t, n, "ann", "c").exchange(durableSubscribe, "RECEIPT")
-	noError(t, create("old", "secret"))
+	sqsAs(t, n, "ci", "old", "Action=CreateQueue&QueueName=secret")
 	applyOps(t, n, keyOp("ci", "new"), rulesOp("user:ci", "queue all public"), userOp(t, "ann", "new"), roleOp("monitor"))
 	old.awaitClose()
 	noError(t, create("new", "public"))
