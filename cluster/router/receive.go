@@ -207,8 +207,9 @@ type poll struct {
 	subscriber *subscriber // may be nil
 	unwatched  bool        // an attended partition will not fire the watch
 	reached    bool        // a partition has reported that it is empty
-	granted    bool        // options.Grant has been asked for room for a session
-	room       int64       // bytes of the offer that options.Grant has accepted
+
+	sessionGranted bool  // options.Grant has been called for the batch of options.Owner
+	offerBytes     int64 // size of the offer that options.Grant has accepted
 }
 
 // errSkipped means that a partition cannot be asked now.
@@ -297,8 +298,8 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 		p.unwatched = true
 		return nil, nil
 	}
-	if o.Owner != nil && o.Grant != nil && !p.granted {
-		p.granted = true
+	if o.Owner != nil && o.Grant != nil && !p.sessionGranted {
+		p.sessionGranted = true
 		if !o.Grant(0) {
 			return nil, context.Canceled
 		}
@@ -320,7 +321,7 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 	if pending.offerLarge {
 		// The caller must accept the whole batch, so take only what it has room for, or what is too small to wait for.
 		small := min(cmp.Or(o.MaxBytes, budget.SmallBytes), budget.SmallBytes)
-		call.MaxBytes = max(p.room, small)
+		call.MaxBytes = max(p.offerBytes, small)
 	}
 	if err := k.startReceive(pending, &call); err != nil {
 		return nil, err
@@ -345,11 +346,11 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 
 // takeOffer repeats a remote receive if the caller has room for the offered message or replay.
 func (p *poll) takeOffer(ctx context.Context, route core.Route, shard int, bytes int64) ([]core.Delivery, error) {
-	outgrown := p.room > 0 // a larger message has replaced the one that was offered
+	outgrown := p.offerBytes > 0 // a larger message has replaced the one that was offered
 	if outgrown || !p.options.Grant(bytes) {
 		return nil, context.Canceled
 	}
-	p.room = bytes
+	p.offerBytes = bytes
 	out, err := p.remote(ctx, route, shard)
 	foundNothing := err == nil && len(out) == 0
 	if foundNothing || err == errSkipped {
@@ -383,7 +384,7 @@ func (p *poll) accept(pending *pendingReceive, received []delivery) ([]core.Deli
 			return nil, fmt.Errorf("message from shard %d: %w", pending.conn.shard, err)
 		}
 		d.Seq = in.Receipt.Ref.Seq
-		if p.room > 0 { // covers the whole batch
+		if p.offerBytes > 0 { // covers the whole batch
 			continue
 		}
 		// A session (o.Owner) was granted room for the whole batch before the call, and MaxBytes limits the batch. For a
