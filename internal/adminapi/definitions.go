@@ -59,7 +59,7 @@ var DeleteUser = Operation[None, Applied]{
 	ID: "deleteUser", Tag: "definitions",
 	Summary: "Remove a user's password, role and access keys",
 	Description: "Permissions and quotas remain, because other credentials can have the same name. " +
-		"A user without a password is also disabled, which stops the user's subscriptions and rules.",
+		"A user with only access keys is also disabled, which stops the user's subscriptions and rules.",
 	Parameters: []Parameter{subjectName, dryRun, acceptDiscards},
 	Result:     "The change is stored.",
 	Errors:     []int{404, 409},
