@@ -311,6 +311,6 @@ func TestSalvageKeepsSequenceNumbersIncreasing(t *testing.T) {
 	_, err = offline.Salvage(t.Context(), dir, out, log)
 	noError(t, err)
 	if got, _ := sendAndReceive(t, run(t, broker.Data(out)).Client(), "q", "m"); got.Ref.Seq <= ahead {
-		t.Errorf("a new message got the number %d, want more than %d", got.Ref.Seq, ahead)
+		t.Errorf("a new message got the number %d, want more than %d", got.Ref.Seq, core.Seq(ahead))
 	}
 }
