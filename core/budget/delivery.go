@@ -41,6 +41,7 @@ const (
 	outputKind deliveryKind = iota
 	leaseKind
 	copyKind
+	unencodedKind
 	deliveryKinds
 )
 
@@ -144,6 +145,10 @@ func (a *Account) MayCopyOverdue(since time.Time) (admitted bool) {
 // for MayCopy. It charges nothing.
 func (a *Account) CountCopies(n int) { a.classify(copyKind, n) }
 
+// CountUnencoded records n more bytes of reserved output that will be charged again when they are encoded, for MaySend.
+// It charges nothing.
+func (a *Account) CountUnencoded(n int) { a.classify(unencodedKind, n) }
+
 func (a *Account) maySend(kind deliveryKind, n int, margin int64) bool {
 	d, level := a.waitsFor(kind)
 	if d == nil {
@@ -153,7 +158,8 @@ func (a *Account) maySend(kind deliveryKind, n int, margin int64) bool {
 	if output <= SmallBytes {
 		return output <= guaranteedOutput || a.pool.fits(n, smallLevel)
 	}
-	return a.pool.fits(2*n, level-margin) // a message exists twice while it is encoded
+	// A message exists twice while it is encoded. So will those that other connections have yet to encode.
+	return a.pool.fits(2*n+int(d.bytes[unencodedKind].Load()), level-margin)
 }
 
 // TryReserveOutput is like AddOutput, but fails where TryReserve does, or TryOverdraw if overdraw is set.

@@ -73,6 +73,7 @@ func (m *batchMemory) reserve(account *budget.Account, n int) bool {
 	case !account.TryReserveOutput(size, account.Oversized(n)):
 		return false
 	}
+	account.CountUnencoded(size)
 	m.reserved += size
 	return true
 }
@@ -103,6 +104,7 @@ func (m *batchMemory) reserveWanted(account *budget.Account) {
 
 func (m *batchMemory) release(account *budget.Account) {
 	account.AddOutput(-m.reserved)
+	account.CountUnencoded(-m.reserved)
 	m.size = 0
 	m.reserved = 0
 }
