@@ -218,8 +218,8 @@ func (m *membership) leaseHolder() leaseHolder {
 // primary returns the node to relay clients to. This is the primary named in the log, unless a live node announces a
 // later epoch by gossip.
 //
-// After a restart, this node reads no epoch record until the next promotion, so only gossip is used. An announcement then
-// also counts if its node is declared dead. That may be a mistake, and a change of primary closes the relayed clients.
+// After a restart, this node reads no epoch record until the next promotion, so only gossip is used. It then keeps a
+// primary that gossip declares dead, because gossip can be wrong and dropping the primary disconnects relayed clients.
 func (m *membership) primary() relay.Primary {
 	members, _ := m.gossip.Watch()
 	return m.primaryAmong(members)

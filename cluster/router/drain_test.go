@@ -91,7 +91,7 @@ func TestDrainedShardRetiresOnlyWhenEveryMessageIsGone(t *testing.T) {
 
 	f.consume(1, "dead", 1)
 	f.awaitRetired(2, "q", "dead")
-	// Released versions have stored this record, so its name and value must not change.
+	// This record is part of the frozen storage format, so its name and value must not change.
 	if sealed, err := f.Client(2).Local().Record(t.Context(), "shards/sealed"); string(sealed) != "true" {
 		t.Errorf("got the record %q and error %v, want true", sealed, err)
 	}

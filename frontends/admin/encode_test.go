@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/internal/adminapi"
 )
 
-// stepRecorder also records the size of the largest write.
+// stepRecorder records a response and the size of its largest write.
 type stepRecorder struct {
 	*httptest.ResponseRecorder
 	largest int
