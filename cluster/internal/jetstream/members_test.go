@@ -253,9 +253,12 @@ func TestMembersSurviveServerRestarts(t *testing.T) {
 }
 
 // awaitStable waits until the primary and the log leader are on different nodes.
+//
+// That can take 30 seconds. To the primary, a move by the test looks like a lost election, so after two moves it avoids
+// both other nodes for 20 seconds. It then retries at intervals of up to 10 seconds.
 func (l *history) awaitStable(t *testing.T, brokers []*broker, logs []*Log) (primary, leader int) {
 	t.Helper()
-	for range 600 {
+	for late := time.Now().Add(time.Minute); time.Now().Before(late); {
 		for primary = range brokers {
 			name := leaderOf(testContext(t), logs[primary])
 			if !brokers[primary].member.LeaseValid() || name == "" {
