@@ -35,33 +35,56 @@ type AccessChange struct {
 // ACL, it may also read every delayed topic message, so ctx should have a deadline.
 func (e *Engine) FindStopped(ctx context.Context, change *AccessChange) (inspect.Stopped, error) {
 	s := stoppedScan{engine: e, change: change}
+	err := e.walkRevocable(ctx, s.visitBinding, s.visitQueue)
+	if err == nil && change != nil {
+		err = s.visitDelayed(ctx)
+	}
+	return s.found, err
+}
+
+// ActsForUnlisted reports whether a stored subscription, forwarding rule or redrive policy was set up while its user was
+// not listed; see Principal.Listed. Removing the user does not stop it. Like FindStopped, it runs on the home shard and
+// reads the record of every queue.
+func (e *Engine) ActsForUnlisted(ctx context.Context, user string) (found bool, err error) {
+	unlisted := func(u access.User) bool { return u.Name == user && !u.Listed }
+	visitBinding := func(b *binding) {
+		found = found || slices.ContainsFunc(b.users, unlisted)
+	}
+	visitQueue := func(rec *record.Queue) {
+		for _, g := range rec.Grants {
+			found = found || unlisted(g.By)
+		}
+	}
+	err = e.walkRevocable(ctx, visitBinding, visitQueue)
+	return found, err
+}
+
+// walkRevocable visits the stored bindings and queues that depend on the access of a user.
+func (e *Engine) walkRevocable(ctx context.Context, visitBinding func(*binding), visitQueue func(*record.Queue)) error {
 	interrupted := func() error { return cmp.Or(ctx.Err(), e.life.CheckServing()) }
 	select {
 	case <-e.bindings.ready:
 	case <-ctx.Done():
-		return s.found, ctx.Err()
+		return ctx.Err()
 	}
 	for _, service := range e.services {
 		if _, err := service.open(e); err != nil {
-			return s.found, err
+			return err
 		}
 	}
 	for _, b := range e.bindings.revocable() {
 		if err := interrupted(); err != nil {
-			return s.found, err
+			return err
 		}
-		s.visitBinding(b)
+		visitBinding(b)
 	}
 	err := record.WalkQueues(e.store, func(qid QID) error {
 		if rec := record.ReadIfGranted(e.store, qid); rec != nil {
-			s.visitQueue(rec)
+			visitQueue(rec)
 		}
 		return interrupted()
 	})
-	if err == nil && change != nil {
-		err = s.visitDelayed(ctx)
-	}
-	return s.found, cmp.Or(err, e.bindings.err)
+	return cmp.Or(err, e.bindings.err)
 }
 
 // stoppedScan is one call of Engine.FindStopped.

@@ -17,7 +17,7 @@ func TestAccessKeysBelongToUsers(t *testing.T) {
 	n.do(200, `GET access-keys`, `"id":"k1","user":"ann","disabled":true`, `"id":"ann","user":"bob","disabled":false`)
 
 	n.do(200, `POST users/ann/enable`)
-	n.do(200, `DELETE users/ann?discard=true`, "keep working")
+	n.do(200, `DELETE users/ann?discard=true`)
 	n.do(200, `GET access-keys`, `[{"id":"ann","user":"bob","disabled":false,"source":{}}]`)
 	n.do(200, `DELETE users/bob?discard=true`, "now disabled")
 	n.do(200, `GET access-keys`, `[]`)

@@ -22,6 +22,9 @@ type Enforcer interface {
 	Check(ops ...definitions.Op) (warnings []string, err error)
 	// Effects says what valid changes would turn on, lock out or stop. If ctx ends, it says that the list is incomplete.
 	Effects(ctx context.Context, changes []definitions.Entry) []string
+	// SurvivesRemoval reports whether a subscription or rule would keep working without the user's password and access
+	// keys. It also returns true if it cannot check all of them before ctx ends.
+	SurvivesRemoval(ctx context.Context, user string) bool
 	// HashPassword returns a password and its stored form. If the given one is empty, it generates one.
 	HashPassword(given string) (password, hash string, err error)
 	// Enforces reports whether the node checks passwords, signatures, permissions or roles, depending on the kind.

@@ -114,6 +114,34 @@ func TestRemovingAUserWithoutAPasswordStopsTheirSubscriptions(t *testing.T) {
 	n.awaitStopped(1)
 }
 
+// Work that was set up before the user had a password does not stop when the password is removed.
+func TestRemovingAUserStopsWorkThatPrecedesThePassword(t *testing.T) {
+	for name, work := range map[string]string{
+		"binding": `"queues":[{"name":"q"}],"bindings":[{"queue":"q","filter":"news/#","users":[{"name":"ann"}]}]`,
+		"forwarding": `"queues":[{"name":"q"},
+			{"name":"in","settings":{"forward_to":"q"},"rule_users":[{"queue":"q","user":{"name":"ann"}}]}]`,
+		"SNS": `"queues":[{"name":"q"}],"plugins":{"sns":[{"name":"orders","subscriptions":[
+			{"protocol":"sqs","endpoint":"q","user":{"name":"ann"}}]}]}`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := startBroker(t)
+			n.do(200, `POST definitions?discard=true {"version":1,"access_keys":["ann"],`+work+`}`)
+			n.do(200, `POST users?discard=true {"name":"ann"}`)
+			n.do(200, `DELETE access-keys/ann?discard=true`)
+			n.wantEffects("DELETE users/ann", "", `queue \"q\"`)
+			n.do(200, "DELETE users/ann?discard=true", "now disabled")
+			n.awaitStopped(1)
+		})
+	}
+}
+
+func TestRemovingAUserFreesTheNameIfThatStopsEverything(t *testing.T) {
+	n := startWithSubscriptions(t)
+	n.do(200, "DELETE users/ann?discard=true")
+	n.awaitStopped(4)
+	n.do(404, "GET users/ann")
+}
+
 func TestListOfStoppedSubscriptionsIsBounded(t *testing.T) {
 	n := startBroker(t)
 	var bindings []string

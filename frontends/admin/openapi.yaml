@@ -7706,7 +7706,7 @@ paths:
       x-required-role: admin
   /api/v1/users/{name}:
     delete:
-      description: Permissions and quotas remain, because other credentials can have the same name. A user with only access keys is also disabled, which stops the user's subscriptions and rules. Requires the admin role.
+      description: Permissions and quotas remain, because other credentials can have the same name. The name is also disabled if the user's subscriptions or rules might otherwise keep working. Requires the admin role.
       operationId: deleteUser
       parameters:
       - description: Only validate the change and report its discards and effects.

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"cmp"
+	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -168,9 +169,8 @@ func (d definitionsAPI) deleteUser(a *backend, r *http.Request, _ []byte) (any, 
 	for _, id := range keys {
 		ops = append(ops, definitions.Remove(definitions.KindAccessKey, id))
 	}
-	// Removing keys never stops what their user has set up, and this user has no other entry whose absence would.
-	onlyKeys := !u.HasPassword && len(keys) > 0
-	if onlyKeys {
+	disables := d.removalMustDisable(r.Context(), u)
+	if disables {
 		ops = append(ops, definitions.Put(definitions.KindDisabled, u.Name, definitions.Disabled{}))
 	}
 	role := definitions.Remove(definitions.KindRole, u.Name)
@@ -182,13 +182,9 @@ func (d definitionsAPI) deleteUser(a *backend, r *http.Request, _ []byte) (any, 
 	if errors.Is(err, definitions.ErrFromFile) || errors.Is(err, definitions.ErrNotFound) {
 		return nil, fmt.Errorf("%w; to block the name for every login method, use 'broker user disable'", err)
 	}
-	switch {
-	case onlyKeys:
+	if disables {
 		out.Warnings = append(out.Warnings,
 			"this name is now disabled, which stops its subscriptions and rules; to reuse it, run 'broker user enable'")
-	case len(keys) > 0 && !u.Disabled:
-		out.Warnings = append(out.Warnings,
-			"subscriptions and rules from before this user had a password keep working; see 'broker user disable'")
 	}
 	if roleErr != nil {
 		out.Warnings = append(out.Warnings, "this name keeps its role, which comes from a file")
@@ -197,6 +193,20 @@ func (d definitionsAPI) deleteUser(a *backend, r *http.Request, _ []byte) (any, 
 		out.Warnings = append(out.Warnings, "this name keeps its permissions; see 'broker acl rm'")
 	}
 	return out, err
+}
+
+// removalMustDisable reports whether a user's subscriptions and rules stop only if the name is disabled. Removing the
+// credentials stops just those that were set up while the user had a password.
+func (d definitionsAPI) removalMustDisable(ctx context.Context, u adminapi.User) bool {
+	if u.Disabled {
+		return false
+	}
+	if !u.HasPassword {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(ctx, effectsWait)
+	defer cancel()
+	return d.enforcer.SurvivesRemoval(ctx, u.Name)
 }
 
 func (d definitionsAPI) disableUser(a *backend, r *http.Request, _ []byte) (any, error) {

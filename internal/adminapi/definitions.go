@@ -59,7 +59,7 @@ var DeleteUser = Operation[None, Applied]{
 	ID: "deleteUser", Tag: "definitions",
 	Summary: "Remove a user's password, role and access keys",
 	Description: "Permissions and quotas remain, because other credentials can have the same name. " +
-		"A user with only access keys is also disabled, which stops the user's subscriptions and rules.",
+		"The name is also disabled if the user's subscriptions or rules might otherwise keep working.",
 	Parameters: []Parameter{subjectName, dryRun, acceptDiscards},
 	Result:     "The change is stored.",
 	Errors:     []int{404, 409},
