@@ -89,6 +89,10 @@ func (a *Account) classify(kind deliveryKind, n int) {
 func (a *Account) reportDeliveredLocked(u *user, kind deliveryKind, bytes int64) {
 	change := bytes - bytes%reportBytes - a.deliveredReported[kind]
 	a.deliveredReported[kind] += change
+	if kind == unencodedKind { // counts in full, like the usage that it is about to become
+		a.pool.deliveries.bytes[kind].Add(change)
+		return
+	}
 	total := u.deliveries.bytes[kind].Add(change)
 	share := a.pool.maxCapacity / deliveryShares
 	a.pool.deliveries.bytes[kind].Add(min(total, share) - min(total-change, share))
@@ -145,7 +149,7 @@ func (a *Account) MayCopyOverdue(since time.Time) (admitted bool) {
 // for MayCopy. It charges nothing.
 func (a *Account) CountCopies(n int) { a.classify(copyKind, n) }
 
-// CountUnencoded records n more bytes of reserved output that will be charged again when they are encoded, for MaySend.
+// CountUnencoded records n more bytes of reserved output that may be charged again when they are encoded, for MaySend.
 // It charges nothing.
 func (a *Account) CountUnencoded(n int) { a.classify(unencodedKind, n) }
 
@@ -159,7 +163,8 @@ func (a *Account) maySend(kind deliveryKind, n int, margin int64) bool {
 		return output <= guaranteedOutput || a.pool.fits(n, smallLevel)
 	}
 	// A message exists twice while it is encoded. So will those that other connections have yet to encode.
-	return a.pool.fits(2*n+int(d.bytes[unencodedKind].Load()), level-margin)
+	unencoded := a.pool.deliveries.bytes[unencodedKind].Load()
+	return a.pool.fits(2*n+int(unencoded), level-margin)
 }
 
 // TryReserveOutput is like AddOutput, but fails where TryReserve does, or TryOverdraw if overdraw is set.

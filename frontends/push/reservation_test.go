@@ -11,7 +11,7 @@ import (
 // On a busy machine, every consumer can get its reservation before the first one encodes its message.
 func TestReservedBatchesFitWhileAllAreEncoded(t *testing.T) {
 	const capacity, size, consumers = 64 << 20, 1 << 20, 80
-	for _, users := range []int{1, consumers} {
+	for _, users := range []int{1, 2, 8, 20, consumers} {
 		pool := budget.NewPool(capacity, slog.New(slog.DiscardHandler))
 		granted := 0
 		for i := range consumers {
