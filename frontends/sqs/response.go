@@ -534,6 +534,7 @@ func (l *largeResponse) Close() error {
 func (req *request) hold(n int64) {
 	req.held += n
 	req.reservation.Account.AddOutput(int(n))
+	req.reservation.Account.CountUnencoded(int(n)) // escapes can double the response
 	req.server.buffered.Add(n)
 }
 
@@ -551,6 +552,7 @@ func (req *request) largeBody() *largeResponse {
 		account: req.reservation.Account,
 	}
 	l.Reset(req.response.b)
+	l.account.CountUnencoded(-int(req.held))
 	req.held = 0 // largeResponse.Close will release these bytes
 	return l
 }
