@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
@@ -70,6 +71,7 @@ type outbox struct {
 	stall, timeout  *time.Timer
 	oldest          atomic.Pointer[pending] // the message for which the timers run, or nil
 	nextRound       <-chan time.Time        // see heldTopics
+	memoryRetry     <-chan time.Time        // nil unless the flow is waiting for memory
 }
 
 // send forwards the queue's messages until something fails.
@@ -138,7 +140,7 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 		o.options.Watch.Cancel()
 		o.committing.Wait()              // on another shard, the release could overtake a deletion
 		_ = o.options.Owner.Release(nil) // fails only if the engine has stopped, which ends the leases too
-		f.conn.account.Add(-o.bytes)
+		f.conn.account.AddOutput(-o.bytes)
 		f.held.kept = nil
 		f.held.outdated = true
 		f.held.restart()
@@ -221,6 +223,8 @@ func (o *outbox) run(ctx context.Context, ready <-chan struct{}) error {
 			}
 		case <-ready:
 		case <-o.nextRound:
+		case <-o.memoryRetry:
+			o.memoryRetry = nil
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
@@ -234,8 +238,7 @@ func (o *outbox) room() int {
 	if o.retry != 0 && o.forbidden == 0 { // find out whether the remote accepts messages again
 		window = 1
 	}
-	memoryShort := o.messages > 0 && o.conn.account.OverShare()
-	if o.bytes >= maxWindowBytes || o.refusal != nil || memoryShort {
+	if o.bytes >= maxWindowBytes || o.refusal != nil || o.memoryRetry != nil {
 		return 0
 	}
 	if o.demand != nil {
@@ -329,7 +332,10 @@ func (o *outbox) take(ctx context.Context, options core.ReceiveOptions, limit in
 		slice, cancel = context.WithTimeout(ctx, scanSlice)
 		defer cancel()
 	}
-	batch, err := o.client.Receive(slice, o.queue, options, nil)
+	batch, err := o.receive(slice, options)
+	if errors.Is(err, context.Canceled) && o.memoryRetry != nil {
+		return 0, false, nil
+	}
 	if errors.Is(err, context.Canceled) && slice.Err() != nil && ctx.Err() == nil {
 		o.held.rest(scanSlice)
 		return 0, false, nil
@@ -341,7 +347,6 @@ func (o *outbox) take(ctx context.Context, options core.ReceiveOptions, limit in
 		p := &pending{Outgoing: driver.Outgoing{Delivery: batch[i]}, byProbes: options.Watch == nil}
 		o.messages++
 		o.bytes += p.SizeBytes()
-		o.conn.account.Add(p.SizeBytes())
 		if o.fifoTarget && len(p.Group) == 0 {
 			p.Group = []byte(o.Name) // the remote would refuse the message
 		}
@@ -355,6 +360,39 @@ func (o *outbox) take(ctx context.Context, options core.ReceiveOptions, limit in
 		}
 	}
 	return len(batch), err == nil && len(batch) == 0, err
+}
+
+// receive leases a batch and charges it to the connection. It charges each message as soon as it is chosen, because many
+// flows can fill their windows at the same time. If a message does not fit, receive sets o.memoryRetry and ends the batch.
+// For the first message, the error is then context.Canceled.
+func (o *outbox) receive(ctx context.Context, options core.ReceiveOptions) ([]core.Delivery, error) {
+	account := o.conn.account
+	charged := 0
+	options.Grant = func(bytes int64) bool {
+		if !mayGrowWindow(account, o.bytes+charged, int(bytes)) {
+			o.memoryRetry = time.After(budget.MaxRetryPause)
+			return false
+		}
+		charged += int(bytes)
+		account.AddOutput(int(bytes))
+		return true
+	}
+	batch, err := o.client.Receive(ctx, o.queue, options, nil)
+	size := 0
+	for i := range batch {
+		size += batch[i].SizeBytes()
+	}
+	account.AddOutput(size - charged)
+	return batch, err
+}
+
+// mayGrowWindow reports whether there is memory to add a message of n bytes to a window that holds the given bytes. The
+// limit is higher for an empty window, so that the full windows of blocked queues do not stop other queues.
+func mayGrowWindow(account *budget.Account, held, n int) bool {
+	if held == 0 {
+		return n <= budget.SmallBytes || !account.NearShare()
+	}
+	return account.MaySend(n)
 }
 
 // flush sends the messages in o.next, except those that must not cross the link.
@@ -536,10 +574,11 @@ func (o *outbox) decide(p *pending, n *Counts) core.Settlement {
 // free takes settled messages out of the window. Doing so before their deletion is durable would let a crash repeat more
 // than one window.
 func (o *outbox) free(c commit) error {
+	o.memoryRetry = nil
 	for _, p := range c.messages {
 		o.messages--
 		o.bytes -= p.SizeBytes()
-		o.conn.account.Add(-p.SizeBytes())
+		o.conn.account.AddOutput(-p.SizeBytes())
 		if behind := o.groups[string(p.Group)]; len(behind) > 0 && o.refusal == nil {
 			o.groups[string(p.Group)] = behind[1:]
 			o.next = append(o.next, behind[0])

@@ -103,7 +103,7 @@ func (o *outbox) trace(m *driver.Outgoing) error {
 		before := m.SizeBytes()
 		m.SetAttribute(mark)
 		o.bytes += m.SizeBytes() - before
-		o.conn.account.Add(m.SizeBytes() - before)
+		o.conn.account.AddOutput(m.SizeBytes() - before)
 	}
 	return nil
 }
