@@ -364,7 +364,8 @@ func (o *outbox) take(ctx context.Context, options core.ReceiveOptions, limit in
 
 // receive leases a batch and charges it to the connection. It charges each message as soon as it is chosen, because many
 // flows can fill their windows at the same time. If a message does not fit, receive sets o.memoryRetry and ends the batch.
-// For the first message, the error is then context.Canceled.
+// For the first message, the error is then context.Canceled. A batch from another shard is refused only as a whole, before
+// its size is known.
 func (o *outbox) receive(ctx context.Context, options core.ReceiveOptions) ([]core.Delivery, error) {
 	account := o.conn.account
 	charged := 0
@@ -574,7 +575,11 @@ func (o *outbox) decide(p *pending, n *Counts) core.Settlement {
 // free takes settled messages out of the window. Doing so before their deletion is durable would let a crash repeat more
 // than one window.
 func (o *outbox) free(c commit) error {
-	o.memoryRetry = nil
+	// If other flows may be waiting for this memory, keep waiting too. Taking it back at once would starve them.
+	contended := o.bytes > budget.SmallBytes && o.conn.account.NearShare()
+	if !contended {
+		o.memoryRetry = nil
+	}
 	for _, p := range c.messages {
 		o.messages--
 		o.bytes -= p.SizeBytes()
