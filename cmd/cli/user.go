@@ -27,7 +27,8 @@ func newUserCommand(std streams, settings *settingFlags) *cobra.Command {
 	f := &usersFile{settings: settings}
 	remove := newDefinitionRemoveCommand(std, c, adminapi.DeleteUser,
 		"user", "Remove a user's password, role and access keys, which closes their connections")
-	remove.Long = remove.Short + ".\nThe name is also disabled if the user's subscriptions might otherwise keep working."
+	remove.Long = "The name is also disabled if the user's subscriptions might otherwise keep working.\n" +
+		"With --config or --users-file, only the password is removed."
 	f.addFlags(std, remove, func(args []string) error { return f.remove(remove.Context(), std, args[0]) })
 	list := newDefinitionListCommand(std, c, adminapi.ListUsers,
 		[]string{"NAME", "STATE", "PASSWORD", "ROLE", "SOURCE"},

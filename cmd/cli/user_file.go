@@ -171,7 +171,8 @@ func (f *usersFile) remove(ctx context.Context, std streams, name string) error 
 	}
 	printEscaped(std.err, "removed user %s from %s\n%s\n", name, f.path, clusterFileNote)
 	fmt.Fprintln(std.err, "this does not revoke an SQS access key, "+
-		"a JWT or a client certificate that the user may have; 'broker user disable' does")
+		"a JWT or a client certificate that the user may have, or stop subscriptions that were made with one; "+
+		"'broker user disable' does")
 	return nil
 }
 

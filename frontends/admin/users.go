@@ -184,7 +184,7 @@ func (d definitionsAPI) deleteUser(a *backend, r *http.Request, _ []byte) (any, 
 	}
 	if disables {
 		out.Warnings = append(out.Warnings,
-			"this name is now disabled, which stops its subscriptions and rules; to reuse it, run 'broker user enable'")
+			"this name is now disabled, which stops its subscriptions and rules; 'broker user enable' resumes them")
 	}
 	if roleErr != nil {
 		out.Warnings = append(out.Warnings, "this name keeps its role, which comes from a file")
@@ -202,7 +202,7 @@ func (d definitionsAPI) removalMustDisable(ctx context.Context, u adminapi.User)
 		return false
 	}
 	if !u.HasPassword {
-		return true
+		return true // if there are no keys either, the removal fails as a whole
 	}
 	ctx, cancel := context.WithTimeout(ctx, effectsWait)
 	defer cancel()
