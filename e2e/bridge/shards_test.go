@@ -79,7 +79,8 @@ bridge:
 	for _, m := range c.Brokers() {
 		must(t, m.Cmd.Process.Signal(syscall.SIGHUP))
 		await(t, m.Name+" to require a token", func() error {
-			_, err := at(m).links()
+			// A relayed request would be refused as soon as the primary has reloaded, so use one that m serves itself.
+			err := at(m).call("GET /api/v1/cluster", nil, nil)
 			if refusal, ok := errors.AsType[*harness.StatusError](err); !ok || refusal.Status != http.StatusUnauthorized {
 				return fmt.Errorf("an anonymous request returned the error %v", err)
 			}
