@@ -210,12 +210,13 @@ func (p *replayer) loadUnfinished(ctx context.Context) (unfinished []state.Repla
 func (p *replayer) resume(ctx context.Context, unfinished []state.Replay, reliableQueue, qos0Queue string) (err error) {
 	for _, r := range unfinished {
 		if sub := p.subs.find(r.Filter); sub != nil && sub.QoS > 0 {
-			p.start(ctx, *sub, r.After, replayScope{cutoff: noCutoff}, reliableQueue, qos0Queue)
+			p.enqueue(*sub, r.After, replayScope{cutoff: noCutoff}, reliableQueue, qos0Queue)
 		} else {
 			cancelErr := p.cancel(ctx, r.Filter)
 			err = cmp.Or(err, cancelErr)
 		}
 	}
+	p.start(ctx)
 	return err
 }
 
@@ -268,13 +269,9 @@ func (p *replayer) dropFinishedLocked(ctx context.Context) error {
 	return dropRecords(ctx, p.session.client, names...)
 }
 
-// start schedules the sending of retained messages to a subscription, in topic order. To resume an interrupted replay,
+// enqueue schedules the sending of retained messages to a subscription, in topic order. To resume an interrupted replay,
 // set the after argument to the last topic that was copied. Otherwise, leave the argument empty.
-//
-// Call it between sendOrder.beginCopying and endCopying.
-func (p *replayer) start(
-	ctx context.Context, sub state.Sub, after string, scope replayScope, reliableQueue, qos0Queue string,
-) {
+func (p *replayer) enqueue(sub state.Sub, after string, scope replayScope, reliableQueue, qos0Queue string) {
 	if scope.cutoff == noRetained && !strings.HasPrefix(sub.Filter, systemPrefix) {
 		return
 	}
@@ -292,6 +289,15 @@ func (p *replayer) start(
 	r.qos0.queue = qos0Queue
 	r.scope = r.scope.union(scope)
 	r.passes++
+}
+
+// start runs the enqueued replays. Enqueue all of them first, because the worker waits for the disk whenever it runs out
+// of work.
+//
+// Call it between sendOrder.beginCopying and endCopying.
+func (p *replayer) start(ctx context.Context) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	p.startWorkerLocked(ctx)
 }
 

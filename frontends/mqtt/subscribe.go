@@ -115,7 +115,8 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 	if err != nil {
 		return err
 	}
-	if slices.ContainsFunc(requests, func(r subscribeRequest) bool { return r.wantsRetained() }) {
+	wantsRetained := slices.ContainsFunc(requests, func(r subscribeRequest) bool { return r.wantsRetained() })
+	if wantsRetained {
 		c.order.beginCopying(c.Client.LastSeq(), c.replayer.limits(c.Context(), c.reliableQueue, c.qos0Queue).room())
 		defer c.order.endCopying()
 	}
@@ -141,8 +142,11 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 
 	for i := range requests {
 		if r := &requests[i]; r.wantsRetained() {
-			c.replayer.start(c.Context(), r.Sub, "", r.scope, c.reliableQueue, c.qos0Queue)
+			c.replayer.enqueue(r.Sub, "", r.scope, c.reliableQueue, c.qos0Queue)
 		}
+	}
+	if wantsRetained {
+		c.replayer.start(c.Context())
 	}
 	return nil
 }
