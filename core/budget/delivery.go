@@ -149,8 +149,8 @@ func (a *Account) MayCopyOverdue(since time.Time) (admitted bool) {
 // for MayCopy. It charges nothing.
 func (a *Account) CountCopies(n int) { a.classify(copyKind, n) }
 
-// CountUnencoded records n more bytes of reserved output that may be charged again when they are encoded, for MaySend.
-// It charges nothing.
+// CountUnencoded records that n more bytes of reserved output have yet to be encoded. Encoding can need as much memory
+// again, so MaySend leaves room for it. A negative n undoes an earlier call. CountUnencoded charges nothing.
 func (a *Account) CountUnencoded(n int) { a.classify(unencodedKind, n) }
 
 func (a *Account) maySend(kind deliveryKind, n int, margin int64) bool {

@@ -63,7 +63,7 @@ type Pool struct {
 	overdrawn        atomic.Bool // see Account.TryOverdraw
 	refused, evicted atomic.Int64
 	shared           sharedBuffers
-	deliveries       deliveries             // counts at most one share of each user, except of unencodedKind
+	deliveries       deliveries             // counts at most one share of each user, but all unencoded bytes
 	overdueCopies    rate.Sometimes         // see Account.MayCopyOverdue
 	shrink           atomic.Pointer[func()] // see BeforeEviction
 
