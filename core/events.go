@@ -100,12 +100,14 @@ type backlogWatch struct {
 	// unreadSince is the arrival time of the first message published since the last receive. It is 0 if no message has
 	// arrived since that receive. A time far in the past suggests that the consumers have stalled.
 	unreadSince atomic.Int64
-	ackedAt     int64  // when a consumer last deleted a message; guarded by the queue lock
-	startedAt   int64  // time of the first delivery after ackedAt; guarded by the queue lock
-	starvedAt   int64  // when a consumer without a selector last found no message. Guarded by the queue lock
-	starvedUser string // of that consumer. Guarded by the queue lock
-	demanded    bool   // the queue is in queueTable.demanded. Guarded by the queue lock
-	reportedAt  int64  // when the queue was last reported as full or stalled; guarded by the queue lock
+	ackedAt     int64 // when a consumer last deleted a message; guarded by the queue lock
+	startedAt   int64 // time of the first delivery after ackedAt; guarded by the queue lock
+	// When a subscriber last got no lease, and a polling client no message, for lack of memory; guarded by the queue lock.
+	leaseRefusedAt, pollRefusedAt int64
+	starvedAt                     int64  // when a consumer without a selector last found no message. Guarded by the queue lock
+	starvedUser                   string // of that consumer. Guarded by the queue lock
+	demanded                      bool   // the queue is in queueTable.demanded. Guarded by the queue lock
+	reportedAt                    int64  // when the queue was last reported as full or stalled; guarded by the queue lock
 }
 
 // noteReceive records that a consumer is asking q for messages.

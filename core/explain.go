@@ -133,6 +133,7 @@ func (e *Engine) Explain(name string) (facts inspect.Facts, err error) {
 		state = q.journal.State
 		expiry = q.lanes.Expiry()
 		q.explainRefusalLocked(&facts)
+		q.explainMemoryLocked(&facts)
 		return nil
 	})
 
@@ -170,6 +171,29 @@ func (q *queue) explainRefusalLocked(facts *inspect.Facts) {
 	}
 	if refusal != nil {
 		facts.Refusal = refusal.Error()
+	}
+}
+
+// noteRefusal records why a receive had to leave its first message in the queue.
+func (w *backlogWatch) noteRefusal(o *ReceiveOptions, reason lanes.FindResult, now int64) {
+	if reason == lanes.NoLease {
+		w.leaseRefusedAt = now
+	} else if o.Owner == nil {
+		w.pollRefusedAt = now
+	}
+}
+
+// explainMemoryLocked records how a shortage of the client budget has affected the queue.
+func (q *queue) explainMemoryLocked(facts *inspect.Facts) {
+	facts.LeaseRefusedAt = q.backlog.leaseRefusedAt
+	if pool := q.engine.budget.Pool; pool != nil && pool.Stats().DeliveriesWait {
+		facts.PollRefusedAt = q.backlog.pollRefusedAt
+	}
+	if q.memory != nil {
+		facts.BacklogLimitedAt = q.memory.ShrunkAt
+		if q.memory.ShortOfMemory(q.rec.Config) {
+			facts.BacklogLimitedAt = q.engine.Now()
+		}
 	}
 }
 

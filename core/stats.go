@@ -135,6 +135,9 @@ func (e *Engine) Discarded(reason discard.Reason) int64 { return e.discards.Tota
 
 // discardReasonLocked returns the reason to report when a message is dropped instead of being dead-lettered.
 func (q *queue) discardReasonLocked(le *lanes.Lease, reason DeadLetterReason) discard.Reason {
+	if q.recordDroppedLocked(le) {
+		return discard.Overflow
+	}
 	switch reason {
 	case DeadLetterExpired:
 		return q.lanes.Expiry().Reason(le.Times)

@@ -143,6 +143,22 @@ func (c *Conn) Write(p []byte) (n int, err error) {
 	} else {
 		n, err = c.Conn.Write(p)
 	}
+	c.noteWrite(n, err)
+	return n, err
+}
+
+// WriteBuffers writes several slices, with one system call if the connection is plain TCP. It consumes parts.
+func (c *Conn) WriteBuffers(parts net.Buffers) error {
+	if c.records != nil {
+		_, err := parts.WriteTo(c)
+		return err
+	}
+	n, err := parts.WriteTo(c.Conn)
+	c.noteWrite(int(n), err)
+	return err
+}
+
+func (c *Conn) noteWrite(n int, err error) {
 	c.traffic.Add(traffic.BytesOut, n)
 	if err != nil {
 		c.noteFailure(err)
@@ -150,7 +166,6 @@ func (c *Conn) Write(p []byte) (n int, err error) {
 			(*f)()
 		}
 	}
-	return n, err
 }
 
 // SetLinger makes Close graceful: Close shuts down the write side, then reads and discards input for up to d.

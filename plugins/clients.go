@@ -53,10 +53,11 @@ type Subscription struct {
 	Prefetch int    // limit on unacknowledged messages; 0 if none applies
 	// Unacked counts the subscription's unacknowledged messages. Several subscriptions may share one stream of
 	// deliveries, as in an MQTT session. In that case, the first subscription reports the count for all of them.
-	Unacked int
-	AckedAt int64 // time of the last acknowledgement in Unix milliseconds; 0 if there has been none
-	AtLimit bool  // the subscription gets no more messages until it acknowledges some or asks for more
-	Stalled bool  // the subscription gets no more messages until the client reads those already sent
+	Unacked     int
+	AckedAt     int64 // time of the last acknowledgement in Unix milliseconds; 0 if there has been none
+	AtLimit     bool  // the subscription gets no more messages until it acknowledges some or asks for more
+	Stalled     bool  // the subscription gets no more messages until the client reads those already sent
+	NeedsMemory bool  // the subscription's next message waits for memory that other deliveries hold
 	// Description holds the ID and the options that advisories show. It is optional, and its Queue and Topic are ignored.
 	Description event.Consumer
 }

@@ -97,16 +97,28 @@ func (s *socket) SyscallConn() (syscall.RawConn, error) {
 	if !ok {
 		return nil, errors.ErrUnsupported
 	}
-	raw, err := sc.SyscallConn()
-	if err != nil {
-		return nil, err
-	}
-	connected := true
-	if err := raw.Control(func(fd uintptr) { connected = established(int(fd)) }); err != nil {
-		return nil, err
-	}
-	if !connected {
+	if !connected(s.Conn) {
 		return nil, errPeerGone
 	}
-	return raw, nil
+	return sc.SyscallConn()
+}
+
+// connected reports whether neither side has closed c. It returns true if it cannot tell.
+func connected(c net.Conn) bool {
+	open := true
+	err := control(c, func(fd int) { open = established(fd) })
+	return open && err == nil
+}
+
+// control calls f with the file descriptor of c, if it has one.
+func control(c net.Conn, f func(fd int)) error {
+	sc, ok := c.(syscall.Conn)
+	if !ok {
+		return nil
+	}
+	raw, err := sc.SyscallConn()
+	if err != nil {
+		return err
+	}
+	return raw.Control(func(fd uintptr) { f(int(fd)) })
 }

@@ -12,6 +12,7 @@ import (
 	"math"
 	"net"
 	"net/netip"
+	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -59,8 +60,8 @@ type ForwarderOptions struct {
 	Connections      int           // connection limit across all listeners; defaults to what the open-file limit allows
 	PrimaryWait      time.Duration // how long a client waits for a reachable primary; defaults to DefaultPrimaryWait
 	HandshakeTimeout time.Duration // timeout of one attempt to reach the primary; defaults to DefaultHandshakeTimeout
-	// StallTimeout is how long a write to a client may block before the Forwarder disconnects the client. It defaults
-	// to DefaultStallTimeout, which is longer than the frontends' own write timeout.
+	// StallTimeout is how long a client may read nothing once the primary has closed its connection, or while this node
+	// is short of memory. At other times, only the primary disconnects slow clients. It defaults to DefaultStallTimeout.
 	StallTimeout time.Duration
 	Memory       *budget.Pool // charged for each client connection; may be nil
 	Logger       *slog.Logger // defaults to slog.Default()
@@ -418,7 +419,7 @@ func (f *Forwarder) relay(p *pair, address netip.Addr) error {
 		defer close(up)
 		// Writes to the primary have no timeout, because the primary may stop reading indefinitely to slow the client
 		// down.
-		err := f.copy(p.link, p.client, 0, p.account)
+		err := p.copy(p.link.Write, p.client)
 		if err == nil {
 			err = closeWrite(p.link)
 		}
@@ -426,7 +427,8 @@ func (f *Forwarder) relay(p *pair, address netip.Addr) error {
 			p.close()
 		}
 	}()
-	err := f.copy(p.client, p.link, f.o.StallTimeout, p.account)
+	limitUnsent(p.client)
+	err := p.copy(func(b []byte) (int, error) { return f.writeToClient(p, b) }, p.link)
 	f.shares.Release(address.String())
 	f.slots.SetEvictable(&p.slot, true)
 	// The primary has closed the connection, so it is now among the first to be evicted, like one without a login.
@@ -446,24 +448,41 @@ func (f *Forwarder) relay(p *pair, address netip.Addr) error {
 	return err
 }
 
-// copy transfers data from one connection to the other, and returns nil at EOF. The stall argument is the timeout for
-// each write, or 0 for no timeout.
-func (f *Forwarder) copy(to, from net.Conn, stall time.Duration, account *budget.Account) error {
+// writeToClient writes b to the client, however long that takes; see ForwarderOptions.StallTimeout for the exceptions.
+func (f *Forwarder) writeToClient(p *pair, b []byte) (written int, _ error) {
+	for {
+		if err := p.client.SetWriteDeadline(time.Now().Add(f.o.StallTimeout)); err != nil {
+			return written, err
+		}
+		n, err := p.client.Write(b[written:])
+		written += n
+		switch {
+		case !errors.Is(err, os.ErrDeadlineExceeded):
+			return written, err
+		case n > 0:
+		case !connected(p.link.NetConn()):
+			return written, err
+		case p.account.NearShare():
+			if f.warn.Allow() {
+				f.log.Warn("closing slow consumer", "peer", p.client.RemoteAddr(), "reason", budget.ErrExhausted)
+			}
+			return written, err
+		}
+	}
+}
+
+// copy passes the data of one connection to a function that writes to the other, and returns nil at EOF.
+func (p *pair) copy(write func([]byte) (int, error), from net.Conn) error {
 	buffer := make([]byte, idleBufferBytes)
 	for {
 		n, err := from.Read(buffer)
 		if n > 0 {
-			if stall > 0 {
-				if err := to.SetWriteDeadline(time.Now().Add(stall)); err != nil {
-					return err
-				}
-			}
-			if _, err := to.Write(buffer[:n]); err != nil {
+			if _, err := write(buffer[:n]); err != nil {
 				return err
 			}
 		}
 		if n == idleBufferBytes && len(buffer) == n {
-			account.Keep(2 * bufferBytes) // the TLS buffer grows too
+			p.account.Keep(2 * bufferBytes) // the TLS buffer grows too
 			buffer = make([]byte, bufferBytes)
 		}
 		if err == io.EOF {

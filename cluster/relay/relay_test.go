@@ -9,6 +9,8 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"os"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -312,20 +314,27 @@ func TestBackpressureReachesSender(t *testing.T) {
 	}
 }
 
-func TestStalledClientIsClosed(t *testing.T) {
-	p := start(t, func(f *ForwarderOptions, _ *ReceiverOptions) { f.StallTimeout = 50 * time.Millisecond })
+func TestStalledClientIsClosedOnlyAfterThePrimaryHasClosed(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("only Linux reports that the peer has closed a socket with unread data")
+	}
+	const stallTimeout = 20 * time.Millisecond
+	p := start(t, func(f *ForwarderOptions, _ *ReceiverOptions) { f.StallTimeout = stallTimeout })
 	p.forwarder.SetPrimary(p.primary)
 	_, server := p.connect(t)
-	piece := make([]byte, 1<<20)
-	for {
-		if _, err := server.Write(piece); err != nil {
-			var timeout net.Error
-			if errors.As(err, &timeout) && timeout.Timeout() {
-				t.Error("a stalled client was not disconnected")
-			}
-			break
-		}
+	var err error
+	for piece := make([]byte, 64<<10); err == nil; {
+		_ = server.SetWriteDeadline(time.Now().Add(20 * stallTimeout))
+		_, err = server.Write(piece)
 	}
+	if !errors.Is(err, os.ErrDeadlineExceeded) || p.forwarder.Counts().Open != 1 {
+		t.Fatalf("a slow client was disconnected: %v", err)
+	}
+
+	// The kernel takes minutes to reset a closed socket whose data nobody reads, so do that now.
+	raw := server.(*conn).socket
+	_ = raw.Conn.(*net.TCPConn).SetLinger(0)
+	_ = raw.Close()
 	eventually(t, "the connection is closed", func() bool { return p.forwarder.Counts().Open == 0 })
 }
 

@@ -85,6 +85,8 @@ func sentinels() []error {
 		55: core.ErrNotEmpty,
 		56: activity.ErrClientLeft,
 		57: core.ErrInUse,
+		58: core.ErrNotGranted,
+		59: core.ErrLeaseNotGranted,
 	}
 }
 

@@ -301,7 +301,7 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 	if o.Owner != nil && o.Grant != nil && !p.sessionGranted {
 		p.sessionGranted = true
 		if !o.Grant(0) {
-			return nil, context.Canceled
+			return nil, core.ErrNotGranted
 		}
 	}
 	queue := queueRef{strings.Clone(p.queue.Name), p.queue.UID} // the response may arrive after the caller has returned
@@ -348,13 +348,13 @@ func (p *poll) remote(ctx context.Context, route core.Route, shard int) ([]core.
 func (p *poll) takeOffer(ctx context.Context, route core.Route, shard int, bytes int64) ([]core.Delivery, error) {
 	outgrown := p.offerBytes > 0 // a larger message has replaced the one that was offered
 	if outgrown || !p.options.Grant(bytes) {
-		return nil, context.Canceled
+		return nil, core.ErrNotGranted
 	}
 	p.offerBytes = bytes
 	out, err := p.remote(ctx, route, shard)
 	foundNothing := err == nil && len(out) == 0
 	if foundNothing || err == errSkipped {
-		return nil, context.Canceled // the caller frees the room and tries again
+		return nil, core.ErrNotGranted // the caller frees the room and tries again
 	}
 	return out, err
 }
@@ -398,7 +398,7 @@ func (p *poll) accept(pending *pendingReceive, received []delivery) ([]core.Deli
 		}
 		if o.GrantFirst {
 			pending.release(received)
-			return nil, context.Canceled
+			return nil, core.ErrNotGranted
 		}
 	}
 	return out, nil
@@ -519,7 +519,7 @@ func serveReceive(s *inbound, c *core.Client, in receiveCall, respond func([]del
 			return true
 		}
 		out, err := w.receive(s.peer.Context(), c, in.Queue.Name, o)
-		if offered > 0 && errors.Is(err, context.Canceled) {
+		if offered > 0 && errors.Is(err, core.ErrNotGranted) {
 			s.watches.cancel(in.Watch)
 			respond([]delivery{{OfferedBytes: offered}}, nil)
 			return

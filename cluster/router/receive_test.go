@@ -1,7 +1,6 @@
 package router_test
 
 import (
-	"context"
 	"encoding/base64"
 	"errors"
 	"slices"
@@ -273,8 +272,8 @@ func TestLargeMessageStaysOnItsShardUntilThereIsRoom(t *testing.T) {
 		Wait: time.Minute, Visibility: core.Immediately,
 		GrantFirst: true, Grant: func(int64) bool { return false },
 	}
-	if _, err := f.Client(0).Receive(t.Context(), "q", o, nil); !errors.Is(err, context.Canceled) {
-		t.Fatalf("got error %v without room, want context.Canceled", err)
+	if _, err := f.Client(0).Receive(t.Context(), "q", o, nil); !errors.Is(err, core.ErrNotGranted) {
+		t.Fatalf("got error %v without room, want core.ErrNotGranted", err)
 	}
 	o.Grant = func(int64) bool {
 		if d := f.receive(1, "q", 1)[0]; d.State.Receives != 1 {
@@ -282,8 +281,8 @@ func TestLargeMessageStaysOnItsShardUntilThereIsRoom(t *testing.T) {
 		}
 		return true
 	}
-	if _, err := f.Client(0).Receive(t.Context(), "q", o, nil); !errors.Is(err, context.Canceled) {
-		t.Fatalf("got error %v after another consumer took the message, want context.Canceled", err)
+	if _, err := f.Client(0).Receive(t.Context(), "q", o, nil); !errors.Is(err, core.ErrNotGranted) {
+		t.Fatalf("got error %v after another consumer took the message, want core.ErrNotGranted", err)
 	}
 }
 
@@ -308,7 +307,7 @@ func TestReplayNeedsRoomForAllItsMessages(t *testing.T) {
 	}
 	for via := range 2 {
 		_, err := replay(via, 2*size)
-		f.wantError(err, context.Canceled)
+		f.wantError(err, core.ErrNotGranted)
 		again, err := replay(via, 4*size)
 		f.must(err)
 		if !slices.EqualFunc(first, again, func(a, b core.Delivery) bool { return a.Receipt == b.Receipt }) {
@@ -340,5 +339,5 @@ func TestRoomForAnOfferAdmitsNoLargerMessage(t *testing.T) {
 		return true
 	}
 	_, err := f.Client(0).Receive(t.Context(), "q", o, nil)
-	f.wantError(err, context.Canceled)
+	f.wantError(err, core.ErrNotGranted)
 }

@@ -199,14 +199,9 @@ func (w *servedWatch) receive(
 func receiveWithinBudget(
 	ctx context.Context, c *core.Client, name string, o core.ReceiveOptions,
 ) (out []core.Delivery, refused bool, err error) {
-	if owner := o.Owner; owner != nil {
-		o.GrantLease = func(held int) bool {
-			refused = !owner.Account.AdmitLease(held)
-			return !refused
-		}
-	}
+	o.LimitLeases = true
 	out, err = c.Receive(ctx, name, o, nil)
-	if !refused || !errors.Is(err, context.Canceled) {
+	if !errors.Is(err, core.ErrLeaseNotGranted) {
 		return out, false, err
 	}
 	o.Attachment.Pause() // let subscribers of lower priority have the messages

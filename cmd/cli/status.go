@@ -151,6 +151,10 @@ func (s *brokerStatus) readResources(ctx context.Context, c *client) error {
 	if r.Memory.Alarm {
 		s.Problems = append(s.Problems, "memory is low, so producers are refused")
 	}
+	if r.Memory.DeliveriesWait {
+		s.Warnings = append(s.Warnings, "deliveries are waiting for memory that slow consumers hold; "+
+			"lower their prefetch, or raise node.memory_limit")
+	}
 	if r.Disk != nil && r.Disk.Full {
 		s.Problems = append(s.Problems, "the disk or the store is full, so producers are refused")
 	}

@@ -34,9 +34,9 @@ type Account struct {
 	files, closingFiles int16          // see AddFile and Pool.closingFiles; guarded by mu
 	slot                connlimit.Slot // entry in Pool.addresses until the client logs in
 
-	delivered        [deliveryKinds]atomic.Int64 // the parts of used that deliveries hold
-	leasesBeforeTurn atomic.Int64                // in bytes, or 0 without the turn; see ClaimLeaseTurn
-	leaseWaitBegan   atomic.Pointer[time.Time]   // nil unless AdmitLease is refusing leases
+	byKind     [kinds]atomic.Int64 // parts of used
+	shared     [kinds]atomic.Int64 // the size of the shared buffers that the account holds, which used excludes
+	sharedUser *user               // for whom those count, even after SetUser or Close; guarded by sharedBuffers.mu
 
 	mu       sync.Mutex           // held while writing the fields below
 	reported atomic.Int64         // the part of used that the pool's and the user's totals include
@@ -44,8 +44,8 @@ type Account struct {
 	fixed    int                  // usage that Pool.connections counts instead of used; see LogIn
 	// gone is closed when the account is evicted. It is nil until a goroutine first needs to wait on it.
 	gone chan struct{}
-	// deliveredReported is the part of delivered that the user's totals include.
-	deliveredReported [deliveryKinds]int64
+	// reportedByKind is the part of byKind that the user's totals include.
+	reportedByKind [kinds]int64
 }
 
 // Open returns a new account whose usage starts at the given number of bytes. It belongs to the anonymous user until
@@ -91,7 +91,7 @@ func (a *Account) SetUser(name string) {
 	}
 }
 
-// Close returns all of the account's memory to the pool. Memory added to the account afterward is not counted.
+// Close returns the account's memory to the pool, except for that of Hold. Memory added afterward is not counted.
 func (a *Account) Close() {
 	if a == nil {
 		return
@@ -115,8 +115,8 @@ func (a *Account) joinLocked(name string) {
 	u.accounts[a] = struct{}{}
 	u.used.Add(a.reported.Load())
 	a.pool.add(a.reported.Load())
-	for kind := range deliveryKinds {
-		a.reportDeliveredLocked(u, kind, a.delivered[kind].Load())
+	for kind := range kinds {
+		a.reportKindLocked(u, kind, a.byKind[kind].Load())
 	}
 	a.user.Store(u)
 }
@@ -129,8 +129,8 @@ func (a *Account) leaveLocked() bool {
 		return false
 	}
 	u.used.Add(-a.reported.Load())
-	for kind := range deliveryKinds {
-		a.reportDeliveredLocked(u, kind, 0)
+	for kind := range kinds {
+		a.reportKindLocked(u, kind, 0)
 	}
 	if u == &a.pool.pending {
 		a.pool.addresses.Release(&a.slot)
@@ -191,10 +191,10 @@ func (a *Account) OverShare() bool {
 	return a != nil && a.pool.used.Load() > a.pool.capacity() && a.heavyUser()
 }
 
-// NearShare is like OverShare, but is already true when less than an eighth of the pool is free. The account should then
-// give up memory that it can do without.
+// NearShare is like OverShare, but is already true when less than an eighth of the pool would be free without backlogs.
+// The account should then give up memory that it can do without.
 func (a *Account) NearShare() bool {
-	return a != nil && a.pool.used.Load() > a.pool.capacity()/8*7 && a.heavyUser()
+	return a != nil && !a.pool.fits(0, nearLevel) && a.heavyUser()
 }
 
 func (a *Account) heavyUser() bool {

@@ -73,8 +73,7 @@ func (a *Account) setFixedLocked(name string, bytes int) {
 // a shortage that large messages cause, this one will not pass, so a further connection would only be evicted.
 func (p *Pool) crowdedByLocked(name string) bool {
 	u := p.users[name]
-	capacity := p.capacity()
-	if u == nil || p.used.Load() <= capacity-capacity/8 {
+	if u == nil || p.fits(0, nearLevel) {
 		return false
 	}
 	used := u.used.Load()

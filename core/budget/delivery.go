@@ -2,122 +2,150 @@ package budget
 
 import (
 	"math/rand/v2"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/internal/wait"
 )
 
-// Deliveries wait before they fill the pool. They wait only for memory that earlier deliveries hold, which is unsent
-// output and leases. Waiting for any other memory could deadlock, because it may take a delivery to free it.
+// Deliveries wait before they fill the pool. They wait only for memory that earlier deliveries hold. Waiting for any
+// other memory could deadlock, because it may take a delivery to free it.
 
-// Levels of the pool's usage, in sixteenths of its capacity.
+// Levels of the pool's usage, in eighths of its capacity. The package comment says what happens at each.
 const (
-	ownLevel   = 12 // deliveries wait if their own user holds many
-	crowdLevel = 14 // deliveries wait if many users do
-	smallLevel = 15 // in both cases, so does output of at most SmallBytes
-	copyMargin = 4  // see Account.MayCopy
+	prefetchLevel = 4
+	sendLevel     = 6
+	nearLevel     = 7
 )
 
 const (
 	deliveryShares   = 32      // a user holds many deliveries if they exceed one such part of the pool
 	crowdShares      = 5       // many users do if, counting at most a share of each, they exceed one such part
 	guaranteedOutput = 4 << 10 // bytes per connection that never wait
-	guaranteedLeases = 32      // leases per connection and queue that never wait
-	minLeaseTurn     = time.Second
-	maxLeaseTurn     = time.Minute
 
 	maxCopyWait         = time.Minute
 	overdueCopyInterval = 5 * time.Second
 
 	// MaxRetryPause is the longest result of [RetryPause].
 	MaxRetryPause = 250 * time.Millisecond
+	// recentRefusal is how long a refused delivery counts as waiting. It spans the pause between a client's polls.
+	recentRefusal = 5 * time.Second
 )
 
-type deliveryKind int
+// A Kind says what has to happen before memory is freed.
+type Kind uint8
 
+// The values of Kind.
 const (
-	outputKind deliveryKind = iota
-	leaseKind
-	copyKind
-	unencodedKind
-	deliveryKinds
+	Output Kind = iota // the client reads it
+	Leased             // the client acknowledges a message
+	Replay             // the client consumes its own copy of a retained message
+	Queued             // the client consumes a message of a memory queue, or the queue gives way; see Backlog
+	kinds
 )
 
-// deliveries is the memory that the deliveries of a user, or of all users, hold.
+// deliveries is the memory of each Kind that a user, or all users, hold.
 type deliveries struct {
-	bytes [deliveryKinds]atomic.Int64
-
-	mu         sync.Mutex
-	turnHolder *Account // see Account.ClaimLeaseTurn
-	turnBegan  time.Time
+	bytes     [kinds]atomic.Int64
+	refusedAt atomic.Pointer[time.Time] // when a message last had to wait for this memory
+	turn      atomic.Pointer[leaseTurn]
 }
 
-// AddOutput is like Add for memory that is freed when the client reads.
-func (a *Account) AddOutput(n int) {
+// Charge is like Add for memory of the given kind.
+func (a *Account) Charge(kind Kind, n int) {
 	a.Add(n)
-	a.classify(outputKind, n)
+	a.classify(kind, n)
 }
 
-// AddLeases is like Add for memory that is freed when the client acknowledges.
-func (a *Account) AddLeases(n int) {
-	a.Add(n)
-	a.classify(leaseKind, n)
-	if a != nil && a.delivered[leaseKind].Load() < a.leasesBeforeTurn.Load() {
-		a.leasesBeforeTurn.Store(0)
-	}
-}
-
-// classify records that deliveries hold n more bytes of the account's usage.
-func (a *Account) classify(kind deliveryKind, n int) {
+// classify records that n more bytes of the account's usage are of the given kind.
+func (a *Account) classify(kind Kind, n int) {
 	if a == nil || n == 0 {
 		return
 	}
-	total := a.delivered[kind].Add(int64(n))
+	total := a.byKind[kind].Add(int64(n))
 	if total/reportBytes == (total-int64(n))/reportBytes {
 		return
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if u := a.user.Load(); u != nil {
-		a.reportDeliveredLocked(u, kind, a.delivered[kind].Load())
+		a.reportKindLocked(u, kind, a.byKind[kind].Load())
 	}
 }
 
-// reportDeliveredLocked sets the account's part of the totals of u and of the pool.
-func (a *Account) reportDeliveredLocked(u *user, kind deliveryKind, bytes int64) {
-	change := bytes - bytes%reportBytes - a.deliveredReported[kind]
-	a.deliveredReported[kind] += change
-	if kind == unencodedKind { // counts in full, like the usage that it is about to become
-		a.pool.deliveries.bytes[kind].Add(change)
-		return
+// reportKindLocked sets the account's part of the totals of u and of the pool.
+func (a *Account) reportKindLocked(u *user, kind Kind, bytes int64) {
+	change := bytes - bytes%reportBytes - a.reportedByKind[kind]
+	a.reportedByKind[kind] += change
+	a.pool.classify(u, kind, change)
+	if kind == Queued {
+		a.pool.queued.Add(change)
 	}
-	total := u.deliveries.bytes[kind].Add(change)
-	share := a.pool.maxCapacity / deliveryShares
-	a.pool.deliveries.bytes[kind].Add(min(total, share) - min(total-change, share))
 }
 
-// waitsFor returns the deliveries that the account waits for, and the level above which it does. It returns nil if
-// they hold too little memory to wait for.
-func (a *Account) waitsFor(kind deliveryKind) (d *deliveries, level int64) {
+// classify records that u holds n more bytes of the given kind.
+func (p *Pool) classify(u *user, kind Kind, n int64) {
+	total := u.deliveries.bytes[kind].Add(n)
+	share := p.maxCapacity / deliveryShares
+	p.deliveries.bytes[kind].Add(min(total, share) - min(total-n, share))
+}
+
+// waitsFor returns the deliveries that the account waits for when memory is short: those of its user, or else those of
+// all users. It returns nil if they hold too little memory to wait for.
+func (a *Account) waitsFor(kind Kind) *deliveries {
 	if a == nil {
-		return nil, 0
+		return nil
 	}
 	p := a.pool
 	if u := a.user.Load(); u != nil && u.deliveries.bytes[kind].Load() > p.maxCapacity/deliveryShares {
-		return &u.deliveries, ownLevel
+		return &u.deliveries
 	}
 	if p.deliveries.bytes[kind].Load() > p.capacity()/crowdShares {
-		return &p.deliveries, crowdLevel
+		return &p.deliveries
 	}
-	return nil, 0
+	return nil
 }
 
-func (p *Pool) fits(n int, level int64) bool { return p.used.Load()+int64(n) <= p.capacity()/16*level }
+// level returns the given number of eighths of the capacity.
+func (p *Pool) level(eighths int64) int64 { return p.capacity() / 8 * eighths }
 
-// MaySend reports whether messages of n bytes may join the account's output now. It reserves nothing.
-func (a *Account) MaySend(n int) bool { return a.maySend(outputKind, n, 0) }
+// fits reports whether n more bytes stay within a level. Backlogs do not count, because they give way.
+func (p *Pool) fits(n int, level int64) bool {
+	return p.used.Load()-p.queued.Load()+int64(n) <= p.level(level)
+}
+
+// holds returns the account's memory of one kind, with shared buffers counted in full.
+func (a *Account) holds(kind Kind) int64 { return a.byKind[kind].Load() + a.shared[kind].Load() }
+
+// mayGrow reports whether the account may hold n more bytes of a kind. The level applies if it would hold more than
+// SmallBytes.
+func (a *Account) mayGrow(kind Kind, n int, level int64) bool {
+	if a.waitsFor(kind) == nil {
+		return true
+	}
+	total := a.holds(kind) + int64(n)
+	if total <= SmallBytes {
+		return total <= guaranteedOutput || a.pool.fits(n, nearLevel)
+	}
+	return a.pool.fits(n, level)
+}
+
+// MaySend reports whether a message of n bytes may join the account's output now. It reserves nothing. If the client
+// still has earlier messages to read, the result is that of MayPrefetch.
+func (a *Account) MaySend(n int) bool {
+	if a != nil && a.holds(Output) > guaranteedOutput {
+		return a.mayGrow(Output, n, prefetchLevel)
+	}
+	if a.mayGrow(Output, n, sendLevel) {
+		return true
+	}
+	a.noteWait(Output)
+	return false
+}
+
+// MayPrefetch is like MaySend for memory that is taken ahead of need, such as the later messages of a batch or a Replay.
+// It leaves room for the next message of every client that has read all earlier ones.
+func (a *Account) MayPrefetch(kind Kind, n int) bool { return a.mayGrow(kind, n, prefetchLevel) }
 
 // AwaitSend pauses until MaySend(n) is true, for a request that began at the given time and is willing to wait that long,
 // but at least a second. It returns false if that time has passed or done is closed.
@@ -130,44 +158,42 @@ func (a *Account) AwaitSend(done <-chan struct{}, n int, began time.Time, patien
 	return false
 }
 
-// MayCopy is like MaySend for messages that are copied into the connection's own queue first. It leaves room for sending
-// the copies.
-func (a *Account) MayCopy(n int) bool {
-	return a.maySend(outputKind, n, copyMargin) && a.maySend(copyKind, n, copyMargin)
-}
-
-// MayCopyOverdue reports whether a copy that has waited for MayCopy since the given time may proceed anyway. Clients that
-// never acknowledge would otherwise block it forever. The pool admits such copies too slowly to overwhelm healthy clients.
-func (a *Account) MayCopyOverdue(since time.Time) (admitted bool) {
+// ReplayOverdue reports whether a Replay that has waited for MayPrefetch since the given time may proceed anyway. Clients
+// that never acknowledge would otherwise block it forever. The pool admits such copies too slowly to overwhelm healthy
+// clients.
+func (a *Account) ReplayOverdue(since time.Time) (admitted bool) {
+	a.noteWait(Replay)
 	if time.Since(since) >= maxCopyWait {
 		a.pool.overdueCopies.Do(func() { admitted = true })
 	}
 	return admitted
 }
 
-// CountCopies records n more bytes of messages in the connection's own queues that have yet to be sent or acknowledged,
-// for MayCopy. It charges nothing.
-func (a *Account) CountCopies(n int) { a.classify(copyKind, n) }
-
-// CountUnencoded records that n more bytes of reserved output have yet to be encoded. Encoding can need as much memory
-// again, so MaySend leaves room for it. A negative n undoes an earlier call. CountUnencoded charges nothing.
-func (a *Account) CountUnencoded(n int) { a.classify(unencodedKind, n) }
-
-func (a *Account) maySend(kind deliveryKind, n int, margin int64) bool {
-	d, level := a.waitsFor(kind)
-	if d == nil {
-		return true
+// noteWait records that one of the account's messages waits for memory of the given kind.
+func (a *Account) noteWait(kind Kind) {
+	now := time.Now()
+	if d := a.waitsFor(kind); d != nil {
+		d.refusedAt.Store(&now)
 	}
-	output := a.delivered[kind].Load() + int64(n)
-	if output <= SmallBytes {
-		return output <= guaranteedOutput || a.pool.fits(n, smallLevel)
+	if previous := a.pool.refusedAt.Swap(&now); !isRecent(previous) {
+		a.pool.signal() // Run logs the warning
 	}
-	// A message exists twice while it is encoded. So will those that other connections have yet to encode.
-	unencoded := a.pool.deliveries.bytes[unencodedKind].Load()
-	return a.pool.fits(2*n+int(unencoded), level-margin)
 }
 
-// TryReserveOutput is like AddOutput, but fails where TryReserve does, or TryOverdraw if overdraw is set.
+func isRecent(refusal *time.Time) bool { return refusal != nil && time.Since(*refusal) < recentRefusal }
+
+// DelaysOthers reports whether deliveries are waiting for memory of which the account's output is a part.
+func (a *Account) DelaysOthers() bool {
+	if a == nil || a.holds(Output) <= guaranteedOutput {
+		return false
+	}
+	if u := a.user.Load(); u != nil && isRecent(u.deliveries.refusedAt.Load()) {
+		return true
+	}
+	return isRecent(a.pool.deliveries.refusedAt.Load())
+}
+
+// TryReserveOutput is like Charge for Output, but fails where TryReserve does, or TryOverdraw if overdraw is set.
 func (a *Account) TryReserveOutput(n int, overdraw bool) bool {
 	reserve := a.TryReserve
 	if overdraw {
@@ -176,70 +202,8 @@ func (a *Account) TryReserveOutput(n int, overdraw bool) bool {
 	if !reserve(n) {
 		return false
 	}
-	a.classify(outputKind, n)
+	a.classify(Output, n)
 	return true
-}
-
-// MayLease reports whether a connection that has the given number of unacknowledged messages from a stored queue may get
-// another one now.
-func (a *Account) MayLease(held int) bool {
-	if held < guaranteedLeases {
-		return true
-	}
-	d, level := a.waitsFor(leaseKind)
-	return d == nil || a.pool.fits(0, level) || a.hasLeaseTurn()
-}
-
-// AdmitLease is like MayLease, but calls ClaimLeaseTurn once the account has been refused for a while. The delay lets the
-// accounts that are already waiting get the turn before its last holder.
-func (a *Account) AdmitLease(held int) bool {
-	if a == nil || held < guaranteedLeases {
-		return true
-	}
-	began := a.leaseWaitBegan.Load()
-	if began != nil && time.Since(*began) >= MaxRetryPause && !a.MayLease(held) {
-		a.ClaimLeaseTurn()
-	}
-	admitted := a.MayLease(held)
-	switch {
-	case admitted && began != nil:
-		a.leaseWaitBegan.Store(nil)
-	case !admitted && began == nil:
-		a.leaseWaitBegan.Store(new(time.Now()))
-	}
-	return admitted
-}
-
-// ClaimLeaseTurn exempts the account from MayLease, unless another one has the turn. Consumers that acknowledge only
-// whole batches would otherwise wait for each other forever.
-//
-// The turn ends once the account has fewer leases than at its start. Another account can also take it after a minute,
-// or after a second as long as the pool has room.
-func (a *Account) ClaimLeaseTurn() {
-	d, level := a.waitsFor(leaseKind)
-	if d == nil {
-		return
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if holder := d.turnHolder; holder != nil && holder.hasLeaseTurn() {
-		length := maxLeaseTurn
-		if a.pool.fits(0, level+1) {
-			length = minLeaseTurn
-		}
-		if time.Since(d.turnBegan) < length {
-			return
-		}
-		holder.leasesBeforeTurn.Store(0)
-	}
-	d.turnHolder = a
-	d.turnBegan = time.Now()
-	a.leasesBeforeTurn.Store(a.delivered[leaseKind].Load())
-}
-
-func (a *Account) hasLeaseTurn() bool {
-	before := a.leasesBeforeTurn.Load()
-	return before > 0 && a.delivered[leaseKind].Load() >= before && a.user.Load() != nil
 }
 
 // RetryPause returns how soon to retry a delivery that has waited for memory since the given time. The result is random,

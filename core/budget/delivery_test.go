@@ -3,6 +3,7 @@ package budget
 import (
 	"fmt"
 	"log/slog"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,7 +22,7 @@ func deliveryPool() (*Pool, func(user string) *Account) {
 func TestUnreadOutputDelaysOnlyItsUsersLargeMessages(t *testing.T) {
 	_, open := deliveryPool()
 	stalled, same := open("ann"), open("ann")
-	stalled.AddOutput(48 << 20)
+	stalled.Charge(Output, 48<<20)
 	if same.MaySend(1<<20) || !same.MaySend(SmallBytes) {
 		t.Error("want only the user's large message to wait")
 	}
@@ -30,7 +31,7 @@ func TestUnreadOutputDelaysOnlyItsUsersLargeMessages(t *testing.T) {
 		t.Error("another user's message or a tiny one has to wait")
 	}
 	stalled.Close()
-	stalled.AddOutput(-1 << 20)
+	stalled.Charge(Output, -1<<20)
 	if !same.MaySend(30 << 20) {
 		t.Error("a message waits for a closed connection")
 	}
@@ -39,8 +40,8 @@ func TestUnreadOutputDelaysOnlyItsUsersLargeMessages(t *testing.T) {
 func TestDeliveriesDoNotWaitForMemoryThatOnlyTheyCanFree(t *testing.T) {
 	_, open := deliveryPool()
 	a := open("ann")
-	a.Add(63 << 20) // a memory queue
-	if !a.MaySend(16<<20) || !a.MayCopy(16<<20) || !a.MayLease(1000) {
+	a.Add(63 << 20) // such as a transaction
+	if !a.MaySend(16<<20) || !a.MayPrefetch(Replay, 16<<20) || !new(LeaseGate).Admit(a, 1000) {
 		t.Error("a delivery waits although no other one holds memory")
 	}
 }
@@ -50,7 +51,7 @@ func TestOutputOfManyUsersStaysWithinThePool(t *testing.T) {
 		p, open := deliveryPool()
 		for i := range 3000 {
 			if a := open(fmt.Sprint(i)); a.MaySend(size) {
-				a.AddOutput(size)
+				a.Charge(Output, size)
 			}
 		}
 		if s := p.Stats(); s.Used > s.Capacity || s.Used < s.Capacity/2 {
@@ -59,34 +60,34 @@ func TestOutputOfManyUsersStaysWithinThePool(t *testing.T) {
 	}
 }
 
-func TestOneConnectionAtATimeMayFinishItsBatch(t *testing.T) {
+func TestOneConsumerAtATimeMayFinishItsBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, open := deliveryPool()
-		a, b := open("ann"), open("ann")
-		a.AddLeases(25 << 20)
-		b.AddLeases(25 << 20)
-		if a.MayLease(guaranteedLeases) || !a.MayLease(0) || !open("bob").MayLease(1000) {
+		account := open("ann")
+		account.Charge(Leased, 40<<20)
+		a, b := new(LeaseGate), new(LeaseGate)
+		if !a.Admit(account, guaranteedLeases-1) || !new(LeaseGate).Admit(open("bob"), 1000) {
 			t.Error("want only ann's consumers with many leases to wait")
 		}
-		claim := func(by, want *Account) {
+		expect := func(g *LeaseGate, after time.Duration, want bool) {
 			t.Helper()
-			by.ClaimLeaseTurn()
-			if a.MayLease(1000) != (want == a) || b.MayLease(1000) != (want == b) {
-				t.Fatal("the wrong account has the turn")
+			time.Sleep(after)
+			if got := g.Admit(account, guaranteedLeases); got != want {
+				t.Fatalf("Admit = %v, want %v", got, want)
 			}
 		}
-		claim(a, a)
-		claim(b, a)
-		time.Sleep(minLeaseTurn)
-		claim(b, b)
-		b.AddLeases(4 << 20)
-		time.Sleep(minLeaseTurn)
-		claim(a, b) // the pool has no room for a second batch
-		b.AddLeases(-5 << 20)
-		claim(a, a)
-		a.AddLeases(5 << 20)
-		time.Sleep(time.Minute)
-		claim(b, b) // a never acknowledges
+		expect(a, 0, false)
+		expect(b, 0, false)
+		expect(a, MaxRetryPause, true)
+		expect(b, 0, false)
+		expect(b, minLeaseTurn, true)
+		expect(a, 0, false)
+		account.Charge(Leased, 10<<20)
+		expect(a, minLeaseTurn, false) // the pool has no room for a second batch
+		b.Settled()
+		expect(a, 0, true)
+		expect(b, 0, false)
+		expect(b, maxLeaseTurn, true) // a never acknowledges
 	})
 }
 
@@ -94,34 +95,117 @@ func TestUnacknowledgedCopiesDoNotBlockOthersForever(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, open := deliveryPool()
 		stalled, first, second := open("ann"), open("ann"), open("ann")
-		stalled.Add(40 << 20)
-		stalled.CountCopies(40 << 20)
+		stalled.Charge(Replay, 40<<20)
 		since := time.Now()
-		if first.MayCopy(1<<20) || first.MayCopyOverdue(since) {
+		if first.MayPrefetch(Replay, 1<<20) || first.ReplayOverdue(since) {
 			t.Fatal("a large copy does not wait")
 		}
 		time.Sleep(maxCopyWait)
-		if !first.MayCopyOverdue(since) || second.MayCopyOverdue(since) {
+		if !first.ReplayOverdue(since) || second.ReplayOverdue(since) {
 			t.Fatal("want exactly one overdue copy to proceed")
 		}
 		time.Sleep(overdueCopyInterval)
-		if !second.MayCopyOverdue(since) {
+		if !second.ReplayOverdue(since) {
 			t.Error("the second copy still waits")
 		}
 	})
 }
 
-func TestConsumerThatOnlyPollsGetsTheLeaseTurn(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		_, open := deliveryPool()
-		a := open("ann")
-		a.AddLeases(50 << 20)
-		if a.AdmitLease(guaranteedLeases) {
-			t.Fatal("the first poll did not have to wait")
+func TestWorkerThatKeepsAcknowledgingClaimsNoTurn(t *testing.T) {
+	for _, job := range []time.Duration{time.Second, 30 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			_, open := deliveryPool()
+			a := open("ann")
+			a.Charge(Leased, 50<<20)
+			var worker LeaseGate
+			worker.Admit(a, 500)
+			time.Sleep(job)
+			for range 5 {
+				worker.Settled()
+				time.Sleep(job)
+				if worker.Admit(a, 500) {
+					t.Fatalf("a worker that acknowledges every %v got the turn", job)
+				}
+			}
+			time.Sleep(job)
+			if !worker.Admit(a, 500) {
+				t.Error("a consumer that can no longer acknowledge did not get the turn")
+			}
+		})
+	}
+}
+
+func TestDeliveriesDoNotWaitForBacklogsOrPrefetchedOutput(t *testing.T) {
+	p, open := deliveryPool()
+	for range 200 {
+		viewer := open("ann")
+		for viewer.holds(Output) < 512<<10 && viewer.MaySend(1<<10) {
+			viewer.Charge(Output, 1<<10)
 		}
-		time.Sleep(MaxRetryPause)
-		if !a.AdmitLease(guaranteedLeases) {
-			t.Error("a later poll did not get the turn")
+	}
+	open("ann").Charge(Queued, 20<<20)
+	if !open("ann").MaySend(2<<20) || p.Stats().DeliveriesWait {
+		t.Errorf("a client that has read everything has to wait: %+v", p.Stats())
+	}
+}
+
+func TestOutputDelaysOthersOnlyWhileTheyWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, open := deliveryPool()
+		stalled, waiting, stranger := open("ann"), open("ann"), open("bob")
+		stalled.Charge(Output, 48<<20)
+		stranger.Charge(Output, 1<<20)
+		if stalled.MaySend(1<<20) || stalled.DelaysOthers() {
+			t.Error("want the client to wait only for its own output")
+		}
+		if waiting.MaySend(1<<20) || !stalled.DelaysOthers() || !p.Stats().DeliveriesWait {
+			t.Error("the wait is not reported")
+		}
+		if stranger.DelaysOthers() || waiting.DelaysOthers() {
+			t.Error("a bystander is blamed")
+		}
+		time.Sleep(recentRefusal)
+		if stalled.DelaysOthers() || p.Stats().DeliveriesWait {
+			t.Error("the wait is still reported")
+		}
+	})
+}
+
+func TestSharedBodyDoesNotGetItsSubscribersEvicted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, open := deliveryPool()
+		go p.Run(t.Context())
+		record := make([]byte, 1<<20)
+		var viewers []*Account
+		for range 300 {
+			a := open("ann")
+			a.Hold(Queued, record, 0)
+			a.Hold(Output, record[100:], 0)
+			viewers = append(viewers, a)
+		}
+		if used := p.Stats().Used; used != 1<<20 {
+			t.Fatalf("one message uses %d bytes", used)
+		}
+		var others []*Account
+		for range 140 {
+			a := open("ann")
+			a.Add(500 << 10)
+			others = append(others, a)
+		}
+		time.Sleep(2 * evictAfter)
+		if slices.ContainsFunc(viewers, (*Account).Evicted) || !slices.ContainsFunc(others, (*Account).Evicted) {
+			t.Error("want only connections with memory of their own to be evicted")
+		}
+
+		for _, a := range slices.Concat(viewers, others) {
+			a.Close()
+		}
+		for _, a := range viewers {
+			a.Release(Queued, record, 0)
+			a.Release(Output, record[100:], 0)
+		}
+		if p.Stats().Used != 0 || p.queued.Load() != 0 || p.deliveries.bytes[Output].Load() != 0 || len(p.shared.refs) != 0 {
+			t.Errorf("memory remains charged: %+v", p.Stats())
 		}
 	})
 }

@@ -1,13 +1,21 @@
 // Package budget limits the memory that clients can make a node hold.
 //
 // Each connection has an [Account] in the node's [Pool], and charges its buffers, memory queues and subscriptions to
-// that account. The pool responds to a shortage in three steps:
-//  1. When usage exceeds the pool's capacity, large allocations wait, except for users who hold little memory.
-//  2. If the shortage lasts, the pool evicts (closes) the largest connections of the user with the most memory.
-//  3. When usage reaches the ceiling (125% of the capacity), eviction starts at once, and only small accounts
-//     may grow.
+// that account. As the pool fills, it takes these steps:
 //
-// Deliveries wait before they cause a shortage; see [Account.MaySend] and [Account.MayLease].
+//	Usage  Backlogs count  What happens
+//	4/8    no              Prefetching waits: output behind unread output, retained replays, and leases beyond 32.
+//	       alone           A large backlog that can only refuse messages stops growing.
+//	6/8    no              Messages above SmallBytes wait. A lease turn lasts up to a minute instead of a second.
+//	7/8    no              All output above 4 KiB per connection waits, and NearShare is true.
+//	       yes             Backlogs shrink, largest first, if together they hold more than 1/8.
+//	8/8    yes             Backlogs may close their subscribers, and large allocations of heavy users wait. After
+//	                       half a second, the largest connections of the heaviest user are evicted (closed).
+//	10/8   yes             Eviction starts at once, and only accounts within SmallBytes may grow.
+//
+// A user is heavy above 1/8. A delivery waits only if its user holds more than 1/32 in memory of the same [Kind], or if
+// all users hold more than 1/5, counting at most 1/32 of each. See [Account.MaySend], [LeaseGate] and [Backlog].
+//
 // Clients that have not logged in never cause a shortage; see [Pool.Admit].
 //
 // Memory that is held for long is refused in advance instead, by a [Counter]. Accounts and Counters borrow from each
@@ -63,9 +71,13 @@ type Pool struct {
 	overdrawn        atomic.Bool // see Account.TryOverdraw
 	refused, evicted atomic.Int64
 	shared           sharedBuffers
-	deliveries       deliveries             // counts at most one share of each user, but all unencoded bytes
-	overdueCopies    rate.Sometimes         // see Account.MayCopyOverdue
-	shrink           atomic.Pointer[func()] // see BeforeEviction
+	deliveries       deliveries                // counts at most one share of each user
+	refusedAt        atomic.Pointer[time.Time] // when a message of any user last had to wait for memory
+	overdueCopies    rate.Sometimes            // see Account.ReplayOverdue
+
+	queued       atomic.Int64                     // the part of used that only backlogs hold
+	backlogs     atomic.Pointer[func() []Backlog] // see SetBacklogs
+	backlogLimit atomic.Pointer[backlogLimit]     // nil unless backlogs are giving way
 
 	connections Counter      // the fixed costs of connections; see Account.LogIn
 	fixed       atomic.Int64 // their total, which the used field excludes
@@ -87,6 +99,7 @@ type Pool struct {
 type user struct {
 	name       string
 	used       atomic.Int64
+	shared     atomic.Int64 // the part of used that is in shared buffers
 	deliveries deliveries
 	accounts   map[*Account]struct{} // guarded by Pool.mu
 }
@@ -95,6 +108,7 @@ type user struct {
 // connections to free memory.
 func NewPool(capacity int64, log *slog.Logger) *Pool {
 	return &Pool{
+		shared:        sharedBuffers{refs: make(map[sharedKey]references)},
 		overdueCopies: rate.Sometimes{Interval: overdueCopyInterval},
 		maxCapacity:   capacity, log: log,
 		wake: make(chan struct{}, 1), turn: make(chan struct{}, 1), users: make(map[string]*user),
@@ -142,6 +156,8 @@ type Stats struct {
 	Limit    int64 // the value of Used at which a shortage would begin now
 	Refused  int64 // requests refused and messages dropped
 	Evicted  int64 // connections closed
+	// DeliveriesWait is true while messages wait for the memory that earlier deliveries hold.
+	DeliveriesWait bool
 }
 
 // Stats returns the pool's current state.
@@ -149,7 +165,7 @@ func (p *Pool) Stats() Stats {
 	fixed := p.fixed.Load()
 	return Stats{
 		Capacity: p.maxCapacity, Used: fixed + p.used.Load() + p.pending.used.Load(), Limit: fixed + p.capacity(),
-		Refused: p.refused.Load(), Evicted: p.evicted.Load(),
+		Refused: p.refused.Load(), Evicted: p.evicted.Load(), DeliveriesWait: isRecent(p.refusedAt.Load()),
 	}
 }
 
@@ -168,7 +184,7 @@ func (p *Pool) add(n int64) {
 	short := used > capacity
 	wasShort := used-n > capacity
 	switch {
-	case short && !wasShort, n > 0 && p.tooManyPending():
+	case short && !wasShort, n > 0 && p.tooManyPending(), n > 0 && p.backlogsFill() && p.backlogLimit.Load() == nil:
 		p.signal()
 	case wasShort && !short:
 		p.recovered.Store(true)
@@ -177,20 +193,12 @@ func (p *Pool) add(n int64) {
 
 func (p *Pool) signal() { wait.Signal(p.wake) }
 
-// BeforeEviction makes the pool call shrink before it evicts connections, until stop is called. The function should
-// release memory, and must not block. It replaces any earlier one. The pool may be nil.
-func (p *Pool) BeforeEviction(shrink func()) (stop func()) {
-	if p == nil {
-		return func() {}
-	}
-	p.shrink.Store(&shrink)
-	return func() { p.shrink.CompareAndSwap(&shrink, nil) }
-}
-
-// Run evicts connections as needed until ctx is canceled. It does no work while there is enough memory.
+// Run shrinks backlogs and evicts connections as needed until ctx is canceled. It does no work while there is enough
+// memory.
 func (p *Pool) Run(ctx context.Context) {
 	var poll <-chan time.Time // nil unless the last pass found a shortage
-	var shortSince, warnedAt time.Time
+	var shortSince, warnedAt, nextShrink time.Time
+	short := false
 	for {
 		select {
 		case <-ctx.Done():
@@ -200,22 +208,27 @@ func (p *Pool) Run(ctx context.Context) {
 		}
 
 		recovered := p.recovered.Swap(false)
-		if recovered || poll == nil { // any shortage is a new one
+		if recovered || !short { // any shortage is a new one
 			shortSince = time.Now()
 		}
 		p.trimPending()
 		used := p.used.Load()
-		poll = nil
-		if used > p.capacity() {
-			poll = time.After(pollInterval)
-		}
+		short = used > p.capacity()
 
 		// Tolerate a brief shortage, as long as usage stays within the ceiling.
-		shortTooLong := used > p.capacity() && time.Since(shortSince) >= evictAfter
+		shortTooLong := short && time.Since(shortSince) >= evictAfter
 		reclaim := used > p.ceiling() || shortTooLong
-		if shrink := p.shrink.Load(); reclaim && shrink != nil {
-			(*shrink)()
+		if began := time.Now(); reclaim || !began.Before(nextShrink) {
+			p.shrinkBacklogs(reclaim)
+			nextShrink = began.Add(4 * time.Since(began)) // listing all queues may take a quarter of a processor
 		}
+		poll = nil
+		if short {
+			poll = time.After(pollInterval)
+		} else if p.backlogLimit.Load() != nil || p.backlogsFill() {
+			poll = time.After(backlogPollInterval)
+		}
+
 		p.mu.Lock()
 		if reclaim {
 			p.reclaimLocked()
@@ -268,8 +281,10 @@ func (p *Pool) reclaimLocked() {
 	for _, u := range p.users {
 		from := len(all)
 		total := int64(0)
+		sharing := u.sharingFactorLocked()
 		for a := range u.accounts {
-			if size := a.counted(); a.evicted.Load() {
+			size := a.counted() + int64(float64(a.sharedBytes())/sharing)
+			if a.evicted.Load() {
 				leaving += size // already evicted, so its memory will soon be freed
 			} else {
 				all = append(all, candidate{account: a, size: size})

@@ -76,17 +76,17 @@ func TestSharedBufferCountsOnce(t *testing.T) {
 		var all []*Account
 		for i := range 200 {
 			all = append(all, open("ann", 0))
-			all[i].Hold(b, 0)
+			all[i].Hold(Queued, b, 0)
 		}
 		for _, a := range all {
 			if used := p.Stats().Used; used != mib {
 				t.Fatalf("%d bytes are used, want %d", used, mib)
 			}
-			a.Release(b, 0)
+			a.Release(Queued, b, 0)
 			a.Close()
 			a.Add(mib)
 		}
-		if s := p.Stats(); s.Used != 0 || len(p.users)+len(p.shared.holders) != 0 {
+		if s := p.Stats(); s.Used != 0 || len(p.users)+len(p.shared.refs) != 0 {
 			t.Errorf("closed accounts left state behind: %+v", s)
 		}
 	})

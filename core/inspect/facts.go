@@ -74,6 +74,11 @@ type Facts struct {
 	InFlightLimit int  // the limit on messages in flight, if it has been reached; otherwise 0
 	NoLeaseMemory bool // the node has no memory for more of this queue's messages in flight
 
+	// The latest effects of a shortage of the client budget, or 0.
+	LeaseRefusedAt   int64 // a subscriber had to acknowledge messages before it could get another
+	PollRefusedAt    int64 // a polling client had to wait for the memory of other deliveries
+	BacklogLimitedAt int64 // this memory queue had to give way
+
 	Full    bool   // the queue has no room for a message of its average size
 	Refusal string // the error for a publish that fails for lack of disk space, memory or quota; empty if none would
 }

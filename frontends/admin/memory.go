@@ -110,7 +110,7 @@ func (c *chargedWriter) receive(
 		case !first && c.pageFull(charge):
 			return false
 		default:
-			c.account.AddOutput(charge)
+			c.account.Charge(budget.Output, charge)
 		}
 		first = false
 		c.output += charge
@@ -122,7 +122,7 @@ func (c *chargedWriter) receive(
 	patience := o.Wait
 	for {
 		got, err := client.Receive(ctx, queue, o, nil)
-		if !errors.Is(err, context.Canceled) {
+		if !errors.Is(err, core.ErrNotGranted) {
 			return got, err
 		}
 		c.releaseOutput() // of messages that were granted, but had expired
@@ -139,7 +139,7 @@ func (c *chargedWriter) receive(
 
 // releaseOutput undoes the charges of receive.
 func (c *chargedWriter) releaseOutput() {
-	c.account.AddOutput(-c.output)
+	c.account.Charge(budget.Output, -c.output)
 	c.bytes -= c.output
 	c.output = 0
 	c.page = 0

@@ -68,7 +68,6 @@ type conn struct {
 	encoder    wire.Encoder
 	consumers  map[*consumer]struct{}
 	replyLinks map[*link]bool // the links that have repliesTo
-	requests   push.PendingRequests
 	keepAlive  *push.Timer
 	accepted   acceptedRange
 	written    []writtenDelivery // in the order of the output
@@ -92,7 +91,7 @@ func (s *server) newHandler(base *push.Conn) push.Handler {
 // Serve handles frames until the connection ends.
 func (c *conn) Serve() error {
 	err := c.handshake()
-	for err == nil && c.Wait(c.requests.HasCapacity) && c.Context().Err() == nil {
+	for err == nil && c.Wait(c.Requests.HasCapacity) && c.Context().Err() == nil {
 		var f wire.Frame
 		if f, err = c.reader.Read(); err == nil && f.Body != nil {
 			err = c.handle(f)
@@ -204,7 +203,7 @@ func (c *conn) releaseLeases() {
 			note(d)
 		}
 		if s.partial != nil {
-			s.partial.stall.Stop() // it would keep the message in memory
+			s.dropPartialLocked()
 		}
 	}
 	clear(c.consumers)
@@ -306,7 +305,7 @@ func (c *conn) writeLocked(channel uint16, body wire.Body) {
 		return
 	}
 	c.WriteLocked(b)
-	c.requests.Responded(int64(size))
+	c.Requests.Responded(int64(size))
 }
 
 // offsetLocked returns the position in the output at which the next frame starts.
@@ -315,7 +314,6 @@ func (c *conn) offsetLocked() int64 { return c.FlushedLocked() + c.BufferedLocke
 // flushed runs after each write to the socket. It deletes the messages that were sent settled.
 func (c *conn) flushed() {
 	c.Lock()
-	c.requests.Flushed(c.BufferedLocked())
 	n := 0
 	for n < len(c.written) && c.written[n].end <= c.FlushedLocked() {
 		n++
@@ -344,18 +342,18 @@ func (c *conn) flushed() {
 func (c *conn) beginCommit(size int) {
 	c.Lock()
 	defer c.Unlock()
-	c.requests.Begin(size)
+	c.Requests.Begin(size)
 }
 
 func (c *conn) endCommitLocked(size int) {
-	c.requests.End(size)
+	c.Requests.End(size)
 	c.NotifyLocked()
 }
 
 // awaitCommits blocks until the connection's earlier requests are durable or the connection is stopped.
 func (c *conn) awaitCommits() {
 	c.CommitAcks()
-	c.Wait(c.requests.Idle)
+	c.Wait(c.Requests.Idle)
 }
 
 // checkAckTimeout closes the connection if a link holds messages and has settled none for too long. The time does not

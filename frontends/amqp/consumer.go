@@ -61,7 +61,8 @@ type consumer struct {
 }
 
 type encodedMessage struct {
-	end int // offset in consumer.encoded
+	end  int          // offset in consumer.encoded
+	tail convert.Tail // follows that offset
 	header
 }
 
@@ -268,7 +269,7 @@ func (k *consumer) BeforeDeliver(batch []core.Delivery) {
 	s := k.conn.server
 	size := 0
 	for i := range batch {
-		size += batch[i].SizeBytes() + sectionOverhead
+		size += batch[i].SizeBytes() - len(batch[i].Body) + push.CopiedBytes(batch[i].Body) + sectionOverhead
 	}
 	k.freeBatch() // AfterDeliver is not called for a consumer that has stopped
 	k.batchTime = s.broker.Now()
@@ -286,6 +287,9 @@ func (k *consumer) BeforeDeliver(batch []core.Delivery) {
 // encode adds a message to the current batch.
 func (k *consumer) encode(d *core.Delivery) {
 	h := header{count: convert.DeliveryCount(d)}
+	k.messages = append(k.messages, encodedMessage{})
+	m := &k.messages[len(k.messages)-1]
+	k.encoder.SplitNext(&m.tail)
 	switch trust := k.conn.Trust; {
 	case trust != message.Foreign:
 		k.encoded, h.expiresAt = k.encoder.AppendForBridge(k.encoded, d, k.batchTime, trust)
@@ -303,7 +307,8 @@ func (k *consumer) encode(d *core.Delivery) {
 	default:
 		k.encoded, h.expiresAt = k.encoder.Append(k.encoded, d, k.batchTime)
 	}
-	k.messages = append(k.messages, encodedMessage{len(k.encoded), h})
+	m.end = len(k.encoded)
+	m.header = h
 }
 
 // minPooledBytes is the size of the smallest buffer that a bufpool.Pool reuses.
@@ -313,6 +318,7 @@ func (k *consumer) freeBatch() {
 	k.conn.Account.Add(-cap(k.encoded))
 	k.conn.server.buffers.Put(k.encoded)
 	k.encoded = nil
+	clear(k.messages)
 	k.messages = k.messages[:0]
 }
 
@@ -323,7 +329,8 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) (taken int) {
 	s := k.session
 	for start := 0; taken < len(batch) && s.window > 0 && k.creditLocked() > 0 && k.requeuing == 0; taken++ {
 		m := k.messages[taken]
-		if size := m.end - start; k.maxBytes > 0 && uint64(size) > k.maxBytes {
+		rest := payload{head: k.encoded[start:m.end], Tail: m.tail}
+		if size := rest.len(); k.maxBytes > 0 && uint64(size) > k.maxBytes {
 			k.failLocked(fail(wire.MessageSizeExceeded,
 				"the next message has %d bytes, but the link's max-message-size is %d", size, k.maxBytes))
 			break
@@ -337,7 +344,7 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) (taken int) {
 			k.trackLocked(k.batchTime)
 		}
 		binary.BigEndian.PutUint32(k.tag[:], uint32(d.id))
-		k.next = partialMessage{delivery: d, rest: k.encoded[start:m.end], transfer: wire.Transfer{
+		k.next = partialMessage{delivery: d, rest: rest, transfer: wire.Transfer{
 			Handle: k.handle, ID: wire.Some(uint32(d.id)), Tag: k.tag[:], Format: wire.Some(0), Settled: k.presettled,
 		}}
 		start = m.end
@@ -345,7 +352,7 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) (taken int) {
 			s.keepPartialLocked(k.next)
 		}
 	}
-	k.next.rest = nil
+	k.next.rest = payload{}
 	if k.leased {
 		c.Traffic().Add(traffic.Delivered, taken)
 	}

@@ -386,15 +386,21 @@ func TestClosedWindowEndsConnectionOnlyIfItDelaysOthers(t *testing.T) {
 		time.Sleep(time.Hour + time.Second)
 
 		other := f.host.Memory.Open(12<<20, func() {})
+		retryFor := func(seconds int) { // as a waiting delivery does
+			for range seconds {
+				other.MaySend(1 << 20)
+				time.Sleep(time.Second)
+			}
+		}
 		for range 3 {
 			read(200)
-			time.Sleep(50 * time.Second)
+			retryFor(50)
 		}
 		if other.MaySend(1 << 20) {
 			t.Fatal("the unfinished message delays nothing")
 		}
 		read(1) // too little to count as progress
-		time.Sleep(20 * time.Second)
+		retryFor(20)
 		if !other.MaySend(1 << 20) {
 			t.Fatal("the unfinished message still delays others")
 		}

@@ -475,5 +475,5 @@ func (s *session) acceptLocked(id uint32) {
 	}
 	c.WriteLocked(c.encoder.Append(b, wire.Frame{Channel: s.channel, Body: &r.frame}))
 	r.end = c.offsetLocked()
-	c.requests.Responded(r.end - r.start - int64(size))
+	c.Requests.Responded(r.end - r.start - int64(size))
 }

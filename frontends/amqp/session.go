@@ -6,9 +6,9 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"time"
 
-	"github.com/leasemq/broker/core/traffic"
+	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/push"
 )
@@ -160,34 +160,54 @@ func (s *session) link(handle uint32) (*link, error) {
 	return nil, err
 }
 
+// payload is the part of an encoded message that has not been written.
+type payload struct {
+	head []byte
+	convert.Tail
+	bodyWritten int // bytes of Body
+}
+
+func (p *payload) len() int { return len(p.head) + len(p.Body) - p.bodyWritten + len(p.Footer) }
+
+// appendLocked moves the next n bytes to the connection's output.
+func (p *payload) appendLocked(c *conn, b []byte, n int) []byte {
+	head := min(n, len(p.head))
+	body := min(n-head, len(p.Body)-p.bodyWritten)
+	footer := n - head - body
+	b = append(b, p.head[:head]...)
+	b = c.AppendPartLocked(b, p.Body, p.bodyWritten, p.bodyWritten+body)
+	b = append(b, p.Footer[:footer]...)
+	p.head = p.head[head:]
+	p.bodyWritten += body
+	p.Footer = p.Footer[footer:]
+	return b
+}
+
 // partialMessage is a message whose transfer frames have not all been written.
 type partialMessage struct {
 	delivery delivery
 	transfer wire.Transfer
-	rest     []byte // the part that has not been written
-	bytes    int    // charged to the connection
+	rest     payload
+	bytes    int // charged to the connection, in addition to rest.Body
 
 	stall     *push.Timer // calls checkStall
-	stallRest int         // len(rest) when the timer last started
+	stallRest int         // rest.len() when the timer last started
 }
 
-// A session's window must admit stallBytes of a partial message per stallTimeout, which is what push asks of a socket.
-const (
-	stallBytes   = 64 << 10
-	stallTimeout = time.Minute
-)
+// stallBytes is how much of a partial message a session's window must admit to count as progress.
+const stallBytes = 64 << 10
 
 // keepPartialLocked keeps the rest of a message until the window opens.
 func (s *session) keepPartialLocked(m partialMessage) {
-	m.rest = bytes.Clone(m.rest)
-	m.bytes = len(m.rest)
-	m.stallRest = len(m.rest)
-	m.stall = push.AfterFunc(stallTimeout, func() { s.checkStall(&m) })
+	m.rest.head = bytes.Clone(m.rest.head)
+	m.bytes = len(m.rest.head) + len(m.rest.Footer)
+	m.stallRest = m.rest.len()
+	m.stall = push.AfterFunc(push.StallTimeout, func() { s.checkStall(&m) })
 	s.partial = &m
-	s.conn.Account.AddOutput(m.bytes)
+	s.conn.Account.Hold(budget.Output, m.rest.Body, m.bytes)
 }
 
-// checkStall closes the connection if other deliveries may be waiting for the memory of m. Otherwise the window may stay
+// checkStall closes the connection if other deliveries are waiting for the memory of m. Otherwise the window may stay
 // closed, as it does while a healthy client works on earlier messages.
 func (s *session) checkStall(m *partialMessage) {
 	c := s.conn
@@ -196,24 +216,28 @@ func (s *session) checkStall(m *partialMessage) {
 	if s.partial != m || c.StoppedLocked() {
 		return
 	}
-	if c.Account.MaySend(c.maxMessageBytes()) {
-		m.stall.Reset(stallTimeout)
+	if !c.Account.DelaysOthers() {
+		m.stall.Reset(push.StallCheckInterval)
 		return
 	}
-	c.Traffic().Add(traffic.Stalls, 1)
+	reason := fail(wire.ResourceLimitExceeded,
+		"memory is short, and the session window of channel %d has held up a message for %v",
+		s.channel, push.StallTimeout)
+	c.WarnStalledLocked(reason)
 	c.HurryLocked()
-	c.endLocked(fail(wire.ResourceLimitExceeded,
-		"memory is short, and the session window of channel %d has held up a message for %v", s.channel, stallTimeout))
+	c.endLocked(reason)
 }
 
 // writeFramesLocked writes as many frames of a message as the window allows, and reports whether it has written the last.
 func (s *session) writeFramesLocked(m *partialMessage) (finished bool) {
 	c := s.conn
 	frameLimit := min(s.conn.frameLimit, wire.MaxFrameBytes)
-	frames := min(int64(s.window), int64(len(m.rest)/(frameLimit/2)+1))
-	b := c.GrowLocked(int(min(int64(len(m.rest)), frames*int64(frameLimit)) + frames*transferOverhead))
-	for ; s.window > 0 && !finished; finished = len(m.rest) == 0 {
-		b, m.rest = c.encoder.AppendTransfer(b, s.channel, &m.transfer, m.rest, frameLimit)
+	frames := min(int64(s.window), int64(m.rest.len()/(frameLimit/2)+1))
+	b := c.GrowLocked(int(min(int64(len(m.rest.head)), frames*int64(frameLimit)) + frames*transferOverhead))
+	for ; s.window > 0 && !finished; finished = m.rest.len() == 0 {
+		var n int
+		b, n = c.encoder.AppendTransferHeader(b, s.channel, &m.transfer, m.rest.len(), frameLimit)
+		b = m.rest.appendLocked(c, b, n)
 		s.window--
 		s.nextOutgoing++
 	}
@@ -233,9 +257,9 @@ func (s *session) resumeLocked() {
 		s.dropPartialLocked()
 		m.delivery.consumer.resumeDrainLocked()
 	}
-	if m := s.partial; m != nil && m.stallRest-len(m.rest) >= stallBytes {
-		m.stallRest = len(m.rest)
-		m.stall.Reset(stallTimeout)
+	if m := s.partial; m != nil && m.stallRest-m.rest.len() >= stallBytes {
+		m.stallRest = m.rest.len()
+		m.stall.Reset(push.StallTimeout)
 	}
 	for _, l := range s.links {
 		if l.consumer != nil && l.credit > 0 {
@@ -245,7 +269,7 @@ func (s *session) resumeLocked() {
 }
 
 func (s *session) dropPartialLocked() {
-	s.conn.Account.AddOutput(-s.partial.bytes)
+	s.conn.Account.Release(budget.Output, s.partial.rest.Body, s.partial.bytes)
 	s.partial.stall.Stop()
 	s.partial = nil
 }

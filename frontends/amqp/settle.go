@@ -295,7 +295,7 @@ func (k *consumer) settle(batch []core.Settlement, requeues, lazy bool, doneLock
 	c := k.conn
 	c.Lock()
 	k.settling += len(batch)
-	c.requests.Begin(0)
+	c.Requests.Begin(0)
 	if requeues {
 		k.requeuing++
 	}

@@ -298,7 +298,7 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, late *la
 			_, err = c.client.Publish(ctx, t.queue, batch, nil)
 		}
 		c.conn.Account.Add(-reserved)
-		c.conn.Account.CountCopies(-reserved)
+		c.conn.Account.Charge(budget.Replay, -reserved)
 		batch = nil
 		reserved = 0
 	}
@@ -313,7 +313,7 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, late *la
 		}
 
 		size := push.CopyBytes(m)
-		if retained && size > budget.SmallBytes && !c.conn.Account.MayCopy(size) {
+		if retained && size > budget.SmallBytes && !c.conn.Account.MayPrefetch(budget.Replay, 2*size) {
 			total++
 			err = late.add(topic, m.ID, size)
 			return err == nil
@@ -321,7 +321,7 @@ func (c *Conn) replayFilter(client *core.Client, t topicBinding, i int, late *la
 		if err = c.conn.Account.Reserve(ctx, size); err != nil {
 			return false
 		}
-		c.conn.Account.CountCopies(size)
+		c.conn.Account.Charge(budget.Replay, size) // publishing makes a second copy
 		batch = append(batch, copyRetained(t.queue, topic, m))
 		total++
 		reserved += size

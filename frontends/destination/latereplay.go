@@ -106,7 +106,7 @@ func (r *lateReplay) awaitAndCopy(ctx context.Context, topic string, began time.
 				return err
 			}
 		}
-		admitted := account.MayCopy(late.size) || account.MayCopyOverdue(began)
+		admitted := account.MayPrefetch(budget.Replay, 2*late.size) || account.ReplayOverdue(began)
 		if admitted && account.TryReserve(late.size) {
 			return r.copy(ctx, topic, late)
 		}
@@ -140,8 +140,8 @@ func (r *lateReplay) copyInTurn(ctx context.Context, topic string, late *lateCop
 func (r *lateReplay) copy(ctx context.Context, topic string, late *lateCopy) error {
 	account := r.conn.conn.Account
 	defer account.Add(-late.size)
-	account.CountCopies(late.size)
-	defer account.CountCopies(-late.size)
+	account.Charge(budget.Replay, late.size) // publishing makes a second copy
+	defer account.Charge(budget.Replay, -late.size)
 
 	var batch []core.Message
 	err := r.client.Retained().Visit(ctx, topic, "", func(_ string, m *core.Stored) bool {

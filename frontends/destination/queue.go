@@ -14,7 +14,6 @@ import (
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/core/traffic"
 )
 
 // Target is a core queue or topic that a message is sent to. Exactly one of Queue and Topic is set.
@@ -300,8 +299,9 @@ func (c *Conn) DeclareMemory(name, label string, apply func(*settings.QueueConfi
 		}
 	}
 	_, err := c.client.DeclareMemory(name, cfg, c.conn.Owner, func() {
-		c.conn.Traffic().Add(traffic.SlowSubscribers, 1)
-		c.options.End(&SlowConsumerError{label})
+		reason := &SlowConsumerError{label}
+		c.conn.WarnOverflow(reason)
+		c.options.End(reason)
 	})
 	return err
 }

@@ -86,7 +86,7 @@ func (c *conn) pubrelLocked(id uint16) (uint64, ackAction) {
 }
 
 func (c *conn) writePubrelLocked(id uint16, r packets.Code) {
-	c.WriteLocked(wire.AppendAck(c.BufferLocked(), c.version, packets.Pubrel, id, r.Code))
+	c.writeResponseLocked(wire.AppendAck(c.BufferLocked(), c.version, packets.Pubrel, id, r.Code))
 }
 
 func deletion(r core.Receipt) core.Settlement {

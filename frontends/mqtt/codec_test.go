@@ -20,6 +20,9 @@ func TestEncoderAliasesAndSizeLimit(t *testing.T) {
 		{"a", "3", "PUBLISH a p=3"},
 	} {
 		b, ok := e.appendPublish(nil, &wire.Outgoing{Topic: []byte(c.topic), Payload: []byte(c.payload)})
+		if ok {
+			b = append(b, c.payload...)
+		}
 		got, _ := mqtttest.Format(b, 5)
 		equal(t, "packet", got, c.want)
 		equal(t, "sent", ok, c.want != "")

@@ -86,8 +86,8 @@ func (c *conn) Serve() error {
 	}
 }
 
-// handleBuffered handles all complete packets in the read buffer. If too many responses or bytes are then waiting to be
-// sent, it blocks until enough of them have been sent.
+// handleBuffered handles all complete packets in the read buffer. If too many responses are then waiting to be sent,
+// it blocks until enough of them have been sent.
 //
 // It returns [push.ErrIdle] if the last packet is one after which clients often stay silent.
 func (c *conn) handleBuffered() error {
@@ -116,7 +116,7 @@ func (c *conn) handleBuffered() error {
 }
 
 func (c *conn) canReadLocked() bool {
-	if c.inbound.pending() < maxPendingReplies && c.BufferedLocked() < 2*push.HighWater {
+	if c.inbound.pending() < maxPendingReplies && c.Requests.HasCapacity() {
 		return true
 	}
 	c.keepAlive.restart()
@@ -156,7 +156,9 @@ func (c *conn) handle(pk *wire.Packet) error {
 		}
 		c.Lock()
 		defer c.Unlock()
+		before := c.BufferedLocked()
 		c.WriteStatelessLocked(wire.AppendPingresp(c.BufferLocked()))
+		c.Requests.Responded(c.BufferedLocked() - before)
 		return nil
 	case packets.Disconnect:
 		d, err := wire.ParseDisconnect(pk, c.version)
@@ -180,7 +182,14 @@ func (c *conn) respond(packet []byte) {
 }
 
 func (c *conn) flushRepliesLocked() {
-	c.WriteLocked(c.inbound.appendReady(c.BufferLocked(), c.version))
+	c.writeResponseLocked(c.inbound.appendReady(c.BufferLocked(), c.version))
+}
+
+// writeResponseLocked is like WriteLocked for responses, which canReadLocked limits.
+func (c *conn) writeResponseLocked(b []byte) {
+	before := c.BufferedLocked()
+	c.WriteLocked(b)
+	c.Requests.Responded(c.BufferedLocked() - before)
 }
 
 // addCallbacks adds n to the count of core callbacks that have yet to run. Finish waits for the count to reach zero.

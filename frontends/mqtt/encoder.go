@@ -141,8 +141,8 @@ func (p *outgoing) addProperty(a *core.Attribute, v5 bool) {
 	}
 }
 
-// appendPublish encodes a PUBLISH, using a topic alias if possible. It returns false if the packet exceeds
-// the client's maximum packet size.
+// appendPublish encodes a PUBLISH up to its payload, using a topic alias if possible. It returns false if the packet
+// exceeds the client's maximum packet size.
 func (e *encoder) appendPublish(b []byte, o *wire.Outgoing) ([]byte, bool) {
 	if cap(o.Properties) <= maxIdlePropertyBytes {
 		e.properties = o.Properties
@@ -165,5 +165,5 @@ func (e *encoder) appendPublish(b []byte, o *wire.Outgoing) ([]byte, bool) {
 	if tooLarge() {
 		return b, false
 	}
-	return o.Append(b, e.version), true
+	return o.AppendHeader(b, e.version), true
 }

@@ -80,7 +80,6 @@ type replayer struct {
 	account *budget.Account
 	system  func() map[string]string // returns the current $SYS values
 	copied  atomic.Bool              // true once this connection has begun queuing retained messages
-	unsent  atomic.Int64             // estimated bytes of the copies in the session's queues
 	worker  sync.WaitGroup
 
 	// delivering lets only one of the session's two queues deliver at a time. It prevents this race:
@@ -476,7 +475,7 @@ func (p *replayer) runPass(ctx context.Context, r *replay) error {
 func (p *replayer) awaitMemory(ctx context.Context, r *replay, n int) error {
 	since := time.Now()
 	for !p.reserve(r, n) && p.subs.find(r.sub.Filter) != nil {
-		if p.account.MayCopyOverdue(since) {
+		if p.account.ReplayOverdue(since) {
 			p.charge(r, n)
 		} else if !wait.For(ctx.Done(), budget.RetryPause(since)) {
 			return ctx.Err()
@@ -535,7 +534,7 @@ func (p *replayer) reserve(r *replay, n int) bool {
 	if missing <= 0 {
 		return true
 	}
-	if !p.account.MayCopy(missing) {
+	if !p.account.MayPrefetch(budget.Replay, replayCopies*missing) {
 		return false
 	}
 	p.charge(r, missing)
@@ -544,8 +543,7 @@ func (p *replayer) reserve(r *replay, n int) bool {
 
 // charge lets the batches grow by n more bytes.
 func (p *replayer) charge(r *replay, n int) {
-	p.account.Add(replayCopies * n)
-	p.account.CountCopies(n)
+	p.account.Charge(budget.Replay, replayCopies*n)
 	r.reserved += n
 }
 
@@ -553,8 +551,6 @@ func (p *replayer) charge(r *replay, n int) {
 func (p *replayer) flush(ctx context.Context, r *replay) error {
 	defer p.release(r)
 	p.copied.Store(true)
-	p.account.CountCopies(int(r.bytes))
-	p.unsent.Add(r.bytes)
 	for _, kind := range []sourceKind{sourceReliable, sourceQoS0} {
 		batch := &r.reliable
 		if kind == sourceQoS0 {
@@ -590,8 +586,7 @@ func (p *replayer) flush(ctx context.Context, r *replay) error {
 }
 
 func (p *replayer) release(r *replay) {
-	p.account.Add(-replayCopies * r.reserved)
-	p.account.CountCopies(-r.reserved)
+	p.account.Charge(budget.Replay, -replayCopies*r.reserved)
 	r.bytes = 0
 	r.reserved = 0
 }
@@ -656,16 +651,6 @@ func (p *replayer) waitForCapacity(ctx context.Context, kind sourceKind, queue s
 		}
 	}
 	return ctx.Err()
-}
-
-// noteSent records that a batch has left one of the session's queues. Live messages count too, which makes up for copies
-// that the queue has dropped. The caller holds p.delivering.
-func (p *replayer) noteSent(batch []core.Delivery) {
-	for i := 0; i < len(batch) && p.unsent.Load() > 0; i++ {
-		n := min(p.unsent.Load(), int64(push.CopyBytes(&batch[i].Stored)))
-		p.unsent.Add(-n)
-		p.account.CountCopies(-int(n))
-	}
 }
 
 // expireStale keeps outdated retained messages from being sent, by marking them as expired.

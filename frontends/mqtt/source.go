@@ -129,7 +129,6 @@ func (s *source) CreditLocked() (int, int64) {
 func (s *source) BeforeDeliver(batch []core.Delivery) {
 	if s.kind != sourceShared {
 		s.conn.replayer.expireStale(batch)
-		s.conn.replayer.noteSent(batch)
 	}
 	if other := s.other.Load(); other != nil {
 		other.AwaitEarlier()
@@ -300,6 +299,7 @@ func (s *source) encodeLocked(b *[]byte, sent *sentCounts, p *outgoing, d *core.
 		c.Client.Discards().Add(discard.TooLarge, s.queue, 1)
 		return false
 	}
+	*b = c.AppendBodyLocked(*b, p.Payload)
 	sent.all++
 	if p.QoS == 0 {
 		sent.qos0++

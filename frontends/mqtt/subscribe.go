@@ -394,8 +394,9 @@ func (c *conn) declareMemory(prefix string, overflow settings.Overflow) (string,
 	queue := prefix + strconv.FormatUint(c.server.memoryQueues.Add(1), 36)
 	cfg := settings.QueueConfig{Kind: settings.KindMemory, Overflow: overflow}
 	_, err := c.Client.DeclareMemory(queue, cfg, c.Owner, func() {
-		c.Traffic().Add(traffic.SlowSubscribers, 1)
-		c.Close(wire.Errorf(packets.ErrQuotaExceeded, "slow consumer: the session's queue is full"))
+		reason := wire.Errorf(packets.ErrQuotaExceeded, "slow consumer: the session's queue is full")
+		c.WarnOverflow(reason)
+		c.Close(reason)
 	})
 	return queue, err
 }

@@ -71,7 +71,6 @@ type conn struct {
 	advisories    map[localID]*advisoryConsumer
 	advisoryBytes int   // size of the advisories written since the last flush
 	keptBytes     int64 // size of the messages in all consumers' keptLists; guarded by the lock
-	requests      push.PendingRequests
 	keepAlive     keepAlive
 	topology      clientTopology
 	errorAt       time.Time // when the latest ConnectionError was written
@@ -95,7 +94,7 @@ func (c *conn) Serve() error {
 	if err := c.negotiate(); err != nil {
 		return err
 	}
-	for early := 0; c.Wait(c.requests.HasCapacity) && c.Context().Err() == nil; {
+	for early := 0; c.Wait(c.Requests.HasCapacity) && c.Context().Err() == nil; {
 		cmd, err := c.reader.Read()
 		if cmd == nil {
 			return err

@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/jms"
 	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/internal/errmatch"
 )
 
@@ -50,7 +51,7 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 	s := k.conn.server
 	size := 0
 	for i := range batch {
-		size += len(batch[i].Body) + typicalHeaderBytes
+		size += push.CopiedBytes(batch[i].Body) + typicalHeaderBytes
 	}
 	if len(k.unacked.all) == 0 {
 		k.activeAt = k.batchTime
@@ -73,8 +74,8 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 			b = c.appendAdvisoryForLocked(b, m.ReplyTo)
 		}
 		var err error
-		start := len(b)
-		if b, err = wire.Append(b, &dispatch, c.version); err != nil {
+		start := c.OffsetLocked(b)
+		if b, err = c.appendDispatchLocked(b, &dispatch); err != nil {
 			k.unsendable = append(k.unsendable, core.Settlement{
 				Receipt:  d.Receipt,
 				Action:   core.SettlePoison,
@@ -92,7 +93,7 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 		}
 		k.unacked.add(dispatched)
 		if k.nonDurable() {
-			k.keepLocked(dispatched, int64(len(b)-start))
+			k.keepLocked(dispatched, c.OffsetLocked(b)-start)
 		}
 	}
 	c.WriteLocked(b)
@@ -103,6 +104,18 @@ func (k *consumer) DeliverLocked(batch []core.Delivery) int {
 		c.Traffic().Add(traffic.Delivered, sent)
 	}
 	return len(batch)
+}
+
+// appendDispatchLocked adds a dispatch to the output, without copying a large body.
+func (c *conn) appendDispatchLocked(b []byte, d *wire.MessageDispatch) ([]byte, error) {
+	if len(d.Message.Content) < push.LargeBody {
+		return wire.Append(b, d, c.version)
+	}
+	b, offset, err := wire.AppendWithoutContent(b, d, c.version)
+	if err == nil {
+		c.InsertBodyLocked(offset, d.Message.Content)
+	}
+	return b, err
 }
 
 // nameSource sets a dead letter's original destination to the queue that it came from, if JMS has a name for that queue.

@@ -13,7 +13,6 @@ import (
 func (c *conn) flushed() {
 	c.Lock()
 	defer c.Unlock()
-	c.requests.Flushed(c.BufferedLocked())
 	if c.advisoryBytes > 0 {
 		c.advisoryBytes = 0
 		c.writeAdvisoriesLocked()
@@ -24,12 +23,12 @@ func (c *conn) flushed() {
 func (c *conn) beginCommit(size int) {
 	c.Lock()
 	defer c.Unlock()
-	c.requests.Begin(size)
+	c.Requests.Begin(size)
 }
 
 // endCommitLocked undoes beginCommit and responds to the command.
 func (c *conn) endCommitLocked(h wire.Header, size int, err error) {
-	c.requests.End(size)
+	c.Requests.End(size)
 	c.NotifyLocked()
 	c.respondLocked(h, err)
 }
@@ -44,7 +43,7 @@ func (c *conn) endCommit(h wire.Header, size int, err error) {
 // awaitCommits blocks until the connection's earlier commands are durable or the connection is stopped.
 func (c *conn) awaitCommits() {
 	c.CommitAcks()
-	c.Wait(c.requests.Idle)
+	c.Wait(c.Requests.Idle)
 }
 
 func (c *conn) respond(h wire.Header, err error) {
@@ -82,7 +81,7 @@ func (c *conn) writeLocked(cmd wire.Command) {
 	before := c.BufferedLocked()
 	b, err := wire.Append(c.BufferLocked(), cmd, cmp.Or(c.version, wire.MaxVersion))
 	c.WriteLocked(b)
-	c.requests.Responded(c.BufferedLocked() - before)
+	c.Requests.Responded(c.BufferedLocked() - before)
 	if err != nil {
 		c.server.LogError("encoding a command failed", err)
 		c.StopLocked()

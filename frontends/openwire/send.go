@@ -31,7 +31,7 @@ func (c *conn) addProducer(info *wire.ProducerInfo) error {
 		c.Lock()
 		before := c.BufferedLocked()
 		c.WriteLocked(c.appendAdvisoryForLocked(c.BufferLocked(), d))
-		c.requests.Responded(c.BufferedLocked() - before)
+		c.Requests.Responded(c.BufferedLocked() - before)
 		c.Unlock()
 	} else if !d.IsZero() && !isStatistics(d) {
 		targets, err := c.targets(d)

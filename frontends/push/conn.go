@@ -33,7 +33,7 @@ const (
 	maxSettleBatch = 1000
 )
 
-// Conn is one client connection. A [Handler] may set OnFlush, but must not modify the other exported fields.
+// Conn is one client connection. A [Handler] may set OnFlush and use Requests, but must not modify the other exported fields.
 type Conn struct {
 	sync.Mutex // guards the connection, its consumers and the protocol's state
 
@@ -52,6 +52,8 @@ type Conn struct {
 	// OnFlush is an optional callback that Options.NewHandler may set. It is called after each successful write to the
 	// socket, without the connection's lock.
 	OnFlush func()
+	// Requests is where the Handler counts its unfinished work. The mutex guards it.
+	Requests PendingRequests
 
 	server   *Server
 	accepted *frontends.Conn // Socket, or the connection below a WebSocket
@@ -119,6 +121,11 @@ func (c *Conn) finish(err error) {
 	c.CommitAcks()
 	if c.Draining() {
 		c.Activity().SetCause(core.ErrDraining)
+	}
+	if missedHeartBeat := errors.Is(err, os.ErrDeadlineExceeded) && c.ctx.Err() == nil; missedHeartBeat {
+		c.Lock()
+		c.HurryLocked()
+		c.Unlock()
 	}
 	c.Handler.Finish(err)
 	c.Activity().SetCause(err) // unless the handler knows better
@@ -334,10 +341,16 @@ func (c *Conn) interrupt() {
 }
 
 // StopLocked stops reading from the client and delivering to it. Later writes are discarded, but output that is already
-// buffered is still sent. A failed write stops the connection in the same way.
+// buffered is still sent, unless it stalls for StallTimeout. A failed write stops the connection in the same way.
 func (c *Conn) StopLocked() {
 	if !c.out.closed {
 		c.out.closed = true
+		if c.out.writing {
+			_ = c.Socket.SetWriteDeadline(c.writeDeadlineLocked()) // fails only if the write does too
+		}
+		if c.out.stall != nil {
+			c.out.stall.timer.Stop()
+		}
 		c.interrupt()
 		c.changed.Broadcast()
 	}

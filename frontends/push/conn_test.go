@@ -8,14 +8,12 @@ import (
 	"os"
 	"runtime"
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 	"weak"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/plugins"
@@ -80,23 +78,6 @@ func TestConnectionLimit(t *testing.T) {
 		}
 		if got := f.options.Host.Traffic.Sockets(); got != 3 {
 			t.Errorf("%d sockets are open, want 3", got)
-		}
-	})
-}
-
-func TestSlowClientSurvivesButStalledClientIsClosed(t *testing.T) {
-	withServer(t, func(t *testing.T, f *fixture) {
-		h := f.dial()
-		h.write(strings.Repeat("x", 4*writeChunk))
-		for range 3 {
-			time.Sleep(f.options.stallTimeout - time.Second)
-			if _, err := io.CopyN(io.Discard, h.peer, writeChunk); err != nil {
-				t.Fatalf("slow client was disconnected: %v", err)
-			}
-		}
-		time.Sleep(f.options.stallTimeout + time.Second)
-		if got := f.options.Host.Traffic; got.Load(traffic.Stalls) != 1 || got.Sockets() != 0 {
-			t.Errorf("%d stalls and %d open sockets after the stall timeout, want 1 and 0", got.Load(traffic.Stalls), got.Sockets())
 		}
 	})
 }

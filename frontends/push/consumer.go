@@ -25,8 +25,6 @@ const (
 	// assumedMessageSize is the write buffer space reserved for a message whose size is unknown until the
 	// message is read from disk.
 	assumedMessageSize = HighWater / 16
-	// largeBodyBytes is the size above which a topic's message is encoded in the turn of the subscriber's user.
-	largeBodyBytes = 128 << 10
 	// deadPeerPause is how long a consumer sleeps after finding that its client has disconnected. The pause gives the
 	// connection's reader goroutine time to detect the disconnect and end the connection.
 	deadPeerPause = 10 * time.Millisecond
@@ -134,17 +132,17 @@ type Consumer struct {
 	stopped bool
 	denied  error // set when the client has lost access
 	// refused is set when the Sink accepts only part of a batch. It pauses the consumer until WakeLocked clears it.
-	refused  bool
-	reserved int64      // bytes of write buffer space reserved for this consumer's next batch
-	aside    *asideList // nil unless the Sink has set messages aside
+	refused     bool
+	needsMemory bool       // the consumer has waited for memory for its next message, and has not delivered it yet
+	reserved    int64      // bytes of write buffer space reserved for this consumer's next batch
+	aside       *asideList // nil unless the Sink has set messages aside
 
 	// Used only by the goroutine that runs the consumer.
 	watch *core.Watch
 	// grant holds the method value k.admit. Creating that value once avoids an allocation in each call to Receive.
-	grant      func(bytes int64) bool
-	grantLease func(held int) bool // likewise k.admitLease
-	held       []core.Delivery     // messages that are leased but that the Sink has not accepted yet
-	cursor     *browseCursor
+	grant  func(bytes int64) bool
+	held   []core.Delivery // messages that are leased but that the Sink has not accepted yet
+	cursor *browseCursor
 
 	// readable is used only with the GroupFilter option. It selects the messages whose topic the client may read.
 	readable      *selector.Selector
@@ -180,7 +178,6 @@ func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) (*Consumer, er
 		k.scheduleLocked()
 	})
 	k.grant = k.admit
-	k.grantLease = k.admitLease
 	if o.Browse {
 		k.cursor = &browseCursor{pageSize: 1}
 	}
@@ -257,7 +254,9 @@ func (k *Consumer) DescribeLocked(s *plugins.Subscription) {
 	messages, bytes := k.sink.CreditLocked()
 	s.AckedAt = k.ackedAt.Load()
 	s.AtLimit = messages <= 0 || bytes <= 0
-	s.Stalled = !s.AtLimit && k.conn.out.free() <= 0
+	waitsForOwnOutput := k.needsMemory && k.conn.BufferedLocked() > minWatchedBytes
+	s.Stalled = !s.AtLimit && (k.conn.out.free() <= 0 || waitsForOwnOutput)
+	s.NeedsMemory = k.needsMemory && !s.AtLimit && !s.Stalled
 }
 
 // StartLocked begins delivery. Call it at most once.
@@ -374,7 +373,7 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			wait.For(c.ctx.Done(), deadPeerPause)
 		default:
 			*scratch, err = c.Client.Receive(c.ctx, k.queue, core.ReceiveOptions{
-				Max: messages, MaxBytes: bytes, Owner: c.Owner, Watch: watch, Grant: k.grant, GrantLease: k.grantLease,
+				Max: messages, MaxBytes: bytes, Owner: c.Owner, Watch: watch, Grant: k.grant, LimitLeases: true,
 				Selector: k.currentSelector(), Consumer: k.options.Sticky, Attachment: k.attachment,
 				MoreCredit: messages == MaxBatch, AtMostOnce: k.options.AtMostOnce,
 			}, (*scratch)[:0])
@@ -383,10 +382,12 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			k.memory.release(c.Account)
 			clear(*scratch) // let the garbage collector free the message bodies
 		}
-		// Ignore context.Canceled, which does not always mean that the connection is closing. A receive also returns
-		// that error when k.admit finds no room for a message. If the connection really is closing, the next call to
-		// k.capacity ends the loop.
-		if err != nil && !errors.Is(err, context.Canceled) {
+		switch {
+		case err == nil:
+		case errors.Is(err, context.Canceled): // the consumer has been stopped, so k.capacity ends the loop
+		case errors.Is(err, core.ErrLeaseNotGranted):
+			k.memory.refuse(0)
+		case !errors.Is(err, core.ErrNotGranted):
 			return err
 		}
 		if empty && k.goIdle() {
@@ -436,6 +437,7 @@ func (k *Consumer) goIdle() bool {
 		return false
 	}
 	k.state = consumerIdle
+	k.needsMemory = false
 	return true
 }
 
@@ -505,11 +507,6 @@ func (k *Consumer) discardSuperseded(batch []core.Delivery) []core.Delivery {
 //
 // Either way, deliver frees the write buffer space that was reserved for the batch.
 func (k *Consumer) deliver(batch []core.Delivery) (taken int, offered bool) {
-	// One publish makes all of a user's subscriptions copy the message at the same time.
-	largeFromTopic := func(d core.Delivery) bool { return len(d.Body) > largeBodyBytes && len(d.Topic) > 0 }
-	if slices.ContainsFunc(batch, largeFromTopic) {
-		defer k.conn.Account.TakeTurn(k.conn.ctx)()
-	}
 	if mu := k.options.Serialize; mu != nil {
 		mu.Lock()
 		defer mu.Unlock()
@@ -521,6 +518,7 @@ func (k *Consumer) deliver(batch []core.Delivery) (taken int, offered bool) {
 	c.Lock()
 	defer c.Unlock()
 	if offered = len(batch) > 0 && !k.StoppedLocked() && !k.recallingLocked(); offered {
+		k.needsMemory = false
 		taken = k.sink.DeliverLocked(batch)
 		core.ReportDeliveries(k.client.Activity, k.queue, batch[:taken])
 		k.refused = taken < len(batch) && !k.recallingLocked()

@@ -33,8 +33,8 @@ func (c *Conn) evict() {
 // batchMemory reserves memory for a consumer's next batch. The reservation starts before the messages are leased, and
 // ends when they are in the write buffer.
 //
-// Each subscriber needs its own copy of a message, so one large message with many subscribers could exhaust memory. To
-// prevent this, a consumer that cannot get a reservation waits until memory is freed.
+// Many slow consumers that each hold a different large message could exhaust memory. To prevent this, a consumer that
+// cannot get a reservation waits until memory is freed.
 type batchMemory struct {
 	size     int // bytes in the batch so far
 	reserved int // bytes charged to the account
@@ -66,14 +66,13 @@ func (m *batchMemory) reserve(account *budget.Account, n int) bool {
 	switch {
 	case size <= m.reserved:
 		return true
-	case !account.MaySend(size):
+	case m.size == 0 && !account.MaySend(size), m.size > 0 && !account.MayPrefetch(budget.Output, size):
 		return false
 	case size <= budget.SmallBytes:
 		return true
 	case !account.TryReserveOutput(size, account.Oversized(n)):
 		return false
 	}
-	account.CountUnencoded(size)
 	m.reserved += size
 	return true
 }
@@ -103,8 +102,7 @@ func (m *batchMemory) reserveWanted(account *budget.Account) {
 }
 
 func (m *batchMemory) release(account *budget.Account) {
-	account.AddOutput(-m.reserved)
-	account.CountUnencoded(-m.reserved)
+	account.Charge(budget.Output, -m.reserved)
 	m.size = 0
 	m.reserved = 0
 }
@@ -124,15 +122,6 @@ func (k *Consumer) releaseRefused(batch []core.Delivery) []core.Delivery {
 	return nil
 }
 
-// admitLease reports whether there is memory for one more unacknowledged message.
-func (k *Consumer) admitLease(held int) bool {
-	if k.conn.Account.AdmitLease(held) {
-		return true
-	}
-	k.memory.refuse(0)
-	return false
-}
-
 // blockForMemory blocks the consumer until it is woken, or until it is time to retry. The caller must then stop using the
 // consumer. The result is false if the consumer has been signaled, and must keep running.
 func (k *Consumer) blockForMemory() bool {
@@ -150,6 +139,8 @@ func (k *Consumer) blockForMemory() bool {
 		k.sink.IdleLocked() // a client that polls must not wait for the response
 	}
 	k.state = consumerBlocked
+	k.needsMemory = m.wanted > 0
+	c.out.wakeOnFlush = c.out.wakeOnFlush || k.needsMemory
 	m.retry.Stop()
 	m.retry = AfterFunc(budget.RetryPause(m.since), func() {
 		c.Lock()

@@ -14,7 +14,7 @@ func TestLargeMessageWaitsForEarlierOutput(t *testing.T) {
 	withServer(t, func(t *testing.T, f *fixture) {
 		pool := budget.NewPool(1<<20, slog.New(slog.DiscardHandler))
 		slow := pool.Open(0, func() {})
-		slow.AddOutput(100 << 10)
+		slow.Charge(budget.Output, 100<<10)
 		body := strings.Repeat("x", 900<<10) // never fits below the level at which deliveries wait
 		f.publish(body)
 		h := f.dial()
@@ -29,7 +29,7 @@ func TestLargeMessageWaitsForEarlierOutput(t *testing.T) {
 				t.Error("a consumer that waits for memory must end polls, and stop at once")
 			}
 		})
-		slow.AddOutput(-100 << 10)
+		slow.Charge(budget.Output, -100<<10)
 		h.expect(body)
 	})
 }

@@ -26,8 +26,11 @@ type PendingRequests struct {
 
 // HasCapacity reports whether the handler may read another request. Pass it to [Conn.Wait].
 func (p *PendingRequests) HasCapacity() bool {
-	responseBytes := p.oldResponses + p.newResponses
-	return p.requests < maxPendingRequests && p.bytes <= maxPendingBytes && responseBytes < MaxResponseBytes
+	return p.requests < maxPendingRequests && p.bytes <= maxPendingBytes && !p.tooManyResponses()
+}
+
+func (p *PendingRequests) tooManyResponses() bool {
+	return p.oldResponses+p.newResponses >= MaxResponseBytes
 }
 
 // Idle reports whether no request is pending.
@@ -48,9 +51,9 @@ func (p *PendingRequests) End(size int) {
 // Responded counts a response of the given size that was added to the write buffer.
 func (p *PendingRequests) Responded(size int64) { p.newResponses += size }
 
-// Flushed must be called after each socket write, with the number of bytes that are still in the write buffer. The
+// flushed is called after each socket write, with the number of bytes that are still in the write buffer. The
 // write has sent the old responses, so the new responses become the old ones.
-func (p *PendingRequests) Flushed(buffered int64) {
+func (p *PendingRequests) flushed(buffered int64) {
 	p.oldResponses = min(p.newResponses, buffered)
 	p.newResponses = 0
 }

@@ -28,16 +28,16 @@ func TestPendingRequestsLimitsPendingRequests(t *testing.T) {
 func TestPendingRequestsCountsResponsesUntilTheyAreSent(t *testing.T) {
 	var b PendingRequests
 	b.Responded(MaxResponseBytes)
-	b.Flushed(MaxResponseBytes)
+	b.flushed(MaxResponseBytes)
 	if b.HasCapacity() {
 		t.Error("responses that may still be buffered do not count")
 	}
-	b.Flushed(MaxResponseBytes)
+	b.flushed(MaxResponseBytes)
 	if !b.HasCapacity() {
 		t.Error("buffered messages count as responses")
 	}
 	b.Responded(MaxResponseBytes)
-	b.Flushed(0)
+	b.flushed(0)
 	if !b.HasCapacity() {
 		t.Error("responses count although the write buffer is empty")
 	}

@@ -34,7 +34,6 @@ type Options struct {
 	BinaryOnly   bool     // reject WebSocket text messages
 
 	loginTimeout time.Duration // time allowed from accept to login; default 10 seconds
-	stallTimeout time.Duration // time allowed for one write to the socket; default 1 minute
 }
 
 // ErrIdle is returned by [Handler.Serve] when the client is likely to stay silent for a long time. The connection stays
@@ -70,7 +69,7 @@ type Server struct {
 	largeBuffers bufpool.Pool // write buffers above maxPooledBuffer
 	deliveries   sync.Pool    // *[]core.Delivery
 
-	refusedOrigins, foreignFilters, ignoredOptions, tooLarge, ackTimeouts *frontends.SampledLogger
+	refusedOrigins, foreignFilters, ignoredOptions, tooLarge, ackTimeouts, slowConsumers *frontends.SampledLogger
 
 	mu        sync.Mutex
 	conns     map[net.Conn]*Conn // by socket; nil while the socket lingers
@@ -80,7 +79,6 @@ type Server struct {
 // NewServer returns a server for the given protocol.
 func NewServer(o Options) *Server {
 	o.loginTimeout = cmp.Or(o.loginTimeout, 10*time.Second)
-	o.stallTimeout = cmp.Or(o.stallTimeout, time.Minute)
 	s := &Server{
 		options: o,
 		conns:   make(map[net.Conn]*Conn),
@@ -93,7 +91,8 @@ func NewServer(o Options) *Server {
 		foreignFilters: frontends.NewSampledLogger(
 			o.Name, "subscription uses the wildcards of another protocol", o.Host.Logger,
 		),
-		tooLarge: frontends.NewSampledLogger(o.Name, frontends.LogTooLarge, o.Host.Logger),
+		slowConsumers: frontends.NewSampledLogger(o.Name, "closing slow consumer", o.Host.Logger),
+		tooLarge:      frontends.NewSampledLogger(o.Name, frontends.LogTooLarge, o.Host.Logger),
 	}
 	s.workers.wake.L = &s.workers.mu
 	s.workers.seed = maphash.MakeSeed()

@@ -75,13 +75,16 @@ func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) {
 	default:
 		defer s.handlers.Done()
 		// InsecureSkipVerify disables the library's origin check, which allowsOrigin replaces.
-		accept := &websocket.AcceptOptions{Subprotocols: o.Subprotocols, InsecureSkipVerify: true}
+		socket := &webSocket{conn: r.Context().Value(connKey{}).(net.Conn), binary: o.BinaryOnly}
+		accept := &websocket.AcceptOptions{
+			Subprotocols: o.Subprotocols, InsecureSkipVerify: true, OnPingReceived: socket.onPing,
+		}
 		ws, err := websocket.Accept(w, r, accept)
 		if err != nil {
 			return // Accept has written the response
 		}
 		ws.SetReadLimit(-1) // the MQTT or STOMP parser enforces its own size limits
-		socket := &webSocket{ws: ws, conn: r.Context().Value(connKey{}).(net.Conn), binary: o.BinaryOnly}
+		socket.ws = ws
 		socket.pipeReader, socket.pipeWriter = net.Pipe()
 		// Some panics must crash the process (see recoverPanic), but net/http recovers every panic in a handler. Serve
 		// the connection on a new goroutine to avoid that recovery.
@@ -153,6 +156,41 @@ type webSocket struct {
 	writeDeadline time.Time          // zero means none
 	writeTimer    *time.Timer        // cancels the current Write at the deadline
 	cancelWrite   context.CancelFunc // nil unless a Write is in progress
+	inMessage     bool               // a message has been begun but not completely written
+	pong          []byte             // the frame to send after that message, or nil
+}
+
+// onPing reports whether package websocket may respond to a ping. It would close the connection if the pong had to wait
+// five seconds for a message that the client reads slowly. Such a pong follows the message instead. Only the latest ping
+// needs one (RFC 6455, section 5.5.3).
+func (s *webSocket) onPing(_ context.Context, payload []byte) bool {
+	const finalPong = 0x8a
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.inMessage {
+		s.pong = append([]byte{finalPong, byte(len(payload))}, payload...) // a ping has at most 125 bytes
+	}
+	return !s.inMessage
+}
+
+// endMessage sends the pong that has waited for a message. The context is that of the message's write.
+func (s *webSocket) endMessage(ctx context.Context) error {
+	for {
+		s.mu.Lock()
+		pong := s.pong
+		s.pong = nil
+		s.inMessage = pong != nil
+		s.mu.Unlock()
+		if pong == nil {
+			return nil
+		}
+		stop := context.AfterFunc(ctx, func() { _ = frontends.Unwrap(s).Close() })
+		_, err := s.conn.Write(pong)
+		stop()
+		if err != nil {
+			return err
+		}
+	}
 }
 
 // receive copies the client's messages into the pipe until the connection ends.
@@ -203,15 +241,33 @@ func (s *webSocket) Write(p []byte) (int, error) {
 	if err := s.ws.Write(ctx, s.messageType(p), p); err != nil {
 		return 0, err
 	}
-	return len(p), nil
+	return len(p), s.endMessage(ctx)
 }
 
-// messageType returns text if the message is valid UTF-8 and the client's first message was text, and otherwise binary.
-func (s *webSocket) messageType(message []byte) websocket.MessageType {
-	if s.text.Load() && utf8.Valid(message) {
+// messageType returns text if all parts of a message are valid UTF-8 and the client's first message was text, and
+// otherwise binary.
+func (s *webSocket) messageType(parts ...[]byte) websocket.MessageType {
+	if s.text.Load() && !slices.ContainsFunc(parts, func(p []byte) bool { return !utf8.Valid(p) }) {
 		return websocket.MessageText
 	}
 	return websocket.MessageBinary
+}
+
+// chunkWriter returns a function that writes the next chunks of the given output. Unless the protocol is a binary stream,
+// all chunks form one message, because clients expect whole frames and a chunk can end inside a UTF-8 character.
+func (s *webSocket) chunkWriter(output [][]byte) func(net.Buffers) error {
+	var w io.Writer = s
+	if !s.binary {
+		f := &fragmentWriter{socket: s, parts: output}
+		for _, part := range output {
+			f.unwritten += len(part)
+		}
+		w = f
+	}
+	return func(chunks net.Buffers) error {
+		_, err := chunks.WriteTo(w)
+		return err
+	}
 }
 
 // SetLinger sets how long Close waits for the client's close frame.
@@ -263,6 +319,7 @@ func (s *webSocket) setCancelWrite(f context.CancelFunc) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.cancelWrite = f
+	s.inMessage = s.inMessage || f != nil
 	s.watchWriteLocked()
 }
 
@@ -279,19 +336,19 @@ func (s *webSocket) watchWriteLocked() {
 // fragmentWriter sends one WebSocket message in fragments (RFC 6455, section 5.4), so that each can have its own write
 // deadline.
 type fragmentWriter struct {
-	socket  *webSocket
-	message []byte
-	written int            // bytes of message
-	w       io.WriteCloser // nil before the first Write
-	cancel  context.CancelFunc
+	socket    *webSocket
+	parts     [][]byte // the message
+	unwritten int      // bytes of it
+	ctx       context.Context
+	w         io.WriteCloser // nil before the first Write
+	cancel    context.CancelFunc
 }
 
 // Write sends p, which must be the next part of the message. The last part ends the message.
 func (f *fragmentWriter) Write(p []byte) (n int, err error) {
 	if f.w == nil {
-		var ctx context.Context
-		ctx, f.cancel = context.WithCancel(context.Background())
-		f.w, err = f.socket.ws.Writer(ctx, f.socket.messageType(f.message))
+		f.ctx, f.cancel = context.WithCancel(context.Background())
+		f.w, err = f.socket.ws.Writer(f.ctx, f.socket.messageType(f.parts...))
 		if err != nil {
 			return 0, err
 		}
@@ -299,9 +356,12 @@ func (f *fragmentWriter) Write(p []byte) (n int, err error) {
 	f.socket.setCancelWrite(f.cancel)
 	defer f.socket.setCancelWrite(nil)
 	n, err = f.w.Write(p)
-	f.written += n
-	if err == nil && f.written == len(f.message) {
-		err = f.w.Close()
+	f.unwritten -= n
+	if err != nil || f.unwritten > 0 {
+		return n, err
 	}
-	return n, err
+	if err := f.w.Close(); err != nil {
+		return n, err
+	}
+	return n, f.socket.endMessage(f.ctx)
 }

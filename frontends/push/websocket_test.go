@@ -69,7 +69,7 @@ func serveOn(t *testing.T, l net.Listener, listener string, timeout time.Duratio
 
 // requestMessage connects a text client to a server that responds with message. The channel is closed when the server
 // has written the message or given up.
-func requestMessage(t *testing.T, message string) (io.Reader, <-chan struct{}) {
+func requestMessage(t *testing.T, message string) (*websocket.Conn, io.Reader, <-chan struct{}) {
 	l, done := frontendtest.NewPipeListener(), make(chan struct{})
 	serveOn(t, l, "test_ws", time.Hour, func(c *Conn) {
 		defer close(done)
@@ -95,14 +95,14 @@ func requestMessage(t *testing.T, message string) (io.Reader, <-chan struct{}) {
 	if err != nil || kind != websocket.MessageText {
 		t.Fatalf("got %v, %v; want a text message", kind, err)
 	}
-	return r, done
+	return ws, r, done
 }
 
 func TestLargeWebSocketMessageReachesASlowClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const bytesPerSecond = 2 << 10
 		want := strings.Repeat("€", 1<<20) // fragments end inside a character
-		r, _ := requestMessage(t, want)
+		_, r, _ := requestMessage(t, want)
 		var got strings.Builder
 		var err error
 		for err == nil {
@@ -117,7 +117,7 @@ func TestLargeWebSocketMessageReachesASlowClient(t *testing.T) {
 
 func TestWebSocketClientThatStopsReadingALargeMessageTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, done := requestMessage(t, strings.Repeat("x", 16<<20))
+		_, r, done := requestMessage(t, strings.Repeat("x", 16<<20))
 		if _, err := io.CopyN(io.Discard, r, 1<<20); err != nil {
 			t.Fatal(err)
 		}
@@ -319,4 +319,21 @@ func TestLANNamesAreAcceptedExceptOnLoopback(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestWebSocketPingDoesNotDisconnectASlowClient(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		want := strings.Repeat("x", 1<<20)
+		ws, r, _ := requestMessage(t, want)
+		pong := make(chan error, 1)
+		go func() { pong <- ws.Ping(t.Context()) }()
+		time.Sleep(30 * time.Second)
+		if got, err := io.ReadAll(r); err != nil || string(got) != want {
+			t.Fatalf("read %d of %d bytes: %v", len(got), len(want), err)
+		}
+		ws.CloseRead(t.Context())
+		if err := <-pong; err != nil {
+			t.Errorf("no pong: %v", err)
+		}
+	})
 }

@@ -149,7 +149,7 @@ func (r *outboxRunner) receive(
 	}}
 	for {
 		got, err = r.broker.Receive(ctx, o.subscription.Load().queue, options, nil)
-		refused := errors.Is(err, context.Canceled) && ctx.Err() == nil && held == nil
+		refused := errors.Is(err, core.ErrNotGranted) && held == nil
 		if !refused || !reserve(true) {
 			return got, held, err
 		}
@@ -157,7 +157,7 @@ func (r *outboxRunner) receive(
 	}
 }
 
-// pause waits after a receive that returned no message. The error is context.Canceled if the window has refused one.
+// pause waits after a receive that returned no message. The error is core.ErrNotGranted if the window has refused one.
 func (r *outboxRunner) pause(ctx context.Context, o *outbox, err error) {
 	if errors.Is(err, core.ErrNoQueue) {
 		r.mu.Lock()
@@ -167,7 +167,7 @@ func (r *outboxRunner) pause(ctx context.Context, o *outbox, err error) {
 		r.mu.Unlock()
 	}
 	var freed <-chan struct{}
-	if errors.Is(err, context.Canceled) {
+	if errors.Is(err, core.ErrNotGranted) {
 		freed = o.window.freed
 	}
 	select {

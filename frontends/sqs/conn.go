@@ -182,8 +182,7 @@ func (req *request) receiveWithinBudget(
 	for {
 		req.wanted = 0
 		deliveries, err := req.client.messages.Receive(ctx, queue, o, req.deliveries[:0])
-		sawMessage := req.wanted > 0 || req.granted > 0
-		if !sawMessage || !errors.Is(err, context.Canceled) {
+		if !errors.Is(err, core.ErrNotGranted) {
 			return deliveries, err
 		}
 		req.releaseHeld() // for a message that expired or went to another consumer

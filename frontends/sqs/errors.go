@@ -376,6 +376,7 @@ func coreFaults() []coreFault {
 		{err: core.ErrNoService, fault: faultUnknownAction, message: "SNS is turned off by the setting sns.enabled."},
 		{err: core.ErrNoBinding, fault: faultNotFound},
 		{err: core.ErrTooManyBindings, fault: faultOverLimit},
+		{err: core.ErrNotGranted, fault: faultUnavailable, message: textShortOfMemory, retryAfter: retrySeconds},
 		// The request was interrupted by shutdown.
 		{
 			err:        context.Canceled,

@@ -465,6 +465,9 @@ func (info faultInfo) side() string {
 // At the limit, ReceiveMessage stops adding messages to a large response, but still returns at least one message.
 const maxBufferedBytes = 128 << 20
 
+// escapeGrowth is how many times its estimated size a response is charged until it is encoded. Escapes can double it.
+const escapeGrowth = 2
+
 // grantBytes reports whether a message of n bytes can be added to a ReceiveMessage response without exceeding
 // maxBufferedBytes. If so, it reserves the space. Only the client budget can refuse the first message.
 //
@@ -478,9 +481,9 @@ func (req *request) grantBytes(n int64) bool {
 		return true
 	}
 	more := int64(responseBytes(int(size))) - req.held
-	if !account.MaySend(int(more)) {
+	if !account.MaySend(escapeGrowth * int(more)) {
 		if first {
-			req.wanted = int(more)
+			req.wanted = escapeGrowth * int(more)
 		}
 		return false
 	}
@@ -522,7 +525,7 @@ func (l *largeResponse) WriteTo(w io.Writer) (written int64, _ error) {
 // Close releases the response buffer and subtracts its size from server.buffered.
 func (l *largeResponse) Close() error {
 	l.server.buffered.Add(-l.held)
-	l.account.AddOutput(-int(l.held))
+	l.account.Charge(budget.Output, -int(l.held))
 	l.Reset(nil)
 	l.server.buffers.Put(l.buf)
 	l.buf = nil
@@ -533,26 +536,24 @@ func (l *largeResponse) Close() error {
 // hold counts n more bytes of this request's response toward the server-wide limit, maxBufferedBytes.
 func (req *request) hold(n int64) {
 	req.held += n
-	req.reservation.Account.AddOutput(int(n))
-	req.reservation.Account.CountUnencoded(int(n)) // escapes can double the response
+	req.reservation.Account.Charge(budget.Output, escapeGrowth*int(n))
 	req.server.buffered.Add(n)
 }
 
 // largeBody returns a reader from which fasthttp can send the response. The response buffer counts toward
 // maxBufferedBytes until fasthttp has finished writing it.
 func (req *request) largeBody() *largeResponse {
-	if size := int64(cap(req.response.b)); size > req.held {
-		req.hold(size - req.held)
-	}
+	size := int64(cap(req.response.b))
+	req.reservation.Account.Charge(budget.Output, int(size-escapeGrowth*req.held))
+	req.server.buffered.Add(size - req.held)
 	l := &largeResponse{
 		buf:     req.response.b,
 		conn:    req.http.Conn(),
 		server:  req.server,
-		held:    req.held,
+		held:    size,
 		account: req.reservation.Account,
 	}
 	l.Reset(req.response.b)
-	l.account.CountUnencoded(-int(req.held))
 	req.held = 0 // largeResponse.Close will release these bytes
 	return l
 }

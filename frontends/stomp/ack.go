@@ -177,7 +177,7 @@ func (c *conn) acknowledge(f *frame.Frame) *fault {
 		c.sendReceipt(f) // nothing to settle: the message is already acknowledged, or the mode is ack:auto
 		return nil
 	}
-	replyNumber := c.replies.add(reply{receipt: f.Get("receipt")})
+	replyNumber := c.reserveReplyLocked(reply{receipt: f.Get("receipt")})
 	c.pruneLocked()
 	c.Unlock()
 

@@ -61,7 +61,7 @@ type conn struct {
 	target       [1]dest.Target         // scratch space for a SEND with one destination
 
 	// Guarded by the connection's lock.
-	replies   replyQueue
+	replies   push.Replies[reply]
 	heartBeat heartBeat
 	// clean is true if the session was ended on purpose: by DISCONNECT, by shutdown or by a call to Close. Its
 	// unacknowledged messages then do not count as failed deliveries.
@@ -91,7 +91,7 @@ func (s *server) newHandler(base *push.Conn) push.Handler {
 
 // Serve executes frames until the connection ends.
 func (c *conn) Serve() error {
-	for c.Wait(c.replies.HasCapacity) && c.Context().Err() == nil {
+	for c.Wait(c.Requests.HasCapacity) && c.Context().Err() == nil {
 		f, err := c.reader.Read()
 		if c.failed.Load() {
 			break
@@ -182,7 +182,10 @@ func (c *conn) endFor(reason error) {
 	} else if errors.Is(reason, dest.ErrDeleted) {
 		f = fail("Queue was deleted", "An operator deleted the durable subscription.")
 	}
-	c.end(f)
+	c.Lock()
+	defer c.Unlock()
+	c.HurryLocked()
+	c.endLocked(f, "")
 }
 
 // release aborts the open transactions and returns unacknowledged messages to their queues.
@@ -222,7 +225,6 @@ func (c *conn) release() {
 // that mode, writing a message counts as acknowledging it.
 func (c *conn) flushed() {
 	c.Lock()
-	c.replies.Flushed(c.BufferedLocked())
 	c.heartBeat.restart(c.Conn)
 	written := c.takeAutoAckedLocked()
 	if len(written) > 0 {

@@ -3,6 +3,7 @@ package stomp
 import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/traffic"
+	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -23,16 +24,13 @@ func (s *subscription) DeliverLocked(batch []core.Delivery) int {
 	c := s.conn
 	size := 0
 	for i := range batch {
-		size += len(batch[i].Body) + typicalHeaderBytes
+		size += push.CopiedBytes(batch[i].Body) + typicalHeaderBytes
 	}
 	b := c.GrowLocked(size)
-	// offset is the number of bytes that this connection has output before b[0]. Adding an index into b gives a
-	// position in the connection's whole output.
-	offset := c.FlushedLocked() + c.BufferedLocked() - int64(len(b))
 	for i := range batch {
 		d := &batch[i]
 		s.lastSeq++
-		b = s.appendMessage(b, d, s.lastSeq)
+		b = s.appendMessageLocked(b, d, s.lastSeq)
 		if s.Options.Browse {
 			continue
 		}
@@ -48,7 +46,7 @@ func (s *subscription) DeliverLocked(batch []core.Delivery) int {
 			size:    size,
 			at:      s.batchTime,
 			failed:  d.State.Failures,
-			end:     offset + int64(len(b)),
+			end:     c.OffsetLocked(b),
 			ordered: s.Options.Exclusive || grouped,
 		})
 		if s.mode == ackAuto {
@@ -177,6 +175,7 @@ func (c *conn) checkAckTimeout(now int64) {
 		case s.ackTimeout > 0 && now-d.at > s.ackTimeout && !c.StoppedLocked():
 			timeout := milliseconds(s.ackTimeout)
 			c.WarnAckTimeout(s.Queue, timeout)
+			c.HurryLocked()
 			c.endLocked(fail("Acknowledgement timeout",
 				"A message of subscription '%.200s' was neither acknowledged nor rejected in %v.",
 				s.id, timeout), "")

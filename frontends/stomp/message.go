@@ -30,8 +30,8 @@ const (
 	groupSeqName = "JMSXGroupSeq"
 )
 
-// appendMessage appends the MESSAGE frame for a delivery.
-func (s *subscription) appendMessage(b []byte, d *core.Delivery, seq uint64) []byte {
+// appendMessageLocked appends the MESSAGE frame for a delivery.
+func (s *subscription) appendMessageLocked(b []byte, d *core.Delivery, seq uint64) []byte {
 	v := s.conn.version
 	b = frame.AppendCommand(b, frame.Message)
 	if s.id != "" {
@@ -52,7 +52,8 @@ func (s *subscription) appendMessage(b []byte, d *core.Delivery, seq uint64) []b
 		b = append(b, groupFirstName+":true\n"...)
 	}
 	b = appendStored(b, v, &d.Stored)
-	return frame.AppendBody(b, d.Body)
+	b = frame.AppendContentLength(b, len(d.Body))
+	return append(s.conn.AppendBodyLocked(b, d.Body), frame.Terminator...)
 }
 
 // appendMessageID appends the message-id header.

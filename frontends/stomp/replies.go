@@ -2,7 +2,6 @@ package stomp
 
 import (
 	"github.com/leasemq/broker/core/activity"
-	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
 )
 
@@ -17,16 +16,10 @@ type reply struct {
 	clean   bool          // the reply confirms a DISCONNECT
 }
 
-// replyQueue keeps a connection's replies in request order and tracks how much memory they use.
-type replyQueue struct {
-	push.Replies[reply]
-	push.PendingRequests
-}
-
-func (q *replyQueue) add(r reply) (ticket uint64) {
+func (c *conn) reserveReplyLocked(r reply) (ticket uint64) {
 	r.size += len(r.receipt)
-	q.Begin(r.size)
-	return q.Reserve(r)
+	c.Requests.Begin(r.size)
+	return c.replies.Reserve(r)
 }
 
 // reserveReply reserves a position in the reply queue for a frame whose result is not known yet. This keeps the replies
@@ -34,7 +27,7 @@ func (q *replyQueue) add(r reply) (ticket uint64) {
 func (c *conn) reserveReply(r reply) uint64 {
 	c.Lock()
 	defer c.Unlock()
-	return c.replies.add(r)
+	return c.reserveReplyLocked(r)
 }
 
 // completeReply records the result of a client frame: f is the error, or nil on success. The ticket is the position
@@ -51,7 +44,7 @@ func (c *conn) completeReply(ticket uint64, f *fault) {
 
 // replyLocked queues a completed reply, which is sent as soon as all earlier replies have been sent.
 func (c *conn) replyLocked(r reply) {
-	c.replies.Complete(c.replies.add(r))
+	c.replies.Complete(c.reserveReplyLocked(r))
 	c.flushRepliesLocked()
 }
 
@@ -63,13 +56,13 @@ func (c *conn) flushRepliesLocked() {
 		if !ok {
 			return
 		}
-		c.replies.End(r.size)
+		c.Requests.End(r.size)
 		c.NotifyLocked()
 		if r.receipt != "" && r.fault == nil {
 			before := c.BufferedLocked()
 			b := frame.AppendCommand(c.BufferLocked(), frame.Receipt)
 			c.WriteLocked(frame.AppendEnd(frame.AppendHeader(b, c.version, "receipt-id", r.receipt)))
-			c.replies.Responded(c.BufferedLocked() - before)
+			c.Requests.Responded(c.BufferedLocked() - before)
 		}
 		if r.starts != nil {
 			r.starts.consumer.StartLocked()
@@ -84,13 +77,7 @@ func (c *conn) flushRepliesLocked() {
 	}
 }
 
-// end stops the connection without waiting for pending replies. If f is not nil, it is sent as an ERROR frame.
-func (c *conn) end(f *fault) {
-	c.Lock()
-	defer c.Unlock()
-	c.endLocked(f, "")
-}
-
+// endLocked stops the connection without waiting for pending replies. If f is not nil, it is sent as an ERROR frame.
 func (c *conn) endLocked(f *fault, receipt string) {
 	if f != nil && !c.StoppedLocked() {
 		c.clean = c.clean || f.blameless

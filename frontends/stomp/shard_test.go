@@ -229,7 +229,7 @@ func TestLargeMessageFromAnotherShardWaitsForEarlierOutput(t *testing.T) {
 	host := plugintest.NewHost()
 	host.Memory = budget.NewPool(16<<20, slog.New(slog.DiscardHandler))
 	slow := host.Memory.Open(0, func() {})
-	slow.AddOutput(12 << 20)
+	slow.Charge(budget.Output, 12<<20)
 	plugin := newPlugin(t)
 	if err := plugin.Init(host); err != nil {
 		t.Fatal(err)

@@ -143,6 +143,8 @@ type MemoryUsage struct {
 	ConnectionBytes      int64 `json:"connection_bytes"`       // estimated memory that client connections hold
 	ConnectionLimitBytes int64 `json:"connection_limit_bytes"` // memory that all connections together may hold
 	Alarm                bool  `json:"alarm"`                  // producers are refused because memory is low
+	// Deliveries are waiting for the memory that slow consumers hold.
+	DeliveriesWait bool `json:"deliveries_wait,omitzero"`
 }
 
 // ConnectionUsage holds the number of open client connections.

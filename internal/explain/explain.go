@@ -95,6 +95,7 @@ func Explain(q *Queue) []Finding {
 	}
 	x.eachShard(x.failures)
 	if waiting {
+		x.memoryWaits()
 		x.fullConsumers()
 		from := len(x.findings)
 		x.precedence()
@@ -182,6 +183,26 @@ func (x *explainer) noConsumer() {
 	}
 }
 
+// longestPoll is the longest time for which a receive waits before its client polls again.
+const longestPoll = 20_000
+
+// memoryWaits reports deliveries that wait for the client budget.
+func (x *explainer) memoryWaits() {
+	subscriberWaits := slices.ContainsFunc(x.subscriptions, func(s Subscription) bool { return s.NeedsMemory })
+	pollWaits := slices.ContainsFunc(x.Shards, func(s Shard) bool { return x.Now-s.PollRefusedAt < longestPoll+brief })
+	if subscriberWaits || pollWaits {
+		x.add("memory_wait", "Lower the prefetch of slow consumers, of any queue, or raise node.memory_limit. "+
+			"Meanwhile, the broker closes connections that have read nothing for a minute.", "broker connection ls",
+			"Deliveries are waiting for memory, which is full of messages that slow consumers have not read yet.")
+	}
+	if slices.ContainsFunc(x.Shards, func(s Shard) bool { return x.Now-s.LeaseRefusedAt < brief }) {
+		x.add("prefetch_memory", "Lower the prefetch of the consumers that hold the most messages, of any queue, "+
+			"or raise node.memory_limit.", "broker connection ls",
+			"Consumers get less than their prefetch, because memory for unacknowledged messages is short. "+
+				"Those that acknowledge in batches take turns.")
+	}
+}
+
 // fullConsumers names the consumers that take no more messages, starting with those that have been silent longest.
 func (x *explainer) fullConsumers() {
 	full := slices.DeleteFunc(slices.Clone(x.subscriptions), func(s Subscription) bool {
@@ -227,7 +248,7 @@ func (x *explainer) fullConsumers() {
 // precedence reports a consumer that keeps messages from others that have room for them.
 func (x *explainer) precedence() {
 	free := slices.DeleteFunc(slices.Clone(x.subscriptions), func(s Subscription) bool {
-		return s.AtLimit || s.Stalled || s.Description.Browser
+		return s.AtLimit || s.Stalled || s.NeedsMemory || s.Description.Browser
 	})
 	for i := range x.Shards {
 		if r := x.Shards[i].Exclusive; r != nil {
@@ -368,6 +389,18 @@ func (x *explainer) refusals(s *Shard) {
 		}
 		x.add("queue_full", "Consume its messages, or raise its max_messages or max_size setting.", x.command("show"),
 			"The queue is full%s, and %s.", x.on(s), effect)
+	}
+	if x.Now-s.BacklogLimitedAt < recent {
+		effect := "refuses new messages"
+		switch x.Config.Overflow {
+		case settings.OverflowDropOldest:
+			effect = "drops its oldest messages"
+		case settings.OverflowClose:
+			effect = "disconnects its subscriber if the backlog keeps growing"
+		}
+		x.add("backlog_memory", "Speed up the subscriber, raise node.memory_limit, "+
+			"or use a durable subscription or persistent session, whose backlog stays on disk.", x.command("consumers"),
+			"The queue keeps its backlog in memory, which is short, so it %s.", effect)
 	}
 	if s.Refusal != "" {
 		x.add("producers_blocked",

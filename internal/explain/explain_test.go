@@ -68,6 +68,13 @@ func TestFindings(t *testing.T) {
 			subscribe(q, plugins.Subscription{Stalled: true})
 			q.Shards[0].Subscriptions[0].Volatile = true
 		}},
+		{"memory_wait", "waiting for memory", func(q *Queue, s *Shard) {
+			s.AckedAt = now
+			subscribe(q, plugins.Subscription{NeedsMemory: true})
+		}},
+		{"memory_wait", "node.memory_limit", func(_ *Queue, s *Shard) { s.PolledAt, s.PollRefusedAt = now, now-15_000 }},
+		{"prefetch_memory", "Lower the prefetch", func(q *Queue, s *Shard) { s.LeaseRefusedAt = now; subscribe(q, idle) }},
+		{"backlog_memory", "refuses new messages", func(q *Queue, s *Shard) { s.BacklogLimitedAt = now; subscribe(q, idle) }},
 		{"exclusive_consumer", "stomp connection 7 of user ann at 10.0.0.1:5", func(q *Queue, s *Shard) { s.Exclusive = ann; subscribe(q, idle, idle) }},
 		{"consumer_priority", "priority 3", func(q *Queue, _ *Shard) {
 			subscribe(q, idle, plugins.Subscription{Description: event.Consumer{Priority: 3}})

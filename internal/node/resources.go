@@ -21,7 +21,7 @@ func (n *Node) resources() (r adminapi.Resources) {
 	clients := n.memory.clients.Stats()
 	r.Memory = adminapi.MemoryUsage{
 		ResidentBytes: residentBytes(), LimitBytes: n.memory.limit, Alarm: n.memory.alarm.Load(),
-		ConnectionBytes: clients.Used, ConnectionLimitBytes: clients.Limit,
+		ConnectionBytes: clients.Used, ConnectionLimitBytes: clients.Limit, DeliveriesWait: clients.DeliveriesWait,
 	}
 	r.Connections.ByProtocol = n.conns.countByProtocol()
 	for _, count := range r.Connections.ByProtocol {

@@ -140,7 +140,7 @@ func (f *flow) send(ctx context.Context, fail func(error)) (err error) {
 		o.options.Watch.Cancel()
 		o.committing.Wait()              // on another shard, the release could overtake a deletion
 		_ = o.options.Owner.Release(nil) // fails only if the engine has stopped, which ends the leases too
-		f.conn.account.AddOutput(-o.bytes)
+		f.conn.account.Charge(budget.Output, -o.bytes)
 		f.held.kept = nil
 		f.held.outdated = true
 		f.held.restart()
@@ -333,7 +333,7 @@ func (o *outbox) take(ctx context.Context, options core.ReceiveOptions, limit in
 		defer cancel()
 	}
 	batch, err := o.receive(slice, options)
-	if errors.Is(err, context.Canceled) && o.memoryRetry != nil {
+	if errors.Is(err, core.ErrNotGranted) {
 		return 0, false, nil
 	}
 	if errors.Is(err, context.Canceled) && slice.Err() != nil && ctx.Err() == nil {
@@ -364,7 +364,7 @@ func (o *outbox) take(ctx context.Context, options core.ReceiveOptions, limit in
 
 // receive leases a batch and charges it to the connection. It charges each message as soon as it is chosen, because many
 // flows can fill their windows at the same time. If a message does not fit, receive sets o.memoryRetry and ends the batch.
-// For the first message, the error is then context.Canceled. A batch from another shard is refused only as a whole, before
+// For the first message, the error is core.ErrNotGranted. A batch from another shard is refused only as a whole, before
 // its size is known.
 func (o *outbox) receive(ctx context.Context, options core.ReceiveOptions) ([]core.Delivery, error) {
 	account := o.conn.account
@@ -375,7 +375,7 @@ func (o *outbox) receive(ctx context.Context, options core.ReceiveOptions) ([]co
 			return false
 		}
 		charged += int(bytes)
-		account.AddOutput(int(bytes))
+		account.Charge(budget.Output, int(bytes))
 		return true
 	}
 	batch, err := o.client.Receive(ctx, o.queue, options, nil)
@@ -383,7 +383,7 @@ func (o *outbox) receive(ctx context.Context, options core.ReceiveOptions) ([]co
 	for i := range batch {
 		size += batch[i].SizeBytes()
 	}
-	account.AddOutput(size - charged)
+	account.Charge(budget.Output, size-charged)
 	return batch, err
 }
 
@@ -393,7 +393,7 @@ func mayGrowWindow(account *budget.Account, held, n int) bool {
 	if held == 0 {
 		return n <= budget.SmallBytes || !account.NearShare()
 	}
-	return account.MaySend(n)
+	return account.MayPrefetch(budget.Output, n)
 }
 
 // flush sends the messages in o.next, except those that must not cross the link.
@@ -583,7 +583,7 @@ func (o *outbox) free(c commit) error {
 	for _, p := range c.messages {
 		o.messages--
 		o.bytes -= p.SizeBytes()
-		o.conn.account.AddOutput(-p.SizeBytes())
+		o.conn.account.Charge(budget.Output, -p.SizeBytes())
 		if behind := o.groups[string(p.Group)]; len(behind) > 0 && o.refusal == nil {
 			o.groups[string(p.Group)] = behind[1:]
 			o.next = append(o.next, behind[0])

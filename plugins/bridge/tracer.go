@@ -9,6 +9,7 @@ import (
 	"github.com/zeebo/xxh3"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
@@ -103,7 +104,7 @@ func (o *outbox) trace(m *driver.Outgoing) error {
 		before := m.SizeBytes()
 		m.SetAttribute(mark)
 		o.bytes += m.SizeBytes() - before
-		o.conn.account.AddOutput(m.SizeBytes() - before)
+		o.conn.account.Charge(budget.Output, m.SizeBytes()-before)
 	}
 	return nil
 }

@@ -78,6 +78,7 @@ type Lease struct {
 type SessionLeases struct {
 	account *budget.Account
 	seqs    map[change.Seq]struct{}
+	gate    budget.LeaseGate
 }
 
 // NewSessionLeases returns an empty list. The account may be nil.
@@ -90,7 +91,7 @@ func (t *LeaseTable) JoinSession(le *Lease, s *SessionLeases) {
 	t.InSessions++
 	le.Session = s
 	s.seqs[le.Seq] = struct{}{}
-	s.account.AddLeases(leaseBytes)
+	s.account.Charge(budget.Leased, leaseBytes)
 }
 
 // Len returns the number of leases. The list may be nil.
@@ -101,12 +102,16 @@ func (s *SessionLeases) Len() int {
 	return len(s.seqs)
 }
 
+// Admit reports whether the session's account has memory for another lease. The list may be nil.
+func (s *SessionLeases) Admit() bool { return s == nil || s.gate.Admit(s.account, len(s.seqs)) }
+
 // Sorted returns the sequence numbers of the leased messages in ascending order.
 func (s *SessionLeases) Sorted() []change.Seq { return slices.Sorted(maps.Keys(s.seqs)) }
 
 // Forget drops all leases at once, after the queue has been purged or closed.
 func (s *SessionLeases) Forget() {
-	s.account.AddLeases(-len(s.seqs) * leaseBytes)
+	s.account.Charge(budget.Leased, -len(s.seqs)*leaseBytes)
+	s.gate.Settled()
 	clear(s.seqs)
 }
 
@@ -172,7 +177,8 @@ func (t *LeaseTable) leaveSession(l *Lease) {
 	if s := l.Session; s != nil {
 		t.InSessions--
 		delete(s.seqs, l.Seq)
-		s.account.AddLeases(-leaseBytes)
+		s.account.Charge(budget.Leased, -leaseBytes)
+		s.gate.Settled()
 		l.Session = nil
 	}
 }

@@ -13,38 +13,33 @@ import (
 	"github.com/leasemq/broker/core/settings"
 )
 
-const (
-	// maxSessionBytes limits the total size of one session's memory queues. A queue with a large MaxBytes raises this
-	// limit; see MemoryBuffer.Hold.
-	maxSessionBytes       = 192 << 20
-	guaranteedMemoryBytes = 64 << 10 // a queue may use this much even if the node is short of memory
-
-	// A queue that drops its oldest messages exceeds these amounts only while the node has memory to spare.
-	baseMemoryMessages = 10_000
-	baseMemoryBytes    = 16 << 20
-)
+// maxSessionBytes limits the total size of one session's memory queues. A queue with a large MaxBytes raises this
+// limit; see MemoryBuffer.Hold.
+const maxSessionBytes = 192 << 20
 
 // MemoryBuffer enforces the limits of a memory queue. It also keeps the queue's leased messages for possible
 // redelivery, because a memory queue cannot read them back from storage.
 //
 // Messages that have never been received are kept in Lane.Window instead.
 type MemoryBuffer struct {
-	pool       *budget.Pool
 	account    *budget.Account       // of the session that owns the queue
 	queued     *atomic.Int64         // total size of the messages in that session's memory queues
 	onOverflow func()                // called once when settings.OverflowClose closes the queue
 	closed     bool                  // the queue overflowed and accepts no more messages
-	Leased     map[change.Seq][]byte // records of messages that have a lease
+	Leased     map[change.Seq][]byte // records of messages that have a lease; nil for those that Shrink has dropped
 	prefetch   int                   // see core.Attachment.SetPrefetch; 0 until it is set
 	TakenAt    int64                 // when the subscriber last took a message, in Unix milliseconds
+	ShrunkAt   int64                 // when a message was last dropped for lack of memory, likewise
+
+	bytes       atomic.Int64   // memory of the messages
+	newestBytes atomic.Int64   // memory of the newest message
+	replays     map[*byte]bool // the records that count as budget.Replay
 }
 
 // NewMemoryBuffer returns the buffer of a new memory queue. The arguments are described with the fields of
 // MemoryBuffer.
-func NewMemoryBuffer(
-	pool *budget.Pool, account *budget.Account, queued *atomic.Int64, onOverflow func(),
-) *MemoryBuffer {
-	return &MemoryBuffer{pool: pool, account: account, queued: queued, onOverflow: onOverflow}
+func NewMemoryBuffer(account *budget.Account, queued *atomic.Int64, onOverflow func()) *MemoryBuffer {
+	return &MemoryBuffer{account: account, queued: queued, onOverflow: onOverflow}
 }
 
 // ReadyGraceMS is how long a subscriber counts as ready after it took a message. The grace period is needed because
@@ -85,19 +80,31 @@ func (m *MemoryBuffer) full(cfg *settings.QueueConfig, st *record.QueueState, n 
 	return m.closed || cfg.Exceeded(st.Messages+int64(n), st.Bytes+size)
 }
 
-// mustShrink reports whether the queue has to drop its oldest message because the node is short of memory.
-func (m *MemoryBuffer) mustShrink(cfg *settings.QueueConfig, tail *Lane) bool {
-	return tail.Window.Len() > 1 && tail.Window.Bytes > guaranteedMemoryBytes &&
-		cfg.Overflow == settings.OverflowDropOldest &&
-		m.account.OverShare()
+// BacklogBytes implements budget.Backlog.Size. It needs no lock.
+func (m *MemoryBuffer) BacklogBytes() int64 { return max(0, m.bytes.Load()-m.newestBytes.Load()) }
+
+// waitingBytes returns the memory of the messages that have never been received.
+func waitingBytes(tail *Lane) int64 {
+	return int64(tail.Window.Bytes) + queuedBytes*int64(tail.Window.Len())
 }
 
-// Hold counts a new message toward the memory of the session that owns the queue.
+// Hold counts a new message toward the memory of the session that owns the queue. A replay is the session's own copy
+// of a retained message.
 //
 // The session is evicted if the total size of its memory queues exceeds maxSessionBytes or three times this queue's
 // MaxBytes, whichever is larger. Refusing the message instead would punish the publisher for a slow subscriber.
-func (m *MemoryBuffer) Hold(cfg *settings.QueueConfig, rec []byte) {
-	m.account.Hold(rec, queuedBytes)
+func (m *MemoryBuffer) Hold(cfg *settings.QueueConfig, rec []byte, replay bool) {
+	kind := budget.Queued
+	if replay {
+		kind = budget.Replay
+		if m.replays == nil {
+			m.replays = make(map[*byte]bool)
+		}
+		m.replays[&rec[0]] = true
+	}
+	m.newestBytes.Store(int64(len(rec) + queuedBytes))
+	m.bytes.Add(int64(len(rec) + queuedBytes))
+	m.account.Hold(kind, rec, queuedBytes)
 	if total := m.queued.Add(message.CountedBytes(rec)); total > maxSessionBytes && total/3 > cfg.MaxBytes {
 		m.account.Evict()
 	}
@@ -105,23 +112,53 @@ func (m *MemoryBuffer) Hold(cfg *settings.QueueConfig, rec []byte) {
 
 // release undoes Hold. It ignores a nil record.
 func (m *MemoryBuffer) release(rec []byte) {
-	if rec != nil {
-		m.account.Release(rec, queuedBytes)
-		m.queued.Add(-message.CountedBytes(rec))
+	if rec == nil {
+		return
 	}
+	kind := budget.Queued
+	if m.replays != nil && m.replays[&rec[0]] {
+		kind = budget.Replay
+		delete(m.replays, &rec[0])
+		if len(m.replays) == 0 {
+			m.replays = nil // a map never shrinks
+		}
+	}
+	m.account.Release(kind, rec, queuedBytes)
+	m.bytes.Add(-int64(len(rec) + queuedBytes))
+	m.queued.Add(-message.CountedBytes(rec))
 }
 
-// Rejects reports whether the queue must reject n more messages because it is full. If the overflow policy is
-// settings.OverflowClose, a rejection also closes the queue, unless there is no subscriber to notify.
+// Rejects reports whether the queue must reject n more messages because it is full, or because its backlog must not grow.
+// If the overflow policy is settings.OverflowClose, a rejection also closes the queue, unless there is no subscriber to
+// notify.
 func (m *MemoryBuffer) Rejects(cfg *settings.QueueConfig, st *record.QueueState, n int, size int64) bool {
-	if cfg.Overflow == settings.OverflowDropOldest || !m.full(cfg, st, n, size) {
+	switch {
+	case cfg.Overflow == settings.OverflowDropOldest:
 		return false
+	case !m.closesOnOverflow(cfg):
+		return m.full(cfg, st, n, size) || m.ShortOfMemory(cfg)
+	case m.full(cfg, st, n, size):
+		m.close()
+		return true
 	}
-	if cfg.Overflow == settings.OverflowClose && !m.closed && m.onOverflow != nil {
+	return false
+}
+
+// ShortOfMemory reports whether the queue's backlog has reached the size that the node's memory allows for now.
+func (m *MemoryBuffer) ShortOfMemory(cfg *settings.QueueConfig) bool {
+	canShrink := cfg.Overflow == settings.OverflowDropOldest || m.closesOnOverflow(cfg)
+	return m.BacklogBytes() > m.account.BacklogLimit(canShrink)
+}
+
+func (m *MemoryBuffer) closesOnOverflow(cfg *settings.QueueConfig) bool {
+	return cfg.Overflow == settings.OverflowClose && m.onOverflow != nil
+}
+
+func (m *MemoryBuffer) close() {
+	if !m.closed {
 		m.closed = true
 		m.onOverflow()
 	}
-	return true
 }
 
 // MakeRoom reports whether another message of the given size fits in the queue. If the overflow policy is
@@ -131,10 +168,8 @@ func (m *MemoryBuffer) MakeRoom(cfg *settings.QueueConfig, st *record.QueueState
 	if cfg.Exceeded(1, size) {
 		return false // the message would not even fit in an empty queue
 	}
-	m.DropSurplus(cfg, st, dp, size)
-	if m.mustShrink(cfg, tail) {
-		_ = m.pool.Refuse() // called only to count the drop in the pool's metrics
-		m.dropOldest(st, tail)
+	for cfg.Overflow == settings.OverflowDropOldest && waitingBytes(tail) > m.account.BacklogLimit(true) {
+		m.dropForMemory(st, dp)
 	}
 	for m.full(cfg, st, 1, size) && m.full(cfg, st, 1-m.Uncounted(cfg, dp), size) {
 		if cfg.Overflow != settings.OverflowDropOldest || tail.Window.Len() == 0 {
@@ -145,20 +180,43 @@ func (m *MemoryBuffer) MakeRoom(cfg *settings.QueueConfig, st *record.QueueState
 	return true
 }
 
-// DropSurplus shrinks a large backlog while the node is close to a memory shortage, which would delay publishers and
-// disconnect subscribers. It leaves room for incoming bytes.
-func (m *MemoryBuffer) DropSurplus(cfg *settings.QueueConfig, st *record.QueueState, dp *Dispatcher, incoming int64) {
-	for tail := dp.lanes.Tail; cfg.Overflow == settings.OverflowDropOldest && tail.Window.Len() > 0; {
-		large := st.Bytes+incoming > baseMemoryBytes
-		if !large && st.Messages > baseMemoryMessages {
-			large = st.Messages > baseMemoryMessages+int64(m.Uncounted(cfg, dp))
-		}
-		if !large || !m.account.NearShare() {
-			return
-		}
-		m.account.CountRefusal()
-		m.dropOldest(st, tail)
+// Shrink implements budget.Backlog.Shrink. The session holds the leases of the queue's owner, and may be nil.
+//
+// A client with a large prefetch can have its whole backlog in flight. Shrink drops only the records of such messages.
+// The client can still acknowledge them, but one that it returns is discarded.
+func (m *MemoryBuffer) Shrink(
+	cfg *settings.QueueConfig, st *record.QueueState, dp *Dispatcher, session *SessionLeases, limit int64, mayClose bool,
+) bool {
+	if mayClose && m.closesOnOverflow(cfg) {
+		m.close()
 	}
+	if m.closed {
+		limit = 0 // the session is ending, and other backlogs must not give way in the meantime
+	} else if cfg.Overflow != settings.OverflowDropOldest {
+		return false
+	}
+
+	tail := dp.lanes.Tail
+	leasedTooMuch := func() bool { return m.BacklogBytes() > limit && m.bytes.Load()-waitingBytes(tail) > limit/2 }
+	if session != nil && leasedTooMuch() {
+		for _, s := range session.Sorted() {
+			if !leasedTooMuch() {
+				break
+			}
+			m.release(m.Leased[s])
+			m.Leased[s] = nil
+		}
+	}
+	for m.BacklogBytes() > limit && tail.Window.Len() > 1 {
+		m.dropForMemory(st, dp)
+	}
+	return m.BacklogBytes() <= limit
+}
+
+func (m *MemoryBuffer) dropForMemory(st *record.QueueState, dp *Dispatcher) {
+	m.ShrunkAt = dp.clock.Now()
+	m.account.CountRefusal()
+	m.dropOldest(st, dp.lanes.Tail)
 }
 
 func (m *MemoryBuffer) dropOldest(st *record.QueueState, tail *Lane) {
@@ -183,14 +241,11 @@ func (m *MemoryBuffer) AddLeased(e *entry) {
 		m.Leased = make(map[change.Seq][]byte)
 	}
 	m.Leased[e.Seq] = e.Record
-	m.account.CountCopies(len(e.Record))
 }
 
 // DropLeased releases a leased message that has been deleted.
 func (m *MemoryBuffer) DropLeased(s change.Seq) {
-	rec := m.Leased[s]
-	m.account.CountCopies(-len(rec))
-	m.release(rec)
+	m.release(m.Leased[s])
 	delete(m.Leased, s)
 }
 
@@ -224,8 +279,8 @@ func (m *MemoryBuffer) PeekStart(w *window, last change.Seq, n int) change.Seq {
 // messages in w with seq <= last, which have never been received.
 func (m *MemoryBuffer) Peek(w *window, from, last change.Seq, visit func(s change.Seq, rec []byte) bool) {
 	var leased []change.Seq
-	for s := range m.Leased {
-		if s >= from {
+	for s, rec := range m.Leased {
+		if s >= from && rec != nil {
 			leased = append(leased, s)
 		}
 	}
@@ -258,7 +313,9 @@ func (m *MemoryBuffer) OldestAt(tail *Lane) (at int64) {
 		at = message.EnqueuedAt(tail.Window.front().Record)
 	}
 	for _, rec := range m.Leased {
-		at = clock.Earliest(at, message.EnqueuedAt(rec))
+		if rec != nil {
+			at = clock.Earliest(at, message.EnqueuedAt(rec))
+		}
 	}
 	return at
 }

@@ -131,6 +131,7 @@ const (
 	FoundOne
 	NeedPage  // the caller must read from storage and retry
 	NoCredit  // the receiver has no room for the message; only package core reports this
+	NoLease   // likewise, for the message's lease
 	Yield     // another subscriber has precedence; see Dispatcher.Standby
 	foundHeld // the lane has ready messages, but none for this search
 )

@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/internal/bulk"
 	"github.com/leasemq/broker/internal/transcode"
 )
@@ -34,7 +35,15 @@ type Encoder struct {
 	topicSet                 bool            // setTopic has replaced the sender's address
 	jms                      bool            // the consumer is a JMS client
 	view                     JMSView         // valid if jms is set
+	split                    *Tail           // see SplitNext
 }
+
+// Tail is the end of an encoded message that has a large body.
+type Tail struct{ Body, Footer []byte }
+
+// SplitNext avoids copying the next message's body if it has at least push.LargeBody bytes. The encoder then appends only
+// what precedes the body, and stores the rest in t.
+func (e *Encoder) SplitNext(t *Tail) { e.split = t }
 
 // Append appends the encoded message of a delivery. The time now and the result expiresAt are in Unix milliseconds. The
 // latter is the time from which a client may consider the message expired, or 0.
@@ -85,6 +94,7 @@ func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []b
 	count := DeliveryCount(d)
 	jms := e.jms // saved because the reset below clears it
 	view := e.view
+	split := e.split
 
 	// A message is native if it was sent over AMQP and its envelope can be decoded.
 	envelope, enveloped := d.Envelope()
@@ -143,11 +153,20 @@ func (e *Encoder) append(b []byte, d *core.Delivery, now int64, hop *Hop) (_ []b
 		b, start = wire.BeginCompound(wire.AppendDescriptor(b, wire.TypeApplicationProperties), wire.CodeMap)
 		b = wire.EndCompound(append(b, e.application...), start, 2*e.numApplication)
 	}
-	b = appendBody(b, e.form, e.body)
+	b = appendBodyHeader(b, e.form, len(e.body))
+	if split != nil && len(e.body) >= push.LargeBody {
+		split.Body = e.body
+		split.Footer = e.appendFooter(nil)
+		return b, expiresAt, e.err
+	}
+	return e.appendFooter(bulk.Append(b, e.body)), expiresAt, e.err
+}
+
+func (e *Encoder) appendFooter(b []byte) []byte {
 	if !e.footer.IsNull() {
 		b = append(wire.AppendDescriptor(b, wire.TypeFooter), e.footer...)
 	}
-	return b, expiresAt, e.err
+	return b
 }
 
 // setExpiry updates the expiry field, and returns the delivery's expiry time in Unix milliseconds, or 0.
@@ -406,16 +425,17 @@ func appendList(b []byte, d wire.Descriptor, list []wire.Value) []byte {
 	return wire.EndCompound(b, start, len(list))
 }
 
-func appendBody(b []byte, form transcode.Form, body []byte) []byte {
+// appendBodyHeader appends what precedes a body of n bytes.
+func appendBodyHeader(b []byte, form transcode.Form, n int) []byte {
 	switch {
 	case form == formSections:
-		return bulk.Append(b, body)
+		return b
 	case form == formString:
-		return wire.AppendBytes(wire.AppendDescriptor(b, wire.TypeValue), wire.CodeString, body)
+		return wire.AppendLength(wire.AppendDescriptor(b, wire.TypeValue), wire.CodeString, n)
 	case form == formBinary:
-		return wire.AppendBytes(wire.AppendDescriptor(b, wire.TypeValue), wire.CodeBinary, body)
-	case form == formNull && len(body) == 0: // an interceptor may have added a body
+		return wire.AppendLength(wire.AppendDescriptor(b, wire.TypeValue), wire.CodeBinary, n)
+	case form == formNull && n == 0: // an interceptor may have added a body
 		return wire.AppendNull(wire.AppendDescriptor(b, wire.TypeValue))
 	}
-	return wire.AppendBytes(wire.AppendDescriptor(b, wire.TypeData), wire.CodeBinary, body)
+	return wire.AppendLength(wire.AppendDescriptor(b, wire.TypeData), wire.CodeBinary, n)
 }

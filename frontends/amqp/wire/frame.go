@@ -58,13 +58,22 @@ const maxTransferBytes = 80
 func (e *Encoder) AppendTransfer(
 	b []byte, channel uint16, t *Transfer, message []byte, frameLimit int,
 ) (_, rest []byte) {
-	n := min(len(message), frameLimit-maxTransferBytes)
-	t.More = n < len(message)
-	b = e.Append(b, Frame{channel, t, message[:n]})
+	b, n := e.AppendTransferHeader(b, channel, t, len(message), frameLimit)
+	return append(b, message[:n]...), message[n:]
+}
+
+// AppendTransferHeader is like AppendTransfer for a message of which size bytes are left. It leaves out the frame's
+// payload, and returns the number of bytes that must follow.
+func (e *Encoder) AppendTransferHeader(b []byte, channel uint16, t *Transfer, size, frameLimit int) (_ []byte, n int) {
+	n = min(size, frameLimit-maxTransferBytes)
+	t.More = n < size
+	start := len(b)
+	b = e.Append(b, Frame{Channel: channel, Body: t})
+	binary.BigEndian.PutUint32(b[start:], uint32(len(b)-start+n))
 	t.ID = Optional{}
 	t.Tag = nil
 	t.Format = Optional{}
-	return b, message[n:]
+	return b, n
 }
 
 func frameType(d Descriptor) byte {

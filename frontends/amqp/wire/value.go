@@ -322,14 +322,19 @@ func AppendNumber(b []byte, t Code, bits uint64) []byte {
 
 // AppendBytes appends a value whose type t is CodeBinary, CodeString or CodeSymbol.
 func AppendBytes[T string | []byte](b []byte, t Code, content T) []byte {
-	if len(content) <= math.MaxUint8 {
-		return append(append(b, byte(t-narrow), byte(len(content))), content...)
-	}
-	b = binary.BigEndian.AppendUint32(append(b, byte(t)), uint32(len(content)))
+	b = AppendLength(b, t, len(content))
 	if len(content) > bulk.StepBytes {
 		return bulk.Append(b, []byte(content))
 	}
 	return append(b, content...)
+}
+
+// AppendLength is like AppendBytes, but leaves out the n bytes of the content.
+func AppendLength(b []byte, t Code, n int) []byte {
+	if n <= math.MaxUint8 {
+		return append(b, byte(t-narrow), byte(n))
+	}
+	return binary.BigEndian.AppendUint32(append(b, byte(t)), uint32(n))
 }
 
 // AppendDescriptor starts a described value. Append the value itself next.

@@ -46,6 +46,11 @@ func (o *Outgoing) propertiesLen() int {
 
 // Append appends the encoded packet to b.
 func (o *Outgoing) Append(b []byte, v Version) []byte {
+	return bulk.Append(o.AppendHeader(b, v), o.Payload)
+}
+
+// AppendHeader appends the part of the packet that precedes the payload.
+func (o *Outgoing) AppendHeader(b []byte, v Version) []byte {
 	head := packets.Publish<<4 | o.QoS<<1
 	if o.Dup {
 		head |= 8
@@ -65,7 +70,7 @@ func (o *Outgoing) Append(b []byte, v Version) []byte {
 		}
 		b = append(b, o.Properties...)
 	}
-	return bulk.Append(b, o.Payload)
+	return b
 }
 
 // AppendExpiry appends a Message Expiry Interval property.

@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/internal/transcode"
 )
 
@@ -95,6 +96,9 @@ func setContent(m *wire.Message, body []byte, null bool) {
 		return
 	}
 	switch {
+	case m.Kind == wire.TypeTextMessage && len(body) >= push.LargeBody && !wire.NeedsConversion(body):
+		m.Content = body // so that the message's subscribers can share it
+		m.BareText = true
 	case m.Kind == wire.TypeTextMessage:
 		m.Content = wire.AppendText(make([]byte, 0, lengthBytes+len(body)), body)
 	case len(body) == 0:

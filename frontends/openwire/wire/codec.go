@@ -28,12 +28,25 @@ const (
 // Append appends the frame for cmd to dst, in the given protocol version. It does not modify cmd. If a string is longer
 // than MaxStringBytes, Append returns dst unchanged and an error that wraps ErrTooLarge.
 func Append(dst []byte, cmd Command, version int) ([]byte, error) {
-	c := codec{buf: append(dst, 0, 0, 0, 0, byte(cmd.Type())), version: version}
+	c := codec{version: version}
+	return c.frame(dst, cmd)
+}
+
+// AppendWithoutContent is like Append, but leaves out the Content of the message, which must not be nil. The caller
+// must send it before the byte at the returned offset.
+func AppendWithoutContent(dst []byte, d *MessageDispatch, version int) (_ []byte, offset int, err error) {
+	c := codec{version: version, omitContent: true}
+	dst, err = c.frame(dst, d)
+	return dst, c.contentOffset, err
+}
+
+func (c *codec) frame(dst []byte, cmd Command) ([]byte, error) {
+	c.buf = append(dst, 0, 0, 0, 0, byte(cmd.Type()))
 	c.command(cmd)
 	if c.err != nil {
 		return dst, c.err
 	}
-	binary.BigEndian.PutUint32(c.buf[len(dst):], uint32(len(c.buf)-len(dst)-prefixBytes))
+	binary.BigEndian.PutUint32(c.buf[len(dst):], uint32(len(c.buf)+c.omittedBytes-len(dst)-prefixBytes))
 	return c.buf, nil
 }
 
@@ -79,6 +92,9 @@ type codec struct {
 	err       error
 	cache     *stringCache
 	values    int // number of map and list elements decoded so far
+
+	omitContent                 bool // see AppendWithoutContent
+	contentOffset, omittedBytes int
 }
 
 func (c *codec) fail(kind error, format string, args ...any) {
@@ -243,6 +259,25 @@ func (c *codec) bytes(v *[]byte) {
 		*v = c.take(int(c.readInt32()))
 	default:
 		c.buf = bulk.Append(binary.BigEndian.AppendUint32(c.buf, uint32(len(*v))), *v)
+	}
+}
+
+// content transfers the content of a message.
+func (c *codec) content(m *Message) {
+	if c.decoding || m.Content == nil {
+		c.bytes(&m.Content)
+		return
+	}
+	c.present(true)
+	if m.BareText {
+		c.buf = binary.BigEndian.AppendUint32(c.buf, uint32(prefixBytes+len(m.Content)))
+	}
+	c.buf = binary.BigEndian.AppendUint32(c.buf, uint32(len(m.Content)))
+	if c.omitContent && !c.inSubject {
+		c.contentOffset = len(c.buf)
+		c.omittedBytes = len(m.Content)
+	} else {
+		c.buf = bulk.Append(c.buf, m.Content)
 	}
 }
 

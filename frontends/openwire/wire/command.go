@@ -383,6 +383,7 @@ type Message struct {
 	DataStructure         Command // the subject of an advisory; see codec.dataStructure for the types
 	TargetConsumerID      ConsumerID
 	Compressed            bool // Content is compressed with zlib
+	BareText              bool // Content lacks the length of the text, which encoding adds; never set by decoding
 	RedeliveryCounter     int32
 	UserID                string
 	Droppable             bool

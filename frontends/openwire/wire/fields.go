@@ -294,7 +294,7 @@ func (c *codec) message(v *Message) {
 	c.destination(&v.ReplyTo)
 	c.int64(&v.Timestamp)
 	c.string(&v.JMSType)
-	c.bytes(&v.Content)
+	c.content(v)
 	c.bytes(&v.Properties)
 	c.dataStructure(&v.DataStructure)
 	c.consumerID(&v.TargetConsumerID)

@@ -43,6 +43,13 @@ func AppendText[T string | []byte](dst []byte, text T) []byte {
 	return dst
 }
 
+// NeedsConversion reports whether AppendText would change the bytes of text.
+func NeedsConversion(text []byte) bool {
+	text = text[plainPrefix(text):]
+	const startsFourBytes = 0xf0
+	return !utf8.Valid(text) || slices.ContainsFunc(text, func(b byte) bool { return b == 0 || b >= startsFourBytes })
+}
+
 // plainPrefix returns the number of leading bytes of s that are ASCII other than NUL.
 func plainPrefix[T string | []byte](s T) int {
 	i := 0

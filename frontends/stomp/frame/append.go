@@ -62,13 +62,20 @@ func AppendCommand(b []byte, command string) []byte {
 	return append(append(b, command...), '\n')
 }
 
+// Terminator follows the body of a frame.
+const Terminator = "\x00\n"
+
+// AppendContentLength appends content-length and the end of the headers. The body and Terminator must follow.
+func AppendContentLength(b []byte, n int) []byte {
+	b = append(b, "content-length:"...)
+	b = strconv.AppendInt(b, int64(n), 10)
+	return append(b, "\n\n"...)
+}
+
 // AppendBody appends content-length, the body and the end of the frame.
 func AppendBody(b, body []byte) []byte {
-	b = append(b, "content-length:"...)
-	b = strconv.AppendInt(b, int64(len(body)), 10)
-	b = append(b, "\n\n"...)
-	b = bulk.Append(b, body)
-	return append(b, 0, '\n')
+	b = AppendContentLength(b, len(body))
+	return append(bulk.Append(b, body), Terminator...)
 }
 
 // AppendEnd ends a frame that has no body.

@@ -22,7 +22,8 @@ export function resourcePanels() {
           d.full && 'Storage is full. Producers are refused.');
       }
       memory.update([usage('Resident', m.resident_bytes, m.limit_bytes), usage('Client buffers', m.connection_bytes, m.connection_limit_bytes)],
-        m.alarm && 'Memory is low. Producers are refused.');
+        m.alarm ? 'Memory is low. Producers are refused.'
+          : m.deliveries_wait && 'Deliveries are waiting for memory that slow consumers hold.');
       const protocols = Object.entries(c.by_protocol ?? {}).sort().map(([name, n]) => ({ label: name.toUpperCase(), text: count(n) }));
       connections.update([{ label: 'Total', text: count(c.total) }, ...protocols]);
     },

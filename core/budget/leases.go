@@ -1,0 +1,92 @@
+package budget
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+const (
+	guaranteedLeases = 32 // leases per connection and queue that never wait
+
+	// Another consumer can take the turn after minLeaseTurn if the pool has room, and otherwise after maxLeaseTurn.
+	minLeaseTurn = time.Second
+	maxLeaseTurn = time.Minute
+)
+
+// A leaseTurn lets one consumer take leases although memory is short. Consumers that acknowledge only whole batches would
+// otherwise wait forever. The turn ends with the consumer's next acknowledgement.
+type leaseTurn struct {
+	began time.Time
+	ended atomic.Bool
+}
+
+// A LeaseGate decides whether one connection may get another unacknowledged message from one stored queue. The zero
+// value is ready to use. It is not safe for concurrent use.
+type LeaseGate struct {
+	// silentSince is the time of the first refusal or the latest acknowledgement since then. It is zero before a refusal.
+	silentSince time.Time
+	// patience is the silence after which the consumer is taken to need more messages before it can acknowledge any.
+	// It grows to twice the longest pause between acknowledgements, so a worker that makes progress claims no turn.
+	patience time.Duration
+	turn     *leaseTurn // nil unless the consumer has had the turn since its last acknowledgement
+}
+
+// Admit reports whether a consumer that already holds the given number of leases may get another one now.
+func (g *LeaseGate) Admit(a *Account, held int) bool {
+	if held < guaranteedLeases {
+		g.silentSince = time.Time{}
+		return true
+	}
+	d := a.waitsFor(Leased)
+	hasTurn := g.turn != nil && !g.turn.ended.Load()
+	if d == nil || hasTurn || a.pool.fits(0, prefetchLevel) {
+		return true
+	}
+
+	if g.silentSince.IsZero() {
+		g.silentSince = time.Now()
+		g.patience = MaxRetryPause // consumers that are already waiting get the turn before its last holder
+	}
+	if time.Since(g.silentSince) < g.patience {
+		return false
+	}
+	g.turn = d.claimTurn(a.pool.fits(0, sendLevel))
+	if g.turn == nil {
+		return false
+	}
+	g.silentSince = time.Time{}
+	return true
+}
+
+// Settled records that one or more of the consumer's leases have ended.
+func (g *LeaseGate) Settled() {
+	if g.turn != nil {
+		g.turn.ended.Store(true)
+		g.turn = nil
+	}
+	if !g.silentSince.IsZero() {
+		now := time.Now()
+		g.patience = min(max(g.patience, 2*now.Sub(g.silentSince)), maxLeaseTurn)
+		g.silentSince = now
+	}
+}
+
+// claimTurn returns a new turn, or nil if the current one must continue.
+func (d *deliveries) claimTurn(poolHasRoom bool) *leaseTurn {
+	length := maxLeaseTurn
+	if poolHasRoom {
+		length = minLeaseTurn
+	}
+	current := d.turn.Load()
+	if current != nil && !current.ended.Load() && time.Since(current.began) < length {
+		return nil
+	}
+	next := &leaseTurn{began: time.Now()}
+	if !d.turn.CompareAndSwap(current, next) {
+		return nil
+	}
+	if current != nil {
+		current.ended.Store(true)
+	}
+	return next
+}
