@@ -2542,7 +2542,7 @@ components:
           - close
           type: string
         prefetch:
-          description: "Maximum number of unacknowledged messages per subscriber (default: the protocol's limit). Setting it to 0 makes JMS consumers fetch each message, and means 1 for other subscribers. A STOMP subscriber can choose another value. Must be between 0 and 120000."
+          description: "Maximum number of unacknowledged messages per subscriber (default: the protocol's limit). Setting it to 0 makes JMS consumers fetch each message, and means 1 for other subscribers. A STOMP or OpenWire subscriber can choose another value. Must be between 0 and 120000."
           format: int64
           minimum: 0
           type: integer
@@ -2724,7 +2724,7 @@ components:
           nullable: true
           type: string
         prefetch:
-          description: "Maximum number of unacknowledged messages per subscriber (default: the protocol's limit). Setting it to 0 makes JMS consumers fetch each message, and means 1 for other subscribers. A STOMP subscriber can choose another value. Must be between 0 and 120000."
+          description: "Maximum number of unacknowledged messages per subscriber (default: the protocol's limit). Setting it to 0 makes JMS consumers fetch each message, and means 1 for other subscribers. A STOMP or OpenWire subscriber can choose another value. Must be between 0 and 120000."
           format: int64
           minimum: 0
           nullable: true

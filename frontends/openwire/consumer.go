@@ -128,12 +128,14 @@ func (k *consumer) memoryBytes() int { return 1024 + len(k.destination.Name) + l
 
 func clampPrefetch(n int32) int { return min(max(int(n), 0), core.MaxInFlight) }
 
-// limitPrefetch returns the lower of the client's prefetch and the queue's prefetch setting. It reports the result to
-// the core, and also to the client if the client asked for more.
+// limitPrefetch lowers the client's default prefetch to the queue's prefetch setting. It reports the result to the core,
+// and also to the client if the client asked for more.
+//
+// As in ActiveMQ, a value that the client has chosen wins. The client may need it to fill a batch, or for a
+// MessageListener, which never pulls.
 func (k *consumer) limitPrefetch(prefetch int) int {
-	if limit := k.source.Prefetch(); limit > 0 && limit < prefetch {
-		// A MessageListener never pulls. As in ActiveMQ, a client can therefore opt out by choosing its own prefetch.
-		if k.source.NoPrefetch() && !k.subscription.Options.Browse && isDefaultPrefetch(prefetch) {
+	if limit := k.source.Prefetch(); limit > 0 && limit < prefetch && k.isDefaultPrefetch(prefetch) {
+		if k.source.NoPrefetch() && !k.subscription.Options.Browse {
 			limit = 0
 		}
 		prefetch = limit
@@ -145,8 +147,16 @@ func (k *consumer) limitPrefetch(prefetch int) int {
 	return prefetch
 }
 
-// isDefaultPrefetch reports whether n is the Java client's default for queues, durable subscriptions or topics.
-func isDefaultPrefetch(n int) bool { return n == 1000 || n == 100 || n == math.MaxInt16 }
+// isDefaultPrefetch reports whether n is the Java client's default for this type of consumer.
+func (k *consumer) isDefaultPrefetch(n int) bool {
+	switch k.subscription.Type {
+	case destination.NonDurableSubscription:
+		return n == math.MaxInt16
+	case destination.DurableSubscription:
+		return n == 100 || n == 1000 // the latter with optimizeAcknowledge
+	}
+	return n == 1000
+}
 
 // setPrefetch handles ConsumerControl. A failover client restores its consumers with prefetch 0 and raises it later.
 func (c *conn) setPrefetch(cmd *wire.ConsumerControl) {

@@ -88,7 +88,7 @@ func TestPrefetchSettingOfZeroMakesDefaultConsumersPull(t *testing.T) {
 	id := c.consume(q, 1000)
 	c.send(q, "a", "b", "c")
 	listener := f.connect()
-	listener.consume(q, 5) // a client that chooses its prefetch may never pull
+	listener.consume(q, 1) // a client that chooses its prefetch may never pull
 	listener.expect("a")
 	c.do(&wire.MessagePull{ConsumerID: id, Destination: q})
 	c.expect("b")

@@ -77,7 +77,7 @@ func TestRetainProperty(t *testing.T) {
 	}
 }
 
-func TestQueuePrefetchLowersTheClients(t *testing.T) {
+func TestQueuePrefetchLowersTheClientsDefault(t *testing.T) {
 	f, q := start(t), openwiretest.Queue("q")
 	cfg := settings.DefaultQueueConfig(settings.KindStandard)
 	cfg.Prefetch = 2
@@ -88,7 +88,7 @@ func TestQueuePrefetchLowersTheClients(t *testing.T) {
 	c.send(q, "1", "2", "3")
 	id := c.consume(q, 1000)
 	got := c.expect("1", "2")
-	if err := c.Write(&wire.ConsumerControl{ConsumerID: id, Prefetch: 500}); err != nil {
+	if err := c.Write(&wire.ConsumerControl{ConsumerID: id, Prefetch: 1000}); err != nil {
 		t.Fatal(err)
 	}
 	cmd, err := c.Read(time.Now().Add(openwiretest.Timeout))
@@ -98,4 +98,15 @@ func TestQueuePrefetchLowersTheClients(t *testing.T) {
 	c.expectNothing()
 	c.do(openwiretest.NewAck(got[0], wire.AckStandard))
 	c.expect("3")
+}
+
+func TestClientsOwnPrefetchOverridesTheQueues(t *testing.T) {
+	f := start(t)
+	for queue, prefetch := range map[string]int32{"own": 50, "default-of-durable-subscribers": 100} {
+		q := f.declareQueue(queue, settings.QueueConfig{Prefetch: 1})
+		c := f.connect()
+		c.send(q, "1", "2", "3")
+		c.consume(q, prefetch)
+		c.expect("1", "2", "3")
+	}
 }

@@ -158,10 +158,6 @@ func (b *policyBuilder) add(e entry) {
 	prefetch := func(values map[string]any, name string) {
 		if source.has(name) {
 			values["prefetch"] = source.bounded(name, 0, maxPrefetch)
-			source.attribute(name).note(Changed,
-				"%s: for JMS and AMQP clients, it is an upper limit, and so is the default in "+
-					"the policies before it; "+
-					"in ActiveMQ, it replaces only the client's default, and a client's own value wins", name)
 		}
 	}
 	if source.flag("prioritizedMessages", false) {
