@@ -131,6 +131,11 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 			title: "MQTT QoS 1, one publisher to 500 subscribers",
 			args:  "mqtt --publishers 1 --subscribers 500 --topics 1 --window 1",
 		},
+		"mqtt-256k": {
+			title:     "MQTT, 256 KiB to 50 subscribers",
+			args:      cleanMQTT + " --publishers 1 --subscribers 50 --topics 1 --size 262144 --ahead 10",
+			transient: true,
+		},
 		"mqtt-idle": {
 			title:     "MQTT, memory per idle connection",
 			args:      "mqtt --idle 5000 --subscribed",
@@ -284,7 +289,7 @@ func (c *comparison) brokersSuite() []workload {
 		workloads("slow-cluster-stomp-32", sectionBrokers, onSlowDisk(leaseCluster, rabbitCluster)...),
 		workloads("mqtt-qos0 mqtt-qos1 mqtt-fanin", sectionBrokers, lease, mosquitto, nats),
 		workloads("mqtt-fanout mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single mqtt-idle", sectionBrokers, lease, mosquitto),
-		workloads(cleanSessionWorkloads, sectionBrokers, lease, mosquitto),
+		workloads(cleanSessionWorkloads+" mqtt-256k", sectionBrokers, lease, mosquitto),
 		workloads("cluster-stomp-64k cluster-stomp-32 cluster-stomp", sectionBrokers, leaseCluster, rabbitCluster),
 	)
 }
@@ -312,7 +317,7 @@ func (c *comparison) baselineSuite() []workload {
 		}
 	}
 	const standalone = "sqs sqs-batch sqs-64k sqs-single stomp stomp-64k stomp-single stomp-queues openwire " +
-		"mqtt-qos0 mqtt-qos1 mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single mqtt-fanin mqtt-fanout mqtt-idle " +
+		"mqtt-qos0 mqtt-qos1 mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single mqtt-fanin mqtt-fanout mqtt-256k mqtt-idle " +
 		cleanSessionWorkloads
 	const cluster = "cluster-sqs-single cluster-sqs-deep cluster-stomp-deep cluster-mqtt-deep cluster-stomp-32 " +
 		"cluster-stomp-64k cluster-memory"
