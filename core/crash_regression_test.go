@@ -330,3 +330,26 @@ func TestReturnedBeyondTheCursorKeepsItsCount(t *testing.T) {
 		}
 	})
 }
+
+func TestRedeliveriesCountReleasesButNotRestarts(t *testing.T) {
+	onNode(t, new(node), func(t *testing.T, n *node) {
+		publish(t, n, text("a"))
+		receive := func() core.Delivery {
+			return take(t, n, core.ReceiveOptions{Max: 1, Owner: n.client.NewOwner()})[0]
+		}
+		for range 3 {
+			release := []core.Settlement{{Receipt: receive().Receipt, Action: core.SettleRelease}}
+			if _, err := n.client.Settle(t.Context(), "q", release, nil); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for range 5 {
+			receive()
+			n.close()
+			n.open()
+		}
+		if state := receive().State; state.Redeliveries() != 4 {
+			t.Errorf("%+v has %d redeliveries, want 3 for the releases and 1 for all restarts", state, state.Redeliveries())
+		}
+	})
+}

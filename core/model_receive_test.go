@@ -69,12 +69,12 @@ func (r *modelRun) lease(m *mMessage, o *core.ReceiveOptions, owner *mOwner, d *
 	want := m.state
 	want.Receives++
 	want.Nonce = d.State.Nonce
-	want.Flags = 0
+	want.Flags &^= change.StateSession
 	if !m.received {
 		want.FirstReceived = now
 	}
 	if owner != nil {
-		want.VisibleAt, want.Flags = 0, change.StateSession
+		want.VisibleAt, want.Flags = 0, want.Flags|change.StateSession
 	} else {
 		visibility := max(o.Visibility, 0)
 		if o.Visibility == 0 {

@@ -7,6 +7,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/settings"
 )
 
@@ -167,6 +168,9 @@ func (r *modelRun) settled(x mReceipt, s *core.Settlement, now int64) {
 	if s.Action == core.SettleExtend && m.q.cfg().Redelivery.AfterTimeout {
 		until += backoff(&m.q.cfg().Redelivery, m.state.Failures)
 	}
+	if s.Action == core.SettleRelease && m.owner != nil {
+		m.state.Flags = m.state.Flags.WithReleases(m.state.Flags.Releases() + 1)
+	}
 	m.requeue(until)
 	if until > now {
 		m.status = mHidden
@@ -180,7 +184,7 @@ func (r *modelRun) settled(x mReceipt, s *core.Settlement, now int64) {
 func (m *mMessage) requeue(until int64) {
 	m.owner, m.status, m.until = nil, mReady, until
 	m.state.VisibleAt = until
-	m.state.Flags = 0
+	m.state.Flags &^= change.StateSession
 	m.storedState = m.state
 }
 

@@ -76,8 +76,29 @@ type MessageState struct {
 	Flags    StateFlags
 }
 
-// StateFlags are the flags of a MessageState.
+// Redeliveries returns the number of deliveries before the latest one, for clients that give up on a message at some
+// count. A delivery counts if it failed or if its consumer released it. All those that merely ended with a session or
+// with the broker count as one, because the message was probably only prefetched.
+func (s *MessageState) Redeliveries() uint32 {
+	earlier := max(s.Receives, 1) - 1
+	releases := s.Flags.Releases()
+	if releases == MaxReleases { // the true number is unknown, and a client must still reach its limit
+		return earlier
+	}
+	return min(earlier, s.Failures+uint32(releases)+1)
+}
+
+// StateFlags holds StateSession in its lowest bit, and the number of releases in the others.
 type StateFlags uint8
+
+// MaxReleases is the highest number of releases that fits in StateFlags.
+const MaxReleases = 127
+
+// Releases returns how often a session has requeued the message on purpose and without a failure, up to MaxReleases.
+func (f StateFlags) Releases() uint8 { return uint8(f >> 1) }
+
+// WithReleases returns f with n releases. The number must not exceed MaxReleases.
+func (f StateFlags) WithReleases(n uint8) StateFlags { return f&StateSession | StateFlags(n<<1) }
 
 // StateSession marks a lease that lasts as long as a client's session. A broker restart ends the session, so the
 // message is then ready for redelivery at once.

@@ -5,6 +5,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
 )
 
 // TestBackoffSurvivesFailover runs testdata/Redelivery.java, and kills the primary in the middle of the schedule.
@@ -34,4 +36,19 @@ func TestBackoffSurvivesFailover(t *testing.T) {
 		return primary.get(t, "queues/brokerRetries", &queue) && queue.Stats.Redelivered >= 3
 	})
 	primary.Kill()
+}
+
+func TestOneBadJobDoesNotFailPrefetchedJobs(t *testing.T) {
+	conformanceOnly(t)
+	program := compile(t, "qpid2", "Suite.java", "Qpid.java", "Prefetched.java")
+	for client, url := range map[string]func(*harness.Node) string{"activemq": brokerURL, "qpid": amqpURL} {
+		t.Run(client, func(t *testing.T) {
+			t.Parallel() // This test spends most of its time waiting.
+			n := startAMQPBroker(t)
+			program.runSuite(t, "-Dadmin="+n.Admin, "Suite", "Prefetched", url(n),
+				"crashTransacted", "crashClientAcknowledge", "crashDurableTransacted", "crashDurableClientAcknowledge")
+			n = startAMQPBroker(t, "--config", writeFile(t, "broker.yaml", "ack_timeout: 2s"))
+			program.runSuite(t, "-Dadmin="+n.Admin, "-Dpause=25000", "Suite", "Prefetched", url(n), "slowJob")
+		})
+	}
 }

@@ -315,3 +315,27 @@ func TestGroupFirstForConsumer(t *testing.T) {
 		}
 	}
 }
+
+func TestLostConnectionsRaiseOnlyTheOldestDeliveryCount(t *testing.T) {
+	f := start(t)
+	f.connect().send("q", "a", "b")
+	for lost := range 8 {
+		c := f.connectWith(qpidJMS())
+		c.expect(c.consume("q", 2), "a"+strings.Repeat("+", lost), "b"+strings.Repeat("+", min(lost, 1)))
+		check(t, c.Close())
+		f.wantFailures("q", lost+1, 0)
+	}
+
+	// Rollbacks still count, and the lost connections have not used up the replays.
+	c := f.connectWith(qpidJMS())
+	coordinator := c.attach(amqptest.Coordinator())
+	link := c.consume("q", 1)
+	c.accept(nil, c.next(link))
+	for rollbacks := range 3 {
+		check(t, c.Flow(link, 1, false))
+		tx := c.declare(coordinator)
+		c.accept(tx, c.expect(link, "b+"+strings.Repeat("+", rollbacks))...)
+		check(t, c.Discharge(coordinator, tx, true))
+	}
+	f.wantFailures("q", 0)
+}

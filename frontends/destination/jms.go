@@ -153,7 +153,7 @@ const maxReplays = 6
 // Replayable reports whether a JMS client can roll d back without a failure or a delay. ActiveMQ's client replays such
 // messages itself, while Qpid JMS returns them to the broker. That client never gives up by default, so there is a limit.
 func Replayable(d *core.Delivery) bool {
-	return d.State.Failures == 0 && d.State.Receives <= maxReplays
+	return d.State.Failures == 0 && d.State.Redeliveries() < maxReplays
 }
 
 // GiveUp returns the settlement, without its receipt, for a message that a client has given up on. The queue's redelivery

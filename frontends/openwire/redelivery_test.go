@@ -94,3 +94,34 @@ func TestPrefetchSettingOfZeroMakesDefaultConsumersPull(t *testing.T) {
 	c.expect("b")
 	f.wantMessages("q", 3, 2)
 }
+
+func TestLostConnectionsRaiseOnlyTheOldestDeliveryCount(t *testing.T) {
+	f, _ := startOnShard(t)
+	q := f.declareQueue("q", settings.QueueConfig{Shards: settings.ShardSet{List: []int{2}}})
+	f.connect().send(q, "a", "b")
+	expectCounts := func(c client, want [2]int32) {
+		t.Helper()
+		all := c.expect("a", "b")
+		if got := [2]int32{all[0].RedeliveryCounter, all[1].RedeliveryCounter}; got != want {
+			t.Fatalf("the redelivery counters are %v, want %v", got, want)
+		}
+	}
+	for lost := range int32(8) {
+		c := f.connect()
+		c.consume(q, 10)
+		expectCounts(c, [2]int32{lost, min(lost, 1)})
+		c.Close()
+	}
+
+	// Closing a consumer still counts for every message that the application has seen.
+	c := f.connect()
+	for closed := range int32(3) {
+		id := c.consume(q, 10)
+		expectCounts(c, [2]int32{8 + closed, 1 + closed})
+		c.do(&wire.RemoveInfo{ObjectID: id, LastDeliveredSequenceID: -2})
+	}
+	f.wantMessages("q", 2, 0)
+
+	c.subscribe(wire.ConsumerInfo{Destination: q, PrefetchSize: 10, Browser: true, Selector: "JMSXDeliveryCount = 5"})
+	c.expect("b")
+}

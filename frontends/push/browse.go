@@ -171,7 +171,7 @@ func (k *Consumer) browseLane(limit int) (batch []core.Delivery, err error) {
 			p.State.Receives++
 		}
 		var selected bool
-		selected, err = p.Selected(k.options.Selector, p.State.Receives-1)
+		selected, err = p.Selected(k.options.Selector, p.State.Redeliveries())
 		if selected && !p.Expired {
 			batch = append(batch, core.Delivery{Stored: p.Stored, State: p.State, Redelivered: p.State.Receives > 1})
 		}

@@ -152,6 +152,7 @@ func (dp *Dispatcher) adopt(r *message.Receipt, l *Lane, rec []byte, st change.M
 		le.FirstReceived = st.FirstReceived
 		le.Receives = st.Receives
 		le.Failures = st.Failures
+		le.releases = st.Flags.Releases()
 		le.Nonce = st.Nonce
 		le.Sets = SetsMany
 		le.Recorded = true

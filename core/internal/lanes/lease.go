@@ -62,7 +62,8 @@ type Lease struct {
 	Sets uint8
 	// ZeroTimeouts counts the latest receives in a row that had a visibility timeout of 0. It is not stored.
 	ZeroTimeouts uint8
-	Recorded     bool // a delivery record is stored or being committed
+	releases     uint8 // see change.StateFlags.Releases
+	Recorded     bool  // a delivery record is stored or being committed
 	// Decided is true while a settlement of this lease has been validated but not yet added to the commit batch. It
 	// lets Settle detect that one call settles the same message twice.
 	Decided bool
@@ -155,6 +156,7 @@ func (l *Lease) StateAt(visibleAt int64) change.MessageState {
 	if l.Session != nil {
 		st.Flags = change.StateSession
 	}
+	st.Flags = st.Flags.WithReleases(l.releases)
 	return st
 }
 
@@ -363,6 +365,7 @@ func (t *LeaseTable) restore(r change.Ref, l *Lane, st change.MessageState) (int
 	le.FirstReceived = st.FirstReceived
 	le.Receives = st.Receives
 	le.Failures = st.Failures
+	le.releases = st.Flags.Releases()
 	le.Nonce = st.Nonce
 	return i, le
 }

@@ -54,6 +54,9 @@ func (l *Lease) InvalidateReceipts() { l.Nonce = rand.Uint32() }
 // CountFailure counts a failed delivery.
 func (l *Lease) CountFailure() { l.Failures++ }
 
+// CountRelease counts a delivery that its session has requeued on purpose and without a failure.
+func (l *Lease) CountRelease() { l.releases = min(l.releases+1, change.MaxReleases) }
+
 // ClearFailures forgets the failed deliveries.
 func (l *Lease) ClearFailures() { l.Failures = 0 }
 

@@ -79,9 +79,9 @@ func (e *Encoder) describeForJMS(d *core.Delivery, view JMSView) {
 	e.reserveName(groupFirstProperty) // a message that an application has forwarded can have a stale value
 }
 
-// DeliveryCount returns the number of a message's earlier deliveries.
+// DeliveryCount returns the number of a message's earlier deliveries that count; see core.MessageState.Redeliveries.
 func DeliveryCount(d *core.Delivery) uint32 {
-	earlier := max(d.State.Receives, 1) - 1
+	earlier := d.State.Redeliveries()
 	if d.Redelivered {
 		return max(earlier, 1) // clients derive JMSRedelivered from the count
 	}

@@ -52,7 +52,7 @@ func FromCore(d *core.Delivery, m *wire.Message, added ...wire.Property) {
 		Priority:              int8(d.Priority),
 		GroupID:               string(d.Group),
 		GroupFirstForConsumer: d.FirstOfGroup,
-		RedeliveryCounter:     int32(min(max(d.State.Receives, 1)-1, math.MaxInt32)),
+		RedeliveryCounter:     int32(min(d.State.Redeliveries(), math.MaxInt32)),
 	}
 	if e.Transaction != 0 { // clients derive JMSXProducerTXID from it
 		m.TransactionID = wire.TransactionID{ConnectionID: id.ProducerID.ConnectionID, Value: e.Transaction}
