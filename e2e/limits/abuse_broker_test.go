@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/goccy/go-yaml"
 	"github.com/prometheus/procfs"
@@ -149,7 +150,8 @@ type brokerOptions struct {
 	quotas bool
 	setup  setup
 
-	maxMessageSize string // empty for the default
+	maxMessageSize string        // empty for the default
+	idleTimeout    time.Duration // 0 for none
 }
 
 // configure writes a configuration file into dir, and returns its path.
@@ -175,7 +177,7 @@ func (in installation) configure(tb testing.TB, dir string, o brokerOptions) str
 	config["admin"].(object)["tokens"] = []object{{"name": "admin", "secret": abusePassword, "role": "admin"}}
 	// The attacker sends no keep-alives, and only AMQP does not let a client decline them. With an idle timeout, a slow
 	// attack would lose its old connections as fast as it opens new ones, and never reach a limit.
-	config["idle_timeout"] = "0s"
+	config["idle_timeout"] = o.idleTimeout.String()
 	queues := object{}
 	for _, name := range []string{"a-q", "a-checked", "b-q", "b-checked", "shared-a-q", "shared-a-empty", "shared-b-q", "shared-b-empty"} {
 		queues[name] = object{}

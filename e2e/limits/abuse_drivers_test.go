@@ -99,6 +99,7 @@ type session struct {
 	id             string // client ID
 	persistent     bool
 	will           *message
+	receiveMax     uint16 // MQTT's prefetch; 0 for the default
 }
 
 type destinationKind int
@@ -404,7 +405,7 @@ type mqttClient struct {
 }
 
 func loginMQTT(conn net.Conn, s session) (client, error) {
-	options := harness.MQTTSession{ID: s.id, User: s.user, Password: s.password, NoKeepAlive: true}
+	options := harness.MQTTSession{ID: s.id, User: s.user, Password: s.password, NoKeepAlive: true, ReceiveMax: s.receiveMax}
 	if s.persistent {
 		options.Expiry = 3600
 	}

@@ -81,16 +81,18 @@ func (l *slowLink) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// newSlowLink connects to addr. The socket's options keep the kernel from buffering much.
+// limitKernelBuffers sets socket options that keep the kernel from buffering much.
+func limitKernelBuffers(_, _ string, raw syscall.RawConn) error {
+	var err error
+	controlErr := raw.Control(func(fd uintptr) {
+		err = errors.Join(syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUF, 32<<10),
+			syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_MAXSEG, 1448))
+	})
+	return errors.Join(controlErr, err)
+}
+
 func newSlowLink(t *testing.T, addr string) *slowLink {
-	dialer := net.Dialer{Control: func(_, _ string, raw syscall.RawConn) error {
-		var err error
-		controlErr := raw.Control(func(fd uintptr) {
-			err = errors.Join(syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUF, 32<<10),
-				syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_MAXSEG, 1448))
-		})
-		return errors.Join(controlErr, err)
-	}}
+	dialer := net.Dialer{Control: limitKernelBuffers}
 	conn, err := dialer.Dial("tcp", addr)
 	must(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
