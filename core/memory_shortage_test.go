@@ -76,8 +76,9 @@ func TestStalledSubscribersShrinkInsteadOfBeingEvicted(t *testing.T) {
 // shortage is a node whose clients share 32 MiB.
 type shortage struct {
 	*node
-	pool   *budget.Pool
-	closed atomic.Int32 // subscribers that their overflow policy has closed
+	pool        *budget.Pool
+	closed      atomic.Int32 // subscribers that their overflow policy has closed
+	wantEvicted int64
 }
 
 func withShortage(t *testing.T, run func(*testing.T, *shortage)) {
@@ -89,7 +90,7 @@ func withShortage(t *testing.T, run func(*testing.T, *shortage)) {
 		defer s.close()
 		run(t, s)
 		time.Sleep(2 * time.Second)
-		if st := s.pool.Stats(); st.Evicted > 0 || st.Used > st.Limit {
+		if st := s.pool.Stats(); st.Evicted != s.wantEvicted || st.Used > st.Limit {
 			t.Errorf("the backlogs caused a shortage: %+v", st)
 		}
 	})
@@ -204,6 +205,20 @@ func TestPrefetchedBacklogGivesWayButCanBeAcknowledged(t *testing.T) {
 		again := receive()
 		if len(again) != 1 || again[0].Seq != batch[49].Receipt.Ref.Seq || len(again[0].Body) != 1<<20 || s.length("q") != 1 {
 			t.Errorf("%d messages were redelivered and %d remain, want only the newest", len(again), s.length("q"))
+		}
+	})
+}
+
+func TestSubscriberIsNotClosedForAShortageThatNoBacklogCauses(t *testing.T) {
+	withShortage(t, func(t *testing.T, s *shortage) {
+		s.declareMemory("q", "", settings.OverflowClose)
+		s.fill("q", 3)
+		offender := s.pool.Open(35<<20, func() {})
+		time.Sleep(time.Second)
+		offender.Close()
+		s.wantEvicted = 1
+		if s.closed.Load() > 0 || s.length("q") != 3 {
+			t.Error("the subscriber gave way")
 		}
 	})
 }

@@ -86,10 +86,11 @@ func (p *Pool) shrinkBacklogs(evicting bool) {
 
 		for _, b := range backlogs {
 			lastResort := overCapacity()
+			mayClose := lastResort && p.backlogsFill()
 			// Smaller backlogs, such as a fast subscriber's burst, make up for one that has not shrunk only as a last
 			// resort, and then keep an eighth of the pool each.
 			switch {
-			case b.Size() <= limit.bytes || b.Shrink(limit.bytes, lastResort):
+			case b.Size() <= limit.bytes || b.Shrink(limit.bytes, mayClose):
 			case lastResort:
 				floor = max(floor, min(limit.bytes, p.level(1)))
 			default:

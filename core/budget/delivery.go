@@ -23,13 +23,15 @@ const (
 	crowdShares      = 5       // many users do if, counting at most a share of each, they exceed one such part
 	guaranteedOutput = 4 << 10 // bytes per connection that never wait
 
-	maxCopyWait         = time.Minute
-	overdueCopyInterval = 5 * time.Second
+	maxReplayWait         = time.Minute
+	overdueReplayInterval = 5 * time.Second
 
 	// MaxRetryPause is the longest result of [RetryPause].
 	MaxRetryPause = 250 * time.Millisecond
-	// recentRefusal is how long a refused delivery counts as waiting. It spans the pause between a client's polls.
-	recentRefusal = 5 * time.Second
+	// A wait continues while refusals are less than maxRefusalGap apart, which spans the pause between a client's polls.
+	maxRefusalGap = 5 * time.Second
+	// Stalled connections are blamed only for a wait that has lasted longer than a burst takes to pass.
+	lastingWait = 5 * time.Second
 )
 
 // A Kind says what has to happen before memory is freed.
@@ -46,9 +48,9 @@ const (
 
 // deliveries is the memory of each Kind that a user, or all users, hold.
 type deliveries struct {
-	bytes     [kinds]atomic.Int64
-	refusedAt atomic.Pointer[time.Time] // when a message last had to wait for this memory
-	turn      atomic.Pointer[leaseTurn]
+	bytes [kinds]atomic.Int64
+	waits [kinds]waitTracker // of the messages that wait for this memory
+	turn  atomic.Pointer[leaseTurn]
 }
 
 // Charge is like Add for memory of the given kind.
@@ -131,7 +133,8 @@ func (a *Account) mayGrow(kind Kind, n int, level int64) bool {
 }
 
 // MaySend reports whether a message of n bytes may join the account's output now. It reserves nothing. If the client
-// still has earlier messages to read, the result is that of MayPrefetch.
+// still has earlier messages to read, the result is that of MayPrefetch. Otherwise a refusal counts as a wait; see
+// DelaysOthers.
 func (a *Account) MaySend(n int) bool {
 	if a != nil && a.holds(Output) > guaranteedOutput {
 		return a.mayGrow(Output, n, prefetchLevel)
@@ -160,37 +163,62 @@ func (a *Account) AwaitSend(done <-chan struct{}, n int, began time.Time, patien
 
 // ReplayOverdue reports whether a Replay that has waited for MayPrefetch since the given time may proceed anyway. Clients
 // that never acknowledge would otherwise block it forever. The pool admits such copies too slowly to overwhelm healthy
-// clients.
+// clients. Each call counts as a wait; see DelaysOthers.
 func (a *Account) ReplayOverdue(since time.Time) (admitted bool) {
 	a.noteWait(Replay)
-	if time.Since(since) >= maxCopyWait {
-		a.pool.overdueCopies.Do(func() { admitted = true })
+	if time.Since(since) >= maxReplayWait {
+		a.pool.overdueReplays.Do(func() { admitted = true })
 	}
 	return admitted
 }
 
-// noteWait records that one of the account's messages waits for memory of the given kind.
-func (a *Account) noteWait(kind Kind) {
+// waitTracker joins the refusals of deliveries into periods of waiting.
+type waitTracker struct{ latest atomic.Pointer[waitPeriod] }
+
+type waitPeriod struct{ firstRefusal, lastRefusal time.Time }
+
+func (t *waitTracker) noteRefusal() {
 	now := time.Now()
-	if d := a.waitsFor(kind); d != nil {
-		d.refusedAt.Store(&now)
+	period := waitPeriod{now, now}
+	if t.waiting() {
+		period.firstRefusal = t.latest.Load().firstRefusal
 	}
-	if previous := a.pool.refusedAt.Swap(&now); !isRecent(previous) {
-		a.pool.signal() // Run logs the warning
-	}
+	t.latest.Store(&period)
 }
 
-func isRecent(refusal *time.Time) bool { return refusal != nil && time.Since(*refusal) < recentRefusal }
+func (t *waitTracker) waiting() bool {
+	w := t.latest.Load()
+	return w != nil && time.Since(w.lastRefusal) < maxRefusalGap
+}
 
-// DelaysOthers reports whether deliveries are waiting for memory of which the account's output is a part.
+// lasting reports whether deliveries have waited for lastingWait, and are still retrying.
+func (t *waitTracker) lasting() bool {
+	w := t.latest.Load()
+	return w != nil && w.lastRefusal.Sub(w.firstRefusal) >= lastingWait && time.Since(w.lastRefusal) <= 4*MaxRetryPause
+}
+
+// noteWait records that one of the account's messages waits for memory of the given kind.
+func (a *Account) noteWait(kind Kind) {
+	if d := a.waitsFor(kind); d != nil {
+		d.waits[kind].noteRefusal()
+	}
+	if !a.pool.waits.waiting() {
+		a.pool.signal() // Run logs the warning
+	}
+	a.pool.waits.noteRefusal()
+}
+
+// DelaysOthers reports whether deliveries keep waiting for memory that the account's client would help to free by reading.
 func (a *Account) DelaysOthers() bool {
-	if a == nil || a.holds(Output) <= guaranteedOutput {
+	return a != nil && (a.delaysWith(Output) || a.delaysWith(Replay))
+}
+
+func (a *Account) delaysWith(kind Kind) bool {
+	u := a.user.Load()
+	if u == nil || a.holds(kind) <= guaranteedOutput {
 		return false
 	}
-	if u := a.user.Load(); u != nil && isRecent(u.deliveries.refusedAt.Load()) {
-		return true
-	}
-	return isRecent(a.pool.deliveries.refusedAt.Load())
+	return u.deliveries.waits[kind].lasting() || a.pool.deliveries.waits[kind].lasting()
 }
 
 // TryReserveOutput is like Charge for Output, but fails where TryReserve does, or TryOverdraw if overdraw is set.

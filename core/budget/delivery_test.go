@@ -100,11 +100,11 @@ func TestUnacknowledgedCopiesDoNotBlockOthersForever(t *testing.T) {
 		if first.MayPrefetch(Replay, 1<<20) || first.ReplayOverdue(since) {
 			t.Fatal("a large copy does not wait")
 		}
-		time.Sleep(maxCopyWait)
+		time.Sleep(maxReplayWait)
 		if !first.ReplayOverdue(since) || second.ReplayOverdue(since) {
 			t.Fatal("want exactly one overdue copy to proceed")
 		}
-		time.Sleep(overdueCopyInterval)
+		time.Sleep(overdueReplayInterval)
 		if !second.ReplayOverdue(since) {
 			t.Error("the second copy still waits")
 		}
@@ -118,10 +118,13 @@ func TestWorkerThatKeepsAcknowledgingClaimsNoTurn(t *testing.T) {
 			a := open("ann")
 			a.Charge(Leased, 50<<20)
 			var worker LeaseGate
-			worker.Admit(a, 500)
+			for !worker.Admit(a, 500) { // until its first acknowledgement, it could be a batch consumer
+				time.Sleep(MaxRetryPause)
+			}
 			time.Sleep(job)
 			for range 5 {
 				worker.Settled()
+				worker.Admit(a, 500)
 				time.Sleep(job)
 				if worker.Admit(a, 500) {
 					t.Fatalf("a worker that acknowledges every %v got the turn", job)
@@ -158,13 +161,29 @@ func TestOutputDelaysOthersOnlyWhileTheyWait(t *testing.T) {
 		if stalled.MaySend(1<<20) || stalled.DelaysOthers() {
 			t.Error("want the client to wait only for its own output")
 		}
-		if waiting.MaySend(1<<20) || !stalled.DelaysOthers() || !p.Stats().DeliveriesWait {
-			t.Error("the wait is not reported")
+		retry := func(try func()) {
+			for range 2 * lastingWait / MaxRetryPause {
+				time.Sleep(MaxRetryPause)
+				try()
+			}
+		}
+		if waiting.MaySend(1<<20) || stalled.DelaysOthers() || !p.Stats().DeliveriesWait {
+			t.Error("want a brief wait to be reported, and nobody to be blamed")
+		}
+		device := open("ann")
+		device.Charge(Replay, 4<<20)
+		retry(func() { waiting.ReplayOverdue(time.Now()) })
+		if stalled.DelaysOthers() || !device.DelaysOthers() {
+			t.Error("want only replays to be blamed for a waiting replay")
+		}
+		retry(func() { waiting.MaySend(1 << 20) })
+		if !stalled.DelaysOthers() {
+			t.Error("unread output is not blamed for a lasting wait")
 		}
 		if stranger.DelaysOthers() || waiting.DelaysOthers() {
 			t.Error("a bystander is blamed")
 		}
-		time.Sleep(recentRefusal)
+		time.Sleep(maxRefusalGap)
 		if stalled.DelaysOthers() || p.Stats().DeliveriesWait {
 			t.Error("the wait is still reported")
 		}

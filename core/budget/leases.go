@@ -23,7 +23,7 @@ type leaseTurn struct {
 // A LeaseGate decides whether one connection may get another unacknowledged message from one stored queue. The zero
 // value is ready to use. It is not safe for concurrent use.
 type LeaseGate struct {
-	// silentSince is the time of the first refusal or the latest acknowledgement since then. It is zero before a refusal.
+	// silentSince is the time of the first refusal, or of a later turn or acknowledgement. It is zero before a refusal.
 	silentSince time.Time
 	// patience is the silence after which the consumer is taken to need more messages before it can acknowledge any.
 	// It grows to twice the longest pause between acknowledgements, so a worker that makes progress claims no turn.
@@ -54,7 +54,7 @@ func (g *LeaseGate) Admit(a *Account, held int) bool {
 	if g.turn == nil {
 		return false
 	}
-	g.silentSince = time.Time{}
+	g.silentSince = time.Now() // the wait for the turn says nothing about the consumer's pace
 	return true
 }
 

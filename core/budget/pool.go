@@ -71,9 +71,9 @@ type Pool struct {
 	overdrawn        atomic.Bool // see Account.TryOverdraw
 	refused, evicted atomic.Int64
 	shared           sharedBuffers
-	deliveries       deliveries                // counts at most one share of each user
-	refusedAt        atomic.Pointer[time.Time] // when a message of any user last had to wait for memory
-	overdueCopies    rate.Sometimes            // see Account.ReplayOverdue
+	deliveries       deliveries     // counts at most one share of each user
+	waits            waitTracker    // of all users' deliveries
+	overdueReplays   rate.Sometimes // see Account.ReplayOverdue
 
 	queued       atomic.Int64                     // the part of used that only backlogs hold
 	backlogs     atomic.Pointer[func() []Backlog] // see SetBacklogs
@@ -108,9 +108,9 @@ type user struct {
 // connections to free memory.
 func NewPool(capacity int64, log *slog.Logger) *Pool {
 	return &Pool{
-		shared:        sharedBuffers{refs: make(map[sharedKey]references)},
-		overdueCopies: rate.Sometimes{Interval: overdueCopyInterval},
-		maxCapacity:   capacity, log: log,
+		shared:         sharedBuffers{refs: make(map[sharedKey]references)},
+		overdueReplays: rate.Sometimes{Interval: overdueReplayInterval},
+		maxCapacity:    capacity, log: log,
 		wake: make(chan struct{}, 1), turn: make(chan struct{}, 1), users: make(map[string]*user),
 		pending: user{name: "(not logged in)"}, filesWarning: loglimit.Limiter{Interval: warnInterval},
 	}
@@ -165,7 +165,7 @@ func (p *Pool) Stats() Stats {
 	fixed := p.fixed.Load()
 	return Stats{
 		Capacity: p.maxCapacity, Used: fixed + p.used.Load() + p.pending.used.Load(), Limit: fixed + p.capacity(),
-		Refused: p.refused.Load(), Evicted: p.evicted.Load(), DeliveriesWait: isRecent(p.refusedAt.Load()),
+		Refused: p.refused.Load(), Evicted: p.evicted.Load(), DeliveriesWait: p.waits.waiting(),
 	}
 }
 

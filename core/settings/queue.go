@@ -64,6 +64,7 @@ const (
 	OverflowReject Overflow = 0
 	// OverflowDropOldest makes room by dropping the oldest messages. In-flight messages are never dropped, and do not
 	// count toward MaxMessages.
+	// In a memory shortage, a memory queue may lose the ability to redeliver them.
 	OverflowDropOldest Overflow = 1
 	OverflowClose      Overflow = 2 // memory queues only: reject all further messages and notify the owner
 )

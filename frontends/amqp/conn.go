@@ -308,8 +308,8 @@ func (c *conn) writeLocked(channel uint16, body wire.Body) {
 	c.Requests.Responded(int64(size))
 }
 
-// offsetLocked returns the position in the output at which the next frame starts.
-func (c *conn) offsetLocked() int64 { return c.FlushedLocked() + c.BufferedLocked() }
+// outputEndLocked returns the position in the output at which the next frame starts.
+func (c *conn) outputEndLocked() int64 { return c.FlushedLocked() + c.BufferedLocked() }
 
 // flushed runs after each write to the socket. It deletes the messages that were sent settled.
 func (c *conn) flushed() {

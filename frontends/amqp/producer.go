@@ -460,11 +460,11 @@ func (s *session) acceptLocked(id uint32) {
 	b := c.BufferLocked()
 	size := int(r.end - r.start)
 	consecutive := r.session == s && r.frame.Last.Or(r.frame.First)+1 == id && id != 0
-	if consecutive && r.end == c.offsetLocked() && len(b) >= size && !c.StoppedLocked() {
+	if consecutive && r.end == c.outputEndLocked() && len(b) >= size && !c.StoppedLocked() {
 		b = b[:len(b)-size]
 		r.frame.Last = wire.Some(id)
 	} else {
-		*r = acceptedRange{session: s, start: c.offsetLocked()}
+		*r = acceptedRange{session: s, start: c.outputEndLocked()}
 		r.frame = wire.Disposition{
 			Receiver: true,
 			First:    id,
@@ -474,6 +474,6 @@ func (s *session) acceptLocked(id uint32) {
 		size = 0
 	}
 	c.WriteLocked(c.encoder.Append(b, wire.Frame{Channel: s.channel, Body: &r.frame}))
-	r.end = c.offsetLocked()
+	r.end = c.outputEndLocked()
 	c.Requests.Responded(r.end - r.start - int64(size))
 }

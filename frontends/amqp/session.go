@@ -243,7 +243,7 @@ func (s *session) writeFramesLocked(m *partialMessage) (finished bool) {
 	}
 	c.WriteLocked(b)
 	if finished && m.transfer.Settled && m.delivery.consumer.leased && !c.StoppedLocked() {
-		c.written = append(c.written, writtenDelivery{m.delivery, c.offsetLocked()})
+		c.written = append(c.written, writtenDelivery{m.delivery, c.outputEndLocked()})
 	}
 	return finished
 }

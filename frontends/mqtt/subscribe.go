@@ -394,7 +394,7 @@ func (c *conn) declareMemory(prefix string, overflow settings.Overflow) (string,
 	queue := prefix + strconv.FormatUint(c.server.memoryQueues.Add(1), 36)
 	cfg := settings.QueueConfig{Kind: settings.KindMemory, Overflow: overflow}
 	_, err := c.Client.DeclareMemory(queue, cfg, c.Owner, func() {
-		reason := wire.Errorf(packets.ErrQuotaExceeded, "slow consumer: the session's queue is full")
+		reason := wire.Errorf(packets.ErrQuotaExceeded, "slow consumer: the session's queue is full or out of memory")
 		c.WarnOverflow(reason)
 		c.Close(reason)
 	})

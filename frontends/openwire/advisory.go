@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
+	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -179,7 +180,9 @@ func (c *conn) addAdvisoryConsumer(info *wire.ConsumerInfo, topics map[destinati
 	}
 	c.advisories[localID{id.SessionID, id.Value}] = a
 	c.writeAdvisoriesLocked()
-	c.WaitLocked(func() bool { return a.cursor >= a.start || a.sent >= loginAdvisories || c.StoppedLocked() })
+	c.WaitAtMostLocked(push.StallTimeout, func() bool {
+		return a.cursor >= a.start || a.sent >= loginAdvisories || c.StoppedLocked()
+	})
 	return nil
 }
 

@@ -124,6 +124,9 @@ func (c *Conn) finish(err error) {
 	}
 	if missedHeartBeat := errors.Is(err, os.ErrDeadlineExceeded) && c.ctx.Err() == nil; missedHeartBeat {
 		c.Lock()
+		if c.Client != nil && len(c.consumers) > 0 {
+			c.warnSlowLocked(errMissedHeartBeat)
+		}
 		c.HurryLocked()
 		c.Unlock()
 	}
@@ -341,7 +344,7 @@ func (c *Conn) interrupt() {
 }
 
 // StopLocked stops reading from the client and delivering to it. Later writes are discarded, but output that is already
-// buffered is still sent, unless it stalls for StallTimeout. A failed write stops the connection in the same way.
+// buffered is still sent, with StallTimeout for each write. A failed write stops the connection in the same way.
 func (c *Conn) StopLocked() {
 	if !c.out.closed {
 		c.out.closed = true
@@ -369,6 +372,20 @@ func (c *Conn) WaitLocked(done func() bool) {
 	for !done() {
 		c.changed.Wait()
 	}
+}
+
+// WaitAtMostLocked is like WaitLocked, but gives up after the timeout. Use it to wait for the client to read something,
+// because a handler cannot notice missed heart-beats in the meantime.
+func (c *Conn) WaitAtMostLocked(timeout time.Duration, done func() bool) {
+	expired := false
+	timer := AfterFunc(timeout, func() {
+		c.Lock()
+		defer c.Unlock()
+		expired = true
+		c.NotifyLocked()
+	})
+	defer timer.Stop()
+	c.WaitLocked(func() bool { return expired || done() })
 }
 
 // Wait blocks until done() returns true or the connection is stopped. It returns false if the connection is stopped.

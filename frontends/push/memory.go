@@ -23,6 +23,7 @@ const recheckInterval = 10 * time.Second
 // evict closes the connection of a user who holds too much memory.
 func (c *Conn) evict() {
 	c.Lock()
+	c.server.evictions.Warn(c.Socket.RemoteAddr(), "user", c.Client.Principal().Name)
 	if c.BufferedLocked() >= budget.SmallBytes {
 		c.AbortLocked()
 	}

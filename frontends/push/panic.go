@@ -32,6 +32,7 @@ func (c *Conn) recoverPanic(err *error) {
 			panic(value)
 		}
 	}
+	c.dropUnwrittenBodiesLocked()
 	c.StopLocked()
 	c.Unlock()
 	*err = ErrPanic

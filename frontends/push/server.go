@@ -69,7 +69,8 @@ type Server struct {
 	largeBuffers bufpool.Pool // write buffers above maxPooledBuffer
 	deliveries   sync.Pool    // *[]core.Delivery
 
-	refusedOrigins, foreignFilters, ignoredOptions, tooLarge, ackTimeouts, slowConsumers *frontends.SampledLogger
+	refusedOrigins, foreignFilters, ignoredOptions, tooLarge *frontends.SampledLogger
+	ackTimeouts, slowConsumers, evictions                    *frontends.SampledLogger
 
 	mu        sync.Mutex
 	conns     map[net.Conn]*Conn // by socket; nil while the socket lingers
@@ -91,6 +92,7 @@ func NewServer(o Options) *Server {
 		foreignFilters: frontends.NewSampledLogger(
 			o.Name, "subscription uses the wildcards of another protocol", o.Host.Logger,
 		),
+		evictions:     frontends.NewSampledLogger(o.Name, "closing connection to free memory", o.Host.Logger),
 		slowConsumers: frontends.NewSampledLogger(o.Name, "closing slow consumer", o.Host.Logger),
 		tooLarge:      frontends.NewSampledLogger(o.Name, frontends.LogTooLarge, o.Host.Logger),
 	}

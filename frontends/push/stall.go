@@ -1,6 +1,7 @@
 package push
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
@@ -21,7 +22,8 @@ const minWatchedBytes = 4 << 10
 
 // The reasons for closing a stalled connection.
 var (
-	errDelaysOthers = fmt.Errorf("%w: deliveries are waiting for memory, and the client has read nothing for %v",
+	errMissedHeartBeat = errors.New("the client missed its heart-beat")
+	errDelaysOthers    = fmt.Errorf("%w: deliveries are waiting for memory, and the client has read nothing for %v",
 		budget.ErrExhausted, StallTimeout)
 	errUnreadResponses = fmt.Errorf("%w: the client has sent requests without reading the responses for %v",
 		budget.ErrExhausted, StallTimeout)

@@ -22,8 +22,8 @@ const LargeBody = 32 << 10
 const (
 	minReferenced   = 4 << 10  // smaller parts of a large body are copied, because each can cost a system call
 	maxPooledBuffer = 64 << 10 // larger buffers are pooled by size, in Server.largeBuffers
-	// writeChunk is the size of the pieces in which output is written. If writes have a deadline, each piece gets a new
-	// one, so a client that reads slowly but steadily does not time out.
+	// writeChunk is the size of the pieces in which output is written. Once writes have a deadline, each further piece
+	// gets a new one.
 	writeChunk     = 64 << 10
 	chunksPerWrite = 16                    // without a deadline; enough for a typical batch
 	abortTimeout   = 20 * time.Millisecond // write timeout after AbortLocked
@@ -114,6 +114,19 @@ func (c *Conn) referLocked(offset int, body, part []byte) {
 	}
 	w.bodies = append(w.bodies, ref)
 	w.queued += int64(len(part))
+}
+
+// dropUnwrittenBodiesLocked releases the bodies whose headers a panic has kept from reaching WriteLocked.
+func (c *Conn) dropUnwrittenBodiesLocked() {
+	w := &c.out
+	w.bodies = slices.DeleteFunc(w.bodies, func(ref bodyRef) bool {
+		unwritten := w.buf == nil || ref.offset > len(*w.buf)
+		if unwritten {
+			w.queued -= int64(len(ref.part))
+			c.Account.Release(budget.Output, ref.body, 0)
+		}
+		return unwritten
+	})
 }
 
 // holds reports whether body is the one that was referred to last.

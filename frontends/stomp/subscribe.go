@@ -446,18 +446,7 @@ func (s *subscription) awaitAutoAcksLocked() {
 		return
 	}
 	c := s.conn
-	expired := false
-	timer := time.AfterFunc(maxAutoAckWait, func() {
-		c.Lock()
-		defer c.Unlock()
-		expired = true
-		c.NotifyLocked()
-	})
-	defer timer.Stop()
-	c.WaitLocked(func() bool {
-		settled := s.unacked.len() == 0 && !c.autoAcking.Load()
-		return expired || settled
-	})
+	c.WaitAtMostLocked(maxAutoAckWait, func() bool { return s.unacked.len() == 0 && !c.autoAcking.Load() })
 }
 
 // stopLocked ends delivery. Call s.Detach afterward, without the lock. Messages already delivered can still be
