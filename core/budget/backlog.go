@@ -52,6 +52,7 @@ func (a *Account) BacklogLimit(canShrink bool) int64 {
 	}
 	if !canShrink && p.queued.Load() > p.level(prefetchLevel) {
 		limit = min(limit, p.level(1))
+		p.signal() // Run logs the warning
 	}
 	return limit
 }

@@ -135,11 +135,17 @@ func (a *Account) mayGrow(kind Kind, n int, level int64) bool {
 // MaySend reports whether a message of n bytes may join the account's output now. It reserves nothing. If the client
 // still has earlier messages to read, the result is that of MayPrefetch. Otherwise a refusal counts as a wait; see
 // DelaysOthers.
-func (a *Account) MaySend(n int) bool {
+func (a *Account) MaySend(n int) bool { return a.maySend(n, sendLevel) }
+
+// MaySendQueued is like MaySend for a message of a memory queue. It waits later than a stored message, because it is in
+// memory already, and its subscriber loses messages if the wait is long.
+func (a *Account) MaySendQueued(n int) bool { return a.maySend(n, nearLevel) }
+
+func (a *Account) maySend(n int, level int64) bool {
 	if a != nil && a.holds(Output) > guaranteedOutput {
 		return a.mayGrow(Output, n, prefetchLevel)
 	}
-	if a.mayGrow(Output, n, sendLevel) {
+	if a.mayGrow(Output, n, level) {
 		return true
 	}
 	a.noteWait(Output)

@@ -26,6 +26,9 @@ func TestUnreadOutputDelaysOnlyItsUsersLargeMessages(t *testing.T) {
 	if same.MaySend(1<<20) || !same.MaySend(SmallBytes) {
 		t.Error("want only the user's large message to wait")
 	}
+	if !same.MaySendQueued(1 << 20) {
+		t.Error("a message that is in memory already waits as early as a stored one")
+	}
 	stalled.Add(15 << 20)
 	if !open("bob").MaySend(1<<20) || !same.MaySend(guaranteedOutput) {
 		t.Error("another user's message or a tiny one has to wait")
@@ -84,7 +87,9 @@ func TestOneConsumerAtATimeMayFinishItsBatch(t *testing.T) {
 		expect(a, 0, false)
 		account.Charge(Leased, 10<<20)
 		expect(a, minLeaseTurn, false) // the pool has no room for a second batch
-		b.Settled()
+		b.Settled(999)
+		expect(a, 0, false) // b still holds what it took
+		b.Settled(0)
 		expect(a, 0, true)
 		expect(b, 0, false)
 		expect(b, maxLeaseTurn, true) // a never acknowledges
@@ -123,7 +128,8 @@ func TestWorkerThatKeepsAcknowledgingClaimsNoTurn(t *testing.T) {
 			}
 			time.Sleep(job)
 			for range 5 {
-				worker.Settled()
+				worker.Settled(guaranteedLeases - 1)
+				worker.Admit(a, guaranteedLeases-1)
 				worker.Admit(a, 500)
 				time.Sleep(job)
 				if worker.Admit(a, 500) {

@@ -8,7 +8,8 @@ import (
 const (
 	guaranteedLeases = 32 // leases per connection and queue that never wait
 
-	// Another consumer can take the turn after minLeaseTurn if the pool has room, and otherwise after maxLeaseTurn.
+	// A turn that has not been repaid is followed by another after minLeaseTurn if the pool has room, and otherwise after
+	// maxLeaseTurn. That bounds the memory that turns can add.
 	minLeaseTurn = time.Second
 	maxLeaseTurn = time.Minute
 )
@@ -16,8 +17,10 @@ const (
 // A leaseTurn lets one consumer take leases although memory is short. Consumers that acknowledge only whole batches would
 // otherwise wait forever. The turn ends with the consumer's next acknowledgement.
 type leaseTurn struct {
-	began time.Time
-	ended atomic.Bool
+	began  time.Time
+	held   int // the consumer's leases at that time
+	ended  atomic.Bool
+	repaid atomic.Bool // the consumer has since held fewer leases than that
 }
 
 // A LeaseGate decides whether one connection may get another unacknowledged message from one stored queue. The zero
@@ -28,13 +31,12 @@ type LeaseGate struct {
 	// patience is the silence after which the consumer is taken to need more messages before it can acknowledge any.
 	// It grows to twice the longest pause between acknowledgements, so a worker that makes progress claims no turn.
 	patience time.Duration
-	turn     *leaseTurn // nil unless the consumer has had the turn since its last acknowledgement
+	turn     *leaseTurn // the consumer's latest turn, until it is repaid
 }
 
 // Admit reports whether a consumer that already holds the given number of leases may get another one now.
 func (g *LeaseGate) Admit(a *Account, held int) bool {
 	if held < guaranteedLeases {
-		g.silentSince = time.Time{}
 		return true
 	}
 	d := a.waitsFor(Leased)
@@ -50,19 +52,26 @@ func (g *LeaseGate) Admit(a *Account, held int) bool {
 	if time.Since(g.silentSince) < g.patience {
 		return false
 	}
-	g.turn = d.claimTurn(a.pool.fits(0, sendLevel))
-	if g.turn == nil {
+	turn := d.claimTurn(held, a.pool.fits(0, sendLevel))
+	if turn == nil {
 		return false
 	}
+	g.turn = turn
 	g.silentSince = time.Now() // the wait for the turn says nothing about the consumer's pace
 	return true
 }
 
-// Settled records that one or more of the consumer's leases have ended.
-func (g *LeaseGate) Settled() {
+// Settled records that leases have ended, and how many the consumer still holds.
+func (g *LeaseGate) Settled(held int) {
 	if g.turn != nil {
 		g.turn.ended.Store(true)
-		g.turn = nil
+		if held < g.turn.held {
+			g.turn.repaid.Store(true)
+			g.turn = nil
+		}
+	}
+	if finishedBatch := held < guaranteedLeases/2; finishedBatch {
+		g.silentSince = time.Time{}
 	}
 	if !g.silentSince.IsZero() {
 		now := time.Now()
@@ -71,17 +80,17 @@ func (g *LeaseGate) Settled() {
 	}
 }
 
-// claimTurn returns a new turn, or nil if the current one must continue.
-func (d *deliveries) claimTurn(poolHasRoom bool) *leaseTurn {
+// claimTurn returns a new turn, or nil if it is too soon after the current one.
+func (d *deliveries) claimTurn(held int, poolHasRoom bool) *leaseTurn {
 	length := maxLeaseTurn
 	if poolHasRoom {
 		length = minLeaseTurn
 	}
 	current := d.turn.Load()
-	if current != nil && !current.ended.Load() && time.Since(current.began) < length {
+	if current != nil && !current.repaid.Load() && time.Since(current.began) < length {
 		return nil
 	}
-	next := &leaseTurn{began: time.Now()}
+	next := &leaseTurn{began: time.Now(), held: held}
 	if !d.turn.CompareAndSwap(current, next) {
 		return nil
 	}

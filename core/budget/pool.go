@@ -6,7 +6,7 @@
 //	Usage  Backlogs count  What happens
 //	4/8    no              Prefetching waits: output behind unread output, retained replays, and leases beyond 32.
 //	       alone           A large backlog that can only refuse messages stops growing.
-//	6/8    no              Messages above SmallBytes wait. A lease turn lasts up to a minute instead of a second.
+//	6/8    no              Stored messages above SmallBytes wait. A lease turn can last a minute, not a second.
 //	7/8    no              All output above 4 KiB per connection waits, and NearShare is true.
 //	       yes             Backlogs shrink, largest first, if together they hold more than 1/8.
 //	8/8    yes             Backlogs may close their subscribers, and large allocations of heavy users wait. After

@@ -127,7 +127,10 @@ func TestSlowViewersAtFullSize(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
 	viewer := slowViewers(2, "mqtt", true).viewer
+	persistent := slowViewers(30, "mqtt", false).viewer
+	persistent.durable = true // such viewers read their own copies from disk
 	for name, c := range map[string]cameras{
+		"persistent":  {memory: 256, topics: 1, images: 20, imageKiB: 2000, viewer: persistent, viewers: 30, recorderQoS: 1},
 		"four_topics": {memory: 1024, topics: 4, images: 70, imageKiB: 1000, viewer: viewer, viewers: 2},
 		"hundred":     slowViewers(100, "mqtt", true),
 		"qos1":        slowViewers(6, "mqtt", false),

@@ -539,6 +539,7 @@ func (r *mixRun) pollTally(a *tally) (complete bool) {
 		}
 	}
 	if a.stream.kind != queueKind || r.queue(a.stream.to.name).Stats.Ready == 0 {
+		a.unexplainedPolls = 0 // earlier polls only saw a new message on its way to the consumer
 		return false
 	}
 	var x adminapi.Explanation

@@ -153,7 +153,7 @@ func (k *consumer) isDefaultPrefetch(n int) bool {
 	case destination.NonDurableSubscription:
 		return n == math.MaxInt16
 	case destination.DurableSubscription:
-		return n == 100 || n == 1000 // the latter with optimizeAcknowledge
+		return n == 100 || n == 1000 // the latter is its optimizeDurableTopicPrefetch
 	}
 	return n == 1000
 }

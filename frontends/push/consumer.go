@@ -178,6 +178,7 @@ func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) (*Consumer, er
 		k.scheduleLocked()
 	})
 	k.grant = k.admit
+	k.memory = batchMemory{socket: c.Socket, inMemory: attachment.InMemory()}
 	if o.Browse {
 		k.cursor = &browseCursor{pageSize: 1}
 	}
@@ -254,7 +255,7 @@ func (k *Consumer) DescribeLocked(s *plugins.Subscription) {
 	messages, bytes := k.sink.CreditLocked()
 	s.AckedAt = k.ackedAt.Load()
 	s.AtLimit = messages <= 0 || bytes <= 0
-	waitsForOwnOutput := k.needsMemory && k.conn.BufferedLocked() > minWatchedBytes
+	waitsForOwnOutput := k.needsMemory && k.conn.behindLocked()
 	s.Stalled = !s.AtLimit && (k.conn.out.free() <= 0 || waitsForOwnOutput)
 	s.NeedsMemory = k.needsMemory && !s.AtLimit && !s.Stalled
 }

@@ -1,11 +1,13 @@
 package push
 
 import (
+	"net"
 	"time"
 	"unsafe"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/frontends"
 )
 
 // Estimates of memory use, including goroutine stacks.
@@ -37,6 +39,9 @@ func (c *Conn) evict() {
 // Many slow consumers that each hold a different large message could exhaust memory. To prevent this, a consumer that
 // cannot get a reservation waits until memory is freed.
 type batchMemory struct {
+	socket   net.Conn
+	inMemory bool // the messages come from a memory queue
+
 	size     int // bytes in the batch so far
 	reserved int // bytes charged to the account
 
@@ -67,7 +72,7 @@ func (m *batchMemory) reserve(account *budget.Account, n int) bool {
 	switch {
 	case size <= m.reserved:
 		return true
-	case m.size == 0 && !account.MaySend(size), m.size > 0 && !account.MayPrefetch(budget.Output, size):
+	case !m.mayGrow(account, size):
 		return false
 	case size <= budget.SmallBytes:
 		return true
@@ -76,6 +81,21 @@ func (m *batchMemory) reserve(account *budget.Account, n int) bool {
 	}
 	m.reserved += size
 	return true
+}
+
+// mayGrow reports whether the batch may have the given size. Once memory is short, only a client that has been sent all
+// earlier output gets another message. Slow clients would otherwise take all memory back as soon as they had freed it.
+func (m *batchMemory) mayGrow(account *budget.Account, size int) bool {
+	if account.MayPrefetch(budget.Output, size) {
+		return true
+	}
+	if _, unsent := frontends.TCPProgress(m.socket); unsent > 0 || m.size > 0 {
+		return false
+	}
+	if m.inMemory {
+		return account.MaySendQueued(size)
+	}
+	return account.MaySend(size)
 }
 
 func (m *batchMemory) refuse(wanted int) {

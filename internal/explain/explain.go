@@ -232,6 +232,10 @@ func (x *explainer) fullConsumers() {
 		case s.Prefetch == 0:
 			x.add("prefetch_limit", advice, command,
 				"The consumer on %v has no prefetch, and is not asking for a message. %s", &s.Receiver, acked)
+		case s.Unacked < s.Prefetch:
+			x.add("prefetch_limit", advice, command,
+				"The consumer on %v has used its credit or its prefetch limit in bytes, such as STOMP's "+
+					"consumer-window-size, with %s unacknowledged. %s", &s.Receiver, messages(int64(s.Unacked)), acked)
 		default:
 			x.add("prefetch_limit", advice, command,
 				"The consumer on %v is at its prefetch limit, with %s unacknowledged and a limit of %d. %s",

@@ -68,6 +68,9 @@ func TestFindings(t *testing.T) {
 			subscribe(q, plugins.Subscription{Stalled: true})
 			q.Shards[0].Subscriptions[0].Volatile = true
 		}},
+		{"prefetch_limit", "limit in bytes", func(q *Queue, _ *Shard) {
+			subscribe(q, plugins.Subscription{AtLimit: true, Prefetch: 1000, Unacked: 2})
+		}},
 		{"memory_wait", "waiting for memory", func(q *Queue, s *Shard) {
 			s.AckedAt = now
 			subscribe(q, plugins.Subscription{NeedsMemory: true})

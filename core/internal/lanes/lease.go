@@ -112,7 +112,7 @@ func (s *SessionLeases) Sorted() []change.Seq { return slices.Sorted(maps.Keys(s
 // Forget drops all leases at once, after the queue has been purged or closed.
 func (s *SessionLeases) Forget() {
 	s.account.Charge(budget.Leased, -len(s.seqs)*leaseBytes)
-	s.gate.Settled()
+	s.gate.Settled(0)
 	clear(s.seqs)
 }
 
@@ -180,7 +180,7 @@ func (t *LeaseTable) leaveSession(l *Lease) {
 		t.InSessions--
 		delete(s.seqs, l.Seq)
 		s.account.Charge(budget.Leased, -leaseBytes)
-		s.gate.Settled()
+		s.gate.Settled(len(s.seqs))
 		l.Session = nil
 	}
 }

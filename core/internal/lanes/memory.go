@@ -136,7 +136,11 @@ func (m *MemoryBuffer) Rejects(cfg *settings.QueueConfig, st *record.QueueState,
 	case cfg.Overflow == settings.OverflowDropOldest:
 		return false
 	case !m.closesOnOverflow(cfg):
-		return m.full(cfg, st, n, size) || m.ShortOfMemory(cfg)
+		if m.ShortOfMemory(cfg) {
+			m.account.CountRefusal()
+			return true
+		}
+		return m.full(cfg, st, n, size)
 	case m.full(cfg, st, n, size):
 		m.close()
 		return true
