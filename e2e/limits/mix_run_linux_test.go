@@ -143,6 +143,7 @@ type tally struct {
 
 	// Only the polling goroutine uses these.
 	polled, unexplainedPolls, idlePolls int
+	inFlight                            int64 // at the latest poll
 	movedAt                             time.Time
 
 	mu          sync.Mutex
@@ -538,8 +539,14 @@ func (r *mixRun) pollTally(a *tally) (complete bool) {
 			r.t.Errorf("%s waits for memory, although deliveries do not fill it", a.name)
 		}
 	}
-	if a.stream.kind != queueKind || r.queue(a.stream.to.name).Stats.Ready == 0 {
-		a.unexplainedPolls = 0 // earlier polls only saw a new message on its way to the consumer
+	if a.stream.kind != queueKind {
+		return false
+	}
+	// A message counts as ready while it is committed, so a consumer that is still prefetching holds nothing up.
+	stats := r.queue(a.stream.to.name).Stats
+	if stats.Ready == 0 || stats.InFlight != a.inFlight {
+		a.inFlight = stats.InFlight
+		a.unexplainedPolls = 0
 		return false
 	}
 	var x adminapi.Explanation
