@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"regexp"
@@ -12,12 +13,27 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // devImage is the Dockerfile's "dev" target in a private Podman store.
 type devImage struct {
 	podman     []string // global flags
 	containers int
+}
+
+// buildStageOutput returns a directory that replaces the Dockerfile's build stage, which needs a base image from a
+// registry. It contains the broker binary under test.
+func buildStageOutput(t *testing.T) string {
+	t.Helper()
+	if os.Getuid() != 0 {
+		tier.Unavailable(t, "containers need root")
+	}
+	stage := t.TempDir()
+	noError(t, os.MkdirAll(stage+"/out/data", 0o755))
+	toolOutput(t, "cp", "/etc/ssl/certs/ca-certificates.crt", "LICENSE", "NOTICE", stage+"/out")
+	toolOutput(t, "cp", os.Getenv(harness.BrokerVariable), stage+"/out/broker")
+	return stage
 }
 
 // buildDevImage needs no image registry: it makes a stand-in for the Debian image from Debian's packages.
@@ -131,11 +147,13 @@ func TestDevImage(t *testing.T) {
 	im := buildDevImage(t)
 
 	t.Run("serves both ports and the console without arguments", func(t *testing.T) {
-		network := harness.NewLAN(t, containerPrefix, 1)
+		network := harness.NewFreeLAN(t, 1)
 		c := im.run(t, nil, "--network=ns:/run/netns/"+network.Names[0], "leasemq-dev")
 		c.awaitLog("not for production", ready)
 		for _, port := range []string{":4566", ":9324", ":9325"} {
-			(client{}).dial(t, network.Address(0)+port)
+			conn, err := net.Dial("tcp", network.Address(0)+port)
+			noError(t, err)
+			_ = conn.Close()
 		}
 		c.sh("aws --endpoint-url http://localhost:9324 sqs create-queue --queue-name q", "localhost:9324/")
 		c.sh("aws sqs list-queues", "localhost:4566/")

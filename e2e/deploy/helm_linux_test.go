@@ -1,22 +1,14 @@
 package deploy
 
 import (
-	"cmp"
 	"crypto/rand"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/base64"
 	"fmt"
-	"os"
 	"os/exec"
-	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/goccy/go-yaml"
-
-	"github.com/leasemq/broker/e2e/harness"
 )
 
 const (
@@ -151,124 +143,6 @@ func parseManifests(t *testing.T, text string) manifests {
 		objects[m.Kind+"/"+m.Metadata.Name] = m
 	}
 	return objects
-}
-
-// configurePod sets up a container as the kubelet would for the pod with the given name.
-func (objects manifests) configurePod(t *testing.T, c *container, pod podSpec, name string) {
-	spec, security := pod.Containers[0], pod.SecurityContext
-	c.user = fmt.Sprint(security.RunAsUser, ":", security.RunAsGroup)
-	c.command, c.ready = append(c.command[:1], spec.Args...), spec.ReadinessProbe.Exec.Command
-	fields := map[string]string{"metadata.name": name, "status.podIP": c.address}
-	for _, v := range spec.Env {
-		for earlier, value := range c.env {
-			v.Value = strings.ReplaceAll(v.Value, "$("+earlier+")", value)
-		}
-		c.env[v.Name] = v.Value + fields[v.ValueFrom["fieldRef"]["fieldPath"]]
-	}
-	objects.mountVolumes(t, c, pod)
-}
-
-// mountVolumes creates or updates the files of a pod's volumes.
-func (objects manifests) mountVolumes(t *testing.T, c *container, pod podSpec) {
-	spec, security := pod.Containers[0], pod.SecurityContext
-	mounts := map[string]string{}
-	for _, m := range spec.VolumeMounts {
-		mounts[m.Name] = c.rootfs + m.MountPath
-	}
-	for _, v := range pod.Volumes {
-		source, mode := objects["ConfigMap/"+v.ConfigMap.Name], 0o644
-		if v.Secret.SecretName != "" {
-			source, mode = objects["Secret/"+v.Secret.SecretName], v.Secret.DefaultMode
-		}
-		for file, content := range source.Data {
-			if v.Secret.Items != nil && !slices.Contains(v.Secret.Items, secretItem{file, file}) {
-				continue
-			}
-			path := filepath.Join(mounts[v.Name], file)
-			putFile(t, path+".new", []byte(content), os.FileMode(mode))
-			noError(t, os.Chown(path+".new", 0, security.FSGroup))
-			noError(t, os.Rename(path+".new", path))
-		}
-	}
-	// A new persistent volume belongs to root and fsGroup. On ext4, it already contains lost+found.
-	volume := cmp.Or(mounts["data"], mounts["backups"])
-	for _, dir := range []string{volume, volume + "/lost+found"} {
-		noError(t, os.MkdirAll(dir, 0o770))
-		noError(t, os.Chown(dir, 0, security.FSGroup))
-		noError(t, os.Chmod(dir, 0o770))
-	}
-}
-
-// addCertificate adds a TLS Secret with the given name, and returns a client configuration that trusts its certificate.
-func (objects manifests) addCertificate(t *testing.T, name string) *tls.Config {
-	dir := t.TempDir()
-	toolOutput(t, os.Getenv(harness.BrokerVariable), "init", dir, "--host", "mq.example.org")
-	read := func(file string) string { return toolOutput(t, "cat", filepath.Join(dir, file)) }
-	objects["Secret/"+name] = manifest{Data: map[string]string{"tls.crt": read("server.pem"), "tls.key": read("server-key.pem")}}
-	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM([]byte(read("ca.pem")))
-	return &tls.Config{RootCAs: roots, ServerName: "mq.example.org"}
-}
-
-func TestHelmChart(t *testing.T) {
-	im := buildImage(t)
-	const pair = "cluster.enabled=true,cluster.database.secretName=db,cluster.database.type="
-	for name, tc := range map[string]struct {
-		values           string
-		replicas         int
-		database, urlKey string
-	}{
-		"standalone":       {values: "auth.existingSecret=", replicas: 1},
-		"cluster":          {values: "cluster.enabled=true,metrics.enabled=true,metrics.serviceMonitor.enabled=true", replicas: 3},
-		"cluster with TLS": {values: "cluster.enabled=true,cluster.antiAffinity=preferred,tls.secretName=certificate", replicas: 3},
-		"MySQL":            {values: pair + "mysql", replicas: 2, database: "mysql", urlKey: "url"},
-		"PostgreSQL":       {values: pair + "postgres,cluster.database.urlKey=uri", replicas: 2, database: "postgres", urlKey: "uri"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			objects := renderChart(t, tc.values)
-			set, secret := objects["StatefulSet/mq-leasemq"], objects["Secret/mq-leasemq"]
-			pod := set.Spec.Template.Spec
-			if set.Spec.Replicas != tc.replicas {
-				t.Fatalf("%d replicas, want %d", set.Spec.Replicas, tc.replicas)
-			}
-			if set.Spec.PodManagementPolicy != "Parallel" || !objects["Service/"+set.Spec.ServiceName].Spec.PublishNotReadyAddresses {
-				t.Fatal("a cluster cannot form unless its pods start in parallel and have DNS names before they are ready")
-			}
-			app := client{ports: map[string]int{}, password: secret.Data["app-password"], secretKey: secret.Data["sqs-secret-key"]}
-			if strings.Contains(tc.values, "tls.secretName") {
-				app.tls = objects.addCertificate(t, "certificate")
-			}
-			for _, port := range pod.Containers[0].Ports {
-				app.ports[port.Name] = port.ContainerPort
-			}
-
-			network := harness.NewLAN(t, containerPrefix, set.Spec.Replicas)
-			if tc.database != "" {
-				objects["Secret/db"] = manifest{Data: map[string]string{tc.urlKey: startDatabase(t, tc.database)}}
-			}
-			var containers []*container
-			var hosts string
-			for i := range set.Spec.Replicas {
-				c, podName := im.newContainer(t, network, i), fmt.Sprint(set.Metadata.Name, "-", i)
-				objects.configurePod(t, c, pod, podName)
-				containers = append(containers, c)
-				hosts += fmt.Sprintf("%s %s.%s.%s.svc.cluster.local\n", c.address, podName, set.Spec.ServiceName, set.Metadata.Namespace)
-			}
-			checkDeployment(t, containers, hosts, app)
-			for _, c := range containers {
-				c.await(pod.Containers[0].StartupProbe.Exec.Command...)
-				c.await(pod.Containers[0].LivenessProbe.Exec.Command...)
-				for _, port := range objects["Service/mq-leasemq"].Spec.Ports {
-					app.dial(t, app.address(c, port.TargetPort))
-				}
-				if app.ports["metrics"] != 0 {
-					if status, _, err := harness.Get(t, "http://"+app.address(c, "metrics")+"/metrics"); status != 200 {
-						t.Errorf("scrape of %s: status %d, %v", c.address, status, err)
-					}
-				}
-			}
-		})
-	}
 }
 
 // The API server adds these fields if they are missing, which Argo CD reports as drift.
@@ -414,52 +288,5 @@ func TestHelmChartRejectsInvalidValues(t *testing.T) {
 		if out, err := exec.CommandContext(t.Context(), "helm", args...).CombinedOutput(); err == nil || !strings.Contains(string(out), want) {
 			t.Errorf("--set %s: got %v, want an error about %q:\n%s", values, err, want, out)
 		}
-	}
-}
-
-// The test runs the chart's backup job against a cluster, and then follows the restore procedure in kubernetes.md.
-func TestHelmBackupAndRestore(t *testing.T) {
-	im, network := buildImage(t), harness.NewLAN(t, containerPrefix, 4)
-	objects := renderChart(t, "cluster.enabled=true,backup.schedule=@daily,backup.existingClaim=backups")
-	hosts := network.Address(1) + " mq-leasemq-admin.shop.svc\n"
-	for i := range 3 {
-		hosts += fmt.Sprintf("%s mq-leasemq-%d.mq-leasemq-headless.shop.svc.cluster.local\n", network.Address(i), i)
-	}
-	newPod := func(i int, pod podSpec) *container {
-		c := im.newContainer(t, network, i)
-		objects.configurePod(t, c, pod, fmt.Sprint("mq-leasemq-", i))
-		putFile(t, c.rootfs+"/etc/hosts", []byte(hosts), 0o644)
-		return c
-	}
-	mustExec := func(c *container, args ...string) string {
-		out, err := c.exec(args...)
-		noError(t, err)
-		return out
-	}
-	pod := objects["StatefulSet/mq-leasemq"].Spec.Template.Spec
-	brokers := []*container{newPod(0, pod), newPod(1, pod), newPod(2, pod)}
-	start := func() {
-		for _, c := range brokers {
-			c.start()
-		}
-		for _, c := range brokers {
-			c.await(c.ready...)
-		}
-	}
-	start()
-	brokers[0].await("broker", "pub", "orders", "saved")
-	job := newPod(3, objects["CronJob/mq-leasemq-backup"].Spec.JobTemplate.Spec.Template.Spec)
-	mustExec(job, job.command...)
-	brokers[0].await("broker", "queue", "purge", "orders", "--yes")
-	for _, c := range brokers {
-		c.process.Stop()
-	}
-
-	toolOutput(t, "cp", "-a", job.rootfs+"/backups", brokers[0].rootfs)
-	mustExec(brokers[0], "broker", "restore", "/backups/shard-0.tar", "--data", "/data", "--node", "mq-leasemq-0", "--yes")
-	brokers[1], brokers[2] = newPod(1, pod), newPod(2, pod)
-	start()
-	if out := mustExec(brokers[2], "broker", "receive", "orders", "--count", "1"); !strings.Contains(out, "saved") {
-		t.Errorf("received %q from the restored cluster, want the message in the backup", out)
 	}
 }

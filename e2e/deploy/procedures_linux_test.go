@@ -11,70 +11,43 @@ import (
 	"regexp"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/aws/aws-sdk-go-v2/service/sqs"
-
-	"github.com/leasemq/broker/e2e/harness"
 )
 
-// deployment has the procedures that differ between the ways to run a cluster. Each one tells the drill which
-// credentials it has changed.
-type deployment interface {
-	// install generates new secrets for a new site, and starts it, from a backup if the path is not empty.
-	install(backup string)
-	backUp() (path string)
-	changeFiles()
-	replaceNode(i int)
-	regainAdminPassword()
-	rotations
+// A procedure is a task from a guide. It tells the drill which credentials it has changed.
+type procedure struct {
+	name string
+	run  func()
 }
 
-// rotations has the procedures of a deployment that replace a secret.
-type rotations interface {
-	rotatePassword()
-	rotateKey()
-	renewCertificate()
-	rotateClusterSecret()
+func newDrill(t *testing.T) *drill {
+	return &drill{site: site{t: t}, owner: t, granted: map[string]attempt{}}
 }
 
-// TestDocumentedProcedures runs the commands of the guides against a cluster that serves an application. After each
-// procedure, the current credentials must work, all earlier ones must fail, and no acknowledged message may be missing.
-func TestDocumentedProcedures(t *testing.T) {
-	for name, deploy := range map[string]func(*drill) deployment{"init": newGeneratedCluster, "chart": newChartCluster} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			d := &drill{site: site{t: t}, network: harness.NewFreeLAN(t, 4), granted: map[string]attempt{}}
-			cluster := deploy(d)
-			cluster.install("")
+// perform runs procedures on an installation that serves an application, each as a subtest. After each, the current
+// credentials must work, all earlier ones must fail, no acknowledged message may be missing, and check must pass.
+func (d *drill) perform(check func(), procedures ...procedure) {
+	check()
+	d.checkAccess()
+	d.app.provision(d.t)
+	d.app.start(d.owner)
+	for _, p := range procedures {
+		passed := d.owner.Run(p.name, func(t *testing.T) {
+			d.t = t
+			d.app.awaitProgress(t) // so that the procedure begins with a backlog
+			p.run()
 			d.checkAccess()
-			d.app.provision(t)
-			d.app.start(t)
-			for _, procedure := range []struct {
-				name string
-				run  func()
-			}{
-				{"add a user", d.addUser},
-				{"restrict a user", d.restrictUser},
-				{"revoke a user", d.revokeUser},
-				{"change permissions in the files", cluster.changeFiles},
-				{"rotate a password", cluster.rotatePassword},
-				{"rotate a key", cluster.rotateKey},
-				{"renew the certificate", func() { d.expectChange(d.certificates, cluster.renewCertificate) }},
-				{"rotate the cluster secret", func() { d.expectChange(d.clusterSecrets, cluster.rotateClusterSecret) }},
-				{"replace every node", func() { d.replaceNodes(cluster) }},
-				{"restore into a new installation", func() { d.restore(cluster) }},
-				{"regain the admin password", cluster.regainAdminPassword},
-			} {
-				d.app.awaitProgress(t) // so that the procedure begins with a backlog
-				t.Log(time.Now().Format(time.TimeOnly), procedure.name)
-				procedure.run()
-				d.checkAccess()
-				d.app.verify(t)
-				d.awaitHealthy()
-			}
+			d.app.verify(t)
+			check()
 		})
+		d.t = d.owner
+		if !passed {
+			d.t.FailNow()
+		}
 	}
+	d.app.stop()
+	d.t.Logf("%d messages arrived, and none is missing", len(d.app.received))
 }
 
 // attempt uses a credential or a permission on one broker.
@@ -88,7 +61,7 @@ type revocation struct {
 // drill is a site, its application, and the access that the site must grant and refuse.
 type drill struct {
 	site
-	network *harness.LAN
+	owner   *testing.T // owns what outlives a procedure
 	app     traffic
 	granted map[string]attempt
 	revoked []revocation
@@ -135,13 +108,13 @@ func (d *drill) checkAccess() {
 	}
 }
 
-// useBrokers points the clients at the first n nodes, whose certificate is from the CA in leasemq/ca.pem.
-func (d *drill) useBrokers(n int) {
+// useBrokers points the clients at the given hosts, whose certificate is from the CA in leasemq/ca.pem.
+func (d *drill) useBrokers(hosts ...string) {
 	config := &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "mq.example.org"}
 	config.RootCAs.AppendCertsFromPEM([]byte(d.sh("cat leasemq/ca.pem")))
 	d.app.brokers = nil
-	for _, c := range d.nodes[:n] {
-		d.app.brokers = append(d.app.brokers, endpoint{c.address, config})
+	for _, host := range hosts {
+		d.app.brokers = append(d.app.brokers, endpoint{host: host, tls: config})
 	}
 }
 
@@ -252,21 +225,12 @@ func (d *drill) clusterSecrets() []string {
 	return regexp.MustCompile("secret [0-9a-f]{8}").FindAllString(d.awaitHealthy(), -1)
 }
 
-func (d *drill) replaceNodes(cluster deployment) {
-	for i := range d.nodes {
-		cluster.replaceNode(i)
-		d.awaitHealthy()
-	}
-}
-
-func (d *drill) restore(cluster deployment) {
+// restore takes a backup under traffic and restores it. Only the messages that were sent after the backup may be missing.
+func (d *drill) restore(backUp, restore func()) {
 	saved := d.app.awaitProgress(d.t)
-	backup := cluster.backUp()
+	backUp()
 	d.app.stop()
 	d.app.acknowledged = saved
-	for _, c := range d.nodes {
-		c.process.Kill()
-	}
-	cluster.install(backup)
-	d.app.start(d.t)
+	restore()
+	d.app.start(d.owner)
 }

@@ -1,8 +1,8 @@
 package deploy
 
 import (
-	"bufio"
 	"bytes"
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -23,8 +23,9 @@ func documented(t *testing.T, page, heading, language string) []string {
 	_, section, _ := strings.Cut(string(text), "# "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n##")
 	var blocks []string
-	for _, match := range regexp.MustCompile("(?s)```"+language+"\n(.*?) *```").FindAllStringSubmatch(section, -1) {
-		blocks = append(blocks, match[1])
+	for _, match := range regexp.MustCompile("(?s)(\n *)```"+language+"(\n.*?) *```").FindAllStringSubmatch(section, -1) {
+		unindented := strings.ReplaceAll(match[2], match[1], "\n")
+		blocks = append(blocks, unindented[1:])
 	}
 	if blocks == nil {
 		t.Fatalf("docs/%s has no %s block under %q", page, language, heading)
@@ -39,45 +40,32 @@ func inline(t *testing.T, page, command string) string {
 	return command
 }
 
-// shellPrelude defines two functions. "emulated" sends a command line to the test, and runs the shell code that it gets
-// back. "confirmed" stands for an operator who answers the question of "definitions apply"; any other question fails.
+// shellPrelude defines "confirmed", which stands for an operator who answers the question of "definitions apply". Any
+// other question fails.
 const shellPrelude = `set -eo pipefail
-emulated() { { printf '%s\0' "$@"; echo; } >&3; local code; IFS= read -r -d '' code <&4; eval "$code"; }
 confirmed() { if [[ "$*" = *"definitions apply"* ]]; then "$@" --yes; else "$@"; fi; }
 `
 
-// site is a cluster, and the shell of its operator.
+// scriptTimeout ends a procedure that hangs. The longest one restarts every broker three times.
+const scriptTimeout = 10 * time.Minute
+
+// site is the shell of an operator.
 type site struct {
 	t       *testing.T
-	dir     string       // the shell's working directory
-	nodes   []*container // the first two are brokers
-	profile string       // shell code that runs before every script
-	emulate func(args []string) (code string)
+	dir     string // the shell's working directory
+	profile string // shell code that runs before every script
 }
 
-// try runs a script, and returns its standard output.
+// try runs a script, and returns its standard output. It also works during a test's cleanup.
 func (s *site) try(script string) (string, error) {
-	requests, requestWriter, err := os.Pipe()
-	noError(s.t, err)
-	defer requests.Close()
-	replyReader, replies, err := os.Pipe()
-	noError(s.t, err)
-	defer replies.Close()
-
+	ctx, cancel := context.WithTimeout(context.Background(), scriptTimeout)
+	defer cancel()
 	var stdout, stderr bytes.Buffer
-	cmd := exec.CommandContext(s.t.Context(), "bash", "-c", shellPrelude+s.profile+"\n"+script)
+	cmd := exec.CommandContext(ctx, "bash", "-c", shellPrelude+s.profile+"\n"+script)
 	cmd.Dir = s.dir
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	cmd.ExtraFiles = []*os.File{requestWriter, replyReader}
-	noError(s.t, cmd.Start())
-	noError(s.t, requestWriter.Close())
-	noError(s.t, replyReader.Close())
-	for lines := bufio.NewScanner(requests); lines.Scan(); {
-		args := strings.Split(strings.TrimSuffix(lines.Text(), "\x00"), "\x00")
-		_, err = replies.WriteString(s.emulate(args) + "\x00")
-		noError(s.t, err)
-	}
-	if err := cmd.Wait(); err != nil {
+	cmd.WaitDelay = 10 * time.Second
+	if err := cmd.Run(); err != nil {
 		return "", fmt.Errorf("%s\n%w\n%s%s", script, err, &stdout, &stderr)
 	}
 	return strings.TrimSpace(stdout.String()), nil
@@ -98,34 +86,20 @@ func (s *site) follow(page, heading string, replacements ...string) string {
 	return s.sh(strings.NewReplacer(replacements...).Replace(script))
 }
 
-func (s *site) start() {
-	for _, c := range s.nodes {
-		c.start()
-	}
-}
-
-func (s *site) stop() {
-	for _, c := range s.nodes {
-		c.process.Stop()
-	}
-}
-
-func (s *site) awaitReady() {
+// await repeats a script until it succeeds, and returns its output.
+func (s *site) await(script string) (out string) {
 	s.t.Helper()
-	for _, c := range s.nodes {
-		c.await(c.ready...)
-	}
+	eventually(s.t, func() (err error) {
+		out, err = s.try(script)
+		return err
+	})
+	return out
 }
 
 // awaitHealthy waits until "broker cluster status" succeeds, and returns its output.
-func (s *site) awaitHealthy() (status string) {
+func (s *site) awaitHealthy() string {
 	s.t.Helper()
-	s.awaitReady()
-	eventually(s.t, func() (err error) {
-		status, err = s.try("broker cluster status")
-		return err
-	})
-	return status
+	return s.await("broker cluster status")
 }
 
 // eventually repeats f until it succeeds.
@@ -150,4 +124,21 @@ func shellQuote(words ...string) string {
 		code.WriteString(" '" + strings.ReplaceAll(word, "'", `'\''`) + "'")
 	}
 	return code.String()
+}
+
+// guideSetting returns an environment variable that "make guides" sets, and skips the test without it.
+func guideSetting(t *testing.T, name string) string {
+	t.Helper()
+	value := os.Getenv(name)
+	if value == "" {
+		t.Skipf(`this test needs %s; run "make guides"`, name)
+	}
+	return value
+}
+
+// newClone returns a copy of the repository's files, in which the commands of a guide can run.
+func newClone(t *testing.T) string {
+	dir := t.TempDir()
+	toolOutput(t, "bash", "-c", `set -o pipefail; git ls-files -z | tar -c --null -T - | tar -x -C "$0"`, dir)
+	return dir
 }
