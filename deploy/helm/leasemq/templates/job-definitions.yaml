@@ -12,7 +12,7 @@ metadata:
     {{- include "leasemq.labels" . | nindent 4 }}
   annotations:
     # Argo CD runs a post-upgrade hook after every sync. A failed job stays, so that its log can be read.
-    helm.sh/hook: post-upgrade,post-rollback
+    helm.sh/hook: post-install,post-upgrade,post-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
 spec:
