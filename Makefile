@@ -10,6 +10,10 @@ GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.11.0
 # Paths that gofumpt checks.
 SOURCES     := $(wildcard *.go) $(wildcard cluster cmd configs core docs e2e frontends internal plugins storage)
 BENCH_TIME  ?= 10s
+# "make guides" stops a node, so it takes these only from the command line, never from the environment.
+ENGINE      :=
+CLUSTER     :=
+NODES       :=
 
 # Every target uses the release flags (static, trimmed paths), so dependencies are compiled once. Only the
 # race detector needs cgo; the pebblegozstd tag keeps Pebble on its pure Go compressor in that build.
@@ -148,3 +152,7 @@ conformance: deps build ## test with third-party clients and suites, and compare
 	.ci/bridge
 	.ci/32-bit
 	.ci/deploy
+
+.PHONY: guides
+guides: ## run the Docker and Kubernetes guides on the engine ENGINE and the cluster CLUSTER (add go test flags with ARGS)
+	@.ci/guides '$(ENGINE)' '$(CLUSTER)' '$(NODES)' $(ARGS)

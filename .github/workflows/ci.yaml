@@ -59,6 +59,24 @@ jobs:
           init-shell: none
       - run: make ${{ matrix.target }}
 
+  guides:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || startsWith(github.ref, 'refs/tags/v')
+    runs-on: ubuntu-24.04 # has Docker, Helm and kubectl
+    timeout-minutes: 90
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
+        with:
+          go-version-file: go.mod
+          cache: false
+      - run: go install sigs.k8s.io/kind@v0.30.0
+      - run: .ci/kind create
+      - run: make guides ENGINE=unix:///var/run/docker.sock CLUSTER=kind-leasemq
+
   vulncheck:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || startsWith(github.ref, 'refs/tags/v')
     runs-on: ubuntu-24.04
@@ -78,7 +96,7 @@ jobs:
   # This job runs third-party build tools, so it has no write access.
   build:
     if: github.event_name == 'push' && startsWith(github.ref, 'refs/tags/v')
-    needs: [test, long, vulncheck]
+    needs: [test, long, guides, vulncheck]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     permissions:

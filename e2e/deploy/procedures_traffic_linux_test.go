@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -29,8 +30,15 @@ type accessKey struct{ id, secret string }
 
 // endpoint reaches the TLS listeners of one broker. Its connections close when their context ends.
 type endpoint struct {
-	host string
-	tls  *tls.Config
+	host      string
+	tls       *tls.Config
+	adminHost string // set if the admin API has another address
+}
+
+// admin returns the endpoint of the admin API.
+func (e endpoint) admin() endpoint {
+	e.host = cmp.Or(e.adminHost, e.host)
+	return e
 }
 
 func (e endpoint) dial(ctx context.Context, port string) (net.Conn, error) {
