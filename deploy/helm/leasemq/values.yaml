@@ -44,12 +44,13 @@ auth:
     - "topic readwrite $exchange/#"
     - "topic write $temp/#"
     - "topic read $SYS/broker/#"
-  # In a cluster, run a job after each upgrade and rollback that applies changed users, keys, permissions, quotas and
-  # policies. Without it, run "broker definitions apply" in a pod.
+  # In a cluster, run a job after each installation, upgrade and rollback that applies changed users, keys, permissions,
+  # quotas and policies. Helm waits for the job. Without it, run "broker definitions apply" in a pod.
   applyOnUpgrade: true
 
 tls:
   # A Secret of type kubernetes.io/tls. If it is set, clients can connect only with TLS, on each listener's tlsPort.
+  # For the chart's jobs and "helm test", the certificate must cover the admin Service: NAME-admin.NAMESPACE.svc.
   secretName: ""
 
 # The ports of the containers and of the Services. A name selects the broker's settings: for example, "mqtt-ws"
@@ -98,7 +99,7 @@ networkPolicy:
   enabled: true
   # Who may reach the protocol listeners. Empty allows everyone, including load balancers.
   clientsFrom: []
-  # Who may reach the admin API, apart from the chart's jobs and kubectl. The default is the pods of this namespace.
+  # Who may reach the admin API, apart from the chart's jobs, its test and kubectl. The default is this namespace's pods.
   adminFrom: [{ podSelector: {} }]
   # Who may reach the metrics port. The default is the pods of all namespaces.
   metricsFrom: [{ namespaceSelector: {} }]

@@ -35,11 +35,11 @@ leasemq-shard: {{ quote .shard }}
 {{- end }}
 {{- end -}}
 
-{{/* A label selector that matches the pods of one shard, and no others. */}}
+{{/* A label selector that matches the pods of one shard, and not those of shards that are added later. */}}
 {{- define "leasemq.shardSelector" -}}
 matchLabels:
   {{- include "leasemq.shardLabels" . | nindent 2 }}
-{{- if and (eq .shard 0) (gt (int .Values.shards) 1) }}
+{{- if eq .shard 0 }}
 matchExpressions:
   - { key: leasemq-shard, operator: DoesNotExist }
 {{- end }}
@@ -111,6 +111,28 @@ spec:
     {{- range $listener, $port := $ports }}
     - { name: {{ $listener }}, port: {{ $port }}, targetPort: {{ $listener }}{{ with dig "nodePorts" $listener 0 $spec }}, nodePort: {{ . }}{{ end }} }
     {{- end }}
+{{- end -}}
+
+{{/*
+The action of a probe. The argument is a list: the root context, and "livez" or "readyz". The kubelet can send neither a
+client certificate nor a PROXY header. If the admin listener may require one, the probe runs "broker health" in the pod,
+which costs more CPU.
+*/}}
+{{- define "leasemq.probe" -}}
+{{- $values := (index . 0).Values }}
+{{- $check := index . 1 }}
+{{- $tls := not (empty $values.tls.secretName) }}
+{{- $listener := get ($values.config.listeners | default dict) (ternary "admin_tls" "admin" $tls) }}
+{{- /* Search the text, because a setting can be nested or have a dotted key. */}}
+{{- $exec := list $listener (omit $values.config "listeners") | toJson | regexMatch "client_ca_file|trusted_proxies" }}
+{{- range $values.extraEnv }}
+{{- $exec = or $exec (regexMatch "^BROKER_(CONFIG|LISTENERS|TLS_CLIENT_CA_FILE)" .name) }}
+{{- end }}
+{{- if $exec -}}
+exec: { command: [broker, health{{ if eq $check "livez" }}, --live{{ end }}] }
+{{- else -}}
+httpGet: { path: /{{ $check }}, port: admin, scheme: {{ ternary "HTTPS" "HTTP" $tls }} }
+{{- end }}
 {{- end -}}
 
 {{/* The "affinity" value, plus the rule that separates the brokers of one shard. */}}

@@ -1,4 +1,4 @@
-{{/* The brokers and the definitions job share these parts of a pod, so that they read the same configuration. */}}
+{{/* The brokers, the definitions job and the test share these parts of a pod, so that they read the same files. */}}
 
 {{/* The broker's settings that are not in broker.yaml. It takes the context of one shard. */}}
 {{- define "leasemq.env" -}}

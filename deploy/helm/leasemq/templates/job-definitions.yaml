@@ -3,6 +3,7 @@
 {{- $scheme := ternary "http" "https" (empty .Values.tls.secretName) }}
 {{- $port := (include "leasemq.clientPorts" . | fromYaml).admin | int }}
 # Files only seed a new cluster. This job applies later changes to users, keys, permissions, quotas and policies.
+# It also runs after an installation, because existing volumes hold the definitions of an earlier one.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -11,12 +12,12 @@ metadata:
   labels:
     {{- include "leasemq.labels" . | nindent 4 }}
   annotations:
-    # Argo CD runs a post-upgrade hook after every sync. A failed job stays, so that its log can be read.
+    # Argo CD runs this hook after every sync. A failed job stays, so that its log can be read.
     helm.sh/hook: post-install,post-upgrade,post-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
 spec:
-  # Without "helm --wait", the brokers may still be restarting, so the job retries for about five minutes.
+  # Without "helm --wait", the brokers may still be starting, so the job retries for about five minutes.
   backoffLimit: 5
   activeDeadlineSeconds: 900
   # Exit code 6 means that the change needs an operator's confirmation.

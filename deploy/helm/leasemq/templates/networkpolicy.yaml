@@ -13,16 +13,14 @@ spec:
       {{- include "leasemq.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    # The admin API: the chart's jobs, and the peers in networkPolicy.adminFrom.
+    # The admin API: the chart's jobs and test, and the peers in networkPolicy.adminFrom.
     - from:
+        {{- range list "backup" "definitions" "test" }}
         - podSelector:
             matchLabels:
-              app.kubernetes.io/name: leasemq-backup
-              app.kubernetes.io/instance: {{ .Release.Name | quote }}
-        - podSelector:
-            matchLabels:
-              app.kubernetes.io/name: leasemq-definitions
-              app.kubernetes.io/instance: {{ .Release.Name | quote }}
+              app.kubernetes.io/name: leasemq-{{ . }}
+              app.kubernetes.io/instance: {{ $.Release.Name | quote }}
+        {{- end }}
         {{- range .Values.networkPolicy.adminFrom }}
         - {{ toJson . }}
         {{- end }}

@@ -94,20 +94,19 @@ spec:
             {{- if .Values.metrics.enabled }}
             - { name: metrics, containerPort: {{ .Values.metrics.port }} }
             {{- end }}
-          # The probes run inside the pod, so they work even if every public listener requires a client certificate.
           # The startup probe allows 30 minutes for opening a large store.
           startupProbe:
-            exec: { command: [broker, health, --live] }
+            {{- include "leasemq.probe" (list . "livez") | nindent 12 }}
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 900
           livenessProbe:
-            exec: { command: [broker, health, --live] }
+            {{- include "leasemq.probe" (list . "livez") | nindent 12 }}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            exec: { command: [broker, health] }
+            {{- include "leasemq.probe" (list . "readyz") | nindent 12 }}
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 2
