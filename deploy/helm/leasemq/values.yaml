@@ -1,4 +1,7 @@
 # docs/deploy/kubernetes.md in the LeaseMQ repository shows how to install and operate the chart.
+#
+# A parent chart can list this one as a dependency, with "condition: leasemq.enabled" or tags, and under several aliases.
+# The resources of an alias are named RELEASE-ALIAS. Global values have no effect.
 
 # Replaces the name of the StatefulSet and the Service, from which all other names are derived.
 fullnameOverride: ""

@@ -1,6 +1,13 @@
 {{/* The base name of all resources. It leaves room for the suffixes that Kubernetes adds to a StatefulSet's name. */}}
 {{- define "leasemq.name" -}}
 {{- $default := ternary .Release.Name (printf "%s-leasemq" .Release.Name) (contains "leasemq" .Release.Name) -}}
+{{- if ne .Chart.Name "leasemq" -}}
+{{- /* The chart is a dependency with an alias. The jobs keep only 45 characters, which must include the alias. */ -}}
+{{- $default = printf "%s-%s" .Release.Name .Chart.Name | lower | replace "_" "-" -}}
+{{- if and (gt (len $default) 45) (not .Values.fullnameOverride) -}}
+{{- fail (printf "the name %q is longer than 45 characters: set %s.fullnameOverride" $default .Chart.Name) -}}
+{{- end -}}
+{{- end -}}
 {{- .Values.fullnameOverride | default $default | trunc 52 | trimSuffix "-" -}}
 {{- end -}}
 
@@ -14,8 +21,13 @@
 {{- .Values.serviceAccount.name | default (ternary (include "leasemq.name" .) "default" .Values.serviceAccount.create) -}}
 {{- end -}}
 
+{{/* The brokers' name label. It includes the chart's alias, if any, because aliases share the release's name. */}}
+{{- define "leasemq.appName" -}}
+{{- ternary "leasemq" (print .Chart.Name "-leasemq") (eq .Chart.Name "leasemq") -}}
+{{- end -}}
+
 {{- define "leasemq.selector" -}}
-app.kubernetes.io/name: leasemq
+app.kubernetes.io/name: {{ include "leasemq.appName" . }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 

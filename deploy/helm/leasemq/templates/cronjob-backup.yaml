@@ -20,7 +20,7 @@ spec:
         metadata:
           # These labels differ from the brokers', so that the Services do not select this pod.
           labels:
-            app.kubernetes.io/name: leasemq-backup
+            app.kubernetes.io/name: {{ include "leasemq.appName" . }}-backup
             app.kubernetes.io/instance: {{ .Release.Name | quote }}
         spec:
           restartPolicy: Never

@@ -29,7 +29,7 @@ spec:
     metadata:
       # These labels differ from the brokers', so that the Services and the disruption budgets do not select this pod.
       labels:
-        {{- $labels := dict "app.kubernetes.io/name" "leasemq-definitions" "app.kubernetes.io/instance" .Release.Name }}
+        {{- $labels := dict "app.kubernetes.io/name" (print (include "leasemq.appName" .) "-definitions") "app.kubernetes.io/instance" .Release.Name }}
         {{- merge $labels .Values.podLabels | toYaml | nindent 8 }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:

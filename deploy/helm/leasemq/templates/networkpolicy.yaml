@@ -18,7 +18,7 @@ spec:
         {{- range list "backup" "definitions" "test" }}
         - podSelector:
             matchLabels:
-              app.kubernetes.io/name: leasemq-{{ . }}
+              app.kubernetes.io/name: {{ include "leasemq.appName" $ }}-{{ . }}
               app.kubernetes.io/instance: {{ $.Release.Name | quote }}
         {{- end }}
         {{- range .Values.networkPolicy.adminFrom }}

@@ -16,7 +16,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   # These labels differ from the brokers', so that the Services and the disruption budgets do not select this pod.
   labels:
-    {{- $labels := dict "app.kubernetes.io/name" "leasemq-test" "app.kubernetes.io/instance" .Release.Name }}
+    {{- $labels := dict "app.kubernetes.io/name" (print (include "leasemq.appName" .) "-test") "app.kubernetes.io/instance" .Release.Name }}
     {{- merge $labels .Values.podLabels | toYaml | nindent 4 }}
   annotations:
     helm.sh/hook: test
