@@ -1,10 +1,9 @@
 package deploy
 
 import (
-	"crypto/rand"
-	"encoding/base64"
 	"fmt"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 
@@ -21,10 +20,9 @@ const (
 type manifest struct {
 	Kind     string
 	Metadata struct {
-		Name, Namespace string
-		Annotations     map[string]string
+		Name                string
+		Labels, Annotations map[string]string
 	}
-	Data map[string]string
 	Spec struct {
 		Ports []struct {
 			Name       string
@@ -46,7 +44,7 @@ type manifest struct {
 		PodManagementPolicy string `yaml:"podManagementPolicy"`
 		Selector            labelSelector
 		Template            struct {
-			Metadata struct{ Labels, Annotations map[string]string }
+			Metadata struct{ Labels map[string]string }
 			Spec     podSpec
 		}
 
@@ -54,20 +52,10 @@ type manifest struct {
 			APIVersion string `yaml:"apiVersion"`
 			Kind       string
 		} `yaml:"volumeClaimTemplates"`
-
-		BackoffLimit int `yaml:"backoffLimit"`
-		JobTemplate  struct {
-			Spec struct{ Template struct{ Spec podSpec } }
-		} `yaml:"jobTemplate"`
 	}
 }
 
 type podSpec struct {
-	SecurityContext struct {
-		RunAsUser  int `yaml:"runAsUser"`
-		RunAsGroup int `yaml:"runAsGroup"`
-		FSGroup    int `yaml:"fsGroup"`
-	} `yaml:"securityContext"`
 	Affinity struct {
 		PodAntiAffinity struct {
 			Required []struct {
@@ -76,56 +64,19 @@ type podSpec struct {
 		} `yaml:"podAntiAffinity"`
 	}
 	Containers []struct {
-		Args []string
-		Env  []struct {
-			Name, Value string
-			ValueFrom   map[string]map[string]string `yaml:"valueFrom"`
-		}
-		Ports []struct {
-			Name          string
-			ContainerPort int `yaml:"containerPort"`
-		}
-		StartupProbe   execProbe `yaml:"startupProbe"`
-		LivenessProbe  execProbe `yaml:"livenessProbe"`
-		ReadinessProbe execProbe `yaml:"readinessProbe"`
-		VolumeMounts   []struct {
-			Name      string
-			MountPath string `yaml:"mountPath"`
-		} `yaml:"volumeMounts"`
-	}
-	Volumes []struct {
-		Name      string
-		ConfigMap struct{ Name string } `yaml:"configMap"`
-		Secret    struct {
-			SecretName  string `yaml:"secretName"`
-			DefaultMode int    `yaml:"defaultMode"`
-			Items       []secretItem
-		}
+		Ports []struct{ Name string }
 	}
 }
 
-type secretItem struct{ Key, Path string }
-
-type execProbe struct{ Exec struct{ Command []string } }
-
-// manifests maps "KIND/NAME" to an object. The data of a Secret is already decoded.
+// manifests maps "KIND/NAME" to an object.
 type manifests map[string]manifest
 
-// renderChart lints the chart and renders the release "mq" with the given values. It adds the Secret, unless the
-// chart generates it.
+// renderChart lints the chart and renders the release "mq" with the given values.
 func renderChart(t *testing.T, values string) manifests {
 	t.Helper()
 	toolOutput(t, "helm", "lint", "--strict", chartDir, "--set", chartValues, "--set", values)
 	text := toolOutput(t, "helm", "template", "mq", chartDir, kubeVersion, "--namespace", "shop", "--set", chartValues, "--set", values)
-	objects := parseManifests(t, text)
-	if _, generated := objects["Secret/mq-leasemq"]; !generated {
-		secret := manifest{Data: map[string]string{}}
-		for _, key := range []string{"admin-password", "admin-token", "app-password", "sqs-secret-key", "cluster-secret"} {
-			secret.Data[key] = rand.Text()
-		}
-		objects["Secret/mq-leasemq"] = secret
-	}
-	return objects
+	return parseManifests(t, text)
 }
 
 func parseManifests(t *testing.T, text string) manifests {
@@ -133,16 +84,119 @@ func parseManifests(t *testing.T, text string) manifests {
 	for document := range strings.SplitSeq(text, "\n---\n") {
 		var m manifest
 		noError(t, yaml.Unmarshal([]byte(document), &m))
-		if m.Kind == "Secret" {
-			for key, value := range m.Data {
-				decoded, err := base64.StdEncoding.DecodeString(value)
-				noError(t, err)
-				m.Data[key] = string(decoded)
-			}
+		key := m.Kind + "/" + m.Metadata.Name
+		if _, exists := objects[key]; exists {
+			t.Errorf("%s is rendered twice", key)
 		}
-		objects[m.Kind+"/"+m.Metadata.Name] = m
+		objects[key] = m
 	}
 	return objects
+}
+
+// renderField renders one template, and returns the value at a YAML path in the format of fmt.Sprint.
+func renderField(t *testing.T, template, values, field string) string {
+	t.Helper()
+	text := toolOutput(t, "helm", "template", "mq", chartDir, kubeVersion, "--namespace", "shop",
+		"--set", chartValues, "--set", values, "--show-only", "templates/"+template+".yaml")
+	path, err := yaml.PathString(field)
+	noError(t, err)
+	var value any
+	if err := path.Read(strings.NewReader(strings.TrimPrefix(text, "---\n")), &value); err != nil {
+		t.Errorf("--set %s: read %s of %s: %v", values, field, template, err)
+	}
+	return fmt.Sprint(value)
+}
+
+// admits reports whether a NetworkPolicy lets a pod with the given labels reach the admin API.
+func (m manifest) admits(labels map[string]string) bool {
+	for _, peer := range m.Spec.Ingress[0].From {
+		if peer.PodSelector.matches(labels) {
+			return true
+		}
+	}
+	return false
+}
+
+func TestHelmChartRendersEachTopology(t *testing.T) {
+	const database = "cluster.enabled=true,cluster.database.secretName=db,cluster.database.type="
+	for _, c := range []struct {
+		name, values string
+		replicas     int
+	}{
+		{"standalone", "auth.existingSecret=", 1},
+		{"cluster", "cluster.enabled=true,metrics.enabled=true,metrics.serviceMonitor.enabled=true", 3},
+		{"TLS", "cluster.enabled=true,cluster.antiAffinity=preferred,tls.secretName=certificate", 3},
+		{"MySQL", database + "mysql", 2},
+		{"PostgreSQL", database + "postgres,cluster.database.urlKey=uri", 2},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			objects := renderChart(t, c.values)
+			set := objects["StatefulSet/mq-leasemq"].Spec
+			if set.Replicas != c.replicas {
+				t.Fatalf("%d replicas, want %d", set.Replicas, c.replicas)
+			}
+			if set.PodManagementPolicy != "Parallel" || !objects["Service/"+set.ServiceName].Spec.PublishNotReadyAddresses {
+				t.Error("a cluster cannot form unless its pods start in parallel and have DNS names before they are ready")
+			}
+			for _, service := range []string{"Service/mq-leasemq", "Service/mq-leasemq-admin"} {
+				for _, port := range objects[service].Spec.Ports {
+					if !slices.Contains(set.Template.Spec.Containers[0].Ports, struct{ Name string }{port.TargetPort}) {
+						t.Errorf("%s targets the port %q, which the broker lacks", service, port.TargetPort)
+					}
+				}
+			}
+		})
+	}
+}
+
+func TestHelmChartProbesOverHTTPIfTheKubeletCanConnect(t *testing.T) {
+	const tls = "tls.secretName=certificate,"
+	for _, c := range []struct{ values, scheme string }{ // An empty scheme means an exec probe.
+		{"cluster.enabled=true", "HTTP"},
+		{tls + "extraEnv[0].name=TZ", "HTTPS"},
+		{tls + "config.listeners.mqtt_tls.client_ca_file=ca", "HTTPS"},
+		{tls + "config.tls.client_ca_file=ca", ""},
+		{tls + `config.tls\.client_ca_file=ca`, ""},
+		{tls + "config.listeners.admin_tls.client_ca_file=ca", ""},
+		{tls + "config.listeners.admin_tls.trusted_proxies={10.0.0.0/8}", ""},
+		{tls + "extraEnv[0].name=BROKER_TLS_CLIENT_CA_FILE", ""},
+		{"config.listeners.admin.trusted_proxies={10.0.0.0/8}", ""},
+		{"extraEnv[0].name=BROKER_LISTENERS", ""},
+	} {
+		live, ready := "command:[broker health --live]", "command:[broker health]"
+		if c.scheme != "" {
+			live = "[path:/livez port:admin scheme:" + c.scheme + "]"
+			ready = "[path:/readyz port:admin scheme:" + c.scheme + "]"
+		}
+		for probe, want := range map[string]string{"startupProbe": live, "livenessProbe": live, "readinessProbe": ready} {
+			got := renderField(t, "statefulset", c.values, "$.spec.template.spec.containers[0]."+probe)
+			if !strings.Contains(got, want) {
+				t.Errorf("--set %s: %s is %s, want %s", c.values, probe, got, want)
+			}
+		}
+	}
+}
+
+// Existing volumes hold the passwords of an earlier installation.
+func TestHelmDefinitionsJobAlsoRunsAfterAnInstallation(t *testing.T) {
+	job := renderChart(t, "cluster.enabled=true")["Job/mq-leasemq-definitions"]
+	if got, want := job.Metadata.Annotations["helm.sh/hook"], "post-install,post-upgrade,post-rollback"; got != want {
+		t.Errorf("the hooks are %q, want %q", got, want)
+	}
+}
+
+func TestHelmTestPodReachesTheBrokersButIsNotOne(t *testing.T) {
+	objects := renderChart(t, "networkPolicy.adminFrom=null")
+	pod := objects["Pod/mq-leasemq-test"].Metadata
+	if pod.Annotations["helm.sh/hook"] != "test" || pod.Annotations["helm.sh/hook-delete-policy"] != "before-hook-creation" {
+		t.Errorf("the annotations are %v, want a test that stays until the next run", pod.Annotations)
+	}
+	if objects["Service/mq-leasemq"].Spec.Selector.matches(pod.Labels) {
+		t.Errorf("the test pod has the labels of a broker: %v", pod.Labels)
+	}
+	if !objects["NetworkPolicy/mq-leasemq"].admits(pod.Labels) {
+		t.Error("the NetworkPolicy keeps the test pod from the admin API")
+	}
 }
 
 // The API server adds these fields if they are missing, which Argo CD reports as drift.
@@ -197,12 +251,9 @@ func TestHelmDefinitionsJobReachesTheBrokersButIsNotOne(t *testing.T) {
 	if objects["PodDisruptionBudget/mq-leasemq"].Spec.Selector.matches(labels) {
 		t.Errorf("the job's pod has the labels of a broker: %v", labels)
 	}
-	for _, peer := range objects["NetworkPolicy/mq-leasemq"].Spec.Ingress[0].From {
-		if peer.PodSelector.matches(labels) {
-			return
-		}
+	if !objects["NetworkPolicy/mq-leasemq"].admits(labels) {
+		t.Error("the NetworkPolicy keeps the job from the admin API")
 	}
-	t.Error("the NetworkPolicy keeps the job from the admin API")
 }
 
 func TestHelmChartAppliesServiceAndPodSettings(t *testing.T) {
@@ -230,19 +281,23 @@ func TestHelmChartAppliesServiceAndPodSettings(t *testing.T) {
 		},
 		{
 			"statefulset", "topologySpreadConstraints[0].maxSkew=1", "$.spec.template.spec.topologySpreadConstraints[0]",
-			"map[labelSelector:map[matchLabels:map[app.kubernetes.io/instance:mq app.kubernetes.io/name:leasemq]] maxSkew:1]",
+			"map[labelSelector:map[matchExpressions:[map[key:leasemq-shard operator:DoesNotExist]] " +
+				"matchLabels:map[app.kubernetes.io/instance:mq app.kubernetes.io/name:leasemq]] maxSkew:1]",
 		},
 		{
 			"cronjob-backup", "backup.schedule=@daily,backup.existingClaim=b,image.digest=" + digest,
 			"$.spec.jobTemplate.spec.template.spec.containers[0].image", "leasemq@" + digest,
 		},
+		{
+			"cronjob-backup", "backup.schedule=@daily,backup.existingClaim=b,cluster.enabled=true,shards=3",
+			"$.spec.jobTemplate.spec.template.spec.initContainers[*].name", "[shard-2 shard-1]",
+		},
+		{"tests/send-receive", "cluster.enabled=true", "$.spec.initContainers[*].name", "[create send receive]"},
+		{"tests/send-receive", "cluster.enabled=true", "$.spec.containers[*].args", "[[queue rm helm-test-$(POD_UID) --if-empty]]"},
+		{"tests/send-receive", "tls.secretName=c", "$.spec.containers[0].env[1].value", "https://mq-leasemq-admin.shop.svc:9335"},
 	} {
-		text := toolOutput(t, "helm", "template", "mq", chartDir, kubeVersion, "--set", chartValues, "--set", c.values, "--show-only", "templates/"+c.template+".yaml")
-		path, err := yaml.PathString(c.path)
-		noError(t, err)
-		var got any
-		if err := path.Read(strings.NewReader(strings.TrimPrefix(text, "---\n")), &got); err != nil || fmt.Sprint(got) != c.want {
-			t.Errorf("--set %s: %s of %s is %v (%v), want %s", c.values, c.path, c.template, got, err, c.want)
+		if got := renderField(t, c.template, c.values, c.path); got != c.want {
+			t.Errorf("--set %s: %s of %s is %s, want %s", c.values, c.path, c.template, got, c.want)
 		}
 	}
 }

@@ -19,6 +19,12 @@ func (s labelSelector) matches(labels map[string]string) bool {
 			return false
 		}
 	}
+	for key, value := range s.Labels {
+		// The inline map also receives matchLabels and matchExpressions, which are not strings.
+		if text, ok := value.(string); ok && labels[key] != text {
+			return false
+		}
+	}
 	for _, e := range s.MatchExpressions {
 		if _, exists := labels[e.Key]; exists != (e.Operator == "Exists") {
 			return false
@@ -32,6 +38,10 @@ func TestHelmChartSeparatesShards(t *testing.T) {
 	names := []string{"mq-leasemq", "mq-leasemq-s1", "mq-leasemq-s2"}
 	if a, b := fmt.Sprint(before["StatefulSet/mq-leasemq"].Spec.Selector), fmt.Sprint(objects["StatefulSet/mq-leasemq"].Spec.Selector); a != b {
 		t.Errorf("the selector of shard 0 changed from %s to %s, which Kubernetes refuses", a, b)
+	}
+	existing := before["StatefulSet/mq-leasemq"].Spec.Template.Spec.Affinity.PodAntiAffinity.Required[0].LabelSelector
+	if existing.matches(objects["StatefulSet/mq-leasemq-s1"].Spec.Template.Metadata.Labels) {
+		t.Error("the pods of a single shard keep a new shard off their nodes")
 	}
 	for _, name := range names {
 		set := objects["StatefulSet/"+name].Spec
