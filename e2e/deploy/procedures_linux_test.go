@@ -156,7 +156,7 @@ func basicAuth(user, password string) string {
 
 func adminAttempt(authorization, resource string) attempt {
 	return func(ctx context.Context, e endpoint) error {
-		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+e.host+":9335/api/v1/"+resource, nil)
+		req, err := http.NewRequestWithContext(ctx, http.MethodGet, e.url(adminListener)+"/api/v1/"+resource, nil)
 		if err != nil {
 			return err
 		}
@@ -211,8 +211,8 @@ func (d *drill) expectChange(list func() []string, procedure func()) {
 
 func (d *drill) certificates() (serials []string) {
 	for _, e := range d.app.brokers {
-		for _, port := range []string{"9335", "61614"} {
-			conn, err := e.dial(d.t.Context(), port)
+		for _, l := range []listener{adminListener, stompListener} {
+			conn, err := e.dial(d.t.Context(), l)
 			noError(d.t, err)
 			serials = append(serials, conn.(*tls.Conn).ConnectionState().PeerCertificates[0].SerialNumber.String())
 			_ = conn.Close()

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -27,15 +28,45 @@ const trafficInterval = 100 * time.Millisecond
 
 type accessKey struct{ id, secret string }
 
-// endpoint reaches the TLS listeners of one broker. Its connections close when their context ends.
+// listener holds the default ports of a protocol.
+type listener struct{ plain, tls int }
+
+var (
+	sqsListener   = listener{9324, 9334}
+	adminListener = listener{9325, 9335}
+	stompListener = listener{61613, 61614}
+	mqttListener  = listener{1883, 8883}
+)
+
+// endpoint reaches the listeners of one broker. Its connections close when their context ends.
 type endpoint struct {
-	host string
-	tls  *tls.Config
+	host       string
+	tls        *tls.Config // nil for plain TCP
+	portOffset int         // added to the default ports
 }
 
-func (e endpoint) dial(ctx context.Context, port string) (net.Conn, error) {
-	dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: 10 * time.Second}, Config: e.tls}
-	conn, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(e.host, port))
+func (e endpoint) address(l listener) string {
+	port := l.tls
+	if e.tls == nil {
+		port = l.plain
+	}
+	return net.JoinHostPort(e.host, strconv.Itoa(port+e.portOffset))
+}
+
+func (e endpoint) url(l listener) string {
+	if e.tls == nil {
+		return "http://" + e.address(l)
+	}
+	return "https://" + e.address(l)
+}
+
+func (e endpoint) dial(ctx context.Context, l listener) (net.Conn, error) {
+	dialer := &net.Dialer{Timeout: 10 * time.Second}
+	dial := dialer.DialContext
+	if e.tls != nil {
+		dial = (&tls.Dialer{NetDialer: dialer, Config: e.tls}).DialContext
+	}
+	conn, err := dial(ctx, "tcp", e.address(l))
 	if err == nil {
 		context.AfterFunc(ctx, func() { _ = conn.Close() })
 	}
@@ -43,7 +74,7 @@ func (e endpoint) dial(ctx context.Context, port string) (net.Conn, error) {
 }
 
 func (e endpoint) stomp(ctx context.Context, user, password string) (*harness.STOMPClient, error) {
-	conn, err := e.dial(ctx, "61614")
+	conn, err := e.dial(ctx, stompListener)
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +83,7 @@ func (e endpoint) stomp(ctx context.Context, user, password string) (*harness.ST
 
 // mqtt opens or resumes a persistent session of the user "app".
 func (e endpoint) mqtt(ctx context.Context, id, password string) (*harness.MQTTClient, error) {
-	conn, err := e.dial(ctx, "8883")
+	conn, err := e.dial(ctx, mqttListener)
 	if err != nil {
 		return nil, err
 	}
@@ -65,13 +96,13 @@ func (e endpoint) http() *http.Client {
 
 func (e endpoint) aws(key accessKey) aws.Config {
 	return aws.Config{
-		BaseEndpoint: aws.String("https://" + e.host + ":9334"), Region: "us-east-1", HTTPClient: e.http(), RetryMaxAttempts: 1,
+		BaseEndpoint: aws.String(e.url(sqsListener)), Region: "us-east-1", HTTPClient: e.http(), RetryMaxAttempts: 1,
 		Credentials: credentials.NewStaticCredentialsProvider(key.id, key.secret, ""),
 	}
 }
 
 func (e endpoint) queueURL(name string) *string {
-	return aws.String("https://" + e.host + ":9334/000000000000/" + name)
+	return aws.String(e.url(sqsListener) + "/000000000000/" + name)
 }
 
 // traffic is the application "app". It records which messages were acknowledged, and which arrived on these routes:
