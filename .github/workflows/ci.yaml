@@ -61,7 +61,7 @@ jobs:
 
   guides:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || startsWith(github.ref, 'refs/tags/v')
-    runs-on: ubuntu-24.04 # has Docker, Helm and kubectl
+    runs-on: ubuntu-24.04 # has Docker and kubectl
     timeout-minutes: 90
     permissions:
       contents: read
@@ -74,6 +74,7 @@ jobs:
           go-version-file: go.mod
           cache: false
       - run: go install sigs.k8s.io/kind@v0.30.0
+      - run: go install helm.sh/helm/v4/cmd/helm@v4.2.1
       - run: .ci/kind create
       - run: make guides ENGINE=unix:///var/run/docker.sock CLUSTER=kind-leasemq
 

@@ -19,7 +19,7 @@ import (
 const kubernetesGuide = "deploy/kubernetes.md"
 
 // kubernetesProfile confines the operator to a namespace, and replaces the registry with a copy to the nodes.
-const kubernetesProfile = `export KUBECONFIG=$PWD/.kubeconfig DOCKER_HOST=$LEASEMQ_DOCKER_HOST
+const kubernetesProfile = `export KUBECONFIG=$PWD/.kubeconfig DOCKER_HOST=$LEASEMQ_DOCKER_HOST BUILDX_BUILDER=default
 REGISTRY=$NAMESPACE.invalid
 docker() { if [ "$1" = push ]; then "$LEASEMQ_NODES" load "$2"; else command docker "$@"; fi; }
 kubectl() { confirmed command kubectl "$@"; }
@@ -48,7 +48,7 @@ func TestKubernetesGuide(t *testing.T) {
 		procedure{"rotate the cluster secret in rolling restarts", func() {
 			k.expectChange(k.clusterSecrets, func() { k.guide("Rotate the cluster secret") })
 		}},
-		procedure{"replace a broker", func() { k.guide("Replace a broker") }},
+		procedure{"replace a broker", func() { k.guide("Replace a broker", "leasemq-N", "leasemq-1") }},
 		procedure{"restore a backup from another node", k.restoreScheduledBackup},
 		procedure{"install on old volumes", k.reinstall},
 		procedure{"replace a dead node", k.replaceDeadNode},
@@ -272,7 +272,7 @@ func (k *helmRelease) replaceDeadNode() {
 		k.app.verify(k.t)
 	})
 	k.sh("broker queue ls")
-	k.guide("If its machine is dead", "leasemq-1", pods[primary])
+	k.guide("If its machine is dead", "leasemq-N", pods[primary])
 	powerOn()
 }
 

@@ -8,6 +8,7 @@ import (
 	gostomp "github.com/go-stomp/stomp/v3"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/destination"
 )
 
@@ -23,8 +24,7 @@ func (c *client) retain(topic, body string) {
 func (c *client) holdCopies() (release func()) {
 	add := func(n int) {
 		for range 5 { // eighths of the test host's pool
-			c.conn.Account.Add(n)
-			c.conn.Account.CountCopies(n)
+			c.conn.Account.Charge(budget.Replay, n)
 		}
 	}
 	c.conn.Account.SetUser("")

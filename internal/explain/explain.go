@@ -199,7 +199,7 @@ func (x *explainer) memoryWaits() {
 		x.add("prefetch_memory", "Lower the prefetch of the consumers that hold the most messages, of any queue, "+
 			"or raise node.memory_limit.", "broker connection ls",
 			"Consumers get less than their prefetch, because memory for unacknowledged messages is short. "+
-				"Those that acknowledge in batches take turns.")
+				"Batch consumers take turns.")
 	}
 }
 

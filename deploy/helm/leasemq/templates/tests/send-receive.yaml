@@ -22,6 +22,9 @@ metadata:
     helm.sh/hook: test
     # The pod stays until the next run, so that "helm test --logs" can read it.
     helm.sh/hook-delete-policy: before-hook-creation
+    {{- with .Values.podAnnotations }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
 spec:
   restartPolicy: Never
   activeDeadlineSeconds: 300
