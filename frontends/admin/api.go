@@ -294,6 +294,7 @@ func errorTable() []errorMapping {
 		{core.ErrNotInFlight, http.StatusConflict, "not_in_flight"},
 		{core.ErrNotHeld, http.StatusConflict, "not_in_flight"},
 		{core.ErrOverLimit, http.StatusTooManyRequests, "too_many_in_flight"},
+		{core.ErrNotGranted, http.StatusTooManyRequests, "too_many_in_flight"},
 		{core.ErrQueueFull, http.StatusInsufficientStorage, "queue_full"},
 		{core.ErrMissingGroup, http.StatusBadRequest, "missing_group"},
 		{core.ErrMissingDedupID, http.StatusBadRequest, "missing_dedup_id"},
