@@ -43,7 +43,7 @@ func awaitClientMemory(t *testing.T, n *harness.Node, limit int64) {
 
 func TestTemporaryQueuesShareConnectionBudget(t *testing.T) {
 	tier.Integration(t)
-	n := harness.StartNode(t, "--memory", "--memory-limit", "1GiB")
+	n := harness.StartNode(t, "--memory", "--memory-limit", "2GiB") // with less, the backlogs would shrink first
 	c, body := harness.DialSTOMP(t, n.STOMP), strings.Repeat("x", 1<<20)
 	var err error
 	for i := 0; i < 220 && err == nil; i++ { // the limit is 192 MiB
