@@ -88,6 +88,7 @@ type Client struct {
 	local   atomic.Pointer[Client] // result of Local; nil until first needed
 	caller  atomic.Pointer[Client] // the client that Call last passed to a service
 	isLocal bool                   // the client is a result of Local
+	service string                 // the service that Call passed the client to, which operators see as its protocol
 
 	connection       Connection
 	sharedConnection *Connection // replaces connection in a result of Local
@@ -105,7 +106,7 @@ func (c *Client) producer() *flow.Producer {
 		p := &c.principal
 		who := inspect.Client{
 			Connection: conn.ID(),
-			Protocol:   p.Protocol,
+			Protocol:   cmp.Or(c.service, p.Protocol),
 			User:       p.Name,
 			ClientID:   inspect.ShortID(cmp.Or(conn.Label(), p.ClientID)),
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/internal/bloom"
 	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/lifecycle"
@@ -108,9 +109,14 @@ func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMe
 }
 
 // countDuplicates counts the messages that findDuplicates has marked. The copies of a duplicate do not count again.
-func (q *queue) countDuplicates(pending []pendingMessage) {
+func (q *queue) countDuplicates(pending []pendingMessage, by *inspect.Client) {
 	for i := range pending {
-		if d := &pending[i]; (d.original != nil || d.sameAs != nil) && d.skip != skipDuplicate {
+		d := &pending[i]
+		if !d.isDuplicate() && d.skip != skipDuplicate {
+			continue
+		}
+		q.traceSkipped(d, by, "duplicate")
+		if d.skip != skipDuplicate {
 			q.engine.duplicates.Add(1)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"unsafe"
 
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/internal/commit"
@@ -54,12 +55,38 @@ func eventName(name string) string {
 	return strings.Clone(printable.Truncate(name, maxEventNameBytes, ""))
 }
 
-// recordEvent adds an event that is emitted when the batch commits. The rec argument is the encoded message, or nil for
-// an event that concerns the whole queue. The caller holds the sequencer lock.
-func (e *Engine) recordEvent(batch *commit.Batch, kind, queue string, rec []byte) {
-	if !e.events.Wants(kind) {
-		return
+// eventMoved is the kind of event for a message that a move or redrive takes to another queue. Only traces show it.
+const eventMoved = "moved"
+
+// queueEvent describes a change to a queue, or to one of its messages.
+type queueEvent struct {
+	kind  string // see event.Event.Kind
+	queue string
+	rec   []byte // the encoded message; nil if it has not been read, or if the event concerns the whole queue
+
+	// The remaining fields are optional, and only traces show them.
+	seq      Seq
+	by       *inspect.Client
+	reason   string
+	from, to string // see activity.Event
+	due      int64  // when a delayed message becomes ready
+	count    int64  // messages that are discarded with the whole queue
+}
+
+// recordEvent passes an event to the observers and to the queue's traces when the batch commits. The caller holds the
+// sequencer lock.
+func (e *Engine) recordEvent(batch *commit.Batch, ev *queueEvent) {
+	if e.events.Wants(ev.kind) {
+		e.recordForObservers(batch, ev.kind, ev.queue, ev.rec)
 	}
+	if e.activity.TracesQueue(ev.queue) {
+		if traced := ev.forTrace(e.clock.Now()); traced.Kind != "" {
+			batch.AddTraceEvent(traced)
+		}
+	}
+}
+
+func (e *Engine) recordForObservers(batch *commit.Batch, kind, queue string, rec []byte) {
 	if e.shard != HomeShard && (kind == event.QueueCreated || kind == event.QueueDeleted) {
 		return // every shard has a copy of each queue, but the cluster must report the change only once
 	}
@@ -77,12 +104,15 @@ func (e *Engine) recordEvent(batch *commit.Batch, kind, queue string, rec []byte
 	batch.AddEvent(ev)
 }
 
-// discardEvent returns the kind of event for a message that is dropped without being acknowledged.
-func discardEvent(expired bool) string {
-	if expired {
-		return event.Expired
+// recordDiscard counts and reports a message that the batch deletes without an acknowledgement. The record and the
+// client that caused the discard may be nil.
+func (q *queue) recordDiscard(batch *commit.Batch, seq Seq, rec []byte, reason discard.Reason, by *inspect.Client) {
+	kind := event.Discarded
+	if reason == discard.Expired || reason == discard.Retention {
+		kind = event.Expired
 	}
-	return event.Discarded
+	q.engine.discards.Add(reason, q.name, 1)
+	q.engine.recordEvent(batch, &queueEvent{kind: kind, queue: q.name, rec: rec, seq: seq, by: by, reason: reason.String()})
 }
 
 const (
@@ -174,7 +204,7 @@ func (s *eventSource) checkConsumers(batch *commit.Batch, q *queue, rec []byte) 
 	e := q.engine
 	if s.unconsumed && !e.names.reservedQueue(q.name) &&
 		e.Now()-q.backlog.polledAt.Load() > pollerPresentMS && !s.subscribed(q) {
-		e.recordEvent(batch, event.NoConsumer, q.name, rec)
+		e.recordEvent(batch, &queueEvent{kind: event.NoConsumer, queue: q.name, rec: rec})
 	}
 }
 

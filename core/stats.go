@@ -133,7 +133,7 @@ func (e *Engine) Refused() Refused {
 // Discarded returns how many messages were discarded for the given reason since the engine was opened.
 func (e *Engine) Discarded(reason discard.Reason) int64 { return e.discards.Total(reason) }
 
-// discardReasonLocked returns the reason to report when a message is dropped instead of being dead-lettered.
+// discardReasonLocked returns the reason to report when a failed or expired message leaves the queue.
 func (q *queue) discardReasonLocked(le *lanes.Lease, reason DeadLetterReason) discard.Reason {
 	if q.recordDroppedLocked(le) {
 		return discard.Overflow
@@ -147,16 +147,20 @@ func (q *queue) discardReasonLocked(le *lanes.Lease, reason DeadLetterReason) di
 	return discard.Rejected
 }
 
+// countRefused counts and reports the copies that their queues could not take.
 func (e *Engine) countRefused(parts []queueOps) {
 	for i := range parts {
+		q := parts[i].q
 		for j := range parts[i].pending {
-			switch parts[i].pending[j].skip {
+			switch d := &parts[i].pending[j]; d.skip {
 			case skipFull:
 				e.refused[refusedFull].Add(1)
-				e.discards.Add(discard.Overflow, parts[i].q.name, 1)
+				e.discards.Add(discard.Overflow, q.name, 1)
+				q.traceSkipped(d, nil, discard.Overflow.String())
 			case skipTooLarge:
 				e.refused[refusedTooLarge].Add(1)
-				e.discards.Add(discard.TooLarge, parts[i].q.name, 1)
+				e.discards.Add(discard.TooLarge, q.name, 1)
+				q.traceSkipped(d, nil, discard.TooLarge.String())
 			}
 		}
 	}

@@ -89,7 +89,7 @@ func (c *Client) Call(ctx context.Context, service string, request [][]byte) ([]
 	caller := c.caller.Load()
 	if caller == nil || &caller.principal.OwnedPrefixes[0] != &s.prefixes[0] {
 		// The new client is not local, because no interceptor has seen the messages that the call may publish.
-		caller = &Client{Done: c.Done, engine: c.engine, principal: c.principal}
+		caller = &Client{Done: c.Done, engine: c.engine, principal: c.principal, service: service}
 		caller.principal.OwnedPrefixes = s.prefixes
 		c.caller.Store(caller)
 	}

@@ -31,6 +31,7 @@ func newQueueCommand(std streams) *cobra.Command {
 		newQueueCreateCommand(std, c),
 		newQueueShowCommand(std, c),
 		newQueueExplainCommand(std, c),
+		newQueueTraceCommand(std, c),
 		newQueueConsumersCommand(std, c),
 		newQueuePauseCommand(std, c, adminapi.PauseQueue, "pause", "Stop delivery from queues, while sends continue"),
 		newQueuePauseCommand(std, c, adminapi.ResumeQueue, "resume", "Resume delivery from paused queues"),

@@ -14,22 +14,24 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/spf13/cobra"
 
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/internal/wait"
 )
 
-// connectionTracer holds the state of a running "broker connection trace" command.
-type connectionTracer struct {
+// tracer holds the state of a running "broker connection trace" or "broker queue trace" command.
+type tracer struct {
 	client *client
 	out    *output
 	err    io.Writer
 	query  url.Values
 	lostAt time.Time // when the latest response was interrupted; zero until then
+	events int       // printed so far
 }
 
 func newConnectionTraceCommand(std streams, c *client) *cobra.Command {
-	t := &connectionTracer{client: c, err: std.err, query: url.Values{}}
+	t := &tracer{client: c, err: std.err, query: url.Values{}}
 	cmd := &cobra.Command{
 		Use:   "trace [ID]",
 		Short: "Follow what one client, user or connection does",
@@ -49,8 +51,6 @@ func newConnectionTraceCommand(std streams, c *client) *cobra.Command {
 		switch {
 		case (len(ids) == 0) == (len(t.query) == 0):
 			return failf(exitUsage, "pass either a connection ID, or --user or --client-id")
-		case *duration <= 0 || *duration > adminapi.MaxTraceDuration:
-			return failf(exitUsage, "--duration must be positive and at most 1h")
 		case len(ids) > 0:
 			t.query.Set("connection", ids[0])
 		}
@@ -59,7 +59,42 @@ func newConnectionTraceCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
-func (t *connectionTracer) run(ctx context.Context, remaining time.Duration) (err error) {
+func newQueueTraceCommand(std streams, c *client) *cobra.Command {
+	t := &tracer{client: c, err: std.err, query: url.Values{}}
+	cmd := &cobra.Command{
+		Use:   "trace NAME",
+		Short: "Follow the messages that pass through a queue",
+		Long: "Prints each message's ID as it is enqueued, delivered, acknowledged, returned, dead-lettered, moved or\n" +
+			"discarded, with the client and protocol. The trace consumes nothing, and shows no bodies or headers.\n" +
+			"It covers all shards, and continues after a failover. Requires the operator role.\n\n" +
+			"A message that was delivered before the trace began is settled under its sequence number instead of its ID.\n" +
+			"Purges, and drops from the queue of a non-durable subscription, appear as counts. If the output is too slow,\n" +
+			"the command skips events and reports how many.",
+		Example: "  broker queue trace orders\n" +
+			"  broker queue trace orders --duration 10m -o json",
+		Args: cobra.ExactArgs(1),
+	}
+	t.out = addOutput(cmd, std.out, "table")
+	duration := newDuration(cmd, "duration", adminapi.DefaultTraceDuration, "how long to trace, at most 1h")
+	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		t.query.Set("queue", args[0])
+		if err := t.run(cmd.Context(), *duration); err != nil {
+			return err
+		}
+		if t.events == 0 {
+			printEscaped(t.err, "no message was seen; if you expected one from a topic, "+
+				"compare \"broker topic watch '#'\" with \"broker topic bindings\"\n")
+		}
+		return nil
+	})
+	return cmd
+}
+
+// run prints events for the given time, and reconnects after a failover or restart.
+func (t *tracer) run(ctx context.Context, remaining time.Duration) (err error) {
+	if remaining <= 0 || remaining > adminapi.MaxTraceDuration {
+		return failf(exitUsage, "--duration must be positive and at most 1h")
+	}
 	for start := time.Now(); remaining > 0; start = time.Now() {
 		err = t.read(ctx, remaining)
 		if ctx.Err() != nil {
@@ -78,7 +113,7 @@ func (t *connectionTracer) run(ctx context.Context, remaining time.Duration) (er
 }
 
 // read prints the lines of one response. It returns nil if the trace is complete.
-func (t *connectionTracer) read(parent context.Context, duration time.Duration) error {
+func (t *tracer) read(parent context.Context, duration time.Duration) error {
 	ctx, stop := context.WithCancel(parent)
 	defer stop()
 	silence := time.AfterFunc(watchSilence, stop)
@@ -128,41 +163,76 @@ func (t *connectionTracer) read(parent context.Context, duration time.Duration) 
 }
 
 // interrupted reports the end of a response, and returns the error that makes run connect again.
-func (t *connectionTracer) interrupted(reason string) error {
+func (t *tracer) interrupted(reason string) error {
 	t.lostAt = time.Now()
 	printEscaped(t.err, "the trace was interrupted: %s; reconnecting\n", reason)
 	return failf(exitNotPrimary, "%s", reason)
 }
 
-func (t *connectionTracer) print(e *adminapi.TraceEvent) error {
+func (t *tracer) print(e *adminapi.TraceEvent) error {
+	t.events++
 	if t.out.format != "table" {
 		return t.out.stream(e, string(e.Kind))
 	}
-	line := fmt.Sprintf("%s %s %s %s", e.At.Local().Format("15:04:05.000"), e.Protocol, e.Remote, e.Kind)
-	text := func(name, value string) {
-		if strings.ContainsAny(value, ` "=`) {
-			value = strconv.Quote(value)
-		}
-		if value != "" {
-			line += " " + name + "=" + value
-		}
+	line := traceLine{e.At.Local().Format("15:04:05.000")}
+	if t.query.Has("queue") {
+		line.addQueueEvent(e)
+	} else {
+		line.addClientEvent(e)
 	}
-	number := func(name string, value uint64) {
-		if value != 0 {
-			text(name, strconv.FormatUint(value, 10))
-		}
-	}
+	return t.out.exact(printable.Escape(strings.Join(line, " "), "") + "\n")
+}
+
+// traceLine holds the words of one printed event.
+type traceLine []string
+
+func (l *traceLine) addClientEvent(e *adminapi.TraceEvent) {
+	*l = append(*l, e.Protocol, e.Remote, string(e.Kind))
 	if strings.HasPrefix(string(e.Kind), "login") {
-		number("connection", e.Connection)
-		text("user", e.User)
-		text("client_id", e.ClientID)
+		l.number("connection", e.Connection)
+		l.text("user", e.User)
+		l.text("client_id", e.ClientID)
 	}
-	text("queue", e.Queue)
-	text("topic", e.Topic)
-	text("id", e.MessageID)
-	number("sequence", e.Sequence)
-	number("bytes", uint64(e.Bytes))
-	text("detail", e.Detail)
-	text("reason", e.Reason)
-	return t.out.exact(printable.Escape(line, "") + "\n")
+	l.text("queue", e.Queue)
+	l.text("topic", e.Topic)
+	l.text("id", e.MessageID)
+	l.number("sequence", e.Sequence)
+	l.number("bytes", uint64(e.Bytes))
+	l.text("detail", e.Detail)
+	l.text("reason", e.Reason)
+}
+
+func (l *traceLine) addQueueEvent(e *adminapi.TraceEvent) {
+	*l = append(*l, fmt.Sprintf("%-*s", len(activity.DeadLettered), e.Kind))
+	l.text("id", e.MessageID)
+	if e.MessageID == "" {
+		l.number("sequence", e.Sequence)
+	}
+	l.number("count", uint64(e.Count))
+	l.text("reason", e.Reason)
+	l.text("from", e.From)
+	l.text("to", e.To)
+	l.text("topic", e.Topic)
+	l.text("protocol", e.Protocol)
+	l.text("user", e.User)
+	l.text("client_id", e.ClientID)
+	l.text("remote", e.Remote)
+	l.text("detail", e.Detail)
+}
+
+// text adds NAME=VALUE, unless the value is empty.
+func (l *traceLine) text(name, value string) {
+	if strings.ContainsAny(value, ` "=`) {
+		value = strconv.Quote(value)
+	}
+	if value != "" {
+		*l = append(*l, name+"="+value)
+	}
+}
+
+// number adds NAME=VALUE, unless the value is 0.
+func (l *traceLine) number(name string, value uint64) {
+	if value != 0 {
+		l.text(name, strconv.FormatUint(value, 10))
+	}
 }

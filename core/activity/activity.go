@@ -1,7 +1,8 @@
-// Package activity shows operators what individual clients do, in the same terms for every protocol.
+// Package activity shows operators what one client does, or what happens in one queue, in the same terms for every protocol.
 //
 // Each connection has a [Source], to which the node, the frontend and the core report events. The node's [Hub] passes them
-// to the traces that select the client, and to the debug log. Reporting never waits for the reader of a trace.
+// to the traces that select the client, and to the debug log. The core reports the events of a queue directly to the Hub.
+// Reporting never waits for the reader of a trace.
 //
 // No event may contain a password, token, signature, receipt handle or message body.
 package activity
@@ -39,6 +40,18 @@ const (
 	Request     Kind = "request" // a successful request that has no other kind
 )
 
+// Kinds of events that only the traces of a queue show. They describe what has happened to a message, whereas the kinds
+// above describe what a client asked for.
+const (
+	Enqueued     Kind = "enqueued"
+	Delivered    Kind = "delivered"
+	Acknowledged Kind = "acknowledged"
+	Returned     Kind = "returned"
+	DeadLettered Kind = "dead-lettered"
+	Moved        Kind = "moved" // by a move or a redrive
+	Discarded    Kind = "discarded"
+)
+
 // logMessage returns the message of the debug log, or "" if k is not logged.
 func (k Kind) logMessage() string {
 	switch k {
@@ -58,7 +71,7 @@ func (k Kind) logMessage() string {
 	return ""
 }
 
-// Event is one thing that a client did, or that happened to it.
+// Event is one thing that a client did, or that happened to it or to a message.
 type Event struct {
 	Kind      Kind   `json:"kind"`
 	Queue     string `json:"queue,omitempty"`
@@ -67,15 +80,18 @@ type Event struct {
 	Sequence  uint64 `json:"sequence,omitzero,string"` // the same in a delivery and in its settlement
 	Bytes     int    `json:"bytes,omitzero"`           // size of the body
 	Detail    string `json:"detail,omitempty"`
-	Reason    string `json:"reason,omitempty"` // of a failure or a disconnect
+	Reason    string `json:"reason,omitempty"` // of a failure, disconnect, return or discard
+	From      string `json:"from,omitempty"`   // the queue that a dead letter or a moved message comes from
+	To        string `json:"to,omitempty"`     // the queue that it goes to
+	Count     int64  `json:"count,omitzero"`   // discarded messages, if they are not reported one by one
 
-	// The Source fills in the remaining fields.
+	// For a client's event, the Source fills in the remaining fields.
 	At         time.Time `json:"at"`
 	Connection uint64    `json:"connection,omitzero"` // 0 before the login
-	Protocol   string    `json:"protocol"`
+	Protocol   string    `json:"protocol,omitempty"`
 	User       string    `json:"user,omitempty"`
 	ClientID   string    `json:"client_id,omitempty"`
-	Remote     string    `json:"remote"`
+	Remote     string    `json:"remote,omitempty"`
 }
 
 // maxTextBytes limits each text of an event.

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/leasemq/broker/internal/loglimit"
 	"github.com/leasemq/broker/internal/wait"
@@ -82,19 +83,40 @@ func (h *Hub) open() []*Trace {
 	return nil
 }
 
-// Filter selects the clients that match all of its non-zero fields.
+// Filter selects the clients that match all of its non-zero fields. With Queue, it selects that queue instead.
 type Filter struct {
 	Connection     uint64
 	User, ClientID string
+	Queue          string
 }
 
 func (f Filter) selects(c *identity) bool {
-	return c != nil && cmp.Or(f.Connection, c.connection) == c.connection &&
+	return c != nil && f.Queue == "" && cmp.Or(f.Connection, c.connection) == c.connection &&
 		cmp.Or(f.User, c.user) == c.user && cmp.Or(f.ClientID, c.clientID) == c.clientID
 }
 
-// Trace starts to follow the current and future connections that f selects. The caller must limit the number of traces,
-// and close each one.
+// TracesQueue reports whether a trace follows the named queue. The hub may be nil.
+func (h *Hub) TracesQueue(name string) bool {
+	return h != nil && h.traces.Load() != nil && h.follows(name)
+}
+
+func (h *Hub) follows(queue string) bool {
+	return queue != "" && slices.ContainsFunc(h.open(), func(t *Trace) bool { return t.filter.Queue == queue })
+}
+
+// ReportQueue passes an event to the traces of its queue, and sets its time. Call it only after TracesQueue has returned
+// true for that queue.
+func (h *Hub) ReportQueue(e Event) {
+	e.At = time.Now().UTC()
+	for _, t := range h.open() {
+		if t.filter.Queue == e.Queue {
+			t.add(e)
+		}
+	}
+}
+
+// Trace starts to follow the queue, or the current and future connections, that f selects. The caller must limit the
+// number of traces, and close each one.
 func (h *Hub) Trace(f Filter) *Trace {
 	f.User = clip(f.User)
 	f.ClientID = clip(f.ClientID)

@@ -4,9 +4,11 @@ package discard
 import (
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/internal/loglimit"
 )
@@ -43,6 +45,7 @@ func (r Reason) String() string {
 // Counter counts discarded messages by reason. It is safe for concurrent use.
 type Counter struct {
 	log          *slog.Logger
+	traces       *activity.Hub
 	totals       [NumReasons]atomic.Int64
 	unlogged     [NumReasons]atomic.Int64 // discards whose warnings the rate limit has suppressed
 	warnings     [NumReasons]loglimit.Limiter
@@ -52,8 +55,10 @@ type Counter struct {
 	watchers []*func(Reason, string, int64)
 }
 
-// NewCounter returns a Counter that writes its warnings to log.
-func NewCounter(log *slog.Logger) *Counter { return &Counter{log: log} }
+// NewCounter returns a Counter that writes its warnings to log. The hub of the traces may be nil.
+func NewCounter(log *slog.Logger, traces *activity.Hub) *Counter {
+	return &Counter{log: log, traces: traces}
+}
 
 // Watch calls report for each discard, until stop is called.
 func (c *Counter) Watch(report func(reason Reason, destination string, n int64)) (stop func()) {
@@ -91,6 +96,19 @@ func (c *Counter) Add(reason Reason, destination string, n int64) {
 		c.log.Warn("messages discarded", "reason", reason.String(),
 			"destination", match.HideToken(destination[:min(len(destination), 256)]),
 			"count", n, "total", total)
+	}
+}
+
+// AddInQueue is like Add, and also shows the count in the traces of the queue.
+func (c *Counter) AddInQueue(reason Reason, queue string, n int64) {
+	c.Add(reason, queue, n)
+	if n > 0 && c.traces.TracesQueue(queue) {
+		c.traces.ReportQueue(activity.Event{
+			Kind:   activity.Discarded,
+			Queue:  strings.Clone(queue),
+			Reason: reason.String(),
+			Count:  n,
+		})
 	}
 }
 

@@ -13,7 +13,7 @@ import (
 func TestWarningsAreLimitedPerReason(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
-		c := NewCounter(slog.New(slog.NewTextHandler(&log, nil)))
+		c := NewCounter(slog.New(slog.NewTextHandler(&log, nil)), nil)
 		for range 4 {
 			for r := range NumReasons {
 				c.Add(r, "q", 3)

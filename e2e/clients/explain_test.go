@@ -213,6 +213,16 @@ func TestCommandLineExplainsFailingDeliveries(t *testing.T) {
 	}
 }
 
+func TestConsoleTracesAMessageFromMQTTToSQS(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	browse := consoleScript(t)
+	n := harness.StartNode(t, "--memory")
+	harness.CLI(t, n, "queue", "create", "readings")
+	harness.CLI(t, n, "topic", "bind", "sensors/+", "readings")
+	browse(n, "--trace", "mqtt://"+n.MQTT)
+}
+
 func TestConsoleFindsTheProducerThatFloodsAQueue(t *testing.T) {
 	tier.Integration(t)
 	t.Parallel()

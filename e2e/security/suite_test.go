@@ -46,6 +46,7 @@ func probes() []probe {
 		{name: "API disables a certificate", run: disabledCertificateIsRefused},
 		{name: "disconnect", run: operatorDisconnectsUser},
 		{name: "trace", run: traceFollowsOneUser},
+		{name: "queue trace", run: traceFollowsOneQueue},
 		{name: "connection details", run: connectionShowsTLSAndTraffic},
 		{name: "address limit", run: addressLimitRefusesConnections},
 	}

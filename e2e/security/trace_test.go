@@ -71,6 +71,19 @@ func traceFollowsOneUser(t *testing.T, f *fixture) {
 	}
 }
 
+func traceFollowsOneQueue(t *testing.T, f *fixture) {
+	f.start()
+	harness.CLI(t, f.node, "topic", "bind", "a/q", "a-q")
+	want := startTrace(t, f.node.Admin, "queue=a-q")
+	f.await("the audit entry", func() bool { return f.logged("action=connection.trace", "queue=a-q") == 1 })
+	must(t, f.as("bob").send("b-q"))
+	must(t, f.as("alice").send("a-q"))
+	client := `"protocol":"` + f.name + `","user":"alice"`
+	want(`"enqueued"`, "message_id", client)
+	must(t, f.as("alice").consume("a-q"))
+	want(`"delivered"`, "message_id", client)
+}
+
 func connectionShowsTLSAndTraffic(t *testing.T, f *fixture) {
 	f.passwords = nil
 	config := f.startTLS("alice")
@@ -100,8 +113,10 @@ func TestTraceOfSNSAndReceiptHandles(t *testing.T) {
 	want := startTrace(t, f.node.Admin, "user=alice")
 	must(t, errorOf(f.sns("alice").Subscribe("news", "a-q")))
 	want(`"subscribe"`, `"sns"`, "news")
+	wantInQueue := startTrace(t, f.node.Admin, "queue=a-q")
 	f.publishNews()
 	want(`"publish"`, `"sns"`, "news")
+	wantInQueue(`"enqueued"`, `"sns"`, "news")
 	f.wantError(errorOf(f.sns("alice").Publish("other", messageBody)), "")
 	want(`"refused"`, `"sns"`, "other")
 	f.wantError(f.as("alice").(sqsClient).call("DeleteMessage", onQueue("a-q", `"ReceiptHandle":"`+secret+`"`)), secret)
@@ -141,4 +156,17 @@ func TestTraceCoversOtherShardsAcrossAFailover(t *testing.T) {
 	want("shard 1 is unavailable")
 	want("tracing shard 1 again")
 	connect(c.Shards[1].Primary(primary))
+}
+
+func TestQueueTraceNamesClientsOfOtherShards(t *testing.T) {
+	c := harness.StartShards(t, 2)
+	home := c.Shards[0].Primary()
+	harness.CLI(t, &harness.Node{Admin: home.Addr("admin")}, "queue", "create", "jobs", "--shards", "1")
+	want := startTrace(t, c.Shards[0].Standby().Addr("admin"), "queue=jobs")
+	worker := harness.DialSTOMP(t, home.Addr("stomp"), "client-id", "worker-1")
+	worker.Must(t, "SEND", "job", "destination", "/queue/jobs")
+	worker.Subscribe(t, "jobs", "auto")
+	for _, kind := range []string{"enqueued", "delivered", "acknowledged"} {
+		want(kind, "message_id", `"shard":1`, `"stomp"`, "worker-1")
+	}
 }

@@ -275,7 +275,7 @@ func (a *backend) settle(r *http.Request, b []byte) (int, any, error) {
 		}
 		settlements[i] = core.Settlement{Handle: x.Receipt, Action: action, Delay: time.Duration(x.Delay)}
 	}
-	errs, err := a.client.Settle(r.Context(), r.PathValue("queue"), settlements, nil)
+	errs, err := a.clientFor(r).Settle(r.Context(), r.PathValue("queue"), settlements, nil)
 	if err != nil {
 		return 0, nil, err
 	}

@@ -3679,7 +3679,7 @@ components:
       - messages
       type: object
     TraceEvent:
-      description: Something that a client did, or that happened to it.
+      description: Something that a client did, or that happened to it or to a message of a queue.
       properties:
         at:
           format: date-time
@@ -3693,7 +3693,14 @@ components:
           description: Absent before the login.
           format: int64
           type: integer
+        count:
+          description: Number of discarded messages, if they are not reported one by one.
+          format: int64
+          type: integer
         detail:
+          type: string
+        from:
+          description: The queue that a dead letter or a moved message comes from.
           type: string
         kind:
           enum:
@@ -3712,6 +3719,13 @@ components:
           - commit
           - rollback
           - request
+          - enqueued
+          - delivered
+          - acknowledged
+          - returned
+          - dead-lettered
+          - moved
+          - discarded
           type: string
         message_id:
           type: string
@@ -3720,12 +3734,15 @@ components:
         queue:
           type: string
         reason:
-          description: Why the operation failed or the connection ended.
+          description: Why the operation failed, the connection ended, or the message was returned or removed.
           type: string
         remote:
           type: string
         sequence:
           description: A number that is the same in a delivery and in its settlement.
+          type: string
+        to:
+          description: The queue that a dead letter or a moved message goes to.
           type: string
         topic:
           description: Topic or topic filter.
@@ -3735,11 +3752,9 @@ components:
       required:
       - kind
       - at
-      - protocol
-      - remote
       type: object
     TraceLine:
-      description: One line of a connection trace. An empty object is a heartbeat, which is sent every 5 seconds.
+      description: One line of a trace. An empty object is a heartbeat, which is sent every 5 seconds.
       properties:
         done:
           description: The duration has elapsed or the selected connection has ended.
@@ -3753,10 +3768,10 @@ components:
           format: int64
           type: integer
         notice:
-          description: Says that a shard has become unavailable or is traced again.
+          description: Says what the trace cannot see, such as an unavailable shard.
           type: string
         shard:
-          description: The shard that serves the client. Absent with one shard.
+          description: The shard that serves the client or holds the message. Absent with one shard.
           type: integer
       type: object
     User:
@@ -4533,7 +4548,7 @@ paths:
       x-required-role: monitor
   /api/v1/connections/trace:
     get:
-      description: At least one of user, client_id and connection is required. The trace covers all shards, and contains no credentials, receipt handles or bodies. A reader that is too slow misses events and is told how many. Requires the operator role.
+      description: Pass either queue, or at least one of user, client_id and connection. The trace covers all shards, and contains no credentials, receipt handles, headers or bodies. A reader that is too slow misses events and is told how many. Requires the operator role.
       operationId: traceConnections
       parameters:
       - description: Match only this user.
@@ -4553,6 +4568,11 @@ paths:
           format: int64
           minimum: 1
           type: integer
+      - description: Name of an existing queue.
+        in: query
+        name: queue
+        schema:
+          type: string
       - description: How long to trace, at most 1h.
         in: query
         name: duration
@@ -4580,7 +4600,7 @@ paths:
           $ref: "#/components/responses/Internal"
         "503":
           $ref: "#/components/responses/Unavailable"
-      summary: Follow what one client, user or connection does
+      summary: Follow what one client, user or connection does, or the messages of a queue
       tags:
       - clients
       x-required-role: operator

@@ -23,6 +23,7 @@ const (
 	maxTraces       = 8
 	maxUserTraces   = 4
 	traceRetryPause = 500 * time.Millisecond // between attempts to reach another shard
+	maxTracedIDs    = 10_000                 // see messageIDs; about 1 MiB per trace
 )
 
 func parseTraceQuery(q url.Values) (f activity.Filter, duration time.Duration, err error) {
@@ -35,8 +36,10 @@ func parseTraceQuery(q url.Values) (f activity.Filter, duration time.Duration, e
 	}
 	emptyUser := q.Has("user") && f.User == ""
 	emptyClientID := q.Has("client_id") && f.ClientID == ""
-	if f == (activity.Filter{}) || emptyUser || emptyClientID {
-		return f, 0, fmt.Errorf("%w: select the clients to trace with a non-empty user, client_id or connection",
+	selectsClients := f != activity.Filter{}
+	f.Queue = q.Get("queue")
+	if selectsClients == (f.Queue != "") || emptyUser || emptyClientID {
+		return f, 0, fmt.Errorf("%w: select either a queue, or clients with a non-empty user, client_id or connection",
 			errBadRequest)
 	}
 	duration, err = time.ParseDuration(cmp.Or(q.Get("duration"), adminapi.DefaultTraceDuration.String()))
@@ -46,7 +49,7 @@ func parseTraceQuery(q url.Values) (f activity.Filter, duration time.Duration, e
 	return f, duration, nil
 }
 
-// traceConnections streams the events of the selected clients of all shards, as one TraceLine per line.
+// traceConnections streams the events of the selected clients or queue on all shards, as one TraceLine per line.
 func (s *Server) traceConnections(w http.ResponseWriter, r *http.Request) {
 	a := s.acquire()
 	if a == nil {
@@ -59,10 +62,14 @@ func (s *Server) traceConnections(w http.ResponseWriter, r *http.Request) {
 		w:        w,
 		remote:   make(chan adminapi.TraceLine),
 		followed: map[int]bool{},
+		ids:      messageIDs{},
 	}
-	a.release() // a trace does not use the engine, and must not delay a handover
-	user := callerOf(r).principal.Name
 	filter, duration, err := parseTraceQuery(r.URL.Query())
+	if err == nil && filter.Queue != "" && !isRepeated(r) {
+		t.notice, err = forwardingNotice(r.Context(), a.client, filter.Queue)
+	}
+	a.release() // a running trace does not use the engine, and must not delay a handover
+	user := callerOf(r).principal.Name
 	if err == nil && filter.Connection != 0 && !isRepeated(r) {
 		err = s.conns.checkExists(a, r, filter.Connection)
 	}
@@ -93,6 +100,40 @@ func (s *Server) traceConnections(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(jsonLine(last)) // the client may have left
 }
 
+// forwardingNotice returns a notice if the messages that are sent to a queue never enter it, and otherwise "". It fails
+// if the queue does not exist.
+func forwardingNotice(ctx context.Context, c *core.Client, name string) (string, error) {
+	q, err := c.Queue(ctx, name)
+	if err != nil {
+		return "", fmt.Errorf("%w: %.200q", err, name)
+	}
+	const format = "messages that are sent to this queue go to the %s %q instead, and do not appear here"
+	switch rules := q.Config.Forwarding; {
+	case rules.PublishTopic != "":
+		return fmt.Sprintf(format, "topic", rules.PublishTopic), nil
+	case rules.ForwardTo != "":
+		return fmt.Sprintf(format, "queue", rules.ForwardTo), nil
+	}
+	return "", nil
+}
+
+// messageIDs holds the IDs of a traced queue's messages in flight, by sequence number. The core reports a settlement
+// without the ID, because it would have to read the message again.
+type messageIDs map[uint64]string
+
+// complete remembers the ID in a delivery, and adds it to the event that ends the delivery.
+func (ids messageIDs) complete(e *activity.Event) {
+	if e.Kind != activity.Delivered {
+		e.MessageID = cmp.Or(e.MessageID, ids[e.Sequence])
+		delete(ids, e.Sequence)
+		return
+	}
+	if len(ids) == maxTracedIDs {
+		clear(ids)
+	}
+	ids[e.Sequence] = e.MessageID
+}
+
 // traceStream merges the events of this shard and of the others into one response.
 type traceStream struct {
 	backend *backend // not acquired, so its engine must not be used
@@ -101,7 +142,9 @@ type traceStream struct {
 	r       *http.Request
 
 	local         *activity.Trace
-	oneConnection bool // the first disconnect ends the trace
+	ids           messageIDs
+	notice        string // the first line, if set
+	oneConnection bool   // the first disconnect ends the trace
 	done          bool
 
 	remote    chan adminapi.TraceLine
@@ -115,6 +158,9 @@ func (t *traceStream) run(duration time.Duration) (err error) {
 	t.followNewShards() // first, so that the response means that every reachable shard is tracing
 	setStreamHeaders(t.w)
 	t.w.WriteHeader(http.StatusOK)
+	if t.notice != "" {
+		err = t.send(adminapi.TraceLine{Notice: t.notice})
+	}
 	for err == nil && !t.done {
 		if err := http.NewResponseController(t.w).Flush(); err != nil {
 			return err
@@ -141,6 +187,7 @@ func (t *traceStream) run(duration time.Duration) (err error) {
 func (t *traceStream) sendLocal() error {
 	events, missed := t.local.Take()
 	for i := range events {
+		t.ids.complete(&events[i])
 		if err := t.send(adminapi.TraceLine{Event: (*adminapi.TraceEvent)(&events[i]), Shard: t.shard}); err != nil {
 			return err
 		}
@@ -192,7 +239,7 @@ func (t *traceStream) follow(shard int, attempted func()) {
 		if !done && !missing {
 			missing = true
 			t.forward(adminapi.TraceLine{
-				Notice: fmt.Sprintf("shard %d is unavailable, so the events of its clients are being missed", shard),
+				Notice: fmt.Sprintf("shard %d is unavailable, so its events are being missed", shard),
 			})
 		}
 		if done || !wait.For(t.r.Context().Done(), traceRetryPause) {

@@ -145,9 +145,9 @@ func (c *Conn) DedupID(id string) string {
 func (c *Conn) DropReply(queue string, err error) bool {
 	switch {
 	case isNoQueue(err):
-		c.client.Discards().Add(discard.NoQueue, queue, 1)
+		c.client.Discards().AddInQueue(discard.NoQueue, queue, 1)
 	case errors.Is(err, core.ErrQueueFull):
-		c.client.Discards().Add(discard.Overflow, queue, 1)
+		c.client.Discards().AddInQueue(discard.Overflow, queue, 1)
 	default:
 		return false
 	}

@@ -349,7 +349,7 @@ func (c *conn) closeSession(drained bool) {
 			// returning it to the queue would deliver it to a second subscriber. Delete it instead (MQTT-4.8.2-5).
 			if d.source.kind == sourceShared {
 				c.settleLater(d, packets.CodeSuccess.Code)
-				c.Client.Discards().Add(discard.SubscriptionEnded, d.source.queue, 1)
+				c.Client.Discards().AddInQueue(discard.SubscriptionEnded, d.source.queue, 1)
 			}
 		}
 		c.flushAcks()

@@ -289,14 +289,14 @@ func (s *source) encodeLocked(b *[]byte, sent *sentCounts, p *outgoing, d *core.
 	expired := d.ExpiresAt > 0 && d.ExpiresAt <= now
 	exempt := d.Immediate() && !d.Redelivered // a time to live of zero allows one delivery
 	if expired && !exempt {
-		c.Client.Discards().Add(discard.Expired, s.queue, 1)
+		c.Client.Discards().AddInQueue(discard.Expired, s.queue, 1)
 		return false
 	}
 	var fits bool
 	*b, fits = c.encoder.appendPublish(*b, &p.Outgoing)
 	if !fits {
 		c.server.dropped.Add(1)
-		c.Client.Discards().Add(discard.TooLarge, s.queue, 1)
+		c.Client.Discards().AddInQueue(discard.TooLarge, s.queue, 1)
 		return false
 	}
 	*b = c.AppendBodyLocked(*b, p.Payload)
@@ -378,7 +378,7 @@ func (s *source) admit(d *core.Delivery) bool {
 	}
 	if config := s.conn.server.config; len(config.DenySubscribe) > 0 && config.denies(string(d.Topic)) {
 		s.conn.server.dropped.Add(1)
-		s.conn.Client.Discards().Add(discard.Denied, s.queue, 1)
+		s.conn.Client.Discards().AddInQueue(discard.Denied, s.queue, 1)
 		return false
 	}
 	// A $share subscription needs no ACL check here. Its consumer has the option push.ConsumeOptions.GroupFilter, which

@@ -580,7 +580,7 @@ func (k *Consumer) dropDeleted(unsent []core.Delivery) []core.Delivery {
 	return slices.DeleteFunc(unsent, func(d core.Delivery) bool {
 		lost := k.options.AtMostOnce && d.Deleted()
 		if lost {
-			k.client.Discards().Add(discard.SubscriptionEnded, k.queue, 1)
+			k.client.Discards().AddInQueue(discard.SubscriptionEnded, k.queue, 1)
 		}
 		return lost
 	})

@@ -194,7 +194,7 @@ func (r *outboxRunner) deliver(
 	isNotice := len(d.Topic) == 0
 	switch {
 	case !isNotice && sub.State != stateConfirmed:
-		client.Discards().Add(discard.SubscriptionEnded, sub.queue, 1)
+		client.Discards().AddInQueue(discard.SubscriptionEnded, sub.queue, 1)
 	case client.Disabled():
 		sub.outbox.lastError.Store(&deliveryError{"paused: the user is disabled", time.Now()})
 		wait.For(ctx.Done(), time.Second)

@@ -32,10 +32,10 @@ var TraceConnections = Operation[None, TraceLine]{
 	Method: "GET", Path: "/api/v1/connections/trace",
 	Role: RoleOperator, Action: "connection.trace",
 	ID: "traceConnections", Tag: "clients",
-	Summary: "Follow what one client, user or connection does",
-	Description: "At least one of user, client_id and connection is required. The trace covers all shards, and " +
-		"contains no credentials, receipt handles or bodies. A reader that is too slow misses events and " +
-		"is told how many.",
+	Summary: "Follow what one client, user or connection does, or the messages of a queue",
+	Description: "Pass either queue, or at least one of user, client_id and connection. The trace covers all shards, " +
+		"and contains no credentials, receipt handles, headers or bodies. A reader that is too slow misses events " +
+		"and is told how many.",
 	Parameters: []Parameter{
 		byUser,
 		byClientID,
@@ -45,6 +45,7 @@ var TraceConnections = Operation[None, TraceLine]{
 			Type:        "integer",
 			Schema:      "format: int64, minimum: 1",
 		},
+		{Name: "queue", Description: "Name of an existing queue."},
 		{Name: "duration", Description: "How long to trace, at most 1h.", Schema: "default: 1m"},
 	},
 	Result: "One JSON object per line.",
@@ -201,23 +202,22 @@ type Session struct {
 	Unacked  int64    `json:"unacked"`  // number of unacknowledged messages
 }
 
-// Limits of connection traces.
-// Limits of a connection trace.
+// Limits of a trace.
 const (
 	DefaultTraceDuration = time.Minute
 	MaxTraceDuration     = time.Hour
 )
 
-// TraceEvent is something that a traced client did, or that happened to it.
+// TraceEvent is something that a traced client did, or that happened to it or to a message of a traced queue.
 type TraceEvent activity.Event
 
-// TraceLine is one line of a connection trace. An empty object is a heartbeat, which is sent every 5 seconds.
+// TraceLine is one line of a trace. An empty object is a heartbeat, which is sent every 5 seconds.
 type TraceLine struct {
 	Event  *TraceEvent `json:"event,omitempty"`
 	Missed int64       `json:"missed,omitzero"` // events that were dropped here because the reader is too slow
-	// The shard that serves the client. Absent with one shard.
+	// The shard that serves the client or holds the message. Absent with one shard.
 	Shard  *int   `json:"shard,omitempty"`
-	Notice string `json:"notice,omitempty"` // says that a shard has become unavailable or is traced again
+	Notice string `json:"notice,omitempty"` // says what the trace cannot see, such as an unavailable shard
 	Done   bool   `json:"done,omitzero"`    // the duration has elapsed or the selected connection has ended
 	Error  *Error `json:"error,omitempty"`  // why the trace has ended early
 }

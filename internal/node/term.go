@@ -45,6 +45,7 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	o.Users = &n.access
 	o.ExpiryGrace = cmp.Or(n.config.Node.ExpiryGrace, -1)
 	o.Audit = n.audit
+	o.Activity = n.activity
 	o.Shard = n.config.Cluster.Shard
 	if err := n.loadDefinitions(ctx, o); err != nil {
 		return nil, err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/internal/lanes"
@@ -21,7 +22,8 @@ type Batch struct {
 	lanes     []laneDelta
 	segments  []segmentDelta
 	callbacks []func(error)
-	events    []event.Event // emitted after the commit
+	events    []event.Event    // emitted after the commit
+	traced    []activity.Event // reported after the commit
 	// user names the user whose operation is adding to the batch right now, while holding the sequencer lock. Events
 	// that the operation records are attributed to this user.
 	user string
@@ -128,6 +130,9 @@ func (batch *Batch) AddEvent(ev event.Event) {
 	ev.User = batch.user
 	batch.events = append(batch.events, ev)
 }
+
+// AddTraceEvent reports ev to the traces of its queue once the batch is durable.
+func (batch *Batch) AddTraceEvent(ev activity.Event) { batch.traced = append(batch.traced, ev) }
 
 // Empty reports whether the batch has no edits, affects no queue and has no callbacks.
 //

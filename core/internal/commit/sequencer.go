@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/event"
@@ -41,7 +42,8 @@ type Config struct {
 	Life     *lifecycle.State // a failed commit stops it
 	Clock    *clock.Clock
 	Events   *event.Bus
-	FirstSeq change.Seq // the first sequence number to assign
+	Traces   *activity.Hub // may be nil if Batch.AddTraceEvent is never called
+	FirstSeq change.Seq    // the first sequence number to assign
 
 	// StoredClock and StoredTime are the clock's state and time in the store's latest Change.
 	StoredClock clock.State
@@ -66,6 +68,7 @@ type Sequencer struct {
 	storedClock atomic.Pointer[clock.State] // the clock's state in the latest Change
 	storedTime  atomic.Int64                // time of the latest Change
 	events      *event.Bus
+	traces      *activity.Hub
 	bodies      *BodyStore          // nil until NewBodyStore
 	onDurable   func([]change.Edit) // may be nil
 	asyncCommit bool
@@ -97,6 +100,7 @@ func NewSequencer(c Config) *Sequencer {
 		life:        c.Life,
 		clock:       c.Clock,
 		events:      c.Events,
+		traces:      c.Traces,
 		onDurable:   c.OnDurable,
 		asyncCommit: c.AsyncCommit,
 		commitDelay: c.CommitDelay,
@@ -542,6 +546,9 @@ func (s *Sequencer) committed(batch *Batch, err error) {
 	s.mu.Unlock()
 	if err == nil {
 		s.events.Emit(batch.events...) // before waking consumers, so that "published" precedes "delivered"
+		for i := range batch.traced {
+			s.traces.ReportQueue(batch.traced[i])
+		}
 		for i := range batch.queues {
 			batch.queues[i].listener.OnDurable(batch.n, &batch.queues[i], len(batch.queues))
 		}

@@ -70,7 +70,7 @@ func run(t *testing.T, test func(*testing.T, *fixture)) {
 func (f *fixture) restart() {
 	policy := &quota.Policy{Default: quota.Limits{quota.RetainedBytes: bodyBytes * 5 / 2}}
 	f.config.Quotas = &quota.Ledger{Source: func() *quota.Policy { return policy }}
-	f.config.Discards = discard.NewCounter(f.config.Life.Log)
+	f.config.Discards = discard.NewCounter(f.config.Life.Log, nil)
 	f.config.Space = new(budget.Space)
 	f.config.TopicMemory = new(budget.Counter)
 	f.Store = New(f.config)

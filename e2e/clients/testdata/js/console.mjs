@@ -2,6 +2,7 @@
 //
 // usage: console.mjs CHROMIUM URL SECURED_URL CLUSTER_PORTS_FILE
 //        console.mjs CHROMIUM URL --users|--new-shard|--lost-shard|--configuration|--flood
+//        console.mjs CHROMIUM URL --trace MQTT_URL
 //        console.mjs CHROMIUM URL --backlogs BLOCKING_MESSAGE_ID
 //        console.mjs CHROMIUM URL --single-sign-on CONSOLE_URL ISSUER
 import assert from "node:assert/strict";
@@ -83,6 +84,37 @@ async function submit(name, what) {
   await accessible(`the ${what} dialog`);
   await control.click();
   await gone();
+}
+
+// checkTrace follows a message from an MQTT device to an SQS worker.
+async function checkTrace() {
+  const { connectAsync } = await import("mqtt");
+  const { SQS } = await import("@aws-sdk/client-sqs");
+  await page.goto(`${url}/console/#/queues/readings`);
+  await follow("Trace");
+  await button("Start tracing").click();
+  await page.getByText("Tracing.").waitFor();
+
+  const device = await connectAsync(process.argv[5], { clientId: "<b>sensor-7", reconnectPeriod: 0 });
+  await device.publishAsync("sensors/7", "private reading", { qos: 1 });
+  await device.endAsync();
+  const worker = new SQS({ endpoint: process.env.SQS_ENDPOINT });
+  const { QueueUrl } = await worker.getQueueUrl({ QueueName: "readings" });
+  const { Messages: [{ MessageId, ReceiptHandle }] } = await worker.receiveMessage({ QueueUrl });
+  await worker.deleteMessage({ QueueUrl, ReceiptHandle });
+
+  await page.getByRole("cell", { name: "acknowledged", exact: true }).waitFor();
+  const rows = await page.locator(".trace tbody tr").allInnerTexts();
+  assert.equal(rows.length, 3);
+  assert.match(rows[2], new RegExp(`enqueued\\s+${MessageId}\\s+mqtt, <b>sensor-7.*topic sensors/7`, "s"));
+  assert.match(rows[1], new RegExp(`delivered\\s+${MessageId}\\s+sqs`));
+  assert.match(rows[0], new RegExp(`acknowledged\\s+${MessageId}\\s+sqs`));
+  assert.ok(!rows.join().includes("private reading"));
+  await accessible("the trace of a queue");
+
+  const ended = page.waitForEvent("requestfailed", (r) => r.url().includes("connections/trace"));
+  await follow("Messages");
+  await ended;
 }
 
 const chart = (title) => page.locator(".chart", { has: page.getByText(title, { exact: true }) });
@@ -815,7 +847,7 @@ async function checkAllPages() {
 }
 
 try {
-  await ({ "--single-sign-on": checkSingleSignOn, "--users": checkUsers, "--backlogs": checkBacklogs, "--flood": checkFlood, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
+  await ({ "--single-sign-on": checkSingleSignOn, "--users": checkUsers, "--backlogs": checkBacklogs, "--flood": checkFlood, "--trace": checkTrace, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
 } catch (err) {
   console.log(await page.locator("body").innerText().catch(() => "the page cannot be read"));
   throw err;

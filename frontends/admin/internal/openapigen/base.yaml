@@ -211,15 +211,19 @@ components:
         consumer: {description: 'True if the finding is about a plugin that normally consumes the queue, such
             as a bridge link.'}
     TraceEvent:
-      description: Something that a client did, or that happened to it.
+      description: Something that a client did, or that happened to it or to a message of a queue.
       properties:
         kind:
           enum: [login, login_failed, subscribe, unsubscribe, refused, disconnect, publish, deliver, acknowledge,
-            extend, release, reject, commit, rollback, request]
+            extend, release, reject, commit, rollback, request,
+            enqueued, delivered, acknowledged, returned, dead-lettered, moved, discarded]
         topic: {description: Topic or topic filter.}
         sequence: {description: A number that is the same in a delivery and in its settlement.}
         bytes: {description: Size of the body.}
-        reason: {description: Why the operation failed or the connection ended.}
+        reason: {description: 'Why the operation failed, the connection ended, or the message was returned or removed.'}
+        from: {description: The queue that a dead letter or a moved message comes from.}
+        to: {description: The queue that a dead letter or a moved message goes to.}
+        count: {description: 'Number of discarded messages, if they are not reported one by one.'}
         connection: {description: Absent before the login.}
     StoredUser:
       description: A client for which the broker acts.

@@ -12,10 +12,12 @@ import { sendDialog } from './send.js';
 import { settingsTab } from './settingstab.js';
 import { snippets } from './snippets.js';
 import { bindingsTab } from './topicspage.js';
+import { traceTab } from './trace.js';
 import { age, atLeast, bytes, cli, count, deadLetterQueue, shards } from './format.js';
 
 const parts = [
   { at: '', name: 'Messages', open: (...args) => (canReadMessages() ? messagesTab(...args) : { node: empty('Viewing messages requires the operator role.') }) },
+  { at: 'trace', name: 'Trace', open: (name) => (canReadMessages() ? traceTab(name) : { node: empty('Tracing requires the operator role.') }) },
   { at: 'charts', name: 'Charts', open: chartsTab },
   { at: 'settings', name: 'Settings', open: settingsTab },
   { at: 'producers', name: 'Producers', open: producersTab },

@@ -1,51 +1,125 @@
-// The details of one connection, with its trace.
+// Traces: the Trace tab of a queue, and the details of one connection.
 
-import { lines } from './api.js';
+import { APIError, lines } from './api.js';
 import { el, setText } from './dom.js';
-import { button, code, problem, row, table } from './components.js';
+import { button, code, link, problem, row, table } from './components.js';
 import { bytes, cli, count, plural, timestamp } from './format.js';
 
 const maxRows = 200; // only the newest events are kept
 const drawInterval = 200; // milliseconds
-const columns = ['Time', 'Event', 'Destination', 'Details'];
+const retryInterval = 1000;
+
+// traceView returns a button that starts and stops a trace, and the nodes that show its events. The cellsOf function
+// converts an event to cells for the columns after the time. The trace also stops when the closed signal is aborted.
+function traceView({ label, seconds, query, columns: own, cellsOf, closed }) {
+  const columns = ['Time', ...own];
+  const status = el('p', { class: 'about', role: 'status' });
+  const failed = problem();
+  const events = table('Trace', columns);
+  let running = null; // the AbortController of the current trace
+  let pending = []; // lines that are not drawn yet
+  let missed = 0;
+  const toggle = button(label, () => (running ? running.abort() : run()), 'main needs-operator');
+
+  function add(line) {
+    if (pending.push(line) > maxRows) pending.shift();
+  }
+  function draw() {
+    for (const { event: e, notice } of pending) {
+      events.body.prepend(e ? row([new Date(e.at).toLocaleTimeString('sv'), ...cellsOf(e)], columns).node
+        : el('tr', {}, el('td', { colspan: columns.length }, el('p', { class: 'warning' }, notice))));
+    }
+    pending = [];
+    while (events.body.children.length > maxRows) events.body.lastChild.remove();
+  }
+  const say = (state) => setText(status, missed ? `${state} ${plural(missed, 'event')} missed.` : state);
+
+  // read shows one response, and reports whether it was complete.
+  async function read(stream) {
+    const state = `Tracing. The newest ${maxRows} events are shown, newest first.`;
+    say(state);
+    for await (const line of stream) {
+      if (line.done) return true;
+      if (line.event) add(line);
+      if (line.notice) add({ notice: `Note: ${line.notice}.` });
+      if (line.missed) {
+        missed += line.missed;
+        add({ notice: `${plural(line.missed, 'event')} missed, because this view is too slow.` });
+        say(state);
+      }
+    }
+    return false;
+  }
+  // follow reconnects after a failover or restart, until the trace is complete, stopped or refused.
+  async function follow(signal) {
+    const end = Date.now() + seconds * 1000;
+    for (let left = seconds * 1000; left > 0 && !signal.aborted; left = end - Date.now()) {
+      try {
+        const stream = await lines('connections/trace', { ...query, duration: `${left}ms` }, signal);
+        events.node.hidden = false;
+        if (await read(stream).catch(() => signal.aborted)) return;
+        add({ notice: 'The trace was interrupted here, so events may be missing.' });
+      } catch (err) {
+        if (err instanceof APIError && err.status < 500) throw err;
+      }
+      say('Interrupted, so events are being missed. Reconnecting.');
+      await new Promise((resolve) => { setTimeout(resolve, retryInterval); });
+    }
+  }
+  async function run() {
+    const timer = setInterval(draw, drawInterval);
+    running = new AbortController();
+    missed = 0;
+    events.body.replaceChildren();
+    failed.setText(null);
+    setText(toggle, 'Stop');
+    await follow(AbortSignal.any([running.signal, closed])).catch(failed.setText);
+    clearInterval(timer);
+    draw();
+    running = null;
+    say('The trace has ended.');
+    setText(toggle, label);
+  }
+  events.node.hidden = true;
+  return { toggle, nodes: [failed.node, status, events.node] };
+}
+
+const list = (...parts) => parts.filter(Boolean).join(', ');
+
+export function traceTab(name) {
+  const left = new AbortController();
+  const view = traceView({
+    label: 'Start tracing', seconds: 600, query: { queue: name }, closed: left.signal,
+    columns: ['Event', 'Message', 'Client', 'Details'],
+    cellsOf: (e) => [
+      e.kind,
+      e.message_id ? el('code', {}, e.message_id) : e.sequence ? `sequence ${e.sequence}` : plural(e.count ?? 0, 'message'),
+      list(e.protocol, e.user, e.client_id, e.remote) || '–',
+      list(e.reason?.replaceAll('_', ' '), e.from && `from ${e.from}`, e.to && `to ${e.to}`, e.topic && `topic ${e.topic}`, e.detail),
+    ],
+  });
+  const leave = () => left.abort();
+  return {
+    node: el('div', { class: 'stack trace' },
+      el('p', { class: 'about' }, 'A trace shows for ten minutes which messages arrive, and who takes them. It consumes nothing. ',
+        'If a message from a topic does not appear, ', link('#/topics/live', 'watch the topics'), '.'),
+      el('div', { class: 'tools' }, view.toggle), view.nodes,
+      el('div', { class: 'same' }, el('span', {}, 'CLI equivalent'), code(cli('queue trace', [name], { duration: '10m' })).node)),
+    poll: (signal) => signal.addEventListener('abort', leave),
+  };
+}
 
 export function connectionDialog(c) {
   const t = c.traffic;
   const closed = new AbortController();
-  const [status, failed, events] = [el('p', { class: 'about', role: 'status' }), problem(), table('Trace', columns)];
-  const start = button('Trace for one minute', trace, 'main needs-operator');
   // A client ID follows the client across reconnects.
   const query = c.client_id ? { client_id: c.client_id } : { connection: c.id };
   const command = c.client_id ? cli('connection trace', [], { 'client-id': c.client_id }) : cli('connection trace', [String(c.id)]);
-  let pending = [];
-
-  function draw() {
-    for (const cells of pending) events.body.prepend(row(cells, columns).node);
-    pending = [];
-    while (events.body.children.length > maxRows) events.body.lastChild.remove();
-  }
-  async function trace() {
-    const timer = setInterval(draw, drawInterval);
-    start.disabled = true;
-    failed.setText(null);
-    try {
-      const stream = await lines('connections/trace', query, closed.signal);
-      events.node.hidden = false;
-      setText(status, `Tracing. The newest ${maxRows} events are shown.`);
-      for await (const line of stream) {
-        if (line.error) throw new Error(line.error.message);
-        const cells = cellsOf(line);
-        if (cells && pending.push(cells) > maxRows) pending.shift();
-      }
-    } catch (err) {
-      failed.setText(err);
-    }
-    clearInterval(timer);
-    draw();
-    setText(status, 'The trace has ended.');
-    start.disabled = false;
-  }
-
+  const view = traceView({
+    label: 'Trace for one minute', seconds: 60, query, closed: closed.signal,
+    columns: ['Event', 'Destination', 'Details'],
+    cellsOf: (e) => [e.kind, e.topic ?? e.queue ?? '', list(e.message_id, e.sequence && `sequence ${e.sequence}`, e.bytes && bytes(e.bytes), e.detail, e.reason)],
+  });
   const facts = [
     ['Client', [c.user, c.client_id, c.remote].filter(Boolean).join(', ')],
     ['Protocol', `${c.protocol} ${c.version ?? ''}, connected ${timestamp(c.connected_at)}`],
@@ -54,23 +128,13 @@ export function connectionDialog(c) {
     ['Out', `${plural(t.delivered, 'message')}, ${count(t.acknowledged)} acknowledged, ${count(t.rejected)} rejected, ${bytes(t.bytes_out)}`],
     ['Errors', count(t.errors)],
   ];
-  events.node.hidden = true;
   const box = el('dialog', { class: 'trace', 'aria-label': `Connection ${c.id}`, onclose() {
     closed.abort();
     box.remove();
   } }, el('div', { class: 'stack' }, el('h2', {}, `Connection ${c.id}`),
     el('dl', {}, facts.flatMap(([name, value]) => [el('dt', {}, name), el('dd', {}, value)])),
     el('div', { class: 'same needs-operator' }, el('span', {}, 'CLI equivalent'), code(command).node),
-    el('div', { class: 'buttons' }, start, button('Close', () => box.close())), failed.node, status, events.node));
+    el('div', { class: 'buttons' }, view.toggle, button('Close', () => box.close())), view.nodes));
   document.body.append(box);
   box.showModal();
-}
-
-// cellsOf returns the table cells for a line of a trace, or null for a heartbeat.
-function cellsOf({ event: e, missed, notice }) {
-  if (missed) return ['', 'gap', '', `${plural(missed, 'event')} missed, because this view is too slow.`];
-  if (notice) return ['', 'gap', '', notice];
-  if (!e) return null;
-  const details = [e.message_id, e.sequence && `sequence ${e.sequence}`, e.bytes && bytes(e.bytes), e.detail, e.reason];
-  return [new Date(e.at).toLocaleTimeString('sv'), e.kind, e.topic ?? e.queue ?? '', details.filter(Boolean).join(', ')];
 }

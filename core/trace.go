@@ -1,0 +1,147 @@
+package core
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/leasemq/broker/core/activity"
+	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/internal/lanes"
+	"github.com/leasemq/broker/core/message"
+)
+
+// This file feeds the traces of a queue. Messages enter and leave a queue in a commit, so Engine.recordEvent reports
+// that once the commit is durable. Deliveries and returns take effect without a commit, and are reported at once.
+
+// traced reports whether a trace follows q. It costs one atomic load while the node has no trace.
+func (q *queue) traced() bool { return q.engine.activity.TracesQueue(q.name) }
+
+// forTrace converts ev. The result has no kind if traces do not show such events.
+func (ev *queueEvent) forTrace(now int64) activity.Event {
+	e := clientEvent("", ev.queue, ev.by)
+	e.Sequence = uint64(ev.seq)
+	e.Reason = ev.reason
+	e.Count = ev.count
+	e.From = ev.from
+	e.To = ev.to
+	var s Stored
+	if ev.rec != nil && message.Decode(ev.rec, &s) == nil {
+		e.MessageID = s.ID.String()
+	}
+	switch ev.kind {
+	case event.Published:
+		e.Kind = activity.Enqueued
+		e.Topic = eventName(string(s.Topic))
+		e.Detail = describeTimes(ev.due, s.ExpiresAt, now)
+	case event.Deleted:
+		e.Kind = activity.Acknowledged
+	case event.DeadLettered:
+		e.Kind = activity.DeadLettered
+	case eventMoved:
+		e.Kind = activity.Moved
+	case event.Expired, event.Discarded, event.QueuePurged, event.QueueDeleted:
+		e.Kind = activity.Discarded
+	}
+	return e
+}
+
+// describeTimes says when a message becomes ready and when it expires. The times are in Unix milliseconds, or 0.
+func describeTimes(due, expires, now int64) string {
+	until := func(t int64) time.Duration { return time.UnixMilli(max(t, now)).Sub(time.UnixMilli(now)) }
+	switch {
+	case due > now && expires != 0:
+		return fmt.Sprintf("ready in %v, expires in %v", until(due), until(expires))
+	case due > now:
+		return fmt.Sprintf("ready in %v", until(due))
+	case expires != 0:
+		return fmt.Sprintf("expires in %v", until(expires))
+	}
+	return ""
+}
+
+// clientEvent returns an event of a queue that is attributed to a client, which may be nil.
+func clientEvent(kind activity.Kind, queue string, by *inspect.Client) activity.Event {
+	e := activity.Event{Kind: kind, Queue: queue}
+	if by != nil {
+		e.Connection = by.Connection
+		e.Protocol = by.Protocol
+		e.User = by.User
+		e.ClientID = by.ClientID
+		e.Remote = by.Remote
+	}
+	return e
+}
+
+// traceReceive reports the deliveries of a receive, and the end of those that need no settlement.
+func (q *queue) traceReceive(o *ReceiveOptions, deliveries []Delivery) {
+	if !q.traced() {
+		return
+	}
+	staysVisible := o.Owner == nil && orDefault(o.Visibility, q.config().VisibilityTimeout) == 0
+	for i := range deliveries {
+		d := &deliveries[i]
+		e := clientEvent(activity.Delivered, q.name, o.client.receiver())
+		e.MessageID = d.ID.String()
+		e.Sequence = uint64(d.Seq)
+		end := e
+		if d.State.Receives > 1 {
+			e.Detail = fmt.Sprint("delivery ", d.State.Receives)
+		}
+		q.engine.activity.ReportQueue(e)
+		switch {
+		case d.Deleted():
+			end.Kind = activity.Acknowledged
+			q.engine.activity.ReportQueue(end)
+		case staysVisible:
+			end.Kind = activity.Returned
+			end.Reason = returnedByTimeout
+			q.engine.activity.ReportQueue(end)
+		}
+	}
+}
+
+// Reasons of activity.Returned.
+const (
+	returnedByTimeout    = "visibility_timeout"
+	returnedByDisconnect = "consumer_left"
+	returnedByRelease    = "released"
+	returnedByRejection  = "rejected"
+	returnedUnseen       = "unused_prefetch"
+)
+
+// returnReason returns the reason of activity.Returned for a settlement that requeues its message.
+func (a SettleAction) returnReason() string {
+	switch a {
+	case SettleRelease, SettleExtend:
+		return returnedByRelease
+	case SettleUnseen:
+		return returnedUnseen
+	}
+	return returnedByRejection
+}
+
+// traceReturn reports that a message in flight goes back to the queue, where it is ready at the given time, or at once
+// if that is 0.
+func (q *queue) traceReturn(le *lanes.Lease, by *inspect.Client, reason string, readyAt int64) {
+	if !q.traced() {
+		return
+	}
+	e := clientEvent(activity.Returned, q.name, by)
+	e.Sequence = uint64(le.Seq)
+	e.Reason = reason
+	e.Detail = describeTimes(readyAt, 0, q.engine.Now())
+	q.engine.activity.ReportQueue(e)
+}
+
+// traceSkipped reports a message that does not enter the queue, although its publish succeeds. A duplicate has the ID
+// of its original, as in the response to its sender.
+func (q *queue) traceSkipped(d *pendingMessage, by *inspect.Client, reason string) {
+	if !q.traced() {
+		return
+	}
+	e := clientEvent(activity.Discarded, q.name, by)
+	e.MessageID = d.published().ID.String()
+	e.Reason = reason
+	q.engine.activity.ReportQueue(e)
+}
