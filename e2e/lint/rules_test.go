@@ -79,7 +79,7 @@ func importRules() []importRule {
 		{
 			"core/internal/commit",
 			[]string{
-				"core/budget", "core/change", "core/clock", "core/event", "core/message", "core/settings",
+				"core/activity", "core/budget", "core/change", "core/clock", "core/event", "core/message", "core/settings",
 				"core/internal/forecast", "core/internal/lanes", "core/internal/lifecycle", "core/internal/meter",
 				"core/internal/record",
 			},
