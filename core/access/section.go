@@ -7,6 +7,8 @@ import (
 	"io"
 	"slices"
 	"strings"
+
+	"github.com/leasemq/broker/core/match"
 )
 
 // The names of sections, or their prefixes.
@@ -101,6 +103,17 @@ func Split(r io.Reader) (map[string]*Section, error) {
 func cutLine(line string) (kind, rest string) {
 	kind, rest, _ = strings.Cut(strings.TrimSpace(line), " ")
 	return kind, strings.TrimSpace(rest)
+}
+
+// RuleName returns the queue pattern or topic filter in a line of an ACL file, or the zero value if it has none.
+//
+// Unstable: for use by the broker's own packages.
+func RuleName(line string) match.Name {
+	u, err := parseRule(cutLine(line))
+	if err != nil {
+		return match.Name{}
+	}
+	return match.Name{Text: u.pattern, Topic: !u.queue}
 }
 
 func checkMember(name string) error {

@@ -31,3 +31,30 @@ func TestForeignWildcardsGetTheRightSyntax(t *testing.T) {
 		}
 	}
 }
+
+func TestForeignNamesGetTheRightSpelling(t *testing.T) {
+	for want, texts := range map[string][]string{
+		`queue "pay"`: {
+			"/queue/pay", "/amq/queue/pay", "/queues/pay", "queue://pay?consumer.exclusive=true", "$queue/pay", "$queue/pay/#",
+			"http://localhost:9324/000000000000/pay", "http://localhost:9324/queue/pay", "arn:aws:sqs:us-east-1:000000000000:pay",
+		},
+		`topic "hr/pay"`:                 {"/topic/hr.pay", "topic://hr.pay", "/exchange/amq.topic/hr.pay", "$share/g/hr/pay"},
+		`topic "hr/#"`:                   {"/topic/hr.>", "/topic/hr.#", "/topic/hr/#"},
+		`topic "sns/pay.fifo"`:           {"arn:aws:sns:us-east-1:000000000000:pay.fifo"},
+		`topic "$exchange/amq.direct/k"`: {"/exchange/amq.direct/k"},
+	} {
+		for _, text := range texts {
+			if got := QueueHint(text); !strings.HasSuffix(got, want) || got != TopicHint(text) {
+				t.Errorf("%s: got the hints %q and %q, want the %s", text, got, TopicHint(text), want)
+			}
+		}
+	}
+	if got := TopicHint("hr.%u"); !strings.HasSuffix(got, `topic "hr/%u"`) {
+		t.Errorf("got the hint %q for a dotted topic", got)
+	}
+	for _, hint := range []string{QueueHint("hr.pay"), QueueHint(""), TopicHint("fw/v1.2"), TopicHint("queue/a"), TopicHint("#")} {
+		if hint != "" {
+			t.Errorf("got a hint for an ordinary name: %s", hint)
+		}
+	}
+}

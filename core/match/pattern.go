@@ -24,7 +24,11 @@ func ParsePattern(text string) (Pattern, error) {
 	}
 	for _, prefix := range []string{"/queue/", "/topic/", "queue://", "topic://", "^"} {
 		if strings.HasPrefix(text, prefix) {
-			return p, errors.New("write a name with wildcards, such as orders.>, without the leading " + prefix)
+			example := "orders.>"
+			if name := withoutAddress(text); name != text {
+				example = name
+			}
+			return p, errors.New("write a name or pattern, such as " + example + ", without the leading " + prefix)
 		}
 	}
 	if p.separator == "." && strings.Contains(text, ",") {
