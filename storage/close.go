@@ -97,6 +97,10 @@ func (d *DB) Close() error {
 	}
 }
 
+// MarkUnclean makes the next Open report an unclean shutdown. Call it before Close if the database was opened after a
+// crash, and no engine has recovered it.
+func (d *DB) MarkUnclean() { d.unclean = true }
+
 func (d *DB) finish() error {
 	d.pipe.stop(change.ErrStopped)
 	d.pipe.running.Wait()

@@ -1,6 +1,8 @@
 package definitions
 
 import (
+	"errors"
+	"fmt"
 	"maps"
 	"slices"
 )
@@ -65,4 +67,38 @@ func (s *Store) removeShadowed() error {
 		}
 	}
 	return s.publish(batch, false)
+}
+
+// PlanDisableCheck returns a function that turns off the check of a kind in the storage of a stopped standalone broker,
+// by deleting the records of removed entries. The function is nil if no record keeps the check on. PlanDisableCheck
+// fails if the kind has entries, or if the records are those of a cluster.
+func PlanDisableCheck(storage Storage, kind Kind) (disable func() error, err error) {
+	set, err := currentSet(storage)
+	if err != nil {
+		return nil, err
+	}
+	stored, err := New(Options{}).scan(set)
+	if err != nil {
+		return nil, err
+	}
+	if slices.ContainsFunc(stored, func(r *record) bool { return r.Kind == kindSeeded }) {
+		return nil, errors.New("this is a copy of a cluster's data, and a cluster cannot turn off a check")
+	}
+	deletions := map[string][]byte{}
+	for _, r := range stored {
+		switch {
+		case r.Key == Key{kindConfigured, string(kind)}:
+			return nil, fmt.Errorf("the check had entries from %s at the last start; "+
+				"first start the broker once without them", r.Source.File)
+		case r.Kind != kind:
+		case r.exists():
+			return nil, fmt.Errorf("the check still has entries, such as %s; start the broker and remove them first", r.Key)
+		default:
+			deletions[r.storedName()] = nil
+		}
+	}
+	if len(deletions) == 0 {
+		return nil, nil
+	}
+	return func() error { return set.Write(deletions) }, nil
 }

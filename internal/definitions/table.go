@@ -71,6 +71,9 @@ func (t *table) Enforced(kind Kind) bool {
 	return t.enforcedLocked(kind)
 }
 
+// HasFile reports whether this node's settings name a file for users or permissions, even an empty one.
+func (t *table) HasFile(kind Kind) bool { return kind.needsFile() && t.ownFiles()[kind] != nil }
+
 func (t *table) enforcedLocked(kind Kind) bool {
 	hasFile := t.files[kind] != nil
 	if t.clustered {

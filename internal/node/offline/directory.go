@@ -1,5 +1,5 @@
 // Package offline works on data directories that no node is running on. It restores backups, verifies and salvages
-// stores, and checks whether a node may start on the result.
+// stores, turns off access checks, and checks whether a node may start on the result.
 package offline
 
 import (

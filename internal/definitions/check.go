@@ -1,0 +1,28 @@
+package definitions
+
+// ClientCheck is a check of messaging clients that the first entry of a kind turns on.
+type ClientCheck struct {
+	Kind    Kind
+	Name    string // in commands and their output
+	Entries string // what the entries are called
+	Add     string // the command that adds an entry
+	Empty   string // what happens while the check is on and has no entries
+	Off     string // what happens while it is off
+}
+
+// ClientChecks returns all checks of messaging clients.
+func ClientChecks() []ClientCheck {
+	return []ClientCheck{{
+		Kind: KindUser, Name: "logins", Entries: "users", Add: "broker user add",
+		Empty: "every password is refused",
+		Off:   "STOMP, MQTT, OpenWire and AMQP clients can connect without a password",
+	}, {
+		Kind: KindAccessKey, Name: "access-keys", Entries: "access keys", Add: "broker user key add",
+		Empty: "SQS and SNS clients are refused",
+		Off:   "SQS and SNS requests need no valid key",
+	}, {
+		Kind: KindPermission, Name: "acl", Entries: "permissions", Add: "broker acl add",
+		Empty: "clients are denied everything",
+		Off:   "every client can use every queue and topic",
+	}}
+}
