@@ -42,21 +42,30 @@ func (e *Engine) FindStopped(ctx context.Context, change *AccessChange) (inspect
 	return s.found, err
 }
 
-// ActsForUnlisted reports whether a stored subscription, forwarding rule or redrive policy was set up while its user was
-// not listed; see Principal.Listed. Removing the user does not stop it. Like FindStopped, it runs on the home shard and
-// reads the record of every queue.
-func (e *Engine) ActsForUnlisted(ctx context.Context, user string) (found bool, err error) {
+// FindStoppedByRemoval is like FindStopped for the removal of a listed user. It also reports whether the name must be
+// disabled, because something was set up while the user was not listed (see Principal.Listed) and would keep working,
+// or because the scan could not rule that out.
+func (e *Engine) FindStoppedByRemoval(ctx context.Context, user string) (_ inspect.Stopped, disable bool, err error) {
+	s := stoppedScan{engine: e, change: &AccessChange{
+		ACL: e.users.ACL(), Disabled: map[string]bool{user: true}, Removed: map[string]bool{user: true},
+	}}
 	unlisted := func(u access.User) bool { return u.Name == user && !u.Listed }
 	visitBinding := func(b *binding) {
-		found = found || slices.ContainsFunc(b.users, unlisted)
+		disable = disable || slices.ContainsFunc(b.users, unlisted)
+		s.visitBinding(b)
 	}
 	visitQueue := func(rec *record.Queue) {
 		for _, g := range rec.Grants {
-			found = found || unlisted(g.By)
+			disable = disable || unlisted(g.By)
 		}
+		s.visitQueue(rec)
 	}
-	err = e.walkRevocable(ctx, visitBinding, visitQueue)
-	return found, err
+	if err := e.walkRevocable(ctx, visitBinding, visitQueue); err != nil {
+		return s.found, true, err
+	}
+	s.change.Disabled[user] = disable
+	err = s.visitDelayed(ctx)
+	return s.found, disable, err
 }
 
 // walkRevocable visits the stored bindings and queues that depend on the access of a user.

@@ -119,6 +119,9 @@ func newACLTestCommand(std streams, c *client, list []plugins.Plugin) *cobra.Com
 			return err
 		}
 		printDecision(std, decision)
+		if len(decision.Warnings) > 0 {
+			operation += ", but see the warning above"
+		}
 		if !decision.Allowed {
 			return failf(exitUnauthorized, "user %q may not %s", test.User, operation)
 		}
@@ -149,9 +152,11 @@ func testACLFile(
 		return d, fmt.Errorf("%s: %w", path, err)
 	}
 	lines := strings.Split(string(text), "\n")
-	return test.Decide(policy, func(n int) adminapi.Permission {
+	d, err = test.Decide(policy, func(n int) adminapi.Permission {
 		return adminapi.Permission{Name: fmt.Sprint(path, ":", n), Rules: []string{strings.TrimSpace(lines[n-1])}}
 	})
+	d.Warnings = append(d.Warnings, test.RuleHints(lines)...)
+	return d, err
 }
 
 func printDecision(std streams, d adminapi.AccessDecision) {
@@ -172,4 +177,5 @@ func printDecision(std streams, d adminapi.AccessDecision) {
 		}
 		printEscaped(std.out, "%s: %s\n", p.Name, strings.Join(p.Rules, "; "))
 	}
+	warn(std.err, d.Warnings...)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/internal/adminapi"
 )
 
@@ -41,6 +42,9 @@ func addClientFilter(cmd *cobra.Command, connections bool) url.Values {
 	if connections {
 		add("remote", "remote", "select clients that connect from `ADDRESS`, with or without a port")
 		add("queue", "queue", "select the consumers of `QUEUE`")
+		cmd.PersistentPreRun = func(cmd *cobra.Command, _ []string) {
+			warn(cmd.ErrOrStderr(), match.QueueHint(query.Get("queue")))
+		}
 	}
 	return query
 }

@@ -166,3 +166,12 @@ func bytesText(n int64) string {
 	}
 	return fmt.Sprintf("%.1f%ciB", v, units[i])
 }
+
+// warn prints the warnings that are not empty.
+func warn(w io.Writer, warnings ...string) {
+	for _, warning := range warnings {
+		if warning != "" {
+			printEscaped(w, "warning: %s\n", warning)
+		}
+	}
+}

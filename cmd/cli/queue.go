@@ -114,6 +114,7 @@ func age(t time.Time) string {
 // showQueue prints a queue's settings and statistics.
 func showQueue(std streams, out *output, q adminapi.Queue) error {
 	defer warnOverridden(std, q)
+	defer warn(std.err, q.Warning)
 	t := table{}
 	t.add("name", q.Name)
 	t.add("kind", q.Kind)

@@ -52,9 +52,8 @@ func newReloadCommand(std streams) *cobra.Command {
 
 // describeReload prints the warnings of a reload, and returns its changes. The verb follows each setting's key.
 func describeReload(std streams, res adminapi.Reloaded, verb string) table {
-	for _, warning := range res.Warnings {
-		printEscaped(std.err, "warning: %s\n", warning)
-	}
+	warn(std.err, res.Warnings...)
+	warn(std.err, res.Hints...)
 	if len(res.NeedRestart) > 0 {
 		printEscaped(std.err, "warning: these changes need a restart: %s\n", strings.Join(res.NeedRestart, ", "))
 	}

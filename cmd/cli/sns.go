@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/sns"
 	"github.com/leasemq/broker/internal/adminapi"
 )
@@ -44,6 +45,7 @@ func newSNSListCommand(std streams, c *client) *cobra.Command {
 		case query.Get("name") == "":
 			return showSNSTopics(out, topics)
 		case len(topics) == 0:
+			warn(std.err, match.Name{Text: args[0]}.Hint())
 			return failf(exitNotFound, "SNS topic %q does not exist; list the topics with 'broker sns ls'", args[0])
 		}
 		return showSNSSubscriptions(out, topics[0])

@@ -33,6 +33,7 @@ type brokerStatus struct {
 	Role      string              `json:"role"`
 	Health    string              `json:"health"`
 	Listeners map[string]string   `json:"listeners"`
+	Checks    *adminapi.Checks    `json:"checks,omitzero"`
 	Cluster   *status.Cluster     `json:"cluster,omitzero"`
 	Shards    []adminapi.Shard    `json:"shards,omitempty"`
 	Totals    *statusTotals       `json:"totals,omitzero"`
@@ -105,6 +106,7 @@ func readStatus(ctx context.Context, c *client) (*brokerStatus, error) {
 		Node:      node.Name,
 		Role:      "unknown",
 		Listeners: node.Listeners,
+		Checks:    node.Checks,
 		Warnings:  node.Warnings,
 	}
 	s.check("not ready", c.checkHealth(ctx, adminapi.CheckReadiness, io.Discard))
@@ -219,6 +221,14 @@ func (s *brokerStatus) table() (t table) {
 		listeners = append(listeners, name+" "+s.Listeners[name])
 	}
 	addWrapped(&t, "listeners", listeners)
+	if c := s.Checks; c != nil {
+		state := map[bool]string{true: "on", false: "off"}
+		t.add("checks", fmt.Sprintf("logins %s, access-keys %s, acl %s, admin logins %s",
+			state[c.Logins], state[c.AccessKeys], state[c.ACL], state[c.AdminLogins]))
+		if len(c.AllowAnonymous) > 0 {
+			t.add("", "anonymous clients are allowed on "+strings.Join(c.AllowAnonymous, ", "))
+		}
+	}
 
 	var nodes []string
 	owner := "" // in a cluster, the resources below are those of the primary

@@ -3,9 +3,11 @@ package cli
 import (
 	"fmt"
 	"log/slog"
+	"slices"
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/node/offline"
 )
 
@@ -20,7 +22,7 @@ func newStoreCommand(std streams) *cobra.Command {
 		Args:  onlyCommands,
 		RunE:  action(needSubcommand),
 	}
-	cmd.AddCommand(newStoreSalvageCommand(std), &cobra.Command{
+	cmd.AddCommand(newStoreSalvageCommand(std), newStoreDisableCheckCommand(std), &cobra.Command{
 		Use:   "verify DIR",
 		Short: "Check a store for damage",
 		Long:  storeDirHelp + " The exit code is 1 if the store is damaged or cannot be checked.",
@@ -76,6 +78,48 @@ func newStoreSalvageCommand(std streams) *cobra.Command {
 			"%sTo use the copy, run 'broker --data %s' or 'broker restore %[2]s --data NEW --node NAME'.\n",
 			lines(report.Notes), args[1])
 		return err
+	})
+	return cmd
+}
+
+func newStoreDisableCheckCommand(std streams) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "disable-check DIR {logins|access-keys|acl}",
+		Short: "Turn off a client check that has no entries",
+		Long: "A check stays on after its last user, access key or permission is removed. This command turns it off.\n" +
+			"DIR is the data directory of a stopped standalone broker. Messages, admin roles and disabled names are kept.",
+		Example: "  broker store disable-check data access-keys",
+		Args:    cobra.ExactArgs(2),
+	}
+	yes := cmd.Flags().BoolP("yes", "y", false, "skip the confirmation prompt")
+	cmd.RunE = action(func(_ *cobra.Command, args []string) error {
+		checks := definitions.ClientChecks()
+		i := slices.IndexFunc(checks, func(c definitions.ClientCheck) bool { return c.Name == args[1] })
+		if i < 0 {
+			return failf(exitUsage, "invalid check %q: use logins, access-keys or acl", args[1])
+		}
+		check := checks[i]
+		logger := slog.New(slog.NewTextHandler(std.err, &slog.HandlerOptions{Level: slog.LevelWarn}))
+		wasOn, err := offline.DisableCheck(args[0], check, logger, func() error {
+			announceEffects(std.err, []string{
+				check.Off,
+				"the subscriptions and rules of removed users may resume, but their sessions cannot be resumed; " +
+					"disabled names stay disabled",
+			})
+			if *yes {
+				return nil
+			}
+			return confirm(std, "turn off the "+check.Name+" check")
+		})
+		if err != nil {
+			return err
+		}
+		state := "already"
+		if wasOn {
+			state = "now"
+		}
+		printEscaped(std.err, "the %s check is %s off, unless the broker's configuration turns it on\n", check.Name, state)
+		return nil
 	})
 	return cmd
 }

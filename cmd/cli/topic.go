@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"net/url"
 	"strconv"
+	"sync"
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/internal/adminapi"
 )
 
@@ -26,7 +28,7 @@ func newTopicCommand(std streams) *cobra.Command {
 	c := addClient(cmd)
 	cmd.AddCommand(
 		newTopicBindingsCommand(std, c),
-		newTopicBindCommand(c),
+		newTopicBindCommand(std, c),
 		newTopicUnbindCommand(c),
 		newTopicPubCommand(std, c),
 		newTopicWatchCommand(std, c),
@@ -72,7 +74,7 @@ func newTopicBindingsCommand(std streams, c *client) *cobra.Command {
 	return cmd
 }
 
-func newTopicBindCommand(c *client) *cobra.Command {
+func newTopicBindCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "bind FILTER QUEUE",
 		Short: "Bind a queue to a topic filter",
@@ -82,7 +84,10 @@ func newTopicBindCommand(c *client) *cobra.Command {
 	cmd.Flags().StringVar(&selector, "selector", "", "JMS selector that messages must match, such as \"color = 'red'\"")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		req := adminapi.BindRequest{Filter: args[0], Queue: args[1], Selector: selector}
-		return call(cmd.Context(), c, adminapi.CreateBinding, req, nil)
+		var res adminapi.Binding
+		err := call(cmd.Context(), c, adminapi.CreateBinding, req, &res)
+		warn(std.err, res.Warning)
+		return err
 	})
 	return cmd
 }
@@ -112,7 +117,9 @@ func newTopicPubCommand(std streams, c *client) *cobra.Command {
 	out := addOutput(cmd, std.out, "name")
 	var retain bool
 	cmd.Flags().BoolVar(&retain, "retain", false, "store as the topic's retained message; an empty body removes it")
+	var firstBatch sync.Once
 	addPub(cmd, std, c, func(ctx context.Context, topic string, batch []adminapi.NewMessage) error {
+		firstBatch.Do(func() { warn(std.err, match.TopicHint(topic)) })
 		if isSTOMP(c.base) {
 			return c.publishSTOMP(ctx, out, topicDestination(topic), batch, retain)
 		}
@@ -156,6 +163,7 @@ func newTopicRetainedCommand(std streams, c *client) *cobra.Command {
 		if err := call(cmd.Context(), c, withQuery(adminapi.ListRetainedMessages, query), nil, &page); err != nil {
 			return err
 		}
+		warn(std.err, page.Warning)
 		t := table{header: []string{"TOPIC", "ID", "AGE", "BODY"}}
 		var topics []string
 		for _, v := range page.Retained {
@@ -182,6 +190,7 @@ func newTopicRemoveRetainedCommand(std streams, c *client) *cobra.Command {
 	yes := cmd.Flags().BoolP("yes", "y", false, "skip the confirmation prompt")
 	dryRun := cmd.Flags().Bool("dry-run", false, "only count the messages")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
+		warn(std.err, match.TopicHint(args[0]))
 		if *dryRun || !*yes {
 			n, err := c.deleteRetained(cmd.Context(), args[0], true)
 			if err != nil {

@@ -143,6 +143,8 @@ func (w *topicWatcher) watch(parent context.Context) error {
 			return errors.New(e.Error.Message)
 		case e.Error != nil:
 			return w.interrupted(e.Error.Message)
+		case e.Warning != "":
+			warn(w.err, e.Warning)
 		case e.Missed > 0:
 			printEscaped(w.err, "missed %d messages because the output is too slow\n", e.Missed)
 		case e.Message != nil:

@@ -22,9 +22,11 @@ type Enforcer interface {
 	Check(ops ...definitions.Op) (warnings []string, err error)
 	// Effects says what valid changes would turn on, lock out or stop. If ctx ends, it says that the list is incomplete.
 	Effects(ctx context.Context, changes []definitions.Entry) []string
-	// SurvivesRemoval reports whether a subscription or rule would keep working without the user's password and access
-	// keys. It also returns true if it cannot check all of them before ctx ends.
-	SurvivesRemoval(ctx context.Context, user string) bool
+	// RemovalEffects is like Effects for changes that remove a user with a password. It also reports whether the name must
+	// be disabled, because a subscription or rule would keep working, or because ctx ended before all were checked.
+	RemovalEffects(ctx context.Context, user string, changes []definitions.Entry) (effects []string, disable bool)
+	// AnonymousClients names clients that are admitted without a user, or returns "" if there are none.
+	AnonymousClients() string
 	// HashPassword returns a password and its stored form. If the given one is empty, it generates one.
 	HashPassword(given string) (password, hash string, err error)
 	// Enforces reports whether the node checks passwords, signatures, permissions or roles, depending on the kind.

@@ -105,7 +105,8 @@ func (d definitionsAPI) describePlan(
 	for _, kind := range plan.Enforces {
 		out.Changes = append(out.Changes, fmt.Sprintf("turn on the check of %ss", kind))
 		out.Effects = append(out.Effects,
-			fmt.Sprintf("the file of %ss has no entries, so every client that needs one is refused", kind))
+			fmt.Sprintf("the file of %ss has no entries, so every client that needs one is refused; "+
+				"the check stays on even if you remove the file", kind))
 	}
 	for _, key := range plan.Conflicts {
 		out.Conflicts = append(out.Conflicts, key.String())

@@ -20,6 +20,7 @@ func (im *queueImport) planBindings(ctx context.Context, bindings []adminapi.Bin
 	queues := map[string]*boundQueue{}
 	for i, b := range bindings {
 		pointer := fmt.Sprint("/bindings/", i)
+		im.out.Warnings = append(im.out.Warnings, match.Hints("the binding of "+b.Queue, match.TopicHint(b.Filter))...)
 		var err error
 		if queues[b.Queue] == nil {
 			queues[b.Queue], err = im.readBindings(ctx, b.Queue)
@@ -48,7 +49,8 @@ func (im *queueImport) readBindings(ctx context.Context, name string) (*boundQue
 	case missing && im.listed[name]:
 		return q, nil
 	case missing:
-		return nil, fmt.Errorf("%w: the queue %.300q neither exists nor is in the file", definitions.ErrInvalid, name)
+		err = fmt.Errorf("%w: the queue %.300q neither exists nor is in the file", definitions.ErrInvalid, name)
+		return nil, withHint(err, match.QueueHint(name))
 	case err != nil:
 		return nil, err
 	}

@@ -152,6 +152,7 @@ func (im *queueImport) planQueue(ctx context.Context, pointer string, q adminapi
 		return fmt.Errorf("%w: it is reserved for internal queues", core.ErrInvalidName)
 	}
 	im.listed[q.Name] = true
+	im.out.Warnings = append(im.out.Warnings, queuesettings.SpellingHints("queue "+q.Name, q.Name, q.Settings.Queue())...)
 	existing, err := im.client.Queue(ctx, q.Name)
 	if err == nil {
 		return im.planUpdate(pointer, q, existing.Config)

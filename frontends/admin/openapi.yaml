@@ -109,8 +109,13 @@ components:
           description: Only some of the topics are delivered.
           type: boolean
         reason:
-          description: Present if no rule decides.
+          description: Present if no rule decides, or if clients mean another name.
           type: string
+        warnings:
+          description: Why clients may be treated differently, such as a name in the spelling of another protocol.
+          items:
+            type: string
+          type: array
       required:
       - allowed
       - deciding
@@ -424,6 +429,9 @@ components:
         selector:
           description: JMS selector.
           type: string
+        warning:
+          description: The right spelling, if the topic has that of another protocol.
+          type: string
       required:
       - filter
       - queue
@@ -467,6 +475,32 @@ components:
           type: string
       required:
       - bindings
+      type: object
+    Checks:
+      description: Which access checks are on.
+      properties:
+        access_keys:
+          description: SQS and SNS requests must be signed.
+          type: boolean
+        acl:
+          description: Clients need permissions.
+          type: boolean
+        admin_logins:
+          description: The admin API and the console require a login.
+          type: boolean
+        allow_anonymous:
+          description: The listeners that admit clients without credentials in any case.
+          items:
+            type: string
+          type: array
+        logins:
+          description: STOMP, MQTT, OpenWire and AMQP clients must log in.
+          type: boolean
+      required:
+      - logins
+      - access_keys
+      - acl
+      - admin_logins
       type: object
     Client:
       description: A client that sends or receives messages. In a peeked message, it holds that message or its group. It is absent there if the message was received before a restart or failover.
@@ -1076,6 +1110,10 @@ components:
           description: Ignored.
           nullable: true
           type: object
+        warning:
+          description: Ignored.
+          nullable: true
+          type: string
       required:
       - name
       type: object
@@ -1900,6 +1938,8 @@ components:
         backups:
           description: Whether the node stores messages on disk, and can therefore take backups.
           type: boolean
+        checks:
+          $ref: "#/components/schemas/Checks"
         listeners:
           additionalProperties:
             type: string
@@ -2344,6 +2384,9 @@ components:
           description: The values that were set on the queue itself. Writing them back changes nothing.
         stats:
           $ref: "#/components/schemas/Stats"
+        warning:
+          description: The right spelling, if a name in the settings has that of another protocol. Absent in lists.
+          type: string
       required:
       - name
       - kind
@@ -2993,6 +3036,11 @@ components:
           items:
             type: string
           type: array
+        hints:
+          description: Hints for names that have the spelling of another protocol.
+          items:
+            type: string
+          type: array
         need_restart:
           description: Keys of the changed settings that need a restart.
           items:
@@ -3086,6 +3134,9 @@ components:
         next:
           description: The after parameter that continues the deletion. Absent if it is complete.
           type: string
+        warning:
+          description: The right spelling, if the topic has that of another protocol.
+          type: string
       required:
       - deleted
       type: object
@@ -3099,6 +3150,9 @@ components:
           items:
             $ref: "#/components/schemas/Retained"
           type: array
+        warning:
+          description: The right spelling, if the topic has that of another protocol.
+          type: string
       required:
       - retained
       type: object
@@ -3675,6 +3729,9 @@ components:
           items:
             $ref: "#/components/schemas/TopicPublished"
           type: array
+        warning:
+          description: The right spelling, if the topic has that of another protocol.
+          type: string
       required:
       - messages
       type: object
@@ -3843,6 +3900,9 @@ components:
         retained:
           description: The message was retained before the watch began.
           type: boolean
+        warning:
+          description: The right spelling, if the topic has that of another protocol.
+          type: string
       type: object
   securitySchemes:
     basic:

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"slices"
@@ -31,7 +32,24 @@ func (d definitionsAPI) putPermission(a *backend, r *http.Request, b []byte) (an
 	if err := decodeNamed(r, b, &p, &p.Name); err != nil {
 		return nil, err
 	}
+	if err := d.checkNewRules(r.Context(), a, p.Name, p.Rules); err != nil {
+		return nil, err
+	}
 	return d.put(a, r, permissionOp(p))
+}
+
+// checkNewRules applies checkSpelling to the queue rules that a permission does not have yet.
+func (d definitionsAPI) checkNewRules(ctx context.Context, a *backend, permission string, rules []string) error {
+	stored, _ := d.store.Get(definitions.KindPermission, permission)
+	queues := func(rules []string) (names []string) {
+		for _, rule := range rules {
+			if name := access.RuleName(rule); !name.Topic {
+				names = append(names, name.Text)
+			}
+		}
+		return names
+	}
+	return a.checkSpelling(ctx, queues(rules), queues(apiPermission(stored).Rules))
 }
 
 func (d definitionsAPI) testPermission(_ *backend, r *http.Request, b []byte) (any, error) {
@@ -40,6 +58,18 @@ func (d definitionsAPI) testPermission(_ *backend, r *http.Request, b []byte) (a
 	if err := decode(b, &test); err != nil {
 		return nil, err
 	}
+	decision, err := d.decide(test)
+	if clients := d.enforcer.AnonymousClients(); err == nil && !decision.Allowed && clients != "" {
+		test.User = ""
+		test.Groups = nil
+		if anonymous, _ := d.decide(test); anonymous.Allowed {
+			decision.Warnings = append(decision.Warnings, clients+" are anonymous, and anonymous clients are allowed")
+		}
+	}
+	return decision, err
+}
+
+func (d definitionsAPI) decide(test adminapi.AccessTest) (none adminapi.AccessDecision, _ error) {
 	// A decision refers to rules by line, so write the client's rules as an ACL file for all users.
 	text := []string{"user *"}
 	byLine := map[int]adminapi.Permission{}
@@ -51,16 +81,17 @@ func (d definitionsAPI) testPermission(_ *backend, r *http.Request, b []byte) (a
 	}
 	policy, err := access.Parse(strings.NewReader(strings.Join(text, "\n")))
 	if err != nil {
-		return nil, err
+		return none, err
 	}
 	switch decision, err := test.Decide(policy, func(line int) adminapi.Permission { return byLine[line] }); {
 	case err != nil:
-		return nil, fmt.Errorf("%w: %w", errBadRequest, err)
+		return none, fmt.Errorf("%w: %w", errBadRequest, err)
 	case d.has(definitions.KindDisabled, test.User):
 		return adminapi.AccessDecision{Reason: "the user is disabled"}, nil
 	case !d.enforcer.Enforces(definitions.KindPermission):
-		return adminapi.AccessDecision{Allowed: true, Reason: "the broker has no ACL"}, nil
+		return adminapi.AccessDecision{Allowed: true, Reason: "the broker has no ACL", Warnings: decision.Warnings}, nil
 	default:
+		decision.Warnings = append(decision.Warnings, test.RuleHints(text)...)
 		return decision, nil
 	}
 }

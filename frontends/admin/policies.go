@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
@@ -66,6 +67,11 @@ func (d definitionsAPI) putPolicy(a *backend, r *http.Request, b []byte) (any, e
 	if err := decodeNamed(r, b, &p, &p.Name); err != nil {
 		return nil, err
 	}
+	old, _ := d.store.Get(definitions.KindPolicy, p.Name)
+	stored := queuesettings.Targets(apiPolicy(old).Settings.Queue())
+	if err := a.checkSpelling(r.Context(), queuesettings.Targets(p.Settings.Queue()), stored); err != nil {
+		return nil, err
+	}
 	if err := a.checkTargets(r.Context(), p, nil); err != nil {
 		return nil, err
 	}
@@ -80,8 +86,8 @@ func (a *backend) checkTargets(ctx context.Context, p adminapi.Policy, planned m
 			continue
 		}
 		if _, err := a.client.Queue(ctx, name); errors.Is(err, core.ErrNoQueue) {
-			return fmt.Errorf("%w: the policy forwards to the queue %q, which does not exist",
-				definitions.ErrInvalid, name)
+			return withHint(fmt.Errorf("%w: the policy forwards to the queue %q, which does not exist",
+				definitions.ErrInvalid, name), match.QueueHint(name))
 		} else if err != nil {
 			return err
 		}

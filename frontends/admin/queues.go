@@ -42,6 +42,7 @@ func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
 	cfg, err := requested.NewConfigWithDefaults(req.Name, req.Effective.Defaults(req.Origins), a.setAttributes)
 	if err == nil {
 		err = cmp.Or(
+			a.checkSpelling(r.Context(), append(queuesettings.Targets(requested.Queue()), req.Name), nil),
 			checkKind(cfg),
 			a.checkDeadLetterQueue(req.Name, cfg),
 			a.requireDeadLetterQueue(req.Name, settings.QueueConfig{}, cfg),
@@ -97,6 +98,10 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 	// Some checks depend on what changes, so first apply the request to a copy of the configuration.
 	q, err := a.client.Queue(r.Context(), name)
 	if err != nil {
+		return 0, nil, err
+	}
+	stored := queuesettings.Targets(queuesettings.Effective(q.Config).Queue())
+	if err := a.checkSpelling(r.Context(), queuesettings.Targets(patch.Queue()), stored); err != nil {
 		return 0, nil, err
 	}
 	cfg := q.Config
@@ -284,7 +289,9 @@ func (a *backend) describeQueue(ctx context.Context, name string) (adminapi.Queu
 	if len(queues) == 0 {
 		return adminapi.Queue{}, core.ErrNoQueue
 	}
-	return queues[0], nil
+	q := queues[0]
+	q.Warning = strings.Join(queuesettings.SpellingHints("queue "+name, name, q.Effective.Queue()), "; ")
+	return q, nil
 }
 
 func apiStats(r core.QueueReport) adminapi.Stats {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/inspect"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/adminapi"
 )
@@ -44,7 +45,8 @@ func (a *backend) startTask(r *http.Request, b []byte) (int, any, error) {
 	check := o
 	check.CheckOnly = true
 	if _, err := a.client.StartMove(r.Context(), check); errors.Is(err, core.ErrMoveTarget) {
-		return 0, nil, fmt.Errorf("%w: %s; create it with 'broker queue create'", err, o.Destination)
+		advice := cmp.Or(match.QueueHint(o.Destination), "create it with 'broker queue create'")
+		return 0, nil, fmt.Errorf("%w: %s; %s", err, o.Destination, advice)
 	} else if err != nil {
 		return 0, nil, err
 	}

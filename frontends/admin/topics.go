@@ -92,9 +92,11 @@ func (a *backend) bind(r *http.Request, b []byte) (int, any, error) {
 	binding := core.Binding{Filter: req.Filter, Queue: req.Queue, Origin: core.OriginAdmin}
 	binding.Options.Selector = req.Selector
 	if err := a.client.Bind(r.Context(), binding); err != nil {
-		return 0, nil, withQueueName(err, req.Queue)
+		return 0, nil, withHint(withQueueName(err, req.Queue), match.TopicHint(req.Filter))
 	}
-	return http.StatusCreated, apiBinding(&binding), nil
+	out := apiBinding(&binding)
+	out.Warning = match.TopicHint(req.Filter)
+	return http.StatusCreated, out, nil
 }
 
 func (a *backend) unbind(r *http.Request) (int, any, error) {
@@ -103,6 +105,9 @@ func (a *backend) unbind(r *http.Request) (int, any, error) {
 	err := a.checkBinding(r.Context(), "binding.delete", q.Get("filter"), q.Get("queue"))
 	if err == nil {
 		err = a.client.Unbind(r.Context(), q.Get("filter"), q.Get("queue"))
+	}
+	if errors.Is(err, core.ErrNoBinding) {
+		err = withHint(err, match.TopicHint(q.Get("filter")))
 	}
 	return http.StatusNoContent, nil, withQueueName(err, q.Get("queue"))
 }
@@ -123,9 +128,9 @@ func (a *backend) publishTopic(r *http.Request, b []byte) (int, any, error) {
 	publish := core.TopicPublish{Topic: req.Topic, Messages: msgs, Retain: req.Retain}
 	out, err := a.clientFor(r).PublishTopic(r.Context(), publish, nil)
 	if err != nil {
-		return 0, nil, withTopicName(err, req.Topic)
+		return 0, nil, withHint(withTopicName(err, req.Topic), match.TopicHint(req.Topic))
 	}
-	res := adminapi.TopicResponse{Messages: make([]adminapi.TopicPublished, len(out))}
+	res := adminapi.TopicResponse{Messages: make([]adminapi.TopicPublished, len(out)), Warning: match.TopicHint(req.Topic)}
 	for i, p := range out {
 		res.Messages[i] = adminapi.TopicPublished{
 			ID:       msgs[i].ID.String(),
@@ -152,6 +157,7 @@ func (a *backend) listRetained(r *http.Request) (int, any, error) {
 		return 0, nil, err
 	}
 	list, err := a.retainedPage(r.Context(), callerOf(r).memory, filter, after, limit)
+	list.Warning = match.TopicHint(filter)
 	return http.StatusOK, list, err
 }
 
@@ -190,7 +196,7 @@ func (a *backend) deleteRetained(r *http.Request) (int, any, error) {
 		return 0, nil, err
 	}
 	callerOf(r).dryRun = dryRun
-	var out adminapi.RetainedDeleted
+	out := adminapi.RetainedDeleted{Warning: match.TopicHint(filter)}
 	var topics []string
 	size := 0
 	after := r.URL.Query().Get("after")
@@ -234,7 +240,7 @@ func checkFilter(filter string) error {
 // withQueueName adds the queue's name to the error text if err is ErrNoQueue.
 func withQueueName(err error, name string) error {
 	if name != "" && errors.Is(err, core.ErrNoQueue) {
-		return fmt.Errorf("%w: %s", err, name)
+		return withHint(fmt.Errorf("%w: %s", err, name), match.QueueHint(name))
 	}
 	return err
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/activity"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -105,7 +106,7 @@ func (s *Server) traceConnections(w http.ResponseWriter, r *http.Request) {
 func forwardingNotice(ctx context.Context, c *core.Client, name string) (string, error) {
 	q, err := c.Queue(ctx, name)
 	if err != nil {
-		return "", fmt.Errorf("%w: %.200q", err, name)
+		return "", withHint(fmt.Errorf("%w: %.200q", err, name), match.QueueHint(name))
 	}
 	const format = "messages that are sent to this queue go to the %s %q instead, and do not appear here"
 	switch rules := q.Config.Forwarding; {

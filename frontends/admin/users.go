@@ -101,6 +101,9 @@ func (d definitionsAPI) createUser(a *backend, r *http.Request, b []byte) (any, 
 	if err != nil {
 		return nil, err
 	}
+	if err := d.checkNewRules(r.Context(), a, "user:"+req.Name, req.Rules); err != nil {
+		return nil, err
+	}
 	op.Create = true
 	ops := append([]definitions.Op{op}, roleOps(req.Name, req.Role)...)
 	if len(req.Rules) > 0 {
@@ -169,14 +172,20 @@ func (d definitionsAPI) deleteUser(a *backend, r *http.Request, _ []byte) (any, 
 	for _, id := range keys {
 		ops = append(ops, definitions.Remove(definitions.KindAccessKey, id))
 	}
-	disables := d.removalMustDisable(r.Context(), u)
-	if disables {
-		ops = append(ops, definitions.Put(definitions.KindDisabled, u.Name, definitions.Disabled{}))
-	}
 	role := definitions.Remove(definitions.KindRole, u.Name)
 	_, roleErr := d.store.Plan(role) // a standalone broker cannot remove a role from its file
 	if roleErr == nil {
 		ops = append(ops, role)
+	}
+	// Removing the credentials stops only the subscriptions and rules that were set up while the user had a password.
+	disables := !u.Disabled
+	if disables && u.HasPassword {
+		var effects []string
+		effects, disables = d.removalEffects(r.Context(), u.Name, ops)
+		d.enforcer = knownEffects{d.enforcer, effects}
+	}
+	if disables {
+		ops = append(ops, definitions.Put(definitions.KindDisabled, u.Name, definitions.Disabled{}))
 	}
 	out, err := d.change(a, r, ops...)
 	if errors.Is(err, definitions.ErrFromFile) || errors.Is(err, definitions.ErrNotFound) {
@@ -195,19 +204,24 @@ func (d definitionsAPI) deleteUser(a *backend, r *http.Request, _ []byte) (any, 
 	return out, err
 }
 
-// removalMustDisable reports whether a user's subscriptions and rules stop only if the name is disabled. Removing the
-// credentials stops just those that were set up while the user had a password.
-func (d definitionsAPI) removalMustDisable(ctx context.Context, u adminapi.User) bool {
-	if u.Disabled {
-		return false
-	}
-	if !u.HasPassword {
-		return true // if there are no keys either, the removal fails as a whole
+// removalEffects calls Enforcer.RemovalEffects. Even a confirmed removal waits for it, to avoid disabling the name.
+func (d definitionsAPI) removalEffects(ctx context.Context, user string, removals []definitions.Op) ([]string, bool) {
+	var changes []definitions.Entry
+	for _, op := range removals {
+		changes = append(changes, definitions.Entry{Key: op.Key})
 	}
 	ctx, cancel := context.WithTimeout(ctx, effectsWait)
 	defer cancel()
-	return d.enforcer.SurvivesRemoval(ctx, u.Name)
+	return d.enforcer.RemovalEffects(ctx, user, changes)
 }
+
+// knownEffects is the Enforcer for a request whose effects have been found already, which takes a scan of all queues.
+type knownEffects struct {
+	Enforcer
+	effects []string
+}
+
+func (k knownEffects) Effects(context.Context, []definitions.Entry) []string { return k.effects }
 
 func (d definitionsAPI) disableUser(a *backend, r *http.Request, _ []byte) (any, error) {
 	name := r.PathValue("name")

@@ -4,10 +4,12 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/tap"
 	"github.com/leasemq/broker/internal/adminapi"
@@ -61,7 +63,7 @@ func (s *Server) watchTopics(w http.ResponseWriter, r *http.Request) {
 	filter := r.URL.Query().Get("filter")
 	retained, err := queryFlag(r, "retained")
 	if err == nil {
-		err = checkFilter(filter)
+		err = checkWatchFilter(filter)
 	}
 	if err == nil && !s.watchers.add(c.principal.Name, 1) {
 		err = fmt.Errorf("%w: at most %d topic watchers per user and %d in all can run; stop one first",
@@ -92,6 +94,9 @@ func (s *Server) watchTopics(w http.ResponseWriter, r *http.Request) {
 	})
 	out := watcher{backend: a, w: w, r: r.WithContext(ctx)}
 	setStreamHeaders(w)
+	if hint := match.TopicHint(filter); hint != "" {
+		_ = out.send(adminapi.WatchEvent{Warning: hint}) // after an error, the flush fails too
+	}
 	if err = out.flush(); err == nil && retained {
 		err = out.sendRetained(filter)
 	}
@@ -112,6 +117,15 @@ func (s *Server) watchTopics(w http.ResponseWriter, r *http.Request) {
 	}
 	_, e := mapError(err)
 	_, _ = w.Write(jsonLine(adminapi.WatchEvent{Error: &e})) // the client may have left
+}
+
+// checkWatchFilter is like checkFilter, and also refuses MQTT's name of a queue, to which nothing is ever published.
+func checkWatchFilter(filter string) error {
+	if queue, _ := (match.Name{Text: filter}).Intended(); strings.HasPrefix(filter, "$queue/") {
+		return fmt.Errorf("%w: %.300q is a queue; to follow its messages, run 'broker queue trace %.300s'",
+			core.ErrInvalidTopic, filter, strings.ReplaceAll(queue.Text, "*", "NAME"))
+	}
+	return checkFilter(filter)
 }
 
 // watcher writes the response of a topic watch.

@@ -43,6 +43,14 @@ func (c *Config) Validate() error {
 	return errors.Join(errs...)
 }
 
+// SpellingHints returns hints for the names that have the spelling of another protocol. The node shows them as warnings.
+func (c *Config) SpellingHints() (hints []string) {
+	for _, filter := range c.DenySubscribe {
+		hints = append(hints, match.Hints("mqtt.deny_subscribe", match.TopicHint(filter))...)
+	}
+	return hints
+}
+
 // neverExpires is the expiry interval of a session that is kept indefinitely (MQTT 5, section 3.1.2.11.2).
 const neverExpires = math.MaxUint32
 

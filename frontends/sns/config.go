@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/awswire"
 )
@@ -89,6 +90,16 @@ func (c *Config) Validate() error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// SpellingHints returns hints for the names that have the spelling of another protocol. The node shows them as warnings.
+func (c *Config) SpellingHints() (hints []string) {
+	for _, t := range c.Topics {
+		for _, s := range t.Subscriptions {
+			hints = append(hints, match.Hints("sns.topics", match.QueueHint(s.Queue), match.QueueHint(s.DeadLetterQueue))...)
+		}
+	}
+	return hints
 }
 
 // record returns a topic's stored record with the declared attributes and tags added.

@@ -240,6 +240,9 @@ func (p *Plugin) Banner(addrs map[string]string) []string {
 	if len(c.AccessKeys) > 0 {
 		id = c.AccessKeys[0].ID
 		secret = "..."
+	} else if p.hasKeys() {
+		id = "..."
+		secret = "..."
 	}
 	aws := "aws --endpoint-url " + endpoint + " sqs "
 	queue := endpoint + "/" + c.Account + "/orders"

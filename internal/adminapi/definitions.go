@@ -412,8 +412,10 @@ type AccessTest struct {
 type AccessDecision struct {
 	Allowed  bool         `json:"allowed"`
 	Filtered bool         `json:"filtered,omitzero"` // only some of the topics are delivered
-	Reason   string       `json:"reason,omitzero"`   // present if no rule decides
+	Reason   string       `json:"reason,omitzero"`   // present if no rule decides, or if clients mean another name
 	Deciding []Permission `json:"deciding"`          // each has one deciding rule
+	// Why clients may be treated differently, such as a name in the spelling of another protocol.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // Quota is a user's limits. An omitted limit is inherited, and 0 or "unlimited" turns it off.
@@ -591,7 +593,8 @@ type ApplyResult struct {
 
 // Decide runs the test against a parsed ACL file. The rule function describes the rule on a line of that file.
 func (t AccessTest) Decide(policy *access.Policy, rule func(line int) Permission) (AccessDecision, error) {
-	d, err := t.explain(policy.Of(t.User, t.ClientID, t.Groups...))
+	rights := policy.Of(t.User, t.ClientID, t.Groups...)
+	d, err := t.explain(rights)
 	out := AccessDecision{Allowed: d.Allowed, Filtered: d.Filtered}
 	for _, line := range d.Lines {
 		out.Deciding = append(out.Deciding, rule(line))
@@ -599,7 +602,47 @@ func (t AccessTest) Decide(policy *access.Policy, rule func(line int) Permission
 	if !d.Allowed && len(d.Lines) == 0 {
 		out.Reason = "no rule allows it"
 	}
-	return out, err
+	name := match.Name{Text: t.Name, Topic: t.Resource == "topic"}
+	intended, clients := name.Intended()
+	if clients == "" {
+		return out, err
+	}
+	if err != nil {
+		return out, fmt.Errorf("%w; %s", err, name.Hint())
+	}
+	out.Warnings = []string{name.Hint()}
+	if other, err := t.on(intended).explain(rights); err == nil && other.Allowed != d.Allowed {
+		verdict := map[bool]string{true: "allowed", false: "denied"}[other.Allowed]
+		out.Reason = fmt.Sprintf("only for this literal name; %s clients that use it get the %s, which is %s",
+			clients, intended, verdict)
+	}
+	return out, nil
+}
+
+// on returns the same test for another queue or topic.
+func (t AccessTest) on(name match.Name) AccessTest {
+	t.Name = name.Text
+	t.Resource = "queue"
+	if name.Topic {
+		t.Resource = "topic"
+	}
+	return t
+}
+
+// RuleHints returns hints for the lines of an ACL that miss the tested name only because of their spelling.
+func (t AccessTest) RuleHints(lines []string) (hints []string) {
+	for _, line := range lines {
+		name := access.RuleName(line)
+		intended, clients := name.Intended()
+		matches := match.Glob
+		if intended.Topic {
+			matches = match.Overlap
+		}
+		if clients != "" && name.Text != t.Name && t.on(intended).Resource == t.Resource && matches(intended.Text, t.Name) {
+			hints = append(hints, fmt.Sprintf("rule %q: %s", strings.TrimSpace(line), name.Hint()))
+		}
+	}
+	return hints
 }
 
 func (t AccessTest) explain(rights *access.Rights) (d access.Decision, err error) {

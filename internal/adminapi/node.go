@@ -71,6 +71,18 @@ type Reloaded struct {
 	NeedRestart  []string `json:"need_restart"`  // keys of the changed settings that need a restart
 	Warnings     []string `json:"warnings"`      // declared queues and bindings that were not applied
 	Errors       []string `json:"errors"`        // why a part of the configuration was not applied
+	// Hints for names that have the spelling of another protocol.
+	Hints []string `json:"hints,omitempty"`
+}
+
+// Checks says which access checks are on.
+type Checks struct {
+	Logins      bool `json:"logins"`       // STOMP, MQTT, OpenWire and AMQP clients must log in
+	AccessKeys  bool `json:"access_keys"`  // SQS and SNS requests must be signed
+	ACL         bool `json:"acl"`          // clients need permissions
+	AdminLogins bool `json:"admin_logins"` // the admin API and the console require a login
+	// The listeners that admit clients without credentials in any case.
+	AllowAnonymous []string `json:"allow_anonymous,omitempty"`
 }
 
 // Node is a node. Each additional property holds the settings that clients need for the plugin with that name.
@@ -81,6 +93,7 @@ type Node struct {
 	Ack       string            `json:"ack,omitempty"`      // the cluster.ack setting
 	Listeners map[string]string `json:"listeners"`          // addresses by listener name
 	Warnings  []string          `json:"warnings,omitempty"` // what needs attention on this node
+	Checks    *Checks           `json:"checks,omitzero"`    // absent until a cluster node has the definitions
 	Users     bool              `json:"users"`              // whether an authentication plugin is configured
 	// Whether the node is the primary on a shared data directory.
 	SharedStorage bool `json:"shared_storage,omitzero"`

@@ -212,6 +212,8 @@ type Queue struct {
 	Internal bool `json:"internal,omitzero"`
 	// Up to 100 queues that use this one as their dead-letter queue. Only getQueue returns it.
 	DeadLetterSources []string `json:"dead_letter_sources,omitempty"`
+	// The right spelling, if a name in the settings has that of another protocol. Absent in lists.
+	Warning string `json:"warning,omitempty"`
 }
 
 // Placement holds the shards that hold the messages of a queue. Absent if the queue is only on shard 0.

@@ -142,6 +142,8 @@ type Binding struct {
 	Origin   string `json:"origin"`
 	NoLocal  string `json:"no_local,omitempty"` // ID of a publisher whose messages are not copied
 	Selector string `json:"selector,omitempty"` // JMS selector
+	// The right spelling, if the topic has that of another protocol.
+	Warning string `json:"warning,omitempty"`
 }
 
 // BindingList is a page of bindings.
@@ -165,6 +167,8 @@ type TopicRequest struct {
 // TopicResponse holds one entry for each message of the request.
 type TopicResponse struct {
 	Messages []TopicPublished `json:"messages"`
+	// The right spelling, if the topic has that of another protocol.
+	Warning string `json:"warning,omitempty"`
 }
 
 // TopicPublished is the result of publishing one message.
@@ -186,6 +190,8 @@ type RetainedList struct {
 	Retained []Retained `json:"retained"`
 	// The after parameter for the next page. Absent on the last page.
 	Next string `json:"next,omitempty"`
+	// The right spelling, if the topic has that of another protocol.
+	Warning string `json:"warning,omitempty"`
 }
 
 // RetainedDeleted is the result of deleting one page of retained messages.
@@ -193,6 +199,8 @@ type RetainedDeleted struct {
 	Deleted int `json:"deleted"` // messages that were deleted, or that would be in a dry run
 	// The after parameter that continues the deletion. Absent if it is complete.
 	Next string `json:"next,omitempty"`
+	// The right spelling, if the topic has that of another protocol.
+	Warning string `json:"warning,omitempty"`
 }
 
 // WatchEvent is one line of a topic watch. An empty object is a heartbeat, which is sent every 5 seconds.
@@ -201,6 +209,8 @@ type WatchEvent struct {
 	Retained bool     `json:"retained,omitzero"` // the message was retained before the watch began
 	Missed   int64    `json:"missed,omitzero"`   // messages that were skipped here because the client is too slow
 	Error    *Error   `json:"error,omitempty"`   // why the watch has ended
+	// The right spelling, if the topic has that of another protocol.
+	Warning string `json:"warning,omitempty"`
 }
 
 // WatchHeartbeat is the longest pause between two lines of a topic watch. After a much longer silence, a client can

@@ -232,6 +232,7 @@ func (a *accessState) setPermissions(entries []definitions.Entry, due *recheck) 
 		a.node.log.Error("invalid permissions deny all access to their users", "error", err)
 	}
 	a.acl.Store(acl)
+	a.node.logHints(definitionHints(entries))
 	a.enforced.Store(definitions.KindPermission, true)
 	due.stored = true
 	due.stopped = due.stopped || effect.Broad

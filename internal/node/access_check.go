@@ -45,10 +45,9 @@ func (a *accessState) check(ops ...definitions.Op) (warnings []string, err error
 	if err := a.checkRoles(ops, plan); err != nil {
 		return nil, err
 	}
-	warnings = plan.keptKeyWarnings()
+	warnings = slices.Concat(plan.keptKeyWarnings(), plan.emptiedChecks(), definitionHints(changes))
 	added := plan.added
-	sqs, _ := a.node.plugins.CredentialStore(definitions.KindAccessKey)
-	if added[definitions.KindAccessKey] && !slices.Contains(a.node.plugins.Enabled(), sqs) {
+	if added[definitions.KindAccessKey] && !a.servesSQS() {
 		warnings = append(warnings, "access keys have no effect while the SQS frontend is turned off")
 	}
 	addsCredentials := added[definitions.KindUser] || added[definitions.KindAccessKey]

@@ -101,11 +101,7 @@ func (p *accessPlan) has(kind definitions.Kind, name string) bool {
 // effects says what the changes would turn on, lock out or stop. Only a change that takes access away examines the stored
 // subscriptions, rules and delayed topic messages, until ctx ends.
 func (p *accessPlan) effects(ctx context.Context) []string {
-	effects := p.switchedOn()
-	if p.locksOut() {
-		effects = append(effects,
-			"no administrator can log in afterward; to regain access, add a token to admin.tokens and send SIGHUP")
-	}
+	effects := append(p.switchedOn(), p.lockout()...)
 	shared, restricts := p.restrictedSections()
 	if len(shared) > 0 {
 		effects = append(effects, "the change takes permissions from clients that rely on "+strings.Join(shared, ", "))
@@ -123,32 +119,70 @@ func (p *accessPlan) effects(ctx context.Context) []string {
 		defer cancel()
 	}
 	stopped, err := t.engine.FindStopped(ctx, change)
-	effects = append(effects, stopped.Lines("the change stops ")...)
-	if err != nil && !onlyKeys {
-		effects = append(effects, fmt.Sprintf("not all subscriptions, rules and delayed messages were checked (%v); "+
-			"'broker status' names the subscriptions and rules that stop", err))
+	return append(effects, stoppedEffects(stopped, err == nil || onlyKeys)...)
+}
+
+// removalEffects is like accessPlan.effects for changes that remove a user with a password. With the same scan, it finds
+// out whether the name must be disabled too.
+func (a *accessState) removalEffects(
+	ctx context.Context, user string, changes []definitions.Entry,
+) (effects []string, disable bool) {
+	var stopped inspect.Stopped
+	err := core.ErrNotPrimary
+	disable = true
+	if t := a.node.term.Load(); t != nil {
+		stopped, disable, err = t.engine.FindStoppedByRemoval(ctx, user)
+	}
+	if disable {
+		op := definitions.Put(definitions.KindDisabled, user, definitions.Disabled{})
+		changes = append(slices.Clip(changes), definitions.Entry{Key: op.Key, Value: op.Value})
+	}
+	effects = append(a.plan(changes).lockout(), stoppedEffects(stopped, err == nil)...)
+	if disable && err != nil {
+		effects = append(effects, "the name is also disabled, so that no unchecked subscription or rule keeps working")
+	}
+	return effects, disable
+}
+
+func stoppedEffects(stopped inspect.Stopped, complete bool) []string {
+	effects := stopped.Lines("the change stops ")
+	if !complete {
+		effects = append(effects, "not all subscriptions, rules and delayed messages were checked in time, "+
+			"so the change may stop some that are not listed; 'broker status' names stopped subscriptions and rules")
 	}
 	return effects
+}
+
+func (p *accessPlan) lockout() []string {
+	if !p.locksOut() {
+		return nil
+	}
+	return []string{"no administrator can log in afterward; to regain access, add a token to admin.tokens and send SIGHUP"}
 }
 
 // switchedOn describes the checks that the changes would turn on.
 func (p *accessPlan) switchedOn() (effects []string) {
 	add := func(kind definitions.Kind, alreadyOn bool, text string) {
 		if p.added[kind] && !alreadyOn {
-			effects = append(effects, text)
+			effects = append(effects, text+"; the check stays on even if you remove its last entry")
 		}
 	}
 	a := p.current
 	add(definitions.KindUser, a.node.plugins.AuthRequired(),
 		"the first user turns on authentication: "+
 			"STOMP, MQTT, OpenWire and AMQP clients without a valid password are disconnected")
+	if len(effects) > 0 {
+		effects = append(effects, "clients that log in cannot resume the sessions and durable subscriptions that "+
+			"they made without a login; drain those first, and delete them afterward with 'broker session rm'")
+	}
 	add(definitions.KindAccessKey, a.enforces(definitions.KindAccessKey),
 		"the first access key turns on signature checks: SQS and SNS requests without a valid key are refused")
 	add(definitions.KindPermission, a.enforces(definitions.KindPermission),
 		"the first permission turns on the ACL: every client is denied whatever no permission grants")
 	if p.requiresAdminLogin() && !a.enforces(definitions.KindRole) {
 		effects = append(effects,
-			"the first role or token turns on admin authentication: the admin API and the console require a login")
+			"the first role or token turns on admin authentication: the admin API and the console require a login; "+
+				"the check stays on even if you remove the last role")
 	}
 	return effects
 }

@@ -1,6 +1,8 @@
 package node
 
 import (
+	"context"
+
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/internal/definitions"
 )
@@ -16,4 +18,10 @@ func (n *Node) CheckAndDefine(ops ...definitions.Op) (warnings []string, err err
 		_, err = n.definitions.Apply(n.ctx, "test", ops...)
 	}
 	return warnings, err
+}
+
+// RemovalEffects describes the removal of a user's password.
+func (n *Node) RemovalEffects(ctx context.Context, user string) (effects []string, disable bool) {
+	key := definitions.Key{Kind: definitions.KindUser, Name: user}
+	return n.access.removalEffects(ctx, user, []definitions.Entry{{Key: key}})
 }

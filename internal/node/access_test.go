@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -323,5 +324,20 @@ func TestInvalidDefinitionsAreRefused(t *testing.T) {
 		if e, ok := errors.AsType[*definitions.OpError](err); !ok || e.Index != 1 || !errors.Is(err, definitions.ErrInvalid) {
 			t.Errorf("%v does not blame the second operation", err)
 		}
+	}
+}
+
+func TestUncheckedRemovalDisablesTheNameAndSaysWhy(t *testing.T) {
+	n := run(t, broker.Set("queues", "{jobs: {}}"))
+	applyOps(t, n, userOp(t, "ann", "password"))
+	if effects, disable := (*internal.Node)(n).RemovalEffects(t.Context(), "ann"); disable || len(effects) > 0 {
+		t.Errorf("a complete scan returned disable=%v and %q, want neither", disable, effects)
+	}
+	expired, cancel := context.WithTimeout(t.Context(), 0)
+	defer cancel()
+	effects, disable := (*internal.Node)(n).RemovalEffects(expired, "ann")
+	text := strings.Join(effects, "; ")
+	if !disable || !strings.Contains(text, "checked in time") || strings.Contains(text, "deadline") {
+		t.Errorf("got disable=%v and %q, want a disabled name and a plain explanation", disable, text)
 	}
 }

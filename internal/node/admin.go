@@ -165,6 +165,7 @@ func (n *Node) describe() (d adminapi.Node, err error) {
 		Name:      n.config.Node.Name,
 		Listeners: n.addrs,
 		Users:     n.plugins.AuthRequired(),
+		Checks:    n.access.checks(),
 	}
 	d.Warnings = append(n.clockWarnings(), n.warnings()...)
 	if n.config.Clustered() {

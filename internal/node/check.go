@@ -26,10 +26,11 @@ func Check(l *configs.Loaded, list []plugins.Plugin) error {
 func configure(l *configs.Loaded, list []plugins.Plugin, log *slog.Logger) (*pluginhost.Set, error) {
 	s, err := pluginhost.New(l.Config, list, log)
 	_, virtualErr := virtualTopics(l)
-	return s, errors.Join(err, virtualErr, l.Check(s.Frontends()), checkListeners(l, s),
+	err = errors.Join(err, virtualErr, l.Check(s.Frontends()), checkListeners(l, s),
 		l.Locate(checkQueues(l.Config, s.Policy())), l.Locate(checkPolicies(l.Config, s)),
 		l.Locate(checkReservedNames(l.Config, s)), l.Locate(checkMessageSizes(l.Config)),
 		l.Locate(checkLargeMessages(l.Config)), l.Locate(checkLinks(l.Config, s)))
+	return s, withConfigHints(l.Config, err)
 }
 
 // checkLinks checks the bridge's links against topics.virtual, which is outside the bridge's section.

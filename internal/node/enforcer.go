@@ -19,14 +19,11 @@ func (e enforcer) Effects(ctx context.Context, changes []definitions.Entry) []st
 	return e.access.plan(changes).effects(ctx)
 }
 
-func (e enforcer) SurvivesRemoval(ctx context.Context, user string) bool {
-	t := e.access.node.term.Load()
-	if t == nil {
-		return true
-	}
-	found, err := t.engine.ActsForUnlisted(ctx, user)
-	return found || err != nil
+func (e enforcer) RemovalEffects(ctx context.Context, user string, changes []definitions.Entry) ([]string, bool) {
+	return e.access.removalEffects(ctx, user, changes)
 }
+
+func (e enforcer) AnonymousClients() string { return e.access.anonymousClients() }
 
 func (e enforcer) Enforces(kind definitions.Kind) bool { return e.access.enforces(kind) }
 

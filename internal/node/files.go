@@ -44,7 +44,7 @@ func CheckFiles(c configs.Config, list []plugins.Plugin) (warnings []string, err
 		}
 	}
 	f, err := openFiles(c, s)
-	return slices.Concat(warnings, f.warnings(s), adminWarnings(c), anonymousWarnings(c)), err
+	return slices.Concat(warnings, f.warnings(s), adminWarnings(c), anonymousWarnings(c), f.defined.hints(c)), err
 }
 
 // openFiles reads the files named in the node's configuration, and asks each plugin to check its own files. The error

@@ -105,6 +105,7 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 	for _, warning := range warnings {
 		n.log.Warn(warning)
 	}
+	n.logHints(configHints(n.config))
 	n.activity = activity.NewHub(n.log)
 	n.activity.ShowRefusals = n.config.Dev
 	n.store = newStore(n.config, n.log, o.editStorage)

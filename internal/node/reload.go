@@ -194,7 +194,7 @@ func (n *Node) reload(c configs.Config) (result adminapi.Reloaded, err error) {
 		}
 	}
 	if err := n.checkReloaded(c); err != nil {
-		return result, err
+		return result, withConfigHints(c, err)
 	}
 	defer n.accessChanged() // even a reload that partly fails may have removed credentials
 	failed, err := n.plugins.Reload(c.With())
@@ -210,6 +210,8 @@ func (n *Node) reload(c configs.Config) (result adminapi.Reloaded, err error) {
 	// Set the policies before creating queues, because a policy can choose the kind and the shards of a new queue.
 	edited := n.queues.set(c, n.plugins.Policy())
 	n.syncFiles()
+	n.logHints(configHints(c))
+	result.Hints = n.files.defined.hints(c)
 	result.Warnings = n.definitionProblems()
 	var queuesErr error
 	if t := n.queues.term.Load(); t != nil && t.provisions() {

@@ -28,7 +28,7 @@ func (n *Node) PlanReload(load func() (*configs.Loaded, error)) (plan adminapi.R
 	c := loaded.Config.With()
 	policy := n.plugins.Policy()
 	if err := n.checkReloaded(c); err != nil {
-		return plan, loaded.Locate(err)
+		return plan, withConfigHints(c, loaded.Locate(err))
 	}
 	plan.Result = n.planSettings(c)
 	declared := newDeclarations(c, policy)
@@ -43,6 +43,7 @@ func (n *Node) PlanReload(load func() (*configs.Loaded, error)) (plan adminapi.R
 		plan.Result.QueueChanges, warnings = declared.plan(n.ctx, t.engine.Client(core.Principal{Broker: true}))
 	}
 	files := n.readNextDefinitions(c)
+	plan.Result.Hints = definedFiles(files).hints(c)
 	plan.Effects = n.effectsOfFiles(files, c.Admin)
 	changed := n.definitions.PreviewSetFiles(files)
 	for _, p := range n.definitions.Differences(files) {

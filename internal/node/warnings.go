@@ -37,7 +37,7 @@ func (n *Node) warnings() []string {
 	if certs := n.files.certs; certs != nil && certs.expiry().Sub(n.now()) < certificateNotice {
 		all = append(all, "renew the TLS certificate: its expiry time is "+certs.expiry().UTC().Format(time.RFC3339))
 	}
-	all = append(all, n.unapplied()...)
+	all = slices.Concat(all, n.access.emptyChecks(), n.unapplied())
 	for p, warner := range pluginhost.Implementing[plugins.Warner](n.plugins.Enabled()) {
 		_ = p.Do("Warnings", func() { all = append(all, warner.Warnings()...) }) // a panic is already logged
 	}

@@ -64,6 +64,19 @@ type Link struct {
 	Window       int      `yaml:"window" min:"0" max:"10000" doc:"Maximum number of unconfirmed messages per queue, and thus of messages that a failure repeats. 0 means 100."`
 }
 
+// SpellingHints returns hints for the names that have the spelling of another protocol. The node shows them as warnings.
+func (c *Config) SpellingHints() (hints []string) {
+	for _, r := range c.Remotes {
+		for _, l := range r.Links {
+			for _, text := range append([]string{l.LocalPrefix + l.Topic + l.Queue}, l.Exclude...) {
+				name := match.Name{Text: text, Topic: l.Topic != ""}
+				hints = append(hints, match.Hints("bridge link "+r.Name+"/"+l.Name, name.Hint())...)
+			}
+		}
+	}
+	return hints
+}
+
 // The protocols of a remote.
 const (
 	protocolAMQP = "amqp"

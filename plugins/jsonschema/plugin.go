@@ -48,6 +48,14 @@ func (c *Config) Validate() error {
 	return errors.Join(errs...)
 }
 
+// SpellingHints returns hints for the names that have the spelling of another protocol. The node shows them as warnings.
+func (c *Config) SpellingHints() (hints []string) {
+	for _, r := range c.Rules {
+		hints = append(hints, match.Hints("jsonschema.rules", match.QueueHint(r.Queue), match.TopicHint(r.Topic))...)
+	}
+	return hints
+}
+
 func (r *Rule) checkPattern() error {
 	if r.Queue != "" {
 		return match.CheckGlobSyntax(r.Queue)

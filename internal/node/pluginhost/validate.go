@@ -64,7 +64,7 @@ func checkPluginName(name string) error {
 	// most configuration keys, because package configs rejects clashes with those.
 	reserved := []string{
 		"admin", "cluster", "node", "storage", // components of the broker
-		"version", "name", "sync", "listeners", "users", "warnings", // keys of /api/v1/node
+		"version", "name", "sync", "listeners", "users", "warnings", "checks", // keys of /api/v1/node
 		"build", "copies", "disk", "fsync", "plugin", "queue", "series", "store", // prefixes of the node's metrics
 	}
 	if slices.Contains(reserved, name) {

@@ -731,6 +731,10 @@ async function checkAllPages() {
   await field("Queue").fill("dead");
   await submit("Bind", "bind");
   await button("Publish").click();
+  await field("Topic").fill("/topic/shop.paid");
+  await submit("Publish", "topic publish");
+  await page.getByText('use the topic "shop/paid"').waitFor();
+  await button("Publish").click();
   await submit("Cancel", "topic publish");
   await button("Unbind").waitFor();
   await accessible("the topics");

@@ -164,6 +164,9 @@ export function notice(...said) {
   fill(node, ...said, button('Close', () => node.remove()));
 }
 
+// withWarning returns the content of a notice, followed by the broker's warning if there is one.
+export const withWarning = (said, warning) => (warning ? el('span', { class: 'result' }, said, el('span', { class: 'warning' }, `Warning: ${warning}.`)) : said);
+
 // empty renders the placeholder for an empty list.
 export const empty = (...said) => el('p', { class: 'empty' }, ...said);
 

@@ -54,7 +54,7 @@ export function pagedList({ title, base, query, endpoint, fixed = {}, field, col
       sync(list.body, page[field], key, makeRow);
       list.node.hidden = !page[field].length;
       none.hidden = !list.node.hidden;
-      setText(none, ['search', 'filter', 'prefix', 'after'].some((name) => query.get(name)) ? `No matching ${title.toLowerCase()}.` : nothing);
+      setText(none, ['search', 'filter', 'prefix', 'after'].some((name) => query.get(name)) ? `No matching ${title.toLowerCase()}.${page.warning ? ` ${page.warning}.` : ''}` : nothing);
       first.hidden = !query.get('after');
       next.hidden = !page.next;
       set(first, 'href', hash(''));

@@ -57,6 +57,8 @@ export function liveTab(query) {
           if (e.message) {
             seen++;
             add(() => liveRow(e));
+          } else if (e.warning) {
+            note(`${e.warning}.`);
           } else if (e.missed) {
             missed += e.missed;
             note(`${plural(e.missed, 'message')} missed, because this view is too slow.`);

@@ -119,6 +119,7 @@ function reloadDialog(node) {
         r.queue_changes.slice(0, maxListed).join('; ') + (r.queue_changes.length > maxListed ? '; and more' : ''),
         r.need_restart.length && `Restart to apply: ${r.need_restart.join(', ')}`,
         r.warnings.length && `Not applied: ${r.warnings.slice(0, maxListed).join('; ')}`,
+        r.hints && `Warning: ${r.hints.slice(0, maxListed).join('; ')}`,
       ].filter(Boolean).map((s) => `${s}.`).join(' ');
       if (r.errors.length) throw new Error(outcome);
       return outcome;

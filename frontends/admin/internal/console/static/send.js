@@ -2,7 +2,7 @@
 
 import { request, path } from './api.js';
 import { el } from './dom.js';
-import { dialog, field, pairs, text } from './components.js';
+import { dialog, field, pairs, text, withWarning } from './components.js';
 import { cli, plural } from './format.js';
 
 // messageFields creates the form fields for a message, and functions that convert the fields to an API
@@ -72,10 +72,10 @@ export function publishDialog(topic, refresh) {
     fields: [field('Topic', to, 'Levels separated by /, such as orders/eu/new.'), ...message.fields, field('Retain', retain, 'An empty body clears the retained message.')],
     command: () => to.value && cli('topic pub', [to.value, message.body.value], { ...message.flags(), retain: retain.checked }),
     async run() {
-      const { messages: [sent] } = await request('POST', 'topics/messages', { topic: to.value, messages: [message.message()], retain: retain.checked });
+      const { messages: [sent], warning } = await request('POST', 'topics/messages', { topic: to.value, messages: [message.message()], retain: retain.checked });
       refresh();
       const missed = (sent.full ?? 0) + (sent.too_large ?? 0);
-      return `Published to ${plural(sent.queues, 'queue')}${missed ? `; ${plural(missed, 'queue')} rejected it (queue full or message too large)` : ''}.`;
+      return withWarning(`Published to ${plural(sent.queues, 'queue')}${missed ? `; ${plural(missed, 'queue')} rejected it (queue full or message too large)` : ''}.`, warning);
     },
   });
 }

@@ -3,7 +3,7 @@
 import { identity, request, path } from './api.js';
 import { confirmDiscards } from './discards.js';
 import { el, fill } from './dom.js';
-import { choice, field, form, link, notice, pairs, row, table, text } from './components.js';
+import { choice, field, form, link, notice, pairs, row, table, text, withWarning } from './components.js';
 import { cli, flatten, timestamp } from './format.js';
 
 // Editable settings, with their API keys and CLI flags.
@@ -83,8 +83,8 @@ function edit(q, app) {
       if (tagged.value !== tags) next.tags = Object.fromEntries(pairs(tagged.value));
       if (!Object.keys(next).length) return;
       await confirmDiscards(path('queues', q.name), next);
-      await request('PATCH', path('queues', q.name), next);
-      notice(`Saved the settings of ${q.name}.`);
+      const { warning } = await request('PATCH', path('queues', q.name), next);
+      notice(withWarning(`Saved the settings of ${q.name}.`, warning));
       app.refresh();
     },
   });

@@ -3,7 +3,7 @@
 import { canReadMessages, request } from './api.js';
 import { el } from './dom.js';
 import { publishDialog } from './send.js';
-import { button, dialog, empty, field, link, notice, queueHash, queueLink, reason, row, text } from './components.js';
+import { button, dialog, empty, field, link, notice, queueHash, queueLink, reason, row, text, withWarning } from './components.js';
 import { pagedList } from './list.js';
 import { liveTab, preview } from './livetab.js';
 import { age, cli, plural } from './format.js';
@@ -69,8 +69,9 @@ function bind(name, refresh) {
     fields: [field('Filter', filter, '+ matches one level; a trailing # matches all remaining levels.'), field('Queue', queue), field('Selector', selector, 'Optional. Only matching messages are routed to the queue.')],
     command: () => filter.value && queue.value && cli('topic bind', [filter.value, queue.value], { selector: selector.value }),
     async run() {
-      await request('POST', 'topics/bindings', { filter: filter.value, queue: queue.value, ...(selector.value && { selector: selector.value }) });
+      const { warning } = await request('POST', 'topics/bindings', { filter: filter.value, queue: queue.value, ...(selector.value && { selector: selector.value }) });
       refresh();
+      return warning && withWarning('Added the binding.', warning);
     },
   });
 }
