@@ -133,7 +133,7 @@ func TestSurveyTotalsIncludeQueuesWithoutMeters(t *testing.T) {
 
 func TestIdleMetersFollowTheMemoryLimit(t *testing.T) {
 	const sessions = 111_000
-	table := meter.NewTable(core.MaxIdleMeters(512<<20), func(string) bool { return true }) // a node with 1 GiB
+	table := meter.NewTable(0, core.MaxIdleMeters(512<<20), func(string) bool { return true }) // a node with 1 GiB
 	for i := range sessions {
 		name := fmt.Sprint(i)
 		m := table.Load(name, 1, false, meter.Backlog{Messages: 1}, true)

@@ -22,6 +22,7 @@ type QueueStats struct {
 	Bytes     int64 // total size of bodies and attributes
 	Ready     int64
 	InFlight  int64
+	Backoff   int64 // the part of InFlight that consumers have released with a delay
 	Delayed   int64
 	OldestAt  int64 // lower bound on the enqueue times in Unix milliseconds; 0 if empty. See also Engine.OldestAt
 	Waiters   int
@@ -36,6 +37,7 @@ func (s *QueueStats) Add(p QueueStats) {
 	s.Bytes += p.Bytes
 	s.Ready += p.Ready
 	s.InFlight += p.InFlight
+	s.Backoff += p.Backoff
 	s.Delayed += p.Delayed
 	s.Enqueued += p.Enqueued
 	s.Expired += p.Expired
@@ -54,7 +56,7 @@ func (e *Engine) stats(name string) (st QueueStats, err error) {
 		}
 		st = QueueStats{
 			Messages: q.journal.State.Messages, Bytes: q.journal.State.Bytes,
-			InFlight: q.leases.Held(), Delayed: delayed,
+			InFlight: q.leases.Held(), Backoff: int64(q.leases.Hidden), Delayed: delayed,
 			OldestAt: q.journal.State.OldestAt, Waiters: q.dispatch.Parked(), Enqueued: q.journal.State.Ordinal,
 			Expired: q.meter.Expired.Load(), Consumers: int(q.use.consumers),
 		}
@@ -447,4 +449,19 @@ func (e *Engine) Consumers(name string) int {
 		n -= q.use.forwarded.Load()
 	}
 	return int(n)
+}
+
+// Polling reports whether the named queue has polling clients that Consumers does not count, because they are between two
+// receives. Such a client holds a message, or has polled in the last minute. Polling does not load the queue.
+func (e *Engine) Polling(name string) bool {
+	q := e.queues.get(name)
+	if q == nil {
+		return false
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.leases.InFlight > q.leases.InSessions {
+		return true
+	}
+	return q.longPolls.Load() == 0 && e.Now()-q.backlog.polledAt.Load() <= pollerPresentMS
 }

@@ -41,6 +41,10 @@ type ConnInfo struct {
 	Subscriptions    []Subscription
 	Unacked          int    // messages that were delivered but not yet acknowledged
 	Version          string // of the protocol, such as "3.1.1"; optional
+	// Polls is set if deliveries do not belong to the connection, as in SQS, so that Unacked is unknown.
+	Polls bool
+	// PolledQueue is the queue of a recent receive request that has ended. Operators see the connection as its consumer.
+	PolledQueue string
 	// Socket is the accepted connection, or a wrapper with a NetConn method. If it is set, operators see the connection's
 	// traffic and TLS state, and can trace its login and disconnect.
 	Socket net.Conn

@@ -109,9 +109,9 @@ func listConnections(ctx context.Context, c *client, out *output,
 	for i, conn := range all {
 		ids[i] = fmt.Sprint(conn.ID)
 		t.add(ids[i], conn.Protocol, dash(conn.User), dash(conn.ClientID), conn.Remote,
-			strconv.Itoa(conn.Subscriptions), strconv.Itoa(conn.Unacked), age(conn.ConnectedAt))
+			strconv.Itoa(conn.Subscriptions), unackedText(&conn, conn.Unacked), age(conn.ConnectedAt))
 		if ofQueue {
-			prefetch, acked := limitCells(conn.Consumers...)
+			prefetch, acked := limitCells(&conn, conn.Consumers...)
 			t.rows[i] = append(t.rows[i], prefetch, acked)
 		} else {
 			n := conn.Traffic
@@ -163,20 +163,39 @@ func newConnectionShowCommand(std streams, c *client) *cobra.Command {
 		t.add("bytes in", fmt.Sprintf("%s (%s/s)", bytesText(n.BytesIn), bytesText(int64(n.BytesInRate))))
 		t.add("bytes out", fmt.Sprintf("%s (%s/s)", bytesText(n.BytesOut), bytesText(int64(n.BytesOutRate))))
 		t.add("errors", count(n.Errors))
-		for _, s := range conn.Consumers {
+		for _, s := range joinTopics(conn.Consumers) {
 			kind := "queue"
 			name := s.Queue
 			if s.Topic != "" {
 				kind = "topic"
 				name = s.Topic
 			}
-			prefetch, acked := limitCells(s)
+			if conn.Polls {
+				t.add(kind, name+" (polling)")
+				continue
+			}
+			prefetch, acked := limitCells(&conn, s)
 			t.add(kind, fmt.Sprintf("%s (%d unacknowledged), prefetch %s, last acknowledgement %s",
 				name, s.Unacked, prefetch, acked))
 		}
 		return out.show(conn, t, args[0])
 	})
 	return cmd
+}
+
+// joinTopics combines the adjacent topic subscriptions that share a queue, as in an MQTT session, because only their total
+// of unacknowledged messages is known.
+func joinTopics(consumers []adminapi.Consumer) (joined []adminapi.Consumer) {
+	for i, s := range consumers {
+		if i == 0 || s.Topic == "" || s.Queue == "" || s.Queue != consumers[i-1].Queue {
+			joined = append(joined, s)
+			continue
+		}
+		last := &joined[len(joined)-1]
+		last.Topic += ", " + s.Topic
+		last.Unacked += s.Unacked
+	}
+	return joined
 }
 
 func newConnectionCloseCommand(std streams, c *client) *cobra.Command {
@@ -246,9 +265,13 @@ func newSessionListCommand(std streams, c *client) *cobra.Command {
 			} else if !s.ExpiresAt.IsZero() {
 				expires = s.ExpiresAt.Format(time.RFC3339)
 			}
+			topics := strings.Join(s.Topics, " ")
+			if more := s.Subscriptions - len(s.Topics); more > 0 {
+				topics += fmt.Sprintf(" and %d more", more)
+			}
 			ids[i] = s.ID
 			t.add(s.ID, s.Protocol, dash(s.User), state, count(s.Messages),
-				count(s.Unacked), expires, dash(strings.Join(s.Topics, " ")))
+				count(s.Unacked), expires, dash(topics))
 		}
 		return out.show(all, t, ids...)
 	})

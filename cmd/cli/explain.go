@@ -106,6 +106,9 @@ func deliveryText(q adminapi.Queue) string {
 	if n := q.Stats.Blocked; n > 0 {
 		reasons = append(reasons, count(n)+" waiting for their group")
 	}
+	if n := q.Stats.Backoff; n > 0 {
+		reasons = append(reasons, count(n)+" in flight waiting for a retry")
+	}
 	return strings.Join(reasons, ", ")
 }
 
@@ -135,7 +138,12 @@ func deliveryNote(m adminapi.Message) string {
 }
 
 // limitCells returns the prefetch limit and the last acknowledgement of each of a connection's subscriptions.
-func limitCells(consumers ...adminapi.Consumer) (prefetch, acked string) {
+func limitCells(conn *adminapi.Connection, consumers ...adminapi.Consumer) (prefetch, acked string) {
+	// Automatic acknowledgements have no time, and a polling client may acknowledge over another connection.
+	noTime := "-"
+	if !conn.Polls && conn.Traffic.Delivered > 0 && conn.Traffic.Acknowledged == 0 {
+		noTime = "never"
+	}
 	var limits, ages []string
 	for _, s := range consumers {
 		limit := "-"
@@ -148,9 +156,17 @@ func limitCells(consumers ...adminapi.Consumer) (prefetch, acked string) {
 			limit += " (not reading)"
 		}
 		limits = append(limits, limit)
-		ages = append(ages, ago(s.AckedAt, "never"))
+		ages = append(ages, ago(s.AckedAt, noTime))
 	}
 	return strings.Join(limits, ", "), strings.Join(ages, ", ")
+}
+
+// unackedText formats a number of the connection's unacknowledged messages.
+func unackedText(conn *adminapi.Connection, n int) string {
+	if conn.Polls {
+		return "-"
+	}
+	return strconv.Itoa(n)
 }
 
 // ago formats the time since t, or returns the given text if t is zero.
@@ -161,15 +177,32 @@ func ago(t time.Time, zero string) string {
 	return age(t) + " ago"
 }
 
-// showPollers prints the clients that receive from a queue without a subscription, if there are any.
+// showPollers prints the polling clients that hold a queue's messages, and the latest poll.
 func showPollers(cmd *cobra.Command, c *client, out *output, queue string) error {
 	var x adminapi.Explanation
-	if err := call(cmd.Context(), c, at(adminapi.ExplainQueue, queue), nil, &x); err != nil || len(x.Pollers) == 0 {
+	if err := call(cmd.Context(), c, at(adminapi.ExplainQueue, queue), nil, &x); err != nil {
 		return err
 	}
-	t := table{header: []string{"\nPOLLING CLIENT", "IN-FLIGHT", "HOLDING-FOR", "LAST-RECEIVE"}}
+	t := table{header: []string{"\nPOLLING CLIENT WITH MESSAGES", "IN-FLIGHT", "HOLDING-FOR"}}
+	var latest adminapi.Poller
 	for _, p := range x.Pollers {
-		t.add(p.Receiver.String(), strconv.Itoa(p.InFlight), age(p.HoldingSince), ago(p.PolledAt, "-"))
+		if p.InFlight > 0 {
+			t.add(p.Receiver.String(), strconv.Itoa(p.InFlight), age(p.HoldingSince))
+		}
+		if !p.PolledAt.IsZero() {
+			latest = p
+		}
 	}
-	return t.write(out.w)
+	if x.MorePollers {
+		t.add("clients not listed", "-", "-")
+	}
+	if len(t.rows) > 0 {
+		if err := t.write(out.w); err != nil {
+			return err
+		}
+	}
+	if !latest.PolledAt.IsZero() {
+		printEscaped(out.w, "\nThe latest poll was %s ago, by %s.\n", age(latest.PolledAt), latest.Receiver.String())
+	}
+	return nil
 }

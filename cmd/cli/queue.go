@@ -78,14 +78,11 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 		var names []string
 		for _, q := range all {
 			names = append(names, q.Name)
-			more := ""
-			if q.Stats.Partial {
-				more = "+"
-			}
-			t.add(q.Name, q.Kind, count(q.Stats.Messages)+more, count(q.Stats.Ready)+more, count(q.Stats.InFlight)+more,
-				count(q.Stats.Delayed)+more, bytesText(q.Stats.Bytes)+more,
-				age(q.Stats.Oldest), strconv.Itoa(q.Consumers),
-				rate(q.Stats.InRate), rate(q.Stats.OutRate))
+			s := q.Stats
+			figure := func(text string) string { return atLeast(s.Partial, text) }
+			t.add(q.Name, q.Kind, figure(count(s.Messages)), figure(count(s.Ready)), figure(count(s.InFlight)),
+				figure(count(s.Delayed)), figure(bytesText(s.Bytes)), age(s.Oldest), consumersText(q),
+				figure(rate(s.InRate)), figure(rate(s.OutRate)))
 		}
 		if slices.ContainsFunc(all, func(q adminapi.Queue) bool { return q.Stats.Partial }) {
 			printEscaped(std.err, "some counts are %s\n", partialCounts)
@@ -101,7 +98,34 @@ const partialCounts = "incomplete, because a shard is unreachable; see 'broker s
 
 func count(n int64) string { return strconv.FormatInt(n, 10) }
 
-func rate(perSecond float64) string { return strconv.FormatFloat(perSecond, 'f', -1, 64) }
+func rate(perSecond *float64) string {
+	if perSecond == nil {
+		return "-"
+	}
+	return strconv.FormatFloat(*perSecond, 'f', -1, 64)
+}
+
+// atLeast marks a partial figure as a lower bound. A lower bound of zero says nothing, so it becomes a dash.
+func atLeast(partial bool, figure string) string {
+	if !partial {
+		return figure
+	}
+	if !strings.ContainsAny(figure, "123456789") {
+		return "-"
+	}
+	return figure + "+"
+}
+
+// consumersText formats the number of a queue's consumers. Polling clients can be counted only while they wait.
+func consumersText(q adminapi.Queue) string {
+	switch {
+	case !q.Polling:
+		return atLeast(q.Stats.Partial, strconv.Itoa(q.Consumers))
+	case q.Consumers == 0:
+		return "polling"
+	}
+	return fmt.Sprint(q.Consumers, "+polling")
+}
 
 // age formats the time since t, or returns "-" if t is zero.
 func age(t time.Time) string {
@@ -128,7 +152,13 @@ func showQueue(std streams, out *output, q adminapi.Queue) error {
 	if q.Stats.Partial {
 		t.add("counts", partialCounts)
 	}
-	t.add("messages", countsText(q.Stats.Messages, q.Stats.Ready, q.Stats.Blocked, q.Stats.InFlight, q.Stats.Delayed))
+	addCounts := func(label, text string) {
+		if atLeast(q.Stats.Partial, text) == "-" {
+			text = "-"
+		}
+		t.add(label, text)
+	}
+	addCounts("messages", countsText(q.Stats.Messages, q.Stats.Ready, q.Stats.Blocked, q.Stats.InFlight, q.Stats.Delayed))
 	if p := q.Placement; p != nil && len(p.Partitions) > 1 {
 		for _, shard := range p.Partitions {
 			t.add(fmt.Sprint("  on shard ", shard), partitionText(p.Counts, shard))
@@ -137,13 +167,17 @@ func showQueue(std streams, out *output, q adminapi.Queue) error {
 	if !q.PausedAt.IsZero() {
 		t.add("delivery", "paused since "+q.PausedAt.Format(time.RFC3339))
 	}
-	t.add("consumers", strconv.Itoa(q.Consumers))
-	t.add("bytes", bytesText(q.Stats.Bytes))
+	if n := q.Stats.Backoff; n > 0 {
+		t.add("waiting for a retry", count(n)+" of those in flight")
+	}
+	t.add("consumers", consumersText(q))
+	t.add("bytes", atLeast(q.Stats.Partial, bytesText(q.Stats.Bytes)))
 	t.add("oldest", age(q.Stats.Oldest))
 	t.add("kept for", retentionText(q))
-	t.add("published", fmt.Sprint(q.Stats.Published))
-	t.add("delivered", fmt.Sprintf("%d (%d redelivered)", q.Stats.Delivered, q.Stats.Redelivered))
-	t.add("removed", fmt.Sprintf("%d acknowledged, %d dead-lettered, %d expired",
+	t.add("traffic", "since the last restart or failover:")
+	addCounts("published", fmt.Sprint(q.Stats.Published))
+	addCounts("delivered", fmt.Sprintf("%d (%d redelivered)", q.Stats.Delivered, q.Stats.Redelivered))
+	addCounts("removed", fmt.Sprintf("%d acknowledged, %d dead-lettered, %d expired",
 		q.Stats.Acknowledged, q.Stats.DeadLettered, q.Stats.Expired))
 	for _, f := range configs.QueueFields() {
 		if entries, ok := q.Effective[f.Key].(map[string]string); ok {

@@ -54,6 +54,8 @@ type statusTotals struct {
 	Messages       int64 `json:"messages"`
 	DeadLetters    int64 `json:"dead_letters"`
 	Partial        bool  `json:"partial,omitzero"`
+	// DeadLetters is a lower bound, because there are too many dead-letter queues to examine.
+	MoreDeadLetters bool `json:"more_dead_letters,omitzero"`
 }
 
 func newStatusCommand(std streams) *cobra.Command {
@@ -196,6 +198,7 @@ func (s *brokerStatus) readTotals(ctx context.Context, c *client) error {
 		Messages:       o.Messages,
 		Partial:        o.Partial,
 	}
+	s.Totals.MoreDeadLetters = o.MoreDeadLetters
 	s.Attention = o.Attention
 	s.MoreAttention = o.MoreAttention
 	s.Stopped = o.Stopped
@@ -258,7 +261,8 @@ func (s *brokerStatus) table() (t table) {
 
 	if all := s.Totals; all != nil {
 		t.add("queues", fmt.Sprintf("%d, and %d internal", all.Queues, all.InternalQueues))
-		t.add("messages", fmt.Sprintf("%d (%d in dead-letter queues)", all.Messages, all.DeadLetters))
+		t.add("messages", fmt.Sprintf("%s (%s in dead-letter queues)", atLeast(all.Partial, count(all.Messages)),
+			atLeast(all.Partial || all.MoreDeadLetters, count(all.DeadLetters))))
 	}
 	if r := s.Resources; r != nil {
 		connections := fmt.Sprint(r.Connections.Total, " ", clientsText(r.Connections.ByProtocol))

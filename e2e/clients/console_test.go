@@ -72,6 +72,11 @@ func TestConsoleShowsShards(t *testing.T) {
 
 // consoleScript returns a function that runs the browser script against the console of a node.
 func consoleScript(t *testing.T) func(n *harness.Node, args ...string) {
+	return browserScript(t, "console.mjs")
+}
+
+// browserScript is like consoleScript for any script.
+func browserScript(t *testing.T, script string) func(n *harness.Node, args ...string) {
 	node := harness.Program(t, "LEASEMQ_NODE", "node")
 	chromium := os.Getenv("LEASEMQ_CHROMIUM")
 	if chromium == "" {
@@ -82,7 +87,7 @@ func consoleScript(t *testing.T) func(n *harness.Node, args ...string) {
 	harness.HoldHostNetwork(t)
 	return func(n *harness.Node, args ...string) {
 		t.Helper()
-		harness.RunScript(t, n, node, append([]string{filepath.Join("testdata", "js", "console.mjs"), chromium, "http://" + n.Admin}, args...)...)
+		harness.RunScript(t, n, node, append([]string{filepath.Join("testdata", "js", script), chromium, "http://" + n.Admin}, args...)...)
 	}
 }
 

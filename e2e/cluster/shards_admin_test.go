@@ -120,7 +120,7 @@ func TestLostShardIsReportedAndRestoredFromItsBackup(t *testing.T) {
 		return status == http.StatusServiceUnavailable, err
 	}))
 	awaitOutput(t, home, `(?s)\n1 +active +\S+ +no +- +- .*degraded: shard 1`, "shard", "ls")
-	awaitOutput(t, home, `pinned +standard +0\+ `, "queue", "ls")
+	awaitOutput(t, home, `pinned +standard +- `, "queue", "ls")
 	requireContains(t, metricsOf(t, home), `broker_shard_link_up{peer="1"} 0`)
 	_, checks, err := harness.Get(t, "http://"+home.Admin+"/readyz?verbose")
 	must(t, err)
@@ -139,7 +139,7 @@ func TestLostShardIsReportedAndRestoredFromItsBackup(t *testing.T) {
 	s.AwaitHealthy()
 	awaitOutput(t, home, `(?s)\n1 +suspended .*degraded: shard 1 has returned`, "shard", "ls")
 	requireContains(t, metricsOf(t, s.Primary()), `broker_shard_suspended{shard="1"} 1`)
-	awaitOutput(t, home, `pinned +standard +0\+ `, "queue", "ls")
+	awaitOutput(t, home, `pinned +standard +- `, "queue", "ls")
 	if _, err := runBroker(t, "shard", "resume", "1", "--yes", "--preview", "other", "--admin", home.Addr("admin")); err == nil {
 		t.Error("a confirmation with the ID of another preview succeeded")
 	}
@@ -208,7 +208,7 @@ func TestShardLossEndsWhenTheVolumesReturn(t *testing.T) {
 	s.Start()
 	// A shard that is not checked within a second of its start begins a history of its own, and is then no longer empty.
 	awaitOutput(t, home, `(?s)\n1 +suspended .*degraded: shard 1 has returned (empty|with other data)`, "shard", "ls")
-	awaitOutput(t, home, `q +standard +0\+ `, "queue", "ls")
+	awaitOutput(t, home, `q +standard +- `, "queue", "ls")
 	swapVolumes(t, s, "empty")
 	for _, m := range s.Members {
 		must(t, os.Rename(m.Dir+"original", m.Dir))

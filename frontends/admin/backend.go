@@ -20,6 +20,7 @@ type backend struct {
 	shards        Shards         // nil on a standalone node
 	shardClient   *http.Client
 	history       history
+	accepted      atomic.Int64 // messages that were published through this API
 	exported      selection    // the queues that have Prometheus series
 	scoreRange    atomic.Int32 // how many queues rankQueues scores at a time; 0 means scanPage
 
@@ -72,7 +73,7 @@ func (s *Server) SetEngine(engine *core.Engine) <-chan struct{} {
 		next = &backend{
 			engine:        engine,
 			client:        engine.Client(core.Principal{Broker: true, Operator: true}),
-			history:       history{sampledAt: time.Now()},
+			history:       history{sampledAt: time.Now(), accepted: s.frontendsAccepted()},
 			sessions:      s.options.Sessions,
 			setAttributes: s.options.SetAttributes,
 			declared:      s.options.Declared,

@@ -78,7 +78,15 @@ func (f clientFilter) excludes(c Conn) bool {
 		return true
 	}
 	onQueue := func(s plugins.Subscription) bool { return s.Queue == f.queue }
-	return f.queue != "" && !slices.ContainsFunc(info.Subscriptions, onQueue)
+	return f.queue != "" && !slices.ContainsFunc(consumed(&info), onQueue)
+}
+
+// consumed returns a connection's subscriptions, and one for the queue that it polls.
+func consumed(info *plugins.ConnInfo) []plugins.Subscription {
+	if info.PolledQueue == "" {
+		return info.Subscriptions
+	}
+	return append(slices.Clip(info.Subscriptions), plugins.Subscription{Queue: info.PolledQueue})
 }
 
 // describe converts a connection to its API representation. If a queue is given, the result includes only the
@@ -87,10 +95,10 @@ func (cs *connections) describe(c Conn, queue string) (adminapi.Connection, erro
 	info, err := c.Info()
 	out := adminapi.Connection{
 		ID: c.ID(), Protocol: c.Protocol(), ConnectedAt: fromMillis(c.Since()),
-		User: info.Principal.Name, ClientID: info.ClientID, Remote: info.Remote,
+		User: info.Principal.Name, ClientID: info.ClientID, Remote: info.Remote, Polls: info.Polls,
 		Version: info.Version, TLS: describeTLS(info.Socket), Traffic: cs.traffic.describe(c),
 	}
-	for _, s := range info.Subscriptions {
+	for _, s := range consumed(&info) {
 		if queue == "" || s.Queue == queue {
 			out.Consumers = append(out.Consumers, adminapi.Consumer{
 				Topic:    match.HideToken(s.Topic),
@@ -193,7 +201,7 @@ func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
 func searchTexts(c Conn) []string {
 	info, _ := c.Info() // a connection that cannot be described matches nothing
 	texts := []string{info.Principal.Name, info.ClientID, info.Remote}
-	for _, s := range info.Subscriptions {
+	for _, s := range consumed(&info) {
 		texts = append(texts, cmp.Or(s.Topic, s.Queue))
 	}
 	return texts

@@ -90,6 +90,7 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 		InFlight:    st.InFlight,
 		Delayed:     st.Delayed,
 		Consumers:   described.Consumers,
+		Polling:     described.Polling,
 		Shards:      shards,
 	}
 	for _, shard := range q.Placement.Partitions {
@@ -105,10 +106,11 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 	}
 	flow := in.Flow()
 	return http.StatusOK, adminapi.Explanation{
-		Findings:  explain.Explain(in),
-		Pollers:   pollers(in),
-		ExpiresAt: fromMillis(expiresAt),
-		Producers: flow.Producers,
+		Findings:    explain.Explain(in),
+		Pollers:     pollers(in),
+		MorePollers: described.Polling && slices.ContainsFunc(shards, hasUnnamedHolders),
+		ExpiresAt:   fromMillis(expiresAt),
+		Producers:   flow.Producers,
 		Traffic: adminapi.RecentTraffic{
 			Seconds:      flow.Seconds,
 			Published:    flow.Published,
@@ -204,6 +206,11 @@ func (ss sessions) findOffline(ctx context.Context, id string) (found *plugins.S
 		}
 	}
 	return found, nil
+}
+
+// hasUnnamedHolders reports whether some receivers of a shard's messages are omitted, or unknown since a restart.
+func hasUnnamedHolders(s explain.Shard) bool {
+	return s.MoreHolders > 0 || slices.ContainsFunc(s.Holders, func(h inspect.Holder) bool { return h.Receiver == nil })
 }
 
 func pollers(q *explain.Queue) (list []adminapi.Poller) {

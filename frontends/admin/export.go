@@ -123,6 +123,7 @@ func (s *Server) importMessages(a *backend, r *http.Request, body []byte) (int, 
 		published, err := a.clientFor(r).Publish(r.Context(), q.Name, msgs[:size], nil)
 		switch status, _ := mapError(err); {
 		case err == nil:
+			a.accepted.Add(int64(len(published)))
 			countImported(&res, published, msgs, lines, a.engine.Now())
 			msgs = msgs[size:]
 			lines = lines[size:]

@@ -32,7 +32,7 @@ func (s *series[S]) rates(now time.Time, seconds float64, messages int64, c core
 		if current < previous {
 			previous = 0 // the counter was reset
 		}
-		return math.Round(float64(current-previous)/seconds*1000) / 1000
+		return perSecond(current-previous, seconds)
 	}
 	before := s.counters
 	s.counters = c
@@ -41,6 +41,8 @@ func (s *series[S]) rates(now time.Time, seconds float64, messages int64, c core
 		Delivered: rate(c.Delivered, before.Delivered), Acknowledged: rate(c.Acknowledged, before.Acknowledged),
 	}
 }
+
+func perSecond(n uint64, seconds float64) float64 { return math.Round(float64(n)/seconds*1000) / 1000 }
 
 func (s *series[S]) add(sample S) {
 	if len(s.samples) == maxSamples {
@@ -70,6 +72,7 @@ type history struct {
 
 	mu        sync.Mutex
 	sampledAt time.Time // time of the latest sample, or of the engine's start
+	accepted  int64     // messages accepted from clients until then
 	node      series[adminapi.NodeSample]
 	queues    map[string]*queueSeries
 }
@@ -80,7 +83,8 @@ func (s *Server) RecordHistory(ctx context.Context) {
 	for tick := time.Tick(sampleInterval); ; {
 		s.conns.traffic.sample(s.conns.matching(clientFilter{}))
 		if a := s.acquire(); a != nil {
-			if err := a.history.sample(ctx, a.engine, s.resources()); err != nil && ctx.Err() == nil && !isStop(err) {
+			err := a.history.sample(ctx, a.engine, s.resources(), s.frontendsAccepted()+a.accepted.Load())
+			if err != nil && ctx.Err() == nil && !isStop(err) {
 				s.log.Warn("sampling the history failed", "error", err)
 			}
 			a.release()
@@ -93,8 +97,15 @@ func (s *Server) RecordHistory(ctx context.Context) {
 	}
 }
 
+func (s *Server) frontendsAccepted() int64 {
+	if s.options.Accepted == nil {
+		return 0
+	}
+	return s.options.Accepted()
+}
+
 // sample adds one sample for the node and for each selected queue. It discards the history of all other queues.
-func (h *history) sample(ctx context.Context, e *core.Engine, r adminapi.Resources) error {
+func (h *history) sample(ctx context.Context, e *core.Engine, r adminapi.Resources, accepted int64) error {
 	top, totals, err := h.selection.update(ctx, e, maxHistoryQueues)
 	if err != nil {
 		return err
@@ -103,6 +114,7 @@ func (h *history) sample(ctx context.Context, e *core.Engine, r adminapi.Resourc
 	gauges := make([]adminapi.QueueSample, len(top))
 	for i := range top {
 		gauges[i].Consumers = e.Consumers(top[i].Name)
+		gauges[i].Polling = e.Polling(top[i].Name)
 		if top[i].Messages > 0 {
 			gauges[i].OldestSeconds = oldestSeconds(e, top[i].Name)
 		}
@@ -115,6 +127,9 @@ func (h *history) sample(ctx context.Context, e *core.Engine, r adminapi.Resourc
 		Sample:      h.node.rates(now, seconds, totals.Messages, totals.Counters),
 		Connections: r.Connections.Total, MemoryBytes: r.Memory.ResidentBytes,
 	}
+	// The count falls if a message that was received before the previous sample is refused after it.
+	node.Accepted = perSecond(uint64(max(0, accepted-h.accepted)), seconds)
+	h.accepted = accepted
 	if r.Disk != nil {
 		node.DiskBytes = r.Disk.StoreBytes
 	}

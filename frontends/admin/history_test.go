@@ -92,7 +92,7 @@ func TestHistoryKeepsOneHourOfRates(t *testing.T) {
 		}
 		var queue adminapi.History[adminapi.QueueSample]
 		m.get(200, "/api/v1/queues/q/history", &queue)
-		if want := (adminapi.QueueSample{Sample: sample, Consumers: 1, OldestSeconds: 9}); len(queue.Samples) != 1 || queue.Samples[0] != want {
+		if want := (adminapi.QueueSample{Sample: sample, Consumers: 1, Polling: true, OldestSeconds: 9}); len(queue.Samples) != 1 || queue.Samples[0] != want {
 			t.Errorf("queue history = %+v, want only %+v", queue, want)
 		}
 		time.Sleep(time.Hour)

@@ -63,8 +63,8 @@ func TestQueuesAreSortedAndSearchedAcrossPages(t *testing.T) {
 		}
 		var busy adminapi.Queue
 		m.get(200, "/api/v1/queues/busy", &busy)
-		if busy.Stats.InRate != 2 || busy.Stats.OutRate != 1.9 {
-			t.Errorf("rates = %v and %v, want 2 and 1.9", busy.Stats.InRate, busy.Stats.OutRate)
+		if *busy.Stats.InRate != 2 || *busy.Stats.OutRate != 1.9 {
+			t.Errorf("rates = %v and %v, want 2 and 1.9", *busy.Stats.InRate, *busy.Stats.OutRate)
 		}
 		var overview adminapi.Overview
 		m.get(200, "/api/v1/overview", &overview)

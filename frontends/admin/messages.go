@@ -46,6 +46,7 @@ func (a *backend) publish(r *http.Request, b []byte) (int, any, error) {
 	if err != nil {
 		return 0, nil, err
 	}
+	a.accepted.Add(int64(len(out)))
 	res := adminapi.PublishResponse{Messages: make([]adminapi.Published, len(out))}
 	for i, p := range out {
 		res.Messages[i] = adminapi.Published{ID: p.ID.String(), Sequence: uint64(p.Seq), Duplicate: p.Duplicate}

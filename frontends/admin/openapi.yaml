@@ -864,6 +864,9 @@ components:
         id:
           format: int64
           type: integer
+        polls:
+          description: Deliveries do not belong to the connection, as in SQS, so unacked and acked_at are unknown.
+          type: boolean
         protocol:
           description: Name of the frontend.
           example: stomp
@@ -1013,10 +1016,10 @@ components:
       - by_protocol
       type: object
     Consumer:
-      description: A subscription or a waiting receive request.
+      description: A subscription, or the latest receive request of the last minute.
       properties:
         acked_at:
-          description: When the consumer last acknowledged or rejected a message.
+          description: When the consumer last sent an acknowledgement.
           format: date-time
           type: string
         at_limit:
@@ -1104,6 +1107,10 @@ components:
           description: Ignored.
           nullable: true
           type: object
+        polling:
+          description: Ignored.
+          nullable: true
+          type: boolean
         settings:
           $ref: "#/components/schemas/QueueSettingsUpdate"
         stats:
@@ -1322,6 +1329,9 @@ components:
           items:
             $ref: "#/components/schemas/Finding"
           type: array
+        more_pollers:
+          description: Other polling clients may have messages in flight too.
+          type: boolean
         pollers:
           description: The last client that polled, and up to five polling clients per shard that have messages in flight.
           items:
@@ -1988,6 +1998,10 @@ components:
     NodeSample:
       description: One sample of the history of a node.
       properties:
+        accepted:
+          description: Messages accepted from clients per second. A message counts once, whether it enters many queues or none.
+          format: double
+          type: number
         acknowledged:
           description: Messages per second since the previous sample.
           format: double
@@ -2012,7 +2026,7 @@ components:
           format: int64
           type: integer
         published:
-          description: Messages per second since the previous sample.
+          description: Messages that entered a queue per second, counting each copy.
           format: double
           type: number
         time:
@@ -2105,6 +2119,9 @@ components:
           type: integer
         more_attention:
           description: More queues need attention than are listed.
+          type: boolean
+        more_dead_letters:
+          description: There are more dead-letter queues than were examined.
           type: boolean
         others:
           description: Messages in queues that are not listed in largest.
@@ -2378,6 +2395,9 @@ components:
           type: string
         placement:
           $ref: "#/components/schemas/Placement"
+        polling:
+          description: The queue also has an unknown number of polling clients that hold messages or have polled in the last minute.
+          type: boolean
         settings:
           allOf:
           - $ref: "#/components/schemas/QueueSettings"
@@ -2489,8 +2509,11 @@ components:
           description: Age of the oldest message in seconds, or 0 if the queue is empty.
           format: double
           type: number
+        polling:
+          description: There were also polling clients between two receives.
+          type: boolean
         published:
-          description: Messages per second since the previous sample.
+          description: Messages that entered a queue per second, counting each copy.
           format: double
           type: number
         time:
@@ -3422,6 +3445,10 @@ components:
           description: Messages that consumers acknowledged or deleted.
           format: int64
           type: integer
+        backoff:
+          description: The part of in_flight that was returned and waits for a retry.
+          format: int64
+          type: integer
         blocked:
           description: Messages that wait for an earlier message of their group, or for the consumer that has their group.
           format: int64
@@ -3455,7 +3482,7 @@ components:
           format: int64
           type: integer
         in_rate:
-          description: Messages published per second in a recent period of 5 to 15 seconds.
+          description: Messages published per second in a recent period of 5 to 15 seconds. Absent until new traffic is measured.
           format: double
           type: number
         messages:
@@ -3467,7 +3494,7 @@ components:
           format: date-time
           type: string
         out_rate:
-          description: Messages acknowledged per second in that period.
+          description: Messages acknowledged per second in that period. Absent until new traffic is measured.
           format: double
           type: number
         partial:

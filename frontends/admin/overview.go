@@ -62,9 +62,11 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 		return 0, nil, err
 	}
 	slices.SortStableFunc(out.Largest, compareLoads)
-	if names, err = a.deadLetterNames(r.Context(), "", maxDeadLetters); err != nil {
+	if names, err = a.deadLetterNames(r.Context(), "", maxDeadLetters+1); err != nil {
 		return 0, nil, err
 	}
+	out.MoreDeadLetters = len(names) > maxDeadLetters
+	names = names[:min(len(names), maxDeadLetters)]
 	trimAttention(&out, names)
 	out.DeadLetters, err = a.loads(r.Context(), names)
 	out.DeadLetters = slices.DeleteFunc(out.DeadLetters, func(q adminapi.QueueLoad) bool {

@@ -259,6 +259,7 @@ func (a *backend) describeQueues(ctx context.Context, names ...string) ([]admina
 			markDeclared(&out, a.declared.LookUp(name), q.Config)
 		}
 		out.Consumers = sum.Consumers
+		out.Polling = sum.Polling
 		out.Stats = apiStats(sum)
 		out.Internal = a.client.ReservedQueue(name)
 
@@ -299,11 +300,18 @@ func apiStats(r core.QueueReport) adminapi.Stats {
 	c := r.Counters
 	return adminapi.Stats{
 		Messages: s.Messages, Ready: s.Ready - r.Blocked, Blocked: r.Blocked, InFlight: s.InFlight, Delayed: s.Delayed,
-		Bytes: s.Bytes, Oldest: fromMillis(s.OldestAt), Waiters: s.Waiters, Enqueued: s.Enqueued,
+		Bytes: s.Bytes, Oldest: fromMillis(s.OldestAt), Waiters: s.Waiters, Enqueued: s.Enqueued, Backoff: s.Backoff,
 		Published: c.Published, Delivered: c.Delivered, Redelivered: c.Redelivered,
 		Acknowledged: c.Acknowledged, DeadLettered: c.DeadLettered, Expired: c.Expired,
-		InRate: math.Round(r.Rates.In*100) / 100, OutRate: math.Round(r.Rates.Out*100) / 100,
+		InRate: apiRate(r.Rates.In, r.Rates.InUnknown), OutRate: apiRate(r.Rates.Out, r.Rates.OutUnknown),
 	}
+}
+
+func apiRate(perSecond float64, unknown bool) *float64 {
+	if unknown && perSecond == 0 { // otherwise another shard has measured the traffic
+		return nil
+	}
+	return new(math.Round(perSecond*100) / 100)
 }
 
 func partitionCounts(shard int, r core.QueueReport) adminapi.PartitionCounts {

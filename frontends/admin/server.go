@@ -94,6 +94,8 @@ type Options struct {
 	Connections func() []Conn
 	// Resources serves /api/v1/resources and supplies values for the history. If nil, those values are zero.
 	Resources func() adminapi.Resources
+	// Accepted returns how many messages the frontends have accepted from clients. The function is optional.
+	Accepted func() int64
 	// Definitions holds the users, access keys, permissions, quotas and policies. If it is nil, their routes fail.
 	Definitions *definitions.Store
 	// Enforcer is required with Definitions.

@@ -130,6 +130,7 @@ func (a *backend) publishTopic(r *http.Request, b []byte) (int, any, error) {
 	if err != nil {
 		return 0, nil, withHint(withTopicName(err, req.Topic), match.TopicHint(req.Topic))
 	}
+	a.accepted.Add(int64(len(out)))
 	res := adminapi.TopicResponse{Messages: make([]adminapi.TopicPublished, len(out)), Warning: match.TopicHint(req.Topic)}
 	for i, p := range out {
 		res.Messages[i] = adminapi.TopicPublished{

@@ -147,14 +147,14 @@ func revokedFailure(err error) error {
 
 const textShortOfMemory = "The server is short of memory. Try again later."
 
-// receive fetches messages from the core for a ReceiveMessage request. While the call waits, the node lists the
-// connection as a consumer of the queue.
-func (req *request) receive(queue string, o core.ReceiveOptions) ([]core.Delivery, error) {
+// receive fetches messages from the core for a ReceiveMessage request. During the call and for pollerPresence after
+// its start, the node lists the connection as a consumer of the queue.
+func (req *request) receive(queue string, o core.ReceiveOptions) (_ []core.Delivery, err error) {
 	ctx := req.ctx
 	if c, ok := req.http.Conn().(*conn); ok && c.tracked != nil {
 		ctx = c.tracked.ctx
-		c.tracked.setPolling(queue)
-		defer c.tracked.setPolling("")
+		c.tracked.beginPoll(queue, req.http.Time())
+		defer func() { c.tracked.endPoll(err == nil) }()
 		c.SetWaiting(&c.tracked.cancel)
 		defer c.SetWaiting(nil)
 	}
@@ -231,25 +231,43 @@ type trackedConn struct {
 	cancel  context.CancelCauseFunc
 	untrack func()
 
-	mu sync.Mutex
-	// polling is the name of the queue that this connection's current ReceiveMessage call reads from. The string shares
-	// memory with the request's buffer, so it is valid only during that call.
-	polling string
+	mu       sync.Mutex
+	queue    string    // of the latest ReceiveMessage call
+	polledAt time.Time // when that call began
+	polling  bool      // that call is in progress
 }
 
-func (t *trackedConn) setPolling(queue string) {
+// pollerPresence is how long a connection counts as a consumer after a receive, as in [core.Engine.Polling].
+const pollerPresence = time.Minute
+
+func (t *trackedConn) beginPoll(queue string, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.polling = queue
+	if t.queue != queue {
+		t.queue = strings.Clone(queue) // the argument shares memory with the request's buffer
+	}
+	t.polledAt = now
+	t.polling = true
 }
 
-// Info describes the connection. Unacked is always 0, because SQS receipt handles do not belong to a connection.
+// endPoll forgets the queue unless the receive has succeeded, because the name may be invalid or the client denied.
+func (t *trackedConn) endPoll(succeeded bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.polling = false
+	if !succeeded {
+		t.queue = ""
+	}
+}
+
+// Info describes the connection.
 func (t *trackedConn) Info() plugins.ConnInfo {
 	info := plugins.ConnInfo{
 		Principal: t.client.Principal(),
 		Remote:    t.conn.RemoteAddr().String(),
 		Socket:    t.conn.Conn,
 		Version:   t.version,
+		Polls:     true,
 	}
 	info.Principal.Valid = func() bool {
 		keys := t.server.keys.Load()
@@ -258,8 +276,10 @@ func (t *trackedConn) Info() plugins.ConnInfo {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.polling != "" {
-		info.Subscriptions = []plugins.Subscription{{Queue: strings.Clone(t.polling)}}
+	if t.polling {
+		info.Subscriptions = []plugins.Subscription{{Queue: t.queue}}
+	} else if time.Since(t.polledAt) < pollerPresence {
+		info.PolledQueue = t.queue
 	}
 	return info
 }

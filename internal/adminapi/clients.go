@@ -144,6 +144,8 @@ type Connection struct {
 	Subscriptions int       `json:"subscriptions"` // number of subscriptions
 	Unacked       int       `json:"unacked"`       // number of unacknowledged messages
 	ConnectedAt   time.Time `json:"connected_at"`
+	// Deliveries do not belong to the connection, as in SQS, so unacked and acked_at are unknown.
+	Polls bool `json:"polls,omitzero"`
 	// The subscriptions. In a list of connections, at most 20 are included.
 	Consumers []Consumer `json:"consumers"`
 
@@ -160,7 +162,7 @@ type ConnectionTLS struct {
 	Subject string `json:"subject,omitempty"` // subject of the verified client certificate
 }
 
-// Consumer is a subscription or a waiting receive request.
+// Consumer is a subscription, or the latest receive request of the last minute.
 type Consumer struct {
 	Topic    string `json:"topic,omitempty"` // topic filter
 	Queue    string `json:"queue"`
@@ -170,7 +172,7 @@ type Consumer struct {
 	AtLimit bool `json:"at_limit,omitzero"`
 	// The consumer gets no more messages until it reads those already sent.
 	Stalled  bool      `json:"stalled,omitzero"`
-	AckedAt  time.Time `json:"acked_at,omitzero"` // when the consumer last acknowledged or rejected a message
+	AckedAt  time.Time `json:"acked_at,omitzero"` // when the consumer last sent an acknowledgement
 	Selector string    `json:"selector,omitempty"`
 }
 

@@ -97,7 +97,7 @@ type History[S any] struct {
 type Sample struct {
 	Time         time.Time `json:"time"`
 	Messages     int64     `json:"messages"`     // stored messages
-	Published    float64   `json:"published"`    // messages per second since the previous sample
+	Published    float64   `json:"published"`    // messages that entered a queue per second, counting each copy
 	Delivered    float64   `json:"delivered"`    // messages per second since the previous sample
 	Acknowledged float64   `json:"acknowledged"` // messages per second since the previous sample
 }
@@ -108,16 +108,19 @@ func (s Sample) SampledAt() time.Time { return s.Time }
 // NodeSample is one sample of the history of a node.
 type NodeSample struct {
 	Sample
-	Connections int   `json:"connections"`  // open client connections
-	MemoryBytes int64 `json:"memory_bytes"` // resident memory of the process in bytes
-	DiskBytes   int64 `json:"disk_bytes"`   // size of the store in bytes, or 0 if the node stores nothing on disk
+	// Messages accepted from clients per second. A message counts once, whether it enters many queues or none.
+	Accepted    float64 `json:"accepted" schema:"required: false"`
+	Connections int     `json:"connections"`  // open client connections
+	MemoryBytes int64   `json:"memory_bytes"` // resident memory of the process in bytes
+	DiskBytes   int64   `json:"disk_bytes"`   // size of the store in bytes, or 0 if the node stores nothing on disk
 }
 
 // QueueSample is one sample of the history of a queue.
 type QueueSample struct {
 	Sample
-	Consumers     int     `json:"consumers"`      // number of subscriptions and waiting long polls
-	OldestSeconds float64 `json:"oldest_seconds"` // age of the oldest message in seconds, or 0 if the queue is empty
+	Consumers     int     `json:"consumers"`        // number of subscriptions and waiting long polls
+	Polling       bool    `json:"polling,omitzero"` // there were also polling clients between two receives
+	OldestSeconds float64 `json:"oldest_seconds"`   // age of the oldest message in seconds, or 0 if the queue is empty
 }
 
 // Resources holds the resources that the primary uses. The disk is absent if the node stores nothing on disk.

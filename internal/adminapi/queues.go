@@ -195,8 +195,10 @@ type Queue struct {
 	// When delivery was paused. Absent unless the queue is paused.
 	PausedAt time.Time `json:"paused_at,omitzero"`
 	// Number of subscriptions and waiting long polls.
-	Consumers int   `json:"consumers"`
-	Stats     Stats `json:"stats"`
+	Consumers int `json:"consumers"`
+	// The queue also has an unknown number of polling clients that hold messages or have polled in the last minute.
+	Polling bool  `json:"polling,omitzero"`
+	Stats   Stats `json:"stats"`
 	// Settings holds the values that were set on the queue itself. Writing them back changes nothing.
 	Settings Settings `json:"settings"`
 	// Effective also holds the values of policies and the defaults. It is read-only.
@@ -242,18 +244,19 @@ type Stats struct {
 	Ready    int64 `json:"ready"`    // messages that can be received now, unless the queue is paused
 	// Messages that wait for an earlier message of their group, or for the consumer that has their group.
 	Blocked  int64     `json:"blocked"`
-	InFlight int64     `json:"in_flight"`       // messages that were received and are not yet settled
-	Delayed  int64     `json:"delayed"`         // messages whose delay has not ended
-	Bytes    int64     `json:"bytes"`           // total size of the bodies and attributes in bytes
-	Oldest   time.Time `json:"oldest,omitzero"` // when the oldest message was enqueued
-	Waiters  int       `json:"waiters"`         // receive requests that are waiting for a message
-	Enqueued uint64    `json:"enqueued"`        // messages enqueued since the queue was created
+	InFlight int64     `json:"in_flight"`        // messages that were received and are not yet settled
+	Backoff  int64     `json:"backoff,omitzero"` // the part of in_flight that was returned and waits for a retry
+	Delayed  int64     `json:"delayed"`          // messages whose delay has not ended
+	Bytes    int64     `json:"bytes"`            // total size of the bodies and attributes in bytes
+	Oldest   time.Time `json:"oldest,omitzero"`  // when the oldest message was enqueued
+	Waiters  int       `json:"waiters"`          // receive requests that are waiting for a message
+	Enqueued uint64    `json:"enqueued"`         // messages enqueued since the queue was created
 	// A shard that has a partition of the queue did not respond, so the counts lack that partition.
 	Partial bool `json:"partial,omitzero"`
-	// Messages published per second in a recent period of 5 to 15 seconds.
-	InRate float64 `json:"in_rate" schema:"required: false"`
-	// Messages acknowledged per second in that period.
-	OutRate float64 `json:"out_rate" schema:"required: false"`
+	// Messages published per second in a recent period of 5 to 15 seconds. Absent until new traffic is measured.
+	InRate *float64 `json:"in_rate,omitzero"`
+	// Messages acknowledged per second in that period. Absent until new traffic is measured.
+	OutRate *float64 `json:"out_rate,omitzero"`
 
 	// Messages that entered the queue, including topic copies, dead letters and moved messages.
 	Published    uint64 `json:"published"`
@@ -304,9 +307,10 @@ type Attention struct {
 type Explanation struct {
 	Findings []Finding `json:"findings"` // at least one, the most important first
 	// The last client that polled, and up to five polling clients per shard that have messages in flight.
-	Pollers   []Poller      `json:"pollers"`
-	ExpiresAt time.Time     `json:"expires_at,omitzero"` // when a message at the front of the queue expires
-	Traffic   RecentTraffic `json:"traffic,omitzero"`
+	Pollers     []Poller      `json:"pollers"`
+	MorePollers bool          `json:"more_pollers,omitzero"` // other polling clients may have messages in flight too
+	ExpiresAt   time.Time     `json:"expires_at,omitzero"`   // when a message at the front of the queue expires
+	Traffic     RecentTraffic `json:"traffic,omitzero"`
 	// Up to five producers in the period that traffic covers, the largest first.
 	Producers []inspect.Producer `json:"producers"`
 }
@@ -343,7 +347,8 @@ type Overview struct {
 	Largest        []QueueLoad `json:"largest"`  // the queues with the most messages
 	Others         int64       `json:"others"`   // messages in queues that are not listed in largest
 	// Dead-letter queues that hold messages or have partial counts. At most 100 dead-letter queues are examined.
-	DeadLetters []QueueLoad `json:"dead_letters"`
+	DeadLetters     []QueueLoad `json:"dead_letters"`
+	MoreDeadLetters bool        `json:"more_dead_letters,omitzero"` // there are more dead-letter queues than were examined
 	// Up to 20 queues that need attention, the most urgent first.
 	Attention     []Attention `json:"attention"`
 	MoreAttention bool        `json:"more_attention,omitzero"` // more queues need attention than are listed

@@ -26,6 +26,7 @@ type Queue struct {
 
 	Ready, Blocked, InFlight, Delayed int64
 	Consumers                         int   // subscriptions and waiting long polls
+	Polling                           bool  // see core.Engine.Polling
 	Unreachable                       []int // shards that have a partition and have not responded
 	Shards                            []Shard
 	DeadLetters                       bool     // the queue is a dead-letter queue
@@ -174,6 +175,9 @@ func (x *explainer) noConsumer() {
 		x.add("dead_letters", "Fix the cause of the failures, "+
 			"and then return the messages with 'broker queue redrive'.", x.command("failures"),
 			"This is a dead-letter queue without a consumer. It has %s waiting for an operator.", waiting)
+	case x.Polling:
+		x.add("no_consumer", "If they are busy, add consumers. If they have stopped, start them.", x.command("consumers"),
+			"The queue has %s waiting. Polling clients hold other messages, but have not asked for more recently.", waiting)
 	case at == 0:
 		x.add("no_consumer", advice, "", "The queue has %s waiting, but no consumer: "+
 			"no client is subscribed, and none has polled recently.", waiting)

@@ -40,6 +40,7 @@ func (n *Node) openAdmin() (err error) {
 		ExplainQueue:  n.plugins.ExplainQueue,
 		Connections:   n.conns.list,
 		Resources:     n.resources,
+		Accepted:      func() int64 { return acceptedMessages(n.plugins.Enabled()) },
 		Definitions:   n.definitions,
 		Enforcer:      enforcer{&n.access, n.plugins},
 		Exporters:     n.plugins.Exporters(),

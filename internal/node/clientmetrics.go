@@ -25,6 +25,14 @@ func (s *clientState) add(info plugins.ConnInfo) {
 	}
 }
 
+// acceptedMessages returns how many messages the plugins have accepted from clients.
+func acceptedMessages(enabled []*pluginhost.Plugin) (n int64) {
+	for _, p := range enabled {
+		n += p.Traffic().Load(traffic.Received) - p.Traffic().Load(traffic.Refused)
+	}
+	return n
+}
+
 // collectClients reports the same metrics for each plugin that serves clients. A topic service, such as SNS, serves them
 // through a frontend's connections.
 func collectClients(ch chan<- prometheus.Metric, enabled []*pluginhost.Plugin, conns *connRegistry) {

@@ -33,7 +33,11 @@ func (c *Counters) Add(d Counters) {
 
 // Rates holds the messages per second that were published (In) and acknowledged (Out) between two recent surveys, which
 // were at least five seconds apart.
-type Rates struct{ In, Out float64 }
+type Rates struct {
+	In, Out float64
+	// A rate is unknown if it is 0 only because its traffic began after the latest of those surveys.
+	InUnknown, OutUnknown bool
+}
 
 // Activity describes the backlog and traffic of one queue.
 type Activity struct {
@@ -103,7 +107,14 @@ func (r *rate) update(count uint64, millis int64) {
 	r.count = uint32(count)
 }
 
-func (m *Meter) rates() Rates { return Rates{float64(m.in.perSecond), float64(m.out.perSecond)} }
+func (r *rate) unknown(count uint64) bool { return r.perSecond == 0 && uint32(count) != r.count }
+
+func (m *Meter) rates() Rates {
+	return Rates{
+		In: float64(m.in.perSecond), InUnknown: m.in.unknown(m.Published.Load()),
+		Out: float64(m.out.perSecond), OutUnknown: m.out.unknown(m.Acknowledged.Load()),
+	}
+}
 
 // Backlog describes the messages of a queue.
 type Backlog struct {
@@ -200,12 +211,13 @@ type Table struct {
 }
 
 // NewTable returns an empty table that keeps the meters of about maxIdle unloaded queues. The function reports whether a
-// name is that of an internal queue.
-func NewTable(maxIdle int, internal func(name string) bool) *Table {
+// name is that of an internal queue. The first rates cover the time from now, in Unix milliseconds.
+func NewTable(now int64, maxIdle int, internal func(name string) bool) *Table {
 	return &Table{
 		scanTurn: make(chan struct{}, 1),
 		internal: internal,
 		maxIdle:  maxIdle,
+		ratedAt:  now,
 		byName:   make(map[string]*Meter),
 	}
 }

@@ -123,7 +123,7 @@ const chart = (title) => page.locator(".chart", { has: page.getByText(title, { e
 async function checkCharts() {
   const end = Date.now();
   const samples = Array.from({ length: 355 }, (_, i) => ({
-    time: new Date(end - (354 - i) * 10_000).toISOString(), messages: i < 150 ? 1200 : 3400, published: 25, delivered: 20, acknowledged: 0.5,
+    time: new Date(end - (354 - i) * 10_000).toISOString(), messages: i < 150 ? 1200 : 3400, accepted: 25, published: 50, delivered: 20, acknowledged: 0.5,
     connections: 7, memory_bytes: 64 << 20, disk_bytes: 3 << 20,
   })).filter((_, i) => i < 150 || i >= 210);
   const history = /\/api\/v1\/history/;
@@ -391,13 +391,13 @@ async function checkNewShard() {
 // checkLostShard expects that shard 1 is down.
 async function checkLostShard() {
   await page.goto(`${url}/console/#/queues`);
-  await page.getByRole("row", { name: "pinned standard 0, 1 ≥ 0" }).waitFor();
+  await page.getByRole("row", { name: "pinned standard 0, 1 –" }).waitFor();
   await accessible("the queues without a shard");
   await page.getByRole("link", { name: "View the shards" }).click();
   await page.getByRole("row", { name: /^1 active \S+ no – –/ }).waitFor();
   await accessible("the shards without a shard");
   await page.getByRole("link", { name: "Overview", exact: true }).click();
-  await metric("Ready", "≥ 0");
+  await metric("Ready", "–");
   await accessible("the overview without a shard");
 }
 

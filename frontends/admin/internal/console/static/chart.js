@@ -2,20 +2,22 @@
 
 import { get, now } from './api.js';
 import { el, set, setText } from './dom.js';
-import { bytes, count, duration, rate } from './format.js';
+import { bytes, consumerCount, count, duration, rate } from './format.js';
 
 // A chart covers the time since the oldest sample, within these limits in seconds.
 const minWindow = 5 * 60;
 const maxWindow = 60 * 60;
 const maxSteps = 4; // maximum number of intervals between the grid lines of the value axis
-const dashes = [[], [6, 4], [2, 3]]; // these patterns distinguish the lines without relying on color
+const dashes = [[], [6, 4], [2, 3], [10, 3, 2, 3]]; // these patterns distinguish the lines without relying on color
 const darkScheme = matchMedia('(prefers-color-scheme: dark)');
 
 const decimalSteps = Array.from({ length: 16 }, (_, i) => [1, 2, 5].map((n) => n * 10 ** i)).flat();
 const compact = new Intl.NumberFormat('en', { notation: 'compact' });
 
 // A unit has a format for values, a shorter format for axis labels, and the allowed distances between grid lines.
+// If its inexact function returns a text for a sample, the legend shows that text and the line has a gap.
 export const units = {
+  consumers: { format: count, label: compact.format, steps: decimalSteps, inexact: (s) => s.polling && consumerCount(s) },
   count: { format: count, label: compact.format, steps: decimalSteps },
   rate: { format: (n) => `${rate(n)}/s`, label: (n) => `${compact.format(n)}/s`, steps: decimalSteps },
   bytes: { format: bytes, label: bytes, steps: Array.from({ length: 60 }, (_, i) => 2 ** i) },
@@ -25,10 +27,11 @@ export const units = {
   },
 };
 
-// messageCharts returns the two charts that the overview and the queue page have in common.
-export const messageCharts = () => [
+// messageCharts returns the two charts that the overview and the queue page have in common. The argument holds
+// more lines for the chart of rates.
+export const messageCharts = (rates) => [
   chart('Queued messages', units.count, { messages: '' }),
-  chart('Message rates', units.rate, { published: 'Published', delivered: 'Delivered', acknowledged: 'Acknowledged' }),
+  chart('Message rates', units.rate, { ...rates, published: 'Enqueued', delivered: 'Delivered', acknowledged: 'Acknowledged' }),
 ];
 
 // historyPoller returns a function that updates the charts from a history endpoint. The first call fetches the last
@@ -73,13 +76,13 @@ export function chart(title, unit, lines) {
   let view = { points: [], start: 0, end: maxWindow };
   let plot = null;
 
-  const columns = () => ['at', ...Object.keys(lines)].map((field) => view.points.map((p) => p[field] ?? null));
+  const columns = () => [view.points.map((p) => p.at), ...series.map(({ field }) => view.points.map((p) => (unit.inexact?.(p) ? null : p[field] ?? null)))];
   const redraw = () => plot?.redraw();
   function drawLegend() {
     const hovered = view.points[plot?.cursor.idx];
     const point = hovered ?? view.points.at(-1) ?? {};
     setText(time, hovered ? clock(hovered.at) : '');
-    for (const { field, value } of series) setText(value, field in point ? unit.format(point[field]) : '–');
+    for (const { field, value } of series) setText(value, field in point ? unit.inexact?.(point) || unit.format(point[field]) : '–');
   }
   // The plot exists only while the chart is displayed. Leaving the page reduces the width to zero, which releases the
   // plot's event listeners.
@@ -113,7 +116,7 @@ export function chart(title, unit, lines) {
 // describe returns a chart's text alternative for screen readers.
 function describe(title, unit, series, { points, start, end }) {
   const summaries = series.map(({ field, name }) => {
-    const values = points.filter((p) => field in p).map((p) => p[field]);
+    const values = points.filter((p) => field in p && !unit.inexact?.(p)).map((p) => p[field]);
     const [first, last, min, max] = [values[0], values.at(-1), Math.min(...values), Math.max(...values)];
     const text = values.length ? `from ${unit.format(first)} to ${unit.format(last)}, minimum ${unit.format(min)}, maximum ${unit.format(max)}` : 'no samples';
     return `${name} ${text}`.trim();

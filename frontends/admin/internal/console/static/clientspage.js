@@ -13,13 +13,18 @@ const filters = [['user', 'User'], ['protocol', 'Protocol']];
 // summary lists the first few of a client's subscriptions.
 const summary = (names, total) => names.slice(0, 3).join(', ') + (total > 3 ? ` and ${count(total - 3)} more` : '');
 
+const unacked = (c) => (c.polls ? '–' : count(c.unacked));
+
+// Automatic acknowledgements have no time, and a polling client may acknowledge over another connection.
+const noAckTime = (c) => (!c.polls && c.traffic.delivered && !c.traffic.acknowledged ? 'never' : '–');
+
 const connections = {
   field: 'connections',
   columns: ['ID', 'Address', 'Protocol', 'TLS', 'User', 'Client ID', 'Subscriptions', '#In', '#In/s', '#Out', '#Out/s', '#Unacked', '#Age', ''],
   cells: (c) => [
     String(c.id), c.remote, `${c.protocol} ${c.version ?? ''}`, c.tls?.version.replace('TLS ', '') ?? 'off', c.user, c.client_id,
     summary((c.consumers ?? []).map((s) => s.topic ?? s.queue), c.subscriptions),
-    count(c.traffic.received), rate(c.traffic.received_rate), count(c.traffic.delivered), rate(c.traffic.delivered_rate), count(c.unacked), age(c.connected_at),
+    count(c.traffic.received), rate(c.traffic.received_rate), count(c.traffic.delivered), rate(c.traffic.delivered_rate), unacked(c), age(c.connected_at),
   ],
   orders: {
     ID: 'id', Protocol: 'protocol', TLS: 'tls', User: 'user', 'Client ID': 'client_id', '#In': 'received', '#In/s': 'received_rate',
@@ -41,9 +46,9 @@ const consumers = {
   ...connections,
   columns: ['ID', 'Address', 'Protocol', 'User', 'Client ID', 'Selector', '#Unacked', '#Prefetch limit', '#Last acknowledgement', '#Age', ''],
   cells: (c, each = (text) => c.consumers.map(text).filter(Boolean).join(', ')) => [
-    String(c.id), c.remote, c.protocol, c.user, c.client_id, each((s) => s.selector), count(c.unacked),
+    String(c.id), c.remote, c.protocol, c.user, c.client_id, each((s) => s.selector), unacked(c),
     each((s) => `${s.prefetch ? count(s.prefetch) : '–'}${s.at_limit ? ' (at limit)' : s.stalled ? ' (not reading)' : ''}`),
-    each((s) => (s.acked_at ? `${age(s.acked_at)} ago` : 'never')), age(c.connected_at),
+    each((s) => (s.acked_at ? `${age(s.acked_at)} ago` : noAckTime(c))), age(c.connected_at),
   ],
 };
 
@@ -71,9 +76,8 @@ export function consumersTab(name, app, queue, query) {
   list.node.append(pollers.node);
   return { node: list.node, async poll(signal) {
     await list.poll(signal);
-    const polling = queue.explanation?.pollers ?? [];
-    pollers.update(polling);
-    setText(list.none, polling.length ? 'No client is subscribed or waiting now. These clients poll the queue:' : 'No consumers found.');
+    pollers.update(queue.explanation ?? {});
+    setText(list.none, queue.now.polling ? 'No connections found. Clients poll this queue.' : 'No consumers found.');
   } };
 }
 

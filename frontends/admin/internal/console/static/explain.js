@@ -127,15 +127,24 @@ export function attentionPanel() {
   };
 }
 
-// pollersTable lists the clients that receive without a subscription, such as those of SQS.
+// pollersTable shows the polling clients that hold messages, and the latest poll, given a queue's explanation.
 export function pollersTable() {
-  const columns = ['Polling client', '#In flight', '#Holding for', '#Last receive'];
+  const columns = ['Polling client with messages', '#In flight', '#Holding for'];
   const list = table('Polling clients', columns);
+  const about = el('p', { class: 'about' });
+  list.node.hidden = true;
   return {
-    node: list.node,
-    update: (pollers) => sync(list.body, pollers, (p) => clientText(p.receiver), (first) => {
-      const r = row([clientText(first.receiver), '', '', ''], columns);
-      return { node: r.node, update: (p) => [count(p.in_flight), age(p.holding_since), p.polled_at ? `${age(p.polled_at)} ago` : ''].forEach((t, i) => r.setText(i + 1, t)) };
-    }),
+    node: el('div', { class: 'stack' }, list.node, about),
+    update({ pollers = [], more_pollers: more }) {
+      const holders = pollers.filter((p) => p.in_flight);
+      const latest = pollers.find((p) => p.polled_at);
+      list.node.hidden = !holders.length;
+      sync(list.body, holders, (p) => clientText(p.receiver), (first) => {
+        const r = row([clientText(first.receiver), '', ''], columns);
+        return { node: r.node, update: (p) => [count(p.in_flight), age(p.holding_since)].forEach((t, i) => r.setText(i + 1, t)) };
+      });
+      setText(about, [more && 'Some messages are held by clients that are not listed.',
+        latest && `The latest poll was ${age(latest.polled_at)} ago, by ${clientText(latest.receiver)}.`].filter(Boolean).join(' '));
+    },
   };
 }

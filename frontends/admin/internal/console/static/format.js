@@ -6,8 +6,11 @@ const whole = new Intl.NumberFormat('en');
 
 export const count = (n) => whole.format(n);
 
-// rate formats a per-second rate.
-export const rate = (n) => (n >= 10 || Number.isInteger(n) ? whole.format(Math.round(n)) : n.toFixed(1));
+// rate formats a per-second rate, which is undefined if it has not been measured.
+export function rate(n) {
+  if (n === undefined) return '–';
+  return n >= 10 || Number.isInteger(n) ? whole.format(Math.round(n)) : n.toFixed(1);
+}
 
 export function bytes(n) {
   const units = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
@@ -37,7 +40,17 @@ export const plural = (n, one, more = `${one}s`) => `${count(n)} ${n === 1 ? one
 export const shards = (list) => `${list.length === 1 ? 'shard' : 'shards'} ${list.join(', ')}`;
 
 // atLeast formats one of a queue's counts. The count is only a lower bound while a partition is unreachable.
-export const atLeast = (stats, text) => (stats.partial ? `≥ ${text}` : text);
+// A lower bound of zero says nothing, so it becomes a dash.
+export function atLeast({ partial }, text) {
+  if (!partial) return text;
+  return /[1-9]/.test(text) ? `≥ ${text}` : '–';
+}
+
+// consumerCount formats the consumers of a queue or of a sample. Polling clients can be counted only while they wait.
+export function consumerCount({ consumers, polling, stats = {} }) {
+  if (!polling) return atLeast(stats, count(consumers));
+  return consumers ? `${count(consumers)}+polling` : 'polling';
+}
 
 // deadLetterQueue returns the name of a queue's dead-letter queue, or '' if there is none. It expands "{queue}" in the
 // setting like core.DeadLetterName, but does not shorten names that exceed the length limit.

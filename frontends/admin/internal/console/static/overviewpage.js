@@ -23,11 +23,11 @@ export function overviewPage(_, __, { node }) {
   const stopped = el('p', { class: 'warning', hidden: true });
   const reload = el('p', { class: 'needs-admin' }, button('Reload configuration', () => reloadDialog(node)));
   const metrics = el('dl', { class: 'metrics' });
-  const charts = messageCharts();
+  const charts = messageCharts({ accepted: 'Published' });
   const resources = resourcePanels();
   const pollHistory = historyPoller('history', [...charts, ...resources.charts]);
   const deepest = queueTable('Largest queues', 'Messages', (q) => atLeast(q.stats, count(q.stats.messages)));
-  const busiest = queueTable('Busiest queues', 'Published', (q) => `${rate(q.rate)}/s`);
+  const busiest = queueTable('Busiest queues', 'Enqueued', (q) => `${rate(q.rate)}/s`);
   const letters = el('span', { class: 'list' });
   const more = el('span');
   const dead = el('p', { class: 'warning', hidden: true }, 'Dead-lettered messages in ', letters, more, '. ', link('#/dead-letters', 'View details'));
@@ -73,13 +73,15 @@ export function overviewPage(_, __, { node }) {
   }
   function draw(all) {
     const deadLetterQueues = all.dead_letters.filter((q) => q.stats.messages);
-    const sum = (of) => all.largest.reduce((n, q) => n + q.stats[of], 0);
+    const sum = (of, queues = all.largest) => queues.reduce((n, q) => n + (q.stats[of] ?? 0), 0);
     const less = all.others > 0 ? `, in the ${maxSampled} largest queues` : '';
+    const total = (label, n) => [label + less, atLeast(all, count(n))];
     sync(metrics, [
-      [`Ready${less}`, sum('ready')], [`In flight${less}`, sum('in_flight')], [`Delayed${less}`, sum('delayed')],
-      ['Queues', all.queues], ...(all.internal_queues ? [['Internal queues', all.internal_queues]] : []),
-      ['Dead letters', deadLetterQueues.reduce((n, q) => n + q.stats.messages, 0)],
-    ].map(([label, n]) => [label, ['Queues', 'Internal queues'].includes(label) ? count(n) : atLeast(all, count(n))]), (f) => f[0], metric);
+      total('Ready', sum('ready')), sum('blocked') && total('Waiting for their group', sum('blocked')),
+      total(sum('backoff') ? 'In flight or waiting for a retry' : 'In flight', sum('in_flight')), total('Delayed', sum('delayed')),
+      ['Queues', count(all.queues)], all.internal_queues && ['Internal queues', count(all.internal_queues)],
+      ['Dead letters', atLeast({ partial: all.partial || all.more_dead_letters }, count(sum('messages', deadLetterQueues)))],
+    ].filter(Boolean), (f) => f[0], metric);
     attention.update(all);
     incomplete.hidden = !all.partial;
     dead.hidden = !deadLetterQueues.length;
@@ -95,7 +97,8 @@ export function overviewPage(_, __, { node }) {
     before.clear();
     for (const q of all.largest) before.set(q.name, { enqueued: q.stats.enqueued, time });
     deepest.update(all.largest.filter((q) => q.stats.messages > 0).slice(0, maxListed), all.partial ? 'No messages on the reachable shards.' : 'All queues are empty.');
-    busiest.update(all.largest.filter((q) => q.rate > 0).sort((a, b) => b.rate - a.rate).slice(0, maxListed), measured ? 'No incoming messages.' : 'Measuring…');
+    busiest.update(all.largest.filter((q) => q.rate > 0).sort((a, b) => b.rate - a.rate).slice(0, maxListed), measured ? 'No messages are entering the queues.' : 'Measuring…');
+    setText(busiest.heading, all.queues + all.internal_queues > maxSampled ? `Busiest of the ${maxSampled} largest queues` : 'Busiest queues');
     lists.hidden = !all.queues && !all.internal_queues;
     start.hidden = !lists.hidden;
     if (!start.hidden && !start.firstChild) fill(start, el('h2', {}, 'Getting started'), snippets(node, 'orders', true));
@@ -141,13 +144,14 @@ function queueTable(title, column, value) {
   const columns = ['Queue', `#${column}`, '#Oldest'];
   const t = table(title, columns);
   const none = el('p', { class: 'empty' });
-  return { node: el('section', {}, el('h2', {}, title), t.node, none), update(queues, otherwise) {
+  const heading = el('h2', {}, title);
+  return { heading, node: el('section', {}, heading, t.node, none), update(queues, otherwise) {
     t.node.hidden = !queues.length;
     none.hidden = queues.length > 0;
     setText(none, otherwise);
     sync(t.body, queues, (q) => q.name, (q) => {
       const r = row([queueLink(q.name), '', ''], columns);
-      return { node: r.node, update(next) { r.setText(1, value(next)); r.setText(2, age(next.stats.oldest)); } };
+      return { node: r.node, update(next) { r.setText(1, value(next)); r.setText(2, age(next.stats.oldest) || '–'); } };
     });
   } };
 }

@@ -13,7 +13,7 @@ import { settingsTab } from './settingstab.js';
 import { snippets } from './snippets.js';
 import { bindingsTab } from './topicspage.js';
 import { traceTab } from './trace.js';
-import { age, atLeast, bytes, cli, count, deadLetterQueue, shards } from './format.js';
+import { age, atLeast, bytes, cli, consumerCount, count, deadLetterQueue, shards } from './format.js';
 
 const parts = [
   { at: '', name: 'Messages', open: (...args) => (canReadMessages() ? messagesTab(...args) : { node: empty('Viewing messages requires the operator role.') }) },
@@ -44,10 +44,9 @@ export function queuePage(name, at = '', query, app) {
     const { stats, effective_settings: settings } = q;
     sync(metrics, [
       [q.paused_at ? 'Paused' : 'Ready', count(stats.ready)], ...(stats.blocked ? [['Waiting for their group', count(stats.blocked)]] : []),
-      ['In flight', count(stats.in_flight)], ['Delayed', count(stats.delayed)],
-      ['Size', bytes(stats.bytes)], ['Oldest', age(stats.oldest) || '–'], ['Waiting receives', count(stats.waiters)],
-      ['Consumers', count(q.consumers ?? 0)],
-    ].map(([label, text]) => [label, label === 'Oldest' ? text : atLeast(stats, text)]), (f) => f[0], metric);
+      [stats.backoff ? 'In flight or waiting for a retry' : 'In flight', count(stats.in_flight)], ['Delayed', count(stats.delayed)],
+      ['Size', bytes(stats.bytes)],
+    ].map(([label, text]) => [label, atLeast(stats, text)]).concat([['Oldest', age(stats.oldest) || '–'], ['Consumers', consumerCount(q)]]), (f) => f[0], metric);
     setText(pauseButton, q.paused_at ? 'Resume delivery' : 'Pause delivery');
     incomplete.hidden = !stats.partial;
     const dead = deadLetterQueue(q);
@@ -125,7 +124,7 @@ const deleteQueue = (queue, { name } = queue) => dialog({
 function chartsTab(name) {
   const charts = [
     ...messageCharts(),
-    chart('Consumers', units.count, { consumers: '' }),
+    chart('Consumers', units.consumers, { consumers: '' }),
     chart('Age of the oldest message', units.seconds, { oldest_seconds: '' }),
   ];
   return { node: el('div', { class: 'charts' }, charts.map((c) => c.node)), poll: historyPoller(path('queues', name, 'history'), charts) };

@@ -4,7 +4,7 @@ import { request } from './api.js';
 import { el, setText } from './dom.js';
 import { button, choice, dialog, field, partialWarning, queueHash, queueLink, row, text } from './components.js';
 import { pagedList } from './list.js';
-import { age, atLeast, bytes, cli, count, deadLetterQueue, rate } from './format.js';
+import { age, atLeast, bytes, cli, consumerCount, count, deadLetterQueue, rate } from './format.js';
 
 const columns = ['Queue', 'Kind', 'Shards', '#Messages', '#Ready', '#In flight', '#Delayed', '#Size', '#Oldest', '#In/s', '#Out/s', '#Consumers', 'Dead-letter queue'];
 const orders = { Queue: 'name', '#Messages': 'messages', '#In flight': 'in_flight', '#Oldest': 'age', '#In/s': 'in_rate', '#Out/s': 'out_rate' };
@@ -32,10 +32,12 @@ function queueRow(q) {
   const dead = el('span');
   const held = el('small', { class: 'origin' });
   const r = row([[queueLink(q.name), held], ...columns.slice(2).map(() => ''), dead], columns);
-  return { node: r.node, update({ kind, stats, effective_settings: settings, placement, consumers = 0, paused_at: pausedAt }) {
-    setText(held, [pausedAt && 'paused', stats.blocked && `${count(stats.blocked)} waiting for their group`].filter(Boolean).join(', '));
+  return { node: r.node, update({ kind, stats, effective_settings: settings, placement, consumers, polling, paused_at: pausedAt }) {
+    setText(held, [pausedAt && 'paused', stats.blocked && `${count(stats.blocked)} waiting for their group`,
+      stats.backoff && `${count(stats.backoff)} in flight waiting for a retry`].filter(Boolean).join(', '));
     const counts = [count(stats.messages), count(stats.ready), count(stats.in_flight), count(stats.delayed), bytes(stats.bytes)].map((t) => atLeast(stats, t));
-    [kind, placement?.partitions.join(', ') ?? '0', ...counts, age(stats.oldest), rate(stats.in_rate), rate(stats.out_rate), atLeast(stats, count(consumers))].forEach((t, i) => r.setText(i + 1, t));
+    const rates = [stats.in_rate, stats.out_rate].map((n) => atLeast(stats, rate(n)));
+    [kind, placement?.partitions.join(', ') ?? '0', ...counts, age(stats.oldest) || '–', ...rates, consumerCount({ consumers, polling, stats })].forEach((t, i) => r.setText(i + 1, t));
     const name = deadLetterQueue({ name: q.name, effective_settings: settings });
     if (dead.textContent !== name) dead.replaceChildren(...(name ? [queueLink(name)] : []));
   } };

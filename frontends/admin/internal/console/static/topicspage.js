@@ -6,7 +6,7 @@ import { publishDialog } from './send.js';
 import { button, dialog, empty, field, link, notice, queueHash, queueLink, reason, row, text, withWarning } from './components.js';
 import { pagedList } from './list.js';
 import { liveTab, preview } from './livetab.js';
-import { age, cli, plural } from './format.js';
+import { cli, plural, timestamp } from './format.js';
 
 const forOperators = (open) => (...args) => (canReadMessages() ? open(...args) : { node: empty('Viewing messages requires the operator role.') });
 
@@ -92,15 +92,12 @@ function retainedTab(query, app) {
     requested++;
     app.refresh();
   }
-  const columns = ['Topic', 'Message', '#Age'];
+  const columns = ['Topic', 'Message', 'Published'];
   const list = pagedList({
     title: 'Retained messages', base: '#/topics/retained', query, refresh, columns, endpoint: 'topics/retained', field: 'retained',
     nothing: 'No retained messages. Publish with "Retain" to store the latest message for a topic.',
     key: (r) => `${r.topic} ${r.message.id}`,
-    makeRow({ topic, message }) {
-      const r = row([el('code', {}, topic), preview(message), ''], columns);
-      return { node: r.node, update: () => r.setText(2, age(message.enqueued_at)) };
-    },
+    makeRow: ({ topic, message }) => row([el('code', {}, topic), preview(message), timestamp(message.enqueued_at)], columns),
   });
   // A half-typed filter is often invalid, so apply it only when it is complete.
   const filter = list.input('filter', 'Topic filter', {
