@@ -166,6 +166,13 @@ func TestFiguresOfReturnsMovesAndTransactions(t *testing.T) {
 	stomp.Must(t, "NACK", "", "id", stomp.Next(t).Headers["ack"])
 	awaitRows(t, n, "queue show next", "published 1", "delivered 0 (0 redelivered)", "removed 0 acknowledged, 0 dead-lettered, 0 expired")
 	awaitRows(t, n, "queue ls", "next standard 0 0 0 0 0 - 0 * 0 -", "q standard 1 0 1 0 * * 1 * * 1 in flight waiting for a retry")
+
+	durable := harness.DialSTOMP(t, n.STOMP, "client-id", "app")
+	durable.Must(t, "SUBSCRIBE", "", "id", "1", "destination", "/topic/t", "ack", "client", "durable-subscription-name", "s")
+	harness.CLI(t, n, "queue", "set", "dsub/app/s", "--redelivery-delay", "10m")
+	harness.CLI(t, n, "topic", "pub", "t", "hello")
+	durable.Must(t, "NACK", "", "id", durable.Next(t).Headers["ack"])
+	awaitRows(t, n, "session ls", "dsub/app/s * - connected 1 0 - t")
 }
 
 func TestAutomaticAcknowledgementsAreNotShownAsNever(t *testing.T) {
@@ -246,6 +253,7 @@ func TestHistoryCountsAPublishOnceAndEachCopy(t *testing.T) {
 		_, err := sns.Subscribe("five", fmt.Sprint("q", i))
 		check(t, err)
 	}
+	awaitRows(t, n, "sns ls", "five 5 *", "none 0 *")
 	mqtt := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "sensor"})
 	peers := []peer{newSTOMPPeer(t, n, "unused"), newOpenWirePeer(t, n, "unused"), newAMQPPeer(t, n, "unused")}
 	for _, topic := range []string{"none", "five"} { // eight messages each

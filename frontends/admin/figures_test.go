@@ -19,6 +19,9 @@ func (m monitored) queue(name string) (q adminapi.Queue) {
 
 func TestRateIsAbsentUntilItIsMeasured(t *testing.T) {
 	monitor(t, admin.Options{}, func(t *testing.T, m monitored) {
+		if history := m.get(200, "/api/v1/history", nil); !strings.Contains(history, `"unmeasured":true`) {
+			t.Errorf("history = %s, want an unmeasured first sample", history)
+		}
 		m.send("q", 30, 0)
 		if s := m.queue("q").Stats; s.InRate != nil || *s.OutRate != 0 {
 			t.Errorf("rates = %v and %v, want none and 0", s.InRate, *s.OutRate)

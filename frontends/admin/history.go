@@ -121,11 +121,12 @@ func (h *history) sample(ctx context.Context, e *core.Engine, r adminapi.Resourc
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	seconds := max(1, now.Sub(h.sampledAt).Seconds())
+	elapsed := now.Sub(h.sampledAt)
+	seconds := max(1, elapsed.Seconds())
 	h.sampledAt = now
 	node := adminapi.NodeSample{
 		Sample:      h.node.rates(now, seconds, totals.Messages, totals.Counters),
-		Connections: r.Connections.Total, MemoryBytes: r.Memory.ResidentBytes,
+		Connections: r.Connections.Total, MemoryBytes: r.Memory.ResidentBytes, Unmeasured: elapsed < time.Second,
 	}
 	// The count falls if a message that was received before the previous sample is refused after it.
 	node.Accepted = perSecond(uint64(max(0, accepted-h.accepted)), seconds)

@@ -2032,6 +2032,9 @@ components:
         time:
           format: date-time
           type: string
+        unmeasured:
+          description: The node had just become the primary, so the rates cover less than a second and mean nothing.
+          type: boolean
       required:
       - time
       - messages

@@ -67,7 +67,7 @@ func addQueueCounts(ctx context.Context, s *adminapi.Session, client *core.Clien
 	s.Topics = slices.Clone(s.Topics[:min(len(s.Topics), maxListedSubscriptions)])
 	stats, statsErr := client.Stats(ctx, s.ID)
 	s.Messages = stats.Messages
-	s.Unacked = stats.InFlight
+	s.Unacked = stats.InFlight - stats.Backoff
 	return cmp.Or(bindingsErr, statsErr)
 }
 

@@ -108,6 +108,8 @@ func (s Sample) SampledAt() time.Time { return s.Time }
 // NodeSample is one sample of the history of a node.
 type NodeSample struct {
 	Sample
+	// The node had just become the primary, so the rates cover less than a second and mean nothing.
+	Unmeasured bool `json:"unmeasured,omitzero"`
 	// Messages accepted from clients per second. A message counts once, whether it enters many queues or none.
 	Accepted    float64 `json:"accepted" schema:"required: false"`
 	Connections int     `json:"connections"`  // open client connections

@@ -19,7 +19,7 @@ const compact = new Intl.NumberFormat('en', { notation: 'compact' });
 export const units = {
   consumers: { format: count, label: compact.format, steps: decimalSteps, inexact: (s) => s.polling && consumerCount(s) },
   count: { format: count, label: compact.format, steps: decimalSteps },
-  rate: { format: (n) => `${rate(n)}/s`, label: (n) => `${compact.format(n)}/s`, steps: decimalSteps },
+  rate: { format: (n) => `${rate(n)}/s`, label: (n) => `${compact.format(n)}/s`, steps: decimalSteps, inexact: (s) => s.unmeasured && '–' },
   bytes: { format: bytes, label: bytes, steps: Array.from({ length: 60 }, (_, i) => 2 ** i) },
   seconds: {
     format: (n) => duration(n * 1000), label: (n) => duration(n * 1000).replace(' 0 min', ''),

@@ -97,7 +97,7 @@ export function overviewPage(_, __, { node }) {
     before.clear();
     for (const q of all.largest) before.set(q.name, { enqueued: q.stats.enqueued, time });
     deepest.update(all.largest.filter((q) => q.stats.messages > 0).slice(0, maxListed), all.partial ? 'No messages on the reachable shards.' : 'All queues are empty.');
-    busiest.update(all.largest.filter((q) => q.rate > 0).sort((a, b) => b.rate - a.rate).slice(0, maxListed), measured ? 'No messages are entering the queues.' : 'Measuring…');
+    busiest.update(all.largest.filter((q) => q.rate > 0).sort((a, b) => b.rate - a.rate).slice(0, maxListed), measured ? 'No messages are entering stored queues.' : 'Measuring…');
     setText(busiest.heading, all.queues + all.internal_queues > maxSampled ? `Busiest of the ${maxSampled} largest queues` : 'Busiest queues');
     lists.hidden = !all.queues && !all.internal_queues;
     start.hidden = !lists.hidden;

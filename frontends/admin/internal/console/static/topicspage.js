@@ -92,7 +92,7 @@ function retainedTab(query, app) {
     requested++;
     app.refresh();
   }
-  const columns = ['Topic', 'Message', 'Published'];
+  const columns = ['Topic', 'Message', '#Published'];
   const list = pagedList({
     title: 'Retained messages', base: '#/topics/retained', query, refresh, columns, endpoint: 'topics/retained', field: 'retained',
     nothing: 'No retained messages. Publish with "Retain" to store the latest message for a topic.',
