@@ -339,7 +339,9 @@ const lineWidth = 60
 
 // oneLine shortens a message body to fit in a table cell. For a binary body, it returns the size instead.
 func oneLine(m adminapi.Message) string {
-	if m.BodyBase64 != nil {
+	if m.Entries != "" {
+		m.Body = strings.ReplaceAll(m.Entries, "\n", ", ")
+	} else if m.BodyBase64 != nil {
 		return fmt.Sprintf("(%d bytes)", len(m.BodyBase64))
 	}
 	runes := []rune(m.Body)

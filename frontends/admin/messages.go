@@ -19,6 +19,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/internal/transcode"
 )
 
 // maxReceiveWait limits one long poll. Clients repeat the request to wait longer.
@@ -297,7 +298,7 @@ func actionNames() []string {
 
 // peekedMessage converts a message that a search has found to its API form.
 func (a *backend) peekedMessage(p *core.Peeked) adminapi.Message {
-	m := apiMessage(&p.Stored, p.State)
+	m := displayedMessage(&p.Stored, p.State)
 	if p.Receipt != (core.Receipt{}) {
 		m.Receipt = string(a.client.AppendHandle(nil, p.Receipt))
 	}
@@ -362,6 +363,13 @@ func validPlace(p core.Place) bool {
 		return p.N < 1<<48
 	}
 	return false
+}
+
+// displayedMessage is like apiMessage for a message that a person inspects.
+func displayedMessage(m *core.Stored, st core.MessageState) adminapi.Message {
+	out := apiMessage(m, st)
+	out.Entries = transcode.Entries(m)
+	return out
 }
 
 // apiMessage converts a stored message to its API form.

@@ -1718,6 +1718,9 @@ components:
         enqueued_at:
           format: date-time
           type: string
+        entries:
+          description: The entries of a JMS or AMQP map, stream or list, one per line and cut off at 16 KiB.
+          type: string
         expires_at:
           description: The end of the TTL or of the queue's retention, whichever is first.
           format: date-time
@@ -3072,6 +3075,9 @@ components:
           items:
             type: string
           type: array
+        no_file:
+          description: Whether the node was started without a configuration file.
+          type: boolean
         node:
           description: Name of the node that reloaded. Absent on a standalone node.
           type: string

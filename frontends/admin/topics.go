@@ -179,7 +179,7 @@ func (a *backend) retainedPage(
 		size += len(m.Body)
 		list.Retained = append(list.Retained, adminapi.Retained{
 			Topic:   topic,
-			Message: apiMessage(m, core.MessageState{}),
+			Message: displayedMessage(m, core.MessageState{}),
 		})
 		return true
 	})

@@ -178,7 +178,7 @@ func (o watcher) sendNew(t *tap.Tap) error {
 	for i := 0; i < len(records) && err == nil; i++ {
 		var m core.Stored
 		if err = message.Decode(records[i], &m); err == nil {
-			err = o.send(adminapi.WatchEvent{Message: new(apiMessage(&m, core.MessageState{}))})
+			err = o.send(adminapi.WatchEvent{Message: new(displayedMessage(&m, core.MessageState{}))})
 		}
 	}
 	if err == nil && missed > 0 {

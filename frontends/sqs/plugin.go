@@ -210,14 +210,17 @@ type Description struct {
 	Account string `json:"account"`
 	Region  string `json:"region"` // region to sign requests for
 	Signed  bool   `json:"signed"` // whether requests must be signed
+
+	ARNPrefix string `json:"arn_prefix"` // a queue's ARN without its name
 }
 
 // Describe returns a summary of the frontend's settings, as a [Description].
 func (p *Plugin) Describe() any {
 	c := &p.config
+	e := awswire.Endpoint{FixedRegion: c.Region, SigningRegion: c.SigningRegion, Account: c.Account}
 	return Description{
 		URLBase: c.URLBase, Account: c.Account, Region: cmp.Or(c.SigningRegion, c.Region, awswire.DefaultRegion),
-		Signed: p.hasKeys(),
+		Signed: p.hasKeys(), ARNPrefix: e.ARN(c.SigningRegion, serviceSQS, ""),
 	}
 }
 
@@ -246,11 +249,15 @@ func (p *Plugin) Banner(addrs map[string]string) []string {
 	}
 	aws := "aws --endpoint-url " + endpoint + " sqs "
 	queue := endpoint + "/" + c.Account + "/orders"
-	return []string{
+	lines := []string{
 		fmt.Sprintf("export AWS_ACCESS_KEY_ID=%s AWS_SECRET_ACCESS_KEY=%s AWS_DEFAULT_REGION=%s",
 			id, secret, cmp.Or(c.SigningRegion, c.Region, awswire.DefaultRegion)),
 		aws + "create-queue --queue-name orders",
 		aws + "send-message --queue-url " + queue + " --message-body hello",
 		aws + "receive-message --queue-url " + queue,
 	}
+	if addrs["sqs"] != "" && addrs["sqs_tls"] != "" {
+		lines = append(lines, "# with TLS: --endpoint-url https://"+addrs["sqs_tls"])
+	}
+	return lines
 }

@@ -94,7 +94,7 @@ func TestReloadAppliesAcrossTerms(t *testing.T) {
 func TestDescribeReflectsReload(t *testing.T) {
 	p := newTestPlugin(t, Config{SigningRegion: "eu-west-3"})
 	for _, want := range []bool{false, true} {
-		if got := p.Describe(); got != (Description{Account: "000000000000", Region: "eu-west-3", Signed: want}) {
+		if got := p.Describe(); got != (Description{Account: "000000000000", Region: "eu-west-3", Signed: want, ARNPrefix: "arn:aws:sqs:eu-west-3:000000000000:"}) {
 			t.Errorf("got %+v, want Signed=%v", got, want)
 		}
 		p.SetCredentials(map[string]plugins.Credential{keyID: {Secret: keySecret}})

@@ -172,6 +172,11 @@ type Message struct {
 	FirstReceived time.Time   `json:"first_received,omitzero"`
 	DeadLetter    *DeadLetter `json:"dead_letter,omitempty"`
 
+	// The entries of a JMS or AMQP map, stream or list, one per line and cut off at 16 KiB.
+	//
+	// The text is meant for display, and its format may change. receiveMessages does not set this field.
+	Entries string `json:"entries,omitempty"`
+
 	// The receipt handle for settleMessages.
 	//
 	// Peek responses include it too, so that a client can delete a message without receiving it.

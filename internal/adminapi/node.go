@@ -71,6 +71,8 @@ type Reloaded struct {
 	NeedRestart  []string `json:"need_restart"`  // keys of the changed settings that need a restart
 	Warnings     []string `json:"warnings"`      // declared queues and bindings that were not applied
 	Errors       []string `json:"errors"`        // why a part of the configuration was not applied
+	// Whether the node was started without a configuration file.
+	NoFile bool `json:"no_file,omitzero"`
 	// Hints for names that have the spelling of another protocol.
 	Hints []string `json:"hints,omitempty"`
 }
