@@ -57,6 +57,19 @@ queues: { orders: {}, private: {} }
 	browse(harness.StartNode(t, "--memory", "--config", writeConsoleConfig(t, settings)), "--users")
 }
 
+func TestConsoleShowsPayloadsAndKeepsStill(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	browse := consoleScript(t)
+	harness.NeedPackage(t, "rhea")
+	const settings = `queues: { mixed: {}, dead: {}, work: { dead_letter: { queue: dead, max_receives: 5 } } }
+topics: { bindings: [{ filter: devices/+/up, queue: mixed }] }
+sns: { topics: [{ name: events, subscriptions: [{ queue: mixed }] }] }
+`
+	args := harness.WithAllProtocols("--data", t.TempDir(), "--config", writeConsoleConfig(t, settings))
+	browse(harness.StartNode(t, args...), "--payloads")
+}
+
 func TestConsoleShowsShards(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()

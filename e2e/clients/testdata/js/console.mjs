@@ -1,7 +1,7 @@
 // Tests the web console in a browser.
 //
 // usage: console.mjs CHROMIUM URL SECURED_URL CLUSTER_PORTS_FILE
-//        console.mjs CHROMIUM URL --users|--new-shard|--lost-shard|--configuration|--flood
+//        console.mjs CHROMIUM URL --payloads|--users|--new-shard|--lost-shard|--configuration|--flood
 //        console.mjs CHROMIUM URL --trace MQTT_URL
 //        console.mjs CHROMIUM URL --backlogs BLOCKING_MESSAGE_ID
 //        console.mjs CHROMIUM URL --single-sign-on CONSOLE_URL ISSUER
@@ -419,6 +419,64 @@ async function checkConfiguration() {
   await accessible("the overview with configuration problems");
 }
 
+// checkPayloads reads common kinds of message, watches a healthy queue, and looks for advice that does not apply.
+async function checkPayloads() {
+  const { listeners } = await api("node");
+  const sqs = async (parameters) => (await fetch(`http://${listeners.sqs}`, { method: "POST", body: new URLSearchParams(parameters) })).text();
+  await sqs({ Action: "Publish", Version: "2010-03-31", TopicArn: "arn:aws:sns:us-east-1:000000000000:events", Message: '{"order":42}' });
+  const [host, port] = listeners.amqp.split(":");
+  const connection = (await import("rhea")).default.connect({ host, port, reconnect: false });
+  await new Promise((done) => connection.open_sender("mixed").once("accepted", done)
+    .once("sendable", ({ sender }) => sender.send({ body: { item: "tea", sizes: [1, 2] }, durable: true })));
+  connection.close();
+  await api("topics/messages", { topic: "devices/7/up", messages: [{ body: "21.5" }] });
+
+  await page.goto(`${url}/console/#/queues/mixed`);
+  await button("21.5").click();
+  await button("Publish a copy").click();
+  await submit("Publish", "copy");
+  await button("21.5").nth(1).waitFor();
+  await button('{"order":42}').click();
+  await button('"item": "tea", "sizes": [1, 2]').click();
+  assert.deepEqual(await page.getByRole("region", { name: "Body" }).allInnerTexts(), ['{\n  "order": 42\n}', '"item": "tea"\n"sizes": [1, 2]']);
+  await accessible("an SNS envelope and a map");
+
+  await follow("Connect");
+  await page.getByText("$queue/mixed").waitFor();
+  const [, QueueUrl, arn] = await page.getByRole("row", { name: /^SQS/ }).locator("code").allInnerTexts();
+  assert.ok((await sqs({ Action: "GetQueueAttributes", QueueUrl, "AttributeName.1": "QueueArn" })).includes(`>${arn}<`));
+  const received = await sqs({ Action: "ReceiveMessage", QueueUrl, MaxNumberOfMessages: 10, "MessageAttributeName.1": "mqtt.topic" });
+  assert.equal(received.match(/devices\/7\/up/g).length, 2, "the copy lacks the topic");
+
+  await page.goto(`${url}/console/#/queues/work/settings`);
+  const tabsAfter = async (code) => {
+    await page.locator(`.findings [data-code="${code}"]`).waitFor({ state: "attached" });
+    await button("Save").waitFor();
+    return page.getByRole("navigation", { name: "Queue tabs" }).boundingBox();
+  };
+  const whileEmpty = await tabsAfter("ok");
+  await api("queues/work/messages", { messages: [{ body: "job" }] });
+  const { messages: [{ receipt }] } = await api("queues/work/receive", { visibility: "1h" });
+  assert.deepEqual(await tabsAfter("in_flight"), whileEmpty, "the tabs have moved");
+  assert.equal(await page.getByLabel("Shards").count(), 0);
+  await accessible("a healthy queue");
+
+  await api("queues/work/settle", { settlements: [{ receipt, action: "dead_letter" }] });
+  await page.goto(`${url}/console/#/queues/dead`);
+  await page.getByText("with the Move messages button").waitFor();
+  await button("Move messages").click();
+  assert.equal(await field("Destination").inputValue(), "back");
+  await button("Cancel", page.getByRole("dialog")).click();
+
+  await follow("Admin");
+  for (const tab of ["Users", "Access keys", "Permissions", "Quotas", "Policies", "Backups"]) {
+    await follow(tab);
+    await page.locator(".tabs [aria-current]", { hasText: tab }).waitFor();
+    await page.locator("main .about").last().waitFor();
+    assert.doesNotMatch(await page.locator("main").innerText(), /cluster|shard/i);
+  }
+}
+
 // checkFlood goes from the Overview to the producer that floods a queue in explain_test.go.
 async function checkFlood() {
   await page.goto(`${url}/console/#/`);
@@ -765,7 +823,7 @@ async function checkAllPages() {
   for (const part of ["bindings", "connect"]) {
     await page.goto(`${url}/console/#/${queue}/${part}`);
     await heading(hostile);
-    await page.locator({ bindings: ".empty", connect: ".snippets pre" }[part]).first().waitFor();
+    await page.locator({ bindings: ".empty", connect: ".addresses code" }[part]).first().waitFor();
     await accessible(`the ${part} of a queue`);
   }
   await page.goto(`${url}/console/#/${missing}`);
@@ -851,7 +909,7 @@ async function checkAllPages() {
 }
 
 try {
-  await ({ "--single-sign-on": checkSingleSignOn, "--users": checkUsers, "--backlogs": checkBacklogs, "--flood": checkFlood, "--trace": checkTrace, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
+  await ({ "--single-sign-on": checkSingleSignOn, "--payloads": checkPayloads, "--users": checkUsers, "--backlogs": checkBacklogs, "--flood": checkFlood, "--trace": checkTrace, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
 } catch (err) {
   console.log(await page.locator("body").innerText().catch(() => "the page cannot be read"));
   throw err;

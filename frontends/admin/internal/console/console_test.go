@@ -160,7 +160,7 @@ func TestCommandsMatchCLIReference(t *testing.T) {
 	}
 }
 
-func TestExamplesEscapeQueueNames(t *testing.T) {
+func TestAddressesWorkFromWhereTheReaderIs(t *testing.T) {
 	tier.Integration(t)
 	if _, err := exec.LookPath("node"); err != nil {
 		tier.Missing(t, "node is not installed")
@@ -170,33 +170,37 @@ func TestExamplesEscapeQueueNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	const script = `
-		globalThis.location = { origin: 'http://127.0.0.1:9325' };
-		globalThis.document = { baseURI: location.origin };
-		const { examples } = await import('./snippets.js');
-		const node = { listeners: { sqs: 'h:1', stomp: 'h:2', mqtt: 'h:3', openwire: 'h:4', amqp: 'h:5' }, sqs: {} };
-		for (const name of process.argv.slice(1)) console.log(examples(node, name, true).map((e) => e.text).join('\n') + '\0');`
-	cases := []struct{ name, want, omitted string }{
-		{"a b\nsendfile /queue/x F", "send /amq/queue/a%20b%0Asendfile%20%2Fqueue%2Fx%20F hello", "sqs "},
-		{"a,/queue/b?x", "send /amq/queue/a%2C%2Fqueue%2Fb%3Fx hello", "createQueue"},
-		{`a\'; "b`, `broker pub 'a'\\''\''; "b' hello`, "sqs "},
-		{`a\'; "b`, `createQueue("a\\'; \"b")`, "sqs "},
-		{`/topic/"a`, `create_sender("queue:///topic/\"a")`, "sqs "},
-		{"a?b", "broker pub", "create_sender"},
-		{"topic://t/#", "broker pub 'topic://t/#'", "mosquitto"},
-		{"--debug", "--queue-name=--debug", "broker pub --debug"},
-	}
-	cmd := exec.CommandContext(t.Context(), "node", "--input-type=module", "--eval", script, "--")
-	for _, c := range cases {
-		cmd.Args = append(cmd.Args, c.name)
-	}
-	cmd.Dir = dir
-	out, err := cmd.CombinedOutput()
-	if err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	for i, c := range cases {
-		if text := strings.Split(string(out), "\x00")[i]; !strings.Contains(text, c.want) || strings.Contains(text, c.omitted) {
-			t.Errorf("the examples for %q should contain %q but not %q:\n%s", c.name, c.want, c.omitted, text)
+		const [hostname, queue] = process.argv.slice(1);
+		globalThis.location = { hostname };
+		globalThis.document = { baseURI: 'http://h' };
+		const { addresses } = await import('./connect.js');
+		const listeners = {
+			sqs: '127.0.0.1:1', sqs_tls: '[::]:2', mqtt: '127.0.0.1:3', mqtt_ws_tls: '0.0.0.0:4',
+			stomp: '[::1]:5', openwire_tls: '10.0.0.1:6', amqp_tls: '[::]:7',
+		};
+		for (const p of addresses({ listeners, sqs: { account: '0', arn_prefix: 'arn:' } }, queue)) {
+			console.log([...p.urls, p.unreachable ? '(local) |' : '|', ...p.names].join(' '));
+		}`
+	for _, c := range []struct{ host, queue, want string }{
+		{"mq", "orders", `
+https://mq:2 | https://mq:2/0/orders arn:orders
+wss://mq:4/mqtt | $queue/orders
+stomp://[::1]:5 (local) | /queue/orders
+ssl://10.0.0.1:6 | orders
+amqps://mq:7 | queue://orders
+`},
+		{"localhost", "a,/b#", `
+https://localhost:2 http://127.0.0.1:1 | https://localhost:2/0/a%2C%2Fb%23 arn:a,/b#
+wss://localhost:4/mqtt mqtt://127.0.0.1:3 |
+stomp://[::1]:5 | /amq/queue/a%2C%2Fb%23
+ssl://10.0.0.1:6 |
+amqps://localhost:7 |
+`},
+	} {
+		cmd := exec.CommandContext(t.Context(), "node", "--input-type=module", "--eval", script, "--", c.host, c.queue)
+		cmd.Dir = dir
+		if out, err := cmd.CombinedOutput(); err != nil || "\n"+string(out) != c.want {
+			t.Errorf("addresses of %q from %s: error %v, output:\n%swant:%s", c.queue, c.host, err, out, c.want)
 		}
 	}
 }

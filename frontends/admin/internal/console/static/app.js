@@ -160,6 +160,7 @@ async function pause(wait) {
 
 async function describe(signal) {
   Object.assign(node, await get('node', {}, signal));
+  document.body.classList.toggle('clustered', !!node.ack);
   setText(document.getElementById('node'), [node.name, node.version].filter(Boolean).join(' · '));
   open.navigation.update();
 }

@@ -15,7 +15,8 @@ export function backupsPage(_, __, { refresh }) {
   return {
     title: 'Backups',
     node: el('div', {}, el('div', { class: 'tools needs-admin' }, button('Create backup', () => create(refresh), 'main'), button('Download backup', save)), list.node, none,
-      el('p', { class: 'about' }, 'A backup shares files with the live database, so it prevents the space of deleted messages from being reclaimed. Copy it to another disk, then delete it here. Download backup saves a new backup on your computer instead. In a sharded cluster, a backup covers only the shard of this node.')),
+      el('p', { class: 'about' }, 'A backup shares files with the live database, so it prevents the space of deleted messages from being reclaimed. Copy it to another disk, then delete it here. Download backup saves a new backup on your computer instead.',
+        el('span', { class: 'needs-cluster' }, ' In a sharded cluster, a backup covers only the shard of this node.'))),
     async poll(signal) {
       const backups = (await get('backups', {}, signal)).backups ?? [];
       list.node.hidden = !backups.length;

@@ -3,8 +3,8 @@
 import { get, path, queryString } from './api.js';
 import { el, fill, setText, set, sync } from './dom.js';
 import { moveDialog } from './taskstab.js';
-import { button, code, empty, link, problem, queueHash, queueLink } from './components.js';
-import { age, atLeast, cli, count, plural } from './format.js';
+import { button, empty, link, problem, queueHash, queueLink } from './components.js';
+import { age, atLeast, count, plural } from './format.js';
 
 const perPage = 25;
 const shownGroups = 20; // until the user asks for all
@@ -15,18 +15,17 @@ const reasons = { max_receives: 'exceeded max receives', expired: 'expired', rej
 export function deadLettersPage(query) {
   const after = query.get('after') ?? '';
   const list = el('div', { class: 'letters' });
-  const none = empty('No dead-letter queues. Configure one to collect messages that cannot be processed:');
-  const how = code(cli('queue set', ['orders'], { 'dead-letter-queue': 'dead', 'dead-letter-max-receives': 5 }));
+  const none = empty('No dead-letter queues. To collect messages that keep failing, name one on a queue\'s Settings tab.');
   const next = link('', 'Next page');
   // The counts of all queues take turns, one request at a time, so a large queue does not hold up the others.
   let turn = Promise.resolve();
   const inTurn = (request) => (turn = turn.then(request, request));
   return {
     title: 'Dead letters',
-    node: el('div', {}, list, none, how.node, el('p', { class: 'pages' }, next)),
+    node: el('div', {}, list, none, el('p', { class: 'pages' }, next)),
     async poll(signal) {
       const page = await get('dead-letters', { after, limit: perPage }, signal);
-      none.hidden = how.node.hidden = page.queues.length > 0;
+      none.hidden = page.queues.length > 0;
       sync(list, page.queues, (q) => q.name, (q) => queueSummary(q, signal, inTurn));
       next.hidden = !page.next;
       if (page.next) set(next, 'href', `#/dead-letters?${new URLSearchParams({ after: page.next })}`);

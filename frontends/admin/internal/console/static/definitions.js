@@ -23,8 +23,8 @@ export function linesInput(list = [], properties = {}) {
   return area;
 }
 
-const filesHelp = 'To change an entry from a file, edit that file. In a cluster, then run "broker definitions apply". '
-  + 'A cluster also accepts the change here, but warns until its files match.';
+const filesHelp = 'To change an entry from a file, edit that file.';
+const clusterHelp = ' Then run "broker definitions apply". The cluster also accepts the change here, but warns until its files match.';
 
 // definitionList shows the entries of an endpoint. The options are those of pagedList, and also:
 //   - cells(entry) returns the cells for the columns, which are followed by the source and the actions.
@@ -43,7 +43,7 @@ export function definitionList({ about, columns, cells, actions, tools, ...optio
     poll: list.poll,
     node: el('div', { class: 'stack' },
       el('div', { class: 'tools' }, list.search('Search by name'), tools.map(([label, run], i) => button(label, run, i ? 'needs-admin' : 'needs-admin main'))),
-      list.nodes, el('p', { class: 'about' }, about, ' ', filesHelp)),
+      list.nodes, el('p', { class: 'about' }, about, ' ', filesHelp, el('span', { class: 'needs-cluster' }, clusterHelp))),
   };
 }
 

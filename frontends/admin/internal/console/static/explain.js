@@ -5,7 +5,14 @@ import { el, setText, sync } from './dom.js';
 import { button, code, link, queueLink, row, table } from './components.js';
 import { age, count, plural, rate, timestamp, until } from './format.js';
 
+// The findings of a queue that is working, but whose messages are not due yet.
+const waiting = ['delayed', 'in_flight', 'backlog_draining'];
+
+// The broker's advice names a command for what this page has a button for.
+const pageAdvice = { dead_letters: { advice: 'Fix the cause of the failures, and then return the messages with the Move messages button.', command: '' } };
+
 // findingsPanel shows the sentences of "broker queue explain": one at once, and the others on request.
+// Those of a healthy queue change all the time, so they are all folded to keep the page still.
 // Its poll stores the response in queue.explanation.
 export function findingsPanel(queue) {
   const list = el('ul', { class: 'findings', 'aria-label': 'Why messages are not moving' });
@@ -22,15 +29,19 @@ export function findingsPanel(queue) {
       const began = performance.now();
       if (began < next) return;
       queue.explanation = await get(path('queues', queue.name, 'explain'), { hide_groups: hideGroups }, signal);
-      reveal.hidden = !hideGroups || identity.role === 'monitor' || !queue.explanation.findings.some((f) => f.code.startsWith('group_'));
+      const codes = queue.explanation.findings.map((f) => f.code);
+      const healthy = codes.includes('ok') || (codes.includes('delayed') && codes.every((c) => waiting.includes(c)));
+      reveal.hidden = !hideGroups || identity.role === 'monitor' || !codes.some((c) => c.startsWith('group_')) || (healthy && !folded.open);
       next = began + Math.min(10 * (performance.now() - began), 10_000); // the request is slow with very many connections
       // A finding without advice describes normal operation, and must not hide one that calls for action.
-      const all = queue.explanation.findings.toSorted((a, b) => !a.advice - !b.advice).map((f, i) => ({ ...f, number: i + 1 }));
+      const all = queue.explanation.findings.toSorted((a, b) => (healthy ? 0 : !a.advice - !b.advice)).map((f, i) => ({ ...f, ...pageAdvice[f.code], number: i + 1 }));
       const key = (f) => `${f.code} ${f.number}`;
-      sync(list, all.slice(0, 1), key, finding);
-      sync(others, all.slice(1), key, finding);
-      folded.hidden = all.length < 2;
-      setText(summary, plural(all.length - 1, 'more finding'));
+      const shown = healthy ? 0 : 1;
+      sync(list, all.slice(0, shown), key, finding);
+      sync(others, all.slice(shown), key, finding);
+      list.hidden = healthy;
+      folded.hidden = all.length <= shown;
+      setText(summary, healthy ? 'Delivery details' : plural(all.length - 1, 'more finding'));
     },
   };
 }

@@ -3,7 +3,7 @@
 import { APIError, lines } from './api.js';
 import { el, setText } from './dom.js';
 import { button, code, problem, row, table, text } from './components.js';
-import { message } from './messagestab.js';
+import { message, previewText } from './messagestab.js';
 import { cli, count, plural } from './format.js';
 
 // The view keeps only the newest messages, within both limits.
@@ -119,6 +119,6 @@ export function preview(m) {
     details = details ? null : el('div', {}, message(null, m));
     if (details) open.after(details);
     open.setAttribute('aria-expanded', String(!!details));
-  } }, m.body?.slice(0, 200) || (m.body_base64 ? 'binary data' : 'no body'));
+  } }, previewText(m));
   return open;
 }

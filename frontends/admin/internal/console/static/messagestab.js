@@ -108,7 +108,7 @@ export function messagesTab(name, app, queue, query) {
     if (leave) restart();
   }
   queue.reload = refresh;
-  setText(none, 'The queue is empty. Publish a message, or see the Connect tab for client examples.');
+  setText(none, 'The queue is empty. Publish a message, or see the Connect tab for the addresses for clients.');
   list.body.addEventListener('change', draw);
   return {
     node: el('section', {}, el('h2', { class: 'hidden' }, 'Messages'), el('form', { role: 'search', onsubmit: submit }, form.nodes),
@@ -126,9 +126,29 @@ export function messagesTab(name, app, queue, query) {
   };
 }
 
+// parseJSON returns the object or array in a text, or undefined if it has none.
+function parseJSON(text) {
+  try {
+    return text.length < maxPrettyChars && /^\s*[[{]/.test(text) ? JSON.parse(text) : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+// snsPayload returns what was published if a body is an SNS envelope, and otherwise undefined.
+function snsPayload(text) {
+  const envelope = text.includes('"TopicArn"') ? parseJSON(text) : undefined;
+  return envelope?.Type === 'Notification' && typeof envelope.Message === 'string' ? envelope.Message : undefined;
+}
+
+// previewText returns the start of a message's content.
+export function previewText({ body: text = '', body_base64: binary, entries }) {
+  if (binary && !entries) return `${count(atob(binary).length)} bytes of binary data`;
+  return (entries?.replaceAll('\n', ', ') ?? snsPayload(text) ?? text).slice(0, 200).replace(/\s+/g, ' ') || 'no body';
+}
+
 function messageRow(queue, m, refresh) {
   const text = m.body ?? '';
-  const preview = m.body_base64 ? `${count(atob(m.body_base64).length)} bytes of binary data` : text.slice(0, 200).replace(/\s+/g, ' ') || 'no body';
   const size = m.body_base64 ? atob(m.body_base64).length : new Blob([text]).size;
   let details = null;
   const open = el('button', { type: 'button', class: 'open', 'aria-expanded': 'false', onclick() {
@@ -136,7 +156,7 @@ function messageRow(queue, m, refresh) {
     details = details ? null : el('tr', { class: 'details' }, el('td', { colspan: columns.length }, message(queue, m, refresh)));
     if (details) r.node.after(details);
     open.setAttribute('aria-expanded', String(!!details));
-  } }, preview);
+  } }, previewText(m));
   const box = el('input', { type: 'checkbox', 'aria-label': `Select message ${m.id}` });
   const r = row([el('div', { class: 'pick' }, box, open), '', m.group ?? '', count(m.receives), '', bytes(size), timestamp(m.expires_at) || 'never'], columns);
   return { id: m.id, box, node: r.node, update() { r.setText(1, stateText(m).replaceAll(' ', '\u00a0').replaceAll(',\u00a0', ', ')); r.setText(4, age(m.enqueued_at)); } };
@@ -156,7 +176,7 @@ export function message(queue, m, refresh) {
     el('dl', { class: 'properties' }, properties.map(([k, v]) => [el('dt', {}, k), el('dd', {}, v)])),
     m.attributes && [el('h3', {}, 'Attributes'), el('dl', { class: 'properties' }, m.attributes.map((a) => [el('dt', {}, a.name), el('dd', {}, a.value ?? a.value_base64 ?? '', ' ', el('small', {}, a.type))]))],
     queue && el('div', { class: 'buttons' },
-      !m.body_base64 && button('Publish a copy', () => sendDialog(queue.name, queue.kind, refresh, m)),
+      !m.body_base64 && !m.entries && button('Publish a copy', () => sendDialog(queue.name, queue.kind, refresh, m)),
       messageActions(queue.name, m, refresh)));
 }
 
@@ -164,15 +184,11 @@ function body(m) {
   const text = m.body ?? '';
   const raw = m.body_base64 ? Uint8Array.from(atob(m.body_base64), (c) => c.charCodeAt(0)) : null;
   const views = [];
-  if (!raw) views.push(['Text', () => text]);
-  if (!raw && text.length < maxPrettyChars && /^\s*[[{]/.test(text)) {
-    try {
-      JSON.parse(text);
-      views.unshift(['JSON', () => pretty(text)]);
-    } catch {
-      // Invalid JSON: offer only the text and hex views.
-    }
-  }
+  const payload = snsPayload(text);
+  if (payload) views.push(['SNS message', () => (parseJSON(payload) ? pretty(payload) : payload)]);
+  if (parseJSON(text)) views.push(['JSON', () => pretty(text)]);
+  if (m.entries) views.push(['Entries', () => m.entries]);
+  else if (!raw) views.push(['Text', () => text]);
   views.push(['Hex', () => hex(raw ?? new TextEncoder().encode(text))]);
   const shows = code('', 'Body');
   const long = el('p', { class: 'empty' });

@@ -6,9 +6,9 @@ import { confirmDiscards } from './discards.js';
 import { el, fill, setText, set, sync } from './dom.js';
 import { attentionPanel } from './explain.js';
 import { button, dialog, link, metric, partialWarning, queueLink, row, table } from './components.js';
-import { age, atLeast, count, plural, rate } from './format.js';
+import { age, atLeast, cli, count, plural, rate } from './format.js';
 import { resourcePanels } from './resources.js';
-import { snippets } from './snippets.js';
+import { addressTable } from './connect.js';
 
 // The page's "Ready", "In flight" and "Delayed" totals include only the maxSampled largest queues.
 const maxSampled = 100;
@@ -101,7 +101,8 @@ export function overviewPage(_, __, { node }) {
     setText(busiest.heading, all.queues + all.internal_queues > maxSampled ? `Busiest of the ${maxSampled} largest queues` : 'Busiest queues');
     lists.hidden = !all.queues && !all.internal_queues;
     start.hidden = !lists.hidden;
-    if (!start.hidden && !start.firstChild) fill(start, el('h2', {}, 'Getting started'), snippets(node, 'orders', true));
+    if (!start.hidden && !start.firstChild) fill(start, el('h2', {}, 'Getting started'),
+      el('p', {}, link('#/queues', 'Add a queue'), ', or connect a client to one of these addresses.'), addressTable(node));
   }
   return { title: 'Overview', node: el('div', {}, health, rest), poll };
 }
@@ -111,12 +112,13 @@ function reloadDialog(node) {
     title: 'Reload configuration',
     about: `${node.name ? `Only node ${node.name}` : 'The broker'} reads its configuration again. Queue settings that the file declares replace any changes made here.`,
     label: 'Reload',
-    command: () => 'broker reload',
+    command: () => cli('reload'),
     async run() {
       await confirmDiscards('reload');
       const r = await request('POST', 'reload');
       const outcome = [
-        `Reloaded ${r.errors.length ? 'only part of ' : ''}the configuration${r.node ? ` of node ${r.node}` : ''}`,
+        r.no_file && 'No configuration file is in use',
+        `Reloaded ${r.errors.length ? 'only part of ' : ''}${r.no_file ? 'any user, ACL and TLS files' : 'the configuration'}${r.node ? ` of node ${r.node}` : ''}`,
         r.errors.slice(0, maxListed).join('; '),
         r.changed.length && `Changed: ${r.changed.join(', ')}`,
         r.queue_changes.slice(0, maxListed).join('; ') + (r.queue_changes.length > maxListed ? '; and more' : ''),

@@ -10,7 +10,7 @@ import { tasksTab, moveDialog } from './taskstab.js';
 import { button, dialog, empty, link, metric, partialWarning, queueHash, queueLink } from './components.js';
 import { sendDialog } from './send.js';
 import { settingsTab } from './settingstab.js';
-import { snippets } from './snippets.js';
+import { addressTable } from './connect.js';
 import { bindingsTab } from './topicspage.js';
 import { traceTab } from './trace.js';
 import { age, atLeast, bytes, cli, consumerCount, count, deadLetterQueue, shards } from './format.js';
@@ -61,7 +61,7 @@ export function queuePage(name, at = '', query, app) {
   const actions = el('div', { class: 'tools needs-operator' },
     button('Publish message', () => sendDialog(name, queue.now?.kind, () => { queue.reload?.(); app.refresh(); }), 'main'),
     pauseButton,
-    button('Move messages', () => moveDialog(name)),
+    button('Move messages', () => moveDialog(name, !!queue.now?.dead_letter_sources)),
     button('Purge', () => purge(queue, app.refresh)),
     button('Delete queue', () => deleteQueue(queue)));
   return { title: name, poll, node: el('div', {}, about, actions, incomplete, metrics, findings.node, tabs, part.node) };
@@ -132,8 +132,7 @@ function chartsTab(name) {
 
 function connectTab(name, { node }) {
   const list = el('div');
-  return { node: el('section', {}, el('h2', { class: 'hidden' }, 'Connect'),
-    el('p', { class: 'about' }, 'Example commands. Messages that these commands receive are not delivered to other consumers.'), list), poll() {
-    if (!list.firstChild) fill(list, snippets(node, name));
+  return { node: el('section', {}, el('h2', { class: 'hidden' }, 'Connect'), list), poll() {
+    if (!list.firstChild) fill(list, addressTable(node, name));
   } };
 }

@@ -12,7 +12,9 @@ function messageFields(kind, copied = {}) {
   const initialBody = body.value; // may differ from copied.body, because the browser normalizes line endings
   // Binary and multiline attributes cannot be edited here, so they are copied unchanged.
   const onLine = (a) => !a.value_base64 && !/[\r\n]/.test(a.value ?? '');
-  const had = copied.attributes ?? [];
+  // A copy goes straight to the queue, so it needs the attribute in which SQS consumers get the original's topic.
+  const topic = copied.topic && !/^(sns|\$temp)\//.test(copied.topic) ? [{ name: 'mqtt.topic', type: 'String', value: copied.topic }] : [];
+  const had = [...topic, ...(copied.attributes ?? [])];
   const kept = had.filter((a) => !onLine(a));
   const plain = !kept.length && had.every((a) => a.type === 'String');
   const attributes = el('textarea', { rows: 2, spellcheck: 'false', placeholder: 'color=red' }, had.filter(onLine).map((a) => `${a.name}=${a.value ?? ''}`).join('\n'));

@@ -45,7 +45,7 @@ const originOf = (q, key) => q.origins?.[key] ?? q.origins?.[key.split('.')[0]] 
 const policyOf = (q, key) => originOf(q, key).match(/^policy (.*)/s)?.[1];
 
 function edit(q, app) {
-  const inputs = edited.map((e) => {
+  const inputs = edited.filter((e) => e.key !== 'shards' || app.node.ack).map((e) => {
     const was = String(valueAt(q.effective_settings, e.key) ?? '');
     if (e.options) return { ...e, was, input: choice(e.options, was) };
     return { ...e, was, input: text({ value: was }) };
