@@ -48,11 +48,11 @@ func newClusterCommand(std streams, list []plugins.Plugin) *cobra.Command {
 func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Show the cluster's nodes and replication log",
+		Short: "Show the cluster's health and nodes",
 		Long: "Shows the cluster as seen by the node at --admin. Reports the problem and exits with 1 if there is\n" +
 			"no primary, a node is unreachable or not replicating, a log replica is not current, a store is damaged,\n" +
 			"a standby is far behind or cannot reach the primary, a disk or network is slow, a clock is wrong,\n" +
-			"or two nodes have the same name.",
+			"or two nodes have the same name. It then adds the replication counters, which -o yaml always shows.",
 		Args: cobra.NoArgs,
 	}
 	out := addOutput(cmd, std.out, "table")
@@ -61,39 +61,19 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		t := table{header: []string{
-			"NODE", "ROLE", "EPOCH", "APPLIED", "DURABLE", "LAG", "RTT", "FSYNC", "REACHABLE",
-			"LOG", "STORE", "RELAY", "VERSION", "CLIENTS", "ADMIN", "WARNING",
-		}}
 		var names []string
 		for _, n := range st.Nodes {
 			names = append(names, n.Node)
-			t.add(n.Node, n.Role, decimal(n.Epoch), decimal(n.Applied), decimal(n.Durable), decimal(n.Lag),
-				millisecondsText(n.RoundTrip), millisecondsText(n.Fsync), yesNo(n.Reachable), yesNo(n.LogMember),
-				dash(n.Store), dash(n.Relay), dash(n.Version), dash(clientsText(n.Clients)),
-				dash(adminapi.Address(n.Addresses)), dash(n.Warning))
+		}
+		t := briefNodeTable(st.Nodes)
+		if len(st.Problems) > 0 {
+			t = fullNodeTable(st.Nodes)
 		}
 		if out.format == "table" {
-			l := st.Log
-			role := st.Role
-			if st.Shard != 0 || st.Shards > 1 {
-				role += " in shard " + strconv.Itoa(st.Shard)
-			}
-			printEscaped(std.out,
-				"%s is %s; primary %s, epoch %d; log generation %d, led by %s, %s, records %d to %d, %s of %s\n",
-				st.Node, role, dash(st.Primary), st.Epoch, st.Generation, dash(l.Leader), dash(l.Durability),
-				l.First, l.Last, bytesText(l.Bytes), bytesText(l.MaxBytes))
-			var replicas []string
-			for _, r := range l.Replicas {
-				replicas = append(replicas, r.Name+" "+r.State)
-			}
-			printEscaped(std.out, "node failures tolerated: %d; log replicas: %s\n",
-				st.FailuresTolerated, dash(strings.Join(replicas, ", ")))
-			if l.Commit > 0 {
-				printEscaped(std.out, "database commit time: %s\n", millisecondsText(l.Commit))
-			}
-			for _, line := range secretLines(st.Nodes) {
-				printEscaped(std.out, "%s\n", line)
+			for _, line := range clusterSummary(st) {
+				for _, part := range wrap(line, statusColumns) {
+					printEscaped(std.out, "%s\n", part)
+				}
 			}
 			printEscaped(std.out, "\n")
 		}
@@ -103,6 +83,102 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 		return reportHealth(std, st.Warnings, st.Problems)
 	})
 	return cmd
+}
+
+// statusColumns is the width in which the status of a healthy cluster fits.
+const statusColumns = 100
+
+// clusterSummary returns the lines above the table of nodes. The first is the verdict.
+func clusterSummary(st status.Cluster) []string {
+	healthy := len(st.Problems) == 0
+	verdict := "healthy: primary " + st.Primary
+	if st.Primary == "" {
+		verdict = "unavailable: no primary"
+	} else if !healthy {
+		verdict = "degraded: primary " + st.Primary
+	}
+	self := "this node: " + st.Node + " is " + st.Role
+	if st.Shard != 0 || st.Shards > 1 {
+		self += fmt.Sprintf(" in shard %d; for the other shards, run 'broker shard ls'", st.Shard)
+	}
+	lines := []string{fmt.Sprintf("%s, node failures tolerated: %d", verdict, st.FailuresTolerated), self}
+	l := st.Log
+	if !healthy {
+		var replicas []string
+		for _, r := range l.Replicas {
+			replicas = append(replicas, r.Name+" "+r.State)
+		}
+		lines = append(lines,
+			fmt.Sprintf("epoch %d; log generation %d, led by %s, %s, records %d to %d, %s of %s",
+				st.Epoch, st.Generation, dash(l.Leader), dash(l.Durability),
+				l.First, l.Last, bytesText(l.Bytes), bytesText(l.MaxBytes)),
+			"log replicas: "+dash(strings.Join(replicas, ", ")))
+	} else if l.Durability != "synced" {
+		lines = append(lines, "log durability: "+dash(l.Durability))
+	}
+	if l.Commit > 0 {
+		lines = append(lines, "database commit time: "+millisecondsText(l.Commit))
+	}
+	for _, n := range st.Nodes {
+		if healthy && n.Warning != "" { // otherwise, the table has it
+			lines = append(lines, "warning: "+n.Node+": "+n.Warning)
+		}
+	}
+	return append(lines, secretLines(st.Nodes)...)
+}
+
+// wrap breaks text at spaces into lines of at most width bytes, and indents all but the first.
+func wrap(text string, width int) (lines []string) {
+	for word := range strings.FieldsSeq(text) {
+		switch last := len(lines) - 1; {
+		case last < 0:
+			lines = append(lines, word)
+		case len(lines[last])+len(word) < width:
+			lines[last] += " " + word
+		default:
+			lines = append(lines, "  "+word)
+		}
+	}
+	return lines
+}
+
+// briefNodeTable describes the nodes of a healthy cluster. It omits the last columns if long names leave no space.
+func briefNodeTable(nodes []status.Node) table {
+	rows := [][]string{{"NODE", "ROLE", "LAG", "RTT", "FSYNC", "VERSION", "CLIENTS"}}
+	for _, n := range nodes {
+		rows = append(rows, []string{
+			n.Node, n.Role, decimal(n.Lag), millisecondsText(n.RoundTrip), millisecondsText(n.Fsync),
+			dash(n.Version), dash(clientsText(n.Clients)),
+		})
+	}
+	const gap, essential = 2, 2 // spaces between columns; NODE and ROLE
+	columns := 0
+	for width := -gap; columns < len(rows[0]); columns++ {
+		widest := slices.MaxFunc(rows, func(a, b []string) int { return len(a[columns]) - len(b[columns]) })
+		width += gap + len(widest[columns])
+		if width > statusColumns && columns >= essential {
+			break
+		}
+	}
+	for i := range rows {
+		rows[i] = rows[i][:columns]
+	}
+	return table{header: rows[0], rows: rows[1:]}
+}
+
+// fullNodeTable has everything that the runbook and the recovery procedures refer to.
+func fullNodeTable(nodes []status.Node) table {
+	t := table{header: []string{
+		"NODE", "ROLE", "EPOCH", "APPLIED", "DURABLE", "LAG", "RTT", "FSYNC", "REACHABLE",
+		"LOG", "STORE", "RELAY", "VERSION", "CLIENTS", "ADMIN", "WARNING",
+	}}
+	for _, n := range nodes {
+		t.add(n.Node, n.Role, decimal(n.Epoch), decimal(n.Applied), decimal(n.Durable), decimal(n.Lag),
+			millisecondsText(n.RoundTrip), millisecondsText(n.Fsync), yesNo(n.Reachable), yesNo(n.LogMember),
+			dash(n.Store), dash(n.Relay), dash(n.Version), dash(clientsText(n.Clients)),
+			dash(adminapi.Address(n.Addresses)), dash(n.Warning))
+	}
+	return t
 }
 
 // millisecondsText formats a measurement, which is unknown if it is 0.
@@ -363,6 +439,10 @@ func secretLines(nodes []status.Node) (lines []string) {
 		}
 	}
 	for _, fingerprint := range slices.Sorted(maps.Keys(accepting)) {
+		if len(using[fingerprint]) == len(nodes) {
+			lines = append(lines, "secret "+fingerprint+": used by all nodes")
+			continue
+		}
 		lines = append(lines, fmt.Sprintf("secret %s: used by %s; accepted by %s", fingerprint,
 			cmp.Or(strings.Join(using[fingerprint], ", "), "no node"), strings.Join(accepting[fingerprint], ", ")))
 	}

@@ -114,13 +114,14 @@ func (tc *testCluster) rotateSecret(old, next string, nodes ...*member) {
 		m.args = append(m.args, "--cluster-secret-file", secret, "--cluster-extra-secret-file", extra)
 		m.start()
 	}
-	for i, round := range []struct{ secret, extra, usedBy string }{{old, next, "no node"}, {next, old, "no node"}, {next, "", all}} {
+	unused := "no node; accepted by " + all
+	for i, round := range []struct{ secret, extra, usedBy string }{{old, next, unused}, {next, old, unused}, {next, "", "all nodes"}} {
 		for _, m := range nodes {
 			restart(m, round.secret, round.extra)
 			retry(t, "wait for a healthy cluster", tc.health)
 			tc.logEvent(fmt.Sprintf("node %s completed round %d", m.name, i+1))
 		}
-		awaitText(t, "used by "+round.usedBy+"; accepted by "+all+"\n", tc.a.statusOutput)
+		awaitText(t, "used by "+round.usedBy+"\n", tc.a.statusOutput)
 	}
 
 	// Restart node b so that it authenticates with the retired secret. Node b also accepts the new secret, so it trusts

@@ -47,7 +47,7 @@ func TestClusterCommandsActOnTheAddressedShard(t *testing.T) {
 	must(t, err)
 	s.Start()
 	s.AwaitHealthy()
-	requireContains(t, runOn(t, w, "cluster", "status"), "w1 is witness in shard 1; primary ")
+	requireContains(t, runOn(t, w, "cluster", "status"), "w1 is witness in shard 1; for the other shards")
 
 	added := s.AddBroker()
 	s.AwaitHealthy()
