@@ -2,6 +2,8 @@ package configs
 
 import (
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -14,7 +16,15 @@ const shortWord = 4
 // It tolerates one typo per three bytes of s. Two more rules apply if s is longer than four bytes:
 //   - One extra typo is tolerated.
 //   - If no candidate is close but exactly one starts with s, that one is returned.
+//
+// For a name such as mqtt.port, it suggests mqtt.listen.
 func Nearest(s string, words []string) string {
+	addressName := regexp.MustCompile(`(?i)([._-])(port|host|bind|addr|address)$`)
+	for _, name := range []string{s, addressName.ReplaceAllString(s, "${1}listen")} {
+		if i := slices.IndexFunc(words, func(w string) bool { return strings.EqualFold(w, name) }); i >= 0 {
+			return words[i]
+		}
+	}
 	best := ""
 	bestAt := max(1, len(s)/3)
 	if len(s) > shortWord {

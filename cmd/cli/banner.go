@@ -1,9 +1,12 @@
 package cli
 
 import (
+	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
+	"os"
+	"slices"
 	"strings"
 
 	"github.com/leasemq/broker/configs"
@@ -16,10 +19,11 @@ func printBanner(w io.Writer, cfg configs.Config, list []plugins.Plugin, bound m
 		return
 	}
 	fmt.Fprintf(w, "\nLeaseMQ %s is ready; %s %s.\n\n", thisBuild().Version, roleText(cfg), storageText(cfg))
+	tlsHost := certifiedHost(cfg)
 	var t table
 	for _, p := range list {
 		title := "  " + strings.ToUpper(p.Name())
-		for _, line := range bannerLines(p, bound) {
+		for _, line := range bannerLines(p, bound, tlsHost) {
 			t.add(title, line)
 			title = ""
 		}
@@ -32,7 +36,7 @@ func printBanner(w io.Writer, cfg configs.Config, list []plugins.Plugin, bound m
 	}
 	t.add("  Admin", strings.Join(urls, "  "))
 	if addr := bound["admin_tls"]; addr != "" {
-		t.add("", "https://"+reachable(addr)+"/")
+		t.add("", "https://"+withHost(addr, tlsHost)+"/")
 	}
 	if addr := bound["metrics"]; addr != "" {
 		t.add("  Metrics", "http://"+reachable(addr)+"/metrics")
@@ -45,14 +49,18 @@ func printBanner(w io.Writer, cfg configs.Config, list []plugins.Plugin, bound m
 }
 
 // bannerLines returns a plugin's entry in the banner, or nil if it has no open listeners.
-func bannerLines(p plugins.Plugin, bound map[string]string) (lines []string) {
+func bannerLines(p plugins.Plugin, bound map[string]string, tlsHost string) (lines []string) {
 	frontend, ok := p.(plugins.Frontend)
 	if !ok {
 		return nil
 	}
 	addrs := map[string]string{}
 	for _, l := range frontend.Listeners() {
-		if addr := reachable(bound[l.Name]); addr != "" {
+		addr := reachable(bound[l.Name])
+		if l.TLS {
+			addr = withHost(bound[l.Name], tlsHost)
+		}
+		if addr != "" {
 			addrs[l.Name] = addr
 			if l.Name != p.Name() {
 				addr += " (" + l.Name + ")"
@@ -90,11 +98,39 @@ func storageText(cfg configs.Config) string {
 	return "in " + cfg.Storage.Dir
 }
 
-// reachable returns an address that a local client can dial. It replaces a wildcard host in addr with 127.0.0.1.
-func reachable(addr string) string {
-	host, port, err := net.SplitHostPort(addr)
-	if ip := net.ParseIP(host); err == nil && ip.IsUnspecified() {
-		return net.JoinHostPort("127.0.0.1", port)
+// certifiedHost returns the name under which other machines most likely reach the TLS listeners. Clients accept only
+// the names in the certificate, so it returns 127.0.0.1 if that has no other.
+func certifiedHost(cfg configs.Config) string {
+	pair, err := tls.LoadX509KeyPair(cfg.TLS.CertFile, cfg.TLS.KeyFile)
+	if err != nil || pair.Leaf == nil {
+		return "127.0.0.1"
+	}
+	machine, _ := os.Hostname()
+	own := []string{cfg.Node.AdvertiseHost}
+	if cfg.Clustered() { // the other lists also name the other brokers
+		own = append(own, cfg.Cluster.Advertise, machine)
+	}
+	hosts := slices.Concat(own, cfg.AllowedHosts, pair.Leaf.DNSNames)
+	for _, ip := range pair.Leaf.IPAddresses {
+		hosts = append(hosts, ip.String())
+	}
+	for _, host := range append(hosts, machine) {
+		local := host == "localhost" || net.ParseIP(host).IsLoopback()
+		if !local && !strings.Contains(host, "*") && pair.Leaf.VerifyHostname(host) == nil {
+			return host
+		}
+	}
+	return "127.0.0.1"
+}
+
+// reachable returns an address that a local client can dial.
+func reachable(addr string) string { return withHost(addr, "127.0.0.1") }
+
+// withHost replaces a wildcard host in addr, such as 0.0.0.0.
+func withHost(addr, host string) string {
+	bound, port, err := net.SplitHostPort(addr)
+	if err == nil && net.ParseIP(bound).IsUnspecified() {
+		return net.JoinHostPort(host, port)
 	}
 	return addr
 }

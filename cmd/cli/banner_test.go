@@ -9,6 +9,7 @@ import (
 	"encoding/pem"
 	"io"
 	"math/big"
+	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -39,6 +40,45 @@ func TestBannerListsAllListeners(t *testing.T) {
 	} {
 		if !regexp.MustCompile(want).MatchString(out.text.String()) {
 			t.Errorf("the startup output does not match %s:\n%s", want, out.text.String())
+		}
+	}
+}
+
+func TestBannerNamesThePublicHostOfTLSListeners(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "leasemq")
+	ctx, stop := context.WithCancel(t.Context())
+	out := &stopAt{word: "msg=ready", stop: stop}
+	std := streams{strings.NewReader(""), io.Discard, out}
+	run(ctx, []string{"init", dir, "--host", "mq.example.org"}, std, broker.Standard()...)
+	out.text.Reset()
+	run(ctx, []string{
+		"serve", "--config", filepath.Join(dir, "broker.yaml"), "--frontends", "sqs,amqp",
+		"--sqs-listen", ":0", "--admin-listen", ":0", "--amqp-listen", ":0",
+		"--sqs-tls-listen", "0.0.0.0:0", "--admin-tls-listen", "0.0.0.0:0", "--amqp-tls-listen", "0.0.0.0:0",
+	}, std, broker.Standard()...)
+	for _, want := range []string{
+		"--endpoint-url http://127.0.0.1:", "--endpoint-url https://mq.example.org:", "tls mq.example.org:", "  https://mq.example.org:",
+	} {
+		if !strings.Contains(out.text.String(), want) {
+			t.Errorf("the banner lacks %q:\n%s", want, out.text.String())
+		}
+	}
+}
+
+func TestPortInUseNamesTheFlag(t *testing.T) {
+	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taken.Close()
+	for _, flag := range []string{"--sqs-listen", "--mqtt-ws-listen", "--admin-listen", "--metrics-listen"} {
+		var out strings.Builder
+		run(t.Context(), []string{
+			"--memory", "--frontends", "sqs,mqtt", "--sqs-listen", ":0", "--admin-listen", ":0", "--mqtt-listen", ":0",
+			"--mqtt-ws-listen", ":0", flag, taken.Addr().String(),
+		}, streams{strings.NewReader(""), io.Discard, &out}, broker.Standard()...)
+		if !strings.Contains(out.String(), "choose another with "+flag) {
+			t.Errorf("the error does not name %s: %s", flag, &out)
 		}
 	}
 }

@@ -36,12 +36,16 @@ func newReloadCommand(std streams) *cobra.Command {
 		if err := call(cmd.Context(), c, adminapi.ReloadConfiguration, nil, &res); err != nil {
 			return err
 		}
-		if res.Node != "" {
-			printEscaped(std.err, "configuration reloaded on node %s only\n", res.Node)
-		} else if len(res.Errors) == 0 {
-			printEscaped(std.err, "configuration reloaded\n")
-		}
 		t := describeReload(std, res, "changed")
+		what := "configuration"
+		if res.NoFile {
+			what = "any user, ACL and TLS files were"
+		}
+		if res.Node != "" {
+			printEscaped(std.err, "%s reloaded on node %s only\n", what, res.Node)
+		} else if len(res.Errors) == 0 {
+			printEscaped(std.err, "%s reloaded\n", what)
+		}
 		if err := out.show(res, t, res.Changed...); err != nil || len(res.Errors) == 0 {
 			return err
 		}
@@ -52,6 +56,9 @@ func newReloadCommand(std streams) *cobra.Command {
 
 // describeReload prints the warnings of a reload, and returns its changes. The verb follows each setting's key.
 func describeReload(std streams, res adminapi.Reloaded, verb string) table {
+	if res.NoFile {
+		printEscaped(std.err, "no configuration file is in use; to use one, restart the broker with --config FILE\n")
+	}
 	warn(std.err, res.Warnings...)
 	warn(std.err, res.Hints...)
 	if len(res.NeedRestart) > 0 {

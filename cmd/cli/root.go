@@ -89,10 +89,30 @@ func onlyCommands(cmd *cobra.Command, args []string) error {
 	}
 	names := commandNames(cmd)
 	problem := fmt.Sprintf("unknown command %q", args[0])
-	if near := configs.Nearest(args[0], names); near != "" {
+	if near := nearestCommand(args[0], names); near != "" {
 		return fmt.Errorf("%s; did you mean %s? (available commands: %s)", problem, near, strings.Join(names, ", "))
 	}
 	return fmt.Errorf("%s; available commands: %s", problem, strings.Join(names, ", "))
+}
+
+// nearestCommand returns the name that was probably meant by word, or "". Meaning comes before spelling, by which "sub"
+// would be "pub", and "restart" would be "restore".
+func nearestCommand(word string, names []string) string {
+	for _, synonyms := range [][]string{
+		{"serve", "start", "run", "up"},
+		{"receive", "watch", "sub", "subscribe", "consume", "recv", "read", "listen", "tail"},
+		{"create", "add", "new"},
+		{"stop", "restart"},
+	} {
+		if !slices.Contains(synonyms, word) {
+			continue
+		}
+		if i := slices.IndexFunc(names, func(name string) bool { return slices.Contains(synonyms, name) }); i >= 0 {
+			return names[i]
+		}
+		return ""
+	}
+	return configs.Nearest(word, names)
 }
 
 // needSubcommand reports a usage error when a command group, such as "queue", is run without a subcommand.
@@ -116,6 +136,9 @@ const maxListedFlags = 12
 
 // suggestFlag adds the likely alternatives to cobra's unknown-flag error.
 func suggestFlag(cmd *cobra.Command, err error) error {
+	if args := cmd.Flags().Args(); cmd.HasSubCommands() && len(args) > 0 {
+		return onlyCommands(cmd, args) // the flag follows an unknown command
+	}
 	found := regexp.MustCompile(`^unknown flag: --([^\s=]+)`).FindStringSubmatch(err.Error())
 	if found == nil {
 		return err

@@ -25,7 +25,6 @@ import (
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/internal/printable"
-	"github.com/leasemq/broker/plugins"
 )
 
 // newServeCommand returns the command that runs a node. The command exists under two names, so the caller passes the
@@ -56,7 +55,7 @@ func newServeCommand(std streams, name string, settings *settingFlags) *cobra.Co
 			logWarnings(std.err, next)
 			return next, err
 		}
-		return serve(cmd.Context(), loaded.Config, settings.plugins, load, portsFile, std.err)
+		return serve(cmd.Context(), loaded.Config, settings, load, portsFile, std.err)
 	})
 	return cmd
 }
@@ -77,7 +76,7 @@ var spareThreads = sync.OnceFunc(func() {
 
 // serve runs a node until ctx is canceled or the node fails. On SIGHUP, it calls load to reload the configuration.
 func serve(
-	ctx context.Context, cfg configs.Config, list []plugins.Plugin, load func() (*configs.Loaded, error),
+	ctx context.Context, cfg configs.Config, settings *settingFlags, load func() (*configs.Loaded, error),
 	portsFile string, stderr io.Writer,
 ) error {
 	log, level := newLogger(cfg.Log, stderr)
@@ -103,7 +102,9 @@ func serve(
 	systemd := newNotifier(cfg, log)
 	systemd.starting()
 	b := thisBuild()
-	reloads := reloader{idle: make(chan *node.Node, 1), load: load, systemd: systemd, log: log, level: level}
+	reloads := reloader{
+		idle: make(chan *node.Node, 1), load: load, noFile: settings.noFile(), systemd: systemd, log: log, level: level,
+	}
 	running, err := broker.Run(ctx,
 		func(o *node.Options) {
 			o.Reload = reloads.reload
@@ -112,7 +113,7 @@ func serve(
 			o.OnStandby = func(ctx context.Context, s *node.Standby) { reloads.onStandby(ctx, s, hangups) }
 		},
 		broker.FromConfig(cfg),
-		broker.WithPlugins(list...),
+		broker.WithPlugins(settings.plugins...),
 		broker.WithLogger(log),
 		broker.WithBuild(b.Version, b.Revision),
 	)
@@ -135,7 +136,7 @@ func serve(
 	}
 	// The level is valid, and may have changed while the node was a standby.
 	_ = level.UnmarshalText([]byte(running.Config().Log.Level))
-	printBanner(stderr, cfg, list, running.Addrs())
+	printBanner(stderr, cfg, settings.plugins, running.Addrs())
 	log.Info("ready", append([]any{"version", b.Version, "storage", storageText(cfg)}, listenerAttrs(running)...)...)
 	systemd.ready()
 	context.AfterFunc(ctx, func() {
@@ -166,6 +167,7 @@ const reloadWait = time.Second
 type reloader struct {
 	idle    chan *node.Node // holds the node while it is running and no reload is in progress
 	load    func() (*configs.Loaded, error)
+	noFile  bool // the node was started without a configuration file
 	systemd *notifier
 	log     *slog.Logger
 	level   *slog.LevelVar // of log
@@ -203,7 +205,9 @@ func (r reloader) plan(ctx context.Context) (adminapi.ReloadPlan, error) {
 	select {
 	case n := <-r.idle:
 		defer func() { r.idle <- n }()
-		return n.PlanReload(r.load)
+		plan, err := n.PlanReload(r.load)
+		plan.Result.NoFile = r.noFile
+		return plan, err
 	case <-ctx.Done():
 		return adminapi.ReloadPlan{}, ctx.Err()
 	}
@@ -220,6 +224,7 @@ func (r reloader) reload(ctx context.Context) (outcome adminapi.Reloaded, err er
 			loaded, err = r.load()
 			return loaded, err
 		})
+		outcome.NoFile = r.noFile
 		if slices.Contains(outcome.Changed, "log.level") {
 			_ = r.level.UnmarshalText([]byte(loaded.Config.Log.Level)) // the reload has validated it
 		}
@@ -235,6 +240,9 @@ func (r reloader) report(outcome adminapi.Reloaded, err error) {
 		r.log.Error("configuration reload failed", "error", err)
 	} else {
 		r.log.Info("configuration reloaded", "changed", strings.Join(outcome.Changed, ", "))
+	}
+	if r.noFile {
+		r.log.Info("no configuration file is in use")
 	}
 	if keys := outcome.NeedRestart; err == nil && len(keys) > 0 {
 		r.log.Warn("configuration changes need a restart", "keys", strings.Join(keys, ", "))

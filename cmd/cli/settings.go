@@ -196,6 +196,7 @@ func (s *settingFlags) loadAndCheck(
 		}
 	}
 	loaded.Warnings = append(loaded.Warnings, s.unusedAddresses(loaded)...)
+	loaded.Warnings = append(loaded.Warnings, s.unusedFiles()...)
 	warn(w, loaded)
 	if err := errors.Join(err, node.Check(loaded, s.plugins)); err != nil {
 		return nil, fail(exitUsage, summarizeExposure(loaded, err))
@@ -233,6 +234,20 @@ func splitExposure(err error) (refusals int, others error) {
 		others = errors.Join(others, rest)
 	}
 	return refusals, others
+}
+
+// noFile reports whether all settings come from the defaults, the environment and flags.
+func (s *settingFlags) noFile() bool { return s.file == "" && s.importFile == "" }
+
+// unusedFiles returns a warning for each file that the user may expect the broker to find by itself.
+func (s *settingFlags) unusedFiles() (warnings []string) {
+	for _, name := range []string{"broker.yaml", "broker.yml", "leasemq/broker.yaml"} {
+		// The file is empty during "broker config show > broker.yaml".
+		if info, err := os.Stat(name); s.noFile() && err == nil && info.Size() > 0 {
+			warnings = append(warnings, fmt.Sprintf("%s is ignored; to use it, add --config %[1]s", name))
+		}
+	}
+	return warnings
 }
 
 // unusedAddresses returns a warning for each address that was chosen for a frontend that does not run.

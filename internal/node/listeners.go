@@ -110,8 +110,7 @@ func (n *Node) bind(ctx context.Context, list []plugins.Listener, into sockets) 
 			ln, err = listen(ctx, "tcp", addr)
 		}
 		if errors.Is(err, syscall.EADDRINUSE) {
-			err = fmt.Errorf("%w: choose another port, "+
-				"or move all listeners whose setting has no host to another address with --listen", err)
+			err = fmt.Errorf("%w; %s", err, portAdvice(n.config, l.Name))
 		}
 		if err != nil {
 			return fmt.Errorf("listen for %s: %w", l.Name, err)
@@ -121,6 +120,20 @@ func (n *Node) bind(ctx context.Context, list []plugins.Listener, into sockets) 
 		into[l.Name] = relay.NewSocket(ln)
 	}
 	return nil
+}
+
+// portAdvice says how to move a listener whose port is in use.
+func portAdvice(c configs.Config, listener string) string {
+	const advice = "stop the program that uses this port, or choose another"
+	if listener == metricsListener {
+		listener = "admin_metrics"
+	}
+	for _, f := range c.Fields() {
+		if f.Flag != "" && strings.ReplaceAll(f.Key, ".", "_") == listener+"_listen" {
+			return fmt.Sprintf("%s with --%s or %s", advice, f.Flag, f.Key)
+		}
+	}
+	return advice
 }
 
 // secure applies the listener's TLS settings and per-address limit to ln.
