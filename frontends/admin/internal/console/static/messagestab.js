@@ -190,7 +190,7 @@ function body(m) {
   if (m.entries) views.push(['Entries', () => m.entries]);
   else if (!raw) views.push(['Text', () => text]);
   views.push(['Hex', () => hex(raw ?? new TextEncoder().encode(text))]);
-  const shows = code('', 'Body');
+  const shows = code('', `Body of message ${m.id}`);
   const long = el('p', { class: 'empty' });
   const choose = (at) => {
     const all = views[at][1]();
