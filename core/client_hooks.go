@@ -475,9 +475,9 @@ func (c *Client) tracePublish(to Target, batch []Message) ([]Message, publishTra
 	return msgs, trace
 }
 
-// traceDeliveries reports deliveries to the tracers. It omits messages on reserved topics, and the broker's own
+// callDeliveryTracers reports deliveries to the tracers. It omits messages on reserved topics, and the broker's own
 // receives of delayed topic messages.
-func (c *Client) traceDeliveries(queue string, deliveries []Delivery) {
+func (c *Client) callDeliveryTracers(queue string, deliveries []Delivery) {
 	e := c.engine
 	if isScheduleQueue(queue) {
 		return

@@ -108,7 +108,8 @@ func (o dedupOverlay) findDuplicates(x *dedupIndex, qid QID, pending []pendingMe
 	return waitFor, nil
 }
 
-// countDuplicates counts the messages that findDuplicates has marked. The copies of a duplicate do not count again.
+// countDuplicates counts and traces the messages that findDuplicates has marked. The copies of a duplicate do not
+// count again.
 func (q *queue) countDuplicates(pending []pendingMessage, by *inspect.Client) {
 	for i := range pending {
 		d := &pending[i]

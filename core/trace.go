@@ -19,7 +19,7 @@ func (q *queue) traced() bool { return q.engine.activity.TracesQueue(q.name) }
 
 // forTrace converts ev. The result has no kind if traces do not show such events.
 func (ev *queueEvent) forTrace(now int64) activity.Event {
-	e := clientEvent("", ev.queue, ev.by)
+	e := newTraceEvent("", ev.queue, ev.by)
 	e.Sequence = uint64(ev.seq)
 	e.Reason = ev.reason
 	e.Count = ev.count
@@ -36,12 +36,19 @@ func (ev *queueEvent) forTrace(now int64) activity.Event {
 		e.Detail = describeTimes(ev.due, s.ExpiresAt, now)
 	case event.Deleted:
 		e.Kind = activity.Acknowledged
+		if ev.reason != "" { // see Settlement.Cause
+			e.Kind = activity.Discarded
+		}
 	case event.DeadLettered:
 		e.Kind = activity.DeadLettered
 	case eventMoved:
 		e.Kind = activity.Moved
-	case event.Expired, event.Discarded, event.QueuePurged, event.QueueDeleted:
+	case event.Expired, event.Discarded:
 		e.Kind = activity.Discarded
+	case event.QueuePurged, event.QueueDeleted:
+		if ev.count > 0 {
+			e.Kind = activity.Discarded
+		}
 	}
 	return e
 }
@@ -60,8 +67,8 @@ func describeTimes(due, expires, now int64) string {
 	return ""
 }
 
-// clientEvent returns an event of a queue that is attributed to a client, which may be nil.
-func clientEvent(kind activity.Kind, queue string, by *inspect.Client) activity.Event {
+// newTraceEvent returns an event of a queue that is attributed to a client, which may be nil.
+func newTraceEvent(kind activity.Kind, queue string, by *inspect.Client) activity.Event {
 	e := activity.Event{Kind: kind, Queue: queue}
 	if by != nil {
 		e.Connection = by.Connection
@@ -81,7 +88,7 @@ func (q *queue) traceReceive(o *ReceiveOptions, deliveries []Delivery) {
 	staysVisible := o.Owner == nil && orDefault(o.Visibility, q.config().VisibilityTimeout) == 0
 	for i := range deliveries {
 		d := &deliveries[i]
-		e := clientEvent(activity.Delivered, q.name, o.client.receiver())
+		e := newTraceEvent(activity.Delivered, q.name, o.client.receiver())
 		e.MessageID = d.ID.String()
 		e.Sequence = uint64(d.Seq)
 		end := e
@@ -127,7 +134,7 @@ func (q *queue) traceReturn(le *lanes.Lease, by *inspect.Client, reason string, 
 	if !q.traced() {
 		return
 	}
-	e := clientEvent(activity.Returned, q.name, by)
+	e := newTraceEvent(activity.Returned, q.name, by)
 	e.Sequence = uint64(le.Seq)
 	e.Reason = reason
 	e.Detail = describeTimes(readyAt, 0, q.engine.Now())
@@ -140,8 +147,11 @@ func (q *queue) traceSkipped(d *pendingMessage, by *inspect.Client, reason strin
 	if !q.traced() {
 		return
 	}
-	e := clientEvent(activity.Discarded, q.name, by)
+	e := newTraceEvent(activity.Discarded, q.name, by)
 	e.MessageID = d.published().ID.String()
+	if d.isDuplicate() {
+		e.Detail = "the original with this ID was kept"
+	}
 	e.Reason = reason
 	q.engine.activity.ReportQueue(e)
 }

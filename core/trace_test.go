@@ -133,8 +133,14 @@ func TestTraceShowsWhyAMessageIsDiscarded(t *testing.T) {
 			q.t.Errorf("the expired message has the ID %q, want %q", got, id)
 		}
 
+		q.send(core.Message{})
+		undeliverable := core.Settlement{Receipt: q.receive(core.ReceiveOptions{}), Cause: "denied"}
+		_, err := q.worker.Settle(q.t.Context(), "jobs", []core.Settlement{undeliverable}, nil)
+		q.check(err)
+		q.want("enqueued sender", "delivered worker", "discarded worker denied")
+
 		copies := []core.Message{{}, {Body: make([]byte, 2048)}}
-		_, err := q.sender.PublishTopic(q.t.Context(), core.TopicPublish{Topic: "t", Messages: copies}, nil)
+		_, err = q.sender.PublishTopic(q.t.Context(), core.TopicPublish{Topic: "t", Messages: copies}, nil)
 		q.check(err)
 		q.want("discarded too_large", "enqueued sender t")
 
@@ -153,7 +159,7 @@ func TestTraceShowsDuplicates(t *testing.T) {
 	withTracedQueue(t, "q.fifo", settings.QueueConfig{Kind: settings.KindFIFO}, func(q *tracedQueue) {
 		q.send(core.Message{Group: "g", DedupID: "once"})
 		id := q.send(core.Message{Group: "g", DedupID: "once"})
-		if got := q.want("enqueued sender", "discarded sender duplicate")[1].MessageID; got != id {
+		if got := q.want("enqueued sender", "discarded sender duplicate the original with this ID was kept")[1].MessageID; got != id {
 			q.t.Errorf("the duplicate has the ID %q, but its sender got %q", got, id)
 		}
 	})

@@ -39,7 +39,11 @@ func newQueueExplainCommand(std streams, c *client) *cobra.Command {
 		}
 		if !x.ExpiresAt.IsZero() {
 			expiry := x.ExpiresAt.Format(time.RFC3339)
-			paragraphs = append(paragraphs, "A message at the front of the queue expires at "+expiry+".\n")
+			text := "A message at the front of the queue expires at " + expiry + ".\n"
+			if x.ExpiresAt.Before(time.Now()) {
+				text = "A message at the front of the queue expired at " + expiry + ", and is about to be removed.\n"
+			}
+			paragraphs = append(paragraphs, text)
 		}
 		if x.Traffic.Published+x.Traffic.Acknowledged > 0 {
 			paragraphs = append(paragraphs, ratesParagraph(&x))

@@ -67,8 +67,8 @@ func newQueueTraceCommand(std streams, c *client) *cobra.Command {
 		Long: "Prints each message's ID as it is enqueued, delivered, acknowledged, returned, dead-lettered, moved or\n" +
 			"discarded, with the client and protocol. The trace consumes nothing, and shows no bodies or headers.\n" +
 			"It covers all shards, and continues after a failover. Requires the operator role.\n\n" +
-			"A message that was delivered before the trace began is settled under its sequence number instead of its ID.\n" +
-			"Purges, and drops from the queue of a non-durable subscription, appear as counts. If the output is too slow,\n" +
+			"A settlement shows a sequence number instead of the ID if the trace has not seen the delivery recently.\n" +
+			"Purges, and drops from queues that are only in memory, appear as counts. If the output is too slow,\n" +
 			"the command skips events and reports how many.",
 		Example: "  broker queue trace orders\n" +
 			"  broker queue trace orders --duration 10m -o json",
@@ -83,7 +83,7 @@ func newQueueTraceCommand(std streams, c *client) *cobra.Command {
 		}
 		if t.events == 0 {
 			printEscaped(t.err, "no message was seen; if you expected one from a topic, "+
-				"compare \"broker topic watch '#'\" with \"broker topic bindings\"\n")
+				"compare \"broker topic watch '#'\" with \"broker topic bindings\" or \"broker sns ls\"\n")
 		}
 		return nil
 	})

@@ -173,17 +173,17 @@ func (a *backend) deleteQueue(r *http.Request) (int, any, error) {
 		return 0, nil, fmt.Errorf("%w: %s is an internal queue, "+
 			"which cannot be deleted on condition that it is empty; see 'broker session rm'", errBadRequest, name)
 	case ifEmpty:
-		return http.StatusNoContent, nil, a.client.DeleteIf(r.Context(), name, core.IfEmpty)
+		return http.StatusNoContent, nil, a.clientFor(r).DeleteIf(r.Context(), name, core.IfEmpty)
 	case a.client.ReservedQueue(name):
 		if err := a.sessions.deleteByID(r.Context(), name); !errors.Is(err, plugins.ErrNoSession) {
 			return http.StatusNoContent, nil, err
 		}
 	}
-	return http.StatusNoContent, nil, a.client.Delete(r.Context(), name)
+	return http.StatusNoContent, nil, a.clientFor(r).Delete(r.Context(), name)
 }
 
 func (a *backend) purgeQueue(r *http.Request) (int, any, error) {
-	return http.StatusNoContent, nil, a.client.Purge(r.Context(), r.PathValue("queue"))
+	return http.StatusNoContent, nil, a.clientFor(r).Purge(r.Context(), r.PathValue("queue"))
 }
 
 func apiQueue(q core.Queue) adminapi.Queue {

@@ -39,7 +39,8 @@ func parseTraceQuery(q url.Values) (f activity.Filter, duration time.Duration, e
 	emptyClientID := q.Has("client_id") && f.ClientID == ""
 	selectsClients := f != activity.Filter{}
 	f.Queue = q.Get("queue")
-	if selectsClients == (f.Queue != "") || emptyUser || emptyClientID {
+	selectsBothOrNeither := selectsClients == (f.Queue != "")
+	if selectsBothOrNeither || emptyUser || emptyClientID {
 		return f, 0, fmt.Errorf("%w: select either a queue, or clients with a non-empty user, client_id or connection",
 			errBadRequest)
 	}
@@ -67,7 +68,7 @@ func (s *Server) traceConnections(w http.ResponseWriter, r *http.Request) {
 	}
 	filter, duration, err := parseTraceQuery(r.URL.Query())
 	if err == nil && filter.Queue != "" && !isRepeated(r) {
-		t.notice, err = forwardingNotice(r.Context(), a.client, filter.Queue)
+		t.notice, err = checkTracedQueue(r.Context(), a.client, filter.Queue)
 	}
 	a.release() // a running trace does not use the engine, and must not delay a handover
 	user := callerOf(r).principal.Name
@@ -101,15 +102,16 @@ func (s *Server) traceConnections(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(jsonLine(last)) // the client may have left
 }
 
-// forwardingNotice returns a notice if the messages that are sent to a queue never enter it, and otherwise "". It fails
-// if the queue does not exist.
-func forwardingNotice(ctx context.Context, c *core.Client, name string) (string, error) {
+// checkTracedQueue fails if a queue does not exist. It returns a notice if messages can bypass the queue.
+func checkTracedQueue(ctx context.Context, c *core.Client, name string) (string, error) {
 	q, err := c.Queue(ctx, name)
 	if err != nil {
 		return "", withHint(fmt.Errorf("%w: %.200q", err, name), match.QueueHint(name))
 	}
 	const format = "messages that are sent to this queue go to the %s %q instead, and do not appear here"
 	switch rules := q.Config.Forwarding; {
+	case c.ReservedQueue(name):
+		return "messages that are not stored for a subscriber, as with MQTT QoS 0, appear only in a trace of its connection", nil
 	case rules.PublishTopic != "":
 		return fmt.Sprintf(format, "topic", rules.PublishTopic), nil
 	case rules.ForwardTo != "":
@@ -118,21 +120,23 @@ func forwardingNotice(ctx context.Context, c *core.Client, name string) (string,
 	return "", nil
 }
 
-// messageIDs holds the IDs of a traced queue's messages in flight, by sequence number. The core reports a settlement
+// messageIDs holds the IDs of a traced queue's delivered messages, by sequence number. The core reports a settlement
 // without the ID, because it would have to read the message again.
 type messageIDs map[uint64]string
 
-// complete remembers the ID in a delivery, and adds it to the event that ends the delivery.
+// complete remembers the ID in a delivery, and adds it to the message's later events.
 func (ids messageIDs) complete(e *activity.Event) {
-	if e.Kind != activity.Delivered {
-		e.MessageID = cmp.Or(e.MessageID, ids[e.Sequence])
+	e.MessageID = cmp.Or(e.MessageID, ids[e.Sequence])
+	switch e.Kind {
+	case activity.Delivered:
+		if len(ids) == maxTracedIDs {
+			clear(ids)
+		}
+		ids[e.Sequence] = e.MessageID
+	case activity.Returned: // a late acknowledgement can still delete the message
+	default:
 		delete(ids, e.Sequence)
-		return
 	}
-	if len(ids) == maxTracedIDs {
-		clear(ids)
-	}
-	ids[e.Sequence] = e.MessageID
 }
 
 // traceStream merges the events of this shard and of the others into one response.

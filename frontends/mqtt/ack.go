@@ -103,7 +103,8 @@ func (c *conn) settleLater(d inFlight, reason byte) {
 	if wire.Failed(reason) && s.isNamedQueue() {
 		settlement.Action = core.SettleReject
 	} else if wire.Failed(reason) {
-		c.Client.Discards().AddInQueue(discard.Rejected, s.queue, 1)
+		c.Client.Discards().Add(discard.Rejected, s.queue, 1)
+		settlement.Cause = discard.Rejected.String()
 	}
 	if len(s.acked) == 0 {
 		c.unsettled = append(c.unsettled, s)

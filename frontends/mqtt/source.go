@@ -251,8 +251,9 @@ func (s *source) appendLocked(b *[]byte, sent *sentCounts, d *core.Delivery, now
 		c.outbound.dequeued(d.Seq, p.moved)
 	}
 
+	reason := discard.Denied // why the message is not sent, if it is not
 	if send {
-		send = s.encodeLocked(b, sent, &p, d, now)
+		reason, send = s.encodeLocked(b, sent, &p, d, now)
 	}
 	switch {
 	case send && p.QoS > 0:
@@ -261,8 +262,11 @@ func (s *source) appendLocked(b *[]byte, sent *sentCounts, d *core.Delivery, now
 		flow.state = stateReceived
 		c.outbound.add(p.ID, flow)
 		s.abandoned = append(s.abandoned, qos2Transition{kind: packets.Pubrec, id: p.ID, delivery: flow})
-	case !d.Deleted():
+	case d.Deleted():
+	case send:
 		s.finished = append(s.finished, deletion(d.Receipt))
+	default:
+		s.finished = append(s.finished, core.Settlement{Receipt: d.Receipt, Cause: reason.String()})
 	}
 	return true
 }
@@ -283,28 +287,30 @@ func (s *source) rejectOversizedLocked(d *core.Delivery) {
 }
 
 // encodeLocked appends p, the packet for d, to b and counts it in sent. If the message has expired or is too large, it
-// counts a discard instead and returns false.
-func (s *source) encodeLocked(b *[]byte, sent *sentCounts, p *outgoing, d *core.Delivery, now int64) bool {
+// counts a discard instead, and returns its reason and false.
+func (s *source) encodeLocked(
+	b *[]byte, sent *sentCounts, p *outgoing, d *core.Delivery, now int64,
+) (reason discard.Reason, ok bool) {
 	c := s.conn
 	expired := d.ExpiresAt > 0 && d.ExpiresAt <= now
 	exempt := d.Immediate() && !d.Redelivered // a time to live of zero allows one delivery
 	if expired && !exempt {
-		c.Client.Discards().AddInQueue(discard.Expired, s.queue, 1)
-		return false
+		c.Client.Discards().Add(discard.Expired, s.queue, 1)
+		return discard.Expired, false
 	}
 	var fits bool
 	*b, fits = c.encoder.appendPublish(*b, &p.Outgoing)
 	if !fits {
 		c.server.dropped.Add(1)
-		c.Client.Discards().AddInQueue(discard.TooLarge, s.queue, 1)
-		return false
+		c.Client.Discards().Add(discard.TooLarge, s.queue, 1)
+		return discard.TooLarge, false
 	}
 	*b = c.AppendBodyLocked(*b, p.Payload)
 	sent.all++
 	if p.QoS == 0 {
 		sent.qos0++
 	}
-	return true
+	return 0, true
 }
 
 // needsOtherConsumer reports whether p exceeds the client's maximum packet size, but another consumer of the queue may
@@ -378,7 +384,7 @@ func (s *source) admit(d *core.Delivery) bool {
 	}
 	if config := s.conn.server.config; len(config.DenySubscribe) > 0 && config.denies(string(d.Topic)) {
 		s.conn.server.dropped.Add(1)
-		s.conn.Client.Discards().AddInQueue(discard.Denied, s.queue, 1)
+		s.conn.Client.Discards().Add(discard.Denied, s.queue, 1)
 		return false
 	}
 	// A $share subscription needs no ACL check here. Its consumer has the option push.ConsumeOptions.GroupFilter, which

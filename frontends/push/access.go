@@ -6,6 +6,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/selector"
 )
 
@@ -72,7 +73,7 @@ func (k *Consumer) discardDenied(batch []core.Delivery) []core.Delivery {
 	var denied []core.Settlement
 	for i := range batch {
 		if !k.conn.Client.AdmitDelivery(&batch[i]) {
-			denied = append(denied, core.Settlement{Receipt: batch[i].Receipt, Action: core.SettleDelete})
+			denied = append(denied, core.Settlement{Receipt: batch[i].Receipt, Cause: discard.Denied.String()})
 		} else if len(denied) > 0 {
 			batch[i-len(denied)] = batch[i]
 		}

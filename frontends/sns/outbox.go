@@ -243,7 +243,7 @@ func (r *outboxRunner) attempt(
 		r.report(sub, outcomeFailed, err)
 	}
 	if len(d.Topic) == 0 || r.giveUp(ctx, c, sub, d, p, retry) {
-		return core.Settlement{Receipt: d.Receipt}
+		return core.Settlement{Receipt: d.Receipt, Cause: discard.Rejected.String()}
 	}
 	return core.Settlement{Receipt: d.Receipt, Action: core.SettleReject, Delay: deadLetterRetry}
 }

@@ -41,6 +41,7 @@ function traceView({ label, seconds, query, columns: own, cellsOf, closed }) {
     for await (const line of stream) {
       if (line.done) return true;
       if (line.event) add(line);
+      if (line.error) add({ notice: `Error: ${line.error.message}.` });
       if (line.notice) add({ notice: `Note: ${line.notice}.` });
       if (line.missed) {
         missed += line.missed;
