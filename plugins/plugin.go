@@ -47,6 +47,10 @@ type Host struct {
 	Version string // broker version
 	Dev     bool   // development mode (--dev)
 	Shard   int    // number of the node's shard; 0 unless the cluster is sharded
+	// Clustered reports whether the node is part of a cluster.
+	//
+	// Unstable: for use by the broker's own packages.
+	Clustered bool
 	// Metrics is where the plugin registers its metrics. Their names get the prefix broker_NAME_, where NAME is the
 	// plugin's name.
 	Metrics prometheus.Registerer

@@ -41,9 +41,6 @@ func printBanner(w io.Writer, cfg configs.Config, list []plugins.Plugin, bound m
 	if addr := bound["metrics"]; addr != "" {
 		t.add("  Metrics", "http://"+reachable(addr)+"/metrics")
 	}
-	if cfg.Clustered() && !cfg.Cluster.Witness { // the node may not have the cluster's users and keys yet
-		t.add("  Access", "the cluster may require other credentials; 'broker status' shows its checks")
-	}
 	t.add()
 	_ = t.write(w) // ignore the error: failing to print the banner must not stop the node
 }

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/internal/testing/clustertest"
 )
 
 // The banner and the log must show every listener, including those with TLS.
@@ -62,6 +63,20 @@ func TestBannerNamesThePublicHostOfTLSListeners(t *testing.T) {
 		if !strings.Contains(out.text.String(), want) {
 			t.Errorf("the banner lacks %q:\n%s", want, out.text.String())
 		}
+	}
+}
+
+func TestBannerOfAClusterNodeOffersNoCredentials(t *testing.T) {
+	addrs := clustertest.FreeAddresses(t, 4)
+	ctx, stop := context.WithCancel(t.Context())
+	out := &stopAt{word: "msg=ready", stop: stop}
+	run(ctx, []string{
+		"serve", "--data", t.TempDir(), "--frontends", "sqs", "--sqs-listen", ":0", "--admin-listen", ":0",
+		"--node", "a", "--gossip-listen", addrs[0], "--join", strings.Join(addrs[:3], ","),
+		"--cluster-relay-listen", ":0", "--cluster-listen", addrs[3],
+	}, streams{strings.NewReader(""), io.Discard, out}, broker.Standard()...)
+	if want := "AWS_ACCESS_KEY_ID=... "; !strings.Contains(out.text.String(), want) {
+		t.Errorf("the banner lacks %q:\n%s", want, out.text.String())
 	}
 }
 

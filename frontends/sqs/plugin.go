@@ -243,7 +243,7 @@ func (p *Plugin) Banner(addrs map[string]string) []string {
 	if len(c.AccessKeys) > 0 {
 		id = c.AccessKeys[0].ID
 		secret = "..."
-	} else if p.hasKeys() {
+	} else if p.hasKeys() || p.host.Clustered { // a node gets the cluster's keys only after it has started
 		id = "..."
 		secret = "..."
 	}

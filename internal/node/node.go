@@ -258,6 +258,7 @@ func (n *Node) openPlugins() error {
 		Version:      n.opts.Version,
 		Dev:          n.config.Dev,
 		Shard:        n.config.Cluster.Shard,
+		Clustered:    n.config.Clustered(),
 		Audit:        n.audit,
 		AllowedHosts: n.config.AllowedHosts,
 		Budget:       plugins.NewReceiveBudget(receiveBufferBytes(n.config)),
