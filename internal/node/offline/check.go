@@ -25,6 +25,9 @@ func DisableCheck(
 	if !HasStore(dir) {
 		return false, fmt.Errorf("%s contains no store; specify a broker's data directory", dir)
 	}
+	if err := checkOwner(dir); err != nil {
+		return false, err
+	}
 	db, boot, err := storage.Open(storage.Options{Dir: dir, Logger: log, Profile: copyProfile()})
 	switch {
 	case errors.Is(err, storage.ErrLocked):

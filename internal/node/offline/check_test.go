@@ -2,6 +2,8 @@ package offline
 
 import (
 	"log/slog"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -56,5 +58,18 @@ func TestDisableCheckRefusesClustersAndFiles(t *testing.T) {
 		if _, err := disableLogins(dir); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got error %v, want one with %q", err, want)
 		}
+	}
+}
+
+func TestDisableCheckRefusesRootOnAnotherUsersStore(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	dir := crashedStore(t, "user/ann", `{"kind":"user","name":"ann"}`)
+	if err := os.Chown(filepath.Join(dir, lockFile), 1234, -1); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := disableLogins(dir); err == nil || !strings.Contains(err.Error(), "sudo -u '#1234'") {
+		t.Errorf("got error %v, want one that names the store's owner", err)
 	}
 }

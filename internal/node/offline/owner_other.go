@@ -1,0 +1,5 @@
+//go:build !unix
+
+package offline
+
+func checkOwner(string) error { return nil }
