@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
@@ -64,6 +65,7 @@ func newQueueListCommand(std streams, c *client) *cobra.Command {
 		query := url.Values{"internal": {strconv.FormatBool(*internal)}}
 		if len(args) == 1 {
 			query.Set("prefix", args[0])
+			warn(std.err, match.QueueHint(args[0]))
 		}
 		all, err := fetchList(cmd.Context(), c, withQuery(adminapi.ListQueues, query), list,
 			func(p *adminapi.QueueList) ([]adminapi.Queue, string) { return p.Queues, p.Next },

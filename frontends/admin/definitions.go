@@ -25,6 +25,8 @@ type Enforcer interface {
 	// RemovalEffects is like Effects for changes that remove a user with a password. It also reports whether the name must
 	// be disabled, because a subscription or rule would keep working, or because ctx ended before all were checked.
 	RemovalEffects(ctx context.Context, user string, changes []definitions.Entry) (effects []string, disable bool)
+	// Authenticates reports whether any client can have a user name.
+	Authenticates() bool
 	// AnonymousClients names clients that are admitted without a user, or returns "" if there are none.
 	AnonymousClients() string
 	// HashPassword returns a password and its stored form. If the given one is empty, it generates one.

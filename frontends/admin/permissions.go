@@ -59,14 +59,21 @@ func (d definitionsAPI) testPermission(_ *backend, r *http.Request, b []byte) (a
 		return nil, err
 	}
 	decision, err := d.decide(test)
-	if clients := d.enforcer.AnonymousClients(); err == nil && !decision.Allowed && clients != "" {
-		test.User = ""
-		test.Groups = nil
-		if anonymous, _ := d.decide(test); anonymous.Allowed {
-			decision.Warnings = append(decision.Warnings, clients+" are anonymous, and anonymous clients are allowed")
-		}
+	clients := d.enforcer.AnonymousClients()
+	if err != nil || clients == "" {
+		return decision, err
 	}
-	return decision, err
+	test.User = ""
+	test.Groups = nil
+	switch anonymous, _ := d.decide(test); {
+	case anonymous.Allowed == decision.Allowed:
+	case anonymous.Allowed:
+		decision.Warnings = append(decision.Warnings, clients+" are anonymous, and anonymous clients are allowed")
+	case !d.enforcer.Authenticates():
+		decision.Warnings = append(decision.Warnings,
+			"all clients are anonymous until you add a user or an access key, and anonymous clients are denied")
+	}
+	return decision, nil
 }
 
 func (d definitionsAPI) decide(test adminapi.AccessTest) (none adminapi.AccessDecision, _ error) {

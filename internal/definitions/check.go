@@ -15,11 +15,11 @@ func ClientChecks() []ClientCheck {
 	return []ClientCheck{{
 		Kind: KindUser, Name: "logins", Entries: "users", Add: "broker user add",
 		Empty: "every password is refused",
-		Off:   "STOMP, MQTT, OpenWire and AMQP clients can connect without a password",
+		Off:   "anyone can connect over STOMP, MQTT, OpenWire and AMQP, with the permissions of anonymous clients",
 	}, {
 		Kind: KindAccessKey, Name: "access-keys", Entries: "access keys", Add: "broker user key add",
 		Empty: "SQS and SNS clients are refused",
-		Off:   "SQS and SNS requests need no valid key",
+		Off:   "anyone can send SQS and SNS requests, with the permissions of anonymous clients",
 	}, {
 		Kind: KindPermission, Name: "acl", Entries: "permissions", Add: "broker acl add",
 		Empty: "clients are denied everything",

@@ -23,6 +23,8 @@ func (e enforcer) RemovalEffects(ctx context.Context, user string, changes []def
 	return e.access.removalEffects(ctx, user, changes)
 }
 
+func (e enforcer) Authenticates() bool { return e.access.Authenticates() }
+
 func (e enforcer) AnonymousClients() string { return e.access.anonymousClients() }
 
 func (e enforcer) Enforces(kind definitions.Kind) bool { return e.access.enforces(kind) }
