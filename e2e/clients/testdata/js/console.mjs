@@ -535,7 +535,7 @@ async function checkBacklogs() {
   await finding("no_consumer", "1 message waiting");
   await button("Pause delivery").click();
   await button("Pause", page.getByRole("dialog")).click();
-  await finding("paused", "broker queue resume unread");
+  await finding("paused", `broker queue resume --admin ${url} unread`);
   assert.deepEqual((await api("queues/unread/receive", {})).messages, []);
   await review("a paused queue");
   await page.getByRole("link", { name: "Queues", exact: true }).click();

@@ -54,4 +54,10 @@ await eventually("five copies for each published message", async () => {
 await shows("", /Ready 5 Waiting for their group 2 In flight 4 Delayed 0 Queues 1 Internal queues 1 Dead letters 0 /,
   /Queued messages 11 /, /Total 10 MQTT 6 SQS 4 /, /jobs.fifo 10 \d+ \w+ mqtt\/lamp 1 /);
 clearInterval(publisher);
+
+// A figure that falls to zero keeps its place.
+const purged = await fetch(`${url}/api/v1/queues/jobs.fifo/purge`, { method: "POST", headers: { "Content-Type": "application/json" } });
+assert.ok(purged.ok, await purged.text());
+await eventually("a figure of zero", async () => (await text()).includes("Ready 0 Waiting for their group 0 "));
+await shows("queues/jobs.fifo", /Ready 0 Waiting for their group 0 In flight 0 /);
 await browser.close();

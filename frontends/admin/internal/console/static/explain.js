@@ -3,7 +3,7 @@
 import { get, identity, path } from './api.js';
 import { el, setText, sync } from './dom.js';
 import { button, code, link, queueLink, row, table } from './components.js';
-import { age, count, plural, rate, timestamp, until } from './format.js';
+import { age, cli, count, plural, rate, timestamp, until } from './format.js';
 
 // The findings of a queue that is working, but whose messages are not due yet.
 const waiting = ['delayed', 'in_flight', 'backlog_draining'];
@@ -55,7 +55,8 @@ function finding({ code: kind, number }) {
     update(f) {
       setLinkedText(text, f.text);
       setText(advice, f.advice ?? '');
-      command.setText(f.command ?? '');
+      // The broker does not know the address that the reader uses, so cli adds it after the command's name.
+      command.setText(f.command?.replace(/^broker (\w+( \w[\w-]*)?)/, (_, name) => cli(name)) ?? '');
       command.node.hidden = !f.command;
     },
   };

@@ -23,6 +23,7 @@ export function overviewPage(_, __, { node }) {
   const stopped = el('p', { class: 'warning', hidden: true });
   const reload = el('p', { class: 'needs-admin' }, button('Reload configuration', () => reloadDialog(node)));
   const metrics = el('dl', { class: 'metrics' });
+  const seen = {}; // a figure stays once it has appeared, to keep the page still
   const charts = messageCharts({ accepted: 'Published' });
   const resources = resourcePanels();
   const pollHistory = historyPoller('history', [...charts, ...resources.charts]);
@@ -76,9 +77,11 @@ export function overviewPage(_, __, { node }) {
     const sum = (of, queues = all.largest) => queues.reduce((n, q) => n + (q.stats[of] ?? 0), 0);
     const less = all.others > 0 ? `, in the ${maxSampled} largest queues` : '';
     const total = (label, n) => [label + less, atLeast(all, count(n))];
+    seen.groups ||= sum('blocked') > 0;
+    seen.retries ||= sum('backoff') > 0;
     sync(metrics, [
-      total('Ready', sum('ready')), sum('blocked') && total('Waiting for their group', sum('blocked')),
-      total(sum('backoff') ? 'In flight or waiting for a retry' : 'In flight', sum('in_flight')), total('Delayed', sum('delayed')),
+      total('Ready', sum('ready')), seen.groups && total('Waiting for their group', sum('blocked')),
+      total(seen.retries ? 'In flight or waiting for a retry' : 'In flight', sum('in_flight')), total('Delayed', sum('delayed')),
       ['Queues', count(all.queues)], all.internal_queues && ['Internal queues', count(all.internal_queues)],
       ['Dead letters', atLeast({ partial: all.partial || all.more_dead_letters }, count(sum('messages', deadLetterQueues)))],
     ].filter(Boolean), (f) => f[0], metric);

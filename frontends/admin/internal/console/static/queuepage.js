@@ -37,14 +37,17 @@ export function queuePage(name, at = '', query, app) {
   const pauseButton = button('Pause delivery', () => pause(queue, () => { queue.reload?.(); app.refresh(); }));
   const part = chosen.open(name, app, queue, query);
   const tabs = el('nav', { class: 'tabs', 'aria-label': 'Queue tabs' }, parts.map((p) => el('a', { href: queueHash(name, p.at), 'aria-current': p === chosen ? 'page' : null }, p.name)));
+  const seen = {}; // a figure stays once it has appeared, to keep the page still
 
   async function poll(signal) {
     const q = await get(path('queues', name), {}, signal);
     queue.now = q;
     const { stats, effective_settings: settings } = q;
+    seen.groups ||= q.kind === 'fifo' || stats.blocked > 0;
+    seen.retries ||= stats.backoff > 0;
     sync(metrics, [
-      [q.paused_at ? 'Paused' : 'Ready', count(stats.ready)], ...(stats.blocked ? [['Waiting for their group', count(stats.blocked)]] : []),
-      [stats.backoff ? 'In flight or waiting for a retry' : 'In flight', count(stats.in_flight)], ['Delayed', count(stats.delayed)],
+      [q.paused_at ? 'Paused' : 'Ready', count(stats.ready)], ...(seen.groups ? [['Waiting for their group', count(stats.blocked)]] : []),
+      [seen.retries ? 'In flight or waiting for a retry' : 'In flight', count(stats.in_flight)], ['Delayed', count(stats.delayed)],
       ['Size', bytes(stats.bytes)],
     ].map(([label, text]) => [label, atLeast(stats, text)]).concat([['Oldest', age(stats.oldest) || '–'], ['Consumers', consumerCount(q)]]), (f) => f[0], metric);
     setText(pauseButton, q.paused_at ? 'Resume delivery' : 'Pause delivery');
