@@ -80,7 +80,7 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 		if err := out.show(st, t, names...); err != nil {
 			return err
 		}
-		return reportHealth(std, st.Warnings, st.Problems)
+		return reportHealth(std, clusterVerdict(st), st.Warnings, st.Problems)
 	})
 	return cmd
 }
@@ -88,15 +88,24 @@ func newClusterStatusCommand(std streams, c *client) *cobra.Command {
 // statusColumns is the width in which the status of a healthy cluster fits.
 const statusColumns = 100
 
+func clusterVerdict(st status.Cluster) string {
+	switch {
+	case st.Primary == "":
+		return "unavailable"
+	case len(st.Problems) > 0:
+		return "degraded"
+	}
+	return "healthy"
+}
+
 // clusterSummary returns the lines above the table of nodes. The first is the verdict.
 func clusterSummary(st status.Cluster) []string {
 	healthy := len(st.Problems) == 0
-	verdict := "healthy: primary " + st.Primary
-	if st.Primary == "" {
-		verdict = "unavailable: no primary"
-	} else if !healthy {
-		verdict = "degraded: primary " + st.Primary
+	primary := "no primary"
+	if st.Primary != "" {
+		primary = "primary " + st.Primary
 	}
+	verdict := clusterVerdict(st) + ": " + primary
 	self := "this node: " + st.Node + " is " + st.Role
 	if st.Shard != 0 || st.Shards > 1 {
 		self += fmt.Sprintf(" in shard %d; for the other shards, run 'broker shard ls'", st.Shard)
@@ -108,10 +117,13 @@ func clusterSummary(st status.Cluster) []string {
 		for _, r := range l.Replicas {
 			replicas = append(replicas, r.Name+" "+r.State)
 		}
+		records := "-"
+		if l.Last > 0 || l.MaxBytes > 0 { // otherwise, the log has not responded
+			records = fmt.Sprintf("%d to %d, %s of %s", l.First, l.Last, bytesText(l.Bytes), bytesText(l.MaxBytes))
+		}
 		lines = append(lines,
-			fmt.Sprintf("epoch %d; log generation %d, led by %s, %s, records %d to %d, %s of %s",
-				st.Epoch, st.Generation, dash(l.Leader), dash(l.Durability),
-				l.First, l.Last, bytesText(l.Bytes), bytesText(l.MaxBytes)),
+			fmt.Sprintf("epoch %d; log generation %d, led by %s, %s, records %s",
+				st.Epoch, st.Generation, dash(l.Leader), dash(l.Durability), records),
 			"log replicas: "+dash(strings.Join(replicas, ", ")))
 	} else if l.Durability != "synced" {
 		lines = append(lines, "log durability: "+dash(l.Durability))
@@ -173,7 +185,11 @@ func fullNodeTable(nodes []status.Node) table {
 		"LOG", "STORE", "RELAY", "VERSION", "CLIENTS", "ADMIN", "WARNING",
 	}}
 	for _, n := range nodes {
-		t.add(n.Node, n.Role, decimal(n.Epoch), decimal(n.Applied), decimal(n.Durable), decimal(n.Lag),
+		counter := decimal
+		if !n.Reachable {
+			counter = func(uint64) string { return "-" }
+		}
+		t.add(n.Node, n.Role, counter(n.Epoch), counter(n.Applied), counter(n.Durable), counter(n.Lag),
 			millisecondsText(n.RoundTrip), millisecondsText(n.Fsync), yesNo(n.Reachable), yesNo(n.LogMember),
 			dash(n.Store), dash(n.Relay), dash(n.Version), dash(clientsText(n.Clients)),
 			dash(adminapi.Address(n.Addresses)), dash(n.Warning))
@@ -190,14 +206,14 @@ func millisecondsText(ms float64) string {
 }
 
 // reportHealth prints the warnings of a cluster. It returns an error that lists the problems, or nil if there are none.
-func reportHealth(std streams, warnings, problems []string) error {
+func reportHealth(std streams, verdict string, warnings, problems []string) error {
 	for _, warning := range warnings {
 		printEscaped(std.err, "warning: %s\n", warning)
 	}
 	if len(problems) == 0 {
 		return nil
 	}
-	return failf(exitError, "degraded: %s", strings.Join(problems, "; "))
+	return failf(exitError, "%s: %s", verdict, strings.Join(problems, "; "))
 }
 
 func clusterStatus(ctx context.Context, c *client) (status.Cluster, error) {

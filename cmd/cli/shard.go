@@ -70,7 +70,7 @@ func newShardListCommand(std streams, c *client) *cobra.Command {
 		if err := out.show(list, t, names...); err != nil {
 			return err
 		}
-		return reportHealth(std, list.Warnings, list.Problems)
+		return reportHealth(std, "degraded", list.Warnings, list.Problems)
 	})
 	return cmd
 }
