@@ -303,7 +303,7 @@ func TestNodeWithoutPlugins(t *testing.T) {
 func TestNodeDescribesSQSEvenIfDisabled(t *testing.T) {
 	for _, frontend := range []string{"sqs", "mqtt"} {
 		n := run(t, broker.WithFrontends(frontend))
-		awaitAdmin(t, n, "/api/v1/node", 200, `"users":false,"bridge":{"enabled":false,"site":""},"sns":{"enabled":true},"sqs":{"account":"000000000000","region":"us-east-1","signed":false}}`)
+		awaitAdmin(t, n, "/api/v1/node", 200, `"users":false,"bridge":{"enabled":false,"site":""},"sns":{"enabled":true},"sqs":{"account":"000000000000","region":"us-east-1","signed":false,"arn_prefix":"arn:aws:sqs:us-east-1:000000000000:"}}`)
 	}
 }
 
