@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -16,6 +15,7 @@ import (
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/loglimit"
 )
 
@@ -249,19 +249,17 @@ func (c *Client) runInterceptors(ctx context.Context, interceptors []Interceptor
 // callInterceptors gives m attributes of its own, and calls each interceptor once.
 func (c *Client) callInterceptors(ctx context.Context, interceptors []Interceptor, to *Target, m *Message) (err error) {
 	e := c.engine
-	defer func() {
-		if v := recover(); v != nil {
-			err = ErrInterceptorPanic
-			e.hooks.interceptorPanics.Add(1)
-			if e.hooks.interceptorPanicLog.Allow() {
-				e.life.Log.Error("interceptor panicked", "panic", v, "stack", string(debug.Stack()))
-			}
-		}
-	}()
 	m.Body = slices.Clip(m.Body)
 	m.Attributes = slices.Clone(m.Attributes)
 	for _, interceptor := range interceptors {
-		if err := interceptor.BeforePublish(ctx, c.principal, to, m); err != nil {
+		if p := crash.Contain(func() { err = interceptor.BeforePublish(ctx, c.principal, to, m) }); p != nil {
+			e.hooks.interceptorPanics.Add(1)
+			if e.hooks.interceptorPanicLog.Allow() {
+				e.life.Log.Error("interceptor panicked", "panic", p.Value, "stack", p.Stack)
+			}
+			return ErrInterceptorPanic
+		}
+		if err != nil {
 			// The interceptor may have failed only because of shutdown or cancellation. Report that cause instead of a
 			// rejection, because clients do not retry rejected messages.
 			return cmp.Or(e.life.CheckServing(), ctx.Err(), rejection(err))
@@ -497,12 +495,9 @@ func (c *Client) callDeliveryTracers(queue string, deliveries []Delivery) {
 
 // guardTracer calls a tracer and recovers from its panic, which counts toward HookStats.ObserverPanics.
 func (e *Engine) guardTracer(call func()) {
-	defer func() {
-		if v := recover(); v != nil {
-			e.events.ReportPanic("tracer panicked", v)
-		}
-	}()
-	call()
+	if p := crash.Contain(call); p != nil {
+		e.events.ReportPanic("tracer panicked", p)
+	}
 }
 
 // traced reports whether tracers or a connection trace follow the client's publishes.

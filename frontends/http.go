@@ -6,6 +6,8 @@ import (
 	"net"
 	"net/http"
 	"time"
+
+	"github.com/leasemq/broker/internal/crash"
 )
 
 // MaxHeaders limits the number of headers in an HTTP request. A parsed header is many times larger than its text.
@@ -18,6 +20,7 @@ const requestBytes = 40 << 10
 // HTTPConnState is the ConnState hook for an [http.Server] that serves a [Listener]. It marks a connection as busy
 // during a request, and refuses a request with more than MaxHeaders headers before the server parses them.
 func HTTPConnState(nc net.Conn, state http.ConnState) {
+	defer crash.Guard()
 	c := nc.(*Conn)
 	c.SetBusy(state == http.StateActive)
 	switch state {

@@ -2,11 +2,11 @@ package event
 
 import (
 	"log/slog"
-	"runtime/debug"
 	"slices"
 	"sync/atomic"
 	"time"
 
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/fairshare"
 	"github.com/leasemq/broker/internal/loglimit"
 )
@@ -109,19 +109,16 @@ func (b *Bus) run(o Observer, queue chan Event) {
 }
 
 func (b *Bus) notify(o Observer, event Event) {
-	defer func() {
-		if v := recover(); v != nil {
-			b.ReportPanic("observer panicked", v)
-		}
-	}()
-	o.Observe(event)
+	if p := crash.Contain(func() { o.Observe(event) }); p != nil {
+		b.ReportPanic("observer panicked", p)
+	}
 }
 
 // ReportPanic counts and logs the recovered panic of an observer or a tracer.
-func (b *Bus) ReportPanic(message string, value any) {
+func (b *Bus) ReportPanic(message string, p *crash.Panic) {
 	b.panics.Add(1)
 	if b.panicLog.Allow() {
-		b.log.Error(message, "panic", value, "stack", string(debug.Stack()))
+		b.log.Error(message, "panic", p.Value, "stack", p.Stack)
 	}
 }
 

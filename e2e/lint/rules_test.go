@@ -49,7 +49,7 @@ type importRule struct {
 
 // sharedLeaves returns the packages that all code may import. From this module, they import only each other.
 func sharedLeaves() []string {
-	return []string{"internal/bulk", "internal/claims", "internal/connlimit", "internal/cowmap", "internal/errmatch", "internal/fairshare", "internal/loglimit", "internal/metric", "internal/printable", "internal/wait"}
+	return []string{"internal/bulk", "internal/claims", "internal/connlimit", "internal/cowmap", "internal/crash", "internal/errmatch", "internal/fairshare", "internal/loglimit", "internal/metric", "internal/printable", "internal/wait"}
 }
 
 // testSupport matches the packages that every test may import, and that product code must not import.
@@ -169,6 +169,7 @@ func importRules() []importRule {
 		{"internal/claims", nil, nil},
 		{"internal/connlimit", nil, nil},
 		{"internal/cowmap", nil, nil},
+		{"internal/crash", nil, nil},
 		{"internal/definitions", []string{"internal/fsync"}, []string{"core", "storage"}},
 		{"internal/errmatch", nil, nil},
 		{"internal/fairshare", nil, nil},

@@ -17,6 +17,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -37,7 +38,7 @@ func (s *Server) metrics() (http.Handler, error) {
 	} {
 		registry := prometheus.NewRegistry()
 		for _, c := range group {
-			if err := registry.Register(c); err != nil {
+			if err := registry.Register(guardedCollector{c}); err != nil {
 				return nil, fmt.Errorf("register metrics: %w", err)
 			}
 		}
@@ -51,6 +52,15 @@ func (s *Server) metrics() (http.Handler, error) {
 	return shareScrapes(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		promhttp.HandlerFor(readSources(r, sources), options).ServeHTTP(w, r)
 	})), nil
+}
+
+// guardedCollector keeps Prometheus from recovering from a panic in the core.
+type guardedCollector struct{ prometheus.Collector }
+
+// Collect implements prometheus.Collector.
+func (c guardedCollector) Collect(ch chan<- prometheus.Metric) {
+	defer crash.Guard()
+	c.Collector.Collect(ch)
 }
 
 // scrapeLog logs the errors of scrapes. It omits failed writes to a response that has been abandoned, because promhttp

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/frontends/admin/internal/console"
 	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/internal/crash"
 )
 
 // route is one entry in the route table.
@@ -273,6 +274,7 @@ func (s *Server) pluginRoute(name string, h http.Handler) route {
 			if v == nil {
 				return
 			}
+			crash.IfInCore(v)
 			if v != http.ErrAbortHandler {
 				s.log.Error("plugin panicked",
 					"plugin", name, "hook", r.Method+" "+r.URL.Path, "panic", v, "stack", string(debug.Stack()))

@@ -3,12 +3,10 @@ package admin
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httputil"
-	"runtime/debug"
 	"sync/atomic"
 	"time"
 
@@ -24,6 +22,7 @@ import (
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/admin/internal/sso"
 	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/plugins"
 )
@@ -288,10 +287,7 @@ func crashOnPanic(next http.Handler) http.Handler {
 				panic(p)
 			}
 			if p != nil {
-				stack := debug.Stack()
-				// To crash the process, panic again in a new goroutine. net/http cannot recover from a panic there.
-				go func() { panic(fmt.Sprintf("admin: %s %s: %v\n\n%s", r.Method, r.URL.Path, p, stack)) }()
-				select {}
+				crash.Now(p)
 			}
 		}()
 		next.ServeHTTP(w, r)

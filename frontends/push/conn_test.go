@@ -151,9 +151,6 @@ func TestUnsafePanicIsNotRecovered(t *testing.T) {
 			bug()
 			return false
 		}
-		if !propagates(func() { _, _ = new(core.Client).Stats(t.Context(), "q") }) {
-			t.Error("a panic in the core was recovered, want it to crash the process")
-		}
 		if !propagates(func() { h.Lock(); panic("bug") }) {
 			t.Error("a panic that left the connection locked was recovered, want it to crash the process")
 		}

@@ -2,12 +2,10 @@ package push
 
 import (
 	"errors"
-	"reflect"
 	"runtime/debug"
-	"strings"
 	"time"
 
-	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/crash"
 )
 
 // ErrPanic is passed to [Handler.Finish] or [Sink.Done] after a recovered panic.
@@ -23,10 +21,7 @@ func (c *Conn) recoverPanic(err *error) {
 	if value == nil {
 		return
 	}
-	stack := string(debug.Stack())
-	if strings.Contains(stack, "\n"+reflect.TypeFor[core.Client]().PkgPath()+".") {
-		panic(value)
-	}
+	crash.IfInCore(value)
 	for began := time.Now(); !c.TryLock(); time.Sleep(time.Millisecond) {
 		if time.Since(began) > time.Second {
 			panic(value)
@@ -38,5 +33,5 @@ func (c *Conn) recoverPanic(err *error) {
 	*err = ErrPanic
 	o := &c.server.options
 	o.Host.Logger.Error("connection handler panicked",
-		"frontend", o.Name, "peer", c.Socket.RemoteAddr(), "panic", value, "stack", stack)
+		"frontend", o.Name, "peer", c.Socket.RemoteAddr(), "panic", value, "stack", string(debug.Stack()))
 }

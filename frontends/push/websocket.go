@@ -17,6 +17,7 @@ import (
 	"github.com/coder/websocket"
 
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/internal/crash"
 )
 
 // maxUpgradeHeaderBytes limits the HTTP headers of an upgrade request.
@@ -61,6 +62,7 @@ func (s *Server) addHandler() bool {
 // upgrade turns an HTTP request into a WebSocket connection and starts the goroutines that serve the connection. A
 // listener serves only one protocol, so any path is accepted.
 func (s *Server) upgrade(w http.ResponseWriter, r *http.Request) {
+	defer crash.Guard()
 	o := &s.options
 	switch offered := r.Header.Values("Sec-WebSocket-Protocol"); {
 	case !o.allowsOrigin(r):

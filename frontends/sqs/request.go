@@ -21,6 +21,7 @@ import (
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/internal/bufpool"
 	"github.com/leasemq/broker/frontends/sqs/internal/sigv4"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -144,11 +145,12 @@ func (s *server) handle(ctx context.Context, rc *fasthttp.RequestCtx) {
 	s.requests.Put(req)
 }
 
-// serve runs the request and always writes a response, even after a panic. It returns the action name and the
-// error code, either of which may be empty.
+// serve runs the request and always writes a response, even after a panic outside the core. It returns the action
+// name and the error code, either of which may be empty.
 func (req *request) serve() (name, code string) {
 	defer func() {
 		if r := recover(); r != nil {
+			crash.IfInCore(r)
 			req.server.host.Logger.Error("request handler panicked", "frontend", "sqs", "action", name,
 				"request_id", req.id(), "panic", r, "stack", string(debug.Stack()))
 			code = req.fail(fail(faultInternal, textInternal))

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends/internal/bufpool"
 	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/printable"
 )
 
@@ -524,6 +525,7 @@ func (l *largeResponse) WriteTo(w io.Writer) (written int64, _ error) {
 
 // Close releases the response buffer and subtracts its size from server.buffered.
 func (l *largeResponse) Close() error {
+	defer crash.Guard()
 	l.server.buffered.Add(-l.held)
 	l.account.Charge(budget.Output, -int(l.held))
 	l.Reset(nil)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/queuesettings"
 )
@@ -213,6 +214,7 @@ func (t *term) serveDefinitions(ctx context.Context, ln net.Listener) {
 		ErrorLog:          slog.NewLogLogger(t.node.log.Handler(), slog.LevelWarn),
 		BaseContext:       func(net.Listener) context.Context { return ctx },
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			defer crash.Guard()
 			message, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxDefinitionsMessage))
 			if err == nil {
 				message, err = t.node.definitions.Handle(r.Context(), message)

@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/crash"
 )
 
 // Server limits and subjects.
@@ -244,6 +245,7 @@ func (s *Server) respond(m *nats.Msg, data []byte, err error) {
 func (s *Server) handle(r *request) (data []byte, err error) {
 	defer func() {
 		if p := recover(); p != nil {
+			crash.IfInCore(p)
 			s.o.Logger.Error("peer request panicked", "request", r.Op, "panic", fmt.Sprint(p))
 			data = nil
 			err = fmt.Errorf("%w: panic in %q", errInternal, r.Op)

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core/internal/forecast"
 	"github.com/leasemq/broker/core/internal/lifecycle"
 	"github.com/leasemq/broker/core/internal/record"
+	"github.com/leasemq/broker/internal/crash"
 )
 
 // Batching parameters.
@@ -176,7 +177,12 @@ func (s *Sequencer) BeginAs(user string) (*Batch, error) {
 }
 
 // End finishes the operation that Begin started, and unlocks the sequencer. The batch must not be used afterward.
+//
+// If End is deferred and the operation panics, it ends the process instead. Unlocking could commit half of the operation.
 func (s *Sequencer) End() {
+	if v := recover(); v != nil {
+		crash.Now(v)
+	}
 	if batch := s.open; len(batch.change.Edits) > batch.countedEdits {
 		batch.writes = batch.writes + 1
 		batch.countedEdits = len(batch.change.Edits)
@@ -187,6 +193,9 @@ func (s *Sequencer) End() {
 
 // EndOperation is like End. If lazy is true, no client waits for the operation, so it need not start a commit.
 func (s *Sequencer) EndOperation(lazy bool) {
+	if v := recover(); v != nil {
+		crash.Now(v)
+	}
 	if !lazy {
 		s.End()
 		return

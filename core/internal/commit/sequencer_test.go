@@ -3,7 +3,10 @@ package commit
 import (
 	"errors"
 	"log/slog"
+	"os"
+	"os/exec"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -158,5 +161,28 @@ func TestFailedBatchIsNeverReportedDurable(t *testing.T) {
 	}
 	if err := late.Wait(); !errors.Is(err, change.ErrStopped) {
 		t.Errorf("looking up the batch after it failed returned %v, want ErrStopped", err)
+	}
+}
+
+func TestPanicDoesNotCommitHalfOfAnOperation(t *testing.T) {
+	const variable = "LEASEMQ_TEST_PANIC"
+	if end := os.Getenv(variable); end != "" {
+		defer func() { _ = recover() }() // reached only if the sequencer was unlocked
+		seq := newTestSequencer(Config{})
+		_, err := seq.Begin()
+		check(t, err)
+		if end == "End" {
+			defer seq.End()
+		} else {
+			defer seq.EndOperation(false)
+		}
+		panic("bug")
+	}
+	for _, end := range []string{"End", "EndOperation"} {
+		child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+		child.Env = append(os.Environ(), variable+"="+end)
+		if out, err := child.CombinedOutput(); err == nil || !strings.Contains(string(out), "panic: bug") {
+			t.Errorf("with %s, the process ended with %v:\n%s", end, err, out)
+		}
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"iter"
 	"log/slog"
-	"runtime/debug"
 	"slices"
 	"sync/atomic"
 
@@ -15,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/core/traffic"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/plugins"
 )
@@ -64,13 +64,11 @@ func (p *Plugin) DropHomeListeners() (names []string) {
 //
 // Clients may see that error, so it does not include the panic value.
 func (p *Plugin) Call(hook string, f func() error) (err error) {
-	defer func() {
-		if v := recover(); v != nil {
-			p.log.Error("plugin panicked", "plugin", p.name, "hook", hook, "panic", v, "stack", string(debug.Stack()))
-			err = fmt.Errorf("plugin %s: panic in %s", p.name, hook)
-		}
-	}()
-	return f()
+	if v := crash.Contain(func() { err = f() }); v != nil {
+		p.log.Error("plugin panicked", "plugin", p.name, "hook", hook, "panic", v.Value, "stack", v.Stack)
+		return fmt.Errorf("plugin %s: panic in %s", p.name, hook)
+	}
+	return err
 }
 
 // Do runs a plugin hook that has no result. If the hook panics, Do logs the panic and returns an error.
