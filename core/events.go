@@ -79,10 +79,11 @@ func (e *Engine) recordEvent(batch *commit.Batch, ev *queueEvent) {
 	if e.events.Wants(ev.kind) {
 		e.recordForObservers(batch, ev.kind, ev.queue, ev.rec)
 	}
-	if e.activity.TracesQueue(ev.queue) {
-		if traced := ev.forTrace(e.clock.Now()); traced.Kind != "" {
-			batch.AddTraceEvent(traced)
-		}
+	if !e.activity.TracesQueue(ev.queue) {
+		return
+	}
+	if kind := ev.traceKind(); kind != "" && e.activity.Admit(ev.queue) {
+		batch.AddTraceEvent(ev.forTrace(kind, e.clock.Now()))
 	}
 }
 

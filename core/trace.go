@@ -17,9 +17,32 @@ import (
 // traced reports whether a trace follows q. It costs one atomic load while the node has no trace.
 func (q *queue) traced() bool { return q.engine.activity.TracesQueue(q.name) }
 
-// forTrace converts ev. The result has no kind if traces do not show such events.
-func (ev *queueEvent) forTrace(now int64) activity.Event {
-	e := newTraceEvent("", ev.queue, ev.by)
+// traceKind returns the kind under which traces show ev, or "" if they omit it.
+func (ev *queueEvent) traceKind() activity.Kind {
+	switch ev.kind {
+	case event.Published:
+		return activity.Enqueued
+	case event.Deleted:
+		if ev.reason != "" { // see Settlement.Cause
+			return activity.Discarded
+		}
+		return activity.Acknowledged
+	case event.DeadLettered:
+		return activity.DeadLettered
+	case eventMoved:
+		return activity.Moved
+	case event.Expired, event.Discarded:
+		return activity.Discarded
+	case event.QueuePurged, event.QueueDeleted:
+		if ev.count > 0 {
+			return activity.Discarded
+		}
+	}
+	return ""
+}
+
+func (ev *queueEvent) forTrace(kind activity.Kind, now int64) activity.Event {
+	e := newTraceEvent(kind, ev.queue, ev.by)
 	e.Sequence = uint64(ev.seq)
 	e.Reason = ev.reason
 	e.Count = ev.count
@@ -29,26 +52,9 @@ func (ev *queueEvent) forTrace(now int64) activity.Event {
 	if ev.rec != nil && message.Decode(ev.rec, &s) == nil {
 		e.MessageID = s.ID.String()
 	}
-	switch ev.kind {
-	case event.Published:
-		e.Kind = activity.Enqueued
+	if kind == activity.Enqueued {
 		e.Topic = eventName(string(s.Topic))
 		e.Detail = describeTimes(ev.due, s.ExpiresAt, now)
-	case event.Deleted:
-		e.Kind = activity.Acknowledged
-		if ev.reason != "" { // see Settlement.Cause
-			e.Kind = activity.Discarded
-		}
-	case event.DeadLettered:
-		e.Kind = activity.DeadLettered
-	case eventMoved:
-		e.Kind = activity.Moved
-	case event.Expired, event.Discarded:
-		e.Kind = activity.Discarded
-	case event.QueuePurged, event.QueueDeleted:
-		if ev.count > 0 {
-			e.Kind = activity.Discarded
-		}
 	}
 	return e
 }
@@ -86,24 +92,27 @@ func (q *queue) traceReceive(o *ReceiveOptions, deliveries []Delivery) {
 		return
 	}
 	staysVisible := o.Owner == nil && orDefault(o.Visibility, q.config().VisibilityTimeout) == 0
-	for i := range deliveries {
-		d := &deliveries[i]
-		e := newTraceEvent(activity.Delivered, q.name, o.client.receiver())
+	report := func(d *Delivery, kind activity.Kind, reason string) {
+		if !q.engine.activity.Admit(q.name) {
+			return
+		}
+		e := newTraceEvent(kind, q.name, o.client.receiver())
 		e.MessageID = d.ID.String()
 		e.Sequence = uint64(d.Seq)
-		end := e
-		if d.State.Receives > 1 {
+		e.Reason = reason
+		if kind == activity.Delivered && d.State.Receives > 1 {
 			e.Detail = fmt.Sprint("delivery ", d.State.Receives)
 		}
 		q.engine.activity.ReportQueue(e)
+	}
+	for i := range deliveries {
+		d := &deliveries[i]
+		report(d, activity.Delivered, "")
 		switch {
 		case d.Deleted():
-			end.Kind = activity.Acknowledged
-			q.engine.activity.ReportQueue(end)
+			report(d, activity.Acknowledged, "")
 		case staysVisible:
-			end.Kind = activity.Returned
-			end.Reason = returnedByTimeout
-			q.engine.activity.ReportQueue(end)
+			report(d, activity.Returned, returnedByTimeout)
 		}
 	}
 }
@@ -131,7 +140,7 @@ func (a SettleAction) returnReason() string {
 // traceReturn reports that a message in flight goes back to the queue, where it is ready at the given time, or at once
 // if that is 0.
 func (q *queue) traceReturn(le *lanes.Lease, by *inspect.Client, reason string, readyAt int64) {
-	if !q.traced() {
+	if !q.engine.activity.Admit(q.name) {
 		return
 	}
 	e := newTraceEvent(activity.Returned, q.name, by)
@@ -144,7 +153,7 @@ func (q *queue) traceReturn(le *lanes.Lease, by *inspect.Client, reason string, 
 // traceSkipped reports a message that does not enter the queue, although its publish succeeds. A duplicate has the ID
 // of its original, as in the response to its sender.
 func (q *queue) traceSkipped(d *pendingMessage, by *inspect.Client, reason string) {
-	if !q.traced() {
+	if !q.engine.activity.Admit(q.name) {
 		return
 	}
 	e := newTraceEvent(activity.Discarded, q.name, by)

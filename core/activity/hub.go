@@ -101,15 +101,32 @@ func (h *Hub) TracesQueue(name string) bool {
 }
 
 func (h *Hub) follows(queue string) bool {
-	return queue != "" && slices.ContainsFunc(h.open(), func(t *Trace) bool { return t.filter.Queue == queue })
+	return slices.ContainsFunc(h.open(), func(t *Trace) bool { return t.follows(queue) })
 }
 
-// ReportQueue passes an event to the traces of its queue, and sets its time. Call it only after TracesQueue has returned
-// true for that queue.
+// Admit is like TracesQueue for one event. If no trace of the queue has room for it, Admit counts it as missed and
+// returns false, so that a reader that has stopped costs almost nothing.
+func (h *Hub) Admit(queue string) bool { return h != nil && h.traces.Load() != nil && h.admit(queue) }
+
+func (h *Hub) admit(queue string) bool {
+	traces := h.open()
+	if slices.ContainsFunc(traces, func(t *Trace) bool { return t.follows(queue) && !t.full.Load() }) {
+		return true
+	}
+	for _, t := range traces {
+		if t.follows(queue) {
+			t.missed.Add(1)
+			wait.Signal(t.ready)
+		}
+	}
+	return false
+}
+
+// ReportQueue passes an event to the traces of its queue, and sets its time. Call it only after Admit has returned true.
 func (h *Hub) ReportQueue(e Event) {
 	e.At = time.Now().UTC()
 	for _, t := range h.open() {
-		if t.filter.Queue == e.Queue {
+		if t.follows(e.Queue) {
 			t.add(e)
 		}
 	}
@@ -135,18 +152,22 @@ type Trace struct {
 
 	mu     sync.Mutex
 	events []Event
-	missed int64
+	full   atomic.Bool // events has maxBuffered elements
+	missed atomic.Int64
 }
+
+func (t *Trace) follows(queue string) bool { return queue != "" && t.filter.Queue == queue }
 
 func (t *Trace) add(e Event) {
 	e.User = cmp.Or(e.User, t.filter.User)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.events) == maxBuffered {
-		t.missed++
+	if t.full.Load() {
+		t.missed.Add(1)
 		return
 	}
 	t.events = append(t.events, e)
+	t.full.Store(len(t.events) == maxBuffered)
 	wait.Signal(t.ready)
 }
 
@@ -158,10 +179,9 @@ func (t *Trace) Take() (events []Event, missed int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	events = t.events
-	missed = t.missed
 	t.events = nil
-	t.missed = 0
-	return events, missed
+	t.full.Store(false)
+	return events, t.missed.Swap(0)
 }
 
 // Close ends the trace.

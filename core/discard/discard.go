@@ -102,7 +102,7 @@ func (c *Counter) Add(reason Reason, destination string, n int64) {
 // AddInQueue is like Add, and also shows the count in the traces of the queue.
 func (c *Counter) AddInQueue(reason Reason, queue string, n int64) {
 	c.Add(reason, queue, n)
-	if n > 0 && c.traces.TracesQueue(queue) {
+	if n > 0 && c.traces.Admit(queue) {
 		c.traces.ReportQueue(activity.Event{
 			Kind:   activity.Discarded,
 			Queue:  strings.Clone(queue),
