@@ -72,7 +72,8 @@ export const shell = (word) => (/^(?!=)[\w@%+=:,./-]+$/.test(word) ? word : `'${
 // pretty indents JSON without parsing it, because parsing would round large numbers.
 export function pretty(json) {
   let depth = 0;
-  const line = () => `\n${'  '.repeat(depth)}`;
+  const maxIndent = 40; // or the output of deeply nested input would grow quadratically
+  const line = () => `\n${'  '.repeat(Math.min(depth, maxIndent))}`;
   return json.replace(/\s*("[^"\\]*(?:\\.[^"\\]*)*"|[[{]\s*[\]}]|[[\]{}:,]|[^\s[\]{}:,"]+)\s*/g, (_, part) => {
     switch (part) {
       case '{': case '[': depth++; return part + line();
