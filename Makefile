@@ -66,29 +66,12 @@ vulncheck: ## fail if the code can reach a known vulnerability (needs vuln.go.de
 # Each test declares which of the following targets runs it; see package internal/testing/tier.
 lint test integration-go race conformance: export LEASEMQ_BROKER := $(CURDIR)/bin/broker
 
-# Packages start in this order. Those whose tests wait longest come first, so that compiling fills the waits.
-PACKAGES := ./cluster/... ./plugins/... ./cmd/... ./internal/... ./frontends/... ./core/... ./storage/... ./configs/... . \
-	./docs/examples/...
-
-# Compiling and linking a package that embeds or starts the whole broker costs more than running most tests. "make test"
-# builds the two that cover every protocol and a failover, and leaves DEFERRED to "make integration".
-tested     = $(subst github.com/leasemq/broker,.,$(shell $(GO) list -e -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' $1))
-BASIC_E2E := ./e2e/cluster ./e2e/crossprotocol
-EMBEDDING := ./cmd/cli ./frontends/admin ./internal/node ./docs/examples/... .
-DEFERRED   = $(filter-out $(BASIC_E2E) ./e2e/lint,$(call tested,$(EMBEDDING) ./e2e/...))
-BASIC      = $(BASIC_E2E) $(filter-out $(DEFERRED),$(call tested,$(PACKAGES)))
-
-# These packages compile in about half the time without inlining and debug information. List none that the broker
-# imports, or it would be compiled twice.
-TEST_ONLY := ./e2e/... github.com/aws/aws-sdk-go-v2/service/sns/... github.com/Azure/go-amqp/... github.com/getkin/... \
-	go.yaml.in/yaml/v4/... pgregory.net/rapid
-# The compiler is faster with a larger heap. The tests, some of which measure memory, keep the default.
-TEST_ENV   := GOGC=400
-TEST_FLAGS := -count=1 -vet=off -parallel 4 -exec 'env -u GOGC' $(TEST_ONLY:%=-gcflags='%=-l -dwarf=false')
+# Many tests wait for other processes, so more of them run at once than a small machine has cores.
+TEST_FLAGS := -count=1 -vet=off -p 4 -parallel 4
 
 .PHONY: test
-test: build ## run the unit and model tests, and the binary on every protocol; needs only Go
-	$(TEST_ENV) LEASEMQ_TIER=basic $(GO) test $(TEST_FLAGS) -p 6 -timeout 15m $(BASIC)
+test: build ## run the quick tests of every package; needs only Go
+	LEASEMQ_TIER=basic $(GO) test $(TEST_FLAGS) ./...
 
 .PHONY: deps
 deps: ## list and install what "make integration" needs (Debian, Ubuntu): databases, a browser, third-party clients
@@ -99,8 +82,7 @@ integration: deps build docs ## install other clients, databases and a browser, 
 	@$(MAKE) --no-print-directory -j 2 integration-go integration-race
 
 integration-go:
-	$(TEST_ENV) LEASEMQ_TIER=basic $(GO) test $(TEST_FLAGS) -p 4 -timeout 15m $(DEFERRED)
-	$(TEST_ENV) LEASEMQ_TIER=integration .ci/tier Integration $(TEST_FLAGS) -p 4
+	LEASEMQ_TIER=integration .ci/tier Integration $(TEST_FLAGS)
 
 # The race detector slows tests about tenfold. "make integration" therefore uses it only on the packages that carry
 # messages concurrently, and leaves out their slowest tests. "make race" covers the rest.
@@ -111,7 +93,7 @@ integration-race:
 
 .PHONY: race
 race: deps build ## run the tests of every package with the race detector (about an hour)
-	LEASEMQ_TIER=slow $(RACE) -count=1 -timeout 1h $(PACKAGES) ./e2e/bench
+	LEASEMQ_TIER=slow $(RACE) -count=1 -timeout 1h $$($(GO) list ./... | grep -v /e2e) ./e2e/bench
 
 .PHONY: bench
 bench: build ## build bin/broker-bench and benchmark the core, SQS, STOMP and MQTT
@@ -148,7 +130,7 @@ conformance: deps build ## test with third-party clients and suites, and compare
 	.ci/monitoring
 	.ci/servers activemq mosquitto rabbitmq-server
 	LEASEMQ_TIER=slow LEASEMQ_DIFFERENTIAL=1 $(GO) test -count=1 -timeout 30m ./e2e/differential
-	LEASEMQ_CONFORMANCE=1 $(GO) test -count=1 ./plugins/bridge
+	LEASEMQ_TIER=integration LEASEMQ_CONFORMANCE=1 $(GO) test -count=1 ./plugins/bridge
 	.ci/bridge
 	.ci/32-bit
 	.ci/deploy

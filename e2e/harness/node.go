@@ -50,8 +50,12 @@ func Main(m *testing.M) int {
 	}
 	defer os.RemoveAll(dir)
 	binary := filepath.Join(dir, "broker")
-	build := exec.Command("go", "build", "-o", binary, "github.com/leasemq/broker/cmd/broker")
-	build.Env = append(os.Environ(), "CGO_ENABLED=0")
+	build := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", binary,
+		"github.com/leasemq/broker/cmd/broker")
+	if os.Getenv("LEASEMQ_TIER") != "" {
+		// Test a static binary, as in a release. A plain "go test" shares the tests' compiled packages instead.
+		build.Env = append(os.Environ(), "CGO_ENABLED=0")
+	}
 	if out, err := build.CombinedOutput(); err != nil {
 		fmt.Fprintf(os.Stderr, "go build: %v\n%s", err, out)
 		return 1

@@ -87,7 +87,7 @@ func shortCells() []string {
 // The subtests are named MEMORY/ATTACK/USER/LISTENER/QUOTAS. A subtest is skipped if an earlier one has shown that it
 // would take the same course. To run it nevertheless, select it by name:
 //
-//	LEASEMQ_SOAK=1 go test -v -timeout 1h -run 'TestAbuse$/256MiB/groups/writer' ./e2e/limits
+//	LEASEMQ_TIER=slow LEASEMQ_SOAK=1 go test -v -timeout 1h -run 'TestAbuse$/256MiB/groups/writer' ./e2e/limits
 func TestAbuse(t *testing.T) {
 	tier.Integration(t)
 	in, soak := install(t), harness.SoakOr(0, 1) == 1

@@ -37,7 +37,7 @@ type Server struct {
 // Start creates and starts a server that is removed when the test ends. Each setting is a line of an option file, such as
 // "log_bin=binlog". By default, only MySQL has a binary log.
 //
-// If the server is not installed, Start skips or fails the test; see [tier.Missing].
+// If the server is not installed, Start fails the test; see [tier.Missing].
 func Start(t testing.TB, settings ...string) *Server {
 	t.Helper()
 	s := newServer(t, settings)

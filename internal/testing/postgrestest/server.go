@@ -34,7 +34,7 @@ type Server struct {
 
 // Start creates and starts a server that is removed when the test ends. Each setting is a line of postgresql.conf.
 //
-// If PostgreSQL is not installed, Start skips or fails the test; see [tier.Missing].
+// If PostgreSQL is not installed, Start fails the test; see [tier.Missing].
 func Start(t testing.TB, settings ...string) *Server {
 	t.Helper()
 	return StartAt(t, loopback, settings...)

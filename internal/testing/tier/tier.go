@@ -1,6 +1,5 @@
 // Package tier lets a test declare which target of the Makefile runs it. A test without a declaration is in the basic
-// tier, and may need nothing but Go, git and a POSIX shell. "make test" runs that tier, but leaves e2e/lint to
-// "make lint", and the Makefile's DEFERRED packages to "make integration".
+// tier, and may need nothing but Go, git and a POSIX shell. "go test ./..." and "make test" run that tier.
 //
 // The environment variable LEASEMQ_TIER names the highest tier that runs:
 //
@@ -8,13 +7,14 @@
 //   - integration: also those that call [Integration]
 //   - slow: also those that call [Slow]
 //
-// Without the variable, the integration tier runs, but a test whose client is not installed is skipped (see [Missing]).
+// The default is basic. For benchmarks, which run only on request, it is integration.
 //
 // Call Integration, Size, Slow and AcrossShards directly from the test function, not from a helper or a subtest. The
 // script .ci/tier selects tests by searching for these calls.
 package tier
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"testing"
@@ -29,11 +29,15 @@ const (
 	slow        = "slow"
 )
 
-// selected returns the value of the variable. It rejects an unknown value, which would otherwise skip tests unnoticed.
+// selected returns the highest tier that runs. It rejects an unknown value, which would otherwise skip tests unnoticed.
 func selected(t testing.TB) string {
 	t.Helper()
-	name := os.Getenv(variable)
-	if name != "" && name != basic && name != integration && name != slow {
+	fallback := basic
+	if _, isBenchmark := t.(*testing.B); isBenchmark {
+		fallback = integration
+	}
+	name := cmp.Or(os.Getenv(variable), fallback)
+	if name != basic && name != integration && name != slow {
 		t.Fatalf("invalid %s %q: use %s, %s or %s", variable, name, basic, integration, slow)
 	}
 	return name
@@ -44,7 +48,7 @@ func selected(t testing.TB) string {
 func Integration(t testing.TB) {
 	t.Helper()
 	if selected(t) == basic {
-		t.Skipf("integration test: run make integration, or unset %s", variable)
+		t.Skipf("integration test: run make integration, or set %s=%s", variable, integration)
 	}
 }
 
@@ -96,15 +100,10 @@ func External(t testing.TB) {
 	}
 }
 
-// Missing ends a test whose client or server is not installed. The test fails if LEASEMQ_TIER is set or CI is "true".
-// Otherwise it is skipped.
+// Missing fails a test whose client or server is not installed.
 func Missing(t testing.TB, format string, args ...any) {
 	t.Helper()
-	end := t.Skipf
-	if selected(t) != "" || os.Getenv("CI") == "true" {
-		end = t.Fatalf
-	}
-	end("%s\n\"make deps\" installs the test dependencies.", fmt.Sprintf(format, args...))
+	t.Fatalf("%s\n\"make deps\" installs the test dependencies.", fmt.Sprintf(format, args...))
 }
 
 // Unavailable ends a test that needs something that cannot be installed, such as root or network namespaces. The test fails

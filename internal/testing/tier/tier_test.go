@@ -22,8 +22,7 @@ func TestEnvironmentDecidesWhatRuns(t *testing.T) {
 		func(t testing.TB) { Unavailable(t, "no root") },
 	}
 	for _, c := range []struct{ tier, ci, want string }{
-		{"", "", "run skip run skip skip"},
-		{"", "true", "run skip run fail fail"},
+		{"", "", "skip skip fail fail fail"},
 		{"basic", "", "skip skip fail fail fail"},
 		{"basic", "true", "skip skip fail fail fail"},
 		{"integration", "", "run skip run fail skip"},
@@ -46,7 +45,7 @@ func TestEnvironmentDecidesWhatRuns(t *testing.T) {
 }
 
 func TestOnlyTheBasicTierIsSmall(t *testing.T) {
-	for name, want := range map[string]int{"basic": 1, "": 9, "integration": 9, "slow": 9} {
+	for name, want := range map[string]int{"basic": 1, "": 1, "integration": 9, "slow": 9} {
 		t.Setenv("LEASEMQ_TIER", name)
 		if got := Size(t, 1, 9); got != want {
 			t.Errorf("LEASEMQ_TIER=%s: got size %d, want %d", name, got, want)
