@@ -89,7 +89,7 @@ func compareCommand(ctx context.Context, exitCode *int) *cobra.Command {
 		"runs per workload and broker; the backlog and cluster-memory workloads run once unless this flag is given")
 	f.DurationVar(&c.duration, "duration", 2*time.Second,
 		"time to measure in each run, after a warmup of one eighth of that time")
-	f.DurationVar(&c.jvmWarmup, "jvm-warmup", time.Minute,
+	f.DurationVar(&c.jvmWarmup, "jvm-warmup", defaultJVMWarmup,
 		"minimum time to warm up a JVM; the warmup continues until its rate is stable")
 	f.StringVar(&c.installed, "installed", ".cache", "`DIR` in which .ci/compare installed the other brokers")
 	f.BoolVar(&c.update, "update", false,

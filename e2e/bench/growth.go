@@ -19,30 +19,27 @@ import (
 
 // growth is the state of the "growth" command.
 type growth struct {
-	broker, baseline string
-	pattern          string
-	scale            float64
-	patience         time.Duration
-	update           bool
+	broker   string
+	pattern  string
+	scale    float64
+	patience time.Duration
+	update   bool
 
 	maxRSS int64      // A broker is killed if its resident set exceeds this many bytes.
 	busy   sync.Mutex // Held by the trial that is generating load, so that only waiting trials overlap.
 }
 
-// A growthRow is a kind of work that is measured in two trials: at two sizes, or with two binaries.
+// A growthRow is a kind of work that is measured in two trials of different sizes.
 type growthRow struct {
 	name, title string
 	sizes       [2]int
-	// fsyncDelay marks a row that compares the baseline with the current binary, on a disk with this delay. Such a row
-	// measures elapsed time, so it overlaps with no other.
-	fsyncDelay time.Duration
 	// measure does the work and returns the figure that unit describes. An error means that the target was missed.
 	measure      func(*trial, context.Context) (float64, error)
 	unit, target string
 	met          func(first, second float64) bool // Nil if completing the work meets the target.
 }
 
-// A growthResult is a row and its trials. The first trial does not run if it needs a baseline and there is none.
+// A growthResult is a row and its trials.
 type growthResult struct {
 	growthRow
 	trials [2]trial
@@ -81,8 +78,6 @@ func growthCommand(ctx context.Context, exitCode *int) *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&g.broker, "broker", "",
 		"LeaseMQ `BINARY` to measure (default: broker, next to this program or in PATH)")
-	f.StringVar(&g.baseline, "baseline", "",
-		"LeaseMQ `BINARY` with which the fsync rows compare; their targets assume revision c8b35460")
 	f.StringVar(&g.pattern, "rows", ".*", "run only the rows whose whole name matches this `REGEXP`")
 	f.Float64Var(&g.scale, "scale", 1, "multiply all sizes by this `FACTOR`")
 	f.DurationVar(&g.patience, "wait", 5*time.Minute,
@@ -123,15 +118,7 @@ func (g *growth) run(ctx context.Context, rows []growthRow, progress io.Writer) 
 		for j, size := range row.sizes {
 			t := &results[i].trials[j]
 			t.growth = g
-			t.binary = g.broker
 			t.size = max(1, int(float64(size)*g.scale))
-			if row.fsyncDelay > 0 && j == 0 {
-				running.Wait()
-				t.binary = g.baseline
-				if g.baseline == "" {
-					continue
-				}
-			}
 			g.busy.Lock()
 			running.Go(func() {
 				defer g.busy.Unlock()
@@ -149,12 +136,8 @@ func (g *growth) run(ctx context.Context, rows []growthRow, progress io.Writer) 
 // describe returns a paragraph that says what was measured.
 func (g *growth) describe(ctx context.Context) string {
 	ctx = context.WithoutCancel(ctx)
-	text := fmt.Sprintf("\nOne run on %s, LeaseMQ %s, %s.",
+	return fmt.Sprintf("\nOne run on %s, LeaseMQ %s, %s.\n",
 		describeMachine(), brokerVersion(ctx, &options{broker: g.broker}), today())
-	if g.baseline != "" {
-		text += fmt.Sprintf(" The baseline is LeaseMQ %s.", brokerVersion(ctx, &options{broker: g.baseline}))
-	}
-	return text + "\n"
 }
 
 // verdict describes the result, and reports whether the row missed its target.
@@ -164,8 +147,6 @@ func (r *growthResult) verdict() (text string, missed bool) {
 	switch failure := cmp.Or(second.failure(), first.failure()); {
 	case failure != "":
 		return failure, true
-	case r.fsyncDelay > 0 && first.binary == "":
-		return "No baseline", false
 	case r.met != nil && !r.met(first.figure, second.figure):
 		return "Missed", true
 	case second.note != "":
@@ -182,9 +163,6 @@ func growthTable(results []growthResult) (string, error) {
 		first := &r.trials[0]
 		second := &r.trials[1]
 		trials := formatCount(first.size) + " and " + formatCount(second.size)
-		if r.fsyncDelay > 0 {
-			trials = "Baseline and current"
-		}
 		verdict, missed := r.verdict()
 		if missed {
 			misses = append(misses, r.name)

@@ -81,26 +81,6 @@ func growthRows() []growthRow {
 			target:  "Both at most 2",
 			met:     bothAtMostTwo,
 		},
-		fsyncRow("fsync-sqs-1", "one SQS sender", singleSQS, 1.7),
-		fsyncRow("fsync-sqs-12", "12 SQS senders", "sqs --senders 12 --receivers 12", 1.3),
-		fsyncRow("fsync-stomp-32", "32 synchronous STOMP producers", synchronousSTOMP, 1.3),
-		fsyncRow("fsync-pipelined", "4 pipelined STOMP producers", "stomp", 0.95),
-	}
-}
-
-// fsyncRow returns a row that compares a load's rate on a slow disk with the baseline's. Its size is in milliseconds.
-func fsyncRow(name, title, line string, minRatio float64) growthRow {
-	return growthRow{
-		name: name, title: "2 ms per fsync, " + title, sizes: [2]int{4000, 4000}, fsyncDelay: slowFsync,
-		unit: string(metricRate), target: fmt.Sprint("Ratio at least ", minRatio),
-		met: func(baseline, current float64) bool { return current >= minRatio*baseline },
-		measure: func(t *trial, ctx context.Context) (float64, error) {
-			res, err := t.broker.load(ctx, line, time.Duration(t.size)*time.Millisecond)
-			if err != nil {
-				return 0, err
-			}
-			return res.PerSecond, nil
-		},
 	}
 }
 

@@ -42,20 +42,20 @@ func TestGrowthKillsABrokerAboveTheLimit(t *testing.T) {
 }
 
 func TestGrowthVerdicts(t *testing.T) {
+	doubles := growthRow{met: func(first, second float64) bool { return second >= 2*first }}
 	refused := inBatches(t.Context(), 1000, 10, func(_, _, _ int) error { return refusalf("full") })
 	for _, c := range []struct {
 		first, second trial
 		want          string
 		missed        bool
 	}{
-		{trial{binary: "old", figure: 10}, trial{figure: 20}, "Met", false},
-		{trial{binary: "old", figure: 10}, trial{figure: 19}, "Missed", true},
-		{trial{}, trial{figure: 19}, "No baseline", false},
+		{trial{figure: 10}, trial{figure: 20}, "Met", false},
+		{trial{figure: 10}, trial{figure: 19}, "Missed", true},
 		{trial{}, trial{err: refused}, "Refused: at 0 of 1,000: full", true},
-		{trial{binary: "old", err: io.EOF}, trial{figure: 20}, "Failed: EOF", true},
+		{trial{err: io.EOF}, trial{figure: 20}, "Failed: EOF", true},
 	} {
 		c.first.growth, c.second.growth = &growth{}, &growth{}
-		table, err := growthTable([]growthResult{{fsyncRow("name", "title", "", 2), [2]trial{c.first, c.second}}})
+		table, err := growthTable([]growthResult{{doubles, [2]trial{c.first, c.second}}})
 		wantText(t, table, "| "+c.want+" |")
 		if (err != nil) != c.missed {
 			t.Errorf("%s: got error %v", c.want, err)

@@ -27,7 +27,6 @@ const (
 // A trial is one measurement of a growthRow, with a broker of its own.
 type trial struct {
 	growth *growth
-	binary string
 	size   int
 
 	broker  *limitedBroker
@@ -46,7 +45,7 @@ func (t *trial) run(ctx context.Context, row growthRow) error {
 	b := &limitedBroker{
 		dir:    dir,
 		maxRSS: t.growth.maxRSS,
-		o:      &options{Protocol: "mqtt", broker: t.binary, FsyncDelay: row.fsyncDelay},
+		o:      &options{Protocol: "mqtt", broker: t.growth.broker},
 	}
 	if err := b.configure(ctx); err != nil {
 		return err

@@ -8,8 +8,10 @@ import (
 )
 
 const (
+	// defaultJVMWarmup outlasts the plateaus of a JVM's rate. ElasticMQ's still doubles between 75 and 150 s on two cores.
+	defaultJVMWarmup = 3 * time.Minute
 	// warmupRuns is the number of runs into which --jvm-warmup is divided.
-	warmupRuns = 30
+	warmupRuns = 90
 	// warmupTolerance limits both the rise of a stable JVM's rate and its JIT compiler's share of the CPU time.
 	warmupTolerance = 0.05
 )
@@ -34,15 +36,15 @@ func (w *warmup) stable() bool {
 	return latest <= earlier*(1+warmupTolerance) && median(w.Compiling[n-3:]) <= warmupTolerance
 }
 
-// warmUp repeats a workload until the JVM is stable. A JVM's first workload runs for one to three times --jvm-warmup.
-// Later ones share most of their code with it, and run for at most --jvm-warmup.
+// warmUp repeats a workload until the JVM is stable. A JVM's first workload runs for one to two times --jvm-warmup.
+// Later ones share most of their code with it, and run for a ninth to a half of --jvm-warmup.
 func (c *comparison) warmUp(ctx context.Context, w *workload, k *contender) (*warmup, error) {
 	server := c.running[k]
 	least := c.jvmWarmup
-	most := 3 * c.jvmWarmup
+	most := 2 * c.jvmWarmup
 	if server.warm {
-		least = 0
-		most = c.jvmWarmup
+		least = c.jvmWarmup / 9
+		most = c.jvmWarmup / 2
 	}
 	server.warm = true
 	var record warmup
