@@ -26,6 +26,7 @@ const (
 
 // upgradeBase returns the revision that an upgrade starts from: the latest release before HEAD. Until there is one,
 // it returns the last commit that added a cluster's golden files to e2e/compat, or HEAD if they are not committed.
+// LEASEMQ_UPGRADE_FROM names another revision.
 func upgradeBase(t *testing.T) string {
 	t.Helper()
 	if runAtRoot(t, "git", "rev-parse", "--is-shallow-repository") != "false" {
@@ -34,7 +35,7 @@ func upgradeBase(t *testing.T) string {
 	tags := runAtRoot(t, "git", "tag", "--list", "--no-column", "--sort=-version:refname", "--merged", "HEAD", "--no-contains", "HEAD")
 	release := regexp.MustCompile(`(?m)^v[0-9.]+$`).FindString(tags) // skip prereleases, which most users never run
 	freeze := runAtRoot(t, "git", "log", "--no-show-signature", "-1", "--diff-filter=A", "--format=%H", "--", "e2e/compat/testdata/*/cluster.zip")
-	return cmp.Or(release, freeze, "HEAD")
+	return cmp.Or(os.Getenv("LEASEMQ_UPGRADE_FROM"), release, freeze, "HEAD")
 }
 
 // runAtRoot runs a command in the root of the repository, with cgo disabled, and returns its standard output.
