@@ -46,9 +46,6 @@ var errBusy = errors.New("too many requests in progress; try again")
 // errBadRequest marks a malformed request.
 var errBadRequest = errors.New("bad request")
 
-// handler serves one API request. The body is nil for routes that take none.
-type handler func(a *backend, r *http.Request, body []byte) (status int, response any, err error)
-
 // api wraps a handler that needs the engine. If this node has no engine, the request is relayed to the primary.
 //
 // The wrapper reads the request body before it acquires the engine, so that a slow upload cannot delay the engine's
@@ -81,8 +78,12 @@ func (s *Server) api(maxBody int64, h handler) http.Handler {
 			s.respond(w, r, 0, nil, err)
 			return
 		}
-		status, response, err := s.call(h, r, body)
-		s.respond(charged, r, status, response, err)
+		var res reply
+		err := s.call(r, func(a *backend) (err error) {
+			res, err = h(a, r, body)
+			return err
+		})
+		s.respond(charged, r, res.status, res.body, err)
 	})
 }
 
@@ -109,22 +110,20 @@ func (s *Server) reserveBody(r *http.Request) (release func(), err error) {
 }
 
 // call runs the handler with the current engine. The engine counts as in use until the handler returns.
-func (s *Server) call(h handler, r *http.Request, body []byte) (int, any, error) {
+func (s *Server) call(r *http.Request, h func(*backend) error) error {
 	// The context is canceled if the user lost access while the request body was being uploaded. Do not run the handler
 	// in that case.
 	if err := r.Context().Err(); err != nil {
-		return 0, nil, err
+		return err
 	}
 	a := s.acquire()
 	if a == nil {
-		return 0, nil, fmt.Errorf("%w: its term has ended", core.ErrNotPrimary)
+		return fmt.Errorf("%w: its term has ended", core.ErrNotPrimary)
 	}
 	defer a.release()
-	var status int
-	var response any
 	err := a.checkRequest(r)
 	if err == nil {
-		status, response, err = h(a, r, body)
+		err = h(a)
 	}
 	if deposed := a.client.ConfirmPrimary(); deposed != nil {
 		err = deposed
@@ -134,7 +133,7 @@ func (s *Server) call(h handler, r *http.Request, body []byte) (int, any, error)
 		// retry can then reach the next primary.
 		err = fmt.Errorf("%w: its term has ended, and the request may or may not have been applied", core.ErrNotPrimary)
 	}
-	return status, response, err
+	return err
 }
 
 // isStop reports whether err means that the engine has stopped.
@@ -144,14 +143,6 @@ func isStop(err error) bool {
 
 // clustered reports whether the node is a cluster member.
 func (s *Server) clustered() bool { return s.options.Primary != nil || s.options.Cluster != nil }
-
-// local wraps a handler that needs no engine. Its requests are served by this node, never relayed to the primary.
-func (s *Server) local(h func(w http.ResponseWriter, r *http.Request) (int, any, error)) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		status, response, err := h(w, r)
-		s.respond(w, r, status, response, err)
-	})
-}
 
 func (s *Server) respond(w http.ResponseWriter, r *http.Request, status int, body any, err error) {
 	if err == nil {

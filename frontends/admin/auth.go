@@ -87,6 +87,10 @@ type caller struct {
 	recorded   bool   // the store of definitions has audited the changes
 	incomplete bool   // the request failed after it had made changes
 	forwarded  bool   // this node relayed the request, so the primary writes the audit log entry
+
+	// alternative, if a handler sets it, is sent with status 200 instead of the handler's result. It is the operation's
+	// Alternative, or an internal response to another shard.
+	alternative any
 }
 
 // Context keys for a request's source and caller.

@@ -35,42 +35,39 @@ type Backups interface {
 	Download(ctx context.Context, begin func(size int64, warning string) io.Writer) error
 }
 
-func (s *Server) listBackups(http.ResponseWriter, *http.Request) (int, any, error) {
+func (s *Server) checkBackups() error {
 	if s.options.Backups == nil {
-		return 0, nil, errNoStore
+		return errNoStore
+	}
+	return nil
+}
+
+func (s *Server) listBackups(http.ResponseWriter, *http.Request) (adminapi.BackupList, error) {
+	if err := s.checkBackups(); err != nil {
+		return adminapi.BackupList{}, err
 	}
 	list, err := s.options.Backups.List()
-	return http.StatusOK, adminapi.BackupList{Backups: list}, err
+	return adminapi.BackupList{Backups: list}, err
 }
 
-func (s *Server) createBackup(w http.ResponseWriter, r *http.Request) (int, any, error) {
-	if s.options.Backups == nil {
-		return 0, nil, errNoStore
-	}
-	var req adminapi.BackupRequest
-	b, err := readBody(r, maxSettingsBytes)
-	if err == nil {
-		err = decode(b, &req)
-	}
-	if err == nil {
-		err = extendDeadlines(w, backupTimeout)
-	}
-	if err != nil {
-		return 0, nil, err
+func (s *Server) createBackup(
+	w http.ResponseWriter, r *http.Request, req adminapi.BackupRequest,
+) (adminapi.Backup, error) {
+	if err := extendDeadlines(w, backupTimeout); err != nil {
+		return adminapi.Backup{}, err
 	}
 	auditResource(r, req.Name)
-	backup, err := s.options.Backups.Create(req.Name)
-	return http.StatusCreated, backup, err
+	return s.options.Backups.Create(req.Name)
 }
 
-func (s *Server) deleteBackup(w http.ResponseWriter, r *http.Request) (int, any, error) {
-	if s.options.Backups == nil {
-		return 0, nil, errNoStore
+func (s *Server) deleteBackup(w http.ResponseWriter, r *http.Request) (adminapi.None, error) {
+	if err := s.checkBackups(); err != nil {
+		return nil, err
 	}
 	if err := extendDeadlines(w, backupTimeout); err != nil {
-		return 0, nil, err
+		return nil, err
 	}
-	return http.StatusNoContent, nil, s.options.Backups.Delete(r.PathValue("backup"))
+	return nil, s.options.Backups.Delete(r.PathValue("backup"))
 }
 
 // downloadBackup streams an archive. A download has no time limit, but ends if the client stops reading.

@@ -6,10 +6,10 @@ import (
 	"github.com/leasemq/broker/internal/adminapi"
 )
 
-func (a *backend) getClock(*http.Request) (int, any, error) {
+func (a *backend) getClock(*http.Request) (adminapi.Clock, error) {
 	s := a.engine.ClockStatus()
 	now := fromMillis(s.Now)
-	return http.StatusOK, adminapi.Clock{
+	return adminapi.Clock{
 		Time:       now,
 		Wall:       now.Add(-s.Offset),
 		Agreed:     s.Agreed,
@@ -18,7 +18,7 @@ func (a *backend) getClock(*http.Request) (int, any, error) {
 }
 
 // resetClock responds before the reset is complete, because the engine cannot close while a request is using it.
-func (a *backend) resetClock(r *http.Request) (int, any, error) {
-	_, before, _ := a.getClock(r)
-	return http.StatusAccepted, before, a.engine.ResetClock()
+func (a *backend) resetClock(r *http.Request) (adminapi.Clock, error) {
+	before, _ := a.getClock(r)
+	return before, a.engine.ResetClock()
 }

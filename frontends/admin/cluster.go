@@ -47,79 +47,76 @@ type Cluster interface {
 	Reseed(ctx context.Context, confirm string) error
 }
 
-func (s *Server) clusterStatus(w http.ResponseWriter, r *http.Request) (int, any, error) {
+func (s *Server) clusterStatus(w http.ResponseWriter, r *http.Request) (status.Cluster, error) {
 	var st status.Cluster
-	err := s.callCluster(w, r, statusTimeout, nil, func(ctx context.Context, c Cluster) (err error) {
+	err := s.callCluster(w, r, statusTimeout, func(ctx context.Context, c Cluster) (err error) {
 		st, err = c.Status(ctx)
 		return err
 	})
-	return http.StatusOK, st, err
+	return st, err
 }
 
-func (s *Server) clusterHandover(w http.ResponseWriter, r *http.Request) (int, any, error) {
-	var req adminapi.HandoverRequest
-	err := s.callCluster(w, r, handoverTimeout, &req, func(ctx context.Context, c Cluster) error {
+func (s *Server) clusterHandover(
+	w http.ResponseWriter, r *http.Request, req adminapi.HandoverRequest,
+) (adminapi.None, error) {
+	return nil, s.callCluster(w, r, handoverTimeout, func(ctx context.Context, c Cluster) error {
 		auditResource(r, req.To)
 		return c.Handover(ctx, req.To)
 	})
-	return http.StatusNoContent, nil, err
 }
 
-func (s *Server) clusterRemove(w http.ResponseWriter, r *http.Request) (int, any, error) {
-	var req adminapi.RemoveRequest
-	err := s.callCluster(w, r, handoverTimeout, &req, func(ctx context.Context, c Cluster) error {
+func (s *Server) clusterRemove(
+	w http.ResponseWriter, r *http.Request, req adminapi.RemoveRequest,
+) (adminapi.None, error) {
+	return nil, s.callCluster(w, r, handoverTimeout, func(ctx context.Context, c Cluster) error {
 		auditResource(r, req.Node)
 		return c.Remove(ctx, req.Node)
 	})
-	return http.StatusNoContent, nil, err
 }
 
-func (s *Server) clusterReplace(w http.ResponseWriter, r *http.Request) (int, any, error) {
-	var req adminapi.ReplaceRequest
-	err := s.callCluster(w, r, statusTimeout, &req, func(ctx context.Context, c Cluster) error {
+func (s *Server) clusterReplace(
+	w http.ResponseWriter, r *http.Request, req adminapi.ReplaceRequest,
+) (adminapi.None, error) {
+	return nil, s.callCluster(w, r, statusTimeout, func(ctx context.Context, c Cluster) error {
 		auditResource(r, req.Node)
 		return c.Replace(ctx, req.Node, req.Confirm)
 	})
-	return http.StatusNoContent, nil, err
 }
 
-func (s *Server) clusterVerify(w http.ResponseWriter, r *http.Request) (int, any, error) {
+func (s *Server) clusterVerify(w http.ResponseWriter, r *http.Request) (adminapi.ClusterVerify, error) {
 	var v adminapi.ClusterVerify
-	err := s.callCluster(w, r, verifyTimeout, nil, func(ctx context.Context, c Cluster) (err error) {
+	err := s.callCluster(w, r, verifyTimeout, func(ctx context.Context, c Cluster) (err error) {
 		v, err = c.Verify(ctx)
 		return err
 	})
-	return http.StatusOK, v, err
+	return v, err
 }
 
-func (s *Server) clusterReseed(w http.ResponseWriter, r *http.Request) (int, any, error) {
-	var req adminapi.ReseedRequest
-	err := s.callCluster(w, r, reseedTimeout, &req, func(ctx context.Context, c Cluster) error {
+func (s *Server) clusterReseed(
+	w http.ResponseWriter, r *http.Request, req adminapi.ReseedRequest,
+) (adminapi.None, error) {
+	return nil, s.callCluster(w, r, reseedTimeout, func(ctx context.Context, c Cluster) error {
 		if req.Confirm == "" {
 			return fmt.Errorf("%w: confirm must be the node's name", core.ErrInvalidArgument)
 		}
 		auditResource(r, req.Confirm)
 		return c.Reseed(ctx, req.Confirm)
 	})
-	return http.StatusNoContent, nil, err
 }
 
-// callCluster runs a cluster operation with a timeout. If req is not nil, it first decodes the JSON request body into
-// req.
-func (s *Server) callCluster(
-	w http.ResponseWriter, r *http.Request, timeout time.Duration, req any, op func(context.Context, Cluster) error,
-) error {
+func (s *Server) checkCluster() error {
 	if s.options.Cluster == nil {
 		return errNoCluster
 	}
-	if req != nil {
-		b, err := readBody(r, maxSettingsBytes)
-		if err != nil {
-			return err
-		}
-		if err := decode(b, req); err != nil {
-			return err
-		}
+	return nil
+}
+
+// callCluster runs a cluster operation with a timeout.
+func (s *Server) callCluster(
+	w http.ResponseWriter, r *http.Request, timeout time.Duration, op func(context.Context, Cluster) error,
+) error {
+	if err := s.checkCluster(); err != nil {
+		return err
 	}
 	if err := extendDeadlines(w, timeout); err != nil {
 		return err

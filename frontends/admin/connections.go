@@ -140,24 +140,25 @@ func (cs *connections) matching(f clientFilter) []Conn {
 
 // list returns a page of connections. If the URL path names a queue, it includes only the connections that consume from
 // that queue.
-func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
+func (cs *connections) list(a *backend, r *http.Request) (adminapi.ConnectionList, error) {
 	p, err := newPager[*adminapi.Connection](r, maxClientPage,
 		"id", "user", "client_id", "unacked", "age", "protocol", "tls",
 		"received", "delivered", "refused", "errors", "bytes_in", "bytes_out", "received_rate", "delivered_rate")
 	if err != nil {
-		return 0, nil, err
+		return adminapi.ConnectionList{}, err
 	}
 	if p.defaultOrder && p.after.text != "" {
 		id, err := strconv.ParseUint(p.after.text, 10, 64)
 		if err != nil {
-			return 0, nil, fmt.Errorf("%w: the parameter \"after\" must be a connection ID", errBadRequest)
+			return adminapi.ConnectionList{}, fmt.Errorf("%w: the parameter \"after\" must be a connection ID",
+				errBadRequest)
 		}
 		p.after = connectionKey(&adminapi.Connection{ID: id}, p.sort)
 	}
 	filter := parseClientFilter(r.URL.Query())
 	if queue := r.PathValue("queue"); queue != "" {
 		if _, err := a.client.Queue(r.Context(), queue); err != nil {
-			return 0, nil, err
+			return adminapi.ConnectionList{}, err
 		}
 		filter.queue = queue
 	}
@@ -172,7 +173,7 @@ func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
 		}
 		out, err := cs.describe(c, filter.queue)
 		if err != nil {
-			return 0, nil, err
+			return adminapi.ConnectionList{}, err
 		}
 		out.Consumers = slices.Clone(out.Consumers[:min(len(out.Consumers), maxListedSubscriptions)])
 		out.Shard = shard
@@ -194,7 +195,7 @@ func (cs *connections) list(a *backend, r *http.Request) (int, any, error) {
 		list.Connections = append(list.Connections, *c)
 	}
 	list.Next = next
-	return http.StatusOK, list, nil
+	return list, nil
 }
 
 // searchTexts returns the texts in which a search for connections looks.
@@ -278,18 +279,17 @@ func (cs *connections) checkExists(a *backend, r *http.Request, id uint64) error
 	return err
 }
 
-func (cs *connections) get(a *backend, r *http.Request) (int, any, error) {
+func (cs *connections) get(a *backend, r *http.Request) (adminapi.Connection, error) {
 	c, err := cs.find(r)
 	if err != nil {
-		out, err := onOtherShard(a, r, err)
-		return http.StatusOK, out, err
+		return onOtherShard(a, r, err)
 	}
 	out, err := cs.describe(c, "")
 	out.Shard = a.ownShard()
-	return http.StatusOK, out, err
+	return out, err
 }
 
-func (cs *connections) close(a *backend, r *http.Request) (int, any, error) {
+func (cs *connections) close(a *backend, r *http.Request) (adminapi.None, error) {
 	c, err := cs.find(r)
 	if err == nil {
 		info, _ := c.Info() // close the connection even if it cannot be described
@@ -298,19 +298,19 @@ func (cs *connections) close(a *backend, r *http.Request) (int, any, error) {
 	} else {
 		_, err = onOtherShard(a, r, err)
 	}
-	return http.StatusNoContent, nil, err
+	return nil, err
 }
 
 // closeMatching closes the connections that match the filter in the request's query parameters. An empty or unknown
 // parameter is an error. Ignoring such a parameter would widen the filter and close more connections than intended.
-func (cs *connections) closeMatching(a *backend, r *http.Request) (int, any, error) {
+func (cs *connections) closeMatching(a *backend, r *http.Request) (adminapi.ClosedConnections, error) {
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	valid := err == nil && len(query) > 0
 	for name, values := range query {
 		valid = valid && len(values) == 1 && parseClientFilter(url.Values{name: values}) != clientFilter{}
 	}
 	if !valid {
-		return 0, nil, fmt.Errorf(
+		return adminapi.ClosedConnections{}, fmt.Errorf(
 			"%w: select the connections to close with a non-empty user, protocol, client_id, remote or queue",
 			errBadRequest)
 	}
@@ -325,7 +325,8 @@ func (cs *connections) closeMatching(a *backend, r *http.Request) (int, any, err
 		closed += other.Closed
 	}
 	if len(missing) > 0 {
-		return 0, nil, fmt.Errorf("%w; connections closed on the other shards: %d", errMissingShards(missing), closed)
+		return adminapi.ClosedConnections{}, fmt.Errorf("%w; connections closed on the other shards: %d",
+			errMissingShards(missing), closed)
 	}
-	return http.StatusOK, adminapi.ClosedConnections{Closed: closed}, nil
+	return adminapi.ClosedConnections{Closed: closed}, nil
 }

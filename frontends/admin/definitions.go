@@ -41,70 +41,57 @@ type definitionsAPI struct {
 	enforcer Enforcer
 }
 
-// changeHandler serves a request that changes or tests one definition.
-type changeHandler func(a *backend, r *http.Request, body []byte) (any, error)
-
 // definitionRoutes lists the routes for users, access keys, permissions, quotas and policies.
 func (s *Server) definitionRoutes() []route {
 	d := definitionsAPI{s.options.Definitions, s.options.Enforcer}
 	files := definitionFiles{d, s.options.Exporters}
 	serve := func(maxBody int64, h handler) http.Handler {
-		return s.api(maxBody, func(a *backend, r *http.Request, body []byte) (int, any, error) {
+		return s.api(maxBody, func(a *backend, r *http.Request, body []byte) (reply, error) {
 			if d.store == nil {
-				return 0, nil, errNoRoute
+				return reply{}, errNoRoute
 			}
 			// Check the role again, because the request may have waited. A revoked administrator must not restore
 			// their own access.
 			if !readOnly(r) && s.access.callerRole(callerOf(r)) < adminapi.RoleAdmin {
-				return 0, nil, errRevoked
+				return reply{}, errRevoked
 			}
-			return h(a, r, body)
+			res, err := h(a, r, body)
+			if applied, ok := res.body.(adminapi.Applied); ok && callerOf(r).dryRun {
+				res.body = applied.Outcome // a generated credential was not stored
+			}
+			return res, err
 		})
 	}
-	noBody := func(h func(*http.Request) (any, error)) http.Handler {
-		return s.atHome(serve(0, func(_ *backend, r *http.Request, _ []byte) (int, any, error) {
-			response, err := h(r)
-			return http.StatusOK, response, err
-		}))
-	}
-	write := func(maxBody int64, h changeHandler) http.Handler {
-		return s.atHome(serve(maxBody, func(a *backend, r *http.Request, body []byte) (int, any, error) {
-			response, err := h(a, r, body)
-			if applied, ok := response.(adminapi.Applied); ok && callerOf(r).dryRun {
-				response = applied.Outcome // a generated credential was not stored
-			}
-			return http.StatusOK, response, err
-		}))
-	}
-	withBody := func(h changeHandler) http.Handler { return write(maxSettingsBytes, h) }
+	atHome := around(serve, s.atHome)
+	slowAtHome := around(atHome, slow)
 	return []route{
-		newRoute(adminapi.ListUsers, noBody(d.listUsers)),
-		newRoute(adminapi.CreateUser, withBody(d.createUser)),
-		newRoute(adminapi.GetUser, noBody(d.getUser)),
-		newRoute(adminapi.UpdateUser, withBody(d.updateUser)),
-		newRoute(adminapi.DeleteUser, write(0, d.deleteUser)),
-		newRoute(adminapi.DisableUser, s.refuseTokenName(write(0, d.disableUser))),
-		newRoute(adminapi.EnableUser, write(0, d.enableUser)),
-		newRoute(adminapi.ListAccessKeys, noBody(d.listAccessKeys)),
-		newRoute(adminapi.CreateAccessKey, withBody(d.createAccessKey)),
-		newRoute(adminapi.DeleteAccessKey, write(0, d.remover(definitions.KindAccessKey))),
-		newRoute(adminapi.ListPermissions, noBody(d.listPermissions)),
-		newRoute(adminapi.TestPermission, withBody(d.testPermission)),
-		newRoute(adminapi.GetPermission, noBody(getter(d, definitions.KindPermission, apiPermission))),
-		newRoute(adminapi.PutPermission, withBody(d.putPermission)),
-		newRoute(adminapi.DeletePermission, write(0, d.remover(definitions.KindPermission))),
-		newRoute(adminapi.ListQuotas, noBody(d.listQuotas)),
-		newRoute(adminapi.GetQuota, noBody(getter(d, definitions.KindQuota, apiQuota))),
-		newRoute(adminapi.PutQuota, withBody(d.putQuota)),
-		newRoute(adminapi.DeleteQuota, write(0, d.remover(definitions.KindQuota))),
-		newRoute(adminapi.ListPolicies, noBody(d.listPolicies)),
-		newRoute(adminapi.GetPolicy, noBody(getter(d, definitions.KindPolicy, apiPolicy))),
-		newRoute(adminapi.PutPolicy, withBody(d.putPolicy)),
-		newRoute(adminapi.DeletePolicy, write(0, d.remover(definitions.KindPolicy))),
-		newRoute(adminapi.ExportDefinitions, slow(s.atHome(serve(0, files.export)))),
-		newRoute(adminapi.ImportDefinitions, slow(s.atHome(serve(maxDefinitionsBytes, files.importFile)))),
-		newRoute(adminapi.ApplyDefinitions, slow(s.atHome(serve(maxApplyBytes, d.applyFiles)))),
-		newRoute(adminapi.EstimateDiscards, serve(maxDefinitionsBytes, (*backend).serveEstimate)),
+		noBody(atHome, adminapi.ListUsers, d.listUsers),
+		withBody(atHome, adminapi.CreateUser, maxSettingsBytes, d.createUser),
+		noBody(atHome, adminapi.GetUser, d.getUser),
+		withBody(atHome, adminapi.UpdateUser, maxSettingsBytes, d.updateUser),
+		noBody(atHome, adminapi.DeleteUser, d.deleteUser),
+		noBody(around(atHome, s.refuseTokenName), adminapi.DisableUser, d.disableUser),
+		noBody(atHome, adminapi.EnableUser, d.enableUser),
+		noBody(atHome, adminapi.ListAccessKeys, d.listAccessKeys),
+		withBody(atHome, adminapi.CreateAccessKey, maxSettingsBytes, d.createAccessKey),
+		noBody(atHome, adminapi.DeleteAccessKey, d.remover(definitions.KindAccessKey)),
+		noBody(atHome, adminapi.ListPermissions, d.listPermissions),
+		withBody(atHome, adminapi.TestPermission, maxSettingsBytes, d.testPermission),
+		noBody(atHome, adminapi.GetPermission, getter(d, definitions.KindPermission, apiPermission)),
+		withRawBody(atHome, adminapi.PutPermission, maxSettingsBytes, d.putPermission),
+		noBody(atHome, adminapi.DeletePermission, d.remover(definitions.KindPermission)),
+		noBody(atHome, adminapi.ListQuotas, d.listQuotas),
+		noBody(atHome, adminapi.GetQuota, getter(d, definitions.KindQuota, apiQuota)),
+		withRawBody(atHome, adminapi.PutQuota, maxSettingsBytes, d.putQuota),
+		noBody(atHome, adminapi.DeleteQuota, d.remover(definitions.KindQuota)),
+		noBody(atHome, adminapi.ListPolicies, d.listPolicies),
+		noBody(atHome, adminapi.GetPolicy, getter(d, definitions.KindPolicy, apiPolicy)),
+		withRawBody(atHome, adminapi.PutPolicy, maxSettingsBytes, d.putPolicy),
+		noBody(atHome, adminapi.DeletePolicy, d.remover(definitions.KindPolicy)),
+		noBody(slowAtHome, adminapi.ExportDefinitions, files.export),
+		withRawBody(slowAtHome, adminapi.ImportDefinitions, maxDefinitionsBytes, files.importFile),
+		withBody(slowAtHome, adminapi.ApplyDefinitions, maxApplyBytes, d.applyFiles),
+		withRawBody(serve, adminapi.EstimateDiscards, maxDefinitionsBytes, (*backend).serveEstimate),
 	}
 }
 
@@ -166,11 +153,11 @@ func listDefinitions[T any](
 // getter returns the handler that responds with the entry in the request's path.
 func getter[T any](
 	d definitionsAPI, kind definitions.Kind, convert func(definitions.Entry) T,
-) func(*http.Request) (any, error) {
-	return func(r *http.Request) (any, error) {
+) func(*backend, *http.Request) (T, error) {
+	return func(_ *backend, r *http.Request) (out T, err error) {
 		e, ok := d.store.Get(kind, r.PathValue("name"))
 		if !ok {
-			return nil, fmt.Errorf("%s %.200q: %w", kind, r.PathValue("name"), definitions.ErrNotFound)
+			return out, fmt.Errorf("%s %.200q: %w", kind, r.PathValue("name"), definitions.ErrNotFound)
 		}
 		return convert(e), nil
 	}
@@ -183,12 +170,12 @@ func removal(r *http.Request, kind definitions.Kind) definitions.Op {
 	return op
 }
 
-func (d definitionsAPI) remover(kind definitions.Kind) changeHandler {
-	return func(a *backend, r *http.Request, _ []byte) (any, error) { return d.change(a, r, removal(r, kind)) }
+func (d definitionsAPI) remover(kind definitions.Kind) func(*backend, *http.Request) (adminapi.Applied, error) {
+	return func(a *backend, r *http.Request) (adminapi.Applied, error) { return d.change(a, r, removal(r, kind)) }
 }
 
 // decodeNamed decodes the body of a PUT. The name field of v, to which name points, is taken from the path.
-func decodeNamed(r *http.Request, b []byte, v any, name *string) error {
+func decodeNamed[In any](r *http.Request, b rawBody[In], v *In, name *string) error {
 	if err := unmarshalDefinitions(b, v); err != nil {
 		return badJSON(err)
 	}
@@ -257,10 +244,10 @@ func (d definitionsAPI) change(a *backend, r *http.Request, ops ...definitions.O
 }
 
 // put is like change for the op of a PUT, which can be conditional.
-func (d definitionsAPI) put(a *backend, r *http.Request, op definitions.Op) (any, error) {
+func (d definitionsAPI) put(a *backend, r *http.Request, op definitions.Op) (adminapi.Applied, error) {
 	op, err := conditional(r, op)
 	if err != nil {
-		return nil, err
+		return adminapi.Applied{}, err
 	}
 	return d.change(a, r, op)
 }

@@ -41,29 +41,28 @@ func appliedFiles(req adminapi.ApplyRequest) (definitions.Files, error) {
 }
 
 // applyFiles replaces the cluster's entries that came from files.
-func (d definitionsAPI) applyFiles(a *backend, r *http.Request, b []byte) (int, any, error) {
-	var req adminapi.ApplyRequest
-	if err := decode(b, &req); err != nil {
-		return 0, nil, err
-	}
+func (d definitionsAPI) applyFiles(
+	a *backend, r *http.Request, req adminapi.ApplyRequest,
+) (adminapi.ApplyResult, error) {
 	files, err := appliedFiles(req)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.ApplyResult{}, err
 	}
 	plan, err := d.store.PlanFiles(files, req.Force)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.ApplyResult{}, err
 	}
 	changes, warnings, err := d.check(plan.Ops)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.ApplyResult{}, err
 	}
 	for _, e := range changes {
 		if e.Kind != definitions.KindPolicy || e.Removed() {
 			continue
 		}
 		if err := a.checkTargets(r.Context(), apiPolicy(e), nil); err != nil {
-			return 0, nil, fmt.Errorf("%s: %w; if the files declare it, run 'broker reload' on the primary first",
+			return adminapi.ApplyResult{}, fmt.Errorf(
+				"%s: %w; if the files declare it, run 'broker reload' on the primary first",
 				e.Key, err)
 		}
 	}
@@ -73,14 +72,14 @@ func (d definitionsAPI) applyFiles(a *backend, r *http.Request, b []byte) (int, 
 		out.Warnings = append(out.Warnings, "acl_file is not set, so the permissions stay as they are")
 	}
 	if proceed, err := d.confirm(a, r, &out.Outcome, changes, nil); !proceed {
-		return http.StatusOK, out, err
+		return out, err
 	}
 	auditResource(r, fmt.Sprintf("%d changes", len(out.Changes)))
 	c := callerOf(r)
 	result, err := d.store.ApplyFiles(definitions.WithRemote(r.Context(), c.remote), c.principal.Name, plan)
 	out.PendingShards = result.PendingShards
 	out.PendingNodes = result.PendingNodes
-	return http.StatusOK, out, err
+	return out, err
 }
 
 func (d definitionsAPI) describePlan(

@@ -29,7 +29,7 @@ type definitionFiles struct {
 	exporters map[string]plugins.Exporter
 }
 
-func (d definitionFiles) export(a *backend, r *http.Request, _ []byte) (int, any, error) {
+func (d definitionFiles) export(a *backend, r *http.Request) (adminapi.DefinitionsFile, error) {
 	f := adminapi.DefinitionsFile{
 		Version:  definitionsVersion,
 		Users:    d.exportUsers(),
@@ -56,7 +56,7 @@ func (d definitionFiles) export(a *backend, r *http.Request, _ []byte) (int, any
 	for name, exporter := range d.exporters {
 		objects, err := exporter.Export(r.Context())
 		if err != nil {
-			return 0, nil, err
+			return adminapi.DefinitionsFile{}, err
 		}
 		for _, object := range objects {
 			f.Plugins[name] = append(f.Plugins[name], object)
@@ -64,14 +64,14 @@ func (d definitionFiles) export(a *backend, r *http.Request, _ []byte) (int, any
 	}
 	names, err := a.client.Queues(r.Context(), "", "", math.MaxInt32)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.DefinitionsFile{}, err
 	}
 	for _, name := range names {
 		if err := exportQueue(r.Context(), &f, a, name); err != nil && !errors.Is(err, core.ErrNoQueue) {
-			return 0, nil, err
+			return adminapi.DefinitionsFile{}, err
 		}
 	}
-	return http.StatusOK, f, nil
+	return f, nil
 }
 
 func (d definitionFiles) exportUsers() (users []adminapi.User) {

@@ -33,17 +33,19 @@ type definitionsImport struct {
 	pointers []string // where the file defines each of the ops
 }
 
-func (d definitionFiles) importFile(a *backend, r *http.Request, b []byte) (int, any, error) {
-	im := definitionsImport{definitionFiles: d, text: b}
-	im.queues = newQueueImport(a, b, &im.out)
+func (d definitionFiles) importFile(
+	a *backend, r *http.Request, b rawBody[adminapi.DefinitionsFile],
+) (adminapi.Imported, error) {
+	im := definitionsImport{definitionFiles: d, text: jsonFile(b)}
+	im.queues = newQueueImport(a, im.text, &im.out)
 	changes, err := im.plan(r.Context())
 	if err != nil {
-		return 0, nil, err
+		return adminapi.Imported{}, err
 	}
 	if proceed, err := d.confirm(a, r, &im.out.Outcome, changes, im.queues.updated); !proceed {
 		im.out.Passwords = nil
 		im.out.Secrets = nil
-		return http.StatusOK, im.out, err
+		return im.out, err
 	}
 	// A client that disconnects must not leave half an import.
 	r = r.WithContext(context.WithoutCancel(r.Context()))
@@ -52,15 +54,15 @@ func (d definitionFiles) importFile(a *backend, r *http.Request, b []byte) (int,
 	callerOf(r).recorded = false // the entries of the store do not cover queues and bindings
 	if err != nil {
 		callerOf(r).incomplete = errors.Is(err, errPartialImport)
-		return 0, nil, err
+		return adminapi.Imported{}, err
 	}
 	auditResource(r, fmt.Sprintf("%d changes", len(im.out.Changes)))
 	if err := im.apply(r); err != nil {
 		callerOf(r).incomplete = true
-		return 0, nil, fmt.Errorf("%w; %w", err, errPartialImport)
+		return adminapi.Imported{}, fmt.Errorf("%w; %w", err, errPartialImport)
 	}
 	callerOf(r).recorded = false // the entries of the store do not cover queues, bindings and plugins
-	return http.StatusOK, im.out, nil
+	return im.out, nil
 }
 
 // plan validates the file, and returns the entries that it changes.

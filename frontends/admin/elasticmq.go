@@ -29,7 +29,7 @@ func (s *Server) elasticMQRoutes() []route {
 }
 
 // elasticMQStatistics lists all queues or fails, because the format cannot mark a response as incomplete.
-func (a *backend) elasticMQStatistics(r *http.Request, _ []byte) (int, any, error) {
+func (a *backend) elasticMQStatistics(r *http.Request, _ []byte) (reply, error) {
 	var names []string
 	err := a.eachQueue(r.Context(), "", "", scanPage, false, func(name string) bool {
 		if !a.client.ReservedQueue(name) {
@@ -38,23 +38,23 @@ func (a *backend) elasticMQStatistics(r *http.Request, _ []byte) (int, any, erro
 		return len(names) <= maxQueues
 	})
 	if err != nil {
-		return 0, nil, err
+		return reply{}, err
 	}
 	if len(names) > maxQueues {
-		return 0, nil, fmt.Errorf("%w: there are more than %d queues; use /api/v1/queues", errBadRequest, maxQueues)
+		return reply{}, fmt.Errorf("%w: there are more than %d queues; use /api/v1/queues", errBadRequest, maxQueues)
 	}
 	queues, err := a.describeQueues(r.Context(), names...)
 	if err != nil {
-		return 0, nil, err
+		return reply{}, err
 	}
 	list := make([]elasticMQQueue, len(queues))
 	for i, q := range queues {
 		if q.Stats.Partial {
-			return 0, nil, fmt.Errorf("%w: cannot count the messages of queue %q", core.ErrShardUnavailable, q.Name)
+			return reply{}, fmt.Errorf("%w: cannot count the messages of queue %q", core.ErrShardUnavailable, q.Name)
 		}
 		list[i] = elasticMQQueue{q.Name, elasticMQCounts{
 			Invisible: q.Stats.InFlight, Delayed: q.Stats.Delayed, Visible: q.Stats.Ready + q.Stats.Blocked,
 		}}
 	}
-	return http.StatusOK, list, nil
+	return reply{http.StatusOK, list}, nil
 }

@@ -21,8 +21,8 @@ import (
 const maxExplainedSubscriptions = 1000
 
 // pauseQueue returns a handler that pauses or resumes delivery. Repeating either request changes nothing.
-func pauseQueue(pause bool) func(*backend, *http.Request) (int, any, error) {
-	return func(a *backend, r *http.Request) (int, any, error) {
+func pauseQueue(pause bool) func(*backend, *http.Request) (adminapi.Queue, error) {
+	return func(a *backend, r *http.Request) (adminapi.Queue, error) {
 		name := r.PathValue("queue")
 		_, err := a.client.Configure(r.Context(), name, func(c *settings.QueueConfig) error {
 			if pause {
@@ -33,24 +33,24 @@ func pauseQueue(pause bool) func(*backend, *http.Request) (int, any, error) {
 			return nil
 		})
 		if err != nil {
-			return 0, nil, err
+			return adminapi.Queue{}, err
 		}
 		queue, err := a.describeQueue(r.Context(), name)
-		return http.StatusOK, queue, err
+		return queue, err
 	}
 }
 
 // explainQueue collects the facts of all shards. A fan-out request from another shard gets only this shard's facts.
-func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
+func (s *Server) explainQueue(a *backend, r *http.Request) (adminapi.Explanation, error) {
 	ctx := r.Context()
 	name := r.PathValue("queue")
 	hideGroups, err := queryFlag(r, "hide_groups")
 	if err != nil {
-		return 0, nil, err
+		return adminapi.Explanation{}, err
 	}
 	own, err := s.shardFacts(ctx, a, name)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.Explanation{}, err
 	}
 	shards, missing := fanOut[explain.Shard](a, r)
 	shards = append(shards, own)
@@ -64,19 +64,20 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 		}
 	}
 	if isRepeated(r) {
-		return http.StatusOK, shards[len(shards)-1], nil
+		callerOf(r).alternative = shards[len(shards)-1]
+		return adminapi.Explanation{}, nil
 	}
 	q, err := a.client.Queue(ctx, name)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.Explanation{}, err
 	}
 	described, err := a.describeQueue(ctx, name)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.Explanation{}, err
 	}
 	sources, err := a.client.Sources(ctx, name, "", 1)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.Explanation{}, err
 	}
 	slices.SortFunc(shards, func(x, y explain.Shard) int { return cmp.Compare(x.Number, y.Number) })
 	st := described.Stats
@@ -105,7 +106,7 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (int, any, error) {
 		expiresAt = clock.Earliest(expiresAt, shards[i].NextExpiry)
 	}
 	flow := in.Flow()
-	return http.StatusOK, adminapi.Explanation{
+	return adminapi.Explanation{
 		Findings:    explain.Explain(in),
 		Pollers:     pollers(in),
 		MorePollers: described.Polling && slices.ContainsFunc(shards, hasUnnamedHolders),

@@ -25,10 +25,10 @@ const maxExportPage = 1000
 
 func attributeKindNames() []string { return []string{"", "system", "property"} }
 
-func (a *backend) exportMessages(r *http.Request) (int, any, error) {
+func (a *backend) exportMessages(r *http.Request) (adminapi.ExportList, error) {
 	page, next, err := a.search(r, maxMessages, maxExportPage)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.ExportList{}, err
 	}
 	q, err := a.client.Queue(r.Context(), r.PathValue("queue"))
 	list := adminapi.ExportList{
@@ -70,7 +70,7 @@ func (a *backend) exportMessages(r *http.Request) (int, any, error) {
 		}
 		list.Messages[i] = m
 	}
-	return http.StatusOK, list, err
+	return list, err
 }
 
 // compactText is like textOrBytes, but also chooses bytes if JSON's escapes could make a line too long to import.
@@ -83,14 +83,16 @@ func compactText(b []byte) (string, []byte) {
 
 // importMessages publishes the lines in order, and stops at the first that cannot be imported. It returns an error only
 // if it imported nothing, or if it does not know what it imported.
-func (s *Server) importMessages(a *backend, r *http.Request, body []byte) (int, any, error) {
+func (s *Server) importMessages(
+	a *backend, r *http.Request, body rawBody[adminapi.Lines],
+) (adminapi.ImportResult, error) {
 	if bytes.Count(bytes.TrimSuffix(body, []byte("\n")), []byte("\n")) >= adminapi.MaxImportLines {
-		return 0, nil, fmt.Errorf("%w: a request can import at most %d lines",
+		return adminapi.ImportResult{}, fmt.Errorf("%w: a request can import at most %d lines",
 			core.ErrTooLarge, adminapi.MaxImportLines)
 	}
 	q, err := a.client.Queue(r.Context(), r.PathValue("queue"))
 	if err != nil {
-		return 0, nil, err
+		return adminapi.ImportResult{}, err
 	}
 	var res adminapi.ImportResult
 	fail := func(line int, err error) {
@@ -129,7 +131,7 @@ func (s *Server) importMessages(a *backend, r *http.Request, body []byte) (int, 
 			lines = lines[size:]
 			size = min(2*size, maxExportPage)
 		case status == http.StatusInternalServerError || isStop(err) || r.Context().Err() != nil:
-			return 0, nil, err
+			return adminapi.ImportResult{}, err
 		case size > 1:
 			size /= 2
 		default:
@@ -137,7 +139,7 @@ func (s *Server) importMessages(a *backend, r *http.Request, body []byte) (int, 
 			msgs = nil
 		}
 	}
-	return http.StatusOK, res, nil
+	return res, nil
 }
 
 // checkImported refuses a message that would let the caller do more than a send allows.

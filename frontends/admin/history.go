@@ -177,24 +177,24 @@ func querySince(r *http.Request) (since time.Time, err error) {
 	return since, err
 }
 
-func (a *backend) nodeHistory(r *http.Request) (int, any, error) {
+func (a *backend) nodeHistory(r *http.Request) (adminapi.History[adminapi.NodeSample], error) {
 	since, err := querySince(r)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.History[adminapi.NodeSample]{}, err
 	}
 	a.history.mu.Lock()
 	defer a.history.mu.Unlock()
-	return http.StatusOK, a.history.node.after(since, a.ownShard()), nil
+	return a.history.node.after(since, a.ownShard()), nil
 }
 
-func (a *backend) queueHistory(r *http.Request) (int, any, error) {
+func (a *backend) queueHistory(r *http.Request) (adminapi.History[adminapi.QueueSample], error) {
 	since, err := querySince(r)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.History[adminapi.QueueSample]{}, err
 	}
 	q, err := a.client.Queue(r.Context(), r.PathValue("queue"))
 	if err != nil {
-		return 0, nil, err
+		return adminapi.History[adminapi.QueueSample]{}, err
 	}
 	a.history.mu.Lock()
 	defer a.history.mu.Unlock()
@@ -202,5 +202,5 @@ func (a *backend) queueHistory(r *http.Request) (int, any, error) {
 	if !s.isOf(q.ID) {
 		s = new(queueSeries)
 	}
-	return http.StatusOK, s.after(since, a.ownShard()), nil
+	return s.after(since, a.ownShard()), nil
 }

@@ -30,13 +30,13 @@ type jolokiaReport struct {
 }
 
 // reportToJolokia responds to the query of the home shard.
-func (s *Server) reportToJolokia(a *backend, r *http.Request, body []byte) (int, any, error) {
+func (s *Server) reportToJolokia(a *backend, r *http.Request, body []byte) (reply, error) {
 	var q jolokiaQuery
 	if decode(body, &q) != nil || len(q.Queues) > jolokia.PageSize {
-		return 0, nil, fmt.Errorf("%w: invalid query from another shard", errBadRequest)
+		return reply{}, fmt.Errorf("%w: invalid query from another shard", errBadRequest)
 	}
 	report, err := s.jolokiaReport(a, r, q)
-	return http.StatusOK, report, err
+	return reply{http.StatusOK, report}, err
 }
 
 func (s *Server) paceJolokia(r *http.Request, n int) error {
@@ -130,9 +130,7 @@ func newJolokiaSource(s *Server, r *http.Request, memory *chargedWriter) *joloki
 }
 
 func (j *jolokiaSource) withEngine(f func(*backend) error) error {
-	run := func(a *backend, _ *http.Request, _ []byte) (int, any, error) { return 0, nil, f(a) }
-	_, _, err := j.server.call(run, j.request, nil)
-	return err
+	return j.server.call(j.request, f)
 }
 
 // ask returns the reports of the shards that respond, and records the others in j.missing.

@@ -125,36 +125,28 @@ func setCookie(w http.ResponseWriter, r *http.Request, kind, value string, lifet
 
 // logIn starts a console session. Another website cannot forge this request: sameOriginOnly rejects cross-origin
 // requests, and readBody requires a JSON content type, which an HTML form cannot send.
-func (s *Server) logIn(w http.ResponseWriter, r *http.Request) (int, any, error) {
-	if !s.access.required() {
-		return 0, nil, fmt.Errorf("%w: admin.roles is not set on this node", errBadRequest)
-	}
-	var req adminapi.LoginRequest
-	err := readLoginRequest(r, &req)
-	if err != nil {
-		return 0, nil, err
-	}
+func (s *Server) logIn(w http.ResponseWriter, r *http.Request, req adminapi.LoginRequest) (adminapi.Identity, error) {
+	var err error
 	c := callerOf(r)
 	if c.principal, err = s.authenticate(r, plugins.Credentials{User: req.User, Password: req.Password}); err != nil {
-		return 0, nil, err
+		return adminapi.Identity{}, err
 	}
 	return s.startSession(w, r)
 }
 
-// readLoginRequest decodes the body of an anonymous request.
-func readLoginRequest(r *http.Request, req any) error {
-	b, err := readBody(r, maxLoginBytes)
-	if err != nil {
-		return err
+// checkLogin refuses a login if the node authenticates nobody.
+func (s *Server) checkLogin() error {
+	if !s.access.required() {
+		return fmt.Errorf("%w: admin.roles is not set on this node", errBadRequest)
 	}
-	return decode(b, req)
+	return nil
 }
 
 // startSession starts a console session for the authenticated caller, who must have a role.
-func (s *Server) startSession(w http.ResponseWriter, r *http.Request) (int, any, error) {
+func (s *Server) startSession(w http.ResponseWriter, r *http.Request) (adminapi.Identity, error) {
 	c := callerOf(r)
 	if err := s.authorize(r, c, adminapi.RoleMonitor, "login"); err != nil {
-		return 0, nil, err
+		return adminapi.Identity{}, err
 	}
 	s.recordLogin(c, "console")
 	var cookie string
@@ -163,16 +155,16 @@ func (s *Server) startSession(w http.ResponseWriter, r *http.Request) (int, any,
 	return s.identity(w, r)
 }
 
-func (s *Server) identity(_ http.ResponseWriter, r *http.Request) (int, any, error) {
+func (s *Server) identity(_ http.ResponseWriter, r *http.Request) (adminapi.Identity, error) {
 	c := callerOf(r)
 	id := adminapi.Identity{User: c.principal.Name, Role: s.access.callerRole(c).String()}
 	if c.login != nil {
 		id.CSRFToken = c.login.csrfToken
 	}
-	return http.StatusOK, id, nil
+	return id, nil
 }
 
-func (s *Server) logOut(w http.ResponseWriter, r *http.Request) (int, any, error) {
+func (s *Server) logOut(w http.ResponseWriter, r *http.Request) (adminapi.None, error) {
 	current := callerOf(r).login
 	s.logins.removeIf(func(l *login) bool { return l == current })
 	if current != nil {
@@ -180,5 +172,5 @@ func (s *Server) logOut(w http.ResponseWriter, r *http.Request) (int, any, error
 		s.options.Audit.Record(callerOf(r).entry(audit.Logout, "logout", ""))
 	}
 	setCookie(w, r, sessionCookie, "", -time.Second)
-	return http.StatusNoContent, nil, nil
+	return nil, nil
 }

@@ -25,34 +25,30 @@ import (
 // maxReceiveWait limits one long poll. Clients repeat the request to wait longer.
 const maxReceiveWait = 20 * time.Second
 
-func (a *backend) publish(r *http.Request, b []byte) (int, any, error) {
-	var req adminapi.PublishRequest
-	if err := decode(b, &req); err != nil {
-		return 0, nil, err
-	}
+func (a *backend) publish(r *http.Request, req adminapi.PublishRequest) (adminapi.PublishResponse, error) {
 	msgs, err := coreMessages(req.Messages)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.PublishResponse{}, err
 	}
 	q, err := a.client.Queue(r.Context(), r.PathValue("queue"))
 	if err != nil {
-		return 0, nil, err
+		return adminapi.PublishResponse{}, err
 	}
 	for i := range msgs {
 		if err := checkSuitsQueue(&msgs[i], &q.Config); err != nil {
-			return 0, nil, err
+			return adminapi.PublishResponse{}, err
 		}
 	}
 	out, err := a.clientFor(r).Publish(r.Context(), r.PathValue("queue"), msgs, nil)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.PublishResponse{}, err
 	}
 	a.accepted.Add(int64(len(out)))
 	res := adminapi.PublishResponse{Messages: make([]adminapi.Published, len(out))}
 	for i, p := range out {
 		res.Messages[i] = adminapi.Published{ID: p.ID.String(), Sequence: uint64(p.Seq), Duplicate: p.Duplicate}
 	}
-	return http.StatusOK, res, nil
+	return res, nil
 }
 
 // checkSuitsQueue rejects a deduplication ID or a delay if the queue would ignore that option. A queue with
@@ -208,16 +204,18 @@ func isNumber(s string) bool {
 	return len(digits) <= maxNumberDigits && minNumberExponent <= exponent && exponent <= maxNumberExponent
 }
 
-func (a *backend) receive(r *http.Request, b []byte) (int, any, error) {
+func (a *backend) receive(r *http.Request, b rawBody[adminapi.ReceiveRequest]) (adminapi.MessageList, error) {
 	req := adminapi.ReceiveRequest{Max: 1}
-	if err := decode(b, &req); err != nil {
-		return 0, nil, err
+	if err := b.decode(&req); err != nil {
+		return adminapi.MessageList{}, err
 	}
 	if req.Max < 1 || req.Max > maxMessages {
-		return 0, nil, fmt.Errorf("%w: invalid max %d: use 1 to %d", core.ErrInvalidArgument, req.Max, maxMessages)
+		return adminapi.MessageList{}, fmt.Errorf("%w: invalid max %d: use 1 to %d",
+			core.ErrInvalidArgument, req.Max, maxMessages)
 	}
 	if wait := time.Duration(req.Wait); wait < 0 || wait > maxReceiveWait {
-		return 0, nil, fmt.Errorf("%w: invalid wait %v: use 0s to %v", core.ErrInvalidArgument, wait, maxReceiveWait)
+		return adminapi.MessageList{}, fmt.Errorf("%w: invalid wait %v: use 0s to %v",
+			core.ErrInvalidArgument, wait, maxReceiveWait)
 	}
 	o := core.ReceiveOptions{
 		Max:       req.Max,
@@ -228,19 +226,19 @@ func (a *backend) receive(r *http.Request, b []byte) (int, any, error) {
 	}
 	if req.Visibility != nil {
 		if *req.Visibility < 0 {
-			return 0, nil, fmt.Errorf("%w: visibility must not be negative", core.ErrInvalidArgument)
+			return adminapi.MessageList{}, fmt.Errorf("%w: visibility must not be negative", core.ErrInvalidArgument)
 		}
 		o.Visibility = core.Exactly(time.Duration(*req.Visibility))
 	}
 	if req.AttemptID != "" {
 		q, err := a.client.Queue(r.Context(), r.PathValue("queue"))
 		if err == nil && q.Config.Kind != settings.KindFIFO {
-			return 0, nil, fmt.Errorf("%w: attempt_id requires a FIFO queue", core.ErrInvalidArgument)
+			return adminapi.MessageList{}, fmt.Errorf("%w: attempt_id requires a FIFO queue", core.ErrInvalidArgument)
 		}
 	}
 	got, err := callerOf(r).memory.receive(r.Context(), a.clientFor(r), r.PathValue("queue"), o)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.MessageList{}, err
 	}
 	q, _ := a.client.Queue(r.Context(), r.PathValue("queue")) // after a failure, only the TTLs are known
 	list := adminapi.MessageList{Messages: make([]adminapi.Message, len(got))}
@@ -252,34 +250,32 @@ func (a *backend) receive(r *http.Request, b []byte) (int, any, error) {
 		m.ExpiresAt = fromMillis(a.engine.ExpiresAt(&q.Config, d))
 		list.Messages[i] = m
 	}
-	return http.StatusOK, list, nil
+	return list, nil
 }
 
-func (a *backend) settle(r *http.Request, b []byte) (int, any, error) {
-	var req adminapi.SettleRequest
-	if err := decode(b, &req); err != nil {
-		return 0, nil, err
-	}
+func (a *backend) settle(r *http.Request, req adminapi.SettleRequest) (adminapi.SettleResponse, error) {
 	if n := len(req.Settlements); n < 1 || n > maxMessages {
-		return 0, nil, fmt.Errorf("%w: got %d settlements, want 1 to %d", errBadRequest, n, maxMessages)
+		return adminapi.SettleResponse{}, fmt.Errorf("%w: got %d settlements, want 1 to %d",
+			errBadRequest, n, maxMessages)
 	}
 	settlements := make([]core.Settlement, len(req.Settlements))
 	for i, x := range req.Settlements {
 		action, err := parseEnum[core.SettleAction]("action", x.Action, actionNames())
 		if err != nil {
-			return 0, nil, fmt.Errorf("%w: %w", core.ErrInvalidArgument, err)
+			return adminapi.SettleResponse{}, fmt.Errorf("%w: %w", core.ErrInvalidArgument, err)
 		}
 		if x.Delay < 0 {
-			return 0, nil, fmt.Errorf("%w: delay must not be negative", core.ErrInvalidArgument)
+			return adminapi.SettleResponse{}, fmt.Errorf("%w: delay must not be negative", core.ErrInvalidArgument)
 		}
 		if x.Delay > 0 && (action == core.SettleDelete || action == core.SettleDeadLetter) {
-			return 0, nil, fmt.Errorf("%w: the action %s takes no delay", core.ErrInvalidArgument, x.Action)
+			return adminapi.SettleResponse{}, fmt.Errorf("%w: the action %s takes no delay",
+				core.ErrInvalidArgument, x.Action)
 		}
 		settlements[i] = core.Settlement{Handle: x.Receipt, Action: action, Delay: time.Duration(x.Delay)}
 	}
 	errs, err := a.clientFor(r).Settle(r.Context(), r.PathValue("queue"), settlements, nil)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.SettleResponse{}, err
 	}
 	res := adminapi.SettleResponse{Results: make([]adminapi.SettleResult, len(settlements))}
 	for i, err := range errs {
@@ -288,7 +284,7 @@ func (a *backend) settle(r *http.Request, b []byte) (int, any, error) {
 			res.Results[i].Error = &e
 		}
 	}
-	return http.StatusOK, res, nil
+	return res, nil
 }
 
 // actionNames lists the API names of core.SettleAction, indexed by value.

@@ -17,49 +17,45 @@ import (
 // oidcLifetime is how long a user can take to log in at the provider.
 const oidcLifetime = 15 * time.Minute
 
-func (s *Server) oidcStatus(http.ResponseWriter, *http.Request) (int, any, error) {
-	return http.StatusOK, adminapi.OIDCStatus{Enabled: s.options.Access.OIDC.Enabled()}, nil
+func (s *Server) oidcStatus(http.ResponseWriter, *http.Request) (adminapi.OIDCStatus, error) {
+	return adminapi.OIDCStatus{Enabled: s.options.Access.OIDC.Enabled()}, nil
 }
 
 // startOIDC begins a single sign-on. The provider sends the browser back to the console, which then calls finishOIDC.
 // Both are same-origin requests, so the cookies can be SameSite=Strict, and the broker never redirects.
-func (s *Server) startOIDC(w http.ResponseWriter, r *http.Request) (int, any, error) {
-	var req adminapi.OIDCStartRequest
-	if err := readLoginRequest(r, &req); err != nil {
-		return 0, nil, err
-	}
+func (s *Server) startOIDC(
+	w http.ResponseWriter, r *http.Request, req adminapi.OIDCStartRequest,
+) (adminapi.OIDCStartResponse, error) {
 	if err := s.checkRedirectURL(req.RedirectURL); err != nil {
-		return 0, nil, err
+		return adminapi.OIDCStartResponse{}, err
 	}
 	c := callerOf(r)
 	attempt, loginURL, err := s.sso.Start(r.Context(), c.remote, req.RedirectURL)
 	if err != nil {
-		return 0, nil, s.refuseOIDC(c, err)
+		return adminapi.OIDCStartResponse{}, s.refuseOIDC(c, err)
 	}
 	setCookie(w, r, oidcCookie, string(attempt), oidcLifetime)
-	return http.StatusOK, adminapi.OIDCStartResponse{URL: loginURL}, nil
+	return adminapi.OIDCStartResponse{URL: loginURL}, nil
 }
 
 // finishOIDC exchanges the provider's response for a console session.
-func (s *Server) finishOIDC(w http.ResponseWriter, r *http.Request) (int, any, error) {
-	var req adminapi.OIDCFinishRequest
-	if err := readLoginRequest(r, &req); err != nil {
-		return 0, nil, err
-	}
+func (s *Server) finishOIDC(
+	w http.ResponseWriter, r *http.Request, req adminapi.OIDCFinishRequest,
+) (adminapi.Identity, error) {
 	if err := s.checkRedirectURL(req.RedirectURL); err != nil {
-		return 0, nil, err
+		return adminapi.Identity{}, err
 	}
 	c := callerOf(r)
 	cookie, err := r.Cookie(cookieName(r, oidcCookie))
 	if err != nil {
-		return 0, nil, s.refuseOIDC(c, sso.ErrState)
+		return adminapi.Identity{}, s.refuseOIDC(c, sso.ErrState)
 	}
 	user, err := s.sso.Finish(r.Context(), c.remote, sso.Attempt(cookie.Value), sso.Response(req))
 	if !errors.Is(err, sso.ErrState) { // a forged link must not cancel the user's own login
 		setCookie(w, r, oidcCookie, "", -time.Second)
 	}
 	if err != nil {
-		return 0, nil, s.refuseOIDC(c, err)
+		return adminapi.Identity{}, s.refuseOIDC(c, err)
 	}
 	c.principal.Principal = core.Principal{Name: oidcPrefix + user.Name, Groups: user.Groups}
 	c.method = methodOIDC

@@ -223,3 +223,10 @@ func TestPreviewsChangeNothingAndMessagesShowTheirExpiry(t *testing.T) {
 		}
 	}
 }
+
+func TestMissingStoreOrClusterIsReportedBeforeTheBodyIsDecoded(t *testing.T) {
+	n := start(t)
+	n.wantError(409, "no_store", "POST", "/api/v1/backups", "{")
+	n.wantError(409, "no_store", "POST", "/api/v1/backups/download", "{")
+	n.wantError(404, "no_cluster", "POST", "/api/v1/cluster/handover", "{")
+}

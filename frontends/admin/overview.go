@@ -21,10 +21,10 @@ const (
 	maxDeadSources = 10  // source queues listed for each dead-letter queue
 )
 
-func (a *backend) overview(r *http.Request) (int, any, error) {
+func (a *backend) overview(r *http.Request) (adminapi.Overview, error) {
 	limit, err := queryInt(r, "limit", 10, maxLargest)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.Overview{}, err
 	}
 	old := oldBacklogs{now: a.engine.Now(), client: a.client}
 	largest, all, err := topQueues(r.Context(), a.engine, limit, func(q core.Activity) ranked {
@@ -32,7 +32,7 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 		return ranked{Activity: q, score: float64(q.Messages), tiebreak: q.Enqueued}
 	})
 	if err != nil {
-		return 0, nil, err
+		return adminapi.Overview{}, err
 	}
 	out := adminapi.Overview{
 		Queues:         all.Queues - all.Internal,
@@ -49,7 +49,7 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 	out.Attention = a.attention(&old)
 	out.Stopped = a.engine.Stopped().Lines("")
 	if isRepeated(r) {
-		return http.StatusOK, out, nil // the asking shard needs only the totals and the rankings
+		return out, nil // the asking shard needs only the totals and the rankings
 	}
 	others, missing := fanOut[adminapi.Overview](a, r)
 	out.Partial = len(missing) > 0 || a.suspended()
@@ -59,11 +59,11 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 	}
 	names := mergeOverviews(&out, others, limit)
 	if out.Largest, err = a.loads(r.Context(), names); err != nil {
-		return 0, nil, err
+		return adminapi.Overview{}, err
 	}
 	slices.SortStableFunc(out.Largest, compareLoads)
 	if names, err = a.deadLetterNames(r.Context(), "", maxDeadLetters+1); err != nil {
-		return 0, nil, err
+		return adminapi.Overview{}, err
 	}
 	out.MoreDeadLetters = len(names) > maxDeadLetters
 	names = names[:min(len(names), maxDeadLetters)]
@@ -72,7 +72,7 @@ func (a *backend) overview(r *http.Request) (int, any, error) {
 	out.DeadLetters = slices.DeleteFunc(out.DeadLetters, func(q adminapi.QueueLoad) bool {
 		return q.Stats.Messages == 0 && !q.Stats.Partial
 	})
-	return http.StatusOK, out, err
+	return out, err
 }
 
 // mergeOverviews adds the totals and rankings of other shards to o, and returns the names of the largest queues. A queue is
@@ -146,25 +146,25 @@ func (a *backend) deadLetterNames(ctx context.Context, after string, limit int) 
 	return names[:min(len(names), limit)], nil
 }
 
-func (a *backend) deadLetters(r *http.Request) (int, any, error) {
+func (a *backend) deadLetters(r *http.Request) (adminapi.DeadLetters, error) {
 	limit, err := queryInt(r, "limit", 10, maxDeadLetters)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.DeadLetters{}, err
 	}
 	names, err := a.deadLetterNames(r.Context(), r.URL.Query().Get("after"), limit)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.DeadLetters{}, err
 	}
 	list := adminapi.DeadLetters{Queues: make([]adminapi.DeadLetterQueue, len(names))}
 	for i, name := range names {
 		if list.Queues[i], err = a.deadLetterQueue(r.Context(), name); err != nil {
-			return 0, nil, err
+			return adminapi.DeadLetters{}, err
 		}
 	}
 	if len(names) == limit {
 		list.Next = names[limit-1]
 	}
-	return http.StatusOK, list, nil
+	return list, nil
 }
 
 func (a *backend) deadLetterQueue(ctx context.Context, name string) (adminapi.DeadLetterQueue, error) {

@@ -22,18 +22,20 @@ func permissionOp(p adminapi.Permission) definitions.Op {
 		definitions.Permission{Rules: p.Rules, Members: p.Members})
 }
 
-func (d definitionsAPI) listPermissions(r *http.Request) (any, error) {
+func (d definitionsAPI) listPermissions(_ *backend, r *http.Request) (adminapi.PermissionList, error) {
 	permissions, next, err := listDefinitions(d, r, apiPermission, definitions.KindPermission)
 	return adminapi.PermissionList{Permissions: permissions, Next: next}, err
 }
 
-func (d definitionsAPI) putPermission(a *backend, r *http.Request, b []byte) (any, error) {
+func (d definitionsAPI) putPermission(
+	a *backend, r *http.Request, b rawBody[adminapi.Permission],
+) (adminapi.Applied, error) {
 	var p adminapi.Permission
 	if err := decodeNamed(r, b, &p, &p.Name); err != nil {
-		return nil, err
+		return adminapi.Applied{}, err
 	}
 	if err := d.checkNewRules(r.Context(), a, p.Name, p.Rules); err != nil {
-		return nil, err
+		return adminapi.Applied{}, err
 	}
 	return d.put(a, r, permissionOp(p))
 }
@@ -52,12 +54,10 @@ func (d definitionsAPI) checkNewRules(ctx context.Context, a *backend, permissio
 	return a.checkSpelling(ctx, queues(rules), queues(apiPermission(stored).Rules))
 }
 
-func (d definitionsAPI) testPermission(_ *backend, r *http.Request, b []byte) (any, error) {
+func (d definitionsAPI) testPermission(
+	_ *backend, r *http.Request, test adminapi.AccessTest,
+) (adminapi.AccessDecision, error) {
 	callerOf(r).dryRun = true
-	var test adminapi.AccessTest
-	if err := decode(b, &test); err != nil {
-		return nil, err
-	}
 	decision, err := d.decide(test)
 	clients := d.enforcer.AnonymousClients()
 	if err != nil || clients == "" {

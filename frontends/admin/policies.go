@@ -48,10 +48,10 @@ func (d definitionsAPI) policies(changes []definitions.Entry) (list []adminapi.P
 	return list
 }
 
-func (d definitionsAPI) listPolicies(r *http.Request) (any, error) {
+func (d definitionsAPI) listPolicies(_ *backend, r *http.Request) (adminapi.PolicyList, error) {
 	p, err := newPager[adminapi.Policy](r, maxDefinitions, "precedence")
 	if err != nil {
-		return nil, err
+		return adminapi.PolicyList{}, err
 	}
 	for i, policy := range d.policies(nil) {
 		if p.matches(policy.Name, policy.Match) {
@@ -62,18 +62,18 @@ func (d definitionsAPI) listPolicies(r *http.Request) (any, error) {
 	return adminapi.PolicyList{Policies: policies, Next: next}, nil
 }
 
-func (d definitionsAPI) putPolicy(a *backend, r *http.Request, b []byte) (any, error) {
+func (d definitionsAPI) putPolicy(a *backend, r *http.Request, b rawBody[adminapi.Policy]) (adminapi.Applied, error) {
 	var p adminapi.Policy
 	if err := decodeNamed(r, b, &p, &p.Name); err != nil {
-		return nil, err
+		return adminapi.Applied{}, err
 	}
 	old, _ := d.store.Get(definitions.KindPolicy, p.Name)
 	stored := queuesettings.Targets(apiPolicy(old).Settings.Queue())
 	if err := a.checkSpelling(r.Context(), queuesettings.Targets(p.Settings.Queue()), stored); err != nil {
-		return nil, err
+		return adminapi.Applied{}, err
 	}
 	if err := a.checkTargets(r.Context(), p, nil); err != nil {
-		return nil, err
+		return adminapi.Applied{}, err
 	}
 	return d.put(a, r, policyOp(p))
 }
@@ -95,17 +95,18 @@ func (a *backend) checkTargets(ctx context.Context, p adminapi.Policy, planned m
 	return nil
 }
 
-func (a *backend) serveEstimate(r *http.Request, b []byte) (int, any, error) {
+func (a *backend) serveEstimate(
+	r *http.Request, b rawBody[adminapi.EstimateRequest],
+) (adminapi.DiscardEstimate, error) {
 	callerOf(r).dryRun = true
 	var req adminapi.EstimateRequest
 	if err := unmarshalDefinitions(b, &req); err != nil {
-		return 0, nil, badJSON(err)
+		return adminapi.DiscardEstimate{}, badJSON(err)
 	}
 	if _, err := a.compile(req.Policies); err != nil && !isRepeated(r) {
-		return 0, nil, fmt.Errorf("%w: %w", definitions.ErrInvalid, err)
+		return adminapi.DiscardEstimate{}, fmt.Errorf("%w: %w", definitions.ErrInvalid, err)
 	}
-	estimate, err := a.estimate(r, req)
-	return http.StatusOK, estimate, err
+	return a.estimate(r, req)
 }
 
 func (a *backend) compile(policies []adminapi.Policy) (settings.Policies, error) {

@@ -39,14 +39,16 @@ func newDiscardEstimate(losses []inspect.Loss, partial bool) adminapi.DiscardEst
 }
 
 // previewSettings estimates what patchQueue would discard.
-func (a *backend) previewSettings(r *http.Request, b []byte) (int, any, error) {
+func (a *backend) previewSettings(
+	r *http.Request, b rawBody[adminapi.SettingsUpdate],
+) (adminapi.DiscardEstimate, error) {
 	callerOf(r).dryRun = true
 	q, err := a.client.Queue(r.Context(), r.PathValue("queue"))
 	if err != nil {
-		return 0, nil, err
+		return adminapi.DiscardEstimate{}, err
 	}
 	own, others, partial, err := a.previewPatch(r, q, b)
-	return http.StatusOK, newDiscardEstimate(append(others, own), partial), err
+	return newDiscardEstimate(append(others, own), partial), err
 }
 
 // previewPatch estimates what the settings in b would discard on this shard and on the others.
@@ -89,14 +91,14 @@ func (a *backend) previewPatch(
 }
 
 // previewReload describes what reloading this node would do.
-func (s *Server) previewReload(_ http.ResponseWriter, r *http.Request) (int, any, error) {
+func (s *Server) previewReload(_ http.ResponseWriter, r *http.Request) (adminapi.ReloadPreview, error) {
 	callerOf(r).dryRun = true
 	if err := checkNoBody(r); err != nil || s.options.PlanReload == nil {
-		return http.StatusOK, adminapi.ReloadPreview{}, err
+		return adminapi.ReloadPreview{}, err
 	}
 	plan, err := s.options.PlanReload(r.Context())
 	if err != nil {
-		return 0, nil, fmt.Errorf("%w: invalid configuration: %w", errBadRequest, err)
+		return adminapi.ReloadPreview{}, fmt.Errorf("%w: invalid configuration: %w", errBadRequest, err)
 	}
 	preview := adminapi.ReloadPreview{Result: plan.Result, Effects: plan.Effects}
 	var req adminapi.EstimateRequest
@@ -104,12 +106,13 @@ func (s *Server) previewReload(_ http.ResponseWriter, r *http.Request) (int, any
 		req.Policies = append(req.Policies, apiPolicy(e))
 	}
 	if s.backend.Load() == nil {
-		return http.StatusOK, preview, nil // a standby applies nothing that can discard messages
+		return preview, nil // a standby applies nothing that can discard messages
 	}
-	return s.call(func(a *backend, r *http.Request, _ []byte) (int, any, error) {
+	err = s.call(r, func(a *backend) error {
 		preview.DiscardEstimate = a.previewPlan(r, plan, req)
-		return http.StatusOK, preview, nil
-	}, r, nil)
+		return nil
+	})
+	return preview, err
 }
 
 // previewPlan reports a failure as a partial estimate, because a node that is in trouble may need the reload.
@@ -149,12 +152,8 @@ func (a *backend) previewPlan(
 
 // previewOverflow estimates what the destinations of a move would drop to make room. It reads the source only if all
 // of its messages together would overflow a destination.
-func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
+func (a *backend) previewOverflow(r *http.Request, req adminapi.TaskRequest) (adminapi.DiscardEstimate, error) {
 	callerOf(r).dryRun = true
-	var req adminapi.TaskRequest
-	if err := decode(b, &req); err != nil {
-		return 0, nil, err
-	}
 
 	ctx := r.Context()
 	move := moveOptions(&req, r.PathValue("queue"))
@@ -165,7 +164,7 @@ func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
 		destinations, err = a.client.Sources(ctx, move.Source, "", maxListedSources)
 	}
 	if err != nil || move.Delete {
-		return http.StatusOK, adminapi.DiscardEstimate{}, err
+		return adminapi.DiscardEstimate{}, err
 	}
 
 	var losses []inspect.Loss
@@ -178,7 +177,7 @@ func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
 		}
 		stats, err := a.client.Stats(ctx, name)
 		if err != nil {
-			return 0, nil, err
+			return adminapi.DiscardEstimate{}, err
 		}
 		excess := func(added int64) inspect.Loss {
 			averageBytes := source.Stats.Bytes / max(source.Stats.Messages, 1)
@@ -203,7 +202,7 @@ func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
 		if !part.Filter.IsZero() {
 			moved, err = a.previewTask(ctx, &part, true)
 			if err != nil {
-				return 0, nil, err
+				return adminapi.DiscardEstimate{}, err
 			}
 		}
 
@@ -213,5 +212,5 @@ func (a *backend) previewOverflow(r *http.Request, b []byte) (int, any, error) {
 			break
 		}
 	}
-	return http.StatusOK, newDiscardEstimate(losses, partial), nil
+	return newDiscardEstimate(losses, partial), nil
 }

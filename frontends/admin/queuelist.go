@@ -17,15 +17,15 @@ import (
 // queueScores maps queue names to the values by which a list is sorted. A missing queue has the score 0.
 type queueScores map[string]float64
 
-func (a *backend) listQueues(r *http.Request) (int, any, error) {
+func (a *backend) listQueues(r *http.Request) (adminapi.QueueList, error) {
 	p, err := newPager[string](r, maxQueues, "name", "messages", "in_flight", "age", "in_rate", "out_rate")
 	if err != nil {
-		return 0, nil, err
+		return adminapi.QueueList{}, err
 	}
 	prefix := r.URL.Query().Get("prefix")
 	internal, err := queryFlag(r, "internal")
 	if err != nil {
-		return 0, nil, err
+		return adminapi.QueueList{}, err
 	}
 	internal = internal || a.client.ReservedQueue(prefix)
 	listed := func(name string) bool {
@@ -46,16 +46,17 @@ func (a *backend) listQueues(r *http.Request) (int, any, error) {
 	case isRepeated(r):
 		bounds, _ := url.ParseQuery(r.Header.Get(nameRangeHeader)) // without bounds, all queues are scored
 		scores, err := a.scoreQueues(r.Context(), p.sort, bounds.Get("after"), bounds.Get("last"), listed)
-		return http.StatusOK, scores, err // the asking shard needs only the scores
+		callerOf(r).alternative = scores // the asking shard needs only the scores
+		return adminapi.QueueList{}, err
 	default:
 		err = a.rankQueues(r, p, each, listed)
 	}
 	if err != nil {
-		return 0, nil, err
+		return adminapi.QueueList{}, err
 	}
 	names, next := p.page()
 	queues, err := a.describeQueues(r.Context(), names...)
-	return http.StatusOK, adminapi.QueueList{Queues: queues, Next: next}, err
+	return adminapi.QueueList{Queues: queues, Next: next}, err
 }
 
 // eachQueue visits the names with the prefix in order, reading size names at a time, until visit returns false. Unless

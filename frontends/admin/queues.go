@@ -29,15 +29,15 @@ type createRequest struct {
 	Settings jsontext.Value `json:"settings"`
 }
 
-func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
+func (a *backend) createQueue(r *http.Request, b rawBody[adminapi.CreateQueueRequest]) (adminapi.Queue, error) {
 	var req createRequest
 	if err := decode(b, &req); err != nil {
-		return 0, nil, err
+		return adminapi.Queue{}, err
 	}
 	auditResource(r, req.Name)
 	requested, err := parseSettings(req.Settings)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.Queue{}, err
 	}
 	cfg, err := requested.NewConfigWithDefaults(req.Name, req.Effective.Defaults(req.Origins), a.setAttributes)
 	if err == nil {
@@ -49,41 +49,42 @@ func (a *backend) createQueue(r *http.Request, b []byte) (int, any, error) {
 		)
 	}
 	if err != nil {
-		return 0, nil, err
+		return adminapi.Queue{}, err
 	}
 	q, created, err := a.client.Declare(r.Context(), req.Name, cfg)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.Queue{}, err
 	}
-	status := http.StatusCreated
 	if !created {
-		status = http.StatusOK
 		if found := requested.Differences(q.Config, cfg); len(found) > 0 {
-			return 0, nil, fmt.Errorf("%w: %s: %s", core.ErrQueueExists, req.Name, strings.Join(found, "; "))
+			return adminapi.Queue{}, fmt.Errorf("%w: %s: %s", core.ErrQueueExists, req.Name, strings.Join(found, "; "))
 		}
 	}
 	queue, err := a.describeQueue(r.Context(), req.Name)
-	return status, queue, err
+	if !created {
+		callerOf(r).alternative = queue
+	}
+	return queue, err
 }
 
-func (a *backend) getQueue(r *http.Request) (int, any, error) {
+func (a *backend) getQueue(r *http.Request) (adminapi.Queue, error) {
 	queue, err := a.describeQueue(r.Context(), r.PathValue("queue"))
 	if err == nil {
 		queue.DeadLetterSources, err = a.client.Sources(r.Context(), queue.Name, "", maxListedSources)
 	}
-	return http.StatusOK, queue, err
+	return queue, err
 }
 
-func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
+func (a *backend) patchQueue(r *http.Request, b rawBody[adminapi.SettingsUpdate]) (adminapi.Queue, error) {
 	name := r.PathValue("queue")
 	// Check the JSON syntax first, because an error from decode tells the client where the problem is. The decoded
 	// value is not used.
 	if err := decode(b, new(jsontext.Value)); err != nil {
-		return 0, nil, err
+		return adminapi.Queue{}, err
 	}
 	patch, err := parseSettings(b)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.Queue{}, err
 	}
 	edit := func(c *settings.QueueConfig) error {
 		if err := patch.Apply(c, a.setAttributes); err != nil {
@@ -98,27 +99,26 @@ func (a *backend) patchQueue(r *http.Request, b []byte) (int, any, error) {
 	// Some checks depend on what changes, so first apply the request to a copy of the configuration.
 	q, err := a.client.Queue(r.Context(), name)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.Queue{}, err
 	}
 	stored := queuesettings.Targets(queuesettings.Effective(q.Config).Queue())
 	if err := a.checkSpelling(r.Context(), queuesettings.Targets(patch.Queue()), stored); err != nil {
-		return 0, nil, err
+		return adminapi.Queue{}, err
 	}
 	cfg := q.Config
 	err = edit(&cfg)
 	if err = cmp.Or(a.checkInternalSettings(q, &cfg), err, a.requireDeadLetterQueue(name, q.Config, cfg)); err != nil {
-		return 0, nil, err
+		return adminapi.Queue{}, err
 	}
 	if cfg.Redelivery.DeadLetterQueue != q.Config.Redelivery.DeadLetterQueue {
 		if err := a.checkDeadLetterQueue(name, cfg); err != nil {
-			return 0, nil, err
+			return adminapi.Queue{}, err
 		}
 	}
 	if _, err := a.client.Configure(r.Context(), name, edit); err != nil {
-		return 0, nil, err
+		return adminapi.Queue{}, err
 	}
-	queue, err := a.describeQueue(r.Context(), name)
-	return http.StatusOK, queue, err
+	return a.describeQueue(r.Context(), name)
 }
 
 // checkDeadLetterQueue checks that the engine can create the dead-letter queue of the named queue when it is needed.
@@ -162,28 +162,28 @@ func (a *backend) requireDeadLetterQueue(name string, before, after settings.Que
 
 // deleteQueue deletes a queue. If the queue is the internal queue of a persistent session or durable subscription,
 // deleteQueue deletes that whole session or subscription.
-func (a *backend) deleteQueue(r *http.Request) (int, any, error) {
+func (a *backend) deleteQueue(r *http.Request) (adminapi.None, error) {
 	name := r.PathValue("queue")
 	switch ifEmpty, err := queryFlag(r, "if_empty"); {
 	case err != nil:
-		return 0, nil, err
+		return nil, err
 	case r.URL.Query().Has("if_empty") && r.URL.Query().Get("if_empty") == "":
-		return 0, nil, fmt.Errorf("%w: if_empty needs the value true or false", errBadRequest)
+		return nil, fmt.Errorf("%w: if_empty needs the value true or false", errBadRequest)
 	case ifEmpty && a.client.ReservedQueue(name):
-		return 0, nil, fmt.Errorf("%w: %s is an internal queue, "+
+		return nil, fmt.Errorf("%w: %s is an internal queue, "+
 			"which cannot be deleted on condition that it is empty; see 'broker session rm'", errBadRequest, name)
 	case ifEmpty:
-		return http.StatusNoContent, nil, a.clientFor(r).DeleteIf(r.Context(), name, core.IfEmpty)
+		return nil, a.clientFor(r).DeleteIf(r.Context(), name, core.IfEmpty)
 	case a.client.ReservedQueue(name):
 		if err := a.sessions.deleteByID(r.Context(), name); !errors.Is(err, plugins.ErrNoSession) {
-			return http.StatusNoContent, nil, err
+			return nil, err
 		}
 	}
-	return http.StatusNoContent, nil, a.clientFor(r).Delete(r.Context(), name)
+	return nil, a.clientFor(r).Delete(r.Context(), name)
 }
 
-func (a *backend) purgeQueue(r *http.Request) (int, any, error) {
-	return http.StatusNoContent, nil, a.clientFor(r).Purge(r.Context(), r.PathValue("queue"))
+func (a *backend) purgeQueue(r *http.Request) (adminapi.None, error) {
+	return nil, a.clientFor(r).Purge(r.Context(), r.PathValue("queue"))
 }
 
 func apiQueue(q core.Queue) adminapi.Queue {

@@ -9,21 +9,22 @@ import (
 	"github.com/leasemq/broker/internal/queuesettings"
 )
 
-func (s *Server) reload(_ http.ResponseWriter, r *http.Request) (int, any, error) {
+func (s *Server) reload(_ http.ResponseWriter, r *http.Request) (adminapi.Reloaded, error) {
 	if s.options.Reload == nil {
-		return 0, nil, fmt.Errorf("%w: the program that embeds this broker controls its configuration", errNoRoute)
+		return adminapi.Reloaded{}, fmt.Errorf("%w: the program that embeds this broker controls its configuration",
+			errNoRoute)
 	}
 	if err := checkNoBody(r); err != nil {
-		return 0, nil, err
+		return adminapi.Reloaded{}, err
 	}
 	result, err := s.options.Reload(r.Context())
 	if err != nil && result.Errors == nil { // a partial reload has made changes, which must be shown and audited
 		if result.Node != "" {
 			err = fmt.Errorf("node %s: %w", result.Node, err)
 		}
-		return 0, nil, fmt.Errorf("%w: configuration reload failed: %w", errBadRequest, err)
+		return adminapi.Reloaded{}, fmt.Errorf("%w: configuration reload failed: %w", errBadRequest, err)
 	}
-	return http.StatusOK, result, nil
+	return result, nil
 }
 
 // DeclaredQueues describes the queues that the configuration declares.

@@ -13,15 +13,15 @@ func (s *Server) resources() adminapi.Resources {
 	return s.options.Resources()
 }
 
-func (s *Server) getResources(*backend, *http.Request) (int, any, error) {
-	return http.StatusOK, s.resources(), nil
+func (s *Server) getResources(*backend, *http.Request) (adminapi.Resources, error) {
+	return s.resources(), nil
 }
 
-func (s *Server) node(http.ResponseWriter, *http.Request) (int, any, error) {
+func (s *Server) node(http.ResponseWriter, *http.Request) (adminapi.Node, error) {
 	if s.options.Node == nil {
-		return http.StatusOK, adminapi.Node{}, nil
+		return adminapi.Node{}, nil
 	}
 	n, err := s.options.Node()
 	n.Backups = s.options.Backups != nil
-	return http.StatusOK, n, err
+	return n, err
 }

@@ -22,7 +22,8 @@ type route struct {
 	handler http.Handler
 }
 
-// newRoute returns the route of an operation.
+// newRoute returns the route of an operation whose handler writes the response itself, such as a stream. For a JSON
+// response, use an adapter such as [noBody], which checks the handler's types.
 func newRoute[In, Out any](op adminapi.Operation[In, Out], h http.Handler) route {
 	op.In = reflect.TypeFor[In]()
 	op.Out = reflect.TypeFor[Out]()
@@ -58,8 +59,8 @@ func Operations() []adminapi.Spec {
 // routes lists everything that the admin listener serves.
 func (s *Server) routes(metrics http.Handler) []route {
 	all := slices.Concat(s.monitoringRoutes(metrics), s.apiRoutes(), s.jolokiaRoutes(), s.elasticMQRoutes())
-	notFound := func(http.ResponseWriter, *http.Request) (int, any, error) { return 0, nil, errNoRoute }
-	all = append(all, extraRoute("", "/api/", adminapi.RoleMonitor, "unknown", s.local(notFound)))
+	notFound := func(w http.ResponseWriter, r *http.Request) { s.respond(w, r, 0, nil, errNoRoute) }
+	all = append(all, extraRoute("", "/api/", adminapi.RoleMonitor, "unknown", http.HandlerFunc(notFound)))
 	for name, h := range s.options.Plugins {
 		all = append(all, s.pluginRoute(name, h))
 		for _, pattern := range s.options.StatusRoutes[name] {
@@ -120,86 +121,83 @@ func (s *Server) apiRoutes() []route {
 // engineRoutes lists the routes that need the engine, which runs only on the primary. Other nodes relay these requests
 // to the primary.
 func (s *Server) engineRoutes() []route {
-	noBody := func(h func(*backend, *http.Request) (int, any, error)) http.Handler {
-		return s.api(0, func(a *backend, r *http.Request, _ []byte) (int, any, error) { return h(a, r) })
-	}
-	withBody := func(h handler) http.Handler { return s.api(maxSettingsBytes, h) }
+	atHome := around(s.api, s.atHome)
 	return []route{
-		newRoute(adminapi.GetOverview, noBody((*backend).overview)),
-		newRoute(adminapi.GetHistory, noBody((*backend).nodeHistory)),
-		newRoute(adminapi.GetQueueHistory, noBody((*backend).queueHistory)),
-		newRoute(adminapi.GetResources, noBody(s.getResources)),
-		newRoute(adminapi.GetClock, noBody((*backend).getClock)),
-		newRoute(adminapi.ResetClock, noBody((*backend).resetClock)),
-		newRoute(adminapi.ListConnections, noBody(s.conns.list)),
-		newRoute(adminapi.CloseConnections, noBody(s.conns.closeMatching)),
+		noBody(s.api, adminapi.GetOverview, (*backend).overview),
+		noBody(s.api, adminapi.GetHistory, (*backend).nodeHistory),
+		noBody(s.api, adminapi.GetQueueHistory, (*backend).queueHistory),
+		noBody(s.api, adminapi.GetResources, s.getResources),
+		noBody(s.api, adminapi.GetClock, (*backend).getClock),
+		noBody(s.api, adminapi.ResetClock, (*backend).resetClock),
+		noBody(s.api, adminapi.ListConnections, s.conns.list),
+		noBody(s.api, adminapi.CloseConnections, s.conns.closeMatching),
 		newRoute(adminapi.TraceConnections, streaming(http.HandlerFunc(s.traceConnections))),
-		newRoute(adminapi.GetConnection, noBody(s.conns.get)),
-		newRoute(adminapi.CloseConnection, noBody(s.conns.close)),
-		newRoute(adminapi.ListSessions, s.atHome(noBody(sessions(s.options.Sessions).list))),
-		newRoute(adminapi.DeleteSession, s.atHome(noBody(sessions(s.options.Sessions).delete))),
-		newRoute(adminapi.ListConsumers, noBody(s.conns.list)),
-		newRoute(adminapi.ListDeadLetterQueues, noBody((*backend).deadLetters)),
-		newRoute(adminapi.ListQueues, noBody((*backend).listQueues)),
-		newRoute(adminapi.CreateQueue, withBody((*backend).createQueue)),
-		newRoute(adminapi.GetQueue, noBody((*backend).getQueue)),
-		newRoute(adminapi.UpdateQueue, withBody((*backend).patchQueue)),
-		newRoute(adminapi.DeleteQueue, s.atHome(noBody((*backend).deleteQueue))),
-		newRoute(adminapi.PreviewQueueUpdate, withBody((*backend).previewSettings)),
-		newRoute(adminapi.PurgeQueue, noBody((*backend).purgeQueue)),
-		newRoute(adminapi.PauseQueue, noBody(pauseQueue(true))),
-		newRoute(adminapi.ResumeQueue, noBody(pauseQueue(false))),
-		newRoute(adminapi.ExplainQueue, noBody(s.explainQueue)),
-		newRoute(adminapi.PeekMessages, noBody((*backend).peek)),
-		newRoute(adminapi.SendMessages, s.api(s.publishBytes(), (*backend).publish)),
-		newRoute(adminapi.ExportMessages, noBody((*backend).exportMessages)),
-		newRoute(adminapi.ImportMessages, s.api(s.publishBytes(), s.importMessages)),
-		newRoute(adminapi.ListFailures, noBody(s.listFailures)),
-		newRoute(adminapi.ReceiveMessages, withBody((*backend).receive)),
-		newRoute(adminapi.SettleMessages, withBody((*backend).settle)),
-		newRoute(adminapi.ListTasks, noBody((*backend).listTasks)),
-		newRoute(adminapi.StartTask, withBody((*backend).startTask)),
-		newRoute(adminapi.PreviewTask, withBody((*backend).previewOverflow)),
-		newRoute(adminapi.CancelTask, noBody((*backend).cancelTask)),
-		newRoute(adminapi.ListBindings, noBody((*backend).listBindings)),
-		newRoute(adminapi.CreateBinding, withBody((*backend).bind)),
-		newRoute(adminapi.DeleteBinding, noBody((*backend).unbind)),
-		newRoute(adminapi.PublishMessages, s.api(s.publishBytes(), (*backend).publishTopic)),
-		newRoute(adminapi.ListRetainedMessages, noBody((*backend).listRetained)),
-		newRoute(adminapi.DeleteRetainedMessages, s.atHome(noBody((*backend).deleteRetained))),
+		noBody(s.api, adminapi.GetConnection, s.conns.get),
+		noBody(s.api, adminapi.CloseConnection, s.conns.close),
+		noBody(atHome, adminapi.ListSessions, sessions(s.options.Sessions).list),
+		noBody(atHome, adminapi.DeleteSession, sessions(s.options.Sessions).delete),
+		noBody(s.api, adminapi.ListConsumers, s.conns.list),
+		noBody(s.api, adminapi.ListDeadLetterQueues, (*backend).deadLetters),
+		noBody(s.api, adminapi.ListQueues, (*backend).listQueues),
+		withRawBody(s.api, adminapi.CreateQueue, maxSettingsBytes, (*backend).createQueue),
+		noBody(s.api, adminapi.GetQueue, (*backend).getQueue),
+		withRawBody(s.api, adminapi.UpdateQueue, maxSettingsBytes, (*backend).patchQueue),
+		noBody(atHome, adminapi.DeleteQueue, (*backend).deleteQueue),
+		withRawBody(s.api, adminapi.PreviewQueueUpdate, maxSettingsBytes, (*backend).previewSettings),
+		noBody(s.api, adminapi.PurgeQueue, (*backend).purgeQueue),
+		noBody(s.api, adminapi.PauseQueue, pauseQueue(true)),
+		noBody(s.api, adminapi.ResumeQueue, pauseQueue(false)),
+		noBody(s.api, adminapi.ExplainQueue, s.explainQueue),
+		noBody(s.api, adminapi.PeekMessages, (*backend).peek),
+		withBody(s.api, adminapi.SendMessages, s.publishBytes(), (*backend).publish),
+		noBody(s.api, adminapi.ExportMessages, (*backend).exportMessages),
+		withRawBody(s.api, adminapi.ImportMessages, s.publishBytes(), s.importMessages),
+		noBody(s.api, adminapi.ListFailures, s.listFailures),
+		withRawBody(s.api, adminapi.ReceiveMessages, maxSettingsBytes, (*backend).receive),
+		withBody(s.api, adminapi.SettleMessages, maxSettingsBytes, (*backend).settle),
+		noBody(s.api, adminapi.ListTasks, (*backend).listTasks),
+		withRawBody(s.api, adminapi.StartTask, maxSettingsBytes, (*backend).startTask),
+		withBody(s.api, adminapi.PreviewTask, maxSettingsBytes, (*backend).previewOverflow),
+		noBody(s.api, adminapi.CancelTask, (*backend).cancelTask),
+		noBody(s.api, adminapi.ListBindings, (*backend).listBindings),
+		withBody(s.api, adminapi.CreateBinding, maxSettingsBytes, (*backend).bind),
+		noBody(s.api, adminapi.DeleteBinding, (*backend).unbind),
+		withBody(s.api, adminapi.PublishMessages, s.publishBytes(), (*backend).publishTopic),
+		noBody(s.api, adminapi.ListRetainedMessages, (*backend).listRetained),
+		noBody(atHome, adminapi.DeleteRetainedMessages, (*backend).deleteRetained),
 		newRoute(adminapi.WatchTopics, streaming(s.atHome(http.HandlerFunc(s.watchTopics)))),
-		newRoute(adminapi.ListShards, noBody((*backend).listShards)),
-		newRoute(adminapi.AddShard, s.atHome(withBody((*backend).addShard))),
-		newRoute(adminapi.DrainShard, s.atHome(noBody((*backend).drainShard))),
-		newRoute(adminapi.PreviewShardConfirmation, noBody((*backend).resumeShard)),
-		newRoute(adminapi.ResumeShard, noBody((*backend).resumeShard)),
+		noBody(s.api, adminapi.ListShards, (*backend).listShards),
+		withBody(atHome, adminapi.AddShard, maxSettingsBytes, (*backend).addShard),
+		noBody(atHome, adminapi.DrainShard, (*backend).drainShard),
+		noBody(s.api, adminapi.PreviewShardConfirmation, (*backend).resumeShard),
+		noBody(s.api, adminapi.ResumeShard, (*backend).resumeShard),
 	}
 }
 
 // nodeRoutes lists the API routes that every node serves itself.
 func (s *Server) nodeRoutes() []route {
 	return []route{
-		newRoute(adminapi.LogIn, s.local(s.logIn)),
-		newRoute(adminapi.GetIdentity, s.local(s.identity)),
-		newRoute(adminapi.LogOut, s.local(s.logOut)),
-		newRoute(adminapi.GetOIDC, s.local(s.oidcStatus)),
-		newRoute(adminapi.StartOIDC, s.local(s.startOIDC)),
-		newRoute(adminapi.FinishOIDC, s.local(s.finishOIDC)),
-		newRoute(adminapi.GetNode, s.local(s.node)),
-		newRoute(adminapi.ReloadConfiguration, s.local(s.reload)),
-		newRoute(adminapi.PreviewReload, s.local(s.previewReload)),
+		localWithBody(s, adminapi.LogIn, maxLoginBytes, s.checkLogin, s.logIn),
+		local(s, adminapi.GetIdentity, s.identity),
+		local(s, adminapi.LogOut, s.logOut),
+		local(s, adminapi.GetOIDC, s.oidcStatus),
+		localWithBody(s, adminapi.StartOIDC, maxLoginBytes, nil, s.startOIDC),
+		localWithBody(s, adminapi.FinishOIDC, maxLoginBytes, nil, s.finishOIDC),
+		local(s, adminapi.GetNode, s.node),
+		local(s, adminapi.ReloadConfiguration, s.reload),
+		local(s, adminapi.PreviewReload, s.previewReload),
 		newRoute(adminapi.GetOpenAPIJSON, s.document("application/json", OpenAPI)),
 		newRoute(adminapi.GetOpenAPIYAML, s.document("application/yaml", openAPIYAML)),
-		newRoute(adminapi.ListBackups, s.local(s.listBackups)),
-		newRoute(adminapi.CreateBackup, s.local(s.createBackup)),
+		local(s, adminapi.ListBackups, s.listBackups),
+		localWithBody(s, adminapi.CreateBackup, maxSettingsBytes, s.checkBackups, s.createBackup),
 		newRoute(adminapi.DownloadBackup, http.HandlerFunc(s.downloadBackup)),
-		newRoute(adminapi.DeleteBackup, s.local(s.deleteBackup)),
-		newRoute(adminapi.GetCluster, s.local(s.clusterStatus)),
-		newRoute(adminapi.HandOver, s.local(s.clusterHandover)),
-		newRoute(adminapi.VerifyCluster, s.local(s.clusterVerify)),
-		newRoute(adminapi.RemoveBroker, s.local(s.clusterRemove)),
-		newRoute(adminapi.ReplaceLogMember, s.local(s.clusterReplace)),
-		newRoute(adminapi.ReseedCluster, s.local(s.clusterReseed)),
+		local(s, adminapi.DeleteBackup, s.deleteBackup),
+		local(s, adminapi.GetCluster, s.clusterStatus),
+		localWithBody(s, adminapi.HandOver, maxSettingsBytes, s.checkCluster, s.clusterHandover),
+		local(s, adminapi.VerifyCluster, s.clusterVerify),
+		localWithBody(s, adminapi.RemoveBroker, maxSettingsBytes, s.checkCluster, s.clusterRemove),
+		localWithBody(s, adminapi.ReplaceLogMember, maxSettingsBytes, s.checkCluster, s.clusterReplace),
+		localWithBody(s, adminapi.ReseedCluster, maxSettingsBytes, s.checkCluster, s.clusterReseed),
 	}
 }
 

@@ -80,7 +80,7 @@ func parseReverseCursor(s string) (pos core.ReversePos, _ error) {
 	return pos, nil
 }
 
-func (a *backend) peek(r *http.Request) (int, any, error) {
+func (a *backend) peek(r *http.Request) (adminapi.MessageList, error) {
 	page, next, err := a.search(r, 10, maxMessages)
 	list := adminapi.MessageList{
 		Messages: make([]adminapi.Message, len(page.Messages)),
@@ -91,14 +91,14 @@ func (a *backend) peek(r *http.Request) (int, any, error) {
 	for i := range page.Messages {
 		list.Messages[i] = a.peekedMessage(&page.Messages[i])
 	}
-	return http.StatusOK, list, err
+	return list, err
 }
 
 // listFailures runs one step of a search that counts all messages.
-func (s *Server) listFailures(a *backend, r *http.Request) (int, any, error) {
+func (s *Server) listFailures(a *backend, r *http.Request) (adminapi.FailureList, error) {
 	after, err := parseCursor(r.URL.Query().Get("after"))
 	if err != nil {
-		return 0, nil, err
+		return adminapi.FailureList{}, err
 	}
 	page, err := a.client.Search(r.Context(), r.PathValue("queue"), core.SearchOptions{After: after, Count: true})
 	list := adminapi.FailureList{
@@ -130,5 +130,5 @@ func (s *Server) listFailures(a *backend, r *http.Request) (int, any, error) {
 			Last:        fromMillis(g.LastAt),
 		})
 	}
-	return http.StatusOK, list, err
+	return list, err
 }

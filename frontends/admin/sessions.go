@@ -17,16 +17,16 @@ import (
 // sessions maps frontend names to their session managers. Its methods serve the API routes for persistent sessions.
 type sessions map[string]plugins.SessionManager
 
-func (ss sessions) list(a *backend, r *http.Request) (int, any, error) {
+func (ss sessions) list(a *backend, r *http.Request) (adminapi.SessionList, error) {
 	p, err := newPager[*adminapi.Session](r, maxClientPage, "id", "messages", "unacked")
 	if err != nil {
-		return 0, nil, err
+		return adminapi.SessionList{}, err
 	}
 	var scores queueScores
 	if p.sort != "id" {
 		order := strings.Replace(p.sort, "unacked", "in_flight", 1)
 		if scores, err = a.scoreQueues(r.Context(), order, "", "", a.client.ReservedQueue); err != nil {
-			return 0, nil, err
+			return adminapi.SessionList{}, err
 		}
 	}
 	filter := parseClientFilter(r.URL.Query())
@@ -42,18 +42,18 @@ func (ss sessions) list(a *backend, r *http.Request) (int, any, error) {
 				})
 		})
 		if err != nil {
-			return 0, nil, err
+			return adminapi.SessionList{}, err
 		}
 	}
 	page, next := p.page()
 	list := adminapi.SessionList{Next: next}
 	for _, s := range page {
 		if err := addQueueCounts(r.Context(), s, a.client); err != nil && !errors.Is(err, core.ErrNoQueue) {
-			return 0, nil, err
+			return adminapi.SessionList{}, err
 		}
 		list.Sessions = append(list.Sessions, *s)
 	}
-	return http.StatusOK, list, nil
+	return list, nil
 }
 
 // addQueueCounts reads the bindings and message counts of the session's queue, and adds them to s.
@@ -71,8 +71,8 @@ func addQueueCounts(ctx context.Context, s *adminapi.Session, client *core.Clien
 	return cmp.Or(bindingsErr, statsErr)
 }
 
-func (ss sessions) delete(_ *backend, r *http.Request) (int, any, error) {
-	return http.StatusNoContent, nil, ss.deleteByID(r.Context(), r.PathValue("session"))
+func (ss sessions) delete(_ *backend, r *http.Request) (adminapi.None, error) {
+	return nil, ss.deleteByID(r.Context(), r.PathValue("session"))
 }
 
 func (ss sessions) deleteByID(ctx context.Context, id string) error {

@@ -37,39 +37,34 @@ type Shards interface {
 	Dial(ctx context.Context, shard int) (net.Conn, error)
 }
 
-func (a *backend) listShards(r *http.Request) (int, any, error) {
+func (a *backend) listShards(r *http.Request) (adminapi.ShardList, error) {
 	if a.shards == nil {
-		return 0, nil, errNoCluster
+		return adminapi.ShardList{}, errNoCluster
 	}
-	list, err := a.shards.List(r.Context())
-	return http.StatusOK, list, err
+	return a.shards.List(r.Context())
 }
 
-func (a *backend) addShard(r *http.Request, body []byte) (int, any, error) {
-	var req adminapi.AddShardRequest
-	if err := decode(body, &req); err != nil {
-		return 0, nil, err
-	}
+func (a *backend) addShard(r *http.Request, req adminapi.AddShardRequest) (adminapi.None, error) {
 	if req.Shard == nil {
-		return 0, nil, fmt.Errorf("%w: shard is required", errBadRequest)
+		return nil, fmt.Errorf("%w: shard is required", errBadRequest)
 	}
 	number := strconv.Itoa(*req.Shard)
 	auditResource(r, number)
 	return a.changeShard(r, number, Shards.Add)
 }
 
-func (a *backend) drainShard(r *http.Request) (int, any, error) {
+func (a *backend) drainShard(r *http.Request) (adminapi.None, error) {
 	return a.changeShard(r, r.PathValue("shard"), Shards.Drain)
 }
 
 // resumeShard only describes the confirmation unless the method is POST.
-func (a *backend) resumeShard(r *http.Request) (int, any, error) {
+func (a *backend) resumeShard(r *http.Request) (adminapi.ShardConfirmation, error) {
 	var out adminapi.ShardConfirmation
-	_, _, err := a.changeShard(r, r.PathValue("shard"), func(s Shards, ctx context.Context, shard int) (err error) {
+	_, err := a.changeShard(r, r.PathValue("shard"), func(s Shards, ctx context.Context, shard int) (err error) {
 		out, err = s.Confirm(ctx, shard, r.Method == http.MethodPost, r.URL.Query().Get("preview"))
 		return err
 	})
-	return http.StatusOK, out, err
+	return out, err
 }
 
 // suspended reports whether this shard's own counts must not be trusted.
@@ -77,18 +72,18 @@ func (a *backend) suspended() bool { return a.shards != nil && a.shards.Suspende
 
 func (a *backend) changeShard(
 	r *http.Request, number string, change func(Shards, context.Context, int) error,
-) (int, any, error) {
+) (adminapi.None, error) {
 	shard, err := strconv.Atoi(number)
 	switch {
 	case err != nil || shard < 0 || shard > core.MaxShard:
-		return 0, nil, fmt.Errorf("%w: invalid shard %.40q: use a number from 0 to %d",
+		return nil, fmt.Errorf("%w: invalid shard %.40q: use a number from 0 to %d",
 			errBadRequest, number, core.MaxShard)
 	case a.shards == nil:
-		return 0, nil, errNoCluster
+		return nil, errNoCluster
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), shardChangeTimeout)
 	defer cancel()
-	return http.StatusNoContent, nil, change(a.shards, ctx, shard)
+	return nil, change(a.shards, ctx, shard)
 }
 
 // peers returns the other shards that are in use, and whether each is reachable.

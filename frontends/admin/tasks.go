@@ -25,10 +25,10 @@ import (
 // maxPreviewTime limits the count of a dry run, so that the response arrives before a relay or client gives up.
 const maxPreviewTime = 20 * time.Second
 
-func (a *backend) startTask(r *http.Request, b []byte) (int, any, error) {
+func (a *backend) startTask(r *http.Request, b rawBody[adminapi.TaskRequest]) (adminapi.Task, error) {
 	var req adminapi.TaskRequest
-	if err := decode(b, &req); err != nil {
-		return 0, nil, err
+	if err := b.decode(&req); err != nil {
+		return adminapi.Task{}, err
 	}
 	o := moveOptions(&req, r.PathValue("queue"))
 	auditTask(r, &req)
@@ -40,26 +40,27 @@ func (a *backend) startTask(r *http.Request, b []byte) (int, any, error) {
 		err = a.checkDeadLetters(r, o.Source)
 	}
 	if err = cmp.Or(err, checkSelection(b, &req)); err != nil {
-		return 0, nil, err
+		return adminapi.Task{}, err
 	}
 	check := o
 	check.CheckOnly = true
 	if _, err := a.client.StartMove(r.Context(), check); errors.Is(err, core.ErrMoveTarget) {
 		advice := cmp.Or(match.QueueHint(o.Destination), "create it with 'broker queue create'")
-		return 0, nil, fmt.Errorf("%w: %s; %s", err, o.Destination, advice)
+		return adminapi.Task{}, fmt.Errorf("%w: %s; %s", err, o.Destination, advice)
 	} else if err != nil {
-		return 0, nil, err
+		return adminapi.Task{}, err
 	}
 	if req.DryRun || len(o.Filter.IDs) > 0 {
 		if preview, err := a.previewTask(r.Context(), &o, req.DryRun); err != nil || req.DryRun {
-			return http.StatusOK, preview, err
+			callerOf(r).alternative = preview
+			return adminapi.Task{}, err
 		}
 	}
 	t, err := a.client.StartMove(r.Context(), o)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.Task{}, err
 	}
-	return http.StatusCreated, apiTask(&t), nil
+	return apiTask(&t), nil
 }
 
 func moveOptions(req *adminapi.TaskRequest, source string) core.MoveOptions {
@@ -190,39 +191,39 @@ func (a *backend) checkDeadLetters(r *http.Request, name string) error {
 	return err
 }
 
-func (a *backend) listTasks(r *http.Request) (int, any, error) {
+func (a *backend) listTasks(r *http.Request) (adminapi.TaskList, error) {
 	limit, err := queryInt(r, "limit", core.MoveTasksKept, core.MoveTasksKept)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.TaskList{}, err
 	}
 	tasks, err := a.client.MoveTasks(r.Context(), r.PathValue("queue"), limit)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.TaskList{}, err
 	}
 	list := adminapi.TaskList{Tasks: make([]adminapi.Task, len(tasks))}
 	for i := range tasks {
 		list.Tasks[i] = apiTask(&tasks[i])
 	}
-	return http.StatusOK, list, nil
+	return list, nil
 }
 
-func (a *backend) cancelTask(r *http.Request) (int, any, error) {
+func (a *backend) cancelTask(r *http.Request) (adminapi.TaskProgress, error) {
 	id, err := strconv.ParseUint(r.PathValue("task"), 16, 64)
 	if err != nil {
-		return 0, nil, core.ErrNoMove
+		return adminapi.TaskProgress{}, core.ErrNoMove
 	}
 	moved, err := a.client.CancelMove(r.Context(), r.PathValue("queue"), core.Seq(id))
 	if err != nil {
-		return 0, nil, err
+		return adminapi.TaskProgress{}, err
 	}
 	tasks, err := a.client.MoveTasks(r.Context(), r.PathValue("queue"), math.MaxInt32)
 	for _, t := range tasks {
 		if t.ID == core.Seq(id) {
 			t.Moved = moved
-			return http.StatusOK, taskProgress(&t), nil
+			return taskProgress(&t), nil
 		}
 	}
-	return http.StatusOK, adminapi.TaskProgress{Action: "move", Moved: moved}, err // too old to be listed
+	return adminapi.TaskProgress{Action: "move", Moved: moved}, err // too old to be listed
 }
 
 func taskProgress(t *core.MoveTask) adminapi.TaskProgress {

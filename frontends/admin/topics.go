@@ -21,15 +21,16 @@ const (
 	maxDeletedBytes    = 4 << 20
 )
 
-func (a *backend) listBindings(r *http.Request) (int, any, error) {
+func (a *backend) listBindings(r *http.Request) (adminapi.BindingList, error) {
 	p, err := newPager[adminapi.Binding](r, maxBindings, "stored", "filter", "queue")
 	if err != nil {
-		return 0, nil, err
+		return adminapi.BindingList{}, err
 	}
 	queue := r.URL.Query().Get("queue")
 	kind := r.URL.Query().Get("kind")
 	if kind != "" && kind != "queue" && kind != "subscription" {
-		return 0, nil, fmt.Errorf("%w: invalid kind %.100q: use queue or subscription", errBadRequest, kind)
+		return adminapi.BindingList{}, fmt.Errorf("%w: invalid kind %.100q: use queue or subscription",
+			errBadRequest, kind)
 	}
 
 	size := scanPage
@@ -40,7 +41,7 @@ func (a *backend) listBindings(r *http.Request) (int, any, error) {
 	for more := true; more; {
 		got, err := a.client.Bindings(r.Context(), queue, after, size)
 		if err != nil {
-			return 0, nil, withQueueName(err, queue)
+			return adminapi.BindingList{}, withQueueName(err, queue)
 		}
 		for i := 0; i < len(got) && more; i++ {
 			b := &got[i]
@@ -63,7 +64,7 @@ func (a *backend) listBindings(r *http.Request) (int, any, error) {
 
 	var list adminapi.BindingList
 	list.Bindings, list.Next = p.page()
-	return http.StatusOK, list, nil
+	return list, nil
 }
 
 // bindingKey returns a binding's position in a list. The cursor is its position in storage.
@@ -77,29 +78,25 @@ func bindingKey(b *core.Binding, order, cursor string) listKey {
 	return listKey{text: cursor}
 }
 
-func (a *backend) bind(r *http.Request, b []byte) (int, any, error) {
-	var req adminapi.BindRequest
-	if err := decode(b, &req); err != nil {
-		return 0, nil, err
-	}
+func (a *backend) bind(r *http.Request, req adminapi.BindRequest) (adminapi.Binding, error) {
 	auditResource(r, req.Filter+" -> "+req.Queue)
 	if err := checkFilter(req.Filter); err != nil {
-		return 0, nil, err
+		return adminapi.Binding{}, err
 	}
 	if err := a.checkBinding(r.Context(), "binding.create", req.Filter, req.Queue); err != nil {
-		return 0, nil, err
+		return adminapi.Binding{}, err
 	}
 	binding := core.Binding{Filter: req.Filter, Queue: req.Queue, Origin: core.OriginAdmin}
 	binding.Options.Selector = req.Selector
 	if err := a.client.Bind(r.Context(), binding); err != nil {
-		return 0, nil, withHint(withQueueName(err, req.Queue), match.TopicHint(req.Filter))
+		return adminapi.Binding{}, withHint(withQueueName(err, req.Queue), match.TopicHint(req.Filter))
 	}
 	out := apiBinding(&binding)
 	out.Warning = match.TopicHint(req.Filter)
-	return http.StatusCreated, out, nil
+	return out, nil
 }
 
-func (a *backend) unbind(r *http.Request) (int, any, error) {
+func (a *backend) unbind(r *http.Request) (adminapi.None, error) {
 	q := r.URL.Query()
 	auditResource(r, q.Get("filter")+" -> "+q.Get("queue"))
 	err := a.checkBinding(r.Context(), "binding.delete", q.Get("filter"), q.Get("queue"))
@@ -109,18 +106,14 @@ func (a *backend) unbind(r *http.Request) (int, any, error) {
 	if errors.Is(err, core.ErrNoBinding) {
 		err = withHint(err, match.TopicHint(q.Get("filter")))
 	}
-	return http.StatusNoContent, nil, withQueueName(err, q.Get("queue"))
+	return nil, withQueueName(err, q.Get("queue"))
 }
 
-func (a *backend) publishTopic(r *http.Request, b []byte) (int, any, error) {
-	var req adminapi.TopicRequest
-	if err := decode(b, &req); err != nil {
-		return 0, nil, err
-	}
+func (a *backend) publishTopic(r *http.Request, req adminapi.TopicRequest) (adminapi.TopicResponse, error) {
 	auditResource(r, req.Topic)
 	msgs, err := coreMessages(req.Messages)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.TopicResponse{}, err
 	}
 	for i := range msgs {
 		msgs[i].ID = core.NewMessageID()
@@ -128,7 +121,7 @@ func (a *backend) publishTopic(r *http.Request, b []byte) (int, any, error) {
 	publish := core.TopicPublish{Topic: req.Topic, Messages: msgs, Retain: req.Retain}
 	out, err := a.clientFor(r).PublishTopic(r.Context(), publish, nil)
 	if err != nil {
-		return 0, nil, withHint(withTopicName(err, req.Topic), match.TopicHint(req.Topic))
+		return adminapi.TopicResponse{}, withHint(withTopicName(err, req.Topic), match.TopicHint(req.Topic))
 	}
 	a.accepted.Add(int64(len(out)))
 	res := adminapi.TopicResponse{Messages: make([]adminapi.TopicPublished, len(out)), Warning: match.TopicHint(req.Topic)}
@@ -140,13 +133,13 @@ func (a *backend) publishTopic(r *http.Request, b []byte) (int, any, error) {
 			TooLarge: p.TooLarge,
 		}
 	}
-	return http.StatusOK, res, nil
+	return res, nil
 }
 
-func (a *backend) listRetained(r *http.Request) (int, any, error) {
+func (a *backend) listRetained(r *http.Request) (adminapi.RetainedList, error) {
 	limit, err := queryInt(r, "limit", 10, maxRetained)
 	if err != nil {
-		return 0, nil, err
+		return adminapi.RetainedList{}, err
 	}
 	q := r.URL.Query()
 	filter := q.Get("filter")
@@ -155,11 +148,11 @@ func (a *backend) listRetained(r *http.Request) (int, any, error) {
 		filter = "#"
 	}
 	if err := checkFilter(filter); err != nil {
-		return 0, nil, err
+		return adminapi.RetainedList{}, err
 	}
 	list, err := a.retainedPage(r.Context(), callerOf(r).memory, filter, after, limit)
 	list.Warning = match.TopicHint(filter)
-	return http.StatusOK, list, err
+	return list, err
 }
 
 // retainedPage reads up to limit retained messages, and fewer if memory is short.
@@ -190,11 +183,11 @@ func (a *backend) retainedPage(
 }
 
 // deleteRetained deletes, in one commit, a bounded number of the retained messages that match a filter.
-func (a *backend) deleteRetained(r *http.Request) (int, any, error) {
+func (a *backend) deleteRetained(r *http.Request) (adminapi.RetainedDeleted, error) {
 	filter := r.URL.Query().Get("filter")
 	dryRun, err := queryFlag(r, "dry_run")
 	if err = cmp.Or(err, checkFilter(filter)); err != nil {
-		return 0, nil, err
+		return adminapi.RetainedDeleted{}, err
 	}
 	callerOf(r).dryRun = dryRun
 	out := adminapi.RetainedDeleted{Warning: match.TopicHint(filter)}
@@ -215,7 +208,7 @@ func (a *backend) deleteRetained(r *http.Request) (int, any, error) {
 	if err == nil && !dryRun {
 		err = a.engine.DeleteRetained(r.Context(), topics)
 	}
-	return http.StatusOK, out, err
+	return out, err
 }
 
 func apiBinding(b *core.Binding) adminapi.Binding {

@@ -51,16 +51,16 @@ func clientName(subject string) (string, bool) {
 	return "", false
 }
 
-func (d definitionsAPI) listUsers(r *http.Request) (any, error) {
+func (d definitionsAPI) listUsers(_ *backend, r *http.Request) (adminapi.UserList, error) {
 	convert := func(e definitions.Entry) adminapi.User { return d.user(e.Name) }
 	users, next, err := listDefinitions(d, r, convert, userKinds()...)
 	return adminapi.UserList{Users: users, Next: next}, err
 }
 
-func (d definitionsAPI) getUser(r *http.Request) (any, error) {
+func (d definitionsAPI) getUser(_ *backend, r *http.Request) (adminapi.User, error) {
 	u := d.user(r.PathValue("name"))
 	if u.Source == nil {
-		return nil, fmt.Errorf("user %.200q: %w", u.Name, definitions.ErrNotFound)
+		return adminapi.User{}, fmt.Errorf("user %.200q: %w", u.Name, definitions.ErrNotFound)
 	}
 	return u, nil
 }
@@ -88,21 +88,17 @@ func roleOps(name, role string) []definitions.Op {
 	return []definitions.Op{definitions.Put(definitions.KindRole, name, definitions.Role{Role: role})}
 }
 
-func (d definitionsAPI) createUser(a *backend, r *http.Request, b []byte) (any, error) {
-	var req adminapi.NewUser
-	if err := decode(b, &req); err != nil {
-		return nil, err
-	}
+func (d definitionsAPI) createUser(a *backend, r *http.Request, req adminapi.NewUser) (adminapi.Applied, error) {
 	auditResource(r, req.Name)
 	if req.Name == "*" {
-		return nil, fmt.Errorf("%w: the name * stands for all users", definitions.ErrInvalid)
+		return adminapi.Applied{}, fmt.Errorf("%w: the name * stands for all users", definitions.ErrInvalid)
 	}
 	op, generated, err := d.passwordOp(req.Name, req.Password)
 	if err != nil {
-		return nil, err
+		return adminapi.Applied{}, err
 	}
 	if err := d.checkNewRules(r.Context(), a, "user:"+req.Name, req.Rules); err != nil {
-		return nil, err
+		return adminapi.Applied{}, err
 	}
 	op.Create = true
 	ops := append([]definitions.Op{op}, roleOps(req.Name, req.Role)...)
@@ -135,18 +131,14 @@ func (d definitionsAPI) warnOfNoAccess(out *adminapi.Applied, name string) {
 	}
 }
 
-func (d definitionsAPI) updateUser(a *backend, r *http.Request, b []byte) (any, error) {
-	var req adminapi.UserUpdate
-	if err := decode(b, &req); err != nil {
-		return nil, err
-	}
+func (d definitionsAPI) updateUser(a *backend, r *http.Request, req adminapi.UserUpdate) (adminapi.Applied, error) {
 	name := r.PathValue("name")
 	ops := roleOps(name, req.Role)
 	switch {
 	case req == adminapi.UserUpdate{}:
-		return nil, fmt.Errorf("%w: set password, generate_password or role", errBadRequest)
+		return adminapi.Applied{}, fmt.Errorf("%w: set password, generate_password or role", errBadRequest)
 	case req.GeneratePassword && req.Password != "":
-		return nil, fmt.Errorf("%w: set either password or generate_password", errBadRequest)
+		return adminapi.Applied{}, fmt.Errorf("%w: set either password or generate_password", errBadRequest)
 	case !req.GeneratePassword && req.Password == "":
 		// A misspelled name revokes nothing.
 		ops[0].MustExist = req.Role == adminapi.RoleNone.String() && d.user(name).Source == nil
@@ -154,7 +146,7 @@ func (d definitionsAPI) updateUser(a *backend, r *http.Request, b []byte) (any, 
 	}
 	op, generated, err := d.passwordOp(name, req.Password)
 	if err != nil {
-		return nil, err
+		return adminapi.Applied{}, err
 	}
 	op.MustExist = true
 	out, err := d.change(a, r, append(ops, op)...)
@@ -164,7 +156,7 @@ func (d definitionsAPI) updateUser(a *backend, r *http.Request, b []byte) (any, 
 
 // deleteUser also removes the user's role and access keys, so that a later user of the same name does not inherit them.
 // The permissions remain, because they can include deny rules for a token or certificate with that name.
-func (d definitionsAPI) deleteUser(a *backend, r *http.Request, _ []byte) (any, error) {
+func (d definitionsAPI) deleteUser(a *backend, r *http.Request) (adminapi.Applied, error) {
 	u := d.user(r.PathValue("name"))
 	ops := []definitions.Op{removal(r, definitions.KindUser)}
 	keys := d.keysOf(u.Name)
@@ -189,7 +181,8 @@ func (d definitionsAPI) deleteUser(a *backend, r *http.Request, _ []byte) (any, 
 	}
 	out, err := d.change(a, r, ops...)
 	if errors.Is(err, definitions.ErrFromFile) || errors.Is(err, definitions.ErrNotFound) {
-		return nil, fmt.Errorf("%w; to block the name for every login method, use 'broker user disable'", err)
+		return adminapi.Applied{}, fmt.Errorf("%w; to block the name for every login method, use 'broker user disable'",
+			err)
 	}
 	if disables {
 		out.Warnings = append(out.Warnings,
@@ -223,21 +216,22 @@ type knownEffects struct {
 
 func (k knownEffects) Effects(context.Context, []definitions.Entry) []string { return k.effects }
 
-func (d definitionsAPI) disableUser(a *backend, r *http.Request, _ []byte) (any, error) {
+func (d definitionsAPI) disableUser(a *backend, r *http.Request) (adminapi.Applied, error) {
 	name := r.PathValue("name")
 	exact, err := queryFlag(r, "exact")
 	if err != nil {
-		return nil, err
+		return adminapi.Applied{}, err
 	}
 	if plain, ok := clientName(name); ok && !exact {
-		return nil, fmt.Errorf("%w: disabling %.200q would not block the user's messaging clients; disable %.200q, "+
-			"which covers every login method, "+
-			"or use --exact (exact=true) if you mean only the name with the prefix",
+		return adminapi.Applied{}, fmt.Errorf(
+			"%w: disabling %.200q would not block the user's messaging clients; disable %.200q, "+
+				"which covers every login method, "+
+				"or use --exact (exact=true) if you mean only the name with the prefix",
 			definitions.ErrInvalid, name, plain)
 	}
 	known := d.has(definitions.KindUser, name) || d.has(definitions.KindRole, name) || len(d.keysOf(name)) > 0
 	if key, isKey := d.store.Get(definitions.KindAccessKey, name); isKey && !known && !exact {
-		return nil, fmt.Errorf(
+		return adminapi.Applied{}, fmt.Errorf(
 			"%w: %q is an access key of user %q; remove it with 'broker user key rm', disable that user, "+
 				"or use --exact (exact=true) if you mean a user with the key's name",
 			definitions.ErrInvalid, name, definitions.KeyUser(key))
@@ -272,15 +266,15 @@ func (s *Server) refuseTokenName(disable http.Handler) http.Handler {
 	})
 }
 
-func (d definitionsAPI) enableUser(a *backend, r *http.Request, _ []byte) (any, error) {
+func (d definitionsAPI) enableUser(a *backend, r *http.Request) (adminapi.Applied, error) {
 	name := r.PathValue("name")
 	u := d.user(name)
 	if u.DisabledAs != "" && !u.Disabled {
-		return nil, fmt.Errorf("%w: %.200q is blocked because %.200q is disabled; enable that name",
+		return adminapi.Applied{}, fmt.Errorf("%w: %.200q is blocked because %.200q is disabled; enable that name",
 			definitions.ErrInvalid, name, u.DisabledAs)
 	}
 	if u.Source == nil && len(d.keysOf(name)) == 0 {
-		return nil, fmt.Errorf("user %.200q: %w", name, definitions.ErrNotFound)
+		return adminapi.Applied{}, fmt.Errorf("user %.200q: %w", name, definitions.ErrNotFound)
 	}
 	return d.change(a, r, definitions.Remove(definitions.KindDisabled, name))
 }
@@ -314,7 +308,7 @@ func (d definitionsAPI) keyNameWarnings(changes []definitions.Entry) (warnings [
 	return warnings
 }
 
-func (d definitionsAPI) listAccessKeys(r *http.Request) (any, error) {
+func (d definitionsAPI) listAccessKeys(_ *backend, r *http.Request) (adminapi.AccessKeyList, error) {
 	keys, next, err := listDefinitions(d, r, func(e definitions.Entry) adminapi.AccessKey {
 		user := definitions.KeyUser(e)
 		return adminapi.AccessKey{
@@ -338,11 +332,9 @@ func accessKeyOp(k adminapi.NewAccessKey) (op definitions.Op, generated string) 
 	return op, generated
 }
 
-func (d definitionsAPI) createAccessKey(a *backend, r *http.Request, b []byte) (any, error) {
-	var req adminapi.NewAccessKey
-	if err := decode(b, &req); err != nil {
-		return nil, err
-	}
+func (d definitionsAPI) createAccessKey(
+	a *backend, r *http.Request, req adminapi.NewAccessKey,
+) (adminapi.Applied, error) {
 	auditResource(r, req.ID)
 	old, exists := d.store.Get(definitions.KindAccessKey, req.ID)
 	keepsUser := exists && req.User == ""
@@ -380,15 +372,15 @@ func quotaOp(q adminapi.Quota) definitions.Op {
 	})
 }
 
-func (d definitionsAPI) listQuotas(r *http.Request) (any, error) {
+func (d definitionsAPI) listQuotas(_ *backend, r *http.Request) (adminapi.QuotaList, error) {
 	quotas, next, err := listDefinitions(d, r, apiQuota, definitions.KindQuota)
 	return adminapi.QuotaList{Quotas: quotas, Next: next}, err
 }
 
-func (d definitionsAPI) putQuota(a *backend, r *http.Request, b []byte) (any, error) {
+func (d definitionsAPI) putQuota(a *backend, r *http.Request, b rawBody[adminapi.Quota]) (adminapi.Applied, error) {
 	var q adminapi.Quota
 	if err := decodeNamed(r, b, &q, &q.Name); err != nil {
-		return nil, err
+		return adminapi.Applied{}, err
 	}
 	return d.put(a, r, quotaOp(q))
 }

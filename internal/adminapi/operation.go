@@ -21,6 +21,7 @@ type Spec struct {
 	Role   Role   // the lowest role that may use the operation
 	Action string // names the operation in the audit log
 	Audit  Audit
+	Status int // of a success; the default is 200, or 204 if Out is None
 	// Parameters lists the wildcards of Path and the query parameters. Below /api/v1, the server rejects any others.
 	Parameters []Parameter
 
@@ -29,8 +30,7 @@ type Spec struct {
 	Summary     string
 	Description string
 	Example     string    // a request body
-	Status      int       // of a success; the default is 200, or 204 if Out is None
-	Result      string    // describes that response
+	Result      string    // describes a successful response
 	Stream      bool      // the response has one Out per line
 	Alternative *Response // a second kind of success
 	Errors      []int     // statuses other than 400, 401, 403, 413, 500 and 503, which are implied
