@@ -170,7 +170,7 @@ func (l *queueOpsList) start() error {
 	switch e := l.publisher.engine; {
 	case l.body > e.sizes.bodyBytes:
 		return e.sizes.bodyTooLarge(l.body)
-	case l.size <= maxFreeBytes:
+	case l.size <= maxBytesWithoutTurn:
 	case l.size > l.limits().messages:
 		return fmt.Errorf("%w: one publish or transaction can store at most %d MiB",
 			ErrTooLarge, l.limits().messages>>20)
@@ -215,7 +215,7 @@ func (p *pacer) awaitStore(largest int) {
 // so that they do not wait behind the background work of all of the user's queues.
 func (p *pacer) awaitRewrite(user string, largest int) (end func()) {
 	end = p.rewrites.Take(user, p.life.Draining)
-	if end != nil && largest > maxFreeBytes {
+	if end != nil && largest > maxBytesWithoutTurn {
 		p.awaitStore(largest)
 	}
 	if end != nil && p.life.IsDraining() {

@@ -132,7 +132,7 @@ func (c *Client) topicBatchSize(p *TopicPublish) int {
 	for _, b := range e.bindings.tree.Append(buf[:0], p.Topic) {
 		weight += b.weight()
 	}
-	return int(max(maxFreeWork/weight, 1))
+	return int(max(maxWorkWithoutTurn/weight, 1))
 }
 
 // Bind creates or replaces a binding for an existing queue and returns once it is durable. Bindings of memory queues

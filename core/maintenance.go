@@ -130,7 +130,7 @@ func (t *maintenance) moveNextDeadLetters(job *deadLetterJob) error {
 	largest := 0
 	q.mu.Lock()
 	if q.leases.DeadUndescribed > 0 {
-		largest = maxFreeBytes + 1 // after a restart, finding the sizes loads messages that may be large
+		largest = maxBytesWithoutTurn + 1 // after a restart, finding the sizes loads messages that may be large
 	}
 	q.mu.Unlock()
 	var b deadLetterBatch
@@ -183,10 +183,10 @@ func (t *maintenance) expireStep() bool {
 	return err == nil && !scan.finished
 }
 
-// paced calls write, which stores messages of up to the given size. Above maxFreeBytes, paced first calls awaitRewrite, and
+// paced calls write, which stores messages of up to the given size. Above maxBytesWithoutTurn, paced first calls awaitRewrite, and
 // keeps the turn until the messages are durable. The wait can take seconds, so trimming continues meanwhile.
 func (t *maintenance) paced(largest int, write func() error) error {
-	if largest <= maxFreeBytes {
+	if largest <= maxBytesWithoutTurn {
 		return write()
 	}
 	e := t.q.engine

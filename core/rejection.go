@@ -29,7 +29,7 @@ func (q *queue) loadDeadLettersLocked(decisions []decision) (reserved int) {
 		// A memory queue ends with its session, which has been charged for the messages.
 		if q.memory == nil {
 			size := max(int(le.Size)+len(d.cause), commit.LargeOperationBytes)
-			if size > maxFreeBytes || q.lastDeadLetterJobLocked() != nil || !q.engine.seq.TryAdmit(size) {
+			if size > maxBytesWithoutTurn || q.lastDeadLetterJobLocked() != nil || !q.engine.seq.TryAdmit(size) {
 				break // later messages must not overtake this one
 			}
 			reserved += size

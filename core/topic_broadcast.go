@@ -42,8 +42,8 @@ const (
 	catchUpBytes = 1 << 20 // size of the messages that a queue appends at a time
 )
 
-// errBehind means that an operation must start again after broadcastPlan.awaitRoom. It is never returned to clients.
-var errBehind = errors.New("too many unfinished broadcasts")
+// errBroadcastsFull means that an operation must start again after broadcastPlan.awaitRoom. It is never returned to clients.
+var errBroadcastsFull = errors.New("too many unfinished broadcasts")
 
 // broadcast is a message that has yet to be appended to some of its queues.
 type broadcast struct {
@@ -661,7 +661,7 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 	return direct, copies.encode()
 }
 
-// chargeBroadcasts is like count for the copies that f leaves to broadcasts.
+// chargeBroadcasts is like chargeBytes for the copies that f leaves to broadcasts.
 func (l *queueOpsList) chargeBroadcasts(f *fanout, offline []target) error {
 	for i := range f.base {
 		size, _ := f.base[i].storedBytes()
@@ -840,13 +840,13 @@ func (p *broadcastPlan) beginAttempt() {
 	*p = broadcastPlan{table: p.table, user: p.user, direct: p.direct, atFront: p.atFront}
 }
 
-// admit returns errBehind if the operation must wait before it adds broadcasts. Success is final only under the
+// admit returns errBroadcastsFull if the operation must wait before it adds broadcasts. Success is final only under the
 // sequencer lock.
 func (p *broadcastPlan) admit() error {
 	room := p.table.room(p.user)
 	anotherIsFirst := len(p.table.front) > 0 && !p.atFront
 	if room.full || room.userFull || anotherIsFirst {
-		return errBehind
+		return errBroadcastsFull
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ const (
 	deferredAttribute = "deferred-publish"
 
 	maxActiveCopyWorkers = 4                     // workers that may hold messages at the same time
-	copyTurn             = 50 * time.Millisecond // after this time, a worker lets the others run
+	copyTimeSlice        = 50 * time.Millisecond // after this time, a worker lets the others run
 	maxCopyWait          = 10 * time.Second      // see deferredCopies.await
 	copyBatch            = 256
 	copyStepBytes        = 2 << 20 // estimated size of the copies in one of a worker's commits
@@ -157,7 +157,7 @@ func (t *deferredCopies) await(ctx context.Context, bindings ...*binding) error 
 				return fmt.Errorf("%w: copies for the queue %q are still delayed; try again later, or delete the queue",
 					ErrQuota, b.Queue)
 			}
-			e.life.Sleep(copyTurn, ctx.Done())
+			e.life.Sleep(copyTimeSlice, ctx.Done())
 			if err := cmp.Or(ctx.Err(), e.life.CheckServing()); err != nil {
 				return err
 			}
@@ -423,7 +423,7 @@ func (f *fanout) addDeferredEntries(l *queueOpsList, parts []queueOps, deferred 
 			l.copies += len(p.pending) - 1
 		}
 	}
-	return parts, l.spend(int64(len(deferred) * len(f.msgs)))
+	return parts, l.chargeWork(int64(len(deferred) * len(f.msgs)))
 }
 
 // deferredPublish is the part of a TopicPublish that only a copy queue's worker sets.
@@ -546,7 +546,7 @@ func (w *copyWorker) run() {
 	}
 }
 
-// work receives a batch of entries, and works on them for about copyTurn. It returns the others to the queue.
+// work receives a batch of entries, and works on them for about copyTimeSlice. It returns the others to the queue.
 func (w *copyWorker) work(ctx context.Context) (received, finished int, err error) {
 	c := w.table.client
 	queue := w.source.queue
@@ -560,7 +560,7 @@ func (w *copyWorker) work(ctx context.Context) (received, finished int, err erro
 	if errors.Is(err, ErrNoQueue) {
 		return 0, 0, nil
 	}
-	for began := time.Now(); err == nil && finished < len(entries) && time.Since(began) < copyTurn; {
+	for began := time.Now(); err == nil && finished < len(entries) && time.Since(began) < copyTimeSlice; {
 		var done bool
 		if done, err = w.step(&entries[finished]); done {
 			finished++

@@ -140,7 +140,7 @@ type Offer struct {
 // Reserve must be called before Copy allocates n bytes for Shared. If it returns false, Copy must return at once, and will
 // be called again when it is the publisher's turn to use that much memory.
 func (o *Offer) Reserve(n int) bool {
-	o.err = o.list.spend(int64(n / encodedBytesPerWork))
+	o.err = o.list.chargeWork(int64(n / encodedBytesPerWork))
 	return o.err == nil
 }
 
@@ -345,7 +345,7 @@ type subscriberCopies struct {
 	bytes  int // size of the encoded copies
 }
 
-// encodedBytesPerWork converts the size of a subscriber's copy to work; see queueOpsList.spend.
+// encodedBytesPerWork converts the size of a subscriber's copy to work; see queueOpsList.chargeWork.
 const encodedBytesPerWork = 512
 
 // addSubscribers adds the copies for subscriptions to parts, which holds those for bindings.
@@ -454,7 +454,7 @@ func (c *subscriberCopies) add(b *binding) error {
 		if err := cmp.Or(o.err, err); err != nil {
 			return err
 		}
-		if err := c.list.spend(int64(made.Work)); err != nil {
+		if err := c.list.chargeWork(int64(made.Work)); err != nil {
 			return err
 		}
 		if !finished || made.Message == nil {
@@ -613,7 +613,7 @@ func (c *subscriberCopies) put(to copyDestination, b *binding, i int, made *Copy
 	if (c.bytes > c.list.maxBytes() || c.list.copies > c.engine.sizes.maxCopies) && !c.list.deferral.byWorker {
 		return c.list.deferLargest(slices.Concat(c.list.parts, c.parts))
 	}
-	return c.list.spend(int64(size / encodedBytesPerWork))
+	return c.list.chargeWork(int64(size / encodedBytesPerWork))
 }
 
 // encode encodes m, which is made.Message as its queue needs it. It also returns the memory that the copy adds.

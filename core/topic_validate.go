@@ -80,7 +80,7 @@ func (f *fanout) validate(l *queueOpsList, bindings []*binding, i int) error {
 			return offer.err
 		}
 		work := quota.FanoutWeight(false, steps) + int64(len(offer.Message.Body)/encodedBytesPerWork)
-		if err := l.spend(work); err != nil {
+		if err := l.chargeWork(work); err != nil {
 			return err
 		}
 		if m == nil {

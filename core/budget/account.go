@@ -101,7 +101,7 @@ func (a *Account) Close() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.leaveLocked()
-	a.repayLocked()
+	a.endOverdraftLocked()
 	a.releaseFilesLocked()
 }
 
@@ -170,7 +170,7 @@ func (a *Account) report() {
 	// A concurrent Add may read a.reported just before this loop updates it, and wrongly conclude that there is nothing
 	// to report. The next pass picks up the change that this Add made.
 	for u != nil {
-		a.repayLocked()
+		a.endOverdraftLocked()
 		change := a.counted() - a.reported.Load()
 		if max(change, -change) < reportBytes {
 			return
@@ -202,14 +202,14 @@ func (a *Account) heavyUser() bool {
 	return u != nil && u != &a.pool.pending && weight(u.used.Load(), a.pool.lentTo(u)) > a.pool.maxCapacity/8
 }
 
-func (a *Account) paused() bool { return a.pool.used.Load() > a.pool.ceiling() }
+func (a *Account) aboveCeiling() bool { return a.pool.used.Load() > a.pool.ceiling() }
 
 // Throttle slows down heavy users when memory is very short. If the pool is above its hard limit (the ceiling) and
 // OverShare is true, Throttle waits for free memory, as Reserve does.
 //
 // Call Throttle before an operation that may allocate a lot of unreserved memory.
 func (a *Account) Throttle(ctx context.Context) error {
-	if !a.OverShare() || !a.paused() {
+	if !a.OverShare() || !a.aboveCeiling() {
 		return nil
 	}
 	err := a.wait(ctx, SmallBytes)
@@ -238,7 +238,7 @@ func (a *Account) TryReserve(n int) bool {
 	switch {
 	case a == nil: // has no limit
 	case a.evicted.Load(),
-		a.paused() && a.used.Load()+int64(n) > SmallBytes,
+		a.aboveCeiling() && a.used.Load()+int64(n) > SmallBytes,
 		n > SmallBytes && a.OverShare():
 		return false
 	}

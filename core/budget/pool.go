@@ -89,10 +89,10 @@ type Pool struct {
 	closingFiles    atomic.Int64 // of evicted accounts that are still open; files excludes them
 	filesWarning    loglimit.Limiter
 
-	mu     sync.Mutex // taken before Account.mu
-	users  map[string]*user
-	opened uint64     // number of accounts opened so far
-	doomed []*Account // evicted accounts whose connections Run has yet to close
+	mu           sync.Mutex // taken before Account.mu
+	users        map[string]*user
+	opened       uint64     // number of accounts opened so far
+	toDisconnect []*Account // evicted accounts whose connections Run has yet to close
 }
 
 // user groups the accounts of one user.
@@ -233,10 +233,10 @@ func (p *Pool) Run(ctx context.Context) {
 		if reclaim {
 			p.reclaimLocked()
 		}
-		doomed := p.doomed
-		p.doomed = nil
+		toDisconnect := p.toDisconnect
+		p.toDisconnect = nil
 		p.mu.Unlock()
-		for _, a := range doomed {
+		for _, a := range toDisconnect {
 			a.disconnect()
 		}
 
@@ -334,6 +334,6 @@ func (p *Pool) evictLocked(a *Account) {
 	if !a.evicted.Swap(true) {
 		p.evicted.Add(1)
 		close(a.eviction())
-		p.doomed = append(p.doomed, a)
+		p.toDisconnect = append(p.toDisconnect, a)
 	}
 }

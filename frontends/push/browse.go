@@ -97,7 +97,7 @@ func (k *Consumer) browse(limit int) (end bool, err error) {
 	if b.merging = b.merging && len(b.heads) > 0; b.complete && !b.merging {
 		return true, nil
 	}
-	if k.options.Reserve && !k.reserve(HighWater) {
+	if k.options.Reserve && !k.reserveBuffer(HighWater) {
 		return false, nil
 	}
 	var batch []core.Delivery

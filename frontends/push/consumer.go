@@ -131,8 +131,8 @@ type Consumer struct {
 	started bool
 	stopped bool
 	denied  error // set when the client has lost access
-	// refused is set when the Sink accepts only part of a batch. It pauses the consumer until WakeLocked clears it.
-	refused     bool
+	// sinkFull is set when the Sink accepts only part of a batch. It pauses the consumer until WakeLocked clears it.
+	sinkFull    bool
 	needsMemory bool       // the consumer has waited for memory for its next message, and has not delivered it yet
 	reserved    int64      // bytes of write buffer space reserved for this consumer's next batch
 	aside       *asideList // nil unless the Sink has set messages aside
@@ -268,7 +268,7 @@ func (k *Consumer) StartLocked() {
 
 // WakeLocked resumes a blocked consumer. Call it whenever the Sink's credit may have grown.
 func (k *Consumer) WakeLocked() {
-	k.refused = false
+	k.sinkFull = false
 	if k.state == consumerBlocked {
 		k.scheduleLocked()
 	}
@@ -277,7 +277,7 @@ func (k *Consumer) WakeLocked() {
 // PollLocked makes a started consumer check its queue again, even if it is idle. If the Sink has credit and the queue is
 // empty, the Sink gets another call to IdleLocked.
 func (k *Consumer) PollLocked() {
-	k.refused = false
+	k.sinkFull = false
 	k.polled.Store(true)
 	k.scheduleLocked()
 }
@@ -416,7 +416,7 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 		k.takeRecalledLocked()
 	}
 	messages, bytes = k.sink.CreditLocked()
-	if messages > 0 && bytes > 0 && !k.refused && c.out.free() > 0 {
+	if messages > 0 && bytes > 0 && !k.sinkFull && c.out.free() > 0 {
 		return min(messages, MaxBatch), min(bytes, HighWater), nil
 	}
 	if block {
@@ -442,9 +442,9 @@ func (k *Consumer) goIdle() bool {
 	return true
 }
 
-// reserve claims write buffer space for a message that is about to be leased. The first message of a batch
+// reserveBuffer claims write buffer space for a message that is about to be leased. The first message of a batch
 // may exceed the free space.
-func (k *Consumer) reserve(bytes int64) bool {
+func (k *Consumer) reserveBuffer(bytes int64) bool {
 	if bytes == 0 {
 		bytes = assumedMessageSize
 	}
@@ -522,7 +522,7 @@ func (k *Consumer) deliver(batch []core.Delivery) (taken int, offered bool) {
 		k.needsMemory = false
 		taken = k.sink.DeliverLocked(batch)
 		core.ReportDeliveries(k.client.Activity, k.queue, batch[:taken])
-		k.refused = taken < len(batch) && !k.recallingLocked()
+		k.sinkFull = taken < len(batch) && !k.recallingLocked()
 	}
 	wasFull := c.out.free() <= 0
 	c.out.reserved -= k.reserved

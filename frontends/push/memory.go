@@ -130,7 +130,7 @@ func (m *batchMemory) release(account *budget.Account) {
 
 // admit reports whether there is room for a message that is about to be leased.
 func (k *Consumer) admit(bytes int64) bool {
-	return k.memory.grant(k.conn.Account, int(bytes)) && (!k.options.Reserve || k.reserve(bytes))
+	return k.memory.grant(k.conn.Account, int(bytes)) && (!k.options.Reserve || k.reserveBuffer(bytes))
 }
 
 // releaseRefused requeues a batch that arrived although grant refused its first message, and returns any other batch.
