@@ -3,6 +3,7 @@ package core
 import (
 	"context"
 	"fmt"
+	"math"
 
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/internal/lifecycle"
@@ -142,7 +143,8 @@ func (q *queue) refusesLocked(n, size int64) bool {
 	if !mayRefuse(c) {
 		return false
 	}
-	if c.InOrder && q.wouldExceedLocked(n+c.MaxMessages/8, size+c.MaxBytes/8) {
+	const headroomParts = 8 // a queue is nearly full if less than one such part is free
+	if c.InOrder && q.wouldExceedLocked(n+c.MaxMessages/headroomParts, size+c.MaxBytes/headroomParts) {
 		// The queue is nearly full, so make room by removing expired messages. Receives normally remove them, but this
 		// queue belongs to one session and gets no receives while that session's client is offline.
 		q.startExpiryLocked()
@@ -164,6 +166,9 @@ func (q *queue) checkSpaceLocked(size int64) error {
 	return q.engine.space.Check(q.lanes.Usage.Payer, q.journal.PayerBytes()+size)
 }
 
+// spaceIsScarce reports whether the store is full enough for the payers' shares of it to apply; see budget.Space.
+func (e *Engine) spaceIsScarce() bool { return e.space.Check(budget.Payer{}, math.MaxInt64) != nil }
+
 // start checks the node's size limits. Call it before encoding the messages. A large operation waits for the publisher's
 // turn and for the store, so that a user's connections cannot all hold encoded copies while they wait for commit.Sequencer.Admit.
 func (l *queueOpsList) start() error {
@@ -182,14 +187,18 @@ func (l *queueOpsList) start() error {
 	return nil
 }
 
+// takeTurn waits for the publisher's turn, and returns false if its connection ends first. The broker and a Serial
+// client work for several users, so they proceed as if they had the turn.
 func (l *queueOpsList) takeTurn() bool {
 	c := l.publisher
 	l.endTurn = func() {}
 	if !c.Serial && !c.principal.Broker {
 		l.endTurn = c.engine.budget.Turns.Take(c.principal.Name, c.Done)
 	}
-	return l.endTurn != nil
+	return l.hasTurn()
 }
+
+func (l *queueOpsList) hasTurn() bool { return l.endTurn != nil }
 
 // pacer makes costly work wait for its user's turn, and for the store.
 type pacer struct {

@@ -52,10 +52,9 @@ func (l *queueOpsList) missStored(parts []queueOps) []queueOps {
 // publish or counts as discarded. The targets of one queue must be adjacent.
 func (f *fanout) refuseOffline(l *queueOpsList, targets []target) error {
 	for n := 0; len(targets) > 0; targets = targets[n:] {
-		for n = 1; n < len(targets) && targets[n].id == targets[0].id; n++ {
-		}
+		n = targetsOfFirstQueue(targets)
 		for i := range f.msgs {
-			if f.msgs[i].Delay > 0 {
+			if f.isScheduled(i) {
 				continue
 			}
 			switch b, err := f.selectedBy(l, targets[:n], i); {

@@ -120,6 +120,8 @@ func (c *Client) PublishTopicEach(p TopicPublish, refused func(error) error) err
 }
 
 // topicBatchSize returns how many of p.Messages can be published at a time without affecting each other.
+//
+// That is 1 if anything acts on each call: a retained message, an interceptor, a trace, a router or a rate limit.
 func (c *Client) topicBatchSize(p *TopicPublish) int {
 	e := c.engine
 	if len(p.Messages) == 1 || p.Retain || len(e.hooks.interceptors) > 0 || c.traced() || c.homeRouter() != nil ||

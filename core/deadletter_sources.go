@@ -44,6 +44,7 @@ func (cat Catalog) DeadLetterFilter() (func(name string) bool, error) {
 	return func(name string) bool { return hasSources(name) || namesDeadLetterQueue(p, name) }, nil
 }
 
+// storedSourceNames merges the sources that name the dead-letter queue themselves with those that get it from a policy.
 func (e *Engine) storedSourceNames(c *Client, name, after string, max int) ([]string, error) {
 	prefix := record.SourcePrefix(name)
 	var names []string
@@ -189,7 +190,7 @@ func (r *resolver) addDeadLetterQueues(c *Client, names []string, after string, 
 				names = slices.Insert(names, i, name)
 				names = names[:min(len(names), max)]
 			}
-			return perQueue
+			return perQueue // without a placeholder, only the first name can match
 		})
 		err = cmp.Or(err, readErr)
 	}

@@ -30,7 +30,7 @@ func (t deadLetterTarget) expected() bool {
 	case policy.DeadLetterQueue == "":
 		return false
 	}
-	return t.usable() || t.source.deadLetterRetryAt.Load() != 0
+	return t.usable() || t.source.deadLetterRetryAt.Load() != 0 // or unusable only for now; see markUnusable
 }
 
 // usable reports whether resolve finds a queue.
@@ -88,7 +88,8 @@ func (t deadLetterTarget) resolve() *queue {
 	}
 	granted := e.granted(q.shared.Load(), settings.Destination{Queue: name})
 	if granted && policy.OnDemand() {
-		return t.ensure(name, name != policy.DeadLetterQueue)
+		dedicated := name != policy.DeadLetterQueue // the setting has a placeholder for the source's name
+		return t.ensure(name, dedicated)
 	}
 	dlq, err := e.acquire(name)
 	defer dlq.unref()
@@ -175,7 +176,7 @@ func (t deadLetterTarget) check(name string, kind settings.QueueKind) error {
 func (t deadLetterTarget) admit(dlq *queue) error {
 	dlq.mu.Lock()
 	defer dlq.mu.Unlock()
-	if !dlq.loaded && dlq.engine.users.ACL() != nil && dlq.lanes.AdmitLoad() != nil {
+	if !dlq.loaded && dlq.engine.users.ACL() != nil && dlq.lanes.AdmitLoad() != nil { // loadLocked may refuse
 		if err := dlq.loadLocked(); err != nil { // succeeds if the queue has no leases to load
 			return err
 		}
@@ -219,7 +220,8 @@ func (t deadLetterTarget) create(name string, dedicated bool) (*queue, error) {
 	e.queues.loadMu.Lock()
 	defer e.queues.loadMu.Unlock()
 	dlq, err := e.loadQueue(name)
-	if err != ErrNoQueue && (err != nil || !dlq.isDeleted()) {
+	missing := err == ErrNoQueue || (err == nil && dlq.isDeleted())
+	if !missing {
 		return dlq, err
 	}
 	dlq.unref()

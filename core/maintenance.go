@@ -183,8 +183,9 @@ func (t *maintenance) expireStep() bool {
 	return err == nil && !scan.finished
 }
 
-// paced calls write, which stores messages of up to the given size. Above maxBytesWithoutTurn, paced first calls awaitRewrite, and
-// keeps the turn until the messages are durable. The wait can take seconds, so trimming continues meanwhile.
+// paced calls write, which stores messages of up to the given size. Above maxBytesWithoutTurn, paced first calls
+// awaitRewrite, and keeps the turn until the messages are durable. The wait can take seconds, so trimming continues
+// meanwhile.
 func (t *maintenance) paced(largest int, write func() error) error {
 	if largest <= maxBytesWithoutTurn {
 		return write()

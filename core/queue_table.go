@@ -217,13 +217,16 @@ func (e *Engine) withQueue(name string, f func(q *queue) error) error {
 	return f(q)
 }
 
-// withQueueToEmpty is like withQueue for a purge or deletion, which must also work if the queue is damaged or its payer
-// has no memory. The queue may therefore not be loaded, and may lack copies of broadcasts. The error is ErrInUse if the
-// condition is false.
-func (e *Engine) withQueueToEmpty(name string, condition func(*queue) bool, f func(q *queue) error) error {
+// withQueueToEmpty calls empty, which purges or deletes the named queue, with the queue locked. It returns ErrInUse
+// instead if mayEmpty is false.
+//
+// Unlike withQueue, it accepts a queue that is damaged (ErrCorrupt) or whose payer has no memory to load it (ErrQuota),
+// because emptying the queue is the remedy for both. The callbacks may therefore see a queue that is not loaded, or
+// that has not caught up with its broadcasts.
+func (e *Engine) withQueueToEmpty(name string, mayEmpty func(*queue) bool, empty func(q *queue) error) error {
 	q, err := e.acquire(name)
 	if errors.Is(err, ErrCorrupt) || errors.Is(err, ErrQuota) {
-		q, _, err = e.acquireAsIs(name)
+		q, _, err = e.acquireAsIs(name) // skips the broadcasts, whose copies the purge or deletion cancels
 	}
 	if err != nil {
 		return err
@@ -232,16 +235,17 @@ func (e *Engine) withQueueToEmpty(name string, condition func(*queue) bool, f fu
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	err = q.usableLocked()
-	if errors.Is(err, ErrQuota) && condition(q) {
-		err = q.forceLoadLocked() // finds the rejected messages
+	if errors.Is(err, ErrQuota) && mayEmpty(q) {
+		// Exceed the share briefly. Only loading finds the rejected messages, which removeMessages must wait for.
+		err = q.forceLoadLocked()
 	}
 	switch {
 	case err != nil && !errors.Is(err, ErrCorrupt):
 		return err
-	case !condition(q):
+	case !mayEmpty(q):
 		return ErrInUse
 	}
-	return f(q)
+	return empty(q)
 }
 
 // ref keeps the queue loaded until unref. The caller holds another reference, or the lock of a queue that is not closed.

@@ -28,7 +28,7 @@ func (q *queue) loadDeadLettersLocked(decisions []decision) (reserved int) {
 		le := &q.leases.Slab[d.index]
 		// A memory queue ends with its session, which has been charged for the messages.
 		if q.memory == nil {
-			size := max(int(le.Size)+len(d.cause), commit.LargeOperationBytes)
+			size := max(int(le.Size)+len(d.cause), commit.LargeOperationBytes) // the least that TryAdmit takes
 			if size > maxBytesWithoutTurn || q.lastDeadLetterJobLocked() != nil || !q.engine.seq.TryAdmit(size) {
 				break // later messages must not overtake this one
 			}
@@ -157,7 +157,7 @@ func (e *Engine) removeMessages(name string, condition func(*queue) bool, remove
 			if last = q.lastDeadLetterJobLocked(); last == nil {
 				return remove(q)
 			}
-			q.removals++
+			q.removals++ // stops delivery, so that no further message is rejected
 			waiting = q
 			return nil
 		})

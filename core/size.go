@@ -65,6 +65,9 @@ func (s *sizeLimits) checkSizeSetting(cfg *settings.QueueConfig) error {
 }
 
 // maxLoads returns how many queues one operation may load for its copies.
+//
+// They may take as much memory as the copies. The minimum lets a publish load maxDirectOffline queues within the
+// quarter after which addBroadcasts lowers its threshold.
 func (s *sizeLimits) maxLoads() int {
 	return max(4*maxDirectOffline, s.maxCopies/(record.LoadedQueueBytes/copyBytes))
 }
@@ -78,6 +81,7 @@ type commitLimits struct {
 	log int
 }
 
+// newCommitLimits gives fanout at most 5/16 of the log. The largest Change then takes 5/8 of it, plus a full batch.
 func newCommitLimits(o *Options, bodyBytes int) commitLimits {
 	log := int(min(cmp.Or(o.LogBytes/16*5, maxFanoutBytes), maxFanoutBytes))
 	fanout := min(ScaleLimit(defaultFanoutBytes, bodyBytes), log)

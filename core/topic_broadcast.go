@@ -5,13 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/internal/commit"
 	"github.com/leasemq/broker/core/internal/flow"
@@ -39,7 +37,8 @@ const (
 	minBroadcastCopyBytes = 1 << 10
 	maxBroadcastsPerOp    = 4096 // each broadcast counts at least as this fraction of maxBroadcastBytes
 
-	catchUpBytes = 1 << 20 // size of the messages that a queue appends at a time
+	storedTargetBytes = 4       // estimated size of a queue's ID in a stored broadcast
+	catchUpBytes      = 1 << 20 // size of the messages that a queue appends at a time
 )
 
 // errBroadcastsFull means that an operation must start again after broadcastPlan.awaitRoom. It is never returned to clients.
@@ -95,8 +94,8 @@ func (e *Engine) newBroadcastContent(r record.Broadcast) (*broadcastContent, err
 }
 
 func (b *broadcast) memoryBytes() int {
-	const overhead = 1 << 10
-	return overhead + b.size + 8*cap(b.Targets)
+	const overhead, idBytes = 1 << 10, 8
+	return overhead + b.size + idBytes*cap(b.Targets)
 }
 
 // owes reports whether the queue with the given ID has yet to get its copy.
@@ -179,9 +178,9 @@ func (t *broadcastTable) pageOut(b *broadcast) error {
 	e := t.engine
 	t.mu.Lock()
 	b.content = nil
-	compact := b.left == 0 || b.left == len(b.Targets)
+	nothingToRemove := b.left == 0 || b.left == len(b.Targets)
 	t.mu.Unlock()
-	if compact {
+	if nothingToRemove {
 		return nil
 	}
 	r, err := record.ReadBroadcast(e.store, b.Seq)
@@ -228,6 +227,7 @@ type broadcastRoom struct {
 func (t *broadcastTable) room(user string) broadcastRoom {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	// Broadcasts may hold half the size limit of a commit. Counting each as at least one slot also limits their number.
 	slot := t.engine.sizes.commit.messages / 2 / maxBroadcasts
 	var all, own int
 	for _, b := range t.pending {
@@ -300,7 +300,7 @@ func (t *broadcastTable) markDone(batch *commit.Batch, b *broadcast, id QID) {
 		t.count.Add(-1)
 		t.wakePublishersLocked()
 	case b.progressBatch == batch.Number() && b.progressPage == page:
-		b.AppendProgress(b.progress[:0], page)
+		b.AppendProgress(b.progress[:0], page) // overwrites the value of the edit that the batch already has
 	default:
 		edit := b.PutProgress(page)
 		b.progress = edit.Value
@@ -362,7 +362,7 @@ func (t *broadcastTable) appendCopies(q *queue, owed []*broadcast, size int) err
 	defer e.seq.End()
 	q.broadcastBatch.Store(batch.Number())
 	for i, b := range owed {
-		if d := &p.pending[i]; d.share != nil && d.skip == skipNone && d.original == nil && d.sameAs == nil {
+		if d := &p.pending[i]; d.share != nil && d.skip == skipNone && !d.isDuplicate() {
 			contents[i].share(batch, e.bodies, d)
 		}
 		t.markDone(batch, b, q.id)
@@ -408,7 +408,7 @@ func (t *broadcastTable) finishAll() (err error) {
 	failures := make(map[QID]error)
 	var stuck []*broadcast
 	for i, b := range pending {
-		pending[i] = nil
+		pending[i] = nil // lets the garbage collector free a finished broadcast during the pass
 		if time.Since(b.failedAt) < maintenanceRetry {
 			continue
 		}
@@ -419,7 +419,7 @@ func (t *broadcastTable) finishAll() (err error) {
 		err = cmp.Or(err, failed)
 	}
 	if len(stuck) > 0 {
-		t.engine.seq.Flush()
+		t.engine.seq.Flush() // pageOut reads the broadcasts from the store
 	}
 	for _, b := range stuck {
 		failed := t.pageOut(b)
@@ -513,6 +513,7 @@ func (t *broadcastTable) visit(b *broadcast, id QID) (loaded *queue, overdrawn b
 	case err != ErrNoQueue:
 		return loaded, overdrawn, fmt.Errorf("copy to %q: %w", name, err)
 	}
+	// The queue is gone, so it needs no copy.
 	batch, err := e.seq.Begin()
 	if err == nil {
 		t.markDone(batch, b, id)
@@ -575,7 +576,8 @@ func mayRefuse(c *settings.QueueConfig) bool {
 	return c.Overflow == settings.OverflowReject && (c.MaxMessages > 0 || c.MaxBytes > 0)
 }
 
-// noteLimitsLocked updates binding.unlimitedUnder for one of q's bindings.
+// noteLimitsLocked remembers in one of q's bindings that q cannot be full, so that later broadcasts need not load it.
+// The note holds the current policies, so a change of policies makes it invalid.
 func (q *queue) noteLimitsLocked(b *binding) {
 	if !mayRefuse(q.rec.Config) {
 		b.unlimitedUnder.Store(q.engine.resolver.policies.Load())
@@ -587,7 +589,7 @@ type offlineCopies struct {
 	fan        *fanout
 	first      int32 // index of the first message in the caller's results; negative if it has none
 	results    []TopicResult
-	targets    [][]QID
+	queueIDs   [][]QID      // the queues that are to get the message
 	broadcasts []*broadcast // nil for a message without targets
 	values     [][]byte     // the encoded broadcasts
 }
@@ -637,19 +639,17 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 	}
 
 	copies := &offlineCopies{
-		fan:     f,
-		first:   f.firstResult,
-		results: make([]TopicResult, len(f.msgs)),
-		targets: make([][]QID, len(f.msgs)),
+		fan:      f,
+		first:    f.firstResult,
+		results:  make([]TopicResult, len(f.msgs)),
+		queueIDs: make([][]QID, len(f.msgs)),
 	}
-	scarce := e.space.Check(budget.Payer{}, math.MaxInt64) != nil
+	scarce := e.spaceIsScarce()
 	for len(offline) > 0 {
-		n := 1 // number of bindings of the next queue
-		for n < len(offline) && offline[n].id == offline[0].id {
-			n++
-		}
+		n := targetsOfFirstQueue(offline)
 		add := copies.add
-		if scarce || offline[0].unlimitedUnder.Load() != e.resolver.policies.Load() {
+		neverFull := !scarce && offline[0].unlimitedUnder.Load() == e.resolver.policies.Load() // see noteLimitsLocked
+		if !neverFull {
 			add = copies.checkAndAdd
 		}
 		if err := add(l, offline[:n]); err != nil {
@@ -667,7 +667,7 @@ func (l *queueOpsList) chargeBroadcasts(f *fanout, offline []target) error {
 		size, _ := f.base[i].storedBytes()
 		allCopies := int64(len(offline)) * int64(max(size, minBroadcastCopyBytes))
 		l.broadcasts.copyBytes += max(allCopies, maxBroadcastBytes/maxBroadcastsPerOp)
-		l.broadcasts.storedBytes += len(f.base[i].rec) + 4*len(offline)
+		l.broadcasts.storedBytes += len(f.base[i].rec) + storedTargetBytes*len(offline)
 	}
 	fits := l.broadcasts.copyBytes <= maxBroadcastBytes && l.broadcasts.storedBytes <= l.limits().fanout
 	if fits || l.deferral.byWorker {
@@ -692,10 +692,11 @@ func (l *queueOpsList) chargeBroadcasts(f *fanout, offline []target) error {
 
 var errTooManyCopies = fmt.Errorf("%w: the publish or transaction has too many copies for subscriptions", ErrTooLarge)
 
-// add makes one queue a target of the messages that its bindings select.
+// add takes the bindings of one offline queue, and lists that queue in the broadcast of each message that they select.
+// The queue cannot be full, so it is not loaded, and counts as matched at once. It gets the copies later, in catchUp.
 func (c *offlineCopies) add(l *queueOpsList, bindings []target) error {
-	for i := range c.targets {
-		if c.fan.msgs[i].Delay > 0 {
+	for i := range c.queueIDs {
+		if c.fan.isScheduled(i) {
 			continue
 		}
 		b, err := c.fan.selectedBy(l, bindings, i)
@@ -703,7 +704,7 @@ func (c *offlineCopies) add(l *queueOpsList, bindings []target) error {
 			return err
 		}
 		if b != nil {
-			c.targets[i] = append(c.targets[i], b.id)
+			c.queueIDs[i] = append(c.queueIDs[i], b.id)
 			c.results[i].Matched++
 		}
 	}
@@ -723,6 +724,7 @@ func (c *offlineCopies) checkAndAdd(l *queueOpsList, bindings []target) error {
 		defer q.unload()
 	}
 	defer q.unref()
+	// Earlier broadcasts count toward the queue's limits. A queue that cannot append them refuses this publish.
 	if mayRefuse(q.config()) || e.broadcasts.hasFailed(q.id) {
 		if err := l.broadcasts.catchUp(q); err != nil {
 			return c.fan.failIfSelected(l, bindings, err)
@@ -734,7 +736,7 @@ func (c *offlineCopies) checkAndAdd(l *queueOpsList, bindings []target) error {
 	}
 	copies := l.copies
 	parts, err := c.fan.addTargets(l, nil, bindings)
-	l.copies = copies
+	l.copies = copies // these copies serve only for the check, and are not committed
 	if err != nil {
 		return err
 	}
@@ -754,7 +756,7 @@ func (c *offlineCopies) checkAndAdd(l *queueOpsList, bindings []target) error {
 		for _, d := range p.pending {
 			switch d.skip {
 			case skipNone, skipTooLarge: // catchUp counts a copy that is too large
-				c.targets[d.op] = append(c.targets[d.op], q.id)
+				c.queueIDs[d.op] = append(c.queueIDs[d.op], q.id)
 			case skipFull:
 				e.refused[refusedFull].Add(1)
 				l.miss(discard.Overflow, q.name)
@@ -768,11 +770,12 @@ func (c *offlineCopies) checkAndAdd(l *queueOpsList, bindings []target) error {
 	return nil
 }
 
+// encode builds a broadcast for each message that has queues, so that write has little to do under the sequencer lock.
 func (c *offlineCopies) encode() error {
 	f := c.fan
-	c.broadcasts = make([]*broadcast, len(c.targets))
-	c.values = make([][]byte, len(c.targets))
-	for i, ids := range c.targets {
+	c.broadcasts = make([]*broadcast, len(c.queueIDs))
+	c.values = make([][]byte, len(c.queueIDs))
+	for i, ids := range c.queueIDs {
 		if len(ids) == 0 {
 			continue
 		}
@@ -794,7 +797,7 @@ func (c *offlineCopies) encode() error {
 	return nil
 }
 
-// write stores the broadcasts.
+// write stores the broadcasts and hands them to the worker. It omits the duplicates on a FIFO topic.
 func (c *offlineCopies) write(batch *commit.Batch, user string, by *flow.Producer) {
 	e := c.fan.engine
 	for i, b := range c.broadcasts {
@@ -882,6 +885,7 @@ func (p *broadcastPlan) awaitRoom(cancel <-chan struct{}) error {
 	return context.Canceled
 }
 
+// leaveFront lets the next publisher in awaitRoom become the first in line.
 func (p *broadcastPlan) leaveFront() {
 	if p.atFront {
 		<-p.table.front
@@ -936,7 +940,6 @@ func (p *broadcastPlan) overtakes(ops queueOps) bool {
 	return ops.q.loaded && slices.ContainsFunc(ops.pending, mustFollow) && p.table.owed(ops.q.id) != nil
 }
 
-// write stores the broadcasts of all topic publishes.
 func (p *broadcastPlan) write(batch *commit.Batch, by *flow.Producer) {
 	for _, c := range p.copies {
 		c.write(batch, p.user, by)

@@ -14,7 +14,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/internal/commit"
@@ -37,9 +36,9 @@ const (
 	maxActiveCopyWorkers = 4                     // workers that may hold messages at the same time
 	copyTimeSlice        = 50 * time.Millisecond // after this time, a worker lets the others run
 	maxCopyWait          = 10 * time.Second      // see deferredCopies.await
-	copyBatch            = 256
-	copyStepBytes        = 2 << 20 // estimated size of the copies in one of a worker's commits
-	copyStepWork         = 8 << 20 // estimated work of their filters, in the unit of selector.Selector.Cost
+	copyBatch            = 256                   // entries that a worker receives at a time
+	copyStepBytes        = 2 << 20               // estimated size of the copies in one of a worker's commits
+	copyStepWork         = 8 << 20               // estimated work of their filters, in the unit of selector.Selector.Cost
 
 	// Under steady traffic a copy queue is never empty, because some entries are not durable yet. When a worker has
 	// kept up for copyCaughtUp, publishers therefore wait up to copyPause for it to finish. If it does not, it must
@@ -78,7 +77,7 @@ func (t *deferredCopies) resume(e *Engine) error {
 	t.active = make(chan struct{}, maxActiveCopyWorkers)
 	t.byQueue = make(map[string]*copyQueue)
 	return e.store.Names(copyQueueBase, "", func(name string, _ QID) bool {
-		t.leave(t.join(name, true))
+		t.leave(t.join(name, true)) // starts the worker
 		return true
 	})
 }
@@ -151,6 +150,8 @@ func (t *deferredCopies) await(ctx context.Context, bindings ...*binding) error 
 		awaited[b.payer] = true
 		queue := userQueueName(copyQueueBase, b.payer)
 		st, err := t.state(queue)
+		// Ordinal counts all entries ever added. They leave in order, so wait until as many have left as were added by
+		// now.
 		added := st.Ordinal
 		for err == nil && st.Messages > 0 && st.Ordinal-uint64(st.Messages) < added {
 			if time.Now().After(deadline) {
@@ -214,7 +215,7 @@ func (t *deferredCopies) removeIfEmpty(b *copyQueue) bool {
 	st, err := t.state(b.queue)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if st.Messages > 0 || err != nil || b.joined != left {
+	if st.Messages > 0 || err != nil || b.joined != left { // a publish may have added entries after the read
 		return false
 	}
 	delete(t.byQueue, b.queue)
@@ -345,7 +346,7 @@ func (l *queueOpsList) splitDeferred(bindings []*binding, p *TopicPublish) (_ []
 	}
 
 	// Unless space is scarce, no copy queue can be full, so the lookups are skipped.
-	scarce := e.space.Check(budget.Payer{}, math.MaxInt64) != nil
+	scarce := e.spaceIsScarce()
 	deferred = make(map[string]bool)
 	notDeferred := make(map[string]bool)
 	direct := slices.DeleteFunc(bindings, func(b *binding) bool {
@@ -399,7 +400,7 @@ func (f *fanout) addDeferredEntries(l *queueOpsList, parts []queueOps, deferred 
 		}
 		p := queueOps{q: q}
 		for i := range f.msgs {
-			if f.msgs[i].Delay > 0 {
+			if f.isScheduled(i) {
 				continue
 			}
 			base := &f.base[i]
@@ -454,11 +455,11 @@ func republishedWithTTL(s *Stored) Message {
 	switch ttl := s.ExpiresAt - s.EnqueuedAt; {
 	case s.ExpiresAt == 0:
 	case ttl < 0:
-		m.ExpiresAt = 1
+		m.ExpiresAt = 1 // already expired; 0 would mean never
 	case ttl == 0:
 		m.ExpiresAt = 0
 		m.TTL = TTLImmediate
-	case ttl < math.MaxInt64/int64(time.Millisecond):
+	case ttl < math.MaxInt64/int64(time.Millisecond): // fits in a Duration
 		m.ExpiresAt = 0
 		m.TTL = time.Duration(ttl) * time.Millisecond
 	}
@@ -508,6 +509,7 @@ type copyWorker struct {
 	loaded   bool // progress has been read from that record
 }
 
+// run makes copies until the copy queue is empty, which ends the deferral of its user's subscriptions.
 func (w *copyWorker) run() {
 	t := w.table
 	b := w.source
@@ -529,14 +531,14 @@ func (w *copyWorker) run() {
 			}
 			e.life.Sleep(time.Second, nil)
 			behindAt = time.Now()
-		case finished < received || received == copyBatch:
+		case finished < received || received == copyBatch: // more entries are waiting
 			behindAt = time.Now()
 		case t.removeIfEmpty(b):
 			return
-		case received == 0:
+		case received == 0: // entries are being added, or are not durable yet
 			e.life.Sleep(time.Second, b.wakeup)
 			e.seq.Flush()
-		case time.Since(behindAt) > caughtUp:
+		case time.Since(behindAt) > caughtUp: // see copyCaughtUp
 			pause, cancel := context.WithCancel(ctx)
 			time.AfterFunc(copyPause, cancel)
 			t.pause(b, pause.Done())
@@ -584,7 +586,7 @@ func (w *copyWorker) step(entry *Delivery) (done bool, err error) {
 	tx := c.Begin()
 	tx.alreadyStored = true
 	p := decodeDeferred(&entry.Stored)
-	if p == nil {
+	if p == nil { // an invalid entry must not block the later ones
 		err = settleAndCommit(tx, queue, Settlement{Receipt: entry.Receipt, Action: SettleDeadLetter})
 		return err == nil, err
 	}
@@ -663,11 +665,11 @@ func (e *Engine) chooseDeferred(p *TopicPublish, after string) (last string, _ e
 			}
 		}
 		bytes += size
-		// A filter's cost assumes values of up to 256 bytes.
+		const valueBytes = 256 // a filter's cost assumes values of up to this size
 		if b.subscribed != nil {
-			work += b.subscribed.Cost * (1 + (headerBytes+len(m.Body))/256)
+			work += b.subscribed.Cost * (1 + (headerBytes+len(m.Body))/valueBytes)
 		} else {
-			work += b.sel.Cost() * (1 + headerBytes/256)
+			work += b.sel.Cost() * (1 + headerBytes/valueBytes)
 		}
 	}
 	return "", nil

@@ -34,6 +34,7 @@ func (w *Watch) Cancel() {
 	w.cancelLocal()
 }
 
+// cancelLocal is the part of Cancel for this shard.
 func (w *Watch) cancelLocal() {
 	w.setReturning(nil)
 	if q := w.q; q != nil {

@@ -15,7 +15,7 @@ import (
 const SmallBytes = 64 << 10
 
 const (
-	maxWait = 10 * time.Second
+	maxWait = 10 * time.Second // after this wait for memory, a request is refused
 	// reportBytes is how much an account's usage must change before the account updates the pool's total. All
 	// connections share that total, so updating it for every small message would cause contention.
 	reportBytes = 4 << 10
@@ -105,6 +105,7 @@ func (a *Account) Close() {
 	a.releaseFilesLocked()
 }
 
+// joinLocked adds the account and its usage to the named user and to the pool. The caller holds Pool.mu.
 func (a *Account) joinLocked(name string) {
 	u := a.pool.users[name]
 	if u == nil {
@@ -132,7 +133,7 @@ func (a *Account) leaveLocked() bool {
 	for kind := range kinds {
 		a.reportKindLocked(u, kind, 0)
 	}
-	if u == &a.pool.pending {
+	if u == &a.pool.pending { // not part of the pool's usage; see Pool.Admit
 		a.pool.addresses.Release(&a.slot)
 		return true
 	}
@@ -162,6 +163,7 @@ func (a *Account) Add(n int) {
 	}
 }
 
+// report brings the totals of the user and the pool to within reportBytes of the account's usage.
 func (a *Account) report() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -199,7 +201,7 @@ func (a *Account) NearShare() bool {
 
 func (a *Account) heavyUser() bool {
 	u := a.user.Load()
-	return u != nil && u != &a.pool.pending && weight(u.used.Load(), a.pool.lentTo(u)) > a.pool.maxCapacity/8
+	return u != nil && u != &a.pool.pending && weight(u.used.Load(), a.pool.lentTo(u)) > a.pool.heavyBytes()
 }
 
 func (a *Account) aboveCeiling() bool { return a.pool.used.Load() > a.pool.ceiling() }
@@ -214,7 +216,7 @@ func (a *Account) Throttle(ctx context.Context) error {
 	}
 	err := a.wait(ctx, SmallBytes)
 	if err == nil {
-		a.Add(-SmallBytes)
+		a.Add(-SmallBytes) // only the wait was wanted, not the memory
 	}
 	return err
 }
@@ -260,6 +262,8 @@ func (a *Account) Reserve(ctx context.Context, n int) error {
 	return a.wait(ctx, n)
 }
 
+// wait polls TryReserve for up to maxWait. Large allocations of heavy users first line up, so that the oldest is served
+// first. If waiting in line ends early, the loop reports why.
 func (a *Account) wait(ctx context.Context, n int) error {
 	waiting, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()

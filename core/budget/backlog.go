@@ -51,7 +51,7 @@ func (a *Account) BacklogLimit(canShrink bool) int64 {
 		limit = l.bytes
 	}
 	if !canShrink && p.queued.Load() > p.level(prefetchLevel) {
-		limit = min(limit, p.level(1))
+		limit = min(limit, p.level(backlogLevel))
 		p.signal() // Run logs the warning
 	}
 	return limit
@@ -59,7 +59,7 @@ func (a *Account) BacklogLimit(canShrink bool) int64 {
 
 // backlogsFill reports whether the pool is nearly full, and backlogs hold more than the eighth that deliveries leave them.
 func (p *Pool) backlogsFill() bool {
-	return p.queued.Load() > p.level(1) && p.used.Load() > p.level(nearLevel)
+	return p.queued.Load() > p.level(backlogLevel) && p.used.Load() > p.level(nearLevel)
 }
 
 // shrinkBacklogs makes backlogs give way if they fill the pool, or if the pool is about to evict connections.
@@ -93,7 +93,7 @@ func (p *Pool) shrinkBacklogs(evicting bool) {
 			switch {
 			case b.Size() <= limit.bytes || b.Shrink(limit.bytes, mayClose):
 			case lastResort:
-				floor = max(floor, min(limit.bytes, p.level(1)))
+				floor = max(floor, min(limit.bytes, p.level(backlogLevel)))
 			default:
 				floor = limit.bytes
 			}
@@ -106,7 +106,7 @@ func (p *Pool) hasHeavyBacklog() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, u := range p.users {
-		if u.deliveries.bytes[Queued].Load() > p.maxCapacity/8 {
+		if u.deliveries.bytes[Queued].Load() > p.heavyBytes() {
 			return true
 		}
 	}

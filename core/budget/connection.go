@@ -42,6 +42,7 @@ func (a *Account) Keep(n int) {
 	}
 }
 
+// growFixed adds n bytes to the fixed usage. It returns false if LogIn has set none, or the user has no room.
 func (a *Account) growFixed(n int) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -77,5 +78,5 @@ func (p *Pool) crowdedByLocked(name string) bool {
 		return false
 	}
 	used := u.used.Load()
-	return used > p.maxCapacity/8 && used < int64(len(u.accounts))*SmallBytes
+	return used > p.heavyBytes() && used < int64(len(u.accounts))*SmallBytes
 }

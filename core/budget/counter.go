@@ -15,6 +15,8 @@ const (
 	counterStep = 1 << 10
 	// minShare is how much a payer may use even if others have left less, until the Counter is over capacity by a quarter.
 	minShare = 64 << 10
+	// unlimitedRoom is the room in a Counter without a limit. It fits in a 32-bit int.
+	unlimitedRoom = 1 << 30
 )
 
 // Counter limits the memory for one purpose, such as message groups. It counts memory that outlasts connections,
@@ -82,7 +84,8 @@ func (c *Counter) resizeLoanLocked(p Payer, n int) {
 	}
 	l := c.Pool.lender
 	total := int64(c.bytes)
-	want := max(0, total+min(total/3, c.minimum())-c.minimum())
+	reserve := min(total/3, c.minimum()) // a share of three quarters leaves a third of its size to others
+	want := max(0, total+reserve-c.minimum())
 	if c.closed {
 		want = 0
 	}
@@ -125,7 +128,7 @@ func (p Payer) String() string {
 // Room returns how many more bytes p may use. The result is negative if p is over its share.
 func (c *Counter) Room(p Payer) int {
 	if c.Capacity == 0 {
-		return 1 << 30
+		return unlimitedRoom
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -135,15 +138,16 @@ func (c *Counter) Room(p Payer) int {
 	if c.borrows() {
 		l := c.Pool.lender
 		borrowed := l.borrowedBy(p)
-		room = min(room, max(l.spareFor(p, c.Pool.maxCapacity), -int64(c.beyondMinimum(used))))
+		withoutLoan := -int64(c.beyondMinimum(used)) // what is left of p's share of the guaranteed minimum
+		room = min(room, max(l.spareFor(p, c.Pool.maxCapacity), withoutLoan))
 		// If other uses have taken the shared memory, the reserve is for the payers who hold little of it. A payer must
-		// leave an eighth of what it holds.
+		// leave an eighth of what it holds: reserve-room >= (held+room)/8, solved for room.
 		reserve := c.minimum() + c.loan - int64(c.bytes)
 		room = max(room, (8*reserve-int64(max(used, borrowed)))/9)
-		ofAllUses := max(fairshare.RoomInRemainder(borrowed, l.unlent.Load()), -int64(c.beyondMinimum(used)))
+		ofAllUses := max(fairshare.RoomInRemainder(borrowed, l.unlent.Load()), withoutLoan)
 		room = min(room, ofAllUses, fairshare.RoomInRemainder(used, int64(c.Capacity-c.total)))
 	}
-	return max(int(room), min(minShare-used, capacity+capacity/4-c.total))
+	return max(int(room), min(minShare-used, capacity+capacity/4-c.total)) // see minShare
 }
 
 // Overdrawn reports whether p alone uses more than the whole capacity.
@@ -185,7 +189,7 @@ func (c *Counter) Add(p Payer, n int) {
 	u := c.payers[p]
 	capacity := c.capacityLocked()
 	bytes := u.bytes + n
-	counted := min(bytes, max(u.counted, fairshare.OfTotal(capacity)))
+	counted := min(bytes, max(u.counted, fairshare.OfTotal(capacity))) // see usage.counted
 	c.chargeLenderLocked(p, u.bytes, bytes)
 	c.bytes += n
 	c.total += counted - u.counted
@@ -200,6 +204,8 @@ func (c *Counter) Add(p Payer, n int) {
 type Entry struct{ bytes int }
 
 // Allows reports whether e may grow to n bytes.
+//
+// Besides fitting in p's share, a large entry must leave room for its user's other entries; see Counter.
 func (c *Counter) Allows(e *Entry, p Payer, n int) bool {
 	more := n - n%counterStep - e.bytes
 	if more <= 0 {

@@ -13,6 +13,7 @@ import (
 
 // Levels of the pool's usage, in eighths of its capacity. The package comment says what happens at each.
 const (
+	backlogLevel  = 1 // what deliveries leave to backlogs
 	prefetchLevel = 4
 	sendLevel     = 6
 	nearLevel     = 7
@@ -23,8 +24,8 @@ const (
 	crowdShares      = 5       // many users do if, counting at most a share of each, they exceed one such part
 	guaranteedOutput = 4 << 10 // bytes per connection that never wait
 
-	maxReplayWait         = time.Minute
-	overdueReplayInterval = 5 * time.Second
+	maxReplayWait         = time.Minute     // see Account.ReplayOverdue
+	overdueReplayInterval = 5 * time.Second // between two overdue replays in the whole pool
 
 	// MaxRetryPause is the longest result of [RetryPause].
 	MaxRetryPause = 250 * time.Millisecond
@@ -65,7 +66,7 @@ func (a *Account) classify(kind Kind, n int) {
 		return
 	}
 	total := a.byKind[kind].Add(int64(n))
-	if total/reportBytes == (total-int64(n))/reportBytes {
+	if total/reportBytes == (total-int64(n))/reportBytes { // the shared totals change only in steps
 		return
 	}
 	a.mu.Lock()
@@ -86,6 +87,8 @@ func (a *Account) reportKindLocked(u *user, kind Kind, bytes int64) {
 }
 
 // classify records that u holds n more bytes of the given kind.
+//
+// The pool's total counts at most one share of each user, so that one user alone cannot make all others wait.
 func (p *Pool) classify(u *user, kind Kind, n int64) {
 	total := u.deliveries.bytes[kind].Add(n)
 	share := p.maxCapacity / deliveryShares
@@ -142,7 +145,7 @@ func (a *Account) MaySend(n int) bool { return a.maySend(n, sendLevel) }
 func (a *Account) MaySendQueued(n int) bool { return a.maySend(n, nearLevel) }
 
 func (a *Account) maySend(n int, level int64) bool {
-	if a != nil && a.holds(Output) > guaranteedOutput {
+	if a != nil && a.holds(Output) > guaranteedOutput { // the client still has earlier messages to read
 		return a.mayGrow(Output, n, prefetchLevel)
 	}
 	if a.mayGrow(Output, n, level) {
@@ -219,6 +222,8 @@ func (a *Account) DelaysOthers() bool {
 	return a != nil && (a.delaysWith(Output) || a.delaysWith(Replay))
 }
 
+// delaysWith reports whether the account holds memory of a kind for which its user, or all users, have long been
+// waiting.
 func (a *Account) delaysWith(kind Kind) bool {
 	u := a.user.Load()
 	if u == nil || a.holds(kind) <= guaranteedOutput {

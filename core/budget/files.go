@@ -32,7 +32,8 @@ func (p *Pool) AwaitFiles(ctx context.Context) {
 		return
 	}
 	limit := p.maxFiles.Load()
-	for range 100 {
+	const maxPolls = 100 // accepting must resume even if the sockets stay open
+	for range maxPolls {
 		over := limit > 0 && p.files.Load()+p.closingFiles.Load() > limit+limit/64
 		if !over || !wait.For(ctx.Done(), time.Millisecond) {
 			return
@@ -40,6 +41,7 @@ func (p *Pool) AwaitFiles(ctx context.Context) {
 	}
 }
 
+// evictFilesLocked counts the account's files as closing, so that trimFiles evicts no other account for them.
 func (a *Account) evictFilesLocked() {
 	a.pool.closingFiles.Add(int64(a.files))
 	a.pool.files.Add(-int64(a.files))

@@ -62,6 +62,8 @@ func (g *LeaseGate) Admit(a *Account, held int) bool {
 }
 
 // Settled records that leases have ended, and how many the consumer still holds.
+//
+// That ends the consumer's lease turn, and adapts the gate's patience to the pace of its acknowledgements.
 func (g *LeaseGate) Settled(held int) {
 	if g.turn != nil {
 		g.turn.ended.Store(true)

@@ -63,7 +63,7 @@ func (l *Limit) resize(s *Share, a *Account, size int64, acquire func(*semaphore
 	if more == 0 {
 		return true
 	}
-	if s.bytes == 0 && a.Pending() {
+	if s.bytes == 0 && a.Pending() { // the pool bounds it instead; see TryResize
 		return true
 	}
 	if s.bytes == 0 && a != nil {
@@ -92,6 +92,7 @@ func (u *userLimit) release(n int64) {
 	}
 }
 
+// join returns the limit of the account's user, which exists until leaveIfEmpty has been called for all of its shares.
 func (l *Limit) join(a *Account) *userLimit {
 	var name string
 	if u := a.user.Load(); u != nil {

@@ -30,6 +30,7 @@ func (p *Pool) Admit(bytes int, remote net.Addr, disconnect func()) *Account {
 // Pending reports whether the account is open and its client has not logged in; see [Pool.Admit].
 func (a *Account) Pending() bool { return a != nil && a.user.Load() == &a.pool.pending }
 
+// tooManyPending reports whether the pending accounts exceed both their guaranteed eighth and the free capacity.
 func (p *Pool) tooManyPending() bool {
 	return p.pending.used.Load() > max(p.capacity()/8, p.capacity()-p.used.Load())
 }

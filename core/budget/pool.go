@@ -20,6 +20,16 @@
 //
 // Memory that is held for long is refused in advance instead, by a [Counter]. Accounts and Counters borrow from each
 // other; see [NewSharedPool].
+//
+// # Terms
+//
+//   - A shortage is usage above the capacity. The ceiling is 10/8 of the capacity.
+//   - A backlog is the messages of a memory queue. It gives way by applying the queue's overflow policy.
+//   - An account is pending until its client logs in. It reports its usage to its user's and the pool's totals in steps.
+//   - Fixed usage lasts as long as its connection. It is checked at the login, and causes no eviction.
+//   - A loan is what a Counter has taken beyond its guaranteed minimum. The unused part is a reserve for other payers.
+//   - An overdraft lets one account at a time deliver a message that is too large for the pool.
+//   - A lease turn lets one consumer at a time take more messages, in case it acknowledges only whole batches.
 package budget
 
 import (
@@ -135,6 +145,9 @@ func (p *Pool) capacity() int64 {
 
 func (p *Pool) ceiling() int64 { return p.capacity() * 5 / 4 }
 
+// heavyBytes returns the usage above which a user is heavy, and so is the first to wait during a shortage.
+func (p *Pool) heavyBytes() int64 { return p.maxCapacity / 8 }
+
 // lentTo returns how much of the accounts' maximum capacity is missing because of u's loans. Loans from the rest of the
 // shared memory do not count, because they do not contribute to a shortage.
 func (p *Pool) lentTo(u *user) int64 {
@@ -178,6 +191,8 @@ func (p *Pool) Refuse() error {
 	return ErrExhausted
 }
 
+// add changes the pool's usage, and wakes Run if that gives it work: a new shortage, pending accounts to evict, or
+// backlogs that have no limit yet.
 func (p *Pool) add(n int64) {
 	used := p.used.Add(n)
 	capacity := p.capacity()

@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	maxTrackedUsers = 32
+	maxTrackedUsers = 32 // bounds the estimate, which is stored with every publish
 	usageSegments   = 8
 )
 
@@ -50,6 +50,8 @@ func (s *segments) shift() {
 }
 
 // Age makes the estimate follow a queue whose oldest messages leave first. Call it before each Add.
+//
+// It starts a new segment once the newest holds more than a fifth of the queue.
 func (u *PublisherUsage) Age() {
 	if u.segments[0] <= float64(u.total)/5 {
 		return
@@ -98,6 +100,7 @@ func (u *PublisherUsage) Add(user string, n int64) {
 	u.total += n
 }
 
+// track returns the user's part. If the list is full, the user takes over the lightest part, and keeps only its weight.
 func (u *PublisherUsage) track(user string) *userPart {
 	var lightest *userPart
 	for i := range u.parts {

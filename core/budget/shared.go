@@ -66,6 +66,8 @@ func (a *Account) Hold(kind Kind, b []byte, overhead int) { a.addReferences(kind
 // Release undoes Hold.
 func (a *Account) Release(kind Kind, b []byte, overhead int) { a.addReferences(kind, b, overhead, -1) }
 
+// addReferences implements Hold (n = 1) and Release (n = -1). A large buffer changes a user's or the pool's usage only
+// with its first and last reference there.
 func (a *Account) addReferences(kind Kind, b []byte, overhead int, n int32) {
 	// An oversized buffer must be part of the account's own usage, to which its overdraft applies.
 	if a == nil || len(b) < minSharedBytes || a.Oversized(len(b)) {

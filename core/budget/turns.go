@@ -25,7 +25,7 @@ func (t *Turns) Take(user string, cancel <-chan struct{}) (end func()) {
 		}
 		u = &turn{taken: make(chan struct{}, 1)}
 		t.users[user] = u
-		cancel = nil
+		cancel = nil // the turn is free, so take it even if cancel is closed
 	}
 	u.callers++
 	t.mu.Unlock()

@@ -71,6 +71,8 @@ func (k *Consumer) recallingLocked() bool { return k.aside != nil && k.aside.rec
 func (k *Consumer) takeRecalledLocked() {
 	a := k.aside
 	if a.recall {
+		// The held messages are newer, so they go behind the recalled ones. Messages are charged only while in this
+		// list.
 		k.conn.Account.Add(totalBytes(k.held))
 		a.recalled = slices.Concat(a.waiting, k.held, a.recalled)
 		a.recall = false

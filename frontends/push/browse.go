@@ -94,7 +94,8 @@ func (b *browseCursor) chargeHeld(account *budget.Account, held []core.Delivery)
 func (k *Consumer) browse(limit int) (end bool, err error) {
 	defer k.memory.release(k.conn.Account)
 	b := k.cursor
-	if b.merging = b.merging && len(b.heads) > 0; b.complete && !b.merging {
+	b.merging = b.merging && len(b.heads) > 0 // once the known lanes are shown, search for more
+	if b.complete && !b.merging {
 		return true, nil
 	}
 	if k.options.Reserve && !k.reserveBuffer(HighWater) {
@@ -128,7 +129,7 @@ func (k *Consumer) findLane() error {
 	charged := b.memoryBytes()
 	heap.Push(&b.heads, head)
 	k.conn.Account.Add(b.memoryBytes() - charged)
-	b.nextLane = core.PeekPos{Shard: head.pos.Shard, Place: head.pos.Place, Seq: math.MaxInt64}
+	b.nextLane = core.PeekPos{Shard: head.pos.Shard, Place: head.pos.Place, Seq: math.MaxInt64} // the lane's end
 	b.merging = len(b.heads) == maxBrowsedLanes
 	if head.pos.Place.Kind == core.PlaceDelayed { // the last lane of its partition
 		b.nextLane = core.PeekPos{Shard: head.pos.Shard + 1}

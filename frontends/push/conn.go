@@ -62,7 +62,7 @@ type Conn struct {
 	// settled receives the results of Settle. It keeps its own reference to the client, because a result can arrive after
 	// another login has replaced c.Client. BeginSession creates it, so that Settle does not allocate a closure.
 	settled  func([]error, error)
-	lazyAcks atomic.Bool // core.CommitLazily has been called since CommitAcks
+	lazyAcks atomic.Bool // core.CommitLazily has been used since CommitAcks
 
 	// Used only by the handler's goroutine.
 	login      loginState
@@ -107,7 +107,7 @@ func (s *Server) newConn(socket net.Conn, accepted *frontends.Conn) *Conn {
 
 func (c *Conn) serve() {
 	if err := c.runHandler(); err == ErrIdle {
-		c.server.handlers.Go(c.serve)
+		c.server.handlers.Go(c.serve) // a new goroutine has a small stack again
 	} else {
 		c.finish(err)
 	}
@@ -156,6 +156,8 @@ func (c *Conn) runHandler() (err error) {
 	return c.Handler.Serve()
 }
 
+// close sends the remaining output and closes the socket, which lingers unless the connection was aborted; see
+// lingerTime.
 func (c *Conn) close() {
 	c.Lock()
 	c.StopLocked()
@@ -415,7 +417,7 @@ func ShardLost(err error) bool {
 // few milliseconds later; see [core.CommitLazily] and [Conn.CommitAcks].
 func (c *Conn) SettleAsync(queue string, batch []core.Settlement, lazy bool, done func([]error, error)) (err error) {
 	switch {
-	case len(batch) > maxSettleBatch:
+	case len(batch) > maxSettleBatch: // split below
 	case !lazy:
 		return c.Client.SettleAsync(queue, batch, core.CommitNow, done)
 	default:

@@ -310,6 +310,7 @@ func (k *Consumer) Release(deliveries []core.Delivery) {
 	k.conn.Settle(k.queue, batch)
 }
 
+// scheduleLocked has a worker run the consumer. If one already does, it makes that worker check the queue once more.
 func (k *Consumer) scheduleLocked() {
 	if k.state >= consumerRunning {
 		k.state = consumerSignaled
@@ -360,11 +361,11 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			return err
 		case len(k.held) > 0:
 			k.offer(k.held)
-		case k.memory.refused:
+		case k.memory.refused: // the next message got no memory
 			if k.blockForMemory() {
 				return nil
 			}
-		case k.memory.wanted > 0:
+		case k.memory.wanted > 0: // the pause after that refusal is over
 			k.memory.reserveWanted(c.Account)
 		case k.options.Browse:
 			empty, err = k.browse(messages)
@@ -387,8 +388,8 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 		case err == nil:
 		case errors.Is(err, context.Canceled): // the consumer has been stopped, so k.capacity ends the loop
 		case errors.Is(err, core.ErrLeaseNotGranted):
-			k.memory.refuse(0)
-		case !errors.Is(err, core.ErrNotGranted):
+			k.memory.refuse(0) // wait for memory for a lease, not for a message
+		case !errors.Is(err, core.ErrNotGranted): // ErrNotGranted only means that k.admit had no room
 			return err
 		}
 		if empty && k.goIdle() {
@@ -466,13 +467,13 @@ func (k *Consumer) reserveBuffer(bytes int64) bool {
 func (k *Consumer) offer(batch []core.Delivery) {
 	if k.options.DiscardDenied {
 		batch = k.discardDenied(batch)
-		k.held = nil
+		k.held = nil // batch may be k.held, which was just filtered in place
 	}
 	if k.options.Superseded != nil {
 		batch = k.discardSuperseded(batch)
 		k.held = nil
 	}
-	if len(batch) == 0 && k.reserved == 0 {
+	if len(batch) == 0 && k.reserved == 0 { // otherwise deliver must at least end the reservation
 		return
 	}
 	taken, offered := k.deliver(batch)
@@ -503,10 +504,11 @@ func (k *Consumer) discardSuperseded(batch []core.Delivery) []core.Delivery {
 	})
 }
 
-// deliver passes a batch to the Sink and returns how many messages the Sink accepted. If the batch is empty, the
-// consumer has stopped or recalled messages must go first, DeliverLocked is not called and the second result is false.
+// deliver lets the Sink write a batch to the connection's buffer, and returns how many messages it took. If it leaves
+// some, the consumer pauses until it is woken.
 //
-// Either way, deliver frees the write buffer space that was reserved for the batch.
+// The batch is not offered if it is empty, if the consumer has stopped, or if the Sink has recalled older messages that
+// it had set aside, which must go first. Either way, the batch's reservation in the write buffer ends.
 func (k *Consumer) deliver(batch []core.Delivery) (taken int, offered bool) {
 	if mu := k.options.Serialize; mu != nil {
 		mu.Lock()
@@ -518,19 +520,27 @@ func (k *Consumer) deliver(batch []core.Delivery) (taken int, offered bool) {
 	c := k.conn
 	c.Lock()
 	defer c.Unlock()
-	if offered = len(batch) > 0 && !k.StoppedLocked() && !k.recallingLocked(); offered {
+	offered = len(batch) > 0 && !k.StoppedLocked() && !k.recallingLocked()
+	if offered {
 		k.needsMemory = false
 		taken = k.sink.DeliverLocked(batch)
 		core.ReportDeliveries(k.client.Activity, k.queue, batch[:taken])
+		// A Sink that has stopped early to recall messages is not full: it wants those next.
 		k.sinkFull = taken < len(batch) && !k.recallingLocked()
 	}
+	k.releaseBufferLocked()
+	return taken, offered
+}
+
+// releaseBufferLocked undoes reserveBuffer, and wakes the connection's consumers if the reservation has blocked them.
+func (k *Consumer) releaseBufferLocked() {
+	c := k.conn
 	wasFull := c.out.free() <= 0
 	c.out.reserved -= k.reserved
 	k.reserved = 0
 	if wasFull && c.out.free() > 0 {
 		c.WakeLocked()
 	}
-	return taken, offered
 }
 
 // finish cleans up a consumer that has stopped or failed.
@@ -559,6 +569,7 @@ func (k *Consumer) finish(err error) {
 	k.memory.retry.Stop()
 	k.memory.release(c.Account)
 	c.Account.Add(-k.memoryBytes() - k.cursor.memoryBytes())
+	// The Sink gets every error but a normal stop. Only unexpected ones are logged here.
 	switch {
 	case err == errStopped, stopped && errors.Is(err, core.ErrNoQueue):
 		err = nil

@@ -10,6 +10,17 @@
 //
 // Each protocol implements its own encoding, sessions, heart-beats and acknowledgement tracking.
 //
+// # Delivery
+//
+// A Consumer repeats these steps (deliverAll) until its queue is empty or it runs out of room:
+//  1. It asks the protocol's [Sink] for credit: how much the client accepts.
+//  2. It receives a batch. Before the core leases each message, the consumer grants it by reserving memory
+//     (batchMemory) and, optionally, space in the write buffer that the connection's consumers share.
+//  3. It offers the batch to the Sink, which encodes messages into the write buffer. The reservations then end.
+//
+// Messages that the Sink does not take are requeued, or held for the next offer. A Sink can also set a message aside to
+// let later ones pass, and recall it afterward. Recalled messages are older than all others, so they go first.
+//
 // # Goroutines
 //
 // An idle TCP connection has one goroutine, which runs the Handler. Writes and deliveries run on a shared

@@ -63,7 +63,7 @@ func (c *Conn) watchLogin(cancel func()) (stop func()) {
 	})
 	return func() {
 		if !watcher.Stop() {
-			readFor(-time.Second)
+			readFor(-time.Second) // a past deadline ends the watcher's read
 			<-done
 		} else if time.Since(c.login.started) < slowLogin {
 			return

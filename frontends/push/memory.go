@@ -26,7 +26,7 @@ const recheckInterval = 10 * time.Second
 func (c *Conn) evict() {
 	c.Lock()
 	c.server.evictions.Warn(c.Socket.RemoteAddr(), "user", c.Client.Principal().Name)
-	if c.BufferedLocked() >= budget.SmallBytes {
+	if c.BufferedLocked() >= budget.SmallBytes { // the output is worth freeing, so do not wait for the client to read it
 		c.AbortLocked()
 	}
 	c.Unlock()
@@ -98,6 +98,7 @@ func (m *batchMemory) mayGrow(account *budget.Account, size int) bool {
 	return account.MaySend(size)
 }
 
+// refuse makes the consumer wait for memory, unless the batch already has a message to deliver.
 func (m *batchMemory) refuse(wanted int) {
 	if m.size > 0 {
 		return

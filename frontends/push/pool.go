@@ -21,12 +21,14 @@ type taskQueue struct {
 
 func (q *taskQueue) push(t task, bucket uint8) {
 	b := &q.buckets[bucket]
-	b.Complete(b.Reserve(t))
+	b.Complete(b.Reserve(t)) // Replies serves as a plain FIFO queue here
 	q.occupied |= 1 << bucket
 }
 
 func (q *taskQueue) pop() (task, bool) {
-	q.last = (q.last + 1 + bits.TrailingZeros64(bits.RotateLeft64(q.occupied, -q.last-1))) % len(q.buckets)
+	next := q.last + 1
+	emptyBuckets := bits.TrailingZeros64(bits.RotateLeft64(q.occupied, -next)) // from next on, wrapping around
+	q.last = (next + emptyBuckets) % len(q.buckets)
 	b := &q.buckets[q.last]
 	if b.Len() == 1 {
 		q.occupied &^= 1 << q.last
@@ -86,7 +88,7 @@ func (p *workerPool) work() {
 	for {
 		p.starting = false
 		for t, ok := p.tasks.pop(); ok; t, ok = p.tasks.pop() {
-			p.startWorkerLocked()
+			p.startWorkerLocked() // t may block, so another worker must be ready for the remaining tasks
 			p.mu.Unlock()
 			t.run()
 			p.mu.Lock()

@@ -166,7 +166,7 @@ type webSocket struct {
 // five seconds for a message that the client reads slowly. Such a pong follows the message instead. Only the latest ping
 // needs one (RFC 6455, section 5.5.3).
 func (s *webSocket) onPing(_ context.Context, payload []byte) bool {
-	const finalPong = 0x8a
+	const finalPong = 0x8a // the FIN bit and the opcode of a pong (RFC 6455, section 5.2)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.inMessage {
@@ -325,6 +325,7 @@ func (s *webSocket) setCancelWrite(f context.CancelFunc) {
 	s.watchWriteLocked()
 }
 
+// watchWriteLocked applies the deadline to the current Write. Package websocket has no deadlines, only contexts.
 func (s *webSocket) watchWriteLocked() {
 	if s.writeTimer != nil {
 		s.writeTimer.Stop()

@@ -25,9 +25,9 @@ const (
 	// writeChunk is the size of the pieces in which output is written. Once writes have a deadline, each further piece
 	// gets a new one.
 	writeChunk     = 64 << 10
-	chunksPerWrite = 16                    // without a deadline; enough for a typical batch
-	abortTimeout   = 20 * time.Millisecond // write timeout after AbortLocked
-	hurryTimeout   = 500 * time.Millisecond
+	chunksPerWrite = 16                     // without a deadline; enough for a typical batch
+	abortTimeout   = 20 * time.Millisecond  // write timeout after AbortLocked
+	hurryTimeout   = 500 * time.Millisecond // see HurryLocked
 )
 
 // writeBuffer holds a connection's unsent output. An idle connection has no buffer memory and no writer goroutine.
@@ -102,6 +102,8 @@ func (c *Conn) AppendPartLocked(b, body []byte, from, to int) []byte {
 // body may have been added yet.
 func (c *Conn) InsertBodyLocked(offset int, body []byte) { c.referLocked(offset, body, body) }
 
+// referLocked queues a part of body, without copying it, to follow offset bytes of the buffer. The part keeps the whole
+// body in memory, so the account is charged for that, once for consecutive parts.
 func (c *Conn) referLocked(offset int, body, part []byte) {
 	w := &c.out
 	if w.closed {
@@ -267,7 +269,7 @@ func (c *Conn) flushLocked(b []byte, bodies []bodyRef) error {
 		c.Lock()
 		return err
 	}
-	if c.out.free() <= 0 {
+	if c.out.free() <= 0 { // the consumers need the lock, so they will see the space that is freed below
 		c.WakeLocked()
 	}
 	c.out.flushed = end
