@@ -82,15 +82,15 @@ func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
 	if exempt&limitLength == 0 && q.refusesLocked(next.messages, next.bytes) {
 		return ErrQueueFull
 	}
-	if exempt&limitShares == 0 && q.memory == nil {
+	if exempt&limitShares == 0 && q.memory == nil { // a memory queue is charged to its session instead
 		charged := next.bytes
-		if d.publisher != nil {
+		if d.publisher != nil { // the queue feeds another server, and each publisher has a share of it
 			shares := q.publishersLocked()
 			user := d.publisher.Name
 			if err := shares.check(q.rec, user, next.messages, next.bytes); err != nil {
 				return err
 			}
-			charged -= shares.exemptBytes(user)
+			charged -= shares.exemptBytes(user) // so that other publishers' messages do not shut this one out
 		}
 		if err := q.checkSpaceLocked(charged); err != nil {
 			return err
@@ -103,6 +103,7 @@ func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
 			}
 		}
 	}
+	// Read a paged-out lane now, while an error can still fail the operation.
 	if err := q.openLaneLocked(d.lane); err != nil {
 		return err
 	}
@@ -191,7 +192,7 @@ func (l *queueOpsList) start() error {
 // client work for several users, so they proceed as if they had the turn.
 func (l *queueOpsList) takeTurn() bool {
 	c := l.publisher
-	l.endTurn = func() {}
+	l.endTurn = func() {} // hasTurn tests for nil
 	if !c.Serial && !c.principal.Broker {
 		l.endTurn = c.engine.budget.Turns.Take(c.principal.Name, c.Done)
 	}

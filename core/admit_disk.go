@@ -33,8 +33,8 @@ func (f *fanout) skipRetainedIfFull(l *queueOpsList) {
 	}
 }
 
-// missStored removes the stored queues from parts, and counts their copies as discarded.
-func (l *queueOpsList) missStored(parts []queueOps) []queueOps {
+// discardStoredCopies removes the stored queues from parts, and counts their copies as discarded.
+func (l *queueOpsList) discardStoredCopies(parts []queueOps) []queueOps {
 	kept := parts[:0]
 	for _, p := range parts {
 		if p.q.memory != nil {
@@ -42,7 +42,7 @@ func (l *queueOpsList) missStored(parts []queueOps) []queueOps {
 			continue
 		}
 		for range p.pending {
-			l.miss(discard.Refused, p.q.name)
+			l.noteDiscard(discard.Refused, p.q.name)
 		}
 	}
 	return kept
@@ -60,9 +60,9 @@ func (f *fanout) refuseOffline(l *queueOpsList, targets []target) error {
 			switch b, err := f.selectedBy(l, targets[:n], i); {
 			case err != nil:
 				return err
-			case b == nil:
+			case b == nil: // no binding of this queue selects the message
 			case f.skipsStored(l):
-				l.miss(discard.Refused, b.Queue)
+				l.noteDiscard(discard.Refused, b.Queue)
 			default:
 				return l.noSpace
 			}

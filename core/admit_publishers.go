@@ -59,7 +59,7 @@ func (q *queue) publishersLocked() *publisherShares {
 	s.messages.Resize(st.Messages)
 	s.bytes.Resize(st.Bytes)
 	if q.rec.Config.Overflow == settings.OverflowDropOldest {
-		// a flood must not be credited with the messages that it pushes out
+		// Track when messages arrived, so that those that a flood pushes out are subtracted from their own publishers.
 		s.messages.Age()
 		s.bytes.Age()
 	}

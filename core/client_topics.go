@@ -36,7 +36,7 @@ func (c *Client) PublishTopic(ctx context.Context, p TopicPublish, out []TopicRe
 	if err != nil {
 		return out, err
 	}
-	if tx != nil {
+	if tx != nil { // an interceptor has changed a destination
 		if _, err := tx.Commit(ctx); err != nil {
 			return out, err
 		}
@@ -79,7 +79,7 @@ func (c *Client) PublishTopicAsync(p TopicPublish, done func([]TopicResult, erro
 	if err != nil {
 		return err
 	}
-	if tx != nil {
+	if tx != nil { // an interceptor has changed a destination
 		// Capture a copy of done. The parameter is reassigned above, so capturing it would allocate in every call.
 		done := done
 		return tx.CommitAsync(func(_ []Published, err error) {

@@ -30,7 +30,11 @@ func (t deadLetterTarget) expected() bool {
 	case policy.DeadLetterQueue == "":
 		return false
 	}
-	return t.usable() || t.source.deadLetterRetryAt.Load() != 0 // or unusable only for now; see markUnusable
+	if t.usable() {
+		return true
+	}
+	unusableForNow := t.source.deadLetterRetryAt.Load() != 0 // usable has just set it, or cleared it for a missing queue
+	return unusableForNow
 }
 
 // usable reports whether resolve finds a queue.
@@ -66,7 +70,7 @@ func (t deadLetterTarget) resolveFor(c *Client, s *Settlement) *queue {
 		if name == q.name || c.Authorize(OnQueue(access.Write, name)) != nil {
 			return nil
 		}
-		return t.ensure(name, false)
+		return t.ensure(name, false /* dedicated */)
 	case s.Action == SettleReject && cfg.Redelivery.OnDemand() && !givesUp && !cfg.Redelivery.Exhausted(r.Receives):
 		return nil
 	}
@@ -110,14 +114,14 @@ func (t deadLetterTarget) resolve() *queue {
 	if !exists {
 		return nil
 	}
-	dlq.ref()
+	dlq.ref() // for the caller, because the deferred call releases the first reference
 	return dlq
 }
 
 // resolveOr is like resolve, but uses a non-empty fallback if the source has no dead-letter queue.
 func (t deadLetterTarget) resolveOr(fallback string) *queue {
 	if fallback != "" && t.source.config().Redelivery.DeadLetterQueue == "" {
-		return t.ensure(fallback, false)
+		return t.ensure(fallback, false /* dedicated */)
 	}
 	return t.resolve()
 }

@@ -503,7 +503,7 @@ func (q *queue) bindLocked(b *binding) (*commit.Result, error) {
 	}
 	defer e.seq.End()
 	b.put(batch, q.id)
-	q.noteLimitsLocked(b)
+	q.noteNeverFullLocked(b)
 	e.bindings.put(b)
 	return batch.Result(), nil
 }
@@ -903,7 +903,7 @@ func (b *binding) sameRoute(o *binding) bool {
 
 // admitFanout returns ErrQuota if a new binding and its payer's other bindings would add too much work to a publish.
 // It counts the bindings whose filters cover the new one, except the one that it replaces. Filters that merely overlap
-// are left to limitFanout.
+// are left to deferOverFanoutQuota.
 func (e *Engine) admitFanout(bindings ...*binding) error {
 	for _, b := range bindings {
 		limit := b.fanoutLimit(e.quotas.Policy())
@@ -936,9 +936,9 @@ func (e *Engine) admitFanout(bindings ...*binding) error {
 	return nil
 }
 
-// limitFanout defers the users whose bindings together exceed twice their quota.Fanout limit. With quota.AutoFanout,
-// a binding without a selector counts only if its users must not affect the topic's publishers.
-func (l *queueOpsList) limitFanout(bindings []*binding, topic string) {
+// deferOverFanoutQuota defers the users whose bindings together exceed twice their quota.Fanout limit. With
+// quota.AutoFanout, a binding without a selector counts only if its users must not affect the topic's publishers.
+func (l *queueOpsList) deferOverFanoutQuota(bindings []*binding, topic string) {
 	e := l.publisher.engine
 	policy := e.quotas.Policy()
 	used := make(map[string]int64)

@@ -69,6 +69,7 @@ type broadcastContent struct {
 	stubs map[*byte][]byte // see share; keyed by the address of the full record; guarded by the sequencer lock
 }
 
+// newBroadcastContent rebuilds the fanout of a broadcast's message, so that late copies get its original ID and times.
 func (e *Engine) newBroadcastContent(r record.Broadcast) (*broadcastContent, error) {
 	var s Stored
 	if err := message.Decode(r.Message, &s); err != nil {
@@ -76,7 +77,7 @@ func (e *Engine) newBroadcastContent(r record.Broadcast) (*broadcastContent, err
 	}
 	m := republishedWithTTL(&s)
 	m.Topic = string(s.Topic)
-	if r.Immediate {
+	if r.Immediate { // the message overrides its queues' default delay
 		m.Delay = Immediately
 	}
 	f := &fanout{engine: e, group: m.Topic[:min(len(m.Topic), MaxGroupBytes)], msgs: []Message{m}}
@@ -327,7 +328,8 @@ func (t *broadcastTable) catchUp(q *queue) error {
 	return nil
 }
 
-// appendCopies is one step of catchUp. It overwrites owed.
+// appendCopies adds q's copies of the owed broadcasts to one batch, and marks them done there. It skips those that a
+// concurrent call has appended, and overwrites owed.
 func (t *broadcastTable) appendCopies(q *queue, owed []*broadcast, size int) error {
 	e := t.engine
 	e.seq.Admit(size)
@@ -368,7 +370,7 @@ func (t *broadcastTable) appendCopies(q *queue, owed []*broadcast, size int) err
 		t.markDone(batch, b, q.id)
 	}
 	for i, b := range owed {
-		one := queueOps{q: q, pending: p.pending[i : i+1]}
+		one := queueOps{q: q, pending: p.pending[i : i+1]} // one at a time, because each has its own producer
 		one.write(batch, b.producer)
 	}
 	e.countRefused([]queueOps{p})
@@ -497,7 +499,7 @@ func (t *broadcastTable) visit(b *broadcast, id QID) (loaded *queue, overdrawn b
 		err = q.loadLocked()
 		if errors.Is(err, ErrQuota) {
 			overdrawn = true
-			err = q.forceLoadLocked()
+			err = q.forceLoadLocked() // the publish has been accepted; finish unloads the queue at once
 		}
 		q.mu.Unlock()
 		if fresh || overdrawn {
@@ -528,7 +530,8 @@ func (t *broadcastTable) visit(b *broadcast, id QID) (loaded *queue, overdrawn b
 // if b is from an earlier run, a salvage may have lost the bindings.
 func (t *broadcastTable) targetName(b *broadcast, id QID) (string, error) {
 	e := t.engine
-	if name := e.bindings.queueName(id); name != "" || b.Seq >= e.firstSeq {
+	fromThisRun := b.Seq >= e.firstSeq
+	if name := e.bindings.queueName(id); name != "" || fromThisRun {
 		return name, nil
 	}
 	if t.names == nil {
@@ -576,9 +579,9 @@ func mayRefuse(c *settings.QueueConfig) bool {
 	return c.Overflow == settings.OverflowReject && (c.MaxMessages > 0 || c.MaxBytes > 0)
 }
 
-// noteLimitsLocked remembers in one of q's bindings that q cannot be full, so that later broadcasts need not load it.
+// noteNeverFullLocked remembers in one of q's bindings that q cannot be full, so that later broadcasts need not load it.
 // The note holds the current policies, so a change of policies makes it invalid.
-func (q *queue) noteLimitsLocked(b *binding) {
+func (q *queue) noteNeverFullLocked(b *binding) {
 	if !mayRefuse(q.rec.Config) {
 		b.unlimitedUnder.Store(q.engine.resolver.policies.Load())
 	}
@@ -599,7 +602,7 @@ type offlineCopies struct {
 func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding, error) {
 	e := f.engine
 	limit := f.engine.broadcasts.maxDirect
-	if l.loads > e.sizes.maxLoads()/4 {
+	if l.loads > e.sizes.maxLoads()/4 { // broadcast sooner, to stay within the limit on loaded queues
 		limit = minBroadcast
 	}
 	if len(bindings) <= limit {
@@ -648,7 +651,7 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 	for len(offline) > 0 {
 		n := targetsOfFirstQueue(offline)
 		add := copies.add
-		neverFull := !scarce && offline[0].unlimitedUnder.Load() == e.resolver.policies.Load() // see noteLimitsLocked
+		neverFull := !scarce && offline[0].unlimitedUnder.Load() == e.resolver.policies.Load() // see noteNeverFullLocked
 		if !neverFull {
 			add = copies.checkAndAdd
 		}
@@ -661,7 +664,8 @@ func (f *fanout) addBroadcasts(l *queueOpsList, bindings []*binding) ([]*binding
 	return direct, copies.encode()
 }
 
-// chargeBroadcasts is like chargeBytes for the copies that f leaves to broadcasts.
+// chargeBroadcasts adds up the size of the copies that f leaves to broadcasts. If they are too large, it defers the other
+// users who have many offline queues and returns errRetry, or fails if there is no such user.
 func (l *queueOpsList) chargeBroadcasts(f *fanout, offline []target) error {
 	for i := range f.base {
 		size, _ := f.base[i].storedBytes()
@@ -750,7 +754,7 @@ func (c *offlineCopies) checkAndAdd(l *queueOpsList, bindings []target) error {
 		if err := p.check(); err != nil {
 			return err
 		}
-		if err := p.checkSkipped(); err != nil {
+		if err := p.checkRequiredCopies(); err != nil {
 			return err
 		}
 		for _, d := range p.pending {
@@ -759,13 +763,13 @@ func (c *offlineCopies) checkAndAdd(l *queueOpsList, bindings []target) error {
 				c.queueIDs[d.op] = append(c.queueIDs[d.op], q.id)
 			case skipFull:
 				e.refused[refusedFull].Add(1)
-				l.miss(discard.Overflow, q.name)
+				l.noteDiscard(discard.Overflow, q.name)
 			}
 		}
 	}
 	countCopies(parts, c.results)
 	for i := 0; i < len(bindings) && (q.loaded || len(parts) == 0); i++ {
-		q.noteLimitsLocked(bindings[i].binding)
+		q.noteNeverFullLocked(bindings[i].binding)
 	}
 	return nil
 }
@@ -790,7 +794,7 @@ func (c *offlineCopies) encode() error {
 			return err
 		}
 		b := &broadcast{Broadcast: r, size: len(r.Message), content: content, left: len(r.Targets)}
-		b.Message = nil
+		b.Message = nil // only content keeps it, so that pageOut can free it
 		c.broadcasts[i] = b
 		c.values[i] = r.Encode()
 	}
@@ -829,7 +833,7 @@ func (l *queueOpsList) countResults(results []TopicResult) {
 type broadcastPlan struct {
 	table   *broadcastTable
 	user    string       // see broadcast.user
-	direct  map[QID]bool // see mixesRoutes
+	direct  map[QID]bool // see mixesWithDirect
 	atFront bool         // the operation holds broadcastTable.front
 
 	// These fields describe the current attempt.
@@ -872,7 +876,7 @@ func (p *broadcastPlan) awaitRoom(cancel <-chan struct{}) error {
 			e.life.Sleep(maintenanceRetry, r.changed)
 		case !p.atFront:
 			select {
-			case t.front <- struct{}{}:
+			case t.front <- struct{}{}: // first in line
 				p.atFront = true
 			case <-cancel:
 			}
@@ -893,9 +897,9 @@ func (p *broadcastPlan) leaveFront() {
 	}
 }
 
-// mixesRoutes reports whether a queue would get some of the operation's messages directly and others from a broadcast,
+// mixesWithDirect reports whether a queue would get some of the operation's messages directly and others from a broadcast,
 // which would reorder them. The next attempt then serves that queue directly.
-func (p *broadcastPlan) mixesRoutes(parts []queueOps) (found bool) {
+func (p *broadcastPlan) mixesWithDirect(parts []queueOps) (found bool) {
 	for _, c := range p.copies {
 		for i := range parts {
 			id := parts[i].q.id

@@ -267,7 +267,8 @@ func (d *deferral) deferUser(user, reason string) {
 	}
 }
 
-// join reports whether the operation defers a user's subscriptions.
+// join reports whether the operation defers a user's subscriptions: it has found them costly, or the user already has a
+// copy queue. If so, it keeps that queue's worker running until end.
 func (d *deferral) join(user string) bool {
 	if d.joined[user] != nil {
 		return true
@@ -285,7 +286,8 @@ func (d *deferral) join(user string) bool {
 
 // overtakes reports whether another operation has deferred a user for whom this attempt has made a copy.
 func (d *deferral) overtakes(parts []queueOps) bool {
-	if d.byWorker || d.started == d.table.started.Load() {
+	noNewCopyQueue := d.started == d.table.started.Load()
+	if d.byWorker || noNewCopyQueue {
 		return false
 	}
 	return slices.ContainsFunc(parts, func(p queueOps) bool {
@@ -308,11 +310,12 @@ func (l *queueOpsList) deferLargest(parts []queueOps) error {
 			if d.via == nil || !d.via.deferrable() || l.owns(d.via) {
 				continue
 			}
-			saved := copyBytes
+			saved := copyBytes // every copy takes at least this much memory
 			user := d.via.payer
 			if size, body := d.storedBytes(); parts[i].q.memory == nil {
 				saved = max(saved, size)
-				if body != nil && !body.SharedBy(sharers[body]) {
+				storesOwnBody := body != nil && !body.SharedBy(sharers[body])
+				if storesOwnBody {
 					saved += body.Len()
 				}
 			}
@@ -330,7 +333,7 @@ func (l *queueOpsList) deferLargest(parts []queueOps) error {
 		return errTooManyCopies
 	}
 	for user, saved := range savings {
-		if saved > largest/2 {
+		if saved > largest/2 { // defer users of similar size together, rather than one per attempt
 			l.deferral.deferUser(user, "size of the copies")
 		}
 	}
@@ -359,7 +362,7 @@ func (l *queueOpsList) splitDeferred(bindings []*binding, p *TopicPublish) (_ []
 				return false
 			}
 			for range p.Messages {
-				l.miss(discard.Overflow, b.Queue)
+				l.noteDiscard(discard.Overflow, b.Queue)
 			}
 			return true
 		}
@@ -369,7 +372,7 @@ func (l *queueOpsList) splitDeferred(bindings []*binding, p *TopicPublish) (_ []
 		}
 
 		blocks := deferred[b.payer]
-		if !blocks && b.session == nil {
+		if !blocks && b.session == nil { // a session's own binding never fails a deferred publish
 			blocks = b.mayBlock(e, p.Topic)
 			if !blocks && scarce {
 				blocks = e.operatorRejects(b)
@@ -592,7 +595,7 @@ func (w *copyWorker) step(entry *Delivery) (done bool, err error) {
 	}
 	seq := string(binary.BigEndian.AppendUint64(nil, uint64(entry.Seq)))
 	after, resumed := strings.CutPrefix(string(w.progress), seq)
-	if !resumed {
+	if !resumed { // any stored progress belongs to another entry
 		after = ""
 	}
 	last, err := c.engine.chooseDeferred(p, after)
@@ -609,7 +612,7 @@ func (w *copyWorker) step(entry *Delivery) (done bool, err error) {
 		settlements = append(settlements, Settlement{Receipt: entry.Receipt})
 	}
 	if progress != nil || w.progress != nil {
-		tx.records = append(tx.records, txRecord{queue, progress})
+		tx.records = append(tx.records, txRecord{queue, progress}) // nil deletes the record
 	}
 	if err == nil {
 		err = settleAndCommit(tx, queue, settlements...)
@@ -636,7 +639,7 @@ func (e *Engine) chooseDeferred(p *TopicPublish, after string) (last string, _ e
 	var own []*binding
 	served, _ := e.servedBindings(e.matchingBindings(nil, p), p)
 	for _, b := range served {
-		if b.describesTopic() {
+		if b.describesTopic() { // makes no copy, and applies to every step
 			d.bindings = append(d.bindings, b)
 		} else if b.deferrable() && b.payer == d.user && b.Queue > after {
 			own = append(own, b)
@@ -648,25 +651,26 @@ func (e *Engine) chooseDeferred(p *TopicPublish, after string) (last string, _ e
 	var bytes, work, offline int
 	for _, b := range own {
 		stepFull := bytes > copyStepBytes || work > copyStepWork
-		if stepFull && b.Queue != last {
+		if stepFull && b.Queue != last { // progress is stored by queue, so a step cannot end within one
 			return last, nil
 		}
 		d.bindings = append(d.bindings, b)
 		last = b.Queue
 
-		size := headerBytes + minDetachBytes
+		size := headerBytes + minDetachBytes // a larger body is stored once for all copies
 		if len(own) > maxDirectOffline && e.offline(b) {
-			// Such a copy takes little space once there are enough for a broadcast. The step must get that far unless the
-			// headers are large.
+			// Beyond maxDirectOffline, these copies become a broadcast, which stores little more than each queue's ID.
+			// Underestimate the earlier ones, so that the step gets that far unless the headers are large.
 			size = headerBytes / 2
 			offline++
 			if offline > maxDirectOffline {
-				size = 8 + headerBytes/32
+				const queueIDBytes = 8
+				size = queueIDBytes + headerBytes/32
 			}
 		}
 		bytes += size
-		const valueBytes = 256 // a filter's cost assumes values of up to this size
-		if b.subscribed != nil {
+		const valueBytes = 256   // a filter's cost assumes values of up to this size
+		if b.subscribed != nil { // unlike a selector, a Subscription's filter can read the body
 			work += b.subscribed.Cost * (1 + (headerBytes+len(m.Body))/valueBytes)
 		} else {
 			work += b.sel.Cost() * (1 + headerBytes/valueBytes)

@@ -326,8 +326,9 @@ type missedCopy struct {
 	queue  string
 }
 
-// miss records a discarded copy. It is counted only if the operation succeeds, and only once if that takes several attempts.
-func (l *queueOpsList) miss(reason discard.Reason, queue string) {
+// noteDiscard records a discarded copy. It is counted only if the operation succeeds, and only once if that takes
+// several attempts.
+func (l *queueOpsList) noteDiscard(reason discard.Reason, queue string) {
 	if l.missed == nil {
 		l.missed = make(map[missedCopy]int64)
 	}
@@ -412,7 +413,7 @@ func (c *subscriberCopies) applyTopic(t *Subscribed) error {
 		return fmt.Errorf("queue %q: %w", t.Queue, cmp.Or(err, ErrNoQueue))
 	}
 	c.orders = make([]topicOrder, len(c.msgs))
-	c.list.ordered = true
+	c.list.hasFIFOTopic = true
 	p := queueOps{q: q}
 	for i := range c.msgs {
 		if c.msgs[i].Delay > 0 {
@@ -463,7 +464,7 @@ func (c *subscriberCopies) add(b *binding) error {
 		to, err := c.destination(b, &made)
 		switch {
 		case errors.Is(err, ErrCrossShard) && optional:
-			c.list.miss(discard.NoQueue, s.Queue)
+			c.list.noteDiscard(discard.NoQueue, s.Queue)
 		case err != nil:
 			return err
 		case to.q != nil:
@@ -517,7 +518,7 @@ func (c *subscriberCopies) destination(b *binding, made *Copy) (copyDestination,
 		return copyDestination{q: q}, nil // the usual rules for a full queue apply
 	}
 	if misplaced == nil {
-		c.list.miss(reason, s.Queue)
+		c.list.noteDiscard(reason, s.Queue)
 	}
 	return copyDestination{}, misplaced
 }
@@ -571,7 +572,7 @@ func (r *redirection) noteRefused(parts []queueOps) (found bool) {
 			earlier[d.via]++
 		}
 		if p.q.loaded {
-			p.q.startExpiryLocked() // see checkSkipped
+			p.q.startExpiryLocked() // see checkRequiredCopies
 		}
 	}
 	return found

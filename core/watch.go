@@ -7,7 +7,7 @@ type Watch struct {
 	w lanes.Waiter
 	q *queue // queue on which the watch is waiting, or on which it last fired
 
-	returning *queue // see setReturning
+	returning *queue // see countAsReadyOn
 	router    Router // set while the watch may be waiting on other shards
 }
 
@@ -36,10 +36,10 @@ func (w *Watch) Cancel() {
 
 // cancelLocal is the part of Cancel for this shard.
 func (w *Watch) cancelLocal() {
-	w.setReturning(nil)
+	w.countAsReadyOn(nil)
 	if q := w.q; q != nil {
 		w.q = nil
-		if q.unpark(&w.w) {
+		if wasWoken := q.unpark(&w.w); wasWoken {
 			q.forwardWakeup(&w.w)
 		}
 		w.w.ClearWakeup()
@@ -60,7 +60,7 @@ func (w *Watch) beginReceive(q *queue) {
 func (w *Watch) endReceive(q *queue, o *ReceiveOptions, got int, err error) {
 	outOfCredit := got == o.Max && !o.MoreCredit
 	if err != nil || got == 0 || outOfCredit {
-		w.setReturning(nil)
+		w.countAsReadyOn(nil)
 	}
 	if err != nil && w.w.Woken {
 		q.forwardWakeup(&w.w)
@@ -71,9 +71,9 @@ func (w *Watch) endReceive(q *queue, o *ReceiveOptions, got int, err error) {
 	}
 }
 
-// setReturning records that the consumer is about to receive from q again. Until then, q counts the consumer as ready,
+// countAsReadyOn records that the consumer is about to receive from q again. Until then, q counts the consumer as ready,
 // so that TTLImmediate messages do not expire between the two receives. Pass nil to stop counting the consumer.
-func (w *Watch) setReturning(q *queue) {
+func (w *Watch) countAsReadyOn(q *queue) {
 	if w.returning == q {
 		return
 	}

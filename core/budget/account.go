@@ -76,7 +76,7 @@ func (a *Account) SetUser(name string) {
 		return
 	}
 	current := a.user.Load()
-	if current == nil {
+	if closed := current == nil; closed {
 		return
 	}
 	if current.name == name && !a.Pending() {
@@ -86,7 +86,7 @@ func (a *Account) SetUser(name string) {
 	defer a.pool.mu.Unlock()
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.leaveLocked() {
+	if stillOpen := a.leaveLocked(); stillOpen {
 		a.joinLocked(name)
 	}
 }
@@ -101,7 +101,7 @@ func (a *Account) Close() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.leaveLocked()
-	a.endOverdraftLocked()
+	a.endUnneededOverdraftLocked()
 	a.releaseFilesLocked()
 }
 
@@ -172,7 +172,7 @@ func (a *Account) report() {
 	// A concurrent Add may read a.reported just before this loop updates it, and wrongly conclude that there is nothing
 	// to report. The next pass picks up the change that this Add made.
 	for u != nil {
-		a.endOverdraftLocked()
+		a.endUnneededOverdraftLocked()
 		change := a.counted() - a.reported.Load()
 		if max(change, -change) < reportBytes {
 			return

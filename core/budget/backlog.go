@@ -75,7 +75,9 @@ func (p *Pool) shrinkBacklogs(evicting bool) {
 		return
 	}
 
-	limit := backlogLimit{bytes: math.MaxInt64, heavyOnly: !p.backlogsFill() || p.hasHeavyBacklog()}
+	// Users who hold little are spared, unless backlogs fill the pool and no single user is to blame.
+	heavyOnly := !p.backlogsFill() || p.hasHeavyBacklog()
+	limit := backlogLimit{bytes: math.MaxInt64, heavyOnly: heavyOnly}
 	backlogs := slices.DeleteFunc((*list)(), func(b Backlog) bool { return !limit.appliesTo(b.Account()) })
 	for floor := int64(SmallBytes); limit.bytes > floor && needed(); {
 		largest := int64(0)
@@ -83,19 +85,19 @@ func (p *Pool) shrinkBacklogs(evicting bool) {
 			largest = max(largest, b.Size())
 		}
 		limit.bytes = max(min(largest, limit.bytes)/8*7, floor)
-		p.backlogLimit.Store(new(limit))
+		p.backlogLimit.Store(new(limit)) // keeps the backlogs from growing back; see Account.BacklogLimit
 
 		for _, b := range backlogs {
 			lastResort := overCapacity()
 			mayClose := lastResort && p.backlogsFill()
-			// Smaller backlogs, such as a fast subscriber's burst, make up for one that has not shrunk only as a last
-			// resort, and then keep an eighth of the pool each.
+			withinLimit := b.Size() <= limit.bytes || b.Shrink(limit.bytes, mayClose)
+			// If b cannot shrink, a lower limit would hit only smaller backlogs, such as a fast subscriber's burst.
 			switch {
-			case b.Size() <= limit.bytes || b.Shrink(limit.bytes, mayClose):
-			case lastResort:
+			case withinLimit:
+			case lastResort: // lower it anyway, but leave each an eighth of the pool
 				floor = max(floor, min(limit.bytes, p.level(backlogLevel)))
 			default:
-				floor = limit.bytes
+				floor = limit.bytes // stop after this step
 			}
 		}
 	}

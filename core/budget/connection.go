@@ -18,10 +18,10 @@ func (a *Account) LogIn(name string, fixed int) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	current := a.user.Load()
-	if current == nil {
+	if closed := current == nil; closed {
 		return nil
 	}
-	if current.name == name && a.fixed > 0 {
+	if alreadyLoggedIn := current.name == name && a.fixed > 0; alreadyLoggedIn {
 		return nil
 	}
 	a.leaveLocked()

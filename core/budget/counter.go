@@ -90,6 +90,7 @@ func (c *Counter) resizeLoanLocked(p Payer, n int) {
 		want = 0
 	}
 	if want > c.loan {
+		// Twice n covers the new bytes and their reserve.
 		more := min(2*int64(max(0, n)), l.spareFor(p, c.Pool.maxCapacity))
 		want = min(want, max(0, total-c.minimum(), c.loan+more))
 	}
@@ -134,20 +135,28 @@ func (c *Counter) Room(p Payer) int {
 	defer c.mu.Unlock()
 	used := c.payers[p].bytes
 	capacity := c.capacityLocked()
-	room := fairshare.RoomInRemainder(used, int64(capacity-c.total))
+	room := fairshare.RoomInRemainder(used, int64(capacity-c.total)) // p's share of the current capacity
 	if c.borrows() {
 		l := c.Pool.lender
 		borrowed := l.borrowedBy(p)
-		withoutLoan := -int64(c.beyondMinimum(used)) // what is left of p's share of the guaranteed minimum
-		room = min(room, max(l.spareFor(p, c.Pool.maxCapacity), withoutLoan))
+		withoutLoan := -int64(c.beyondMinimum(used))   // what is left of p's share of the guaranteed minimum
+		mayBorrow := l.spareFor(p, c.Pool.maxCapacity) // without causing a shortage for other users' connections
+		room = min(room, max(mayBorrow, withoutLoan))
+
 		// If other uses have taken the shared memory, the reserve is for the payers who hold little of it. A payer must
 		// leave an eighth of what it holds: reserve-room >= (held+room)/8, solved for room.
 		reserve := c.minimum() + c.loan - int64(c.bytes)
-		room = max(room, (8*reserve-int64(max(used, borrowed)))/9)
-		ofAllUses := max(fairshare.RoomInRemainder(borrowed, l.unlent.Load()), withoutLoan)
-		room = min(room, ofAllUses, fairshare.RoomInRemainder(used, int64(c.Capacity-c.total)))
+		held := int64(max(used, borrowed))
+		room = max(room, (8*reserve-held)/9)
+
+		// Even with the reserve, p stays within its shares of all lendable memory and of the configured capacity.
+		ofLendable := max(fairshare.RoomInRemainder(borrowed, l.unlent.Load()), withoutLoan)
+		ofConfigured := fairshare.RoomInRemainder(used, int64(c.Capacity-c.total))
+		room = min(room, ofLendable, ofConfigured)
 	}
-	return max(int(room), min(minShare-used, capacity+capacity/4-c.total)) // see minShare
+	// Whatever the others use, p may have minShare, until the Counter is over capacity by a quarter.
+	guaranteed := min(minShare-used, capacity+capacity/4-c.total)
+	return max(int(room), guaranteed)
 }
 
 // Overdrawn reports whether p alone uses more than the whole capacity.
@@ -189,7 +198,7 @@ func (c *Counter) Add(p Payer, n int) {
 	u := c.payers[p]
 	capacity := c.capacityLocked()
 	bytes := u.bytes + n
-	counted := min(bytes, max(u.counted, fairshare.OfTotal(capacity))) // see usage.counted
+	counted := min(bytes, max(u.counted, fairshare.OfTotal(capacity))) // an excess must not reduce others' shares
 	c.chargeLenderLocked(p, u.bytes, bytes)
 	c.bytes += n
 	c.total += counted - u.counted
@@ -212,7 +221,8 @@ func (c *Counter) Allows(e *Entry, p Payer, n int) bool {
 		return true
 	}
 	left := c.Room(p) - more
-	withinShare := p.Queue != "" || n <= minShare || int64(n) <= fairshare.OfRemainder(left)
+	onlyEntry := p.Queue != "" // the payer is the queue itself, not a user with other queues
+	withinShare := onlyEntry || n <= minShare || int64(n) <= fairshare.OfRemainder(left)
 	return left >= 0 && withinShare
 }
 

@@ -125,7 +125,7 @@ func (a *Account) holds(kind Kind) int64 { return a.byKind[kind].Load() + a.shar
 // mayGrow reports whether the account may hold n more bytes of a kind. The level applies if it would hold more than
 // SmallBytes.
 func (a *Account) mayGrow(kind Kind, n int, level int64) bool {
-	if a.waitsFor(kind) == nil {
+	if a.waitsFor(kind) == nil { // earlier deliveries hold too little for waiting to help
 		return true
 	}
 	total := a.holds(kind) + int64(n)
@@ -176,7 +176,7 @@ func (a *Account) AwaitSend(done <-chan struct{}, n int, began time.Time, patien
 func (a *Account) ReplayOverdue(since time.Time) (admitted bool) {
 	a.noteWait(Replay)
 	if time.Since(since) >= maxReplayWait {
-		a.pool.overdueReplays.Do(func() { admitted = true })
+		a.pool.overdueReplays.Do(func() { admitted = true }) // at most once per overdueReplayInterval
 	}
 	return admitted
 }
@@ -186,6 +186,7 @@ type waitTracker struct{ latest atomic.Pointer[waitPeriod] }
 
 type waitPeriod struct{ firstRefusal, lastRefusal time.Time }
 
+// noteRefusal extends the current period of waiting, or starts one.
 func (t *waitTracker) noteRefusal() {
 	now := time.Now()
 	period := waitPeriod{now, now}

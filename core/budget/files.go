@@ -56,6 +56,7 @@ func (a *Account) releaseFilesLocked() {
 	a.closingFiles = 0
 }
 
+// trimFiles evicts pending accounts until the file descriptors are within their limit.
 func (p *Pool) trimFiles() {
 	limit := p.maxFiles.Load()
 	for limit > 0 && p.files.Load() > limit && p.addresses.EvictOne() {

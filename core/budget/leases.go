@@ -39,7 +39,7 @@ func (g *LeaseGate) Admit(a *Account, held int) bool {
 	if held < guaranteedLeases {
 		return true
 	}
-	d := a.waitsFor(Leased)
+	d := a.waitsFor(Leased) // nil if leases hold too little memory for waiting to help
 	hasTurn := g.turn != nil && !g.turn.ended.Load()
 	if d == nil || hasTurn || a.pool.fits(0, prefetchLevel) {
 		return true
@@ -49,7 +49,7 @@ func (g *LeaseGate) Admit(a *Account, held int) bool {
 		g.silentSince = time.Now()
 		g.patience = MaxRetryPause // consumers that are already waiting get the turn before its last holder
 	}
-	if time.Since(g.silentSince) < g.patience {
+	if time.Since(g.silentSince) < g.patience { // the consumer may yet acknowledge without getting more
 		return false
 	}
 	turn := d.claimTurn(held, a.pool.fits(0, sendLevel))
@@ -82,7 +82,8 @@ func (g *LeaseGate) Settled(held int) {
 	}
 }
 
-// claimTurn returns a new turn, or nil if it is too soon after the current one.
+// claimTurn returns a new lease turn for a consumer that holds that many leases. It returns nil until the current turn has
+// timed out or is repaid, which means that its consumer holds fewer leases than before it.
 func (d *deliveries) claimTurn(held int, poolHasRoom bool) *leaseTurn {
 	length := maxLeaseTurn
 	if poolHasRoom {

@@ -21,8 +21,8 @@ type Limit struct {
 
 type userLimit struct {
 	*semaphore.Weighted
-	name   string
-	shares int // guarded by Limit.mu
+	name string
+	refs int // guarded by Limit.mu
 }
 
 // NewLimit returns a limit of the given size.
@@ -58,6 +58,7 @@ func (l *Limit) Resize(ctx context.Context, s *Share, a *Account, size int64) bo
 	return l.resize(s, a, size, func(s *semaphore.Weighted, n int64) bool { return s.Acquire(waiting, n) == nil })
 }
 
+// resize implements TryResize and Resize, which differ in whether acquire waits.
 func (l *Limit) resize(s *Share, a *Account, size int64, acquire func(*semaphore.Weighted, int64) bool) bool {
 	more := size - s.bytes
 	if more == 0 {
@@ -92,7 +93,7 @@ func (u *userLimit) release(n int64) {
 	}
 }
 
-// join returns the limit of the account's user, which exists until leaveIfEmpty has been called for all of its shares.
+// join returns a reference to the limit of the account's user. Each Share that is not empty holds one.
 func (l *Limit) join(a *Account) *userLimit {
 	var name string
 	if u := a.user.Load(); u != nil {
@@ -105,18 +106,19 @@ func (l *Limit) join(a *Account) *userLimit {
 		u = &userLimit{Weighted: semaphore.NewWeighted(l.userBytes), name: name}
 		l.users[name] = u
 	}
-	u.shares++
+	u.refs++
 	return u
 }
 
+// leaveIfEmpty undoes join once s holds no memory.
 func (l *Limit) leaveIfEmpty(s *Share) {
 	if s.bytes > 0 || s.user == nil {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s.user.shares--
-	if s.user.shares == 0 {
+	s.user.refs--
+	if s.user.refs == 0 {
 		delete(l.users, s.user.name)
 	}
 	s.user = nil

@@ -38,8 +38,8 @@ func (a *Account) counted() int64 {
 	return max(used-a.overdraft.Load(), min(used, a.pool.overdraftFloor()))
 }
 
-// endOverdraftLocked ends the account's overdraft if it is closed or no longer needs it.
-func (a *Account) endOverdraftLocked() {
+// endUnneededOverdraftLocked ends the account's overdraft if it is closed or no longer needs it.
+func (a *Account) endUnneededOverdraftLocked() {
 	if a.overdraft.Load() > 0 && (a.user.Load() == nil || a.used.Load() <= a.pool.overdraftFloor()) {
 		a.overdraft.Store(0)
 		a.pool.overdrawn.Store(false)

@@ -202,7 +202,7 @@ func (p *Pool) add(n int64) {
 	case short && !wasShort, n > 0 && p.tooManyPending(), n > 0 && p.backlogsFill() && p.backlogLimit.Load() == nil:
 		p.signal()
 	case wasShort && !short:
-		p.recovered.Store(true)
+		p.recovered.Store(true) // the next shortage gets its own evictAfter
 	}
 }
 
@@ -264,6 +264,7 @@ func (p *Pool) Run(ctx context.Context) {
 	}
 }
 
+// largestUser returns the user who holds the most memory. All pending accounts count as one user.
 func (p *Pool) largestUser() (name string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

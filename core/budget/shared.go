@@ -80,7 +80,7 @@ func (a *Account) addReferences(kind Kind, b []byte, overhead int, n int32) {
 	p.shared.mu.Lock()
 	defer p.shared.mu.Unlock()
 	if a.sharedBytes() == 0 {
-		a.sharedUser = a.user.Load()
+		a.sharedUser = a.user.Load() // Release must credit the same user, even after SetUser or Close
 	}
 	a.shared[kind].Add(int64(n) * int64(len(b)))
 	if u := a.sharedUser; u != nil {

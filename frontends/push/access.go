@@ -39,7 +39,7 @@ func (s *Server) watchAccess(ctx context.Context, client *core.Client) {
 func (k *Consumer) reauthorize() {
 	c := k.conn
 	var err error
-	if !k.client.ReservedQueue(k.queue) {
+	if !k.client.ReservedQueue(k.queue) { // an internal queue is left to options.Authorize
 		err = k.client.Authorize(core.OnQueue(access.Read, k.queue))
 	}
 	if err == nil && k.options.Authorize != nil {
@@ -61,6 +61,7 @@ func (k *Consumer) currentSelector() *selector.Selector {
 	if k.options.GroupFilter == "" {
 		return k.options.Selector
 	}
+	// In a subscription that users share, select the topics that this one may read. A new channel means a new ACL.
 	if changed := k.conn.Client.AccessChanged(); changed != k.readableUntil {
 		k.readable = k.conn.Client.ReadableSelector(k.options.GroupFilter)
 		k.readableUntil = changed

@@ -59,10 +59,10 @@ type Conn struct {
 	accepted *frontends.Conn // Socket, or the connection below a WebSocket
 	ctx      context.Context
 	cancel   context.CancelFunc
-	// settled receives the results of Settle. It keeps its own reference to the client, because a result can arrive after
+	// onSettled receives the results of Settle. It keeps its own reference to the client, because a result can arrive after
 	// another login has replaced c.Client. BeginSession creates it, so that Settle does not allocate a closure.
-	settled  func([]error, error)
-	lazyAcks atomic.Bool // core.CommitLazily has been used since CommitAcks
+	onSettled func([]error, error)
+	lazyAcks  atomic.Bool // core.CommitLazily has been used since CommitAcks
 
 	// Used only by the handler's goroutine.
 	login      loginState
@@ -77,10 +77,10 @@ type Conn struct {
 	presenceMu sync.Mutex // guards presence
 
 	// Guarded by the mutex.
-	changed   sync.Cond
-	out       writeBuffer
-	consumers []*Consumer
-	bucket    uint8 // see taskQueue
+	changed      sync.Cond
+	out          writeBuffer
+	consumers    []*Consumer
+	workerBucket uint8 // see taskQueue
 }
 
 func (s *Server) newConn(socket net.Conn, accepted *frontends.Conn) *Conn {
@@ -113,6 +113,7 @@ func (c *Conn) serve() {
 	}
 }
 
+// finish ends the session and closes the connection after Handler.Serve has returned err.
 func (c *Conn) finish(err error) {
 	// Remove this connection from the node's list before calling Handler.Finish. Finish frees the client ID, so the
 	// client can then reconnect. If this connection were still listed, both it and the new one would count toward the
@@ -185,7 +186,8 @@ func (s *Server) closeSocket(socket net.Conn) {
 	if _, ws := socket.(*webSocket); ws || frontends.IsTLS(socket) {
 		bytes = lingerBytes
 	}
-	defer s.options.Host.Memory.Admit(bytes, socket.RemoteAddr(), abort).Close()
+	lingering := s.options.Host.Memory.Admit(bytes, socket.RemoteAddr(), abort)
+	defer lingering.Close()
 	_ = socket.Close()
 	s.mu.Lock()
 	delete(s.conns, socket)
@@ -270,15 +272,15 @@ func (c *Conn) BeginSession(client *core.Client) error { return c.BeginSessionAs
 // The core and the node get session in place of the handler. Their calls to session.Close can arrive after the next
 // login, and must then do nothing.
 func (c *Conn) BeginSessionAs(client *core.Client, session plugins.Conn) (err error) {
-	c.unlist()
+	c.unlist() // ends the session of an earlier login
 	client.Connection().OnInterrupt(session.Close)
 	c.Lock()
 	c.Client = client
 	c.Owner = client.NewOwner()
 	client.Done = c.ctx.Done()
 	client.Activity = c.Activity()
-	c.settled = func(errs []error, err error) { checkSettled(client, errs, err) }
-	c.bucket = c.server.workers.bucket(client.Principal().Name)
+	c.onSettled = func(errs []error, err error) { interruptIfShardLost(client, errs, err) }
+	c.workerBucket = c.server.workers.bucket(client.Principal().Name) // workers serve the users in turn
 	c.Unlock()
 	c.Owner.Account = c.Account
 	if err := c.accepted.LogIn(client.Principal().Name, c.evict); err != nil {
@@ -314,7 +316,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 	if len(c.login.input) > 0 {
 		return c.login.read(p), nil
 	}
-	if err := c.Account.Reserve(c.ctx, 0); err != nil {
+	if err := c.Account.Reserve(c.ctx, 0); err != nil { // only waits while memory is very short
 		return 0, err
 	}
 	return c.Socket.Read(p)
@@ -445,15 +447,16 @@ func (c *Conn) CommitAcks() {
 
 // Settle settles a batch of deliveries without waiting for the result. Messages that cannot be settled are redelivered.
 func (c *Conn) Settle(queue string, batch []core.Settlement) {
-	err := c.SettleAsync(queue, batch, true, c.settled)
-	c.settled(nil, err)
+	err := c.SettleAsync(queue, batch, true /* lazy */, c.onSettled)
+	c.onSettled(nil, err)
 	if err != nil && !ShardLost(err) && !errors.Is(err, core.ErrNoQueue) && !errors.Is(err, core.ErrForbidden) {
 		c.server.LogError("settling deliveries failed", err)
 	}
 }
 
-// checkSettled ends the session if settlements did not reach their shard. Their messages would otherwise stay leased.
-func checkSettled(client *core.Client, errs []error, err error) {
+// interruptIfShardLost ends the session if settlements did not reach their shard. Their messages would otherwise stay
+// leased.
+func interruptIfShardLost(client *core.Client, errs []error, err error) {
 	if i := slices.IndexFunc(errs, ShardLost); i >= 0 {
 		err = errs[i]
 	}

@@ -317,12 +317,13 @@ func (k *Consumer) scheduleLocked() {
 		return
 	}
 	k.state = consumerRunning
-	k.conn.server.workers.submit(k, k.conn.bucket)
+	k.conn.server.workers.submit(k, k.conn.workerBucket)
 }
 
 // errStopped ends the delivery loop of a stopped consumer.
 var errStopped = errors.New("consumer stopped")
 
+// run is the consumer's task in the worker pool.
 func (k *Consumer) run() {
 	pool := &k.conn.server.deliveries
 	scratch := borrow[core.Delivery](pool)
@@ -344,7 +345,7 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			k.watch.Cancel()
 			watch = nil
 		}
-		messages, bytes, err := k.capacity(false)
+		messages, bytes, err := k.capacity(false /* block */)
 		if messages == 0 && err == nil {
 			// This consumer cannot take messages now, so let other consumers have them.
 			//
@@ -353,7 +354,7 @@ func (k *Consumer) deliverAll(scratch *[]core.Delivery) (err error) {
 			k.watch.Cancel()
 			k.memory.release(c.Account)
 			k.attachment.Pause()
-			messages, bytes, err = k.capacity(true)
+			messages, bytes, err = k.capacity(true /* block */)
 		}
 		empty := false
 		switch {
@@ -412,7 +413,7 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	if k.denied != nil {
 		return 0, 0, k.denied
 	}
-	k.state = consumerRunning
+	k.state = consumerRunning // clears consumerSignaled, because the queue is about to be checked
 	if k.aside != nil {
 		k.takeRecalledLocked()
 	}
@@ -435,7 +436,7 @@ func (k *Consumer) goIdle() bool {
 		return false
 	}
 	k.sink.IdleLocked()
-	if k.recallingLocked() {
+	if k.recallingLocked() { // the Sink wants the messages that it set aside
 		return false
 	}
 	k.state = consumerIdle
@@ -562,7 +563,7 @@ func (k *Consumer) finish(err error) {
 		k.Release(k.held)
 	}
 	k.attachment.Pause()
-	if !k.options.Ranked {
+	if !k.options.Ranked { // a ranked consumer keeps its place until Unrank, so that its messages are requeued first
 		k.attachment.Close()
 	}
 	k.held = nil

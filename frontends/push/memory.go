@@ -115,7 +115,7 @@ func (m *batchMemory) reserveWanted(account *budget.Account) {
 	switch {
 	case m.reserve(account, m.wanted):
 		m.wanted = 0
-	case time.Since(m.since) >= recheckInterval:
+	case time.Since(m.since) >= recheckInterval: // another consumer may have taken the message by now
 		m.wanted = 0
 		m.since = time.Time{}
 	default:

@@ -25,6 +25,7 @@ func (q *taskQueue) push(t task, bucket uint8) {
 	q.occupied |= 1 << bucket
 }
 
+// pop takes the oldest task of the next bucket that has one. It returns false if all are empty.
 func (q *taskQueue) pop() (task, bool) {
 	next := q.last + 1
 	emptyBuckets := bits.TrailingZeros64(bits.RotateLeft64(q.occupied, -next)) // from next on, wrapping around
@@ -83,6 +84,7 @@ func (p *workerPool) startWorkerLocked() {
 	p.wake.Signal()
 }
 
+// work runs tasks until the pool is closed or has enough idle workers.
 func (p *workerPool) work() {
 	p.mu.Lock()
 	for {

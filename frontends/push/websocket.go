@@ -175,18 +175,18 @@ func (s *webSocket) onPing(_ context.Context, payload []byte) bool {
 	return !s.inMessage
 }
 
-// endMessage sends the pong that has waited for a message. The context is that of the message's write.
-func (s *webSocket) endMessage(ctx context.Context) error {
+// sendDelayedPong sends the pong that has waited for a message. The context is that of the message's write.
+func (s *webSocket) sendDelayedPong(ctx context.Context) error {
 	for {
 		s.mu.Lock()
 		pong := s.pong
 		s.pong = nil
-		s.inMessage = pong != nil
+		s.inMessage = pong != nil // a ping that arrives during the write below must wait too
 		s.mu.Unlock()
 		if pong == nil {
 			return nil
 		}
-		stop := context.AfterFunc(ctx, func() { _ = frontends.Unwrap(s).Close() })
+		stop := context.AfterFunc(ctx, func() { _ = frontends.Unwrap(s).Close() }) // enforces the write deadline
 		_, err := s.conn.Write(pong)
 		stop()
 		if err != nil {
@@ -238,12 +238,12 @@ func (s *webSocket) Read(p []byte) (int, error) { return s.pipeReader.Read(p) }
 func (s *webSocket) Write(p []byte) (int, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	s.setCancelWrite(cancel)
+	s.setCancelWrite(cancel) // applies the write deadline, and delays pongs until the message ends
 	defer s.setCancelWrite(nil)
 	if err := s.ws.Write(ctx, s.messageType(p), p); err != nil {
 		return 0, err
 	}
-	return len(p), s.endMessage(ctx)
+	return len(p), s.sendDelayedPong(ctx)
 }
 
 // messageType returns text if all parts of a message are valid UTF-8 and the client's first message was text, and
@@ -321,7 +321,7 @@ func (s *webSocket) setCancelWrite(f context.CancelFunc) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.cancelWrite = f
-	s.inMessage = s.inMessage || f != nil
+	s.inMessage = s.inMessage || f != nil // sendDelayedPong clears it, because a message can take several writes
 	s.watchWriteLocked()
 }
 
@@ -366,5 +366,5 @@ func (f *fragmentWriter) Write(p []byte) (n int, err error) {
 	if err := f.w.Close(); err != nil {
 		return n, err
 	}
-	return n, f.socket.endMessage(f.ctx)
+	return n, f.socket.sendDelayedPong(f.ctx)
 }

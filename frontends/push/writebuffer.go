@@ -169,12 +169,12 @@ func (c *Conn) WriteStatelessLocked(b []byte) {
 		*w.buf = b
 		c.watchStallLocked()
 	}
-	if len(*w.buf) == 0 {
+	if len(*w.buf) == 0 { // an idle connection keeps no buffer
 		c.server.recycle(w.buf)
 		w.buf = nil
 	} else if !w.writing {
 		w.writing = true
-		c.server.workers.submit((*writer)(c), c.bucket)
+		c.server.workers.submit((*writer)(c), c.workerBucket)
 	}
 }
 
@@ -312,7 +312,7 @@ func (c *Conn) sendLocked(b []byte, bodies []bodyRef) error {
 	}
 	for len(chunks) > 0 {
 		n := 1
-		if c.writeDeadlineLocked().IsZero() {
+		if c.writeDeadlineLocked().IsZero() { // otherwise each chunk gets its own deadline
 			n = min(chunksPerWrite, len(chunks))
 		}
 		if err := c.writeLocked(func() error { return write(chunks[:n]) }); err != nil {
