@@ -59,9 +59,10 @@ func (t deadLetterTarget) resolveFor(c *Client, s *Settlement) *queue {
 	// Avoid creating a dead-letter queue before it is needed. Each receive can fail at most once, so a message has
 	// failed no more often than it has been received.
 	r, err := q.receiptOf(s)
-	switch givesUp := s.givesUp(cfg, r.Receives); {
+	maxFailures := r.Receives
+	switch givesUp := s.givesUp(cfg, maxFailures); {
 	case err != nil && s.Action == SettleReject:
-		return nil
+		return nil // decideLocked reports the invalid receipt
 	case givesUp && cfg.Redelivery.DeadLetterQueue == "":
 		name := s.Fallback
 		if cfg.Kind == settings.KindFIFO {
@@ -71,8 +72,8 @@ func (t deadLetterTarget) resolveFor(c *Client, s *Settlement) *queue {
 			return nil
 		}
 		return t.ensure(name, false /* dedicated */)
-	case s.Action == SettleReject && cfg.Redelivery.OnDemand() && !givesUp && !cfg.Redelivery.Exhausted(r.Receives):
-		return nil
+	case s.Action == SettleReject && cfg.Redelivery.OnDemand() && !givesUp && !cfg.Redelivery.Exhausted(maxFailures):
+		return nil // the message will be retried
 	}
 	return t.resolve()
 }

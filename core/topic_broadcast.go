@@ -851,8 +851,8 @@ func (p *broadcastPlan) beginAttempt() {
 // sequencer lock.
 func (p *broadcastPlan) admit() error {
 	room := p.table.room(p.user)
-	anotherIsFirst := len(p.table.front) > 0 && !p.atFront
-	if room.full || room.userFull || anotherIsFirst {
+	wouldOvertake := len(p.table.front) > 0 && !p.atFront // another publisher is first in line; see awaitRoom
+	if room.full || room.userFull || wouldOvertake {
 		return errBroadcastsFull
 	}
 	return nil

@@ -159,8 +159,8 @@ func (a *Account) maySend(n int, level int64) bool {
 // It leaves room for the next message of every client that has read all earlier ones.
 func (a *Account) MayPrefetch(kind Kind, n int) bool { return a.mayGrow(kind, n, prefetchLevel) }
 
-// AwaitSend pauses until MaySend(n) is true, for a request that began at the given time and is willing to wait that long,
-// but at least a second. It returns false if that time has passed or done is closed.
+// AwaitSend pauses a request that has just been refused memory, until MaySend(n) is true. It returns false if done is
+// closed, or once patience has elapsed since the request began. Even a short poll gets a patience of one second.
 func (a *Account) AwaitSend(done <-chan struct{}, n int, began time.Time, patience time.Duration) bool {
 	for wait.For(done, RetryPause(began)) && time.Since(began) <= max(patience, time.Second) {
 		if a.MaySend(n) {

@@ -272,7 +272,7 @@ func (c *Conn) BeginSession(client *core.Client) error { return c.BeginSessionAs
 // The core and the node get session in place of the handler. Their calls to session.Close can arrive after the next
 // login, and must then do nothing.
 func (c *Conn) BeginSessionAs(client *core.Client, session plugins.Conn) (err error) {
-	c.unlist() // ends the session of an earlier login
+	c.unlist() // the session of an earlier login, if any
 	client.Connection().OnInterrupt(session.Close)
 	c.Lock()
 	c.Client = client

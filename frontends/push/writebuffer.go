@@ -269,8 +269,8 @@ func (c *Conn) flushLocked(b []byte, bodies []bodyRef) error {
 		c.Lock()
 		return err
 	}
-	if c.out.free() <= 0 { // the consumers need the lock, so they will see the space that is freed below
-		c.WakeLocked()
+	if wasFull := c.out.free() <= 0; wasFull {
+		c.WakeLocked() // paused consumers need the lock, so they will see the space that is freed below
 	}
 	c.out.flushed = end
 	c.Requests.flushed(c.BufferedLocked())
