@@ -8,10 +8,12 @@ import (
 	"strings"
 )
 
+var clusterNamePattern = regexp.MustCompile(`^[A-Za-z0-9_-]+$`)
+
 // cluster validates the cluster settings.
 func (k *checker) cluster(c Config) {
 	s := c.Cluster
-	if !regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`).MatchString(s.Name) {
+	if len(s.Name) > 64 || !clusterNamePattern.MatchString(s.Name) {
 		k.fail("cluster.name", "invalid name %q: use 1-64 letters, digits, hyphens or underscores", s.Name)
 	}
 	if !c.Clustered() {
@@ -142,7 +144,9 @@ func (k *checker) clusterAddress(key, given string, c Config) string {
 	return addr
 }
 
+var nodeNamePattern = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?$`)
+
 // ValidNodeName reports whether name is a valid value of node.name.
 func ValidNodeName(name string) bool {
-	return regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9._-]{0,62}[A-Za-z0-9])?$`).MatchString(name)
+	return len(name) <= 64 && nodeNamePattern.MatchString(name)
 }

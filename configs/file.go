@@ -19,7 +19,7 @@ import (
 const maxFileBytes = 1 << 20
 
 // elasticMQSyntax matches a line that is common in an ElasticMQ file and cannot be part of a YAML configuration.
-const elasticMQSyntax = `(?m)^(include classpath\(|(queues|rest-sqs|node-address)\s*[{=.])`
+var elasticMQSyntax = regexp.MustCompile(`(?m)^(include classpath\(|(queues|rest-sqs|node-address)\s*[{=.])`)
 
 // configDirPrefix starts a path that is relative to the configuration file. Other relative paths start from the working
 // directory, so that the output of [Write] means the same wherever it is saved.
@@ -42,7 +42,7 @@ func (b *builder) file(path string) {
 	if n := d.parse(string(data)); n != nil {
 		d.mapping(b.fields, "", "", n, d.setting)
 	}
-	if len(b.errs) > before && regexp.MustCompile(elasticMQSyntax).Match(data) {
+	if len(b.errs) > before && elasticMQSyntax.Match(data) {
 		b.errs = b.errs[:before]
 		b.fail("%s looks like an ElasticMQ configuration, not YAML; use --import instead of --config", path)
 	}

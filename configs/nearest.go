@@ -11,6 +11,8 @@ import (
 // because two edits can easily turn it into an unrelated word.
 const shortWord = 4
 
+var addressName = regexp.MustCompile(`(?i)([._-])(port|host|bind|addr|address)$`)
+
 // Nearest suggests a correction for the misspelled word s. It returns the closest candidate, or "" if none is close.
 //
 // It tolerates one typo per three bytes of s. Two more rules apply if s is longer than four bytes:
@@ -19,7 +21,6 @@ const shortWord = 4
 //
 // For a name such as mqtt.port, it suggests mqtt.listen.
 func Nearest(s string, words []string) string {
-	addressName := regexp.MustCompile(`(?i)([._-])(port|host|bind|addr|address)$`)
 	for _, name := range []string{s, addressName.ReplaceAllString(s, "${1}listen")} {
 		if i := slices.IndexFunc(words, func(w string) bool { return strings.EqualFold(w, name) }); i >= 0 {
 			return words[i]

@@ -51,26 +51,24 @@ type sizeUnit struct {
 }
 
 // sizeUnits lists the units in the order they are tried. "B" must be last, or it would match the end of "KiB".
-func sizeUnits() []sizeUnit {
-	return []sizeUnit{
-		{"TiB", 1 << 40},
-		{"GiB", 1 << 30},
-		{"MiB", 1 << 20},
-		{"KiB", 1 << 10},
-		{"Ti", 1 << 40},
-		{"Gi", 1 << 30},
-		{"Mi", 1 << 20},
-		{"Ki", 1 << 10},
-		{"GB", 1e9},
-		{"MB", 1e6},
-		{"kB", 1e3},
-		{"B", 1},
-	}
+var sizeUnits = []sizeUnit{
+	{"TiB", 1 << 40},
+	{"GiB", 1 << 30},
+	{"MiB", 1 << 20},
+	{"KiB", 1 << 10},
+	{"Ti", 1 << 40},
+	{"Gi", 1 << 30},
+	{"Mi", 1 << 20},
+	{"Ki", 1 << 10},
+	{"GB", 1e9},
+	{"MB", 1e6},
+	{"kB", 1e3},
+	{"B", 1},
 }
 
 // SizeText formats a number of bytes exactly, in a form that [ParseSize] accepts, such as 4GiB.
 func SizeText(n int64) string {
-	for _, u := range sizeUnits() {
+	for _, u := range sizeUnits {
 		if n != 0 && n%u.bytes == 0 {
 			return strconv.FormatInt(n/u.bytes, 10) + u.name
 		}
@@ -83,7 +81,7 @@ func SizeText(n int64) string {
 func ParseSize(s string) (int64, error) {
 	number := s
 	scale := int64(1)
-	for _, u := range sizeUnits() {
+	for _, u := range sizeUnits {
 		if before, ok := strings.CutSuffix(s, u.name); ok {
 			number = strings.TrimRight(before, " ")
 			scale = u.bytes

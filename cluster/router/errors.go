@@ -24,70 +24,68 @@ func unavailable(shard int) error {
 	return fmt.Errorf("%w: no response from shard %d", core.ErrShardUnavailable, shard)
 }
 
-// sentinels returns the errors that keep their identity across a link, indexed by the number that stands for them there.
+// sentinels lists the errors that keep their identity across a link, indexed by the number that stands for them there.
 // A number must never be changed or reused, and 0 is not a number.
-func sentinels() []error {
-	return []error{
-		1:  core.ErrNoQueue,
-		2:  core.ErrQueueExists,
-		3:  core.ErrNoMessage,
-		4:  core.ErrBadReceipt,
-		5:  core.ErrForeignReceipt,
-		6:  core.ErrReceiptExpired,
-		7:  core.ErrNotInFlight,
-		8:  core.ErrNotHeld,
-		9:  core.ErrOverLimit,
-		10: core.ErrQueueFull,
-		11: core.ErrCopyRefused,
-		12: core.ErrMissingGroup,
-		13: core.ErrMissingDedupID,
-		14: core.ErrDiskFull,
-		15: core.ErrStoreFull,
-		16: core.ErrCorrupt,
-		17: core.ErrTooLarge,
-		18: core.ErrInvalidName,
-		19: core.ErrInvalidConfig,
-		20: core.ErrInvalidArgument,
-		21: core.ErrFIFODelay,
-		22: core.ErrMoveActive,
-		23: core.ErrTooManyMoves,
-		24: core.ErrNoMove,
-		25: core.ErrMoveTarget,
-		26: core.ErrInvalidTopic,
-		27: core.ErrNoBinding,
-		28: core.ErrTooManyBindings,
-		29: core.ErrForward,
-		30: core.ErrForbidden,
-		31: core.ErrQuota,
-		32: core.ErrDeadLetterQueue,
-		33: core.ErrRejected,
-		34: core.ErrInterceptorPanic,
-		35: core.ErrShardUnavailable,
-		36: core.ErrOutcomeUnknown,
-		37: core.ErrCrossShard,
-		38: core.ErrNoShard,
-		39: claim.ErrClaimed,
-		40: claim.ErrNoClaim,
-		41: quota.ErrRate,
-		42: budget.ErrExhausted,
-		43: selector.ErrSyntax,
-		44: match.ErrTopic,
-		45: match.ErrFilter,
-		46: ErrState,
-		47: message.ErrSelectorWork,
-		48: core.ErrNoService,
-		49: core.ErrClocksDisagree,
-		50: core.ErrSuperseded,
-		51: core.ErrNotBridge,
-		52: message.ErrInvalidPath,
-		53: message.ErrInvalidCarried,
-		54: message.ErrEncoding,
-		55: core.ErrNotEmpty,
-		56: activity.ErrClientLeft,
-		57: core.ErrInUse,
-		58: core.ErrNotGranted,
-		59: core.ErrLeaseNotGranted,
-	}
+var sentinels = []error{
+	1:  core.ErrNoQueue,
+	2:  core.ErrQueueExists,
+	3:  core.ErrNoMessage,
+	4:  core.ErrBadReceipt,
+	5:  core.ErrForeignReceipt,
+	6:  core.ErrReceiptExpired,
+	7:  core.ErrNotInFlight,
+	8:  core.ErrNotHeld,
+	9:  core.ErrOverLimit,
+	10: core.ErrQueueFull,
+	11: core.ErrCopyRefused,
+	12: core.ErrMissingGroup,
+	13: core.ErrMissingDedupID,
+	14: core.ErrDiskFull,
+	15: core.ErrStoreFull,
+	16: core.ErrCorrupt,
+	17: core.ErrTooLarge,
+	18: core.ErrInvalidName,
+	19: core.ErrInvalidConfig,
+	20: core.ErrInvalidArgument,
+	21: core.ErrFIFODelay,
+	22: core.ErrMoveActive,
+	23: core.ErrTooManyMoves,
+	24: core.ErrNoMove,
+	25: core.ErrMoveTarget,
+	26: core.ErrInvalidTopic,
+	27: core.ErrNoBinding,
+	28: core.ErrTooManyBindings,
+	29: core.ErrForward,
+	30: core.ErrForbidden,
+	31: core.ErrQuota,
+	32: core.ErrDeadLetterQueue,
+	33: core.ErrRejected,
+	34: core.ErrInterceptorPanic,
+	35: core.ErrShardUnavailable,
+	36: core.ErrOutcomeUnknown,
+	37: core.ErrCrossShard,
+	38: core.ErrNoShard,
+	39: claim.ErrClaimed,
+	40: claim.ErrNoClaim,
+	41: quota.ErrRate,
+	42: budget.ErrExhausted,
+	43: selector.ErrSyntax,
+	44: match.ErrTopic,
+	45: match.ErrFilter,
+	46: ErrState,
+	47: message.ErrSelectorWork,
+	48: core.ErrNoService,
+	49: core.ErrClocksDisagree,
+	50: core.ErrSuperseded,
+	51: core.ErrNotBridge,
+	52: message.ErrInvalidPath,
+	53: message.ErrInvalidCarried,
+	54: message.ErrEncoding,
+	55: core.ErrNotEmpty,
+	56: activity.ErrClientLeft,
+	57: core.ErrInUse,
+	58: core.ErrNotGranted,
+	59: core.ErrLeaseNotGranted,
 }
 
 // wireError is the form of an error that crosses a link.
@@ -112,7 +110,7 @@ func encodeError(shard int, err, ifStopping error) *wireError {
 	if rejected, ok := errors.AsType[*core.InterceptError](err); ok {
 		w.Message = rejected.Index + 1
 	}
-	for number, sentinel := range sentinels() {
+	for number, sentinel := range sentinels {
 		if errors.Is(err, sentinel) {
 			w.Matches = append(w.Matches, number)
 		}
@@ -130,7 +128,7 @@ func (w *wireError) decode() error {
 		return nil
 	}
 	var causes []error
-	for number, sentinel := range sentinels() {
+	for number, sentinel := range sentinels {
 		if sentinel == nil || !slices.Contains(w.Matches, number) {
 			continue
 		}

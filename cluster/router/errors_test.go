@@ -17,7 +17,7 @@ import (
 )
 
 func TestErrorsKeepTheirIdentityAcrossALink(t *testing.T) {
-	all := slices.DeleteFunc(sentinels(), func(err error) bool { return err == nil })
+	all := slices.DeleteFunc(slices.Clone(sentinels), func(err error) bool { return err == nil })
 	for _, sentinel := range all {
 		if got := encodeError(1, sentinel, nil).decode(); got != sentinel {
 			t.Errorf("the sentinel %q arrived as another value: %#v", sentinel, got)
@@ -97,9 +97,9 @@ func parseFile(t *testing.T, path string) *ast.File {
 // numberedErrors returns the names of the errors that sentinels lists, such as "core.ErrNoQueue", by number.
 func numberedErrors(t *testing.T) map[string]string {
 	names := map[string]string{}
-	for _, d := range parseFile(t, "errors.go").Decls {
-		if f, ok := d.(*ast.FuncDecl); ok && f.Name.Name == "sentinels" {
-			for _, element := range f.Body.List[0].(*ast.ReturnStmt).Results[0].(*ast.CompositeLit).Elts {
+	for node := range ast.Preorder(parseFile(t, "errors.go")) {
+		if spec, ok := node.(*ast.ValueSpec); ok && spec.Names[0].Name == "sentinels" {
+			for _, element := range spec.Values[0].(*ast.CompositeLit).Elts {
 				entry, ok := element.(*ast.KeyValueExpr)
 				if !ok {
 					t.Fatalf("%s has no explicit number in sentinels", types.ExprString(element))

@@ -45,9 +45,11 @@ type client struct {
 
 func isSTOMP(address string) bool { return strings.HasPrefix(strings.ToLower(address), "stomp://") }
 
+var urlCredentials = regexp.MustCompile(`(?s)^([\w+]+://)?.*@`)
+
 // redacted returns the address without credentials, even if it is not a valid URL.
 func (c *client) redacted() string {
-	return regexp.MustCompile(`(?s)^([\w+]+://)?.*@`).ReplaceAllString(c.base, "$1")
+	return urlCredentials.ReplaceAllString(c.base, "$1")
 }
 
 // addClient adds the --admin flag and the credential flags to cmd and its subcommands.

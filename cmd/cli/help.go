@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -100,7 +101,7 @@ func flagHelp(cmd *cobra.Command) string {
 		footer = fmt.Sprintf("\nRun '%s --help-all' for the flags of all settings.\n", cmd.CommandPath())
 		switch {
 		case !cmd.HasParent():
-			return briefFlagHelp(cmd, []briefGroup{{"Flags", basicFlags()}}) + footer
+			return briefFlagHelp(cmd, []briefGroup{{"Flags", basicFlags}}) + footer
 		case cmd.Name() == "serve":
 			return briefFlagHelp(cmd, serveFlags(cmd)) + footer
 		}
@@ -148,12 +149,10 @@ type briefGroup struct {
 }
 
 // basicFlags lists the flags that "broker --help" shows.
-func basicFlags() []briefFlag {
-	return []briefFlag{
-		{"config", "FILE", "YAML configuration file"},
-		{"frontends", "LIST", "protocols to serve, such as sqs,stomp"},
-		{"data", "DIR", "data directory"},
-	}
+var basicFlags = []briefFlag{
+	{"config", "FILE", "YAML configuration file"},
+	{"frontends", "LIST", "protocols to serve, such as sqs,stomp"},
+	{"data", "DIR", "data directory"},
 }
 
 // serveFlags lists the flags that "broker serve --help" shows.
@@ -169,14 +168,14 @@ func serveFlags(cmd *cobra.Command) []briefGroup {
 		}
 	})
 	return []briefGroup{
-		{"Flags", append(basicFlags(), []briefFlag{
+		{"Flags", slices.Concat(basicFlags, []briefFlag{
 			{"memory", "", "keep all data in memory and lose it on exit"},
 			{"sync", "WHEN", "when to fsync: commit, interval or never"},
 			{"memory-limit", "SIZE", "memory that the node may use; 0 detects it"},
 			{"log-level", "LEVEL", "debug, info, warn or error"},
 			{"import", "FILE", "ElasticMQ configuration file to import"},
 			{"set", "KEY=VALUE", "override any setting; repeatable"},
-		}...)},
+		})},
 		{
 			"Addresses",
 			append(addresses, briefFlag{"admin-listen", "ADDR", "address of the admin API, console and metrics"}),

@@ -185,8 +185,10 @@ func generateSetup(
 	return files, instructions, nil
 }
 
+var plainShellWord = regexp.MustCompile(`^[\w/.-]+$`)
+
 func quoteForShell(s string) string {
-	if regexp.MustCompile(`^[\w/.-]+$`).MatchString(s) {
+	if plainShellWord.MatchString(s) {
 		return s
 	}
 	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"

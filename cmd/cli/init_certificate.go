@@ -32,11 +32,13 @@ const (
 	serverFile = "server.pem"
 )
 
+var hostNamePattern = regexp.MustCompile(`^[\w-]+(\.[\w-]+)*$`)
+
 func validCertificateHost(host string) bool {
 	if ip := net.ParseIP(host); ip != nil {
 		return !ip.IsUnspecified()
 	}
-	return regexp.MustCompile(`^[\w-]+(\.[\w-]+)*$`).MatchString(host)
+	return hostNamePattern.MatchString(host)
 }
 
 func checkHosts(flag string, hosts []string) error {

@@ -134,12 +134,14 @@ func commandNames(cmd *cobra.Command) []string {
 // maxListedFlags limits the number of flags that one error message names.
 const maxListedFlags = 12
 
+var unknownFlagPattern = regexp.MustCompile(`^unknown flag: --([^\s=]+)`)
+
 // suggestFlag adds the likely alternatives to cobra's unknown-flag error.
 func suggestFlag(cmd *cobra.Command, err error) error {
 	if args := cmd.Flags().Args(); cmd.HasSubCommands() && len(args) > 0 {
 		return onlyCommands(cmd, args) // the flag follows an unknown command
 	}
-	found := regexp.MustCompile(`^unknown flag: --([^\s=]+)`).FindStringSubmatch(err.Error())
+	found := unknownFlagPattern.FindStringSubmatch(err.Error())
 	if found == nil {
 		return err
 	}

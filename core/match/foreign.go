@@ -30,23 +30,21 @@ type addressForm struct {
 	resolve func(rest string) Name // returns an empty name if the text after the prefix is not valid
 }
 
-func addressForms() []addressForm {
-	return []addressForm{
-		{"/queue/", "STOMP", plainQueue},
-		{"/amq/queue/", "STOMP", escapedQueue},
-		{"/topic/", "STOMP", dottedTopic},
-		{"/exchange/amq.topic/", "STOMP", dottedTopic},
-		{"/exchange/amq.", "STOMP", exchangeTopic},
-		{"queue://", "JMS and AMQP", plainQueue},
-		{"topic://", "JMS and AMQP", dottedTopic},
-		{"/queues/", "AMQP", escapedQueue},
-		{"/exchanges/amq.topic/", "AMQP", dottedTopic},
-		{"$queue/", "MQTT", plainQueue},
-		{"$share/", "MQTT", sharedTopic},
-		{"http://", "SQS", queueInURL},
-		{"https://", "SQS", queueInURL},
-		{"arn:", "SQS and SNS", nameInARN},
-	}
+var addressForms = []addressForm{
+	{"/queue/", "STOMP", plainQueue},
+	{"/amq/queue/", "STOMP", escapedQueue},
+	{"/topic/", "STOMP", dottedTopic},
+	{"/exchange/amq.topic/", "STOMP", dottedTopic},
+	{"/exchange/amq.", "STOMP", exchangeTopic},
+	{"queue://", "JMS and AMQP", plainQueue},
+	{"topic://", "JMS and AMQP", dottedTopic},
+	{"/queues/", "AMQP", escapedQueue},
+	{"/exchanges/amq.topic/", "AMQP", dottedTopic},
+	{"$queue/", "MQTT", plainQueue},
+	{"$share/", "MQTT", sharedTopic},
+	{"http://", "SQS", queueInURL},
+	{"https://", "SQS", queueInURL},
+	{"arn:", "SQS and SNS", nameInARN},
 }
 
 func plainQueue(text string) Name {
@@ -94,7 +92,7 @@ func nameInARN(text string) Name {
 // n and "". A topic with a dot and no slash counts as such a spelling, although it is a legal MQTT topic.
 func (n Name) Intended() (intended Name, clients string) {
 	address, _, _ := strings.Cut(n.Text, "?") // options are not part of a name
-	for _, form := range addressForms() {
+	for _, form := range addressForms {
 		rest, ok := strings.CutPrefix(address, form.prefix)
 		if !ok {
 			continue

@@ -60,7 +60,7 @@ func eachSource(t *testing.T, visit func(folder string, f *ast.File)) {
 		switch top, _, _ := strings.Cut(p, "/"); {
 		case err != nil:
 			return err
-		case d.IsDir() && p != "." && (skipped.MatchString(p) || !slices.Contains(topLevelFolders(), top)):
+		case d.IsDir() && p != "." && (skipped.MatchString(p) || !slices.Contains(topLevelFolders, top)):
 			return fs.SkipDir
 		case !strings.HasSuffix(p, ".go") || strings.HasSuffix(p, "_test.go"):
 			return nil

@@ -31,11 +31,9 @@ const (
 	maxMethodSet        = 24 // of an interface, including those of the interfaces that it embeds
 )
 
-// topLevelFolders returns the folders allowed in the repository root. Hidden and ignored folders are exempt.
-func topLevelFolders() []string {
-	return []string{
-		"cluster", "cmd", "configs", "core", "deploy", "docs", "e2e", "frontends", "internal", "plugins", "storage",
-	}
+// topLevelFolders lists the folders allowed in the repository root. Hidden and ignored folders are exempt.
+var topLevelFolders = []string{
+	"cluster", "cmd", "configs", "core", "deploy", "docs", "e2e", "frontends", "internal", "plugins", "storage",
 }
 
 // importRule restricts the imports of the code in one folder and its subfolders. It lists the packages of this module
@@ -47,10 +45,8 @@ type importRule struct {
 	tests   []string // additional imports allowed in test files
 }
 
-// sharedLeaves returns the packages that all code may import. From this module, they import only each other.
-func sharedLeaves() []string {
-	return []string{"internal/bulk", "internal/claims", "internal/connlimit", "internal/cowmap", "internal/crash", "internal/errmatch", "internal/fairshare", "internal/loglimit", "internal/metric", "internal/printable", "internal/wait"}
-}
+// sharedLeaves lists the packages that all code may import. From this module, they import only each other.
+var sharedLeaves = []string{"internal/bulk", "internal/claims", "internal/connlimit", "internal/cowmap", "internal/crash", "internal/errmatch", "internal/fairshare", "internal/loglimit", "internal/metric", "internal/printable", "internal/wait"}
 
 // testSupport matches the packages that every test may import, and that product code must not import.
 const testSupport = "internal/testing/..."
@@ -58,11 +54,9 @@ const testSupport = "internal/testing/..."
 // pureFolder holds decisions that a simulation drives, so its code must not use a network, a clock or a file system.
 const pureFolder = "cluster/internal/recovery"
 
-// pureImports returns all that the code in pureFolder may import. It uses package cluster only to compare positions and
+// pureImports lists all that the code in pureFolder may import. It uses package cluster only to compare positions and
 // histories.
-func pureImports() []string {
-	return []string{"cmp", "errors", "fmt", "net/netip", "slices", "strings", module + "/cluster", module + "/core/change"}
-}
+var pureImports = []string{"cmp", "errors", "fmt", "net/netip", "slices", "strings", module + "/cluster", module + "/core/change"}
 
 // importRules returns the rules from most to least specific. The first match applies.
 func importRules() []importRule {
@@ -203,19 +197,9 @@ func importRules() []importRule {
 // exceptions lists the rule violations that are allowed. Each key is a prefix of a violation message, and its value
 // says why that violation is allowed. An entry that matches no violation fails the test, so that obsolete entries get
 // removed.
-func exceptions() map[string]string {
-	return map[string]string{
-		"core: interface Router has":                                     "the router takes over most operations of core.Client",
-		"cmd/cli/version.go: package-level var version":                  "the linker sets it: -ldflags -X needs a variable",
-		"cmd/cli/version.go: package-level var revision":                 "the linker sets it: -ldflags -X needs a variable",
-		"frontends/admin/internal/console/console.go: package-level var": "go:embed needs a variable",
-		"cluster/internal/postgres/conn.go: package-level var schema":    "go:embed needs a variable",
-		"cluster/internal/mysql/conn.go: package-level var schema":       "go:embed needs a variable",
-		"cluster/internal/natstest/main.go: package-level var":           "go:linkname needs a variable",
-		"frontends/admin/openapi.go: package-level var":                  "go:embed needs a variable",
-		"internal/queuesettings/settings.go: package-level var":          "read-only tables that are built once, by reflection",
-		"cmd/cli/serve.go: package-level var spareThreads":               "GOMAXPROCS must be raised only once per process",
-	}
+var exceptions = map[string]string{
+	"core: interface Router has":                 "the router takes over most operations of core.Client",
+	"cluster/internal/natstest/main.go: assigns": "tests can shorten NATS elections only through its private variables",
 }
 
 func TestRepositoryFollowsRules(t *testing.T) {
@@ -223,7 +207,7 @@ func TestRepositoryFollowsRules(t *testing.T) {
 	used := map[string]bool{}
 	for _, f := range findings {
 		ok := false
-		for prefix := range exceptions() {
+		for prefix := range exceptions {
 			if strings.HasPrefix(f, prefix) {
 				ok, used[prefix] = true, true
 			}
@@ -232,7 +216,7 @@ func TestRepositoryFollowsRules(t *testing.T) {
 			t.Error(f)
 		}
 	}
-	for prefix := range exceptions() {
+	for prefix := range exceptions {
 		if !used[prefix] {
 			t.Errorf("unused exception %q: remove it", prefix)
 		}
@@ -271,9 +255,6 @@ func TestRulesDetectViolations(t *testing.T) {
 		"a wide method set":               {"storage/a.go", imports("/core/change") + "type I interface { change.Wide; io.ReadCloser; X1(); X2(); X3() }\n", "storage: interface I has 25 methods in all"},
 		"a wide interface in a literal":   {"core/a.go", doc + "func f(interface { A(); B(); C(); D(); E(); F(); G(); H(); J() }) {}\n", "core: interface literal has 9 methods"},
 		"init":                            {"core/a.go", doc + "func init() {}\n", "core/a.go: func init"},
-		"a variable":                      {"core/a.go", doc + "var count int\n", "core/a.go: package-level var count"},
-		"a variable in a group":           {"core/a.go", doc + "import \"errors\"\nvar (\n\tErrA = errors.New(\"a\")\n\ttable = map[int]int{}\n)\n", "core/a.go: package-level var table"},
-		"a non-error named Err":           {"core/a.go", doc + "var ErrCount = 1\n", "core/a.go: package-level var ErrCount"},
 		"undocumented function":           {"core/a.go", doc + "func Open() {}\n", "core/a.go: Open has no comment"},
 		"undocumented type":               {"core/a.go", doc + "type Queue struct{}\n", "core/a.go: Queue has no comment"},
 		"undocumented method":             {"core/a.go", doc + "// T is a type.\ntype T int\nfunc (T) Close() {}\n", "core/a.go: Close has no comment"},
@@ -338,6 +319,8 @@ type inspector struct {
 	findings   []string
 	documented map[string]bool // whether each package folder has a package comment
 	interfaces map[typeName]*ast.InterfaceType
+	tokens     *token.FileSet
+	sources    map[string][]*ast.File // without tests, by folder
 }
 
 // typeName identifies a type within the module.
@@ -349,7 +332,10 @@ func (in *inspector) reportf(format string, args ...any) {
 
 // inspect returns the sorted rule violations in fsys.
 func inspect(fsys fs.FS) []string {
-	in := &inspector{documented: map[string]bool{}, interfaces: map[typeName]*ast.InterfaceType{}}
+	in := &inspector{
+		documented: map[string]bool{}, interfaces: map[typeName]*ast.InterfaceType{},
+		tokens: token.NewFileSet(), sources: map[string][]*ast.File{},
+	}
 	gitignore, _ := fs.ReadFile(fsys, ".gitignore") // If the file is missing, no paths are ignored.
 	ignored := strings.Fields(string(gitignore))
 	err := fs.WalkDir(fsys, ".", func(p string, d fs.DirEntry, err error) error {
@@ -364,7 +350,7 @@ func inspect(fsys fs.FS) []string {
 			if slices.Contains(ignored, "/"+p+"/") || slices.Contains(ignored, name+"/") {
 				return fs.SkipDir
 			}
-			if p != "." && path.Dir(p) == "." && !slices.Contains(topLevelFolders(), name) {
+			if p != "." && path.Dir(p) == "." && !slices.Contains(topLevelFolders, name) {
 				in.reportf("%s: top-level folder is not listed in topLevelFolders", p)
 			}
 			return nil
@@ -381,6 +367,7 @@ func inspect(fsys fs.FS) []string {
 	if err != nil {
 		in.reportf("%v", err)
 	}
+	in.checkAssignments()
 	for typ, t := range in.interfaces {
 		if n := in.methodSet(typ.folder, t); n > maxMethodSet {
 			in.reportf("%s: interface %s has %d methods in all, limit is %d", typ.folder, typ.name, n, maxMethodSet)
@@ -402,8 +389,7 @@ func inspect(fsys fs.FS) []string {
 }
 
 func (in *inspector) checkFile(p string, source []byte) {
-	tokens := token.NewFileSet()
-	f, err := parser.ParseFile(tokens, p, source, parser.ParseComments)
+	f, err := parser.ParseFile(in.tokens, p, source, parser.ParseComments)
 	if err != nil {
 		in.reportf("%s: %v", p, err)
 		return
@@ -416,11 +402,12 @@ func (in *inspector) checkFile(p string, source []byte) {
 	if !test {
 		folder := path.Dir(p)
 		in.documented[folder] = in.documented[folder] || hasPackageComment(f)
+		in.sources[folder] = append(in.sources[folder], f)
 		in.checkDeclarations(p, f)
 		in.checkOrigins(p, f)
 	}
 	in.checkInterfaces(p, f)
-	in.checkHeaders(p, f, tokens)
+	in.checkHeaders(p, f, in.tokens)
 }
 
 // hasPackageComment reports whether f has a package comment in the standard form.
@@ -454,7 +441,7 @@ func importRuleFor(folder string) (importRule, bool) {
 
 func (in *inspector) checkImports(p string, f *ast.File, test bool) {
 	r, _ := importRuleFor(path.Dir(p))
-	permitted := slices.Concat(r.imports, sharedLeaves())
+	permitted := slices.Concat(r.imports, sharedLeaves)
 	if test {
 		// Test files may also import their own folder, because package foo_test has to import foo.
 		permitted = slices.Concat(permitted, r.tests, []string{path.Dir(p), testSupport})
@@ -465,7 +452,7 @@ func (in *inspector) checkImports(p string, f *ast.File, test bool) {
 		if !test && strings.HasPrefix(imported, "github.com/nats-io/nats-server/") && path.Dir(p) != "cluster/internal/natsserver" {
 			in.reportf("%s: imports nats-server, which only cluster/internal/natsserver may import", p)
 		}
-		if !test && path.Dir(p) == pureFolder && !slices.Contains(pureImports(), imported) {
+		if !test && path.Dir(p) == pureFolder && !slices.Contains(pureImports, imported) {
 			in.reportf("%s: imports %s, which pureImports forbids", p, imported)
 		}
 		if err != nil || imported != module && !strings.HasPrefix(imported, module+"/") {
@@ -586,19 +573,8 @@ func (in *inspector) checkDeclarations(p string, f *ast.File) {
 			}
 		case *ast.GenDecl:
 			for _, spec := range d.Specs {
-				switch spec := spec.(type) {
-				case *ast.ValueSpec:
-					if d.Tok == token.VAR {
-						in.checkVariables(p, spec)
-					}
-				case *ast.TypeSpec:
-					doc := spec.Doc
-					if doc == nil {
-						doc = d.Doc
-					}
-					if spec.Name.IsExported() {
-						in.checkComment(p, spec.Name.Name, doc)
-					}
+				if spec, ok := spec.(*ast.TypeSpec); ok && spec.Name.IsExported() {
+					in.checkComment(p, spec.Name.Name, cmp.Or(spec.Doc, d.Doc))
 				}
 			}
 		}
@@ -635,44 +611,4 @@ func (in *inspector) checkComment(p, name string, doc *ast.CommentGroup) {
 	if !regexp.MustCompile(`^` + regexp.QuoteMeta(name) + `\b`).MatchString(text) {
 		in.reportf("%s: %s has no comment that starts with its name", p, name)
 	}
-}
-
-// checkVariables reports package-level variables, except for sentinel errors and assertions like "var _ I = T{}".
-func (in *inspector) checkVariables(p string, spec *ast.ValueSpec) {
-	for i, name := range spec.Names {
-		if name.Name == "_" {
-			continue
-		}
-		if i < len(spec.Values) && isError(name.Name, spec.Values[i]) {
-			continue
-		}
-		if i < len(spec.Values) && isAPIDeclaration(p, spec.Values[i]) {
-			continue
-		}
-		in.reportf("%s: package-level var %s", p, name.Name)
-	}
-}
-
-// isAPIDeclaration reports whether a value in the file p declares an operation or parameter of the REST API. These
-// would be constants if Go had constant structs.
-func isAPIDeclaration(p string, value ast.Expr) bool {
-	literal, ok := value.(*ast.CompositeLit)
-	if !ok || path.Dir(p) != "internal/adminapi" {
-		return false
-	}
-	name := types.ExprString(literal.Type)
-	return name == "Parameter" || strings.HasPrefix(name, "Operation[")
-}
-
-// isError reports whether a variable's name and initializer make it a sentinel error.
-func isError(name string, value ast.Expr) bool {
-	if alias, ok := value.(*ast.SelectorExpr); ok {
-		return strings.HasPrefix(name, "Err") && alias.Sel.Name == name // re-exported from another package
-	}
-	call, ok := value.(*ast.CallExpr)
-	if !ok || !strings.HasPrefix(strings.ToLower(name), "err") {
-		return false
-	}
-	sel, ok := call.Fun.(*ast.SelectorExpr)
-	return ok && (sel.Sel.Name == "New" || sel.Sel.Name == "Errorf")
 }

@@ -7,7 +7,7 @@ import (
 )
 
 // kindNames lists the API names of settings.QueueKind, indexed by value.
-func kindNames() []string { return []string{"standard", "fifo", "priority", "memory"} }
+var kindNames = []string{"standard", "fifo", "priority", "memory"}
 
 // enumName returns the name of an enum value. A value without a name is formatted as a number.
 func enumName[T ~uint8](n T, names []string) string {

@@ -110,7 +110,7 @@ func (im *queueImport) planBinding(
 }
 
 func coreBinding(b adminapi.BindingDefinition) (out core.Binding, _ error) {
-	origin := slices.Index(originNames(), cmp.Or(b.Origin, "admin"))
+	origin := slices.Index(originNames, cmp.Or(b.Origin, "admin"))
 	if origin < 0 {
 		return out, fmt.Errorf("%w: unknown origin %.100q", definitions.ErrInvalid, b.Origin)
 	}

@@ -76,7 +76,7 @@ func (d definitionFiles) export(a *backend, r *http.Request) (adminapi.Definitio
 
 func (d definitionFiles) exportUsers() (users []adminapi.User) {
 	names := map[string]bool{}
-	for _, kind := range userKinds() {
+	for _, kind := range userKinds {
 		for _, e := range d.store.List(kind) {
 			names[e.Name] = true
 		}
@@ -147,7 +147,7 @@ func exportQueue(ctx context.Context, f *adminapi.DefinitionsFile, a *backend, n
 	}
 	own := queuesettings.Own(c)
 	if c.KindPolicy != "" {
-		own[enumName(c.Kind, kindNames())] = true
+		own[enumName(c.Kind, kindNames)] = true
 	}
 	f.Queues = append(f.Queues, adminapi.QueueDefinition{
 		Name:           name,
@@ -166,7 +166,7 @@ func exportQueue(ctx context.Context, f *adminapi.DefinitionsFile, a *backend, n
 			Users:       authors.Bindings[b.Filter],
 		}
 		if b.Origin != core.OriginCore && b.Origin != core.OriginAdmin {
-			out.Origin = enumName(b.Origin, originNames())
+			out.Origin = enumName(b.Origin, originNames)
 		}
 		f.Bindings = append(f.Bindings, out)
 	}

@@ -48,12 +48,14 @@ func (f jsonFile) atOffset(offset int64, err error) error {
 	return fmt.Errorf("line %d: %w", 1+bytes.Count(f[:min(offset, int64(len(f)))], []byte("\n")), err)
 }
 
+var fieldPathPattern = regexp.MustCompile(`[\w.]+`)
+
 // locate adds the line of the value at a JSON pointer to err. If the error mentions a field or a list entry inside that
 // value, it adds the line of the most deeply nested one.
 func (f jsonFile) locate(pointer string, err error) error {
 	message := strings.NewReplacer("[", ".", "]", "").Replace(err.Error())
 	words := map[string]bool{}
-	for _, word := range regexp.MustCompile(`[\w.]+`).FindAllString(message, -1) {
+	for _, word := range fieldPathPattern.FindAllString(message, -1) {
 		words[word] = true
 	}
 	var offset int64

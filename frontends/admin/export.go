@@ -23,7 +23,7 @@ import (
 // maxExportPage limits the messages in one response of an export.
 const maxExportPage = 1000
 
-func attributeKindNames() []string { return []string{"", "system", "property"} }
+var attributeKindNames = []string{"", "system", "property"}
 
 func (a *backend) exportMessages(r *http.Request) (adminapi.ExportList, error) {
 	page, next, err := a.search(r, maxMessages, maxExportPage)
@@ -42,7 +42,7 @@ func (a *backend) exportMessages(r *http.Request) (adminapi.ExportList, error) {
 		p := &page.Messages[i]
 		m := adminapi.ExportedMessage{
 			ID:            p.ID.String(),
-			Protocol:      enumName(p.Origin, originNames()),
+			Protocol:      enumName(p.Origin, originNames),
 			Topic:         string(p.Topic),
 			Priority:      new(int(p.Priority)),
 			Group:         adminapi.RawText(p.Group),
@@ -58,7 +58,7 @@ func (a *backend) exportMessages(r *http.Request) (adminapi.ExportList, error) {
 		for x := range p.Attributes {
 			value, encoded := compactText(x.Value)
 			m.Attributes = append(m.Attributes, adminapi.ExportedAttribute{
-				Kind:        enumName(x.Kind, attributeKindNames()),
+				Kind:        enumName(x.Kind, attributeKindNames),
 				Name:        adminapi.RawText(x.Name),
 				Type:        adminapi.RawText(x.Type),
 				Value:       value,
@@ -233,7 +233,7 @@ func parseExported(line []byte, queue *settings.QueueConfig) (out core.Message, 
 		return out, err
 	}
 
-	origin := slices.Index(originNames(), m.Protocol)
+	origin := slices.Index(originNames, m.Protocol)
 	id, validID := inspect.ParseID(m.ID)
 	switch {
 	case m.Protocol != "" && origin < 0:
@@ -287,7 +287,7 @@ func parseExported(line []byte, queue *settings.QueueConfig) (out core.Message, 
 // importedAttribute converts x to the core's type. A user attribute of a message that no protocol has published must follow
 // the rules for new messages.
 func importedAttribute(x adminapi.ExportedAttribute, isNew bool) (core.Attribute, error) {
-	kind, err := parseEnum[core.AttributeKind]("kind", x.Kind, attributeKindNames())
+	kind, err := parseEnum[core.AttributeKind]("kind", x.Kind, attributeKindNames)
 	switch {
 	case err != nil:
 		return core.Attribute{}, fmt.Errorf(

@@ -187,9 +187,11 @@ func isText(s string) bool {
 	})
 }
 
+var numberPattern = regexp.MustCompile(`^[+-]?([0-9]*)\.?([0-9]*)(?:[eE]([+-]?[0-9]+))?$`)
+
 // isNumber reports whether s is a decimal number within the SQS limits.
 func isNumber(s string) bool {
-	parts := regexp.MustCompile(`^[+-]?([0-9]*)\.?([0-9]*)(?:[eE]([+-]?[0-9]+))?$`).FindStringSubmatch(s)
+	parts := numberPattern.FindStringSubmatch(s)
 	if parts == nil || parts[1]+parts[2] == "" {
 		return false
 	}
@@ -260,7 +262,7 @@ func (a *backend) settle(r *http.Request, req adminapi.SettleRequest) (adminapi.
 	}
 	settlements := make([]core.Settlement, len(req.Settlements))
 	for i, x := range req.Settlements {
-		action, err := parseEnum[core.SettleAction]("action", x.Action, actionNames())
+		action, err := parseEnum[core.SettleAction]("action", x.Action, actionNames)
 		if err != nil {
 			return adminapi.SettleResponse{}, fmt.Errorf("%w: %w", core.ErrInvalidArgument, err)
 		}
@@ -288,9 +290,7 @@ func (a *backend) settle(r *http.Request, req adminapi.SettleRequest) (adminapi.
 }
 
 // actionNames lists the API names of core.SettleAction, indexed by value.
-func actionNames() []string {
-	return []string{"delete", "extend", "release", "reject", "dead_letter"}
-}
+var actionNames = []string{"delete", "extend", "release", "reject", "dead_letter"}
 
 // peekedMessage converts a message that a search has found to its API form.
 func (a *backend) peekedMessage(p *core.Peeked) adminapi.Message {

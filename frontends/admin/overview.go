@@ -124,11 +124,9 @@ func (a *backend) loads(ctx context.Context, names []string) ([]adminapi.QueueLo
 
 // fallbackQueues lists the queues in which the standard plugins put the dead letters of a queue that has no dead-letter
 // queue. No setting refers to them.
-func fallbackQueues() []string {
-	return []string{"ActiveMQ.DLQ", "ActiveMQ.DLQ.fifo", "bridge.DLQ", "bridge.DLQ.fifo"}
-}
+var fallbackQueues = []string{"ActiveMQ.DLQ", "ActiveMQ.DLQ.fifo", "bridge.DLQ", "bridge.DLQ.fifo"}
 
-func isFallbackQueue(name string) bool { return slices.Contains(fallbackQueues(), name) }
+func isFallbackQueue(name string) bool { return slices.Contains(fallbackQueues, name) }
 
 // deadLetterNames is like [core.Client.DeadLetterQueues], and adds the fallback queues that exist.
 func (a *backend) deadLetterNames(ctx context.Context, after string, limit int) ([]string, error) {
@@ -137,7 +135,7 @@ func (a *backend) deadLetterNames(ctx context.Context, after string, limit int) 
 		return nil, err
 	}
 	order := func(x, y string) int { return cmp.Or(len(x)-len(y), strings.Compare(x, y)) }
-	for _, name := range fallbackQueues() {
+	for _, name := range fallbackQueues {
 		i, listed := slices.BinarySearchFunc(names, name, order)
 		if _, err := a.engine.Catalog().Describe(name); err == nil && !listed && order(name, after) > 0 {
 			names = slices.Insert(names, i, name)

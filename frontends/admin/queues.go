@@ -189,7 +189,7 @@ func (a *backend) purgeQueue(r *http.Request) (adminapi.None, error) {
 func apiQueue(q core.Queue) adminapi.Queue {
 	out := adminapi.Queue{
 		Name:       q.Name,
-		Kind:       enumName(q.Config.Kind, kindNames()),
+		Kind:       enumName(q.Config.Kind, kindNames),
 		CreatedAt:  fromMillis(q.CreatedAt),
 		ModifiedAt: fromMillis(q.ModifiedAt),
 		PausedAt:   fromMillis(q.Config.PausedAt),

@@ -244,8 +244,8 @@ func apiTask(t *core.MoveTask) adminapi.Task {
 		Destination:  t.Destination,
 		Filtered:     !t.Filter.IsZero(),
 		Rate:         t.Rate,
-		State:        enumName(t.State, moveStateNames()),
-		Failure:      enumName(t.Failure, moveFailureNames()),
+		State:        enumName(t.State, moveStateNames),
+		Failure:      enumName(t.Failure, moveFailureNames),
 		StartedAt:    fromMillis(t.StartedAt),
 		Total:        t.ToMove,
 		Expired:      t.Expired,
@@ -256,11 +256,7 @@ func apiTask(t *core.MoveTask) adminapi.Task {
 }
 
 // moveStateNames lists the API names of core.MoveState, indexed by value.
-func moveStateNames() []string {
-	return []string{"running", "completed", "cancelling", "cancelled", "failed"}
-}
+var moveStateNames = []string{"running", "completed", "cancelling", "cancelled", "failed"}
 
 // moveFailureNames lists the API names of core.MoveFailure, indexed by value.
-func moveFailureNames() []string {
-	return []string{"", "no_destination", "no_origin", "destination_full", "unreadable", "time_over", "too_large"}
-}
+var moveFailureNames = []string{"", "no_destination", "no_origin", "destination_full", "unreadable", "time_over", "too_large"}

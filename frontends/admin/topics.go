@@ -213,15 +213,13 @@ func (a *backend) deleteRetained(r *http.Request) (adminapi.RetainedDeleted, err
 
 func apiBinding(b *core.Binding) adminapi.Binding {
 	return adminapi.Binding{
-		Filter: b.Filter, Queue: b.Queue, Origin: enumName(b.Origin, originNames()),
+		Filter: b.Filter, Queue: b.Queue, Origin: enumName(b.Origin, originNames),
 		NoLocal: b.Options.NoLocal, Selector: b.Options.Selector,
 	}
 }
 
 // originNames lists the API names of core.Origin, indexed by value.
-func originNames() []string {
-	return []string{"core", "sqs", "stomp", "mqtt", "admin", "openwire", "amqp", core.OriginPlugin: "plugin"}
-}
+var originNames = []string{"core", "sqs", "stomp", "mqtt", "admin", "openwire", "amqp", core.OriginPlugin: "plugin"}
 
 // checkFilter refuses a topic filter that is invalid or that has the wildcards of another protocol.
 func checkFilter(filter string) error {

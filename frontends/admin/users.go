@@ -14,9 +14,7 @@ import (
 )
 
 // userKinds lists the entries that make up a User.
-func userKinds() []definitions.Kind {
-	return []definitions.Kind{definitions.KindUser, definitions.KindRole, definitions.KindDisabled}
-}
+var userKinds = []definitions.Kind{definitions.KindUser, definitions.KindRole, definitions.KindDisabled}
 
 // user describes a name. The result has no source if nothing is defined for the name.
 func (d definitionsAPI) user(name string) adminapi.User {
@@ -53,7 +51,7 @@ func clientName(subject string) (string, bool) {
 
 func (d definitionsAPI) listUsers(_ *backend, r *http.Request) (adminapi.UserList, error) {
 	convert := func(e definitions.Entry) adminapi.User { return d.user(e.Name) }
-	users, next, err := listDefinitions(d, r, convert, userKinds()...)
+	users, next, err := listDefinitions(d, r, convert, userKinds...)
 	return adminapi.UserList{Users: users, Next: next}, err
 }
 

@@ -395,19 +395,17 @@ func listTags(r *request) error {
 	return nil
 }
 
-// policyActions returns the actions that AddPermission can grant. The default policy grants the first eight.
-func policyActions() []string {
-	return []string{
-		"GetTopicAttributes", "SetTopicAttributes", "AddPermission", "RemovePermission", "DeleteTopic", "Subscribe",
-		"ListSubscriptionsByTopic", "Publish", "Receive",
-		"GetDataProtectionPolicy", "PutDataProtectionPolicy", "ListTagsForResource",
-	}
+// policyActions lists the actions that AddPermission can grant. The default policy grants the first eight.
+var policyActions = []string{
+	"GetTopicAttributes", "SetTopicAttributes", "AddPermission", "RemovePermission", "DeleteTopic", "Subscribe",
+	"ListSubscriptionsByTopic", "Publish", "Receive",
+	"GetDataProtectionPolicy", "PutDataProtectionPolicy", "ListTagsForResource",
 }
 
 func (r *request) defaultPolicy(topic string) string {
 	return `{"Version":"2008-10-17","Id":"__default_policy_ID",` +
 		`"Statement":[{"Sid":"__default_statement_ID","Effect":"Allow","Principal":{"AWS":"*"},` +
-		`"Action":["SNS:` + strings.Join(policyActions()[:8], `","SNS:`) + `"],"Resource":"` + r.arn(topic) +
+		`"Action":["SNS:` + strings.Join(policyActions[:8], `","SNS:`) + `"],"Resource":"` + r.arn(topic) +
 		`","Condition":{"StringEquals":{"AWS:SourceOwner":"` + r.aws.Account + `"}}}]}`
 }
 
@@ -446,7 +444,7 @@ func addPermission(r *request) error {
 			return nil, invalid("Label, AWSAccountId and ActionName are required")
 		}
 		for i, name := range actions {
-			if !slices.Contains(policyActions(), name) {
+			if !slices.Contains(policyActions, name) {
 				return nil, invalid("Policy statement action out of service scope!")
 			}
 			actions[i] = "SNS:" + name

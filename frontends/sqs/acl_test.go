@@ -70,7 +70,7 @@ func TestActionsRequirePermissions(t *testing.T) {
 		// queues, but that error counts as allowed.
 		"StartMessageMoveTask": "a m w",
 	}
-	for _, a := range actions() {
+	for _, a := range actions {
 		if a.name == "ListQueues" || a.name == "DeleteQueue" {
 			continue // tested below
 		}

@@ -22,7 +22,7 @@ func TestCasesCoverAllActionsAndErrors(t *testing.T) {
 	for _, wc := range authCases() { // TestSignatureVerification runs these in both protocols
 		fails["json "+wc.want.code], fails["query "+wc.want.code] = true, true
 	}
-	for _, a := range actions() {
+	for _, a := range actions {
 		for _, p := range []protocol{awsJSON, query} {
 			if !succeeds[string(p)+" "+a.name] {
 				t.Errorf("action %s has no successful test case for the %s protocol", a.name, p)

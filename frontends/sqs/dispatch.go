@@ -22,34 +22,32 @@ type action struct {
 	service bool
 }
 
-// actions returns all SQS actions, in the order in which AWS's API reference lists them.
-func actions() []action {
-	return []action{
-		{name: "AddPermission", run: addPermission},
-		{name: "CancelMessageMoveTask", run: cancelMessageMoveTask, service: true},
-		{name: "ChangeMessageVisibility", run: changeMessageVisibility},
-		{name: "ChangeMessageVisibilityBatch", run: changeMessageVisibilityBatch},
-		{name: "CreateQueue", run: createQueue, service: true},
-		{name: "DeleteMessage", run: deleteMessage},
-		{name: "DeleteMessageBatch", run: deleteMessageBatch},
-		{name: "DeleteQueue", run: deleteQueue},
-		{name: "GetQueueAttributes", run: getQueueAttributes},
-		// GetQueueUrl does not set the service flag, because AWS also accepts this action at a queue's HTTP path.
-		{name: "GetQueueUrl", run: getQueueURL},
-		{name: "ListDeadLetterSourceQueues", run: listDeadLetterSourceQueues},
-		{name: "ListMessageMoveTasks", run: listMessageMoveTasks, service: true},
-		{name: "ListQueueTags", run: listQueueTags},
-		{name: "ListQueues", run: listQueues, service: true},
-		{name: "PurgeQueue", run: purgeQueue},
-		{name: "ReceiveMessage", run: receiveMessage},
-		{name: "RemovePermission", run: removePermission},
-		{name: "SendMessage", run: sendMessage},
-		{name: "SendMessageBatch", run: sendMessageBatch},
-		{name: "SetQueueAttributes", run: setQueueAttributes},
-		{name: "StartMessageMoveTask", run: startMessageMoveTask, service: true},
-		{name: "TagQueue", run: tagQueue},
-		{name: "UntagQueue", run: untagQueue},
-	}
+// actions lists all SQS actions, in the order in which AWS's API reference lists them.
+var actions = []action{
+	{name: "AddPermission", run: addPermission},
+	{name: "CancelMessageMoveTask", run: cancelMessageMoveTask, service: true},
+	{name: "ChangeMessageVisibility", run: changeMessageVisibility},
+	{name: "ChangeMessageVisibilityBatch", run: changeMessageVisibilityBatch},
+	{name: "CreateQueue", run: createQueue, service: true},
+	{name: "DeleteMessage", run: deleteMessage},
+	{name: "DeleteMessageBatch", run: deleteMessageBatch},
+	{name: "DeleteQueue", run: deleteQueue},
+	{name: "GetQueueAttributes", run: getQueueAttributes},
+	// GetQueueUrl does not set the service flag, because AWS also accepts this action at a queue's HTTP path.
+	{name: "GetQueueUrl", run: getQueueURL},
+	{name: "ListDeadLetterSourceQueues", run: listDeadLetterSourceQueues},
+	{name: "ListMessageMoveTasks", run: listMessageMoveTasks, service: true},
+	{name: "ListQueueTags", run: listQueueTags},
+	{name: "ListQueues", run: listQueues, service: true},
+	{name: "PurgeQueue", run: purgeQueue},
+	{name: "ReceiveMessage", run: receiveMessage},
+	{name: "RemovePermission", run: removePermission},
+	{name: "SendMessage", run: sendMessage},
+	{name: "SendMessageBatch", run: sendMessageBatch},
+	{name: "SetQueueAttributes", run: setQueueAttributes},
+	{name: "StartMessageMoveTask", run: startMessageMoveTask, service: true},
+	{name: "TagQueue", run: tagQueue},
+	{name: "UntagQueue", run: untagQueue},
 }
 
 // dispatch reads the request and runs its action. It returns the action's name, or "" for an unknown action.

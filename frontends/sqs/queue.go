@@ -363,11 +363,10 @@ func getQueueAttributes(req *request) error {
 // attributeNames returns the names of the requested queue attributes, without duplicates. "All" selects every
 // attribute.
 func (req *request) attributeNames() ([]string, error) {
-	all := attributeList()
-	wanted := make([]bool, len(all))
+	wanted := make([]bool, len(attributeList))
 	for _, n := range req.params.names {
 		known := false
-		for i, name := range all {
+		for i, name := range attributeList {
 			if n.view() == "All" || n.view() == name {
 				wanted[i] = true
 				known = true
@@ -377,8 +376,8 @@ func (req *request) attributeNames() ([]string, error) {
 			return nil, unknownAttribute(n.view())
 		}
 	}
-	names := all[:0]
-	for i, name := range all {
+	names := make([]string, 0, len(attributeList))
+	for i, name := range attributeList {
 		if wanted[i] {
 			names = append(names, name)
 		}

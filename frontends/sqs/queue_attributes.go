@@ -41,15 +41,13 @@ const (
 	attrPublishTopic      = "PublishTopic" // LeaseMQ extension; see settings.Forwarding.PublishTopic
 )
 
-// attributeList returns the names of all queue attributes. AWS's come first, in the order of its API reference,
+// attributeList lists the names of all queue attributes. AWS's come first, in the order of its API reference,
 // followed by LeaseMQ's own.
-func attributeList() []string {
-	return []string{
-		attrPolicy, attrVisibility, attrMaxMessageSize, attrRetention, attrMessages, attrNotVisible, attrCreated,
-		attrModified, attrARN, attrDelayed, attrDelay, attrWait, attrRedrive, attrFIFOQueue, attrContentDedup,
-		attrKMSKey, attrKMSReuse, attrDedupScope, attrThroughput, attrRedriveAllow, attrManagedEncryption,
-		attrPublishTopic,
-	}
+var attributeList = []string{
+	attrPolicy, attrVisibility, attrMaxMessageSize, attrRetention, attrMessages, attrNotVisible, attrCreated,
+	attrModified, attrARN, attrDelayed, attrDelay, attrWait, attrRedrive, attrFIFOQueue, attrContentDedup,
+	attrKMSKey, attrKMSReuse, attrDedupScope, attrThroughput, attrRedriveAllow, attrManagedEncryption,
+	attrPublishTopic,
 }
 
 func isCount(name string) bool {
@@ -249,7 +247,7 @@ func ignoredByElasticMQ(cfg *settings.QueueConfig, name string, create bool) boo
 	if fifoOnly && !isFIFO {
 		return true
 	}
-	return create && !slices.Contains(attributeList(), name)
+	return create && !slices.Contains(attributeList, name)
 }
 
 // settingKeys returns the configuration keys that correspond to an SQS queue attribute. For example, DelaySeconds
@@ -477,7 +475,7 @@ func (p *Plugin) SetAttributes(cfg *settings.QueueConfig, attributes map[string]
 			err = setFIFOAttribute(&next, name, value, true)
 		default:
 			err = unknownAttribute(name)
-			if slices.Contains(attributeList(), name) {
+			if slices.Contains(attributeList, name) {
 				err = fmt.Errorf("the attribute %s is read-only or must be set through its dedicated queue setting",
 					name)
 			}

@@ -88,7 +88,7 @@ func (p *Plugin) newServer(b plugins.Broker) *server {
 		tooLarge:    frontends.NewSampledLogger("sqs", frontends.LogTooLarge, p.host.Logger),
 		tlsWarning:  &p.tlsWarning,
 	}
-	for _, a := range actions() {
+	for _, a := range actions {
 		s.actions[a.name] = a
 	}
 	s.requests.New = func() any { return newRequest(s) }

@@ -35,7 +35,7 @@ func docSections() []docSection {
 
 func docActions() []docRow {
 	var rows []docRow
-	for _, a := range actions() {
+	for _, a := range actions {
 		rows = append(rows, docRow{feature: a.name, aws: "yes", tests: []string{"action/" + a.name}})
 	}
 	return append(
@@ -63,7 +63,7 @@ func docAttributes() []docRow {
 	}
 	more := map[string][]string{attrPolicy: {"feature/policy is not enforced", "TestPoliciesAreBounded"}, attrKMSKey: {"feature/encryption is echoed"}, attrRedriveAllow: {"feature/RedriveAllowPolicy is enforced"}, attrRetention: {"feature/retention"}, attrDelay: {"feature/delay of the queue"}, attrPublishTopic: {"transcript publish_topic"}}
 	var rows []docRow
-	for _, name := range attributeList() {
+	for _, name := range attributeList {
 		r := docRow{feature: name, aws: aws[name], ours: ours[name], tests: append([]string{"setting/" + name}, more[name]...)}
 		rows = append(rows, r)
 	}

@@ -219,13 +219,13 @@ func TestReferencePageIsComplete(t *testing.T) {
 		}
 	}
 	var wanted []string
-	for _, a := range actions() {
+	for _, a := range actions {
 		wanted = append(wanted, a.name)
 	}
 	for _, e := range documentedErrors() {
 		wanted = append(wanted, "`"+e.code+"`")
 	}
-	for _, name := range slices.Concat(attributeList(), wanted) {
+	for _, name := range slices.Concat(attributeList, wanted) {
 		if !rows[name] {
 			t.Errorf("%s has no row in the reference page", name)
 		}

@@ -16,6 +16,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"sync"
 	"time"
 )
 
@@ -31,7 +32,10 @@ const (
 )
 
 // storeFiles matches the names of the files that make up a store; see storage/FORMAT.md.
-const storeFiles = `^(\d{1,20}\.(sst|log)|(MANIFEST|OPTIONS)-\d{1,20}|marker\.[\w.-]{1,80}|SYNCED|SHARD)$`
+// Its counted repetitions are too costly to compile at every start.
+var storeFiles = sync.OnceValue(func() *regexp.Regexp {
+	return regexp.MustCompile(`^(\d{1,20}\.(sst|log)|(MANIFEST|OPTIONS)-\d{1,20}|marker\.[\w.-]{1,80}|SYNCED|SHARD)$`)
+})
 
 // Source is a store that can be written as an archive.
 type Source struct {
@@ -48,9 +52,8 @@ func List(dir string) (*Source, error) {
 		return nil, err
 	}
 	s := &Source{Size: blockBytes + trailerBytes, dir: dir}
-	storeFile := regexp.MustCompile(storeFiles)
 	for _, e := range entries {
-		if !storeFile.MatchString(e.Name()) {
+		if !storeFiles().MatchString(e.Name()) {
 			continue
 		}
 		info, err := os.Stat(filepath.Join(dir, e.Name()))
@@ -126,9 +129,8 @@ func Extract(r io.Reader, dir string) error {
 func read(r io.Reader, visit func(name string, contents io.Reader) error) error {
 	sum := sha256.New()
 	seen := map[string]bool{}
-	storeFile := regexp.MustCompile(storeFiles)
 	expected := func(name string) bool {
-		known := name == sumName || storeFile.MatchString(name)
+		known := name == sumName || storeFiles().MatchString(name)
 		return known && !seen[name]
 	}
 	tr := tar.NewReader(io.TeeReader(r, sum))

@@ -36,11 +36,9 @@ type recheck struct {
 	stopped   bool // the list of subscriptions and rules whose users lack access
 }
 
-// switchedKinds returns the kinds whose first entry turns on a check. Nothing turns it off while the node runs.
-func switchedKinds() []definitions.Kind {
-	return []definitions.Kind{
-		definitions.KindUser, definitions.KindAccessKey, definitions.KindPermission, definitions.KindRole,
-	}
+// switchedKinds lists the kinds whose first entry turns on a check. Nothing turns it off while the node runs.
+var switchedKinds = []definitions.Kind{
+	definitions.KindUser, definitions.KindAccessKey, definitions.KindPermission, definitions.KindRole,
 }
 
 // enforces reports whether the node checks passwords, signatures, permissions or admin roles, depending on the kind.
@@ -73,13 +71,13 @@ func (a *accessState) Removed(name string) bool {
 // apply puts changed entries into effect, and returns once the connections that they revoke are closed.
 func (a *accessState) apply(changed []definitions.Entry) {
 	byKind := map[definitions.Kind][]definitions.Entry{}
-	for _, kind := range switchedKinds() {
+	for _, kind := range switchedKinds {
 		if !a.enforces(kind) && a.node.definitions.Enforced(kind) {
 			byKind[kind] = []definitions.Entry{}
 		}
 	}
 	for _, e := range changed {
-		if !e.Removed() || a.enforces(e.Kind) || !slices.Contains(switchedKinds(), e.Kind) {
+		if !e.Removed() || a.enforces(e.Kind) || !slices.Contains(switchedKinds, e.Kind) {
 			byKind[e.Kind] = append(byKind[e.Kind], e)
 		}
 	}

@@ -159,6 +159,8 @@ func withTargets(queues []configs.Queue, policies []configs.Policy) []configs.Qu
 	return queues
 }
 
+var policyErrorPattern = regexp.MustCompile(`^policies\[(\d+)\][.: ]*(.*)`)
+
 // policyProblems validates policies as if they were in the node's configuration file.
 func (a *accessState) policyProblems(policies []definitions.Entry) (problems []policyProblem) {
 	c := a.node.config
@@ -167,10 +169,9 @@ func (a *accessState) policyProblems(policies []definitions.Entry) (problems []p
 	c.Policies, err = decodePolicies(policies)
 	c.Queues = withTargets(c.Queues, c.Policies)
 	if err = errors.Join(err, a.node.checkReloaded(c)); err != nil {
-		indexed := regexp.MustCompile(`^policies\[(\d+)\][.: ]*(.*)`)
 		for line := range strings.SplitSeq(err.Error(), "\n") {
 			p := policyProblem{text: line}
-			if m := indexed.FindStringSubmatch(line); m != nil {
+			if m := policyErrorPattern.FindStringSubmatch(line); m != nil {
 				if i, err := strconv.Atoi(m[1]); err == nil && i < len(policies) {
 					p = policyProblem{policies[i].Key, m[2]}
 				}

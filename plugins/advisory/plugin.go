@@ -37,23 +37,21 @@ type Config struct {
 }
 
 // kindsByName maps each value of Config.Events to the core events that it needs.
-func kindsByName() map[string][]string {
-	return map[string][]string{
-		"connection":    {event.Connected, event.Disconnected},
-		"presence":      {event.Connected, event.Disconnected},
-		"consumer":      {event.ConsumerStarted, event.ConsumerStopped},
-		"destination":   {event.QueueCreated, event.QueueDeleted, event.ConsumerStarted, event.ConsumerStopped},
-		"slow-consumer": {event.SlowConsumer},
-		"no-consumer":   {event.NoConsumer},
-		"queue-full":    {event.QueueFull},
-		"expired":       {event.Expired},
-		"dead-letter":   {event.DeadLettered},
-	}
+var kindsByName = map[string][]string{
+	"connection":    {event.Connected, event.Disconnected},
+	"presence":      {event.Connected, event.Disconnected},
+	"consumer":      {event.ConsumerStarted, event.ConsumerStopped},
+	"destination":   {event.QueueCreated, event.QueueDeleted, event.ConsumerStarted, event.ConsumerStopped},
+	"slow-consumer": {event.SlowConsumer},
+	"no-consumer":   {event.NoConsumer},
+	"queue-full":    {event.QueueFull},
+	"expired":       {event.Expired},
+	"dead-letter":   {event.DeadLettered},
 }
 
 // Validate checks the event names.
 func (c *Config) Validate() error {
-	known := slices.Sorted(maps.Keys(kindsByName()))
+	known := slices.Sorted(maps.Keys(kindsByName))
 	for _, name := range c.Events {
 		if !slices.Contains(known, name) {
 			return fmt.Errorf("advisory.events: unknown event %q: use %s", name, strings.Join(known, ", "))
@@ -94,7 +92,7 @@ func (*Plugin) ReservedTopicPrefixes() []string { return []string{TopicPrefix, p
 // EventKinds implements [event.SelectiveObserver].
 func (p *Plugin) EventKinds() (kinds []string) {
 	for _, name := range p.config.Events {
-		kinds = append(kinds, kindsByName()[name]...)
+		kinds = append(kinds, kindsByName[name]...)
 	}
 	return kinds
 }

@@ -96,6 +96,8 @@ func (c *Config) tracesURL() (string, error) {
 	return url.JoinPath(base, path)
 }
 
+var headerNamePattern = regexp.MustCompile(`^[\w.-]+$`)
+
 // parseHeaders parses headers in the format of OTEL_EXPORTER_OTLP_HEADERS. Its error names the setting, but does not
 // quote the text, which may contain credentials.
 func parseHeaders(setting, text string) (http.Header, error) {
@@ -104,7 +106,7 @@ func parseHeaders(setting, text string) (http.Header, error) {
 		name, encoded, ok := strings.Cut(pair, "=")
 		name = strings.TrimSpace(name)
 		value, err := url.PathUnescape(strings.TrimSpace(encoded))
-		if !ok || err != nil || !regexp.MustCompile(`^[\w.-]+$`).MatchString(name) ||
+		if !ok || err != nil || !headerNamePattern.MatchString(name) ||
 			strings.ContainsFunc(value, unicode.IsControl) {
 			return nil, fmt.Errorf("%s: use comma-separated NAME=VALUE pairs with percent-encoded values", setting)
 		}

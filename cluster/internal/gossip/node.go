@@ -122,7 +122,9 @@ func decode(b []byte) (Node, error) {
 	return n, nil
 }
 
-func validName(s string) bool { return regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`).MatchString(s) }
+var namePattern = regexp.MustCompile(`^[A-Za-z0-9._-]+$`)
+
+func validName(s string) bool { return len(s) <= 64 && namePattern.MatchString(s) }
 
 // State is a member's liveness as this node sees it.
 type State int

@@ -79,11 +79,13 @@ func (o Options) timing() timing {
 	}
 }
 
+var clusterNamePattern = regexp.MustCompile(`^[A-Za-z0-9_-]+$`)
+
 func (o Options) check() error {
 	switch {
 	case !validName(o.ID):
 		return fmt.Errorf("invalid node id %q: use 1 to 64 letters, digits, dots, - or _", o.ID)
-	case !regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`).MatchString(o.Cluster):
+	case len(o.Cluster) > 64 || !clusterNamePattern.MatchString(o.Cluster):
 		return fmt.Errorf("invalid cluster name %q: use 1 to 64 letters, digits, - or _", o.Cluster)
 	case !o.Bind.IsValid():
 		return errors.New("gossip needs an IP address to bind")
@@ -136,7 +138,7 @@ func splitSeed(seed string) (string, uint16, error) {
 	if _, err := netip.ParseAddr(host); err == nil {
 		return host, uint16(n), nil
 	}
-	if !regexp.MustCompile(`^[A-Za-z0-9._-]{1,253}$`).MatchString(host) {
+	if len(host) > 253 || !namePattern.MatchString(host) {
 		return "", 0, fmt.Errorf("invalid host %q", host)
 	}
 	return host, uint16(n), nil

@@ -98,6 +98,8 @@ type Options struct {
 	Logger     *slog.Logger  // defaults to slog.Default()
 }
 
+var namePattern = regexp.MustCompile(`^[A-Za-z0-9_-]+$`)
+
 func (o Options) check() (Options, error) {
 	o.Generation = cmp.Or(o.Generation, 1)
 	o.MaxBytes = cmp.Or(o.MaxBytes, DefaultMaxBytes)
@@ -108,7 +110,7 @@ func (o Options) check() (Options, error) {
 	switch {
 	case o.Conn == nil:
 		return o, errors.New("log needs a connection")
-	case !regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`).MatchString(o.Name):
+	case len(o.Name) > 64 || !namePattern.MatchString(o.Name):
 		return o, fmt.Errorf("invalid cluster name %q: use 1 to 64 letters, digits, - or _", o.Name)
 	case o.MaxBytes < minLogBytes:
 		return o, fmt.Errorf("log size of %d bytes is below the minimum of %d", o.MaxBytes, minLogBytes)

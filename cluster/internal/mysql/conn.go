@@ -31,6 +31,8 @@ const (
 	firstWaitDivisor = 8   // see Await
 )
 
+var createStatement = regexp.MustCompile(`CREATE \w+ (\w+)`)
+
 func (s *session) Create(ctx context.Context) error {
 	tables, err := s.tables(ctx)
 	found := format
@@ -48,7 +50,7 @@ func (s *session) Create(ctx context.Context) error {
 	}
 	maps.Copy(existing, tables)
 	for statement := range strings.SplitSeq(s.expand(schema), ";\n\n") {
-		name := regexp.MustCompile(`CREATE \w+ (\w+)`).FindStringSubmatch(statement)[1]
+		name := createStatement.FindStringSubmatch(statement)[1]
 		if _, exists := existing[name]; exists {
 			continue
 		}

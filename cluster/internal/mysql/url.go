@@ -32,13 +32,15 @@ func (Driver) Address(url string) (string, error) {
 	return strings.Join(hosts, ",") + "/" + configs[0].DBName, nil
 }
 
+var urlPattern = regexp.MustCompile(`^(mysql://[^@/?#]+@)([^@/?#]+)(/[^@/?#&=]+(?:\?[^@#]*)?)$`)
+
 // parseURL returns a configuration for each host in a URL, and reads the certificates that the URL names. Its errors
 // quote no part of the URL, because a typing mistake can put the password anywhere.
 func parseURL(text string) (configs []*mysql.Config, err error) {
 	invalid := errors.New("invalid MySQL URL: use mysql://USER:PASSWORD@HOST:PORT/DATABASE, " +
 		"and percent-encode special characters")
 	// Package url accepts only one host, so it parses the URL without the list of hosts.
-	parts := regexp.MustCompile(`^(mysql://[^@/?#]+@)([^@/?#]+)(/[^@/?#&=]+(?:\?[^@#]*)?)$`).FindStringSubmatch(text)
+	parts := urlPattern.FindStringSubmatch(text)
 	if parts == nil {
 		return nil, invalid
 	}

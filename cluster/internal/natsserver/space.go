@@ -67,8 +67,8 @@ func (s *Server) guardSpace(format string, args []any) {
 
 // compactionDeadlock matches the stack of a goroutine that will never continue. If a write fails partway while NATS
 // compacts a Raft log or a stream, the file store locks a mutex that it already holds, and logs nothing.
-const compactionDeadlock = `\.rebuildState\+.*\n.*\.flushPendingMsgs\+.*\n` +
-	`.*\(\*fileStore\)\.(compactLocked|purgeLocked|PurgeEx)\+`
+var compactionDeadlock = regexp.MustCompile(`\.rebuildState\+.*\n.*\.flushPendingMsgs\+.*\n` +
+	`.*\(\*fileStore\)\.(compactLocked|purgeLocked|PurgeEx)\+`)
 
 // stopRaft stops the Raft groups. It keeps a subsequent shutdown from compacting their logs, which is unsafe on a full
 // disk; see compactionDeadlock.
@@ -92,7 +92,7 @@ func (v *supervisor) watchForDeadlock(done <-chan struct{}) {
 		}
 		var stacks strings.Builder
 		_ = pprof.Lookup("goroutine").WriteTo(&stacks, 1) // writing to memory cannot fail
-		if regexp.MustCompile(compactionDeadlock).MatchString(stacks.String()) {
+		if compactionDeadlock.MatchString(stacks.String()) {
 			panic("the log server cannot continue after a failed write to " + v.s.o.Dir +
 				"; free some space and restart the node")
 		}

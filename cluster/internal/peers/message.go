@@ -120,26 +120,24 @@ type errorKind struct {
 
 // errorKinds lists the sentinel errors that survive being sent to a peer: the peer can still recognize them with
 // errors.Is. If an error wraps several of them, the peer sees only the one that comes first in this list.
-func errorKinds() []errorKind {
-	return []errorKind{
-		{"busy", ErrBusy},
-		{"gone", ErrGone},
-		{"request", errRequest},
-		{"unsupported", errors.ErrUnsupported},
-		{"invalid-argument", change.ErrInvalidArgument},
-		{"disk-full", change.ErrDiskFull},
-		{"corrupt", change.ErrCorrupt},
-		{"stopped", change.ErrStopped},
-		{"not-primary", change.ErrNotPrimary},
-		{"timeout", context.DeadlineExceeded},
-		{"internal", errInternal},
-	}
+var errorKinds = []errorKind{
+	{"busy", ErrBusy},
+	{"gone", ErrGone},
+	{"request", errRequest},
+	{"unsupported", errors.ErrUnsupported},
+	{"invalid-argument", change.ErrInvalidArgument},
+	{"disk-full", change.ErrDiskFull},
+	{"corrupt", change.ErrCorrupt},
+	{"stopped", change.ErrStopped},
+	{"not-primary", change.ErrNotPrimary},
+	{"timeout", context.DeadlineExceeded},
+	{"internal", errInternal},
 }
 
 // encodeError formats err for the Lease-Error response header.
 func encodeError(err error) string {
 	kind := "internal"
-	for _, k := range errorKinds() {
+	for _, k := range errorKinds {
 		if errors.Is(err, k.err) {
 			kind = k.name
 			break
@@ -185,7 +183,7 @@ func decodeResponse(m *nats.Msg) ([]byte, error) {
 	}
 	name, text, _ := strings.Cut(header, " ")
 	kind := errInternal
-	for _, k := range errorKinds() {
+	for _, k := range errorKinds {
 		if k.name == name {
 			kind = k.err
 		}

@@ -43,12 +43,14 @@ func (o Options) Grace() time.Duration { return cluster.GraceLeases * o.AckTimeo
 // the database's disk would lose its place in line to a standby that tries to take over.
 func (o Options) LockSeconds() int { return max(2, int(math.Ceil(o.Grace().Seconds()))) }
 
+var notAlphanumeric = regexp.MustCompile(`[^a-z0-9]`)
+
 // Prefix returns the name prefix for a cluster's tables and procedures. To form a valid SQL identifier, it may
 // have to simplify or shorten the cluster name. In that case it adds a hash of the original name, so that two clusters
 // do not get the same prefix.
 func (o Options) Prefix() string {
 	name := o.Name
-	plain := regexp.MustCompile(`[^a-z0-9]`).ReplaceAllString(strings.ToLower(name), "")
+	plain := notAlphanumeric.ReplaceAllString(strings.ToLower(name), "")
 	if plain = plain[:min(len(plain), 24)]; plain != name {
 		sum := sha256.Sum256([]byte(name))
 		plain = fmt.Sprintf("%s_%x", plain, sum[:6])

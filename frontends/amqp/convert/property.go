@@ -19,16 +19,14 @@ type extraType struct {
 	name string
 }
 
-func extraTypes() [7]extraType {
-	return [...]extraType{
-		{wire.CodeUbyte, "Number.ubyte"},
-		{wire.CodeUshort, "Number.ushort"},
-		{wire.CodeUint, "Number.uint"},
-		{wire.CodeUlong, "Number.ulong"},
-		{wire.CodeTimestamp, "Number.timestamp"},
-		{wire.CodeSymbol, "String.symbol"},
-		{wire.CodeUUID, "String.uuid"},
-	}
+var extraTypes = [...]extraType{
+	{wire.CodeUbyte, "Number.ubyte"},
+	{wire.CodeUshort, "Number.ushort"},
+	{wire.CodeUint, "Number.uint"},
+	{wire.CodeUlong, "Number.ulong"},
+	{wire.CodeTimestamp, "Number.timestamp"},
+	{wire.CodeSymbol, "String.symbol"},
+	{wire.CodeUUID, "String.uuid"},
 }
 
 // javaValue returns the closest value that [destination.PropertyAttribute] accepts, or nil if there is none.
@@ -121,7 +119,7 @@ func storedProperty(name string, value any, key, encoded wire.Value) core.Attrib
 			Value: append(key, encoded...),
 		}
 	}
-	for _, t := range extraTypes() {
+	for _, t := range extraTypes {
 		if t.code == encoded.Type() {
 			a.Type = t.name
 		}
@@ -131,7 +129,7 @@ func storedProperty(name string, value any, key, encoded wire.Value) core.Attrib
 
 // appendValue appends the value of a property. A value that does not suit its type becomes a string.
 func appendValue(b []byte, a *core.Attribute) []byte {
-	for _, t := range extraTypes() {
+	for _, t := range extraTypes {
 		if t.name == a.Type {
 			if b, ok := appendExtra(b, t.code, string(a.Value)); ok {
 				return b

@@ -55,8 +55,10 @@ func Validate(list []plugins.Plugin) error {
 	return configs.Default(Sections(list)...).CheckSections()
 }
 
+var namePattern = regexp.MustCompile(`^[a-z][a-z0-9_]*$`)
+
 func checkPluginName(name string) error {
-	if !regexp.MustCompile(`^[a-z][a-z0-9_]*$`).MatchString(name) {
+	if !namePattern.MatchString(name) {
 		return errors.New("invalid name: use lowercase letters, digits and underscores, starting with a letter")
 	}
 	// A plugin's name appears in configuration keys, in the /api/v1/node response and in metric names. The list below

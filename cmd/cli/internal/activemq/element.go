@@ -36,16 +36,20 @@ type attribute struct {
 	used        bool
 }
 
+var (
+	latin1Declaration = regexp.MustCompile(`(?i)^<\?xml[^>]*encoding=.(iso-8859-1|latin1)\b`)
+	attributeSyntax   = regexp.MustCompile(`[^\s=]+\s*=\s*("[^"]*"|'[^']*')`)
+)
+
 // parse returns the root element. It expands no entities other than XML's five, and ignores namespaces.
 func (d *document) parse(file string, data []byte) (*element, error) {
 	data = bytes.TrimPrefix(data, []byte("\ufeff"))
-	if regexp.MustCompile(`(?i)^<\?xml[^>]*encoding=.(iso-8859-1|latin1)\b`).Match(data) {
+	if latin1Declaration.Match(data) {
 		data = fromLatin1(data)
 	}
 	decoder := xml.NewDecoder(bytes.NewReader(data))
 	// Other encodings work as far as they agree with UTF-8. The decoder refuses invalid bytes outside comments.
 	decoder.CharsetReader = func(_ string, r io.Reader) (io.Reader, error) { return r, nil }
-	attributeSyntax := regexp.MustCompile(`[^\s=]+\s*=\s*("[^"]*"|'[^']*')`)
 	top := new(element)
 	open := []*element{top}
 	for {
@@ -237,11 +241,12 @@ func (e *element) bounded(name string, fallback, limit int64) int64 {
 	return min(n, limit)
 }
 
+var optionPrefix = regexp.MustCompile(`(?i)^(transport|wireformat)\.`)
+
 // options adds a child whose attributes are the options in the query of the attribute uri, so that the unused ones are
 // reported too. The names lose the prefixes "transport." and "wireFormat.".
 func (e *element) options(uri, query string) *element {
 	o := &element{position: e.attribute(uri).position, name: "the URI of " + e.name, used: true}
-	prefix := regexp.MustCompile(`(?i)^(transport|wireformat)\.`)
 	for option := range strings.SplitSeq(query, "&") {
 		if decoded, err := url.QueryUnescape(option); err == nil {
 			option = decoded
@@ -249,7 +254,7 @@ func (e *element) options(uri, query string) *element {
 		if name, value, _ := strings.Cut(strings.TrimSpace(option), "="); name != "" {
 			o.attributes = append(o.attributes, &attribute{
 				position: o.position,
-				name:     prefix.ReplaceAllString(name, ""),
+				name:     optionPrefix.ReplaceAllString(name, ""),
 				value:    value,
 			})
 		}

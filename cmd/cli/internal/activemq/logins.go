@@ -138,13 +138,14 @@ func (l *logins) readJAAS() {
 	}
 }
 
+var tokenPattern = regexp.MustCompile(`(?s)\s+|/\*.*?\*/|//[^\n]*|"[^"]*"|[{};=]|[^\s{};="]+`)
+
 // parseRealm returns the login modules of one configuration in a login.config file, or nil if it is malformed. A module's
 // name is its class, its text is its flag, and its attributes are its options.
 func parseRealm(at position, text, realm string) (modules []*element) {
 	var words []string
 	var start position
 	inRealm := false
-	tokenPattern := regexp.MustCompile(`(?s)\s+|/\*.*?\*/|//[^\n]*|"[^"]*"|[{};=]|[^\s{};="]+`)
 	for _, token := range tokenPattern.FindAllString(text, -1) {
 		at.line += strings.Count(token, "\n")
 		switch {

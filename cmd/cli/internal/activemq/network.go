@@ -112,6 +112,12 @@ func (c *converter) remoteSettings(remotes []*remote) []yaml.MapSlice {
 	return list
 }
 
+var (
+	queryPattern   = regexp.MustCompile(`\?([^,()]*)`)
+	remotePattern  = regexp.MustCompile(`failover:/*\([^)]*\)|` + addressPattern.String())
+	addressPattern = regexp.MustCompile(`[\w+]+://[\w\[][^\s,()?]*`)
+)
+
 // parseRemotes returns the brokers that a networkConnector connects to, without links.
 func parseRemotes(e *element) (remotes []*remote) {
 	uri := e.raw("uri")
@@ -127,15 +133,14 @@ func parseRemotes(e *element) (remotes []*remote) {
 		return nil
 	}
 	e.ignore("name")
-	for _, m := range regexp.MustCompile(`\?([^,()]*)`).FindAllStringSubmatch(uri, -1) {
+	for _, m := range queryPattern.FindAllStringSubmatch(uri, -1) {
 		e.options("uri", m[1])
 	}
 
 	// Each group of addresses is one remote: a whole masterslave list, or one entry of a static list.
-	const address = `[\w+]+://[\w\[][^\s,()?]*`
 	groups := []string{strings.TrimLeft(uri[len(scheme):], ":/")}
 	if scheme == "static" {
-		groups = regexp.MustCompile(`failover:/*\([^)]*\)|`+address).FindAllString(groups[0], -1)
+		groups = remotePattern.FindAllString(groups[0], -1)
 	}
 	for _, group := range groups {
 		r := &remote{user: e.get("userName", ""), password: e.get("password", "")}
@@ -143,7 +148,7 @@ func parseRemotes(e *element) (remotes []*remote) {
 			r.user = e.get("remoteUserName", "")
 			r.password = e.get("remotePassword", "")
 		}
-		for _, text := range regexp.MustCompile(address).FindAllString(group, -1) {
+		for _, text := range addressPattern.FindAllString(group, -1) {
 			r.addAddress(e, text)
 		}
 		if len(r.urls) > 0 {

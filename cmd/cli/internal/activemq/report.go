@@ -124,8 +124,10 @@ func (e *element) reportUnused() {
 	}
 }
 
+var securityNamePattern = regexp.MustCompile(`(?i)auth|secur|jaas|plugin|(allow|deny|white|black)list|^parent$`)
+
 func concernsSecurity(name string) bool {
-	return regexp.MustCompile(`(?i)auth|secur|jaas|plugin|(allow|deny|white|black)list|^parent$`).MatchString(name)
+	return securityNamePattern.MatchString(name)
 }
 
 // reportPlugins reports the unused plugins that are known not to restrict access. Any other becomes an error.
@@ -155,7 +157,7 @@ type explanation struct {
 
 // explain returns the first explanation for any of the names.
 func explain(names ...string) (r explanation, known bool) {
-	for _, r := range explanations() {
+	for _, r := range explanations {
 		for listed := range strings.FieldsSeq(r.names) {
 			if slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(name, listed) }) {
 				return r, true
@@ -165,106 +167,104 @@ func explain(names ...string) (r explanation, known bool) {
 	return explanation{kind: NotSupported, reason: "LeaseMQ has no equivalent"}, false
 }
 
-func explanations() []explanation {
-	return []explanation{
-		{NotSupported, "expired messages are always removed, even without a consumer", "expireMessagesPeriod=0"},
-		{NotSupported, "local consumers always come first", "decreaseNetworkConsumerPriority=false"},
-		{NotSupported, "a topic link also forwards for durable subscribers that are offline", "dynamicOnly=true"},
-		{NotSupported, "a browser sees the whole queue", "maxBrowsePageSize"},
-		{NotSupported, "damaged data is never skipped; see docs/operate/recovery.md", "ignoreMissingJournalfiles=true"},
-		{
-			NotSupported,
-			"it neither blocks producers nor limits a backlog; see the queue setting max_size",
-			"memoryLimit",
-		},
-		{NotNeeded, "LeaseMQ always behaves like this", `producerFlowControl=false sendFailIfNoSpace=true useConsumerPriority=true
+var explanations = []explanation{
+	{NotSupported, "expired messages are always removed, even without a consumer", "expireMessagesPeriod=0"},
+	{NotSupported, "local consumers always come first", "decreaseNetworkConsumerPriority=false"},
+	{NotSupported, "a topic link also forwards for durable subscribers that are offline", "dynamicOnly=true"},
+	{NotSupported, "a browser sees the whole queue", "maxBrowsePageSize"},
+	{NotSupported, "damaged data is never skipped; see docs/operate/recovery.md", "ignoreMissingJournalfiles=true"},
+	{
+		NotSupported,
+		"it neither blocks producers nor limits a backlog; see the queue setting max_size",
+		"memoryLimit",
+	},
+	{NotNeeded, "LeaseMQ always behaves like this", `producerFlowControl=false sendFailIfNoSpace=true useConsumerPriority=true
 			deleteAllMessagesOnStartup=false selectorAware=false useVirtualTopics=true useAuthenticatedPrincipalForJMSXUserID
 			useQueueForQueueMessages=true useQueueForTopicMessages=true sendToDlqIfMaxRetriesExceeded=true fallbackToDeadLetter=true
 			useCollisionAvoidance=false roundRobinDispatchPolicy oldestMessageEvictionStrategy noSubscriptionRecoveryPolicy
 			updateClusterClientsOnRemove=true destinationPerDurableSubscriber=true populateUserNameInMBeans networkTTL=1
 			enableStatistics plugins.statisticsBrokerPlugin`},
-		{NotNeeded, "it is only a label", "name brokerName brokerId useLocalHostBrokerName description"},
-		{NotNeeded, "it controls the Java process", `start startAsync useShutdownHook useLoggingForShutdownErrors restartAllowed depends-on
+	{NotNeeded, "it is only a label", "name brokerName brokerId useLocalHostBrokerName description"},
+	{NotNeeded, "it controls the Java process", `start startAsync useShutdownHook useLoggingForShutdownErrors restartAllowed depends-on
 			destroyApplicationContextOnStop org.apache.activemq.hooks.SpringContextHook systemExitOnShutdown taskRunnerFactory
 			dedicatedTaskRunner networkConnectorStartAsync ioExceptionHandler io.fabric8.insight.log.log4j.Log4jLogQuery
 			org.fusesource.insight.log.log4j.Log4jLogQuery`},
-		{
-			NotNeeded,
-			"use the console, the REST API, metrics or Jolokia reads instead of JMX",
-			"useJmx managementContext",
-		},
-		{NotNeeded, "delayed messages always work; repeating schedules do not", "schedulerDirectory jobSchedulerUsage"},
-		{
-			NotNeeded,
-			"LeaseMQ keeps its own data in storage.dir; drain ActiveMQ's messages with a bridge",
-			"dataDirectory directory tmpDataDirectory",
-		},
-		{NotNeeded, "it limits a cache of ActiveMQ; LeaseMQ derives its caches from node.memory_limit", `memoryUsage tempUsage
+	{
+		NotNeeded,
+		"use the console, the REST API, metrics or Jolokia reads instead of JMX",
+		"useJmx managementContext",
+	},
+	{NotNeeded, "delayed messages always work; repeating schedules do not", "schedulerDirectory jobSchedulerUsage"},
+	{
+		NotNeeded,
+		"LeaseMQ keeps its own data in storage.dir; drain ActiveMQ's messages with a bridge",
+		"dataDirectory directory tmpDataDirectory",
+	},
+	{NotNeeded, "it limits a cache of ActiveMQ; LeaseMQ derives its caches from node.memory_limit", `memoryUsage tempUsage
 			cursorMemoryHighWaterMark splitSystemUsageForProducersConsumers`},
-		{NotNeeded, "it tunes ActiveMQ's dispatching", `pendingQueuePolicy pendingSubscriberPolicy pendingDurableSubscriberPolicy useCache
+	{NotNeeded, "it tunes ActiveMQ's dispatching", `pendingQueuePolicy pendingSubscriberPolicy pendingDurableSubscriberPolicy useCache
 			maxPageSize maxExpirePageSize expireMessagesPeriod optimizedDispatch lazyDispatch enableAudit maxAuditDepth
 			maxProducersToAudit reduceMemoryFootprint offlineDurableSubscriberTaskSchedule schedulePeriodForDestinationPurge
 			cacheTempDestinations concurrentSend dispatchAsync`},
-		{NotNeeded, "it tunes ActiveMQ's store", `journalMaxFileLength journalMaxWriteBatchSize indexCacheSize indexWriteBatchSize
+	{NotNeeded, "it tunes ActiveMQ's store", `journalMaxFileLength journalMaxWriteBatchSize indexCacheSize indexWriteBatchSize
 			enableIndexWriteAsync checkpointInterval cleanupInterval cleanupPeriod preallocationStrategy preallocationScope
 			concurrentStoreAndDispatchQueues concurrentStoreAndDispatchTopics checksumJournalFiles checkForCorruptJournalFiles
 			ignoreMissingJournalfiles filteredPersistenceAdapters createTablesOnStartup statements adapter createTransactionStore`},
-		{
-			NotNeeded,
-			"LeaseMQ has its own timing for a failover",
-			"lockKeepAlivePeriod lockAcquireSleepInterval failIfLocked=false",
-		},
-		{NotNeeded, "it tunes ActiveMQ's connections", `closeAsync socketBufferSize ioBufferSize tcpNoDelay keepAlive useKeepAlive soTimeout
+	{
+		NotNeeded,
+		"LeaseMQ has its own timing for a failover",
+		"lockKeepAlivePeriod lockAcquireSleepInterval failIfLocked=false",
+	},
+	{NotNeeded, "it tunes ActiveMQ's connections", `closeAsync socketBufferSize ioBufferSize tcpNoDelay keepAlive useKeepAlive soTimeout
 			soWriteTimeout tightEncodingEnabled cacheEnabled maxInactivityDurationInitalDelay enableStatusMonitor daemon
 			initialReconnectDelay maxReconnectDelay useExponentialBackOff monitorConnectionSplits`},
-		{NotNeeded, "messages are always converted between protocols", "transformer"},
-		{NotNeeded, "bridges prefer local consumers, honor selectors and can move messages back", `decreaseNetworkConsumerPriority
+	{NotNeeded, "messages are always converted between protocols", "transformer"},
+	{NotNeeded, "bridges prefer local consumers, honor selectors and can move messages back", `decreaseNetworkConsumerPriority
 			conduitSubscriptions dynamicOnly networkBridgeFilterFactory suppressDuplicateQueueSubscriptions suppressDuplicateTopicSubscriptions`},
-		{
-			NotNeeded,
-			"advisory.enabled publishes this for all destinations",
-			"advisoryForSlowConsumers advisoryWhenFull",
-		},
-		{NotNeeded, `run "broker reload" after a change`, "plugins.runtimeConfigurationPlugin"},
-		{
-			NotSupported,
-			"a send to a full queue or store fails at once instead of blocking",
-			"producerFlowControl sendFailIfNoSpace sendFailIfNoSpaceAfterTimeout",
-		},
-		{NotSupported, "Java key stores cannot be read; export them to PEM files for the tls settings", "sslContext"},
-		{NotSupported, "TLS listeners always use Go's default cipher suites", "enabledCipherSuites"},
-		{
-			NotSupported,
-			"see client_cert under listeners, with which a certificate replaces the password",
-			"wantClientAuth",
-		},
-		{NotSupported, "there is no multicast discovery; list the brokers in the clients' URLs", "discoveryUri"},
-		{NotSupported, "demand travels one hop, so connect every pair of brokers", "networkTTL messageTTL consumerTTL"},
-		{
-			NotSupported,
-			"a consumer queue gets all messages of its topic; see selector in topics.bindings",
-			"selectorAware plugins.virtualSelectorCacheBrokerPlugin",
-		},
-		{NotSupported, "see ack_timeout, which applies to all destinations", "slowConsumerStrategy"},
-		{NotSupported, "failed messages are kept in a dead-letter queue; give it a retention to discard them", `sendToDlqIfMaxRetriesExceeded
+	{
+		NotNeeded,
+		"advisory.enabled publishes this for all destinations",
+		"advisoryForSlowConsumers advisoryWhenFull",
+	},
+	{NotNeeded, `run "broker reload" after a change`, "plugins.runtimeConfigurationPlugin"},
+	{
+		NotSupported,
+		"a send to a full queue or store fails at once instead of blocking",
+		"producerFlowControl sendFailIfNoSpace sendFailIfNoSpaceAfterTimeout",
+	},
+	{NotSupported, "Java key stores cannot be read; export them to PEM files for the tls settings", "sslContext"},
+	{NotSupported, "TLS listeners always use Go's default cipher suites", "enabledCipherSuites"},
+	{
+		NotSupported,
+		"see client_cert under listeners, with which a certificate replaces the password",
+		"wantClientAuth",
+	},
+	{NotSupported, "there is no multicast discovery; list the brokers in the clients' URLs", "discoveryUri"},
+	{NotSupported, "demand travels one hop, so connect every pair of brokers", "networkTTL messageTTL consumerTTL"},
+	{
+		NotSupported,
+		"a consumer queue gets all messages of its topic; see selector in topics.bindings",
+		"selectorAware plugins.virtualSelectorCacheBrokerPlugin",
+	},
+	{NotSupported, "see ack_timeout, which applies to all destinations", "slowConsumerStrategy"},
+	{NotSupported, "failed messages are kept in a dead-letter queue; give it a retention to discard them", `sendToDlqIfMaxRetriesExceeded
 			fallbackToDeadLetter plugins.discardingDLQBrokerPlugin`},
-		{NotSupported, "messages survive a restart; see storage.in_memory", "deleteAllMessagesOnStartup"},
-		{NotSupported, "the result is a single broker that stores its messages in storage.dir", `persistenceAdapter persistenceFactory levelDB
+	{NotSupported, "messages survive a restart; see storage.in_memory", "deleteAllMessagesOnStartup"},
+	{NotSupported, "the result is a single broker that stores its messages in storage.dir", `persistenceAdapter persistenceFactory levelDB
 			replicatedLevelDB amqPersistenceAdapter kahaPersistenceAdapter journaledJDBC`},
-		{NotSupported, "a new subscriber receives only the topic's retained message", `alwaysRetroactive lastImageSubscriptionRecoveryPolicy
+	{NotSupported, "a new subscriber receives only the topic's retained message", `alwaysRetroactive lastImageSubscriptionRecoveryPolicy
 			timedSubscriptionRecoveryPolicy fixedSizedSubscriptionRecoveryPolicy fixedCountSubscriptionRecoveryPolicy`},
-		{NotSupported, "dead letters always go to a queue", "useQueueForQueueMessages useQueueForTopicMessages"},
-		{
-			NotSupported,
-			"LeaseMQ runs no Java code; run routes and beans in a client application",
-			"bean camelContext jmsBridgeConnectors",
-		},
-		{
-			NotSupported,
-			"messages keep the sender's timestamp and expiry; see the queue setting retention",
-			"plugins.timeStampingBrokerPlugin",
-		},
-		{NotSupported, "LeaseMQ has no such plugin", `plugins.loggingBrokerPlugin plugins.traceBrokerPathPlugin plugins.connectionDotFilePlugin
+	{NotSupported, "dead letters always go to a queue", "useQueueForQueueMessages useQueueForTopicMessages"},
+	{
+		NotSupported,
+		"LeaseMQ runs no Java code; run routes and beans in a client application",
+		"bean camelContext jmsBridgeConnectors",
+	},
+	{
+		NotSupported,
+		"messages keep the sender's timestamp and expiry; see the queue setting retention",
+		"plugins.timeStampingBrokerPlugin",
+	},
+	{NotSupported, "LeaseMQ has no such plugin", `plugins.loggingBrokerPlugin plugins.traceBrokerPathPlugin plugins.connectionDotFilePlugin
 			plugins.destinationDotFilePlugin plugins.multicastTraceBrokerPlugin plugins.udpTraceBrokerPlugin plugins.forcePersistencyModeBrokerPlugin`},
-	}
 }

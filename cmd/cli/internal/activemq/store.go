@@ -32,8 +32,10 @@ func (c *converter) store() {
 	}
 }
 
+var sizePattern = regexp.MustCompile(`^\s*(\d+)\s*([KMGT]?)B?\s*$`)
+
 func (c *converter) storeLimit(usage *element) {
-	m := regexp.MustCompile(`^\s*(\d+)\s*([KMGT]?)B?\s*$`).FindStringSubmatch(strings.ToUpper(usage.get("limit", "0")))
+	m := sizePattern.FindStringSubmatch(strings.ToUpper(usage.get("limit", "0")))
 	switch {
 	case m == nil:
 		usage.fail(`limit of storeUsage must be a size such as "100 gb"`)
@@ -102,6 +104,8 @@ func (c *converter) jdbc(e *element) {
 		"and list both in cluster.join")
 }
 
+var jdbcURL = regexp.MustCompile(`^jdbc:(mysql|mariadb|postgresql):(?:\w+:)?//([^/?@]+)/([^?]+)\??(.*)$`)
+
 // databaseURL returns the connection URL of a data source bean, or "" if LeaseMQ cannot use the database.
 func databaseURL(bean *element) string {
 	if bean == nil {
@@ -122,7 +126,6 @@ func databaseURL(bean *element) string {
 		host := bean.get("serverName", "localhost")
 		text = "jdbc:postgresql://" + host + ":" + port + "/" + bean.get("databaseName", "")
 	}
-	jdbcURL := regexp.MustCompile(`^jdbc:(mysql|mariadb|postgresql):(?:\w+:)?//([^/?@]+)/([^?]+)\??(.*)$`)
 	parts := jdbcURL.FindStringSubmatch(strings.TrimSpace(text))
 	if parts == nil {
 		bean.omit(NotSupported, "it has no URL of a MySQL, MariaDB or PostgreSQL database")
@@ -175,9 +178,11 @@ func databaseURL(bean *element) string {
 	return u.String()
 }
 
+var nonWordCharacters = regexp.MustCompile(`[^A-Za-z0-9_]+`)
+
 // identifier turns text into a valid name for a node, site or remote.
 func identifier(text string) string {
-	text = regexp.MustCompile(`[^A-Za-z0-9_]+`).ReplaceAllString(text, "-")
+	text = nonWordCharacters.ReplaceAllString(text, "-")
 	return cmp.Or(strings.Trim(text[:min(len(text), 56)], "-_"), "broker")
 }
 
