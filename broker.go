@@ -97,9 +97,8 @@ func (n *Node) Wait() error { return (*node.Node)(n).Wait() }
 // Close waits only a few seconds for a storage compaction. A longer one keeps the data directory locked until it ends.
 func (n *Node) Close() error { return (*node.Node)(n).Close() }
 
-// An Option configures [Run]. Options that change settings apply in order.
-//
-// Stable: only the name. Create options with the functions of this package.
+// An Option configures [Run]. Options that change settings apply in order. Create options only with the functions of
+// this package.
 type Option func(*node.Options)
 
 // Memory keeps all state in memory, which is the default.

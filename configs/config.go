@@ -12,6 +12,8 @@
 //
 // Loading reports all errors, each with its source. It opens only the configuration file and the files that hold values
 // or secrets. A [Secret] never appears in errors or in printed settings.
+//
+// Only some names of this package are stable; see "Compatibility" in [github.com/leasemq/broker].
 package configs
 
 import (

@@ -8,8 +8,6 @@ import (
 
 // Authors names the users whose permissions limit the rules and bindings of one queue. A rule or binding without an entry
 // is the operator's.
-//
-// Unstable: for use by the broker's own packages.
 type Authors struct {
 	// Creator is the user who pays for the queue. It is empty for the operator or an anonymous client.
 	Creator  string

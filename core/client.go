@@ -59,8 +59,6 @@ type Principal struct {
 //   - Transactions and the frontend's own stored state: Begin, Record and Records.
 type Client struct {
 	// Chain is optional. A frontend sets it before using the client if a refused publish ends the client's connection.
-	//
-	// Unstable: for use by the broker's own packages.
 	Chain *PublishChain
 	// Done is optional. A frontend sets it before using the client to a channel that is closed when the connection ends.
 	// Costly publishes then stop with context.Canceled.
@@ -68,13 +66,9 @@ type Client struct {
 	// Serial means that one goroutine makes the calls of several users, so a call must not wait for its turn or the store.
 	Serial bool
 	// RemoteLink means that the client has announced itself as another broker's link. It grants no permission.
-	//
-	// Unstable: for use by the broker's own packages.
 	RemoteLink bool
 	// Activity is optional. A frontend sets it to its connection's source before using the client, so that connection traces
 	// show the client's publishes and settlements.
-	//
-	// Unstable: for use by the broker's own packages.
 	Activity *activity.Source
 
 	engine    *Engine

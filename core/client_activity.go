@@ -7,8 +7,6 @@ import (
 )
 
 // ReportDeliveries shows the messages that a frontend has sent to its client in the traces that follow that client.
-//
-// Unstable: for use by the broker's own packages.
 func ReportDeliveries(to *activity.Source, queue string, sent []Delivery) {
 	if !to.Traced() {
 		return

@@ -133,8 +133,6 @@ func (c *Client) enabledRights() *access.Rights {
 //
 // The client keeps what it has, so that its last publishes and acknowledgements succeed. The limit does not apply to
 // [Client.AdmitDelivery], or to what the broker later does for the user, so it discards no stored message.
-//
-// Unstable: for use by the broker's own packages.
 func (p Principal) LimitPermissions() {
 	if c := p.client; c != nil {
 		c.limit.CompareAndSwap(nil, c.enabledRights())
@@ -143,8 +141,6 @@ func (p Principal) LimitPermissions() {
 
 // PermissionsKey identifies the client's permissions on this shard, or its limit if it has one. It returns "" for an
 // unrestricted client.
-//
-// Unstable: for use by the broker's own packages.
 func (e *Engine) PermissionsKey(c *Client) string {
 	r := c.enabledRights()
 	if limit := c.currentLimit(); limit != nil {
@@ -159,8 +155,6 @@ func (e *Engine) PermissionsKey(c *Client) string {
 // WithPermissions returns a client for a request that the calling shard could not authorize. The key is the result of
 // [Engine.PermissionsKey] on that shard, and the returned client never has more permissions on queues and topics.
 // The error wraps ErrShardUnavailable while only one of the shards has applied a change to them.
-//
-// Unstable: for use by the broker's own packages.
 func (e *Engine) WithPermissions(c *Client, key string) (*Client, error) {
 	r := c.enabledRights()
 	if key == "" || r == nil {
@@ -597,8 +591,6 @@ func (e *Engine) ReauthorizeStored() {
 
 // Account returns the quota account of the client's user. If the client acts as the broker itself, the result is the
 // zero Account, which has no limits.
-//
-// Unstable: for use by the broker's own packages.
 func (c *Client) Account() quota.Account {
 	if c.principal.Broker {
 		return quota.Account{}
@@ -610,8 +602,6 @@ func (c *Client) Account() quota.Account {
 // back, the frontend uses [Client.Account].
 //
 // The core itself counts the other resources: stored queues, retained messages and publishes.
-//
-// Unstable: for use by the broker's own packages.
 func (c *Client) TakeQuota(r quota.Resource) error {
 	if c.principal.Broker {
 		return nil
@@ -696,8 +686,6 @@ func (d *denial) action() string {
 //
 // Audit does nothing for a client that acts as the broker itself (Principal.Broker). The admin API uses such a client,
 // and writes its audit log entries without this method.
-//
-// Unstable: for use by the broker's own packages.
 func (c *Client) Audit(kind audit.Kind, action, resource string) {
 	if p := &c.principal; !p.Broker {
 		c.engine.audit.Record(audit.Entry{

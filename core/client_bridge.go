@@ -31,8 +31,6 @@ func (c *Client) IsBridge() bool {
 // the parts that are specific to a protocol.
 //
 // The publish is authorized, intercepted and limited like any other. Errors wrap ErrNotBridge or ErrInvalidArgument.
-//
-// Unstable: for use by the broker's own packages.
 func UnpackCarried(c *Client, data []byte) (message.Carried, error) {
 	if !c.IsBridge() {
 		c.Audit(audit.Denied, "bridge", "")

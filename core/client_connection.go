@@ -3,8 +3,6 @@ package core
 import "sync/atomic"
 
 // Connection is what the core knows of the network connection that a [Client] serves. It is safe for concurrent use.
-//
-// Unstable: for use by the broker's own packages.
 type Connection struct {
 	id          atomic.Uint64
 	label       atomic.Pointer[string]
@@ -13,8 +11,6 @@ type Connection struct {
 }
 
 // Connection returns the state of the client's connection.
-//
-// Unstable: for use by the broker's own packages.
 func (c *Client) Connection() *Connection {
 	if c.sharedConnection != nil {
 		return c.sharedConnection

@@ -129,8 +129,6 @@ func (c *Client) checkUnvalidated(queue string, source Target) error {
 }
 
 // HookStats counts the failures of interceptors and observers since the engine was opened.
-//
-// Unstable: for use by the broker's own packages.
 type HookStats struct{ InterceptorPanics, ObserverPanics, DroppedEvents int64 }
 
 // HookStats returns the current counts.

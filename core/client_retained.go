@@ -25,8 +25,6 @@ func (v Retained) Visit(ctx context.Context, filter, after string, visit func(to
 }
 
 // Revisit is like Visit, but need not wait for the disk. It may miss publishes that began after the latest Visit did.
-//
-// Unstable: for use by the broker's own packages.
 func (v Retained) Revisit(ctx context.Context, filter, after string, visit func(topic string, m *Stored) bool) error {
 	return v.visit(ctx, retained.Query{Filter: filter, After: after, Durable: true}, visit)
 }

@@ -15,8 +15,6 @@ import (
 )
 
 // ClockStatus compares the broker's time with the wall clock. Times are in Unix milliseconds.
-//
-// Unstable: for use by the broker's own packages.
 type ClockStatus struct {
 	Now      int64
 	Offset   time.Duration // how far Now is ahead of the wall clock; 0 within a second
@@ -141,8 +139,6 @@ func countPastRetention(
 
 // MarkRestored makes the next engine on o.Store start with a grace period. It returns the number of messages whose retention
 // has ended or ends within the default grace period, not counting the retention that policies set. No engine may be open.
-//
-// Unstable: for use by the broker's own packages.
 func MarkRestored(ctx context.Context, o Options) (expiring int64, err error) {
 	state, err := clock.ReadState(o.Store)
 	if err != nil {

@@ -21,8 +21,6 @@ import (
 const rewindRecord = "clock-rewind"
 
 // ErrClocksDisagree means that no majority of the nodes has the same wall-clock time.
-//
-// Unstable: for use by the broker's own packages.
 var ErrClocksDisagree = errors.New("most nodes must be running and agree on the time; see 'broker cluster status'")
 
 // ResetClock sets the broker's time to the wall clock, if they differ. The time of a running engine never goes backward, so

@@ -22,8 +22,6 @@ const maxCopiedQueues = 4096
 //
 // A message that leaves on a topic link lists the consumer queues that have stored a copy at this site. At the next site, a
 // queue of the same name skips the message, provided that it pulls from this site.
-//
-// Unstable: for use by the broker's own packages.
 type Mesh interface {
 	// Site returns the name of this site.
 	Site() string
@@ -35,8 +33,6 @@ type Mesh interface {
 }
 
 // Site returns the name of this broker among the sites that bridges join. It is empty if the broker has no links.
-//
-// Unstable: for use by the broker's own packages.
 func (c *Client) Site() string {
 	if c.engine.mesh == nil {
 		return ""

@@ -85,16 +85,10 @@ type (
 	// MessageState is the delivery record of a message.
 	MessageState = change.MessageState
 	// Store is the read interface of storage.
-	//
-	// Unstable: for use by the broker's own packages.
 	Store = change.Store
 	// Committer makes changes durable.
-	//
-	// Unstable: for use by the broker's own packages.
 	Committer = change.Committer
 	// Boot describes the state of storage at startup.
-	//
-	// Unstable: for use by the broker's own packages.
 	Boot = change.Boot
 )
 

@@ -22,8 +22,7 @@ type PeekPos struct {
 // Peeked is a message returned by Peek or Search. Its byte slices must not be modified.
 type Peeked struct {
 	Stored
-	State MessageState // zero if never received
-	// Unstable: for use by the broker's own packages.
+	State    MessageState // zero if never received
 	Status   inspect.Status
 	Place    Place
 	InFlight bool // leased, or released with a delay that has not elapsed
@@ -46,8 +45,6 @@ func (p *Peeked) Next() PeekPos {
 const MaxPeekBytes = 4 << 20
 
 // PeekedBytes returns the total size of the bodies and attributes in a page.
-//
-// Unstable: for use by the broker's own packages.
 func PeekedBytes(page []Peeked) (n int) {
 	for i := range page {
 		n += page[i].SizeBytes()
@@ -56,8 +53,6 @@ func PeekedBytes(page []Peeked) (n int) {
 }
 
 // SearchOptions describes one step of a search; see [Client.Search].
-//
-// Unstable: for use by the broker's own packages.
 type SearchOptions struct {
 	Filter inspect.Filter
 	After  PeekPos
@@ -74,8 +69,6 @@ type SearchOptions struct {
 }
 
 // SearchPage is the result of one step of a search.
-//
-// Unstable: for use by the broker's own packages.
 type SearchPage struct {
 	Messages []Peeked
 	Examined int              // messages that were tested, whether or not they match

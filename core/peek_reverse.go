@@ -9,8 +9,6 @@ import (
 
 // ReversePos is the cursor of a reverse search. It has a position for each partition, because the sequence numbers of
 // different shards are unrelated. The zero value starts at the newest message.
-//
-// Unstable: for use by the broker's own packages.
 type ReversePos []PeekPos
 
 // On returns the sequence number below which the search continues on a shard.
@@ -24,8 +22,6 @@ func (r ReversePos) On(shard int) Seq {
 }
 
 // ArrivedAt returns the time by which a reverse search orders the messages of different shards, in Unix milliseconds.
-//
-// Unstable: for use by the broker's own packages.
 func ArrivedAt(m *Stored) int64 { return max(m.EnqueuedAt, m.DeadLetter.FirstAt) }
 
 // reverseReadAhead is the number of messages that a reverse search locates for each one that it has examined. Locating

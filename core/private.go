@@ -13,16 +13,12 @@ import (
 const privateRecordPrefix = "private/"
 
 // PrivateRecords holds the node's own records on one shard, such as password hashes. No Client can reach them.
-//
-// Unstable: for use by the broker's own packages.
 type PrivateRecords struct {
 	store  change.Index
 	commit func(edits []change.Edit, bytes int) error
 }
 
 // PrivateRecordsOf gives access to the records until an engine is opened with the same options.
-//
-// Unstable: for use by the broker's own packages.
 func PrivateRecordsOf(o Options) PrivateRecords {
 	return PrivateRecords{o.Store, func(edits []change.Edit, _ int) error {
 		return commitNow(o.Committer, &change.Change{Time: o.Boot.LastTime, Edits: edits})

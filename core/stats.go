@@ -101,8 +101,6 @@ func (e *Engine) Stats(name string) (QueueStats, error) {
 }
 
 // Refused counts, by reason, the messages that a topic or forwarding rule could not copy to a queue.
-//
-// Unstable: for use by the broker's own packages.
 type Refused struct {
 	Full     int64 // the queue was full
 	TooLarge int64 // the message exceeded settings.QueueConfig.MaxMessageBytes
@@ -284,16 +282,10 @@ func visitHeads(
 // Monitoring types, documented in package meter.
 type (
 	// Counters counts operations on messages since the engine was opened.
-	//
-	// Unstable: for use by the broker's own packages.
 	Counters = meter.Counters
 	// Activity describes the backlog and traffic of one queue.
-	//
-	// Unstable: for use by the broker's own packages.
 	Activity = meter.Activity
 	// Totals summarizes all queues.
-	//
-	// Unstable: for use by the broker's own packages.
 	Totals = meter.Totals
 )
 

@@ -19,8 +19,6 @@ import (
 )
 
 // AccessChange describes users and permissions that are not in effect yet.
-//
-// Unstable: for use by the broker's own packages.
 type AccessChange struct {
 	ACL *access.Policy // the whole new ACL; nil allows everything
 	// Disabled and Removed hold the new state of users, by name. Other users keep their state.

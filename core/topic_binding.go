@@ -33,12 +33,8 @@ const (
 //
 // If a client created the binding, the queue gets messages only from topics that the current ACL lets that client read.
 // The exception is a binding that an anonymous client created while there was no ACL: it counts as the operator's.
-//
-// Stable: only the name and Filter, which is all that [Client.Declare] needs.
 type Binding struct {
 	// Filter is a topic filter; package match describes the syntax.
-	//
-	// Stable: see [Binding].
 	Filter  string
 	Queue   string
 	Origin  Origin

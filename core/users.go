@@ -7,8 +7,6 @@ import (
 
 // Users tells an engine who the users are and what they may do. Its methods must be cheap and safe for concurrent use.
 // Call [Engine.Reauthorize] whenever the result of ACL, Removed or Disabled may have changed.
-//
-// Unstable: for use by the broker's own packages.
 type Users interface {
 	// ACL returns the current permissions. Nil allows everything.
 	ACL() *access.Policy

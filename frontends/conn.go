@@ -103,8 +103,6 @@ func (c *Conn) EndWait(cause error) {
 func (c *Conn) Traffic() *traffic.Counters { return &c.traffic }
 
 // Activity returns the source to which the frontend reports what the client does. It may be nil, which reports nothing.
-//
-// Unstable: for use by the broker's own packages.
 func (c *Conn) Activity() *activity.Source { return c.activity }
 
 // Listener returns the listener that accepted c.

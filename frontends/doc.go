@@ -3,4 +3,6 @@
 //
 // Each protocol is a subpackage that translates requests into core operations. A frontend never imports
 // another frontend.
+//
+// Only some names of this package are stable; see "Compatibility" in [github.com/leasemq/broker].
 package frontends

@@ -59,8 +59,6 @@ type Limits struct {
 	// OnHandshakeError, if set, is called for each TLS handshake that a client began and that failed.
 	OnHandshakeError func(remote net.Addr, err error)
 	// NewActivity, if set, returns the value of [Conn.Activity] for a new connection.
-	//
-	// Unstable: for use by the broker's own packages.
 	NewActivity func(remote net.Addr) *activity.Source
 }
 

@@ -5,8 +5,6 @@ package plugins
 //
 // An [Authenticator] that implements it is initialized even while disabled, and starts to check logins when the cluster has
 // credentials for it. The methods must work without Init, and run concurrently with the plugin's other methods.
-//
-// Unstable: for use by the broker's own packages.
 type CredentialStore interface {
 	// CredentialKind returns "user" if the secrets are password hashes, or "access_key" if they are signing keys.
 	CredentialKind() string
@@ -21,8 +19,6 @@ type CredentialStore interface {
 }
 
 // A Credential is a secret that a [CredentialStore] verifies.
-//
-// Unstable: for use by the broker's own packages.
 type Credential struct {
 	Secret string
 	User   string // the user of an access key; if empty, the one with the key's name

@@ -6,6 +6,8 @@
 // It may also implement these optional interfaces: [Reloader], [Enabler], [QueueReserver], [QueueDefaulter],
 // [QueueGuarder], [QueueExplainer], [FileChecker], [Describer], [TopicReserver], [SessionManager], [UserDirectory],
 // [AccessSource], [BannerProvider], [CredentialStore], [Warner], [Preparer], [Pauser] and [io.Closer].
+//
+// Only some names of this package are stable; see "Compatibility" in [github.com/leasemq/broker].
 package plugins
 
 import (
@@ -48,8 +50,6 @@ type Host struct {
 	Dev     bool   // development mode (--dev)
 	Shard   int    // number of the node's shard; 0 unless the cluster is sharded
 	// Clustered reports whether the node is part of a cluster.
-	//
-	// Unstable: for use by the broker's own packages.
 	Clustered bool
 	// Metrics is where the plugin registers its metrics. Their names get the prefix broker_NAME_, where NAME is the
 	// plugin's name.
@@ -83,8 +83,6 @@ type Host struct {
 	// order. Only a [Listener] with Advertise has any. Call it only after Init. It is cheap enough to call for each login.
 	Brokers func(listener string) []BrokerAddress
 	// Audit is the audit log. The core already records ACL denials and changes to queues.
-	//
-	// Unstable: for use by the broker's own packages.
 	Audit *audit.Log
 	// Track registers a connection after login, so that operators can list and close it. The node also closes it when
 	// its credentials are revoked or expire. Call the returned function when the connection ends.
@@ -99,8 +97,6 @@ type Host struct {
 	// Shared is the same for all plugins of the node. Use it through [Share].
 	Shared *Shared
 	// Resetter resets the node. It is nil if the plugin runs without a node.
-	//
-	// Unstable: for use by the broker's own packages.
 	Resetter Resetter
 }
 

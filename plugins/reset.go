@@ -12,8 +12,6 @@ var ErrNoReset = errors.New("a broker in a cluster or with storage.shared cannot
 
 // A Resetter returns a node to its declared state between tests. Both methods fail with [core.ErrForbidden] unless the principal
 // may administer the whole node. A frontend may offer them only in development mode.
-//
-// Unstable: for use by the broker's own packages.
 type Resetter interface {
 	// Reset ends the term, restores the baseline, applies the configuration and starts the next term.
 	Reset(context.Context, core.Principal) error
@@ -23,8 +21,6 @@ type Resetter interface {
 
 // A Pauser is a [Frontend] whose connections hold no state, and stay open during a reset. Its Serve call then continues into the
 // next term. All other frontends are stopped and started again.
-//
-// Unstable: for use by the broker's own packages.
 type Pauser interface {
 	// PauseRequests ends the running requests and holds back new ones.
 	PauseRequests()

@@ -51,7 +51,8 @@ func addQueueFlags(cmd *cobra.Command) queuesettings.Settings {
 	settings := queuesettings.Settings{}
 	for _, f := range configs.QueueFields() {
 		name := strings.NewReplacer(".", "-", "_", "-").Replace(f.Key)
-		flag := cmd.Flags().VarPF(queueFlag{f, settings, queueFlagHelp[f.Key].placeholder}, name, "", queueFlagHelp[f.Key].summary)
+		help := queueFlagHelp[f.Key]
+		flag := cmd.Flags().VarPF(queueFlag{f, settings, help.placeholder}, name, "", help.summary)
 		if f.Kind == "bool" {
 			flag.NoOptDefVal = "true"
 		}

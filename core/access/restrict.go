@@ -9,8 +9,6 @@ import (
 
 // Restricts reports whether the named section of next may take a permission from a client, compared to that of p. It
 // ignores what other sections grant.
-//
-// Unstable: for use by the broker's own packages.
 func (p *Policy) Restricts(next *Policy, section string) bool {
 	none := new(rules)
 	before := cmp.Or(p.sections.Get(section), none)
@@ -49,8 +47,6 @@ func (r *rules) keeps(old *rules) bool {
 }
 
 // ReadsAllOf reports whether r is certain to allow reading every topic of the filter that old does.
-//
-// Unstable: for use by the broker's own packages.
 func (r *Rights) ReadsAllOf(old *Rights, filter string) bool {
 	allowed, denied := old.topicRules(Read, filter)
 	allow, deny := r.topicRules(Read, filter)

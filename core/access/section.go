@@ -25,8 +25,6 @@ const (
 //   - "user:*", for all clients
 //   - "anonymous", for the rules that precede all user and group lines
 //   - "pattern", for all pattern rules
-//
-// Unstable: for use by the broker's own packages.
 type Section struct {
 	Rules   []string // lines such as "queue read orders"
 	Members []string // of a group
@@ -35,8 +33,6 @@ type Section struct {
 }
 
 // Split divides an ACL file into its sections, by name. Errors include the line number.
-//
-// Unstable: for use by the broker's own packages.
 func Split(r io.Reader) (map[string]*Section, error) {
 	sections := map[string]*Section{}
 	section := func(name string) *Section {
@@ -106,8 +102,6 @@ func cutLine(line string) (kind, rest string) {
 }
 
 // RuleName returns the queue pattern or topic filter in a line of an ACL file, or the zero value if it has none.
-//
-// Unstable: for use by the broker's own packages.
 func RuleName(line string) match.Name {
 	u, err := parseRule(cutLine(line))
 	if err != nil {

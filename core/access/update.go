@@ -9,8 +9,6 @@ import (
 )
 
 // Effect says whose permissions a change of a policy concerns.
-//
-// Unstable: for use by the broker's own packages.
 type Effect struct {
 	// Broad means that someone may have lost a permission, or that clients who are not in Gained may have gained one.
 	Broad  bool
@@ -22,8 +20,6 @@ type Effect struct {
 //
 // If a section is invalid, With returns an error together with a policy in which that section denies everything. Leaving
 // the section out would lift its deny rules.
-//
-// Unstable: for use by the broker's own packages.
 func (p *Policy) With(sections map[string]*Section) (*Policy, Effect, error) {
 	u := update{policy: *cmp.Or(p, new(Policy)), effect: Effect{Broad: p == nil}, groupsOf: map[string]*[]string{}}
 	compiled := make(map[string]*rules, len(sections))
@@ -151,8 +147,6 @@ func (r *rules) set() map[rule]bool {
 }
 
 // CheckNesting returns an error if the named section is a group that contains a group, or is a member of one.
-//
-// Unstable: for use by the broker's own packages.
 func (p *Policy) CheckNesting(section string) error {
 	r := p.sections.Get(section)
 	group, isGroup := strings.CutPrefix(section, groupPrefix)

@@ -25,8 +25,6 @@ func (u User) Equal(o User) bool {
 }
 
 // UnmarshalJSONFrom also accepts the obsolete member from_key, which exported definitions may have.
-//
-// Unstable: for use by the broker's own packages.
 func (u *User) UnmarshalJSONFrom(d *jsontext.Decoder) error {
 	type fields User
 	var v struct {
@@ -42,8 +40,6 @@ func (u *User) UnmarshalJSONFrom(d *jsontext.Decoder) error {
 const flagListed = 1
 
 // Append encodes a byte of flags, the length-prefixed name and client ID, the number of groups and the groups.
-//
-// Unstable: for use by the broker's own packages.
 func (u User) Append(b []byte) []byte {
 	var flags byte
 	if u.Listed {
@@ -58,8 +54,6 @@ func (u User) Append(b []byte) []byte {
 }
 
 // ReadUser decodes the result of [User.Append]. The caller checks r.Failed.
-//
-// Unstable: for use by the broker's own packages.
 func ReadUser(r *change.Reader) User {
 	flags := r.Byte()
 	u := User{Listed: flags&flagListed != 0, Name: string(r.Bytes()), ClientID: string(r.Bytes())}

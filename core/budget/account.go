@@ -22,8 +22,6 @@ const (
 )
 
 // Account records the memory that one connection holds. It is safe for concurrent use. A nil Account has no limit.
-//
-// Stable: only the name, and the members that say so.
 type Account struct {
 	pool                *Pool
 	number              uint64 // higher for newer accounts
@@ -69,8 +67,6 @@ func (p *Pool) Open(bytes int, disconnect func()) *Account {
 }
 
 // SetUser assigns the account to an authenticated user. The empty name is the anonymous user.
-//
-// Stable: part of the plugin API.
 func (a *Account) SetUser(name string) {
 	if a == nil {
 		return
@@ -149,8 +145,6 @@ func (a *Account) leaveLocked() bool {
 
 // Add adds n bytes to the account's usage, even if memory is short. A negative n releases memory. It is safe to call
 // Add while holding any lock.
-//
-// Stable: part of the plugin API.
 func (a *Account) Add(n int) {
 	if a == nil || n == 0 {
 		return
@@ -234,8 +228,6 @@ func (a *Account) TakeTurn(ctx context.Context) (end func()) {
 // TryReserve adds n bytes to the account's usage if that much memory is available now, and reports whether it did. Even
 // when memory is short, it succeeds if the account's total usage stays within SmallBytes. It always fails if the
 // account has been evicted.
-//
-// Stable: part of the plugin API.
 func (a *Account) TryReserve(n int) bool {
 	switch {
 	case a == nil: // has no limit
@@ -253,8 +245,6 @@ func (a *Account) TryReserve(n int) bool {
 //
 // With n = 0, Reserve adds nothing, but it can still wait while the pool is above its hard limit (the ceiling). Call
 // Reserve with 0 before reading more requests from a client.
-//
-// Stable: part of the plugin API.
 func (a *Account) Reserve(ctx context.Context, n int) error {
 	if a.TryReserve(n) {
 		return nil

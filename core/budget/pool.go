@@ -64,8 +64,6 @@ const (
 var ErrExhausted = errors.New("the broker's memory limit for this client is reached")
 
 // Pool is the memory that all connections of a node share. It is safe for concurrent use.
-//
-// Stable: only the name, and the members that say so.
 type Pool struct {
 	maxCapacity int64
 	lender      *lender // nil if the pool shares no memory with its Counters

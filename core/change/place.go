@@ -4,8 +4,6 @@ import "fmt"
 
 // Seq is a node-wide sequence number that orders messages. An engine counts up from the time of its start in Unix
 // nanoseconds, so a Seq is never reused, even if an older copy of the store is restored (ADR 22).
-//
-// Stable: only the name, and the members that say so.
 type Seq uint64
 
 // AppendPadded appends s as 20 decimal digits, so that sequence numbers sort as strings.
@@ -22,8 +20,6 @@ const MaxSeq = Seq(1<<64 - 1)
 
 // QID identifies an incarnation of a queue. An incarnation starts when the queue is created or purged, and ends with
 // the next purge or deletion. A QID is never reused.
-//
-// Stable: only the name, and the members that say so.
 type QID uint64
 
 // PlaceKind identifies a type of lane. A lane is an ordered list of messages within a queue, such as the messages of
@@ -46,8 +42,6 @@ type Place struct {
 }
 
 // Ref identifies a stored message.
-//
-// Stable: only the name, and the members that say so.
 type Ref struct {
 	QID   QID
 	Place Place

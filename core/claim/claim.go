@@ -63,8 +63,6 @@ type Holder struct {
 }
 
 // Store keeps the reservations of a Table as named records.
-//
-// Unstable: for use by the broker's own packages.
 type Store interface {
 	// Load visits the records whose names have the prefix, until visit returns false.
 	Load(ctx context.Context, prefix string, visit func(name string, value []byte) bool) error
@@ -74,8 +72,6 @@ type Store interface {
 }
 
 // Table holds the claims and reservations of one engine. It is safe for concurrent use.
-//
-// Unstable: for use by the broker's own packages.
 type Table struct {
 	store     Store
 	announced func(context.Context)
@@ -88,8 +84,6 @@ type Table struct {
 
 // NewTable returns an empty table. Acquire calls announced for an announced claim before it returns, so that the
 // caller can wait until copies of the table have seen the claim.
-//
-// Unstable: for use by the broker's own packages.
 func NewTable(store Store, announced func(context.Context)) *Table {
 	return &Table{
 		store: store, announced: announced,

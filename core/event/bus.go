@@ -17,8 +17,6 @@ const (
 )
 
 // Bus delivers events to observers. Without observers it starts no goroutines.
-//
-// Unstable: for use by the broker's own packages.
 type Bus struct {
 	log    *slog.Logger
 	queues []*observerQueue // one per observer

@@ -1,4 +1,6 @@
 // Package event defines the events that the core reports to plugins, and the bus that delivers them.
+//
+// Only some names of this package are stable; see "Compatibility" in [github.com/leasemq/broker].
 package event
 
 import "github.com/leasemq/broker/core/message"

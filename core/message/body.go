@@ -14,8 +14,6 @@ const bodyVersion = 1
 
 // BodyRef locates a shared body, which is a message body stored once for several queues. It holds the segment ID (8
 // bytes), sequence number (8) and body length (4), all big-endian.
-//
-// Unstable: for use by the broker's own packages.
 type BodyRef [BodyRefBytes]byte
 
 // BodyRefBytes is the size of a BodyRef.
@@ -37,8 +35,6 @@ func (r *BodyRef) Set(segment change.QID, s change.Seq) {
 }
 
 // LoadBody sets s.Body from the stored value that s.BodyRef locates. It fails if the version or length is wrong.
-//
-// Unstable: for use by the broker's own packages.
 func (s *Stored) LoadBody(value []byte) error {
 	if r := s.ref; len(value) != 1+r.Length() || value[0] != bodyVersion {
 		return fmt.Errorf("invalid body %d in segment %d (%d bytes): %w",
@@ -52,8 +48,6 @@ func (s *Stored) LoadBody(value []byte) error {
 }
 
 // BodyValue returns the stored form of a shared body that consists of the given parts. The body is at its end.
-//
-// Unstable: for use by the broker's own packages.
 func BodyValue(parts ...[]byte) []byte {
 	size := 1
 	for _, part := range parts {
@@ -85,6 +79,4 @@ func (in Insertion) append(b []byte) []byte {
 }
 
 // BodyRef returns the reference to the message's shared body, or nil if the body is stored inline.
-//
-// Unstable: for use by the broker's own packages.
 func (s *Stored) BodyRef() *BodyRef { return s.ref }

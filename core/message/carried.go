@@ -324,8 +324,6 @@ func (o Origin) redirectReply(a *Attribute, topic string) {
 }
 
 // BridgeTrust returns the response to a client that has announced itself as a bridge; see core.Client.IsBridge.
-//
-// Unstable: for use by the broker's own packages.
 func BridgeTrust(authorized bool) Trust {
 	if authorized {
 		return Trusted

@@ -1,5 +1,7 @@
 // Package message defines messages, their stored record format, receipts, and the fields visible to selectors.
 // Frontends use the aliases in package core.
+//
+// Only some names of this package are stable; see "Compatibility" in [github.com/leasemq/broker].
 package message
 
 import (

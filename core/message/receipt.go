@@ -59,8 +59,6 @@ const ReceiptHandleBytes = (receiptBytes + 2) / 3 * 4
 const shardedHandleBytes = (shardedReceiptBytes + 2) / 3 * 4
 
 // ReceiptKey is the MAC key for receipt handles. All nodes of a shard share it.
-//
-// Unstable: for use by the broker's own packages.
 type ReceiptKey struct{ K0, K1 uint64 }
 
 // AppendHandle appends the text form of r: standard base64, as on Amazon SQS. Clients such as AWS's extended client
@@ -110,8 +108,6 @@ func decodeHandle(s string, b *[shardedReceiptBytes + 2]byte) (signed int, shard
 
 // HandleShard returns the shard that a receipt handle names, or ErrBadReceipt if the handle is malformed. Only that
 // shard can tell whether the handle is genuine.
-//
-// Unstable: for use by the broker's own packages.
 func HandleShard(s string) (int, error) {
 	var b [shardedReceiptBytes + 2]byte
 	_, shard, ok := decodeHandle(s, &b)

@@ -146,8 +146,6 @@ func (h *recordHead) append(b []byte) []byte {
 }
 
 // AppendRecord encodes m and appends the result to b.
-//
-// Unstable: for use by the broker's own packages.
 func AppendRecord(b []byte, m *Message, id ID, counted int, enqueuedAt, expiresAt int64) []byte {
 	h := recordHead{
 		priority:   m.Priority.Level(),
@@ -201,8 +199,6 @@ func appendAttribute(b []byte, a *Attribute) []byte {
 //   - the body, in its stored form
 //
 // The caller must fill in the body's location with BodyRef.Set.
-//
-// Unstable: for use by the broker's own packages.
 func SharedRecord(rec []byte, length int) []byte {
 	head := len(rec) - length
 	b := appendWithRef(make([]byte, 0, len(rec)+recordSizeBytes+BodyRefBytes+1), rec[:head], CountedBytes(rec), length)
@@ -211,8 +207,6 @@ func SharedRecord(rec []byte, length int) []byte {
 
 // DetachedRecord converts rec, which has no body, into a record that refers to a shared body of the given length. The
 // message's own body is that body with the insertion. The caller must fill in the body's location with BodyRef.Set.
-//
-// Unstable: for use by the broker's own packages.
 func DetachedRecord(rec []byte, length int, in Insertion) []byte {
 	b := make([]byte, 0, len(rec)+recordSizeBytes+BodyRefBytes+2*binary.MaxVarintLen32+len(in.Text))
 	b = appendWithRef(b, rec, CountedBytes(rec)+int64(length+len(in.Text)), length)
@@ -239,8 +233,6 @@ func appendWithRef(b, head []byte, counted int64, length int) []byte {
 }
 
 // RecordRef returns a pointer to the BodyRef within rec, or nil if the body is inline.
-//
-// Unstable: for use by the broker's own packages.
 func RecordRef(rec []byte) *BodyRef {
 	if rec[1]&recordShared == 0 {
 		return nil
@@ -254,8 +246,6 @@ func RecordRef(rec []byte) *BodyRef {
 
 // Reencode encodes a decoded message again, so that it can be moved to another queue. If the body is shared, the new
 // record refers to the same body instead of copying it.
-//
-// Unstable: for use by the broker's own packages.
 func Reencode(s *Stored, counted int) []byte {
 	names := len(s.Group) + len(s.DedupID) + len(s.ContentType)
 	h := recordHead{
@@ -300,8 +290,6 @@ func Reencode(s *Stored, counted int) []byte {
 
 // EncodeWithBody returns s as a record that contains its body, even if the body is stored once for several queues.
 // [Decode] reads the record.
-//
-// Unstable: for use by the broker's own packages.
 func EncodeWithBody(s Stored) []byte {
 	s.ref = nil
 	return Reencode(&s, len(s.Body)+len(s.attributes))
@@ -312,13 +300,9 @@ const maxHeaderBytes = 1 << 10
 
 // RecordHeaders returns a small copy of a record, without the body, the topic and the attributes that do not fit into 1
 // KiB. It returns nil if rec is not a valid record.
-//
-// Unstable: for use by the broker's own packages.
 func RecordHeaders(rec []byte) []byte { return shorten(rec, false) }
 
 // RecordSummary is like RecordHeaders, but keeps the topic. It returns rec itself if that is small.
-//
-// Unstable: for use by the broker's own packages.
 func RecordSummary(rec []byte) []byte {
 	if len(rec) <= maxHeaderBytes {
 		return rec
@@ -362,8 +346,6 @@ func recordTime(b []byte) int64 {
 }
 
 // EnqueuedAt returns the enqueue time of a record that has passed CheckRecord.
-//
-// Unstable: for use by the broker's own packages.
 func EnqueuedAt(rec []byte) int64 { return recordTime(rec[3:]) }
 
 // CountedBytes returns how many bytes the message in rec counts toward its queue's size limit. This is the size of the
@@ -379,8 +361,6 @@ func CountedBytes(rec []byte) int64 {
 }
 
 // ExpiresAt returns the expiry time of a valid record, or 0 if the message has no TTL.
-//
-// Unstable: for use by the broker's own packages.
 func ExpiresAt(rec []byte) int64 {
 	if rec[1]&recordExpires == 0 {
 		return 0
@@ -389,8 +369,6 @@ func ExpiresAt(rec []byte) int64 {
 }
 
 // CheckRecord validates the version and fixed-size fields of a record.
-//
-// Unstable: for use by the broker's own packages.
 func CheckRecord(rec []byte) error {
 	least := recordHeaderBytes
 	if len(rec) >= least {
@@ -412,8 +390,6 @@ func CheckRecord(rec []byte) error {
 }
 
 // RecordID returns the ID of the message in a valid record, or zero if rec is nil.
-//
-// Unstable: for use by the broker's own packages.
 func RecordID(rec []byte) ID {
 	if rec == nil {
 		return ID{}
@@ -422,13 +398,9 @@ func RecordID(rec []byte) ID {
 }
 
 // RecordPriority returns the priority, 0 to 9, of a record that has passed CheckRecord.
-//
-// Unstable: for use by the broker's own packages.
 func RecordPriority(rec []byte) uint8 { return min(rec[2]>>4, MaxPriority) }
 
 // RecordGroup returns the message group of a record that has passed CheckRecord. The result points into rec.
-//
-// Unstable: for use by the broker's own packages.
 func RecordGroup(rec []byte) []byte {
 	if rec[1]&recordNames == 0 {
 		return nil
@@ -445,8 +417,6 @@ func RecordGroup(rec []byte) []byte {
 
 // RecordDeadLetterReason returns why the message was dead-lettered, or DeadLetterNone if it was not or cannot be decoded.
 // The record must have passed CheckRecord.
-//
-// Unstable: for use by the broker's own packages.
 func RecordDeadLetterReason(rec []byte) DeadLetterReason {
 	if rec[1]&recordDeadLetter == 0 {
 		return DeadLetterNone

@@ -25,8 +25,6 @@ import (
 //
 // The value of an identifier never changes while the message is in its queue. A SelectorEnv is not safe for concurrent
 // use.
-//
-// Unstable: for use by the broker's own packages.
 type SelectorEnv struct {
 	// Steps is the work that Match may still do, in the unit of [selector.Selector.Cost]. It is negative after Match has
 	// run out of steps.
@@ -41,8 +39,6 @@ type SelectorEnv struct {
 }
 
 // NewSelectorEnv returns an environment with no message loaded.
-//
-// Unstable: for use by the broker's own packages.
 func NewSelectorEnv() *SelectorEnv {
 	x := &SelectorEnv{id: make([]byte, 0, 36)}
 	x.get = x.Value
@@ -62,8 +58,6 @@ const attributesPerStep = 4
 func (x *SelectorEnv) ExtraSteps() int { return ExtraSteps(len(x.s.attributes) + len(x.s.Topic)) }
 
 // ExtraSteps is like [SelectorEnv.ExtraSteps] for filters that can test the given number of bytes.
-//
-// Unstable: for use by the broker's own packages.
 func ExtraSteps(bytes int) int { return 100_000 + 2*bytes }
 
 // Load makes rec the current message and retains it until Reset.

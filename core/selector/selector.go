@@ -20,8 +20,6 @@ const (
 var ErrSyntax = errors.New("invalid selector")
 
 // Selector is a parsed selector. A nil Selector selects all messages.
-//
-// Stable: only the name, and the members that say so.
 type Selector struct {
 	text        string
 	root        *node
@@ -87,8 +85,6 @@ const (
 
 // Parse compiles a selector. For blank text it returns nil, which selects all messages. Errors wrap ErrSyntax
 // and include the 1-based byte position.
-//
-// Stable: part of the plugin API.
 func Parse(text string) (*Selector, error) {
 	if len(text) > MaxTextBytes {
 		return nil, fmt.Errorf("%w: too long: %d bytes, limit %d", ErrSyntax, len(text), MaxTextBytes)

@@ -4,8 +4,6 @@ import "slices"
 
 // A DiscardRule is a way in which a queue's settings discard acknowledged messages. The engine estimates the loss when
 // a change tightens a rule, and applies no rule while a queue's settings may be outdated.
-//
-// Unstable: for use by the broker's own packages.
 type DiscardRule struct {
 	Key    string   // the key of the rule's main setting
 	Fields []string // the fields of QueueConfig that affect what the rule discards
@@ -14,8 +12,6 @@ type DiscardRule struct {
 }
 
 // The values of DiscardRule.Key.
-//
-// Unstable: for use by the broker's own packages.
 const (
 	DiscardByRetention   = "retention"
 	DiscardByOverflow    = "overflow"
@@ -26,8 +22,6 @@ const (
 
 // DiscardRules returns all rules. A new setting that can discard messages must be added here. The tests of package core
 // then ask for an example, with which they check the estimate and the hold.
-//
-// Unstable: for use by the broker's own packages.
 func DiscardRules() []DiscardRule {
 	return []DiscardRule{
 		{
@@ -77,8 +71,6 @@ func DiscardRules() []DiscardRule {
 }
 
 // Lowered reports whether the next value of a limit is stricter than the old one. Zero means no limit.
-//
-// Unstable: for use by the broker's own packages.
 func Lowered[T ~int | ~int64](old, next T) bool {
 	if next <= 0 {
 		return false
@@ -98,8 +90,6 @@ func startsRetentionEarlier(old, next *QueueConfig) bool {
 }
 
 // RetentionFromChosen reports whether RetentionFrom was set for the queue or by a policy, and is not just a default.
-//
-// Unstable: for use by the broker's own packages.
 func (c *QueueConfig) RetentionFromChosen() bool {
 	return slices.Contains(c.Explicit, "retention_from") || c.InheritedFrom("retention_from") != ""
 }

@@ -1,5 +1,7 @@
 // Package settings defines the settings of a queue, their defaults and their validation. It also defines how policies
 // supply settings, and how a queue is placed on shards.
+//
+// Only some names of this package are stable; see "Compatibility" in [github.com/leasemq/broker].
 package settings
 
 import (

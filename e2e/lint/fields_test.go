@@ -40,23 +40,6 @@ func (a *goAPI) checkFieldWrites(folder, owner string) (findings []string) {
 	return findings
 }
 
-// writeTargets returns the expressions that n changes. An element may be nil.
-func writeTargets(n ast.Node) []ast.Expr {
-	switch n := n.(type) {
-	case *ast.AssignStmt:
-		return n.Lhs
-	case *ast.IncDecStmt:
-		return []ast.Expr{n.X}
-	case *ast.RangeStmt:
-		return []ast.Expr{n.Key, n.Value}
-	case *ast.CallExpr:
-		if id, ok := n.Fun.(*ast.Ident); ok && slices.Contains([]string{"clear", "copy", "delete"}, id.Name) {
-			return n.Args[:min(len(n.Args), 1)]
-		}
-	}
-	return nil
-}
-
 // inFieldOf reports whether e is a field that owner declares, or a part of one. If a field is unresolved, because its
 // struct has passed through another module's generic function, its name decides.
 func (a *goAPI) inFieldOf(e ast.Expr, owner *types.Package) bool {
@@ -84,7 +67,7 @@ func hasField(p *types.Package, name string) bool {
 }
 
 func TestCoreWritesNoFieldOfLanes(t *testing.T) {
-	api := newGoAPI(t, os.DirFS("../.."))
+	api := newGoAPI(t, os.DirFS("../.."), "")
 	for _, folder := range []string{"core", "core/internal/commit"} {
 		for _, finding := range api.checkFieldWrites(folder, lanesFolder) {
 			t.Error(finding)
@@ -117,7 +100,7 @@ func TestFieldWritesAreDetected(t *testing.T) {
 				import ("cmp"; "` + path.Join(module, lanesFolder) + `")
 				type queue struct{ lanes.Lane; lane *lanes.Lane; Count int }
 				func f(q *queue) { ` + statement + ` }`)},
-		})
+		}, "")
 		if got := a.checkFieldWrites("core", lanesFolder); len(got) != want {
 			t.Errorf("%s: findings are %q, want %d", statement, got, want)
 		}

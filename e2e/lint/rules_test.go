@@ -190,7 +190,7 @@ func importRules() []importRule {
 		{"cmd", anything, nil},
 		{"e2e", anything, nil},
 		{"docs/examples", []string{"."}, nil},
-		{".", []string{"core", "internal/node", "frontends/...", "plugins/...", "configs"}, nil},
+		{".", []string{"core", "internal/node", "frontends/...", "plugins/...", "configs"}, []string{"core/settings"}},
 	}
 }
 

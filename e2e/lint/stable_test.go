@@ -1,7 +1,6 @@
 package lint
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"go/ast"
@@ -18,122 +17,56 @@ import (
 	"testing/fstest"
 )
 
-// stablePackages returns the packages whose names become stable if a guide uses them.
-func stablePackages() []string {
-	return []string{
-		".", "cmd/cli", "configs", "configs/elasticmq",
-		"core", "core/access", "core/claim", "core/event", "core/message", "core/settings", "core/traffic",
-		"frontends", "frontends/frontendtest", "plugins", "plugins/plugintest",
-	}
-}
+// stableList is the only source of the promise about the Go API. No tool writes to it.
+const stableList = "testdata/go-stable.txt"
 
 // symbol identifies an exported name. The member is a field or a method, or empty.
 type symbol struct{ folder, name, member string }
 
 func (s symbol) String() string {
-	return strings.TrimSuffix(path.Join("broker", s.folder)+"."+s.name+"."+s.member, ".")
+	return strings.TrimSuffix(path.Join("broker", s.folder)+" "+s.name+"."+s.member, ".")
 }
 
-// goAPI resolves the exported names of the module and decides which are stable. It reads only the module's own source,
-// so it needs no build. The types of other modules stay unresolved.
+// declaration is what one line of the list can promise.
+type declaration struct {
+	symbol
+	typ         ast.Expr // the type that the line shows, or nil
+	inInterface bool
+}
+
+// goAPI compares the exported names of a module with a list of stable names. It reads only the module's own source, so
+// it needs no build. The types of other modules stay unresolved.
 type goAPI struct {
-	t          *testing.T
-	fsys       fs.FS
-	tokens     *token.FileSet
-	info       types.Info
-	packages   map[string]*types.Package // by folder
-	symbols    map[token.Pos]symbol      // by the position of the declaration
-	marks      map[symbol]string         // "Stable:", "Unstable:" or empty
-	signatures map[symbol][]ast.Node
-	companions map[symbol][]symbol // an interface's methods, and the other constants of a constant's block
-	aliases    map[symbol]ast.Node
-	promised   map[symbol]bool // the stable names
+	t        *testing.T
+	fsys     fs.FS
+	tokens   *token.FileSet
+	info     types.Info
+	packages map[string]*types.Package // by folder
+	symbols  map[token.Pos]symbol      // by the position of the declaration
+	declared map[string]declaration    // by the line that would list it
+	listed   map[string]bool           // the lines of the list
+	stable   map[symbol]bool
 }
 
-func newGoAPI(t *testing.T, fsys fs.FS) *goAPI {
-	return &goAPI{
+func newGoAPI(t *testing.T, fsys fs.FS, list string) *goAPI {
+	a := &goAPI{
 		t: t, fsys: fsys, tokens: token.NewFileSet(), info: types.Info{Uses: map[*ast.Ident]types.Object{}},
-		packages: map[string]*types.Package{}, symbols: map[token.Pos]symbol{}, marks: map[symbol]string{},
-		signatures: map[symbol][]ast.Node{}, companions: map[symbol][]symbol{},
-		aliases: map[symbol]ast.Node{}, promised: map[symbol]bool{},
+		packages: map[string]*types.Package{}, symbols: map[token.Pos]symbol{}, declared: map[string]declaration{},
+		listed: map[string]bool{}, stable: map[symbol]bool{},
 	}
-}
-
-// moduleAPI finds the stable names of this module; see docs/contributing/changing-the-code.md#change-a-format.
-func moduleAPI(t *testing.T) *goAPI {
-	a := newGoAPI(t, os.DirFS("../.."))
-	eachSource(t, func(folder string, _ *ast.File) { a.load(folder) })
-	for s, mark := range a.marks {
-		if s.folder == "." || mark == "Stable:" {
-			a.promise(s)
-		}
-	}
-	for _, example := range a.examples() {
-		for _, f := range a.resolve(example) {
-			a.promise(a.uses(f)...)
-		}
-	}
-	a.promiseMentioned(readText(t, "../../docs/advanced/embedding.md") + readText(t, "../../docs/advanced/plugins.md"))
-	a.promiseListed(readText(t, "testdata/go-stable.txt"))
-	return a
-}
-
-// promiseListed keeps the names in the list stable, whether or not a guide still mentions them.
-func (a *goAPI) promiseListed(list string) {
-	for _, m := range regexp.MustCompile(`(?m)^broker/?(\S*) (\w+)\.?(\w*)`).FindAllStringSubmatch(list, -1) {
-		a.promise(symbol{path.Clean(m[1]), m[2], m[3]})
-	}
-}
-
-// promise makes the eligible symbols stable, together with the names that a caller needs in order to use them.
-func (a *goAPI) promise(symbols ...symbol) {
-	for _, s := range symbols {
-		if a.promised[s] || !a.eligible(s) {
+	for line := range strings.Lines(list) {
+		line = strings.TrimSpace(line)
+		if line == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
-		a.promised[s] = true
-		a.promise(symbol{s.folder, s.name, ""})
-		a.promise(a.companions[s]...)
-		a.promise(a.uses(a.aliases[s])...)
-		for _, n := range a.signatures[s] {
-			a.promise(a.uses(n)...)
+		pkg, _, _ := strings.Cut(line, " ")
+		a.load(path.Join(".", strings.TrimPrefix(pkg, "broker")))
+		a.listed[line] = true
+		if d, ok := a.declared[line]; ok {
+			a.stable[d.symbol] = true
 		}
 	}
-}
-
-// promiseMentioned promises the names in a guide's code blocks and code spans. These are not complete programs, so it
-// matches text: "package.Name", or a word in an excerpt from that package. Any word can name a member of a stable type.
-func (a *goAPI) promiseMentioned(guide string) {
-	words := map[string]bool{}
-	selector, clause := regexp.MustCompile(`\w+(\.\w+)*`), regexp.MustCompile(`(?m)^package \w+`)
-	for _, code := range regexp.MustCompile("(?s)```.*?```|`.*?`").FindAllString(guide, -1) {
-		excerptOf := strings.TrimPrefix(clause.FindString(code), "package ")
-		for _, names := range selector.FindAllString(code, -1) {
-			qualifier := excerptOf
-			for name := range strings.SplitSeq(names, ".") {
-				words[name], words[qualifier+"."+name] = true, true
-				qualifier = name
-			}
-		}
-	}
-	for before := -1; before != len(a.promised); {
-		before = len(a.promised)
-		for _, s := range a.symbols {
-			if s.member == "" && words[path.Base(s.folder)+"."+s.name] || words[s.member] && a.promised[symbol{s.folder, s.name, ""}] {
-				a.promise(s)
-			}
-		}
-	}
-}
-
-// eligible reports whether a name may be stable. A name follows its mark, or else its package. The members of a marked
-// type are eligible only if they say so.
-func (a *goAPI) eligible(s symbol) bool {
-	a.load(s.folder)
-	if mark := a.marks[s]; mark != "" {
-		return mark == "Stable:"
-	}
-	return a.marks[symbol{s.folder, s.name, ""}] == "" && slices.Contains(stablePackages(), s.folder)
+	return a
 }
 
 // Import implements types.Importer.
@@ -180,7 +113,7 @@ func (a *goAPI) read(pattern string) map[string]string {
 }
 
 func (a *goAPI) parse(name, source string) *ast.File {
-	f, err := parser.ParseFile(a.tokens, name, source, parser.ParseComments|parser.SkipObjectResolution)
+	f, err := parser.ParseFile(a.tokens, name, source, parser.SkipObjectResolution)
 	if err != nil {
 		a.t.Fatal(err)
 	}
@@ -191,14 +124,13 @@ func (a *goAPI) declareFile(folder string, f *ast.File) {
 	for _, decl := range f.Decls {
 		switch d := decl.(type) {
 		case *ast.FuncDecl:
-			if d.Recv == nil {
-				a.declare(symbol{folder, d.Name.Name, ""}, d.Name, d.Doc, d.Type)
-			} else {
-				a.declare(symbol{folder, receiverType(d.Recv), d.Name.Name}, d.Name, d.Doc, d.Type, d.Recv)
+			s := symbol{folder, d.Name.Name, ""}
+			if d.Recv != nil {
+				s = symbol{folder, receiverType(d.Recv), d.Name.Name}
 			}
+			a.declare(d.Name, "", declaration{symbol: s, typ: d.Type})
 		case *ast.GenDecl:
 			var typ ast.Expr // a constant without a value repeats the type of the previous one
-			var constants []symbol
 			for _, spec := range d.Specs {
 				switch spec := spec.(type) {
 				case *ast.ValueSpec:
@@ -206,103 +138,93 @@ func (a *goAPI) declareFile(folder string, f *ast.File) {
 						typ = spec.Type
 					}
 					for _, name := range spec.Names {
-						s := symbol{folder, name.Name, ""}
-						a.declare(s, name, spec.Doc, typ)
-						a.marks[s] = cmp.Or(a.marks[s], stabilityMark(d.Doc))
-						if d.Tok == token.CONST && name.IsExported() {
-							constants = append(constants, s)
-						}
+						a.declare(name, d.Tok.String(), declaration{symbol: symbol{folder, name.Name, ""}, typ: typ})
 					}
 				case *ast.TypeSpec:
-					a.declareType(symbol{folder, spec.Name.Name, ""}, spec, cmp.Or(spec.Doc, d.Doc))
+					a.declareType(symbol{folder, spec.Name.Name, ""}, spec)
 				}
 			}
-			for _, s := range constants {
-				a.companions[s] = constants
-			}
 		}
 	}
 }
 
-func (a *goAPI) declareType(s symbol, spec *ast.TypeSpec, doc *ast.CommentGroup) {
+func (a *goAPI) declareType(s symbol, spec *ast.TypeSpec) {
+	if spec.Assign.IsValid() {
+		a.declare(spec.Name, "=", declaration{symbol: s, typ: spec.Type})
+		return
+	}
+	kind := "type"
 	var members []*ast.Field
-	var signature []ast.Node
 	switch typ := spec.Type.(type) {
 	case *ast.StructType:
+		kind = "struct"
 		members = typ.Fields.List
 	case *ast.InterfaceType:
+		kind = "interface"
 		members = typ.Methods.List
-	case *ast.SelectorExpr: // a name for another package's type, whose members follow that package
-		a.aliases[s] = typ
-	default:
-		signature = append(signature, typ)
+	default: // the list may show or omit the underlying type
+		a.declare(spec.Name, kind, declaration{symbol: s, typ: typ})
 	}
+	a.declare(spec.Name, kind, declaration{symbol: s})
 	for _, m := range members {
-		if id, local := m.Type.(*ast.Ident); len(m.Names) == 0 && (!local || id.IsExported()) {
-			signature = append(signature, m.Type)
+		d := declaration{symbol: s, typ: m.Type, inInterface: kind == "interface"}
+		if len(m.Names) == 0 {
+			a.declare(spec.Name, "embeds", d)
 		}
 		for _, name := range m.Names {
-			member := symbol{s.folder, s.name, name.Name}
-			a.declare(member, name, m.Doc, m.Type)
-			if _, ok := spec.Type.(*ast.InterfaceType); ok {
-				a.companions[s] = append(a.companions[s], member)
-			}
+			d.member = name.Name
+			a.declare(name, "", d)
 		}
 	}
-	if stabilityMark(doc) != "" {
-		signature = nil // at most the name is stable
-	}
-	a.declare(s, spec.Name, doc, signature...)
 }
 
-func (a *goAPI) declare(s symbol, name *ast.Ident, doc *ast.CommentGroup, signature ...ast.Node) {
-	if name.IsExported() && ast.IsExported(s.name) {
-		a.symbols[name.Pos()] = s
-		a.marks[s] = cmp.Or(a.marks[s], stabilityMark(doc))
-		a.signatures[s] = append(a.signatures[s], signature...)
+func (a *goAPI) declare(name *ast.Ident, kind string, d declaration) {
+	if !ast.IsExported(d.name) {
+		return
 	}
+	line := strings.TrimSpace(d.String() + " " + kind)
+	if d.typ != nil {
+		line += " " + typeText(d.typ)
+	}
+	a.symbols[name.Pos()] = d.symbol
+	a.declared[line] = d
 }
 
-var markPattern = regexp.MustCompile(`(?m)^(Stable|Unstable):`)
-
-func stabilityMark(doc *ast.CommentGroup) string { return markPattern.FindString(doc.Text()) }
-
-// uses returns the module's exported names that n refers to.
-func (a *goAPI) uses(n ast.Node) (symbols []symbol) {
-	if n == nil {
-		return nil
-	}
+// unstableUses returns a finding for each name of the module that n refers to and that is not listed.
+func (a *goAPI) unstableUses(user string, n ast.Node) (findings []string) {
 	for n := range ast.Preorder(n) {
 		if id, ok := n.(*ast.Ident); ok && a.info.Uses[id] != nil {
-			if s, ours := a.symbols[a.info.Uses[id].Pos()]; ours {
-				symbols = append(symbols, s)
+			if s, ours := a.symbols[a.info.Uses[id].Pos()]; ours && !a.stable[s] {
+				findings = append(findings, fmt.Sprintf("%s uses %s, which is not stable", user, s))
 			}
-		}
-	}
-	return symbols
-}
-
-// unstableUses returns a finding for each name in n that cannot be stable.
-func (a *goAPI) unstableUses(user string, n ast.Node) (findings []string) {
-	for _, s := range a.uses(n) {
-		if !a.eligible(s) {
-			findings = append(findings, fmt.Sprintf("%s uses %s, which is unstable", user, s))
 		}
 	}
 	return findings
 }
 
-// checkSignatures reports the unstable types in the stable signatures of the loaded packages.
-func (a *goAPI) checkSignatures() (findings []string) {
-	for s, signature := range a.signatures {
-		if a.promised[s] {
-			for _, n := range signature {
-				findings = append(findings, a.unstableUses(s.String(), n)...)
+// checkDeclarations reports the lines that the code does not match, and the names that the listed ones depend on but
+// that are missing from the list.
+func (a *goAPI) checkDeclarations() (findings []string) {
+	for line := range a.listed {
+		if _, ok := a.declared[line]; !ok {
+			findings = append(findings, line+" was removed or changed; see docs/reference/compatibility.md")
+		}
+	}
+	for line, d := range a.declared {
+		stableOwner := a.stable[symbol{d.folder, d.name, ""}]
+		switch {
+		case !a.listed[line]:
+			if d.inInterface && stableOwner {
+				findings = append(findings, line+" is not listed, and breaks the implementations of a stable interface")
 			}
+		case !stableOwner:
+			findings = append(findings, line+" belongs to a type that is not stable")
+		case d.typ != nil:
+			findings = append(findings, a.unstableUses(d.String(), d.typ)...)
 		}
 	}
 	slices.Sort(findings)
-	return slices.Compact(findings)
+	return findings
 }
 
 // resolve parses the files of one package and resolves their names.
@@ -323,15 +245,15 @@ func (a *goAPI) checkExample(sources map[string]string) (findings []string) {
 	return findings
 }
 
-func TestStableSignaturesNameStableTypes(t *testing.T) {
-	for _, finding := range moduleAPI(t).checkSignatures() {
-		t.Error(finding)
-	}
-}
-
 // examples returns the sources of each example program.
 func (a *goAPI) examples() []map[string]string {
-	examples := []map[string]string{a.read("example_test.go"), a.read("plugins/example_test.go"), a.read("e2e/testdata/linefrontend/*.go")}
+	examples := []map[string]string{
+		a.read("example*_test.go"),
+		a.read("plugins/example_test.go"),
+		a.read("frontends/frontendtest/tiny_test.go"), // quoted by the comment of package core
+		a.read("e2e/testdata/linefrontend/*.go"),
+		a.read("docs/examples/go-test/*.go"),
+	}
 	program := regexp.MustCompile("(?s)```go\n(package \\w+\\s+import .*?)```")
 	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md"} {
 		for page, text := range a.read(pattern) {
@@ -343,8 +265,14 @@ func (a *goAPI) examples() []map[string]string {
 	return examples
 }
 
+func TestStableNamesKeepTheirSignatures(t *testing.T) {
+	for _, finding := range newGoAPI(t, os.DirFS("../.."), readText(t, stableList)).checkDeclarations() {
+		t.Errorf("%s: %s", stableList, finding)
+	}
+}
+
 func TestExamplesUseStableNames(t *testing.T) {
-	a := newGoAPI(t, os.DirFS("../.."))
+	a := newGoAPI(t, os.DirFS("../.."), readText(t, stableList))
 	for _, example := range a.examples() {
 		for _, finding := range a.checkExample(example) {
 			t.Error(finding)
@@ -352,74 +280,57 @@ func TestExamplesUseStableNames(t *testing.T) {
 	}
 }
 
-// sampleAPI returns a module with every kind of mark. The given declaration is added to its stable package.
-func sampleAPI(t *testing.T, declaration string) *goAPI {
-	a := newGoAPI(t, fstest.MapFS{
-		"core/budget/a.go": {Data: []byte("package budget\ntype Limit struct{ Max int }\n// Stable: yes.\ntype Pool struct{}\n")},
+// sampleAPI returns a small module. The source is added to its package core, and the line to its list.
+func sampleAPI(t *testing.T, source, line string) *goAPI {
+	return newGoAPI(t, fstest.MapFS{
+		"core/budget/a.go": {Data: []byte("package budget\ntype Limit struct{ Max int }\ntype Pool struct{}\n")},
 		"core/a.go": {Data: []byte(`package core
 			import ("context"; "` + module + `/core/budget")
 			type Limit = budget.Limit
-			// Unstable: yes.
-			type Router interface{ Route(budget.Limit) }
-			// Stable: only the name.
-			type Engine struct{ Limit budget.Limit }
+			type Router interface{ Route() }
+			type Engine struct{}
 			func (Engine) Drain() {}
-			// Stable: yes.
 			func (Engine) Client(context.Context) Client
-			type Client struct {
-				Pool *budget.Pool
-				// Unstable: yes.
-				Router Router
-			}
-			` + declaration)},
-	})
-	a.load("core")
-	return a
+			type Client struct { Limit Limit; Router Router }
+			` + source)},
+	}, `# A comment.
+		broker/core/budget Limit struct
+		broker/core Limit = budget.Limit
+		broker/core Engine struct
+		broker/core Engine.Client func(context.Context) Client
+		broker/core Client struct
+		broker/core Client.Limit Limit
+		`+line)
 }
 
-func TestOnlyNamesThatGuidesNeedAreStable(t *testing.T) {
-	a := sampleAPI(t, `func Open(Hook) Result
-		func Unused()
-		type Hook interface{ Call() }
-		type Result struct{ Shown, Hidden int }
-		type Other struct{ Shown int }
-		const ( First = iota; Second )`)
-	a.promiseMentioned("core.Unused is not `time.Unused`. `core.Open` sets `Shown` to `core.First`. `core.Router` is marked.")
-	var got []string
-	for s := range a.promised {
-		got = append(got, strings.TrimPrefix(s.String(), "broker/core."))
-	}
-	slices.Sort(got)
-	if want := strings.Fields("First Hook Hook.Call Open Result Result.Shown Second"); !slices.Equal(got, want) {
-		t.Errorf("stable names are %q, want %q", got, want)
-	}
-}
-
-func TestUnstableTypesInSignaturesAreDetected(t *testing.T) {
-	for declaration, want := range map[string]int{
-		"func F(Limit, Engine) budget.Pool":     0,
-		"type T struct{ r Router }":             0,
-		"// Unstable: yes.\nfunc F(Router)":     0,
-		"func F(context.Context, Router)":       1,
-		"func (Client) F() []*budget.Limit":     1,
-		"type T struct{ F func(Router) }":       1,
-		"type T struct{ budget.Limit }":         1,
-		"type T interface{ Router }":            1,
-		"type T map[string]Router":              1,
-		"var V Router":                          1,
-		"// Stable: x\nfunc (Engine) F(Router)": 1,
+func TestBrokenPromisesAreDetected(t *testing.T) {
+	for _, c := range []struct{ source, line, want string }{
+		{"func F(a, b Limit)", "F func(Limit, Limit)", ""},
+		{"type T struct{ R Router; budget.Pool }", "T struct", ""},
+		{"type T func(Router)", "T type", ""},
+		{"", "F func()", "removed or changed"},
+		{"func F(int)", "F func()", "removed or changed"},
+		{"type T budget.Limit", "T = budget.Limit", "removed or changed"},
+		{"type T interface{ Added() }", "T interface", "breaks the implementations"},
+		{"type T interface{ Router }", "T interface", "breaks the implementations"},
+		{"type T struct{ F int }", "T.F int", "belongs to a type"},
+		{"func F(context.Context, Router)", "F func(context.Context, Router)", "uses broker/core Router"},
+		{"func (Client) F() []*budget.Pool", "Client.F func() []*budget.Pool", "uses broker/core/budget Pool"},
+		{"type T struct{ Router }", "T embeds Router", "uses broker/core Router"},
+		{"type T map[string]Router", "T type map[string]Router", "uses broker/core Router"},
+		{"type T = Router", "T = Router", "uses broker/core Router"},
+		{"var V Router", "V var Router", "uses broker/core Router"},
 	} {
-		a := sampleAPI(t, declaration)
-		a.promiseMentioned("`core.Client core.Engine core.F core.T core.V`")
-		if got := a.checkSignatures(); len(got) != want {
-			t.Errorf("%s: findings are %q, want %d", declaration, got, want)
+		got := strings.Join(sampleAPI(t, c.source, "broker/core "+c.line).checkDeclarations(), "\n")
+		if !strings.Contains(got, c.want) || c.want == "" && got != "" {
+			t.Errorf("%q listed as %q: findings are %q, want %q", c.source, c.line, got, c.want)
 		}
 	}
 }
 
 func TestUnstableNamesInExamplesAreDetected(t *testing.T) {
 	for expression, want := range map[string]int{
-		"e.Client(context.TODO()).Pool":   0,
+		"e.Client(context.TODO()).Limit":  0,
 		"core.Limit{}":                    0,
 		"core.Limit{Max: 1}":              1,
 		"core.Router(nil)":                1,
@@ -429,7 +340,7 @@ func TestUnstableNamesInExamplesAreDetected(t *testing.T) {
 		"core.Client{}.Router.Route":      2,
 	} {
 		source := fmt.Sprintf("package p\nimport (\"context\"; \"fmt\"; %q)\nfunc f(e core.Engine) { fmt.Print(%s) }", module+"/core", expression)
-		if got := sampleAPI(t, "").checkExample(map[string]string{"a.go": source}); len(got) != want {
+		if got := sampleAPI(t, "", "").checkExample(map[string]string{"a.go": source}); len(got) != want {
 			t.Errorf("%s: findings are %q, want %d", expression, got, want)
 		}
 	}

@@ -17,7 +17,7 @@ func (in *inspector) checkAssignments() {
 		pkg, _ := config.Check(folder, in.tokens, files, info)
 		for _, f := range files {
 			for n := range ast.Preorder(f) {
-				for _, target := range assignedBy(n) {
+				for _, target := range writeTargets(n) {
 					object := info.Uses[rootIdent(target)]
 					_, imported := object.(*types.PkgName)
 					if imported || object != nil && object.Parent() == pkg.Scope() {
@@ -36,8 +36,8 @@ var inPlaceFunctions = []string{
 	"slices.Reverse", "slices.Sort", "slices.SortFunc", "slices.SortStableFunc",
 }
 
-// assignedBy returns the expressions that n changes.
-func assignedBy(n ast.Node) []ast.Expr {
+// writeTargets returns the expressions that n changes. An element may be nil.
+func writeTargets(n ast.Node) []ast.Expr {
 	switch n := n.(type) {
 	case *ast.AssignStmt:
 		return n.Lhs

@@ -1,5 +1,7 @@
 // Package frontendtest tests frontends against a real in-memory engine. Its [Suite] checks the behavior that
 // every protocol must provide.
+//
+// Only some names of this package are stable; see "Compatibility" in [github.com/leasemq/broker].
 package frontendtest
 
 import (

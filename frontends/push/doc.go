@@ -34,5 +34,5 @@
 //   - Never hold it when calling the core. The core runs callbacks under its own locks, and those callbacks take the
 //     mutex, so this could deadlock.
 //
-// Unstable: any release can change this package. A plugin that imports it should pin the broker's version.
+// Any release can change this package. A plugin that imports it should pin the broker's version.
 package push
