@@ -145,6 +145,9 @@ func (r *modelRun) checkStats() {
 				loose = true
 			case !m.mayBeReady(now) && m.received:
 				want.InFlight++
+				if m.status == mHidden {
+					want.Backoff++
+				}
 			case !m.mayBeReady(now) && !m.received:
 				want.Delayed++
 			default:
