@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/cmd/cli"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // TestMain lets the test binary stand in for the broker binary.
@@ -63,6 +64,7 @@ func wantText(t *testing.T, output string, fragments ...string) {
 }
 
 func TestDriversDeliverEveryMessage(t *testing.T) {
+	tier.Integration(t)
 	for line, copies := range map[string]int64{
 		"core --sync interval":                                                1,
 		"core --memory --fifo --batch 3 --window 4":                           1,

@@ -114,6 +114,7 @@ func checkResume(t *testing.T, n *harness.Node) {
 }
 
 func TestCommandLineExplainsBacklogs(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	data := t.TempDir()
 	config := writeConsoleConfig(t, "queues: { unread: { visibility_timeout: 1h } }\n")

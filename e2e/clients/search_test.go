@@ -10,10 +10,12 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // LEASEMQ_DEAD_LETTERS sets the number of dead letters, here and in TestConsoleInABrowser. "make conformance" raises it.
 func TestCLIRedrivesOneOfManyDeadLetters(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	total, err := strconv.Atoi(cmp.Or(os.Getenv("LEASEMQ_DEAD_LETTERS"), "2000"))
 	if err != nil {

@@ -19,6 +19,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/testing/tier"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -48,6 +49,7 @@ func onBroker(verify func(*testing.T, *harness.Node)) func(*testing.T, string) {
 }
 
 func TestReleasedStatesResume(t *testing.T) {
+	tier.Integration(t)
 	t.Parallel()
 	eachVersion(t, "states", func(t *testing.T, dir, _ string) {
 		entries, err := os.ReadDir(dir)

@@ -8,9 +8,11 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 func TestSubscriptionsFollowTheirUserAcrossShards(t *testing.T) {
+	tier.Integration(t)
 	c := harness.StartShards(t, 2)
 	f, member := sqsFixture(t), c.Shards[1].Primary()
 	f.node = member.Node
@@ -45,6 +47,7 @@ func TestSubscriptionsFollowTheirUserAcrossShards(t *testing.T) {
 }
 
 func TestAClusterRemovesAUserOfItsFilesWithItsKeysAndRole(t *testing.T) {
+	tier.Integration(t)
 	const token = "0123456789abcdef"
 	f := sqsFixture(t)
 	config := f.write("cluster.yaml", `

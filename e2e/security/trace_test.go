@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // startTrace starts a trace. The returned function reads it until a line that contains all the parts has arrived. It
@@ -140,6 +141,7 @@ func TestRejectedACLFileIsVisibleToMonitoring(t *testing.T) {
 }
 
 func TestTraceCoversOtherShardsAcrossAFailover(t *testing.T) {
+	tier.Integration(t)
 	c := harness.StartShards(t, 2)
 	want := startTrace(t, c.Shards[0].Standby().Addr("admin"), "client_id=lamp&duration=3m")
 	connect := func(m *harness.Member) {
@@ -159,6 +161,7 @@ func TestTraceCoversOtherShardsAcrossAFailover(t *testing.T) {
 }
 
 func TestQueueTraceNamesClientsOfOtherShards(t *testing.T) {
+	tier.Integration(t)
 	c := harness.StartShards(t, 2)
 	home := c.Shards[0].Primary()
 	harness.CLI(t, &harness.Node{Admin: home.Addr("admin")}, "queue", "create", "jobs", "--shards", "1")
