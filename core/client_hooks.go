@@ -314,7 +314,7 @@ func (c *Client) checkReroute(to Target) error {
 	case to.Queue != "":
 		return c.Authorize(OnQueue(access.Write, to.Queue))
 	case match.CheckTopic(to.Topic) != nil:
-		return ErrInvalidTopic
+		return invalidTopic(to.Topic)
 	}
 	return c.Authorize(OnTopic(access.Write, to.Topic))
 }
@@ -361,8 +361,8 @@ func (c *Client) interceptBatch(
 // addRerouted adds publishes to the transaction after an interceptor has changed a message's target. The ops argument
 // comes from intercept. On error, nothing is added.
 func (t *Tx) addRerouted(ops []txOp) error {
-	if t.done || t.size+len(ops) > MaxTxOps {
-		return ErrInvalidArgument
+	if err := t.checkRoom(len(ops)); err != nil {
+		return err
 	}
 	t.ops = append(t.ops, ops...)
 	t.size += len(ops)

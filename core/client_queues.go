@@ -36,7 +36,7 @@ func (c *Client) declare(
 		return r.Declare(ctx, c, name, cfg, slices.Clone(bindings))
 	}
 	if !settings.ValidQueueName(name) {
-		return Queue{}, false, ErrInvalidName
+		return Queue{}, false, invalidName(name)
 	}
 	if cfg.Kind == settings.KindMemory {
 		return Queue{}, false, fmt.Errorf("%w: a memory queue needs an owner", ErrInvalidConfig)
@@ -202,7 +202,7 @@ func (c *Client) DeleteIf(ctx context.Context, name string, condition DeleteCond
 	case IfUnused:
 		return c.deleteIfUnused(ctx, name)
 	}
-	return ErrInvalidArgument
+	return fmt.Errorf("%w: unknown delete condition %d", ErrInvalidArgument, condition)
 }
 
 func (c *Client) deleteIfEmpty(ctx context.Context, name string) error {
@@ -291,7 +291,7 @@ func (c *Client) StartMove(ctx context.Context, o MoveOptions) (MoveTask, error)
 func (c *Client) checkMove(o MoveOptions) error {
 	switch f := &o.Filter; {
 	case o.Rate < 0 || o.Rate > MaxMoveRate:
-		return ErrInvalidArgument
+		return fmt.Errorf("%w: invalid rate %d: use 0 to %d", ErrInvalidArgument, o.Rate, MaxMoveRate)
 	case o.Limit < 0:
 		return fmt.Errorf("%w: the number of messages must not be negative", ErrInvalidArgument)
 	case o.Delete && (f.IsZero() || o.Destination != ""):

@@ -33,7 +33,7 @@ func (v Retained) visit(ctx context.Context, query retained.Query, visit func(to
 	filter := query.Filter
 	c := v.client
 	if match.CheckFilter(filter) != nil {
-		return ErrInvalidTopic
+		return invalidFilter(filter)
 	}
 	if err := c.Authorize(ToSubscribe(filter)); err != nil {
 		return err

@@ -53,7 +53,7 @@ func (t deadLetterTarget) resolveFor(c *Client, s *Settlement) *queue {
 	q := t.source
 	cfg := q.config()
 	discardsExpired := s.Action == SettleExpired && !cfg.ExpiredToDLQ
-	if !s.Action.mayDeadLetter() || !s.valid() || discardsExpired {
+	if !s.Action.mayDeadLetter() || s.check() != nil || discardsExpired {
 		return nil
 	}
 	// Avoid creating a dead-letter queue before it is needed. Each receive can fail at most once, so a message has

@@ -1,6 +1,7 @@
 package core_test
 
 import (
+	"errors"
 	"log/slog"
 	"slices"
 	"strings"
@@ -74,7 +75,7 @@ func TestDeclareBound(t *testing.T) {
 	if _, created, err := c.Declare(t.Context(), "q", cfg, b); created || err != nil {
 		t.Errorf("second Declare returned created=%v, error %v; want the existing queue", created, err)
 	}
-	if _, _, err := c.Declare(t.Context(), "r", cfg, core.Binding{Filter: "a/#/b"}); err != core.ErrInvalidTopic {
+	if _, _, err := c.Declare(t.Context(), "r", cfg, core.Binding{Filter: "a/#/b"}); !errors.Is(err, core.ErrInvalidTopic) {
 		t.Errorf("Declare with an invalid filter returned %v, want ErrInvalidTopic", err)
 	}
 	if _, err := c.Queue(t.Context(), "r"); err != core.ErrNoQueue {

@@ -377,10 +377,13 @@ func newBindings(c *Client, queue string, bindings []Binding) ([]*binding, error
 	fresh := make([]*binding, len(bindings))
 	for i, b := range bindings {
 		if match.CheckFilter(b.Filter) != nil {
-			return nil, ErrInvalidTopic
+			return nil, invalidFilter(b.Filter)
 		}
-		if len(b.Options.NoLocal)+len(b.Options.Data) > maxBindingOptionBytes || b.Options.Accept > AcceptUnreliable {
-			return nil, ErrInvalidArgument
+		if len(b.Options.NoLocal)+len(b.Options.Data) > maxBindingOptionBytes {
+			return nil, fmt.Errorf("%w: the binding's options exceed %d bytes", ErrInvalidArgument, maxBindingOptionBytes)
+		}
+		if b.Options.Accept > AcceptUnreliable {
+			return nil, fmt.Errorf("%w: unknown Accept option %d", ErrInvalidArgument, b.Options.Accept)
 		}
 		endTurn := func() {}
 		if len(b.Options.Selector) > selector.CheapBytes && !c.Serial {
@@ -459,7 +462,7 @@ func (q *queue) bindLocked(b *binding) (*commit.Result, error) {
 	old, n := e.bindings.find(q.id, b.Filter)
 	switch {
 	case b.Options.FallbackFor != 0 && q.memory == nil:
-		return nil, ErrInvalidArgument
+		return nil, fmt.Errorf("%w: only a memory queue can have a fallback binding", ErrInvalidArgument)
 	case old != nil && old.same(&b.Binding) && slices.EqualFunc(old.users, b.users, access.User.Equal):
 		return e.seq.ResultOf(old.batch), nil
 	case old == nil && n >= MaxQueueBindings:

@@ -121,7 +121,7 @@ func (a *backend) publishTopic(r *http.Request, req adminapi.TopicRequest) (admi
 	publish := core.TopicPublish{Topic: req.Topic, Messages: msgs, Retain: req.Retain}
 	out, err := a.clientFor(r).PublishTopic(r.Context(), publish, nil)
 	if err != nil {
-		return adminapi.TopicResponse{}, withHint(withTopicName(err, req.Topic), match.TopicHint(req.Topic))
+		return adminapi.TopicResponse{}, withHint(err, match.TopicHint(req.Topic))
 	}
 	a.accepted.Add(int64(len(out)))
 	res := adminapi.TopicResponse{Messages: make([]adminapi.TopicPublished, len(out)), Warning: match.TopicHint(req.Topic)}
@@ -233,14 +233,6 @@ func checkFilter(filter string) error {
 func withQueueName(err error, name string) error {
 	if name != "" && errors.Is(err, core.ErrNoQueue) {
 		return withHint(fmt.Errorf("%w: %s", err, name), match.QueueHint(name))
-	}
-	return err
-}
-
-// withTopicName adds the offending topic to the error text if err is ErrInvalidTopic.
-func withTopicName(err error, name string) error {
-	if errors.Is(err, core.ErrInvalidTopic) {
-		return fmt.Errorf("%w: %.100q", err, name)
 	}
 	return err
 }

@@ -159,7 +159,8 @@ func TestInvalidTopicRequests(t *testing.T) {
 	}
 	var e adminapi.ErrorResponse
 	n.want(400, "POST", topicsPath, `{"topic":"a/+","messages":[{"body":"x"}]}`, &e)
-	if got, want := e.Error.Message, `topic or filter is not valid: "a/+"`; got != want {
+	if got, want := e.Error.Message, `topic or filter is not valid: "a/+": `+
+		"use 1 to 65535 bytes of UTF-8 in at most 128 levels, without +, # or control characters"; got != want {
 		t.Errorf("the message is %q, want %q", got, want)
 	}
 }

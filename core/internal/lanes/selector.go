@@ -1,6 +1,7 @@
 package lanes
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/leasemq/broker/core/budget"
@@ -358,6 +359,15 @@ func (x *selectorIndex) evaluate(ss *selectorSet, cursors []*SelectorCursor, l *
 	}
 }
 
+// tooManySelectors is an ErrOverLimit with a text of its own, because that error's text describes another limit.
+type tooManySelectors struct{}
+
+func (tooManySelectors) Error() string {
+	return fmt.Sprintf("too many selectors: a user can have %d different selectors on a queue", maxSelectors)
+}
+
+func (tooManySelectors) Unwrap() error { return ErrOverLimit }
+
 // CursorFor returns the cursor for a receive by the given user, creating and starting the cursor if needed. It returns
 // ErrOverLimit if the user has too many selectors, and an error that wraps quota.ErrQuota if the cursor has needed too
 // much memory.
@@ -366,7 +376,7 @@ func (ss *selectorSet) CursorFor(sel *selector.Selector, user string) (*Selector
 	payer := budget.Payer{User: user}
 	if v == nil {
 		if ss.countOf(payer) >= maxSelectors && !ss.dropOldest(payer, nil) {
-			return nil, ErrOverLimit
+			return nil, tooManySelectors{}
 		}
 		v = &SelectorCursor{Selector: sel, env: message.NewSelectorEnv(), set: ss}
 		if ss.Cursors == nil {
