@@ -179,6 +179,7 @@ func importRules() []importRule {
 		{"internal/status", nil, nil},
 		{"internal/explain", []string{"core/event", "core/inspect", "core/settings", "plugins"}, nil},
 		{"internal/queuesettings", []string{"core", "core/match", "core/settings", "configs"}, nil},
+		{"internal/testing/errtest", []string{"core/..."}, nil},
 		{"internal/testing/tier", nil, nil},
 		{"internal/testing/usertest", []string{"core", "core/access", "core/quota"}, nil},
 		{

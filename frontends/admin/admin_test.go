@@ -6,9 +6,6 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"fmt"
-	"go/ast"
-	"go/parser"
-	"go/token"
 	"io"
 	"log/slog"
 	"math"
@@ -16,7 +13,6 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -931,39 +927,6 @@ func TestQueueMessageSizeLimit(t *testing.T) {
 	n.want(200, "GET", queuePath("q"), "", &q)
 	if q.Stats.Messages != 2 {
 		t.Errorf("got %d messages, want 2", q.Stats.Messages)
-	}
-}
-
-// Every core error needs an HTTP status and an API code. The test finds the errors by parsing core/errors.go, so it
-// fails if a new error has no entry in errorTable.
-func TestEveryCoreErrorIsMapped(t *testing.T) {
-	file, err := parser.ParseFile(token.NewFileSet(), "../../core/errors.go", nil, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	known := map[string]bool{}
-	for _, err := range admin.MappedErrors() {
-		known[err.Error()] = true
-	}
-	found := 0
-	ast.Inspect(file, func(node ast.Node) bool {
-		if spec, ok := node.(*ast.ValueSpec); ok {
-			return spec.Names[0].IsExported()
-		}
-		call, ok := node.(*ast.CallExpr)
-		if !ok || len(call.Args) != 1 {
-			return true
-		}
-		if lit, ok := call.Args[0].(*ast.BasicLit); ok && lit.Kind == token.STRING {
-			found++
-			if text, err := strconv.Unquote(lit.Value); err != nil || !known[text] {
-				t.Errorf("core error %s has no HTTP status and API code in errorTable", lit.Value)
-			}
-		}
-		return true
-	})
-	if found == 0 {
-		t.Error("found no errors in core/errors.go")
 	}
 }
 

@@ -156,9 +156,7 @@ func (s *Server) respond(w http.ResponseWriter, r *http.Request, status int, bod
 		challenge(w, r)
 	}
 	status, e := mapError(withQueueName(err, r.PathValue("queue")))
-	if status == http.StatusInternalServerError {
-		s.log.Error("admin request failed", "method", r.Method, "path", r.URL.Path, "error", err)
-	}
+	s.logFailure(r, err)
 	if status == http.StatusServiceUnavailable {
 		w.Header().Set("Retry-After", "1")
 	}
@@ -353,6 +351,13 @@ func mapError(err error) (int, adminapi.Error) {
 	return http.StatusInternalServerError, adminapi.Error{
 		Code:    "internal",
 		Message: "internal error; see the broker's log",
+	}
+}
+
+// logFailure logs err if it is the broker's fault. Call it for every error that mapError converts for a client.
+func (s *Server) logFailure(r *http.Request, err error) {
+	if status, _ := mapError(err); err != nil && status == http.StatusInternalServerError {
+		s.failures.LogError(s.log, "admin request failed", "method", r.Method, "path", r.URL.Path, "error", err)
 	}
 }
 

@@ -19,6 +19,7 @@ type backend struct {
 	declared      DeclaredQueues // may be nil
 	shards        Shards         // nil on a standalone node
 	shardClient   *http.Client
+	logFailure    func(*http.Request, error)
 	history       history
 	accepted      atomic.Int64 // messages that were published through this API
 	exported      selection    // the queues that have Prometheus series
@@ -76,6 +77,7 @@ func (s *Server) SetEngine(engine *core.Engine) <-chan struct{} {
 			history:       history{sampledAt: time.Now(), accepted: s.frontendsAccepted()},
 			sessions:      s.options.Sessions,
 			setAttributes: s.options.SetAttributes,
+			logFailure:    s.logFailure,
 			declared:      s.options.Declared,
 			shards:        s.options.Shards,
 			shardClient:   s.shardClient,

@@ -96,6 +96,7 @@ func (s *Server) importMessages(
 	}
 	var res adminapi.ImportResult
 	fail := func(line int, err error) {
+		s.logFailure(r, err)
 		_, e := mapError(err)
 		res.FailedLine = line
 		res.Error = &e

@@ -24,14 +24,5 @@ func (s *Server) ServeLocal(w http.ResponseWriter, r *http.Request) {
 	s.handler.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), sourceKey{}, source{conn: conn.(*frontends.Conn), serving: context.Background(), open: true})))
 }
 
-// MappedErrors returns the errors in errorTable.
-func MappedErrors() []error {
-	var out []error
-	for _, e := range errorTable() {
-		out = append(out, e.err)
-	}
-	return out
-}
-
 // SetScoreRange sets how many queues a sorted list scores at a time.
 func (s *Server) SetScoreRange(n int32) { s.backend.Load().scoreRange.Store(n) }

@@ -282,6 +282,7 @@ func (a *backend) settle(r *http.Request, req adminapi.SettleRequest) (adminapi.
 	res := adminapi.SettleResponse{Results: make([]adminapi.SettleResult, len(settlements))}
 	for i, err := range errs {
 		if err != nil {
+			a.logFailure(r, err)
 			_, e := mapError(err)
 			res.Results[i].Error = &e
 		}

@@ -24,6 +24,7 @@ import (
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/loglimit"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -134,6 +135,7 @@ type Options struct {
 type Server struct {
 	backend     atomic.Pointer[backend] // nil while the node has no engine
 	log         *slog.Logger
+	failures    loglimit.Limiter
 	options     Options
 	proxy       *httputil.ReverseProxy
 	homeProxy   http.Handler // nil on shard 0
@@ -169,6 +171,7 @@ func New(engine *core.Engine, o Options) (*Server, error) {
 		o.MetricQueues = defaultMetricQueues
 	}
 	s := &Server{log: o.Logger, options: o, large: make(chan struct{}, maxLargeBodies)}
+	s.failures.Burst = loglimit.FailureBurst
 	s.jolokiaPace = rate.NewLimiter(jolokiaRate, jolokiaBurst)
 	s.started = time.Now()
 	s.conns.all = o.Connections

@@ -95,11 +95,13 @@ func (s *Server) traceConnections(w http.ResponseWriter, r *http.Request) {
 	// In case the client stops reading.
 	defer time.AfterFunc(duration+adminapi.WatchHeartbeat, func() { expireWrites(r) }).Stop()
 	last := adminapi.TraceLine{Done: true}
-	if err := t.run(duration); err != nil {
+	if err = t.run(duration); err != nil {
 		_, e := mapError(err)
 		last = adminapi.TraceLine{Error: &e}
 	}
-	_, _ = w.Write(jsonLine(last)) // the client may have left
+	if _, writeErr := w.Write(jsonLine(last)); writeErr == nil {
+		s.logFailure(r, err) // not if the client has left
+	}
 }
 
 // checkTracedQueue fails if a queue does not exist. It returns a notice if messages can bypass the queue.

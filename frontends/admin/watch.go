@@ -116,7 +116,9 @@ func (s *Server) watchTopics(w http.ResponseWriter, r *http.Request) {
 		err = context.Cause(ctx)
 	}
 	_, e := mapError(err)
-	_, _ = w.Write(jsonLine(adminapi.WatchEvent{Error: &e})) // the client may have left
+	if _, writeErr := w.Write(jsonLine(adminapi.WatchEvent{Error: &e})); writeErr == nil {
+		s.logFailure(r, err) // not if the client has left
+	}
 }
 
 // checkWatchFilter is like checkFilter, and also refuses MQTT's name of a queue, to which nothing is ever published.

@@ -76,7 +76,8 @@ func conditionOf(err error) string {
 		core.ErrMissingGroup, core.ErrMissingDedupID, core.ErrInvalidArgument):
 		return wire.InvalidField
 	case errmatch.Any(err, core.ErrForward, core.ErrNotHeld, core.ErrInvalidConfig, core.ErrDeadLetterQueue,
-		core.ErrCrossShard):
+		core.ErrCrossShard, core.ErrQueueExists, core.ErrReceiptExpired, core.ErrNoMessage, core.ErrNotInFlight,
+		core.ErrBadReceipt, core.ErrForeignReceipt):
 		return wire.PreconditionFailed
 	case errmatch.Any(err, core.ErrShardUnavailable, core.ErrOutcomeUnknown):
 		return wire.InternalError

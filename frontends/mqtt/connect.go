@@ -179,7 +179,9 @@ func (c *conn) refuse(err error) error {
 	c.ReportError(err)
 	var fault *wire.Error
 	if !errors.As(err, &fault) {
-		logError(c.server.log, "opening session failed", ignore(err, core.ErrQuota))
+		if !errors.Is(err, core.ErrQuota) {
+			c.server.push.LogError("opening session failed", err)
+		}
 		fault = coreError("open the session", err)
 	}
 	c.Lock()

@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 
 	"github.com/mochi-mqtt/server/v2/packets"
@@ -37,11 +38,11 @@ func subscribeReason(err error) packets.Code {
 	switch {
 	case errmatch.Any(err, core.ErrInvalidTopic, core.ErrInvalidName, core.ErrNoQueue):
 		return packets.ErrTopicFilterInvalid
-	case errmatch.Any(err, core.ErrTooManyBindings, core.ErrOverLimit, core.ErrQuota):
+	case errmatch.Any(err, core.ErrTooManyBindings, core.ErrOverLimit, core.ErrQuota, core.ErrDiskFull):
 		return packets.ErrQuotaExceeded
 	case errmatch.Any(err, core.ErrForbidden):
 		return packets.ErrNotAuthorized
-	case errmatch.Any(err, core.ErrCrossShard):
+	case errmatch.Any(err, core.ErrCrossShard, core.ErrInvalidArgument, core.ErrInvalidConfig, core.ErrDeadLetterQueue):
 		return packets.ErrImplementationSpecificError
 	}
 	return packets.ErrUnspecifiedError
@@ -50,15 +51,16 @@ func subscribeReason(err error) packets.Code {
 // reasonOf maps a core error to a reason code for packets other than SUBACK.
 func reasonOf(err error) packets.Code {
 	switch {
-	case errmatch.Any(err, core.ErrRejected, core.ErrCrossShard):
+	case errmatch.Any(err, core.ErrRejected, core.ErrCrossShard, core.ErrMissingGroup, core.ErrMissingDedupID,
+		core.ErrForward, core.ErrInvalidConfig, core.ErrDeadLetterQueue):
 		// MQTT 5 uses this code for a valid packet that the server declines.
 		return packets.ErrImplementationSpecificError
 	case plugins.CredentialsEnded(err):
 		return packets.ErrNotAuthorized
-	case errmatch.Any(err, core.ErrInvalidTopic):
+	case errmatch.Any(err, core.ErrInvalidTopic, core.ErrInvalidName):
 		return packets.ErrTopicNameInvalid
 	case errmatch.Any(err, core.ErrQuota, core.ErrQueueFull, core.ErrDiskFull, core.ErrTooLarge,
-		core.ErrInvalidArgument):
+		core.ErrInvalidArgument, core.ErrTooManyBindings, core.ErrOverLimit):
 		return packets.ErrQuotaExceeded
 	case errmatch.Any(err, core.ErrStopped, core.ErrDraining, context.Canceled):
 		return packets.ErrServerShuttingDown
@@ -75,12 +77,23 @@ func unavailable(r packets.Code) bool {
 	return r == packets.ErrServerShuttingDown || r == packets.ErrServerUnavailable
 }
 
-// coreError converts an error from the core into one that can be sent to the client. The text names the failed action
-// but hides internal details.
+// explained reports whether the client gets the text of err. The text of other errors adds nothing to their reason code,
+// or has details that the client must not see.
+func explained(err error) bool {
+	switch reasonOf(err) {
+	case packets.ErrImplementationSpecificError, packets.ErrTopicNameInvalid:
+		return true
+	case packets.ErrQuotaExceeded:
+		return errors.Is(err, core.ErrQuota) || !errmatch.Any(err, core.ErrQueueFull, core.ErrDiskFull)
+	}
+	return errmatch.Any(err, core.ErrNoQueue, core.ErrInterceptorPanic, core.ErrShardUnavailable, core.ErrOutcomeUnknown)
+}
+
+// coreError converts an error from the core into one that can be sent to the client. The text names the failed action.
+// If it omits the cause, the log shows that when the connection ends.
 func coreError(action string, err error) *wire.Error {
-	if errmatch.Any(err, core.ErrQuota, core.ErrTooLarge, core.ErrNoQueue, core.ErrCrossShard,
-		core.ErrShardUnavailable, core.ErrOutcomeUnknown) {
+	if explained(err) {
 		return wire.Errorf(reasonOf(err), "cannot %s: %v", action, err)
 	}
-	return wire.Errorf(reasonOf(err), "cannot %s", action)
+	return &wire.Error{Reason: reasonOf(err), Text: "cannot " + action, Cause: err}
 }

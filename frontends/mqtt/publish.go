@@ -16,7 +16,6 @@ import (
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
-	"github.com/leasemq/broker/internal/errmatch"
 )
 
 // maxQoS0Batch is the maximum number of QoS 0 messages that are published in one pass.
@@ -126,11 +125,14 @@ func (c *conn) publishQoS0(queue string, m *core.TopicPublish) error {
 	})
 }
 
-// dropQoS0 counts a refused QoS 0 message.
+// dropQoS0 counts a refused QoS 0 message, and logs the reason, which the client cannot be told.
 func (c *conn) dropQoS0(topic string, reason error) {
 	if c.Activity().Observed() {
 		e := activity.Event{Kind: activity.Refused, Topic: topic, Detail: "QoS 0", Reason: reason.Error()}
 		c.Activity().Report(e)
+	}
+	if r := reasonOf(reason); !unavailable(r) && r != packets.ErrNotAuthorized { // denials are in the audit log
+		c.server.drops.Warn(c.Socket.RemoteAddr(), "client", c.decoder.clientID, "reason", reason)
 	}
 	c.server.dropped.Add(1)
 	c.Traffic().Add(traffic.Refused, 1)
@@ -277,8 +279,7 @@ func (c *conn) finishPublish(ticket uint64, reason packets.Code, raw []byte, err
 func (c *conn) refusal(qos byte, id uint16, err error) []byte {
 	if errors.Is(err, core.ErrTooLarge) {
 		c.LogTooLarge(err)
-	} else if !errmatch.Any(err, core.ErrRejected, core.ErrQuota, core.ErrInvalidArgument,
-		core.ErrInterceptorPanic, core.ErrCrossShard) {
+	} else if !explained(err) {
 		return nil
 	}
 	return c.encoder.failure(responseType(qos), id, wire.Errorf(reasonOf(err), "%v", err))
@@ -305,7 +306,7 @@ func (c *conn) refusePublish(ticket uint64, p *wire.Publish, err error) error {
 		return fault // MQTT 3 cannot send the error to the client, so it is only logged
 	default:
 		if raw = c.refusal(p.QoS, p.ID, err); raw == nil && fault.Reason == packets.ErrUnspecifiedError {
-			logError(c.server.log, "publish failed", ignore(err, core.ErrCorrupt))
+			c.server.push.LogError("publish failed", err)
 		}
 	}
 	c.Activity().Refuse(err)

@@ -30,6 +30,7 @@ type server struct {
 	log          *slog.Logger
 	disconnects  *frontends.SampledLogger
 	refusals     *frontends.SampledLogger
+	drops        *frontends.SampledLogger
 	oversized    *frontends.SampledLogger
 	push         *push.Server
 	sessions     *sessionStore
@@ -51,6 +52,7 @@ func newServer(config *Config, host plugins.Host, b plugins.Broker) *server {
 	}
 	s.disconnects = frontends.NewSampledLogger("mqtt", "client disconnected", host.Logger)
 	s.refusals = frontends.NewSampledLogger("mqtt", "subscription refused", host.Logger)
+	s.drops = frontends.NewSampledLogger("mqtt", "QoS 0 message refused", host.Logger)
 	s.oversized = frontends.NewSampledLogger("mqtt", "message too large for subscriber", host.Logger)
 	s.sessions = newSessionStore(b, config, s.log)
 	if host.Memory != nil {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/testing/errtest"
 )
 
 func TestMessageLeasedAfterAPullEndedIsRefused(t *testing.T) {
@@ -24,6 +25,19 @@ func TestExceptionsEscapeControlCharacters(t *testing.T) {
 	for _, err := range []error{throw(classRolledBack, "%s", raw), fmt.Errorf("%w: %s", core.ErrQuota, raw)} {
 		if got := new(server).exceptionOf(err); !strings.HasSuffix(got.Message, escaped) || got.Class == classJMS {
 			t.Errorf("got %q, want a specific class and %s", got, escaped)
+		}
+	}
+}
+
+func TestEveryCoreErrorIsMapped(t *testing.T) {
+	for _, err := range errtest.Mistakes() {
+		if got := new(server).exceptionOf(errtest.WithDetail(err)); !strings.Contains(got.Message, errtest.Detail) {
+			t.Errorf("%q is reported without its reason: %v", err, got)
+		}
+	}
+	for _, err := range append(errtest.Refusals(), errtest.Settlements()...) {
+		if got := new(server).exceptionOf(err); strings.Contains(got.Message, "internal error") {
+			t.Errorf("%q is reported as an internal error", err)
 		}
 	}
 }

@@ -82,8 +82,10 @@ func (s *server) exceptionOf(err error) wire.Exception {
 	case errmatch.Any(err, core.ErrTooLarge, core.ErrMissingDedupID, core.ErrForward, core.ErrInvalidArgument):
 		class = classMessageFormat
 	case errmatch.Any(err, destination.ErrInUse, destination.ErrDeleted, core.ErrNotHeld,
-		core.ErrInvalidConfig, core.ErrDeadLetterQueue,
+		core.ErrInvalidConfig, core.ErrDeadLetterQueue, core.ErrQueueExists,
 		destination.ErrUnsupported, wire.ErrMalformed, wire.ErrTooLarge):
+	case errmatch.Any(err, core.ErrReceiptExpired, core.ErrNoMessage, core.ErrNotInFlight,
+		core.ErrBadReceipt, core.ErrForeignReceipt):
 	case errmatch.Any(err, core.ErrCrossShard, core.ErrShardUnavailable, core.ErrOutcomeUnknown):
 	default:
 		s.LogError("command failed", err)

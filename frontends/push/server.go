@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/internal/bufpool"
+	"github.com/leasemq/broker/internal/loglimit"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -72,6 +73,8 @@ type Server struct {
 	refusedOrigins, foreignFilters, ignoredOptions, tooLarge *frontends.SampledLogger
 	ackTimeouts, slowConsumers, evictions                    *frontends.SampledLogger
 
+	failures loglimit.Limiter // for LogError
+
 	mu        sync.Mutex
 	conns     map[net.Conn]*Conn // by socket; nil while the socket lingers
 	listeners []*frontends.Listener
@@ -96,6 +99,7 @@ func NewServer(o Options) *Server {
 		slowConsumers: frontends.NewSampledLogger(o.Name, "closing slow consumer", o.Host.Logger),
 		tooLarge:      frontends.NewSampledLogger(o.Name, frontends.LogTooLarge, o.Host.Logger),
 	}
+	s.failures.Burst = loglimit.FailureBurst
 	s.workers.wake.L = &s.workers.mu
 	s.workers.seed = maphash.MakeSeed()
 	return s
@@ -190,9 +194,9 @@ func (s *Server) Conns() []*Conn {
 	return slices.DeleteFunc(slices.Collect(maps.Values(s.conns)), func(c *Conn) bool { return c == nil })
 }
 
-// LogError logs a failure of background work, unless it was caused by shutdown.
+// LogError logs a failure whose cause no client is told, unless that cause is a shutdown. It is rate-limited.
 func (s *Server) LogError(message string, err error) {
 	if !errors.Is(err, core.ErrStopped) && !errors.Is(err, context.Canceled) {
-		s.options.Host.Logger.Error(message, "frontend", s.options.Name, "error", err)
+		s.failures.LogError(s.options.Host.Logger, message, "frontend", s.options.Name, "error", err)
 	}
 }

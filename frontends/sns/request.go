@@ -227,7 +227,9 @@ func asFailure(err error) *failure {
 		return &failure{http.StatusForbidden, "AuthorizationError", err.Error()}
 	case is(quota.ErrRate):
 		return &failure{http.StatusTooManyRequests, "Throttled", err.Error()}
-	case is(core.ErrTooLarge, core.ErrRejected, core.ErrCrossShard, core.ErrInvalidArgument, core.ErrInvalidName):
+	case is(core.ErrTooLarge, core.ErrRejected, core.ErrCrossShard, core.ErrInvalidArgument, core.ErrInvalidName,
+		core.ErrInvalidTopic, core.ErrInvalidConfig, core.ErrDeadLetterQueue, core.ErrForward, core.ErrMissingGroup,
+		core.ErrMissingDedupID):
 		return &failure{http.StatusBadRequest, "InvalidParameter", textInvalid + err.Error()}
 	}
 	return nil

@@ -74,7 +74,7 @@ func (req *request) writeBatch(action string, success func(r *result)) {
 		w.beginList("Failed")
 		for i := range req.results {
 			if f := req.results[i].failure; f != nil {
-				req.logTooLarge(f)
+				req.logFailure(f)
 				req.reportRefusal(action, f)
 				info := f.fault.info()
 				w.beginItem("BatchResultErrorEntry")

@@ -247,9 +247,13 @@ func failTooLarge(f fault, format string, args ...any) *failure {
 	return refusal
 }
 
-// logTooLarge logs a rate-limited warning if f refuses an oversized message or request. f may be nil.
-func (req *request) logTooLarge(f *failure) {
-	if f != nil && errors.Is(f.cause, core.ErrTooLarge) {
+// logFailure logs the cause of an internal error, or the refusal of an oversized message or request. It is rate-limited.
+func (req *request) logFailure(f *failure) {
+	switch {
+	case f.fault == faultInternal && f.cause != nil:
+		req.server.failures.LogError(req.server.host.Logger, "request failed",
+			"frontend", "sqs", "request_id", req.id(), "error", f.cause)
+	case errors.Is(f.cause, core.ErrTooLarge):
 		req.server.tooLarge.Warn(req.http.RemoteAddr(), "request_id", req.id(), "reason", f.message)
 	}
 }

@@ -186,10 +186,7 @@ func (req *request) serve() (name, code string) {
 // fail replaces the response with an error and returns the error code.
 func (req *request) fail(f *failure) string {
 	info := f.fault.info()
-	if info.status == fasthttp.StatusInternalServerError && f.cause != nil {
-		req.server.host.Logger.Error("request failed", "frontend", "sqs", "request_id", req.id(), "error", f.cause)
-	}
-	req.logTooLarge(f)
+	req.logFailure(f)
 	req.response.fail(f, req.id())
 	req.http.SetStatusCode(info.status)
 	if !req.response.query() {

@@ -20,6 +20,7 @@ import (
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/internal/bufpool"
 	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/internal/loglimit"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -72,6 +73,7 @@ type server struct {
 	accountWarning  sync.Once
 	tlsWarning      *tlsPolicyWarning
 	tooLarge        *frontends.SampledLogger
+	failures        loglimit.Limiter
 }
 
 func (p *Plugin) newServer(b plugins.Broker) *server {
@@ -86,6 +88,7 @@ func (p *Plugin) newServer(b plugins.Broker) *server {
 		anonymous:   newBackend(b, ""),
 		bodyDigests: newDigestCache(),
 		tooLarge:    frontends.NewSampledLogger("sqs", frontends.LogTooLarge, p.host.Logger),
+		failures:    loglimit.Limiter{Burst: loglimit.FailureBurst},
 		tlsWarning:  &p.tlsWarning,
 	}
 	for _, a := range actions {

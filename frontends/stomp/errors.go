@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/selector"
 	dest "github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/frontends/stomp/frame"
@@ -26,6 +27,7 @@ type fault struct {
 	stateless bool   // send without first confirming that this node is still the primary
 	blameless bool   // the session's unacknowledged messages do not count as failed deliveries
 	tooLarge  bool   // log the refusal of an oversized message
+	hidden    error  // cause of an internal error, which is logged instead of sent
 }
 
 // Error returns the message and the detail.
@@ -62,6 +64,7 @@ func coreFault(err error, destination string) *fault {
 	if errors.As(err, &f) {
 		return f
 	}
+	var hidden error
 	message := "Server error"
 	detail := "The request failed because of an internal error."
 	switch {
@@ -115,24 +118,22 @@ func coreFault(err error, destination string) *fault {
 	case errors.Is(err, core.ErrMissingDedupID):
 		message = "Missing header"
 		detail = "the queue needs '_AMQ_DUPL_ID' on every message"
-	case errors.Is(err, core.ErrInvalidName):
+	case errmatch.Any(err, core.ErrInvalidName, core.ErrInvalidTopic, core.ErrInvalidConfig, core.ErrDeadLetterQueue,
+		core.ErrQueueExists, dest.ErrInvalid, dest.ErrNotFound):
 		message = "Invalid destination"
-		detail = "the queue name is not valid"
-	case errors.Is(err, core.ErrInvalidTopic):
-		message = "Invalid destination"
-		detail = "the topic name is not valid"
+		detail = err.Error()
 	case errors.Is(err, core.ErrForward):
 		message = "Missing header"
-		detail = "the queue forwards to a topic, and a required routing header is missing or invalid"
+		detail = "the queue forwards to a topic, but " + textAfter(err, core.ErrForward)
 	case errors.Is(err, core.ErrTooManyBindings):
 		message = "Too many subscriptions"
 		detail = "the queue is bound to too many filters"
 	case errors.Is(err, core.ErrOverLimit):
 		message = "Too many selectors"
 		detail = "the queue's consumers use too many distinct selectors"
-	case errors.Is(err, core.ErrInvalidArgument):
+	case errmatch.Any(err, core.ErrInvalidArgument, selector.ErrSyntax, dest.ErrClientID):
 		message = "Invalid header"
-		detail = "a header value is out of range"
+		detail = textAfter(err, core.ErrInvalidArgument)
 	case errmatch.Any(err, core.ErrReceiptExpired, core.ErrNoMessage, core.ErrNotInFlight, core.ErrNotHeld,
 		core.ErrBadReceipt, core.ErrForeignReceipt):
 		message = "Message not found"
@@ -151,6 +152,8 @@ func coreFault(err error, destination string) *fault {
 	case errors.Is(err, core.ErrNotPrimary):
 		message = "Not primary"
 		detail = "this node is no longer the primary"
+	default:
+		hidden = err
 	}
 	if destination != "" {
 		detail = fmt.Sprintf("%s (%s)", detail, destination)
@@ -161,6 +164,7 @@ func coreFault(err error, destination string) *fault {
 		stateless: errors.Is(err, core.ErrNotPrimary),
 		blameless: push.ShardLost(err) || errors.Is(err, core.ErrCrossShard),
 		tooLarge:  errors.Is(err, core.ErrTooLarge),
+		hidden:    hidden,
 	}
 }
 

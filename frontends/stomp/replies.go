@@ -84,6 +84,9 @@ func (c *conn) endLocked(f *fault, receipt string) {
 		reason := f.withoutContent()
 		c.ReportError(reason)
 		c.Activity().SetCause(reason)
+		if f.hidden != nil {
+			c.server.LogError("request failed", f.hidden)
+		}
 		if f.tooLarge {
 			c.LogTooLarge(f)
 		}

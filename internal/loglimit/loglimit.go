@@ -16,6 +16,8 @@ import (
 const (
 	// DefaultInterval is the interval of a [Limiter] that does not set one.
 	DefaultInterval = 10 * time.Second
+	// FailureBurst is the Burst for failed requests. It leaves room for several causes in one interval.
+	FailureBurst = 10
 	// LoggerInterval is the minimum time between repeats of a message in a logger returned by [New].
 	LoggerInterval = time.Minute
 	// maxKinds is how many distinct messages get their own limit in each LoggerInterval. Any others share one limit.
@@ -59,6 +61,13 @@ func (l *Limiter) TakeSuppressed() slog.Attr {
 		return slog.Int64("suppressed", n)
 	}
 	return slog.Attr{}
+}
+
+// LogError writes an entry at the error level, if l allows it.
+func (l *Limiter) LogError(log *slog.Logger, message string, args ...any) {
+	if l.Allow() {
+		log.Error(message, append(args, l.TakeSuppressed())...)
+	}
 }
 
 // New returns a logger that writes to l and limits each kind of message separately. Messages that differ only in their

@@ -27,10 +27,17 @@ func Failed(code byte) bool { return code >= packets.ErrUnspecifiedError.Code }
 type Error struct {
 	Reason packets.Code
 	Text   string
+	Cause  error // for the log; never sent to the client
 }
 
-// Error returns the text followed by the reason code.
-func (e *Error) Error() string { return fmt.Sprintf("%s (0x%02X)", e.Text, e.Reason.Code) }
+// Error returns the text followed by the reason code and the cause, if any.
+func (e *Error) Error() string {
+	text := fmt.Sprintf("%s (0x%02X)", e.Text, e.Reason.Code)
+	if e.Cause != nil {
+		text += ": " + e.Cause.Error()
+	}
+	return text
+}
 
 // Errorf returns an Error with formatted text. It escapes control characters, which may come from a client.
 func Errorf(r packets.Code, format string, args ...any) *Error {
