@@ -518,8 +518,8 @@ func (t *broadcastTable) visit(b *broadcast, id QID) (loaded *queue, overdrawn b
 	// The queue is gone, so it needs no copy.
 	batch, err := e.seq.Begin()
 	if err == nil {
+		defer e.seq.End()
 		t.markDone(batch, b, id)
-		e.seq.End()
 	}
 	return nil, false, err
 }

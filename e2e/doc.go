@@ -13,8 +13,8 @@
 //   - plugins: the plugin API
 //
 // Package harness starts broker processes and provides protocol clients. Each broker listens on free ports and has its
-// own data directory. A test package that uses harness.Main builds the broker binary once, with cgo disabled as in a
-// release build. With -short, such a package runs no tests.
+// own data directory. A test package that uses harness.Main builds the broker binary once.
+// With -short, such a package runs no tests.
 //
 // Cluster tests record the call time, return time and outcome of every operation on one monotonic clock. They
 // check that history for:
@@ -31,7 +31,7 @@
 //
 // Defaults are in parentheses.
 //
-//   - CI=true: fail, rather than skip, tests that lack root, network namespaces or a client
+//   - CI=true: fail, rather than skip, tests that lack root or network namespaces
 //   - LEASEMQ_BROKER: binary to test instead of building one
 //   - LEASEMQ_KILLS: kills or faults per crash test (3 to 10, depending on the test)
 //   - LEASEMQ_POLLS: concurrent long polls in the scale test (1,000)

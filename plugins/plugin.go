@@ -165,7 +165,8 @@ type Listener struct {
 // A Runner performs background work on the primary.
 type Runner interface {
 	// Run is called each time the node becomes primary, and must return when ctx is canceled. If Run fails or
-	// panics before then, the failure is logged and Run is not called again until the next promotion.
+	// panics before then, the failure is logged and Run is not called again until the next promotion. A panic
+	// in the core, or in a callback that it calls, ends the process instead.
 	//
 	// Every shard has a primary. To run only once in a sharded cluster, return at once unless Host.Shard is 0.
 	//

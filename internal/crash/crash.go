@@ -2,7 +2,8 @@
 // leave a lock held or a queue half updated, while the node still looks healthy.
 //
 // Code that recovers from the panics of a plugin or a request uses [Contain] or [IfInCore]. Code that a library's
-// recovery surrounds, as in net/http, fasthttp and Prometheus, defers [Guard].
+// recovery surrounds, as in net/http, fasthttp and Prometheus, defers [Guard]. So does code that holds a lock which
+// the deferred calls of its callers need, because they would block before the panic reaches any recovery.
 package crash
 
 import (

@@ -6,6 +6,7 @@
 //	if err != nil {
 //		return err
 //	}
+//	defer crash.Guard()
 //	batch.Put(edit)
 //	result := batch.Result()
 //	seq.End()

@@ -11,6 +11,7 @@ import (
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/crash"
 )
 
 // Journal turns the operations on one queue into storage edits. It also updates the stored counters and cursors to
@@ -381,6 +382,7 @@ func (j *Journal) FlushDeferred(now int64) {
 		if err != nil {
 			return
 		}
+		defer crash.Guard()
 		for _, le := range late {
 			j.PutState(batch, le, le.State())
 			j.TouchLane(batch, le.Lane)

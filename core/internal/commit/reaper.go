@@ -10,6 +10,7 @@ import (
 	"github.com/leasemq/broker/core/internal/lifecycle"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -132,6 +133,7 @@ func (rp *Reaper) reapSegments() (some bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	defer crash.Guard()
 	var runs []change.Ref
 	if rp.bodies.dead > 0 {
 		runs = rp.bodies.takeDead(reapRuns)
@@ -264,6 +266,7 @@ func (rp *Reaper) reapSharedPage(task *ReapTask) error {
 	if err != nil {
 		return err
 	}
+	defer crash.Guard()
 	for i := range page {
 		batch.Put(change.Edit{Kind: change.EditDropMessage, Ref: page[i].r})
 		rp.bodies.addRefs(batch, page[i].segment, -1)

@@ -162,6 +162,9 @@ func (s *Sequencer) ReleaseAdmission(bytes int) {
 }
 
 // Begin locks the sequencer and returns the open batch. On success, the caller must call End.
+//
+// A caller that does not defer End must defer crash.Guard, which e2e/lint checks. After a panic, another deferred call,
+// such as ReleaseAdmission, could otherwise wait for the lock forever, and the process would never end.
 func (s *Sequencer) Begin() (*Batch, error) { return s.BeginAs("") }
 
 // BeginAs locks the sequencer and returns the open batch. The operation's events are attributed to the given user. On
@@ -261,6 +264,7 @@ func (s *Sequencer) AfterCommit(lazy bool, f func(error)) error {
 	if err != nil {
 		return err
 	}
+	defer crash.Guard()
 	batch.callbacks = append(batch.callbacks, f)
 	s.EndOperation(lazy)
 	return nil
