@@ -43,6 +43,7 @@ func TestStalledSubscribersShrinkInsteadOfBeingEvicted(t *testing.T) {
 				if _, err := n.client.PublishTopic(ctx, p, nil); err != nil {
 					t.Fatal(err)
 				}
+				synctest.Wait() // the pool shrinks the backlogs in its own goroutine
 				if st := pool.Stats(); st.Used > st.Limit {
 					t.Fatalf("the buffers caused a shortage: %+v", st)
 				}
