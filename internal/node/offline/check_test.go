@@ -61,7 +61,7 @@ func TestDisableCheckRefusesClustersAndFiles(t *testing.T) {
 	}
 }
 
-func TestDisableCheckRefusesRootOnAnotherUsersStore(t *testing.T) {
+func TestRootCannotChangeAnotherUsersStore(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
@@ -70,6 +70,11 @@ func TestDisableCheckRefusesRootOnAnotherUsersStore(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := disableLogins(dir); err == nil || !strings.Contains(err.Error(), "sudo -u '#1234'") {
-		t.Errorf("got error %v, want one that names the store's owner", err)
+		t.Errorf("disable logins: got error %v, want one that names the store's owner", err)
+	}
+	backup := crashedStore(t, "user/bob", `{"kind":"user","name":"bob"}`)
+	restore := Restore{Dir: dir, Confirm: func() error { return nil }}
+	if err := restore.FromDirectory(t.Context(), backup); err == nil || !strings.Contains(err.Error(), "sudo -u '#1234'") {
+		t.Errorf("restore: got error %v, want one that names the store's owner", err)
 	}
 }

@@ -81,6 +81,9 @@ func (r *Restore) FromDirectory(ctx context.Context, from string) error {
 
 // FromArchive restores the output of "broker backup download".
 func (r *Restore) FromArchive(ctx context.Context, in io.Reader) (err error) {
+	if err := checkOwner(r.Dir); err != nil {
+		return err
+	}
 	lockPath := filepath.Join(r.Dir, lockFile)
 	staging := filepath.Join(r.Dir, restoreStaging)
 	var created []string // deepest first
