@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -72,7 +73,7 @@ func (m *Member) tail(ctx context.Context) error {
 		}
 		cancel()
 	})
-	defer watch.Wait()
+	defer crash.Wait(&watch)
 	defer cancel()
 	for {
 		err := m.o.Log.Tail(tailing, m.chain.At().Seq+1, func(e Entry) error {

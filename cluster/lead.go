@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/crash"
 )
 
 // lead runs for as long as this node is the primary. It runs Options.Lead, and renews the lease until the lease is lost
@@ -31,7 +32,7 @@ func (m *Member) lead(ctx context.Context, l *Lease) error {
 	background.Go(func() { m.relocateLogLeader(leading, l) })
 	background.Go(func() { m.trimLoop(submitting, l) })
 	background.Go(func() { m.handOverIfDegraded(leading) })
-	defer background.Wait()
+	defer crash.Wait(&background)
 	defer cancel()
 	defer cancelTrim()
 	var h handover

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"os"
+	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -329,6 +331,21 @@ func TestLeadErrorStopsMember(t *testing.T) {
 			t.Errorf("Run returned %v, want the error from Lead", err)
 		}
 	})
+}
+
+// If the panic waited for the goroutine that renews the lease, no standby would ever take over.
+func TestPanicInACommitCallbackEndsThePrimary(t *testing.T) {
+	const variable = "LEASEMQ_TEST_PANIC"
+	if os.Getenv(variable) != "" {
+		l, _ := newTestCluster(t, 1).nextPrimary()
+		l.Submit(putRecord("k", "v"), func(change.Pos, error) { panic("bug") })
+		select {}
+	}
+	child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.timeout=30s")
+	child.Env = append(os.Environ(), variable+"=1")
+	if out, err := child.CombinedOutput(); !strings.HasPrefix(string(out), "panic: bug") {
+		t.Errorf("the process ended with %v, but not from the callback's panic:\n%s", err, out)
+	}
 }
 
 // movingLog is a fake LeaderMover that keeps two counts in movingLog.moved. Each MoveLeader call adds 1, plus 100 for

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/crash"
 )
 
 // maintenanceRetry is the pause after background work has failed.
@@ -203,6 +204,7 @@ func (t *maintenance) paced(largest int, write func() error) error {
 			}
 			defer end()
 			defer e.seq.Flush()
+			defer crash.Guard()
 			return write()
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/fairshare"
 	"github.com/leasemq/broker/internal/loglimit"
 	"github.com/leasemq/broker/internal/wait"
@@ -447,6 +448,7 @@ func (t *broadcastTable) finish(b *broadcast, failures map[QID]error) (failed er
 		copies = 0
 	}
 	defer flush()
+	defer crash.Guard()
 	for i, id := range b.Targets {
 		t.mu.Lock()
 		done := b.Done(i)

@@ -20,6 +20,7 @@ import (
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/loglimit"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -521,6 +522,7 @@ func (w *copyWorker) run() {
 	ctx, endPause := context.WithCancel(e.life.Hooks)
 	defer endPause()
 	defer func() { _ = w.owner.Release(nil) }() // after an error, the engine has stopped
+	defer crash.Guard()
 	behindAt := time.Now()
 	caughtUp := copyCaughtUp
 	for !e.life.Stopped() && !e.life.IsDraining() {

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -23,7 +24,7 @@ const (
 func serve(ctx context.Context, ln net.Listener, log *slog.Logger, handle func(context.Context, net.Conn)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
-	defer running.Wait()
+	defer crash.Wait(&running)
 	defer cancel()
 	closing := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/internal/connlimit"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -38,7 +39,7 @@ func OfferTunnel(ctx context.Context, address string, config *tls.Config, open f
 	}}
 	dialer.Config.NextProtos = []string{tunnelProtocol}
 	var running sync.WaitGroup
-	defer running.Wait()
+	defer crash.Wait(&running)
 	for ctx.Err() == nil {
 		remote, err := dialer.DialContext(ctx, "tcp", address)
 		if err != nil {

@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/identity"
 	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/relay"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -108,7 +109,7 @@ func (r *Replica) offerLog(ctx context.Context) {
 	server := r.log.server.Load()
 	offers := map[target]context.CancelFunc{}
 	var running sync.WaitGroup
-	defer running.Wait()
+	defer crash.Wait(&running)
 	for ctx.Err() == nil {
 		members, changed := r.members.gossip.Watch()
 		wanted := map[target]bool{}

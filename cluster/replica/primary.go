@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/cluster/relay"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/clock"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -72,7 +73,7 @@ func (r *Replica) serveTerm(ctx context.Context, lease *cluster.Lease) error {
 	// Relayed connections must outlive ctx, so that term.Stop can still send pending responses over them.
 	relayCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var receiving sync.WaitGroup
-	defer receiving.Wait()
+	defer crash.Wait(&receiving)
 	defer stop()
 	admin, err := receiver.Listen(adminListener)
 	if err == nil {

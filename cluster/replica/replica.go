@@ -34,6 +34,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/cluster/internal/recovery"
 	"github.com/leasemq/broker/cluster/internal/sqllog"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -364,7 +365,7 @@ func (r *Replica) follow(ctx context.Context) error {
 	defer r.member.Store(nil)
 	runCtx, cancel := context.WithCancelCause(ctx)
 	var watcher sync.WaitGroup
-	defer watcher.Wait()
+	defer crash.Wait(&watcher)
 	defer cancel(nil)
 	watcher.Go(func() { r.relay.forwarder.Watch(runCtx, o.Node, member.SuspectPrimary) })
 	watcher.Go(func() {

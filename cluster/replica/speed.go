@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/gossip"
 	"github.com/leasemq/broker/cluster/internal/pace"
 	"github.com/leasemq/broker/cluster/internal/recovery"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -66,7 +67,7 @@ func newSpeedMonitor(o *Options, members *membership) *speedMonitor {
 func (m *speedMonitor) run(ctx context.Context, pingLog func(context.Context) error) {
 	var probes sync.WaitGroup
 	defer m.disk.close()
-	defer probes.Wait()
+	defer crash.Wait(&probes)
 	probes.Go(func() { m.repeat(ctx, &m.fsync, m.disk.sync) })
 	if !m.opts.embeddedLog() {
 		probes.Go(func() { m.repeat(ctx, &m.external, func() error { return pingLog(ctx) }) })

@@ -23,6 +23,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/internal/printable"
 )
@@ -84,7 +85,7 @@ func serve(
 		tuning, stop := context.WithCancel(ctx)
 		var tuner sync.WaitGroup
 		tuner.Go(func() { tuneGC(tuning, cfg.Clustered() && cfg.Cluster.NATS == "") })
-		defer tuner.Wait()
+		defer crash.Wait(&tuner)
 		defer stop()
 	}
 	if os.Getenv("GOMEMLIMIT") == "" {

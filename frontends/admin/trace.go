@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -89,7 +90,7 @@ func (s *Server) traceConnections(w http.ResponseWriter, r *http.Request) {
 	t.oneConnection = filter.Connection != 0
 	defer t.local.Close()
 	ctx, cancel := context.WithCancel(r.Context())
-	defer t.followers.Wait()
+	defer crash.Wait(&t.followers)
 	defer cancel()
 	t.r = r.WithContext(ctx)
 	// In case the client stops reading.

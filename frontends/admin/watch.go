@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/tap"
 	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/internal/crash"
 )
 
 // Limits of topic watchers.
@@ -82,7 +83,7 @@ func (s *Server) watchTopics(w http.ResponseWriter, r *http.Request) {
 	defer t.Close()
 	ctx, cancel := context.WithCancelCause(r.Context())
 	var stopper sync.WaitGroup
-	defer stopper.Wait()
+	defer crash.Wait(&stopper)
 	defer cancel(nil)
 	stopper.Go(func() {
 		select {

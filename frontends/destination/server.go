@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
 )
@@ -94,7 +95,7 @@ func (s *Server) Serve(ctx context.Context, listeners map[string]net.Listener) e
 	s.register()
 	defer s.unregister()
 	var sweeper sync.WaitGroup
-	defer sweeper.Wait()
+	defer crash.Wait(&sweeper)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	sweeper.Go(func() { s.sweep(ctx) })

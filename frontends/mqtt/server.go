@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
 )
@@ -68,7 +69,7 @@ func newServer(config *Config, host plugins.Host, b plugins.Broker) *server {
 // serve runs until ctx is canceled and all connections have drained.
 func (s *server) serve(ctx context.Context, listeners map[string]net.Listener) error {
 	var workers sync.WaitGroup
-	defer workers.Wait()
+	defer crash.Wait(&workers)
 	background, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	logError(s.log, "loading sessions failed", s.sessions.recovered.loadTermEnds(ctx))

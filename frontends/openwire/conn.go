@@ -13,6 +13,7 @@ import (
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/plugins"
 )
@@ -195,6 +196,7 @@ func (c *conn) remove(cmd *wire.RemoveInfo) error {
 	case wire.ConnectionID:
 		c.rollbackAll()
 		defer c.logout()
+		defer crash.Guard()
 	default:
 		return throw(classJMS, "RemoveInfo names no object")
 	}

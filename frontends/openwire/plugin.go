@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasemq/broker/frontends/destination"
 	"github.com/leasemq/broker/frontends/push"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -53,7 +54,7 @@ func (p *Plugin) Serve(ctx context.Context, b plugins.Broker, listeners map[stri
 	s := newServer(p, b)
 	defer s.WatchTemporaries(s.temporaries.record)()
 	var announcer sync.WaitGroup
-	defer announcer.Wait()
+	defer crash.Wait(&announcer)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	announcer.Go(func() { s.announce(ctx) })

@@ -20,6 +20,7 @@ import (
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
 )
@@ -103,11 +104,9 @@ func (r *outboxRunner) start(o *outbox) {
 
 func (r *outboxRunner) run(ctx context.Context, o *outbox) {
 	owner := r.broker.NewOwner()
+	defer func() { _ = owner.Release(nil) }() // after an error, the engine has stopped and the leases have ended
 	var requests sync.WaitGroup
-	defer func() {
-		requests.Wait()
-		_ = owner.Release(nil) // after an error, the engine has stopped and the leases have ended
-	}()
+	defer crash.Wait(&requests)
 	for ctx.Err() == nil {
 		got, held, err := r.receive(ctx, o, owner)
 		if len(got) == 0 || err != nil {

@@ -2,8 +2,10 @@
 // leave a lock held or a queue half updated, while the node still looks healthy.
 //
 // Code that recovers from the panics of a plugin or a request uses [Contain] or [IfInCore]. Code that a library's
-// recovery surrounds, as in net/http, fasthttp and Prometheus, defers [Guard]. So does code that holds a lock which
-// the deferred calls of its callers need, because they would block before the panic reaches any recovery.
+// recovery surrounds, as in net/http, fasthttp and Prometheus, defers [Guard].
+//
+// A deferred call that blocks keeps a panic from ending the process. Defer [Guard] after a call that needs the core's
+// locks, and use [Wait] to wait for goroutines.
 package crash
 
 import (
@@ -13,6 +15,7 @@ import (
 	"runtime/debug"
 	"slices"
 	"strings"
+	"sync"
 )
 
 const (
@@ -46,6 +49,16 @@ func Guard() {
 		IfInCore(v)
 		panic(v)
 	}
+}
+
+// Wait waits for group, except during a panic, which it handles like [Guard]. Defer it instead of group.Wait, which would
+// hide the panic for as long as the goroutines run.
+func Wait(group *sync.WaitGroup) {
+	if v := recover(); v != nil {
+		IfInCore(v)
+		panic(v)
+	}
+	group.Wait()
 }
 
 // IfInCore calls [Now] if a panic has passed through the core. Call it from the deferred function that has recovered the

@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/hostaddr"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -28,7 +29,7 @@ func (n *Node) addressFinder() hostaddr.Finder {
 func (n *Node) findClusterAddresses(o *replica.Options) (err error) {
 	ctx, cancel := context.WithCancel(n.ctx)
 	var probes sync.WaitGroup
-	defer probes.Wait()
+	defer crash.Wait(&probes)
 	defer cancel()
 	probes.Go(func() { n.serveEarlyProbes(ctx) })
 

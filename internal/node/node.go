@@ -23,6 +23,7 @@ import (
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
@@ -313,7 +314,7 @@ func (n *Node) startStandalone(boot core.Boot, paused *pluginhost.Group) error {
 // serveStandalone serves clients until shutdown or failure. Only a reset of the state or the clock starts another term.
 func (n *Node) serveStandalone() error {
 	var exchanging sync.WaitGroup
-	defer exchanging.Wait()
+	defer crash.Wait(&exchanging)
 	exchanging.Go(func() { n.addressBook.exchange(n.ctx, true) })
 	defer n.cancel()
 	for {

@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/dirlock"
 	"github.com/leasemq/broker/internal/filewatch"
 	"github.com/leasemq/broker/internal/fsync"
@@ -93,7 +94,7 @@ func (n *Node) bindAsPrimary(list []plugins.Listener, into sockets) error {
 func (s *Standby) wait(dir *dirlock.Dir) error {
 	ctx, cancel := context.WithCancel(s.node.ctx)
 	var running sync.WaitGroup
-	defer running.Wait()
+	defer crash.Wait(&running)
 	defer cancel()
 	for waited := time.Duration(0); ; waited += lockPollInterval {
 		if waited == standbyDelay {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/fairshare"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
@@ -49,7 +50,7 @@ func (d *demand) allow(n int) {
 // runOnDemand keeps a flow running for each queue and selector that has demand, until ctx ends.
 func (l *link) runOnDemand(ctx context.Context, c *connection) {
 	var running sync.WaitGroup
-	defer running.Wait()
+	defer crash.Wait(&running)
 	flows := map[demandKey]*flow{}
 
 	var interval time.Duration // the first check is immediate

@@ -18,6 +18,7 @@ import (
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/fairshare"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
@@ -345,7 +346,7 @@ func (f *flow) remoteAddress(name string) (string, error) {
 // run keeps a flow running for each queue that needs one, until ctx ends.
 func (l *link) run(ctx context.Context, c *connection) {
 	var running sync.WaitGroup
-	defer running.Wait()
+	defer crash.Wait(&running)
 	l.current.Store(c)
 	defer l.current.Store(nil)
 	running.Go(func() { l.joinMesh(ctx, c) })

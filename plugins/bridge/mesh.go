@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
@@ -39,7 +40,7 @@ func (p *Plugin) Spread(ctx context.Context, queue string) {
 	ctx, cancel := context.WithTimeout(ctx, spreadTimeout)
 	defer cancel()
 	var spreading sync.WaitGroup
-	defer spreading.Wait()
+	defer crash.Wait(&spreading)
 	for _, l := range p.runningLinks() {
 		if c := l.current.Load(); c != nil && l.pulls(queue) {
 			spreading.Go(func() { l.spread(ctx, c, queue) })

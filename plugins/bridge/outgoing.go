@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
@@ -201,6 +202,7 @@ func (o *outbox) run(ctx context.Context, ready <-chan struct{}) error {
 			o.settle(<-o.results)
 		}
 	}()
+	defer crash.Guard()
 	for o.refusal == nil || len(o.sent) > 0 {
 		if len(o.results) > 0 { // learn of a refusal before sending more
 			o.settle(<-o.results)

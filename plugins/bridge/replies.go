@@ -12,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
@@ -58,7 +59,7 @@ type routeKey struct {
 
 // run ends the routes that are no longer needed. Once r.ctx has ended, it waits for all routes.
 func (r *replies) run() {
-	defer r.running.Wait()
+	defer crash.Wait(&r.running)
 	for tick := time.Tick(routeSweepInterval); ; {
 		select {
 		case <-tick:

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
@@ -169,6 +170,7 @@ func (t *route) push(ctx context.Context, c *connection, fail func(error)) (err 
 	}
 	options.Owner.Account = t.account
 	defer func() { _ = options.Owner.Release(nil) }() // fails only if the engine has stopped
+	defer crash.Guard()
 	for began := time.Now(); c.trusted.Load() || time.Since(began) < recheckInterval; {
 		batch, err := t.client.Receive(ctx, t.standIn.Queue, options, nil)
 		if err == nil && len(batch) > 0 {

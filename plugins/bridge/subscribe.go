@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/plugins/bridge/internal/driver"
 )
 
@@ -23,7 +24,7 @@ type subscriber struct {
 // when ctx ends.
 func (s *session) run(ctx context.Context, c *connection) {
 	var subscribing, running sync.WaitGroup
-	defer running.Wait()
+	defer crash.Wait(&running)
 	running.Go(func() { c.fail(s.agreements.run(ctx)) })
 	running.Go(func() { s.turns.run(ctx, c) })
 	s.publishState(ctx, "1")

@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/bridge/internal/amqp"
@@ -77,7 +78,7 @@ func (c *connection) sinceUpload() time.Duration {
 // run connects again whenever the connection fails, until ctx ends.
 func (s *supervisor) run(ctx context.Context) {
 	var running sync.WaitGroup
-	defer running.Wait()
+	defer crash.Wait(&running)
 	for _, l := range s.links {
 		l.replies.ctx = ctx
 		l.replies.dial = s.dial

@@ -18,6 +18,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/loglimit"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -248,7 +249,7 @@ func (g *Gossip) Close() error {
 
 func (g *Gossip) close() error {
 	g.closed = true
-	defer g.senders.Wait()
+	defer crash.Wait(&g.senders)
 	return g.list.Shutdown()
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/internal/transfer"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/fsync"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -119,7 +120,7 @@ func (f *fetch) run(ctx context.Context) (at change.LogPosition, err error) {
 	// Cancel and wait for all requests before returning.
 	ctx, cancel := context.WithCancel(ctx)
 	var asking sync.WaitGroup
-	defer asking.Wait()
+	defer crash.Wait(&asking)
 	defer cancel()
 	chunks := make(chan *chunkRequest, fetchWindow)
 	asking.Go(func() { f.requestChunks(ctx, &asking, chunks) })

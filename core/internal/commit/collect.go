@@ -8,6 +8,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/internal/record"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/internal/crash"
 )
 
 const (
@@ -44,6 +45,7 @@ func (rp *Reaper) CollectBodies() {
 		return
 	}
 	defer rp.bodies.endMarking(c.segments)
+	defer crash.Guard()
 	rp.seq.Flush() // every earlier reference is now in the store
 	err := record.WalkQueues(rp.store, c.markQueue)
 	for i := 0; i < len(c.segments) && err == nil; i++ {

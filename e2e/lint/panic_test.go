@@ -38,3 +38,15 @@ func TestPanicUnderTheSequencerLockEndsTheProcess(t *testing.T) {
 		t.Error("found no call of Sequencer.Begin")
 	}
 }
+
+func TestDeferredWaitsDoNotHidePanics(t *testing.T) {
+	eachSource(t, func(folder string, f *ast.File) {
+		for n := range ast.Preorder(f) {
+			if deferred, ok := n.(*ast.DeferStmt); ok {
+				if call := types.ExprString(deferred.Call); strings.HasSuffix(call, ".Wait()") {
+					t.Errorf("%s: defer crash.Wait instead of %s", folder, call)
+				}
+			}
+		}
+	})
+}
