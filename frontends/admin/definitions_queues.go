@@ -147,7 +147,8 @@ func (im *queueImport) planQueue(ctx context.Context, pointer string, q adminapi
 	case im.listed[q.Name]:
 		return errListedTwice
 	case !settings.ValidQueueName(q.Name):
-		return core.ErrInvalidName
+		return fmt.Errorf("%w: use 1 to %d bytes of UTF-8 without control characters",
+			core.ErrInvalidName, settings.MaxQueueNameBytes)
 	case isReserved(im.client, q.Name):
 		return fmt.Errorf("%w: it is reserved for internal queues", core.ErrInvalidName)
 	}

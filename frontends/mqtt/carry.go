@@ -58,7 +58,7 @@ func (c *conn) reportReplay(in *wire.Subscribe) bool {
 	if c.order.replaying() {
 		reason = packets.CodeSuccess
 	}
-	c.respond(wire.AppendSuback(nil, c.version, packets.Unsuback, in.ID, []byte{reason.Code}))
+	c.respond(wire.AppendSuback(nil, c.version, packets.Unsuback, in.ID, []byte{reason.Code}, ""))
 	return true
 }
 

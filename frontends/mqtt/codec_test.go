@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/mochi-mqtt/server/v2/packets"
@@ -40,6 +41,8 @@ func TestEncoderSendsReasonStringOnlyIfAccepted(t *testing.T) {
 		if got := e.failure(packets.Puback, 7, wire.Errorf(packets.ErrImplementationSpecificError, "no")); string(got) != want {
 			t.Errorf("client with CONNECT %+v: encoded PUBACK = %x, want %x", in, got, want)
 		}
+		suback := string(e.suback(7, []byte{0x83}, "no"))
+		equal(t, "SUBACK has a reason string", strings.Contains(suback, "no"), strings.Contains(want, "no"))
 	}
 }
 

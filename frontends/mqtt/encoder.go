@@ -4,6 +4,8 @@ import (
 	"math"
 	"unicode/utf8"
 
+	"github.com/mochi-mqtt/server/v2/packets"
+
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/mqtt/convert"
@@ -45,6 +47,14 @@ func (e *encoder) failure(t byte, id uint16, fault *wire.Error) []byte {
 		return b
 	}
 	return wire.AppendFailure(nil, e.version, t, id, fault.Reason, "")
+}
+
+// suback encodes a SUBACK. It includes the text under the same conditions as failure.
+func (e *encoder) suback(id uint16, codes []byte, text string) []byte {
+	if b := wire.AppendSuback(nil, e.version, packets.Suback, id, codes, text); e.problemInfo && e.fits(b) {
+		return b
+	}
+	return wire.AppendSuback(nil, e.version, packets.Suback, id, codes, "")
 }
 
 // outgoing is a PUBLISH under construction.

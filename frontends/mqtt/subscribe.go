@@ -87,7 +87,7 @@ func (c *conn) changeSubscriptions(pk *wire.Packet) error {
 		return err
 	}
 	codes := make([]byte, len(in.Filters))
-	if !c.encoder.fits(wire.AppendSuback(nil, c.version, packets.Suback, in.ID, codes)) {
+	if !c.encoder.fits(wire.AppendSuback(nil, c.version, packets.Suback, in.ID, codes, "")) {
 		return wire.Errorf(packets.ErrPacketTooLarge, "response exceeds the client's maximum packet size")
 	}
 	c.flushAcks()
@@ -105,7 +105,7 @@ func (c *conn) changeSubscriptions(pk *wire.Packet) error {
 	}
 	c.recountSubscriptions()
 	c.Announce()
-	c.respond(wire.AppendSuback(nil, c.version, packets.Unsuback, in.ID, codes))
+	c.respond(wire.AppendSuback(nil, c.version, packets.Unsuback, in.ID, codes, ""))
 	return nil
 }
 
@@ -138,7 +138,7 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 		}
 	}
 	c.Announce()
-	c.respond(wire.AppendSuback(nil, c.version, packets.Suback, in.ID, codes))
+	c.respond(c.encoder.suback(in.ID, codes, firstReason(requests)))
 
 	for i := range requests {
 		if r := &requests[i]; r.wantsRetained() {
@@ -149,6 +149,16 @@ func (c *conn) subscribe(in *wire.Subscribe, codes []byte) error {
 		c.replayer.start(c.Context())
 	}
 	return nil
+}
+
+// firstReason returns the text of the first error that the client may see, or "".
+func firstReason(requests []subscribeRequest) string {
+	for _, r := range requests {
+		if r.err != nil && explained(r.err) {
+			return coreError(fmt.Sprintf("subscribe to %.100q", r.Filter), r.err).Text
+		}
+	}
+	return ""
 }
 
 // subscribeRequests returns one request for each filter of a SUBSCRIBE packet.

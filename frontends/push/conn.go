@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -279,7 +280,11 @@ func (c *Conn) BeginSessionAs(client *core.Client, session plugins.Conn) (err er
 	c.Owner = client.NewOwner()
 	client.Done = c.ctx.Done()
 	client.Activity = c.Activity()
-	c.onSettled = func(errs []error, err error) { interruptIfShardLost(client, errs, err) }
+	c.onSettled = func(errs []error, err error) {
+		interruptIfShardLost(client, errs, err)
+		c.server.logSettleErrors(err)
+		c.server.logSettleErrors(errs...)
+	}
 	c.workerBucket = c.server.workers.bucket(client.Principal().Name) // workers serve the users in turn
 	c.Unlock()
 	c.Owner.Account = c.Account
@@ -449,8 +454,15 @@ func (c *Conn) CommitAcks() {
 func (c *Conn) Settle(queue string, batch []core.Settlement) {
 	err := c.SettleAsync(queue, batch, true /* lazy */, c.onSettled)
 	c.onSettled(nil, err)
-	if err != nil && !ShardLost(err) && !errors.Is(err, core.ErrNoQueue) && !errors.Is(err, core.ErrForbidden) {
-		c.server.LogError("settling deliveries failed", err)
+}
+
+// logSettleErrors logs the errors of settlements that have no response, except those that occur in normal operation.
+func (s *Server) logSettleErrors(errs ...error) {
+	for _, err := range errs {
+		if err != nil && !ShardLost(err) && !errmatch.Any(err, core.ErrNoQueue, core.ErrForbidden, core.ErrNotPrimary,
+			core.ErrNoMessage, core.ErrForeignReceipt, core.ErrReceiptExpired, core.ErrNotInFlight) {
+			s.LogError("settling deliveries failed", err)
+		}
 	}
 }
 

@@ -194,8 +194,6 @@ func (s *subscription) subscribeFault(err error, destination string) *fault {
 			destination)
 	case errors.Is(err, dest.ErrInvalid) && s.request.Queue != "":
 		return invalidHeader("x-queue-name", s.request.Queue, "a valid queue name")
-	case errors.Is(err, dest.ErrInvalid): // the durable subscription's name is not valid text
-		err = core.ErrInvalidName
 	}
 	return coreFault(err, destination)
 }

@@ -76,7 +76,7 @@ func TestRefusedSubscriptionNamesTheReason(t *testing.T) {
 		for headers, want := range map[string]string{
 			"/topic/t durable-subscription-name:" + strings.Repeat("s", 256): "queue name exceeds 256 bytes",
 			"/topic/" + strings.Repeat("t", 250) + " durable:true":           "queue name exceeds 256 bytes",
-			"/topic/t durable-subscription-name:\xff":                        "queue name is not valid (/topic/t)",
+			"/topic/t durable-subscription-name:\xff":                        "the subscription name must be text",
 			"/topic/t durable-subscription-name:s exclusive:true":            "cannot be combined",
 			"/topic/t x-queue-name:" + strings.Repeat("n", 257):              "must be a valid queue name",
 			"/topic/a.#.b selector:a='" + strings.Repeat("x", 8180) + "'":    "too large together",

@@ -221,7 +221,7 @@ func FuzzEncodeAgainstMochi(f *testing.F) {
 		m := readBack(t, c.Append(nil, V5), V5, packets.Connack)
 		same(t, c.Present, m.SessionPresent, failure.Code, m.ReasonCode, c.Properties, m.Properties)
 		for v := V31; v <= V5; v++ {
-			m = readBack(t, AppendSuback(nil, v, packets.Suback, id, []byte(s)), v, packets.Suback)
+			m = readBack(t, AppendSuback(nil, v, packets.Suback, id, []byte(s), ""), v, packets.Suback)
 			same(t, id, m.PacketID, s, string(m.ReasonCodes))
 		}
 		subscription := 1 + n%(1<<28-1)
@@ -245,8 +245,8 @@ func TestResponseBytes(t *testing.T) {
 		{connack(V311, false, packets.ErrBadUsernameOrPassword), "\x20\x02\x00\x04"},
 		{connack(V311, false, packets.ErrNotAuthorized), "\x20\x02\x00\x05"},
 		{connack(V5, false, packets.ErrBadUsernameOrPassword), "\x20\x03\x00\x86\x00"},
-		{AppendSuback(nil, V311, packets.Unsuback, 7, []byte{0x11}), "\xb0\x02\x00\x07"},
-		{AppendSuback(nil, V5, packets.Unsuback, 7, []byte{0x11}), "\xb0\x04\x00\x07\x00\x11"},
+		{AppendSuback(nil, V311, packets.Unsuback, 7, []byte{0x11}, ""), "\xb0\x02\x00\x07"},
+		{AppendSuback(nil, V5, packets.Unsuback, 7, []byte{0x11}, ""), "\xb0\x04\x00\x07\x00\x11"},
 		{AppendAck(nil, V5, packets.Puback, 7, packets.CodeNoMatchingSubscribers.Code), "\x40\x03\x00\x07\x10"},
 		{AppendFailure(nil, V5, packets.Disconnect, 0, packets.ErrServerShuttingDown, ""), "\xe0\x02\x8b\x00"},
 		{AppendPingresp([]byte("earlier")), "earlier\xd0\x00"},

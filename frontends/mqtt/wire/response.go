@@ -63,9 +63,11 @@ func v3ReturnCode(r packets.Code) byte {
 	return packets.Err3ServerUnavailable.Code
 }
 
-// AppendSuback appends a SUBACK or an UNSUBACK. An MQTT 3 UNSUBACK omits the codes.
-func AppendSuback(b []byte, v Version, t byte, id uint16, codes []byte) []byte {
-	return appendPacket(b, v, t, &packets.Packet{PacketID: id, ReasonCodes: codes})
+// AppendSuback appends a SUBACK or an UNSUBACK with an optional reason string. MQTT 3 omits that string, and the codes of
+// an UNSUBACK.
+func AppendSuback(b []byte, v Version, t byte, id uint16, codes []byte, text string) []byte {
+	properties := packets.Properties{ReasonString: text}
+	return appendPacket(b, v, t, &packets.Packet{PacketID: id, ReasonCodes: codes, Properties: properties})
 }
 
 // AppendPingresp appends a PINGRESP, which is the same in all versions.

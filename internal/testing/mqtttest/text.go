@@ -282,6 +282,7 @@ func describe(pk *packets.Packet, body []byte) string {
 		for _, code := range pk.ReasonCodes {
 			fmt.Fprintf(&out, " 0x%02X", code)
 		}
+		words(&out, pk.Properties.ReasonString != "", "%s", pk.Properties.ReasonString)
 	case packets.Disconnect:
 		err = pk.DisconnectDecode(body)
 		code := byte(0)
