@@ -246,7 +246,8 @@ func TestInspectTellsDamageFromCrashes(t *testing.T) {
 	editFile(t, stopped, streamsDir+"/*/meta.inf", func(b []byte) []byte { before = b; return b })
 	check("configuration from before the restart", killed, streamsDir+"/*/meta.inf", func([]byte) []byte { return before }, "intact")
 
-	noError(t, c.open(0).Trim(testContext(t), c.last))
+	l := c.open(0)
+	c.await("the trim", func() bool { return l.Trim(testContext(t), c.last) == nil }) // it fails during an election
 	c.last = 0
 	c.awaitCurrent()
 	check("trimmed", c.options[0].Dir, raftBlock, bytes.Clone, "intact")
