@@ -49,7 +49,7 @@ func (e *encoder) failure(t byte, id uint16, fault *wire.Error) []byte {
 	return wire.AppendFailure(nil, e.version, t, id, fault.Reason, "")
 }
 
-// suback encodes a SUBACK. It includes the text under the same conditions as failure.
+// suback encodes a SUBACK. It includes the text if the client accepts reason strings and the packet fits.
 func (e *encoder) suback(id uint16, codes []byte, text string) []byte {
 	if b := wire.AppendSuback(nil, e.version, packets.Suback, id, codes, text); e.problemInfo && e.fits(b) {
 		return b

@@ -4,8 +4,8 @@
 // Code that recovers from the panics of a plugin or a request uses [Contain] or [IfInCore]. Code that a library's
 // recovery surrounds, as in net/http, fasthttp and Prometheus, defers [Guard].
 //
-// A deferred call that blocks keeps a panic from ending the process. Defer [Guard] after a call that needs the core's
-// locks, and use [Wait] to wait for goroutines.
+// A deferred call that blocks keeps a panic from ending the process. After deferring a call that needs the core's
+// locks, defer [Guard], so that it runs first. Use [Wait] to wait for goroutines.
 package crash
 
 import (
