@@ -217,15 +217,23 @@ func (r *Replica) connectBrokers(ctx context.Context) error {
 	return r.log.startServer(ctx, r.id)
 }
 
-// contactBrokers returns the statuses of the running brokers. The database can become reachable before the brokers do,
-// so contactBrokers retries for up to contactTimeout.
-func (r *Replica) contactBrokers(ctx context.Context) (all []peers.Status) {
-	deadline := time.Now().Add(contactTimeout)
+// contactBrokers returns the statuses of the running nodes. The log can become reachable before the brokers do, so it
+// retries for the given time, until a primary or every running broker has responded.
+func (r *Replica) contactBrokers(ctx context.Context, patience time.Duration) (all []peers.Status) {
+	deadline := time.Now().Add(patience)
+	silent := func(broker string) bool {
+		return slices.Contains(r.members.alive(), broker) &&
+			!slices.ContainsFunc(all, func(s peers.Status) bool { return s.Node == broker || s.Role == peers.RolePrimary })
+	}
 	for timeout := contactInterval; ; timeout = min(2*timeout, statusTimeout) {
 		attempt, cancel := context.WithTimeout(ctx, timeout)
 		all, _ = r.peerStatuses(attempt) // an error means that no broker responded
 		cancel()
-		if len(all) >= len(r.members.alive()) || time.Now().After(deadline) || !wait.For(ctx.Done(), contactInterval) {
+		if !slices.ContainsFunc(r.members.brokers(), silent) || !wait.For(ctx.Done(), contactInterval) {
+			return all
+		}
+		if time.Now().After(deadline) {
+			r.logger.Warn("a running broker has not reported its position; starting without it", "waited", patience)
 			return all
 		}
 	}
@@ -240,7 +248,7 @@ func (r *Replica) checkLostCommits(ctx context.Context) error {
 		return fmt.Errorf("the database holds log generation %d, but this node has reached %d: %w",
 			log.Generation(), known, cluster.ErrDiverged)
 	}
-	all := r.contactBrokers(ctx)
+	all := r.contactBrokers(ctx, contactTimeout)
 	// Query the database after the brokers, so that the result covers every record that the brokers reported as
 	// applied.
 	info, err := log.Info(ctx)

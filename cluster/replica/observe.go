@@ -13,7 +13,8 @@ import (
 	"github.com/leasemq/broker/internal/wait"
 )
 
-// logProbeTimeout is how long a reseed waits for the log's leader. A NATS election can take 10 seconds.
+// logProbeTimeout is how long a reseed waits for the log's leader, and a starting broker for the others to open the
+// log. A NATS election can take 10 seconds.
 const logProbeTimeout = 15 * time.Second
 
 // recoveryState describes this broker to package recovery. The store must be open.

@@ -357,6 +357,9 @@ func (r *Replica) follow(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if _, ok := r.RemotePrimary(); !ok && r.log.database == nil { // for a database, see checkLostCommits
+		r.reportNewerPeers(ctx, member)
+	}
 	unsubscribe, err := r.SubscribeReports(member.HandleReport)
 	if err != nil {
 		return err
@@ -390,6 +393,18 @@ func (r *Replica) follow(ctx context.Context) error {
 	}
 	_ = unsubscribe() // the connection may already be closed
 	return err
+}
+
+// reportNewerPeers tells member which running brokers are ahead of this one, so that it does not become the primary if
+// the log has lost their records. Their own reports can come too late, because opening the log can outlast a lease.
+func (r *Replica) reportNewerPeers(ctx context.Context, member *cluster.Member) {
+	for _, s := range r.contactBrokers(ctx, logProbeTimeout) {
+		if s.Applied > r.store().Applied().Seq {
+			member.HandleReport(cluster.Report{
+				Node: s.Node, Generation: s.Generation, Epoch: s.Epoch, Applied: s.Applied, Durable: s.Durable,
+			})
+		}
+	}
 }
 
 // errNotJoined is returned when an operation needs peers, but this node has not opened the log yet.

@@ -528,6 +528,17 @@ func TestStatusNamesMissingLogMembers(t *testing.T) {
 	}
 }
 
+// onLogOpened makes a node call f when it has opened the replication log. Only that goroutine waits for f.
+func onLogOpened(f func()) broker.Option {
+	watch := func(_ []string, a slog.Attr) slog.Attr {
+		if a.Key == slog.MessageKey && a.Value.String() == "log is open" {
+			f()
+		}
+		return a
+	}
+	return broker.WithLogger(slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{ReplaceAttr: watch})))
+}
+
 // This test makes an outdated broker look up to date:
 //  1. The broker is offline during a write, so both its store and its copy of the log lack that write.
 //  2. The other two nodes lose their copies of the log. The only remaining log now matches the outdated store.
@@ -543,8 +554,21 @@ func TestStaleBrokerCannotLeadOrReseed(t *testing.T) {
 	c.awaitStandby()
 	c.stop(older)
 	c.send(newest, "two")
+
+	// Let the newest broker open the log more than a lease after the other, as it can during an election.
+	olderOpened, markOpened := context.WithCancel(t.Context())
+	defer markOpened()
+	c.perNode = slices.Repeat([]broker.Option{broker.WithFrontends()}, 3)
+	c.perNode[older] = onLogOpened(markOpened)
+	c.perNode[newest] = onLogOpened(sync.OnceFunc(func() {
+		<-olderOpened.Done()
+		time.Sleep(cluster.DefaultLease + time.Second)
+	}))
 	c.restartWithout(logDir(newest), logDir(2))
 	c.await("both brokers to halt", func(st status.Cluster) bool {
+		if st.Nodes[older].Role == "primary" {
+			t.Fatal("the outdated broker became the primary")
+		}
 		return strings.Contains(st.Nodes[older].Warning, "diverged") && strings.Contains(st.Nodes[newest].Warning, "diverged")
 	})
 	if code := c.reseed(older, string(rune('a'+older))); code == http.StatusNoContent {
