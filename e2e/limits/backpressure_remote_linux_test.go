@@ -89,14 +89,26 @@ func (r remoteReceives) run(t *testing.T) {
 	consumeWithoutEviction(t, entry, clients, func(consumer client) {
 		c := consumer.(*sqsClient)
 		var out struct{ Messages []harness.SQSMessage }
-		in := map[string]any{"QueueUrl": sqsURL(r.queue), "WaitTimeSeconds": 20, "AttributeNames": []string{"All"}}
+		const wait = 20 * time.Second
+		in := map[string]any{
+			"QueueUrl": sqsURL(r.queue), "WaitTimeSeconds": wait.Seconds(), "AttributeNames": []string{"All"},
+		}
 		if r.unleased {
 			in["VisibilityTimeout"] = 0
 		}
-		if r.fifo {
-			in["ReceiveRequestAttemptId"] = attemptID()
+		// On a slow machine, a long poll can expire while the other consumers still hold the memory.
+		for range 3 {
+			if r.fifo {
+				in["ReceiveRequestAttemptId"] = attemptID()
+			}
+			began := time.Now()
+			c.call("ReceiveMessage", in, &out)
+			expired := c.err == nil && len(out.Messages) == 0 && time.Since(began) >= wait
+			if !expired {
+				break
+			}
+			t.Log("a long poll expired")
 		}
-		c.call("ReceiveMessage", in, &out)
 		if c.err != nil {
 			return
 		}

@@ -24,13 +24,14 @@ func TestSubscriptionsFollowTheirUserAcrossShards(t *testing.T) {
 		client.Key = aws.Credentials{AccessKeyID: id, SecretAccessKey: password}
 		return client
 	}
-	subscriber, publisher := addKey("k1", "ann"), addKey("k2", "bob")
+	subscriber := addKey("k1", "ann")
 	must(t, subscriber.CreateTopic("news"))
 	queues := []string{"a", "b", "c", "d", "e", "f"} // enough to cover both shards
 	for _, queue := range queues {
 		harness.CLI(t, f.node, "queue", "create", queue)
 		must(t, errorOf(subscriber.Subscribe("news", queue)))
 	}
+	publisher := addKey("k2", "bob") // only now, because a new connection must send a request within 10 s
 	// Only the message that follows the first removal arrives.
 	for _, removed := range []string{"access-keys/k1", "users/ann"} {
 		f.change("DELETE", removed, "")
