@@ -96,7 +96,8 @@ func (r remoteReceives) run(t *testing.T) {
 		if r.unleased {
 			in["VisibilityTimeout"] = 0
 		}
-		// On a slow machine, a long poll can expire while the other consumers still hold the memory.
+		// The broker has memory for only some of the responses at once. On a slow machine, a long poll can
+		// expire while it waits for the other consumers to read theirs.
 		for range 3 {
 			if r.fifo {
 				in["ReceiveRequestAttemptId"] = attemptID()

@@ -31,7 +31,8 @@ func TestSubscriptionsFollowTheirUserAcrossShards(t *testing.T) {
 		harness.CLI(t, f.node, "queue", "create", queue)
 		must(t, errorOf(subscriber.Subscribe("news", queue)))
 	}
-	publisher := addKey("k2", "bob") // only now, because a new connection must send a request within 10 s
+	// Connect after the setup, because the broker closes a new connection that sends no request within 10 s.
+	publisher := addKey("k2", "bob")
 	// Only the message that follows the first removal arrives.
 	for _, removed := range []string{"access-keys/k1", "users/ann"} {
 		f.change("DELETE", removed, "")
