@@ -348,6 +348,33 @@ func TestPoisonMessageIsOvertakenOnlyWhereNoOrderIsPromised(t *testing.T) {
 	}
 }
 
+// After the delivery of a poison message, a delayed message without a group may overtake those with one. There is no
+// reason for that if the receive has removed the poison message instead.
+func TestRemovedPoisonMessageDoesNotReorderOthers(t *testing.T) {
+	withGroups(t, func(g *groupFixture) {
+		batch := []core.Message{
+			{Body: []byte("poison"), Delay: time.Second, TTL: 3 * time.Second},
+			{Body: []byte("a 1"), Delay: 2 * time.Second, Group: "a"},
+			{Body: []byte("2"), Delay: 2 * time.Second},
+		}
+		if _, err := g.n.client.Publish(g.t.Context(), "q", batch, nil); err != nil {
+			g.t.Fatal(err)
+		}
+		time.Sleep(1500 * time.Millisecond)
+		for range 4 {
+			g.settle(g.expect(g.take(nil, 1), "poison"), core.SettleRelease)
+		}
+		time.Sleep(3 * time.Second)
+
+		all, _ := selector.Parse("JMSTimestamp > 0")
+		got, err := g.n.client.Receive(g.t.Context(), "q", core.ReceiveOptions{Max: 2, Selector: all}, nil)
+		if err != nil {
+			g.t.Fatal(err)
+		}
+		g.expect(got, "a 1, 2")
+	})
+}
+
 // An empty message group stays assigned to its consumer. To bound memory, the queue keeps only the most recent of these
 // assignments.
 func TestGroupsInMemoryAreBounded(t *testing.T) {

@@ -215,6 +215,8 @@ func (dp *Dispatcher) Taken(s *Search, c *Candidate, delivered bool) (first bool
 		if s.Holder != nil && c.tag.group != 0 {
 			dp.assignGroup(c, s.Holder)
 		}
+	} else if s.cursor != nil {
+		s.cursor.skipPoison = false // a message that leaves the queue cannot starve others
 	}
 	dp.Rotate(c, delivered)
 	return first
