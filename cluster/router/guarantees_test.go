@@ -272,6 +272,12 @@ func (s *simulation) attend(queue string, shards ...int) {
 	}
 }
 
+// poll is like fixture.poll, but first lets earlier receives cancel their remote watches, which count as waiters.
+func (s *simulation) poll(via int, queue string, shards ...int) <-chan []core.Delivery {
+	synctest.Wait()
+	return s.fixture.poll(via, queue, shards...)
+}
+
 func TestLongPollWatchesAfterABurst(t *testing.T) {
 	simulate(t, 2, func(s *simulation) {
 		s.declare("q", standard())
