@@ -21,7 +21,8 @@
 //     and is then closed.
 //   - Only the primary has listeners for relayed connections. Any other node closes a relayed connection, so
 //     nothing is relayed twice.
-//   - Connections are closed when [Forwarder.SetPrimary] changes the primary or the epoch.
+//   - Connections are closed when [Forwarder.SetPrimary] changes the primary or the epoch, or when
+//     [Forwarder.Watch] finds the primary unreachable.
 //   - Each direction holds at most one buffer, so backpressure reaches the sender.
 //   - Half-closes are propagated. If the client half-closes, the primary may keep writing indefinitely. If the
 //     primary half-closes, the client has a limited time to finish writing.

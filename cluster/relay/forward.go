@@ -148,6 +148,16 @@ func (f *Forwarder) SetPrimary(p Primary) {
 	before.end()
 }
 
+// restartTerm closes the relayed connections of term e, without changing the primary.
+func (f *Forwarder) restartTerm(e *term) {
+	f.mu.Lock()
+	if f.term == e {
+		f.term = newTerm(e.primary)
+	}
+	f.mu.Unlock()
+	e.end()
+}
+
 func (f *Forwarder) current() *term {
 	f.mu.Lock()
 	defer f.mu.Unlock()

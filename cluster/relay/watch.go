@@ -7,6 +7,8 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
+	"syscall"
 	"time"
 
 	"github.com/leasemq/broker/internal/wait"
@@ -29,6 +31,10 @@ const (
 // restarted and be listening on the port again, without being the primary.
 const redialTimeout = 200 * time.Millisecond
 
+// watchProbes is how many TCP keepalive probes, one per second, may go unanswered before the primary counts as
+// unreachable. The primary's kernel answers them even if the broker is overloaded.
+const watchProbes = 10
+
 // Watch detects crashes of the primary until ctx ends. The self argument is this node's name; Watch does nothing while
 // this node is the primary.
 //
@@ -36,7 +42,8 @@ const redialTimeout = 200 * time.Millisecond
 //   - suspect(epoch): the primary of that epoch closed the connection without notice and did not accept a new one.
 //   - suspect(0): a primary has accepted a connection, which clears any suspicion.
 //
-// A suspicion can be wrong. Watch does not detect a frozen or unreachable primary.
+// A suspicion can be wrong. A frozen or unreachable primary raises none. If the primary becomes unreachable, Watch
+// closes the relayed connections, so that their clients can try another node.
 func (f *Forwarder) Watch(ctx context.Context, self string, suspect func(epoch uint32)) {
 	for ctx.Err() == nil {
 		e := f.current()
@@ -60,8 +67,15 @@ func (f *Forwarder) watchTerm(ctx context.Context, e *term, suspect func(epoch u
 		timeout := max(redialTimeout, 2*time.Since(began)) // a distant primary needs longer
 		for err == nil {
 			suspect(0)
-			if !awaitBreak(ctx, link) {
-				break
+			err = awaitByte(ctx, link)
+			_ = link.NetConn().Close()
+			if err == nil || ctx.Err() != nil {
+				break // the primary has sent watchGoodbye, or the term has ended
+			}
+			if isUnreachable(err) {
+				f.log.Warn("cannot reach the primary, closing relayed connections", "primary", e.primary.Node, "error", err)
+				f.restartTerm(e)
+				return
 			}
 			// Pause before redialing. A dying process closes its sockets one by one, so its listener may still be open.
 			// The pause also limits the rate of redials.
@@ -93,17 +107,19 @@ func (f *Forwarder) dialWatch(ctx context.Context, e *term, timeout time.Duratio
 		_ = link.NetConn().Close()
 		return nil, err
 	}
+	if tcp, ok := link.NetConn().(*net.TCPConn); ok {
+		// If the system rejects these values, its defaults only make the detection slower.
+		_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{
+			Enable: true, Idle: time.Second, Interval: time.Second, Count: watchProbes,
+		})
+	}
 	return link, nil
 }
 
-// awaitBreak waits for a watch connection to end, and reports whether the primary closed it without sending
-// watchGoodbye. It returns false for a TCP keepalive timeout, which indicates a network failure rather than a crash.
-func awaitBreak(ctx context.Context, link *tls.Conn) bool {
-	defer link.NetConn().Close()
-	err := awaitByte(ctx, link)
-	var netErr net.Error
-	timedOut := errors.As(err, &netErr) && netErr.Timeout()
-	return err != nil && !timedOut
+// isUnreachable reports whether a read failed because TCP keepalive probes went unanswered, which indicates a network
+// failure rather than a crash. If ICMP has given a reason, the system reports that instead of a timeout.
+func isUnreachable(err error) bool {
+	return os.IsTimeout(err) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
 }
 
 // awaitByte reads and discards one byte. It returns a timeout error if ctx ends first.

@@ -37,6 +37,26 @@ func TestGraySoak(t *testing.T) {
 	}
 }
 
+// A standby that reaches the database but not the primary still knows who the primary is. It must close the connections
+// that it relays nevertheless.
+func TestGrayIsolatedStandbyReleasesItsClients(t *testing.T) {
+	requireSoak(t)
+	s := startGraySoak(t, onPostgres)
+	s.awaitService()
+	shard := s.Shards[0]
+	standby := shard.Members[0]
+	if standby == shard.Primary() {
+		standby = shard.Members[1]
+	}
+	usual := s.medianSend(shard, clusterLease)
+	heal := s.cutOneWay(standby, false)
+	if err := s.observeLongFault(shard, standby, usual); err != nil {
+		t.Error(err)
+	}
+	heal()
+	s.run(0) // checks that no message was lost
+}
+
 // graySoak is the state of TestGraySoak on one deployment.
 type graySoak struct {
 	*grayCluster
