@@ -64,8 +64,9 @@ func (ps *peerSet) all() map[int]*peer {
 	return nil
 }
 
-// add starts connecting to a shard, unless it is already a peer. The caller holds shardList.mu.
-func (ps *peerSet) add(shard int) {
+// add makes a shard a peer, unless it already is one, and starts connecting to it once start is closed. The caller
+// holds shardList.mu.
+func (ps *peerSet) add(shard int, start <-chan struct{}) {
 	r := ps.router
 	if shard == r.shard || ps.all()[shard] != nil {
 		return
@@ -78,7 +79,10 @@ func (ps *peerSet) add(shard int) {
 	next := map[int]*peer{shard: p}
 	maps.Copy(next, ps.all())
 	ps.byShard.Store(&next)
-	r.work.Go(p.run)
+	r.work.Go(func() {
+		<-start
+		p.run()
+	})
 	ps.changed.broadcast()
 }
 

@@ -136,15 +136,19 @@ func (l *shardList) update(ctx context.Context, edit func(map[int]State) error) 
 
 func (l *shardList) applyLocked(states map[int]State) {
 	r := l.router
-	r.peers.add(core.HomeShard)
+	// A peer must exist before its state is visible, but must not connect until then: the hello would skip the check
+	// for lost data. See identity.greeting.
+	visible := make(chan struct{})
+	r.peers.add(core.HomeShard, visible)
 	for shard, state := range states {
 		if r.isHome() || state.inUse() {
-			r.peers.add(shard)
+			r.peers.add(shard, visible)
 		}
 	}
 	r.gate.Lock()
 	l.states.Store(&states)
 	r.gate.Unlock()
+	close(visible)
 	r.activate()
 	r.catalog.shardsChanged()
 	l.changed.broadcast()
