@@ -165,6 +165,10 @@ func (r *Replica) Run(ctx context.Context) error {
 	for _, name := range r.opts.HomeListeners {
 		watcher.Go(func() { r.relay.forward(watchCtx, r.shards.home, name) })
 	}
+	if len(r.opts.HomeListeners) > 0 {
+		ignoreCrash := func(uint32) {} // only the standbys of shard 0 can take over
+		watcher.Go(func() { r.shards.home.Watch(watchCtx, r.opts.Node, ignoreCrash) })
+	}
 	watcher.Go(func() { r.relay.probe(watchCtx, r.members.primary) })
 	watcher.Go(func() {
 		r.members.watch(watchCtx, func() {

@@ -37,24 +37,29 @@ func TestGraySoak(t *testing.T) {
 	}
 }
 
-// A standby that reaches the database but not the primary still knows who the primary is. It must close the connections
-// that it relays nevertheless.
-func TestGrayIsolatedStandbyReleasesItsClients(t *testing.T) {
+// An isolated node may still know who the primary is: the database tells it, and it remembers the primary of shard 0. It
+// must close the connections that it relays nevertheless.
+func TestGrayIsolatedNodeReleasesItsClients(t *testing.T) {
 	requireSoak(t)
-	s := startGraySoak(t, onPostgres)
-	s.awaitService()
-	shard := s.Shards[0]
-	standby := shard.Members[0]
-	if standby == shard.Primary() {
-		standby = shard.Members[1]
+	for _, d := range []deployment{onPostgres, onShards} {
+		t.Run(string(d), func(t *testing.T) {
+			t.Parallel()
+			s := startGraySoak(t, d)
+			s.awaitService()
+			shard := s.Shards[len(s.Shards)-1]
+			node := shard.Members[0] // on shard 1, it relays MQTT consumers to shard 0
+			if d == onPostgres && node == shard.Primary() {
+				node = shard.Members[1]
+			}
+			usual := s.medianSend(shard, clusterLease)
+			heal := s.cutOneWay(node, false)
+			if err := s.observeLongFault(shard, node, usual); err != nil {
+				t.Error(err)
+			}
+			heal()
+			s.run(0) // checks that no message was lost
+		})
 	}
-	usual := s.medianSend(shard, clusterLease)
-	heal := s.cutOneWay(standby, false)
-	if err := s.observeLongFault(shard, standby, usual); err != nil {
-		t.Error(err)
-	}
-	heal()
-	s.run(0) // checks that no message was lost
 }
 
 // graySoak is the state of TestGraySoak on one deployment.
