@@ -3,7 +3,6 @@ package relay
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"io"
 	"net"
 	"net/netip"
@@ -11,11 +10,12 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/internal/wait"
 )
 
 // watchListener is the listener name that identifies a watch connection. A standby keeps this idle connection open to
-// notice when the primary crashes.
+// notice when the primary crashes or becomes unreachable.
 const watchListener = "_watch"
 
 // The primary writes only these two bytes to a watch connection.
@@ -117,9 +117,9 @@ func (f *Forwarder) dialWatch(ctx context.Context, e *term, timeout time.Duratio
 }
 
 // isUnreachable reports whether a read failed because TCP keepalive probes went unanswered, which indicates a network
-// failure rather than a crash. If ICMP has given a reason, the system reports that instead of a timeout.
+// failure rather than a crash. The error is a timeout, unless a router has reported that it has no route.
 func isUnreachable(err error) bool {
-	return os.IsTimeout(err) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
+	return os.IsTimeout(err) || errmatch.Any(err, syscall.EHOSTUNREACH, syscall.ENETUNREACH)
 }
 
 // awaitByte reads and discards one byte. It returns a timeout error if ctx ends first.
