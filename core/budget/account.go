@@ -181,6 +181,18 @@ func (a *Account) report() {
 	}
 }
 
+// unreported returns the usage that calls of Add are about to report. Decisions about deliveries include it. Otherwise,
+// while one of a connection's consumers held a.mu, all others would be admitted to the same free memory.
+func (a *Account) unreported() int64 {
+	if change := a.counted() - a.reported.Load(); change >= reportBytes {
+		return change
+	}
+	return 0
+}
+
+// fits is like Pool.fits, but includes the account's unreported usage.
+func (a *Account) fits(n int, level int64) bool { return a.pool.fits(n+int(a.unreported()), level) }
+
 // OverShare reports whether the account's user holds too much memory during a shortage. That is the case if the pool is
 // above its capacity and the user holds more than an eighth of the maximum capacity, including what it has borrowed of it.
 func (a *Account) OverShare() bool {
@@ -190,12 +202,15 @@ func (a *Account) OverShare() bool {
 // NearShare is like OverShare, but is already true when less than an eighth of the pool would be free without backlogs.
 // The account should then give up memory that it can do without.
 func (a *Account) NearShare() bool {
-	return a != nil && !a.pool.fits(0, nearLevel) && a.heavyUser()
+	return a != nil && !a.fits(0, nearLevel) && a.heavyUser()
 }
 
 func (a *Account) heavyUser() bool {
 	u := a.user.Load()
-	return u != nil && u != &a.pool.pending && weight(u.used.Load(), a.pool.lentTo(u)) > a.pool.heavyBytes()
+	if u == nil || u == &a.pool.pending {
+		return false
+	}
+	return weight(a.unreported()+u.used.Load(), a.pool.lentTo(u)) > a.pool.heavyBytes()
 }
 
 func (a *Account) aboveCeiling() bool { return a.pool.used.Load() > a.pool.ceiling() }

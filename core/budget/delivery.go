@@ -102,7 +102,7 @@ func (a *Account) waitsFor(kind Kind) *deliveries {
 		return nil
 	}
 	p := a.pool
-	if u := a.user.Load(); u != nil && u.deliveries.bytes[kind].Load() > p.maxCapacity/deliveryShares {
+	if u := a.user.Load(); u != nil && a.unreported()+u.deliveries.bytes[kind].Load() > p.maxCapacity/deliveryShares {
 		return &u.deliveries
 	}
 	if p.deliveries.bytes[kind].Load() > p.capacity()/crowdShares {
@@ -130,9 +130,9 @@ func (a *Account) mayGrow(kind Kind, n int, level int64) bool {
 	}
 	total := a.holds(kind) + int64(n)
 	if total <= SmallBytes {
-		return total <= guaranteedOutput || a.pool.fits(n, nearLevel)
+		return total <= guaranteedOutput || a.fits(n, nearLevel)
 	}
-	return a.pool.fits(n, level)
+	return a.fits(n, level)
 }
 
 // MaySend reports whether a message of n bytes may join the account's output now. It reserves nothing. If the client

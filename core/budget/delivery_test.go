@@ -3,7 +3,9 @@ package budget
 import (
 	"fmt"
 	"log/slog"
+	"runtime"
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -233,4 +235,29 @@ func TestSharedBodyDoesNotGetItsSubscribersEvicted(t *testing.T) {
 			t.Errorf("memory remains charged: %+v", p.Stats())
 		}
 	})
+}
+
+// The consumers of a connection share its account. If a goroutine is descheduled while it holds the account's lock, the
+// charges of all others wait for that lock before they reach the pool's total.
+func TestChargesCountWhileTheyWaitToBeReported(t *testing.T) {
+	_, open := deliveryPool()
+	a := open("ann")
+	var charging sync.WaitGroup
+	defer charging.Wait()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	charging.Go(func() { a.Charge(Output, 60<<20) })
+	for a.used.Load() == 0 {
+		runtime.Gosched()
+	}
+
+	if !a.NearShare() {
+		t.Error("the account is not near its share")
+	}
+	if a.MayPrefetch(Output, 1<<20) || a.MaySend(1<<20) {
+		t.Error("another message is admitted although the pool is almost full")
+	}
+	if !open("bob").MaySend(1 << 20) {
+		t.Error("another user's message has to wait")
+	}
 }
