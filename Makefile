@@ -79,7 +79,8 @@ deps: ## list and install what "make integration" needs (Debian, Ubuntu): databa
 
 .PHONY: integration integration-go integration-race
 integration: deps build docs ## install other clients, databases and a browser, and run the tests that need them, root or more time
-	@$(MAKE) --no-print-directory -j 2 integration-go integration-race
+	@$(MAKE) --no-print-directory integration-go
+	@$(MAKE) --no-print-directory integration-race
 
 integration-go:
 	LEASEMQ_TIER=integration .ci/tier Integration $(TEST_FLAGS)
