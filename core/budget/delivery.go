@@ -102,7 +102,8 @@ func (a *Account) waitsFor(kind Kind) *deliveries {
 		return nil
 	}
 	p := a.pool
-	if u := a.user.Load(); u != nil && a.unreported()+u.deliveries.bytes[kind].Load() > p.maxCapacity/deliveryShares {
+	unreported := a.unreported() // its kind is not known yet
+	if u := a.user.Load(); u != nil && unreported+u.deliveries.bytes[kind].Load() > p.maxCapacity/deliveryShares {
 		return &u.deliveries
 	}
 	if p.deliveries.bytes[kind].Load() > p.capacity()/crowdShares {

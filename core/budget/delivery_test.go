@@ -254,7 +254,7 @@ func TestChargesCountWhileTheyWaitToBeReported(t *testing.T) {
 	if !a.NearShare() {
 		t.Error("the account is not near its share")
 	}
-	if a.MayPrefetch(Output, 1<<20) || a.MaySend(1<<20) {
+	if a.MayPrefetch(Output, 1<<20) || a.MaySend(1<<20) || new(LeaseGate).Admit(a, 1000) {
 		t.Error("another message is admitted although the pool is almost full")
 	}
 	if !open("bob").MaySend(1 << 20) {

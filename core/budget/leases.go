@@ -41,7 +41,7 @@ func (g *LeaseGate) Admit(a *Account, held int) bool {
 	}
 	d := a.waitsFor(Leased) // nil if leases hold too little memory for waiting to help
 	hasTurn := g.turn != nil && !g.turn.ended.Load()
-	if d == nil || hasTurn || a.pool.fits(0, prefetchLevel) {
+	if d == nil || hasTurn || a.fits(0, prefetchLevel) {
 		return true
 	}
 
@@ -52,7 +52,7 @@ func (g *LeaseGate) Admit(a *Account, held int) bool {
 	if time.Since(g.silentSince) < g.patience { // the consumer may yet acknowledge without getting more
 		return false
 	}
-	turn := d.claimTurn(held, a.pool.fits(0, sendLevel))
+	turn := d.claimTurn(held, a.fits(0, sendLevel))
 	if turn == nil {
 		return false
 	}
