@@ -295,7 +295,7 @@ func (f *Forwarder) handle(ctx context.Context, listener string, p *pair) {
 }
 
 // Dial opens a connection from this node to the named listener on the primary. The connection is closed when the
-// primary changes.
+// primary changes, or when Watch finds it unreachable.
 func (f *Forwarder) Dial(ctx context.Context, listener string) (net.Conn, error) {
 	proxyHeader, err := localHeader(listener)
 	if err != nil {
@@ -328,8 +328,8 @@ func (d *dialedConn) Close() error {
 
 // connect dials the primary and sends the PROXY header. It retries until ctx ends or PrimaryWait passes.
 //
-// connect also returns the current term, which ends when the primary changes. The caller must close the connection when
-// that term ends. The term may already have ended when connect returns.
+// connect also returns the current term, which ends when the primary changes or becomes unreachable. The caller must
+// close the connection when that term ends. The term may already have ended when connect returns.
 func (f *Forwarder) connect(ctx context.Context, client netip.Addr, proxyHeader []byte) (*tls.Conn, *term, error) {
 	waiting, cancel := context.WithTimeout(ctx, f.o.PrimaryWait)
 	defer cancel()

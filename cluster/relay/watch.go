@@ -32,7 +32,8 @@ const (
 const redialTimeout = 200 * time.Millisecond
 
 // watchProbes is how many TCP keepalive probes, one per second, may go unanswered before the primary counts as
-// unreachable. The primary's kernel answers them even if the broker is overloaded.
+// unreachable. The primary's kernel answers them even if the broker is overloaded. So does a TCP proxy between the
+// nodes, which hides a failure behind it.
 const watchProbes = 10
 
 // Watch detects crashes of the primary until ctx ends. The self argument is this node's name; Watch does nothing while
@@ -59,7 +60,7 @@ func (f *Forwarder) Watch(ctx context.Context, self string, suspect func(epoch u
 
 // watchTerm watches the primary of term e for a crash. It reports a crash only after it has connected to that primary
 // at least once. Without this rule, a firewall that rejects relay connections would make every primary look crashed,
-// and cause one failover after another.
+// and cause one failover after another. If the primary becomes unreachable, watchTerm ends the term.
 func (f *Forwarder) watchTerm(ctx context.Context, e *term, suspect func(epoch uint32)) {
 	for pause := minRetry; ; pause = min(2*pause, maxPause) {
 		began := time.Now()
