@@ -181,8 +181,9 @@ func (a *Account) report() {
 	}
 }
 
-// unreported returns the usage that calls of Add are about to report. Decisions about deliveries include it. Otherwise,
-// while one of a connection's consumers held a.mu, all others would be admitted to the same free memory.
+// unreported returns the bytes that Add has charged to the account, but not yet to the totals of its user and the pool.
+// That update can wait for a.mu. Checks for free memory include these bytes, so that the consumers of a connection do
+// not all take the same free memory meanwhile.
 func (a *Account) unreported() int64 {
 	if change := a.counted() - a.reported.Load(); change >= reportBytes {
 		return change

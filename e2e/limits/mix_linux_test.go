@@ -49,7 +49,7 @@ func TestStalledWorkersGiveWay(t *testing.T) {
 		t.Run(l, mix{memory: 256, duration: 10 * time.Second, crowded: true, flows: []flow{
 			{sizes: large, backlog: 1, consumers: []consumer{steady}},
 			{sizes: large, backlog: 18, consumers: slices.Repeat([]consumer{stalled}, 18)},
-			// The backlog alone can be consumed before the paused workers have filled the budget.
+			// The paced messages arrive after the paused workers have filled the budget, so this consumer must wait.
 			{sizes: large, backlog: 5, paced: 2, consumers: []consumer{healthy}},
 			{sizes: []int{120}, paced: 50, consumers: []consumer{healthy}},
 		}}.run)
