@@ -46,7 +46,8 @@ func TestOneBadJobDoesNotFailPrefetchedJobs(t *testing.T) {
 			t.Parallel() // This test spends most of its time waiting.
 			n := startAMQPBroker(t)
 			program.runSuite(t, "-Dadmin="+n.Admin, "Suite", "Prefetched", url(n),
-				"crashTransacted", "crashClientAcknowledge", "crashDurableTransacted", "crashDurableClientAcknowledge")
+				"crashTransacted", "crashClientAcknowledge", "crashDurableTransacted", "crashDurableClientAcknowledge",
+				"closeQueueWorker", "closeDurableWorker")
 			n = startAMQPBroker(t, "--config", writeFile(t, "broker.yaml", "ack_timeout: 2s"))
 			program.runSuite(t, "-Dadmin="+n.Admin, "-Dpause=25000", "Suite", "Prefetched", url(n), "slowJob")
 		})

@@ -138,6 +138,11 @@ func (c *conn) endSettle(h wire.Header, errs []error, err error) {
 // takeLocked removes the deliveries that ack settles, and returns their settlements.
 func (k *consumer) takeLocked(ack *wire.MessageAck) []core.Settlement {
 	cover := k.coveredLocked(ack)
+	if ack.AckType != wire.AckPoison && ack.AckType != wire.AckExpired { // the client can refuse a message on arrival
+		for d := range k.unacked.covered(cover) {
+			k.unacked.markSeen(d)
+		}
+	}
 	s := core.Settlement{Action: core.SettleDelete}
 	switch ack.AckType {
 	case wire.AckDelivered, wire.AckRedelivered:

@@ -174,8 +174,7 @@ func (c *conn) setPrefetch(cmd *wire.ConsumerControl) {
 	k.source.WakeLocked()
 }
 
-// removeConsumer closes a consumer if it exists. The argument lastSeen is the broker sequence ID of the last message
-// that reached the application.
+// removeConsumer closes a consumer if it exists. For lastSeen, see requeue.
 func (c *conn) removeConsumer(id localID, lastSeen int64) error {
 	k := c.consumers[id]
 	if k == nil {
@@ -197,17 +196,27 @@ func (c *conn) removeConsumer(id localID, lastSeen int64) error {
 
 // requeue returns a closed consumer's messages to their queue, except those that await a transaction's commit.
 //
-// A message after lastSeen was only prefetched, so its delivery is not counted. Clients give up on a message after a few
-// deliveries, and short-lived consumers would otherwise make them dead-letter healthy messages. A client that replays a
-// transaction moves lastSeen back, so a message that was rolled back always counts.
+// A delivery counts only if the application is known to have seen the message. Clients give up on a message after a few
+// deliveries, and short-lived consumers would otherwise make them dead-letter healthy messages that they only prefetched.
+//
+// The evidence is the consumer's acknowledgements, including those of a rollback, and lastSeen, the sequence of the last
+// message that reached the application. When a session or connection closes, lastSeen is the highest of all its
+// consumers, so it is evidence only for the consumer that holds that message.
 func (k *consumer) requeue(lastSeen int64) {
 	var batch []core.Settlement
 	k.conn.Lock()
+	if i, ok := k.unacked.search(lastSeen); ok {
+		k.unacked.markSeen(&k.unacked.all[i])
+	}
+	// ActiveMQ marks all messages of a durable subscription up to lastSeen as redelivered, and an application that
+	// acknowledges late may rely on that. Doing so only once keeps the count low. A transaction reports what it has seen.
+	marksEarlier := k.subscription.Type == destination.DurableSubscription && !k.transacted
 	k.unacked.removeIf(func(d *delivery) bool {
 		if d.tx == nil && k.leased {
-			action := core.SettleRelease
-			if lastSeen != lastSeenUnknown && d.sequence > lastSeen && !d.rolledBack {
-				action = core.SettleUnseen
+			marked := marksEarlier && d.sequence <= lastSeen && d.receipt.Receives == 1
+			action := core.SettleUnseen
+			if lastSeen == lastSeenUnknown || k.unacked.seen(d) || marked {
+				action = core.SettleRelease
 			}
 			batch = append(batch, core.Settlement{Receipt: d.receipt, Action: action})
 		}

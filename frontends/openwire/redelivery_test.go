@@ -1,6 +1,9 @@
 package openwire_test
 
 import (
+	"cmp"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -124,4 +127,83 @@ func TestLostConnectionsRaiseOnlyTheOldestDeliveryCount(t *testing.T) {
 
 	c.subscribe(wire.ConsumerInfo{Destination: q, PrefetchSize: 10, Browser: true, Selector: "JMSXDeliveryCount = 5"})
 	c.expect("b")
+}
+
+// TestOrderlyCloseCountsOnlySeenMessages closes a connection whose second consumer has seen the latest message.
+func TestOrderlyCloseCountsOnlySeenMessages(t *testing.T) {
+	f := start(t)
+	type dispatches = []*wire.MessageDispatch
+	none := wire.TransactionID{}
+	inTx := func(end wire.TransactionOperation, i int) func(client, dispatches) {
+		return func(c client, got dispatches) {
+			c.do(c.tx(1, wire.TxBegin))
+			c.do(rangeAck(wire.AckStandard, c.txID(1), got[i]))
+			c.do(c.tx(1, end))
+		}
+	}
+	ack := func(kind wire.AckType, i int) func(client, dispatches) {
+		return func(c client, got dispatches) { c.do(rangeAck(kind, none, got[i])) }
+	}
+	for name, test := range map[string]struct {
+		durable bool
+		work    func(client, dispatches) // on the messages a, b and c, of which c has a higher priority
+		want    string                   // the remaining messages and their redelivery counters
+		later   string                   // the same after idle consumers have closed, if it differs
+	}{
+		"idle":               {work: func(client, dispatches) {}, want: "a0 b0 c0"},
+		"acknowledged":       {work: ack(wire.AckStandard, 0), want: "b0 c0"},
+		"committed":          {work: inTx(wire.TxCommitOnePhase, 0), want: "b0 c0"},
+		"rolled-back":        {work: inTx(wire.TxRollback, 0), want: "a1 b0 c0"},
+		"delivered":          {work: ack(wire.AckDelivered, 1), want: "a1 b1 c0"},
+		"recovered":          {work: ack(wire.AckRedelivered, 0), want: "a1 b0 c0"},
+		"individual":         {work: ack(wire.AckIndividual, 1), want: "a1 c0"},
+		"refused-on-arrival": {work: ack(wire.AckPoison, 1), want: "a0 c0"},
+		"overtaken":          {work: inTx(wire.TxCommitOnePhase, 2), want: "a0 b0"},
+		"overtaken-rollback": {work: inTx(wire.TxRollback, 2), want: "a0 b0 c1"},
+		"durable-committed":  {durable: true, work: inTx(wire.TxCommitOnePhase, 0), want: "b0 c0", later: "b1 c1"},
+		"durable-idle":       {durable: true, work: func(client, dispatches) {}, want: "a1 b1 c1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			info := wire.ConsumerInfo{Destination: openwiretest.Queue(name), PrefetchSize: 10}
+			if test.durable {
+				info.Destination.Kind, info.SubscriptionName = wire.Topic, name
+			}
+			connect := func() client {
+				c := client{f.connectAs(wire.ConnectionInfo{ClientID: name}).Client, t}
+				c.subscribe(info)
+				return c
+			}
+			closeAfterOtherMessage := func(c client) {
+				other := openwiretest.Queue(name + ".other")
+				c.consume(other, 10)
+				c.send(other, "other")
+				d := c.expect("other")[0]
+				c.do(openwiretest.NewAck(d, wire.AckStandard))
+				c.do(&wire.RemoveInfo{ObjectID: c.Producer.ConnectionID, LastDeliveredSequenceID: d.Message.MessageID.BrokerSequenceID})
+			}
+			c := connect()
+			for i, text := range []string{"a", "b", "c"} {
+				m := c.Text(info.Destination, text)
+				m.Priority = []int8{4, 4, 9}[i]
+				c.do(m)
+			}
+			test.work(c, c.expect("a", "b", "c"))
+			closeAfterOtherMessage(c)
+
+			for restart := range 3 { // these consumers see nothing
+				c = connect()
+				var got []string
+				for range strings.Fields(test.want) {
+					d := c.next()
+					text, _ := wire.DecodeText(d.Message.Content)
+					got = append(got, fmt.Sprintf("%s%d", text, d.RedeliveryCounter))
+				}
+				if strings.Join(got, " ") != test.want {
+					t.Fatalf("after %d restarts, got %v, want %s", restart+1, got, test.want)
+				}
+				closeAfterOtherMessage(c)
+				test.want = cmp.Or(test.later, test.want)
+			}
+		})
+	}
 }

@@ -199,6 +199,7 @@ func (c *conn) ackInTxLocked(t *transaction, k *consumer, ack *wire.MessageAck) 
 			return nil
 		}
 		for d := range k.unacked.covered(cover) {
+			k.unacked.markSeen(d)
 			cover.held = cover.held && (d.tx == nil || d.tx == t)
 			count++
 		}

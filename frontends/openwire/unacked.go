@@ -11,12 +11,11 @@ import (
 
 // delivery is a message that was dispatched to a consumer and has not been settled.
 type delivery struct {
-	sequence   int64 // the broker sequence ID in the dispatched message's ID
-	key        messageKey
-	receipt    core.Receipt
-	priority   uint8        // the JMS priority, at most core.MaxPriority
-	rolledBack bool         // a rollback has undone its acknowledgement, so the application has seen it
-	tx         *transaction // the open transaction in which the client acknowledged the message, or nil
+	sequence int64 // the broker sequence ID in the dispatched message's ID
+	key      messageKey
+	receipt  core.Receipt
+	priority uint8        // the JMS priority, at most core.MaxPriority
+	tx       *transaction // the open transaction in which the client acknowledged the message, or nil
 }
 
 const deliveryBytes = int(unsafe.Sizeof(delivery{}))
@@ -29,7 +28,9 @@ type unackedList struct {
 	credited int
 	// reordered is true once the client has acknowledged messages in another order than they were dispatched.
 	reordered bool
-	account   *budget.Account
+	// lastSeen holds, for each priority, the highest sequence that is known to have reached the application.
+	lastSeen [core.MaxPriority + 1]int64
+	account  *budget.Account
 }
 
 // prefetched returns the number of deliveries that count toward the prefetch limit.
@@ -43,12 +44,29 @@ func (l *unackedList) add(d delivery) {
 // credit stops counting the first n deliveries toward the prefetch limit.
 func (l *unackedList) credit(n int) { l.credited = max(l.credited, n) }
 
+// markSeen records that d has reached the application.
+func (l *unackedList) markSeen(d *delivery) {
+	l.lastSeen[d.priority] = max(l.lastSeen[d.priority], d.sequence)
+}
+
+// seen reports whether d has reached the application, because it was marked or precedes a delivery that was.
+// If the client consumes by priority, a later delivery of a higher priority may have overtaken d, and proves nothing.
+func (l *unackedList) seen(d *delivery) bool {
+	if l.reordered {
+		return d.sequence <= slices.Max(l.lastSeen[:d.priority+1])
+	}
+	return d.sequence <= slices.Max(l.lastSeen[:])
+}
+
+// search returns the index of the delivery with the given sequence, and reports whether the list has it.
+func (l *unackedList) search(sequence int64) (int, bool) {
+	return slices.BinarySearchFunc(l.all, sequence, func(d delivery, s int64) int { return cmp.Compare(d.sequence, s) })
+}
+
 // find returns the index of a message's delivery, or -1. The sequence only speeds up the search. After a failover, a
 // client can acknowledge a redelivered message with the sequence of its earlier delivery.
 func (l *unackedList) find(key messageKey, sequence int64) int {
-	i, ok := slices.BinarySearchFunc(l.all, sequence, func(d delivery, s int64) int {
-		return cmp.Compare(d.sequence, s)
-	})
+	i, ok := l.search(sequence)
 	if ok && l.all[i].key == key {
 		return i
 	}
@@ -107,7 +125,6 @@ func (l *unackedList) reopen(t *transaction) {
 	for i := range l.all[:l.credited] {
 		if l.all[i].tx == t {
 			l.all[i].tx = nil
-			l.all[i].rolledBack = true
 		}
 	}
 }

@@ -45,6 +45,31 @@ public class Prefetched extends Suite {
         }
     }
 
+    public void closeQueueWorker() throws Exception {
+        closeRepeatedly(false);
+    }
+
+    public void closeDurableWorker() throws Exception {
+        closeRepeatedly(true);
+    }
+
+    /** The worker closes its connection after one job, and after a second consumer has received a later message. */
+    private void closeRepeatedly(boolean durable) throws Exception {
+        fill(durable);
+        for (int job = 0; job < 10; job++) {
+            try (Connection connection = start(url)) {
+                Session session = session(connection, Session.SESSION_TRANSACTED);
+                MessageConsumer consumer = consumer(session, durable);
+                equal(1, expect(consumer, Integer.toString(job)).getIntProperty("JMSXDeliveryCount"));
+                session.commit();
+                Session other = session(connection, Session.AUTO_ACKNOWLEDGE);
+                Destination events = other.createQueue(name + ".events");
+                send(other, events, "event");
+                expect(other.createConsumer(events), "event");
+            }
+        }
+    }
+
     /** The worker loses its connection whenever it gets the first job. */
     private void crash(int mode, boolean durable) throws Exception {
         fill(durable);
