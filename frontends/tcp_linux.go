@@ -7,22 +7,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TCPProgress returns how many bytes the peer of c has acknowledged, and how many written bytes the kernel has yet to send.
-// Both are 0 if they are unknown.
-func TCPProgress(c net.Conn) (acked, unsent int64) {
+// ReadTCPState returns the state of the socket below c. ok is false if the socket is closed or does not use TCP.
+func ReadTCPState(c net.Conn) (state TCPState, ok bool) {
 	sc, ok := Unwrap(c).(syscall.Conn)
 	if !ok {
-		return 0, 0
+		return TCPState{}, false
 	}
 	raw, err := sc.SyscallConn()
 	if err != nil {
-		return 0, 0
+		return TCPState{}, false
 	}
-	_ = raw.Control(func(fd uintptr) { // fails only if the socket is closed
-		if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
-			acked = int64(info.Bytes_acked)
-			unsent = int64(info.Notsent_bytes)
-		}
+	var info *unix.TCPInfo
+	closed := raw.Control(func(fd uintptr) {
+		info, err = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
 	})
-	return acked, unsent
+	if closed != nil || err != nil {
+		return TCPState{}, false
+	}
+	acked := int64(info.Bytes_acked)
+	inFlight := max(0, int64(info.Bytes_sent-info.Bytes_retrans)-acked)
+	return TCPState{Acked: acked, Unsent: int64(info.Notsent_bytes), Window: max(0, int64(info.Snd_wnd)-inFlight)}, true
 }

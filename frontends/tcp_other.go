@@ -4,5 +4,5 @@ package frontends
 
 import "net"
 
-// TCPProgress returns zeros, because this platform does not report the acknowledged and unsent bytes of a socket.
-func TCPProgress(net.Conn) (acked, unsent int64) { return 0, 0 }
+// ReadTCPState returns false, because this platform does not report the state of a socket.
+func ReadTCPState(net.Conn) (state TCPState, ok bool) { return TCPState{}, false }

@@ -3,8 +3,10 @@ package relay
 import (
 	"crypto/tls"
 	"errors"
+	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"syscall"
 
 	"github.com/leasemq/broker/internal/connlimit"
@@ -19,6 +21,18 @@ type conn struct {
 	socket   *socket
 	client   net.Addr
 	standby  net.Addr
+
+	limitSignal string // see header.limitSignal
+}
+
+// Write writes to the client. A pending request to limit buffering goes first.
+func (c *conn) Write(b []byte) (int, error) {
+	if c.socket.mustSignal.CompareAndSwap(true, false) {
+		if _, err := io.WriteString(c.Conn, c.limitSignal); err != nil {
+			return 0, err
+		}
+	}
+	return c.Conn.Write(b)
 }
 
 // RemoteAddr returns the client's address.
@@ -60,7 +74,13 @@ type socket struct {
 	receiver *Receiver
 	slot     connlimit.Slot // entry in Receiver.clients
 	err      error          // result of the first Close
+
+	mustSignal atomic.Bool // LimitBuffering has been called, and conn.Write has yet to tell the standby
 }
+
+// LimitBuffering asks the standby to hold as little of the later output as it can, because that output is lost when the
+// primary changes. It does not block.
+func (s *socket) LimitBuffering() { s.mustSignal.Store(true) }
 
 // Close closes the connection immediately, without a TLS close_notify alert.
 func (s *socket) Close() error {

@@ -8,4 +8,7 @@ import "net"
 func established(int) bool { return true }
 
 // limitUnsent is needed only on Linux.
-func limitUnsent(net.Conn) {}
+func limitUnsent(net.Conn, int) {}
+
+// awaitWritable returns at once, because limitUnsent sets no limit on this system.
+func awaitWritable(net.Conn) error { return nil }

@@ -9,7 +9,8 @@
 // Each client connection gets its own connection between the nodes, so a slow reader blocks no other. It uses
 // mutual TLS with the ALPN protocol "leasemq-relay/1". It starts with a PROXY protocol version 2 header that
 // carries the client's address, the standby's address and, in a TLV of type 0xE0, the listener name, such as
-// "stomp". All further bytes are copied unchanged, so client TLS terminates at the frontend.
+// "stomp". All further bytes are copied unchanged, so client TLS terminates at the frontend. The exception is a TLS
+// record from the primary that equals the optional TLV of type 0xE1. It asks the standby to limit its buffering.
 //
 // Each standby also keeps one idle connection with the listener name "_watch"; see [Forwarder.Watch].
 //

@@ -3,6 +3,7 @@ package relay
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -35,6 +36,11 @@ const (
 	idleBufferBytes = 2 << 10
 	pairBytes       = 26 << 10 // estimates the memory of a connection with small buffers
 	maxLinger       = 10 * time.Second
+	// maxUnsentBytes of output may wait in a client's socket, which is enough to keep a fast link busy between two writes.
+	maxUnsentBytes = 8 * bufferBytes
+	// limitedReadBuffer is the size of a link's receive buffer once the primary has asked to limit buffering. Linux doubles it,
+	// which gives the window that a new connection has already advertised.
+	limitedReadBuffer = 32 << 10
 	// maxDials limits the concurrent handshakes with the primary for one client address, so that the connections from
 	// other addresses do not wait behind a flood.
 	maxDials = 16
@@ -252,7 +258,11 @@ func (f *Forwarder) refuse(listener string, client net.Conn, reason string) {
 
 func (f *Forwarder) handle(ctx context.Context, listener string, p *pair) {
 	client := p.client
-	h := header{client: addrPort(client.RemoteAddr()), standby: addrPort(client.LocalAddr()), listener: listener}
+	p.limitSignal = rand.Text()
+	h := header{
+		client: addrPort(client.RemoteAddr()), standby: addrPort(client.LocalAddr()),
+		listener: listener, limitSignal: p.limitSignal,
+	}
 	proxyHeader, err := h.append(nil)
 	if err != nil {
 		f.unserved.Add(1)
@@ -413,12 +423,24 @@ type pair struct {
 	slot    connlimit.Slot
 	account *budget.Account
 	evict   func()
+
+	limitSignal string // see header.limitSignal
+	limited     bool   // the primary has sent limitSignal
 }
 
 // close closes both connections immediately. It skips the TLS close_notify alert, which could block.
 func (p *pair) close() {
 	_ = p.client.Close()
 	_ = p.link.NetConn().Close()
+}
+
+// limitBuffering makes p hold as little of the primary's output as it can. The link then carries at most 64 KiB per round trip.
+func (p *pair) limitBuffering() {
+	p.limited = true
+	limitUnsent(p.client, 1)
+	if tcp, ok := p.link.NetConn().(*net.TCPConn); ok {
+		_ = tcp.SetReadBuffer(limitedReadBuffer) // fails only if the link is closed
+	}
 }
 
 // relay copies data in both directions until both reach EOF or one fails. Only an error in copying from the primary to
@@ -437,7 +459,7 @@ func (f *Forwarder) relay(p *pair, address netip.Addr) error {
 			p.close()
 		}
 	}()
-	limitUnsent(p.client)
+	limitUnsent(p.client, maxUnsentBytes)
 	err := p.copy(func(b []byte) (int, error) { return f.writeToClient(p, b) }, p.link)
 	f.shares.Release(address.String())
 	f.slots.SetEvictable(&p.slot, true)
@@ -460,12 +482,19 @@ func (f *Forwarder) relay(p *pair, address netip.Addr) error {
 
 // writeToClient writes b to the client, however long that takes; see ForwarderOptions.StallTimeout for the exceptions.
 func (f *Forwarder) writeToClient(p *pair, b []byte) (written int, _ error) {
+	if string(b) == p.limitSignal { // a tls.Conn returns at most one record per read
+		p.limitBuffering()
+		return len(b), nil
+	}
 	for {
 		if err := p.client.SetWriteDeadline(time.Now().Add(f.o.StallTimeout)); err != nil {
 			return written, err
 		}
 		n, err := p.client.Write(b[written:])
 		written += n
+		if err == nil && p.limited {
+			err = awaitWritable(p.client)
+		}
 		switch {
 		case !errors.Is(err, os.ErrDeadlineExceeded):
 			return written, err

@@ -9,7 +9,6 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"slices"
 
 	"github.com/pires/go-proxyproto"
 )
@@ -20,10 +19,10 @@ var ErrHeader = errors.New("invalid PROXY protocol header")
 const (
 	fixedBytes = 16  // size of the part of a version 2 header that precedes the addresses
 	maxV1Bytes = 107 // maximum size of a version 1 header
-	// tlvListener is the type of the extension field (TLV) that carries the listener name. It is in the range that the
-	// PROXY protocol reserves for applications.
-	tlvListener  = 0xE0
-	maxNameBytes = 64 // maximum length of a listener name
+	// The types of the extension fields (TLVs) are in the range that the PROXY protocol reserves for applications.
+	tlvListener    = 0xE0
+	tlvLimitSignal = 0xE1
+	maxNameBytes   = 64 // maximum length of a listener name
 )
 
 // header describes the original client connection.
@@ -31,6 +30,9 @@ type header struct {
 	client   netip.AddrPort
 	standby  netip.AddrPort // the address that the client connected to
 	listener string
+	// limitSignal is a random string, which the primary sends as a TLS record of its own to make the standby limit its
+	// buffering. Clients never see it, so no message can contain it. It is empty if the standby accepts no such request.
+	limitSignal string
 }
 
 // append appends the binary encoding of h to b.
@@ -42,7 +44,11 @@ func (h header) append(b []byte) ([]byte, error) {
 		return b, err
 	}
 	proxy := proxyproto.HeaderProxyFromAddrs(2, net.TCPAddrFromAddrPort(h.client), net.TCPAddrFromAddrPort(h.standby))
-	if err := proxy.SetTLVs([]proxyproto.TLV{{Type: tlvListener, Value: []byte(h.listener)}}); err != nil {
+	tlvs := []proxyproto.TLV{{Type: tlvListener, Value: []byte(h.listener)}}
+	if h.limitSignal != "" {
+		tlvs = append(tlvs, proxyproto.TLV{Type: tlvLimitSignal, Value: []byte(h.limitSignal)})
+	}
+	if err := proxy.SetTLVs(tlvs); err != nil {
 		return b, err
 	}
 	encoded, err := proxy.Format()
@@ -57,11 +63,20 @@ func readHeader(r io.Reader) (header, error) {
 	}
 	client, standby, isTCP := proxy.TCPAddrs()
 	tlvs, err := proxy.TLVs()
-	tlvs = slices.DeleteFunc(tlvs, func(t proxyproto.TLV) bool { return t.Type != tlvListener })
-	if err != nil || !isTCP || !proxy.Command.IsProxy() || len(tlvs) != 1 {
+	h := header{client: addrPort(client), standby: addrPort(standby)}
+	listeners := 0
+	for _, tlv := range tlvs {
+		switch tlv.Type {
+		case tlvListener:
+			h.listener = string(tlv.Value)
+			listeners++
+		case tlvLimitSignal:
+			h.limitSignal = string(tlv.Value)
+		}
+	}
+	if err != nil || !isTCP || !proxy.Command.IsProxy() || listeners != 1 {
 		return header{}, fmt.Errorf("%w: expected TCP addresses and one listener name", ErrHeader)
 	}
-	h := header{client: addrPort(client), standby: addrPort(standby), listener: string(tlvs[0].Value)}
 	if err := checkName(h.listener); err != nil {
 		return header{}, fmt.Errorf("%w: %w", ErrHeader, err)
 	}

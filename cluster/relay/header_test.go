@@ -10,7 +10,7 @@ import (
 
 func sample(t testing.TB, client, standby, listener string) (header, []byte) {
 	t.Helper()
-	h := header{netip.MustParseAddrPort(client), netip.MustParseAddrPort(standby), listener}
+	h := header{client: netip.MustParseAddrPort(client), standby: netip.MustParseAddrPort(standby), listener: listener}
 	b, err := h.append(nil)
 	if err != nil {
 		t.Fatal(err)
@@ -95,7 +95,12 @@ func TestBadHeadersAreRefused(t *testing.T) {
 
 func TestInvalidHeadersAreNotEncoded(t *testing.T) {
 	a := netip.MustParseAddrPort("192.0.2.7:1")
-	for _, h := range []header{{a, a, ""}, {a, a, "a b"}, {a, netip.AddrPort{}, "sqs"}, {netip.AddrPort{}, a, "sqs"}} {
+	for _, h := range []header{
+		{client: a, standby: a},
+		{client: a, standby: a, listener: "a b"},
+		{client: a, listener: "sqs"},
+		{standby: a, listener: "sqs"},
+	} {
 		if b, err := h.append(nil); err == nil {
 			t.Errorf("invalid header %v was encoded as %q", h, b)
 		}

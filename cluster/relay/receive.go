@@ -188,7 +188,7 @@ func (r *Receiver) dispatch(ctx context.Context, s *socket, link *tls.Conn, h he
 		return fmt.Errorf("no listener %q: %w", h.listener, errNotListening)
 	}
 	c := &conn{
-		Conn: link, socket: s,
+		Conn: link, socket: s, limitSignal: h.limitSignal,
 		client: net.TCPAddrFromAddrPort(h.client), standby: net.TCPAddrFromAddrPort(h.standby),
 	}
 	if err := r.clients.Admit(&s.slot, c.client, s); err != nil {

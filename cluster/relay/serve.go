@@ -64,7 +64,7 @@ func serve(ctx context.Context, ln net.Listener, log *slog.Logger, handle func(c
 
 // addrPort converts a TCP address. It returns the zero value for any other type.
 func addrPort(a net.Addr) netip.AddrPort {
-	if t, ok := a.(*net.TCPAddr); ok {
+	if t, ok := a.(*net.TCPAddr); ok && t != nil {
 		return netip.AddrPortFrom(t.AddrPort().Addr().Unmap(), t.AddrPort().Port())
 	}
 	return netip.AddrPort{}

@@ -104,6 +104,7 @@ func (l *link) attachConsumer(theirs, ours *wire.Attach) (err error) {
 		k.subscription, err = c.destinations.SubscribeJMS(from, o)
 	}
 	if err == nil {
+		k.subscription.Options.DeletesOnWrite = k.presettled
 		if k.source, err = k.subscription.Consume(k); err != nil {
 			_ = k.subscription.Close() // the first error is the one to report
 		}

@@ -363,6 +363,9 @@ func (c *Conn) StopLocked() {
 		if c.out.stall != nil {
 			c.out.stall.timer.Stop()
 		}
+		if c.out.pacer != nil {
+			c.out.pacer.timer.Stop()
+		}
 		c.interrupt()
 		c.changed.Broadcast()
 	}

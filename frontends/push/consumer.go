@@ -76,6 +76,10 @@ type ConsumeOptions struct {
 	// AtMostOnce means that the Sink expects no acknowledgement. It must delete the accepted messages for which
 	// [core.Delivery.Deleted] is false. Do not combine it with Shared or DiscardDenied.
 	AtMostOnce bool
+	// DeletesOnWrite means that the Sink deletes messages without waiting for the client, so those that are on their way
+	// when the connection ends are lost. If the queue is durable, the connection then delivers only what the client has
+	// room to receive.
+	DeletesOnWrite bool
 	// Browse makes the consumer read through the queue once, like a JMS queue browser. The messages are not leased, so
 	// other consumers can still receive them. Browse requires Options.Broker. Do not combine it with Shared.
 	Browse bool
@@ -188,6 +192,10 @@ func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) (*Consumer, er
 	}
 	c.Account.Add(k.memoryBytes())
 	c.consumers = append(c.consumers, k)
+	canLose := o.DeletesOnWrite && !o.Browse && !attachment.InMemory()
+	if canLose {
+		c.startPacingLocked()
+	}
 	c.Unlock()
 	k.reauthorize() // the ACL may have changed since the caller checked it
 	return k, nil
@@ -419,7 +427,7 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	}
 	messages, bytes = k.sink.CreditLocked()
 	if messages > 0 && bytes > 0 && !k.sinkFull && c.out.free() > 0 {
-		return min(messages, MaxBatch), min(bytes, HighWater), nil
+		return min(messages, MaxBatch), min(bytes, c.out.limit()), nil
 	}
 	if block {
 		k.state = consumerBlocked
@@ -524,6 +532,7 @@ func (k *Consumer) deliver(batch []core.Delivery) (taken int, offered bool) {
 	offered = len(batch) > 0 && !k.StoppedLocked() && !k.recallingLocked()
 	if offered {
 		k.needsMemory = false
+		k.yieldLocked()
 		taken = k.sink.DeliverLocked(batch)
 		core.ReportDeliveries(k.client.Activity, k.queue, batch[:taken])
 		// A Sink that has stopped early to recall messages is not full: it wants those next.

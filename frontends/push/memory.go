@@ -89,7 +89,7 @@ func (m *batchMemory) mayGrow(account *budget.Account, size int) bool {
 	if account.MayPrefetch(budget.Output, size) {
 		return true
 	}
-	if _, unsent := frontends.TCPProgress(m.socket); unsent > 0 || m.size > 0 {
+	if tcp, _ := frontends.ReadTCPState(m.socket); tcp.Unsent > 0 || m.size > 0 {
 		return false
 	}
 	if m.inMemory {

@@ -47,14 +47,14 @@ func (c *Conn) watchStallLocked() {
 // do not show that, because the kernel wakes a blocked writer only when much of the socket's buffer is free.
 func (c *Conn) progressLocked() int64 {
 	counts := c.Traffic()
-	acked, _ := frontends.TCPProgress(c.Socket)
-	return int64(counts.Load(traffic.BytesOut)+counts.Load(traffic.Acknowledged)) + acked
+	tcp, _ := frontends.ReadTCPState(c.Socket)
+	return int64(counts.Load(traffic.BytesOut)+counts.Load(traffic.Acknowledged)) + tcp.Acked
 }
 
 // behindLocked reports whether output waits for the client, here or in the kernel.
 func (c *Conn) behindLocked() bool {
-	_, unsent := frontends.TCPProgress(c.Socket)
-	return unsent > 0 || c.BufferedLocked() > minWatchedBytes
+	tcp, _ := frontends.ReadTCPState(c.Socket)
+	return tcp.Unsent > 0 || c.BufferedLocked() > minWatchedBytes
 }
 
 func (c *Conn) checkStall() {

@@ -35,6 +35,8 @@ type writeBuffer struct {
 	buf      *[]byte     // borrowed from Server.buffers, or nil
 	bodies   []bodyRef   // the output that is interleaved with buf, in order
 	stall    *stallWatch // nil while there is little output
+	pacer    *pacer      // nil unless a consumer has the option DeletesOnWrite
+	withheld int64       // the part of HighWater for which the pacer has found no room at the client
 	queued   int64       // total bytes accepted by WriteLocked
 	flushed  int64       // total bytes written to the socket
 	reserved int64       // space set aside for messages that consumers are about to write
@@ -53,7 +55,10 @@ type bodyRef struct {
 	body   []byte // the whole body, which the account holds; nil if the preceding bodyRef holds it
 }
 
-func (w *writeBuffer) free() int64 { return HighWater - (w.queued - w.flushed) - w.reserved }
+// limit returns the number of unsent bytes at which deliveries pause.
+func (w *writeBuffer) limit() int64 { return HighWater - w.withheld }
+
+func (w *writeBuffer) free() int64 { return w.limit() - (w.queued - w.flushed) - w.reserved }
 
 // BufferLocked returns the write buffer. Append to it and pass the result to WriteLocked before unlocking.
 func (c *Conn) BufferLocked() []byte {
@@ -273,6 +278,7 @@ func (c *Conn) flushLocked(b []byte, bodies []bodyRef) error {
 		c.WakeLocked() // paused consumers need the lock, so they will see the space that is freed below
 	}
 	c.out.flushed = end
+	c.paceLocked()
 	c.Requests.flushed(c.BufferedLocked())
 	if c.OnFlush != nil {
 		c.Unlock()

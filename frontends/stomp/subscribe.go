@@ -235,6 +235,7 @@ func (c *conn) addSubscription(s *subscription, from dest.Source, receipt string
 		// checks the socket before each receive.
 		s.Options.Shared = false
 	}
+	s.Options.DeletesOnWrite = s.mode == ackAuto
 	if s.consumer, err = s.Consume(s); err != nil {
 		_ = s.Close() // the first error is the one to report
 		return coreFault(err, from.Label)
