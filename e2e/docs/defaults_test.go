@@ -74,7 +74,6 @@ func TestTableOfDefaultsIsTrue(t *testing.T) {
 		}
 	}
 	expect("Unacknowledged messages per consumer", "stomp", defaults["stomp.prefetch"])
-	expect("Unacknowledged messages per consumer", "mqtt", defaults["mqtt.receive_maximum"])
 	expect("Idle timeout", "openwire", defaults["idle_timeout"])
 	expect("Idle timeout", "amqp", defaults["idle_timeout"])
 

@@ -36,7 +36,7 @@ func (c *conn) acknowledge(pk *wire.Packet) error {
 	if pk.Type == packets.Pubrel {
 		t.ticket, action = c.pubrelLocked(a.ID)
 	} else {
-		t.delivery, action, err = c.outbound.acknowledge(pk.Type, a)
+		t.delivery, action, err = c.outbound.acknowledge(pk.Type, a, c.server.broker.Now())
 	}
 	switch action {
 	case ackResend:

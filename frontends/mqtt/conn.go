@@ -182,7 +182,11 @@ func (c *conn) respond(packet []byte) {
 }
 
 func (c *conn) flushRepliesLocked() {
+	before := c.outbound.size(c.inbound.pending())
 	c.writeResponseLocked(c.inbound.appendReady(c.BufferLocked(), c.version))
+	if c.outbound.size(c.inbound.pending()) > before {
+		c.WakeLocked()
+	}
 }
 
 // writeResponseLocked is like WriteLocked for responses, which canReadLocked limits.
@@ -229,7 +233,7 @@ func (c *conn) Info() plugins.ConnInfo {
 	add := func(topic, queue string, qos byte, k *push.Consumer) {
 		sub := plugins.Subscription{Topic: topic, Queue: queue, Unacked: unacked[queue]}
 		if qos > 0 {
-			sub.Prefetch = c.outbound.limit
+			sub.Prefetch = c.outbound.size(0)
 			if k != nil && k.Prefetch() > 0 {
 				sub.Prefetch = min(sub.Prefetch, k.Prefetch())
 			}
@@ -322,6 +326,7 @@ func (c *conn) Finish(err error) {
 		c.closeLocked(wire.Errorf(packets.ErrKeepAliveTimeout, "timed out waiting for a packet"))
 	}
 	c.StopLocked()
+	c.order.retry.Stop()
 	failure := c.failure
 	c.Unlock()
 	if failure != nil {

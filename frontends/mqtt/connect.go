@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math"
 	"time"
 
 	"github.com/mochi-mqtt/server/v2/packets"
@@ -46,7 +47,7 @@ func (c *conn) connect(pk *wire.Packet) error {
 	config := c.server.config
 	maxPacket := c.server.sessions.client.MaxBodyBytes() + maxPacketOverhead
 	ack := wire.Connack{Properties: packets.Properties{
-		ReceiveMaximum:    uint16(config.ReceiveMaximum),
+		ReceiveMaximum:    uint16(config.receiveMaximum()),
 		MaximumPacketSize: uint32(maxPacket),
 		TopicAliasMaximum: maxAliases,
 	}}
@@ -65,9 +66,11 @@ func (c *conn) connect(pk *wire.Packet) error {
 	}
 	c.recognizeBridge(in, &ack)
 	c.keepAlive = keepAlive{timeout: interval * 3 / 2} // allow 1.5 times the interval (MQTT-3.1.2-22)
-	c.outbound = newSendWindow(min(int(in.ReceiveMax), config.ReceiveMaximum), c.session.record.Sent)
+	clientMaximum := int(cmp.Or(in.ReceiveMax, math.MaxUint16))
+	c.outbound = newSendWindow(min(clientMaximum, config.receiveMaximum()), c.session.record.Sent)
+	c.outbound.fixed = in.ReceiveMax != 0 || config.ReceiveMaximum != nil
 	if c.version == wire.V5 {
-		c.inbound.limit = config.ReceiveMaximum
+		c.inbound.limit = config.receiveMaximum()
 	}
 	c.inbound.account = c.Account
 	c.replayer = replayer{

@@ -2,6 +2,7 @@ package mqtt
 
 import (
 	"math"
+	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/push"
@@ -10,7 +11,7 @@ import (
 // sendOrder decides in which order the messages of a session's two queues are sent. It applies two rules:
 //
 //  1. The queues are merged by sequence number, which is the order of publishing. QoS 0 messages overtake only while
-//     the client's Receive Maximum is reached.
+//     the send window is full, and for an adaptive window only after maxQoS0Wait.
 //  2. After a SUBSCRIBE, the retained messages come first. They are copied to the queues bit by bit, so the live messages
 //     between them are set aside until the last copy has been sent. See liveHold.
 //
@@ -19,7 +20,12 @@ type sendOrder struct {
 	conn   *push.Conn
 	queues [2]orderedQueue // indexed by sourceReliable and sourceQoS0
 	hold   *liveHold       // nil unless retained messages are being sent
+	retry  *push.Timer     // wakes the source of QoS 0 messages; nil unless that is pending
 }
+
+// maxQoS0Wait is how long a QoS 0 message waits for a full adaptive window. That is enough for a fast client to get a burst
+// in order, while a slow one gets the message ahead of its backlog.
+const maxQoS0Wait = time.Second
 
 // orderedQueue is the progress of one of a session's queues.
 type orderedQueue struct {
@@ -59,9 +65,10 @@ func (o *sendOrder) addLocked(s *source) {
 
 // takeLocked passes the messages at the start of a batch to send, as far as the order allows. It returns how many were
 // sent or set aside. The send function returns false if a message must wait.
-func (o *sendOrder) takeLocked(s *source, batch []core.Delivery, send func(*core.Delivery) bool) (taken int) {
+func (o *sendOrder) takeLocked(s *source, batch []core.Delivery, now int64, send func(*core.Delivery) bool) (taken int) {
 	q := &o.queues[s.kind]
-	limit := o.limitLocked(s.kind)
+	limit, otherBlocked := o.limitLocked(s.kind)
+	patient := s.kind == sourceQoS0 && !s.conn.outbound.fixed
 	for ; taken < len(batch); taken++ {
 		d := &batch[taken]
 		q.next = d.Seq
@@ -71,8 +78,13 @@ func (o *sendOrder) takeLocked(s *source, batch []core.Delivery, send func(*core
 			q.next++
 			continue
 		}
-		if d.Seq >= limit {
+		mayOvertake := !patient || now-d.EnqueuedAt >= maxQoS0Wait.Milliseconds()
+		overtakes := otherBlocked && mayOvertake
+		if d.Seq >= limit && !overtakes {
 			q.waiting = true
+			if patient && o.retry == nil {
+				o.retry = push.AfterFunc(maxQoS0Wait, o.retryQoS0)
+			}
 			break
 		}
 		if !send(d) {
@@ -92,16 +104,22 @@ func (o *sendOrder) takeLocked(s *source, batch []core.Delivery, send func(*core
 	return taken
 }
 
-// limitLocked returns the sequence number from which the messages of a queue must wait for the other queue.
-func (o *sendOrder) limitLocked(kind sourceKind) core.Seq {
+// limitLocked returns the sequence number from which the messages of a queue must wait for the other queue, and whether
+// that queue is blocked by a full window.
+func (o *sendOrder) limitLocked(kind sourceKind) (limit core.Seq, blocked bool) {
 	other := &o.queues[kind.other()]
 	if other.source == nil || other.source.consumer.IdleLocked() {
-		return math.MaxUint64
+		return math.MaxUint64, false
 	}
-	if credit, _ := other.source.CreditLocked(); credit <= 0 {
-		return math.MaxUint64
-	}
-	return other.next
+	credit, _ := other.source.CreditLocked()
+	return other.next, credit <= 0
+}
+
+func (o *sendOrder) retryQoS0() {
+	o.conn.Lock()
+	defer o.conn.Unlock()
+	o.retry = nil
+	o.wakeLocked(sourceQoS0)
 }
 
 // wakeLocked resumes a source that has been waiting for the other queue.

@@ -195,8 +195,11 @@ func testRetainedFirst(t *testing.T, address string) {
 
 func TestPublisherOrderHoldsAcrossQoSLevels(t *testing.T) {
 	t.Parallel()
-	const n = 900 // fits in the default Receive Maximum
-	address, _ := listenAndServe(t, "mqtt")
+	const n = 900
+	plugin := newTestPlugin()
+	plugin.config.ReceiveMaximum = new(n) // an adaptive window keeps the order only as long as this machine is fast enough
+	addresses, _ := frontendtest.Serve(t, plugin, frontendtest.NewEngine(t, frontendtest.WithPlugins(plugin)))
+	address := addresses["mqtt"]
 	eachSession(t, func(t *testing.T, options string, qos int) {
 		seed := rand.Uint64()
 		rng, topic := rand.New(rand.NewPCG(seed, 0)), fmt.Sprint("t/", seed)

@@ -28,7 +28,7 @@ func TestRetainedReplaysOfManyFiltersShareCommits(t *testing.T) {
 				run(fmt.Sprintf("p> PUBLISH r/%d %s retain p=x", i, qos))
 				subscribe += fmt.Sprintf(" r/%d:qos=1", i)
 			}
-			run("a> CONNECT v=5 id=a expiry=60")
+			run("a> CONNECT v=5 id=a expiry=60 rm=1000")
 			run("hold -1")
 			run(subscribe)
 			for range filters / 4 {

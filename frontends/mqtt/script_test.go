@@ -320,7 +320,7 @@ func (w *testNode) option(text string) error {
 	case "keepalive":
 		w.plugin.config.MaxKeepAlive, _ = time.ParseDuration(value)
 	case "receive":
-		w.plugin.config.ReceiveMaximum, _ = strconv.Atoi(value)
+		w.plugin.config.ReceiveMaximum = new(int(number))
 	case "queue":
 		w.buffer.MaxMessages = &number
 	case "session":

@@ -45,6 +45,7 @@ const (
 type inFlight struct {
 	source     *source // where the message came from; nil if the delivery began on an earlier connection
 	receipt    core.Receipt
+	sentAt     int64 // Unix milliseconds
 	qos        byte
 	state      deliveryState
 	persistent bool // each step of the QoS 2 flow must be stored on disk
@@ -66,6 +67,8 @@ const (
 // the client's Receive Maximum. The connection's lock guards it.
 type sendWindow struct {
 	limit      int
+	fixed      bool           // the client or the operator has chosen the limit, so it applies in full
+	adaptive   adaptiveWindow // lowers any other limit
 	deliveries map[uint16]inFlight
 	inherited  map[core.Seq]bool // QoS 2 messages that an earlier connection sent without getting PUBREC
 	// reserved counts the messages that source.moveToSession took from $share groups for this client and that have not
@@ -97,16 +100,25 @@ func (w *sendWindow) countByQueue() map[string]int {
 	return counts
 }
 
+// size returns how many messages may be in flight now. responses is the number of the client's packets that await a
+// response.
+func (w *sendWindow) size(responses int) int {
+	if w.fixed {
+		return w.limit
+	}
+	return min(w.limit, w.adaptive.size(responses))
+}
+
 // credit returns how many more messages may be sent now. Pass true to ask about a shared subscription's queue, or false
-// for the session's own queue.
-func (w *sendWindow) credit(shared bool) int {
+// for the session's own queue. See size for responses.
+func (w *sendWindow) credit(shared bool, responses int) int {
 	if shared {
-		return max(0, w.limit-len(w.deliveries)-w.reserved)
+		return max(0, w.size(responses)-len(w.deliveries)-w.reserved)
 	}
 	if w.blockedID != 0 && w.inUse(w.blockedID) {
 		return 0
 	}
-	return max(0, w.limit-len(w.deliveries))
+	return max(0, w.size(responses)-len(w.deliveries))
 }
 
 func (w *sendWindow) len() int                      { return len(w.deliveries) }
@@ -131,10 +143,10 @@ func (w *sendWindow) inUse(id uint16) bool {
 	return ok
 }
 
-// assignID returns the packet ID for a message. It returns 0 if the message cannot be sent yet, because the client's
-// Receive Maximum is reached or the ID is still in use.
+// assignID returns the packet ID for a message. It returns 0 if the message cannot be sent yet, because the window is
+// full or the ID is still in use.
 func (w *sendWindow) assignID(seq core.Seq, shared bool) uint16 {
-	if len(w.deliveries) >= w.limit {
+	if len(w.deliveries) >= w.size(0) {
 		return 0
 	}
 	if !shared {
@@ -174,9 +186,13 @@ func (w *sendWindow) remove(id uint16) {
 	delete(w.deliveries, id)
 }
 
-// acknowledge applies a PUBACK, PUBREC or PUBCOMP and returns the delivery that it refers to.
-func (w *sendWindow) acknowledge(t byte, a wire.Ack) (inFlight, ackAction, error) {
+// acknowledge applies a PUBACK, PUBREC or PUBCOMP that arrived at now, in Unix milliseconds. It returns the delivery that
+// the packet refers to.
+func (w *sendWindow) acknowledge(t byte, a wire.Ack, now int64) (inFlight, ackAction, error) {
 	d, ok := w.deliveries[a.ID]
+	if ok && d.state == stateSent {
+		w.adaptive.acknowledged(d.sentAt, now, len(w.deliveries))
+	}
 	switch {
 	case !ok && t == packets.Pubrec && !wire.Failed(a.Reason):
 		return d, ackUnknownID, nil

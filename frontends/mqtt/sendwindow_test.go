@@ -19,16 +19,17 @@ func TestPacketIDs(t *testing.T) {
 
 func TestSendWindowWaitsForPacketIDInUse(t *testing.T) {
 	w := newSendWindow(100, nil)
+	w.fixed = true
 	id := w.assignID(5, false)
 	w.add(id, inFlight{qos: 1})
 	equal(t, "colliding ID", w.assignID(5+maxDerivedID, false), 0)
-	equal(t, "credit while blocked", w.credit(false), 0)
+	equal(t, "credit while blocked", w.credit(false, 0), 0)
 	w.reserve()
-	equal(t, "shared credit", w.credit(true), 98)
-	_, action, err := w.acknowledge(packets.Puback, wire.Ack{ID: id})
+	equal(t, "shared credit", w.credit(true, 0), 98)
+	_, action, err := w.acknowledge(packets.Puback, wire.Ack{ID: id}, 0)
 	must(t, err)
 	equal(t, "action", action, ackSettle)
-	equal(t, "credit after PUBACK", w.credit(false), 100)
+	equal(t, "credit after PUBACK", w.credit(false, 0), 100)
 	equal(t, "ID after PUBACK", w.assignID(5+maxDerivedID, false), id)
 }
 
@@ -48,12 +49,12 @@ func TestSendWindowPersistentQoS2Flow(t *testing.T) {
 	d.receipt.Ref.Seq = 3
 	w.add(1, d)
 	for _, packet := range []byte{packets.Puback, packets.Pubcomp} {
-		if _, _, err := w.acknowledge(packet, wire.Ack{ID: 1}); err == nil {
+		if _, _, err := w.acknowledge(packet, wire.Ack{ID: 1}, 0); err == nil {
 			t.Errorf("a QoS 2 delivery that awaits PUBREC accepted packet type %d, want an error", packet)
 		}
 	}
 	ack := func(packet byte) ackAction {
-		_, action, err := w.acknowledge(packet, wire.Ack{ID: 1})
+		_, action, err := w.acknowledge(packet, wire.Ack{ID: 1}, 0)
 		must(t, err)
 		return action
 	}
@@ -64,8 +65,8 @@ func TestSendWindowPersistentQoS2Flow(t *testing.T) {
 	equal(t, "unconfirmed after the commit", w.unconfirmed(), []uint64{9})
 	equal(t, "PUBREC after the commit", ack(packets.Pubrec), ackResend)
 	equal(t, "PUBCOMP", ack(packets.Pubcomp), ackCommit)
-	equal(t, "credit during the commit", w.credit(false), 0)
+	equal(t, "credit during the commit", w.credit(false, 0), 0)
 	w.committed(1)
-	equal(t, "credit after the commit", w.credit(false), 1)
+	equal(t, "credit after the commit", w.credit(false, 0), 1)
 	equal(t, "PUBREC after completion", ack(packets.Pubrec), ackUnknownID)
 }

@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"cmp"
 	"math"
 	"sync/atomic"
 	"time"
@@ -71,6 +72,7 @@ func (c *conn) consume(s *source) {
 	options := push.ConsumeOptions{Shared: s.kind == sourceShared, AtMostOnce: s.kind == sourceQoS0}
 	if options.Shared {
 		options.GroupFilter = s.shared.filter
+		options.DeletesOnWrite = s.shared.sub.QoS == 0
 	} else {
 		options.Serialize = &c.replayer.delivering
 	}
@@ -78,9 +80,9 @@ func (c *conn) consume(s *source) {
 	s.consumer, _ = c.Consume(s.queue, options, s) // only a ranked consumer can fail
 	if s.kind == sourceReliable {
 		c.Lock()
-		credit, _ := s.CreditLocked()
+		limit := c.outbound.limit
 		c.Unlock()
-		s.consumer.SetPrefetch(credit)
+		s.consumer.SetPrefetch(min(limit, cmp.Or(s.consumer.Prefetch(), limit)))
 	}
 	c.Lock()
 	defer c.Unlock()
@@ -117,7 +119,7 @@ func (s *source) CreditLocked() (int, int64) {
 	if s.kind == sourceShared && s.conn.order.holdingLocked() {
 		return 0, 0
 	}
-	credit := s.conn.outbound.credit(s.kind == sourceShared)
+	credit := s.conn.outbound.credit(s.kind == sourceShared, s.conn.inbound.pending())
 	if prefetch := s.consumer.Prefetch(); prefetch > 0 {
 		credit = min(credit, prefetch-int(s.unacked))
 	}
@@ -145,6 +147,9 @@ func (s *source) DeliverLocked(batch []core.Delivery) (taken int) {
 	c := s.conn
 	b := c.BufferLocked()
 	now := c.server.broker.Now()
+	if c.outbound.len() == 0 {
+		c.outbound.adaptive.restartIfIdle(now)
+	}
 	var sent sentCounts
 	if s.kind == sourceShared {
 		for taken < len(batch) && s.appendLocked(&b, &sent, &batch[taken], now) {
@@ -152,7 +157,9 @@ func (s *source) DeliverLocked(batch []core.Delivery) (taken int) {
 		}
 		c.order.wakeLocked(sourceQoS0) // it need not wait if these messages have reached the Receive Maximum
 	} else {
-		taken = c.order.takeLocked(s, batch, func(d *core.Delivery) bool { return s.appendLocked(&b, &sent, d, now) })
+		taken = c.order.takeLocked(s, batch, now, func(d *core.Delivery) bool {
+			return s.appendLocked(&b, &sent, d, now)
+		})
 	}
 	c.Traffic().Add(traffic.Delivered, sent.all)
 	c.Traffic().Add(traffic.Acknowledged, sent.qos0)
@@ -235,7 +242,7 @@ func (s *source) appendLocked(b *[]byte, sent *sentCounts, d *core.Delivery, now
 	if p.QoS == 2 && c.bridge {
 		c.outbound.shrink(bridgeWindow)
 	}
-	flow := inFlight{source: s, receipt: d.Receipt, qos: p.QoS, persistent: s.isPersistent()}
+	flow := inFlight{source: s, receipt: d.Receipt, sentAt: now, qos: p.QoS, persistent: s.isPersistent()}
 	// If this QoS 2 message was sent before, the client may still consider the packet ID to be in use. Only a PUBREL
 	// frees the ID, so a PUBREL is needed even if the message is discarded below.
 	needsPubrel := p.QoS == 2 && d.Redelivered && flow.persistent

@@ -31,7 +31,7 @@ func TestChangingSubscriptionsNeitherLosesNorRepeatsMessages(t *testing.T) {
 			sub, pub := newPeer(ln.Dial(t)), newPeer(ln.Dial(t))
 			defer sub.HangUp()
 			defer pub.HangUp()
-			must(t, sub.connect("v=5 id=s "+session))
+			must(t, sub.connect("v=5 id=s rm=1000 "+session))
 			must(t, pub.connect("v=5 id=p clean"))
 			must(t, sub.write("SUBSCRIBE 1 c/# c/x:qos=1"))
 			synctest.Wait()
@@ -94,7 +94,7 @@ func TestRetainedMessageNeverFollowsItsReplacement(t *testing.T) {
 		sub, pub := newPeer(ln.Dial(t)), newPeer(ln.Dial(t))
 		defer sub.HangUp()
 		defer pub.HangUp()
-		must(t, sub.connect("v=5 id=s clean"))
+		must(t, sub.connect("v=5 id=s clean rm=1000"))
 		must(t, pub.connect("v=5 id=p clean"))
 		for round := range rounds {
 			must(t, pub.write(numbered(topics, fmt.Sprintf("PUBLISH %d/%%02d retain p=old;", round))+"PINGREQ"))

@@ -21,7 +21,7 @@ type Connect struct {
 	Password      string
 	Will          *Will // nil if absent
 	SessionExpiry uint32
-	ReceiveMax    uint16 // how many unacknowledged messages the client accepts, from 1 to 65,535
+	ReceiveMax    uint16 // how many unacknowledged messages the client accepts; 0 if it has not said
 	MaxPacket     uint32 // bytes; 0 means no limit
 	AliasMax      uint16
 	ProblemInfo   bool // the client accepts reason strings and user properties in error responses
@@ -84,7 +84,7 @@ func ParseConnect(pk *Packet) (*Connect, error) {
 	c.Password = string(in.Connect.Password)
 	p := &in.Properties
 	c.SessionExpiry = p.SessionExpiryInterval
-	c.ReceiveMax = cmp.Or(p.ReceiveMaximum, 65535)
+	c.ReceiveMax = p.ReceiveMaximum
 	c.AliasMax = p.TopicAliasMaximum
 	c.ProblemInfo = !p.RequestProblemInfoFlag || p.RequestProblemInfo == 1
 	if c.Will != nil {

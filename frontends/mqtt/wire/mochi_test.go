@@ -152,7 +152,7 @@ func compareConnect(t *testing.T, pk *Packet, m *packets.Packet) {
 	in, p := &m.Connect, &m.Properties
 	same(t, byte(c.Version), m.ProtocolVersion&^flagBridge, c.ClientID, in.ClientIdentifier, c.Clean, in.Clean,
 		c.KeepAlive, in.Keepalive, c.User, string(in.Username), c.Password, string(in.Password), c.Will != nil, in.WillFlag,
-		c.SessionExpiry, p.SessionExpiryInterval, c.ReceiveMax, cmp.Or(p.ReceiveMaximum, 65535),
+		c.SessionExpiry, p.SessionExpiryInterval, c.ReceiveMax, p.ReceiveMaximum,
 		c.MaxPacket, p.MaximumPacketSize, c.AliasMax, p.TopicAliasMaximum,
 		!c.ProblemInfo, p.RequestProblemInfoFlag && p.RequestProblemInfo == 0,
 		c.EnhancedAuth, c.EnhancedAuth || p.AuthenticationMethod != "") // mochi-mqtt cannot report an empty method

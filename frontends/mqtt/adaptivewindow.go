@@ -1,0 +1,55 @@
+package mqtt
+
+const (
+	// initialWindow is Mosquitto's default for max_inflight_messages, which clients' defaults are known to work with.
+	initialWindow = 20
+	// maxQueueDelay is how long, in milliseconds, messages may wait at the client before its window shrinks. It is well
+	// above the scheduling delays of a busy machine, and well below any client's timeouts.
+	maxQueueDelay = 100
+	// idleRestart is the time without acknowledgements, in milliseconds, after which an empty window starts small again.
+	idleRestart = 1000
+)
+
+// adaptiveWindow limits the unacknowledged messages of a client for which nobody has chosen a limit.
+//
+// Many clients process messages in the loop that reads the socket, so PINGRESP, SUBACK and PUBACK wait behind every
+// message in flight. The window therefore starts small, and grows only while the client keeps up.
+type adaptiveWindow struct {
+	growth  int   // the window's size minus initialWindow
+	minRTT  int64 // the shortest time from a delivery to its acknowledgement, in milliseconds
+	lastAck int64 // Unix milliseconds; 0 before the first acknowledgement
+}
+
+// size returns how many messages may be in flight while the given number of responses are still to be sent.
+//
+// A worker's PUBACK waits for an fsync. If the next job overtook it, a client that also allows 20 publishes in flight would
+// fall behind with its results. The reduction is bounded, so that a busy publisher still gets messages.
+func (w *adaptiveWindow) size(responses int) int {
+	return initialWindow + w.growth - min(responses, initialWindow/2)
+}
+
+// restart returns to the initial size.
+func (w *adaptiveWindow) restart() { w.growth = 0 }
+
+// restartIfIdle is called when nothing is in flight. After a pause, the client's earlier pace says little about its next jobs.
+func (w *adaptiveWindow) restartIfIdle(now int64) {
+	if now-w.lastAck > idleRestart {
+		w.restart()
+	}
+}
+
+// acknowledged adjusts the size when the client acknowledges one of its inFlight messages. The size stays within twice the
+// largest number of messages that have been in flight.
+func (w *adaptiveWindow) acknowledged(sentAt, now int64, inFlight int) {
+	rtt := max(0, now-sentAt)
+	if w.lastAck == 0 || rtt < w.minRTT {
+		w.minRTT = rtt
+	}
+	w.lastAck = now
+	switch {
+	case rtt > w.minRTT+maxQueueDelay:
+		w.growth = max(0, min(w.growth, inFlight-initialWindow)-1)
+	case w.size(0) < 2*inFlight:
+		w.growth++
+	}
+}

@@ -1,0 +1,65 @@
+package mqtt
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+)
+
+// backlog returns a script in which client a subscribes to t, and n messages are then published there with QoS 1.
+func backlog(connect string, n int) string {
+	return "a> CONNECT id=a " + connect + `; SUBSCRIBE 1 t:qos=1
+		a< CONNACK 0x00
+		a< SUBACK 1 0x01
+		p> CONNECT id=p clean` + numbered(n, "; PUBLISH t qos=1 id=%[1]d p=%[1]d") + "\np drops\n"
+}
+
+// receives returns a script in which client a gets the messages from first to last, and no others.
+func receives(first, last int) string {
+	return eachNumber(first, last, "a< PUBLISH t qos=1 id=$m%[1]dx p=%[1]d\n") + "a< nothing\n"
+}
+
+// acknowledges returns a script in which client a acknowledges the messages from first to last, one at a time.
+func acknowledges(first, last int) string { return eachNumber(first, last, "a> PUBACK $m%[1]dx\n") }
+
+func eachNumber(first, last int, format string) string {
+	var b strings.Builder
+	for i := first; i <= last; i++ {
+		fmt.Fprintf(&b, format, i)
+	}
+	return b.String()
+}
+
+func TestSendWindow(t *testing.T) {
+	grown := backlog("", 200) + receives(1, 20) + acknowledges(1, 20) + receives(21, 60)
+	for name, script := range map[string]string{
+		"starts small with MQTT 3":          backlog("", 50) + receives(1, 20),
+		"starts small with MQTT 5":          backlog("v=5", 50) + receives(1, 20),
+		"is as large as the client states":  backlog("v=5 rm=40", 50) + receives(1, 40),
+		"is as large as the operator wants": "option receive=1000\n" + backlog("", 50) + receives(1, 50),
+		"grows while the client keeps up":   grown + acknowledges(21, 60) + receives(61, 140),
+		"grows on a long path": backlog("", 100) + receives(1, 20) + "advance 300ms\n" +
+			acknowledges(1, 20) + receives(21, 60),
+		"stays small for a slow worker": backlog("", 100) + receives(1, 20) + "advance 200ms\n" +
+			acknowledges(1, 1) + receives(21, 22) + "advance 200ms\n" + acknowledges(2, 2) + "a< nothing\n" +
+			"advance 200ms\n" + acknowledges(3, 22) + receives(23, 42),
+		"shrinks when the client slows down": grown + "advance 1s\n" + acknowledges(21, 60) + receives(61, 80),
+		"starts again after a pause": backlog("", 60) + receives(1, 20) + acknowledges(1, 20) + receives(21, 60) +
+			acknowledges(21, 60) + "advance 2s\n" +
+			"p> CONNECT id=p clean" + eachNumber(61, 100, "; PUBLISH t qos=1 id=%[1]d p=%[1]d") + "\np drops\n" + receives(61, 80),
+		"starts again when the client publishes": grown + "a> PUBLISH results qos=1 id=1\na< PUBACK 1\n" +
+			acknowledges(21, 30) + "a< nothing\n",
+		"confirms a result before the next job": backlog("", 30) + receives(1, 20) + acknowledges(1, 1) +
+			receives(21, 22) + "advance 1s\nhold -1\na> PUBLISH results qos=1 id=1 retain p=x\n" +
+			acknowledges(2, 3) + "a< nothing\nrelease\na< PUBACK 1\n" + receives(23, 23),
+		"keeps QoS 0 in order for a fast client": backlog("", 30) + "p> CONNECT id=p clean; PUBLISH t p=last\np drops\n" + receives(1, 20) +
+			acknowledges(1, 20) + eachNumber(21, 30, "a< PUBLISH t qos=1 id=$m%[1]dx p=%[1]d\n") + "a< PUBLISH t p=last\n",
+		"lets QoS 0 pass the backlog of a slow client": backlog("", 30) + "p> CONNECT id=p clean; PUBLISH t p=last\np drops\n" + receives(1, 20) +
+			"advance 1s\na< PUBLISH t p=last\na< nothing\n",
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { runScript(t, script) })
+		})
+	}
+}
