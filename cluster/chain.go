@@ -35,8 +35,9 @@ var ErrDiverged = errors.New("log and state have diverged")
 //
 // Any other broken link means that the log and this node's state have diverged.
 type Chain struct {
-	at    change.LogPosition
-	parts []byte // parts of the current batch received so far; the buffer is reused for the next batch
+	at        change.LogPosition
+	lastValid uint64 // sequence number of the latest record that was not skipped
+	parts     []byte // parts of the current batch received so far; the buffer is reused for the next batch
 	// ownParts holds the parts that this process wrote. They are copied only if the lease ends in the middle of a batch.
 	ownParts  [][]byte
 	partial   bool // the last part of a batch is still missing
@@ -56,7 +57,7 @@ type Step struct {
 
 // NewChain returns a chain that continues after the given log position. The position must not be in the middle of a
 // batch that spans several records.
-func NewChain(at change.LogPosition) *Chain { return &Chain{at: at} }
+func NewChain(at change.LogPosition) *Chain { return &Chain{at: at, lastValid: at.Seq} }
 
 // At returns the current position.
 func (c *Chain) At() change.LogPosition { return c.at }
@@ -65,6 +66,15 @@ func (c *Chain) At() change.LogPosition { return c.at }
 // same state as c. It returns false in the middle of a batch that spans several records, and directly after a skipped
 // record.
 func (c *Chain) Resumable() bool { return !c.partial && !c.skipped }
+
+// endsWith reports whether an encoded record completes the same history as the chain's last valid record.
+func (c *Chain) endsWith(data []byte) bool {
+	r, err := DecodeRecord(data)
+	if err == nil && (r.Kind == KindPad || r.Kind == KindHeartbeat) {
+		return r.Prev == c.at.Hash
+	}
+	return HashOf(data) == c.at.Hash
+}
 
 // Step evaluates the record at seq, which must be the next sequence number. After an error the chain must not
 // be used again.
@@ -123,6 +133,7 @@ func (c *Chain) evaluate(seq uint64, r *Record, hash func() Hash) (Step, error) 
 	}
 	s.Valid = true
 	c.skipped = false
+	c.lastValid = seq
 	c.at.Time = r.Time
 	switch r.Kind {
 	case KindEpoch:

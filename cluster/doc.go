@@ -40,7 +40,8 @@
 //     within 20%; clock offsets do not matter.
 //   - Each record contains the hash of an earlier one. A late write from a deposed primary can cause a harmless
 //     mismatch; see [Chain]. Any other mismatch means that the log lost acknowledged records or this node's state is
-//     wrong. The member then stops with [ErrDiverged].
+//     wrong. The member then stops with [ErrDiverged]. It also stops, instead of taking over, if the log holds another
+//     record in the place of the last one that it applied.
 //   - The trim set lists the brokers for which log records are kept. A record is trimmed only once all of
 //     them have it on stable storage. The set is itself replicated ([TrimSetRecord]), and removing a broker
 //     takes effect only when that change is committed.

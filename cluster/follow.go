@@ -128,6 +128,7 @@ func (m *Member) apply(e Entry, own *pending) (s Step, err error) {
 	}
 	if s.Valid {
 		m.validAt.Store(int64(m.clock()))
+		m.followed = true
 	}
 	if s.Valid && own == nil {
 		m.time.set(s.Time)

@@ -647,3 +647,98 @@ func TestNodeHaltsIfShortLogChanges(t *testing.T) {
 		})
 	}
 }
+
+// The log is rolled back, and another primary writes to it and stops. A node that has applied the lost records must halt,
+// because its promotion would discard those writes.
+func TestNoPromotionOnLogThatLostRecordsAndGrew(t *testing.T) {
+	for name, c := range map[string]struct {
+		epoch   uint32 // of the other primary; the node reaches epoch 3, and 4 if it stops
+		beyond  uint64 // number of records after the node's position
+		trimmed bool   // the log is trimmed up to the node's position
+		running bool   // the node is cut off instead of stopped
+	}{
+		"lower epoch":               {epoch: 3, beyond: 20},
+		"lower epoch, one record":   {epoch: 3, beyond: 1},
+		"lower epoch, trimmed":      {epoch: 3, beyond: 20, trimmed: true},
+		"lower epoch, running":      {epoch: 2, beyond: 20, running: true},
+		"lower epoch, same length":  {epoch: 3},
+		"same epoch":                {epoch: 4, beyond: 20},
+		"same epoch, same length":   {epoch: 4},
+		"higher epoch, same length": {epoch: 5},
+		"same length, running":      {epoch: 3, running: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(t *testing.T, w *testCluster) {
+				_, n := w.nextPrimary()
+				backup := n.store.Applied()
+				n.stop()
+				<-n.exited
+				w.start(n, 0, nil)
+				w.nextPrimary()
+				time.Sleep(testLease / 10)
+				if c.running {
+					n.conn.Partition(10 * testLease)
+					time.Sleep(5 * testLease)
+				} else {
+					n.stop()
+					<-n.exited
+				}
+
+				position := w.server.Last()
+				w.server.Regress(int(position - backup.Seq))
+				begin := cluster.Record{Kind: cluster.KindEpoch, Epoch: c.epoch, Prev: backup.Hash, Body: make([]byte, 17)}
+				w.server.Forge(begin.Append(nil))
+				beat := cluster.Record{Kind: cluster.KindHeartbeat, Epoch: c.epoch, Prev: cluster.HashOf(begin.Append(nil))}
+				for w.server.Last() < position+c.beyond {
+					w.server.Forge(beat.Append(nil))
+				}
+				if c.trimmed {
+					if err := n.conn.Trim(t.Context(), position); err != nil {
+						t.Fatal(err)
+					}
+				}
+
+				if !c.running {
+					w.start(n, 0, nil)
+				}
+				select {
+				case err := <-n.exited:
+					if !errors.Is(err, cluster.ErrDiverged) {
+						t.Errorf("the node ended with %v, want %v", err, cluster.ErrDiverged)
+					}
+					n.exited <- nil
+				case <-time.After(time.Minute):
+					t.Errorf("the node is still running, and was promoted %d times", len(w.began))
+				}
+			})
+		})
+	}
+}
+
+// A node that starts alone on its own log must take over, however that log ends.
+func TestRestartedNodeTakesOverItsOwnLog(t *testing.T) {
+	late := cluster.Record{Kind: cluster.KindHeartbeat, Epoch: 1}
+	for name, prepare := range map[string]func(context.Context, *testCluster) error{
+		"unchanged": func(context.Context, *testCluster) error { return nil },
+		"empty after trimming": func(ctx context.Context, w *testCluster) error {
+			return w.nodes[0].conn.Trim(ctx, w.server.Last())
+		},
+		"ends with a late write": func(_ context.Context, w *testCluster) error {
+			w.server.Forge(late.Append(nil))
+			return nil
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(t *testing.T, w *testCluster) {
+				_, n := w.nextPrimary()
+				n.stop()
+				<-n.exited
+				if err := prepare(t.Context(), w); err != nil {
+					t.Fatal(err)
+				}
+				w.start(n, 0, nil)
+				w.nextPrimary()
+			})
+		})
+	}
+}

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,9 @@ const deposedLeaderTime = 25 * time.Second
 // confirmLossTimeout is how long confirmLoss waits for a log that has stopped responding. The node must halt eventually,
 // because only a halted node can reseed the cluster or join a reseeded one.
 const confirmLossTimeout = 2 * time.Minute
+
+// followedLeases is how long a valid record vouches for the log, in lease durations. It covers an ordinary failover.
+const followedLeases = 2
 
 // promote tries to make this node the primary by appending an epoch record. If another primary is alive or the log is
 // unavailable, promote returns a nil lease and a nil error. The caller then goes back to following the log as a
@@ -51,7 +55,7 @@ func (m *Member) promote(ctx context.Context) (*Lease, error) {
 			if fatal(err) != nil {
 				return nil, fatal(err)
 			}
-			if err == nil && !alive {
+			if err == nil && !alive && !m.chain.skipped { // skipped records need checkEnd again
 				continue
 			}
 			if alive {
@@ -59,7 +63,9 @@ func (m *Member) promote(ctx context.Context) (*Lease, error) {
 				m.failover.restart()
 				return nil, nil
 			}
-			m.retryLog.Warn("promotion failed: cannot read the log", "error", err)
+			if err != nil {
+				m.retryLog.Warn("promotion failed: cannot read the log", "error", err)
+			}
 		}
 		m.failover.retry()
 		return nil, nil
@@ -93,19 +99,24 @@ func (m *Member) ownSilence(ctx context.Context) bool {
 
 // checkEnd prevents this node's promotion if the log has lost records.
 //
-// If a peer has applied a record beyond the end of the log, the log must have lost that record. checkEnd then fails,
-// because promoting this node would discard the peer's newer data. The check is skipped if no peer has reported a
-// position ahead of this node's.
+// If a node has applied a record beyond the end of the log, the log must have lost that record. checkEnd then fails,
+// because promoting this node would discard newer data. The check is skipped if no peer has reported a position ahead of
+// this node's, and the log cannot have forked.
 func (m *Member) checkEnd(ctx context.Context) error {
 	node, seq := m.furthestPeer()
-	if node == "" {
+	doubtful := m.mayHaveForked()
+	if node == "" && !doubtful {
 		return nil
 	}
-	last, err := m.lastSeq(ctx)
-	if err == nil && last < seq {
-		return m.confirmLoss(ctx, "node "+node, seq, last)
+	switch last, err := m.lastSeq(ctx); {
+	case err != nil:
+		return err
+	case last < seq:
+		return m.confirmLoss(ctx, "node "+cmp.Or(node, m.o.Node), seq, last)
+	case doubtful:
+		return m.checkHistory(ctx)
 	}
-	return err
+	return nil
 }
 
 // lastSeq calls LastSeq with a timeout of one lease.
@@ -132,8 +143,8 @@ func (m *Member) confirmLoss(ctx context.Context, node string, applied, last uin
 		case err == nil && seq < applied:
 			last = seq
 			doubtful = waited < deposedLeaderTime
-		case err == nil && m.reachesEpoch(ctx, seq):
-			return errors.New("a deposed log leader responded")
+		case err == nil:
+			return errors.New("a deposed log leader responded") // or the log has grown again; see checkHistory
 		default:
 			doubtful = waited < confirmLossTimeout
 		}
@@ -141,17 +152,42 @@ func (m *Member) confirmLoss(ctx context.Context, node string, applied, last uin
 	return stop(fmt.Errorf("the log ends at record %d, but %s has applied %d: %w", last, node, applied, ErrDiverged))
 }
 
-// reachesEpoch reports whether record seq is known to belong to this node's epoch or a later one. A log that lost records
-// can grow again. Following it reveals the conflict only if the node does not skip the new records as stale.
-func (m *Member) reachesEpoch(ctx context.Context, seq uint64) (reaches bool) {
+// mayHaveForked reports whether the log may have lost this node's records and then grown again under another primary.
+// A valid record rules that out for the moment, so an ordinary failover does not wait for checkHistory.
+func (m *Member) mayHaveForked() bool {
+	recent := m.followed && m.SinceLastRecord() <= followedLeases*m.o.Lease
+	return m.chain.skipped || (!recent && m.chain.At().Seq > 0)
+}
+
+// checkHistory returns a fatal error that wraps ErrDiverged unless the log still holds this node's last valid record.
+// The log must have reached this node's position.
+//
+// Following a log that has lost records and grown again does not always reveal the conflict: the new records may end at
+// this node's position, or be skipped for their lower epoch. A promotion would then discard another primary's writes.
+func (m *Member) checkHistory(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, m.o.Lease)
 	defer cancel()
-	err := m.o.Log.Read(ctx, seq, seq, func(e Entry) error {
-		r, err := DecodeRecord(e.Data)
-		reaches = err == nil && r.Epoch >= m.chain.At().Epoch
+	at := m.chain.At()
+	seq := m.chain.lastValid
+	diverged := stop(fmt.Errorf("the log lost this node's record %d of epoch %d, and has other writes in its place: %w",
+		seq, at.Epoch, ErrDiverged))
+	err := ErrTrimmed // record 0 stands for the state from which the log began
+	if seq > 0 {
+		err = m.o.Log.Read(ctx, seq, seq, func(e Entry) error {
+			if !m.chain.endsWith(e.Data) {
+				return diverged
+			}
+			return nil
+		})
+	}
+	switch {
+	case !errors.Is(err, ErrTrimmed):
 		return err
-	})
-	return err == nil && reaches
+	case at.Seq-seq > 2*maxDepth:
+		// Late writes cannot explain more skipped records than a former and a current primary have in flight.
+		return diverged
+	}
+	return nil
 }
 
 // claim tries to make this node the primary. It appends an epoch record right after the last record that the node

@@ -92,9 +92,9 @@ func (r *Replica) markDamaged(cause error) {
 // checkFork compares the local store's history with that of the named primary. If they conflict, the error wraps
 // cluster.ErrDiverged. If the primary does not respond, the check passes.
 //
-// The check is needed because reading the log does not always reveal a conflict. Suppose this store is at epoch 5, but
-// the log lost records and the primary is now writing in epoch 4. This node would skip the primary's new records as
-// stale, conclude that there is no primary, and take over.
+// Reading the log does not always reveal a conflict at once. Suppose this store is at epoch 5, but the log lost records
+// and the primary is now writing in epoch 4. This node would skip the primary's new records as stale, and find the
+// conflict only when it tries to take over.
 func (r *Replica) checkFork(ctx context.Context, name string) error {
 	local, err := r.history()
 	if err != nil {

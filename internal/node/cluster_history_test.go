@@ -94,6 +94,71 @@ func TestOlderStateDoesNotOverwriteNewerStore(t *testing.T) {
 	c.expectMessages(1, "one", "only on a")
 }
 
+// The log and node b are restored from an older copy, and b accepts messages and stops. Node a has a higher epoch, but must
+// not take over until an operator gives up those messages.
+func TestNewerStoreDoesNotOverrideRolledBackLog(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	c := startNodes(t, &testCluster{dir: t.TempDir(), trimAfter: time.Hour})
+	c.send(c.primary(), "one")
+	c.awaitStandby()
+	for i := range c.nodes {
+		c.stop(i)
+	}
+	rolledBack := t.TempDir()
+	t.Cleanup(func() { c.stop(0); c.stop(1); c.stop(2) }) // stop the nodes before the rolledBack directory is removed
+	noError(t, os.CopyFS(rolledBack, os.DirFS(c.dir)))
+	for i := range c.nodes {
+		c.start(i)
+	}
+	for range 3 { // each restart of the primary raises the epoch
+		c.awaitStandby()
+		primary := c.primary()
+		c.stop(primary)
+		c.start(primary)
+	}
+	c.awaitStandby()
+	var applied uint64
+	c.await("a's position", func(st status.Cluster) bool { applied = st.Nodes[0].Applied; return applied > 0 })
+	for i := range c.nodes {
+		c.stop(i)
+	}
+	noError(t, os.RemoveAll(filepath.Join(rolledBack, "a", "store")))
+	noError(t, os.Rename(filepath.Join(c.dir, "a", "store"), filepath.Join(rolledBack, "a", "store")))
+	c.dir = rolledBack
+	for i := range c.nodes {
+		disguiseCopy(t, c.nodeDir(i))
+	}
+
+	c.start(1)
+	c.start(2)
+	c.await("the log to grow past a's position", func(st status.Cluster) bool {
+		for range 20 {
+			c.send(c.primary(), "only on b")
+		}
+		return st.Log.Last > applied+50
+	})
+	c.stop(1)
+	c.start(0)
+	c.await("a to report the divergence", func(st status.Cluster) bool {
+		return strings.Contains(strings.Join(st.Problems, " "), "has other writes in its place")
+	})
+
+	reseeded := make(chan int, 1)
+	go func() { reseeded <- c.reseed(0, "a without b") }()
+	c.await("the reseed to begin", func(status.Cluster) bool {
+		_, metrics := get(t, "http://"+c.nodes[0].Addr("admin")+"/metrics")
+		return strings.Contains(metrics, "broker_cluster_applied_sequence 0\n")
+	})
+	c.start(1)
+	if code := <-reseeded; code != http.StatusNoContent {
+		t.Fatalf("reseed status = %d, want 204", code)
+	}
+	c.await("b to quarantine its store", func(status.Cluster) bool { return c.quarantinedStores(1) == 1 })
+	c.awaitStandby()
+	c.expectMessages(1, "one")
+}
+
 func TestDamagedStoreStaysUntilAnIntactBrokerReturns(t *testing.T) {
 	if os.Getenv("LEASEMQ_SOAK") == "" {
 		t.Skip("set LEASEMQ_SOAK=1 to run this test")
