@@ -212,6 +212,40 @@ func TestSharedDirectoryMustStayInPlace(t *testing.T) {
 	}
 }
 
+// On GFS2, a standby's lookups in the directory make the primary depend on the standby's host. A standby that makes none
+// keeps working when the directory is moved, and notices that only once it has the lock.
+func TestSharedDirectoryStandbyDoesNotPollThePath(t *testing.T) {
+	d := newSharedDir(t)
+	addresses := clustertest.FreeAddresses(t, 2)
+	start := func(text, address string) *harness.Node {
+		return d.start(text, "--frontends", "openwire", "--openwire-listen", address, "--set", "openwire.update_cluster_clients=true")
+	}
+	awaitFiles := func(dir string, count int) (files []string) {
+		t.Helper()
+		d.must(harness.Eventually(harness.StopTimeout, func() (bool, error) {
+			files, _ = filepath.Glob(filepath.Join(dir, "addresses", "*"))
+			return len(files) == count, nil
+		}))
+		return files
+	}
+	primary, standby := start(primaryLog, addresses[0]), start(standbyLog, addresses[1])
+	awaitFiles(d.path, 2)
+	d.must(primary.Cmd.Process.Signal(syscall.SIGSTOP))
+	_, err := syscall.Wait4(primary.PID(), nil, syscall.WUNTRACED, nil)
+	d.must(err)
+	moved := d.path + ".old"
+	d.must(os.Rename(d.path, moved))
+	files, _ := filepath.Glob(filepath.Join(moved, "addresses", "*"))
+	for range 3 { // each round spans several attempts to take the lock
+		for _, file := range files {
+			d.must(os.RemoveAll(file))
+		}
+		files = awaitFiles(moved, 1)
+	}
+	primary.Kill()
+	<-d.awaitLog("moved, deleted or replaced", standby).Exited
+}
+
 func TestSharedDirectoryStandbyFollowsItsFiles(t *testing.T) {
 	d := newSharedDir(t)
 	config, users := filepath.Join(t.TempDir(), "broker.yaml"), filepath.Join(t.TempDir(), "users")

@@ -50,7 +50,7 @@ func (b *addressBook) others(listener string) (addresses []string) {
 // creates the folder, so that a standby adds nothing to a directory that is new or is being restored.
 func (b *addressBook) exchange(ctx context.Context, primary bool) {
 	for failing := false; b.dir != "" && ctx.Err() == nil; wait.For(ctx.Done(), addressPollInterval) {
-		err := b.renew()
+		err := b.publish(ctx, primary)
 		if errors.Is(err, fs.ErrNotExist) {
 			err = nil
 			if primary {
@@ -67,16 +67,31 @@ func (b *addressBook) exchange(ctx context.Context, primary bool) {
 	}
 }
 
+// publish renews this broker's file: once on the primary, and until an error occurs on a standby. The folder stays open
+// meanwhile, because a standby must not poll through the data directory; see Standby.wait.
+func (b *addressBook) publish(ctx context.Context, primary bool) error {
+	folder, err := os.OpenRoot(b.dir)
+	if err != nil {
+		return err
+	}
+	defer folder.Close()
+	for {
+		if err := b.renew(folder); err != nil || primary || !wait.For(ctx.Done(), addressPollInterval) {
+			return err
+		}
+	}
+}
+
 // renew writes this broker's file if it is missing, incomplete or due. The name follows from the contents, so writing over
 // an existing file does not disturb a reader.
-func (b *addressBook) renew() error {
+func (b *addressBook) renew(folder *os.Root) error {
 	data, _ := json.Marshal(b.own) // never fails
-	path := filepath.Join(b.dir, fmt.Sprintf("%.8x.json", sha256.Sum256(data)))
-	info, err := os.Stat(path)
+	name := fmt.Sprintf("%.8x.json", sha256.Sum256(data))
+	info, err := folder.Stat(name)
 	if err == nil && info.Size() == int64(len(data)) && time.Since(info.ModTime()).Abs() < addressRenewInterval {
 		return nil
 	}
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
+	f, err := folder.OpenFile(name, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
 	}

@@ -91,6 +91,9 @@ func (n *Node) bindAsPrimary(list []plugins.Listener, into sockets) error {
 }
 
 // wait serves as a standby until it has locked dir.
+//
+// A standby must not poll any path through dir. On GFS2, each lookup takes a cluster lock that the primary then needs for
+// its next rename. If this host is unreachable by then, some kernels crash on the primary's host.
 func (s *Standby) wait(dir *dirlock.Dir) error {
 	ctx, cancel := context.WithCancel(s.node.ctx)
 	var running sync.WaitGroup
@@ -105,9 +108,8 @@ func (s *Standby) wait(dir *dirlock.Dir) error {
 		if err := wait.Sleep(ctx, lockPollInterval); err != nil {
 			return err
 		}
-		err := dir.TryLock(dirlock.Write)
-		if err = cmp.Or(dir.CheckPath(), err); !errors.Is(err, dirlock.ErrLocked) {
-			return err
+		if err := dir.TryLock(dirlock.Write); !errors.Is(err, dirlock.ErrLocked) {
+			return cmp.Or(dir.CheckPath(), err)
 		}
 	}
 }
