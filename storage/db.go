@@ -82,7 +82,8 @@ var (
 // Open opens or creates the database in o.Dir. If the process exits without calling Close, the next Open reports an
 // unclean shutdown.
 //
-// Errors may wrap ErrLocked, ErrFormat, ErrForeign, ErrReplicated, ErrStandalone or change.ErrCorrupt.
+// Errors may wrap ErrLocked, ErrFormat, ErrForeign, ErrReplicated, ErrStandalone, dirlock.ErrFileSystem or
+// change.ErrCorrupt.
 func Open(o Options) (*DB, change.Boot, error) {
 	o = o.withDefaults()
 	if err := o.check(); err != nil {

@@ -18,6 +18,7 @@ import (
 const pathCheckInterval = 100 * time.Millisecond
 
 // lockingFS locks the directory together with Pebble's lock file, which alone would protect nothing once it is deleted.
+// It refuses network file systems, where neither lock guarantees a single writer.
 type lockingFS struct {
 	vfs.FS
 	held *dirlock.Dir // Options.SharedDir
@@ -29,6 +30,9 @@ func (l lockingFS) Lock(name string) (_ io.Closer, err error) {
 	if l.held != nil {
 		dir = l.held.Ref()
 	} else if l.FS == vfs.Default {
+		if err := dirlock.RefuseNetwork(l.PathDir(name)); err != nil {
+			return nil, err
+		}
 		if dir, err = dirlock.LockIfSupported(l.PathDir(name), dirlock.Write); err != nil {
 			return nil, err
 		}

@@ -302,13 +302,7 @@ func TestSharedDirectoryFileSystems(t *testing.T) {
 		"overlay": {"mkdir lower upper work && mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work overlay mnt", false},
 	} {
 		t.Run(kind, func(t *testing.T) {
-			cmd := exec.Command("sh", "-c", "mkdir mnt && ln -s mnt link && "+c.mount)
-			cmd.Dir = t.TempDir()
-			if out, err := cmd.CombinedOutput(); err != nil {
-				t.Skipf("needs root, and support for %s in the kernel and its tools: %v: %s", kind, err, out)
-			}
-			d := sharedDirIn(t, filepath.Join(cmd.Dir, "link"))
-			t.Cleanup(func() { d.must(syscall.Unmount(filepath.Join(cmd.Dir, "mnt"), syscall.MNT_DETACH)) })
+			d := mountDir(t, c.mount)
 			if c.accepted {
 				d.failOver()
 				return
@@ -317,6 +311,42 @@ func TestSharedDirectoryFileSystems(t *testing.T) {
 			if _, err := os.Stat(d.path); err == nil {
 				t.Error("the refused directory was created")
 			}
+			d.start(primaryLog, "--set", "storage.shared=false").Stop() // a single broker may use it
 		})
 	}
+}
+
+// mountDir runs a command that mounts a file system on "mnt", and returns a data directory that is reached through a link.
+func mountDir(t *testing.T, mount string) sharedDir {
+	cmd := exec.Command("sh", "-c", "mkdir mnt && ln -s mnt link && "+mount)
+	cmd.Dir = t.TempDir()
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Skipf("needs root, and support for the file system in the kernel and its tools: %v: %s", err, out)
+	}
+	d := sharedDirIn(t, filepath.Join(cmd.Dir, "link"))
+	t.Cleanup(func() { d.must(syscall.Unmount(filepath.Join(cmd.Dir, "mnt"), syscall.MNT_DETACH)) })
+	return d
+}
+
+// Nothing may write a store on a network file system, but its data must remain available for a move to a local disk.
+func TestNetworkFileSystemIsRefused(t *testing.T) {
+	tier.Slow(t)
+	d := mountDir(t, "mkdir lower && bindfs -o subtype=glusterfs lower mnt") // needs no server
+	local := filepath.Join(t.TempDir(), "data")
+	harness.StartNode(t, "--data", local).Stop()
+	d.must(os.CopyFS(d.path, os.DirFS(local)))
+
+	empty := d.path + "-new"
+	free := clustertest.FreeAddresses(t, 2)
+	member := []string{"--data", empty, "--node", "a", "--cluster-listen", free[0], "--gossip-listen", free[1], "--join", free[1]}
+	const refusal = "move the directory to a local disk"
+	for _, args := range [][]string{nil, member, append(member, "--witness")} {
+		<-d.start(refusal, append([]string{"--set", "storage.shared=false"}, args...)...).Exited
+	}
+	d.wantCLI(1, refusal, "restore", local, "--data", empty, "--yes")
+	d.wantCLI(1, refusal, "store", "salvage", local, d.path+"-salvaged")
+	d.wantCLI(0, refusal, "config", "check", "--data", d.path)
+
+	d.wantCLI(0, "", "store", "verify", d.path)
+	d.wantCLI(0, "", "restore", d.path, "--data", local, "--yes")
 }

@@ -39,6 +39,19 @@ func TestOnlyFileSystemsWithOneWriterAreAccepted(t *testing.T) {
 	}
 }
 
+func TestNetworkFileSystemsExcludeContainerFolders(t *testing.T) {
+	for want, kinds := range map[bool]string{
+		true:  "nfs nfs4 cifs smb3 smbfs ceph fuse.ceph-fuse fuse.glusterfs lustre",
+		false: "ext4 gfs2 overlay virtiofs 9p fakeowner fuse fuse.grpcfuse fuse.sshfs fuse.fuse-overlayfs",
+	} {
+		for kind := range strings.FieldsSeq(kinds) {
+			if got := (mount{kind: kind}).network(); got != want {
+				t.Errorf("%s: network() = %v, want %v", kind, got, want)
+			}
+		}
+	}
+}
+
 func TestFileSystemCheckFollowsLinks(t *testing.T) {
 	link := filepath.Join(t.TempDir(), "link")
 	if err := os.Symlink("/proc", link); err != nil {

@@ -15,12 +15,7 @@ var ErrFileSystem = errors.New("unsupported file system")
 // CheckFileSystem returns an error that wraps ErrFileSystem unless brokers can safely share the directory. If the directory
 // does not exist, it checks the file system in which it would be created.
 func CheckFileSystem(path string) error {
-	existing := path
-	f, err := os.Open(existing)
-	for errors.Is(err, fs.ErrNotExist) && existing != filepath.Dir(existing) {
-		existing = filepath.Dir(existing)
-		f, err = os.Open(existing)
-	}
+	f, err := openNearest(path)
 	if err != nil {
 		return err
 	}
@@ -36,10 +31,48 @@ func CheckFileSystem(path string) error {
 		"which needs no shared storage ('broker init --cluster', docs/deploy/cluster.md)", ErrFileSystem, path, err)
 }
 
+// RefuseNetwork returns an error that wraps ErrFileSystem if the directory is, or would be created, on a known network
+// file system. It accepts a file system that it cannot identify.
+func RefuseNetwork(path string) error {
+	f, err := openNearest(path)
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+	m, err := mountOf(f)
+	if err != nil || !m.network() {
+		return nil
+	}
+	return fmt.Errorf("%w at %s: %w; "+
+		"stop the broker and move the directory to a local disk or a block volume, such as EBS instead of EFS; "+
+		"to survive the loss of a host, use a cluster (docs/deploy/cluster.md)", ErrFileSystem, path, m.check())
+}
+
+// openNearest opens path, or its nearest ancestor that exists.
+func openNearest(path string) (*os.File, error) {
+	f, err := os.Open(path)
+	for errors.Is(err, fs.ErrNotExist) && path != filepath.Dir(path) {
+		path = filepath.Dir(path)
+		f, err = os.Open(path)
+	}
+	return f, err
+}
+
 // mount describes a mounted file system.
 type mount struct {
 	kind    string
 	options []string // of the superblock
+}
+
+// network reports whether a server can give the lock of an unresponsive host to another one, while the first can still
+// write. The list omits the file systems with which a desktop shares folders with its containers, such as virtiofs, 9p
+// and other kinds of FUSE.
+func (m mount) network() bool {
+	switch m.kind {
+	case "nfs", "nfs4", "cifs", "smb3", "smbfs", "ceph", "fuse.ceph-fuse", "fuse.glusterfs", "lustre":
+		return true
+	}
+	return false
 }
 
 // check returns the reason why brokers cannot share a directory on m, or nil.

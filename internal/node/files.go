@@ -42,6 +42,8 @@ func CheckFiles(c configs.Config, list []plugins.Plugin) (warnings []string, err
 		if err := dirlock.CheckFileSystem(c.Storage.Dir); errors.Is(err, dirlock.ErrFileSystem) {
 			warnings = append(warnings, "storage.shared: the broker would not start on this machine: "+err.Error())
 		}
+	} else if err := dirlock.RefuseNetwork(c.Storage.Dir); err != nil && !c.Storage.InMemory {
+		warnings = append(warnings, "storage.dir: the broker would not start on this machine: "+err.Error())
 	}
 	f, err := openFiles(c, s)
 	return slices.Concat(warnings, f.warnings(s), adminWarnings(c), anonymousWarnings(c), f.defined.hints(c)), err
