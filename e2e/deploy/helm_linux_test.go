@@ -123,7 +123,7 @@ func TestHelmChartRendersEachTopology(t *testing.T) {
 		name, values string
 		replicas     int
 	}{
-		{"standalone", "auth.existingSecret=", 1},
+		{"standalone", "cluster.enabled=false", 1},
 		{"cluster", "cluster.enabled=true,metrics.enabled=true,metrics.serviceMonitor.enabled=true", 3},
 		{"TLS", "cluster.enabled=true,cluster.antiAffinity=preferred,tls.secretName=certificate", 3},
 		{"MySQL", database + "mysql", 2},
@@ -331,6 +331,7 @@ func TestHelmChartRejectsInvalidValues(t *testing.T) {
 		"cluster.enabled=true,persistence.existingClaim=old":  "is for a standalone broker",
 
 		"cluster.enabled=true,auth.existingSecret=": "kubectl create secret generic",
+		"auth.existingSecret=":                      "kubectl create secret generic",
 		"files.acl=user app":                        "auth.appRules",
 		"config.acl_file=/run/acl":                  "auth.appRules",
 

@@ -192,6 +192,16 @@ func (k *helmRelease) rollBack() {
 	k.sh("helm rollback leasemq --wait; cp saved.yaml values.yaml")
 	k.revoke("billing refunds")
 
+	// The job refuses to overwrite this password, which leaves the rollback pending.
+	revision := k.sh(`helm history leasemq --max 1 | awk 'END {print $1}'`)
+	rollback := strings.Replace(inline(k.t, kubernetesGuide, "helm rollback leasemq REVISION --wait"), "REVISION", revision, 1)
+	k.useAdminPassword(k.sh("broker user set admin --generate"))
+	if _, err := k.try(rollback); err == nil {
+		k.t.Fatal("the rollback has overwritten a password that was set with the CLI")
+	}
+	k.guide("If the Job fails", "apply", "apply --force", strings.TrimSpace(k.script("Upgrade")), rollback)
+	k.useAdminPassword(k.guide("Connect applications"))
+
 	// This would stop the application's subscriptions, so the job must change nothing.
 	k.editValues(`auth: {appRules: ["queue all *"]}`)
 	_, err := k.try(k.script("Upgrade"))

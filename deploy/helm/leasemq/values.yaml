@@ -37,8 +37,8 @@ cluster:
 shards: 1
 
 auth:
-  # A Secret with the keys admin-password, admin-token, app-password, sqs-secret-key and, for a cluster, cluster-secret.
-  # A cluster requires it, and so do tools that run "helm template", such as Argo CD. Otherwise, the chart generates it.
+  # Required. A Secret with the keys admin-password, admin-token, app-password, sqs-secret-key and, for a cluster,
+  # cluster-secret.
   existingSecret: ""
   # The permissions of the user "app". Put those of other users in files.acl.
   appRules:

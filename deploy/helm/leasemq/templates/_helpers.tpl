@@ -68,8 +68,15 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- ternary (ternary 3 2 (empty .Values.cluster.database.type)) 1 .Values.cluster.enabled -}}
 {{- end -}}
 
+{{/* The chart generates no credentials, because "helm template" cannot look them up and would replace them in each run. */}}
 {{- define "leasemq.secretName" -}}
-{{- .Values.auth.existingSecret | default (include "leasemq.name" .) -}}
+{{- if not .Values.auth.existingSecret -}}
+{{- $name := include "leasemq.name" . -}}
+{{- $lines := `for key in admin-password admin-token app-password sqs-secret-key cluster-secret; do echo "$key=$(openssl rand -hex 32)"; done` -}}
+{{- $create := printf "kubectl create secret generic %s --from-env-file=/dev/stdin --namespace %s" $name .Release.Namespace -}}
+{{- fail (printf "auth.existingSecret is required. Set it to %s, and create that Secret unless it exists:\n\n%s | %s" $name $lines $create) -}}
+{{- end -}}
+{{- .Values.auth.existingSecret -}}
 {{- end -}}
 
 {{/* The ports that clients connect to, as a YAML map from listener name to port number. */}}
