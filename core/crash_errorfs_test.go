@@ -245,7 +245,7 @@ func checkNoLeaks(t *testing.T) {
 		stacks := make([]byte, 1<<20)
 		left = ""
 		for g := range strings.SplitSeq(string(stacks[:runtime.Stack(stacks, true)]), "\n\n") {
-			if strings.Contains(g, "leasemq/broker/core.") {
+			if strings.Contains(g, "github.com/leasemq/broker/core.") {
 				left = g
 			}
 		}
