@@ -26,7 +26,8 @@ var knownDifferences = []struct {
 	{name: "prefetch-after-rollback", explains: prefetchDiffersAfter("rollback")},
 	{name: "close-after-individual-ack", explains: countedMoreAfter("individual", " prefetch=")},
 	{name: "durable-rollback", explains: countedMoreAfter("transacted", " durable=")},
-	{name: "partial-replay", explains: countedMoreAfterRollback},
+	{name: "partial-replay", explains: countedMoreAfterReplay("rollback", "transacted")},
+	{name: "partial-replay", explains: countedMoreAfterReplay("recover", "client")},
 	{name: "group-of-one", explains: groupStayedOpen},
 	{name: "poison-copies", explains: secondCopyDied},
 }
@@ -141,10 +142,12 @@ func countedMoreAfter(mode, option string) func(*program, int) bool {
 	}
 }
 
-// countedMoreAfterRollback is like countedMoreAfter for transacted consumers, once the program has rolled back.
-func countedMoreAfterRollback(p *program, step int) bool {
-	rolledBack := slices.ContainsFunc(p.steps[:step], func(s string) bool { return strings.HasPrefix(s, "rollback ") })
-	return rolledBack && countedMoreAfter("transacted", "")(p, step)
+// countedMoreAfterReplay is like countedMoreAfter, once the program has run the verb that replays messages in that mode.
+func countedMoreAfterReplay(verb, mode string) func(*program, int) bool {
+	return func(p *program, step int) bool {
+		replayed := slices.ContainsFunc(p.steps[:step], func(s string) bool { return strings.HasPrefix(s, verb+" ") })
+		return replayed && countedMoreAfter(mode, "")(p, step)
+	}
 }
 
 // groupStayedOpen reports whether the step is about group A, after a consumer was given that group by a message that
