@@ -112,6 +112,7 @@ type Envelope struct {
 	Transaction int64
 	Text        bool   // the sender gave the body as a string, not as bytes
 	Private     []byte // further fields, which only the frontend of the message's Origin interprets
+	Reissued    bool   // the message has another ID than the one that it was sent with; set by [Stored.Envelope]
 }
 
 // Attribute encodes e for the message with the given ID.
@@ -129,8 +130,8 @@ func (e *Envelope) Attribute(id ID) Attribute {
 // Envelope returns the envelope of a message that was sent over OpenWire or AMQP. For any other message, it returns
 // false and an envelope that holds only the enqueue time.
 //
-// A redrive gives a message a new ID. The envelope's MessageID is then nil, because JMS clients would discard a message
-// with the old JMSMessageID as a duplicate.
+// A redrive or a scheduled repetition gives a message a new ID. The envelope's MessageID is then nil, because JMS
+// clients would discard a message with the old JMSMessageID as a duplicate.
 func (s *Stored) Envelope() (Envelope, bool) {
 	if !s.Origin.encoding().jms {
 		return Envelope{Timestamp: s.EnqueuedAt}, false
@@ -148,7 +149,8 @@ func (s *Stored) Envelope() (Envelope, bool) {
 			Text:        a.Type == textEnvelopeType,
 		}
 		e.Private = r.Rest
-		if len(e.MessageID) == 0 || !bytes.Equal(id, s.ID[:envelopeIDBytes]) {
+		e.Reissued = !bytes.Equal(id, s.ID[:envelopeIDBytes])
+		if len(e.MessageID) == 0 || e.Reissued {
 			e.MessageID = nil
 		}
 		if !r.Failed {

@@ -124,3 +124,32 @@ func TestDelayAndPriority(t *testing.T) {
 		c.drain(in, "later")
 	})
 }
+
+func TestRepeatingSchedule(t *testing.T) {
+	long := func(name string, n uint64) wire.Value {
+		return slices.Concat(wire.Symbol("x-opt-delivery-"+name), wire.AppendNumber(nil, wire.CodeLong, n))
+	}
+	for _, test := range []struct {
+		annotations []wire.Value
+		want        []int // deliveries in each second
+	}{
+		{[]wire.Value{long("delay", 1500), long("period", 2000), long("repeat", 2)}, []int{0, 1, 0, 1, 0, 1, 0, 0}},
+		{[]wire.Value{long("period", 1400), long("repeat", 1)}, []int{0, 1, 1, 0, 0}},
+		{[]wire.Value{long("delay", 1500), long("repeat", 2)}, []int{0, 3, 0}},
+		{[]wire.Value{long("period", 1500)}, []int{0, 1, 0, 0}},
+		{[]wire.Value{long("repeat", 2)}, []int{1, 0}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c := connect(t, newFixture(t).servePipes().Dial(t), amqptest.Options{})
+			defer c.Close()
+			out, in := c.attach(amqptest.Sender("q")), c.attach(amqptest.Receiver("q"))
+			entries, start := wire.BeginCompound(nil, wire.CodeMap)
+			entries = wire.EndCompound(append(entries, slices.Concat(test.annotations...)...), start, 2*len(test.annotations))
+			c.sendOn(out, nil, amqptest.Text("m", amqptest.Described(wire.TypeMessageAnnotations, entries)))
+			for _, n := range test.want {
+				time.Sleep(time.Second)
+				c.drain(in, slices.Repeat([]string{"m"}, n)...)
+			}
+		})
+	}
+}

@@ -374,7 +374,7 @@ func (p *producer) convert(o *destination.Outgoing, payload []byte, inTx bool) (
 		return c.unpack(o, to, s.Carried())
 	}
 
-	settings := convert.Options{MaxBodyBytes: c.Client.MaxBodyBytes(), Now: c.Client.SenderTime()}
+	settings := convert.Options{MaxBodyBytes: c.Client.MaxBodyBytes(), Now: c.Client.SenderTime(), Repeat: &o.Repeat}
 	claimed := s.UserID()
 	if len(claimed) > 0 && string(claimed) != c.sender {
 		return fail(wire.UnauthorizedAccess, "the message's user-id %.100q is not the name of the connection's user",

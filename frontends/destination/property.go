@@ -124,23 +124,17 @@ func number(typ, text string) any {
 }
 
 // ApplyProperty applies a property that has a meaning in ActiveMQ or Artemis to a message, and reports whether the
-// property must also be stored. The lookup function returns the message's other properties. See [SetDelay] for now.
+// property must also be stored. Call [Repeat.Start] after the last property. See [SetDelay] for now.
 //
 // As in ActiveMQ, scheduling properties are not stored, so a consumer that forwards the message does not delay it again.
-func ApplyProperty(
-	out *core.Message, name string, value any, lookup func(name string) any, now int64,
-) (store bool, err error) {
+func ApplyProperty(out *core.Message, repeat *Repeat, name string, value any, now int64) (store bool, err error) {
 	switch name {
 	case message.HeaderJMSUserID:
 		return false, nil
 	case "AMQ_SCHEDULED_DELAY", "AMQ_SCHEDULED_TIME", "_AMQ_SCHED_DELIVERY":
 		return false, SetDelay(out, name, value, name != "AMQ_SCHEDULED_DELAY", now)
 	case "AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON":
-		repeats, _ := integer(lookup("AMQ_SCHEDULED_REPEAT"))
-		if cron, _ := lookup("AMQ_SCHEDULED_CRON").(string); repeats != 0 || cron != "" {
-			err = fmt.Errorf("%s is %w: messages cannot be scheduled to repeat", name, ErrUnsupported)
-		}
-		return false, err
+		return false, repeat.Set(name, value)
 	case "AMQ_SCHEDULER_ACTION":
 		return false, fmt.Errorf("%s is %w: clients cannot manage scheduled messages", name, ErrUnsupported)
 	case "_AMQ_LVQ_NAME":
@@ -228,7 +222,9 @@ func Expiration(d *core.Delivery, sent int64) int64 {
 	case d.ExpiresAt == 0 || d.Immediate(): // the client would discard a message whose time to live is zero
 		return 0
 	case sent >= d.ExpiresAt-expiryToleranceMS && sent <= d.ExpiresAt+expiryToleranceMS:
-		return sent
+		if e, _ := d.Envelope(); !e.Reissued { // a repetition expires later than the sender's value
+			return sent
+		}
 	}
 	return d.ExpiresAt
 }

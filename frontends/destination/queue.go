@@ -85,6 +85,9 @@ func (c *Conn) AuthorizeSend(t Target) error {
 // queue, so its kind is not known before.
 func (c *Conn) CheckSend(o *Outgoing) error {
 	m := &o.Message
+	if o.Repeat.ignored {
+		c.conn.WarnIgnoredOption("AMQ_SCHEDULED_REPEAT without a delay or period")
+	}
 	for _, t := range o.Targets {
 		switch {
 		case o.Retain && (t.Topic == "" || t.Temporary):

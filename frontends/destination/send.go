@@ -25,6 +25,7 @@ const maxDedupIDBytes = 128
 type Outgoing struct {
 	Targets    []Target
 	Message    core.Message
+	Repeat     Repeat
 	Persistent bool
 	Retain     bool          // store as the topic's retained message
 	Configure  ConfigureFunc // if set, adds the client's settings to the queues that the send creates
@@ -33,11 +34,13 @@ type Outgoing struct {
 	Sequence int64
 }
 
+// copies returns the number of messages to publish.
+func (o *Outgoing) copies() int { return max(len(o.Targets), 1) * (1 + o.Repeat.count) }
+
 // TotalBytes returns the size of all copies of the message, given the size of one. The result is capped far above every
 // limit, so that callers can add to it in a 32-bit int.
 func (o *Outgoing) TotalBytes(size int) int {
-	copies := max(len(o.Targets), 1)
-	return int(min(int64(size)*int64(copies), math.MaxInt/4))
+	return int(min(int64(size)*int64(o.copies()), math.MaxInt/4))
 }
 
 // PrepareTarget checks that the client may send to t, and creates a missing queue.
@@ -128,9 +131,9 @@ func (c *Conn) Publish(o *Outgoing, done func(duplicate bool, err error)) {
 func (c *Conn) tryPublish(o *Outgoing, done func(bool, error)) error {
 	// Keep no record for a temporary destination, which does not survive a reconnect.
 	deduplicate := o.Producer != "" && slices.ContainsFunc(o.Targets, func(t Target) bool { return !t.Temporary })
-	if t := o.Targets[0]; !deduplicate && len(o.Targets) == 1 {
+	if t := o.Targets[0]; !deduplicate && o.copies() == 1 {
 		if t.Topic != "" {
-			return c.client.PublishTopicAsync(c.topicPublish(t, o), func(_ []core.TopicResult, err error) {
+			return c.client.PublishTopicAsync(c.topicPublish(t, o, o.Message), func(_ []core.TopicResult, err error) {
 				done(false, err)
 			})
 		}
@@ -149,16 +152,22 @@ func (c *Conn) tryPublish(o *Outgoing, done func(bool, error)) error {
 	return tx.CommitAsync(func(_ []core.Published, err error) { done(tx.Duplicate(), err) })
 }
 
-// stage adds one copy of the message per destination to a core transaction.
+// stage adds one copy of the message per destination and repetition to a core transaction.
 func (c *Conn) stage(tx *core.Tx, o *Outgoing) (err error) {
-	for _, t := range o.Targets {
-		if t.Topic != "" {
-			err = tx.PublishTopic(c.topicPublish(t, o))
-		} else if !t.Temporary || !c.replyQueueGone(t.Queue) {
-			err = tx.Publish(t.Queue, o.Message)
+	for n := range 1 + o.Repeat.count {
+		m := o.Message
+		if n > 0 {
+			m = c.repetition(m, o.Repeat, n)
 		}
-		if err != nil {
-			return err
+		for _, t := range o.Targets {
+			if t.Topic != "" {
+				err = tx.PublishTopic(c.topicPublish(t, o, m))
+			} else if !t.Temporary || !c.replyQueueGone(t.Queue) {
+				err = tx.Publish(t.Queue, m)
+			}
+			if err != nil {
+				return err
+			}
 		}
 	}
 	return nil
@@ -170,8 +179,7 @@ func (c *Conn) replyQueueGone(queue string) bool {
 	return c.DropReply(queue, err)
 }
 
-func (c *Conn) topicPublish(t Target, o *Outgoing) core.TopicPublish {
-	m := o.Message
+func (c *Conn) topicPublish(t Target, o *Outgoing, m core.Message) core.TopicPublish {
 	if t.Attribute != nil {
 		m.Attributes = append([]core.Attribute{*t.Attribute}, m.Attributes...)
 	}

@@ -115,7 +115,7 @@ func (t *Tx) SendFrom(from *Conn, o Outgoing, size, encodedSize int) error {
 	attributes := cap(o.Message.Attributes)
 	for _, target := range o.Targets {
 		if target.Attribute != nil { // the commit makes a separate list for this target
-			attributes += 1 + len(o.Message.Attributes)
+			attributes += (1 + o.Repeat.count) * (1 + len(o.Message.Attributes))
 		}
 	}
 	memory := size + encodedSize + int(unsafe.Sizeof(o)) + len(o.Targets)*int(unsafe.Sizeof(Target{})) +
@@ -125,7 +125,7 @@ func (t *Tx) SendFrom(from *Conn, o Outgoing, size, encodedSize int) error {
 		account.CountRefusal()
 		return fmt.Errorf("%w: open transactions have reached the memory limit of this user or node", ErrLimit)
 	}
-	err := t.grow(len(o.Targets), size, memory)
+	err := t.grow(o.copies(), size, memory)
 	if err == nil {
 		t.sends = append(t.sends, &txSend{o, from})
 	}

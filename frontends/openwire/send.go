@@ -117,6 +117,7 @@ func (c *conn) convert(m *wire.Message, skipped error) (o destination.Outgoing, 
 		m.Properties = bytes.Clone(m.Properties)
 	}
 	options := jms.Options{MaxBodyBytes: c.Client.MaxBodyBytes(), Now: c.Client.SenderTime(), Reserve: c.reserve}
+	options.Repeat = &o.Repeat
 	if m.Compressed {
 		options.TakeTurn = func() func() { return c.Account.TakeTurn(c.Context()) }
 	}

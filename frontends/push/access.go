@@ -85,7 +85,7 @@ func (k *Consumer) discardDenied(batch []core.Delivery) []core.Delivery {
 	return batch[:len(batch)-len(denied)]
 }
 
-// WarnIgnoredOption logs that a consumer was accepted with an option that has no effect.
+// WarnIgnoredOption logs that a consumer or a message was accepted with an option that has no effect.
 func (c *Conn) WarnIgnoredOption(option string) {
 	c.server.ignoredOptions.Warn(c.Socket.RemoteAddr(), "option", option, "user", c.Client.Principal().Name)
 }

@@ -91,7 +91,7 @@ func NewServer(o Options) *Server {
 		ackTimeouts: frontends.NewSampledLogger(
 			o.Name, "acknowledgement timeout; closing the connection", o.Host.Logger,
 		),
-		ignoredOptions: frontends.NewSampledLogger(o.Name, "consumer option has no effect", o.Host.Logger),
+		ignoredOptions: frontends.NewSampledLogger(o.Name, "option has no effect", o.Host.Logger),
 		foreignFilters: frontends.NewSampledLogger(
 			o.Name, "subscription uses the wildcards of another protocol", o.Host.Logger,
 		),

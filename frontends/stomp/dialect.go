@@ -23,19 +23,10 @@ func unsupportedHeader(name, why string) *fault {
 // checkSendHeader rejects a SEND header if this sender may not use it, or if the broker cannot honor it for the
 // destination d.
 func (c *conn) checkSendHeader(h *frame.Header, d *destination) *fault {
-	const noRepeats = "messages cannot be scheduled to repeat"
 	switch h.Name {
 	case message.HeaderUserID:
 		if h.Value != c.sender {
 			return fail("Access refused", "'%s' is '%.100s', but the user is '%.100s'.", h.Name, h.Value, c.sender)
-		}
-	case "AMQ_SCHEDULED_REPEAT": // without it, AMQ_SCHEDULED_PERIOD asks for nothing
-		if h.Value != "0" {
-			return unsupportedHeader(h.Name, noRepeats)
-		}
-	case "AMQ_SCHEDULED_CRON":
-		if h.Value != "" {
-			return unsupportedHeader(h.Name, noRepeats)
 		}
 	case "AMQ_SCHEDULER_ACTION":
 		return unsupportedHeader(h.Name, "scheduled messages cannot be managed over STOMP")

@@ -25,7 +25,7 @@ func TestInputThatCannotTakeEffectIsRejected(t *testing.T) {
 		// Each input describes one frame as "COMMAND destination header:value ...".
 		for _, c := range []struct{ input, reason string }{
 			{"SEND q a:" + strings.Repeat("x", 1024), "size limit"},
-			{"SEND q AMQ_SCHEDULED_PERIOD:5 AMQ_SCHEDULED_REPEAT:1", "scheduled to repeat"},
+			{"SEND q AMQ_SCHEDULED_PERIOD:5 AMQ_SCHEDULED_REPEAT:11", "0 to 10 times"},
 			{"SEND q transformation:jms-map-json", "never converted"},
 			{"SEND q destination-type:MULTICAST", "must be ANYCAST"},
 			{"SEND q retain:remove", "only topics"},
@@ -91,9 +91,11 @@ func TestDurableAutoDeleteQueueHasNoDeadlineAfterRestart(t *testing.T) {
 func TestTimeToLiveStartsAfterTheDelay(t *testing.T) {
 	for _, to := range []string{"/queue/q", "/topic/t"} {
 		for headers, want := range map[string]string{
-			"expires:946684803000\nAMQ_SCHEDULED_DELAY:4000": "expires:946684807000",
-			"AMQ_SCHEDULED_DELAY:4000\nttl:3000":             "ttl:3000",
-			"x-delay:4000\nexpiration:3000":                  "expiration:3000",
+			"expires:946684803000\nAMQ_SCHEDULED_DELAY:4000":                                                 "expires:946684807000",
+			"expires:946684803000\nAMQ_SCHEDULED_DELAY:1\nAMQ_SCHEDULED_PERIOD:4000\nAMQ_SCHEDULED_REPEAT:1": "expires:946684807001",
+
+			"AMQ_SCHEDULED_DELAY:4000\nttl:3000": "ttl:3000",
+			"x-delay:4000\nexpiration:3000":      "expiration:3000",
 		} {
 			synctest.Test(t, func(t *testing.T) {
 				w := &fixture{t: t, clients: map[string]*client{}, engine: newEngine(t)}

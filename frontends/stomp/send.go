@@ -120,8 +120,11 @@ func (c *conn) convert(o *outgoing, f *frame.Frame, d *destination) *fault {
 		return bad
 	}
 
-	if o.delay > 0 {
-		dest.PostponeExpiry(&o.Message, o.delay)
+	dest.PostponeExpiry(&o.Message, o.delay)
+	if err := o.Repeat.Start(&o.Message); err != nil {
+		return coreFault(err, d.text)
+	}
+	if o.delay > 0 || o.Repeat.Period() > 0 {
 		c.attrs = slices.DeleteFunc(c.attrs, func(a core.Attribute) bool { return a.Name == "expires" })
 	}
 	c.attrs = message.RestoreBase64(c.attrs)
@@ -230,7 +233,10 @@ func (c *conn) applyHeader(o *outgoing, h *frame.Header) (headerKind, *fault) {
 	case "AMQ_SCHEDULED_DELAY", "x-delay", "AMQ_SCHEDULED_TIME", "_AMQ_SCHED_DELIVERY":
 		return headerProperty, c.setDelay(o, h)
 	case "AMQ_SCHEDULED_PERIOD", "AMQ_SCHEDULED_REPEAT", "AMQ_SCHEDULED_CRON":
-		return headerProperty, nil
+		if err := o.Repeat.Set(h.Name, h.Value); err != nil {
+			return headerConsumed, coreFault(err, "")
+		}
+		return headerConsumed, nil // or a consumer that forwards the message would repeat it again
 	}
 	return headerUser, nil
 }

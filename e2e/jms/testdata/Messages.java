@@ -167,6 +167,65 @@ public class Messages extends Suite {
         expect(consumer, "soon");
     }
 
+    public void repeatAfterDelay() throws Exception {
+        repeat(queue, Session.AUTO_ACKNOWLEDGE, 300L, 600L, 2, 300, 900, 1500);
+    }
+
+    public void repeatWithoutDelay() throws Exception {
+        repeat(queue, Session.AUTO_ACKNOWLEDGE, null, 600L, 1, 600, 1200);
+    }
+
+    public void repeatWithZeroDelay() throws Exception {
+        repeat(queue, Session.AUTO_ACKNOWLEDGE, 0L, 600L, 1, 600, 1200);
+    }
+
+    public void repeatWithoutPeriod() throws Exception {
+        repeat(queue, Session.AUTO_ACKNOWLEDGE, 300L, null, 2, 300, 300, 300);
+    }
+
+    public void repeatWithoutDelayOrPeriod() throws Exception {
+        repeat(queue, Session.AUTO_ACKNOWLEDGE, null, null, 2, 0);
+    }
+
+    public void periodWithoutRepeat() throws Exception {
+        repeat(queue, Session.AUTO_ACKNOWLEDGE, null, 600L, 0, 600);
+    }
+
+    public void repeatOnTopicInTransaction() throws Exception {
+        repeat(topic, Session.SESSION_TRANSACTED, 300L, 300L, 1, 300, 600);
+    }
+
+    /** Sends one scheduled message, and requires one delivery for each of the times, which are lower bounds. */
+    private void repeat(Destination to, int mode, Long delay, Long period, int repeats, long... times) throws Exception {
+        url = "failover:(" + url + ")"; // only such a client discards duplicates
+        MessageConsumer consumer = session().createConsumer(to);
+        Session session = session(mode);
+        Message message = text(session, "m", "AMQ_SCHEDULED_REPEAT", repeats, "color", "red");
+        if (delay != null) {
+            message.setLongProperty("AMQ_SCHEDULED_DELAY", delay);
+        }
+        if (period != null) {
+            message.setLongProperty("AMQ_SCHEDULED_PERIOD", period);
+        }
+        MessageProducer producer = session.createProducer(to);
+        producer.setTimeToLive(TIMEOUT);
+        producer.send(message);
+        producer.send(text(session, "end", "AMQ_SCHEDULED_DELAY", times[times.length - 1] + 5000));
+        if (session.getTransacted()) {
+            session.commit();
+        }
+        var ids = new java.util.HashSet<String>();
+        for (long time : times) {
+            Message copy = expect(consumer, "m");
+            check(System.currentTimeMillis() >= message.getJMSTimestamp() + time, "a copy arrived early");
+            check(copy.getJMSExpiration() >= message.getJMSExpiration() + time, "a copy expires early");
+            check(ids.add(copy.getJMSMessageID()), "two copies have the same ID");
+            check(!copy.getJMSRedelivered() && !copy.propertyExists("AMQ_SCHEDULED_PERIOD"), "wrong headers: " + copy);
+            equal("red", copy.getStringProperty("color"));
+        }
+        expect(consumer, "end");
+    }
+
     public void compositeSend() throws Exception {
         Session session = session();
         MessageConsumer subscriber = session.createConsumer(topic);

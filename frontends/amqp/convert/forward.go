@@ -40,7 +40,7 @@ type Hop struct {
 	Peer        Peer // the broker that gets the message
 }
 
-// Forward is like Append, but encodes the message as a producer would send it: without a delivery count, a delay or a
+// Forward is like Append, but encodes the message as a producer would send it: without a delivery count, a schedule or a
 // user-id. It fails if the peer would not get the whole body and every property.
 func (e *Encoder) Forward(b []byte, d *core.Delivery, now int64, hop *Hop) ([]byte, error) {
 	b, _, err := e.append(b, &core.Delivery{Stored: d.Stored}, now, hop)
@@ -70,7 +70,7 @@ func (h *Hop) replaces(annotation string) bool {
 		return false
 	}
 	switch annotation {
-	case "x-opt-delivery-delay", "x-opt-delivery-time":
+	case "x-opt-delivery-delay", "x-opt-delivery-time", "x-opt-delivery-repeat", "x-opt-delivery-period":
 		return true
 	case "x-cc": // RabbitMQ would also route the message to these queues or topics
 		return h.Peer == RabbitMQ

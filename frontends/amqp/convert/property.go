@@ -63,9 +63,8 @@ func javaValue(v wire.Value) any {
 }
 
 // addProperties adds the application properties to a message.
-func (s *Sections) addProperties(out *core.Message, now int64) error {
+func (s *Sections) addProperties(out *core.Message, repeat *destination.Repeat, now int64) error {
 	properties := s.applicationProperties
-	lookup := func(name string) any { return javaValue(properties.Lookup(name)) }
 	var applied []string // names of the properties that took effect and are not stored
 	elements := properties.Elements(wire.CodeMap)
 	for elements.Left > 0 {
@@ -89,10 +88,10 @@ func (s *Sections) addProperties(out *core.Message, now int64) error {
 			}
 		}
 
-		if slices.Contains(applied, name) { // applying a property can search all the others
+		if slices.Contains(applied, name) { // the first value of a name wins
 			continue
 		}
-		store, err := destination.ApplyProperty(out, name, value, lookup, now)
+		store, err := destination.ApplyProperty(out, repeat, name, value, now)
 		if err != nil {
 			return err
 		}

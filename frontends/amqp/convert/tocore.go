@@ -173,6 +173,8 @@ type Options struct {
 	UserID       string // becomes the message's JMSXUserID, unless it is empty
 	MaxBodyBytes int
 	Now          int64 // the result of core.Client.SenderTime
+	// Repeat, if set, receives the repetitions that the message asks for.
+	Repeat *destination.Repeat
 }
 
 // ToCore converts the message. The result points into the encoded message. The caller must not change the result's ID,
@@ -225,10 +227,14 @@ func (s *Sections) ToCore(o Options) (core.Message, error) {
 	out.Attributes = s.appendHeaders(append(make([]core.Attribute, 0, 2+count), e.Attribute(out.ID)), o.UserID)
 	sentTTL := out.TTL
 	sentExpiry := out.ExpiresAt
-	if err := s.schedule(&out, o.Now); err != nil {
+	repeat := cmp.Or(o.Repeat, new(destination.Repeat))
+	if err := s.schedule(&out, repeat, o.Now); err != nil {
 		return core.Message{}, err
 	}
-	if err := s.addProperties(&out, o.Now); err != nil {
+	if err := s.addProperties(&out, repeat, o.Now); err != nil {
+		return core.Message{}, err
+	}
+	if err := repeat.Start(&out); err != nil {
 		return core.Message{}, err
 	}
 	if postponed := (out.TTL - sentTTL).Milliseconds() + out.ExpiresAt - sentExpiry; postponed > 0 && at > 0 {
@@ -268,20 +274,16 @@ func (s *Sections) isText() bool {
 		(bytes.HasPrefix(contentType, []byte("text/")) || bytes.HasPrefix(contentType, []byte("application/json")))
 }
 
-// schedule applies the annotations that delay a message.
-func (s *Sections) schedule(out *core.Message, now int64) (err error) {
+// schedule applies the annotations that delay or repeat a message.
+func (s *Sections) schedule(out *core.Message, repeat *destination.Repeat, now int64) (err error) {
 	for e := s.annotations.Elements(wire.CodeMap); e.Left > 0 && err == nil; {
 		name := e.Next().Content()
 		v := e.Next()
 		switch string(name) {
 		case "x-opt-delivery-time", "x-opt-delivery-delay":
 			err = destination.SetDelay(out, string(name), javaValue(v), string(name) == "x-opt-delivery-time", now)
-		case "x-opt-delivery-repeat", "x-opt-delivery-cron":
-			n, isNumber := v.Int()
-			hasText := !isNumber && len(v.Content()) > 0
-			if n != 0 || hasText {
-				err = fmt.Errorf("%s is %w: messages cannot be scheduled to repeat", name, destination.ErrUnsupported)
-			}
+		case "x-opt-delivery-repeat", "x-opt-delivery-period", "x-opt-delivery-cron":
+			err = repeat.Set(string(name), javaValue(v))
 		}
 	}
 	return err

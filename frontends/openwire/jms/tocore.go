@@ -20,6 +20,8 @@ type Options struct {
 	MaxBodyBytes int
 	// Now is the result of core.Client.SenderTime. If it is 0, ToCore reads the system clock when necessary.
 	Now int64
+	// Repeat, if set, receives the repetitions that the message asks for.
+	Repeat *destination.Repeat
 	// Reserve, if set, is called before ToCore allocates much memory. ToCore returns its error.
 	Reserve func(bytes int) error
 	// TakeTurn, if set, is called before ToCore inflates a large body. ToCore calls the result when it has finished.
@@ -94,7 +96,7 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 		Text:        m.Kind == wire.TypeTextMessage,
 		Private:     p.append(privateBuffer[:0]),
 	}
-	if len(properties) > 2*core.MaxAttributes { // checked early, because a scheduling property searches all the others
+	if len(properties) > 2*core.MaxAttributes { // scheduling properties are not stored, so the check below misses them
 		return core.Message{}, fmt.Errorf("%w: more than %d properties and headers",
 			core.ErrTooLarge, core.MaxAttributes)
 	}
@@ -102,14 +104,18 @@ func ToCore(m *wire.Message, o Options) (core.Message, error) {
 	out.Attributes = appendHeaders(out.Attributes, m, o.UserID)
 	sentTTL := out.TTL
 	sentExpiry := out.ExpiresAt
+	repeat := cmp.Or(o.Repeat, new(destination.Repeat))
 	for _, property := range properties {
-		if err := addProperty(&out, property, properties, o.Now); err != nil {
+		if err := addProperty(&out, repeat, property, o.Now); err != nil {
 			return core.Message{}, err
 		}
 		if len(out.Attributes) > core.MaxAttributes {
 			return core.Message{}, fmt.Errorf("%w: more than %d properties and headers",
 				core.ErrTooLarge, core.MaxAttributes)
 		}
+	}
+	if err := repeat.Start(&out); err != nil {
+		return core.Message{}, err
 	}
 	if out.Delay > 0 && p.expiration != 0 { // the delay may have postponed the expiry
 		p.expiration += (out.TTL - sentTTL).Milliseconds() + out.ExpiresAt - sentExpiry
@@ -137,14 +143,14 @@ func appendHeaders(attributes []core.Attribute, m *wire.Message, user string) []
 	return attributes
 }
 
-// addProperty adds p, which is one of all, to the message.
-func addProperty(out *core.Message, p wire.Property, all wire.Map, now int64) error {
+// addProperty adds p to the message.
+func addProperty(out *core.Message, repeat *destination.Repeat, p wire.Property, now int64) error {
 	text, _ := p.Value.(string)
 	if p.Name == message.HeaderContentType && text != "" && len(text) <= core.MaxGroupBytes && out.ContentType == "" {
 		out.ContentType = text
 		return nil
 	}
-	store, err := destination.ApplyProperty(out, p.Name, p.Value, all.Get, now)
+	store, err := destination.ApplyProperty(out, repeat, p.Name, p.Value, now)
 	if !store {
 		return err
 	}

@@ -127,7 +127,7 @@ func (c *converter) reportDefaults() {
 func (c *converter) scheduler() {
 	if c.broker.flag("schedulerSupport", false) {
 		c.broker.attribute("schedulerSupport").note(NotNeeded,
-			"schedulerSupport of broker: delayed messages always work; repeating schedules do not")
+			"schedulerSupport of broker: delayed messages always work; cron and more than 10 repeats do not")
 	} else {
 		c.broker.note(Changed,
 			"schedulerSupport is off, so ActiveMQ ignores AMQ_SCHEDULED_DELAY; LeaseMQ delays such messages")

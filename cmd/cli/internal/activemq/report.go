@@ -194,7 +194,7 @@ var explanations = []explanation{
 		"use the console, the REST API, metrics or Jolokia reads instead of JMX",
 		"useJmx managementContext",
 	},
-	{NotNeeded, "delayed messages always work; repeating schedules do not", "schedulerDirectory jobSchedulerUsage"},
+	{NotNeeded, "delayed messages always work; cron and more than 10 repeats do not", "schedulerDirectory jobSchedulerUsage"},
 	{
 		NotNeeded,
 		"LeaseMQ keeps its own data in storage.dir; drain ActiveMQ's messages with a bridge",
