@@ -2,6 +2,7 @@ package core
 
 import (
 	"cmp"
+	"errors"
 	"log/slog"
 	"slices"
 	"strconv"
@@ -25,6 +26,7 @@ const maxEventNameBytes = 1024
 type eventSource struct {
 	event.Bus
 	consumers consumerCounts
+	noSpace   recentTargets
 	// These flags say which optional work the observers need: tracking connections (presence), checking for full or
 	// stalled queues (backlogs), and detecting messages that have no consumer (unconsumed).
 	presence, backlogs, unconsumed bool
@@ -186,7 +188,8 @@ func (s *eventSource) checkBacklog(q *queue, pending []pendingMessage) {
 		s.Emit(event.Event{Kind: kind, Queue: q.name, Topic: eventName(recordTopic(last)), At: now})
 	}
 	full := q.wouldExceedLocked(n, size)
-	if full {
+	exceedsShare := q.memory == nil && q.checkSpaceLocked(size) != nil
+	if full || exceedsShare {
 		report(event.QueueFull)
 	}
 	// A queue with selectors never counts as stalled, because its ready messages may simply match no selector.
@@ -197,6 +200,42 @@ func (s *eventSource) checkBacklog(q *queue, pending []pendingMessage) {
 	if fullSubscription || stalledSubscriber {
 		report(event.SlowConsumer)
 	}
+}
+
+// reportNoSpace emits event.QueueFull for the destination of a publish, if err says that the store or disk is full.
+func (e *Engine) reportNoSpace(to Target, err error) {
+	if !errors.Is(err, ErrDiskFull) || !e.events.Wants(event.QueueFull) || e.names.reservedTopic(to.Topic) {
+		return
+	}
+	to = Target{Queue: eventName(to.Queue), Topic: eventName(to.Topic)}
+	if now := e.Now(); e.events.noSpace.add(to, now) {
+		e.events.Emit(event.Event{Kind: event.QueueFull, Queue: to.Queue, Topic: to.Topic, At: now})
+	}
+}
+
+// maxRecentTargets bounds the memory of recentTargets, because a publisher can name any number of topics.
+const maxRecentTargets = 1000
+
+// recentTargets holds the destinations that have been reported in the current interval of backlogReportMS.
+type recentTargets struct {
+	mu      sync.Mutex
+	since   int64
+	targets map[Target]bool
+}
+
+// add adds t, and reports whether it was new and there was room for it.
+func (r *recentTargets) add(t Target, now int64) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.targets == nil || now-r.since >= backlogReportMS {
+		r.since = now
+		r.targets = map[Target]bool{}
+	}
+	if r.targets[t] || len(r.targets) >= maxRecentTargets {
+		return false
+	}
+	r.targets[t] = true
+	return true
 }
 
 // checkConsumers records event.NoConsumer if a message enters an ordinary queue that nobody consumes. The caller holds

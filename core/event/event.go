@@ -81,5 +81,5 @@ const (
 	ConsumerStopped = "consumer-stopped" // a subscriber unsubscribed or disconnected
 	SlowConsumer    = "slow-consumer"    // a subscription is full, or a queue's subscribers have stalled
 	NoConsumer      = "no-consumer"      // a message was sent to a queue or topic that nobody consumes
-	QueueFull       = "queue-full"       // a message was offered to a full queue
+	QueueFull       = "queue-full"       // a message was offered to a full queue, or the store had no space for it
 )

@@ -11,9 +11,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/frontendtest"
+	"github.com/leasemq/broker/internal/testing/usertest"
 	"github.com/leasemq/broker/plugins/advisory"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
@@ -195,6 +197,54 @@ func TestLeadingWildcardsDoNotMatchAdvisories(t *testing.T) {
 		f.check(f.publish("ActiveMQ/AdvisoryBoard"))
 		if got := f.take("all", core.SettleDelete); len(got) != 1 {
 			f.Errorf("received %d messages, want only the client's message", len(got))
+		}
+	})
+}
+
+func TestFullAdvisoryWhenTheStoreIsFull(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := advisory.New()
+		*p.Config().(*advisory.Config) = advisory.Config{Enabled: true, Events: []string{"queue-full"}, MaxRate: 100}
+		plugintest.Init(t, p)
+		acl, err := access.Parse(strings.NewReader("user ann\nqueue all *\ntopic readwrite #\n"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		e := frontendtest.NewEngine(t, frontendtest.WithPlugins(p), func(o *core.Options) {
+			usertest.Of(o).Access = func() *access.Policy { return acl }
+			o.Space = func() (used, free int64) { return 1 << 30, 1 }
+		})
+		f := advisoryFixture{T: t, client: e.Client(core.Principal{Name: "ann"})}
+		// A stored queue would not get the advisories.
+		owner := f.client.NewOwner()
+		defer func() { _ = owner.Release(nil) }()
+		_, err = f.client.DeclareMemory("monitor", settings.DefaultQueueConfig(settings.KindMemory), owner, nil)
+		f.check(err)
+		f.check(f.client.Bind(t.Context(), core.Binding{Queue: "monitor", Filter: advisoryPrefix + "#"}))
+		for _, queue := range []string{"q", "large", "tx"} {
+			f.declare(queue, settings.QueueConfig{}, core.Binding{Filter: "t/" + queue})
+		}
+		go func() { _ = p.Run(t.Context(), e) }()
+
+		for err == nil { // with an ACL, a user reaches its share first
+			_, err = f.client.Publish(t.Context(), "large", []core.Message{{Body: make([]byte, 200<<10)}}, nil)
+		}
+		f.expect("FULL/Queue/large")
+
+		e.BlockProducers(core.ErrStoreFull)
+		for range 2 {
+			for range 3 {
+				tx := f.client.Begin()
+				f.check(tx.Publish("tx", core.Message{}))
+				_, err := tx.Commit(t.Context())
+				for _, err := range []error{err, f.send("q"), f.publish("t/q")} {
+					if !errors.Is(err, core.ErrStoreFull) {
+						t.Fatalf("got %v, want ErrStoreFull", err)
+					}
+				}
+			}
+			f.expect("FULL/Queue/tx", "FULL/Queue/q", "FULL/Topic/t/q")
+			time.Sleep(time.Second)
 		}
 	})
 }
