@@ -103,6 +103,9 @@ func Explain(q *Queue) []Finding {
 		x.normalIf(true, from)
 		x.eachShard(x.deliveryLimits)
 	}
+	if q.Ready+q.Blocked == 0 && !q.Config.Paused() {
+		x.eachShard(x.unevenPrefetch)
+	}
 	x.eachShard(x.groups)
 	x.eachShard(x.delays)
 	x.eachShard(x.refusals)
@@ -251,6 +254,35 @@ func (x *explainer) fullConsumers() {
 		x.add("prefetch_limit", "", x.command("consumers"), "Other consumers that take no more messages: %d.", more)
 		x.normalIf(x.Now-full[inspect.MaxExamples].AckedAt < brief, len(x.findings)-1)
 	}
+}
+
+// unevenPrefetch reports a subscriber that has long held messages which an idle consumer could be processing.
+func (x *explainer) unevenPrefetch(s *Shard) {
+	for _, h := range s.Holders {
+		i := slices.IndexFunc(x.subscriptions, func(s Subscription) bool {
+			return h.Receiver != nil && s.Receiver == *h.Receiver && s.Unacked > 1
+		})
+		heldLong := h.Since != 0 && x.Now-h.Since >= recent
+		if i < 0 || !heldLong || s.Exclusive != nil || !x.hasIdleConsumer(x.subscriptions[i].Description.Selector) {
+			continue
+		}
+		x.add("uneven_prefetch", "Lower its prefetch, so that the consumers share the messages. "+
+			"If the application is stuck, close its connection, which returns its messages to the queue.",
+			fmt.Sprint("broker connection close ", h.Receiver.Connection),
+			"Another consumer is idle, while the consumer on %v holds %s%s, the oldest%s.",
+			h.Receiver, messages(int64(h.Messages)), x.on(s), x.since(h.Since))
+	}
+}
+
+// hasIdleConsumer reports whether a consumer is asking in vain for the messages that a selector matches.
+func (x *explainer) hasIdleConsumer(selector string) bool {
+	if at, _ := x.LastPoll(); x.Now-at < longestPoll+brief {
+		return true
+	}
+	return slices.ContainsFunc(x.subscriptions, func(s Subscription) bool {
+		accepts := s.Description.Selector == "" || s.Description.Selector == selector
+		return accepts && s.Unacked == 0 && !s.AtLimit && !s.Stalled && !s.Description.Browser
+	})
 }
 
 // precedence reports a consumer that keeps messages from others that have room for them.

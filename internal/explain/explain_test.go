@@ -20,6 +20,13 @@ func TestFindings(t *testing.T) {
 		}
 	}
 	idle := plugins.Subscription{}
+	// hold makes one subscriber hold the whole backlog.
+	hold := func(since int64, others ...plugins.Subscription) func(*Queue, *Shard) {
+		return func(q *Queue, s *Shard) {
+			q.Ready, q.InFlight, s.Holders = 0, 200, []inspect.Holder{{Receiver: ann, Messages: 200, Since: since}}
+			subscribe(q, append(others, plugins.Subscription{Prefetch: 1000, Unacked: 200})...)
+		}
+	}
 	for _, c := range []struct {
 		codes, says string
 		edit        func(q *Queue, s *Shard)
@@ -96,6 +103,12 @@ func TestFindings(t *testing.T) {
 		{"no_consumer in_flight_limit backoff", "shorten the redelivery delay", func(_ *Queue, s *Shard) {
 			s.NoLeaseMemory, s.Backoff = true, 88_416
 		}},
+		{"uneven_prefetch in_flight", "Another consumer is idle", hold(now-77_000, idle)},
+		{"uneven_prefetch in_flight", "Lower its prefetch", func(q *Queue, s *Shard) { hold(now-77_000)(q, s); s.PolledAt = now }},
+		{"ok in_flight", "Nothing is wrong", hold(now-17_000, idle)},
+		{"in_flight", "200 messages", hold(now-77_000, plugins.Subscription{Unacked: 1},
+			plugins.Subscription{Description: event.Consumer{Browser: true}},
+			plugins.Subscription{Description: event.Consumer{Selector: "a = 1"}})},
 		{"in_flight", "(30m0s ago)", func(q *Queue, s *Shard) {
 			q.Ready, q.InFlight, s.Holders = 0, 1, []inspect.Holder{{Receiver: ann, Messages: 1, Since: now / 2}}
 		}},
