@@ -30,7 +30,7 @@ func (req *request) reportRefusal(action string, f *failure) {
 
 // namedAction returns the action that the request names, which need not exist.
 func (req *request) namedAction() string {
-	if target := req.http.Request.Header.Peek("X-Amz-Target"); target != nil {
+	if target := req.http.Request.Header.Peek("X-Amz-Target"); target != nil && !req.response.query() {
 		return strings.TrimPrefix(string(target), targetPrefix)
 	}
 	if req.queryValue("Version") == nil {

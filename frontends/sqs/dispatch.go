@@ -53,10 +53,13 @@ var actions = []action{
 // dispatch reads the request and runs its action. It returns the action's name, or "" for an unknown action.
 func (req *request) dispatch() (name string, err error) {
 	target := req.http.Request.Header.Peek("X-Amz-Target")
-	json := target != nil || bytes.HasPrefix(req.http.Request.Header.ContentType(), []byte("application/x-amz-json"))
-	req.response.wrapped = !json && prefersJSON(req.http.Request.Header.Peek("Accept"))
-	req.response.xml = !json && !req.response.wrapped
-	req.response.localStack = req.response.wrapped && isPeekPath(req.http.Path())
+	contentType := req.http.Request.Header.ContentType()
+	jsonType := bytes.HasPrefix(contentType, []byte("application/x-amz-json"))
+	// Some Query clients send a target too, usually with another prefix. The body has not been read yet.
+	formType := bytes.HasPrefix(contentType, []byte("application/x-www-form-urlencoded"))
+	jsonTarget := target != nil && !formType
+	json := jsonType || jsonTarget || bytes.HasPrefix(target, []byte(targetPrefix))
+	req.setFormat(json)
 	if req.http.Request.Header.Peek(awswire.DeliveryHeader) != nil {
 		req.skipBody()
 		return "", fail(faultAccessDenied, "The broker is not an endpoint for SNS subscriptions.")
@@ -79,6 +82,10 @@ func (req *request) dispatch() (name string, err error) {
 		}
 		return req.acceptStateCall()
 	}
+	if json && !jsonType && req.hasActionParameter() {
+		json = false
+		req.setFormat(json)
+	}
 	service := serviceSQS
 	if !json {
 		service = req.queryService()
@@ -94,6 +101,19 @@ func (req *request) dispatch() (name string, err error) {
 		return req.dispatchJSON(target, assumedTrust)
 	}
 	return req.dispatchQuery()
+}
+
+// setFormat chooses the format of the response, for a request in either the JSON or the Query protocol.
+func (req *request) setFormat(json bool) {
+	req.response.wrapped = !json && prefersJSON(req.http.Request.Header.Peek("Accept"))
+	req.response.xml = !json && !req.response.wrapped
+	req.response.localStack = req.response.wrapped && isPeekPath(req.http.Path())
+}
+
+// hasActionParameter reports whether the URL or the form names an action. A JSON body can contain any text, and curl
+// labels it as a form.
+func (req *request) hasActionParameter() bool {
+	return !bytes.HasPrefix(bytes.TrimSpace(req.body), []byte("{")) && req.queryValue("Action") != nil
 }
 
 func (req *request) dispatchJSON(target, assumedTrust []byte) (string, error) {

@@ -130,6 +130,10 @@ func inBubble(t *testing.T, o Config, f func(t *testing.T, dial func() net.Conn)
 
 // This test covers unusual but valid requests. See httpErrorCases for invalid requests.
 func TestUnusualHTTPIsServed(t *testing.T) {
+	form := func(target, body string) string {
+		return fmt.Sprintf("POST / HTTP/1.1\r\nHost: h\r\nX-Amz-Target: %s\r\n"+
+			"Content-Type: application/x-www-form-urlencoded;charset=utf-8\r\nContent-Length: %d\r\n\r\n%s", target, len(body), body)
+	}
 	cases := []struct {
 		name, request string
 		status        int
@@ -139,6 +143,10 @@ func TestUnusualHTTPIsServed(t *testing.T) {
 		{"chunks", "POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n11\r\nAction=ListQueues\r\n0\r\n\r\n", 200, "<ListQueuesResult/>", false},
 		{"HTTP/1.0", "GET /?Action=ListQueues HTTP/1.0\r\n\r\n", 200, "<ListQueuesResult/>", true},
 		{"continue", "POST / HTTP/1.1\r\nHost: h\r\nExpect: 100-continue\r\nContent-Length: 17\r\n\r\nAction=ListQueues", 100, "", false},
+		{"form with an old target", form("AmazonSQSv20121105.ListQueues", "Action=ListQueues"), 200, "<ListQueuesResult/>", false},
+		{"form with a JSON target", form("AmazonSQS.ListQueues", "Action=ListQueues"), 200, "<ListQueuesResult/>", false},
+		{"form for another service", form("STS.GetCallerIdentity", "Action=GetCallerIdentity"), 200, "<GetCallerIdentityResult>", false},
+		{"JSON labeled as a form", form("AmazonSQS.ListQueues", `{"QueueNamePrefix":"&Action=CreateQueue&"}`), 200, "{}", false},
 		{"health", "HEAD /health HTTP/1.1\r\nHost: h\r\n\r\n", 200, "", false},
 		{"ListQueues as a health check", "HEAD /?Action=ListQueues HTTP/1.1\r\nHost: h\r\n\r\n", 200, "", false},
 		{"another action with HEAD", "HEAD /?Action=CreateQueue&QueueName=head HTTP/1.1\r\nHost: h\r\n\r\n", 404, "", false},
