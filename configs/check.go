@@ -197,8 +197,7 @@ func (c Config) CheckExposure(addr string) error {
 	if c.Dev || loopback(host) {
 		return nil
 	}
-	return fmt.Errorf("%s %w without authentication; "+
-		"listen on 127.0.0.1, or allow open access with dev (--dev)", addr, ErrExposed)
+	return fmt.Errorf("%s %w without authentication; listen on 127.0.0.1", addr, ErrExposed)
 }
 
 // originPrefix formats a value's origin as an error prefix: "file a.yaml:7" becomes "a.yaml:7".

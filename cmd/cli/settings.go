@@ -214,7 +214,9 @@ func summarizeExposure(loaded *configs.Loaded, err error) error {
 		return err
 	}
 	summary := fmt.Errorf("listen: %s %w without authentication; "+
-		"run 'broker init DIR' for a secure configuration, or allow open access with --dev",
+		"run 'broker init DIR' for a secure configuration, "+
+		"or open one listener, as with --sqs-listen 0.0.0.0:9324 --set 'listeners={sqs: {allow_anonymous: true}}'; "+
+		"for tests only, --dev opens all listeners and lets anyone erase all data",
 		c.Listen, configs.ErrExposed)
 	return errors.Join(others, loaded.Locate(summary))
 }

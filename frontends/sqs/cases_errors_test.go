@@ -154,6 +154,7 @@ func parameterErrorCases() []rawCase {
 			name: "error/expired handle on FIFO", given: []string{makeFIFO, `SendMessage {"QueueUrl":"q.fifo","MessageBody":"x","MessageGroupId":"g","MessageDeduplicationId":"d"}`, `ReceiveMessage {"QueueUrl":"q.fifo"} => [handle 1]`, "advance 31s"},
 			action: "DeleteMessage", in: `{"QueueUrl":"q.fifo","ReceiptHandle":"[handle 1]"}`, code: codeParameter, text: "Value [handle 1] for parameter ReceiptHandle is invalid. Reason: The receipt handle has expired.",
 		},
+		{name: "error/QueueName as an attribute", action: "CreateQueue", in: `{"QueueName":"q","Attributes":{"QueueName":"q"}}`, code: "InvalidAttributeName", text: "Unknown Attribute QueueName. To ignore it as ElasticMQ does, start the broker with --sqs-validation elasticmq."},
 		{name: "error/FifoQueue on standard", given: []string{makeQ}, action: "SetQueueAttributes", in: `{"QueueUrl":"q","Attributes":{"FifoQueue":"false"}}`, code: "InvalidAttributeName", text: "Unknown Attribute FifoQueue."},
 		{
 			name: "error/FifoQueue set to false", given: []string{makeFIFO}, action: "SetQueueAttributes", in: `{"QueueUrl":"q.fifo","Attributes":{"FifoQueue":"false"}}`,

@@ -416,6 +416,9 @@ func setStoredAttribute(cfg *settings.QueueConfig, name, value string) error {
 	case attrManagedEncryption:
 		value = strings.ToLower(value)
 		ok = value == "true" || value == "false"
+	case "QueueName": // serverless-offline-sqs sends it. Other names get AWS's exact text, which test suites compare
+		return fail(faultInvalidAttributeName, "Unknown Attribute QueueName. "+
+			"To ignore it as ElasticMQ does, start the broker with --sqs-validation elasticmq.")
 	default:
 		return unknownAttribute(name)
 	}

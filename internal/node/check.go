@@ -165,5 +165,5 @@ func checkExposure(c configs.Config, s *pluginhost.Set, ln plugins.Listener) err
 	if len(keys) > 0 {
 		err = fmt.Errorf("%w; or set %s", err, strings.Join(keys, " or "))
 	}
-	return err
+	return fmt.Errorf("%w; or admit anyone with listeners.%s.allow_anonymous in the configuration file", err, ln.Name)
 }
