@@ -15,9 +15,11 @@ const (
 // Many clients process messages in the loop that reads the socket, so PINGRESP, SUBACK and PUBACK wait behind every
 // message in flight. The window therefore starts small, and grows only while the client keeps up.
 type adaptiveWindow struct {
-	growth  int   // the window's size minus initialWindow
-	minRTT  int64 // the shortest time from a delivery to its acknowledgement, in milliseconds
-	lastAck int64 // Unix milliseconds; 0 before the first acknowledgement
+	growth   int   // the window's size minus initialWindow
+	minRTT   int64 // the shortest time from a delivery to its acknowledgement, in milliseconds
+	lastAck  int64 // Unix milliseconds; 0 before the first acknowledgement
+	lastSent int64 // Unix milliseconds
+	holdoff  int   // acknowledgements that must arrive before the window may grow again
 }
 
 // size returns how many messages may be in flight while the given number of responses are still to be sent.
@@ -28,13 +30,20 @@ func (w *adaptiveWindow) size(responses int) int {
 	return initialWindow + w.growth - min(responses, initialWindow/2)
 }
 
-// restart returns to the initial size.
-func (w *adaptiveWindow) restart() { w.growth = 0 }
+// published keeps the window at its initial size while the client publishes with QoS 1 or 2, because the client may be
+// unable to publish more until it has read the responses.
+func (w *adaptiveWindow) published() {
+	w.growth = 0
+	w.holdoff = initialWindow
+}
+
+// stalled reports whether the client has made no room for a message lately.
+func (w *adaptiveWindow) stalled(now int64) bool { return now-w.lastSent >= maxQueueDelay }
 
 // restartIfIdle is called when nothing is in flight. After a pause, the client's earlier pace says little about its next jobs.
 func (w *adaptiveWindow) restartIfIdle(now int64) {
 	if now-w.lastAck > idleRestart {
-		w.restart()
+		w.growth = 0
 	}
 }
 
@@ -47,6 +56,8 @@ func (w *adaptiveWindow) acknowledged(sentAt, now int64, inFlight int) {
 	}
 	w.lastAck = now
 	switch {
+	case w.holdoff > 0:
+		w.holdoff--
 	case rtt > w.minRTT+maxQueueDelay:
 		w.growth = max(0, min(w.growth, inFlight-initialWindow)-1)
 	case w.size(0) < 2*inFlight:

@@ -50,13 +50,15 @@ func TestSendWindow(t *testing.T) {
 			"p> CONNECT id=p clean" + eachNumber(61, 100, "; PUBLISH t qos=1 id=%[1]d p=%[1]d") + "\np drops\n" + receives(61, 80),
 		"starts again when the client publishes": grown + "a> PUBLISH results qos=1 id=1\na< PUBACK 1\n" +
 			acknowledges(21, 30) + "a< nothing\n",
+		"stays small while the client publishes": backlog("", 50) + receives(1, 20) +
+			"a> PUBLISH results qos=1 id=1\na< PUBACK 1\n" + acknowledges(1, 10) + receives(21, 30),
 		"confirms a result before the next job": backlog("", 30) + receives(1, 20) + acknowledges(1, 1) +
 			receives(21, 22) + "advance 1s\nhold -1\na> PUBLISH results qos=1 id=1 retain p=x\n" +
 			acknowledges(2, 3) + "a< nothing\nrelease\na< PUBACK 1\n" + receives(23, 23),
 		"keeps QoS 0 in order for a fast client": backlog("", 30) + "p> CONNECT id=p clean; PUBLISH t p=last\np drops\n" + receives(1, 20) +
 			acknowledges(1, 20) + eachNumber(21, 30, "a< PUBLISH t qos=1 id=$m%[1]dx p=%[1]d\n") + "a< PUBLISH t p=last\n",
 		"lets QoS 0 pass the backlog of a slow client": backlog("", 30) + "p> CONNECT id=p clean; PUBLISH t p=last\np drops\n" + receives(1, 20) +
-			"advance 1s\na< PUBLISH t p=last\na< nothing\n",
+			"advance 100ms\na< PUBLISH t p=last\na< nothing\n",
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { runScript(t, script) })

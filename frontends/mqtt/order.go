@@ -11,7 +11,7 @@ import (
 // sendOrder decides in which order the messages of a session's two queues are sent. It applies two rules:
 //
 //  1. The queues are merged by sequence number, which is the order of publishing. QoS 0 messages overtake only while
-//     the send window is full, and for an adaptive window only after maxQoS0Wait.
+//     the send window is full; see mayOvertakeLocked.
 //  2. After a SUBSCRIBE, the retained messages come first. They are copied to the queues bit by bit, so the live messages
 //     between them are set aside until the last copy has been sent. See liveHold.
 //
@@ -23,8 +23,8 @@ type sendOrder struct {
 	retry  *push.Timer     // wakes the source of QoS 0 messages; nil unless that is pending
 }
 
-// maxQoS0Wait is how long a QoS 0 message waits for a full adaptive window. That is enough for a fast client to get a burst
-// in order, while a slow one gets the message ahead of its backlog.
+// maxQoS0Wait is how long a QoS 0 message waits for an adaptive window that is full but moving. That is enough for a fast
+// client to get a burst in order, while one with a long backlog gets the message ahead of it.
 const maxQoS0Wait = time.Second
 
 // orderedQueue is the progress of one of a session's queues.
@@ -68,7 +68,6 @@ func (o *sendOrder) addLocked(s *source) {
 func (o *sendOrder) takeLocked(s *source, batch []core.Delivery, now int64, send func(*core.Delivery) bool) (taken int) {
 	q := &o.queues[s.kind]
 	limit, otherBlocked := o.limitLocked(s.kind)
-	patient := s.kind == sourceQoS0 && !s.conn.outbound.fixed
 	for ; taken < len(batch); taken++ {
 		d := &batch[taken]
 		q.next = d.Seq
@@ -78,12 +77,11 @@ func (o *sendOrder) takeLocked(s *source, batch []core.Delivery, now int64, send
 			q.next++
 			continue
 		}
-		mayOvertake := !patient || now-d.EnqueuedAt >= maxQoS0Wait.Milliseconds()
-		overtakes := otherBlocked && mayOvertake
+		overtakes := otherBlocked && s.mayOvertakeLocked(d, now)
 		if d.Seq >= limit && !overtakes {
 			q.waiting = true
-			if patient && o.retry == nil {
-				o.retry = push.AfterFunc(maxQoS0Wait, o.retryQoS0)
+			if s.kind == sourceQoS0 && o.retry == nil {
+				o.retry = push.AfterFunc(maxQueueDelay*time.Millisecond, o.retryQoS0)
 			}
 			break
 		}
@@ -102,6 +100,13 @@ func (o *sendOrder) takeLocked(s *source, batch []core.Delivery, now int64, send
 	o.wakeLocked(s.kind.other())
 	o.endHoldLocked()
 	return taken
+}
+
+// mayOvertakeLocked reports whether a QoS 0 message may pass the messages that wait for a full window. Any burst fills an
+// adaptive window for a moment, so that alone does not justify changing the order.
+func (s *source) mayOvertakeLocked(d *core.Delivery, now int64) bool {
+	w := &s.conn.outbound
+	return w.fixed || w.adaptive.stalled(now) || now-d.EnqueuedAt >= maxQoS0Wait.Milliseconds()
 }
 
 // limitLocked returns the sequence number from which the messages of a queue must wait for the other queue, and whether

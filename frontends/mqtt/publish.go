@@ -79,7 +79,7 @@ func (c *conn) publish(pk *wire.Packet) error {
 		return c.publishQoS0(queue, &m)
 	}
 	c.Lock()
-	c.outbound.adaptive.restart() // the client may be unable to publish more until it has read the response
+	c.outbound.adaptive.published()
 	ticket, duplicate, err := c.inbound.begin(p.QoS, p.ID)
 	if duplicate {
 		c.Client.CountDuplicates(1)

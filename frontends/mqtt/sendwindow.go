@@ -174,6 +174,7 @@ func (w *sendWindow) add(id uint16, d inFlight) {
 		w.deliveries = make(map[uint16]inFlight)
 	}
 	w.deliveries[id] = d
+	w.adaptive.lastSent = d.sentAt
 	if d.source != nil {
 		d.source.unacked++
 	}

@@ -224,7 +224,8 @@ func (x *explainer) fullConsumers() {
 		}
 		advice := "If the application is stuck, close its connection, which returns its messages to the queue."
 		command := "close"
-		if s.Volatile {
+		unacknowledging := s.Stalled && s.Prefetch == 0 // as with ack:auto, which loses the messages that are unread
+		if s.Volatile || unacknowledging {
 			advice = "Check the application."
 			command = "show"
 		}
