@@ -72,8 +72,11 @@ func TestFindings(t *testing.T) {
 			subscribe(q, plugins.Subscription{AtLimit: true, AckedAt: now}, plugins.Subscription{AtLimit: true})
 		}},
 		{"consumer_not_reading", "broker connection show 7", func(q *Queue, _ *Shard) {
-			subscribe(q, plugins.Subscription{Stalled: true})
+			subscribe(q, plugins.Subscription{Stalled: true, Prefetch: 1000})
 			q.Shards[0].Subscriptions[0].Volatile = true
+		}},
+		{"consumer_not_reading", "broker connection show 7", func(q *Queue, _ *Shard) {
+			subscribe(q, plugins.Subscription{Stalled: true}) // it does not acknowledge
 		}},
 		{"prefetch_limit", "limit in bytes", func(q *Queue, _ *Shard) {
 			subscribe(q, plugins.Subscription{AtLimit: true, Prefetch: 1000, Unacked: 2})
