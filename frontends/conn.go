@@ -197,13 +197,6 @@ func (c *Conn) drain(d time.Duration) {
 	_, _ = io.Copy(io.Discard, c) // the deadline bounds this read
 }
 
-// TCPState describes the output of a TCP socket, in bytes. A field is 0 if the kernel is too old to report it.
-type TCPState struct {
-	Acked  int64 // acknowledged by the peer since the connection was opened
-	Unsent int64 // written, but not yet sent by the kernel
-	Window int64 // the part of the peer's receive window that the kernel has not used yet
-}
-
 // Unwrap returns the innermost connection, removing TLS and any other wrapper with a NetConn method.
 func Unwrap(c net.Conn) net.Conn {
 	for {

@@ -3,10 +3,8 @@ package relay
 import (
 	"crypto/tls"
 	"errors"
-	"io"
 	"net"
 	"sync"
-	"sync/atomic"
 	"syscall"
 
 	"github.com/leasemq/broker/internal/connlimit"
@@ -21,19 +19,13 @@ type conn struct {
 	socket   *socket
 	client   net.Addr
 	standby  net.Addr
-
-	limitSignal string // see header.limitSignal
 }
 
-// Write writes to the client. A pending request to limit buffering goes first.
-func (c *conn) Write(b []byte) (int, error) {
-	if c.socket.mustSignal.CompareAndSwap(true, false) {
-		if _, err := io.WriteString(c.Conn, c.limitSignal); err != nil {
-			return 0, err
-		}
-	}
-	return c.Conn.Write(b)
-}
+// Read reads the client's data.
+func (c *conn) Read(b []byte) (int, error) { return c.socket.room.read(c.Conn, b) }
+
+// Write writes to the client.
+func (c *conn) Write(b []byte) (int, error) { return c.socket.room.write(c.Conn, b) }
 
 // RemoteAddr returns the client's address.
 func (c *conn) RemoteAddr() net.Addr { return c.client }
@@ -74,13 +66,12 @@ type socket struct {
 	receiver *Receiver
 	slot     connlimit.Slot // entry in Receiver.clients
 	err      error          // result of the first Close
-
-	mustSignal atomic.Bool // LimitBuffering has been called, and conn.Write has yet to tell the standby
+	room     roomTracker
 }
 
-// LimitBuffering asks the standby to hold as little of the later output as it can, because that output is lost when the
-// primary changes. It does not block.
-func (s *socket) LimitBuffering() { s.mustSignal.Store(true) }
+// ClientRoom returns how many more bytes the client has room to receive, which may be negative. It does not block. The result
+// grows only while the connection is being read. ok is false if the standby does not report it.
+func (s *socket) ClientRoom() (bytes int64, ok bool) { return s.room.room() }
 
 // Close closes the connection immediately, without a TLS close_notify alert.
 func (s *socket) Close() error {

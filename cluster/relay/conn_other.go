@@ -8,7 +8,4 @@ import "net"
 func established(int) bool { return true }
 
 // limitUnsent is needed only on Linux.
-func limitUnsent(net.Conn, int) {}
-
-// awaitWritable returns at once, because limitUnsent sets no limit on this system.
-func awaitWritable(net.Conn) error { return nil }
+func limitUnsent(net.Conn) {}

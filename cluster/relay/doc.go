@@ -9,8 +9,8 @@
 // Each client connection gets its own connection between the nodes, so a slow reader blocks no other. It uses
 // mutual TLS with the ALPN protocol "leasemq-relay/1". It starts with a PROXY protocol version 2 header that
 // carries the client's address, the standby's address and, in a TLV of type 0xE0, the listener name, such as
-// "stomp". All further bytes are copied unchanged, so client TLS terminates at the frontend. The exception is a TLS
-// record from the primary that equals the optional TLV of type 0xE1. It asks the standby to limit its buffering.
+// "stomp". All further bytes are copied unchanged, so client TLS terminates at the frontend. The exceptions are the
+// TLS records that start with the value of the optional TLV 0xE1. They report the client's room for output; see room.go.
 //
 // Each standby also keeps one idle connection with the listener name "_watch"; see [Forwarder.Watch].
 //
@@ -30,8 +30,8 @@
 //
 // # Concurrency
 //
-// All methods are safe for concurrent use. Each Serve waits for the goroutines that it starts: two per
-// Forwarder connection and one per Receiver handshake or watch connection. The caller of Accept owns the
+// All methods are safe for concurrent use. Each Serve waits for the goroutines that it starts: two or
+// three per Forwarder connection and one per Receiver handshake or watch connection. The caller of Accept owns the
 // connections from a Receiver's listener.
 //
 // # Lock order

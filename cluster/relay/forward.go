@@ -36,11 +36,6 @@ const (
 	idleBufferBytes = 2 << 10
 	pairBytes       = 26 << 10 // estimates the memory of a connection with small buffers
 	maxLinger       = 10 * time.Second
-	// maxUnsentBytes of output may wait in a client's socket, which is enough to keep a fast link busy between two writes.
-	maxUnsentBytes = 8 * bufferBytes
-	// limitedReadBuffer is the size of a link's receive buffer once the primary has asked to limit buffering. Linux doubles it,
-	// which gives the window that a new connection has already advertised.
-	limitedReadBuffer = 32 << 10
 	// maxDials limits the concurrent handshakes with the primary for one client address, so that the connections from
 	// other addresses do not wait behind a flood.
 	maxDials = 16
@@ -258,10 +253,10 @@ func (f *Forwarder) refuse(listener string, client net.Conn, reason string) {
 
 func (f *Forwarder) handle(ctx context.Context, listener string, p *pair) {
 	client := p.client
-	p.limitSignal = rand.Text()
+	_, _ = rand.Read(p.room.marker[:]) // never fails
 	h := header{
 		client: addrPort(client.RemoteAddr()), standby: addrPort(client.LocalAddr()),
-		listener: listener, limitSignal: p.limitSignal,
+		listener: listener, marker: string(p.room.marker[:]),
 	}
 	proxyHeader, err := h.append(nil)
 	if err != nil {
@@ -423,24 +418,13 @@ type pair struct {
 	slot    connlimit.Slot
 	account *budget.Account
 	evict   func()
-
-	limitSignal string // see header.limitSignal
-	limited     bool   // the primary has sent limitSignal
+	room    roomReporter
 }
 
 // close closes both connections immediately. It skips the TLS close_notify alert, which could block.
 func (p *pair) close() {
 	_ = p.client.Close()
 	_ = p.link.NetConn().Close()
-}
-
-// limitBuffering makes p hold as little of the primary's output as it can. The link then carries at most 64 KiB per round trip.
-func (p *pair) limitBuffering() {
-	p.limited = true
-	limitUnsent(p.client, 1)
-	if tcp, ok := p.link.NetConn().(*net.TCPConn); ok {
-		_ = tcp.SetReadBuffer(limitedReadBuffer) // fails only if the link is closed
-	}
 }
 
 // relay copies data in both directions until both reach EOF or one fails. Only an error in copying from the primary to
@@ -459,7 +443,7 @@ func (f *Forwarder) relay(p *pair, address netip.Addr) error {
 			p.close()
 		}
 	}()
-	limitUnsent(p.client, maxUnsentBytes)
+	limitUnsent(p.client)
 	err := p.copy(func(b []byte) (int, error) { return f.writeToClient(p, b) }, p.link)
 	f.shares.Release(address.String())
 	f.slots.SetEvictable(&p.slot, true)
@@ -476,14 +460,15 @@ func (f *Forwarder) relay(p *pair, address netip.Addr) error {
 	if err != nil {
 		p.close()
 	}
+	p.room.stop()
 	<-up
 	return err
 }
 
 // writeToClient writes b to the client, however long that takes; see ForwarderOptions.StallTimeout for the exceptions.
 func (f *Forwarder) writeToClient(p *pair, b []byte) (written int, _ error) {
-	if string(b) == p.limitSignal { // a tls.Conn returns at most one record per read
-		p.limitBuffering()
+	if string(b) == string(p.room.marker[:]) {
+		p.room.start(p.client, p.link)
 		return len(b), nil
 	}
 	for {
@@ -492,9 +477,7 @@ func (f *Forwarder) writeToClient(p *pair, b []byte) (written int, _ error) {
 		}
 		n, err := p.client.Write(b[written:])
 		written += n
-		if err == nil && p.limited {
-			err = awaitWritable(p.client)
-		}
+		p.room.wrote(n)
 		switch {
 		case !errors.Is(err, os.ErrDeadlineExceeded):
 			return written, err

@@ -20,9 +20,9 @@ const (
 	fixedBytes = 16  // size of the part of a version 2 header that precedes the addresses
 	maxV1Bytes = 107 // maximum size of a version 1 header
 	// The types of the extension fields (TLVs) are in the range that the PROXY protocol reserves for applications.
-	tlvListener    = 0xE0
-	tlvLimitSignal = 0xE1
-	maxNameBytes   = 64 // maximum length of a listener name
+	tlvListener  = 0xE0
+	tlvMarker    = 0xE1
+	maxNameBytes = 64 // maximum length of a listener name
 )
 
 // header describes the original client connection.
@@ -30,9 +30,7 @@ type header struct {
 	client   netip.AddrPort
 	standby  netip.AddrPort // the address that the client connected to
 	listener string
-	// limitSignal is a random string, which the primary sends as a TLS record of its own to make the standby limit its
-	// buffering. Clients never see it, so no message can contain it. It is empty if the standby accepts no such request.
-	limitSignal string
+	marker   string // see markerBytes; empty if the standby does not report the client's room
 }
 
 // append appends the binary encoding of h to b.
@@ -45,8 +43,8 @@ func (h header) append(b []byte) ([]byte, error) {
 	}
 	proxy := proxyproto.HeaderProxyFromAddrs(2, net.TCPAddrFromAddrPort(h.client), net.TCPAddrFromAddrPort(h.standby))
 	tlvs := []proxyproto.TLV{{Type: tlvListener, Value: []byte(h.listener)}}
-	if h.limitSignal != "" {
-		tlvs = append(tlvs, proxyproto.TLV{Type: tlvLimitSignal, Value: []byte(h.limitSignal)})
+	if h.marker != "" {
+		tlvs = append(tlvs, proxyproto.TLV{Type: tlvMarker, Value: []byte(h.marker)})
 	}
 	if err := proxy.SetTLVs(tlvs); err != nil {
 		return b, err
@@ -66,12 +64,12 @@ func readHeader(r io.Reader) (header, error) {
 	h := header{client: addrPort(client), standby: addrPort(standby)}
 	listeners := 0
 	for _, tlv := range tlvs {
-		switch tlv.Type {
-		case tlvListener:
+		switch {
+		case tlv.Type == tlvListener:
 			h.listener = string(tlv.Value)
 			listeners++
-		case tlvLimitSignal:
-			h.limitSignal = string(tlv.Value)
+		case tlv.Type == tlvMarker && len(tlv.Value) == markerBytes:
+			h.marker = string(tlv.Value)
 		}
 	}
 	if err != nil || !isTCP || !proxy.Command.IsProxy() || listeners != 1 {

@@ -187,8 +187,9 @@ func (r *Receiver) dispatch(ctx context.Context, s *socket, link *tls.Conn, h he
 	if l == nil {
 		return fmt.Errorf("no listener %q: %w", h.listener, errNotListening)
 	}
+	s.room.marker = h.marker
 	c := &conn{
-		Conn: link, socket: s, limitSignal: h.limitSignal,
+		Conn: link, socket: s,
 		client: net.TCPAddrFromAddrPort(h.client), standby: net.TCPAddrFromAddrPort(h.standby),
 	}
 	if err := r.clients.Admit(&s.slot, c.client, s); err != nil {

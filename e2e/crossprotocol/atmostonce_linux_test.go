@@ -88,7 +88,7 @@ func awaitSteadyLength(t *testing.T, n *harness.Node, queue string) (length int)
 
 func TestHandoverLosesFewMessagesOfSlowAtMostOnceConsumers(t *testing.T) {
 	tier.Integration(t)
-	const maxLost = 40 // as when ActiveMQ stops
+	const maxLost = 8 // a stop of ActiveMQ loses about 40
 	shard := harness.StartShards(t, 1).Shards[0]
 	primary := shard.Primary()
 	standby := shard.Standby()

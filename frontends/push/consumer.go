@@ -193,8 +193,9 @@ func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) (*Consumer, er
 	c.Account.Add(k.memoryBytes())
 	c.consumers = append(c.consumers, k)
 	canLose := o.DeletesOnWrite && !o.Browse && !attachment.InMemory()
-	if canLose {
-		c.startPacingLocked()
+	if canLose && c.out.pacer == nil {
+		c.out.pacer = new(pacer)
+		c.paceLocked()
 	}
 	c.Unlock()
 	k.reauthorize() // the ACL may have changed since the caller checked it
@@ -427,7 +428,7 @@ func (k *Consumer) capacity(block bool) (messages int, bytes int64, err error) {
 	}
 	messages, bytes = k.sink.CreditLocked()
 	if messages > 0 && bytes > 0 && !k.sinkFull && c.out.free() > 0 {
-		return min(messages, MaxBatch), min(bytes, c.out.limit()), nil
+		return min(messages, MaxBatch), min(bytes, c.out.maxBatchBytes()), nil
 	}
 	if block {
 		k.state = consumerBlocked

@@ -8,6 +8,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/internal/tcpinfo"
 )
 
 // Estimates of memory use, including goroutine stacks.
@@ -89,7 +90,7 @@ func (m *batchMemory) mayGrow(account *budget.Account, size int) bool {
 	if account.MayPrefetch(budget.Output, size) {
 		return true
 	}
-	if tcp, _ := frontends.ReadTCPState(m.socket); tcp.Unsent > 0 || m.size > 0 {
+	if tcp, _ := tcpinfo.Read(frontends.Unwrap(m.socket)); tcp.Unsent > 0 || m.size > 0 {
 		return false
 	}
 	if m.inMemory {

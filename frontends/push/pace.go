@@ -1,41 +1,34 @@
 package push
 
 import (
+	"net"
 	"slices"
 	"time"
 
 	"github.com/leasemq/broker/frontends"
-)
-
-const (
-	// minWindow is how much output may wait in the kernel while the client's receive window is closed. Without waiting
-	// output, TCP would not probe the window.
-	minWindow = 4 << 10
-
-	// The kernel does not signal that a window has opened, so it is polled. Each pause is a fraction of the time that the
-	// window has been closed, so that the client still has input to work on when the pause ends.
-	minWindowPause      = 200 * time.Microsecond
-	maxWindowPause      = time.Second
-	windowPauseFraction = 8
+	"github.com/leasemq/broker/internal/tcpinfo"
 )
 
 // pacer limits a connection's deliveries to the client's TCP receive window; see ConsumeOptions.DeletesOnWrite. The kernel
-// would otherwise accept megabytes for a slow client, and drop them if the connection is reset. Responses are not limited.
+// and a standby would otherwise accept megabytes for a slow client, and drop them when the connection ends. Responses are not
+// limited.
 type pacer struct {
 	timer  *Timer    // calls checkWindow; nil while the window is open
 	closed time.Time // when the window closed
 }
 
-// startPacingLocked paces the deliveries for the rest of the connection.
-func (c *Conn) startPacingLocked() {
-	if c.out.pacer != nil {
-		return
+// clientRoom returns how many more bytes the client at a socket has room to receive, or HighWater if that is unknown.
+func clientRoom(socket net.Conn) int64 {
+	socket = frontends.Unwrap(socket)
+	if relayed, ok := socket.(interface{ ClientRoom() (int64, bool) }); ok {
+		if room, ok := relayed.ClientRoom(); ok {
+			return room
+		}
 	}
-	c.out.pacer = new(pacer)
-	if relayed, ok := frontends.Unwrap(c.Socket).(interface{ LimitBuffering() }); ok {
-		relayed.LimitBuffering() // the window is that of a standby, which would grow it to megabytes
+	if tcp, ok := tcpinfo.Read(socket); ok {
+		return tcp.Room()
 	}
-	c.paceLocked()
+	return HighWater
 }
 
 // paceLocked updates how much of the write buffer deliveries may use. If that is nothing, it schedules the next check.
@@ -44,10 +37,7 @@ func (c *Conn) paceLocked() {
 	if p == nil || c.out.closed {
 		return
 	}
-	room := int64(HighWater)
-	if tcp, ok := frontends.ReadTCPState(c.Socket); ok {
-		room = min(room, max(tcp.Window, minWindow)-tcp.Unsent)
-	}
+	room := min(clientRoom(c.Socket), HighWater)
 	c.out.withheld = HighWater - room
 	switch {
 	case room > 0:
@@ -55,9 +45,9 @@ func (c *Conn) paceLocked() {
 		p.timer = nil
 	case p.timer == nil:
 		p.closed = time.Now()
-		p.timer = AfterFunc(minWindowPause, c.checkWindow)
+		p.timer = AfterFunc(tcpinfo.Pause(p.closed), c.checkWindow)
 	default:
-		p.timer.Reset(min(max(time.Since(p.closed)/windowPauseFraction, minWindowPause), maxWindowPause))
+		p.timer.Reset(tcpinfo.Pause(p.closed))
 	}
 }
 

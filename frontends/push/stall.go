@@ -8,6 +8,7 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/internal/tcpinfo"
 )
 
 // StallTimeout is how long a connection's output may make no progress while something else is waiting for it. Otherwise,
@@ -47,13 +48,13 @@ func (c *Conn) watchStallLocked() {
 // do not show that, because the kernel wakes a blocked writer only when much of the socket's buffer is free.
 func (c *Conn) progressLocked() int64 {
 	counts := c.Traffic()
-	tcp, _ := frontends.ReadTCPState(c.Socket)
+	tcp, _ := tcpinfo.Read(frontends.Unwrap(c.Socket))
 	return int64(counts.Load(traffic.BytesOut)+counts.Load(traffic.Acknowledged)) + tcp.Acked
 }
 
 // behindLocked reports whether output waits for the client, here or in the kernel.
 func (c *Conn) behindLocked() bool {
-	tcp, _ := frontends.ReadTCPState(c.Socket)
+	tcp, _ := tcpinfo.Read(frontends.Unwrap(c.Socket))
 	return tcp.Unsent > 0 || c.BufferedLocked() > minWatchedBytes
 }
 

@@ -55,10 +55,15 @@ type bodyRef struct {
 	body   []byte // the whole body, which the account holds; nil if the preceding bodyRef holds it
 }
 
-// limit returns the number of unsent bytes at which deliveries pause.
-func (w *writeBuffer) limit() int64 { return HighWater - w.withheld }
+// maxBatchBytes returns how many bytes a consumer may receive at once.
+func (w *writeBuffer) maxBatchBytes() int64 {
+	if w.pacer != nil {
+		return w.free()
+	}
+	return HighWater
+}
 
-func (w *writeBuffer) free() int64 { return w.limit() - (w.queued - w.flushed) - w.reserved }
+func (w *writeBuffer) free() int64 { return HighWater - w.withheld - (w.queued - w.flushed) - w.reserved }
 
 // BufferLocked returns the write buffer. Append to it and pass the result to WriteLocked before unlocking.
 func (c *Conn) BufferLocked() []byte {
