@@ -22,7 +22,7 @@ import (
 // password: package passwd enforces a lower limit for that.
 const maxPasswordBytes = 1 << 10
 
-// noUsersComment is what remains of a file without users, because the broker treats an empty file as truncated.
+// noUsersComment is what remains of a file without users, because the broker does not reload an empty file by itself.
 const noUsersComment = "# One NAME:HASH line per user. Without such a line, this file admits nobody.\n"
 
 // clusterFileNote explains the effect of editing a password file.
@@ -106,9 +106,10 @@ func (f *usersFile) replace(ctx context.Context, name, line string, check func(e
 			return nil, err
 		}
 		text = append(text, line...)
-		if _, err := passwd.ParseUsers(bytes.NewReader(text)); errors.Is(err, passwd.ErrNoUsers) {
+		if len(text) == 0 {
 			return []byte(noUsersComment), nil
-		} else if err != nil {
+		}
+		if _, err := passwd.ParseUsers(bytes.NewReader(text)); err != nil {
 			return nil, failf(exitUsage, "%s was not changed, because the broker would reject it: %v", f.path, err)
 		}
 		return text, nil

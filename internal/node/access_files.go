@@ -39,10 +39,7 @@ func ReadDefinitions(c configs.Config, list []plugins.Plugin) (definitions.Files
 	if err := defined.load(c, s); err != nil {
 		return nil, err
 	}
-	if len(defined[definitions.KindPermission]) == 0 {
-		_, err = readPermissions(c.ACLFile, true) // the cluster may have rules that a truncated file would remove
-	}
-	return definitions.Files(defined), err
+	return definitions.Files(defined), nil
 }
 
 // load reads the given kinds from c and its files, or all kinds if none is given. A kind that fails keeps its entries.
@@ -80,7 +77,7 @@ func (d definedFiles) read(c configs.Config, s *pluginhost.Set, kind definitions
 		}
 		return entries, err
 	case definitions.KindPermission:
-		return readPermissions(c.ACLFile, len(d[kind]) > 0)
+		return readPermissions(c.ACLFile)
 	case definitions.KindRole:
 		return roleEntries(c), nil
 	case definitions.KindQuota:
@@ -91,6 +88,11 @@ func (d definedFiles) read(c configs.Config, s *pluginhost.Set, kind definitions
 		return policyOrderEntries(c), nil
 	}
 	return nil, nil
+}
+
+// hasEntriesFrom reports whether a file defines any entry of a kind.
+func (d definedFiles) hasEntriesFrom(kind definitions.Kind, path string) bool {
+	return slices.ContainsFunc(d[kind], func(e definitions.Entry) bool { return e.Source.File == path })
 }
 
 func fileEntry(kind definitions.Kind, name, file string, value any) definitions.Entry {
@@ -139,7 +141,7 @@ func readCredentials(
 	return entries, nil
 }
 
-func readPermissions(path string, hadRules bool) ([]definitions.Entry, error) {
+func readPermissions(path string) ([]definitions.Entry, error) {
 	if path == "" {
 		return nil, nil
 	}
@@ -149,10 +151,6 @@ func readPermissions(path string, hadRules bool) ([]definitions.Entry, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("acl_file: %w", err)
-	}
-	// Many programs truncate a file before they write it, and an empty ACL would deny everything.
-	if hadRules && len(text) == 0 {
-		return nil, fmt.Errorf("acl_file: %s is empty; to deny everything, leave a comment in it", path)
 	}
 	sections, err := access.Split(bytes.NewReader(text))
 	if err != nil {

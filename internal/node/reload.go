@@ -353,8 +353,8 @@ var errStillChanging = errors.New("the file changed while it was read")
 func (n *Node) loadIfComplete(f configs.File, sum filewatch.Sum) error {
 	switch {
 	case sum.Empty:
-		// Many programs truncate a file before they write it, and a plugin or a list of tokens might accept the result.
-		return errors.New("the file is empty")
+		// Many programs truncate a file before they write it, and an empty list of users, rules or tokens is valid.
+		return errors.New("the file is empty; if that is intended, run 'broker reload'")
 	case f.Setting.Key == "acl_file" && sum.CutShort: // it may be valid, but lack its deny rules
 		return errors.New("the file ends in the middle of a line; " +
 			"if it is complete, add a newline or run 'broker reload'")
@@ -363,7 +363,15 @@ func (n *Node) loadIfComplete(f configs.File, sum filewatch.Sum) error {
 	if err := n.loadFile(f); err != nil {
 		return err
 	}
-	if n.plugins.KindIn(f) != "" && filewatch.Read([]string{f.Path})[f.Path] != sum {
+	kind := n.plugins.KindIn(f)
+	if kind == "" {
+		return nil
+	}
+	// All files of a kind are read together, so a changed password file must not bring in a truncated users_file.
+	emptiedOther := slices.ContainsFunc(n.reloads.watched(), func(path string) bool {
+		return path != f.Path && before.hasEntriesFrom(kind, path) && !n.files.defined.hasEntriesFrom(kind, path)
+	})
+	if emptiedOther || filewatch.Read([]string{f.Path})[f.Path] != sum {
 		n.files.defined = before
 		return errStillChanging
 	}

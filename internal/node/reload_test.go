@@ -210,8 +210,8 @@ func TestUnusableACLFileKeepsThePreviousRules(t *testing.T) {
 		awaitHealth(t, n, "configuration: in effect")
 	}
 	noError(t, os.Truncate(acl, 0))
-	wantError(t, n.Reload(n.Config()), "is empty")
-	stompAs(t, n, "ann", "").exchange("SEND\ndestination:/queue/orders\nreceipt:r\n\n\x00", "RECEIPT").Close()
+	noError(t, n.Reload(n.Config())) // on request, an empty ACL denies everything
+	stompAs(t, n, "ann", "").exchange("SEND\ndestination:/queue/orders\nreceipt:r\n\n\x00", "Access refused").Close()
 }
 
 func TestAllowAnonymousIsValidated(t *testing.T) {

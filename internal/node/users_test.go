@@ -13,6 +13,8 @@ import (
 	"golang.org/x/crypto/bcrypt"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/plugins/passwd"
 )
 
 // writeUsers writes a password file from alternating names and passwords.
@@ -85,24 +87,59 @@ func TestUsersLogInToSTOMP(t *testing.T) {
 	}
 	check("worker", "new-secret", true)
 
-	// A file with only a comment admits nobody, both after a reload and at startup.
-	noError(t, os.WriteFile(file, []byte("# nobody\n"), 0o600))
-	noError(t, n.Reload(cfg))
-	for _, address = range []string{address, run(t, broker.Set("users_file", file)).Addr("stomp")} {
-		check("worker", "new-secret", false)
-		check("", "", false)
+	// A file without users admits nobody, both after a reload and at startup.
+	public := address
+	for _, text := range []string{"", "# nobody\n"} {
+		noError(t, os.WriteFile(file, []byte(text), 0o600))
+		noError(t, n.Reload(cfg))
+		for _, address = range []string{public, run(t, broker.Set("users_file", file)).Addr("stomp")} {
+			check("worker", "new-secret", false)
+			check("", "", false)
+		}
 	}
+}
+
+// An empty file may be half-written, so it takes effect only on request.
+func TestEmptyUsersFileWaitsForAReload(t *testing.T) {
+	dir := t.TempDir()
+	file, secret, acl := filepath.Join(dir, "users"), filepath.Join(dir, "secret"), filepath.Join(dir, "acl")
+	writeUsers(t, file, "ann", "p")
+	noError(t, os.WriteFile(secret, []byte("old"), 0o600))
+	noError(t, os.WriteFile(acl, []byte("# nothing\n"), 0o600))
+	var log logs
+	n := run(t, broker.WithLogger(slog.New(slog.NewTextHandler(&log, nil))), broker.Set("users_file", file),
+		broker.Set("acl_file", acl), broker.Edit(func(c *configs.Config) {
+			c.Section("passwd").(*passwd.Config).Users = []passwd.User{{Name: "bob", Password: "old", PasswordFile: secret}}
+		}))
+	admits := func(user, password string) bool { return login(t, n.Addr("stomp"), user, password) == "" }
+
+	noError(t, os.Truncate(file, 0))
+	awaitHealth(t, n, "users_file: "+file+" is missing or invalid")
+	// A change of bob's password reads users_file too. Once the later change of the ACL is loaded, it has been tried.
+	noError(t, os.WriteFile(secret, []byte("new"), 0o600))
+	noError(t, os.WriteFile(acl, []byte("# still nothing\n"), 0o600))
+	eventually(t, "the ACL is reloaded", func() bool { return len(log.lines("setting=acl_file")) > 0 })
+	if !admits("ann", "p") {
+		t.Fatal("an empty file has removed a user without a reload")
+	}
+
+	noError(t, n.Reload(n.Config()))
+	awaitHealth(t, n, "configuration: in effect")
+	if admits("ann", "p") || admits("", "") {
+		t.Error("a removed user or an anonymous client is admitted")
+	}
+
+	// A comment shows that the file is complete.
+	writeUsers(t, file, "ann", "p")
+	eventually(t, "the user is back", func() bool { return admits("ann", "p") })
+	noError(t, os.WriteFile(file, []byte("# nobody\n"), 0o600))
+	eventually(t, "the user is removed", func() bool { return !admits("ann", "p") })
 }
 
 func TestInvalidUsersFileFailsStartup(t *testing.T) {
 	dir := t.TempDir()
-	empty := filepath.Join(dir, "empty")
-	if err := os.WriteFile(empty, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
 	for file, want := range map[string]string{
 		filepath.Join(dir, "none"): "no such file",
-		empty:                      "contains no users",
 		dir:                        "is not a file",
 		"/dev/zero":                "is not a file",
 	} {

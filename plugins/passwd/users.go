@@ -44,10 +44,6 @@ const (
 	settingIterations = 100_000 // PBKDF2 iterations in settingAccount; about as slow as bcrypt's default cost
 )
 
-// ErrNoUsers is returned for a blank password file, which is more likely to be truncated than intended. A file that
-// holds only comments is valid, and admits nobody.
-var ErrNoUsers = errors.New("the file contains no users; if that is intended, leave a comment in it")
-
 // Users is an immutable set of users. It is safe for concurrent use.
 //
 // Hashing a password is deliberately slow. Successful logins are therefore cached, so that clients can reconnect
@@ -87,10 +83,8 @@ func parseAccounts(r io.Reader) (map[string]*account, error) {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, maxLineBytes)
 	n := 1
-	blank := true
 	for ; lines.Scan(); n++ {
 		line := strings.TrimSpace(lines.Text())
-		blank = blank && line == ""
 		if line == "" || line[0] == '#' {
 			continue
 		}
@@ -116,8 +110,6 @@ func parseAccounts(r io.Reader) (map[string]*account, error) {
 		return nil, fmt.Errorf("line %d: longer than %d bytes", n, maxLineBytes)
 	case err != nil:
 		return nil, err
-	case blank:
-		return nil, ErrNoUsers
 	}
 	return accounts, nil
 }

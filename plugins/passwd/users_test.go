@@ -106,8 +106,6 @@ func (c *countingHash) matches(password string) bool {
 func TestMalformedFilesAreRejected(t *testing.T) {
 	good := bcryptLine(t, "a", "x")
 	for text, want := range map[string]string{
-		"":                     "contains no users",
-		" \n\n":                "contains no users",
 		"name":                 "line 1: expected NAME:HASH",
 		":$2y$10$x":            "line 1: expected NAME:HASH",
 		good + "\nb:plaintext": `line 2: user "b": unsupported hash format`,
@@ -140,8 +138,8 @@ func FuzzParseUsers(f *testing.F) {
 	f.Add(argonLine("a", "b"))
 	f.Add("a:$7$101$AboD7OQuSPXI+IFX$Ce9azqcWZcs9ojyMBzg7bGBdbI+Y8Z7bmB47HcPFqMCId3a0RmlBDvM5x4yeD02EoDzHi2WrOOAe9yVMG1OYNQ==")
 	f.Fuzz(func(t *testing.T, s string) {
-		if u, err := ParseUsers(strings.NewReader(s)); err == nil && u.Len() == 0 && !strings.Contains(s, "#") {
-			t.Error("a blank file was accepted")
+		if u, err := ParseUsers(strings.NewReader(s)); err == nil && u.Len() > strings.Count(s, ":") {
+			t.Errorf("got %d users from fewer entries", u.Len())
 		}
 	})
 }
