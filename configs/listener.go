@@ -13,9 +13,10 @@ import (
 // Listener holds the settings that the node applies to one listener, whatever its protocol.
 type Listener struct {
 	AdvertisePort            *int           `yaml:"advertise_port" min:"1" max:"65535" doc:"Port at which clients reach this listener through NAT or a container's published port. Requires the protocol's update_cluster_clients. Defaults to the listener's port."`
-	AllowAnonymous           *bool          `yaml:"allow_anonymous" doc:"Admit clients that present no credentials, even if other listeners require a login. The ACL and the quotas apply to them, and wrong credentials are still refused. Not available for admin listeners."`
+	AllowAnonymous           *bool          `yaml:"allow_anonymous" doc:"Admit clients that present no credentials, even if other listeners require a login. The ACL and the quotas apply to them, and wrong credentials are still refused. If false, such clients are refused even while the broker has no users. Not available for admin listeners."`
 	ClientCAFile             string         `yaml:"client_ca_file" doc:"PEM file of the CAs that sign this listener's client certificates. Defaults to tls.client_ca_file."`
 	ClientCert               string         `yaml:"client_cert" oneof:"none|optional|required" doc:"Whether clients must present a certificate. Defaults to 'required' if the listener has a client CA, and to 'none' otherwise."`
+	Identity                 string         `yaml:"identity" oneof:"password|certificate" doc:"How clients log in. With 'password', the default, a client certificate only admits the connection. With 'certificate', its first common name is the user, and only a client without a certificate uses its password or access key. Required if the listener has a client CA and would admit clients without a login. Not available for admin listeners."`
 	MaxConnectionsPerAddress *int           `yaml:"max_connections_per_address" min:"0" max:"1000000" zero:"unlimited" doc:"Overrides the top-level max_connections_per_address."`
 	TrustedProxies           []netip.Prefix `yaml:"trusted_proxies" doc:"Networks of load balancers, such as 10.0.0.0/24 or 10.0.0.7/32. Connections from them must start with a PROXY protocol header (version 1 or 2), which supplies the client's address."`
 }
@@ -40,6 +41,17 @@ func (c Config) ClientAuth(listener string) ClientAuth {
 func (c Config) AllowsAnonymous(listener string) bool {
 	allow := c.Listeners[listener].AllowAnonymous
 	return allow != nil && *allow
+}
+
+// RequiresLogin reports whether the named listener is set to refuse clients without credentials.
+func (c Config) RequiresLogin(listener string) bool {
+	allow := c.Listeners[listener].AllowAnonymous
+	return allow != nil && !*allow
+}
+
+// CertificateLogin reports whether a client certificate names the user on the given listener.
+func (c Config) CertificateLogin(listener string) bool {
+	return c.Listeners[listener].Identity == "certificate"
 }
 
 // AddressLimit returns how many connections one address may have on the named listener. 0 means no limit.
@@ -72,19 +84,24 @@ func (l *Loaded) CheckListeners(usesTLS map[string]bool) []error {
 		key := "listeners." + name
 		s := l.Config.Listeners[name]
 		wantsCert := s.ClientCert != "" && s.ClientCert != "none"
+		certLogin := l.Config.CertificateLogin(name)
 		isTLS, exists := usesTLS[name]
 		switch {
 		case !exists:
 			k.fail(key, "unknown listener; the names are %v%s", known, didYouMean(name, known))
-		case !isTLS && (wantsCert || s.ClientCAFile != ""):
+		case !isTLS && (wantsCert || certLogin || s.ClientCAFile != ""):
 			k.fail(key, "client certificates need a TLS listener, and %s does not use TLS", name)
 		case wantsCert && l.Config.ClientAuth(name).CAFile == "":
 			k.fail(key+".client_cert", "requires %s.client_ca_file or tls.client_ca_file", key)
 		case s.ClientCert == "none" && s.ClientCAFile != "":
 			k.fail(key+".client_ca_file", "has no effect, because client_cert is none")
-		case isTLS && l.Config.AllowsAnonymous(name) && l.Config.ClientAuth(name).Required:
+		case certLogin && s.ClientCert == "none":
+			k.fail(key+".identity", "certificate has no effect, because client_cert is none")
+		case certLogin && l.Config.ClientAuth(name).CAFile == "":
+			k.fail(key+".identity", "certificate requires %s.client_ca_file or tls.client_ca_file", key)
+		case certLogin && l.Config.AllowsAnonymous(name) && l.Config.ClientAuth(name).Required:
 			k.fail(key+".allow_anonymous",
-				"has no effect, because the listener requires a client certificate; set client_cert to optional")
+				"has no effect, because every client logs in with a certificate; set client_cert to optional")
 		case slices.ContainsFunc(s.TrustedProxies, invalidNetwork):
 			k.fail(key+".trusted_proxies", "each entry must be a network such as 10.0.0.0/24 or 2001:db8::/64")
 		}

@@ -108,10 +108,6 @@ func (c *Conn) Activity() *activity.Source { return c.activity }
 // Listener returns the listener that accepted c.
 func (c *Conn) Listener() *Listener { return c.listener }
 
-// AllowsAnonymous reports whether c's listener admits clients without credentials. A frontend passes the result to its
-// authenticator.
-func (c *Conn) AllowsAnonymous() bool { return c.listener.limits.AllowAnonymous }
-
 // SetEvictable sets whether the Listener may close c to make room for a new connection; see Limits.Evict. [Conn.LogIn]
 // sets it to false. The connection c must be a [Conn] or a wrapper around one, such as a TLS connection.
 func SetEvictable(c net.Conn, evictable bool) {

@@ -49,6 +49,10 @@ type Limits struct {
 	TLS *tls.Config
 	// AllowAnonymous means that clients need no credentials; see [Conn.AllowsAnonymous].
 	AllowAnonymous bool
+	// RequireLogin means that clients need credentials even if there are no users; see [Conn.RequiresLogin].
+	RequireLogin bool
+	// CertificateLogin means that a client certificate names the user; see [Conn.CertificateUser].
+	CertificateLogin bool
 	// Refusal is the message written to a connection that exceeds a limit, just before the connection is
 	// closed. TLS connections do not get the message, because the write would have to wait for the handshake.
 	Refusal []byte
@@ -98,7 +102,7 @@ type Listener struct {
 //
 // ln may itself be a *Listener, as are the listeners that a node passes to its frontends. In that case, the new
 // Listener takes the place of ln and accepts directly from the net.Listener inside ln. It inherits Limits.PerAddress,
-// Limits.TLS, Limits.AllowAnonymous, Limits.Traffic and the callbacks from ln, unless the limits argument sets them.
+// Limits.TLS, the rules for logins, Limits.Traffic and the callbacks from ln, unless the limits argument sets them.
 func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 	if log == nil {
 		log = slog.Default()
@@ -109,6 +113,8 @@ func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 		limits.TLS = cmp.Or(limits.TLS, base.limits.TLS)
 		limits.Traffic = cmp.Or(limits.Traffic, base.limits.Traffic)
 		limits.AllowAnonymous = limits.AllowAnonymous || base.limits.AllowAnonymous
+		limits.RequireLogin = limits.RequireLogin || base.limits.RequireLogin
+		limits.CertificateLogin = limits.CertificateLogin || base.limits.CertificateLogin
 		if limits.OnDrop == nil {
 			limits.OnDrop = base.limits.OnDrop
 		}

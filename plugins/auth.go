@@ -63,29 +63,34 @@ type SecretRecognizer interface {
 	RecognizesSecret(Credentials) bool
 }
 
-// Credentials are presented by a client at login.
+// Credentials are presented by a client at login. A frontend gets them from frontends.Credentials, which applies the
+// settings of the client's listener.
 type Credentials struct {
 	Protocol, User, Password, ClientID string
 
-	Cert   *x509.Certificate // verified client certificate, or nil
-	Remote net.Addr
+	Cert *x509.Certificate // verified client certificate, or nil
+	// CertUser is the user that Cert names. It is empty unless the client's listener treats the certificate as a login.
+	CertUser string
+	Remote   net.Addr
 	// AllowAnonymous means that the client's listener admits it if it presents no credentials.
 	AllowAnonymous bool
+	// RequireLogin means that the client must log in as a user, even if there is no authenticator.
+	RequireLogin bool
 
 	returning bool // set by Guard if the previous login of this user from this address succeeded
 }
 
 // anonymous reports whether the client is admitted as the anonymous user, without asking any authenticator.
 func (c *Credentials) anonymous() bool {
-	return c.AllowAnonymous && c.User == "" && c.Password == "" && (c.Cert == nil || c.Cert.Subject.CommonName == "")
+	return c.AllowAnonymous && c.User == "" && c.Password == "" && c.CertUser == ""
 }
 
 // Chain tries each authenticator in order, until one returns something other than [ErrSkip].
 //
-// If all return ErrSkip, a client that sent no user name can still log in with a TLS certificate. The certificate must
-// have a common name, which becomes the client's identity. Any other client is rejected.
+// If all return ErrSkip, the client is logged in as Credentials.CertUser, or rejected if that is empty.
 //
-// An empty chain admits every client and ignores user names. See also Credentials.AllowAnonymous.
+// An empty chain admits every client and ignores user names. See also Credentials.AllowAnonymous and
+// Credentials.RequireLogin.
 type Chain []Authenticator
 
 // Authenticate implements [Authenticator].
@@ -115,14 +120,11 @@ func (chain Chain) Authenticate(ctx context.Context, c Credentials) (core.Princi
 			return core.Principal{}, err
 		}
 	}
-	p := core.Principal{ClientID: c.ClientID, Protocol: c.Protocol, Remote: c.Remote}
-	if c.Cert != nil {
-		p.Name = c.Cert.Subject.CommonName
-	}
-	if len(chain) > 0 && (c.User != "" || p.Name == "") {
+	needsUser := len(chain) > 0 || c.RequireLogin
+	if needsUser && c.CertUser == "" {
 		return core.Principal{}, cmp.Or(decoy(), ErrUnauthenticated)
 	}
-	return p, nil
+	return core.Principal{Name: c.CertUser, ClientID: c.ClientID, Protocol: c.Protocol, Remote: c.Remote}, nil
 }
 
 // RecognizesSecret implements [SecretRecognizer].

@@ -21,18 +21,20 @@ func TestChain(t *testing.T) {
 	cert := &x509.Certificate{Subject: pkix.Name{CommonName: "device"}}
 	for name, c := range map[string]struct {
 		chain plugins.Chain
-		user  string
-		cert  *x509.Certificate
+		login plugins.Credentials
 		want  string
 	}{
-		"empty chain ignores the user name": {nil, "ann", nil, ""},
-		"skip continues":                    {plugins.Chain{skip, allow}, "ann", nil, "ann"},
-		"denial is final":                   {plugins.Chain{deny, allow}, "ann", cert, "denied"},
-		"anonymous":                         {plugins.Chain{skip}, "", nil, "denied"},
-		"certificate only":                  {plugins.Chain{skip}, "", cert, "device"},
-		"unknown user with a certificate":   {plugins.Chain{skip}, "ann", cert, "denied"},
+		"empty chain ignores the user name": {nil, plugins.Credentials{User: "ann"}, ""},
+		"empty chain and a required login":  {nil, plugins.Credentials{User: "ann", RequireLogin: true}, "denied"},
+		"skip continues":                    {plugins.Chain{skip, allow}, plugins.Credentials{User: "ann"}, "ann"},
+		"denial is final":                   {plugins.Chain{deny, allow}, plugins.Credentials{Cert: cert, CertUser: "device"}, "denied"},
+		"anonymous":                         {plugins.Chain{skip}, plugins.Credentials{}, "denied"},
+		"certificate as a login":            {plugins.Chain{skip}, plugins.Credentials{Cert: cert, CertUser: "device"}, "device"},
+		"certificate that is no login":      {plugins.Chain{skip}, plugins.Credentials{Cert: cert}, "denied"},
+		"unknown user with a certificate":   {plugins.Chain{skip}, plugins.Credentials{User: "ann", Cert: cert}, "denied"},
 	} {
-		got, err := c.chain.Authenticate(t.Context(), plugins.Credentials{User: c.user, Cert: c.cert, ClientID: "id"})
+		c.login.ClientID = "id"
+		got, err := c.chain.Authenticate(t.Context(), c.login)
 		if (err != nil) != (c.want == "denied") || err == nil && (got.Name != c.want || got.ClientID != "id" || got.Broker) {
 			t.Errorf("%s: got %+v, %v; want %q", name, got, err, c.want)
 		}

@@ -64,8 +64,8 @@ type Host struct {
 	Admin func(pattern string, h http.Handler)
 	// Auth authenticates clients. It is a [Chain] of the node's enabled authenticators, behind a [Guard].
 	Auth Authenticator
-	// AuthRequired reports whether clients must log in. If not, Auth admits every client. It becomes true when the
-	// cluster gets its first user.
+	// AuthRequired reports whether clients must log in. If not, Auth admits every client that its listener
+	// allows. It becomes true when the cluster gets its first user.
 	AuthRequired func() bool
 	// Now returns the time against which to check signatures, tokens and certificates. In a cluster, it is the wall clock
 	// of most of the shard's nodes, even if this node's clock is wrong. Do not use it for deadlines or to measure durations.
@@ -144,7 +144,7 @@ type Listener struct {
 	Name     string
 	Address  string // HOST:PORT, or :PORT on the node's default host; empty disables the listener
 	TLS      bool   // the node terminates TLS
-	UsesAuth bool   // clients authenticate through Host.Auth
+	UsesAuth bool   // clients authenticate through Host.Auth, with the result of frontends.Credentials
 	OwnAuth  bool   // the frontend authenticates clients itself
 	AuthKey  string // configuration key that turns on the frontend's own authentication; shown in error messages
 	// ConfirmsPrimary means that the frontend itself calls [core.Client.ConfirmPrimary] before it sends a response or

@@ -183,6 +183,10 @@ func (f *fixture) tryLogin(user, password string) error {
 	return err
 }
 
+func (f *fixture) loginTLS(config *tls.Config, user, password string) (client, error) {
+	return f.login(f.t, tls.Client(f.dial(f.name+"_tls"), config), user, password)
+}
+
 // as returns a new client connection that is logged in as the given user.
 func (f *fixture) as(user string) client {
 	f.t.Helper()
@@ -191,13 +195,22 @@ func (f *fixture) as(user string) client {
 	return c
 }
 
-// startTLS starts the broker with mutual TLS and returns a client configuration with a certificate for the user. The
-// same self-signed certificate is used as the CA, the server certificate and the client certificate.
+// startTLS starts the broker with mutual TLS and returns a client configuration with a certificate that logs in the user.
 func (f *fixture) startTLS(user string) *tls.Config {
+	if f.name == "admin" {
+		return f.startTLSWith("", user)
+	}
+	return f.startTLSWith("identity: certificate", user)
+}
+
+// startTLSWith is like startTLS, but takes the settings of the TLS listener, and the certificate's common names. The
+// same self-signed certificate is used as the CA, the server certificate and the client certificate.
+func (f *fixture) startTLSWith(settings string, commonNames ...string) *tls.Config {
 	public, private, err := ed25519.GenerateKey(nil)
 	must(f.t, err)
-	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: user}, DNSNames: []string{"localhost"}, NotAfter: time.Now().Add(time.Hour),
+	template := &x509.Certificate{DNSNames: []string{"localhost"}, NotAfter: time.Now().Add(time.Hour)}
+	for _, name := range commonNames {
+		template.Subject.ExtraNames = append(template.Subject.ExtraNames, pkix.AttributeTypeAndValue{Type: []int{2, 5, 4, 3}, Value: name})
 	}
 	cert, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
 	must(f.t, err)
@@ -206,6 +219,7 @@ func (f *fixture) startTLS(user string) *tls.Config {
 	certPEM := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert})
 	f.yaml += fmt.Sprintf("\ntls: {cert_file: %[1]q, client_ca_file: %[1]q, key_file: %[2]q}", f.write("cert", string(certPEM)),
 		f.write("key", string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}))))
+	f.yaml += fmt.Sprintf("\nlisteners: {%s_tls: {%s}}", f.name, settings)
 	f.start("--"+f.name+"-tls-listen", "127.0.0.1:0")
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(certPEM)

@@ -37,6 +37,11 @@ func probes() []probe {
 		{name: "topic filtering", run: aclFiltersOpenSubscription, needs: topics},
 		{name: "queue creation", run: queueCreationIsAudited, needs: queueCreation},
 		{name: "certificate identity", run: certificateNamesTheUser},
+		{name: "certificate before password", run: certificateOverridesThePassword},
+		{name: "certificate without a name", run: namelessCertificateIsRefused},
+		{name: "certificate and password", run: certificateAloneIsRefused},
+		{name: "anonymous with a certificate", run: certificateLeavesTheClientAnonymous},
+		{name: "required login without users", run: nobodyLogsInWithoutUsers},
 		{name: "removed user", run: revocationEndsConsumer(func(f *fixture) { delete(f.passwords, "alice") })},
 		{name: "changed password", run: revocationEndsConsumer(func(f *fixture) { f.passwords["alice"] += "2" })},
 		{name: "API removal", run: apiRevocationEndsConsumer(removeCarol)},
@@ -164,6 +169,64 @@ func certificateNamesTheUser(t *testing.T, f *fixture) {
 	if f.logged("all clients are anonymous") > 0 {
 		t.Error("the broker warned that all clients are anonymous")
 	}
+}
+
+func certificateOverridesThePassword(t *testing.T, f *fixture) {
+	config := f.startTLSWith("identity: certificate, client_cert: optional", "alice", "bob")
+	for _, bobs := range []string{password, "wrong"} {
+		c, err := f.loginTLS(config, "bob", bobs)
+		must(t, err)
+		f.reload() // rechecks the logins
+		must(t, c.send("a-q"))
+		f.wantError(c.consume("b-q"), f.denied)
+	}
+
+	config.Certificates = nil
+	c, err := f.loginTLS(config, "bob", password)
+	must(t, err)
+	must(t, c.consume("b-q"))
+	_, err = f.loginTLS(config, "bob", "wrong")
+	f.wantError(err, f.badLogin)
+}
+
+func namelessCertificateIsRefused(t *testing.T, f *fixture) {
+	config := f.startTLSWith("identity: certificate, client_cert: optional, allow_anonymous: true")
+	_, err := f.loginTLS(config, "bob", password)
+	f.wantError(err, f.badLogin)
+	if _, err := f.loginTLS(config, "", ""); err == nil {
+		t.Error("the client was admitted as anonymous")
+	}
+}
+
+func certificateAloneIsRefused(t *testing.T, f *fixture) {
+	config := f.startTLSWith("", "alice")
+	_, err := f.loginTLS(config, "", "")
+	f.wantError(err, f.badLogin)
+	c, err := f.loginTLS(config, "bob", password)
+	must(t, err)
+	must(t, c.send("b-q"))
+	f.wantError(c.consume("a-q"), f.denied)
+}
+
+func certificateLeavesTheClientAnonymous(t *testing.T, f *fixture) {
+	f.acl = "queue all b-*\ntopic readwrite b/#\n" + allRules
+	c, err := f.loginTLS(f.startTLSWith("identity: password, allow_anonymous: true", "alice"), "", "")
+	must(t, err)
+	must(t, c.send("b-q"))
+	f.wantError(c.consume("a-q"), f.denied)
+}
+
+func nobodyLogsInWithoutUsers(t *testing.T, f *fixture) {
+	f.passwords = nil
+	f.yaml = "listeners: {" + f.name + ": {allow_anonymous: false}}"
+	f.start()
+	f.wantError(f.tryLogin("", ""), f.badLogin)
+	f.wantError(f.tryLogin("alice", password), f.badLogin)
+	f.wantCount("broker_audit_login_failures_total", 2)
+
+	f.passwords = map[string]string{"alice": password}
+	f.reload()
+	must(t, f.as("alice").send("a-q"))
 }
 
 func addressLimitRefusesConnections(t *testing.T, f *fixture) {

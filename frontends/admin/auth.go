@@ -210,7 +210,7 @@ func (s *Server) identify(r *http.Request, c *caller) (err error) {
 		c.principal.Name = certPrefix + cert.Subject.CommonName
 		c.method = methodCertificate
 	default:
-		c.principal, err = s.authenticate(r, plugins.Credentials{Cert: cert})
+		c.principal, err = s.authenticate(r, plugins.Credentials{Cert: cert, CertUser: cert.Subject.CommonName})
 	}
 	return err
 }

@@ -21,6 +21,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/frontends/amqp"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/internal/testing/amqptest"
@@ -99,12 +100,23 @@ func TestSASLExternalUsesTheClientCertificate(t *testing.T) {
 		Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: private}},
 		RootCAs:      roots, ClientCAs: roots, ClientAuth: tls.RequireAndVerifyClientCert, ServerName: "broker",
 	}
-	listener, err := tls.Listen("tcp", "127.0.0.1:0", config)
-	check(t, err)
-	f := newFixture(t, withPasswords)
-	f.serveOn(listener)
-	f.address = listener.Addr().String()
-	c := connect(t, tls.Client(f.dial(), config), amqptest.Options{SASL: &wire.SASLInit{Mechanism: "EXTERNAL"}})
+	dial := func(limits frontends.Limits) *tls.Conn {
+		listener, err := tls.Listen("tcp", "127.0.0.1:0", config)
+		check(t, err)
+		f := newFixture(t, withPasswords)
+		f.serveOn(frontends.NewListener(listener, limits, nil))
+		f.address = listener.Addr().String()
+		return tls.Client(f.dial(), config)
+	}
+
+	// Qpid JMS prefers EXTERNAL to its password, so it must not be offered where a certificate is no login.
+	other := client{amqptest.New(dial(frontends.Limits{})), t}
+	check(t, other.Greet(wire.SASLHeader))
+	if offered := await[*wire.SASLMechanisms](other).Mechanisms; !slices.Equal(offered, []string{"PLAIN"}) {
+		t.Errorf("the broker offers %q, want only PLAIN", offered)
+	}
+
+	c := connect(t, dial(frontends.Limits{CertificateLogin: true}), amqptest.Options{SASL: &wire.SASLInit{Mechanism: "EXTERNAL"}})
 	c.sendOn(c.attach(amqptest.Sender("q")), nil, amqptest.Text("a", properties(fieldUser, wire.AppendBytes(nil, wire.CodeBinary, "ann"))))
 }
 

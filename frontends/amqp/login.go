@@ -100,7 +100,7 @@ func (c *conn) writeHeader(header string) {
 // authenticate runs the SASL exchange (part 5, section 5.3).
 func (c *conn) authenticate() (core.Principal, error) {
 	offered := []string{"PLAIN"}
-	if cert := frontends.PeerCertificate(c.Socket); cert != nil && cert.Subject.CommonName != "" {
+	if frontends.Credentials(c.Socket, "", "").CertUser != "" {
 		offered = append(offered, "EXTERNAL")
 	}
 	if c.AllowsAnonymous() {

@@ -72,8 +72,9 @@ func (c *conn) serve(ctx context.Context, host plugins.Host, b plugins.Broker) {
 	if !lines.Scan() {
 		return
 	}
-	login := plugins.Credentials{Protocol: "tiny", Remote: c.socket.RemoteAddr()}
-	login.User, login.Password, _ = strings.Cut(lines.Text(), " ")
+	user, password, _ := strings.Cut(lines.Text(), " ")
+	login := frontends.Credentials(c.socket, user, password)
+	login.Protocol = "tiny"
 	principal, err := host.Auth.Authenticate(ctx, login)
 	if err != nil {
 		return

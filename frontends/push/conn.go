@@ -218,10 +218,11 @@ func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
 
 // AllowsAnonymous reports whether a client may log in without credentials.
 func (c *Conn) AllowsAnonymous() bool {
-	return !c.server.options.Host.AuthRequired() || c.accepted.AllowsAnonymous()
+	required := c.server.options.Host.AuthRequired() || c.accepted.RequiresLogin()
+	return !required || c.accepted.AllowsAnonymous()
 }
 
-// Login authenticates the client with the given credentials and its TLS certificate, if any.
+// Login authenticates the client with the given credentials or its TLS certificate; see [frontends.Credentials].
 // Authentication is canceled after the login timeout, when the client disconnects or when the server shuts down.
 //
 // If the credentials could not be checked, the error wraps [plugins.ErrUnavailable].
@@ -242,15 +243,10 @@ func (c *Conn) Login(user, password, clientID string) (core.Principal, error) {
 		}
 	}
 	c.Activity().Claim(user, clientID)
-	principal, err := o.Host.Auth.Authenticate(ctx, plugins.Credentials{
-		Protocol:       o.Name,
-		User:           user,
-		Password:       password,
-		ClientID:       clientID,
-		Cert:           frontends.PeerCertificate(c.Socket),
-		Remote:         c.Socket.RemoteAddr(),
-		AllowAnonymous: c.accepted.AllowsAnonymous(),
-	})
+	login := frontends.Credentials(c.Socket, user, password)
+	login.Protocol = o.Name
+	login.ClientID = clientID
+	principal, err := o.Host.Auth.Authenticate(ctx, login)
 	if err != nil {
 		c.Activity().Report(activity.Event{Kind: activity.LoginFailed, Reason: err.Error()})
 		c.Activity().SetCause(err)

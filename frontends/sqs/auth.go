@@ -28,14 +28,35 @@ func (s *server) setKeys(keys *keySet) {
 	}
 }
 
-// authenticate reads the body and verifies the request's signature.
+// certificateUser is [frontends.Conn.CertificateUser] for the request's connection.
+func (req *request) certificateUser() (name string, ok bool) {
+	if c, ok := req.http.Conn().(*conn); ok {
+		return c.CertificateUser()
+	}
+	return "", false
+}
+
+// requiresLogin is [frontends.Conn.RequiresLogin] for the request's connection.
+func (req *request) requiresLogin() bool {
+	c, ok := req.http.Conn().(*conn)
+	return ok && c.RequiresLogin()
+}
+
+// authenticate reads the body and verifies the request's signature, unless the client's certificate is its login.
 //
 // On success, it sets req.client to a core client with the signer's permissions. The action result is used only as a
 // metric label. It is "Unauthenticated" if the signature is rejected.
 func (req *request) authenticate() (action string, err error) {
 	keys := req.server.keys.Load()
-	if keys == nil {
-		return "", req.admitAnonymous()
+	switch user, byCertificate := req.certificateUser(); {
+	case user != "":
+		return "", req.admitUnsigned()
+	case byCertificate:
+		return unauthenticated, req.refuseLogin("The client certificate has no common name.")
+	case keys == nil && req.requiresLogin():
+		return unauthenticated, req.refuseLogin("The listener requires a login, but there are no access keys.")
+	case keys == nil:
+		return "", req.admitUnsigned()
 	}
 	uri := req.http.URI()
 	h := &req.http.Request.Header
@@ -54,7 +75,7 @@ func (req *request) authenticate() (action string, err error) {
 		c, _ := req.http.Conn().(*conn)
 		e, ok := errors.AsType[*sigv4.Error](err)
 		if ok && e.Kind == sigv4.NoCredentials && c != nil && c.AllowsAnonymous() {
-			return "", req.admitAnonymous()
+			return "", req.admitUnsigned()
 		}
 		req.skipBody()
 		return unauthenticated, req.authFailure(err)
@@ -75,8 +96,15 @@ func (req *request) authenticate() (action string, err error) {
 	return "", req.track(key)
 }
 
-// admitAnonymous reads the body of a request that needs no signature.
-func (req *request) admitAnonymous() error {
+// refuseLogin refuses a request that no signature could authenticate.
+func (req *request) refuseLogin(reason string) error {
+	req.skipBody()
+	req.recordFailedLogin("", "", reason)
+	return fail(faultAccessDenied, "%s", reason)
+}
+
+// admitUnsigned reads the body of a request that needs no signature.
+func (req *request) admitUnsigned() error {
 	if err := req.checkSameSite(); err != nil {
 		req.skipBody()
 		req.identify()
@@ -188,17 +216,11 @@ func (req *request) authFailure(err error) error {
 	case sigv4.UnknownKey:
 		reason = "unknown access key or refused session token"
 	}
-	req.server.host.Audit.Record(audit.Entry{
-		Kind: audit.LoginFailed, Protocol: "sqs", User: req.claim.KeyID(), Remote: req.http.RemoteAddr(),
-		Action: "login", Reason: reason,
-	})
-	req.activity = req.activity.Fork() // the connection may be logged in with another key
 	user := req.claim.KeyID()
 	if key := req.server.keys.Load().byID.Get(user); key != nil {
 		user = key.user // so that a trace of the user shows the failure
 	}
-	req.activity.Claim(user, "")
-	req.activity.Report(activity.Event{Kind: activity.LoginFailed, Reason: reason})
+	req.recordFailedLogin(req.claim.KeyID(), user, reason)
 	switch e.Kind {
 	case sigv4.NoCredentials:
 		return fail(faultAccessDenied, "Access to the resource %s is denied.",
@@ -209,4 +231,15 @@ func (req *request) authFailure(err error) error {
 		return fail(faultIncompleteSignature, "%s", e.Text)
 	}
 	return fail(faultSignature, "%s", e.Text)
+}
+
+// recordFailedLogin reports a failed login to the audit log and to traces.
+func (req *request) recordFailedLogin(keyID, user, reason string) {
+	req.server.host.Audit.Record(audit.Entry{
+		Kind: audit.LoginFailed, Protocol: "sqs", User: keyID, Remote: req.http.RemoteAddr(),
+		Action: "login", Reason: reason,
+	})
+	req.activity = req.activity.Fork() // the connection may be logged in with another key
+	req.activity.Claim(user, "")
+	req.activity.Report(activity.Event{Kind: activity.LoginFailed, Reason: reason})
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -33,7 +32,7 @@ func newBackend(b plugins.Broker, user string) *backend {
 // identify replaces req.client with a copy that also knows the connection's remote address. A copy is needed because
 // all anonymous connections share the original req.client.
 //
-// If no access keys are configured, the common name in the peer's TLS certificate becomes the user name.
+// If the peer's TLS certificate is its login, the name in the certificate becomes the user name.
 func (req *request) identify() {
 	c, ok := req.http.Conn().(*conn)
 	if !ok {
@@ -49,8 +48,8 @@ func (req *request) identify() {
 			// through trackedConn.Info: its removal must not look like that of its user.
 			p.Valid = func() bool { return true }
 		}
-		if cert := frontends.PeerCertificate(c); cert != nil && p.Name == "" {
-			p.Name = cert.Subject.CommonName
+		if name, ok := c.CertificateUser(); ok {
+			p.Name = name
 		}
 		p.Protocol = "sqs"
 		p.Remote = c.RemoteAddr()

@@ -272,7 +272,8 @@ func (t *trackedConn) Info() plugins.ConnInfo {
 	info.Principal.Valid = func() bool {
 		keys := t.server.keys.Load()
 		staysAnonymous := t.client.user == "" && t.conn.AllowsAnonymous()
-		return keys == nil || staysAnonymous || keys.has(t.key)
+		byCertificate := t.client.user != "" && t.key == signingKey{}
+		return keys == nil || staysAnonymous || byCertificate || keys.has(t.key)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -65,7 +65,8 @@ func (req *request) isSigned() bool {
 
 // checkScope refuses a request that is signed for another service.
 func (req *request) checkScope(service string) error {
-	if req.server.keys.Load() == nil || !req.isSigned() {
+	_, byCertificate := req.certificateUser()
+	if byCertificate || req.server.keys.Load() == nil || !req.isSigned() {
 		return nil
 	}
 	return req.authFailure(req.claim.CheckService(service))
@@ -84,7 +85,7 @@ func (req *request) isPublicURL() bool {
 	if action != "ConfirmSubscription" && action != "Unsubscribe" {
 		return false
 	}
-	return req.server.keys.Load() != nil || req.checkSameSite() != nil || req.mayBeEmbedded()
+	return req.server.keys.Load() != nil || req.requiresLogin() || req.checkSameSite() != nil || req.mayBeEmbedded()
 }
 
 // callSNS passes the request to the SNS plugin, and returns the action's name for metrics.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/internal/testing/usertest"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
@@ -42,6 +43,7 @@ func serveTLS(t *testing.T, p *Plugin, e *core.Engine) (address string, client *
 	if err != nil {
 		t.Fatal(err)
 	}
+	ln = frontends.NewListener(ln, frontends.Limits{CertificateLogin: true}, nil)
 	served := make(chan error, 1)
 	go func() { served <- p.Serve(t.Context(), e, map[string]net.Listener{"stomp_tls": ln}) }()
 	t.Cleanup(func() {
@@ -52,7 +54,7 @@ func serveTLS(t *testing.T, p *Plugin, e *core.Engine) (address string, client *
 	return ln.Addr().String(), &tls.Config{Certificates: certificates, RootCAs: roots}
 }
 
-// A client that sends no login header is identified by its certificate's common name.
+// Where a certificate is a login, only a client without one is identified by its login header.
 //
 // In this test, each user may write only to the queue with the same name. A successful SEND therefore shows which user
 // the broker took the client to be.
@@ -68,11 +70,12 @@ func TestClientCertificateIdentity(t *testing.T) {
 		login  []string
 		want   string // user that the client must be logged in as; empty if the login must fail
 	}{
-		"certificate only":            {auth: users, want: "device"},
-		"login takes precedence":      {auth: users, login: []string{"login", "ann", "passcode", "of-ann"}, want: "ann"},
-		"wrong passcode":              {auth: users, login: []string{"login", "ann", "passcode", "x"}},
-		"no credentials":              {auth: users, noCert: true},
-		"unverified login is ignored": {login: []string{"login", "ann"}, want: "device"},
+		"certificate only":             {auth: users, want: "device"},
+		"certificate takes precedence": {auth: users, login: []string{"login", "ann", "passcode", "of-ann"}, want: "device"},
+		"login only":                   {auth: users, noCert: true, login: []string{"login", "ann", "passcode", "of-ann"}, want: "ann"},
+		"wrong passcode":               {auth: users, noCert: true, login: []string{"login", "ann", "passcode", "x"}},
+		"no credentials":               {auth: users, noCert: true},
+		"unverified login is ignored":  {login: []string{"login", "ann"}, want: "device"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			e := newEngine(t, func(o *core.Options) { usertest.Of(o).Access = func() *access.Policy { return policy } })

@@ -273,7 +273,7 @@ func (a *accessState) adminSettings() configs.Admin {
 // Authenticates reports whether any client can log in as a user.
 func (a *accessState) Authenticates() bool {
 	return a.enforces(definitions.KindUser) || a.enforces(definitions.KindAccessKey) ||
-		a.node.files.identifiesUsers(a.node.plugins)
+		identifiesUsers(a.node.config, a.node.plugins)
 }
 
 // valueOf returns an entry's value, or nil if it was removed.

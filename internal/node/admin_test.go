@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/configs"
 )
 
 func TestAdminCertificateNeedsARole(t *testing.T) {
@@ -17,7 +18,7 @@ func TestAdminCertificateNeedsARole(t *testing.T) {
 	if err := os.WriteFile(files.ClientCAFile, ca.pem(), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	n, err := broker.Run(t.Context(), withListeners(files, "0.0.0.0"))
+	n, err := broker.Run(t.Context(), withListeners(files, "0.0.0.0"), withListenerSettings("sqs_tls", configs.Listener{Identity: "certificate"}))
 	if err != nil {
 		t.Fatal(err)
 	}

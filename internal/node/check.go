@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -67,6 +66,10 @@ func checkListeners(l *configs.Loaded, s *pluginhost.Set) error {
 			errs = append(errs, l.Locate(fmt.Errorf("listeners.%s.allow_anonymous: "+
 				"not available for the admin API; use admin.roles", name)))
 		}
+		if l.Config.Listeners[name].Identity != "" {
+			errs = append(errs, l.Locate(fmt.Errorf("listeners.%s.identity: "+
+				"not available for the admin API; give cert:NAME a role in admin.roles", name)))
+		}
 	}
 
 	fields := l.Config.Fields()
@@ -82,17 +85,10 @@ func checkListeners(l *configs.Loaded, s *pluginhost.Set) error {
 
 			var source string
 			source, fields = addressSource(l, fields, p.Name(), ln)
-			allow := l.Config.Listeners[ln.Name].AllowAnonymous
-			forbidsAnonymous := allow != nil && !*allow
-			if forbidsAnonymous && !authenticates(l.Config, s, ln) {
-				errs = append(errs,
-					l.Locate(fmt.Errorf("listeners.%s.allow_anonymous: false requires authentication; set %s",
-						ln.Name, cmp.Or(ln.AuthKey, "users_file"))))
-			}
+			errs = append(errs, l.Locate(checkLogins(l.Config, s, p, ln)))
 
 			securedCluster := l.Config.Clustered() && l.Config.Admin.AuthRequired()
-			usesDefinitions := ln.UsesAuth || p.Credentials() != ""
-			if securedCluster && usesDefinitions {
+			if securedCluster && usesDefinitions(p, ln) {
 				continue // the cluster may have credentials that the files lack; see admission.check
 			}
 			if err := checkExposure(l.Config, s, ln); err != nil {
@@ -122,13 +118,46 @@ func addressSource(
 	return source, slices.Delete(fields, i, i+1)
 }
 
-// authenticates reports whether the listener checks who its clients are.
-func authenticates(c configs.Config, s *pluginhost.Set, ln plugins.Listener) bool {
-	if ln.UsesAuth && s.AuthRequired() {
-		return true
+// usesDefinitions reports whether a listener's clients log in as the broker's users. Only the frontends of such listeners
+// apply the settings identity and allow_anonymous.
+func usesDefinitions(p *pluginhost.Plugin, ln plugins.Listener) bool {
+	return ln.UsesAuth || p.Credentials() != ""
+}
+
+// checkLogins checks that a listener's settings for logins take effect, and leave no doubt about client certificates.
+func checkLogins(c configs.Config, s *pluginhost.Set, p *pluginhost.Plugin, ln plugins.Listener) error {
+	key := "listeners." + ln.Name
+	switch {
+	case usesDefinitions(p, ln):
+	case c.CertificateLogin(ln.Name):
+		return fmt.Errorf("%s.identity: plugin %s has no logins by certificate", key, p.Name())
+	case c.RequiresLogin(ln.Name) && !ln.OwnAuth:
+		return fmt.Errorf("%s.allow_anonymous: false has no effect, because plugin %s checks no logins", key, p.Name())
 	}
+	needsLogin := checksCredentials(s, ln) || c.RequiresLogin(ln.Name)
+	admitsAnonymous := !needsLogin || c.AllowsAnonymous(ln.Name)
+	if admitsAnonymous && identityUnstated(c, ln) {
+		return fmt.Errorf("%s.identity: required, because the listener has a client CA and admits clients without a login; "+
+			"use certificate to make the common name the user, or password to treat such clients as anonymous", key)
+	}
+	return nil
+}
+
+// identityUnstated reports whether a listener has a client CA, but does not say whether a certificate is a login.
+func identityUnstated(c configs.Config, ln plugins.Listener) bool {
+	return ln.TLS && c.ClientAuth(ln.Name).CAFile != "" && c.Listeners[ln.Name].Identity == ""
+}
+
+// checksCredentials reports whether the listener checks passwords, tokens or signatures.
+func checksCredentials(s *pluginhost.Set, ln plugins.Listener) bool {
+	checksPasswords := ln.UsesAuth && s.AuthRequired()
+	return checksPasswords || ln.OwnAuth
+}
+
+// authenticates reports whether the listener refuses clients that have neither credentials nor a certificate.
+func authenticates(c configs.Config, s *pluginhost.Set, ln plugins.Listener) bool {
 	requiresCertificate := ln.TLS && c.ClientAuth(ln.Name).Required
-	return ln.OwnAuth || requiresCertificate
+	return checksCredentials(s, ln) || c.RequiresLogin(ln.Name) || requiresCertificate
 }
 
 // checkExposure fails if other machines could use the listener without authenticating, unless the configuration

@@ -46,7 +46,7 @@ func CheckFiles(c configs.Config, list []plugins.Plugin) (warnings []string, err
 		warnings = append(warnings, "storage.dir: the broker would not start on this machine: "+err.Error())
 	}
 	f, err := openFiles(c, s)
-	return slices.Concat(warnings, f.warnings(s), adminWarnings(c), anonymousWarnings(c), f.defined.hints(c)), err
+	return slices.Concat(warnings, f.warnings(c, s), adminWarnings(c), anonymousWarnings(c), f.defined.hints(c)), err
 }
 
 // openFiles reads the files named in the node's configuration, and asks each plugin to check its own files. The error
@@ -125,11 +125,10 @@ func readNATSUser(path string) (replica.NATSUser, error) {
 }
 
 // identifiesUsers reports whether any client can log in as a user: with a password, a token, an access key or a certificate.
-func (f *files) identifiesUsers(s *pluginhost.Set) bool {
+func identifiesUsers(c configs.Config, s *pluginhost.Set) bool {
 	for _, p := range s.Enabled() {
 		for _, l := range p.Listeners() {
-			checksCertificates := l.TLS && f.certs != nil && f.certs.clientAuth(l.Name).CAFile != ""
-			if l.OwnAuth || checksCertificates {
+			if l.OwnAuth || c.CertificateLogin(l.Name) {
 				return true
 			}
 		}
@@ -138,13 +137,13 @@ func (f *files) identifiesUsers(s *pluginhost.Set) bool {
 }
 
 // warnings returns the plugins' warnings, plus a warning if the ACL has user rules but authentication is off.
-func (f *files) warnings(s *pluginhost.Set) (warnings []string) {
+func (f *files) warnings(c configs.Config, s *pluginhost.Set) (warnings []string) {
 	for _, p := range s.Enabled() {
 		if w, ok := p.Impl().(plugins.Warner); ok {
 			warnings = append(warnings, w.Warnings()...)
 		}
 	}
-	if f.identifiesUsers(s) {
+	if identifiesUsers(c, s) {
 		return warnings
 	}
 	if acl, _, _ := new(access.Policy).With(sectionsOf(f.defined[definitions.KindPermission])); acl.Named() {

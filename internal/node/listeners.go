@@ -147,7 +147,10 @@ func (n *Node) secure(l plugins.Listener, ln net.Listener) net.Listener {
 	return frontends.NewListener(ln, frontends.Limits{
 		TLS:            config,
 		AllowAnonymous: n.config.AllowsAnonymous(l.Name),
-		PerAddress:     n.config.AddressLimit(l.Name),
+		// checkLogins sees only this node's files, and a cluster may lack the users that they list.
+		RequireLogin:     n.config.RequiresLogin(l.Name) || identityUnstated(n.config, l),
+		CertificateLogin: n.config.CertificateLogin(l.Name),
+		PerAddress:       n.config.AddressLimit(l.Name),
 		OnDrop: func(remote net.Addr, reason string) {
 			n.dropped.WithLabelValues(l.Name, reason).Inc()
 			warnings.Warn(remote, "reason", reason)

@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"io"
 	"net"
@@ -15,6 +16,9 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	sqsplugin "github.com/leasemq/broker/frontends/sqs"
+	internal "github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/internal/testing/tier"
+	"github.com/leasemq/broker/plugins"
 )
 
 func (a *authority) file(t *testing.T) string {
@@ -44,8 +48,8 @@ func TestClientCertificatesAreSetPerListener(t *testing.T) {
 		want [3]bool
 	}{
 		{configs.Listener{ClientCert: "none"}, [3]bool{true, true, true}},
-		{configs.Listener{ClientCert: "optional"}, [3]bool{true, true, false}},
-		{configs.Listener{ClientCAFile: own.file(t)}, [3]bool{false, false, true}},
+		{configs.Listener{ClientCert: "optional", Identity: "password"}, [3]bool{true, true, false}},
+		{configs.Listener{ClientCAFile: own.file(t), Identity: "certificate"}, [3]bool{false, false, true}},
 	} {
 		n := run(t, withListeners(files, "127.0.0.1"), withListenerSettings("sqs_tls", c.settings))
 		for i, issuer := range []*authority{nil, shared, own} {
@@ -82,6 +86,127 @@ func TestInvalidListenerSettingsFailStartup(t *testing.T) {
 		if err := startError(t, public, option); !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
+	}
+}
+
+func TestListenerIdentityIsValidated(t *testing.T) {
+	a := newAuthority(t, "ours")
+	files := tlsFiles(t, a, 1)
+	const unstated = "_tls.identity: required, because"
+	users := broker.Set("users", "[{name: ann, password: p}]")
+	ca := broker.Set("tls.client_ca_file", a.file(t))
+	sqs := broker.Set("sqs.tls_listen", ":0")
+	withoutLogins := newFake("a")
+	withoutLogins.listener = plugins.Listener{Name: "a", TLS: true}
+	type options = []broker.Option
+	for _, c := range []struct {
+		options   options
+		listeners string
+		want      string // empty if the node must start
+	}{
+		{options{ca}, "{}", "mqtt" + unstated},
+		{options{ca}, "{mqtt_tls: {client_cert: optional}}", "mqtt" + unstated},
+		{options{ca, users}, "{mqtt_tls: {allow_anonymous: true}}", "mqtt" + unstated},
+		{options{ca, users, sqs}, "{}", "sqs" + unstated},
+		{options{ca, users}, "{}", ""},
+		{options{ca}, "{mqtt_tls: {allow_anonymous: false}}", ""},
+		{options{ca}, "{mqtt_tls: {client_cert: none}}", ""},
+		{options{ca}, "{mqtt_tls: {identity: password, allow_anonymous: true}}", ""},
+		{options{ca}, "{mqtt_tls: {identity: certificate, allow_anonymous: true}}", "allow_anonymous: has no effect"},
+		{options{ca}, "{mqtt_tls: {identity: certificate, client_cert: none}}", "identity: certificate has no effect"},
+		{options{ca, users}, "{mqtt: {identity: certificate}}", "mqtt does not use TLS"},
+		{options{ca, users}, "{mqtt_tls: {identity: subject}}", "password"},
+		{options{ca, users}, "{admin_tls: {identity: certificate}}", "admin_tls.identity: not available"},
+		{options{ca, users}, "{admin: {identity: password}}", "admin.identity: not available"},
+		{nil, "{mqtt_tls: {identity: certificate}}", "requires listeners.mqtt_tls.client_ca_file"},
+		{options{ca, broker.WithPlugins(withoutLogins)}, "{a: {identity: certificate}}", "has no logins by certificate"},
+	} {
+		t.Run(c.listeners, func(t *testing.T) {
+			all := options{broker.Edit(func(c *configs.Config) { c.TLS = files }), broker.Set("listeners", c.listeners)}
+			if strings.HasPrefix(c.listeners, "{a:") {
+				all = append(all, broker.Set("a.listen", ":0"))
+			} else {
+				all = append(all, broker.Set("mqtt.tls_listen", ":0"))
+			}
+			all = append(all, c.options...)
+			if c.want == "" {
+				run(t, all...)
+			} else {
+				wantError(t, startError(t, all...), c.want)
+			}
+		})
+	}
+}
+
+// The primary terminates TLS, so its rules apply to a client that a load balancer has sent to the standby.
+func TestCertificateIdentityThroughAProxyAndAStandby(t *testing.T) {
+	tier.Integration(t)
+	a := newAuthority(t, "ours")
+	files := tlsFiles(t, a, 1)
+	files.ClientCAFile = a.file(t)
+	option := func(o *internal.Options) {
+		broker.Edit(func(c *configs.Config) { c.TLS = files })(o)
+		broker.Set("mqtt.tls_listen", "127.0.0.1:0")(o)
+		broker.Set("listeners", "{mqtt: {allow_anonymous: false}, "+
+			"mqtt_tls: {identity: certificate, allow_anonymous: false, client_cert: optional, trusted_proxies: [127.0.0.1/32]}}")(o)
+	}
+	c := startSteadyCluster(t, option, option, option)
+	first := c.primary()
+	c.awaitHealthy()
+	standby := c.nodes[1-first]
+	dial := func(listener string) net.Conn {
+		conn, err := net.Dial("tcp", standby.Addr(listener))
+		noError(t, err)
+		t.Cleanup(func() { _ = conn.Close() })
+		return conn
+	}
+	connect := func(certificates ...tls.Certificate) (reason byte) {
+		conn := dial("mqtt_tls")
+		fmt.Fprint(conn, "PROXY TCP4 192.0.2.1 192.0.2.9 1 2\r\n")
+		config := &tls.Config{ServerName: "127.0.0.1", RootCAs: x509.NewCertPool(), Certificates: certificates}
+		config.RootCAs.AddCert(a.cert)
+		reason, _ = connectMQTT(t, tls.Client(conn, config), "id", "bob", "p")
+		return reason
+	}
+	lamp, err := tls.X509KeyPair(a.issueTo(t, "lamp", 2))
+	noError(t, err)
+	plain, _ := connectMQTT(t, dial("mqtt"), "id", "", "")
+	if with, without := connect(lamp), connect(); with != 0 || without != 0x86 || plain != 0x86 {
+		t.Fatalf("reason codes: %#x with a certificate, %#x without, and %#x without TLS", with, without, plain)
+	}
+	awaitAdmin(t, c.nodes[first], "/api/v1/connections", 200, `"user":"lamp"`)
+}
+
+// The users in a node's files let it start without an identity, but a cluster ignores them until they are applied.
+func TestCertificateIsNotAnonymousWhileTheClusterLacksItsUsers(t *testing.T) {
+	tier.Integration(t)
+	a := newAuthority(t, "ours")
+	files := tlsFiles(t, a, 1)
+	files.ClientCAFile = a.file(t)
+	plain := broker.WithFrontends()
+	c := startSteadyCluster(t, plain, plain, plain)
+	c.primary()
+	c.awaitHealthy()
+	for i := range 2 {
+		c.stop(i)
+		c.perNode[i] = func(o *internal.Options) {
+			broker.Edit(func(c *configs.Config) { c.TLS = files })(o)
+			broker.Set("mqtt.tls_listen", "127.0.0.1:0")(o)
+			broker.Set("users", "[{name: ann, password: p}]")(o)
+		}
+		c.start(i)
+	}
+	n := c.nodes[c.primary()]
+	awaitAdmin(t, n, "/api/v1/node", 200, `"users":false`)
+	lamp, err := tls.X509KeyPair(a.issueTo(t, "lamp", 2))
+	noError(t, err)
+	config := &tls.Config{RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{lamp}}
+	config.RootCAs.AddCert(a.cert)
+	conn, err := tls.Dial("tcp", n.Addr("mqtt_tls"), config)
+	noError(t, err)
+	defer conn.Close()
+	if reason, _ := connectMQTT(t, conn, "id", "", ""); reason != 0x86 {
+		t.Errorf("got reason code %#x, want 0x86", reason)
 	}
 }
 

@@ -98,7 +98,7 @@ func Run(ctx context.Context, o Options) (*Node, error) {
 		return nil, err
 	}
 	warnings := slices.Concat(
-		n.files.warnings(n.plugins),
+		n.files.warnings(n.config, n.plugins),
 		adminWarnings(n.config),
 		anonymousWarnings(n.config),
 		plainTextWarnings(n.config, n.plugins),

@@ -218,11 +218,14 @@ func TestAllowAnonymousIsValidated(t *testing.T) {
 	for listeners, want := range map[string]string{
 		"{admin: {allow_anonymous: true}}":     "listeners.admin.allow_anonymous: not available for the admin API",
 		"{admin_tls: {allow_anonymous: true}}": "listeners.admin_tls.allow_anonymous: not available for the admin API",
-		"{mqtt: {allow_anonymous: false}}":     "false requires authentication; set users_file",
 	} {
 		wantError(t, startError(t, broker.Set("listeners", listeners)), want)
 	}
-	run(t, broker.Set("mqtt.listen", "0.0.0.0:0"), broker.Set("listeners", "{mqtt: {allow_anonymous: true}}"))
+	for _, listeners := range []string{"{mqtt: {allow_anonymous: true}}", "{mqtt: {allow_anonymous: false}}"} {
+		run(t, broker.Set("mqtt.listen", "0.0.0.0:0"), broker.Set("listeners", listeners))
+	}
+	withoutLogins := broker.WithPlugins(newFake("a"))
+	wantError(t, startError(t, withoutLogins, broker.Set("listeners", "{a: {allow_anonymous: false}}")), "checks no logins")
 }
 
 // During a rolling update, a failover to a node that still has the old file must not bring back the old settings,

@@ -42,7 +42,7 @@ func connectMQTT(t *testing.T, c net.Conn, id, user, password string) (reason by
 	return response[3], response[2] == 1
 }
 
-// An MQTT client with a TLS certificate logs in as the user in the certificate's common name, and its session belongs
+// With identity: certificate, an MQTT client logs in as the user in the certificate's common name, and its session belongs
 // to that user. This applies to both TCP and WebSocket connections.
 func TestMQTTClientCertificateLogin(t *testing.T) {
 	a, clients := newAuthority(t, "ours"), newAuthority(t, "clients")
@@ -59,7 +59,8 @@ func TestMQTTClientCertificateLogin(t *testing.T) {
 		}
 	}
 	n, err := broker.Run(t.Context(), broker.Edit(func(c *configs.Config) { c.TLS = files }),
-		broker.Set("users_file", users), broker.Set("mqtt.tls_listen", ":0"), broker.Set("mqtt.ws_tls_listen", ":0"))
+		broker.Set("users_file", users), broker.Set("mqtt.tls_listen", ":0"), broker.Set("mqtt.ws_tls_listen", ":0"),
+		broker.Set("listeners", "{mqtt_tls: {identity: certificate, client_cert: optional}, mqtt_ws_tls: {identity: certificate}}"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,14 +74,16 @@ func TestMQTTClientCertificateLogin(t *testing.T) {
 		}
 		return &tls.Config{RootCAs: pool, Certificates: []tls.Certificate{pair}}
 	}
-	tcp := func(name string) net.Conn {
-		c, err := tls.Dial("tcp", n.Addr("mqtt_tls"), config(name))
+	dial := func(config *tls.Config) net.Conn {
+		c, err := tls.Dial("tcp", n.Addr("mqtt_tls"), config)
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = c.Close() })
 		return c
 	}
+	tcp := func(name string) net.Conn { return dial(config(name)) }
+	noCertificate := &tls.Config{RootCAs: pool}
 	web := func(name string) net.Conn {
 		client := &http.Client{Transport: &http.Transport{TLSClientConfig: config(name)}}
 		c, _, err := websocket.Dial(t.Context(), "wss://"+n.Addr("mqtt_ws_tls")+"/mqtt", &websocket.DialOptions{HTTPClient: client, Subprotocols: []string{"mqtt"}})
@@ -100,9 +103,10 @@ func TestMQTTClientCertificateLogin(t *testing.T) {
 		{"a third certificate over WebSocket", "lamp", "", "", web("gate"), 0, false},
 		{"the owner resumes over WebSocket", "lamp", "", "", web("lamp"), 0, true},
 		{"a certificate without a name", "nameless", "", "", tcp(""), 0x86, false},
-		{"a password login", "work", "worker", "secret", tcp("lamp"), 0, false},
+		{"a password login", "work", "worker", "secret", dial(noCertificate), 0, false},
 		{"a certificate with the user's client ID", "work", "", "", tcp("lamp"), 0, false},
-		{"a user with a wrong password", "work", "worker", "guess", tcp("worker"), 0x86, false},
+		{"a certificate with the user's client ID and password", "work", "worker", "secret", web("door"), 0, false},
+		{"a user with a wrong password", "work", "worker", "guess", dial(noCertificate), 0x86, false},
 		{"a certificate with the user's name resumes the session", "work", "", "", tcp("worker"), 0, true},
 	} {
 		if got, resumed := connectMQTT(t, step.conn, step.id, step.user, step.password); got != step.want || resumed != step.resumed {

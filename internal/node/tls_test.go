@@ -228,7 +228,7 @@ func TestMutualTLSRequiresTrustedCertificate(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Listeners with mutual TLS may bind a public address.
-	n, err := broker.Run(t.Context(), withListeners(files, "0.0.0.0"))
+	n, err := broker.Run(t.Context(), withListeners(files, "0.0.0.0"), withListenerSettings("sqs_tls", configs.Listener{Identity: "password"}))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -296,7 +296,7 @@ func TestInvalidTLSFailsStartup(t *testing.T) {
 		"no authority":           {configs.TLS{CertFile: good.CertFile, KeyFile: good.KeyFile, ClientCAFile: empty}, "127.0.0.1", "no certificates found"},
 		"open to other machines": {good, "0.0.0.0", "sqs.access_keys or tls.client_ca_file"},
 	} {
-		n, err := broker.Run(t.Context(), withListeners(c.files, c.host))
+		n, err := broker.Run(t.Context(), withListeners(c.files, c.host), withListenerSettings("sqs_tls", configs.Listener{Identity: "password"}))
 		if err == nil {
 			_ = n.Close()
 		}

@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/bridge"
 	"github.com/leasemq/broker/plugins/plugintest"
@@ -134,6 +135,7 @@ func TestTLSVerifiesBothSides(t *testing.T) {
 		config.ClientCAs.AddCert(cert.Leaf)
 		ln, err := tls.Listen("tcp", "127.0.0.1:0", config)
 		check(t, err)
+		ln = frontends.NewListener(ln, frontends.Limits{CertificateLogin: r.protocol != "sqs"}, nil)
 		p.far = newSite(t, "target") // without the plain listener
 		p.far.host, p.target = plugintest.NewHost(logins{}), p.far
 		p.target.subscribe("q", "t/#")

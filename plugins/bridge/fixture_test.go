@@ -95,8 +95,8 @@ func (s *site) BeforePublish(_ context.Context, _ core.Principal, _ *core.Target
 type logins struct{}
 
 func (logins) Authenticate(_ context.Context, c plugins.Credentials) (core.Principal, error) {
-	if c.Cert != nil {
-		return core.Principal{Name: c.Cert.Subject.CommonName}, nil
+	if c.CertUser != "" {
+		return core.Principal{Name: c.CertUser}, nil
 	} else if c.Password == "secret" {
 		return core.Principal{Name: c.User}, nil
 	}

@@ -82,9 +82,9 @@ func (c *conn) execute(ctx context.Context, line string) (string, error) {
 }
 
 func (c *conn) login(ctx context.Context, user, password string) error {
-	principal, err := c.plugin.host.Auth.Authenticate(ctx, plugins.Credentials{
-		Protocol: "line", User: user, Password: password, Remote: c.socket.RemoteAddr(),
-	})
+	login := frontends.Credentials(c.socket, user, password)
+	login.Protocol = "line"
+	principal, err := c.plugin.host.Auth.Authenticate(ctx, login)
 	if err != nil {
 		return plugins.ErrUnauthenticated // do not tell the client why the login failed
 	}

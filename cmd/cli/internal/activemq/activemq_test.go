@@ -78,7 +78,6 @@ func TestUnsafeInputFails(t *testing.T) {
 		{acl(`<tempDestinationAuthorizationEntry><tempDestinationAuthorizationEntry admin="g" read="g"/></tempDestinationAuthorizationEntry>`), "temporary"},
 		{uri("ssl://0.0.0.0:1?transport.needClientAuth=true"), "--client-ca"},
 		{uri("ssl://0.0.0.0:1?needClientAuth=false&amp;needClientAuth=true"), "may restrict access"},
-		{uri("ssl://0.0.0.0:1?needClientAuth=true") + plugins(guests), "both a certificate and a login"},
 		{uri("ssl://0.0.0.0:1?transport.enabledProtocols=TLSv1.3"), "TLS 1.2"},
 		{uri("ssl://0.0.0.0:1") + plugins(`<jaasDualAuthenticationPlugin/>`), "logins by certificate"},
 		{`<property-placeholder location="gone"/>` + password("${key:default}"), "may be set in gone"},

@@ -117,8 +117,7 @@ func (c *converter) listener(k *connector, l *logins) {
 	c.set(k.key(), net.JoinHostPort(k.host, k.port))
 	mutualTLS := c.tls(k, l)
 	switch {
-	case mutualTLS:
-	case l == nil && !net.ParseIP(k.host).IsLoopback():
+	case l == nil && !mutualTLS && !net.ParseIP(k.host).IsLoopback():
 		k.note(Changed, "%s: allow_anonymous is set, so anyone who can reach port %s has full access, as on ActiveMQ",
 			k.label(), k.port)
 		c.set(k.setting("allow_anonymous"), true)
@@ -148,7 +147,7 @@ func (c *converter) tls(k *connector, l *logins) (mutual bool) {
 	}
 	if l != nil && l.plugin.name == dualPlugin {
 		l.plugin.fail("%s: logins by certificate cannot be converted; "+
-			"remove the TLS connectors, and set up mutual TLS by hand", dualPlugin)
+			"remove the TLS connectors, and set up listeners with identity: certificate by hand", dualPlugin)
 	}
 	c.NeedsCertificate = true
 	c.set("tls.cert_file", configDir+CertificateFile)
@@ -167,9 +166,6 @@ func (c *converter) tls(k *connector, l *logins) (mutual bool) {
 	revocations := false
 	c.broker.walk(func(e *element) { revocations = revocations || e.has("crlPath") })
 	switch {
-	case l != nil:
-		k.options.fail("needClientAuth with an authentication plugin: " +
-			"LeaseMQ cannot require both a certificate and a login; remove one of them")
 	case revocations || k.options.flag("verifyHostName", false):
 		k.options.fail("needClientAuth with crlPath or verifyHostName: " +
 			"LeaseMQ cannot make these checks on client certificates")
@@ -179,6 +175,7 @@ func (c *converter) tls(k *connector, l *logins) (mutual bool) {
 	}
 	c.set(k.setting("client_ca_file"), c.addFile("client-ca.pem", c.clientCA))
 	c.set(k.setting("client_cert"), "required")
+	c.set(k.setting("identity"), "password") // on ActiveMQ, only the certificate plugins make a certificate a login
 	return true
 }
 

@@ -234,11 +234,7 @@ var explanations = []explanation{
 	},
 	{NotSupported, "Java key stores cannot be read; export them to PEM files for the tls settings", "sslContext"},
 	{NotSupported, "TLS listeners always use Go's default cipher suites", "enabledCipherSuites"},
-	{
-		NotSupported,
-		"see client_cert under listeners, with which a certificate replaces the password",
-		"wantClientAuth",
-	},
+	{NotSupported, "the listener asks for no certificate; see client_cert and identity under listeners", "wantClientAuth"},
 	{NotSupported, "there is no multicast discovery; list the brokers in the clients' URLs", "discoveryUri"},
 	{NotSupported, "demand travels one hop, so connect every pair of brokers", "networkTTL messageTTL consumerTTL"},
 	{
