@@ -5,9 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -24,44 +22,6 @@ const (
 	nextFeature = "upgrade-test"
 )
 
-// upgradeBase returns the revision that an upgrade starts from: the latest release before HEAD. Until there is one,
-// it returns the last commit that added a cluster's golden files to e2e/compat, or HEAD if they are not committed.
-// LEASEMQ_UPGRADE_FROM names another revision.
-func upgradeBase(t *testing.T) string {
-	t.Helper()
-	if runAtRoot(t, "git", "rev-parse", "--is-shallow-repository") != "false" {
-		t.Fatal(`cannot find the revision to upgrade from in a shallow clone: run "git fetch --unshallow --tags"`)
-	}
-	tags := runAtRoot(t, "git", "tag", "--list", "--no-column", "--sort=-version:refname", "--merged", "HEAD", "--no-contains", "HEAD")
-	release := regexp.MustCompile(`(?m)^v[0-9.]+$`).FindString(tags) // skip prereleases, which most users never run
-	freeze := runAtRoot(t, "git", "log", "--no-show-signature", "-1", "--diff-filter=A", "--format=%H", "--", "e2e/compat/testdata/*/cluster.zip")
-	return cmp.Or(os.Getenv("LEASEMQ_UPGRADE_FROM"), release, freeze, "HEAD")
-}
-
-// runAtRoot runs a command in the root of the repository, with cgo disabled, and returns its standard output.
-func runAtRoot(t *testing.T, name string, args ...string) string {
-	t.Helper()
-	var stderr strings.Builder
-	cmd := exec.CommandContext(t.Context(), name, args...)
-	cmd.Dir, cmd.Env, cmd.Stderr = "../..", append(os.Environ(), "CGO_ENABLED=0"), &stderr
-	out, err := cmd.Output()
-	if err != nil {
-		t.Fatalf("%s %q: %v\n%s", name, args, err, &stderr)
-	}
-	return strings.TrimSpace(string(out))
-}
-
-// buildRevision builds a Git revision of the broker, and returns the path of the binary.
-func buildRevision(t *testing.T, revision string) string {
-	t.Helper()
-	dir := t.TempDir()
-	archive, binary := filepath.Join(dir, "source.tar"), filepath.Join(dir, "broker")
-	runAtRoot(t, "git", "archive", "--output", archive, revision)
-	runAtRoot(t, "tar", "-xf", archive, "-C", dir)
-	runAtRoot(t, "go", "build", "-C", dir, "-trimpath", "-buildvcs=false", "-o", binary, "./cmd/broker")
-	return binary
-}
-
 // buildNextVersion builds the current source with one more feature in its list, and returns the path of the binary.
 func buildNextVersion(t *testing.T) string {
 	t.Helper()
@@ -75,7 +35,7 @@ func buildNextVersion(t *testing.T) string {
 	replacement, overlay, binary := filepath.Join(dir, "feature.go"), filepath.Join(dir, "overlay.json"), filepath.Join(dir, "broker")
 	must(t, os.WriteFile(replacement, []byte(edited), 0o600))
 	must(t, os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, path, replacement), 0o600))
-	runAtRoot(t, "go", "build", "-overlay", overlay, "-o", binary,
+	harness.RunAtRoot(t, "go", "build", "-overlay", overlay, "-o", binary,
 		"-ldflags", "-X github.com/leasemq/broker/cmd/cli.version="+nextVersion, "./cmd/broker")
 	return binary
 }
@@ -101,14 +61,12 @@ func (tc *testCluster) checkVersions() error {
 	return nil
 }
 
-// TestRollingUpgrade upgrades a cluster node by node under load, from the revision that upgradeBase returns to the
+// TestRollingUpgrade upgrades a cluster node by node under load, from the revision of harness.EarlierBroker to the
 // current source with an additional feature. While the brokers run different versions, each one serves as the primary,
 // sends snapshots to the other, and is killed. The feature must count as supported only once every node has it.
 func TestRollingUpgrade(t *testing.T) {
 	requireSoak(t)
-	base := upgradeBase(t)
-	t.Logf("upgrading from revision %s", base)
-	t.Setenv(harness.BrokerVariable, buildRevision(t, base))
+	t.Setenv(harness.BrokerVariable, harness.EarlierBroker(t))
 	next := buildNextVersion(t)
 	t.Run("shards", func(t *testing.T) { testShardedUpgrade(t, next) })
 	t.Run("witness-first", func(t *testing.T) { testRollingUpgrade(t, next, true) })

@@ -3,6 +3,7 @@
 package harness
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"net"
@@ -73,6 +74,7 @@ type Member struct {
 	Witness bool
 	Dir     string         // data directory
 	Args    []string       // arguments for the next start
+	Binary  string         // program for the next start, if not the binary under test
 	Disk    *slowdisk.Disk // nil unless the cluster is from StartShardsWithFaults
 	Token   string         // the admin token that Get sends, if any
 
@@ -375,7 +377,8 @@ func (m *Member) spawn() {
 	if m.Disk != nil {
 		start = m.Disk.Start
 	}
-	m.Node = SpawnWith(m.t, start, slices.Concat(m.prefix, []string{os.Getenv(BrokerVariable), "serve"}, m.Args))
+	binary := cmp.Or(m.Binary, os.Getenv(BrokerVariable))
+	m.Node = SpawnWith(m.t, start, slices.Concat(m.prefix, []string{binary, "serve"}, m.Args))
 	m.paused = false
 }
 
