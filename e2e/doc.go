@@ -11,6 +11,7 @@
 //   - lint: repository layout, import rules, size limits and documentation links
 //   - mqttspec: conformance to the MQTT specifications
 //   - plugins: the plugin API
+//   - workers: slow third-party workers through planned stops, beside ActiveMQ and Mosquitto
 //
 // Package harness starts broker processes and provides protocol clients. Each broker listens on free ports and has its
 // own data directory. A test package that uses harness.Main builds the broker binary once.
@@ -38,6 +39,7 @@
 //   - LEASEMQ_SOAK=1: run more iterations, and enable slow tests such as cluster disk faults
 //   - LEASEMQ_SEED: seed for randomized tests, which log the seed they use
 //   - LEASEMQ_TIER: the highest tier to run, which is basic, integration or slow; see package internal/testing/tier
+//   - LEASEMQ_UPGRADE_FROM: revision, or absolute path of a binary, that upgrade tests start from (the latest release)
 //   - LEASEMQ_PYTHON_OLD: interpreter with an old boto3 (/usr/bin/python3)
 //   - LEASEMQ_PYTHON_NEW: interpreter with a new boto3 (.cache/venv/bin/python)
 //   - LEASEMQ_PYTHON_STOMP: interpreter with stomp.py (/usr/bin/python3)
