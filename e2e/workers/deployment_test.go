@@ -108,11 +108,7 @@ func startCluster(t *testing.T, binary string) cluster {
 }
 
 func (c cluster) endpoints() []endpoint {
-	var all []endpoint
-	for kind, m := range map[string]*harness.Member{primary: c.Primary(), standby: c.Standby()} {
-		all = append(all, endpoint{kind: kind, addresses: m.Listeners})
-	}
-	return all
+	return []endpoint{{primary, c.Primary().Listeners}, {standby, c.Standby().Listeners}}
 }
 
 func (c cluster) restartPrimary() { c.restart(c.Primary()) }

@@ -77,8 +77,6 @@ func (op operation) appliesTo(v variant) bool {
 // run connects every variant of worker to each endpoint, takes them through the operation together, and checks them.
 func (s *suite) run(t *testing.T, op operation, endpoints ...endpoint) {
 	began := time.Now()
-	stopCollecting := collect(t, s.programs, endpoints[0])
-	defer stopCollecting()
 	var workers []*worker
 	for _, e := range endpoints {
 		for _, v := range variants {
@@ -190,7 +188,8 @@ func (r *trial) awaitResponse(workers []*worker, what string, done condition) {
 		if done(w, before, now) || r.stalls[w] != "" {
 			return true
 		}
-		if now.deliveries-before.deliveries > maxJobsWhileWaiting {
+		// JMS libraries read responses while their listeners work.
+		if !w.isJMS() && now.deliveries-before.deliveries > maxJobsWhileWaiting {
 			r.stalls[w] = what
 		}
 		return false

@@ -22,20 +22,14 @@ func TestWorkersSurvivePlannedStops(t *testing.T) {
 	tier.Slow(t)
 	s := &suite{programs: startPrograms(t)}
 	earlier := harness.EarlierBroker(t)
-	deployments := map[string]func(*testing.T){
+	runTogether(t, map[string]func(*testing.T){
 		"standalone":      func(t *testing.T) { s.testStandalone(t, earlier) },
 		"standalone-ping": s.testPing,
 		"cluster":         s.testCluster,
 		"cluster-upgrade": func(t *testing.T) { s.testUpgradedCluster(t, earlier) },
 		"activemq":        func(t *testing.T) { s.testOtherBroker(t, startActiveMQ(t)) },
 		"mosquitto":       func(t *testing.T) { s.testOtherBroker(t, startMosquitto(t)) },
-	}
-	// Parallel subtests would take turns, because of the -parallel flag.
-	var running sync.WaitGroup
-	for name, test := range deployments {
-		running.Go(func() { t.Run(name, test) })
-	}
-	running.Wait()
+	})
 	t.Log("\n" + s.results.table())
 }
 
@@ -47,38 +41,44 @@ type suite struct {
 
 func (s *suite) testStandalone(t *testing.T, earlier string) {
 	b := startStandalone(t, earlier)
+	collect(t, s.programs, b.endpoint)
 	b.binary = os.Getenv(harness.BrokerVariable)
 	restart := operation{name: "restart", do: b.restart, disconnects: everyone}
-	for _, op := range append([]operation{
+	for _, op := range []operation{
 		{name: "upgrade", do: b.restart, disconnects: everyone},
 		{name: "reload", do: func() { reload(t, b.node) }},
 		restart,
 		restart.tenTimes(),
-	}, closes()...) {
+	} {
 		s.run(t, op, b.endpoint)
 	}
+	s.closeClients(t, b.endpoint)
 }
 
 // testPing has its own broker, because it takes long.
 func (s *suite) testPing(t *testing.T) {
 	b := startStandalone(t, os.Getenv(harness.BrokerVariable))
+	collect(t, s.programs, b.endpoint)
 	s.run(t, operation{name: "reload, MQTT, until a ping", do: func() { reload(t, b.node) }, awaitPing: true}, b.endpoint)
 }
 
 func (s *suite) testCluster(t *testing.T) {
 	c := startCluster(t, os.Getenv(harness.BrokerVariable))
-	for _, op := range append([]operation{
+	collect(t, s.programs, c.endpoints()[0])
+	for _, op := range []operation{
 		{name: "reload", do: c.reload},
 		{name: "restart witness", do: c.restartWitness},
 		{name: "restart primary", do: c.restartPrimary, disconnects: everyone},
-	}, closes()...) {
+	} {
 		s.run(t, op, c.endpoints()...)
 	}
+	s.closeClients(t, c.endpoints()...)
 }
 
 // testUpgradedCluster first follows docs/operate/upgrades.md, each step of which counts as an operation.
 func (s *suite) testUpgradedCluster(t *testing.T, earlier string) {
 	c := startCluster(t, earlier)
+	collect(t, s.programs, c.endpoints()[0])
 	for _, m := range c.Members {
 		m.Binary = os.Getenv(harness.BrokerVariable)
 	}
@@ -99,21 +99,34 @@ func (s *suite) testUpgradedCluster(t *testing.T, earlier string) {
 }
 
 func (s *suite) testOtherBroker(t *testing.T, b *otherBroker) {
-	for _, op := range append(closes(), operation{name: "restart", do: b.restart, disconnects: everyone}) {
-		s.run(t, op, b.endpoint)
-	}
+	collect(t, s.programs, b.endpoint)
+	s.run(t, operation{name: "restart", do: b.restart, disconnects: everyone}, b.endpoint)
+	s.closeClients(t, b.endpoint)
 }
 
-// closes returns the ways in which the libraries close in order.
-func closes() []operation {
-	return []operation{
+// closeClients takes workers through each way in which their libraries close in order.
+func (s *suite) closeClients(t *testing.T, endpoints ...endpoint) {
+	tests := map[string]func(*testing.T){}
+	for _, op := range []operation{
 		{name: "close connection", closes: closeConnection},
 		{name: "unsubscribe, then close", closes: closeConsumers},
 		operation{name: "close connection", closes: closeConnection}.tenTimes(),
 		operation{name: "close consumers first", closes: closeConsumers}.tenTimes(),
 		operation{name: "close sessions first", closes: closeSessions}.tenTimes(),
 		operation{name: "stop, then close", closes: stopConnection}.tenTimes(),
+	} {
+		tests[op.name] = func(t *testing.T) { s.run(t, op, endpoints...) }
 	}
+	runTogether(t, tests)
+}
+
+// runTogether runs subtests at the same time. With t.Parallel, they would take turns because of the -parallel flag.
+func runTogether(t *testing.T, tests map[string]func(*testing.T)) {
+	var running sync.WaitGroup
+	for name, test := range tests {
+		running.Go(func() { t.Run(name, test) })
+	}
+	running.Wait()
 }
 
 func must(t *testing.T, err error) {

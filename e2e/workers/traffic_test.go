@@ -95,15 +95,10 @@ type collector struct {
 	subscribed chan struct{} // gets a value after each subscription, if there is capacity
 }
 
-// collect starts collectors for the endpoint's protocols, and waits until they have subscribed.
-func collect(t *testing.T, p *programs, e endpoint) (stop func()) {
-	ctx, cancel := context.WithCancel(t.Context())
+// collect starts collectors for the endpoint's protocols, and waits until they have subscribed. They end with the test.
+func collect(t *testing.T, p *programs, e endpoint) {
 	var running sync.WaitGroup
-	stop = func() {
-		cancel()
-		running.Wait()
-	}
-	t.Cleanup(stop)
+	t.Cleanup(running.Wait)
 	ackMode := "client-individual"
 	if e.kind == activeMQ {
 		ackMode = "auto" // ActiveMQ cannot parse a STOMP ACK for a message from Qpid JMS
@@ -114,14 +109,13 @@ func collect(t *testing.T, p *programs, e endpoint) (stop func()) {
 			continue
 		}
 		c := collector{programs: p, ackMode: ackMode, subscribed: make(chan struct{}, 1)}
-		running.Go(func() { c.run(ctx, e.addresses[listener], read) })
+		running.Go(func() { c.run(t.Context(), e.addresses[listener], read) })
 		select {
 		case <-c.subscribed:
 		case <-time.After(harness.StartTimeout):
 			t.Fatalf("cannot subscribe to the replies over %s", listener)
 		}
 	}
-	return stop
 }
 
 // run calls read with one connection after another, until ctx is done.

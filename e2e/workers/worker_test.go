@@ -75,7 +75,7 @@ func (v variant) backlog(op operation, e endpoint) workload {
 	case v.listener == "mqtt":
 		return workload{jobs: 250, bytes: 200, jobTime: fast}
 	case op.repeats > 0:
-		return workload{jobs: 200, bytes: 200, jobTime: time.Second}
+		return workload{jobs: 300, bytes: 200, jobTime: time.Second}
 	}
 	return workload{jobs: 80, bytes: 200, jobTime: time.Second}
 }

@@ -51,7 +51,7 @@ public class Workers {
         final String[] queues;
         final AtomicReference<String> closeRequest = new AtomicReference<>();
         volatile int pace;
-        volatile boolean stopping;
+        volatile boolean closing, stopping;
 
         Worker(String[] words) {
             name = words[0];
@@ -71,7 +71,8 @@ public class Workers {
         String work(String body) {
             String number = body.split(" ", 3)[1];
             report("job " + number);
-            sleep(pace);
+            // Under load, a JMS library can run many more jobs before a close gets the lock that the listener holds.
+            sleep(closing && !library.equals("paho-java") ? pace / 10 : pace);
             return name + " " + number;
         }
 
@@ -79,12 +80,14 @@ public class Workers {
         public void run() {
             while (!stopping) {
                 Client client = library.equals("paho-java") ? new Paho(this) : new JMS(this);
+                closing = false;
                 try {
                     client.open();
                     report("connected");
                     while (closeRequest.get() == null) {
                         client.poll();
                     }
+                    closing = true;
                     client.close(closeRequest.getAndSet(null));
                     report("closed");
                 } catch (Exception e) {

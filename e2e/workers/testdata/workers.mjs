@@ -1,11 +1,45 @@
 // Runs workers for stompjs and MQTT.js. See program_test.go for the commands and events.
+import { execFileSync } from "node:child_process";
+import net from "node:net";
 import { createInterface } from "node:readline";
-import { setTimeout as sleep } from "node:timers/promises";
+import { Duplex } from "node:stream";
+import { setImmediate, setTimeout as sleep } from "node:timers/promises";
 import { Client } from "@stomp/stompjs";
 import mqtt from "mqtt";
 import WebSocket from "ws";
 
-globalThis.WebSocket = WebSocket;
+// keepReceiveBuffer fixes a socket's receive buffer at Linux's default of 128 KiB. Node.js has no function for that.
+function keepReceiveBuffer(socket) {
+  const script = "from socket import *; socket(fileno=3).setsockopt(SOL_SOCKET, SO_RCVBUF, 64 << 10)";
+  execFileSync("python3", ["-S", "-c", script], { stdio: ["ignore", "ignore", "inherit", socket._handle.fd] });
+}
+
+// connect opens a TCP connection that buffers as much as stomp.py's does. An ack:auto worker can lose what its own buffers
+// hold, on any broker. Node.js would read 64 KiB ahead, and Linux would enlarge the buffer at random, up to megabytes.
+function connect({ host, port }) {
+  const onread = { buffer: Buffer.alloc(4096), callback: (n, buffer) => stream.push(Buffer.from(buffer.subarray(0, n))) };
+  const socket = net.connect({ host, port, onread, noDelay: true });
+  const stream = new Duplex({
+    readableHighWaterMark: 1,
+    read: () => socket.resume(),
+    write: (chunk, _encoding, done) => socket.write(chunk, done),
+    final: (done) => socket.end(done),
+    destroy: (error, done) => {
+      socket.destroy();
+      done(error);
+    },
+  });
+  socket.on("connect", () => keepReceiveBuffer(socket));
+  socket.on("end", () => stream.push(null));
+  socket.on("error", (error) => stream.destroy(error));
+  return stream;
+}
+
+globalThis.WebSocket = class extends WebSocket {
+  constructor(url, protocols) {
+    super(url, protocols, { createConnection: connect });
+  }
+};
 
 class Worker {
   constructor(name, mode, address, replies, pace, ...queues) {
@@ -49,7 +83,8 @@ class StompWorker extends Worker {
     this.held++;
     this.jobs = this.jobs.then(async () => {
       await this.handle(socket, message);
-      if (--this.held === 0) setImmediate(() => this.held || this.client.webSocket?.resume()); // lets other workers run
+      await setImmediate(); // lets the other workers run
+      if (--this.held === 0) this.client.webSocket?.resume();
     });
   }
 
