@@ -102,7 +102,7 @@ type trial struct {
 	t       *testing.T
 	op      operation
 	results *results
-	stalls  map[*worker]string // what a worker did not get within maxJobsWhileWaiting
+	stalls  map[*worker]string // the response that a worker did not get within maxJobsWhileWaiting
 }
 
 // start starts the workers on their backlogs, and waits until they work and their replies arrive.
@@ -148,7 +148,7 @@ func (r *trial) perform(workers []*worker) {
 	})
 }
 
-// finish lets the workers drain their backlogs quickly, checks what they have seen, and stops them.
+// finish lets the workers drain their backlogs quickly, checks their counts, and stops them.
 func (r *trial) finish(workers []*worker) {
 	for _, w := range workers {
 		w.command("hurry")

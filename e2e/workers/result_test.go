@@ -15,14 +15,14 @@ import (
 // as many, which are in the worker's own socket.
 const maxAutoLoss = 40
 
-// counts describes what an operation did to a worker.
+// counts describes the effect of an operation on a worker.
 type counts struct {
 	lost        int // jobs that were neither handled nor dead-lettered
 	dead        int // dead letters that the worker never saw
 	lostReplies int // handled jobs whose reply did not arrive
 	disconnects int
 	reasons     string // for the disconnects
-	stall       string // what the worker did not get within maxJobsWhileWaiting
+	stall       string // the response that the worker did not get within maxJobsWhileWaiting
 }
 
 // violations returns the ways in which the worker fared worse than it may.

@@ -17,7 +17,7 @@ func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
 // TestWorkersSurvivePlannedStops takes slow workers through each orderly close of their libraries, and through each
 // restart, reload, handover and upgrade in the guides. Every operation gets new workers with new backlogs. See
-// [counts.violations] for what must hold. The counts of ActiveMQ and Mosquitto are only reported.
+// [counts.violations] for the requirements. The counts of ActiveMQ and Mosquitto are only reported.
 func TestWorkersSurvivePlannedStops(t *testing.T) {
 	tier.Slow(t)
 	s := &suite{programs: startPrograms(t)}
@@ -33,7 +33,7 @@ func TestWorkersSurvivePlannedStops(t *testing.T) {
 	t.Log("\n" + s.results.table())
 }
 
-// suite holds what the deployments share.
+// suite holds the state that the deployments share.
 type suite struct {
 	programs *programs
 	results  results

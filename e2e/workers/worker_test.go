@@ -80,7 +80,7 @@ func (v variant) backlog(op operation, e endpoint) workload {
 	return workload{jobs: 80, bytes: 200, jobTime: time.Second}
 }
 
-// worker controls a worker in one of the programs, and records what happens to its jobs.
+// worker controls a worker in one of the programs, and records the outcome of its jobs.
 type worker struct {
 	variant
 	workload
@@ -164,7 +164,7 @@ func (w *worker) progress() progress {
 	return p
 }
 
-// outcome returns what has become of the backlog so far.
+// outcome returns the counts for the backlog so far.
 func (w *worker) outcome() counts {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -27,8 +27,8 @@ public class Workers {
                 case "hurry" -> worker.pace = 0;
                 case "close" -> worker.closeRequest.set(words[2]);
                 case "stop" -> {
-                    worker.closeRequest.set("connection");
                     worker.stopping = true;
+                    worker.closeRequest.set("connection");
                 }
             }
         }

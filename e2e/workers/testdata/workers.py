@@ -155,5 +155,5 @@ for line in sys.stdin:
     elif command == "close":
         workers[name].close_request = args[0]
     elif command == "stop":
-        workers[name].close_request = "connection"
         workers[name].stopping = True
+        workers[name].close_request = "connection"
