@@ -27,6 +27,9 @@ const (
 	// redeliveryTimeout exceeds the default visibility timeout of SQS.
 	redeliveryTimeout = 45 * time.Second
 
+	// idleTimeout exceeds the 5 s after which stompjs reconnects.
+	idleTimeout = 15 * time.Second
+
 	hangTimeout  = 3 * time.Minute
 	pollInterval = 100 * time.Millisecond
 )
@@ -143,8 +146,9 @@ func (r *trial) perform(workers []*worker) {
 	case r.op.repeats > 0:
 		jobs = 1
 	}
-	r.await(workers, "more jobs", func(_ *worker, before, now progress) bool {
-		return now.exhausted || now.deliveries >= before.deliveries+jobs
+	r.await(workers, "more jobs", func(w *worker, before, now progress) bool {
+		mayHaveLostAll := w.atMostOnce() && time.Since(now.lastJob) > idleTimeout
+		return now.exhausted || mayHaveLostAll || now.deliveries >= before.deliveries+jobs
 	})
 }
 
