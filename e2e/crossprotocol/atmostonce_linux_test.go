@@ -153,3 +153,31 @@ func TestSlowAutoAckConsumerGetsResponsesAndAllItsQueues(t *testing.T) {
 		c.Next(t)
 	}
 }
+
+func TestOrderlyCloseDeliversALargeAutoAckMessage(t *testing.T) {
+	tier.Integration(t)
+	shard := harness.StartShards(t, 1).Shards[0]
+	primary := shard.Primary()
+	body := strings.Repeat("x", 2<<20)
+	consumers := map[string]*harness.STOMPClient{}
+	for i, node := range []*harness.Member{primary, shard.Standby(), shard.Standby(), shard.Standby()} {
+		queue := node.Name + "-" + strconv.Itoa(i)
+		harness.DialSTOMP(t, primary.STOMP).Must(t, "SEND", body, "destination", "/queue/"+queue)
+		c := harness.DialSTOMP(t, node.STOMP)
+		c.Subscribe(t, queue, "auto")
+		awaitSteadyLength(t, primary.Node, queue)
+		if err := c.Write(harness.EncodeSTOMP("DISCONNECT", "", "receipt", "done")); err != nil {
+			t.Fatal(err)
+		}
+		consumers[queue] = c
+	}
+	time.Sleep(3 * time.Second) // the clients are busy for longer than a closing socket lingers
+	for queue, c := range consumers {
+		if err := c.Write([]byte("\n")); err != nil { // a heart-beat
+			t.Fatal(err)
+		}
+		if got := c.Next(t); got.Body != body {
+			t.Errorf("%s: got %d bytes, want %d", queue, len(got.Body), len(body))
+		}
+	}
+}

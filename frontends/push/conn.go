@@ -165,6 +165,7 @@ func (c *Conn) close() {
 	c.StopLocked()
 	c.WaitFlushedLocked()
 	linger := !c.out.aborted
+	mustSend := linger && c.out.pacer != nil
 	c.Unlock()
 	if socket, ok := c.Socket.(interface{ SetLinger(time.Duration) }); ok && linger {
 		socket.SetLinger(lingerTime)
@@ -173,12 +174,14 @@ func (c *Conn) close() {
 		}
 	}
 	c.accepted.EndSession()
-	c.server.closeSocket(c.Socket)
+	c.server.closeSocket(c.Socket, mustSend)
 }
 
 // closeSocket closes the socket of a finished connection. The client can keep the socket lingering. Meanwhile, it counts
 // as a connection without a login, so nothing may refer to the Conn: its memory is no longer charged to anyone.
-func (s *Server) closeSocket(socket net.Conn) {
+//
+// mustSend means that the kernel may hold messages that have already been deleted; see awaitSent.
+func (s *Server) closeSocket(socket net.Conn, mustSend bool) {
 	s.mu.Lock()
 	s.conns[socket] = nil
 	s.mu.Unlock()
@@ -189,6 +192,9 @@ func (s *Server) closeSocket(socket net.Conn) {
 	}
 	lingering := s.options.Host.Memory.Admit(bytes, socket.RemoteAddr(), abort)
 	defer lingering.Close()
+	if mustSend {
+		s.awaitSent(socket)
+	}
 	_ = socket.Close()
 	s.mu.Lock()
 	delete(s.conns, socket)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/internal/tcpinfo"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // pacer limits a connection's deliveries to the client's TCP receive window; see ConsumeOptions.DeletesOnWrite. The kernel
@@ -68,5 +69,23 @@ func (k *Consumer) yieldLocked() {
 	if c.out.pacer != nil {
 		i := slices.Index(c.consumers, k)
 		c.consumers = append(slices.Delete(c.consumers, i, i+1), k)
+	}
+}
+
+// awaitSent waits until the kernel has sent a socket's output, which can be most of a large message. Once the socket is
+// closed, any input would make the kernel drop that output, and a standby keeps reporting its client's room. The wait ends at
+// shutdown, or after StallTimeout without progress.
+func (s *Server) awaitSent(socket net.Conn) {
+	var unsent int64
+	var since time.Time
+	for {
+		tcp, _ := tcpinfo.Read(frontends.Unwrap(socket))
+		if tcp.Unsent != unsent {
+			unsent = tcp.Unsent
+			since = time.Now()
+		}
+		if unsent == 0 || time.Since(since) >= StallTimeout || !wait.For(s.ctx.Done(), tcpinfo.Pause(since)) {
+			return
+		}
 	}
 }

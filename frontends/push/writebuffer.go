@@ -63,7 +63,9 @@ func (w *writeBuffer) maxBatchBytes() int64 {
 	return HighWater
 }
 
-func (w *writeBuffer) free() int64 { return HighWater - w.withheld - (w.queued - w.flushed) - w.reserved }
+func (w *writeBuffer) free() int64 {
+	return HighWater - w.withheld - (w.queued - w.flushed) - w.reserved
+}
 
 // BufferLocked returns the write buffer. Append to it and pass the result to WriteLocked before unlocking.
 func (c *Conn) BufferLocked() []byte {
