@@ -44,6 +44,7 @@ func (c *conn) acknowledge(pk *wire.Packet) error {
 	case ackUnknownID:
 		c.writePubrelLocked(a.ID, packets.ErrPacketIdentifierNotFound)
 	case ackSettle, ackDone:
+		c.inbound.postponeDelivery()
 		c.WakeLocked()
 	}
 	c.Unlock()

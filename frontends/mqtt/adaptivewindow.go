@@ -22,13 +22,8 @@ type adaptiveWindow struct {
 	holdoff  int   // acknowledgements that must arrive before the window may grow again
 }
 
-// size returns how many messages may be in flight while the given number of responses are still to be sent.
-//
-// A worker's PUBACK waits for an fsync. If the next job overtook it, a client that also allows 20 publishes in flight would
-// fall behind with its results. The reduction is bounded, so that a busy publisher still gets messages.
-func (w *adaptiveWindow) size(responses int) int {
-	return initialWindow + w.growth - min(responses, initialWindow/2)
-}
+// size returns how many messages may be in flight.
+func (w *adaptiveWindow) size() int { return initialWindow + w.growth }
 
 // published keeps the window at its initial size while the client publishes with QoS 1 or 2, because the client may be
 // unable to publish more until it has read the responses.
@@ -60,7 +55,7 @@ func (w *adaptiveWindow) acknowledged(sentAt, now int64, inFlight int) {
 		w.holdoff--
 	case rtt > w.minRTT+maxQueueDelay:
 		w.growth = max(0, min(w.growth, inFlight-initialWindow)-1)
-	case w.size(0) < 2*inFlight:
+	case w.size() < 2*inFlight:
 		w.growth++
 	}
 }

@@ -33,6 +33,8 @@ func eachNumber(first, last int, format string) string {
 
 func TestSendWindow(t *testing.T) {
 	grown := backlog("", 200) + receives(1, 20) + acknowledges(1, 20) + receives(21, 60)
+	results := "hold -1\n" + eachNumber(1, 20, "a> PUBLISH results qos=1 id=%[1]d retain p=x; PUBACK $m%[1]dx\n") +
+		"a< nothing\nrelease\n" + eachNumber(1, 20, "a< PUBACK %d\n")
 	for name, script := range map[string]string{
 		"starts small with MQTT 3":          backlog("", 50) + receives(1, 20),
 		"starts small with MQTT 5":          backlog("v=5", 50) + receives(1, 20),
@@ -52,9 +54,8 @@ func TestSendWindow(t *testing.T) {
 			acknowledges(21, 30) + "a< nothing\n",
 		"stays small while the client publishes": backlog("", 50) + receives(1, 20) +
 			"a> PUBLISH results qos=1 id=1\na< PUBACK 1\n" + acknowledges(1, 10) + receives(21, 30),
-		"confirms a result before the next job": backlog("", 30) + receives(1, 20) + acknowledges(1, 1) +
-			receives(21, 22) + "advance 1s\nhold -1\na> PUBLISH results qos=1 id=1 retain p=x\n" +
-			acknowledges(2, 3) + "a< nothing\nrelease\na< PUBACK 1\n" + receives(23, 23),
+		"confirms results before the next jobs": backlog("", 50) + receives(1, 20) + results + receives(21, 40),
+		"does so with a fixed window too":       "option receive=20\n" + backlog("", 50) + receives(1, 20) + results + receives(21, 40),
 		"keeps QoS 0 in order for a fast client": backlog("", 30) + "p> CONNECT id=p clean; PUBLISH t p=last\np drops\n" + receives(1, 20) +
 			acknowledges(1, 20) + eachNumber(21, 30, "a< PUBLISH t qos=1 id=$m%[1]dx p=%[1]d\n") + "a< PUBLISH t p=last\n",
 		"lets QoS 0 pass the backlog of a slow client": backlog("", 30) + "p> CONNECT id=p clean; PUBLISH t p=last\np drops\n" + receives(1, 20) +

@@ -182,9 +182,9 @@ func (c *conn) respond(packet []byte) {
 }
 
 func (c *conn) flushRepliesLocked() {
-	before := c.outbound.size(c.inbound.pending())
+	postponed := c.inbound.postponed
 	c.writeResponseLocked(c.inbound.appendReady(c.BufferLocked(), c.version))
-	if c.outbound.size(c.inbound.pending()) > before {
+	if c.inbound.postponed < postponed {
 		c.WakeLocked()
 	}
 }
@@ -233,7 +233,7 @@ func (c *conn) Info() plugins.ConnInfo {
 	add := func(topic, queue string, qos byte, k *push.Consumer) {
 		sub := plugins.Subscription{Topic: topic, Queue: queue, Unacked: unacked[queue]}
 		if qos > 0 {
-			sub.Prefetch = c.outbound.size(0)
+			sub.Prefetch = c.outbound.size()
 			if k != nil && k.Prefetch() > 0 {
 				sub.Prefetch = min(sub.Prefetch, k.Prefetch())
 			}

@@ -16,7 +16,9 @@ type reply struct {
 	// freesSlot is true if this reply ends a PUBLISH that counts toward the server's Receive Maximum. The PUBLISH stops
 	// counting when the reply is sent.
 	freesSlot bool
-	raw       []byte // if not nil, these bytes are sent instead of a packet built from the fields above
+	// endsPostponement is true for an entry that sends nothing; see postponeDelivery.
+	endsPostponement bool
+	raw              []byte // if not nil, these bytes are sent instead of a packet built from the fields above
 }
 
 // receiveWindow is the state machine for a client's QoS 1 and 2 publishes. It keeps responses in request
@@ -27,8 +29,9 @@ type receiveWindow struct {
 	// held contains the packet IDs of the client's QoS 2 publishes that await PUBREL. An ID maps to true if it counts
 	// toward Receive Maximum. It maps to false if it was restored from an earlier connection and therefore does not
 	// count.
-	held    map[uint16]bool
-	replies push.Replies[reply]
+	held      map[uint16]bool
+	replies   push.Replies[reply]
+	postponed int // deliveries that must wait for replies, although the send window has room for them
 
 	account  *budget.Account
 	mostHeld int // the largest size of held; a map never shrinks, so the account pays for this size
@@ -41,6 +44,16 @@ func (w *receiveWindow) pending() int { return w.replies.Len() }
 
 // add queues a completed response, which is sent after all earlier responses.
 func (w *receiveWindow) add(r reply) { w.replies.Complete(w.replies.Reserve(r)) }
+
+// postponeDelivery is called when the client has acknowledged a message. It makes the next message follow the responses to
+// the client's earlier packets, as on Mosquitto. A worker's PUBACK waits for an fsync. If the next job overtook it, a client that
+// limits its publishes in flight would fall further and further behind with its results.
+func (w *receiveWindow) postponeDelivery() {
+	if w.pending() > 0 {
+		w.postponed++
+		w.add(reply{endsPostponement: true})
+	}
+}
 
 // begin reserves a position in the reply queue for the response to a PUBLISH. When the result is known, pass the
 // returned position (the ticket) to w.complete.
@@ -108,9 +121,12 @@ func (w *receiveWindow) appendReady(b []byte, v wire.Version) []byte {
 		if r.freesSlot {
 			w.used--
 		}
-		if r.raw != nil {
+		switch {
+		case r.endsPostponement:
+			w.postponed--
+		case r.raw != nil:
 			b = append(b, r.raw...)
-		} else {
+		default:
 			b = wire.AppendAck(b, v, r.kind, r.id, r.reason)
 		}
 	}

@@ -100,25 +100,24 @@ func (w *sendWindow) countByQueue() map[string]int {
 	return counts
 }
 
-// size returns how many messages may be in flight now. responses is the number of the client's packets that await a
-// response.
-func (w *sendWindow) size(responses int) int {
+// size returns how many messages may be in flight now.
+func (w *sendWindow) size() int {
 	if w.fixed {
 		return w.limit
 	}
-	return min(w.limit, w.adaptive.size(responses))
+	return min(w.limit, w.adaptive.size())
 }
 
 // credit returns how many more messages may be sent now. Pass true to ask about a shared subscription's queue, or false
-// for the session's own queue. See size for responses.
-func (w *sendWindow) credit(shared bool, responses int) int {
+// for the session's own queue.
+func (w *sendWindow) credit(shared bool) int {
 	if shared {
-		return max(0, w.size(responses)-len(w.deliveries)-w.reserved)
+		return max(0, w.size()-len(w.deliveries)-w.reserved)
 	}
 	if w.blockedID != 0 && w.inUse(w.blockedID) {
 		return 0
 	}
-	return max(0, w.size(responses)-len(w.deliveries))
+	return max(0, w.size()-len(w.deliveries))
 }
 
 func (w *sendWindow) len() int                      { return len(w.deliveries) }
@@ -146,7 +145,7 @@ func (w *sendWindow) inUse(id uint16) bool {
 // assignID returns the packet ID for a message. It returns 0 if the message cannot be sent yet, because the window is
 // full or the ID is still in use.
 func (w *sendWindow) assignID(seq core.Seq, shared bool) uint16 {
-	if len(w.deliveries) >= w.size(0) {
+	if len(w.deliveries) >= w.size() {
 		return 0
 	}
 	if !shared {

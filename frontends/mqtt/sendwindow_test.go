@@ -23,13 +23,13 @@ func TestSendWindowWaitsForPacketIDInUse(t *testing.T) {
 	id := w.assignID(5, false)
 	w.add(id, inFlight{qos: 1})
 	equal(t, "colliding ID", w.assignID(5+maxDerivedID, false), 0)
-	equal(t, "credit while blocked", w.credit(false, 0), 0)
+	equal(t, "credit while blocked", w.credit(false), 0)
 	w.reserve()
-	equal(t, "shared credit", w.credit(true, 0), 98)
+	equal(t, "shared credit", w.credit(true), 98)
 	_, action, err := w.acknowledge(packets.Puback, wire.Ack{ID: id}, 0)
 	must(t, err)
 	equal(t, "action", action, ackSettle)
-	equal(t, "credit after PUBACK", w.credit(false, 0), 100)
+	equal(t, "credit after PUBACK", w.credit(false), 100)
 	equal(t, "ID after PUBACK", w.assignID(5+maxDerivedID, false), id)
 }
 
@@ -65,8 +65,8 @@ func TestSendWindowPersistentQoS2Flow(t *testing.T) {
 	equal(t, "unconfirmed after the commit", w.unconfirmed(), []uint64{9})
 	equal(t, "PUBREC after the commit", ack(packets.Pubrec), ackResend)
 	equal(t, "PUBCOMP", ack(packets.Pubcomp), ackCommit)
-	equal(t, "credit during the commit", w.credit(false, 0), 0)
+	equal(t, "credit during the commit", w.credit(false), 0)
 	w.committed(1)
-	equal(t, "credit after the commit", w.credit(false, 0), 1)
+	equal(t, "credit after the commit", w.credit(false), 1)
 	equal(t, "PUBREC after completion", ack(packets.Pubrec), ackUnknownID)
 }

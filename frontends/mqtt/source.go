@@ -119,7 +119,7 @@ func (s *source) CreditLocked() (int, int64) {
 	if s.kind == sourceShared && s.conn.order.holdingLocked() {
 		return 0, 0
 	}
-	credit := s.conn.outbound.credit(s.kind == sourceShared, s.conn.inbound.pending())
+	credit := s.conn.outbound.credit(s.kind == sourceShared) - s.conn.inbound.postponed
 	if prefetch := s.consumer.Prefetch(); prefetch > 0 {
 		credit = min(credit, prefetch-int(s.unacked))
 	}
