@@ -68,7 +68,8 @@ func TestRepetitionExpiresLater(t *testing.T) {
 	m.Timestamp = time.Now().UnixMilli()
 	m.Expiration = m.Timestamp + time.Hour.Milliseconds()
 	must(t, c.Request(m))
-	for _, want := range []int64{50, 100} {
+	const truncation = 1 // the broker's clock adds two truncated values, so it can be 1 ms behind the sender's
+	for _, want := range []int64{50 - truncation, 100 - truncation} {
 		if later := c.expect("m").Message.Expiration - m.Expiration; later < want {
 			t.Errorf("the message expires %d ms after the sender's time, want at least %d", later, want)
 		}
