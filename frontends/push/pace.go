@@ -84,7 +84,8 @@ func (s *Server) awaitSent(socket net.Conn) {
 			unsent = tcp.Unsent
 			since = time.Now()
 		}
-		if unsent == 0 || time.Since(since) >= StallTimeout || !wait.For(s.ctx.Done(), tcpinfo.Pause(since)) {
+		finished := unsent == 0 || tcp.Closed
+		if finished || time.Since(since) >= StallTimeout || !wait.For(s.ctx.Done(), tcpinfo.Pause(since)) {
 			return
 		}
 	}

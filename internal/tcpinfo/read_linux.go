@@ -26,5 +26,10 @@ func Read(c net.Conn) (state State, ok bool) {
 	}
 	acked := int64(info.Bytes_acked)
 	inFlight := max(0, int64(info.Bytes_sent-info.Bytes_retrans)-acked)
-	return State{Acked: acked, Unsent: int64(info.Notsent_bytes), Window: max(0, int64(info.Snd_wnd)-inFlight)}, true
+	return State{
+		Acked:  acked,
+		Unsent: int64(info.Notsent_bytes),
+		Window: max(0, int64(info.Snd_wnd)-inFlight),
+		Closed: info.State == unix.BPF_TCP_CLOSE, // the same value as TCP_CLOSE, which package unix lacks
+	}, true
 }

@@ -18,6 +18,7 @@ type State struct {
 	Acked  int64 // acknowledged by the peer since the connection was opened
 	Unsent int64 // written, but not yet sent by the kernel
 	Window int64 // the part of the peer's receive window that the kernel has not used yet
+	Closed bool  // the connection has ended, as after a reset, so the kernel will send nothing more
 }
 
 // Room returns how many more bytes can be written without piling up in the kernel. It may be negative.
