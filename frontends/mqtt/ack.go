@@ -44,7 +44,7 @@ func (c *conn) acknowledge(pk *wire.Packet) error {
 	case ackUnknownID:
 		c.writePubrelLocked(a.ID, packets.ErrPacketIdentifierNotFound)
 	case ackSettle, ackDone:
-		c.inbound.postponeDelivery()
+		c.inbound.postponeDelivery(c.outbound.size())
 		c.WakeLocked()
 	}
 	c.Unlock()

@@ -23,6 +23,11 @@ func receives(first, last int) string {
 // acknowledges returns a script in which client a acknowledges the messages from first to last, one at a time.
 func acknowledges(first, last int) string { return eachNumber(first, last, "a> PUBACK $m%[1]dx\n") }
 
+// uncommitted returns a script in which client a publishes n messages that are not committed until "release".
+func uncommitted(n int) string {
+	return "hold -1\n" + eachNumber(1, n, "a> PUBLISH results qos=1 id=%d retain p=x\n")
+}
+
 func eachNumber(first, last int, format string) string {
 	var b strings.Builder
 	for i := first; i <= last; i++ {
@@ -56,6 +61,10 @@ func TestSendWindow(t *testing.T) {
 			"a> PUBLISH results qos=1 id=1\na< PUBACK 1\n" + acknowledges(1, 10) + receives(21, 30),
 		"confirms results before the next jobs": backlog("", 50) + receives(1, 20) + results + receives(21, 40),
 		"does so with a fixed window too":       "option receive=20\n" + backlog("", 50) + receives(1, 20) + results + receives(21, 40),
+		"postpones one message for each publish": backlog("", 50) + receives(1, 20) + uncommitted(3) +
+			acknowledges(1, 20) + receives(21, 37) + "release\n" + eachNumber(1, 3, "a< PUBACK %d\n") + receives(38, 40),
+		"postpones nothing for a busy publisher": backlog("", 50) + receives(1, 20) + uncommitted(21) +
+			acknowledges(1, 20) + receives(21, 40) + "release\n" + eachNumber(1, 21, "a< PUBACK %d\n"),
 		"keeps QoS 0 in order for a fast client": backlog("", 30) + "p> CONNECT id=p clean; PUBLISH t p=last\np drops\n" + receives(1, 20) +
 			acknowledges(1, 20) + eachNumber(21, 30, "a< PUBLISH t qos=1 id=$m%[1]dx p=%[1]d\n") + "a< PUBLISH t p=last\n",
 		"lets QoS 0 pass the backlog of a slow client": backlog("", 30) + "p> CONNECT id=p clean; PUBLISH t p=last\np drops\n" + receives(1, 20) +

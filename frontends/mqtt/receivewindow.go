@@ -29,9 +29,10 @@ type receiveWindow struct {
 	// held contains the packet IDs of the client's QoS 2 publishes that await PUBREL. An ID maps to true if it counts
 	// toward Receive Maximum. It maps to false if it was restored from an earlier connection and therefore does not
 	// count.
-	held      map[uint16]bool
-	replies   push.Replies[reply]
-	postponed int // deliveries that must wait for replies, although the send window has room for them
+	held        map[uint16]bool
+	replies     push.Replies[reply]
+	postponed   int // deliveries that must wait for replies, although the send window has room for them
+	postponable int // recent publishes that have not postponed a delivery yet
 
 	account  *budget.Account
 	mostHeld int // the largest size of held; a map never shrinks, so the account pays for this size
@@ -48,8 +49,14 @@ func (w *receiveWindow) add(r reply) { w.replies.Complete(w.replies.Reserve(r)) 
 // postponeDelivery is called when the client has acknowledged a message. It makes the next message follow the responses to
 // the client's earlier packets, as on Mosquitto. A worker's PUBACK waits for an fsync. If the next job overtook it, a client that
 // limits its publishes in flight would fall further and further behind with its results.
-func (w *receiveWindow) postponeDelivery() {
-	if w.pending() > 0 {
+//
+// Other clients must not be limited to one send window per fsync. A publish therefore postpones at most one delivery.
+// Nothing is postponed if the client has more publishes in flight than window, the size of the send window, because such a
+// client can keep up.
+func (w *receiveWindow) postponeDelivery(window int) {
+	w.postponable = min(w.postponable, w.pending()-w.postponed)
+	if w.postponable > 0 && w.used <= max(window, initialWindow) {
+		w.postponable--
 		w.postponed++
 		w.add(reply{endsPostponement: true})
 	}
@@ -69,6 +76,7 @@ func (w *receiveWindow) begin(qos byte, id uint16) (ticket uint64, duplicate boo
 		return 0, false, wire.Errorf(packets.ErrReceiveMaximum, "more than %d unacknowledged messages", w.limit)
 	}
 	w.used++
+	w.postponable = min(w.postponable+1, w.used)
 	if qos == 2 {
 		w.hold(id, true)
 	}
