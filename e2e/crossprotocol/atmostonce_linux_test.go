@@ -145,7 +145,23 @@ func TestSlowAutoAckConsumerGetsResponsesAndAllItsQueues(t *testing.T) {
 	if len(received) != len(modes) {
 		t.Errorf("the subscriptions got %v, want some messages for each", received)
 	}
-	c.Must(t, "SEND", "result", "destination", "/queue/results")
+	// Reading makes room for more messages, so the worker continues only once its result has been stored.
+	if err := c.Write(harness.EncodeSTOMP("SEND", "result", "destination", "/queue/results", "receipt", "stored")); err != nil {
+		t.Fatal(err)
+	}
+	observer := harness.DialSTOMP(t, n.STOMP)
+	observer.Subscribe(t, "results", "auto")
+	observer.Next(t)
+	for {
+		f, err := c.Read()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if f.Command == "RECEIPT" {
+			break
+		}
+		c.Buffered = append(c.Buffered, f)
+	}
 	if ahead := len(c.Buffered); ahead > 100 {
 		t.Errorf("%d messages preceded the receipt, want only those that the client had room for", ahead)
 	}
