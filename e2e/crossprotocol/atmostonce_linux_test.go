@@ -181,7 +181,12 @@ func TestOrderlyCloseDeliversALargeAutoAckMessage(t *testing.T) {
 		harness.DialSTOMP(t, primary.STOMP).Must(t, "SEND", body, "destination", "/queue/"+queue)
 		c := harness.DialSTOMP(t, node.STOMP)
 		c.Subscribe(t, queue, "auto")
-		awaitSteadyLength(t, primary.Node, queue)
+		err := harness.Eventually(time.Minute, func() (bool, error) {
+			return awaitSteadyLength(t, primary.Node, queue) == 0, nil
+		})
+		if err != nil {
+			t.Fatalf("%s: the message was not deleted: %v", queue, err)
+		}
 		if err := c.Write(harness.EncodeSTOMP("DISCONNECT", "", "receipt", "done")); err != nil {
 			t.Fatal(err)
 		}
