@@ -1,9 +1,11 @@
 package storage
 
 import (
+	"context"
 	"errors"
 	"math/rand/v2"
 	"path/filepath"
+	"sync"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -42,6 +44,37 @@ func TestCheckpointIsPointInTime(t *testing.T) {
 	}
 	if err := copied.Close(); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestCheckpointTablesHoldsAPrefixWithoutAWAL(t *testing.T) {
+	fs := vfs.NewMem()
+	d := openForTest(t, replicated(small(Options{FS: fs})))
+	apply := func(seq uint64) error {
+		return d.Apply(at(seq), []*change.Change{changeOf(put(ref(1, change.Seq(seq)), make([]byte, 500)))})
+	}
+	err := apply(1)
+	ctx, stop := context.WithCancel(t.Context())
+	var writer sync.WaitGroup
+	writer.Go(func() {
+		for seq := uint64(2); err == nil && ctx.Err() == nil; seq++ {
+			err = apply(seq)
+		}
+	})
+	copiedAt, copyErr := d.CheckpointTables(t.Context(), "copy")
+	stop()
+	writer.Wait()
+	names, listErr := fs.List("copy")
+	if err := errors.Join(err, copyErr, listErr); err != nil || len(fileNumbers(names, ".log")) > 0 {
+		t.Fatalf("the copy has the files %q (error %v)", names, err)
+	}
+	copied := openForTest(t, replicated(small(Options{FS: fs, Dir: "copy"})))
+	if n := len(seqs(t, copied, 1)); n == 0 || uint64(n) != copiedAt.Seq || copied.Applied() != copiedAt {
+		t.Errorf("the copy has %d messages at position %+v, want position %+v", n, copied.Applied(), copiedAt)
+	}
+
+	if _, err := d.CheckpointTables(ctx, "canceled"); !errors.Is(err, context.Canceled) || d.Damage() != nil {
+		t.Errorf("a canceled call returned %v, and the store's damage is %v", err, d.Damage())
 	}
 }
 

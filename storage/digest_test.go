@@ -44,7 +44,7 @@ func TestDigestDependsOnlyOnState(t *testing.T) {
 			seen[a] = true
 		}
 		if seq%100 == 0 {
-			if err := errors.Join(other.flush(), other.Close()); err != nil {
+			if err := errors.Join(other.flush(t.Context()), other.Close()); err != nil {
 				t.Fatal(err)
 			}
 			other, _ = mustOpen(t, o)
