@@ -70,7 +70,7 @@ func (c *Chain) Resumable() bool { return !c.partial && !c.skipped }
 // endsWith reports whether an encoded record completes the same history as the chain's last valid record.
 func (c *Chain) endsWith(data []byte) bool {
 	r, err := DecodeRecord(data)
-	if err == nil && (r.Kind == KindPad || r.Kind == KindHeartbeat) {
+	if err == nil && r.Kind != KindEpoch && r.Kind != KindBatch {
 		return r.Prev == c.at.Hash
 	}
 	return HashOf(data) == c.at.Hash

@@ -45,6 +45,7 @@
 //   - The trim set lists the brokers for which log records are kept. A record is trimmed only once all of
 //     them have it on stable storage. The set is itself replicated ([TrimSetRecord]), and removing a broker
 //     takes effect only when that change is committed.
+//   - With [Checkpoints], a record is trimmed only once a complete checkpoint in the log includes it.
 //   - The log never fills up. As it grows, the primary first removes from the trim set any broker that lags
 //     by half the log's capacity. Next it rejects producers, and finally it makes batches wait for space.
 //     Some space is reserved for the records needed to recover.
@@ -58,8 +59,7 @@
 // The goroutine of [Member.Run] follows the log, promotes the node and commits its records. It owns the Chain and all
 // writes to the store, and runs the callbacks of Log.Tail and Lease.Submit. Options.Lead runs in its own goroutine, and
 // may read the store until Lead returns. On the primary, a goroutine that never uses the disk renews the lease, and
-// another trims the log. When it changes the trim set,
-// it commits the change through the Lease, just as the core does. Calls to Lease.Submit must not be concurrent.
+// others trim the log and write checkpoints. They commit their changes through the Lease, just as the core does. Calls to Lease.Submit must not be concurrent.
 // [Lease.Valid], [Member.LeaseValid] and [Member.HandleReport] may be called from any goroutine. [Lease.Confirm] may be
 // called from any goroutine except the one that runs Member.Run.
 //

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"math"
 	"sync"
 	"time"
 )
@@ -56,6 +57,13 @@ func (t *lagTracker) measure(applied uint64, limit time.Duration) (lag time.Dura
 // reports whether that is too far to take over promptly.
 func (m *Member) Lag() (lag time.Duration, behind bool) {
 	return m.lag.measure(m.applied.Load(), max(m.o.Lease, DefaultLease))
+}
+
+// ObserveEnd records the log's last sequence number, which this member has yet to reach. Without reports from the primary,
+// Lag and FollowsPrimary depend on regular calls. It does not block.
+func (m *Member) ObserveEnd(seq uint64) {
+	m.startedAt.CompareAndSwap(math.MaxUint64, seq)
+	m.lag.mark(m.clock(), seq)
 }
 
 // trackLag records the position in a report, if it is the current primary's.

@@ -22,6 +22,10 @@ type LogInfo struct {
 	Bytes uint64 // total size of the records
 	// MaxBytes is the capacity, beyond which appends are rejected. Zero means unlimited.
 	MaxBytes uint64
+
+	// The remaining fields are for a log that frees the space of trimmed records later; see Checkpoints.Rotate.
+	Reclaiming   bool   // the log is waiting to free some space, and cannot rotate until it has
+	TrimmedBytes uint64 // size of the trimmed records whose space it can free only after the next rotation
 }
 
 // Log is the replication log. Records have consecutive sequence numbers starting at 1. They are immutable and

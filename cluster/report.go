@@ -45,7 +45,7 @@ type peerReport struct {
 
 const (
 	reportsPerLease = 4       // reports that a broker sends per lease duration
-	maxNodes        = 64      // maximum number of peers tracked; reports from further nodes are ignored
+	maxNodes        = 64      // maximum number of live peers tracked; reports from further nodes are ignored
 	maxUnsynced     = 1 << 20 // sync the store ahead of schedule once this many bytes await an fsync
 )
 
@@ -73,6 +73,9 @@ func (m *Member) HandleReport(r Report) {
 		// Options.TrimAfter has passed since latest.at. A stopping node no longer follows the log, so its further
 		// reports must not extend that period.
 		latest.at = before.at
+	}
+	if !known && len(m.reports) >= maxNodes { // brokers that are replaced under new names fill the table
+		maps.DeleteFunc(m.reports, func(_ string, h peerReport) bool { return now-h.last > m.o.Lease })
 	}
 	if known || len(m.reports) < maxNodes {
 		steady := known && latest.at-before.at <= m.o.Lease

@@ -58,7 +58,7 @@ func (k *checker) cluster(c Config) {
 	if s.Witness && s.NATS != "" {
 		k.fail("cluster.witness", "a witness is not needed when an external NATS cluster stores the log")
 	}
-	if len(s.Join) == 0 {
+	if single := s.DatabaseURL != "" && s.Shard == 0 && s.ShardCount <= 1; len(s.Join) == 0 && !single {
 		k.fail("cluster.join", "list the gossip addresses of the nodes, including this one")
 	}
 	k.natsServers(s.NATS)

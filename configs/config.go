@@ -80,7 +80,7 @@ const MaxMemoryLimit int64 = min(64<<40, math.MaxInt+1)
 
 // Node configures the node's name and memory limits.
 type Node struct {
-	Name          string `yaml:"name" flag:"node" doc:"Unique, permanent name of this node in its cluster: up to 64 letters, digits, dots, hyphens or underscores. Empty: run standalone."`
+	Name          string `yaml:"name" flag:"node" doc:"Unique, permanent name of this node in its cluster: up to 64 letters, digits, dots, hyphens or underscores. Empty: run standalone, or as the single broker 'broker' if cluster.database_url is set."`
 	AdvertiseHost string `yaml:"advertise_host" doc:"Host name or IP address at which clients reach this broker, as sent by openwire.update_cluster_clients and amqp.update_cluster_clients. Empty: the listener's host or, for a wildcard listener, the one that other nodes use."`
 	MemoryLimit   int64  `yaml:"memory_limit" flag:"memory-limit" min:"0" max:"64TiB" unit:"bytes" doc:"Memory that the node may use, at least 128MiB. Caches and the budget for clients are derived from it; setting 4GiB or more also enlarges the store's caches. 0: the limit of the cgroup, or the memory of the system."`
 
@@ -111,7 +111,7 @@ type Cluster struct {
 	Listen       string   `yaml:"listen" flag:"cluster-listen" doc:"Address for replication traffic between nodes: HOST:PORT or :PORT."`
 	RelayListen  string   `yaml:"relay_listen" doc:"Address on which the primary accepts client connections relayed by standbys. The host defaults to that of cluster.gossip_listen. Nodes that share an IP address need different ports; port 0 picks a free one and announces it to the other nodes."`
 	GossipListen string   `yaml:"gossip_listen" flag:"gossip-listen" doc:"Address for node discovery, over TCP and UDP."`
-	Join         []string `yaml:"join" flag:"join" doc:"Gossip addresses of the nodes, including this one. List all three on the first start; later, any one is enough."`
+	Join         []string `yaml:"join" flag:"join" doc:"Gossip addresses of the nodes, including this one. List all three on the first start; later, any one is enough. On a database, list every broker."`
 	Advertise    string   `yaml:"advertise" doc:"Host name or IP address that other nodes use to reach this node. Empty: the listener's address or, for a wildcard listener, this machine's address on the network that leads to cluster.join."`
 	Secret       Secret   `yaml:"secret" loadfile:"false" doc:"The shared cluster secret itself, as an alternative to cluster.secret_file."`
 	SecretFile   string   `yaml:"secret_file" doc:"File containing the shared cluster secret, at least 16 bytes (openssl rand -hex 32). Certificates and keys for traffic between nodes are derived from it. Without this file or cluster.secret, cluster listeners must be on loopback."`
@@ -121,7 +121,7 @@ type Cluster struct {
 
 	ExtraSecretFile string `yaml:"extra_secret_file" doc:"File containing a second cluster secret, which this node accepts from other nodes but does not use itself. Set it to rotate the secret without an outage."`
 
-	DatabaseURL     Secret `yaml:"database_url" flag:"cluster-database-url" doc:"URL of a database that stores the replication log: postgres://leasemq@db/leasemq for PostgreSQL, or mysql://leasemq@db/leasemq for MySQL and MariaDB. Two brokers then need no witness. If the URL contains a password, prefer cluster.database_url_file."`
+	DatabaseURL     Secret `yaml:"database_url" flag:"cluster-database-url" doc:"URL of a database that holds all data: postgres://leasemq@db/leasemq for PostgreSQL, or mysql://leasemq@db/leasemq for MySQL and MariaDB. The brokers then need no persistent disks and no witness, and a single broker needs neither node.name nor cluster.join. If the URL contains a password, prefer cluster.database_url_file."`
 	DatabaseURLFile string `yaml:"database_url_file" doc:"File containing the URL for cluster.database_url."`
 
 	NATS               string        `yaml:"nats" doc:"URLs of an external NATS cluster that stores the replication log, such as nats://a:4222,nats://b:4222. Empty: the nodes store the log themselves."`
@@ -129,9 +129,9 @@ type Cluster struct {
 	NATSSystemUserFile string        `yaml:"nats_system_user_file" doc:"File containing USER:PASSWORD for the NATS system account, used to verify that the servers fsync every write. Empty: skip this check."`
 	AllowUnsyncedLog   bool          `yaml:"allow_unsynced_log" doc:"Allow NATS servers that do not fsync every write. A power failure can then lose acknowledged writes."`
 	Ack                string        `yaml:"ack" oneof:"quorum|any|all|async" doc:"When the cluster acknowledges a write. 'quorum' and 'any' wait until a majority has the write on disk. 'all' also waits until every in-sync broker has applied it. 'async' does not wait, so a failover can lose acknowledged writes. Must be the same on all nodes."`
-	LogSize            int64         `yaml:"log_size" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Maximum disk space for the replication log; identical on all nodes. The disk needs this much free space. Choose a size that can hold all writes made while a standby is offline."`
+	LogSize            int64         `yaml:"log_size" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Maximum disk space for the replication log; identical on all nodes. The disk needs this much free space. Choose a size that can hold all writes made while a standby is offline. With a database: about how far the log may grow while a checkpoint is overdue, apart from room for that checkpoint."`
 	Lease              time.Duration `yaml:"lease" min:"300ms" max:"1m" doc:"How long the primary can be unresponsive before a failover; identical on all nodes."`
-	TrimAfter          time.Duration `yaml:"trim_after" min:"1s" max:"24h" doc:"How long the log is retained for an offline standby. A standby that returns later is restored from a snapshot."`
+	TrimAfter          time.Duration `yaml:"trim_after" min:"1s" max:"24h" doc:"How long the log is retained for an offline standby. A standby that returns later is restored from a snapshot. A database that holds all data retains the log until its next checkpoint instead."`
 }
 
 // Clustered reports whether the node belongs to a cluster.

@@ -46,6 +46,9 @@ func (l *Loaded) Origin(key string) string {
 	return "default"
 }
 
+// singleBrokerName is the default node.name of the only broker on a database.
+const singleBrokerName = "broker"
+
 // Load starts with the defaults of the node and the given plugin sections, and applies each source in order. The
 // returned *Loaded is never nil.
 //
@@ -81,6 +84,9 @@ func Load(s Sources, sections ...Section) (*Loaded, error) {
 		}
 	}
 	b.readSecretFiles()
+	if c := &b.out.Config; c.Cluster.DatabaseURL != "" && c.Node.Name == "" && len(c.Cluster.Join) == 0 {
+		c.Node.Name = singleBrokerName
+	}
 	b.errs = append(b.errs, b.out.Config.ApplyOptIn(false))
 	return b.out, errors.Join(b.errs...)
 }

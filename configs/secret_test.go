@@ -220,3 +220,22 @@ func TestSecretsInAURLAreNotShown(t *testing.T) {
 		}
 	}
 }
+
+func TestSingleBrokerOnADatabaseNeedsNoNameOrSeeds(t *testing.T) {
+	const url = "cluster.database_url=postgres://app@db/app"
+	if c := load(t, configs.Sources{Set: []string{url}}).Config; !c.Clustered() || c.Node.Name != "broker" {
+		t.Errorf("the node is named %q, want broker", c.Node.Name)
+	}
+	for other, want := range map[string]string{
+		"cluster.name=other":          "",
+		"node.name=a":                 "",
+		"cluster.join=127.0.0.1:7946": "cluster.join: requires node.name",
+		"cluster.shard=1":             "cluster.join: list",
+		"cluster.shard_count=2":       "cluster.join: list",
+	} {
+		err := load(t, configs.Sources{Set: []string{url, other}}).Config.Check([]string{"sqs", "stomp", "mqtt"})
+		if (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("with %s, got the error %v, want %q", other, err, want)
+		}
+	}
+}

@@ -29,6 +29,8 @@ const (
 		"the network between it and %s may be saturated"
 )
 
+const noPrimary = "no node is primary"
+
 // maxDiskWait is how long a write or fsync may take before the node counts as faulty.
 const maxDiskWait = 3 * time.Second
 
@@ -39,7 +41,7 @@ const maxDiskWait = 3 * time.Second
 func (r *Replica) monitor(ctx context.Context) error {
 	started := time.Now()
 	logged := ""
-	problems := problemLog{log: r.logger}
+	problems := problemLog{log: r.logger, single: r.opts.single()}
 	for previous := ""; ; {
 		if err := checkPeerBackends(r.opts, r.meta.get(), r.members.gossip.Members()); err != nil {
 			r.opts.Host.Shutdown()
@@ -80,13 +82,14 @@ const (
 
 // problemLog logs that the cluster has lasting problems or no redundancy.
 type problemLog struct {
-	log *slog.Logger
-	due time.Time // zero while the cluster is healthy
+	log    *slog.Logger
+	single bool      // the cluster is meant to have one broker
+	due    time.Time // zero while the cluster is healthy
 }
 
 func (p *problemLog) observe(st *status.Cluster, now time.Time) {
 	switch {
-	case len(st.Problems) == 0 && st.FailuresTolerated > 0:
+	case len(st.Problems) == 0 && (st.FailuresTolerated > 0 || p.single):
 		p.due = time.Time{}
 	case p.due.IsZero():
 		p.due = now.Add(problemLogDelay)
@@ -119,6 +122,10 @@ func quorumFull(nodes []status.Node) bool {
 //   - The node is a broker that can neither serve nor relay clients.
 //   - The node is a standby or witness whose log replica is not up to date. This keeps a rolling restart from
 //     stopping the next node before this replica can help form a quorum.
+//   - The log in a database has been replaced, and has no checkpoint yet.
+//
+// The replacement of a single broker is ready once it can take over, because a container platform stops the old broker
+// only then.
 func (r *Replica) Ready() (string, error) {
 	role := r.role()
 	p := r.members.primary()
@@ -127,11 +134,16 @@ func (r *Replica) Ready() (string, error) {
 	if fault := r.fault(role); fault != "" && (role != peers.RolePrimary || fault != r.logWarning()) {
 		return "", errors.New(fault)
 	}
+	if err := r.checkFirstCheckpoint(); err != nil {
+		return "", err
+	}
 	detail := string(role)
 	switch relayState, _ := r.relayState(); {
 	case role == peers.RolePrimary:
 		detail = fmt.Sprintf("primary in epoch %d", r.members.leading.Load())
 	case role == peers.RoleWitness:
+	case r.awaitsPredecessor():
+		detail = awaitingPredecessor
 	case p.Node == "" || p.Node == r.opts.Node:
 		return "", errors.New("there is no primary")
 	case relayState != relayOK:
@@ -149,6 +161,15 @@ func (r *Replica) Ready() (string, error) {
 		return "", fmt.Errorf("this node's log replica is not current (%s)", detail)
 	}
 	return fmt.Sprintf("%s; node failures tolerated: %d", detail, st.FailuresTolerated), nil
+}
+
+const awaitingPredecessor = "another broker is the primary, and this one serves no clients until that broker stops"
+
+// awaitsPredecessor reports whether this is a single broker that follows a primary to which it cannot relay clients.
+func (r *Replica) awaitsPredecessor() bool {
+	member := r.member.Load()
+	_, relays := r.RemotePrimary()
+	return r.opts.single() && !relays && member != nil && member.FollowsPrimary()
 }
 
 // HasPrimary reports whether this node is a primary with a valid lease, or is in contact with one. It does not block.
@@ -197,9 +218,18 @@ func (r *Replica) fault(role peers.Role) string {
 	}
 	_, reason := r.relayState()
 	if _, behind := r.lag(role); behind && reason == "" {
-		return "catching up with the log: the store's lag is too large to take over promptly"
+		return r.catchUpProgress()
 	}
 	return reason
+}
+
+// catchUpProgress describes a standby that is behind.
+func (r *Replica) catchUpProgress() string {
+	text := "catching up with the log: the store's lag is too large to take over promptly"
+	if store, last := r.store(), r.latest.Load().Log.Last; store != nil && store.Applied().Seq < last {
+		text += fmt.Sprintf(" (at record %d of %d)", store.Applied().Seq, last)
+	}
+	return text
 }
 
 // paused reports whether this node, which has the given role, still has the primary's clients but no valid lease.
@@ -246,7 +276,7 @@ func (r *Replica) quarantined() int {
 // database stores the log.
 func assess(st *status.Cluster, database bool) {
 	if st.Primary == "" {
-		st.Problems = append(st.Problems, "no node is primary")
+		st.Problems = append(st.Problems, noPrimary)
 	}
 
 	brokers := 0
@@ -313,7 +343,9 @@ func assess(st *status.Cluster, database bool) {
 	if st.Primary != "" { // to serve clients, the cluster needs one broker and a majority of the log replicas
 		st.FailuresTolerated = max(0, min(brokers-1, spareReplicas))
 	}
-	if brokers == 1 && len(st.Problems) == 0 {
+	if brokers == 1 && len(st.Problems) == 0 && database {
+		st.Warnings = append(st.Warnings, st.Primary+" is the only broker, so clients must wait while it is replaced")
+	} else if brokers == 1 && len(st.Problems) == 0 {
 		st.Warnings = append(st.Warnings,
 			st.Primary+" is the only broker, so the cluster would not survive its failure")
 	}

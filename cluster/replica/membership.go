@@ -122,12 +122,13 @@ func (md *metadata) announce(n *gossip.Node) {
 }
 
 // nodes returns the gossip members that belong to the cluster. It omits any node that claims to store the log but is
-// not on the saved list of log members. It also omits removed brokers.
+// not on the saved list of log members. It also omits removed and forgotten brokers.
 func (m *membership) nodes() []gossip.Member {
 	names := m.meta.get().logMembers()
 	return slices.DeleteFunc(m.gossip.Members(), func(p gossip.Member) bool {
 		e := m.meta.get().Brokers.Find(p.Node.Name)
-		if e.Removed && (e.ID == p.OriginalID() || p.State != gossip.Alive) {
+		removed := e.Removed && (e.ID == p.OriginalID() || p.State != gossip.Alive)
+		if removed || m.forgotten(p) {
 			return true
 		}
 		return names != nil && slices.Contains(p.Node.Roles, gossip.RoleLog) && !slices.Contains(names, p.Node.Name)

@@ -47,8 +47,10 @@ func (r *Replica) Collect(ch chan<- prometheus.Metric) {
 		gauge, float64(len(st.Problems)))
 	emit("broker_cluster_quarantined", "Stores and logs in this node's quarantine directory.",
 		gauge, float64(r.quarantined()))
-	emit("broker_cluster_failures_tolerated", "Further node failures that the cluster can survive.",
-		gauge, float64(st.FailuresTolerated))
+	if !r.opts.single() { // its alert would never end
+		emit("broker_cluster_failures_tolerated", "Further node failures that the cluster can survive.",
+			gauge, float64(st.FailuresTolerated))
+	}
 	current := prometheus.NewDesc("broker_cluster_log_replica_current",
 		"1 if the log replica is known to be up to date.", []string{"replica"}, nil)
 	for _, l := range st.Log.Replicas {
@@ -63,6 +65,17 @@ func (r *Replica) Collect(ch chan<- prometheus.Metric) {
 	if r.log.database != nil {
 		emit("broker_cluster_database_commit_seconds", "Shortest recent commit of the primary to the database.",
 			gauge, st.Log.Commit/1000)
+		emit("broker_cluster_database_log_bytes", "Size of the untrimmed records in the database.",
+			gauge, float64(st.Log.Bytes))
+		checkpoints := r.checkpointStatus()
+		emit("broker_cluster_checkpoints_total", "Checkpoints that this node has written to the database.",
+			counter, float64(checkpoints.Completed))
+		emit("broker_cluster_checkpoint_failures_total", "Failed attempts of this node to write a checkpoint.",
+			counter, float64(checkpoints.Failed))
+		if checkpoints.Known {
+			flag("broker_cluster_database_holds_all_data", "On the primary, 1 if the brokers need no disks.",
+				checkpoints.HoldsAllData)
+		}
 	}
 	if log := r.log.current.Load(); log != nil {
 		flag("broker_cluster_log_unsynced", "1 if a log server acknowledges writes before fsync.",

@@ -28,6 +28,8 @@ type reseedRequest struct {
 //
 // The confirm argument is the node's name, followed by " without NAME" for each unreachable broker. For example, pass
 // "a without b" on node a while broker b is down.
+//
+// On a database, Reseed returns once the new log has a checkpoint.
 func (r *Replica) Reseed(ctx context.Context, confirm string) error {
 	req := reseedRequest{confirm: confirm, done: make(chan error, 1)}
 	select {
@@ -44,7 +46,10 @@ func (r *Replica) Reseed(ctx context.Context, confirm string) error {
 	}
 	select {
 	case err := <-req.done:
-		return err
+		if err != nil {
+			return err
+		}
+		return r.awaitFirstCheckpoint(ctx)
 	case <-ctx.Done():
 		return ctx.Err()
 	}

@@ -44,11 +44,32 @@ func (m *membership) syncRoster(all []peers.Status) {
 	if own.ID != md.ID && addedBroker && m.gossip.Conflict() == nil {
 		merged = merged.Merge(peers.RosterEntry{Node: md.Node, ID: md.ID, Version: own.Version + 1})
 	}
-	if !slices.Equal(merged, md.Brokers) {
-		if err := m.saveRoster(merged...); err != nil {
-			m.opts.Logger.Error("saving the list of brokers failed", "error", err)
-		}
+	forgetting := m.hasAllBrokers(all)
+	alive := m.alive()
+	withoutForgotten := func(r peers.Roster) peers.Roster {
+		return slices.DeleteFunc(slices.Clone(r), func(e peers.RosterEntry) bool {
+			return forgetting && !e.Removed && !slices.Contains(alive, e.Node)
+		})
 	}
+	if slices.Equal(withoutForgotten(merged), md.Brokers) {
+		return
+	}
+	if err := m.meta.update(func(md *metadata) { md.Brokers = withoutForgotten(md.Brokers.Merge(merged...)) }); err != nil {
+		m.opts.Logger.Error("saving the list of brokers failed", "error", err)
+	}
+}
+
+// hasAllBrokers reports whether the brokers that are down can be forgotten. They can if the database holds all data, and as
+// many brokers have responded as cluster.join lists. A broker that was replaced under a new name then leaves nothing behind.
+func (m *membership) hasAllBrokers(all []peers.Status) bool {
+	holdsAllData := slices.ContainsFunc(all, func(s peers.Status) bool { return s.HoldsAllData })
+	return holdsAllData && len(all) >= len(m.opts.Join)
+}
+
+// forgotten reports whether a node of this shard is down and has been dropped from the roster; see hasAllBrokers.
+func (m *membership) forgotten(p gossip.Member) bool {
+	down := p.State != gossip.Alive && p.Node.Shard == m.opts.Shard
+	return down && m.opts.DatabaseURL != "" && m.meta.get().Brokers.Find(p.Node.Name).Node == ""
 }
 
 // Remove permanently removes a broker that holds no log replica. Remove may be called on any node.

@@ -84,7 +84,7 @@ func (r *Replica) Shards() (list []ShardNodes) {
 	slices.SortFunc(members, func(a, b gossip.Member) int { return strings.Compare(a.Node.Name, b.Node.Name) })
 	byShard := map[int][]ShardNode{}
 	for _, m := range members {
-		if n := m.Node; n.Name != "" {
+		if n := m.Node; n.Name != "" && !r.members.forgotten(m) {
 			byShard[n.Shard] = append(byShard[n.Shard], ShardNode{
 				n.Name, m.State == gossip.Alive, !isBroker(m), n.Clients,
 			})

@@ -192,7 +192,7 @@ func serveFlags(cmd *cobra.Command) []briefGroup {
 			{"join", "LIST", "gossip addresses of the nodes, including this one"},
 			{"witness", "", "store the replication log but no queues"},
 			{"cluster-secret-file", "FILE", "file containing the shared cluster secret"},
-			{"cluster-database-url", "URL", "PostgreSQL or MySQL database that stores the replication log"},
+			{"cluster-database-url", "URL", "PostgreSQL or MySQL database that holds all data"},
 		}},
 	}
 }

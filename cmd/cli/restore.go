@@ -19,7 +19,7 @@ func newRestoreCommand(std streams) *cobra.Command {
 		Long: "SOURCE is an archive from 'broker backup download', or - for standard input. It can also be a directory:\n" +
 			"a backup, a salvaged store or the data of a stopped standalone broker. Nothing changes unless the whole\n" +
 			"backup is intact. For a cluster or a shard, restore one broker with --node, and start the other nodes\n" +
-			"with empty data directories.",
+			"with empty data directories. On a database, that broker replaces the cluster's data there when it starts.",
 		Example: "  broker restore monday.tar --data /var/lib/leasemq\n" +
 			"  broker restore - --data /data --node a < monday.tar",
 		Args: cobra.ExactArgs(1),
@@ -61,6 +61,8 @@ func newRestoreCommand(std streams) *cobra.Command {
 		if r.Node != "" {
 			printEscaped(std.err, "start node %s on it, and the other nodes with empty data directories "+
 				"(in a sharded cluster, only those of shard %d)\n", r.Node, r.Shard)
+			printEscaped(std.err, "with cluster.database_url, that start discards the cluster's data in the database; "+
+				"keep this directory until the node is ready\n")
 			printEscaped(std.err,
 				"then log in with the nodes' admin token, and run 'broker definitions apply -c CONFIG'; "+
 					"until then, the credentials in their files have no effect\n")

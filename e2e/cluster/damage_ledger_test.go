@@ -3,6 +3,7 @@ package cluster
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"testing"
 	"time"
@@ -45,6 +46,12 @@ func newLedger(t *testing.T, r *rand.Rand, addrs ...string) *ledger {
 	t.Cleanup(l.client.Close)
 	l.createQueue()
 	return l
+}
+
+// useBroker makes the ledger send its requests only to m.
+func (l *ledger) useBroker(m *member) {
+	l.client = (&clusterLoad{addrs: []string{m.sqs}}).newClient(callTimeout, l.r.Uint64())
+	l.t.Cleanup(l.client.Close)
 }
 
 func (l *ledger) createQueue() {
@@ -149,15 +156,19 @@ func (l *ledger) drain() error {
 	return nil
 }
 
-// missing returns the number of acknowledged messages that have not been received.
-func (l *ledger) missing() (n int) {
-	for _, expected := range l.expected {
-		if expected == mustExist {
-			n++
+// bodies returns the sorted bodies of the messages that have the given expectation.
+func (l *ledger) bodies(with expectation) (bodies []string) {
+	for body, expected := range l.expected {
+		if expected == with {
+			bodies = append(bodies, body)
 		}
 	}
-	return n
+	slices.Sort(bodies)
+	return bodies
 }
+
+// missing returns the number of acknowledged messages that have not been received.
+func (l *ledger) missing() int { return len(l.bodies(mustExist)) }
 
 // requireNoLoss drains the queue and fails the test if an acknowledged send or delete was lost.
 func (l *ledger) requireNoLoss() {

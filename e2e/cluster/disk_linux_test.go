@@ -21,35 +21,35 @@ import (
 // clusterDiskBytes is the size of a node's dedicated disk.
 const clusterDiskBytes = 384 << 20
 
-// mountDisks mounts a loop device for each named node and returns the mount points by name. It formats the devices as
-// ext4, so that a test can block all writes with the FIFREEZE ioctl.
+// mountDisks mounts a disk for each named node and returns the mount points by name.
 func mountDisks(t *testing.T, names ...string) map[string]string {
 	t.Helper()
 	disks := make(map[string]string)
 	for _, name := range names {
-		image, dir := filepath.Join(t.TempDir(), "image"), filepath.Join(t.TempDir(), "disk")
-		if err := os.Mkdir(dir, 0o700); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(image, nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.Truncate(image, clusterDiskBytes); err != nil {
-			t.Fatal(err)
-		}
-		for _, command := range [][]string{{"mkfs.ext4", "-q", image}, {"mount", "-o", "loop", image, dir}} {
-			if out, err := exec.Command(command[0], command[1:]...).CombinedOutput(); err != nil {
-				tier.Unavailable(t, "mounting a loop device requires root and %s: %v: %s", command[0], err, out)
-			}
-		}
-		t.Cleanup(func() {
-			if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil {
-				t.Errorf("unmount %s: %v", dir, err)
-			}
-		})
-		disks[name] = dir
+		disks[name] = mountDisk(t, clusterDiskBytes)
 	}
 	return disks
+}
+
+// mountDisk mounts a loop device of the given size, which every user can reach. It formats the device as ext4, so that a
+// test can block all writes with the FIFREEZE ioctl.
+func mountDisk(t *testing.T, bytes int64) (dir string) {
+	t.Helper()
+	image, dir := filepath.Join(t.TempDir(), "image"), t.TempDir()
+	must(t, os.Chmod(filepath.Dir(dir), 0o711))
+	must(t, os.WriteFile(image, nil, 0o600))
+	must(t, os.Truncate(image, bytes))
+	for _, command := range [][]string{{"mkfs.ext4", "-q", image}, {"mount", "-o", "loop", image, dir}} {
+		if out, err := exec.Command(command[0], command[1:]...).CombinedOutput(); err != nil {
+			tier.Unavailable(t, "mounting a loop device requires root and %s: %v: %s", command[0], err, out)
+		}
+	}
+	t.Cleanup(func() {
+		if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil {
+			t.Errorf("unmount %s: %v", dir, err)
+		}
+	})
+	return dir
 }
 
 // The FIFREEZE and FITHAW ioctl requests from linux/fs.h.

@@ -125,7 +125,7 @@ func (m *member) adminRequest(method, path string, timeout time.Duration, out an
 	if err != nil {
 		return err
 	}
-	if resp.StatusCode != http.StatusOK {
+	if resp.StatusCode/100 != 2 {
 		return fmt.Errorf("%s %s: status %d: %s", method, path, resp.StatusCode, body)
 	}
 	if out == nil {

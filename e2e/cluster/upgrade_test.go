@@ -77,9 +77,11 @@ func TestRollingUpgrade(t *testing.T) {
 }
 
 // testUpgrade upgrades two brokers whose log is in a database, on the schema that the old version created. While their
-// versions differ, each one serves as the primary and is killed.
+// versions differ, each one serves as the primary and is killed. Afterward, the brokers need no disks.
 func (d database) testUpgrade(t *testing.T, next string) {
 	p := d.startPair(t)
+	earlier, err := p.a.status()
+	must(t, err)
 	check := func(event string) {
 		t.Helper()
 		p.logEvent(event)
@@ -104,9 +106,22 @@ func (d database) testUpgrade(t *testing.T, next string) {
 		primary.start()
 		check("killed and restarted node " + primary.name)
 	})
+	for range 10 { // makes a checkpoint due, which the old version could not read
+		must(t, churn(p.a))
+	}
+	p.makePrimary(p.b)
+	check("made a checkpoint due")
 	upgrade(p.a)
 	p.makePrimary(p.a)
 	p.verifyReplicas(p.a)
+	p.a.awaitAdminText("/api/v1/cluster", `"holds_all_data":true`)
+	if !slices.Contains(earlier.Features, "checkpoints") { // that version would trim them
+		p.b.stop()
+		p.b.binary = ""
+		p.b.requireStartFails("run the newer version")
+		p.b.binary = next
+	}
+	p.wipe()
 	p.ledger.requireNoLoss()
 }
 

@@ -75,14 +75,20 @@ func (b backend) verify(t *testing.T) {
 	})
 }
 
-func (b backend) freeze(t *testing.T, folder string) {
-	seed, db := newStore(t), b.start(t)
+// startFromSeed starts a cluster from a restored store that has message groups.
+func startFromSeed(t *testing.T, db *database) *harness.Shard {
+	seed := newStore(t)
 	fillGroups(t, seed)
-	shard := startCluster(t, db, func(m *harness.Member) {
+	return startCluster(t, db, func(m *harness.Member) {
 		if m.Index() == 0 {
 			runOffline(t, "restore", seed, "--data", m.Dir, "--node", m.Name)
 		}
 	})
+}
+
+func (b backend) freeze(t *testing.T, folder string) {
+	db := b.start(t)
+	shard := startFromSeed(t, db)
 	primary, standby := shard.Primary(), shard.Standby()
 	f := facts{Edition: currentEdition, Standby: standby.Name}
 	fillQueues(t, primary.Node, &f)

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -204,6 +205,8 @@ func (s *Server) identify(r *http.Request, c *caller) (err error) {
 	case session != nil && s.access.roleOf(session.principal) > adminapi.RoleNone:
 		c.principal = session.principal
 		c.login = session
+	case cert == nil && c.source.open && s.options.AccessUnknown != nil:
+		return cmp.Or(s.options.AccessUnknown(), errNoCredentials)
 	case cert == nil:
 		return errNoCredentials
 	case s.options.Auth == nil:

@@ -591,6 +591,9 @@ components:
           description: Number of the first record.
           format: int64
           type: integer
+        holds_all_data:
+          description: Whether the database holds all data, so that the brokers need no disks. Absent without a database or a primary.
+          type: boolean
         last:
           description: Number of the last record.
           format: int64
@@ -599,7 +602,7 @@ components:
           description: The Raft leader of the log.
           type: string
         max_bytes:
-          description: Size limit in bytes.
+          description: Size limit in bytes; 0 on a database.
           format: int64
           type: integer
         replicas:

@@ -124,6 +124,9 @@ type Options struct {
 	// RequireLogin makes clients authenticate while it returns true, even without roles or tokens. It may be nil. It is
 	// called for every request and from [Server.SetAccess], and must not block.
 	RequireLogin func() bool
+	// AccessUnknown, if set, returns an error while RequireLogin is true only because the node cannot tell yet. Clients
+	// without credentials get that error.
+	AccessUnknown func() error
 	// AllowPublic gives anonymous clients full access on every listener instead of only on loopback listeners. It
 	// applies only while no authentication is configured.
 	AllowPublic bool

@@ -39,6 +39,13 @@ func (t *table) Origin() string {
 // Loaded reports whether a cluster node has put the cluster's definitions into effect. It does not block.
 func (t *table) Loaded() bool { return t.loaded.Load() }
 
+// Seeded is like Loaded, but is already true while the subscribers apply the first definitions.
+func (t *table) Seeded() bool {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.seededLocked()
+}
+
 // Get returns an entry, and whether it exists.
 func (t *table) Get(kind Kind, name string) (Entry, bool) {
 	t.mu.RLock()

@@ -93,7 +93,7 @@ func (f Finder) Advertise(ctx context.Context, host string, bind netip.AddrPort)
 // order of preference, Detect chooses:
 //   - An address of this machine that one of the hosts resolves to.
 //   - The local address from which this machine would connect to one of the hosts.
-//   - This machine's address, if it has only one.
+//   - This machine's address, if it has only one. If there are no hosts, any of its addresses will do.
 //
 // It chooses a loopback address only if all the hosts have loopback addresses.
 func (f Finder) Detect(ctx context.Context, hosts []string) (netip.Addr, error) {
@@ -115,6 +115,9 @@ func (f Finder) Detect(ctx context.Context, hosts []string) (netip.Addr, error) 
 		own := interfaceAddrs()
 		if len(own) == 1 {
 			return own[0], nil
+		}
+		if len(hosts) == 0 { // no other node depends on the choice
+			return append(own, netip.AddrFrom4([4]byte{127, 0, 0, 1}))[0], nil
 		}
 		return netip.Addr{}, fmt.Errorf("cannot choose among this machine's addresses %v; "+
 			"check cluster.join or set cluster.advertise: %w",

@@ -69,6 +69,12 @@ func TestDetectUsesLoopbackOnlyInALocalCluster(t *testing.T) {
 	}
 }
 
+func TestDetectNeedsNoHosts(t *testing.T) {
+	if got, err := (Finder{}).Detect(t.Context(), nil); err != nil || !isLocal(got) {
+		t.Errorf("Detect = %v, %v; want an address of this machine", got, err)
+	}
+}
+
 func TestForwardingIsDetectedByConnecting(t *testing.T) {
 	bind := netip.MustParseAddrPort(clustertest.FreeAddresses(t, 1)[0])
 	for end := time.Now().Add(30 * time.Second); !forwardsTo(bind.Addr(), bind); time.Sleep(10 * time.Millisecond) {

@@ -83,6 +83,7 @@ func (n *Node) openAdmin() (err error) {
 	// the admin API serves its first request.
 	if c.Clustered() {
 		o.RequireLogin = n.admission.requiresAdminLogin
+		o.AccessUnknown = n.admission.accessUnknown
 		o.Cluster = clusterAdmin{n}
 		o.Shards = shardAdmin{n}
 		o.Shard = c.Cluster.Shard

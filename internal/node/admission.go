@@ -2,21 +2,30 @@ package node
 
 import (
 	"errors"
+	"fmt"
+	"io/fs"
 	"net"
 	"os"
 	"path/filepath"
 	"slices"
 
+	"github.com/leasemq/broker/cluster/replica"
+	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/fsync"
+	"github.com/leasemq/broker/internal/node/offline"
 	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
 
-// securedFile is an empty file in a cluster node's data directory. It records that the cluster has admin roles, so that
-// a node that restarts without a quorum does not open its admin API.
-const securedFile = "secured"
+// securedFile is a file in a cluster node's data directory. If it is empty, it records that the cluster has admin roles, so
+// that a node that restarts without a quorum does not open its admin API. It contains securedUnknown on a node that began
+// with nothing but a database, until that node has the definitions.
+const (
+	securedFile    = "secured"
+	securedUnknown = "unknown\n"
+)
 
 var (
 	errNoDefinitions = errors.New("this node has not received the users and permissions from shard 0 yet")
@@ -29,6 +38,7 @@ var (
 type admission struct {
 	node          *Node
 	securesAdmin  bool // at startup, the files or the securedFile showed that the admin API needs a login
+	unknown       bool // at startup, the securedFile contained securedUnknown
 	securesAccess bool // at startup, the files had users, access keys or permissions
 }
 
@@ -42,32 +52,67 @@ func newAdmission(n *Node) *admission {
 	}
 }
 
-// openDir reads the securedFile, and creates it once the cluster has roles. Call it before the node serves requests.
-func (a *admission) openDir(dir string) {
+// openDir reads the securedFile, and keeps it current. Call it before the node serves requests.
+func (a *admission) openDir(dir string) error {
 	path := filepath.Join(dir, securedFile)
-	if _, err := os.Stat(path); err == nil {
+	saved, err := os.ReadFile(path)
+	store, _ := replica.Paths(dir)
+	switch {
+	case err == nil && string(saved) == securedUnknown:
+		a.unknown = true
+	case !errors.Is(err, fs.ErrNotExist):
 		a.securesAdmin = true
-		return
+		return nil
+	case a.node.config.Cluster.DatabaseURL != "" && !offline.HasStore(store):
+		a.unknown = true
+		if err := fsync.ReplaceFile(path, []byte(securedUnknown)); err != nil {
+			return err
+		}
 	}
+	a.recordRoles(path)
+	return nil
+}
+
+// recordRoles updates the securedFile at path whenever the definitions change, until they have roles.
+func (a *admission) recordRoles(path string) {
 	saved := false
-	a.node.definitions.Subscribe(func([]definitions.Entry) {
-		if saved || !a.node.definitions.Enforced(definitions.KindRole) {
-			return
+	d := a.node.definitions
+	d.Subscribe(func([]definitions.Entry) {
+		var err error
+		switch {
+		case saved:
+		case d.Enforced(definitions.KindRole):
+			err = fsync.ReplaceFile(path, nil)
+			saved = err == nil
+		case a.unknown && d.Seeded():
+			err = os.RemoveAll(path) // it may be gone already
 		}
-		if err := fsync.ReplaceFile(path, nil); err != nil {
-			a.node.log.Warn("cannot record that the admin API requires a login", "error", err)
-			return
+		if err != nil {
+			a.node.log.Warn("cannot record whether the admin API requires a login", "error", err)
 		}
-		saved = true
 	})
 }
 
 // requiresAdminLogin implements admin.Options.RequireLogin.
 func (a *admission) requiresAdminLogin() bool {
 	if !a.node.definitions.Loaded() {
-		return a.securesAdmin
+		return a.securesAdmin || a.unknown
 	}
 	return a.node.access.enforces(definitions.KindRole)
+}
+
+// accessUnknown implements admin.Options.AccessUnknown. The error includes the result of the readiness check, which is
+// public.
+func (a *admission) accessUnknown() error {
+	if !a.unknown || a.securesAdmin || a.node.definitions.Loaded() {
+		return nil
+	}
+	state, err := a.node.replica.Ready()
+	if err != nil {
+		state = err.Error()
+	}
+	return fmt.Errorf("%w, and refuses requests without an admin token until it has loaded the users: %s",
+		core.ErrNotPrimary, state)
 }
 
 // check returns why a frontend must not serve a client that has connected to the given address of this node or a standby.

@@ -57,7 +57,9 @@ func (n *Node) openReplica() error {
 			"use another directory, or copy the data with 'broker restore --node'", dir)
 	}
 	n.queues.openVersion(dir)
-	n.admission.openDir(dir)
+	if err := n.admission.openDir(dir); err != nil {
+		return err
+	}
 	o := replica.Options{
 		Cluster:          c.Name,
 		Node:             n.config.Node.Name,

@@ -39,8 +39,10 @@ type Log struct {
 	First      uint64  `json:"first"`              // number of the first record
 	Last       uint64  `json:"last"`               // number of the last record
 	Bytes      int64   `json:"bytes"`              // size in bytes
-	MaxBytes   int64   `json:"max_bytes"`          // size limit in bytes
+	MaxBytes   int64   `json:"max_bytes"`          // size limit in bytes; 0 on a database
 	Commit     float64 `json:"commit_ms,omitzero"` // shortest recent commit of the primary to a database
+	// Whether the database holds all data, so that the brokers need no disks. Absent without a database or a primary.
+	HoldsAllData *bool `json:"holds_all_data,omitempty"`
 
 	Replicas []LogReplica `json:"replicas,omitempty"` // sorted by name
 }

@@ -46,7 +46,7 @@ func TestFrozenMessagesStillDecode(t *testing.T) {
 	_, errRequest := decodeRequest(messages["request"])
 	_, errStatus := decodeStatus(messages["status"])
 	_, errReport := decodeReport(messages["report"])
-	_, errHistory := decodeHistory(messages["history"])
+	_, errHistory := DecodeHistory(messages["history"])
 	if err := errors.Join(errRequest, errStatus, errReport, errHistory, new(Digest).decode(messages["digest"])); err != nil {
 		t.Errorf("a frozen message is rejected: %v", err)
 	}

@@ -21,10 +21,11 @@ func (p *Peers) History(ctx context.Context, node string) (change.History, error
 	if err != nil {
 		return change.History{}, err
 	}
-	return decodeHistory(data)
+	return DecodeHistory(data)
 }
 
-func decodeHistory(data []byte) (h change.History, err error) {
+// DecodeHistory decodes the result of [EncodeHistory].
+func DecodeHistory(data []byte) (h change.History, err error) {
 	var a historyResponse
 	if err := json.Unmarshal(data, &a); err != nil {
 		return h, fmt.Errorf("decode history: %w: %w", ErrMalformed, err)
@@ -49,6 +50,11 @@ func (s *Server) history() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	return EncodeHistory(h)
+}
+
+// EncodeHistory encodes a history as one line of JSON, without a line break. Checkpoints store this format.
+func EncodeHistory(h change.History) ([]byte, error) {
 	a := historyResponse{At: newPosition(h.At)}
 	for _, t := range h.Transitions {
 		a.Transitions = append(a.Transitions, [2]position{newPosition(t.From), newPosition(t.To)})

@@ -36,7 +36,7 @@ func FuzzDecodeHistory(f *testing.F) {
 	f.Add([]byte(`{"at":` + at + `,"transitions":[[` + at + `,` + at + `]]}`))
 	f.Add([]byte(`{"transitions":[[]]}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		h, err := decodeHistory(data)
+		h, err := DecodeHistory(data)
 		if err != nil {
 			return
 		}
@@ -44,7 +44,7 @@ func FuzzDecodeHistory(f *testing.F) {
 		if data, err = s.history(); err != nil {
 			t.Fatal(err)
 		}
-		if again, err := decodeHistory(data); err != nil || !reflect.DeepEqual(again, h) {
+		if again, err := DecodeHistory(data); err != nil || !reflect.DeepEqual(again, h) {
 			t.Errorf("round trip of %+v = %+v, %v; want the original history", h, again, err)
 		}
 	})

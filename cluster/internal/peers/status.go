@@ -67,6 +67,9 @@ type Status struct {
 	Connections map[string]int `json:"connections,omitempty"` // number of client connections by protocol
 	Usage       status.Usage   `json:"usage,omitzero"`
 
+	// HoldsAllData is set by a primary whose log is in a database from which an empty broker could restore everything.
+	HoldsAllData bool `json:"holds_all_data,omitempty"`
+
 	Roster Roster `json:"roster,omitempty"`
 
 	Wall int64 `json:"wall,omitempty"` // the node's wall clock, in Unix milliseconds

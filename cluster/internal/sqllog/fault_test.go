@@ -88,7 +88,7 @@ func lostCommits(f *fixture) {
 		f.Fatal("Trim accepted a position beyond the end of the log")
 	}
 	f.wantRecords(l, 1, "kept")
-	for _, sql := range []string{"TRUNCATE PREFIX_head", "DROP TABLE PREFIX_head", "DROP PROCEDURE PREFIX_append"} {
+	for _, sql := range []string{"TRUNCATE PREFIX_head", "DROP TABLE PREFIX_head", "DROP PROCEDURE PREFIX_write"} {
 		f.session(sql)
 		f.wantLast(<-send(l, 1, "after "+sql), 0)
 	}

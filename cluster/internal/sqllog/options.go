@@ -13,7 +13,9 @@ import (
 	"github.com/leasemq/broker/cluster"
 )
 
-const defaultMaxBytes = 8 << 30
+// defaultTruncateDelay protects a pg_dump that has taken its snapshot but not yet its locks. TRUNCATE would hide rows from
+// it that were not trimmed as of that snapshot.
+const defaultTruncateDelay = time.Minute
 
 // Options configures a Log.
 type Options struct {
@@ -22,7 +24,7 @@ type Options struct {
 	Name           string        // broker cluster name; clusters with different names can share a database
 	Generation     uint32        // defaults to 1
 	ReplaceEarlier bool          // allow Open to delete an earlier generation even if it holds records
-	MaxBytes       int64         // size limit of the untrimmed records; defaults to 8 GiB
+	TruncateDelay  time.Duration // how long a table whose records have all been trimmed is kept; defaults to a minute
 	AckTimeout     time.Duration // the lease duration, from which the timeouts derive; defaults to cluster.DefaultLease
 	Eager          bool          // writers wait for readers, so readers must not wait for the next append
 	Logger         *slog.Logger  // defaults to slog.Default()
@@ -30,7 +32,7 @@ type Options struct {
 
 func (o Options) withDefaults() Options {
 	o.Generation = cmp.Or(o.Generation, 1)
-	o.MaxBytes = cmp.Or(o.MaxBytes, defaultMaxBytes)
+	o.TruncateDelay = cmp.Or(o.TruncateDelay, defaultTruncateDelay)
 	o.AckTimeout = cmp.Or(o.AckTimeout, cluster.DefaultLease)
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	return o

@@ -135,7 +135,7 @@ func postgresFrozenBroker(f *fixture) {
 	f.want(<-send(l, 0, megabyte(1)), nil)
 	for _, call := range []string{
 		"open(1, false)", "read(1, 1, 1, 0, NULL, NULL, NULL)", "confirm(1, NULL)", "info(1, NULL, NULL, NULL)",
-		"append(1, 9000000, 1, '{frozen}', 0, NULL)", "trim(1, 1, NULL)",
+		"write(1, 1, '{frozen}', 0, NULL)", "reclaim(1, 1, 1, true, NULL, NULL, NULL)",
 	} {
 		conn, err := pgconn.Connect(f.ctx, f.url)
 		f.want(err, nil)

@@ -37,8 +37,8 @@ func (c *Conn) isPartitioned() bool {
 	return c.partitionedUntil.After(time.Now())
 }
 
-// restoreSnapshot replaces n's state with a copy from another node that has applied more of the log. It returns false
-// if n's process p ends before the copy is made. It returns cluster.ErrDiverged if n has changes that the other node
+// restoreSnapshot replaces n's state with a copy from another node that has applied more of the log, or else with a
+// checkpoint. It returns false if n's process p ends before the copy is made. It returns cluster.ErrDiverged if n has changes that the other node
 // lacks.
 func (w *simulation) restoreSnapshot(ctx context.Context, n *node, p process) (bool, error) {
 	for wait.Sleep(ctx, w.between(lease/20, lease/2)) == nil && p.gate.Pass() == nil {
@@ -54,6 +54,9 @@ func (w *simulation) restoreSnapshot(ctx context.Context, n *node, p process) (b
 			other.pinned.Store(&at)
 			time.AfterFunc(lease, func() { other.pinned.CompareAndSwap(&at, nil) })
 			p.store.Replace(from.store)
+			return true, nil
+		}
+		if w.sim.Checkpoints && w.restoreCheckpoint(ctx, p) {
 			return true, nil
 		}
 	}

@@ -16,6 +16,8 @@ func (w *simulation) injectFaults() {
 			w.suspect()
 		}
 		switch {
+		case w.sim.Checkpoints && w.intN(2) == 0:
+			w.databaseFault(i)
 		case w.sim.Stale:
 			w.stale(i)
 		case w.sim.Regress && w.intN(3) == 0:

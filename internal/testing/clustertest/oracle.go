@@ -94,6 +94,9 @@ func (o *oracle) change(seq uint64, epoch uint32, batch []byte) {
 		o.broken = fmt.Sprint(seq, ": ", err)
 		return
 	}
+	if len(c.Edits) == 0 { // precedes a checkpoint
+		return
+	}
 	o.ownerAt[seq] = o.state.Records[string(c.Edits[0].Key)]
 	o.hasOwner[seq] = false
 	if _, ok := o.state.Records[string(c.Edits[0].Key)]; ok {

@@ -35,7 +35,9 @@ type Sim struct {
 	SyncAll bool
 	// SmallLog limits the log's capacity, so that a lagging broker can exhaust it.
 	SmallLog bool
-	Verbose  io.Writer // optionally receives a trace
+	// Checkpoints makes the log hold all data, and adds faults that depend on it. The last one erases every store.
+	Checkpoints bool
+	Verbose     io.Writer // optionally receives a trace
 	// Seen, if not nil, counts how often each named situation occurred, such as "reads refused". Pass the same map to
 	// several runs to get totals.
 	Seen map[string]int
@@ -67,6 +69,8 @@ type simulation struct {
 	sums       map[uint64]uint64 // expected checksum of a store's data after each log sequence number
 	forged     map[uint64]bool   // sequence numbers of forged records
 	violations []string
+
+	checkpoints map[string]*Store // copies of stores, by the contents of their checkpoints
 
 	stable atomic.Bool // true once the nodes have had time to recover from the last fault; enables checkSyncAll
 }
@@ -124,16 +128,18 @@ func Simulate(sim Sim) []string {
 		sim.SmallLog = sim.Seed%3 == 0
 		sim.SyncAll = sim.Seed%4 == 0
 	}
+	sim.SmallLog = sim.SmallLog || sim.Checkpoints // an overdue checkpoint has as little room
 	w := &simulation{
 		sim: sim, rng: rand.New(rand.NewPCG(sim.Seed, 77)), began: time.Now(),
 		sums: map[uint64]uint64{}, forged: map[uint64]bool{}, log: slog.New(slog.DiscardHandler),
+		checkpoints: map[string]*Store{},
 	}
 	if sim.Verbose != nil {
 		w.log = slog.New(slog.NewTextHandler(sim.Verbose, nil))
 	}
 	w.server = NewServer(rand.New(rand.NewPCG(sim.Seed, 78)), lease)
 	w.server.onTrim = w.checkTrim
-	if sim.SmallLog {
+	if sim.SmallLog && !sim.Checkpoints {
 		w.server.SetMaxBytes(smallBytes)
 	}
 	for i := range w.nodes {
@@ -141,6 +147,9 @@ func Simulate(sim Sim) []string {
 		w.start(i, func(g *Gate) *Store { return NewStore(g, w.applied) })
 	}
 	w.injectFaults()
+	if sim.Checkpoints {
+		w.wipe()
+	}
 	w.server.Heal()
 	for _, n := range w.nodes {
 		n.gate.Resume()
@@ -155,7 +164,7 @@ func Simulate(sim Sim) []string {
 	for range w.server.fenced {
 		w.count("stale records refused")
 	}
-	if w.server.full > 0 {
+	if w.server.full > 0 && !sim.Checkpoints {
 		w.report("log capacity: the log was full %d times", w.server.full)
 	}
 	w.check()
@@ -251,6 +260,9 @@ func (w *simulation) start(i int, disk func(g *Gate) *Store) {
 	n.pinned.Store(nil)
 	if w.sim.SyncAll {
 		o.Sync = cluster.SyncAll
+	}
+	if w.sim.Checkpoints {
+		o.Checkpoints = w.checkpointOptions(p)
 	}
 	binary.BigEndian.PutUint64(o.Instance[:], w.sim.Seed)
 	binary.BigEndian.PutUint64(o.Instance[8:], uint64(w.intN(1<<30))<<2|uint64(i))

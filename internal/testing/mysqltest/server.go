@@ -105,37 +105,51 @@ func (s *Server) options() string {
 	return "--defaults-file=" + filepath.Join(s.Dir, "my.cnf")
 }
 
-// StartReplica restarts the server with semi-synchronous replication that never times out, and starts a read-only
-// replica of it. It also returns the proxy that carries the replication traffic.
+// StartReplica starts a replica of the server, as Follow does.
 func (s *Server) StartReplica() (*Server, *clustertest.Proxy) {
 	s.T.Helper()
-	s.Stop()
-	s.settings = append(s.settings, "log_bin=replicated") // a new binary log, which starts where the copy ends
-	replica := newServer(s.T, s.settings)
-	s.Run("cp", "-Rp", "data", replica.Dir)
-	s.Check(os.RemoveAll(filepath.Join(replica.Dir, "data", "auto.cnf"))) // MySQL's server UUID
-	link := s.Proxy()
+	replica := newServer(s.T, nil)
+	return replica, replica.Follow(s)
+}
+
+// Follow restarts primary with semi-synchronous replication that never times out. It replaces the data of s, which must be
+// stopped, and starts s as a read-only replica. It returns the proxy that carries the replication traffic.
+func (s *Server) Follow(primary *Server) *clustertest.Proxy {
+	s.T.Helper()
+	primary.Stop()
+	primary.settings = slices.DeleteFunc(primary.settings, func(setting string) bool {
+		return strings.Contains(setting, "semi") || strings.HasPrefix(setting, "read_only")
+	})
+	// Use a new binary log, which starts where the copy ends.
+	primary.Run("sh", "-c", "rm -f data/replicated.* data/relay.*")
+	primary.settings = append(primary.settings, "log_bin=replicated")
+	s.settings = slices.Clone(primary.settings)
+	s.Check(os.RemoveAll(filepath.Join(s.Dir, "data")))
+	primary.Run("cp", "-Rp", "data", s.Dir)
+	s.Check(os.RemoveAll(filepath.Join(s.Dir, "data", "auto.cnf"))) // MySQL's server UUID
+	link := primary.Proxy()
 	host, port, _ := net.SplitHostPort(link.Addr)
 	change := fmt.Sprintf("CHANGE MASTER TO MASTER_HOST='%s', MASTER_PORT=%s, MASTER_USER='leasemq', "+
 		"MASTER_PASSWORD='%s', "+
 		"MASTER_CONNECT_RETRY=1, ", host, port, Password)
 	if s.MariaDB {
-		s.settings = append(s.settings, "rpl_semi_sync_master_enabled=ON", "rpl_semi_sync_master_timeout=86400000")
-		replica.settings = append(replica.settings, "rpl_semi_sync_slave_enabled=ON")
+		primary.settings = append(primary.settings,
+			"rpl_semi_sync_master_enabled=ON", "rpl_semi_sync_master_timeout=86400000")
+		s.settings = append(s.settings, "rpl_semi_sync_slave_enabled=ON")
 		change += "MASTER_USE_GTID=no"
 	} else {
-		s.settings = append(s.settings, "plugin_load_add=semisync_source.so",
+		primary.settings = append(primary.settings, "plugin_load_add=semisync_source.so",
 			"rpl_semi_sync_source_enabled=ON", "rpl_semi_sync_source_timeout=86400000")
-		replica.settings = append(replica.settings, "plugin_load_add=semisync_replica.so",
+		s.settings = append(s.settings, "plugin_load_add=semisync_replica.so",
 			"rpl_semi_sync_replica_enabled=ON", "replica_parallel_workers=0")
 		change = strings.NewReplacer("MASTER ", "REPLICATION SOURCE ", "MASTER", "SOURCE").Replace(change) +
 			"SOURCE_RETRY_COUNT=0, GET_SOURCE_PUBLIC_KEY=1"
 	}
+	s.settings = append(s.settings, "read_only=ON")
 	s.Start()
-	replica.Start()
-	replica.Set("read_only", "ON")
-	replica.Exec(change + "; START REPLICA")
-	return replica, link
+	primary.Start()
+	s.Exec(change + "; START REPLICA")
+	return link
 }
 
 // Promote makes a replica a primary that has no replicas, once it has applied the commits that it has received.

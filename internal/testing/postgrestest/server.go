@@ -47,7 +47,7 @@ func StartAt(t testing.TB, host string, settings ...string) *Server {
 	s.Run("sh", "-c", "echo "+Password+" >password")
 	s.Run(filepath.Join(s.bin, "initdb"), "-D", "data", "-U", "leasemq", "--pwfile=password", "--auth=md5",
 		"--no-sync", "--no-locale", "--encoding=UTF8")
-	s.Run("sh", "-c", "echo host all all samenet md5 >>data/pg_hba.conf")
+	s.Run("sh", "-c", "echo host all all all md5 >>data/pg_hba.conf")
 	s.Check(os.WriteFile(filepath.Join(s.Dir, "data", "postgresql.conf"), []byte(strings.Join(settings, "\n")), 0o600))
 	s.Start()
 	return s

@@ -47,7 +47,8 @@ export function clusterPage(_, __, { node, refresh }) {
         ...(node.sharded ? [['Shard', String(st.shard)]] : []),
         ['Primary', st.primary || 'none'], ['This node', `${st.node}, ${st.role}`], ['Failures tolerated', count(st.failures_tolerated)],
         ['Current log replicas', replicas.length ? `${replicas.filter((l) => l.state === 'current').length} of ${replicas.length}` : '–'], ['Epoch', count(st.epoch)],
-        ['Log leader', st.log.leader || 'none'], ['Log size', st.log.max_bytes ? `${bytes(st.log.bytes)} of ${bytes(st.log.max_bytes)}` : '–'],
+        ['Log leader', st.log.leader || 'none'], ['Log size', st.log.last || st.log.max_bytes ? bytes(st.log.bytes) + (st.log.max_bytes ? ` of ${bytes(st.log.max_bytes)}` : '') : '–'],
+        ...('holds_all_data' in st.log ? [['Database holds all data', st.log.holds_all_data ? 'yes' : 'not yet']] : []),
         ...(st.log.commit_ms ? [['Database commit', milliseconds(st.log.commit_ms)]] : []),
       ], (f) => f[0], metric);
       const [how, what] = failoverRisk(st, node.ack);

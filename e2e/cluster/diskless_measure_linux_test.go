@@ -1,0 +1,151 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/testing/postgrestest"
+)
+
+const idleBodyBytes = 64 << 10
+
+// idleBodies returns a function that yields the same incompressible bodies for each caller.
+func idleBodies() func() string {
+	source := rand.NewChaCha8([32]byte{})
+	return func() string {
+		body := make([]byte, idleBodyBytes)
+		_, _ = source.Read(body) // never fails
+		return string(body)
+	}
+}
+
+// sendIdleBacklog fills the queue "idle".
+func sendIdleBacklog(t *testing.T, m *member, bytes int) {
+	c := harness.DialSTOMP(t, m.process.STOMP)
+	next := idleBodies()
+	for i := range bytes / idleBodyBytes {
+		if i%16 == 15 {
+			c.Must(t, "SEND", next(), "destination", "/queue/idle")
+		} else {
+			must(t, c.Write(harness.EncodeSTOMP("SEND", next(), "destination", "/queue/idle")))
+		}
+	}
+}
+
+// watchPeakSize samples the size of a database until the returned function is called, which returns the peak in MiB.
+func watchPeakSize(db *postgrestest.Server) (stop func() int64) {
+	var peak int64
+	done := make(chan struct{})
+	var sampling sync.WaitGroup
+	sampling.Go(func() {
+		for {
+			peak = max(peak, db.Int("SELECT pg_database_size(current_database())"))
+			select {
+			case <-done:
+				return
+			case <-time.After(time.Second):
+			}
+		}
+	})
+	return sync.OnceValue(func() int64 {
+		close(done)
+		sampling.Wait()
+		return peak >> 20
+	})
+}
+
+// TestPostgresRestoresAStoreLargerThanMemory saves 2 GiB in a checkpoint and restores it, with a memory limit of 512 MiB.
+// It then drains the queue, after which the database must shrink.
+func TestPostgresRestoresAStoreLargerThanMemory(t *testing.T) {
+	requireSoak(t)
+	const backlogBytes, memoryMiB = 2 << 30, 512
+	db := postgrestest.Start(t)
+	args := []string{"--set", fmt.Sprint("node.memory_limit=", memoryMiB, "MiB")}
+	await := func(what string, done func() bool) {
+		t.Helper()
+		began := time.Now()
+		must(t, harness.Eventually(20*time.Minute, func() (bool, error) { time.Sleep(pollInterval); return done(), nil }))
+		t.Logf("%s took %.0f s", what, time.Since(began).Seconds())
+	}
+	checkMemory := func(m *member) {
+		t.Helper()
+		usage, err := harness.ProcessMemory(m.process.PID())
+		t.Logf("the peak memory of the broker is %d MiB", usage.Peak>>20)
+		if err != nil || usage.Peak>>20 > memoryMiB {
+			t.Errorf("the broker exceeded its memory limit (error %v)", err)
+		}
+	}
+	peak := watchPeakSize(db)
+	defer peak()
+
+	m := startReplacement(t, db.URL(), args...)
+	m.awaitAdminText("/readyz", "200 OK")
+	sendIdleBacklog(t, m, backlogBytes)
+	await("passing other messages until a checkpoint was written", func() bool {
+		s, err := m.status()
+		must(t, errors.Join(err, churn(m)))
+		return s.Log.First > 1
+	})
+	_, written, _ := strings.Cut(m.process.Log.String(), "checkpoint written")
+	t.Log("checkpoint written", strings.SplitN(written, "\n", 2)[0])
+	checkMemory(m)
+	m.erase()
+
+	m = startReplacement(t, db.URL(), args...)
+	m.awaitAdminText("/api/v1/cluster", "restoring from PostgreSQL")
+	await("the restore", func() bool { return m.adminRequest("GET", "/readyz", statusTimeout, nil) == nil })
+	c := harness.DialSTOMP(t, m.process.STOMP)
+	c.Subscribe(t, "idle", "auto")
+	next := idleBodies()
+	for i := range backlogBytes / idleBodyBytes {
+		if c.Next(t).Body != next() {
+			t.Fatalf("message %d has changed", i)
+		}
+	}
+	checkMemory(m)
+	t.Logf("the peak size of the database is %d MiB", peak())
+	await("shrinking the database", func() bool {
+		time.Sleep(time.Second)
+		return db.Int("SELECT pg_database_size(current_database())") < 200<<20
+	})
+}
+
+// TestPostgresCheckpointCost compares the throughput of a pair with that of harness.EarlierBroker, first with empty queues
+// and then beside an idle backlog. The two take turns. LEASEMQ_BENCH_TIME sets the duration of each measurement, which should
+// span several checkpoints, and LEASEMQ_BENCH_BACKLOG the size of the backlog in MiB (default 256).
+func TestPostgresCheckpointCost(t *testing.T) {
+	run := buildBench(t)
+	backlogMiB, err := strconv.Atoi(os.Getenv("LEASEMQ_BENCH_BACKLOG"))
+	if err != nil {
+		backlogMiB = 256
+	}
+	binaries := map[string]string{"earlier": harness.EarlierBroker(t), "current": os.Getenv(harness.BrokerVariable)}
+	for _, backlog := range []int{0, backlogMiB << 20} {
+		rates := map[string]float64{}
+		for _, name := range []string{"earlier", "current", "current", "earlier"} {
+			t.Run(fmt.Sprintf("backlog=%dMiB/%s", backlog>>20, name), func(t *testing.T) {
+				t.Setenv(harness.BrokerVariable, binaries[name])
+				db := postgrestest.Start(t)
+				pair := launchCluster(t, func(string) placement { return placement{} }, databaseFlag, db.URL())
+				retry(t, "wait for a healthy cluster", pair.health)
+				primary, _ := pair.awaitPrimary("")
+				sendIdleBacklog(t, primary, backlog)
+				peak := watchPeakSize(db)
+				defer peak()
+				rate := run(t, primary, "stomp", "--window", "1000")
+				rates[name] += rate
+				t.Logf("%.0f messages/s, %d checkpoints, database at most %d MiB",
+					rate, strings.Count(primary.process.Log.String(), "checkpoint written"), peak())
+			})
+		}
+		t.Logf("backlog of %d MiB: %.2f of the earlier rate", backlog>>20, rates["current"]/rates["earlier"])
+	}
+}

@@ -1,0 +1,46 @@
+//go:build unix
+
+package compat
+
+import (
+	"os"
+	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/testing/tier"
+)
+
+func TestPostgresRestoresEveryKindOfState(t *testing.T) {
+	tier.Integration(t)
+	postgres().verifyWipe(t)
+}
+
+func TestMariaDBRestoresEveryKindOfState(t *testing.T) {
+	tier.Slow(t)
+	mariaDB().verifyWipe(t)
+}
+
+// verifyWipe erases both brokers. The data then comes from the checkpoint of a restored backup, and from the records after it.
+func (b backend) verifyWipe(t *testing.T) {
+	t.Parallel()
+	shard := startFromSeed(t, b.start(t))
+	primary := shard.Primary()
+	f := facts{Edition: currentEdition}
+	fillQueues(t, primary.Node, &f)
+	fillTopics(t, primary.Node, &f)
+	fillSite(t, primary.Node)
+	fillWorker(t, primary.Node)
+	fillUserKey(t, primary.Node)
+	verify(t, wipe(t, shard).Node, &f)
+}
+
+// wipe kills the brokers, and starts them with empty data directories. It returns the new primary.
+func wipe(t *testing.T, shard *harness.Shard) *harness.Member {
+	shard.Kill()
+	for _, m := range shard.Members {
+		check(t, os.RemoveAll(m.Dir))
+	}
+	shard.Start()
+	shard.AwaitHealthy()
+	return shard.Primary()
+}
