@@ -78,25 +78,25 @@ func (c *converter) kahaDB(e *element) {
 		"give both brokers the same storage.dir, on a local file system or GFS2; instead of NFS, use a replicated pair")
 }
 
-// jdbc converts a store with a lease locker to one broker of a pair on the same database.
+// jdbc converts a JDBC store to a broker on the same database. With a lease locker, that broker is one of a pair.
 func (c *converter) jdbc(e *element) {
 	// Both lookups run, and mark what they find as used.
 	locker := cmp.Or(e.child("locker", "lease-database-locker"), e.child("databaseLocker", "lease-database-locker"))
-	if locker == nil {
-		e.omit(Changed, "without a lease-database-locker, "+
-			"it becomes a single broker that stores its messages in storage.dir; for a pair, see cluster.database_url")
-		return
-	}
 	source := cmp.Or(e.child("dataSource", "bean"), c.doc.beans[strings.TrimPrefix(e.get("dataSource", ""), "#")])
 	address := databaseURL(source)
 	if address == "" {
-		e.omit(NotSupported, "a pair needs a data source with a MySQL, MariaDB or PostgreSQL URL; "+
-			"the result is a single broker WITHOUT a standby")
+		e.omit(NotSupported, "the data source needs a MySQL, MariaDB or PostgreSQL URL; "+
+			"the result is a single broker that stores its messages in storage.dir, WITHOUT a standby")
+		return
+	}
+	c.set("cluster.database_url_file", c.addFile("database-url", address+"\n"))
+	c.set("cluster.secret_file", c.addFile("cluster-secret", rand.Text()+rand.Text()+"\n"))
+	e.note(Changed, "%s: LeaseMQ starts empty, in its own tables; keep the file cluster-secret with the database's backups",
+		e.name)
+	if locker == nil {
 		return
 	}
 	c.set("node.name", identifier(locker.get("leaseHolderId", c.broker.get("brokerName", "localhost"))))
-	c.set("cluster.database_url_file", c.addFile("database-url", address+"\n"))
-	c.set("cluster.secret_file", c.addFile("cluster-secret", rand.Text()+rand.Text()+"\n"))
 	c.set("cluster.join", []string{"127.0.0.1:7946", "127.0.0.2:7946"})
 	locker.note(Changed, "lease-database-locker: this is one broker of a pair, which first serves when both run; "+
 		"copy the directory for the other, "+
