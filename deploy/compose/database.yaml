@@ -1,4 +1,4 @@
-# Two brokers that keep their replication log in your database. docs/deploy/docker.md shows how to generate the passwords in
+# Two brokers that keep all data in your database. docs/deploy/docker.md shows how to generate the passwords in
 # .env. Add LEASEMQ_DATABASE_URL to that file.
 # The listeners do not use TLS, so they are published only on the host's loopback interface.
 x-broker: &broker

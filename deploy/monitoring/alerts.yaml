@@ -78,6 +78,18 @@ groups:
           summary: "The status of cluster {{ $labels.leasemq_cluster }}{{ with $labels.shard }} (shard {{ . }}){{ end }} lists problems."
           runbook_url: docs/operate/runbook.md#leasemqclusterproblems
 
+      - alert: LeaseMQCheckpointOverdue
+        expr: |
+          group by (leasemq_cluster, shard) (
+            broker_cluster_database_holds_all_data == 0 or increase(broker_cluster_checkpoint_failures_total[10m]) > 0
+          )
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster {{ $labels.leasemq_cluster }}{{ with $labels.shard }} (shard {{ . }}){{ end }} needs a checkpoint in its database and has not written one."
+          runbook_url: docs/operate/runbook.md#leasemqcheckpointoverdue
+
       - alert: LeaseMQFrequentFailovers
         expr: changes((max by (leasemq_cluster, shard) (broker_cluster_epoch) > 0)[30m:1m]) >= 3
         for: 1m

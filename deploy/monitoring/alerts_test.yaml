@@ -147,6 +147,26 @@ tests:
         exp_samples:
           - { labels: '{leasemq_cluster="prod", severity="warning"}', value: 1 }
 
+  - name: LeaseMQCheckpointOverdue
+    interval: 1m
+    input_series:
+      - series: 'broker_cluster_checkpoint_failures_total{leasemq_cluster="failing", instance="a"}'
+        values: 0x4 15+15x25
+      - series: 'broker_cluster_database_holds_all_data{leasemq_cluster="upgraded", instance="b"}'
+        values: 1x4 0x25
+      - series: 'broker_cluster_checkpoint_failures_total{leasemq_cluster="healthy", instance="c"}'
+        values: 0x4 1x25
+      - series: 'broker_cluster_database_holds_all_data{leasemq_cluster="healthy", instance="c"}'
+        values: 1x30
+    promql_expr_test:
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQCheckpointOverdue", alertstate="firing"})
+        eval_time: 15m
+      - expr: sum without (alertname, alertstate) (ALERTS{alertname="LeaseMQCheckpointOverdue", alertstate="firing"})
+        eval_time: 21m
+        exp_samples:
+          - { labels: '{leasemq_cluster="failing", severity="warning"}', value: 1 }
+          - { labels: '{leasemq_cluster="upgraded", severity="warning"}', value: 1 }
+
   - name: LeaseMQFrequentFailovers
     interval: 1m
     input_series:

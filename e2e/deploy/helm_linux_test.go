@@ -128,6 +128,7 @@ func TestHelmChartRendersEachTopology(t *testing.T) {
 		{"TLS", "cluster.enabled=true,cluster.antiAffinity=preferred,tls.secretName=certificate", 3},
 		{"MySQL", database + "mysql", 2},
 		{"PostgreSQL", database + "postgres,cluster.database.urlKey=uri", 2},
+		{"no volumes", database + "postgres,persistence.enabled=false,shards=2", 2},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			objects := renderChart(t, c.values)
@@ -335,6 +336,7 @@ func TestHelmChartRejectsInvalidValues(t *testing.T) {
 		"files.acl=user app":                        "auth.appRules",
 		"config.acl_file=/run/acl":                  "auth.appRules",
 
+		"cluster.enabled=true,persistence.enabled=false":             "requires a database",
 		"cluster.database.type=oracle":                               "type",
 		"cluster.database.type=mysql,cluster.database.secretName=db": "a database requires cluster.enabled",
 		"cluster.enabled=true,cluster.database.type=mysql":           "cluster.database.secretName",

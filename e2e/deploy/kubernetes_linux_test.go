@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"net"
 	"os"
 	"slices"
 	"strings"
@@ -14,6 +15,8 @@ import (
 	"time"
 
 	"github.com/goccy/go-yaml"
+
+	"github.com/leasemq/broker/internal/testing/postgrestest"
 )
 
 const kubernetesGuide = "deploy/kubernetes.md"
@@ -28,7 +31,8 @@ broker() { kubectl exec -i service/leasemq -- broker "$@"; }`
 // helmRelease is the release "leasemq" on a real cluster.
 type helmRelease struct {
 	*drill
-	tag string // of the image that the brokers must run
+	tag     string // of the image that the brokers must run
+	brokers int
 }
 
 // TestKubernetesGuide runs the commands of the guide in a new namespace, which enforces the restricted Pod Security Standard.
@@ -36,9 +40,10 @@ func TestKubernetesGuide(t *testing.T) {
 	guideSetting(t, "LEASEMQ_KUBE_CONTEXT")
 	guideSetting(t, "LEASEMQ_DOCKER_HOST")
 	guideSetting(t, "LEASEMQ_NODES")
-	k := &helmRelease{drill: newDrill(t), tag: "1"}
+	k := &helmRelease{drill: newDrill(t), tag: "1", brokers: 3}
 	k.createNamespace()
-	k.install()
+	k.guide("Run on Kubernetes")
+	k.secure()
 	k.perform(k.checkRelease,
 		procedure{"recover from a failed job", k.recoverFailedUpgrade},
 		procedure{"change a password", k.changePassword},
@@ -53,6 +58,53 @@ func TestKubernetesGuide(t *testing.T) {
 		procedure{"install on old volumes", k.reinstall},
 		procedure{"replace a dead node", k.replaceDeadNode},
 		procedure{"enlarge the volumes", k.enlargeVolumes},
+	)
+}
+
+// TestKubernetesDatabaseGuide runs the chart without volumes, on a PostgreSQL server on this machine. It begins with volumes,
+// to follow the guide's way of removing them.
+func TestKubernetesDatabaseGuide(t *testing.T) {
+	guideSetting(t, "LEASEMQ_KUBE_CONTEXT")
+	guideSetting(t, "LEASEMQ_DOCKER_HOST")
+	guideSetting(t, "LEASEMQ_NODES")
+	const guide, heading = "deploy/database.md", "Deploy on Kubernetes"
+	k := &helmRelease{drill: newDrill(t), tag: "1", brokers: 2}
+	k.createNamespace()
+
+	// A connection to the API server shows at which address the nodes reach this machine.
+	conn, err := net.Dial("tcp", k.sh("kubectl get service kubernetes -n default -o jsonpath='{.spec.clusterIP}'")+":443")
+	noError(t, err)
+	host, _, _ := net.SplitHostPort(conn.LocalAddr().String())
+	noError(t, conn.Close())
+	k.sh("kubectl create secret generic leasemq-database --from-literal 'url=" + postgrestest.StartAt(t, host).URL() + "'")
+
+	before, after, _ := strings.Cut(k.script("Run on Kubernetes"), "helm install")
+	k.sh(before)
+	k.editValues(documented(t, guide, heading, "yaml helm")[0])
+	k.editValues("persistence: {enabled: true}")
+	k.sh("helm install" + after)
+	k.secure()
+	deletePods := func(flags string) func() {
+		return func() {
+			k.sh("kubectl delete pod leasemq-0 leasemq-1 " + flags)
+			k.await("kubectl wait --for=condition=Ready --timeout=5m pod/leasemq-0 pod/leasemq-1")
+		}
+	}
+	k.perform(k.checkRelease,
+		procedure{"remove the volumes", func() {
+			k.editValues("persistence: {enabled: false}")
+			k.follow(guide, heading)
+			if claims := k.sh("kubectl get pvc -o name"); claims != "" {
+				k.t.Errorf("claims remain: %s", claims)
+			}
+		}},
+		procedure{"change a password", k.changePassword},
+		procedure{"delete all pods", deletePods("")},
+		procedure{"kill all pods", deletePods("--force --grace-period=0")},
+		procedure{"upgrade the image", func() {
+			k.pushSecondImage()
+			k.guide("Upgrade")
+		}},
 	)
 }
 
@@ -111,9 +163,8 @@ kubectl delete namespace "$NAMESPACE"`)
 	k.sh(`kubectl label namespace "$NAMESPACE" pod-security.kubernetes.io/enforce=restricted`)
 }
 
-// install installs the chart, and then turns on TLS and adds a user.
-func (k *helmRelease) install() {
-	k.guide("Run on Kubernetes")
+// secure turns on TLS and adds a user.
+func (k *helmRelease) secure() {
 	k.sh(`"$LEASEMQ_BROKER" init leasemq --host mq.example.org --host "leasemq-admin.$NAMESPACE.svc"`) // only as a CA
 	k.storeCertificate()
 	k.editValues("tls: {secretName: certificate}")
@@ -143,12 +194,12 @@ func (k *helmRelease) renewCertificate() {
 	k.storeCertificate()
 }
 
-// checkRelease requires three healthy brokers with the intended image, and a successful revision.
+// checkRelease requires healthy brokers with the intended image, and a successful revision.
 func (k *helmRelease) checkRelease() {
 	k.sh("kubectl rollout status statefulset/leasemq --timeout=5m")
 	k.awaitHealthy()
-	images := k.sh("kubectl get pod leasemq-{0,1,2} -o jsonpath='{.items[*].spec.containers[0].image}'")
-	if strings.Count(images, "/leasemq:"+k.tag) != 3 {
+	images := k.sh(fmt.Sprintf("kubectl get pod leasemq-{0..%d} -o jsonpath='{.items[*].spec.containers[0].image}'", k.brokers-1))
+	if strings.Count(images, "/leasemq:"+k.tag) != k.brokers {
 		k.t.Fatalf("the brokers run %s, want the tag %s", images, k.tag)
 	}
 	expectText(k.t, k.sh("helm status leasemq"), "STATUS: deployed")
@@ -166,9 +217,8 @@ func (k *helmRelease) recoverFailedUpgrade() {
 	k.grant("app sends to payroll", k.appSends("payroll"))
 	k.useAdminPassword(k.sh("broker user set admin --generate"))
 	k.setSecret("admin-password")
-	k.tag = "2"
-	k.sh(`docker tag "$REGISTRY"/leasemq:{1,2}; docker push "$REGISTRY/leasemq:2"`)
-	k.editValues(`{image: {tag: "2"}, auth: {appRules: ["queue all *", "queue deny payroll", "topic all #"]}}`)
+	k.pushSecondImage()
+	k.editValues(`auth: {appRules: ["queue all *", "queue deny payroll", "topic all #"]}`)
 	_, err := k.try(k.script("Upgrade"))
 	expectText(k.t, fmt.Sprint(err), "UPGRADE FAILED", "leasemq-definitions")
 	k.checkAccess() // the job has changed nothing
@@ -176,6 +226,13 @@ func (k *helmRelease) recoverFailedUpgrade() {
 	k.guide("If the Job fails", "apply", "apply --force")
 	k.revoke("app sends to payroll")
 	k.useAdminPassword(k.guide("Connect applications"))
+}
+
+// pushSecondImage makes the next upgrade change the image.
+func (k *helmRelease) pushSecondImage() {
+	k.tag = "2"
+	k.sh(`docker tag "$REGISTRY"/leasemq:{1,2}; docker push "$REGISTRY/leasemq:2"`)
+	k.editValues(`image: {tag: "2"}`)
 }
 
 func (k *helmRelease) changePassword() {

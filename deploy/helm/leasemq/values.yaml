@@ -17,7 +17,7 @@ image:
 cluster:
   # Run three brokers with automatic failover instead of one. This cannot be changed by an upgrade.
   enabled: false
-  # Keep the replication log in your database. The cluster then has two brokers instead of three.
+  # Keep all data in your database. The cluster then has two brokers instead of three.
   database:
     # "mysql" (also for MariaDB) or "postgres". This cannot be changed by an upgrade.
     type: ""
@@ -108,6 +108,9 @@ networkPolicy:
   metricsFrom: [{ namespaceSelector: {} }]
 
 persistence:
+  # With a database, false replaces the volumes by emptyDir, and a new pod restores its data before it is ready.
+  # To change this value, follow docs/deploy/database.md#deploy-on-kubernetes.
+  enabled: true
   # An upgrade alone cannot change the size. Follow docs/deploy/kubernetes.md#enlarge-resize-the-volumes.
   size: 20Gi
   storageClass: "" # empty selects the default class

@@ -11,6 +11,9 @@
 {{- if and (or $database.type $database.secretName) (not (and $database.type $database.secretName .Values.cluster.enabled)) }}
 {{- fail "a database requires cluster.enabled, cluster.database.type and cluster.database.secretName" }}
 {{- end }}
+{{- if not (or .Values.persistence.enabled $database.type) }}
+{{- fail "persistence.enabled=false requires a database, which then holds the messages; see cluster.database" }}
+{{- end }}
 {{- if and (gt (int .Values.shards) 1) (not .Values.cluster.enabled) }}
 {{- fail "more than one shard requires cluster.enabled" }}
 {{- end }}
@@ -94,7 +97,8 @@ spec:
             {{- if .Values.metrics.enabled }}
             - { name: metrics, containerPort: {{ .Values.metrics.port }} }
             {{- end }}
-          # The startup probe allows 30 minutes for opening a large store.
+          # The startup probe allows 30 minutes for opening a large store. A restore from a database has no time limit,
+          # because the broker is live, but not ready, while it runs.
           startupProbe:
             {{- include "leasemq.probe" (list . "livez") | nindent 12 }}
             periodSeconds: 2
@@ -121,8 +125,11 @@ spec:
         {{- with .Values.persistence.existingClaim }}
         - { name: data, persistentVolumeClaim: { claimName: {{ quote . }} } }
         {{- end }}
+        {{- if not .Values.persistence.enabled }}
+        - { name: data, emptyDir: {} }
+        {{- end }}
         {{- include "leasemq.volumes" . | nindent 8 }}
-  {{- if not .Values.persistence.existingClaim }}
+  {{- if and .Values.persistence.enabled (not .Values.persistence.existingClaim) }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
