@@ -65,7 +65,24 @@ func spawnBroker(ctx context.Context, o *options) (*servers.Server, error) {
 		listener += "_tls"
 	}
 	s.Addresses[o.Protocol], _ = ports[listener].(string)
+	s.Addresses["admin"], _ = ports["admin"].(string)
 	return s, nil
+}
+
+// spawnOnPostgreSQL is like spawnBroker, for a single broker on its own PostgreSQL server. It returns once the broker is
+// ready.
+func spawnOnPostgreSQL(ctx context.Context, o *options) (*servers.Server, error) {
+	return servers.OnPostgreSQL(ctx, o.data, func(address string) (*servers.Server, error) {
+		o.brokerArgs = append(o.brokerArgs, "--cluster-database-url", "postgres://postgres@"+address+"/postgres")
+		s, err := spawnBroker(ctx, o)
+		if err != nil {
+			return nil, err
+		}
+		s.Version = brokerVersion(ctx, o)
+		return s, s.Await(ctx, func() bool {
+			return exec.CommandContext(ctx, brokerBinary(o), "health", "--admin", "http://"+s.Addresses["admin"]).Run() == nil
+		})
+	})
 }
 
 // startBroker runs the broker binary, waits until it has written portsFile, and decodes that file into ports.

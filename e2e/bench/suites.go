@@ -36,7 +36,7 @@ type contender struct {
 	stompArgs  string // Flags that are added to STOMP workloads only.
 	beside     string // A command line that runs on the same server during each run.
 
-	// start starts another broker in the directory o.data. It is nil for LeaseMQ.
+	// start starts the broker in the directory o.data. It is nil for LeaseMQ without a database.
 	start  func(ctx context.Context, o *options) (*servers.Server, error)
 	binary string // The LeaseMQ binary. If it is empty, the default of --broker applies.
 	// reuse keeps a server that starts slowly running between runs. Other servers are restarted for each run.
@@ -79,7 +79,7 @@ const headlineWorkloads = "sqs stomp openwire " + // the basic workload of each 
 
 // workloads returns the named workloads, each with the given section and contenders. The prefix "cluster-" may be added to
 // any name, to distinguish a workload whose contenders are clusters. The prefix "slow-" before it does the same for
-// contenders on a slow disk.
+// contenders on a slow disk, and "postgres-" for contenders on that database.
 func workloads(names, section string, contenders ...*contender) (list []workload) {
 	rate := []metric{metricRate, metricCPU, metricSendP50}
 	all := map[string]workload{
@@ -181,6 +181,7 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 	for name := range strings.FieldsSeq(names) {
 		base, slow := strings.CutPrefix(name, "slow-")
 		base, cluster := strings.CutPrefix(base, "cluster-")
+		base, postgres := strings.CutPrefix(base, "postgres-")
 		w := all[base]
 		w.name = name
 		w.section = section
@@ -192,6 +193,9 @@ func workloads(names, section string, contenders ...*contender) (list []workload
 			}
 			if cluster {
 				w.title = "Cluster, " + w.title
+			}
+			if postgres {
+				w.title = "PostgreSQL, " + w.title
 			}
 		}
 		if w.metrics == nil {
@@ -275,6 +279,20 @@ func (c *comparison) brokersSuite() []workload {
 	}
 	rabbitCluster := c.rabbitMQ("RabbitMQ cluster",
 		"Three nodes with quorum queues: fsync on a majority before each acknowledgement", 3, "--queue-type quorum")
+	leasePostgres := &contender{
+		name: "LeaseMQ on PostgreSQL", binary: c.broker, reuse: true, start: spawnOnPostgreSQL,
+		durability: "One broker: a commit of the database before each acknowledgement",
+	}
+	activePostgres := &contender{
+		name: "ActiveMQ (JDBC)", reuse: true, jit: true,
+		durability: "Persistent messages in the JDBC store, with a HikariCP pool and the lease locker",
+		start: func(ctx context.Context, o *options) (*servers.Server, error) {
+			return servers.OnPostgreSQL(ctx, o.data, func(address string) (*servers.Server, error) {
+				return servers.ActiveMQOnJDBC(ctx, o.data, filepath.Join(c.installed, "jars/jdbc"),
+					"jdbc:postgresql://"+address+"/postgres?user=postgres", javaFlags...)
+			})
+		},
+	}
 	// A server runs until its last workload has ended, so the order keeps few idle servers running. A JVM starts
 	// with a single sender, which leaves the most CPU time to its compiler.
 	return slices.Concat(
@@ -291,6 +309,7 @@ func (c *comparison) brokersSuite() []workload {
 		workloads("mqtt-fanout mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single mqtt-idle", sectionBrokers, lease, mosquitto),
 		workloads(cleanSessionWorkloads+" mqtt-256k", sectionBrokers, lease, mosquitto),
 		workloads("cluster-stomp-64k cluster-stomp-32 cluster-stomp", sectionBrokers, leaseCluster, rabbitCluster),
+		workloads("postgres-stomp-single postgres-stomp-sync postgres-stomp", sectionBrokers, leasePostgres, activePostgres),
 	)
 }
 

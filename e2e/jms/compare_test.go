@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"fmt"
 	"net"
-	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -115,13 +114,9 @@ func TestCompareOnDatabase(t *testing.T) {
 	// ActiveMQ keeps its backlog in the database, so the server gets more memory and redo log than in other tests.
 	db := mysqltest.Start(t, "innodb_buffer_pool_size=512M", "innodb_log_file_size=256M")
 	db.Exec("CREATE DATABASE activemq")
-	dbURL, err := url.Parse(db.URL())
+	activeMQ, err := servers.ActiveMQOnJDBC(t.Context(), t.TempDir(), "../../.cache/jars/jdbc",
+		"jdbc:mariadb://"+db.Addr+"/activemq?user=leasemq&password="+mysqltest.Password, "-XX:+UseSerialGC", "-Xmn256m", "-Xmx1g")
 	must(t, err)
-	password, _ := dbURL.User.Password()
-	address := clustertest.FreeAddresses(t, 1)[0]
-	cmd := compile(t, "jdbc", "JDBCBroker.java").command(t.Context(), "-XX:TieredStopAtLevel=4", "-Xmn256m", "-Xmx1g",
-		"JDBCBroker", "tcp://"+address, t.TempDir(), "jdbc:mariadb://"+db.Addr+"/activemq", dbURL.User.Username(), password)
-	activeMQ := startServer(t, cmd, address)
 	defer activeMQ.Kill()
 
 	type setup struct {
@@ -137,7 +132,7 @@ func TestCompareOnDatabase(t *testing.T) {
 	setups := []*setup{
 		pair("LeaseMQ on MySQL", databaseFlag, db.URL()),
 		pair("LeaseMQ on PostgreSQL", databaseFlag, postgrestest.Start(t).URL()),
-		{name: "ActiveMQ on MySQL", address: address, pid: activeMQ.PIDs[0]},
+		{name: "ActiveMQ on MySQL", address: activeMQ.Addresses["openwire"], pid: activeMQ.PIDs[0]},
 	}
 	const runs = 3
 	for range runs {

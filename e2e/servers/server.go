@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"os/exec"
 	"slices"
 	"sync"
@@ -34,11 +35,13 @@ type Server struct {
 	exited chan struct{}
 	err    error   // The result of cmd.Wait. It is valid once exited is closed.
 	helper *Server // A process that must be stopped after this one, or nil.
+
+	killSignal os.Signal // What Kill sends.
 }
 
 // Start starts cmd by calling the start function, which is usually cmd.Start. The caller must call Stop or Kill.
 func Start(cmd *exec.Cmd, start func() error) (*Server, error) {
-	s := &Server{cmd: cmd, exited: make(chan struct{}), Addresses: map[string]string{}}
+	s := &Server{cmd: cmd, exited: make(chan struct{}), Addresses: map[string]string{}, killSignal: os.Kill}
 	cmd.Stdout = &s.log
 	cmd.Stderr = &s.log
 	cmd.WaitDelay = time.Second
@@ -89,7 +92,7 @@ func (s *Server) Stop() error {
 
 // Kill ends the server immediately and waits for it to exit.
 func (s *Server) Kill() {
-	_ = s.cmd.Process.Kill() // Fails only if the process has already exited.
+	_ = s.cmd.Process.Signal(s.killSignal) // Fails only if the process has already exited.
 	<-s.exited
 	if s.helper != nil {
 		s.helper.Kill()
