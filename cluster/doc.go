@@ -59,7 +59,8 @@
 // The goroutine of [Member.Run] follows the log, promotes the node and commits its records. It owns the Chain and all
 // writes to the store, and runs the callbacks of Log.Tail and Lease.Submit. Options.Lead runs in its own goroutine, and
 // may read the store until Lead returns. On the primary, a goroutine that never uses the disk renews the lease, and
-// others trim the log and write checkpoints. They commit their changes through the Lease, just as the core does. Calls to Lease.Submit must not be concurrent.
+// others trim the log and write checkpoints. They commit their changes through the Lease, just as the core does.
+// Calls to Lease.Submit must not be concurrent.
 // [Lease.Valid], [Member.LeaseValid] and [Member.HandleReport] may be called from any goroutine. [Lease.Confirm] may be
 // called from any goroutine except the one that runs Member.Run.
 //

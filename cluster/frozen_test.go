@@ -58,3 +58,15 @@ func TestFrozenLogStillReplays(t *testing.T) {
 		}
 	}
 }
+
+func TestFrozenCheckpointRecord(t *testing.T) {
+	const frozen = "0305000000020000000000000003040000000000000000000000000000000378d372f9d0"
+	want := Record{Kind: KindCheckpoint, Epoch: 2, Time: 3, Prev: Hash{4}, Body: []byte{partFirst | partLast, 'x'}}
+	if got := hex.EncodeToString(want.Append(nil)); got != frozen {
+		t.Fatalf("the record is encoded as %s", got)
+	}
+	chain := NewChain(change.LogPosition{Epoch: 2, Hash: want.Prev})
+	if step, err := chain.Step(1, want.Append(nil)); err != nil || !step.Valid || chain.At().Hash != want.Prev {
+		t.Errorf("got %+v, %v at %+v; want a valid step that keeps the hash", step, err, chain.At())
+	}
+}

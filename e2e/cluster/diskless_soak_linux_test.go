@@ -218,8 +218,7 @@ func (s *wipeSoak) fillDatabase() {
 	server := s.database.primary()
 	filler := filepath.Join(server.Dir, "filler")
 	reserveAll(s.t, filler)
-	primary, _ := s.awaitPrimary("")
-	for i := 0; churn(primary) == nil; i++ {
+	for i := 0; churn(s.a) == nil; i++ {
 		if i == 500 {
 			s.t.Fatal("the database still accepts writes")
 		}

@@ -312,6 +312,31 @@ func TestPostgresBrokerIsReplacedRepeatedly(t *testing.T) {
 	l.requireNoLoss()
 }
 
+func TestPostgresReseedSparesAnUnknownPrimary(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	d := postgres()
+	db := d.start(t)
+	old := startReplacement(t, db.URL())
+	l := newLedger(t, harness.NewRand(t), old.sqs)
+	l.write(500)
+	db.Exec(d.dropTables)
+	old.awaitAdminText("/readyz", "diverged")
+	empty := startReplacement(t, db.URL())
+	empty.awaitAdminText("/readyz", "200 OK")
+
+	reseed := []string{"cluster", "reseed", "broker", "--yes", "--admin", "http://" + old.admin}
+	if out, err := runBroker(t, reseed...); err == nil || !strings.Contains(out, "another broker is serving") {
+		t.Fatalf("the reseed printed (error %v):\n%s", err, out)
+	}
+	empty.stop()
+	_, err := runBroker(t, reseed...)
+	must(t, err)
+	old.erase()
+	l.useBroker(startReplacement(t, db.URL()))
+	l.requireNoLoss()
+}
+
 // A broker that is down must stay in the status of a pair, because cluster.join lists two brokers.
 func TestPostgresPairReportsItsStoppedBroker(t *testing.T) {
 	tier.Slow(t)

@@ -38,7 +38,7 @@ func (n *Node) warnings() []string {
 		all = append(all, "renew the TLS certificate: its expiry time is "+certs.expiry().UTC().Format(time.RFC3339))
 	}
 	if n.config.Cluster.DatabaseURL != "" && n.files.secret == nil && n.definitions.Count(definitions.KindAccessKey) > 0 {
-		all = append(all, "without cluster.secret_file, the access keys in the database are lost with the brokers' disks")
+		all = append(all, "without a cluster secret, the access keys in the database are lost with the brokers' disks")
 	}
 	all = slices.Concat(all, n.access.emptyChecks(), n.unapplied())
 	for p, warner := range pluginhost.Implementing[plugins.Warner](n.plugins.Enabled()) {

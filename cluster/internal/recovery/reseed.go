@@ -13,6 +13,8 @@ import (
 var (
 	errRestoreInUse = errors.New("this node holds a restored backup, but a running cluster is using the log: " +
 		"stop that cluster and restart this node, or restore again for another cluster.name")
+	errReseedInUse = fmt.Errorf("%w: another broker is serving from the database, and a reseed would discard its writes; "+
+		"to accept that, stop it first", ErrState)
 	errResumeInUse = errors.New("a running cluster is using the old log, and a reseed would discard its writes")
 )
 
@@ -32,8 +34,13 @@ func ConfirmReseed(self State, log LogView, all []Peer, confirm string) Step {
 	if err := checkReseed(self.Node, confirm, self.Brokers, counted); err != nil {
 		return Step{Action: Wait, Reason: err}
 	}
-	if log.Asked == 0 {
+	switch {
+	case log.Asked == 0 && self.Database:
+		return Step{Action: WatchLog} // a broker that this node does not know of may have restored from the database
+	case log.Asked == 0:
 		return Step{Action: ProbeLog}
+	case log.InUse:
+		return Step{Action: Wait, Reason: errReseedInUse}
 	}
 	return reseed(self, log, all, max(self.Generation, self.At.Generation)+1)
 }

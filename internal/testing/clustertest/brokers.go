@@ -38,8 +38,8 @@ func (c *Conn) isPartitioned() bool {
 }
 
 // restoreSnapshot replaces n's state with a copy from another node that has applied more of the log, or else with a
-// checkpoint. It returns false if n's process p ends before the copy is made. It returns cluster.ErrDiverged if n has changes that the other node
-// lacks.
+// checkpoint. It returns false if n's process p ends before the copy is made.
+// It returns cluster.ErrDiverged if n has changes that the other node lacks.
 func (w *simulation) restoreSnapshot(ctx context.Context, n *node, p process) (bool, error) {
 	for wait.Sleep(ctx, w.between(lease/20, lease/2)) == nil && p.gate.Pass() == nil {
 		for _, other := range w.nodes {
