@@ -33,7 +33,13 @@ func (v backlogRouter) locate(ctx context.Context, c *core.Client, name string) 
 	if err == nil && slices.Contains(shards, r.shard) {
 		err = r.Suspended()
 	}
-	return queueRef{name, route.UID}, shards, err
+	queue := queueRef{name, route.UID}
+	for _, shard := range shards {
+		if p := r.peers.all()[shard]; p != nil && err == nil {
+			p.awaitCopy(ctx, queue) // the queue may have just been created
+		}
+	}
+	return queue, shards, err
 }
 
 // Stats implements core.Router.
@@ -261,7 +267,7 @@ func (v backlogRouter) searchOn(
 }
 
 func serveSearch(ctx context.Context, s *inbound, c *core.Client, in searchCall) (searchResult, error) {
-	if _, err := s.route(in.Queue); err != nil {
+	if _, err := s.awaitRoute(in.Queue); err != nil {
 		return searchResult{}, err
 	}
 	page, err := c.Search(ctx, in.Queue.Name, in.Options)
@@ -287,7 +293,7 @@ func handleBacklog(h handlers) {
 	preparePurgeMethod.handleBlocking(h, func(
 		ctx context.Context, s *inbound, c *core.Client, queue queueRef,
 	) (purgeCall, error) {
-		if _, err := s.route(queue); err != nil {
+		if _, err := s.awaitRoute(queue); err != nil {
 			return purgeCall{}, err
 		}
 		return s.router.preparePurge(ctx, c, queue)
@@ -298,7 +304,7 @@ func handleBacklog(h handlers) {
 	statsMethod.handleBlocking(h, func(
 		ctx context.Context, s *inbound, c *core.Client, queue queueRef,
 	) (core.QueueStats, error) {
-		if _, err := s.route(queue); err != nil {
+		if _, err := s.awaitRoute(queue); err != nil {
 			return core.QueueStats{}, err
 		}
 		return c.Stats(ctx, queue.Name)
