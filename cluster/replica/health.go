@@ -142,7 +142,9 @@ func (r *Replica) Ready() (string, error) {
 	case role == peers.RolePrimary:
 		detail = fmt.Sprintf("primary in epoch %d", r.members.leading.Load())
 	case role == peers.RoleWitness:
-	case r.awaitsPredecessor():
+	case r.AwaitsPredecessor() && r.opts.Storage.DiskFull():
+		return "", errors.New("this broker's disk is nearly full, so it would refuse producers after taking over")
+	case r.AwaitsPredecessor():
 		detail = awaitingPredecessor
 	case p.Node == "" || p.Node == r.opts.Node:
 		return "", errors.New("there is no primary")
@@ -165,11 +167,18 @@ func (r *Replica) Ready() (string, error) {
 
 const awaitingPredecessor = "another broker is the primary, and this one serves no clients until that broker stops"
 
-// awaitsPredecessor reports whether this is a single broker that follows a primary to which it cannot relay clients.
-func (r *Replica) awaitsPredecessor() bool {
+// AwaitsPredecessor reports whether this is a single broker that follows a primary to which it cannot relay clients.
+func (r *Replica) AwaitsPredecessor() bool {
 	member := r.member.Load()
 	_, relays := r.RemotePrimary()
 	return r.opts.single() && !relays && member != nil && member.FollowsPrimary()
+}
+
+// ReplayedAlone reports whether this is a single broker whose store has changed since the node started.
+func (r *Replica) ReplayedAlone() bool {
+	store := r.store()
+	first := r.firstOpenedAt.Load()
+	return r.opts.single() && store != nil && first != nil && store.Applied() != *first
 }
 
 // HasPrimary reports whether this node is a primary with a valid lease, or is in contact with one. It does not block.

@@ -66,6 +66,9 @@ func (r *Replica) openStore() error {
 		r.markDamaged(err)
 		return nil
 	}
+	if err == nil {
+		r.firstOpenedAt.CompareAndSwap(nil, new(r.store().Applied()))
+	}
 	return err
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -310,6 +311,69 @@ func TestPostgresBrokerIsReplacedRepeatedly(t *testing.T) {
 		})
 	}
 	l.requireNoLoss()
+}
+
+// A single broker that waits for another has no connection to it, but its store has the current messages.
+func TestPostgresWaitingBrokerAppliesCurrentAccessRules(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	url := postgres().start(t).URL()
+	const password = "correct-horse-battery"
+	as := func(user string, m *member, args ...string) error {
+		cmd := exec.CommandContext(t.Context(), os.Getenv(harness.BrokerVariable), append(args, "--admin", m.admin)...)
+		if user != "" {
+			cmd.Env = []string{"BROKER_ADMIN_USER=" + user, "BROKER_ADMIN_PASSWORD=" + password}
+		}
+		cmd.Stdin = strings.NewReader(password) // for a new user
+		if out, err := cmd.CombinedOutput(); err != nil {
+			return fmt.Errorf("%w: %s", err, out)
+		}
+		return nil
+	}
+
+	stale := startReplacement(t, url)
+	stale.awaitAdminText("/readyz", "200 OK")
+	stale.stop()
+	primary := startReplacement(t, url)
+	primary.awaitAdminText("/api/v1/queues", "200 OK")
+	must(t, as("", primary, "user", "add", "ann", "--role", "admin", "--yes"))
+	must(t, as("ann", primary, "user", "add", "bob", "--role", "admin", "--yes"))
+
+	stale.start()
+	stale.awaitAdminText("/readyz?verbose", "200 OK", "another broker is the primary")
+	if text := stale.adminText("/api/v1/backups"); !strings.Contains(text, "401 Unauthorized") {
+		t.Errorf("a disk from before the first role gave an anonymous client %s", text)
+	}
+	must(t, as("bob", stale, "backup", "ls"))
+
+	must(t, as("ann", primary, "user", "rm", "bob", "--yes"))
+	retry(t, "wait for the revocation", func() error {
+		if as("bob", stale, "backup", "ls") == nil {
+			return errors.New("the removed user was admitted")
+		}
+		return nil
+	})
+	must(t, as("ann", stale, "backup", "ls"))
+}
+
+// A platform stops the old broker once the new one is ready.
+func TestPostgresReplacementWithTheWrongSecretIsNotReady(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	url := postgres().start(t).URL()
+	secret := func(text string) string {
+		path := filepath.Join(t.TempDir(), "secret")
+		must(t, os.WriteFile(path, []byte(strings.Repeat(text, 8)), 0o600))
+		return "--cluster-secret-file=" + path
+	}
+	old := startReplacement(t, url, secret("right"))
+	old.awaitAdminText("/api/v1/queues", "200 OK")
+	for _, args := range [][]string{{"user", "add", "app", "--generate"}, {"user", "key", "add", "app"}} {
+		_, err := runBroker(t, append(args, "--yes", "--admin", "http://"+old.admin)...)
+		must(t, err)
+	}
+	startReplacement(t, url, secret("wrong")).awaitAdminText("/readyz", "503 Service", "give it the cluster secret")
+	startReplacement(t, url, secret("right")).awaitAdminText("/readyz", "200 OK")
 }
 
 func TestPostgresReseedSparesAnUnknownPrimary(t *testing.T) {

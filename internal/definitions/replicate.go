@@ -224,6 +224,26 @@ func (s *Store) followOnce(ctx context.Context) error {
 	return err
 }
 
+// ReadReplicated puts into effect the records that the writer has stored, from a replica of its storage. It is for a node of
+// shard 0 that cannot call the writer. The replica must have caught up.
+func (s *Store) ReadReplicated(ctx context.Context, storage Storage) error {
+	return s.writing.do(ctx, func() error {
+		set, err := currentSet(storage)
+		if err != nil {
+			return err
+		}
+		stored, err := s.scan(set)
+		if err != nil || len(stored) == 0 || s.isWriter() {
+			return err
+		}
+		if originsDiffer(originID(stored), s.Origin()) {
+			s.trusted = false
+		}
+		s.merge(stored)
+		return nil
+	})
+}
+
 // SyncIfNew calls Sync if this node has no records from the writer yet. It then has none, or those of a restored backup,
 // which may list removed users or those of another cluster.
 func (s *Store) SyncIfNew(ctx context.Context) (err error) {

@@ -196,5 +196,9 @@ func (n *Node) checkCluster() (string, error) {
 	if n.replica == nil {
 		return "standalone", nil
 	}
-	return n.replica.Ready()
+	state, err := n.replica.Ready()
+	if err == nil && n.replica.AwaitsPredecessor() {
+		err = n.checkSuccession()
+	}
+	return state, err
 }

@@ -96,18 +96,24 @@ func (a *admission) recordRoles(path string) {
 // requiresAdminLogin implements admin.Options.RequireLogin.
 func (a *admission) requiresAdminLogin() bool {
 	if !a.node.definitions.Loaded() {
-		return a.securesAdmin || a.unknown
+		return a.securesAdmin || a.mayHaveRoles()
 	}
 	return a.node.access.enforces(definitions.KindRole)
+}
+
+// mayHaveRoles reports whether the store may be newer than what the securedFile said at startup.
+func (a *admission) mayHaveRoles() bool {
+	r := a.node.clock.Load()
+	return a.unknown || r != nil && r.ReplayedAlone()
 }
 
 // accessUnknown implements admin.Options.AccessUnknown. The error includes the result of the readiness check, which is
 // public.
 func (a *admission) accessUnknown() error {
-	if !a.unknown || a.securesAdmin || a.node.definitions.Loaded() {
+	if !a.mayHaveRoles() || a.securesAdmin || a.node.definitions.Loaded() {
 		return nil
 	}
-	state, err := a.node.replica.Ready()
+	state, err := a.node.checkCluster()
 	if err != nil {
 		state = err.Error()
 	}

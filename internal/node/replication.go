@@ -4,20 +4,24 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/queuesettings"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // This file connects the definitions to the node's storage and to the other nodes.
@@ -28,6 +32,8 @@ const definitionsListener = "_definitions"
 const (
 	catchUpTimeout        = 2 * time.Second // how long a returning shard waits for shard 0 before it serves clients
 	maxDefinitionsMessage = 1 << 30
+
+	predecessorInterval = 250 * time.Millisecond // how long a revocation can take to reach a waiting replacement
 )
 
 // openDefinitions creates the node's store of definitions.
@@ -144,11 +150,43 @@ func (n *Node) followDefinitions() (stop func()) {
 	ctx, cancel := context.WithCancel(n.ctx)
 	var following sync.WaitGroup
 	following.Go(func() { n.definitions.Follow(ctx) })
+	if n.config.Cluster.DatabaseURL != "" {
+		following.Go(func() { n.followPredecessor(ctx) })
+	}
 	return func() {
 		cancel()
 		following.Wait()
 		n.toWriter.CloseIdleConnections()
 	}
+}
+
+// followPredecessor keeps the definitions as current as the store while a single broker waits to replace another. The two
+// share only the database, and the admin API of the waiting broker can make a backup of its store.
+func (n *Node) followPredecessor(ctx context.Context) {
+	var read change.LogPosition
+	for wait.Tick(ctx.Done(), predecessorInterval) {
+		db := n.store.db.Load()
+		if db == nil || !n.replica.AwaitsPredecessor() || db.Applied() == read {
+			continue
+		}
+		at := db.Applied()
+		if err := n.definitions.ReadReplicated(ctx, core.PrivateRecordsOf(core.Options{Store: db})); err != nil {
+			n.log.Debug("reading the stored definitions failed", "error", err)
+			continue
+		}
+		read = at
+	}
+}
+
+// checkSuccession returns why a single broker that waits to replace another could not admit the same clients.
+func (n *Node) checkSuccession() error {
+	if !n.definitions.Loaded() {
+		return errors.New("loading the users and permissions")
+	}
+	if slices.ContainsFunc(n.definitions.Problems(), func(p definitions.Problem) bool { return p.Unreadable }) {
+		return errors.New("this broker cannot decrypt the stored access keys; give it the cluster secret of the running broker")
+	}
+	return nil
 }
 
 func (n *Node) definitionProblems() (texts []string) {
