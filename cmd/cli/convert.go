@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/cmd/cli/internal/activemq"
+	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/configs/elasticmq"
 	"github.com/leasemq/broker/internal/node"
@@ -85,7 +86,7 @@ func (a *activeMQConversion) run(std streams, file string, list []plugins.Plugin
 		return fail(exitUsage, errors.Join(err, errors.New("nothing was written")))
 	}
 	var report strings.Builder
-	counts := map[activemq.Kind]int{}
+	counts := map[notes.Kind]int{}
 	for _, note := range result.Notes {
 		printEscaped(&report, "%s\n", note.String())
 		counts[note.Kind]++
@@ -97,8 +98,8 @@ func (a *activeMQConversion) run(std streams, file string, list []plugins.Plugin
 	fmt.Fprint(std.err, report.String())
 	_, err = fmt.Fprintf(std.out,
 		"Review %s (%d not supported, %d changed, %d not needed), and then run:\n  broker --config %s\n",
-		filepath.Join(a.dir, "report.txt"), counts[activemq.NotSupported],
-		counts[activemq.Changed], counts[activemq.NotNeeded],
+		filepath.Join(a.dir, "report.txt"), counts[notes.NotSupported],
+		counts[notes.Changed], counts[notes.NotNeeded],
 		quoteForShell(filepath.Join(a.dir, activemq.ConfigFile)))
 	return err
 }

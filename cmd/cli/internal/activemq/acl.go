@@ -7,6 +7,7 @@ import (
 	"strings"
 	"unicode"
 
+	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/core/match"
 )
 
@@ -53,7 +54,7 @@ func convertACL(plugin *element, users map[string]*user, declared []pattern, vir
 		return ""
 	}
 	checkGroupClass(m)
-	plugin.note(Changed, "authorizationPlugin: read alone lets a user subscribe to a new topic, "+
+	plugin.note(notes.Changed, "authorizationPlugin: read alone lets a user subscribe to a new topic, "+
 		"and clients need no rights on the advisory topics to connect")
 	var grants []grant
 	for _, e := range m.child("authorizationEntries").all("authorizationEntry") {
@@ -180,7 +181,7 @@ func publishRules(g grant, own []grant, declared []pattern, name string) (rules 
 			rules = append(rules, "topic write "+p.intersection(g.pattern).filter())
 		}
 	}
-	g.at.note(Changed, "authorizationEntry %s: "+
+	g.at.note(notes.Changed, "authorizationEntry %s: "+
 		"%s CANNOT PUBLISH to these topics unless it has admin on them or <destinations> lists them; "+
 		"to allow all, including new ones, uncomment the rule in the file acl", g.name, describeUser(name))
 	return append(rules, "# topic write "+g.filter())
@@ -203,11 +204,11 @@ func consumerRules(v virtualTopic, own []grant, name string) (rules []string) {
 			}
 			if !maySubscribe {
 				rules = append(rules, "topic read "+fed.filter())
-				readable.at.note(Changed,
+				readable.at.note(notes.Changed,
 					"authorizationEntry: the users who may create and read %s may also subscribe to %s",
 					creatable.name, fed.name)
 				if fed.overlaps(pattern{true, "ActiveMQ.Advisory.>"}) {
-					readable.at.note(Changed,
+					readable.at.note(notes.Changed,
 						"authorizationEntry: %s includes advisories, which ActiveMQ's consumer queues do not get; "+
 							`to withhold them, add "topic deny ActiveMQ/Advisory/#" to the file acl`, fed.name)
 				}
@@ -217,7 +218,7 @@ func consumerRules(v virtualTopic, own []grant, name string) (rules []string) {
 				for _, rule := range creatable.rules() {
 					rules = append(rules, "# "+rule)
 				}
-				readable.at.note(Changed,
+				readable.at.note(notes.Changed,
 					"authorizationEntry: %s CANNOT CREATE the consumer queues %s without write on them; "+
 						"list them under queues, or uncomment the rules in the file acl",
 					describeUser(name), creatable.name)
@@ -226,7 +227,7 @@ func consumerRules(v virtualTopic, own []grant, name string) (rules []string) {
 
 		if !maySubscribe && !granted(own, "manage", readable.pattern) {
 			rules = append(rules, "# topic read "+topics.filter())
-			readable.at.note(Changed, "authorizationEntry: %s CANNOT CONSUME from %s without read on the topics %s; "+
+			readable.at.note(notes.Changed, "authorizationEntry: %s CANNOT CONSUME from %s without read on the topics %s; "+
 				"to allow that, uncomment the rule in the file acl", describeUser(name), readable.name, topics.name)
 		}
 	}

@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"github.com/goccy/go-yaml"
+
+	"github.com/leasemq/broker/cmd/cli/internal/notes"
 )
 
 // Names of files in the output directory.
@@ -39,7 +41,7 @@ type Result struct {
 	// NeedsCertificate means that the caller must add CertificateFile and KeyFile.
 	NeedsCertificate bool
 	// Notes lists everything that was not converted exactly, by file and line.
-	Notes []Note
+	Notes []notes.Note
 }
 
 // converter builds a Result.
@@ -74,7 +76,7 @@ func Convert(path string, o Options) (*Result, error) {
 	if broker.flag("populateJMSXUserID", false) {
 		c.set("populate_user_id", true)
 		if logins == nil || logins.admitsAnonymous() {
-			broker.note(Changed, "populateJMSXUserID: only the messages of authenticated users get a JMSXUserID")
+			broker.note(notes.Changed, "populateJMSXUserID: only the messages of authenticated users get a JMSXUserID")
 		}
 	}
 	c.scheduler()
@@ -112,24 +114,24 @@ func markOptional(broker *element) {
 
 // reportDefaults reports the differences that need no attribute.
 func (c *converter) reportDefaults() {
-	c.broker.note(Changed,
+	c.broker.note(notes.Changed,
 		"producers are never blocked: a send to a full store fails, and a slow non-durable subscriber loses "+
 			"its oldest messages, by default beyond 100,000 or the client's maximumPendingMessageLimit")
-	c.broker.note(Changed,
+	c.broker.note(notes.Changed,
 		"a message is dead-lettered after at most %d failed deliveries; for the other differences that "+
 			`apply to every file, see "Differences" in docs/migrate/activemq.md`, maxReceives)
 	if c.broker.has("advisorySupport") && c.broker.flag("advisorySupport", true) {
-		c.broker.note(Changed, "advisorySupport: there are no advisories about producers or networks")
+		c.broker.note(notes.Changed, "advisorySupport: there are no advisories about producers or networks")
 	}
 }
 
 // scheduler reports how delays differ, with or without schedulerSupport.
 func (c *converter) scheduler() {
 	if c.broker.flag("schedulerSupport", false) {
-		c.broker.attribute("schedulerSupport").note(NotNeeded,
+		c.broker.attribute("schedulerSupport").note(notes.NotNeeded,
 			"schedulerSupport of broker: delayed messages always work; cron and more than 10 repeats do not")
 	} else {
-		c.broker.note(Changed,
+		c.broker.note(notes.Changed,
 			"schedulerSupport is off, so ActiveMQ ignores AMQ_SCHEDULED_DELAY; LeaseMQ delays such messages")
 	}
 }

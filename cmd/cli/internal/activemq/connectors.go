@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/configs"
 )
 
@@ -40,16 +41,16 @@ func parseConnector(e *element) *connector {
 	switch parts[0] {
 	case "tcp", "nio", "ssl":
 	case "auto":
-		e.note(Changed, "%s: the port serves only OpenWire; other protocols need listeners of their own", e.label())
+		e.note(notes.Changed, "%s: the port serves only OpenWire; other protocols need listeners of their own", e.label())
 	case "amqp", "stomp", "mqtt":
 		k.protocol = parts[0]
 	case "ws", "wss":
 		k.protocol = "stomp"
 		k.prefix = "ws_"
-		e.note(Changed, "%s: the port serves only STOMP; "+
+		e.note(notes.Changed, "%s: the port serves only STOMP; "+
 			"see mqtt.ws_listen for MQTT, and allowed_origins for pages from other hosts", e.label())
 	default:
-		e.omit(NotSupported, "LeaseMQ has no "+scheme+" transport")
+		e.omit(notes.NotSupported, "LeaseMQ has no "+scheme+" transport")
 		return nil
 	}
 	if slices.Contains(parts, "ssl") || scheme == "wss" {
@@ -57,7 +58,7 @@ func parseConnector(e *element) *connector {
 	}
 	u, err := url.Parse(address)
 	if err != nil || u.Port() == "" {
-		e.omit(NotSupported, "it is LEFT OUT: its uri must have the form SCHEME://HOST:PORT")
+		e.omit(notes.NotSupported, "it is LEFT OUT: its uri must have the form SCHEME://HOST:PORT")
 		return nil
 	}
 	k.host = u.Hostname()
@@ -69,7 +70,7 @@ func parseConnector(e *element) *connector {
 	for _, spelling := range []string{"wireFormat.maxFrameSize", "maximumConnections"} {
 		name := strings.TrimPrefix(spelling, "wireFormat.")
 		if k.options.has(name) && !strings.Contains("&"+query, "&"+spelling+"=") {
-			e.note(Changed, "%s: %s is converted, although ActiveMQ expects the spelling %s", e.label(), name, spelling)
+			e.note(notes.Changed, "%s: %s is converted, although ActiveMQ expects the spelling %s", e.label(), name, spelling)
 		}
 	}
 	e.ignore("name")
@@ -87,7 +88,7 @@ func (c *converter) connectors(l *logins) {
 		}
 		if first := byKey[k.key()]; first != nil {
 			k.options.name = e.name // keeps the options out of the report
-			e.omit(NotSupported, k.key()+" takes one address; move the clients of port "+k.port+" to port "+first.port)
+			e.omit(notes.NotSupported, k.key()+" takes one address; move the clients of port "+k.port+" to port "+first.port)
 			continue
 		}
 		byKey[k.key()] = k
@@ -95,7 +96,7 @@ func (c *converter) connectors(l *logins) {
 		c.frontends = appendNew(c.frontends, k.protocol)
 	}
 	if len(list) == 0 {
-		c.broker.note(Changed, "the broker has no usable transportConnector, so OpenWire listens on 127.0.0.1:61616")
+		c.broker.note(notes.Changed, "the broker has no usable transportConnector, so OpenWire listens on 127.0.0.1:61616")
 		list = []*connector{{protocol: "openwire", host: "127.0.0.1", port: "61616"}}
 		c.frontends = []string{"openwire"}
 	}
@@ -118,17 +119,17 @@ func (c *converter) listener(k *connector, l *logins) {
 	mutualTLS := c.tls(k, l)
 	switch {
 	case l == nil && !mutualTLS && !net.ParseIP(k.host).IsLoopback():
-		k.note(Changed, "%s: allow_anonymous is set, so anyone who can reach port %s has full access, as on ActiveMQ",
+		k.note(notes.Changed, "%s: allow_anonymous is set, so anyone who can reach port %s has full access, as on ActiveMQ",
 			k.label(), k.port)
 		c.set(k.setting("allow_anonymous"), true)
 	case l != nil && l.admitsAnonymous():
 		c.set(k.setting("allow_anonymous"), true)
 	}
 	if k.protocol == "stomp" {
-		k.note(Changed, "%s: a STOMP message without a persistent header is persistent", k.label())
+		k.note(notes.Changed, "%s: a STOMP message without a persistent header is persistent", k.label())
 	}
 	if k.protocol == "amqp" && k.options.get("transformer", "") != "jms" {
-		k.note(Changed,
+		k.note(notes.Changed,
 			"%s: AMQP messages are always converted for other protocols, as with transformer=jms", k.label())
 	}
 	if k.protocol == "openwire" && k.flag("updateClusterClients", false) {
@@ -136,7 +137,7 @@ func (c *converter) listener(k *connector, l *logins) {
 		if k.flag("rebalanceClusterClients", false) {
 			c.set("openwire.rebalance_cluster_clients", true)
 		}
-		k.note(Changed, "updateClusterClients: clients learn the brokers of this cluster, not those behind bridges")
+		k.note(notes.Changed, "updateClusterClients: clients learn the brokers of this cluster, not those behind bridges")
 	}
 }
 
@@ -152,13 +153,13 @@ func (c *converter) tls(k *connector, l *logins) (mutual bool) {
 	c.NeedsCertificate = true
 	c.set("tls.cert_file", configDir+CertificateFile)
 	c.set("tls.key_file", configDir+KeyFile)
-	k.note(Changed, "%s: it has a new certificate for localhost; replace %s and %s with those from your key store",
+	k.note(notes.Changed, "%s: it has a new certificate for localhost; replace %s and %s with those from your key store",
 		k.label(), CertificateFile, KeyFile)
 	switch versions := splitList(k.options.get("enabledProtocols", "")); {
 	case slices.Equal(versions, []string{"TLSv1.3"}):
 		k.options.fail("enabledProtocols: LeaseMQ cannot refuse TLS 1.2; remove the option to accept that")
 	case len(versions) > 0:
-		k.options.note(Changed, "enabledProtocols: the listener accepts TLS 1.2 and 1.3")
+		k.options.note(notes.Changed, "enabledProtocols: the listener accepts TLS 1.2 and 1.3")
 	}
 	if !k.options.flag("needClientAuth", false) {
 		return false
@@ -187,9 +188,9 @@ func (c *converter) connectionLimits(list []*connector) {
 	}
 	for _, k := range list {
 		if limit := limits[k.protocol]; k.options.integer("maximumConnections", 0) < limit && limit > 0 {
-			k.note(Changed, "%s: maximumConnections is %d, as for the protocol's other listeners", k.label(), limit)
+			k.note(notes.Changed, "%s: maximumConnections is %d, as for the protocol's other listeners", k.label(), limit)
 		} else if limit == 0 && k.element != nil {
-			k.note(Changed, "%s: without maximumConnections, the default of %s.max_connections applies",
+			k.note(notes.Changed, "%s: without maximumConnections, the default of %s.max_connections applies",
 				k.label(), k.protocol)
 		}
 	}
@@ -213,7 +214,7 @@ func (c *converter) messageSize(list []*connector) {
 	}
 	for _, k := range list {
 		if size := k.options.integer("maxFrameSize", 0); k.element != nil && size != limit {
-			k.note(Changed, "maxFrameSize of %s: messages are limited to %d bytes; "+
+			k.note(notes.Changed, "maxFrameSize of %s: messages are limited to %d bytes; "+
 				"max_message_size allows up to 100MiB with a large node.memory_limit", k.label(), limit)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/goccy/go-yaml"
 
+	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/selector"
 )
@@ -44,13 +45,13 @@ func (c *converter) destinations() {
 			continue
 		}
 		if p.wild() {
-			declared.note(NotSupported, "the queue %s: a queue's name cannot have wildcards", p.name)
+			declared.note(notes.NotSupported, "the queue %s: a queue's name cannot have wildcards", p.name)
 		} else {
 			r.declare(p.name)
 		}
 	}
 	for _, e := range declared.all("topic") {
-		e.note(NotNeeded, "topic %s: topics need no declaration", e.raw("physicalName"))
+		e.note(notes.NotNeeded, "topic %s: topics need no declaration", e.raw("physicalName"))
 	}
 
 	interceptors := c.broker.child("destinationInterceptors")
@@ -68,7 +69,7 @@ func (c *converter) destinations() {
 		for _, e := range list.all("compositeTopic") {
 			r.compositeTopic(e)
 			if len(c.networkConnectors()) > 0 {
-				e.note(Changed,
+				e.note(notes.Changed,
 					"%s: every site that has this rule stores a copy, so consumers can get a message TWICE; "+
 						"exclude the topic from the links", e.label())
 			}
@@ -87,12 +88,12 @@ func (c *converter) destinations() {
 	case len(r.virtual) > 0:
 		c.set("topics.virtual", r.virtual)
 	case interceptors != nil:
-		interceptors.note(Changed,
+		interceptors.note(notes.Changed,
 			"destinationInterceptors: the default rule for Consumer.*.VirtualTopic.> stays in effect")
 	case c.broker.flag("useVirtualTopics", true):
 		c.virtual = defaultVirtualTopics()
 	default:
-		c.broker.note(Changed, "useVirtualTopics: the default rule for Consumer.*.VirtualTopic.> stays in effect")
+		c.broker.note(notes.Changed, "useVirtualTopics: the default rule for Consumer.*.VirtualTopic.> stays in effect")
 	}
 }
 
@@ -105,12 +106,12 @@ func (r *routing) declare(name string) {
 func (r *routing) virtualTopic(e *element) {
 	prefix := e.get("prefix", "Consumer.*.")
 	if e.get("postfix", "") != "" {
-		e.omit(NotSupported, "the name of a consumer queue cannot have a postfix")
+		e.omit(notes.NotSupported, "the name of a consumer queue cannot have a postfix")
 		return
 	}
 	for _, name := range splitList(e.get("name", ">")) {
 		if _, err := match.ParseVirtualTopic(name, prefix); err != nil {
-			e.omit(NotSupported, err.Error())
+			e.omit(notes.NotSupported, err.Error())
 			continue
 		}
 		r.virtual = append(r.virtual, virtualTopic{name, prefix})
@@ -122,7 +123,7 @@ func (r *routing) compositeQueue(e *element) {
 	source := pattern{name: e.get("name", "")}
 	forward := e.child("forwardTo")
 	if source.wild() || source.selector() == "" || forward == nil {
-		e.omit(NotSupported, "only a single queue with forwardTo is converted")
+		e.omit(notes.NotSupported, "only a single queue with forwardTo is converted")
 		return
 	}
 	var copies, topics []string
@@ -134,7 +135,7 @@ func (r *routing) compositeQueue(e *element) {
 			keep = true
 		case p.selector() == "" || p.wild() || tooMany:
 			keep = true
-			forward.note(NotSupported, "forwardTo %s: name at most %d queues, without wildcards; messages stay in %s",
+			forward.note(notes.NotSupported, "forwardTo %s: name at most %d queues, without wildcards; messages stay in %s",
 				p.name, maxCopies, source.name)
 		case p.topic:
 			topics = append(topics, p.filter())
@@ -146,13 +147,13 @@ func (r *routing) compositeQueue(e *element) {
 	for _, other := range forward.children {
 		if !other.used {
 			keep = true
-			other.omit(NotSupported, "a queue forwards without selectors; all messages stay in "+source.name)
+			other.omit(notes.NotSupported, "a queue forwards without selectors; all messages stay in "+source.name)
 		}
 	}
 	settings := yaml.MapSlice{}
 	switch {
 	case len(topics) > 1, len(topics) == 1 && keep:
-		forward.note(NotSupported, "forwardTo the topics %s: "+
+		forward.note(notes.NotSupported, "forwardTo the topics %s: "+
 			"a queue can publish only to one topic, and only instead of storing; messages stay in %s",
 			strings.Join(topics, ", "), source.name)
 	case len(topics) == 1:
@@ -171,17 +172,17 @@ func (r *routing) compositeTopic(e *element) {
 	filter := pattern{true, e.get("name", "")}.selector()
 	forward := e.child("forwardTo")
 	if filter == "" {
-		e.omit(NotSupported, "a binding cannot express this name")
+		e.omit(notes.NotSupported, "a binding cannot express this name")
 		return
 	}
 	if e.flag("forwardOnly", true) {
-		e.note(Changed, "forwardOnly of %s: the topic's own subscribers also receive its messages", e.label())
+		e.note(notes.Changed, "forwardOnly of %s: the topic's own subscribers also receive its messages", e.label())
 	}
 	var bound []pattern
 	bind := func(at *element, targets []pattern, condition string) {
 		for _, p := range targets {
 			if p.topic || p.wild() || slices.Contains(bound, p) {
-				at.note(NotSupported, "forwardTo %s: a topic forwards only to queues, once to each", p.name)
+				at.note(notes.NotSupported, "forwardTo %s: a topic forwards only to queues, once to each", p.name)
 				continue
 			}
 			binding := object("filter", filter, "queue", p.name)
@@ -197,7 +198,7 @@ func (r *routing) compositeTopic(e *element) {
 	for _, filtered := range forward.all("filteredDestination") {
 		condition := filtered.get("selector", "")
 		if _, err := selector.Parse(condition); err != nil {
-			filtered.omit(NotSupported, err.Error())
+			filtered.omit(notes.NotSupported, err.Error())
 			continue
 		}
 		bind(filtered, filtered.patterns(), condition)

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/leasemq/broker/cmd/cli/internal/notes"
 )
 
 // Limits on the input.
@@ -21,7 +23,7 @@ type document struct {
 	roots      []*element
 	beans      map[string]*element // by ID
 	properties *placeholders
-	notes      []Note
+	notes      []notes.Note
 	errs       []error
 }
 
@@ -61,14 +63,14 @@ func (d *document) add(path string, data []byte) error {
 		e.skip()
 		resource := e.raw("resource")
 		if strings.HasPrefix(filepath.Base(resource), "jetty") {
-			e.note(NotNeeded, "import %s: the admin listener (127.0.0.1:9325) serves the console and Jolokia; "+
+			e.note(notes.NotNeeded, "import %s: the admin listener (127.0.0.1:9325) serves the console and Jolokia; "+
 				"Jetty's address and users are not converted", resource)
 			continue
 		}
 		file, data, err := d.open(filepath.Dir(path), resource)
 		switch {
 		case err != nil:
-			e.note(NotSupported, "import %s: not converted: %v", resource, err)
+			e.note(notes.NotSupported, "import %s: not converted: %v", resource, err)
 		case len(d.roots) == maxFiles || slices.ContainsFunc(d.roots, func(r *element) bool { return r.file == file }):
 			e.fail("import %s: the file is imported twice, or there are more than %d files", resource, maxFiles)
 		default:
@@ -136,7 +138,7 @@ func (d *document) broker() (*element, error) {
 			"and Spring profiles decide whose security settings apply: keep only one", found[1].position)
 	}
 	for _, other := range found[1:] {
-		other.omit(NotSupported, "only the first broker is converted; put each of the others in a file of its own")
+		other.omit(notes.NotSupported, "only the first broker is converted; put each of the others in a file of its own")
 	}
 	return found[0], nil
 }

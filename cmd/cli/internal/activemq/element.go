@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/leasemq/broker/cmd/cli/internal/notes"
 )
 
 const maxDepth = 64
@@ -205,7 +207,7 @@ func (e *element) get(name, fallback string) string {
 	case err == nil:
 		return value
 	case e.optional:
-		a.note(NotSupported, "%s of %s: it is LEFT OUT: %v", name, e.name, err)
+		a.note(notes.NotSupported, "%s of %s: it is LEFT OUT: %v", name, e.name, err)
 	default:
 		a.fail("%s of %s: %v", name, e.name, err)
 	}
@@ -236,7 +238,7 @@ func (e *element) integer(name string, fallback int64) int64 {
 func (e *element) bounded(name string, fallback, limit int64) int64 {
 	n := e.integer(name, fallback)
 	if n > limit {
-		e.attribute(name).note(Changed, "%s of %s: lowered from %d to the maximum, %d", name, e.name, n, limit)
+		e.attribute(name).note(notes.Changed, "%s of %s: lowered from %d to the maximum, %d", name, e.name, n, limit)
 	}
 	return min(n, limit)
 }

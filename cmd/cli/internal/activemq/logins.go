@@ -9,6 +9,7 @@ import (
 	"strings"
 	"unicode"
 
+	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/plugins/passwd"
 )
 
@@ -56,19 +57,19 @@ func readLogins(plugins *element) *logins {
 
 func (l *logins) add(name string, u *user) {
 	if name == anonymous || name == "*" || strings.ContainsFunc(name, unicode.IsControl) {
-		u.note(NotSupported, "the user %q is left out, because the name is not allowed", name)
+		u.note(notes.NotSupported, "the user %q is left out, because the name is not allowed", name)
 		return
 	}
 	l.users[name] = u
 	if u.password == "" {
-		u.note(NotSupported, "the user %s is left out, because a password cannot be empty", name)
+		u.note(notes.NotSupported, "the user %s is left out, because a password cannot be empty", name)
 		delete(l.users, name)
 	}
 }
 
 func (l *logins) admitAnonymous(group string) {
 	l.users[anonymous] = &user{position: l.plugin.position, groups: []string{group, anyGroup}}
-	l.plugin.note(Changed,
+	l.plugin.note(notes.Changed,
 		"anonymous clients have the permissions of the group %s but no user name, and must send no credentials", group)
 }
 
@@ -110,7 +111,7 @@ func (l *logins) readJAAS() {
 	for i, m := range modules {
 		m.ignore("debug")
 		if m.flag("reload", false) {
-			m.note(Changed,
+			m.note(notes.Changed,
 				`reload: the users and groups are copied once; change the new files, and run "broker reload"`)
 		}
 		last := i == len(modules)-1
@@ -205,7 +206,7 @@ func (l *logins) readPropertiesModule(m *element) {
 			if u := l.users[name]; u != nil && name != anonymous {
 				u.groups = append(u.groups, group)
 			} else if name != "" {
-				m.note(NotNeeded, "the member %q of the group %s: there is no user with exactly this name", name, group)
+				m.note(notes.NotNeeded, "the member %q of the group %s: there is no user with exactly this name", name, group)
 			}
 		}
 	}
@@ -228,7 +229,7 @@ func (c *converter) security(l *logins, authorization *element) {
 		}
 		line, err := passwd.Line(name, l.users[name].password)
 		if err != nil {
-			l.users[name].note(NotSupported, "the user %q is left out: %v", name, err)
+			l.users[name].note(notes.NotSupported, "the user %q is left out: %v", name, err)
 			delete(l.users, name)
 			continue
 		}
@@ -243,13 +244,13 @@ func (c *converter) security(l *logins, authorization *element) {
 	}
 	if acl != "" {
 		c.set("acl_file", c.addFile("acl", acl))
-		l.plugin.note(Changed, "with the file acl, one user's messages can fill only three quarters of the store")
+		l.plugin.note(notes.Changed, "with the file acl, one user's messages can fill only three quarters of the store")
 	}
 
 	// Without a token, every local user could bypass the login through the admin API.
 	tokenFile := c.addFile("admin-token", rand.Text()+"\n")
 	c.set("admin.tokens", []any{object("name", "admin-token", "role", "admin", "secret_file", tokenFile)})
-	l.plugin.note(Changed, "the console, the CLI and Jolokia need the token in the file admin-token; "+
+	l.plugin.note(notes.Changed, "the console, the CLI and Jolokia need the token in the file admin-token; "+
 		"to admit users, list them in admin.roles")
 }
 
@@ -268,7 +269,7 @@ func (c *converter) bridgeRules(l *logins) (text string) {
 	if len(c.linkUsers) == 0 {
 		return ""
 	}
-	l.plugin.note(Changed,
+	l.plugin.note(notes.Changed,
 		`in the file acl, uncomment "# bridge" for the users with which other sites log in, or add the rule; `+
 			"without it, REPLIES FAIL across sites, and virtual topics repeat messages")
 	text = "\n# The users with which other sites log in need the rule bridge, " +

@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"github.com/goccy/go-yaml"
+
+	"github.com/leasemq/broker/cmd/cli/internal/notes"
 )
 
 // remote is another broker, or a pair. Connectors to the same addresses share one.
@@ -54,11 +56,11 @@ func (c *converter) network() {
 	c.set("bridge.site", identifier(c.broker.get("brokerName", "localhost")))
 	c.set("bridge.remotes", remotes)
 	if !slices.Contains(c.frontends, "amqp") {
-		c.broker.note(Changed, `the links of other sites need an AMQP listener here: add `+
+		c.broker.note(notes.Changed, `the links of other sites need an AMQP listener here: add `+
 			`<transportConnector uri="amqp://0.0.0.0:5672"/>, or amqp+ssl with port 5671, and convert the file again`)
 	}
 	if !c.broker.flag("advisorySupport", true) {
-		c.broker.note(Changed, "advisorySupport: links move messages even without advisories; "+
+		c.broker.note(notes.Changed, "advisorySupport: links move messages even without advisories; "+
 			"to move only the statically included destinations, set staticBridge")
 	}
 }
@@ -129,7 +131,7 @@ func parseRemotes(e *element) (remotes []*remote) {
 	}
 	scheme, _, _ := strings.Cut(uri, ":")
 	if scheme != "static" && scheme != "masterslave" {
-		e.omit(NotSupported, "there is no discovery; list the brokers with static:(...) or masterslave:(...)")
+		e.omit(notes.NotSupported, "there is no discovery; list the brokers with static:(...) or masterslave:(...)")
 		return nil
 	}
 	e.ignore("name")
@@ -156,7 +158,7 @@ func parseRemotes(e *element) (remotes []*remote) {
 		}
 	}
 	if len(remotes) == 0 {
-		e.omit(NotSupported, "its uri names no broker")
+		e.omit(notes.NotSupported, "its uri names no broker")
 	}
 	return remotes
 }
@@ -165,7 +167,7 @@ func parseRemotes(e *element) (remotes []*remote) {
 func (r *remote) addAddress(e *element, text string) {
 	u, err := url.Parse(text)
 	if err != nil || u.Scheme == "vm" {
-		e.note(NotSupported, "%s: one of its addresses names no host", e.label())
+		e.note(notes.NotSupported, "%s: one of its addresses names no host", e.label())
 		return
 	}
 
@@ -178,7 +180,7 @@ func (r *remote) addAddress(e *element, text string) {
 	}
 	r.addresses = append(r.addresses, text)
 	r.urls = appendNew(r.urls, target)
-	e.note(Changed, "%s: the bridge connects to %s instead of %s; that broker needs an AMQP listener there, "+
+	e.note(notes.Changed, "%s: the bridge connects to %s instead of %s; that broker needs an AMQP listener there, "+
 		"another bridge.site and, if it has users, "+
 		"the ACL rule bridge (docs/deploy/permissions.md#bridges)", e.label(), target, u.Host)
 }
@@ -191,7 +193,7 @@ func linkPatterns(e *element, name string) []pattern {
 	} else if holder != nil {
 		holder.guarded = true // leaving out an entry could export more messages
 		for _, temporary := range holder.all("tempQueue", "tempTopic") {
-			temporary.omit(NotSupported, "replies to temporary destinations always follow their requests")
+			temporary.omit(notes.NotSupported, "replies to temporary destinations always follow their requests")
 		}
 	}
 
@@ -224,7 +226,7 @@ func (r *remote) addLinks(e *element, consumerQueues []pattern) {
 
 	duplex := e.flag("duplex", false)
 	if duplex {
-		e.note(Changed, "duplex of %s: give the other broker a connector back to this one, with the same lists and "+
+		e.note(notes.Changed, "duplex of %s: give the other broker a connector back to this one, with the same lists and "+
 			"without duplex; "+
 			"until then, topics and statically included queues flow only outward, and the consumer queue "+
 			"of a virtual topic can get a message TWICE", e.label())
@@ -233,7 +235,7 @@ func (r *remote) addLinks(e *element, consumerQueues []pattern) {
 	for _, p := range static {
 		r.add(link{pattern: p, at: e}, excluded)
 		if slices.ContainsFunc(consumerQueues, p.overlaps) {
-			e.note(Changed, "%s: %s includes consumer queues, which get each message TWICE if a link also carries "+
+			e.note(notes.Changed, "%s: %s includes consumer queues, which get each message TWICE if a link also carries "+
 				"their virtual topic; exclude the topic", e.label(), p.name)
 		}
 	}
@@ -246,7 +248,7 @@ func (r *remote) addLinks(e *element, consumerQueues []pattern) {
 		if duplex {
 			r.add(link{pattern: p, at: e, onDemand: true}, slices.Concat(excluded, consumerQueues))
 		} else {
-			e.note(Changed,
+			e.note(notes.Changed,
 				"%s: the links with direction: in PULL queues from the other broker, while the connector sent "+
 					"them there; unless that broker has a connector to this one with the same lists, "+
 					"MOVE these links to its bridge.remotes, with this broker as the remote", e.label())
@@ -268,7 +270,7 @@ func (r *remote) add(l link, excluded []pattern) {
 	}
 	for _, p := range excluded {
 		if p.covers(l.pattern) {
-			l.at.note(NotNeeded, "%s: no link for the %s %s, which is excluded or part of another link",
+			l.at.note(notes.NotNeeded, "%s: no link for the %s %s, which is excluded or part of another link",
 				l.at.label(), l.kind(), l.name)
 			return
 		}
@@ -277,11 +279,11 @@ func (r *remote) add(l link, excluded []pattern) {
 		}
 	}
 	if l.onDemand && !l.incoming {
-		l.at.note(Changed,
+		l.at.note(notes.Changed,
 			"%s: queue links follow the other broker's consumers only if it is LeaseMQ; ActiveMQ gets all messages "+
 				"that no local consumer takes at once", l.at.label())
 	} else if l.topic {
-		l.at.note(Changed, "%s: topic links forward messages even if the other broker has no subscribers", l.at.label())
+		l.at.note(notes.Changed, "%s: topic links forward messages even if the other broker has no subscribers", l.at.label())
 	}
 	r.links = append(r.links, l)
 }

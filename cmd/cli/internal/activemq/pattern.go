@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/core/match"
 )
 
@@ -44,7 +45,7 @@ func (e *element) listed() (list []pattern) {
 	for _, d := range e.all("queue", "topic") {
 		name, _, hasOptions := strings.Cut(d.get("physicalName", d.get("name", "")), "?")
 		if hasOptions {
-			d.note(NotSupported, "the options of the %s %s: set them in the clients", d.name, name)
+			d.note(notes.NotSupported, "the options of the %s %s: set them in the clients", d.name, name)
 		}
 		list = append(list, parsePatterns(name, d.name == "topic")...)
 	}

@@ -15,6 +15,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/magiconair/properties"
+
+	"github.com/leasemq/broker/cmd/cli/internal/notes"
 )
 
 // maxSubstitutions bounds the work for one value, whose placeholders may refer to each other.
@@ -78,7 +80,7 @@ func (p *placeholders) configure(bean *element) {
 	for _, location := range locations {
 		values, err := bean.doc.readProperties(bean.doc.dir, location)
 		if err != nil {
-			bean.note(Changed, "the properties in %s are not used: %v", location, err)
+			bean.note(notes.Changed, "the properties in %s are not used: %v", location, err)
 			if bean.raw("ignoreResourceNotFound")+bean.raw("ignore-resource-not-found") != "true" {
 				p.missingFile = location
 			}

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/goccy/go-yaml"
+
+	"github.com/leasemq/broker/cmd/cli/internal/notes"
 )
 
 // Upper bounds of queue settings. Times are in milliseconds.
@@ -76,15 +78,15 @@ func convertibleEntries(elements []*element) (entries []entry) {
 	for _, e := range elements {
 		patterns := e.patterns()
 		if len(patterns) == 0 {
-			e.omit(NotSupported, "only entries with a queue or topic are converted")
+			e.omit(notes.NotSupported, "only entries with a queue or topic are converted")
 		}
 		for _, p := range patterns {
 			switch {
 			case p.selector() == "":
-				e.omit(NotSupported, "a policy cannot express "+strconv.Quote(p.name)+
+				e.omit(notes.NotSupported, "a policy cannot express "+strconv.Quote(p.name)+
 					"; in ActiveMQ, * and > are wildcards only as whole levels")
 			case slices.ContainsFunc(entries, func(o entry) bool { return o.pattern == p }):
-				e.omit(NotSupported, "only one entry applies to "+p.name+", and the first is converted")
+				e.omit(notes.NotSupported, "only one entry applies to "+p.name+", and the first is converted")
 			default:
 				entries = append(entries, entry{p, e})
 			}
@@ -103,7 +105,7 @@ func (c *converter) policies(redelivery *element) {
 		if e.source.flag("sendAdvisoryIfNoConsumers", false) {
 			const events = "connection consumer destination slow-consumer no-consumer queue-full expired dead-letter"
 			c.set("advisory.events", strings.Fields(events))
-			e.source.note(Changed,
+			e.source.note(notes.Changed,
 				"sendAdvisoryIfNoConsumers: it applies to all destinations, and also to persistent messages")
 		}
 	}
@@ -163,7 +165,7 @@ func (b *policyBuilder) add(e entry) {
 	if source.flag("prioritizedMessages", false) {
 		stored["priority"] = true
 		if e.topic {
-			source.note(Changed,
+			source.note(notes.Changed,
 				"prioritizedMessages: non-durable subscribers and MQTT sessions get messages in the order of arrival")
 		}
 	}
@@ -176,14 +178,14 @@ func (b *policyBuilder) add(e entry) {
 	switch {
 	case !collect:
 	case e.topic:
-		source.note(NotNeeded, "gcInactiveDestinations for topics: an unused topic takes no space")
+		source.note(notes.NotNeeded, "gcInactiveDestinations for topics: an unused topic takes no space")
 	case b.broker.integer("schedulePeriodForDestinationPurge", 0) <= 0:
-		source.note(NotNeeded, "gcInactiveDestinations: it has no effect without schedulePeriodForDestinationPurge")
+		source.note(notes.NotNeeded, "gcInactiveDestinations: it has no effect without schedulePeriodForDestinationPurge")
 	case idle <= 0:
-		source.note(NotNeeded, "gcInactiveDestinations: it has no effect unless inactiveTimeoutBeforeGC is positive")
+		source.note(notes.NotNeeded, "gcInactiveDestinations: it has no effect unless inactiveTimeoutBeforeGC is positive")
 	default:
 		stored["idle_expiry"] = milliseconds(max(idle, 1000))
-		source.note(Changed, "gcInactiveDestinations: "+
+		source.note(notes.Changed, "gcInactiveDestinations: "+
 			"an idle producer does not keep a queue, and the queues in broker.yaml are never removed")
 	}
 	if !e.topic {
@@ -202,7 +204,7 @@ func (b *policyBuilder) add(e entry) {
 		buffer["max_messages"] = limit
 		buffer["overflow"] = "drop-oldest"
 	} else if limit == 0 {
-		source.note(NotSupported,
+		source.note(notes.NotSupported,
 			"constantPendingMessageLimitStrategy: with limit 0, ActiveMQ keeps nothing beyond the prefetch; "+
 				"the default limit applies instead")
 	}
@@ -214,11 +216,11 @@ func (b *policyBuilder) offlineTimeout() int64 {
 	switch timeout := b.broker.bounded(name, -1, maxPeriod); {
 	case timeout == -1:
 	case b.broker.integer(schedule, 0) == -1:
-		b.broker.note(NotNeeded, "%s: it has no effect, because %s is -1", name, schedule)
+		b.broker.note(notes.NotNeeded, "%s: it has no effect, because %s is -1", name, schedule)
 	case timeout <= 0:
-		b.broker.note(NotSupported, "%s: it is not positive, so offline subscriptions are kept", name)
+		b.broker.note(notes.NotSupported, "%s: it is not positive, so offline subscriptions are kept", name)
 	default:
-		b.broker.note(Changed, "%s: a subscription is deleted when the time is up, without waiting for %s",
+		b.broker.note(notes.Changed, "%s: a subscription is deleted when the time is up, without waiting for %s",
 			name, schedule)
 		return timeout
 	}
@@ -233,14 +235,14 @@ func (b *policyBuilder) deadLetters(e entry) map[string]any {
 	for _, target := range strategy.child("deadLetterQueue").listed() {
 		name = target.name
 		if target.topic {
-			strategy.note(Changed, "deadLetterQueue: %s is a queue instead of a topic", name)
+			strategy.note(notes.Changed, "deadLetterQueue: %s is a queue instead of a topic", name)
 		}
 	}
 	if individual := holder.child("individualDeadLetterStrategy"); individual != nil {
 		strategy = individual
 		if e.topic {
 			name = strategy.get("topicPrefix", "ActiveMQ.DLQ.Topic.") + "{queue}" + strategy.get("topicSuffix", "")
-			strategy.note(Changed, "individualDeadLetterStrategy: "+
+			strategy.note(notes.Changed, "individualDeadLetterStrategy: "+
 				"the queues are named after the durable subscriptions instead of their topics")
 		} else {
 			name = strategy.get("queuePrefix", "ActiveMQ.DLQ.Queue.") + "{queue}" + strategy.get("queueSuffix", "")
@@ -248,7 +250,7 @@ func (b *policyBuilder) deadLetters(e entry) map[string]any {
 	}
 	discarding := holder.all("discarding", "discardingDeadLetterStrategy")
 	for _, d := range discarding {
-		d.omit(NotSupported, "expired messages are discarded, but failed ones are kept in "+name)
+		d.omit(notes.NotSupported, "expired messages are discarded, but failed ones are kept in "+name)
 	}
 	b.targets = append(b.targets, deadLetterTarget{name, strategy, strategy.bounded("expiration", 0, maxPeriod)})
 	return map[string]any{
@@ -272,11 +274,11 @@ func (b *policyBuilder) retention() (list []policy) {
 			return o.strategy != nil && p.overlaps(other) && (o.expiration <= 0 || o.expiration > t.expiration)
 		})
 		if conflict || !exact || p.selector() == "" {
-			t.strategy.note(NotSupported,
+			t.strategy.note(notes.NotSupported,
 				"expiration: a retention for %s could discard other messages too; set it by hand", t.name)
 			continue
 		}
-		t.strategy.note(Changed,
+		t.strategy.note(notes.Changed,
 			"expiration: it applies to every message in %s, whichever destination it comes from", t.name)
 		if !slices.ContainsFunc(list, func(o policy) bool { return o.pattern == p }) {
 			list = append(list, policy{p, queues, map[string]any{"retention": milliseconds(t.expiration)}})
@@ -313,7 +315,7 @@ func redeliveryPolicies(plugin *element) (list []policy) {
 	if plugin == nil {
 		return nil
 	}
-	plugin.note(Changed, "redeliveryPlugin: a consumer's lost connection also counts toward dead_letter.max_receives, "+
+	plugin.note(notes.Changed, "redeliveryPlugin: a consumer's lost connection also counts toward dead_letter.max_receives, "+
 		"and a topic's message returns only to the durable subscription that failed")
 	m := plugin.child("redeliveryPolicyMap", "redeliveryPolicyMap")
 	listed := m.child("redeliveryPolicyEntries").all("redeliveryPolicy")
@@ -330,7 +332,7 @@ func redeliveryValues(e *element) map[string]any {
 	retries := e.bounded("maximumRedeliveries", 6, maxReceives-1)
 	if retries == -1 {
 		retries = maxReceives - 1
-		e.note(Changed, "maximumRedeliveries: a message is dead-lettered after %d deliveries", maxReceives)
+		e.note(notes.Changed, "maximumRedeliveries: a message is dead-lettered after %d deliveries", maxReceives)
 	}
 	delay := e.bounded("initialRedeliveryDelay", 1000, maxBackoff)
 	later := e.bounded("redeliveryDelay", 1000, maxBackoff)
@@ -341,14 +343,14 @@ func redeliveryValues(e *element) map[string]any {
 	}
 	if !e.flag("useExponentialBackOff", false) || multiplier <= 1 {
 		if delay != later {
-			e.note(Changed, "initialRedeliveryDelay: the first redelivery also waits for redeliveryDelay, %s",
+			e.note(notes.Changed, "initialRedeliveryDelay: the first redelivery also waits for redeliveryDelay, %s",
 				milliseconds(later))
 		}
 		delay = later
 		multiplier = 1
 		longest = -1
 	} else if delay == 0 && later != 0 {
-		e.note(Changed,
+		e.note(notes.Changed,
 			"initialRedeliveryDelay: the backoff starts at redeliveryDelay, %s, without an immediate redelivery",
 			milliseconds(later))
 	}
@@ -360,7 +362,7 @@ func redeliveryValues(e *element) map[string]any {
 	}
 	if longest != -1 && max(longest, later) > 0 {
 		if delay > max(longest, later) {
-			e.note(Changed, "maximumRedeliveryDelay: it also limits initialRedeliveryDelay")
+			e.note(notes.Changed, "maximumRedeliveryDelay: it also limits initialRedeliveryDelay")
 		}
 		values["redelivery.max_delay"] = milliseconds(max(longest, later))
 	}

@@ -6,28 +6,9 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/leasemq/broker/cmd/cli/internal/notes"
 )
-
-// Kind classifies a Note.
-type Kind string
-
-// Kinds of notes.
-const (
-	NotNeeded    Kind = "not needed"    // left out, because LeaseMQ works without it
-	NotSupported Kind = "not supported" // left out, although applications may depend on it
-	Changed      Kind = "changed"       // converted, with a difference or a step that is left to the operator
-)
-
-// Note describes a part of the input that was not converted exactly. It never contains a password.
-type Note struct {
-	File string
-	Line int
-	Kind Kind
-	Text string
-}
-
-// String formats the note as FILE:LINE: KIND: TEXT.
-func (n Note) String() string { return fmt.Sprintf("%s:%d: %s: %s", n.File, n.Line, n.Kind, n.Text) }
 
 // position is a line of a document.
 type position struct {
@@ -39,8 +20,9 @@ type position struct {
 // String formats the position as FILE:LINE.
 func (p position) String() string { return fmt.Sprintf("%s:%d", p.file, p.line) }
 
-func (p position) note(kind Kind, format string, args ...any) {
-	p.doc.notes = appendNew(p.doc.notes, Note{p.file, p.line, kind, fmt.Sprintf(format, args...)})
+func (p position) note(kind notes.Kind, format string, args ...any) {
+	note := notes.Note{File: p.file, Line: p.line, Kind: kind, Text: fmt.Sprintf(format, args...)}
+	p.doc.notes = appendNew(p.doc.notes, note)
 }
 
 // fail records an error. The conversion continues, to find the other errors.
@@ -51,8 +33,8 @@ func (p position) fail(format string, args ...any) {
 	}
 }
 
-func (d *document) sortedNotes() []Note {
-	slices.SortStableFunc(d.notes, func(a, b Note) int {
+func (d *document) sortedNotes() []notes.Note {
+	slices.SortStableFunc(d.notes, func(a, b notes.Note) int {
 		return cmp.Or(cmp.Compare(a.File, b.File), cmp.Compare(a.Line, b.Line))
 	})
 	return d.notes
@@ -67,7 +49,7 @@ func (e *element) label() string {
 }
 
 // omit reports an element together with its contents.
-func (e *element) omit(kind Kind, reason string) {
+func (e *element) omit(kind notes.Kind, reason string) {
 	var inner []string
 	e.walk(func(c *element) {
 		if c.name != e.name {
@@ -86,7 +68,7 @@ func (e *element) omit(kind Kind, reason string) {
 func (e *element) omitUnresolved() bool {
 	_, err := e.doc.properties.expand(e.raw("uri"))
 	if err != nil {
-		e.omit(NotSupported, "it is LEFT OUT: "+err.Error())
+		e.omit(notes.NotSupported, "it is LEFT OUT: "+err.Error())
 	}
 	return err != nil
 }
@@ -150,7 +132,7 @@ func reportPlugins(plugins *element) {
 
 // explanation says why some elements, attributes or URI options are left out. Each name is NAME, PARENT.NAME or NAME=VALUE.
 type explanation struct {
-	kind   Kind
+	kind   notes.Kind
 	reason string
 	names  string
 }
@@ -164,103 +146,103 @@ func explain(names ...string) (r explanation, known bool) {
 			}
 		}
 	}
-	return explanation{kind: NotSupported, reason: "LeaseMQ has no equivalent"}, false
+	return explanation{kind: notes.NotSupported, reason: "LeaseMQ has no equivalent"}, false
 }
 
 var explanations = []explanation{
-	{NotSupported, "expired messages are always removed, even without a consumer", "expireMessagesPeriod=0"},
-	{NotSupported, "local consumers always come first", "decreaseNetworkConsumerPriority=false"},
-	{NotSupported, "a topic link also forwards for durable subscribers that are offline", "dynamicOnly=true"},
-	{NotSupported, "a browser sees the whole queue", "maxBrowsePageSize"},
-	{NotSupported, "damaged data is never skipped; see docs/operate/recovery.md", "ignoreMissingJournalfiles=true"},
+	{notes.NotSupported, "expired messages are always removed, even without a consumer", "expireMessagesPeriod=0"},
+	{notes.NotSupported, "local consumers always come first", "decreaseNetworkConsumerPriority=false"},
+	{notes.NotSupported, "a topic link also forwards for durable subscribers that are offline", "dynamicOnly=true"},
+	{notes.NotSupported, "a browser sees the whole queue", "maxBrowsePageSize"},
+	{notes.NotSupported, "damaged data is never skipped; see docs/operate/recovery.md", "ignoreMissingJournalfiles=true"},
 	{
-		NotSupported,
+		notes.NotSupported,
 		"it neither blocks producers nor limits a backlog; see the queue setting max_size",
 		"memoryLimit",
 	},
-	{NotNeeded, "LeaseMQ always behaves like this", `producerFlowControl=false sendFailIfNoSpace=true useConsumerPriority=true
+	{notes.NotNeeded, "LeaseMQ always behaves like this", `producerFlowControl=false sendFailIfNoSpace=true useConsumerPriority=true
 			deleteAllMessagesOnStartup=false selectorAware=false useVirtualTopics=true useAuthenticatedPrincipalForJMSXUserID
 			useQueueForQueueMessages=true useQueueForTopicMessages=true sendToDlqIfMaxRetriesExceeded=true fallbackToDeadLetter=true
 			useCollisionAvoidance=false roundRobinDispatchPolicy oldestMessageEvictionStrategy noSubscriptionRecoveryPolicy
 			updateClusterClientsOnRemove=true destinationPerDurableSubscriber=true populateUserNameInMBeans networkTTL=1
 			enableStatistics plugins.statisticsBrokerPlugin`},
-	{NotNeeded, "it is only a label", "name brokerName brokerId useLocalHostBrokerName description"},
-	{NotNeeded, "it controls the Java process", `start startAsync useShutdownHook useLoggingForShutdownErrors restartAllowed depends-on
+	{notes.NotNeeded, "it is only a label", "name brokerName brokerId useLocalHostBrokerName description"},
+	{notes.NotNeeded, "it controls the Java process", `start startAsync useShutdownHook useLoggingForShutdownErrors restartAllowed depends-on
 			destroyApplicationContextOnStop org.apache.activemq.hooks.SpringContextHook systemExitOnShutdown taskRunnerFactory
 			dedicatedTaskRunner networkConnectorStartAsync ioExceptionHandler io.fabric8.insight.log.log4j.Log4jLogQuery
 			org.fusesource.insight.log.log4j.Log4jLogQuery`},
 	{
-		NotNeeded,
+		notes.NotNeeded,
 		"use the console, the REST API, metrics or Jolokia reads instead of JMX",
 		"useJmx managementContext",
 	},
-	{NotNeeded, "delayed messages always work; cron and more than 10 repeats do not", "schedulerDirectory jobSchedulerUsage"},
+	{notes.NotNeeded, "delayed messages always work; cron and more than 10 repeats do not", "schedulerDirectory jobSchedulerUsage"},
 	{
-		NotNeeded,
+		notes.NotNeeded,
 		"LeaseMQ keeps its own data in storage.dir; drain ActiveMQ's messages with a bridge",
 		"dataDirectory directory tmpDataDirectory",
 	},
-	{NotNeeded, "it limits a cache of ActiveMQ; LeaseMQ derives its caches from node.memory_limit", `memoryUsage tempUsage
+	{notes.NotNeeded, "it limits a cache of ActiveMQ; LeaseMQ derives its caches from node.memory_limit", `memoryUsage tempUsage
 			cursorMemoryHighWaterMark splitSystemUsageForProducersConsumers`},
-	{NotNeeded, "it tunes ActiveMQ's dispatching", `pendingQueuePolicy pendingSubscriberPolicy pendingDurableSubscriberPolicy useCache
+	{notes.NotNeeded, "it tunes ActiveMQ's dispatching", `pendingQueuePolicy pendingSubscriberPolicy pendingDurableSubscriberPolicy useCache
 			maxPageSize maxExpirePageSize expireMessagesPeriod optimizedDispatch lazyDispatch enableAudit maxAuditDepth
 			maxProducersToAudit reduceMemoryFootprint offlineDurableSubscriberTaskSchedule schedulePeriodForDestinationPurge
 			cacheTempDestinations concurrentSend dispatchAsync`},
-	{NotNeeded, "it tunes ActiveMQ's store", `journalMaxFileLength journalMaxWriteBatchSize indexCacheSize indexWriteBatchSize
+	{notes.NotNeeded, "it tunes ActiveMQ's store", `journalMaxFileLength journalMaxWriteBatchSize indexCacheSize indexWriteBatchSize
 			enableIndexWriteAsync checkpointInterval cleanupInterval cleanupPeriod preallocationStrategy preallocationScope
 			concurrentStoreAndDispatchQueues concurrentStoreAndDispatchTopics checksumJournalFiles checkForCorruptJournalFiles
 			ignoreMissingJournalfiles filteredPersistenceAdapters createTablesOnStartup statements adapter createTransactionStore`},
 	{
-		NotNeeded,
+		notes.NotNeeded,
 		"LeaseMQ has its own timing for a failover",
 		"lockKeepAlivePeriod lockAcquireSleepInterval failIfLocked=false",
 	},
-	{NotNeeded, "it tunes ActiveMQ's connections", `closeAsync socketBufferSize ioBufferSize tcpNoDelay keepAlive useKeepAlive soTimeout
+	{notes.NotNeeded, "it tunes ActiveMQ's connections", `closeAsync socketBufferSize ioBufferSize tcpNoDelay keepAlive useKeepAlive soTimeout
 			soWriteTimeout tightEncodingEnabled cacheEnabled maxInactivityDurationInitalDelay enableStatusMonitor daemon
 			initialReconnectDelay maxReconnectDelay useExponentialBackOff monitorConnectionSplits`},
-	{NotNeeded, "messages are always converted between protocols", "transformer"},
-	{NotNeeded, "bridges prefer local consumers, honor selectors and can move messages back", `decreaseNetworkConsumerPriority
+	{notes.NotNeeded, "messages are always converted between protocols", "transformer"},
+	{notes.NotNeeded, "bridges prefer local consumers, honor selectors and can move messages back", `decreaseNetworkConsumerPriority
 			conduitSubscriptions dynamicOnly networkBridgeFilterFactory suppressDuplicateQueueSubscriptions suppressDuplicateTopicSubscriptions`},
 	{
-		NotNeeded,
+		notes.NotNeeded,
 		"advisory.enabled publishes this for all destinations",
 		"advisoryForSlowConsumers advisoryWhenFull",
 	},
-	{NotNeeded, `run "broker reload" after a change`, "plugins.runtimeConfigurationPlugin"},
+	{notes.NotNeeded, `run "broker reload" after a change`, "plugins.runtimeConfigurationPlugin"},
 	{
-		NotSupported,
+		notes.NotSupported,
 		"a send to a full queue or store fails at once instead of blocking",
 		"producerFlowControl sendFailIfNoSpace sendFailIfNoSpaceAfterTimeout",
 	},
-	{NotSupported, "Java key stores cannot be read; export them to PEM files for the tls settings", "sslContext"},
-	{NotSupported, "TLS listeners always use Go's default cipher suites", "enabledCipherSuites"},
-	{NotSupported, "the listener asks for no certificate; see client_cert and identity under listeners", "wantClientAuth"},
-	{NotSupported, "there is no multicast discovery; list the brokers in the clients' URLs", "discoveryUri"},
-	{NotSupported, "demand travels one hop, so connect every pair of brokers", "networkTTL messageTTL consumerTTL"},
+	{notes.NotSupported, "Java key stores cannot be read; export them to PEM files for the tls settings", "sslContext"},
+	{notes.NotSupported, "TLS listeners always use Go's default cipher suites", "enabledCipherSuites"},
+	{notes.NotSupported, "the listener asks for no certificate; see client_cert and identity under listeners", "wantClientAuth"},
+	{notes.NotSupported, "there is no multicast discovery; list the brokers in the clients' URLs", "discoveryUri"},
+	{notes.NotSupported, "demand travels one hop, so connect every pair of brokers", "networkTTL messageTTL consumerTTL"},
 	{
-		NotSupported,
+		notes.NotSupported,
 		"a consumer queue gets all messages of its topic; see selector in topics.bindings",
 		"selectorAware plugins.virtualSelectorCacheBrokerPlugin",
 	},
-	{NotSupported, "see ack_timeout, which applies to all destinations", "slowConsumerStrategy"},
-	{NotSupported, "failed messages are kept in a dead-letter queue; give it a retention to discard them", `sendToDlqIfMaxRetriesExceeded
+	{notes.NotSupported, "see ack_timeout, which applies to all destinations", "slowConsumerStrategy"},
+	{notes.NotSupported, "failed messages are kept in a dead-letter queue; give it a retention to discard them", `sendToDlqIfMaxRetriesExceeded
 			fallbackToDeadLetter plugins.discardingDLQBrokerPlugin`},
-	{NotSupported, "messages survive a restart; see storage.in_memory", "deleteAllMessagesOnStartup"},
-	{NotSupported, "the result is a single broker that stores its messages in storage.dir", `persistenceAdapter persistenceFactory levelDB
+	{notes.NotSupported, "messages survive a restart; see storage.in_memory", "deleteAllMessagesOnStartup"},
+	{notes.NotSupported, "the result is a single broker that stores its messages in storage.dir", `persistenceAdapter persistenceFactory levelDB
 			replicatedLevelDB amqPersistenceAdapter kahaPersistenceAdapter journaledJDBC`},
-	{NotSupported, "a new subscriber receives only the topic's retained message", `alwaysRetroactive lastImageSubscriptionRecoveryPolicy
+	{notes.NotSupported, "a new subscriber receives only the topic's retained message", `alwaysRetroactive lastImageSubscriptionRecoveryPolicy
 			timedSubscriptionRecoveryPolicy fixedSizedSubscriptionRecoveryPolicy fixedCountSubscriptionRecoveryPolicy`},
-	{NotSupported, "dead letters always go to a queue", "useQueueForQueueMessages useQueueForTopicMessages"},
+	{notes.NotSupported, "dead letters always go to a queue", "useQueueForQueueMessages useQueueForTopicMessages"},
 	{
-		NotSupported,
+		notes.NotSupported,
 		"LeaseMQ runs no Java code; run routes and beans in a client application",
 		"bean camelContext jmsBridgeConnectors",
 	},
 	{
-		NotSupported,
+		notes.NotSupported,
 		"messages keep the sender's timestamp and expiry; see the queue setting retention",
 		"plugins.timeStampingBrokerPlugin",
 	},
-	{NotSupported, "LeaseMQ has no such plugin", `plugins.loggingBrokerPlugin plugins.traceBrokerPathPlugin plugins.connectionDotFilePlugin
+	{notes.NotSupported, "LeaseMQ has no such plugin", `plugins.loggingBrokerPlugin plugins.traceBrokerPathPlugin plugins.connectionDotFilePlugin
 			plugins.destinationDotFilePlugin plugins.multicastTraceBrokerPlugin plugins.udpTraceBrokerPlugin plugins.forcePersistencyModeBrokerPlugin`},
 }

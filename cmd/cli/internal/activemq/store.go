@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+
+	"github.com/leasemq/broker/cmd/cli/internal/notes"
 )
 
 // store converts the persistence adapter and its limit.
@@ -19,7 +21,7 @@ func (c *converter) store() {
 	jdbc := adapter("jdbcPersistenceAdapter")
 	persistent := c.broker.flag("persistent", true)
 	if !persistent && cmp.Or(kaha, jdbc) != nil {
-		c.broker.note(Changed, `persistent="false": messages are stored, because the broker has a persistenceAdapter`)
+		c.broker.note(notes.Changed, `persistent="false": messages are stored, because the broker has a persistenceAdapter`)
 	} else if adapter("memoryPersistenceAdapter") != nil || !persistent {
 		c.set("storage.in_memory", true)
 		return
@@ -65,7 +67,7 @@ func (c *converter) kahaDB(e *element) {
 	locker := e.child("locker", "shared-file-locker")
 	if locker == nil {
 		e.ignore("directory")
-		e.note(Changed,
+		e.note(notes.Changed,
 			"%s: LeaseMQ starts empty, in storage.dir; if a second broker shares the directory, set storage.shared",
 			e.name)
 		return
@@ -74,7 +76,7 @@ func (c *converter) kahaDB(e *element) {
 	if dir := e.get("directory", ""); filepath.IsAbs(dir) && !strings.HasPrefix(e.raw("directory"), "${activemq.") {
 		c.set("storage.dir", filepath.Join(dir, "leasemq"))
 	}
-	locker.note(Changed, "shared-file-locker: "+
+	locker.note(notes.Changed, "shared-file-locker: "+
 		"give both brokers the same storage.dir, on a local file system or GFS2; instead of NFS, use a replicated pair")
 }
 
@@ -85,20 +87,20 @@ func (c *converter) jdbc(e *element) {
 	source := cmp.Or(e.child("dataSource", "bean"), c.doc.beans[strings.TrimPrefix(e.get("dataSource", ""), "#")])
 	address := databaseURL(source)
 	if address == "" {
-		e.omit(NotSupported, "the data source needs a MySQL, MariaDB or PostgreSQL URL; "+
+		e.omit(notes.NotSupported, "the data source needs a MySQL, MariaDB or PostgreSQL URL; "+
 			"the result is a single broker that stores its messages in storage.dir, WITHOUT a standby")
 		return
 	}
 	c.set("cluster.database_url_file", c.addFile("database-url", address+"\n"))
 	c.set("cluster.secret_file", c.addFile("cluster-secret", rand.Text()+rand.Text()+"\n"))
-	e.note(Changed, "%s: LeaseMQ starts empty, in its own tables; keep the file cluster-secret with the database's backups",
+	e.note(notes.Changed, "%s: LeaseMQ starts empty, in its own tables; keep the file cluster-secret with the database's backups",
 		e.name)
 	if locker == nil {
 		return
 	}
 	c.set("node.name", identifier(locker.get("leaseHolderId", c.broker.get("brokerName", "localhost"))))
 	c.set("cluster.join", []string{"127.0.0.1:7946", "127.0.0.2:7946"})
-	locker.note(Changed, "lease-database-locker: this is one broker of a pair, which first serves when both run; "+
+	locker.note(notes.Changed, "lease-database-locker: this is one broker of a pair, which first serves when both run; "+
 		"copy the directory for the other, "+
 		"give each its own node.name, cluster.listen, cluster.relay_listen and cluster.gossip_listen, "+
 		"and list both in cluster.join")
@@ -128,7 +130,7 @@ func databaseURL(bean *element) string {
 	}
 	parts := jdbcURL.FindStringSubmatch(strings.TrimSpace(text))
 	if parts == nil {
-		bean.omit(NotSupported, "it has no URL of a MySQL, MariaDB or PostgreSQL database")
+		bean.omit(notes.NotSupported, "it has no URL of a MySQL, MariaDB or PostgreSQL database")
 		return ""
 	}
 	driver, host, database, parameters := parts[1], parts[2], parts[3], parts[4]
@@ -163,7 +165,7 @@ func databaseURL(bean *element) string {
 	case mysqlTLSDisabled(setting("sslMode"), setting("useSSL")):
 		query.Set("ssl-mode", "DISABLED")
 	default:
-		bean.note(Changed,
+		bean.note(notes.Changed,
 			"%s: a remote MySQL server needs TLS and a valid certificate, unless the file database-url sets ssl-mode",
 			bean.label())
 	}
@@ -172,7 +174,7 @@ func databaseURL(bean *element) string {
 	for _, a := range bean.attributes {
 		if !a.used {
 			a.used = true
-			a.note(NotNeeded, "%s of the data source: LeaseMQ has its own driver and connection pool", a.name)
+			a.note(notes.NotNeeded, "%s of the data source: LeaseMQ has its own driver and connection pool", a.name)
 		}
 	}
 	return u.String()
