@@ -648,7 +648,7 @@ func (b *binding) withUser(c *Client, u access.User) []access.User {
 	policy := c.engine.users.ACL()
 	users := slices.Clone(b.users)
 	for i, have := range users {
-		if have.Name == u.Name && (have.ClientID == u.ClientID || policy == nil || !policy.UsesClientID()) {
+		if have.Name == u.Name && !policy.Distinguishes(have.ClientID, u.ClientID) {
 			users[i].Groups = u.Groups
 			users[i].Listed = u.Listed
 			return users

@@ -209,8 +209,26 @@ func (p *Policy) Named() bool {
 	return false
 }
 
-// UsesClientID reports whether permissions can depend on the client ID.
-func (p *Policy) UsesClientID() bool { return p.withClientID > 0 }
+// Distinguishes reports whether a user's permissions can differ between two client IDs. The policy may be nil.
+func (p *Policy) Distinguishes(a, b string) bool {
+	return p != nil && a != b && (p.withClientID > 0 || hasWildcard(a) != hasWildcard(b))
+}
+
+// hasWildcard reports whether a user name or client ID has an MQTT wildcard. As on Mosquitto, no pattern rule grants
+// anything to such a client, even if the rule has no placeholder.
+func hasWildcard(name string) bool { return strings.ContainsAny(name, "+#") }
+
+// denials returns only the deny rules of r, which may be nil.
+func (r *rules) denials() *rules {
+	if r == nil {
+		return new(rules)
+	}
+	grants := func(u rule) bool { return !u.deny }
+	return &rules{
+		plain:     slices.DeleteFunc(slices.Clone(r.plain), grants),
+		templates: slices.DeleteFunc(slices.Clone(r.templates), grants),
+	}
+}
 
 // Of returns the permissions of a user who connects with the given client ID. The user name and the client ID may be
 // empty. The user counts as a member of the given groups, in addition to any groups assigned in the ACL file.
@@ -223,7 +241,12 @@ func (p *Policy) Of(user, client string, groups ...string) *Rights {
 			}
 		}
 	}
-	include(everyoneSection, patternSection)
+	include(everyoneSection)
+	if hasWildcard(user) || hasWildcard(client) {
+		from = append(from, p.sections.Get(patternSection).denials())
+	} else {
+		include(patternSection)
+	}
 	include(p.groups(anyone)...)
 	if user == "" {
 		include(anonymousSection)

@@ -82,7 +82,7 @@ func TestChangedSectionsDecideLikeTheWholeFile(t *testing.T) {
 		}
 		maps.DeleteFunc(changes, func(name string, s *Section) bool { return reflect.DeepEqual(s, sections[name]) })
 		next, effect, err := policy.With(changes)
-		if err != nil || next.HasBridges() != strings.Contains(text, "bridge") || next.UsesClientID() != strings.Contains(text, "%c") {
+		if err != nil || next.HasBridges() != strings.Contains(text, "bridge") || next.Distinguishes("a", "b") != strings.Contains(text, "%c") {
 			t.Fatalf("seed %d: error %v, or wrong totals, for\n%s", seed, err, text)
 		}
 		for _, user := range []string{"", "ann", "bob", "*", "anonymous", "group:g"} {
