@@ -55,6 +55,8 @@ type Config struct {
 	// file is the path of the configuration file, and fileKeys lists the reloadable settings that it supplies.
 	file     string
 	fileKeys []string
+	// checkACL is set by RestrictACL.
+	checkACL func(path string, text []byte) error
 }
 
 // Topics configures the routing of topic messages to queues.

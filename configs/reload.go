@@ -29,6 +29,18 @@ func (c Config) Files() (files []File) {
 	return files
 }
 
+// RestrictACL makes a node refuse each version of acl_file for which check returns an error. An importer uses it for rules
+// that would grant more here than on the other broker.
+func (c *Config) RestrictACL(check func(path string, text []byte) error) { c.checkACL = check }
+
+// CheckACL applies the check of [Config.RestrictACL], if there is one, to the text of acl_file.
+func (c Config) CheckACL(text []byte) error {
+	if c.checkACL == nil {
+		return nil
+	}
+	return c.checkACL(c.ACLFile, text)
+}
+
 // Path returns the path of the configuration file, or "" if there is none.
 func (c Config) Path() string { return c.file }
 

@@ -24,6 +24,7 @@ func Credentials(c net.Conn, user, password string) plugins.Credentials {
 		}
 		login.AllowAnonymous = accepted.AllowsAnonymous()
 		login.RequireLogin = accepted.RequiresLogin()
+		login.TrustName = accepted.listener.limits.TrustNames
 	}
 	login.User = user
 	login.Password = password

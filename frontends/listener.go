@@ -53,6 +53,8 @@ type Limits struct {
 	RequireLogin bool
 	// CertificateLogin means that a client certificate names the user; see [Conn.CertificateUser].
 	CertificateLogin bool
+	// TrustNames sets plugins.Credentials.TrustName for every client.
+	TrustNames bool
 	// Refusal is the message written to a connection that exceeds a limit, just before the connection is
 	// closed. TLS connections do not get the message, because the write would have to wait for the handshake.
 	Refusal []byte
@@ -115,6 +117,7 @@ func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 		limits.AllowAnonymous = limits.AllowAnonymous || base.limits.AllowAnonymous
 		limits.RequireLogin = limits.RequireLogin || base.limits.RequireLogin
 		limits.CertificateLogin = limits.CertificateLogin || base.limits.CertificateLogin
+		limits.TrustNames = limits.TrustNames || base.limits.TrustNames
 		if limits.OnDrop == nil {
 			limits.OnDrop = base.limits.OnDrop
 		}

@@ -76,6 +76,8 @@ type Credentials struct {
 	AllowAnonymous bool
 	// RequireLogin means that the client must log in as a user, even if there is no authenticator.
 	RequireLogin bool
+	// TrustName means that the node takes the client for User, instead of an anonymous one, while there is no authenticator.
+	TrustName bool
 
 	returning bool // set by Guard if the previous login of this user from this address succeeded
 }

@@ -3,6 +3,7 @@ package cli
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -11,12 +12,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/cmd/cli/internal/activemq"
+	"github.com/leasemq/broker/cmd/cli/internal/mosquitto"
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/configs/elasticmq"
 	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
+	"github.com/leasemq/broker/plugins/bridge"
 )
 
 func newConfigConvertCommand(std streams, list []plugins.Plugin) *cobra.Command {
@@ -24,17 +27,18 @@ func newConfigConvertCommand(std streams, list []plugins.Plugin) *cobra.Command 
 	var a activeMQConversion
 	cmd := &cobra.Command{
 		Use:   "convert FILE",
-		Short: "Convert the configuration of ElasticMQ or ActiveMQ",
-		Long: "For ElasticMQ, prints the settings and queues of FILE as YAML. To use FILE without converting it, run\n" +
-			"'broker --import FILE'.\n\n" +
+		Short: "Convert the configuration of ElasticMQ, Mosquitto or ActiveMQ",
+		Long: "For ElasticMQ and Mosquitto, prints the settings of FILE as YAML. To use FILE without converting it, run\n" +
+			"'broker --import FILE'. For Mosquitto, it also writes an admin token and the bridges' passwords to a\n" +
+			"directory. If a line cannot be converted, it prints and writes nothing.\n\n" +
 			"For ActiveMQ Classic, writes broker.yaml, the users and the ACL to a directory, and overwrites nothing.\n" +
 			"If activemq.xml has a security setting that cannot be converted, it writes no files.\n\n" +
 			"Warnings about unsupported or changed settings go to standard error.",
 		Args: cobra.ExactArgs(1),
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&from, "from", "elasticmq", "`SERVER` that the file was written for: elasticmq or activemq")
-	flags.StringVar(&a.dir, "out", defaultInitDir, "ActiveMQ: `DIR` to write the files to")
+	flags.StringVar(&from, "from", "elasticmq", "`SERVER` that the file was written for: elasticmq, mosquitto or activemq")
+	flags.StringVar(&a.dir, "out", defaultInitDir, "Mosquitto and ActiveMQ: `DIR` to write the files to")
 	flags.StringArrayVarP(&a.properties, "property", "D", nil,
 		"ActiveMQ: value of a placeholder, as `NAME=VALUE`; repeatable")
 	flags.StringVar(&a.clientCA, "client-ca", "",
@@ -43,11 +47,14 @@ func newConfigConvertCommand(std streams, list []plugins.Plugin) *cobra.Command 
 		switch {
 		case from == "activemq":
 			return a.run(std, args[0], list)
-		case from != "elasticmq":
-			return failf(exitUsage, "unsupported --from value %q: use elasticmq or activemq", from)
-		case filepath.Ext(args[0]) == ".xml",
-			slices.ContainsFunc([]string{"out", "property", "client-ca"}, flags.Changed):
-			return failf(exitUsage, "XML files, --out, --property and --client-ca need --from activemq")
+		case from != "elasticmq" && from != "mosquitto":
+			return failf(exitUsage, "unsupported --from value %q: use elasticmq, mosquitto or activemq", from)
+		case filepath.Ext(args[0]) == ".xml", flags.Changed("property"), flags.Changed("client-ca"):
+			return failf(exitUsage, "XML files, --property and --client-ca need --from activemq")
+		case from == "mosquitto", !flags.Changed("from") && mosquitto.Recognize(args[0]):
+			return convertMosquitto(std, args[0], a.dir, list)
+		case flags.Changed("out"):
+			return failf(exitUsage, "--out needs --from mosquitto or --from activemq")
 		}
 		return convertElasticMQ(std, args[0], list)
 	})
@@ -67,8 +74,48 @@ func convertElasticMQ(std streams, file string, list []plugins.Plugin) error {
 	if err := node.Check(&configs.Loaded{Config: loaded.Config}, list); err != nil {
 		printEscaped(std.err, "warning: the broker will not start until these errors are fixed:\n%v\n", err)
 	}
-	differs := func(f configs.Field) bool { return f.Text(loaded.Config) != f.Default }
-	return configs.Write(std.out, loaded.Config, differs, nil)
+	return writeChanged(std.out, loaded.Config)
+}
+
+// writeChanged prints the settings that differ from their defaults.
+func writeChanged(w io.Writer, c configs.Config) error {
+	return configs.Write(w, c, func(f configs.Field) bool { return f.Text(c) != f.Default }, nil)
+}
+
+// convertMosquitto prints the settings that --import would use, and moves their secrets to files in dir.
+func convertMosquitto(std streams, file, dir string, list []plugins.Plugin) error {
+	loaded, err := mosquitto.Load(file, configs.Sources{}, pluginhost.Sections(list)...)
+	printWarnings(std.err, loaded)
+	if err = errors.Join(err, node.Check(loaded, list)); err != nil {
+		return fail(exitUsage, err)
+	}
+	if dir, err = filepath.Abs(dir); err != nil {
+		return err
+	}
+	c := loaded.Config
+	tokenFile := filepath.Join(dir, adminTokenFile)
+	c.Admin.Tokens = []configs.AdminToken{{Name: adminTokenName, Role: "admin", SecretFile: tokenFile}}
+	secrets := map[string]configs.Secret{tokenFile: savedOrNewToken(tokenFile)}
+	if bridges, ok := c.Section("bridge").(*bridge.Config); ok {
+		for i := range bridges.Remotes {
+			if r := &bridges.Remotes[i]; r.Password != "" {
+				r.PasswordFile = filepath.Join(dir, r.Name+".password")
+				secrets[r.PasswordFile] = r.Password
+				r.Password = ""
+			}
+		}
+	}
+
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	for _, path := range sortedKeys(secrets) {
+		if err := saveSecret(path, secrets[path]); err != nil {
+			return err
+		}
+		printEscaped(std.err, "the result refers to the secret in %s\n", path)
+	}
+	return writeChanged(std.out, c)
 }
 
 // activeMQConversion holds the flags for --from activemq.

@@ -173,7 +173,7 @@ func serveFlags(cmd *cobra.Command) []briefGroup {
 			{"sync", "WHEN", "when to fsync: commit, interval or never"},
 			{"memory-limit", "SIZE", "memory that the node may use; 0 detects it"},
 			{"log-level", "LEVEL", "debug, info, warn or error"},
-			{"import", "FILE", "ElasticMQ configuration file to import"},
+			{"import", "FILE", "ElasticMQ or Mosquitto configuration file to import"},
 			{"set", "KEY=VALUE", "override any setting; repeatable"},
 		})},
 		{

@@ -129,6 +129,7 @@ func serve(
 	if err != nil {
 		return err
 	}
+	defer settings.imported.saveToken(cfg, log)()
 	if portsFile != "" {
 		if err := writePorts(portsFile, running.Addrs()); err != nil {
 			_ = running.Close() // report the original error rather than an error from Close

@@ -14,7 +14,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/configs/elasticmq"
 	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
@@ -26,11 +25,11 @@ type settingFlags struct {
 	plugins []plugins.Plugin
 	// defaults is a copy of the default settings, which a configuration reload starts from. The copy is needed because
 	// startup overwrites the defaults in the plugins' own structs.
-	defaults   configs.Config
-	file       string
-	importFile string
-	set        []string
-	values     []*settingValue
+	defaults configs.Config
+	file     string
+	imported configImport
+	set      []string
+	values   []*settingValue
 }
 
 // settingValue holds a flag's unparsed text. Package configs parses the text later, with the same rules as for files
@@ -127,8 +126,8 @@ func newSettingFlags(list []plugins.Plugin) *settingFlags {
 	flags.SortFlags = false
 	flags.StringVarP(&s.file, "config", "c", os.Getenv("BROKER_CONFIG"),
 		"YAML configuration `FILE` (environment: BROKER_CONFIG)")
-	flags.StringVar(&s.importFile, "import", os.Getenv("BROKER_IMPORT"),
-		"ElasticMQ configuration `FILE` to import (environment: BROKER_IMPORT)")
+	flags.StringVar(&s.imported.path, "import", os.Getenv("BROKER_IMPORT"),
+		"ElasticMQ or Mosquitto configuration `FILE` to import (environment: BROKER_IMPORT)")
 	flags.StringArrayVar(&s.set, "set", nil, "override a setting with `KEY=VALUE`; repeatable")
 	for _, f := range s.defaults.Fields() {
 		if f.Flag == "" {
@@ -168,14 +167,8 @@ func (s *settingFlags) load(cmd *cobra.Command) (*configs.Loaded, error) {
 		name, _, _ := strings.Cut(kv, "=")
 		return slices.Contains(ownVariables(), name)
 	})
-	sources := configs.Sources{
-		Import:  elasticmq.Importer(s.importFile, os.Environ()),
-		File:    s.file,
-		Environ: environ,
-		Set:     s.set,
-		Flags:   flags,
-	}
-	return configs.Load(sources, s.defaults.Sections()...)
+	sources := configs.Sources{File: s.file, Environ: environ, Set: s.set, Flags: flags}
+	return s.imported.load(sources, s.defaults.Sections())
 }
 
 // loadAndCheck loads and validates the settings. It returns all problems joined into one error. To print any warnings,
@@ -239,7 +232,7 @@ func splitExposure(err error) (refusals int, others error) {
 }
 
 // noFile reports whether all settings come from the defaults, the environment and flags.
-func (s *settingFlags) noFile() bool { return s.file == "" && s.importFile == "" }
+func (s *settingFlags) noFile() bool { return s.file == "" && s.imported.path == "" }
 
 // unusedFiles returns a warning for each file that the user may expect the broker to find by itself.
 func (s *settingFlags) unusedFiles() (warnings []string) {

@@ -77,7 +77,7 @@ func (d definedFiles) read(c configs.Config, s *pluginhost.Set, kind definitions
 		}
 		return entries, err
 	case definitions.KindPermission:
-		return readPermissions(c.ACLFile)
+		return readPermissions(c)
 	case definitions.KindRole:
 		return roleEntries(c), nil
 	case definitions.KindQuota:
@@ -141,7 +141,8 @@ func readCredentials(
 	return entries, nil
 }
 
-func readPermissions(path string) ([]definitions.Entry, error) {
+func readPermissions(c configs.Config) ([]definitions.Entry, error) {
+	path := c.ACLFile
 	if path == "" {
 		return nil, nil
 	}
@@ -149,6 +150,9 @@ func readPermissions(path string) ([]definitions.Entry, error) {
 		return nil, fmt.Errorf("acl_file: %s is not a file", path)
 	}
 	text, err := os.ReadFile(path)
+	if err == nil {
+		err = c.CheckACL(text)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("acl_file: %w", err)
 	}

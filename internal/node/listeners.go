@@ -107,7 +107,7 @@ func (n *Node) bind(ctx context.Context, list []plugins.Listener, into sockets) 
 		}
 		var ln net.Listener
 		if err == nil {
-			ln, err = listen(ctx, "tcp", addr)
+			ln, err = listen(ctx, "tcp"+n.config.Listeners[l.Name].IPVersion, addr)
 		}
 		if errors.Is(err, syscall.EADDRINUSE) {
 			err = fmt.Errorf("%w; %s", err, portAdvice(n.config, l.Name))
@@ -150,6 +150,7 @@ func (n *Node) secure(l plugins.Listener, ln net.Listener) net.Listener {
 		// checkLogins sees only this node's files, and a cluster may lack the users that they list.
 		RequireLogin:     n.config.RequiresLogin(l.Name) || identityUnstated(n.config, l),
 		CertificateLogin: n.config.CertificateLogin(l.Name),
+		TrustNames:       n.config.Listeners[l.Name].Identity == "name",
 		PerAddress:       n.config.AddressLimit(l.Name),
 		OnDrop: func(remote net.Addr, reason string) {
 			n.dropped.WithLabelValues(l.Name, reason).Inc()

@@ -53,6 +53,15 @@ func maxBodyBytes(c configs.Config) int64 {
 	return c.MaxMessageSize
 }
 
+// LargestMessageSize returns the highest max_message_size for which a node has enough memory.
+func LargestMessageSize(c configs.Node) int64 {
+	limit := memoryLimit(c)
+	if limit < fullBodyLimit {
+		return limit / memoryPerBodyByte
+	}
+	return max(core.DefaultBodyBytes, limit/memoryPerBodyByte)
+}
+
 // checkMessageSizes rejects each max_message_size that a lower limit of the node would override. The default of the
 // top-level key adapts to the memory limit instead.
 func checkMessageSizes(c configs.Config) error {

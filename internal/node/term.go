@@ -74,6 +74,9 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	n.definitions.Attach(engine.PrivateRecords())
 	t := &term{node: n, engine: engine, pausable: pluginhost.NewGroup(), others: pluginhost.NewGroup()}
 	if err = t.openRouter(ctx); err == nil {
+		err = t.importState(ctx) // first, so that no declared binding copies what it publishes
+	}
+	if err == nil {
 		n.queues.term.Store(t)
 		if t.provisions() {
 			_, err = t.provision(ctx, false)
@@ -84,6 +87,21 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	}
 	t.preparePlugins(ctx)
 	return t, nil
+}
+
+// importState lets the plugins copy the state of the broker that this one replaces. Unlike their preparation, that has no
+// time limit, and must succeed.
+func (t *term) importState(ctx context.Context) error {
+	type importer interface {
+		ImportState(context.Context, plugins.Broker) error
+	}
+	for p, i := range pluginhost.Implementing[importer](t.node.plugins.Enabled()) {
+		err := p.Call("ImportState", func() error { return i.ImportState(ctx, plugins.BrokerFor(i, t.engine)) })
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (t *term) preparePlugins(ctx context.Context) {

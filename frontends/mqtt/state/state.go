@@ -29,6 +29,16 @@ const Prefix = "mqtt/session/"
 // maps the WillAt of a connected [Session] to the time at which the next primary started.
 const TermEnds = "mqtt/term-ends"
 
+// Import is the name of the record that says how far the import of another broker's retained messages has come. It holds
+// ImportBegun or ImportEnded.
+const Import = "mqtt/import"
+
+// Values of the record Import.
+const (
+	ImportBegun = "begun"
+	ImportEnded = "ended"
+)
+
 // Key encodes a client ID for use in queue and record names. Letters, digits, "-", "_" and "." are kept and other bytes
 // become %XX. If the result would be too long, "%%" and a hash are used instead.
 func Key(clientID string) string { return escape(clientID, maxNameBytes) }

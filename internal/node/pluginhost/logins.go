@@ -31,6 +31,11 @@ func (l *loginChain) Authenticate(ctx context.Context, c plugins.Credentials) (c
 	}
 	chain := *l.current.Load()
 	p, err := chain.Authenticate(ctx, c)
+	trusted := c.TrustName && c.User != "" && len(chain) == 0
+	if trusted && err == nil {
+		p.Name = c.User
+		p.Valid = func() bool { return !l.required() }
+	}
 	switch {
 	case err != nil:
 		return p, err
