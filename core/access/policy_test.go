@@ -249,3 +249,27 @@ func TestPlusMatchesOneLevelOfAQueue(t *testing.T) {
 		}
 	}
 }
+
+func TestPatternsGrantNothingToNamesWithWildcards(t *testing.T) {
+	p, err := Parse(strings.NewReader("pattern read news\npattern deny own/secret\nuser a+b\ntopic read own/#"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		user, client, topic string
+		want                bool
+	}{
+		{"ann", "lamp", "news", true},
+		{"ann", "lamp#1", "news", false},
+		{"a+b", "lamp", "news", false},
+		{"a+b", "lamp", "own/news", true},
+		{"a+b", "lamp", "own/secret", false},
+	} {
+		if got := p.Of(c.user, c.client).Topic(Read, c.topic); got != c.want {
+			t.Errorf("%+v: got %t", c, got)
+		}
+	}
+	if !p.Distinguishes("lamp", "lamp#1") || p.Distinguishes("lamp", "door") {
+		t.Error("client IDs must differ exactly if only one has a wildcard")
+	}
+}

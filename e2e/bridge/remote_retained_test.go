@@ -191,11 +191,11 @@ func TestRemoteNATS(t *testing.T) {
 	awaitLinkError(t, pinned, bridge.StateDisconnected, "does not support this version")
 }
 
-func TestConnectionBlockOfTheMosquittoGuide(t *testing.T) {
+func TestMQTTRemoteOfTheBridgeGuide(t *testing.T) {
 	conformanceOnly(t)
 	far := startMosquitto(t)
 	retainAll(t, far, 1, map[string]string{}, "$aws/things/hall/set", "on", "house/front", "open")
-	local := newSite(t).start("%s", guideConfig(t, "migrate/mosquitto.md", "Translate connection blocks", "cloud.example.org:1883", far))
+	local := newSite(t).start("%s", guideConfig(t, "advanced/bridges.md", "MQTT remotes", "cloud.example.org:1883", far))
 	mqttClient(t, local.addrs["mqtt"]).MustPublish(t, harness.Publication{Topic: "sensors/a", Body: "21", Retain: true})
 	awaitRetained(t, local.addrs["mqtt"], "#", map[string]string{"lights/hall/set": "on", "door": "open", "sensors/a": "21", "gateways/7/state": "1"})
 	want := map[string]string{"house/front": "open", "site/7/a": "21", "gateways/7/state": "1"}

@@ -79,8 +79,7 @@ func (k aclChecker) check(f *findings, text string) {
 
 // problem returns why a line is refused, or "".
 func (k aclChecker) problem(d directive) string {
-	const extension = "Mosquitto has no such rule; to use LeaseMQ's rules, " +
-		"convert the configuration with 'broker config convert --from mosquitto'"
+	const extension = "Mosquitto has no such rule; to use LeaseMQ's own rules, put them in a copy, and pass it as --acl-file"
 	inPattern := func(placeholder string) bool { return d.name == "pattern" && strings.Contains(d.value, placeholder) }
 	switch {
 	case d.name[0] == '#':
