@@ -127,7 +127,7 @@ func serve(
 		return fail(exitUsage, err)
 	}
 	if err != nil {
-		return err
+		return settings.imported.explain(err)
 	}
 	defer settings.imported.saveToken(cfg, log)()
 	if portsFile != "" {

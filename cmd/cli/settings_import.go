@@ -8,6 +8,8 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
+	"syscall"
 
 	"github.com/leasemq/broker/cmd/cli/internal/mosquitto"
 	"github.com/leasemq/broker/configs"
@@ -25,9 +27,10 @@ const (
 type configImport struct {
 	path string
 	// The first load sets these fields, so that a reload changes neither the format nor the token.
-	loaded      bool
-	isMosquitto bool
-	token       configs.Secret // locks the admin API; empty unless that is needed
+	loaded        bool
+	isMosquitto   bool
+	token         configs.Secret // locks the admin API; empty unless that is needed
+	storageOrigin string         // FILE:LINE, if the file has chosen the data directory
 }
 
 func (m *configImport) load(sources configs.Sources, sections []configs.Section) (*configs.Loaded, error) {
@@ -47,11 +50,25 @@ func (m *configImport) load(sources configs.Sources, sections []configs.Section)
 	if first && !c.Admin.AuthRequired() {
 		m.token = savedOrNewToken(adminTokenPath(*c))
 	}
+	if origin, imported := strings.CutPrefix(loaded.Origin("storage.dir"), "import "); first && imported {
+		m.storageOrigin = origin
+	}
 	if m.token != "" {
 		c.Admin.Tokens = append(c.Admin.Tokens, configs.AdminToken{Name: adminTokenName, Role: "admin", Secret: m.token})
 		loaded.SetOrigin("admin.tokens", "import "+m.path)
 	}
 	return loaded, err
+}
+
+// explain adds the line of the imported file and a remedy to an error from a data directory that cannot be written.
+// Mosquitto starts in that case, and only fails to save.
+func (m *configImport) explain(err error) error {
+	unwritable := errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)
+	if _, ofFile := errors.AsType[*fs.PathError](err); !unwritable || !ofFile || m.storageOrigin == "" {
+		return err
+	}
+	return fmt.Errorf("%s: persistence: %w; set a persistence_location that this user can write, or turn persistence off",
+		m.storageOrigin, err)
 }
 
 // adminTokenPath returns where a broker keeps its generated token, or "" if it has no lasting place for it.
@@ -93,7 +110,7 @@ func (m *configImport) saveToken(c configs.Config, log *slog.Logger) (remove fun
 	if err != nil {
 		log.Warn("cannot save the admin token; set "+tokenVariable+"_FILE to a writable path", "error", err)
 	} else {
-		log.Info("the admin API needs a token; pass this file to commands with --token-file", "file", path)
+		log.Info("the admin API is locked with a token", "file", path)
 	}
 	return remove
 }

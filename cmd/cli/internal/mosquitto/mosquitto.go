@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -105,7 +106,8 @@ func (c *converter) convertStorage() {
 		}
 		return
 	}
-	location := global.get("persistence_location").value
+	// Mosquitto 2.1 prefers the variable.
+	location := cmp.Or(os.Getenv("MOSQUITTO_PERSISTENCE_LOCATION"), global.get("persistence_location").value)
 	if !c.overridden("storage.dir") {
 		c.set(persistence, "storage.dir", filepath.Join(location, "leasemq"))
 	}
