@@ -1,5 +1,6 @@
 # Build from the repository root: docker build -f deploy/Dockerfile -t leasemq .
 # For the development image: docker build -f deploy/Dockerfile --target dev -t leasemq-dev .
+# For the Mosquitto replacement: docker build -f deploy/Dockerfile --target mosquitto -t leasemq-mosquitto .
 # docs/deploy/docker.md explains how to run the images.
 
 FROM --platform=$BUILDPLATFORM docker.io/library/golang:1.26 AS build
@@ -44,6 +45,35 @@ ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/local/aws/bin:/usr/sbin:/usr/bin:/s
 EXPOSE 4566 9324 9325
 HEALTHCHECK --interval=2s --timeout=5s --start-period=5m CMD ["localstack", "status"]
 ENTRYPOINT ["docker-entrypoint.sh"]
+
+FROM docker.io/library/debian:13-slim AS mosquitto
+LABEL org.opencontainers.image.title="LeaseMQ for Mosquitto setups" \
+      org.opencontainers.image.description="Replaces the eclipse-mosquitto image, and runs its configuration"
+# The programs that commands and health checks expect in Mosquitto's Alpine image. Debian's BusyBox lacks pgrep, pkill and
+# "nc -z". mosquitto_passwd is in the server's package, so it is extracted.
+RUN apt-get update && \
+    apt-get install -y --no-install-recommends busybox ca-certificates mosquitto-clients netcat-openbsd passwd procps tzdata && \
+    cd /tmp && apt-get download mosquitto && \
+    dpkg-deb --fsys-tarfile mosquitto_*.deb | tar -x -C / ./usr/bin/mosquitto_passwd ./usr/share/doc/mosquitto/copyright && \
+    apt-get clean && rm -r mosquitto_*.deb /var/lib/apt/lists/* && \
+    for applet in ash netstat pidof ps sh wget; do ln -sf busybox /usr/bin/$applet; done && \
+    groupadd --gid 1883 mosquitto && \
+    useradd --uid 1883 --gid 1883 --no-create-home --home-dir /var/empty --shell /usr/sbin/nologin mosquitto && \
+    install -d -o mosquitto -g mosquitto /mosquitto /mosquitto/config /mosquitto/data /mosquitto/log && \
+    mkdir /usr/libexec/leasemq /usr/share/leasemq && ln -s /usr/local/bin/broker /usr/libexec/leasemq/mosquitto && \
+    printf 'listener 1883\nallow_anonymous true\n' >/mosquitto-no-auth.conf && \
+    printf '#!/bin/sh\nexec "$@"\n' >/docker-entrypoint.sh && chmod 755 /docker-entrypoint.sh
+COPY --from=build /out/LICENSE /out/NOTICE /usr/share/doc/leasemq/
+COPY --from=build /out/broker /usr/local/bin/
+COPY --chmod=755 deploy/mosquitto/mosquitto /usr/sbin/
+COPY --chmod=644 deploy/mosquitto/mosquitto.conf /usr/share/leasemq/
+COPY --chmod=644 --chown=1883:1883 deploy/mosquitto/mosquitto.conf /mosquitto/config/
+# Every user can write to /dev/shm, even in a read-only container.
+ENV BROKER_ADMIN_TOKEN_FILE=/dev/shm/leasemq-admin-token
+VOLUME /mosquitto/data /mosquitto/log
+EXPOSE 1883
+ENTRYPOINT ["/docker-entrypoint.sh"]
+CMD ["/usr/sbin/mosquitto", "-c", "/mosquitto/config/mosquitto.conf"]
 
 # The production image comes last, which makes it the default target.
 FROM scratch
