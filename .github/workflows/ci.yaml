@@ -145,6 +145,7 @@ jobs:
     outputs:
       image: ${{ steps.images.outputs.image }}
       dev-image: ${{ steps.images.outputs.dev-image }}
+      mosquitto-image: ${{ steps.images.outputs.mosquitto-image }}
       chart: ${{ steps.chart.outputs.chart }}
     steps:
       - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
@@ -154,7 +155,7 @@ jobs:
         with:
           name: release
           path: dist
-      # The broker is cross-compiled, but the development image runs apt and pip on its own architecture.
+      # The broker is cross-compiled, but the Debian-based images install packages on their own architecture.
       - uses: docker/setup-qemu-action@96fe6ef7f33517b61c61be40b68a1882f3264fb8 # v4.2.0
         with:
           image: docker.io/tonistiigi/binfmt:latest
@@ -184,6 +185,7 @@ jobs:
           docker buildx create --use --driver docker-container --driver-opt "image=$BUILDER_IMAGE"
           push image "ghcr.io/${GITHUB_REPOSITORY,,}"
           push dev-image "ghcr.io/${GITHUB_REPOSITORY,,}-dev" --target dev
+          push mosquitto-image "ghcr.io/${GITHUB_REPOSITORY,,}-mosquitto" --target mosquitto
       - name: Push the chart
         id: chart
         run: |
@@ -203,6 +205,7 @@ jobs:
     env:
       IMAGE: ${{ needs.push.outputs.image }}
       DEV_IMAGE: ${{ needs.push.outputs.dev-image }}
+      MOSQUITTO_IMAGE: ${{ needs.push.outputs.mosquitto-image }}
       CHART: ${{ needs.push.outputs.chart }}
     steps:
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
@@ -221,7 +224,7 @@ jobs:
             --certificate-identity "https://github.com/$GITHUB_REPOSITORY/.github/workflows/ci.yaml@$GITHUB_REF")
           cosign sign-blob --yes --bundle checksums.txt.sigstore.json checksums.txt
           cosign verify-blob "${signer[@]}" --bundle checksums.txt.sigstore.json checksums.txt
-          for artifact in "$IMAGE" "$DEV_IMAGE" "$CHART"; do
+          for artifact in "$IMAGE" "$DEV_IMAGE" "$MOSQUITTO_IMAGE" "$CHART"; do
             cosign sign --yes "$artifact"
             cosign verify "${signer[@]}" "$artifact"
           done
@@ -229,7 +232,7 @@ jobs:
       - name: Tag the images as latest
         if: needs.build.outputs.latest == 'true'
         run: |
-          for artifact in "$IMAGE" "$DEV_IMAGE"; do
+          for artifact in "$IMAGE" "$DEV_IMAGE" "$MOSQUITTO_IMAGE"; do
             docker buildx imagetools create --tag "${artifact%@*}:latest" "$artifact"
           done
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
