@@ -43,15 +43,17 @@ func TestDockerGuide(t *testing.T) {
 		{"Compose", (*dockerGuide).runCompose},
 		{"development image", (*dockerGuide).runDevImage},
 	} {
-		t.Run(part.name, func(t *testing.T) {
-			g := &dockerGuide{drill: newDrill(t), unique: "leasemq-test-" + strings.ToLower(rand.Text()[:10])}
-			g.dir = clone
-			g.profile = "declare" + shellQuote("host="+host, "unique="+g.unique) + dockerProfile
-			g.app.brokers = []endpoint{{host: "127.0.0.1"}}
-			t.Cleanup(g.remove)
-			part.run(g)
-		})
+		t.Run(part.name, func(t *testing.T) { part.run(newDockerGuide(t, host, clone)) })
 	}
+}
+
+func newDockerGuide(t *testing.T, host, clone string) *dockerGuide {
+	g := &dockerGuide{drill: newDrill(t), unique: "leasemq-test-" + strings.ToLower(rand.Text()[:10])}
+	g.dir = clone
+	g.profile = "declare" + shellQuote("host="+host, "unique="+g.unique) + dockerProfile
+	g.app.brokers = []endpoint{{host: "127.0.0.1"}}
+	t.Cleanup(g.remove)
+	return g
 }
 
 // remove removes everything that has the unique name. The engine's build cache remains.
