@@ -95,7 +95,7 @@ func convertMosquitto(std streams, file, dir string, list []plugins.Plugin) erro
 	c := loaded.Config
 	tokenFile := filepath.Join(dir, adminTokenFile)
 	c.Admin.Tokens = []configs.AdminToken{{Name: adminTokenName, Role: "admin", SecretFile: tokenFile}}
-	secrets := map[string]configs.Secret{tokenFile: savedOrNewToken(tokenFile)}
+	secrets := map[string]configs.Secret{tokenFile: savedOrNewToken(tokenFile, filepath.Join(c.Storage.Dir, adminTokenFile))}
 	if bridges, ok := c.Section("bridge").(*bridge.Config); ok {
 		for i := range bridges.Remotes {
 			if r := &bridges.Remotes[i]; r.Password != "" {

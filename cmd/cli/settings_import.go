@@ -80,9 +80,10 @@ func adminTokenPath(c configs.Config) string {
 	return path
 }
 
-func savedOrNewToken(path string) configs.Secret {
-	if path != "" {
-		if saved, err := readCredential(path, tokenVariable); err == nil && saved != "" {
+// savedOrNewToken returns the token in the first of the files that has one, or else a random one.
+func savedOrNewToken(paths ...string) configs.Secret {
+	for _, path := range paths {
+		if saved, err := readCredential(path, ""); err == nil && saved != "" {
 			return configs.Secret(saved)
 		}
 	}
