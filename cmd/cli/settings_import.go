@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -27,31 +28,32 @@ const (
 type configImport struct {
 	path string
 	// The first load sets these fields, so that a reload changes neither the format nor the token.
-	loaded        bool
-	isMosquitto   bool
-	token         configs.Secret // locks the admin API; empty unless that is needed
-	storageOrigin string         // FILE:LINE, if the file has chosen the data directory
+	started     *configs.Loaded
+	isMosquitto bool
+	token       configs.Secret // locks the admin API; empty unless that is needed
 }
 
 func (m *configImport) load(sources configs.Sources, sections []configs.Section) (*configs.Loaded, error) {
-	first := !m.loaded
-	m.loaded = true
-	if first && m.path != "" {
+	if m.started == nil && m.path != "" {
 		m.isMosquitto = mosquitto.Recognize(m.path)
 	}
 	if !m.isMosquitto {
 		sources.Import = elasticmq.Importer(m.path, os.Environ())
-		return configs.Load(sources, sections...)
+		loaded, err := configs.Load(sources, sections...)
+		m.started = cmp.Or(m.started, loaded)
+		return loaded, err
 	}
 
-	// Mosquitto has no admin API. An open one would let any local process bypass the ACL.
 	loaded, err := mosquitto.Load(m.path, sources, sections...)
 	c := &loaded.Config
-	if first && !c.Admin.AuthRequired() {
-		m.token = savedOrNewToken(adminTokenPath(*c))
-	}
-	if origin, imported := strings.CutPrefix(loaded.Origin("storage.dir"), "import "); first && imported {
-		m.storageOrigin = origin
+	if m.started != nil {
+		err = cmp.Or(err, m.checkReloaded(*c))
+	} else {
+		m.started = loaded
+		// Mosquitto has no admin API. An open one would let any local process bypass the ACL.
+		if !c.Admin.AuthRequired() {
+			m.token = savedOrNewToken(adminTokenPath(*c))
+		}
 	}
 	if m.token != "" {
 		c.Admin.Tokens = append(c.Admin.Tokens, configs.AdminToken{Name: adminTokenName, Role: "admin", Secret: m.token})
@@ -60,15 +62,29 @@ func (m *configImport) load(sources configs.Sources, sections []configs.Section)
 	return loaded, err
 }
 
+// checkReloaded refuses the changes to access that Mosquitto applies on SIGHUP, but that need a restart here. A reload that
+// applied only the rest would make the broker look more secure than it is.
+func (m *configImport) checkReloaded(c configs.Config) error {
+	for _, f := range c.Fields() {
+		if (f.Key == "listeners" || f.Key == "acl_file") && f.Differs(m.started.Config, c) {
+			return fmt.Errorf("%s: restart the broker to change its listeners, allow_anonymous or acl_file; "+
+				"until then, it admits the same clients as before", m.path)
+		}
+	}
+	return nil
+}
+
 // explain adds the line of the imported file and a remedy to an error from a data directory that cannot be written.
 // Mosquitto starts in that case, and only fails to save.
 func (m *configImport) explain(err error) error {
 	unwritable := errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)
-	if _, ofFile := errors.AsType[*fs.PathError](err); !unwritable || !ofFile || m.storageOrigin == "" {
+	_, ofFile := errors.AsType[*fs.PathError](err)
+	line, imported := strings.CutPrefix(m.started.Origin("storage.dir"), "import ")
+	if !unwritable || !ofFile || !imported {
 		return err
 	}
 	return fmt.Errorf("%s: persistence: %w; set a persistence_location that this user can write, or turn persistence off",
-		m.storageOrigin, err)
+		line, err)
 }
 
 // adminTokenPath returns where a broker keeps its generated token, or "" if it has no lasting place for it.

@@ -106,6 +106,7 @@ func TestImportKeepsExpiryAndProperties(t *testing.T) {
 	s.write("mosquitto.db", persistenceFile([]storedMessage{
 		{topic: "expired", body: "x", expiresAt: now - hour},
 		{topic: "$queue/reserved", body: "x"},
+		{topic: "wildcard-reply", body: "x", properties: "\x06\x08\x00\x03a/#"},
 		{topic: "large", body: strings.Repeat("x", 2000)},
 		{topic: "kept", body: "x", expiresAt: now + hour, properties: "\x0b\x03\x00\x01t\x26\x00\x01a\x00\x01b"},
 	}))
@@ -119,7 +120,7 @@ func TestImportKeepsExpiryAndProperties(t *testing.T) {
 	if m.QoS != 1 || p.MessageExpiry == nil || *p.MessageExpiry > hour || p.ContentType != "t" || fmt.Sprint(p.User) != "[{a b}]" {
 		t.Errorf("got %v", m)
 	}
-	if log := n.Log.String(); !strings.Contains(log, "topic=large") || !strings.Contains(log, "messages=1 skipped=2") {
+	if log := n.Log.String(); !strings.Contains(log, "topic=large") || !strings.Contains(log, "messages=1 skipped=3") {
 		t.Errorf("the log does not report the skipped messages:\n%s", log)
 	}
 }

@@ -1,6 +1,7 @@
 package mqtt
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -132,19 +133,17 @@ func (i *retainedImport) publish(ctx context.Context, m *mosquittodb.Message) er
 		m.Expiry = uint32(min(left, math.MaxUint32))
 	}
 	topic := string(m.Topic)
-	result := make(chan error, 1)
-	err := errReservedTopic
-	if !reservedTopic(topic) {
-		decoder := newPublishDecoder(m.User, m.ClientID, wire.V5)
-		request := decoder.message(topic, &m.Publish)
-		request.Unreliable = false // a full disk must be an error, even with QoS 0
-		err = i.client.PublishTopicAsync(request, func(_ []core.TopicResult, err error) { result <- err })
+	if reservedTopic(topic) || m.Invalid != nil {
+		i.skip(topic, cmp.Or(m.Invalid, errReservedTopic))
+		return nil
 	}
+	decoder := newPublishDecoder(m.User, m.ClientID, wire.V5)
+	request := decoder.message(topic, &m.Publish)
+	request.Unreliable = false // a full disk must be an error, even with QoS 0
+	result := make(chan error, 1)
+	err := i.client.PublishTopicAsync(request, func(_ []core.TopicResult, err error) { result <- err })
 	if errmatch.Any(err, core.ErrTooLarge, core.ErrInvalidTopic, core.ErrInvalidArgument) {
-		i.skipped++
-		if i.skipped <= maxReportedTopics {
-			i.log.Warn("retained message not imported", "topic", fmt.Sprintf("%.200s", topic), "reason", err)
-		}
+		i.skip(topic, err)
 		return nil
 	}
 	if err != nil {
@@ -157,6 +156,13 @@ func (i *retainedImport) publish(ctx context.Context, m *mosquittodb.Message) er
 		return i.wait(ctx)
 	}
 	return nil
+}
+
+func (i *retainedImport) skip(topic string, reason error) {
+	i.skipped++
+	if i.skipped <= maxReportedTopics {
+		i.log.Warn("retained message not imported", "topic", fmt.Sprintf("%.200s", topic), "reason", reason)
+	}
 }
 
 // wait waits until the pending messages are stored.

@@ -39,8 +39,8 @@ func (c *converter) convertBridges() {
 		c.out.SetOrigin(key, b.start.origin())
 		c.out.SetOrigin("bridge.remotes", c.main.origin())
 		c.set(c.main, "bridge.site", identifier(host))
-		c.limitBridgeQueues(b.start, "bridge."+remote.Name+".out-*")
 	}
+	c.limitBridgeQueues()
 }
 
 var notInIdentifier = regexp.MustCompile(`[^A-Za-z0-9_-]`)
@@ -64,7 +64,9 @@ func (c *converter) remote(b *block, hostname string) bridge.Remote {
 	} else if d.present() && !d.is("mqttv311") {
 		c.refuse(d, "use mqttv311 or mqttv50")
 	}
-	if d := b.get("remote_password", "password"); d.present() {
+	if d := b.get("remote_password", "password"); d.present() && r.User == "" {
+		c.note(d, notes.NotNeeded, "Mosquitto also sends no password without a user name")
+	} else if d.present() {
 		r.Password = configs.Secret(d.value)
 		if info, err := os.Stat(d.file); err == nil && info.Mode()&0o004 != 0 {
 			c.note(d, notes.Changed, "other users can read this password; restrict the file's permissions")
@@ -93,9 +95,9 @@ func (c *converter) convertBridgeTLS(b *block, r *bridge.Remote) (scheme string)
 	if caFile.present() && usesSystemCAs {
 		c.note(caFile, notes.Changed, "the bridge trusts only this file, and not the system's CAs")
 	}
-	r.CAFile = c.readable(caFile)
-	r.CertFile = c.readable(b.get("bridge_certfile"))
-	r.KeyFile = c.readable(b.get("bridge_keyfile"))
+	r.CAFile = c.requireFile(caFile)
+	r.CertFile = c.requireFile(b.get("bridge_certfile"))
+	r.KeyFile = c.requireFile(b.get("bridge_keyfile"))
 	return "mqtts"
 }
 
@@ -148,6 +150,12 @@ func (r route) covers(other route) bool {
 		match.Covers(r.localPrefix+r.pattern, other.localPrefix+other.pattern)
 }
 
+// conflicts reports whether r and other subscribe to some of the same topics at the remote.
+func (r route) conflicts(other route) bool {
+	incoming := r.direction == "in" && other.direction == "in"
+	return incoming && match.Overlap(r.remotePrefix+r.pattern, other.remotePrefix+other.pattern)
+}
+
 // link converts r. The link's name is part of that of its queue, so it must not depend on the order of the lines.
 func (r route) link() bridge.Link {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", r.pattern, r.localPrefix, r.remotePrefix))
@@ -173,6 +181,12 @@ func (c *converter) routes(b *block) (kept []route) {
 	for _, d := range lines {
 		for _, r := range c.parseTopic(d) {
 			kept = c.mergeRoute(kept, r)
+		}
+	}
+	for i, r := range kept {
+		if j := slices.IndexFunc(kept[:i], r.conflicts); j >= 0 {
+			c.refuse(r.from, "messages would arrive twice, because line %d overlaps this one; "+
+				"use one filter that covers both", kept[j].from.line)
 		}
 	}
 	return kept
@@ -224,7 +238,8 @@ func (c *converter) parseTopic(d directive) (routes []route) {
 		c.note(d, notes.Changed, "a bridge forwards with at most QoS 1, so a failure can repeat a message")
 	}
 	r.qos = min(qos, 1)
-	for _, r.direction = range directions {
+	for _, direction := range directions {
+		r.direction = direction
 		routes = append(routes, r)
 	}
 	return routes

@@ -26,6 +26,10 @@ const (
 	sessionBytes    = 1 << 30
 )
 
+// minBridgeMessages matches a session's separate buffer for QoS 0. A bridge has one queue for all messages, so a lower limit
+// would drop the bursts that Mosquitto forwards without queuing them.
+const minBridgeMessages = 100_000
+
 const day = 24 * time.Hour
 
 // limit returns the value of a limit within the given bounds, and notes if it had to change. No limit gives the upper bound.
@@ -109,13 +113,21 @@ func (c *converter) queueLimits() configs.Queue {
 	return configs.Queue{MaxMessages: limit("max_queued_messages"), MaxSize: limit("max_queued_bytes")}
 }
 
-// limitBridgeQueues gives the queues that match a pattern the limits of a session, because they have none of their own.
-func (c *converter) limitBridgeQueues(from directive, pattern string) {
+// limitBridgeQueues gives the queues of outgoing links the limits of a session, because they have none of their own. The
+// policy also covers the queue that a removed topic line leaves behind.
+func (c *converter) limitBridgeQueues() {
 	q := c.queueLimits()
 	q.MaxMessages = cmp.Or(q.MaxMessages, new(int64(sessionMessages)))
 	q.MaxSize = cmp.Or(q.MaxSize, new(int64(sessionBytes)))
 	q.Overflow = "drop-oldest"
-	c.addPolicy(from, configs.Policy{Match: pattern, ApplyTo: []string{"queues"}, Queue: q})
+	if n := *q.MaxMessages; n > 0 && n < minBridgeMessages {
+		q.MaxMessages = new(int64(minBridgeMessages))
+		if len(c.setup.connections) > 0 {
+			c.note(c.setup.global.get("max_queued_messages"), notes.Changed,
+				"a bridge queues up to %d messages, because those with QoS 0 count too", minBridgeMessages)
+		}
+	}
+	c.addPolicy(c.main, configs.Policy{Match: "bridge.*.out-*", ApplyTo: []string{"queues"}, Queue: q})
 }
 
 func (c *converter) addPolicy(from directive, p configs.Policy) {

@@ -41,8 +41,8 @@ func (l *listener) name() string {
 	return name
 }
 
-// admitsAnyone reports whether some client could log in.
-func (l *listener) admitsAnyone() bool {
+// hasLogin reports whether some client could log in.
+func (l *listener) hasLogin() bool {
 	if l.certificateLogin {
 		return l.clientCertificate // otherwise, Mosquitto does not ask for the certificate
 	}
@@ -68,7 +68,7 @@ func (c *converter) convertListeners() (open []*listener) {
 			c.refuse(l.start, "Unix sockets are not supported; use a port on 127.0.0.1")
 		case l.port < 0 || l.port > math.MaxUint16:
 			c.refuse(l.start, "invalid port %d", l.port)
-		case !l.admitsAnyone():
+		case !l.hasLogin():
 			c.note(l.start, notes.Changed, "port %d stays closed, because nobody could log in there; "+
 				"it needs password_file, allow_anonymous or client certificates", l.port)
 		case same >= 0:
@@ -87,7 +87,8 @@ func (c *converter) findListeners() (all []*listener) {
 	unnamed := &c.setup.unnamed
 	port := unnamed.get("port")
 	host := unnamed.get("bind_address")
-	if unnamed.start = cmp.Or(port, host, c.main); unnamed.start.present() {
+	if port.present() || host.present() {
+		unnamed.start = cmp.Or(port, host)
 		all = append(all, &listener{block: unnamed, host: host.value, port: cmp.Or(c.number(port), defaultPort)})
 	} else {
 		c.refuseStraySettings()
@@ -101,6 +102,7 @@ func (c *converter) findListeners() (all []*listener) {
 	}
 	if len(all) == 0 {
 		c.note(c.main, notes.Changed, "without a listener line, only 127.0.0.1:%d is served, and not ::1", defaultPort)
+		unnamed.start = c.main
 		return []*listener{{block: unnamed, host: "127.0.0.1", port: defaultPort, anonymous: true}}
 	}
 	return all
@@ -220,7 +222,7 @@ func (c *converter) clientCA(l *listener) string {
 	} else if !l.get("cafile").present() {
 		c.refuse(l.get("require_certificate"), "add cafile, with the CAs that sign client certificates")
 	}
-	return c.readable(l.get("cafile"))
+	return c.requireFile(l.get("cafile"))
 }
 
 func (c *converter) convertTLS(open []*listener) {
@@ -272,8 +274,8 @@ func (c *converter) sameFile(all []directive) (first directive) {
 	return first
 }
 
-// readable returns the path in a directive, and refuses it if the file cannot be opened. It returns "" if d is absent.
-func (c *converter) readable(d directive) string {
+// requireFile returns the path in a directive, and refuses it if the file cannot be opened. It returns "" if d is absent.
+func (c *converter) requireFile(d directive) string {
 	if !d.present() {
 		return ""
 	}
@@ -287,6 +289,6 @@ func (c *converter) readable(d directive) string {
 
 func (c *converter) setFile(d directive, key string) {
 	if d.present() {
-		c.set(d, key, c.readable(d))
+		c.set(d, key, c.requireFile(d))
 	}
 }

@@ -27,9 +27,9 @@ type rule struct {
 	harmless []string // values of a refused directive that describe what LeaseMQ does anyway
 }
 
-func skip(names, reason string) rule { return rule{action: skipped, names: names, text: reason} }
+func skipRule(names, reason string) rule { return rule{action: skipped, names: names, text: reason} }
 
-func refuse(names, alternative string, harmless ...string) rule {
+func refuseRule(names, alternative string, harmless ...string) rule {
 	return rule{action: refused, names: names, text: alternative, harmless: harmless}
 }
 
@@ -45,49 +45,50 @@ var rules = []rule{
 		bridge_cafile bridge_capath bridge_certfile bridge_keyfile bridge_tls_use_os_certs bridge_protocol_version`},
 	{action: ofPlugin, names: "plugin auth_plugin global_plugin plugin_load plugin_use plugin_opt_* auth_opt_*"},
 
-	skip("log_* connection_messages websockets_log_level", "LeaseMQ logs to standard error; see --log-level"),
-	skip("autosave_*", "with persistence, every message is on disk before it is acknowledged"),
-	skip("pid_file user", "leave this to the service manager"),
-	skip("memory_limit", "LeaseMQ adapts to the machine's or container's memory; see --memory-limit"),
-	skip("http_dir", "a WebSocket listener serves no files"),
-	skip("sys_interval", "$SYS is updated every 10 seconds"),
-	skip("allow_zero_length_clientid", "clients can always connect without an ID"),
-	skip("auto_id_prefix listener_auto_id_prefix", "LeaseMQ generates its own client IDs"),
-	skip("ciphers ciphers_tls1.3 dhparamfile bridge_ciphers*", "TLS always uses LeaseMQ's cipher suites"),
-	skip("check_retain_source", "a retained message stays when its publisher loses the permission"),
-	skip("allow_duplicate_messages", "overlapping subscriptions never duplicate a message"),
-	skip("auth_plugin_deny_special_chars", "it concerns only plugins"),
-	skip("local_*", "a bridge needs no login at its own broker"),
-	skip(`set_tcp_nodelay max_inflight_bytes max_topic_alias* packet_buffer_size websockets_headers_size
+	skipRule("log_* connection_messages websockets_log_level", "LeaseMQ logs to standard error; see --log-level"),
+	skipRule("autosave_*", "with persistence, every message is on disk before it is acknowledged"),
+	skipRule("pid_file user", "leave this to the service manager"),
+	skipRule("memory_limit", "LeaseMQ adapts to the machine's or container's memory; see --memory-limit"),
+	skipRule("http_dir", "a WebSocket listener serves no files"),
+	skipRule("sys_interval", "$SYS is updated every 10 seconds"),
+	skipRule("allow_zero_length_clientid", "clients can always connect without an ID"),
+	skipRule("auto_id_prefix listener_auto_id_prefix", "LeaseMQ generates its own client IDs"),
+	skipRule("ciphers ciphers_tls1.3 dhparamfile bridge_ciphers*", "TLS always uses LeaseMQ's cipher suites"),
+	skipRule("check_retain_source", "a retained message stays when its publisher loses the permission"),
+	skipRule("allow_duplicate_messages", "overlapping subscriptions never duplicate a message"),
+	skipRule("auth_plugin_deny_special_chars", "it concerns only plugins"),
+	skipRule("local_*", "a bridge needs no login at its own broker"),
+	skipRule(`set_tcp_nodelay max_inflight_bytes max_topic_alias* packet_buffer_size websockets_headers_size
 		retain_expiry_interval retry_interval store_clean_interval`, "it tunes Mosquitto"),
-	skip(`try_private restart_timeout keepalive_interval round_robin idle_timeout threshold bridge_attempt_unsubscribe
+	skipRule(`try_private restart_timeout keepalive_interval round_robin idle_timeout threshold bridge_attempt_unsubscribe
 		bridge_reload_type bridge_receive_maximum bridge_max_topic_alias bridge_session_expiry_interval bridge_tcp_*`,
 		"a bridge reconnects and prevents loops in its own way"),
 
-	refuse("psk_* bridge_psk bridge_identity", "TLS with pre-shared keys is not supported; use certificates"),
-	refuse("mount_point", "topics cannot get a prefix; use the full names in the clients, and an ACL to keep them apart"),
-	refuse("crlfile", "revocation lists are not supported; remove this line, and revoke users with 'broker user disable'"),
-	refuse("tls_version bridge_tls_version", "TLS 1.2 cannot be turned off; use tlsv1.2, or a proxy", "tlsv1.1", "tlsv1.2"),
-	refuse("tls_keyform tls_engine*", "keys must be PEM files", "pem"),
-	refuse("disable_client_cert_date_checks", "expired certificates are always refused; renew them", "false"),
-	refuse("use_subject_as_username", "use use_identity_as_username, with common names in the ACL", "false"),
-	refuse("clientid_prefixes", "client IDs cannot be restricted; use password_file"),
-	refuse("accept_protocol_versions", "every MQTT version is accepted; remove this line"),
-	refuse("bind_interface", "put the interface's address in the listener line instead"),
-	refuse("enable_proxy_protocol proxy_protocol_*", "set listeners.NAME.trusted_proxies instead", "false"),
-	refuse("enable_control_api", "use the admin API instead", "false"),
-	refuse("global_max_clients global_max_connections", "use max_connections instead", "-1", "0"),
-	refuse("queue_qos0_messages", "offline sessions get no QoS 0 messages; publish and subscribe with QoS 1", "false"),
-	refuse("upgrade_outgoing_qos", "messages keep their publisher's QoS; raise it there", "false"),
-	refuse("retain_available bridge_outgoing_retain", "retained messages cannot be turned off; remove this line", "true"),
-	refuse("max_qos maximum_qos", "the QoS cannot be limited; remove this line", "2"),
-	refuse("start_type", "a bridge always stays connected; use automatic", "automatic"),
-	refuse("bridge_insecure", "the remote's certificate must name its host; "+
+	refuseRule("psk_* bridge_psk bridge_identity", "TLS with pre-shared keys is not supported; use certificates"),
+	refuseRule("mount_point", "topics cannot get a prefix; use the full names in the clients, and an ACL to keep them apart"),
+	refuseRule("crlfile", "revocation lists are not supported; remove this line, and revoke users with 'broker user disable'"),
+	refuseRule("tls_version bridge_tls_version", "TLS 1.2 cannot be turned off; use tlsv1.2, or a proxy",
+		"tlsv1", "tlsv1.1", "tlsv1.2"),
+	refuseRule("tls_keyform tls_engine*", "keys must be PEM files", "pem"),
+	refuseRule("disable_client_cert_date_checks", "expired certificates are always refused; renew them", "false"),
+	refuseRule("use_subject_as_username", "use use_identity_as_username, with common names in the ACL", "false"),
+	refuseRule("clientid_prefixes", "client IDs cannot be restricted; use password_file"),
+	refuseRule("accept_protocol_versions", "every MQTT version is accepted; remove this line"),
+	refuseRule("bind_interface", "put the interface's address in the listener line instead"),
+	refuseRule("enable_proxy_protocol proxy_protocol_*", "set listeners.NAME.trusted_proxies instead", "false"),
+	refuseRule("enable_control_api", "use the admin API instead", "false"),
+	refuseRule("global_max_clients global_max_connections", "use max_connections instead", "-1", "0"),
+	refuseRule("queue_qos0_messages", "offline sessions get no QoS 0 messages; publish and subscribe with QoS 1", "false"),
+	refuseRule("upgrade_outgoing_qos", "messages keep their publisher's QoS; raise it there", "false"),
+	refuseRule("retain_available bridge_outgoing_retain", "retained messages cannot be turned off; remove this line", "true"),
+	refuseRule("max_qos maximum_qos", "the QoS cannot be limited; remove this line", "2"),
+	refuseRule("start_type", "a bridge always stays connected; use automatic", "automatic"),
+	refuseRule("bridge_insecure", "the remote's certificate must name its host; "+
 		"give it a subject alternative name, and remove this line", "false"),
-	refuse("bridge_require_ocsp", "a bridge cannot check OCSP responses; remove this line", "false"),
-	refuse("bridge_alpn", "a bridge cannot use ALPN; connect to a port that needs none, such as 8883"),
-	refuse("bridge_bind_address", "a bridge cannot choose its source address; use a route instead"),
-	refuse("bridge_max_packet_size", "a bridge cannot have a size limit of its own; use message_size_limit", "0"),
+	refuseRule("bridge_require_ocsp", "a bridge cannot check OCSP responses; remove this line", "false"),
+	refuseRule("bridge_alpn", "a bridge cannot use ALPN; connect to a port that needs none, such as 8883"),
+	refuseRule("bridge_bind_address", "a bridge cannot choose its source address; use a route instead"),
+	refuseRule("bridge_max_packet_size", "a bridge cannot have a size limit of its own; use message_size_limit", "0"),
 }
 
 // lookUp returns the rule for a directive.

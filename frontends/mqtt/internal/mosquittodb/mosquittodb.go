@@ -52,6 +52,8 @@ type Message struct {
 	wire.Publish
 	ClientID, User string    // of the publisher; may be empty
 	ExpiresAt      time.Time // zero if the message does not expire
+	// Invalid is set if the properties break a rule of MQTT that Mosquitto does not enforce. They must not be used then.
+	Invalid error
 }
 
 // Open reads a file of the given size to its end, and returns an error if a chunk or a retained message is malformed. Like
@@ -199,14 +201,14 @@ func parseMessage(body []byte) (m *Message, err error) {
 		rest = []byte{0} // no properties
 	}
 
+	length, n := binary.Uvarint(rest)
+	if n <= 0 || length != uint64(len(rest)-n) || len(topic) == 0 || !wire.ValidText(topic) {
+		return nil, errors.New("malformed message")
+	}
 	// The topic and the properties make a PUBLISH with QoS 0 and no payload.
 	packet := wire.Packet{Body: slices.Concat(binary.BigEndian.AppendUint16(nil, fixed.TopicBytes), topic, rest)}
-	if err := wire.ParsePublish(&packet, wire.V5, &m.Publish); err != nil {
-		return nil, fmt.Errorf("malformed message: %w", err)
-	}
-	if len(m.Payload) > 0 {
-		return nil, errors.New("malformed message: data follows the properties")
-	}
+	m.Invalid = wire.ParsePublish(&packet, wire.V5, &m.Publish)
+	m.Topic = topic
 	m.Payload = payload
 	m.QoS = fixed.QoS
 	m.Retain = true

@@ -24,6 +24,9 @@ func read(data []byte) (f *File, messages []string, err error) {
 		return nil, nil, err
 	}
 	err = f.Retained(func(m *Message) error {
+		if m.Invalid != nil {
+			return nil
+		}
 		text := fmt.Sprintf("%s=%s qos=%d from=%s/%s", m.Topic, m.Payload, m.QoS, m.User, m.ClientID)
 		if !m.ExpiresAt.IsZero() {
 			text += fmt.Sprintf(" until=%d %s %s %s %t", m.ExpiresAt.Year(), m.ContentType, m.ResponseTopic, m.Correlation, m.Format)
