@@ -32,6 +32,8 @@ type MQTTSession struct {
 
 	User, Password string       // omitted if empty
 	Will           *Publication // omitted if nil
+
+	Edit func(c *packets.Connect) // optionally changes the packet before it is sent
 }
 
 // DialMQTT connects to addr and waits for a successful CONNACK. Test cleanup closes the connection.
@@ -80,6 +82,9 @@ func ConnectMQTT(conn net.Conn, s MQTTSession) (*MQTTClient, error) {
 	}
 	if s.ReceiveMax > 0 {
 		c.Properties.ReceiveMaximum = &s.ReceiveMax
+	}
+	if s.Edit != nil {
+		s.Edit(c)
 	}
 	if err := p.Write(connect); err != nil {
 		return nil, err
