@@ -21,6 +21,7 @@ import (
 	"github.com/leasemq/broker/plugins/jwt"
 	"github.com/leasemq/broker/plugins/otel"
 	"github.com/leasemq/broker/plugins/passwd"
+	"github.com/leasemq/broker/plugins/trigger"
 )
 
 // ErrFile indicates that a file named in the configuration is missing or malformed. In that case, [Run] returns an
@@ -37,6 +38,7 @@ func Standard() []plugins.Plugin {
 		openwire.New(),
 		amqp.New(),
 		bridge.New(),
+		trigger.New(),
 		jwt.New(),
 		passwd.New(),
 		httpauth.New(),

@@ -116,7 +116,8 @@ func (f Field) secretFile(owner reflect.Value) string {
 func (f Field) holdsSecret(c *Config) (found bool) {
 	walker{visit: func(f Field, _ string, v, _ reflect.Value) {
 		scalarSecret := f.secret && f.isScalar()
-		if (scalarSecret || f.isSecretURL()) && !v.IsZero() {
+		secretInURL := f.isSecretURL() && SecretURL(v.String()).String() != v.String()
+		if scalarSecret && !v.IsZero() || secretInURL {
 			found = true
 		}
 	}}.field(f, "", f.owner(c))

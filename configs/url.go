@@ -2,7 +2,11 @@ package configs
 
 import (
 	"fmt"
+	"net/http"
 	"net/url"
+	"regexp"
+	"strings"
+	"unicode"
 )
 
 // CheckHTTPURL checks that value is either empty or an HTTP or HTTPS URL. The URL must not contain credentials, because
@@ -14,4 +18,23 @@ func CheckHTTPURL(key, value string) error {
 		return fmt.Errorf("%s: use an http:// or https:// URL without a user name or password", key)
 	}
 	return nil
+}
+
+var headerNamePattern = regexp.MustCompile(`^[\w.-]+$`)
+
+// ParseHeaders parses HTTP headers that are written as comma-separated NAME=VALUE pairs with percent-encoded values, as
+// in OTEL_EXPORTER_OTLP_HEADERS. Its error names the setting, but does not quote the text, which may contain credentials.
+func ParseHeaders(setting, text string) (http.Header, error) {
+	headers := http.Header{}
+	for pair := range strings.FieldsFuncSeq(text, func(r rune) bool { return r == ',' }) {
+		name, encoded, ok := strings.Cut(pair, "=")
+		name = strings.TrimSpace(name)
+		value, err := url.PathUnescape(strings.TrimSpace(encoded))
+		if !ok || err != nil || !headerNamePattern.MatchString(name) ||
+			strings.ContainsFunc(value, unicode.IsControl) {
+			return nil, fmt.Errorf("%s: use comma-separated NAME=VALUE pairs with percent-encoded values", setting)
+		}
+		headers.Add(name, value)
+	}
+	return headers, nil
 }

@@ -62,6 +62,9 @@ type Subscription struct {
 	AtLimit     bool  // the subscription gets no more messages until it acknowledges some or asks for more
 	Stalled     bool  // the subscription gets no more messages until the client reads those already sent
 	NeedsMemory bool  // the subscription's next message waits for memory that other deliveries hold
+	// LastError says why a delivery has last failed, and when, for a consumer that the broker itself calls. The monitor role
+	// can read it.
+	LastError string
 	// Description holds the ID and the options that advisories show. It is optional, and its Queue and Topic are ignored.
 	Description event.Consumer
 }

@@ -105,6 +105,10 @@ func listConnections(ctx context.Context, c *client, out *output,
 	} else {
 		t.header = append(t.header, "VERSION", "TLS", "RECEIVED", "RECEIVED/S", "DELIVERED", "DELIVERED/S")
 	}
+	withErrors := ofQueue && slices.ContainsFunc(all, func(c adminapi.Connection) bool { return lastError(&c) != "" })
+	if withErrors {
+		t.header = append(t.header, "LAST-ERROR")
+	}
 	ids := make([]string, len(all))
 	for i, conn := range all {
 		ids[i] = fmt.Sprint(conn.ID)
@@ -113,6 +117,9 @@ func listConnections(ctx context.Context, c *client, out *output,
 		if ofQueue {
 			prefetch, acked := limitCells(&conn, conn.Consumers...)
 			t.rows[i] = append(t.rows[i], prefetch, acked)
+			if withErrors {
+				t.rows[i] = append(t.rows[i], dash(lastError(&conn)))
+			}
 		} else {
 			n := conn.Traffic
 			tls := "-"
@@ -129,6 +136,14 @@ func listConnections(ctx context.Context, c *client, out *output,
 	}
 	shards := slices.Compact(slices.Sorted(slices.Values(missing)))
 	return failf(exitError, "the list is incomplete: no response from shards %v", shards)
+}
+
+// lastError returns the last error of a trigger, which has only one subscription. It returns "" for a client.
+func lastError(c *adminapi.Connection) string {
+	if len(c.Consumers) == 0 {
+		return ""
+	}
+	return c.Consumers[0].LastError
 }
 
 func newConnectionShowCommand(std streams, c *client) *cobra.Command {

@@ -98,7 +98,7 @@ func settingGroup(f configs.Field) string {
 		return "Cluster"
 	case "log":
 		return "Logging"
-	case "queues", "policies", "topics":
+	case "queues", "policies", "topics", "triggers":
 		return "Queues and topics"
 	case "amqp", "jwt", "mqtt", "sns", "sqs", "stomp":
 		return strings.ToUpper(section)

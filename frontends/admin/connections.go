@@ -101,14 +101,15 @@ func (cs *connections) describe(c Conn, queue string) (adminapi.Connection, erro
 	for _, s := range consumed(&info) {
 		if queue == "" || s.Queue == queue {
 			out.Consumers = append(out.Consumers, adminapi.Consumer{
-				Topic:    match.HideToken(s.Topic),
-				Queue:    s.Queue,
-				Prefetch: s.Prefetch,
-				Unacked:  s.Unacked,
-				AtLimit:  s.AtLimit,
-				Stalled:  s.Stalled,
-				AckedAt:  fromMillis(s.AckedAt),
-				Selector: s.Description.Selector,
+				Topic:     match.HideToken(s.Topic),
+				Queue:     s.Queue,
+				Prefetch:  s.Prefetch,
+				Unacked:   s.Unacked,
+				AtLimit:   s.AtLimit,
+				Stalled:   s.Stalled,
+				AckedAt:   fromMillis(s.AckedAt),
+				Selector:  s.Description.Selector,
+				LastError: s.LastError,
 			})
 			out.Subscriptions++
 			out.Unacked += s.Unacked

@@ -2,7 +2,6 @@ package sqs
 
 import (
 	"crypto/md5"
-	"encoding/binary"
 	"encoding/hex"
 	"hash/maphash"
 	"slices"
@@ -10,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/internal/awswire"
 )
 
 // digest is a hex-encoded MD5 checksum for the client to verify. The zero value means absent.
@@ -83,12 +83,6 @@ func (w *responseWriter) digestField(name string, d *digest) {
 	w.endPlain(name)
 }
 
-// AWS's attribute digest algorithm uses these bytes to mark a value as a string or as binary data.
-const (
-	transportString = 1 // also used for numbers
-	transportBinary = 2
-)
-
 // digestAttributes returns the MD5 digest of the attributes at the given indexes. As a side effect, it sorts the
 // indexes by attribute name.
 func (req *request) digestAttributes(attributes []core.Attribute, order []int) (d digest) {
@@ -98,22 +92,9 @@ func (req *request) digestAttributes(attributes []core.Attribute, order []int) (
 	slices.SortFunc(order, func(a, b int) int { return strings.Compare(attributes[a].Name, attributes[b].Name) })
 	b := req.scratch[:0]
 	for _, i := range order {
-		a := &attributes[i]
-		b = appendSized(b, bytesOf(a.Name))
-		b = appendSized(b, bytesOf(a.Type))
-		if a.IsBinary() {
-			b = append(b, transportBinary)
-		} else {
-			b = append(b, transportString)
-		}
-		b = appendSized(b, a.Value)
+		b = awswire.AppendSummed(b, &attributes[i])
 	}
 	req.scratch = b
 	d.set(b)
 	return d
-}
-
-func appendSized(dst, b []byte) []byte {
-	dst = binary.BigEndian.AppendUint32(dst, uint32(len(b)))
-	return append(dst, b...)
 }

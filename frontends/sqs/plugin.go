@@ -86,6 +86,7 @@ func (p *Plugin) Init(host plugins.Host) error {
 	e.Account = c.Account
 	e.URLBase = c.URLBase
 	e.Lenient = c.lenient()
+	e.EncodeMQTT = c.MQTTPayload == "base64"
 	p.tlsWarning.init(&p.config, host.Logger)
 	p.latency = prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "request_seconds",

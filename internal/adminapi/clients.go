@@ -174,6 +174,8 @@ type Consumer struct {
 	Stalled  bool      `json:"stalled,omitzero"`
 	AckedAt  time.Time `json:"acked_at,omitzero"` // when the consumer last sent an acknowledgement
 	Selector string    `json:"selector,omitempty"`
+	// Why a request to a trigger's worker has last failed, and when.
+	LastError string `json:"last_error,omitempty"`
 }
 
 // ClosedConnections is the result of closing connections.

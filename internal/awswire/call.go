@@ -24,6 +24,7 @@ type Endpoint struct {
 	Account       string
 	URLBase       string // sqs.url_base without a trailing slash; may be empty
 	Lenient       bool   // ARNs of other regions and accounts are accepted
+	EncodeMQTT    bool   // sqs.mqtt_payload is base64; see Body
 	SNS           bool   // the SNS plugin is enabled
 	// SNSTraffic holds the SNS plugin's counters, to which the SQS frontend adds the failed SNS requests. It may be nil.
 	SNSTraffic *traffic.Counters

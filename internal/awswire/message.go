@@ -1,6 +1,7 @@
 package awswire
 
 import (
+	"encoding/binary"
 	"slices"
 	"strings"
 	"unicode"
@@ -67,6 +68,19 @@ func AppendAttributes(dst []message.Attribute, m *message.Stored, encoded bool) 
 		l.add(message.AttributePropertyList, "", []byte("[]")) // see MaxReturnedAttributes
 	}
 	return l.all
+}
+
+// AppendSummed appends the form of an attribute that goes into the MD5 digest of a message's attributes. The attributes
+// must be appended in the order of their names.
+func AppendSummed(b []byte, a *message.Attribute) []byte {
+	transport := byte(1) // a string or number
+	if a.IsBinary() {
+		transport = 2
+	}
+	b = append(binary.BigEndian.AppendUint32(b, uint32(len(a.Name))), a.Name...)
+	b = append(binary.BigEndian.AppendUint32(b, uint32(len(a.Type))), a.Type...)
+	b = append(b, transport)
+	return append(binary.BigEndian.AppendUint32(b, uint32(len(a.Value))), a.Value...)
 }
 
 // attributeList collects the attributes of one message.

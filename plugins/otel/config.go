@@ -10,11 +10,9 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"regexp"
 	"strconv"
 	"strings"
 	"time"
-	"unicode"
 
 	"go.opentelemetry.io/otel/sdk/resource"
 
@@ -51,7 +49,7 @@ func (c *Config) Validate() error {
 	if (c.CertFile == "") != (c.KeyFile == "") {
 		return errors.New("otel.cert_file and otel.key_file: set both or neither")
 	}
-	_, err := parseHeaders("otel.headers", string(c.Headers))
+	_, err := configs.ParseHeaders("otel.headers", string(c.Headers))
 	if err = errors.Join(err, configs.CheckHTTPURL("otel.endpoint", c.Endpoint)); err != nil || !c.enabled() {
 		return err
 	}
@@ -66,7 +64,7 @@ func (c *Config) Validate() error {
 
 // headers returns the HTTP headers for the collector.
 func (c *Config) headers() (http.Header, error) {
-	return parseHeaders("OTEL_EXPORTER_OTLP_HEADERS", cmp.Or(string(c.Headers), exporterEnv("HEADERS")))
+	return configs.ParseHeaders("OTEL_EXPORTER_OTLP_HEADERS", cmp.Or(string(c.Headers), exporterEnv("HEADERS")))
 }
 
 // exporterEnv returns an OTLP exporter setting from the environment. The variable for traces takes precedence.
@@ -94,25 +92,6 @@ func (c *Config) tracesURL() (string, error) {
 		return base, nil
 	}
 	return url.JoinPath(base, path)
-}
-
-var headerNamePattern = regexp.MustCompile(`^[\w.-]+$`)
-
-// parseHeaders parses headers in the format of OTEL_EXPORTER_OTLP_HEADERS. Its error names the setting, but does not
-// quote the text, which may contain credentials.
-func parseHeaders(setting, text string) (http.Header, error) {
-	headers := http.Header{}
-	for pair := range strings.FieldsFuncSeq(text, func(r rune) bool { return r == ',' }) {
-		name, encoded, ok := strings.Cut(pair, "=")
-		name = strings.TrimSpace(name)
-		value, err := url.PathUnescape(strings.TrimSpace(encoded))
-		if !ok || err != nil || !headerNamePattern.MatchString(name) ||
-			strings.ContainsFunc(value, unicode.IsControl) {
-			return nil, fmt.Errorf("%s: use comma-separated NAME=VALUE pairs with percent-encoded values", setting)
-		}
-		headers.Add(name, value)
-	}
-	return headers, nil
 }
 
 // exportTimeout returns the time limit for exporting one batch, including retries.

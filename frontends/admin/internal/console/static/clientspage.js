@@ -44,9 +44,9 @@ const connections = {
 // consumers is like connections, for the subscriptions to one queue.
 const consumers = {
   ...connections,
-  columns: ['ID', 'Address', 'Protocol', 'User', 'Client ID', 'Selector', '#Unacked', '#Prefetch limit', '#Last acknowledgement', '#Age', ''],
+  columns: ['ID', 'Address', 'Protocol', 'User', 'Client ID', 'Selector', 'Last error', '#Unacked', '#Prefetch limit', '#Last acknowledgement', '#Age', ''],
   cells: (c, each = (text) => c.consumers.map(text).filter(Boolean).join(', ')) => [
-    String(c.id), c.remote, c.protocol, c.user, c.client_id, each((s) => s.selector), unacked(c),
+    String(c.id), c.remote, c.protocol, c.user, c.client_id, each((s) => s.selector), each((s) => s.last_error), unacked(c),
     each((s) => `${s.prefetch ? count(s.prefetch) : '–'}${s.at_limit ? ' (at limit)' : s.stalled ? ' (not reading)' : ''}`),
     each((s) => (s.acked_at ? `${age(s.acked_at)} ago` : noAckTime(c))), age(c.connected_at),
   ],

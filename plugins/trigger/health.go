@@ -1,0 +1,116 @@
+package trigger
+
+import (
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/leasemq/broker/plugins"
+)
+
+const (
+	// failuresBeforePause is how many requests in a row must fail before the worker, and not a message, is the likely cause.
+	failuresBeforePause = 5
+
+	// The pause grows slowly, because a run of bad messages looks the same at first.
+	minPause    = 50 * time.Millisecond
+	maxPause    = 5 * time.Second
+	pauseGrowth = 1.3
+
+	recentFailure = time.Minute      // how long an explanation mentions a failure although later requests have succeeded
+	longWait      = 10 * time.Second // a wait for a running request that is worth explaining
+)
+
+// health follows the results of a trigger's requests. While all fail, it spaces out the following ones, which are called
+// probes. It is safe for concurrent use.
+type health struct {
+	mu           sync.Mutex
+	failures     int           // requests that have failed since the last one that did not
+	pause        time.Duration // before each probe; 0 while the worker is healthy
+	last         outcome       // of the latest request that had an error
+	lastAt       time.Time
+	waitingSince time.Time // when the trigger began to wait for a running request; zero if it is not waiting
+}
+
+// currentPause returns how long to wait before a probe, or 0 if the next request is not one.
+func (h *health) currentPause() time.Duration {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.pause
+}
+
+// observe records the outcome of a request, and returns the pause that follows from it.
+func (h *health) observe(o outcome, probe bool) time.Duration {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if o.result == interrupted {
+		return h.pause
+	}
+	if o.problem != "" {
+		h.last = outcome{result: o.result, problem: o.problem}
+		h.lastAt = time.Now()
+	}
+	if o.result == success || o.result == partial {
+		h.failures = 0
+		h.pause = 0
+		return 0
+	}
+	h.failures++
+	if probe {
+		h.pause = min(time.Duration(float64(h.pause)*pauseGrowth), maxPause)
+	}
+	if o.result == unavailable || h.failures >= failuresBeforePause {
+		h.pause = max(h.pause, minPause)
+	}
+	return h.pause
+}
+
+// setWaiting records whether the trigger is waiting for a running request to end.
+func (h *health) setWaiting(waiting bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.waitingSince = time.Time{}
+	if waiting {
+		h.waitingSince = time.Now()
+	}
+}
+
+// lastError returns the latest error with its time, or "" if there has been none.
+func (h *health) lastError() string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.lastErrorLocked()
+}
+
+func (h *health) lastErrorLocked() string {
+	if h.last.problem == "" {
+		return ""
+	}
+	return fmt.Sprintf("%s (%v ago)", h.last.problem, time.Since(h.lastAt).Round(time.Second))
+}
+
+// explain returns what keeps the named worker from taking messages.
+func (h *health) explain(worker string) (findings []plugins.Finding) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	add := func(code, advice, format string, args ...any) {
+		text := "The trigger's worker at " + worker + " " + fmt.Sprintf(format, args...)
+		findings = append(findings, plugins.Finding{Code: code, Text: text, Advice: advice, Consumer: true})
+	}
+	const retries = "Check the worker's log. The queue's redelivery and dead_letter settings decide what happens to a failed message."
+	switch {
+	case h.failures > 0 && h.last.result == unavailable:
+		add("trigger_unreachable", "Start the worker, or correct the trigger's url. The messages wait, and use up no attempts.",
+			"is unreachable or overloaded. The last error was: %s.", h.lastErrorLocked())
+	case h.failures >= failuresBeforePause:
+		add("trigger_failing", retries, "has failed %d requests in a row, so it gets only one at a time. "+
+			"The last error was: %s.", h.failures, h.lastErrorLocked())
+	case h.last.result != unavailable && time.Since(h.lastAt) < recentFailure, h.failures > 0:
+		add("trigger_failing", retries, "has failed for some messages. The last error was: %s.", h.lastErrorLocked())
+	}
+	if waited := time.Since(h.waitingSince); !h.waitingSince.IsZero() && waited >= longWait {
+		add("trigger_busy", "If the worker hangs, restart it or lower the trigger's timeout. If it can do more, raise concurrency.",
+			"has as many requests as it may get, and has finished none for %v.", waited.Round(time.Second))
+	}
+	return findings
+}
