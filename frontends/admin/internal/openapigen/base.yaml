@@ -204,7 +204,7 @@ components:
             uneven_prefetch, memory_wait, prefetch_memory, backlog_memory,
             in_flight_limit, lookahead_exhausted, selector_no_match, group_blocked, group_assigned, group_selector_mismatch,
             more_groups, backoff, delayed, queue_full and producers_blocked. Plugins add their own, such as
-            bridge_blocked and bridge_disconnected. More may be added.'}
+            bridge_blocked, bridge_disconnected, trigger_unreachable, trigger_failing and trigger_busy. More may be added.'}
         text: {description: What the broker has found. The wording may change.}
         advice: {description: What to do.}
         command: {description: A command that follows the advice.}
