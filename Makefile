@@ -120,6 +120,7 @@ conformance: deps build ## test with third-party clients and suites, and compare
 	LEASEMQ_TIER=integration LEASEMQ_DEAD_LETTERS=100000 .ci/with-clients $(GO) test -count=1 -v -timeout 30m ./e2e/clients
 	.ci/servers bindfs btrfs-progs e2fsprogs nginx xfsprogs
 	.ci/workers
+	.ci/lambda
 	.ci/tier Slow -p 1
 	LEASEMQ_ENTRY_SHARD=0 .ci/tier AcrossShards -parallel 1
 	LEASEMQ_ENTRY_SHARD=1 .ci/tier AcrossShards -parallel 1

@@ -11,6 +11,7 @@
 //   - lint: repository layout, import rules, size limits and documentation links
 //   - mqttspec: conformance to the MQTT specifications
 //   - plugins: the plugin API
+//   - triggers: triggers with AWS's Lambda emulator and through failovers, and their benchmarks
 //   - workers: slow third-party workers through planned stops, beside ActiveMQ and Mosquitto
 //
 // Package harness starts broker processes and provides protocol clients. Each broker listens on free ports and has its
@@ -47,6 +48,7 @@
 //   - LEASEMQ_MOSQUITTO_PUB, _SUB, _RR: Mosquitto clients (mosquitto_pub, mosquitto_sub, mosquitto_rr)
 //   - LEASEMQ_RUBY: interpreter with the stomp gem (/usr/bin/ruby)
 //   - LEASEMQ_AWS: the AWS CLI (.cache/venv/bin/aws)
+//   - LEASEMQ_LAMBDA_RIE, _GO, _PYTHON: the Lambda emulator, the Go handler and the handlers' interpreter (in .cache/lambda)
 //   - LEASEMQ_NODE: Node.js (node), which loads packages from e2e/node_modules
 //   - LEASEMQ_CHROMIUM: headless or full Chromium (chromium-headless-shell)
 package e2e
