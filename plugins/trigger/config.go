@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/leasemq/broker/configs"
@@ -34,9 +36,14 @@ type Trigger struct {
 	BatchSize   int               `yaml:"batch_size" min:"0" max:"1000" doc:"Maximum number of messages in a request of the format lambda. 0 means 10."`
 	Concurrency int               `yaml:"concurrency" min:"0" max:"1000" doc:"Maximum number of requests at a time. Triggers with the same URL share it, and must have the same value. 0 means 1."`
 	Timeout     time.Duration     `yaml:"timeout" min:"0s" max:"12h" doc:"Time after which a request counts as failed. 0s means 15m."`
-	Headers     configs.Secret    `yaml:"headers" doc:"HTTP headers for the worker, as comma-separated NAME=VALUE pairs with percent-encoded values."`
+	Headers     configs.Secret    `yaml:"headers" doc:"HTTP headers for the worker, as NAME=VALUE pairs with percent-encoded values, separated by commas or line breaks."`
 	HeadersFile string            `yaml:"headers_file" doc:"File containing the headers."`
 	CAFile      string            `yaml:"ca_file" doc:"PEM file with the CA certificates to trust instead of the system's."`
+}
+
+// endpoint is the same for triggers that share a concurrency.
+func (t *Trigger) endpoint() configs.SecretURL {
+	return configs.SecretURL(strings.TrimSuffix(string(t.URL), "/"))
 }
 
 func (t *Trigger) concurrency() int { return cmp.Or(t.Concurrency, 1) }
@@ -62,6 +69,10 @@ func (c *Config) Validate() error {
 		u, err := url.Parse(string(t.URL))
 		isHTTP := err == nil && u.Hostname() != "" && (u.Scheme == "http" || u.Scheme == "https")
 		refuse(t.URL != "" && !isHTTP, "url", "use an http:// or https:// URL")
+		if isHTTP {
+			_, err = strconv.ParseUint(cmp.Or(u.Port(), "80"), 10, 16)
+			refuse(err != nil, "url", "invalid port %s", u.Port())
+		}
 		refuse(isHTTP && u.Scheme == "http" && t.CAFile != "", "ca_file", "needs an https:// URL")
 		refuse(t.Queue != "" && !settings.ValidQueueName(t.Queue), "queue", "invalid queue name %q", t.Queue)
 		refuse(t.Format != formatLambda && t.BatchSize > 1, "batch_size", "only the format lambda has batches")
@@ -69,8 +80,9 @@ func (c *Config) Validate() error {
 		errs = append(errs, err)
 
 		for j, other := range c.Triggers[:i] {
-			refuse(t.URL == other.URL && t.Queue == other.Queue, "queue", "triggers[%d] has the same queue and URL", j)
-			refuse(t.URL == other.URL && t.concurrency() != other.concurrency(), "concurrency",
+			sameURL := t.endpoint() == other.endpoint()
+			refuse(sameURL && t.Queue == other.Queue, "queue", "triggers[%d] has the same queue and URL", j)
+			refuse(sameURL && t.concurrency() != other.concurrency(), "concurrency",
 				"triggers with the same URL share one limit; use %d, as triggers[%d] does", other.concurrency(), j)
 		}
 	}

@@ -130,7 +130,7 @@ type lambdaResponse struct {
 
 // interpret does not rely on the status or on X-Amz-Function-Error. AWS's runtime interface emulator reports most failures
 // with status 200 and no header: an exception as an object with errorType, and a timeout as plain text.
-func (lambdaFormat) interpret(messages []core.Delivery, r *response) outcome {
+func (lambdaFormat) interpret(leases []lease, r *response) outcome {
 	body, err := r.read()
 	if err != nil {
 		return failed("%s, but %v", r.status(), err)
@@ -154,18 +154,18 @@ func (lambdaFormat) interpret(messages []core.Delivery, r *response) outcome {
 	case err != nil:
 		return failed("batchItemFailures must be a list of objects with an itemIdentifier")
 	}
-	return returned.batchOutcome(messages)
+	return returned.batchOutcome(leases)
 }
 
 // batchOutcome applies the rules of "Implementing partial batch responses". An identifier that is missing, empty or unknown
 // fails the whole batch.
-func (r *lambdaResponse) batchOutcome(messages []core.Delivery) outcome {
+func (r *lambdaResponse) batchOutcome(leases []lease) outcome {
 	if len(r.BatchItemFailures) == 0 {
 		return outcome{result: success}
 	}
 	inBatch := map[string]bool{}
-	for i := range messages {
-		inBatch[messages[i].ID.String()] = true
+	for _, l := range leases {
+		inBatch[l.id] = true
 	}
 	o := outcome{result: partial, failed: map[string]bool{}}
 	for _, item := range r.BatchItemFailures {
@@ -174,8 +174,8 @@ func (r *lambdaResponse) batchOutcome(messages []core.Delivery) outcome {
 		}
 		o.failed[item.ItemIdentifier] = true
 	}
-	o.problem = fmt.Sprintf("the function reported a failure for %d of %d messages", len(o.failed), len(messages))
-	if len(o.failed) == len(messages) {
+	o.problem = fmt.Sprintf("the function reported a failure for %d of %d messages", len(o.failed), len(leases))
+	if len(o.failed) == len(leases) {
 		o.result = failure
 	}
 	return o

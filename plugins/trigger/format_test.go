@@ -43,7 +43,8 @@ func TestOnlySuccessDeletesAMessage(t *testing.T) {
 	}{
 		"no content":       {plain, respond(204, ""), ""},
 		"error in a 200":   {plain, respond(200, `{"errorType": "x", "errorMessage": "y"}`), ""},
-		"endless 200":      {plain, endless, ""},
+		"endless 200":      {plain, endless, "larger than 64 MiB"},
+		"large 200":        {plain, respond(200, strings.Repeat("x", 8<<20)), ""},
 		"redirect":         {plain, respond(307, ""), "status 307"},
 		"client error":     {plain, respond(404, ""), "status 404"},
 		"server error":     {plain, respond(500, ""), "status 500"},
@@ -102,17 +103,17 @@ func attribute(name, typ, value string) core.Attribute {
 	return core.Attribute{Kind: core.AttributeUser, Name: name, Type: typ, Value: []byte(value)}
 }
 
-func TestPlainRequestCarriesTheMessage(t *testing.T) {
+func TestHTTPRequestCarriesTheMessage(t *testing.T) {
 	f := newFixture(t)
 	f.declare("q", 1)
 	f.publish("q", core.Message{
 		Body: []byte("{}"), ContentType: "application/json", Group: "g",
 		Attributes: []core.Attribute{attribute("plain", "String", "a b"), attribute("odd: é", "Binary", " 5%\r\nX: y")},
-	}, core.Message{Body: []byte("\xff")}, core.Message{Body: []byte("text")})
+	}, core.Message{Body: []byte("\xff")}, core.Message{Body: []byte("text")}, core.Message{})
 	w := f.startWorker(nil)
 	f.start(Trigger{Queue: "q", URL: w.url(), Headers: "Authorization=Bearer%20token,Host=worker.example.org"})
 	byBody := map[string]call{}
-	for _, c := range w.awaitCalls(t, 3) {
+	for _, c := range w.awaitCalls(t, 4) {
 		byBody[c.body] = c
 	}
 	first := byBody["{}"]
@@ -189,13 +190,11 @@ func TestBatchesHaveASizeLimit(t *testing.T) {
 
 // Whatever the response, it is a success only if it is JSON or empty, and it fails only messages of the batch.
 func FuzzLambdaResponse(f *testing.F) {
-	messages := make([]core.Delivery, 2)
-	messages[1].ID[0] = 1
-	f.Add(`{"batchItemFailures": [{"itemIdentifier": "` + messages[1].ID.String() + `"}]}`)
+	f.Add(`{"batchItemFailures": [{"itemIdentifier": "b"}]}`)
 	f.Add(`{"errorType": {"a": 1}, "errorMessage": null}`)
 	f.Fuzz(func(t *testing.T, body string) {
 		r := &response{Response: &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(body))}}
-		o := lambdaFormat{}.interpret(messages, r)
+		o := lambdaFormat{}.interpret([]lease{{id: "a"}, {id: "b"}}, r)
 		trimmed := strings.TrimSpace(body)
 		understood := trimmed == "" || json.Valid([]byte(trimmed))
 		if o.result != failure && !understood || o.result == partial && len(o.failed) != 1 {

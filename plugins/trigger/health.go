@@ -14,8 +14,11 @@ const (
 
 	// The pause grows slowly, because a run of bad messages looks the same at first.
 	minPause    = 50 * time.Millisecond
-	maxPause    = 5 * time.Second
+	maxPause    = 3 * time.Second
 	pauseGrowth = 1.3
+
+	// acceptTime is how long a probe must run before a worker that was unavailable counts as having taken it.
+	acceptTime = 2 * time.Second
 
 	recentFailure = time.Minute      // how long an explanation mentions a failure although later requests have succeeded
 	longWait      = 10 * time.Second // a wait for a running request that is worth explaining
@@ -39,38 +42,49 @@ func (h *health) currentPause() time.Duration {
 	return h.pause
 }
 
-// observe records the outcome of a request, and returns the pause that follows from it.
-func (h *health) observe(o outcome, probe bool) time.Duration {
+// observe records the outcome of a request.
+func (h *health) observe(o outcome, probe bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if o.result == interrupted {
-		return h.pause
-	}
 	if o.problem != "" {
 		h.last = outcome{result: o.result, problem: o.problem}
 		h.lastAt = time.Now()
 	}
-	if o.result == success || o.result == partial {
+	switch o.result {
+	case success, partial:
 		h.failures = 0
 		h.pause = 0
-		return 0
+	case failure, unavailable:
+		h.failures++
+		if probe {
+			h.pause = min(time.Duration(float64(h.pause)*pauseGrowth), maxPause)
+		}
+		if o.result == unavailable || h.failures >= failuresBeforePause {
+			h.pause = max(h.pause, minPause)
+		}
+	case interrupted:
 	}
-	h.failures++
-	if probe {
-		h.pause = min(time.Duration(float64(h.pause)*pauseGrowth), maxPause)
+}
+
+// awaitsProbe reports whether the next request must still wait for a probe whose request has been with the worker for the
+// given time. A worker refuses a request promptly, so a long job does not hold up the others after a single 429.
+func (h *health) awaitsProbe(running time.Duration) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.last.result == unavailable && running >= acceptTime {
+		h.failures = 0
+		h.pause = 0
 	}
-	if o.result == unavailable || h.failures >= failuresBeforePause {
-		h.pause = max(h.pause, minPause)
-	}
-	return h.pause
+	return h.pause > 0
 }
 
 // setWaiting records whether the trigger is waiting for a running request to end.
 func (h *health) setWaiting(waiting bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.waitingSince = time.Time{}
-	if waiting {
+	if !waiting {
+		h.waitingSince = time.Time{}
+	} else if h.waitingSince.IsZero() {
 		h.waitingSince = time.Now()
 	}
 }
@@ -109,8 +123,9 @@ func (h *health) explain(worker string) (findings []plugins.Finding) {
 		add("trigger_failing", retries, "has failed for some messages. The last error was: %s.", h.lastErrorLocked())
 	}
 	if waited := time.Since(h.waitingSince); !h.waitingSince.IsZero() && waited >= longWait {
-		add("trigger_busy", "If the worker hangs, restart it or lower the trigger's timeout. If it can do more, raise concurrency.",
-			"has as many requests as it may get, and has finished none for %v.", waited.Round(time.Second))
+		add("trigger_busy", "If the worker hangs, restart it, or close the trigger's connection. "+
+			"If it can do more, raise the trigger's concurrency or node.memory_limit.",
+			"has as many requests as its concurrency and the memory allow, and has got no other for %v.", waited.Round(time.Second))
 	}
 	return findings
 }

@@ -46,6 +46,8 @@ type Plugin struct {
 	calls    *prometheus.CounterVec
 	duration *prometheus.HistogramVec
 
+	memory atomic.Int64 // bytes that the requests of all triggers hold
+
 	wanted   atomic.Pointer[[]definition]
 	reloaded chan struct{}              // wakes Run; capacity 1
 	running  atomic.Pointer[[]*trigger] // nil unless Run is running
@@ -104,7 +106,7 @@ func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 	if p.host.Shard != core.HomeShard {
 		return nil
 	}
-	requests, interrupt := context.WithCancel(context.WithoutCancel(ctx))
+	calls, interrupt := context.WithCancel(context.WithoutCancel(ctx))
 	defer interrupt()
 	var group sync.WaitGroup
 	triggers := map[definition]*trigger{}
@@ -122,14 +124,14 @@ func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 			if triggers[d] != nil {
 				continue
 			}
-			if limits[d.URL] == nil {
-				limits[d.URL] = newLimiter()
+			if limits[d.endpoint()] == nil {
+				limits[d.endpoint()] = newLimiter()
 			}
-			t := newTrigger(p, b, d, limits[d.URL])
+			t := newTrigger(p, b, d, limits[d.endpoint()])
 			var receives context.Context
 			receives, t.stop = context.WithCancel(ctx)
 			triggers[d] = t
-			group.Go(func() { t.run(receives, requests) })
+			group.Go(func() { t.consume(receives, calls) })
 		}
 		p.running.Store(new(slices.Collect(maps.Values(triggers))))
 		select {
@@ -140,7 +142,7 @@ func (p *Plugin) Run(ctx context.Context, b plugins.Broker) error {
 	p.running.Store(nil)
 
 	// A node that is no longer the primary cannot store the results, so it does not wait for them.
-	draining, drained := context.WithTimeout(requests, drainTime)
+	draining, drained := context.WithTimeout(calls, drainTime)
 	var watcher sync.WaitGroup
 	watcher.Go(func() {
 		client := b.Client(core.Principal{Broker: true})

@@ -23,6 +23,16 @@ const (
 
 	requestBytes  = 64 << 10 // memory of a request's goroutines and connection, and of a small response
 	messageCopies = 3        // memory of a message in a request, as a multiple of its size: itself, and its JSON
+
+	// memoryDivisor gives the part of the clients' memory that all triggers can use on a first-come basis. Besides that,
+	// they have equal shares of another such part.
+	memoryDivisor = 8
+
+	// A probe passes over at most this many batches, or bytes, which it has to read.
+	maxProbedBatches = 100
+	maxProbedBytes   = 32 << 20
+
+	probePollInterval = 100 * time.Millisecond
 )
 
 // session is a trigger's equivalent of a client's connection. It owns the leases and the memory, and operators see it as a
@@ -39,14 +49,19 @@ type session struct {
 	watch      *core.Watch
 	attachment *core.Attachment // nil until the queue has been found
 
+	// The messages that probes have carried since the worker last succeeded. Only the goroutine of run uses these fields.
+	probed                     map[string]bool
+	probedBatches, probedBytes int
+
 	requests sync.WaitGroup
+	memory   atomic.Int64 // bytes that the requests hold
 	unacked  atomic.Int64
 	ackedAt  atomic.Int64 // in Unix milliseconds
 }
 
-func newSession(t *trigger, requests context.Context) *session {
+func newSession(t *trigger, calls context.Context) *session {
 	s := &session{trigger: t, ready: make(chan struct{}, 1)}
-	s.ctx, s.cancel = context.WithCancelCause(requests)
+	s.ctx, s.cancel = context.WithCancelCause(calls)
 	s.watch = core.NewWatch(func() { wait.Signal(s.ready) })
 
 	// Each queue counts as a user of its own, so that a worker that hangs cannot take the memory of the others.
@@ -102,37 +117,35 @@ func (s *session) run(receives context.Context) error {
 
 // step starts the next request, or waits until that may be possible. It leases messages only once the worker can take them.
 func (s *session) step(ctx context.Context) {
-	pause := s.health.currentPause()
-	if pause > 0 {
+	if pause := s.health.currentPause(); pause > 0 {
 		s.yield()
 		wait.For(ctx.Done(), pause)
 	}
 	if !s.acquire(ctx) {
 		return
 	}
-	b, err := s.receive(ctx)
-	if err != nil || len(b.messages) == 0 {
+	receive := s.receiveProbe
+	if s.health.currentPause() == 0 {
+		receive = s.receive
+		s.forgetProbes()
+	}
+	b, err := receive(ctx)
+	s.health.setWaiting(errors.Is(err, core.ErrNotGranted))
+	if b == nil {
 		s.limit.release(s.concurrency())
 		s.idle(ctx, err)
 		return
 	}
 
-	b.probe = s.health.currentPause() > 0
 	responded := make(chan struct{})
 	s.requests.Go(func() {
-		defer s.account.Charge(budget.Output, -b.bytes)
-		settlements := s.deliver(b)
+		o := s.deliver(b)
 		s.limit.release(s.concurrency())
 		close(responded)
-		s.settle(settlements)
+		s.finish(b, o)
 	})
 	if b.probe {
-		s.health.setWaiting(true)
-		select {
-		case <-responded:
-		case <-ctx.Done():
-		}
-		s.health.setWaiting(false)
+		s.awaitProbe(ctx, b, responded)
 	}
 }
 
@@ -149,7 +162,6 @@ func (s *session) acquire(ctx context.Context) bool {
 	}
 	s.yield()
 	s.health.setWaiting(true)
-	defer s.health.setWaiting(false)
 	return s.limit.acquire(ctx, s.concurrency()) == nil
 }
 
@@ -173,88 +185,141 @@ func (s *session) idle(ctx context.Context, err error) {
 	}
 }
 
-// batch holds the messages of one request.
-type batch struct {
-	messages []core.Delivery
-	queue    *settings.QueueConfig
-	bytes    int  // memory that is charged for the request
-	probe    bool // see health
-}
-
-// receive leases the messages that are ready, as far as there is memory for them, and charges that memory.
-func (s *session) receive(ctx context.Context) (b batch, err error) {
+// receive leases the messages that are ready, as far as there is memory for them, and charges that memory. It returns nil
+// if there are none. The caller must pass a batch to finish.
+func (s *session) receive(ctx context.Context) (_ *batch, err error) {
 	if s.attachment == nil {
 		if s.attachment, err = s.client.Attach(s.Queue, core.AttachOptions{}); err != nil {
-			return b, err
+			return nil, err
 		}
 	}
 	q, err := s.client.Queue(ctx, s.Queue)
 	if err != nil {
-		return b, err
+		return nil, err
 	}
-	b.queue = &q.Config
+	messages, err := s.client.Receive(ctx, s.Queue, core.ReceiveOptions{
+		Max: s.batchSize(), MaxBytes: maxBatchBytes, Grant: s.newGrant(),
+		Owner: s.owner, Attachment: s.attachment, Watch: s.watch,
+	}, nil)
+	if err != nil || len(messages) == 0 {
+		return nil, err
+	}
+	b := newBatch(messages, q.Config.Kind == settings.KindFIFO)
+	size := 0
+	for i := range messages {
+		size += messages[i].SizeBytes()
+	}
+	s.charge(b, requestBytes+messageCopies*size)
+	s.unacked.Add(int64(len(messages)))
+	return b, nil
+}
 
-	granted := requestBytes
-	holdsNothing := s.unacked.Load() == 0
-	grant := func(size int64) bool {
-		granted += messageCopies * int(size)
+// newGrant returns the core.ReceiveOptions.Grant for one request.
+func (s *session) newGrant() func(size int64) bool {
+	common := s.plugin.host.Memory.Stats().Capacity / memoryDivisor
+	share := common / int64(max(len(*s.plugin.wanted.Load()), 1))
+	holdsNothing := s.memory.Load() == 0
+	needed := int64(requestBytes)
+	return func(size int64) bool {
+		needed += messageCopies * size
 		if holdsNothing {
 			holdsNothing = false
 			return size <= budget.SmallBytes || !s.account.NearShare() // so that a message of any size gets its turn
 		}
-		return s.account.MayPrefetch(budget.Output, granted)
+		fits := s.memory.Load()+needed <= share || s.plugin.memory.Load()+needed <= common
+		return fits && s.account.MayPrefetch(budget.Output, int(needed))
 	}
-	b.messages, err = s.client.Receive(ctx, s.Queue, core.ReceiveOptions{
-		Max: s.batchSize(), MaxBytes: maxBatchBytes, Owner: s.owner, Attachment: s.attachment, Watch: s.watch, Grant: grant,
-	}, nil)
-	if err != nil || len(b.messages) == 0 {
-		return b, err
+}
+
+// charge sets the memory that a batch holds.
+func (s *session) charge(b *batch, bytes int) {
+	change := int64(bytes) - b.charged.Swap(int64(bytes))
+	s.memory.Add(change)
+	s.plugin.memory.Add(change)
+	s.account.Charge(budget.Output, int(change))
+}
+
+// receiveProbe is like receive, but prefers messages that no probe has carried yet. The failed ones return to the front of
+// the queue, where a few that always fail would keep a healthy worker from getting any other.
+func (s *session) receiveProbe(ctx context.Context) (*batch, error) {
+	if s.probedBatches >= maxProbedBatches || s.probedBytes >= maxProbedBytes {
+		s.forgetProbes()
 	}
-	b.bytes = requestBytes
-	for i := range b.messages {
-		b.bytes += messageCopies * b.messages[i].SizeBytes()
+	var passed []core.Settlement
+	b, err := s.receive(ctx)
+	for b != nil && !slices.ContainsFunc(b.leases, func(l lease) bool { return !s.probed[l.id] }) {
+		passed = append(passed, b.settlements(outcome{result: interrupted})...)
+		s.charge(b, 0)
+		b, err = s.receive(ctx)
 	}
-	s.account.Charge(budget.Output, b.bytes)
-	s.unacked.Add(int64(len(b.messages)))
+	if passed != nil {
+		s.settle(passed)
+	}
+	if b == nil && passed != nil {
+		s.forgetProbes()
+		b, err = s.receive(ctx)
+	}
+	if b == nil {
+		return nil, err
+	}
+
+	b.probe = true
+	if s.probed == nil {
+		s.probed = map[string]bool{}
+	}
+	for _, l := range b.leases {
+		s.probed[l.id] = true
+	}
+	s.probedBatches++
+	s.probedBytes += int(b.charged.Load()) / messageCopies
 	return b, nil
 }
 
-// deliver makes the request for a batch, and returns what follows for each message.
-func (s *session) deliver(b batch) []core.Settlement {
-	if s.client.ConfirmPrimary() != nil {
-		return b.settlements(outcome{result: interrupted}, retryInterval)
-	}
-	var f format = plainFormat{queue: s.Queue}
-	if s.Format == formatLambda {
-		f = lambdaFormat{queue: s.Queue, fifo: b.fifo(), aws: s.plugin.aws, client: s.client}
-	}
-	began := time.Now()
-	o := s.worker.call(s.ctx, f, b.messages, s.account)
-	return b.settlements(o, s.record(o, b.probe, time.Since(began)))
+func (s *session) forgetProbes() {
+	s.probed = nil
+	s.probedBatches = 0
+	s.probedBytes = 0
 }
 
-func (b batch) fifo() bool { return b.queue.Kind == settings.KindFIFO }
-
-// settlements applies an outcome to the messages. Those that the worker has not tried return after the given delay.
-func (b batch) settlements(o outcome, delay time.Duration) []core.Settlement {
-	all := make([]core.Settlement, len(b.messages))
-	failedGroups := map[string]bool{}
-	for i := range b.messages {
-		m := &b.messages[i]
-		s := &all[i]
-		s.Receipt = m.Receipt
-		switch {
-		case o.result == unavailable, o.result == interrupted, failedGroups[string(m.Group)]:
-			s.Action = core.SettleUnseen
-			s.Delay = delay
-		case o.result == failure, o.failed[m.ID.String()]:
-			s.Action = core.SettleReject
-			s.Delay = b.queue.VisibilityTimeout // unless the queue has a redelivery delay
-			s.Cause = o.problem
-			failedGroups[string(m.Group)] = b.fifo()
+// awaitProbe waits until a probe has ended, or the worker has otherwise shown that it works.
+func (s *session) awaitProbe(ctx context.Context, b *batch, responded <-chan struct{}) {
+	s.yield()
+	s.health.setWaiting(true)
+	defer s.health.setWaiting(false)
+	for running := time.Duration(0); s.health.awaitsProbe(running); {
+		select {
+		case <-responded:
+			return
+		case <-ctx.Done():
+			return
+		case <-time.After(probePollInterval):
+		}
+		if b.sent.Load() {
+			running += probePollInterval
 		}
 	}
-	return all
+}
+
+// deliver makes the request for a batch.
+func (s *session) deliver(b *batch) outcome {
+	if s.client.ConfirmPrimary() != nil {
+		wait.For(s.ctx.Done(), retryInterval)
+		return outcome{result: interrupted}
+	}
+	var f format = httpFormat{queue: s.Queue}
+	if s.Format == formatLambda {
+		f = lambdaFormat{queue: s.Queue, fifo: b.fifo, aws: s.plugin.aws, client: s.client}
+	}
+	began := time.Now()
+	o := s.worker.call(s.ctx, f, b, s.account, func() { s.charge(b, requestBytes) })
+	s.record(o, b.probe, time.Since(began))
+	return o
+}
+
+// finish settles a batch, and releases its memory.
+func (s *session) finish(b *batch, o outcome) {
+	s.settle(b.settlements(o))
+	s.charge(b, 0)
 }
 
 // settle stores the settlements. If it cannot, it ends the session, which returns the messages to their queue.

@@ -37,12 +37,12 @@ func newTrigger(p *Plugin, b plugins.Broker, d definition, limit *limiter) *trig
 	}
 }
 
-// run consumes the queue until receives ends, and then waits for the running requests. Those are interrupted when requests
+// consume receives messages until receives ends, and then waits for the running requests. Those are interrupted when calls
 // ends.
-func (t *trigger) run(receives, requests context.Context) {
+func (t *trigger) consume(receives, calls context.Context) {
 	defer t.worker.close()
 	for receives.Err() == nil {
-		if err := newSession(t, requests).run(receives); err != nil && receives.Err() == nil {
+		if err := newSession(t, calls).run(receives); err != nil && receives.Err() == nil {
 			t.warn("trigger restarted", err)
 			wait.For(receives.Done(), retryInterval)
 		}
@@ -55,17 +55,12 @@ func (t *trigger) warn(message string, err error) {
 	}
 }
 
-// record counts a finished request, and returns how long its messages should wait if it used up no attempt.
-func (t *trigger) record(o outcome, probe bool, took time.Duration) (delay time.Duration) {
+// record counts a finished request.
+func (t *trigger) record(o outcome, probe bool, took time.Duration) {
 	t.plugin.calls.WithLabelValues(t.Queue, string(o.result)).Inc()
 	t.plugin.duration.WithLabelValues(t.Queue).Observe(took.Seconds())
-	pause := t.health.observe(o, probe)
+	t.health.observe(o, probe)
 	if o.problem != "" {
 		t.warn("trigger request failed", errors.New(o.problem))
 	}
-	if o.result != unavailable {
-		return 0
-	}
-	// The next probe then takes another message, so that one for which the worker always responds with 503 blocks no other.
-	return 2 * pause
 }

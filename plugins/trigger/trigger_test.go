@@ -107,13 +107,13 @@ func TestFailedMessageWaitsForTheVisibilityTimeout(t *testing.T) {
 	}
 }
 
-// Handlers often call ChangeMessageVisibility before they report a failure.
-func TestFailureCountsAfterAChangeOfVisibility(t *testing.T) {
+// Handlers often choose their own backoff with ChangeMessageVisibility before they report a failure.
+func TestHandlerCanChangeTheVisibility(t *testing.T) {
 	f := newFixture(t)
-	f.declare("q", 3)
+	f.declare("q", 3, func(c *settings.QueueConfig) { c.VisibilityTimeout = time.Hour })
 	f.send("q", "job")
 	w := f.startWorker(func(w http.ResponseWriter, c call) {
-		change := core.Settlement{Handle: c.records[0].ReceiptHandle, Action: core.SettleExtend, Delay: time.Hour}
+		change := core.Settlement{Handle: c.records[0].ReceiptHandle, Action: core.SettleExtend, Delay: time.Second}
 		errs, err := f.client.Settle(c.Context(), "q", []core.Settlement{change}, nil)
 		if err = errors.Join(append(errs, err)...); err != nil {
 			t.Error(err)
@@ -206,17 +206,39 @@ func TestFailingWorkerGetsOneRequestAtATime(t *testing.T) {
 	}
 }
 
-func TestMessageThatAlwaysGets503BlocksNoOther(t *testing.T) {
+func TestMessagesThatAlwaysFailBlockNoOther(t *testing.T) {
+	for _, status := range []int{http.StatusInternalServerError, http.StatusServiceUnavailable} {
+		t.Run(fmt.Sprint(status), func(t *testing.T) {
+			f := newFixture(t)
+			f.declare("q", 0, func(c *settings.QueueConfig) { c.Redelivery = settings.Redelivery{} })
+			f.send("q", strings.Fields("bad bad bad bad bad bad good good")...)
+			w := f.startWorker(func(w http.ResponseWriter, c call) {
+				if c.body == "bad" {
+					w.WriteHeader(status)
+				}
+			})
+			f.start(Trigger{Queue: "q", URL: w.url()})
+			await(t, "the other messages", func() bool { return f.stats("q").Messages == 6 })
+		})
+	}
+}
+
+func TestLongJobAfterARefusalBlocksNoOther(t *testing.T) {
 	f := newFixture(t)
 	f.declare("q", 1)
-	f.send("q", "odd", "a", "b")
+	f.send("q", "first")
+	var calls atomic.Int64
 	w := f.startWorker(func(w http.ResponseWriter, c call) {
-		if c.body == "odd" {
-			w.WriteHeader(http.StatusServiceUnavailable)
+		if calls.Add(1) == 1 {
+			w.WriteHeader(http.StatusTooManyRequests)
+		} else if c.body == "first" {
+			hang(w, c)
 		}
 	})
-	f.start(Trigger{Queue: "q", URL: w.url()})
-	await(t, "the other messages", func() bool { return f.stats("q").Messages == 1 })
+	f.start(Trigger{Queue: "q", URL: w.url(), Concurrency: 2})
+	w.awaitCalls(t, 2)
+	f.send("q", "second")
+	w.awaitCalls(t, 3)
 }
 
 func TestHangingWorkerDelaysOnlyItsOwnQueue(t *testing.T) {
@@ -225,20 +247,20 @@ func TestHangingWorkerDelaysOnlyItsOwnQueue(t *testing.T) {
 	f.host.Memory = budget.NewPool(capacity, slog.New(slog.DiscardHandler))
 	f.declare("stuck", 1)
 	f.declare("q", 1)
-	large := strings.Repeat("x", 512<<10)
+	large := strings.Repeat("x", 256<<10)
 	for range 100 {
 		f.send("stuck", large)
 	}
 	stuck := f.startWorker(hang)
 	healthy := f.startWorker(nil)
 	f.start(Trigger{Queue: "stuck", URL: stuck.url(), Concurrency: 100}, Trigger{Queue: "q", URL: healthy.url()})
-	stuck.awaitCalls(t, 3)
+	stuck.awaitCalls(t, 30) // more than would fit if a request kept its message after sending it
 	for range 20 {
 		f.send("q", large)
 		f.drained("q")
 	}
-	if n := len(stuck.received()); n*messageCopies*len(large) > capacity {
-		t.Errorf("%d requests exceed the memory limit", n)
+	if used := f.host.Memory.Stats().Used; used > capacity/4 || len(stuck.received()) == 100 {
+		t.Errorf("%d requests hold %d bytes", len(stuck.received()), used)
 	}
 }
 
@@ -356,7 +378,7 @@ func TestErrorsShowNoCredentials(t *testing.T) {
 		user, password, _ := c.BasicAuth()
 		fmt.Fprint(w, "denied ", user, " ", password, " ", c.Header.Get("Authorization"), " ", c.Header.Get("Key"), " ", c.URL.RawQuery)
 	})
-	url := strings.Replace(w.URL, "//", "//ann:secret-1@", 1) + "/?code=secret-2"
+	url := strings.Replace(w.URL, "//", "//ann:secret-1@", 1) + "/?code=secret%2B2"
 	f.start(Trigger{Queue: "q", URL: configs.SecretURL(url), Format: formatLambda, Headers: "Key=secret-3"})
 	text := f.awaitFinding("q", "trigger_failing")
 	if strings.Contains(text, "secret") || strings.Count(text, "HIDDEN") < 4 || !strings.Contains(text, "denied ann") {

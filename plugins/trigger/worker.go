@@ -7,13 +7,13 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"net"
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
-	"slices"
 	"strings"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/leasemq/broker/configs"
@@ -24,10 +24,10 @@ import (
 )
 
 const (
-	maxResponseBytes   = 6 << 20 // as on AWS
-	smallResponseBytes = 8 << 10 // part of requestBytes
-	maxHeaderBytes     = 32 << 10
-	maxProblemRunes    = 300
+	maxResponseBytes = 6 << 20 // as on AWS
+	smallBodyBytes   = 8 << 10 // of a request or response; part of requestBytes
+	maxHeaderBytes   = 32 << 10
+	maxProblemRunes  = 300
 
 	connectTimeout = 10 * time.Second
 	// idleTimeout is shorter than that of common servers. A request on a connection that the worker is just closing would
@@ -61,7 +61,7 @@ func failed(format string, args ...any) outcome {
 type format interface {
 	encode(messages []core.Delivery) (http.Header, []byte, error)
 	// interpret gets every response whose status is not 429 or 503.
-	interpret(messages []core.Delivery, r *response) outcome
+	interpret(leases []lease, r *response) outcome
 }
 
 // worker calls a trigger's URL.
@@ -97,21 +97,26 @@ func newWorker(d *definition, host plugins.Host) *worker {
 	if u.User != nil && headers.Get("Authorization") == "" {
 		(&http.Request{Header: headers}).SetBasicAuth(u.User.Username(), password)
 	}
-	values := slices.Concat(slices.Concat(slices.Collect(maps.Values(headers))...),
-		slices.Concat(slices.Collect(maps.Values(u.Query()))...), []string{password})
-	for _, value := range values {
-		w.secrets = append(w.secrets, strings.Fields(value)...) // as in "Bearer TOKEN"
+	w.secrets = []string{u.RequestURI(), u.EscapedPath(), password}
+	for _, values := range headers {
+		w.secrets = append(w.secrets, strings.Fields(strings.Join(values, " "))...) // as in "Bearer TOKEN"
+	}
+	for pair := range strings.SplitSeq(u.RawQuery, "&") {
+		_, encoded, _ := strings.Cut(pair, "=")
+		decoded, _ := url.QueryUnescape(encoded)
+		w.secrets = append(w.secrets, encoded, decoded)
 	}
 	return w
 }
 
 func (w *worker) close() { w.transport.CloseIdleConnections() }
 
-// call makes one request. It charges a large response to the account.
-func (w *worker) call(ctx context.Context, f format, messages []core.Delivery, account *budget.Account) outcome {
+// call makes one request. It charges a large response to the account. If the request is large, call runs freed once it has
+// sent the messages and no longer holds them, but never after it has returned.
+func (w *worker) call(ctx context.Context, f format, b *batch, account *budget.Account, freed func()) outcome {
 	limited, cancel := context.WithTimeout(ctx, w.timeout)
 	defer cancel()
-	o := w.exchange(limited, f, messages, account)
+	o := w.exchange(limited, f, b, account, freed)
 	switch {
 	case o.result == success || o.result == partial:
 	case ctx.Err() != nil:
@@ -123,20 +128,34 @@ func (w *worker) call(ctx context.Context, f format, messages []core.Delivery, a
 	return o
 }
 
-func (w *worker) exchange(ctx context.Context, f format, messages []core.Delivery, account *budget.Account) outcome {
-	header, body, err := f.encode(messages)
+func (w *worker) exchange(ctx context.Context, f format, b *batch, account *budget.Account, freed func()) outcome {
+	header, data, err := f.encode(b.messages)
+	b.messages = nil
 	if err != nil {
 		return failed("encode the request: %v", err)
 	}
-	// The transport tries another connection if it could write nothing to an idle one.
-	var sent atomic.Bool
+	length := len(data)
+	body := &requestBody{data: data}
+	defer body.drop(func() {})
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
-		GetConn:      func(string) { sent.Store(false) },
-		WroteHeaders: func() { sent.Store(true) },
+		// The transport tries another connection if it could write nothing to an idle one. Only a small request can fit
+		// into its buffer, so that this happens after WroteRequest.
+		GetConn:      func(string) { b.sent.Store(false) },
+		WroteHeaders: func() { b.sent.Store(true) },
+		WroteRequest: func(info httptrace.WroteRequestInfo) {
+			if info.Err == nil && length > smallBodyBytes {
+				body.drop(freed)
+			}
+		},
 	})
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, w.url, bytes.NewReader(body))
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, w.url, http.NoBody)
 	if err != nil {
 		return outcome{result: unavailable, problem: "invalid URL"}
+	}
+	if length > 0 {
+		request.ContentLength = int64(length)
+		request.GetBody = func() (io.ReadCloser, error) { return body.open(), nil }
+		request.Body = body.open()
 	}
 	request.Header = header
 	header.Set("User-Agent", w.userAgent)
@@ -145,7 +164,7 @@ func (w *worker) exchange(ctx context.Context, f format, messages []core.Deliver
 
 	res, err := w.transport.RoundTrip(request)
 	switch {
-	case err != nil && !sent.Load(), isTLSRefusal(err):
+	case err != nil && !b.sent.Load(), isTLSRefusal(err):
 		return outcome{result: unavailable, problem: err.Error()}
 	case err != nil:
 		return failed("no response: %v", err)
@@ -156,7 +175,34 @@ func (w *worker) exchange(ctx context.Context, f format, messages []core.Deliver
 	if res.StatusCode == http.StatusTooManyRequests || res.StatusCode == http.StatusServiceUnavailable {
 		return outcome{result: unavailable, problem: r.status()}
 	}
-	return f.interpret(messages, r)
+	return f.interpret(b.leases, r)
+}
+
+// requestBody holds a request's body until it has been sent, so that a worker that hangs keeps no messages in memory.
+type requestBody struct {
+	mu   sync.Mutex
+	data []byte // nil after drop
+}
+
+func (b *requestBody) open() io.ReadCloser {
+	return io.NopCloser(io.NewSectionReader(b, 0, math.MaxInt64))
+}
+
+// ReadAt implements io.ReaderAt.
+func (b *requestBody) ReadAt(p []byte, offset int64) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return bytes.NewReader(b.data).ReadAt(p, offset)
+}
+
+// drop frees the data and calls freed, unless an earlier call has done so.
+func (b *requestBody) drop(freed func()) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.data != nil {
+		b.data = nil
+		freed()
+	}
 }
 
 // isTLSRefusal reports whether the worker has ended the TLS handshake. With TLS 1.3, a client learns that only after it
@@ -209,7 +255,7 @@ func (r *response) read() ([]byte, error) {
 			continue
 		}
 		size := min(2*cap(body), maxResponseBytes+1)
-		if size > smallResponseBytes {
+		if size > smallBodyBytes {
 			if !r.account.TryReserve(size - r.charged) {
 				return nil, errors.New("the broker has no memory for the response")
 			}

@@ -13,10 +13,13 @@ import (
 // headerPrefix starts the names of the headers that describe a message.
 const headerPrefix = "Leasemq-"
 
-// plainFormat is the format http. A request has one message as its body.
-type plainFormat struct{ queue string }
+// maxDiscardedBytes ends a response that has no end. Reading it takes no memory.
+const maxDiscardedBytes = 64 << 20
 
-func (f plainFormat) encode(messages []core.Delivery) (http.Header, []byte, error) {
+// httpFormat is the format http. A request has one message as its body.
+type httpFormat struct{ queue string }
+
+func (f httpFormat) encode(messages []core.Delivery) (http.Header, []byte, error) {
 	m := &messages[0]
 	h := http.Header{}
 	add := func(name, value string) {
@@ -48,15 +51,18 @@ func (f plainFormat) encode(messages []core.Delivery) (http.Header, []byte, erro
 	return h, m.Body, nil
 }
 
-// interpret reads the body to its end, because a worker may send its status before it has finished. It does not wait for
-// more than maxResponseBytes.
-func (plainFormat) interpret(_ []core.Delivery, r *response) outcome {
+// interpret reads the body to its end, because a worker may send its status before it has finished.
+func (httpFormat) interpret(_ []lease, r *response) outcome {
 	if !r.ok() {
-		_, _ = io.CopyN(io.Discard, r.Body, min(r.ContentLength, smallResponseBytes)) // lets the connection be reused
+		_, _ = io.CopyN(io.Discard, r.Body, min(r.ContentLength, smallBodyBytes)) // lets the connection be reused
 		return failed("%s", r.status())
 	}
-	if _, err := io.Copy(io.Discard, io.LimitReader(r.Body, maxResponseBytes)); err != nil {
+	n, err := io.Copy(io.Discard, io.LimitReader(r.Body, maxDiscardedBytes+1))
+	if err != nil {
 		return failed("%s, but the response is incomplete: %v", r.status(), err)
+	}
+	if n > maxDiscardedBytes {
+		return failed("%s, but the response is larger than %d MiB", r.status(), maxDiscardedBytes>>20)
 	}
 	return outcome{result: success}
 }
