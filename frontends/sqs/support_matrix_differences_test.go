@@ -85,7 +85,8 @@ const docTail = `
 ## Not supported
 
 - IAM, and enforcement of policies; KMS and encryption at rest; CloudWatch (there are Prometheus metrics on the admin port).
-- Integrations with EventBridge, S3 notifications and Lambda. [SNS](../build/sns.md) is supported.
+- Integrations with EventBridge, S3 notifications and Lambda's API. [SNS](../build/sns.md) and
+  [triggers](../build/triggers.md) are supported.
 - Multiple accounts, or separate queues for each [region](../build/sqs.md#regions).
 - Preserving deduplication IDs across a purge.
 
