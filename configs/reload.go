@@ -33,7 +33,8 @@ func (c Config) Files() (files []File) {
 // that would grant more here than on the other broker.
 func (c *Config) RestrictACL(check func(path string, text []byte) error) { c.checkACL = check }
 
-// CheckACL applies the check of [Config.RestrictACL], if there is one, to the text of acl_file.
+// CheckACL passes the contents of acl_file to the function that was given to [Config.RestrictACL], and returns its
+// error. It returns nil if RestrictACL has not been called.
 func (c Config) CheckACL(text []byte) error {
 	if c.checkACL == nil {
 		return nil

@@ -23,7 +23,8 @@ func CheckHTTPURL(key, value string) error {
 var headerNamePattern = regexp.MustCompile(`^[\w.-]+$`)
 
 // ParseHeaders parses HTTP headers that are written as comma-separated NAME=VALUE pairs with percent-encoded values, as
-// in OTEL_EXPORTER_OTLP_HEADERS, or one per line. Its error names the setting, but does not quote the text, which may contain credentials.
+// in OTEL_EXPORTER_OTLP_HEADERS, or one per line. Its error names the setting, but does not quote the text, which may
+// contain credentials.
 func ParseHeaders(setting, text string) (http.Header, error) {
 	headers := http.Header{}
 	for pair := range strings.FieldsFuncSeq(text, func(r rune) bool { return r == ',' || r == '\n' }) {

@@ -128,7 +128,7 @@ func (c retainedClient) publishAll() {
 	}
 }
 
-// expectAll subscribes, and waits for all retained messages.
+// expectAll subscribes to state/#, and fails the test unless every retained message arrives with QoS 1.
 func (c retainedClient) expectAll() {
 	c.t.Helper()
 	var found sync.Map

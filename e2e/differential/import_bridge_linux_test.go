@@ -53,7 +53,7 @@ func TestImportedBridge(t *testing.T) {
 			remote.MustPublish(t, harness.Publication{Topic: "$cloud/things/hall/set", Body: "off"})
 			expect(t, local, "lights/hall/set off")
 
-			// Each side also receives its own message, but only once.
+			// A subscriber on the publisher's broker receives the message once; the bridge must not echo it.
 			local.MustPublish(t, harness.Publication{Topic: "door", Body: "open"})
 			expect(t, local, "door open")
 			expect(t, remote, "house/front open")

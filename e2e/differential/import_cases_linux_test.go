@@ -15,7 +15,7 @@ const (
 	refused = "refused"
 	nobody  = "" // admitted, but without any permission
 
-	// loginACL gives each identity its own topic, so that a successful publish shows who the client is.
+	// loginACL gives each identity its own topic, so that a successful publish reveals the client's identity.
 	loginACL = "topic write anonymous; user a; topic write a; user b; topic write b; user root; topic write #"
 )
 
@@ -149,7 +149,7 @@ func TestImportRereadsEmptiedFiles(t *testing.T) {
 	}
 }
 
-// TestImportRefusesWhatItCannotHonor shows what Mosquitto does with each setup, and where LeaseMQ reports the problem.
+// TestImportRefusesWhatItCannotHonor checks Mosquitto's behavior for each setup, and the line that LeaseMQ refuses.
 func TestImportRefusesWhatItCannotHonor(t *testing.T) {
 	for name, c := range map[string]struct {
 		directives, acl string

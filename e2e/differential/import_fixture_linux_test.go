@@ -44,8 +44,8 @@ const (
 // secretHash was written by mosquitto_passwd for the password "secret".
 const secretHash = "$7$101$ZkTpjJMJgsf9BbKO$7NM44viIhzx4hbeOAISuck9FMGp6cZRoFS5PSpwyBCXkOtzozGqPSAUh/2HsLU3HDL/1cd8G7X1Ql7+ZO1AfIw=="
 
-// commonDirectives keeps a Mosquitto that runs as root from becoming a user who cannot read the files, and avoids a
-// delay after each packet.
+// commonDirectives is part of every setup. "user root" stops Mosquitto from dropping the privileges that it needs to read
+// the files, and set_tcp_nodelay avoids a delay after each packet.
 const commonDirectives = "user root; set_tcp_nodelay true"
 
 // lines converts directives that are separated by semicolons to the text of a file.
@@ -172,7 +172,7 @@ func (s *site) startLeaseMQ(convert bool) (*harness.Node, error) {
 }
 
 // openAddresses returns the addresses at which a broker accepts connections, other than its admin API. 127.0.0.2 and
-// "::" stand for the machine's other IPv4 and IPv6 addresses.
+// "::" represent the machine's other IPv4 and IPv6 addresses.
 func (s *site) openAddresses(n *harness.Node) (addresses []string) {
 	const listenState = 10
 	fs, err := procfs.NewDefaultFS()
@@ -214,7 +214,7 @@ func (s *site) openAddresses(n *harness.Node) (addresses []string) {
 // empty is a user name or password that a client sends with a length of zero. A client omits "".
 const empty = "(empty)"
 
-// A client holds what an MQTT client presents to a broker.
+// A client holds the ID and credentials of an MQTT client.
 type client struct {
 	host           string // by default 127.0.0.1
 	port           int

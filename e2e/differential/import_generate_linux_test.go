@@ -14,11 +14,11 @@ type setup struct {
 	clients []client
 	convert bool // whether LeaseMQ runs the converted file
 
-	// What the generator knows about the files. It only serves to explain why LeaseMQ allows less.
+	// Properties of the generated files, used only to recognize the documented differences.
 	noListener  bool
 	noAnonymous bool           // the file has no listener, and "allow_anonymous false"
 	hosts       map[int]string // the address that the file gives each port; empty for all addresses
-	noLogin     []int          // ports on which nobody can log in
+	noLogin     []int          // ports that refuse every login
 	denyPattern []string       // filters of the "pattern deny" rules
 	refusals    []string       // documented reasons for which LeaseMQ may refuse the setup
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// TestImportAllowsNoMoreThanMosquitto runs both brokers on generated setups, and compares what they allow.
+// TestImportAllowsNoMoreThanMosquitto runs both brokers on generated setups, and compares the permitted operations.
 func TestImportAllowsNoMoreThanMosquitto(t *testing.T) {
 	const setups = 200
 	r := harness.NewRand(t)
@@ -106,7 +106,7 @@ func TestImportComparisonFindsDroppedDenyRule(t *testing.T) {
 	}
 }
 
-// explain returns the documented difference that lets LeaseMQ deny what Mosquitto grants, or "" if there is none.
+// explain returns the documented reason for which LeaseMQ denies g although Mosquitto allows it, or "" if there is none.
 func (s setup) explain(g grant) string {
 	if g.action == "listen" {
 		host, port, _ := net.SplitHostPort(g.target)
@@ -223,7 +223,7 @@ func (all grants) without(other grants) (rest []grant) {
 	return rest
 }
 
-// markerTopic carries the message that tells a client that it has received everything else. The "$"
+// markerTopic carries the last message of a test, which ends the wait of each subscriber. The "$"
 // keeps rules such as "topic deny #" from matching it.
 const markerTopic = "$marker"
 
@@ -263,7 +263,7 @@ func observeMosquitto(s *site, clients []client) grants {
 	return observe(s, n, clients)
 }
 
-// observe finds out what a broker allows the clients to do, and then kills it.
+// observe returns the operations that a broker permits for the clients, and then kills the broker.
 func observe(s *site, n *harness.Node, clients []client) grants {
 	defer n.Kill()
 	allowed := grants{}

@@ -134,7 +134,7 @@ func (w *worker) handle(response http.ResponseWriter, queue string, e event) {
 	_ = json.NewEncoder(response).Encode(map[string]any{"batchItemFailures": failures}) // the caller may have been killed
 }
 
-// allow lets the worker handle messages up to the given total.
+// allow raises the number of messages that the worker handles before it blocks, counted from its start.
 func (w *worker) allow(total int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -17,7 +17,7 @@ type batch struct {
 	sent    atomic.Bool  // the worker may have got the request
 }
 
-// lease is what a request needs of a message after it has been sent.
+// lease identifies a message of a batch, so that it can be settled after its body has been freed.
 type lease struct {
 	id, group string
 	receipt   core.Receipt

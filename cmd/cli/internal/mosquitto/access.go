@@ -37,7 +37,7 @@ func (c *converter) convertAccess(open []*listener) {
 	}
 }
 
-// sharedFile returns the file that every listener has, and refuses those that have another one or none.
+// sharedFile returns the file that all listeners use. It refuses a listener with a different file or without one.
 func (c *converter) sharedFile(listeners []*listener, fileOf func(*listener) directive) directive {
 	var files []directive
 	for _, l := range listeners {

@@ -172,7 +172,7 @@ func (r route) link() bridge.Link {
 	return l
 }
 
-// routes returns the routes of a connection. It merges those that would forward a message twice.
+// routes converts the topic lines of a connection. It merges overlapping routes, so that no message is forwarded twice.
 func (c *converter) routes(b *block) (kept []route) {
 	lines := b.all("topic")
 	if len(lines) == 0 {

@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
 )
 
-// directive is a line of a file. The zero value stands for a directive that is absent.
+// directive is a line of a file. The zero value means that the directive is absent.
 type directive struct {
 	file  string
 	line  int
@@ -119,7 +119,7 @@ func (f *findings) boolean(d directive, otherwise bool) bool {
 
 var leadingNumber = regexp.MustCompile(`^[-+]?[0-9]+`)
 
-// number returns the integer at the start of d's value, or 0 if d is absent. Mosquitto ignores what follows the digits.
+// number returns the integer at the start of d's value, or 0 if d is absent. Mosquitto ignores any text after the digits.
 func (f *findings) number(d directive) int64 {
 	n, err := strconv.ParseInt(leadingNumber.FindString(d.value), 10, 64)
 	if err != nil && d.present() {

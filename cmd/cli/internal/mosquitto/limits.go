@@ -97,7 +97,8 @@ func (c *converter) convertConnectionLimits(open []*listener) {
 	}
 }
 
-// queueLimits returns the limits that the file sets for the queues of sessions and bridges. Zero means no limit.
+// queueLimits converts max_queued_messages and max_queued_bytes. A field is nil if its directive is absent, and zero
+// if the directive sets no limit.
 func (c *converter) queueLimits() configs.Queue {
 	limit := func(name string) *int64 {
 		d := c.setup.global.get(name)

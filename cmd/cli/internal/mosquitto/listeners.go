@@ -52,7 +52,7 @@ func (l *listener) hasLogin() bool {
 // takesAnyName reports whether a client can claim to be any user.
 func (l *listener) takesAnyName() bool { return !l.certificateLogin && !l.passwords.present() }
 
-// convertListeners sets the addresses and logins of the listeners, and returns those that are open.
+// convertListeners sets the addresses and logins of the listeners, and returns the listeners that LeaseMQ will open.
 func (c *converter) convertListeners() (open []*listener) {
 	c.set(c.main, "mqtt.listen", "")
 	c.set(c.main, "mqtt.ws_listen", "")
@@ -185,8 +185,8 @@ func (c *converter) openListener(l *listener) {
 	}
 }
 
-// mergeListeners fills in what the other sources have not set. They replace the setting listeners as a whole, which must not
-// remove a requirement such as that for client certificates.
+// mergeListeners copies the imported listener settings into each field that is still unset. A flag or YAML file replaces
+// the whole "listeners" setting, which would otherwise drop an imported requirement such as client certificates.
 func (c *converter) mergeListeners() {
 	all := c.out.Config.Listeners
 	for name, imported := range c.listeners {

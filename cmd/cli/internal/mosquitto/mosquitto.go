@@ -33,7 +33,8 @@ func Recognize(path string) bool {
 // Load is [configs.Load] with the file at path as the import, so the other sources override it. The notes on the file become
 // warnings. The error lists every line that is refused, as FILE:LINE.
 //
-// The result leaves the admin API open to local processes, which Mosquitto's ACL would not allow. The caller must lock it.
+// The returned settings require no login for the admin API, so a local process could bypass the ACL. The caller must add
+// an admin token.
 func Load(path string, sources configs.Sources, sections ...configs.Section) (*configs.Loaded, error) {
 	c := &converter{main: directive{file: path}, listeners: map[string]configs.Listener{}}
 	sources.Import = c.convert
@@ -57,7 +58,7 @@ func Load(path string, sources configs.Sources, sections ...configs.Section) (*c
 // converter turns a setup into settings.
 type converter struct {
 	findings
-	main  directive // stands for the main file as a whole
+	main  directive // position of notes that concern the whole main file
 	setup *setup    // nil if the main file cannot be read
 	out   *configs.Loaded
 

@@ -6,7 +6,7 @@ import (
 	"github.com/leasemq/broker/configs"
 )
 
-// action says what the importer does with a directive.
+// action is how the importer handles a directive.
 type action int
 
 const (
@@ -19,12 +19,12 @@ const (
 	refused                  // stops the start, unless its value is harmless
 )
 
-// rule covers some directives. A name that ends in * stands for all with that prefix.
+// rule assigns an action to a list of directives. A name that ends in * matches every directive with that prefix.
 type rule struct {
 	action   action
 	names    string
 	text     string   // the reason to skip, or the alternative to a refused directive
-	harmless []string // values of a refused directive that describe what LeaseMQ does anyway
+	harmless []string // values that are accepted anyway, because they match LeaseMQ's behavior
 }
 
 func skipRule(names, reason string) rule { return rule{action: skipped, names: names, text: reason} }

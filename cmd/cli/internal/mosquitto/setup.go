@@ -14,7 +14,7 @@ import (
 // maxFileBytes limits a configuration file. Mosquitto's commented example has 40 KiB.
 const maxFileBytes = 1 << 20
 
-// setup holds the directives of all files, grouped by what they apply to.
+// setup holds the directives of all files, grouped by scope: global, listener or bridge.
 type setup struct {
 	global      block
 	listeners   []*block
@@ -64,7 +64,7 @@ type setupReader struct {
 	plugins     []*plugin
 }
 
-// cursor says to what the next directive of a file applies. Each file starts with its own.
+// cursor holds the current listener, bridge and plugin while a file is read. Each file starts with a new cursor.
 type cursor struct {
 	listener, connection *block
 	plugin               *plugin
@@ -73,7 +73,7 @@ type cursor struct {
 	ambiguous bool
 }
 
-// readSetup reads the main file and those that it includes. It returns an error only if the former is unreadable.
+// readSetup reads the main file and its included files. It returns an error only if the main file is unreadable.
 func readSetup(path string, f *findings) (*setup, error) {
 	r := setupReader{findings: f}
 	if err := r.readFile(path, true); err != nil {
