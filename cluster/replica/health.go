@@ -169,9 +169,14 @@ const awaitingPredecessor = "another broker is the primary, and this one serves 
 
 // AwaitsPredecessor reports whether this is a single broker that follows a primary to which it cannot relay clients.
 func (r *Replica) AwaitsPredecessor() bool {
-	member := r.member.Load()
 	_, relays := r.RemotePrimary()
-	return r.opts.single() && !relays && member != nil && member.FollowsPrimary()
+	return r.opts.single() && !relays && r.FollowsPrimary()
+}
+
+// FollowsPrimary reports whether this is a standby that has caught up since it started, and still receives records.
+func (r *Replica) FollowsPrimary() bool {
+	member := r.member.Load()
+	return member != nil && member.FollowsPrimary()
 }
 
 // ReplayedAlone reports whether this is a single broker whose store has changed since the node started.

@@ -313,23 +313,26 @@ func TestPostgresBrokerIsReplacedRepeatedly(t *testing.T) {
 	l.requireNoLoss()
 }
 
+// runAs runs a command against an admin listener, anonymously if user is empty. All users have the same password.
+func runAs(t *testing.T, user, admin string, args ...string) error {
+	const password = "correct-horse-battery"
+	cmd := exec.CommandContext(t.Context(), os.Getenv(harness.BrokerVariable), append(args, "--admin", admin)...)
+	if user != "" {
+		cmd.Env = []string{"BROKER_ADMIN_USER=" + user, "BROKER_ADMIN_PASSWORD=" + password}
+	}
+	cmd.Stdin = strings.NewReader(password) // for a new user
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%w: %s", err, out)
+	}
+	return nil
+}
+
 // A single broker that waits for another has no connection to it, but its store has the current messages.
 func TestPostgresWaitingBrokerAppliesCurrentAccessRules(t *testing.T) {
 	tier.Integration(t)
 	t.Parallel()
 	url := postgres().start(t).URL()
-	const password = "correct-horse-battery"
-	as := func(user string, m *member, args ...string) error {
-		cmd := exec.CommandContext(t.Context(), os.Getenv(harness.BrokerVariable), append(args, "--admin", m.admin)...)
-		if user != "" {
-			cmd.Env = []string{"BROKER_ADMIN_USER=" + user, "BROKER_ADMIN_PASSWORD=" + password}
-		}
-		cmd.Stdin = strings.NewReader(password) // for a new user
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("%w: %s", err, out)
-		}
-		return nil
-	}
+	as := func(user string, m *member, args ...string) error { return runAs(t, user, m.admin, args...) }
 
 	stale := startReplacement(t, url)
 	stale.awaitAdminText("/readyz", "200 OK")

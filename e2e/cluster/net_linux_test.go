@@ -1,7 +1,9 @@
 package cluster
 
 import (
+	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -94,6 +96,36 @@ func checkPartitionBetweenBrokers(tc *testCluster, l *harness.LAN) {
 	healA()
 	healB()
 	tc.awaitFullRedundancy()
+}
+
+// A standby that cannot reach the primary of shard 0 still receives its own shard's messages, and can make a backup of them.
+func TestSeparatedStandbyAppliesCurrentAccessRules(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	for _, d := range []deployment{onEmbedded, onPostgres, onShards} {
+		t.Run(string(d), func(t *testing.T) {
+			g := startGray(t, d)
+			primary := g.Primary()
+			standby := g.Shards[len(g.Shards)-1].Standby()
+			onPrimary := primary.Addr("admin")
+			onStandby := standby.Addr("admin")
+			must(t, runAs(t, "", onPrimary, "user", "add", "ann", "--role", "admin", "--yes"))
+			must(t, runAs(t, "ann", onPrimary, "user", "add", "bob", "--role", "admin", "--yes"))
+			retry(t, "log in before the partition", func() error { return runAs(t, "bob", onStandby, "backup", "ls") })
+
+			g.lan.Cut(primary.Index(), g.lan.Address(standby.Index()))
+			g.lan.Cut(standby.Index(), g.lan.Address(primary.Index()))
+			retry(t, "remove the user", func() error { return runAs(t, "ann", onPrimary, "user", "rm", "bob", "--yes") })
+			retry(t, "wait for the revocation", func() error {
+				err := runAs(t, "bob", onStandby, "backup", "ls")
+				if err == nil || !strings.Contains(err.Error(), "authentication failed") {
+					return fmt.Errorf("the removed user got %v, want a failed login", err)
+				}
+				return nil
+			})
+			must(t, runAs(t, "ann", onStandby, "backup", "download", filepath.Join(t.TempDir(), "backup.tar")))
+		})
+	}
 }
 
 // startClusterOn starts a cluster with each node in its own network namespace.

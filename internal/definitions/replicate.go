@@ -19,6 +19,7 @@ const (
 	syncTimeout   = time.Minute     // enough for a complete copy on a slow link
 	retryInterval = 200 * time.Millisecond
 
+	contactTimeout       = watchTime + time.Second
 	foreignRetryInterval = time.Second // replaces retryInterval while the writer has another origin
 )
 
@@ -224,8 +225,14 @@ func (s *Store) followOnce(ctx context.Context) error {
 	return err
 }
 
-// ReadReplicated puts into effect the records that the writer has stored, from a replica of its storage. It is for a node of
-// shard 0 that cannot call the writer. The replica must have caught up.
+// InContact reports whether the writer has responded as recently as it does while Follow can reach it.
+func (s *Store) InContact() bool {
+	last := s.lastResponse.Load()
+	return last != nil && time.Since(*last) < contactTimeout
+}
+
+// ReadReplicated puts into effect the records that this shard's primary has stored, from a replica of its storage. It is for a
+// standby that cannot call the writer. The replica must have caught up.
 func (s *Store) ReadReplicated(ctx context.Context, storage Storage) error {
 	return s.writing.do(ctx, func() error {
 		set, err := currentSet(storage)
@@ -233,7 +240,7 @@ func (s *Store) ReadReplicated(ctx context.Context, storage Storage) error {
 			return err
 		}
 		stored, err := s.scan(set)
-		if err != nil || len(stored) == 0 || s.isWriter() {
+		if err != nil || len(stored) == 0 || s.isWriter() || s.leading.Load() {
 			return err
 		}
 		if originsDiffer(originID(stored), s.Origin()) {
@@ -379,8 +386,10 @@ func (s *Store) call(ctx context.Context, in request) (out response, err error) 
 		return out, err
 	}
 	message, err := self.Call(ctx, marshal(in))
-	if err == nil {
-		err = json.Unmarshal(message, &out)
+	if err != nil {
+		return out, err
 	}
+	s.lastResponse.Store(new(time.Now()))
+	err = json.Unmarshal(message, &out)
 	return out, err
 }

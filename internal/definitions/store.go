@@ -51,7 +51,8 @@ type Store struct {
 	leading atomic.Bool             // on a shard other than 0, set from Open until Detach
 	terms   atomic.Uint64           // counts the calls of Open
 
-	writerOrigin atomic.Pointer[string] // from the writer's latest response; may be nil
+	writerOrigin atomic.Pointer[string]    // from the writer's latest response; may be nil
+	lastResponse atomic.Pointer[time.Time] // the time of that response; may be nil
 	offers       offerSet
 
 	writing lock // held while the records change

@@ -33,7 +33,8 @@ const (
 	catchUpTimeout        = 2 * time.Second // how long a returning shard waits for shard 0 before it serves clients
 	maxDefinitionsMessage = 1 << 30
 
-	predecessorInterval = 250 * time.Millisecond // how long a revocation can take to reach a waiting replacement
+	storedDefinitionsInterval = 250 * time.Millisecond // the shortest time between two reads in followStore
+	storedDefinitionsPause    = 10                     // times the duration of a read, which grows with the number of users
 )
 
 // openDefinitions creates the node's store of definitions.
@@ -150,9 +151,7 @@ func (n *Node) followDefinitions() (stop func()) {
 	ctx, cancel := context.WithCancel(n.ctx)
 	var following sync.WaitGroup
 	following.Go(func() { n.definitions.Follow(ctx) })
-	if n.config.Cluster.DatabaseURL != "" {
-		following.Go(func() { n.followPredecessor(ctx) })
-	}
+	following.Go(func() { n.followStore(ctx) })
 	return func() {
 		cancel()
 		following.Wait()
@@ -160,21 +159,24 @@ func (n *Node) followDefinitions() (stop func()) {
 	}
 }
 
-// followPredecessor keeps the definitions as current as the store while a single broker waits to replace another. The two
-// share only the database, and the admin API of the waiting broker can make a backup of its store.
-func (n *Node) followPredecessor(ctx context.Context) {
+// followStore keeps the definitions as current as the store on a standby that replicates, but cannot reach the primary of
+// shard 0. Its admin API can make a backup of new messages, so it must not admit a user who has been removed.
+func (n *Node) followStore(ctx context.Context) {
 	var read change.LogPosition
-	for wait.Tick(ctx.Done(), predecessorInterval) {
+	pause := storedDefinitionsInterval
+	for wait.For(ctx.Done(), pause) {
 		db := n.store.db.Load()
-		if db == nil || !n.replica.AwaitsPredecessor() || db.Applied() == read {
+		if db == nil || n.definitions.InContact() || !n.replica.FollowsPrimary() || db.Applied() == read {
 			continue
 		}
+		start := time.Now()
 		at := db.Applied()
 		if err := n.definitions.ReadReplicated(ctx, core.PrivateRecordsOf(core.Options{Store: db})); err != nil {
 			n.log.Debug("reading the stored definitions failed", "error", err)
 			continue
 		}
 		read = at
+		pause = max(storedDefinitionsInterval, storedDefinitionsPause*time.Since(start))
 	}
 }
 
