@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -109,13 +110,27 @@ func TestSeparatedStandbyAppliesCurrentAccessRules(t *testing.T) {
 			standby := g.Shards[len(g.Shards)-1].Standby()
 			onPrimary := primary.Addr("admin")
 			onStandby := standby.Addr("admin")
-			must(t, runAs(t, "", onPrimary, "user", "add", "ann", "--role", "admin", "--yes"))
-			must(t, runAs(t, "ann", onPrimary, "user", "add", "bob", "--role", "admin", "--yes"))
-			retry(t, "log in before the partition", func() error { return runAs(t, "bob", onStandby, "backup", "ls") })
-
+			archive := filepath.Join(t.TempDir(), "backup.tar")
+			must(t, runAs(t, "", onStandby, "backup", "ls"))
 			g.lan.Cut(primary.Index(), g.lan.Address(standby.Index()))
 			g.lan.Cut(standby.Index(), g.lan.Address(primary.Index()))
-			retry(t, "remove the user", func() error { return runAs(t, "ann", onPrimary, "user", "rm", "bob", "--yes") })
+
+			retry(t, "add the first administrator", func() error {
+				return runAs(t, "", onPrimary, "user", "add", "ann", "--role", "admin", "--yes")
+			})
+			// Only there does the standby learn how far the primary is, so that the download waits for the new role.
+			if d == onEmbedded && runAs(t, "", onStandby, "backup", "download", archive) == nil {
+				t.Fatal("an anonymous client got a backup from after the first administrator was added")
+			}
+			must(t, runAs(t, "ann", onPrimary, "user", "add", "bob", "--role", "admin", "--yes"))
+			retry(t, "wait for the login to be required", func() error {
+				if runAs(t, "", onStandby, "backup", "ls") == nil {
+					return errors.New("an anonymous client was admitted")
+				}
+				return runAs(t, "bob", onStandby, "backup", "ls")
+			})
+
+			must(t, runAs(t, "ann", onPrimary, "user", "rm", "bob", "--yes"))
 			retry(t, "wait for the revocation", func() error {
 				err := runAs(t, "bob", onStandby, "backup", "ls")
 				if err == nil || !strings.Contains(err.Error(), "authentication failed") {
@@ -123,7 +138,7 @@ func TestSeparatedStandbyAppliesCurrentAccessRules(t *testing.T) {
 				}
 				return nil
 			})
-			must(t, runAs(t, "ann", onStandby, "backup", "download", filepath.Join(t.TempDir(), "backup.tar")))
+			must(t, runAs(t, "ann", onStandby, "backup", "download", archive))
 		})
 	}
 }

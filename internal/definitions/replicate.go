@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/go-json-experiment/json"
@@ -19,8 +20,8 @@ const (
 	syncTimeout   = time.Minute     // enough for a complete copy on a slow link
 	retryInterval = 200 * time.Millisecond
 
-	contactTimeout       = watchTime + time.Second
-	foreignRetryInterval = time.Second // replaces retryInterval while the writer has another origin
+	responseTimeout      = watchTime + time.Second // an idle writer responds once per watchTime
+	foreignRetryInterval = time.Second             // replaces retryInterval while the writer has another origin
 )
 
 // Cluster describes a node's place in its cluster.
@@ -225,30 +226,53 @@ func (s *Store) followOnce(ctx context.Context) error {
 	return err
 }
 
-// InContact reports whether the writer has responded as recently as it does while Follow can reach it.
-func (s *Store) InContact() bool {
+// WriterResponds reports whether the writer has responded within responseTimeout.
+func (s *Store) WriterResponds() bool {
 	last := s.lastResponse.Load()
-	return last != nil && time.Since(*last) < contactTimeout
+	return last != nil && time.Since(*last) < responseTimeout
 }
 
-// ReadReplicated puts into effect the records that this shard's primary has stored, from a replica of its storage. It is for a
-// standby that cannot call the writer. The replica must have caught up.
-func (s *Store) ReadReplicated(ctx context.Context, storage Storage) error {
+// ReadReplicated puts into effect the newer records in a replica of the storage of this shard's primary. It is for a standby
+// that cannot call the writer, and does nothing on a primary.
+//
+// Unless the replica has caught up, it supplies neither the node's first records nor those of another origin, because they
+// may list removed users.
+func (s *Store) ReadReplicated(ctx context.Context, storage Storage, caughtUp bool) error {
 	return s.writing.do(ctx, func() error {
+		if s.isWriter() || s.leading.Load() {
+			return nil
+		}
 		set, err := currentSet(storage)
 		if err != nil {
 			return err
 		}
 		stored, err := s.scan(set)
-		if err != nil || len(stored) == 0 || s.isWriter() || s.leading.Load() {
+		if err != nil || len(stored) == 0 {
 			return err
 		}
-		if originsDiffer(originID(stored), s.Origin()) {
+		if !s.trusted || originsDiffer(originID(stored), s.Origin()) {
+			if !caughtUp {
+				return nil
+			}
 			s.trusted = false
 		}
 		s.merge(stored)
 		return nil
 	})
+}
+
+// HasRoles reports whether the records in storage require a login for the admin API.
+func HasRoles(storage Storage) (found bool, err error) {
+	set, err := currentSet(storage)
+	if err != nil {
+		return false, err
+	}
+	prefix := Key{Kind: KindRole}.storedName()
+	err = set.Scan(func(name string, _ []byte) error {
+		found = found || strings.HasPrefix(name, prefix)
+		return nil
+	})
+	return found, err
 }
 
 // SyncIfNew calls Sync if this node has no records from the writer yet. It then has none, or those of a restored backup,

@@ -52,7 +52,7 @@ type Store struct {
 	terms   atomic.Uint64           // counts the calls of Open
 
 	writerOrigin atomic.Pointer[string]    // from the writer's latest response; may be nil
-	lastResponse atomic.Pointer[time.Time] // the time of that response; may be nil
+	lastResponse atomic.Pointer[time.Time] // when the writer last responded to any request; may be nil
 	offers       offerSet
 
 	writing lock // held while the records change

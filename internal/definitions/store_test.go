@@ -209,6 +209,31 @@ func TestShardsThatAreRestoredWithANewSecretStillMerge(t *testing.T) {
 	a.expect(ann, "")
 }
 
+func TestAStandbyReadsWhatTheWriterCannotSend(t *testing.T) {
+	c, eve := newTestCluster(t), Key{KindUser, "eve"}
+	c.add(Cluster{Node: "a"}, content{eve: "1"})
+	b := c.add(Cluster{Node: "b"}, nil)
+	older := maps.Clone(c.storage)
+	c.apply(nil, false)
+
+	// A node that has definitions takes newer ones from any replica, and never older ones.
+	b.expect(eve, "1")
+	must(t, b.ReadReplicated(t.Context(), c.storage, false))
+	b.expect(eve, "")
+	must(t, b.ReadReplicated(t.Context(), older, true))
+	b.expect(eve, "")
+
+	b.restart()
+	must(t, b.ReadReplicated(t.Context(), older, false))
+	if b.Loaded() {
+		t.Error("a replica that has not caught up supplied the first definitions")
+	}
+	must(t, b.ReadReplicated(t.Context(), c.storage, true))
+	if !b.Loaded() {
+		t.Error("a replica that has caught up supplied no definitions")
+	}
+}
+
 func TestOnlyAnEmptyNodeNeedsTheWriterForALogin(t *testing.T) {
 	c, eve := newTestCluster(t), Key{KindUser, "eve"}
 	c.add(Cluster{Node: "a"}, content{eve: "1"})

@@ -75,6 +75,7 @@ func (n *Node) openAdmin() (err error) {
 			shard:       c.Cluster.Shard,
 			log:         n.log,
 			status:      func(ctx context.Context) status.Cluster { return n.replica.Status(ctx) },
+			anonymous:   func() bool { return !c.Admin.AuthRequired() && !n.admission.requiresAdminLogin() },
 			downloading: make(chan struct{}, 1),
 			definitions: n.definitions,
 		}

@@ -48,6 +48,7 @@ type backups struct {
 	shard       int
 	log         *slog.Logger
 	status      func(context.Context) status.Cluster // used only if replicated
+	anonymous   func() bool                          // reports whether the admin API admits clients without a login; used only if replicated
 
 	downloading chan struct{} // allows one Download at a time, which bounds the disk space that downloads hold
 
@@ -100,7 +101,7 @@ func (b *backups) Create(name string) (adminapi.Backup, error) {
 	if _, err := os.Lstat(dir); !errors.Is(err, fs.ErrNotExist) {
 		return adminapi.Backup{}, errors.Join(err, fmt.Errorf("%w: %s", admin.ErrBackupExists, name))
 	}
-	err := b.checkpoint(partial)
+	err := b.checkpoint(partial, b.replicated && b.anonymous())
 	if err == nil {
 		err = errors.Join(os.Rename(partial, dir), fsync.Dir(b.dir))
 	}
@@ -122,13 +123,14 @@ func (b *backups) Download(ctx context.Context, begin func(size int64, warning s
 	case <-time.After(downloadWait):
 		return fmt.Errorf("%w: another download is in progress", admin.ErrBackupExists)
 	}
+	anonymous := b.replicated && b.anonymous() // as when the request was admitted
 	warning, err := b.catchUp(ctx)
 	if err != nil {
 		return err
 	}
 	dir := filepath.Join(b.dir, backupDownload)
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	if err := b.checkpoint(dir); err != nil {
+	if err := b.checkpoint(dir, anonymous); err != nil {
 		return err
 	}
 	files, err := archive.List(dir)
@@ -164,7 +166,10 @@ func (b *backups) catchUp(ctx context.Context) (warning string, err error) {
 }
 
 // checkpoint writes a verified backup to dir, in place of any leftovers from an earlier failure.
-func (b *backups) checkpoint(dir string) error {
+//
+// A standby's store can be newer than its definitions. If the request was admitted without a login, checkpoint therefore
+// fails if the store has admin roles.
+func (b *backups) checkpoint(dir string, anonymous bool) error {
 	db := b.store.db.Load()
 	if db == nil {
 		return fmt.Errorf("%w: this node's store is not open; 'broker cluster status' shows why", admin.ErrClusterState)
@@ -172,7 +177,8 @@ func (b *backups) checkpoint(dir string) error {
 	if b.replicated && db.Applied() == (change.LogPosition{}) {
 		return fmt.Errorf("%w: this node has no data yet; back up another broker", admin.ErrClusterState)
 	}
-	if b.shard != core.HomeShard && b.definitions.IsForeign(core.PrivateRecordsOf(core.Options{Store: db})) {
+	records := core.PrivateRecordsOf(core.Options{Store: db})
+	if b.shard != core.HomeShard && b.definitions.IsForeign(records) {
 		return fmt.Errorf("%w: this node's users and its store belong to different clusters; "+
 			"back up the shard's primary", admin.ErrClusterState)
 	}
@@ -180,11 +186,23 @@ func (b *backups) checkpoint(dir string) error {
 		return err
 	}
 	_, err := db.Checkpoint(dir)
+	if err == nil && anonymous {
+		err = checkNoRoles(records)
+	}
 	if err == nil && b.replicated {
 		err = offline.MakeStandalone(dir, b.log)
 	}
 	if err == nil && b.shard != core.HomeShard {
 		err = offline.WriteShardFile(dir, b.shard)
+	}
+	return err
+}
+
+func checkNoRoles(records definitions.Storage) error {
+	found, err := definitions.HasRoles(records)
+	if found {
+		return fmt.Errorf("%w: the cluster requires a login, and this node has not loaded its users yet; "+
+			"back up another broker", admin.ErrClusterState)
 	}
 	return err
 }

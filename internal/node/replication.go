@@ -33,8 +33,7 @@ const (
 	catchUpTimeout        = 2 * time.Second // how long a returning shard waits for shard 0 before it serves clients
 	maxDefinitionsMessage = 1 << 30
 
-	storedDefinitionsInterval = 250 * time.Millisecond // the shortest time between two reads in followStore
-	storedDefinitionsPause    = 10                     // times the duration of a read, which grows with the number of users
+	followStoreInterval = time.Second // long compared with reading 100,000 users
 )
 
 // openDefinitions creates the node's store of definitions.
@@ -162,21 +161,22 @@ func (n *Node) followDefinitions() (stop func()) {
 // followStore keeps the definitions as current as the store on a standby that replicates, but cannot reach the primary of
 // shard 0. Its admin API can make a backup of new messages, so it must not admit a user who has been removed.
 func (n *Node) followStore(ctx context.Context) {
-	var read change.LogPosition
-	pause := storedDefinitionsInterval
-	for wait.For(ctx.Done(), pause) {
+	var lastRead change.LogPosition
+	for wait.Tick(ctx.Done(), followStoreInterval) {
 		db := n.store.db.Load()
-		if db == nil || n.definitions.InContact() || !n.replica.FollowsPrimary() || db.Applied() == read {
+		if db == nil || n.definitions.WriterResponds() {
 			continue
 		}
-		start := time.Now()
 		at := db.Applied()
-		if err := n.definitions.ReadReplicated(ctx, core.PrivateRecordsOf(core.Options{Store: db})); err != nil {
+		if at == lastRead {
+			continue
+		}
+		records := core.PrivateRecordsOf(core.Options{Store: db})
+		if err := n.definitions.ReadReplicated(ctx, records, n.replica.FollowsPrimary()); err != nil {
 			n.log.Debug("reading the stored definitions failed", "error", err)
 			continue
 		}
-		read = at
-		pause = max(storedDefinitionsInterval, storedDefinitionsPause*time.Since(start))
+		lastRead = at
 	}
 }
 
