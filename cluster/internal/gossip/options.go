@@ -161,6 +161,8 @@ func (o Options) config(logger *log.Logger, ring *memberlist.Keyring) *memberlis
 	}
 	c.Keyring = ring
 	c.Logger = logger
+	// Compression allocates a 64 KiB table for each datagram. Nodes read both forms, whatever their own setting.
+	c.EnableCompression = false
 	c.TCPTimeout = 3 * time.Second // also bounds how long Close can block
 	// Once a node has been dead for this long, it may rejoin with the same ID from a new address.
 	c.DeadNodeReclaimTime = 5 * time.Second
