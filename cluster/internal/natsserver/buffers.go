@@ -75,18 +75,12 @@ func exposed(v reflect.Value) any {
 	return reflect.NewAt(v.Type().Elem(), v.UnsafePointer()).Interface()
 }
 
-// measure makes the queue count its bytes, and drop new elements beyond the limit unless that is 0.
+// measure makes the queue count its bytes, and drop new elements beyond the limit.
 func (q queue) measure(limit uint64, size func(unsafe.Pointer) uint64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	*q.limit = limit
 	*q.size = size
-}
-
-func (q queue) queuedBytes() uint64 {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return *q.bytes
 }
 
 // inbox decides which of the leader's entries a replica accepts. They wait in memory at three points: to be written to the
@@ -96,19 +90,15 @@ type inbox struct {
 	limit               uint64
 
 	// received.mu guards these fields.
-	copying bool
-	held    uint64 // bytes accepted while copying, in the current term
-	term    uint64
+	copying   bool
+	held      uint64 // bytes accepted while copying, in the current term
+	term      uint64
+	unapplied uint64 // bytes in the committed queue, when its lock was last free
 }
 
+// limitInbox limits the queue of received entries. The node's overlappedWAL measures that of committed ones.
 func limitInbox(node server.RaftNode, limit uint64) *inbox {
 	in := &inbox{received: raftQueue(node, "entry"), committed: raftQueue(node, "apply"), limit: limit}
-	in.committed.measure(0, func(p unsafe.Pointer) uint64 {
-		if p == nil { // marks the end of recovery
-			return 0
-		}
-		return entryBytes((*server.CommittedEntry)(p).Entries)
-	})
 	entries, _ := in.received.element.FieldByName("entries")
 	term, _ := in.received.element.FieldByName("term")
 	in.received.measure(limit, func(p unsafe.Pointer) uint64 {
@@ -139,7 +129,12 @@ func (in *inbox) accept(term, size uint64) bool {
 		in.held = 0
 	}
 	in.held += size
-	return in.held <= 3*in.limit && in.committed.queuedBytes() <= in.limit
+	// A former leader holds this lock while it waits for its disk, which must not block the connection to the new leader.
+	if in.committed.mu.TryLock() {
+		in.unapplied = *in.committed.bytes
+		in.committed.mu.Unlock()
+	}
+	return in.held <= 3*in.limit && in.unapplied <= in.limit
 }
 
 func (in *inbox) setCopying(copying bool) {

@@ -14,6 +14,12 @@ import (
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
+func (q queue) queuedBytes() uint64 {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return *q.bytes
+}
+
 // blockedConn is a connection whose writes wait until it is closed.
 type blockedConn struct {
 	net.Conn
@@ -63,7 +69,7 @@ func TestBlockedFollowerHoldsLittleAndCatchesUp(t *testing.T) {
 			}
 			switch stage {
 			case "writing":
-				block((*field[server.WAL](node, "wal")).(*syncedWAL).blocks.mu)
+				block(overlapOf(node).log.(*syncedWAL).blocks.mu)
 			case "applying":
 				block(field[sync.RWMutex](store, "mu"))
 				held, limit = committed.queuedBytes, 3*minBufferBytes

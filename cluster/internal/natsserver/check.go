@@ -36,6 +36,8 @@ const (
 	entryHeader    = 42
 	snapshotHeader = 20 // size in bytes: term (8), index (8), length of the peer list (4)
 
+	previousIndexOffset = 32 // in the header of an entry
+
 	opMessage, opPurge, opCompressed, opBatch, opBatchCommit = 4, 5, 14, 16, 17
 
 	pageSize    = 4096

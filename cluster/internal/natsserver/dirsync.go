@@ -17,12 +17,13 @@ import (
 // dirSyncer makes the directories and block files that one NATS server creates durable. NATS fsyncs a new block, but not
 // the directory that lists it, so some file systems can lose the whole block in a power failure.
 //
-// If a sync fails, the Raft group stops, and the supervisor restarts the server once syncTree succeeds.
+// If a sync or the write of an overlappedWAL fails, the Raft group stops, and the supervisor restarts the server once
+// syncTree succeeds.
 type dirSyncer struct {
 	nats    *server.Server
 	root    string // Options.Dir
 	syncDir func(string) error
-	failure atomic.Pointer[error] // the first failed sync; may be nil
+	failure atomic.Pointer[error] // the first failure; may be nil
 }
 
 // syncTree syncs every directory of a log that is not running. A replica acknowledges the records that it finds at
@@ -54,7 +55,7 @@ func (d *dirSyncer) observe(format string, args []any) {
 		_, rest, _ := strings.Cut(format, " - ")
 		group, _, _ := strings.Cut(rest, "]")
 		if node := lookupRaftNode(d.nats, group); node != nil {
-			d.watchNodeLocked(node)
+			d.watchNodeLocked(group, node)
 		}
 	}
 }
@@ -65,25 +66,31 @@ func (d *dirSyncer) watchGroup(group string) {
 		mu := node.(sync.Locker)
 		mu.Lock()
 		defer mu.Unlock()
-		d.watchNodeLocked(node)
+		d.watchNodeLocked(group, node)
 	}
 }
 
-func (d *dirSyncer) watchNodeLocked(node server.RaftNode) {
+// watchNodeLocked wraps the log of a Raft node, once. That happens before the node stores an entry, because NATS later reads
+// the field without the node's lock.
+func (d *dirSyncer) watchNodeLocked(group string, node server.RaftNode) {
 	wal := field[server.WAL](node, "wal")
 	store, unwatched := (*wal).(server.StreamStore)
 	if !unwatched {
 		return
 	}
 	blocks := d.blocksOf(store)
-	*wal = &syncedWAL{*wal, blocks}
+	var wrapped server.WAL = &syncedWAL{*wal, blocks}
+	if group != metaGroup {
+		wrapped = newOverlappedWAL(wrapped, node, d.fail)
+	}
+	*wal = wrapped
 	if blocks.sync() != nil {
 		node.Stop()
 	}
 }
 
 // syncedWAL is a Raft log whose writes fail unless their block is durable. After such a failure, a follower does not
-// acknowledge the entry, a leader neither sends nor counts it, and both stop.
+// acknowledge the entry, a leader does not commit it, and both stop.
 type syncedWAL struct {
 	server.WAL
 	blocks *storeBlocks
@@ -168,7 +175,7 @@ func (b *storeBlocks) sync() error {
 	}
 	for _, dir := range dirs {
 		if err := d.syncDir(dir); err != nil && !errors.Is(err, fs.ErrNotExist) { // a reseed deletes stores
-			d.failure.CompareAndSwap(nil, new(fmt.Errorf("sync a log directory: %w", err)))
+			d.fail(fmt.Errorf("sync a log directory: %w", err))
 			return d.err()
 		}
 	}
@@ -178,6 +185,9 @@ func (b *storeBlocks) sync() error {
 	b.synced = *b.last
 	return nil
 }
+
+// fail records a failure, unless there is an earlier one.
+func (d *dirSyncer) fail(err error) { d.failure.CompareAndSwap(nil, &err) }
 
 // err returns the first failure, or nil.
 func (d *dirSyncer) err() error {

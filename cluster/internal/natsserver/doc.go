@@ -10,6 +10,10 @@
 // NATS takes several seconds to notice the loss of a Raft leader. [Server.Elect] starts an election at once; see
 // ADR 10.
 //
+// # Commits
+//
+// The Raft leader writes an entry while its followers do, and commits only after its own fsync. See overlap.go and ADR 7.
+//
 // # Damage
 //
 // [Start] checks the files before NATS reads them, and moves a damaged log aside. A replica that may have lost entries

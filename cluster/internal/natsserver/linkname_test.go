@@ -30,9 +30,14 @@ func TestNATSVersionIsTheTestedOne(t *testing.T) {
   - buffers.go: the types of the fields that it uses, ipQueue.push, switchToCandidate, and any new queue of entries.
   - server.go: the log messages that serverLog filters.
   - dirsync.go: the types of the fields that it reads, and when the file store calls its update handler.
+  - overlap.go: the types of the fields "wal", "commit" and "apply", and that all of these still hold:
+      applyCommit keeps the node's lock from raising the commit index until it has pushed the entry, and every reader takes it.
+      Only push measures the elements of the apply queue. A stream's group has no PersistCommit.
+      A response counts only with the leader's term. sendAppendEntryLocked does not reuse the buffer that it stores.
+      Raftz calls FastState under the node's lock. RaftNode.State and Stop take no lock.
   - space.go: every path from a failed write to RaftNode.Delete, and the locks held where the listed messages are logged.
 Then update testedVersion and docs/advanced/embedding.md, and run this package's tests with the race detector and LEASEMQ_SOAK=1,
-followed by "make soak PARTS='damage kills-cluster upgrade'".`, lines, server.VERSION, testedVersion)
+followed by "make soak PARTS='damage kills-cluster power-loss upgrade'".`, lines, server.VERSION, testedVersion)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -94,6 +95,33 @@ func TestFailedWriteLeavesLogIntact(t *testing.T) {
 			c.append(1)
 		})
 	}
+}
+
+// The leader has sent the entry by the time its own write fails.
+func TestFailedWriteOfTheLeaderLeavesLogIntact(t *testing.T) {
+	tier.Integration(t)
+	skipIfShort(t)
+	t.Parallel()
+	var setFull [replicas]func(bool)
+	var suspensions atomic.Int32
+	c := &damageCluster{servers: startServers(t, func(i int, o *Options) {
+		setFull[i] = mountDisk(t, filepath.Join(o.Dir, groupsDir))
+		o.Logger = slog.New(logCounter{slog.DiscardHandler, "disk is full", &suspensions})
+	})}
+	c.append(5)
+	group, leader := c.group(0), -1
+	c.await("a leader", func() bool {
+		leader = slices.IndexFunc(c.running[:], func(s *Server) bool { return s.raftNode(group).Leader() })
+		return leader >= 0
+	})
+	l := c.open((leader + 1) % replicas)
+	setFull[leader](true)
+	c.appendRecord(l, 3*pageSize)
+	c.await("the log to be suspended", func() bool { return suspensions.Load() > 0 })
+	c.appendRecord(l, 3*pageSize)
+	setFull[leader](false)
+	c.awaitCurrent()
+	c.append(1)
 }
 
 // The disk runs out of inodes just as the server starts, so NATS cannot open the stream. Its error does not say why.

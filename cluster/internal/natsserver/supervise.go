@@ -195,7 +195,7 @@ func (v *supervisor) run(ctx context.Context) {
 			}
 		}
 		if err := v.s.dirs.err(); err != nil {
-			v.restartAfterSync(ctx, err)
+			v.restartAfterFailedWrite(ctx, err)
 			continue
 		}
 
@@ -479,10 +479,10 @@ func (v *supervisor) restart(ctx context.Context, damage string) {
 	v.relaunch(ctx, damage)
 }
 
-// restartAfterSync restarts a server that has failed to sync a directory.
-func (v *supervisor) restartAfterSync(ctx context.Context, cause error) {
+// restartAfterFailedWrite restarts a server that has failed to sync a directory or to write a leader's entry.
+func (v *supervisor) restartAfterFailedWrite(ctx context.Context, cause error) {
 	v.s.problem.Store("this node's log server is being restarted; check its disk: " + cause.Error())
-	v.s.o.Logger.Error("failed to sync a log directory; restarting the log server", "error", cause)
+	v.s.o.Logger.Error("failed to write the log; restarting the log server", "error", cause)
 	v.s.stopRaft() // a shutdown would compact the logs
 	v.stop()
 	_ = wait.Sleep(ctx, resumeDelay) // relaunch checks ctx
