@@ -261,11 +261,15 @@ func (s *instance) checkWaitsForFsync(ctx context.Context, protocol string, k *c
 	const delay = 50 * time.Millisecond
 	s.disk.SetDelay(delay)
 	defer s.disk.SetDelay(k.fsyncDelay)
-	line := protocol + " --producers 1 --consumers 0 --queues 1" // ActiveMQ skips the write if a consumer is faster.
-	if protocol == "mqtt" {
-		line = "mqtt --publishers 1 --subscribers 1 --topics 1" // Without a subscriber, there is nothing to store.
+	// ActiveMQ skips the write if a consumer is faster.
+	line := protocol + " --producers 1 --consumers 0 --queues 1 --window 1"
+	switch protocol {
+	case "mqtt":
+		line = "mqtt --publishers 1 --subscribers 1 --topics 1 --window 1" // Without a subscriber, nothing is stored.
+	case "sqs":
+		line = singleSQS
 	}
-	res, err := s.run(ctx, line+" --window 1 --count 7", k, time.Second)
+	res, err := s.run(ctx, line+" --count 7", k, time.Second)
 	if err != nil {
 		return err
 	}

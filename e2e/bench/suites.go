@@ -305,8 +305,8 @@ func (c *comparison) brokersSuite() []workload {
 			onSlowDisk(lease, quorum, active, artemis)...),
 		workloads("slow-mqtt-qos1 slow-mqtt-single", sectionBrokers, onSlowDisk(lease, natsSync)...),
 		workloads("slow-cluster-stomp-32", sectionBrokers, onSlowDisk(leaseCluster, rabbitCluster)...),
-		workloads("mqtt-qos0 mqtt-qos1 mqtt-fanin", sectionBrokers, lease, mosquitto, nats),
-		workloads("mqtt-fanout mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single mqtt-idle", sectionBrokers, lease, mosquitto),
+		workloads("mqtt-qos0 mqtt-qos1 mqtt-fanin mqtt-idle", sectionBrokers, lease, mosquitto, nats),
+		workloads("mqtt-fanout mqtt-qos2 mqtt-200 mqtt-2000 mqtt-single", sectionBrokers, lease, mosquitto),
 		workloads(cleanSessionWorkloads+" mqtt-256k", sectionBrokers, lease, mosquitto),
 		workloads("cluster-stomp-64k cluster-stomp-32 cluster-stomp", sectionBrokers, leaseCluster, rabbitCluster),
 		workloads("postgres-stomp-single postgres-stomp-sync postgres-stomp", sectionBrokers, leasePostgres, activePostgres),
@@ -342,6 +342,8 @@ func (c *comparison) baselineSuite() []workload {
 		"cluster-stomp-64k cluster-memory"
 	list := workloads(standalone, "", pair("", false)...)
 	list = append(list, workloads(cluster, "", pair("--cluster", true)...)...)
+	list = append(list, workloads("slow-cluster-sqs-single slow-cluster-stomp-sync slow-cluster-stomp-deep", "",
+		onSlowDisk(pair("--cluster", true)...)...)...)
 	return append(list, workloads("backlog", "", pair("", false)...)...)
 }
 
