@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -21,6 +22,7 @@ import (
 	"github.com/leasemq/broker/e2e/history"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/internal/testing/slowdisk"
 )
 
 // Timeouts and polling interval for cluster tests.
@@ -35,8 +37,9 @@ const (
 type member struct {
 	t             *testing.T
 	name          string
-	prefix        []string // wrapper command, such as "ip netns exec NAME"
-	binary        string   // overrides the binary under test
+	prefix        []string       // wrapper command, such as "ip netns exec NAME"
+	disk          *slowdisk.Disk // delays the process's fsync calls; may be nil
+	binary        string         // overrides the binary under test
 	args          []string
 	dir           string // parent of the data directory
 	ports         string // path of the file in which the node lists its listener addresses
@@ -60,7 +63,11 @@ func (m *member) launch() {
 		m.earlierOutput += m.process.Log.String() + "--- restart ---\n"
 	}
 	binary := cmp.Or(m.binary, os.Getenv(harness.BrokerVariable))
-	m.process = harness.SpawnCommand(m.t, slices.Concat(m.prefix, []string{binary, "serve"}, m.args))
+	start := (*exec.Cmd).Start
+	if m.disk != nil {
+		start = m.disk.Start
+	}
+	m.process = harness.SpawnWith(m.t, start, slices.Concat(m.prefix, []string{binary, "serve"}, m.args))
 }
 
 func (m *member) dataDir() string { return filepath.Join(m.dir, "data") }
@@ -159,6 +166,7 @@ type placement struct {
 	host   string
 	prefix []string // wrapper command for the process
 	dir    string
+	disk   *slowdisk.Disk
 
 	noWitness bool // run node "w" as a third broker instead of as a witness
 }
@@ -196,7 +204,7 @@ func launchCluster(t *testing.T, where func(name string) placement, args ...stri
 		if at.dir == "" {
 			at.dir = t.TempDir()
 		}
-		m := &member{t: t, name: name, prefix: at.prefix, dir: at.dir, ports: filepath.Join(t.TempDir(), "ports.json"), sqs: free[0], admin: free[1]}
+		m := &member{t: t, name: name, prefix: at.prefix, dir: at.dir, disk: at.disk, ports: filepath.Join(t.TempDir(), "ports.json"), sqs: free[0], admin: free[1]}
 		m.args = append([]string{
 			"--node", name, "--listen", host, "--data", m.dataDir(), "--ports-file", m.ports, "--log-level", "info",
 			"--cluster-relay-listen=:0", "--cluster-listen", free[2], "--gossip-listen", join[i], "--join", strings.Join(join, ","),

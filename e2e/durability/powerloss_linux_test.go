@@ -2,7 +2,6 @@ package durability
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -14,12 +13,6 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/internal/testing/tier"
-)
-
-// The shutdown request of ext4, from the kernel's include/uapi/linux/ext4.h.
-const (
-	ext4Shutdown   = 0x8004587d // EXT4_IOC_SHUTDOWN
-	ext4NoLogFlush = 2          // EXT4_GOING_FLAGS_NOLOGFLUSH: write neither cached data nor the journal
 )
 
 // crashWorkload is the load and the checker of one protocol's crash test.
@@ -42,7 +35,7 @@ func crashWorkloads() []crashWorkload {
 func TestPowerLossKeepsAcknowledgedWrites(t *testing.T) {
 	for _, w := range crashWorkloads() {
 		t.Run(w.name, func(t *testing.T) {
-			reportViolations(t, w.run(t, crashCount(t, harness.DefaultKills), newLoopDisk(t).host()))
+			reportViolations(t, w.run(t, crashCount(t, harness.DefaultKills), hostOn(t, newLoopDisk(t))))
 		})
 	}
 }
@@ -55,12 +48,12 @@ func TestPowerLossFindsSkippedFsync(t *testing.T) {
 		t.Run(w.name+"/power", func(t *testing.T) {
 			disk := newLoopDisk(t)
 			ignoreFsync(t)
-			h := disk.host()
+			h := hostOn(t, disk)
 			start := h.start
 			h.start = func() *harness.Node {
 				// Keep the files that the broker creates at startup, so that only the clients' writes are lost.
 				n := start()
-				disk.withRoot(unix.Syncfs)
+				disk.Sync()
 				return n
 			}
 			violations := w.run(t, harness.UnsyncedKills, h)
@@ -71,7 +64,7 @@ func TestPowerLossFindsSkippedFsync(t *testing.T) {
 			t.Logf("%d violations, such as: %s", len(violations), violations[i])
 		})
 		t.Run(w.name+"/kill", func(t *testing.T) {
-			h := newLoopDisk(t).host()
+			h := hostOn(t, newLoopDisk(t))
 			h.crash = (*harness.Node).Kill
 			ignoreFsync(t)
 			reportViolations(t, w.run(t, harness.UnsyncedKills, h))
@@ -79,35 +72,16 @@ func TestPowerLossFindsSkippedFsync(t *testing.T) {
 	}
 }
 
-// loopDisk is an ext4 file system in an image file.
-type loopDisk struct {
-	t          *testing.T
-	image, dir string
-}
-
-// newLoopDisk creates a file system and mounts it until the test ends. Only the calling goroutine and the processes that
-// it starts can see the mount.
-func newLoopDisk(t *testing.T) *loopDisk {
+// newLoopDisk returns a disk that only the calling goroutine and the processes that it starts can see.
+func newLoopDisk(t *testing.T) *harness.LoopDisk {
 	t.Helper()
 	if os.Getenv("LEASEMQ_SOAK") == "" {
 		t.Skip("run it with: make soak PARTS=power-loss")
 	}
-	d := &loopDisk{t: t, image: filepath.Join(t.TempDir(), "ext4.img"), dir: t.TempDir()}
-	if out, err := exec.Command("mkfs.ext4", "-q", d.image, "4G").CombinedOutput(); err != nil {
-		tier.Unavailable(t, "mkfs.ext4: %v\n%s", err, out)
-	}
 	if err := isolateMounts(); err != nil {
 		tier.Unavailable(t, "a mount namespace needs root: %v", err)
 	}
-	if out, err := d.mount(); err != nil {
-		tier.Unavailable(t, "mounting an image needs root and a loop device: %v\n%s", err, out)
-	}
-	t.Cleanup(func() {
-		if err := unix.Unmount(d.dir, unix.MNT_DETACH); err != nil {
-			t.Errorf("unmount %s: %v", d.dir, err)
-		}
-	})
-	return d
+	return harness.NewLoopDisk(t)
 }
 
 // isolateMounts locks the calling goroutine to its thread and gives the thread its own mount namespace. Otherwise any
@@ -121,47 +95,11 @@ func isolateMounts() error {
 	return unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")
 }
 
-// mount attaches a loop device, which the kernel releases when the file system is unmounted. The long commit interval
-// keeps the journal's timer from saving what the broker did not sync.
-func (d *loopDisk) mount() ([]byte, error) {
-	return exec.Command("mount", "-t", "ext4", "-o", "loop,commit=600", d.image, d.dir).CombinedOutput()
-}
-
-// host returns a host that keeps the broker's data on d, and crashes the broker with a power cut.
-func (d *loopDisk) host() host {
+// hostOn returns a host that keeps the broker's data on d, and crashes the broker with a power cut.
+func hostOn(t *testing.T, d *harness.LoopDisk) host {
 	return host{
-		start: func() *harness.Node { return harness.StartNode(d.t, "--data", filepath.Join(d.dir, "data")) },
-		crash: d.cutPower,
-	}
-}
-
-// cutPower stops the broker and the file system together, and mounts what has reached the image.
-func (d *loopDisk) cutPower(n *harness.Node) {
-	d.withRoot(func(fd int) error {
-		// The signal comes first, so that the broker cannot react to I/O errors. Waiting for the exit here would let
-		// an fsync in progress finish.
-		_ = n.Cmd.Process.Kill()
-		return unix.IoctlSetPointerInt(fd, ext4Shutdown, ext4NoLogFlush)
-	})
-	<-n.Exited
-	if err := unix.Unmount(d.dir, 0); err != nil {
-		d.t.Fatalf("unmount after the power cut: %v", err)
-	}
-	if out, err := d.mount(); err != nil {
-		d.t.Fatalf("mount after the power cut: %v\n%s", err, out)
-	}
-}
-
-// withRoot calls f with a descriptor of the file system's root directory. An error fails the test.
-func (d *loopDisk) withRoot(f func(fd int) error) {
-	d.t.Helper()
-	root, err := os.Open(d.dir)
-	if err != nil {
-		d.t.Fatal(err)
-	}
-	defer root.Close()
-	if err := f(int(root.Fd())); err != nil {
-		d.t.Fatal(err)
+		start: func() *harness.Node { return harness.StartNode(t, "--data", filepath.Join(d.Dir, "data")) },
+		crash: func(n *harness.Node) { harness.CutPower([]*harness.Node{n}, d) },
 	}
 }
 
