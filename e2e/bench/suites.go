@@ -250,7 +250,9 @@ func (c *comparison) brokersSuite() []workload {
 		skipsFsync: true,
 		args:       "--mqtt-version 3.1.1",
 		start: func(ctx context.Context, o *options) (*servers.Server, error) {
-			return servers.NATS(ctx, o.data, filepath.Join(c.installed, "nats-server"))
+			// Each QoS 1 subscription is a JetStream consumer, of which the default allows only 1,000.
+			return servers.NATS(ctx, o.data, filepath.Join(c.installed, "nats-server"),
+				"limits { default_max_consumers: -1 }")
 		},
 	}
 	quorum := c.rabbitMQ("RabbitMQ (quorum)",
