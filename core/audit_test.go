@@ -293,7 +293,7 @@ func (q *queue) auditSelectors() (errs []error) {
 	}
 	check(n == q.dispatch.Waiters.Plain.Len, "%d waiters, but the counter is %d", n, q.dispatch.Waiters.Plain.Len)
 	c := &q.dispatch.Waiters.Wakeups
-	check(c.Waiters+c.Reserved+c.WithSelector+c.Deferred+c.DeferredGroups == 0, "wake-ups are still pending: %+v", *c)
+	check(c.Waiters+c.Reserved+c.WithSelector+c.Withheld+c.WithheldGroups == 0, "wake-ups are still pending: %+v", *c)
 	check(q.dispatch.Selectors.Scans == 0 && q.dispatch.Selectors.Deleted == nil, "%d selector scans are still running", q.dispatch.Selectors.Scans)
 	for s, cursors := range q.dispatch.Selectors.Matches {
 		for _, v := range cursors {

@@ -36,6 +36,6 @@ func DecodeStoredBinding(name string, v []byte) (Binding, QID, error) {
 // LeaseTickMS is how long after its deadline a lease may still be active.
 const LeaseTickMS = lanes.LeaseTickMS
 
-// RecordDeferMS is how long the engine may postpone writing a delivery record after it has delivered a message to a
+// RecordPostponeMS is how long the engine may postpone writing a delivery record after it has delivered a message to a
 // session, in milliseconds.
-const RecordDeferMS = commit.RecordDeferMS
+const RecordPostponeMS = commit.RecordPostponeMS

@@ -371,7 +371,7 @@ func (w *crashDriver) compare(y *driverQueue, st *core.QueueStats, seen map[core
 			continue
 		}
 		leased++
-		if !recorded && now > h.at+core.RecordDeferMS+1 {
+		if !recorded && now > h.at+core.RecordPostponeMS+1 {
 			return fmt.Errorf("message %v has been in flight for %d ms, but its delivery record is still not stored", h.receipt.Ref, now-h.at)
 		}
 	}

@@ -34,9 +34,9 @@ type Journal struct {
 	space                        *budget.SpaceUsage
 	spaceBytes, sharedSpaceBytes int64
 
-	qid       change.QID       // key space that currently stores the queue's messages
-	deferred  []deferredRecord // delivery records whose write was postponed, oldest first
-	deletions int              // deletions since State.OldState was last recomputed
+	qid       change.QID        // key space that currently stores the queue's messages
+	postponed []postponedRecord // delivery records whose write was postponed, oldest first
+	deletions int               // deletions since State.OldState was last recomputed
 
 	durableWatermark change.Seq // a value of State.Watermark that is known to be durable; may be 0
 
@@ -82,7 +82,7 @@ func (j *Journal) sequencer() *Sequencer { return j.bodies.seq }
 
 // Busy reports whether the queue has writes that are postponed or not durable yet.
 func (j *Journal) Busy() bool {
-	return len(j.deferred) > 0 || j.lastBatch > j.sequencer().DurableBatch()
+	return len(j.postponed) > 0 || j.lastBatch > j.sequencer().DurableBatch()
 }
 
 // LastResult returns the result of the newest batch that affects the queue; see Sequencer.ResultOf.
@@ -115,22 +115,22 @@ func (j *Journal) DropRecord(batch *Batch, name string) {
 // Reset forgets the deliveries of a queue that discards its leases.
 func (j *Journal) Reset() {
 	j.durableWatermark = 0
-	j.deferred = nil
+	j.postponed = nil
 }
 
 // stored reports whether the queue is written to storage.
 func (j *Journal) stored() bool { return j.lanes.Config.Kind != settings.KindMemory }
 
-// RecordDeferMS is how long the write of a delivery record is postponed. Most messages are settled sooner, so
+// RecordPostponeMS is how long the write of a delivery record is postponed. Most messages are settled sooner, so
 // their record is never written.
-const RecordDeferMS = 100
+const RecordPostponeMS = 100
 
 // watermarkStep is how many sequence numbers record.QueueState.Watermark is raised beyond a delivered message. With
 // this headroom, most deliveries do not have to write a new watermark.
 const watermarkStep = 4096
 
-// deferredRecord identifies a lease whose delivery record has not been written yet.
-type deferredRecord struct {
+// postponedRecord identifies a lease whose delivery record has not been written yet.
+type postponedRecord struct {
 	seq   change.Seq
 	nonce uint32 // distinguishes this delivery from later deliveries of the message
 	at    int64  // when the message was leased, in Unix milliseconds
@@ -338,37 +338,37 @@ func (j *Journal) advanceOldState() {
 	j.State.OldState = oldest
 }
 
-// CanDefer reports whether writing the delivery record of a timed lease may be postponed.
+// CanPostpone reports whether writing the delivery record of a timed lease may be postponed.
 //
 // Only the first write of a message's delivery record may be postponed. Once the record exists, the lease can be
 // dropped from memory and rebuilt from that record. If a later write were postponed, the rebuilt lease could have an
 // outdated receive count.
-func (j *Journal) CanDefer(le *lanes.Lease) bool {
+func (j *Journal) CanPostpone(le *lanes.Lease) bool {
 	return j.lanes.Config.DeliveryRecords == settings.DeliveryRecordsAsync && j.stored() &&
 		le.Lane != nil && !le.Recorded
 }
 
-// DeferRecord postpones writing a lease's delivery record. Until the record is written, the lane's stored
+// PostponeRecord postpones writing a lease's delivery record. Until the record is written, the lane's stored
 // cursor cannot advance past the message.
-func (j *Journal) DeferRecord(le *lanes.Lease, now int64) {
-	j.deferred = append(j.deferred, deferredRecord{seq: le.Seq, nonce: le.Nonce, at: now})
+func (j *Journal) PostponeRecord(le *lanes.Lease, now int64) {
+	j.postponed = append(j.postponed, postponedRecord{seq: le.Seq, nonce: le.Nonce, at: now})
 	le.HoldCursor()
 }
 
-// DeferredDue returns when FlushDeferred next has work, or 0 if no delivery record is postponed.
-func (j *Journal) DeferredDue() int64 {
-	if len(j.deferred) == 0 {
+// PostponedDue returns when FlushPostponed next has work, or 0 if no delivery record is postponed.
+func (j *Journal) PostponedDue() int64 {
+	if len(j.postponed) == 0 {
 		return 0
 	}
-	return j.deferred[0].at + RecordDeferMS
+	return j.postponed[0].at + RecordPostponeMS
 }
 
-// FlushDeferred writes the delivery records that have been postponed for RecordDeferMS or longer.
-func (j *Journal) FlushDeferred(now int64) {
+// FlushPostponed writes the delivery records that have been postponed for RecordPostponeMS or longer.
+func (j *Journal) FlushPostponed(now int64) {
 	n := 0
 	var late []*lanes.Lease
-	for _, m := range j.deferred {
-		if m.at+RecordDeferMS > now {
+	for _, m := range j.postponed {
+		if m.at+RecordPostponeMS > now {
 			break
 		}
 		n++
@@ -390,7 +390,7 @@ func (j *Journal) FlushDeferred(now int64) {
 		j.Snapshot(batch)
 		j.sequencer().End()
 	}
-	j.deferred = slices.Delete(j.deferred, 0, n)
+	j.postponed = slices.Delete(j.postponed, 0, n)
 }
 
 // Cover raises the watermark above s, unless it is already higher or the queue is not stored. After a crash, all

@@ -34,9 +34,9 @@ func TestJournalCursorWaitsForDeferredRecord(t *testing.T) {
 	j := newTestJournal(NewBodyStore(seq, 0), 1)
 	_, le := j.lanes.Leases.Add(1)
 	le.Lane, j.lanes.Tail.Pos = j.lanes.Tail, 2
-	j.DeferRecord(le, 0)
-	for i, now := range []int64{RecordDeferMS - 1, RecordDeferMS} {
-		j.FlushDeferred(now)
+	j.PostponeRecord(le, 0)
+	for i, now := range []int64{RecordPostponeMS - 1, RecordPostponeMS} {
+		j.FlushPostponed(now)
 		j.Snapshot(seq.open)
 		if st := j.delta(seq.open).state; st.Cursor != change.Seq(1+i) || st.Received != int64(i) {
 			t.Errorf("at %d ms: the cursor is %d and there are %d delivery records, want %d and %d", now, st.Cursor, st.Received, 1+i, i)

@@ -37,10 +37,10 @@ type wakeups struct {
 	// A waiter with a selector may match only a few messages. To keep other waiters from taking those messages first,
 	// waiters without a selector are woken only after every woken waiter with a selector has run.
 	WithSelector int // number of woken waiters with a selector that have not run yet
-	// Deferred counts the ready messages for which no waiter will be woken until WithSelector drops to 0.
-	Deferred int
-	// DeferredGroups counts the unassigned sticky groups for which no waiter is woken until WithSelector drops to 0.
-	DeferredGroups int
+	// Withheld counts the ready messages for which no waiter will be woken until WithSelector drops to 0.
+	Withheld int
+	// WithheldGroups counts the unassigned sticky groups for which no waiter is woken until WithSelector drops to 0.
+	WithheldGroups int
 }
 
 // Waiter is a receive that is waiting for messages. All fields except Signal are guarded by the queue lock.
@@ -211,7 +211,7 @@ func (wq *waitQueue) signalAll(list *waiterList) {
 // signalSticky wakes sticky consumers so that they can claim n message groups that have no consumer yet.
 func (wq *waitQueue) signalSticky(n int) {
 	if wq.Wakeups.WithSelector > 0 {
-		wq.Wakeups.DeferredGroups += n
+		wq.Wakeups.WithheldGroups += n
 	} else {
 		wq.signal(n, &wq.Sticky, nil)
 	}
@@ -330,7 +330,7 @@ func (dp *Dispatcher) Wake(n int) {
 		n = min(n, len(dp.lanes.Ring))
 	}
 	if dp.Waiters.Wakeups.WithSelector > 0 {
-		dp.Waiters.Wakeups.Deferred += n
+		dp.Waiters.Wakeups.Withheld += n
 		return
 	}
 	// Dispatcher.Schedule wakes sticky consumers for the lanes of message groups.
@@ -468,10 +468,10 @@ func (dp *Dispatcher) consumeWakeup(x *Waiter) (reserved int) {
 	}
 	c.WithSelector--
 	if c.WithSelector == 0 {
-		n := c.Deferred
-		turns := c.DeferredGroups
-		c.Deferred = 0
-		c.DeferredGroups = 0
+		n := c.Withheld
+		turns := c.WithheldGroups
+		c.Withheld = 0
+		c.WithheldGroups = 0
 		if n > 0 {
 			dp.Wake(n)
 		}
