@@ -276,8 +276,8 @@ func (a *Account) wait(ctx context.Context, n int) error {
 	if n > SmallBytes && a.OverShare() {
 		select {
 		case <-a.eviction():
-		case a.pool.turn <- struct{}{}:
-			defer func() { <-a.pool.turn }()
+		case a.pool.line <- struct{}{}:
+			defer func() { <-a.pool.line }()
 		case <-waiting.Done():
 		}
 	}

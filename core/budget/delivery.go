@@ -49,9 +49,9 @@ const (
 
 // deliveries is the memory of each Kind that a user, or all users, hold.
 type deliveries struct {
-	bytes [kinds]atomic.Int64
-	waits [kinds]waitTracker // of the messages that wait for this memory
-	turn  atomic.Pointer[leaseTurn]
+	bytes  [kinds]atomic.Int64
+	waits  [kinds]waitTracker // of the messages that wait for this memory
+	permit atomic.Pointer[leasePermit]
 }
 
 // Charge is like Add for memory of the given kind.

@@ -85,16 +85,16 @@ func TestOneConsumerAtATimeMayFinishItsBatch(t *testing.T) {
 		expect(b, 0, false)
 		expect(a, MaxRetryPause, true)
 		expect(b, 0, false)
-		expect(b, minLeaseTurn, true)
+		expect(b, minPermitTime, true)
 		expect(a, 0, false)
 		account.Charge(Leased, 10<<20)
-		expect(a, minLeaseTurn, false) // the pool has no room for a second batch
+		expect(a, minPermitTime, false) // the pool has no room for a second batch
 		b.Settled(999)
 		expect(a, 0, false) // b still holds what it took
 		b.Settled(0)
 		expect(a, 0, true)
 		expect(b, 0, false)
-		expect(b, maxLeaseTurn, true) // a never acknowledges
+		expect(b, maxPermitTime, true) // a never acknowledges
 	})
 }
 

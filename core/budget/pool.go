@@ -69,9 +69,9 @@ type Pool struct {
 	lender      *lender // nil if the pool shares no memory with its Counters
 	log         *slog.Logger
 	wake        chan struct{} // wakes Run to evict connections
-	// turn is used as a lock. Large allocations that must wait for memory take it in turn, so the allocation that has
+	// line is used as a lock. Large allocations that must wait for memory queue for it, so the allocation that has
 	// waited longest is served first.
-	turn chan struct{}
+	line chan struct{}
 	work Turns // see TakeTurn
 
 	used             atomic.Int64
@@ -119,7 +119,7 @@ func NewPool(capacity int64, log *slog.Logger) *Pool {
 		shared:         sharedBuffers{refs: make(map[sharedKey]references)},
 		overdueReplays: rate.Sometimes{Interval: overdueReplayInterval},
 		maxCapacity:    capacity, log: log,
-		wake: make(chan struct{}, 1), turn: make(chan struct{}, 1), users: make(map[string]*user),
+		wake: make(chan struct{}, 1), line: make(chan struct{}, 1), users: make(map[string]*user),
 		pending: user{name: "(not logged in)"}, filesWarning: loglimit.Limiter{Interval: warnInterval},
 	}
 }

@@ -206,7 +206,7 @@ func (dp *Dispatcher) Take(c *Candidate) {
 	dp.lanes.lastWasDelayed = c.Lane == nil
 	if g := dp.lanes.paged; g != nil && c.Lane != nil {
 		c.Lane.round = g.round
-		c.Lane.awaitsTurn = false
+		c.Lane.awaitsFirstTake = false
 	}
 	if c.cl != nil {
 		c.cl.setPinned(false)
@@ -362,7 +362,7 @@ func (dp *Dispatcher) removeLane(l *Lane) {
 func (dp *Dispatcher) leaveRing() {
 	l := dp.lanes.Ring[0]
 	l.InRing = false
-	l.awaitsTurn = false
+	l.awaitsFirstTake = false
 	dp.lanes.Ring = popFirst(dp.lanes.Ring)
 	dp.dropIfEmpty(l)
 }

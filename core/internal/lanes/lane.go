@@ -45,10 +45,10 @@ type Lane struct {
 	InRing bool
 	Asleep bool // waiting in Set.sleeping for the FIFO queue's delay to end
 
-	// awaitsTurn is set from when a receive pages the group in until one of its messages is taken.
-	awaitsTurn bool
-	users      int32  // number of leases in memory, and of calls to Set.Pin
-	round      uint32 // see pagedGroups.round; the round in which a message was last taken
+	// awaitsFirstTake is set from when a receive pages the group in until one of its messages is taken.
+	awaitsFirstTake bool
+	users           int32  // number of leases in memory, and of calls to Set.Pin
+	round           uint32 // see pagedGroups.round; the round in which a message was last taken
 	// Head is the group's position in the lane index, and writtenHead is the value that was last added to a batch.
 	Head, writtenHead record.Head
 

@@ -376,7 +376,7 @@ func (l *Lease) join(p change.Place, lane *Lane) {
 	l.Lane = lane
 	if lane != nil {
 		lane.users++
-		lane.awaitsTurn = false
+		lane.awaitsFirstTake = false
 		lane.uncached.forget(l.Seq)
 	}
 }

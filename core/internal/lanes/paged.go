@@ -133,7 +133,7 @@ func (ls *Set) Unpin(pinned []*Lane) {
 func (dp *Dispatcher) mayPageOut(l *Lane) bool {
 	ls := dp.lanes
 	keepsHolder := l.Holder != nil && (!ls.Budget.overSoftLimit() || ls.Leases.Has(l.lastDelayed))
-	return ls.idle(l) && l.Head.Current() && !l.awaitsTurn && !keepsHolder && !dp.Selectors.needs(l)
+	return ls.idle(l) && l.Head.Current() && !l.awaitsFirstTake && !keepsHolder && !dp.Selectors.needs(l)
 }
 
 // pageOut drops a lane for which mayPageOut is true. The caller removes it from the ring and from the sleeping lanes, and then

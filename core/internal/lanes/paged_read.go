@@ -224,7 +224,7 @@ func (pg *Pager) readGroups(c *Candidate) error {
 		from = c.cl.pos.Seq
 	case c.ordered: // starts with the oldest group
 	case len(ls.Ring) > DefaultMaxLanes && ls.Budget.groups.Room(ls.Usage.Payer) < 2*maxIndexEntries*groupBytes:
-		ls.passPlaceholderTurn() // requeued messages keep their groups in memory, and have used all of it
+		ls.rotatePlaceholder() // requeued messages keep their groups in memory, and have used all of it
 		return nil
 	default:
 		from = ls.continueRound(&page)
@@ -254,14 +254,14 @@ func (pg *Pager) readGroups(c *Candidate) error {
 	}
 
 	for _, l := range page.lanes {
-		l.awaitsTurn = ls.Ready(l)
+		l.awaitsFirstTake = ls.Ready(l)
 	}
 	if next > last && page.skipped == 0 {
 		paged.catchingUp = false // steady sends would otherwise keep the receives from ever catching up
 	}
 	if roundRobin {
 		paged.roundNext = next
-		ls.passPlaceholderTurn()
+		ls.rotatePlaceholder()
 	}
 	return nil
 }
@@ -281,8 +281,8 @@ func (ls *Set) continueRound(p *groupPage) change.Seq {
 	return max(g.roundNext, g.placeholder.Next)
 }
 
-// passPlaceholderTurn moves the placeholder from the front of the ring to the back.
-func (ls *Set) passPlaceholderTurn() {
+// rotatePlaceholder moves the placeholder from the front of the ring to the back.
+func (ls *Set) rotatePlaceholder() {
 	if len(ls.Ring) > 0 && ls.IsPlaceholder(ls.Ring[0]) {
 		ls.Ring = append(popFirst(ls.Ring), &ls.paged.placeholder)
 	}

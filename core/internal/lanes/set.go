@@ -372,7 +372,7 @@ func (ls *Set) BlockGroup(le *Lease) {
 func (ls *Set) sleep(l *Lane, head change.Seq, at int64) {
 	if !l.Asleep {
 		l.Asleep = true
-		l.awaitsTurn = false
+		l.awaitsFirstTake = false
 		ls.sleeping.push(delayedHead{at: at, seq: head, l: l}, delayedHead.before)
 	}
 }

@@ -228,7 +228,7 @@ func (wq *waitQueue) assign(cursors []*SelectorCursor, l *Lane) *SelectorCursor 
 	if len(cursors) == 0 {
 		return nil
 	}
-	const turn = 1 << 20 // serving a list advances its virtualTime by turn / (number of waiters)
+	const stride = 1 << 20 // serving a list advances its virtualTime by stride / (number of waiters)
 	var chosen *SelectorCursor
 	var list *waiterList
 	n := wq.Plain.Len
@@ -250,7 +250,7 @@ func (wq *waitQueue) assign(cursors []*SelectorCursor, l *Lane) *SelectorCursor 
 	}
 	if list != nil {
 		wq.Wakeups.virtualTime = max(wq.Wakeups.virtualTime, list.virtualTime)
-		list.virtualTime = wq.Wakeups.virtualTime + turn/uint64(n)
+		list.virtualTime = wq.Wakeups.virtualTime + stride/uint64(n)
 	}
 	wq.markSkipped(cursors, chosen)
 	return chosen
@@ -469,14 +469,14 @@ func (dp *Dispatcher) consumeWakeup(x *Waiter) (reserved int) {
 	c.WithSelector--
 	if c.WithSelector == 0 {
 		n := c.Withheld
-		turns := c.WithheldGroups
+		groups := c.WithheldGroups
 		c.Withheld = 0
 		c.WithheldGroups = 0
 		if n > 0 {
 			dp.Wake(n)
 		}
 		if dp.Sticky != nil {
-			dp.Waiters.signalSticky(turns)
+			dp.Waiters.signalSticky(groups)
 		}
 	}
 	return reserved

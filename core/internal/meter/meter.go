@@ -194,7 +194,7 @@ const (
 // The table learns about the queues that have never been loaded from a scan of storage, which the first survey runs.
 // Once the scan has passed a stored queue's name, the queue is counted exactly once: in byName or in rest.
 type Table struct {
-	scanTurn chan struct{} // semaphore that is held during Scan
+	scanLock chan struct{} // semaphore that is held during Scan
 	internal func(name string) bool
 	maxIdle  int // see limit
 
@@ -214,7 +214,7 @@ type Table struct {
 // name is that of an internal queue. The first rates cover the time from now, in Unix milliseconds.
 func NewTable(now int64, maxIdle int, internal func(name string) bool) *Table {
 	return &Table{
-		scanTurn: make(chan struct{}, 1),
+		scanLock: make(chan struct{}, 1),
 		internal: internal,
 		maxIdle:  maxIdle,
 		ratedAt:  now,
@@ -312,8 +312,8 @@ func (t *Table) Remove(name string, m *Meter) {
 // scan. A call waits for an earlier one, unless ctx ends first.
 func (t *Table) Scan(ctx context.Context, next func(after string) (more bool, err error)) error {
 	select {
-	case t.scanTurn <- struct{}{}:
-		defer func() { <-t.scanTurn }()
+	case t.scanLock <- struct{}{}:
+		defer func() { <-t.scanLock }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
