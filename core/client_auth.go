@@ -371,13 +371,13 @@ func (c *Client) checkDestination(to settings.Destination) error {
 	return c.check(access.Write, to.Queue)
 }
 
-// grant records in rec that c has chosen the destinations that the old record, which may be nil, lacks. If c could
+// recordDestinations records in rec that c has chosen the destinations that the old record, which may be nil, lacks. If c could
 // choose a destination whose user has lost that permission, c takes the user's place, unless c is an importer.
-func (c *Client) grant(rec, old *record.Queue) {
+func (c *Client) recordDestinations(rec, old *record.Queue) {
 	rec.Grants = nil
 	for _, to := range rec.Config.Destinations(rec.Name) {
 		if old != nil && slices.Contains(old.Config.Destinations(old.Name), to) &&
-			(c.imported != nil || c.engine.granted(old, to) || c.checkForward(rec.Name, to) != nil) {
+			(c.imported != nil || c.engine.mayPassTo(old, to) || c.checkForward(rec.Name, to) != nil) {
 			if g := old.GrantFor(to); g != nil {
 				rec.Grants = append(rec.Grants, g)
 			}
@@ -395,9 +395,9 @@ func (c *Client) checkForward(name string, to settings.Destination) error {
 	return cmp.Or(c.checkQueue(access.Read, name), c.checkDestination(to))
 }
 
-// granted reports whether a queue may pass messages to a destination now. That is false if a client chose the
+// mayPassTo reports whether a queue may pass messages to a destination now. That is false if a client chose the
 // destination, and its user has since lost the permissions for that. A denial is recorded in the audit log.
-func (e *Engine) granted(rec *record.Queue, to settings.Destination) bool {
+func (e *Engine) mayPassTo(rec *record.Queue, to settings.Destination) bool {
 	g := rec.GrantFor(to)
 	version := e.aclVersion.Load()
 	if g == nil || g.Allowed.Load() == version {

@@ -91,8 +91,8 @@ func (t deadLetterTarget) resolve() *queue {
 	if q.memory != nil && q.creator.Authorize(OnQueue(access.Write, name)) != nil {
 		return nil
 	}
-	granted := e.granted(q.shared.Load(), settings.Destination{Queue: name})
-	if granted && policy.OnDemand() {
+	allowed := e.mayPassTo(q.shared.Load(), settings.Destination{Queue: name})
+	if allowed && policy.OnDemand() {
 		dedicated := name != policy.DeadLetterQueue // the setting has a placeholder for the source's name
 		return t.ensure(name, dedicated)
 	}
@@ -100,7 +100,7 @@ func (t deadLetterTarget) resolve() *queue {
 	defer dlq.unref()
 	exists := err == nil && !dlq.isDeleted() && dlq.memory == nil
 	var refusal error
-	if !granted {
+	if !allowed {
 		refusal = ErrForbidden
 	} else if exists {
 		refusal = t.admit(dlq)

@@ -99,8 +99,8 @@ func (r *Rights) ExplainTopic(v Verb, filter string) Decision {
 func (r *Rights) ExplainQueue(v Verb, name string) Decision {
 	allowed := r.Queue(v, name)
 	deciding := slices.DeleteFunc(slices.Concat(r.rules...), func(u rule) bool {
-		grants := allowed && u.verbs&v != 0
-		decides := u.deny || grants
+		permits := allowed && u.verbs&v != 0
+		decides := u.deny || permits
 		return !decides || !u.queue || !u.matchesQueue(name)
 	})
 	return Decision{Allowed: allowed, Lines: lineNumbers(deciding)}

@@ -223,10 +223,10 @@ func (r *rules) denials() *rules {
 	if r == nil {
 		return new(rules)
 	}
-	grants := func(u rule) bool { return !u.deny }
+	isAllowRule := func(u rule) bool { return !u.deny }
 	return &rules{
-		plain:     slices.DeleteFunc(slices.Clone(r.plain), grants),
-		templates: slices.DeleteFunc(slices.Clone(r.templates), grants),
+		plain:     slices.DeleteFunc(slices.Clone(r.plain), isAllowRule),
+		templates: slices.DeleteFunc(slices.Clone(r.templates), isAllowRule),
 	}
 }
 

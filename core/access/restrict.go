@@ -54,8 +54,8 @@ func (r *Rights) ReadsAllOf(old *Rights, filter string) bool {
 	deny = slices.DeleteFunc(deny, func(d rule) bool { return d.coveredBy(denied) })
 	for _, u := range allowed {
 		u.verbs = Read
-		granted := wholeFilter || u.coveredBy(allow)
-		if !granted || slices.ContainsFunc(deny, func(d rule) bool { return match.Overlap(d.pattern, u.pattern) }) {
+		covered := wholeFilter || u.coveredBy(allow)
+		if !covered || slices.ContainsFunc(deny, func(d rule) bool { return match.Overlap(d.pattern, u.pattern) }) {
 			return false
 		}
 	}

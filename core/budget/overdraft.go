@@ -19,14 +19,14 @@ func (a *Account) Oversized(n int) bool {
 func (a *Account) TryOverdraw(n int) bool {
 	a.mu.Lock()
 	active := a.user.Load() != nil && !a.evicted.Load()
-	granted := active && (a.overdraft.Load() > 0 || a.pool.overdrawn.CompareAndSwap(false, true))
-	if granted {
+	allowed := active && (a.overdraft.Load() > 0 || a.pool.overdrawn.CompareAndSwap(false, true))
+	if allowed {
 		a.overdraft.Store(max(a.overdraft.Load(), deliveryCopies*int64(n)))
 		a.used.Add(int64(n))
 	}
 	a.mu.Unlock()
 	a.report()
-	return granted
+	return allowed
 }
 
 // overdraftFloor returns the usage above which an overdraft applies.
