@@ -30,7 +30,7 @@ func (d *pendingMessage) encodeDetached(m Message, body *commit.SharedBody, in m
 	d.counted = int64(m.CountedBytes())
 	d.encode(&m, clk)
 	d.rec = message.DetachedRecord(d.rec, body.Len(), in)
-	d.share = body
+	d.sharedBody = body
 	d.shared = true
 	d.counted = message.CountedBytes(d.rec)
 }
@@ -44,16 +44,16 @@ func shareBodies(parts []queueOps) {
 			}
 			for j := range parts[i].pending {
 				d := &parts[i].pending[j]
-				if d.share != nil && !d.shared && d.skip == skipNone && !d.isDuplicate() {
+				if d.sharedBody != nil && !d.shared && d.skip == skipNone && !d.isDuplicate() {
 					visit(d)
 				}
 			}
 		}
 	}
-	each(func(d *pendingMessage) { d.share.AddCopy() })
+	each(func(d *pendingMessage) { d.sharedBody.AddCopy() })
 	each(func(d *pendingMessage) {
-		if d.share.Shared() {
-			d.rec = d.share.Record(d.rec)
+		if d.sharedBody.Shared() {
+			d.rec = d.sharedBody.Record(d.rec)
 			d.shared = true
 		}
 	})

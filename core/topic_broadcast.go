@@ -67,7 +67,7 @@ type broadcast struct {
 // broadcastContent makes the copies of a broadcast's message.
 type broadcastContent struct {
 	fan   *fanout          // guarded by broadcastTable.mu
-	stubs map[*byte][]byte // see share; keyed by the address of the full record; guarded by the sequencer lock
+	stubs map[*byte][]byte // see referToBody; keyed by the address of the full record; guarded by the sequencer lock
 }
 
 // newBroadcastContent rebuilds the fanout of a broadcast's message, so that late copies get its original ID and times.
@@ -106,17 +106,17 @@ func (b *broadcast) owes(id QID) bool {
 	return found && !b.Done(i)
 }
 
-// share replaces the record of copy d with one that only refers to the body. The broadcast holds no reference of its own,
+// referToBody replaces the record of copy d with one that only refers to the body. The broadcast holds no reference of its own,
 // so it stores the body again if all earlier copies have been deleted.
-func (c *broadcastContent) share(batch *commit.Batch, bodies *commit.BodyStore, d *pendingMessage) {
+func (c *broadcastContent) referToBody(batch *commit.Batch, bodies *commit.BodyStore, d *pendingMessage) {
 	stub := c.stubs[&d.rec[0]]
 	if stub == nil || !bodies.Holds(message.RecordRef(stub)) {
-		body := commit.NewSharedBody(d.share.Len())
+		body := commit.NewSharedBody(d.sharedBody.Len())
 		stub = slices.Clone(body.Place(batch, bodies, body.Record(d.rec)))
 		c.stubs[&d.rec[0]] = stub
 	}
 	d.rec = stub
-	d.share = nil
+	d.sharedBody = nil
 }
 
 // broadcastTable holds the unfinished broadcasts.
@@ -315,7 +315,7 @@ func (t *broadcastTable) markDone(batch *commit.Batch, b *broadcast, id QID) {
 // catchUp appends the copies that q has yet to get. The caller holds a reference, and no lock.
 func (t *broadcastTable) catchUp(q *queue) error {
 	for owed := t.owed(q.id); len(owed) > 0; {
-		// Any copy may have to store its body; see broadcastContent.share.
+		// Any copy may have to store its body; see broadcastContent.referToBody.
 		n := 1
 		size := owed[0].size
 		for ; n < len(owed) && size+owed[n].size <= catchUpBytes; n++ {
@@ -365,8 +365,8 @@ func (t *broadcastTable) appendCopies(q *queue, owed []*broadcast, size int) err
 	defer e.seq.End()
 	q.broadcastBatch.Store(batch.Number())
 	for i, b := range owed {
-		if d := &p.pending[i]; d.share != nil && d.skip == skipNone && !d.isDuplicate() {
-			contents[i].share(batch, e.bodies, d)
+		if d := &p.pending[i]; d.sharedBody != nil && d.skip == skipNone && !d.isDuplicate() {
+			contents[i].referToBody(batch, e.bodies, d)
 		}
 		t.markDone(batch, b, q.id)
 	}

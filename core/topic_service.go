@@ -341,7 +341,7 @@ type subscriberCopies struct {
 	list  *queueOpsList
 	parts []queueOps
 	// common holds the large bodies that the copies share, keyed by the address of each body's first byte.
-	// It is nil if there are fewer than commit.MinShareCopies subscribers.
+	// It is nil if there are fewer than commit.MinSharedBodyCopies subscribers.
 	common map[*byte]*commit.SharedBody
 	bytes  int // size of the encoded copies
 }
@@ -364,7 +364,7 @@ func (f *fanout) addSubscribers(l *queueOpsList, parts []queueOps, subscribers [
 		}
 		subscribers = slices.Delete(subscribers, i, i+1)
 	}
-	if len(subscribers) >= commit.MinShareCopies {
+	if len(subscribers) >= commit.MinSharedBodyCopies {
 		c.common = make(map[*byte]*commit.SharedBody)
 	}
 	for _, b := range subscribers {
@@ -422,7 +422,7 @@ func (c *subscriberCopies) applyTopic(t *Subscribed) error {
 		var d pendingMessage
 		c.offers[i].Message, d = c.variantFor(i, q.config(), q.config().ContentDedup)
 		d.rec = nil
-		d.share = nil
+		d.sharedBody = nil
 		d.subscriber = true
 		d.orderOnly = true
 		p.pending = append(p.pending, d)
@@ -630,8 +630,8 @@ func (c *subscriberCopies) encode(m *Message, i int, made *Copy) (d pendingMessa
 		d.encodeDetached(*m, body, made.Insertion, c.engine.clock)
 	} else {
 		m.Body = made.Insertion.Apply(m.Body)
-		if body := c.msgs[i].Body; c.base[i].share != nil && len(body) == len(m.Body) && &body[0] == &m.Body[0] {
-			d.share = c.base[i].share
+		if body := c.msgs[i].Body; c.base[i].sharedBody != nil && len(body) == len(m.Body) && &body[0] == &m.Body[0] {
+			d.sharedBody = c.base[i].sharedBody
 		}
 		d.counted = int64(m.CountedBytes())
 		d.encode(m, c.engine.clock)
@@ -688,8 +688,8 @@ func numberTopicMessages(batch *commit.Batch, parts []queueOps) {
 	})
 	eachOrdered(parts, func(d *pendingMessage) {
 		buf := d.rec
-		if d.share != nil && d.share.Detached() != nil {
-			buf = d.share.Detached()
+		if d.sharedBody != nil && d.sharedBody.Detached() != nil {
+			buf = d.sharedBody.Detached()
 		}
 		if at := len(buf) - int(d.sequenceFromEnd); d.sequenceFromEnd >= SequenceDigits {
 			d.order.seq.AppendPadded(buf[at:at])

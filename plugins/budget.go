@@ -25,7 +25,7 @@ func NewReceiveBudget(bytes int64) *ReceiveBudget {
 type Reservation struct {
 	Budget   *ReceiveBudget  // nil means unlimited
 	Account  *budget.Account // the connection's memory account, charged in addition to Budget; may be nil
-	reserved budget.Share
+	reserved budget.Reservation
 	charged  int
 }
 

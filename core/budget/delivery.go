@@ -20,8 +20,8 @@ const (
 )
 
 const (
-	deliveryShares   = 32      // a user holds many deliveries if they exceed one such part of the pool
-	crowdShares      = 5       // many users do if, counting at most a share of each, they exceed one such part
+	deliveryParts    = 32      // a user holds many deliveries if they exceed one such part of the pool
+	crowdParts       = 5       // many users do if, counting at most one delivery part of each, they exceed one such part
 	guaranteedOutput = 4 << 10 // bytes per connection that never wait
 
 	maxReplayWait         = time.Minute     // see Account.ReplayOverdue
@@ -91,8 +91,8 @@ func (a *Account) reportKindLocked(u *user, kind Kind, bytes int64) {
 // The pool's total counts at most one share of each user, so that one user alone cannot make all others wait.
 func (p *Pool) classify(u *user, kind Kind, n int64) {
 	total := u.deliveries.bytes[kind].Add(n)
-	share := p.maxCapacity / deliveryShares
-	p.deliveries.bytes[kind].Add(min(total, share) - min(total-n, share))
+	part := p.maxCapacity / deliveryParts
+	p.deliveries.bytes[kind].Add(min(total, part) - min(total-n, part))
 }
 
 // waitsFor returns the deliveries that the account waits for when memory is short: those of its user, or else those of
@@ -103,10 +103,10 @@ func (a *Account) waitsFor(kind Kind) *deliveries {
 	}
 	p := a.pool
 	unreported := a.unreported() // its kind is not known yet
-	if u := a.user.Load(); u != nil && unreported+u.deliveries.bytes[kind].Load() > p.maxCapacity/deliveryShares {
+	if u := a.user.Load(); u != nil && unreported+u.deliveries.bytes[kind].Load() > p.maxCapacity/deliveryParts {
 		return &u.deliveries
 	}
-	if p.deliveries.bytes[kind].Load() > p.capacity()/crowdShares {
+	if p.deliveries.bytes[kind].Load() > p.capacity()/crowdParts {
 		return &p.deliveries
 	}
 	return nil

@@ -34,22 +34,22 @@ func NewLimit(bytes int64) *Limit {
 	}
 }
 
-// Share is memory taken from one [Limit]. The zero value holds none. It is not safe for concurrent use.
-type Share struct {
+// Reservation is memory taken from one [Limit]. The zero value holds none. It is not safe for concurrent use.
+type Reservation struct {
 	bytes int64
-	user  *userLimit // nil if the share is empty or has no account
+	user  *userLimit // nil if the reservation is empty or has no account
 }
 
 // TryResize grows or shrinks s to the given size, and reports whether there was enough memory. Shrinking always
 // succeeds. The memory counts toward the limit of the account's user. If the account is nil, only the overall limit
 // applies. A pending account takes nothing from the limit, because its pool bounds it; see [Pool.Admit].
-func (l *Limit) TryResize(s *Share, a *Account, size int64) bool {
+func (l *Limit) TryResize(s *Reservation, a *Account, size int64) bool {
 	return l.resize(s, a, size, (*semaphore.Weighted).TryAcquire)
 }
 
 // Resize grows or shrinks s to the given size, and reports whether it succeeded. Unlike TryResize, it waits for
 // memory to become free. It gives up when ctx ends or after 10 seconds.
-func (l *Limit) Resize(ctx context.Context, s *Share, a *Account, size int64) bool {
+func (l *Limit) Resize(ctx context.Context, s *Reservation, a *Account, size int64) bool {
 	if l.TryResize(s, a, size) {
 		return true
 	}
@@ -59,7 +59,7 @@ func (l *Limit) Resize(ctx context.Context, s *Share, a *Account, size int64) bo
 }
 
 // resize implements TryResize and Resize, which differ in whether acquire waits.
-func (l *Limit) resize(s *Share, a *Account, size int64, acquire func(*semaphore.Weighted, int64) bool) bool {
+func (l *Limit) resize(s *Reservation, a *Account, size int64, acquire func(*semaphore.Weighted, int64) bool) bool {
 	more := size - s.bytes
 	if more == 0 {
 		return true
@@ -93,7 +93,7 @@ func (u *userLimit) release(n int64) {
 	}
 }
 
-// join returns a reference to the limit of the account's user. Each Share that is not empty holds one.
+// join returns a reference to the limit of the account's user. Each Reservation that is not empty holds one.
 func (l *Limit) join(a *Account) *userLimit {
 	var name string
 	if u := a.user.Load(); u != nil {
@@ -111,7 +111,7 @@ func (l *Limit) join(a *Account) *userLimit {
 }
 
 // leaveIfEmpty undoes join once s holds no memory.
-func (l *Limit) leaveIfEmpty(s *Share) {
+func (l *Limit) leaveIfEmpty(s *Reservation) {
 	if s.bytes > 0 || s.user == nil {
 		return
 	}

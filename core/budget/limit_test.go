@@ -14,7 +14,7 @@ func TestOneUserCannotFillALimit(t *testing.T) {
 			a.SetUser(user)
 			return a
 		}
-		var first, waiting, other Share
+		var first, waiting, other Reservation
 		if !limit.TryResize(&first, as("ann"), 75) || limit.TryResize(&waiting, as("ann"), 1) {
 			t.Fatal("ann's claims were not limited to exactly 75 of the 100 bytes")
 		}

@@ -44,7 +44,7 @@ func TestLoginsFitDuringAShortage(t *testing.T) {
 	p := NewPool(capacity, slog.New(slog.DiscardHandler))
 	hog := p.Open(capacity+1, func() {})
 	a := p.Admit(512<<10, addressNumber(1), func() { t.Error("the login was evicted") })
-	var share Share
+	var share Reservation
 	if !NewLimit(1).TryResize(&share, a, 100) {
 		t.Error("a pending account depends on a limit that others can fill")
 	}

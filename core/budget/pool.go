@@ -79,7 +79,7 @@ type Pool struct {
 	overdrawn        atomic.Bool // see Account.TryOverdraw
 	refused, evicted atomic.Int64
 	shared           sharedBuffers
-	deliveries       deliveries     // counts at most one share of each user
+	deliveries       deliveries     // counts at most one of the deliveryParts for each user
 	waits            waitTracker    // of all users' deliveries
 	overdueReplays   rate.Sometimes // see Account.ReplayOverdue
 

@@ -32,9 +32,9 @@ type Tx struct {
 	joined    []*Conn   // see Join
 	sends     []*txSend // pointers, because growing a slice of values would hold each message twice
 	ops       int
-	bytes     int          // size of the sends
-	memory    int          // memory of the operations
-	share     budget.Share // reserves that memory in registry.txMemory
+	bytes     int                // size of the sends
+	memory    int                // memory of the operations
+	reserved  budget.Reservation // reserves that memory in registry.txMemory
 	failure   error
 	submitted bool // the core has taken the commit, and its callback counts the outcome
 }
@@ -63,7 +63,7 @@ func (t *Tx) End() {
 		c.conn.Activity().Report(activity.Event{Kind: activity.Rollback})
 	}
 	c.openTxs.Add(-1)
-	c.server.shared.txMemory.TryResize(&t.share, c.conn.Account, 0)
+	c.server.shared.txMemory.TryResize(&t.reserved, c.conn.Account, 0)
 	c.conn.Account.Add(-t.memory - txBytes)
 }
 
@@ -121,7 +121,7 @@ func (t *Tx) SendFrom(from *Conn, o Outgoing, size, encodedSize int) error {
 	memory := size + encodedSize + int(unsafe.Sizeof(o)) + len(o.Targets)*int(unsafe.Sizeof(Target{})) +
 		attributes*int(unsafe.Sizeof(core.Attribute{}))
 	account := t.conn.conn.Account
-	if !t.conn.server.shared.txMemory.TryResize(&t.share, account, int64(t.memory+memory)) {
+	if !t.conn.server.shared.txMemory.TryResize(&t.reserved, account, int64(t.memory+memory)) {
 		account.CountRefusal()
 		return fmt.Errorf("%w: open transactions have reached the memory limit of this user or node", ErrLimit)
 	}

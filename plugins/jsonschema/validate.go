@@ -36,7 +36,7 @@ const (
 
 // reserve waits until the user may run an expensive validation of a body with the given size.
 func (p *Plugin) reserve(ctx context.Context, user string, size int) (release func(), err error) {
-	slot := new(budget.Share)
+	slot := new(budget.Reservation)
 	account := p.memory.Open(0, func() {}) // a validation ends soon without being evicted
 	account.SetUser(user)
 	release = func() {

@@ -13,19 +13,19 @@ import (
 )
 
 // When a large message goes to many durable queues, its body is stored only once, and each queue's copy refers to it. A
-// body is shared in this way if it has at least MinShareBytes bytes and the message has at least MinShareCopies copies.
-// From largeShareBytes on, two copies are enough. The shared body is read only for delivery. Selectors, expiry and
-// moves do not need it.
+// body is shared in this way if it has at least MinSharedBodyBytes bytes and the message has at least
+// MinSharedBodyCopies copies. From largeSharedBodyBytes on, two copies are enough. The shared body is read only for
+// delivery. Selectors, expiry and moves do not need it.
 //
 // Shared bodies are grouped into segments:
 //   - A segment takes new bodies until it reaches maxSegmentBytes or the broker shuts down. It is then closed.
 //   - A segment counts the copies that refer to it. Every Change keeps that count exact.
 //   - The reaper removes a closed segment when its count reaches zero. Until then, a bodyCollection can delete the unused bodies.
 const (
-	MinShareBytes   = 512
-	MinShareCopies  = 4
-	largeShareBytes = 1 << 20
-	maxSegmentBytes = 4 << 20
+	MinSharedBodyBytes   = 512
+	MinSharedBodyCopies  = 4
+	largeSharedBodyBytes = 1 << 20
+	maxSegmentBytes      = 4 << 20
 )
 
 // SharedBody is the body of a message that is being published to several queues.
@@ -64,8 +64,8 @@ func (s *SharedBody) Shared() bool { return s.SharedBy(s.copies) }
 
 // SharedBy reports whether the body is stored only once if the message has the given number of copies.
 func (s *SharedBody) SharedBy(copies int) bool {
-	largeCopies := copies > 1 && s.length >= largeShareBytes
-	return s.detached != nil || copies >= MinShareCopies || largeCopies
+	largeCopies := copies > 1 && s.length >= largeSharedBodyBytes
+	return s.detached != nil || copies >= MinSharedBodyCopies || largeCopies
 }
 
 // Record converts the encoded message rec to a form that refers to the shared body; see message.SharedRecord.
@@ -152,7 +152,7 @@ type segmentDelta struct {
 // add appends a body to the open segment and returns its location.
 func (t *BodyStore) add(batch *Batch, value []byte) (change.QID, change.Seq) {
 	s := batch.TakeSeq()
-	if e := t.open; e != nil && (e.bytes >= t.maxBytes || e.bytes+len(value) > maxSegmentBytes+largeShareBytes) {
+	if e := t.open; e != nil && (e.bytes >= t.maxBytes || e.bytes+len(value) > maxSegmentBytes+largeSharedBodyBytes) {
 		t.open = nil
 		// The segment is full and takes no more bodies. If all its messages are already deleted, it can be removed now.
 		// However, markDead checks only the segments that a batch lists. Add 0 to the reference count to get this

@@ -67,13 +67,13 @@ func TestSharedBodyIsRemovedWithItsLastQueue(t *testing.T) {
 
 // publishShared durably adds one message with a shared body to the queues.
 func publishShared(t *testing.T, bodies *BodyStore, queues ...*Journal) *message.BodyRef {
-	m := &message.Message{Body: make([]byte, MinShareBytes)}
+	m := &message.Message{Body: make([]byte, MinSharedBodyBytes)}
 	body := NewSharedBody(len(m.Body))
 	rec := body.Record(message.AppendRecord(nil, m, message.ID{}, len(m.Body), 0, 0))
 	batch, err := bodies.seq.Begin()
 	check(t, err)
 	for _, j := range queues {
-		j.PutMessage(batch, change.Place{}, batch.TakeSeq(), body.Place(batch, bodies, rec), MinShareBytes)
+		j.PutMessage(batch, change.Place{}, batch.TakeSeq(), body.Place(batch, bodies, rec), MinSharedBodyBytes)
 		j.Snapshot(batch)
 	}
 	bodies.seq.End()

@@ -12,8 +12,8 @@ import (
 const (
 	maxRanked = 8
 	// A connection is reported by itself if it sends this share of the messages of its user and host.
-	minConnectionShare = 0.2
-	minReportedShare   = 0.01 // of the queue's messages
+	minConnectionShare  = 0.2
+	minReportedFraction = 0.01 // of the queue's messages
 )
 
 // Producer identifies a source of messages. It is never modified.
@@ -92,7 +92,7 @@ func (e *ranked) sum(buckets int) (total float64) {
 // Producers returns the largest producers in the period that Flow covers, the largest first.
 func (w *Window) Producers() (list []inspect.Producer) {
 	n, _ := w.span()
-	least := minReportedShare * float64(merge(w.buckets[:n]).published)
+	least := minReportedFraction * float64(merge(w.buckets[:n]).published)
 	report := func(p inspect.Producer, messages float64) {
 		if messages > least {
 			p.Rate = messages / w.seconds(n)

@@ -15,18 +15,18 @@ const (
 	periods    = 5
 	maxBuckets = 2 * periods
 
-	minGrowth  = 10   // messages
-	noiseShare = 0.02 // a smaller change of the backlog, relative to the traffic, is no trend
-	minDrainMS = 5000 // shortest period from which a drain rate is estimated
+	minGrowth     = 10   // messages
+	noiseFraction = 0.02 // a smaller change of the backlog, relative to the traffic, is no trend
+	minDrainMS    = 5000 // shortest period from which a drain rate is estimated
 
 	// Failures within roundMS of the first form one round, so that one crash of a consumer raises no alarm.
-	roundMS          = 1000
-	minFailures      = 3
-	minFailedShare   = 0.2 // of the deliveries, if others succeed
-	minMixedRounds   = 3   // if other deliveries succeed
-	minStreakRounds  = 2   // if none does
-	minReturnRounds  = 5   // if none does, and the messages were only returned
-	maxStreakPauseMS = 3_600_000
+	roundMS           = 1000
+	minFailures       = 3
+	minFailedFraction = 0.2 // of the deliveries, if others succeed
+	minMixedRounds    = 3   // if other deliveries succeed
+	minStreakRounds   = 2   // if none does
+	minReturnRounds   = 5   // if none does, and the messages were only returned
+	maxStreakPauseMS  = 3_600_000
 )
 
 // Failure says how a delivery ended without an acknowledgement.
@@ -187,7 +187,7 @@ func (w *Window) rises(size int) bool {
 	}
 	all := merge(w.buckets[:size*periods])
 	growth := float64(w.messages - all.first)
-	return w.messages > period(1).first && growth >= max(minGrowth, noiseShare*float64(all.published))
+	return w.messages > period(1).first && growth >= max(minGrowth, noiseFraction*float64(all.published))
 }
 
 // decline returns the negative growth since the backlog's peak in the n newest buckets, or 0 if it is not falling.
@@ -201,7 +201,7 @@ func (w *Window) decline(n int) float64 {
 	since := merge(w.buckets[:peak+1])
 	seconds := w.seconds(peak + 1)
 	fall := float64(since.first - w.messages)
-	if since.acknowledged == 0 || seconds*1000 < minDrainMS || fall <= noiseShare*float64(since.acknowledged) {
+	if since.acknowledged == 0 || seconds*1000 < minDrainMS || fall <= noiseFraction*float64(since.acknowledged) {
 		return 0
 	}
 	return -fall / seconds
@@ -213,7 +213,7 @@ func (w *Window) failed(n int) inspect.Failed {
 	sum := merge(w.buckets[:n])
 	seconds := w.seconds(n)
 	settled := sum.definite() + float64(sum.acknowledged)
-	frequent := sum.rounds >= minMixedRounds && sum.definite() >= max(minFailures, minFailedShare*settled)
+	frequent := sum.rounds >= minMixedRounds && sum.definite() >= max(minFailures, minFailedFraction*settled)
 	if !frequent {
 		betweenRounds := w.messages > 0 && w.now-w.roundAt <= maxStreakPauseMS
 		current := sum.rounds > 0 || betweenRounds

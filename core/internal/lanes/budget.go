@@ -87,9 +87,9 @@ func (m *Budget) Close() {
 	m.leases.Close()
 }
 
-// QueueShare records how much one queue uses of two node-wide memory budgets: one for message groups, and one for
+// QueueUsage records how much one queue uses of two node-wide memory budgets: one for message groups, and one for
 // leases.
-type QueueShare struct {
+type QueueUsage struct {
 	Payer          budget.Payer // must not change
 	groups, leases budget.Entry
 	lanes          int

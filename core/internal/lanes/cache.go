@@ -292,8 +292,8 @@ func (dp *Dispatcher) newPage(l *Lane) page {
 	p := page{cache: c, consumed: dp.Consumed(), maxBytes: c.pageBytes()}
 	if l != nil && l.Place.Kind == change.PlaceGroup {
 		// Groups take turns, so a page is useful only if the pages of all groups fit.
-		share := int(c.eighths(4)) / max(len(dp.lanes.ByPlace), 1)
-		p.maxBytes = min(p.maxBytes, max(share, minGroupPageBytes))
+		portion := int(c.eighths(4)) / max(len(dp.lanes.ByPlace), 1)
+		p.maxBytes = min(p.maxBytes, max(portion, minGroupPageBytes))
 	}
 	return p
 }

@@ -24,14 +24,14 @@ type Search struct {
 	wholeGroups bool  // finish a FIFO group before starting the next
 	last        *Lane // lane of the last message taken
 
-	// The receive's fair share. Messages of the groups that are assigned to Holder count toward neither part.
+	// The receive's portion. Messages of the groups that are assigned to Holder count toward neither part.
 	groups int // lanes of unassigned groups that Holder may still claim
 	rest   int // other messages that the receive may still take; on a FIFO queue, groups
 
 	rivals
 }
 
-// Begin prepares a search for the matches of cursor v, which may be nil. The limit comes from FairShare.
+// Begin prepares a search for the matches of cursor v, which may be nil. The limit comes from Portion.
 func (dp *Dispatcher) Begin(s *Search, v *SelectorCursor, limit int) {
 	s.cursor = v
 	s.rest = limit
@@ -173,9 +173,9 @@ func (dp *Dispatcher) nextInRing(now int64) (Candidate, FindResult) {
 	return Candidate{}, FoundNone
 }
 
-// share returns the part of the receive's fair share that c counts toward, or nil. It also reports whether taking c
+// portionFor returns the part of the receive's portion that c counts toward, or nil. It also reports whether taking c
 // would assign a group to s.Holder.
-func (dp *Dispatcher) share(s *Search, c *Candidate) (left *int, claims bool) {
+func (dp *Dispatcher) portionFor(s *Search, c *Candidate) (left *int, claims bool) {
 	switch {
 	case dp.lanes.FIFO() && c.Lane == s.last:
 		return nil, false
@@ -190,9 +190,9 @@ func (dp *Dispatcher) share(s *Search, c *Candidate) (left *int, claims bool) {
 }
 
 // Admit decides whether the receive may take c, the result of Next. It returns FoundOne if so, FoundNone if the receive
-// has had its fair share, and Yield if another subscriber has precedence.
+// has had its portion, and Yield if another subscriber has precedence.
 func (dp *Dispatcher) Admit(s *Search, c *Candidate) FindResult {
-	switch left, claims := dp.share(s, c); {
+	switch left, claims := dp.portionFor(s, c); {
 	case left == nil:
 	case *left <= 0:
 		return FoundNone
@@ -206,7 +206,7 @@ func (dp *Dispatcher) Admit(s *Search, c *Candidate) FindResult {
 // result is true if this delivery assigned the message's group to the receiving consumer.
 func (dp *Dispatcher) Taken(s *Search, c *Candidate, delivered bool) (first bool) {
 	if delivered {
-		left, claims := dp.share(s, c)
+		left, claims := dp.portionFor(s, c)
 		s.last = c.Lane
 		first = claims
 		if left != nil {
@@ -222,7 +222,7 @@ func (dp *Dispatcher) Taken(s *Search, c *Candidate, delivered bool) (first bool
 	return first
 }
 
-// StoppedAtShare is called when a receive ends because it has had its fair share. Messages may remain, so WakeSkipped
+// StoppedAtShare is called when a receive ends because it has had its portion. Messages may remain, so WakeSkipped
 // will wake other receives.
 func (dp *Dispatcher) StoppedAtShare(s *Search) {
 	dp.Waiters.Wakeups.Skipped = true

@@ -19,7 +19,7 @@ type Set struct {
 	clock  *clock.Clock
 	Leases *LeaseTable
 	Budget *Budget
-	Usage  QueueShare
+	Usage  QueueUsage
 	Timer  Timer
 	cache  queueCache
 

@@ -23,7 +23,7 @@ type wakeups struct {
 	parkedAt uint64 // source of Waiter.parkedAt, which numbers waiters in arrival order
 	Waiters  int    // signaled waiters that have not run yet
 	Reserved int    // messages reserved for those waiters
-	// expected estimates how many receivers will soon ask for more messages, so that Dispatcher.FairShare can leave
+	// expected estimates how many receivers will soon ask for more messages, so that Dispatcher.Portion can leave
 	// some for each. The estimate starts as the number of receivers that were waiting at the last wakeup.
 	expected int
 	// Skipped is set if a waiter could have taken a message but was not woken, because the message was meant for
@@ -178,9 +178,9 @@ func (wq *waitQueue) signal(n int, a, b *waiterList) {
 		if x == nil {
 			return
 		}
-		share := min((n-1)/sharing+1, x.Want)
-		n -= share
-		wq.signalOne(x, share)
+		portion := min((n-1)/sharing+1, x.Want)
+		n -= portion
+		wq.signalOne(x, portion)
 	}
 }
 
@@ -482,9 +482,9 @@ func (dp *Dispatcher) consumeWakeup(x *Waiter) (reserved int) {
 	return reserved
 }
 
-// FairShare returns how many messages a receive may take: the messages reserved for it, plus an equal share
+// Portion returns how many messages a receive may take: the messages reserved for it, plus an equal part
 // of the unreserved messages, up to limit. A receive that never waits (poll is true) is not restricted.
-func (dp *Dispatcher) FairShare(limit int, poll bool, w *Waiter) int {
+func (dp *Dispatcher) Portion(limit int, poll bool, w *Waiter) int {
 	own := dp.consumeWakeup(w)
 	c := &dp.Waiters.Wakeups
 	if own > 0 && w.Demand.Holder != nil && dp.Waiters.Plain.Len > 0 && !dp.lanes.FIFO() {
@@ -498,13 +498,13 @@ func (dp *Dispatcher) FairShare(limit int, poll bool, w *Waiter) int {
 		return limit
 	}
 	free := max(0, dp.lanes.estimateReady()-c.Reserved-own)
-	share := own + (free+sharing-1)/sharing
+	portion := own + (free+sharing-1)/sharing
 	if c.Waiters == 0 {
 		// No other waiter has been woken, so nobody else is about to take a message. Let this receive take at least
 		// one.
-		share = max(share, 1)
+		portion = max(portion, 1)
 	}
-	return min(share, limit)
+	return min(portion, limit)
 }
 
 // unreserved estimates how many ready messages are not reserved for a woken waiter.

@@ -53,7 +53,7 @@ func EstimateMessages(
 			s.probe(l.from, l.to, size)
 			sum += s.matched
 		} else if l.messages > 0 {
-			sum += float64(l.messages) * s.share(l.from, l.to, max(l.messages/step, 2*probeMessages))
+			sum += float64(l.messages) * s.matchingFraction(l.from, l.to, max(l.messages/step, 2*probeMessages))
 		}
 		err = cmp.Or(err, s.err)
 	}
@@ -81,9 +81,9 @@ type unreadRange struct {
 
 func (r unreadRange) messages() float64 { return r.density * float64(r.to-r.from) }
 
-// share returns the fraction of the messages that match, after reading about twice the given number. Positions have gaps
+// matchingFraction returns the fraction of the messages that match, after reading about twice the given number. Positions have gaps
 // of any size, so it keeps halving the range that seems to hold the most messages.
-func (s *laneSample) share(from, to uint64, size int64) float64 {
+func (s *laneSample) matchingFraction(from, to uint64, size int64) float64 {
 	s.probe(from, to, size/2)
 	for len(s.unread) > 0 && s.seen < float64(2*size) && s.err == nil {
 		r := slices.MaxFunc(s.unread, func(a, b unreadRange) int { return cmp.Compare(a.messages(), b.messages()) })
