@@ -345,6 +345,9 @@ func (l *queueOpsList) deferLargest(parts []queueOps) error {
 // of the bindings may make the publish fail.
 func (l *queueOpsList) splitDeferred(bindings []*binding, p *TopicPublish) (_ []*binding, deferred map[string]bool) {
 	e := l.publisher.engine
+	if p.deferred != nil { // a worker's copies are not deferred again
+		return bindings, nil
+	}
 	if e.deferred.count.Load() == 0 && l.deferral.costly == nil {
 		return bindings, nil
 	}
