@@ -238,7 +238,7 @@ func (c *Client) deleteIfUnused(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	if int(st.InFlight)+st.Waiters+e.Consumers(name)+e.subscribersElsewhere(name) > 0 {
+	if int(st.InFlight)+st.Waiters+e.subscribersElsewhere(name) > 0 || e.hasAttachedConsumers(name) {
 		return ErrInUse
 	}
 	return c.Delete(ctx, name)

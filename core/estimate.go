@@ -197,7 +197,7 @@ func (r *resolver) losses(
 		if edit := edits[rec.Name]; edit != nil {
 			next, err = editedRecord(rec, edit)
 		}
-		x := lossEstimator{e, qid, st, e.InFlight(rec.Name), e.Consumers(rec.Name) > 0}
+		x := lossEstimator{e, qid, st, e.InFlight(rec.Name), e.hasAttachedConsumers(rec.Name)}
 		if loss := x.estimate(r.resolveWith(from, rec), r.resolveWith(to, next)); loss.Messages > 0 {
 			all = append(all, loss)
 		}

@@ -424,36 +424,50 @@ func (e *Engine) InFlight(name string) (n int64) {
 	return n
 }
 
-// Consumers returns the number of subscribers (see Attachment) plus the number of long polls on the named queue. It
-// does not load the queue.
+// Consumers returns the number of subscribers (see Attachment) and polling clients of the named queue. A polling client
+// without a Poller counts only while it waits in a long poll. Consumers does not load the queue.
 //
 // The results of all shards add up to the queue's total. A consumer counts on the shard that it is connected to, except
 // that the subscribers of an internal queue count on the home shard.
 func (e *Engine) Consumers(name string) int {
+	subscribers, longPolls := e.attachedConsumers(name)
+	pollers, _ := e.pollers.count(name)
+	return subscribers + max(longPolls, pollers) // a Poller may be in a long poll too
+}
+
+// hasAttachedConsumers reports whether the named queue has a subscriber or a long poll.
+func (e *Engine) hasAttachedConsumers(name string) bool {
+	subscribers, longPolls := e.attachedConsumers(name)
+	return subscribers+longPolls > 0
+}
+
+func (e *Engine) attachedConsumers(name string) (subscribers, longPolls int) {
 	q := e.queues.get(name)
 	if q == nil {
-		return 0
+		return 0, 0
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	n := q.use.consumers + q.longPolls.Load()
+	n := q.use.consumers
 	if e.cataloged(q.rec) {
 		n -= q.use.forwarded.Load()
 	}
-	return int(n)
+	return int(n), int(q.longPolls.Load())
 }
 
-// Polling reports whether the named queue has polling clients that Consumers does not count, because they are between two
-// receives. Such a client holds a message, or has polled in the last minute. Polling does not load the queue.
+// Polling reports whether the named queue seems to have polling clients that Consumers does not count, because they have
+// no Poller or are busy with a long job. Such a client holds a message, or has polled in the last minute. Polling does not
+// load the queue.
 func (e *Engine) Polling(name string) bool {
 	q := e.queues.get(name)
 	if q == nil {
 		return false
 	}
+	counted, uncounted := e.pollers.count(name)
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.leases.InFlight > q.leases.InSessions {
-		return true
+		return counted == 0 || uncounted > 0
 	}
-	return q.longPolls.Load() == 0 && e.Now()-q.backlog.polledAt.Load() <= pollerPresentMS
+	return counted == 0 && q.longPolls.Load() == 0 && e.Now()-q.backlog.polledAt.Load() <= pollerPresentMS
 }

@@ -118,7 +118,7 @@ func atLeast(partial bool, figure string) string {
 	return figure + "+"
 }
 
-// consumersText formats the number of a queue's consumers. Polling clients can be counted only while they wait.
+// consumersText formats the number of a queue's consumers. Some polling clients cannot be counted.
 func consumersText(q adminapi.Queue) string {
 	switch {
 	case !q.Polling:

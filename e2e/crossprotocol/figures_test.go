@@ -76,8 +76,11 @@ func TestFiguresOfAWorker(t *testing.T) {
 
 			consumers, unacked, lastAck := "1", "1", "* ago"
 			if protocol == "sqs" || protocol == "rest" {
-				consumers, unacked, lastAck = "polling", "-", "-"
+				unacked, lastAck = "-", "-"
 				awaitRows(t, n, "queue consumers q", "* client at * 1 *")
+			}
+			if protocol == "rest" {
+				consumers = "polling"
 			}
 			awaitRows(t, n, "queue ls", "dead standard 1 1 0 0 * * 0 * 0", "q standard 2 0 1 1 * * "+consumers+" * *")
 			awaitRows(t, n, "queue show q", "messages 2 (0 ready, 1 in flight, 1 delayed)", "consumers "+consumers)
@@ -118,7 +121,7 @@ func TestFiguresOfBusySQSWorkers(t *testing.T) {
 
 	handles := startWorkers(3)
 	const worker, holder = "* sqs - - * 1 - * - -", "sqs client at * 1 *"
-	awaitRows(t, n, "queue ls", "q standard 10 7 3 0 50 * polling * 0")
+	awaitRows(t, n, "queue ls", "q standard 10 7 3 0 50 * 3 * 0")
 	awaitRows(t, n, "queue consumers q", worker, worker, worker, "", "POLLING CLIENT WITH MESSAGES * *", holder, holder, holder, "")
 	for _, handle := range handles {
 		check(t, producer.Delete("q", handle))
@@ -128,7 +131,7 @@ func TestFiguresOfBusySQSWorkers(t *testing.T) {
 	startWorkers(7)
 	awaitRows(t, n, "queue consumers q", holder, "clients not listed - -")
 	harness.DialSTOMP(t, n.STOMP).Subscribe(t, "q", "client")
-	awaitRows(t, n, "queue show q", "consumers 1+polling")
+	awaitRows(t, n, "queue show q", "consumers 11")
 
 	n.Stop()
 	n = harness.StartNode(t, "--data", data)

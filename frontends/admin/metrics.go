@@ -158,7 +158,7 @@ func newQueueCollector(s *Server) *queueCollector {
 		oldest: desc("broker_queue_oldest_message_age_seconds",
 			"Age of the oldest message in a queue; 0 if it is empty.", "queue"),
 		waiters:   desc("broker_queue_waiting_receives", "Receive calls waiting for a message.", "queue"),
-		consumers: desc("broker_queue_consumers", "Push subscriptions and long polls on a queue.", "queue"),
+		consumers: desc("broker_queue_consumers", "Push subscriptions, long polls, and SQS connections that polled a queue in the last minute.", "queue"),
 		paused:    desc("broker_queue_paused", "1 if delivery from a queue is paused.", "queue"),
 		deadLetter: desc("broker_queue_is_dead_letter",
 			"1 if another queue uses this queue as its dead-letter queue, or the broker created it as one.", "queue"),

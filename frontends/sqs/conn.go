@@ -5,7 +5,7 @@ import (
 	"errors"
 	"net"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/valyala/fasthttp"
@@ -89,6 +89,7 @@ func connState(nc net.Conn, state fasthttp.ConnState) {
 func (c *conn) untrack() {
 	if c.tracked != nil {
 		c.tracked.untrack()
+		c.tracked.poller.Forget()
 		c.tracked.cancel(nil)
 		c.tracked = nil
 	}
@@ -113,7 +114,7 @@ func (req *request) track(key signingKey) (err error) {
 	req.client = shared
 	req.identify()
 	c.Activity().Claim(req.client.user, "")
-	t := &trackedConn{conn: c, server: req.server, client: req.client, key: key, version: "Query"}
+	t := &trackedConn{conn: c, server: req.server, client: req.client, key: key, version: "Query", poller: req.client.NewPoller()}
 	if !req.response.query() {
 		t.version = "JSON"
 	}
@@ -147,13 +148,13 @@ func revokedFailure(err error) error {
 
 const textShortOfMemory = "The server is short of memory. Try again later."
 
-// receive fetches messages from the core for a ReceiveMessage request. During the call and for pollerPresence after
-// its start, the node lists the connection as a consumer of the queue.
+// receive fetches messages from the core for a ReceiveMessage request. For a minute from the start of the call,
+// the connection counts as a consumer of the queue.
 func (req *request) receive(queue string, o core.ReceiveOptions) (_ []core.Delivery, err error) {
 	ctx := req.ctx
 	if c, ok := req.http.Conn().(*conn); ok && c.tracked != nil {
 		ctx = c.tracked.ctx
-		c.tracked.beginPoll(queue, req.http.Time())
+		c.tracked.beginPoll(queue)
 		defer func() { c.tracked.endPoll(err == nil) }()
 		c.SetWaiting(&c.tracked.cancel)
 		defer c.SetWaiting(nil)
@@ -230,33 +231,20 @@ type trackedConn struct {
 	ctx     context.Context // canceled by Close, to end a waiting long poll
 	cancel  context.CancelCauseFunc
 	untrack func()
-
-	mu       sync.Mutex
-	queue    string    // of the latest ReceiveMessage call
-	polledAt time.Time // when that call began
-	polling  bool      // that call is in progress
+	poller  *core.Poller
+	polling atomic.Bool // a ReceiveMessage call is in progress
 }
 
-// pollerPresence is how long a connection counts as a consumer after a receive, as in [core.Engine.Polling].
-const pollerPresence = time.Minute
-
-func (t *trackedConn) beginPoll(queue string, now time.Time) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.queue != queue {
-		t.queue = strings.Clone(queue) // the argument shares memory with the request's buffer
-	}
-	t.polledAt = now
-	t.polling = true
+func (t *trackedConn) beginPoll(queue string) {
+	t.poller.Polled(queue)
+	t.polling.Store(true)
 }
 
 // endPoll forgets the queue unless the receive has succeeded, because the name may be invalid or the client denied.
 func (t *trackedConn) endPoll(succeeded bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.polling = false
+	t.polling.Store(false)
 	if !succeeded {
-		t.queue = ""
+		t.poller.Forget()
 	}
 }
 
@@ -275,12 +263,10 @@ func (t *trackedConn) Info() plugins.ConnInfo {
 		byCertificate := t.client.user != "" && t.key == signingKey{}
 		return keys == nil || staysAnonymous || byCertificate || keys.has(t.key)
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.polling {
-		info.Subscriptions = []plugins.Subscription{{Queue: t.queue}}
-	} else if time.Since(t.polledAt) < pollerPresence {
-		info.PolledQueue = t.queue
+	if queue := t.poller.Queue(); queue != "" && t.polling.Load() {
+		info.Subscriptions = []plugins.Subscription{{Queue: queue}}
+	} else {
+		info.PolledQueue = queue
 	}
 	return info
 }

@@ -1,0 +1,82 @@
+package core
+
+import (
+	"strings"
+	"sync"
+	"sync/atomic"
+)
+
+// A Poller makes the connection of a polling client, as in SQS, count as a consumer of a queue between its receives.
+// See [Engine.Consumers]. Only one goroutine at a time may call Polled and Forget.
+type Poller struct {
+	engine   *Engine
+	queue    string       // written under pollerTable.mu
+	polledAt atomic.Int64 // Unix milliseconds
+}
+
+// NewPoller returns a Poller that counts for no queue yet. Call Forget when the connection ends.
+func (c *Client) NewPoller() *Poller { return &Poller{engine: c.engine} }
+
+// Polled makes p count for the named queue, and for no other, during the next minute.
+func (p *Poller) Polled(queue string) {
+	p.polledAt.Store(p.engine.Now())
+	p.engine.pollers.move(p, queue)
+}
+
+// Forget makes p count for no queue.
+func (p *Poller) Forget() { p.engine.pollers.move(p, "") }
+
+// Queue returns the queue that p counts for, or "". It is safe for concurrent use.
+func (p *Poller) Queue() string {
+	p.engine.pollers.mu.Lock()
+	defer p.engine.pollers.mu.Unlock()
+	if !p.isRecent() {
+		return ""
+	}
+	return p.queue
+}
+
+func (p *Poller) isRecent() bool { return p.engine.Now()-p.polledAt.Load() <= pollerPresentMS }
+
+// pollerTable indexes the Pollers by the name of their queue, which need not be loaded or on this shard.
+type pollerTable struct {
+	mu      sync.Mutex
+	byQueue map[string]map[*Poller]struct{}
+}
+
+func (t *pollerTable) move(p *Poller, queue string) {
+	if p.queue == queue {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.byQueue[p.queue], p)
+	if len(t.byQueue[p.queue]) == 0 {
+		delete(t.byQueue, p.queue)
+	}
+	p.queue = strings.Clone(queue) // the argument may share memory with a request's buffer
+	if queue == "" {
+		return
+	}
+	if t.byQueue == nil {
+		t.byQueue = make(map[string]map[*Poller]struct{})
+	}
+	if t.byQueue[queue] == nil {
+		t.byQueue[p.queue] = make(map[*Poller]struct{})
+	}
+	t.byQueue[queue][p] = struct{}{}
+}
+
+// count returns how many Pollers count for a queue, and how many last polled it more than a minute ago.
+func (t *pollerTable) count(queue string) (recent, earlier int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for p := range t.byQueue[queue] {
+		if p.isRecent() {
+			recent++
+		} else {
+			earlier++
+		}
+	}
+	return recent, earlier
+}
