@@ -63,6 +63,7 @@ func (f *fanout) refuseOffline(l *queueOpsList, targets []target) error {
 			case b == nil: // no binding of this queue selects the message
 			case f.skipsStored(l):
 				l.noteDiscard(discard.Refused, b.Queue)
+				f.outcomes.discarded(i, b, discard.Refused)
 			default:
 				return l.noSpace
 			}

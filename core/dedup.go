@@ -116,7 +116,7 @@ func (q *queue) countDuplicates(pending []pendingMessage, by *inspect.Client) {
 		if !d.isDuplicate() && d.skip != skipDuplicate {
 			continue
 		}
-		q.traceSkipped(d, by, "duplicate")
+		q.traceSkipped(d, by, reasonDuplicate)
 		if d.skip != skipDuplicate {
 			q.engine.duplicates.Add(1)
 		}

@@ -103,7 +103,9 @@ type binding struct {
 	// if there is none.
 	payer    string
 	operator bool // the binding counts as the operator's, so quotas do not apply
-	access   atomic.Pointer[bindingAccess]
+	// acceptedBytes is the size up to which the queue accepts every copy. It is valid while unlimitedUnder is.
+	acceptedBytes atomic.Int32
+	access        atomic.Pointer[bindingAccess]
 	// subscribed is set if the entry stands for a Subscription. It is then only in the tree, and has no queue ID.
 	subscribed *Subscribed
 	session    *Owner // owner of the bound memory queue; nil for a stored binding

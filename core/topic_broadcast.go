@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -584,9 +585,16 @@ func mayRefuse(c *settings.QueueConfig) bool {
 // noteNeverFullLocked remembers in one of q's bindings that q cannot be full, so that later broadcasts need not load it.
 // The note holds the current policies, so a change of policies makes it invalid.
 func (q *queue) noteNeverFullLocked(b *binding) {
-	if !mayRefuse(q.rec.Config) {
-		b.unlimitedUnder.Store(q.engine.resolver.policies.Load())
+	cfg := q.rec.Config
+	if mayRefuse(cfg) {
+		return
 	}
+	accepted := min(cmp.Or(cfg.MaxMessageBytes, math.MaxInt32), math.MaxInt32)
+	if cfg.Kind == settings.KindFIFO { // any copy may be a duplicate
+		accepted = -1
+	}
+	b.acceptedBytes.Store(int32(accepted))
+	b.unlimitedUnder.Store(q.engine.resolver.policies.Load())
 }
 
 // offlineCopies is the part of a publish that goes to offline queues. Its slices have one element for each message.
@@ -712,6 +720,7 @@ func (c *offlineCopies) add(l *queueOpsList, bindings []target) error {
 		if b != nil {
 			c.queueIDs[i] = append(c.queueIDs[i], b.id)
 			c.results[i].Matched++
+			c.fan.outcomes.broadcast(i, b)
 		}
 	}
 	return nil
@@ -770,6 +779,9 @@ func (c *offlineCopies) checkAndAdd(l *queueOpsList, bindings []target) error {
 		}
 	}
 	countCopies(parts, c.results)
+	if o := c.fan.outcomes; o != nil {
+		o.resolve(skippedCopies(parts))
+	}
 	for i := 0; i < len(bindings) && (q.loaded || len(parts) == 0); i++ {
 		q.noteNeverFullLocked(bindings[i].binding)
 	}

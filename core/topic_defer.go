@@ -343,7 +343,9 @@ func (l *queueOpsList) deferLargest(parts []queueOps) error {
 
 // splitDeferred separates the bindings of deferred users from the others. For each such user, the map says whether one
 // of the bindings may make the publish fail.
-func (l *queueOpsList) splitDeferred(bindings []*binding, p *TopicPublish) (_ []*binding, deferred map[string]bool) {
+func (l *queueOpsList) splitDeferred(
+	bindings []*binding, p *TopicPublish, outcomes *outcomeLog,
+) (_ []*binding, deferred map[string]bool) {
 	e := l.publisher.engine
 	if p.deferred != nil { // a worker's copies are not deferred again
 		return bindings, nil
@@ -368,6 +370,7 @@ func (l *queueOpsList) splitDeferred(bindings []*binding, p *TopicPublish) (_ []
 			for range p.Messages {
 				l.noteDiscard(discard.Overflow, b.Queue)
 			}
+			outcomes.discardedAll(b, discard.Overflow)
 			return true
 		}
 		if !l.deferral.join(b.payer) {
@@ -383,6 +386,7 @@ func (l *queueOpsList) splitDeferred(bindings []*binding, p *TopicPublish) (_ []
 			}
 		}
 		deferred[b.payer] = blocks
+		outcomes.deferAll(b)
 		return true
 	})
 	return direct, deferred
@@ -642,7 +646,7 @@ func (e *Engine) chooseDeferred(p *TopicPublish, after string) (last string, _ e
 	d := p.deferred
 	m := &p.Messages[0]
 	var own []*binding
-	served, _ := e.servedBindings(e.matchingBindings(nil, p), p)
+	served, _ := e.servedBindings(e.matchingBindings(nil, p, nil), p, nil)
 	for _, b := range served {
 		if b.describesTopic() { // makes no copy, and applies to every step
 			d.bindings = append(d.bindings, b)

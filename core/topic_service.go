@@ -118,8 +118,9 @@ type Subscription struct {
 	Copy func(*Offer) Copy
 	// MaxMessageBytes applies if Copy is nil. A larger message fails the publish with ErrTooLarge. Zero means no limit.
 	MaxMessageBytes int
-	Cost            int // the usual work of Copy, in the unit of selector.Selector.Cost
-	MemoryBytes     int // the memory that the service holds for the subscription
+	FilterPolicy    string // describes which messages Copy selects, for taps and traces
+	Cost            int    // the usual work of Copy, in the unit of selector.Selector.Cost
+	MemoryBytes     int    // the memory that the service holds for the subscription
 }
 
 // Offer presents one published message to the subscriptions of a topic, one after the other.
@@ -458,13 +459,18 @@ func (c *subscriberCopies) add(b *binding) error {
 		if err := c.list.chargeWork(int64(made.Work)); err != nil {
 			return err
 		}
-		if !finished || made.Message == nil {
+		if !finished {
 			continue
 		}
-		to, err := c.destination(b, &made)
+		if made.Message == nil {
+			c.outcomes.notSelected(i, b)
+			continue
+		}
+		to, err := c.destination(b, i, &made)
 		switch {
 		case errors.Is(err, ErrCrossShard) && optional:
 			c.list.noteDiscard(discard.NoQueue, s.Queue)
+			c.outcomes.discarded(i, b, discard.NoQueue)
 		case err != nil:
 			return err
 		case to.q != nil:
@@ -483,9 +489,9 @@ type copyDestination struct {
 	redirectable bool // the dead-letter queue is still to be tried if q is full
 }
 
-// destination returns the queue that gets a copy. If there is none, it counts the copy as discarded, unless it
-// returns an error.
-func (c *subscriberCopies) destination(b *binding, made *Copy) (copyDestination, error) {
+// destination returns the queue that gets a copy of message i. If there is none, it counts the copy as discarded,
+// unless it returns an error.
+func (c *subscriberCopies) destination(b *binding, i int, made *Copy) (copyDestination, error) {
 	s := b.subscribed
 	q, misplaced := subscriberQueue(c.list.queue, s.Queue)
 	if misplaced != nil && !errors.Is(misplaced, ErrCrossShard) {
@@ -512,6 +518,10 @@ func (c *subscriberCopies) destination(b *binding, made *Copy) (copyDestination,
 	case s.User != nil && s.checkDeadLetters(c.engine.actAs(*s.User)) != nil:
 		reason = discard.Denied
 	default:
+		if fits {
+			reason = discard.Overflow
+		}
+		c.outcomes.discarded(i, b, reason)
 		return copyDestination{q: dlq, deadLetter: true}, nil
 	}
 	if fits {
@@ -519,6 +529,7 @@ func (c *subscriberCopies) destination(b *binding, made *Copy) (copyDestination,
 	}
 	if misplaced == nil {
 		c.list.noteDiscard(reason, s.Queue)
+		c.outcomes.discarded(i, b, reason)
 	}
 	return copyDestination{}, misplaced
 }

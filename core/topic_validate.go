@@ -37,7 +37,7 @@ func (l *queueOpsList) validateCopies(p TopicPublish, msgs []Message) error {
 
 	p.Messages = nil // the publish itself counts the denied copies
 	// A user who may only read the topic must not be able to make its publishes fail.
-	bindings := slices.DeleteFunc(e.matchingBindings(nil, &p), func(b *binding) bool {
+	bindings := slices.DeleteFunc(e.matchingBindings(nil, &p, nil), func(b *binding) bool {
 		return b.describesTopic() || e.names.reservedQueue(b.Queue) || b.feedsLink() || !b.mayBlock(e, p.Topic) ||
 			!e.hooks.stricter(b.Queue, Target{Topic: p.Topic}) || !b.authorized(e, &p)
 	})

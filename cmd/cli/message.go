@@ -53,7 +53,7 @@ func newPubCommand(std streams) *cobra.Command {
 		if isSTOMP(c.base) {
 			return c.publishSTOMP(ctx, out, queueDestination(queue), batch, false)
 		}
-		return publish(ctx, c, out, queue, batch)
+		return publish(ctx, c, out, std.err, queue, batch)
 	})
 	return cmd
 }
@@ -161,7 +161,7 @@ func (p *pubFlags) sendLines(r io.Reader, send func([]adminapi.NewMessage) error
 	return send(batch)
 }
 
-func publish(ctx context.Context, c *client, out *output, queue string, batch []adminapi.NewMessage) error {
+func publish(ctx context.Context, c *client, out *output, stderr io.Writer, queue string, batch []adminapi.NewMessage) error {
 	var res adminapi.PublishResponse
 	req := adminapi.PublishRequest{Messages: batch}
 	if err := call(ctx, c, at(adminapi.SendMessages, queue), req, &res); err != nil {
@@ -172,6 +172,9 @@ func publish(ctx context.Context, c *client, out *output, queue string, batch []
 	for _, m := range res.Messages {
 		ids = append(ids, m.ID)
 		t.add(m.ID, fmt.Sprint(m.Sequence), fmt.Sprint(m.Duplicate))
+		if m.Duplicate {
+			printEscaped(stderr, "message %s: not stored again, because the queue has seen its deduplication ID before\n", m.ID)
+		}
 	}
 	return out.show(res.Messages, t, ids...)
 }

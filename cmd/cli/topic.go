@@ -111,6 +111,7 @@ func newTopicPubCommand(std streams, c *client) *cobra.Command {
 		Short: "Publish a message to a topic",
 		Long: "Reads the body like 'broker pub'. If the publish fails, no queue receives the message. Prints the\n" +
 			"message IDs; -o table also shows how many queues received each message.\n" +
+			"Warns of each message that reaches nobody or that a subscription misses; -o json lists every outcome.\n" +
 			"--admin also accepts a stomp:// address; see 'broker pub --help'.",
 		Args: cobra.RangeArgs(1, 2),
 	}
@@ -123,19 +124,23 @@ func newTopicPubCommand(std streams, c *client) *cobra.Command {
 		if isSTOMP(c.base) {
 			return c.publishSTOMP(ctx, out, topicDestination(topic), batch, retain)
 		}
-		var res adminapi.TopicResponse
-		req := adminapi.TopicRequest{Topic: topic, Messages: batch, Retain: retain}
-		if err := call(ctx, c, adminapi.PublishMessages, req, &res); err != nil {
+		res, err := publishWithRouting(ctx, c, adminapi.TopicRequest{Topic: topic, Messages: batch, Retain: retain})
+		if err != nil {
 			return err
 		}
 		t := table{header: []string{"ID", "QUEUES", "REFUSED"}}
 		var ids []string
-		for _, m := range res.Messages {
+		for i, m := range res.Messages {
 			ids = append(ids, m.ID)
-			t.add(m.ID, strconv.Itoa(m.Queues), strconv.Itoa(m.Full+m.TooLarge))
-		}
-		if !retain && res.Messages[0].Queues+res.Messages[0].Full+res.Messages[0].TooLarge == 0 {
-			printEscaped(std.err, "no queue is bound to %s\n", topic)
+			queues := m.Queues
+			if m.Routing != nil { // it does not count a duplicate
+				queues = m.Routing.Reached
+			}
+			t.add(m.ID, strconv.Itoa(queues), strconv.Itoa(m.Full+m.TooLarge))
+			delayed := batch[i].Delay != nil && *batch[i].Delay > 0 // it is routed when its delay ends
+			if text := describePublished(m, retain); text != "" && !delayed {
+				printEscaped(std.err, "message %s: %s\n", m.ID, text)
+			}
 		}
 		return out.show(res.Messages, t, ids...)
 	})

@@ -14,6 +14,7 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/spf13/cobra"
 
+	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/printable"
@@ -27,7 +28,34 @@ type tracer struct {
 	err    io.Writer
 	query  url.Values
 	lostAt time.Time // when the latest response was interrupted; zero until then
-	events int       // printed so far
+	events int       // received so far
+	hidden int       // those that the filter has not selected
+	filter traceFilter
+}
+
+// maxFollowedMessages limits the message IDs that a traceFilter remembers.
+const maxFollowedMessages = 10_000
+
+// traceFilter selects the lines that contain a text, and the later lines of their messages. The zero value selects all.
+type traceFilter struct {
+	text     string
+	followed map[string]bool // message IDs
+}
+
+func (f *traceFilter) selects(line, messageID string) bool {
+	if f.text == "" || f.followed[messageID] {
+		return true
+	}
+	if !strings.Contains(strings.ToLower(line), strings.ToLower(f.text)) {
+		return false
+	}
+	if f.followed == nil || len(f.followed) >= maxFollowedMessages {
+		f.followed = make(map[string]bool)
+	}
+	if messageID != "" {
+		f.followed[messageID] = true
+	}
+	return true
 }
 
 func newConnectionTraceCommand(std streams, c *client) *cobra.Command {
@@ -66,15 +94,18 @@ func newQueueTraceCommand(std streams, c *client) *cobra.Command {
 		Short: "Follow the messages that pass through a queue",
 		Long: "Prints each message's ID as it is enqueued, delivered, acknowledged, returned, dead-lettered, moved or\n" +
 			"discarded, with the client and protocol. The trace consumes nothing, and shows no bodies or headers.\n" +
+			"It also shows the messages of topics that the queue's selector or filter policy rejects.\n" +
 			"It covers all shards, and continues after a failover. Requires the operator role.\n\n" +
 			"A settlement shows a sequence number instead of the ID if the trace has not seen the delivery recently.\n" +
 			"Purges, and drops from queues that are only in memory, appear as counts. If the output is too slow,\n" +
 			"the command skips events and reports how many.",
 		Example: "  broker queue trace orders\n" +
-			"  broker queue trace orders --duration 10m -o json",
+			"  broker queue trace orders --filter lamp-7 --duration 10m -o json",
 		Args: cobra.ExactArgs(1),
 	}
 	t.out = addOutput(cmd, std.out, "table")
+	cmd.Flags().StringVar(&t.filter.text, "filter", "",
+		"show only the lines that contain `TEXT`, in any case, and the later events of their messages")
 	duration := newDuration(cmd, "duration", adminapi.DefaultTraceDuration, "how long to trace, at most 1h")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		t.query.Set("queue", args[0])
@@ -82,12 +113,36 @@ func newQueueTraceCommand(std streams, c *client) *cobra.Command {
 			return err
 		}
 		if t.events == 0 {
-			printEscaped(t.err, "no message was seen; if you expected one from a topic, "+
-				"compare \"broker topic watch '#'\" with \"broker topic bindings\" or \"broker sns ls\"\n")
+			t.explainEmpty(cmd.Context(), args[0])
+		} else if t.hidden == t.events {
+			printEscaped(t.err, "none of the %d events matched the filter\n", t.events)
 		}
 		return nil
 	})
 	return cmd
+}
+
+// explainEmpty says where the messages may have gone that a trace of the queue has not seen.
+func (t *tracer) explainEmpty(ctx context.Context, queue string) {
+	printEscaped(t.err, "no message was seen; if you expected one from a topic, "+
+		"\"broker topic watch '#'\" shows where each message goes (for SNS, watch 'sns/#')\n")
+
+	// The user may have ended the trace with an interrupt, and should not wait long for a hint.
+	const maxQueues, timeout = 5000, 3 * time.Second
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
+	defer cancel()
+	queues, _ := fetchList(ctx, t.client, adminapi.ListQueues, &listFlags{sort: "messages", count: maxQueues},
+		func(p *adminapi.QueueList) ([]adminapi.Queue, string) { return p.Queues, p.Next },
+		func(q adminapi.Queue) string { return q.Name })
+	var others []string
+	for _, q := range queues {
+		if q.Name != queue {
+			others = append(others, q.Name)
+		}
+	}
+	if similar := configs.Nearest(queue, others); similar != "" {
+		printEscaped(t.err, "the queue %q has a similar name; check which name the sender uses\n", similar)
+	}
 }
 
 // run prints events for the given time, and reconnects after a failover or restart.
@@ -171,16 +226,21 @@ func (t *tracer) interrupted(reason string) error {
 
 func (t *tracer) print(e *adminapi.TraceEvent) error {
 	t.events++
-	if t.out.format != "table" {
-		return t.out.stream(e, string(e.Kind))
-	}
 	line := traceLine{e.At.Local().Format("15:04:05.000")}
 	if t.query.Has("queue") {
 		line.addQueueEvent(e)
 	} else {
 		line.addClientEvent(e)
 	}
-	return t.out.exact(printable.Escape(strings.Join(line, " "), "") + "\n")
+	text := strings.Join(line, " ")
+	switch {
+	case !t.filter.selects(text, e.MessageID):
+		t.hidden++
+		return nil
+	case t.out.format != "table":
+		return t.out.stream(e, string(e.Kind))
+	}
+	return t.out.exact(printable.Escape(text, "") + "\n")
 }
 
 // traceLine holds the words of one printed event.

@@ -40,7 +40,8 @@ type topicWatcher struct {
 // watchedMessage is a message in the JSON and YAML output of "broker topic watch".
 type watchedMessage struct {
 	adminapi.Message
-	Retained bool `json:"retained,omitzero"`
+	Retained bool              `json:"retained,omitzero"`
+	Routing  *adminapi.Routing `json:"routing,omitempty"`
 }
 
 func newTopicWatchCommand(std streams, c *client) *cobra.Command {
@@ -48,8 +49,9 @@ func newTopicWatchCommand(std streams, c *client) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "watch FILTER",
 		Short: "Watch the messages that are published to topics",
-		Long: "Prints the topic and body of each message on one line; -o json and -o yaml print the exact body and the\n" +
-			"metadata. Watching takes no message from anyone and never slows a publisher: if the output is too slow,\n" +
+		Long: "Prints each message on one line: its topic, its body and its outcome for each subscription.\n" +
+			"-o json and -o yaml print the exact body and the metadata.\n" +
+			"Watching takes no message from anyone and never slows a publisher: if the output is too slow,\n" +
 			"the command skips messages and reports how many. After a failover, it reconnects and reports the gap.\n" +
 			"Runs until interrupted or until --count or --timeout is reached. With both, exits with 7 if too few\n" +
 			"messages arrived. Requires the operator role.",
@@ -177,7 +179,7 @@ func (w *topicWatcher) print(e adminapi.WatchEvent) error {
 	defer w.restartWait()
 	m := e.Message
 	if w.out.format != "table" {
-		return w.out.stream(watchedMessage{*m, e.Retained}, m.Topic)
+		return w.out.stream(watchedMessage{*m, e.Retained, e.Routing}, m.Topic)
 	}
 	label := m.Topic
 	body := m.Body
@@ -187,5 +189,9 @@ func (w *topicWatcher) print(e adminapi.WatchEvent) error {
 	if m.BodyBase64 != nil {
 		body = "base64:" + base64.StdEncoding.EncodeToString(m.BodyBase64)
 	}
-	return w.out.exact(printable.Escape(label+" "+body, "") + "\n")
+	line := label + " " + body
+	if e.Routing != nil {
+		line += "  [" + describeRouting(e.Routing, m.ID) + "]"
+	}
+	return w.out.exact(printable.Escape(line, "") + "\n")
 }

@@ -50,6 +50,8 @@ const (
 	DeadLettered Kind = "dead-lettered"
 	Moved        Kind = "moved" // by a move or a redrive
 	Discarded    Kind = "discarded"
+	NotSelected  Kind = "not-selected" // a topic's message that a selector or filter policy has rejected
+	Copied       Kind = "copied"       // a topic's message whose copy has its own ID; Enqueued follows
 )
 
 // logMessage returns the message of the debug log, or "" if k is not logged.

@@ -95,6 +95,9 @@ func (f Filter) selects(c *identity) bool {
 		cmp.Or(f.User, c.user) == c.user && cmp.Or(f.ClientID, c.clientID) == c.clientID
 }
 
+// Active reports whether any trace is open. The hub may be nil.
+func (h *Hub) Active() bool { return h != nil && h.traces.Load() != nil }
+
 // TracesQueue reports whether a trace follows the named queue. The hub may be nil.
 func (h *Hub) TracesQueue(name string) bool {
 	return h != nil && h.traces.Load() != nil && h.follows(name)

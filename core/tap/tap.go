@@ -60,15 +60,21 @@ func (s *Set) edit(change func([]*Tap) []*Tap) {
 type Message struct {
 	Topic    string
 	Record   []byte // the encoded message, which must not change
-	Reserved bool   // a plugin has reserved the topic, so a filter that starts with a wildcard does not match it
+	Routing  Routing
+	Reserved bool // a plugin has reserved the topic, so a filter that starts with a wildcard does not match it
+}
+
+// Watches reports whether the filter of an open tap matches a topic. See Message.Reserved for the second argument.
+func (s *Set) Watches(topic string, reserved bool) bool {
+	taps := s.taps.Load()
+	return taps != nil && slices.ContainsFunc(*taps, func(t *Tap) bool { return t.matches(topic, reserved) })
 }
 
 // Offer gives m to the taps whose filters match its topic. It never waits for their readers.
 func (s *Set) Offer(m Message) {
 	if taps := s.taps.Load(); taps != nil {
 		for _, t := range *taps {
-			wild := t.filter[0] == '#' || t.filter[0] == '+'
-			if !(wild && m.Reserved) && match.Matches(t.filter, m.Topic) {
+			if t.matches(m.Topic, m.Reserved) {
 				t.add(&m)
 			}
 		}
@@ -82,12 +88,19 @@ type Tap struct {
 	account *budget.Account
 	ready   chan struct{}
 
-	mu      sync.Mutex // only the account's locks are taken while mu is held
-	records [][]byte
-	bytes   int // memory of records
-	taken   int // memory of the latest result of Take, which the reader may still hold
-	missed  int64
-	closed  bool
+	mu       sync.Mutex // only the account's locks are taken while mu is held
+	messages []Message
+	bytes    int // memory of messages
+	taken    int // memory of the latest result of Take, which the reader may still hold
+	missed   int64
+	closed   bool
+}
+
+func (t *Tap) matches(topic string, reserved bool) bool {
+	if wild := t.filter[0] == '#' || t.filter[0] == '+'; wild && reserved {
+		return false
+	}
+	return match.Matches(t.filter, topic)
 }
 
 func (t *Tap) add(m *Message) {
@@ -98,9 +111,10 @@ func (t *Tap) add(m *Message) {
 	case t.missed > 0 || t.bytes >= maxBufferBytes || t.account.OverShare():
 		t.missed++ // after the first, all are missed until the next Take, so that the gap has one position
 	default:
-		t.records = append(t.records, m.Record)
-		t.bytes = t.bytes + len(m.Record) + recordOverhead
-		t.account.Add(len(m.Record) + recordOverhead)
+		size := len(m.Record) + recordOverhead + m.Routing.memoryBytes()
+		t.messages = append(t.messages, *m)
+		t.bytes += size
+		t.account.Add(size)
 	}
 	wait.Signal(t.ready)
 }
@@ -111,22 +125,22 @@ func (t *Tap) Ready() <-chan struct{} { return t.ready }
 // Draining returns a channel that is closed when the engine begins to stop. The reader must then close the tap.
 func (t *Tap) Draining() <-chan struct{} { return t.set.Draining }
 
-// Take empties the buffer. It returns the encoded messages once they are durable, and the number of messages that were
+// Take empties the buffer. It returns the messages once they are durable, and the number of messages that were
 // missed after them.
-func (t *Tap) Take(ctx context.Context) (records [][]byte, missed int64, err error) {
+func (t *Tap) Take(ctx context.Context) (messages []Message, missed int64, err error) {
 	t.mu.Lock()
-	records = t.records
+	messages = t.messages
 	missed = t.missed
 	t.account.Add(-t.taken)
 	t.taken = t.bytes
-	t.records = nil
+	t.messages = nil
 	t.missed = 0
 	t.bytes = 0
 	t.mu.Unlock()
 	if err := t.set.AwaitDurable(ctx); err != nil {
 		return nil, 0, err
 	}
-	return records, missed, nil
+	return messages, missed, nil
 }
 
 // Close removes the tap and frees its buffer.
@@ -135,7 +149,7 @@ func (t *Tap) Close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.account.Add(-t.bytes - t.taken)
-	t.records = nil
+	t.messages = nil
 	t.bytes = 0
 	t.taken = 0
 	t.closed = true

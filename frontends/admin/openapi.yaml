@@ -2356,7 +2356,7 @@ components:
       description: The settings and statistics of a queue.
       properties:
         consumers:
-          description: Number of subscriptions and waiting long polls.
+          description: Number of subscriptions, waiting long polls, and SQS connections that have polled in the last minute.
           type: integer
         created_at:
           format: date-time
@@ -2507,7 +2507,7 @@ components:
           format: double
           type: number
         consumers:
-          description: Number of subscriptions and waiting long polls.
+          description: Number of consumers, counted as for the queue.
           type: integer
         delivered:
           description: Messages per second since the previous sample.
@@ -3194,6 +3194,24 @@ components:
       required:
       - retained
       type: object
+    Routing:
+      description: Where a topic's message has gone.
+      properties:
+        omitted:
+          description: Further outcomes.
+          type: integer
+        outcomes:
+          description: One for each subscription whose topic filter matches, up to 100. Those without a copy come first.
+          items:
+            $ref: "#/components/schemas/SubscriptionOutcome"
+          type: array
+        reached:
+          description: Subscriptions that got a copy, or may still get one.
+          type: integer
+      required:
+      - reached
+      - outcomes
+      type: object
     RuleUser:
       description: The user whose permissions limit forwarding or dead-lettering to a queue, or to the topics of a filter.
       properties:
@@ -3566,6 +3584,34 @@ components:
         name:
           type: string
       type: object
+    SubscriptionOutcome:
+      description: The result of one message for one subscription.
+      properties:
+        client:
+          description: ID or address of the subscriber, if the queue belongs to its connection.
+          type: string
+        filter:
+          description: The subscription's topic filter.
+          type: string
+        message_id:
+          description: Of the copy.
+          type: string
+        queue:
+          type: string
+        reason:
+          description: "With not_selected: selector, filter_policy, no_local or qos_0_while_offline. With discarded: a discard reason, or duplicate. With copied: dead_letter if the queue is the subscription's dead-letter queue. With pending: deferred or broadcast; the message is stored, and the queue's trace shows whether it accepts the copy."
+          type: string
+        result:
+          description: Copied, not_selected, discarded or pending.
+          type: string
+        selector:
+          description: The first 400 bytes of the selector or filter policy that rejected the message.
+          type: string
+      required:
+      - result
+      - queue
+      - filter
+      type: object
     Task:
       description: A background task that moves messages between queues, or deletes them.
       properties:
@@ -3726,6 +3772,9 @@ components:
     TopicPublished:
       description: The result of publishing one message.
       properties:
+        duplicate:
+          description: A FIFO topic has seen the deduplication ID before, and made no copies.
+          type: boolean
         full:
           description: Queues skipped because they were full.
           type: integer
@@ -3733,8 +3782,10 @@ components:
           description: Message ID.
           type: string
         queues:
-          description: Queues that received a copy.
+          description: Queues that received a copy; 0 for a delayed message.
           type: integer
+        routing:
+          $ref: "#/components/schemas/Routing"
         too_large:
           description: Queues skipped because of their message size limit.
           type: integer
@@ -3825,6 +3876,8 @@ components:
           - dead-lettered
           - moved
           - discarded
+          - not-selected
+          - copied
           type: string
         message_id:
           type: string
@@ -3942,6 +3995,8 @@ components:
         retained:
           description: The message was retained before the watch began.
           type: boolean
+        routing:
+          $ref: "#/components/schemas/Routing"
         warning:
           description: The right spelling, if the topic has that of another protocol.
           type: string
@@ -7562,6 +7617,13 @@ paths:
     post:
       description: All messages are published in one commit. The request body can have up to 24 MiB, or 1.5 times max_message_size if that is more. Requires the operator role.
       operationId: publishMessages
+      parameters:
+      - description: Also return the outcome of each message for each subscription.
+        in: query
+        name: routing
+        schema:
+          default: false
+          type: boolean
       requestBody:
         content:
           application/json:

@@ -162,7 +162,7 @@ func (s *Server) engineRoutes() []route {
 		noBody(s.api, adminapi.ListBindings, (*backend).listBindings),
 		withBody(s.api, adminapi.CreateBinding, maxSettingsBytes, (*backend).bind),
 		noBody(s.api, adminapi.DeleteBinding, (*backend).unbind),
-		withBody(s.api, adminapi.PublishMessages, s.publishBytes(), (*backend).publishTopic),
+		withBody(around(s.api, s.atHomeIfRouting), adminapi.PublishMessages, s.publishBytes(), (*backend).publishTopic),
 		noBody(s.api, adminapi.ListRetainedMessages, (*backend).listRetained),
 		noBody(atHome, adminapi.DeleteRetainedMessages, (*backend).deleteRetained),
 		newRoute(adminapi.WatchTopics, streaming(s.atHome(http.HandlerFunc(s.watchTopics)))),

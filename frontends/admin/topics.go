@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/core/tap"
 	"github.com/leasemq/broker/internal/adminapi"
 )
 
@@ -118,6 +119,17 @@ func (a *backend) publishTopic(r *http.Request, req adminapi.TopicRequest) (admi
 	for i := range msgs {
 		msgs[i].ID = core.NewMessageID()
 	}
+	withRouting, err := queryFlag(r, "routing")
+	if err != nil {
+		return adminapi.TopicResponse{}, err
+	}
+	var watch *tap.Tap
+	if withRouting && match.CheckTopic(req.Topic) == nil {
+		if watch, err = a.engine.Tap(req.Topic, callerOf(r).source.conn.Account()); err != nil {
+			return adminapi.TopicResponse{}, err
+		}
+		defer watch.Close()
+	}
 	publish := core.TopicPublish{Topic: req.Topic, Messages: msgs, Retain: req.Retain}
 	out, err := a.clientFor(r).PublishTopic(r.Context(), publish, nil)
 	if err != nil {
@@ -127,11 +139,18 @@ func (a *backend) publishTopic(r *http.Request, req adminapi.TopicRequest) (admi
 	res := adminapi.TopicResponse{Messages: make([]adminapi.TopicPublished, len(out)), Warning: match.TopicHint(req.Topic)}
 	for i, p := range out {
 		res.Messages[i] = adminapi.TopicPublished{
-			ID:       msgs[i].ID.String(),
-			Queues:   p.Matched,
-			Full:     p.Full,
-			TooLarge: p.TooLarge,
+			ID:        msgs[i].ID.String(),
+			Queues:    p.Matched,
+			Full:      p.Full,
+			TooLarge:  p.TooLarge,
+			Duplicate: p.Ordered.Duplicate,
 		}
+		if msgs[i].Delay > 0 { // Matched counts the queue in which the message waits
+			res.Messages[i].Queues = 0
+		}
+	}
+	if watch != nil {
+		addRouting(r.Context(), watch, res.Messages)
 	}
 	return res, nil
 }

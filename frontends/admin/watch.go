@@ -174,18 +174,62 @@ func (o watcher) sendRetained(filter string) (err error) {
 
 // sendNew sends what the tap has collected.
 func (o watcher) sendNew(t *tap.Tap) error {
-	records, missed, err := t.Take(o.r.Context())
+	taken, missed, err := t.Take(o.r.Context())
 	if err == nil {
 		err = o.backend.client.ConfirmPrimary()
 	}
-	for i := 0; i < len(records) && err == nil; i++ {
+	for i := 0; i < len(taken) && err == nil; i++ {
 		var m core.Stored
-		if err = message.Decode(records[i], &m); err == nil {
-			err = o.send(adminapi.WatchEvent{Message: new(displayedMessage(&m, core.MessageState{}))})
+		if err = message.Decode(taken[i].Record, &m); err == nil {
+			err = o.send(adminapi.WatchEvent{
+				Message: new(displayedMessage(&m, core.MessageState{})),
+				Routing: displayedRouting(&taken[i].Routing),
+			})
 		}
 	}
 	if err == nil && missed > 0 {
 		err = o.send(adminapi.WatchEvent{Missed: missed})
 	}
 	return err
+}
+
+func displayedRouting(r *tap.Routing) *adminapi.Routing {
+	out := &adminapi.Routing{Reached: r.Reached, Omitted: r.Omitted}
+	for _, o := range r.Outcomes {
+		out.Outcomes = append(out.Outcomes, adminapi.SubscriptionOutcome{
+			Result: string(o.Result), Queue: o.Queue, Client: o.Client, Filter: o.Filter, MessageID: o.MessageID,
+			Reason: o.Reason, Selector: o.Selector,
+		})
+	}
+	return out
+}
+
+// addRouting completes the results of a publish from a tap that was opened before it. It leaves out what the tap has missed,
+// because the publish has succeeded in any case.
+func addRouting(ctx context.Context, t *tap.Tap, results []adminapi.TopicPublished) {
+	taken, _, _ := t.Take(ctx)
+	byID := make(map[string]*tap.Routing)
+	for i := range taken {
+		var m core.Stored
+		if message.Decode(taken[i].Record, &m) == nil {
+			byID[m.ID.String()] = &taken[i].Routing
+		}
+	}
+	for i := range results {
+		if r := byID[results[i].ID]; r != nil {
+			results[i].Routing = displayedRouting(r)
+		}
+	}
+}
+
+// atHomeIfRouting is like atHome for a publish that asks for its routing, which only the home shard knows.
+func (s *Server) atHomeIfRouting(h http.Handler) http.Handler {
+	home := s.atHome(h)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Has("routing") {
+			home.ServeHTTP(w, r)
+		} else {
+			h.ServeHTTP(w, r)
+		}
+	})
 }

@@ -355,6 +355,7 @@ func (s *service) activateSubscription(c *core.Client, r subscriptionRecord, tx 
 		Topic:           prefix + r.Topic,
 		DeadLetterQueue: sub.deadLetterQueue,
 		User:            r.User,
+		FilterPolicy:    r.describeFilter(),
 		Cost:            sub.filter.Cost(),
 		Copy:            func(o *core.Offer) core.Copy { return s.copyFor(sub, o) },
 		MemoryBytes: objectBytes + 4*len(r.Topic) + 2*len(r.Endpoint) + len(r.URLBase) + textBytes(r.Attributes) +

@@ -655,3 +655,11 @@ func (r *request) writeSubscriptions(topics []string) error {
 	r.endList("Subscriptions", "")
 	return err
 }
+
+// describeFilter returns the filter policy as taps and traces show it.
+func (r *subscriptionRecord) describeFilter() string {
+	if r.Attributes[attrFilterScope] == scopeBody {
+		return "on the body: " + r.Attributes[attrFilterPolicy]
+	}
+	return r.Attributes[attrFilterPolicy]
+}

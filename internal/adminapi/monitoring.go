@@ -120,7 +120,7 @@ type NodeSample struct {
 // QueueSample is one sample of the history of a queue.
 type QueueSample struct {
 	Sample
-	Consumers     int     `json:"consumers"`        // number of subscriptions and waiting long polls
+	Consumers     int     `json:"consumers"`        // number of consumers, counted as for the queue
 	Polling       bool    `json:"polling,omitzero"` // there were also polling clients between two receives
 	OldestSeconds float64 `json:"oldest_seconds"`   // age of the oldest message in seconds, or 0 if the queue is empty
 }

@@ -194,7 +194,7 @@ type Queue struct {
 	ModifiedAt time.Time `json:"modified_at,omitzero"` // when the settings last changed
 	// When delivery was paused. Absent unless the queue is paused.
 	PausedAt time.Time `json:"paused_at,omitzero"`
-	// Number of subscriptions and waiting long polls.
+	// Number of subscriptions, waiting long polls, and SQS connections that have polled in the last minute.
 	Consumers int `json:"consumers"`
 	// The queue also has an unknown number of polling clients that hold messages or have polled in the last minute.
 	Polling bool  `json:"polling,omitzero"`

@@ -63,6 +63,12 @@ var PublishMessages = Operation[TopicRequest, TopicResponse]{
 	Summary: "Publish messages to a topic",
 	Description: "All messages are published in one commit. The request body can have up to 24 MiB, or 1.5 times " +
 		"max_message_size if that is more.",
+	Parameters: []Parameter{{
+		Name:        "routing",
+		Description: "Also return the outcome of each message for each subscription.",
+		Type:        "boolean",
+		Schema:      "default: false",
+	}},
 	Example: `{"topic": "orders/new", "messages": [{"body": "hello"}]}`,
 	Result:  "One result for each message.",
 	Errors:  []int{404, 422, 429, 507},
@@ -173,10 +179,36 @@ type TopicResponse struct {
 
 // TopicPublished is the result of publishing one message.
 type TopicPublished struct {
-	ID       string `json:"id"`                 // message ID
-	Queues   int    `json:"queues"`             // queues that received a copy
-	Full     int    `json:"full,omitzero"`      // queues skipped because they were full
-	TooLarge int    `json:"too_large,omitzero"` // queues skipped because of their message size limit
+	ID        string `json:"id"`                 // message ID
+	Queues    int    `json:"queues"`             // queues that received a copy; 0 for a delayed message
+	Full      int    `json:"full,omitzero"`      // queues skipped because they were full
+	TooLarge  int    `json:"too_large,omitzero"` // queues skipped because of their message size limit
+	Duplicate bool   `json:"duplicate,omitzero"` // a FIFO topic has seen the deduplication ID before, and made no copies
+	// Present only with the routing parameter. Absent for a delayed message, and if the topic's messages have overflowed
+	// a watcher's buffer.
+	Routing *Routing `json:"routing,omitempty"`
+}
+
+// Routing says where a topic's message has gone.
+type Routing struct {
+	Reached int `json:"reached"` // subscriptions that got a copy, or may still get one
+	// One for each subscription whose topic filter matches, up to 100. Those without a copy come first.
+	Outcomes []SubscriptionOutcome `json:"outcomes"`
+	Omitted  int                   `json:"omitted,omitzero"` // further outcomes
+}
+
+// SubscriptionOutcome is the result of one message for one subscription.
+type SubscriptionOutcome struct {
+	Result    string `json:"result"` // copied, not_selected, discarded or pending
+	Queue     string `json:"queue"`
+	Client    string `json:"client,omitempty"`     // ID or address of the subscriber, if the queue belongs to its connection
+	Filter    string `json:"filter"`               // the subscription's topic filter
+	MessageID string `json:"message_id,omitempty"` // of the copy
+	// With not_selected: selector, filter_policy, no_local or qos_0_while_offline. With discarded: a discard reason, or
+	// duplicate. With copied: dead_letter if the queue is the subscription's dead-letter queue. With pending: deferred or
+	// broadcast; the message is stored, and the queue's trace shows whether it accepts the copy.
+	Reason   string `json:"reason,omitempty"`
+	Selector string `json:"selector,omitempty"` // the first 400 bytes of the selector or filter policy that rejected the message
 }
 
 // Retained is the retained message of a topic.
@@ -207,6 +239,7 @@ type RetainedDeleted struct {
 type WatchEvent struct {
 	Message  *Message `json:"message,omitempty"`
 	Retained bool     `json:"retained,omitzero"` // the message was retained before the watch began
+	Routing  *Routing `json:"routing,omitempty"` // absent for such a retained message
 	Missed   int64    `json:"missed,omitzero"`   // messages that were skipped here because the client is too slow
 	Error    *Error   `json:"error,omitempty"`   // why the watch has ended
 	// The right spelling, if the topic has that of another protocol.

@@ -20,12 +20,13 @@ type Finding = plugins.Finding
 
 // Queue holds what is known about a queue as a whole. Times in this package are in Unix milliseconds.
 type Queue struct {
-	Name   string
-	Config *settings.QueueConfig
-	Now    int64
+	Name      string
+	Config    *settings.QueueConfig
+	Now       int64
+	CreatedAt int64
 
 	Ready, Blocked, InFlight, Delayed int64
-	Consumers                         int   // subscriptions and waiting long polls
+	Consumers                         int   // see core.Engine.Consumers
 	Polling                           bool  // see core.Engine.Polling
 	Unreachable                       []int // shards that have a partition and have not responded
 	Shards                            []Shard
@@ -474,7 +475,9 @@ func (x *explainer) conclude() {
 			Text: "Nothing is wrong: messages are moving. What follows is normal in a busy queue.",
 		})
 	case x.Ready+x.Blocked+x.InFlight+x.Delayed == 0:
-		x.add("ok", "", "", "Nothing is wrong: the queue is empty.")
+		x.add("ok", "A subscription gets nothing that was published before it existed. "+
+			"If you expect messages, trace the queue while you send one.", x.command("trace"),
+			"The queue is empty. It has existed%s.", x.since(x.CreatedAt))
 	case x.Ready+x.Blocked == 0:
 		x.add("ok", "", "", "Nothing is wrong: no message is waiting for a consumer.")
 	case x.Consumers == 0:

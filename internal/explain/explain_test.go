@@ -31,7 +31,7 @@ func TestFindings(t *testing.T) {
 		codes, says string
 		edit        func(q *Queue, s *Shard)
 	}{
-		{"ok", "the queue is empty", func(q *Queue, _ *Shard) { q.Ready = 0 }},
+		{"ok", "The queue is empty", func(q *Queue, _ *Shard) { q.Ready = 0 }},
 		{"ok", "consumers that are taking them", func(q *Queue, _ *Shard) { subscribe(q, idle) }},
 		{"ok", "last receive was 2s ago", func(_ *Queue, s *Shard) { s.PolledAt, s.Poller = now-2000, ann }},
 		{"no_consumer", "last receive was 5m0s ago", func(_ *Queue, s *Shard) { s.PolledAt, s.Poller = now-300_000, ann }},

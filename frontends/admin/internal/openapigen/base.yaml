@@ -216,7 +216,7 @@ components:
         kind:
           enum: [login, login_failed, subscribe, unsubscribe, refused, disconnect, publish, deliver, acknowledge,
             extend, release, reject, commit, rollback, request,
-            enqueued, delivered, acknowledged, returned, dead-lettered, moved, discarded]
+            enqueued, delivered, acknowledged, returned, dead-lettered, moved, discarded, not-selected, copied]
         topic: {description: Topic or topic filter.}
         sequence: {description: A number that is the same in a delivery and in its settlement.}
         bytes: {description: Size of the body.}
