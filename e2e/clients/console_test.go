@@ -70,6 +70,20 @@ sns: { topics: [{ name: events, subscriptions: [{ queue: mixed }] }] }
 	browse(harness.StartNode(t, args...), "--payloads")
 }
 
+func TestConsoleShowsWhereATopicMessageWent(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	browse := consoleScript(t)
+	const settings = `queues: { all: {}, large: {}, small: { max_message_size: 1KiB }, steps.fifo: {} }
+topics: { bindings: [{ filter: jobs, queue: small }] }
+sns:
+  topics:
+    - { name: events, subscriptions: [{ queue: all }, { queue: large, filter_policy: '{"size": ["large"]}' }] }
+    - { name: steps.fifo, subscriptions: [{ queue: steps.fifo }] }
+`
+	browse(harness.StartNode(t, "--memory", "--config", writeConsoleConfig(t, settings)), "--routing")
+}
+
 func TestConsoleShowsShards(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()

@@ -1,7 +1,7 @@
 // Tests the web console in a browser.
 //
 // usage: console.mjs CHROMIUM URL SECURED_URL CLUSTER_PORTS_FILE
-//        console.mjs CHROMIUM URL --payloads|--users|--new-shard|--lost-shard|--configuration|--flood
+//        console.mjs CHROMIUM URL --payloads|--routing|--users|--new-shard|--lost-shard|--configuration|--flood
 //        console.mjs CHROMIUM URL --trace MQTT_URL
 //        console.mjs CHROMIUM URL --backlogs BLOCKING_MESSAGE_ID
 //        console.mjs CHROMIUM URL --single-sign-on CONSOLE_URL ISSUER
@@ -77,6 +77,14 @@ async function accessible(what) {
   }
 }
 
+// fitsPhone checks that every cell of the page's tables is on a phone's screen without scrolling sideways.
+async function fitsPhone(what) {
+  await page.setViewportSize({ width: 400, height: 900 });
+  const outside = await page.locator("main td").evaluateAll((cells) => cells.filter((c) => c.getBoundingClientRect().right > innerWidth).map((c) => c.textContent));
+  assert.deepEqual(outside, [], `cells of ${what} are off the screen`);
+  await page.setViewportSize({ width: 1280, height: 900 });
+}
+
 // submit checks the accessibility of the open dialog and presses one of its buttons.
 async function submit(name, what) {
   const control = button(name, page.getByRole("dialog"));
@@ -117,6 +125,69 @@ async function checkTrace() {
   await ended;
 }
 
+// checkRouting publishes messages that are filtered, discarded, deduplicated, delayed or not routed, and traces one of many.
+async function checkRouting() {
+  const publish = async (values, want, opener = "Publish") => {
+    await button(opener).click();
+    for (const [name, value] of Object.entries({ Body: "hello", ...values })) await field(name).fill(value);
+    await button("Publish", page.getByRole("dialog")).click();
+    await gone();
+    assert.match(await page.locator("#notice").innerText(), want);
+  };
+  const snsTopics = /plugins\/sns\/topics/;
+  let snsReads = 0;
+  page.on("request", (r) => snsTopics.test(r.url()) && snsReads++);
+  await page.goto(`${url}/console/#/queues/large/bindings`);
+  await page.getByText("SNS topics that feed this queue: events.").waitFor();
+  await page.waitForResponse(/topics\/bindings/);
+  assert.ok(await page.getByText("No bindings").isHidden());
+  assert.equal(snsReads, 1, "each poll reads the SNS topics");
+  await accessible("the SNS topics of a queue");
+  await follow("events");
+  await page.getByRole("region", { name: "ARN" }).getByText("arn:aws:sns:us-east-1:000000000000:events").waitFor();
+  await publish({}, /Not selected for large by its filter policy .*size.*\s+Copied to all as /);
+  await accessible("the outcome of a publish");
+
+  await page.goto(`${url}/console/#/sns/steps.fifo`);
+  await page.getByRole("heading", { name: "SNS topic steps.fifo" }).waitFor();
+  await publish({ Group: "g" }, /Copied to steps.fifo/);
+  await publish({ Group: "g", "Deduplication ID": "1" }, /Copied to steps.fifo/);
+  await publish({ Group: "g", "Deduplication ID": "1" }, /^Not published, because the topic has seen its deduplication ID/);
+  await follow("steps.fifo");
+  await metric("Ready", "2");
+  await publish({ Group: "g", "Deduplication ID": "1" }, /^Dropped as a duplicate/, "Publish message");
+
+  await follow("Topics");
+  await publish({ Topic: "jobs" }, /Copied to small/);
+  await publish({ Topic: "jobs", Body: "x".repeat(2000) }, /Reached nobody\s+Discarded for small: too large/);
+  await publish({ Topic: "job" }, /Reached nobody: no active subscription matches the topic/);
+  await publish({ Topic: "job", Delay: "1h" }, /^Scheduled as /);
+
+  // The Bindings tab also works if the SNS topics cannot be read.
+  await page.route(snsTopics, (route) => route.abort("internetdisconnected"));
+  await page.goto(`${url}/console/#/queues/small/bindings`);
+  await page.getByText("Not all SNS topics could be checked").waitFor();
+  await button("Unbind").waitFor();
+
+  await page.goto(`${url}/console/#/queues/all/trace`);
+  await button("Start tracing").click();
+  await page.getByText("Tracing.").waitFor();
+  const send = async (n) => (await api("topics/messages", { topic: "sns/events", messages: Array(n).fill({ body: "hello" }) })).messages;
+  const rows = page.locator(".trace tbody tr:visible");
+  const [{ id }] = await send(3);
+  await rows.nth(5).waitFor(); // each message is copied and enqueued
+  await page.getByLabel("Filter events").fill(id.toUpperCase());
+  assert.equal(await rows.count(), 2);
+  await page.getByText(`--filter=${id.toUpperCase()} all`).waitFor();
+  for (let i = 0; i < 3; i++) await send(50);
+  await api("queues/all/receive", { max: 10 });
+  await rows.filter({ hasText: "delivered" }).waitFor();
+  assert.deepEqual(await rows.locator("td:nth-child(2)").allInnerTexts(), ["delivered", "enqueued", "copied"]);
+  await accessible("a filtered trace");
+  await page.getByLabel("Filter events").fill("");
+  assert.equal(await rows.count(), 7);
+}
+
 const chart = (title) => page.locator(".chart", { has: page.getByText(title, { exact: true }) });
 
 // checkCharts replaces the broker's history with a known hour that has a gap, because a test cannot wait for an hour.
@@ -137,6 +208,9 @@ async function checkCharts() {
     await area.hover({ position: { x: share * width, y: 20 } });
     await depth.locator(".legend").getByText(value, { exact: true }).waitFor();
   }
+  // Away from the pointer, the legend agrees with the totals above it, and not with the latest sample.
+  await page.mouse.move(0, 0);
+  await depth.locator(".legend").getByText(String((await api("overview")).messages), { exact: true }).waitFor();
   await chart("Message rates").getByText("Published 25/s").waitFor();
   await chart("Memory").getByText("64 MiB").waitFor();
   await page.setViewportSize({ width: 390, height: 900 });
@@ -561,8 +635,10 @@ async function checkTopics() {
   await publish("doors/front", "open");
   await publish("lamps/desk", body);
   await page.getByRole("row", { name: "lamps/desk" }).getByText("XSS in body").waitFor();
+  await page.getByRole("row", { name: "lamps/desk" }).getByText("Reached nobody").waitFor();
   await page.getByText("Watching lamps/#. 2 messages received.").waitFor();
   await accessible("the live messages");
+  await fitsPhone("the live messages");
   await button("Stop").click();
   await page.getByText("Stopped.").waitFor();
 
@@ -720,6 +796,7 @@ async function checkAllPages() {
   await page.getByRole("cell", { name: "app", exact: true }).waitFor();
   await metric("Consumers", "1");
   await accessible("the consumers of a queue");
+  await fitsPhone("the consumers of a queue");
   await follow("Charts");
   await chart("Consumers").getByRole("img", { name: /maximum \d/ }).waitFor();
   await page.goto(`${url}/console/#/`);
@@ -731,6 +808,7 @@ async function checkAllPages() {
   await heading("Clients");
   await button("Disconnect").waitFor();
   await accessible("the connections");
+  await fitsPhone("the connections");
   await button(String((await api("connections")).connections[0].id)).click();
   await button("Trace for one minute").click();
   await page.getByText("Tracing.").waitFor();
@@ -753,6 +831,7 @@ async function checkAllPages() {
   await page.goto(`${url}/console/#/sessions`);
   await button("Delete").waitFor();
   await accessible("the sessions");
+  await fitsPhone("the sessions");
   await button("Delete").click();
   await field("Type dsub/app/s to confirm").fill("dsub/app/s");
   await submit("Delete", "delete session");
@@ -894,6 +973,7 @@ async function checkAllPages() {
   await page.getByRole("row", { name: "sqs nowhere queue missing envelope" }).getByText('["<b>new</b>"]').waitFor();
   await page.getByRole("row", { name: "http://127.0.0.1:1 pending" }).getByText("sns.allowed_endpoints").waitFor();
   await accessible("the subscriptions of an SNS topic");
+  await fitsPhone("the subscriptions of an SNS topic");
   await page.getByRole("link", { name: "Overview", exact: true }).click();
   await page.getByText("Resident").waitFor();
   assert.ok(await chart("Disk").isHidden(), "a broker without a data directory shows the disk panel");
@@ -909,7 +989,7 @@ async function checkAllPages() {
 }
 
 try {
-  await ({ "--single-sign-on": checkSingleSignOn, "--payloads": checkPayloads, "--users": checkUsers, "--backlogs": checkBacklogs, "--flood": checkFlood, "--trace": checkTrace, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
+  await ({ "--single-sign-on": checkSingleSignOn, "--payloads": checkPayloads, "--routing": checkRouting, "--users": checkUsers, "--backlogs": checkBacklogs, "--flood": checkFlood, "--trace": checkTrace, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
 } catch (err) {
   console.log(await page.locator("body").innerText().catch(() => "the page cannot be read"));
   throw err;

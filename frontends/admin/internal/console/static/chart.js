@@ -66,7 +66,8 @@ function withGaps(samples, interval, end) {
 }
 
 // chart creates a line chart. The lines argument maps the fields of a sample to their names in the legend. The legend
-// shows the values under the pointer, or else the latest values.
+// shows the values under the pointer, or else the latest values. A sample can be ten seconds old, so a page that also shows
+// a current value passes it to setCurrent.
 export function chart(title, unit, lines) {
   const series = Object.entries(lines).map(([field, name]) => ({ field, name, value: el('b') }));
   const heading = el('strong', {}, title);
@@ -75,12 +76,13 @@ export function chart(title, unit, lines) {
   const area = el('div', { class: 'plot', role: 'img', 'aria-label': title }, none, time);
   let view = { points: [], start: 0, end: maxWindow };
   let plot = null;
+  let current = null;
 
   const columns = () => [view.points.map((p) => p.at), ...series.map(({ field }) => view.points.map((p) => (unit.inexact?.(p) ? null : p[field] ?? null)))];
   const redraw = () => plot?.redraw();
   function drawLegend() {
     const hovered = view.points[plot?.cursor.idx];
-    const point = hovered ?? view.points.at(-1) ?? {};
+    const point = hovered ?? (view.shard === undefined ? current : null) ?? view.points.at(-1) ?? {}; // current covers all shards
     setText(time, hovered ? clock(hovered.at) : '');
     for (const { field, value } of series) setText(value, field in point ? unit.inexact?.(point) || unit.format(point[field]) : '–');
   }
@@ -102,6 +104,10 @@ export function chart(title, unit, lines) {
   const legend = series.map((s, i) => el('span', { class: s.name ? `key line${i}` : null }, s.name, ' ', s.value));
   return {
     node: el('figure', { class: 'chart' }, el('figcaption', {}, heading, el('span', { class: 'legend' }, legend)), area),
+    setCurrent(values) {
+      current = values;
+      drawLegend();
+    },
     update(next) {
       view = next;
       setText(heading, view.shard === undefined ? title : `${title} on shard ${view.shard}`);

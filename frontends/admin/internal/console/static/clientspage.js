@@ -106,7 +106,7 @@ function clientList(kind, title, base, query, { refresh }, fixed = {}) {
   return {
     title,
     none: list.none,
-    node: el('div', { class: `stack ${kind.field}` }, el('div', { class: 'tools' }, inputs), incomplete, list.nodes),
+    node: el('div', { class: `stack cards ${kind.field}` }, el('div', { class: 'tools' }, inputs), incomplete, list.nodes),
     async poll(signal) {
       const page = await list.poll(signal);
       incomplete.hidden = !page.missing_shards;

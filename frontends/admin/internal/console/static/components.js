@@ -45,9 +45,10 @@ export function table(label, columns) {
   return { body, node: el('div', { class: 'scroll', tabindex: 0, role: 'region', 'aria-label': label }, el('table', {}, el('thead', {}, el('tr', {}, head)), body)) };
 }
 
-// row creates a table row from strings or nodes. setText(i, text) updates cell i.
+// row creates a table row from strings or nodes. setText(i, text) updates cell i. On a phone, a table within the
+// class "cards" shows each cell's data-label in place of the header.
 export function row(cells, columns) {
-  const made = cells.map((cell, i) => el('td', { class: kind(columns[i]) }, cell));
+  const made = cells.map((cell, i) => el('td', { class: kind(columns[i]), 'data-label': columns[i].replace('#', '') || null }, cell));
   return { node: el('tr', {}, made), setText: (i, text) => setText(made[i], text) };
 }
 

@@ -4,6 +4,7 @@ import { APIError, lines } from './api.js';
 import { el, setText } from './dom.js';
 import { button, code, problem, row, table, text } from './components.js';
 import { message, previewText } from './messagestab.js';
+import { outcomeList } from './routing.js';
 import { cli, count, plural } from './format.js';
 
 // The view keeps only the newest messages, within both limits.
@@ -11,7 +12,7 @@ const maxRows = 200;
 const maxChars = 32 << 20;
 const drawInterval = 200; // milliseconds
 const retryInterval = 1000;
-const columns = ['Topic', 'Message', '#Published'];
+const columns = ['Topic', 'Message', 'Outcome', '#Published'];
 
 export function liveTab(query) {
   const filter = text({ required: true, value: query.get('filter') || '#', 'aria-label': 'Topic filter', 'data-filter': true, oninput: drawCommand });
@@ -100,13 +101,13 @@ export function liveTab(query) {
   } }, filter, el('label', {}, retained, ' Retained messages first'), toggle, button('Clear', () => list.body.replaceChildren()));
   drawCommand();
   return {
-    node: el('div', { class: 'stack' }, controls, failed.node, status, list.node, el('div', { class: 'same' }, el('span', {}, 'CLI equivalent'), command.node)),
+    node: el('div', { class: 'stack cards' }, controls, failed.node, status, list.node, el('div', { class: 'same' }, el('span', {}, 'CLI equivalent'), command.node)),
     poll(signal) { leaving = signal; },
   };
 }
 
-function liveRow({ message: m, retained }) {
-  const { node } = row([[el('code', {}, m.topic), retained && el('small', {}, ' retained')], preview(m), new Date(m.enqueued_at).toLocaleTimeString('sv')], columns);
+function liveRow({ message: m, retained, routing }) {
+  const { node } = row([[el('code', {}, m.topic), retained && el('small', {}, ' retained')], preview(m), routing ? outcomeList(routing, m.id) : '–', new Date(m.enqueued_at).toLocaleTimeString('sv')], columns);
   node.chars = (m.body ?? m.body_base64 ?? '').length;
   return node;
 }

@@ -85,6 +85,7 @@ export function overviewPage(_, __, { node }) {
       ['Queues', count(all.queues)], all.internal_queues && ['Internal queues', count(all.internal_queues)],
       ['Dead letters', atLeast({ partial: all.partial || all.more_dead_letters }, count(sum('messages', deadLetterQueues)))],
     ].filter(Boolean), (f) => f[0], metric);
+    charts[0].setCurrent({ messages: sum('messages') + (all.others ?? 0) });
     attention.update(all);
     incomplete.hidden = !all.partial;
     dead.hidden = !deadLetterQueues.length;

@@ -130,7 +130,11 @@ function chartsTab(name) {
     chart('Consumers', units.consumers, { consumers: '' }),
     chart('Age of the oldest message', units.seconds, { oldest_seconds: '' }),
   ];
-  return { node: el('div', { class: 'charts' }, charts.map((c) => c.node)), poll: historyPoller(path('queues', name, 'history'), charts) };
+  const pollHistory = historyPoller(path('queues', name, 'history'), charts);
+  return { node: el('div', { class: 'charts' }, charts.map((c) => c.node)), poll(signal, q) {
+    charts[0].setCurrent({ messages: q.stats.messages });
+    return pollHistory(signal);
+  } };
 }
 
 function connectTab(name, { node }) {

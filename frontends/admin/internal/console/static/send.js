@@ -3,7 +3,8 @@
 import { request, path } from './api.js';
 import { el } from './dom.js';
 import { dialog, field, pairs, text, withWarning } from './components.js';
-import { cli, plural } from './format.js';
+import { cli } from './format.js';
+import { publishResult } from './routing.js';
 
 // messageFields creates the form fields for a message, and functions that convert the fields to an API
 // request or CLI flags. If an existing message is passed as the second argument, it supplies the initial values.
@@ -25,7 +26,7 @@ function messageFields(kind, copied = {}) {
   const fields = [field('Body', body), field('Attributes', attributes, `One NAME=VALUE per line.${kept.length ? ` Copied unchanged: ${kept.map((a) => a.name).join(', ')}.` : ''}`)];
   if (kind !== 'fifo') fields.push(field('Delay', delay, 'For example, 30s or 1h30m. Defaults to the delay of the queue.'));
   fields.push(field('Group', group, kind === 'fifo' ? 'Messages in the same group are received in order.' : ''));
-  if (kind === 'fifo') fields.push(field('Deduplication ID', dedup, 'Messages with the same ID are dropped for five minutes. Defaults to a hash of the body if the queue has content_dedup.'));
+  if (kind === 'fifo') fields.push(field('Deduplication ID', dedup, 'Messages with the same ID are dropped for five minutes. Defaults to a hash of the body if content-based deduplication is on.'));
   if (kind === 'priority') fields.push(field('Priority', priority));
   return {
     // The plain property is true if all attributes are simple strings. Only then can the CLI send the same message.
@@ -65,8 +66,9 @@ export function sendDialog(queue, kind, refresh, copied = undefined) {
   });
 }
 
-export function publishDialog(topic, refresh) {
-  const message = messageFields();
+// publishDialog opens the dialog that publishes to a topic. The kind is 'fifo' for a FIFO topic.
+export function publishDialog(topic, refresh, kind = '') {
+  const message = messageFields(kind);
   const to = text({ required: true, value: topic });
   const retain = el('input', { type: 'checkbox' });
   dialog({
@@ -74,10 +76,9 @@ export function publishDialog(topic, refresh) {
     fields: [field('Topic', to, 'Levels separated by /, such as orders/eu/new.'), ...message.fields, field('Retain', retain, 'An empty body clears the retained message.')],
     command: () => to.value && cli('topic pub', [to.value, message.body.value], { ...message.flags(), retain: retain.checked }),
     async run() {
-      const { messages: [sent], warning } = await request('POST', 'topics/messages', { topic: to.value, messages: [message.message()], retain: retain.checked });
+      const { messages: [sent], warning } = await request('POST', 'topics/messages?routing=true', { topic: to.value, messages: [message.message()], retain: retain.checked });
       refresh();
-      const missed = (sent.full ?? 0) + (sent.too_large ?? 0);
-      return withWarning(`Published to ${plural(sent.queues, 'queue')}${missed ? `; ${plural(missed, 'queue')} rejected it (queue full or message too large)` : ''}.`, warning);
+      return withWarning(publishResult(sent, /[1-9]/.test(message.flags().delay)), warning);
     },
   });
 }

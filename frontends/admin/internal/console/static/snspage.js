@@ -1,15 +1,16 @@
 // The SNS page lists the SNS topics, or the subscriptions of one.
 
 import { get } from './api.js';
-import { el, setText, sync } from './dom.js';
-import { code, empty, link, queueLink, row, table } from './components.js';
+import { el, fill, setText, sync } from './dom.js';
+import { button, code, empty, link, queueLink, row, table } from './components.js';
 import { pagedList } from './list.js';
+import { publishDialog } from './send.js';
 import { age, cli, count } from './format.js';
 
 const endpoint = 'plugins/sns/topics';
 const equivalent = (...names) => [el('h2', {}, 'CLI equivalent'), code(cli('sns ls', names)).node];
 
-export const snsPage = ([name], query, app) => (name ? topicPage(name) : listPage(query, app));
+export const snsPage = ([name], query, app) => (name ? topicPage(name, app) : listPage(query, app));
 
 function listPage(query, { refresh }) {
   const columns = ['Name', '#Subscriptions', 'Name in other protocols', 'ARN'];
@@ -26,15 +27,21 @@ function listPage(query, { refresh }) {
 
 const columns = ['Endpoint', 'State', 'Format', 'Filter', 'Dead-letter queue', '#Backlog', '#Delivered', '#Failed', 'Last error'];
 
-function topicPage(name) {
+function topicPage(name, { refresh }) {
+  let topic; // from the latest poll
+  const arn = code('', 'ARN');
+  const publish = button('Publish', () => publishDialog(topic.topic, refresh, topic.fifo ? 'fifo' : ''), 'main');
+  const head = el('div', { class: 'stack' }, el('div', { class: 'same' }, el('span', {}, 'ARN'), arn.node), el('div', { class: 'tools needs-operator' }, publish));
   const about = el('p', { class: 'about' }, 'Only HTTP and HTTPS subscriptions have a backlog. Their counts include confirmation requests, and start at zero after a restart or failover.');
   const list = table('Subscriptions', columns);
   const none = empty();
   return {
     title: `SNS topic ${name}`,
-    node: el('div', { class: 'stack' }, el('h2', {}, `SNS topic ${name}`), about, list.node, none, equivalent(name)),
+    node: el('div', { class: 'stack cards' }, el('h2', {}, `SNS topic ${name}`), head, about, list.node, none, equivalent(name)),
     async poll(signal) {
-      const [topic] = (await get(endpoint, { name }, signal)).topics;
+      [topic] = (await get(endpoint, { name }, signal)).topics;
+      head.hidden = !topic;
+      arn.setText(topic?.arn ?? '');
       // Several subscriptions can show the same endpoint, because its path is hidden.
       const subscriptions = (topic?.subscriptions ?? []).map((s, position) => ({ ...s, position }));
       sync(list.body, subscriptions, (s) => JSON.stringify([s.position, s.protocol, s.endpoint, s.dead_letter_queue]), subscriptionRow);
@@ -43,6 +50,29 @@ function topicPage(name) {
       setText(none, topic ? 'No subscriptions.' : 'This topic does not exist.');
     },
   };
+}
+
+const maxPages = 10; // of up to 100 topics each
+
+// showSNSSources fills a paragraph with links to the SNS topics that feed a queue, and reports whether there are any.
+// The API cannot search by queue, so this function is too costly for every poll.
+export async function showSNSSources(paragraph, queue, signal) {
+  const feeds = (s) => (s.protocol === 'sqs' && s.endpoint === queue && s.state === 'confirmed') || s.dead_letter_queue === queue;
+  const names = [];
+  let after = '';
+  try {
+    for (let i = 0; i < maxPages && after !== undefined; i++) {
+      const page = await get(endpoint, { after }, signal);
+      names.push(...page.topics.filter((t) => t.subscriptions.some(feeds)).map((t) => t.name));
+      after = page.next;
+    }
+  } catch {
+    // The paragraph says that the list is incomplete.
+  }
+  fill(paragraph,
+    names.length > 0 && ['SNS topics that feed this queue: ', el('span', { class: 'list' }, names.map((name) => el('span', {}, link(`#/sns/${name}`, name)))), '. '],
+    after !== undefined && ['Not all ', link('#/sns', 'SNS topics'), ' could be checked for subscriptions of this queue.']);
+  return names.length > 0;
 }
 
 function subscriptionRow({ protocol, endpoint: target, dead_letter_queue: deadLetters }) {

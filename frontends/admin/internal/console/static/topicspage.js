@@ -6,6 +6,7 @@ import { publishDialog } from './send.js';
 import { button, dialog, empty, field, link, notice, queueHash, queueLink, reason, row, text, withWarning } from './components.js';
 import { pagedList } from './list.js';
 import { liveTab, preview } from './livetab.js';
+import { showSNSSources } from './snspage.js';
 import { cli, plural, timestamp } from './format.js';
 
 const forOperators = (open) => (...args) => (canReadMessages() ? open(...args) : { node: empty('Viewing messages requires the operator role.') });
@@ -41,10 +42,14 @@ export function bindingsTab(queue, query, { node, refresh }) {
     makeRow: (b) => row([el('code', {}, b.filter), queueLink(b.queue), b.selector ?? '', b.origin, button('Unbind', () => unbind(b, refresh), 'needs-operator')], columns),
   });
   const tools = el('div', { class: 'tools' }, list.search('Search filters and queues'), button('Add binding', () => bind(queue, refresh), 'needs-operator'));
-  const sns = el('p', { class: 'about' }, 'Subscriptions to ', link('#/sns', 'SNS topics'), ' also copy messages to queues, but are not listed here.');
-  return { node: el('div', { class: 'stack' }, tools, list.nodes, sns), poll(signal) {
+  const sns = queue ? el('p', { class: 'sns-sources' })
+    : el('p', { class: 'about' }, 'Subscriptions to ', link('#/sns', 'SNS topics'), ' also copy messages to queues, but are not listed here.');
+  let fedBySNS; // undefined until it has been checked
+  return { node: el('div', { class: 'stack' }, tools, list.nodes, sns), async poll(signal) {
     sns.hidden = !node.sns?.enabled; // node is empty until the first poll
-    return list.poll(signal);
+    if (queue && !sns.hidden) fedBySNS ??= await showSNSSources(sns, queue, signal);
+    await list.poll(signal);
+    if (fedBySNS && !query.get('search')) list.none.hidden = true;
   } };
 }
 

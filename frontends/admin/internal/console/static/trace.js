@@ -2,12 +2,27 @@
 
 import { APIError, lines } from './api.js';
 import { el, setText } from './dom.js';
-import { button, code, link, problem, row, table } from './components.js';
+import { button, code, link, problem, row, table, text } from './components.js';
 import { bytes, cli, count, plural, timestamp } from './format.js';
 
 const maxRows = 200; // only the newest events are kept
+const maxFollowed = 10_000; // message IDs that a filter remembers
 const drawInterval = 200; // milliseconds
 const retryInterval = 1000;
+
+// eventFilter returns a function that reports whether an entry contains the wanted text, or is about the same message as an
+// earlier one that did. Notices always match.
+function eventFilter(wanted) {
+  const lower = wanted.toLowerCase();
+  const followed = new Set();
+  return ({ notice, cells, id }) => {
+    if (notice || !wanted || followed.has(id)) return true;
+    if (!cells.map((c) => c.textContent ?? c).join(' ').toLowerCase().includes(lower)) return false;
+    if (id) followed.add(id);
+    if (followed.size > maxFollowed) followed.delete(followed.values().next().value);
+    return true;
+  };
+}
 
 // traceView returns a button that starts and stops a trace, and the nodes that show its events. The cellsOf function
 // converts an event to cells for the columns after the time. The trace also stops when the closed signal is aborted.
@@ -17,20 +32,29 @@ function traceView({ label, seconds, query, columns: own, cellsOf, closed }) {
   const failed = problem();
   const events = table('Trace', columns);
   let running = null; // the AbortController of the current trace
-  let pending = []; // lines that are not drawn yet
+  let pending = []; // entries that are not drawn yet
+  let matches = eventFilter('');
   let missed = 0;
   const toggle = button(label, () => (running ? running.abort() : run()), 'main needs-operator');
 
-  function add(line) {
-    if (pending.push(line) > maxRows) pending.shift();
+  function add(entry) {
+    if (matches(entry) && pending.push(entry) > maxRows) pending.shift();
   }
   function draw() {
-    for (const { event: e, notice } of pending) {
-      events.body.prepend(e ? row([new Date(e.at).toLocaleTimeString('sv'), ...cellsOf(e)], columns).node
-        : el('tr', {}, el('td', { colspan: columns.length }, el('p', { class: 'warning' }, notice))));
+    for (const entry of pending) {
+      const tr = entry.cells ? row(entry.cells, columns).node
+        : el('tr', {}, el('td', { colspan: columns.length }, el('p', { class: 'warning' }, entry.notice)));
+      tr.entry = entry;
+      events.body.prepend(tr);
     }
     pending = [];
-    while (events.body.children.length > maxRows) events.body.lastChild.remove();
+    const hidden = [...events.body.children].filter((tr) => tr.hidden);
+    while (events.body.children.length > maxRows) (hidden.pop() ?? events.body.lastChild).remove();
+  }
+  function setFilter(wanted) {
+    draw();
+    matches = eventFilter(wanted);
+    for (const tr of [...events.body.children].reverse()) tr.hidden = !matches(tr.entry);
   }
   const say = (state) => setText(status, missed ? `${state} ${plural(missed, 'event')} missed.` : state);
 
@@ -40,7 +64,8 @@ function traceView({ label, seconds, query, columns: own, cellsOf, closed }) {
     say(state);
     for await (const line of stream) {
       if (line.done) return true;
-      if (line.event) add(line);
+      const e = line.event;
+      if (e) add({ id: e.message_id, cells: [new Date(e.at).toLocaleTimeString('sv'), ...cellsOf(e)] });
       if (line.error) add({ notice: `Error: ${line.error.message}.` });
       if (line.notice) add({ notice: `Note: ${line.notice}.` });
       if (line.missed) {
@@ -82,7 +107,7 @@ function traceView({ label, seconds, query, columns: own, cellsOf, closed }) {
     setText(toggle, label);
   }
   events.node.hidden = true;
-  return { toggle, nodes: [failed.node, status, events.node] };
+  return { toggle, setFilter, nodes: [failed.node, status, events.node] };
 }
 
 const list = (...parts) => parts.filter(Boolean).join(', ');
@@ -99,13 +124,19 @@ export function traceTab(name) {
       list(e.reason?.replaceAll('_', ' '), e.from && `from ${e.from}`, e.to && `to ${e.to}`, e.topic && `topic ${e.topic}`, e.detail),
     ],
   });
+  const commandFor = (filter) => cli('queue trace', [name], { duration: '10m', filter });
+  const command = code(commandFor(''));
+  const filter = text({ type: 'search', placeholder: 'Filter by message ID, client or other text', 'aria-label': 'Filter events', 'data-filter': true, oninput() {
+    view.setFilter(filter.value);
+    command.setText(commandFor(filter.value));
+  } });
   const leave = () => left.abort();
   return {
     node: el('div', { class: 'stack trace' },
       el('p', { class: 'about' }, 'A trace shows for ten minutes which messages arrive, and who takes them. It consumes nothing. ',
         'If a message from a topic does not appear, ', link('#/topics/live', 'watch the topics'), '.'),
-      el('div', { class: 'tools' }, view.toggle), view.nodes,
-      el('div', { class: 'same' }, el('span', {}, 'CLI equivalent'), code(cli('queue trace', [name], { duration: '10m' })).node)),
+      el('div', { class: 'tools' }, filter, view.toggle), view.nodes,
+      el('div', { class: 'same' }, el('span', {}, 'CLI equivalent'), command.node)),
     poll: (signal) => signal.addEventListener('abort', leave),
   };
 }
