@@ -11,9 +11,9 @@ import (
 
 const (
 	maxRanked = 8
-	// A connection is reported by itself if it sends this share of the messages of its user and host.
-	minConnectionShare  = 0.2
-	minReportedFraction = 0.01 // of the queue's messages
+	// A connection is reported by itself if it sends this fraction of the messages of its user and host.
+	minConnectionFraction = 0.2
+	minReportedFraction   = 0.01 // of the queue's messages
 )
 
 // Producer identifies a source of messages. It is never modified.
@@ -102,7 +102,7 @@ func (w *Window) Producers() (list []inspect.Producer) {
 	for _, host := range w.hosts {
 		rest := host.sum(n)
 		for _, c := range w.connections {
-			if c.producer.hostKey == host.key && c.sum(n) >= minConnectionShare*host.sum(n) {
+			if c.producer.hostKey == host.key && c.sum(n) >= minConnectionFraction*host.sum(n) {
 				report(c.producer.Producer, c.sum(n))
 				rest -= c.sum(n)
 			}

@@ -222,9 +222,9 @@ func (dp *Dispatcher) Taken(s *Search, c *Candidate, delivered bool) (first bool
 	return first
 }
 
-// StoppedAtShare is called when a receive ends because it has had its portion. Messages may remain, so WakeSkipped
+// StoppedAtPortion is called when a receive ends because it has had its portion. Messages may remain, so WakeSkipped
 // will wake other receives.
-func (dp *Dispatcher) StoppedAtShare(s *Search) {
+func (dp *Dispatcher) StoppedAtPortion(s *Search) {
 	dp.Waiters.Wakeups.Skipped = true
 	if s.cursor != nil {
 		s.cursor.Waiters.Skipped = true

@@ -70,12 +70,12 @@ func (dp *Dispatcher) Detach(s *Subscriber) (last bool) {
 			}
 		}
 		dp.handOver()
-		s.blocks = r.exclusive == nil // makes EndTurn wake all subscribers on standby
+		s.blocks = r.exclusive == nil // makes EndReceive wake all subscribers on standby
 		if r.exclusive != nil {
 			dp.wakeSubscriber(r.exclusive)
 		}
 	}
-	dp.EndTurn(s)
+	dp.EndReceive(s)
 	return r.Len() == 0
 }
 
@@ -90,11 +90,11 @@ func (dp *Dispatcher) Resume(s *Subscriber, w *Waiter) bool {
 // Pause lets the other subscribers go first until the next call to Resume.
 func (dp *Dispatcher) Pause(s *Subscriber) {
 	s.paused = true
-	dp.EndTurn(s)
+	dp.EndReceive(s)
 }
 
-// EndTurn is called at the end of a receive. It wakes the receives that have yielded to its subscriber, which may be nil.
-func (dp *Dispatcher) EndTurn(s *Subscriber) {
+// EndReceive is called at the end of a receive. It wakes the receives that have yielded to its subscriber, which may be nil.
+func (dp *Dispatcher) EndReceive(s *Subscriber) {
 	if s == nil || s.Priority >= 0 {
 		dp.endYield()
 	}
