@@ -68,15 +68,15 @@ func (t *pollerTable) move(p *Poller, queue string) {
 }
 
 // count returns how many Pollers count for a queue, and how many last polled it more than a minute ago.
-func (t *pollerTable) count(queue string) (recent, earlier int) {
+func (t *pollerTable) count(queue string) (recent, stale int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for p := range t.byQueue[queue] {
 		if p.isRecent() {
 			recent++
 		} else {
-			earlier++
+			stale++
 		}
 	}
-	return recent, earlier
+	return recent, stale
 }

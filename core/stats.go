@@ -463,11 +463,11 @@ func (e *Engine) Polling(name string) bool {
 	if q == nil {
 		return false
 	}
-	counted, uncounted := e.pollers.count(name)
+	recent, stale := e.pollers.count(name)
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.leases.InFlight > q.leases.InSessions {
-		return counted == 0 || uncounted > 0
+		return recent == 0 || stale > 0
 	}
-	return counted == 0 && q.longPolls.Load() == 0 && e.Now()-q.backlog.polledAt.Load() <= pollerPresentMS
+	return recent == 0 && q.longPolls.Load() == 0 && e.Now()-q.backlog.polledAt.Load() <= pollerPresentMS
 }

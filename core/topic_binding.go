@@ -103,7 +103,8 @@ type binding struct {
 	// if there is none.
 	payer    string
 	operator bool // the binding counts as the operator's, so quotas do not apply
-	// acceptedBytes is the size up to which the queue accepts every copy. It is valid while unlimitedUnder is.
+	// acceptedBytes is the size of the largest message that the queue is certain to accept, or -1 for a FIFO queue. It is
+	// valid only while unlimitedUnder is current.
 	acceptedBytes atomic.Int32
 	access        atomic.Pointer[bindingAccess]
 	// subscribed is set if the entry stands for a Subscription. It is then only in the tree, and has no queue ID.

@@ -92,8 +92,8 @@ func (o *outcomeLog) addToAll(b *binding, outcome tap.Outcome) {
 	}
 }
 
-// addEvent keeps what a queue's trace would not show otherwise: a message that was not selected or is denied, and the
-// published ID of a copy that has its own.
+// addEvent keeps what a queue's trace would not show otherwise: a message that was not selected, and the published ID of
+// a copy that has its own.
 func (o *outcomeLog) addEvent(i int, outcome tap.Outcome) {
 	published := o.fan.base[i].id.String()
 	event := activity.Event{Queue: outcome.Queue, Topic: eventName(o.fan.publish.Topic)}
@@ -103,10 +103,6 @@ func (o *outcomeLog) addEvent(i int, outcome tap.Outcome) {
 		event.MessageID = published
 		event.Reason = outcome.Reason
 		event.Detail = tap.Clip(outcome.Selector)
-	case outcome.Reason == discard.Denied.String():
-		event.Kind = activity.Discarded
-		event.MessageID = published
-		event.Reason = outcome.Reason
 	case outcome.Result == tap.Copied && outcome.MessageID != published:
 		event.Kind = activity.Copied
 		event.MessageID = outcome.MessageID
@@ -117,8 +113,8 @@ func (o *outcomeLog) addEvent(i int, outcome tap.Outcome) {
 	o.events = append(o.events, event)
 }
 
-// copied records a tentative copy of message i.
-func (o *outcomeLog) copied(i int, b *binding, q *queue, id MessageID) {
+// addTentative records a copy of message i that its queue has yet to check.
+func (o *outcomeLog) addTentative(i int, b *binding, q *queue, id MessageID) {
 	if o.follows(q.name) {
 		o.tentative = append(o.tentative, tentativeCopy{queueCopy{q.name, id}, b, i, q.memory == nil})
 	}
@@ -186,13 +182,26 @@ func (o *outcomeLog) discardedAll(b *binding, reason discard.Reason) {
 	}
 }
 
-// denied records the bindings whose users may not read the topic, except for queues that another binding serves. The
-// served bindings must be in queue lock order.
-func (o *outcomeLog) denied(denied, served []*binding) {
+// addDenied records the bindings whose users may not read the topic, except for queues that another binding serves. The
+// other arguments are the results of servedBindings.
+func (o *outcomeLog) addDenied(denied, served, stopped []*binding) {
 	for _, b := range denied {
 		_, isServed := slices.BinarySearchFunc(served, b, compareQueueIDs)
-		if b.subscribed != nil || !isServed {
-			o.discardedAll(b, discard.Denied)
+		if isServed && b.subscribed == nil {
+			continue
+		}
+		o.discardedAll(b, discard.Denied)
+		// The copies of a stopped binding are counted as discards, which traces show already.
+		if !o.fan.engine.activity.TracesQueue(b.Queue) || slices.Contains(stopped, b) {
+			continue
+		}
+		for i := range o.fan.base {
+			if !o.fan.isScheduled(i) {
+				o.events = append(o.events, activity.Event{
+					Kind: activity.Discarded, Queue: b.Queue, Topic: eventName(o.fan.publish.Topic),
+					MessageID: o.fan.base[i].id.String(), Reason: discard.Denied.String(),
+				})
+			}
 		}
 	}
 }
@@ -264,17 +273,25 @@ func (o *outcomeLog) resolveDeferred(skipped map[queueCopy]string) {
 	}
 }
 
-// traceOutcomes completes the outcomes of an accepted operation, and reports them to the traces. Call it before the batch
-// can commit, so that activity.Copied precedes activity.Enqueued.
+// skipped returns the result of skippedCopies for the whole operation, which it computes only once.
+func (l *queueOpsList) skipped() map[queueCopy]string {
+	if l.skippedCopies == nil {
+		l.skippedCopies = skippedCopies(l.parts)
+	}
+	return l.skippedCopies
+}
+
+// traceOutcomes reports the outcomes of an accepted operation to the traces. Call it before the batch can commit, so that
+// activity.Copied precedes activity.Enqueued.
 func (l *queueOpsList) traceOutcomes() {
-	if len(l.outcomes) == 0 {
+	if len(l.outcomes) == 0 || !l.publisher.engine.activity.Active() {
 		return
 	}
 	hub := l.publisher.engine.activity
-	skipped := skippedCopies(l.parts)
 	for _, o := range l.outcomes {
-		o.resolve(skipped)
-		o.resolveDeferred(skipped)
+		if len(o.tentative) > 0 {
+			o.resolve(l.skipped())
+		}
 		for _, event := range o.events {
 			if hub.Admit(event.Queue) {
 				hub.ReportQueue(event)
@@ -283,8 +300,13 @@ func (l *queueOpsList) traceOutcomes() {
 	}
 }
 
-// offerToTaps shows the messages to the taps. Call it after traceOutcomes.
+// offerToTaps shows the messages of an accepted operation to the taps.
 func (o *outcomeLog) offerToTaps() {
+	if o.routing == nil {
+		return
+	}
+	o.resolve(o.list.skipped())
+	o.resolveDeferred(o.list.skipped())
 	f := o.fan
 	for i := range o.routing {
 		if f.isScheduled(i) {

@@ -192,7 +192,8 @@ type TopicPublished struct {
 // Routing says where a topic's message has gone.
 type Routing struct {
 	Reached int `json:"reached"` // subscriptions that got a copy, or may still get one
-	// One for each subscription whose topic filter matches, up to 100. Those without a copy come first.
+	// One for each active subscription whose topic filter matches, and another if its copy was dead-lettered. At most 100;
+	// those without a copy come first.
 	Outcomes []SubscriptionOutcome `json:"outcomes"`
 	Omitted  int                   `json:"omitted,omitzero"` // further outcomes
 }
