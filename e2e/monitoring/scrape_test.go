@@ -1,6 +1,7 @@
 package monitoring
 
 import (
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"net/url"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/internal/testing/postgrestest"
 )
 
 // TestPrometheusMonitorsRealBrokers has one Prometheus scrape a three-node cluster named "trio" and a standalone broker
@@ -131,6 +133,35 @@ func TestPrometheusMonitorsBridges(t *testing.T) {
 	})
 }
 
+func TestPrometheusMonitorsADatabase(t *testing.T) {
+	requireConformance(t)
+	dir := t.TempDir()
+	settings := fmt.Sprintf("cluster: { database_url_file: %q, secret_file: %q }", filepath.Join(dir, "url"), filepath.Join(dir, "secret"))
+	files := map[string]string{"url": postgrestest.Start(t).URL(), "secret": rand.Text() + rand.Text(), "broker.yaml": settings}
+	for name, text := range files {
+		check(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+	}
+	addresses := clustertest.FreeAddresses(t, 1)
+	n := harness.StartNode(t, "--config", filepath.Join(dir, "broker.yaml"), "--data", t.TempDir(),
+		"--cluster-relay-listen=:0", "--gossip-listen", addresses[0])
+	p := startPrometheus(t, map[string][]*harness.Node{"sql": {n}})
+	await(t, func() (err error) {
+		for _, r := range readRules(t) {
+			for _, s := range selectors(r.Expr) {
+				if isDatabaseQuery(s[1]) && !p.hasData(s[1]) {
+					err = errors.Join(err, fmt.Errorf("%s uses the missing metric %s", r.Alert, s[1]))
+				}
+			}
+		}
+		return errors.Join(err, wantAlerts(p))
+	})
+}
+
+// isDatabaseQuery reports whether a query uses metrics that only brokers on a database export.
+func isDatabaseQuery(query string) bool {
+	return strings.Contains(query, "broker_cluster_database_") || strings.Contains(query, "broker_cluster_checkpoint_")
+}
+
 // isBridgeQuery reports whether a query uses metrics that only a broker with a bridge exports.
 func isBridgeQuery(query string) bool { return strings.Contains(query, "broker_bridge_") }
 
@@ -153,7 +184,8 @@ func wantAlerts(p prometheus, want ...string) error {
 func checkAlertMetrics(p prometheus) (err error) {
 	for _, r := range readRules(p.t) {
 		for _, s := range selectors(r.Expr) {
-			if !isShardQuery(s[1]) && !isBridgeQuery(s[1]) && !p.hasData(s[1]+`{leasemq_cluster="trio"}`) {
+			optional := isShardQuery(s[1]) || isBridgeQuery(s[1]) || isDatabaseQuery(s[1])
+			if !optional && !p.hasData(s[1]+`{leasemq_cluster="trio"}`) {
 				err = errors.Join(err, fmt.Errorf("%s uses the missing metric %s", r.Alert, s[1]))
 			}
 		}
