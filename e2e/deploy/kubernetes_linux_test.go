@@ -252,12 +252,12 @@ func (k *helmRelease) rollBack() {
 	// The job refuses to overwrite this password, which leaves the rollback pending.
 	revision := k.sh(`helm history leasemq --max 1 | awk 'END {print $1}'`)
 	rollback := strings.Replace(inline(k.t, kubernetesGuide, "helm rollback leasemq REVISION --wait"), "REVISION", revision, 1)
-	k.useAdminPassword(k.sh("broker user set admin --generate"))
+	generated := adminAttempt(basicAuth("admin", k.sh("broker user set admin --generate")), "users")
 	if _, err := k.try(rollback); err == nil {
 		k.t.Fatal("the rollback has overwritten a password that was set with the CLI")
 	}
 	k.guide("If the Job fails", "apply", "apply --force", strings.TrimSpace(k.script("Upgrade")), rollback)
-	k.useAdminPassword(k.guide("Connect applications"))
+	k.revoked = append(k.revoked, revocation{"generated password of admin", generated}) // the Secret's is valid again
 
 	// This would stop the application's subscriptions, so the job must change nothing.
 	k.editValues(`auth: {appRules: ["queue all *"]}`)
