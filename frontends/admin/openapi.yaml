@@ -3201,7 +3201,7 @@ components:
           description: Further outcomes.
           type: integer
         outcomes:
-          description: One for each subscription whose topic filter matches, up to 100. Those without a copy come first.
+          description: One for each active subscription whose topic filter matches, and another if its copy was dead-lettered. At most 100; those without a copy come first.
           items:
             $ref: "#/components/schemas/SubscriptionOutcome"
           type: array
