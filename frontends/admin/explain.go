@@ -107,10 +107,13 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (adminapi.Explanation
 		expiresAt = clock.Earliest(expiresAt, shards[i].NextExpiry)
 	}
 	flow := in.Flow()
+	listed := pollers(in)
+	holdsMessages := func(p adminapi.Poller) bool { return p.InFlight > 0 }
+	isPolled := described.Polling || slices.ContainsFunc(listed, holdsMessages)
 	return adminapi.Explanation{
 		Findings:    explain.Explain(in),
-		Pollers:     pollers(in),
-		MorePollers: described.Polling && slices.ContainsFunc(shards, hasUnnamedHolders),
+		Pollers:     listed,
+		MorePollers: isPolled && slices.ContainsFunc(shards, hasUnnamedHolders),
 		ExpiresAt:   fromMillis(expiresAt),
 		Producers:   flow.Producers,
 		Traffic: adminapi.RecentTraffic{
