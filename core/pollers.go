@@ -6,27 +6,27 @@ import (
 	"sync/atomic"
 )
 
-// A Poller makes the connection of a polling client, as in SQS, count as a consumer of a queue between its receives.
-// See [Engine.Consumers]. Only one goroutine at a time may call Polled and Forget.
+// A Poller records which queue a connection has last polled, so that [Engine.Consumers] can count a worker, as in SQS,
+// while it processes a message. Only one goroutine at a time may call Polled and Forget.
 type Poller struct {
 	engine   *Engine
 	queue    string       // written under pollerTable.mu
 	polledAt atomic.Int64 // Unix milliseconds
 }
 
-// NewPoller returns a Poller that counts for no queue yet. Call Forget when the connection ends.
+// NewPoller returns a Poller that has not polled a queue yet. Call Forget when the connection ends.
 func (c *Client) NewPoller() *Poller { return &Poller{engine: c.engine} }
 
-// Polled makes p count for the named queue, and for no other, during the next minute.
+// Polled records a receive from the named queue, which counts p as a consumer for a minute or until p polls another.
 func (p *Poller) Polled(queue string) {
 	p.polledAt.Store(p.engine.Now())
 	p.engine.pollers.move(p, queue)
 }
 
-// Forget makes p count for no queue.
+// Forget stops counting p as a consumer.
 func (p *Poller) Forget() { p.engine.pollers.move(p, "") }
 
-// Queue returns the queue that p counts for, or "". It is safe for concurrent use.
+// Queue returns the queue that p has last polled, or "" if that was over a minute ago. It is safe for concurrent use.
 func (p *Poller) Queue() string {
 	p.engine.pollers.mu.Lock()
 	defer p.engine.pollers.mu.Unlock()
@@ -67,7 +67,7 @@ func (t *pollerTable) move(p *Poller, queue string) {
 	t.byQueue[queue][p] = struct{}{}
 }
 
-// count returns how many Pollers count for a queue, and how many last polled it more than a minute ago.
+// count returns how many Pollers have last polled a queue within the past minute, and how many before that.
 func (t *pollerTable) count(queue string) (recent, stale int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -182,8 +182,8 @@ func (o *outcomeLog) discardedAll(b *binding, reason discard.Reason) {
 	}
 }
 
-// addDenied records the bindings whose users may not read the topic, except for queues that another binding serves. The
-// other arguments are the results of servedBindings.
+// addDenied records the bindings whose users may not read the topic, except for queues that another binding serves.
+// The served bindings must be sorted by queue ID. The stopped ones are those whose users may read none of their topics.
 func (o *outcomeLog) addDenied(denied, served, stopped []*binding) {
 	for _, b := range denied {
 		_, isServed := slices.BinarySearchFunc(served, b, compareQueueIDs)
@@ -191,7 +191,7 @@ func (o *outcomeLog) addDenied(denied, served, stopped []*binding) {
 			continue
 		}
 		o.discardedAll(b, discard.Denied)
-		// The copies of a stopped binding are counted as discards, which traces show already.
+		// noteDeniedCopies reports a stopped binding to the traces, so do not report it twice.
 		if !o.fan.engine.activity.TracesQueue(b.Queue) || slices.Contains(stopped, b) {
 			continue
 		}

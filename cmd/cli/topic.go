@@ -111,7 +111,7 @@ func newTopicPubCommand(std streams, c *client) *cobra.Command {
 		Short: "Publish a message to a topic",
 		Long: "Reads the body like 'broker pub'. If the publish fails, no queue receives the message. Prints the\n" +
 			"message IDs; -o table also shows how many queues received each message.\n" +
-			"Warns of each message that reaches nobody or that a subscription misses; -o json lists every outcome.\n" +
+			"Warns of each message that reaches nobody or that a subscription misses; -o json lists the outcomes.\n" +
 			"--admin also accepts a stomp:// address; see 'broker pub --help'.",
 		Args: cobra.RangeArgs(1, 2),
 	}
@@ -133,7 +133,7 @@ func newTopicPubCommand(std streams, c *client) *cobra.Command {
 		for i, m := range res.Messages {
 			ids = append(ids, m.ID)
 			queues := m.Queues
-			if m.Routing != nil { // it does not count a duplicate
+			if m.Routing != nil { // unlike Queues, Reached leaves out a queue that has dropped a duplicate
 				queues = m.Routing.Reached
 			}
 			t.add(m.ID, strconv.Itoa(queues), strconv.Itoa(m.Full+m.TooLarge))

@@ -51,7 +51,7 @@ func newTopicWatchCommand(std streams, c *client) *cobra.Command {
 		Short: "Watch the messages that are published to topics",
 		Long: "Prints each message on one line: its topic, its body and its outcome for each subscription.\n" +
 			"-o json and -o yaml print the exact body and the metadata.\n" +
-			"Watching takes no message from anyone and never slows a publisher: if the output is too slow,\n" +
+			"Watching takes no message from anyone and never blocks a publisher: if the output is too slow,\n" +
 			"the command skips messages and reports how many. After a failover, it reconnects and reports the gap.\n" +
 			"Runs until interrupted or until --count or --timeout is reached. With both, exits with 7 if too few\n" +
 			"messages arrived. Requires the operator role.",

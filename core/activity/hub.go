@@ -100,7 +100,7 @@ func (h *Hub) Active() bool { return h != nil && h.traces.Load() != nil }
 
 // TracesQueue reports whether a trace follows the named queue. The hub may be nil.
 func (h *Hub) TracesQueue(name string) bool {
-	return h != nil && h.traces.Load() != nil && h.follows(name)
+	return h.Active() && h.follows(name)
 }
 
 func (h *Hub) follows(queue string) bool {
@@ -109,7 +109,7 @@ func (h *Hub) follows(queue string) bool {
 
 // Admit is like TracesQueue for one event. If no trace of the queue has room for it, Admit counts it as missed and
 // returns false, so that a reader that has stopped costs almost nothing.
-func (h *Hub) Admit(queue string) bool { return h != nil && h.traces.Load() != nil && h.admit(queue) }
+func (h *Hub) Admit(queue string) bool { return h.Active() && h.admit(queue) }
 
 func (h *Hub) admit(queue string) bool {
 	traces := h.open()

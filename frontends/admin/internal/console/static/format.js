@@ -46,7 +46,7 @@ export function atLeast({ partial }, text) {
   return /[1-9]/.test(text) ? `≥ ${text}` : '–';
 }
 
-// consumerCount formats the consumers of a queue or of a sample. Polling clients can be counted only while they wait.
+// consumerCount formats the consumers of a queue or of a sample. Some polling clients cannot be counted.
 export function consumerCount({ consumers, polling, stats = {} }) {
   if (!polling) return atLeast(stats, count(consumers));
   return consumers ? `${count(consumers)}+polling` : 'polling';
