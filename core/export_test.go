@@ -63,6 +63,9 @@ func IsLoaded(e *Engine, name string) bool { return e.queues.get(name) != nil }
 // FirstSeq returns the first sequence number that e assigns.
 func FirstSeq(e *Engine) Seq { return e.firstSeq }
 
+// EngineOf returns the engine of a client.
+func EngineOf(c *Client) *Engine { return c.engine }
+
 // CollectBodies does what each sweep does to delete unused shared bodies.
 func CollectBodies(e *Engine) { e.reaper.CollectBodies() }
 

@@ -59,6 +59,32 @@ func BenchmarkFanOutLatency(b *testing.B) {
 	}
 }
 
+// BenchmarkFanOutWatched measures what a tap adds to sequential publishes. The store is in memory, so no fsync hides it.
+func BenchmarkFanOutWatched(b *testing.B) {
+	for _, queues := range []int{10, 1000} {
+		for _, filter := range []string{"other", "a/b"} {
+			b.Run(fmt.Sprintf("queues=%d/watched=%t", queues, filter == "a/b"), func(b *testing.B) {
+				c := openBench(b, storage.Options{Memory: true})
+				bindMany(b, c, queues)
+				watch, err := core.EngineOf(c).Tap(filter, nil)
+				if err != nil {
+					b.Fatal(err)
+				}
+				defer watch.Close()
+				p := core.TopicPublish{Topic: "a/b", Messages: []core.Message{{Body: make([]byte, 100)}}}
+				for b.Loop() {
+					if _, err := c.PublishTopic(b.Context(), p, nil); err != nil {
+						b.Fatal(err)
+					}
+					if _, _, err := watch.Take(b.Context()); err != nil {
+						b.Fatal(err)
+					}
+				}
+			})
+		}
+	}
+}
+
 func bindMany(b *testing.B, c *core.Client, queues int) {
 	for i := range queues {
 		name := fmt.Sprint("q", i)

@@ -167,6 +167,7 @@ func publish(ctx context.Context, c *client, out *output, stderr io.Writer, queu
 	if err := call(ctx, c, at(adminapi.SendMessages, queue), req, &res); err != nil {
 		return err
 	}
+	warn(stderr, res.Warnings...)
 	t := table{header: []string{"ID", "SEQUENCE", "DUPLICATE"}}
 	var ids []string
 	for _, m := range res.Messages {

@@ -2332,6 +2332,11 @@ components:
           items:
             $ref: "#/components/schemas/Published"
           type: array
+        warnings:
+          description: Forwarding rules of the queue that store no copy, or that leave the outcome to a topic's subscriptions.
+          items:
+            type: string
+          type: array
       required:
       - messages
       type: object

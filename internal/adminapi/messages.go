@@ -140,6 +140,8 @@ type PublishRequest struct {
 // PublishResponse holds one entry for each message of the request.
 type PublishResponse struct {
 	Messages []Published `json:"messages"`
+	// Forwarding rules of the queue that store no copy, or that leave the outcome to a topic's subscriptions.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // Published is the result of sending one message.

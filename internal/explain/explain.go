@@ -475,9 +475,7 @@ func (x *explainer) conclude() {
 			Text: "Nothing is wrong: messages are moving. What follows is normal in a busy queue.",
 		})
 	case x.Ready+x.Blocked+x.InFlight+x.Delayed == 0:
-		x.add("ok", "A subscription gets nothing that was published before it existed. "+
-			"If you expect messages, trace the queue while you send one.", x.command("trace"),
-			"The queue is empty. It has existed%s.", x.since(x.CreatedAt))
+		x.empty()
 	case x.Ready+x.Blocked == 0:
 		x.add("ok", "", "", "Nothing is wrong: no message is waiting for a consumer.")
 	case x.Consumers == 0:
@@ -503,6 +501,23 @@ func (x *explainer) conclude() {
 				"Other receivers with messages in flight%s: %d.", x.on(s), s.MoreHolders)
 		}
 	})
+}
+
+// empty says where to look for a message that the queue does not have.
+func (x *explainer) empty() {
+	switch f := &x.Config.Forwarding; {
+	case f.PublishTopic != "":
+		x.add("ok", "To see who gets them, watch the topic while you send one.",
+			"broker topic watch "+printable.ShellWord(f.TopicFilter()),
+			"The queue is empty. It has a rule to publish its messages to the topic %q.", f.PublishTopic)
+	case f.ForwardTo != "":
+		x.add("ok", "Look for them there.", "",
+			"The queue is empty. It has a rule to forward its messages to the queue %q.", f.ForwardTo)
+	default:
+		x.add("ok", "A subscription gets nothing that was published before it existed. "+
+			"If you expect messages, trace the queue while you send one.", x.command("trace"),
+			"The queue is empty. It has existed%s.", x.since(x.CreatedAt))
+	}
 }
 
 // command returns a "broker queue" command for the queue.

@@ -59,9 +59,9 @@ export function sendDialog(queue, kind, refresh, copied = undefined) {
     fields: [copied && field('Queue', to), ...message.fields],
     command: () => message.plain && message.body.value && cli('pub', [to.value, message.body.value], message.flags()),
     async run() {
-      const { messages: [sent] } = await request('POST', path('queues', to.value, 'messages'), { messages: [message.message()] });
+      const { messages: [sent], warnings } = await request('POST', path('queues', to.value, 'messages'), { messages: [message.message()] });
       refresh();
-      return sent.duplicate ? `Dropped as a duplicate of ${sent.id}.` : `Published to ${to.value} as ${sent.id}.`;
+      return sent.duplicate ? `Dropped as a duplicate of ${sent.id}.` : withWarning(`Published to ${to.value} as ${sent.id}.`, warnings?.join('; '));
     },
   });
 }
