@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -30,7 +31,7 @@ func newSNSListCommand(std streams, c *client) *cobra.Command {
 		Use: "ls [NAME]", Short: "List the SNS topics, or the subscriptions of one", Args: cobra.MaximumNArgs(1),
 		Long: "The other commands know the SNS topic NAME as sns/NAME. Only HTTP and HTTPS subscriptions have a backlog.\n" +
 			"Their counts include confirmation requests, and start at zero after a restart or failover.\n" +
-			"A URL is shown without its path and query.",
+			"A subscription gets only the messages that were published after SINCE. A URL is shown without its path and query.",
 	}
 	out := addOutput(cmd, std.out, "table")
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
@@ -81,11 +82,12 @@ func showSNSTopics(out *output, topics []sns.TopicStatus) error {
 
 func showSNSSubscriptions(out *output, topic sns.TopicStatus) error {
 	t := table{header: []string{
-		"PROTOCOL", "ENDPOINT", "STATE", "FORMAT", "DEAD-LETTER-QUEUE", "BACKLOG",
+		"PROTOCOL", "ENDPOINT", "STATE", "SINCE", "FORMAT", "DEAD-LETTER-QUEUE", "BACKLOG",
 		"DELIVERED", "FAILED", "FILTER", "LAST-ERROR",
 	}}
 	var endpoints []string
 	for _, s := range topic.Subscriptions {
+		since := "-"
 		format := "envelope"
 		backlog := "-"
 		delivered := "-"
@@ -94,6 +96,9 @@ func showSNSSubscriptions(out *output, topic sns.TopicStatus) error {
 		filter := strings.Join(strings.Fields(s.FilterPolicy), " ")
 		if s.QueueMissing {
 			s.State = "queue missing"
+		}
+		if !s.ConfirmedAt.IsZero() {
+			since = s.ConfirmedAt.Format(time.RFC3339)
 		}
 		if s.Raw {
 			format = "raw"
@@ -110,7 +115,7 @@ func showSNSSubscriptions(out *output, topic sns.TopicStatus) error {
 			lastError = age(s.LastErrorAt) + " ago: " + s.LastError
 		}
 		endpoints = append(endpoints, s.Endpoint)
-		t.add(s.Protocol, s.Endpoint, s.State, format, dash(s.DeadLetterQueue),
+		t.add(s.Protocol, s.Endpoint, s.State, since, format, dash(s.DeadLetterQueue),
 			backlog, delivered, failed, dash(filter), lastError)
 	}
 	return out.show(topic, t, endpoints...)

@@ -311,6 +311,11 @@ func (s *service) deleteQueue(ctx context.Context, name string) {
 // saveSubscription creates or changes a subscription. If notice is not empty, it is the type of a message that is sent to
 // the endpoint.
 func (s *service) saveSubscription(ctx context.Context, c *core.Client, r subscriptionRecord, notice string) error {
+	old := s.subscriptions[r.ID]
+	wasConfirmed := old != nil && old.State == stateConfirmed
+	if r.State == stateConfirmed && !wasConfirmed {
+		r.ConfirmedAt = s.host.Now().UnixMilli()
+	}
 	sub, err := parseSubscription(s.aws, r)
 	if err != nil {
 		return err
@@ -325,7 +330,7 @@ func (s *service) saveSubscription(ctx context.Context, c *core.Client, r subscr
 	if err := put(tx, subscriptionRecords+r.ID, r); err != nil {
 		return err
 	}
-	if sub.isHTTP() && s.subscriptions[r.ID] == nil {
+	if sub.isHTTP() && old == nil {
 		err = declareOutbox(ctx, c, sub.queue)
 	}
 	if err == nil && notice != "" {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
@@ -57,6 +58,20 @@ func (b *broker) status(query string) (list TopicList) {
 	b.admin.ServeHTTP(w, httptest.NewRequest("GET", "/topics?"+query, nil))
 	b.ok(json.Unmarshal(w.Body.Bytes(), &list))
 	return list
+}
+
+func TestSubscriptionKeepsTheTimeOfItsConfirmation(t *testing.T) {
+	b := new(broker).start(t)
+	confirmedAt := func() time.Time { return b.status("name=t").Topics[0].Subscriptions[0].ConfirmedAt }
+	before := time.Now().Truncate(time.Millisecond)
+	sub := b.subscribe(b.topic("t"), "q")
+	first := confirmedAt()
+	if first.Before(before) || first.After(time.Now()) {
+		t.Fatalf("confirmed at %v, but subscribed at %v", first, before)
+	}
+	b.eventually("the clock to advance", func() bool { return time.Since(first) > time.Millisecond })
+	b.call("SetSubscriptionAttributes", sub, "AttributeName=RawMessageDelivery", "AttributeValue=true")
+	b.start(t).equal("time after a change and a restart", confirmedAt(), first)
 }
 
 func TestListsHavePages(t *testing.T) {

@@ -73,6 +73,8 @@ type subscriptionRecord struct {
 	Declared   bool              `json:"declared,omitzero"`    // it comes from the configuration
 	Region     string            `json:"region,omitzero"`      // of the Subscribe request, if it is known
 	State      string            `json:"state"`
+	// ConfirmedAt is when State last became stateConfirmed, in Unix milliseconds. Older records lack it.
+	ConfirmedAt int64 `json:"confirmed_at,omitzero"`
 	// Authenticated means that Unsubscribe needs a signature.
 	Authenticated bool   `json:"authenticated,omitzero"`
 	Token         string `json:"token,omitzero"`
