@@ -110,7 +110,7 @@ func checkResume(t *testing.T, n *harness.Node) {
 	awaitOutput(t, n, "resume", "unread")
 	c.Must(t, "ACK", "", "id", c.Next(t).Headers["ack"])
 	awaitOutput(t, n, "consumers", "unread", `\ds ago`)
-	awaitOutput(t, n, "explain", "unread", "The queue is empty. It has existed since")
+	awaitOutput(t, n, "explain", "unread", "The queue is empty.")
 }
 
 func TestCommandLineExplainsBacklogs(t *testing.T) {

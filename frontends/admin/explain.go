@@ -85,7 +85,6 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (adminapi.Explanation
 		Name:        name,
 		Config:      &q.Config,
 		Now:         a.engine.Now(),
-		CreatedAt:   q.CreatedAt,
 		DeadLetters: len(sources) > 0 || q.Config.ForDeadLetters,
 		Ready:       st.Ready,
 		Blocked:     st.Blocked,

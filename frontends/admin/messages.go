@@ -2,10 +2,8 @@ package admin
 
 import (
 	"cmp"
-	"context"
 	"encoding/base64"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"net/http"
 	"regexp"
@@ -50,29 +48,8 @@ func (a *backend) publish(r *http.Request, req adminapi.PublishRequest) (adminap
 	for i, p := range out {
 		res.Messages[i] = adminapi.Published{ID: p.ID.String(), Sequence: uint64(p.Seq), Duplicate: p.Duplicate}
 	}
-	res.Warnings = a.forwardingWarnings(r.Context(), &q.Config.Forwarding, msgs)
+	res.Warnings = a.forwardingWarnings(r.Context(), &q, msgs)
 	return res, nil
-}
-
-// forwardingWarnings describes the rules that a send does not fail for, even if they store nothing. It does not follow the
-// rules of the destinations.
-func (a *backend) forwardingWarnings(ctx context.Context, f *settings.Forwarding, msgs []core.Message) (warnings []string) {
-	for _, name := range f.CopyTo {
-		q, err := a.client.Queue(ctx, name)
-		limit := q.Config.MaxMessageBytes
-		tooLarge := func(m core.Message) bool { return int64(m.SizeBytes()) > limit }
-		switch {
-		case errors.Is(err, core.ErrNoQueue):
-			warnings = append(warnings, fmt.Sprintf("the copy_to queue %q does not exist, so it gets no copy", name))
-		case err == nil && limit > 0 && slices.ContainsFunc(msgs, tooLarge):
-			warnings = append(warnings, fmt.Sprintf("the copy_to queue %q gets no copy of a message over %d bytes", name, limit))
-		}
-	}
-	if f.PublishTopic != "" {
-		warnings = append(warnings, fmt.Sprintf("the queue publishes to the topic %q, which may have no subscription; "+
-			"'broker topic watch' shows who gets each message", f.PublishTopic))
-	}
-	return warnings
 }
 
 // checkSuitsQueue rejects a deduplication ID or a delay if the queue would ignore that option. A queue with

@@ -20,10 +20,9 @@ type Finding = plugins.Finding
 
 // Queue holds what is known about a queue as a whole. Times in this package are in Unix milliseconds.
 type Queue struct {
-	Name      string
-	Config    *settings.QueueConfig
-	Now       int64
-	CreatedAt int64
+	Name   string
+	Config *settings.QueueConfig
+	Now    int64
 
 	Ready, Blocked, InFlight, Delayed int64
 	Consumers                         int   // see core.Engine.Consumers
@@ -511,12 +510,12 @@ func (x *explainer) empty() {
 			"broker topic watch "+printable.ShellWord(f.TopicFilter()),
 			"The queue is empty. It has a rule to publish its messages to the topic %q.", f.PublishTopic)
 	case f.ForwardTo != "":
-		x.add("ok", "Look for them there.", "",
+		x.add("ok", "Look for them there.", "broker queue explain "+printable.ShellWord(f.ForwardTo),
 			"The queue is empty. It has a rule to forward its messages to the queue %q.", f.ForwardTo)
 	default:
-		x.add("ok", "A subscription gets nothing that was published before it existed. "+
-			"If you expect messages, trace the queue while you send one.", x.command("trace"),
-			"The queue is empty. It has existed%s.", x.since(x.CreatedAt))
+		x.add("ok", "If you expect messages, trace the queue while you send one. "+
+			"A topic's messages arrive only from the time when the queue was subscribed.", x.command("trace"),
+			"The queue is empty.")
 	}
 }
 
