@@ -66,6 +66,18 @@ func (e *Engine) FindStoppedByRemoval(ctx context.Context, user string) (_ inspe
 	return s.found, disable, err
 }
 
+// RuleStopped reports whether the named queue passes no messages to a destination, because the user who chose the
+// destination has lost the permissions for that. It returns false if the queue cannot be loaded.
+func (e *Engine) RuleStopped(name string, to settings.Destination) bool {
+	q, _, err := e.acquireAsIs(name)
+	if err != nil {
+		return false
+	}
+	defer q.unref()
+	g := q.shared.Load().GrantFor(to)
+	return g != nil && e.actAs(g.By).checkForward(name, to) != nil
+}
+
 // walkRevocable visits the stored bindings and queues that depend on the access of a user.
 func (e *Engine) walkRevocable(ctx context.Context, visitBinding func(*binding), visitQueue func(*record.Queue)) error {
 	interrupted := func() error { return cmp.Or(ctx.Err(), e.life.CheckServing()) }

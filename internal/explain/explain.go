@@ -31,6 +31,7 @@ type Queue struct {
 	Shards                            []Shard
 	DeadLetters                       bool     // the queue is a dead-letter queue
 	MissingTargets                    []string // queues in its forwarding rules that do not exist
+	StoppedTargets                    []string // queues and topics in its forwarding rules that their author may not use
 }
 
 // Shard holds what one shard knows about a queue.
@@ -89,6 +90,11 @@ func Explain(q *Queue) []Finding {
 		x.add("forward_target_missing",
 			"Create that queue, or correct the forward_to or copy_to setting.", x.command("show"),
 			"Messages are not forwarded to the queue %q, because it does not exist.", target)
+	}
+	for _, target := range q.StoppedTargets {
+		x.add("forward_denied",
+			"Restore that user's permissions, or change any setting of the queue as an operator.", x.command("show"),
+			"Messages are not forwarded to %q, because the user who set the rule lacks permission.", target)
 	}
 	waiting := q.Ready+q.Blocked > 0 && !q.Config.Paused()
 	if waiting {
