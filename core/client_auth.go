@@ -371,13 +371,12 @@ func (c *Client) checkDestination(to settings.Destination) error {
 	return c.check(access.Write, to.Queue)
 }
 
-// recordDestinations records in rec that c has chosen the destinations that the old record, which may be nil, lacks. If c could
-// choose a destination whose user has lost that permission, c takes the user's place, unless c is an importer.
+// recordDestinations records in rec that c has chosen the destinations that the old record, which may be nil, lacks. The other
+// destinations keep their users, so that no unrelated change restarts the rule of a user who has lost access.
 func (c *Client) recordDestinations(rec, old *record.Queue) {
 	rec.Grants = nil
 	for _, to := range rec.Config.Destinations(rec.Name) {
-		if old != nil && slices.Contains(old.Config.Destinations(old.Name), to) &&
-			(c.imported != nil || c.engine.mayPassTo(old, to) || c.checkForward(rec.Name, to) != nil) {
+		if old != nil && slices.Contains(old.Config.Destinations(old.Name), to) {
 			if g := old.GrantFor(to); g != nil {
 				rec.Grants = append(rec.Grants, g)
 			}

@@ -675,8 +675,9 @@ func TestDeferredActionsAreAuthorizedAgain(t *testing.T) {
 				for _, name := range []string{"a-copy", "a-dead", "a-from", "a-to"} {
 					n.ok(n.declare("ann", name, settings.QueueConfig{}))
 				}
+				rules := settings.Forwarding{CopyTo: []string{"a-copy"}, PublishTopic: "a/x"}
 				n.ok(n.declare("ann", "a-rules", settings.QueueConfig{
-					Forwarding: settings.Forwarding{CopyTo: []string{"a-copy"}, PublishTopic: "a/x"},
+					Forwarding: rules,
 					Redelivery: settings.Redelivery{DeadLetterQueue: "a-dead", MaxReceives: 1},
 				}))
 				n.ok(n.publish("ann", "a/x", core.Message{Delay: time.Minute}))
@@ -699,9 +700,20 @@ func TestDeferredActionsAreAuthorizedAgain(t *testing.T) {
 				}
 				n.discarded(discard.Denied, 2) // the delayed message and the copy
 
-				// The operator takes over the rules by saving the queue's settings.
-				_, err = n.as("operator").Configure(t.Context(), "a-rules", func(*settings.QueueConfig) error { return nil })
-				n.ok(err)
+				// Saving the queue's settings does not restart the rules. Removing them and setting them again does.
+				setRules := func(to settings.Forwarding) {
+					_, err := n.as("operator").Configure(t.Context(), "a-rules", func(c *settings.QueueConfig) error {
+						c.Forwarding = to
+						return nil
+					})
+					n.ok(err)
+				}
+				setRules(rules)
+				n.ok(n.send("operator", "a-rules", core.Message{}))
+				n.holds("seen", 0)
+				n.holds("a-copy", 0)
+				setRules(settings.Forwarding{})
+				setRules(rules)
 				n.ok(n.send("operator", "a-rules", core.Message{}))
 				n.holds("seen", 1)
 				n.holds("a-copy", 1)

@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/core/settings"
 )
 
 // forwardingWarnings follows the forwarding rules from a queue that has accepted msgs, and describes those that may have
@@ -28,10 +27,7 @@ func (a *backend) forwardingWarnings(ctx context.Context, from *core.Queue, msgs
 	}
 	for i := 0; i < len(reached); i++ {
 		q := reached[i]
-		rules, stopped := a.workingRules(q)
-		for _, to := range stopped {
-			warn("the queue %q passes nothing to %q, because the user who set that rule lacks permission", q.Name, to)
-		}
+		rules := &q.Config.Forwarding
 		for _, name := range rules.CopyTo {
 			if visit(name) {
 				warn("the copy_to queue %q does not exist, so it gets no copy", name)
@@ -52,29 +48,4 @@ func (a *backend) forwardingWarnings(ctx context.Context, from *core.Queue, msgs
 		}
 	}
 	return warnings
-}
-
-// workingRules returns a queue's forwarding rules without those whose author has lost the permissions for them. It also
-// returns the queues and topics to which the omitted rules lead.
-func (a *backend) workingRules(q *core.Queue) (working settings.Forwarding, stopped []string) {
-	rules := &q.Config.Forwarding
-	works := func(target string, to settings.Destination) bool {
-		if target != "" && a.engine.RuleStopped(q.Name, to) {
-			stopped = append(stopped, target)
-			return false
-		}
-		return true
-	}
-	for _, name := range rules.CopyTo {
-		if works(name, settings.Destination{Queue: name}) {
-			working.CopyTo = append(working.CopyTo, name)
-		}
-	}
-	if works(rules.ForwardTo, settings.Destination{Queue: rules.ForwardTo}) {
-		working.ForwardTo = rules.ForwardTo
-	}
-	if works(rules.PublishTopic, settings.Destination{Filter: rules.TopicFilter()}) {
-		working.PublishTopic = rules.PublishTopic
-	}
-	return working, stopped
 }
