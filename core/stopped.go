@@ -66,16 +66,23 @@ func (e *Engine) FindStoppedByRemoval(ctx context.Context, user string) (_ inspe
 	return s.found, disable, err
 }
 
-// RuleStopped reports whether the named queue passes no messages to a destination, because the user who chose the
-// destination has lost the permissions for that. It returns false if the queue cannot be loaded.
-func (e *Engine) RuleStopped(name string, to settings.Destination) bool {
+// StoppedRules returns the destinations to which the named queue passes no messages or dead letters, because the user who
+// chose them no longer may. The values are the users' names. The result is empty if the queue cannot be loaded.
+//
+// It makes the same check as mayPassTo, without an entry in the audit log.
+func (e *Engine) StoppedRules(name string) map[settings.Destination]string {
 	q, _, err := e.acquireAsIs(name)
 	if err != nil {
-		return false
+		return nil
 	}
 	defer q.unref()
-	g := q.shared.Load().GrantFor(to)
-	return g != nil && e.actAs(g.By).checkForward(name, to) != nil
+	stopped := map[settings.Destination]string{}
+	for _, g := range q.shared.Load().Grants {
+		if e.actAs(g.By).checkForward(name, g.To) != nil {
+			stopped[g.To] = g.By.Name
+		}
+	}
+	return stopped
 }
 
 // walkRevocable visits the stored bindings and queues that depend on the access of a user.

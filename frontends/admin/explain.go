@@ -101,7 +101,7 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (adminapi.Explanation
 		}
 	}
 	in.MissingTargets = a.missingTargets(ctx, q.Config.Forwarding)
-	_, in.StoppedTargets = a.workingRules(&q)
+	in.StoppedRules = a.engine.StoppedRules(name)
 	var expiresAt int64
 	for i := range shards {
 		expiresAt = clock.Earliest(expiresAt, shards[i].NextExpiry)

@@ -7,7 +7,11 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/settings"
 )
+
+// stoppedRule is the format for the cause of a rule in core.Engine.StoppedRules.
+const stoppedRule = "the user %q, who set the rule, is disabled, removed or lacks a permission"
 
 // forwardingWarnings follows the forwarding rules from a queue that has accepted msgs, and describes those that may have
 // stored nothing. The core counts such a discard, but does not fail the send for it.
@@ -28,14 +32,23 @@ func (a *backend) forwardingWarnings(ctx context.Context, from *core.Queue, msgs
 	for i := 0; i < len(reached); i++ {
 		q := reached[i]
 		rules := &q.Config.Forwarding
+		stopped := a.engine.StoppedRules(q.Name)
 		for _, name := range rules.CopyTo {
-			if visit(name) {
+			if user, ok := stopped[settings.Destination{Queue: name}]; ok {
+				warn("the copy_to queue %q gets no copy: "+stoppedRule, name, user)
+			} else if visit(name) {
 				warn("the copy_to queue %q does not exist, so it gets no copy", name)
 			}
 		}
 		limit := q.Config.MaxMessageBytes
 		tooLarge := func(m core.Message) bool { return limit > 0 && int64(m.SizeBytes()) > limit }
+		publisher, publishStopped := stopped[settings.Destination{Filter: rules.TopicFilter()}]
+		forwarder, forwardStopped := stopped[settings.Destination{Queue: rules.ForwardTo}]
 		switch {
+		case publishStopped:
+			warn("messages stay in %q despite its publish_topic: "+stoppedRule, q.Name, publisher)
+		case forwardStopped:
+			warn("messages stay in %q despite its forward_to: "+stoppedRule, q.Name, forwarder)
 		case rules.PublishTopic != "":
 			warn("the queue %q publishes to the topic %q; 'broker topic watch' shows whether anyone gets a message",
 				q.Name, rules.PublishTopic)

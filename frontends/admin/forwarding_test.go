@@ -5,37 +5,84 @@ import (
 	"testing"
 )
 
-func TestSendAndExplainNameARuleWhoseAuthorLostPermission(t *testing.T) {
-	for _, c := range []struct{ rule, destination string }{
-		{`"copy_to":["target"]`, `"queue":"target"`},
-		{`"forward_to":"target"`, `"queue":"target"`},
-		{`"publish_topic":"target"`, `"filter":"target"`},
-	} {
-		t.Run(c.rule, func(t *testing.T) {
-			n := startBroker(t)
-			n.do(200, `POST definitions?discard=true {"version":1,
-				"users":[{"name":"ann","has_password":true}],
-				"permissions":[{"name":"user:ann","rules":["queue all *","topic all #"]}],
-				"queues":[{"name":"target"},
-					{"name":"in","settings":{`+c.rule+`},"rule_users":[{`+c.destination+`,"user":{"name":"ann"}}]}]}`)
-			const send = `POST queues/in/messages {"messages":[{"body":"x"}]}`
-			expectWorking := func() {
-				t.Helper()
-				if got := n.do(200, send) + n.do(200, "GET queues/in/explain"); strings.Contains(got, "lacks permission") {
-					t.Errorf("a working rule is reported as stopped: %s", got)
-				}
-			}
-			expectWorking()
+// forwardingRules each lead from the queue "in" to the queue "target".
+var forwardingRules = []struct{ setting, value, none, destination, warning string }{
+	{"copy_to", `["target"]`, `[]`, `"queue":"target"`, `\"target\" gets no copy`},
+	{"forward_to", `"target"`, `""`, `"queue":"target"`, `messages stay in \"in\"`},
+	{"publish_topic", `"news"`, `""`, `"filter":"news"`, `messages stay in \"in\"`},
+}
 
+// startWithRule returns a broker on which ann has given the queue "in" a setting that leads to a destination.
+func startWithRule(t *testing.T, setting, destination string) *fullNode {
+	n := startBroker(t)
+	n.do(200, `POST definitions?discard=true {"version":1,
+		"users":[{"name":"ann","has_password":true}],
+		"permissions":[{"name":"user:ann","rules":["queue all *","topic all #"]}],
+		"queues":[{"name":"target"},
+			{"name":"in","settings":{`+setting+`},"rule_users":[{`+destination+`,"user":{"name":"ann","listed":true}}]}],
+		"bindings":[{"queue":"target","filter":"news"}]}`)
+	return n
+}
+
+// expectForwarding sends a message to "in". If warning is empty, the message must reach "target", and nothing may blame ann.
+// Otherwise it must not, and both the send and the queue's explanation must name ann.
+func (n *fullNode) expectForwarding(body, warning string) {
+	n.t.Helper()
+	works := warning == ""
+	sent := n.do(200, `POST queues/in/messages {"messages":[{"body":"`+body+`"}]}`, warning)
+	for _, got := range []string{sent, n.do(200, "GET queues/in/explain")} {
+		if blamed := strings.Contains(got, `user \"ann\"`); blamed == works {
+			n.t.Errorf("%s: got %s, want ann named: %t", body, got, !works)
+		}
+	}
+	if arrived := strings.Contains(n.do(200, "GET queues/target/messages"), body); arrived != works {
+		n.t.Errorf("%s: the message arrived: %t, want %t", body, arrived, works)
+	}
+}
+
+func TestSendAndExplainNameAStoppedRule(t *testing.T) {
+	for _, rule := range forwardingRules {
+		t.Run(rule.setting, func(t *testing.T) {
+			n := startWithRule(t, `"`+rule.setting+`":`+rule.value, rule.destination)
+			n.expectForwarding("at first", "")
+			n.do(200, "POST users/ann/disable?discard=true")
+			n.expectForwarding("while disabled", rule.warning)
+			n.do(200, "POST users/ann/enable")
+			n.expectForwarding("once enabled", "")
 			n.do(200, `PUT permissions/user:ann?discard=true {"rules":["queue read in"]}`)
-			got := n.do(200, send, `the queue \"in\" passes nothing to \"target\"`)
-			if strings.Contains(got, "publishes to the topic") {
-				t.Errorf("a stopped rule is reported as working: %s", got)
-			}
-			n.do(200, "GET queues/in/explain", "forward_denied")
-
-			n.do(200, `PATCH queues/in {"visibility_timeout":"1m"}`) // as the explanation advises
-			expectWorking()
+			n.expectForwarding("without permission", rule.warning)
 		})
 	}
+}
+
+func TestOnlySettingAStoppedRuleAnewRestartsIt(t *testing.T) {
+	for _, rule := range forwardingRules {
+		t.Run(rule.setting, func(t *testing.T) {
+			setting := `"` + rule.setting + `":` + rule.value
+			n := startWithRule(t, setting, rule.destination)
+			n.do(200, "POST users/ann/disable?discard=true")
+			n.do(200, "POST queues/in/pause")
+			n.do(200, "POST queues/in/resume")
+			n.expectForwarding("after a pause", rule.warning)
+			n.do(200, `PATCH queues/in {"visibility_timeout":"1m"}`)
+			n.expectForwarding("after another setting", rule.warning)
+
+			n.do(200, `PATCH queues/in {"`+rule.setting+`":`+rule.none+`}`)
+			n.do(200, `PATCH queues/in {`+setting+`}`)
+			n.expectForwarding("set anew", "")
+		})
+	}
+}
+
+func TestOnlySettingAStoppedDeadLetterQueueAnewRestartsIt(t *testing.T) {
+	const setting = `"dead_letter":{"queue":"target","max_receives":1}`
+	n := startWithRule(t, setting, `"queue":"target"`)
+	n.do(200, "POST users/ann/disable?discard=true")
+	n.do(200, "POST queues/in/pause")
+	n.do(200, "POST queues/in/resume")
+	n.do(200, "GET queues/in/explain", "rule_stopped")
+
+	n.do(200, `PATCH queues/in {"dead_letter":{"queue":""}}`)
+	n.do(200, `PATCH queues/in {`+setting+`}`)
+	n.do(200, "GET queues/in/explain", `"code":"ok"`)
 }

@@ -1514,7 +1514,7 @@ components:
           description: What to do.
           type: string
         code:
-          description: A stable code. It is ok if nothing is wrong, and in_flight for a finding that names who holds messages. The others are deliveries_failing, backlog_growing, backlog_draining, stalled, forward_target_missing, forward_denied, paused, shard_unreachable, no_consumer, dead_letters, session_offline, prefetch_limit, consumer_not_reading, exclusive_consumer, consumer_priority, uneven_prefetch, memory_wait, prefetch_memory, backlog_memory, in_flight_limit, lookahead_exhausted, selector_no_match, group_blocked, group_assigned, group_selector_mismatch, more_groups, backoff, delayed, queue_full and producers_blocked. Plugins add their own, such as bridge_blocked, bridge_disconnected, trigger_unreachable, trigger_failing and trigger_busy. More may be added.
+          description: A stable code. It is ok if nothing is wrong, and in_flight for a finding that names who holds messages. The others are deliveries_failing, backlog_growing, backlog_draining, stalled, forward_target_missing, rule_stopped, paused, shard_unreachable, no_consumer, dead_letters, session_offline, prefetch_limit, consumer_not_reading, exclusive_consumer, consumer_priority, uneven_prefetch, memory_wait, prefetch_memory, backlog_memory, in_flight_limit, lookahead_exhausted, selector_no_match, group_blocked, group_assigned, group_selector_mismatch, more_groups, backoff, delayed, queue_full and producers_blocked. Plugins add their own, such as bridge_blocked, bridge_disconnected, trigger_unreachable, trigger_failing and trigger_busy. More may be added.
           example: group_blocked
           type: string
         command:

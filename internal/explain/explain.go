@@ -31,7 +31,8 @@ type Queue struct {
 	Shards                            []Shard
 	DeadLetters                       bool     // the queue is a dead-letter queue
 	MissingTargets                    []string // queues in its forwarding rules that do not exist
-	StoppedTargets                    []string // queues and topics in its forwarding rules that their author may not use
+
+	StoppedRules map[settings.Destination]string // see core.Engine.StoppedRules
 }
 
 // Shard holds what one shard knows about a queue.
@@ -91,11 +92,7 @@ func Explain(q *Queue) []Finding {
 			"Create that queue, or correct the forward_to or copy_to setting.", x.command("show"),
 			"Messages are not forwarded to the queue %q, because it does not exist.", target)
 	}
-	for _, target := range q.StoppedTargets {
-		x.add("forward_denied",
-			"Restore that user's permissions, or change any setting of the queue as an operator.", x.command("show"),
-			"Messages are not forwarded to %q, because the user who set the rule lacks permission.", target)
-	}
+	x.stoppedRules()
 	waiting := q.Ready+q.Blocked > 0 && !q.Config.Paused()
 	if waiting {
 		x.noConsumer()
@@ -506,6 +503,25 @@ func (x *explainer) conclude() {
 				"Other receivers with messages in flight%s: %d.", x.on(s), s.MoreHolders)
 		}
 	})
+}
+
+// stoppedRules names the forwarding rules and the dead-letter queue whose user has lost access.
+func (x *explainer) stoppedRules() {
+	for _, to := range x.Config.Destinations(x.Name) {
+		user, stopped := x.StoppedRules[to]
+		if !stopped {
+			continue
+		}
+		kind := "queue"
+		if to.Filter != "" {
+			kind = "topic"
+		}
+		x.add("rule_stopped",
+			"If you want the rule, restore that user's access, or remove the setting and set it again. "+
+				"Earlier messages are not forwarded afterward.", x.command("show"),
+			"No messages pass to the %s %q: the user %q, who set the rule, is disabled, removed or lacks a permission.",
+			kind, to.Queue+to.Filter, user)
+	}
 }
 
 // empty says where to look for a message that the queue does not have.

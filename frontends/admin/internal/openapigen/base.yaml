@@ -199,7 +199,7 @@ components:
       properties:
         code: {example: group_blocked, description: 'A stable code. It is ok if nothing is wrong, and in_flight
             for a finding that names who holds messages. The others are deliveries_failing, backlog_growing,
-            backlog_draining, stalled, forward_target_missing, forward_denied, paused, shard_unreachable,
+            backlog_draining, stalled, forward_target_missing, rule_stopped, paused, shard_unreachable,
             no_consumer, dead_letters, session_offline, prefetch_limit, consumer_not_reading, exclusive_consumer,
             consumer_priority, uneven_prefetch, memory_wait, prefetch_memory, backlog_memory,
             in_flight_limit, lookahead_exhausted, selector_no_match, group_blocked, group_assigned, group_selector_mismatch,
