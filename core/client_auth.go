@@ -372,11 +372,11 @@ func (c *Client) checkDestination(to settings.Destination) error {
 }
 
 // recordDestinations records in rec that c has chosen the destinations that the old record, which may be nil, lacks. The other
-// destinations keep their users, so that no unrelated change restarts the rule of a user who has lost access.
+// destinations keep their users, unless c takes them over.
 func (c *Client) recordDestinations(rec, old *record.Queue) {
 	rec.Grants = nil
 	for _, to := range rec.Config.Destinations(rec.Name) {
-		if old != nil && slices.Contains(old.Config.Destinations(old.Name), to) {
+		if old != nil && slices.Contains(old.Config.Destinations(old.Name), to) && !c.takesOver(to, rec, old) {
 			if g := old.GrantFor(to); g != nil {
 				rec.Grants = append(rec.Grants, g)
 			}
@@ -384,6 +384,26 @@ func (c *Client) recordDestinations(rec, old *record.Queue) {
 			rec.Grants = append(rec.Grants, &record.Grant{To: to, By: *u})
 		}
 	}
+}
+
+// takesOver reports whether c replaces the user of a destination who has lost the permissions for it. That takes a change to
+// a rule that leads there, so that a pause or another setting does not restart what a revoked user has set up.
+func (c *Client) takesOver(to settings.Destination, rec, old *record.Queue) bool {
+	return c.imported == nil && setsRule(to, rec, old) && !c.engine.mayPassTo(old, to) && c.checkForward(rec.Name, to) == nil
+}
+
+// setsRule reports whether rec has a new or changed rule that leads to a destination, which both records have. The
+// dead-letter queue and MaxReceives form one rule.
+func setsRule(to settings.Destination, rec, old *record.Queue) bool {
+	now, was := &rec.Config.Forwarding, &old.Config.Forwarding
+	if to.Filter != "" {
+		return now.PublishTopic != was.PublishTopic
+	}
+	dead, wasDead := &rec.Config.Redelivery, &old.Config.Redelivery
+	deadLetterChanged := dead.DeadLetterQueue != wasDead.DeadLetterQueue || dead.MaxReceives != wasDead.MaxReceives
+	return deadLetterChanged && settings.DeadLetterName(dead.DeadLetterQueue, rec.Name) == to.Queue ||
+		now.ForwardTo == to.Queue && was.ForwardTo != to.Queue ||
+		slices.Contains(now.CopyTo, to.Queue) && !slices.Contains(was.CopyTo, to.Queue)
 }
 
 // checkForward checks that c may pass the messages of the named queue to a destination.

@@ -722,6 +722,29 @@ func TestDeferredActionsAreAuthorizedAgain(t *testing.T) {
 	}
 }
 
+// Expired messages wait for a stopped dead-letter queue, so an operator must be able to restart it without removing it.
+func TestRestartedDeadLetterQueueGetsTheExpiredMessages(t *testing.T) {
+	withUsers(t, nil, func(t *testing.T, n *aclNode) {
+		n.ok(n.declare("ann", "a-dead", settings.QueueConfig{}))
+		n.ok(n.declare("ann", "a-q", settings.QueueConfig{
+			Redelivery:   settings.Redelivery{DeadLetterQueue: "a-dead", MaxReceives: 1},
+			ExpiredToDLQ: true,
+		}))
+		n.reload("user ann; queue read a-*")
+		n.ok(n.send("operator", "a-q", core.Message{TTL: time.Second}))
+		time.Sleep(time.Hour)
+		n.holds("a-dead", 0)
+
+		_, err := n.as("operator").Configure(t.Context(), "a-q", func(c *settings.QueueConfig) error {
+			c.Redelivery.MaxReceives = 2
+			return nil
+		})
+		n.ok(err)
+		time.Sleep(time.Hour)
+		n.holds("a-dead", 1)
+	})
+}
+
 func TestMoveTasksHaveASharePerUser(t *testing.T) {
 	withUsers(t, nil, func(t *testing.T, n *aclNode) {
 		start := func(user string, i int) error {

@@ -41,7 +41,7 @@ func newQueueExplainCommand(std streams, c *client) *cobra.Command {
 			expiry := x.ExpiresAt.Format(time.RFC3339)
 			text := "A message at the front of the queue expires at " + expiry + ".\n"
 			if x.ExpiresAt.Before(time.Now()) {
-				text = "A message at the front of the queue expired at " + expiry + ", and is about to be removed.\n"
+				text = "A message at the front of the queue expired at " + expiry + ".\n"
 			}
 			paragraphs = append(paragraphs, text)
 		}

@@ -74,15 +74,32 @@ func TestOnlySettingAStoppedRuleAnewRestartsIt(t *testing.T) {
 	}
 }
 
-func TestOnlySettingAStoppedDeadLetterQueueAnewRestartsIt(t *testing.T) {
-	const setting = `"dead_letter":{"queue":"target","max_receives":1}`
-	n := startWithRule(t, setting, `"queue":"target"`)
+func TestChangingMaxReceivesRestartsAStoppedDeadLetterQueue(t *testing.T) {
+	n := startWithRule(t, `"dead_letter":{"queue":"target","max_receives":1}`, `"queue":"target"`)
 	n.do(200, "POST users/ann/disable?discard=true")
 	n.do(200, "POST queues/in/pause")
 	n.do(200, "POST queues/in/resume")
-	n.do(200, "GET queues/in/explain", "rule_stopped")
+	n.do(200, `PATCH queues/in {"publish_topic":"news"}`)
+	n.do(200, "GET queues/in/explain", "rule_stopped", "change dead_letter.max_receives")
 
-	n.do(200, `PATCH queues/in {"dead_letter":{"queue":""}}`)
-	n.do(200, `PATCH queues/in {`+setting+`}`)
+	n.do(200, `PATCH queues/in {"dead_letter":{"max_receives":2}}`)
 	n.do(200, "GET queues/in/explain", `"code":"ok"`)
+}
+
+func TestNewRuleWorksDespiteAStoppedRuleWithTheSameDestination(t *testing.T) {
+	for _, rule := range forwardingRules[:2] {
+		t.Run(rule.setting, func(t *testing.T) {
+			n := startWithRule(t, `"dead_letter":{"queue":"target","max_receives":1}`, rule.destination)
+			n.do(200, "POST users/ann/disable?discard=true")
+			n.do(200, `PATCH queues/in {"`+rule.setting+`":`+rule.value+`}`)
+			n.expectForwarding("by the operator's rule", "")
+		})
+	}
+}
+
+func TestRemovingOneStoppedRuleRestartsNoOther(t *testing.T) {
+	n := startWithRule(t, `"copy_to":["target"],"dead_letter":{"queue":"target","max_receives":1}`, `"queue":"target"`)
+	n.do(200, "POST users/ann/disable?discard=true")
+	n.do(200, `PATCH queues/in {"dead_letter":{"queue":""}}`)
+	n.expectForwarding("after the removal", "gets no copy")
 }

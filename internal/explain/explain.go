@@ -512,15 +512,16 @@ func (x *explainer) stoppedRules() {
 		if !stopped {
 			continue
 		}
-		kind := "queue"
+		kind, target := "queue", to.Queue
+		restart := "remove the setting and set it again. Earlier messages are not forwarded afterward."
 		if to.Filter != "" {
-			kind = "topic"
+			kind, target = "topic", x.Config.Forwarding.PublishTopic
+		} else if target == settings.DeadLetterName(x.Config.Redelivery.DeadLetterQueue, x.Name) {
+			restart = "change dead_letter.max_receives. Until then, dead letters stay in this queue."
 		}
-		x.add("rule_stopped",
-			"If you want the rule, restore that user's access, or remove the setting and set it again. "+
-				"Earlier messages are not forwarded afterward.", x.command("show"),
+		x.add("rule_stopped", "If you want the rule, restore that user's access, or "+restart, x.command("show"),
 			"No messages pass to the %s %q: the user %q, who set the rule, is disabled, removed or lacks a permission.",
-			kind, to.Queue+to.Filter, user)
+			kind, target, user)
 	}
 }
 

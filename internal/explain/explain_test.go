@@ -57,6 +57,10 @@ func TestFindings(t *testing.T) {
 		{"link", "", func(_ *Queue, s *Shard) { s.Plugins = []Finding{{Code: "link", Consumer: true}} }},
 		{"link no_consumer", "", func(_ *Queue, s *Shard) { s.Plugins = []Finding{{Code: "link"}} }},
 		{"dead_letters", "broker queue failures", func(q *Queue, _ *Shard) { q.DeadLetters = true }},
+		{"rule_stopped no_consumer", `the topic "news/{region}"`, func(q *Queue, _ *Shard) {
+			q.Config.Forwarding.PublishTopic = "news/{region}"
+			q.StoppedRules = map[settings.Destination]string{{Filter: "news/+"}: "ann"}
+		}},
 		{"paused", "broker queue resume -- '-my q'", func(q *Queue, _ *Shard) { q.Config.PausedAt = 1 }},
 		{"shard_unreachable", "Shard 2", func(q *Queue, _ *Shard) { q.Ready, q.Unreachable = 0, []int{2} }},
 		{"session_offline", `"lamp"`, func(_ *Queue, s *Shard) { s.Offline = &plugins.Session{ClientID: "lamp"} }},
