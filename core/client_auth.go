@@ -392,18 +392,22 @@ func (c *Client) takesOver(to settings.Destination, rec, old *record.Queue) bool
 	return c.imported == nil && setsRule(to, rec, old) && !c.engine.mayPassTo(old, to) && c.checkForward(rec.Name, to) == nil
 }
 
-// setsRule reports whether rec has a new or changed rule that leads to a destination, which both records have. The
-// dead-letter queue and MaxReceives form one rule.
+// setsRule reports whether the update from old to rec adds or changes a rule for a destination that both records have.
+//
+// All rules for one destination share a user. A change to the dead-letter settings therefore counts only if no forwarding rule
+// has the same destination. It would otherwise restart that rule too, which passes on all messages.
 func setsRule(to settings.Destination, rec, old *record.Queue) bool {
 	now, was := &rec.Config.Forwarding, &old.Config.Forwarding
-	if to.Filter != "" {
+	switch {
+	case to.Filter != "":
 		return now.PublishTopic != was.PublishTopic
+	case now.LeadsTo(to.Queue):
+		return now.ForwardTo == to.Queue && was.ForwardTo != to.Queue ||
+			slices.Contains(now.CopyTo, to.Queue) && !slices.Contains(was.CopyTo, to.Queue)
+	default:
+		dead, wasDead := &rec.Config.Redelivery, &old.Config.Redelivery
+		return dead.DeadLetterQueue != wasDead.DeadLetterQueue || dead.MaxReceives != wasDead.MaxReceives
 	}
-	dead, wasDead := &rec.Config.Redelivery, &old.Config.Redelivery
-	deadLetterChanged := dead.DeadLetterQueue != wasDead.DeadLetterQueue || dead.MaxReceives != wasDead.MaxReceives
-	return deadLetterChanged && settings.DeadLetterName(dead.DeadLetterQueue, rec.Name) == to.Queue ||
-		now.ForwardTo == to.Queue && was.ForwardTo != to.Queue ||
-		slices.Contains(now.CopyTo, to.Queue) && !slices.Contains(was.CopyTo, to.Queue)
 }
 
 // checkForward checks that c may pass the messages of the named queue to a destination.

@@ -46,6 +46,11 @@ func (f *Forwarding) Empty() bool {
 	return len(f.CopyTo) == 0 && f.ForwardTo == "" && f.PublishTopic == ""
 }
 
+// LeadsTo reports whether ForwardTo or CopyTo names the queue, whose name must not be empty.
+func (f *Forwarding) LeadsTo(queue string) bool {
+	return f.ForwardTo == queue || slices.Contains(f.CopyTo, queue)
+}
+
 // A Destination is a queue or a topic filter to which a queue passes messages. Exactly one field is set.
 type Destination struct {
 	Queue  string `json:"queue,omitzero"`

@@ -103,3 +103,20 @@ func TestRemovingOneStoppedRuleRestartsNoOther(t *testing.T) {
 	n.do(200, `PATCH queues/in {"dead_letter":{"queue":""}}`)
 	n.expectForwarding("after the removal", "gets no copy")
 }
+
+func TestChangingMaxReceivesRestartsNoForwardingRule(t *testing.T) {
+	for _, rule := range forwardingRules[:2] {
+		t.Run(rule.setting, func(t *testing.T) {
+			setting := `"` + rule.setting + `":` + rule.value
+			n := startWithRule(t, setting+`,"dead_letter":{"queue":"target","max_receives":1}`, rule.destination)
+			n.do(200, "POST users/ann/disable?discard=true")
+			n.do(200, `PATCH queues/in {"dead_letter":{"max_receives":2}}`)
+			n.expectForwarding("after the change", rule.warning)
+			n.do(200, "GET queues/in/explain", "remove the forwarding rule and set it again")
+
+			n.do(200, `PATCH queues/in {"`+rule.setting+`":`+rule.none+`}`)
+			n.do(200, `PATCH queues/in {`+setting+`}`)
+			n.expectForwarding("set anew", "")
+		})
+	}
+}

@@ -513,10 +513,10 @@ func (x *explainer) stoppedRules() {
 			continue
 		}
 		kind, target := "queue", to.Queue
-		restart := "remove the setting and set it again. Earlier messages are not forwarded afterward."
+		restart := "remove the forwarding rule and set it again. Earlier messages are not forwarded afterward."
 		if to.Filter != "" {
 			kind, target = "topic", x.Config.Forwarding.PublishTopic
-		} else if target == settings.DeadLetterName(x.Config.Redelivery.DeadLetterQueue, x.Name) {
+		} else if !x.Config.Forwarding.LeadsTo(target) {
 			restart = "change dead_letter.max_receives. Until then, dead letters stay in this queue."
 		}
 		x.add("rule_stopped", "If you want the rule, restore that user's access, or "+restart, x.command("show"),
