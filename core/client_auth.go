@@ -386,8 +386,8 @@ func (c *Client) recordDestinations(rec, old *record.Queue) {
 	}
 }
 
-// takesOver reports whether c replaces the user of a destination who has lost the permissions for it. That takes a change to
-// a rule that leads there, so that a pause or another setting does not restart what a revoked user has set up.
+// takesOver reports whether c becomes the user of a stopped rule, which restarts it. A rule stops when the user who set it loses
+// access. Only a change to the rule itself restarts it, so that an operator cannot do so by accident, such as by pausing the queue.
 func (c *Client) takesOver(to settings.Destination, rec, old *record.Queue) bool {
 	return c.imported == nil && setsRule(to, rec, old) && !c.engine.mayPassTo(old, to) && c.checkForward(rec.Name, to) == nil
 }

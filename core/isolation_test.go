@@ -700,7 +700,7 @@ func TestDeferredActionsAreAuthorizedAgain(t *testing.T) {
 				}
 				n.discarded(discard.Denied, 2) // the delayed message and the copy
 
-				// Saving the queue's settings does not restart the rules. Removing them and setting them again does.
+				// The rules stay stopped if the operator saves them unchanged. They restart once removed and set again.
 				setRules := func(to settings.Forwarding) {
 					_, err := n.as("operator").Configure(t.Context(), "a-rules", func(c *settings.QueueConfig) error {
 						c.Forwarding = to
@@ -722,7 +722,8 @@ func TestDeferredActionsAreAuthorizedAgain(t *testing.T) {
 	}
 }
 
-// Expired messages wait for a stopped dead-letter queue, so an operator must be able to restart it without removing it.
+// While a dead-letter rule is stopped, expired messages stay in their queue. Removing the rule would discard them, so an operator
+// must be able to restart it in one step.
 func TestRestartedDeadLetterQueueGetsTheExpiredMessages(t *testing.T) {
 	withUsers(t, nil, func(t *testing.T, n *aclNode) {
 		n.ok(n.declare("ann", "a-dead", settings.QueueConfig{}))

@@ -66,10 +66,9 @@ func (e *Engine) FindStoppedByRemoval(ctx context.Context, user string) (_ inspe
 	return s.found, disable, err
 }
 
-// StoppedRules returns the destinations to which the named queue passes no messages or dead letters, because the user who
-// chose them no longer may. The values are the users' names. The result is empty if the queue cannot be loaded.
-//
-// It makes the same check as mayPassTo, without an entry in the audit log.
+// StoppedRules reports which forwarding and dead-letter rules of the named queue have stopped because the user who set them is
+// disabled, removed or lacks a permission. It maps each such rule's destination to that user's name. The result is empty if the
+// queue cannot be loaded. The call writes nothing to the audit log.
 func (e *Engine) StoppedRules(name string) map[settings.Destination]string {
 	q, _, err := e.acquireAsIs(name)
 	if err != nil {

@@ -10,12 +10,15 @@ import (
 	"github.com/leasemq/broker/core/settings"
 )
 
-// stoppedRule is the format for the cause of a rule in core.Engine.StoppedRules.
+// stoppedRule is a format string that says why a rule has stopped. Its argument is the name of the user who set the rule.
 const stoppedRule = "the user %q, who set the rule, is disabled, removed or lacks a permission"
 
 // forwardingWarnings follows the forwarding rules from a queue that has accepted msgs, and describes those that may have
 // stored nothing. The core counts such a discard, but does not fail the send for it.
 func (a *backend) forwardingWarnings(ctx context.Context, from *core.Queue, msgs []core.Message) (warnings []string) {
+	if from.Config.Forwarding.Empty() {
+		return nil
+	}
 	warn := func(format string, args ...any) { warnings = append(warnings, fmt.Sprintf(format, args...)) }
 	reached := []*core.Queue{from}
 	// visit adds a rule's destination to reached, unless it is there already.

@@ -24,8 +24,9 @@ func startWithRule(t *testing.T, setting, destination string) *fullNode {
 	return n
 }
 
-// expectForwarding sends a message to "in". If warning is empty, the message must reach "target", and nothing may blame ann.
-// Otherwise it must not, and both the send and the queue's explanation must name ann.
+// expectForwarding sends a message to the queue "in", and checks the rule that the user ann has set there. An empty warning means
+// that the rule works: the message reaches the queue "target". Otherwise the rule has stopped: the message does not arrive, the
+// response contains the warning, and both the response and the queue's explanation name ann.
 func (n *fullNode) expectForwarding(body, warning string) {
 	n.t.Helper()
 	works := warning == ""

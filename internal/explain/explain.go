@@ -505,7 +505,7 @@ func (x *explainer) conclude() {
 	})
 }
 
-// stoppedRules names the forwarding rules and the dead-letter queue whose user has lost access.
+// stoppedRules adds a finding for each forwarding or dead-letter rule that has stopped because the user who set it lost access.
 func (x *explainer) stoppedRules() {
 	for _, to := range x.Config.Destinations(x.Name) {
 		user, stopped := x.StoppedRules[to]
