@@ -37,32 +37,44 @@ import (
 //
 // A job's body is "NAME NUMBER PADDING". Its reply is "NAME NUMBER", and goes to the queue or topic "replies".
 type programs struct {
-	inputs  map[string]io.Writer // by library
-	workers sync.Map             // maps names to *worker
-	lastID  atomic.Int64
+	inputs    map[string]io.Writer // by library
+	recorders sync.Map             // maps names to recorders
+	lastID    atomic.Int64
+}
+
+// recorder receives the events of a worker or an idle client.
+type recorder interface{ record(event string) }
+
+// interpreters are the paths of the programs that have the client libraries.
+type interpreters struct{ stompPython, mqttPython, botoPython, node string }
+
+func findInterpreters(t *testing.T) interpreters {
+	found := interpreters{
+		stompPython: harness.Program(t, "LEASEMQ_PYTHON_STOMP", "/usr/bin/python3"),
+		mqttPython:  harness.Program(t, "LEASEMQ_PYTHON_MQTT", "/usr/bin/python3"),
+		botoPython:  harness.Program(t, "LEASEMQ_PYTHON_NEW", filepath.Join("..", "..", ".cache", "venv", "bin", "python")),
+		node:        harness.Program(t, "LEASEMQ_NODE", "node"),
+	}
+	harness.NeedModule(t, found.stompPython, "stomp")
+	harness.NeedModule(t, found.mqttPython, "paho.mqtt.client")
+	harness.NeedModule(t, found.botoPython, "boto3")
+	harness.NeedPackage(t, "@stomp/stompjs")
+	harness.NeedPackage(t, "mqtt")
+	return found
 }
 
 func startPrograms(t *testing.T) *programs {
-	stompPython := harness.Program(t, "LEASEMQ_PYTHON_STOMP", "/usr/bin/python3")
-	harness.NeedModule(t, stompPython, "stomp")
-	mqttPython := harness.Program(t, "LEASEMQ_PYTHON_MQTT", "/usr/bin/python3")
-	harness.NeedModule(t, mqttPython, "paho.mqtt.client")
-	botoPython := harness.Program(t, "LEASEMQ_PYTHON_NEW", filepath.Join("..", "..", ".cache", "venv", "bin", "python"))
-	harness.NeedModule(t, botoPython, "boto3")
-	node := harness.Program(t, "LEASEMQ_NODE", "node")
-	harness.NeedPackage(t, "@stomp/stompjs")
-	harness.NeedPackage(t, "mqtt")
-
+	found := findInterpreters(t)
 	p := new(programs)
 	script := testdata(t, "workers.py")
 	module := testdata(t, "workers.mjs")
 	java := p.start(t, javaCommand(t, "workers", "Workers.java")...)
 	p.inputs = map[string]io.Writer{
-		"stomp.py":    p.start(t, stompPython, script),
-		"paho-python": p.start(t, mqttPython, script),
-		"boto3":       p.start(t, botoPython, script),
-		"stompjs":     p.start(t, node, module),
-		"mqtt.js":     p.start(t, node, module),
+		"stomp.py":    p.start(t, found.stompPython, script),
+		"paho-python": p.start(t, found.mqttPython, script),
+		"boto3":       p.start(t, found.botoPython, script),
+		"stompjs":     p.start(t, found.node, module),
+		"mqtt.js":     p.start(t, found.node, module),
 		"paho-java":   java,
 		"activemq":    java,
 		"qpid":        java,
@@ -77,6 +89,7 @@ func (p *programs) start(t *testing.T, command ...string) io.Writer {
 	cmd.Env = harness.ClientEnv(new(harness.Node)) // each worker names its own endpoint
 	// Linux shares CPU time among sessions, so busy brokers cannot make a worker miss its heart-beats.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) } // includes its children
 	log, err := os.CreateTemp(t.ArtifactDir(), filepath.Base(command[0])+"-*.log")
 	must(t, err)
 	defer log.Close()
@@ -103,10 +116,10 @@ func (p *programs) start(t *testing.T, command ...string) io.Writer {
 	return input
 }
 
-// record passes an event to the named worker.
+// record passes an event to the named recorder.
 func (p *programs) record(name, event string) {
-	if w, ok := p.workers.Load(name); ok {
-		w.(*worker).record(event)
+	if r, ok := p.recorders.Load(name); ok {
+		r.(recorder).record(event)
 	}
 }
 
@@ -116,7 +129,7 @@ func (p *programs) newWorker(v variant, op operation, e endpoint) *worker {
 		variant: v, workload: v.backlog(op, e), endpoint: e, name: fmt.Sprint("worker", p.lastID.Add(1)), input: p.inputs[v.library],
 		handled: map[int]bool{}, replied: map[int]bool{}, dead: map[int]bool{},
 	}
-	p.workers.Store(w.name, w)
+	p.recorders.Store(w.name, w)
 	return w
 }
 

@@ -1,7 +1,7 @@
 //go:build unix
 
-// Package workers takes slow workers that use third-party client libraries through planned stops, on LeaseMQ, ActiveMQ
-// and Mosquitto. The worker programs are in testdata.
+// Package workers takes slow workers and idle clients that use third-party libraries through planned stops, on LeaseMQ,
+// ActiveMQ and Mosquitto. Their programs are in testdata.
 package workers
 
 import (

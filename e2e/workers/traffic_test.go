@@ -55,11 +55,16 @@ func sendJobs(t *testing.T, w *worker, first, count int) {
 		for j := range count {
 			bodies = append(bodies, fmt.Sprintf("%-*s", w.bytes, fmt.Sprint(w.name, " ", first+i*count+j, " ")))
 		}
-		if w.listener == "mqtt" {
-			publish(t, w.endpoint, queue, bodies)
-		} else {
-			send(t, w.endpoint, queue, bodies)
-		}
+		sendBodies(t, w.endpoint, w.listener, queue, bodies)
+	}
+}
+
+// sendBodies sends messages to a consumer that uses the listener, and waits until they are stored.
+func sendBodies(t *testing.T, e endpoint, listener, queue string, bodies []string) {
+	if listener == "mqtt" {
+		publish(t, e, queue, bodies)
+	} else {
+		send(t, e, queue, bodies)
 	}
 }
 
