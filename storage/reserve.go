@@ -2,6 +2,7 @@ package storage
 
 import (
 	"errors"
+	"math"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -31,6 +32,7 @@ const (
 // may be called only while the directory is locked.
 type Reserve struct {
 	o          Options
+	ceiling    atomic.Uint64 // upper bound of the watermark, which an open store sets
 	nearlyFull atomic.Bool
 	usage      atomic.Pointer[vfs.DiskUsage] // the latest measurement, or nil
 
@@ -42,7 +44,11 @@ type Reserve struct {
 
 // NewReserve returns a reserve that keeps its files in o.Dir and is sized for a store with the given options. It does
 // not touch the disk.
-func NewReserve(o Options) *Reserve { return &Reserve{o: o.withDefaults(), held: map[string]bool{}} }
+func NewReserve(o Options) *Reserve {
+	r := &Reserve{o: o.withDefaults(), held: map[string]bool{}}
+	r.ceiling.Store(math.MaxUint64)
+	return r
+}
 
 func (r *Reserve) sizes(total uint64) (start, run, floor uint64) {
 	p := r.o.Profile
@@ -120,7 +126,7 @@ func (r *Reserve) adjust(ranOut bool) (missing bool) {
 	start, run, floor := r.sizes(usage.TotalBytes)
 	o := r.o
 	o.Profile.fitDisk(usage.TotalBytes)
-	mark := o.watermark(usage.TotalBytes)
+	mark := min(o.watermark(usage.TotalBytes), r.ceiling.Load())
 	r.nearlyFull.Store(usage.AvailBytes < mark)
 	r.usage.Store(&vfs.DiskUsage{AvailBytes: usage.AvailBytes, TotalBytes: usage.TotalBytes})
 	if ranOut || usage.AvailBytes < 2*floor {

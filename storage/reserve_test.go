@@ -250,6 +250,32 @@ func sendIncompressible(t *testing.T, d *DB, n change.Seq) {
 	}
 }
 
+// The disk has less than 5% free, which is still far more than a small store needs.
+func TestWatermarkFollowsTheSizeOfTheStore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := newSmallDisk(t, vfs.NewMem(), 32<<30)
+		o := Options{FS: disk, Dir: "data", Profile: Profile{MemTableBytes: 1 << 20}}
+		free := o.Profile.flushRoom() + 8<<20
+		disk.used = 32<<30 - int64(free)
+		o.Reserve = NewReserve(o)
+		d, _ := mustOpen(t, o)
+		expectFull := func(when string, want bool) {
+			t.Helper()
+			time.Sleep(time.Minute)
+			d.CheckSpace()
+			synctest.Wait()
+			if d.Metrics().DiskFull != want || o.Reserve.NearlyFull() != want {
+				t.Errorf("%s: the store reports a full disk: %t, the reserve: %t, want %t",
+					when, d.Metrics().DiskFull, o.Reserve.NearlyFull(), want)
+			}
+		}
+		expectFull("empty store", false)
+		sendIncompressible(t, d, 80)
+		expectFull("store of 5 MiB", true)
+		noError(t, d.Close())
+	})
+}
+
 // Another process fills an almost empty disk at once, and also takes the space that the running store releases.
 func TestSuddenlyFullDiskOpensAfterCrash(t *testing.T) {
 	tier.Integration(t)

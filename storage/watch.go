@@ -20,7 +20,8 @@ type watcher struct {
 	checkedAt  atomic.Int64 // time of the last check; all times here are relative to DB.openedAt
 
 	free, total atomic.Uint64
-	used, room  atomic.Int64 // see DB.Space
+	used, room  atomic.Int64  // see DB.Space
+	ceiling     atomic.Uint64 // upper bound of the watermark
 	full        atomic.Bool
 	limit       sizeLimit
 	noSpaceAt   atomic.Int64 // when a write last ran out of space; 0 if never
@@ -38,6 +39,7 @@ type watcher struct {
 func newWatcher(d *DB) *watcher {
 	w := &watcher{db: d, wakeup: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{})}
 	w.checkAfter.Store(minWatchBytes)
+	w.ceiling.Store(math.MaxUint64)
 	return w
 }
 
@@ -85,27 +87,38 @@ func (w *watcher) run() {
 func (w *watcher) check() {
 	w.written.Store(0)
 	w.checkedAt.Store(int64(time.Since(w.db.openedAt)))
+	w.measureStore()
 	left := w.checkDisk()
-	w.checkSize(left)
+	w.updateRoom(left)
 	w.checkAfter.Store(min(max(left/8, minWatchBytes), maxWatchBytes, int64(w.maxLogBytes())/4))
 	w.checkLog()
 	w.db.reclaim.maybeStart()
 }
 
-// checkSize measures the store, given the bytes that the disk can still take.
-func (w *watcher) checkSize(left int64) {
+// measureStore updates the store's size, and what depends on it.
+func (w *watcher) measureStore() {
 	d := w.db
 	if d.Err() != nil {
 		return
 	}
 	m := d.pebble.Metrics()
 	size := uint64(m.Total().TablesSize) + m.BlobFiles.LiveSize
-	used := int64(size + m.WAL.Size)
+	used := size + m.WAL.Size
+	w.used.Store(int64(used))
 	if d.opts.MaxBytes > 0 {
 		w.limit.check(d, size)
-		left = min(left, int64(d.opts.MaxBytes)-used)
 	}
-	w.used.Store(used)
+	// A replicated store shares its disk with a log and with snapshots, whose sizes it does not know.
+	if d.opts.defaultWatermark() && !d.opts.Replicated {
+		w.ceiling.Store(d.opts.Profile.flushRoom() + used) // compactions at most rewrite the store
+	}
+}
+
+// updateRoom records how much more the store can take, given the bytes that the disk can still take.
+func (w *watcher) updateRoom(left int64) {
+	if limit := w.db.opts.MaxBytes; limit > 0 {
+		left = min(left, int64(limit)-w.used.Load())
+	}
 	w.room.Store(max(left, 0))
 }
 
@@ -159,7 +172,7 @@ func (w *watcher) allowCompaction() bool {
 	}
 	now := int64(time.Since(w.db.openedAt))
 	last := w.compactedAt.Load()
-	if usage.AvailBytes < w.db.opts.watermark(usage.TotalBytes)/compactionDiskShare &&
+	if usage.AvailBytes < w.watermark(usage.TotalBytes)/compactionDiskShare &&
 		now-last < int64(compactionProbeDelay) {
 		return false
 	}
@@ -172,11 +185,25 @@ func (w *watcher) allowCompaction() bool {
 // flushes and compactions. With the default settings, such a disk therefore gets a higher watermark.
 func (o *Options) watermark(total uint64) uint64 {
 	mark := min(o.MinFreeBytes, uint64(float64(total)*o.MinFreeFraction))
-	if o.MinFreeBytes == DefaultMinFreeBytes && o.MinFreeFraction == DefaultMinFreeFraction {
-		large := 4 * o.Profile.extraValueBytes() // two messages, each in the WAL and in a table
-		mark = max(mark, min(smallDiskReserve+2*uint64(o.Profile.MemTableBytes)+large, total/4))
+	if o.defaultWatermark() {
+		mark = max(mark, min(o.Profile.flushRoom(), total/4))
 	}
 	return mark
+}
+
+func (o *Options) defaultWatermark() bool {
+	return o.MinFreeBytes == DefaultMinFreeBytes && o.MinFreeFraction == DefaultMinFreeFraction
+}
+
+// flushRoom returns the free space that even a small store needs for its flushes and compactions.
+func (p Profile) flushRoom() uint64 {
+	large := 4 * p.extraValueBytes() // two messages, each in the WAL and in a table
+	return smallDiskReserve + 2*uint64(p.MemTableBytes) + large
+}
+
+// watermark is like Options.watermark, but lower if the store needs less space in order to drain.
+func (w *watcher) watermark(total uint64) uint64 {
+	return min(w.db.opts.watermark(total), w.ceiling.Load())
 }
 
 // isFull reports whether the disk is full. If the watcher's last check found enough space, isFull measures the free
@@ -186,7 +213,7 @@ func (w *watcher) isFull() bool {
 		return true
 	}
 	usage, err := w.db.opts.FS.GetDiskUsage(w.db.opts.Dir)
-	if err != nil || usage.AvailBytes >= w.db.opts.watermark(usage.TotalBytes) {
+	if err != nil || usage.AvailBytes >= w.watermark(usage.TotalBytes) {
 		return false
 	}
 	w.wake()
@@ -201,12 +228,15 @@ func (w *watcher) checkDisk() int64 {
 	// retried.
 	noSpaceAt := w.noSpaceAt.Load()
 	ranOut := noSpaceAt > 0 && w.checkedAt.Load()-noSpaceAt < int64(noSpaceHold)
-	w.reserveMissing = w.db.opts.Reserve != nil && w.db.opts.Reserve.adjust(ranOut)
+	if r := w.db.opts.Reserve; r != nil {
+		r.ceiling.Store(w.ceiling.Load())
+		w.reserveMissing = r.adjust(ranOut)
+	}
 	usage, err := w.db.opts.FS.GetDiskUsage(w.db.opts.Dir)
 	if err != nil {
 		return math.MaxInt64
 	}
-	mark := w.db.opts.watermark(usage.TotalBytes)
+	mark := w.watermark(usage.TotalBytes)
 	w.free.Store(usage.AvailBytes)
 	w.total.Store(usage.TotalBytes)
 	left := int64(usage.AvailBytes) - int64(mark)
