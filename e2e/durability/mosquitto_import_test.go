@@ -2,6 +2,7 @@ package durability
 
 import (
 	"bytes"
+	"crypto/rand"
 	"encoding/binary"
 	"fmt"
 	"os"
@@ -164,6 +165,24 @@ func TestDamagedFileStopsTheStart(t *testing.T) {
 	s.write("mosquitto.db", file) // too late
 	if all := allRetained(t, s.start()); len(all) != 1 || string(all["t/0"].Payload) != "newer" {
 		t.Errorf("got %d messages, want only the newer one", len(all))
+	}
+}
+
+func TestFullStoreDoesNotBlameTheFile(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	s := newMosquittoSetup(t)
+	messages := numberedMessages(200)
+	for i := range messages {
+		body := make([]byte, 512<<10)
+		_, _ = rand.Read(body) // so that the store cannot compress it
+		messages[i].body = string(body)
+	}
+	s.write("mosquitto.db", persistenceFile(messages))
+	n, _ := s.spawn("--set", "storage.max_size=16MiB")
+	<-n.Exited
+	if log := n.Log.String(); !strings.Contains(log, "make room for them") || strings.Contains(log, "rename") {
+		t.Fatalf("the broker exited with %v:\n%s", n.Err, log)
 	}
 }
 

@@ -36,10 +36,14 @@ func (p *Plugin) ImportState(ctx context.Context, b plugins.Broker) error {
 	}
 	i := retainedImport{broker: b, client: b.Client(core.Principal{Broker: true}), log: p.host.Logger.With("file", path)}
 	err := i.run(ctx, path)
-	if err != nil && ctx.Err() == nil {
-		return fmt.Errorf("import the retained messages from %s: %w; to start without them, rename that file", path, err)
+	if err == nil || ctx.Err() != nil {
+		return err
 	}
-	return err
+	advice := "to start without them, rename that file"
+	if errors.Is(err, core.ErrDiskFull) {
+		advice = "make room for them, and start again"
+	}
+	return fmt.Errorf("import the retained messages from %s: %w; %s", path, err, advice)
 }
 
 // retainedImport copies Mosquitto's retained messages. Publishing one again only replaces it, so an import that was
