@@ -152,8 +152,9 @@ type Copy struct {
 	Message *Message
 	// Insertion is the part of the body that differs between subscribers. The text must come after SequenceAt's placeholder.
 	Insertion message.Insertion
-	// Undeliverable sends the copy to the dead-letter queue, because it exceeds a limit of the subscriber.
-	Undeliverable bool
+	// Undeliverable, if not nil, names a limit of the subscriber that the copy exceeds. The copy goes to the dead-letter
+	// queue, or else is discarded for that reason.
+	Undeliverable *discard.Reason
 	// SequenceAt, if positive, is the offset of a placeholder of SequenceDigits bytes in Message.Body. On a FIFO topic, the
 	// engine overwrites the placeholder with the message's sequence number. The body must not be the Offer's own.
 	SequenceAt int
@@ -498,7 +499,7 @@ func (c *subscriberCopies) destination(b *binding, i int, made *Copy) (copyDesti
 		return copyDestination{}, misplaced
 	}
 	valid := checkMessage(made.Message, &settings.QueueConfig{}) == nil
-	fits := valid && q != nil && misplaced == nil && !made.Undeliverable
+	fits := valid && q != nil && misplaced == nil && made.Undeliverable == nil
 	if fits && !made.Message.Internal {
 		size := sizeOfMessage(made.Message)
 		size.bytes += int64(len(made.Insertion.Text))
@@ -510,6 +511,8 @@ func (c *subscriberCopies) destination(b *binding, i int, made *Copy) (copyDesti
 	reason := discard.TooLarge
 	if q == nil {
 		reason = discard.NoQueue
+	} else if made.Undeliverable != nil {
+		reason = *made.Undeliverable
 	}
 	switch dlq, err := subscriberQueue(c.list.queue, s.DeadLetterQueue); {
 	case err != nil:

@@ -252,7 +252,10 @@ func TestCopiesThatAQueueCannotTakeAreDeadLettered(t *testing.T) {
 			if string(o.Message.Body) == "unwanted" {
 				return core.Copy{}
 			}
-			return core.Copy{Message: o.Message, Undeliverable: string(o.Message.Body) == "undeliverable"}
+			if string(o.Message.Body) == "undeliverable" {
+				return core.Copy{Message: o.Message, Undeliverable: new(discard.TooLarge)}
+			}
+			return core.Copy{Message: o.Message}
 		}})
 		x := func(n int) string { return strings.Repeat("x", n) }
 		for _, body := range []string{x(1024), x(1025), x(4096), "unwanted", "undeliverable"} {

@@ -108,7 +108,7 @@ func (f *fanout) previewCopy(b *binding, i int, o *Offer) (_ *Message, steps int
 		if o.Steps < 0 {
 			break
 		}
-		if made.Message == nil || made.Undeliverable {
+		if made.Message == nil || made.Undeliverable != nil {
 			return nil, steps - o.Steps
 		}
 		m := *made.Message

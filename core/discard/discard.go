@@ -31,6 +31,7 @@ const (
 	SubscriptionEnded               // the memory queue of a subscription or connection was deleted
 	Deleted                         // an operator deleted the message
 	Retention                       // the queue's retention period ended
+	TooManyAttributes               // a copy had more attributes than its subscriber accepts
 	NumReasons
 )
 
@@ -38,7 +39,7 @@ const (
 func (r Reason) String() string {
 	return [NumReasons]string{
 		"expired", "overflow", "rejected", "max_receives", "too_large", "no_queue", "denied", "refused", "purged",
-		"queue_deleted", "subscription_ended", "deleted", "retention",
+		"queue_deleted", "subscription_ended", "deleted", "retention", "too_many_attributes",
 	}[r]
 }
 

@@ -20,6 +20,7 @@ import (
 	_ "crypto/sha1" // for signature version 1
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/sns/internal/filter"
 	"github.com/leasemq/broker/internal/awswire"
@@ -103,7 +104,7 @@ func isRegionAttribute(a *core.Attribute) bool {
 // core calls it as the subscription's Copy function.
 func (s *service) copyFor(sub *subscription, o *core.Offer) core.Copy {
 	if o.Message.SizeBytes() > maxMaxBytes+maxSubjectBytes { // a delayed message may be older than its topic
-		return core.Copy{Message: o.Message, Undeliverable: true}
+		return core.Copy{Message: o.Message, Undeliverable: new(discard.TooLarge)}
 	}
 	n, _ := o.Shared.(*notification)
 	if n == nil {
@@ -117,9 +118,9 @@ func (s *service) copyFor(sub *subscription, o *core.Offer) core.Copy {
 	var c core.Copy
 	if sub.raw || sub.Protocol == protocolSMS {
 		c.Message = n.bare(v)
-		c.Undeliverable = sub.Protocol == protocolSQS &&
-			o.Message.Origin == core.OriginSQS &&
-			len(n.attributes) > maxRawAttributes
+		if sub.Protocol == protocolSQS && o.Message.Origin == core.OriginSQS && len(n.attributes) > maxRawAttributes {
+			c.Undeliverable = new(discard.TooManyAttributes)
+		}
 	} else {
 		c = n.envelope(sub, v, s.signer.Load(), sub.isHTTP() || s.signForQueues.Load())
 	}

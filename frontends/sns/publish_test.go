@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
@@ -111,6 +112,19 @@ func TestUndeliverableCopiesAreDeadLettered(t *testing.T) {
 	b.ok(b.client.Delete(t.Context(), "q"))
 	b.call("Publish", topic, "Message=no queue")
 	b.holds("dead", "11", "no queue")
+}
+
+func TestRawCopyWithTooManyAttributesIsCountedAsSuch(t *testing.T) {
+	b := new(broker).start(t)
+	topic := b.topic("t")
+	b.subscribe(topic, "q", raw)
+	parameters := []string{topic, "Message=x"}
+	for i := range maxRawAttributes + 1 {
+		parameters = append(parameters, attribute(i+1, fmt.Sprint("a", i), "String", "v")...)
+	}
+	b.call("Publish", parameters...)
+	b.equal("too many attributes", b.client.Discards().Total(discard.TooManyAttributes), int64(1))
+	b.equal("too large", b.client.Discards().Total(discard.TooLarge), int64(0))
 }
 
 func TestFullQueueFailsTheWholePublish(t *testing.T) {
