@@ -179,7 +179,7 @@ func (c *conn) checkSubscribeHeader(h *frame.Header, d *destination) *fault {
 	case "activemq.prefetchSize", "activemq.noLocal", "activemq.exclusive", "activemq.priority",
 		"activemq.subscriptionName":
 	default:
-		if strings.HasPrefix(h.Name, "x-stream-") {
+		if strings.HasPrefix(h.Name, "x-stream-") && h.Value != "" { // RabbitMQ ignores an empty value
 			return unsupportedHeader(h.Name, "there are no streams")
 		}
 		if strings.HasPrefix(h.Name, "activemq.") {
