@@ -111,8 +111,6 @@ func (c *stompConn) withExitCode(err error) error {
 		code = exitNotFound
 	case "Access refused":
 		code = exitUnauthorized
-	case "Not primary", "Server is shutting down":
-		code = exitNotPrimary
 	case "Invalid destination", "Unknown destination", "Invalid header",
 		"Missing header", "Message is too large", "Message rejected":
 		code = exitUsage

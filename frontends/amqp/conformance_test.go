@@ -95,7 +95,7 @@ func TestPartitionedQueueDrainsAndSurvivesLostShard(t *testing.T) {
 	shards.Fill("q", []int{1, 2}, "m", "m", "m", "m")
 	c.drain(c.attach(amqptest.Receiver("q")), "m", "m", "m", "m")
 	shards.Network.Cut(1, 2)
-	c.wantClose(wire.ConnectionForced)
+	c.wantEOF()
 	if n := shards.AwaitRequeued(1, "q") + shards.AwaitRequeued(2, "q"); n != 0 {
 		t.Errorf("the shards counted %d failed deliveries, want 0", n)
 	}

@@ -167,7 +167,7 @@ func (c *conn) Finish(err error) {
 func (c *conn) reasonFor(err error) error {
 	switch {
 	case c.Draining():
-		return fail(wire.ConnectionForced, "the broker is shutting down or handing over")
+		return errRefused
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return fail(wire.ResourceLimitExceeded, "the client sent no frame in time")
 	case errors.As(err, new(*wire.Error)), conditionOf(err) != "":
@@ -246,7 +246,10 @@ func (c *conn) Info() plugins.ConnInfo {
 
 // Close implements [plugins.Conn].
 func (c *conn) Close(reason error) {
-	if !plugins.CredentialsEnded(reason) &&
+	if push.ShardLost(reason) {
+		c.Activity().SetCause(reason)
+		reason = errRefused
+	} else if !plugins.CredentialsEnded(reason) &&
 		!errmatch.Any(reason, budget.ErrExhausted, destination.ErrDeleted, destination.ErrSlowConsumer) {
 		reason = fail(wire.ConnectionForced, "the broker closed the connection: %v", reason)
 	}

@@ -199,13 +199,13 @@ func TestProtocolErrorsCloseTheConnection(t *testing.T) {
 	wantCondition(t, err, wire.InvalidField)
 }
 
-func TestShutdownForcesCloseWithoutCountingFailures(t *testing.T) {
+func TestShutdownEndsConnectionWithoutCountingFailures(t *testing.T) {
 	f := start(t)
 	c := f.connect()
 	c.send("q", "a")
 	c.expect(c.consume("q", 1), "a")
 	go f.stop()
-	c.wantClose(wire.ConnectionForced)
+	c.wantEOF()
 	check(t, c.Close())
 	f.stop()
 	f.wantFailures("q", 0)

@@ -389,8 +389,8 @@ func (k *consumer) Done(err error) {
 	defer c.Unlock()
 	switch {
 	case retry:
-		c.clean = true
-		c.endLocked(fail(wire.ConnectionForced, "receive from %.200q: %v", k.address, err))
+		c.Activity().SetCause(err)
+		c.abandonLocked()
 	case errors.Is(err, core.ErrNoQueue):
 		k.detachLocked(fail(wire.ResourceDeleted, "the queue of %.200q was deleted", k.address))
 	case err != nil:

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
 	"net"
 	"slices"
 	"strings"
@@ -283,6 +284,14 @@ func (c client) wantClose(condition string) {
 	c.t.Helper()
 	if e := await[*wire.Close](c).Error; e.Condition != condition {
 		c.t.Fatalf("the connection was closed with %+v, want the condition %q", e, condition)
+	}
+}
+
+// wantEOF expects the broker to close the socket without a close frame.
+func (c client) wantEOF() {
+	c.t.Helper()
+	if frame, err := amqptest.Await[*wire.Close](c.Client, nil); !errors.Is(err, io.EOF) {
+		c.t.Fatalf("got %+v and the error %v, want EOF", frame, err)
 	}
 }
 

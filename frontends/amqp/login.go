@@ -29,7 +29,7 @@ const (
 	minKeepAlive = 100 * time.Millisecond
 )
 
-// errRefused ends a connection whose client has already been told why.
+// errRefused ends a connection without a close frame. Its client has already been told why, or should just reconnect.
 var errRefused = errors.New("connection refused")
 
 // handshake exchanges the protocol headers, authenticates the client and opens the connection.
@@ -136,6 +136,7 @@ func (c *conn) authenticate() (core.Principal, error) {
 		principal, err = c.Login(c.sender, password, "")
 	}
 	switch {
+	case c.Draining(): // send no outcome, so that the client reconnects
 	case errors.Is(err, plugins.ErrUnavailable):
 		c.write(0, &wire.SASLOutcome{Code: wire.SASLTemporary})
 	case err != nil:

@@ -277,17 +277,18 @@ func (c *conn) Close(reason error) {
 	c.closeLocked(fault)
 }
 
-// closeLocked stops the connection and sends DISCONNECT if the protocol allows. Only the first call has an effect.
+// closeLocked stops the connection and sends DISCONNECT if the protocol allows and the client is not simply to
+// reconnect. Only the first call has an effect.
 func (c *conn) closeLocked(fault *wire.Error) {
 	if !c.StoppedLocked() {
 		c.ReportError(fault)
 		c.Activity().SetCause(fault)
 	}
-	if !c.StoppedLocked() && !unavailable(fault.Reason) {
+	if !c.StoppedLocked() && !unavailable(fault.Reason) { // see push.Conn.Draining
 		c.failure = fault
-	}
-	if c.loggedIn {
-		c.WriteStatelessLocked(append(c.BufferLocked(), c.encoder.failure(packets.Disconnect, 0, fault)...))
+		if c.loggedIn {
+			c.WriteStatelessLocked(append(c.BufferLocked(), c.encoder.failure(packets.Disconnect, 0, fault)...))
+		}
 	}
 	c.StopLocked()
 }

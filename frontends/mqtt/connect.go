@@ -179,6 +179,9 @@ func superseded(claimant, holder evictable) bool {
 
 // refuse sends a negative CONNACK and stops the connection.
 func (c *conn) refuse(err error) error {
+	if c.Draining() || errmatch.Any(err, core.ErrDraining, core.ErrStopped, core.ErrNotPrimary) {
+		return err // clients give up after a negative CONNACK
+	}
 	c.ReportError(err)
 	var fault *wire.Error
 	if !errors.As(err, &fault) {

@@ -1,7 +1,8 @@
 package mqtt
 
 import (
-	"fmt"
+	"errors"
+	"io"
 	"strings"
 	"testing"
 	"time"
@@ -90,8 +91,8 @@ func TestQueueSubscriptionOnAnotherShard(t *testing.T) {
 
 	shards.Network.Cut(0, 1)
 	_, _, err := first.Receive("q", testTimeout)
-	if want := fmt.Sprintf("disconnected: %x", packets.ErrServerUnavailable.Code); err == nil || !strings.HasPrefix(err.Error(), want) {
-		t.Fatalf("got %v, want %q", err, want)
+	if !errors.Is(err, io.EOF) {
+		t.Fatalf("got %v, want the connection to close without a DISCONNECT", err)
 	}
 	if n := shards.AwaitRequeued(1, "q"); n != 0 {
 		t.Errorf("got %d failed deliveries, want 0", n)

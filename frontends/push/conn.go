@@ -214,12 +214,16 @@ func (c *Conn) Activity() *activity.Source { return c.accepted.Activity() }
 // ReportError counts and reports an error that is sent to the client. The caller may hold the connection's lock.
 func (c *Conn) ReportError(err error) {
 	c.Traffic().Add(traffic.Errors, 1)
-	if !c.Draining() { // the notice of a shutdown or reset refuses no request
+	if !c.Draining() { // a shutdown or reset refuses no request
 		c.Activity().Refuse(err)
 	}
 }
 
 // Draining reports whether the server is shutting down.
+//
+// The Handler must then finish its responses, and close the connection without an error frame. Client libraries reconnect
+// after a lost connection, but several treat the protocol's own notice as fatal. The same applies if the core interrupts
+// a session because a shard is lost.
 func (c *Conn) Draining() bool { return c.server.ctx.Err() != nil }
 
 // AllowsAnonymous reports whether a client may log in without credentials.

@@ -168,8 +168,8 @@ func (c *Conn) WriteLocked(b []byte) {
 	c.WriteStatelessLocked(b)
 }
 
-// WriteStatelessLocked queues output that says nothing about queues or sessions, such as a keep-alive or a shutdown
-// notice. b must be the slice from BufferLocked with the new bytes appended.
+// WriteStatelessLocked queues output that says nothing about queues or sessions, such as a keep-alive or a refused
+// login. b must be the slice from BufferLocked with the new bytes appended.
 //
 // Output from WriteLocked waits until the node confirms that it is still the primary, which can cost a write to the
 // replication log. WriteStatelessLocked skips that confirmation.

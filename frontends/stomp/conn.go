@@ -147,7 +147,7 @@ func (c *conn) Finish(err error) {
 	last := reply{fault: readFault(err), last: true}
 	if c.Draining() {
 		c.clean = true
-		last.fault = shuttingDown()
+		last.fault = unavailable(core.ErrDraining)
 	}
 	c.replyLocked(last)
 	c.WaitLocked(c.StoppedLocked)
@@ -271,12 +271,22 @@ func (c *conn) Info() plugins.ConnInfo {
 // Close implements [plugins.Conn].
 func (c *conn) Close(reason error) {
 	f := fail("Connection closed", "%v", reason)
-	if plugins.CredentialsEnded(reason) || errors.Is(reason, budget.ErrExhausted) || push.ShardLost(reason) {
-		f = coreFault(reason, "")
-	}
 	c.Lock()
 	defer c.Unlock()
+	if plugins.CredentialsEnded(reason) || errors.Is(reason, budget.ErrExhausted) || push.ShardLost(reason) {
+		f = c.sessionFaultLocked(reason)
+	}
 	c.clean = true // the broker is closing the connection, so unacknowledged messages do not count as failures
 	c.HurryLocked()
 	c.endLocked(f, "")
+}
+
+// sessionFaultLocked converts a core error that ends the session, but does not come from a particular frame. If a shard
+// is lost, only a client with unfinished frames is told, because they may have failed.
+func (c *conn) sessionFaultLocked(err error) *fault {
+	f := coreFault(err, "")
+	if push.ShardLost(err) && c.replies.Len() == 0 {
+		f.silent = true
+	}
+	return f
 }

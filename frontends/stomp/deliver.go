@@ -87,7 +87,7 @@ func (s *subscription) Done(err error) {
 	if isNoQueue(err) {
 		c.endLocked(fail("Queue was deleted", "The queue of subscription '%.200s' no longer exists.", s.id), "")
 	} else if err != nil {
-		c.endLocked(coreFault(err, ""), "")
+		c.endLocked(c.sessionFaultLocked(err), "")
 	}
 	s.done = true
 	c.pruneLocked()

@@ -1,7 +1,6 @@
 package stomp
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -24,7 +23,7 @@ type fault struct {
 	detail    string // explanation, sent as the frame's body
 	version   bool   // add a header that lists the supported versions
 	http      bool   // send an HTTP response instead of a frame
-	stateless bool   // send without first confirming that this node is still the primary
+	silent    bool   // close the connection without a frame; see push.Conn.Draining
 	blameless bool   // the session's unacknowledged messages do not count as failed deliveries
 	tooLarge  bool   // log the refusal of an oversized message
 	hidden    error  // cause of an internal error, which is logged instead of sent
@@ -138,8 +137,8 @@ func coreFault(err error, destination string) *fault {
 		core.ErrBadReceipt, core.ErrForeignReceipt):
 		message = "Message not found"
 		detail = "an acknowledged message is no longer leased to this connection"
-	case errors.Is(err, core.ErrDraining), errors.Is(err, core.ErrStopped), errors.Is(err, context.Canceled):
-		return shuttingDown()
+	case dest.Unavailable(err):
+		return unavailable(err)
 	case errors.Is(err, core.ErrCrossShard):
 		message = "Not supported across shards"
 		detail = textAfter(err, core.ErrCrossShard)
@@ -149,9 +148,6 @@ func coreFault(err error, destination string) *fault {
 	case errors.Is(err, core.ErrShardUnavailable):
 		message = "Shard unavailable"
 		detail = textAfter(err, core.ErrShardUnavailable) + "; try again later"
-	case errors.Is(err, core.ErrNotPrimary):
-		message = "Not primary"
-		detail = "this node is no longer the primary"
 	default:
 		hidden = err
 	}
@@ -161,7 +157,6 @@ func coreFault(err error, destination string) *fault {
 	return &fault{
 		message:   message,
 		detail:    detail,
-		stateless: errors.Is(err, core.ErrNotPrimary),
 		blameless: push.ShardLost(err) || errors.Is(err, core.ErrCrossShard),
 		tooLarge:  errors.Is(err, core.ErrTooLarge),
 		hidden:    hidden,
@@ -173,8 +168,9 @@ func textAfter(err, sentinel error) string {
 	return strings.TrimPrefix(err.Error(), sentinel.Error()+": ")
 }
 
-func shuttingDown() *fault {
-	return &fault{message: "Server is shutting down", detail: "Connect again.", stateless: true}
+// unavailable returns the fault of a node that has stopped serving. It makes the client reconnect.
+func unavailable(reason error) *fault {
+	return &fault{message: "Server unavailable", detail: reason.Error(), silent: true}
 }
 
 // readFault returns the ERROR to send to the client after reading has failed, or nil if none should be sent.

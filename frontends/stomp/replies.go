@@ -77,7 +77,7 @@ func (c *conn) flushRepliesLocked() {
 	}
 }
 
-// endLocked stops the connection without waiting for pending replies. If f is not nil, it is sent as an ERROR frame.
+// endLocked stops the connection without waiting for pending replies. If f is not nil, it is the reason.
 func (c *conn) endLocked(f *fault, receipt string) {
 	if f != nil && !c.StoppedLocked() {
 		c.clean = c.clean || f.blameless
@@ -90,10 +90,8 @@ func (c *conn) endLocked(f *fault, receipt string) {
 		if f.tooLarge {
 			c.LogTooLarge(f)
 		}
-		if b := appendError(c.BufferLocked(), c.version, f, receipt); f.stateless {
-			c.WriteStatelessLocked(b)
-		} else {
-			c.WriteLocked(b)
+		if !f.silent {
+			c.WriteLocked(appendError(c.BufferLocked(), c.version, f, receipt))
 		}
 	}
 	c.StopLocked()

@@ -114,7 +114,7 @@ func TestLostShardEndsSessionWithoutCountingFailures(t *testing.T) {
 	p.take(3)
 	p.Network.Cut(1, 2)
 	_, _, err := p.Receive("q", time.Minute)
-	p.want(err, "Shard unavailable")
+	p.want(err, "EOF") // an ERROR frame would keep some clients from reconnecting
 	for shard := range 3 {
 		if n := p.AwaitRequeued(shard, "q"); n != 0 {
 			t.Errorf("shard %d counted %d failed deliveries, want 0", shard, n)
