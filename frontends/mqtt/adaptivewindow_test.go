@@ -45,7 +45,18 @@ func TestSendWindow(t *testing.T) {
 		"starts small with MQTT 5":          backlog("v=5", 50) + receives(1, 20),
 		"is as large as the client states":  backlog("v=5 rm=40", 50) + receives(1, 40),
 		"is as large as the operator wants": "option receive=1000\n" + backlog("", 50) + receives(1, 50),
-		"grows while the client keeps up":   grown + acknowledges(21, 60) + receives(61, 140),
+		"is as large as a policy wants": "option prefetch=40\n" + backlog("", 100) + receives(1, 40) + "advance 10s\n" +
+			acknowledges(1, 40) + receives(41, 80),
+		"follows a policy in a clean session": "option prefetch=40\n" + backlog("clean", 50) + receives(1, 40),
+		"stays within the client's limit":     "option prefetch=40\n" + backlog("v=5 rm=30", 50) + receives(1, 30),
+		"does not grow beyond a policy": "option prefetch=20\n" + backlog("", 100) + receives(1, 20) + acknowledges(1, 20) +
+			receives(21, 40),
+		"is as large as a shared queue's prefetch": "declare q prefetch=40\n" + eachNumber(1, 50, "put q %d\n") +
+			"a> CONNECT id=a; SUBSCRIBE 1 $queue/q:qos=1\na< CONNACK 0x00\na< SUBACK 1 0x01\n" +
+			eachNumber(1, 40, "a< PUBLISH $queue/q qos=1 id=$m%[1]dx p=%[1]d\n") + "a< nothing\n",
+		"stays small beside a queue with a small prefetch": "declare q prefetch=1\n" + backlog("", 50) + receives(1, 20) +
+			"a> SUBSCRIBE 2 $queue/q:qos=1\na< SUBACK 2 0x01\na< nothing\n",
+		"grows while the client keeps up": grown + acknowledges(21, 60) + receives(61, 140),
 		"grows on a long path": backlog("", 100) + receives(1, 20) + "advance 300ms\n" +
 			acknowledges(1, 20) + receives(21, 60),
 		"stays small for a slow worker": backlog("", 100) + receives(1, 20) + "advance 200ms\n" +

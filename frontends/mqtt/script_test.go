@@ -325,6 +325,9 @@ func (w *testNode) option(text string) error {
 		w.buffer.MaxMessages = &number
 	case "session":
 		w.stored.MaxMessages = &number
+	case "prefetch":
+		w.buffer.Prefetch = new(int(number))
+		w.stored.Prefetch = new(int(number))
 	case "reject", "drop-oldest":
 		w.stored.Overflow = name
 	case "body":

@@ -69,6 +69,7 @@ type sendWindow struct {
 	limit      int
 	fixed      bool           // the client or the operator has chosen the limit, so it applies in full
 	adaptive   adaptiveWindow // lowers any other limit
+	prefetch   int            // the largest prefetch setting of the client's queues, which overrides a smaller adaptive window
 	deliveries map[uint16]inFlight
 	inherited  map[core.Seq]bool // QoS 2 messages that an earlier connection sent without getting PUBREC
 	// reserved counts the messages that source.moveToSession took from $share groups for this client and that have not
@@ -105,7 +106,7 @@ func (w *sendWindow) size() int {
 	if w.fixed {
 		return w.limit
 	}
-	return min(w.limit, w.adaptive.size())
+	return min(w.limit, max(w.adaptive.size(), w.prefetch))
 }
 
 // credit returns how many more messages may be sent now. Pass true to ask about a shared subscription's queue, or false
@@ -122,6 +123,7 @@ func (w *sendWindow) credit(shared bool) int {
 
 func (w *sendWindow) len() int                      { return len(w.deliveries) }
 func (w *sendWindow) shrink(limit int)              { w.limit = min(w.limit, limit) }
+func (w *sendWindow) allow(prefetch int)            { w.prefetch = max(w.prefetch, prefetch) }
 func (w *sendWindow) reserve()                      { w.reserved++ }
 func (w *sendWindow) unreserve(n int)               { w.reserved = max(0, w.reserved-n) }
 func (w *sendWindow) isInherited(seq core.Seq) bool { return w.inherited[seq] }

@@ -119,8 +119,10 @@ func (s *source) CreditLocked() (int, int64) {
 	if s.kind == sourceShared && s.conn.order.holdingLocked() {
 		return 0, 0
 	}
+	prefetch := s.consumer.Prefetch() // a policy can change it at any time
+	s.conn.outbound.allow(prefetch)
 	credit := s.conn.outbound.credit(s.kind == sourceShared) - s.conn.inbound.postponed
-	if prefetch := s.consumer.Prefetch(); prefetch > 0 {
+	if prefetch > 0 {
 		credit = min(credit, prefetch-int(s.unacked))
 	}
 	return credit, push.HighWater
