@@ -55,12 +55,14 @@ type Subscription struct {
 	Topic    string // topic filter; empty if the client consumes a queue directly
 	Queue    string // queue that the messages are delivered from
 	Prefetch int    // limit on unacknowledged messages; 0 if none applies
+	// AdaptivePrefetch reports that the broker has chosen Prefetch, and that the queue's prefetch setting would replace it.
+	AdaptivePrefetch bool
 	// Unacked counts the subscription's unacknowledged messages. Several subscriptions may share one stream of
 	// deliveries, as in an MQTT session. In that case, the first subscription reports the count for all of them.
 	Unacked     int
 	AckedAt     int64 // time of the last acknowledgement in Unix milliseconds; 0 if there has been none
 	AtLimit     bool  // the subscription gets no more messages until it acknowledges some or asks for more
-	Stalled     bool  // the subscription gets no more messages until the client reads those already sent
+	Stalled     bool  // the client is not reading the messages that have already been sent
 	NeedsMemory bool  // the subscription's next message waits for memory that other deliveries hold
 	// LastError says why a delivery has last failed, and when, for a consumer that the broker itself calls. The monitor role
 	// can read it.
@@ -93,4 +95,7 @@ type Session struct {
 	// Topics lists the topic filters that the session subscribes to. Leave out the filters that are bindings of the
 	// session's queue, because the admin API adds those itself.
 	Topics []string
+	// QoS0Topics lists the MQTT topic filters that have QoS 0, and so collect no messages while the session is offline. The
+	// rule for Topics applies here too.
+	QoS0Topics []string
 }

@@ -280,15 +280,26 @@ func newSessionListCommand(std streams, c *client) *cobra.Command {
 			} else if !s.ExpiresAt.IsZero() {
 				expires = s.ExpiresAt.Format(time.RFC3339)
 			}
-			topics := strings.Join(s.Topics, " ")
-			if more := s.Subscriptions - len(s.Topics); more > 0 {
-				topics += fmt.Sprintf(" and %d more", more)
-			}
 			ids[i] = s.ID
 			t.add(s.ID, s.Protocol, dash(s.User), state, count(s.Messages),
-				count(s.Unacked), expires, dash(topics))
+				count(s.Unacked), expires, dash(describeSessionTopics(s)))
 		}
 		return out.show(all, t, ids...)
 	})
 	return cmd
+}
+
+// describeSessionTopics lists a session's topic filters, and marks those that collect no messages.
+func describeSessionTopics(s adminapi.Session) string {
+	var words []string
+	for _, filter := range s.Topics {
+		words = append(words, filter)
+		if !s.Connected && slices.Contains(s.QoS0Topics, filter) {
+			words = append(words, "(QoS 0, inactive)")
+		}
+	}
+	if more := s.Subscriptions - len(s.Topics); more > 0 {
+		words = append(words, fmt.Sprintf("and %d more", more))
+	}
+	return strings.Join(words, " ")
 }

@@ -17,7 +17,7 @@ func describeRouting(r *adminapi.Routing, publishedID string) string {
 		parts = append(parts, "reached nobody")
 	}
 	if len(r.Outcomes)+r.Omitted == 0 {
-		parts = append(parts, "no active subscription matches the topic")
+		parts = append(parts, "no active subscription matches the topic (offline QoS 0 subscriptions are inactive)")
 	}
 	for _, o := range r.Outcomes {
 		parts = append(parts, describeOutcome(o, publishedID))

@@ -1039,7 +1039,7 @@ components:
         selector:
           type: string
         stalled:
-          description: The consumer gets no more messages until it reads those already sent.
+          description: The consumer is not reading the messages that have already been sent.
           type: boolean
         topic:
           description: Topic filter.
@@ -3249,6 +3249,12 @@ components:
         protocol:
           example: mqtt
           type: string
+        qos_0_topics:
+          description: The MQTT filters among topics that have QoS 0. They collect no messages while the session is offline.
+          items:
+            type: string
+          maxItems: 20
+          type: array
         subscriptions:
           description: Number of subscriptions.
           type: integer

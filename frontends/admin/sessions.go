@@ -38,7 +38,7 @@ func (ss sessions) list(a *backend, r *http.Request) (adminapi.SessionList, erro
 			return !filter.matchesClient(protocol, s.User, s.ClientID) || !p.matches(s.ID, s.User, s.ClientID) ||
 				p.add(listKey{scores[s.ID], s.ID}, &adminapi.Session{
 					ID: s.ID, Protocol: protocol, User: s.User, ClientID: s.ClientID, Connected: s.Connected,
-					ExpiresAt: fromMillis(s.Expires), Topics: s.Topics,
+					ExpiresAt: fromMillis(s.Expires), Topics: s.Topics, QoS0Topics: s.QoS0Topics,
 				})
 		})
 		if err != nil {
@@ -61,10 +61,14 @@ func addQueueCounts(ctx context.Context, s *adminapi.Session, client *core.Clien
 	bindings, bindingsErr := client.Bindings(ctx, s.ID, "", core.MaxQueueBindings)
 	for i := range bindings {
 		s.Topics = append(s.Topics, bindings[i].Filter)
+		if bindings[i].Origin == core.OriginMQTT && bindings[i].Options.Selector == core.SelectNothing {
+			s.QoS0Topics = append(s.QoS0Topics, bindings[i].Filter)
+		}
 	}
 	slices.Sort(s.Topics)
 	s.Subscriptions = len(s.Topics)
 	s.Topics = slices.Clone(s.Topics[:min(len(s.Topics), maxListedSubscriptions)])
+	s.QoS0Topics = slices.DeleteFunc(s.QoS0Topics, func(filter string) bool { return !slices.Contains(s.Topics, filter) })
 	stats, statsErr := client.Stats(ctx, s.ID)
 	s.Messages = stats.Messages
 	s.Unacked = stats.InFlight - stats.Backoff

@@ -236,6 +236,8 @@ func (c *conn) Info() plugins.ConnInfo {
 			sub.Prefetch = c.outbound.size()
 			if k != nil && k.Prefetch() > 0 {
 				sub.Prefetch = min(sub.Prefetch, k.Prefetch())
+			} else {
+				sub.AdaptivePrefetch = sub.Prefetch < c.outbound.limit
 			}
 		}
 		k.DescribeLocked(&sub)

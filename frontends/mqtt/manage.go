@@ -42,6 +42,9 @@ func (p *Plugin) Sessions(ctx context.Context, after string, visit func(plugins.
 		}
 		for _, sub := range rec.Subs {
 			out.Topics = append(out.Topics, sub.Filter)
+			if sub.QoS == 0 {
+				out.QoS0Topics = append(out.QoS0Topics, sub.Filter)
+			}
 		}
 		return visit(out)
 	})

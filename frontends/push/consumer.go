@@ -256,7 +256,8 @@ func (k *Consumer) SetPrefetch(messages int) { k.attachment.SetPrefetch(messages
 // Acknowledged records that the client has just acknowledged one of the consumer's messages. A rejection does not count.
 func (k *Consumer) Acknowledged() { k.ackedAt.Store(k.conn.server.options.Broker.Now()) }
 
-// DescribeLocked fills in the fields of s that say whether the consumer is taking messages. The consumer may be nil.
+// DescribeLocked fills in the fields of s that say whether the consumer is taking messages. The caller has set s.Unacked.
+// The consumer may be nil.
 func (k *Consumer) DescribeLocked(s *plugins.Subscription) {
 	if k == nil || !k.started || k.stopped || k.options.Browse {
 		return
@@ -265,7 +266,8 @@ func (k *Consumer) DescribeLocked(s *plugins.Subscription) {
 	s.AckedAt = k.ackedAt.Load()
 	s.AtLimit = messages <= 0 || bytes <= 0
 	waitsForOwnOutput := k.needsMemory && k.conn.behindLocked()
-	s.Stalled = !s.AtLimit && (k.conn.out.free() <= 0 || waitsForOwnOutput)
+	holdsUnread := s.Unacked > 0 && k.conn.windowClosed()
+	s.Stalled = !s.AtLimit && (k.conn.out.free() <= 0 || waitsForOwnOutput || holdsUnread)
 	s.NeedsMemory = k.needsMemory && !s.AtLimit && !s.Stalled
 }
 

@@ -58,6 +58,12 @@ func (c *Conn) behindLocked() bool {
 	return tcp.Unsent > 0 || c.BufferedLocked() > minWatchedBytes
 }
 
+// windowClosed reports whether output piles up in the kernel, because the client's receive window is closed.
+func (c *Conn) windowClosed() bool {
+	tcp, _ := tcpinfo.Read(frontends.Unwrap(c.Socket))
+	return tcp.Room() <= 0
+}
+
 func (c *Conn) checkStall() {
 	c.Lock()
 	err := c.stallErrorLocked()

@@ -170,7 +170,7 @@ type Consumer struct {
 	Unacked  int    `json:"unacked"`           // number of unacknowledged messages
 	// The consumer gets no more messages until it acknowledges some or asks for more.
 	AtLimit bool `json:"at_limit,omitzero"`
-	// The consumer gets no more messages until it reads those already sent.
+	// The consumer is not reading the messages that have already been sent.
 	Stalled  bool      `json:"stalled,omitzero"`
 	AckedAt  time.Time `json:"acked_at,omitzero"` // when the consumer last sent an acknowledgement
 	Selector string    `json:"selector,omitempty"`
@@ -201,9 +201,11 @@ type Session struct {
 	ExpiresAt     time.Time `json:"expires_at,omitzero"`
 	Subscriptions int       `json:"subscriptions"` // number of subscriptions
 	// Topic filters of the first subscriptions.
-	Topics   []string `json:"topics" schema:"maxItems: 20"`
-	Messages int64    `json:"messages"` // stored messages, including unacknowledged ones
-	Unacked  int64    `json:"unacked"`  // number of unacknowledged messages
+	Topics []string `json:"topics" schema:"maxItems: 20"`
+	// The MQTT filters among topics that have QoS 0. They collect no messages while the session is offline.
+	QoS0Topics []string `json:"qos_0_topics,omitempty" schema:"maxItems: 20"`
+	Messages   int64    `json:"messages"` // stored messages, including unacknowledged ones
+	Unacked    int64    `json:"unacked"`  // number of unacknowledged messages
 }
 
 // Limits of a trace.

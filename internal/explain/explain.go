@@ -100,11 +100,13 @@ func Explain(q *Queue) []Finding {
 	x.eachShard(x.failures)
 	if waiting {
 		x.memoryWaits()
-		x.fullConsumers()
+		x.fullConsumers(func(s Subscription) bool { return s.AtLimit || s.Stalled })
 		from := len(x.findings)
 		x.precedence()
 		x.normalIf(true, from)
 		x.eachShard(x.deliveryLimits)
+	} else {
+		x.fullConsumers(func(s Subscription) bool { return s.Stalled && x.Now-s.AckedAt >= brief })
 	}
 	if q.Ready+q.Blocked == 0 && !q.Config.Paused() {
 		x.eachShard(x.unevenPrefetch)
@@ -213,11 +215,9 @@ func (x *explainer) memoryWaits() {
 	}
 }
 
-// fullConsumers names the consumers that take no more messages, starting with those that have been silent longest.
-func (x *explainer) fullConsumers() {
-	full := slices.DeleteFunc(slices.Clone(x.subscriptions), func(s Subscription) bool {
-		return !s.AtLimit && !s.Stalled
-	})
+// fullConsumers names the consumers for which isFull is true, starting with those that have been silent longest.
+func (x *explainer) fullConsumers(isFull func(Subscription) bool) {
+	full := slices.DeleteFunc(slices.Clone(x.subscriptions), func(s Subscription) bool { return !isFull(s) })
 	slices.SortStableFunc(full, func(a, b Subscription) int { return cmp.Compare(a.AckedAt, b.AckedAt) })
 	for _, s := range full[:min(len(full), inspect.MaxExamples)] {
 		from := len(x.findings)
@@ -243,6 +243,11 @@ func (x *explainer) fullConsumers() {
 		case s.Prefetch == 0:
 			x.add("prefetch_limit", advice, command,
 				"The consumer on %v has no prefetch, and is not asking for a message. %s", &s.Receiver, acked)
+		case s.AdaptivePrefetch:
+			x.add("prefetch_limit", "If the client acknowledges in batches, raise the limit. "+
+				"Otherwise, check the application.", x.raisePrefetch(s.Topic),
+				"The consumer on %v is at the limit of %d unacknowledged messages that the broker has chosen for it. "+
+					"A prefetch setting or policy replaces that limit. %s", &s.Receiver, s.Prefetch, acked)
 		case s.Unacked < s.Prefetch:
 			x.add("prefetch_limit", advice, command,
 				"The consumer on %v has used its credit or its prefetch limit in bytes, such as STOMP's "+
@@ -260,11 +265,21 @@ func (x *explainer) fullConsumers() {
 	}
 }
 
+// raisePrefetch returns a command that gives the subscribers of the queue, or of its topic filter, a large prefetch.
+func (x *explainer) raisePrefetch(filter string) string {
+	const prefetch = "--prefetch 1000"
+	if x.Config.Kind == settings.KindMemory { // the queue ends with its connection
+		return "broker policy set batches --apply-to non-durable --match " + printable.ShellWord(filter) + " " + prefetch
+	}
+	return x.command("set " + prefetch)
+}
+
 // unevenPrefetch reports a subscriber that has long held messages which an idle consumer could be processing.
 func (x *explainer) unevenPrefetch(s *Shard) {
 	for _, h := range s.Holders {
 		i := slices.IndexFunc(x.subscriptions, func(s Subscription) bool {
-			return h.Receiver != nil && s.Receiver == *h.Receiver && s.Unacked > 1
+			frozen := s.Stalled && x.Now-s.AckedAt >= recent // a lower prefetch would not help
+			return h.Receiver != nil && s.Receiver == *h.Receiver && s.Unacked > 1 && !frozen
 		})
 		heldLong := h.Since != 0 && x.Now-h.Since >= recent
 		if i < 0 || !heldLong || s.Exclusive != nil || !x.hasIdleConsumer(x.subscriptions[i].Description.Selector) {

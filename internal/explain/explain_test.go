@@ -20,6 +20,7 @@ func TestFindings(t *testing.T) {
 		}
 	}
 	idle := plugins.Subscription{}
+	adaptive := plugins.Subscription{Topic: "tele/#", AtLimit: true, AdaptivePrefetch: true, Prefetch: 20, Unacked: 20}
 	// hold makes one subscriber hold the whole backlog.
 	hold := func(since int64, others ...plugins.Subscription) func(*Queue, *Shard) {
 		return func(q *Queue, s *Shard) {
@@ -113,6 +114,20 @@ func TestFindings(t *testing.T) {
 		{"uneven_prefetch in_flight", "Another consumer is idle", hold(now-77_000, idle)},
 		{"uneven_prefetch in_flight", "Lower its prefetch", func(q *Queue, s *Shard) { hold(now-77_000)(q, s); s.PolledAt = now }},
 		{"ok in_flight", "Nothing is wrong", hold(now-17_000, idle)},
+		{"consumer_not_reading in_flight", "broker connection close 7", func(q *Queue, s *Shard) {
+			hold(now-77_000, idle)(q, s)
+			s.Subscriptions[1].Stalled = true
+		}},
+		{"uneven_prefetch in_flight", "Lower its prefetch", func(q *Queue, s *Shard) { // slow, but not frozen
+			hold(now-77_000, idle)(q, s)
+			s.Subscriptions[1].Stalled = true
+			s.Subscriptions[1].AckedAt = now - 1000
+		}},
+		{"prefetch_limit", "broker queue set --prefetch 1000 -- '-my q'", func(q *Queue, _ *Shard) { subscribe(q, adaptive) }},
+		{"prefetch_limit", "--match 'tele/#' --prefetch 1000", func(q *Queue, _ *Shard) {
+			q.Config.Kind = settings.KindMemory
+			subscribe(q, adaptive)
+		}},
 		{"in_flight", "200 messages", hold(now-77_000, plugins.Subscription{Unacked: 1},
 			plugins.Subscription{Description: event.Consumer{Browser: true}},
 			plugins.Subscription{Description: event.Consumer{Selector: "a = 1"}})},

@@ -52,10 +52,12 @@ const consumers = {
   ],
 };
 
+const sessionTopics = (s) => s.topics?.map((filter) => (!s.connected && s.qos_0_topics?.includes(filter) ? `${filter} (QoS 0, inactive)` : filter));
+
 const sessions = {
   field: 'sessions',
   columns: ['Session', 'Protocol', 'User', 'State', 'Subscriptions', '#Messages', '#Unacknowledged', 'Expires', ''],
-  cells: (s) => [s.id, s.protocol, s.user, s.connected ? 'connected' : 'offline', summary(s.topics, s.subscriptions), count(s.messages), count(s.unacked), timestamp(s.expires_at)],
+  cells: (s) => [s.id, s.protocol, s.user, s.connected ? 'connected' : 'offline', summary(sessionTopics(s), s.subscriptions), count(s.messages), count(s.unacked), timestamp(s.expires_at)],
   orders: { Session: 'id', '#Messages': 'messages', '#Unacknowledged': 'unacked' },
   sorted: 'id',
   searches: 'Search sessions, users and client IDs',

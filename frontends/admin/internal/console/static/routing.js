@@ -20,7 +20,7 @@ const failure = (said) => el('div', { class: 'failing' }, said);
 export function outcomeList({ reached, outcomes, omitted = 0 }, id) {
   const more = omitted + Math.max(0, outcomes.length - maxListed);
   return el('div', { class: 'outcomes' },
-    !reached && failure(outcomes.length + omitted ? 'Reached nobody' : 'Reached nobody: no active subscription matches the topic'),
+    !reached && failure(outcomes.length + omitted ? 'Reached nobody' : 'Reached nobody: no active subscription matches the topic (offline QoS 0 subscriptions are inactive)'),
     outcomes.slice(0, maxListed).map((o) => el('div', { class: o.result === 'discarded' && 'failing' }, describeOutcome(o, id))),
     more > 0 && el('div', {}, `and ${count(more)} more`));
 }
