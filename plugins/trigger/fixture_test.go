@@ -55,6 +55,10 @@ type fixture struct {
 
 func newFixture(t *testing.T) *fixture {
 	t.Parallel()
+	return newSerialFixture(t)
+}
+
+func newSerialFixture(t *testing.T) *fixture {
 	engine := frontendtest.NewEngine(t)
 	return &fixture{t: t, engine: engine, client: engine.Client(core.Principal{Broker: true}), host: plugintest.NewHost()}
 }

@@ -55,7 +55,7 @@ func (f httpFormat) encode(messages []core.Delivery) (http.Header, []byte, error
 func (httpFormat) interpret(_ []lease, r *response) outcome {
 	if !r.ok() {
 		_, _ = io.CopyN(io.Discard, r.Body, min(r.ContentLength, smallBodyBytes)) // lets the connection be reused
-		return failed("%s", r.status())
+		return r.statusFailure()
 	}
 	n, err := io.Copy(io.Discard, io.LimitReader(r.Body, maxDiscardedBytes+1))
 	if err != nil {

@@ -132,7 +132,7 @@ type lambdaResponse struct {
 // with status 200 and no header: an exception as an object with errorType, and a timeout as plain text.
 func (lambdaFormat) interpret(leases []lease, r *response) outcome {
 	body, err := r.read()
-	if err != nil {
+	if err != nil && r.ok() {
 		return failed("%s, but %v", r.status(), err)
 	}
 	body = bytes.TrimSpace(body)
@@ -146,7 +146,7 @@ func (lambdaFormat) interpret(leases []lease, r *response) outcome {
 	case returned.ErrorType != nil: // Java omits an empty message
 		return failed("the function failed: %v", returned.ErrorType)
 	case !r.ok():
-		return failed("%s", r.status())
+		return r.statusFailure()
 	case r.Header.Get("X-Amz-Function-Error") != "":
 		return failed("the function failed: %v", cmp.Or(returned.ErrorMessage, "no reason was given"))
 	case len(body) > 0 && !json.Valid(body):

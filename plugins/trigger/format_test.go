@@ -35,7 +35,6 @@ func endless(w http.ResponseWriter, _ call) {
 
 func TestOnlySuccessDeletesAMessage(t *testing.T) {
 	const lambda, plain = formatLambda, "http"
-	disconnect := func(http.ResponseWriter, call) { panic(http.ErrAbortHandler) }
 	for name, c := range map[string]struct {
 		format  string
 		handle  func(http.ResponseWriter, call)

@@ -9,10 +9,11 @@ import (
 )
 
 const (
-	// failuresBeforePause is how many requests in a row must fail before the worker, and not a message, is the likely cause.
+	// failuresBeforePause is how many requests in a row must get no response before the trigger pauses. One lost
+	// connection must not slow down a busy worker.
 	failuresBeforePause = 5
 
-	// The pause grows slowly, because a run of bad messages looks the same at first.
+	// The pause grows slowly, because a few messages that crash the worker look like an outage.
 	minPause    = 50 * time.Millisecond
 	maxPause    = 3 * time.Second
 	pauseGrowth = 1.3
@@ -24,11 +25,12 @@ const (
 	longWait      = 10 * time.Second // a wait for a running request that is worth explaining
 )
 
-// health follows the results of a trigger's requests. While all fail, it spaces out the following ones, which are called
-// probes. It is safe for concurrent use.
+// health follows the results of a trigger's requests. During an outage, it spaces out the following ones, which are
+// called probes. It is safe for concurrent use.
 type health struct {
 	mu           sync.Mutex
-	failures     int           // requests that have failed since the last one that did not
+	failures     int           // requests in a row that have found the worker unavailable, or got no response
+	failing      bool          // the latest request has failed
 	pause        time.Duration // before each probe; 0 while the worker is healthy
 	last         outcome       // of the latest request that had an error
 	lastAt       time.Time
@@ -44,25 +46,27 @@ func (h *health) currentPause() time.Duration {
 
 // observe records the outcome of a request.
 func (h *health) observe(o outcome, probe bool) {
+	if o.result == interrupted {
+		return
+	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	h.failing = o.result == failure
 	if o.problem != "" {
 		h.last = outcome{result: o.result, problem: o.problem}
 		h.lastAt = time.Now()
 	}
-	switch o.result {
-	case success, partial:
+	if o.result != unavailable && !o.noResponse {
 		h.failures = 0
 		h.pause = 0
-	case failure, unavailable:
-		h.failures++
-		if probe {
-			h.pause = min(time.Duration(float64(h.pause)*pauseGrowth), maxPause)
-		}
-		if o.result == unavailable || h.failures >= failuresBeforePause {
-			h.pause = max(h.pause, minPause)
-		}
-	case interrupted:
+		return
+	}
+	h.failures++
+	if probe {
+		h.pause = min(time.Duration(float64(h.pause)*pauseGrowth), maxPause)
+	}
+	if o.result == unavailable || h.failures >= failuresBeforePause {
+		h.pause = max(h.pause, minPause)
 	}
 }
 
@@ -117,9 +121,9 @@ func (h *health) explain(worker string) (findings []plugins.Finding) {
 		add("trigger_unreachable", "Start the worker, or correct the trigger's url. The messages wait, and use up no attempts.",
 			"is unreachable or overloaded. The last error was: %s.", h.lastErrorLocked())
 	case h.failures >= failuresBeforePause:
-		add("trigger_failing", retries, "has failed %d requests in a row, so it gets only one at a time. "+
+		add("trigger_failing", retries, "has not responded to %d requests in a row, so the trigger pauses between requests. "+
 			"The last error was: %s.", h.failures, h.lastErrorLocked())
-	case h.last.result != unavailable && time.Since(h.lastAt) < recentFailure, h.failures > 0:
+	case h.last.result != unavailable && time.Since(h.lastAt) < recentFailure, h.failing:
 		add("trigger_failing", retries, "has failed for some messages. The last error was: %s.", h.lastErrorLocked())
 	}
 	if waited := time.Since(h.waitingSince); !h.waitingSince.IsZero() && waited >= longWait {

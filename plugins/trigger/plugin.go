@@ -5,9 +5,10 @@
 //  1. A message is deleted only after a response that reports its success. After a failure, the queue's own settings for
 //     retries and dead letters apply.
 //  2. The lease lasts as long as the request.
-//  3. A request that cannot be sent, that gets status 429 or 503, or that the broker interrupts, counts no attempt. While all
-//     requests fail, the trigger sends one at a time, with growing pauses.
-//  4. If a message of a FIFO group fails, the group's later messages in that batch return too, and count no attempt.
+//  3. A request that cannot be sent, that gets status 429 or 503, or that the broker interrupts, counts no attempt.
+//  4. While the worker cannot be reached, times out, or responds with 429, 502, 503 or 504, the trigger sends one request at
+//     a time, with growing pauses. A failure that the worker itself reports causes no pause.
+//  5. If a message of a FIFO group fails, the group's later messages in that batch return too, and count no attempt.
 package trigger
 
 import (

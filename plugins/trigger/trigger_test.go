@@ -191,21 +191,6 @@ func caFile(t *testing.T, w *testWorker) string {
 	return path
 }
 
-func TestFailingWorkerGetsOneRequestAtATime(t *testing.T) {
-	f := newFixture(t)
-	f.declare("q", 1)
-	f.send("q", strings.Fields(strings.Repeat("job ", 100))...)
-	w := f.startWorker(respond(500, ""))
-	f.start(Trigger{Queue: "q", URL: w.url(), Concurrency: 4})
-	await(t, "the trigger", func() bool { return f.plugin.running.Load() != nil })
-	h := &(*f.plugin.running.Load())[0].health
-	const probes = 6 // take the pause beyond four times its minimum
-	await(t, "growing pauses", func() bool { return h.currentPause() > 4*minPause })
-	if n := len(w.received()); n > failuresBeforePause+4+2*probes {
-		t.Errorf("the worker has got %d requests", n)
-	}
-}
-
 func TestMessagesThatAlwaysFailBlockNoOther(t *testing.T) {
 	for _, status := range []int{http.StatusInternalServerError, http.StatusServiceUnavailable} {
 		t.Run(fmt.Sprint(status), func(t *testing.T) {

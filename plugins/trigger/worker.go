@@ -51,6 +51,9 @@ type outcome struct {
 	result  result
 	problem string          // for operators; empty if the result is success or interrupted
 	failed  map[string]bool // IDs of the failed messages, if the result is partial
+	// noResponse marks a failure that the worker itself has not reported: a timeout, a lost connection, or a gateway's 502
+	// or 504. The worker may be down, or a message may have made it crash or hang.
+	noResponse bool
 }
 
 func failed(format string, args ...any) outcome {
@@ -167,7 +170,7 @@ func (w *worker) exchange(ctx context.Context, f format, b *batch, account *budg
 	case err != nil && !b.sent.Load(), isTLSRefusal(err):
 		return outcome{result: unavailable, problem: err.Error()}
 	case err != nil:
-		return failed("no response: %v", err)
+		return outcome{result: failure, problem: "no response: " + err.Error(), noResponse: true}
 	}
 	defer res.Body.Close()
 	r := &response{Response: res, account: account}
@@ -236,6 +239,12 @@ func (r *response) ok() bool { return r.StatusCode/100 == 2 }
 
 func (r *response) status() string {
 	return strings.TrimSpace(fmt.Sprintf("status %d %s", r.StatusCode, http.StatusText(r.StatusCode)))
+}
+
+// statusFailure returns the outcome of a response that says nothing but its status, which is not 2xx.
+func (r *response) statusFailure() outcome {
+	fromGateway := r.StatusCode == http.StatusBadGateway || r.StatusCode == http.StatusGatewayTimeout
+	return outcome{result: failure, problem: r.status(), noResponse: fromGateway}
 }
 
 // read returns the whole body. It fails if the body exceeds maxResponseBytes or the memory that is available.
