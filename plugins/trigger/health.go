@@ -18,7 +18,7 @@ const (
 	maxPause    = 3 * time.Second
 	pauseGrowth = 1.3
 
-	// acceptTime is how long a probe must run before a worker that was unavailable counts as having taken it.
+	// acceptTime is how long a probe must run before the worker counts as having taken it.
 	acceptTime = 2 * time.Second
 
 	recentFailure = time.Minute      // how long an explanation mentions a failure although later requests have succeeded
@@ -72,6 +72,7 @@ func (h *health) observe(o outcome, probe bool) {
 
 // awaitsProbe reports whether the next request must still wait for a probe whose request has been with the worker for the
 // given time. A worker refuses a request promptly, so a long job does not hold up the others after a single 429.
+// Neither does a message that makes the worker hang.
 func (h *health) awaitsProbe(running time.Duration) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -79,7 +80,7 @@ func (h *health) awaitsProbe(running time.Duration) bool {
 		h.failures = 0
 		h.pause = 0
 	}
-	return h.pause > 0
+	return h.pause > 0 && running < acceptTime
 }
 
 // setWaiting records whether the trigger is waiting for a running request to end.

@@ -202,3 +202,26 @@ func TestTwoMinutesOfOutageCauseNoDeadLetter(t *testing.T) {
 		}
 	}
 }
+
+func TestMessageThatGetsNoResponseIsDeadLettered(t *testing.T) {
+	for name, handle := range map[string]func(http.ResponseWriter, call){
+		"502": respond(502, ""), "504": respond(504, ""), "disconnect": disconnect, "timeout": hang,
+	} {
+		runInFakeTime(t, name, func(t *testing.T, f *fixture) {
+			const timeout = time.Minute
+			f.declare("q", 2*failuresBeforePause)
+			w, _ := f.startPiped(Trigger{Queue: "q", Concurrency: 2, Timeout: timeout}, unlessGood(handle))
+			f.send("q", "poison")
+			for len(w.received()) <= failuresBeforePause {
+				time.Sleep(minPause)
+			}
+			if waited := f.timeToGood("q", w); waited > acceptTime+maxPause {
+				t.Errorf("the good message has waited for %v", waited)
+			}
+			time.Sleep(failuresBeforePause * timeout)
+			if dead := f.drained("q"); !slices.Equal(dead, []string{"poison"}) {
+				t.Errorf("got the dead letters %q", dead)
+			}
+		})
+	}
+}

@@ -6,8 +6,8 @@
 //     retries and dead letters apply.
 //  2. The lease lasts as long as the request.
 //  3. A request that cannot be sent, that gets status 429 or 503, or that the broker interrupts, counts no attempt.
-//  4. While the worker cannot be reached, times out, or responds with 429, 502, 503 or 504, the trigger sends one request at
-//     a time, with growing pauses. A failure that the worker itself reports causes no pause.
+//  4. While the worker cannot be reached, times out, or responds with 429, 502, 503 or 504, the trigger makes growing pauses
+//     between its requests. A failure that the worker itself reports causes no pause.
 //  5. If a message of a FIFO group fails, the group's later messages in that batch return too, and count no attempt.
 package trigger
 

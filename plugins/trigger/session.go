@@ -281,7 +281,7 @@ func (s *session) forgetProbes() {
 	s.probedBytes = 0
 }
 
-// awaitProbe waits until a probe has ended, or the worker has otherwise shown that it works.
+// awaitProbe waits until a probe has ended or the worker has taken it, or until the outage is over.
 func (s *session) awaitProbe(ctx context.Context, b *batch, responded <-chan struct{}) {
 	s.yield()
 	s.health.setWaiting(true)
