@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -23,6 +24,10 @@ const (
 	maxPEMBytes      = 1 << 20
 )
 
+// lambdaPath matches the path of Lambda's Invoke API, also behind a proxy's prefix. That API reports a function's failure
+// with status 200.
+var lambdaPath = regexp.MustCompile(`(?i)/2015-03-31/+functions/`)
+
 // Config holds the plugin's settings.
 type Config struct {
 	Triggers []Trigger `yaml:"triggers" root:"true" reload:"true" doc:"Queues whose messages the broker posts to an HTTP worker or a Lambda function. A message is deleted once the response reports its success."`
@@ -32,7 +37,7 @@ type Config struct {
 type Trigger struct {
 	Queue       string            `yaml:"queue" required:"true" doc:"Queue to consume. The trigger waits until it exists."`
 	URL         configs.SecretURL `yaml:"url" required:"true" doc:"HTTP or HTTPS URL of the worker."`
-	Format      string            `yaml:"format" oneof:"http|lambda" doc:"With 'http', the default, each request has one message as its body. With 'lambda', it has a batch, as the event of Lambda's SQS event source."`
+	Format      string            `yaml:"format" oneof:"http|lambda" doc:"With 'http', the default, each request has one message as its body. With 'lambda', it has a batch, as the event of Lambda's SQS event source. Required if the URL invokes a Lambda function."`
 	BatchSize   int               `yaml:"batch_size" min:"0" max:"1000" doc:"Maximum number of messages in a request of the format lambda. 0 means 10."`
 	Concurrency int               `yaml:"concurrency" min:"0" max:"1000" doc:"Maximum number of requests at a time. Triggers with the same URL share it, and must have the same value. 0 means 1."`
 	Timeout     time.Duration     `yaml:"timeout" min:"0s" max:"12h" doc:"Time after which a request counts as failed. 0s means 15m."`
@@ -75,6 +80,8 @@ func (c *Config) Validate() error {
 		}
 		refuse(isHTTP && u.Scheme == "http" && t.CAFile != "", "ca_file", "needs an https:// URL")
 		refuse(t.Queue != "" && !settings.ValidQueueName(t.Queue), "queue", "invalid queue name %q", t.Queue)
+		refuse(isHTTP && t.Format == "" && lambdaPath.MatchString(u.Path), "format", "the url invokes a Lambda function, "+
+			"so set format to lambda; with http, a message is deleted even if the function fails")
 		refuse(t.Format != formatLambda && t.BatchSize > 1, "batch_size", "only the format lambda has batches")
 		_, err = configs.ParseHeaders(fmt.Sprintf("triggers[%d].headers", i), string(t.Headers))
 		errs = append(errs, err)

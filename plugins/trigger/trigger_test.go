@@ -388,3 +388,24 @@ func TestInvalidSettingsAreRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestLambdaURLNeedsAFormat(t *testing.T) {
+	for _, path := range []string{
+		"/2015-03-31/functions/function/invocations",
+		"/2015-03-31/functions/arn%3Aaws%3Alambda%3Aus-east-1%3A000000000000%3Afunction%3Af/invocations/?Qualifier=secret",
+		"/secret/2015-03-31/functions/f/invocations",
+		"//2015-03-31//functions/f/invocations",
+		"/2015%2D03%2D31/Functions/f/invocations",
+	} {
+		validate := func(format string) error {
+			return (&Config{[]Trigger{{Queue: "q", URL: configs.SecretURL("http://worker" + path), Format: format}}}).Validate()
+		}
+		err := validate("")
+		if err == nil || !strings.HasPrefix(err.Error(), "triggers[0].format") || strings.Contains(err.Error(), "secret") {
+			t.Errorf("%s: got %v, want an error about the format", path, err)
+		}
+		must(t, validate(formatLambda))
+		must(t, validate("http"))
+	}
+	must(t, (&Config{[]Trigger{{Queue: "q", URL: "http://worker/functions/f/invocations"}}}).Validate())
+}
