@@ -32,6 +32,7 @@ type health struct {
 	failures     int           // requests in a row that have found the worker unavailable, or got no response
 	failing      bool          // the latest request has failed
 	pause        time.Duration // before each probe; 0 while the worker is healthy
+	retryAt      time.Time     // no request may start earlier, because of a Retry-After header
 	last         outcome       // of the latest request that had an error
 	lastAt       time.Time
 	waitingSince time.Time // when the trigger began to wait for a running request; zero if it is not waiting
@@ -42,6 +43,13 @@ func (h *health) currentPause() time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.pause
+}
+
+// untilRetry returns what is left of the worker's Retry-After, or 0.
+func (h *health) untilRetry() time.Duration {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return max(time.Until(h.retryAt), 0)
 }
 
 // observe records the outcome of a request.
@@ -62,6 +70,9 @@ func (h *health) observe(o outcome, probe bool) {
 		return
 	}
 	h.failures++
+	if o.retryAfter > max(time.Until(h.retryAt), 0) {
+		h.retryAt = time.Now().Add(o.retryAfter)
+	}
 	if probe {
 		h.pause = min(time.Duration(float64(h.pause)*pauseGrowth), maxPause)
 	}
@@ -118,7 +129,7 @@ func (h *health) explain(worker string) (findings []plugins.Finding) {
 	}
 	const retries = "Check the worker's log. The queue's redelivery and dead_letter settings decide what happens to a failed message."
 	switch {
-	case h.failures > 0 && h.last.result == unavailable:
+	case h.failures > 0 && h.last.result == unavailable, time.Now().Before(h.retryAt):
 		add("trigger_unreachable", "Start the worker, or correct the trigger's url. The messages wait, and use up no attempts.",
 			"is unreachable or overloaded. The last error was: %s.", h.lastErrorLocked())
 	case h.failures >= failuresBeforePause:

@@ -225,3 +225,72 @@ func TestMessageThatGetsNoResponseIsDeadLettered(t *testing.T) {
 		})
 	}
 }
+
+func TestRetryAfterDelaysTheNextRequest(t *testing.T) {
+	for _, c := range []struct {
+		status int
+		header string
+		want   time.Duration
+	}{
+		{429, "60", time.Minute},
+		{503, "60", time.Minute},
+		{503, "Sat, 01 Jan 2000 00:01:30 GMT", 90 * time.Second}, // the fake clock starts at midnight
+		{503, "Fri, 31 Dec 9999 00:00:00 GMT", 5 * time.Minute},
+		{503, "99999999999999999999", 5 * time.Minute},
+		{503, "Fri, 31 Dec 1999 00:00:00 GMT", 0},
+		{503, "-60", 0},
+		{503, "soon", 0},
+		{500, "60", 0},
+	} {
+		runInFakeTime(t, fmt.Sprint(c.status, " ", c.header), func(t *testing.T, f *fixture) {
+			f.declare("q", 1)
+			var refused atomic.Bool
+			w, _ := f.startPiped(Trigger{Queue: "q"}, func(w http.ResponseWriter, _ call) {
+				if !refused.Swap(true) {
+					time.Sleep(time.Millisecond) // so that the trigger is already waiting to send its next request
+					w.Header().Set("Retry-After", c.header)
+					w.WriteHeader(c.status)
+				}
+			})
+			f.send("q", "job")
+			began := time.Now()
+			f.send("q", "next")
+			for len(w.received()) < 2 {
+				time.Sleep(minPause)
+			}
+			if waited := time.Since(began); waited < c.want || waited > c.want+time.Second {
+				t.Errorf("the next request came after %v, want %v", waited, c.want)
+			}
+		})
+	}
+}
+
+func TestRetryAfterOutlastsASuccessButNotAReloadOrStop(t *testing.T) {
+	runInFakeTime(t, "q", func(t *testing.T, f *fixture) {
+		f.declare("q", 1)
+		w, _ := f.startPiped(Trigger{Queue: "q", Concurrency: 2}, func(w http.ResponseWriter, c call) {
+			if c.body == "slow" {
+				time.Sleep(time.Second)
+				return
+			}
+			w.Header().Set("Retry-After", "60")
+			w.WriteHeader(http.StatusTooManyRequests)
+		})
+		f.send("q", "slow", "refused")
+		time.Sleep(30 * time.Second)
+		findings := f.plugin.ExplainQueue("q")
+		if len(w.received()) != 2 || len(findings) != 1 || !strings.Contains(findings[0].Text, "retry after 1m0s") {
+			t.Errorf("got %d requests and the findings %v", len(w.received()), findings)
+		}
+		began := time.Now()
+		must(t, f.plugin.Reload(&Config{}))
+		synctest.Wait()
+		if f.stats("q").Consumers != 0 {
+			t.Error("the removed trigger is still a consumer")
+		}
+		f.stop()
+		if took := time.Since(began); took > time.Second {
+			t.Errorf("the stop took %v", took)
+		}
+	})
+}

@@ -117,11 +117,16 @@ func (s *session) run(receives context.Context) error {
 
 // step starts the next request, or waits until that may be possible. It leases messages only once the worker can take them.
 func (s *session) step(ctx context.Context) {
-	if pause := s.health.currentPause(); pause > 0 {
+	if pause := max(s.health.currentPause(), s.health.untilRetry()); pause > 0 {
 		s.yield()
 		wait.For(ctx.Done(), pause)
 	}
 	if !s.acquire(ctx) {
+		return
+	}
+	if s.health.untilRetry() > 0 { // a running request has been refused in the meantime
+		s.health.setWaiting(false)
+		s.limit.release(s.concurrency())
 		return
 	}
 	receive := s.receiveProbe

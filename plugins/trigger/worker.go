@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -33,6 +34,8 @@ const (
 	// idleTimeout is shorter than that of common servers. A request on a connection that the worker is just closing would
 	// count as a failure.
 	idleTimeout = time.Second
+	// maxRetryAfter keeps a wrong header or clock from stopping a queue for hours.
+	maxRetryAfter = 5 * time.Minute
 )
 
 // result classifies a request. It is the value of a metric's label.
@@ -54,6 +57,7 @@ type outcome struct {
 	// noResponse marks a failure that the worker itself has not reported: a timeout, a lost connection, or a gateway's 502
 	// or 504. The worker may be down, or a message may have made it crash or hang.
 	noResponse bool
+	retryAfter time.Duration // how long an unavailable worker has asked to get no request
 }
 
 func failed(format string, args ...any) outcome {
@@ -176,7 +180,7 @@ func (w *worker) exchange(ctx context.Context, f format, b *batch, account *budg
 	r := &response{Response: res, account: account}
 	defer r.release()
 	if res.StatusCode == http.StatusTooManyRequests || res.StatusCode == http.StatusServiceUnavailable {
-		return outcome{result: unavailable, problem: r.status()}
+		return r.refusal()
 	}
 	return f.interpret(b.leases, r)
 }
@@ -239,6 +243,22 @@ func (r *response) ok() bool { return r.StatusCode/100 == 2 }
 
 func (r *response) status() string {
 	return strings.TrimSpace(fmt.Sprintf("status %d %s", r.StatusCode, http.StatusText(r.StatusCode)))
+}
+
+// refusal returns the outcome of status 429 or 503. It ignores an invalid Retry-After (RFC 9110, section 10.2.3).
+func (r *response) refusal() outcome {
+	o := outcome{result: unavailable, problem: r.status()}
+	header := r.Header.Get("Retry-After")
+	seconds, _ := strconv.ParseUint(header, 10, 32) // 0 if it is no number, and the maximum if it is too large
+	delay := time.Duration(seconds) * time.Second
+	if date, err := http.ParseTime(header); err == nil {
+		delay = time.Until(date)
+	}
+	if delay > 0 {
+		o.retryAfter = min(delay, maxRetryAfter)
+		o.problem += fmt.Sprintf(", retry after %v", o.retryAfter.Round(time.Second))
+	}
+	return o
 }
 
 // statusFailure returns the outcome of a response that says nothing but its status, which is not 2xx.
