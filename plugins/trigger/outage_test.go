@@ -294,3 +294,47 @@ func TestRetryAfterOutlastsASuccessButNotAReloadOrStop(t *testing.T) {
 		}
 	})
 }
+
+func TestProbesTakeTurnsAndCountOnlyWhatTheySend(t *testing.T) {
+	for name, trigger := range map[string]Trigger{
+		"standard":    {Queue: "q"},
+		"delayed":     {Queue: "delayed"},
+		"FIFO":        {Queue: "q.fifo"},
+		"batch":       {Queue: "q", Format: formatLambda},
+		"FIFO batch":  {Queue: "q.fifo", Format: formatLambda},
+		"large batch": {Queue: "q", Format: formatLambda, BatchSize: 1000},
+	} {
+		runInFakeTime(t, name, func(t *testing.T, f *fixture) {
+			f.declare(trigger.Queue, 1, func(c *settings.QueueConfig) {
+				if name == "delayed" {
+					c.Delay = time.Second
+				}
+			})
+			w, _ := f.startPiped(trigger, respond(503, ""))
+			f.send(trigger.Queue, jobs(2*maxProbed)...)
+			time.Sleep(15 * time.Minute)
+			f.stop()
+			sent := 0
+			different := map[string]bool{}
+			for _, c := range w.received() {
+				sent += max(1, len(c.records))
+				if c.records == nil {
+					different[c.body] = true
+				}
+				for _, r := range c.records {
+					different[r.Body] = true
+				}
+			}
+			if delivered := f.engine.Counters(trigger.Queue).Delivered; int(delivered) != sent {
+				t.Errorf("the queue counts %d deliveries, but the worker has got %d messages", delivered, sent)
+			}
+			want := maxProbed
+			if trigger.Queue == "q.fifo" {
+				want = 10 * trigger.batchSize() // the first batch of each group
+			}
+			if len(different) < want {
+				t.Errorf("the worker has got only %d different messages, want %d", len(different), want)
+			}
+		})
+	}
+}

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/errmatch"
@@ -28,9 +30,8 @@ const (
 	// they have equal shares of another such part.
 	memoryDivisor = 8
 
-	// A probe passes over at most this many batches, or bytes, which it has to read.
-	maxProbedBatches = 100
-	maxProbedBytes   = 32 << 20
+	// maxProbed is how many messages a probe can skip. Their IDs must fit into selector.MaxTextBytes.
+	maxProbed = 200
 
 	probePollInterval = 100 * time.Millisecond
 )
@@ -49,9 +50,7 @@ type session struct {
 	watch      *core.Watch
 	attachment *core.Attachment // nil until the queue has been found
 
-	// The messages that probes have carried since the worker last succeeded. Only the goroutine of run uses these fields.
-	probed                     map[string]bool
-	probedBatches, probedBytes int
+	probed []string // IDs of the messages that probes have carried in this outage; used only by the goroutine of run
 
 	requests sync.WaitGroup
 	memory   atomic.Int64 // bytes that the requests hold
@@ -129,12 +128,7 @@ func (s *session) step(ctx context.Context) {
 		s.limit.release(s.concurrency())
 		return
 	}
-	receive := s.receiveProbe
-	if s.health.currentPause() == 0 {
-		receive = s.receive
-		s.forgetProbes()
-	}
-	b, err := receive(ctx)
+	b, err := s.receiveNext(ctx)
 	s.health.setWaiting(errors.Is(err, core.ErrNotGranted))
 	if b == nil {
 		s.limit.release(s.concurrency())
@@ -192,7 +186,7 @@ func (s *session) idle(ctx context.Context, err error) {
 
 // receive leases the messages that are ready, as far as there is memory for them, and charges that memory. It returns nil
 // if there are none. The caller must pass a batch to finish.
-func (s *session) receive(ctx context.Context) (_ *batch, err error) {
+func (s *session) receive(ctx context.Context, o core.ReceiveOptions) (_ *batch, err error) {
 	if s.attachment == nil {
 		if s.attachment, err = s.client.Attach(s.Queue, core.AttachOptions{}); err != nil {
 			return nil, err
@@ -202,10 +196,11 @@ func (s *session) receive(ctx context.Context) (_ *batch, err error) {
 	if err != nil {
 		return nil, err
 	}
-	messages, err := s.client.Receive(ctx, s.Queue, core.ReceiveOptions{
-		Max: s.batchSize(), MaxBytes: maxBatchBytes, Grant: s.newGrant(),
-		Owner: s.owner, Attachment: s.attachment, Watch: s.watch,
-	}, nil)
+	o.MaxBytes = maxBatchBytes
+	o.Grant = s.newGrant()
+	o.Owner = s.owner
+	o.Attachment = s.attachment
+	messages, err := s.client.Receive(ctx, s.Queue, o, nil)
 	if err != nil || len(messages) == 0 {
 		return nil, err
 	}
@@ -244,46 +239,31 @@ func (s *session) charge(b *batch, bytes int) {
 	s.account.Charge(budget.Output, int(change))
 }
 
-// receiveProbe is like receive, but prefers messages that no probe has carried yet. The failed ones return to the front of
-// the queue, where a few that always fail would keep a healthy worker from getting any other.
-func (s *session) receiveProbe(ctx context.Context) (*batch, error) {
-	if s.probedBatches >= maxProbedBatches || s.probedBytes >= maxProbedBytes {
-		s.forgetProbes()
+// receiveNext returns the batch for the next request. A probe prefers messages that no probe has carried yet. The failed ones
+// return to the front of the queue, where a few that always fail would keep a healthy worker from getting any other.
+func (s *session) receiveNext(ctx context.Context) (b *batch, err error) {
+	if s.health.currentPause() == 0 {
+		s.probed = nil
+		return s.receive(ctx, core.ReceiveOptions{Max: s.batchSize(), Watch: s.watch})
 	}
-	var passed []core.Settlement
-	b, err := s.receive(ctx)
-	for b != nil && !slices.ContainsFunc(b.leases, func(l lease) bool { return !s.probed[l.id] }) {
-		passed = append(passed, b.settlements(outcome{result: interrupted})...)
-		s.charge(b, 0)
-		b, err = s.receive(ctx)
+	size := min(s.batchSize(), maxProbed/2) // so that a later probe can skip the whole batch
+	if 0 < len(s.probed) && len(s.probed) <= maxProbed {
+		// The selector is valid, because the IDs are UUIDs. If the receive fails, the one without a selector follows.
+		others, _ := selector.Parse("JMSMessageID NOT IN ('" + strings.Join(s.probed, "','") + "')")
+		b, _ = s.receive(ctx, core.ReceiveOptions{Max: size, Selector: others})
 	}
-	if passed != nil {
-		s.settle(passed)
-	}
-	if b == nil && passed != nil {
-		s.forgetProbes()
-		b, err = s.receive(ctx)
+	if b == nil {
+		s.probed = nil
+		b, err = s.receive(ctx, core.ReceiveOptions{Max: size, Watch: s.watch})
 	}
 	if b == nil {
 		return nil, err
 	}
-
 	b.probe = true
-	if s.probed == nil {
-		s.probed = map[string]bool{}
-	}
 	for _, l := range b.leases {
-		s.probed[l.id] = true
+		s.probed = append(s.probed, l.id)
 	}
-	s.probedBatches++
-	s.probedBytes += int(b.charged.Load()) / messageCopies
 	return b, nil
-}
-
-func (s *session) forgetProbes() {
-	s.probed = nil
-	s.probedBatches = 0
-	s.probedBytes = 0
 }
 
 // awaitProbe waits until a probe has ended or the worker has taken it, or until the outage is over.
