@@ -7,6 +7,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/event"
+	"github.com/leasemq/broker/core/traffic"
 )
 
 // These errors are passed to [Conn.Close] as the reason for a disconnect. The first two are also returned by
@@ -48,6 +49,8 @@ type ConnInfo struct {
 	// Socket is the accepted connection, or a wrapper with a NetConn method. If it is set, operators see the connection's
 	// traffic and TLS state, and can trace its login and disconnect.
 	Socket net.Conn
+	// Traffic holds the counts of a connection that has no Socket. It must not change while the connection is tracked.
+	Traffic *traffic.Counters
 }
 
 // Subscription describes a subscription or a waiting receive request.

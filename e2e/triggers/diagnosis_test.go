@@ -2,6 +2,7 @@ package triggers
 
 import (
 	"encoding/base64"
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -12,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
@@ -84,6 +86,13 @@ func TestOperatorsSeeTriggerButNoCredentials(t *testing.T) {
 	if timed := metric(t, n, `broker_trigger_call_seconds_count{queue="jobs"}`); timed != calls || calls < 3 {
 		t.Errorf("%d calls have a duration, of %d; want all of at least 3", timed, calls)
 	}
+
+	await(t, "the connection's counts", func() bool {
+		var list []adminapi.Connection
+		noError(t, json.Unmarshal([]byte(harness.CLI(t, n, "connection", "ls", "--protocol", "trigger", "-o", "json")), &list))
+		counts := list[0].Traffic
+		return counts.Delivered == int64(calls) && counts.Acknowledged == 1 && counts.Rejected == int64(calls-1)
+	})
 
 	expect("status -o json", "{")
 	expect("connection ls -o json", "trigger")

@@ -48,7 +48,8 @@ type connEntry struct {
 	registry *connRegistry
 	plugin   *pluginhost.Plugin
 	conn     plugins.Conn
-	socket   *frontends.Conn // nil if the frontend does not report it
+	socket   *frontends.Conn   // nil if the frontend does not report it
+	traffic  *traffic.Counters // used if socket is nil
 	user     string
 	id       uint64
 	since    int64 // Unix milliseconds
@@ -70,6 +71,7 @@ func (r *connRegistry) track(p *pluginhost.Plugin, c plugins.Conn) (untrack func
 	}
 	e.user = info.Principal.Name
 	e.socket = frontends.Accepted(info.Socket)
+	e.traffic = info.Traffic
 	if err := r.quotas.Take(e.user, quota.Connections); err != nil {
 		return nil, err
 	}
@@ -244,7 +246,7 @@ func (e *connEntry) Info() (info plugins.ConnInfo, err error) {
 
 func (e *connEntry) Traffic() *traffic.Counters {
 	if e.socket == nil {
-		return nil
+		return e.traffic
 	}
 	return e.socket.Traffic()
 }

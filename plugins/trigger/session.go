@@ -3,7 +3,6 @@ package trigger
 import (
 	"context"
 	"errors"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -13,6 +12,7 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/errmatch"
 	"github.com/leasemq/broker/internal/wait"
@@ -54,6 +54,7 @@ type session struct {
 
 	requests sync.WaitGroup
 	memory   atomic.Int64 // bytes that the requests hold
+	traffic  traffic.Counters
 	unacked  atomic.Int64
 	ackedAt  atomic.Int64 // in Unix milliseconds
 }
@@ -79,7 +80,7 @@ func newSession(t *trigger, calls context.Context) *session {
 func (s *session) Info() plugins.ConnInfo {
 	unacked := int(s.unacked.Load())
 	return plugins.ConnInfo{
-		Principal: s.client.Principal(), Remote: s.worker.name, Unacked: unacked,
+		Principal: s.client.Principal(), Remote: s.worker.name, Unacked: unacked, Traffic: &s.traffic,
 		Subscriptions: []plugins.Subscription{{
 			Queue: s.Queue, Prefetch: s.concurrency() * s.batchSize(), Unacked: unacked,
 			AckedAt: s.ackedAt.Load(), LastError: s.health.lastError(),
@@ -211,6 +212,7 @@ func (s *session) receive(ctx context.Context, o core.ReceiveOptions) (_ *batch,
 	}
 	s.charge(b, requestBytes+messageCopies*size)
 	s.unacked.Add(int64(len(messages)))
+	s.traffic.Add(traffic.Delivered, len(messages))
 	return b, nil
 }
 
@@ -324,7 +326,11 @@ func (s *session) settle(settlements []core.Settlement) {
 			return
 		}
 	}
-	if slices.ContainsFunc(settlements, func(one core.Settlement) bool { return one.Action == core.SettleDelete }) {
-		s.ackedAt.Store(s.broker.Now())
+	for _, one := range settlements {
+		acknowledged := one.Action == core.SettleDelete
+		s.traffic.Settled(acknowledged, 1)
+		if acknowledged {
+			s.ackedAt.Store(s.broker.Now())
+		}
 	}
 }
