@@ -48,31 +48,40 @@ func startComparison(b *testing.B) *comparison {
 
 	config := fmt.Sprintf("queues: {trigger: {visibility_timeout: 1h}, poller: {visibility_timeout: 1h}}\n"+
 		"triggers: [{queue: trigger, url: %q, format: lambda, concurrency: %d}]", server.URL, concurrency)
+	r.node = startOnDisk(b, config)
+	startPollers(b, r.node, server.URL, concurrency, poller.poll)
+	return r
+}
+
+func startOnDisk(b *testing.B, config string) *harness.Node {
 	ports := filepath.Join(b.TempDir(), "ports.json")
-	r.node = harness.SpawnCommand(b, []string{
+	n := harness.SpawnCommand(b, []string{
 		os.Getenv(harness.BrokerVariable), "serve", "--config", writeConfig(b, config), "--data", b.TempDir(),
 		"--frontends", "sqs", "--sqs-listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0", "--ports-file", ports,
 	})
-	r.node.AwaitListeners(ports)
+	n.AwaitListeners(ports)
+	return n
+}
 
-	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: concurrency}}
-	p := poller{worker: server.URL, http: client, sqs: sqs.New(sqs.Options{
-		Region: "us-east-1", BaseEndpoint: aws.String(r.node.URL()), HTTPClient: client,
+// startPollers repeats poll in count goroutines until the benchmark ends.
+func startPollers(b *testing.B, n *harness.Node, worker string, count int, poll func(poller, context.Context) error) {
+	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: count}}
+	p := poller{worker: worker, http: client, sqs: sqs.New(sqs.Options{
+		Region: "us-east-1", BaseEndpoint: aws.String(n.URL()), HTTPClient: client,
 		Credentials: credentials.NewStaticCredentialsProvider("test", "test", ""),
 	})}
 	var pollers sync.WaitGroup
 	b.Cleanup(pollers.Wait)
-	for range concurrency {
+	for range count {
 		pollers.Go(func() {
 			for b.Context().Err() == nil {
-				if err := p.poll(b.Context()); err != nil && b.Context().Err() == nil {
+				if err := poll(p, b.Context()); err != nil && b.Context().Err() == nil {
 					b.Error(err)
 					return
 				}
 			}
 		})
 	}
-	return r
 }
 
 // poller does a trigger's work with the AWS SDK.
