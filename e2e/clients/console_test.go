@@ -3,6 +3,7 @@ package clients
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
@@ -82,6 +83,23 @@ sns:
     - { name: steps.fifo, subscriptions: [{ queue: steps.fifo }] }
 `
 	browse(harness.StartNode(t, "--memory", "--config", writeConsoleConfig(t, settings)), "--routing")
+}
+
+func TestConsoleFitsLongNames(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	browse := consoleScript(t)
+	const settings = `queues: { LONG: { dead_letter: { queue: LONG_dead, max_receives: 5 } }, LONG_dead: {} }
+topics: { bindings: [{ filter: LONG/LONG, queue: LONG }] }
+triggers: [{ queue: LONG, url: "http://LONG.invalid" }]
+bridge:
+  site: eu
+  remotes: [{ name: us, urls: ["amqp://127.0.0.1:1"], links: [{ name: audit, direction: out, queue: LONG_dead }] }]
+`
+	long := strings.Repeat("long_name", 8)
+	n := harness.StartNode(t, "--memory", "--config", writeConsoleConfig(t, strings.ReplaceAll(settings, "LONG", long)))
+	harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: long, Expiry: 3600}).Subscribe(t, long+"/"+long, 1)
+	browse(n, "--long-names")
 }
 
 func TestConsoleShowsShards(t *testing.T) {

@@ -1,7 +1,7 @@
 // Tests the web console in a browser.
 //
 // usage: console.mjs CHROMIUM URL SECURED_URL CLUSTER_PORTS_FILE
-//        console.mjs CHROMIUM URL --payloads|--routing|--users|--new-shard|--lost-shard|--configuration|--flood
+//        console.mjs CHROMIUM URL --payloads|--routing|--users|--new-shard|--lost-shard|--configuration|--flood|--long-names
 //        console.mjs CHROMIUM URL --trace MQTT_URL
 //        console.mjs CHROMIUM URL --backlogs BLOCKING_MESSAGE_ID
 //        console.mjs CHROMIUM URL --single-sign-on CONSOLE_URL ISSUER
@@ -559,12 +559,33 @@ async function checkFlood() {
   await growing.waitFor();
   await attention.filter({ hasText: "rejected: Deliveries keep failing" }).waitFor();
   await accessible("queues that need attention");
+  await api("queues", { name: "idle" });
+  await follow("Queues");
+  await page.getByRole("row", { name: /^readings needs attention/ }).getByTitle("is growing").waitFor();
+  await page.getByRole("row", { name: /^rejected needs attention/ }).waitFor();
+  await page.getByRole("row", { name: /^idle standard/ }).waitFor();
+  await accessible("the marked queues");
+  await follow("Overview");
   await growing.getByRole("link", { name: "readings" }).click();
   await page.getByText(/^\d+ more findings?$/).click();
   await page.locator('.findings [data-code="backlog_growing"]', { hasText: "sensor-4" }).waitFor();
   await page.getByRole("link", { name: "Producers", exact: true }).click();
   await page.getByRole("row").nth(1).getByText(/^stomp connection \d+ \(client ID "<b>sensor-4"\) at 127/).waitFor();
   await accessible("the largest producers");
+}
+
+// checkLongNames checks that no table needs horizontal scrolling on a laptop, although every name is long.
+async function checkLongNames() {
+  await page.setViewportSize({ width: 1440, height: 900 });
+  const queue = (await api("queues")).queues[0].name;
+  for (const at of ["connections", "sessions", "queues", `queues/${queue}/consumers`, "topics", "bridges"]) {
+    await page.goto("about:blank");
+    await page.goto(`${url}/console/#/${at}`);
+    await page.locator("main td").first().waitFor();
+    const clipped = await page.locator(".scroll").evaluateAll((tables) => Math.max(...tables.map((t) => t.scrollWidth - t.clientWidth)));
+    if (clipped > 0) failures.push(`${clipped} pixels of a table at ${at} are clipped`);
+    if (/^\d+$/.test(await page.locator("main td").first().innerText())) failures.push(`the table at ${at} starts with an ID`);
+  }
 }
 
 // checkBacklogs explains the queues of explain_test.go, names the holder of a message, and pauses a queue.
@@ -592,7 +613,10 @@ async function checkBacklogs() {
   const holder = page.getByRole("list", { name: "More findings" }).getByRole("link", { name: /^connection \d+$/ }).first();
   const [, id] = (await holder.innerText()).split(" ");
   await holder.click();
-  await button(id).waitFor();
+  await heading("Clients");
+  await button(/^127/).first().click();
+  await page.getByRole("heading", { name: `Connection ${id}` }).waitFor();
+  await button("Close").click();
   assert.equal(await button("Disconnect").count(), 1, "the link leads to more than its connection");
   await page.goBack();
   await button("order 0").click();
@@ -809,7 +833,7 @@ async function checkAllPages() {
   await button("Disconnect").waitFor();
   await accessible("the connections");
   await fitsPhone("the connections");
-  await button(String((await api("connections")).connections[0].id)).click();
+  await button((await api("connections")).connections[0].remote).click();
   await button("Trace for one minute").click();
   await page.getByText("Tracing.").waitFor();
   await api("topics/messages", { topic: "t", messages: [{ body: "traced" }] });
@@ -989,7 +1013,7 @@ async function checkAllPages() {
 }
 
 try {
-  await ({ "--single-sign-on": checkSingleSignOn, "--payloads": checkPayloads, "--routing": checkRouting, "--users": checkUsers, "--backlogs": checkBacklogs, "--flood": checkFlood, "--trace": checkTrace, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
+  await ({ "--single-sign-on": checkSingleSignOn, "--payloads": checkPayloads, "--routing": checkRouting, "--users": checkUsers, "--backlogs": checkBacklogs, "--flood": checkFlood, "--long-names": checkLongNames, "--trace": checkTrace, "--configuration": checkConfiguration, "--new-shard": checkNewShard, "--lost-shard": checkLostShard }[process.argv[4]] ?? checkAllPages)();
 } catch (err) {
   console.log(await page.locator("body").innerText().catch(() => "the page cannot be read"));
   throw err;

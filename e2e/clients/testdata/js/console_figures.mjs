@@ -38,7 +38,7 @@ const publisher = setInterval(async () => {
 
 await shows("queues/jobs.fifo/consumers",
   /Ready 5 Waiting for their group 2 In flight 3 Delayed 0 Size \d+ B Oldest \d+ \w+ Consumers 3 /,
-  /(\d+ \S+ sqs – – – \d+ \w+ Disconnect ){3}/, /Holding for (sqs client at \S+ 1 \d+ \w+ ){3}The latest poll/);
+  /(\S+ sqs – – – \d+ \w+ Disconnect ){3}/, /Holding for (sqs client at \S+ 1 \d+ \w+ ){3}The latest poll/);
 await shows("connections", /sqs JSON off 10 \S+ 0 0 – /, /sqs JSON off (jobs.fifo )?0 0 1 \S+ – /, /lamp light 0 0 1 \S+ 1 /);
 await shows("queues", /jobs.fifo 2 waiting for their group fifo 10 5 3 0 \d+ B \d+ \w+ \S+ 0 3 /);
 await shows("sessions", /mqtt\/lamp mqtt connected light 1 1 /);

@@ -20,17 +20,16 @@ const noAckTime = (c) => (!c.polls && c.traffic.delivered && !c.traffic.acknowle
 
 const connections = {
   field: 'connections',
-  columns: ['ID', 'Address', 'Protocol', 'TLS', 'User', 'Client ID', 'Subscriptions', '#In', '#In/s', '#Out', '#Out/s', '#Unacked', '#Age', ''],
+  columns: ['Address', 'Protocol', 'TLS', 'User', 'Client ID', 'Subscriptions', '#In', '#In/s', '#Out', '#Out/s', '#Unacked', '#Age', ''],
   cells: (c) => [
-    String(c.id), c.remote, `${c.protocol} ${c.version ?? ''}`, c.tls?.version.replace('TLS ', '') ?? 'off', c.user, c.client_id,
+    c.remote, `${c.protocol} ${c.version ?? ''}`, c.tls?.version.replace('TLS ', '') ?? 'off', c.user, c.client_id,
     summary((c.consumers ?? []).map((s) => s.topic ?? s.queue), c.subscriptions),
     count(c.traffic.received), rate(c.traffic.received_rate), count(c.traffic.delivered), rate(c.traffic.delivered_rate), unacked(c), age(c.connected_at),
   ],
   orders: {
-    ID: 'id', Protocol: 'protocol', TLS: 'tls', User: 'user', 'Client ID': 'client_id', '#In': 'received', '#In/s': 'received_rate',
+    Protocol: 'protocol', TLS: 'tls', User: 'user', 'Client ID': 'client_id', '#In': 'received', '#In/s': 'received_rate',
     '#Out': 'delivered', '#Out/s': 'delivered_rate', '#Unacked': 'unacked', '#Age': 'age',
   },
-  sorted: 'id',
   open: connectionDialog,
   searches: 'Search clients and subscriptions',
   action: 'Disconnect',
@@ -44,9 +43,9 @@ const connections = {
 // consumers is like connections, for the subscriptions to one queue.
 const consumers = {
   ...connections,
-  columns: ['ID', 'Address', 'Protocol', 'User', 'Client ID', 'Selector', 'Last error', '#Unacked', '#Prefetch limit', '#Last acknowledgement', '#Age', ''],
+  columns: ['Address', 'Protocol', 'User', 'Client ID', 'Selector', 'Last error', '#Unacked', '#Prefetch limit', '#Last acknowledgement', '#Age', ''],
   cells: (c, each = (text) => c.consumers.map(text).filter(Boolean).join(', ')) => [
-    String(c.id), c.remote, c.protocol, c.user, c.client_id, each((s) => s.selector), each((s) => s.last_error), unacked(c),
+    c.remote, c.protocol, c.user, c.client_id, each((s) => s.selector), each((s) => s.last_error), unacked(c),
     each((s) => `${s.prefetch ? count(s.prefetch) : '–'}${s.at_limit ? ' (at limit)' : s.stalled ? ' (not reading)' : ''}`),
     each((s) => (s.acked_at ? `${age(s.acked_at)} ago` : noAckTime(c))), age(c.connected_at),
   ],
@@ -98,8 +97,8 @@ function clientList(kind, title, base, query, { refresh }, fixed = {}) {
         refresh();
       },
     });
-    const [id, ...rest] = kind.cells(item);
-    const r = row([kind.open ? button(id, () => kind.open(item), 'id') : id, ...rest, button(kind.action, remove, 'needs-operator')], kind.columns);
+    const [name, ...rest] = kind.cells(item);
+    const r = row([kind.open ? button(name, () => kind.open(item), 'address') : name, ...rest, button(kind.action, remove, 'needs-operator')], kind.columns);
     return { node: r.node, update(latest) {
       item = latest;
       kind.cells(latest).slice(1).forEach((cell, i) => r.setText(i + 1, cell ?? ''));

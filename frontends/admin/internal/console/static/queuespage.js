@@ -1,7 +1,7 @@
 // The Queues page lists and creates queues.
 
-import { request } from './api.js';
-import { el, setText } from './dom.js';
+import { get, request } from './api.js';
+import { el, set, setText } from './dom.js';
 import { button, choice, dialog, field, partialWarning, queueHash, queueLink, row, text } from './components.js';
 import { pagedList } from './list.js';
 import { age, atLeast, bytes, cli, consumerCount, count, deadLetterQueue, rate } from './format.js';
@@ -15,23 +15,31 @@ export function queuesPage(query, { refresh }) {
     key: (q) => q.name, makeRow: queueRow, nothing: 'No queues yet. Add one here, or see the Overview page for client examples.',
   });
   const incomplete = partialWarning();
+  const more = el('p', { class: 'about', hidden: true }, 'Only the most urgent of the queues that need attention are marked.');
   const internal = el('input', { type: 'checkbox', checked: query.get('internal') === 'true', onchange: () => list.change({ internal: internal.checked }) });
   async function poll(signal) {
-    const { queues } = await list.poll(signal);
+    const [{ queues }, overview] = await Promise.all([list.poll(signal), get('overview', { limit: 1 }, signal)]);
+    for (const mark of list.table.querySelectorAll('[data-queue]')) {
+      const reason = overview.attention.find((q) => q.name === mark.dataset.queue)?.text;
+      set(mark, 'title', reason);
+      mark.hidden = !reason;
+    }
+    more.hidden = !overview.more_attention;
     list.table.classList.toggle('unsharded', !queues.some((q) => q.placement));
     incomplete.hidden = !queues.some((q) => q.stats.partial);
   }
   return {
     title: 'Queues', poll,
     node: el('div', {}, el('div', { class: 'tools' }, list.search('Search by name'), el('label', {}, internal, ' Show internal queues'),
-      button('Add a new queue', () => create(query.get('search') ?? ''), 'main needs-operator')), incomplete, list.nodes),
+      button('Add a new queue', () => create(query.get('search') ?? ''), 'main needs-operator')), incomplete, more, list.nodes),
   };
 }
 
 function queueRow(q) {
   const dead = el('span');
   const held = el('small', { class: 'origin' });
-  const r = row([[queueLink(q.name), held], ...columns.slice(2).map(() => ''), dead], columns);
+  const mark = el('small', { class: 'origin failing', 'data-queue': q.name, hidden: true }, 'needs attention');
+  const r = row([[queueLink(q.name), mark, held], ...columns.slice(2).map(() => ''), dead], columns);
   return { node: r.node, update({ kind, stats, effective_settings: settings, placement, consumers, polling, paused_at: pausedAt }) {
     setText(held, [pausedAt && 'paused', stats.blocked && `${count(stats.blocked)} waiting for their group`,
       stats.backoff && `${count(stats.backoff)} in flight waiting for a retry`].filter(Boolean).join(', '));
