@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/match"
@@ -31,20 +32,22 @@ type Config struct {
 
 // Remote is another broker.
 type Remote struct {
-	Name           string         `yaml:"name" required:"true" doc:"Name of the remote: 1-64 letters, digits, - or _."`
-	URLs           []string       `yaml:"urls" required:"true" doc:"URLs to try in turn: amqp://HOST[:PORT], amqps://, mqtt://, mqtts:// or sqs://REGION[?endpoint=URL]."`
-	User           string         `yaml:"user" doc:"User name, or the access key ID for SQS. Without it, SQS uses the default AWS credential chain."`
-	Password       configs.Secret `yaml:"password" doc:"Password, or the secret access key for SQS."`
-	PasswordFile   string         `yaml:"password_file" doc:"File containing the password."`
-	CAFile         string         `yaml:"ca_file" doc:"PEM file with the CA certificates to trust instead of the system's."`
-	CertFile       string         `yaml:"cert_file" doc:"PEM file with a client certificate. Requires key_file."`
-	KeyFile        string         `yaml:"key_file" doc:"PEM file with the client certificate's key."`
-	ClientID       string         `yaml:"client_id" doc:"MQTT client ID. The default is SITE.REMOTE."`
-	CleanSession   bool           `yaml:"clean_session" doc:"Make an MQTT remote keep no messages for the bridge while it is disconnected."`
-	MQTTVersion    string         `yaml:"mqtt_version" doc:"MQTT version, 5 or 3.1.1. The default is 5, or 3.1.1 if the remote refuses 5."`
-	StateTopic     string         `yaml:"state_topic" doc:"Topic whose retained message is 1 while the bridge is connected to an MQTT remote and otherwise 0, on both brokers."`
-	StateLocalOnly bool           `yaml:"state_local_only" doc:"Publish state_topic only on this broker."`
-	Links          []Link         `yaml:"links" required:"true" doc:"What to move to or from the remote."`
+	Name              string         `yaml:"name" required:"true" doc:"Name of the remote: 1-64 letters, digits, - or _."`
+	URLs              []string       `yaml:"urls" required:"true" doc:"URLs to try in turn: amqp://HOST[:PORT], amqps://, mqtt://, mqtts:// or sqs://REGION[?endpoint=URL]."`
+	User              string         `yaml:"user" doc:"User name, or the access key ID for SQS. Without it, SQS uses the default AWS credential chain."`
+	Password          configs.Secret `yaml:"password" doc:"Password, or the secret access key for SQS."`
+	PasswordFile      string         `yaml:"password_file" doc:"File containing the password."`
+	CAFile            string         `yaml:"ca_file" doc:"PEM file with the CA certificates to trust instead of the system's."`
+	CertFile          string         `yaml:"cert_file" doc:"PEM file with a client certificate. Requires key_file."`
+	KeyFile           string         `yaml:"key_file" doc:"PEM file with the client certificate's key."`
+	ClientID          string         `yaml:"client_id" doc:"MQTT client ID. The default is SITE.REMOTE."`
+	CleanSession      bool           `yaml:"clean_session" doc:"Make an MQTT remote keep no messages for the bridge while it is disconnected."`
+	LocalCleanSession bool           `yaml:"local_clean_session" doc:"Keep no messages for an MQTT remote while the bridge is disconnected, and never send one over a later connection. Retained messages still cross."`
+	KeepAlive         time.Duration  `yaml:"keep_alive" min:"0s" max:"65535s" doc:"Interval between pings to an MQTT remote. The bridge reconnects if the remote is silent for twice as long. 0 means 15s."`
+	MQTTVersion       string         `yaml:"mqtt_version" doc:"MQTT version, 5 or 3.1.1. The default is 5, or 3.1.1 if the remote refuses 5."`
+	StateTopic        string         `yaml:"state_topic" doc:"Topic whose retained message is 1 while the bridge is connected to an MQTT remote and otherwise 0, on both brokers."`
+	StateLocalOnly    bool           `yaml:"state_local_only" doc:"Publish state_topic only on this broker."`
+	Links             []Link         `yaml:"links" required:"true" doc:"What to move to or from the remote."`
 }
 
 // Link moves a queue, a queue pattern or a topic filter in one direction.

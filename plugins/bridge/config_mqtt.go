@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 	"strings"
+	"time"
 
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/internal/printable"
@@ -68,6 +69,8 @@ func (k *checker) mqttRemote(key string, r *Remote) {
 		const problem = "only an MQTT remote has this setting"
 		k.refuse(r.ClientID != "", key+".client_id", problem)
 		k.refuse(r.CleanSession, key+".clean_session", problem)
+		k.refuse(r.LocalCleanSession, key+".local_clean_session", problem)
+		k.refuse(r.KeepAlive != 0, key+".keep_alive", problem)
 		k.refuse(r.MQTTVersion != "", key+".mqtt_version", problem)
 		k.refuse(r.StateTopic != "", key+".state_topic", problem)
 	}
@@ -77,6 +80,7 @@ func (k *checker) mqttRemote(key string, r *Remote) {
 	k.refuse(r.MQTTVersion != "" && r.MQTTVersion != mqtt.Version5 && r.MQTTVersion != mqtt.Version311,
 		key+".mqtt_version",
 		"unsupported version %q: use 5 or 3.1.1", r.MQTTVersion)
+	k.refuse(r.KeepAlive%time.Second != 0, key+".keep_alive", "invalid interval %v: use whole seconds", r.KeepAlive)
 	k.refuse(r.StateLocalOnly && r.StateTopic == "", key+".state_local_only", "set state_topic too")
 	if r.StateTopic != "" {
 		k.refuse(match.CheckTopic(r.StateTopic) != nil, key+".state_topic",

@@ -234,6 +234,53 @@ func TestQoS0IsNotQueuedDuringAnOutage(t *testing.T) {
 	p.far.expect("seen", "alarm", "later")
 }
 
+func TestLocalCleanSessionSendsOnlyRetainedMessagesAfterAnOutage(t *testing.T) {
+	t.Parallel()
+	p := newMQTTPair(t, directed("out")...)
+	p.settings.LocalCleanSession = true
+	p.start()
+	p.cut()
+	p.local.publish(mqttPublish("t/door", "open", 1, false))
+	p.local.retain("t/state", "state", 1)
+	p.local.expect("bridge.far.l0")
+	p.heal()
+	p.far.expect("seen", "state")
+	p.local.publish(mqttPublish("t/door", "close", 1, false))
+	if got := p.far.expect("seen", "state", "close")[1].QoS(); got != 1 {
+		t.Errorf("got QoS %d, want 1", got)
+	}
+}
+
+func TestLocalCleanSessionRepeatsNothingFromALostConnection(t *testing.T) {
+	t.Parallel()
+	p := newMQTTPair(t, directed("out")...)
+	p.settings.LocalCleanSession = true
+	var lost atomic.Bool
+	p.settings.URLs = remoteAt("", "mqtt", filtered(t, p.address, func(data []byte) bool {
+		return !bytes.Contains(data, []byte("t/door")) || lost.Swap(true)
+	})).URLs
+	p.start()
+	p.local.publish(mqttPublish("t/door", "open", 1, false))
+	p.local.awaitCounts(bridge.Counts{Skipped: 1})
+	p.far.expect("seen")
+}
+
+func TestKeepAliveDecidesWhenASilentRemoteIsGivenUp(t *testing.T) {
+	t.Parallel()
+	p := newMQTTPair(t, directed("out")...)
+	p.settings.KeepAlive = time.Second
+	var paused sync.RWMutex
+	p.settings.URLs = remoteAt("", "mqtt", filtered(t, p.address, func([]byte) bool {
+		paused.RLock()
+		defer paused.RUnlock()
+		return true
+	})).URLs
+	p.start()
+	paused.Lock()
+	defer paused.Unlock()
+	p.local.awaitState(bridge.StateDisconnected, "has sent nothing for 2s")
+}
+
 func TestOverlappingOutgoingFiltersSendOneCopy(t *testing.T) {
 	t.Parallel()
 	p := newMQTTPair(t, bridge.Link{Direction: "out", Topic: "t/#", QoS: new(0)}, bridge.Link{Direction: "out", Topic: "t/+/a"},

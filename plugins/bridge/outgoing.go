@@ -27,9 +27,12 @@ import (
 // maximum is in flight, which a slow network could otherwise never deliver. A flow does not end while an upload that
 // occupies its connection makes progress.
 const (
-	stallTimeout   = 10 * time.Second
-	confirmTimeout = time.Minute
+	stallTimeout      = 10 * time.Second
+	minConfirmTimeout = time.Minute
 )
+
+// confirmTimeout is never shorter than the silence that the remote's keep-alive interval allows.
+func (l *link) confirmTimeout() time.Duration { return max(minConfirmTimeout, 2*l.remote.KeepAlive) }
 
 // pending is a leased message that has not been settled.
 type pending struct {
@@ -158,12 +161,13 @@ func (o *outbox) startTimers(ctx context.Context, fail func(error)) {
 	o.stall = time.AfterFunc(stallTimeout, func() {
 		o.status.block(o.queue, fmt.Errorf("the remote has not confirmed a message for at least %v", stallTimeout))
 	})
-	o.timeout = time.AfterFunc(confirmTimeout, func() {
+	timeout := o.confirmTimeout()
+	o.timeout = time.AfterFunc(timeout, func() {
 		if !o.overdue(ctx) {
 			return
 		}
-		err := fmt.Errorf("the remote has not confirmed a message for at least %v", confirmTimeout)
-		if o.isPattern() && time.Since(time.Unix(0, o.conn.confirmedAt.Load())) < confirmTimeout {
+		err := fmt.Errorf("the remote has not confirmed a message for at least %v", timeout)
+		if o.isPattern() && time.Since(time.Unix(0, o.conn.confirmedAt.Load())) < timeout {
 			fail(err) // the connection works for other queues
 		} else {
 			o.conn.fail(err)
@@ -174,7 +178,7 @@ func (o *outbox) startTimers(ctx context.Context, fail func(error)) {
 // overdue waits until no upload can explain why the oldest message is unconfirmed, and reports whether it still is.
 func (o *outbox) overdue(ctx context.Context) bool {
 	oldest := o.oldest.Load()
-	for o.conn.sinceUpload() < confirmTimeout {
+	for o.conn.sinceUpload() < o.confirmTimeout() {
 		if !wait.For(ctx.Done(), time.Second) || o.oldest.Load() != oldest {
 			return false
 		}
@@ -428,7 +432,7 @@ func (o *outbox) flush(ctx context.Context) error {
 		scale := time.Duration(core.ScaleLimit(1, o.bytes))
 		o.oldest.Store(o.sent[0])
 		o.stall.Reset(scale*stallTimeout - age)
-		o.timeout.Reset(scale*confirmTimeout - min(age, o.conn.sinceUpload()))
+		o.timeout.Reset(scale*o.confirmTimeout() - min(age, o.conn.sinceUpload()))
 	}
 	if batch = o.replies.prepareOutgoing(ctx, o.conn, batch); len(batch) == 0 {
 		return nil

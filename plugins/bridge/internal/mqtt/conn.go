@@ -52,6 +52,8 @@ type Dialer struct {
 	DefaultID bool
 	// CleanSession makes the remote keep nothing between connections.
 	CleanSession bool
+	// KeepAlive is the interval between pings, in whole seconds. Zero means [driver.KeepAlive].
+	KeepAlive time.Duration
 	// StateTopic, if set, has the retained message 1 at the remote while the bridge is connected, and otherwise 0.
 	StateTopic string
 
@@ -60,6 +62,8 @@ type Dialer struct {
 	echoes   echoes
 	suspects suspects
 }
+
+func (d *Dialer) keepAlive() time.Duration { return cmp.Or(d.KeepAlive, driver.KeepAlive) }
 
 // conn implements [driver.Conn] and [driver.Session].
 type conn struct {
@@ -142,7 +146,7 @@ func (d *Dialer) connect(ctx context.Context, o driver.Options, level byte) (dri
 		_ = socket.Close()
 		return nil, cmp.Or(ctx.Err(), err)
 	}
-	keepAlive := driver.KeepAlive
+	keepAlive := d.keepAlive()
 	if seconds := c.limits.ServerKeepAlive; seconds != nil {
 		keepAlive = time.Duration(*seconds) * time.Second
 	}
@@ -202,7 +206,7 @@ func (c *conn) connectPacket() *packets.Connect {
 	o := &c.o
 	p := &packets.Connect{
 		ProtocolName: "MQTT", ProtocolVersion: c.level, ClientID: o.ClientID, CleanStart: d.CleanSession,
-		KeepAlive: uint16(driver.KeepAlive / time.Second),
+		KeepAlive: uint16(d.keepAlive() / time.Second),
 		Username:  o.User, UsernameFlag: o.User != "", Password: []byte(o.Password), PasswordFlag: o.Password != "",
 		Properties: &packets.Properties{ReceiveMaximum: new(uint16(o.Window)), User: announcement()},
 	}
