@@ -88,6 +88,9 @@ func (q *queue) admitLocked(a *admission, d *pendingMessage) error {
 			shares := q.publishersLocked()
 			user := d.publisher.Name
 			if err := shares.check(q.rec, user, next.messages, next.bytes); err != nil {
+				// An operator who lets a link drop messages wants publishes to succeed throughout an outage.
+				linkDrops := d.via.feedsLink() && q.rec.Config.Overflow == settings.OverflowDropOldest
+				d.optional = d.optional || linkDrops
 				return err
 			}
 			charged -= shares.exemptBytes(user) // so that other publishers' messages do not shut this one out

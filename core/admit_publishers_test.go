@@ -120,20 +120,21 @@ func TestFloodDoesNotPushOthersOutOfALink(t *testing.T) {
 		drain := func() { n.settleAll("link", n.leaseAll("link", 20), core.Settlement{Action: core.SettleDelete}, false) }
 		publish("bob", 2)
 		publish("ann", 15)
-		n.fails(n.publish("ann", "a/x", core.Message{}), core.ErrCopyRefused)
 		publish("bob", 3)
 		n.discarded(discard.Overflow, 0)
+		publish("ann", 10) // these succeed, but the link gets no copy
+		n.discarded(discard.Overflow, 10)
 
-		// A single publisher is never refused, and neither are similar ones.
+		// A single publisher can use the whole queue, and so can similar ones.
 		drain()
 		publish("ann", 30)
-		n.discarded(discard.Overflow, 10)
+		n.discarded(discard.Overflow, 20)
 		drain()
 		for range 30 {
 			publish("ann", 1)
 			publish("bob", 1)
 		}
-		n.discarded(discard.Overflow, 50)
+		n.discarded(discard.Overflow, 60)
 	})
 }
 
@@ -146,13 +147,18 @@ func TestFloodLeavesOthersAQuarterOfAFullLink(t *testing.T) {
 				n.ok(n.publish("bob", "b/x", core.Message{}))
 				synctest.Wait()
 			}
-			accepted := 0
-			for accepted < 200 && n.publish("ann", "a/x", core.Message{}) == nil {
-				accepted++
+			for range 200 {
+				n.ok(n.publish("ann", "a/x", core.Message{}))
 				synctest.Wait()
 			}
-			if accepted != 75 {
-				t.Errorf("after %d messages of bob, accepted %d of ann, want 75", waiting, accepted)
+			kept := 0
+			for _, d := range n.leaseAll("link", 100) {
+				if string(d.Topic) == "a/x" {
+					kept++
+				}
+			}
+			if kept != 75 {
+				t.Errorf("after %d messages of bob, kept %d of ann, want 75", waiting, kept)
 			}
 		})
 	}
