@@ -236,6 +236,12 @@ func (w *watcher) checkDisk() int64 {
 	if err != nil {
 		return math.MaxInt64
 	}
+	fullText, clearedText := "disk is nearly full; rejecting publishes", "disk has space again"
+	if w.db.opts.Memory {
+		fullText, clearedText = "in-memory store is nearly full; rejecting publishes", "in-memory store has space again"
+		// Count only the current tables. A compaction briefly doubles its input, and the watermark leaves room for that.
+		usage.AvailBytes = usage.TotalBytes - min(uint64(w.used.Load()), usage.TotalBytes)
+	}
 	mark := w.watermark(usage.TotalBytes)
 	w.free.Store(usage.AvailBytes)
 	w.total.Store(usage.TotalBytes)
@@ -244,11 +250,10 @@ func (w *watcher) checkDisk() int64 {
 	switch {
 	case !full && (usage.AvailBytes < mark || ranOut):
 		full = true
-		w.db.log.Warn("disk is nearly full; rejecting publishes",
-			"free_bytes", usage.AvailBytes, "watermark_bytes", mark)
+		w.db.log.Warn(fullText, "free_bytes", usage.AvailBytes, "watermark_bytes", mark)
 	case full && !ranOut && float64(usage.AvailBytes) >= float64(mark)*fullClearFactor:
 		full = false
-		w.db.log.Info("disk has space again", "free_bytes", usage.AvailBytes)
+		w.db.log.Info(clearedText, "free_bytes", usage.AvailBytes)
 	default:
 		return left
 	}

@@ -322,7 +322,7 @@ func coreFaults() []coreFault {
 		{
 			err:   core.ErrStoreFull,
 			fault: faultUnavailable,
-			message: "The store has reached storage.max_size. Sends are rejected, " +
+			message: "The store has reached storage.max_size or its memory limit. Sends are rejected, " +
 				"but messages can still be received and deleted.",
 			retryAfter: retrySeconds,
 		},

@@ -92,7 +92,7 @@ func coreFault(err error, destination string) *fault {
 		detail = "the queue has reached its size limit"
 	case errors.Is(err, core.ErrStoreFull):
 		message = "Store is full"
-		detail = "the store has reached storage.max_size; messages are refused until consumers free space"
+		detail = core.ErrStoreFull.Error() + "; messages are refused until consumers free space"
 	case errors.Is(err, core.ErrDiskFull):
 		message = "Disk is nearly full"
 		detail = "messages are refused until disk space is freed"

@@ -23,6 +23,8 @@ import (
 // maxCommitWait is how long a commit may stall before the node reports that it is not ready.
 const maxCommitWait = 5 * time.Second
 
+var errMemoryStoreFull = fmt.Errorf("%w, a quarter of node.memory_limit", core.ErrStoreFull)
+
 // store owns the node's database. It blocks producers while the disk, memory or replication log is full. It implements
 // replica.Storage.
 type store struct {
@@ -34,7 +36,7 @@ type store struct {
 
 	mu         sync.Mutex
 	engine     *core.Engine // nil while the node is not serving clients
-	diskFull   error        // core.ErrDiskFull or nil
+	diskFull   error        // wraps core.ErrDiskFull, or is nil
 	logFull    error
 	quorumFull error
 	memoryFull error
@@ -175,7 +177,11 @@ func (s *store) SetLogFull(err error) { s.update(func() { s.logFull = err }) }
 func (s *store) setMemoryFull(err error) { s.update(func() { s.memoryFull = err }) }
 
 func (s *store) setDiskFull(full bool, _ uint64) {
-	s.update(func() { s.diskFull = errorIf(full, core.ErrDiskFull) })
+	err := core.ErrDiskFull
+	if s.options.Memory {
+		err = errMemoryStoreFull
+	}
+	s.update(func() { s.diskFull = errorIf(full, err) })
 }
 
 // setStoreFull records whether the store has reached storage.max_size.
