@@ -2,9 +2,13 @@ package differential
 
 import (
 	"fmt"
+	"slices"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/internal/testing/tier"
 )
 
 // TestImportedBridge runs a connection block against Mosquitto. The same block must behave alike on Mosquitto itself.
@@ -65,6 +69,85 @@ func TestImportedBridge(t *testing.T) {
 			expect(t, remote, "gateways/g7/state 0")
 		})
 	}
+}
+
+// startCloud starts a remote Mosquitto, and returns it with a subscriber to the bridge's state and to cmd/#.
+func startCloud(t *testing.T) (*harness.Node, *harness.MQTTClient) {
+	cloud := newSite(t, map[string]string{
+		"mosquitto.conf": expand(fmt.Sprint("listener ", secondPort, " 127.0.0.1; allow_anonymous true")),
+	})
+	n := cloud.startMosquitto()
+	c := harness.DialMQTT(t, fmt.Sprint("127.0.0.1:", secondPort), harness.MQTTSession{ID: "watcher", NoKeepAlive: true})
+	c.Subscribe(t, "state", 1)
+	c.Subscribe(t, "cmd/#", 1)
+	return n, c
+}
+
+// newGateway returns a site whose bridge sends cmd/# to the cloud.
+func newGateway(t *testing.T, directives string) *site {
+	return newSite(t, map[string]string{"mosquitto.conf": expand(fmt.Sprint(
+		"listener PLAIN 127.0.0.1; allow_anonymous true; connection cloud; address 127.0.0.1:", secondPort,
+		"; notification_topic state; topic cmd/# out 1; ", directives,
+	))})
+}
+
+func TestImportedBridgeAfterAnOutage(t *testing.T) {
+	for directives, keeps := range map[string]bool{
+		"cleansession false":                          true,
+		"cleansession true":                           false,
+		"cleansession true; local_cleansession false": true,
+		"local_cleansession true":                     false,
+	} {
+		eachBroker(t, directives, func(t *testing.T, start func(*site) *harness.Node) {
+			cloud, remote := startCloud(t)
+			gateway := newGateway(t, "restart_timeout 1; "+directives)
+			n := start(gateway)
+			expect(t, remote, "state 1")
+			local := gateway.connect(plain("", ""), nil)
+			local.Subscribe(t, "state", 1)
+			awaitState := func(want string) {
+				for string(local.Next(t).Payload) != want {
+				}
+			}
+			awaitState("1")
+			cloud.Kill()
+			awaitState("0")
+			local.MustPublish(t, harness.Publication{Topic: "cmd/door", Body: "during"})
+
+			gateway.must(n.Cmd.Process.Signal(syscall.SIGSTOP)) // the subscriber must be there before the bridge
+			_, remote = startCloud(t)
+			gateway.must(n.Cmd.Process.Signal(syscall.SIGCONT))
+			awaitState("1")
+			local.MustPublish(t, harness.Publication{Topic: "cmd/door", Body: "after"})
+			var got []string
+			for !slices.Contains(got, "after") {
+				if m := remote.Next(t); m.Topic == "cmd/door" {
+					got = append(got, string(m.Payload))
+				}
+			}
+			if slices.Contains(got, "during") != keeps {
+				t.Errorf("got %q", got)
+			}
+		})
+	}
+}
+
+func TestImportedBridgeWaitsForAPausedRemote(t *testing.T) {
+	tier.Slow(t)
+	eachBroker(t, "keepalive_interval", func(t *testing.T, start func(*site) *harness.Node) {
+		cloud, remote := startCloud(t)
+		gateway := newGateway(t, "keepalive_interval 600")
+		start(gateway)
+		expect(t, remote, "state 1")
+		gateway.must(cloud.Cmd.Process.Signal(syscall.SIGSTOP))
+		gateway.connect(plain("", ""), nil).MustPublish(t, harness.Publication{Topic: "cmd/door", Body: "open"})
+		time.Sleep(65 * time.Second) // longer than a bridge's default timeouts for pings and for confirmations
+		gateway.must(cloud.Cmd.Process.Signal(syscall.SIGCONT))
+		expect(t, remote, "cmd/door open")
+		if more, _ := remote.Ready(2 * time.Second); more {
+			t.Errorf("got %v, so the bridge has logged in again", remote.Next(t))
+		}
+	})
 }
 
 // expect checks the topic and payload of the next message.

@@ -131,7 +131,7 @@ func TestCompleteImportNeverRepeats(t *testing.T) {
 	s := newMosquittoSetup(t)
 	file := persistenceFile(numberedMessages(1))
 	s.write("mosquitto.db", file)
-	n := s.start()
+	n := s.start("--sync", "commit") // the crash must not undo the clearing
 	clearing := harness.Publication{Topic: "t/0", QoS: 1, Retain: true}
 	harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "a"}).MustPublish(t, clearing)
 	n.Kill()

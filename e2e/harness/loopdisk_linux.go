@@ -47,9 +47,10 @@ func NewLoopDisk(t *testing.T) *LoopDisk {
 }
 
 // mount attaches a loop device, which the kernel releases when the file system is unmounted. The long commit interval
-// keeps the journal's timer from saving what the broker did not sync.
+// keeps the journal's timer from saving what the broker did not sync. With noinit_itable, the kernel writes nothing
+// in the background that a test could mistake for the broker's writes.
 func (d *LoopDisk) mount() ([]byte, error) {
-	return exec.Command("mount", "-t", "ext4", "-o", "loop,commit=600", d.image, d.Dir).CombinedOutput()
+	return exec.Command("mount", "-t", "ext4", "-o", "loop,commit=600,noinit_itable", d.image, d.Dir).CombinedOutput()
 }
 
 // Sync writes all cached data to the image.

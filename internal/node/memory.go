@@ -37,8 +37,8 @@ const (
 
 var errHeapFull = fmt.Errorf("%w: the node is close to node.memory_limit", core.ErrQuota)
 
-// memoryLimit returns node.memory_limit. The default is the cgroup's limit or the system's memory, whichever is lower.
-func memoryLimit(c configs.Node) int64 {
+// MemoryLimit returns node.memory_limit. The default is the cgroup's limit or the system's memory, whichever is lower.
+func MemoryLimit(c configs.Node) int64 {
 	if c.MemoryLimit > 0 {
 		return c.MemoryLimit
 	}
@@ -56,7 +56,7 @@ func memoryLimit(c configs.Node) int64 {
 // node. The result is below the node's memory limit, to leave room for the executable and for heap growth during a
 // garbage collection.
 func RuntimeMemoryLimit(c configs.Node) int64 {
-	limit := memoryLimit(c)
+	limit := MemoryLimit(c)
 	return limit - limit/8 - min(programBytes, limit/4) // stay above the level at which watchHeap blocks producers
 }
 
@@ -70,7 +70,7 @@ type memory struct {
 }
 
 func newMemory(c configs.Config, log *slog.Logger) *memory {
-	limit := memoryLimit(c.Node)
+	limit := MemoryLimit(c.Node)
 	shared := sharedBytes(limit)
 	if c.Storage.InMemory {
 		shared = min(shared, limit*2/5) // the stored data takes a quarter

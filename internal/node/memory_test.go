@@ -26,7 +26,7 @@ func TestStoreCacheFollowsTheMemoryLimit(t *testing.T) {
 }
 
 func TestDetectedMemoryLimitFitsTheAddressSpace(t *testing.T) {
-	if got := memoryLimit(configs.Node{}); got > configs.MaxMemoryLimit {
+	if got := MemoryLimit(configs.Node{}); got > configs.MaxMemoryLimit {
 		t.Errorf("the detected limit is %d, want at most %d", got, configs.MaxMemoryLimit)
 	}
 }

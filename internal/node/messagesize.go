@@ -40,14 +40,14 @@ func checkLargeMessages(c configs.Config) error {
 				float64(c.MaxMessageSize)/mib, key, (needs+mib-1)/mib, has/mib))
 		}
 	}
-	need("node.memory_limit", memoryLimit(c.Node), memoryPerBodyByte)
+	need("node.memory_limit", MemoryLimit(c.Node), memoryPerBodyByte)
 	need("cluster.log_size", c.Cluster.LogSize, minBufferedBodies)
 	return errors.Join(errs...)
 }
 
 // maxBodyBytes returns max_message_size, or less on a node with little memory.
 func maxBodyBytes(c configs.Config) int64 {
-	if limit := memoryLimit(c.Node); limit < fullBodyLimit {
+	if limit := MemoryLimit(c.Node); limit < fullBodyLimit {
 		return min(c.MaxMessageSize, limit/memoryPerBodyByte)
 	}
 	return c.MaxMessageSize
@@ -55,7 +55,7 @@ func maxBodyBytes(c configs.Config) int64 {
 
 // LargestMessageSize returns the highest max_message_size for which a node has enough memory.
 func LargestMessageSize(c configs.Node) int64 {
-	limit := memoryLimit(c)
+	limit := MemoryLimit(c)
 	if limit < fullBodyLimit {
 		return limit / memoryPerBodyByte
 	}

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/configs"
@@ -20,6 +21,9 @@ import (
 
 // systemCAs is where Linux distributions keep the CAs that a bridge trusts by default.
 const systemCAs = "/etc/ssl/certs"
+
+// Mosquitto's default and lowest keepalive_interval, in seconds.
+const defaultBridgeKeepAlive, minBridgeKeepAlive = 60, 5
 
 func (c *converter) convertBridges() {
 	config, _ := c.out.Config.Section("bridge").(*bridge.Config)
@@ -40,7 +44,6 @@ func (c *converter) convertBridges() {
 		c.out.SetOrigin("bridge.remotes", c.main.origin())
 		c.set(c.main, "bridge.site", identifier(host))
 	}
-	c.limitBridgeQueues()
 }
 
 var notInIdentifier = regexp.MustCompile(`[^A-Za-z0-9_-]`)
@@ -58,6 +61,11 @@ func (c *converter) remote(b *block, hostname string) bridge.Remote {
 		CleanSession: c.boolean(b.get("cleansession"), false),
 		User:         b.get("remote_username", "username").value,
 		MQTTVersion:  "3.1.1",
+		KeepAlive:    defaultBridgeKeepAlive * time.Second,
+	}
+	r.LocalCleanSession = c.boolean(b.get("local_cleansession"), r.CleanSession)
+	if d := b.get("keepalive_interval"); d.present() {
+		r.KeepAlive = time.Duration(min(max(c.number(d), minBridgeKeepAlive), maxKeepAlive)) * time.Second
 	}
 	if d := b.get("bridge_protocol_version"); d.is("mqttv50") {
 		r.MQTTVersion = "5"

@@ -20,15 +20,17 @@ const (
 	maxMessageBytes   = 100 << 20
 )
 
-// The default limits of a persistent session.
+// The limits of queues.
 const (
-	sessionMessages = 1_000_000
-	sessionBytes    = 1 << 30
+	defaultQueuedMessages = 1000    // Mosquitto's default
+	sessionBytes          = 1 << 30 // LeaseMQ's default
+	// minSharedMessages matches a session's separate buffer for QoS 0. A bridge or $share group has one queue for all
+	// messages, so a lower limit would drop the bursts that Mosquitto forwards without queuing them.
+	minSharedMessages = 100_000
+	// memoryParts divides the memory limit into that of one queue. A store in memory gets a quarter, including deleted
+	// messages and compactions, which leaves room for about five full queues.
+	memoryParts = 64
 )
-
-// minBridgeMessages matches a session's separate buffer for QoS 0. A bridge has one queue for all messages, so a lower limit
-// would drop the bursts that Mosquitto forwards without queuing them.
-const minBridgeMessages = 100_000
 
 const day = 24 * time.Hour
 
@@ -58,9 +60,6 @@ func (c *converter) convertLimits(open []*listener) {
 		c.convertSessionExpiry(d)
 	}
 	c.convertConnectionLimits(open)
-	if d := global.get("max_queued_messages", "max_queued_bytes"); d.present() {
-		c.addPolicy(d, configs.Policy{Match: "mqtt/#", ApplyTo: []string{"durable"}, Queue: c.queueLimits()})
-	}
 }
 
 func (c *converter) convertSessionExpiry(d directive) {
@@ -97,43 +96,58 @@ func (c *converter) convertConnectionLimits(open []*listener) {
 	}
 }
 
-// queueLimits converts max_queued_messages and max_queued_bytes. A field is nil if its directive is absent, and zero
-// if the directive sets no limit.
-func (c *converter) queueLimits() configs.Queue {
-	limit := func(name string) *int64 {
-		d := c.setup.global.get(name)
-		if !d.present() {
-			return nil
-		}
-		n := max(c.number(d), 0)
-		if n > 0 {
+// convertQueueLimits bounds every stored queue that a subscriber or remote can leave behind. It needs the final values of
+// storage.in_memory and node.memory_limit. The policies come last, so that those of other sources take precedence.
+func (c *converter) convertQueueLimits() {
+	count := c.setup.global.get("max_queued_messages")
+	size := c.setup.global.get("max_queued_bytes")
+	session := configs.Queue{MaxMessages: new(int64(defaultQueuedMessages)), MaxSize: c.queueBytes(size)}
+	if count.present() {
+		session.MaxMessages = new(max(c.number(count), 0))
+	}
+	for _, d := range []directive{count, size} {
+		if c.number(d) > 0 {
 			c.note(d, notes.Changed, "a full queue drops its oldest messages, not the newest")
+		}
+	}
+
+	shared := session
+	if n := *session.MaxMessages; n > 0 && n < minSharedMessages {
+		shared.MaxMessages = new(int64(minSharedMessages))
+		if count.present() && len(c.setup.connections) > 0 {
+			c.note(count, notes.Changed, "a bridge queues up to %d messages, because those with QoS 0 count too",
+				minSharedMessages)
+		}
+	}
+	link := shared // a link's queue has no limits of its own
+	link.Overflow = "drop-oldest"
+
+	c.out.Config.Policies = append(c.out.Config.Policies,
+		configs.Policy{Match: "mqtt/#", ApplyTo: []string{"durable"}, Queue: session},
+		configs.Policy{Match: "share/#", ApplyTo: []string{"durable"}, Queue: shared},
+		// This also covers the queue that a removed topic line leaves behind.
+		configs.Policy{Match: "bridge.*.out-*", ApplyTo: []string{"queues"}, Queue: link},
+	)
+	if !c.overridden("policies") {
+		c.out.SetOrigin("policies", cmp.Or(count, size, c.main).origin())
+	}
+}
+
+// queueBytes converts max_queued_bytes. Zero means no limit.
+func (c *converter) queueBytes(d directive) *int64 {
+	n := max(c.number(d), 0)
+	if !c.out.Config.Storage.InMemory {
+		if !d.present() {
+			n = sessionBytes
 		}
 		return &n
 	}
-	return configs.Queue{MaxMessages: limit("max_queued_messages"), MaxSize: limit("max_queued_bytes")}
-}
-
-// limitBridgeQueues gives the queues of outgoing links the limits of a session, because they have none of their own. The
-// policy also covers the queue that a removed topic line leaves behind.
-func (c *converter) limitBridgeQueues() {
-	q := c.queueLimits()
-	q.MaxMessages = cmp.Or(q.MaxMessages, new(int64(sessionMessages)))
-	q.MaxSize = cmp.Or(q.MaxSize, new(int64(sessionBytes)))
-	q.Overflow = "drop-oldest"
-	if n := *q.MaxMessages; n > 0 && n < minBridgeMessages {
-		q.MaxMessages = new(int64(minBridgeMessages))
-		if len(c.setup.connections) > 0 {
-			c.note(c.setup.global.get("max_queued_messages"), notes.Changed,
-				"a bridge queues up to %d messages, because those with QoS 0 count too", minBridgeMessages)
-		}
+	if largestMiB := node.MemoryLimit(c.out.Config.Node) / memoryParts >> 20; n == 0 || n > largestMiB<<20 {
+		n = largestMiB << 20
+		c.note(cmp.Or(d, c.setup.global.get("max_queued_messages"), c.main), notes.Changed,
+			"without persistence, a session, $share group or bridge queues at most %d MiB; use --data for more", largestMiB)
 	}
-	c.addPolicy(c.main, configs.Policy{Match: "bridge.*.out-*", ApplyTo: []string{"queues"}, Queue: q})
-}
-
-func (c *converter) addPolicy(from directive, p configs.Policy) {
-	c.out.Config.Policies = append(c.out.Config.Policies, p)
-	c.out.SetOrigin("policies", from.origin())
+	return &n
 }
 
 // convertMessageSize needs the final value of node.memory_limit.

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/configs"
@@ -44,6 +45,7 @@ func Load(path string, sources configs.Sources, sections ...configs.Section) (*c
 	}
 	c.mergeListeners()
 	c.convertStorage()
+	c.convertQueueLimits()
 	c.convertMessageSize()
 
 	slices.SortStableFunc(c.notes, func(a, b notes.Note) int {
@@ -116,4 +118,30 @@ func (c *converter) convertStorage() {
 		file := cmp.Or(global.get("persistence_file").value, "mosquitto.db")
 		c.set(persistence, "mqtt.import_retained", filepath.Join(location, file))
 	}
+	c.convertAutosave(persistence)
+}
+
+// maxSyncInterval is the upper bound of storage.sync_interval. Mosquitto saves every 30 minutes by default.
+const maxSyncInterval = 10 * time.Second
+
+// convertAutosave replaces the fsync before each acknowledgement, which wears out an SD card, with a periodic one.
+func (c *converter) convertAutosave(persistence directive) {
+	onChanges := c.boolean(c.setup.global.get("autosave_on_changes"), false)
+	autosave := c.setup.global.get("autosave_interval")
+	seconds := c.number(autosave) // 0 makes Mosquitto save only on exit
+	config := &c.out.Config
+	hasFailover := config.Clustered() || config.Storage.Shared
+	if onChanges || hasFailover || config.Storage.InMemory || c.overridden("storage.sync") {
+		return
+	}
+	c.set(persistence, "storage.sync", "interval")
+	switch {
+	case c.overridden("storage.sync_interval"):
+	case seconds > 0 && seconds < int64(maxSyncInterval/time.Second):
+		c.set(autosave, "storage.sync_interval", time.Duration(seconds)*time.Second)
+	default:
+		c.set(persistence, "storage.sync_interval", maxSyncInterval)
+	}
+	c.note(persistence, notes.Changed, "a crash or power failure can lose the last %v of changes, even acknowledged ones; "+
+		"--sync commit prevents that, but wears out an SD card", config.Storage.SyncInterval)
 }

@@ -15,7 +15,8 @@ const (
 	ofSecurity               // like ofListener with per_listener_settings, and otherwise like ofBroker
 	ofBridge                 // converted, and applies to the current connection
 	ofPlugin                 // loads or configures a plugin
-	skipped                  // left out with a note
+	skipped                  // left out without changing any behavior
+	ignored                  // left out with a warning, unless its value is harmless
 	refused                  // stops the start, unless its value is harmless
 )
 
@@ -23,11 +24,15 @@ const (
 type rule struct {
 	action   action
 	names    string
-	text     string   // the reason to skip, or the alternative to a refused directive
+	text     string   // the reason to skip, what happens instead, or the alternative to a refused directive
 	harmless []string // values that are accepted anyway, because they match LeaseMQ's behavior
 }
 
 func skipRule(names, reason string) rule { return rule{action: skipped, names: names, text: reason} }
+
+func ignoreRule(names, difference string, harmless ...string) rule {
+	return rule{action: ignored, names: names, text: difference, harmless: harmless}
+}
 
 func refuseRule(names, alternative string, harmless ...string) rule {
 	return rule{action: refused, names: names, text: alternative, harmless: harmless}
@@ -36,33 +41,44 @@ func refuseRule(names, alternative string, harmless ...string) rule {
 var rules = []rule{
 	{action: ofBroker, names: `include_dir listener port bind_address connection per_listener_settings
 		persistence retained_persistence persistence_location persistence_file persistent_client_expiration
+		autosave_interval autosave_on_changes
 		max_queued_messages max_queued_bytes max_inflight_messages max_keepalive message_size_limit max_packet_size`},
 	{action: ofListener, names: `protocol socket_domain max_connections websockets_origin listener_allow_anonymous
 		certfile keyfile cafile capath require_certificate use_identity_as_username use_username_as_clientid`},
 	{action: ofSecurity, names: "allow_anonymous password_file acl_file"},
-	{action: ofBridge, names: `address addresses topic cleansession notifications notifications_local_only
-		notification_topic remote_clientid clientid remote_username username remote_password password
+	{action: ofBridge, names: `address addresses topic cleansession local_cleansession keepalive_interval
+		notifications notifications_local_only notification_topic
+		remote_clientid clientid remote_username username remote_password password
 		bridge_cafile bridge_capath bridge_certfile bridge_keyfile bridge_tls_use_os_certs bridge_protocol_version`},
 	{action: ofPlugin, names: "plugin auth_plugin global_plugin plugin_load plugin_use plugin_opt_* auth_opt_*"},
 
-	skipRule("log_* connection_messages websockets_log_level", "LeaseMQ logs to standard error; see --log-level"),
-	skipRule("autosave_*", "with persistence, every message is on disk before it is acknowledged"),
-	skipRule("pid_file user", "leave this to the service manager"),
-	skipRule("memory_limit", "LeaseMQ adapts to the machine's or container's memory; see --memory-limit"),
-	skipRule("http_dir", "a WebSocket listener serves no files"),
-	skipRule("sys_interval", "$SYS is updated every 10 seconds"),
-	skipRule("allow_zero_length_clientid", "clients can always connect without an ID"),
-	skipRule("auto_id_prefix listener_auto_id_prefix", "LeaseMQ generates its own client IDs"),
-	skipRule("ciphers ciphers_tls1.3 dhparamfile bridge_ciphers*", "TLS always uses LeaseMQ's cipher suites"),
-	skipRule("check_retain_source", "a retained message stays when its publisher loses the permission"),
-	skipRule("allow_duplicate_messages", "overlapping subscriptions never duplicate a message"),
+	skipRule("user", "leave this to the service manager"),
 	skipRule("auth_plugin_deny_special_chars", "it concerns only plugins"),
 	skipRule("local_*", "a bridge needs no login at its own broker"),
-	skipRule(`set_tcp_nodelay max_inflight_bytes max_topic_alias* packet_buffer_size websockets_headers_size
-		retain_expiry_interval retry_interval store_clean_interval`, "it tunes Mosquitto"),
-	skipRule(`try_private restart_timeout keepalive_interval round_robin idle_timeout threshold bridge_attempt_unsubscribe
-		bridge_reload_type bridge_receive_maximum bridge_max_topic_alias bridge_session_expiry_interval bridge_tcp_*`,
-		"a bridge reconnects and prevents loops in its own way"),
+	skipRule("idle_timeout threshold", "it concerns only lazy bridges"),
+	skipRule(`set_tcp_nodelay packet_buffer_size websockets_headers_size retain_expiry_interval retry_interval
+		store_clean_interval bridge_reload_type`, "it tunes Mosquitto"),
+
+	ignoreRule("log_* connection_messages websockets_log_level", "LeaseMQ logs only to standard error; see --log-level",
+		"stderr"),
+	ignoreRule("pid_file", "no file is written; leave this to the service manager"),
+	ignoreRule("memory_limit", "LeaseMQ adapts to the machine's or container's memory; see --memory-limit", "0"),
+	ignoreRule("http_dir", "a WebSocket listener serves no files"),
+	ignoreRule("sys_interval", "$SYS is updated every 10 seconds", "10"),
+	ignoreRule("allow_zero_length_clientid", "clients can always connect without an ID", "true"),
+	ignoreRule("auto_id_prefix listener_auto_id_prefix", "LeaseMQ generates its own client IDs"),
+	ignoreRule("ciphers ciphers_tls1.3 dhparamfile bridge_ciphers*", "TLS always uses LeaseMQ's cipher suites"),
+	ignoreRule("check_retain_source", "a retained message stays when its publisher loses the permission", "false"),
+	ignoreRule("allow_duplicate_messages", "overlapping subscriptions never duplicate a message", "false"),
+	ignoreRule("max_inflight_bytes", "use max_inflight_messages to protect a small device", "0"),
+	ignoreRule("max_topic_alias*", "each side of a connection can define 64 topic aliases"),
+	ignoreRule("restart_timeout", "a bridge reconnects within a second, and then backs off to every 15-30 seconds"),
+	ignoreRule("round_robin", "a bridge stays with the address that works, and does not return to the first", "true"),
+	ignoreRule("try_private", "a bridge logs in as an ordinary client only if the remote refuses a bridge", "true"),
+	ignoreRule("bridge_attempt_unsubscribe", "a bridge always removes its former subscriptions", "true"),
+	ignoreRule("bridge_session_expiry_interval", "unless cleansession is true, the session at the remote never expires"),
+	ignoreRule("bridge_tcp_*", "a bridge detects a dead connection with keepalive_interval"),
+	ignoreRule("bridge_receive_maximum bridge_max_topic_alias", "a bridge has a window of 100 messages, and no aliases"),
 
 	refuseRule("psk_* bridge_psk bridge_identity", "TLS with pre-shared keys is not supported; use certificates"),
 	refuseRule("mount_point", "topics cannot get a prefix; use the full names in the clients, and an ACL to keep them apart"),

@@ -102,8 +102,10 @@ func (r *setupReader) readFile(path string, isMain bool) error {
 			r.refuse(d, "unknown directive%s", didYouMean(d.name))
 		case rule.action == skipped:
 			r.skip(d, rule.text)
-		case rule.action == refused && d.is(rule.harmless...):
+		case d.is(rule.harmless...):
 			r.note(d, notes.NotNeeded, "LeaseMQ behaves like this")
+		case rule.action == ignored:
+			r.note(d, notes.NotSupported, "%s", rule.text)
 		case rule.action == refused:
 			r.refuse(d, "%s", rule.text)
 		case d.value == "":

@@ -1,0 +1,73 @@
+package durability
+
+import (
+	"math/rand/v2"
+	"strings"
+	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+// abandonSession leaves a persistent session with one subscription behind.
+func abandonSession(t *testing.T, n *harness.Node, id, filter string) {
+	c := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: id, Expiry: 3600})
+	c.Subscribe(t, filter, 1)
+	c.Conn.Close()
+}
+
+// Each destination gets more than the store in memory can hold.
+func TestImportedLimitsKeepAForgottenDestinationFromStoppingOthers(t *testing.T) {
+	for name, c := range map[string]struct{ directives, filter string }{
+		"session":        {filter: "tele/#"},
+		"no limit":       {filter: "tele/#", directives: "max_queued_messages 0"},
+		"group":          {filter: "$share/g/tele/#"},
+		"offline bridge": {filter: "other", directives: "connection far\naddress 127.0.0.1:1\ntopic tele/# out 1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newMosquittoSetup(t)
+			s.write("mosquitto.conf", []byte("listener 1883\nallow_anonymous true\n"+c.directives))
+			n := s.start("--memory-limit", "1GiB")
+			abandonSession(t, n, "forgotten", c.filter)
+			publisher := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "publisher"})
+			bystander := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "bystander"})
+			body := make([]byte, 64<<10)
+			random := rand.NewChaCha8([32]byte{})
+			for range 5000 {
+				_, _ = random.Read(body) // never fails
+				publisher.MustPublish(t, harness.Publication{Topic: "tele/camera", Body: string(body)})
+				bystander.MustPublish(t, harness.Publication{Topic: "state", Body: "on", Retain: true})
+			}
+		})
+	}
+}
+
+func TestFullStoreInMemoryBlamesNoDisk(t *testing.T) {
+	n := harness.StartNode(t, harness.WithAllProtocols("--memory", "--memory-limit", "256MiB")...)
+	c := harness.DialSTOMP(t, n.STOMP)
+	body := harness.RandomText(harness.NewRand(t), 500_000)
+	var err error
+	for i := 0; i < 1000 && err == nil; i++ {
+		err = c.Do("SEND", body, "destination", "/queue/q")
+	}
+	if err == nil || !strings.Contains(err.Error(), "memory limit") {
+		t.Errorf("got %v, want an error that names the memory limit", err)
+	}
+	if log := n.Log.String(); strings.Contains(log, "disk is") {
+		t.Errorf("the log blames the disk:\n%s", log)
+	}
+}
+
+func TestImportedAutosaveLosesNothingInAnOrderlyStop(t *testing.T) {
+	s := newMosquittoSetup(t)
+	n := s.start()
+	abandonSession(t, n, "device", "cmd")
+	c := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "publisher"})
+	c.MustPublish(t, harness.Publication{Topic: "cmd", Body: "on", Retain: true})
+	n.Stop()
+
+	n = s.start()
+	harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "device"}).Next(t)
+	if got := allRetained(t, n); got["cmd"] == nil {
+		t.Errorf("got the retained messages %v, want cmd", got)
+	}
+}
