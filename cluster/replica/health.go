@@ -167,6 +167,9 @@ func (r *Replica) Ready() (string, error) {
 
 const awaitingPredecessor = "another broker is the primary, and this one serves no clients until that broker stops"
 
+// Single reports whether this is the only broker of a cluster on a database.
+func (r *Replica) Single() bool { return r.opts.single() }
+
 // AwaitsPredecessor reports whether this is a single broker that follows a primary to which it cannot relay clients.
 func (r *Replica) AwaitsPredecessor() bool {
 	_, relays := r.RemotePrimary()

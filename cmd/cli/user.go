@@ -61,7 +61,7 @@ func newUserDisableCommand(std streams, c *client) *cobra.Command {
 	}
 	exact := cmd.Flags().Bool("exact", false,
 		"accept a name such as jwt:ann, which does not block the messaging clients of ann, "+
-			"or a user name that an admin token also has")
+			"a user name that an admin token also has, or one that no client can have")
 	addDiscardFlag(cmd)
 	cmd.RunE = action(func(cmd *cobra.Command, args []string) error {
 		op := at(adminapi.DisableUser, args[0])

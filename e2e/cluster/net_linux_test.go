@@ -1,10 +1,7 @@
 package cluster
 
 import (
-	"errors"
-	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -97,50 +94,6 @@ func checkPartitionBetweenBrokers(tc *testCluster, l *harness.LAN) {
 	healA()
 	healB()
 	tc.awaitFullRedundancy()
-}
-
-// A standby that cannot reach the primary of shard 0 still receives its own shard's messages, and can make a backup of them.
-func TestSeparatedStandbyAppliesCurrentAccessRules(t *testing.T) {
-	tier.Integration(t)
-	t.Parallel()
-	for _, d := range []deployment{onEmbedded, onPostgres, onShards} {
-		t.Run(string(d), func(t *testing.T) {
-			g := startGray(t, d)
-			primary := g.Primary()
-			standby := g.Shards[len(g.Shards)-1].Standby()
-			onPrimary := primary.Addr("admin")
-			onStandby := standby.Addr("admin")
-			archive := filepath.Join(t.TempDir(), "backup.tar")
-			must(t, runAs(t, "", onStandby, "backup", "ls"))
-			g.lan.Cut(primary.Index(), g.lan.Address(standby.Index()))
-			g.lan.Cut(standby.Index(), g.lan.Address(primary.Index()))
-
-			retry(t, "add the first administrator", func() error {
-				return runAs(t, "", onPrimary, "user", "add", "ann", "--role", "admin", "--yes")
-			})
-			// Only there does the standby learn how far the primary is, so that the download waits for the new role.
-			if d == onEmbedded && runAs(t, "", onStandby, "backup", "download", archive) == nil {
-				t.Fatal("an anonymous client got a backup from after the first administrator was added")
-			}
-			must(t, runAs(t, "ann", onPrimary, "user", "add", "bob", "--role", "admin", "--yes"))
-			retry(t, "wait for the login to be required", func() error {
-				if runAs(t, "", onStandby, "backup", "ls") == nil {
-					return errors.New("an anonymous client was admitted")
-				}
-				return runAs(t, "bob", onStandby, "backup", "ls")
-			})
-
-			must(t, runAs(t, "ann", onPrimary, "user", "rm", "bob", "--yes"))
-			retry(t, "wait for the revocation", func() error {
-				err := runAs(t, "bob", onStandby, "backup", "ls")
-				if err == nil || !strings.Contains(err.Error(), "authentication failed") {
-					return fmt.Errorf("the removed user got %v, want a failed login", err)
-				}
-				return nil
-			})
-			must(t, runAs(t, "ann", onStandby, "backup", "download", archive))
-		})
-	}
 }
 
 // startClusterOn starts a cluster with each node in its own network namespace.

@@ -117,6 +117,10 @@ func (s *Server) guard(rt route) http.Handler {
 		if err == nil {
 			err = s.checkOrigin(c) // a login makes an empty node fetch the definitions
 		}
+		isUser := c.principal.Name != "" && !c.principal.isToken()
+		if err == nil && isUser && rt.Role > adminapi.RoleMonitor && s.options.RefreshRoles != nil {
+			err = s.options.RefreshRoles(r.Context())
+		}
 		if err == nil {
 			err = s.authorize(r, c, rt.Role, rt.Action)
 		}

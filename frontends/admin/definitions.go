@@ -27,6 +27,8 @@ type Enforcer interface {
 	RemovalEffects(ctx context.Context, user string, changes []definitions.Entry) (effects []string, disable bool)
 	// Authenticates reports whether any client can have a user name.
 	Authenticates() bool
+	// CheckExternalName returns an error if no client can have a name that is not among the definitions.
+	CheckExternalName() error
 	// AnonymousClients names clients that are admitted without a user, or returns "" if there are none.
 	AnonymousClients() string
 	// HashPassword returns a password and its stored form. If the given one is empty, it generates one.

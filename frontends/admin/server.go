@@ -127,6 +127,9 @@ type Options struct {
 	// AccessUnknown, if set, returns an error while RequireLogin is true only because the node cannot tell yet. Clients
 	// without credentials get that error.
 	AccessUnknown func() error
+	// RefreshRoles, if set, brings the users and roles up to date before a request that needs more than the monitor role.
+	// An error refuses the request. It is not called for admin tokens, which belong to the node.
+	RefreshRoles func(context.Context) error
 	// AllowPublic gives anonymous clients full access on every listener instead of only on loopback listeners. It
 	// applies only while no authentication is configured.
 	AllowPublic bool

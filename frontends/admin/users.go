@@ -234,7 +234,16 @@ func (d definitionsAPI) disableUser(a *backend, r *http.Request) (adminapi.Appli
 				"or use --exact (exact=true) if you mean a user with the key's name",
 			definitions.ErrInvalid, name, definitions.KeyUser(key))
 	}
+	if err := d.enforcer.CheckExternalName(); err != nil && !known && !exact {
+		return adminapi.Applied{}, fmt.Errorf(
+			"%w: disabling %.200q would block nobody, because there is no such user, and %v; "+
+				"use --exact (exact=true) to disable the name anyway",
+			definitions.ErrInvalid, name, err)
+	}
 	out, err := d.change(a, r, definitions.Put(definitions.KindDisabled, name, definitions.Disabled{}))
+	if d.enforcer.AnonymousClients() != "" {
+		out.Warnings = append(out.Warnings, "a client that connects without a user name is not blocked")
+	}
 	switch {
 	case name == "*" || strings.HasPrefix(name, "group:"):
 		out.Warnings = append(out.Warnings, "only a user with exactly this name is disabled, not a group of users")

@@ -79,7 +79,7 @@ var DisableUser = Operation[None, Applied]{
 		{
 			Name: "exact",
 			Description: "Accept a name that starts with cert:, jwt: or user:, although messaging clients have no " +
-				"such prefix, or a name that an admin token or another user's access key also has.",
+				"such prefix, a name that an admin token or another user's access key also has, or one that no client can have.",
 			Type:   "boolean",
 			Schema: "default: false",
 		},

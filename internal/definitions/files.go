@@ -34,7 +34,8 @@ func (f Files) index() fileEntries {
 }
 
 // SetFiles gives the store the current entries of this node's files. On a standalone broker, they take effect at once,
-// even on a full disk; call Sync next. A cluster node uses them only to seed a new cluster, and for Problems.
+// even on a full disk; call Sync next. A cluster node uses them only to seed a new cluster, and for Problems
+// and PlanOwnFiles.
 func (s *Store) SetFiles(f Files) {
 	first := s.ownFiles() == nil
 	changed := s.setFiles(f.index())
@@ -115,6 +116,13 @@ func (s *Store) PlanFiles(f Files, force bool) (FilePlan, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.compareLocked(files, force), nil
+}
+
+// PlanOwnFiles is like PlanFiles for the files of this cluster node, and keeps the conflicting entries.
+func (s *Store) PlanOwnFiles() FilePlan {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.compareLocked(s.files, false)
 }
 
 // compareLocked plans the changes that make the records match the files. With force, the files also replace entries

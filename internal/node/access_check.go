@@ -19,10 +19,8 @@ import (
 // check validates a write through the API by the rules for files, and returns warnings about it. An error wraps
 // definitions.ErrInvalid, and is a *definitions.OpError if one operation causes it.
 func (a *accessState) check(ops ...definitions.Op) (warnings []string, err error) {
-	changes := make([]definitions.Entry, len(ops))
-	for i, op := range ops {
-		e := definitions.Entry{Key: op.Key, Value: op.Value}
-		changes[i] = e
+	changes := entriesOf(ops)
+	for i, e := range changes {
 		if e.Removed() {
 			continue
 		}
@@ -50,12 +48,54 @@ func (a *accessState) check(ops ...definitions.Op) (warnings []string, err error
 	if added[definitions.KindAccessKey] && !a.servesSQS() {
 		warnings = append(warnings, "access keys have no effect while the SQS frontend is turned off")
 	}
+	if a.node.config.Storage.InMemory && slices.ContainsFunc(changes, mayRevoke) {
+		warnings = append(warnings, "this broker keeps its data in memory, so a restart undoes the change; "+
+			"a lasting revocation needs a file, such as users_file, acl_file or a listener's client_crl_file")
+	}
 	addsCredentials := added[definitions.KindUser] || added[definitions.KindAccessKey]
 	if added[definitions.KindPermission] && !addsCredentials && !a.Authenticates() && acl.Named() {
 		warnings = append(warnings, "permissions for users have no effect yet: "+
 			"all clients are anonymous until you add a user or an access key")
 	}
 	return warnings, nil
+}
+
+// mayRevoke reports whether a changed entry may take away access that a broker without the API's entries would grant.
+func mayRevoke(e definitions.Entry) bool {
+	switch e.Kind {
+	case definitions.KindUser, definitions.KindAccessKey, definitions.KindRole:
+		return e.Removed()
+	case definitions.KindDisabled:
+		return !e.Removed()
+	}
+	return e.Kind == definitions.KindPermission
+}
+
+// checkExternalName returns an error if disabling a name that has no password, key or role would certainly block nobody.
+func (a *accessState) checkExternalName() error {
+	n := a.node
+	adminCertificates := n.config.Admin.TLSListen != "" && n.config.ClientAuth("admin_tls").CAFile != ""
+	if adminCertificates || n.config.Admin.OIDC.Enabled() || n.plugins.HasExternalLogins() {
+		return nil
+	}
+	nameless := ""
+	for _, p := range n.plugins.Enabled() {
+		for _, l := range p.Listeners() {
+			if n.config.CertificateLogin(l.Name) {
+				return nil
+			}
+			if l.TLS && n.config.ClientAuth(l.Name).CAFile != "" {
+				nameless = l.Name
+			}
+		}
+	}
+	switch {
+	case nameless != "":
+		return fmt.Errorf("certificates do not name users here; to revoke one, use listeners.%s.client_crl_file", nameless)
+	case !a.Authenticates():
+		return errors.New("all clients are anonymous")
+	}
+	return nil
 }
 
 // checkRoles refuses changes of roles after which nobody could administer the broker. Other changes with that effect only

@@ -96,6 +96,9 @@ func (n *Node) openAdmin() (err error) {
 		}
 		o.DialPrimary = func(ctx context.Context, _, _ string) (net.Conn, error) { return n.replica.DialAdmin(ctx) }
 	}
+	if c.Cluster.Witness {
+		o.RefreshRoles = n.refreshRoles
+	}
 	if c.Cluster.Shard != 0 {
 		o.DialHome = func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return shardAdmin{n}.Dial(ctx, core.HomeShard)

@@ -25,6 +25,8 @@ func (e enforcer) RemovalEffects(ctx context.Context, user string, changes []def
 
 func (e enforcer) Authenticates() bool { return e.access.Authenticates() }
 
+func (e enforcer) CheckExternalName() error { return e.access.checkExternalName() }
+
 func (e enforcer) AnonymousClients() string { return e.access.anonymousClients() }
 
 func (e enforcer) Enforces(kind definitions.Kind) bool { return e.access.enforces(kind) }

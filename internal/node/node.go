@@ -56,6 +56,8 @@ type Node struct {
 	definitions *definitions.Store
 	admission   *admission      // nil on a standalone node
 	toWriter    *http.Transport // carries the calls of definitions to the primary of shard 0; nil on a standalone node
+	// appliedOwnFiles is set by term.applyOwnFiles. Terms do not overlap, so it needs no lock.
+	appliedOwnFiles bool
 
 	clientSockets, adminSockets sockets
 	homeListeners               []string               // names of the client sockets that are relayed to shard 0

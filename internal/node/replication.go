@@ -4,13 +4,11 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"net/http"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -22,6 +20,7 @@ import (
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/queuesettings"
 	"github.com/leasemq/broker/internal/wait"
+	"github.com/leasemq/broker/plugins"
 )
 
 // This file connects the definitions to the node's storage and to the other nodes.
@@ -112,6 +111,18 @@ func (n *Node) prepareAdminLogin(ctx context.Context) error {
 	return err
 }
 
+// refreshRoles implements admin.Options.RefreshRoles for a witness. It has no store from which to read the definitions
+// while it cannot reach the primary; see followStore.
+func (n *Node) refreshRoles(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
+	defer cancel()
+	if err := n.definitions.Sync(ctx); err != nil {
+		return fmt.Errorf("%w: this witness cannot reach the primary to check your role; "+
+			"use an admin token, or send the command to a broker", plugins.ErrUnavailable)
+	}
+	return nil
+}
+
 // confirmDefinitions makes an empty or restored shard get the definitions before it calls another shard. That disconnects
 // revoked clients.
 func (n *Node) confirmDefinitions(ctx context.Context) error {
@@ -135,9 +146,14 @@ func (n *Node) discardsUnder(ctx context.Context, policies []definitions.Entry) 
 	if t == nil {
 		return nil, core.ErrNotPrimary
 	}
+	return t.discardsUnder(ctx, policies)
+}
+
+// discardsUnder names the queues of which this shard would discard messages under other policies.
+func (t *term) discardsUnder(ctx context.Context, policies []definitions.Entry) (queues []string, err error) {
 	// As in destinationPolicies.set, the valid settings apply despite any error.
 	list, _ := decodePolicies(policies)
-	compiled, _ := queuesettings.CompilePolicies(list, n.plugins.Policy().SetAttributes)
+	compiled, _ := queuesettings.CompilePolicies(list, t.node.plugins.Policy().SetAttributes)
 	losses, err := t.engine.PreviewPolicies(ctx, compiled, nil)
 	for _, loss := range losses {
 		queues = append(queues, loss.Queue)
@@ -178,17 +194,6 @@ func (n *Node) followStore(ctx context.Context) {
 		}
 		lastRead = at
 	}
-}
-
-// checkSuccession returns why a single broker that waits to replace another could not admit the same clients.
-func (n *Node) checkSuccession() error {
-	if !n.definitions.Loaded() {
-		return errors.New("loading the users and permissions")
-	}
-	if slices.ContainsFunc(n.definitions.Problems(), func(p definitions.Problem) bool { return p.Unreadable }) {
-		return errors.New("this broker cannot decrypt the stored access keys; give it the cluster secret of the running broker")
-	}
-	return nil
 }
 
 func (n *Node) definitionProblems() (texts []string) {

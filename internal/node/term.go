@@ -74,7 +74,10 @@ func (n *Node) openTerm(ctx context.Context, o core.Options) (*term, error) {
 	n.definitions.Attach(engine.PrivateRecords())
 	t := &term{node: n, engine: engine, pausable: pluginhost.NewGroup(), others: pluginhost.NewGroup()}
 	if err = t.openRouter(ctx); err == nil {
-		err = t.importState(ctx) // first, so that no declared binding copies what it publishes
+		err = t.applyOwnFiles(ctx)
+	}
+	if err == nil {
+		err = t.importState(ctx) // before provision, so that no declared binding copies what it publishes
 	}
 	if err == nil {
 		n.queues.term.Store(t)
