@@ -50,6 +50,9 @@ func (e *Engine) FindStoppedByRemoval(ctx context.Context, user string) (_ inspe
 	unlisted := func(u access.User) bool { return u.Name == user && !u.Listed }
 	visitBinding := func(b *binding) {
 		disable = disable || slices.ContainsFunc(b.users, unlisted)
+		if u := b.subscribed.deadLetterUser(); u != nil {
+			disable = disable || unlisted(*u)
+		}
 		s.visitBinding(b)
 	}
 	visitQueue := func(rec *record.Queue) {
@@ -126,28 +129,30 @@ func (s *stoppedScan) concerns(u access.User) bool {
 }
 
 func (s *stoppedScan) visitBinding(b *binding) {
-	if !slices.ContainsFunc(b.users, s.concerns) {
-		return
-	}
-	add := func(part string) {
+	add := func(part, user string) {
 		s.found.Add(fmt.Sprintf("%sthe subscription of queue %.200q to topic %.200q (user %.100q)",
-			part, b.Queue, match.HideToken(b.Filter), b.users[0].Name))
+			part, b.Queue, match.HideToken(b.Filter), user))
 	}
-	before := b.currentAccess(s.engine)
-	after := before
-	if s.change != nil {
-		if before.stopped() {
+	if slices.ContainsFunc(b.users, s.concerns) {
+		before := b.currentAccess(s.engine)
+		after := before
+		if s.change != nil {
+			if before.stopped() {
+				return
+			}
+			after = b.accessAfter(s.engine, s.change, before.version)
+		}
+		switch {
+		case after.stopped():
+			add("", b.users[0].Name)
+			return
+		case !after.readsAllOf(before, b.Filter):
+			add("some topics of ", b.users[0].Name)
 			return
 		}
-		after = b.accessAfter(s.engine, s.change, before.version)
 	}
-	switch sub := b.subscribed; {
-	case after.stopped():
-		add("")
-	case !after.readsAllOf(before, b.Filter):
-		add("some topics of ")
-	case sub != nil && sub.DeadLetterQueue != "" && s.denies(*sub.User, sub.checkDeadLetters):
-		add("the dead letters of ")
+	if u := b.subscribed.deadLetterUser(); u != nil && s.concerns(*u) && s.denies(*u, b.subscribed.checkDeadLetters) {
+		add("the dead letters of ", u.Name)
 	}
 }
 

@@ -309,7 +309,7 @@ func (t *bindingTable) list(id QID) []*binding {
 	return slices.Clone(t.byQueue[id])
 }
 
-// revocable returns the bindings and subscriptions for which binding.revocable is true.
+// revocable returns the bindings and subscriptions whose copies or dead letters depend on the access of a user.
 func (t *bindingTable) revocable() (all []*binding) {
 	for b := range t.subscriptions.Range {
 		all = append(all, b.(*binding))
@@ -319,7 +319,7 @@ func (t *bindingTable) revocable() (all []*binding) {
 		all = append(all, of...)
 	}
 	t.mu.Unlock()
-	return slices.DeleteFunc(all, func(b *binding) bool { return !b.revocable() })
+	return slices.DeleteFunc(all, func(b *binding) bool { return !b.revocable() && b.subscribed.deadLetterUser() == nil })
 }
 
 // queueName returns the name of the queue with the given ID, or "" if it has no bindings.
@@ -635,7 +635,12 @@ const MaxBindingUsers = 64
 // the messages that only the earlier users may read.
 func (b *binding) inheritUsers(c *Client, old *binding) {
 	switch {
-	case old == nil || b.users == nil || c.imported != nil:
+	case old == nil:
+	case c.principal.Operator:
+		// An operator's edit leaves the destination alone, so it must not restart the binding of a revoked user.
+		b.operator = old.operator
+		b.setUsers(old.users)
+	case b.users == nil:
 	case b.Options.Selector != old.Options.Selector || b.Options.Accept != old.Options.Accept:
 		// The client changed which messages the binding selects, so drop the earlier users. Otherwise the client could
 		// use those users' permissions to get messages that its own permissions forbid.

@@ -109,6 +109,8 @@ type Subscription struct {
 	DeadLetterQueue string
 	// User is the user whose permissions and quotas apply, or nil for the operator. See [Client.User].
 	User *access.User
+	// DeadLetterUser, if not nil, has chosen DeadLetterQueue, so that this user's permissions apply to it instead of User's.
+	DeadLetterUser *access.User
 	// Copy returns the subscriber's copy of a message. It runs concurrently with other publishes, without engine locks,
 	// and may be called again for the same message.
 	//
@@ -259,7 +261,15 @@ func (s *Subscribed) admit(c *Client, old *Subscribed) error {
 	return e.stored.Admit(b.memoryPayer(), more)
 }
 
-// checkDeadLetters checks that the subscription's user may use its dead-letter queue.
+// deadLetterUser returns the user who must be able to write to the dead-letter queue, or nil if there is none.
+func (s *Subscribed) deadLetterUser() *access.User {
+	if s == nil || s.DeadLetterQueue == "" {
+		return nil
+	}
+	return cmp.Or(s.DeadLetterUser, s.User)
+}
+
+// checkDeadLetters checks that a user may use the subscription's dead-letter queue.
 func (s *Subscribed) checkDeadLetters(user *Client) error {
 	return user.checkQueue(access.Write, s.DeadLetterQueue)
 }
@@ -518,7 +528,7 @@ func (c *subscriberCopies) destination(b *binding, i int, made *Copy) (copyDesti
 	case err != nil:
 		return copyDestination{}, err
 	case dlq == nil || dlq == q || !valid:
-	case s.User != nil && s.checkDeadLetters(c.engine.actAs(*s.User)) != nil:
+	case s.deadLetterUser() != nil && s.checkDeadLetters(c.engine.actAs(*s.deadLetterUser())) != nil:
 		reason = discard.Denied
 	default:
 		if fits {

@@ -75,11 +75,11 @@ func (im *queueImport) planBinding(
 		return fmt.Errorf("%w: %s would have more than %d bindings",
 			definitions.ErrInvalid, b.Queue, core.MaxQueueBindings)
 	}
+	if exists && !slices.EqualFunc(q.users[b.Filter], b.Users, access.User.Equal) {
+		im.out.Warnings = append(im.out.Warnings,
+			fmt.Sprintf("the binding of %s to %s keeps its users, which differ from the file's", b.Queue, b.Filter))
+	}
 	if exists && oldSelector == b.Selector {
-		if !slices.EqualFunc(q.users[b.Filter], b.Users, access.User.Equal) {
-			im.out.Warnings = append(im.out.Warnings,
-				fmt.Sprintf("the binding of %s to %s keeps its users, which differ from the file's", b.Queue, b.Filter))
-		}
 		return nil
 	}
 	binding, err := coreBinding(b)

@@ -94,6 +94,10 @@ func (a *backend) bind(r *http.Request, req adminapi.BindRequest) (adminapi.Bind
 	}
 	out := apiBinding(&binding)
 	out.Warning = match.TopicHint(req.Filter)
+	if authors, _ := a.engine.Authors(req.Queue); len(authors.Bindings[req.Filter]) > 0 { // only shard 0 knows them
+		out.Warning = fmt.Sprintf("the binding still needs the permissions of the user %q, who created it; "+
+			"to take it over, unbind it first", authors.Bindings[req.Filter][0].Name)
+	}
 	return out, nil
 }
 

@@ -34,14 +34,15 @@ type exportedSubscription struct {
 	Endpoint        string            `json:"endpoint"`
 	Attributes      map[string]string `json:"attributes,omitempty"`
 	DeadLetterQueue string            `json:"dead_letter_queue,omitzero"`
-	User            *access.User      `json:"user,omitzero"`        // whose permissions limit the subscription
-	UserIsKey       bool              `json:"user_is_key,omitzero"` // obsolete; accepted in older exports
+	User            *access.User      `json:"user,omitzero"`             // whose permissions limit the subscription
+	DeadLetterUser  *access.User      `json:"dead_letter_user,omitzero"` // if another user has chosen the dead-letter queue
+	UserIsKey       bool              `json:"user_is_key,omitzero"`      // obsolete; accepted in older exports
 }
 
 func (s *subscription) exported() exportedSubscription {
 	e := exportedSubscription{
 		Protocol: s.Protocol, Endpoint: s.shownEndpoint(), Attributes: maps.Clone(s.Attributes),
-		DeadLetterQueue: s.deadLetterQueue, User: s.User,
+		DeadLetterQueue: s.deadLetterQueue, User: s.User, DeadLetterUser: s.DeadLetterUser,
 	}
 	delete(e.Attributes, attrRedrivePolicy)
 	if s.Protocol == protocolSQS {
@@ -58,11 +59,12 @@ func (e exportedSubscription) sameSettings(o exportedSubscription) bool {
 
 func (e exportedSubscription) parse(aws *awswire.Endpoint, topic string) (*subscription, error) {
 	r := subscriptionRecord{
-		Topic:      topic,
-		Protocol:   e.Protocol,
-		Endpoint:   e.Endpoint,
-		Attributes: map[string]string{},
-		User:       e.User,
+		Topic:          topic,
+		Protocol:       e.Protocol,
+		Endpoint:       e.Endpoint,
+		Attributes:     map[string]string{},
+		User:           e.User,
+		DeadLetterUser: e.DeadLetterUser,
 	}
 	if e.Protocol == protocolSQS {
 		r.Endpoint = aws.ARN("", "sqs", e.Endpoint)
@@ -243,6 +245,9 @@ func (im *topicImport) planSubscription(ctx context.Context, old, sub *subscript
 	default:
 		r := old.subscriptionRecord
 		r.Attributes = sub.Attributes
+		if sub.deadLetterQueue != old.deadLetterQueue {
+			r.DeadLetterUser = sub.DeadLetterUser
+		}
 		im.add("update "+subject, func() error { return im.saveSubscription(ctx, im.broker, r, "") })
 	}
 	return nil

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/settings"
@@ -176,19 +177,19 @@ func (r *outboxRunner) pause(ctx context.Context, o *outbox, err error) {
 	}
 }
 
+// clientOf returns a client with the permissions of a user, or those of the broker if u is nil.
+func (r *outboxRunner) clientOf(u *access.User) *core.Client {
+	if u == nil {
+		return r.broker
+	}
+	return r.clients.Client(core.Principal{Name: u.Name, Groups: u.Groups, Listed: u.Listed, Protocol: pluginName})
+}
+
 // deliver makes one attempt, and settles the message according to its outcome.
 func (r *outboxRunner) deliver(
 	ctx context.Context, sub *subscription, policy *deliveryPolicy, d *core.Delivery, p *payload,
 ) {
-	client := r.broker
-	if u := sub.User; u != nil {
-		client = r.clients.Client(core.Principal{
-			Name:     u.Name,
-			Groups:   u.Groups,
-			Listed:   u.Listed,
-			Protocol: pluginName,
-		})
-	}
+	client := r.clientOf(sub.User)
 	settlement := core.Settlement{Receipt: d.Receipt}
 	isNotice := len(d.Topic) == 0
 	switch {
@@ -203,7 +204,7 @@ func (r *outboxRunner) deliver(
 		settlement.Action = core.SettleUnseen
 		settlement.Delay = time.Second
 	default:
-		settlement = r.attempt(ctx, client, sub, policy, d, p)
+		settlement = r.attempt(ctx, sub, policy, d, p)
 	}
 	r.settle(ctx, sub.queue, settlement)
 }
@@ -211,7 +212,7 @@ func (r *outboxRunner) deliver(
 // attempt posts a message unless its attempts are used up, and returns its settlement. Only an attempt that has failed
 // counts, not one that a shutdown or crash has interrupted.
 func (r *outboxRunner) attempt(
-	ctx context.Context, c *core.Client, sub *subscription, policy *deliveryPolicy, d *core.Delivery, p *payload,
+	ctx context.Context, sub *subscription, policy *deliveryPolicy, d *core.Delivery, p *payload,
 ) core.Settlement {
 	retry := true
 	failures := int(d.State.Failures)
@@ -241,7 +242,7 @@ func (r *outboxRunner) attempt(
 		}
 		r.report(sub, outcomeFailed, err)
 	}
-	if len(d.Topic) == 0 || r.giveUp(ctx, c, sub, d, p, retry) {
+	if len(d.Topic) == 0 || r.giveUp(ctx, sub, d, p, retry) {
 		return core.Settlement{Receipt: d.Receipt, Cause: discard.Rejected.String()}
 	}
 	return core.Settlement{Receipt: d.Receipt, Action: core.SettleReject, Delay: deadLetterRetry}
@@ -341,8 +342,9 @@ func setPostHeaders(ctx context.Context, h http.Header, sub *subscription, p *pa
 // giveUp moves a message to the subscription's dead-letter queue, or counts it as discarded. It returns false if the message
 // must stay, because that queue cannot take it now.
 func (r *outboxRunner) giveUp(
-	ctx context.Context, c *core.Client, sub *subscription, d *core.Delivery, p *payload, exhausted bool,
+	ctx context.Context, sub *subscription, d *core.Delivery, p *payload, exhausted bool,
 ) bool {
+	c := r.clientOf(cmp.Or(sub.DeadLetterUser, sub.User))
 	reason := discard.Rejected
 	if exhausted {
 		reason = discard.MaxReceives

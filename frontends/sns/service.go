@@ -360,6 +360,7 @@ func (s *service) activateSubscription(c *core.Client, r subscriptionRecord, tx 
 		Topic:           prefix + r.Topic,
 		DeadLetterQueue: sub.deadLetterQueue,
 		User:            r.User,
+		DeadLetterUser:  r.DeadLetterUser,
 		FilterPolicy:    r.describeFilter(),
 		Cost:            sub.filter.Cost(),
 		Copy:            func(o *core.Offer) core.Copy { return s.copyFor(sub, o) },
@@ -544,6 +545,7 @@ func (s *service) applySubscription(ctx context.Context, topic string, declared 
 		r := old.subscriptionRecord
 		r.Attributes = want.Attributes
 		r.User = nil
+		r.DeadLetterUser = nil
 		r.Declared = true
 		if reflect.DeepEqual(r, old.subscriptionRecord) {
 			return r.ID, nil

@@ -73,6 +73,8 @@ type subscriptionRecord struct {
 	Declared   bool              `json:"declared,omitzero"`    // it comes from the configuration
 	Region     string            `json:"region,omitzero"`      // of the Subscribe request, if it is known
 	State      string            `json:"state"`
+	// DeadLetterUser is the user who has changed the dead-letter queue since User subscribed. It may be nil.
+	DeadLetterUser *access.User `json:"dead_letter_user,omitzero"`
 	// ConfirmedAt is when State last became stateConfirmed, in Unix milliseconds. Older records lack it.
 	ConfirmedAt int64 `json:"confirmed_at,omitzero"`
 	// Authenticated means that Unsubscribe needs a signature.
@@ -260,7 +262,7 @@ func parseSubscription(aws *awswire.Endpoint, r subscriptionRecord) (s *subscrip
 	return s, err
 }
 
-// authorize checks that c may create a subscription, and makes c its user.
+// authorize checks that c could create a subscription with the settings of r, and that the user of r may have them.
 func (s *service) authorize(c *core.Client, r *subscriptionRecord) error {
 	sub, err := parseSubscription(s.aws, *r)
 	if err != nil {
@@ -276,7 +278,6 @@ func (s *service) authorize(c *core.Client, r *subscriptionRecord) error {
 	if err := wanted.Authorize(c); err != nil {
 		return err
 	}
-	r.User = c.User()
 	policies := 0
 	for _, other := range s.topic(r.Topic).subscriptions {
 		if other.filter != nil && other.ID != r.ID && other.userName() == r.userName() {
@@ -411,6 +412,7 @@ func subscribe(r *request) error {
 		user := record.User
 		record = old.subscriptionRecord
 		record.User = user
+		record.DeadLetterUser = nil
 		if err := r.authorize(r.caller, &record); err != nil {
 			return err
 		}
@@ -591,8 +593,8 @@ func getSubscriptionAttributes(r *request) error {
 	return nil
 }
 
-// setSubscriptionAttributes makes the caller the subscription's user. Otherwise the caller could redirect messages that
-// only the previous user may read.
+// setSubscriptionAttributes keeps the subscription's user, who has chosen its endpoint. The caller needs the same
+// permissions, and becomes the user only of a dead-letter queue that it chooses.
 func setSubscriptionAttributes(r *request) error {
 	sub, err := r.ownSubscription()
 	if err != nil {
@@ -605,6 +607,9 @@ func setSubscriptionAttributes(r *request) error {
 	}
 	if err := r.authorize(r.caller, &record); err != nil {
 		return err
+	}
+	if edited, _ := parseSubscription(r.aws, record); edited.deadLetterQueue != sub.deadLetterQueue { // authorize has parsed it
+		record.DeadLetterUser = r.caller.User()
 	}
 	if err = r.saveSubscription(r.ctx, r.caller, record, ""); err == nil {
 		r.caller.Audit(audit.Changed, "subscription.configure", prefix+sub.Topic)

@@ -148,7 +148,7 @@ type Binding struct {
 	Origin   string `json:"origin"`
 	NoLocal  string `json:"no_local,omitempty"` // ID of a publisher whose messages are not copied
 	Selector string `json:"selector,omitempty"` // JMS selector
-	// The right spelling, if the topic has that of another protocol.
+	// The right spelling, if the topic has that of another protocol, or the user whom an existing binding keeps.
 	Warning string `json:"warning,omitempty"`
 }
 
