@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"net"
 
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/internal/loglimit"
 	"github.com/leasemq/broker/internal/printable"
 )
@@ -41,6 +42,11 @@ func (r *SampledLogger) Warn(peer net.Addr, key, name string, more ...any) {
 	}
 	shortName := printable.Truncate(name, maxLoggedNameBytes, "?")
 	attrs := []any{"frontend", r.frontend, "peer", fmt.Sprint(peer), key, shortName}
-	attrs = append(attrs, more...)
+	for _, value := range more {
+		if err, ok := value.(error); ok {
+			value = activity.WithoutRejection(err.Error())
+		}
+		attrs = append(attrs, value)
+	}
 	r.log.Warn(r.message, append(attrs, r.limit.TakeSuppressed())...)
 }

@@ -307,6 +307,8 @@ type Finding struct {
 	Text    string `json:"text"`
 	Advice  string `json:"advice,omitempty"`
 	Command string `json:"command,omitempty"` // carries out the advice; if it deletes a message, Text names that message
+	// Content is a sentence that may quote a message. It is appended to Text only for those who may read messages.
+	Content string `json:"-"`
 	// Consumer says that the plugin normally consumes the queue. The explanation then does not ask for a consumer.
 	Consumer bool `json:"consumer,omitzero"`
 }

@@ -104,13 +104,14 @@ func clip(s string) string {
 	return strings.Clone(printable.Truncate(s, maxTextBytes, "?"))
 }
 
-// clipReason is like clip, and also removes an interceptor's explanation, which can quote the body. It has to search for
-// the text of core.ErrRejected, because a protocol's own errors keep only the text of their cause.
-func clipReason(s string) string {
+// WithoutRejection removes from the text of an error the explanation of an interceptor, which can quote the message. Use it
+// for the log, and for whatever the monitor role can read. It has to search for the text of core.ErrRejected, because a
+// protocol's own errors keep only the text of their cause.
+func WithoutRejection(s string) string {
 	for _, rejected := range []string{"message rejected", "Message rejected"} {
 		if before, _, found := strings.Cut(s, rejected); found {
 			s = before + rejected + " by a plugin"
 		}
 	}
-	return clip(s)
+	return s
 }

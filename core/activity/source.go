@@ -78,7 +78,7 @@ func (s *Source) Report(e Event) {
 	e.Queue = clip(e.Queue)
 	e.Topic = clip(e.Topic)
 	e.Detail = clip(e.Detail)
-	e.Reason = clipReason(e.Reason)
+	e.Reason = clip(WithoutRejection(e.Reason))
 	client := s.client.Load()
 	if client != nil {
 		e.Connection = client.connection
@@ -109,7 +109,7 @@ func (s *Source) SetCause(err error) {
 	if err == nil || !s.Observed() {
 		return
 	}
-	text := clipReason(err.Error())
+	text := clip(WithoutRejection(err.Error()))
 	switch {
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		text = "the client closed the socket"

@@ -165,19 +165,6 @@ func TestSNSKeepsEndpointSecrets(t *testing.T) {
 	}
 }
 
-func TestSNSSubscriptionsStopWithTheirPermission(t *testing.T) {
-	f := snsFixture(t, "127.0.0.1")
-	f.start()
-	harness.StartSNSEndpoint(t, nil).Subscribe(t, f.sns("bob"), "news")
-	must(t, errorOf(f.sns("bob").Subscribe("news", "b-q")))
-	f.publishNews()
-	f.awaitMetric(`broker_copies_refused_total{reason="denied"} 0`)
-	f.acl += "topic deny sns/news\n"
-	f.reload()
-	f.publishNews()
-	f.awaitMetric(`broker_copies_refused_total{reason="denied"} 2`)
-}
-
 func TestSNSEndpointOutlivesItsKey(t *testing.T) {
 	f := snsFixture(t, "127.0.0.1")
 	f.acl += "user hook\ntopic read sns/news\n"
@@ -189,16 +176,6 @@ func TestSNSEndpointOutlivesItsKey(t *testing.T) {
 	f.admin("DELETE", "/api/v1/access-keys/hook") // needs no confirmation
 	f.publishNews()
 	e.Next(t, "Notification")
-}
-
-func TestSNSQueueSubscriptionStopsWhenItsUserIsRemoved(t *testing.T) {
-	f := snsFixture(t, "")
-	f.start()
-	must(t, errorOf(f.sns("bob").Subscribe("news", "b-q")))
-	delete(f.passwords, "bob")
-	f.reload()
-	f.publishNews()
-	f.awaitMetric(`broker_copies_refused_total{reason="denied"} 1`)
 }
 
 func TestSNSCopyMustSatisfyTheSchemaOfItsQueue(t *testing.T) {

@@ -68,7 +68,7 @@ func TestOperatorsSeeTriggerButNoCredentials(t *testing.T) {
 	status.Store(http.StatusBadGateway)
 	awaitEmpty(t, n, "jobs")
 	expect("queue explain jobs -o json", "trigger_failing", "Echo")
-	expect("queue consumers jobs", "Echo")
+	expect("queue consumers jobs", "the function failed")
 	expect("queue peek dead-jobs -o json", "Echo")
 
 	status.Store(http.StatusOK)

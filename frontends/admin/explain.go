@@ -52,6 +52,11 @@ func (s *Server) explainQueue(a *backend, r *http.Request) (adminapi.Explanation
 	if err != nil {
 		return adminapi.Explanation{}, err
 	}
+	for i, f := range own.Plugins {
+		if f.Content != "" && !hideGroups && s.revealContent(r) {
+			own.Plugins[i].Text += " " + f.Content
+		}
+	}
 	shards, missing := fanOut[explain.Shard](a, r)
 	shards = append(shards, own)
 	// The name of a group is message content, because senders often use a customer or an order number.

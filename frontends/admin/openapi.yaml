@@ -430,7 +430,7 @@ components:
           description: JMS selector.
           type: string
         warning:
-          description: The right spelling, if the topic has that of another protocol.
+          description: The right spelling, if the topic has that of another protocol, or the user whom an existing binding keeps.
           type: string
       required:
       - filter
@@ -6073,7 +6073,7 @@ paths:
       description: The request leases no message. The sentences omit the names of message groups for the monitor role. A response that has such names is recorded in the audit log. Requires the monitor role.
       operationId: explainQueue
       parameters:
-      - description: Omit the names of message groups.
+      - description: Omit the names of message groups, and any other content of messages.
         in: query
         name: hide_groups
         schema:
@@ -8052,7 +8052,7 @@ paths:
         schema:
           default: false
           type: boolean
-      - description: "Accept a name that starts with cert:, jwt: or user:, although messaging clients have no such prefix, or a name that an admin token or another user's access key also has."
+      - description: "Accept a name that starts with cert:, jwt: or user:, although messaging clients have no such prefix, a name that an admin token or another user's access key also has, or one that no client can have."
         in: query
         name: exact
         schema:

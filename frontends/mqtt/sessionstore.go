@@ -12,6 +12,7 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/quota"
@@ -248,7 +249,7 @@ func (s *sessionStore) addWill(tx *core.Tx, rec *state.Session, will core.TopicP
 }
 
 func (s *sessionStore) reportLostWill(rec *state.Session, err error) {
-	s.log.Warn("will discarded", "client", rec.ClientID, "reason", err)
+	s.log.Warn("will discarded", "client", rec.ClientID, "reason", activity.WithoutRejection(err.Error()))
 	s.client.Discards().Add(discard.Refused, string(rec.Will.Topic), 1)
 }
 

@@ -165,7 +165,7 @@ var ExplainQueue = Operation[None, Explanation]{
 		queueName,
 		{
 			Name:        "hide_groups",
-			Description: "Omit the names of message groups.",
+			Description: "Omit the names of message groups, and any other content of messages.",
 			Type:        "boolean",
 			Schema:      "default: false",
 		},

@@ -14,6 +14,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/plugins"
 )
@@ -94,7 +95,7 @@ type status struct {
 }
 
 func (s *status) recordLocked(event string, err error) problem {
-	text := printable.Escape(err.Error(), "")
+	text := printable.Escape(activity.WithoutRejection(err.Error()), "")
 	s.last = problem{fmt.Sprintf("%.*s", maxErrorBytes, text), time.Now()}
 	if s.warnedAt == nil {
 		s.warnedAt = map[string]time.Time{}

@@ -42,7 +42,7 @@ func (b *batch) settlements(o outcome) []core.Settlement {
 			all[i] = core.Settlement{Receipt: l.receipt, Action: core.SettleUnseen}
 		case o.result == failure, o.failed[l.id]:
 			all[i] = core.Settlement{
-				Receipt: l.receipt, Action: core.SettleReject, Delay: core.AfterVisibility, Cause: o.problem,
+				Receipt: l.receipt, Action: core.SettleReject, Delay: core.AfterVisibility, Cause: o.cause(),
 			}
 			if b.fifo {
 				blockedGroups[l.group] = true

@@ -142,15 +142,15 @@ func (lambdaFormat) interpret(leases []lease, r *response) outcome {
 	}
 	switch {
 	case returned.ErrorType != nil && returned.ErrorMessage != nil:
-		return failed("the function failed: %v: %v", returned.ErrorType, returned.ErrorMessage)
+		return failed("the function failed").saying("%v: %v", returned.ErrorType, returned.ErrorMessage)
 	case returned.ErrorType != nil: // Java omits an empty message
-		return failed("the function failed: %v", returned.ErrorType)
+		return failed("the function failed").saying("%v", returned.ErrorType)
 	case !r.ok():
 		return r.statusFailure()
 	case r.Header.Get("X-Amz-Function-Error") != "":
-		return failed("the function failed: %v", cmp.Or(returned.ErrorMessage, "no reason was given"))
+		return failed("the function failed").saying("%v", cmp.Or(returned.ErrorMessage, "no reason was given"))
 	case len(body) > 0 && !json.Valid(body):
-		return failed("the response is not JSON: %.1000s", body)
+		return failed("the response is not JSON").saying("%.1000s", body)
 	case err != nil:
 		return failed("batchItemFailures must be a list of objects with an itemIdentifier")
 	}
@@ -170,7 +170,7 @@ func (r *lambdaResponse) batchOutcome(leases []lease) outcome {
 	o := outcome{result: partial, failed: map[string]bool{}}
 	for _, item := range r.BatchItemFailures {
 		if !inBatch[item.ItemIdentifier] {
-			return failed("batchItemFailures has the itemIdentifier %.100q, which is not in the batch", item.ItemIdentifier)
+			return failed("batchItemFailures has an itemIdentifier that is not in the batch").saying("%.100q", item.ItemIdentifier)
 		}
 		o.failed[item.ItemIdentifier] = true
 	}

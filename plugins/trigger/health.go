@@ -61,7 +61,7 @@ func (h *health) observe(o outcome, probe bool) {
 	defer h.mu.Unlock()
 	h.failing = o.result == failure
 	if o.problem != "" {
-		h.last = outcome{result: o.result, problem: o.problem}
+		h.last = outcome{result: o.result, problem: o.problem, words: o.words}
 		h.lastAt = time.Now()
 	}
 	if o.result != unavailable && !o.noResponse {
@@ -137,6 +137,9 @@ func (h *health) explain(worker string) (findings []plugins.Finding) {
 			"The last error was: %s.", h.failures, h.lastErrorLocked())
 	case h.last.result != unavailable && time.Since(h.lastAt) < recentFailure, h.failing:
 		add("trigger_failing", retries, "has failed for some messages. The last error was: %s.", h.lastErrorLocked())
+	}
+	if len(findings) > 0 && h.last.words != "" {
+		findings[0].Content = "The worker said: " + h.last.words
 	}
 	if waited := time.Since(h.waitingSince); !h.waitingSince.IsZero() && waited >= longWait {
 		add("trigger_busy", "If the worker hangs, restart it, or close the trigger's connection. "+

@@ -53,6 +53,7 @@ const (
 type outcome struct {
 	result  result
 	problem string          // for operators; empty if the result is success or interrupted
+	words   string          // what the worker has said about the problem; it may quote a message, unlike problem
 	failed  map[string]bool // IDs of the failed messages, if the result is partial
 	// noResponse marks a failure that the worker itself has not reported: a timeout, a lost connection, or a gateway's 502
 	// or 504. The worker may be down, or a message may have made it crash or hang.
@@ -62,6 +63,20 @@ type outcome struct {
 
 func failed(format string, args ...any) outcome {
 	return outcome{result: failure, problem: fmt.Sprintf(format, args...)}
+}
+
+// saying returns o with the worker's own words.
+func (o outcome) saying(format string, args ...any) outcome {
+	o.words = fmt.Sprintf(format, args...)
+	return o
+}
+
+// cause returns the text that a dead letter keeps.
+func (o outcome) cause() string {
+	if o.words == "" {
+		return o.problem
+	}
+	return o.problem + ": " + o.words
 }
 
 // format expresses messages as a request, and interprets the response.
@@ -132,6 +147,7 @@ func (w *worker) call(ctx context.Context, f format, b *batch, account *budget.A
 		o.problem = fmt.Sprintf("no complete response within the timeout of %v", w.timeout)
 	}
 	o.problem = w.redact(o.problem)
+	o.words = w.redact(o.words)
 	return o
 }
 
