@@ -269,8 +269,11 @@ func (s *Subscribed) deadLetterUser() *access.User {
 	return cmp.Or(s.DeadLetterUser, s.User)
 }
 
-// checkDeadLetters checks that a user may use the subscription's dead-letter queue.
+// checkDeadLetters checks that a user may pass the topic's messages to the subscription's dead-letter queue.
 func (s *Subscribed) checkDeadLetters(user *Client) error {
+	if err := user.checkSubscribe(s.Topic); err != nil {
+		return err
+	}
 	return user.checkQueue(access.Write, s.DeadLetterQueue)
 }
 

@@ -297,5 +297,9 @@ policies: [{name: jobs, match: jobs, retention: %s}]
 	requireContains(t, n.Log.String(), `would discard messages of the queue \"jobs\"`)
 	requireContains(t, n.Log.String(), `files differ from the cluster in user \"edited\"`)
 	next.kill()
-	requirePolicy(deploy("kept:one", "", "kept", acl, "3d"), "retention=3d")
+	last := deploy("kept:one", "", "kept", acl, "3d")
+	requirePolicy(last, "retention=3d")
+	if useAccessKey(t, last.process, "rotated", "new-secret-of-the-key") == nil {
+		t.Error("the last key of the settings works after its removal")
+	}
 }

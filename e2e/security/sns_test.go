@@ -165,6 +165,39 @@ func TestSNSKeepsEndpointSecrets(t *testing.T) {
 	}
 }
 
+// Whoever chooses a dead-letter queue gets the topic's messages through it, and so must remain allowed to read them.
+func TestSNSDeadLettersNeedTheirUsersPermissionOnTheTopic(t *testing.T) {
+	f := snsFixture(t, "127.0.0.1")
+	f.acl += "topic manage sns/news\nqueue all a-missing\n"
+	f.start()
+	ofQueue, err := f.sns("alice").Subscribe("news", "a-missing")
+	must(t, err)
+	refusing := harness.StartSNSEndpoint(t, http.NotFound)
+	for _, arn := range []string{ofQueue, refusing.Subscribe(t, f.sns("alice"), "news")} {
+		must(t, errorOf(f.sns("bob").Call("SetSubscriptionAttributes",
+			"SubscriptionArn", arn, "AttributeName", "RedrivePolicy", "AttributeValue", redriveTo("b-q"))))
+	}
+	f.publishNews()
+	f.awaitMetric(`broker_queue_messages{queue="b-q",state="ready"} 2`)
+
+	f.acl += "topic deny sns/news\n"
+	f.reload()
+	f.publishNews()
+	f.awaitMetric(`broker_messages_discarded_total{reason="denied"} 2`)
+}
+
+func TestSNSNewSubscriberDoesNotRestartADeadLetterQueue(t *testing.T) {
+	f := snsFixture(t, "")
+	f.acl += "queue all a-missing\nuser alice\nqueue write b-q\n"
+	f.start()
+	must(t, errorOf(f.sns("bob").Subscribe("news", "a-missing", "RedrivePolicy", redriveTo("b-q"))))
+	delete(f.passwords, "bob")
+	f.reload()
+	must(t, errorOf(f.sns("alice").Subscribe("news", "a-missing")))
+	f.publishNews()
+	f.awaitMetric(`broker_messages_discarded_total{reason="denied"} 1`)
+}
+
 func TestSNSEndpointOutlivesItsKey(t *testing.T) {
 	f := snsFixture(t, "127.0.0.1")
 	f.acl += "user hook\ntopic read sns/news\n"

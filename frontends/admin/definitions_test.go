@@ -295,6 +295,7 @@ func TestDisablingAnAdminSubjectNamesTheUser(t *testing.T) {
 		n.do(400, "POST users/"+subject+"/disable", `disable \"ann\"`)
 	}
 	n.do(200, "GET users", `{"users":[]}`)
+	n.do(200, `POST users?discard=true {"name":"ann","password":"pw"}`)
 	n.do(200, "POST users/oidc:ann/disable")
 	n.do(200, "POST users/jwt:ann/disable?exact=true")
 	n.do(200, "POST users/ann/disable")

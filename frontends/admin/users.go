@@ -234,15 +234,17 @@ func (d definitionsAPI) disableUser(a *backend, r *http.Request) (adminapi.Appli
 				"or use --exact (exact=true) if you mean a user with the key's name",
 			definitions.ErrInvalid, name, definitions.KeyUser(key))
 	}
-	if err := d.enforcer.CheckExternalName(); err != nil && !known && !exact {
+	op := definitions.Put(definitions.KindDisabled, name, definitions.Disabled{})
+	if err := d.enforcer.CheckExternalName(); err != nil && !known && !exact && !d.hasEffects(r, op) {
 		return adminapi.Applied{}, fmt.Errorf(
 			"%w: disabling %.200q would block nobody, because there is no such user, and %v; "+
 				"use --exact (exact=true) to disable the name anyway",
 			definitions.ErrInvalid, name, err)
 	}
-	out, err := d.change(a, r, definitions.Put(definitions.KindDisabled, name, definitions.Disabled{}))
+	out, err := d.change(a, r, op)
 	if d.enforcer.AnonymousClients() != "" {
-		out.Warnings = append(out.Warnings, "a client that connects without a user name is not blocked")
+		out.Warnings = append(out.Warnings, "a client that connects without a user name is not blocked; "+
+			"revoke a certificate that names no user with its listener's client_crl_file")
 	}
 	switch {
 	case name == "*" || strings.HasPrefix(name, "group:"):
@@ -253,6 +255,13 @@ func (d definitionsAPI) disableUser(a *backend, r *http.Request) (adminapi.Appli
 				"or an external user, check its spelling (admin tokens cannot be disabled)")
 	}
 	return out, err
+}
+
+// hasEffects reports whether op may stop something, such as a subscription that an import has given to a user.
+func (d definitionsAPI) hasEffects(r *http.Request, op definitions.Op) bool {
+	ctx, cancel := context.WithTimeout(r.Context(), effectsWait)
+	defer cancel()
+	return len(d.enforcer.Effects(ctx, []definitions.Entry{{Key: op.Key, Value: op.Value}})) > 0
 }
 
 // refuseTokenName refuses to disable the name of a static token, which would revoke nothing. It runs on each node that

@@ -167,13 +167,13 @@ func (c *conn) Finish(err error) {
 func (c *conn) reasonFor(err error) error {
 	switch {
 	case c.Draining():
-		return errRefused
+		return errSilent
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return fail(wire.ResourceLimitExceeded, "the client sent no frame in time")
 	case errors.As(err, new(*wire.Error)), conditionOf(err) != "":
 		return err
 	}
-	return errRefused // the socket has failed, so there is nobody to tell
+	return errSilent // the socket has failed, so there is nobody to tell
 }
 
 // releaseLeases ends the open transactions, and returns the unsettled messages to their queues.
@@ -248,7 +248,7 @@ func (c *conn) Info() plugins.ConnInfo {
 func (c *conn) Close(reason error) {
 	if push.ShardLost(reason) {
 		c.Activity().SetCause(reason)
-		reason = errRefused
+		reason = errSilent
 	} else if !plugins.CredentialsEnded(reason) &&
 		!errmatch.Any(reason, budget.ErrExhausted, destination.ErrDeleted, destination.ErrSlowConsumer) {
 		reason = fail(wire.ConnectionForced, "the broker closed the connection: %v", reason)
@@ -269,7 +269,7 @@ func (c *conn) end(reason error) {
 
 // endLocked writes a close frame, if the client can expect one, and stops the connection.
 func (c *conn) endLocked(reason error) {
-	if c.state != stateStart && reason != errRefused && !c.StoppedLocked() {
+	if c.state != stateStart && reason != errSilent && !c.StoppedLocked() {
 		c.Activity().SetCause(reason)
 		if c.state != stateOpen {
 			c.writeOpenLocked(true)
@@ -288,7 +288,7 @@ func (c *conn) endLocked(reason error) {
 // abandonLocked closes the socket without a response, so that a failover client reconnects and repeats its request.
 func (c *conn) abandonLocked() {
 	c.clean = true
-	c.endLocked(errRefused)
+	c.endLocked(errSilent)
 }
 
 func (c *conn) write(channel uint16, body wire.Body) {

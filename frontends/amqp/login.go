@@ -29,8 +29,8 @@ const (
 	minKeepAlive = 100 * time.Millisecond
 )
 
-// errRefused ends a connection without a close frame. Its client has already been told why, or should just reconnect.
-var errRefused = errors.New("connection refused")
+// errSilent ends a connection without a close frame. Its client has already been told why, or should just reconnect.
+var errSilent = errors.New("connection closed without a close frame")
 
 // handshake exchanges the protocol headers, authenticates the client and opens the connection.
 func (c *conn) handshake() error {
@@ -49,12 +49,12 @@ func (c *conn) handshake() error {
 		}
 		c.writeHeader(wire.Header)
 		if header != wire.Header {
-			return errRefused
+			return errSilent
 		}
 	case wire.Header: // a client that skips SASL is anonymous
 		if principal, err = c.Login("", "", ""); err != nil {
 			c.writeHeader(wire.SASLHeader)
-			return errRefused
+			return errSilent
 		}
 		c.writeHeader(wire.Header)
 	default:
@@ -63,7 +63,7 @@ func (c *conn) handshake() error {
 				"hint", "use an AMQP 1.0 client, and the TLS port for TLS; AMQP 0-9-1 is not supported")
 		}
 		c.writeHeader(wire.SASLHeader)
-		return errRefused
+		return errSilent
 	}
 	c.Lock()
 	c.state = stateNegotiated
@@ -145,7 +145,7 @@ func (c *conn) authenticate() (core.Principal, error) {
 		c.write(0, &wire.SASLOutcome{Code: wire.SASLOK})
 		return principal, nil
 	}
-	return principal, errRefused
+	return principal, errSilent
 }
 
 // open handles the client's open frame.

@@ -15,7 +15,7 @@ import (
 type Config struct {
 	push.Config `yaml:",inline"`
 
-	ReceiveMaximum *int          `yaml:"receive_maximum" min:"1" max:"32767" doc:"Maximum number of unacknowledged QoS 1 and 2 messages sent to a client, or accepted from an MQTT 5 client (default: 1000). If neither this setting nor the client states a limit, the broker starts with 20, and sends more only while the client keeps up."`
+	ReceiveMaximum *int          `yaml:"receive_maximum" min:"1" max:"32767" doc:"Maximum number of unacknowledged QoS 1 and 2 messages sent to a client, or accepted from an MQTT 5 client (default: 1000). If neither this setting, the client nor a queue's prefetch states a limit, the broker starts with 20, and sends more only while the client keeps up."`
 	SessionExpiry  time.Duration `yaml:"session_expiry" min:"0s" max:"8784h" zero:"unlimited" doc:"Maximum time that an offline session and its messages are kept. Persistent MQTT 3 sessions always use this value."`
 	MaxKeepAlive   time.Duration `yaml:"max_keep_alive" min:"0s" max:"65535s" zero:"unlimited" doc:"Maximum keep-alive interval for MQTT 5 clients, sent in CONNACK."`
 	DenySubscribe  []string      `yaml:"deny_subscribe" doc:"Topics to hide from MQTT topic subscriptions, given as filters such as internal/#. A subscription that matches only hidden topics is refused."`

@@ -375,6 +375,9 @@ func (r *outboxRunner) giveUp(
 func moveToDeadLetterQueue(
 	ctx context.Context, c *core.Client, sub *subscription, d *core.Stored, receipt core.Receipt,
 ) error {
+	if err := c.Check(core.OnTopic(access.Read, prefix+sub.Topic)); err != nil {
+		return err
+	}
 	m := core.Message{
 		Body:        d.Body,
 		Group:       string(d.Group),

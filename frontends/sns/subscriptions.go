@@ -73,7 +73,7 @@ type subscriptionRecord struct {
 	Declared   bool              `json:"declared,omitzero"`    // it comes from the configuration
 	Region     string            `json:"region,omitzero"`      // of the Subscribe request, if it is known
 	State      string            `json:"state"`
-	// DeadLetterUser is the user who has changed the dead-letter queue since User subscribed. It may be nil.
+	// DeadLetterUser is the user who has chosen the dead-letter queue. If it is nil, User has.
 	DeadLetterUser *access.User `json:"dead_letter_user,omitzero"`
 	// ConfirmedAt is when State last became stateConfirmed, in Unix milliseconds. Older records lack it.
 	ConfirmedAt int64 `json:"confirmed_at,omitzero"`
@@ -412,7 +412,10 @@ func subscribe(r *request) error {
 		user := record.User
 		record = old.subscriptionRecord
 		record.User = user
-		record.DeadLetterUser = nil
+		record.DeadLetterUser = cmp.Or(old.DeadLetterUser, old.User)
+		if _, chosen := given[attrRedrivePolicy]; chosen {
+			record.DeadLetterUser = nil
+		}
 		if err := r.authorize(r.caller, &record); err != nil {
 			return err
 		}

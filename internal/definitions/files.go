@@ -103,6 +103,7 @@ type FilePlan struct {
 	Enforces  []Kind // the kinds whose check a file without entries turns on
 
 	adoptions []Op // the entries from the API that equal the files, and so belong to them again
+	node      string // the node whose own files these are, if any
 }
 
 // PlanFiles compares files with the cluster's entries. The plan keeps the conflicting entries, unless force is set.
@@ -118,11 +119,15 @@ func (s *Store) PlanFiles(f Files, force bool) (FilePlan, error) {
 	return s.compareLocked(files, force), nil
 }
 
-// PlanOwnFiles is like PlanFiles for the files of this cluster node, and keeps the conflicting entries.
+// PlanOwnFiles is like PlanFiles for the files of this cluster node, and keeps the conflicting entries. If these files have
+// nothing of a kind, it also keeps the entries that an operator has applied from other files.
 func (s *Store) PlanOwnFiles() FilePlan {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.compareLocked(s.files, false)
+	plan := s.compareLocked(s.files, false)
+	plan.Ops = slices.DeleteFunc(plan.Ops, func(op Op) bool { return s.files[op.Kind] == nil && op.replaces.Source.Node == "" })
+	plan.node = s.opts.Cluster.Node
+	return plan
 }
 
 // compareLocked plans the changes that make the records match the files. With force, the files also replace entries
@@ -185,7 +190,7 @@ func (s *Store) ApplyFiles(ctx context.Context, user string, plan FilePlan) (res
 			e := Entry{
 				Key:     op.Key,
 				Value:   op.Value,
-				Source:  Source{File: op.file, User: user},
+				Source:  Source{File: op.file, Node: plan.node, User: user},
 				Version: version,
 				Time:    now,
 			}
@@ -194,7 +199,7 @@ func (s *Store) ApplyFiles(ctx context.Context, user string, plan FilePlan) (res
 		}
 		for _, op := range plan.adoptions {
 			r := op.replaces.rewrite()
-			r.Source = Source{File: op.file, User: user}
+			r.Source = Source{File: op.file, Node: plan.node, User: user}
 			r.Overrides = ""
 			batch = append(batch, r)
 		}

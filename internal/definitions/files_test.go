@@ -56,6 +56,21 @@ func TestApplyingFiles(t *testing.T) {
 	}
 }
 
+// A broker whose own settings have no users must not remove those that an operator applies from elsewhere.
+func TestOwnFilesKeepAppliedEntriesOfAnAbsentKind(t *testing.T) {
+	c, ann := newTestCluster(t), Key{KindUser, "ann"}
+	a := c.add(Cluster{Node: "a"}, content{})
+	c.apply(content{ann: "1"}, false)
+	a.SetFiles(Files{})
+	if plan := a.PlanOwnFiles(); len(plan.Ops) > 0 {
+		t.Errorf("without users in the settings, the plan is %v, want none", plan.Ops)
+	}
+	a.SetFiles(Files{KindUser: {}})
+	if plan := a.PlanOwnFiles(); len(plan.Ops) != 1 {
+		t.Errorf("with an empty users file, the plan is %v, want the removal", plan.Ops)
+	}
+}
+
 func TestOnlyTheFirstPrimarySeeds(t *testing.T) {
 	c, ann := newTestCluster(t), Key{KindUser, "ann"}
 	a := c.add(Cluster{Node: "a"}, nil)

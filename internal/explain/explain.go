@@ -5,6 +5,7 @@ package explain
 import (
 	"cmp"
 	"fmt"
+	"hash/crc32"
 	"slices"
 	"strings"
 	"time"
@@ -269,7 +270,8 @@ func (x *explainer) fullConsumers(isFull func(Subscription) bool) {
 func (x *explainer) raisePrefetch(filter string) string {
 	const prefetch = "--prefetch 1000"
 	if x.Config.Kind == settings.KindMemory { // the queue ends with its connection
-		return "broker policy set batches --apply-to non-durable --match " + printable.ShellWord(filter) + " " + prefetch
+		name := fmt.Sprintf("prefetch-%x", crc32.ChecksumIEEE([]byte(filter)))
+		return fmt.Sprintf("broker policy set %s --apply-to non-durable --match %s %s", name, printable.ShellWord(filter), prefetch)
 	}
 	return x.command("set " + prefetch)
 }

@@ -23,7 +23,7 @@ import (
 // maxCommitWait is how long a commit may stall before the node reports that it is not ready.
 const maxCommitWait = 5 * time.Second
 
-var errMemoryStoreFull = fmt.Errorf("%w, a quarter of node.memory_limit", core.ErrStoreFull)
+var errMemoryStoreFull = fmt.Errorf("%w (a quarter of node.memory_limit)", core.ErrStoreFull)
 
 // store owns the node's database. It blocks producers while the disk, memory or replication log is full. It implements
 // replica.Storage.

@@ -79,7 +79,12 @@ func TestMessageThatAnInterceptorRejectsIsPoison(t *testing.T) {
 	each(t, routes(), func(t *testing.T, r route) {
 		p := newPair(t, r)
 		p.start()
-		p.refuses(core.Message{Body: []byte("not for target")}, "censored")
+		letter := p.refuses(core.Message{Body: []byte("not for target")}, "message rejected")
+		// A plugin's words may quote the message, so only the dead letter has them.
+		cause, shown := string(letter.FailureCause()), p.local.links()[0].LastError
+		if !strings.Contains(cause, "censored") || strings.Contains(shown, "censored") {
+			t.Errorf("got the cause %q and the status %q, want the plugin's reason only in the cause", cause, shown)
+		}
 	})
 }
 

@@ -145,7 +145,7 @@ func (f *fixture) awaitFinding(queue, code string) (text string) {
 		findings := f.plugin.ExplainQueue(queue)
 		i := slices.IndexFunc(findings, func(one plugins.Finding) bool { return one.Code == code })
 		if i >= 0 {
-			text = findings[i].Text
+			text = strings.TrimSpace(findings[i].Text + " " + findings[i].Content)
 		}
 		return i >= 0
 	})
