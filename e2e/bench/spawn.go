@@ -73,7 +73,7 @@ func spawnBroker(ctx context.Context, o *options) (*servers.Server, error) {
 // ready.
 func spawnOnPostgreSQL(ctx context.Context, o *options) (*servers.Server, error) {
 	return servers.OnPostgreSQL(ctx, o.data, func(address string) (*servers.Server, error) {
-		o.brokerArgs = append(o.brokerArgs, "--cluster-database-url", "postgres://postgres@"+address+"/postgres")
+		o.brokerArgs = append(o.brokerArgs, "--cluster-database-url", "postgres://leasemq@"+address+"/leasemq")
 		s, err := spawnBroker(ctx, o)
 		if err != nil {
 			return nil, err

@@ -291,7 +291,7 @@ func (c *comparison) brokersSuite() []workload {
 		start: func(ctx context.Context, o *options) (*servers.Server, error) {
 			return servers.OnPostgreSQL(ctx, o.data, func(address string) (*servers.Server, error) {
 				return servers.ActiveMQOnJDBC(ctx, o.data, filepath.Join(c.installed, "jars/jdbc"),
-					"jdbc:postgresql://"+address+"/postgres?user=postgres", javaFlags...)
+					"jdbc:postgresql://"+address+"/leasemq?user=leasemq", javaFlags...)
 			})
 		},
 	}

@@ -218,7 +218,7 @@ func TestConvertedPairKeepsMessages(t *testing.T) {
 		<persistenceAdapter><jdbcPersistenceAdapter dataSource="#db"><locker><lease-database-locker/></locker></jdbcPersistenceAdapter></persistenceAdapter>
 		<transportConnectors><transportConnector uri="stomp://127.0.0.1:0"/></transportConnectors>
 		<destinations><queue physicalName="kept"/></destinations></broker>
-		<bean id="db"><property name="url" value="jdbc:postgresql://%s/postgres"/>
+		<bean id="db"><property name="url" value="jdbc:postgresql://%s/leasemq"/>
 		<property name="username" value="leasemq"/><property name="password" value="%s"/></bean></beans>`,
 		postgrestest.Start(t).Addr, postgrestest.Password), t.TempDir()
 	must(t, os.CopyFS(second, os.DirFS(first)))

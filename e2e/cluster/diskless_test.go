@@ -138,9 +138,9 @@ func (d database) testDump(t *testing.T) {
 		must(t, churn(primary))
 	}
 	send()
-	file := filepath.Join(t.TempDir(), "dump")
+	dir := t.TempDir()
 	dumped := make(chan error)
-	go func() { dumped <- d.dump(t.Context(), p.db.URL(), file) }()
+	go func() { dumped <- p.db.Dump(dir) }()
 	for finished := false; !finished; send() {
 		select {
 		case err := <-dumped:
@@ -151,8 +151,9 @@ func (d database) testDump(t *testing.T) {
 	}
 
 	p.each((*member).erase)
-	p.db.Exec(d.dropTables)
-	must(t, d.load(t.Context(), p.db.URL(), file))
+	restored := d.start(t)
+	must(t, restored.Load(dir))
+	p.each(func(m *member) { m.useDatabase(restored.URL()) })
 	p.each((*member).start)
 	for _, body := range slices.Concat(batches...) {
 		p.ledger.expected[body] = mustExist

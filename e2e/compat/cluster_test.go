@@ -124,7 +124,8 @@ func startCluster(t *testing.T, db *database, prepare func(*harness.Member)) *ha
 
 func startPostgres(t *testing.T) *database {
 	s := postgrestest.Start(t)
-	return &database{s.URL(), s.Exec, func() []byte {
+	restore := func(sql string) { s.Exec("SET ROLE leasemq; " + sql) } // the brokers' user must own the tables
+	return &database{s.URL(), restore, func() []byte {
 		dump, err := exec.CommandContext(t.Context(), "pg_dump", "--inserts", "--no-owner", s.URL()).Output()
 		check(t, err)
 		// Remove psql's commands, and the settings, which depend on the server's version.

@@ -113,9 +113,10 @@ func TestCompareOnDatabase(t *testing.T) {
 	phase, load := phaseDuration(t), compile(t, "client6", "Qpid.java", "Load.java")
 	// ActiveMQ keeps its backlog in the database, so the server gets more memory and redo log than in other tests.
 	db := mysqltest.Start(t, "innodb_buffer_pool_size=512M", "innodb_log_file_size=256M")
-	db.Exec("CREATE DATABASE activemq")
+	db.Exec("CREATE DATABASE activemq; CREATE USER activemq IDENTIFIED BY '" + mysqltest.Password + "'; " +
+		"GRANT ALL ON activemq.* TO activemq")
 	activeMQ, err := servers.ActiveMQOnJDBC(t.Context(), t.TempDir(), "../../.cache/jars/jdbc",
-		"jdbc:mariadb://"+db.Addr+"/activemq?user=leasemq&password="+mysqltest.Password, "-XX:+UseSerialGC", "-Xmn256m", "-Xmx1g")
+		"jdbc:mariadb://"+db.Addr+"/activemq?user=activemq&password="+mysqltest.Password, "-XX:+UseSerialGC", "-Xmn256m", "-Xmx1g")
 	must(t, err)
 	defer activeMQ.Kill()
 

@@ -10,14 +10,16 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 )
 
 //go:embed JDBCBroker.java
 var jdbcBrokerSource []byte
 
-// OnPostgreSQL starts Debian's PostgreSQL in dir, and calls start with its address. The server has the database and the user
-// "postgres", which needs no password. It stops with the server that start returns.
+// OnPostgreSQL starts Debian's PostgreSQL in dir, and calls start with its address. The server has the database "leasemq"
+// and its owner "leasemq", who needs no password and has no other privileges. It stops with the server that start
+// returns.
 func OnPostgreSQL(ctx context.Context, dir string, start func(address string) (*Server, error)) (*Server, error) {
 	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
 	if len(found) == 0 {
@@ -36,13 +38,19 @@ func OnPostgreSQL(ctx context.Context, dir string, start func(address string) (*
 		}
 	}
 	command := func(name string, args ...string) *exec.Cmd {
-		line := slices.Concat(asUser, []string{filepath.Join(found[len(found)-1], name), "-D", "postgres"}, args)
+		line := slices.Concat(asUser, []string{filepath.Join(found[len(found)-1], name)}, args)
 		cmd := exec.Command(line[0], line[1:]...)
 		cmd.Dir = dir
+		cmd.Env = append(os.Environ(), "PGDATA=postgres")
 		return cmd
 	}
 	if output, err := command("initdb", "--username=postgres", "--auth=trust", "--no-sync").CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("initdb: %w: %s", err, output)
+	}
+	setup := command("postgres", "--single", "-c", "exit_on_error=on", "postgres")
+	setup.Stdin = strings.NewReader("CREATE USER leasemq\nCREATE DATABASE leasemq OWNER leasemq\n")
+	if output, err := setup.CombinedOutput(); err != nil {
+		return nil, fmt.Errorf("create the database: %w: %s", err, output)
 	}
 	cmd := command("postgres", "-h", "127.0.0.1", "-p", strconv.Itoa(ports[0]), "-k", "", "-c", "shared_buffers=512MB")
 	database, err := startListening(ctx, cmd, "postgres", ports[0])

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"testing"
 	"time"
 
@@ -21,7 +22,7 @@ import (
 func postgresDatabase(t testing.TB, s *postgrestest.Server) database {
 	t.Setenv("PGCONNECT_TIMEOUT", "60") // the machine may be overloaded
 	return database{
-		server: s, driver: postgres.Driver{}, addr: s.Addr, url: s.URL(), sqlDriver: "pgx", dsn: s.URL(), shortTimeout: "&connect_timeout=1",
+		server: s, driver: postgres.Driver{}, addr: s.Addr, url: s.URL(), sqlDriver: "pgx", dsn: s.DataSource, shortTimeout: "&connect_timeout=1",
 		unsafe:     [][3]string{{"fsync", "off", "on"}, {"synchronous_commit", "off", "on"}},
 		snapshot:   "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1",
 		dump:       "BEGIN; LOCK PREFIX_head, PREFIX_log_0, PREFIX_log_1 IN ACCESS SHARE MODE",
@@ -45,14 +46,14 @@ func TestPostgres(t *testing.T) {
 	}...)...)
 }
 
-// TestPostgresReplica uses a role that has no privileges except on its own schema, and by default receives no warnings.
+// TestPostgresReplica uses a role that by default receives no warnings.
 func TestPostgresReplica(t *testing.T) {
 	tier.Integration(t)
 	primary := postgrestest.Start(t, "shared_buffers=8MB", "wal_retrieve_retry_interval=20ms", "wal_keep_size=64MB")
-	primary.Exec("CREATE USER app PASSWORD 'app'; CREATE SCHEMA AUTHORIZATION app; ALTER USER app SET client_min_messages = error")
+	primary.Exec("ALTER USER leasemq SET client_min_messages = error")
 	replica, link := primary.StartReplica()
 	d := postgresDatabase(t, primary)
-	d.url = "postgres://app:app@" + primary.Addr + "," + replica.Addr + "/postgres?sslmode=disable"
+	d.url = strings.Replace(d.url, primary.Addr, primary.Addr+","+replica.Addr, 1)
 
 	const sessions = " FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 	var interrupted int64
@@ -64,7 +65,7 @@ func TestPostgresReplica(t *testing.T) {
 	}
 	terminate := func() { primary.Exec("SELECT pg_terminate_backend(pid, 60000)" + sessions) }
 	d.run(t, replication{
-		replica: replica, link: link, table: "app.PREFIX_log_0", disconnect: interrupt(terminate),
+		replica: replica, link: link, table: "PREFIX_log_0", disconnect: interrupt(terminate),
 		waiting: func(n int64) bool {
 			return primary.Int(fmt.Sprint("SELECT count(*)", sessions, " AND extract(epoch FROM query_start) * 1e6 > ", interrupted)) >= n
 		},
@@ -98,7 +99,7 @@ func postgresURLSettings(f *fixture) {
 func postgresPrivileges(f *fixture) {
 	f.session("CREATE USER app PASSWORD 'right'; CREATE SCHEMA queues; GRANT USAGE ON SCHEMA queues TO app")
 	for _, c := range []struct{ password, code string }{{"wrong", "28P01"}, {"right", "42501"}} {
-		f.o.URL = "postgres://app:" + c.password + "@" + f.addr + "/postgres?search_path=queues"
+		f.o.URL = "postgres://app:" + c.password + "@" + f.addr + "/leasemq?search_path=queues"
 		err := f.tryOpen()
 		if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Code != c.code || f.ctx.Err() != nil {
 			f.Fatalf("got error %v, want SQLSTATE %s without retries", err, c.code)

@@ -20,7 +20,7 @@ type Server struct {
 	T                       testing.TB
 	Dir                     string               // working directory; the database's files are in "data" below it
 	Attr                    *syscall.SysProcAttr // of the server and all other commands
-	Driver, DataSource      string               // arguments of sql.Open
+	Driver, DataSource      string               // arguments of sql.Open for the administrator
 	Launch                  func() *exec.Cmd     // starts the server's process
 	StopSignal, CrashSignal os.Signal
 
@@ -112,7 +112,7 @@ func (s *Server) query(text string, dest ...any) error {
 	return err
 }
 
-// Exec runs SQL statements.
+// Exec runs SQL statements as the administrator.
 func (s *Server) Exec(sql string) {
 	s.T.Helper()
 	s.Check(s.query(sql))

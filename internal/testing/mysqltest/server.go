@@ -1,5 +1,6 @@
 // Package mysqltest runs a real MariaDB or MySQL server for tests, from a temporary directory and on a loopback address.
-// It runs the program that LEASEMQ_MYSQL_SERVER names, or else mariadbd.
+// It runs the program that LEASEMQ_MYSQL_SERVER names, or else mariadbd. Brokers log in as the user that the database
+// guide creates. Only the tests themselves use the administrator.
 package mysqltest
 
 import (
@@ -24,6 +25,15 @@ import (
 // Password is the password in the URLs of a Server and its proxies.
 const Password = "database-test-password"
 
+const guideHeading = "Prepare MySQL or MariaDB"
+
+// Grant returns the guide's GRANT statement for another database or user.
+func Grant(t testing.TB, database, user string) string {
+	_, privileges, _ := strings.Cut(dbtest.GuideSQL(t, guideHeading, Password), "GRANT ")
+	privileges, _, _ = strings.Cut(privileges, " ON ")
+	return fmt.Sprintf("GRANT %s ON %s.* TO %s", privileges, database, user)
+}
+
 // Server is a MariaDB or MySQL server. Its methods fail the test on errors, and must not be called concurrently.
 type Server struct {
 	dbtest.Server
@@ -41,9 +51,8 @@ type Server struct {
 func Start(t testing.TB, settings ...string) *Server {
 	t.Helper()
 	s := newServer(t, settings)
-	s.write("init.sql",
-		"FLUSH PRIVILEGES;\nCREATE DATABASE leasemq;\nCREATE USER leasemq IDENTIFIED BY '"+Password+"';\n"+
-			"GRANT ALL ON *.* TO leasemq WITH GRANT OPTION;\n")
+	s.write("init.sql", "FLUSH PRIVILEGES;\nCREATE USER admin IDENTIFIED BY '"+Password+"';\n"+
+		"GRANT ALL ON *.* TO admin WITH GRANT OPTION;\n"+dbtest.GuideSQL(t, guideHeading, Password))
 	if s.MariaDB {
 		// mariadb-install-db needs the client package, and spends seconds on tables that the tests do not use.
 		s.Run("sh", "-c", `mkdir data && { echo 'CREATE DATABASE mysql;'; echo 'USE mysql;'
@@ -129,7 +138,7 @@ func (s *Server) Follow(primary *Server) *clustertest.Proxy {
 	s.Check(os.RemoveAll(filepath.Join(s.Dir, "data", "auto.cnf"))) // MySQL's server UUID
 	link := primary.Proxy()
 	host, port, _ := net.SplitHostPort(link.Addr)
-	change := fmt.Sprintf("CHANGE MASTER TO MASTER_HOST='%s', MASTER_PORT=%s, MASTER_USER='leasemq', "+
+	change := fmt.Sprintf("CHANGE MASTER TO MASTER_HOST='%s', MASTER_PORT=%s, MASTER_USER='admin', "+
 		"MASTER_PASSWORD='%s', "+
 		"MASTER_CONNECT_RETRY=1, ", host, port, Password)
 	if s.MariaDB {
@@ -165,15 +174,29 @@ func (s *Server) write(name, text string) {
 	s.Check(os.WriteFile(filepath.Join(s.Dir, name), []byte(text), 0o600))
 }
 
-// URL returns the URL of an administrator's connection to the database "leasemq". It ends in a parameter, so callers can
-// append more with "&".
+// URL returns the URL for brokers. It ends in a parameter, so callers can append more with "&".
 func (s *Server) URL() string {
 	return "mysql://leasemq:" + Password + "@" + s.Addr + "/leasemq?ssl-mode=DISABLED"
 }
 
-// DSN is like URL, but for sql.Open.
+// DSN returns the argument of sql.Open for the administrator.
 func (s *Server) DSN() string {
-	return "leasemq:" + Password + "@tcp(" + s.Addr + ")/leasemq?multiStatements=true&autocommit=1"
+	return "admin:" + Password + "@tcp(" + s.Addr + ")/leasemq?multiStatements=true&autocommit=1"
+}
+
+// Dump runs the guide's dump command in dir, as the administrator.
+func (s *Server) Dump(dir string) error { return s.runClient(dir, "admin", "mysqldump") }
+
+// Load runs the guide's restore command in dir, as the brokers' user.
+func (s *Server) Load(dir string) error { return s.runClient(dir, "leasemq", "mysql") }
+
+func (s *Server) runClient(dir, user, program string) error {
+	host, port, _ := net.SplitHostPort(s.Addr)
+	options := fmt.Sprintf("[client]\nhost=%s\nport=%s\nuser=%s\npassword=%s\n", host, port, user, Password)
+	if err := os.WriteFile(filepath.Join(dir, ".my.cnf"), []byte(options), 0o600); err != nil {
+		return err
+	}
+	return s.RunGuideCommand(dir, filepath.Dir(s.program), program, "HOME="+dir)
 }
 
 // Proxy starts a proxy to the server that runs until the test ends.

@@ -1,4 +1,5 @@
 // Package postgrestest runs a real PostgreSQL server for tests, from a temporary directory and on a loopback address.
+// Brokers log in as the user that the database guide creates. Only the tests themselves use the superuser.
 package postgrestest
 
 import (
@@ -45,12 +46,23 @@ func StartAt(t testing.TB, host string, settings ...string) *Server {
 	t.Helper()
 	s := newServer(t, host)
 	s.Run("sh", "-c", "echo "+Password+" >password")
-	s.Run(filepath.Join(s.bin, "initdb"), "-D", "data", "-U", "leasemq", "--pwfile=password", "--auth=md5",
+	s.Run(filepath.Join(s.bin, "initdb"), "-D", "data", "-U", "postgres", "--pwfile=password", "--auth=md5",
 		"--no-sync", "--no-locale", "--encoding=UTF8")
 	s.Run("sh", "-c", "echo host all all all md5 >>data/pg_hba.conf")
+	s.followGuide()
 	s.Check(os.WriteFile(filepath.Join(s.Dir, "data", "postgresql.conf"), []byte(strings.Join(settings, "\n")), 0o600))
 	s.Start()
 	return s
+}
+
+// followGuide creates the brokers' user and database. It acts as the administrator of a managed database, who is not a
+// superuser.
+func (s *Server) followGuide() {
+	s.T.Helper()
+	sql := "CREATE USER customer CREATEDB CREATEROLE;\nSET SESSION AUTHORIZATION customer;\n" +
+		dbtest.GuideSQL(s.T, "Prepare PostgreSQL", Password)
+	s.Run("sh", "-c", `echo "$1" | "$0" --single -F -D data -c exit_on_error=on postgres`,
+		filepath.Join(s.bin, "postgres"), sql)
 }
 
 // StartReplica starts a synchronous replica of the server, as Follow does.
@@ -65,7 +77,7 @@ func (s *Server) Follow(primary *Server) *clustertest.Proxy {
 	s.T.Helper()
 	link := primary.Proxy()
 	s.Check(os.RemoveAll(filepath.Join(s.Dir, "data")))
-	s.Run(filepath.Join(s.bin, "pg_basebackup"), "-D", "data", "-d", link.URL(),
+	s.Run(filepath.Join(s.bin, "pg_basebackup"), "-D", "data", "-d", adminURL(link.Addr),
 		"--write-recovery-conf", "--checkpoint=fast", "--no-sync")
 	s.Start()
 	primary.Set("synchronous_standby_names", "*")
@@ -87,7 +99,7 @@ func newServer(t testing.TB, host string) *Server {
 	s.Server = dbtest.Server{
 		T:           t,
 		Driver:      "pgx",
-		DataSource:  s.URL(),
+		DataSource:  adminURL(s.Addr),
 		Launch:      s.launch,
 		StopSignal:  syscall.SIGINT,
 		CrashSignal: syscall.SIGQUIT,
@@ -133,10 +145,26 @@ func findBinaries(t testing.TB) string {
 	return filepath.Dir(path)
 }
 
-// URL returns the connection string of a superuser. The string ends in a URL parameter, so callers can append more
+// URL returns the connection string for brokers. The string ends in a URL parameter, so callers can append more
 // parameters with "&".
 func (s *Server) URL() string {
-	return "postgres://leasemq:" + Password + "@" + s.Addr + "/postgres?sslmode=disable"
+	return "postgres://leasemq:" + Password + "@" + s.Addr + "/leasemq?sslmode=disable"
+}
+
+func adminURL(addr string) string {
+	return "postgres://postgres:" + Password + "@" + addr + "/leasemq?sslmode=disable"
+}
+
+// Dump runs the guide's dump command in dir.
+func (s *Server) Dump(dir string) error { return s.runClient(dir, "pg_dump") }
+
+// Load runs the guide's restore command in dir.
+func (s *Server) Load(dir string) error { return s.runClient(dir, "pg_restore") }
+
+func (s *Server) runClient(dir, program string) error {
+	host, port, _ := net.SplitHostPort(s.Addr)
+	return s.RunGuideCommand(dir, s.bin, program,
+		"PGHOST="+host, "PGPORT="+port, "PGUSER=leasemq", "PGPASSWORD="+Password)
 }
 
 // Proxy starts a proxy to the server that runs until the test ends.
