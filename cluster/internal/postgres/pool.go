@@ -74,7 +74,8 @@ func (Driver) NewPool(o sqllog.Options, size int32) (sqllog.Pool, error) {
 	config.MaxConnIdleTime = connLifetime
 	config.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false }
 	config.BeforeConnect = new(hostOrder).apply
-	config.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error { return prepareSession(ctx, conn, &o) }
+	tables := &schemaChoice{prefix: o.Prefix()}
+	config.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error { return prepareSession(ctx, conn, &o, tables) }
 	c := config.ConnConfig
 	c.ConnectTimeout = cmp.Or(c.ConnectTimeout, sqllog.ConnectTimeout)
 	c.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsReadWrite
@@ -126,8 +127,8 @@ func checkReplicated(conn *pgx.Conn) error {
 	return nil
 }
 
-// prepareSession checks the server behind a new connection and applies sessionSettings.
-func prepareSession(ctx context.Context, conn *pgx.Conn, o *sqllog.Options) error {
+// prepareSession checks the server behind a new connection, selects the schema and applies sessionSettings.
+func prepareSession(ctx context.Context, conn *pgx.Conn, o *sqllog.Options, tables *schemaChoice) error {
 	ctx, cancel := context.WithTimeout(ctx, conn.Config().ConnectTimeout)
 	defer cancel()
 	var pid, version int64
@@ -143,6 +144,9 @@ func prepareSession(ctx context.Context, conn *pgx.Conn, o *sqllog.Options) erro
 		return fmt.Errorf("%w: fsync=%s, synchronous_commit=%s", errUnsynced, fsync, commit)
 	}
 	conn.PgConn().CustomData()[pidKey] = pid
+	if err := tables.apply(ctx, conn); err != nil {
+		return err
+	}
 	_, err := conn.Exec(ctx, fmt.Sprintf(sessionSettings, o.LockSeconds()))
 	return err
 }
@@ -212,5 +216,5 @@ func (Driver) Permanent(err error) bool {
 		// an unknown schema, and 42 is a syntax error or missing privilege.
 		return true
 	}
-	return errors.Is(err, errUnsynced) || errors.Is(err, errOldServer)
+	return errors.Is(err, errUnsynced) || errors.Is(err, errOldServer) || errors.Is(err, errAmbiguousSchema)
 }

@@ -1,6 +1,7 @@
 package sqllog_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -41,6 +42,8 @@ func TestPostgres(t *testing.T) {
 		{"polling wakes a tail", pollingTail},
 		{"settings in the URL are checked", postgresURLSettings},
 		{"only CREATE on a schema is needed", postgresPrivileges},
+		{"the search path never hides the tables", postgresSearchPath},
+		{"concurrent brokers create one set of tables", postgresCreateInTwoSchemas},
 		{"a resend waits for synchronous replicas", postgresResend},
 		{"a frozen broker holds no locks", postgresFrozenBroker},
 	}...)...)
@@ -149,4 +152,70 @@ func postgresFrozenBroker(f *fixture) {
 	}
 	f.session("BEGIN; SET lock_timeout = '30s'; LOCK PREFIX_head, PREFIX_log_0, PREFIX_log_1; COMMIT")
 	f.want(<-send(l, 2, "next"), nil)
+}
+
+func postgresSearchPath(f *fixture) {
+	defer f.server.Exec("ALTER ROLE leasemq RESET search_path; DROP SCHEMA IF EXISTS leasemq CASCADE")
+	running := f.open()
+	f.want(<-send(running, 0, "first"), nil)
+	records := []string{"first"}
+	wantSameLog := func(l *sqllog.Log) {
+		f.Helper()
+		f.want(<-send(l, uint64(len(records)), "next"), nil)
+		records = append(records, "next")
+		f.wantRecords(l, 1, records...)
+	}
+	reconnect := func() {
+		f.server.Exec("SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'leasemq'")
+	}
+
+	f.server.Exec("CREATE SCHEMA leasemq AUTHORIZATION leasemq")
+	wantSameLog(f.open())
+	wantSameLog(running)
+
+	f.server.Exec("ALTER ROLE leasemq SET search_path = leasemq")
+	reconnect()
+	wantSameLog(running)
+	f.wantRefusal("in the schema public, which is not in the search_path")
+	if found, err := sqllog.Generations(f.ctx, f.o); err == nil {
+		f.Fatalf("Generations returned %v, want a refusal", found)
+	}
+
+	f.server.Exec(f.sql("ALTER ROLE leasemq RESET search_path; " +
+		"SET ROLE leasemq; CREATE TABLE leasemq.PREFIX_head (LIKE public.PREFIX_head)"))
+	wantSameLog(running)
+	reconnect()
+	wantSameLog(running)
+	f.wantRefusal("the schemas leasemq, public each have tables")
+
+	// An administrator's copy outside the search path does not count.
+	f.server.Exec(f.sql(`DROP TABLE leasemq.PREFIX_head; CREATE SCHEMA copy; CREATE TABLE copy.PREFIX_head ()`))
+	wantSameLog(f.open())
+
+	f.server.Exec(f.sql(`CREATE SCHEMA "Odd, name" AUTHORIZATION leasemq; ALTER ROLE leasemq SET search_path = "Odd, name"`))
+	f.o.Name = "another cluster"
+	f.want(<-send(f.open(), 0, "first"), nil)
+	f.server.Exec(`DROP SCHEMA "Odd, name" CASCADE`)
+}
+
+// postgresCreateInTwoSchemas lets one broker connect before a schema exists, and another one afterward.
+func postgresCreateInTwoSchemas(f *fixture) {
+	defer f.server.Exec("DROP SCHEMA IF EXISTS leasemq CASCADE")
+	f.o.Generation = 1
+	early, err := f.driver.NewPool(f.o, 1)
+	f.want(err, nil)
+	defer early.Close()
+	create := func(ctx context.Context, conn sqllog.Conn) error { return conn.Create(ctx) }
+	err = early.Try(f.ctx, func(ctx context.Context, conn sqllog.Conn) error {
+		f.server.Exec("CREATE SCHEMA leasemq AUTHORIZATION leasemq")
+		f.open()
+		return create(ctx, conn)
+	})
+	if err != nil && !f.driver.Permanent(err) {
+		err = early.Try(f.ctx, create)
+	}
+	f.want(err, nil)
+	if n := f.server.Int(f.sql("SELECT count(*) FROM pg_class WHERE relname = 'PREFIX_head'")); n != 1 {
+		f.Fatalf("there are %d sets of tables", n)
+	}
 }
