@@ -135,13 +135,17 @@ func prepareSession(ctx context.Context, conn *pgx.Conn, o *sqllog.Options, tabl
 	var fsync, commit string
 	const query = `SELECT pg_backend_pid(), current_setting('server_version_num')::int, ` +
 		`current_setting('fsync'), current_setting('synchronous_commit')`
-	switch err := conn.QueryRow(ctx, query).Scan(&pid, &version, &fsync, &commit); {
+	// This mode leaves no prepared statement in a session that may turn out to be shared.
+	switch err := conn.QueryRow(ctx, query, pgx.QueryExecModeExec).Scan(&pid, &version, &fsync, &commit); {
 	case err != nil:
 		return err
 	case version < minServerVersion:
 		return errOldServer
 	case fsync == "off" || commit == "off":
 		return fmt.Errorf("%w: fsync=%s, synchronous_commit=%s", errUnsynced, fsync, commit)
+	}
+	if err := checkPooler(ctx, conn, pid); err != nil {
+		return err
 	}
 	conn.PgConn().CustomData()[pidKey] = pid
 	if err := tables.apply(ctx, conn); err != nil {
@@ -216,5 +220,6 @@ func (Driver) Permanent(err error) bool {
 		// an unknown schema, and 42 is a syntax error or missing privilege.
 		return true
 	}
-	return errors.Is(err, errUnsynced) || errors.Is(err, errOldServer) || errors.Is(err, errAmbiguousSchema)
+	return errors.Is(err, errUnsynced) || errors.Is(err, errOldServer) ||
+		errors.Is(err, errAmbiguousSchema) || errors.Is(err, errSharedSession)
 }

@@ -219,3 +219,53 @@ func postgresCreateInTwoSchemas(f *fixture) {
 		f.Fatalf("there are %d sets of tables", n)
 	}
 }
+
+// TestPostgresPooler checks that a broker works through PgBouncer or refuses it, and that it leaves nothing in the sessions
+// that other applications get.
+func TestPostgresPooler(t *testing.T) {
+	tier.Integration(t)
+	s := postgrestest.Start(t, "shared_buffers=8MB")
+	behind := func(refusal string, sessions int, settings ...string) func(*fixture) {
+		return func(f *fixture) {
+			f.o.URL = s.StartPooler(append(settings, fmt.Sprint("default_pool_size = ", sessions))...)
+			wantCleanSessions(f, sessions) // also makes the pooler open all its sessions
+			if refusal != "" {
+				f.wantRefusal(refusal)
+			} else {
+				l := f.open()
+				f.want(<-send(l, 0, "first"), nil)
+				f.wantRecords(l, 1, "first")
+				f.want(l.Tail(f.ctx, 1, func(cluster.Entry) error { return io.EOF }), io.EOF)
+				f.want(l.Close(), nil)
+			}
+			wantCleanSessions(f, sessions)
+		}
+	}
+	const transaction, inTurn = "pool_mode = transaction", "server_round_robin = 1"
+	postgresDatabase(t, s).run(t, []testCase{
+		{"session mode", behind("", 5, "pool_mode = session")},
+		{"transaction mode", behind("session mode", 5, transaction)},
+		{"transaction mode with one session", behind("session mode", 1, transaction)},
+		{"transaction mode with two sessions in turn", behind("session mode", 2, transaction, inTurn)},
+		{"transaction mode with three sessions in turn", behind("session mode", 3, transaction, inTurn)},
+	}...)
+}
+
+// wantCleanSessions occupies n sessions of a pooler at once, and checks that they have no state.
+func wantCleanSessions(f *fixture, n int) {
+	f.Helper()
+	const state = `BEGIN; SELECT name FROM pg_settings WHERE source = 'session'
+		AND name NOT IN ('application_name', 'client_encoding', 'DateStyle', 'TimeZone', 'standard_conforming_strings')
+		UNION ALL SELECT statement FROM pg_prepared_statements UNION ALL SELECT pg_listening_channels()`
+	for range n {
+		conn, err := pgconn.Connect(f.ctx, f.o.URL)
+		f.want(err, nil)
+		defer conn.Close(f.ctx)
+		defer func() { f.want(conn.Exec(f.ctx, "COMMIT").Close(), nil) }()
+		results, err := conn.Exec(f.ctx, state).ReadAll()
+		f.want(err, nil)
+		if rows := results[1].Rows; len(rows) > 0 {
+			f.Errorf("a pooled session has the state %q", rows)
+		}
+	}
+}

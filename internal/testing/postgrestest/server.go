@@ -178,6 +178,12 @@ func (s *Server) launch() *exec.Cmd {
 	host, port, _ := net.SplitHostPort(s.Addr)
 	cmd := s.Command(filepath.Join(s.bin, "postgres"), "-D", "data", "-h", host, "-p", port, "-k", "")
 	cmd.Stderr = log
+	s.startProcess(cmd)
+	return cmd
+}
+
+func (s *Server) startProcess(cmd *exec.Cmd) {
+	s.T.Helper()
 	// The server exits when the thread that started it ends, so keep that thread from goroutines that would end it.
 	started := make(chan error)
 	go func() {
@@ -187,7 +193,6 @@ func (s *Server) launch() *exec.Cmd {
 		<-s.T.Context().Done()
 	}()
 	s.Check(<-started)
-	return cmd
 }
 
 // Set changes a server setting and waits until the server has reloaded it.
