@@ -124,7 +124,7 @@ type Cluster struct {
 	ExtraSecretFile string `yaml:"extra_secret_file" doc:"File containing a second cluster secret, which this node accepts from other nodes but does not use itself. Set it to rotate the secret without an outage."`
 
 	DatabaseURL     Secret `yaml:"database_url" flag:"cluster-database-url" doc:"URL of a database that holds all data: postgres://leasemq@db/leasemq for PostgreSQL, or mysql://leasemq@db/leasemq for MySQL and MariaDB. The brokers then need no persistent disks and no witness, and a single broker needs neither node.name nor cluster.join. If the URL contains a password, prefer cluster.database_url_file."`
-	DatabaseURLFile string `yaml:"database_url_file" doc:"File containing the URL for cluster.database_url."`
+	DatabaseURLFile string `yaml:"database_url_file" doc:"File containing the URL for cluster.database_url. A new password in it needs no restart."`
 
 	NATS               string        `yaml:"nats" doc:"URLs of an external NATS cluster that stores the replication log, such as nats://a:4222,nats://b:4222. Empty: the nodes store the log themselves."`
 	NATSUserFile       string        `yaml:"nats_user_file" doc:"File containing USER:PASSWORD for cluster.nats. Empty: connect without credentials."`

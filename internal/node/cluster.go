@@ -93,6 +93,7 @@ func (n *Node) openReplica() error {
 		MemoryLimit:      n.memory.limit,
 		HomeListeners:    n.homeListeners,
 	}
+	o.RefreshDatabaseURL = n.reloads.database.refresh
 	if o.ThrottleBytes, _ = strconv.Atoi(os.Getenv(logRateVariable)); o.ThrottleBytes > 0 {
 		n.log.Warn("the replication log is throttled for a benchmark",
 			"variable", logRateVariable, "bytes_per_second", o.ThrottleBytes)

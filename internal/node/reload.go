@@ -29,6 +29,7 @@ type reloadState struct {
 	paths      atomic.Pointer[[]string]        // the paths of the files below, for reading without mu
 	queues     atomic.Pointer[[]configs.Queue] // applied.Queues, for reading without mu
 	problems   problems
+	database   *databaseURL
 
 	mu sync.Mutex // held during a reload or a reset
 	// applied holds the settings in effect. A changed file is applied together with these settings, so that it cannot
@@ -54,6 +55,7 @@ func (r *reloadState) start(c configs.Config, s *pluginhost.Set) {
 		r.reloadable[f.Key] = f.Reload && reloads[f.Section]
 	}
 	r.reloadable["acl_file"] = c.Clustered() // see withReloadedACL
+	r.database = &databaseURL{config: c.With(), current: string(c.Cluster.DatabaseURL)}
 	r.setApplied(c.With())
 	r.startSums = filewatch.Read(r.watched())
 	r.sums = maps.Clone(r.startSums)
@@ -85,7 +87,7 @@ func isTLSFile(f configs.File) bool {
 }
 
 // isClusterFile reports whether f holds a credential for the traffic between nodes. Such a file needs a restart, because
-// connections that were authenticated with the old secret would stay open.
+// connections that were authenticated with the old secret would stay open. A new database password is the exception.
 func isClusterFile(f configs.File) bool { return strings.HasPrefix(f.Setting.Key, "cluster.") }
 
 // merge returns the settings that are in effect after a reload of c in which the given sections failed. It also returns
@@ -96,6 +98,9 @@ func (r *reloadState) merge(
 	applied = r.applied.With()
 	for _, f := range applied.Fields() {
 		switch differs := f.Differs(applied, c); {
+		case f.Key == databaseURLKey && differs && r.database.adopt(c):
+			applied.Adopt(f, c)
+			changed = append(changed, f.Key)
 		case !r.reloadable[f.Key] && differs:
 			needRestart = append(needRestart, f.Key)
 		case r.reloadable[f.Key] && !failed[f.Section]:
@@ -108,9 +113,13 @@ func (r *reloadState) merge(
 	return applied, changed, needRestart
 }
 
-// withClusterFiles adds to keys the settings whose files have changed and need a restart.
+// withClusterFiles adds to keys the settings whose files have changed and need a restart. It applies a new
+// password for the database.
 func (r *reloadState) withClusterFiles(keys []string) []string {
 	for _, f := range r.files {
+		if isDatabaseURLFile(f) && r.database.adoptFile(f) {
+			continue
+		}
 		if isClusterFile(f) && r.sums[f.Path] != r.startSums[f.Path] && !slices.Contains(keys, f.Setting.Key) {
 			keys = append(keys, f.Setting.Key)
 		}

@@ -55,7 +55,7 @@ func (Driver) NewPool(o sqllog.Options, size int32) (_ sqllog.Pool, err error) {
 // connect tries each host once. If a host could not be reached, it may be the primary, so the error is not permanent
 // even if another host has refused the login.
 func (p *pool) connect(ctx context.Context) (*session, error) {
-	hosts, err := parseURL(p.o.URL) // picks up renewed certificates
+	hosts, err := parseURL(p.o.CurrentURL()) // also picks up renewed certificates
 	first := int(p.first.Load())
 	unreachable := false
 	for i := range hosts {

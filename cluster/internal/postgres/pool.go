@@ -73,7 +73,13 @@ func (Driver) NewPool(o sqllog.Options, size int32) (sqllog.Pool, error) {
 	config.MaxConnLifetime = connLifetime
 	config.MaxConnIdleTime = connLifetime
 	config.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false }
-	config.BeforeConnect = new(hostOrder).apply
+	var hosts hostOrder
+	config.BeforeConnect = func(ctx context.Context, c *pgx.ConnConfig) error {
+		if current, err := parseURL(o.CurrentURL()); err == nil { // also rereads a password file such as ~/.pgpass
+			c.Password = current.ConnConfig.Password
+		}
+		return hosts.apply(ctx, c)
+	}
 	tables := &schemaChoice{prefix: o.Prefix()}
 	config.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error { return prepareSession(ctx, conn, &o, tables) }
 	c := config.ConnConfig

@@ -28,6 +28,17 @@ type Options struct {
 	AckTimeout     time.Duration // the lease duration, from which the timeouts derive; defaults to cluster.DefaultLease
 	Eager          bool          // writers wait for readers, so readers must not wait for the next append
 	Logger         *slog.Logger  // defaults to slog.Default()
+
+	// RefreshURL, if set, returns URL with its current password. It must be safe for concurrent use.
+	RefreshURL func() string
+}
+
+// CurrentURL returns the URL for a new connection.
+func (o Options) CurrentURL() string {
+	if o.RefreshURL == nil {
+		return o.URL
+	}
+	return o.RefreshURL()
 }
 
 func (o Options) withDefaults() Options {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -44,6 +46,7 @@ func TestPostgres(t *testing.T) {
 		{"only CREATE on a schema is needed", postgresPrivileges},
 		{"the search path never hides the tables", postgresSearchPath},
 		{"concurrent brokers create one set of tables", postgresCreateInTwoSchemas},
+		{"a password file is read for each connection", postgresPasswordFile},
 		{"a resend waits for synchronous replicas", postgresResend},
 		{"a frozen broker holds no locks", postgresFrozenBroker},
 	}...)...)
@@ -268,4 +271,18 @@ func wantCleanSessions(f *fixture, n int) {
 			f.Errorf("a pooled session has the state %q", rows)
 		}
 	}
+}
+
+func postgresPasswordFile(f *fixture) {
+	file := filepath.Join(f.TempDir(), "pgpass")
+	setPassword := func(password string) {
+		f.server.Exec("ALTER USER leasemq PASSWORD '" + password + "'")
+		f.want(os.WriteFile(file, []byte("*:*:*:*:"+password), 0o600), nil)
+	}
+	defer setPassword(postgrestest.Password)
+	setPassword("old")
+	f.o.URL = strings.Replace(f.url, ":"+postgrestest.Password, "", 1) + "&passfile=" + file
+	l := f.open()
+	setPassword("new")
+	f.wantRecords(l, 1) // opens the first connection for reads
 }
