@@ -2,7 +2,10 @@ package cluster
 
 import (
 	"cmp"
+	"crypto/rsa"
+	"crypto/x509"
 	"encoding/json"
+	"encoding/pem"
 	"fmt"
 	"net/http"
 	"os"
@@ -349,4 +352,53 @@ func TestSNSThroughAnotherShard(t *testing.T) {
 	// A queue that is placed out of reach after it has subscribed fails the publish, instead of losing the copy.
 	runOn(t, node, "queue", "create", "later", "--shards", "1")
 	requireContains(t, fmt.Sprint(order("2")), "no partition on shard 0")
+}
+
+// TestPostgresKeepsAReplacedSNSSigningKey follows "Verify signatures" in docs/build/sns.md.
+func TestPostgresKeepsAReplacedSNSSigningKey(t *testing.T) {
+	tier.Integration(t)
+	t.Parallel()
+	p := postgres().startPair(t, snsArgs(t, "")...)
+	primary, standby := p.awaitPrimary("")
+	c := harness.DialSQS(t, primary.process)
+	must(t, c.SNS().CreateTopic("news"))
+	endpoint := harness.StartSNSEndpoint(t, nil)
+	endpoint.Subscribe(t, c.SNS(), "news")
+	publish := func(m *member, text string) (got harness.SNSMessage) {
+		_, err := harness.DialSQS(t, m.process).SNS().Publish("news", text)
+		must(t, err)
+		for got.Message != text { // a crash can repeat a delivery
+			got = endpoint.Next(t, "Notification")
+		}
+		return got
+	}
+	before := publish(primary, "before")
+	old := certificate(t, primary.process, before)
+
+	const route = "/api/v1/plugins/sns/signing-key"
+	if standby.adminRequest(http.MethodPost, route, clusterTimeout, nil) == nil {
+		t.Error("the standby claims to have replaced the key")
+	}
+	must(t, primary.adminRequest(http.MethodPost, route, clusterTimeout, nil))
+	replaced := certificate(t, primary.process, publish(primary, "after"))
+	if publicKey(t, replaced).Equal(publicKey(t, old)) {
+		t.Error("the key has not changed")
+	}
+	oldPath := before.SigningCertURL[strings.LastIndex(before.SigningCertURL, "/"):]
+	if status, _, err := harness.Get(t, primary.process.URL()+oldPath); status != http.StatusNotFound {
+		t.Errorf("fetching the old certificate returned status %d and error %v", status, err)
+	}
+
+	p.wipe()
+	primary, _ = p.awaitPrimary("")
+	if certificate(t, primary.process, publish(primary, "restored")) != replaced {
+		t.Error("empty brokers do not use the new key")
+	}
+}
+
+func publicKey(t *testing.T, certificate string) *rsa.PublicKey {
+	block, _ := pem.Decode([]byte(certificate))
+	parsed, err := x509.ParseCertificate(block.Bytes)
+	must(t, err)
+	return parsed.PublicKey.(*rsa.PublicKey)
 }

@@ -144,7 +144,8 @@ func pageScript(t *testing.T, page string) (script string) {
 func runScript(t *testing.T, n *harness.Node, dir, script string) string {
 	_, stompPort, _ := net.SplitHostPort(n.STOMP)
 	_, mqttPort, _ := net.SplitHostPort(n.MQTT)
-	script = strings.NewReplacer("127.0.0.1:9324", n.SQS, "61613", stompPort, "-m stomp", "-m stomp -P "+stompPort).Replace(script)
+	script = strings.NewReplacer("127.0.0.1:9324", n.SQS, "127.0.0.1:9325", n.Admin,
+		"61613", stompPort, "-m stomp", "-m stomp -P "+stompPort).Replace(script)
 	// Point the Mosquitto clients at the test broker's port. They read their default options from files in
 	// XDG_CONFIG_HOME, which is set to dir below.
 	writeFile(t, dir, "mosquitto_pub", "-p "+mqttPort+"\n")

@@ -2,6 +2,7 @@ package sns
 
 import (
 	"cmp"
+	"context"
 	"crypto"
 	"crypto/hmac"
 	"crypto/rand"
@@ -12,6 +13,7 @@ import (
 	"encoding/base64"
 	"encoding/hex"
 	"encoding/pem"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -368,6 +370,11 @@ func (s *service) createKey() error {
 	if err != nil {
 		return err
 	}
+	return s.storeKey(key, commit)
+}
+
+// storeKey makes key the signing key, with a new certificate. The caller must hold s.mu.
+func (s *service) storeKey(key *rsa.PrivateKey, commit func(*core.Tx) error) (err error) {
 	template := &x509.Certificate{
 		Subject: pkix.Name{CommonName: "LeaseMQ SNS"}, KeyUsage: x509.KeyUsageDigitalSignature,
 		NotBefore: s.host.Now().AddDate(0, 0, -1), NotAfter: s.host.Now().AddDate(50, 0, 0),
@@ -388,6 +395,31 @@ func (s *service) createKey() error {
 		s.signer.Store(created)
 	}
 	return err
+}
+
+func newKey() (*rsa.PrivateKey, error) { return rsa.GenerateKey(rand.Reader, 2048) }
+
+// replaceKey serves POST /api/v1/plugins/sns/signing-key. It responds once the new key is durable.
+func (p *Plugin) replaceKey(w http.ResponseWriter, r *http.Request) {
+	s := p.running.Load()
+	if s == nil {
+		http.Error(w, "SNS is not running on this node; use the primary of shard 0", http.StatusServiceUnavailable)
+		return
+	}
+	key, err := newKey()
+	if err == nil {
+		s.mu.Lock()
+		err = s.storeKey(key, func(tx *core.Tx) error {
+			_, err := tx.Commit(context.WithoutCancel(r.Context())) // the key in use must be the stored one
+			return err
+		})
+		s.mu.Unlock()
+	}
+	if err != nil {
+		http.Error(w, "replace the signing key: "+err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	w.WriteHeader(http.StatusNoContent)
 }
 
 // signed starts a JSON object with the given fields and their signature, which is noSignature if s is nil.

@@ -2,7 +2,6 @@ package sns
 
 import (
 	"context"
-	"crypto/rand"
 	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
@@ -100,7 +99,7 @@ func (p *Plugin) Init(host plugins.Host) error {
 	p.aws.SNS = true
 	p.aws.SNSTraffic = host.Traffic
 	p.roots = roots
-	p.generateKey = sync.OnceValues(func() (*rsa.PrivateKey, error) { return rsa.GenerateKey(rand.Reader, 2048) })
+	p.generateKey = sync.OnceValues(newKey)
 	p.attempts = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "http_attempts_total",
 		Help: "Requests to the endpoints of HTTP and HTTPS subscriptions, by outcome: delivered, retried or failed.",
@@ -109,6 +108,7 @@ func (p *Plugin) Init(host plugins.Host) error {
 		p.attempts.WithLabelValues(outcome)
 	}
 	host.Admin("GET /topics", plugins.StatusRoute{Handler: http.HandlerFunc(p.serveTopics)})
+	host.Admin("POST /signing-key", http.HandlerFunc(p.replaceKey))
 	if err := p.Reload(&p.config); err != nil {
 		return err
 	}
