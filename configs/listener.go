@@ -15,6 +15,7 @@ type Listener struct {
 	AdvertisePort            *int           `yaml:"advertise_port" min:"1" max:"65535" doc:"Port at which clients reach this listener through NAT or a container's published port. Requires the protocol's update_cluster_clients. Defaults to the listener's port."`
 	AllowAnonymous           *bool          `yaml:"allow_anonymous" doc:"Admit clients that present no credentials, even if other listeners require a login. The ACL and the quotas apply to them, and wrong credentials are still refused. If false, such clients are refused even while the broker has no users. Not available for admin listeners."`
 	ClientCAFile             string         `yaml:"client_ca_file" doc:"PEM file of the CAs that sign this listener's client certificates. Defaults to tls.client_ca_file."`
+	ClientCRLFile            string         `yaml:"client_crl_file" doc:"PEM file of certificate revocation lists (CRLs), each signed by one of this listener's client CAs. A revoked certificate cannot connect, and its connections are closed. Clients whose CA has no current list in the file cannot connect either."`
 	ClientCert               string         `yaml:"client_cert" oneof:"none|optional|required" doc:"Whether clients must present a certificate. Defaults to 'required' if the listener has a client CA, and to 'none' otherwise."`
 	Identity                 string         `yaml:"identity" oneof:"password|certificate|name" doc:"How clients log in. With 'password', the default, a client certificate only admits the connection. With 'certificate', its first common name is the user, and only a client without a certificate uses its password or access key. 'name' is like 'password', but while the broker checks no passwords, any client can be the user that it names, as on Mosquitto. Required if the listener has a client CA and would admit clients without a login. Not available for admin listeners."`
 	IPVersion                string         `yaml:"ip_version" oneof:"4|6" doc:"Accept only clients with this IP version. By default, a listener on 0.0.0.0 or :: accepts both."`
@@ -25,6 +26,7 @@ type Listener struct {
 // ClientAuth describes how a TLS listener treats client certificates. The zero value does not ask for one.
 type ClientAuth struct {
 	CAFile   string
+	CRLFile  string
 	Required bool // if false, a client may connect without a certificate
 }
 
@@ -35,7 +37,7 @@ func (c Config) ClientAuth(listener string) ClientAuth {
 	if file == "" || l.ClientCert == "none" {
 		return ClientAuth{}
 	}
-	return ClientAuth{CAFile: file, Required: l.ClientCert != "optional"}
+	return ClientAuth{CAFile: file, CRLFile: l.ClientCRLFile, Required: l.ClientCert != "optional"}
 }
 
 // AllowsAnonymous reports whether the named listener is set to admit clients without credentials.
@@ -90,12 +92,15 @@ func (l *Loaded) CheckListeners(usesTLS map[string]bool) []error {
 		switch {
 		case !exists:
 			k.fail(key, "unknown listener; the names are %v%s", known, didYouMean(name, known))
-		case !isTLS && (wantsCert || certLogin || s.ClientCAFile != ""):
+		case !isTLS && (wantsCert || certLogin || s.ClientCAFile != "" || s.ClientCRLFile != ""):
 			k.fail(key, "client certificates need a TLS listener, and %s does not use TLS", name)
 		case wantsCert && l.Config.ClientAuth(name).CAFile == "":
 			k.fail(key+".client_cert", "requires %s.client_ca_file or tls.client_ca_file", key)
 		case s.ClientCert == "none" && s.ClientCAFile != "":
 			k.fail(key+".client_ca_file", "has no effect, because client_cert is none")
+		case s.ClientCRLFile != "" && l.Config.ClientAuth(name).CAFile == "":
+			k.fail(key+".client_crl_file", "requires %s.client_ca_file or tls.client_ca_file, "+
+				"and a client_cert other than none", key)
 		case certLogin && s.ClientCert == "none":
 			k.fail(key+".identity", "certificate has no effect, because client_cert is none")
 		case certLogin && l.Config.ClientAuth(name).CAFile == "":

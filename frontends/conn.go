@@ -36,6 +36,8 @@ type Conn struct {
 	header    headerCounter
 	account   *budget.Account
 	relayed   bool // the connection comes from a standby, over TLS
+	// chains holds the client's verified certificate chains. It is set by the first read, if there is a Limits.Revocations.
+	chains atomic.Pointer[[][]*x509.Certificate]
 	// tlsBuffer is how far the input buffer of each TLS layer has grown beyond smallTLSBuffer.
 	tlsBuffer atomic.Int32
 	// loginBytes is the part of the account's usage that LogIn releases.
@@ -52,6 +54,10 @@ func (c *Conn) Read(p []byte) (int, error) {
 	}
 	if c.handshake != nil && n > 0 {
 		c.handshake.Reset()
+		if r := c.listener.limits.Revocations; r != nil && c.chains.Load() == nil && !r.admit(c) {
+			_ = Unwrap(c).Close()
+			return 0, net.ErrClosed
+		}
 	} else if c.relayed {
 		c.chargeTLSBuffer(min(2*n, fullTLSBuffer))
 	}

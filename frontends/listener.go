@@ -47,6 +47,8 @@ type Limits struct {
 	ConnBytes int
 	// TLS, if set, makes the Listener terminate TLS.
 	TLS *tls.Config
+	// Revocations, if set, tracks the TLS connections, so that it can close those of revoked clients.
+	Revocations *Revocations
 	// AllowAnonymous means that clients need no credentials; see [Conn.AllowsAnonymous].
 	AllowAnonymous bool
 	// RequireLogin means that clients need credentials even if there are no users; see [Conn.RequiresLogin].
@@ -113,6 +115,7 @@ func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 		ln = base.inner
 		limits.PerAddress = cmp.Or(limits.PerAddress, base.limits.PerAddress)
 		limits.TLS = cmp.Or(limits.TLS, base.limits.TLS)
+		limits.Revocations = cmp.Or(limits.Revocations, base.limits.Revocations)
 		limits.Traffic = cmp.Or(limits.Traffic, base.limits.Traffic)
 		limits.AllowAnonymous = limits.AllowAnonymous || base.limits.AllowAnonymous
 		limits.RequireLogin = limits.RequireLogin || base.limits.RequireLogin
@@ -359,6 +362,9 @@ func (l *Listener) untrack(c *Conn) {
 	}
 	l.shares.Release(l.conns[c])
 	delete(l.conns, c)
+	if r := l.limits.Revocations; r != nil {
+		r.conns.Delete(c)
+	}
 	l.slots.Release(&c.slot)
 	if len(l.conns) == 0 {
 		close(l.changed)

@@ -149,6 +149,11 @@ func (s *Server) startSession(w http.ResponseWriter, r *http.Request) (adminapi.
 		return adminapi.Identity{}, err
 	}
 	s.recordLogin(c, "console")
+	if conn := c.source.conn; frontends.PeerCertificate(conn) != nil {
+		// The cookie also works on other connections, so closing this one would not be enough.
+		valid := c.principal.Valid
+		c.principal.Valid = func() bool { return !conn.Revoked() && (valid == nil || valid()) }
+	}
 	var cookie string
 	c.login, cookie = s.logins.add(c.principal, s.access.now())
 	setCookie(w, r, sessionCookie, cookie, loginLifetime)

@@ -197,7 +197,8 @@ func (e *connEntry) checkCredentials(p core.Principal) error {
 		switch {
 		case p.Expires != 0 && p.Expires <= e.registry.now().UnixMilli():
 			return plugins.ErrCredentialsExpired
-		case p.Valid != nil && !p.Valid(), e.registry.disabled != nil && e.registry.disabled(p.Name):
+		case p.Valid != nil && !p.Valid(), e.registry.disabled != nil && e.registry.disabled(p.Name),
+			e.socket != nil && e.socket.Revoked():
 			return plugins.ErrCredentialsRevoked
 		}
 		return nil

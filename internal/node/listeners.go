@@ -139,13 +139,15 @@ func portAdvice(c configs.Config, listener string) string {
 // secure applies the listener's TLS settings and per-address limit to ln.
 func (n *Node) secure(l plugins.Listener, ln net.Listener) net.Listener {
 	var config *tls.Config
+	var revocations *frontends.Revocations
 	if l.TLS {
-		config = n.files.certs.server(l, n.now)
+		config, revocations = n.files.certs.server(l, n.now)
 	}
 	warnings := frontends.NewSampledLogger(l.Name, "connection limit reached", n.log)
 	handshakes := frontends.NewSampledLogger(l.Name, "TLS handshake failed", n.log)
 	return frontends.NewListener(ln, frontends.Limits{
 		TLS:            config,
+		Revocations:    revocations,
 		AllowAnonymous: n.config.AllowsAnonymous(l.Name),
 		// checkLogins sees only this node's files, and a cluster may lack the users that they list.
 		RequireLogin:     n.config.RequiresLogin(l.Name) || identityUnstated(n.config, l),

@@ -260,7 +260,8 @@ func (n *Node) provisionedElsewhere(c configs.Config) []string {
 	}
 }
 
-// accessChanged applies the admin tokens and the settings of reloaded plugins to the clients that are already connected.
+// accessChanged applies the admin tokens, the revocation lists and the settings of reloaded plugins to the clients that
+// are already connected.
 func (n *Node) accessChanged() {
 	settings := n.reloads.applied.Admin
 	n.access.setAdmin(settings)
@@ -269,6 +270,9 @@ func (n *Node) accessChanged() {
 	}
 	n.updateDigests(settings)
 	n.conns.closeRevoked(nil)
+	if n.files.certs != nil {
+		n.files.certs.closeRevoked() // n.conns lacks the admin API's connections, and those without a login
+	}
 }
 
 // watchFiles applies changes to the watched files until the returned function is called.
@@ -390,7 +394,11 @@ func (n *Node) loadIfComplete(f configs.File, sum filewatch.Sum) error {
 // loadFile reads the current version of one file. The caller must then call syncFiles or accessChanged.
 func (n *Node) loadFile(f configs.File) error {
 	if isTLSFile(f) {
-		return n.files.reloadCertificates()
+		err := n.files.reloadCertificates()
+		if err != nil {
+			n.accessChanged() // another listener may have loaded a new revocation list
+		}
+		return err
 	}
 	old := n.reloads.applied
 	c, err := old.Reread(f)

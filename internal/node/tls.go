@@ -12,15 +12,20 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/frontends"
 	"github.com/leasemq/broker/plugins"
 )
 
-// certificates holds the server certificate and client CAs of the TLS listeners that share the same settings. Reloading
-// them affects only new connections.
+// certificates holds the server certificate, client CAs and revocation lists of the TLS listeners that share the same
+// settings. Only a revocation affects existing connections.
 type certificates struct {
 	files  configs.TLS
 	mode   tls.ClientAuthType // whether client certificates are required; used only if a client CA is configured
 	config atomic.Pointer[tls.Config]
+
+	crlFile     string
+	lists       atomic.Pointer[revocationLists]
+	revocations *frontends.Revocations // nil without a crlFile
 }
 
 // listenerCertificates holds the certificates of all TLS listeners. Listeners share an entry if they have the same
@@ -45,11 +50,11 @@ func openListenerCertificates(c configs.Config) (_ *listenerCertificates, err er
 }
 
 // server returns the TLS configuration of a listener. It always uses the current certificates, and checks the validity
-// period of client certificates against now.
+// periods of client certificates and revocation lists against now.
 //
 // Each returned configuration has its own session ticket keys. With shared keys, a client could start a TLS session on
 // one listener and resume the session on a listener that does not trust the client's certificate.
-func (lc *listenerCertificates) server(l plugins.Listener, now func() time.Time) *tls.Config {
+func (lc *listenerCertificates) server(l plugins.Listener, now func() time.Time) (*tls.Config, *frontends.Revocations) {
 	cs := lc.loaded[lc.clientAuth(l.Name)]
 	return &tls.Config{
 		MinVersion: tls.VersionTLS12,
@@ -57,9 +62,35 @@ func (lc *listenerCertificates) server(l plugins.Listener, now func() time.Time)
 			config := cs.config.Load().Clone()
 			config.Time = now
 			config.SessionTicketsDisabled = l.NoTLSResumption
+			if cs.crlFile != "" { // unlike VerifyPeerCertificate, this also runs for a resumed session
+				config.VerifyConnection = func(s tls.ConnectionState) error {
+					return cs.lists.Load().verify(s.VerifiedChains, now())
+				}
+			}
 			return config, nil
 		},
+	}, cs.revocations
+}
+
+// closeRevoked closes the connections whose client certificate is revoked.
+func (lc *listenerCertificates) closeRevoked() {
+	for _, cs := range lc.loaded {
+		if cs.revocations != nil {
+			cs.revocations.CloseRevoked()
+		}
 	}
+}
+
+// warnings reports the server certificate and the revocation lists that need renewal.
+func (lc *listenerCertificates) warnings(now time.Time) (all []string) {
+	if lc.expiry().Sub(now) < certificateNotice {
+		all = append(all, "renew the TLS certificate: its expiry time is "+lc.expiry().UTC().Format(time.RFC3339))
+	}
+	for _, cs := range lc.loaded {
+		all = append(all, cs.lists.Load().warnings(now)...)
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
 }
 
 // reload rereads all files and returns the first error.
@@ -79,10 +110,14 @@ func (lc *listenerCertificates) leaf() *x509.Certificate {
 	return lc.loaded[lc.clientAuth("")].config.Load().Certificates[0].Leaf
 }
 
-// openCertificates reads the configured certificate, key and client CA files.
+// openCertificates reads the configured files.
 func openCertificates(c configs.TLS, auth configs.ClientAuth) (*certificates, error) {
 	c.ClientCAFile = auth.CAFile
-	cs := &certificates{files: c, mode: tls.VerifyClientCertIfGiven}
+	cs := &certificates{files: c, mode: tls.VerifyClientCertIfGiven, crlFile: auth.CRLFile}
+	if cs.crlFile != "" {
+		revoked := func(chains [][]*x509.Certificate) bool { return cs.lists.Load().revoked(chains) }
+		cs.revocations = &frontends.Revocations{Revoked: revoked}
+	}
 	if auth.Required {
 		cs.mode = tls.RequireAndVerifyClientCert
 	}
@@ -92,24 +127,38 @@ func openCertificates(c configs.TLS, auth configs.ClientAuth) (*certificates, er
 	return cs, nil
 }
 
-// reload reads the certificate, key and client CA files. On error, the previous certificates stay in use.
+// reload reads the certificate, key, client CA and CRL files. On error, all previous ones stay in use.
 func (cs *certificates) reload() error {
 	pair, err := tls.LoadX509KeyPair(cs.files.CertFile, cs.files.KeyFile)
 	if err != nil {
 		return fmt.Errorf("certificate %s with key %s: %w", cs.files.CertFile, cs.files.KeyFile, err)
 	}
 	config := &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{pair}}
+	var cas []*x509.Certificate
 	if name := cs.files.ClientCAFile; name != "" {
 		pem, err := os.ReadFile(name)
 		if err != nil {
 			return fmt.Errorf("client_ca_file: %w", err)
 		}
 		config.ClientCAs = x509.NewCertPool()
-		if !config.ClientCAs.AppendCertsFromPEM(pem) {
+		for _, der := range pemBlocks(pem, "CERTIFICATE") {
+			if ca, err := x509.ParseCertificate(der); err == nil { // like CertPool.AppendCertsFromPEM
+				config.ClientCAs.AddCert(ca)
+				cas = append(cas, ca)
+			}
+		}
+		if len(cas) == 0 {
 			return fmt.Errorf("client_ca_file: no certificates found in %s", name)
 		}
 		config.ClientAuth = cs.mode
 	}
+	var lists revocationLists
+	if cs.crlFile != "" {
+		if lists, err = readRevocationLists(cs.crlFile, cas); err != nil {
+			return fmt.Errorf("client_crl_file: %w", err)
+		}
+	}
+	cs.lists.Store(&lists)
 	cs.config.Store(config)
 	return nil
 }

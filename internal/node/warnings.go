@@ -34,8 +34,8 @@ func (n *Node) warnings() []string {
 	if n.memory.alarm.Load() {
 		all = append(all, "memory use is close to node.memory_limit")
 	}
-	if certs := n.files.certs; certs != nil && certs.expiry().Sub(n.now()) < certificateNotice {
-		all = append(all, "renew the TLS certificate: its expiry time is "+certs.expiry().UTC().Format(time.RFC3339))
+	if certs := n.files.certs; certs != nil {
+		all = append(all, certs.warnings(n.now())...)
 	}
 	if n.config.Cluster.DatabaseURL != "" && n.files.secret == nil && n.definitions.Count(definitions.KindAccessKey) > 0 {
 		all = append(all, "without a cluster secret, the access keys in the database are lost with the brokers' disks")
