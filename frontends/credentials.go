@@ -1,6 +1,7 @@
 package frontends
 
 import (
+	"crypto/x509"
 	"encoding/asn1"
 	"net"
 
@@ -48,12 +49,17 @@ func (c *Conn) CertificateUser() (name string, ok bool) {
 	if cert == nil {
 		return "", false
 	}
-	// Subject.CommonName holds the last one, but Mosquitto uses the first.
+	return CommonName(cert), true
+}
+
+// CommonName returns the first common name of a certificate's subject, as Mosquitto does, or "" if there is none.
+// Subject.CommonName holds the last one.
+func CommonName(cert *x509.Certificate) string {
 	for _, attribute := range cert.Subject.Names {
 		if attribute.Type.Equal(commonName) {
-			name, _ = attribute.Value.(string)
-			break
+			name, _ := attribute.Value.(string)
+			return name
 		}
 	}
-	return name, true
+	return ""
 }

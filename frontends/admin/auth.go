@@ -214,10 +214,10 @@ func (s *Server) identify(r *http.Request, c *caller) (err error) {
 	case cert == nil:
 		return errNoCredentials
 	case s.options.Auth == nil:
-		c.principal.Name = certPrefix + cert.Subject.CommonName
+		c.principal.Name = certPrefix + frontends.CommonName(cert)
 		c.method = methodCertificate
 	default:
-		c.principal, err = s.authenticate(r, plugins.Credentials{Cert: cert, CertUser: cert.Subject.CommonName})
+		c.principal, err = s.authenticate(r, plugins.Credentials{Cert: cert, CertUser: frontends.CommonName(cert)})
 	}
 	return err
 }

@@ -439,3 +439,24 @@ func TestInvalidListOfAnotherListenerDelaysNoRevocation(t *testing.T) {
 	replaceFile(t, path, ca.crl(t, 2))
 	wantClosed(t, "mqtt_tls", c)
 }
+
+func TestAdminAPIUsesTheFirstCommonName(t *testing.T) {
+	ca := newAuthority(t, "devices")
+	template := &x509.Certificate{SerialNumber: big.NewInt(2), NotAfter: ca.cert.NotAfter}
+	for _, name := range []string{"dev", "ops"} {
+		commonName := pkix.AttributeTypeAndValue{Type: asn1.ObjectIdentifier{2, 5, 4, 3}, Value: name}
+		template.Subject.ExtraNames = append(template.Subject.ExtraNames, commonName)
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, ca.cert, ca.key.Public(), ca.key)
+	noError(t, err)
+	config := &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: ca.key}}}
+	users := filepath.Join(t.TempDir(), "users")
+	writeUsers(t, users, "ann", "secret")
+	for _, usersFile := range []string{"", users} { // the authenticators, if there are any, get the name too
+		option, _ := withCRL(t, configs.Listener{Identity: "certificate"}, ca.pem(), ca.crl(t))
+		n := run(t, option, broker.Set("users_file", usersFile), broker.Set("admin.roles.monitor", "cert:ops"))
+		if _, _, err := logInOverTLS(t, n, "admin_tls", config); err != nil {
+			t.Errorf("with users_file %q, the client is not cert:dev: %v", usersFile, err)
+		}
+	}
+}
