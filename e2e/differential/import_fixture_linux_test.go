@@ -1,6 +1,7 @@
 package differential
 
 import (
+	"cmp"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -67,6 +68,7 @@ func newSite(t *testing.T, files map[string]string) *site {
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "CA"}, NotAfter: time.Now().Add(time.Hour),
 		NotBefore: time.Now().Add(-time.Hour), DNSNames: []string{"localhost"}, IsCA: true, BasicConstraintsValid: true,
+		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign | x509.KeyUsageDigitalSignature,
 	}
 	s.ca, err = x509.ParseCertificate(s.sign(template, template))
 	s.must(err)
@@ -222,6 +224,8 @@ type client struct {
 	user, password string
 	subject        string // of the client certificate, such as "/CN=a"; empty for none
 	selfSigned     bool
+	serial         int64             // of the client certificate; by default 2
+	issuer         *x509.Certificate // by default the site's CA
 }
 
 // connect returns nil unless the broker admits the client.
@@ -262,13 +266,13 @@ func (s *site) tlsConfig(c client) *tls.Config {
 	if c.subject == "" {
 		return config
 	}
-	template := &x509.Certificate{SerialNumber: big.NewInt(2), NotBefore: s.ca.NotBefore, NotAfter: s.ca.NotAfter}
+	template := &x509.Certificate{SerialNumber: big.NewInt(cmp.Or(c.serial, 2)), NotBefore: s.ca.NotBefore, NotAfter: s.ca.NotAfter}
 	template.Subject.Organization = []string{"x"}
 	for _, name := range strings.Split(c.subject, "/CN=")[1:] {
 		commonName := pkix.AttributeTypeAndValue{Type: []int{2, 5, 4, 3}, Value: name}
 		template.Subject.ExtraNames = append(template.Subject.ExtraNames, commonName)
 	}
-	issuer := s.ca
+	issuer := cmp.Or(c.issuer, s.ca)
 	if c.selfSigned {
 		issuer = template
 	}

@@ -25,7 +25,7 @@ func (c *converter) convertAccess(open []*listener) {
 		checker.nameAsClientID = true
 		d := l.get("use_username_as_clientid")
 		if l.takesAnyName() {
-			c.refuse(d, "LeaseMQ cannot require user names without checking them; add password_file, or remove this line")
+			c.refuse(d, "LeaseMQ cannot require user names without checking them; add password_file")
 		} else {
 			c.note(d, notes.NotSupported, "clients keep their own IDs, and a user can connect more than once")
 		}
@@ -89,7 +89,7 @@ func (k aclChecker) problem(d directive) string {
 	case d.name != "user" && d.is("manage", "all") && d.word(1) != "":
 		return extension
 	case d.name == "user" && d.value == "*":
-		return "* is an ordinary name on Mosquitto, but means everyone here; remove this section, or use pattern rules"
+		return "* is an ordinary name on Mosquitto, but means everyone here; remove this line and its topic lines"
 	case k.anyName && (d.name == "user" || inPattern("%u")):
 		return "without a password file, any client can claim any user name; add password_file"
 	case k.nameAsClientID && inPattern("%c"):

@@ -65,7 +65,8 @@ func (c *converter) convertListeners() (open []*listener) {
 		same := slices.IndexFunc(open, func(other *listener) bool { return other.name() == l.name() })
 		switch {
 		case l.port == 0:
-			c.refuse(l.start, "Unix sockets are not supported; use a port on 127.0.0.1")
+			c.refuse(l.start, "Unix sockets are not supported; use a port on 127.0.0.1, "+
+				"with password_file and 'allow_anonymous false', because every local user can reach it")
 		case l.port < 0 || l.port > math.MaxUint16:
 			c.refuse(l.start, "invalid port %d", l.port)
 		case !l.hasLogin():
@@ -73,7 +74,7 @@ func (c *converter) convertListeners() (open []*listener) {
 				"it needs password_file, allow_anonymous or client certificates", l.port)
 		case same >= 0:
 			c.refuse(l.start, "LeaseMQ has one listener each for TCP, TLS, WebSocket and WebSocket over TLS, "+
-				"and %s is of the same kind; merge the two", open[same].start.position())
+				"and %s is of the same kind; remove one, and move its clients to the other", open[same].start.position())
 		default:
 			c.openListener(l)
 			open = append(open, l)
@@ -167,6 +168,9 @@ func (c *converter) openListener(l *listener) {
 	}
 	if l.clientCertificate {
 		settings.ClientCAFile = c.clientCA(l)
+		settings.ClientCRLFile = c.requireFile(l.get("crlfile"))
+	} else if d := l.get("crlfile"); d.present() {
+		c.note(d, notes.NotNeeded, "Mosquitto also checks no certificates without TLS and require_certificate")
 	}
 	settings.IPVersion = c.ipVersion(l)
 	host := cmp.Or(l.host, "0.0.0.0")
@@ -195,6 +199,7 @@ func (c *converter) mergeListeners() {
 		l.IPVersion = cmp.Or(l.IPVersion, imported.IPVersion)
 		l.Identity = cmp.Or(l.Identity, imported.Identity)
 		l.ClientCAFile = cmp.Or(l.ClientCAFile, imported.ClientCAFile)
+		l.ClientCRLFile = cmp.Or(l.ClientCRLFile, imported.ClientCRLFile)
 		all[name] = l
 	}
 }
@@ -218,7 +223,8 @@ func (c *converter) ipVersion(l *listener) string {
 
 func (c *converter) clientCA(l *listener) string {
 	if path := l.get("capath"); path.present() {
-		c.refuse(path, "a directory of client CAs is not supported; put them into one file, and name that in cafile")
+		c.refuse(path, "a directory of client CAs is not supported; "+
+			"append those that have a hash link there to cafile")
 	} else if !l.get("cafile").present() {
 		c.refuse(l.get("require_certificate"), "add cafile, with the CAs that sign client certificates")
 	}
@@ -254,7 +260,8 @@ func (c *converter) convertOrigins(open []*listener) {
 		slices.Sort(origins)
 		own := cmp.Or(strings.Join(origins, ","), "*")
 		if allowed != "" && own != allowed {
-			c.refuse(l.start, "all WebSocket listeners must have the same websockets_origin lines")
+			c.refuse(l.start, "all WebSocket listeners must have the same websockets_origin lines; "+
+				"list only the origins that all of them allow")
 		}
 		allowed = own
 		c.set(cmp.Or(l.get("websockets_origin"), l.start), "allowed_origins", allowed)
@@ -267,8 +274,11 @@ func (c *converter) sameFile(all []directive) (first directive) {
 	for _, d := range all {
 		first = cmp.Or(first, d)
 		if d.present() && d.value != first.value {
-			c.refuse(d, "LeaseMQ has one such file for all listeners, and %s names another; "+
-				"use one file, or run a broker for each", first.position())
+			advice := "run a broker for each, because a shared file would apply to the clients of both"
+			if d.name == "certfile" || d.name == "keyfile" {
+				advice = "use one file, or run a broker for each"
+			}
+			c.refuse(d, "LeaseMQ has one such file for all listeners, and %s names another; %s", first.position(), advice)
 		}
 	}
 	return first

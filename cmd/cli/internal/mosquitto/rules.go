@@ -44,7 +44,7 @@ var rules = []rule{
 		autosave_interval autosave_on_changes
 		max_queued_messages max_queued_bytes max_inflight_messages max_keepalive message_size_limit max_packet_size`},
 	{action: ofListener, names: `protocol socket_domain max_connections websockets_origin listener_allow_anonymous
-		certfile keyfile cafile capath require_certificate use_identity_as_username use_username_as_clientid`},
+		certfile keyfile cafile capath crlfile require_certificate use_identity_as_username use_username_as_clientid`},
 	{action: ofSecurity, names: "allow_anonymous password_file acl_file"},
 	{action: ofBridge, names: `address addresses topic cleansession local_cleansession keepalive_interval
 		notifications notifications_local_only notification_topic
@@ -80,18 +80,25 @@ var rules = []rule{
 	ignoreRule("bridge_tcp_*", "a bridge detects a dead connection with keepalive_interval"),
 	ignoreRule("bridge_receive_maximum bridge_max_topic_alias", "a bridge has a window of 100 messages, and no aliases"),
 
-	refuseRule("psk_* bridge_psk bridge_identity", "TLS with pre-shared keys is not supported; use certificates"),
-	refuseRule("mount_point", "topics cannot get a prefix; use the full names in the clients, and an ACL to keep them apart"),
-	refuseRule("crlfile", "revocation lists are not supported; remove this line, and revoke users with 'broker user disable'"),
-	refuseRule("tls_version bridge_tls_version", "TLS 1.2 cannot be turned off; use tlsv1.2, or a proxy",
+	// An alternative to an access directive must grant no more than the directive, or say what it grants.
+	refuseRule("psk_*", "TLS with pre-shared keys is not supported; "+
+		"use certfile, keyfile, 'require_certificate true' and a cafile whose CA signs only these clients"),
+	refuseRule("bridge_psk bridge_identity", "TLS with pre-shared keys is not supported; "+
+		"use bridge_cafile, bridge_certfile and bridge_keyfile"),
+	refuseRule("mount_point", "topics cannot get a prefix; use the full names in the clients, "+
+		"and an acl_file in which every rule for them, including anonymous and pattern rules, starts with the prefix"),
+	refuseRule("tls_version bridge_tls_version", "TLS 1.2 cannot be turned off; write tlsv1.2 only if peers without TLS 1.3 may connect",
 		"tlsv1", "tlsv1.1", "tlsv1.2"),
 	refuseRule("tls_keyform tls_engine*", "keys must be PEM files", "pem"),
 	refuseRule("disable_client_cert_date_checks", "expired certificates are always refused; renew them", "false"),
-	refuseRule("use_subject_as_username", "use use_identity_as_username, with common names in the ACL", "false"),
-	refuseRule("clientid_prefixes", "client IDs cannot be restricted; use password_file"),
+	refuseRule("use_subject_as_username", "use use_identity_as_username, with common names in the ACL, "+
+		"but first revoke or replace certificates that share their first common name: they would be one user", "false"),
+	refuseRule("clientid_prefixes", "client IDs cannot be restricted; "+
+		"set 'allow_anonymous false', and keep only the permitted clients in password_file, or their CA in cafile"),
 	refuseRule("accept_protocol_versions", "every MQTT version is accepted; remove this line"),
 	refuseRule("bind_interface", "put the interface's address in the listener line instead"),
-	refuseRule("enable_proxy_protocol proxy_protocol_*", "set listeners.NAME.trusted_proxies instead", "false"),
+	refuseRule("enable_proxy_protocol proxy_protocol_*", "set listeners.NAME.trusted_proxies instead, "+
+		"block the port for all other hosts, and require logins: the proxy's TLS and certificate details are ignored", "false"),
 	refuseRule("enable_control_api", "use the admin API instead", "false"),
 	refuseRule("global_max_clients global_max_connections", "use max_connections instead", "-1", "0"),
 	refuseRule("queue_qos0_messages", "offline sessions get no QoS 0 messages; publish and subscribe with QoS 1", "false"),
@@ -101,7 +108,7 @@ var rules = []rule{
 	refuseRule("start_type", "a bridge always stays connected; use automatic", "automatic"),
 	refuseRule("bridge_insecure", "the remote's certificate must name its host; "+
 		"give it a subject alternative name, and remove this line", "false"),
-	refuseRule("bridge_require_ocsp", "a bridge cannot check OCSP responses; remove this line", "false"),
+	refuseRule("bridge_require_ocsp", "a bridge cannot check OCSP responses; without this line, it accepts a revoked remote", "false"),
 	refuseRule("bridge_alpn", "a bridge cannot use ALPN; connect to a port that needs none, such as 8883"),
 	refuseRule("bridge_bind_address", "a bridge cannot choose its source address; use a route instead"),
 	refuseRule("bridge_max_packet_size", "a bridge cannot have a size limit of its own; use message_size_limit", "0"),

@@ -230,8 +230,8 @@ func (r *setupReader) loadPlugin(d directive, path string) *plugin {
 		}
 	}
 	if p.option == "" {
-		r.refuse(d, "LeaseMQ cannot load Mosquitto's plugins; for logins and permissions, "+
-			"use password_file and acl_file, or jwt or httpauth (docs/deploy/authentication.md)")
+		r.refuse(d, "LeaseMQ cannot load Mosquitto's plugins; put the permissions in acl_file, and the logins in "+
+			"password_file, jwt or httpauth (docs/deploy/authentication.md), with 'allow_anonymous false'")
 	}
 	r.plugins = append(r.plugins, p)
 	return p
