@@ -77,6 +77,7 @@ func TestUnsafeInputFails(t *testing.T) {
 		{acl(`<tempDestinationAuthorizationEntry><tempDestinationAuthorizationEntry admin="x"/></tempDestinationAuthorizationEntry>`), "temporary"},
 		{acl(`<tempDestinationAuthorizationEntry><tempDestinationAuthorizationEntry admin="g" read="g"/></tempDestinationAuthorizationEntry>`), "temporary"},
 		{uri("ssl://0.0.0.0:1?transport.needClientAuth=true"), "--client-ca"},
+		{uri("ssl://0.0.0.0:1?needClientAuth=true") + `<sslContext><sslContext crlPath="a.crl"/></sslContext>`, "listeners.openwire_tls.client_crl_file"},
 		{uri("ssl://0.0.0.0:1?needClientAuth=false&amp;needClientAuth=true"), "may restrict access"},
 		{uri("ssl://0.0.0.0:1?transport.enabledProtocols=TLSv1.3"), "TLS 1.2"},
 		{uri("ssl://0.0.0.0:1") + plugins(`<jaasDualAuthenticationPlugin/>`), "logins by certificate"},

@@ -148,7 +148,8 @@ func (c *converter) tls(k *connector, l *logins) (mutual bool) {
 	}
 	if l != nil && l.plugin.name == dualPlugin {
 		l.plugin.fail("%s: logins by certificate cannot be converted; "+
-			"remove the TLS connectors, and set up listeners with identity: certificate by hand", dualPlugin)
+			"remove the TLS connectors, and set up listeners with identity: certificate by hand; "+
+			"these admit every certificate of their CA, so give permissions only to the listed users", dualPlugin)
 	}
 	c.NeedsCertificate = true
 	c.set("tls.cert_file", configDir+CertificateFile)
@@ -167,9 +168,11 @@ func (c *converter) tls(k *connector, l *logins) (mutual bool) {
 	revocations := false
 	c.broker.walk(func(e *element) { revocations = revocations || e.has("crlPath") })
 	switch {
-	case revocations || k.options.flag("verifyHostName", false):
-		k.options.fail("needClientAuth with crlPath or verifyHostName: " +
-			"LeaseMQ cannot make these checks on client certificates")
+	case k.options.flag("verifyHostName", false):
+		k.options.fail("needClientAuth with verifyHostName: LeaseMQ cannot check a client's host name")
+	case revocations:
+		k.options.fail("needClientAuth with crlPath: convert a copy without crlPath, "+
+			"and set %s to that list, in PEM format, before you start the broker", k.setting("client_crl_file"))
 	case c.clientCA == "":
 		k.options.fail("needClientAuth: Java trust stores cannot be read; " +
 			"export yours with keytool -list -rfc, and pass the file with --client-ca")

@@ -42,7 +42,7 @@ func readLogins(plugins *element) *logins {
 		return nil
 	}
 	for _, extra := range found[1:] {
-		extra.fail("%s is a second authentication plugin: keep only one", extra.name)
+		extra.fail("%s is a second authentication plugin: keep only one, with only the users that both admit", extra.name)
 		extra.skip()
 	}
 	l := &logins{plugin: found[0], users: map[string]*user{}}

@@ -214,9 +214,9 @@ var explanations = []explanation{
 		"a send to a full queue or store fails at once instead of blocking",
 		"producerFlowControl sendFailIfNoSpace sendFailIfNoSpaceAfterTimeout",
 	},
-	{notes.NotSupported, "Java key stores cannot be read; export them to PEM files for the tls settings", "sslContext"},
+	{notes.NotSupported, "Java key stores cannot be read; export them to PEM files for the tls settings, and any crlPath for client_crl_file", "sslContext"},
 	{notes.NotSupported, "TLS listeners always use Go's default cipher suites", "enabledCipherSuites"},
-	{notes.NotSupported, "the listener asks for no certificate; see client_cert and identity under listeners", "wantClientAuth"},
+	{notes.NotSupported, "the listener asks for no certificate; see client_cert, client_crl_file and identity under listeners", "wantClientAuth"},
 	{notes.NotSupported, "there is no multicast discovery; list the brokers in the clients' URLs", "discoveryUri"},
 	{notes.NotSupported, "demand travels one hop, so connect every pair of brokers", "networkTTL messageTTL consumerTTL"},
 	{
