@@ -240,7 +240,7 @@ func (x *explainer) fullConsumers(isFull func(Subscription) bool) {
 		switch {
 		case s.Stalled:
 			x.add("consumer_not_reading", advice, command,
-				"The consumer on %v is not reading what the broker has sent to it.", &s.Receiver)
+				"The consumer on %v is not reading its messages.", &s.Receiver)
 		case s.Prefetch == 0:
 			x.add("prefetch_limit", advice, command,
 				"The consumer on %v has no prefetch, and is not asking for a message. %s", &s.Receiver, acked)
