@@ -1,6 +1,7 @@
 package durability
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"strings"
 	"testing"
@@ -17,11 +18,17 @@ func abandonSession(t *testing.T, n *harness.Node, id, filter string) {
 
 // Each destination gets more than the store in memory can hold.
 func TestImportedLimitsKeepAForgottenDestinationFromStoppingOthers(t *testing.T) {
+	const cameras = 12
+	var topicLines string
+	for i := range cameras {
+		topicLines += fmt.Sprintf("\ntopic tele/%d out 1", i)
+	}
 	for name, c := range map[string]struct{ directives, filter string }{
-		"session":        {filter: "tele/#"},
-		"no limit":       {filter: "tele/#", directives: "max_queued_messages 0"},
-		"group":          {filter: "$share/g/tele/#"},
-		"offline bridge": {filter: "other", directives: "connection far\naddress 127.0.0.1:1\ntopic tele/# out 1"},
+		"session":                 {filter: "tele/#"},
+		"no limit":                {filter: "tele/#", directives: "max_queued_messages 0"},
+		"group":                   {filter: "$share/g/tele/#"},
+		"offline bridge":          {filter: "other", directives: "connection far\naddress 127.0.0.1:1\ntopic tele/# out 1"},
+		"bridge with many topics": {filter: "other", directives: "connection far\naddress 127.0.0.1:1" + topicLines},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newMosquittoSetup(t)
@@ -32,9 +39,9 @@ func TestImportedLimitsKeepAForgottenDestinationFromStoppingOthers(t *testing.T)
 			bystander := harness.DialMQTT(t, n.MQTT, harness.MQTTSession{ID: "bystander"})
 			body := make([]byte, 64<<10)
 			random := rand.NewChaCha8([32]byte{})
-			for range 5000 {
+			for i := range 5000 {
 				_, _ = random.Read(body) // never fails
-				publisher.MustPublish(t, harness.Publication{Topic: "tele/camera", Body: string(body)})
+				publisher.MustPublish(t, harness.Publication{Topic: fmt.Sprint("tele/", i%cameras), Body: string(body)})
 				bystander.MustPublish(t, harness.Publication{Topic: "state", Body: "on", Retain: true})
 			}
 		})

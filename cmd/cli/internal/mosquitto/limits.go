@@ -8,6 +8,7 @@ import (
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/plugins/bridge"
 )
 
 // The bounds of LeaseMQ's settings.
@@ -30,6 +31,8 @@ const (
 	// memoryParts divides the memory limit into that of one queue. A store in memory gets a quarter, including deleted
 	// messages and compactions, which leaves room for about five full queues.
 	memoryParts = 64
+	// maxBridgeParts leaves each topic line of a bridge room for a burst or a large message.
+	maxBridgeParts = 4
 )
 
 const day = 24 * time.Hour
@@ -125,12 +128,42 @@ func (c *converter) convertQueueLimits() {
 	c.out.Config.Policies = append(c.out.Config.Policies,
 		configs.Policy{Match: "mqtt/#", ApplyTo: []string{"durable"}, Queue: session},
 		configs.Policy{Match: "share/#", ApplyTo: []string{"durable"}, Queue: shared},
-		// This also covers the queue that a removed topic line leaves behind.
-		configs.Policy{Match: "bridge.*.out-*", ApplyTo: []string{"queues"}, Queue: link},
 	)
+	c.divideBridgeLimits(link)
+	// This also covers the queue that a removed topic line leaves behind.
+	c.out.Config.Policies = append(c.out.Config.Policies,
+		configs.Policy{Match: "bridge.*.out-*", ApplyTo: []string{"queues"}, Queue: link})
 	if !c.overridden("policies") {
 		c.out.SetOrigin("policies", cmp.Or(count, size, c.main).origin())
 	}
+}
+
+// divideBridgeLimits lowers the size of the queues of a bridge with several outgoing topic lines, if the store is in
+// memory. One unreachable remote fills all of them.
+func (c *converter) divideBridgeLimits(link configs.Queue) {
+	config, _ := c.out.Config.Section("bridge").(*bridge.Config)
+	if config == nil || !c.out.Config.Storage.InMemory {
+		return
+	}
+	for _, r := range config.Remotes {
+		var lines int64
+		for _, l := range r.Links {
+			if l.Direction == "out" {
+				lines++
+			}
+		}
+		if size := c.largestQueueInMemory() / max(min(lines, maxBridgeParts), 1); size < *link.MaxSize {
+			part := link
+			part.MaxSize = &size
+			c.out.Config.Policies = append(c.out.Config.Policies,
+				configs.Policy{Match: "bridge." + r.Name + ".out-*", ApplyTo: []string{"queues"}, Queue: part})
+		}
+	}
+}
+
+// largestQueueInMemory returns the size limit in bytes of a queue without persistence. It is a whole number of MiB.
+func (c *converter) largestQueueInMemory() int64 {
+	return node.MemoryLimit(c.out.Config.Node) / memoryParts >> 20 << 20
 }
 
 // queueBytes converts max_queued_bytes. Zero means no limit.
@@ -142,10 +175,11 @@ func (c *converter) queueBytes(d directive) *int64 {
 		}
 		return &n
 	}
-	if largestMiB := node.MemoryLimit(c.out.Config.Node) / memoryParts >> 20; n == 0 || n > largestMiB<<20 {
-		n = largestMiB << 20
+	if largest := c.largestQueueInMemory(); n == 0 || n > largest {
+		n = largest
 		c.note(cmp.Or(d, c.setup.global.get("max_queued_messages"), c.main), notes.Changed,
-			"without persistence, a session, $share group or bridge queues at most %d MiB; use --data for more", largestMiB)
+			"without persistence, a session, $share group or bridge queues at most %d MiB, "+
+				"which suits only the memory limit on this machine; use --data for more", largest>>20)
 	}
 	return &n
 }
