@@ -371,6 +371,23 @@ func TestErrorsShowNoCredentials(t *testing.T) {
 	}
 }
 
+func TestMalformedResponseCountsAsMessageContent(t *testing.T) {
+	f := newFixture(t)
+	f.declare("q", 1)
+	f.send("q", "private")
+	w := f.startWorker(func(w http.ResponseWriter, c call) {
+		if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
+			fmt.Fprint(conn, c.body, "\r\n\r\n")
+			conn.Close()
+		}
+	})
+	f.start(Trigger{Queue: "q", URL: configs.SecretURL(w.URL)})
+	f.awaitFinding("q", "trigger_failing")
+	if got := f.plugin.ExplainQueue("q")[0]; strings.Contains(got.Text, "private") || !strings.Contains(got.Content, "private") {
+		t.Errorf("got %+v, want the response only in Content", got)
+	}
+}
+
 func TestInvalidSettingsAreRefused(t *testing.T) {
 	const url = "http://ann:secret@worker/"
 	for want, triggers := range map[string][]Trigger{

@@ -189,8 +189,10 @@ func (w *worker) exchange(ctx context.Context, f format, b *batch, account *budg
 	switch {
 	case err != nil && !b.sent.Load(), isTLSRefusal(err):
 		return outcome{result: unavailable, problem: err.Error()}
-	case err != nil:
+	case errors.As(err, new(*net.OpError)), errors.Is(err, io.EOF), err != nil && ctx.Err() != nil:
 		return outcome{result: failure, problem: "no response: " + err.Error(), noResponse: true}
+	case err != nil: // the error may quote a malformed response
+		return outcome{result: failure, problem: "no valid response", words: err.Error(), noResponse: true}
 	}
 	defer res.Body.Close()
 	r := &response{Response: res, account: account}
