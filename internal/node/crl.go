@@ -10,6 +10,9 @@ import (
 	"os"
 	"slices"
 	"time"
+
+	"github.com/leasemq/broker/configs"
+	"github.com/leasemq/broker/plugins"
 )
 
 // revocationLists holds the certificate revocation lists (CRLs) of a client_crl_file. It is immutable. The zero value
@@ -158,6 +161,23 @@ func (r revocationLists) warnings(now time.Time) (all []string) {
 		}
 	}
 	return all
+}
+
+// missingRevocationLists warns about each listener that admits the certificates which another listener's list revokes.
+func missingRevocationLists(c configs.Config, listeners []plugins.Listener) (warnings []string) {
+	hasList := map[string]bool{} // by CA file
+	for _, l := range listeners {
+		if auth := c.ClientAuth(l.Name); auth.CRLFile != "" {
+			hasList[auth.CAFile] = true
+		}
+	}
+	for _, l := range listeners {
+		if auth := c.ClientAuth(l.Name); l.TLS && hasList[auth.CAFile] && auth.CRLFile == "" {
+			warnings = append(warnings, fmt.Sprintf("the listener %s admits revoked certificates; "+
+				"set listeners.%[1]s.client_crl_file", l.Name))
+		}
+	}
+	return warnings
 }
 
 // pemBlocks returns the contents of the PEM blocks of one type.

@@ -440,6 +440,23 @@ func TestInvalidListOfAnotherListenerDelaysNoRevocation(t *testing.T) {
 	wantClosed(t, "mqtt_tls", c)
 }
 
+func TestListenerWithoutTheListOfItsCAIsReported(t *testing.T) {
+	ca := newAuthority(t, "devices")
+	option, _ := withCRL(t, configs.Listener{Identity: "certificate"}, ca.pem(), ca.crl(t))
+	n := run(t, option, broker.Edit(func(c *configs.Config) {
+		settings := c.Listeners["stomp_tls"]
+		settings.ClientCRLFile = ""
+		c.Listeners["stomp_tls"] = settings
+	}))
+	res, err := http.Get("http://:" + crlAdminToken + "@" + n.Addr("admin") + adminapi.GetNode.Path)
+	noError(t, err)
+	defer res.Body.Close()
+	body, _ := io.ReadAll(res.Body)
+	if bytes.Count(body, []byte("admits revoked")) != 1 || !bytes.Contains(body, []byte("stomp_tls admits revoked")) {
+		t.Errorf("got %s, want a warning about stomp_tls only", body)
+	}
+}
+
 func TestAdminAPIUsesTheFirstCommonName(t *testing.T) {
 	ca := newAuthority(t, "devices")
 	template := &x509.Certificate{SerialNumber: big.NewInt(2), NotAfter: ca.cert.NotAfter}

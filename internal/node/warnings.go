@@ -36,6 +36,8 @@ func (n *Node) warnings() []string {
 	}
 	if certs := n.files.certs; certs != nil {
 		all = append(all, certs.warnings(n.now())...)
+		listeners := slices.Concat(n.plugins.Listeners(), adminListeners(n.config.Admin))
+		all = append(all, missingRevocationLists(n.config, listeners)...)
 	}
 	if n.config.Cluster.DatabaseURL != "" && n.files.secret == nil && n.definitions.Count(definitions.KindAccessKey) > 0 {
 		all = append(all, "without a cluster secret, the access keys in the database are lost with the brokers' disks")
