@@ -102,7 +102,7 @@ type FilePlan struct {
 	Conflicts []Key  // the entries that differ from the files because the API has changed or removed them, sorted
 	Enforces  []Kind // the kinds whose check a file without entries turns on
 
-	adoptions []Op // the entries from the API that equal the files, and so belong to them again
+	adoptions []Op   // the entries from the API that equal the files, and so belong to them again
 	node      string // the node whose own files these are, if any
 }
 
@@ -120,12 +120,17 @@ func (s *Store) PlanFiles(f Files, force bool) (FilePlan, error) {
 }
 
 // PlanOwnFiles is like PlanFiles for the files of this cluster node, and keeps the conflicting entries. If these files have
-// nothing of a kind, it also keeps the entries that an operator has applied from other files.
+// no users, access keys or roles, the operator manages access from elsewhere. The plan then removes no entry that the
+// operator has applied, unless these files have entries of its kind.
 func (s *Store) PlanOwnFiles() FilePlan {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	plan := s.compareLocked(s.files, false)
-	plan.Ops = slices.DeleteFunc(plan.Ops, func(op Op) bool { return s.files[op.Kind] == nil && op.replaces.Source.Node == "" })
+	if s.files[KindUser] == nil && s.files[KindAccessKey] == nil && s.files[KindRole] == nil {
+		plan.Ops = slices.DeleteFunc(plan.Ops, func(op Op) bool {
+			return s.files[op.Kind] == nil && op.replaces.Source.Node == ""
+		})
+	}
 	plan.node = s.opts.Cluster.Node
 	return plan
 }

@@ -57,7 +57,7 @@ func TestApplyingFiles(t *testing.T) {
 }
 
 // A broker whose own settings have no users must not remove those that an operator applies from elsewhere.
-func TestOwnFilesKeepAppliedEntriesOfAnAbsentKind(t *testing.T) {
+func TestOwnFilesWithoutCredentialsKeepAppliedEntries(t *testing.T) {
 	c, ann := newTestCluster(t), Key{KindUser, "ann"}
 	a := c.add(Cluster{Node: "a"}, content{})
 	c.apply(content{ann: "1"}, false)
@@ -65,9 +65,11 @@ func TestOwnFilesKeepAppliedEntriesOfAnAbsentKind(t *testing.T) {
 	if plan := a.PlanOwnFiles(); len(plan.Ops) > 0 {
 		t.Errorf("without users in the settings, the plan is %v, want none", plan.Ops)
 	}
-	a.SetFiles(Files{KindUser: {}})
-	if plan := a.PlanOwnFiles(); len(plan.Ops) != 1 {
-		t.Errorf("with an empty users file, the plan is %v, want the removal", plan.Ops)
+	for _, kind := range []Kind{KindUser, KindAccessKey, KindRole} {
+		a.SetFiles(Files{kind: {}})
+		if plan := a.PlanOwnFiles(); len(plan.Ops) != 1 {
+			t.Errorf("with settings for the kind %s, the plan is %v, want the removal", kind, plan.Ops)
+		}
 	}
 }
 

@@ -188,11 +188,12 @@ func (n *Node) followStore(ctx context.Context) {
 			continue
 		}
 		records := core.PrivateRecordsOf(core.Options{Store: db})
-		if err := n.definitions.ReadReplicated(ctx, records, n.replica.FollowsPrimary()); err != nil {
+		caughtUp := n.replica.FollowsPrimary()
+		if err := n.definitions.ReadReplicated(ctx, records, caughtUp); err != nil {
 			n.log.Debug("reading the stored definitions failed", "error", err)
-			continue
+		} else if caughtUp || n.definitions.Loaded() { // otherwise, the read may have ignored the records
+			lastRead = at
 		}
-		lastRead = at
 	}
 }
 
@@ -201,7 +202,11 @@ func (n *Node) definitionProblems() (texts []string) {
 		texts = append(texts, err.Error())
 	}
 	for _, p := range n.definitions.Problems() {
-		texts = append(texts, p.String())
+		text := p.String()
+		if !p.Unreadable && n.replica != nil && n.replica.Single() {
+			text += "; a single broker also applies its own files, including removals, before it first serves clients"
+		}
+		texts = append(texts, text)
 	}
 	return texts
 }
