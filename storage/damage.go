@@ -1,11 +1,10 @@
 package storage
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"runtime/debug"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -36,7 +35,8 @@ type damage struct {
 	found chan struct{}
 	err   error // set before the found channel is closed
 
-	compactionBlocked chan struct{} // tells closePebble that a compaction is blocked; see blockDoomedCompaction
+	compactionBlocked  chan struct{} // tells closePebble that a compaction is blocked; see blockCompaction
+	blockedCompactions atomic.Int32
 
 	scrubbedBytes, scrubPasses atomic.Uint64
 }
@@ -101,28 +101,27 @@ func (d *DB) scrub() {
 	}
 }
 
-// The code below works around a panic in Pebble v2.1, which happens as follows:
-//  1. Deleting a message writes a deletion marker (SINGLEDEL).
-//  2. A later compaction removes the marker.
-//  3. If the compaction hits an unreadable block while doing so, Pebble panics.
+// blockCompaction blocks a compaction that has found damage, and never returns.
 //
-// The same compaction runs after each restart, so the node could never recover.
+// Such a compaction cannot succeed, and Pebble v2.1 panics if it was removing a deletion marker (SINGLEDEL) at that
+// moment. The same compaction runs after each restart, so the node could never recover.
 //
-// Just before the panic, the compaction's goroutine calls this package's DataCorruption event handler. The handler
-// blocks forever, so the panic is never reached.
-//
-// The blocked goroutine holds no lock, so the database stays usable. The compaction's memory and open files are not
-// released until the process exits.
-
-// blockDoomedCompaction blocks forever if it is called from a compaction that is about to panic.
-func (d *DB) blockDoomedCompaction() {
-	if bytes.Contains(debug.Stack(), []byte(".skipDueToSingleDeleteElision(")) {
-		d.damage.compactionBlocked <- struct{}{}
-		select {}
-	}
+// A compaction holds no lock while it reads, so the database stays usable. Its memory and open files are not released
+// until the process exits. It also keeps its input tables, so no other compaction reads them.
+func (d *DB) blockCompaction() {
+	d.damage.blockedCompactions.Add(1)
+	d.damage.compactionBlocked <- struct{}{}
+	select {}
 }
 
-// closePebble closes Pebble without hanging on a compaction that is stuck in blockDoomedCompaction.
+// compactionConcurrency returns the range of the number of concurrent compactions. Blocked compactions do not count,
+// or one of them could stop the compaction of all intact tables.
+func (d *DB) compactionConcurrency() (lower, upper int) {
+	blocked := int(d.damage.blockedCompactions.Load())
+	return blocked + 1, blocked + min(max(1, runtime.GOMAXPROCS(0)/2), maxCompactions)
+}
+
+// closePebble closes Pebble without hanging on a compaction that is stuck in blockCompaction.
 //
 // Pebble's Close waits for all compactions, so it never returns if one is stuck. In that case, closePebble returns
 // without waiting for it. Pebble's remaining goroutines are then denied access to the directory; see blockIfDetached.

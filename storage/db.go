@@ -205,6 +205,7 @@ func (d *DB) open() (change.Boot, error) {
 	p.Cache = d.cache.Cache
 	p.Logger = pebbleLogger{log: d.log, guard: d.guard}
 	p.EventListener = d.listener()
+	p.CompactionConcurrencyRange = d.compactionConcurrency
 	p.Experimental.SpanPolicyFunc = d.backlogs.spanPolicy
 	p.Experimental.CompactionScheduler = newCompactionScheduler()
 	err := d.prepareFiles()

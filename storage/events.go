@@ -48,6 +48,20 @@ type events struct {
 	logged           atomic.Int64 // time of the last logged background error, relative to openedAt
 }
 
+// markFlushOrCompaction marks the calling goroutine, which Pebble has started for one flush or compaction. Pebble calls
+// event handlers synchronously, so later handlers can tell these goroutines from all others.
+//
+// The mark is the runtime's panic-on-fault setting, which is the only per-goroutine value that a program can both set
+// and read. It does no harm: nothing recovers a panic on these goroutines, so a memory fault still ends the process.
+func markFlushOrCompaction() { debug.SetPanicOnFault(true) }
+
+// inFlushOrCompaction reports whether the calling goroutine has called markFlushOrCompaction.
+func inFlushOrCompaction() bool {
+	marked := debug.SetPanicOnFault(false)
+	debug.SetPanicOnFault(marked)
+	return marked
+}
+
 // listener returns the Pebble event handlers. They run under Pebble's locks, so they must not block or call
 // Pebble.
 func (d *DB) listener() *pebble.EventListener {
@@ -57,7 +71,9 @@ func (d *DB) listener() *pebble.EventListener {
 		DataCorruption: func(info pebble.DataCorruptionInfo) {
 			d.events.corruptions.Add(1)
 			d.markDamaged(fmt.Errorf("%s: %w", info.Path, info.Details))
-			d.blockDoomedCompaction()
+			if inFlushOrCompaction() { // a flush reads no tables
+				d.blockCompaction()
+			}
 		},
 		WriteStallBegin: func(info pebble.WriteStallBeginInfo) {
 			d.events.stalls.Add(1)
@@ -71,7 +87,10 @@ func (d *DB) listener() *pebble.EventListener {
 			d.log.Warn("storage delete did not match exactly one record",
 				"kind", info.Kind, "key", fmt.Sprintf("%x", info.UserKey))
 		},
-		FlushBegin: func(pebble.FlushInfo) { d.events.flushing.Store(true) },
+		FlushBegin: func(pebble.FlushInfo) {
+			markFlushOrCompaction()
+			d.events.flushing.Store(true)
+		},
 		FlushEnd: func(info pebble.FlushInfo) {
 			// A flush that ran out of disk space or file descriptors still counts as running, because Pebble retries
 			// such a flush.
@@ -83,6 +102,7 @@ func (d *DB) listener() *pebble.EventListener {
 			}
 			wake()
 		},
+		CompactionBegin: func(pebble.CompactionInfo) { markFlushOrCompaction() },
 		CompactionEnd:   func(pebble.CompactionInfo) { wake() },
 		TableDeleted:    func(pebble.TableDeleteInfo) { wake() },
 		ManifestCreated: func(pebble.ManifestCreateInfo) { d.guard.tracker.switchManifest() },

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core/change"
@@ -131,6 +132,49 @@ func TestCompactingDeletesOverDamageDoesNotPanic(t *testing.T) {
 		// check that Close released the directory lock.
 		noError(t, os.RemoveAll(d.opts.Dir))
 		openForTest(t, Options{Dir: d.opts.Dir})
+	}
+}
+
+// A compaction removes the last key of one table, and then finds damage in the index of the next table. Reads of that
+// table must still return, and other tables must still be compacted.
+func TestCompactionContinuesAroundDamage(t *testing.T) {
+	tier.Integration(t)
+	o := onMem()
+	d, _ := mustOpen(t, o)
+	compact := func(ctx context.Context, q change.QID) error {
+		return d.pebble.Compact(ctx, appendQID(nil, spaceLane, q), appendQID(nil, spaceLane, q+1), false)
+	}
+	// Write directly to Pebble, so that no table holds metadata, which Open and every commit would touch.
+	key := func(q change.QID, n byte) []byte { return append(appendQID(nil, spaceLane, q), n) }
+	flush(t, d)
+	for n := range byte(2) {
+		noError(t, d.pebble.Set(key(1, n), nil, nil))
+		noError(t, compact(t.Context(), 1))
+	}
+	noError(t, d.Close())
+	image := imageOf(t, o.FS, "data")
+	table := image.newest("*.sst")
+	_, layout, err := readLayout(vfs.NewMemFile(image[table]))
+	noError(t, err)
+	d = openForTest(t, image.flipped(table, int(layout.Index[0].Offset), 0).options(t))
+
+	noError(t, d.pebble.SingleDelete(key(1, 0), nil))
+	noError(t, d.pebble.Set(key(1, 2), nil, nil))
+	ctx, cancel := context.WithCancel(t.Context())
+	var compaction sync.WaitGroup
+	compaction.Go(func() { _ = compact(ctx, 1) })
+	waitFor(t, func() bool { return d.damage.blockedCompactions.Load() == 1 })
+	cancel()
+	compaction.Wait()
+
+	if _, _, err := d.pebble.Get(key(1, 1)); !pebble.IsCorruptionError(err) {
+		t.Errorf("reading the damaged table: got %v, want corruption", err)
+	}
+	noError(t, d.pebble.Set(key(2, 0), nil, nil))
+	ctx, cancel = context.WithTimeout(t.Context(), 10*time.Second)
+	defer cancel()
+	if err := compact(ctx, 2); err != nil {
+		t.Errorf("compacting an intact queue: %v", err)
 	}
 }
 
