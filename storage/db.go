@@ -207,7 +207,8 @@ func (d *DB) open() (change.Boot, error) {
 	p.EventListener = d.listener()
 	p.CompactionConcurrencyRange = d.compactionConcurrency
 	p.Experimental.SpanPolicyFunc = d.backlogs.spanPolicy
-	p.Experimental.CompactionScheduler = newCompactionScheduler()
+	scheduler := newCompactionScheduler()
+	p.Experimental.CompactionScheduler = scheduler
 	err := d.prepareFiles()
 	if err != nil {
 		return change.Boot{}, err
@@ -215,6 +216,7 @@ func (d *DB) open() (change.Boot, error) {
 	if d.pebble, err = pebble.Open(d.opts.Dir, p); err != nil {
 		return change.Boot{}, openError(err)
 	}
+	scheduler.start()
 	if d.discardedBytes > 0 {
 		d.log.Warn("discarded the incomplete tail of the write-ahead log (WAL)",
 			"dir", d.opts.Dir, "bytes", d.discardedBytes)

@@ -32,6 +32,9 @@ func TestCompactionsStartWithoutPolling(t *testing.T) {
 		s := newCompactionScheduler()
 		s.Register(1, &demand)
 		defer s.Unregister()
+		s.start()
+		synctest.Wait()
+		demand.polls.Store(0)
 		time.Sleep(time.Minute)
 		if n := demand.polls.Load(); n != 0 {
 			t.Errorf("an idle scheduler polled %d times", n)

@@ -178,6 +178,21 @@ func TestCompactionContinuesAroundDamage(t *testing.T) {
 	}
 }
 
+// Replaying the WAL adds a table, which makes a compaction of the damaged table due while the store is being opened.
+func TestOpenDoesNotWaitForACompactionOverDamage(t *testing.T) {
+	tier.Integration(t)
+	d, table := openWithTable(t, 100)
+	for i := range change.Seq(100) {
+		mustCommit(t, d, drop(ref(1, i+1)))
+	}
+	noError(t, d.Close())
+	flipByte(t, table, 50_000)
+
+	d = openForTest(t, Options{Dir: d.opts.Dir, Profile: Profile{CompactionBytes: 1}}) // compact at two sublevels
+	waitFor(t, func() bool { return d.damage.blockedCompactions.Load() == 1 })
+	mustCommit(t, d, put(ref(1, 101), body(101)))
+}
+
 func TestDamageToACheckpointAloneDoesNotMarkTheSource(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "copy")
 	d, _ := mustOpen(t, Options{Dir: t.TempDir(), FS: badLinkFS{vfs.Default}})
