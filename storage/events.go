@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime/debug"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -126,10 +125,9 @@ func (d *DB) backgroundError(err error) {
 	if (last == 0 || now-last >= int64(backgroundErrorLogDelay)) && d.events.logged.CompareAndSwap(last, now) {
 		d.log.Error("storage flush or compaction failed; retrying", "error", plainError{err}.Error())
 	}
-	// Slow down Pebble's table statistics collector, which otherwise retries an unreadable table in a busy loop. The
-	// call stack shows whether this error came from the collector. Sleeping is safe, because the collector holds no
-	// lock.
-	if strings.Contains(string(debug.Stack()), ".scanReadStateTableStats") {
+	// Slow down Pebble's table statistics collector, which otherwise retries an unreadable table in a busy loop.
+	// Flushes and compactions must not sleep here, because they hold Pebble's lock. They pause in guardFS.Create.
+	if !inFlushOrCompaction() {
 		wait.For(d.guard.closed, spaceRetryDelay)
 	}
 }
