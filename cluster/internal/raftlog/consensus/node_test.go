@@ -1,0 +1,284 @@
+package consensus_test
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/leasemq/broker/cluster/internal/raftlog/consensus"
+	"github.com/leasemq/broker/cluster/internal/raftlog/wal"
+)
+
+// healthyWorld returns a cluster with some records, its leader and its two followers.
+func healthyWorld() (w *world, leader *member, followers []*member) {
+	w = newWorld(1, "")
+	for range 30 {
+		w.recover()
+	}
+	for _, m := range w.all() {
+		if m.node.LeaderTerm() != 0 {
+			leader = m
+		} else {
+			followers = append(followers, m)
+		}
+	}
+	return w, leader, followers
+}
+
+// ticksToAppend returns how many ticks pass until an append succeeds, or -1 if none does.
+func (w *world) ticksToAppend() int {
+	before := w.counts["appends"]
+	w.clients[0].append()
+	for ticks := range 200 {
+		w.settle()
+		for _, m := range w.all() {
+			w.clients[0].follow(m)
+		}
+		w.settle()
+		if w.counts["appends"] > before {
+			return ticks
+		}
+		w.advance()
+	}
+	return -1
+}
+
+func TestBrokenStreamStartsAnElectionAtOnce(t *testing.T) {
+	w, leader, _ := healthyWorld()
+	w.crash(leader, false)
+	if ticks := w.ticksToAppend(); ticks != 0 {
+		t.Errorf("the append took %d ticks, want 0", ticks)
+	}
+}
+
+func TestSilentLeaderIsReplacedAfterTheTimeout(t *testing.T) {
+	w, leader, _ := healthyWorld()
+	w.crash(leader, true)
+	if ticks := w.ticksToAppend(); ticks < electionTicks || ticks > electionTicks+3 {
+		t.Errorf("the append took %d ticks, want about %d", ticks, electionTicks)
+	}
+}
+
+func TestLeaderWithAHungDiskHandsOver(t *testing.T) {
+	w, leader, _ := healthyWorld()
+	leader.hung = true
+	if ticks := w.ticksToAppend(); ticks < 0 || ticks > electionTicks+2 {
+		t.Errorf("the append took %d ticks, want about %d", ticks, electionTicks)
+	}
+	for range 10 * electionTicks {
+		w.advance()
+	}
+	if err := leader.node.Err(); !errors.Is(err, consensus.ErrStalled) {
+		t.Errorf("the node with the hung disk has the error %v, want ErrStalled", err)
+	}
+	w.recover()
+}
+
+func TestStallOfAllDisksKeepsTheLeader(t *testing.T) {
+	w, leader, _ := healthyWorld()
+	term := leader.node.LeaderTerm()
+	for _, m := range w.all() {
+		m.hung = true
+	}
+	w.clients[0].append()
+	for range 5 * electionTicks {
+		w.advance()
+	}
+	w.recover()
+	if got := leader.node.LeaderTerm(); got != term {
+		t.Errorf("the leader's term is %d, want %d", got, term)
+	}
+}
+
+// Every write takes three election timeouts.
+func TestElectionEndsOnSlowDisks(t *testing.T) {
+	w, leader, followers := healthyWorld()
+	w.crash(leader, false)
+	for tick := range 300 {
+		for i, m := range followers {
+			m.hung = (tick+5*i)%(3*electionTicks) != 0
+			w.save(m)
+			m.hung = true
+			if m.node.LeaderTerm() != 0 {
+				return
+			}
+		}
+		w.advance()
+	}
+	t.Error("there is no leader")
+}
+
+func TestLargeMessageInTransitCountsAsAHeartbeat(t *testing.T) {
+	w, leader, followers := healthyWorld()
+	term := leader.node.LeaderTerm()
+	for range 10 * electionTicks {
+		for _, m := range followers {
+			w.blocked[leader.id][m.id] = true
+			w.use(m, func(n *consensus.Node) { n.Receiving(leader.id) })
+		}
+		w.advance()
+	}
+	if got := leader.node.LeaderTerm(); got != term {
+		t.Errorf("the leader's term is %d, want %d", got, term)
+	}
+}
+
+// A snapshot of the whole disk looks like the original.
+func TestHeartbeatRevealsARolledBackDisk(t *testing.T) {
+	w, _, followers := healthyWorld()
+	m := followers[0]
+	snapshot := m.disk.clone(true)
+	w.recover()
+	w.crash(m, true)
+	m.disk = snapshot
+	w.start(m)
+	w.blocked[m.id][followers[1].id] = true // keeps it from finding its floor
+	w.advance()
+	if fence := m.log.State().Fence; fence != wal.FenceShortened {
+		t.Errorf("the fence is %d, want FenceShortened", fence)
+	}
+	w.recover()
+}
+
+func TestRebuildingALogCostsOneElection(t *testing.T) {
+	w, leader, followers := healthyWorld()
+	term := leader.node.LeaderTerm()
+	w.crash(followers[0], false)
+	followers[0].disk = newDisk(w.rand)
+	w.start(followers[0])
+	w.settle()
+	if ticks := w.ticksToAppend(); ticks > 1 || leader.node.LeaderTerm() != term+2 {
+		t.Errorf("the append took %d ticks, and term %d became %d; want the same leader two terms later",
+			ticks, term, leader.node.LeaderTerm())
+	}
+}
+
+func TestRejectedAppendsTakeNoSpace(t *testing.T) {
+	w, leader, _ := healthyWorld()
+	last := leader.log.Last()
+	for range 5 {
+		w.clients[0].submit(consensus.Request{Op: consensus.OpAppend, Generation: 1, Seq: 1 << 56, Records: [][]byte{{1}}})
+	}
+	w.settle()
+	if w.counts["refusals"] != 5 || leader.log.Last() != last {
+		t.Errorf("after %d refusals, the log ends at %+v, want %+v", w.counts["refusals"], leader.log.Last(), last)
+	}
+}
+
+func TestDeposedLeaderRefusesNothing(t *testing.T) {
+	w, leader, followers := healthyWorld()
+	for _, m := range followers {
+		w.blocked[leader.id][m.id] = true
+	}
+	request := consensus.Request{Term: leader.node.LeaderTerm(), Op: consensus.OpAppend, Generation: 1, Seq: 1 << 56}
+	w.use(leader, func(n *consensus.Node) {
+		n.Submit(request, func(r consensus.Result) { t.Errorf("a leader without a quorum responded with %+v", r) })
+	})
+	w.ticksToAppend()
+	w.recover()
+}
+
+// A replica helps to elect a new leader, and then loses its log. The old leader has been paused all the while.
+func TestNewTermKeepsADeposedLeaderFromCommitting(t *testing.T) {
+	for f, loses := range map[flaw]bool{"": false, noNewTerm: true} {
+		failure := failureOf(func() {
+			w, successor, followers := healthyWorld()
+			deposed, forgetful := followers[0], followers[1]
+			w.flaw = f
+			w.crash(forgetful, false)
+			w.use(successor, func(n *consensus.Node) { n.Transfer(deposed.id) })
+			w.settle()
+			w.clients[1].follow(deposed)
+
+			paused := deposed.node
+			deposed.node = nil
+			w.start(forgetful)
+			for successor.node.LeaderTerm() == 0 {
+				w.use(forgetful, func(n *consensus.Node) { n.SetConnected(deposed.id, false) })
+				w.use(successor, (*consensus.Node).Tick)
+				w.settle()
+			}
+			w.crash(forgetful, false)
+			forgetful.disk = newDisk(w.rand)
+			deposed.node = paused
+			w.start(forgetful)
+			w.settle()
+
+			w.blocked[successor.id][forgetful.id] = true
+			w.blocked[successor.id][deposed.id] = true
+			w.blocked[deposed.id][successor.id] = true
+			w.use(deposed, (*consensus.Node).Tick)
+			w.clients[1].end = deposed.log.Last().Bounds
+			w.clients[1].append()
+			w.settle()
+		})
+		if lost := strings.HasPrefix(failure, "committed entry"); lost != loses || !lost && failure != "" {
+			t.Errorf("with the flaw %q, the failure is %q; want a lost entry: %t", f, failure, loses)
+		}
+	}
+}
+
+func TestNodeThatReachesBothOthersTakesTheLeadership(t *testing.T) {
+	for i := range 2 {
+		w, leader, followers := healthyWorld()
+		cutOff, middle := followers[i], followers[1-i]
+		w.blocked[leader.id][cutOff.id] = true
+		w.blocked[cutOff.id][leader.id] = true
+		for range 3 * electionTicks {
+			w.advance()
+		}
+		term := middle.node.LeaderTerm()
+		for range 10 * electionTicks {
+			w.advance()
+		}
+		if term == 0 || middle.node.LeaderTerm() != term || !cutOff.node.HasLeader() {
+			t.Errorf("the node in the middle led in term %d and then in term %d", term, middle.node.LeaderTerm())
+		}
+	}
+}
+
+// Two disks are restored from snapshots, which their nodes cannot notice. The third node returns with the longer log.
+func TestReplicaWhoseCommittedEntriesHaveForkedIsDamaged(t *testing.T) {
+	for name, c := range map[string]struct{ laterTerm, trimmed bool }{
+		"same term": {}, "later term": {laterTerm: true}, "trimmed": {laterTerm: true, trimmed: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w, forked, restored := healthyWorld()
+			snapshots := []*disk{restored[0].disk.clone(true), restored[1].disk.clone(true)}
+			oracle := w.oracle.clone()
+			w.use(forked, func(n *consensus.Node) { n.Transfer(restored[0].id) })
+			for range 30 {
+				w.recover()
+			}
+			if end := w.clients[0].end; c.trimmed {
+				w.clients[0].submit(consensus.Request{Op: consensus.OpTrim, Generation: end.Generation, Seq: end.Last})
+				w.recover()
+			}
+
+			for _, m := range w.all() {
+				w.crash(m, false)
+			}
+			w.oracle = oracle
+			for i, m := range restored {
+				m.disk = snapshots[i]
+				w.start(m)
+			}
+			w.ticksToAppend()
+			for _, m := range restored {
+				if c.laterTerm && m.node.LeaderTerm() != 0 {
+					w.use(m, func(n *consensus.Node) { n.Transfer(1 + 2 + 3 - forked.id - m.id) })
+					w.settle()
+				}
+			}
+			forked.damaged = true
+			forked.unchecked = true
+			w.start(forked)
+			w.advance()
+			if w.counts["damaged logs"] != 1 {
+				t.Fatalf("the forked log was kept, and ends at %+v", forked.log.Last())
+			}
+			forked.unchecked = false
+			w.recover()
+		})
+	}
+}
