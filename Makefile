@@ -88,7 +88,7 @@ integration-go:
 # The race detector slows tests about tenfold. "make integration" therefore uses it only on the packages that carry
 # messages concurrently, and leaves out their slowest tests. "make race" covers the rest.
 RACED := ./core ./core/budget ./frontends/push ./frontends/amqp ./frontends/mqtt ./frontends/openwire ./frontends/stomp \
-	./plugins/bridge ./cluster ./cluster/relay
+	./plugins/bridge ./cluster ./cluster/relay ./cluster/internal/raftlog
 integration-race:
 	LEASEMQ_TIER=integration $(RACE) -count=1 -short -timeout 45m $(RACED)
 

@@ -3,7 +3,7 @@
 //
 // # Overview
 //
-// A [Log] assigns each record a sequence number. Package jetstream implements it, and clustertest has an
+// A [Log] assigns each record a sequence number. Packages raftlog and sqllog implement it, and clustertest has an
 // in-memory version with fault injection. A [Store], such as storage.DB, holds a node's state. A [Member]
 // connects the two:
 //

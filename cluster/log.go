@@ -20,7 +20,7 @@ type LogInfo struct {
 	First uint64 // oldest sequence number; Last+1 if the log is empty
 	Last  uint64 // newest sequence number; 0 if nothing was ever appended
 	Bytes uint64 // total size of the records
-	// MaxBytes is the capacity, beyond which appends are rejected. Zero means unlimited.
+	// MaxBytes is the capacity, within which the primary keeps the log. Zero means unlimited.
 	MaxBytes uint64
 
 	// The remaining fields are for a log that frees the space of trimmed records later; see Checkpoints.Rotate.
@@ -40,7 +40,7 @@ type Log interface {
 	//
 	// The done callback receives the outcome:
 	//   - A nil error means that a majority has the record on stable storage.
-	//   - A *WrongLastError or an error wrapping ErrRefused means that the server that responded stored nothing.
+	//   - A *WrongLastError or an error wrapping ErrRefused means that nothing was stored.
 	//   - Any other error leaves the outcome unknown. The record may still be stored later.
 	//
 	// Callbacks may run on any goroutine and in any order. Each runs at least once, and only its first call counts.
@@ -59,12 +59,12 @@ type Log interface {
 	Trim(ctx context.Context, seq uint64) error
 }
 
-// LeaderMover is a Log that can move its leader to another node. The leader is the log server that orders appends.
+// LeaderMover is a Log that can move its leader to another node. The leader is the replica that orders appends.
 //
 // Keeping the leader off the primary's node speeds up failover. If one node had both roles and failed, a standby would
 // have to wait for the log to elect a new leader before taking over.
 type LeaderMover interface {
-	// Leader returns the node that leads the log, or "" if there is no leader or it is an external server.
+	// Leader returns the node that leads the log. It may wait for an election.
 	Leader(ctx context.Context) (node string, err error)
 	// Leading returns a channel that signals repeatedly for as long as this node is the log leader. An implementation
 	// that has no such signal may return a nil channel.
@@ -72,15 +72,15 @@ type LeaderMover interface {
 	// NextLeader chooses a node that could replace the current leader and is not among those to avoid. It fails if there is none.
 	NextLeader(ctx context.Context, from string, avoid []string) (node string, err error)
 	// MoveLeader moves leadership from one node to another and waits for the new leader. Concurrent appends may be
-	// rejected.
+	// delayed or rejected.
 	MoveLeader(ctx context.Context, from, to string) error
 }
 
-// LocalLog is a Log that may have its leader in this process.
+// LocalLog is a Log that may have a replica in this process.
 type LocalLog interface {
-	// Isolated reports whether this process leads the log, and no other server of the log responds before ctx ends. Such
-	// a leader keeps the records that it is given, and stores them when the partition heals.
-	Isolated(ctx context.Context) bool
+	// Isolated reports whether this process has a replica that is cut off from the others. An append would wait, and might be
+	// stored when the partition heals. Isolated does not block.
+	Isolated() bool
 }
 
 // Errors returned by a Log.
@@ -88,13 +88,12 @@ var (
 	ErrRefused = errors.New("log refused the record")      // nothing was stored
 	ErrUnknown = errors.New("log did not respond in time") // the record may be stored, now or later
 	ErrTrimmed = errors.New("the requested log records have been trimmed")
+	// ErrSuperseded means that a later generation exists, which the caller can open instead.
+	ErrSuperseded = errors.New("there is a later generation of the log")
 )
 
 // WrongLastError means that Log.Append was rejected because the log does not end where the caller expected. Last is the
-// last sequence number on the log's leader.
-//
-// Unlike Log.Info, the value is current, with one exception. If the log is a LeaderMover, a leader that was deposed
-// during a partition may respond until it steps down. Last is then stale, and the new leader may have stored the record.
+// log's last sequence number. Unlike Log.Info, the value is never stale.
 type WrongLastError struct{ Last uint64 }
 
 // Error implements the error interface.

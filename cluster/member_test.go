@@ -556,63 +556,7 @@ func TestClockStepsDoNotAffectLease(t *testing.T) {
 	})
 }
 
-// deposedLog is a log whose former leader, while stale is set, rejects every append before the current leader responds.
-type deposedLog struct {
-	cluster.Log
-	stale *atomic.Bool
-}
-
-func (deposedLog) Leader(context.Context) (string, error)           { return "", nil }
-func (deposedLog) Leading() <-chan struct{}                         { return nil }
-func (deposedLog) MoveLeader(context.Context, string, string) error { return nil }
-
-func (deposedLog) NextLeader(context.Context, string, []string) (string, error) { return "", nil }
-
-func (l deposedLog) Append(prev uint64, data []byte, done func(uint64, error)) {
-	if l.stale.Load() {
-		go done(0, &cluster.WrongLastError{Last: 1})
-		return
-	}
-	l.Log.Append(prev, data, done)
-}
-
-func (l deposedLog) AppendAtomic(ctx context.Context, prev uint64, records [][]byte) (uint64, error) {
-	if l.stale.Load() {
-		return 0, &cluster.WrongLastError{Last: 1}
-	}
-	return l.Log.AppendAtomic(ctx, prev, records)
-}
-
-// After a partition, a deposed log leader reports an old end of the log. The nodes must halt only if that lasts.
-func TestDeposedLogLeaderDoesNotHaltNodes(t *testing.T) {
-	withCluster(t, 0, func(t *testing.T, w *testCluster) {
-		var stale atomic.Bool
-		w.tune = func(o *cluster.Options) { o.Log = deposedLog{o.Log, &stale} }
-		w.add(0)
-		w.add(1)
-		w.nextPrimary()
-		time.Sleep(testLease)
-		stale.Store(true)
-		time.Sleep(20 * time.Second)
-		stale.Store(false)
-		w.nextPrimary()
-		time.Sleep(time.Minute)
-		if len(w.nodes[0].exited)+len(w.nodes[1].exited) > 0 {
-			t.Fatal("a node halted although the log lost nothing")
-		}
-		stale.Store(true)
-		time.Sleep(time.Minute)
-		for _, n := range w.nodes {
-			n.stop()
-			if err := <-n.exited; !errors.Is(err, cluster.ErrDiverged) {
-				t.Errorf("%s ended with %v, want %v", n.name, err, cluster.ErrDiverged)
-			}
-			n.exited <- nil
-		}
-	})
-}
-
-// The log loses records. The node must halt even if the log stops responding or grows while the node confirms the loss.
+// The log loses records. The node must halt even if the log stops responding or grows afterward.
 func TestNodeHaltsIfShortLogChanges(t *testing.T) {
 	for name, then := range map[string]func(*testing.T, *testNode){
 		"stops responding": func(_ *testing.T, n *testNode) { n.conn.Partition(time.Hour) },
@@ -629,7 +573,6 @@ func TestNodeHaltsIfShortLogChanges(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, 0, func(t *testing.T, w *testCluster) {
-				w.tune = func(o *cluster.Options) { o.Log = deposedLog{o.Log, new(atomic.Bool)} }
 				w.add(0)
 				_, n := w.nextPrimary()
 				n.conn.Partition(3 * testLease)

@@ -5,18 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
-
-	"github.com/leasemq/broker/internal/wait"
 )
-
-// deposedLeaderTime bounds how long a log leader may keep responding after another has been elected. NATS checks every
-// 10 s whether a leader has been without a quorum for 10 s.
-const deposedLeaderTime = 25 * time.Second
-
-// confirmLossTimeout is how long confirmLoss waits for a log that has stopped responding. The node must halt eventually,
-// because only a halted node can reseed the cluster or join a reseeded one.
-const confirmLossTimeout = 2 * time.Minute
 
 // followedLeases is how long a valid record vouches for the log, in lease durations. It covers an ordinary failover.
 const followedLeases = 2
@@ -25,7 +14,7 @@ const followedLeases = 2
 // unavailable, promote returns a nil lease and a nil error. The caller then goes back to following the log as a
 // standby.
 func (m *Member) promote(ctx context.Context) (*Lease, error) {
-	if m.ownSilence(ctx) {
+	if m.ownSilence() {
 		return nil, nil
 	}
 	if err := m.checkEnd(ctx); fatal(err) != nil {
@@ -47,9 +36,7 @@ func (m *Member) promote(ctx context.Context) (*Lease, error) {
 		case err != nil:
 			m.retryLog.Warn("promotion failed: cannot append to the log", "error", err)
 		case last < at:
-			if err := fatal(m.confirmLoss(ctx, "this node", at, last)); err != nil {
-				return nil, err
-			}
+			return nil, lostRecords("this node", at, last)
 		case last > at:
 			alive, err := m.catchUp(trying, last)
 			if fatal(err) != nil {
@@ -74,22 +61,19 @@ func (m *Member) promote(ctx context.Context) (*Lease, error) {
 
 // ownSilence reports whether the primary may seem silent only because this node is cut off, or was until just now. If so, it
 // sets the failover timer. A claim would otherwise depose a healthy primary at the end of the partition.
-func (m *Member) ownSilence(ctx context.Context) bool {
+func (m *Member) ownSilence() bool {
 	log, ok := m.o.Log.(LocalLog)
 	if !ok || m.vacant() || m.failover.crashSuspected() {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, m.o.Lease/2)
-	defer cancel()
-	began := m.clock()
 	next := m.chain.At().Seq + 1
-	if log.Isolated(ctx) {
+	if log.Isolated() {
 		m.retryLog.Warn("promotion postponed: this node is cut off")
 		m.isolatedAt = next
 		m.failover.retry()
 		return true
 	}
-	if (m.isolatedAt == next || m.clock()-began > m.o.Lease/retryDivisor) && m.reconnectedAt != next {
+	if m.isolatedAt == next && m.reconnectedAt != next {
 		m.reconnectedAt = next
 		m.failover.restart()
 		return true
@@ -112,7 +96,7 @@ func (m *Member) checkEnd(ctx context.Context) error {
 	case err != nil:
 		return err
 	case last < seq:
-		return m.confirmLoss(ctx, "node "+cmp.Or(node, m.o.Node), seq, last)
+		return stop(lostRecords("node "+cmp.Or(node, m.o.Node), seq, last))
 	case doubtful:
 		return m.checkHistory(ctx)
 	}
@@ -126,30 +110,9 @@ func (m *Member) lastSeq(ctx context.Context) (uint64, error) {
 	return LastSeq(ctx, m.o.Log)
 }
 
-// confirmLoss is called when the log reports that it ends at last, although a node has applied a later record. It returns
-// a fatal error that wraps ErrDiverged if the log has lost records, and otherwise an error that is not fatal.
-//
-// If the log elects its leader, the report may come from a deposed one. confirmLoss then asks again until the log has
-// the record, or until deposedLeaderTime has passed. Without a conclusive answer, it assumes a loss after confirmLossTimeout.
-func (m *Member) confirmLoss(ctx context.Context, node string, applied, last uint64) error {
-	_, doubtful := m.o.Log.(LeaderMover)
-	for began := m.clock(); doubtful; {
-		m.retryLog.Warn("promotion delayed: the log leader lacks applied records", "last", last, "applied", applied)
-		if !wait.For(ctx.Done(), m.o.Lease/retryDivisor) {
-			return ctx.Err()
-		}
-		waited := m.clock() - began
-		switch seq, err := m.lastSeq(ctx); {
-		case err == nil && seq < applied:
-			last = seq
-			doubtful = waited < deposedLeaderTime
-		case err == nil:
-			return errors.New("a deposed log leader responded") // or the log has grown again; see checkHistory
-		default:
-			doubtful = waited < confirmLossTimeout
-		}
-	}
-	return stop(fmt.Errorf("the log ends at record %d, but %s has applied %d: %w", last, node, applied, ErrDiverged))
+// lostRecords returns the error for a log that ends at last, although a node has applied a later record.
+func lostRecords(node string, applied, last uint64) error {
+	return fmt.Errorf("the log ends at record %d, but %s has applied %d: %w", last, node, applied, ErrDiverged)
 }
 
 // mayHaveForked reports whether the log may have lost this node's records and then grown again under another primary.

@@ -146,7 +146,7 @@ type isolatedLog struct {
 	until *atomic.Int64 // Unix nanoseconds
 }
 
-func (l isolatedLog) Isolated(context.Context) bool { return time.Now().UnixNano() < l.until.Load() }
+func (l isolatedLog) Isolated() bool { return time.Now().UnixNano() < l.until.Load() }
 
 func TestIsolatedLogLeaderGivesThePrimaryTimeToReturn(t *testing.T) {
 	withCluster(t, 0, func(t *testing.T, w *testCluster) {

@@ -232,30 +232,6 @@ func TestSealExcludesAPromotion(t *testing.T) {
 	})
 }
 
-// refusingLog refuses every append.
-type refusingLog struct {
-	cluster.Log
-	info cluster.LogInfo
-}
-
-func (l refusingLog) Info(context.Context) (cluster.LogInfo, error) { return l.info, nil }
-
-func (refusingLog) AppendAtomic(context.Context, uint64, [][]byte) (uint64, error) {
-	return 0, cluster.ErrRefused
-}
-
-func TestOnlyAFullLogNeedsNoSeal(t *testing.T) {
-	for info, want := range map[cluster.LogInfo]error{
-		{Last: 5, Bytes: 1<<20 - 10, MaxBytes: 1 << 20}: nil,
-		{Last: 6, Bytes: 1<<20 - 10, MaxBytes: 1 << 20}: cluster.ErrRefused,
-		{Last: 5, Bytes: 1 << 10, MaxBytes: 1 << 20}:    cluster.ErrRefused,
-	} {
-		if err := cluster.Seal(t.Context(), refusingLog{info: info}, 5, 13); !errors.Is(err, want) {
-			t.Errorf("Seal of %+v = %v, want %v", info, err, want)
-		}
-	}
-}
-
 func TestReseedIsRefused(t *testing.T) {
 	w := &reseedCluster{t: t}
 	db := w.open(vfs.NewMem(), "data")

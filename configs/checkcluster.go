@@ -2,7 +2,6 @@ package configs
 
 import (
 	"net"
-	"net/url"
 	"regexp"
 	"slices"
 	"strings"
@@ -23,7 +22,6 @@ func (k *checker) cluster(c Config) {
 		}{
 			{"cluster.join", len(s.Join) > 0},
 			{"cluster.witness", s.Witness},
-			{"cluster.nats", s.NATS != ""},
 			{"cluster.database_url", s.DatabaseURL != ""},
 			{"cluster.shard", s.Shard != 0},
 			{"cluster.shard_count", s.ShardCount > 1},
@@ -55,13 +53,9 @@ func (k *checker) cluster(c Config) {
 		k.fail("cluster.advertise", "other nodes cannot connect to %q: "+
 			"use this node's host name or IP address, without a port", s.Advertise)
 	}
-	if s.Witness && s.NATS != "" {
-		k.fail("cluster.witness", "a witness is not needed when an external NATS cluster stores the log")
-	}
 	if single := s.DatabaseURL != "" && s.Shard == 0 && s.ShardCount <= 1; len(s.Join) == 0 && !single {
 		k.fail("cluster.join", "list the gossip addresses of the nodes, including this one")
 	}
-	k.natsServers(s.NATS)
 	k.database(s)
 	k.clusterAddresses(c)
 }
@@ -83,29 +77,8 @@ func (k *checker) database(s Cluster) {
 		k.fail(key, "percent-encode special characters in the user name, password and parameters, "+
 			"such as %%2F for / and %%40 for @")
 	}
-	if s.NATS != "" {
-		k.fail(key, "set either %s or cluster.nats, not both", key)
-	}
 	if s.Witness {
 		k.fail("cluster.witness", "a witness is not needed when a database stores the log")
-	}
-	if s.AllowUnsyncedLog {
-		k.fail("cluster.allow_unsynced_log", "applies only to cluster.nats; a database must sync every commit")
-	}
-}
-
-func (k *checker) natsServers(urls string) {
-	if urls == "" {
-		return
-	}
-	for text := range strings.SplitSeq(urls, ",") {
-		u, err := url.Parse(strings.TrimSpace(text))
-		switch {
-		case err != nil, u.Host == "", u.Scheme != "nats" && u.Scheme != "tls":
-			k.fail("cluster.nats", "one of the servers is not a URL such as nats://a:4222")
-		case u.User != nil:
-			k.fail("cluster.nats", "URLs must not contain credentials; use cluster.nats_user_file")
-		}
 	}
 }
 

@@ -110,7 +110,7 @@ type TLS struct {
 type Cluster struct {
 	Name         string   `yaml:"name" doc:"Cluster name, identical on all nodes: up to 64 letters, digits, hyphens or underscores."`
 	Witness      bool     `yaml:"witness" flag:"witness" doc:"Run as a witness, which stores the replication log but no queues. Two brokers and a witness form a cluster."`
-	Listen       string   `yaml:"listen" flag:"cluster-listen" doc:"Address for replication traffic between nodes: HOST:PORT or :PORT."`
+	Listen       string   `yaml:"listen" flag:"cluster-listen" doc:"Address for replication and requests between nodes: HOST:PORT or :PORT."`
 	RelayListen  string   `yaml:"relay_listen" doc:"Address on which the primary accepts client connections relayed by standbys. The host defaults to that of cluster.gossip_listen. Nodes that share an IP address need different ports; port 0 picks a free one and announces it to the other nodes."`
 	GossipListen string   `yaml:"gossip_listen" flag:"gossip-listen" doc:"Address for node discovery, over TCP and UDP."`
 	Join         []string `yaml:"join" flag:"join" doc:"Gossip addresses of the nodes, including this one. List all three on the first start; later, any one is enough. On a database, list every broker."`
@@ -126,14 +126,10 @@ type Cluster struct {
 	DatabaseURL     Secret `yaml:"database_url" flag:"cluster-database-url" doc:"URL of a database that holds all data: postgres://leasemq@db/leasemq for PostgreSQL, or mysql://leasemq@db/leasemq for MySQL and MariaDB. The brokers then need no persistent disks and no witness, and a single broker needs neither node.name nor cluster.join. If the URL contains a password, prefer cluster.database_url_file."`
 	DatabaseURLFile string `yaml:"database_url_file" doc:"File containing the URL for cluster.database_url. A new password in it needs no restart."`
 
-	NATS               string        `yaml:"nats" doc:"URLs of an external NATS cluster that stores the replication log, such as nats://a:4222,nats://b:4222. Empty: the nodes store the log themselves."`
-	NATSUserFile       string        `yaml:"nats_user_file" doc:"File containing USER:PASSWORD for cluster.nats. Empty: connect without credentials."`
-	NATSSystemUserFile string        `yaml:"nats_system_user_file" doc:"File containing USER:PASSWORD for the NATS system account, used to verify that the servers fsync every write. Empty: skip this check."`
-	AllowUnsyncedLog   bool          `yaml:"allow_unsynced_log" doc:"Allow NATS servers that do not fsync every write. A power failure can then lose acknowledged writes."`
-	Ack                string        `yaml:"ack" oneof:"quorum|any|all|async" doc:"When the cluster acknowledges a write. 'quorum' and 'any' wait until a majority has the write on disk. 'all' also waits until every in-sync broker has applied it. 'async' does not wait, so a failover can lose acknowledged writes. Must be the same on all nodes."`
-	LogSize            int64         `yaml:"log_size" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Maximum disk space for the replication log; identical on all nodes. The disk needs this much free space. Choose a size that can hold all writes made while a standby is offline. With a database: about how far the log may grow while a checkpoint is overdue, apart from room for that checkpoint."`
-	Lease              time.Duration `yaml:"lease" min:"300ms" max:"1m" doc:"How long the primary can be unresponsive before a failover; identical on all nodes."`
-	TrimAfter          time.Duration `yaml:"trim_after" min:"1s" max:"24h" doc:"How long the log is retained for an offline standby. A standby that returns later is restored from a snapshot. A database that holds all data retains the log until its next checkpoint instead."`
+	Ack       string        `yaml:"ack" oneof:"quorum|any|all|async" doc:"When the cluster acknowledges a write. 'quorum' and 'any' wait until a majority has the write on disk. 'all' also waits until every in-sync broker has applied it. 'async' does not wait, so a failover can lose acknowledged writes. Must be the same on all nodes."`
+	LogSize   int64         `yaml:"log_size" min:"64MiB" max:"1TiB" unit:"bytes" doc:"Capacity of the replication log; identical on all nodes. The disk needs this much free space, plus 16 MiB. Choose a size that can hold all writes made while a standby is offline. With a database: about how far the log may grow while a checkpoint is overdue, apart from room for that checkpoint."`
+	Lease     time.Duration `yaml:"lease" min:"300ms" max:"1m" doc:"How long the primary can be unresponsive before a failover; identical on all nodes."`
+	TrimAfter time.Duration `yaml:"trim_after" min:"1s" max:"24h" doc:"How long the log is retained for an offline standby. A standby that returns later is restored from a snapshot. A database that holds all data retains the log until its next checkpoint instead."`
 }
 
 // Clustered reports whether the node belongs to a cluster.

@@ -148,6 +148,11 @@ func (d decoder) mapping(fields []Field, parent, prefix string, n ast.Node, deco
 }
 
 func (d decoder) unknownKey(fields []Field, parent, key string, n ast.Node) {
+	if advice := RemovedSetting(parent + key); advice != "" {
+		d.redact = true // a URL may hold a password
+		d.failAt(n, "%s%s: %s", parent, key, advice)
+		return
+	}
 	names := fieldKeys(fields)
 	if d.redact {
 		d.failAt(n, "%s: unknown key, expected one of %s%s",

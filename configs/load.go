@@ -154,6 +154,8 @@ func (b *builder) set(key, value, origin string) {
 	f, ok := findField(b.fields, key)
 	b.out.Config.setValueFile(key, "")
 	switch {
+	case RemovedSetting(key) != "":
+		b.fail("%s: %s: %s", origin, key, RemovedSetting(key))
 	case !ok:
 		b.fail("%s: unknown key %s%s", origin, key, didYouMean(key, fieldKeys(b.fields)))
 	case f.isFlat():
@@ -238,6 +240,10 @@ func (b *builder) warnUnknownVariables(vars map[string]string) {
 
 	for _, name := range slices.Sorted(maps.Keys(vars)) {
 		if isServiceLink(name, vars) {
+			continue
+		}
+		if advice := RemovedSetting(strings.TrimPrefix(name, EnvPrefix)); advice != "" {
+			b.fail("environment: %s: %s", name, advice)
 			continue
 		}
 		meant := byFlag[name]

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -193,10 +194,28 @@ func TestDatabasePasswordIsNeverShown(t *testing.T) {
 }
 
 func TestOnlyOneServiceStoresTheLog(t *testing.T) {
-	for _, other := range []string{"cluster.nats=nats://a:4222", "cluster.witness=true"} {
-		c := load(t, configs.Sources{Set: []string{"node.name=a", "cluster.join=127.0.0.1:7946", "cluster.database_url=mysql://app@db/app", other}}).Config
-		if key, _, _ := strings.Cut(other, "="); !strings.Contains(fmt.Sprint(c.Check(frontends)), key) {
-			t.Errorf("cluster.database_url was accepted together with %s", key)
+	set := []string{"node.name=a", "cluster.join=127.0.0.1:7946", "cluster.database_url=mysql://app@db/app", "cluster.witness=true"}
+	if c := load(t, configs.Sources{Set: set}).Config; !strings.Contains(fmt.Sprint(c.Check(frontends)), "cluster.witness") {
+		t.Error("cluster.database_url was accepted together with cluster.witness")
+	}
+}
+
+func TestSettingsOfAnExternalNATSClusterNameTheAlternatives(t *testing.T) {
+	const value = "nats://user:hunter2@a:4222"
+	for _, name := range []string{"nats", "nats_user_file", "nats_system_user_file", "allow_unsynced_log"} {
+		file := filepath.Join(t.TempDir(), "broker.yaml")
+		if err := os.WriteFile(file, []byte("cluster:\n  "+name+": "+value+"\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		for _, sources := range []configs.Sources{
+			{File: file},
+			{Set: []string{"cluster." + name + "=" + value}},
+			{Environ: []string{"BROKER_CLUSTER_" + strings.ToUpper(name) + "=" + value}},
+		} {
+			_, err := configs.Load(sources)
+			if text := fmt.Sprint(err); !strings.Contains(text, "run three nodes") || strings.Contains(text, "hunter2") {
+				t.Errorf("loading %+v returned %v, want the alternatives and not the value", sources, err)
+			}
 		}
 	}
 }

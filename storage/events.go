@@ -52,6 +52,8 @@ type events struct {
 //
 // The mark is the runtime's panic-on-fault setting, which is the only per-goroutine value that a program can both set
 // and read. It does no harm: nothing recovers a panic on these goroutines, so a memory fault still ends the process.
+// Other code in this package that changes the setting must restore it. TestCompactingDeletesOverDamageDoesNotPanic fails
+// if Pebble stops calling the handlers on the job's own goroutine.
 func markFlushOrCompaction() { debug.SetPanicOnFault(true) }
 
 // inFlushOrCompaction reports whether the calling goroutine has called markFlushOrCompaction.
@@ -126,7 +128,8 @@ func (d *DB) backgroundError(err error) {
 		d.log.Error("storage flush or compaction failed; retrying", "error", plainError{err}.Error())
 	}
 	// Slow down Pebble's table statistics collector, which otherwise retries an unreadable table in a busy loop.
-	// Flushes and compactions must not sleep here, because they hold Pebble's lock. They pause in guardFS.Create.
+	// Flushes and compactions must not sleep here, because they hold Pebble's lock. They pause in guardFS.Create. Only a
+	// flush that fails before it has begun is unmarked, and it then also delays writes.
 	if !inFlushOrCompaction() {
 		wait.For(d.guard.closed, spaceRetryDelay)
 	}

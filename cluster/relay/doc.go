@@ -2,8 +2,6 @@
 // the primary, whose [Receiver] passes them to the frontends as if the clients had connected directly.
 // [TrustProxies] does the same for the clients of an external load balancer.
 //
-// [OfferTunnel] and [Tunnels] carry other traffic: they connect a broker without a log replica to the log servers.
-//
 // # Protocol
 //
 // Each client connection gets its own connection between the nodes, so a slow reader blocks no other. It uses

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -15,7 +14,6 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster/internal/gossip"
-	"github.com/leasemq/broker/cluster/internal/natsserver"
 	"github.com/leasemq/broker/cluster/internal/recovery"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
@@ -28,9 +26,9 @@ const callTimeout = 2 * time.Second
 
 // admission makes sure that only one process votes under each log member's name. See ADR 21.
 //
-// Each log member saves which data directory holds each of the three names, and its log server exchanges messages only
-// with those directories. The members merge their lists over gossip, which works without a log server. A node starts
-// its log server only after it has been admitted:
+// Each log member saves which data directory holds each of the three names, and its log replica exchanges messages only
+// with those directories. The members merge their lists over gossip, which works without a log replica. A node starts
+// its log replica only after it has been admitted:
 //   - The recorded directory needs a response from one other member.
 //   - Any other directory must first be recorded by both other members.
 //   - Three new directories start a new list.
@@ -39,11 +37,12 @@ type admission struct {
 	members *membership
 	meta    *metadataFile
 	log     *logClient
+	network *network
 	started time.Time
 	latest  *atomic.Pointer[status.Cluster] // the most recent result of Replica.Status
 
 	confirmed atomic.Bool  // an operator has let this node replace a log member despite a possible loss
-	joined    atomic.Bool  // this node has been admitted, so its log server may be running
+	joined    atomic.Bool  // this node has been admitted, so its log replica may be running
 	obstacle  atomic.Value // holds a string that says why this node has not been admitted yet
 }
 
@@ -64,10 +63,10 @@ type admissionReport struct {
 func (a *admission) report() recovery.Report {
 	md := a.meta.get()
 	self := a.members.gossip.Self()
-	return recovery.Report{
+	r := recovery.Report{
 		Self: recovery.LogMember{
 			Node:    md.Node,
-			Route:   self.Node.Route,
+			LogAddr: self.Node.LogAddr,
 			Witness: a.opts.Witness,
 			ID:      md.ID,
 			Address: self.Address,
@@ -77,9 +76,14 @@ func (a *admission) report() recovery.Report {
 		Confirmed: a.confirmed.Load(),
 		HasLog:    hasLog(a.opts.Dir),
 		Primary:   confirmedPrimary(a.latest.Load()),
-		// Read Checked first: the check records any damage before the server starts.
-		Checked: a.log.server.Load() != nil, Rebuilding: natsserver.Rebuilding(filepath.Join(a.opts.Dir, logDir)),
 	}
+	r.Rebuilding = !r.HasLog
+	if replica := a.log.replica(); replica != nil {
+		checked, fenced := replica.Condition()
+		r.Checked = checked
+		r.Rebuilding = r.Rebuilding || fenced
+	}
+	return r
 }
 
 // serve responds to an encoded admissionRequest.
@@ -100,10 +104,10 @@ func (a *admission) serve(encoded []byte) []byte {
 }
 
 // record saves another node's claim to a name. It returns "" once the claim is durable and, if it replaces a data
-// directory, the log server can no longer talk to the old one. Otherwise it returns the reason.
+// directory, the log replica can no longer talk to the old one. Otherwise it returns the reason.
 func (a *admission) record(claim recovery.LogMember) (refusal string) {
-	server := a.log.server.Load()
-	connected := server != nil && server.Connected(claim.Node)
+	replica := a.log.replica()
+	connected := replica != nil && replica.Connected(claim.Node)
 	if refusal := recovery.Record(a.meta.get().Log, claim, connected); refusal != "" {
 		return refusal
 	}
@@ -113,22 +117,14 @@ func (a *admission) record(claim recovery.LogMember) (refusal string) {
 		return "it cannot save the list of log members: " + err.Error()
 	}
 	// Another claim may have been saved at the same time.
-	if refusal := recovery.Record(a.meta.get().Log, claim, false); refusal != "" {
-		return refusal
-	}
-	// Read joined only now. If it is false, the log server will start with the new list.
-	joined := a.joined.Load()
-	server = a.log.server.Load()
-	if replaces && joined && (server == nil || !server.Awaits(claim.Node, claim.ID)) {
-		return "it is closing its connections to the previous node with this name"
-	}
-	return ""
+	return recovery.Record(a.meta.get().Log, claim, false)
 }
 
-// merge saves the entries that are newer than this node's. If one gives this node's name to another data directory, it
-// also marks the node as replaced.
+// merge saves the entries that are newer than this node's, and disconnects the data directories that they replace. If one
+// gives this node's name to another directory, it also marks the node as replaced.
 func (a *admission) merge(entries []recovery.LogMember) error {
 	defer a.members.notify()
+	defer a.network.transport.CloseRefused()
 	return a.meta.update(func(md *metadata) {
 		recorded := md.recorded()
 		md.Log = recovery.MergeMembers(md.Log, entries)
@@ -208,7 +204,7 @@ func (a *admission) checkName(ctx context.Context) error {
 	return nil
 }
 
-// await returns once this node may start its log server. The metadata must list the names of the log members.
+// await returns once this node may start its log replica. The metadata must list the names of the log members.
 func (a *admission) await(ctx context.Context) error {
 	for {
 		_, changed := a.members.gossip.Watch()

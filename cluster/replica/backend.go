@@ -6,7 +6,6 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/gossip"
-	"github.com/leasemq/broker/cluster/internal/jetstream"
 )
 
 // logBackend is a service that stores the log.
@@ -17,13 +16,13 @@ type logBackend interface {
 	open(ctx context.Context, generation uint32, replaceEarlier bool) (backendLog, error)
 }
 
-// backendLog is one open generation of the log. See [jetstream.Log] for the meaning of the methods.
+// backendLog is one open generation of the log.
 type backendLog interface {
 	cluster.Log
-	State(ctx context.Context) (jetstream.State, error)
+	// Leader returns the name of the node or of the database that orders the appends.
 	Leader(ctx context.Context) (string, error)
+	// Replicas returns each replica's state by name as of a recent call to Info, or nil. It does not block.
 	Replicas() map[string]string
-	Durability() jetstream.Durability
 	Close() error
 }
 
@@ -36,27 +35,28 @@ func (l *logClient) backend() logBackend {
 	if l.database != nil {
 		return l.database
 	}
-	return jetStreamBackend{l}
+	return l.embedded.Load()
 }
 
-const backendNATS = "NATS"
+// backendEmbedded is the name of the log that the cluster's own nodes store.
+const backendEmbedded = "Raft"
 
 // backendName returns the name of the log backend. It is saved in the node's metadata and shown to operators.
 func (o *Options) backendName() string {
 	if driver, _ := o.database(); driver != nil {
 		return driver.Name()
 	}
-	return backendNATS
+	return backendEmbedded
 }
 
 // checkBackend fails if the data directory has been used with another log backend. Switching backends could lose data,
 // because any records that this node has not applied yet exist only in the old backend.
 func checkBackend(o *Options, md *metadata) error {
 	used := md.Backend
-	// A list of log members or a log directory shows that the node has used NATS. They can exist without md.Backend,
+	// A list of log members or a log directory shows that the node has used the embedded log. They can exist without md.Backend,
 	// which is saved only once the log is open.
 	if md.Log != nil || hasLog(o.Dir) {
-		used = backendNATS
+		used = backendEmbedded
 	}
 	if used == "" || used == o.backendName() {
 		return nil
@@ -81,29 +81,4 @@ func checkPeerBackends(o *Options, md *metadata, members []gossip.Member) error 
 		}
 	}
 	return nil
-}
-
-// jetStreamBackend stores the log on the NATS servers to which the client is connected.
-type jetStreamBackend struct{ client *logClient }
-
-func (b jetStreamBackend) generations(ctx context.Context) ([]uint32, error) {
-	return jetstream.Generations(ctx, b.client.conn, b.client.opts.logName())
-}
-
-func (b jetStreamBackend) open(ctx context.Context, generation uint32, replaceEarlier bool) (backendLog, error) {
-	l := b.client
-	o := jetstream.Options{
-		Conn: l.conn, System: l.system, Remote: l.meta.get().added(), Name: l.opts.logName(),
-		Generation: generation, ReplaceEarlier: replaceEarlier, MaxBytes: l.opts.LogSize,
-		AllowUnsynced: l.opts.AllowUnsyncedLog, AckTimeout: l.opts.Lease, Logger: l.opts.Logger,
-	}
-	if server := l.server.Load(); server != nil {
-		o.Server = server
-	}
-	for _, member := range l.meta.get().Log {
-		if member.Witness && l.opts.embeddedLog() {
-			o.Prefer = member.Node
-		}
-	}
-	return jetstream.Open(ctx, o)
 }

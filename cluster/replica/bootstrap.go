@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"strings"
 
 	"github.com/leasemq/broker/cluster"
@@ -33,7 +34,14 @@ func (r *Replica) awaitBootstrap(ctx context.Context) error {
 	for logged := ""; ; {
 		all, err := r.peers.Load().All(ctx)
 		missing := r.members.gossip.MissingSeeds() // read first, so that a seed that is found now counts as a broker
+		connected := r.network.transport.Nodes()
 		self := r.recoveryState()
+		// An added broker that has outlived the log members dials their successors long before gossip finds it again.
+		for _, name := range connected {
+			if !slices.Contains(self.Brokers, name) && !slices.Contains(r.meta.get().logMembers(), name) {
+				self.Brokers = append(self.Brokers, name)
+			}
+		}
 		self.MissingSeeds = missing
 		step := planBootstrap(ctx, self, r.log.current.Load(), recoveryPeers(all))
 		if step.Action == recovery.AwaitRestore {

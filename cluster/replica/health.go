@@ -12,7 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/wait"
@@ -157,7 +156,7 @@ func (r *Replica) Ready() (string, error) {
 	for _, l := range st.Log.Replicas {
 		detail += fmt.Sprintf("; log replica %s is %s", l.Name, l.State)
 	}
-	currentReplica := status.LogReplica{Name: r.opts.Node, State: jetstream.ReplicaCurrent}
+	currentReplica := status.LogReplica{Name: r.opts.Node, State: status.ReplicaCurrent}
 	needsReplica := role != peers.RolePrimary && r.opts.embeddedLog() && !r.meta.get().added()
 	if needsReplica && !slices.Contains(st.Log.Replicas, currentReplica) {
 		return "", fmt.Errorf("this node's log replica is not current (%s)", detail)
@@ -217,7 +216,7 @@ func (r *Replica) fault(role peers.Role) string {
 	if r.DiskStall() > maxDiskWait {
 		return "this node's disk is stalled: a write or fsync has not returned"
 	}
-	// With an external log, a primary can serve while it is alone.
+	// With a database, a primary can serve while it is alone.
 	if err := r.members.gossip.SecretMismatch(); err != nil && role != peers.RolePrimary {
 		return err.Error()
 	}
@@ -335,12 +334,12 @@ func assess(st *status.Cluster, database bool) {
 	replicas := 0
 	known := false
 	for _, l := range st.Log.Replicas {
-		known = known || l.State != jetstream.ReplicaUnknown
+		known = known || l.State != status.ReplicaUnknown
 		switch {
-		case cutOff[l.Name], l.State == jetstream.ReplicaUnknown:
+		case cutOff[l.Name], l.State == status.ReplicaUnknown:
 			// Add no problem for this replica. Other checks in this function already report a node that is cut off and
 			// a log whose state is unknown.
-		case l.State == jetstream.ReplicaCurrent:
+		case l.State == status.ReplicaCurrent:
 			replicas++
 		default:
 			st.Problems = append(st.Problems, fmt.Sprintf("the log replica on %s is %s", l.Name, l.State))

@@ -34,7 +34,7 @@ func TestFailuresToleratedAndProblems(t *testing.T) {
 		"one of two standbys is cut off": {func(st *status.Cluster) {
 			st.Nodes[1].Relay, st.Nodes[1].Faulty, st.Nodes[1].Warning, st.Nodes[2].Role = relayFailing, true, "reason", "standby"
 		}, 0, "b is not ready: reason"},
-		"single broker with an external log": {func(st *status.Cluster) { st.Nodes = st.Nodes[:1] }, 0, ""},
+		"single broker with a database": {func(st *status.Cluster) { st.Nodes = st.Nodes[:1] }, 0, ""},
 	} {
 		st := status.Cluster{Primary: "a"}
 		for i, role := range []string{"primary", "standby", "witness"} {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/gossip"
@@ -22,6 +23,8 @@ import (
 const (
 	logMemberCount = recovery.LogMemberCount
 	roleBroker     = "broker" // gossip role of nodes that store queues
+	// joinPollInterval is how often a new node checks whether it can join the cluster.
+	joinPollInterval = 50 * time.Millisecond
 )
 
 // membership tracks which nodes exist, their addresses, and which one is the primary.
@@ -54,13 +57,11 @@ func startMembership(
 		self.Relay = o.advertised(relayAddr).String()
 		self.Roles = append(self.Roles, roleBroker)
 	}
-	if o.embeddedLog() {
-		self.Route = o.advertised(o.LogAddr).String()
-		self.Roles = append(self.Roles, gossip.RoleLog)
-	}
+	self.LogAddr = o.advertised(o.LogAddr).String()
 	if driver, _ := o.database(); driver != nil {
-		self.Route = o.advertised(o.LogAddr).String()
 		self.Roles = append(self.Roles, driver.Name())
+	} else {
+		self.Roles = append(self.Roles, gossip.RoleLog)
 	}
 	meta.get().announce(&self)
 	options := gossip.Options{Cluster: o.Cluster, Bind: o.GossipAddr, Seeds: o.Join, Logger: o.Logger, Node: self}
@@ -81,8 +82,7 @@ func isBroker(m gossip.Member) bool { return slices.Contains(m.Node.Roles, roleB
 
 // bootstrap finds out which nodes store the log, and saves the list. It does nothing if a list is already saved.
 //
-// A broker that is not on the list becomes an added broker. It must never start a log server, because NATS would count
-// that server as an extra voter forever.
+// A broker that is not on the list becomes an added broker. It has no log replica.
 func (m *membership) bootstrap(ctx context.Context) error {
 	if len(m.meta.get().Log) > 0 {
 		return nil
@@ -112,6 +112,32 @@ func (m *membership) bootstrap(ctx context.Context) error {
 	return m.gossip.Update(m.meta.get().announce)
 }
 
+// hasPredecessor reports whether gossip still lists an earlier process with this node's name and address as alive.
+func (m *membership) hasPredecessor() bool {
+	self := m.gossip.Self()
+	return slices.ContainsFunc(m.gossip.Members(), func(p gossip.Member) bool {
+		return p.State == gossip.Alive && p.ID != self.ID && p.Address == self.Address && p.Node.Name == self.Node.Name
+	})
+}
+
+// joinObstacle explains why a new node has not saved the names of the log members yet.
+func (m *membership) joinObstacle() string {
+	alive := m.alive()
+	slices.Sort(alive)
+	if m.hasPredecessor() {
+		return "waiting for the other nodes to notice that the previous node with this name and address has stopped"
+	}
+	if len(alive) < logMemberCount {
+		return fmt.Sprintf("waiting for all %d nodes, which a node's first start requires; found %s",
+			logMemberCount, strings.Join(alive, ", "))
+	}
+	if missing := m.gossip.MissingSeeds(); missing != nil {
+		return "a new cluster needs every node in cluster.join, because a missing one may have data; " +
+			"start or remove " + strings.Join(missing, ", ")
+	}
+	return "choosing the nodes that will store the log; found " + strings.Join(alive, ", ")
+}
+
 // announce adds the list of log members to the node's gossip metadata. If the node joined without a log replica,
 // announce also removes gossip.RoleLog from the node's roles.
 func (md *metadata) announce(n *gossip.Node) {
@@ -135,7 +161,7 @@ func (m *membership) nodes() []gossip.Member {
 	})
 }
 
-// announceFault gossips this node's fault, so that peers can show it even while the log servers are down.
+// announceFault gossips this node's fault, so that peers can show it even while the log is down.
 func (m *membership) announceFault(fault string) {
 	if err := m.gossip.Update(func(n *gossip.Node) { n.Fault = fault }); err != nil {
 		m.opts.Logger.Warn("announcing the node's health failed", "error", err)
@@ -146,7 +172,7 @@ func (m *membership) announceFault(fault string) {
 func (m *membership) watch(ctx context.Context, onChange func()) {
 	for ctx.Err() == nil {
 		members, changed := m.gossip.Watch()
-		m.saveRoutes(members)
+		m.saveAddresses(members)
 		onChange()
 		select {
 		case <-changed:
@@ -165,8 +191,8 @@ func withAddresses(list []recovery.LogMember, members []gossip.Member) []recover
 	for i := range list {
 		for _, peer := range members {
 			n := peer.Node
-			if peer.State == gossip.Alive && n.Name == list[i].Node && heldBy(list[i], peer) && n.Route != "" {
-				list[i].Route = n.Route
+			if peer.State == gossip.Alive && n.Name == list[i].Node && heldBy(list[i], peer) && n.LogAddr != "" {
+				list[i].LogAddr = n.LogAddr
 				list[i].Witness = !isBroker(peer)
 			}
 		}
@@ -174,8 +200,8 @@ func withAddresses(list []recovery.LogMember, members []gossip.Member) []recover
 	return list
 }
 
-// saveRoutes updates cluster.json when gossip reports a new address for a node that stores the log.
-func (m *membership) saveRoutes(members []gossip.Member) {
+// saveAddresses updates cluster.json when gossip reports a new address for a node that stores the log.
+func (m *membership) saveAddresses(members []gossip.Member) {
 	saved := m.meta.get().Log
 	if !slices.Equal(withAddresses(saved, members), saved) {
 		if err := m.meta.update(func(md *metadata) { md.Log = withAddresses(md.Log, members) }); err != nil {

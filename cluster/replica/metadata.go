@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -21,8 +22,8 @@ import (
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/internal/birthtime"
 	"github.com/leasemq/broker/cluster/internal/gossip"
-	"github.com/leasemq/broker/cluster/internal/natsserver"
 	"github.com/leasemq/broker/cluster/internal/peers"
+	"github.com/leasemq/broker/cluster/internal/raftlog/wal"
 	"github.com/leasemq/broker/cluster/internal/recovery"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/fsync"
@@ -33,7 +34,7 @@ const (
 	metadataName     = "cluster.json"
 	metadataCopyName = "cluster.json.copy" // a copy of cluster.json; if either is damaged, the other restores it
 	storeDir         = "store"
-	logDir           = "log"         // data of the embedded log server
+	logDir           = "log"         // this node's replica of the embedded log
 	checkpointsDir   = "checkpoints" // snapshots being sent to peers
 	stagingSuffix    = ".new"        // marks a store that is still being written
 )
@@ -53,7 +54,7 @@ type metadata struct {
 	Backend    string `json:"backend,omitempty"`
 	ID         string `json:"id"` // random identifier of the data directory
 	Generation uint32 `json:"generation"`
-	// Nodes that store the log; empty before discovery, or if NATS is external.
+	// Nodes that store the log; empty before discovery, and with a database.
 	Log []recovery.LogMember `json:"log,omitempty"`
 
 	Created birthtime.Time `json:"created,omitzero"` // distinguishes the data directory from a copy of it
@@ -85,6 +86,9 @@ func namedMembers(names []string) (list []recovery.LogMember) {
 // recorded reports whether this data directory holds a log member's name according to its own list.
 func (md *metadata) recorded() bool { return recovery.FindMember(md.Log, md.Node).ID == md.ID }
 
+// added reports whether this node is an added broker, that is, a broker without its own replica of the log. See ADR 17.
+func (md *metadata) added() bool { return md.Log != nil && !slices.Contains(md.logMembers(), md.Node) }
+
 // refusal returns an error if this data directory must never be used again.
 func (md *metadata) refusal() error {
 	if md.Refused == "" {
@@ -109,14 +113,6 @@ func (md *metadata) rank() int {
 		}
 	}
 	return max(rank, 0)
-}
-
-// routes returns the IDs and addresses of all log servers; see natsserver.Options.
-func (md *metadata) routes() (routes []string) {
-	for _, l := range md.Log {
-		routes = append(routes, l.ID+"@"+l.Route)
-	}
-	return routes
 }
 
 // logMembers returns the sorted names of the nodes that store the log.
@@ -195,10 +191,10 @@ func openMetadata(dir, clusterName, node string, shard int, logger *slog.Logger)
 	return f, err
 }
 
-// hasLog reports whether an embedded log server has used the data directory.
+// hasLog reports whether the data directory holds a replica of the embedded log.
 func hasLog(dir string) bool {
-	_, err := os.Stat(filepath.Join(dir, logDir, "jetstream"))
-	return err == nil
+	files, _ := os.ReadDir(filepath.Join(dir, logDir)) // the directory may not exist
+	return len(files) > 0
 }
 
 // readMetadata reads cluster.json or, if that is damaged or missing, its copy. It returns nil if neither exists.
@@ -285,11 +281,18 @@ func (f *metadataFile) replace(name string, b []byte) error {
 // CheckFormat returns an error that wraps cluster.ErrFormat if the metadata or the log replica in dir has another
 // format. Call it before anything writes to dir. It does not check the store, and leaves damage for [New] to handle.
 func CheckFormat(dir string) error {
-	if _, err := readMetadata(dir, slog.New(slog.DiscardHandler)); errors.Is(err, cluster.ErrFormat) {
+	md, err := readMetadata(dir, slog.New(slog.DiscardHandler))
+	if errors.Is(err, cluster.ErrFormat) {
 		return err
 	}
 	// A node rebuilds lost metadata and keeps its log, so the metadata alone does not prove the log's format.
-	return natsserver.CheckFormat(filepath.Join(dir, logDir))
+	_, err = os.Stat(filepath.Join(dir, logDir, "jetstream"))
+	if err == nil || md != nil && md.Backend == "NATS" {
+		return fmt.Errorf("%w: %s belongs to a cluster that kept its log in NATS JetStream, which this version cannot read; "+
+			"run 'broker backup download' with the earlier version, and then 'broker restore' with this one "+
+			"into empty data directories", cluster.ErrFormat, dir)
+	}
+	return wal.CheckFormat(filepath.Join(dir, logDir))
 }
 
 // CheckStandalone returns an error if dir belongs to a cluster node. A standalone node would not find the queues in

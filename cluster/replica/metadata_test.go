@@ -21,7 +21,7 @@ func savedMetadata(t *testing.T) (dir string, md *metadata, contents []byte) {
 	f, err := openMetadata(dir, "c", "a", 0, slog.Default())
 	if err == nil {
 		err = f.update(func(md *metadata) {
-			md.Log = []recovery.LogMember{{Node: "a", Route: "h:1"}, {Node: "b", Route: "h:2"}, {Node: "w", Route: "h:3", Witness: true}}
+			md.Log = []recovery.LogMember{{Node: "a", LogAddr: "h:1"}, {Node: "b", LogAddr: "h:2"}, {Node: "w", LogAddr: "h:3", Witness: true}}
 		})
 	}
 	if err == nil {

@@ -5,7 +5,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/leasemq/broker/cluster/internal/jetstream"
 	"github.com/leasemq/broker/cluster/internal/peers"
 	"github.com/leasemq/broker/internal/status"
 )
@@ -54,7 +53,7 @@ func (r *Replica) Collect(ch chan<- prometheus.Metric) {
 	current := prometheus.NewDesc("broker_cluster_log_replica_current",
 		"1 if the log replica is known to be up to date.", []string{"replica"}, nil)
 	for _, l := range st.Log.Replicas {
-		ch <- prometheus.MustNewConstMetric(current, gauge, oneIf(l.State == jetstream.ReplicaCurrent), l.Name)
+		ch <- prometheus.MustNewConstMetric(current, gauge, oneIf(l.State == status.ReplicaCurrent), l.Name)
 	}
 	offset := prometheus.NewDesc("broker_cluster_clock_offset_seconds",
 		"How far a node's wall clock is ahead of that of most nodes.", []string{"member"}, nil)
@@ -76,10 +75,6 @@ func (r *Replica) Collect(ch chan<- prometheus.Metric) {
 			flag("broker_cluster_database_holds_all_data", "On the primary, 1 if the brokers need no disks.",
 				checkpoints.HoldsAllData)
 		}
-	}
-	if log := r.log.current.Load(); log != nil {
-		flag("broker_cluster_log_unsynced", "1 if a log server acknowledges writes before fsync.",
-			log.Durability() == jetstream.Unsynced)
 	}
 	c := r.relay.forwarder.Counts()
 	emit("broker_cluster_relayed_connections", "Client connections currently relayed to the primary.",

@@ -14,7 +14,7 @@ import (
 )
 
 // logProbeTimeout is how long a reseed waits for the log's leader, and a starting broker for the others to open the
-// log. A NATS election can take 10 seconds.
+// log. It allows for several elections on slow disks.
 const logProbeTimeout = 15 * time.Second
 
 // recoveryState describes this broker to package recovery. The store must be open.
@@ -49,7 +49,7 @@ func recoveryPeers(all []peers.Status) (list []recovery.Peer) {
 
 // observe executes recovery.ProbeLog or recovery.WatchLog for a reseed.
 //
-// With a database or external NATS servers, a log that is in use can belong to a cluster that this node does not know.
+// With a database, a log that is in use can belong to a cluster that this node does not know.
 func (l *logClient) observe(ctx context.Context, action recovery.Action) recovery.LogView {
 	v := l.probe(ctx)
 	if action == recovery.WatchLog && v.Err == nil && v.Last > 0 {

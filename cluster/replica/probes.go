@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// diskProbe writes and syncs one sector on the file system that holds the store and the log. NATS does not report how long
-// its own calls take, and an idle store makes none.
+// diskProbe writes and syncs one sector on the file system that holds the store and the log. An idle store makes no calls
+// that could be timed.
 type diskProbe struct {
 	dir   string
 	file  *os.File

@@ -21,7 +21,7 @@ func TestMetadataPersistsAndGuardsTheDirectory(t *testing.T) {
 	}
 	before := f.get()
 	if err := f.update(func(md *metadata) {
-		md.Generation, md.Log = 2, []recovery.LogMember{{Node: "w", Route: "host:1", Witness: true}}
+		md.Generation, md.Log = 2, []recovery.LogMember{{Node: "w", LogAddr: "host:1", Witness: true}}
 	}); err != nil {
 		t.Fatal(err)
 	}

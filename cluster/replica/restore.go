@@ -9,7 +9,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/recovery"
 )
 
-// Paths returns the locations of the store and of the embedded log server's data in a node's data directory.
+// Paths returns the locations of the store and of the embedded log in a node's data directory.
 func Paths(dir string) (store, log string) { return storePath(dir), filepath.Join(dir, logDir) }
 
 // RestoredEpoch returns the epoch for a store that is restored at the given time: the number of seconds since 2026.

@@ -5,8 +5,7 @@ import (
 
 	"github.com/leasemq/broker/cluster/internal/gossip"
 	"github.com/leasemq/broker/cluster/internal/identity"
-	"github.com/leasemq/broker/cluster/internal/jetstream"
-	"github.com/leasemq/broker/cluster/internal/natsserver"
+	"github.com/leasemq/broker/cluster/internal/raftlog/wal"
 )
 
 // SeedHosts returns the host of each valid gossip seed, which has the form "host" or "host:port".
@@ -27,5 +26,5 @@ func DatabaseAddress(url string) (string, error) { return driverFor(url).Address
 // reads the given log generation, or the newest one if generation is 0. An unreadable record leaves a gap in the
 // sequence numbers.
 func StoredRecords(dir string, generation uint32) iter.Seq2[uint64, []byte] {
-	return natsserver.StoredRecords(dir, jetstream.StreamPattern(generation))
+	return wal.StoredRecords(dir, generation)
 }

@@ -36,7 +36,7 @@ type ShardNode struct {
 	Addresses      map[string]string // by listener name; nil if the addresses exceed the size limit of gossip
 }
 
-// logName returns the name of this shard's NATS cluster, stream, peer subjects and database tables. For shard 0, that
+// logName returns the name of this shard's log, peer subjects and database tables. For shard 0, that
 // is the cluster name. For other shards, a hash keeps the name distinct from those of other clusters, even though a
 // long cluster name is shortened.
 func (o *Options) logName() string {

@@ -47,7 +47,7 @@ func gossipingReplica(t *testing.T, name string, shard int, seeds ...*Replica) *
 	t.Helper()
 	loopback := netip.MustParseAddrPort("127.0.0.1:0")
 	o := Options{
-		Cluster: "c", Node: name, Shard: shard, Dir: t.TempDir(), NATS: "unused", GossipAddr: loopback, RelayAddr: loopback,
+		Cluster: "c", Node: name, Shard: shard, Dir: t.TempDir(), DatabaseURL: "postgres://unused", GossipAddr: loopback, RelayAddr: loopback,
 		Logger: slog.New(slog.DiscardHandler),
 	}
 	for _, seed := range seeds {

@@ -15,7 +15,7 @@ const (
 	slowLag     = "lag"
 )
 
-// assessSpeed adds the nodes' measurements to st, and a problem for each slow part. The log argument names an external log.
+// assessSpeed adds the nodes' measurements to st, and a problem for each slow part. The log argument names the database.
 func assessSpeed(st *status.Cluster, verdicts map[string]pace.Verdict, log string) {
 	for i := range st.Nodes {
 		n := &st.Nodes[i]

@@ -33,7 +33,7 @@ type speedMonitor struct {
 	mu       sync.Mutex
 	round    int
 	fsync    pace.Series
-	external pace.Series // round trips to the database or the external NATS server
+	external pace.Series // round trips to the database
 	commits  pace.Series // appends to the database
 	links    map[string]*peerLink
 	judge    pace.Judge

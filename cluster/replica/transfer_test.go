@@ -128,7 +128,11 @@ func replicaWithPrimaries(t *testing.T, localHistory, peerHistory string, names 
 	conn, err := nats.Connect("", nats.InProcessServer(natsServer), nats.Timeout(time.Minute))
 	must(err)
 	t.Cleanup(conn.Close)
-	client, err := peers.New(conn, peers.ClientOptions{Cluster: "c", Wait: time.Minute, Nodes: func() []string { return names }})
+	conns := map[string]*nats.Conn{}
+	for _, name := range names {
+		conns[name] = conn
+	}
+	client, err := peers.New(conn, peers.ClientOptions{Cluster: "c", Wait: time.Minute, Conns: func() map[string]*nats.Conn { return conns }})
 	must(err)
 	status := peers.Status{Role: peers.RolePrimary}
 	status.SetApplied(historyOf(peerHistory).At)

@@ -84,7 +84,7 @@ func serve(
 	if os.Getenv("GOGC") == "" {
 		tuning, stop := context.WithCancel(ctx)
 		var tuner sync.WaitGroup
-		tuner.Go(func() { tuneGC(tuning, cfg.Clustered() && cfg.Cluster.NATS == "") })
+		tuner.Go(func() { tuneGC(tuning, cfg.Clustered()) })
 		defer crash.Wait(&tuner)
 		defer stop()
 	}

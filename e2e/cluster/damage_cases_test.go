@@ -35,8 +35,8 @@ func TestDamageScenarios(t *testing.T) {
 				testShortenedLog(t, damage, returns)
 			})
 		}
-		for _, file := range []string{"raft-snapshot", "meta-snapshot"} {
-			run(file+"/"+damage, damage != flip, func(t *testing.T) { testDamagedSnapshot(t, file, damage) })
+		for _, file := range []string{"raft-log", "raft-state"} {
+			run(file+"/"+damage, damage != flip, func(t *testing.T) { testDamagedWitness(t, file, damage) })
 		}
 	}
 	run("primary-table", false, testDamagedPrimaryTable)
@@ -76,8 +76,8 @@ func testShortenedLog(t *testing.T, damage, returns string) {
 	c.requireRecovery(c.w)
 }
 
-// testDamagedSnapshot damages a Raft snapshot on the witness. The witness must rebuild its log automatically.
-func testDamagedSnapshot(t *testing.T, file, damage string) {
+// testDamagedWitness damages a file of the witness's log. The witness must recover automatically.
+func testDamagedWitness(t *testing.T, file, damage string) {
 	c := startDamageCluster(t, harness.NewRand(t))
 	c.w.stop()
 	damageLargestFile(t, c.w.dataDir(), nodeFiles[file], damage, 60)

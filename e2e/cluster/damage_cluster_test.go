@@ -16,9 +16,8 @@ import (
 	"github.com/leasemq/broker/e2e/harness"
 )
 
-// degradedWindow is how long a test waits for two nodes to accept writes while the third is down. It covers two delays.
-// First, the replication log may need up to 9 s (the NATS election timeout) to elect a leader. Then the old primary's
-// lease must expire.
+// degradedWindow is how long a test waits for two nodes to accept writes while the third is down. It covers an election and
+// the old primary's lease on a busy machine.
 const degradedWindow = 14 * time.Second
 
 // replaceRemedy is part of the error message that tells the operator to restart a node without its data.
@@ -129,8 +128,8 @@ func (c *damageCluster) awaitHealthy() {
 	})
 }
 
-// restart stops the node gracefully and starts it again. This creates files that a test can damage: Raft snapshots and,
-// on a broker, a Pebble table file.
+// restart stops the node gracefully and starts it again. This creates files that a test can damage: another log segment
+// and, on a broker, a Pebble table file.
 func (c *damageCluster) restart(m *member) {
 	c.t.Helper()
 	m.stop()

@@ -8,14 +8,6 @@ import (
 	"testing"
 )
 
-// Directories in which the embedded NATS server stores the replication log and its Raft state. They are glob patterns,
-// relative to a node's data directory.
-const (
-	streamDir     = "log/jetstream/$G/streams/*/"
-	streamRaftDir = "log/jetstream/$SYS/_js_/S-*/"
-	metaRaftDir   = "log/jetstream/$SYS/_js_/_meta_/"
-)
-
 // storeFiles lists the glob patterns for each type of file in a store. The patterns are relative to the store's
 // directory.
 var storeFiles = map[string][]string{
@@ -28,15 +20,9 @@ var storeFiles = map[string][]string{
 // nodeFiles lists the glob patterns for each type of file that a cluster node keeps outside its store. The patterns are
 // relative to the node's data directory.
 var nodeFiles = map[string][]string{
-	"stream-block":  {streamDir + "msgs/*.blk"},
-	"stream-meta":   {streamDir + "meta.*", streamDir + "msgs/*.db"},
-	"raft-log":      {streamRaftDir + "msgs/*.blk"},
-	"raft-snapshot": {streamRaftDir + "snapshots/snap.*"},
-	"raft-state":    {streamRaftDir + "*.*", streamRaftDir + "msgs/*.db"},
-	"meta-log":      {metaRaftDir + "msgs/*.blk"},
-	"meta-snapshot": {metaRaftDir + "snapshots/snap.*"},
-	"meta-state":    {metaRaftDir + "*.*", metaRaftDir + "msgs/*.db"},
-	"node-meta":     {"*", "log/*"},
+	"raft-log":   {"log/*.seg"},
+	"raft-state": {"log/synced"},
+	"node-meta":  {"*"},
 }
 
 // Kinds of damage.

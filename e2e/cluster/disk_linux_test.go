@@ -204,12 +204,12 @@ func TestClusterSurvivesFlippedBytes(t *testing.T) {
 	tc.verifyReplicas(tc.a)
 }
 
-// flipBytes corrupts the replication log, which NATS JetStream stores in *.blk files. It changes one byte in each such
+// flipBytes corrupts the replication log, which is stored in *.seg files. It changes one byte in each such
 // file under dir and returns the file names.
 func flipBytes(t *testing.T, r *rand.Rand, dir string) (flipped []string) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		if err != nil || !strings.HasSuffix(path, ".blk") {
+		if err != nil || !strings.HasSuffix(path, ".seg") {
 			return err
 		}
 		b, err := os.ReadFile(path)

@@ -43,8 +43,8 @@ func TestClusterSurvivesPrimaryKill(t *testing.T) {
 // TestClusterSurvivesLogLeaderKill kills the Raft leader of the replication log while another node is the primary. The
 // primary must not change.
 //
-// The primary renews its lease by writing to the log, which is impossible until the log has a new leader. The lease
-// would expire before Raft's normal election timeout, so the surviving nodes must start an election early.
+// The primary renews its lease by writing to the log, which is impossible until the log has a new leader. The
+// surviving nodes must therefore elect one promptly.
 func TestClusterSurvivesLogLeaderKill(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()

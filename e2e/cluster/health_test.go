@@ -81,8 +81,8 @@ func TestWitnessUnderNewNameIsRefused(t *testing.T) {
 		if d.Err == nil || !strings.Contains(d.Log.String(), "stored on a, b, w: to replace a lost node, use its name") {
 			t.Errorf("node d exited with %v, want an error that tells the operator to reuse the lost node's name\n%s", d.Err, d.Log)
 		}
-		if _, err := os.Stat(filepath.Join(data, "log", "jetstream")); err == nil {
-			t.Error("node d is not a member of the cluster, but it started a replication log server")
+		if _, err := os.Stat(filepath.Join(data, "log")); err == nil {
+			t.Error("node d is not a member of the cluster, but it started a log replica")
 		}
 	}
 	wipe()
@@ -96,7 +96,7 @@ func TestWitnessUnderNewNameIsRefused(t *testing.T) {
 	expectRefusal()
 
 	// Replace the witness with an empty node of the same name. The new witness joins the cluster, but cannot start its
-	// replication log server while broker "b" is down. Both the witness and broker "a" must report that they are
+	// log replica while broker "b" is down. Both the witness and broker "a" must report that they are
 	// waiting for all three nodes.
 	wipe()
 	tc.w.start()

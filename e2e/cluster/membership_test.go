@@ -89,7 +89,7 @@ func TestMembershipOfAddedBroker(t *testing.T) {
 	tc.awaitNodes(d)
 	forceSnapshot(t, tc.a, d, true)
 	if hasServer, _ := filepath.Glob(filepath.Join(d.dataDir(), "log", "*")); hasServer != nil {
-		t.Errorf("the added broker started a log server: %v", hasServer)
+		t.Errorf("the added broker started a log replica: %v", hasServer)
 	}
 	if out, err := runBroker(t, "cluster", "remove", "w", "--admin", d.admin); err == nil || !strings.Contains(out, "quorum") {
 		t.Errorf("removing a log member printed %q, want a refusal", out)
@@ -207,8 +207,7 @@ func TestMembershipSurvivesFrozenLogMembers(t *testing.T) {
 	for _, m := range tc.members() {
 		tc.awaitNodes(d)
 		tc.makePrimary(d)
-		// The previous iteration may have caused an early election of a log leader. Wait, because nodes do not start
-		// another early election soon after one.
+		// The previous iteration may have caused an election of a log leader. Let the cluster settle.
 		time.Sleep(2 * lease)
 		before, err := d.status()
 		must(t, err)

@@ -40,14 +40,14 @@ func TestPowerLossOfAllNodesKeepsAcknowledgedWrites(t *testing.T) {
 			m.disk.SetDelay(0)
 			m.launch()
 		}
-		// A node whose last write was torn needs the third node before it votes, so this wait may time out.
-		_ = harness.Eventually(5*clusterLease, func() (bool, error) {
+		// Any two nodes recover, even if their last writes were torn.
+		must(t, harness.Eventually(clusterTimeout, func() (bool, error) {
 			time.Sleep(pollInterval)
 			return slices.ContainsFunc(slow, func(m *member) bool {
 				s, err := tc.status(m)
 				return err == nil && s.Role == "primary"
 			}), nil
-		})
+		}))
 		fast.start()
 		tc.awaitPrimary("")
 		tc.awaitStandby()

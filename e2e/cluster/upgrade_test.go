@@ -80,8 +80,6 @@ func TestRollingUpgrade(t *testing.T) {
 // versions differ, each one serves as the primary and is killed. Afterward, the brokers need no disks.
 func (d database) testUpgrade(t *testing.T, next string) {
 	p := d.startPair(t)
-	earlier, err := p.a.status()
-	must(t, err)
 	check := func(event string) {
 		t.Helper()
 		p.logEvent(event)
@@ -106,7 +104,7 @@ func (d database) testUpgrade(t *testing.T, next string) {
 		primary.start()
 		check("killed and restarted node " + primary.name)
 	})
-	for range 10 { // makes a checkpoint due, which the old version could not read
+	for range 10 { // makes a checkpoint due while the versions differ
 		must(t, churn(p.a))
 	}
 	p.makePrimary(p.b)
@@ -115,12 +113,6 @@ func (d database) testUpgrade(t *testing.T, next string) {
 	p.makePrimary(p.a)
 	p.verifyReplicas(p.a)
 	p.a.awaitAdminText("/api/v1/cluster", `"holds_all_data":true`)
-	if !slices.Contains(earlier.Features, "checkpoints") { // that version would trim them
-		p.b.stop()
-		p.b.binary = ""
-		p.b.requireStartFails("run the newer version")
-		p.b.binary = next
-	}
 	p.wipe()
 	p.ledger.requireNoLoss()
 }

@@ -18,6 +18,9 @@ import (
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
+// clusterSecret encrypts the stored access keys, so it must never change.
+const clusterSecret = "the secret of the stored clusters"
+
 // A backend is a place for the replication log. Its archive has each node's data directory, facts.json and, for a
 // database, log.sql.
 type backend struct {
@@ -111,8 +114,7 @@ func (b backend) freeze(t *testing.T, folder string) {
 }
 
 func startCluster(t *testing.T, db *database, prepare func(*harness.Member)) *harness.Shard {
-	secret := secretFile(t, "the secret of the stored clusters") // encrypts the stored access keys, so it must never change
-	args := append(siteSettings(), "--cluster-secret-file", secret)
+	args := append(siteSettings(), "--cluster-secret-file", secretFile(t, clusterSecret))
 	if db != nil {
 		args = append(args, "--cluster-database-url", db.url)
 	}

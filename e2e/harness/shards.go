@@ -56,7 +56,7 @@ type network interface {
 }
 
 // Shard is two brokers and a witness, plus any added brokers. The nodes of shard 1 are named a1, b1 and w1. A shard
-// has no witness if the cluster's arguments include --cluster-database-url or --cluster-nats.
+// has no witness if the cluster's arguments include --cluster-database-url.
 type Shard struct {
 	Number  int
 	Members []*Member // the two brokers, the witness, and then the added brokers
@@ -151,7 +151,7 @@ func (c *Cluster) NewShard() *Shard {
 	s := &Shard{Number: len(c.Shards), cluster: c}
 	c.Shards = append(c.Shards, s)
 	letters := []string{"a", "b", "w"}
-	if slices.Contains(c.args, "--cluster-database-url") || slices.Contains(c.args, "--cluster-nats") {
+	if slices.Contains(c.args, "--cluster-database-url") {
 		letters = letters[:2]
 	}
 	for _, letter := range letters {

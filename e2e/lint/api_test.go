@@ -117,7 +117,7 @@ func jsonFields(f *ast.File) (fields []string) {
 // These JSON fields appear in messages between nodes, in stored data, in the REST routes of plugins and in CLI output.
 // A decoder skips a field that it does not know, so a rename would lose a value without any error.
 func TestJSONFields(t *testing.T) {
-	folders := regexp.MustCompile(`^(cluster/(replica|router|internal/(gossip|peers|natsserver|pace|recovery))|cmd/cli|` +
+	folders := regexp.MustCompile(`^(cluster/(replica|router|internal/(gossip|peers|pace|recovery))|cmd/cli|` +
 		`core/(access|inspect|repair|settings|internal/record)|frontends/(sns|sqs)|internal/(definitions|node(/.+)?)|plugins/(bridge|jsonschema))$`)
 	var lines []string
 	eachSource(t, func(folder string, f *ast.File) {
@@ -133,10 +133,10 @@ func TestJSONFields(t *testing.T) {
 // A record that a build looks up under another name seems to be missing, and one with another version is rejected. This
 // test recognizes the constants for such names and versions, and for the names of stored attributes, by their identifiers.
 func TestStoredNamesAndVersions(t *testing.T) {
-	folders := regexp.MustCompile(`^(cluster(/replica|/router|/internal/(jetstream|link|mysql|natsserver|postgres|sqllog))?|` +
+	folders := regexp.MustCompile(`^(cluster(/replica|/router|/internal/(link|mysql|postgres|raftlog/wal|sqllog))?|` +
 		`core(/.+)?|frontends/(destination|mqtt(/convert|/state)?|sns)|internal/(awswire|definitions|node(/.+)?)|plugins/bridge(/internal/driver)?|storage)$`)
 	identifier := regexp.MustCompile(`(?i)(version|format|prefix|records?|attribute|property)$|^Property`)
-	unrelated := regexp.MustCompile(`^(max|min|tested|attr|wrongLast)`)
+	unrelated := regexp.MustCompile(`^(max|min|attr)`)
 	var lines []string
 	eachSource(t, func(folder string, f *ast.File) {
 		for _, decl := range f.Decls {

@@ -58,7 +58,7 @@ func (f *fakeCluster) option(o *admin.Options) { o.Cluster = f }
 func exampleStatus() status.Cluster {
 	return status.Cluster{
 		Node: "b", Role: "standby", Epoch: 3, Generation: 1, Primary: "a",
-		Log: status.Log{Leader: "w", Durability: "synced", First: 1, Last: 90, Bytes: 4096, MaxBytes: 1 << 30},
+		Log: status.Log{Leader: "w", First: 1, Last: 90, Bytes: 4096, MaxBytes: 1 << 30},
 		Nodes: []status.Node{
 			{
 				Node: "a", Role: "primary", Epoch: 3, Applied: 90, Durable: 88, Reachable: true, Version: "1.0",
@@ -85,7 +85,7 @@ func TestClusterStatusIsNotRelayed(t *testing.T) {
 	_, body := n.call("GET", "/api/v1/cluster", "")
 	for _, want := range []string{
 		`"node":"b"`, `"role":"standby"`, `"epoch":3`, `"generation":1`, `"primary":"a"`,
-		`"log":{"leader":"w","durability":"synced","first":1,"last":90,"bytes":4096,"max_bytes":1073741824}`,
+		`"log":{"leader":"w","first":1,"last":90,"bytes":4096,"max_bytes":1073741824}`,
 		`"applied":80`, `"durable":70`, `"lag":10`, `"reachable":false`, `"warning":"behind"`,
 		`"addresses":{"admin":"10.0.0.1:9325"}`, `"clients":{"sqs":2}`, `"version":"1.0"`,
 	} {

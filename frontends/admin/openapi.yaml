@@ -584,9 +584,6 @@ components:
           description: Shortest recent commit of the primary to a database.
           format: double
           type: number
-        durability:
-          description: Whether all log servers fsync each write. The value is synced, unsynced or unverified.
-          type: string
         first:
           description: Number of the first record.
           format: int64
@@ -611,7 +608,6 @@ components:
             $ref: "#/components/schemas/ClusterLogReplica"
           type: array
       required:
-      - durability
       - first
       - last
       - bytes
@@ -621,7 +617,7 @@ components:
       description: One copy of the replication log.
       properties:
         name:
-          description: Name of the node or of the external NATS server.
+          description: Name of the node or of the database.
           type: string
         state:
           enum:

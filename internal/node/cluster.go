@@ -35,7 +35,7 @@ func (n *Node) openReplica() error {
 	if err := fsync.MkdirAll(dir); err != nil {
 		return err
 	}
-	// The NATS server that stores the replication log does not lock its files, so lock the whole data directory.
+	// The replication log does not lock its files, so lock the whole data directory.
 	lock, err := storage.Lock(dir)
 	if err != nil {
 		return err
@@ -61,37 +61,32 @@ func (n *Node) openReplica() error {
 		return err
 	}
 	o := replica.Options{
-		Cluster:          c.Name,
-		Node:             n.config.Node.Name,
-		Shard:            c.Shard,
-		Version:          n.opts.Version,
-		Witness:          c.Witness,
-		Dir:              dir,
-		Secret:           n.files.secret,
-		Join:             c.Join,
-		DatabaseURL:      string(c.DatabaseURL),
-		NATS:             c.NATS,
-		NATSUser:         n.files.natsUser,
-		NATSSystemUser:   n.files.natsSystemUser,
-		AllowUnsyncedLog: c.AllowUnsyncedLog,
-		LogSize:          c.LogSize,
-		Sync:             c.Ack,
-		Lease:            c.Lease,
-		TrimAfter:        c.TrimAfter,
-		Connections:      n.conns.countByProtocol,
-		Usage:            n.usage,
-		TimeOffset:       n.timeOffset,
-		Warnings:         n.warnings,
-		Addrs:            n.addrs,
-		Sockets:          n.clientSockets,
-		Host:             replicaHost{n},
-		Storage:          n.store,
-		Logger:           n.log,
-		Digests:          n.accessDigests,
-		ExtraSecret:      n.files.extraSecret,
-		Memory:           n.memory.clients,
-		MemoryLimit:      n.memory.limit,
-		HomeListeners:    n.homeListeners,
+		Cluster:       c.Name,
+		Node:          n.config.Node.Name,
+		Shard:         c.Shard,
+		Version:       n.opts.Version,
+		Witness:       c.Witness,
+		Dir:           dir,
+		Secret:        n.files.secret,
+		Join:          c.Join,
+		DatabaseURL:   string(c.DatabaseURL),
+		LogSize:       c.LogSize,
+		Sync:          c.Ack,
+		Lease:         c.Lease,
+		TrimAfter:     c.TrimAfter,
+		Connections:   n.conns.countByProtocol,
+		Usage:         n.usage,
+		TimeOffset:    n.timeOffset,
+		Warnings:      n.warnings,
+		Addrs:         n.addrs,
+		Sockets:       n.clientSockets,
+		Host:          replicaHost{n},
+		Storage:       n.store,
+		Logger:        n.log,
+		Digests:       n.accessDigests,
+		ExtraSecret:   n.files.extraSecret,
+		Memory:        n.memory.clients,
+		HomeListeners: n.homeListeners,
 	}
 	o.RefreshDatabaseURL = n.reloads.database.refresh
 	if o.ThrottleBytes, _ = strconv.Atoi(os.Getenv(logRateVariable)); o.ThrottleBytes > 0 {

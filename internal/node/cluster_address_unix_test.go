@@ -3,7 +3,6 @@
 package node_test
 
 import (
-	"errors"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -14,11 +13,10 @@ import (
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
-// All nodes restart at new addresses. Two nodes learn the third one's address while their embedded NATS servers are
-// still starting. The servers must still get the new address.
+// All nodes restart at new addresses. Two nodes learn the third one's address while they are still checking their logs.
+// Their replicas must still get the new address.
 //
-// To pause a server during startup, the test replaces the server's index file with a named pipe. The server then blocks
-// when it reads the file.
+// To pause that check, the test puts a named pipe in the place of the next segment, which blocks a node that opens it.
 func TestAddressesChangeDuringLogStartup(t *testing.T) {
 	tier.Integration(t)
 	t.Parallel()
@@ -33,20 +31,15 @@ func TestAddressesChangeDuringLogStartup(t *testing.T) {
 	var pipes []string
 	var disks []*os.File
 	for i := range c.nodes {
-		found, err := filepath.Glob(filepath.Join(c.dir, string(rune('a'+i)), "log", "jetstream", "*", "streams", "*", "msgs", "index.db"))
-		if err != nil || len(found) != 1 {
-			t.Fatalf("found log index files %v (error %v), want exactly one", found, err)
-		}
-		if err := errors.Join(os.Remove(found[0]), syscall.Mkfifo(found[0], 0o600)); err != nil {
-			t.Fatal(err)
-		}
+		pipe := filepath.Join(c.nodeDir(i), "log", "0000000002.seg")
+		noError(t, syscall.Mkfifo(pipe, 0o600))
 		c.start(i)
-		pipes = append(pipes, found[0])
+		pipes = append(pipes, pipe)
 		if i == 0 {
-			continue // a node starts its server only once another node has responded
+			continue // a node starts its replica only once another node has responded
 		}
 		for _, pipe := range pipes[len(disks):] {
-			disk, err := os.OpenFile(pipe, os.O_WRONLY, 0) // blocks until the server opens the pipe
+			disk, err := os.OpenFile(pipe, os.O_WRONLY, 0) // blocks until the node opens the pipe
 			noError(t, err)
 			disks = append(disks, disk)
 		}

@@ -76,10 +76,7 @@ func TestOlderStateDoesNotOverwriteNewerStore(t *testing.T) {
 	c.stop(1)
 	reseeded := make(chan int, 1)
 	go func() { reseeded <- c.reseed(0, "a without b") }()
-	c.await("the reseed to begin", func(status.Cluster) bool {
-		_, metrics := get(t, "http://"+c.nodes[0].Addr("admin")+"/metrics")
-		return strings.Contains(metrics, "broker_cluster_applied_sequence 0\n")
-	})
+	c.await("the new generation", func(st status.Cluster) bool { return st.Generation == 2 })
 	c.start(1)
 	select {
 	case code := <-reseeded:
@@ -146,10 +143,7 @@ func TestNewerStoreDoesNotOverrideRolledBackLog(t *testing.T) {
 
 	reseeded := make(chan int, 1)
 	go func() { reseeded <- c.reseed(0, "a without b") }()
-	c.await("the reseed to begin", func(status.Cluster) bool {
-		_, metrics := get(t, "http://"+c.nodes[0].Addr("admin")+"/metrics")
-		return strings.Contains(metrics, "broker_cluster_applied_sequence 0\n")
-	})
+	c.await("the new generation", func(st status.Cluster) bool { return st.Generation == 2 })
 	c.start(1)
 	if code := <-reseeded; code != http.StatusNoContent {
 		t.Fatalf("reseed status = %d, want 204", code)

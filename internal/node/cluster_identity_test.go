@@ -25,13 +25,14 @@ import (
 func disguiseCopy(t *testing.T, dir string) {
 	t.Helper()
 	created := regexp.MustCompile(`"created": ?\d+`)
-	for _, name := range []string{"cluster.json", "cluster.json.copy", "log/progress"} {
+	for _, name := range []string{"cluster.json", "cluster.json.copy", "log/synced"} {
 		b, err := os.ReadFile(filepath.Join(dir, name))
 		noError(t, err)
-		b = created.ReplaceAllFunc(b, func(field []byte) []byte { return fmt.Appendf(nil, `"created":%*d`, len(field)-len(`"created":`), 0) })
-		if at := len("{\n  \"checksum\": \""); name == "log/progress" {
-			binary.LittleEndian.PutUint32(b, crc32.ChecksumIEEE(b[4:]))
+		if at := len("{\n  \"checksum\": \""); name == "log/synced" {
+			clear(b[8:16]) // follows the checksum and the format
+			binary.LittleEndian.PutUint32(b, crc32.Checksum(b[4:], crc32.MakeTable(crc32.Castagnoli)))
 		} else {
+			b = created.ReplaceAll(b, []byte(`"created": 0`))
 			copy(b[at:], fmt.Sprintf("%08x", crc32.ChecksumIEEE(b[at+len(`00000000",`):])))
 		}
 		noError(t, os.WriteFile(filepath.Join(dir, name), b, 0o600))
@@ -213,8 +214,8 @@ func TestReplacementWaitsForAnotherPrimary(t *testing.T) {
 	c.expectMessages(c.primary(), "one", "two")
 }
 
-// After a power failure, the log can need a third node. That is no reason to give up the only current store without a
-// confirmation. Once the operator has accepted the loss, a reseed resumes service from the outdated broker.
+// After a power failure, two nodes form a quorum even if a log ends in a torn write. That is no reason to give up the only
+// current store without a confirmation. Once the operator has accepted the loss, a reseed resumes service from the outdated broker.
 func TestReplacementAfterAPowerFailureNeedsConfirmation(t *testing.T) {
 	tier.Integration(t)
 	t.Parallel()
@@ -225,7 +226,7 @@ func TestReplacementAfterAPowerFailureNeedsConfirmation(t *testing.T) {
 	noError(t, os.RemoveAll(c.nodeDir(newest)))
 	c.start(2)
 	c.start(outdated)
-	awaitAdmin(t, c.nodes[2], "/readyz", 503, "may have lost its last records")
+	awaitAdmin(t, c.nodes[2], "/readyz", 200, "")
 	c.start(newest)
 	awaitAdmin(t, c.nodes[newest], "/readyz", 503, "may have the only current data")
 	if code, body := c.replaceWaiting(outdated, names[newest], names[newest]); code != http.StatusNoContent {
@@ -240,17 +241,18 @@ func TestReplacementAfterAPowerFailureNeedsConfirmation(t *testing.T) {
 	c.expectMessages(c.primary(), "one")
 }
 
-// appendIncompleteRecord ends the Raft log in a stopped node's data directory with the first half of a 64-byte record.
+// appendIncompleteRecord ends the log in a stopped node's data directory with the first half of a 64-byte entry.
 func appendIncompleteRecord(t *testing.T, dir string) {
 	t.Helper()
-	blocks, err := filepath.Glob(filepath.Join(dir, "log/jetstream/$SYS/_js_/S-*/msgs/*.blk"))
-	if err != nil || len(blocks) != 1 {
-		t.Fatalf("Raft log files: %q, error %v; want one", blocks, err)
+	segments, err := filepath.Glob(filepath.Join(dir, "log", "*.seg"))
+	if err != nil || len(segments) == 0 {
+		t.Fatalf("log segments: %q, error %v; want at least one", segments, err)
 	}
-	b, err := os.ReadFile(blocks[0])
+	last := segments[len(segments)-1]
+	b, err := os.ReadFile(last)
 	noError(t, err)
-	b = append(binary.LittleEndian.AppendUint32(b, 64), make([]byte, 28)...)
-	noError(t, os.WriteFile(blocks[0], b, 0o600))
+	b = append(b, 1, 2, 3, 4, 64, 0, 0, 0, 3) // a checksum, the length and the kind
+	noError(t, os.WriteFile(last, append(b, make([]byte, 32)...), 0o600))
 }
 
 // The witness returns with an older copy of its directory while the only other node with the latest write is down. It

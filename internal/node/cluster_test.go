@@ -53,8 +53,6 @@ type testCluster struct {
 	trimAfter time.Duration // cluster.trim_after; zero selects a second
 	polled    int           // index of the node that testCluster.await asks for the cluster status
 	retried   sync.Map      // for each body whose send took several attempts, the ID of the acknowledged message
-	// Settings for an external NATS cluster, if one is used.
-	nats, natsUser, natsSystem string
 }
 
 func skipIfShort(t *testing.T) {
@@ -119,7 +117,6 @@ func (c *testCluster) run(i int, dir, gossip, log string) (*broker.Node, error) 
 		broker.Edit(func(s *configs.Config) {
 			s.Node.Name, s.Cluster.Witness = name, i == 2
 			s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = log, gossip, c.gossip
-			s.Cluster.NATS, s.Cluster.NATSUserFile, s.Cluster.NATSSystemUserFile = c.nats, c.natsUser, c.natsSystem
 			s.Cluster.LogSize, s.Cluster.TrimAfter = 64<<20, cmp.Or(c.trimAfter, time.Second)
 			s.Cluster.Lease = cmp.Or(c.lease, s.Cluster.Lease)
 		}))
@@ -481,7 +478,7 @@ func TestReseedRecoversFromLogLoss(t *testing.T) {
 		t.Errorf("reseed requests that named the wrong node in the confirm field returned statuses %d, want at least one 400 and no 204", statuses)
 	}
 	// Only the broker with the newer store accepts a reseed. The test does not know which broker that is, so it
-	// alternates between the two. It makes many attempts, because a reseed can also fail when a request to NATS times
+	// alternates between the two. It makes many attempts, because a reseed can also fail when a request to the log times
 	// out.
 	kept := 0
 	for tries := 0; c.reseed(kept, string(rune('a'+kept))) != http.StatusNoContent; tries++ {

@@ -5,9 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"os"
 	"slices"
-	"strings"
 
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
@@ -27,8 +25,7 @@ type files struct {
 	certs   *listenerCertificates
 	defined definedFiles // guarded by reloadState.mu once the node runs
 
-	secret, extraSecret      []byte
-	natsUser, natsSystemUser replica.NATSUser
+	secret, extraSecret []byte
 }
 
 // CheckFiles reads the files that the configuration refers to, as [Run] does, and returns the warnings that
@@ -86,12 +83,6 @@ func openFiles(c configs.Config, s *pluginhost.Set) (f *files, err error) {
 		_, err = replica.DatabaseAddress(string(c.Cluster.DatabaseURL))
 		check("cluster.database_url: ", err)
 	}
-	if c.Clustered() && c.Cluster.NATS != "" {
-		f.natsUser, err = readNATSUser(c.Cluster.NATSUserFile)
-		check("cluster.nats_user_file: ", err)
-		f.natsSystemUser, err = readNATSUser(c.Cluster.NATSSystemUserFile)
-		check("cluster.nats_system_user_file: ", err)
-	}
 	return f, errors.Join(errs...)
 }
 
@@ -110,18 +101,6 @@ func (f *files) check(started, next configs.Config, s *pluginhost.Set) (err erro
 		_, err = openListenerCertificates(started)
 	}
 	return errors.Join(err, maps.Clone(f.defined).load(withReloadedACL(started, next), s))
-}
-
-func readNATSUser(path string) (replica.NATSUser, error) {
-	if path == "" {
-		return replica.NATSUser{}, nil
-	}
-	b, err := os.ReadFile(path)
-	name, password, ok := strings.Cut(strings.TrimSpace(string(b)), ":")
-	if err == nil && (!ok || name == "") {
-		err = fmt.Errorf("%s must contain USER:PASSWORD", path)
-	}
-	return replica.NATSUser{Name: name, Password: password}, err
 }
 
 // identifiesUsers reports whether any client can log in as a user: with a password, a token, an access key or a certificate.

@@ -84,20 +84,25 @@ func TestClusterFilesOfAnotherFormatAreRefusedAndLeftUntouched(t *testing.T) {
 		rest := fmt.Sprintf("\n  %s, \"cluster\": \"leasemq\", \"node\": \"a\", \"id\": \"X\", \"generation\": 1\n}\n", fields)
 		return &fstest.MapFile{Data: fmt.Appendf(nil, "{\n  \"checksum\": \"%08x\",%s", crc32.ChecksumIEEE([]byte(rest)), rest)}
 	}
-	text := fmt.Appendf(nil, "%-508s", `{"groups":{"_meta_":{"pterm":1,"pindex":4,"term":1,"committed":4}}}`)
-	progress := &fstest.MapFile{Data: append(binary.LittleEndian.AppendUint32(nil, crc32.ChecksumIEEE(text)), text...)}
+	sector := binary.LittleEndian.AppendUint32(nil, 99) // the format
+	sector = append(sector, make([]byte, 504)...)
+	checksum := crc32.Checksum(sector, crc32.MakeTable(crc32.Castagnoli))
+	synced := &fstest.MapFile{Data: append(binary.LittleEndian.AppendUint32(nil, checksum), sector...)}
+	onNATS := metadata(`"version": 4, "backend": "NATS"`)
 	member := metadata(`"version": 1, "backend": "NATS", "log": [{"node": "a"}, {"node": "b"}, {"node": "w"}]`)
 	added := metadata(`"version": 2, "shard": 1, "log": [{"node": "b"}, {"node": "c"}, {"node": "w"}]`)
 	for name, c := range map[string]struct {
 		files fstest.MapFS
 		edit  func(*configs.Cluster)
 	}{
-		"log member":           {files: fstest.MapFS{"cluster.json": member, "cluster.json.copy": member, "log/progress": progress}},
+		"log member":           {files: fstest.MapFS{"cluster.json": member, "cluster.json.copy": member, "log/synced": synced}},
 		"only the copy intact": {files: fstest.MapFS{"cluster.json": {Data: []byte("damaged")}, "cluster.json.copy": member}},
 		"newer metadata":       {files: fstest.MapFS{"cluster.json": metadata(`"version": 99, "log": "of another type"`)}},
 		"added broker":         {fstest.MapFS{"cluster.json": added}, func(c *configs.Cluster) { c.Shard = 1 }},
-		"witness":              {fstest.MapFS{"cluster.json": member, "log/progress": progress}, func(c *configs.Cluster) { c.Witness = true }},
-		"metadata lost":        {fstest.MapFS{"log/progress": progress}, func(c *configs.Cluster) { c.Witness = true }},
+		"witness":              {fstest.MapFS{"cluster.json": member, "log/synced": synced}, func(c *configs.Cluster) { c.Witness = true }},
+		"metadata lost":        {fstest.MapFS{"log/synced": synced}, func(c *configs.Cluster) { c.Witness = true }},
+		"JetStream log":        {files: fstest.MapFS{"log/jetstream/$SYS/_js_/_meta_/tav.idx": {}}},
+		"broker without a replica of a JetStream log": {files: fstest.MapFS{"cluster.json": onNATS}},
 		"PostgreSQL": {
 			fstest.MapFS{"cluster.json": metadata(`"version": 1, "backend": "PostgreSQL"`)},
 			func(c *configs.Cluster) { c.DatabaseURL = "postgres://127.0.0.1:1/unused" },

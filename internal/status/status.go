@@ -33,14 +33,12 @@ type Cluster struct {
 
 // Log is the state of the replication log.
 type Log struct {
-	Leader string `json:"leader,omitempty"` // the Raft leader of the log
-	// Whether all log servers fsync each write. The value is synced, unsynced or unverified.
-	Durability string  `json:"durability"`
-	First      uint64  `json:"first"`              // number of the first record
-	Last       uint64  `json:"last"`               // number of the last record
-	Bytes      int64   `json:"bytes"`              // size in bytes
-	MaxBytes   int64   `json:"max_bytes"`          // size limit in bytes; 0 on a database
-	Commit     float64 `json:"commit_ms,omitzero"` // shortest recent commit of the primary to a database
+	Leader   string  `json:"leader,omitempty"`   // the Raft leader of the log
+	First    uint64  `json:"first"`              // number of the first record
+	Last     uint64  `json:"last"`               // number of the last record
+	Bytes    int64   `json:"bytes"`              // size in bytes
+	MaxBytes int64   `json:"max_bytes"`          // size limit in bytes; 0 on a database
+	Commit   float64 `json:"commit_ms,omitzero"` // shortest recent commit of the primary to a database
 	// Whether the database holds all data, so that the brokers need no disks. Absent without a database or a primary.
 	HoldsAllData *bool `json:"holds_all_data,omitempty"`
 
@@ -49,9 +47,17 @@ type Log struct {
 
 // LogReplica is one copy of the replication log.
 type LogReplica struct {
-	Name  string `json:"name"` // name of the node or of the external NATS server
+	Name  string `json:"name"` // name of the node or of the database
 	State string `json:"state" schema:"enum: [current, behind, offline, unknown]"`
 }
+
+// Values of LogReplica.State.
+const (
+	ReplicaCurrent = "current" // stores new records as they are committed
+	ReplicaBehind  = "behind"  // responds, but has not caught up
+	ReplicaOffline = "offline" // does not respond to the log's leader, although its node may be running
+	ReplicaUnknown = "unknown" // no leader has responded recently
+)
 
 // Usage is the disk and memory of one node. All sizes are in bytes.
 type Usage struct {

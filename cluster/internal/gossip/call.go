@@ -29,7 +29,7 @@ func (g *Gossip) Serve(handle func(request []byte) (response []byte)) {
 	g.handle = handle
 }
 
-// Call sends a request to the node at the given gossip address, and returns its response. It needs neither a log server
+// Call sends a request to the node at the given gossip address, and returns its response. It needs neither a log replica
 // nor a quorum. A lost request or response is not retried, so ctx should have a deadline.
 func (g *Gossip) Call(ctx context.Context, to netip.AddrPort, request []byte) ([]byte, error) {
 	m := callMessage{ID: rand.Text(), ReplyTo: g.Self().Address, Body: request}

@@ -26,7 +26,7 @@ const testTimeout = time.Minute
 func options(name string, seeds ...string) Options {
 	return Options{
 		ID: "id-" + name, Cluster: "test", Fast: true, Logger: slog.New(slog.DiscardHandler),
-		Node:  Node{Name: name, Route: "127.0.0.1:1", Roles: []string{RoleLog}},
+		Node:  Node{Name: name, LogAddr: "127.0.0.1:1", Roles: []string{RoleLog}},
 		Bind:  netip.MustParseAddrPort("127.0.0.1:0"),
 		Seeds: seeds,
 	}

@@ -26,8 +26,8 @@ const RoleLog = "log"
 
 // Node is the metadata that a member publishes about itself. Peers treat it only as a hint.
 type Node struct {
-	Name  string `json:"n,omitempty"` // 1 to 64 letters, digits and . _ -; unique in the cluster
-	Route string `json:"r,omitempty"` // host:port on which this node's log server accepts its peers
+	Name    string `json:"n,omitempty"` // 1 to 64 letters, digits and . _ -; unique in the cluster
+	LogAddr string `json:"r,omitempty"` // host:port of this node's cluster.listen
 	// Addresses that clients connect to, by listener name, such as "stomp".
 	Clients map[string]string `json:"c,omitempty"`
 	// The host:port on which this node accepts clients relayed by a standby.

@@ -122,7 +122,7 @@ func TestSplitSeed(t *testing.T) {
 // FuzzDecode checks that any metadata that decodes successfully is unchanged after being encoded and decoded again.
 func FuzzDecode(f *testing.F) {
 	full := Node{
-		Name: "a", Route: "h:1", Clients: map[string]string{"sqs": "h:2"}, Relay: "h:3", Roles: []string{RoleLog},
+		Name: "a", LogAddr: "h:1", Clients: map[string]string{"sqs": "h:2"}, Relay: "h:3", Roles: []string{RoleLog},
 		Version: "1", Applied: 1, Expect: 3, Leaving: true,
 	}
 	b, err := full.encode()
@@ -184,7 +184,7 @@ func TestLongFaultIsShortenedToFit(t *testing.T) {
 func TestAdvertisedAddressesFitWithKubernetesNames(t *testing.T) {
 	const release, ip = "order-processing-production-leasemq", "[2001:db8:85a3:4f02:9c1e:8a2e:370:7334]"
 	n := Node{
-		Name: release + "-shard-1-0", Route: ip + ":6222", Relay: ip + ":7947", Roles: []string{"broker", RoleLog},
+		Name: release + "-shard-1-0", LogAddr: ip + ":6222", Relay: ip + ":7947", Roles: []string{"broker", RoleLog},
 		Version: "v1.12.3", PrimaryEpoch: 123, Applied: 12345678901, Expect: 3, Shard: 1, Fault: "the disk is full",
 		Clients:        map[string]string{"stomp": ip + ":61613"},
 		LogMembers:     []string{release + "-shard-1-0", release + "-shard-1-1", release + "-shard-1-2"},

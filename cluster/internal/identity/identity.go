@@ -1,5 +1,5 @@
-// Package identity derives a node's credentials from the shared cluster secret: certificates for mutual TLS,
-// the gossip key and the password for the log servers.
+// Package identity derives a node's credentials from the shared cluster secret: certificates for mutual TLS
+// and the gossip key.
 //
 // The certificate authority (CA) is a deterministic function of the cluster name and secret. Each process
 // generates a fresh key and issues its own certificate, so nothing needs to be distributed or renewed.
@@ -47,10 +47,10 @@ type Identity struct {
 
 // keys holds everything that is derived from one secret.
 type keys struct {
-	root                  *x509.Certificate
-	signer                ed25519.PrivateKey // private key of root
-	gossip                []byte
-	password, fingerprint string
+	root        *x509.Certificate
+	signer      ed25519.PrivateKey // private key of root
+	gossip      []byte
+	fingerprint string
 }
 
 // ReadSecret reads the secret from a file and trims surrounding white space.
@@ -112,7 +112,7 @@ func deriveKeys(secret []byte, cluster string) (k keys, err error) {
 		return k, fmt.Errorf("secret has %d bytes, want at least %d", len(secret), MinSecretBytes)
 	}
 	derived := map[string][]byte{}
-	for _, purpose := range []string{"authority", "gossip", "log", "fingerprint"} {
+	for _, purpose := range []string{"authority", "gossip", "fingerprint"} {
 		derived[purpose], err = hkdf.Key(sha256.New, secret, []byte("leasemq"), cluster+"\x00"+purpose, 32)
 		if err != nil {
 			return k, err
@@ -120,7 +120,7 @@ func deriveKeys(secret []byte, cluster string) (k keys, err error) {
 	}
 	k = keys{
 		signer: ed25519.NewKeyFromSeed(derived["authority"]), gossip: derived["gossip"],
-		password: hex.EncodeToString(derived["log"]), fingerprint: hex.EncodeToString(derived["fingerprint"][:4]),
+		fingerprint: hex.EncodeToString(derived["fingerprint"][:4]),
 	}
 	root := withValidity(x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "LeaseMQ cluster " + cluster},
@@ -180,25 +180,6 @@ func (id *Identity) Server() *tls.Config {
 	}
 }
 
-// Peers returns a TLS configuration for connections to peers whose address is known but whose name is not. The
-// configuration works for both dialing and accepting. It accepts any certificate from the cluster's CA, whichever node
-// the certificate names.
-func (id *Identity) Peers() *tls.Config {
-	c := id.Server()
-	// Only the host name check is skipped. VerifyConnection still verifies the certificate chain.
-	c.InsecureSkipVerify = true
-	c.VerifyConnection = func(s tls.ConnectionState) error {
-		if len(s.PeerCertificates) == 0 {
-			return fmt.Errorf("peer presented no certificate")
-		}
-		_, err := s.PeerCertificates[0].Verify(x509.VerifyOptions{
-			Roots: id.authority, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-		})
-		return err
-	}
-	return c
-}
-
 // GossipKeys returns a 32-byte gossip encryption key for each secret, starting with the secret in use.
 func (id *Identity) GossipKeys() (list [][]byte) {
 	for _, k := range id.keys {
@@ -215,7 +196,3 @@ func (id *Identity) Fingerprints() (list []string) {
 	}
 	return list
 }
-
-// Password returns the password that this node's log server sends to the other log servers. Nodes have different
-// passwords while the secret is being rotated.
-func (id *Identity) Password() string { return id.keys[0].password }

@@ -60,15 +60,12 @@ func TestSharedSecretAuthenticatesNodes(t *testing.T) {
 	if err := handshake(b.Server(), client); err != nil {
 		t.Error(err)
 	}
-	if err := handshake(b.Peers(), a.Peers()); err != nil {
-		t.Error(err)
-	}
 	client.ServerName = "c"
 	if err := handshake(b.Server(), client); err == nil {
 		t.Error("the certificate of node b was accepted for the name c")
 	}
-	if !bytes.Equal(a.GossipKeys()[0], b.GossipKeys()[0]) || len(a.GossipKeys()[0]) != 32 || a.Password() != b.Password() {
-		t.Error("two nodes of one cluster must derive the same 32-byte gossip key and the same password")
+	if !bytes.Equal(a.GossipKeys()[0], b.GossipKeys()[0]) || len(a.GossipKeys()[0]) != 32 {
+		t.Error("two nodes of one cluster must derive the same 32-byte gossip key")
 	}
 }
 
@@ -87,16 +84,14 @@ func TestWrongSecretOrClusterIsRejected(t *testing.T) {
 		if err := handshake(other.Server(), client); err == nil {
 			t.Errorf("%s: accepted as a server", name)
 		}
-		if err := handshake(a.Peers(), other.Peers()); err == nil {
-			t.Errorf("%s: accepted as a peer", name)
-		}
-		if bytes.Equal(a.GossipKeys()[0], other.GossipKeys()[0]) || a.Password() == other.Password() {
-			t.Errorf("%s: derived the same gossip key or password as the real cluster", name)
+		if bytes.Equal(a.GossipKeys()[0], other.GossipKeys()[0]) {
+			t.Errorf("%s: derived the same gossip key as the real cluster", name)
 		}
 	}
-	plain := a.Peers()
+	plain := a.Client()
+	plain.ServerName = "a"
 	plain.Certificates = nil
-	if err := handshake(a.Peers(), plain); err == nil {
+	if err := handshake(a.Server(), plain); err == nil {
 		t.Error("a peer without a certificate was accepted")
 	}
 }
@@ -119,9 +114,6 @@ func TestOnlyAdjacentRotationStepsConnect(t *testing.T) {
 			want := max(i-j, j-i) <= 1
 			if err := handshake(a.Server(), client); (err == nil) != want {
 				t.Errorf("server at step %d, client at step %d: got error %v, want success: %t", i, j, err, want)
-			}
-			if err := handshake(a.Peers(), b.Peers()); (err == nil) != want {
-				t.Errorf("peers at steps %d and %d: got error %v, want success: %t", i, j, err, want)
 			}
 		}
 	}

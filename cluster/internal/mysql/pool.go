@@ -136,7 +136,7 @@ func translate(err error) error {
 	case state == "LM001", number == noSuchTable, number == noSuchProcedure:
 		return fmt.Errorf("%w: %w", sqllog.ErrMissing, err)
 	case state == "LM002":
-		return fmt.Errorf("%w: %w", sqllog.ErrSuperseded, err)
+		return fmt.Errorf("%w: %w", cluster.ErrSuperseded, err)
 	case state == "LM003":
 		return fmt.Errorf("%w: %w", errUnsynced, err)
 	case state == "LM004":

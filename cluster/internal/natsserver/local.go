@@ -1,3 +1,5 @@
+// Package natsserver embeds the NATS server, which carries the requests between nodes and between shards. It uses only the
+// server's public API, and no other product package imports nats-server.
 package natsserver
 
 import (
@@ -8,6 +10,9 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 )
+
+// startWait is the time allowed for a server to accept connections.
+const startWait = 10 * time.Second
 
 // Local is a NATS server without sockets, storage, peers or authentication. Its clients must have their own flow
 // control and timeouts.

@@ -1,12 +1,11 @@
 // Package peers implements the requests between cluster nodes: status, snapshot transfer, state comparison,
-// progress reports and handover. It uses the nodes' NATS connections to the log servers.
+// progress reports and handover. Each node runs its own NATS server, to which the others connect as clients; see [Mesh].
 //
 // # Protocol
 //
-// A [Server] handles a node's requests on two subjects, lease.peer.CLUSTER.all and
-// lease.peer.CLUSTER.node.NODE, with dots in the node name replaced by "=". A request is one JSON object. A
-// response is JSON, file contents, or a Lease-Error header with an error kind and message. Anyone who can
-// publish on these subjects can read the entire state, so shared NATS servers must restrict them.
+// A [Server] handles a node's requests on the subject lease.peer.CLUSTER.node.NODE, with dots in the node name replaced by
+// "=". A request is one JSON object. A response is JSON, file contents, or a Lease-Error header with an error kind and
+// message. Anyone who can connect to the server can read the entire state.
 //
 // Brokers broadcast their progress ([cluster.Report]) on lease.peer.CLUSTER.reports.
 //

@@ -87,7 +87,7 @@ type fetch struct {
 	done, total int64
 
 	mu    sync.Mutex
-	chunk transfer.Window // bytes per request; the log's records share the connection and wait behind the chunks
+	chunk transfer.Window // bytes per request; the log's records share the network and wait behind the chunks
 }
 
 func (f *fetch) chunkBytes() int64 {

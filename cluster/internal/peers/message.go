@@ -43,8 +43,7 @@ const (
 	opRelease    = "release" // delete a checkpoint
 )
 
-// Limits on requests and responses. Every response must fit in one NATS message, even at the lowest max_payload setting
-// that the cluster accepts.
+// Limits on requests and responses. Every response must fit in one NATS message; see maxPayloadBytes.
 const (
 	maxRequestBytes  = 4 << 10
 	maxResponseBytes = 768 << 10

@@ -7,23 +7,29 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/nats-io/nats.go"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/crash"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // Bounds and defaults of Peers.
 const (
-	maxNodes     = 64                     // maximum number of responses that Peers.All collects
-	defaultWait  = 2 * time.Second        // request timeout
-	defaultQuiet = 200 * time.Millisecond // see ClientOptions.Quiet
+	maxNodes    = 64              // maximum number of nodes that Peers.Verify compares
+	defaultWait = 2 * time.Second // request timeout
 	// Added to a request's timeout, so that the peer's own timeout error can arrive.
 	waitGrace = time.Second
+	// A request waits this long for a connection, which covers two of a Mesh's attempts to dial.
+	connectPolls        = 12
+	connectPollInterval = 20 * time.Millisecond
 )
 
 // Peers is a client for requests to the nodes of a cluster.
@@ -39,26 +45,25 @@ type Peers struct {
 // ClientOptions configures Peers.
 type ClientOptions struct {
 	Cluster string // cluster name, as in Options
-	// Nodes returns the names of the nodes that [Peers.All] waits for. If the function is nil or returns no names,
-	// Peers.All returns once no response has arrived for the Quiet duration.
+	// Conns returns a connection to the server of each reachable node, including this one, by name; see Mesh.Conns.
+	Conns func() map[string]*nats.Conn
+	// Nodes, if set, returns the names of the nodes that [Peers.All] waits for. Otherwise, it waits for all in Conns.
 	Nodes func() []string
 	// OnStatus, if set, is called as soon as a response to Peers.All arrives.
 	OnStatus func(s Status, roundTrip time.Duration)
 
-	Wait  time.Duration // timeout for fetching a status or a checkpoint chunk; defaults to 2 s
-	Quiet time.Duration // how long Peers.All waits for one more response; defaults to 200 ms
+	Wait time.Duration // timeout for fetching a status or a checkpoint chunk; defaults to 2 s
 }
 
-// New returns a client that uses nc. The caller remains responsible for closing nc.
+// New returns a client for the node whose own server nc is connected to. It does not close any connection.
 func New(nc *nats.Conn, o ClientOptions) (*Peers, error) {
 	o.Wait = cmp.Or(o.Wait, defaultWait)
-	o.Quiet = cmp.Or(o.Quiet, defaultQuiet)
 	if o.Cluster == "" || !isWord(o.Cluster, maxClusterBytes) {
 		return nil, fmt.Errorf("invalid cluster name %q: use 1 to %d letters, digits, - or _",
 			o.Cluster, maxClusterBytes)
 	}
-	if o.Wait <= 0 || o.Quiet <= 0 {
-		return nil, fmt.Errorf("ClientOptions.Wait (%v) and ClientOptions.Quiet (%v) must be positive", o.Wait, o.Quiet)
+	if o.Wait <= 0 {
+		return nil, fmt.Errorf("ClientOptions.Wait (%v) must be positive", o.Wait)
 	}
 	return &Peers{nc: nc, o: o, catchUpWait: verifyCatchUpWait, free: freeBytes}, nil
 }
@@ -69,80 +74,53 @@ func freeBytes(dir string) (uint64, error) {
 	return usage.AvailBytes, err
 }
 
-// All returns the status of every node that responds in time, including this one, sorted by name. If two nodes have the
-// same name, both are listed.
-//
-// An invalid response or a closed connection is an error. A node that does not respond is simply left out.
-func (p *Peers) All(ctx context.Context) ([]Status, error) {
-	ctx, cancel := context.WithTimeout(ctx, p.o.Wait)
-	defer cancel()
-	responses, err := p.nc.SubscribeSync(p.nc.NewInbox())
-	if err != nil {
-		return nil, fmt.Errorf("request status of all nodes: %w", err)
+// All returns the status of every node that responds in time, including this one, sorted by name. An invalid response is
+// an error. A node that does not respond is simply left out.
+func (p *Peers) All(ctx context.Context) (all []Status, err error) {
+	type result struct {
+		node      string
+		status    Status
+		roundTrip time.Duration
+		err       error
 	}
-	defer func() { _ = responses.Unsubscribe() }()
-	asked := time.Now()
-	ask, err := json.Marshal(&request{Op: opStatus, WaitMS: p.o.Wait.Milliseconds()})
-	if err == nil {
-		err = p.nc.PublishRequest(subjectPrefix+p.o.Cluster+subjectAll, responses.Subject, ask)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("request status of all nodes: %w", err)
-	}
-	var absent []string
+	nodes := slices.Collect(maps.Keys(p.o.Conns()))
+	awaited := slices.Clone(nodes)
 	if p.o.Nodes != nil {
-		absent = slices.Clone(p.o.Nodes())
+		awaited = slices.Clone(p.o.Nodes())
 	}
-	known := len(absent) > 0
-	var got []Status
-	var bad error
-	for n := 0; (!known || len(absent) > 0) && n < maxNodes; n++ {
-		s, err := p.nextStatus(ctx, responses, !known && len(got) > 0)
-		if errors.Is(err, errQuiet) || errors.Is(err, ErrNoNode) {
-			break
-		}
-		if err != nil {
-			bad = errors.Join(bad, err)
-			if errors.Is(err, nats.ErrConnectionClosed) || errors.Is(err, nats.ErrBadSubscription) {
-				break
+	nodes = slices.Compact(slices.Sorted(slices.Values(append(nodes, awaited...))))
+	results := make(chan result, len(nodes))
+	ctx, cancel := context.WithTimeout(ctx, p.o.Wait)
+	var asking sync.WaitGroup
+	defer crash.Wait(&asking)
+	defer cancel()
+	for _, node := range nodes {
+		asking.Go(func() {
+			_, err := p.conn(ctx, node) // keeps the wait for a connection out of the round trip
+			asked := time.Now()
+			var s Status
+			if err == nil {
+				s, err = p.Status(ctx, node)
 			}
-			continue
-		}
-		if p.o.OnStatus != nil {
-			p.o.OnStatus(s, time.Since(asked))
-		}
-		got = append(got, s)
-		absent = slices.DeleteFunc(absent, func(name string) bool { return name == s.Node })
+			results <- result{node, s, time.Since(asked), err}
+		})
 	}
-	slices.SortFunc(got, func(a, b Status) int { return strings.Compare(a.Node, b.Node) })
-	return got, bad
-}
 
-// errQuiet means that the wait for further responses has timed out.
-var errQuiet = errors.New("no more responses")
-
-// nextStatus waits for one response.
-func (p *Peers) nextStatus(ctx context.Context, responses *nats.Subscription, quick bool) (Status, error) {
-	if quick {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, p.o.Quiet)
-		defer cancel()
+	for len(awaited) > 0 {
+		r := <-results
+		awaited = slices.DeleteFunc(awaited, func(node string) bool { return node == r.node })
+		switch {
+		case r.err == nil:
+			if p.o.OnStatus != nil {
+				p.o.OnStatus(r.status, r.roundTrip)
+			}
+			all = append(all, r.status)
+		case !errors.Is(r.err, ErrNoNode) && ctx.Err() == nil:
+			err = errors.Join(err, r.err)
+		}
 	}
-	m, err := responses.NextMsgWithContext(ctx)
-	if errors.Is(err, nats.ErrNoResponders) {
-		return Status{}, ErrNoNode
-	}
-	if ctx.Err() != nil {
-		return Status{}, errQuiet
-	}
-	if err != nil {
-		return Status{}, err
-	}
-	data, err := decodeResponse(m)
-	if err != nil {
-		return Status{}, err
-	}
-	return decodeStatus(data)
+	slices.SortFunc(all, func(a, b Status) int { return strings.Compare(a.Node, b.Node) })
+	return all, err
 }
 
 // Status returns the status of one node. If the node does not respond, the error wraps ErrNoNode.
@@ -218,6 +196,19 @@ func decodeSum(s string) (sum [32]byte, err error) {
 	return sum, err
 }
 
+// conn returns the connection to a node. It waits briefly, in case the node has just started.
+func (p *Peers) conn(ctx context.Context, node string) (*nats.Conn, error) {
+	for range connectPolls {
+		if nc := p.o.Conns()[node]; nc != nil {
+			return nc, nil
+		}
+		if !wait.For(ctx.Done(), connectPollInterval) {
+			break
+		}
+	}
+	return nil, ErrNoNode
+}
+
 // call sends a request to one node, with the given timeout.
 func (p *Peers) call(ctx context.Context, node string, r *request, wait time.Duration) ([]byte, error) {
 	if !isNode(node) {
@@ -233,11 +224,16 @@ func (p *Peers) call(ctx context.Context, node string, r *request, wait time.Dur
 	if err != nil {
 		return nil, err
 	}
-	m, err := p.nc.RequestWithContext(asking, subjectOf(p.o.Cluster, node), data)
+	var m *nats.Msg
+	nc, err := p.conn(asking, node)
+	if err == nil {
+		m, err = nc.RequestWithContext(asking, subjectOf(p.o.Cluster, node), data)
+	}
 	switch {
 	case ctx.Err() != nil:
 		err = ctx.Err()
 	case errors.Is(err, nats.ErrNoResponders),
+		errors.Is(err, nats.ErrConnectionClosed),
 		errors.Is(err, context.DeadlineExceeded),
 		errors.Is(err, nats.ErrTimeout):
 		err = fmt.Errorf("%w: %w", ErrNoNode, err)

@@ -17,45 +17,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/leasemq/broker/cluster/internal/jetstream"
-	"github.com/leasemq/broker/cluster/internal/natsserver"
-	"github.com/leasemq/broker/cluster/internal/natstest"
 	"github.com/leasemq/broker/core/change"
-	"github.com/leasemq/broker/internal/testing/clustertest"
 )
 
-func TestMain(m *testing.M) { natstest.Main(m) }
-
 func discardLogger() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
-
-// startServers starts three servers of one cluster in this process.
-func startServers(t *testing.T) []*natsserver.Server {
-	t.Helper()
-	ports := clustertest.FreeAddresses(t, 3)
-	var out []*natsserver.Server
-	for i := range ports {
-		s, err := natsserver.Start(natsserver.Options{
-			Name: fmt.Sprint("s", i), Cluster: "test", Dir: t.TempDir(), Listen: ports[i], Routes: ports,
-			Secret: "secret", MaxBytes: 256 << 20, Logger: discardLogger(),
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(s.Close)
-		out = append(out, s)
-	}
-	return out
-}
-
-func connect(t *testing.T, s *natsserver.Server) *nats.Conn {
-	t.Helper()
-	nc, err := jetstream.Connect("", s.Client())
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(nc.Close)
-	return nc
-}
 
 func within(t *testing.T, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), d)
@@ -65,25 +30,83 @@ func within(t *testing.T, d time.Duration) context.Context {
 
 func testContext(t *testing.T) context.Context { return within(t, time.Minute) }
 
-// testCluster is three NATS servers with one connection each.
+// testCluster is the meshes of the nodes n0, n1 and n2. Tests run other nodes on the server of n0; see aliases.
 type testCluster struct {
-	t     *testing.T
-	conns []*nats.Conn
-	peers *Peers // client on the first connection
+	t      *testing.T
+	meshes []*Mesh
+	conns  []*nats.Conn // each node's connection to its own server
+	peers  *Peers       // client of n0
+}
+
+var aliases = []string{"n9", "broker-1..example.com"}
+
+// startMesh starts a mesh that accepts connections at the returned address.
+func startMesh(t *testing.T, name string) (*Mesh, string) {
+	m, err := StartMesh(name, func(ctx context.Context, _, address string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", address)
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var serving sync.WaitGroup
+	serving.Go(func() {
+		for conn, err := ln.Accept(); err == nil; conn, err = ln.Accept() {
+			serving.Go(func() { m.Serve(conn) })
+		}
+	})
+	t.Cleanup(func() {
+		_ = ln.Close()
+		m.Close()
+		serving.Wait()
+	})
+	return m, ln.Addr().String()
 }
 
 func newTestCluster(t *testing.T) *testCluster {
 	w := &testCluster{t: t}
-	for _, s := range startServers(t) {
-		w.conns = append(w.conns, connect(t, s))
+	addresses := map[string]string{}
+	for _, name := range []string{"n0", "n1", "n2"} {
+		m, address := startMesh(t, name)
+		addresses[name] = address
+		w.meshes = append(w.meshes, m)
+		w.conns = append(w.conns, m.Local())
+	}
+	for _, alias := range aliases {
+		addresses[alias] = addresses["n0"]
+	}
+	for _, m := range w.meshes {
+		m.SetNodes(addresses)
+		eventually(t, "the nodes are connected", func() bool { return len(m.Conns()) == len(addresses) })
 	}
 	w.peers = w.client(0, ClientOptions{})
 	return w
 }
 
+func TestMeshFollowsANodeToAnotherAddress(t *testing.T) {
+	t.Parallel()
+	w := newTestCluster(t)
+	w.serve(1, Options{Status: func() Status { return Status{Role: RoleStandby, Version: "old"} }})
+	moved, address := startMesh(t, "n1")
+	status := func() Status { return Status{Role: RoleStandby, Version: "new"} }
+	s, err := Serve(moved.Local(), Options{Cluster: "test", Node: "n1", Status: status})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	w.meshes[0].SetNodes(map[string]string{"n1": address})
+	eventually(t, "the node responds at its new address", func() bool {
+		s, _ := w.peers.Status(testContext(t), "n1")
+		return s.Version == "new" && len(w.meshes[0].Conns()) == 2
+	})
+}
+
 func (w *testCluster) client(i int, o ClientOptions) *Peers {
 	w.t.Helper()
-	o.Cluster = "test"
+	o.Cluster, o.Conns = "test", w.meshes[i].Conns
 	p, err := New(w.conns[i], o)
 	if err != nil {
 		w.t.Fatal(err)
@@ -137,13 +160,13 @@ func (c *gatedConn) Read(b []byte) (int, error) {
 
 func TestServeSurvivesStalledConnection(t *testing.T) {
 	t.Parallel()
-	server := startServers(t)[0]
-	pipe, err := server.InProcessConn()
+	mesh, _ := startMesh(t, "n0")
+	pipe, err := mesh.server.InProcessConn()
 	if err != nil {
 		t.Fatal(err)
 	}
 	conn := &gatedConn{Conn: pipe}
-	nc, err := nats.Connect("", server.Client(), nats.InProcessServer(conn))
+	nc, err := nats.Connect("", nats.InProcessServer(conn))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -155,7 +178,7 @@ func TestServeSurvivesStalledConnection(t *testing.T) {
 		t.Fatalf("Serve failed on a stalled connection: %v", err)
 	}
 	defer s.Close()
-	client, err := New(nc, ClientOptions{Cluster: "test"})
+	client, err := New(nc, ClientOptions{Cluster: "test", Conns: func() map[string]*nats.Conn { return map[string]*nats.Conn{"n0": nc} }})
 	if err == nil {
 		_, err = client.Status(testContext(t), "n0")
 	}
@@ -212,20 +235,15 @@ func TestStatusOfAll(t *testing.T) {
 		t.Errorf("with n2 not responding, Peers.All = %v, %v, want [n0 n1]", names(all), err)
 	}
 	// Peers.All returns as soon as every expected node has responded.
-	exact := w.client(0, ClientOptions{Nodes: func() []string { return []string{"n0", "n1"} }, Wait: time.Hour, Quiet: time.Hour})
+	exact := w.client(0, ClientOptions{Nodes: func() []string { return []string{"n0", "n1"} }, Wait: time.Hour})
 	if all, err := exact.All(testContext(t)); err != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
 		t.Errorf("when waiting for n0 and n1, Peers.All = %v, %v, want [n0 n1]", names(all), err)
 	}
-	// If the client has no list of expected nodes, Peers.All returns once no response has arrived for the Quiet
-	// duration.
-	quick := w.client(0, ClientOptions{Wait: time.Hour, Quiet: 3 * time.Second})
+	// If the client has no list of expected nodes, Peers.All waits for the connected ones.
+	quick := w.client(0, ClientOptions{Wait: time.Hour})
 	ctx := testContext(t)
 	if all, err := quick.All(ctx); err != nil || ctx.Err() != nil || fmt.Sprint(names(all)) != "[n0 n1]" {
 		t.Errorf("with no list of expected nodes, Peers.All = %v, %v, want [n0 n1] before the deadline", names(all), err)
-	}
-	w.conns[0].Close()
-	if _, err := w.peers.All(testContext(t)); err == nil {
-		t.Error("the request succeeded without a connection")
 	}
 }
 
@@ -340,17 +358,13 @@ func TestInvalidRequestsGetErrors(t *testing.T) {
 		{`{"op":"release"}`, "gone"},
 		{`{"op":"status","later":{"a":[1]},"wait_ms":-5}`, ""},
 	} {
-		m, err := w.conns[0].RequestWithContext(testContext(t), "lease.peer.test.node.n1", []byte(c.data))
+		m, err := w.conns[1].RequestWithContext(testContext(t), "lease.peer.test.node.n1", []byte(c.data))
 		if err != nil {
 			t.Fatalf("send request %.100s: %v", c.data, err)
 		}
 		if kind, _, _ := strings.Cut(m.Header.Get(headerError), " "); kind != c.want {
 			t.Errorf("%.100s: error header %q, want %q", c.data, m.Header.Get(headerError), c.want)
 		}
-	}
-	m, err := w.conns[0].RequestWithContext(testContext(t), "lease.peer.test.all", []byte(`{"op":"checkpoint"}`))
-	if err != nil || !strings.HasPrefix(m.Header.Get(headerError), "request ") {
-		t.Errorf("a broadcast checkpoint request returned %v, error %v; want a response that rejects it", m, err)
 	}
 }
 
@@ -373,10 +387,11 @@ func TestInvalidResponsesAreRejected(t *testing.T) {
 		_ = m.RespondMsg(a)
 	}
 	say("", "")
-	for _, subject := range []string{"lease.peer.test.node.n9", "lease.peer.test.all"} {
-		if _, err := w.conns[0].Subscribe(subject, lie); err != nil {
-			t.Fatal(err)
-		}
+	if _, err := w.conns[0].Subscribe("lease.peer.test.node.n9", lie); err != nil {
+		t.Fatal(err)
+	}
+	if err := w.conns[0].Flush(); err != nil {
+		t.Fatal(err)
 	}
 	good, err := json.Marshal(Status{Node: "n9", Role: RoleStandby})
 	if err != nil {
@@ -471,7 +486,7 @@ func TestOptionsAreChecked(t *testing.T) {
 			_ = s.Close()
 		}
 	}
-	for _, o := range []ClientOptions{{}, {Cluster: "a b"}, {Cluster: "a", Wait: -1}, {Cluster: "a", Quiet: -1}} {
+	for _, o := range []ClientOptions{{}, {Cluster: "a b"}, {Cluster: "a", Wait: -1}} {
 		if _, err := New(w.conns[0], o); err == nil {
 			t.Errorf("%+v: invalid options were accepted", o)
 		}

@@ -5,14 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"path/filepath"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/cluster/internal/jetstream"
-	"github.com/leasemq/broker/cluster/internal/natsserver"
+	"github.com/leasemq/broker/cluster/internal/raftlog"
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/testing/tier"
 	"github.com/leasemq/broker/internal/wait"
@@ -27,16 +27,43 @@ type broker struct {
 	w      *testCluster
 	i      int
 	dir    string // store directory
-	server *natsserver.Server
+	client *raftlog.Client
 
 	db          *storage.DB
-	log         *jetstream.Log
+	log         *raftlog.Log
 	member      *cluster.Member
 	peers       *Server
 	unsubscribe func() error
 	stop        context.CancelFunc
 	ended       chan error
 	running     sync.WaitGroup
+}
+
+// startLog runs the log's replicas on n0, n1 and n2, and returns the client of each node.
+func startLog(t *testing.T) (clients []*raftlog.Client) {
+	var running sync.WaitGroup
+	members := []string{"n0", "n1", "n2"}
+	replicas := map[string]*raftlog.Replica{}
+	for _, name := range members {
+		o := raftlog.Options{Node: name, Members: members, Lease: time.Second, Logger: discardLogger()}
+		o.Dial = func(_ context.Context, member, protocol string) (net.Conn, error) {
+			near, far := net.Pipe()
+			if protocol == raftlog.ReplicaProtocol {
+				running.Go(func() { replicas[member].ServeReplica(name, far) })
+			} else {
+				running.Go(func() { replicas[member].ServeClient(far) })
+			}
+			return near, nil
+		}
+		replicas[name] = raftlog.NewReplica(o, raftlog.Disk{Dir: t.TempDir(), HasRoom: func(bool) bool { return true }})
+		clients = append(clients, raftlog.NewClient(o, replicas[name]))
+	}
+	for i, name := range members {
+		running.Go(func() { replicas[name].Run(t.Context()) })
+		running.Go(func() { clients[i].Run(t.Context()) })
+	}
+	t.Cleanup(running.Wait)
+	return clients
 }
 
 func (b *broker) name() string { return fmt.Sprint("n", b.i) }
@@ -57,15 +84,8 @@ func (b *broker) open() {
 func (b *broker) start(generation uint32) error {
 	b.t.Helper()
 	b.open()
-	system, err := jetstream.Connect("", b.server.SystemClient())
-	if err != nil {
-		b.t.Fatal(err)
-	}
-	b.t.Cleanup(system.Close)
-	b.log, err = jetstream.Open(testContext(b.t), jetstream.Options{
-		Conn: b.w.conns[b.i], System: system, Name: "test", Generation: generation, ReplaceEarlier: b.db.Applied().Generation == generation,
-		MaxBytes: 64 << 20, AckTimeout: time.Second, Logger: discardLogger(),
-	})
+	var err error
+	b.log, err = b.client.Open(testContext(b.t), generation, b.db.Applied().Generation == generation, 64<<20)
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -75,7 +95,7 @@ func (b *broker) start(generation uint32) error {
 		TrimAfter: 2 * time.Second, Broadcast: reports.Broadcast, Pinned: func() *uint64 { return b.peers.Pinned() },
 	})
 	if err != nil {
-		return errors.Join(err, b.log.Close(), b.db.Close())
+		return errors.Join(err, b.db.Close())
 	}
 	if b.unsubscribe, err = reports.SubscribeReports(b.member.HandleReport); err != nil {
 		b.t.Fatal(err)
@@ -124,7 +144,7 @@ func (b *broker) shutdown() error {
 	b.t.Helper()
 	b.stop()
 	b.running.Wait()
-	if err := errors.Join(b.unsubscribe(), b.peers.Close(), b.log.Close(), b.db.Close()); err != nil {
+	if err := errors.Join(b.unsubscribe(), b.peers.Close(), b.db.Close()); err != nil {
 		b.t.Error(err)
 	}
 	return <-b.ended
@@ -174,17 +194,13 @@ func (b *broker) verify(what string) {
 func TestStandbyRecoversFromTrimAndReseed(t *testing.T) {
 	tier.Integration(t)
 	if testing.Short() {
-		t.Skip("waits for NATS elections in real time")
+		t.Skip("waits for leases in real time")
 	}
-	w := &testCluster{t: t}
+	w := newTestCluster(t)
 	var brokers []*broker
-	for i, s := range startServers(t) {
-		w.conns = append(w.conns, connect(t, s))
-		if i < 2 {
-			brokers = append(brokers, &broker{t: t, w: w, i: i, server: s, dir: filepath.Join(t.TempDir(), "store")})
-		}
+	for i, client := range startLog(t)[:2] {
+		brokers = append(brokers, &broker{t: t, w: w, i: i, client: client, dir: filepath.Join(t.TempDir(), "store")})
 	}
-	w.peers = w.client(0, ClientOptions{})
 	a, b := brokers[0], brokers[1]
 	start := func(n *broker, generation uint32) {
 		t.Helper()

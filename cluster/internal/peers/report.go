@@ -44,8 +44,11 @@ func decodeReport(b []byte) (cluster.Report, error) {
 // will follow soon.
 func (p *Peers) Broadcast(r cluster.Report) {
 	data, err := json.Marshal(report(r))
-	if err == nil {
-		_ = p.nc.Publish(subjectPrefix+p.o.Cluster+subjectReports, data)
+	if err != nil {
+		return
+	}
+	for _, nc := range p.o.Conns() {
+		_ = nc.Publish(subjectPrefix+p.o.Cluster+subjectReports, data)
 	}
 }
 

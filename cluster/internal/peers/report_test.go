@@ -16,7 +16,7 @@ func TestReportsAreDelivered(t *testing.T) {
 	}
 	pinned := uint64(3)
 	want := cluster.Report{Node: "n1", Generation: 2, Applied: 9, Durable: 7, Pinned: &pinned, Degraded: true}
-	// Retry, because subscriptions take a moment to propagate between servers.
+	// Retry, because subscriptions take a moment to become active.
 	other := w.client(1, ClientOptions{})
 	eventually(t, "a report is received", func() bool {
 		other.Broadcast(cluster.Report{Node: "n1", Durable: 1}) // must be dropped as invalid, because Durable exceeds Applied

@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/crash"
+	"github.com/leasemq/broker/internal/wait"
 )
 
 // Server limits and subjects.
@@ -32,7 +33,6 @@ const (
 	pinAfterRelease    = time.Minute // how long log records are kept for a peer after it finishes a download; see pin
 	maxDrain           = 300 * time.Millisecond
 	subjectPrefix      = "lease.peer."
-	subjectAll         = ".all"
 )
 
 // Options configures a Server. Callbacks for operations that the node does not support are nil.
@@ -88,7 +88,7 @@ type Server struct {
 	checkpoints *checkpointStore
 	ctx         context.Context // parent context of all handlers
 	cancel      context.CancelFunc
-	subs        []*nats.Subscription
+	sub         *nats.Subscription
 	// Semaphores that limit concurrent requests by type.
 	statuses, requests, digests, handovers chan struct{}
 
@@ -97,7 +97,7 @@ type Server struct {
 	running sync.WaitGroup
 }
 
-// Serve starts handling requests. If nc is stalled or reconnecting, Serve may return before peers can reach the Server.
+// Serve starts handling requests. If nc is stalled, Serve may return before peers can reach the Server.
 // The Server does not close nc.
 func Serve(nc *nats.Conn, o Options) (*Server, error) {
 	o, err := o.check()
@@ -119,19 +119,13 @@ func Serve(nc *nats.Conn, o Options) (*Server, error) {
 	}
 	s.checkpoints = newCheckpointStore(&s.o)
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	all := subjectPrefix + o.Cluster + subjectAll
-	for _, subject := range []string{all, subjectOf(o.Cluster, o.Node)} {
-		sub, err := nc.Subscribe(subject, s.dispatcher(subject == all))
-		if err == nil {
-			s.subs = append(s.subs, sub)
-			err = sub.SetPendingLimits(maxPending, maxPendingBytes)
-		}
-		if err != nil {
-			return nil, errors.Join(fmt.Errorf("subscribe to peer requests: %w", err), s.Close())
-		}
+	if s.sub, err = nc.Subscribe(subjectOf(o.Cluster, o.Node), s.dispatch); err == nil {
+		err = s.sub.SetPendingLimits(maxPending, maxPendingBytes)
 	}
-	// Wait for the subscriptions to become active. A stalled or interrupted connection only delays that, because the
-	// client subscribes again when it reconnects.
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("subscribe to peer requests: %w", err), s.Close())
+	}
+	// Wait for the subscription to become active. A stalled connection only delays that.
 	_ = nc.FlushTimeout(defaultWait)
 	return s, nil
 }
@@ -147,25 +141,18 @@ func (s *Server) Close() error {
 	return s.checkpoints.close()
 }
 
-// drain ends the server's NATS subscriptions during Close. Requests that have already arrived still get a response, so
-// that their senders do not have to wait for a timeout.
+// drain ends the subscription during Close. Requests that have already arrived still get a response, so that their senders
+// do not have to wait for a timeout.
 func (s *Server) drain() {
-	limit := time.After(maxDrain)
-	var ends []chan struct{}
-	for _, sub := range s.subs {
-		end := make(chan struct{})
-		sub.SetClosedHandler(func(string) { close(end) })
-		if err := sub.Drain(); err == nil { // an error means that the connection is closed
-			ends = append(ends, end)
-		}
+	sub := s.sub
+	s.sub = nil
+	if sub == nil {
+		return
 	}
-	s.subs = nil
-	for _, end := range ends {
-		select {
-		case <-end:
-		case <-limit:
-			return
-		}
+	end := make(chan struct{})
+	sub.SetClosedHandler(func(string) { close(end) })
+	if sub.Drain() == nil { // an error means that the connection is closed
+		wait.For(end, maxDrain)
 	}
 }
 
@@ -173,30 +160,24 @@ func (s *Server) drain() {
 // still be restoring, or nil if there is none.
 func (s *Server) Pinned() *uint64 { return s.checkpoints.pinned() }
 
-// dispatcher returns the NATS handler for one of the server's two request subjects. Set all to true for the subject
-// that reaches every node, on which only status requests are allowed. Set it to false for this node's own subject.
-func (s *Server) dispatcher(all bool) nats.MsgHandler {
-	return func(m *nats.Msg) {
-		r, err := decodeRequest(m.Data)
-		if err == nil && all && r.Op != opStatus {
-			err = fmt.Errorf("%w: %q cannot be sent to all nodes", errRequest, r.Op)
-		}
-		if err != nil {
-			s.respond(m, nil, err)
-			return
-		}
-		slots := s.requests
-		switch r.Op {
-		case opStatus:
-			slots = s.statuses
-		case opDigest:
-			slots = s.digests
-		case opHandover:
-			slots = s.handovers
-		}
-		if err := s.begin(slots, m, r); err != nil {
-			s.respond(m, nil, err)
-		}
+// dispatch is the handler of the server's subscription.
+func (s *Server) dispatch(m *nats.Msg) {
+	r, err := decodeRequest(m.Data)
+	if err != nil {
+		s.respond(m, nil, err)
+		return
+	}
+	slots := s.requests
+	switch r.Op {
+	case opStatus:
+		slots = s.statuses
+	case opDigest:
+		slots = s.digests
+	case opHandover:
+		slots = s.handovers
+	}
+	if err := s.begin(slots, m, r); err != nil {
+		s.respond(m, nil, err)
 	}
 }
 

@@ -21,7 +21,7 @@ type Role string
 const (
 	RolePrimary  Role = "primary"
 	RoleStandby  Role = "standby"
-	RoleWitness  Role = "witness"  // runs a log server but holds no broker state
+	RoleWitness  Role = "witness"  // stores the log but holds no broker state
 	RoleStarting Role = "starting" // not following the log yet
 )
 

@@ -208,7 +208,7 @@ func translate(err error) error {
 	case "LM001", "42P01", "42883": // the generation, a table or a procedure does not exist
 		return fmt.Errorf("%w: %w", sqllog.ErrMissing, err)
 	case "LM002":
-		return fmt.Errorf("%w: %w", sqllog.ErrSuperseded, err)
+		return fmt.Errorf("%w: %w", cluster.ErrSuperseded, err)
 	case "LM003":
 		return fmt.Errorf("%w: %w", errUnsynced, err)
 	case "LM004":

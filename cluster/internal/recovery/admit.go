@@ -18,7 +18,7 @@ type Report struct {
 	Confirmed  bool   `json:"confirmed,omitempty"`
 	HasLog     bool   `json:"has_log,omitempty"`
 	Checked    bool   `json:"checked,omitempty"`    // the log has been checked for damage since the node started
-	Rebuilding bool   `json:"rebuilding,omitempty"` // see natsserver.Rebuilding
+	Rebuilding bool   `json:"rebuilding,omitempty"` // the log is missing, or has forgotten something and not caught up
 	Primary    string `json:"primary,omitempty"`    // as of the node's last status check
 }
 
@@ -95,7 +95,7 @@ func (a Admission) Save(clusterID string, saved []LogMember) (string, []LogMembe
 	return a.clusterID, MergeMembers(list, []LogMember{a.Claim})
 }
 
-// Admit decides whether a node may start its log server. The position is that of its store, or zero if it has none.
+// Admit decides whether a node may start its log replica. The position is that of its store, or zero if it has none.
 // See ADR 21.
 func Admit(self Report, at change.LogPosition, v View) Admission {
 	name := self.Self.Node
@@ -150,7 +150,7 @@ func Admit(self Report, at change.LogPosition, v View) Admission {
 }
 
 // Record returns why a member with the given list refuses another node's claim, or "" if it accepts it. The argument
-// connected says whether the member's log server is connected to a node with the claimed name.
+// connected says whether the member's log replica is connected to a node with the claimed name.
 func Record(list []LogMember, claim LogMember, connected bool) (refusal string) {
 	switch held := FindMember(list, claim.Node); {
 	case claim.Newer(held) && connected:

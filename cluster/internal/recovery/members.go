@@ -12,7 +12,7 @@ const LogMemberCount = 3
 // LogMember is a node that stores the log. Its JSON form is part of cluster.json.
 type LogMember struct {
 	Node    string `json:"node"`
-	Route   string `json:"route"` // last known address of its log server
+	LogAddr string `json:"route"` // last known address of its cluster.listen
 	Witness bool   `json:"witness,omitempty"`
 
 	// The remaining fields say who holds the name. They are zero until the node that saves the list has been admitted,

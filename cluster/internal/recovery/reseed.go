@@ -129,7 +129,7 @@ func checkReseed(self, confirm string, brokers []string, all []Peer) error {
 			return fmt.Errorf("%w: %s is following log generation %d; "+
 				"to reseed from this node and discard newer writes on %[2]s, "+
 				"stop %[2]s, run 'broker cluster reseed %[4]s --without %[2]s --yes' on %[4]s, "+
-				"and start %[2]s again while that command is waiting", ErrState, p.Node, p.At.Generation, self)
+				"and start %[2]s again", ErrState, p.Node, p.At.Generation, self)
 		}
 		if p.Role != Witness && p.hasState() {
 			positions = append(positions, cluster.NodePosition{Node: p.Node, At: p.At})

@@ -22,7 +22,7 @@ type process struct {
 
 	role      Role
 	frozen    bool   // stopped, as by SIGSTOP
-	joined    bool   // its log server is running
+	joined    bool   // its log replica is running
 	serving   bool   // it responds to status requests
 	primary   string // as of its last status check
 	obstacle  string // why it has not been admitted
@@ -173,7 +173,7 @@ func (p *process) statuses() []Peer {
 	})
 }
 
-// connected reports whether the log servers of two nodes can exchange messages.
+// connected reports whether the log replicas of two nodes can exchange messages.
 func (p *process) connected(q *process) bool {
 	return p.awake() && q.awake() && p.joined && q.joined && p.list[q.index].ID == q.self.ID && q.list[p.index].ID == p.self.ID
 }

@@ -41,7 +41,7 @@ func (s stream) with(records ...record) stream {
 	return s
 }
 
-// logReplica is one node's copy of the log. See ADR 14 for the fences.
+// logReplica is one node's copy of the log. See ADR 10 for the fences.
 type logReplica struct {
 	stream
 	exists     bool
@@ -153,7 +153,7 @@ func (w *world) newDirectory(i int) *directory {
 	return d
 }
 
-// reach returns how many log servers p can reach, including its own, and how many of those can vote.
+// reach returns how many log replicas p can reach, including its own, and how many of those can vote.
 func (w *world) reach(p *process) (servers, voters int) {
 	for _, q := range w.running {
 		if p.connected(q) {
@@ -184,7 +184,7 @@ func (w *world) commit(s stream) {
 	}
 }
 
-// replicate lets p's log server copy the leader's log, or win an election.
+// replicate lets p's log replica copy the leader's log, or win an election.
 func (w *world) replicate(p *process) {
 	if servers, _ := w.reach(w.leader); servers >= 2 {
 		if p.connected(w.leader) {

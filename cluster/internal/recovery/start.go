@@ -60,7 +60,7 @@ func Bootstrap(self State, log LogView, all []Peer) Step {
 	case log.Last > 0:
 		return Step{Action: Follow}
 	case log.Asked == ReadLog && !self.Database && slices.ContainsFunc(all, Peer.hasState):
-		// During an election, any replica may have responded, including this node's empty one.
+		// Log.Info may be stale, so ask for the log's current end.
 		return Step{Action: ProbeLog}
 	}
 

@@ -171,7 +171,7 @@ func (r *SalvageReport) salvage(ctx context.Context, s *storage.Salvage, store, 
 		}
 		r.Notes = append(r.Notes, fmt.Sprintf("The store ended at log record %d; "+
 			"with this node's replication log, the copy reaches record %d. "+
-			"Later acknowledged writes may exist on other nodes or in this node's Raft log, and are not included.",
+			"Later acknowledged writes may exist on other nodes, and are not included.",
 			at.Seq, replayed.Last))
 	} else if at.Generation > 0 {
 		r.Notes = append(r.Notes, fmt.Sprintf("This cluster store ends at log record %d. "+

@@ -71,9 +71,7 @@ function failoverRisk(st, syncMode) {
   if (!st.log.leader) return ['problem', 'The replication log has no leader. The cluster is unavailable until a quorum is restored.'];
   if (!st.failures_tolerated) return ['problem', 'The cluster has no redundancy. One more node failure can make it unavailable.'];
   if (syncMode === 'async') return ['about', 'Replication is asynchronous (cluster.ack: async). Recently acknowledged writes may be lost if the primary fails.'];
-  const kept = 'No acknowledged writes will be lost if the primary fails.';
-  if (st.log.durability !== 'unsynced') return ['about', kept];
-  return ['about', `${kept} The log acknowledges writes before syncing them to disk, so recent writes may be lost if a majority of nodes lose power at once.`];
+  return ['about', 'No acknowledged writes will be lost if the primary fails.'];
 }
 
 // gauge shows how much of a limit is used. It is empty while the limit is unknown.

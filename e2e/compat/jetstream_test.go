@@ -1,0 +1,65 @@
+//go:build unix
+
+package compat
+
+import (
+	"context"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+// The archive jetstream.zip has the data directories of a killed cluster whose embedded log was a NATS JetStream stream.
+// TestFreeze cannot create it again.
+func TestJetStreamLogIsRefusedAndLeftUntouched(t *testing.T) {
+	t.Parallel()
+	dir := unpack(t, filepath.Join("testdata", "jetstream.zip"))
+	secret := secretFile(t, clusterSecret)
+	for node, role := range map[string]string{"a0": "--witness=false", "b0": "--witness=false", "w0": "--witness"} {
+		t.Run(node, func(t *testing.T) {
+			data := filepath.Join(dir, node)
+			before := readTree(t, data)
+
+			ctx, cancel := context.WithTimeout(t.Context(), harness.StartTimeout)
+			defer cancel()
+			serve := exec.CommandContext(ctx, os.Getenv(harness.BrokerVariable), "serve", "--data", data, "--node", node, role,
+				"--cluster-secret-file", secret, "--join", "127.0.0.1:1")
+			out, err := serve.CombinedOutput()
+			if serve.ProcessState.ExitCode() != 1 {
+				t.Errorf("the broker ended with %v, want exit status 1", err)
+			}
+			contains(t, string(out), "broker backup download")
+			contains(t, string(out), "broker restore")
+
+			after := readTree(t, data)
+			for path, want := range before {
+				if got, ok := after[path]; !ok || got != want {
+					t.Errorf("the broker changed or removed %s", path)
+				}
+				delete(after, path)
+			}
+			for path := range after {
+				t.Errorf("the broker created %s", path)
+			}
+		})
+	}
+}
+
+// readTree maps each path in dir to the file's contents, or to "" for a directory.
+func readTree(t *testing.T, dir string) map[string]string {
+	tree := map[string]string{}
+	check(t, filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		tree[path] = ""
+		if err != nil || entry.IsDir() {
+			return err
+		}
+		b, err := os.ReadFile(path)
+		tree[path] = string(b)
+		return err
+	}))
+	return tree
+}
