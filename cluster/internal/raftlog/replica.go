@@ -272,7 +272,7 @@ func (r *Replica) Problem() string {
 	v := r.view.Load()
 	if v.problem == "" && v.fence != 0 {
 		return "this node's log " + v.fence.String() + ", so it does not vote until it has caught up; " +
-			"start the other nodes with their data, and make sure that their disks work"
+			"start both other nodes on working disks, with their data, or replace a node that is lost"
 	}
 	return v.problem
 }
