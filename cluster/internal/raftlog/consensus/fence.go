@@ -63,7 +63,7 @@ type survey struct {
 	newest  Position // of the logs so far
 }
 
-// blocks reports whether m asks for a vote for a log below the floor.
+// blocks reports whether m must be dropped, because it requests a vote for a candidate whose log ends before the floor.
 func (f *fence) blocks(m *pb.Message) bool {
 	vote := m.GetType() == pb.MsgVote || m.GetType() == pb.MsgPreVote
 	return vote && Position{m.GetLogTerm(), m.GetIndex()}.before(f.floor)

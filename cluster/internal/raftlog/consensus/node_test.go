@@ -90,7 +90,7 @@ func TestStallOfAllDisksKeepsTheLeader(t *testing.T) {
 	}
 }
 
-// Every write takes three election timeouts.
+// TestElectionEndsOnSlowDisks checks that a leader is elected although each disk write takes three election timeouts.
 func TestElectionEndsOnSlowDisks(t *testing.T) {
 	w, leader, followers := healthyWorld()
 	w.crash(leader, false)

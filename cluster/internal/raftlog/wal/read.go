@@ -1,6 +1,7 @@
 package wal
 
 import (
+	"encoding/binary"
 	"fmt"
 	"iter"
 	"math"
@@ -147,25 +148,55 @@ func storedEntries(d directory) iter.Seq[[]byte] {
 	numbers, _ := d.segments()
 	numbers = slices.DeleteFunc(numbers, func(number uint64) bool { return number < p.First })
 	lastValid := make([]uint64, len(numbers))
+	synced := make([]int64, len(numbers))
 	limit := uint64(math.MaxUint64)
+	length := int64(maxSegmentBytes) // unknown
 	for i, number := range slices.Backward(numbers) {
-		lastValid[i] = limit
+		if i == len(numbers)-1 && number == p.Segment {
+			length = p.Bytes
+		}
+		lastValid[i], synced[i] = limit, length
+		length = maxSegmentBytes
 		if h, err := d.readHeader(number); err == nil {
 			limit = min(limit, h.After.Index)
+			length = h.PreviousBytes
 		}
 	}
 	return func(yield func([]byte) bool) {
-		var f frame
 		for i, number := range numbers {
-			for b, _ := d.read(segmentName(number), 0, maxSegmentBytes, nil); len(b) > 0; {
-				if !f.decode(b) {
-					b = b[1:]
-					continue
-				}
+			b, _ := d.read(segmentName(number), 0, maxSegmentBytes, nil)
+			for f := range intactFrames(b, synced[i]) {
 				if f.kind == kindEntry && f.index <= lastValid[i] && !yield(f.data) {
 					return
 				}
-				b = b[f.size:]
+			}
+		}
+	}
+}
+
+// intactFrames yields the frames of a segment, and skips damaged ones within the synced length. A message can contain bytes
+// that look like a frame, so it searches for the next frame only if the damaged one's length does not lead to it.
+func intactFrames(b []byte, synced int64) iter.Seq[frame] {
+	return func(yield func(frame) bool) {
+		var f frame
+		for at, searching := 0, false; at+frameOverhead <= len(b); {
+			if f.decode(b[at:]) {
+				if !yield(f) {
+					return
+				}
+				at += f.size
+				searching = false
+				continue
+			}
+			if int64(at) >= synced {
+				return // a torn write
+			}
+			end := int64(at+frameOverhead) + int64(binary.LittleEndian.Uint32(b[at+4:]))
+			if !searching && end <= int64(len(b)) && (end == int64(len(b)) || f.decode(b[end:])) {
+				at = int(end)
+			} else {
+				at++
+				searching = true
 			}
 		}
 	}

@@ -242,6 +242,26 @@ func TestStoredRecordsSkipOnlyTheDamagedEntry(t *testing.T) {
 	}
 }
 
+func TestStoredRecordsIgnoreAFrameInsideARecord(t *testing.T) {
+	inner := appendEntryFrame(nil, 3, 2, EncodeEntry(Bounds{Generation: 9, Last: 1}, [][]byte{[]byte("forged")}))
+	outer := appendEntryFrame(nil, 22, 2, EncodeEntry(Bounds{Generation: 1, Last: 21}, [][]byte{append(inner, "rest"...)}))
+	flipped := slices.Clone(outer)
+	flipped[0] ^= 1
+	for name, tail := range map[string][]byte{"torn": outer[:len(outer)-1], "flipped": flipped} {
+		dir, segments := writtenLog(t)
+		if name == "flipped" {
+			must(t, os.Remove(filepath.Join(dir, syncedName))) // so that it does not count as torn
+		}
+		last := segments[len(segments)-1]
+		b, err := os.ReadFile(last)
+		must(t, err)
+		must(t, os.WriteFile(last, append(b, tail...), 0o600))
+		if got := storedRecords(dir, 0); len(got) != 20 {
+			t.Errorf("%s: StoredRecords = %q, want the 20 intact records", name, got)
+		}
+	}
+}
+
 // FuzzOpen damages a log. Open must refuse it, fence it, or return all of its records.
 func FuzzOpen(f *testing.F) {
 	dir, segments := writtenLog(f)
