@@ -8,7 +8,7 @@ STATICCHECK := honnef.co/go/tools/cmd/staticcheck@v0.8.2
 GOFUMPT     := mvdan.cc/gofumpt@v0.12.0
 GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.11.0
 # Paths that gofumpt checks.
-SOURCES     := $(wildcard *.go) $(wildcard cluster cmd configs core docs e2e frontends internal plugins storage)
+SOURCES     := $(wildcard *.go) $(wildcard cluster cmd configs core docs e2e frontends internal node plugins storage)
 BENCH_TIME  ?= 10s
 # "make guides" stops a node, so it takes these only from the command line, never from the environment.
 ENGINE      :=
@@ -88,7 +88,7 @@ integration-go:
 # The race detector slows tests about tenfold. "make integration" therefore uses it only on the packages that carry
 # messages concurrently, and leaves out their slowest tests. "make race" covers the rest.
 RACED := ./core ./core/budget ./frontends/push ./frontends/amqp ./frontends/mqtt ./frontends/openwire ./frontends/stomp \
-	./plugins/bridge ./cluster ./cluster/relay ./cluster/internal/raftlog
+	./frontends/bridge ./cluster ./cluster/relay ./cluster/internal/raftlog
 integration-race:
 	LEASEMQ_TIER=integration $(RACE) -count=1 -short -timeout 45m $(RACED)
 
@@ -133,7 +133,7 @@ conformance: deps build ## test with third-party clients and suites, and compare
 	.ci/monitoring
 	.ci/servers activemq mosquitto rabbitmq-server
 	LEASEMQ_TIER=slow LEASEMQ_DIFFERENTIAL=1 $(GO) test -count=1 -timeout 30m ./e2e/differential
-	LEASEMQ_TIER=integration LEASEMQ_CONFORMANCE=1 $(GO) test -count=1 ./plugins/bridge
+	LEASEMQ_TIER=integration LEASEMQ_CONFORMANCE=1 $(GO) test -count=1 ./frontends/bridge
 	.ci/bridge
 	.ci/32-bit
 	.ci/deploy

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/cluster/clustertest"
 )
 
 // TestSimulatedWipes adds checkpoints to the random faults, and faults after which only the log has the data.

@@ -18,8 +18,8 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/core/change"
-	"github.com/leasemq/broker/internal/testing/clustertest"
 )
 
 const testLease = time.Second

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/core/change"
-	"github.com/leasemq/broker/internal/testing/clustertest"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 

@@ -13,8 +13,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/core/change"
-	"github.com/leasemq/broker/internal/testing/clustertest"
 	"github.com/leasemq/broker/storage"
 )
 

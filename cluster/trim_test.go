@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/core/change"
-	"github.com/leasemq/broker/internal/testing/clustertest"
 )
 
 // trimSet returns the trim set stored on n: the names of the nodes for which the primary retains log records.

@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/testing/usertest"
+	"github.com/leasemq/broker/core/usertest"
 )
 
 // expectDemand sleeps for d, then checks the demand. Each entry is a queue's name, followed by a selector if there is one.

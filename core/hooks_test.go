@@ -18,7 +18,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/event"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/testing/usertest"
+	"github.com/leasemq/broker/core/usertest"
 )
 
 // scriptedInterceptor is an interceptor that does what the message body says, such as "reject" or "queue:NAME".

@@ -15,7 +15,7 @@ import (
 	"github.com/leasemq/broker/core/quota"
 	"github.com/leasemq/broker/core/selector"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/testing/usertest"
+	"github.com/leasemq/broker/core/usertest"
 )
 
 // sharedRules lets ann and bob use their own queues and topics. Only bob may publish to the topics that both read.

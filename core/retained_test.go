@@ -15,7 +15,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/quota"
-	"github.com/leasemq/broker/internal/testing/usertest"
+	"github.com/leasemq/broker/core/usertest"
 )
 
 func retain(t *testing.T, n *node, topics ...string) {

@@ -16,7 +16,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/repair"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/testing/usertest"
+	"github.com/leasemq/broker/core/usertest"
 	"github.com/leasemq/broker/storage"
 )
 

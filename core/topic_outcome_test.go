@@ -13,7 +13,7 @@ import (
 	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/settings"
 	coretap "github.com/leasemq/broker/core/tap"
-	"github.com/leasemq/broker/internal/testing/usertest"
+	"github.com/leasemq/broker/core/usertest"
 )
 
 // takeRouting returns the routing of the only message in a tap, and a summary of each outcome.

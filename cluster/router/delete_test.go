@@ -7,7 +7,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/testing/usertest"
+	"github.com/leasemq/broker/core/usertest"
 )
 
 // interruptedDelete starts three shards. The returned function deletes the queue "q", and calls meanwhile when the

@@ -8,7 +8,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/change"
-	"github.com/leasemq/broker/internal/testing/usertest"
+	"github.com/leasemq/broker/core/usertest"
 )
 
 // gatedCommitter holds back commits while its gate is locked.

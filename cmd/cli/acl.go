@@ -13,8 +13,8 @@ import (
 
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/node/pluginhost"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
 

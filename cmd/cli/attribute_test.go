@@ -14,9 +14,9 @@ import (
 	"github.com/go-json-experiment/json"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/sqs"
-	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
 

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker"
-	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/cluster/clustertest"
 )
 
 // The banner and the log must show every listener, including those with TLS.

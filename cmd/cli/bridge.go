@@ -3,8 +3,8 @@ package cli
 import (
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/plugins/bridge"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/frontends/bridge"
 )
 
 func newBridgeCommand(std streams) *cobra.Command {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/internal/node/pluginhost"
+	"github.com/leasemq/broker/node/pluginhost"
 )
 
 // Each round gives one text to every setting that can parse it. The texts include the zero values, which must not turn

@@ -16,10 +16,10 @@ import (
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/configs/elasticmq"
-	"github.com/leasemq/broker/internal/node"
-	"github.com/leasemq/broker/internal/node/pluginhost"
+	"github.com/leasemq/broker/frontends/bridge"
+	"github.com/leasemq/broker/node"
+	"github.com/leasemq/broker/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
-	"github.com/leasemq/broker/plugins/bridge"
 )
 
 func newConfigConvertCommand(std streams, list []plugins.Plugin) *cobra.Command {

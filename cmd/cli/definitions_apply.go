@@ -10,8 +10,8 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 	"github.com/spf13/cobra"
 
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/node"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/node"
 )
 
 // applyCommand holds the state of "broker definitions apply".

@@ -14,8 +14,8 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin"
-	"github.com/leasemq/broker/internal/node"
-	"github.com/leasemq/broker/internal/node/pluginhost"
+	"github.com/leasemq/broker/node"
+	"github.com/leasemq/broker/node/pluginhost"
 )
 
 var update = flag.Bool("update", false, "regenerate cli.md, configuration.md and rest-api.md in docs/reference")

@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/core/inspect"
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/explain"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/frontends/admin/explain"
 	"github.com/leasemq/broker/internal/printable"
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
 // maxHealthBytes limits the size of a health check's response.

@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/leasemq/broker"
-	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/cluster/clustertest"
 )
 
 // notifySocket receives notifications in the way that systemd does.

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/internal/queuesettings"
+	"github.com/leasemq/broker/frontends/admin/queuesettings"
 )
 
 // queueFlagHelp lists the one-line help of each queue setting, by key.

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/internal/node/offline"
+	"github.com/leasemq/broker/node/offline"
 )
 
 func newRestoreCommand(std streams) *cobra.Command {

@@ -22,10 +22,10 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/internal/crash"
-	"github.com/leasemq/broker/internal/node"
 	"github.com/leasemq/broker/internal/printable"
+	"github.com/leasemq/broker/node"
 )
 
 // newServeCommand returns the command that runs a node. The command exists under two names, so the caller passes the

@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/internal/node"
-	"github.com/leasemq/broker/internal/node/pluginhost"
+	"github.com/leasemq/broker/node"
+	"github.com/leasemq/broker/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 )
 

@@ -15,7 +15,7 @@ import (
 	"github.com/leasemq/broker/cluster/router"
 	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/frontends/admin"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
 func TestQueueShowListsEveryPartition(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/core/match"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/frontends/sns"
-	"github.com/leasemq/broker/internal/adminapi"
 )
 
 func newSNSCommand(std streams) *cobra.Command {

@@ -16,7 +16,7 @@ import (
 	"github.com/go-stomp/stomp/v3/frame"
 
 	"github.com/leasemq/broker/core/match"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
 const (

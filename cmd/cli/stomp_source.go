@@ -11,7 +11,7 @@ import (
 
 	"github.com/go-stomp/stomp/v3"
 
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
 // stompSource receives messages through a STOMP subscription.

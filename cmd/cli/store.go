@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/internal/definitions"
-	"github.com/leasemq/broker/internal/node/offline"
+	"github.com/leasemq/broker/node/offline"
 )
 
 const storeDirHelp = "DIR is the data directory of a stopped broker (standalone or in a cluster), " +

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core/tap"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
 // describeRouting says in one line where a message has gone.

@@ -12,11 +12,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/cluster/clustertest/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/testing/clustertest"
-	"github.com/leasemq/broker/internal/testing/postgrestest"
+	"github.com/leasemq/broker/frontends/bridge"
 	"github.com/leasemq/broker/internal/testing/tier"
-	"github.com/leasemq/broker/plugins/bridge"
 )
 
 // convertXML converts the text of an activemq.xml file, and returns the directory of the result.

@@ -17,12 +17,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/servers"
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/testing/clustertest"
-	"github.com/leasemq/broker/plugins/bridge"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/frontends/bridge"
 )
 
 const activeMQGuide = "migrate/activemq.md"

@@ -14,7 +14,7 @@ import (
 
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/servers"
-	"github.com/leasemq/broker/plugins/bridge"
+	"github.com/leasemq/broker/frontends/bridge"
 )
 
 // startMosquitto returns the address of a new Mosquitto server.

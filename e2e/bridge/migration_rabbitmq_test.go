@@ -14,10 +14,10 @@ import (
 
 	"github.com/Azure/go-amqp"
 
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/servers"
-	"github.com/leasemq/broker/internal/testing/clustertest"
-	"github.com/leasemq/broker/plugins/bridge"
+	"github.com/leasemq/broker/frontends/bridge"
 )
 
 // TestMigrationFromRabbitMQ follows "Switch traffic" in the guide.

@@ -9,10 +9,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/servers"
-	"github.com/leasemq/broker/internal/testing/clustertest"
-	"github.com/leasemq/broker/plugins/bridge"
+	"github.com/leasemq/broker/frontends/bridge"
 )
 
 // networkLinks translates a default network connector of ActiveMQ.

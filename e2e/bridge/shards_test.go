@@ -11,8 +11,8 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/frontends/bridge"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/plugins/bridge"
 )
 
 func TestOnlyThePrimaryOfShard0RunsLinks(t *testing.T) {

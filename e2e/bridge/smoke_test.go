@@ -3,7 +3,7 @@ package bridge
 import (
 	"testing"
 
-	"github.com/leasemq/broker/plugins/bridge"
+	"github.com/leasemq/broker/frontends/bridge"
 )
 
 func TestMessagesCrossEachDriver(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
 const entryShardVariable = "LEASEMQ_ENTRY_SHARD"

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/cluster/clustertest/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/testing/postgrestest"
 )
 
 const idleBodyBytes = 64 << 10

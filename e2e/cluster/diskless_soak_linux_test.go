@@ -16,10 +16,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/leasemq/broker/cluster/clustertest/mysqltest"
+	"github.com/leasemq/broker/cluster/clustertest/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/internal/testing/dbtest"
-	"github.com/leasemq/broker/internal/testing/mysqltest"
-	"github.com/leasemq/broker/internal/testing/postgrestest"
 )
 
 const (

@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/cluster/clustertest/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/internal/status"
-	"github.com/leasemq/broker/internal/testing/postgrestest"
 	"github.com/leasemq/broker/internal/testing/slowdisk"
 )
 

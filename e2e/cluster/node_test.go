@@ -18,10 +18,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/history"
 	"github.com/leasemq/broker/internal/status"
-	"github.com/leasemq/broker/internal/testing/clustertest"
 	"github.com/leasemq/broker/internal/testing/slowdisk"
 )
 

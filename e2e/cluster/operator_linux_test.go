@@ -13,10 +13,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/cluster/clustertest/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/history"
-	"github.com/leasemq/broker/internal/testing/clustertest"
-	"github.com/leasemq/broker/internal/testing/postgrestest"
 )
 
 // The operator soaks share two cores, so their load is light.

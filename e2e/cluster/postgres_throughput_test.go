@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/leasemq/broker/internal/testing/postgrestest"
+	"github.com/leasemq/broker/cluster/clustertest/postgrestest"
 )
 
 // TestPostgresThroughput compares the throughput of two setups:

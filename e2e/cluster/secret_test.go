@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/leasemq/broker/cluster/clustertest/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/testing/postgrestest"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/frontends/amqp"
+	"github.com/leasemq/broker/frontends/amqp/amqptest"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/frontendtest"
-	"github.com/leasemq/broker/internal/testing/amqptest"
 )
 
 func amqpDriver() *driver {

@@ -9,8 +9,8 @@ import (
 
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/openwire"
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/internal/testing/openwiretest"
 )
 
 func openWireDriver() *driver {

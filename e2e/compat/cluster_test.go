@@ -12,9 +12,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/leasemq/broker/cluster/clustertest/mysqltest"
+	"github.com/leasemq/broker/cluster/clustertest/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/testing/mysqltest"
-	"github.com/leasemq/broker/internal/testing/postgrestest"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 

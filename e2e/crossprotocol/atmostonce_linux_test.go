@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/frontends/amqp/amqptest"
 	"github.com/leasemq/broker/frontends/amqp/wire"
-	"github.com/leasemq/broker/internal/testing/amqptest"
 	"github.com/leasemq/broker/internal/testing/mqtttest"
 	"github.com/leasemq/broker/internal/testing/tier"
 )

@@ -12,9 +12,9 @@ import (
 	"github.com/eclipse/paho.golang/packets"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/testing/openwiretest"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 

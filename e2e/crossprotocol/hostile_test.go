@@ -18,7 +18,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/e2e/harness"
 	mqttwire "github.com/leasemq/broker/frontends/mqtt/wire"
-	"github.com/leasemq/broker/internal/testing/openwiretest"
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 )
 
 // The error messages quote a value that the client has sent.

@@ -13,8 +13,8 @@ import (
 	"github.com/eclipse/paho.golang/packets"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/internal/testing/openwiretest"
 )
 
 const jmsTraceParent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"

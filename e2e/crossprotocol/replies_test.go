@@ -18,9 +18,9 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/usertest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/frontends/frontendtest"
-	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 func TestWorkersAnswerADeviceOnItsResponseTopic(t *testing.T) {

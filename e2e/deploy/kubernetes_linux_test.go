@@ -16,7 +16,7 @@ import (
 
 	"github.com/goccy/go-yaml"
 
-	"github.com/leasemq/broker/internal/testing/postgrestest"
+	"github.com/leasemq/broker/cluster/clustertest/postgrestest"
 )
 
 const kubernetesGuide = "deploy/kubernetes.md"

@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/node/pluginhost"
+	"github.com/leasemq/broker/node/pluginhost"
 )
 
 // settingsOf returns the value of every key. Of a listener's address, it returns only the port.

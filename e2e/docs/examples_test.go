@@ -9,9 +9,9 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/internal/node"
-	"github.com/leasemq/broker/internal/node/pluginhost"
 	"github.com/leasemq/broker/internal/testing/tier"
+	"github.com/leasemq/broker/node"
+	"github.com/leasemq/broker/node/pluginhost"
 )
 
 // TestGoExamplesCompile requires each Go code block to be a complete source file.

@@ -18,10 +18,10 @@ import (
 
 	"github.com/eclipse/paho.golang/paho"
 
+	"github.com/leasemq/broker/cluster/clustertest/mysqltest"
+	"github.com/leasemq/broker/cluster/clustertest/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/testing/mysqltest"
-	"github.com/leasemq/broker/internal/testing/postgrestest"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/cluster/clustertest"
 )
 
 // StartPrometheus runs Prometheus with the example configuration, intervals of one second and the given alert rules, and

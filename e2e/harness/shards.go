@@ -18,9 +18,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/internal/status"
-	"github.com/leasemq/broker/internal/testing/clustertest"
 	"github.com/leasemq/broker/internal/testing/slowdisk"
 )
 

@@ -11,11 +11,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/cluster/clustertest/mysqltest"
+	"github.com/leasemq/broker/cluster/clustertest/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/servers"
-	"github.com/leasemq/broker/internal/testing/clustertest"
-	"github.com/leasemq/broker/internal/testing/mysqltest"
-	"github.com/leasemq/broker/internal/testing/postgrestest"
 )
 
 // Sizes of the messages in the comparisons.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/leasemq/broker/internal/testing/postgrestest"
+	"github.com/leasemq/broker/cluster/clustertest/postgrestest"
 )
 
 // TestIndependentPairsShareOneFailoverURL follows "Scale with independent pairs" in docs/deploy/database.md. One pair loses

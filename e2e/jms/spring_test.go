@@ -11,10 +11,10 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/cluster/clustertest/mysqltest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/internal/dirlock"
-	"github.com/leasemq/broker/internal/testing/clustertest"
-	"github.com/leasemq/broker/internal/testing/mysqltest"
 )
 
 const springKills = 20

@@ -14,11 +14,11 @@ import (
 	"github.com/mochi-mqtt/server/v2/packets"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/frontends/amqp/amqptest"
 	amqp "github.com/leasemq/broker/frontends/amqp/wire"
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	openwire "github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/internal/testing/amqptest"
 	"github.com/leasemq/broker/internal/testing/mqtttest"
-	"github.com/leasemq/broker/internal/testing/openwiretest"
 	"github.com/leasemq/broker/internal/wait"
 )
 

@@ -21,7 +21,7 @@ import (
 	"github.com/leasemq/broker/cmd/cli"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/configs/elasticmq"
-	"github.com/leasemq/broker/internal/node/pluginhost"
+	"github.com/leasemq/broker/node/pluginhost"
 )
 
 // cliVariable makes the test binary act as the broker command.

@@ -22,14 +22,14 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/frontends/frontendtest"
-	"github.com/leasemq/broker/internal/node"
-	"github.com/leasemq/broker/internal/node/offline"
-	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/node"
+	"github.com/leasemq/broker/node/offline"
 )
 
 // lease is longer than the default, because a heartbeat takes real CPU time.

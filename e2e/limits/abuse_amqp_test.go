@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/leasemq/broker/frontends/amqp/amqptest"
 	"github.com/leasemq/broker/frontends/amqp/wire"
-	"github.com/leasemq/broker/internal/testing/amqptest"
 )
 
 // amqpClient sends through the anonymous relay, so that the number of its destinations is not limited by that of its links.

@@ -21,8 +21,8 @@ import (
 	"github.com/prometheus/procfs"
 	"golang.org/x/crypto/bcrypt"
 
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/testing/clustertest"
 )
 
 // The users of the abuse test.

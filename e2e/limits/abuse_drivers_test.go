@@ -22,8 +22,8 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/internal/testing/openwiretest"
 	"github.com/leasemq/broker/plugins"
 )
 

@@ -12,10 +12,10 @@ import (
 	"github.com/eclipse/paho.golang/packets"
 
 	"github.com/leasemq/broker/e2e/harness"
+	"github.com/leasemq/broker/frontends/amqp/amqptest"
 	amqpwire "github.com/leasemq/broker/frontends/amqp/wire"
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/internal/testing/amqptest"
-	"github.com/leasemq/broker/internal/testing/openwiretest"
 	"github.com/leasemq/broker/internal/wait"
 )
 

@@ -55,12 +55,12 @@ func readText(t *testing.T, name string) string {
 
 // eachSource parses the product's Go files, without tests and benchmark programs.
 func eachSource(t *testing.T, visit func(folder string, f *ast.File)) {
-	skipped := regexp.MustCompile(`^(docs|e2e|internal/testing|\..+)$|/testdata$`)
+	skipped := regexp.MustCompile(`^(docs|e2e)$|/testdata$`)
 	err := fs.WalkDir(os.DirFS("../.."), ".", func(p string, d fs.DirEntry, err error) error {
-		switch top, _, _ := strings.Cut(p, "/"); {
+		switch {
 		case err != nil:
 			return err
-		case d.IsDir() && p != "." && (skipped.MatchString(p) || !slices.Contains(topLevelFolders, top)):
+		case d.IsDir() && p != "." && (skipped.MatchString(p) || testSupport.MatchString(p) || layer(p) < 0):
 			return fs.SkipDir
 		case !strings.HasSuffix(p, ".go") || strings.HasSuffix(p, "_test.go"):
 			return nil
@@ -118,7 +118,7 @@ func jsonFields(f *ast.File) (fields []string) {
 // A decoder skips a field that it does not know, so a rename would lose a value without any error.
 func TestJSONFields(t *testing.T) {
 	folders := regexp.MustCompile(`^(cluster/(replica|router|internal/(gossip|peers|pace|recovery))|cmd/cli|` +
-		`core/(access|inspect|repair|settings|internal/record)|frontends/(sns|sqs)|internal/(definitions|node(/.+)?)|plugins/(bridge|jsonschema))$`)
+		`core/(access|inspect|repair|settings|internal/record)|frontends/(bridge|sns|sqs)|internal/definitions|node(/.+)?|plugins/jsonschema)$`)
 	var lines []string
 	eachSource(t, func(folder string, f *ast.File) {
 		if folders.MatchString(folder) {
@@ -134,7 +134,8 @@ func TestJSONFields(t *testing.T) {
 // test recognizes the constants for such names and versions, and for the names of stored attributes, by their identifiers.
 func TestStoredNamesAndVersions(t *testing.T) {
 	folders := regexp.MustCompile(`^(cluster(/replica|/router|/internal/(link|mysql|postgres|raftlog/wal|sqllog))?|` +
-		`core(/.+)?|frontends/(destination|mqtt(/convert|/state)?|sns)|internal/(awswire|definitions|node(/.+)?)|plugins/bridge(/internal/driver)?|storage)$`)
+		`core(/.+)?|frontends/(bridge(/internal/driver)?|destination|internal/awswire|mqtt(/convert|/state)?|sns)|` +
+		`internal/definitions|node(/.+)?|storage)$`)
 	identifier := regexp.MustCompile(`(?i)(version|format|prefix|records?|attribute|property)$|^Property`)
 	unrelated := regexp.MustCompile(`^(max|min|attr)`)
 	var lines []string

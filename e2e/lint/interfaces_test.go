@@ -15,7 +15,7 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/internal/node/pluginhost"
+	"github.com/leasemq/broker/node/pluginhost"
 )
 
 func TestConfigurationKeys(t *testing.T) {

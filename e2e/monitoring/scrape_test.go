@@ -13,9 +13,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/cluster/clustertest/postgrestest"
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/testing/clustertest"
-	"github.com/leasemq/broker/internal/testing/postgrestest"
 )
 
 // TestPrometheusMonitorsRealBrokers has one Prometheus scrape a three-node cluster named "trio" and a standalone broker

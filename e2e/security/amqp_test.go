@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/leasemq/broker/frontends/amqp/amqptest"
 	"github.com/leasemq/broker/frontends/amqp/wire"
-	"github.com/leasemq/broker/internal/testing/amqptest"
 )
 
 type amqpClient struct {

@@ -7,7 +7,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 

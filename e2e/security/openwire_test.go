@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/internal/testing/openwiretest"
 )
 
 type openWireClient struct{ *openwiretest.Client }

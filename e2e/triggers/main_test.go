@@ -16,7 +16,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/e2e/harness"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
 func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }

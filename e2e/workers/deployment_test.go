@@ -13,9 +13,9 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/servers"
-	"github.com/leasemq/broker/internal/testing/clustertest"
 )
 
 // Kinds of node that workers connect to. A witness serves no clients.

@@ -7,8 +7,8 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/inspect"
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/explain"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/frontends/admin/explain"
 )
 
 const (

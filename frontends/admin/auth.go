@@ -18,8 +18,8 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 	"github.com/leasemq/broker/plugins"
 )
 

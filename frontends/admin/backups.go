@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
 // Errors returned by [Backups], in addition to core errors.

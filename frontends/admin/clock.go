@@ -3,7 +3,7 @@ package admin
 import (
 	"net/http"
 
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
 func (a *backend) getClock(*http.Request) (adminapi.Clock, error) {

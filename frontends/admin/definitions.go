@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
 )
 

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/internal/testing/clustertest"
 )
 
 // startPrimary starts a cluster, and returns its primary.

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
 )
 

@@ -11,8 +11,8 @@ import (
 	"github.com/go-json-experiment/json"
 	"github.com/go-json-experiment/json/jsontext"
 
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/queuesettings"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/frontends/admin/queuesettings"
 )
 
 // unmarshalDefinitions rejects unknown fields, also in queue settings.

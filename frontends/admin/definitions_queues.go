@@ -14,9 +14,9 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/frontends/admin/queuesettings"
 	"github.com/leasemq/broker/internal/definitions"
-	"github.com/leasemq/broker/internal/queuesettings"
 )
 
 // importWorkers is how many queues or bindings an import changes at once, so that they can share commits.

@@ -5,7 +5,7 @@ import (
 	"net/http"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
 // elasticMQQueue is an entry of ElasticMQ's /statistics/queues, which health checks and scripts request.

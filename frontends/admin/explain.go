@@ -12,8 +12,8 @@ import (
 	"github.com/leasemq/broker/core/clock"
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/explain"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/frontends/admin/explain"
 	"github.com/leasemq/broker/plugins"
 )
 

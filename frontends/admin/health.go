@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
 // Check is a readiness check.

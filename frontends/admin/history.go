@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
 // Limits of the history. At these limits, the history takes about 5 MB.

@@ -15,8 +15,8 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/admin"
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/testing/openapitest"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/frontends/admin/openapitest"
 )
 
 // monitored is a server that records its history in fake time. Requests reach it without a network.

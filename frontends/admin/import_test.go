@@ -17,8 +17,8 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/transcode"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/frontends/internal/transcode"
 )
 
 func (n *node) importLines(queue string, lines ...string) (res adminapi.ImportResult) {

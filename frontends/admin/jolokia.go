@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/frontends/admin/internal/jolokia"
-	"github.com/leasemq/broker/internal/adminapi"
 )
 
 const (

@@ -9,8 +9,8 @@ import (
 	"slices"
 
 	"github.com/leasemq/broker/core"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/frontends/admin/internal/jolokia"
-	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // subscriptionBytes estimates the memory that a Jolokia request needs for a subscription, not counting its names.

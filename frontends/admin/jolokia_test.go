@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/frontends/admin"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/frontends/admin/internal/jolokia"
-	"github.com/leasemq/broker/internal/adminapi"
 )
 
 const (

@@ -14,7 +14,7 @@ import (
 
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/frontends"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/plugins"
 )
 

@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/leasemq/broker/internal/testing/openapitest"
+	"github.com/leasemq/broker/frontends/admin/openapitest"
 )
 
 // TestMain validates all traffic of http.DefaultClient against the OpenAPI document. After a run of all tests, it also

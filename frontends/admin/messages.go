@@ -18,8 +18,8 @@ import (
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/transcode"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/frontends/internal/transcode"
 )
 
 // maxReceiveWait limits one long poll. Clients repeat the request to wait longer.

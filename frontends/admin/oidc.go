@@ -9,8 +9,8 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/audit"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/frontends/admin/internal/sso"
-	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/plugins"
 )
 

@@ -17,8 +17,8 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends/admin"
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/testing/openapitest"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/frontends/admin/openapitest"
 	"github.com/leasemq/broker/internal/testing/tier"
 	"github.com/leasemq/broker/plugins"
 )

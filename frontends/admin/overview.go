@@ -11,7 +11,7 @@ import (
 	"sync"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
 // Limits for responses that summarize many queues.

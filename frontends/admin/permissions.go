@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/internal/definitions"
 )
 

@@ -14,8 +14,8 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/queuesettings"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/frontends/admin/queuesettings"
 )
 
 // maxListedLosses limits DiscardEstimate.Queues.

@@ -5,8 +5,8 @@ import (
 	"net/http"
 
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/queuesettings"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/frontends/admin/queuesettings"
 )
 
 func (s *Server) reload(_ http.ResponseWriter, r *http.Request) (adminapi.Reloaded, error) {

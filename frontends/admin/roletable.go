@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/internal/cowmap"
 )
 

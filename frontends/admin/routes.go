@@ -11,8 +11,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/frontends/admin/internal/console"
-	"github.com/leasemq/broker/internal/adminapi"
 	"github.com/leasemq/broker/internal/crash"
 )
 

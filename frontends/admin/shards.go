@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
 // shardChangeTimeout limits a request to add or drain a shard. It is shorter than relayResponseWait.

@@ -14,7 +14,7 @@ import (
 	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/admin"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
 // shardedAdmin is one admin server per shard, on top of real routers.

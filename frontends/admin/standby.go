@@ -9,8 +9,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/frontends/admin/internal/jolokia"
-	"github.com/leasemq/broker/internal/adminapi"
 )
 
 // maxStandbyBodyBytes is small, because the clients of a standby are anonymous.

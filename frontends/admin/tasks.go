@@ -19,7 +19,7 @@ import (
 	"github.com/leasemq/broker/core/inspect"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
 // maxPreviewTime limits the count of a dry run, so that the response arrives before a relay or client gives up.

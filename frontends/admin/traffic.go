@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/traffic"
-	"github.com/leasemq/broker/internal/adminapi"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
 )
 
 // trafficCounts holds those counts of a connection that have a rate.

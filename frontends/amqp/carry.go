@@ -8,8 +8,8 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/amqp/convert"
 	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/internal/transcode"
 	"github.com/leasemq/broker/frontends/push"
-	"github.com/leasemq/broker/internal/transcode"
 )
 
 // label returns the label of a message. Only a client that has announced itself as a bridge can send one.

@@ -9,9 +9,9 @@ import (
 
 	"github.com/leasemq/broker/cluster/router/routertest"
 	"github.com/leasemq/broker/frontends/amqp"
+	"github.com/leasemq/broker/frontends/amqp/amqptest"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/frontendtest"
-	"github.com/leasemq/broker/internal/testing/amqptest"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 

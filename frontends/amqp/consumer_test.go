@@ -12,9 +12,9 @@ import (
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/frontends/amqp"
+	"github.com/leasemq/broker/frontends/amqp/amqptest"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
-	"github.com/leasemq/broker/internal/testing/amqptest"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 

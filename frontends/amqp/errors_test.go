@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/frontends/amqp/wire"
-	"github.com/leasemq/broker/internal/testing/errtest"
+	"github.com/leasemq/broker/frontends/internal/errtest"
 )
 
 func TestEveryCoreErrorIsMapped(t *testing.T) {

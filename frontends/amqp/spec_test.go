@@ -7,8 +7,8 @@ import (
 	"io"
 	"testing"
 
+	"github.com/leasemq/broker/frontends/amqp/amqptest"
 	"github.com/leasemq/broker/frontends/amqp/wire"
-	"github.com/leasemq/broker/internal/testing/amqptest"
 )
 
 // writeFrames sends frames in one write, so that the broker handles them together.

@@ -3,8 +3,8 @@ package amqp_test
 import (
 	"testing"
 
+	"github.com/leasemq/broker/frontends/amqp/amqptest"
 	"github.com/leasemq/broker/frontends/amqp/wire"
-	"github.com/leasemq/broker/internal/testing/amqptest"
 )
 
 func TestTransactionEndings(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 	gostomp "github.com/go-stomp/stomp/v3"
 
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/internal/testing/openwiretest"
 )
 
 func TestRepetitionsReachEveryKindOfDestination(t *testing.T) {

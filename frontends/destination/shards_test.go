@@ -14,8 +14,8 @@ import (
 	"github.com/leasemq/broker/core/claim"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/internal/testing/openwiretest"
 	"github.com/leasemq/broker/plugins"
 )
 

@@ -10,11 +10,11 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/internal/transcode"
 	"github.com/leasemq/broker/frontends/mqtt/state"
 	"github.com/leasemq/broker/frontends/mqtt/wire"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/internal/bulk"
-	"github.com/leasemq/broker/internal/transcode"
 )
 
 // minBridgePacketBytes is the smallest maximum packet size with which a client is recognized as a bridge. It has room for

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/internal/testing/openwiretest"
 )
 
 func TestReplayedSendIsStoredOnce(t *testing.T) {

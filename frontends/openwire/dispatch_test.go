@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/internal/testing/errtest"
+	"github.com/leasemq/broker/frontends/internal/errtest"
 )
 
 func TestMessageLeasedAfterAPullEndedIsRefused(t *testing.T) {

@@ -11,12 +11,12 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
+	"github.com/leasemq/broker/core/usertest"
+	"github.com/leasemq/broker/frontends/admin/queuesettings"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/openwire"
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/internal/queuesettings"
-	"github.com/leasemq/broker/internal/testing/openwiretest"
-	"github.com/leasemq/broker/internal/testing/usertest"
 	"github.com/leasemq/broker/plugins/plugintest"
 )
 

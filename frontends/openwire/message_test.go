@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/internal/testing/openwiretest"
 )
 
 func TestQueueSizeLimitCoversBodyAndProperties(t *testing.T) {

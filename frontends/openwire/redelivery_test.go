@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/internal/testing/openwiretest"
 )
 
 func (f *fixture) declareQueue(queue string, config settings.QueueConfig) wire.Destination {

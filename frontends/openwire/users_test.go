@@ -16,11 +16,11 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/quota"
+	"github.com/leasemq/broker/core/usertest"
 	"github.com/leasemq/broker/frontends/frontendtest"
 	"github.com/leasemq/broker/frontends/openwire"
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/internal/testing/openwiretest"
-	"github.com/leasemq/broker/internal/testing/usertest"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 )

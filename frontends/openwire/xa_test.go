@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/openwire/openwiretest"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/internal/testing/openwiretest"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 

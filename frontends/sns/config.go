@@ -13,7 +13,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 )
 
 // Config is the "sns" configuration section.

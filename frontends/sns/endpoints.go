@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 )
 
 // errNotAllowed is wrapped by the errors for an endpoint that the broker must not call.

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/leasemq/broker/internal/testing/errtest"
+	"github.com/leasemq/broker/frontends/internal/errtest"
 )
 
 // The SQS frontend, which serves the requests, reports the errors that are not mistakes.

@@ -24,8 +24,8 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/message"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 	"github.com/leasemq/broker/frontends/sns/internal/filter"
-	"github.com/leasemq/broker/internal/awswire"
 )
 
 // The types of messages to subscribers.

@@ -20,7 +20,7 @@ import (
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/core/traffic"
-	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/wait"
 	"github.com/leasemq/broker/plugins"

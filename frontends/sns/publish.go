@@ -20,7 +20,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/traffic"
-	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 )
 
 // Limits of a publish, as on AWS.

@@ -22,8 +22,8 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/audit"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 	"github.com/leasemq/broker/frontends/sns/internal/filter"
-	"github.com/leasemq/broker/internal/awswire"
 	"github.com/leasemq/broker/internal/fairshare"
 )
 

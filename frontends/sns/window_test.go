@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/core/budget"
-	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 	"github.com/leasemq/broker/internal/testing/tier"
 	"github.com/leasemq/broker/internal/wait"
 )

@@ -9,7 +9,7 @@ import (
 	"github.com/leasemq/broker/core/activity"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/traffic"
-	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 )
 
 // reportRefusal reports a failed request or batch entry to the connection's traces and the log.

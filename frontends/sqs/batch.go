@@ -2,7 +2,7 @@ package sqs
 
 import (
 	"github.com/leasemq/broker/core/traffic"
-	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 	"github.com/leasemq/broker/internal/printable"
 )
 

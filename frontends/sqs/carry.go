@@ -9,8 +9,8 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/awswire"
-	"github.com/leasemq/broker/internal/transcode"
+	"github.com/leasemq/broker/frontends/internal/awswire"
+	"github.com/leasemq/broker/frontends/internal/transcode"
 )
 
 // recognizeBridge sets req.trust for an authenticated request with awswire.BridgeHeader, whose value is assumed. It moves the

@@ -9,7 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 	"github.com/leasemq/broker/plugins"
 )
 

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/leasemq/broker/core"
-	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 )
 
 // digest is a hex-encoded MD5 checksum for the client to verify. The zero value means absent.

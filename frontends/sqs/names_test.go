@@ -16,8 +16,8 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/usertest"
 	"github.com/leasemq/broker/frontends/frontendtest"
-	"github.com/leasemq/broker/internal/testing/usertest"
 )
 
 func declare(t *testing.T, e *core.Engine, name string, kind settings.QueueKind) {

@@ -1,6 +1,6 @@
 package sqs
 
-import "github.com/leasemq/broker/internal/awswire"
+import "github.com/leasemq/broker/frontends/internal/awswire"
 
 // Limits on the length of lists in a request.
 //

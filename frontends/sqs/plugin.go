@@ -11,8 +11,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/leasemq/broker/frontends/internal/awswire"
 	"github.com/leasemq/broker/frontends/sqs/internal/sigv4"
-	"github.com/leasemq/broker/internal/awswire"
 	"github.com/leasemq/broker/plugins"
 )
 

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 )
 
 var errQueryIndex = errors.New("the index in the name of a list parameter is not a number")

@@ -11,7 +11,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
-	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 )
 
 // redrivePolicy returns the queue's RedrivePolicy attribute. The formatting must match AWS exactly, because Terraform

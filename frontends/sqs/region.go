@@ -5,7 +5,7 @@ import (
 	"cmp"
 	"strings"
 
-	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 )
 
 // region returns the region of the ARNs in the response.

@@ -12,8 +12,8 @@ import (
 	"unsafe"
 
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 	"github.com/leasemq/broker/frontends/internal/bufpool"
-	"github.com/leasemq/broker/internal/awswire"
 	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/printable"
 )

@@ -11,7 +11,7 @@ import (
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
 	"github.com/leasemq/broker/core/traffic"
-	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 )
 
 // maxDelay is the longest DelaySeconds.

@@ -18,8 +18,8 @@ import (
 
 	"github.com/leasemq/broker/core/traffic"
 	"github.com/leasemq/broker/frontends"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 	"github.com/leasemq/broker/frontends/internal/bufpool"
-	"github.com/leasemq/broker/internal/awswire"
 	"github.com/leasemq/broker/internal/loglimit"
 	"github.com/leasemq/broker/plugins"
 )

@@ -5,7 +5,7 @@ import (
 	"cmp"
 	"context"
 
-	"github.com/leasemq/broker/internal/awswire"
+	"github.com/leasemq/broker/frontends/internal/awswire"
 )
 
 // The AWS services that share the listener, by their names in a signature's scope.

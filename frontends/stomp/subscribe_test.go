@@ -11,7 +11,7 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/discard"
 	"github.com/leasemq/broker/core/quota"
-	"github.com/leasemq/broker/internal/testing/usertest"
+	"github.com/leasemq/broker/core/usertest"
 )
 
 // withUsers runs the test against a server that authenticates users and limits their subscriptions. A limit of 0 means

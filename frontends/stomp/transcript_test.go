@@ -25,9 +25,9 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/access"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/core/usertest"
+	"github.com/leasemq/broker/frontends/admin/queuesettings"
 	"github.com/leasemq/broker/frontends/frontendtest"
-	"github.com/leasemq/broker/internal/queuesettings"
-	"github.com/leasemq/broker/internal/testing/usertest"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/plugins/plugintest"
 )

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 

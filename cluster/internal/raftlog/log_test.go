@@ -20,10 +20,10 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/internal/raftlog"
 	"github.com/leasemq/broker/cluster/internal/raftlog/wal"
 	"github.com/leasemq/broker/internal/status"
-	"github.com/leasemq/broker/internal/testing/clustertest"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/cluster/internal/sqllog"
-	"github.com/leasemq/broker/internal/testing/clustertest"
 )
 
 // openProxied opens the log through a proxy. It appends the record "first", so that the SQL statement for appends is

@@ -16,9 +16,9 @@ import (
 	_ "github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/leasemq/broker/cluster"
+	"github.com/leasemq/broker/cluster/clustertest/postgrestest"
 	"github.com/leasemq/broker/cluster/internal/postgres"
 	"github.com/leasemq/broker/cluster/internal/sqllog"
-	"github.com/leasemq/broker/internal/testing/postgrestest"
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 

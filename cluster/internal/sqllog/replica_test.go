@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"github.com/leasemq/broker/cluster"
-	"github.com/leasemq/broker/internal/testing/clustertest"
+	"github.com/leasemq/broker/cluster/clustertest"
 	"github.com/leasemq/broker/internal/wait"
 )
 

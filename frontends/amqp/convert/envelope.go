@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/amqp/wire"
-	"github.com/leasemq/broker/internal/transcode"
+	"github.com/leasemq/broker/frontends/internal/transcode"
 )
 
 // sectionsType is the content type that other protocols see for a body that stays encoded.

@@ -12,9 +12,9 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/internal/transcode"
 	"github.com/leasemq/broker/frontends/push"
 	"github.com/leasemq/broker/internal/bulk"
-	"github.com/leasemq/broker/internal/transcode"
 )
 
 // annotationSource names the queue from which a dead letter came, as in Artemis.

@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
-	"github.com/leasemq/broker/internal/transcode"
+	"github.com/leasemq/broker/frontends/internal/transcode"
 )
 
 // Peer is the kind of broker at the other end of a bridge. Each converts AMQP messages for its other protocols in its own

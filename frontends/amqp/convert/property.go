@@ -10,7 +10,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
-	"github.com/leasemq/broker/internal/transcode"
+	"github.com/leasemq/broker/frontends/internal/transcode"
 )
 
 // extraType pairs an AMQP type that Java lacks with its attribute type, which is persisted.

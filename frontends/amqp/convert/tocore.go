@@ -12,7 +12,7 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/amqp/wire"
 	"github.com/leasemq/broker/frontends/destination"
-	"github.com/leasemq/broker/internal/transcode"
+	"github.com/leasemq/broker/frontends/internal/transcode"
 )
 
 // Sections holds the sections of an encoded message, as views into it.

@@ -9,8 +9,8 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
+	"github.com/leasemq/broker/frontends/internal/transcode"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/internal/transcode"
 )
 
 // lengthBytes is the size of the length that precedes text, and the content of a compressed bytes message.

@@ -9,9 +9,9 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/internal/transcode"
 	"github.com/leasemq/broker/frontends/openwire/wire"
 	"github.com/leasemq/broker/frontends/push"
-	"github.com/leasemq/broker/internal/transcode"
 )
 
 // maxForeignBytes is the longest message ID that is taken from another protocol. Encoding can triple

@@ -8,8 +8,8 @@ import (
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/frontends/destination"
+	"github.com/leasemq/broker/frontends/internal/transcode"
 	"github.com/leasemq/broker/frontends/openwire/wire"
-	"github.com/leasemq/broker/internal/transcode"
 )
 
 // Options controls ToCore.

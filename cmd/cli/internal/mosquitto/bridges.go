@@ -16,7 +16,7 @@ import (
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/match"
-	"github.com/leasemq/broker/plugins/bridge"
+	"github.com/leasemq/broker/frontends/bridge"
 )
 
 // systemCAs is where Linux distributions keep the CAs that a bridge trusts by default.

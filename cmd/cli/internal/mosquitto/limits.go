@@ -7,8 +7,8 @@ import (
 
 	"github.com/leasemq/broker/cmd/cli/internal/notes"
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/internal/node"
-	"github.com/leasemq/broker/plugins/bridge"
+	"github.com/leasemq/broker/frontends/bridge"
+	"github.com/leasemq/broker/node"
 )
 
 // The bounds of LeaseMQ's settings.

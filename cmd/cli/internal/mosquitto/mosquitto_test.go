@@ -12,8 +12,8 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/configs"
-	"github.com/leasemq/broker/internal/node"
-	"github.com/leasemq/broker/internal/node/pluginhost"
+	"github.com/leasemq/broker/node"
+	"github.com/leasemq/broker/node/pluginhost"
 )
 
 // writeFiles fills a new working directory. The text is that of m.conf, and a line "-- NAME" starts another file. The files

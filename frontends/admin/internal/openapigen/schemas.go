@@ -12,8 +12,8 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 
 	"github.com/leasemq/broker/core/access"
-	"github.com/leasemq/broker/internal/adminapi"
-	"github.com/leasemq/broker/internal/queuesettings"
+	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/frontends/admin/queuesettings"
 	"github.com/leasemq/broker/internal/status"
 )
 
