@@ -149,7 +149,7 @@ func TestUpdateReplacesOnlyMeasuredRows(t *testing.T) {
 	otherSection := measured("kept", metricRate, 5, 5)
 	otherSection.Section = "cluster"
 	older := measured("minor", metricRate, 4, 3)
-	older.Date, older.Entries[0].Version, older.Entries[3].Warmup = "2001-02-03", "old", &warmup{}
+	older.Date, older.Entries[3].Warmup = "2001-02-03", &warmup{}
 	known := append(workloads("rate idle minor", sectionBrokers), workloads("kept", "cluster")...)
 	known[0].headline = true
 	known[1].headline = true
@@ -174,7 +174,7 @@ func TestUpdateReplacesOnlyMeasuredRows(t *testing.T) {
 			"| rate | 25,000/s | A&B: 10,000/s | 2.50 |", "| idle | 8.00 KiB | A&B: 2.00 KiB | 0.25 |")
 	}
 	wantText(t, read(performancePage), "| A&B | 1.2 | none |", "| minor |", "| Worse: 1.00/s; Broken: failed |")
-	wantText(t, read(performancePage), `"rate" to "idle": `, `"minor": `, "LeaseMQ old, 2001-02-03.", "4.00/s (still warming up)")
+	wantText(t, read(performancePage), `"rate" to "idle": `, `"minor": `, "measured on 2001-02-03 ", "4.00/s (still warming up)")
 	equal, unequal, _ := strings.Cut(read(performancePage), "\n\n| Only LeaseMQ waits for the disk |")
 	wantText(t, equal, "| Equal durability |", "| rate |", "| idle |")
 	wantText(t, unequal, "| minor |")

@@ -67,7 +67,7 @@ func growthCommand(ctx context.Context, exitCode *int) *cobra.Command {
 			*exitCode = exitError
 			results := g.run(ctx, rows, cmd.ErrOrStderr())
 			table, err := growthTable(results)
-			table += g.describe(ctx)
+			table += fmt.Sprintf("\nEach figure comes from one run, measured on %s on %s.\n", today(), describeMachine())
 			fmt.Fprint(cmd.OutOrStdout(), table)
 			if g.update && ctx.Err() == nil {
 				err = errors.Join(err, replaceSection(performancePage, "capacity", table))
@@ -131,13 +131,6 @@ func (g *growth) run(ctx context.Context, rows []growthRow, progress io.Writer) 
 	}
 	running.Wait()
 	return results
-}
-
-// describe returns a paragraph that says what was measured.
-func (g *growth) describe(ctx context.Context) string {
-	ctx = context.WithoutCancel(ctx)
-	return fmt.Sprintf("\nOne run on %s, LeaseMQ %s, %s.\n",
-		describeMachine(), brokerVersion(ctx, &options{broker: g.broker}), today())
 }
 
 // verdict describes the result, and reports whether the row missed its target.

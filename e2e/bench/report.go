@@ -206,14 +206,14 @@ func metricsTable(list []outcome) string {
 	return text
 }
 
-// describeRuns returns a paragraph that says how the results were measured. If they differ in revision, date or machine,
+// describeRuns returns a paragraph that says how the results were measured. If they differ in date or machine,
 // it has a sentence for each range of rows.
 func describeRuns(outcomes []outcome) string {
 	var list []outcome // In the order of the rows.
 	for _, group := range groupByDurability(outcomes) {
 		list = append(list, group.outcomes...)
 	}
-	origin := func(o outcome) string { return fmt.Sprint(o.Entries[0].Version, o.Date, o.Machine, o.Runs) }
+	origin := func(o outcome) string { return fmt.Sprint(o.Date, o.Machine, o.Runs) }
 	text := "\n"
 	for from, to := 0, 0; from < len(list); from = to {
 		for to < len(list) && origin(list[to]) == origin(list[from]) {
@@ -234,9 +234,9 @@ func describeRuns(outcomes []outcome) string {
 // describeOrigin returns a sentence about results that were measured together.
 func describeOrigin(list []outcome) string {
 	first := list[0]
-	runs := fmt.Sprintf("Median of %d runs", first.Runs)
+	runs := fmt.Sprintf("Each figure is the median of %d runs", first.Runs)
 	if first.Runs == 1 {
-		runs = "One run"
+		runs = "Each figure comes from one run"
 	}
 	shortest := first.Seconds
 	longest := first.Seconds
@@ -251,11 +251,7 @@ func describeOrigin(list []outcome) string {
 	default:
 		runs += fmt.Sprintf(" of %g to %g s", shortest, longest)
 	}
-	text := fmt.Sprintf("%s on %s, LeaseMQ %s", runs, first.Machine, first.Entries[0].Version)
-	if first.Date != "" {
-		text += ", " + first.Date
-	}
-	return text + ".\n"
+	return fmt.Sprintf("%s, measured on %s on %s.\n", runs, first.Date, first.Machine)
 }
 
 // chart draws each ratio of brokersTable as a bar on a logarithmic scale. The background is transparent, and the colors
