@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"sync/atomic"
 	"time"
 
@@ -153,11 +152,6 @@ func (c *checkpointer) observeLocked(info LogInfo) (overdue, allowance uint64) {
 func (c *checkpointer) trimLimit() uint64 {
 	c.lease.mu.Lock()
 	defer c.lease.mu.Unlock()
-	if c.first > 1 && !c.holdsAllDataLocked() && !c.writing {
-		// A version without checkpoints has trimmed the log, and may prevent the first one for a long time. Until then,
-		// the records are useful only to the brokers in the trim set.
-		return math.MaxUint64
-	}
 	return c.seq
 }
 

@@ -98,8 +98,7 @@ func (h *discardHold) note(shard int) string {
 // syncPolicies calls Options.SyncPolicies.
 func (s *inbound) syncPolicies(ctx context.Context) error {
 	r := s.router
-	caller := s.caller.Load()
-	if r.options.SyncPolicies != nil && caller != nil && caller.SyncsPolicies && !r.isHome() {
+	if r.options.SyncPolicies != nil && !r.isHome() {
 		if err := r.options.SyncPolicies(ctx); err != nil {
 			return fmt.Errorf("%w: shard %d cannot compare its policies: %v", core.ErrShardUnavailable, r.shard, err)
 		}

@@ -47,7 +47,7 @@ type identityState struct {
 	Recovering bool `json:"recovering,omitzero"`
 }
 
-// hello is exchanged when a link opens. The caller sets only Yours, Origin, MayBeForeign and SyncsPolicies.
+// hello is exchanged when a link opens. The caller sets only Yours, Origin and MayBeForeign.
 type hello struct {
 	Yours        stamp // the latest stamp that the sender has seen of the receiver
 	Mine         stamp
@@ -55,8 +55,6 @@ type hello struct {
 	Suspended    string // why the sender must not be used; empty if it may be
 	Origin       string // see DefinitionStore
 	MayBeForeign bool
-	// SyncsPolicies is set if the sender has Options.SyncPolicies. During an upgrade, the home shard may not.
-	SyncsPolicies bool
 }
 
 // identity detects that this shard has returned empty or older, and keeps the evidence that the other shards need for
@@ -370,10 +368,9 @@ func (id *identity) isOutsiderLocked(shard int) bool {
 
 // lacks reports whether the store lacks writes up to a stamp, and no operator has confirmed their loss.
 func (s *identityState) lacks(seen stamp) bool {
-	// Only a clock says that an unknown confirmation with a lower number was earlier. A store without the list was
-	// confirmed by a build that kept none.
+	// Only a clock says that an unknown confirmation with a lower number was earlier.
 	lower := seen.Confirmed < s.History.last().Confirmed
-	unordered := lower && seen.Confirmed > 0 && s.Overridden != nil && !slices.Contains(s.Overridden, seen.Confirmed)
+	unordered := lower && seen.Confirmed > 0 && !slices.Contains(s.Overridden, seen.Confirmed)
 	return unordered || !s.History.succeeds(seen)
 }
 

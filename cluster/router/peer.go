@@ -293,10 +293,9 @@ func (p *peer) dial() (*conn, error) {
 	own := r.identity.greeting(p.shard)
 	k.origin = own.Origin
 	greeting := hello{
-		Yours:         own.Yours,
-		Origin:        own.Origin,
-		MayBeForeign:  own.MayBeForeign,
-		SyncsPolicies: r.options.SyncPolicies != nil,
+		Yours:        own.Yours,
+		Origin:       own.Origin,
+		MayBeForeign: own.MayBeForeign,
 	}
 	if k.hello, err = helloMethod.callOn(ctx, k, r.broker, greeting); err != nil {
 		k.link.Close()

@@ -124,8 +124,9 @@ func newTopicPubCommand(std streams, c *client) *cobra.Command {
 		if isSTOMP(c.base) {
 			return c.publishSTOMP(ctx, out, topicDestination(topic), batch, retain)
 		}
-		res, err := publishWithRouting(ctx, c, adminapi.TopicRequest{Topic: topic, Messages: batch, Retain: retain})
-		if err != nil {
+		req := adminapi.TopicRequest{Topic: topic, Messages: batch, Retain: retain}
+		var res adminapi.TopicResponse
+		if err := call(ctx, c, with(adminapi.PublishMessages, "routing", "true"), req, &res); err != nil {
 			return err
 		}
 		t := table{header: []string{"ID", "QUEUES", "REFUSED"}}

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -66,13 +65,4 @@ func describePublished(m adminapi.TopicPublished, retained bool) string {
 		return describeRouting(r, m.ID)
 	}
 	return ""
-}
-
-// publishWithRouting publishes to a topic, and asks for the outcomes. During an upgrade, the primary may not offer them yet.
-func publishWithRouting(ctx context.Context, c *client, req adminapi.TopicRequest) (res adminapi.TopicResponse, err error) {
-	err = call(ctx, c, with(adminapi.PublishMessages, "routing", "true"), req, &res)
-	if err != nil && strings.Contains(err.Error(), `unknown query parameter "routing"`) {
-		err = call(ctx, c, adminapi.PublishMessages, req, &res)
-	}
-	return res, err
 }

@@ -4,9 +4,6 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"github.com/go-json-experiment/json"
-	"github.com/go-json-experiment/json/jsontext"
-
 	"github.com/leasemq/broker/core/change"
 )
 
@@ -24,19 +21,7 @@ func (u User) Equal(o User) bool {
 	return u.Name == o.Name && u.ClientID == o.ClientID && u.Listed == o.Listed && slices.Equal(u.Groups, o.Groups)
 }
 
-// UnmarshalJSONFrom also accepts the obsolete member from_key, which exported definitions may have.
-func (u *User) UnmarshalJSONFrom(d *jsontext.Decoder) error {
-	type fields User
-	var v struct {
-		fields
-		FromKey bool `json:"from_key"`
-	}
-	err := json.UnmarshalDecode(d, &v)
-	*u = User(v.fields)
-	return err
-}
-
-// flagListed is a flag of an encoded User. Do not reuse the value 2, which stored records may have set.
+// flagListed is a flag of an encoded User.
 const flagListed = 1
 
 // Append encodes a byte of flags, the length-prefixed name and client ID, the number of groups and the groups.

@@ -45,7 +45,7 @@ var ErrEncoding = errors.New("the body is not valid base64")
 func (a *Attribute) IsBinary() bool { return strings.HasPrefix(a.Type, TypeBinary) }
 
 // isEncodingMarker reports whether a says that the sender encoded the body. [Message.ApplyAttributes] gives it the kind
-// AttributeProperty when it has decoded the body. In older records, it is a user attribute and the body is still encoded.
+// AttributeProperty when it has decoded the body.
 func isEncodingMarker(a *Attribute) bool {
 	return (a.Name == AttributeEncoding || a.Name == AttributeBodyEncoding) && string(a.Value) == EncodingBase64
 }

@@ -164,9 +164,7 @@ func FuzzParseHandle(f *testing.F) {
 	for _, r := range []Receipt{sampleReceipt(), {}, {Ref: change.Ref{Place: change.Place{Kind: 255}}}} {
 		h := string(key.AppendHandle(nil, r))
 		genuine[h] = r
-		genuine[urlSafe(h)] = r
-		f.Add(urlSafe(h))
-		f.Add(urlSafe(h) + "\n")
+		f.Add(h + "\n")
 		f.Add(h)
 		f.Add(string(other.AppendHandle(nil, r)))
 		f.Add(h[1:] + "A")

@@ -72,7 +72,7 @@ func TestReturnedPropertyListMergesWithSeparateAttributes(t *testing.T) {
 	}
 }
 
-// Earlier revisions stored the body as it was sent, so its marker must reach the consumer.
+// A body that ApplyAttributes has not decoded is stored as it was sent, so its marker must reach the consumer.
 func TestMarkerOfUndecodedBodyIsDelivered(t *testing.T) {
 	marker := Attribute{Name: AttributeEncoding, Type: TypeString, Value: []byte(EncodingBase64)}
 	s, delivered := storedWith(t, Message{Origin: OriginSQS, Body: []byte("AP8="), Attributes: []Attribute{marker}}), false

@@ -152,7 +152,7 @@ tests:
     input_series:
       - series: 'broker_cluster_checkpoint_failures_total{leasemq_cluster="failing", instance="a"}'
         values: 0x4 15+15x25
-      - series: 'broker_cluster_database_holds_all_data{leasemq_cluster="upgraded", instance="b"}'
+      - series: 'broker_cluster_database_holds_all_data{leasemq_cluster="restored", instance="b"}'
         values: 1x4 0x25
       - series: 'broker_cluster_checkpoint_failures_total{leasemq_cluster="healthy", instance="c"}'
         values: 0x4 1x25
@@ -165,7 +165,7 @@ tests:
         eval_time: 21m
         exp_samples:
           - { labels: '{leasemq_cluster="failing", severity="warning"}', value: 1 }
-          - { labels: '{leasemq_cluster="upgraded", severity="warning"}', value: 1 }
+          - { labels: '{leasemq_cluster="restored", severity="warning"}', value: 1 }
 
   - name: LeaseMQFrequentFailovers
     interval: 1m

@@ -4,8 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -116,36 +114,4 @@ func TestPostgresRestoresAStoreLargerThanMemory(t *testing.T) {
 		time.Sleep(time.Second)
 		return db.Int("SELECT pg_database_size(current_database())") < 200<<20
 	})
-}
-
-// TestPostgresCheckpointCost compares the throughput of a pair with that of harness.EarlierBroker, first with empty queues
-// and then beside an idle backlog. The two take turns. LEASEMQ_BENCH_TIME sets the duration of each measurement, which should
-// span several checkpoints, and LEASEMQ_BENCH_BACKLOG the size of the backlog in MiB (default 256).
-func TestPostgresCheckpointCost(t *testing.T) {
-	run := buildBench(t)
-	backlogMiB, err := strconv.Atoi(os.Getenv("LEASEMQ_BENCH_BACKLOG"))
-	if err != nil {
-		backlogMiB = 256
-	}
-	binaries := map[string]string{"earlier": harness.EarlierBroker(t), "current": os.Getenv(harness.BrokerVariable)}
-	for _, backlog := range []int{0, backlogMiB << 20} {
-		rates := map[string]float64{}
-		for _, name := range []string{"earlier", "current", "current", "earlier"} {
-			t.Run(fmt.Sprintf("backlog=%dMiB/%s", backlog>>20, name), func(t *testing.T) {
-				t.Setenv(harness.BrokerVariable, binaries[name])
-				db := postgrestest.Start(t)
-				pair := launchCluster(t, func(string) placement { return placement{} }, databaseFlag, db.URL())
-				retry(t, "wait for a healthy cluster", pair.health)
-				primary, _ := pair.awaitPrimary("")
-				sendIdleBacklog(t, primary, backlog)
-				peak := watchPeakSize(db)
-				defer peak()
-				rate := run(t, primary, "stomp", "--window", "1000")
-				rates[name] += rate
-				t.Logf("%.0f messages/s, %d checkpoints, database at most %d MiB",
-					rate, strings.Count(primary.process.Log.String(), "checkpoint written"), peak())
-			})
-		}
-		t.Logf("backlog of %d MiB: %.2f of the earlier rate", backlog>>20, rates["current"]/rates["earlier"])
-	}
 }

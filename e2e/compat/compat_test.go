@@ -34,9 +34,8 @@ type facts struct {
 	Standby         string   `json:",omitempty"` // the broker that has yet to apply the end of the log
 }
 
-// currentEdition rises whenever TestFreeze stores more. Edition 1 adds the data of fillGroups and fillSite, and
-// edition 2 that of fillWorker and fillUserKey.
-const currentEdition = 2
+// currentEdition rises whenever TestFreeze stores more, so that new checks can skip the files of earlier releases.
+const currentEdition = 1
 
 // eachVersion runs a parallel subtest for every version that has the named archive. It passes the unpacked files, and the
 // version's folder.
@@ -67,29 +66,23 @@ func TestReleasedDataIsReadable(t *testing.T) {
 	eachVersion(t, "backup", func(t *testing.T, dir, folder string) {
 		data, f := filepath.Join(t.TempDir(), "data"), readFacts(t, folder)
 		runOffline(t, "restore", filepath.Join(dir, "backup.tar"), "--data", data)
-		if f.DefinitionsKey != nil {
-			check(t, os.WriteFile(filepath.Join(data, "definitions.key"), f.DefinitionsKey, 0o600))
-		}
+		check(t, os.WriteFile(filepath.Join(data, "definitions.key"), f.DefinitionsKey, 0o600))
 		verifyStandalone(t, data, f)
 	})
 }
 
 func verifyStandalone(t *testing.T, data string, f *facts) {
 	runOffline(t, "store", "verify", data)
-	verify(t, start(t, data, f), f)
+	verify(t, start(t, data), f)
 }
 
 func verify(t *testing.T, n *harness.Node, f *facts) {
 	verifyQueues(t, n, f)
 	verifyTopics(t, n, f)
-	if f.Edition >= 1 {
-		verifyGroups(t, n)
-		verifySite(t, n)
-	}
-	if f.Edition >= 2 {
-		verifyWorker(t, n)
-		verifyUserKey(t, n)
-	}
+	verifyGroups(t, n)
+	verifySite(t, n)
+	verifyWorker(t, n)
+	verifyUserKey(t, n)
 	metrics := scrape(t, n)
 	for _, metric := range f.Metrics {
 		if !slices.Contains(metrics, metric) {
@@ -194,12 +187,8 @@ func fanOutQueues() []string { return []string{"fan1", "fan2", "fan3", "fan4"} }
 
 func queueURL(name string) string { return "http://localhost/000000000000/" + name }
 
-func start(t *testing.T, data string, f *facts) *harness.Node {
-	args := harness.WithAllProtocols("--data", data)
-	if f.Edition >= 1 {
-		args = append(args, siteSettings()...)
-	}
-	return harness.StartNode(t, args...)
+func start(t *testing.T, data string) *harness.Node {
+	return harness.StartNode(t, append(harness.WithAllProtocols("--data", data), siteSettings()...)...)
 }
 
 func subscribeDurably(t *testing.T, n *harness.Node) *harness.STOMPClient {

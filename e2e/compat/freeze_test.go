@@ -45,12 +45,12 @@ func freezeStandalone(t *testing.T, folder string) {
 
 	// The restart moves the first half of the data to tables. The kill leaves the second half in the write-ahead log.
 	f := facts{Edition: currentEdition}
-	n := start(t, data, &f)
+	n := start(t, data)
 	fillQueues(t, n, &f)
 	if code := n.Stop(); code != 0 {
 		t.Fatalf("the broker exited with %d", code)
 	}
-	n = start(t, data, &f)
+	n = start(t, data)
 	fillTopics(t, n, &f)
 	fillSite(t, n)
 	fillWorker(t, n)
@@ -59,7 +59,7 @@ func freezeStandalone(t *testing.T, folder string) {
 	n.Kill()
 	pack(t, data, filepath.Join(folder, "data.zip"))
 
-	n = start(t, data, &f)
+	n = start(t, data)
 	dialSession(t, n)
 	dialWatcher(t, n)
 	dialWorker(t, n)

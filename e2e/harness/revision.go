@@ -31,8 +31,7 @@ func EarlierBroker(t *testing.T) string {
 	return binary
 }
 
-// upgradeBase returns the latest release before HEAD. Until there is one, it returns the commit that put the embedded
-// log on etcd's Raft, because no cluster can be upgraded from an earlier one. That commit added cluster/replica/network.go.
+// upgradeBase returns the latest release before HEAD, or HEAD itself if there is none.
 func upgradeBase(t *testing.T) string {
 	t.Helper()
 	if RunAtRoot(t, "git", "rev-parse", "--is-shallow-repository") != "false" {
@@ -40,8 +39,7 @@ func upgradeBase(t *testing.T) string {
 	}
 	tags := RunAtRoot(t, "git", "tag", "--list", "--no-column", "--sort=-version:refname", "--merged", "HEAD", "--no-contains", "HEAD")
 	release := regexp.MustCompile(`(?m)^v[0-9.]+$`).FindString(tags) // skip prereleases, which most users never run
-	first := RunAtRoot(t, "git", "log", "--no-show-signature", "-1", "--diff-filter=A", "--format=%H", "--", "cluster/replica/network.go")
-	return cmp.Or(release, first)
+	return cmp.Or(release, "HEAD")
 }
 
 // RunAtRoot runs a command in the root of the repository, with cgo disabled, and returns its standard output.

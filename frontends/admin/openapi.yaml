@@ -3576,10 +3576,6 @@ components:
       properties:
         client_id:
           type: string
-        from_key:
-          deprecated: true
-          description: Ignored. Older exports have it.
-          type: boolean
         groups:
           description: Assigned by the authenticator.
           items:

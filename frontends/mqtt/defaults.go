@@ -1,7 +1,6 @@
 package mqtt
 
 import (
-	"slices"
 	"strings"
 
 	"github.com/leasemq/broker/core"
@@ -26,33 +25,9 @@ func sessionQueueConfig() settings.QueueConfig {
 }
 
 // QueueDefaults implements [plugins.QueueDefaulter]. It marks the limits of each stored session as defaults, so that
-// policies can override them. A session that was stored with higher limits, or that rejects messages when it is full,
-// keeps those defaults, because the usual ones could discard its messages.
-//
-// It also removes the default retention period with which a $share group's queue may have been stored.
+// policies can override them.
 func (*Plugin) QueueDefaults(q *core.Queue) {
-	if cfg := &q.Config; strings.HasPrefix(q.Name, sharePrefix) && cfg.Defaults != nil && cfg.Defaults.Retention != 0 {
-		cfg.Defaults = new(*cfg.Defaults)
-		cfg.Defaults.Retention = 0
-		if !slices.Contains(cfg.Explicit, "retention") {
-			cfg.Retention = 0
-		}
+	if strings.HasPrefix(q.Name, state.Queue("")) {
+		q.Config.Defaults = new(sessionQueueConfig())
 	}
-	if !strings.HasPrefix(q.Name, state.Queue("")) {
-		return
-	}
-	cfg := &q.Config
-	defaults := sessionQueueConfig()
-	if !slices.Contains(cfg.Explicit, "max_messages") {
-		defaults.MaxMessages = max(defaults.MaxMessages, cfg.MaxMessages)
-		cfg.MaxMessages = defaults.MaxMessages
-	}
-	if !slices.Contains(cfg.Explicit, "max_size") {
-		defaults.MaxBytes = max(defaults.MaxBytes, cfg.MaxBytes)
-		cfg.MaxBytes = defaults.MaxBytes
-	}
-	if !slices.Contains(cfg.Explicit, "overflow") {
-		defaults.Overflow = cfg.Overflow
-	}
-	cfg.Defaults = &defaults
 }

@@ -32,7 +32,7 @@ func TestConfiguredLimitsApplyToExistingSessions(t *testing.T) {
 			o.QueueDefaults, o.ReservedQueuePrefixes = p.QueueDefaults, p.ReservedQueuePrefixes()
 		})
 		client := plugins.BrokerFor(p, e).Client(core.Principal{Name: "ann"})
-		_, _, err := client.Declare(t.Context(), "mqtt/a", settings.QueueConfig{}, core.Binding{Filter: "t"})
+		_, _, err := client.Declare(t.Context(), "mqtt/a", sessionQueueConfig(), core.Binding{Filter: "t"})
 		must(t, err)
 		got, err := client.PublishTopic(t.Context(), core.TopicPublish{Topic: "t", Messages: make([]core.Message, 2)}, nil)
 		if !errors.Is(err, want) || err == nil && got[1].Matched != 1 {

@@ -36,7 +36,6 @@ type exportedSubscription struct {
 	DeadLetterQueue string            `json:"dead_letter_queue,omitzero"`
 	User            *access.User      `json:"user,omitzero"`             // whose permissions limit the subscription
 	DeadLetterUser  *access.User      `json:"dead_letter_user,omitzero"` // if another user has chosen the dead-letter queue
-	UserIsKey       bool              `json:"user_is_key,omitzero"`      // obsolete; accepted in older exports
 }
 
 func (s *subscription) exported() exportedSubscription {

@@ -75,7 +75,7 @@ type subscriptionRecord struct {
 	State      string            `json:"state"`
 	// DeadLetterUser is the user who has chosen the dead-letter queue. If it is nil, User has.
 	DeadLetterUser *access.User `json:"dead_letter_user,omitzero"`
-	// ConfirmedAt is when State last became stateConfirmed, in Unix milliseconds. Older records lack it.
+	// ConfirmedAt is when State last became stateConfirmed, in Unix milliseconds.
 	ConfirmedAt int64 `json:"confirmed_at,omitzero"`
 	// Authenticated means that Unsubscribe needs a signature.
 	Authenticated bool   `json:"authenticated,omitzero"`

@@ -26,9 +26,6 @@ type record struct {
 	Rewrites int    `json:"rewrites,omitzero"`
 	Proof    []byte `json:"proof,omitempty"`   // for the origin, an ID encrypted with the cluster secret
 	Cluster  string `json:"cluster,omitempty"` // for the origin, the Cluster.Name under which it was written
-	// Only earlier builds set and read these marks on the origin. A rewrite keeps them.
-	Restored time.Time `json:"restored,omitzero"`
-	Started  time.Time `json:"started,omitzero"`
 
 	KeyUser string `json:"key_user,omitzero"` // repeats AccessKey.User for a node that cannot decrypt Sealed
 

@@ -129,9 +129,6 @@ func (s *Store) respond(ctx context.Context, in request) (out response, err erro
 	if err != nil {
 		return out, err
 	}
-	if originsDiffer(originID(returned), s.Origin()) {
-		return out, errForeign // an earlier build does not set in.From.Origin
-	}
 	if returned = s.newer(returned); len(returned) > 0 {
 		if err := s.publish(returned, false); err != nil {
 			return out, err
@@ -336,7 +333,6 @@ func (s *Store) reconcile(ctx context.Context, refusal response) (out response, 
 // exchange calls the writer and applies the records in its response. It also returns the records that the writer lacks.
 func (s *Store) exchange(ctx context.Context, in request) (out response, lost []*record, err error) {
 	terms := s.terms.Load()
-	origin := s.Origin()
 	if out, err = s.call(ctx, in); err != nil {
 		return out, nil, err
 	}
@@ -349,9 +345,8 @@ func (s *Store) exchange(ctx context.Context, in request) (out response, lost []
 		if err != nil {
 			return err
 		}
-		writers := cmp.Or(out.Origin, originID(all), origin) // an earlier build does not set out.Origin
-		s.writerOrigin.Store(&writers)
-		if out.Refused || originsDiffer(s.Origin(), writers) {
+		s.writerOrigin.Store(new(out.Origin))
+		if out.Refused || originsDiffer(s.Origin(), out.Origin) {
 			// Open or another exchange may have overtaken the decision to replace the records.
 			if !in.Replace || !out.Complete || s.lastContact == nil || s.leading.Load() || s.terms.Load() != terms {
 				// A primary offers only records that it has stored.

@@ -32,7 +32,7 @@ cluster:
   domain: cluster.local
 
 # The number of shards. Each shard is a cluster, so more than one shard requires cluster.enabled.
-# Sharding is a preview: its data stays readable, but a minor release may require stopping all shards to upgrade.
+# Sharding is a preview: a minor release may require draining the queues and stopping all shards.
 # Before you lower this number, run "broker shard drain" for each shard that the upgrade would remove.
 shards: 1
 

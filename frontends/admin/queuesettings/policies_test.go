@@ -19,7 +19,7 @@ func TestEverySettingHasAnOrigin(t *testing.T) {
 	}
 }
 
-func TestOldQueuesKeepValuesThatDifferFromTheDefault(t *testing.T) {
+func TestQueuesWithoutStoredDefaultsKeepValuesThatDifferFromTheDefault(t *testing.T) {
 	changes := configs.Queue{Retention: new(time.Hour), VisibilityTimeout: new(time.Minute), CopyTo: []string{"q", "audit"}}
 	policies, err := CompilePolicies([]configs.Policy{{Match: ">", Queue: changes}}, nil)
 	if err != nil {
