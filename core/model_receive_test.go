@@ -250,18 +250,23 @@ func (r *modelRun) sameContent(m *mMessage, s *core.Stored) {
 // movable finds the message in the model that corresponds to s, a message seen in a dead-letter queue.
 //
 // The message ID alone is not enough, because a topic publish puts copies with the same ID in several queues. The queue
-// from which the message was dead-lettered must match too.
-func (r *modelRun) movable(to *mQueue, s *core.Stored) *mMessage {
+// from which the message was dead-lettered must match too. Dead-lettering can bring several copies into one queue, so
+// the reason must also apply to the copy.
+func (r *modelRun) movable(to *mQueue, s *core.Stored, now int64) *mMessage {
 	inSource := func(m *mMessage) bool {
 		return m.q.name == s.DeadLetter.Source && m.prior+m.state.Receives == s.PriorReceives && r.dlqOf(m.q) == to
+	}
+	eligible := func(m *mMessage) bool {
+		unseen := m.q == to && m.seq == 0 // the model does not know its enqueue time yet, so it may have expired
+		return inSource(m) && (unseen || r.mayDeadLetter(m, s.DeadLetter.Reason, now))
 	}
 	fits := []func(m *mMessage) bool{
 		func(m *mMessage) bool {
 			return m.q == to && m.seq == 0 && m.dead.Source == s.DeadLetter.Source && m.prior == s.PriorReceives
 		},
-		// One queue can hold two copies. Prefer the one that no consumer has.
-		func(m *mMessage) bool { return inSource(m) && m.mayBeReady(r.now()) },
-		inSource,
+		// Of two eligible copies, prefer the one that no consumer has.
+		func(m *mMessage) bool { return eligible(m) && m.mayBeReady(r.now()) },
+		eligible,
 		// The message was dead-lettered twice: first to the queue hop, and from there to this queue. Nobody received it
 		// while it was in hop.
 		func(m *mMessage) bool {
@@ -284,10 +289,22 @@ func (r *modelRun) movable(to *mQueue, s *core.Stored) *mMessage {
 	return nil
 }
 
+// mayDeadLetter reports whether the engine may dead-letter m for the given reason without a settlement.
+func (r *modelRun) mayDeadLetter(m *mMessage, reason core.DeadLetterReason, now int64) bool {
+	switch reason {
+	case core.DeadLetterMaxReceives:
+		return r.exhausted(m, r.verifiedAt) && m.mayBeReady(now)
+	case core.DeadLetterExpired:
+		// A message that expires for the second time is dropped.
+		return m.expired(now) && m.q.cfg().ExpiredToDLQ && m.dead.Reason != core.DeadLetterExpired
+	}
+	return false
+}
+
 // moved handles a message that has appeared in a dead-letter queue. It checks that the engine had a reason to
 // dead-letter the message, and makes the same move in the model.
 func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *mMessage {
-	m := r.movable(to, s)
+	m := r.movable(to, s, now)
 	if m == nil {
 		r.failf("%s holds %q, which was never sent or was removed", to.name, s.Body)
 	}
@@ -304,14 +321,10 @@ func (r *modelRun) moved(to *mQueue, s *core.Stored, seq core.Seq, now int64) *m
 				m.sentAt = s.EnqueuedAt
 			}
 		}
-		switch reason := s.DeadLetter.Reason; {
-		case reason == core.DeadLetterMaxReceives && r.exhausted(m, r.verifiedAt) && m.mayBeReady(now):
-			r.deadLetter(m, to, core.DeadLetterMaxReceives, now)
-		case reason == core.DeadLetterExpired && m.expired(now) && m.q.cfg().ExpiredToDLQ && m.dead.Reason != core.DeadLetterExpired:
-			r.deadLetter(m, to, core.DeadLetterExpired, now)
-		default:
+		if !r.mayDeadLetter(m, s.DeadLetter.Reason, now) {
 			r.failf("message %s was dead-lettered from %s to %s, but the model finds no reason for that; model message: %+v", m.body, m.q.name, to.name, m)
 		}
+		r.deadLetter(m, to, s.DeadLetter.Reason, now)
 	} else if s.DeadLetter.Reason == core.DeadLetterExpired && m.dead.Reason != core.DeadLetterExpired && r.dlqOf(to) == to {
 		// The queue is configured as its own dead-letter queue. The message expired there and was dead-lettered again.
 		r.deadLetter(m, to, core.DeadLetterExpired, now)
