@@ -51,6 +51,7 @@ jobs:
       - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
         with:
           persist-credentials: false
+          fetch-depth: 0 # the upgrade tests build the previous release
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # RabbitMQ 4, MySQL 8 and OpenTofu come from conda-forge.
       - if: matrix.target == 'conformance'
