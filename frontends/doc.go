@@ -1,8 +1,8 @@
 // Package frontends provides network helpers for protocol frontends: a [Listener] that limits and drains
 // connections, socket inspection and rate-limited logging.
 //
-// Each protocol is a subpackage that translates requests into core operations. A frontend never imports
-// another frontend.
+// Its subpackages are the protocols, the admin API, bridges and triggers. A protocol's server translates requests into
+// core operations, and never imports another server.
 //
 // Only some names of this package are stable; see "Compatibility" in [github.com/leasemq/broker].
 package frontends

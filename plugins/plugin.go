@@ -1,4 +1,5 @@
-// Package plugins defines the API for extending the broker. The built-in protocols use only this API.
+// Package plugins defines the API for extending the broker. The built-in protocols, bridges and triggers use it too,
+// and are below package frontends. The subpackages here are the built-in authenticators and hooks.
 //
 // A plugin implements [Plugin] and at least one role: [Frontend], [Authenticator], [Runner], [QueuePolicy],
 // [core.Interceptor], [event.Observer], [core.Tracer] or [core.TopicService].

@@ -1,4 +1,6 @@
 // Package cli implements the broker command line.
+//
+// Only some names of this package are stable; see "Compatibility" in [github.com/leasemq/broker].
 package cli
 
 import (

@@ -1,4 +1,6 @@
 // Package elasticmq imports settings and queues from an ElasticMQ configuration file.
+//
+// Only some names of this package are stable; see "Compatibility" in [github.com/leasemq/broker].
 package elasticmq
 
 import (

@@ -1,5 +1,7 @@
 // Package traffic counts what clients do, in the same terms for every protocol. A node exports the counts of each
 // frontend as the metrics broker_client_*.
+//
+// Only some names of this package are stable; see "Compatibility" in [github.com/leasemq/broker].
 package traffic
 
 import "sync/atomic"

@@ -439,8 +439,8 @@ func TestSubscriptionOfAFormerLinkIsRemoved(t *testing.T) {
 	p.start()
 	p.local.stop()
 	tx := p.local.client.Begin()
-	const withRetiredFields = `{"epoch":3,"subscriptions":["old/#","old/m"],"marker":"old/m","unverified":true,"level":5}`
-	check(t, tx.PutRecord("bridge/far/session", []byte(withRetiredFields)))
+	const record = `{"subscriptions":["old/#","old/m"]}`
+	check(t, tx.PutRecord("bridge/far/session", []byte(record)))
 	_, err := tx.Commit(t.Context())
 	check(t, err)
 	p.settings.Links[0].Topic = "t/#"

@@ -1,4 +1,6 @@
 // Package plugintest supports testing plugins without starting a node.
+//
+// Only some names of this package are stable; see "Compatibility" in [github.com/leasemq/broker].
 package plugintest
 
 import (
