@@ -254,6 +254,21 @@ func TestNoPromotionAfterLogLosesRecords(t *testing.T) {
 	})
 }
 
+func TestOnlyALeaseAfterALivePrimaryContinues(t *testing.T) {
+	withCluster(t, 2, func(t *testing.T, w *testCluster) {
+		first, n := w.nextPrimary()
+		n.stop()
+		second, n := w.nextPrimary()
+		n.stop()
+		time.Sleep(testLease) // lets n write its last record
+		w.add(2)
+		third, _ := w.nextPrimary()
+		if got := []bool{first.Continues(), second.Continues(), third.Continues()}; !slices.Equal(got, []bool{false, true, false}) {
+			t.Errorf("after the first start, a handover and a cold start, Continues returned %v", got)
+		}
+	})
+}
+
 func TestHandoverDoesNotWaitForExpiry(t *testing.T) {
 	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		_, n := w.nextPrimary()

@@ -190,7 +190,8 @@ func (m *Member) claim(ctx context.Context) (l *Lease, last uint64, err error) {
 		m.excludeFailedPrimary()
 	}
 	m.log.Info("this node is the primary", "epoch", at.Epoch+1, "from", first)
-	l, err = newLease(m, sent, clean)
+	continues := at.Seq > m.startedAt.Load()
+	l, err = newLease(m, sent, clean, continues)
 	return l, 0, stop(err)
 }
 

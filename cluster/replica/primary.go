@@ -60,6 +60,7 @@ func (r *Replica) serveTerm(ctx context.Context, lease *cluster.Lease) error {
 		return err
 	}
 	r.endpoint.Store(uint64(r.meta.get().Generation)<<32 | uint64(lease.Epoch()))
+	r.continues.Store(lease.Continues())
 	if r.mustReadClocks(lease.Boot().LastTime) {
 		r.Status(ctx)
 	}

@@ -61,7 +61,9 @@ func (r *Replica) Continues() bool {
 	r.shards.mu.Lock()
 	defer r.shards.mu.Unlock()
 	last, seen := r.shards.announced[r.opts.Shard]
-	return seen && last.Generation == generation && last.PrimaryEpoch < epoch
+	announced := seen && last.Generation == generation && last.PrimaryEpoch < epoch
+	// After a quick restart of the whole shard, the other shards' nodes still pass on the former primary's announcement.
+	return announced && r.continues.Load()
 }
 
 // DialShard connects to the [ShardListener] of a shard's primary. It waits up to relay.DefaultPrimaryWait for a

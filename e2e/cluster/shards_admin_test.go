@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -406,13 +407,18 @@ func TestShardRefusesAnotherClustersVolumesAsShardZero(t *testing.T) {
 	t.Parallel()
 	c := harness.StartShards(t, 2)
 	home, other := c.Shards[0], c.Shards[1]
+	// The former primary starts last. Shard 1 still passes on its announcement, which must not look like a failover.
 	exchangeVolumes := func(aside, back string) {
+		former := home.Primary()
 		swapVolumes(t, home, aside)
 		for _, m := range home.Members {
 			must(t, os.Rename(m.Dir+back, m.Dir))
+			if m != former {
+				m.Start()
+			}
 		}
-		home.Start()
 		home.Primary()
+		home.Start()
 	}
 	// The first cluster, which has no users, becomes the foreign one.
 	swapVolumes(t, other, "foreign")
@@ -426,6 +432,9 @@ func TestShardRefusesAnotherClustersVolumesAsShardZero(t *testing.T) {
 	runOn(t, n, "pub", "q", "kept")
 	runOn(t, n, "user", "add", "ann", "--generate", "--yes")
 
+	for _, m := range home.Members {
+		m.Args[slices.Index(m.Args, "--join")+1] += "," + n.Addr("gossip")
+	}
 	exchangeVolumes("own", "foreign")
 	awaitOutput(t, n, "hold the data of different clusters", "status")
 	if users, err := runBroker(t, "user", "ls", "--admin", n.Addr("admin")); err == nil {
