@@ -93,12 +93,13 @@ func (c functionCase) run(t *testing.T) {
 	awaitEmpty(t, n, queue)
 	await(t, "the calls to end", func() bool { return metric(t, n, "broker_trigger_calls_total") > c.repeats })
 
-	consumers := harness.CLI(t, n, "queue", "consumers", queue)
+	// The function's own words may quote a message, so only the explanation has them.
+	report := harness.CLI(t, n, "queue", "consumers", queue) + harness.CLI(t, n, "queue", "explain", queue)
 	if dead := deadLetters(t, n, queue); !slices.Equal(dead, c.dead) {
-		t.Errorf("dead letters are %q, want %q\n%s", dead, c.dead, consumers)
+		t.Errorf("dead letters are %q, want %q\n%s", dead, c.dead, report)
 	}
-	if !strings.Contains(consumers, c.lastError) {
-		t.Errorf("the last error lacks %q:\n%s", c.lastError, consumers)
+	if !strings.Contains(report, c.lastError) {
+		t.Errorf("the last error lacks %q:\n%s", c.lastError, report)
 	}
 	if calls := metric(t, n, "broker_trigger_calls_total"); calls != 1+c.repeats {
 		t.Errorf("%d calls, want %d", calls, 1+c.repeats)
