@@ -56,7 +56,8 @@ public class Idle {
         connectPaho(url, topic + "-consumer").subscribe(topic, 1, (from, message) -> System.out.println(message));
         MqttClient publisher = connectPaho(url, topic + "-publisher");
         return body -> {
-            if (publisher.isConnected()) {
+            // Paho throws if it is disconnected, or has too many publishes in flight.
+            if (publisher.isConnected() && publisher.getPendingDeliveryTokens().length < MqttConnectOptions.MAX_INFLIGHT_DEFAULT / 2) {
                 publisher.getTopic("replies").publish(body.getBytes(), 1, false);
             }
         };
