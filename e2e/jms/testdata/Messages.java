@@ -218,7 +218,8 @@ public class Messages extends Suite {
         for (long time : times) {
             Message copy = expect(consumer, "m");
             check(System.currentTimeMillis() >= message.getJMSTimestamp() + time, "a copy arrived early");
-            check(copy.getJMSExpiration() >= message.getJMSExpiration() + time, "a copy expires early");
+            // A repetition expires by the broker's clock, which rounds down and can be a millisecond behind.
+            check(copy.getJMSExpiration() >= message.getJMSExpiration() + time - 1, "a copy expires early");
             check(ids.add(copy.getJMSMessageID()), "two copies have the same ID");
             check(!copy.getJMSRedelivered() && !copy.propertyExists("AMQ_SCHEDULED_PERIOD"), "wrong headers: " + copy);
             equal("red", copy.getStringProperty("color"));
