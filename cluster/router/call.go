@@ -230,7 +230,7 @@ func (m method[In, Out]) handle(h handlers, f func(s *inbound, c *core.Client, i
 // servedWhileSuspended reports whether a suspended shard serves a method. Those that only release a caller's state are
 // refused too, because the link is about to end.
 func servedWhileSuspended(op link.Op) bool {
-	return op == link.Op(helloMethod) || op == link.Op(confirmMethod) || op == link.Op(confirmPreviewMethod) ||
+	return op == link.Op(helloMethod) || op == link.Op(confirmMethod) ||
 		op == link.Op(barrierMethod) || op == link.Op(conflictsMethod)
 }
 

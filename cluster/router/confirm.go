@@ -57,11 +57,7 @@ func (r *Router) Confirm(ctx context.Context, shard int, apply bool, preview str
 			return nil, err
 		}
 	}
-	if apply && preview != "" {
-		effects, err = confirmPreviewMethod.callOn(ctx, k, r.broker, preview)
-	} else {
-		effects, err = confirmMethod.callOn(ctx, k, r.broker, apply)
-	}
+	effects, err = confirmMethod.callOn(ctx, k, r.broker, confirmCall{apply, preview})
 	// Wait for the next link, so that the caller's next request finds the shard in use.
 	for began := time.Now(); apply && err == nil && !r.Reaches(shard); {
 		if time.Since(began) >= r.options.Patience || !r.sleep(ctx, minRedialPause) {

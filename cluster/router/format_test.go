@@ -74,7 +74,6 @@ func operations() map[string]operation {
 		"queueReports":      queueReportsMethod,
 		"digests":           digestsMethod,
 		"catalogCurrent":    catalogCurrentMethod,
-		"confirmPreview":    confirmPreviewMethod,
 		"confirm":           confirmMethod,
 		"demand":            demandMethod,
 		"stampEvent":        stampEvent,

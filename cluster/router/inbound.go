@@ -67,14 +67,9 @@ func newHandlers() handlers {
 		return none{}, s.router.Add(ctx, shard)
 	})
 	confirmMethod.handleBlocking(h, func(
-		ctx context.Context, s *inbound, _ *core.Client, apply bool,
+		ctx context.Context, s *inbound, _ *core.Client, in confirmCall,
 	) ([]string, error) {
-		return s.router.confirm(ctx, apply, "")
-	})
-	confirmPreviewMethod.handleBlocking(h, func(
-		ctx context.Context, s *inbound, _ *core.Client, preview string,
-	) ([]string, error) {
-		return s.router.confirm(ctx, true, preview)
+		return s.router.confirm(ctx, in.Apply, in.Preview)
 	})
 	publishMethod.handle(h, servePublish)
 	awaitStoreMethod.handleBlocking(h, serveAwaitStore)

@@ -46,11 +46,15 @@ const (
 	runMoveMethod      method[runMoveCall, core.MoveTask]   = 186
 	queueReportsMethod method[[]string, []core.QueueReport] = 200
 	digestsMethod      method[none, map[string]string]      = 201
-	confirmMethod      method[bool, []string]               = 202 // see Router.Confirm
-	// Like confirmMethod, for a confirmation with a preview ID.
-	confirmPreviewMethod method[string, []string]      = 204
-	demandMethod         method[string, []core.Demand] = 203
+	confirmMethod      method[confirmCall, []string]        = 202
+	demandMethod       method[string, []core.Demand]        = 203
 )
+
+// confirmCall holds the arguments of [Router.Confirm].
+type confirmCall struct {
+	Apply   bool
+	Preview string
+}
 
 // Methods that the home shard calls to copy the catalog and the announced claims to another shard.
 const (
