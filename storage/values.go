@@ -109,13 +109,6 @@ func appendNumber(b []byte, version byte, n uint32) []byte {
 	return binary.BigEndian.AppendUint32(append(b, version), n)
 }
 
-func decodeNumber(v []byte, what string, want byte) (uint32, error) {
-	f := fieldReader{b: v}
-	version := f.byte()
-	n := f.uint32()
-	return n, f.end(what, version, want)
-}
-
 // fieldReader decodes the fields of a stored value one by one. If a field is missing or invalid, fieldReader.bad is
 // set, and all later results are meaningless.
 type fieldReader struct {

@@ -61,7 +61,6 @@ func TestValuesOfOtherVersionsAndLengthsAreCorrupt(t *testing.T) {
 		{"state", state, func(v []byte) error { _, err := decodeState(v); return err }},
 		{"name", appendName(nil, 1), func(v []byte) error { _, err := decodeName(v); return err }},
 		{"position", position{pos: 1, time: 2}.append(nil), func(v []byte) error { _, err := decodePosition(v); return err }},
-		{"format", appendNumber(nil, formatVersion, 1), func(v []byte) error { _, err := decodeNumber(v, "format", formatVersion); return err }},
 	}
 	for _, d := range decoders {
 		if err := d.decode(d.value); err != nil {
@@ -103,9 +102,6 @@ func FuzzDecodeMetadata(f *testing.F) {
 		}
 		if p, err := decodePosition(v); err == nil && string(p.append(nil)) != string(v) {
 			t.Errorf("value %x (position %+v) does not survive a round trip", v, p)
-		}
-		if n, err := decodeNumber(v, "format", formatVersion); err == nil && string(appendNumber(nil, formatVersion, n)) != string(v) {
-			t.Errorf("value %x (format %d) does not survive a round trip", v, n)
 		}
 	})
 }
