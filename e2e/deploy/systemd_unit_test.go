@@ -49,8 +49,9 @@ traced --data n1 --node n1 --join $join &
 exercise $!
 
 echo 0123456789abcdef0123456789abcdef >secret
+# Without a route to its peers, this node lists the addresses of the machine.
 traced --data wildcard --node wildcard --ports-file ports --cluster-secret-file secret \
-	--gossip-listen 0.0.0.0:7946 --cluster-listen 0.0.0.0:6222 --join 10.0.0.1:7946,10.0.0.2:7946,10.0.0.3:7946 &
+	--gossip-listen 0.0.0.0:7946 --cluster-listen 0.0.0.0:6222 --join 192.0.2.1:7946,192.0.2.2:7946,192.0.2.3:7946 &
 retry test -e ports
 kill $!
 wait $!
