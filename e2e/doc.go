@@ -1,18 +1,4 @@
-// Package e2e documents the end-to-end tests, which live in one subpackage per topic:
-//
-//   - bridge: bridges between broker processes and to other brokers, and their benchmarks
-//   - clients: unmodified third-party clients, and the console in a browser
-//   - cluster: two brokers and a witness under process, network and disk faults
-//   - combinations: pairs of delivery features on every protocol, compared with a reference model
-//   - crossprotocol: messages sent over one protocol and received over another
-//   - docs: the examples in the documentation
-//   - durability: a standalone broker through crashes, shutdowns and full disks
-//   - limits: malformed input, slow clients and many connections
-//   - lint: repository layout, import rules, size limits and documentation links
-//   - mqttspec: conformance to the MQTT specifications
-//   - plugins: the plugin API
-//   - triggers: triggers with AWS's Lambda emulator and through failovers, and their benchmarks
-//   - workers: slow third-party workers through planned stops, beside ActiveMQ and Mosquitto
+// Package e2e documents the end-to-end tests, which live in one subpackage per topic.
 //
 // Package harness starts broker processes and provides protocol clients. Each broker listens on free ports and has its
 // own data directory. A test package that uses harness.Main builds the broker binary once.
