@@ -259,9 +259,9 @@ func (rp *repairer) writeQueue(qid change.QID, q *queueRepair) Queue {
 			ID:         qid,
 			CreatedAt:  q.state.OldestAt,
 			ModifiedAt: q.state.OldestAt,
-			Config:     new(settings.DefaultQueueConfig(q.kind)),
+			Config:     new(settings.UnlimitedQueueConfig(q.kind)),
 		}
-		q.rec.Config.Retention = 0
+		q.rec.Config.SetExplicit("retention") // the lost settings may have overridden a policy's retention period
 	}
 	var old record.QueueState
 	stored, err := rp.store.QueueState(qid)
