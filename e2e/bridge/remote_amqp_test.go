@@ -11,6 +11,7 @@ import (
 
 	"github.com/Azure/go-amqp"
 
+	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/e2e/harness"
 	"github.com/leasemq/broker/e2e/servers"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
@@ -134,7 +135,7 @@ func (r amqpRemote) testOut(t *testing.T) {
 	got := r.dial(t).drain(r.prefix + "out")
 	t.Logf("%d repeats", len(got)-remoteMessages)
 	must(t, coversNumbers(amqpBodies(got), remoteMessages, remoteCuts*remoteWindow))
-	if p := got[slices.Index(amqpBodies(got), "0")].ApplicationProperties; p["color"] != "red" || p["bridge_path"] != nil {
+	if p := got[slices.Index(amqpBodies(got), "0")].ApplicationProperties; p["color"] != "red" || p[message.PathAttribute] != nil {
 		t.Errorf("got the properties %v, want color and no path", p)
 	}
 }
@@ -145,7 +146,7 @@ func (r amqpRemote) testIn(t *testing.T) {
 	client.send(r.prefix+"in", amqpNumbers(0, remoteMessages))
 	local := r.bridge(t, startCutter(t, r.addr), "in", "in", "")
 	awaitNumbers(t, local, "in", remoteMessages, remoteCuts*remoteWindow)
-	if m := local.peek("in")[0]; attributeValue(m, "n") != m.Body || attributeValue(m, "bridge_path") != "" {
+	if m := local.peek("in")[0]; attributeValue(m, "n") != m.Body || attributeValue(m, message.PathAttribute) != "" {
 		t.Errorf("got %+v, want the attribute n and no path", m)
 	}
 	local.awaitLinks(bridge.StateIdle)

@@ -42,7 +42,7 @@ func samples(t *testing.T) []core.Message {
 		crowded.Attributes = append(crowded.Attributes, core.Attribute{Name: fmt.Sprint("h\x01", i), Value: []byte("v")})
 	}
 	all := []core.Message{reading(), crowded, {Origin: core.OriginSQS, Body: []byte("text"), Attributes: []core.Attribute{
-		{Name: "price", Type: "Number.cents", Value: []byte("1e3")}, attribute("bridge_path", "target/source,source/target"),
+		{Name: "price", Type: "Number.cents", Value: []byte("1e3")},
 	}}}
 	for kind, content := range map[openwire.Type][]byte{
 		openwire.TypeMessage: nil, openwire.TypeTextMessage: nil, openwire.TypeBytesMessage: []byte("text"),

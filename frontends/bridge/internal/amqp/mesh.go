@@ -39,7 +39,7 @@ func (c *conn) Demand(ctx context.Context, prefix string) (all []core.Demand, er
 	report := l.demand
 	c.mu.Unlock()
 	if report.IsNull() {
-		return nil, errors.New("the remote does not report demand: upgrade it, or remove on_demand")
+		return nil, errors.New("the remote does not report demand: remove on_demand")
 	}
 	for e := report.Elements(wire.CodeList); e.Left > 0; {
 		d := core.Demand{Queue: string(e.Next().Content()), Selector: string(e.Next().Content())}
