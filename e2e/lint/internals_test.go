@@ -13,6 +13,7 @@ import (
 // code must not use them. The rule ignores what a name belongs to, so it needs no type information.
 var forbiddenMembers = map[*regexp.Regexp]string{
 	regexp.MustCompile(`^(NewAt|UnsafeAddr|UnsafePointer|FieldByName(Func)?)$`): "reaches private fields",
+
 	regexp.MustCompile(`^Goexit$`):         "can end a dependency's goroutine",
 	regexp.MustCompile(`^SetLogger(V2)?$`): "hooks into a dependency's log",
 	regexp.MustCompile(`^VERSION$`):        "ties the code to a dependency's version",
