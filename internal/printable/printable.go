@@ -71,3 +71,13 @@ func ShellWord(w string) string {
 	}
 	return "'" + strings.ReplaceAll(w, "'", `'\''`) + "'"
 }
+
+// Command joins words into a command that a user can paste into a POSIX shell. Every suggested command that contains a
+// name or another value is built with it, because a client may have chosen that value.
+func Command(words ...string) string {
+	quoted := make([]string, len(words))
+	for i, w := range words {
+		quoted[i] = ShellWord(w)
+	}
+	return strings.Join(quoted, " ")
+}
