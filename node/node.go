@@ -25,6 +25,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin"
 	"github.com/leasemq/broker/internal/crash"
 	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
 	"github.com/leasemq/broker/storage"
@@ -239,8 +240,8 @@ func (n *Node) open() (err error) {
 	}
 	err = n.startStandalone(boot, nil)
 	if errors.Is(err, change.ErrCorrupt) {
-		err = fmt.Errorf("%w; restore a backup, or copy the readable data with 'broker store salvage %s NEW_DIR'",
-			err, n.config.Storage.Dir)
+		err = fmt.Errorf("%w; restore a backup, or copy the readable data with %s",
+			err, printable.Hint("broker", "store", "salvage", "--", n.config.Storage.Dir, "NEW_DIR"))
 	}
 	return err
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/printable"
 )
 
 // The scrub reads all tables in the background to find damage in data that no client is reading.
@@ -63,8 +64,8 @@ func (d *DB) markDamaged(err error) {
 		}
 		// Only a standalone node needs manual repair. A cluster node restores itself from a peer.
 		if !d.opts.Replicated {
-			err = fmt.Errorf("%w; stop the broker, then restore a backup or run 'broker store salvage %s OUT'",
-				err, d.opts.Dir)
+			err = fmt.Errorf("%w; stop the broker, then restore a backup or run %s",
+				err, printable.Hint("broker", "store", "salvage", "--", d.opts.Dir, "OUT"))
 		}
 		d.log.Error("store is damaged", "error", err.Error())
 		d.events.corruptions.CompareAndSwap(0, 1)

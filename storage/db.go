@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasemq/broker/core/change"
 	"github.com/leasemq/broker/internal/dirlock"
+	"github.com/leasemq/broker/internal/printable"
 )
 
 // Errors returned by Open.
@@ -128,8 +129,8 @@ func Open(o Options) (*DB, change.Boot, error) {
 		r.err = d.cause
 	}
 	if errors.Is(r.err, change.ErrCorrupt) {
-		r.err = fmt.Errorf("%w; restore a backup, or copy the readable data with 'broker store salvage %s NEW_DIR'",
-			r.err, o.Dir)
+		r.err = fmt.Errorf("%w; restore a backup, or copy the readable data with %s",
+			r.err, printable.Hint("broker", "store", "salvage", "--", o.Dir, "NEW_DIR"))
 	}
 	if r.err != nil {
 		return nil, change.Boot{}, fmt.Errorf("open storage in %s: %w", o.Dir, r.err)

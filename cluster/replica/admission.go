@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/cluster/internal/recovery"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/internal/status"
 	"github.com/leasemq/broker/internal/wait"
 )
@@ -328,8 +329,9 @@ func (r *Replica) Replace(ctx context.Context, name, confirm string) error {
 			"and deleted messages can return. The log holds only recent writes: %s. "+
 			"If the previous directory still exists, start %[2]s with it instead. "+
 			"Otherwise, make sure that the previous "+
-			"machine never starts again, and run 'broker cluster replace %[2]s --yes'",
-			core.ErrInvalidArgument, name, cmp.Or(strings.Join(kept, ", "), "none"), stores)
+			"machine never starts again, and run %[5]s",
+			core.ErrInvalidArgument, name, cmp.Or(strings.Join(kept, ", "), "none"), stores,
+			printable.Hint("broker", "cluster", "replace", name, "--yes"))
 	}
 	if _, err := a.call(ctx, waiting[0].Address, admissionRequest{To: waiting[0].ID, Confirm: true}); err != nil {
 		return fmt.Errorf("%w: %s did not receive the confirmation; try again: %w", ErrState, name, err)

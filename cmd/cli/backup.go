@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/internal/archive"
 	"github.com/leasemq/broker/internal/fsync"
+	"github.com/leasemq/broker/internal/printable"
 )
 
 func newBackupCommand(std streams) *cobra.Command {
@@ -160,8 +161,8 @@ func newBackupCreateCommand(std streams, c *client) *cobra.Command {
 			t.add("shard", strconv.Itoa(b.Shard))
 		}
 		printEscaped(std.err,
-			"the backup shares files with the broker: copy it to another disk, then run 'broker backup rm %s'\n",
-			b.Name)
+			"the backup shares files with the broker: copy it to another disk, then run %s\n",
+			printable.Hint("broker", "backup", "rm", "--", b.Name))
 		return out.show(b, t, b.Name)
 	})
 	return cmd

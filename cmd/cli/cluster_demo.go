@@ -433,7 +433,7 @@ and delivers the message:
   %[1]s pub orders kept --admin %[2]s
   kill -9 %[4]d
   %[1]s receive orders --count 1 --admin %[3]s
-`, os.Args[0], primary.addrs["admin"], standby.addrs["admin"], primary.child.pid())
+`, printable.ShellWord(os.Args[0]), primary.addrs["admin"], standby.addrs["admin"], primary.child.pid())
 	if d.shards > 1 {
 		last := d.nodes[len(d.nodes)-d.brokers-1] // the first broker of the last shard
 		fmt.Fprintf(d.out, `
@@ -442,7 +442,7 @@ Send to shard %[4]d, list the shards, and receive through shard 0:
   %[1]s pub orders far --admin %[2]s
   %[1]s shard ls --admin %[2]s
   %[1]s receive orders --count 1 --admin %[3]s
-`, os.Args[0], last.addrs["admin"], standby.addrs["admin"], last.shard)
+`, printable.ShellWord(os.Args[0]), last.addrs["admin"], standby.addrs["admin"], last.shard)
 	}
 	fmt.Fprint(d.out, "\nCtrl-C stops the nodes; run again with the same --data to resume.\n\n")
 	return nil
@@ -455,7 +455,7 @@ func (d *demo) reportExit(n *demoNode) {
 		fmt.Fprintln(d.out, "  "+line)
 	}
 	fmt.Fprintf(d.out, "to restart it, run in another terminal:\n  %s=%s %s\n", demoSecretVariable,
-		printable.ShellWord(filepath.Join(d.dir, "secret")), shellWords(append([]string{d.self}, d.args(n)...)))
+		printable.ShellWord(filepath.Join(d.dir, "secret")), printable.Command(append([]string{d.self}, d.args(n)...)...))
 }
 
 // stop shuts down the nodes. It stops the witnesses last, so that the brokers' pending writes can still reach a quorum.

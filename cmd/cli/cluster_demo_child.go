@@ -9,8 +9,6 @@ import (
 	"os/exec"
 	"strings"
 	"syscall"
-
-	"github.com/leasemq/broker/internal/printable"
 )
 
 // Limits on the log excerpt shown when a child process exits.
@@ -104,13 +102,4 @@ func lastLines(path string) []string {
 	n, _ := f.ReadAt(b, from)
 	text := strings.Split(string(bytes.TrimSpace(b[:n])), "\n")
 	return text[max(0, len(text)-maxLastLines):]
-}
-
-// shellWords quotes a command line for a POSIX shell.
-func shellWords(words []string) string {
-	var out []string
-	for _, w := range words {
-		out = append(out, printable.ShellWord(w))
-	}
-	return strings.Join(out, " ")
 }

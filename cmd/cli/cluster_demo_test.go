@@ -136,24 +136,6 @@ func TestLastLinesOfALog(t *testing.T) {
 	}
 }
 
-func TestShellWordsRoundTrip(t *testing.T) {
-	sh, err := exec.LookPath("sh")
-	if err != nil {
-		t.Skip("there is no shell")
-	}
-	words := []string{"plain/-._=:,", "", "a b", "it's", `"$HOME"`, "a\nb", "é", "*", "!", `\`, "~"}
-	out, err := exec.Command(sh, "-c", "printf '%s|' "+shellWords(words)).Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if want := strings.Join(words, "|") + "|"; string(out) != want {
-		t.Errorf("the shell parsed the quoted words as %q, want %q", out, want)
-	}
-	if w := shellWords([]string{"--data=/tmp/a.b"}); strings.Contains(w, "'") {
-		t.Errorf("%s is quoted unnecessarily", w)
-	}
-}
-
 // startShell runs a shell script and waits until it prints "up".
 func startShell(t *testing.T, script string) *demoChild {
 	t.Helper()

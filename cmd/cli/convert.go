@@ -17,6 +17,7 @@ import (
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/configs/elasticmq"
 	"github.com/leasemq/broker/frontends/bridge"
+	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/node"
 	"github.com/leasemq/broker/node/pluginhost"
 	"github.com/leasemq/broker/plugins"
@@ -144,10 +145,10 @@ func (a *activeMQConversion) run(std streams, file string, list []plugins.Plugin
 	}
 	fmt.Fprint(std.err, report.String())
 	_, err = fmt.Fprintf(std.out,
-		"Review %s (%d not supported, %d changed, %d not needed), and then run:\n  broker --config %s\n",
+		"Review %s (%d not supported, %d changed, %d not needed), and then run:\n  %s\n",
 		filepath.Join(a.dir, "report.txt"), counts[notes.NotSupported],
 		counts[notes.Changed], counts[notes.NotNeeded],
-		quoteForShell(filepath.Join(a.dir, activemq.ConfigFile)))
+		printable.Command("broker", "--config", filepath.Join(a.dir, activemq.ConfigFile)))
 	return err
 }
 

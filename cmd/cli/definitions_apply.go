@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/node"
 )
 
@@ -133,8 +134,8 @@ func (a *applyCommand) approve(plan adminapi.ApplyResult, effects string) error 
 	case a.ifSafe && len(plan.Conflicts) > 0:
 		return fmt.Errorf("nothing was changed: %w", a.conflictError(plan))
 	case a.ifSafe && effects != "":
-		return failf(exitConflict, "nothing was changed, because this would %s; to confirm that, run '%s'",
-			effects, a.commandLine())
+		return failf(exitConflict, "nothing was changed, because this would %s; to confirm that, run %s",
+			effects, a.hint())
 	case a.ifSafe, a.yes, a.dryRun, len(plan.Changes) == 0:
 		return nil
 	}
@@ -147,13 +148,15 @@ func (a *applyCommand) conflictError(res adminapi.ApplyResult) error {
 		return nil
 	}
 	return failf(exitConflict,
-		"kept the API's version of %s; make the same change in the files, or use the files' version with '%s --force'",
-		strings.Join(res.Conflicts, ", "), a.commandLine())
+		"kept the API's version of %s; make the same change in the files, or use the files' version with %s",
+		strings.Join(res.Conflicts, ", "), a.hint("--force"))
 }
 
-func (a *applyCommand) commandLine() string {
-	if a.settings.file == "" {
-		return "broker definitions apply"
+// hint suggests this command with other flags.
+func (a *applyCommand) hint(flags ...string) string {
+	words := []string{"broker", "definitions", "apply"}
+	if a.settings.file != "" {
+		words = append(words, "-c", a.settings.file)
 	}
-	return "broker definitions apply -c " + a.settings.file
+	return printable.Hint(append(words, flags...)...)
 }

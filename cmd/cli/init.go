@@ -9,7 +9,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -183,15 +182,6 @@ func generateSetup(
 		}
 	}
 	return files, instructions, nil
-}
-
-var plainShellWord = regexp.MustCompile(`^[\w/.-]+$`)
-
-func quoteForShell(s string) string {
-	if plainShellWord.MatchString(s) {
-		return s
-	}
-	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
 }
 
 // createFiles writes new files that only the owner can read. On failure, it removes the new files.

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/leasemq/broker/internal/printable"
 )
 
 // initText builds a file or the instructions of "broker init". Package text/template is avoided, because its use of
@@ -19,7 +21,7 @@ func (t *initText) linef(format string, args ...any) {
 
 // path returns the path of a generated file, quoted for a shell.
 func (v initValues) path(names ...string) string {
-	return quoteForShell(filepath.Join(v.Dir, filepath.Join(names...)))
+	return printable.ShellWord(filepath.Join(v.Dir, filepath.Join(names...)))
 }
 
 // config returns a node's broker.yaml.
@@ -147,6 +149,9 @@ topic read $SYS/broker/#
 `
 }
 
+// command writes an indented command for the user to paste.
+func (t *initText) command(words ...string) { t.linef("  %s", printable.Command(words...)) }
+
 func (v initValues) writeAdminLogin(t *initText, n initNode) {
 	if n.clustered() {
 		t.linef("# The login for the broker command and the REST API. To log in as a user instead, pass --admin-user.")
@@ -198,7 +203,7 @@ func (v initValues) appEnv() string {
 func (v initValues) standaloneInstructions(n initNode) string {
 	var t initText
 	t.linef("Created a configuration with new credentials. Start the broker:\n")
-	t.linef("  broker serve --config %s", v.path("broker.yaml"))
+	t.command("broker", "serve", "--config", filepath.Join(v.Dir, "broker.yaml"))
 	t.linef("\nThen manage it from another terminal, or at https://%s/console/:\n", n.Address(9335))
 	t.linef("  . %s", v.path("admin.env"))
 	t.linef("  broker queue ls")
@@ -215,14 +220,14 @@ func (v initValues) clusterInstructions() string {
 	if first.Local() {
 		t.linef("All nodes run on this machine; for three machines, use --nodes. Start each in its own terminal:\n")
 		for _, n := range v.Nodes {
-			t.linef("  broker serve --config %s", v.path(n.Name, "broker.yaml"))
+			t.command("broker", "serve", "--config", filepath.Join(v.Dir, n.Name, "broker.yaml"))
 		}
 	} else {
 		t.linef(`Copy each directory to its node's machine, for example with "scp -rp", and start the node there:`)
 		t.linef("")
 		for _, n := range v.Nodes {
 			t.linef("On %s, next to the directory %s:", n.Host, n.Name)
-			t.linef("  broker serve --config %s/broker.yaml", n.Name)
+			t.command("broker", "serve", "--config", n.Name+"/broker.yaml")
 		}
 		t.linef("\nOpen these ports between the nodes, and to no other machine:")
 		for _, n := range v.Nodes {
@@ -259,5 +264,5 @@ func (v initValues) writeCertificateInstructions(t *initText) {
 	t.linef("Applications need the credentials in %s and must trust %s.", v.path("app.env"), v.path(caFile))
 	t.linef("The certificate is valid for: %s", v.CertificateHosts)
 	t.linef("Keep %s private. It is needed only to renew the certificate, within 27 months:\n", v.path(caKeyFile))
-	t.linef("  broker cert renew %s", v.path())
+	t.command("broker", "cert", "renew", "--", filepath.Clean(v.Dir))
 }

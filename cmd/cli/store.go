@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/internal/definitions"
+	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/node/offline"
 )
 
@@ -74,9 +75,9 @@ func newStoreSalvageCommand(std streams) *cobra.Command {
 			names = append(names, q.Name)
 		}
 		err = out.show(report, t, names...)
-		printEscaped(std.err,
-			"%sTo use the copy, run 'broker --data %s' or 'broker restore %[2]s --data NEW --node NAME'.\n",
-			lines(report.Notes), args[1])
+		printEscaped(std.err, "%sTo use the copy, run %s or %s.\n", lines(report.Notes),
+			printable.Hint("broker", "--data", args[1]),
+			printable.Hint("broker", "restore", "--data", "NEW", "--node", "NAME", "--", args[1]))
 		return err
 	})
 	return cmd

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -134,14 +135,14 @@ func (m *taskStarter) await(ctx context.Context, source string, task adminapi.Ta
 		if time.Now().After(reportAt) {
 			reportAt = time.Now().Add(taskReportInterval)
 			printEscaped(m.std.err,
-				"the task has taken %d messages so far; if it stalls, run 'broker queue explain %s'\n",
-				taken(task), source)
+				"the task has taken %d messages so far; if it stalls, run %s\n",
+				taken(task), printable.Hint("broker", "queue", "explain", "--", source))
 		}
 		wait.For(ctx.Done(), poll)
 
 		tasks, err := listTasks(ctx, m.c, source)
 		if err != nil {
-			return task, fmt.Errorf("%w; the task continues, see 'broker task ls %s'", err, source)
+			return task, fmt.Errorf("%w; the task continues, see %s", err, printable.Hint("broker", "task", "ls", "--", source))
 		}
 		i := slices.IndexFunc(tasks, func(other adminapi.Task) bool { return other.ID == task.ID })
 		if i < 0 {
@@ -275,8 +276,8 @@ func newQueueRemoveMessageCommand(std streams, c *client) *cobra.Command {
 		m.req.Delete = true
 		m.filter.IDs = append(m.filter.IDs, args[1:]...)
 		if m.filter.IsZero() {
-			return failf(exitUsage,
-				"give message IDs or a filter, such as --text; 'broker queue peek %s' shows the messages", args[0])
+			return failf(exitUsage, "give message IDs or a filter, such as --text; %s shows the messages",
+				printable.Hint("broker", "queue", "peek", "--", args[0]))
 		}
 		return m.run(cmd, args[0])
 	})
@@ -358,7 +359,8 @@ func newTaskCancelCommand(std streams, c *client) *cobra.Command {
 				return failf(exitNotFound, "no task is running for %s", args[0])
 			}
 			if slices.ContainsFunc(tasks[i+1:], isActive) {
-				return failf(exitUsage, "several tasks are running; add an ID from 'broker task ls %s'", args[0])
+				return failf(exitUsage, "several tasks are running; add an ID from %s",
+					printable.Hint("broker", "task", "ls", "--", args[0]))
 			}
 			id = tasks[i].ID
 		}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/core/match"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
+	"github.com/leasemq/broker/internal/printable"
 )
 
 // Admin API paths for topics.
@@ -177,7 +178,7 @@ func newTopicRetainedCommand(std streams, c *client) *cobra.Command {
 			t.add(v.Topic, v.Message.ID, age(v.Message.EnqueuedAt), oneLine(v.Message))
 		}
 		if page.Next != "" {
-			printEscaped(std.err, "more messages are available: use --after %s\n", page.Next)
+			printEscaped(std.err, "more messages are available: use --after %s\n", printable.ShellWord(page.Next))
 		}
 		return out.show(page, t, topics...)
 	})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
+	"github.com/leasemq/broker/internal/printable"
 )
 
 // This file holds one rule: an operator must not change a client's session in a way that the client cannot see. No
@@ -69,7 +70,7 @@ func belongsToSession(q core.Queue) bool {
 
 func internalError(q core.Queue, action string) error {
 	owner := "a session"
-	advice := fmt.Sprintf("to end the session, use 'broker session rm %s'", q.Name)
+	advice := "to end the session, use " + printable.Hint("broker", "session", "rm", "--", q.Name)
 	switch {
 	case q.Config.Kind == settings.KindMemory:
 		owner = "a connection"
@@ -123,7 +124,8 @@ func (a *backend) checkBinding(ctx context.Context, action, filter, queue string
 	if err == nil && stats.Consumers > 0 {
 		err = fmt.Errorf("%w: a connected client has subscribed to %s through this binding, "+
 			"and would not be told about this change; "+
-			"stop the client, or use 'broker connection close --queue %s'", core.ErrForbidden, filter, queue)
+			"stop the client, or use %s",
+			core.ErrForbidden, filter, printable.Hint("broker", "connection", "close", "--queue", queue))
 	}
 	return err
 }

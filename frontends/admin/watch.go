@@ -14,6 +14,7 @@ import (
 	"github.com/leasemq/broker/core/tap"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/internal/crash"
+	"github.com/leasemq/broker/internal/printable"
 )
 
 // Limits of topic watchers.
@@ -125,8 +126,9 @@ func (s *Server) watchTopics(w http.ResponseWriter, r *http.Request) {
 // checkWatchFilter is like checkFilter, and also refuses MQTT's name of a queue, to which nothing is ever published.
 func checkWatchFilter(filter string) error {
 	if queue, _ := (match.Name{Text: filter}).Intended(); strings.HasPrefix(filter, "$queue/") {
-		return fmt.Errorf("%w: %.300q is a queue; to follow its messages, run 'broker queue trace %.300s'",
-			core.ErrInvalidTopic, filter, strings.ReplaceAll(queue.Text, "*", "NAME"))
+		name := printable.Truncate(strings.ReplaceAll(queue.Text, "*", "NAME"), 300, "")
+		return fmt.Errorf("%w: %.300q is a queue; to follow its messages, run %s",
+			core.ErrInvalidTopic, filter, printable.Hint("broker", "queue", "trace", "--", name))
 	}
 	return checkFilter(filter)
 }

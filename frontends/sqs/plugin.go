@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasemq/broker/frontends/internal/awswire"
 	"github.com/leasemq/broker/frontends/sqs/internal/sigv4"
+	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/plugins"
 )
 
@@ -252,7 +253,7 @@ func (p *Plugin) Banner(addrs map[string]string) []string {
 	queue := endpoint + "/" + c.Account + "/orders"
 	lines := []string{
 		fmt.Sprintf("export AWS_ACCESS_KEY_ID=%s AWS_SECRET_ACCESS_KEY=%s AWS_DEFAULT_REGION=%s",
-			id, secret, cmp.Or(c.SigningRegion, c.Region, awswire.DefaultRegion)),
+			printable.ShellWord(id), secret, cmp.Or(c.SigningRegion, c.Region, awswire.DefaultRegion)),
 		aws + "create-queue --queue-name orders",
 		aws + "send-message --queue-url " + queue + " --message-body hello",
 		aws + "receive-message --queue-url " + queue,

@@ -4,6 +4,7 @@ package printable
 import (
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode"
@@ -60,24 +61,41 @@ func (w JSONWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// ShellWord quotes a word for a POSIX shell, if that is necessary.
+// ShellWord quotes a word for a POSIX shell, if that is necessary. It also allows for zsh, which expands a leading
+// "=", and for fish, in which a backslash can escape the closing quote.
 func ShellWord(w string) string {
 	special := func(r rune) bool {
 		alphanumeric := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9')
 		return !alphanumeric && !strings.ContainsRune("/._-=:,+@%", r)
 	}
-	if w != "" && !strings.ContainsFunc(w, special) {
+	if w != "" && w[0] != '=' && !strings.ContainsFunc(w, special) {
 		return w
 	}
-	return "'" + strings.ReplaceAll(w, "'", `'\''`) + "'"
+	return "'" + strings.NewReplacer("'", `'\''`, `\`, `'\\'`).Replace(w) + "'"
 }
 
 // Command joins words into a command that a user can paste into a POSIX shell. Every suggested command that contains a
 // name or another value is built with it, because a client may have chosen that value.
+//
+// Put the word "--" after the flags and before the names. It is left out unless a later word could be taken for a flag.
 func Command(words ...string) string {
+	i := slices.Index(words, "--")
+	if i >= 0 && !slices.ContainsFunc(words[i+1:], func(w string) bool { return strings.HasPrefix(w, "-") }) {
+		words = slices.Concat(words[:i], words[i+1:])
+	}
 	quoted := make([]string, len(words))
 	for i, w := range words {
 		quoted[i] = ShellWord(w)
 	}
 	return strings.Join(quoted, " ")
+}
+
+// Hint returns a Command for use within a sentence, enclosed in single quotes. A command that has quotes of its own is
+// not enclosed, because a user who pasted both pairs would unquote the value.
+func Hint(words ...string) string {
+	command := Command(words...)
+	if strings.Contains(command, "'") {
+		return command
+	}
+	return "'" + command + "'"
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/leasemq/broker/core/repair"
 	"github.com/leasemq/broker/internal/definitions"
 	"github.com/leasemq/broker/internal/fsync"
+	"github.com/leasemq/broker/internal/printable"
 	"github.com/leasemq/broker/storage"
 )
 
@@ -69,8 +70,8 @@ func VerifyStore(ctx context.Context, dir string) error {
 		if log != "" {
 			remedy = "Start this node so that it restores its store from an intact broker"
 		}
-		return fmt.Errorf("the store is damaged: %w\n%s, or copy the readable data with 'broker store salvage %s OUT'",
-			err, remedy, dir)
+		return fmt.Errorf("the store is damaged: %w\n%s, or copy the readable data with %s",
+			err, remedy, printable.Hint("broker", "store", "salvage", "--", dir, "OUT"))
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/printable"
 )
 
 // Report describes a node and its list of log members.
@@ -178,7 +179,7 @@ func possibleLoss(old LogMember, members []Report) (obstacle string) {
 	// The log holds only recent writes. Only a primary proves that another broker has the rest. After a power failure,
 	// the log may need all three nodes before there can be a primary, and then the operator must decide.
 	return fmt.Sprintf("no other broker has become the primary, so the previous %s may have the only current data; "+
-		"start it with that data, or run 'broker cluster replace %[1]s'", old.Node)
+		"start it with that data, or run %s", old.Node, replaceHint(old.Node))
 }
 
 // found starts a new list, because none of the three nodes is on an existing one. Only the node whose name sorts first
@@ -202,8 +203,10 @@ func found(self Report, others []Report) Admission {
 
 func needsConfirmation(node string) string {
 	return fmt.Sprintf("more than one log member has lost its data; "+
-		"start them with their data, or run 'broker cluster replace %s'", node)
+		"start them with their data, or run %s", replaceHint(node))
 }
+
+func replaceHint(node string) string { return printable.Hint("broker", "cluster", "replace", node) }
 
 // otherNodes returns at most one report for each log member other than self. It prefers the reports in members.
 // Otherwise it takes a node that is itself waiting to be recorded.
@@ -231,7 +234,7 @@ func (v View) describeAbsent(self string) string {
 		case v.reports[i].RecordedIn(v.reports[i].Log) && v.reports[i].ClusterID != v.ClusterID:
 			absent = append(absent, l.Node+" (the running node with this name belongs to another cluster)")
 		default:
-			absent = append(absent, l.Node+" (a replacement is waiting; see 'broker cluster replace "+l.Node+"')")
+			absent = append(absent, l.Node+" (a replacement is waiting; see "+replaceHint(l.Node)+")")
 		}
 	}
 	return "unreachable log members: " + strings.Join(absent, ", ")

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/core/change"
+	"github.com/leasemq/broker/internal/printable"
 )
 
 var (
@@ -128,17 +129,19 @@ func checkReseed(self, confirm string, brokers []string, all []Peer) error {
 		if p.Role == Primary || p.Role == Standby {
 			return fmt.Errorf("%w: %s is following log generation %d; "+
 				"to reseed from this node and discard newer writes on %[2]s, "+
-				"stop %[2]s, run 'broker cluster reseed %[4]s --without %[2]s --yes' on %[4]s, "+
-				"and start %[2]s again", ErrState, p.Node, p.At.Generation, self)
+				"stop %[2]s, run %[4]s on %[5]s, and start %[2]s again", ErrState, p.Node, p.At.Generation,
+				printable.Hint("broker", "cluster", "reseed", self, "--without", p.Node, "--yes"), self)
 		}
 		if p.Role != Witness && p.hasState() {
 			positions = append(positions, cluster.NodePosition{Node: p.Node, At: p.At})
 		}
 	}
 	want := self
+	command := []string{"broker", "cluster", "reseed", self}
 	for _, name := range brokers {
 		if !responded[name] {
 			want += " without " + name
+			command = append(command, "--without", name)
 		}
 	}
 	switch newest, err := cluster.Newest(positions); {
@@ -150,8 +153,8 @@ func checkReseed(self, confirm string, brokers []string, all []Peer) error {
 	case confirm != want:
 		return fmt.Errorf("%w: reseeding discards data that exists only on other brokers, "+
 			"so first start any that is unreachable; "+
-			"to accept the loss, run 'broker cluster reseed %s --yes', or in the API, confirm with %q",
-			change.ErrInvalidArgument, strings.ReplaceAll(want, " without ", " --without "), want)
+			"to accept the loss, run %s, or in the API, confirm with %q",
+			change.ErrInvalidArgument, printable.Hint(append(command, "--yes")...), want)
 	}
 	return nil
 }

@@ -268,12 +268,13 @@ func (x *explainer) fullConsumers(isFull func(Subscription) bool) {
 
 // raisePrefetch returns a command that gives the subscribers of the queue, or of its topic filter, a large prefetch.
 func (x *explainer) raisePrefetch(filter string) string {
-	const prefetch = "--prefetch 1000"
+	const prefetch = "1000"
 	if x.Config.Kind == settings.KindMemory { // the queue ends with its connection
 		name := fmt.Sprintf("prefetch-%x", crc32.ChecksumIEEE([]byte(filter)))
-		return fmt.Sprintf("broker policy set %s --apply-to non-durable --match %s %s", name, printable.ShellWord(filter), prefetch)
+		return printable.Command("broker", "policy", "set", name,
+			"--apply-to", "non-durable", "--match", filter, "--prefetch", prefetch)
 	}
-	return x.command("set " + prefetch)
+	return x.command("set --prefetch " + prefetch)
 }
 
 // unevenPrefetch reports a subscriber that has long held messages which an idle consumer could be processing.
@@ -547,10 +548,10 @@ func (x *explainer) empty() {
 	switch f := &x.Config.Forwarding; {
 	case f.PublishTopic != "":
 		x.add("ok", "To see who gets them, watch the topic while you send one.",
-			"broker topic watch "+printable.ShellWord(f.TopicFilter()),
+			printable.Command("broker", "topic", "watch", "--", f.TopicFilter()),
 			"The queue is empty. It has a rule to publish its messages to the topic %q.", f.PublishTopic)
 	case f.ForwardTo != "":
-		x.add("ok", "Look for them there.", "broker queue explain "+printable.ShellWord(f.ForwardTo),
+		x.add("ok", "Look for them there.", printable.Command("broker", "queue", "explain", "--", f.ForwardTo),
 			"The queue is empty. It has a rule to forward its messages to the queue %q.", f.ForwardTo)
 	default:
 		x.add("ok", "If you expect messages, trace the queue while you send one. "+
@@ -559,13 +560,10 @@ func (x *explainer) empty() {
 	}
 }
 
-// command returns a "broker queue" command for the queue.
+// command returns a "broker queue" command for the queue. The verb may include flags.
 func (x *explainer) command(verb string, args ...string) string {
-	words := []string{"broker queue", verb}
-	if strings.HasPrefix(x.Name, "-") {
-		words = append(words, "--")
-	}
-	return strings.Join(slices.Concat(words, []string{printable.ShellWord(x.Name)}, args), " ")
+	words := slices.Concat([]string{"broker", "queue"}, strings.Fields(verb), []string{"--", x.Name}, args)
+	return printable.Command(words...)
 }
 
 // on names a shard, unless there is only one.
