@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 
+	"github.com/leasemq/broker/cluster/natsapi"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/frontends/amqp"
@@ -145,6 +146,12 @@ func withEdit(edit func(*configs.Config) error) Option {
 // WithPlugins replaces the [Standard] plugins. To add one, use WithPlugins(append(Standard(), p)...).
 // Authenticators and interceptors run in the order given.
 func WithPlugins(list ...plugins.Plugin) Option { return func(o *node.Options) { o.Plugins = list } }
+
+// WithClustering lets the node be part of a cluster, or keep its data in a database. Pass natsserver.Start, from the package
+// [github.com/leasemq/broker/cluster/natsserver].
+func WithClustering(start natsapi.StartFunc) Option {
+	return func(o *node.Options) { o.StartNATS = start }
+}
 
 // WithLogger makes the node use the given logger instead of [slog.Default].
 func WithLogger(log *slog.Logger) Option { return func(o *node.Options) { o.Logger = log } }

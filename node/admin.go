@@ -37,6 +37,7 @@ func (n *Node) openAdmin() (err error) {
 		Gatherers:     n.plugins.Admin().Metrics,
 		Plugins:       n.plugins.Admin().Routes,
 		StatusRoutes:  n.plugins.Admin().StatusRoutes,
+		Profiles:      n.opts.Profiles,
 		ExplainQueue:  n.plugins.ExplainQueue,
 		Connections:   n.conns.list,
 		Resources:     n.resources,

@@ -56,6 +56,10 @@ func (n *Node) openReplica() error {
 		return fmt.Errorf("data directory %s belongs to a standalone broker; "+
 			"use another directory, or copy the data with 'broker restore --node'", dir)
 	}
+	if n.opts.StartNATS == nil {
+		return errors.New("a program that embeds a cluster node, or a broker on a database, must import " +
+			"github.com/leasemq/broker/cluster/natsserver and pass broker.WithClustering(natsserver.Start) to broker.Run")
+	}
 	n.queues.openVersion(dir)
 	if err := n.admission.openDir(dir); err != nil {
 		return err
@@ -82,6 +86,7 @@ func (n *Node) openReplica() error {
 		Sockets:       n.clientSockets,
 		Host:          replicaHost{n},
 		Storage:       n.store,
+		StartNATS:     n.opts.StartNATS,
 		Logger:        n.log,
 		Digests:       n.accessDigests,
 		ExtraSecret:   n.files.extraSecret,

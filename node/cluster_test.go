@@ -31,6 +31,7 @@ import (
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/cluster"
 	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/cluster/natsserver"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/settings"
@@ -106,6 +107,8 @@ func (c *testCluster) start(i int) {
 	c.nodes[i] = node
 }
 
+var clustering = broker.WithClustering(natsserver.Start)
+
 // run starts a node with the name and role of node i, on the given directory and addresses.
 func (c *testCluster) run(i int, dir, gossip, log string) (*broker.Node, error) {
 	name := string(rune('a' + i))
@@ -113,7 +116,7 @@ func (c *testCluster) run(i int, dir, gossip, log string) (*broker.Node, error) 
 	if c.perNode != nil {
 		extra = c.perNode[i]
 	}
-	return broker.Run(context.Background(), broker.WithLogger(slog.New(slog.DiscardHandler)), extra, broker.Data(dir),
+	return broker.Run(context.Background(), broker.WithLogger(slog.New(slog.DiscardHandler)), extra, broker.Data(dir), clustering,
 		broker.Edit(func(s *configs.Config) {
 			s.Node.Name, s.Cluster.Witness = name, i == 2
 			s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = log, gossip, c.gossip
@@ -652,7 +655,7 @@ func TestOversizedLogWarns(t *testing.T) {
 	for size, want := range map[int64]bool{64 << 20: false, 1 << 40: true} {
 		var logged bytes.Buffer
 		addr := clustertest.FreeAddresses(t, 2)
-		node, err := broker.Run(t.Context(), broker.Data(t.TempDir()), broker.WithLogger(slog.New(slog.NewTextHandler(&logged, nil))),
+		node, err := broker.Run(t.Context(), clustering, broker.Data(t.TempDir()), broker.WithLogger(slog.New(slog.NewTextHandler(&logged, nil))),
 			broker.Edit(func(s *configs.Config) {
 				s.Node.Name, s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = "a", addr[0], addr[1], addr[1:]
 				s.Cluster.LogSize = size
@@ -723,12 +726,12 @@ func TestForeignDataDirectoryIsRejected(t *testing.T) {
 			s.Node.Name, s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = name, addr[0], addr[1], addr[1:]
 		})
 	}
-	_ = startError(t, broker.Data(standalone), in("a"), quiet)
+	_ = startError(t, broker.Data(standalone), in("a"), clustering, quiet)
 	member := t.TempDir()
-	if node, err = broker.Run(t.Context(), broker.Data(member), in("a"), quiet); err != nil {
+	if node, err = broker.Run(t.Context(), broker.Data(member), in("a"), clustering, quiet); err != nil {
 		t.Fatal(err)
 	}
-	if err := startError(t, broker.Data(member), in("a"), quiet); !errors.Is(err, storage.ErrLocked) {
+	if err := startError(t, broker.Data(member), in("a"), clustering, quiet); !errors.Is(err, storage.ErrLocked) {
 		t.Errorf("Run in a locked directory = %v, want ErrLocked", err)
 	}
 	// The node must stop even though it is still waiting for peers.
@@ -758,7 +761,7 @@ func TestRelayDefaultsToGossipHost(t *testing.T) {
 		return net.JoinHostPort(elsewhere, port)
 	}
 	relay := at(2)
-	node, err := broker.Run(context.Background(), broker.Data(t.TempDir()), broker.WithLogger(slog.New(slog.DiscardHandler)),
+	node, err := broker.Run(context.Background(), clustering, broker.Data(t.TempDir()), broker.WithLogger(slog.New(slog.DiscardHandler)),
 		broker.Edit(func(s *configs.Config) {
 			s.Node.Name, s.Cluster.Listen, s.Cluster.GossipListen, s.Cluster.Join = "a", at(0), at(1), []string{at(1)}
 			s.Cluster.RelayListen = relay[len(elsewhere):]
@@ -778,5 +781,12 @@ func TestRelayDefaultsToGossipHost(t *testing.T) {
 	}
 	if err := node.Close(); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestEmbeddedClusterNodeNamesTheMissingImport(t *testing.T) {
+	err := startError(t, broker.Data(t.TempDir()), broker.Set("node.name", "a"), broker.Set("cluster.join", "127.0.0.1:1"))
+	if !strings.Contains(err.Error(), "broker.WithClustering(natsserver.Start)") {
+		t.Errorf("the error does not say what to add: %v", err)
 	}
 }

@@ -33,7 +33,7 @@ import (
 func run(t *testing.T, options ...broker.Option) *broker.Node {
 	t.Helper()
 	quiet := broker.WithLogger(slog.New(slog.DiscardHandler))
-	node, err := broker.Run(t.Context(), append([]broker.Option{quiet}, options...)...)
+	node, err := broker.Run(t.Context(), append([]broker.Option{quiet, clustering}, options...)...)
 	if err != nil {
 		t.Fatalf("Run: %v", err)
 	}

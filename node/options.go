@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/http"
 	"reflect"
 	"strings"
 
+	"github.com/leasemq/broker/cluster/natsapi"
 	"github.com/leasemq/broker/cluster/replica"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/core/clock"
@@ -25,6 +27,10 @@ type Options struct {
 	Edits             []func(*configs.Config) error
 	Logger            *slog.Logger
 	Version, Revision string
+	// StartNATS is needed by a cluster node; see broker.WithClustering.
+	StartNATS natsapi.StartFunc
+	// Profiles, if set, serves /debug/pprof/ on the admin listener.
+	Profiles http.Handler
 	// Reload, if set, reads the configuration again and calls Node.ReloadFrom; see admin.Options.
 	Reload func(context.Context) (adminapi.Reloaded, error)
 	// PlanReload is like Reload, but calls Node.PlanReload.

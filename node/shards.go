@@ -25,6 +25,7 @@ func (t *term) openRouter(ctx context.Context) (err error) {
 		Generation: generation,
 		Epoch:      epoch,
 		Dial:       n.dialShard,
+		StartNATS:  n.opts.StartNATS,
 		Shards:     n.config.Cluster.ShardCount,
 		Patience:   max(2*n.config.Cluster.Lease, router.DefaultPatience),
 		Memory:     n.memory.clients,

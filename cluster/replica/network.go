@@ -54,9 +54,10 @@ func (n *network) start(ctx context.Context, handlers map[string]func(*transport
 	if err != nil {
 		return fmt.Errorf("cluster.listen: %w", err)
 	}
-	mesh, err := peers.StartMesh(n.opts.Node, func(ctx context.Context, node, address string) (net.Conn, error) {
+	dial := func(ctx context.Context, node, address string) (net.Conn, error) {
 		return n.dial(ctx, node, address, peers.Protocol)
-	})
+	}
+	mesh, err := peers.StartMesh(n.opts.Node, n.opts.StartNATS, dial)
 	if err != nil {
 		_ = ln.Close()
 		return err

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasemq/broker/cluster/internal/link"
+	"github.com/leasemq/broker/cluster/natsapi"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/settings"
@@ -30,6 +31,8 @@ type Options struct {
 	// Dial connects to the listener that another shard's primary has passed to [Router.Serve].
 	// The connection must be authenticated.
 	Dial func(ctx context.Context, shard int) (net.Conn, error)
+	// StartNATS starts the server to which the links from other shards connect.
+	StartNATS natsapi.StartFunc
 	// Shards makes the home shard add the shards from 1 to Shards-1, unless they have been added before. The other
 	// shards ignore this option.
 	Shards int
@@ -171,6 +174,7 @@ func (r *Router) Serve(ln net.Listener) {
 	r.work.Go(func() {
 		err := link.Serve(r.ctx, ln, link.ServerOptions{
 			Self:           r.endpoint(),
+			StartNATS:      r.options.StartNATS,
 			Confirm:        r.broker.ConfirmPrimary,
 			MaxUnsentBytes: r.options.maxUnsentBytes(),
 			Logger:         r.log,

@@ -21,6 +21,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasemq/broker"
+	"github.com/leasemq/broker/cluster/natsserver"
 	"github.com/leasemq/broker/configs"
 	"github.com/leasemq/broker/frontends/admin/adminapi"
 	"github.com/leasemq/broker/internal/crash"
@@ -111,10 +112,12 @@ func serve(
 			o.Reload = reloads.reload
 			o.PlanReload = reloads.plan
 			o.Load = load
+			o.Profiles = profiles()
 			o.OnStandby = func(ctx context.Context, s *node.Standby) { reloads.onStandby(ctx, s, hangups) }
 		},
 		broker.FromConfig(cfg),
 		broker.WithPlugins(settings.plugins...),
+		broker.WithClustering(natsserver.Start),
 		broker.WithLogger(log),
 		broker.WithBuild(b.Version, b.Revision),
 	)

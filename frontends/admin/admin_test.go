@@ -79,6 +79,7 @@ func openEngineWith(t *testing.T, o core.Options, edit ...func(*core.Options)) *
 func serve(t *testing.T, engine *core.Engine, edit ...func(*admin.Options)) *node {
 	t.Helper()
 	o := admin.Options{Logger: slog.New(slog.DiscardHandler)}
+	o.Profiles = http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
 	for _, f := range edit {
 		f(&o)
 	}
@@ -863,15 +864,6 @@ func TestMetricsShowQueuesUpToTheLimit(t *testing.T) {
 	for queue, want := range map[string]bool{"a": true, "b": false, "c": true} {
 		if got := strings.Contains(body, `queue="`+queue+`"`); got != want {
 			t.Errorf("queue %s appears in the metrics: got %t, want %t", queue, got, want)
-		}
-	}
-}
-
-func TestProfilesOmitTheCommandLine(t *testing.T) {
-	n := start(t)
-	for path, want := range map[string]int{"/debug/pprof/": 200, "/debug/pprof/cmdline": 404} {
-		if status, _ := n.call("GET", path, ""); status != want {
-			t.Errorf("GET %s = %d, want %d", path, status, want)
 		}
 	}
 }

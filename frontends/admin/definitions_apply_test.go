@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasemq/broker"
 	"github.com/leasemq/broker/cluster/clustertest"
+	"github.com/leasemq/broker/cluster/natsserver"
 	"github.com/leasemq/broker/configs"
 )
 
@@ -17,7 +18,7 @@ func startPrimary(t *testing.T) *fullNode {
 	addrs := clustertest.FreeAddresses(t, 6)
 	var nodes []*broker.Node
 	for i, name := range []string{"a", "b", "c"} {
-		n, err := broker.Run(t.Context(), broker.Data(t.TempDir()), broker.WithLogger(slog.New(slog.DiscardHandler)),
+		n, err := broker.Run(t.Context(), broker.WithClustering(natsserver.Start), broker.Data(t.TempDir()), broker.WithLogger(slog.New(slog.DiscardHandler)),
 			broker.Edit(func(c *configs.Config) {
 				c.Node.Name, c.Cluster.Witness = name, name == "c"
 				c.Cluster.GossipListen, c.Cluster.Listen, c.Cluster.Join = addrs[i], addrs[3+i], addrs[:3]

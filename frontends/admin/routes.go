@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/http/pprof"
 	"net/url"
 	"reflect"
 	"runtime/debug"
@@ -73,14 +72,8 @@ func (s *Server) routes(metrics http.Handler) []route {
 			extraRoute("GET", "/console", adminapi.RoleNone, "console", http.HandlerFunc(redirectToConsole)),
 			extraRoute("GET", "/{$}", adminapi.RoleNone, "console", http.HandlerFunc(redirectToConsole)))
 	}
-	// Leave out pprof.Cmdline, because flags can hold secrets. Profiles have stacks and counts, but no contents of memory.
-	for name, h := range map[string]http.HandlerFunc{
-		"":        pprof.Index,
-		"profile": pprof.Profile,
-		"symbol":  pprof.Symbol,
-		"trace":   pprof.Trace,
-	} {
-		all = append(all, extraRoute("GET", "/debug/pprof/"+name, adminapi.RoleAdmin, "profile", h))
+	if h := s.options.Profiles; h != nil {
+		all = append(all, extraRoute("GET", "/debug/pprof/", adminapi.RoleAdmin, "profile", h))
 	}
 	return all
 }

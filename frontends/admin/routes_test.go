@@ -12,7 +12,7 @@ import (
 )
 
 func TestEveryRouteDeclaresARole(t *testing.T) {
-	s := &Server{options: Options{Console: true, Plugins: map[string]http.Handler{"p": nil}}}
+	s := &Server{options: Options{Console: true, Profiles: http.NotFoundHandler(), Plugins: map[string]http.Handler{"p": nil}}}
 	public := []string{"GET /livez", "GET /readyz", "GET /primaryz", "GET /healthz", "GET /health", "GET /console/", "GET /{$}", "POST /api/v1/login"}
 	public = append(public, "GET /api/v1/openapi.json", "GET /api/v1/openapi.yaml", "GET /api/v1/oidc", "POST /api/v1/oidc", "PUT /api/v1/oidc")
 	public = append(public, "GET /console")

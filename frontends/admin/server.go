@@ -112,6 +112,9 @@ type Options struct {
 	ExplainQueue func(queue string) []plugins.Finding
 	// Console serves the web console at /console/ and redirects / to it.
 	Console bool
+	// Profiles, if set, serves /debug/pprof/ to administrators. This package does not import net/http/pprof, which would
+	// publish the profiles of a program that embeds the broker.
+	Profiles http.Handler
 	// Access holds the initial roles and static tokens; [Server.SetAccess] replaces them later. The only other
 	// settings that the server reads from this value are those of OpenID Connect.
 	Access configs.Admin

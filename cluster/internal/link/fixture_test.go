@@ -13,6 +13,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/leasemq/broker/cluster/internal/link/linktest"
+	"github.com/leasemq/broker/cluster/natsserver"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -90,6 +91,7 @@ func newFixture(t *testing.T, handle func(*Request) error) *fixture {
 // serve runs a server until the returned function is called or the test ends.
 func serve(t testing.TB, ln net.Listener, o ServerOptions) (stop func()) {
 	o.Self, o.Logger = servingEndpoint, slog.New(slog.DiscardHandler)
+	o.StartNATS = natsserver.Start
 	ctx, cancel := context.WithCancel(context.Background())
 	result := make(chan error, 1)
 	go func() { result <- Serve(ctx, ln, o) }()

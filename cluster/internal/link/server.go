@@ -15,7 +15,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/leasemq/broker/cluster/internal/natsserver"
+	"github.com/leasemq/broker/cluster/natsapi"
 	"github.com/leasemq/broker/internal/loglimit"
 )
 
@@ -34,6 +34,7 @@ type ServerOptions struct {
 	// Accept returns the handler for a new link. It is called after the Close of the previous link from the same shard
 	// has returned.
 	Accept         func(*Peer) Handler
+	StartNATS      natsapi.StartFunc
 	MaxUnsentBytes int64        // like DialOptions.MaxUnsentBytes, for the events of each link
 	Logger         *slog.Logger // defaults to slog.Default()
 }
@@ -75,8 +76,8 @@ type server struct {
 	o       ServerOptions
 	ctx     context.Context
 	stop    context.CancelCauseFunc
-	nats    *natsserver.Local // nil until the first connection arrives
-	client  *nats.Conn        // in-process connection that all links share
+	nats    natsapi.Server // nil until the first connection arrives
+	client  *nats.Conn     // in-process connection that all links share
 	running sync.WaitGroup
 
 	mu     sync.Mutex
@@ -105,7 +106,7 @@ func (s *server) accept(ln net.Listener) error {
 
 // start starts the NATS server and subscribes to handshakes.
 func (s *server) start() (err error) {
-	if s.nats, err = natsserver.StartLocal(4 * maxFrameBytes); err != nil {
+	if s.nats, err = s.o.StartNATS(4 * maxFrameBytes); err != nil {
 		return err
 	}
 	if s.client, err = connect(s.nats, s.stop); err != nil {

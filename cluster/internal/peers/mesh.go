@@ -11,8 +11,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/leasemq/broker/cluster/internal/natsserver"
 	"github.com/leasemq/broker/cluster/internal/transport"
+	"github.com/leasemq/broker/cluster/natsapi"
 	"github.com/leasemq/broker/internal/wait"
 )
 
@@ -31,7 +31,7 @@ type DialFunc func(ctx context.Context, node, address string) (net.Conn, error)
 type Mesh struct {
 	self    string
 	dial    DialFunc
-	server  *natsserver.Local
+	server  natsapi.Server
 	local   *nats.Conn
 	running sync.WaitGroup
 
@@ -43,8 +43,8 @@ type Mesh struct {
 type target struct{ node, address string }
 
 // StartMesh starts the server of the named node.
-func StartMesh(self string, dial DialFunc) (*Mesh, error) {
-	server, err := natsserver.StartLocal(maxPayloadBytes)
+func StartMesh(self string, start natsapi.StartFunc, dial DialFunc) (*Mesh, error) {
+	server, err := start(maxPayloadBytes)
 	if err != nil {
 		return nil, err
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/leasemq/broker/cluster/natsserver"
 	"github.com/leasemq/broker/core/change"
 )
 
@@ -42,7 +43,7 @@ var aliases = []string{"n9", "broker-1..example.com"}
 
 // startMesh starts a mesh that accepts connections at the returned address.
 func startMesh(t *testing.T, name string) (*Mesh, string) {
-	m, err := StartMesh(name, func(ctx context.Context, _, address string) (net.Conn, error) {
+	m, err := StartMesh(name, natsserver.Start, func(ctx context.Context, _, address string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", address)
 	})
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/leasemq/broker/cluster/internal/link/linktest"
+	"github.com/leasemq/broker/cluster/natsserver"
 	"github.com/leasemq/broker/cluster/router"
 	"github.com/leasemq/broker/core"
 	"github.com/leasemq/broker/storage"
@@ -114,6 +115,7 @@ func (c *Cluster) Start(shard int) {
 	s.Engine, err = core.Open(o)
 	c.check(err)
 	s.Router, err = router.Open(c.t.Context(), router.Options{
+		StartNATS:  natsserver.Start,
 		Engine:     s.Engine,
 		Generation: s.Generation,
 		Epoch:      s.Epoch,

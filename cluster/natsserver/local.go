@@ -1,5 +1,8 @@
 // Package natsserver embeds the NATS server, which carries the requests between nodes and between shards. It uses only the
 // server's public API, and no other product package imports nats-server.
+//
+// A program that embeds a cluster node passes [Start] to broker.WithClustering. Importing this package adds /debug/pprof/ to
+// [net/http.DefaultServeMux], so such a program should give its own HTTP server a separate mux.
 package natsserver
 
 import (
@@ -9,17 +12,17 @@ import (
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
+
+	"github.com/leasemq/broker/cluster/natsapi"
 )
 
 // startWait is the time allowed for a server to accept connections.
 const startWait = 10 * time.Second
 
-// Local is a NATS server without sockets, storage, peers or authentication. Its clients must have their own flow
-// control and timeouts.
-type Local struct{ server *server.Server }
+type local struct{ server *server.Server }
 
-// StartLocal starts a server that accepts messages of up to maxPayload bytes.
-func StartLocal(maxPayload int32) (*Local, error) {
+// Start is a [natsapi.StartFunc].
+func Start(maxPayload int32) (natsapi.Server, error) {
 	ns, err := server.NewServer(&server.Options{
 		DontListen: true, NoSigs: true, NoLog: true, NoSystemAccount: true, MaxPayload: maxPayload,
 		// These limits are high so that NATS never closes a connection as a slow consumer, even after this process has
@@ -29,7 +32,7 @@ func StartLocal(maxPayload int32) (*Local, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create NATS server: %w", err)
 	}
-	l := &Local{ns}
+	l := &local{ns}
 	ns.Start()
 	if !ns.ReadyForConnections(startWait) {
 		l.Close()
@@ -38,11 +41,9 @@ func StartLocal(maxPayload int32) (*Local, error) {
 	return l, nil
 }
 
-// InProcessConn implements nats.InProcessConnProvider.
-func (l *Local) InProcessConn() (net.Conn, error) { return l.server.InProcessConn() }
+func (l *local) InProcessConn() (net.Conn, error) { return l.server.InProcessConn() }
 
-// Close stops the server and waits for it to shut down.
-func (l *Local) Close() {
+func (l *local) Close() {
 	l.server.Shutdown()
 	l.server.WaitForShutdown()
 }
