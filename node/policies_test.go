@@ -162,7 +162,7 @@ func TestPoliciesMatchSubscriptionsByTopic(t *testing.T) {
 	// though the MQTT client does not reconnect.
 	n = run(t, broker.Data(dir), frontends, broker.Set("policies", "[{match: t, retention: 1h}]"))
 	wantSetting(t, n, "mqtt/dev", "overflow", "drop-oldest default")
-	wantSetting(t, n, "mqtt/dev", "max_messages", "1000000 default")
+	wantSetting(t, n, "mqtt/dev", "max_messages", "0 default")
 	wantSetting(t, n, "mqtt/dev", "retention", "1h0m0s policy t")
 }
 

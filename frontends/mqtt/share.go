@@ -119,12 +119,7 @@ func (g *groups) join(ctx context.Context, user *core.Client, q sharedQueue, key
 	}
 	g.lifecycle.RLock()
 	defer g.lifecycle.RUnlock()
-	cfg := settings.UnlimitedQueueConfig(settings.KindStandard)
-	cfg.MaxMessages = defaultSessionMessages
-	cfg.MaxBytes = defaultSessionBytes
-	cfg.Overflow = settings.OverflowDropOldest
-	cfg.SaveDefaults()
-	if _, _, err := user.Declare(ctx, q.name, cfg); err != nil {
+	if _, _, err := user.Declare(ctx, q.name, groupQueueConfig()); err != nil {
 		return err
 	}
 	err := user.Bind(ctx, core.Binding{Filter: q.filter, Queue: q.name, Origin: core.OriginMQTT})

@@ -1,0 +1,37 @@
+//go:build unix
+
+package compat
+
+import (
+	"testing"
+
+	"github.com/leasemq/broker/e2e/harness"
+)
+
+func TestReleasedSessionsAndGroupsHaveNoDefaultLimit(t *testing.T) {
+	t.Parallel()
+	eachVersion(t, "data", func(t *testing.T, dir, _ string) {
+		n := start(t, dir)
+		queues := []string{"mqtt/device", "share/workers/tasks/#"}
+		wantLimits := func(messages, size string) {
+			t.Helper()
+			for _, name := range queues {
+				shown := harness.CLI(t, n, "queue", "show", name, "-o", "json")
+				contains(t, shown, `"max_messages": `+messages)
+				contains(t, shown, `"max_size": `+size)
+			}
+		}
+		wantLimits(`"unlimited"`, `"unlimited"`)
+
+		harness.CLI(t, n, "policy", "set", "all", "--match", "#", "--apply-to", "durable", "--max-size", "5000", "--yes")
+		wantLimits(`"unlimited"`, `"5kB"`)
+
+		// A limit that equals the old default stays once someone has chosen it.
+		for _, name := range queues {
+			harness.CLI(t, n, "queue", "set", name, "--max-messages", "1000000", "--yes")
+		}
+		equal(t, n.Stop(), 0)
+		n = start(t, dir)
+		wantLimits("1000000", `"5kB"`)
+	})
+}
