@@ -79,7 +79,7 @@ func openEngineWith(t *testing.T, o core.Options, edit ...func(*core.Options)) *
 func serve(t *testing.T, engine *core.Engine, edit ...func(*admin.Options)) *node {
 	t.Helper()
 	o := admin.Options{Logger: slog.New(slog.DiscardHandler)}
-	o.Profiles = http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
+	o.Profiles = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusOK) })
 	for _, f := range edit {
 		f(&o)
 	}
