@@ -275,6 +275,10 @@ func (a *backend) settle(r *http.Request, req adminapi.SettleRequest) (adminapi.
 				core.ErrInvalidArgument, x.Action)
 		}
 		settlements[i] = core.Settlement{Handle: x.Receipt, Action: action, Delay: time.Duration(x.Delay)}
+		if action == core.SettleDeadLetter { // the caller has not asked to discard the message
+			settlements[i].Action = core.SettlePoison
+			settlements[i].Fallback = defaultDeadLetterQueue
+		}
 	}
 	errs, err := a.clientFor(r).Settle(r.Context(), r.PathValue("queue"), settlements, nil)
 	if err != nil {
@@ -290,6 +294,9 @@ func (a *backend) settle(r *http.Request, req adminapi.SettleRequest) (adminapi.
 	}
 	return res, nil
 }
+
+// defaultDeadLetterQueue takes the dead letters of a queue without a dead-letter queue, as it does for JMS clients.
+const defaultDeadLetterQueue = "ActiveMQ.DLQ"
 
 // actionNames lists the API names of core.SettleAction, indexed by value.
 var actionNames = []string{"delete", "extend", "release", "reject", "dead_letter"}

@@ -240,7 +240,7 @@ type Settlement struct {
 	Receipt string `json:"receipt"` // the receipt handle of the message
 	// The action delete removes the message, extend hides it for the delay, release makes it ready after the delay, and
 	// reject applies the redelivery policy. The action dead_letter moves the message to the dead-letter queue, or
-	// deletes the message if no such queue is configured.
+	// to ActiveMQ.DLQ if no such queue is configured.
 	Action string   `json:"action" schema:"enum: [delete, extend, release, reject, dead_letter]"`
 	Delay  Duration `json:"delay,omitzero"` // not allowed with the actions delete and dead_letter
 }
