@@ -19,7 +19,7 @@ import (
 )
 
 var (
-	errUnsynced  = fmt.Errorf("%w (set fsync and synchronous_commit to on)", sqllog.ErrUnsynced)
+	errUnsynced  = fmt.Errorf("%w (set fsync to on)", sqllog.ErrUnsynced)
 	errOldServer = errors.New("the log requires PostgreSQL 14 or later")
 	errCanceled  = errors.New("the wait for a synchronous replica was canceled")
 )
@@ -37,12 +37,16 @@ const (
 )
 
 // sessionSettings overrides database defaults that may have been tuned for other applications:
+//   - Make commits wait until the disk and the synchronous replicas have flushed them. Of the values of
+//     synchronous_commit, only "on" and "remote_apply" do. Either is set too, so that a reload cannot lower it.
 //   - Use "read committed", so that a procedure sees the commits made while it waited for a lock.
 //   - Disable the statement timeout. It could make a commit succeed before a synchronous replica has the data.
 //   - Send warnings, which checkReplicated depends on.
 //   - Force index scans. A plan that was cached while a table was empty must stay fast when the table grows.
 //   - Drop dead clients. A listener that stops reading would fill the notification queue.
 const sessionSettings = `
+	SELECT set_config('synchronous_commit',
+		CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, false);
 	SET default_transaction_isolation = 'read committed';
 	SET statement_timeout = 0; SET idle_session_timeout = 0; SET lock_timeout = '%ds'; SET client_min_messages = warning;
 	SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off; SET plan_cache_mode = force_generic_plan;
@@ -138,17 +142,16 @@ func prepareSession(ctx context.Context, conn *pgx.Conn, o *sqllog.Options, tabl
 	ctx, cancel := context.WithTimeout(ctx, conn.Config().ConnectTimeout)
 	defer cancel()
 	var pid, version int64
-	var fsync, commit string
-	const query = `SELECT pg_backend_pid(), current_setting('server_version_num')::int, ` +
-		`current_setting('fsync'), current_setting('synchronous_commit')`
+	var fsync string
+	const query = `SELECT pg_backend_pid(), current_setting('server_version_num')::int, current_setting('fsync')`
 	// This mode leaves no prepared statement in a session that may turn out to be shared.
-	switch err := conn.QueryRow(ctx, query, pgx.QueryExecModeExec).Scan(&pid, &version, &fsync, &commit); {
+	switch err := conn.QueryRow(ctx, query, pgx.QueryExecModeExec).Scan(&pid, &version, &fsync); {
 	case err != nil:
 		return err
 	case version < minServerVersion:
 		return errOldServer
-	case fsync == "off" || commit == "off":
-		return fmt.Errorf("%w: fsync=%s, synchronous_commit=%s", errUnsynced, fsync, commit)
+	case fsync == "off":
+		return fmt.Errorf("%w: fsync=off", errUnsynced)
 	}
 	if err := checkPooler(ctx, conn, pid); err != nil {
 		return err

@@ -10,10 +10,7 @@ import (
 	"github.com/leasemq/broker/internal/testing/tier"
 )
 
-const (
-	awaitingReplica = " FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
-	localCommits    = "&synchronous_commit=local"
-)
+const awaitingReplica = " FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 
 // TestPostgresNotifications uses an absent synchronous replica to hold commits for as long as it needs.
 func TestPostgresNotifications(t *testing.T) {
@@ -24,7 +21,12 @@ func TestPostgresNotifications(t *testing.T) {
 	}...)
 }
 
-// holdCommits makes commits wait until release is called, unless their URL has localCommits.
+// exemptFromReplicas lets the commits that store records in the current log skip the wait for synchronous replicas.
+func exemptFromReplicas(f *fixture) {
+	f.server.Exec(f.sql("ALTER TABLE PREFIX_log_0 ADD level text DEFAULT set_config('synchronous_commit', 'local', true)"))
+}
+
+// holdCommits makes commits wait until release is called; see exemptFromReplicas for the exception.
 func holdCommits(f *fixture) (release func()) {
 	f.server.Set("synchronous_standby_names", "absent")
 	f.server.Exec("CHECKPOINT; CHECKPOINT") // the checkpointer process activates the setting
@@ -34,8 +36,8 @@ func holdCommits(f *fixture) (release func()) {
 func independentCommits(f *fixture) {
 	slow := f.open()
 	f.o.Name = "other"
-	f.o.URL += localCommits
 	other := f.open()
+	exemptFromReplicas(f)
 	defer holdCommits(f)()
 	held := send(slow, 0, "held")
 	f.server.Await("true" + awaitingReplica)
@@ -53,8 +55,8 @@ func independentCommits(f *fixture) {
 // failedNotification ends the writer's session between its two transactions.
 func failedNotification(f *fixture) {
 	f.o.AckTimeout = 10 * time.Hour // makes polling so slow that only a notification can wake Tail
-	f.o.URL += localCommits
 	l := f.open()
+	exemptFromReplicas(f)
 	f.want(<-send(l, 0, "first"), nil)
 	application := f.session("CREATE TABLE application (n int)")
 	var sessions sync.WaitGroup

@@ -26,7 +26,7 @@ func postgresDatabase(t testing.TB, s *postgrestest.Server) database {
 	t.Setenv("PGCONNECT_TIMEOUT", "60") // the machine may be overloaded
 	return database{
 		server: s, driver: postgres.Driver{}, addr: s.Addr, url: s.URL(), sqlDriver: "pgx", dsn: s.DataSource, shortTimeout: "&connect_timeout=1",
-		unsafe:     [][3]string{{"fsync", "off", "on"}, {"synchronous_commit", "off", "on"}},
+		unsafe:     [][3]string{{"fsync", "off", "on"}},
 		snapshot:   "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1",
 		dump:       "BEGIN; LOCK PREFIX_head, PREFIX_log_0, PREFIX_log_1 IN ACCESS SHARE MODE",
 		emptyBytes: 100 << 10,
@@ -49,14 +49,16 @@ func TestPostgres(t *testing.T) {
 		{"a password file is read for each connection", postgresPasswordFile},
 		{"a resend waits for synchronous replicas", postgresResend},
 		{"a frozen broker holds no locks", postgresFrozenBroker},
+		{"commits are synchronous whatever the default", postgresSynchronousCommit},
 	}...)...)
 }
 
-// TestPostgresReplica uses a role that by default receives no warnings.
+// TestPostgresReplica uses a role that by default receives no warnings, and does not wait for replicas.
 func TestPostgresReplica(t *testing.T) {
 	tier.Integration(t)
 	primary := postgrestest.Start(t, "shared_buffers=8MB", "wal_retrieve_retry_interval=20ms", "wal_keep_size=64MB")
 	primary.Exec("ALTER USER leasemq SET client_min_messages = error")
+	primary.Exec("ALTER USER leasemq SET synchronous_commit = local")
 	replica, link := primary.StartReplica()
 	d := postgresDatabase(t, primary)
 	d.url = strings.Replace(d.url, primary.Addr, primary.Addr+","+replica.Addr, 1)
@@ -96,10 +98,36 @@ func pollingTail(f *fixture) {
 }
 
 func postgresURLSettings(f *fixture) {
-	f.o.URL = f.url + "&synchronous_commit=off"
-	f.want(f.tryOpen(), sqllog.ErrUnsynced)
 	f.o.URL = f.url + "&default_transaction_read_only=on"
 	f.wantReadOnly()
+}
+
+// wantCommitLevel appends a record, and checks the value of synchronous_commit with which it is stored.
+func wantCommitLevel(f *fixture, l *sqllog.Log, want string) {
+	f.Helper()
+	f.server.Exec(f.sql("ALTER TABLE PREFIX_log_0 ADD IF NOT EXISTS level text DEFAULT current_setting('synchronous_commit')"))
+	last := f.server.Int(f.sql("SELECT count(*) FROM PREFIX_log_0"))
+	f.want(<-send(l, uint64(last), "record"), nil)
+	if f.server.Int(f.sql(fmt.Sprintf("SELECT count(*) FROM PREFIX_log_0 WHERE seq > %d AND level = '%s'", last, want))) != 1 {
+		f.Errorf("record %d was not stored with synchronous_commit=%s", last+1, want)
+	}
+}
+
+func postgresSynchronousCommit(f *fixture) {
+	running := f.open()
+	defer f.server.Set("synchronous_commit", "on")
+	f.server.Set("synchronous_commit", "local")
+	wantCommitLevel(f, running, "on")
+
+	defer f.server.Exec("ALTER ROLE leasemq RESET synchronous_commit")
+	for level, want := range map[string]string{
+		"off": "on", "local": "on", "remote_write": "on", "on": "on", "remote_apply": "remote_apply",
+	} {
+		f.server.Exec("ALTER ROLE leasemq SET synchronous_commit = " + level)
+		wantCommitLevel(f, f.open(), want)
+	}
+	f.o.URL += "&synchronous_commit=local"
+	wantCommitLevel(f, f.open(), "on")
 }
 
 func postgresPrivileges(f *fixture) {
@@ -228,6 +256,7 @@ func postgresCreateInTwoSchemas(f *fixture) {
 func TestPostgresPooler(t *testing.T) {
 	tier.Integration(t)
 	s := postgrestest.Start(t, "shared_buffers=8MB")
+	s.Exec("ALTER USER leasemq SET synchronous_commit = local")
 	behind := func(refusal string, sessions int, settings ...string) func(*fixture) {
 		return func(f *fixture) {
 			f.o.URL = s.StartPooler(append(settings, fmt.Sprint("default_pool_size = ", sessions))...)
@@ -239,6 +268,7 @@ func TestPostgresPooler(t *testing.T) {
 				f.want(<-send(l, 0, "first"), nil)
 				f.wantRecords(l, 1, "first")
 				f.want(l.Tail(f.ctx, 1, func(cluster.Entry) error { return io.EOF }), io.EOF)
+				wantCommitLevel(f, l, "on")
 				f.want(l.Close(), nil)
 			}
 			wantCleanSessions(f, sessions)
