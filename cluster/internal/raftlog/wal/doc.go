@@ -7,6 +7,10 @@
 // Segments are never rewritten. To replace conflicting entries, to install a snapshot, and after a restart or a failed
 // write, the log begins a new segment.
 //
+// The checksums after the header start from a random salt, so that no message body can pass for a frame when
+// [StoredRecords] searches a damaged segment. A log has one salt. Every header and the file "synced" hold it, so it survives
+// the loss of any of them. A log of format 3 has none. [Open] continues it in format 4, and leaves its segments as they are.
+//
 // The file "synced" records how much of the log is known to be on stable storage. It is overwritten after each fsync, but
 // seldom synced itself, so it may lag behind. An unreadable frame within the recorded length is damage. Beyond that
 // length, it is the torn end of a write that was never acknowledged.

@@ -61,6 +61,7 @@ type bufferedWrite struct {
 type Log struct {
 	dir          directory
 	segmentBytes int64
+	salt         salt // does not change after Open
 	synced       *syncedFile
 	pruned       uint64 // Prune has removed the segments below this number
 
@@ -114,10 +115,10 @@ func (l *Log) save(writes []Write) error {
 		if w.State != state {
 			state = w.State
 			buffered.state = new(state)
-			l.buffer = appendFrame(l.buffer, kindState, buffered.state)
+			l.buffer = appendFrame(l.buffer, l.salt.Seed, kindState, buffered.state)
 		}
 		for _, e := range w.Entries {
-			l.buffer = appendEntryFrame(l.buffer, e.GetIndex(), e.GetTerm(), e.GetData())
+			l.buffer = appendEntryFrame(l.buffer, l.salt.Seed, e.GetIndex(), e.GetTerm(), e.GetData())
 		}
 		l.buffered = append(l.buffered, buffered)
 		end += uint64(len(w.Entries))
@@ -186,8 +187,10 @@ func (l *Log) beginSegment(after Point, state State) error {
 	if err != nil {
 		return err
 	}
-	h := header{Format: dirFormat, Number: l.segment + 1, PreviousBytes: l.length, After: after, State: state}
-	b := appendFrame(nil, kindHeader, &h)
+	h := header{
+		Format: dirFormat, Number: l.segment + 1, PreviousBytes: l.length, After: after, State: state, Salt: l.salt,
+	}
+	b := appendFrame(nil, noSeed, kindHeader, &h)
 	_, err = f.Write(b)
 	if err = errors.Join(err, f.SyncData(), l.dir.sync()); err != nil {
 		return errors.Join(err, f.Close())

@@ -31,6 +31,8 @@ type Options struct {
 	Owner string
 	// Rebuilt means that a damaged log has just been moved aside. It selects the Fence of a new log.
 	Rebuilt bool
+	// GuardRead runs each read of a file. It may abandon a read that hangs, and must then return an error.
+	GuardRead func(read func()) error
 
 	FS      vfs.FS                           // defaults to vfs.Default
 	Created func(path string) birthtime.Time // defaults to birthtime.Of
@@ -46,7 +48,7 @@ func Open(o Options) (*Log, error) {
 	if o.Created == nil {
 		o.Created = birthtime.Of
 	}
-	l := &Log{dir: directory{o.FS, o.Dir}, segmentBytes: cmp.Or(o.SegmentBytes, SegmentBytes)}
+	l := &Log{dir: directory{o.FS, o.Dir, o.GuardRead}, segmentBytes: cmp.Or(o.SegmentBytes, SegmentBytes)}
 	l.index.blockBytes = cmp.Or(o.BlockBytes, defaultBlockBytes)
 	l.index.cacheBytes = cmp.Or(o.CacheBytes, defaultCacheBytes)
 
@@ -56,6 +58,9 @@ func Open(o Options) (*Log, error) {
 	}
 	if err := l.load(p, intact); err != nil {
 		return nil, err
+	}
+	if l.salt.Seed == noSeed {
+		l.salt = newSalt(l.segment + 1)
 	}
 	copied := p.Created.Differs(o.Created(l.dir.join(syncedName))) || p.Owner != sha256.Sum256([]byte(o.Owner))
 	state := l.state
@@ -100,6 +105,7 @@ func (l *Log) load(p progress, intact bool) error {
 			return fmt.Errorf("%w: %s is missing", ErrDamaged, segmentName(want))
 		}
 		headers = append(headers, h)
+		l.salt = h.Salt
 	}
 
 	var b []byte
@@ -137,9 +143,10 @@ func (l *Log) loadSegment(number uint64, h header, b []byte) {
 	l.length = 0
 	l.state = h.State
 	var f frame
-	for ; f.decode(b[l.length:]); l.length += int64(f.size) {
+	for seed := uint32(noSeed); f.decode(b[l.length:], seed); l.length += int64(f.size) {
 		switch {
 		case l.length == 0:
+			seed = l.salt.seed(number)
 			l.index.beginSegment(h.After, number, int64(f.size))
 		case f.kind == kindState:
 			l.state = f.state
@@ -154,7 +161,7 @@ func (l *Log) loadSegment(number uint64, h header, b []byte) {
 
 // create writes an empty log. The synced file comes first, so that an interrupted first segment does not look damaged.
 func (l *Log) create(o *Options, createSynced bool) (err error) {
-	if l.synced, err = openSynced(l.dir, o, progress{First: 1}, createSynced); err != nil {
+	if l.synced, err = openSynced(l.dir, o, progress{First: 1, Salt: l.salt}, createSynced); err != nil {
 		return err
 	}
 	l.applied = Genesis()
@@ -185,7 +192,9 @@ func (l *Log) resume(o *Options, state State, commit uint64, createSynced bool) 
 		return err
 	}
 	l.index.compact(l.applied)
-	p := progress{First: l.index.blocks[0].segment, Segment: l.segment, Bytes: l.length, Commit: l.applied.Index}
+	p := progress{
+		First: l.index.blocks[0].segment, Segment: l.segment, Bytes: l.length, Commit: l.applied.Index, Salt: l.salt,
+	}
 	l.synced, err = openSynced(l.dir, o, p, createSynced)
 	return err
 }

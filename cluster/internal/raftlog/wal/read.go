@@ -1,6 +1,7 @@
 package wal
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"iter"
@@ -106,7 +107,7 @@ func (l *Log) readBlock(b block, last uint64) (entries []*pb.Entry, err error) {
 	}
 	var f frame
 	for next := b.after.Index + 1; next <= last; data = data[f.size:] {
-		intact := f.decode(data)
+		intact := f.decode(data, l.salt.seed(b.segment))
 		misplaced := f.kind == kindEntry && f.index != next
 		if !intact || misplaced {
 			return nil, fmt.Errorf("%w: entry %d in %s is unreadable", ErrDamaged, next, segmentName(b.segment))
@@ -123,7 +124,7 @@ func (l *Log) readBlock(b block, last uint64) (entries []*pb.Entry, err error) {
 // not. It reads the given generation, or the newest one if generation is 0. It changes nothing, and skips whatever is
 // unreadable, which leaves a gap in the sequence numbers.
 func StoredRecords(dir string, generation uint32) iter.Seq2[uint64, []byte] {
-	d := directory{vfs.Default, dir}
+	d := directory{fs: vfs.Default, path: dir}
 	if generation == 0 {
 		for data := range storedEntries(d) {
 			bounds, _ := DecodeBounds(data)
@@ -142,9 +143,11 @@ func StoredRecords(dir string, generation uint32) iter.Seq2[uint64, []byte] {
 	}
 }
 
-// storedEntries yields the data of the intact entries that no later segment has replaced.
+// storedEntries yields the data of the intact entries that no later segment has replaced. It yields none if every copy of
+// the salt is lost, because it could then not tell a frame from a message body.
 func storedEntries(d directory) iter.Seq[[]byte] {
-	p, _, _ := readProgress(d)
+	p, saltKnown, _ := readProgress(d)
+	logSalt := p.Salt
 	numbers, _ := d.segments()
 	numbers = slices.DeleteFunc(numbers, func(number uint64) bool { return number < p.First })
 	lastValid := make([]uint64, len(numbers))
@@ -160,12 +163,17 @@ func storedEntries(d directory) iter.Seq[[]byte] {
 		if h, err := d.readHeader(number); err == nil {
 			limit = min(limit, h.After.Index)
 			length = h.PreviousBytes
+			logSalt = cmp.Or(logSalt, h.Salt)
+			saltKnown = true
 		}
+	}
+	if !saltKnown {
+		numbers = nil
 	}
 	return func(yield func([]byte) bool) {
 		for i, number := range numbers {
 			b, _ := d.read(segmentName(number), 0, maxSegmentBytes, nil)
-			for f := range intactFrames(b, synced[i]) {
+			for f := range intactFrames(b, logSalt.seed(number), synced[i]) {
 				if f.kind == kindEntry && f.index <= lastValid[i] && !yield(f.data) {
 					return
 				}
@@ -174,13 +182,14 @@ func storedEntries(d directory) iter.Seq[[]byte] {
 	}
 }
 
-// intactFrames yields the frames of a segment, and skips damaged ones within the synced length. A message can contain bytes
-// that look like a frame, so it searches for the next frame only if the damaged one's length does not lead to it.
-func intactFrames(b []byte, synced int64) iter.Seq[frame] {
+// intactFrames yields the frames of a segment that match the seed, and skips any others within the synced length, such as
+// the header of a salted segment. In an unsalted one, a message can contain bytes that look like a frame, so it searches for
+// the next frame only if the skipped one's length does not lead to it.
+func intactFrames(b []byte, seed uint32, synced int64) iter.Seq[frame] {
 	return func(yield func(frame) bool) {
 		var f frame
 		for at, searching := 0, false; at+frameOverhead <= len(b); {
-			if f.decode(b[at:]) {
+			if f.decode(b[at:], seed) {
 				if !yield(f) {
 					return
 				}
@@ -188,11 +197,11 @@ func intactFrames(b []byte, synced int64) iter.Seq[frame] {
 				searching = false
 				continue
 			}
-			if int64(at) >= synced {
+			if at > 0 && int64(at) >= synced {
 				return // a torn write
 			}
 			end := int64(at+frameOverhead) + int64(binary.LittleEndian.Uint32(b[at+4:]))
-			if !searching && end <= int64(len(b)) && (end == int64(len(b)) || f.decode(b[end:])) {
+			if !searching && end <= int64(len(b)) && (end == int64(len(b)) || f.decode(b[end:], seed)) {
 				at = int(end)
 			} else {
 				at++

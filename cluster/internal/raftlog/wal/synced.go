@@ -31,6 +31,8 @@ type progress struct {
 	Segment uint64 // newest segment that is known to be synced, or 0
 	Bytes   int64  // synced length of that segment
 	Commit  uint64 // index of an entry that is known to be committed
+
+	Salt salt
 }
 
 // readProgress returns the content of the synced file, or false if the file is missing or damaged.
@@ -47,13 +49,16 @@ func readProgress(d directory) (p progress, ok bool, err error) {
 }
 
 func checkFormat(d directory, format uint32) error {
+	if format == unsaltedFormat {
+		return nil
+	}
 	return cluster.CheckFormat("the log in "+d.path, int(format), dirFormat)
 }
 
 // CheckFormat returns an error that wraps cluster.ErrFormat if dir holds a log of another format. It writes nothing, and
 // leaves damage for [Open] to report.
 func CheckFormat(dir string) error {
-	if _, _, err := readProgress(directory{vfs.Default, dir}); errors.Is(err, cluster.ErrFormat) {
+	if _, _, err := readProgress(directory{fs: vfs.Default, path: dir}); errors.Is(err, cluster.ErrFormat) {
 		return err
 	}
 	return nil

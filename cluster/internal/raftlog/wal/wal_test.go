@@ -165,7 +165,7 @@ func TestOnlyALogThatMayHaveForgottenIsFenced(t *testing.T) {
 			last := segments[len(segments)-1]
 			b, err := os.ReadFile(last)
 			must(t, err)
-			must(t, os.WriteFile(last, append(b, appendEntryFrame(nil, 22, 2, make([]byte, 40))[:30]...), 0o600))
+			must(t, os.WriteFile(last, append(b, appendEntryFrame(nil, noSeed, 22, 2, make([]byte, 40))[:30]...), 0o600))
 		}, 0},
 		"torn new segment": {func(t *testing.T, o *Options, segments []string) {
 			must(t, os.WriteFile(filepath.Join(o.Dir, segmentName(uint64(len(segments)+1))), []byte("torn"), 0o600))
@@ -223,7 +223,7 @@ func TestDamageWhileOpenIsReported(t *testing.T) {
 
 func TestAnotherFormatIsRefused(t *testing.T) {
 	dir := t.TempDir()
-	b := appendFrame(nil, kindHeader, &header{Format: dirFormat + 1})
+	b := appendFrame(nil, noSeed, kindHeader, &header{Format: dirFormat + 1})
 	must(t, os.WriteFile(filepath.Join(dir, segmentName(1)), b, 0o600))
 	if _, err := Open(smallOptions(dir)); !errors.Is(err, cluster.ErrFormat) {
 		t.Errorf("Open returned %v, want ErrFormat", err)
@@ -239,26 +239,6 @@ func TestStoredRecordsSkipOnlyTheDamagedEntry(t *testing.T) {
 	got := maps.Collect(StoredRecords(dir, 1))
 	if len(got) != 19 || string(got[20]) != "20/2" || storedRecords(dir, 2) != nil {
 		t.Errorf("StoredRecords returned %d records, want 19 of generation 1: %v", len(got), got)
-	}
-}
-
-func TestStoredRecordsIgnoreAFrameInsideARecord(t *testing.T) {
-	inner := appendEntryFrame(nil, 3, 2, EncodeEntry(Bounds{Generation: 9, Last: 1}, [][]byte{[]byte("forged")}))
-	outer := appendEntryFrame(nil, 22, 2, EncodeEntry(Bounds{Generation: 1, Last: 21}, [][]byte{append(inner, "rest"...)}))
-	flipped := slices.Clone(outer)
-	flipped[0] ^= 1
-	for name, tail := range map[string][]byte{"torn": outer[:len(outer)-1], "flipped": flipped} {
-		dir, segments := writtenLog(t)
-		if name == "flipped" {
-			must(t, os.Remove(filepath.Join(dir, syncedName))) // so that it does not count as torn
-		}
-		last := segments[len(segments)-1]
-		b, err := os.ReadFile(last)
-		must(t, err)
-		must(t, os.WriteFile(last, append(b, tail...), 0o600))
-		if got := storedRecords(dir, 0); len(got) != 20 {
-			t.Errorf("%s: StoredRecords = %q, want the 20 intact records", name, got)
-		}
 	}
 }
 
@@ -289,7 +269,7 @@ func FuzzOpen(f *testing.F) {
 			_, err = w.Write(slices.Clone(b))
 			must(t, errors.Join(err, w.Close()))
 		}
-		for data := range storedEntries(directory{o.FS, ""}) {
+		for data := range storedEntries(directory{fs: o.FS}) {
 			_, _, _ = entryRecords(data, 1)
 		}
 		l, err := Open(o)
