@@ -142,7 +142,8 @@ func (s messageSize) check(cfg *settings.QueueConfig) error {
 func (q *queue) refusesLocked(n, size int64) bool {
 	c := q.rec.Config
 	if q.memory != nil {
-		return q.memory.Rejects(c, &q.journal.State, int(n), size)
+		extraMessages, extraBytes := q.memory.BurstAllowance(c, &q.dispatch)
+		return q.memory.Rejects(c, &q.journal.State, int(n)-extraMessages, size-extraBytes)
 	}
 	if !mayRefuse(c) {
 		return false

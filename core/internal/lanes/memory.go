@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/leasemq/broker/core/budget"
 	"github.com/leasemq/broker/core/change"
@@ -12,6 +13,9 @@ import (
 	"github.com/leasemq/broker/core/message"
 	"github.com/leasemq/broker/core/settings"
 )
+
+// DefaultMemoryBytes is the default limit on the size of a memory queue, unless the node allows very large messages.
+const DefaultMemoryBytes = 64 << 20
 
 // maxSessionBytes limits the total size of one session's memory queues. A queue with a large MaxBytes raises this
 // limit; see MemoryBuffer.Hold.
@@ -30,6 +34,11 @@ type MemoryBuffer struct {
 	prefetch   int                   // see core.Attachment.SetPrefetch; 0 until it is set
 	TakenAt    int64                 // when the subscriber last took a message, in Unix milliseconds
 	ShrunkAt   int64                 // when a message was last dropped for lack of memory, likewise
+	// patientUntil is how long publishers may wait for the subscriber, in Unix microseconds; see NoteTaken.
+	patientUntil int64
+
+	Unacknowledging int32 // subscribers with core.AttachOptions.Unacknowledged
+	CloseSuspended  bool  // because of them, settings.OverflowDropOldest has replaced settings.OverflowClose
 
 	bytes       atomic.Int64   // memory of the messages
 	newestBytes atomic.Int64   // memory of the newest message
@@ -52,8 +61,58 @@ func (m *MemoryBuffer) SetPrefetch(messages int) { m.prefetch = messages }
 // UnlimitedPrefetch reports whether the subscriber has no prefetch limit below MaxInFlight.
 func (m *MemoryBuffer) UnlimitedPrefetch() bool { return m.prefetch == 0 || m.prefetch == MaxInFlight }
 
-// NoteTaken records that the subscriber has taken a message.
-func (m *MemoryBuffer) NoteTaken(now int64) { m.TakenAt = now }
+// A subscriber earns the time for which publishers wait for it by taking messages. One that takes 20,000 messages or
+// about 32 MiB per second can keep them at its own pace. A slower one delays them in proportion, and a stalled one never.
+const (
+	MaxPatience        = time.Second // covers a pause of a fast subscriber
+	patiencePerMessage = 50 * time.Microsecond
+	patiencePerByte    = 30 * time.Nanosecond
+)
+
+// NoteTaken records that the subscriber has taken a message of the given size.
+func (m *MemoryBuffer) NoteTaken(now int64, size int) {
+	m.TakenAt = now
+	earned := patiencePerMessage + time.Duration(size)*patiencePerByte
+	nowMicros := now * 1000
+	m.patientUntil = min(max(m.patientUntil, nowMicros)+earned.Microseconds(), nowMicros+MaxPatience.Microseconds())
+}
+
+// CatchingUp reports whether the queue closes on overflow, has a large backlog, and may make publishers wait. A backlog
+// is large from a quarter of the limits, which leaves room for a whole transaction.
+func (m *MemoryBuffer) CatchingUp(cfg *settings.QueueConfig, dp *Dispatcher) bool {
+	if !m.ClosesOnOverflow(cfg) || m.closed {
+		return false
+	}
+	waiting := &dp.lanes.Tail.Window
+	large := cfg.Exceeded(4*int64(waiting.Len()), 4*int64(waiting.Bytes)) || m.ShortOfMemory(cfg)
+	return large && waiting.Len() > 1 && m.patientUntil/1000 > dp.clock.Now()
+}
+
+// BurstAllowance returns what a queue with settings.OverflowClose may hold in addition to its limits. There is no
+// allowance if someone has chosen that policy. Otherwise:
+//   - A default limit doubles while the subscriber is taking messages, because a transaction can exceed it at once.
+//   - A policy's max_messages excludes the subscriber's prefetch, as it does with settings.OverflowDropOldest.
+func (m *MemoryBuffer) BurstAllowance(cfg *settings.QueueConfig, dp *Dispatcher) (messages int, bytes int64) {
+	chosen := func(setting string) bool {
+		return slices.Contains(cfg.Explicit, setting) || cfg.InheritedFrom(setting) != ""
+	}
+	if cfg.Overflow != settings.OverflowClose || chosen("overflow") {
+		return 0, 0
+	}
+	if cfg.InheritedFrom("max_messages") != "" {
+		messages = m.prefetch
+	}
+	if !dp.attended() && dp.clock.Now() >= m.TakenAt+MaxPatience.Milliseconds() {
+		return messages, 0
+	}
+	if cfg.MaxMessages == DefaultMemoryMessages && !chosen("max_messages") {
+		messages = DefaultMemoryMessages
+	}
+	if cfg.MaxBytes >= DefaultMemoryBytes && !chosen("max_size") {
+		bytes = DefaultMemoryBytes
+	}
+	return messages, bytes
+}
 
 // Uncounted returns how many messages the queue may hold in addition to MaxMessages. This allowance keeps a fast
 // subscriber from losing messages in a burst. The messages still count toward MaxBytes and the session's memory.
@@ -135,12 +194,8 @@ func (m *MemoryBuffer) Rejects(cfg *settings.QueueConfig, st *record.QueueState,
 	switch {
 	case cfg.Overflow == settings.OverflowDropOldest:
 		return false
-	case !m.closesOnOverflow(cfg):
-		if m.ShortOfMemory(cfg) {
-			m.account.CountRefusal()
-			return true
-		}
-		return m.full(cfg, st, n, size)
+	case !m.ClosesOnOverflow(cfg):
+		return m.Refuses(cfg, st, n, size)
 	case m.full(cfg, st, n, size):
 		m.close()
 		return true
@@ -148,13 +203,26 @@ func (m *MemoryBuffer) Rejects(cfg *settings.QueueConfig, st *record.QueueState,
 	return false
 }
 
+// Refuses is like Rejects for a queue that neither drops messages nor closes.
+func (m *MemoryBuffer) Refuses(cfg *settings.QueueConfig, st *record.QueueState, n int, size int64) bool {
+	if m.ShortOfMemory(cfg) {
+		m.account.CountRefusal()
+		return true
+	}
+	return m.full(cfg, st, n, size)
+}
+
+// Closed reports whether an overflow has closed the queue.
+func (m *MemoryBuffer) Closed() bool { return m.closed }
+
 // ShortOfMemory reports whether the queue's backlog has reached the size that the node's memory allows for now.
 func (m *MemoryBuffer) ShortOfMemory(cfg *settings.QueueConfig) bool {
-	canShrink := cfg.Overflow == settings.OverflowDropOldest || m.closesOnOverflow(cfg)
+	canShrink := cfg.Overflow == settings.OverflowDropOldest || m.ClosesOnOverflow(cfg)
 	return m.BacklogBytes() > m.account.BacklogLimit(canShrink)
 }
 
-func (m *MemoryBuffer) closesOnOverflow(cfg *settings.QueueConfig) bool {
+// ClosesOnOverflow reports whether the queue has settings.OverflowClose and a subscriber to notify.
+func (m *MemoryBuffer) ClosesOnOverflow(cfg *settings.QueueConfig) bool {
 	return cfg.Overflow == settings.OverflowClose && m.onOverflow != nil
 }
 
@@ -168,6 +236,9 @@ func (m *MemoryBuffer) close() {
 // MakeRoom reports whether another message of the given size fits in the queue. If the overflow policy is
 // settings.OverflowDropOldest, MakeRoom first drops the oldest ready messages as needed.
 func (m *MemoryBuffer) MakeRoom(cfg *settings.QueueConfig, st *record.QueueState, dp *Dispatcher, size int64) bool {
+	if cfg.Overflow == settings.OverflowClose {
+		return !m.closed // Rejects has applied the limits
+	}
 	tail := dp.lanes.Tail
 	if cfg.Exceeded(1, size) {
 		return false // the message would not even fit in an empty queue
@@ -191,7 +262,7 @@ func (m *MemoryBuffer) MakeRoom(cfg *settings.QueueConfig, st *record.QueueState
 func (m *MemoryBuffer) Shrink(
 	cfg *settings.QueueConfig, st *record.QueueState, dp *Dispatcher, session *SessionLeases, limit int64, mayClose bool,
 ) bool {
-	if mayClose && m.closesOnOverflow(cfg) {
+	if mayClose && m.ClosesOnOverflow(cfg) {
 		m.close()
 	}
 	if m.closed {
