@@ -166,6 +166,21 @@ func UnlimitedQueueConfig(kind QueueKind) QueueConfig {
 	return c
 }
 
+// GeneratesDedupIDs reports whether the queue treats a message without a deduplication ID as unique. That holds for a FIFO
+// queue that was created on first use, until someone chooses a value for ContentDedup.
+func (c *QueueConfig) GeneratesDedupIDs() bool {
+	const key = "content_dedup"
+	if c.Kind != KindFIFO || !c.AutoCreated || c.ContentDedup {
+		return false
+	}
+	return !slices.Contains(c.Explicit, key) && c.InheritedFrom(key) == ""
+}
+
+// RequiresDedupID reports whether the queue refuses a message without a deduplication ID.
+func (c *QueueConfig) RequiresDedupID() bool {
+	return c.Kind == KindFIFO && !c.ContentDedup && !c.GeneratesDedupIDs()
+}
+
 // FillDefaults gives a new queue the default visibility timeout if nobody has chosen one.
 func (c *QueueConfig) FillDefaults() {
 	if c.VisibilityTimeout == 0 && c.Defaults == nil && !slices.Contains(c.Explicit, "visibility_timeout") {
