@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"io"
 	"log/slog"
 	"net"
 	"sync"
@@ -32,6 +33,12 @@ const (
 // refusalTimeout limits the time spent writing Limits.Refusal to a rejected connection. The write rarely blocks.
 const refusalTimeout = 100 * time.Millisecond
 
+// A refusal over TLS needs a handshake. These limits bound what refused clients can cost.
+const (
+	maxTLSRefusals    = 16
+	tlsRefusalTimeout = time.Second
+)
+
 // Limits bounds the connections of one Listener. 0 means no limit.
 type Limits struct {
 	Connections int // maximum open connections
@@ -53,13 +60,17 @@ type Limits struct {
 	AllowAnonymous bool
 	// RequireLogin means that clients need credentials even if there are no users; see [Conn.RequiresLogin].
 	RequireLogin bool
+	// AnonymousRevoked, if set, overrides AllowAnonymous and RequireLogin while it returns true; see [Conn.AnonymousRevoked].
+	AnonymousRevoked func() bool
 	// CertificateLogin means that a client certificate names the user; see [Conn.CertificateUser].
 	CertificateLogin bool
 	// TrustNames sets plugins.Credentials.TrustName for every client.
 	TrustNames bool
 	// Refusal is the message written to a connection that exceeds a limit, just before the connection is
-	// closed. TLS connections do not get the message, because the write would have to wait for the handshake.
+	// closed. TLS connections get the message only with RefuseOverTLS, because the write has to wait for the handshake.
 	Refusal []byte
+	// RefuseOverTLS sends Refusal to TLS connections too, in the background and to a few at a time.
+	RefuseOverTLS bool
 	// OnDrop, if set, is called for each connection that is refused or evicted.
 	OnDrop func(remote net.Addr, reason string)
 	// Traffic, if set, gets the totals of all connections; see [Conn.Traffic].
@@ -93,6 +104,9 @@ type Listener struct {
 	accepted atomic.Uint64
 	refused  atomic.Uint64
 
+	tlsRefusals atomic.Int32   // refusals over TLS that are in progress
+	refusing    sync.WaitGroup // their goroutines; added to under mu
+
 	scanning sync.Mutex // held by CloseAbandoned
 	nextScan time.Time
 
@@ -123,6 +137,9 @@ func NewListener(ln net.Listener, limits Limits, log *slog.Logger) *Listener {
 		limits.TrustNames = limits.TrustNames || base.limits.TrustNames
 		if limits.OnDrop == nil {
 			limits.OnDrop = base.limits.OnDrop
+		}
+		if limits.AnonymousRevoked == nil {
+			limits.AnonymousRevoked = base.limits.AnonymousRevoked
 		}
 		if limits.OnHandshakeError == nil {
 			limits.OnHandshakeError = base.limits.OnHandshakeError
@@ -228,12 +245,37 @@ func (l *Listener) admit(inner net.Conn) *Conn {
 }
 
 func (l *Listener) refuse(c net.Conn) {
+	if l.limits.RefuseOverTLS && IsTLS(c) && l.startTLSRefusal(c) {
+		return
+	}
 	if len(l.limits.Refusal) > 0 && !IsTLS(c) {
 		if c.SetWriteDeadline(time.Now().Add(refusalTimeout)) == nil {
 			_, _ = c.Write(l.limits.Refusal) // best effort
 		}
 	}
 	_ = c.Close()
+}
+
+// startTLSRefusal refuses and closes c in the background. It returns false if too many refusals are in progress, or the
+// Listener is closed.
+func (l *Listener) startTLSRefusal(c net.Conn) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closed || l.tlsRefusals.Load() == maxTLSRefusals {
+		return false
+	}
+	l.tlsRefusals.Add(1)
+	l.refusing.Go(func() {
+		defer l.tlsRefusals.Add(-1)
+		defer Unwrap(c).Close()
+		if c.SetDeadline(time.Now().Add(tlsRefusalTimeout)) != nil {
+			return
+		}
+		if _, err := c.Write(l.limits.Refusal); err == nil {
+			_, _ = io.Copy(io.Discard, c) // closing with unread input would reset the connection
+		}
+	})
+	return true
 }
 
 func (l *Listener) isClosed() bool {
@@ -258,6 +300,7 @@ func (l *Listener) Close() error {
 	l.closed = true
 	close(l.done)
 	l.mu.Unlock()
+	defer l.refusing.Wait()
 	return l.inner.Close()
 }
 
