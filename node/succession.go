@@ -40,6 +40,11 @@ func (t *term) applyOwnFiles(ctx context.Context) error {
 	if _, err := n.definitions.ApplyFiles(ctx, "", plan); err != nil {
 		return fmt.Errorf("apply the definitions in this broker's files: %w", err)
 	}
+	for _, op := range plan.Ops {
+		if op.Value == nil {
+			n.log.Warn("definition removed, because this broker's files no longer list it", "kind", op.Kind, "name", op.Name)
+		}
+	}
 	if len(plan.Ops) > 0 {
 		n.log.Info("applied the definitions in this broker's files", "changes", len(plan.Ops))
 	}

@@ -121,7 +121,7 @@ func (s *Store) PlanFiles(f Files, force bool) (FilePlan, error) {
 
 // PlanOwnFiles is like PlanFiles for the files of this cluster node, and keeps the conflicting entries. If these files have
 // no users, access keys or roles, the operator manages access from elsewhere. The plan then removes no entry that the
-// operator has applied, unless these files have entries of its kind.
+// operator has applied, unless these files have entries of its kind. Files without policies or quotas remove none.
 func (s *Store) PlanOwnFiles() FilePlan {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -131,6 +131,9 @@ func (s *Store) PlanOwnFiles() FilePlan {
 			return s.files[op.Kind] == nil && op.replaces.Source.Node == ""
 		})
 	}
+	plan.Ops = slices.DeleteFunc(plan.Ops, func(op Op) bool {
+		return s.files[op.Kind] == nil && slices.Contains([]Kind{KindPolicy, KindPolicyOrder, KindQuota}, op.Kind)
+	})
 	plan.node = s.opts.Cluster.Node
 	return plan
 }

@@ -73,6 +73,20 @@ func TestOwnFilesWithoutCredentialsKeepAppliedEntries(t *testing.T) {
 	}
 }
 
+func TestOwnFilesWithoutASectionKeepItsEntries(t *testing.T) {
+	for _, kind := range []Kind{KindPolicy, KindQuota} {
+		a := newTestCluster(t).add(Cluster{Node: "a"}, content{Key{kind, "x"}: "1"})
+		a.SetFiles(Files{})
+		if plan := a.PlanOwnFiles(); len(plan.Ops) > 0 {
+			t.Errorf("without a section for the kind %s, the plan is %v, want none", kind, plan.Ops)
+		}
+		a.SetFiles(Files{kind: {}})
+		if plan := a.PlanOwnFiles(); len(plan.Ops) != 1 {
+			t.Errorf("with a section for the kind %s, the plan is %v, want the removal", kind, plan.Ops)
+		}
+	}
+}
+
 func TestOnlyTheFirstPrimarySeeds(t *testing.T) {
 	c, ann := newTestCluster(t), Key{KindUser, "ann"}
 	a := c.add(Cluster{Node: "a"}, nil)
