@@ -128,9 +128,8 @@ func (dp *Dispatcher) Restore(r change.Ref, ms change.MessageState, now int64) {
 		dp.Requeue(le)
 		return
 	}
-	dp.lanes.Leases.Hold(le, LeaseInFlight)
+	dp.lanes.Leases.holdRestored(i, ms.VisibleAt)
 	dp.lanes.BlockGroup(le)
-	dp.lanes.Leases.Schedule(i, ms.VisibleAt)
 }
 
 // RestoreDead is like Restore, for a message that is on its way to the dead-letter queue.

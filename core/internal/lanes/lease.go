@@ -64,6 +64,7 @@ type Lease struct {
 	ZeroTimeouts uint8
 	releases     uint8 // see change.StateFlags.Releases
 	Recorded     bool  // a delivery record is stored or being committed
+	restored     bool  // see LeaseTable.Restored
 	// Decided is true while a settlement of this lease has been validated but not yet added to the commit batch. It
 	// lets Settle detect that one call settles the same message twice.
 	Decided bool
@@ -213,6 +214,9 @@ type LeaseTable struct {
 	DeadBytes              int64 // total size of the described messages with the status LeaseDead
 	DeadUndescribed        int   // number of the other messages with that status
 	InSessions             int   // number of leases that sessions hold
+	// Restored is the part of InFlight that was read from storage and has not changed since. A delivery record does not
+	// tell whether a consumer holds the message or has released it with a delay.
+	Restored int
 }
 
 // LeaseTickMS is the resolution of lease deadlines. Leases whose deadlines fall in the same tick share a bucket, and
@@ -392,6 +396,14 @@ func (t *LeaseTable) Hold(le *Lease, status leaseStatus) {
 	} else {
 		t.InFlight++
 	}
+}
+
+// holdRestored puts lease i, which was read from storage, in flight until the given time.
+func (t *LeaseTable) holdRestored(i int32, until int64) {
+	t.Hold(&t.Slab[i], LeaseInFlight)
+	t.Slab[i].restored = true
+	t.Restored++
+	t.Schedule(i, until)
 }
 
 // Has reports whether message s has a lease in memory.

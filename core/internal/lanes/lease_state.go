@@ -75,6 +75,10 @@ func (ls *Set) detach(i int32) *Lease {
 	switch le.Status {
 	case LeaseInFlight:
 		t.InFlight--
+		if le.restored {
+			le.restored = false
+			t.Restored--
+		}
 	case LeaseHidden:
 		t.Hidden--
 	case LeaseReturned:

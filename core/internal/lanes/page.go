@@ -254,8 +254,7 @@ func (pg *Pager) fetchReturned(l *Lane) error {
 			pg.Dispatch.Requeue(le)
 			continue
 		}
-		pg.Lanes.Leases.Hold(le, LeaseInFlight)
-		pg.Lanes.Leases.Schedule(i, f.st.VisibleAt)
+		pg.Lanes.Leases.holdRestored(i, f.st.VisibleAt)
 	}
 	pg.Lanes.Timer.ArmLocked()
 	pg.Dispatch.reschedule(l)
