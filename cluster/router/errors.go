@@ -86,6 +86,7 @@ var sentinels = []error{
 	57: core.ErrInUse,
 	58: core.ErrNotGranted,
 	59: core.ErrLeaseNotGranted,
+	60: core.ErrReceiverBehind,
 }
 
 // wireError is the form of an error that crosses a link.

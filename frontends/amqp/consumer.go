@@ -101,6 +101,7 @@ func (l *link) attachConsumer(theirs, ours *wire.Attach) (err error) {
 		if o.Browse {
 			c.awaitCommits() // show the browser the connection's earlier sends
 		}
+		o.Unacknowledged = k.presettled
 		k.subscription, err = c.destinations.SubscribeJMS(from, o)
 	}
 	if err == nil {

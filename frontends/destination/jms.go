@@ -28,6 +28,7 @@ type JMSConsumer struct {
 	// These fields have the same meaning as in [SubscribeOptions].
 	Durable                    string
 	NoLocal, Browse, Exclusive bool
+	Unacknowledged             bool
 	Priority                   int
 }
 
@@ -85,6 +86,7 @@ func (c *Conn) SubscribeJMS(from Source, k JMSConsumer) (*Subscription, error) {
 		Browse:          k.Browse,
 		Exclusive:       k.Exclusive,
 		Priority:        k.Priority,
+		Unacknowledged:  k.Unacknowledged,
 		ConfigureBuffer: k.limitPending,
 		Description: event.Consumer{
 			ID:           k.ID,
@@ -121,6 +123,7 @@ func (c *Conn) parseJMSSelector(text string) (*selector.Selector, error) {
 // limitPending applies PendingLimit. As in ActiveMQ, the limit excludes prefetched messages; see push.Consumer.SetPrefetch.
 func (k *JMSConsumer) limitPending(cfg *settings.QueueConfig) error {
 	if n := int64(k.PendingLimit); n > 0 {
+		cfg.Overflow = settings.OverflowDropOldest
 		cfg.Defaults = new(*cfg)  // a policy does not raise a limit that differs from the default
 		if n <= cfg.MaxMessages { // a larger buffer keeps a policy's overflow setting
 			cfg.SetExplicit("overflow")

@@ -144,12 +144,12 @@ func (c *Conn) DedupID(id string) string {
 // DropReply counts the message as discarded and returns true. The caller may be a core callback.
 //
 // In a request-reply exchange, the reply queue belongs to the client that sent the request. An error would disturb the
-// responding client, which is not at fault.
+// responding client, which is not at fault. It gets core.ErrReceiverBehind, because nobody else would learn of the loss.
 func (c *Conn) DropReply(queue string, err error) bool {
 	switch {
 	case isNoQueue(err):
 		c.client.Discards().AddInQueue(discard.NoQueue, queue, 1)
-	case errors.Is(err, core.ErrQueueFull):
+	case errors.Is(err, core.ErrQueueFull) && !errors.Is(err, core.ErrReceiverBehind):
 		c.client.Discards().AddInQueue(discard.Overflow, queue, 1)
 	default:
 		return false
@@ -289,11 +289,11 @@ func SetAttribute(cfg *settings.QueueConfig, name, value string) {
 }
 
 // DeclareMemory creates a memory queue that is deleted when the connection ends. The optional apply function adds the
-// settings that the client requested. If the queue overflows and a policy sets overflow to "close", the connection ends
-// with a [*SlowConsumerError] that has the given label.
+// settings that the client requested. By default, an overflow ends the connection with a [*SlowConsumerError] that has
+// the given label; see core.AttachOptions.Unacknowledged for the exception.
 func (c *Conn) DeclareMemory(name, label string, apply func(*settings.QueueConfig) error) error {
 	cfg := settings.QueueConfig{
-		Kind: settings.KindMemory, MaxMessages: core.DefaultMemoryMessages, Overflow: settings.OverflowDropOldest,
+		Kind: settings.KindMemory, MaxMessages: core.DefaultMemoryMessages, Overflow: settings.OverflowClose,
 		MaxBytes: core.ScaleLimit(core.DefaultMemoryBytes, int64(c.client.MaxBodyBytes())),
 	}
 	if apply != nil {

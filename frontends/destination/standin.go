@@ -131,7 +131,8 @@ func OpenStandIn(ctx context.Context, b plugins.Broker, o StandInOptions) (*Stan
 
 // declare creates the stand-in's queue, and then announces its name.
 func (s *StandIn) declare(ctx context.Context, n Name) error {
-	cfg := settings.QueueConfig{Kind: settings.KindMemory, Overflow: settings.OverflowDropOldest}
+	// The requester is at another site and cannot be told of an overflow, so the queue refuses further replies.
+	cfg := settings.QueueConfig{Kind: settings.KindMemory, Overflow: settings.OverflowClose}
 	if token, _ := n.token(); n.Kind == Queue {
 		s.Queue = TokenQueue(token)
 		_, err := s.client.DeclareMemory(s.Queue, cfg, s.holder, nil)

@@ -48,6 +48,9 @@ type SubscribeOptions struct {
 	Private bool
 	// Implicit marks a subscription that the client did not request, and that is its queue's only one. It takes no quota.
 	Implicit bool
+	// Unacknowledged means that the client acknowledges nothing. A non-durable subscription then drops its oldest messages
+	// when it is full, instead of ending the connection.
+	Unacknowledged bool
 
 	// Check, if set, can refuse the subscription's stored queue, which may not exist yet. It is called after the client
 	// has been authorized, and before anything is created or changed.
@@ -272,7 +275,16 @@ func (s *Subscription) openNonDurable(from Source, t topicBinding, o SubscribeOp
 	}
 	s.Type = NonDurableSubscription
 	s.Queue = c.newMemoryQueueName()
-	if err := c.DeclareMemory(s.Queue, from.Label, o.ConfigureBuffer); err != nil {
+	configure := func(cfg *settings.QueueConfig) error {
+		if o.Unacknowledged {
+			cfg.Overflow = settings.OverflowDropOldest
+		}
+		if o.ConfigureBuffer == nil {
+			return nil
+		}
+		return o.ConfigureBuffer(cfg)
+	}
+	if err := c.DeclareMemory(s.Queue, from.Label, configure); err != nil {
 		return err
 	}
 	t.queue = s.Queue

@@ -171,6 +171,7 @@ func (c *Conn) ParseSelector(parse func(string) (*selector.Selector, error), tex
 func (c *Conn) Consume(queue string, o ConsumeOptions, sink Sink) (*Consumer, error) {
 	attachment, err := c.Client.Attach(queue, core.AttachOptions{
 		Ranked: o.Ranked, Exclusive: o.Exclusive, Priority: o.Priority, InOrder: o.InOrder,
+		Unacknowledged: o.DeletesOnWrite && !o.Browse,
 	})
 	if err != nil && o.Ranked {
 		return nil, err

@@ -157,6 +157,9 @@ func (a *queueArguments) applyToMemory(cfg *settings.QueueConfig) error {
 		return fail("Unsupported header",
 			"Priorities, dead-lettering and 'reject-publish' need a queue or a durable subscription.")
 	}
+	if a.messages > 0 || a.bytes > 0 || a.dropsOldest {
+		cfg.Overflow = settings.OverflowDropOldest
+	}
 	if cfg.Exceeded(a.messages, a.bytes) {
 		cfg.Defaults = new(*cfg)
 	}
@@ -169,9 +172,6 @@ func (a *queueArguments) applyToMemory(cfg *settings.QueueConfig) error {
 	}
 	if a.bytes > 0 {
 		cfg.MaxBytes = a.bytes
-	}
-	if a.dropsOldest {
-		cfg.Overflow = settings.OverflowDropOldest
 	}
 	return nil
 }

@@ -227,6 +227,7 @@ func (c *conn) checkNewSubscription(s *subscription) *fault {
 func (c *conn) addSubscription(s *subscription, from dest.Source, receipt string) *fault {
 	var err error
 	s.request.Description.Prefetch = cmp.Or(s.maxMessages, c.server.config.Prefetch)
+	s.request.Unacknowledged = s.mode == ackAuto
 	if s.Subscription, err = c.dest.Subscribe(from, s.request); err != nil {
 		return s.subscribeFault(err, from.Label)
 	}

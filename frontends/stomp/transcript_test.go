@@ -274,6 +274,8 @@ func setOption(t *testing.T, p *Plugin, buffer *configs.Queue, a datadriven.CmdA
 	case "topic-messages":
 		n, _ := strconv.ParseInt(a.Vals[0], 10, 64)
 		buffer.MaxMessages = &n
+	case "drop-oldest":
+		buffer.Overflow = a.Key
 	case "close-slow":
 		buffer.Overflow = "close"
 	case "users":

@@ -91,7 +91,7 @@ func (m *MemoryBuffer) CatchingUp(cfg *settings.QueueConfig, dp *Dispatcher) boo
 // BurstAllowance returns what a queue with settings.OverflowClose may hold in addition to its limits. There is no
 // allowance if someone has chosen that policy. Otherwise:
 //   - A default limit doubles while the subscriber is taking messages, because a transaction can exceed it at once.
-//   - A policy's max_messages excludes the subscriber's prefetch, as it does with settings.OverflowDropOldest.
+//   - A policy's max_messages excludes the messages that the subscriber may prefetch beyond the one that it processes.
 func (m *MemoryBuffer) BurstAllowance(cfg *settings.QueueConfig, dp *Dispatcher) (messages int, bytes int64) {
 	chosen := func(setting string) bool {
 		return slices.Contains(cfg.Explicit, setting) || cfg.InheritedFrom(setting) != ""
@@ -100,7 +100,7 @@ func (m *MemoryBuffer) BurstAllowance(cfg *settings.QueueConfig, dp *Dispatcher)
 		return 0, 0
 	}
 	if cfg.InheritedFrom("max_messages") != "" {
-		messages = m.prefetch
+		messages = max(m.prefetch-1, 0)
 	}
 	if !dp.attended() && dp.clock.Now() >= m.TakenAt+MaxPatience.Milliseconds() {
 		return messages, 0

@@ -115,8 +115,8 @@ func markOptional(broker *element) {
 // reportDefaults reports the differences that need no attribute.
 func (c *converter) reportDefaults() {
 	c.broker.note(notes.Changed,
-		"producers are never blocked: a send to a full store fails, and a slow non-durable subscriber loses "+
-			"its oldest messages, by default beyond 100,000 or the client's maximumPendingMessageLimit")
+		"producers are never blocked: a send to a full store fails, and a slow non-durable subscriber is "+
+			"disconnected, by default once 100,000 messages or 64 MiB wait for it")
 	c.broker.note(notes.Changed,
 		"a message is dead-lettered after at most %d failed deliveries; for the other differences that "+
 			`apply to every file, see "Differences" in docs/migrate/activemq.md`, maxReceives)
